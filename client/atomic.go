@@ -48,7 +48,8 @@ func (c *Client) AtomicProducer() *AtomicProducer {
 }
 
 // Submit starts an atomic append of batches without waiting for the result, which [AtomicProducer.Complete] returns.
-// The append is sent while the previous one is still in flight only if the two have a partition in common.
+// If the append shares a partition with the previous one, both can be in flight at once, because that partition's
+// sequence numbers keep them in order. Otherwise, it is not sent while the previous one is in flight.
 //
 // Submit writes the producer id and sequence numbers into the batch bodies, and computes the checksums itself. The
 // bodies therefore must not share memory, and must not be modified until the append is complete.
@@ -159,8 +160,8 @@ func (p *AtomicProducer) Complete(ctx context.Context) ([]Receipt, error) {
 	a := p.pending[0]
 	p.pending = slices.Delete(p.pending, 0, 1)
 	if p.failed != nil {
-		// An earlier append has failed. This one can be in the log only if the earlier one may be, and if this one was
-		// sent without waiting for it.
+		// An earlier append has failed. This append can still be in the log, but only if the earlier one's outcome is
+		// unknown, and this one was already sent behind it: it is in flight (attemptDone), or its outcome is unknown.
 		outcome := ErrNotApplied
 		if errors.Is(p.failed, ErrMaybeApplied) && a.pipelined && (a.attemptDone != nil || a.maybeApplied) {
 			outcome = ErrMaybeApplied

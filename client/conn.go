@@ -47,7 +47,7 @@ type conn struct {
 	silentFor time.Duration // time without a response, at the last check
 
 	deadline time.Time // for receiving; zero: none
-	reread   bool      // the one extra read that is allowed after the loss of the connection has been used
+	reread   bool      // the connection is lost, and its deadline has had the one extension that is then allowed
 
 	// cluster is the server's view of its cluster shortly after connecting; nil if it is not known.
 	cluster atomic.Pointer[api.ClusterStatus]

@@ -110,12 +110,14 @@ func (c *conn) watch(onSilence func()) {
 	c.onSilence = onSilence
 }
 
-// startChecks starts the timer that detects an unresponsive server, if the connection is watched and the timer is not
-// running. It is called for each request, because the timer stops when none is in flight. c.mu must be held.
+// startChecks starts the timer that detects an unresponsive server, unless the detection is off (onSilence is nil) or
+// the timer runs already. It is called for each request, because the timer stops when none is in flight. c.mu must be
+// held.
 func (c *conn) startChecks() {
 	if c.onSilence == nil || c.checking {
 		return
 	}
+	// Remember the oldest request, by where it ends in the outgoing bytes, to see later whether it is still unanswered.
 	c.checking, c.oldest, c.silentFor = true, c.queue[0].end, 0
 	time.AfterFunc(nextCheck(0), c.checkProgress)
 }

@@ -38,6 +38,7 @@ func (c *Client) newIdentity(ctx context.Context) (identity, error) {
 	r := newRequest(subject{op: OpProducerID}, wire.ProducerRequest{}, wire.TypeProducerResponse)
 	m, err := doRequest(ctx, c.lead, r, wire.Parse[wire.ProducerResponse]) // it may retry: an unused id does no harm
 	if refusedWith(err, wire.CodeQuorumFailed, wire.CodeReplicationTimeout) {
+		// The server's message says that records may be in the log, but none were sent. unconfirmedID replaces it.
 		err = newOpError(r.subject, c.LeaderAddress(), nil, unconfirmedID{cause(err)})
 	}
 	return identity{known: err == nil, id: m.ID}, err

@@ -258,6 +258,7 @@ func (l *link) closeLate(results <-chan dialResult, running int) {
 	}
 	l.client.spawn(func() { // after Close, the client closes them
 		for range running {
+			// A shared connection was not dialed: the client already uses it for other requests, so it stays open.
 			if d := <-results; d.err == nil && !d.shared {
 				d.conn.Close()
 			}

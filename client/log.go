@@ -36,8 +36,8 @@ func (l *Log) Tail(offset uint64, o TailOptions) *Tail {
 type partitionCache struct {
 	partitions map[uint32]*Partition
 	highest    uint32 // the highest key of the map
-	// A number that is missing from the map belongs to a deleted topic, so that no reload is needed, if it is less than
-	// completeBelow or if fresh is set.
+	// A partition that is missing from the map is either new, which needs a reload, or deleted. It is known to be
+	// deleted if its number is less than completeBelow, or if fresh is set.
 	completeBelow uint32
 	fresh         bool // the map was reloaded after the current fetch response arrived
 }
@@ -51,7 +51,8 @@ func (t *Tail) resolvePartition(ctx context.Context) bool {
 		return true
 	}
 	known := t.cache.partitions
-	// An unknown number may belong to a new partition, unless an earlier listing of the topics would have included it.
+	// An unknown number belongs to a new partition or a deleted one. Reload the topics to find out, unless the cache
+	// already covers the number (completeBelow), or was reloaded after this record arrived (fresh).
 	if known[number] == nil && number >= t.cache.completeBelow && !t.cache.fresh {
 		if err := t.reloadPartitions(ctx, number); err != nil {
 			t.fail(ctx, err)
@@ -69,8 +70,8 @@ func (t *Tail) resolvePartition(ctx context.Context) bool {
 // was found in the log but not in the cache.
 func (t *Tail) reloadPartitions(ctx context.Context, number uint32) error {
 	n := t.cache
-	// The listing may miss partitions that are created while it runs, so it is only known to be complete up to the
-	// highest number that was in use beforehand.
+	// Partition numbers only grow. A number below complete was in use before the listing began, so if the listing lacks
+	// it, the partition was deleted. A higher number may be missing only because it was created during the listing.
 	complete := max(n.highest, number) + 1
 	// A lagging follower may not know the newest topics yet.
 	if err := t.client.main.catchUp(ctx); err != nil {

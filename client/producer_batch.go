@@ -37,10 +37,10 @@ func (b *outBatch) add(rec *Record, size int, done func(uint64, error)) {
 	b.bytes += size
 }
 
-// copy copies p into the arena, and keeps nil as nil. If the arena is full, it starts a new one.
+// copy copies p into the arena, a buffer that the batch's records share. If the arena is full, it starts a new one.
 func (b *outBatch) copy(p []byte) []byte {
 	if len(p) == 0 {
-		return p[:0:0] // not a part of arena, because a part of a nil arena would be nil
+		return p[:0:0] // nil stays nil, and empty stays empty; slicing a nil arena would turn empty into nil
 	}
 	if len(p) > cap(b.arena)-len(b.arena) {
 		b.arena = make([]byte, 0, max(len(p), 2*cap(b.arena), 1<<10))
@@ -68,6 +68,7 @@ func (p *Producer) encode(b *outBatch) (*request, error) {
 	}
 	var err error
 	if b.single {
+		// The only record is too large for a batch, so it needs a single-record request.
 		r, err := p.partition.appendRequest(b.records[0].Key, b.records[0].Value)
 		if err == nil {
 			b.request = &r

@@ -43,7 +43,7 @@ func (c *Client) OffsetsForTime(ctx context.Context, partitions []*Partition, t 
 	}
 	err := searches.Wait()
 	for _, l := range borrowed {
-		c.giveBack(l, err != nil)
+		c.giveBack(l, err != nil) // after an error, close the connection, because a response may still arrive
 	}
 	return offsets, err
 }

@@ -217,6 +217,7 @@ func (t *Tail) Partition() *Partition { return t.partition }
 // GlobalOffset returns the current record's offset in the whole log, counted across all partitions. It returns 0 unless
 // the tail was created by [Log.Tail].
 func (t *Tail) GlobalOffset() uint64 {
+	// Only Log.Tail sets t.cache. The cursor t.cur has already moved past the current record.
 	if t.cache == nil || t.cur == nil {
 		return 0
 	}

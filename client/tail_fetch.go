@@ -52,7 +52,8 @@ func (t *Tail) refill(ctx context.Context) bool {
 			t.pending = nil
 			if a.err == nil {
 				ok := t.handleFetch(ctx, fetch, a.value.Partitions)
-				// Retry here rather than through Next, so that TailOptions.Waiting is not called again.
+				// If the response had a retriable error and no records, fetch again. Returning to Next would do that
+				// too, but would call TailOptions.Waiting a second time.
 				if retry := ok && len(t.fetched) == 0 && t.lastErr != nil; !retry {
 					return ok
 				}
@@ -146,6 +147,7 @@ const minWait = 5 * time.Millisecond
 // handleFetch queues the records of a fetch response for Next, and sends the next fetch. On failure, it sets t.err or
 // t.ctxErr and returns false.
 func (t *Tail) handleFetch(ctx context.Context, fetch *pendingFetch, response []wire.FetchedPartition) bool {
+	// next becomes the index of the partition after the last one in this response. The next fetch lists it first.
 	next, empty := t.rotation, true
 	for i := range response {
 		f := &response[i]
@@ -170,6 +172,8 @@ func (t *Tail) handleFetch(ctx context.Context, fetch *pendingFetch, response []
 		}
 		got := newFetched(p.from, f)
 		t.fetched = append(t.fetched, fetchedPartition{p.partition, p.to, got})
+		// atStart means "begin at the oldest record, whatever its offset is". It applies until the first records
+		// arrive.
 		p.from, p.atStart = got.Next(), p.atStart && len(f.Data) == 0
 		p.partition.observeEnd(f.End)
 		empty = empty && len(f.Data) == 0
@@ -205,6 +209,7 @@ func (t *Tail) prepareRetry(ctx context.Context, c *conn, p *position, err error
 			return true
 		}
 	}
+	// Retry a temporary error. For a while, also retry an offset that a lagging follower may not have yet.
 	if ctx.Err() != nil || !t.client.worthRetrying(err) && !t.waitForLag(p, err) {
 		t.fail(ctx, err)
 		return false

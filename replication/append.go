@@ -88,6 +88,8 @@ func (n *Node) setQueueTimer(now time.Time) {
 // AppendShared starts to append record batches, and calls done with the result. If the batches are small and need not
 // be atomic, they may share one log entry with those of other callers, which is cheaper to replicate. Each batch still
 // succeeds or fails by itself, and only a.Err is common to all callers. The rules of [Node.AppendAsync] apply.
+//
+// next says when the caller will append again, which helps to decide how long the entry waits for more batches.
 func (n *Node) AppendShared(a *core.Append, next gather.Next, done func(*core.Append)) {
 	if !gather.Shareable(a) {
 		n.AppendAsync(a, done)
@@ -102,6 +104,7 @@ func (n *Node) AppendShared(a *core.Append, next gather.Next, done func(*core.Ap
 		done(a)
 	}
 	if due {
+		// An entry is ready to be proposed to raft.
 		n.runCore()
 	}
 }
@@ -143,7 +146,7 @@ func (n *Node) propose(c *core.Core) (streams bool) {
 	}
 	now := time.Now()
 	ready := n.queue.Take(now)
-	n.setQueueTimer(now) // the timer may have been another entry's
+	n.setQueueTimer(now) // aim the timer at the deadline of the entry that is now being filled
 	n.mu.Unlock()
 	return gather.Propose(c, ready, n.opts.Compression)
 }

@@ -103,12 +103,14 @@ func (n *Node) expire(ctx context.Context) error {
 		// This node does not lead, or does not know the cluster's time.
 		return nil
 	}
+	// Nodes may have been started with different default retentions. The leader's default is "disputed" unless a
+	// majority would delete at least as much. Warn about that.
 	n.noteDisputes(e)
 	starts, err := n.cleaner.Expired(e.Now)
 	if err != nil {
 		return err
 	}
-	// Append the new log start offsets, except those that rely on a default retention which no majority has confirmed.
+	// Append the new log start offsets, except for partitions that use a disputed default.
 	for part := range slices.Chunk(e.Permitted(n.catalog, starts), catalog.MaxStarts) {
 		// If it fails, the next call finds the same records again.
 		_ = n.Append(ctx, core.NewControl(catalog.MoveStarts(e.Settings, part...)))
@@ -139,11 +141,12 @@ func (n *Node) RetentionDisputed() bool { return n.Term() != 0 && n.retentionDis
 
 // checkDisk measures how full the disk is, passes the result to the core, and returns it. The caller holds coreLock.
 //
-// A node of a cluster fails if a write runs out of space, and a cluster without a majority cannot remove records. So
-// the node must notice a full disk before appends have used up the reserve, however fast they are.
+// A node of a cluster fails if a write runs out of space. If a majority fails, the cluster cannot even delete records
+// to free space. So the node must refuse appends while some space is left. To keep up with appends at any speed, it
+// schedules the next check by bytes appended, not by time.
 func (n *Node) checkDisk() core.FreeSpace {
 	space, bytes := n.freeSpace()
-	// Check again when a fraction of a segment has been appended.
+	// bytes is the size of a segment. Check again when a fraction of that has been appended.
 	n.nextDiskCheck = n.limiter.appended.Load() + bytes/diskChecks
 	n.core.SetFreeSpace(space)
 	return space
@@ -166,7 +169,9 @@ func (n *Node) freeSpace() (space core.FreeSpace, bytes int64) {
 	// rest of the active segment (UnusedBytes), and the file for the next segment (PreparedBytes).
 	m := n.log.Metrics()
 	allocated := m.UnusedBytes
-	if free < m.PreparedBytes { // otherwise the segment after the prepared one would take the cleaner's space
+	// The prepared file counts only if the disk has no room for another one. If it has room, using the file would make
+	// the log allocate the next one, and take the space that the cleaner needs.
+	if free < m.PreparedBytes {
 		allocated += m.PreparedBytes
 	}
 	segment = min(segment, m.FileBytes) // the first segments are smaller
@@ -199,26 +204,28 @@ func (n *Node) hasOrdinaryRecords(w *core.Write) bool {
 	return false
 }
 
-// wantedFree returns how many bytes of the disk should be free before a write starts a new segment, or 0 if the write
-// need not wait for the cleaner. free is the current free space. reserve is the disk reserve, half of which the cleaner
-// needs in order to rewrite segments.
+// wantedFree decides whether the write w, which starts a new segment, must wait for the cleaner to free disk space. It
+// returns the number of free bytes to wait for, or 0 to write at once. free is the current free space. reserve is the
+// space that the node tries to keep free; the cleaner needs half of it in order to rewrite segments.
 //
 // A write with users' records waits rather than use the cleaner's half. That is safe, because the leader stops
 // accepting such records when the disks are full. Other entries keep arriving, and some of them tell the cleaner what
 // it may remove, so they wait only if their write would otherwise fail.
 func (n *Node) wantedFree(w *core.Write, free, reserve int64) int64 {
-	// prepared is the size of the file that is preallocated for the next segment. left is the free space after the
-	// write.
+	// prepared is the size of the file that is preallocated for the new segment, or 0. The write uses that file, and
+	// the log then preallocates another one. left estimates the free space after both steps.
 	prepared, bytes, segment := n.log.Metrics().PreparedBytes, entryBytes(w), n.opts.Core.SegmentBytes
-	left := free + prepared - segment - bytes // without a prepared segment, the log allocates two
+	left := free + prepared - segment - bytes
 	switch {
 	case left >= reserve/2:
 		return 0
-	case bytes <= prepared && free < prepared: // the log cannot prepare another segment, so the cleaner keeps its space
+	case bytes <= prepared && free < prepared:
+		// The write fits into the preallocated file, and there is no room for another one, so it uses no free space.
 		return 0
 	case n.hasOrdinaryRecords(w):
 		return reserve
 	case bytes > prepared:
+		// The write has no users' records, but needs a new file. Wait only until that file fits.
 		return min(reserve, segment+segment/4+bytes) // the quarter is for its indexes, and for the cleaner
 	}
 	return 0
@@ -298,6 +305,7 @@ func (n *Node) newCleaner(ctx context.Context) *cleaner.Cleaner {
 	pace := limiter{rate: cleanRate}
 	var now func() time.Duration
 	if clocks := n.opts.Core.Now; clocks != nil {
+		// The cleaner needs a monotonic clock that starts above 0.
 		now = func() time.Duration { _, uptime := clocks(); return uptime + time.Millisecond }
 	}
 	return cleaner.New(cleaner.Options{
@@ -308,6 +316,7 @@ func (n *Node) newCleaner(ctx context.Context) *cleaner.Cleaner {
 		Free:    n.freeForCleaner,
 		Damaged: n.Damaged, // until damage is repaired, it keeps all nodes from removing tombstones
 		Pace: func(bytes int) error {
+			// Tell the throttle how much the clients have appended, so that it knows whether they are active.
 			pace.appended.Store(n.limiter.appended.Load())
 			pace.spend(bytes)
 			return pace.wait(ctx)

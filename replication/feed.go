@@ -38,11 +38,13 @@ type queuedMessage struct {
 	lost    uint64
 }
 
+// newFeed returns an empty queue for messages to one follower whose entries must first be read from the disk.
 func newFeed(n *Node) *feed {
 	return &feed{node: n, queue: make(chan queuedMessage, maxFeed), sent: make(chan struct{}, 1)}
 }
 
-// put queues a message. It returns false if the queue is full.
+// put queues a message for a follower, or returns false if the queue is full. It stores the current count of lost
+// messages with m. If that count grows while m waits, m is dropped, because raft will send its entries again.
 func (f *feed) put(m *core.Message) bool {
 	f.queued.Add(1)
 	select {
@@ -79,7 +81,8 @@ func (f *feed) send(ctx context.Context, m *core.Message) {
 	}
 	loaded, release, err := m.Load(n.log)
 	if err != nil {
-		// Drop the messages that are queued behind this one. Entries that were read before the error are still sent.
+		// Changing f.lost makes the feed drop the messages that are queued behind this one. Entries that were read
+		// before the error are still sent.
 		f.lost.Add(1)
 		_ = n.submit(ctx, func(c *core.Core) { c.LoadFailed(m, err) }) // fails only if the node has stopped
 	}
@@ -94,9 +97,10 @@ func (f *feed) send(ctx context.Context, m *core.Message) {
 	n.opts.Transport.Send([]*core.Message{loaded}, func() {
 		release()
 		f.unsent.Add(int64(-size))
+		// Wake waitForTransport.
 		select {
 		case f.sent <- struct{}{}:
-		default: // there is a token already
+		default: // a wake-up is already pending
 		}
 	})
 }

@@ -8,6 +8,7 @@ import (
 	"time"
 )
 
+// Settings of the limiter, which throttles background work, such as a follower's catch-up, while clients are appending.
 const (
 	// limiterInterval is the default interval at which a limiter refills its budget.
 	limiterInterval = 20 * time.Millisecond
@@ -67,14 +68,16 @@ func (l *limiter) pause(now time.Time) time.Duration {
 		if appended > l.counted {
 			l.lastAppend = now
 		}
-		if since > idleAfter { // no follower was lagging
+		if since > idleAfter { // the limiter was not in use, so grant only one interval's budget for that time
 			l.counted, since = appended, interval
 		}
+		// Grant the configured rate, or a multiple of the newly appended bytes if that is more, so followers catch up.
 		more := max(int64(float64(l.rate)*since.Seconds()), (appended-l.counted)*appendShare)
-		// An unused budget expires. Otherwise followers could take too much from appends later.
+		// Debt carries over, but unused budget does not, because a saved-up burst would slow down appends.
 		l.budget = min(l.budget+more, more)
 		l.counted, l.updated, since = appended, now, 0
 	}
+	// While clients append nothing, there is no limit.
 	if now.Sub(l.lastAppend) > idleAfter {
 		l.budget = max(l.budget, 0) // bytes sent without a limit do not count later
 		return 0

@@ -107,20 +107,20 @@ type Node struct {
 	opts     Options
 	log      *storage.Log
 	catalog  *catalog.Reader
-	inputs   chan func(*core.Core)
-	wake     chan struct{} // has a token when run must check for work
-	repairs  chan *core.Repair
-	repaired chan *core.Repair // finished steps of repairs
+	inputs   chan func(*core.Core) // calls that wait for their turn on the core
+	wake     chan struct{}         // has a token when run must check for work
+	repairs  chan *core.Repair     // steps for the goroutine that repairs the log
+	repaired chan *core.Repair     // the steps that it has finished
 	// repairSteps has the unfinished steps, of which only the first is in the channels. coreLock protects it. It stays
 	// short, because each repair and each state transfer waits for its own step.
 	repairSteps []*core.Repair
-	limiter     limiter
+	limiter     limiter // throttles what is sent to lagging followers
 	cleaner     *cleaner.Cleaner
 	uploader    *upload.Uploader // nil without a bucket
 	cache       *partition.Cache // nil without a bucket
 	shipping    chan struct{}    // has a token during a call of uploader.Ship
 
-	claimsChanged chan struct{} // has a token when uploader.Tier should run at once; nil without a bucket
+	claimsChanged chan struct{} // has a token when uploads to tiered storage should run at once; nil without a bucket
 
 	stop  chan struct{} // closed by Stop
 	once  sync.Once     // for stop
@@ -129,29 +129,30 @@ type Node struct {
 
 	cleanerRuns atomic.Int64 // number of finished runs of the cleaner
 
-	retentionDisputed atomic.Bool // the last result of noteDisputes
+	retentionDisputed atomic.Bool // no majority of the nodes agrees with this node's retention flags
 
-	damage   atomic.Int64  // number of known corruptions that await a repair
-	term     atomic.Uint64 // the raft term while this node leads, otherwise 0
+	damage atomic.Int64  // number of known corruptions that await a repair
+	term   atomic.Uint64 // the raft term while this node leads, otherwise 0
+	// refusals caches the errors with which the leader currently refuses appends, such as a full disk.
 	refusals atomic.Pointer[refusals]
 
 	mu         sync.Mutex
-	queue      gather.Queue
-	queueTimer *time.Timer // fires when the open entry is due
-	err        error       // why the node has stopped
+	queue      gather.Queue // gathers concurrent appends into one entry
+	queueTimer *time.Timer  // fires when that entry must be proposed
+	err        error        // why the node has stopped
 
 	// coreLock is the lock of the core and of the following fields. A goroutine that has put a token into it holds the
 	// lock.
 	coreLock    chan struct{}
 	core        *core.Core
-	feeds       map[core.NodeID]*feed
-	feedContext context.Context // ends when the node stops
-	stopped     bool            // the node rejects all requests
-	closing     bool
-	writer      writer
-	delayed     delayed
-	knownDamage int64            // how many of the corruptions in n.damage the core has counted
-	logged      core.BasicStatus // last status that was logged
+	feeds       map[core.NodeID]*feed // for each other node, the messages whose entries must be read from disk
+	feedContext context.Context       // ends when the node stops
+	stopped     bool                  // the node rejects all requests
+	closing     bool                  // the node stops as soon as its disk writes have finished
+	writer      writer                // the queue of disk writes
+	delayed     delayed               // postponed messages that carry only the commit index
+	knownDamage int64                 // how many of the corruptions in n.damage the core has counted
+	logged      core.BasicStatus      // last status that was logged
 
 	nextDiskCheck int64 // value of limiter.appended at which checkDisk is due
 }
@@ -276,13 +277,14 @@ func (n *Node) run(endTasks func()) {
 		case <-n.wake:
 		case r := <-n.repaired:
 			event = func() { n.finishRepair(n.core, r) }
-		case <-n.delayed.timer.C:
+		case <-n.delayed.timer.C: // followers must now get the commit index, even without new entries
 			event = n.sendDelayed
-		case <-n.queueTimer.C: // the open entry may be due
+		case <-n.queueTimer.C: // queued appends may have waited long enough; n.round proposes them
 		case <-ticks.C:
 			event = func() {
 				n.checkDisk()
 				n.core.Tick()
+				// Cache why appends are refused now, such as a full disk, and update the topics' append rates.
 				n.refusals.Store(&refusals{n.core.Refusal(), n.core.RefusalOfRecords()})
 				n.core.AdvanceLoad(time.Now())
 			}
@@ -341,7 +343,7 @@ func (n *Node) runCore() {
 		<-n.coreLock
 		runCallbacks(out.Appends, out.ReadIndexRequests)
 		if stopped {
-			break // run must return
+			break // wake the main loop, so that it ends too
 		}
 		if !n.hasWork() {
 			return
@@ -358,7 +360,8 @@ func (n *Node) wakeMainLoop() {
 	}
 }
 
-// hasWork reports whether there is input for the core.
+// hasWork reports whether anything waits for the core (the replication state machine): a request or message, a finished
+// disk write, or queued appends that are ready to be proposed.
 func (n *Node) hasWork() bool {
 	if len(n.inputs)+len(n.writer.done) > 0 {
 		return true
@@ -377,7 +380,7 @@ func (n *Node) round() core.Output {
 		n.checkDisk()
 	}
 	n.takeInputs(c)
-	streams := n.propose(c)
+	streams := n.propose(c) // true if a caller may append more without waiting for its result
 	out := n.handleOutput(c, streams)
 	err := c.Err()
 	if err != nil {
@@ -407,15 +410,16 @@ func (n *Node) takeInputs(c *core.Core) {
 	}
 }
 
-// handleOutput sends the core's messages, and starts its writes and repairs. streams says that a caller has more
-// records to append while the current ones are written.
+// handleOutput sends the core's messages, and starts its writes and repairs. streams is true if some producer will
+// append more records without waiting for the result of the current ones.
 //
 // A single server writes to the disk directly in this function, which saves two goroutine switches for each write. It
 // can afford to block, because it sends no heartbeats.
 func (n *Node) handleOutput(c *core.Core, streams bool) core.Output {
 	out := c.Ready()
 	n.logConflicts(&out)
-	// Write directly, unless a caller could use the time of the sync to append more, or an earlier write is unfinished.
+	// Write directly on a single server (Solo), if no earlier write is unfinished. But do not block on an fsync while a
+	// producer streams, because its next records could be accepted during that time.
 	for n.queue.Solo && (n.queue.Unsynced || !streams) && n.writer.unfinished == 0 && len(out.Writes) > 0 {
 		for _, w := range out.Writes {
 			if c.Err() == nil {
@@ -443,11 +447,12 @@ func (n *Node) handleOutput(c *core.Core, streams bool) core.Output {
 	}
 	n.send(c, out.Messages)
 	for _, w := range out.Writes {
-		n.limiter.appended.Add(int64(w.Bytes())) // the bytes for lagging followers depend on this
+		n.limiter.appended.Add(int64(w.Bytes())) // the rate limit for catching up followers depends on the append rate
 	}
 	n.writer.submit(out.Writes)
 	n.startRepairs(&out)
 	if out.ClaimsChanged {
+		// Uploads to tiered storage may be waiting for news about the bucket's ownership marker (claim).
 		n.wakeTiering()
 	}
 	n.countCompleted(out.Appends)

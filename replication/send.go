@@ -38,6 +38,7 @@ func (n *Node) send(c *core.Core, messages []*core.Message) {
 			// This message carries the commit index too, so a held-back one is no longer needed.
 			delete(n.delayed.messages, m.To)
 		}
+		// Urgent messages, such as heartbeats and votes, may overtake those in the feed.
 		if f := n.feeds[m.To]; !m.Urgent() && (m.NeedsLoad() || f != nil && f.queued.Load() > 0) {
 			if f == nil { // the node was removed
 				continue

@@ -75,14 +75,14 @@ func (n *Node) write(ctx context.Context) {
 		}
 		return err
 	}
-	var begun []*core.Write
-	var next *core.Write // must not begin yet
-	writes := w.writes
+	var begun []*core.Write // begun but not finished, oldest first
+	var next *core.Write    // received, but not begun yet
+	writes := w.writes      // nil once the channel is closed
 	for writes != nil || next != nil || len(begun) > 0 {
 		if next != nil && len(begun) == 0 && failed == nil && n.needsFreeSpace(next) {
 			n.awaitFreeSpace(ctx, next)
 		}
-		if next != nil && len(begun) == 0 && len(writes) == 0 { // no later write is waiting
+		if next != nil && len(begun) == 0 && len(writes) == 0 { // this is the only write, so begin and finish it in one call
 			w.done <- writeResult{next, try(next, next.Do)}
 			next = nil
 			n.runCore()

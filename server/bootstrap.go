@@ -50,8 +50,9 @@ func (o *MemberOptions) bootstrapsAlone() bool { return !o.Join && len(o.Conf.No
 // failed with checkErr. contents describes the data directory.
 func (m *Member) mayStartWithoutBucket(contents dirContents, checkErr error) bool {
 	if !contents.member.Member && !contents.entries {
-		// This is a new node. Only the bucket can show that it is about to replace an existing cluster. It may start if
-		// it will join other nodes, or form a cluster with them, because it then waits for the bucket later.
+		// The node is empty, perhaps because it has lost its disk. Only the bucket can show that a cluster already
+		// exists, so the node must not form a new one alone. A node that joins others, or forms a cluster with them,
+		// may start, because it waits for the bucket later.
 		return !m.opts.bootstrapsAlone()
 	}
 	// An existing node may start if the same bucket has worked before, or is reachable but empty.
@@ -143,7 +144,8 @@ func Rejoin(dir string) (old string, err error) {
 		if err := createEmptyLog(dir, stagingDir, core.MemberOf(refusal.Cluster, refusal.Node)); err != nil {
 			return err
 		}
-		// The empty file replaces the refusal in the same step in which the empty log replaces the refused one.
+		// Swap installs the staged files together. So this empty file erases the saved refusal in the same step in
+		// which the empty log replaces the old one.
 		return rebuild.CreateMarker(vfs.OS{}, filepath.Join(stagingDir, cluster.SupersededFile))
 	})
 	if err != nil {

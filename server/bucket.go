@@ -42,6 +42,8 @@ func (m *Member) checkBucket() error {
 		return err
 	}
 	contents, unreadable := inspectDir(o.Dir) // opening the log reports the error
+	// A node that forms a cluster by itself cannot be about to join the cluster that owns the bucket. So the owner can
+	// be checked even if the node's cluster id is still 0.
 	bootstrapsAlone := unreadable == nil && len(o.Conf.Nodes) == 1 && !o.Join
 	ctx, cancel := context.WithTimeout(context.Background(), bucketCheckTimeout)
 	defer cancel()
@@ -79,12 +81,15 @@ func (m *Member) checkBucket() error {
 	return nil
 }
 
-// checkAccess tests the backup bucket by writing, reading and deleting an object. If the bucket is empty although the
-// node has used one before, it returns errEmptyBucket and writes nothing, because the location may be the mount point
-// of a network share that is not mounted. Only the leader knows whether the cluster may use such a bucket.
+// checkAccess tests the backup bucket by writing, reading and deleting an object.
+//
+// A node that has used a bucket before does not expect an empty one. It may be looking at the mount point of a network
+// share that is not mounted. checkAccess then writes nothing, and returns errEmptyBucket. Only the leader knows whether
+// the cluster may use such a bucket.
 func (m *Member) checkAccess(ctx context.Context) error {
 	o := &m.opts.Backup
-	// A node that is moving from a former bucket (--former-bucket) expects its new bucket to be empty.
+	// A node that is moving to a new bucket (--former-bucket) does expect it to be empty, until it has passed this
+	// test.
 	migrating := len(o.Former) > 0 && !m.bucketHasPassed()
 	if m.lastBucket() != "" && !migrating {
 		// A bucket is acquired once a cluster has reserved it for its backups.
@@ -142,8 +147,9 @@ func (m *Member) lastBucket() string {
 // bucketHasPassed reports whether the configured bucket is recorded as having passed the startup check before.
 func (m *Member) bucketHasPassed() bool { return m.lastBucket() == m.opts.Backup.Bucket.String() }
 
-// saveBucketLocation records the location of the backup bucket in BucketFile, so that the server can later start during
-// an outage of that bucket. The log must be open, because its lock protects the directory.
+// saveBucketLocation records the location of the backup bucket in BucketFile, unless it is already there. The server
+// checks its bucket at startup, and tolerates an outage of a bucket that is recorded in this file. The log must be
+// open, because its lock protects the directory.
 func (m *Member) saveBucketLocation() {
 	if m.opts.Backup.Bucket == nil || m.bucketHasPassed() {
 		return

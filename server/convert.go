@@ -50,8 +50,8 @@ func (m *Member) convertIfNeeded(log *storage.Log) (*storage.Log, error) {
 func convertedSize(log *storage.Log) (size int64) {
 	sealed, open := log.Segments()
 	for _, s := range slices.Concat(sealed, open) {
-		// This count is too high for a salvaged segment, which has gaps. The segment's size gives a second bound,
-		// because no entry is shorter than the overhead.
+		// Each entry grows by convertedEntryOverhead. The range of indexes overstates the number of entries if damaged
+		// ones were dropped. So cap it at the number that fit into the segment: no entry is shorter than the overhead.
 		entries := s.Last.Index - s.Before.Index
 		size += s.Bytes + min(int64(entries), s.Bytes/convertedEntryOverhead)*convertedEntryOverhead
 	}

@@ -97,6 +97,8 @@ func newMember(o MemberOptions) (*Member, error) {
 	if o.Deadlines.Min < time.Millisecond {
 		return nil, errors.New("deadlines: each must be at least 1ms, or 0 for its default")
 	}
+	// Without an fsync for each append, a reboot can lose acknowledged entries. The boot id lets the node notice a
+	// reboot.
 	if o.Storage.Sync != storage.SyncAlways() && o.test.bootID == "" {
 		o.test.bootID = cmp.Or(bootID(), rand.Text()) // without an id, as if the machine had restarted each time
 	}
@@ -105,6 +107,7 @@ func newMember(o MemberOptions) (*Member, error) {
 	if err != nil {
 		return nil, err
 	}
+	// A cluster of several nodes may have users only if the nodes authenticate each other with a long enough secret.
 	if o.Setup.Admin != "" && (len(o.Conf.Nodes) > 1 || o.Join) {
 		if err := keys.CheckStrong(); err != nil {
 			return nil, fmt.Errorf("first administrator: %w", err)

@@ -49,8 +49,8 @@ type Deadlines struct {
 	// SegmentAge and MaxCompactionLag are the defaults of segment.ms and max.compaction.lag.ms. Default:
 	// [DefaultDeadline].
 	SegmentAge, MaxCompactionLag time.Duration
-	// Min is a lower bound for a topic's segment.ms and max.compaction.lag.ms: smaller values are treated as Min. If
-	// SegmentAge or MaxCompactionLag is smaller, it replaces Min. Default: [DefaultMinDeadline].
+	// Min is a lower bound for a topic's segment.ms and max.compaction.lag.ms: smaller values are treated as Min. The
+	// bound is lowered to SegmentAge or MaxCompactionLag if one of them is below Min. Default: [DefaultMinDeadline].
 	Min time.Duration
 }
 
@@ -192,12 +192,12 @@ type Options struct {
 
 // Defaults and bounds of [Options] and [MemberOptions]. Sizes are bytes.
 const (
-	DefaultCleanInterval  = 10 * time.Second
-	DefaultDeadline       = 24 * time.Hour
-	DefaultMinDeadline    = time.Minute
-	DefaultMaxDowntime    = 24 * time.Hour
-	DefaultScrubInterval  = 24 * time.Hour
-	DefaultScrubRate      = 16 << 20
+	DefaultCleanInterval  = 10 * time.Second // between two searches for records to remove
+	DefaultDeadline       = 24 * time.Hour   // for segment.ms and max.compaction.lag.ms
+	DefaultMinDeadline    = time.Minute      // the lower bound for these two settings
+	DefaultMaxDowntime    = 24 * time.Hour   // how long removed records are kept for a node that is down
+	DefaultScrubInterval  = 24 * time.Hour   // between two checks of the whole log for damage
+	DefaultScrubRate      = 16 << 20         // bytes per second that such a check reads
 	DefaultMaxMemory      = 512 << 20
 	MinMaxMemory          = 64 << 20
 	DefaultMaxConnections = 20_000
@@ -338,6 +338,7 @@ func (o *Options) nodeMemory() int { return int(max(o.MaxMemory/4, replication.M
 // replication, connections, partitions and uncollected garbage. docs/reference/limits.md lists the resulting limits.
 func (o *Options) plan() limit.Plan {
 	return limit.Plan{
+		// Requests is shared by all connections. Request is for one large request, which may come on top of that.
 		Requests: o.MaxMemory / 8,
 		Request:  max(o.MaxMemory/4, minRequestMemory),
 		Members:  o.MaxMemory / 16,

@@ -166,7 +166,7 @@ func (in *instance) createTopics(system *broker.Caller) (err error) {
 		changes = append(changes, change)
 	}
 	for request := range slices.Chunk(changes, api.MaxTopics) {
-		_ = system.ChangeTopics(request, false) // each change has the error, too
+		_ = system.ChangeTopics(request, false) // false: not a dry run. Errors are stored in each change.
 		for _, change := range request {
 			if err == nil && change.Err != nil && !errors.Is(change.Err, errcode.TopicExists) {
 				err = fmt.Errorf("create topic %s: %w", change.Name, change.Err)

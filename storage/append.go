@@ -26,8 +26,8 @@ const (
 	// largeGroup is the size, in bytes, above which a group takes its buffer from largeBuffers.
 	largeGroup = 256 << 10
 
-	// Appends are faster in a segment that was prefilled with zeros, so the log rolls to such a segment early. It does
-	// so only if at least minEarlyRoll bytes of the slower active segment are still to be written.
+	// Appends are faster in a file that was prefilled with zeros. If the active segment was not, the log rolls early to
+	// one that was, unless the active segment has less than minEarlyRoll bytes left anyway.
 	minEarlyRoll = 512 << 10
 
 	standaloneTerm = 1 // the term of all entries in a log that no replica has written to
@@ -38,16 +38,16 @@ const (
 
 // writeGroup is one group commit: consecutive entries, possibly of several appends, that share a write and a sync.
 type writeGroup struct {
-	buf            []byte
-	lastEntryPos   int   // position of the last entry in buf
-	calls          int   // number of calls that appended to it
-	entries        int   // number of entries
-	hasBatchTables bool  // it has entries of KindBatches
-	maxTime        int64 // the largest timestamp in it
-	tailBefore     tail  // the log's tail before the group's first entry
-	after          Position
-	newSize        int64         // size of the segment that the group starts; 0: none
-	newSeed        uint32        // the seed that this segment's header stores
+	buf            []byte        // the encoded entries
+	lastEntryPos   int           // position of the last entry in buf
+	calls          int           // number of calls that appended to the group
+	entries        int           // number of entries
+	hasBatchTables bool          // some entries are of KindBatches, and so begin with a table of their batches
+	maxTime        int64         // the largest timestamp in the group
+	tailBefore     tail          // where the log and its active segment ended before the group's first entry
+	after          Position      // the log position after the group's last entry
+	newSize        int64         // if the group starts a new segment, the size of its file; otherwise 0
+	newSeed        uint32        // the seed for the checksums of the entry headers in that new segment
 	done           chan struct{} // closed when err is final; nil if no caller waits for the group
 	err            error         // the result of the commit
 }
@@ -78,6 +78,7 @@ func (g *writeGroup) ended() bool {
 // is called the committer.
 type committerState int
 
+// The states of the group commit, which writes the queued appends to disk. One goroutine at a time does that.
 const (
 	committerIdle    committerState = iota
 	committerPending                // a background task will commit the queue
@@ -120,8 +121,8 @@ func (l *Log) appendNow(payloads []payload) (first uint64, err error) {
 		l.mu.Unlock()
 		return Pending{log: l, group: g, first: first}.Wait()
 	}
-	// No other goroutine is committing. A lone caller commits by itself: handing over to another goroutine would make
-	// it wait 27 to 50 % longer.
+	// No other goroutine is writing, so this one writes and syncs g, the group that holds its entries. Leaving that to
+	// a background goroutine would take 27 to 50 % longer.
 	l.queue.state = committerRunning
 	if l.queue.concurrent && l.opts.Sync.always() {
 		// The last write had several callers, so more appends are likely to arrive and share this sync.
@@ -130,8 +131,9 @@ func (l *Log) appendNow(payloads []payload) (first uint64, err error) {
 	l.commitFirst()
 	err = g.err
 	if g.done == nil {
-		l.queue.spare = g // no other goroutine has a reference
+		l.queue.spare = g // no other caller waits for g, so it can be reused
 	}
+	// Leave any appends that were queued meanwhile to another goroutine.
 	l.handOverQueue()
 	l.mu.Unlock()
 	return first, err
@@ -140,9 +142,9 @@ func (l *Log) appendNow(payloads []payload) (first uint64, err error) {
 // Pending is an append in progress. Its methods may be called concurrently.
 type Pending struct {
 	log   *Log
-	group *writeGroup
-	first uint64
-	err   error
+	group *writeGroup // the group commit that writes the append; nil if the append was not queued
+	first uint64      // offset of the append's first record
+	err   error       // why the append was not queued
 }
 
 // AppendAsync is [Log.Append] without waiting: the records get their offsets, and the returned Pending tells when they
@@ -276,7 +278,7 @@ func payloadOf(e *Entry) (payload, error) {
 	case KindControl:
 		err = verifyChecksum(e.Body, e.Checksum)
 	case KindData:
-		err = w.addBatch(e.Body, e.Checksum, false)
+		err = w.addBatch(e.Body, e.Checksum, false) // false: the batch must not skip offsets
 	case KindBatches:
 		err = w.addBatches(e.Body, e.Checksum)
 	default:
@@ -292,8 +294,9 @@ func verifyChecksum(b []byte, want uint32) error {
 	return nil
 }
 
-// addBatch verifies the checksum of a batch, and updates the payload's number of offsets and largest timestamp. It does
-// not copy the batch. Unless allowGaps is true, the batch must have a record at each of its offsets.
+// addBatch verifies the checksum of a batch in w, the contents of a future log entry. It adds the batch's number of
+// offsets to w.span, and updates w.maxTime. It does not copy the batch. Unless allowGaps is true, the batch must have a
+// record at each of its offsets.
 func (w *payload) addBatch(body []byte, checksum uint32, allowGaps bool) error {
 	if err := verifyChecksum(body, checksum); err != nil {
 		return err
@@ -324,7 +327,7 @@ func (w *payload) addBatches(body []byte, tableChecksum uint32) error {
 	}
 	for r, b := range t.Batches(body) {
 		before := w.span
-		err := w.addBatch(b, r.Checksum, true)
+		err := w.addBatch(b, r.Checksum, true) // true allows offsets without a record
 		if err == nil && w.span-before != r.Count {
 			err = fmt.Errorf("%w: %d records, but %d offsets in the table", batch.ErrMalformed, w.span-before, r.Count)
 		}
@@ -382,8 +385,9 @@ func (p Pending) Wait() (first uint64, err error) {
 
 var errEmpty = errors.New("wait for an append: the Pending is empty")
 
-// helpCommit lets a caller that waits for g write the queued groups up to g itself, instead of waiting for the
-// background task to start. It does nothing if another goroutine is already committing.
+// helpCommit is called by a goroutine that waits for g, a group of appends that share one write and sync. If the
+// background task for the queued groups has not started yet, the goroutine writes them itself, up to g. Otherwise
+// helpCommit does nothing.
 func (l *Log) helpCommit(g *writeGroup) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -451,12 +455,12 @@ func (l *Log) encode(records []Record) (w payload, pooledBuf *[]byte, err error)
 	return w, pooledBuf, nil
 }
 
-// enqueue assigns entry indexes and offsets to payloads, and encodes them into one queued write group. It returns the
-// group and the offset of the first record. Only the first payload's index and term are checked against the log; the
-// caller has checked that the others follow. l.mu is held, and released while the queue is full.
+// enqueue assigns entry indexes and offsets to payloads, and encodes them into a write group: queued entries that share
+// one write and sync. It returns the group and the offset of the first record. It checks only the first payload's index
+// and term; the caller has checked that the others follow. l.mu is held, and released while the queue is full.
 func (l *Log) enqueue(payloads []payload) (*writeGroup, uint64, error) {
 	var size int64
-	var span uint64
+	var span uint64 // number of offsets that the payloads take
 	for i := range payloads {
 		size += layout.EntrySize(uint32(payloads[i].size))
 		span += uint64(payloads[i].span)
@@ -511,8 +515,9 @@ func (l *Log) checkKinds(payloads []payload) error {
 // largeBuffers is a pool of write buffers (*[]byte) with more than largeGroup bytes.
 var largeBuffers sync.Pool
 
-// reserve moves the group to a pooled buffer if n more bytes would make it large and do not fit. A stream of large
-// appends has several groups in flight, and allocating memory for each would cost more than writing it.
+// reserve prepares g.buf, which collects appends for one disk write, for n more bytes. If the buffer must grow beyond
+// largeGroup bytes, reserve replaces it with one from a pool, because allocating a large buffer for each write would
+// cost more than the write itself. Smaller buffers are left to grow through append.
 func (g *writeGroup) reserve(n int) {
 	need := len(g.buf) + n
 	if need <= cap(g.buf) || need <= largeGroup {
@@ -525,22 +530,23 @@ func (g *writeGroup) reserve(n int) {
 	g.buf = append((*b)[:0], g.buf...)
 }
 
-// recycle saves the buffer of the written group g for reuse by a later group: as the log's one spare buffer or, if it
-// is large, in a pool. l.mu is held.
+// recycle saves the buffer of a finished group commit for reuse. A small buffer becomes the log's one spare
+// (l.queue.spare), and a large one goes into a pool. l.mu is held.
 func (l *Log) recycle(g *writeGroup) {
 	switch {
 	case cap(g.buf) <= maxSpare && g.done == nil:
-		// No other goroutine waits for g, so the goroutine that appended it can reuse all of g.
-		return // its caller makes g the spare group
+		// Only the appending goroutine knows g. That goroutine will store g itself as the spare, so g keeps its buffer.
+		return
 	case cap(g.buf) <= maxSpare && l.queue.spare == nil:
-		l.queue.spare = &writeGroup{buf: g.buf} // the waiters keep g itself
+		l.queue.spare = &writeGroup{buf: g.buf} // other goroutines still need g for its result, so take only the buffer
 	case cap(g.buf) > largeGroup && cap(g.buf) <= maxQueued:
 		largeBuffers.Put(new(g.buf))
 	}
 	g.buf = nil
 }
 
-// add encodes an entry at the end of the group, and moves the log's tail to the entry's end.
+// add encodes the entry w into g, a group of entries that share one write. It advances t, the place of the log's next
+// entry, past w. durable is the index up to which the log is synced, which each entry header records.
 func (g *writeGroup) add(w *payload, t *tail, durable uint64) {
 	g.lastEntryPos = len(g.buf)
 	g.buf, g.after = appendEntry(g.buf, t.seed, t.logPos, durable, w)
@@ -593,7 +599,9 @@ func (l *Log) openGroup(size int64, span uint64) *writeGroup {
 	var newSize int64
 	var newSeedValue uint32
 	if !fits {
-		// Point the tail at a new segment. The segment itself is created when the group is written.
+		// Point l.tail, the place of the next entry, at a new segment. Its file is created when the group is written.
+		// Its size and the seed of its checksums are chosen now, because the entries are encoded before that. It counts
+		// as unfilled unless l.next has a file of this size ready that is already filled with zeros.
 		newSize = l.newSize(size)
 		newSeedValue = l.generateSeed()
 		l.tail = tail{
@@ -627,8 +635,9 @@ func (l *Log) rollsEarly(size int64) bool {
 		return false
 	}
 	if l.rollQueued() {
-		return false // the tail's segment will use the prepared file
+		return false // a queued entry already starts a new segment, and will take the preallocated file
 	}
+	// Switching to a faster file pays off only if the active segment still has a lot of space to fill.
 	nextIsFaster := t.unfilled && l.next.ready.prefilled && t.limit-t.pos >= minEarlyRoll
 	return t.rollRequested || l.tooOld(t.created) || nextIsFaster
 }
@@ -638,8 +647,9 @@ func (l *Log) tooOld(created int64) bool {
 	return l.opts.SegmentAge > 0 && l.opts.Executor.Now().UnixMilli()-created >= l.opts.SegmentAge.Milliseconds()
 }
 
-// generateSeed returns the seed for the header checksums of a new segment. Clients cannot guess it, because it depends
-// on the log's chain hash. Its only other input is the clock, so that simulations are repeatable. l.mu is held.
+// generateSeed returns the initial CRC value for the entry headers of a new segment. It depends on the running hash of
+// all log entries, so clients cannot guess it and forge a header inside a record. It uses the clock instead of a random
+// number, so that simulations are repeatable. l.mu is held.
 func (l *Log) generateSeed() uint32 {
 	var b [16]byte
 	binary.LittleEndian.PutUint64(b[:], uint64(l.opts.Executor.Now().UnixNano()))
@@ -647,8 +657,9 @@ func (l *Log) generateSeed() uint32 {
 	return uint32(xxhash.Sum64(b[:]))
 }
 
-// handOverQueue gives up the role of writing the queued groups. If the queue is not empty, it starts a background task
-// that commits the rest. l.mu is held.
+// handOverQueue is called by the committer, the one goroutine that writes and syncs the queued appends, to give up that
+// role. If appends are still queued, a background task writes them, unless another goroutine takes the role first.
+// l.mu is held.
 func (l *Log) handOverQueue() {
 	l.queue.state = committerIdle
 	if len(l.queue.groups) > 0 {
@@ -741,10 +752,12 @@ func (l *Log) commitFirst() {
 	}
 }
 
-// completeGroup updates the log's state after g was written. l.mu is held.
+// completeGroup updates the log's state after g, a group of appends that share one write, was written. l.mu is held.
 func (l *Log) completeGroup(g *writeGroup) {
 	l.written = g.after
+	// If several callers shared this write, the next write may wait briefly for them to append again.
 	l.queue.concurrent = g.calls > 1
+	// Preallocate the next segment's file if it is time. The number of writes decides whether it is filled with zeros.
 	l.next.groups++
 	l.prepareNext()
 	l.stats.counts.Groups++
@@ -755,7 +768,7 @@ func (l *Log) completeGroup(g *writeGroup) {
 		l.markDurable(g.after.Index)
 	}
 	if l.opts.ManualCommit {
-		// Commit may have been called for these entries before they were written.
+		// Commit may have been called for these entries before they were written. If so, show them to readers now.
 		_ = l.showCommitted() // the next Commit returns the error
 	}
 	l.scheduleSync()

@@ -44,7 +44,8 @@ func (e *Entry) Records() (RecordReader, error) {
 			continue
 		}
 		h, err := batch.ParseHeader(body)
-		// NewEntry does not set Span, and then row.Count is 0.
+		// The batch must take as many offsets as the entry says. A Count of 0 means unknown, as in a result of
+		// NewEntry.
 		if err == nil && row.Count > 0 && int64(h.LastOffsetDelta)+1 != int64(row.Count) {
 			err = fmt.Errorf("%w: a batch with %d offsets, where %d are expected",
 				batch.ErrMalformed, int64(h.LastOffsetDelta)+1, row.Count)
@@ -54,6 +55,7 @@ func (e *Entry) Records() (RecordReader, error) {
 		}
 		count += int(h.Count)
 	}
+	// e.Offset is both the offset of the entry's first record and the offset at which reading starts.
 	err := r.start(e.Kind, e.Offset, e.Body, e.Offset)
 	r.count = count
 	return r, err
@@ -83,6 +85,7 @@ func (r *RecordReader) Next(rec *Record) (bool, error) {
 		if ok || err != nil {
 			return ok, err
 		}
+		// This batch is finished. Open the next one; the minimum offset of 0 skips none.
 		if ok, err = r.nextBatch(0); !ok || err != nil {
 			return false, err
 		}
@@ -138,8 +141,9 @@ func batchWith(h *layout.EntryHeader, body []byte, offset uint64) (b []byte, fir
 		return nil, 0, ErrNoRecord
 	}
 	if h.Kind != layout.KindBatches {
-		return body, h.Offset, nil
+		return body, h.Offset, nil // the body is a single batch
 	}
+	// The body begins with a table that has one row for each batch. A "gap" row stands for removed records.
 	t, err := batch.ParseCleaned(body)
 	if err != nil {
 		return nil, 0, err

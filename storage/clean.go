@@ -27,6 +27,7 @@ type Segment struct {
 // Sealed returns the sealed segments, oldest first. They are adjacent: each starts where the one before it ends.
 func (l *Log) Sealed() []Segment { return l.describeSealed(l.sealedSegments()) }
 
+// describeSealed returns the public description of each of the segments, which must be sealed.
 func (l *Log) describeSealed(segments []*segment) []Segment {
 	sealed, now := slices.Grow([]Segment(nil), len(segments)), l.opts.Executor.Now()
 	for _, s := range segments {
@@ -118,14 +119,14 @@ func (l *Log) clean(after, last uint64, keep KeepFunc) error {
 		return err
 	}
 	defer allowClose()
-	l.retired.release() // the new segment may need the space of the files that the last call removed
+	l.retired.release() // free the files that the last call deleted, because the new segment may need their space
 	l.mu.Lock()
 	old, err := l.cleanable(after, last)
 	if err != nil {
 		l.mu.Unlock()
 		return err
 	}
-	seed := l.seedAfter(old[0])
+	seed := l.seedAfter(old[0]) // a new checksum seed, by which the old index files can be recognized as stale
 	l.mu.Unlock()
 
 	newest := old[len(old)-1]
@@ -135,6 +136,7 @@ func (l *Log) clean(after, last uint64, keep KeepFunc) error {
 	}
 	c := cleaning{cleanedWriter: w, tableFilter: tableFilter{keep: keep}}
 	defer func() { l.releaseInBackground(c.pinned) }()
+	// Before copying, check that one segment can span all these indexes and offsets.
 	if err = w.fits(0, newest.last); err == nil {
 		err = c.copyAll(old)
 	}
@@ -172,7 +174,8 @@ type retiredSegments struct {
 	segments []*segment
 }
 
-// release returns when all references are released.
+// release drops the references that r holds to removed segments, so that their disk space can be freed. It holds the
+// lock throughout, so a concurrent call also returns only when all of them are dropped.
 func (r *retiredSegments) release() {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -196,10 +199,12 @@ func (l *Log) cleanable(after, last uint64) ([]*segment, error) {
 
 // cleaning holds the state of one call of [Log.Clean], which filters old segments into a new one.
 type cleaning struct {
-	*cleanedWriter
-	tableFilter
-	source layout.Source
-	pinned []*segment // references to the first old segments, for releaseInBackground
+	*cleanedWriter               // writes the new segment
+	tableFilter                  // drops the unwanted batches from each entry
+	source         layout.Source // reads the old segments
+	// pinned holds references to the first few old segments. Dropping the last reference to a deleted file frees its
+	// disk blocks, which is slow, so these references are dropped in the background.
+	pinned []*segment
 }
 
 // copyAll copies the old segments to the new one, without the batches and records that the KeepFunc rejects.

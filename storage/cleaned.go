@@ -19,11 +19,11 @@ const writeChunk = 1 << 20
 // after compaction. The files have temporary names until the segment is added to the log.
 type cleanedWriter struct {
 	log  *Log
-	s    *segment // not mapped yet; its index is on the heap
-	buf  []byte   // the last bytes before pos, which are not written yet
-	pos  int64    // position of the next entry
-	at   Position // after the last entry
-	rows *liveRows
+	s    *segment  // the new segment; not memory-mapped yet, and its index is on the heap
+	buf  []byte    // the last bytes before pos, which are not written yet
+	pos  int64     // file position of the next entry
+	at   Position  // log position after the last entry
+	rows *liveRows // locates each partition's batches among those added so far
 }
 
 // newCleaned creates a temporary file for a cleaned segment (one from which records may be missing), and returns its
@@ -104,6 +104,7 @@ func (w *cleanedWriter) add(h *layout.EntryHeader, body []byte) error {
 	return nil
 }
 
+// flush writes the buffered bytes, which end at the file position w.pos, to the new segment.
 func (w *cleanedWriter) flush() error {
 	_, err := w.s.file.WriteAt(w.buf, w.pos-int64(len(w.buf)))
 	w.buf = w.buf[:0]
@@ -115,7 +116,9 @@ func (w *cleanedWriter) flush() error {
 // after other errors, the caller must discard the segment.
 func (w *cleanedWriter) finish(last Position) (*segment, error) {
 	s := w.s
-	if w.pos > layout.SegmentHeaderSize { // an empty segment may span any range, because its index has no points
+	// The index file stores entry indexes and offsets in 32 bits, relative to the segment's start, so last must not be
+	// too far away. That does not apply to an empty segment, which has nothing to index.
+	if w.pos > layout.SegmentHeaderSize {
 		if err := w.fits(0, last); err != nil {
 			return nil, err
 		}
@@ -140,6 +143,7 @@ func (w *cleanedWriter) finish(last Position) (*segment, error) {
 	if err := s.mapFile(s.fileSize()); err != nil {
 		return nil, err
 	}
+	// Publish the in-memory index that locates each partition's batches in s.
 	s.partitions.sorted.Store(w.rows.sealed())
 	return s, s.closeFiles()
 }
@@ -154,7 +158,9 @@ func (l *Log) saveIndex(s *segment) error {
 	}
 	s.index = ix
 	ix.count.Store(count)
-	s.points.Store(count) // snapshots and summaries find s before allowUnmap
+	// Set the segment's own copy of the count now, because a backup or a background task may read it as soon as s is in
+	// the log.
+	s.points.Store(count)
 	if _, err := ix.file.WriteAt(b, 0); err != nil {
 		return fmt.Errorf("write index: %w", err)
 	}
@@ -170,6 +176,8 @@ var ErrNotSealed = errors.New("the range does not match the boundaries of sealed
 func (l *Log) sealedRange(after, last uint64) ([]*segment, error) {
 	segments := *l.segments.Load()
 	i := searchSegments(segments, after+1)
+	// segments[i] must begin exactly after the entry "after". From there, look for a segment that ends exactly at last,
+	// and give up at the first unsealed one.
 	for k := i; i >= 0 && segments[i].before.Index == after && k < len(segments) && segments[k].sealed; k++ {
 		if segments[k].last.Index == last {
 			return segments[i : k+1], nil
@@ -184,21 +192,22 @@ func (l *Log) sealedRange(after, last uint64) ([]*segment, error) {
 func (l *Log) replaceSealed(old []*segment, s *segment, mayAddBatches bool) error {
 	l.awaitExclusiveIO()
 	resume := func() {}
-	if l.active != nil && l.active.sealed { // old may include it, and the goroutine that commits uses it
+	// If the last segment is sealed, old may include it. Appends still look at that segment, so pause them.
+	if l.active != nil && l.active.sealed {
 		resume = sync.OnceFunc(l.pauseWrites())
 	}
 	defer resume()
 	err := l.checkWritable()
 	// The log may have changed while s was written. Check that it still has the old segments.
 	current, rangeErr := l.sealedRange(s.before.Index, s.last.Index)
-	// A repaired copy of a segment has the same seed and the same entries.
+	// Compare the checksum seeds instead of the pointers, because a repair may have swapped in an equivalent copy.
 	same := func(a, b *segment) bool { return a.before == b.before && a.storedSeed == b.storedSeed }
 	if err == nil && (rangeErr != nil || !slices.EqualFunc(current, old, same)) {
 		err = fmt.Errorf("%w any more", ErrNotSealed)
 	}
 	if err == nil {
-		// s takes the file names of the first old segment before readers can find s, so keep the old one mapped for
-		// them. If its file is missing, no reader can map it anyway.
+		// s is renamed over the first old segment shortly before readers switch to s. In between, they cannot open the
+		// old file, so keep it mapped (pin). If the file is already missing, no reader can map it anyway.
 		if err = current[0].pin(); err == nil {
 			defer l.releaseUnlocked(current[0])
 		} else if DamageIn(err) != nil {
@@ -215,6 +224,7 @@ func (l *Log) replaceSealed(old []*segment, s *segment, mayAddBatches bool) erro
 	if err != nil {
 		return err
 	}
+	// Deleting the old files is slow, so do it without the lock.
 	l.mu.Unlock()
 	defer l.mu.Lock()
 	if err := l.removeAside(current, files); err != nil {
@@ -262,7 +272,7 @@ func (l *Log) removeAside(segments []*segment, files []string) (err error) {
 // calls resume as soon as appends may continue. It returns the temporary paths of the old files, which the caller must
 // delete. mayAddBatches is true if s may contain batches that the old segments do not.
 //
-// l.mu is held, and released during system calls. l.exclusiveIO is set.
+// l.mu is held, and released during system calls. The caller has set l.exclusiveIO to keep other file operations out.
 func (l *Log) swap(old []*segment, s *segment, mayAddBatches bool, resume func()) (files []string, err error) {
 	l.mu.Unlock()
 	// The summaries (indexes over many segments) that describe the old segments are about to become stale.
@@ -276,6 +286,7 @@ func (l *Log) swap(old []*segment, s *segment, mayAddBatches bool, resume func()
 	}
 	segments := *l.segments.Load()
 	i := searchSegments(segments, s.firstIndex())
+	// Record that entries may be missing up to the end of s, before readers can see s.
 	l.advanceCleanedEnd(new(Position(s.last)))
 	l.publish(slices.Concat(segments[:i], []*segment{s}, segments[i+len(old):]))
 	if slices.Contains(old, l.active) {
@@ -285,10 +296,12 @@ func (l *Log) swap(old []*segment, s *segment, mayAddBatches bool, resume func()
 	resume()
 	l.mu.Unlock()
 	defer l.mu.Lock()
+	// The rename has overwritten the file of old[0], so that segment must never be mapped again.
 	old[0].markGone()
+	// Write the partition index of s to its file. After that, the cache of mapped segments may evict s.
 	l.saveCleanedPartitions(s)
 	l.allowUnmap(s)
-	if files, err = l.moveAside(old[1:]); err != nil { // s has the name of the first one
+	if files, err = l.moveAside(old[1:]); err != nil { // gives the other old files their temporary names
 		l.warnLeftoverFiles(err)
 	}
 	return files, nil

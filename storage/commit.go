@@ -23,11 +23,12 @@ const (
 	smallStreak = 8
 )
 
-// zeroing tracks the zeros that are written ahead of small appends to make their syncs faster (see zeroAhead). Only the
-// goroutine that is committing uses it.
+// zeroing tracks the zeros that are written ahead of small appends. The first sync of a preallocated block also changes
+// the file's metadata, which is slow. Zeroing many blocks at once lets one sync pay that cost for all of them. Only the
+// goroutine that writes the appends uses it.
 type zeroing struct {
 	end    int64 // position in the active segment up to which zeros were written
-	streak int   // number of small groups since the last large one, in this segment
+	streak int   // number of small writes since the last large one, in this segment
 }
 
 // commit writes the group of appends g to the active segment or to a new one, makes it as durable as Options.Sync asks,
@@ -57,9 +58,12 @@ func (l *Log) commit(g *writeGroup) (fatal bool, err error) {
 		return true, err
 	}
 	if g.hasBatchTables {
+		// The entries name partitions, so also record where each partition's batches are.
 		s.indexPartitions(g.buf, s.endPos.Load())
 	}
 	if l.opts.ManualCommit && l.opts.Sync.always() {
+		// This log is a replica. Note in the state file that the entries are synced, so that recovery does not mistake
+		// damage in them for a torn write.
 		l.noteReplicaSync(g.after.Index)
 	}
 	s.last = g.after
@@ -83,16 +87,18 @@ func (l *Log) write(g *writeGroup, s *segment) (fatal bool, err error) {
 	layout.StampDurableIndex(g.buf[g.lastEntryPos:], s.seed, l.durable.Load())
 	fatal = true
 	switch {
-	case g.rolls():
-		l.zeroing = zeroing{}
+	case g.rolls(): // g is the first write to s
+		l.zeroing = zeroing{} // zeroAhead starts over in the new file
 		fatal, err = l.startSegment(g, s)
 	case s.writeMapping != nil && (s.prefilled || len(g.buf) <= maxMappedWrite):
-		// Here, copying into the memory mapping is faster than a system call.
+		// If the write is small, or its pages are already cached (prefilled), a copy into the memory mapping is faster
+		// than a system call.
 		err = s.store(g.buf, s.endPos.Load())
 	default:
 		_, err = s.file.WriteAt(g.buf, s.endPos.Load())
 	}
 	if err == nil && l.opts.Sync.always() && !g.rolls() {
+		// zeroAhead writes zeros to the blocks after g, which makes the following syncs faster.
 		if err = l.zeroAhead(g, s); err == nil {
 			err = l.timedSync(s, int64(len(g.buf)))
 		}
@@ -121,15 +127,15 @@ func (l *Log) zeroAhead(g *writeGroup, s *segment) error {
 	z.end = min((end+zerosAhead)&^(zeroChunk-1), g.tailBefore.limit)
 	err := writeZeros(s.file, end, z.end-end, zeroChunk, func() error { return nil })
 	if IsFull(err) {
-		return nil // the file system has not reserved the blocks, but it has taken g
+		return nil // the zeros are only an optimization, and g itself has been written
 	}
 	return err
 }
 
 // startSegment writes the header of the new segment s and its first entries, which are in g. It then gives s its final
-// file name. It syncs under every policy, so that after any crash a segment with a final name has a header and an
-// entry. A full disk before the rename leaves the log usable. All other errors are fatal, since the disk may be
-// failing.
+// file name. It syncs even if the log is configured not to, so that after any crash a segment with a final name has a
+// header and an entry. A full disk before the rename leaves the log usable. All other errors are fatal, since the disk
+// may be failing.
 func (l *Log) startSegment(g *writeGroup, s *segment) (fatal bool, err error) {
 	b := append(s.ownHeader().Encode(), g.buf...)
 	err = l.timed(s, int64(len(b)), func() error { return s.file.WriteSync(b, 0) })
@@ -242,8 +248,9 @@ func (l *Log) scheduleSync() {
 // the state file. With an up-to-date durable index, recovery can tell damage from a torn write.
 const idleAfter = time.Second
 
-// scheduleDurableIndexSync schedules a task that syncs the index of the last durable entry to the state file, once that
-// index has not changed for idleAfter. l.mu is held.
+// scheduleDurableIndexSync arranges to save the index of the last synced entry in the state file, once the log has been
+// idle for idleAfter. After a crash, recovery then knows that an invalid entry up to that index is damaged, and is not
+// just an interrupted (torn) write. l.mu is held.
 func (l *Log) scheduleDurableIndexSync() {
 	if l.scheduled.durableIndex {
 		return

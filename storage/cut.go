@@ -48,11 +48,11 @@ func (l *Log) CutFiles() (paths []string) {
 // last intact entry, and all later segments. invalidBytes is the length of that rest, without trailing zeros.
 func (r *recovering) saveCuts(i int, invalidBytes int64) error {
 	if planted("cut bytes not saved") {
-		return nil
+		return nil // a deliberate bug, only in test builds
 	}
 	s := r.segments[i]
 	pos := s.endPos.Load()
-	// An interrupted sealing leaves a footer, which has no records.
+	// A crash while s was being sealed can leave just a footer after the entries. It has no records, so do not save it.
 	onlyFooter := s.footerFollows(pos) && pos+invalidBytes <= layout.FooterAt(pos)+layout.FooterSize
 	if invalidBytes > 0 && !onlyFooter {
 		if err := r.saveCut(s, pos, r.at); err != nil {
@@ -122,7 +122,8 @@ func (r *recovering) createCutFile(name string, header layout.SegmentHeader, dat
 	return r.fs.Rename(temp, r.path(name))
 }
 
-// writeCut writes data in the format of a segment that is not sealed, so that the tools for segments can read it.
+// writeCut saves data, the bytes that crash recovery cuts off the end of the log, in f. It uses the format of an
+// unsealed segment, so that the tools for segments can read the file.
 func writeCut(f vfs.File, header layout.SegmentHeader, data []byte) error {
 	if err := f.Allocate(layout.FooterAt(layout.SegmentHeaderSize+int64(len(data))) + layout.FooterSize); err != nil {
 		return err

@@ -65,6 +65,8 @@ func (l *Log) ReadEntry(index uint64) (Entry, Lease, error) {
 // the segment mapped. With an error, it returns dst and the zero Lease.
 func readFrom[T any](l *Log, dst []T, firstIndex uint64, read func(s *segment) ([]T, error)) ([]T, Lease, error) {
 	var out []T
+	// readConsistent retries if the log is truncated meanwhile. pinAfterCleanedEnd fails for an entry in the old part
+	// of the log that the cleaner has rewritten.
 	s, err := l.readConsistent(func() (s *segment, err error) {
 		if s, err = l.pinAfterCleanedEnd(firstIndex); err == nil {
 			out, err = read(s)
@@ -84,10 +86,13 @@ type Header struct {
 	BodyBytes int
 }
 
-// ReadHeaders is like [Log.ReadEntries], but neither reads nor verifies batches: Body is nil for KindData, and only the
-// table for KindBatches. So a caller that must not wait for the disk can look at entries, and leave reading the batches
-// to another goroutine. maxBytes applies as if the bodies were read. The tables and the bodies of control entries are
-// verified and copied, so there is no lease. A damaged table is no error, like a damaged batch: Body is nil then.
+// ReadHeaders is like [Log.ReadEntries], but neither reads nor verifies record batches. A caller that must not wait for
+// the disk can thus look at entries, and let another goroutine read the batches. Body depends on the kind of entry:
+//   - KindData: nil.
+//   - KindBatches: only the table that lists the batches. If the table is damaged, Body is nil, without an error.
+//   - KindControl: the whole body.
+//
+// Each Body is a verified copy, so the caller has nothing to release. maxBytes counts the full size of the bodies.
 //
 // Errors: see ReadEntries.
 func (l *Log) ReadHeaders(dst []Header, first, last uint64, maxBytes int) ([]Header, error) {
@@ -99,10 +104,10 @@ func (l *Log) ReadHeaders(dst []Header, first, last uint64, maxBytes int) ([]Hea
 }
 
 // Starts returns the log position at which each segment begins, oldest first. It omits the segments before
-// [Log.CleanedEnd], the point up to which entries may have been removed, so the result may be empty.
+// [Log.CleanedEnd], where the part of the log that the cleaner has rewritten ends. The result may be empty.
 //
-// Removal works on whole segments, so CleanedEnd can only move to the start of a segment. A caller that needs data as
-// of CleanedEnd, such as the cluster's membership, therefore has to keep that data only for these positions.
+// The cleaner works on whole segments, so these are the positions to which CleanedEnd can move. Raft's log begins at
+// CleanedEnd, so replication has to remember the cluster's membership only for these positions.
 func (l *Log) Starts() []Position {
 	segments := *l.segments.Load()
 	cleanedEnd := l.cleanedEnd.Load().Index
@@ -116,8 +121,8 @@ func (l *Log) Starts() []Position {
 }
 
 // StartFrom returns the log position at which the first segment after the given entry index begins, or false if there
-// is no such segment. Like [Log.Starts], it ignores segments before [Log.CleanedEnd], but it does not visit all
-// segments.
+// is no such segment. It ignores the old segments before [Log.CleanedEnd], from which entries may have been removed.
+// It uses a binary search, so it is cheaper than listing all starts with [Log.Starts].
 func (l *Log) StartFrom(index uint64) (Position, bool) {
 	segments := *l.segments.Load()
 	if i := searchSegments(segments, max(index, l.cleanedEnd.Load().Index)) + 1; i < len(segments) {
@@ -126,9 +131,11 @@ func (l *Log) StartFrom(index uint64) (Position, bool) {
 	return Position{}, false
 }
 
-// PositionAfter returns the log position after the entry with this index: its index, term and chain hash, and the next
-// offset. index may range from that of [Log.CleanedEnd] to the last written entry, even if readers cannot see it yet.
-// PositionAfter reads and verifies only the entry's header.
+// PositionAfter returns the log position after the entry with this index: the entry's index and term, the hash of the
+// log up to it, and the next offset. It reads and verifies only the entry's header.
+//
+// The lowest valid index is that of [Log.CleanedEnd], because retention or compaction may have removed earlier entries.
+// The highest is that of the last written entry, even if readers cannot see it yet.
 //
 // Errors: *IndexError if the log has no such entry; *CorruptionError; *FaultError; ErrClosed.
 func (l *Log) PositionAfter(index uint64) (Position, error) {
@@ -140,15 +147,16 @@ func (l *Log) PositionAfter(index uint64) (Position, error) {
 	if err != nil {
 		return Position{}, l.entryError(index, s, err)
 	}
-	Lease{s}.Release()
+	Lease{s}.Release() // drops the reference that kept the segment mapped during the read
 	return p, nil
 }
 
-// positionAfter makes one attempt to find the log position after the entry with this index. The caller must release s
-// if it is not nil.
+// positionAfter makes one attempt to find the log position after the entry with this index. s is the entry's segment,
+// with a reference that keeps it mapped. The caller must release s if it is not nil.
 func (l *Log) positionAfter(index uint64) (p Position, s *segment, err error) {
 	s, err = l.pinAfterCleanedEnd(index)
-	// Entries up to the cleaned end may have been removed, but the log remembers the position after the last of them.
+	// cleanedEnd is the position after the old part of the log, in which retention or compaction has removed entries.
+	// If that is the wanted position, it does not matter that the entry was not found.
 	if cleanedEnd := l.cleanedEnd.Load(); cleanedEnd.Index == index && !errors.Is(err, ErrClosed) {
 		return *cleanedEnd, s, nil
 	}
@@ -175,8 +183,8 @@ func (l *Log) FindEntry(offset uint64) (index uint64, err error) {
 	return index, err
 }
 
-// errNotInSegment means that an entry index is after the last entry or not after [Log.CleanedEnd]. Exported methods
-// turn it into an *IndexError.
+// errNotInSegment means that an entry cannot be looked up by its index. It is either beyond the log's end, or in the
+// part that was deleted or rewritten (up to [Log.CleanedEnd]). Exported methods turn it into an *IndexError.
 var errNotInSegment = errors.New("no such entry")
 
 // entryError ends a failed read of the entry with this index: it releases s, which may be nil, reports any damage, and
@@ -198,6 +206,7 @@ func (l *Log) entryError(index uint64, s *segment, err error) error {
 // is first-1. If the last segment cannot be read, last is the index before that segment.
 func (l *Log) indexRange() (first, last uint64) {
 	segments := *l.segments.Load()
+	// Only the entries after the cleaned (rewritten) segments can be read by index.
 	first = l.cleanedEnd.Load().Index + 1
 	if len(segments) == 0 || segments[len(segments)-1].cleaned {
 		return first, first - 1
@@ -328,8 +337,8 @@ func withoutData(h layout.EntryHeader, body []byte) (Header, error) {
 }
 
 // headerOf finds the entry that holds the record at offset, or the next entry if cleaning has removed that one, and
-// verifies only its header. If no entry follows, the result has only the file position and the entry index after the
-// segment.
+// verifies only its header. If the segment has no such entry, only two fields of the result are set: e.pos is where the
+// segment's entries end, and e.h.Index is the segment's last index plus 1.
 func (s *segment) headerOf(offset uint64) (e foundEntry, err error) {
 	defer catchMmapFault(s.path, &err, debug.SetPanicOnFault(true))
 	end := s.endPos.Load()
@@ -350,8 +359,8 @@ func (s *segment) headerOf(offset uint64) (e foundEntry, err error) {
 	return e, nil
 }
 
-// RecordKind returns the kind of the newest entry with records: KindData or KindBatches. It returns 0 if there is none.
-// It ignores segments that were damaged when the log was opened.
+// RecordKind returns the format of the newest entry with records: KindData (one batch, no partitions) or KindBatches
+// (batches of any partitions). It returns 0 if there is none. It ignores segments that were damaged at Open.
 func (l *Log) RecordKind() Kind {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -378,13 +387,13 @@ func lastRecordKind(segments []*segment) (kind Kind, err error) {
 	return 0, nil
 }
 
-// lastRecordKind returns the kind of the segment's last data entry, or 0 if there is none. No entry may be added
-// meanwhile.
+// lastRecordKind returns the kind of the segment's last entry with records, or 0 if there is none. No entry may be
+// added meanwhile.
 func (s *segment) lastRecordKind() (Kind, error) {
 	if s.last.Offset == s.before.Offset {
 		return 0, nil
 	}
-	if s.cleaned { // it has no control entries
+	if s.cleaned { // the log cleaner drops all metadata entries, so the very last entry has records
 		h, err := s.lastHeader()
 		return Kind(h.Kind), err
 	}
@@ -413,13 +422,14 @@ func (s *segment) locateIndex(index uint64, endPos int64) (pos int64, h layout.E
 	}
 	for pos = s.index.findIndex(uint32(rel)); pos < endPos; {
 		if h, err = layout.ParseEntryHeader(s.data[pos:endPos], s.seed); err != nil {
-			// Skip damage in earlier entries: another replica may need this entry before it can help to repair them.
+			// An earlier entry is damaged. Skip it instead of failing: another replica may have to fetch the wanted
+			// entry from here before it can help to repair the damage.
 			if next, ok := s.skipDamage(pos, index-1); ok && next < endPos {
 				pos = next
 				continue
 			}
 		} else if h.Index > index {
-			err = layout.ErrBreak
+			err = layout.ErrBreak // the indexes jump over the wanted one
 		}
 		if err != nil {
 			return 0, h, s.corrupt(pos, index, h.Offset, err)

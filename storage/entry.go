@@ -59,10 +59,11 @@ type Entry struct {
 	Offset uint64
 	Span   uint32 // number of offsets that the entry takes up; 0 for a control entry
 	Kind   Kind
-	// Body is a record batch from its attributes on (see package batch), the bytes of a control entry, or a table with
-	// its batches.
+	// Body depends on Kind. KindData: one Kafka record batch, without the header fields before its attributes.
+	// KindBatches: a table that lists several batches and their checksums, followed by the batches. KindControl: the
+	// control message.
 	Body     []byte
-	Checksum uint32 // CRC-32C (Castagnoli) of Body or, for KindBatches, of its table, which has that of each batch
+	Checksum uint32 // CRC-32C (Castagnoli) of Body; for KindBatches, only of the table
 	// Born is the checksum that the body had when the entry was created. It differs from Checksum if the body was
 	// compacted since. The chain hash includes Born, so that compaction does not change the chain hash.
 	Born         uint32
@@ -76,8 +77,9 @@ func CheckBody(kind Kind, body []byte, checksum uint32) error {
 	return layout.CheckBody(uint8(kind), body, checksum)
 }
 
-// NewEntry returns an entry with this body and its checksums. The entry keeps a reference to body. If the body has an
-// invalid table, the checksums are 0, and a log refuses the entry.
+// NewEntry returns an entry that refers to body. It sets both Checksum and Born, the original checksum, which stays the
+// same when compaction later changes the body. If the body's table of batches is invalid, both are 0, and a log
+// refuses the entry.
 func NewEntry(index, term uint64, kind Kind, body []byte) Entry {
 	sum, _ := layout.BodyChecksum(uint8(kind), body)
 	return Entry{Index: index, Term: term, Kind: kind, Body: body, Checksum: sum, Born: sum}
@@ -101,7 +103,7 @@ func (e *Entry) WithTable(previousChain uint64) (Entry, error) {
 		Span:         e.Span,
 		Kind:         layout.KindBatches,
 		BodyCRC:      sum,
-		BornCRC:      sum,
+		BornCRC:      sum, // the body's checksum when first appended, which compaction never changes
 	}
 	h.ChainHash = h.Link(previousChain)
 	return asEntry(&h, append(table, e.Body...)), nil
@@ -124,10 +126,10 @@ type payload struct {
 	span        uint32 // number of offsets that the entry takes up
 	size        int    // length of the body
 	body        []byte // nil if records is set
-	sum         uint32 // Entry.Checksum
-	originalSum uint32 // Entry.Born
-	// records are encoded directly into the buffer of their group. Records without a timestamp get now, in Unix
-	// milliseconds.
+	sum         uint32 // checksum of the body (Entry.Checksum)
+	originalSum uint32 // checksum that the body had before any compaction (Entry.Born)
+	// records, if set, are encoded later, directly into the write buffer. Records without a timestamp get the value of
+	// now, in Unix milliseconds.
 	records []batch.Record
 	now     int64
 	maxTime int64 // the largest timestamp in body
@@ -149,6 +151,7 @@ func appendEntry(dst []byte, s layout.Seed, p Position, durableIndex uint64, w *
 		Kind:         uint8(w.kind),
 	}
 	// BornCRC is the checksum that the body had when it was first appended. Compaction changes only BodyCRC.
+	// w holds either new records, which are encoded here, or a body that is already encoded and has its checksums.
 	if w.records != nil {
 		dst = batch.Append(dst, w.records, w.now)
 		h.BodyCRC = batch.Checksum(dst[start+layout.EntryHeaderSize:])
@@ -158,7 +161,7 @@ func appendEntry(dst []byte, s layout.Seed, p Position, durableIndex uint64, w *
 		h.BodyCRC, h.BornCRC = w.sum, w.originalSum
 	}
 	h.BodyLen = uint32(len(dst) - start - layout.EntryHeaderSize)
-	h.ChainHash = h.Link(p.ChainHash)
+	h.ChainHash = h.Link(p.ChainHash) // a hash of this entry and all earlier ones
 	h.Put(dst[start:], s)
 	var padding [layout.EntryAlign]byte
 	dst = append(dst, padding[:layout.EntrySize(h.BodyLen)-int64(len(dst)-start)]...)

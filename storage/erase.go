@@ -47,6 +47,7 @@ func (l *Log) Roll() (last uint64, err error) {
 		size := l.nextSize()
 		l.next.preparing = true
 		l.mu.Unlock()
+		// 0: no disk space has to remain free. false: do not fill the file with zeros.
 		s, err := l.preallocateSegment(size, 0, false)
 		l.mu.Lock()
 		l.next.preparing = false

@@ -23,9 +23,9 @@ type Excerpt struct {
 	// Before is the log position before the first entry, and Last the log position after the last one.
 	Before, Last Position
 
-	created int64 // Unix milliseconds
-	runs    []entryRun
-	bytes   int64 // of all runs
+	created int64      // creation time for the header of the segment file, in Unix milliseconds
+	runs    []entryRun // the encoded entries; each element comes from a single segment of the log
+	bytes   int64      // total length of the entries
 }
 
 // entryRun is a part of an [Excerpt]: consecutive, verified entries of one segment, as they are stored.
@@ -104,9 +104,9 @@ func parseEnds(f io.ReaderAt, size int64) (h layout.SegmentHeader, footer layout
 	return h, footer, err
 }
 
-// ExcerptOf reads the end of the sealed segment file f into memory: the entries that follow the log position startPos.
-// size is the length of the file. skipBytes is the length of the leading entries that the caller knows to be earlier
-// than startPos; they are not read.
+// ExcerptOf reads the entries after the log position startPos from the sealed segment file f, which has size bytes.
+// If the caller knows that the first skipBytes bytes of entries precede startPos, it can save reading them. 0 is always
+// safe.
 //
 // The error is that of f, or wraps ErrVersion or ErrCorrupt. It is also ErrCorrupt if no entry follows startPos.
 func ExcerptOf(f io.ReaderAt, size, skipBytes int64, startPos Position) (*Excerpt, error) {
@@ -119,6 +119,7 @@ func ExcerptOf(f io.ReaderAt, size, skipBytes int64, startPos Position) (*Excerp
 	if _, err := io.ReadFull(io.NewSectionReader(f, from, int64(len(b))), b); err != nil {
 		return nil, err
 	}
+	// at is the log position after the last entry kept so far. seed is the initial value of the header checksums.
 	at, seed, entries := startPos, layout.NewSeed(header.Seed), b
 	for len(b) > 0 {
 		h, _, err := layout.ParseEntry(b, seed)
@@ -173,8 +174,8 @@ func (e *Excerpt) VisitControl(visit func(index uint64, body []byte)) error {
 // Write writes the entries to w as a sealed segment file. The error is that of w, a *FaultError or a *CorruptionError.
 func (e *Excerpt) Write(w io.Writer) error {
 	out := bufio.NewWriterSize(w, excerptBuffer)
-	// write passes b in small pieces, so that bufio always copies it. b may be memory-mapped, and if w read it on
-	// another goroutine, a disk error would crash the process.
+	// b may be memory-mapped, so a disk error shows up as a memory fault, which only this goroutine catches. bufio
+	// would hand a large b directly to w, which may read it on another goroutine. Small pieces force bufio to copy.
 	write := func(b []byte) (err error) {
 		for len(b) > 0 && err == nil {
 			n := min(len(b), max(out.Available(), 1))
@@ -189,8 +190,10 @@ func (e *Excerpt) Write(w io.Writer) error {
 	seed := layout.NewSeed(header.Seed)
 	var head [layout.EntryHeaderSize]byte
 	var zeros [layout.FooterSize]byte
+	// Write each entry's header, body and padding. true: verify the checksums of all bodies.
 	err := e.each(true, func(h layout.EntryHeader, body []byte) error {
-		// The entries may come from several segments, so recompute the header checksum with this file's seed.
+		// Each segment has its own initial value (seed) for header checksums. The entries may come from several
+		// segments, so recompute the checksum with this file's seed.
 		h.Put(head[:], seed)
 		footer.MaxTime = max(footer.MaxTime, layout.MaxTime(h.Kind, body))
 		_, _ = write(head[:]), write(body)

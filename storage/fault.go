@@ -10,8 +10,9 @@ import (
 // ErrFault means that a page of a memory-mapped file could not be read. It is wrapped by a *[FaultError].
 var ErrFault = errors.New("fault in a mapped file")
 
-// FaultError reports that the operating system could not deliver a part of a mapped file. Outside this package, such an
-// access ends the process with a signal (SIGBUS). [Log.Read] says what this means for the holder of a lease.
+// FaultError reports that the operating system could not read a part of a memory-mapped file. This package catches the
+// resulting signal (SIGBUS) in its own code. If the fault happens while the caller accesses bytes that [Log.Read] has
+// returned, the signal ends the process.
 type FaultError struct {
 	Path string // the unreadable file; but reads name the segment if the fault is in the segment's index
 }

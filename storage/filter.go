@@ -9,10 +9,12 @@ import (
 	"github.com/zue-log/zue/storage/internal/layout"
 )
 
-// Filter returns r without the batches and records that keep rejects, like [Log.Clean] but in memory. keep is called
-// only for the batches of KindBatches entries. r is not verified again, so it must come from a read in this process
-// whose lease is still held. If keep changes nothing, Filter returns r. Otherwise the result is a copy in
-// [FormatCleaned].
+// Filter returns r without the batches and records that keep rejects. It works in memory, and leaves the log unchanged.
+// keep is called only for the batches of KindBatches entries. If keep changes nothing, Filter returns r. Otherwise the
+// result is a copy in [FormatCleaned], the format that allows entries to be missing.
+//
+// Filter does not verify checksums, so r must come from a read in this process. The caller must still hold that read's
+// lease, which keeps the bytes memory-mapped.
 //
 // If keep fails, the result has the entries before the one that was being filtered. The only other error is a
 // *FaultError.
@@ -52,7 +54,8 @@ func splitVerified(entries []byte) (h layout.EntryHeader, body, rest []byte) {
 	return h, entries[layout.EntryHeaderSize:][:h.BodyLen], entries[layout.EntrySize(h.BodyLen):]
 }
 
-// withoutControl returns a copy of verified entries without the control entries.
+// withoutControl copies encoded log entries, leaving out the control (metadata) entries. The caller must have verified
+// their checksums. seed is the initial CRC value for the entry headers of the copy.
 func withoutControl(entries []byte, seed layout.Seed) (out []byte) {
 	for len(entries) > 0 {
 		h, body, rest := splitVerified(entries)

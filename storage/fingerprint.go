@@ -23,8 +23,9 @@ func (r *recovering) checkFingerprint() error {
 	if !r.state.current.Fingerprints.Accept(found) {
 		return &CorruptionError{Path: r.state.path, Reason: layout.ErrMixed.Error()}
 	}
-	// During the replacement of a segment, the state file accepts two fingerprints. Keep the one that matches.
-	r.state.settleFingerprint(found) // recovery makes the names durable before the next save
+	// While the cleaner replaces a segment, the state file accepts both the old and the new fingerprint, in case of a
+	// crash. From now on, accept only the one that matches the files.
+	r.state.settleFingerprint(found) // recovery syncs the directory before this is saved
 	return nil
 }
 
@@ -34,22 +35,23 @@ func (r *recovering) checkFingerprint() error {
 func (l *Log) announceFingerprint(old []*segment, s *segment) (layout.Fingerprints, error) {
 	l.state.mu.Lock()
 	defer l.state.mu.Unlock()
-	// Records may be missing from s because newer entries overwrote their keys, so a copy of the directory with s must
-	// have those entries too. Record how far the log is synced, which lets Open check that. The save below syncs the
-	// value.
+	// Compaction may have removed a record from s because a newer entry overwrote its key. A copy of the directory that
+	// has s, but not that entry, would have lost the key. So save how far the log is synced: Open refuses a log that
+	// ends earlier. This write needs no sync (false), because the save below syncs the file.
 	if durable := l.durable.Load(); durable > l.state.durableIndex {
 		if err := l.state.saveDurableIndex(durable, false); err != nil {
 			return layout.Fingerprints{}, err
 		}
 	}
-	l.cleanedAsOf.Store(max(l.cleanedAsOf.Load(), l.durable.Load()))
+	l.cleanedAsOf.Store(max(l.cleanedAsOf.Load(), l.durable.Load())) // the newest entry that compaction may have seen
 	next := l.state.current
 	next.Fingerprints.Next = next.Fingerprints.Present - fingerprintOf(old...) + fingerprintOf(s)
 	return next.Fingerprints, l.state.save(next)
 }
 
-// settleFingerprint ends the replacement of a segment, during which the state accepts two fingerprints (hashes of the
-// rewritten segments). From now on it accepts only sum. The change reaches the disk with the next save.
+// settleFingerprint is called after a segment was replaced with a rewritten one. The state file stores a hash of all
+// rewritten segments, the fingerprint, which Open checks. During the replacement it accepts both the old and the new
+// value, in case of a crash. From now on it accepts only sum. The change reaches the disk with the next save.
 func (sf *stateFile) settleFingerprint(sum uint64) {
 	sf.mu.Lock()
 	defer sf.mu.Unlock()

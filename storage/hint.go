@@ -10,8 +10,8 @@ import (
 // Replication stores its newest committed entry here.
 type Hint = [layout.HintWords]uint64
 
-// RecoveredHint returns the value of [Log.SaveHint] that [Open] found in the state file. It is zero if none was saved,
-// or if it is damaged.
+// RecoveredHint returns the few numbers that the caller stored with [Log.SaveHint] before the restart, such as its
+// commit index. The result is zero if none were saved, or if they are damaged.
 func (l *Log) RecoveredHint() Hint { return l.state.recoveredHint }
 
 // SaveHint stores a few numbers for the caller in the state file, without a sync. [Log.RecoveredHint] returns them

@@ -160,8 +160,9 @@ func (ix *index) valid(i int) bool {
 	return layout.ValidPoint(ix.data[layout.IndexHeaderSize+i*layout.PointSize:])
 }
 
-// lastOf returns point n-1 of the sparse index, from which a reader can scan the segment. If n is 0, it makes up a
-// point for the segment's first entry.
+// lastOf returns the last of the first n rows (points) of the sparse index. A reader can scan the segment from there.
+// If n is 0, it makes up a point for the segment's first entry, which follows the header and has no timestamp before
+// it.
 func (ix *index) lastOf(n int) layout.Point {
 	if n == 0 {
 		return layout.Point{Entry: layout.SegmentHeaderSize, Before: layout.NoTime}
@@ -215,30 +216,35 @@ func (ix *index) findEntry(pos uint32) int64 {
 	return int64(ix.lastOf(ix.search(layout.PointEntry, pos)).Entry)
 }
 
-// findTime returns the index point from which to scan for the first record with at least minTimestamp. That is the last
-// undamaged point that only older records precede, or else a point for the segment's first entry.
+// findTime returns the point of the sparse index from which to scan for the first record with at least minTimestamp.
+// That is the last point before which all records are older, or else the start of the segment.
 func (ix *index) findTime(minTimestamp int64) layout.Point {
 	count := int(ix.count.Load())
 	// Before is the largest timestamp of the records that precede a point.
 	isAfterTarget := func(i int) bool { return ix.point(i).Before >= minTimestamp }
+	// The binary search ignores checksums, so verify corrects its result n if points are damaged. lastOf returns point
+	// n-1.
 	return ix.lastOf(ix.verify(sort.Search(count, isAfterTarget), count, isAfterTarget))
 }
 
-// field returns a field of point i, such as layout.PointOffset.
+// field returns one 32-bit field of the i-th point (row) of a segment's sparse index. The argument field is the field's
+// byte position within the point, such as layout.PointOffset.
 func (ix *index) field(i, field int) uint32 {
 	return binary.LittleEndian.Uint32(ix.data[layout.IndexHeaderSize+i*layout.PointSize+field:])
 }
 
-// search finds the last undamaged index point in which a field is at most v. It returns that point's number plus 1, or
-// 0 if there is none. field selects one of the ascending fields, such as layout.PointOffset.
+// search finds the last undamaged row (point) of the index whose given field is at most v. It returns that row's number
+// plus 1, or 0 if there is none. field selects one of the ascending columns, such as layout.PointOffset.
 func (ix *index) search(field int, v uint32) int {
 	count := int(ix.count.Load())
+	// interpolate searches quickly, ignoring checksums. verify then checks the two rows around the result, and searches
+	// again if one is damaged.
 	return ix.verify(ix.interpolate(count, field, v), count, func(i int) bool { return ix.field(i, field) > v })
 }
 
-// verify confirms or corrects the result of an index search that has ignored checksums. That search has placed its
-// target between the points n-1 and n. If both are undamaged, verify returns n. Otherwise it repeats the search
-// linearly from the end, and skips damaged points. count is the number of points in the index.
+// verify double-checks a binary search of the index, which for speed has not verified the checksums of the points (the
+// index's rows). The search has placed its target between the points n-1 and n, out of count. If both are undamaged,
+// verify returns n. Otherwise it searches backwards from the end, skipping damaged points, and returns the corrected n.
 func (ix *index) verify(n, count int, isAfterTarget func(i int) bool) int {
 	if (n == 0 || ix.valid(n-1)) && (n == count || ix.valid(n)) {
 		return n

@@ -43,8 +43,8 @@ type Iterator struct {
 	// nextOffset is the offset after the records in ahead.
 	nextOffset uint64
 
-	epoch  uint64 // Log.truncationEpoch when the fields below were set
-	s      *segment
+	epoch  uint64   // Log.truncationEpoch when the fields below were set; a truncation changes it
+	s      *segment // the segment that is being read
 	pos    int64    // file position in s of the next entry
 	logPos Position // after the current entry
 	// last is the log position after the entry of the record that Next returned last, if returned is true.
@@ -88,6 +88,7 @@ func (it *Iterator) Record() *Record { return &it.ahead[it.at] }
 // Offset returns the offset of the next record, at which another iterator can continue.
 func (it *Iterator) Offset() uint64 {
 	if it.at < it.n {
+		// it.ahead buffers decoded records, and it.at is the one that the caller has just received.
 		return it.ahead[it.at].Offset + 1
 	}
 	return it.nextOffset
@@ -109,8 +110,9 @@ func (it *Iterator) Wait(ctx context.Context) error {
 		return it.err
 	}
 	if it.at+1 < it.n {
-		return nil
+		return nil // a decoded record is already buffered
 	}
+	// Wait until the log has a new record, is closed, or is truncated.
 	err := l.grown.wait(ctx, func() bool {
 		return l.endOffset.Load() > it.nextOffset || l.closeCalled.Load() || l.truncationEpoch.Load() != it.epoch
 	})
@@ -142,7 +144,7 @@ func (it *Iterator) advance() bool {
 	if it.err != nil {
 		return false
 	}
-	if it.n > 0 { // then ahead[at] was returned
+	if it.n > 0 { // the buffer it.ahead has it.n records, and the caller has last seen number it.at
 		it.nextOffset = it.ahead[it.at].Offset + 1
 		if it.at+1 == it.n && !it.inEntry {
 			// The entry is finished. Skip any offsets at its end that have no record.
@@ -153,6 +155,7 @@ func (it *Iterator) advance() bool {
 		it.at, it.n = 0, 0
 	}
 	for {
+		// Each truncation changes truncationEpoch. it.epoch is the value that the iterator has last seen.
 		var err error
 		if it.log.truncationEpoch.Load() == it.epoch {
 			err = it.fill()
@@ -174,22 +177,25 @@ func (it *Iterator) advance() bool {
 	}
 }
 
-// fill decodes the next records, all from one entry, into the buffer it.ahead. At the end of the log it decodes none.
+// fill decodes the next records, all from one entry, into the buffer it.ahead, and sets it.n to their number. At the
+// end of the log it decodes none.
 func (it *Iterator) fill() error {
 	for it.n == 0 {
 		if it.log.closeCalled.Load() {
 			return ErrClosed
 		}
-		// Load end before segments, so that the segments hold all records before end.
+		// Read the end offset first. The list of segments, which enterSegment reads later, then covers that offset.
 		if !it.inEntry && it.nextOffset >= it.log.endOffset.Load() {
 			return nil
 		}
+		// ended means that the iterator has no segment yet, or has finished it.
 		ended, err := it.s == nil, error(nil)
 		if !ended {
 			if ended, err = it.read(); err != nil && it.switchToReplacement() {
+				// The read failed, but a repair or compaction has replaced the segment. Try the new one.
 				continue
 			}
-			if ended && it.s.cleaned { // nothing is left between the last entry and the end of the segment
+			if ended && it.s.cleaned { // skip any offsets that the cleaner has removed from the segment's end
 				it.logPos, it.nextOffset = it.s.last, max(it.nextOffset, it.s.last.Offset)
 			}
 			if ended && it.nextOffset >= it.log.endOffset.Load() {
@@ -215,7 +221,8 @@ func (it *Iterator) switchToReplacement() bool {
 	// A repaired copy has its entries at the same file positions, so the iterator can continue where it is.
 	s := it.log.replacementOf(it.s)
 	if s == nil {
-		// If a cleaned segment has replaced it, fill looks up the next record there.
+		// There is no repaired copy. If compaction has replaced the segment, set it.s to nil, so that the next read
+		// looks up its offset anew.
 		if now := segmentByOffset(*it.log.segments.Load(), it.nextOffset); now == nil || now == it.s || !now.cleaned {
 			return false
 		}
@@ -273,8 +280,9 @@ func (it *Iterator) decode() error {
 		rec := &it.ahead[it.n]
 		ok, err := it.records.batch.Next(rec)
 		if !ok && err == nil {
+			// This batch has ended. If records of it are buffered, return them before opening the entry's next batch.
 			if it.n > 0 && it.records.more() {
-				break // the next batch may use the buffer of this one
+				break // the next batch could overwrite the memory that they point to
 			}
 			if ok, err = it.records.nextBatch(it.nextOffset); ok && err == nil {
 				continue
@@ -314,11 +322,14 @@ func (it *Iterator) enterSegment() error {
 		// The segment has ended, although it should contain the record.
 		return s.corrupt(it.pos, it.logPos.Index+1, it.logPos.Offset, layout.ErrShortEntry)
 	case old == nil || s.cleaned:
+		// This is the iterator's first segment, or the cleaner may have removed entries from it. Search for the record.
 		return it.seek()
 	case s.before.Offset == it.logPos.Offset && s.before.Index >= it.logPos.Index:
 		// s continues where the old segment ended. Any segments between the two have no records.
 		it.logPos, it.pos = s.before, layout.SegmentHeaderSize
-	case s.before != old.before: // otherwise s is a repaired copy of old
+	case s.before != old.before:
+		// s does not follow old. That is valid only if s is a repaired copy of old, where the iterator keeps its
+		// position.
 		return s.corrupt(0, s.before.Index+1, s.before.Offset, layout.ErrBreak)
 	}
 	return nil
@@ -332,13 +343,14 @@ func (it *Iterator) seek() (err error) {
 	e, err := s.entryWith(it.nextOffset, s.endPos.Load())
 	it.pos = e.pos
 	if errors.Is(err, ErrNoRecord) {
+		// The segment has no more records, so e.pos is its end.
 		it.logPos = s.before
 		return nil
 	}
 	if err != nil {
 		return err
 	}
-	// If the index points into the middle of the batch, skip the records before that position.
+	// The sparse index may have located a nearby record inside the batch, at byte e.record. Skip the records before it.
 	if err = it.beginEntry(&e.h, e.body); err == nil && e.record > 0 {
 		err = it.records.batch.Seek(e.record)
 	}
@@ -348,12 +360,14 @@ func (it *Iterator) seek() (err error) {
 	return nil
 }
 
-// resumeAfterTruncation checks after a truncation of the log's end whether the iterator can continue, and makes the
-// next call of fill look up the segment again.
+// resumeAfterTruncation is called when the log's end has been truncated. It returns ErrTruncated if that has removed a
+// record that the iterator has already returned. It drops the iterator's segment and buffered records, so that the next
+// read looks them up again.
 func (it *Iterator) resumeAfterTruncation() error {
 	l := it.log
 	it.releaseSegment()
 	it.at, it.n = 0, 0
+	// Remember which truncation was checked. readConsistent repeats the check if another one runs concurrently.
 	_, err := l.readConsistent(func() (*segment, error) {
 		it.epoch = l.truncationEpoch.Load()
 		return nil, it.check()

@@ -35,68 +35,68 @@ type Log struct {
 	dir       string
 	opts      Options
 	fs        vfs.FS
-	lock      io.Closer
-	recovery  Recovery
-	cutFiles  []string      // names: see CutFiles
+	lock      io.Closer     // the file lock on the directory
+	recovery  Recovery      // what Open found and did
+	cutFiles  []string      // names of the files in which Open has saved bytes that it cut from the log's end
 	state     *stateFile    // its mutex may be locked while mu is held
 	durable   atomic.Uint64 // the durable index: all entries up to this one are synced
 	stats     stats
-	repairing sync.Mutex // held during Repair; mu may be locked while it is held
-	retired   retiredSegments
-	mapped    mappedSegments
-	summaries summaries
-	zeroing   zeroing
-	disk      *diskReads
+	repairing sync.Mutex      // held during Repair; mu may be locked while it is held
+	retired   retiredSegments // segments that cleaning has finished reading; a background task releases them
+	mapped    mappedSegments  // limits how many segments are memory-mapped
+	summaries summaries       // indexes that say which segments have batches of which partitions
+	zeroing   zeroing         // tracks the zeros written ahead of small appends, which make syncs faster
+	disk      *diskReads      // limits and measures the readers' disk reads
 
-	view
+	view // the state that readers use without a lock
 
 	mu            sync.Mutex
-	changed       sync.Cond // signals changes of the queue, the commit in progress and the tasks
-	tail          tail      // where the next entry goes, after all queued ones
-	queue         queue
-	paused        int      // number of callers that block new appends: see pauseWrites
-	written       Position // after the last written entry
-	visible       visible
-	next          nextSegment
-	failed        error
+	changed       sync.Cond   // signals changes of the queue, the commit in progress and the tasks
+	tail          tail        // where the next entry goes, after all queued ones
+	queue         queue       // entries that are not written yet
+	paused        int         // number of callers that block new appends: see pauseWrites
+	written       Position    // after the last written entry
+	visible       visible     // which entries readers may see, with Options.ManualCommit
+	next          nextSegment // the preallocated file for the next segment
+	failed        error       // if set, the log accepts no writes until it is opened again
 	closed        bool
-	tasks         map[*task]struct{}
+	tasks         map[*task]struct{}                // background work that is waiting or running
 	exclusiveIO   bool                              // a sync, sealing or removal is in progress
 	scheduled     struct{ sync, durableIndex bool } // which of the delayed syncs are pending
 	hasTopics     atomic.Bool                       // State.Topics, readable without the state's mutex
-	keepFromIndex atomic.Uint64                     // State.Keep, or 0 if it has no effect
-	active        *segment                          // changed only by the goroutine that commits, while it holds mu
+	keepFromIndex atomic.Uint64                     // retention removes no entry from here on (State.Keep); 0 means no limit
+	active        *segment                          // receives the appends; only the goroutine that writes them changes it, under mu
 }
 
 // view is the part of a Log's state that readers use without a lock. They may read all records before endOffset.
 type view struct {
 	segments        atomic.Pointer[[]*segment] // its elements are never modified
-	endOffset       atomic.Uint64              // see EndOffset
-	origin          atomic.Pointer[Position]   // see Origin
-	cleanedEnd      atomic.Pointer[Position]   // see CleanedEnd; changes before segments gets a cleaned segment
-	cleanedAsOf     atomic.Uint64              // see CleanedAsOf
-	truncationEpoch atomic.Uint64              // changes when the end of the log is truncated: see beginTruncation
+	endOffset       atomic.Uint64              // the offset after the last visible record
+	origin          atomic.Pointer[Position]   // where the log begins
+	cleanedEnd      atomic.Pointer[Position]   // end of the newest rewritten segment; set before readers can see it
+	cleanedAsOf     atomic.Uint64              // index of the newest entry that compaction may have taken into account
+	truncationEpoch atomic.Uint64              // changes when the log's end is truncated, so that running reads retry
 	grown           notifier                   // signals changes of endOffset, truncationEpoch and closeCalled
 	closeCalled     atomic.Bool                // Close was called
-	failure         atomic.Pointer[error]      // see Err
+	failure         atomic.Pointer[error]      // the error that has made the log fail, or nil
 	decompressed    decompressionCache         // the last compressed body that was read
 
-	verified batchCache // for ReadPartitionRecord
+	verified batchCache // long batches that were verified recently, so that reading one record of them is cheap
 }
 
-// queue holds the groups of entries that are not written yet.
+// queue holds the entries that wait to be written. They are in groups, each of which shares one write and one sync.
 type queue struct {
 	groups     []*writeGroup
-	bytes      int
-	state      committerState
-	spare      *writeGroup // reused for its buffer
-	concurrent bool        // the last written group had appends of several calls
+	bytes      int            // total size of the groups
+	state      committerState // whether a goroutine is writing them
+	spare      *writeGroup    // a written group, whose buffer the next group reuses
+	concurrent bool           // several callers shared the last write, so it pays to wait for more appends
 }
 
 // visible says which entries readers may see, in a log with Options.ManualCommit.
 type visible struct {
 	committed uint64 // the largest index that Commit was given
-	shown     uint64 // index of the last committed entry that readers see
+	shown     uint64 // the last entry that readers see; below committed while entries are unwritten or unreadable
 }
 
 // tail describes where the next appended entry will go: after all queued entries, whether they are written yet or not.
@@ -105,7 +105,7 @@ type tail struct {
 	kind   Kind        // of the last data entry; 0 if there is none
 	pos    int64       // position in the active segment
 	limit  int64       // position at which the space for entries ends; 0 if the next entry starts a segment
-	seed   layout.Seed // of the active segment
+	seed   layout.Seed // the initial CRC value for the active segment's entry headers
 	// start is the log position before the active segment's first entry; created is when it was created, in Unix ms.
 	start         Position
 	created       int64
@@ -135,6 +135,7 @@ func Open(dir string, opts Options) (*Log, error) {
 	l.changed.L = &l.mu
 	l.segments.Store(new([]*segment))
 	l.summaries.current.Store(&summarySet{})
+	// Limit how many segments are memory-mapped, and how many goroutines open segment files at once.
 	l.mapped.limit, l.mapped.opening = int64(opts.MappedSegments)+maxLeased, make(chan struct{}, maxOpening)
 	if err := l.open(); err != nil {
 		l.closed = true // no task may start
@@ -149,7 +150,7 @@ func Open(dir string, opts Options) (*Log, error) {
 
 // open locks the directory, recovers the log and schedules its background tasks.
 func (l *Log) open() error {
-	// First without the lock, since locking writes to the directory.
+	// Refuse a cluster node's log unless the caller is that node. Check before locking, which writes to the directory.
 	if err := l.refuseShared(); err != nil {
 		return err
 	}
@@ -170,6 +171,7 @@ func (l *Log) open() error {
 	if err := l.refuseShared(); err != nil {
 		return err
 	}
+	// Refuse a directory in which a server crashed while it was swapping in a rebuilt log.
 	if err := l.refuseReplacement(); err != nil {
 		return err
 	}
@@ -186,7 +188,7 @@ func (l *Log) open() error {
 	defer l.mu.Unlock()
 	l.scheduleRetention()
 	if l.countSealed() > 0 {
-		l.scheduleSummaries(0)
+		l.scheduleSummaries(0) // build the indexes that span many segments, without delay
 	}
 	if l.durable.Load() > 0 {
 		l.scheduleDurableIndexSync()
@@ -454,9 +456,10 @@ func (l *Log) saveCleanShutdown() error {
 		var err error
 		switch {
 		case s == l.active && s.footerPos == 0:
-			// The segment will take appends again after the next Open, so it gets no footer.
+			// The segment will take appends again after the next Open, so only its index is completed. (footerPos is
+			// nonzero after a truncation, which ends a segment's appends.)
 			err = s.index.seal(s.indexHeader())
-		default: // its sealing task was stopped
+		default: // the segment takes no more appends, but the shutdown has stopped the task that would seal it
 			err = l.seal(s)
 		}
 		if err != nil {
@@ -477,11 +480,11 @@ func (l *Log) syncDurableIndex() error {
 	return l.state.saveDurableIndex(durable, true)
 }
 
-// release closes all files. Nothing else is running.
+// release closes all files of the log. The caller ensures that no append or background task is running.
 func (l *Log) release() error {
-	l.retired.release()
+	l.retired.release() // segments that were waiting to be released in the background
 	var err error
-	if l.next.ready != nil {
+	if l.next.ready != nil { // the preallocated next segment
 		err = l.discard(l.next.ready)
 	}
 	for _, s := range *l.segments.Load() {
@@ -505,7 +508,7 @@ func (l *Log) release() error {
 
 // task is background work that is waiting or running.
 type task struct {
-	stop func() bool
+	stop func() bool // cancels the task, like time.Timer.Stop; false if it has already started
 }
 
 // background calls run once, after d, without l.mu, unless the log is closed before. Close waits until run returns.

@@ -47,13 +47,13 @@ func (m *mappedSegments) enter() (leave func()) {
 type mapState struct {
 	// refs counts the users of the mappings. While it is 0, the mappings change under mu.
 	refs atomic.Int64
-	used atomic.Bool // it was acquired since the ring's hand has passed it
-	// points is the number of points in the index of a sealed segment.
+	used atomic.Bool // the segment was read recently, so the cache of mappings prefers to evict another one
+	// points is the number of elements in a sealed segment's sparse index. It is known even while that is unmapped.
 	points atomic.Int64
 
 	mu             sync.Mutex
-	hasLogRef      bool // one of refs is the log's
-	gone           bool // it has left the log, so its names may belong to other files
+	hasLogRef      bool // the log itself holds one of the references
+	gone           bool // the segment was removed or replaced, so its paths may now name other files
 	snapshots      int  // number of snapshots that include the segment
 	hasSnapshotRef bool // one of refs keeps the removed segment readable for those snapshots
 }
@@ -73,11 +73,13 @@ func (s *segment) acquire() error {
 	return s.pin()
 }
 
-// CanSpareLeases reports whether the number of memory-mapped segments is well below its limit. If it is not, a reader
-// that holds many leases for a slow client must not take more, so that other readers do not get ErrBusy.
+// CanSpareLeases reports whether the number of memory-mapped segments is well below its limit. Each read returns a
+// lease, which keeps a segment mapped. If the result is false, a reader that holds many leases for a slow client must
+// not take more, so that other readers do not get ErrBusy.
 func (l *Log) CanSpareLeases() bool {
 	kept := l.opts.MappedSegments
-	// Beyond the cache of mapped segments, allow four times its size, but at most a third of what leases may hold.
+	// The log caches kept mappings, and leases may hold maxLeased more. Report false once they hold a third of that, or
+	// four times the size of the cache.
 	return l.mapped.count.Load() < int64(kept+min(4*kept, maxLeased/3))
 }
 
@@ -88,7 +90,7 @@ func (s *segment) pin() error {
 		return nil
 	}
 	s.mu.Lock()
-	if s.gone && s.addRef() { // markGone has just mapped it for a snapshot
+	if s.gone && s.addRef() { // s has just left the log, but was mapped first, because a snapshot still needs it
 		s.mu.Unlock()
 		return nil
 	}
@@ -135,7 +137,7 @@ func (s *segment) mapAndRef() error {
 		if err := s.mapSealed(); err != nil {
 			return errors.Join(asBusy(err), s.unmap())
 		}
-		s.used.Store(false)
+		s.used.Store(false) // the "recently used" bit of the cache that decides which segment to unmap
 	}
 	s.refs.Add(1)
 	return nil
@@ -165,8 +167,8 @@ func (s *segment) mapSealed() error {
 	return s.closeFiles()
 }
 
-// mapSealedIndex maps the index of a sealed segment. It does not verify it, because searches verify the points that
-// they use.
+// mapSealedIndex maps the sparse index of a sealed segment read-only. It does not verify the index's rows (points),
+// because each search verifies those that it uses.
 func (s *segment) mapSealedIndex() (*index, error) {
 	f, size, err := openIndexFile(s.log.fs, s.indexPath(), false)
 	if err != nil {
@@ -179,7 +181,10 @@ func (s *segment) mapSealedIndex() (*index, error) {
 	if err != nil {
 		return nil, err
 	}
-	if s.log.opts.ReadOnly { // Open could not replace the index of another segment, which a crash may have left
+	if s.log.opts.ReadOnly {
+		// A crash may have left the index of an earlier segment with the same file name. Open normally rebuilds such
+		// an index, but cannot in a read-only log. Detect it by the segment's checksum seed and last position, which
+		// the index's header repeats.
 		if h, err := ix.parse(); err != nil || h.Seed != s.storedSeed || h.Last != s.last {
 			return nil, errors.Join(cmp.Or(err, errors.New("the index belongs to another segment")), ix.close())
 		}
@@ -200,7 +205,8 @@ func (s *segment) rebuildSealedIndex(reason error) error {
 	if s.index == nil {
 		s.index = &index{path: s.indexPath(), data: make([]byte, capacity)}
 	}
-	// Readers use s.maxTime without holding a reference, so it must not be reset. Build the index on a stand-in.
+	// Building an index recomputes the segment's maxTime from scratch, but readers may use s.maxTime at any moment. So
+	// build it through twin, a temporary segment that shares the bytes and the new index of s.
 	twin := &segment{log: l, path: s.path, data: s.data, index: s.index}
 	twin.initFromHeader(s.ownHeader())
 	twin.maxTime.Store(layout.NoTime)
@@ -255,6 +261,7 @@ func (s *segment) unmap() error {
 		err = errors.Join(err, s.index.close())
 	}
 	s.mapping, s.data, s.index, s.partitions.m = nil, nil, nil, nil
+	// Drop what was cached about the mapped bytes, such as which pages are loaded and which entries were verified.
 	s.partitions.sorted.Store(nil)
 	s.resident.current.Store(nil)
 	s.verifiedBodies.words.Store(nil)
@@ -262,9 +269,10 @@ func (s *segment) unmap() error {
 	return err
 }
 
-// allowUnmap hands s, which has been mapped since it was created or opened, to the cache of mapped segments, which may
-// evict it. s must be sealed, and its files must have their final names, so that it can be mapped again.
+// allowUnmap lets the cache of mapped segments evict s. Until this call, a new or newly opened segment stays mapped.
+// s must be sealed, and its files must have their final names, so that it can be mapped again.
 func (l *Log) allowUnmap(s *segment) {
+	// Remember the number of rows in the index, which is needed to map it again.
 	s.points.Store(s.index.count.Load())
 	l.addToMappedCache(s)
 }
@@ -324,8 +332,9 @@ func (s *segment) drop() error {
 	return s.releaseLogRef()
 }
 
-// countSnapshots adds n, which may be negative, to the number of snapshots that include s. At zero, it releases the
-// reference that has kept a removed segment readable for them.
+// countSnapshots adds n, which may be negative, to the number of snapshots that include s. If s is removed from the log
+// while snapshots include it, one extra reference keeps it readable (hasSnapshotRef). countSnapshots releases that
+// reference when the last snapshot is gone.
 func (s *segment) countSnapshots(n int) {
 	s.mu.Lock()
 	s.snapshots += n

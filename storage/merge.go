@@ -34,8 +34,9 @@ type MergedBatch struct {
 }
 
 // ReadMerged reads from several partitions at once, and returns their batches interleaved in the order in which they
-// were appended. It stops at the first batch of any of these partitions that is beyond its range, so that no batch is
-// skipped. The caller must know that the records before each End are committed.
+// were appended. Each partition has its own range of offsets. As soon as the next batch is beyond its partition's
+// range, the whole read stops, because going on would skip that batch. The caller must know that the records before
+// each range's End are committed.
 //
 // The batches come from one segment. [Log.ReadPartition] describes the limit, the lease and the errors.
 func (l *Log) ReadMerged(ranges []PartitionRange, limit Limit) ([]MergedBatch, Lease, error) {
@@ -115,13 +116,13 @@ func (l *Log) firstCursors(ranges []PartitionRange) (first *segment, found merge
 	return first, found, nil
 }
 
-// take points the cursor at the batch that rows[0] locates. The rows come from the partition index of s. It also
-// buffers up to n following rows of the same partition. They are copied, so that the cursor does not keep a long list
-// alive.
+// take points the cursor at the batch that rows[0] locates. The rows come from the partition index of s, which has one
+// for each batch. take also copies up to n following rows of the same partition to h.rest. A subslice would keep all of
+// rows from being garbage collected.
 func (h *mergeCursor) take(s *segment, rows partitionRows, n int) (err error) {
 	defer catchMmapFault(s.path, &err, debug.SetPanicOnFault(true))
 	h.PartitionRow = rows.row(0)
-	end := min(1+n, rows.search(h.Partition, math.MaxUint64))
+	end := min(1+n, rows.search(h.Partition, math.MaxUint64)) // the search finds the end of the partition's rows
 	h.rest = slices.Clone(rows[layout.PartitionRowSize : end*layout.PartitionRowSize])
 	return nil
 }
@@ -144,13 +145,14 @@ func (l *Log) advance(s *segment, h *mergeCursor, n int) (bool, error) {
 }
 
 // merge returns the batches of several partitions from s in file order, up to limit. It does a k-way merge with one
-// cursor for each partition, and stops at the first batch that is beyond its partition's range.
+// cursor for each partition. ranges has the wanted offsets of each partition, and the merge stops at the first batch
+// beyond them. If a partition causes an error, its range is marked as Failed.
 func (l *Log) merge(
 	s *segment, cursors mergeHeap, ranges []PartitionRange, limit Limit,
 ) (out []MergedBatch, err error) {
 	defer catchMmapFault(s.path, &err, debug.SetPanicOnFault(true))
 	end := s.endPos.Load()
-	pages := l.disk.loader(s.mapping, &s.resident, end)
+	pages := l.disk.loader(s.mapping, &s.resident, end) // s.resident remembers which pages are already in memory
 	// First choose the batches, so that their pages can be loaded from the disk together. Then verify them.
 	var chosen []mergeCursor
 	for heap.Init(&cursors); len(cursors) > 0 && ranges[cursors[0].rangeIndex].has(&cursors[0]); {

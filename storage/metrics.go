@@ -137,6 +137,6 @@ type RepairEvent struct {
 // stats counts events for Metrics.
 type stats struct {
 	counts                       Metrics // guarded by Log.mu
-	sealed                       sizes   // guarded by Log.mu
+	sealed                       sizes   // cached total size of the sealed segments; guarded by Log.mu
 	syncs, syncTime, corruptions atomic.Int64
 }

@@ -119,7 +119,8 @@ func (o *Options) Validate() error {
 // withDefaults replaces zero fields with their defaults.
 func (o Options) withDefaults() Options {
 	o.SegmentBytes = cmp.Or(o.SegmentBytes, DefaultSegmentBytes)
-	o.SegmentBytes &^= layout.FooterSize - 1 // so that a footer can be the last sector of any segment file
+	// Round down to a multiple of the footer's size, one sector, so that a footer can be a segment file's last sector.
+	o.SegmentBytes &^= layout.FooterSize - 1
 	o.IndexInterval = cmp.Or(o.IndexInterval, DefaultIndexInterval)
 	o.MappedSegments = cmp.Or(o.MappedSegments, DefaultMappedSegments)
 	o.summarySizes = cmp.Or(o.summarySizes, defaultSummarySizes)

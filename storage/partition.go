@@ -24,8 +24,8 @@ type Limit struct {
 	Strict bool
 }
 
-// take subtracts the size of a batch from the limit, and reports whether the read may include that batch. The first
-// batch of a read may exceed the limit, unless the limit is Strict.
+// take subtracts a batch with a body of n bytes from the limit, and reports whether the read may include that batch.
+// The first batch of a read may exceed the limit, unless the limit is Strict.
 func (l *Limit) take(batchesSoFar, n int) bool {
 	l.Bytes -= batch.FrameSize + n
 	return batchesSoFar < maxReadBatches && (l.Bytes >= 0 || batchesSoFar == 0 && !l.Strict)
@@ -143,6 +143,8 @@ func (l *Log) readPartition(r *partitionRead) (s *segment, out []PartitionBatch,
 func (l *Log) rowsFrom(
 	segments []*segment, partition uint32, offset uint64, limit int,
 ) (s *segment, rows partitionRows, err error) {
+	// Find the last batch that starts at or before offset. search.best is its segment, and search.next is the position
+	// of the following segment.
 	search := partitionSearch{log: l, segments: segments, partition: partition, offset: offset, limit: limit}
 	if err := search.run(); err != nil {
 		return search.best, nil, err
@@ -150,6 +152,7 @@ func (l *Log) rowsFrom(
 	s, rows, next := search.best, search.rows, search.next
 	for {
 		if len(rows) > 0 {
+			// Skip the first row if its batch ends before offset.
 			if rows, err = s.rowsReaching(rows, offset, l.disk); err != nil || len(rows) > 0 {
 				return s, rows, err
 			}
@@ -170,7 +173,7 @@ func (l *Log) rowsFrom(
 	}
 }
 
-// rowsReaching skips the first batch of a read if that batch ends before offset. Each of the rows locates one batch,
+// rowsReaching returns rows without its first row if that row's batch ends before offset. Each row locates one batch,
 // but has only its base offset, so the batch's header must be read. The result is empty if the partition has no further
 // batch in s.
 func (s *segment) rowsReaching(rows partitionRows, offset uint64, disk *diskReads) (_ partitionRows, err error) {
@@ -180,6 +183,7 @@ func (s *segment) rowsReaching(rows partitionRows, offset uint64, disk *diskRead
 		return rows, nil
 	}
 	end := s.endPos.Load()
+	// Load the header's page explicitly, to avoid a slow page fault. s.resident remembers the pages already loaded.
 	pages := disk.loader(s.mapping, &s.resident, end)
 	pages.load(int64(r.Position), batch.HeaderSize)
 	if reaches(s.data[min(int64(r.Position), end):end], offset-r.Offset) {
@@ -202,18 +206,20 @@ type partitionSearch struct {
 	offset    uint64
 	limit     int // the most batches that the caller will read
 
-	best *segment      // acquired, also after an error; nil if there is no such segment
-	rows partitionRows // of the partition index of best, from the batch that was found
-	next int           // index in segments after best, or 0
+	// The result of the search.
+	best *segment      // the segment, or nil if there is none; the caller must release it, even after an error
+	rows partitionRows // the locations of the partition's batches in best, from the batch that was found on
+	next int           // segments[next] follows best; 0 if best is nil
 }
 
-// run performs the search, and leaves the result in p.best. It tries the newest segment first. Then it consults the
-// summaries, which list the segments of each partition, and searches the segments that no summary covers.
+// run finds the segment in which a read of p.partition at p.offset begins, and stores it in p.best. That is the last
+// segment in which the partition starts at or before the offset. To avoid opening every segment, run uses summaries:
+// indexes over many segments, which list each partition's first offset in each of them.
 func (p *partitionSearch) run() error {
 	if p.log.closeCalled.Load() {
 		return ErrClosed
 	}
-	// Most readers follow the end of the log.
+	// Most readers follow the end of the log, so try the newest segment first.
 	end := len(p.segments) - 1
 	if end < 0 {
 		return nil
@@ -232,8 +238,8 @@ func (p *partitionSearch) run() error {
 		if err != nil {
 			return err
 		}
-		// The summaries suggest the segment b.from. A later segment without a summary may be better, so try those
-		// first.
+		// According to the summaries, the answer is b.from. But they do not cover all segments (d.gaps lists the rest).
+		// An uncovered segment between b.from and entry b.until would be a later match, so try those first.
 		from, entries := -1, entrySpan{0, b.until}
 		if b.from != nil {
 			from, entries.after = searchSegments(p.segments, b.from.firstIndex()), b.from.last.Index
@@ -244,14 +250,16 @@ func (p *partitionSearch) run() error {
 		if _, err := p.try(from); err != nil || p.best != nil || b.first == 0 {
 			return err
 		}
+		// b.from no longer has the batches. They began at offset b.first, so look for the segment before that offset.
 		offset, end = b.first-1, from
 	}
 	return nil
 }
 
-// searchGaps continues the search for a partition's offset in the segments that no summary (multi-segment index)
-// covers. gaps lists their ranges of entry indexes. It searches the gaps that overlap candidateSpan, newest first, and
-// ignores p.segments[end:]. The result is left in p.best.
+// searchGaps looks for the segment with the wanted offset of a partition, and stores it in p.best. Most segments are
+// covered by summaries (indexes over many segments), with which the caller has narrowed the search to the entries in
+// candidateSpan, and to p.segments[:end]. gaps lists the ranges of entries that no summary covers. searchGaps does a
+// binary search through the segments of each gap within those bounds, newest gap first.
 func (p *partitionSearch) searchGaps(gaps []entrySpan, candidateSpan entrySpan, end int) error {
 	for _, gap := range slices.Backward(gaps) {
 		if !gap.overlaps(candidateSpan) || gap.after >= p.segments[end].before.Index {
@@ -276,6 +284,8 @@ func (p *partitionSearch) bisect(lo, hi int) (err error) {
 		at := middle + 1
 		for at > lo && !found {
 			at--
+			// try reports whether the segment has batches of the partition. If one starts at or before the offset, it
+			// also makes the segment p.best, and sets p.next to at+1.
 			if found, err = p.try(at); err != nil {
 				return err
 			}
@@ -290,13 +300,14 @@ func (p *partitionSearch) bisect(lo, hi int) (err error) {
 	return nil
 }
 
-// try reports whether p.segments[i] has batches of the partition. If one of them starts at or before p.offset, the
-// segment becomes p.best.
+// try is one step of the search for the segment in which a read from p.offset begins. It reports whether p.segments[i]
+// has batches of the partition. If one of them starts at or before p.offset, the segment becomes the best match so far.
 func (p *partitionSearch) try(i int) (found bool, err error) {
 	s := p.segments[i]
 	if err := s.acquire(); err != nil {
 		return false, err
 	}
+	// Each row locates one batch. first is the base offset of the batch in the first row.
 	rows, first, err := p.log.findRows(s, p.partition, p.offset, p.limit)
 	if err == nil && len(rows) > 0 && first <= p.offset {
 		// Swap, so that the previous best segment is released below.
@@ -307,15 +318,16 @@ func (p *partitionSearch) try(i int) (found bool, err error) {
 	return len(rows) > 0, err
 }
 
-// readRows appends a partition's batches from s to read.dst, up to the end offset and the size limit of the read. Each
-// of the rows locates one batch.
+// readRows appends a partition's batches from s to read.dst, up to the end offset and the size limit of the read. rows
+// comes from the segment's index, and gives the file position and length of each batch.
 func (s *segment) readRows(rows partitionRows, read *partitionRead, disk *diskReads) (out []PartitionBatch, err error) {
 	defer catchMmapFault(s.path, &err, debug.SetPanicOnFault(true))
 	end := s.endPos.Load()
-	if planted("stale partition index") {
+	if planted("stale partition index") { // a deliberate bug, only in test builds
 		end = int64(len(s.data)) // includes truncated entries
 	}
 	// First choose the batches, so that their pages can be loaded from the disk together. Then verify them.
+	// s.resident remembers which pages are already in memory.
 	pages := disk.loader(s.mapping, &s.resident, end)
 	n := 0
 	for limit := read.limit; read.wants(rows, n); n++ {

@@ -71,21 +71,21 @@ func (r partitionRows) startingNear(partition uint32, n int) partitionRows {
 
 // sortedRows is the complete partition index of a segment that receives no more appends: one row for each batch.
 //
-// The kernel may read a page of a mapped file from the disk again at any time, and a damaged row would look like a
-// removed batch. So each use of mapped rows verifies their blocks.
+// If the rows are in a mapped file, each use verifies the checksums of their blocks. Once would not be enough, because
+// the kernel may reread a page from a failing disk at any time, and a damaged row would look like a removed batch.
 type sortedRows struct {
 	rows  partitionRows
-	terms []layout.TermStart
+	terms []layout.TermStart // where each raft term begins in the segment
 	// The rest is zero if the rows are on the heap.
 	fences   []byte      // an encoded layout.Fence for each block of rows: its first key and its checksum
 	mapping  vfs.Mapping // of the file, which ends with the fences and the rows
-	resident residency   // of mapping
+	resident residency   // which pages of mapping were recently loaded into memory
 }
 
 // blocks returns the number of checksummed blocks into which the rows are divided. It is 0 if the rows are on the heap.
 func (x *sortedRows) blocks() int { return len(x.fences) / layout.FenceSize }
 
-// fence returns the first key and the checksum of block i of the rows.
+// fence returns the summary of block i of the index: the partition and offset of its first row, and its checksum.
 func (x *sortedRows) fence(i int) layout.Fence {
 	return layout.ParseFence(x.fences[i*layout.FenceSize:])
 }
@@ -109,15 +109,18 @@ func (x *sortedRows) all() (partitionRows, error) {
 	return x.rows, nil
 }
 
-// find searches a sealed segment's partition index, which has one row for each batch. The result starts with the
-// partition's last batch that starts at or before offset, or else with its first batch. find loads and verifies only
-// the blocks of rows that it needs, so it may cut the result after limit+1 rows; limit must be positive. It returns
-// layout.ErrPartitions if the result depends on a damaged row.
+// find returns the rows that locate a partition's batches in a sealed segment, one row for each batch. The result
+// begins with the last batch that starts at or before offset, or else with the partition's first batch.
+//
+// The index file is sorted by partition and offset, and divided into blocks with checksums. To load few blocks, find
+// may cut the result after limit+1 rows; limit must be positive. It returns layout.ErrPartitions if it needs a damaged
+// block.
 func (x *sortedRows) find(partition uint32, offset uint64, limit int, disk *diskReads) (partitionRows, error) {
 	if x.mapping == nil {
 		// The rows are on the heap, and need no verification.
 		return x.rows.find(partition, offset), nil
 	}
+	// The rows fill the file from the position start to its end. load(i) reads their i-th block from the disk.
 	size := int64(len(x.mapping.Bytes()))
 	pages, start := disk.loader(x.mapping, &x.resident, size), size-int64(len(x.rows))
 	load := func(i int) {
@@ -130,7 +133,8 @@ func (x *sortedRows) find(partition uint32, offset uint64, limit int, disk *disk
 		return next.Partition > partition || next.Partition == partition && next.Offset > offset
 	})
 	load(block)
-	// Row n is the first after the offset. Verify the blocks from row n-1 on, until there are enough rows.
+	// Row n is the first that sorts after the offset, so row n-1 may contain it. Verify the blocks from there on, until
+	// there are enough rows or the partition ends. end is the row after the last verified one.
 	n, end := block*layout.BlockRows+x.block(block).search(partition, offset), 0
 	for i := max(n-1, 0) / layout.BlockRows; i < x.blocks(); i++ {
 		load(i)
@@ -142,8 +146,8 @@ func (x *sortedRows) find(partition uint32, offset uint64, limit int, disk *disk
 			break
 		}
 	}
-	// The rows n-1 and n are undamaged. If the offset is between them, n is right, whatever the fences and the other
-	// rows are.
+	// The binary search used unverified bytes, so damage may have misled it. Confirm its result: the offset must lie
+	// between the rows n-1 and n, which are verified now.
 	if n > 0 && x.rows.after(n-1, partition, offset) || n < end && !x.rows.after(n, partition, offset) {
 		return nil, layout.ErrPartitions
 	}
@@ -155,9 +159,9 @@ const (
 	// maxRowWalk limits a search of the active segment's partition index, whose rows form linked lists. After this many
 	// steps, the reader sorts the index and uses a binary search instead.
 	maxRowWalk = 4096
-	// lookupWalk sets a lower limit for the lookup of a single batch, which has no use for the rows that it passes:
-	// lookupWalk + n/lookupWalk steps in an index of n rows. With 4,000 rows, BenchmarkReadPartitionRecord takes eight
-	// times as long without this rule.
+	// lookupWalk makes a search for a single batch give up sooner: after 32 + n/32 steps in an index of n rows. Such a
+	// search has no use for the rows that it passes, so sorting pays off earlier. With 4,000 rows,
+	// BenchmarkReadPartitionRecord takes eight times as long without this rule.
 	lookupWalk = 32
 )
 
@@ -170,21 +174,22 @@ type liveRows struct {
 	buckets int // size of the hash table
 
 	mu      sync.RWMutex
-	chunks  [][]liveRow
-	count   uint32
-	oldest  []uint32      // for each bucket, the number of the oldest row, plus 1
-	newest  []uint32      // for each bucket, the number of the newest row, plus 1
-	sorted  partitionRows // the first nsorted rows
-	nsorted uint32
+	chunks  [][]liveRow   // the rows, in log order
+	count   uint32        // number of rows
+	oldest  []uint32      // each bucket's oldest row, counting rows from 1; 0 if the bucket is empty
+	newest  []uint32      // likewise, each bucket's newest row
+	sorted  partitionRows // the copy that is sorted by partition and offset
+	nsorted uint32        // number of rows when that copy was made
 
 	sorting    sync.Mutex                         // held while rows are sorted
-	termStarts atomic.Pointer[[]layout.TermStart] // never nil; its elements are never modified
+	termStarts atomic.Pointer[[]layout.TermStart] // where each Raft term begins; never nil, and elements never change
 }
 
-// liveRow locates one batch of the active segment, and is a node in one of the linked lists of liveRows.
+// liveRow locates one batch of the active segment. The rows form a hash table by partition, in which each bucket is a
+// linked list from the newest row to the oldest.
 type liveRow struct {
 	layout.PartitionRow
-	older uint32 // number of the next older row with the same hash, plus 1; 0: none
+	older uint32 // the next row in the list, counting rows from 1; 0 ends the list
 }
 
 // newLiveRows returns an empty in-memory index that locates each partition's batches in a segment that is being
@@ -201,6 +206,7 @@ func newLiveRows(segmentBytes int) *liveRows {
 // bucketOf returns the hash table bucket of a partition. It scrambles the number by Fibonacci hashing, and scales the
 // result to [0, x.buckets).
 func (x *liveRows) bucketOf(partition uint32) int {
+	// The 32-bit hash h stands for the fraction h / 2^32. For example, h = 2^31 selects the middle bucket.
 	return int(uint64(partition*0x9e3779b1) * uint64(x.buckets) >> 32)
 }
 
@@ -257,8 +263,9 @@ func (x *liveRows) add(pos int64, term uint64, t batch.Table, body []byte, verif
 	}
 }
 
-// find returns the index rows from the partition's last batch that starts at or before offset, or else from its first
-// batch. Later rows may be omitted. limit is the most batches that the caller will read.
+// find returns the locations (rows) of the batches that a read of a partition at offset needs. The first row is the
+// last batch that starts at or before offset or, if there is none, the partition's first batch. The result need not
+// reach the partition's end. limit is the most batches that the caller will read.
 func (x *liveRows) find(partition uint32, offset uint64, limit int) partitionRows {
 	rows, ok := x.walk(partition, offset, limit)
 	if !ok {
@@ -282,22 +289,27 @@ func (x *liveRows) startsAfter(partition uint32, offset uint64) bool {
 	return r.Partition == partition && r.Offset > offset
 }
 
-// walk looks up a partition's batches in the active segment's index without sorting it. The result starts with the row
-// of the last batch that starts at or before offset, or else of the first batch. limit is the most batches that the
-// caller will read. ok is false if the lookup would take too many steps.
+// walk looks up a partition's batches in the active segment's index, which has one row for each batch. The oldest
+// x.nsorted rows have a sorted copy, x.sorted. The newer rows are only in linked lists, which walk follows so that it
+// need not sort them. ok is false if that would take too many steps.
+//
+// The result starts with the last batch that starts at or before offset, or else with the partition's first batch.
+// limit is the most batches that the caller will read.
 func (x *liveRows) walk(partition uint32, offset uint64, limit int) (rows partitionRows, ok bool) {
 	x.mu.RLock()
 	defer x.mu.RUnlock()
 	if x.count == 0 {
 		return nil, true
 	}
-	// An earlier lookup may have sorted the older rows. They suffice if they include a batch after the first one.
+	// Try the sorted rows first. If the partition has another sorted row after the match, no newer row can match
+	// better.
 	older := x.sorted.find(partition, offset)
 	if older.count() > 1 && older.row(1).Partition == partition {
 		return older, true
 	}
 	maxSteps := maxRowWalk
 	if limit == 1 {
+		// Give up sooner for a single batch, because all rows that are passed on the way are wasted work.
 		maxSteps = min(lookupWalk+int(x.count)/lookupWalk, maxRowWalk)
 	}
 	// Follow the partition's hash bucket from the newest row back to the offset, or to the sorted rows. Links are row
@@ -314,7 +326,8 @@ func (x *liveRows) walk(partition uint32, offset uint64, limit int) (rows partit
 		at = r.older
 	}
 	if at > 0 && !reachedOffset {
-		// Either the steps are used up, or the read begins with the partition's last sorted row, if it has one.
+		// The walk has not reached offset. If it ran out of steps, give up. Otherwise it has arrived at the sorted
+		// rows, and the result begins with the match among them, if there is one.
 		if at > x.nsorted {
 			return nil, false
 		}
@@ -335,6 +348,7 @@ func (x *liveRows) sort() partitionRows {
 	x.sorting.Lock()
 	defer x.sorting.Unlock()
 	x.mu.RLock()
+	// Take the rows that exist now. If the cached result has as many rows (nsorted), it is still valid.
 	now := liveRows{chunks: x.chunks, count: x.count}
 	sorted, n := x.sorted, x.nsorted
 	x.mu.RUnlock()
@@ -400,16 +414,18 @@ func (s *segment) terms() []layout.TermStart {
 	return s.partitions.sorted.Load().terms
 }
 
-// findRows looks up a partition's batches in s, and returns one index row for each. The result starts with the last
-// batch that starts at or before offset, or else with the partition's first batch. baseOffset belongs to that batch.
+// findRows looks up a partition's batches in s, and returns one index row for each. The first row is for the last batch
+// that starts at or before offset, or else for the partition's first batch. baseOffset is where that batch starts.
 //
-// The result may end after as few as two rows, or continue with rows of other partitions. limit is the most batches
-// that the caller will read; a low limit saves checksums.
+// The result may be incomplete, with as few as two rows, so a caller that needs more must call again. It may also run
+// on into other partitions, so the caller must check each row. limit is the most batches that the caller will read.
+// With a low limit, less of the index has to be verified.
 func (l *Log) findRows(
 	s *segment, partition uint32, offset uint64, limit int,
 ) (rows partitionRows, baseOffset uint64, err error) {
 	defer catchMmapFault(s.path, &err, debug.SetPanicOnFault(true))
 	if live := s.partitions.live.Load(); live != nil {
+		// The segment still receives appends, so its index is in memory.
 		rows = live.find(partition, offset, limit)
 	} else {
 		rows, err = l.selectRows(s, func(x *sortedRows) (partitionRows, error) {
@@ -461,9 +477,10 @@ func (l *Log) loadPartitions(s *segment) (sorted *sortedRows, err error) {
 	if sorted, err = l.openPartitions(s); err == nil || isResourceExhausted(err) {
 		return sorted, asBusy(err)
 	}
-	// Only KindBatches entries have partitions. If the last entry is of another kind, the index is empty.
+	// Only KindBatches entries have partitions, and a log never goes back from them to plain KindData entries. So if
+	// the segment's last records are of another kind, all of them are, and the index is empty.
 	if kind, err := s.lastRecordKind(); err != nil || kind != KindBatches {
-		return &sortedRows{}, err // no entry of KindData follows one of KindBatches
+		return &sortedRows{}, err
 	}
 	if sorted, err = l.buildPartitions(s, err); err != nil {
 		return nil, err
@@ -477,14 +494,14 @@ func (l *Log) replacePartitions(s *segment, damage error) (*sortedRows, error) {
 	x := &s.partitions
 	x.loading.Lock()
 	defer x.loading.Unlock()
-	if x.sorted.Load().mapping != nil { // otherwise another reader has replaced them
+	if x.sorted.Load().mapping != nil { // nil means that another reader has already rebuilt the index
 		rows, err := l.buildPartitions(s, damage)
 		if err != nil {
 			return nil, err
 		}
 		x.sorted.Store(rows)
 		if l.maySave(s, rows) {
-			_ = l.writePartitions(s, rows) // otherwise the rows are built again when s is mapped again
+			_ = l.writePartitions(s, rows) // if this fails, the index is rebuilt the next time s is mapped
 		}
 	}
 	return x.sorted.Load(), nil
@@ -509,6 +526,7 @@ func (l *Log) openPartitions(s *segment) (*sortedRows, error) {
 		return nil, err
 	}
 	x := &sortedRows{mapping: m}
+	// Read the header's page from the disk before parsing it. x.resident remembers which pages have been read.
 	pages := l.disk.loader(m, &x.resident, int64(len(m.Bytes())))
 	pages.load(0, layout.PartitionsHeaderSize)
 	if err := s.parsePartitions(x); err != nil {
@@ -520,6 +538,7 @@ func (l *Log) openPartitions(s *segment) (*sortedRows, error) {
 
 // mapWhole maps a whole file, such as a partition index, for reading. It keeps no file descriptor open.
 func (l *Log) mapWhole(path string) (vfs.Mapping, error) {
+	// Take a semaphore that limits how many files are open for mapping.
 	defer l.mapped.enter()()
 	f, err := l.fs.Open(path, false)
 	if err != nil {
@@ -547,7 +566,7 @@ func (s *segment) parsePartitions(x *sortedRows) (err error) {
 	if h.Seed != s.storedSeed || h.Last != s.last || h.Count == 0 || h.Terms == 0 {
 		return errors.New("it belongs to an older version of the segment")
 	}
-	x.rows, x.terms, x.fences = p.Rows, p.Terms, p.Fences
+	x.rows, x.terms, x.fences = p.Rows, p.Terms, p.Fences // a fence has the first key and checksum of a block of rows
 	return nil
 }
 
@@ -587,6 +606,7 @@ func (l *Log) writePartitions(s *segment, x *sortedRows) error {
 	if err != nil {
 		return err
 	}
+	// The segment's checksum seed and end position tie the index to this version of the segment.
 	head := layout.PartitionsHeader{Seed: s.storedSeed, Last: s.last}.Encode(x.terms, x.rows)
 	if _, err = f.WriteAt(x.rows, int64(len(head))); err == nil {
 		_, err = f.WriteAt(head, 0)
@@ -610,6 +630,7 @@ func (s *segment) collectRows(dst *liveRows, endPos int64) (err error) {
 		if err == nil && h.Kind == layout.KindBatches {
 			var t batch.Table
 			if t, err = layout.ParseTable(body, h.BodyCRC); err == nil {
+				// true makes add verify each batch. A damaged one is still indexed, but without its timestamp.
 				dst.add(pos, h.Term, t, body, true)
 			}
 		}
@@ -622,14 +643,15 @@ func (s *segment) collectRows(dst *liveRows, endPos int64) (err error) {
 	return nil
 }
 
-// sealPartitions sorts and saves the partition index of s, which gets no more entries.
+// sealPartitions is called when s gets no more entries. It replaces the growing in-memory index of the segment's
+// batches (live) with one that is sorted by partition and saved to a file (sorted).
 func (l *Log) sealPartitions(s *segment) {
 	x := &s.partitions
 	x.loading.Lock()
 	defer x.loading.Unlock()
 	live := x.live.Load()
 	if live == nil {
-		return // the first reader loads it
+		return // there is no index in memory; the first reader will load one
 	}
 	x.sorted.Store(l.savePartitions(s, live.sealed()))
 	x.live.Store(nil)
@@ -643,9 +665,9 @@ func (s *segment) indexPartitions(buf []byte, pos int64) {
 		h := layout.DecodeEntryHeader(buf)
 		if h.Kind == layout.KindBatches {
 			body := buf[layout.EntryHeaderSize:][:h.BodyLen]
-			// The table was validated when the entry was appended, so parsing cannot fail.
+			// The body begins with a table of its batches. The append has validated it, so parsing cannot fail.
 			if t, err := batch.ParseTable(body); err == nil {
-				live.add(pos, h.Term, t, body, false)
+				live.add(pos, h.Term, t, body, false) // false: do not verify the batches' checksums
 			}
 		}
 		size := layout.EntrySize(h.BodyLen)

@@ -22,17 +22,20 @@ const (
 	postingBuffer = 1 << 20
 )
 
-// summaryDraft is a summary (an index of the partitions in many segments) under construction. Its segments are chosen,
-// but its postings, one for each partition in each segment, have yet to be merged from the sources.
+// summaryDraft is a summary under construction. A summary is an index over many segments, with one element (posting)
+// for each partition in each segment. The draft's segments are chosen, but its postings are not filled in yet.
 type summaryDraft struct {
 	*summary
-	sources []*summary // have the postings, and maybe postings of other segments
+	sources []*summary // the summaries from which to copy the postings; they may cover other segments too
 	total   int        // number of postings
 }
 
-// planSummary prepares a summary: an index with one element, called a posting, for each partition in each segment. The
-// summary covers as many of the leading segments as it can. It ends before it would exceed postingLimit, or
-// maxNewPostings newly read postings, and before a damaged segment. The result is nil if the first segment is damaged.
+// planSummary chooses the segments for a new summary, and collects its contents. A summary is an index over adjacent
+// segments, with one row, called a posting, for each partition in each segment.
+//
+// It takes segments from the front of the list. It stops before a damaged one, before the summary would exceed
+// postingLimit, and before more than maxNewPostings would have to be read from the segments themselves. The result is
+// nil if the first segment is damaged.
 func (l *Log) planSummary(segments []*segment, old []*summary, postingLimit int) (*summaryDraft, error) {
 	d, countBySegment := &summaryDraft{summary: &summary{}}, map[*segment]int{}
 	// Reuse the postings of the old summaries, which is cheaper than reading each segment's partition index.
@@ -49,7 +52,7 @@ func (l *Log) planSummary(segments []*segment, old []*summary, postingLimit int)
 		var own []layout.Posting
 		count, ok := countBySegment[s]
 		err := l.errIfClosed()
-		if !ok && err == nil {
+		if !ok && err == nil { // no old summary covers s, so read its postings
 			own, err = l.postingsOf(s, &d.batches)
 			count = len(own)
 		}
@@ -73,12 +76,13 @@ func (l *Log) planSummary(segments []*segment, old []*summary, postingLimit int)
 		return nil, nil
 	}
 	d.initFromSegments()
+	// The newly read postings will be merged with the old summaries. The filter is a bitmap of the partitions in them.
 	d.sources = append(d.sources, newSource(d.segments, postings))
 	return d, l.setFilter(d)
 }
 
-// countPostings counts how many partitions the summary x lists for each of its segments, and stores the numbers in
-// countBySegment. A posting is one such (partition, segment) pair.
+// countPostings stores in countBySegment how many partitions have batches in each segment that x covers. x is an index
+// over many segments, with one row (posting) for each partition in each segment.
 func (l *Log) countPostings(x *summary, countBySegment map[*segment]int) (err error) {
 	var r postingReader
 	if !r.open(x, l.disk) {
@@ -87,6 +91,7 @@ func (l *Log) countPostings(x *summary, countBySegment map[*segment]int) (err er
 	defer l.closePostings(&r, &err)
 	defer catchMmapFault(l.dir, &err, debug.SetPanicOnFault(true))
 	if x.mapping != nil {
+		// The postings are in a file, after headBytes of other data. Bring them all into memory at once.
 		r.load(x.headBytes, len(x.postings))
 	}
 	counts := make([]int, len(x.segments))
@@ -129,7 +134,7 @@ func (l *Log) postingsOf(s *segment, count *int) (postings []layout.Posting, err
 // merged with existing summaries. The postings come in segment order, and are sorted by partition here.
 func newSource(segments []*segment, postings []layout.Posting) *summary {
 	x := &summary{segments: segments, postings: make([]byte, 0, len(postings)*layout.PostingSize)}
-	// The low 32 bits of k are an index into postings.
+	// orderByPartition returns sorted keys. Each has a partition in its high 32 bits, and an index into postings below.
 	for _, k := range orderByPartition(uint32(len(postings)), func(i uint32) uint32 { return postings[i].Partition }) {
 		x.postings = postings[uint32(k)].AppendTo(x.postings)
 	}
@@ -137,17 +142,20 @@ func newSource(segments []*segment, postings []layout.Posting) *summary {
 	return x
 }
 
-// setFilter builds d.filter, the bitmap with which a search can tell that the summary does not contain a partition.
+// setFilter builds d.filter for a new summary (an index over many segments). Like a Bloom filter, this bitmap lets a
+// search tell quickly that a partition has no batches in these segments.
 func (l *Log) setFilter(d *summaryDraft) error {
 	var partitions []uint32
 	var highest uint32
+	// The callback runs once for each partition, in ascending order.
 	err := l.mergePostings(d, func(postings []layout.Posting) error {
 		highest = postings[0].Partition
 		partitions = append(partitions, highest)
 		return nil
 	})
-	// Partition p sets bit p, modulo the bitmap's size, which is a power of two. The bitmap is large enough to avoid
-	// collisions, unless that would take more than about two words for each partition.
+	// Partition p sets bit p, modulo the bitmap's size. With more than highest/64 words, no two partitions share a bit.
+	// That is wasteful if the numbers are sparse, so cap it at one word per partition, or 64 words if that is more.
+	// 1<<Len32 then takes the next higher power of two.
 	d.filter = make([]uint64, 1<<bits.Len32(min(highest/64, max(uint32(len(partitions)), 64))))
 	for _, p := range partitions {
 		d.filter[int(p/64)&(len(d.filter)-1)] |= 1 << (p % 64)
@@ -155,13 +163,14 @@ func (l *Log) setFilter(d *summaryDraft) error {
 	return err
 }
 
-// postingCursor is one input of the k-way merge that builds a summary. It iterates over the postings, or (partition,
-// segment) pairs, of a source summary, and skips segments that the new summary does not cover.
+// postingCursor reads one input of a k-way merge of summaries. A summary is an index over many segments. Its rows,
+// called postings, each say that one partition has batches in one segment. The cursor skips the postings of segments
+// that the merged summary will not cover.
 type postingCursor struct {
 	postingReader
-	numbers []int          // for each segment of the source, its number in the draft, or -1
+	numbers []int          // maps a segment's number in the input to its number in the merged summary, or to -1 to skip it
 	next    int            // number of the posting after current
-	current layout.Posting // with the draft's number for its segment
+	current layout.Posting // its segment number is already translated through numbers
 	valid   bool           // current is set
 }
 
@@ -248,6 +257,7 @@ func nextPartition(postings []layout.Posting, cursors []*postingCursor) []layout
 	return postings
 }
 
+// appendPostings appends the encoded postings to dst. A posting says that one segment has batches of one partition.
 func appendPostings(dst []byte, postings []layout.Posting) []byte {
 	for i := range postings {
 		dst = postings[i].AppendTo(dst)
@@ -289,8 +299,8 @@ func (l *Log) writeSummary(d *summaryDraft, path string) error {
 	return nil
 }
 
-// writePostings writes the body of the summary d to f, starting at file position pos. The body has one posting for each
-// partition in each segment.
+// writePostings writes the body of d, an index over many segments, to f at file position pos. The body consists of
+// postings. Each posting describes the batches of one partition in one segment.
 func (l *Log) writePostings(d *summaryDraft, f vfs.File, pos int64) error {
 	var buf []byte
 	flush := func() error {

@@ -12,9 +12,8 @@ import (
 // A page fault reads up to half a megabyte around its page, and blocks a thread without Go's scheduler knowing. So a
 // reader first loads the pages that it needs, with system calls. docs/internals/large-logs.md has the design.
 const (
-	// A mapped file is divided into blocks of blockPages pages. Once readers have loaded denseReads separate ranges of
-	// a block, the next one loads the whole block, because the ranges have already cost about as much disk time as
-	// that.
+	// A mapped file is divided into blocks of blockPages pages. denseReads small reads cost about as much disk time as
+	// reading a whole block. So after that many reads in one block, the next reader loads all of it.
 	blockPages = 256
 	denseReads = 32
 	// A reader has at most loadRanges ranges and loadPages pages in flight, so that a sync does not wait long behind
@@ -38,29 +37,30 @@ type residency struct {
 	current atomic.Pointer[loadedPages]
 }
 
-// loadedPages is a bitmap of the pages of a mapped file that were recently loaded into memory, or found there. The
-// field since says when the bitmap was empty.
+// loadedPages is a bitmap of the pages of a mapped file that are known to be in memory. The kernel may evict them, so
+// the bitmap is replaced with an empty one after a while.
 type loadedPages struct {
-	since            time.Time
-	blocks           []loadedBlock
-	count            atomic.Int64 // of the pages
-	readAheadStarted atomic.Bool  // the next segment was read ahead
+	since            time.Time     // when the bitmap was created
+	blocks           []loadedBlock // the bits, in groups of blockPages pages
+	count            atomic.Int64  // number of bits that are set
+	readAheadStarted atomic.Bool   // loading of the following segment has been started
 }
 
-// loadedBlock records which pages of one block of a mapped file are in memory, and how many ranges of it were
-// requested.
+// loadedBlock tracks the prefetching of one block (blockPages consecutive pages) of a mapped file.
 type loadedBlock struct {
-	pages [blockPages / 64]atomic.Uint64 // a bit for each page
-	reads atomic.Int32
+	pages [blockPages / 64]atomic.Uint64 // a bit for each page, set if the page is in memory
+	reads atomic.Int32                   // how many ranges of the block have been requested
 }
 
-// word returns the word of the bitmap that holds the bit for page.
+// word returns the 64-bit word that holds the "is loaded" bit of page. The bitmap is split into blocks of blockPages
+// bits: page/blockPages selects the block, and the remainder divided by 64 selects the word in it.
 func (p *loadedPages) word(page int) *atomic.Uint64 {
 	return &p.blocks[page/blockPages].pages[page%blockPages/64]
 }
 
 func (p *loadedPages) has(page int) bool { return p.word(page).Load()>>(page%64)&1 != 0 }
 
+// add marks the pages of r as loaded in the bitmap p, and counts those that were not marked before.
 func (p *loadedPages) add(r pageRange) {
 	for page := r.from; page < r.to; page++ {
 		if bit := uint64(1) << (page % 64); p.word(page).Or(bit)&bit == 0 {
@@ -81,8 +81,8 @@ func newDiskReads(clock executor.Executor) *diskReads {
 	return &diskReads{semaphore: make(chan struct{}, maxLoaders), clock: clock}
 }
 
-// loader returns a loader that reads pages of m into memory, up to the file position endPos. r remembers which pages
-// were loaded earlier. It is reset once it is older than loadedFor, because the kernel may have evicted them.
+// loader returns a loader that reads pages of mapping into memory, up to the file position endPos. r remembers the
+// pages that are already loaded. It forgets them after the time loadedFor, because the kernel may have evicted them.
 func (d *diskReads) loader(mapping vfs.Mapping, r *residency, endPos int64) loader {
 	p, now := r.current.Load(), d.clock.Now()
 	if p == nil || now.Sub(p.since).Abs() > loadedFor {
@@ -92,16 +92,16 @@ func (d *diskReads) loader(mapping vfs.Mapping, r *residency, endPos int64) load
 	return loader{disk: d, mapping: mapping, loaded: p, endPos: endPos}
 }
 
-// loader brings ranges of a mapping into memory, many at a time. Its user calls want for each range, in ascending
-// order, and then wait.
+// loader reads ranges of a memory-mapped file from the disk before they are accessed, many at a time. Its user calls
+// the method want for each range, in ascending order, and then the method wait.
 type loader struct {
 	disk    *diskReads
 	mapping vfs.Mapping
-	loaded  *loadedPages
-	endPos  int64
+	loaded  *loadedPages // the pages that were read recently, and need not be read again
+	endPos  int64        // nothing is read beyond this file position
 
-	ranges []pageRange // not an array, because most reads need no range, and would only copy it
-	pages  int         // in ranges
+	ranges []pageRange // the ranges to read; usually none, so a slice is cheaper to copy than a fixed array
+	pages  int         // the total number of pages in ranges
 }
 
 // pageRange is the pages [from, to) of a mapped file.
@@ -109,6 +109,7 @@ type pageRange struct{ from, to int }
 
 // want queues the n bytes at file position pos for loading. If many ranges are queued, it loads them before it returns.
 func (l *loader) want(pos, n int64) {
+	// These are page numbers, both exclusive: last is the end of the file's data, and stop the end of the request.
 	last := int((l.endPos + pageSize - 1) / pageSize)
 	stop := int((min(pos+n, l.endPos) + pageSize - 1) / pageSize)
 	for page := int(pos / pageSize); page < stop; {
@@ -116,6 +117,7 @@ func (l *loader) want(pos, n int64) {
 		if len(l.ranges) > 0 {
 			previous = &l.ranges[len(l.ranges)-1]
 		}
+		// Skip a page that is already in memory, or already queued.
 		if l.loaded.has(page) || previous != nil && previous.from <= page && page < previous.to {
 			page++
 			continue
@@ -142,7 +144,8 @@ func (l *loader) want(pos, n int64) {
 	}
 }
 
-// wait loads the queued ranges into memory. It reports no I/O errors: they surface when the caller accesses the bytes.
+// wait reads the queued page ranges of a mapped file from the disk, unless they are in the page cache already. It
+// reports no I/O errors: they surface when the caller accesses the bytes.
 func (l *loader) wait() {
 	missing := l.ranges[:0]
 	for _, r := range l.ranges {
@@ -158,7 +161,7 @@ func (l *loader) wait() {
 	}
 	began := l.disk.clock.Now()
 	l.disk.semaphore <- struct{}{}
-	// Start all reads before waiting for any, so that the disk can work on them in parallel.
+	// Prefetch only starts a read, and Load waits for it. Start them all first, so that the disk works in parallel.
 	for _, r := range missing {
 		l.mapping.Prefetch(l.bytesOf(r))
 	}
@@ -172,7 +175,7 @@ func (l *loader) wait() {
 	l.disk.waited.Add(int64(l.disk.clock.Now().Sub(began)))
 }
 
-// bytesOf converts a range of pages to a file position and a length, limited to l.end.
+// bytesOf converts a range of pages to a file position and a length. The result ends at l.endPos at the latest.
 func (l *loader) bytesOf(r pageRange) (pos, n int64) {
 	pos = int64(r.from) * pageSize
 	return pos, min(int64(r.to)*pageSize, l.endPos) - pos
@@ -184,8 +187,9 @@ func (l *loader) load(pos, n int64) {
 	l.wait()
 }
 
-// readAhead loads the segment after s into memory in the background, if readers have recently loaded half of s, and at
-// least loadPages pages. Only one such task runs at a time. The caller holds a reference to s.
+// readAhead loads the segment after s into memory in the background, if readers seem to be reading through s. The sign
+// is that they have recently loaded half of its pages, and at least loadPages; s.resident tracks those pages. Only one
+// such task runs at a time. The caller holds a reference to s.
 func (l *Log) readAhead(s *segment) {
 	p, segments := s.resident.current.Load(), *l.segments.Load()
 	if p == nil || p.count.Load() < max(s.endPos.Load()/pageSize/2, loadPages) || p.readAheadStarted.Load() {
@@ -210,8 +214,8 @@ func (l *Log) readAhead(s *segment) {
 	})
 }
 
-// loadSegment reads all of s into the page cache. It does not update s.resident, so that further read-ahead starts only
-// if readers actually reach s.
+// loadSegment reads all of s into the page cache, before readers reach it. It does not mark the pages as loaded in
+// s.resident. These marks trigger the read-ahead of the next segment, which should wait until readers really use s.
 func (l *Log) loadSegment(s *segment) {
 	if s.acquire() != nil {
 		return // the readers will get the error
@@ -219,6 +223,7 @@ func (l *Log) loadSegment(s *segment) {
 	defer Lease{s}.Release()
 	for pos, end := int64(0), s.endPos.Load(); pos < end && l.errIfClosed() == nil; pos += aheadBytes {
 		n := min(aheadBytes, end-pos)
+		// Prefetch starts the disk read for exactly this range, and Load waits until it is done.
 		s.mapping.Prefetch(pos, n)
 		s.mapping.Load(pos, n)
 	}

@@ -25,8 +25,8 @@ type RawEntries struct {
 	Next uint64
 }
 
-// FormatCleaned is the Format of entries from a cleaned segment (see [Log.Clean]). They are stored in the same way, but
-// entries may be missing before, between and after them.
+// FormatCleaned is the value of RawEntries.Format for entries from a segment that [Log.Clean] has rewritten. Each entry
+// is encoded as usual, but the indexes need not be consecutive: entries may be missing before, between and after them.
 const FormatCleaned = 3
 
 // Entries returns the entries without verifying them again. So r must come from a read of this process, whose lease is
@@ -141,6 +141,8 @@ func (s *segment) raw(offset, endOffset uint64, maxBytes int, disk *diskReads) (
 // index has at or before offset.
 func (s *segment) loadFrom(offset uint64, n int, disk *diskReads) {
 	_, p := s.index.find(uint32(offset - s.before.Offset))
+	// s.resident remembers which pages were loaded recently, so that the loader can skip them. p.Entry is the entry's
+	// position in the file.
 	pages := disk.loader(s.mapping, &s.resident, s.endPos.Load())
 	pages.load(int64(p.Entry), int64(min(n, maxLoadAhead)))
 }
@@ -182,6 +184,7 @@ func (r *entryReader) Next() (Entry, bool, error) {
 	}
 	h, body, err := layout.ParseEntry(r.b, r.seed)
 	if err == nil && r.hasLast {
+		// The entry must follow the previous one. With r.gaps, removed entries may be missing between them.
 		err = h.Continues(r.last, r.gaps)
 	}
 	if err == nil && layout.EntrySize(h.BodyLen) > int64(len(r.b)) {

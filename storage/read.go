@@ -128,8 +128,8 @@ func (l *Log) readAt(offset uint64, read func(s *segment) error) (Lease, error) 
 // their read. Call it after lowering the end offset, and before changing the segments.
 func (l *Log) beginTruncation() { l.truncationEpoch.Add(1) }
 
-// endTruncation increments l.truncationEpoch again, so that reads that overlapped a truncation retry, and wakes waiting
-// readers. Call it once the segments no longer have the removed entries, and before the next append.
+// endTruncation makes the reads that overlapped a truncation retry, by changing l.truncationEpoch. It also wakes
+// waiting readers. Call it once the segments no longer have the removed entries, and before the next append.
 func (l *Log) endTruncation() {
 	l.truncationEpoch.Add(1)
 	l.grown.notify()
@@ -194,7 +194,7 @@ func segmentByOffset(segments []*segment, offset uint64) *segment {
 func (l *Log) replacementOf(s *segment) *segment {
 	for {
 		current := segmentByIndex(*l.segments.Load(), s.firstIndex())
-		// A different seed means that the segment was rewritten, so its entries have moved.
+		// The cleaner moves entries to other file positions. Its output is recognized by a new checksum seed.
 		if current == nil || current == s || current.before != s.before || current.storedSeed != s.storedSeed ||
 			l.closeCalled.Load() {
 			return nil
@@ -275,7 +275,8 @@ func (s *segment) entryWith(offset uint64, endPos int64) (e foundEntry, err erro
 	return e, nil
 }
 
-// read decodes the record at offset, or returns ErrNoRecord.
+// read decodes the entry's record at offset into rec, or returns ErrNoRecord. It picks the batch that contains offset,
+// decompresses it through the cache z if necessary, and scans it from the byte position e.record.
 func (e *foundEntry) read(offset uint64, z *decompressionCache, rec *Record) error {
 	body, first, err := batchWith(&e.h, e.body, offset)
 	if err != nil {
@@ -308,19 +309,22 @@ func findRecord(r *batch.Reader, position int, offset uint64, rec *Record) error
 // removed, locate returns the next one. If there is none before the file position endPos, it returns endPos and
 // ErrNoRecord.
 //
-// locate does not verify the lengths that it follows, so the caller must verify the entry, and that it reaches the
-// offset. A wrong length leads to bytes that are no valid entry for this offset.
+// For speed, locate skips from entry to entry without verifying their headers. The caller must therefore verify the
+// resulting entry, and check its offsets.
 func (s *segment) locate(offset uint64, endPos int64) (pos int64, recordPos int, err error) {
 	at := uint32(offset - s.before.Offset)
+	// p is the last point (element) of the index at or before offset. Its number is n-1.
 	n, p := s.index.find(at)
 	pos = int64(p.Entry)
-	// If all records or entries after the index point have the same size, compute the position. Walking would cost a
-	// cache miss for each of them.
+	// Try to compute the position, because scanning costs a cache miss at each step. If the next point is 4,000 bytes
+	// and 40 offsets after p, guess that each offset takes 100 bytes.
 	if size := s.index.stride(n, &p); size > 0 {
 		ahead := int64(at-p.Offset) * int64(size)
-		if s.uniform.has(n-1) && s.index.valid(n) { // size depends on point n, which find may have skipped as damaged
+		// The guess is right if the records between the points are known to have one size, and point n is undamaged.
+		if s.uniform.has(n-1) && s.index.valid(n) {
 			return pos, int(recordPosition(&p)) + int(ahead), nil
 		}
+		// It is also right if the wanted entry starts there, as with equally long entries of one record each.
 		if s.isEntry(pos+ahead, offset, endPos) {
 			return pos + ahead, 0, nil
 		}
@@ -344,11 +348,12 @@ func (s *segment) locate(offset uint64, endPos int64) (pos int64, recordPos int,
 	return 0, 0, s.corrupt(pos, 0, offset, layout.ErrShortEntry)
 }
 
-// locateNext finds the first entry that ends after offset in a cleaned segment, from which entries may be missing. It
-// scans from the index point p to the file position endPos. isRealPoint is false if p only stands for the start of the
-// segment. Each header is verified, so that a damaged entry is not mistaken for a removed one.
+// locateNext finds the entry that contains offset or, if the cleaner has removed that entry, the next one. It returns
+// the entry's file position, and the position in its body from which to scan for the record.
 //
-// pos is the entry's file position, and recordPos the position in its body from which to scan for the record.
+// The search runs from p, an element of the sparse index at or before offset, to the file position endPos. If the index
+// has no such element, p points to the segment's first entry, and isRealPoint is false. Each entry header is verified,
+// so that a damaged entry is not mistaken for a removed one.
 func (s *segment) locateNext(
 	offset uint64, p *layout.Point, isRealPoint bool, endPos int64,
 ) (pos int64, recordPos int, err error) {
@@ -364,6 +369,7 @@ func (s *segment) locateNext(
 		}
 		if h.After().Offset > offset {
 			if pos == start && h.Offset <= offset {
+				// The index points to a record within this entry, so the records before that one can be skipped.
 				recordPos = int(p.Record)
 			}
 			return pos, recordPos, nil
@@ -382,8 +388,9 @@ func (s *segment) checkFoundEntry(h *layout.EntryHeader, offset uint64) error {
 	return h.Holds(offset)
 }
 
-// isEntry reports whether an entry that holds the record at offset starts at pos, which may be any position. Bytes
-// inside a body cannot pass for an entry, because the checksum of an entry's header includes the segment's seed.
+// isEntry checks a guess: it reports whether the entry with the record at offset starts at the file position pos. The
+// segment's entries stop at the file position end. A record's value cannot imitate an entry header, because a header's
+// checksum includes the segment's random seed.
 func (s *segment) isEntry(pos int64, offset uint64, end int64) bool {
 	if pos < 0 || pos%layout.EntryAlign != 0 || pos > end-layout.EntryHeaderSize {
 		return false
@@ -397,8 +404,9 @@ func (s *segment) isEntry(pos int64, offset uint64, end int64) bool {
 // bit for each block of this size, because at most one such entry can start in a block.
 const checkedBlock = 4096
 
-// entry returns the header and the body of the entry at file position pos, after verifying both. A long body is
-// verified only the first time; a bit for the block in which the entry starts remembers that.
+// entry returns the header and the body of the entry at file position pos, after verifying their checksums. A long
+// body, of at least checkedBlock bytes, is verified only the first time. At most one long entry can start in each
+// block of that size, so s.verifiedBodies remembers the entry by the number of its block.
 func (s *segment) entry(pos, end int64) (h layout.EntryHeader, body []byte, err error) {
 	if h, body, err = layout.SplitEntry(s.data[pos:end], s.seed); err != nil {
 		return h, nil, err
@@ -411,17 +419,17 @@ func (s *segment) entry(pos, end int64) (h layout.EntryHeader, body []byte, err 
 		return h, nil, err
 	}
 	if len(body) >= checkedBlock {
-		s.noteUniformRecords(pos, &h, body)
+		s.noteUniformRecords(pos, &h, body) // where records have equal sizes, later reads can jump instead of scanning
 		s.verifiedBodies.add(block, len(s.data)/checkedBlock+1)
 	}
 	return h, body, nil
 }
 
-// noteUniformRecords speeds up later reads of the long entry at file position pos. If all records between two points of
-// the sparse index have the same size, a reader can compute a record's position instead of scanning. noteUniformRecords
-// adds each such interval of the entry to s.uniform.
+// noteUniformRecords speeds up later reads of the long entry at file position pos. The points of the sparse index
+// divide the entry into intervals. If all records in an interval have the same size, a reader can compute a record's
+// position instead of scanning. noteUniformRecords marks each such interval in the bit set s.uniform.
 func (s *segment) noteUniformRecords(pos int64, h *layout.EntryHeader, body []byte) {
-	// Only an uncompressed KindData batch has index points inside it. NewReader fails for a compressed one.
+	// Index points lie inside an entry only if it is a single batch (KindData) and uncompressed (else NewReader fails).
 	if h.Kind != layout.KindData {
 		return
 	}
@@ -429,6 +437,8 @@ func (s *segment) noteUniformRecords(pos int64, h *layout.EntryHeader, body []by
 	if err != nil {
 		return
 	}
+	// Visit each interval that begins in the entry. It runs from p, which is point n-1, to point n. stride guesses the
+	// size of its records, and isUniform checks the guess.
 	for n, p := s.index.find(uint32(h.Offset - s.before.Offset)); int64(p.Entry) <= pos; n++ {
 		if size := s.index.stride(n, &p); size > 0 && int64(p.Entry) == pos && s.isUniform(r, n, &p, size) {
 			s.uniform.add(n-1, s.index.capacity())
@@ -474,6 +484,7 @@ func (b *bitSet) add(i, size int) {
 	(*words)[i/32].Or(1 << (i % 32))
 }
 
+// has reports whether bit i is set. Each word holds 32 bits, and a set without words is empty.
 func (b *bitSet) has(i int) bool {
 	words := b.words.Load()
 	return words != nil && (*words)[uint(i)/32].Load()>>(uint(i)%32)&1 != 0
@@ -485,17 +496,19 @@ type decompressionCache struct {
 	last atomic.Pointer[weak.Pointer[decompressedBatch]]
 }
 
+// decompressedBatch is a cached record batch, kept so that reading its next record need not decompress it again.
 type decompressedBatch struct {
 	id   batchID
 	body []byte // decompressed
 }
 
-// batchID identifies a batch for a cache, either by its entry or by its segment.
+// batchID is the cache key of a batch. It has two forms, because a reader finds a batch either (a) through its log
+// entry, or (b) directly through the segment's index of partitions.
 type batchID struct {
-	container uint64 // the chain hash of the entry, or the first index of the segment
-	position  uint64 // the batch's global offset, or its position in the segment
-	seed      uint32 // of the segment, which changes when it is cleaned
-	checksum  uint32 // of the entry's body, or of the batch
+	container uint64 // (a) the hash of the log up to the entry; (b) the segment's first entry index
+	position  uint64 // (a) the batch's offset in the whole log; (b) its byte position in the segment
+	seed      uint32 // (a) 0; (b) the segment's checksum seed, which changes when the segment is rewritten
+	checksum  uint32 // (a) of the entry's body; (b) of the batch
 }
 
 // batchIDOf returns the cache key of the batch that starts at baseOffset in the entry h.

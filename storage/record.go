@@ -47,15 +47,17 @@ func (l *Log) ReadPartitionRecord(
 type verifiedBatch struct {
 	row     layout.PartitionRow
 	end     uint64      // the offset after it
-	index   recordIndex // may be empty
-	segment uint64      // the first index of its segment
-	seed    uint32      // of its segment, which changes when the segment is cleaned
-	epoch   uint64      // of the log, which changes when the log is truncated
+	index   recordIndex // locates records within the batch; may be empty
+	segment uint64      // the index of its segment's first entry
+	seed    uint32      // the segment's checksum seed; if that changes, the segment was rewritten
+	epoch   uint64      // Log.truncationEpoch; if that changes, the log was truncated
 }
 
 // acquireSegment returns the batch's segment, which the caller must release, or nil if it has been removed or cleaned
 // since.
 func (b *verifiedBatch) acquireSegment(segments []*segment) *segment {
+	// b.segment is the index of the segment's first entry. A rewritten segment can keep that, but gets a new checksum
+	// seed.
 	s := segmentByIndex(segments, b.segment)
 	unchanged := s != nil && s.firstIndex() == b.segment && s.storedSeed == b.seed
 	if !unchanged || s.acquire() != nil {
@@ -88,12 +90,13 @@ func (l *Log) findBatch(partition uint32, offset uint64) (*segment, verifiedBatc
 	return search.best, b, err
 }
 
-// verifyBatch loads and verifies the batch to which the first of rows points. For a long batch, it also builds an index
-// of its records.
+// verifyBatch reads the batch that the first of the partition index rows locates, and verifies its checksum. For a
+// batch of at least checkedBlock bytes, it also builds an index of the records.
 func (s *segment) verifyBatch(rows partitionRows) (b verifiedBatch, err error) {
 	defer catchMmapFault(s.path, &err, debug.SetPanicOnFault(true))
 	b = verifiedBatch{row: rows.row(0), segment: s.firstIndex(), seed: s.storedSeed}
 	end := s.endPos.Load()
+	// Bring the batch's pages into memory, unless s.resident says that they were loaded recently.
 	pages := s.log.disk.loader(s.mapping, &s.resident, end)
 	pages.load(int64(b.row.Position), int64(b.row.Length))
 	body, err := s.batchAt(&b.row, end)
@@ -107,32 +110,36 @@ func (s *segment) verifyBatch(rows partitionRows) (b verifiedBatch, err error) {
 	return b, nil
 }
 
-// readRecord decodes the record at offset from a batch of s, and returns that batch.
+// readRecord decodes the record at offset into rec. b locates the record's batch in s, and that batch is returned. If
+// the batch must be decompressed, reserve is first asked for the memory, unless it is nil.
 func (s *segment) readRecord(
 	b *verifiedBatch, offset uint64, reserve func(bytes int) error, rec *Record,
 ) (_ PartitionBatch, err error) {
 	defer catchMmapFault(s.path, &err, debug.SetPanicOnFault(true))
 	row := &b.row
 	body := s.data[row.Position:][:row.Length:row.Length]
+	// id is the batch's key in the cache of decompressed batches.
 	id := batchID{container: b.segment, seed: b.seed, position: uint64(row.Position), checksum: row.Checksum}
 	records, err := s.log.decompressed.reader(id, row.Offset, body, reserve)
 	if err == nil {
 		err = findRecord(&records, b.index.positionBefore(offset-row.Offset), offset, rec)
 	}
+	// Any error means damage, except that reserve has refused the memory or that the offset has no record.
 	if err != nil && !errors.Is(err, errReserve) && !errors.Is(err, ErrNoRecord) {
 		err = s.corruptBatch(row, err)
 	}
 	return PartitionBatch{Offset: row.Offset, Checksum: row.Checksum, Body: body}, err
 }
 
+// Sizes for batchCache, which remembers long batches that were verified recently, and where their records are.
 const (
-	// recordInterval is the least distance between two points of a recordIndex, in bytes of the batch.
+	// The cache notes the position of one record (a point) for about every recordInterval bytes of a batch.
 	recordInterval = 1024
 	// maxIndexedBytes bounds the memory of a batchCache. It is enough for more than 1 GiB of batches.
 	maxIndexedBytes = 16 << 20
-	// The approximate memory of a batch in the cache, and of each point of its index, in bytes.
+	// The approximate memory of a cached batch, and of each of its points, in bytes.
 	cachedBatchBytes, recordPointBytes = 192, 8
-	// cacheRange is the number of offsets whose batches share a list in the cache.
+	// The cache groups batches by offset/cacheRange, so that a lookup searches only a short list.
 	cacheRange = 4096
 )
 
@@ -142,8 +149,8 @@ type recordIndex []recordPoint
 // recordPoint maps the offset delta of a record to its byte position within the batch.
 type recordPoint struct{ offsetDelta, position uint32 }
 
-// newRecordIndex returns the index of a batch. A compressed batch has an empty one, and the index of a malformed batch
-// ends early.
+// newRecordIndex returns a sparse index of a batch: the offset delta and byte position of one record about every
+// recordInterval bytes. For a compressed batch, the index is empty. For a malformed one, it ends early.
 func newRecordIndex(body []byte) recordIndex {
 	records, err := batch.NewReader(body, 0)
 	if err != nil {
@@ -174,8 +181,8 @@ func (x recordIndex) positionBefore(delta uint64) int {
 }
 
 // batchCache remembers long batches that were verified recently, so that reading one record does not cost as much as
-// finding and checksumming its whole batch. It expires after loadedFor, because the kernel may have reread a batch from
-// a failing disk. It is safe for concurrent use.
+// finding and checksumming its whole batch. The cache is emptied after the time loadedFor. By then the kernel may have
+// evicted a batch and reread it from a failing disk, so it must be verified again. It is safe for concurrent use.
 type batchCache struct {
 	mu      sync.RWMutex
 	batches map[cacheKey][]verifiedBatch // each list is sorted by offset
@@ -188,10 +195,11 @@ type cacheKey struct{ partition, offsetRange uint64 }
 
 func (c *batchCache) expired(now time.Time) bool { return now.Sub(c.since).Abs() > loadedFor }
 
-// get returns the batch that holds an offset of a partition.
+// get returns the cached batch that holds an offset of a partition. It finds nothing if the cache is too old to trust.
 func (c *batchCache) get(partition uint32, offset uint64, clock executor.Executor) (b verifiedBatch, found bool) {
 	c.mu.RLock()
 	defer c.mu.RUnlock()
+	// The cache has one short, sorted list of batches for each cacheRange offsets of a partition.
 	list := c.batches[cacheKey{uint64(partition), offset / cacheRange}]
 	i := sort.Search(len(list), func(i int) bool { return list[i].end > offset })
 	if i == len(list) || list[i].row.Offset > offset || c.expired(clock.Now()) {
@@ -208,6 +216,7 @@ func (c *batchCache) put(b verifiedBatch, offset uint64, now time.Time) {
 	if c.batches == nil || c.expired(now) || c.bytes >= maxIndexedBytes {
 		c.batches, c.bytes, c.since = map[cacheKey][]verifiedBatch{}, 0, now
 	}
+	// The cache has one sorted list of batches for each partition and each range of cacheRange offsets.
 	key := cacheKey{uint64(b.row.Partition), offset / cacheRange}
 	list := c.batches[key]
 	from := sort.Search(len(list), func(i int) bool { return list[i].end > b.row.Offset })

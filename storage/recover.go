@@ -36,17 +36,19 @@ type recovering struct {
 	segments     []*segment
 	limit        uint64   // the highest index that the current segment can have: truncated entries may follow it
 	at           Position // after the last intact entry
-	durableIndex uint64   // the largest durable index seen
-	dirty        bool     // files were changed
-	source       layout.Source
+	durableIndex uint64   // the highest entry index that any file so far proves to have been synced
+	dirty        bool     // recovery has changed files
+	// source is a buffered file reader that is reused for each segment.
+	source layout.Source
 
 	indexed      map[uint64]bool // by first entry index: the segments that have an index file
-	summaryFiles map[uint64]bool // by first entry index: the summary files that are not in use
+	summaryFiles map[uint64]bool // likewise, the summaries (indexes over many segments) that are not loaded
 	used         []*summary      // the summaries that were loaded
 }
 
-// recover opens the segments and scans those without a footer. It cuts off the end of the log if that is invalid
-// and not known to have been durable, and makes all other entries durable.
+// recover opens the log's segments, and scans the unfinished ones, which have no footer. If the log ends with invalid
+// bytes that were not known to be synced, a crash has interrupted a write, and recover cuts them off. It syncs the
+// rest.
 func (l *Log) recover() (err error) {
 	defer catchMmapFault(l.dir, &err, debug.SetPanicOnFault(true))
 	r := &recovering{Log: l, durableIndex: l.state.durableIndex}
@@ -57,10 +59,10 @@ func (l *Log) recover() (err error) {
 		err = r.openAll()
 	}
 	if err == nil {
-		err = r.checkFingerprint()
+		err = r.checkFingerprint() // do the segments match the hash in the state file?
 	}
 	if err == nil {
-		err = r.fixSealed()
+		err = r.fixSealed() // corrects flipped bits in the entry headers of finished segments
 	}
 	if err == nil {
 		err = r.finish()
@@ -70,7 +72,8 @@ func (l *Log) recover() (err error) {
 	if err != nil {
 		return err
 	}
-	// The files are in order. Initialize the log's state in memory from them.
+	// The files are valid. Initialize the log's state in memory from them. The log runs from its origin to r.at.
+	// cleanedEnd is the end of the last segment that the cleaner has rewritten.
 	l.origin.Store(new(Position(r.state.current.Origin)))
 	l.cleanedEnd.Store(l.origin.Load())
 	for _, s := range r.segments {
@@ -102,8 +105,8 @@ func (l *Log) recover() (err error) {
 	if s.sealed || l.opts.ReadOnly {
 		return nil
 	}
-	// If the segment has reached its maximum age, the next append starts a new one at once: a log that is opened for
-	// one append at a time would never do so otherwise.
+	// Let appends continue in s, unless it has reached its maximum age. Then the next append starts a new segment.
+	// Without this check, a program that opens the log for each single append would never roll it by age.
 	if !l.tooOld(s.created) {
 		l.tail = l.tailOf(s)
 	}
@@ -125,6 +128,7 @@ func (r *recovering) list() error {
 	}
 	for _, name := range names {
 		if first, ext, ok := layout.ParseName(name); ok && ext == ".log" {
+			// A segment and its index files are named after the index of the segment's first entry.
 			r.starts = append(r.starts, first)
 		}
 	}
@@ -138,9 +142,11 @@ func (r *recovering) list() error {
 		case ok && hasSegment && ext == ".index":
 			r.indexed[first] = true
 		case ok && hasSegment, name == lockName, name == layout.StateName:
+			// These files are expected, and need no action.
 		case IsCutFile(name):
 			r.cutFiles = append(r.cutFiles, name)
 		case (ok || isTemp(name)) && r.opts.ReadOnly:
+			// A read-only log deletes nothing.
 		case ok, isTemp(name):
 			if err := r.fs.Remove(r.path(name)); err != nil {
 				return err
@@ -152,8 +158,8 @@ func (r *recovering) list() error {
 	return nil
 }
 
-// begin determines from the state file where the log begins, and stores that log position in r.at. It also saves the
-// first state of a new log, and finishes an interrupted Reset.
+// begin sets r.at to the log position at which the log begins (its origin), according to the state file. It also saves
+// the first state of a new log, and finishes an interrupted Reset. r.starts has the first index of each segment file.
 func (r *recovering) begin() error {
 	state := r.state.current
 	switch {
@@ -172,6 +178,7 @@ func (r *recovering) begin() error {
 			}
 		}
 		if len(r.starts) == 0 {
+			// The log is new, so start the checksum over its rewritten segments (the fingerprint) with none.
 			state.Fingerprints = layout.OnlyFingerprint(layout.EmptyFingerprint)
 		}
 		if !r.opts.ReadOnly {
@@ -208,6 +215,7 @@ func (l *Log) endReset() error {
 		return err
 	}
 	next := l.state.current
+	// The empty log is synced exactly up to its beginning, Origin. true means that this write is synced too.
 	if err := l.state.saveDurableIndex(next.Origin.Index, true); err != nil {
 		return err
 	}
@@ -279,7 +287,8 @@ func (r *recovering) badHeader(first uint64, err error) error {
 }
 
 // openAll opens the segments in order, and checks that each continues the previous one. It scans the unsealed ones, and
-// cuts off a torn write at the end of the log.
+// cuts off a torn write at the end of the log. r.starts has the first entry index of each segment file. r.at is the
+// position after the last intact entry so far.
 func (r *recovering) openAll() error {
 	for i := 0; i < len(r.starts); i++ {
 		if n := r.useSummary(i); n > 0 {
@@ -301,8 +310,8 @@ func (r *recovering) openAll() error {
 			return errors.Join(s.corrupt(0, s.firstIndex(), s.before.Offset, errName), s.release())
 		}
 		if s.before != r.at {
-			// Entries before this segment are missing. If they were durable once, that is corruption. Otherwise the
-			// log ends before this segment.
+			// s does not begin where the log so far ends. A crash can cause that only by losing the last entries of an
+			// unsealed previous segment, and the log is then cut there. Anything else is corruption.
 			if i == 0 || r.segments[i-1].sealed || s.before.Index == r.at.Index {
 				return errors.Join(s.corrupt(0, r.at.Index+1, r.at.Offset, layout.ErrBreak), s.release())
 			}
@@ -316,6 +325,7 @@ func (r *recovering) openAll() error {
 			return err
 		}
 		if s.cleaned {
+			// The cleaner has merged several segments into s. Delete any of them that a crash has left behind.
 			if err := r.dropCovered(s, i+1); err != nil {
 				return err
 			}
@@ -343,22 +353,26 @@ func (r *recovering) openAll() error {
 	return nil
 }
 
-// dropCovered removes the segments in r.starts[i:] that were merged into the cleaned segment s. They are left over if
-// the process was killed during Clean.
+// dropCovered finishes the work of a cleaner that crashed after it had merged several segments into s, but before it
+// had deleted them. r.starts[i:] has the first entry index of each later segment file. dropCovered deletes the files
+// that start within s.
 func (r *recovering) dropCovered(s *segment, i int) error {
 	if !s.sealed {
 		// A cleaned segment is always written with a footer. Without one, its end is unknown.
 		reason := errors.New("the footer and the index of a cleaned segment are damaged")
 		return s.corrupt(int64(len(s.data)), s.firstIndex(), s.before.Offset, reason)
 	}
-	r.limit = math.MaxUint64 // no truncated entries follow
+	r.limit = math.MaxUint64 // a cleaned segment has no truncated entries at which a scan would have to stop
 	n, _ := slices.BinarySearch(r.starts[i:], s.last.Index+1)
 	return r.drop(i, i+n)
 }
 
-// restoreFooter makes sure that a sealed segment has a valid footer on the disk. A damaged footer is rebuilt from the
-// segment's index. The caller sets mustRewrite for the log's last segment, whose footer may be only in the page cache;
-// losing that footer would bring truncated entries back.
+// restoreFooter makes sure that a finished segment has a valid footer on the disk. s.sealed is false if no valid footer
+// was found. restoreFooter then tries to rebuild it from the segment's index.
+//
+// With mustRewrite, it writes even a valid footer again. The log's last segment needs that, because its footer may be
+// only in the page cache. The footer marks where a truncation has ended the log, so losing it would undo the
+// truncation.
 func (r *recovering) restoreFooter(s *segment, mustRewrite bool) error {
 	if !s.sealed {
 		if err := r.remakeFooter(s); err != nil {
@@ -409,7 +423,8 @@ func (s *segment) footerBehind(pos int64) int64 {
 	}
 }
 
-// openSealed opens a sealed segment's index, or rebuilds it.
+// openSealed opens the index file of a sealed segment. If the file is unusable or does not match the segment, it
+// rebuilds the index. Finally, it trims any preallocated space from the segment's file.
 func (r *recovering) openSealed(s *segment) error {
 	ix, header, err := openIndex(r.fs, s.indexPath(), !r.opts.ReadOnly)
 	if err == nil {
@@ -419,7 +434,8 @@ func (r *recovering) openSealed(s *segment) error {
 		}
 		err = errors.Join(errors.New("the index belongs to another segment"), ix.close())
 	}
-	// Rebuilding scans the entries and overwrites the end of s. The result must agree with the footer.
+	// s.last and s.endPos say where the entries end according to the footer. rebuild overwrites both with what its scan
+	// finds, so save them. If the scan ends elsewhere, the segment is damaged.
 	last, end := s.last, s.endPos.Load()
 	entryErr, err := r.rebuild(s, err)
 	if err != nil {
@@ -441,6 +457,7 @@ func (r *recovering) openSealed(s *segment) error {
 // footer at the very end of the preallocated file, and leaves the trimming for later, so a crash can leave such space.
 func (r *recovering) cutToSize(s *segment) error {
 	if end := s.endPos.Load(); s.footerPos > layout.FooterAt(end) && !r.opts.ReadOnly {
+		// Truncated entries may still follow end. foot is the first place for a footer after them.
 		if foot := s.footerBehind(end); foot < s.footerPos {
 			// Sealing again writes the footer at its proper position, and truncates and closes the file.
 			s.footerPos = foot
@@ -463,7 +480,7 @@ func (r *recovering) rebuild(s *segment, reason error) (entryErr, err error) {
 		if s.index, err = createIndex(r.fs, s.indexPath(), capacity); err != nil {
 			return nil, err
 		}
-		// After a crash, the old index must not be back next to a new footer.
+		// Make the new file durable now. If s is sealed later, a crash must not bring the old index back next to it.
 		if err := r.fs.SyncDir(r.dir); err != nil {
 			return nil, err
 		}
@@ -483,6 +500,7 @@ func (r *recovering) scan(s *segment) (entryErr, err error) {
 		}
 	}
 	if err != nil {
+		// The index file is unusable, so scan the whole segment, starting with an empty partition index.
 		s.partitions.live.Store(newLiveRows(len(s.data)))
 		return r.rebuild(s, err)
 	}
@@ -495,20 +513,22 @@ func (r *recovering) scan(s *segment) (entryErr, err error) {
 	if err != nil {
 		return nil, err
 	}
+	// Resume where the index file ends. collectCovered adds the batches before that to the in-memory partition index.
 	r.at = indexHeader.Last
 	s.maxTime.Store(indexHeader.MaxTime)
 	r.collectCovered(s, indexHeader)
 	return r.scanFrom(s, indexHeader.End)
 }
 
-// collectCovered rebuilds the in-memory partition index for the first part of s. Recovery does not scan that part,
-// because the sparse index file already covers it, up to indexHeader.End. If the part is damaged, s gets no partition
-// index, and therefore no more appends.
+// collectCovered rebuilds the in-memory index that locates each partition's batches, for the bytes of s before
+// indexHeader.End. Recovery's main scan skips those bytes, because the segment's index file covers them. If they are
+// damaged, s gets no in-memory index, and therefore takes no more appends.
 func (r *recovering) collectCovered(s *segment, indexHeader layout.IndexHeader) {
 	s.last = indexHeader.Last
 	s.endPos.Store(indexHeader.End)
 	live := newLiveRows(len(s.data))
 	kind, err := s.lastRecordKind()
+	// Only entries of KindBatches name partitions. Each of their batches becomes one row of the index.
 	if err == nil && kind == KindBatches {
 		err = s.collectRows(live, indexHeader.End)
 	}
@@ -519,16 +539,18 @@ func (r *recovering) collectCovered(s *segment, indexHeader layout.IndexHeader) 
 	s.partitions.live.Store(live)
 }
 
-// checkIndex checks that an index belongs to the segment: the entries from its last point on must end where its header
-// says.
+// checkIndex checks that the index file ix belongs to the segment s. The index is sparse: its rows, called points,
+// locate only some entries. So checkIndex reads the entries from the last point on, which must end where the index's
+// header says.
 func (r *recovering) checkIndex(s *segment, ix *index, header layout.IndexHeader) error {
-	if header.Seed != s.storedSeed {
+	if header.Seed != s.storedSeed { // each segment has its own checksum seed, which its index repeats
 		return errors.New("the index belongs to another segment")
 	}
 	if header.Last.Index > r.limit && !s.cleaned {
 		return errors.New("the index covers truncated entries")
 	}
-	// An index must have a point, and space for the whole segment. Only a rewritten segment's index can be smaller.
+	// An index must have a point, and room for the points of a full segment. The exception is a segment that the log
+	// cleaner has rewritten.
 	if header.End > int64(len(s.data)) ||
 		!s.cleaned && (header.Count == 0 ||
 			int64(len(ix.data)) < indexCapacity(int64(len(s.data)), r.opts.IndexInterval)) {
@@ -583,11 +605,13 @@ func (r *recovering) scanFrom(s *segment, pos int64) (entryErr, err error) {
 			break
 		}
 		s.indexEntry(pos, &h, body, int64(r.opts.IndexInterval))
+		// Also add the batches to the in-memory index by partition. false: do not verify their checksums here.
 		if live := s.partitions.live.Load(); live != nil && h.Kind == layout.KindBatches {
 			if t, err := batch.ParseTable(body); err == nil {
 				live.add(pos, h.Term, t, body, false)
 			}
 		}
+		// Each header records how far the log had been synced when the entry was written.
 		r.durableIndex = max(r.durableIndex, h.DurableIndex)
 		w.At = h.After()
 		pos += layout.EntrySize(h.BodyLen)
@@ -617,13 +641,14 @@ func (s *segment) footerFollows(pos int64) bool {
 func (r *recovering) cut(i int, reason error) error {
 	s := r.segments[i]
 	pos := s.endPos.Load()
-	// Search the remaining bytes for entry headers that prove a later sync. They raise r.durableIndex.
+	// Each entry header says how far the log was synced when the entry was written. scanBeyond searches the remaining
+	// bytes for such headers, and raises r.durableIndex to what they say.
 	invalidBytes, err := r.scanBeyond(s, pos)
 	if err != nil {
 		return err
 	}
 	torn := invalidBytes
-	for _, first := range r.starts[i+1:] {
+	for _, first := range r.starts[i+1:] { // the first entry index of each later segment
 		later, err := r.openSegment(first)
 		if err != nil {
 			return r.badHeader(first, err)
@@ -638,7 +663,8 @@ func (r *recovering) cut(i int, reason error) error {
 		}
 		torn += n
 	}
-	// A segment gets its name when its first entry is durable, so a segment without entries is damaged.
+	// A segment file gets its final name only when its first entry is durable. So an invalid first entry is damage,
+	// too.
 	if r.durableIndex > r.at.Index || pos == layout.SegmentHeaderSize {
 		return s.corrupt(pos, r.at.Index+1, r.at.Offset, cmp.Or(reason, layout.ErrNoEntry))
 	}
@@ -663,8 +689,8 @@ func (r *recovering) finish() error {
 	if r.opts.ReadOnly {
 		return nil
 	}
-	// Only now is the state file known to match the segments. One from another log must not make recovery delete
-	// segments.
+	// Delete the leftover segments from before the log's start, which the state file gives. This had to wait until the
+	// state file was known to match the segments: one from another log could have made us delete good data.
 	for _, first := range slices.Backward(r.obsolete) {
 		if err := r.removeFiles(first); err != nil {
 			return err
@@ -672,6 +698,7 @@ func (r *recovering) finish() error {
 	}
 	for i, s := range r.segments {
 		if s.sealed {
+			// A crash during a truncation can leave the index of the last sealed segment unsynced.
 			if i == len(r.segments)-1 || !r.segments[i+1].sealed {
 				if err := r.syncIndex(s); err != nil {
 					return err
@@ -679,9 +706,10 @@ func (r *recovering) finish() error {
 			}
 			continue
 		}
+		// Sync if some entries are not known to be durable, or if recovery has changed files.
 		mustSync := r.durableIndex < s.last.Index || r.dirty
 		if planted("recovery not synced") {
-			mustSync = false
+			mustSync = false // a deliberate bug, only in test builds
 		}
 		if mustSync {
 			// After a failed sync, the kernel may treat unwritten pages as clean, so write them again first.
@@ -708,8 +736,8 @@ func (r *recovering) finish() error {
 	return r.fs.SyncDir(r.dir)
 }
 
-// syncIndex makes the index of the last sealed segment durable. If the log was truncated there, the footer was written
-// first, and the process may have been killed before the index was durable.
+// syncIndex makes the index file of the last sealed segment durable. A truncation seals a segment by writing its footer
+// first and syncing its index afterwards, and the process may have been killed in between.
 func (r *recovering) syncIndex(s *segment) (err error) {
 	if err := s.pin(); err != nil {
 		return err
@@ -718,6 +746,7 @@ func (r *recovering) syncIndex(s *segment) (err error) {
 	if s.index.file, err = r.fs.Open(s.index.path, true); err != nil {
 		return err
 	}
+	// Write the same bytes again: after a failed sync, the kernel may treat unwritten pages as clean.
 	if err := s.index.rewrite(); err != nil {
 		return err
 	}

@@ -11,7 +11,9 @@ import (
 // A replica that cannot open its log loses its vote and all its copies, and a cluster does not survive that on a
 // majority. So Open accepts some damage in a replica's log: see "Opening a replica's log" in FORMAT.md.
 
-// isReplica reports whether other nodes may have copies of the entries, and the caller can repair damage with them.
+// isReplica reports whether the caller can repair damage with other nodes' copies of the entries. For that, it must
+// open the log for writing as a replica (ManualCommit), and the state file must say that the log is replicated
+// (Shared).
 func (r *recovering) isReplica() bool {
 	return r.opts.ManualCommit && !r.opts.ReadOnly && r.state.current.User.Shared
 }
@@ -72,9 +74,11 @@ func (r *recovering) fixEntryHeader(s *segment, f vfs.File, w *layout.Walk, pos 
 	return true, f.WriteSync(b, pos)
 }
 
-// fixSealed corrects single flipped bits in the entry headers of a replica's sealed segments after a crash. It checks
-// the segments that replication reads at startup: those from State.Keep on. Repair from another node cannot help there,
-// because it needs committed entries, and replication may need the headers before it knows what is committed.
+// fixSealed corrects single flipped bits in the entry headers of a replica's sealed segments after a crash.
+//
+// Damage is normally repaired with copies from another node, but only in entries that are known to be committed. At
+// startup, a replica may have to read the headers from entry State.Keep on before it knows what is committed. So
+// fixSealed corrects the segments with these headers locally.
 func (r *recovering) fixSealed() error {
 	// After a clean shutdown, recovery has scanned nothing.
 	if !r.isReplica() || r.recovery.Scanned == 0 {
@@ -106,6 +110,7 @@ func (r *recovering) fixEntryHeaders(s *segment, f vfs.File) error {
 			// Unreadable bytes are left to Repair, too.
 			return nil
 		}
+		// Advance past a valid header. After correcting an invalid one, stay at pos and read it again.
 		if h, err := layout.ParseEntryHeader(b, s.seed); err == nil {
 			w.At, pos = h.After(), pos+layout.EntrySize(h.BodyLen)
 		} else if fixed, err := r.fixEntryHeader(s, f, w, pos); !fixed || err != nil {
@@ -129,7 +134,8 @@ func (r *recovering) keepDamaged(s *segment, w *layout.Walk, pos int64, h *layou
 		if !durable {
 			return false, nil
 		}
-		// The header that proved durability may belong to a torn entry, which Open removes, so save the proof.
+		// That later entry may itself be torn, and Open would then remove it. So record in the state file that h was
+		// synced, or the next recovery would not know.
 		if err := r.state.saveDurableIndex(h.Index, true); err != nil {
 			return false, err
 		}
@@ -137,7 +143,8 @@ func (r *recovering) keepDamaged(s *segment, w *layout.Walk, pos int64, h *layou
 	}
 	r.opts.Logger.Warn("an entry is damaged, and needs another node's copy",
 		"file", s.path, "position", pos, "entry", h.Index)
-	// The partition index would be missing the entry's batches. Without an index, the next append starts a new segment.
+	// The damaged batches cannot be indexed, so drop the segment's in-memory partition index. As a side effect, the
+	// next append starts a new segment.
 	s.partitions.live.Store(nil)
 	return true, nil
 }

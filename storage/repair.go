@@ -27,8 +27,9 @@ type IndexRange struct{ First, Last uint64 }
 // [Log.Verify]. It ignores damage in the segment's header and footer, because an open log does not need them. Appends
 // and reads may run concurrently; but if the segment is not sealed, appends wait for a moment.
 //
-// Errors: ErrClosed; *IndexError if entries of a segment before the cleaned end (see [Log.CleanedEnd]) are damaged. Its
-// Index is the segment's first one. [Log.Replace] replaces this segment.
+// Errors: ErrClosed; *IndexError if the damaged segment is in the part of the log that the cleaner has rewritten (see
+// [Log.CleanedEnd]). The caller must then replace the whole segment with [Log.Replace]. The error's Index is the
+// segment's first entry index.
 func (l *Log) Damaged(e *CorruptionError) ([]IndexRange, error) {
 	if e == nil {
 		return nil, nil
@@ -72,7 +73,7 @@ func (l *Log) segmentOfDamage(e *CorruptionError) *segment {
 func (l *Log) damagedIn(s *segment, e *CorruptionError) (ranges []IndexRange, err error) {
 	end, last := l.extent(s)
 	if s.path != e.Path && (e.Index > last.Index || e.Index == 0 && e.Offset >= last.Offset) {
-		// The reported damage is beyond the end of s, so it is no longer in the log.
+		// e refers to another file, and to a place after the end of s. The log no longer has that damage.
 		return nil, nil
 	}
 	lastIntact := s.before.Index // index of the last undamaged entry
@@ -97,6 +98,7 @@ func (l *Log) damagedIn(s *segment, e *CorruptionError) (ranges []IndexRange, er
 		return nil, err
 	}
 	// In the cleaned part of the log, entries may be missing on purpose, and only a whole segment can be replaced.
+	// So damage there yields no ranges, but an IndexError with the range in which single entries can be repaired.
 	if cleanedEnd := l.cleanedEnd.Load().Index; last.Index <= cleanedEnd {
 		if damaged {
 			lastIndex := max(cleanedEnd, l.LastPosition().Index)
@@ -125,13 +127,14 @@ func (l *Log) extent(s *segment) (end int64, last Position) {
 // While an index is unreadable or wrong, reads may fail. ([Log.Starts] and [Log.Sealed] return the log position before
 // each segment's first entry.)
 //
-// The other replica need not be trusted: Repair accepts only the entries that the log had before the damage. It
-// computes their offsets and chain hashes, starting from the header of entry first-1. The result must match the header
-// and the file position of the entry after them or, if they end with the segment, the known end of the segment.
-// Therefore the entries must extend to the end of a damaged range, and must belong to one segment; they may include
-// undamaged entries. The ranges that [Log.Damaged] returns meet these conditions. Repair ignores the fields Offset,
-// Span, ChainHash and DurableIndex. If an entry was compacted, so that Born differs from Checksum, Repair accepts it
-// only if the entry's header in this log is undamaged.
+// The other replica need not be trusted, because each entry header has a chain hash of the whole log up to there. For
+// example, to replace entries 5 to 7, Repair continues the hash and the offsets of the local entry 4 over the copies.
+// The result must fit the header and the file position of the local entry 8, or the segment's end if 7 is its last
+// entry. So the copies must reach the end of a damaged range, and belong to one segment. They may include undamaged
+// entries. The ranges that [Log.Damaged] returns meet these conditions.
+//
+// Repair ignores the copies' fields Offset, Span, ChainHash and DurableIndex. The chain hash covers only an entry's
+// original body. So Repair accepts a compacted entry only if the local header, which has the new checksum, is intact.
 //
 // Repair writes a copy of the segment, which takes disk space, syncs it, and renames it over the old file. Other damage
 // in the segment remains, and can be repaired later. But bytes that the disk cannot read cannot be copied, so the
@@ -174,15 +177,15 @@ func (l *Log) Repair(first uint64, entries []Entry) error {
 	}
 }
 
-// RepairIndex rebuilds the index of the segment that the Path of a [CorruptionError] names. It does nothing if
-// the log no longer has the segment. Otherwise it is like [Log.Repair] without entries.
+// RepairIndex rebuilds the index of the segment at path, which comes from a [CorruptionError]. It does nothing if the
+// log no longer has the segment. Its errors are those of [Log.Repair].
 func (l *Log) RepairIndex(path string) error {
 	segments := *l.segments.Load()
 	i := slices.IndexFunc(segments, func(s *segment) bool { return s.path == path })
 	if i < 0 {
 		return nil
 	}
-	err := l.Repair(segments[i].firstIndex(), nil)
+	err := l.Repair(segments[i].firstIndex(), nil) // without replacement entries, Repair just rebuilds the index
 	if errors.As(err, new(*IndexError)) {
 		return nil // the segment was removed in the meantime
 	}
@@ -253,16 +256,17 @@ func (r *repair) repairable() (*segment, error) {
 	return s, nil
 }
 
-// try makes one attempt to repair the segment: it builds a corrected copy, and renames it over the original. If the
-// segment was replaced in the meantime, try changes nothing and returns true, so that the caller retries. l.mu must be
-// held; try releases it while it copies a sealed segment.
+// try makes one attempt to repair a segment: it builds a corrected copy, and renames it over the original. l.mu must be
+// held, but try releases it while it copies a sealed segment. If another goroutine replaces the segment during that
+// time, try changes nothing and returns retry = true.
 func (r *repair) try() (retry bool, err error) {
 	l := r.log
 	old, err := r.repairable()
 	if err != nil {
 		return false, err
 	}
-	// The copy takes the file name of old before readers can find the copy, so old must stay mapped until then.
+	// Keep old memory-mapped until readers are switched to the copy. After the rename, they could not open its file
+	// again.
 	if err := old.pin(); err != nil {
 		return false, err
 	}
@@ -277,6 +281,7 @@ func (r *repair) try() (retry bool, err error) {
 		l.mu.Lock()
 	}
 	defer l.pauseWrites()()
+	// Appends are now paused. Look the segment up again, to check that it is still the one that was copied.
 	current, lookupErr := r.repairable()
 	if lookupErr != nil || current != old {
 		// Ignore the error of build: the removal or replacement of old may have caused it.
@@ -291,6 +296,7 @@ func (r *repair) try() (retry bool, err error) {
 	if err != nil {
 		return false, err
 	}
+	// Delete the summaries (indexes over many segments) that cover old, so that no stale one survives a crash.
 	if err := l.forgetSummaries(spanOf(old), addsNothing); err != nil {
 		return false, errors.Join(err, l.discard(s))
 	}
@@ -307,9 +313,9 @@ func (r *repair) try() (retry bool, err error) {
 	return false, nil
 }
 
-// swap shows readers the repaired copy s instead of the old segment, whose files s has already replaced. Readers that
-// hold the old segment can keep using it. After an error, the caller must fail the log, because only reopening can tell
-// which version is on disk. l.mu must be held, and no write or sync may be running.
+// swap makes readers use the repaired copy s instead of old. On disk, the files of s have already been renamed over
+// those of old. Readers that hold old can keep using it. After an error, the caller must fail the log, because only
+// reopening can tell which version is on disk. l.mu must be held, and no write or sync may be running.
 func (r *repair) swap(old, s *segment) error {
 	l := r.log
 	// The batches have the same file positions in the copy, so the partition index remains valid.
@@ -318,13 +324,15 @@ func (r *repair) swap(old, s *segment) error {
 		return err
 	}
 	if s.sealed {
+		// Let the cache of mapped segments evict s, and rebuild the multi-segment indexes (summaries) later.
 		l.allowUnmap(s)
 		l.scheduleSummaries(summarizeAfter)
 	}
 	if l.active == old {
 		l.active = s // l.tail stays valid, because s has the same size
 	}
-	// Sync the new name of the index. Both indexes fit both segments, but the old one may be damaged.
+	// Make the rename of the index file durable. A crash could otherwise bring back the old index, which matches s too,
+	// but may be damaged.
 	if err := l.fs.SyncDir(l.dir); err != nil {
 		return err
 	}
@@ -353,6 +361,7 @@ func (r *repair) build(old *segment) (*segment, error) {
 		s = l.takePreallocated(old.fileSize())
 	}
 	if s == nil {
+		// The arguments 0 and false mean: require no spare disk space, and do not fill the file with zeros.
 		if s, err = l.preallocateSegment(old.fileSize(), 0, false); err != nil {
 			return nil, err
 		}
@@ -393,14 +402,14 @@ func (r *repair) fill(s, old *segment, loc repairLocation) error {
 	if old.sealed {
 		return r.log.seal(s)
 	}
-	// All entries of the copy are durable. Sealing the index records this, so that Open does not check them after a
-	// crash. Otherwise Open would fail because of other damage in the segment, which only the next call of Repair
-	// removes.
+	// The copy may still have other damage, which a later Repair will fix. If the node crashes first, Open would scan
+	// this unfinished segment and fail at that damage. So seal the index, which tells Open that the entries are durable
+	// and need no scan.
 	return s.index.seal(s.indexHeader())
 }
 
-// reindex builds the sparse index of s by scanning its entries. s is a copy of the old segment, and takes its end from
-// there.
+// reindex builds the sparse index of s by scanning its entries. s is a copy of the segment old, so it ends at the same
+// entry and file position.
 func (l *Log) reindex(s, old *segment) (err error) {
 	defer catchMmapFault(s.path, &err, debug.SetPanicOnFault(true))
 	s.last = old.last
@@ -516,6 +525,8 @@ func (r *repair) verifyReplacements(s *segment) (at repairLocation, err error) {
 		at.startPos, at.from = h.After(), pos+layout.EntrySize(h.BodyLen)
 	}
 	at.to = at.from
+	// Encode the replacements without writing them, to find where they end: at.to in the file, and p in the log. The
+	// hash chain does not cover a body that compaction has changed, so proveBody checks that against the old header.
 	p, err := r.encode(s, at, func(pos int64, b []byte) error {
 		if at.to += int64(len(b)); at.to > end {
 			return notProven("the entries extend beyond segment %s, which ends with entry %d", s.path, s.last.Index)
@@ -542,9 +553,9 @@ func (r *repair) verifyReplacements(s *segment) (at repairLocation, err error) {
 	return at, nil
 }
 
-// proveBody checks that the encoded replacement entry b has the body that s had at file position pos. The hash chain
-// covers only the checksum with which the body was created (BornCRC). If compaction has changed the body since, only an
-// intact header at pos can confirm the current checksum.
+// proveBody checks the body checksum of b, another node's copy of the damaged entry at file position pos. An entry
+// header has two such checksums: of the original body (BornCRC), and of the current one (BodyCRC). The log's running
+// hash proves only BornCRC. So if compaction has changed the body, the local header must be intact and confirm BodyCRC.
 func (s *segment) proveBody(pos int64, b []byte) error {
 	h := layout.DecodeEntryHeader(b)
 	if h.BodyCRC == h.BornCRC {
@@ -572,8 +583,10 @@ func (s *segment) findHeader(index uint64, endPos int64) (pos int64, h layout.En
 		case err == nil && h.Index == index:
 			return pos, h, nil
 		case err == nil && h.Index > index:
+			// The scan has passed the wanted entry, so that entry lies in the damage that was skipped last.
 			return 0, h, s.corrupt(bad, index, 0, reason)
 		case err == nil && h.Index > w.At.Index && layout.EntrySize(h.BodyLen) <= endPos-pos:
+			// This is an intact earlier entry. Step over it. w.At is the log position that the scan has reached.
 			w.At = h.After()
 			pos += layout.EntrySize(h.BodyLen)
 		default:

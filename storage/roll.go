@@ -55,9 +55,9 @@ func (l *Log) newSize(entryBytes int64) int64 {
 type nextSegment struct {
 	ready     *segment     // made by preallocateSegment; nil if there is no prepared file
 	preparing bool         // a task is preparing one
-	retry     backoff      // after a failure
-	groups    int64        // groups that this process wrote to the active segment
-	temps     atomic.Int64 // number of temporary files so far
+	retry     backoff      // delays the next attempt after a failure
+	groups    int64        // writes to the active segment; if they are small, the next file may be filled with zeros
+	temps     atomic.Int64 // counter that gives each temporary file a unique name
 }
 
 // takePreallocated hands the preallocated next segment to the caller if its file has size bytes, and otherwise returns
@@ -71,8 +71,8 @@ func (l *Log) takePreallocated(size int64) *segment {
 	return s
 }
 
-// newSegment returns a new, empty segment for the group of appends g. Its header is not written yet, and its files have
-// temporary names. After an error no file is left.
+// newSegment returns a new, empty segment, into which the caller will write the queued appends in g. The segment's
+// header is not written yet, and its files have temporary names. After an error no file is left.
 func (l *Log) newSegment(g *writeGroup) (s *segment, err error) {
 	l.mu.Lock()
 	s = l.takePreallocated(g.newSize)
@@ -83,19 +83,23 @@ func (l *Log) newSegment(g *writeGroup) (s *segment, err error) {
 		l.sealRolled()
 	}
 	if s == nil {
+		// No file was prepared in the background. Create one now, requiring no spare disk space (0) and no zero fill
+		// (false).
 		if s, err = l.preallocateSegment(g.newSize, 0, false); err != nil {
 			return nil, err
 		}
 	}
+	// The segment begins where the log ended before g. Seed is the initial CRC value for its entry headers.
 	s.initFromHeader(layout.SegmentHeader{
 		Before: g.tailBefore.logPos, Created: l.opts.Executor.Now().UnixMilli(), Seed: g.newSeed,
 	})
+	// Start an empty in-memory index of each partition's batches.
 	s.partitions.live.Store(newLiveRows(len(s.data)))
 	return s, nil
 }
 
-// discard closes a segment that never joined the log, and deletes its files. If s only provides a new index for an
-// existing .log file, that file stays.
+// discard closes a segment that never joined the log, and deletes its temporary files. If the .log file has its final
+// name, it stays: it belongs to the log, and s was created only to rebuild its index.
 func (l *Log) discard(s *segment) error {
 	ix := s.index
 	err := s.release()
@@ -108,8 +112,9 @@ func (l *Log) discard(s *segment) error {
 	return err
 }
 
-// mapForWriting gives the active segment a writable mapping, so that appends need no system call. It does so only under
-// SyncNever, because a sync writes each huge page as a whole. Readers have a separate, read-only mapping.
+// mapForWriting gives the active segment a writable mapping, so that appends need no system call. Readers have a
+// separate, read-only mapping. It does nothing unless the policy is SyncNever: a small write through a mapping makes a
+// whole huge page dirty, and each sync would have to write all of that page.
 func (l *Log) mapForWriting(s *segment) error {
 	if !l.opts.Sync.never {
 		return nil
@@ -140,13 +145,14 @@ func (l *Log) activate(s *segment) {
 	l.mu.Lock()
 	old := l.active
 	l.active = s
-	// Record whether s is prefilled with zeros, unless queued appends have already moved on to a later segment.
+	// l.tail describes the segment that the next append will go to, which may already be a later one. If it is s, note
+	// whether the file was filled with zeros in advance, which makes appends faster.
 	if l.tail.start == s.before {
 		l.tail.unfilled = !s.prefilled
 	}
 	l.publishNext(s)
 	l.stats.counts.Rolls++
-	l.next.groups = 0
+	l.next.groups = 0 // counts the writes to the active segment
 	if old != nil && !old.sealed {
 		l.background(0, l.sealRolled)
 	}
@@ -165,16 +171,19 @@ func (l *Log) prepareNext() {
 		return
 	}
 	size := l.nextSize()
+	// Keep a prepared file if it is large enough, or if queued appends are about to use it.
 	haveFile := l.next.ready != nil && (l.next.ready.fileSize() >= size || l.rollQueued())
 	if haveFile || !l.next.retry.due(l.opts.Executor) {
 		return
 	}
 	l.next.preparing = true
-	// Prefill the file with zeros if the average write is at most a page: small writes are faster if their pages are
-	// already cached. For SyncAlways, see zeroAhead.
+	// Prefill the file with zeros if the average write (bytes so far / number of writes) is at most a page: small
+	// writes are faster if their pages are already cached. Under SyncAlways, zeroAhead writes the zeros bit by bit
+	// instead.
 	fill := !l.opts.Sync.always() && l.next.groups > 0 && l.tail.pos/l.next.groups <= pageSize
 	l.background(0, func() {
-		// No append needs the file yet, so it must leave disk space for the output of Clean, which frees more.
+		// No append needs the file yet, so give up unless size/4 bytes stay free. The cleaner needs room to rewrite
+		// segments, which is how disk space is freed.
 		s, err := l.preallocateSegment(size, size/4, fill)
 		if unused := l.setPreallocated(s, err); unused != nil {
 			_ = l.discard(unused) // Open removes a file that is left
@@ -182,8 +191,8 @@ func (l *Log) prepareNext() {
 	})
 }
 
-// setPreallocated records the result of preallocating the next segment in the background. If the log now has two such
-// segments, it returns the one that the caller must discard.
+// setPreallocated records the result of preallocating the next segment in the background. A smaller file may have been
+// prepared earlier. The log keeps only one of the two, and returns the other for the caller to discard.
 func (l *Log) setPreallocated(s *segment, err error) (unused *segment) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -192,20 +201,21 @@ func (l *Log) setPreallocated(s *segment, err error) (unused *segment) {
 	case errors.Is(err, ErrClosed):
 	case err != nil:
 		// The append that needs the segment will try again, and report the error.
-		if l.next.retry.wait == 0 {
+		if l.next.retry.wait == 0 { // warn only about the first failure in a row
 			l.opts.Logger.Warn("could not prepare the next segment", "dir", l.dir, "err", err)
 		}
 		l.next.retry.failed(l.opts.Executor.Now())
 	case l.next.ready != nil && l.rollQueued():
-		unused = s // the queued group relies on the earlier file
+		unused = s // queued appends are about to start a segment, and rely on the earlier file
 	default:
 		unused, l.next.ready, l.next.retry = l.next.ready, s, backoff{}
 	}
 	return unused
 }
 
-// rollQueued reports whether the next entry goes to a segment that does not exist yet, because the write that starts
-// the segment is still to come. l.mu is held.
+// rollQueued reports whether the next entry goes to a segment that has yet to be created. l.tail.start is the log
+// position at which that entry's segment begins, and l.active.before is where the newest existing one does. l.mu is
+// held.
 func (l *Log) rollQueued() bool { return l.active == nil || l.active.before != l.tail.start }
 
 // backoff spaces out the attempts of an operation that fails. The zero value means that the last attempt did not fail.
@@ -216,6 +226,7 @@ type backoff struct {
 
 func (b *backoff) due(ex executor.Executor) bool { return b.wait == 0 || !ex.Now().Before(b.next) }
 
+// failed schedules the next attempt after a failure. The wait doubles each time, from a second up to a minute.
 func (b *backoff) failed(now time.Time) {
 	b.wait = min(max(2*b.wait, time.Second), time.Minute)
 	b.next = now.Add(b.wait)
@@ -287,7 +298,7 @@ func (l *Log) fill(f vfs.File, size int64) error {
 func (l *Log) sealRolled() {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	l.awaitExclusiveIO()
+	l.awaitExclusiveIO() // waits until no segment is being synced, sealed or removed
 	l.sealBeforeActive()
 	l.applyRetention()
 }
@@ -334,7 +345,8 @@ func (l *Log) seal(s *segment) error {
 		return err
 	}
 	if s.footerPos > 0 {
-		// The file ends with another footer, which hides truncated entries. It must stay until this footer is durable.
+		// An earlier truncation has put a footer at the very end of the file, to mark where the valid entries end.
+		// Truncate below cuts that footer off, so the new one must be durable first.
 		if err := s.file.Sync(); err != nil {
 			return err
 		}
@@ -348,7 +360,7 @@ func (l *Log) seal(s *segment) error {
 	if err := s.file.Sync(); err != nil {
 		return err
 	}
-	l.sealPartitions(s)
+	l.sealPartitions(s) // save the index of each partition's batches
 	return s.closeFiles()
 }
 

@@ -257,7 +257,7 @@ func (l *Log) ReadBatches(index uint64, visit func(index uint64, r batch.Row, bo
 }
 
 // readAll calls visit for each entry of s, in order, until there is damage or visit fails. It returns the log position
-// after the last entry. The caller holds a reference to s.
+// after the last entry. source is a reusable read buffer. The caller holds a reference to s.
 func (l *Log) readAll(
 	s *segment, source *layout.Source, visit func(h layout.EntryHeader, body []byte) error,
 ) (Position, error) {

@@ -24,19 +24,19 @@ type segment struct {
 	writeMapping vfs.Mapping // the file mapped for writing, so that small appends need no system call; may be nil
 	index        *index
 	mapState
-	damageFound atomic.Bool // damage was found in it, so it is kept out of summaries
+	damageFound atomic.Bool // damage was found in it, so indexes that span many segments (summaries) leave it out
 
-	resident   residency // of mapping
-	partitions partitionIndex
+	resident   residency      // which pages of mapping were recently loaded from the disk
+	partitions partitionIndex // locates each partition's batches
 
-	storedSeed uint32      // the seed in its header
-	seed       layout.Seed // starts the checksums of its entries' headers
+	storedSeed uint32      // a random number from the file's header
+	seed       layout.Seed // derived from storedSeed; the initial value of each entry header's checksum
 	// cleaned says that entries, batches and records may be missing: see [Log.Clean]. Such a segment is always sealed.
 	cleaned bool
-	before  Position     // before the first entry
-	endPos  atomic.Int64 // position after the last readable entry
-	// verifiedBodies records the long entries whose bodies have been verified, by file position divided by
-	// checkedBlock.
+	before  Position     // log position before the first entry
+	endPos  atomic.Int64 // file position after the last readable entry
+	// verifiedBodies marks the large entries whose checksums need not be verified again. An entry at file position pos
+	// has bit pos/checkedBlock.
 	verifiedBodies bitSet
 	// uniform has bit i set if all records between the index points i and i+1 have the same size.
 	uniform bitSet
@@ -194,9 +194,9 @@ func (s *segment) indexHeader() layout.IndexHeader {
 	return layout.IndexHeader{Seed: s.storedSeed, End: s.endPos.Load(), Last: s.last, MaxTime: s.maxTime.Load()}
 }
 
-// indexEntry updates the sparse index and the largest timestamp of s for the entry at file position pos. interval is
-// the distance between index points, in bytes. If a point is due, it goes to the start of the entry. A long,
-// uncompressed KindData batch also gets points at records inside it.
+// indexEntry updates the sparse index and the largest timestamp of s for the entry at file position pos. The index has
+// a point about every interval bytes, which maps a record to its file position. A point normally refers to the start of
+// an entry. If the entry is one long, uncompressed batch (KindData), records inside it get points too.
 func (s *segment) indexEntry(pos int64, h *layout.EntryHeader, body []byte, interval int64) {
 	entry := layout.Point{
 		Offset: uint32(h.Offset - s.before.Offset),
@@ -206,7 +206,9 @@ func (s *segment) indexEntry(pos int64, h *layout.EntryHeader, body []byte, inte
 	}
 	s.maxTime.Store(max(entry.Before, layout.MaxTime(h.Kind, body)))
 	if h.Offset-s.before.Offset > math.MaxUint32-uint64(h.Span) {
-		return // a Log never writes such a segment; without points, readers walk from the last point
+		// The relative offset does not fit into a point's 32 bits. A Log never writes such a segment, but readers can
+		// still scan it from the last point.
+		return
 	}
 	if pos >= s.index.nextPointPos {
 		s.index.add(entry)
@@ -215,6 +217,7 @@ func (s *segment) indexEntry(pos int64, h *layout.EntryHeader, body []byte, inte
 	if h.Kind != layout.KindData || pos+layout.EntryHeaderSize+int64(len(body)) < s.index.nextPointPos {
 		return
 	}
+	// The next point is due inside this batch, so go through its records.
 	r, err := batch.NewReader(body, h.Offset)
 	if err != nil {
 		return // the batch is compressed or malformed, and readers find it by the point at its start

@@ -22,8 +22,8 @@ type State struct {
 	// Shared says that other nodes have, or may have, entries of this log. Appends outside of replication would make
 	// the replicas diverge, so [Open] fails with ErrShared, unless Options.ManualCommit is set.
 	Shared bool
-	// Topics says that the log has topics, as each log does that a server has used. Then only replication can append:
-	// [Log.Append] and the like fail with ErrTopics.
+	// Topics says that the log is divided into topics, which is true once a server has used it. Then only replication
+	// can append: [Log.Append] and the like fail with ErrTopics.
 	Topics bool
 	// Keep is the index of the first entry that replication needs at the next start. Retention removes no entry from
 	// here on. Without Options.ManualCommit, Keep has an effect only if Topics is set. 0 means no limit.
@@ -40,16 +40,16 @@ func (s State) clone() State {
 // the durable index, with which recovery tells damage from a torn write. Losing the durable index only weakens that
 // check.
 type stateFile struct {
-	recoveredHint Hint       // does not change after Open
+	recoveredHint Hint       // what Log.SaveHint stored before the restart, such as a commit index; never changes
 	hintMu        sync.Mutex // keeps file open for SaveHint, which must not wait for the syncs under mu
 
 	mu      sync.Mutex // guards the fields below
 	file    vfs.File
 	path    string
 	current layout.State
-	// durableIndex is the saved index up to which all entries have been synced. durableIndexSynced says that the saved
-	// value is itself on disk. maxDurableIndex is the highest value that the file can hold after a crash, given that
-	// this process or an earlier one has not synced every save.
+	// durableIndex is the last value written to the file: all entries up to it have been synced. The file itself is not
+	// synced after each write, and durableIndexSynced says whether it has been since. A crash may thus bring back an
+	// earlier value, even one from an earlier process. maxDurableIndex is the highest value that a crash could leave.
 	durableIndex, maxDurableIndex uint64
 	durableIndexSynced            bool
 }
@@ -64,6 +64,7 @@ func (l *Log) openState() (err error) {
 		if err := sf.read(!l.opts.ReadOnly); err != nil {
 			return err
 		}
+		// Segments without any saved state suggest an incomplete copy of the directory, so that is an error.
 		return l.refuseLostState()
 	case !errors.Is(err, fs.ErrNotExist):
 		return fmt.Errorf("open state: %w", err)
@@ -86,9 +87,9 @@ func (l *Log) openState() (err error) {
 }
 
 // refuseLostState returns an error if the directory has segments but no saved state. A crash cannot cause that, because
-// the state is durable before the first segment is created, so the directory is probably an incomplete copy. A new
-// state would make the log start at the first segment so far, and the next Open would delete older ones that arrive
-// later.
+// the state is durable before the first segment is created. More likely, someone is still copying the directory.
+// Suppose that segment 5 has arrived, but 1 to 4 have not. A new state would say that the log starts at segment 5, so
+// the next Open would delete 1 to 4.
 func (l *Log) refuseLostState() error {
 	if l.state.current.Sequence > 0 || l.opts.ReadOnly || l.opts.AdoptSegments {
 		return nil
@@ -107,8 +108,8 @@ func (l *Log) refuseLostState() error {
 }
 
 // read loads the state file, which has two copies of the state. If repair is true, it also rewrites and syncs both
-// copies. One may be damaged, or both may be only in the page cache after a killed process or a failed sync. A single
-// crash could then destroy the state.
+// copies, so that the state survives the next crash. Without that, one copy might stay damaged, or both might be only
+// in the page cache, because the last process was killed or its sync failed.
 func (sf *stateFile) read(repair bool) error {
 	s, err := layout.ParseState(sf.file)
 	if err != nil {
@@ -119,11 +120,12 @@ func (sf *stateFile) read(repair bool) error {
 			return fmt.Errorf("%s: %w", sf.path, err)
 		}
 	}
-	// save writes the copies one after the other, so a crash damages at most one of them.
+	// s.Copies has each copy's error. The copies are written one after the other, so a crash damages at most one.
 	if s.Copies[0] != nil && s.Copies[1] != nil {
 		return &CorruptionError{Path: sf.path, Reason: "both copies of the state are damaged"}
 	}
-	// An earlier process may have left any durable index on the disk without a sync, so no upper bound is known.
+	// The file also says up to which entry the log is synced (the durable index). That value is often written without
+	// a sync, so the disk may hold a higher one than was just read. maxDurableIndex therefore assumes the worst.
 	sf.current, sf.durableIndex, sf.maxDurableIndex = s.State, s.DurableIndex, math.MaxUint64
 	sf.recoveredHint = s.Hint
 	if !repair {

@@ -10,19 +10,22 @@ import (
 
 // Stored is a range of entries in their on-disk encoding, for copying to the log of another node. See [Log.ReadStored].
 type Stored struct {
-	RawEntries // without Next
-	// Through is the index after which the next call of ReadStored continues. Any entry up to Through that is not in
-	// Bytes has been removed.
+	RawEntries // the encoded entries, in Bytes; the field Next is unused
+	// Through is the last entry index of the range, after which the next ReadStored continues. Entries of the range
+	// that are not in Bytes were removed by cleaning or retention.
 	Through uint64
-	// Upto is the last known log position up to Through, at which a copy of the log can end. It is zero if the log
-	// knows no position after the requested index.
+	// Upto is the last point in the range at which a copy of the log can end. That needs a full Position, with term and
+	// hash, which the log may not know for a removed entry. So Upto can lie before Through, and is zero if the range
+	// has no such point.
 	Upto Position
 }
 
-// ReadStored returns the remaining entries with the indexes (after, last] in their on-disk encoding, for copying to
-// another log. Unlike [Log.ReadEntries], it also reads cleaned segments, in which entries may be missing. The entries
-// come from one segment, and take up at most maxBytes, except that the first one is always returned. If all entries up
-// to Stored.Through were removed, the result has none, and the lease need not be released.
+// ReadStored returns the entries with the indexes (after, last] in their on-disk encoding, for copying to another log.
+// Unlike [Log.ReadEntries], it also reads segments from which the cleaner has removed entries.
+//
+// One call reads from one segment, and returns at most maxBytes, unless the first entry alone is larger. Stored.Through
+// is the index that the call has reached: pass it as after to continue. If all entries up to there were removed, the
+// result has none, and the lease need not be released.
 //
 // ReadStored returns only committed entries. If the range has none, Stored.Through equals the argument after. The
 // checksums are verified, as in [Log.ReadEntries]. ReadStored stops before a damaged entry, and a call for a later
@@ -65,16 +68,19 @@ func (l *Log) ReadStored(after, last uint64, maxBytes int) (Stored, Lease, error
 	return out, Lease{s}, nil
 }
 
-// readStored returns the encoded entries of s with the indexes (after, last], up to maxBytes, for [Log.ReadStored]. The
-// range of s must include the index after+1. Damage is an error only if no entry was selected before it; otherwise it
-// ends the result.
+// readStored returns the encoded entries of s with the indexes (after, last], up to maxBytes, for copying to another
+// node. The range of s must include the index after+1. If the first entry is damaged, that is an error. A later damaged
+// entry just ends the result.
+//
+// The next read continues after the index out.Through. It can be beyond the last returned entry, if the log cleaner has
+// removed the entries in between. out.Upto is the last known log position up to there.
 func (s *segment) readStored(after, last uint64, maxBytes int) (out Stored, err error) {
 	defer catchMmapFault(s.path, &err, debug.SetPanicOnFault(true))
 	end := s.endPos.Load()
-	// whole says that the entries after p extend to the end of the segment.
+	// p is the log position after the last entry passed. whole becomes false if maxBytes or damage ends the scan early.
 	p, whole := s.before, true
 	pos := s.index.findIndex(uint32(after - s.before.Index)) // relative to the segment's first entry
-	from, to := int64(0), int64(0)                           // the entries to return
+	from, to := int64(0), int64(0)                           // the byte range of the entries to return
 	through := uint64(0)                                     // if not 0, a damaged body follows this index
 	for pos < end {
 		h, body, err := layout.SplitEntry(s.data[pos:end], s.seed)
@@ -115,7 +121,9 @@ func (s *segment) readStored(after, last uint64, maxBytes int) (out Stored, err 
 		// Entries may be missing from this segment. Let the caller continue beyond those that are known to be removed.
 		out.Format = FormatCleaned
 		if through > 0 {
-			out.Through = through // another log may have damage in entries that this one has removed
+			// Report the entries before the damaged one as removed. They may be just those that the other node needs to
+			// repair in its own log.
+			out.Through = through
 		} else if whole {
 			out.Through = min(last, s.last.Index)
 		}
@@ -141,17 +149,18 @@ func (s *segment) skipDamage(pos int64, maxSkippedIndex uint64) (next int64, ok 
 	return next, err == nil && h.Index <= maxSkippedIndex+1
 }
 
-// SegmentWriter builds a segment from entries of another log, to copy that log or to replace a damaged segment. The
-// result is a cleaned segment, so entries may be missing. Its methods must not be called concurrently. The caller must
-// call Finish or Discard before it closes the log.
+// SegmentWriter builds a segment from entries of another log, to copy that log or to replace a damaged segment. Like a
+// compacted segment, the result may have gaps between its entries. The methods must not be called concurrently. The
+// caller must call Finish or Discard before it closes the log.
 type SegmentWriter struct {
-	w   *cleanedWriter // nil after the end
+	w   *cleanedWriter // writes the file; nil after Finish or Discard
 	old *segment       // the segment to be replaced, or nil
 }
 
-// Extend begins a segment after the last entry of the log, to which the caller adds entries that another log has stored
-// (see [Log.ReadStored]). They belong to this log when [SegmentWriter.Finish] returns. Extend seals the log's last
-// segment; appends wait for that. With Options.ManualCommit, all entries of the log must be committed.
+// Extend starts a new segment at the end of the log, for copying entries from another log. The caller reads them there
+// with [Log.ReadStored], and adds them to the returned writer. They belong to this log when [SegmentWriter.Finish]
+// returns. Extend seals the log's last segment; appends wait for that. With Options.ManualCommit, all entries of the
+// log must be committed.
 //
 // Errors: ErrClosed, ErrReadOnly, ErrFailed, and others, after which the log is unchanged.
 func (l *Log) Extend() (*SegmentWriter, error) {
@@ -171,6 +180,7 @@ func (l *Log) Extend() (*SegmentWriter, error) {
 	// The last segment is sealed now, so the next append must start a new one.
 	l.tail = tail{logPos: l.written, kind: l.tail.kind}
 	l.markDurable(l.written.Index)
+	// Mark the segment as cleaned, which allows gaps: the other log may have removed some of the entries.
 	w, err := l.newCleaned(l.written, l.opts.Executor.Now().UnixMilli(), l.generateSeed())
 	if err != nil {
 		return nil, fmt.Errorf("extend log: %w", err)
@@ -178,13 +188,15 @@ func (l *Log) Extend() (*SegmentWriter, error) {
 	return &SegmentWriter{w: w}, nil
 }
 
-// Replace returns a writer for a replacement of the sealed segment that holds the entry with this index. Use it when
-// damaged entries cannot be repaired one by one: if [Log.Damaged] returns an *IndexError, or if the other replicas have
-// cleaned them. The caller adds another replica's entries from Segment.Before to Segment.Last, and calls Finish with
-// Segment.Last.
+// Replace begins to replace the whole sealed segment that holds the entry with this index. It returns a writer for the
+// new segment, and a description of the old one. The caller adds another replica's entries from Segment.Before to
+// Segment.Last, and calls Finish with Segment.Last.
+//
+// Use it when damaged entries cannot be repaired one by one, because the cleaner has rewritten them, either here
+// ([Log.Damaged] then returns an *IndexError) or on the other replicas.
 //
 // Errors: *IndexError if there is no such segment; ErrClosed, ErrReadOnly, ErrFailed, and others, after which the log
-// is unchanged. As with [Log.Clean], the segment's last entry must be committed, and not protected by [State].Keep.
+// is unchanged. The segment must be committed, and end before [State].Keep, the first entry that replication needs.
 func (l *Log) Replace(index uint64) (*SegmentWriter, Segment, error) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -217,11 +229,14 @@ func (w *SegmentWriter) Bytes() int64 {
 	return w.w.pos
 }
 
-// Add adds entries, which must come after the ones added before. It verifies their checksums and their order, and
-// leaves out control entries. The caller may reuse s.Bytes afterwards.
+// Add adds entries from another log to the new segment. They must come after the ones added before. Add verifies their
+// checksums and their order, and leaves out control (metadata) entries. The caller may reuse s.Bytes afterwards.
 //
-// After these errors, nothing was added: ErrCorrupt if an entry is damaged or out of order; ErrVersion; ErrTooLarge if
-// the segment would become too large or span too many offsets: then finish it, and extend the log again; ErrClosed.
+// After these errors, nothing was added:
+//   - ErrCorrupt: an entry is damaged or out of order.
+//   - ErrTooLarge: the segment would be too large or span too many offsets. Finish it, and call [Log.Extend] again.
+//   - ErrVersion and ErrClosed.
+//
 // After other errors, such as that of a full disk, the caller must call Discard.
 func (w *SegmentWriter) Add(s *Stored) error {
 	if err := w.add(s); err != nil {
@@ -249,7 +264,8 @@ func (w *SegmentWriter) add(s *Stored) error {
 			return err
 		}
 	}
-	// The source may have removed entries after the last one. Upto includes them, and must fit into the segment too.
+	// The sender may have compacted away the entries after the last one in s. Then the segment must reach further, to
+	// the log position s.Upto. The argument true allows that gap.
 	if s.Upto.Index > entries.last.Index {
 		if err := layout.CanEnd(entries.last, s.Upto, true); err != nil {
 			return fmt.Errorf("%w: log position %+v cannot follow %+v: %w", ErrCorrupt, s.Upto, entries.last, err)
@@ -262,6 +278,7 @@ func (w *SegmentWriter) add(s *Stored) error {
 			return err
 		}
 	}
+	// Write the entries that have records. Metadata (control) entries are not copied.
 	for b := s.Bytes; len(b) > 0; {
 		h := layout.DecodeEntryHeader(b)
 		if h.Kind != layout.KindControl {
@@ -274,8 +291,8 @@ func (w *SegmentWriter) add(s *Stored) error {
 	return nil
 }
 
-// AddEntry is like [SegmentWriter.Add], for one entry with all its fields, such as one that package inspect has found
-// in the files of another log. The caller may reuse e.Body afterwards.
+// AddEntry verifies one decoded entry, and adds it to the new segment. The entry keeps its index, offset and checksums,
+// so it can come from the files of another log. The caller may reuse e.Body afterwards.
 func (w *SegmentWriter) AddEntry(e *Entry) error {
 	if w.w == nil {
 		return errFinished
@@ -294,7 +311,7 @@ func (w *SegmentWriter) AddEntry(e *Entry) error {
 		BornCRC:      e.Born,
 		Kind:         uint8(e.Kind),
 	}
-	err := h.Continues(w.w.at, true)
+	err := h.Continues(w.w.at, true) // e must come after the previous entry; true allows a gap between them
 	if err == nil {
 		err = layout.CheckBody(h.Kind, e.Body, h.BodyCRC)
 	}
@@ -312,10 +329,13 @@ func (w *SegmentWriter) AddEntry(e *Entry) error {
 // beyond its last entry if the following entries were removed. If the writer comes from [Log.Extend], the log then ends
 // at last, and all its entries are committed and visible to readers.
 //
-// After ErrTooLarge, the segment would span too many offsets; call Finish again with an earlier log position. After all
-// other errors, the segment was discarded. The log is unchanged, except after ErrFailed: then it must be opened again,
-// and may have the segment. ErrNotNext means that last is not possible, or that the end of the log has changed since
-// Extend. ErrNotSealed means that the segment to be replaced was removed or cleaned.
+// Errors:
+//   - ErrTooLarge: the segment would span too many offsets. Call Finish again with an earlier log position.
+//   - ErrNotNext: the segment cannot end at last, or the end of the log has changed since Extend.
+//   - ErrNotSealed: the writer was to replace a segment that has since been removed or rewritten.
+//   - ErrFailed: the log must be opened again, and may then have the segment.
+//
+// Every error but ErrTooLarge discards the segment. Every error but ErrFailed leaves the log unchanged.
 func (w *SegmentWriter) Finish(last Position) error {
 	c := w.w
 	if c == nil {
@@ -332,7 +352,8 @@ func (w *SegmentWriter) Finish(last Position) error {
 	return nil
 }
 
-// finish completes the segment's files, and either replaces the old segment with it or appends it to the log.
+// finish completes the new segment, which ends at the log position last. The segment then replaces w.old or, if that is
+// nil, is appended to the log.
 func (w *SegmentWriter) finish(last Position) error {
 	l, c := w.w.log, w.w
 	allowClose, err := l.holdOpen()
@@ -340,8 +361,8 @@ func (w *SegmentWriter) finish(last Position) error {
 		return err
 	}
 	defer allowClose()
-	// The segment must end at or after its last entry, and must cover at least one index. A replacement must end where
-	// the old segment does.
+	// The segment must cover at least one index. It may end after its last entry (CanEnd's true allows that), because
+	// compaction may have removed the final ones. A replacement must end where the old segment does.
 	if layout.CanEnd(c.at, last, true) != nil || last == c.s.before || w.old != nil && last != w.old.last {
 		return fmt.Errorf("%w: it cannot end at %+v after %+v", ErrNotNext, last, c.at)
 	}
@@ -374,29 +395,33 @@ func (l *Log) extend(s *segment) error {
 		l.exclusiveIO = false
 		l.changed.Broadcast()
 	}()
+	// Give the file of s its final name. A copied segment may lack entries, so it counts as cleaned (compacted).
 	if err := l.nameCleaned(nil, s); err != nil {
 		return err
 	}
 	l.advanceCleanedEnd(new(Position(s.last)))
+	// Make s the last segment, and let the next append continue after it.
 	l.publishNext(s)
 	l.active, l.written = s, s.last
 	l.tail = tail{logPos: s.last, kind: l.tail.kind}
 	if kind, err := s.lastRecordKind(); err == nil && kind != 0 {
 		l.tail.kind = kind
 	}
+	// Mark its entries as durable and committed, and wake the waiting readers.
 	l.markDurable(s.last.Index)
 	if l.opts.ManualCommit {
 		l.visible.committed, l.visible.shown = max(l.visible.committed, s.last.Index), s.last.Index
 	}
 	l.endOffset.Store(s.last.Offset)
 	l.grown.notify()
+	// s is complete, so its partition index can go to a file, and s may be unmapped while nobody reads it.
 	l.saveCleanedPartitions(s)
 	l.allowUnmap(s)
 	l.scheduleSummaries(summarizeAfter)
 	return nil
 }
 
-// Discard ends the writer and removes its files. After Finish, it does nothing.
+// Discard abandons the segment that is being written, and removes its files. After Finish, it does nothing.
 func (w *SegmentWriter) Discard() error {
 	c := w.w
 	if c == nil {
@@ -406,7 +431,9 @@ func (w *SegmentWriter) Discard() error {
 	l := c.log
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	if l.closed { // another process may have files with these names; the next Open removes the ones of the writer
+	// A closed log has unlocked its directory, so another process may now use the same file names. Leave the files for
+	// the next Open to remove.
+	if l.closed {
 		return c.s.release()
 	}
 	return l.discard(c.s)

@@ -14,8 +14,8 @@ import (
 )
 
 const (
-	// summarizeAfter is the delay between a change of the segments and the update of the summaries, which index the
-	// partitions of many segments. The delay lets one update handle many changes.
+	// A summary is an index that says which of many segments contain each partition. summarizeAfter is how long the log
+	// waits to update the summaries after segments have changed, so that one update handles many changes.
 	summarizeAfter = 5 * time.Second
 	// maxPostings limits the (partition, segment) pairs in one summary, so that it can be rebuilt quickly. Each summary
 	// takes a memory mapping, however, so the limit grows once the log would need more than fullSummaries summaries.
@@ -60,7 +60,8 @@ func (l *Log) scheduleSummaries(after time.Duration) {
 	})
 }
 
-// requestSummaries calls scheduleSummaries asynchronously, so that it does not matter whether the caller holds l.mu.
+// requestSummaries schedules an update of the summaries, the indexes that say which segments contain each partition. It
+// takes l.mu on another goroutine, so it does not matter whether the caller holds it.
 func (l *Log) requestSummaries(after time.Duration) {
 	l.opts.Executor.After(0, func() {
 		l.mu.Lock()
@@ -111,7 +112,7 @@ func (l *Log) summarize() error {
 			err = l.addSummary(x)
 		}
 		if errors.Is(err, errSegmentGone) {
-			return nil // the change has scheduled another call
+			return nil // whoever removed or replaced the segment has scheduled another call
 		}
 		if err != nil {
 			return err
@@ -137,9 +138,11 @@ func (l *Log) exclusively(do func() error) error {
 	return err
 }
 
-// dropObsoleteSummaries cleans up the summaries (indexes over many segments). An outdated summary loses its file, but
-// readers may still use it. One that is unusable, or covers only removed segments, is dropped completely. The caller
-// must exclude other file operations, by setting l.exclusiveIO or by holding l.mu while that flag is clear.
+// dropObsoleteSummaries cleans up the summaries, which are indexes over many segments:
+//   - If a summary must be rebuilt (outdated), its file is deleted, but readers go on using it.
+//   - If readers must not use it (unusable), or all its segments have been removed, it is dropped completely.
+//
+// No other file operation may run. The caller must either have set l.exclusiveIO, or hold l.mu while it is clear.
 func (l *Log) dropObsoleteSummaries() error {
 	for _, x := range l.summaries.current.Load().all {
 		if x.outdated.Load() {
@@ -148,7 +151,7 @@ func (l *Log) dropObsoleteSummaries() error {
 			}
 		}
 	}
-	origin := l.origin.Load().Index
+	origin := l.origin.Load().Index // the log begins after this entry
 	return l.replaceSummaries(nil, func(x *summary) bool { return x.unusable.Load() || x.last <= origin })
 }
 
@@ -182,9 +185,9 @@ func (l *Log) replaceSummaries(newSummary *summary, drop func(*summary) bool) er
 	return nil
 }
 
-// removeSummaryFile deletes the file of x, if it has one, and marks x for rebuilding. It only notes that the directory
-// needs a sync. The caller must exclude other file operations, by setting l.exclusiveIO or by holding l.mu while that
-// flag is clear.
+// removeSummaryFile deletes the file of x (an index over many segments), if it has one, and marks x for rebuilding. It
+// does not sync the directory, but notes that a sync is needed. No other file operation may run: the caller must either
+// have set l.exclusiveIO, or hold l.mu while that flag is clear.
 func (l *Log) removeSummaryFile(x *summary) error {
 	x.outdated.Store(true)
 	if x.file == "" {
@@ -249,8 +252,9 @@ func (x *summary) indexIn(segments []*segment) int {
 // oldest segments without an up-to-date summary. Otherwise it picks those of two adjacent summaries that are worth
 // merging, or none. limit is the maximum number of (partition, segment) pairs in a summary.
 func (l *Log) chooseSummary(sealed []*segment, all []*summary, limit int) (merge []*segment) {
-	most := l.opts.summarySizes.maxSegments
-	// weight says how full a summary is, by segments or by pairs, whichever is fuller. A full one weighs limit*most.
+	most := l.opts.summarySizes.maxSegments // "most" is the number of segments in a full summary
+	// A summary is full at most segments, or at limit pairs. weight is the larger of the two fractions, multiplied by
+	// limit*most to avoid division. So a full summary weighs limit*most.
 	weight := func(x *summary) int { return max(len(x.segments)*limit, x.count()*most) }
 	var previous *summary
 	next := 0 // the position after the segments of previous
@@ -314,6 +318,7 @@ func (l *Log) addSummary(d *summaryDraft) (err error) {
 		temp = l.tempName()
 		err = l.writeSummary(d, temp)
 	} else {
+		// Collect the summary's rows (postings) in memory.
 		err = l.mergePostings(d, func(postings []layout.Posting) error {
 			x.postings = appendPostings(x.postings, postings)
 			return nil
@@ -323,6 +328,7 @@ func (l *Log) addSummary(d *summaryDraft) (err error) {
 		return err
 	}
 	added := false
+	// Install the summary while no other file operation runs.
 	err = l.exclusively(func() error {
 		if x.indexIn(*l.segments.Load()) < 0 {
 			return errSegmentGone
@@ -331,7 +337,8 @@ func (l *Log) addSummary(d *summaryDraft) (err error) {
 			return err
 		}
 		added = true
-		// If damage was found in the meantime, keep no file, because it would let Open skip the damaged segment.
+		// Open does not read the segments that a summary file covers, so it would miss damage in them. If damage was
+		// found in the meantime, mark the summary for rebuilding, and keep no file.
 		if slices.ContainsFunc(x.segments, func(s *segment) bool { return s.damageFound.Load() }) {
 			x.outdated.Store(true)
 		}
@@ -355,14 +362,15 @@ func (l *Log) addSummary(d *summaryDraft) (err error) {
 	return err
 }
 
-// useSummary speeds up Open with the summary file that begins at segment r.starts[i], if there is a valid one. The file
-// has the headers and footers of its segments, so they are added to r.segments without being opened. It returns their
-// number, or 0.
+// useSummary speeds up Open. A summary file describes many adjacent segments, including their headers and footers. If a
+// valid one begins at segment r.starts[i], useSummary adds its segments to r.segments without opening them. It returns
+// their number, or 0.
 func (r *recovering) useSummary(i int) int {
 	if !r.summaryFiles[r.starts[i]] {
 		return 0
 	}
-	// The file does not store its number of batches. Assume enough for a rebuilt summary to get a file again.
+	// The file does not store its number of batches. Assume fileRows, the number from which a summary is always saved
+	// to a file, so that this one is saved again after a rebuild.
 	x := &summary{file: r.path(layout.SummaryName(r.starts[i])), batches: fileRows}
 	var err error
 	if x.mapping, err = r.mapWhole(x.file); err != nil {
@@ -381,9 +389,10 @@ func (r *recovering) useSummary(i int) int {
 	return len(x.segments)
 }
 
-// parseSummary decodes the mapped summary file of x, and creates x.segments from the headers and footers in it. It
-// fails unless the summary continues the log at r.at, and matches the next segment files in the directory. firstIndexes
-// has the first entry index of each of those files.
+// parseSummary decodes the file of the summary x, an index over many adjacent segments. The file has copies of their
+// headers and footers, so x.segments can be filled in without opening them. parseSummary fails unless the summary
+// begins where recovery has got to (r.at), and matches the next segment files in the directory. firstIndexes has the
+// first entry index of each of those files.
 func (r *recovering) parseSummary(x *summary, firstIndexes []uint64) (err error) {
 	defer catchMmapFault(x.file, &err, debug.SetPanicOnFault(true))
 	pages := r.disk.loader(x.mapping, &x.resident, int64(len(x.mapping.Bytes())))
@@ -410,6 +419,7 @@ func (r *recovering) parseSummary(x *summary, firstIndexes []uint64) (err error)
 		s.points.Store(int64(g.Points))
 		x.segments = append(x.segments, s)
 	}
+	// The postings, at the end of the file, say which segment has which partition. The filter rules partitions out.
 	x.filter, x.postings, x.headBytes = file.Filter, file.Postings, len(x.mapping.Bytes())-len(file.Postings)
 	return nil
 }

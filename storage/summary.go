@@ -15,12 +15,12 @@ import (
 // This file searches summaries; summarize.go makes them. docs/internals/large-logs.md has the design.
 
 // summary is an inverted index over adjacent sealed segments, with which a reader finds a partition's batches without
-// opening each segment. For each partition in each segment, it stores the first offset and the largest timestamp. Such
-// an element is called a posting. It is only a hint, because its batches may have been removed since.
+// opening each segment. It has one "posting" for each partition in each segment, with the partition's first offset and
+// largest timestamp there. A posting is only a hint, because the batches may have been removed since.
 type summary struct {
 	entrySpan
-	filter   []uint64   // bitmap of the partitions: see mayHave
-	segments []*segment // some may have left the log
+	filter   []uint64   // like a Bloom filter, rules out partitions that have no posting
+	segments []*segment // the indexed segments; the log may have removed some since
 	maxTime  int64      // of all segments
 	batches  int        // number of batches in the segments; a measure of the cost of rebuilding
 
@@ -28,11 +28,11 @@ type summary struct {
 	postings  []byte       // encoded layout.Posting values, sorted by partition and segment
 	mapping   vfs.Mapping  // of the file, which ends with the postings; nil if they are on the heap
 	headBytes int          // number of bytes in the file before the postings
-	resident  residency    // of mapping
+	resident  residency    // which pages of mapping were recently loaded into memory
 
-	outdated atomic.Bool // it must be made again
-	unusable atomic.Bool // it is outdated, and readers must not use it
-	file     string      // path of its file, unless that was removed; see summaries.unsynced
+	outdated atomic.Bool // the summary must be rebuilt
+	unusable atomic.Bool // in addition, readers must not use it until then
+	file     string      // path of its file, or "" if it has none; locked like summaries.unsynced
 }
 
 // entrySpan is the range of entry indexes (after, last].
@@ -52,22 +52,23 @@ type summarySet struct {
 	gaps   []entrySpan // all entries without a usable summary, including future ones
 }
 
-// summaries holds the current summaries of a log, which list the segments of each partition, and the state of the
-// background task that updates them.
+// summaries holds a log's summaries, and the state of the background task that updates them. A summary is an index over
+// many segments, which says in which of them each partition has batches.
 type summaries struct {
 	current atomic.Pointer[summarySet]
 	mu      sync.Mutex // held while current is replaced
 
-	// unsynced says that a file was removed after the last sync of the directory. It and summary.file belong to the
-	// goroutine that has set Log.exclusiveIO, or else to the holder of Log.mu.
+	// unsynced says that a summary's file was deleted, and the directory has not been synced since. Log.mu guards this
+	// field and summary.file. But while Log.exclusiveIO is set, only the goroutine that set it may use them.
 	unsynced bool
-	// scheduled says that a task is waiting or running, and again that it must look at the segments once more. Log.mu
-	// guards both.
+	// scheduled is true while the task is waiting or running. again is true if an update was requested since the task
+	// last started. Log.mu guards both.
 	scheduled, again bool
 }
 
-// update publishes the list of summaries that change returns, and recomputes which entries have no usable summary.
-// change must not modify its argument.
+// update replaces the log's list of summaries with the result of change, which must not modify its argument. A summary
+// is an index over the segments with the entries (after, last]. update also recomputes the gaps: the ranges of entries
+// that no usable summary covers.
 func (s *summaries) update(change func(all []*summary) []*summary) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -85,8 +86,8 @@ func (s *summaries) update(change func(all []*summary) []*summary) {
 	s.current.Store(d)
 }
 
-// disable stops readers from using the summary x, so that they search its segments one by one. It also marks x for
-// rebuilding.
+// disable stops readers from using x, an index over many segments, so that they search these segments one by one. It
+// also marks x for rebuilding.
 func (s *summaries) disable(x *summary) {
 	x.outdated.Store(true)
 	x.unusable.Store(true)
@@ -104,6 +105,7 @@ func (x *summary) mayHave(partition uint32) bool {
 // count returns the number of postings, or (partition, segment) pairs, in x.
 func (x *summary) count() int { return len(x.postings) / layout.PostingSize }
 
+// release drops one reference to x. Dropping the last one unmaps its file.
 func (x *summary) release() {
 	if x.refs.Add(-1) == 0 && x.mapping != nil {
 		_ = x.mapping.Close() // only read
@@ -118,15 +120,16 @@ type postingReader struct {
 	err  error // layout.ErrSummary after a damaged posting
 }
 
-// open takes a reference to the summary x, which the caller must release with closePostings. It returns false if x has
-// already been replaced and released.
+// open prepares r to read the summary x, an index that says which segments contain each partition. It takes a reference
+// to x, which the caller must release with closePostings. It returns false if x has already been replaced and released.
 func (r *postingReader) open(x *summary, disk *diskReads) bool {
 	r.summary, r.disk = x, disk
 	return addRef(&x.refs)
 }
 
-// closePostings releases the summary that r reads. If *err or r.err is set, the summary is damaged: closePostings
-// disables it, schedules a rebuild, and sets *err to errSegmentGone, so that the caller retries without it.
+// closePostings ends r's read of a summary, an index that says which segments contain each partition. If the read has
+// failed (*err or r.err), the summary is damaged, so closePostings disables it and schedules a rebuild. It then sets
+// *err to errSegmentGone, because that error makes the caller retry.
 func (l *Log) closePostings(r *postingReader, err *error) {
 	r.release()
 	if *err == nil && r.err == nil {
@@ -138,9 +141,9 @@ func (l *Log) closePostings(r *postingReader, err *error) {
 	*err = errSegmentGone
 }
 
-// encoded returns the summary's bytes, starting at its element (posting) i. If the summary is a mapped file, it first
-// loads that element from the disk. A binary search calls it at each step, so it checks cheaply whether the pages are
-// loaded already.
+// encoded returns the bytes of a summary (an index over many segments), starting at its element i. If the summary is a
+// mapped file, it first loads that element from the disk, unless r.resident says that its pages are in memory. That
+// check is cheap, because a binary search calls encoded at each step.
 func (r *postingReader) encoded(i int) []byte {
 	b := r.postings[i*layout.PostingSize:]
 	if r.mapping == nil {
@@ -153,7 +156,8 @@ func (r *postingReader) encoded(i int) []byte {
 	return b
 }
 
-// load loads n bytes of the file from position pos on.
+// load brings n bytes of the memory-mapped summary file into memory, starting at pos, and waits for the disk. It skips
+// the pages that were loaded recently, which r.resident remembers.
 func (r *postingReader) load(pos, n int) {
 	pages := r.disk.loader(r.mapping, &r.resident, int64(r.headBytes+len(r.postings)))
 	pages.load(int64(pos), int64(n))
@@ -173,15 +177,17 @@ func (r *postingReader) posting(i int) (s layout.Posting, ok bool) {
 	return s, r.err == nil
 }
 
-// search does a binary search of the summary's postings, each of which has the first offset of one partition in one
-// segment. It returns the number of the partition's first posting with at least the given segment number and offset, or
-// else of the first posting of a later partition. It checks no checksums, so the caller must verify that posting and
-// the one before it.
+// search does a binary search of a summary, an index over many segments. Each of its rows, called postings, has the
+// first offset of one partition in one segment. They are sorted by partition, and then by segment, and so by offset.
+//
+// search returns the number of the partition's first posting that reaches both segment and offset; pass 0 to ignore one
+// of the two. If there is none, it returns the first posting of a later partition. It checks no checksums, so the
+// caller must verify that posting and the one before it.
 func (r *postingReader) search(partition, segment uint32, offset uint64) int {
 	lo, hi := 0, r.count()
 	for page := false; lo < hi; {
-		// r.encoded loads a posting's page from the disk. Once the range is small, load all of it, and skip further
-		// checks.
+		// r.encoded(i) makes sure that posting i has been read from the disk. Once the range is no longer than a page,
+		// read all of it, and use r.postings directly from then on.
 		if !page && (hi-lo)*layout.PostingSize <= pageSize {
 			page = true // the remaining postings are on the pages of the first and the last one
 			r.encoded(lo)
@@ -201,8 +207,9 @@ func (r *postingReader) search(partition, segment uint32, offset uint64) int {
 	return lo
 }
 
-// bracket bounds the part of the log in which a given offset of a partition can be. It is the result of a search in the
-// summaries, which list each partition's first offset in each segment.
+// bracket narrows down which segments can hold a given offset of a partition. It comes from the summaries, indexes that
+// list each partition's first offset in each segment. For example, if the partition starts at 100 in segment A and at
+// 200 in a later segment B, offset 150 lies in A or after it, but before B.
 type bracket struct {
 	// The lower bound: the last listed segment in which the partition starts at or before the offset, or nil, and the
 	// partition's first offset in that segment.
@@ -222,7 +229,8 @@ func (l *Log) narrow(b *bracket, x *summary, partition uint32, offset uint64) (f
 	}
 	defer l.closePostings(&r, &err)
 	defer catchMmapFault(l.dir, &err, debug.SetPanicOnFault(true))
-	// Find the first element beyond the offset. min prevents an overflow.
+	// The rows of x, called postings, are sorted by partition and offset. Find the first one beyond the offset, in any
+	// segment (0). It gives the upper bound, and the one before it the lower bound. min prevents an overflow.
 	n := r.search(partition, 0, min(offset, math.MaxUint64-1)+1)
 	if s, ok := r.posting(n - 1); ok && s.Partition == partition {
 		b.from, b.first, foundLower = x.segments[s.Segment], s.Offset, true
@@ -233,8 +241,9 @@ func (l *Log) narrow(b *bracket, x *summary, partition uint32, offset uint64) (f
 	return foundLower, foundUpper, nil
 }
 
-// bracket finds the segments between which an offset of a partition must lie. It does a binary search of the summaries
-// in d, each of which lists the partitions in many adjacent segments.
+// bracket returns a lower and an upper bound for the part of the log that can hold an offset of a partition. It does a
+// binary search of the summaries in d. Each summary covers many adjacent segments, and lists the partition's first
+// offset in each. A segment is a lower bound if that first offset is at most offset, and an upper bound otherwise.
 func (l *Log) bracket(d *summarySet, partition uint32, offset uint64) (b bracket, err error) {
 	b.until = math.MaxUint64
 	for lo, hi := 0, len(d.usable); lo < hi; {
@@ -251,20 +260,22 @@ func (l *Log) bracket(d *summarySet, partition uint32, offset uint64) (b bracket
 			}
 		}
 		switch {
-		case foundLower && (foundUpper || b.first == offset):
+		case foundLower && (foundUpper || b.first == offset): // no other summary can have a closer lower bound
 			return b, nil
-		case foundUpper:
+		case foundUpper: // this summary has only later offsets
 			hi = at
-		default:
+		default: // up to middle, there are only earlier offsets, or none
 			lo = middle + 1
 		}
 	}
 	return b, nil
 }
 
-// skipIn finds the next segment, after the entry afterIndex, in which the partition may have a batch with at least
-// minTimestamp. It uses the summary x, which has one posting for each partition in each segment. It returns the index
-// of the last entry that the caller can skip, which is x.last if no segment qualifies.
+// skipIn lets a search by time skip segments. It finds the first segment after entry afterIndex in which the partition
+// may have a timestamp of at least minTimestamp. It returns the index of the last entry that the caller can skip, which
+// is x.last if there is no such segment.
+//
+// x is an index over many segments. It has one row, called a posting, for each partition in each segment.
 func (l *Log) skipIn(x *summary, afterIndex uint64, partition uint32, minTimestamp int64) (index uint64, err error) {
 	var r postingReader
 	if !r.open(x, l.disk) {
@@ -272,8 +283,11 @@ func (l *Log) skipIn(x *summary, afterIndex uint64, partition uint32, minTimesta
 	}
 	defer l.closePostings(&r, &err)
 	defer catchMmapFault(l.dir, &err, debug.SetPanicOnFault(true))
+	// Find the partition's first posting from the segment with entry afterIndex+1 on. The 0 means "at any offset".
 	n := r.search(partition, uint32(searchSegments(x.segments, afterIndex+1)), 0)
-	r.posting(n - 1) // only to verify it
+	// The binary search checks no checksums, so damage could make it skip too far. Reading the previous posting detects
+	// that.
+	r.posting(n - 1)
 	for ; ; n++ {
 		s, ok := r.posting(n)
 		// MaxLater is the partition's largest timestamp in this segment and all later ones of x.
@@ -292,17 +306,18 @@ func (l *Log) skipIn(x *summary, afterIndex uint64, partition uint32, minTimesta
 func (l *Log) nextSegmentWith(segments []*segment, i int, partition uint32, minTimestamp int64) (_ int, err error) {
 	usable := l.summaries.current.Load().usable
 	for ; i < len(segments); i++ {
-		// Advance the entry index skipTo past all that consecutive summaries rule out.
+		// skipTo is the last entry that is known not to match. A summary x covers the entries (x.after, x.last]. Drop
+		// the summaries that end by skipTo, and then let each adjoining one move skipTo forward.
 		skipTo := segments[i].before.Index
 		usable = usable[sort.Search(len(usable), func(k int) bool { return usable[k].last > skipTo }):]
 		for ; len(usable) > 0 && usable[0].after <= skipTo; usable = usable[1:] {
 			x := usable[0]
 			if x.maxTime < minTimestamp || !x.mayHave(partition) {
-				skipTo = x.last
+				skipTo = x.last // no segment of x matches
 			} else if skipTo, err = l.skipIn(x, skipTo, partition, minTimestamp); err != nil {
 				return 0, err
 			} else if skipTo < x.last {
-				break
+				break // skipIn has stopped before a segment that may match
 			}
 		}
 		if skipTo > segments[i].before.Index {

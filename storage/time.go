@@ -63,8 +63,8 @@ func (l *Log) offsetForTime(ms int64, z decompressor) (offset uint64, err error)
 // no such batch. The batch may be written but not yet visible to readers. Only batches in KindBatches entries are
 // found.
 //
-// The search reads only the partition's parts of the indexes, and any batch that was damaged when it was indexed. If
-// such a batch is still damaged, it may be returned whatever its timestamps are.
+// The search normally reads only the indexes. But if a batch was damaged when it was indexed, the index lacks its
+// timestamp, so the search reads the batch. If it is still damaged, it may be returned whatever its timestamps are.
 //
 // Errors: *CorruptionError, *FaultError, ErrBusy, ErrClosed.
 func (l *Log) FindTimeInPartition(
@@ -80,7 +80,7 @@ func (l *Log) FindTimeInPartition(
 			return nil, err
 		}
 		found = false
-		// Begin with the segment that holds fromOffset, or else with the oldest one.
+		// Begin with the segment that holds fromOffset, which is the one before search.next, or else with the oldest.
 		start := max(search.next-1, 0)
 		return nil, l.eachSegment(search.segments, start, partition, ms, func(s *segment) (bool, error) {
 			err := l.eachRow(s, partition, fromOffset, func(r layout.PartitionRow) bool {
@@ -97,9 +97,9 @@ func (l *Log) FindTimeInPartition(
 	return offset, found, nil
 }
 
-// maxTimeOf returns the largest timestamp of the batch to which the index row r points. If the batch was damaged when
-// it was indexed, maxTimeOf reads it, since it may have been repaired, and returns unknownTime if it is still damaged.
-// The caller must catch faults of the mapped file.
+// maxTimeOf returns the largest timestamp of the batch to which the index row r points. The row normally has it, but
+// holds unknownTime if the batch was damaged when it was indexed. The batch may have been repaired since, so maxTimeOf
+// then reads it. If it is still damaged, the result is unknownTime. The caller must catch faults of the mapped file.
 func (s *segment) maxTimeOf(r *layout.PartitionRow) int64 {
 	if r.MaxTime != unknownTime {
 		return r.MaxTime

@@ -54,10 +54,13 @@ func (l *Log) TruncateSuffix(lastIndex uint64) error {
 // held all the time, and nothing else runs.
 func (l *Log) truncateAfter(p Position) (fatal bool, err error) {
 	segments := *l.segments.Load()
+	// The first n segments stay, because they begin before p.
 	n := len(segments)
 	for n > 0 && segments[n-1].before.Index >= p.Index {
 		n--
 	}
+	// Delete the summaries (indexes over many segments) that cover entries after p. Other batches will take their
+	// place.
 	if err := l.forgetSummaries(entrySpan{p.Index, math.MaxUint64}, addsBatches); err != nil {
 		return false, err
 	}
@@ -77,10 +80,11 @@ func (l *Log) truncateAfter(p Position) (fatal bool, err error) {
 		Lease{short}.Release()
 		return true, err
 	}
+	// A replica (ManualCommit) shows readers only committed entries, so the end that they see does not move.
 	if !l.opts.ManualCommit {
 		l.endOffset.Store(p.Offset)
 	}
-	l.beginTruncation()
+	l.beginTruncation() // makes concurrent readers retry
 	defer l.endTruncation()
 	l.written = p
 	l.active, l.tail = nil, tail{logPos: p}
@@ -97,6 +101,7 @@ func (l *Log) truncateAfter(p Position) (fatal bool, err error) {
 			return true, err
 		}
 	}
+	// Let the next append continue after the last remaining entry.
 	if l.tail.kind, err = lastRecordKind(*l.segments.Load()); err != nil {
 		return true, err
 	}
@@ -119,7 +124,7 @@ func (l *Log) shorten(old *segment, p Position) (s *segment, err error) {
 	}
 	// The footer goes after the truncated entries, which stay in the file for readers that still use them.
 	s.last, s.footerPos = p, old.footerPosition()
-	if planted("stale partition index") {
+	if planted("stale partition index") { // a deliberate bug, only in test builds
 		s.partitions.live.Store(old.partitions.live.Load())
 	}
 	s.endPos.Store(end)
@@ -156,7 +161,7 @@ func (l *Log) replaceShortened(old, shortened *segment) error {
 	if err := l.exchange(old, shortened); err != nil {
 		return err
 	}
-	if planted("suffix stays") {
+	if planted("suffix stays") { // a deliberate bug, only in test builds
 		shortened.footerPos = 0
 		return nil
 	}
@@ -186,9 +191,9 @@ func (l *Log) sealAllBut(except *segment) error {
 			return err
 		}
 		s.sealed = true
-		l.allowUnmap(s)
+		l.allowUnmap(s) // the cache of mapped segments may now evict s
 		l.stats.counts.Seals++
-		l.scheduleSummaries(summarizeAfter)
+		l.scheduleSummaries(summarizeAfter) // updates the indexes that span many sealed segments
 	}
 	return nil
 }
@@ -222,13 +227,15 @@ func (l *Log) tailOf(s *segment) tail {
 // truncation must do that first, or recovery would report the removed entries as lost.
 func (l *Log) lowerDurableIndex(index uint64) error {
 	l.durable.Store(min(l.durable.Load(), index))
-	l.cleanedAsOf.Store(min(l.cleanedAsOf.Load(), index)) // uncommitted entries are no reason to remove records
+	// cleanedAsOf is the last entry that may have caused records to be removed. The truncated entries were never
+	// committed, so they cannot have done that.
+	l.cleanedAsOf.Store(min(l.cleanedAsOf.Load(), index))
 	l.state.mu.Lock()
 	defer l.state.mu.Unlock()
-	if l.state.maxDurableIndex <= index {
+	if l.state.maxDurableIndex <= index { // the highest value that the file could have after a crash
 		return nil
 	}
-	return l.state.saveDurableIndex(l.durable.Load(), true)
+	return l.state.saveDurableIndex(l.durable.Load(), true) // true: sync the file
 }
 
 // exchange makes readers see s instead of old.
@@ -253,8 +260,8 @@ func (l *Log) renameOverOriginal(s *segment) (renamed bool, err error) {
 			return true, err
 		}
 	}
-	// The index comes last: if a crash undid the first rename, the old segment would get the new index, and may be
-	// sealed, while the new index may belong to an unsealed segment.
+	// Rename the index only now that the first rename is durable. Otherwise a crash could leave the old .log file with
+	// the new index. They might not match: the old segment may be sealed, and the new one not.
 	if err := l.fs.Rename(s.index.path, s.indexPath()); err != nil {
 		return renamed, err
 	}
@@ -331,6 +338,7 @@ func (l *Log) Reset(p Position, state State) error {
 		return fmt.Errorf("reset with a state of %d bytes: %w (at most %d bytes)",
 			len(state.Data), ErrTooLarge, MaxStateBytes)
 	}
+	// First delete all summaries (index files over many segments), so that Open never trusts a stale one.
 	if err := l.forgetSummaries(entrySpan{0, math.MaxUint64}, addsBatches); err != nil {
 		return l.fail(fmt.Errorf("reset to entry %d: %w", p.Index, err))
 	}
@@ -346,7 +354,8 @@ func (l *Log) Reset(p Position, state State) error {
 	segments := *l.segments.Load()
 	l.beginTruncation()
 	defer l.endTruncation()
-	// Segments first: a reader must not look for offsets before the new end in the old segments.
+	// Hide the old segments before moving the end offset. Otherwise a reader could see the new end, and look for the
+	// offsets before it in the old segments.
 	l.publish(nil)
 	l.endOffset.Store(p.Offset)
 	l.origin.Store(&p)
@@ -410,6 +419,7 @@ func (l *Log) TruncatePrefix(index uint64) error {
 
 // removable reports whether s may be removed when it is the oldest segment. l.mu is held.
 func (l *Log) removable(s *segment) bool {
+	// In a replicated log (ManualCommit), all entries of s must also be committed.
 	return s.sealed && s != l.active && (!l.opts.ManualCommit || s.last.Index <= l.visible.committed)
 }
 
@@ -494,8 +504,8 @@ func (l *Log) dropFirst(k int) error {
 	gone, origin := segments[:k], segments[k].before
 	l.exclusiveIO = true
 	l.mu.Unlock()
-	// Save the log's new beginning first. After a crash, recovery then deletes any leftover files, and does not report
-	// the others as missing. The fingerprint, a sum of segment hashes that Open checks, must lose these segments too.
+	// Save the log's new beginning first. After a crash, recovery then knows that the earlier files were meant to go.
+	// The state also has a sum of segment hashes that Open checks (the fingerprint), so subtract the removed segments.
 	err := l.saveState(func(s *layout.State) {
 		s.Origin = origin
 		s.Fingerprints = layout.OnlyFingerprint(s.Fingerprints.Present - fingerprintOf(gone...))

@@ -69,7 +69,7 @@ func (l *Log) VerifyPaced(
 		first = 0
 	}
 	for _, run := range [][]*segment{segments[first:], segments[:first]} {
-		v.known = false
+		v.known = false // the run's first segment has no previous entry to be checked against
 		for _, s := range run {
 			if err := v.segment(s); err != nil {
 				return v.report, fmt.Errorf("verify: %w", err)
@@ -104,11 +104,12 @@ func (v *logVerify) segment(s *segment) error {
 	if err := v.errIfStopped(); err != nil {
 		return err
 	}
-	// Ask the log first: pin also succeeds for a removed segment, as long as a reader holds it.
+	// pin keeps s mapped. It also succeeds for a removed segment that a reader still holds, so ask the log first.
 	err := errSegmentGone
 	if v.log.has(s) {
 		err = s.pin()
 	}
+	// When a segment is skipped, v.known is cleared, so that the next entry is not checked against its predecessor.
 	switch damage := DamageIn(err); {
 	case errors.Is(err, errSegmentGone):
 		if s = v.log.replacementOf(s); s == nil {
@@ -142,7 +143,7 @@ func (v *logVerify) walk(s *segment) error {
 		v.report.Sealed++
 	}
 	v.log.mu.Unlock()
-	v.known = false
+	v.known = false // v.at, the log position at which the next segment must begin, is unknown until the scan ends
 	end := s.endPos.Load()
 	w, done := v.log.walkFile(s, end, &v.file)
 	defer done()
@@ -153,8 +154,8 @@ func (v *logVerify) walk(s *segment) error {
 	_, _, err := w.Run(layout.SegmentHeaderSize)
 	v.at, v.known = w.At, w.Known
 	if s.cleaned && err == nil {
-		// The final entries of a cleaned segment may have been removed, so the next segment continues at its declared
-		// end.
+		// The log cleaner may have removed the final entries of s. So the scan may end (w.At) before the end that the
+		// segment declares (s.last), but not after it. The next segment begins at the declared end.
 		if w.Known && layout.CanEnd(w.At, s.last, true) != nil {
 			v.damage(s.corrupt(end, w.At.Index, w.At.Offset, layout.ErrBreak))
 		}
@@ -163,9 +164,10 @@ func (v *logVerify) walk(s *segment) error {
 	return err
 }
 
-// walkFile returns a scanner for the entries of s before file position end. It reads the file through source, which is
-// much faster than faulting in mapped pages, and needs no page tables. If the path may now name another file, it uses
-// the mapping instead. The caller holds a reference to s, and must call done afterwards.
+// walkFile returns a scanner for the entries of s before file position end. If possible, it opens s.path and reads it
+// through source, which is much faster than page faults and needs no page tables. But a truncation or the cleaner may
+// have put another file at that path. In that case, or after an error, the scanner reads the memory mapping of s. The
+// caller holds a reference to s, and must call done afterwards.
 func (l *Log) walkFile(s *segment, end int64, source *layout.Source) (w *layout.Walk, done func()) {
 	w, done = s.newScanner(end), func() {}
 	// During and after a truncation of the log's end, the file name may belong to a shorter copy. The epoch is odd
@@ -178,7 +180,8 @@ func (l *Log) walkFile(s *segment, end int64, source *layout.Source) (w *layout.
 	if err != nil {
 		return w, done
 	}
-	// Clean may have given the name to another segment, which has another seed.
+	// Check that the opened file is really s. A segment that the cleaner has rewritten has another checksum seed in its
+	// header.
 	var b [layout.SegmentHeaderSize]byte
 	_, err = f.ReadAt(b[:], 0)
 	if h, _ := layout.ParseSegmentHeader(b[:]); err == nil && h.Seed == s.storedSeed &&

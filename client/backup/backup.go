@@ -167,7 +167,9 @@ func ToBucket(ctx context.Context, from *client.Backup, to bucket.Bucket, o Opti
 		r.Removed = append(r.Removed, pathOf(to, old))
 	}
 	now := time.Now()
-	if _, isDir := to.(bucket.Dir); isDir { // it is locked, so all unfinished files are from interrupted backups
+	// Prune deletes unfinished files only when they are StrayAge old. In a locked directory, they all come from
+	// interrupted backups, so pretend that this time has passed.
+	if _, isDir := to.(bucket.Dir); isDir {
 		now = now.Add(repository.StrayAge)
 	}
 	if err := contents.Prune(ctx, first, now); err != nil {
@@ -217,14 +219,15 @@ func firstKept(baseBackups []*repository.BaseBackup, keep int) int {
 
 // lock creates a directory if necessary, and locks it.
 func lock(dir string) (unlock func(), err error) {
-	// "zue-server restore" would take such a directory for its backups, and ignore the newer log in it.
+	// A file named "state" marks a server's data directory. If that also held backups, "zue-server restore" would
+	// restore those, and ignore the newer log next to them.
 	if info, err := os.Stat(filepath.Join(dir, "state")); err == nil && !info.IsDir() {
 		return nil, fmt.Errorf("%s is a data directory: choose another directory, preferably on another disk", dir)
 	}
 	if err := (vfs.OS{}).MkdirAll(dir); err != nil {
 		return nil, err
 	}
-	fileLock, err := vfs.OS{}.Lock(filepath.Join(dir, lockName), false)
+	fileLock, err := vfs.OS{}.Lock(filepath.Join(dir, lockName), false) // false: exclusive
 	if errors.Is(err, vfs.ErrLocked) {
 		return nil, fmt.Errorf("%s: %w", dir, errInUse)
 	}

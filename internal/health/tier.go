@@ -55,9 +55,9 @@ func tierWarning(b *api.BucketStatus) string {
 		b.Location, units.Count(b.Tier.Missing, "tiered object"), b.Tier.Damage)
 }
 
-// OnlyAccessToBucket returns a warning if only the leaving nodes can access the bucket with the tiered records, so that
-// the cluster would lose the records with them. Otherwise it returns "". This can happen after a single server whose
-// bucket is a local directory has grown into a cluster.
+// OnlyAccessToBucket returns a warning if the cluster would lose its tiered records when the given nodes leave, because
+// no other node can access the bucket. Otherwise it returns "". For example, a single server used a local directory as
+// its bucket, and then grew into a cluster. The new nodes cannot see that directory.
 func (c *Cluster) OnlyAccessToBucket(leaving ...uint16) string {
 	var last uint16 // a leaving node that can read the tiered records; 0 if there is none
 	othersLackAccess := false
@@ -66,9 +66,9 @@ func (c *Cluster) OnlyAccessToBucket(leaving ...uint16) string {
 			continue
 		}
 		b, leaves := n.Status.Bucket, slices.Contains(leaving, n.ID)
-		// Nodes recognize the cluster's bucket by a marker object that the leader writes. A follower sets Differs if it
-		// cannot find the marker. The leader also sets Differs when too few other nodes find it, so for the leader, a
-		// running upload counts as proof of access.
+		// The leader writes a marker object into the bucket. A follower sets Differs if it cannot find the marker.
+		// The leader also sets Differs if too few other nodes find it, although it has access itself. So the leader
+		// (Uploading) sees the bucket unless it refuses to upload there (Refused).
 		sees := b != nil && (!b.Differs || b.Uploading && !b.Refused)
 		switch {
 		case sees && !leaves:

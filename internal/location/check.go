@@ -160,8 +160,8 @@ func (c *checker) write(ctx context.Context) error {
 // readMissing checks that reading a test object that has not been written (number 1) fails with "does not exist".
 func (c *checker) readMissing(ctx context.Context) error { return c.expectMissing(ctx, c.key(1)) }
 
-// listEmpty checks that a directory without objects is listed as empty. The test objects are not inside the directory
-// c.stem, because no slash follows the stem in their keys.
+// listEmpty checks that a directory without objects is listed as empty. It lists c.stem as a directory. The keys of the
+// test objects begin with c.stem too, but no slash follows it, so they must not appear.
 func (c *checker) listEmpty(ctx context.Context) error {
 	objects, err := c.bucket.List(ctx, c.stem, "")
 	if len(objects) > 0 {

@@ -281,8 +281,9 @@ func (s *s3Service) deleteBatch(ctx context.Context, keys []string) map[string]b
 	return deleted
 }
 
-// list returns one page of a listing. If it has to fall back from ListObjectsV2 to ListObjects midway, it starts again
-// from the beginning, and remote.List removes the duplicates.
+// list returns one page of the objects whose keys begin with prefix. It tries ListObjectsV2 first. If the provider
+// rejects that, listV1.run calls the function again with v1 set, to use the older ListObjects. If this happens on a
+// later page, the listing starts over, and remote.List removes the duplicates.
 func (s *s3Service) list(ctx context.Context, prefix, after string, token pageToken) (p page, err error) {
 	err = s.listV1.run(refusesForm, func(v1 bool) error {
 		return s.call(func(addressing func(*s3.Options)) (err error) {

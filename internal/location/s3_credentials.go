@@ -24,12 +24,13 @@ const refusalInterval = 5 * time.Second
 type s3Credentials struct {
 	load  func(context.Context) (aws.Config, error)
 	paths [2]string // of the credentials file and the config file
-	// Only the credentials of current are used, so that an edit cannot move a running server to another endpoint.
+	// current is the latest result of load. Only its credentials are used, so that editing the files cannot move a
+	// running server to another endpoint.
 	current atomic.Pointer[aws.Config]
 
 	reloading   *semaphore.Weighted // guards the fields below; unlike with a mutex, a request can stop waiting for it
-	contents    [2]string           // of the files at the last load
-	lastRefusal time.Time           // that has caused a reload
+	contents    [2]string           // what the two files contained at the last load
+	lastRefusal time.Time           // when rejected credentials last caused a reload although the files were unchanged
 }
 
 // newS3Credentials loads the AWS configuration, and returns it with a provider that calls load again when the

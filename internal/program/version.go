@@ -25,6 +25,7 @@ func Version(version string) string {
 // Commit returns the commit that Bazel or the go command has stored in the program. It ends with "-modified" if the
 // work tree had other changes.
 func Commit() string {
+	// Bazel sets commit at link time. In an unstamped build, it leaves a placeholder in braces.
 	if commit != "" && !strings.HasPrefix(commit, "{") {
 		return commit
 	}

@@ -78,7 +78,7 @@ func AppendMembers(dst []byte, r *Record, values ValueFormat, spill Spill) []byt
 func appendPair(dst, key, value []byte, values ValueFormat, spill Spill) []byte {
 	dst = appendMember(dst, "key", key, spill)
 	dst = appendValueMembers(append(dst, ','), value, values, spill)
-	dst, _ = spill.call(dst) // a failure only matters while there is something left to skip
+	dst, _ = spill.call(dst) // the second result tells us to stop encoding, but we are done anyway
 	return dst
 }
 

@@ -52,7 +52,8 @@ func tooDeep(value []byte) bool {
 }
 
 // appendValueMembers appends a record's value as a JSON member. If the value is embedded as raw JSON and loses white
-// space in the process, a second member, "value_exact", preserves the original bytes.
+// space in the process, a second member, "value_exact", preserves the original bytes. spill may flush dst while a large
+// value is being encoded.
 func appendValueMembers(dst, value []byte, format ValueFormat, spill Spill) []byte {
 	if format != JSONValues || !embeddable(value) {
 		return appendMember(dst, "value", value, spill)

@@ -22,6 +22,7 @@ var (
 		"must be a time, such as 2026-01-05T10:00:00Z or 2026-01-05, or a duration before now, such as 2h or 7d")
 	errSize = errors.New("must be a size, such as 500, 64KiB or 10GB")
 
+	// weeksAndDays splits a duration such as "1w2d3h30m" into the weeks "1", the days "2" and the rest "3h30m".
 	weeksAndDays = regexp.MustCompile(`^(?:([\d.]+)w)?(?:([\d.]+)d)?([\d.].*)?$`)
 )
 

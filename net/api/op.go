@@ -63,7 +63,8 @@ func (op Op[A, R]) Request(argument A) (wire.CallRequest, error) {
 	if err != nil {
 		return wire.CallRequest{}, err
 	}
-	// Marshal writes this escape only in place of invalid bytes.
+	// Marshal silently replaces invalid UTF-8 with the escape \ufffd, and writes that escape for nothing else. Remove
+	// escaped backslashes before the search, so that the valid text \\ufffd does not match.
 	if bytes.Contains(bytes.ReplaceAll(encoded, []byte(`\\`), nil), []byte(`\ufffd`)) {
 		return wire.CallRequest{}, ErrNotUTF8
 	}

@@ -97,7 +97,8 @@ type LimitStatus struct {
 // RefusalStatus reports on one server-side reason for which appends can fail, such as a full disk.
 type RefusalStatus struct {
 	Reason string `json:"reason"`
-	// Count is the number of batches and runs of single records that have failed since the server's start.
+	// Count is the number of appends that have failed since the server started. A batch counts once, and so do
+	// consecutive single records that the server has appended together.
 	Count uint64 `json:"count"`
 	// Problem is set while the next append would fail, or appends have just failed. It says what to do.
 	Problem string `json:"problem,omitempty"`
@@ -111,8 +112,8 @@ type ErasureStatus struct {
 	OverdueSeconds float64 `json:"overdue_seconds"`
 	Waiting        bool    `json:"waiting,omitempty"`
 	CleanerError   string  `json:"cleaner_error,omitempty"`
-	// TombstoneSeconds is how long tombstones, which contain keys, have waited until all nodes have compacted past
-	// them. It is 0 until that is longer than the default of max.compaction.lag.ms.
+	// A tombstone still contains its key, and must stay until all nodes have compacted past it. TombstoneSeconds is how
+	// long tombstones have been waiting for that. It is 0 until the wait exceeds the default max.compaction.lag.ms.
 	TombstoneSeconds float64 `json:"tombstone_seconds,omitempty"`
 	// SlowTopics has up to ten topics whose records make compaction expensive or impossible. They do not delay other
 	// topics.
@@ -365,7 +366,8 @@ type NodeStatus struct {
 	LastError string `json:"last_error,omitempty"`
 }
 
-// ReplicaStatus is the replication state of a follower, as the leader knows it.
+// ReplicaStatus is the replication state of a follower, as the leader knows it. Incarnation is the follower's identity
+// in Raft, which changes when the node may have lost data.
 type ReplicaStatus struct {
 	Node        uint16 `json:"node"`
 	Incarnation string `json:"incarnation"`

@@ -203,9 +203,11 @@ type Server struct {
 	// User is the name that the client claims to have.
 	User string
 
+	// header is the start of the client's first message, before the user name. transcript has the rest of the messages
+	// so far, which the proofs sign.
 	header, transcript string
-	clientNonce, nonce string
-	credential         Credential
+	clientNonce, nonce string     // nonce is clientNonce followed by the server's random part
+	credential         Credential // the user's stored credential; set by Challenge
 }
 
 // NewServer starts an authentication with the client's first message. The error wraps [ErrMalformed].

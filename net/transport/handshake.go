@@ -295,6 +295,7 @@ func (t *Transport) checkDialer(hello wire.PeerHello) error {
 // node's.
 func (t *Transport) checkNodeIDs(hello wire.PeerHello) error {
 	self, from := t.o.Self, hello.From
+	// refuse replaces OTHER in these messages with the name of the sender.
 	switch {
 	case hello.To != self:
 		return refuse(self, from, fmt.Sprintf("OTHER expected node %d, but this is node %d: "+

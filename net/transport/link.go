@@ -253,7 +253,8 @@ func (l *link) disconnectUnlessAt(addresses []string) {
 	}
 }
 
-// awaitEnd reads keep-alives until they stop or the acceptor closes the connection, and returns the reason.
+// awaitEnd watches a connection that this node has dialed. The other node repeats its PeerWelcome as a keep-alive.
+// awaitEnd reads these until they stop or the connection closes, and returns the reason.
 func awaitEnd(conn net.Conn, dec *wire.Decoder, from uint16) error {
 	for {
 		_ = conn.SetReadDeadline(time.Now().Add(stallTimeout)) // if the connection is closed, the read says why

@@ -46,14 +46,14 @@ type TLSConn struct {
 // that TLSConn can decide when to send them and whether to block.
 type socket struct {
 	net.Conn
-	unread []byte // the caller of AcceptTLS has read these bytes
+	unread []byte // bytes that were received before TLS took over; Read returns them first
 	// While polling is set, Read does not block. drained reports that the last read did not fill its buffer.
 	polling, drained bool
 	handshaking      bool
-	throttle         *Throttle // for the handshake and for reads
+	throttle         *Throttle // limits the CPU use of the handshake and of reads
 
 	mu     sync.Mutex
-	unsent *[]byte // nil: none
+	unsent *[]byte // the encrypted bytes that Write has buffered; nil: none
 }
 
 // sealBuffers pools the buffers for encryption. A connection holds them only during a write, so idle connections need
@@ -66,8 +66,9 @@ func recycle(b *[]byte) {
 	sealBuffers.Put(b)
 }
 
-// Read supplies encrypted bytes to the tls.Conn. It releases the CPU throttle while it waits for the network. If
-// s.polling is set, it returns a timeout instead of waiting.
+// Read supplies encrypted bytes to the tls.Conn, starting with those that were read before TLS began (s.unread).
+// s.throttle limits the CPU use of TLS, so Read releases it while it waits for the network. If s.polling is set, Read
+// returns a timeout instead of waiting.
 func (s *socket) Read(b []byte) (n int, err error) {
 	switch {
 	case len(s.unread) > 0:
@@ -305,6 +306,7 @@ func (c *TLSConn) shrinkOut() {
 // CloseWrite tells the other side that no more bytes follow, if it can do so without blocking. Otherwise the other side
 // learns it from Close.
 func (c *TLSConn) CloseWrite() error {
+	// c.try is the socket's non-blocking write function, or nil if it has none.
 	if c.try == nil || !c.writing.TryLock() {
 		return nil
 	}

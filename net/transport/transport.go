@@ -67,8 +67,8 @@ type Options struct {
 	// Admit is called for an accepted connection once the other node has proved that it knows the secret. If it returns
 	// an error, the node is refused with the error's text. Default: no call.
 	Admit func(net.Conn) error
-	// FillHello sets ListIndex and KnownSince in the hello that this node is about to send to address. Default: both
-	// are 0.
+	// FillHello is called before this node sends its hello to address. It sets ListIndex and KnownSince, with which the
+	// other node can detect that its own disk was lost or rolled back. Default: both are 0.
 	FillHello func(hello *wire.PeerHello, address string)
 	// CheckHello is called with the hello of a node that has proved the secret, or of any node if this one has no
 	// secret. This includes nodes of other clusters, and nodes that have known this address under another node id. If
@@ -139,7 +139,7 @@ type Transport struct {
 	peers    map[uint16]*peer
 	conns    map[net.Conn]struct{} // all open connections, for Close
 	accepted uint64                // number of connections that Serve was given
-	refusals refusals
+	refusals refusals              // the last warning about each node's refused handshake, to limit repeats
 }
 
 // incoming is the state of the connection on which a peer sends this node its frames of one priority.
@@ -208,8 +208,8 @@ type Link struct {
 	Node uint16
 	// Address is the one to which this node is connected, or else the first that it tries; empty if it knows none.
 	Address string
-	Urgent  ConnStatus
-	Bulk    ConnStatus
+	Urgent  ConnStatus // for small frames that must not wait, such as votes and heartbeats
+	Bulk    ConnStatus // for log entries
 }
 
 // ConnStatus is the status of the connections of one priority.

@@ -22,7 +22,7 @@ func Parse[M any](payload []byte) (m M, err error) {
 // record.
 func ParseAppendRequest(payload []byte) (AppendRequest, error) {
 	c := codec{parsing: true, b: payload}
-	key := c.takeBytes("key", math.MaxInt32, true)
+	key := c.takeBytes("key", math.MaxInt32, true) // true: may be null
 	value := c.takeBytes("value", math.MaxInt32, false)
 	if c.err != nil || len(c.b) > 0 {
 		return Parse[AppendRequest](payload) // for its error

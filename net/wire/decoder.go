@@ -202,6 +202,7 @@ func (d *Decoder) frameSize() (int, error) {
 		// The bytes stay in the buffer, so that later calls return the error again.
 		return 0, &FrameError{Length: length, Limit: d.maxFrame}
 	}
+	// Only some message types may exceed MaxFrame, even if d.maxFrame is larger.
 	if length > MaxFrame {
 		if d.end-d.start < HeaderSize+typeSize {
 			return 0, nil // the limit depends on the type
@@ -226,6 +227,7 @@ func (d *Decoder) nextBuffer(frameBytes int) int {
 	unread := d.end - d.start
 	switch {
 	case len(d.buf) == idleBufferSize && !d.full:
+		// The last read did not fill the small buffer, so the connection still counts as idle.
 		return idleBufferSize
 	case unread < busyBufferSize:
 		return busyBufferSize
@@ -278,6 +280,7 @@ func (d *Decoder) readError(err error) error {
 // Without it, a connection that sends frames of 1 MiB spends 90% of its time on allocations (BenchmarkDecoder).
 var largeBuffers [maxPooledBits - busyBufferBits + 1]sync.Pool
 
+// getBuffer returns a buffer of the given size. It reuses one if there is a pool for that size.
 func getBuffer(size int) []byte {
 	if i := poolOf(size); i >= 0 {
 		if b, ok := largeBuffers[i].Get().(*[]byte); ok {

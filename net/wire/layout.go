@@ -9,6 +9,9 @@ import (
 // message encodes or parses the message that m points to. It defines the type and the fields of every message, as
 // PROTOCOL.md documents them. It is a type switch because calling a method of each message through an interface would
 // move m and c to the heap.
+//
+// Each call such as c.uint64 writes or reads one field, depending on c.parsing. c.bytes also takes the maximum length,
+// and whether the field may be null. list takes the minimum and maximum count, and the smallest size of an element.
 func (c *codec) message(m any) {
 	switch m := m.(type) {
 	case *AppendRequest:

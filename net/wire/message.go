@@ -129,7 +129,7 @@ func (m ReadResponse) AppendHeaderTo(dst []byte) ([]byte, error) {
 		return dst, err
 	}
 	c := codec{b: appendHeader(dst, TypeReadResponse, 2*lengthSize+len(m.Key)+len(m.Value))}
-	c.bytes(&m.Key, "key", MaxRecord, true)
+	c.bytes(&m.Key, "key", MaxRecord, true) // true: nullable
 	return binary.LittleEndian.AppendUint32(c.b, uint32(len(m.Value))), nil
 }
 

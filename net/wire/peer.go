@@ -69,11 +69,12 @@ type PeerHello struct {
 	// External is the host:port at which clients reach the dialer's external listener, and Rack is the location of its
 	// machine. Each may be empty, and has the same limits as Address.
 	External, Rack string
-	// ListIndex is the Raft log index of the newest membership list that the dialer knows. Together with KnownSince, it
-	// lets the accepting node detect that its own disk was lost or rolled back.
+	// ListIndex is the Raft log index of the newest membership list that the dialer knows. If the accepting node runs
+	// alone on a copy of the log from before the cluster grew, it learns from this that its disk was rolled back.
 	ListIndex uint64
 	// KnownSince is the Unix time, in milliseconds, at which the dialer first reached the target node at this address,
-	// or 0 if it never has.
+	// or 0 if it never has. If the target has since started a new cluster on an empty disk, it learns from this that it
+	// has lost its log.
 	KnownSince uint64
 	// Nonce has [MinNonce] to [MaxNonce] random bytes, and is never reused.
 	Nonce []byte

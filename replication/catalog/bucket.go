@@ -19,7 +19,8 @@ var ErrStaleBucketState = errors.New("the state of the bucket has changed in the
 // same cluster, for example a server that runs on a cloned data directory.
 type Conflict uint8
 
-// The values of Conflict, from the best to the worst.
+// The values of Conflict, from the best to the worst. In a conflict, a second writer, such as a clone of this cluster,
+// uses the same backup bucket.
 const (
 	NoConflict Conflict = iota
 	// Contested means that the second writer has announced itself in the bucket, but has uploaded no data.
@@ -34,8 +35,8 @@ const (
 type BucketState struct {
 	// Version counts the changes of the state.
 	Version uint64
-	// Announced has the last claim of each recent writer, oldest first. Copies of the state share it, so it must not be
-	// modified.
+	// Announced has the last claim of each recent leader, oldest first, so that the cluster can recognize its own
+	// claims. Copies of the state share the slice, so it must not be modified.
 	Announced []repository.Claim
 	// Current is the last claim that a leader has found in the bucket after writing it, and Term is the term of that
 	// leader.
@@ -43,10 +44,10 @@ type BucketState struct {
 	Term    uint64
 	// NextTermIndex is the index of the first entry of a term after Term, or 0 if there is none. The catalog sets it.
 	NextTermIndex uint64
-	// NewestObject is the tiered storage object that was uploaded just before Current. The leader records the object
-	// only after a majority of the nodes has seen it. The field is zero after an election.
+	// NewestObject is the tiered storage object that was uploaded just before Current. Followers look for it in their
+	// buckets, and the leader adds it to the catalog only after a majority has found it. It is zero after an election.
 	NewestObject repository.TieredID
-	Conflict     Conflict
+	Conflict     Conflict // whether a second writer was detected
 }
 
 // Used reports whether any leader has ever claimed a backup bucket for this log. Claims are numbered from 1.
@@ -99,8 +100,9 @@ func (t *bucketTable) add(e *entry) error {
 	if e.beginsCheckpoint() {
 		*t.change(e) = e.part.bucket
 	}
-	// Record where the term of the last leader that claimed the bucket has ended. Check at a checkpoint too, because a
-	// node that starts reading the log there may have missed the change of term.
+	// The metadata names the term of the last leader that wrote to the bucket. If e is from a later term, noteTerm
+	// records where that leader's term ended, in NextTermIndex. Do that at a checkpoint too, because a node that starts
+	// reading the log there has not seen the term change.
 	if e.beginsTerm || e.beginsCheckpoint() {
 		t.change(e).noteTerm(e)
 	}
@@ -112,7 +114,7 @@ func (t *bucketTable) add(e *entry) error {
 	if d.End() != nil {
 		return fmt.Errorf("%w: bucket state", ErrMalformed)
 	}
-	// The leader may have prepared s before NextTermIndex was set above, so keep the value that is already known.
+	// s may have been encoded before the end of that term was known. It must not erase the recorded end.
 	if old := t.latest(); s.Term == old.Term {
 		s.NextTermIndex = old.NextTermIndex
 	}
@@ -126,8 +128,8 @@ func (t *bucketTable) checkpoint(d *checkpointDraft) { d.bucket = *t.latest() }
 // checkpointBytes returns 0, because the bucket state is too small to matter for the size of a metadata snapshot.
 func (t *bucketTable) checkpointBytes() int { return 0 }
 
-// noteTerm records where the term of the last leader that claimed the backup bucket has ended, if e is the first log
-// entry of a later term.
+// noteTerm records where the raft term s.Term ends in the log: if e is the first entry of a later term, it saves the
+// index of e. s.Term is the term of the last leader that has marked the backup bucket as its own.
 func (s *BucketState) noteTerm(e *entry) {
 	if s.Used() && s.NextTermIndex == 0 && e.Term > s.Term {
 		s.NextTermIndex = e.Index

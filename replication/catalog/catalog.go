@@ -49,18 +49,18 @@ var (
 // table is one component of the cluster's metadata, such as the topics or the producers. It owns its state, the log
 // entries that change this state, and its section of a checkpoint (a metadata snapshot in the log).
 //
-// A table may read the tables that precede it in [Catalog.all]. The catalog calls add in that order, so the preceding
-// tables have already added the entry. It calls commit and truncate in the reverse order, so they have not yet
-// committed it (producerTable.commit describes an exception). The catalog holds the lock during reset, commit and
-// truncate.
+// A table may read the tables that precede it in [Catalog.all]. For example, the producers read the topics. The catalog
+// calls add in that order, so the topics add an entry before the producers do. It calls commit and truncate in the
+// reverse order, so the producers commit an entry before the topics do. (One exception: producerTable.commit advances
+// the transactions itself.) The catalog holds its lock during reset, commit and truncate.
 type table interface {
 	// reset empties the table, for a log that begins at the given position and has no entries yet.
 	reset(from *origin)
 	// add checks an entry, and remembers its effects. It ignores entries of other tables. After an error, the catalog
 	// truncates the entry.
 	add(e *entry) error
-	// commit makes the effects of the entries up to index visible to readers. Only the last of these entries can have
-	// an effect other than appending batches: see entry.boundary.
+	// commit makes the effects of the entries up to index visible to readers. The catalog splits its commits, so that
+	// all entries of one call except the last do nothing but append batches.
 	commit(index uint64)
 	// truncate forgets the effects of the uncommitted entries from an index on.
 	truncate(index uint64)
@@ -73,25 +73,25 @@ type table interface {
 // origin describes the log position at which a catalog starts to read, and what it knows there.
 type origin struct {
 	storage.Position
-	complete     bool  // no earlier entry is missing, so the only topic is "default"
+	complete     bool  // no earlier metadata needs to be loaded: as in a new log, the only topic is "default"
 	defaultUsage Usage // offsets and size of the partition of the topic "default"
 }
 
-// tables is the state that a [Catalog] shares with its readers.
+// tables is the cluster's metadata, with one table for each subject. A [Catalog] shares it with its readers.
 type tables struct {
 	// mu protects the committed state of all tables. The goroutine that changes the catalog needs it only to modify
 	// that state.
 	mu sync.RWMutex
 
-	log          logTable
-	clock        clockTable
+	log          logTable   // how far the log has been read and applied
+	clock        clockTable // when entries were appended, and how far nodes may clean
 	topics       topicTable
-	objects      objectTable
+	objects      objectTable // objects in tiered storage
 	transactions transactionTable
 	producers    producerTable
-	bucket       bucketTable
+	bucket       bucketTable // which leaders have written to the backup bucket
 
-	waiters waiters
+	waiters waiters         // readers that wait for new records
 	durable watermark.State // the cleaning progress that the node has saved on disk
 }
 
@@ -101,10 +101,10 @@ type tables struct {
 // A topic with one partition and a name of 24 characters takes about 85 bytes of memory, and no time while it is idle.
 type Catalog struct {
 	tables
-	all    []table
+	all    []table // the same tables, in the order in which they process an entry
 	reader Reader
-	entry  entry // reused by Add
-	cursor checkpointCursor
+	entry  entry            // reused by Add
+	cursor checkpointCursor // how much of the current metadata snapshot this leader has written
 }
 
 // New returns the catalog of an empty log, which has only the topic "default" with partition 0. [Catalog.Change]
@@ -132,7 +132,8 @@ func New(maxPartitions int, defaults Policy) *Catalog {
 	c.all = []table{&c.log, &c.clock, &c.topics, &c.objects, &c.transactions, &c.producers, &c.bucket}
 
 	c.waiters = waiters{tables: &c.tables, first: map[uint32]*Position{}}
-	// Until SetDurable is called, assume that the log has no batches of aborted transactions that were forgotten.
+	// c.durable is the node's saved cleaning progress. Until SetDurable supplies it, assume that the node is not behind
+	// with removing (purging) aborted batches.
 	c.durable = watermark.State{Progress: watermark.Progress{Purged: math.MaxUint64}}
 	c.reader = Reader{&c.tables}
 	c.Reset(storage.Position{})
@@ -143,9 +144,11 @@ func New(maxPartitions int, defaults Policy) *Catalog {
 // method.
 func (c *Catalog) Reader() *Reader { return &c.reader }
 
-// SetDurable publishes the cleaning progress that the node has saved in its state file. Until the first call, the
-// catalog assumes that no tiered batch has been removed from the log, that it can recognize every aborted batch in the
-// log, and that no tombstone may be removed.
+// SetDurable tells the catalog how far this node has cleaned its log, according to the state that it has saved on disk.
+// Until the first call, the catalog assumes that:
+//   - all batches in tiered storage are also still in the local log;
+//   - it can recognize every aborted batch in the log;
+//   - no tombstone may be removed.
 func (c *Catalog) SetDurable(s watermark.State) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -166,6 +169,8 @@ func (c *Catalog) ResetWithDefault(p storage.Position, u Usage) {
 	c.reset(&origin{Position: p, complete: true, defaultUsage: u})
 }
 
+// reset clears all tables of the catalog, so that it can read the log again from the given position. It also wakes all
+// waiting readers.
 func (c *Catalog) reset(from *origin) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -192,11 +197,13 @@ func (c *Catalog) Add(e *storage.Entry, offset uint64) error {
 	}
 	oldSinceCheckpoint := c.log.sinceCheckpoint
 	err := c.entry.decode(e, offset)
+	// Pass the entry to each table of the catalog: topics, producers, transactions and so on.
 	for i := 0; err == nil && i < len(c.all); i++ {
 		err = c.all[i].add(&c.entry)
 	}
 	if c.entry.boundary {
-		// The entry does more than append batches, so all tables must commit it before any commits a later one.
+		// The entry does more than append batches; it may create a topic, for example. Remember its index, so that
+		// Commit brings all tables up to this entry before it lets any of them go further.
 		c.log.boundaries.push(e.Index)
 	}
 	c.entry.release()

@@ -75,7 +75,7 @@ func CheckName(name string) error {
 	for i := range len(name) {
 		switch c := name[i]; {
 		case 'a' <= c && c <= 'z', 'A' <= c && c <= 'Z', '0' <= c && c <= '9', c == '.', c == '_', c == '-':
-		case strings.IndexByte(level2Characters, c) >= 0:
+		case strings.IndexByte(level2Characters, c) >= 0: // the list is empty, except in builds for upgrade tests
 		default:
 			return fmt.Errorf("%w: name %q: only a-z, A-Z, 0-9, '.', '_' and '-' are allowed", ErrInvalid, name)
 		}
@@ -127,6 +127,8 @@ func (s *tables) encodeChanges(
 	var last *Change // the last valid one
 	for _, i := range order {
 		ch := &changes[i]
+		// first identifies an existing topic by its first partition. growth is the number of partitions added, and is
+		// negative for a deletion.
 		first, growth, err := s.checkChange(ch, view, partitions, nextPartition)
 		var old, change settings
 		if err == nil && ch.Op != Create {
@@ -155,7 +157,7 @@ func (s *tables) encodeChanges(
 		}
 		last = ch
 		partitions, nextPartition = partitions+growth, nextPartition+uint64(max(growth, 0))
-		op := min(ch.Op, Alter) // Replace is stored as Alter
+		op := min(ch.Op, Alter) // turns Replace into Alter: resolve has reduced it to settings to set and to remove
 		switch op {
 		case Create:
 			change = old.with(change) // a new topic has no settings to remove
@@ -258,14 +260,16 @@ func (t *topicTable) setAllInLatest(numbers []uint32, exist bool) {
 // addChange validates a control entry that creates, deletes, grows or reconfigures topics, and queues its effects until
 // the entry is committed.
 func (t *topicTable) addChange(e *entry) error {
+	// Partitions are numbered across all topics. next is the number for the first partition that e creates.
 	next, changes, err := parseChanges(e.Body)
 	if err != nil {
 		return err
 	}
+	// From here on, the entry takes the place of the leader's record of its proposed change.
 	t.forgetChange()
 	// edit collects what the commit of e must do, and s holds the counters of topics and partitions after e.
 	edit, s := t.edits.push(e, topicEdit{}), t.summary.change(e)
-	// Only a catalog that is still loading can have missed the creation of partitions.
+	// next may skip numbers only while the catalog is loading: it began in the middle of the log, and missed entries.
 	if next < s.nextPartition || next > s.nextPartition && !e.loading {
 		return fmt.Errorf("%w: new partition %d; the next one is %d", ErrMalformed, next, s.nextPartition)
 	}
@@ -273,7 +277,7 @@ func (t *topicTable) addChange(e *entry) error {
 	earlier := sync.OnceValue(t.uncommitted) // the settings after earlier uncommitted entries
 	for i := range changes {
 		ch := &changes[i]
-		// New partitions get consecutive cluster-wide numbers. The first partition's number identifies a topic.
+		// Number the new partitions. A topic is identified by the number of its first partition, called first below.
 		numbers := make([]uint32, ch.Partitions)
 		for k := range numbers {
 			numbers[k] = next
@@ -298,6 +302,7 @@ func (t *topicTable) addChange(e *entry) error {
 			edit.altered = append(edit.altered, alteration{first, t.partitionsOf(first, inLatest), change})
 			continue
 		}
+		// The remaining operations, Create and Grow, both add partitions.
 		if err := t.createPartitions(s, edit, numbers, nil); err != nil {
 			return err
 		}

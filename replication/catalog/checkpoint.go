@@ -69,7 +69,8 @@ func appendTopic(dst []byte, t *partTopic) []byte {
 	return dst
 }
 
-// appendFloors encodes, for a checkpoint, the bounds on the ids of evicted producers: see [floor].
+// appendFloors encodes floors for a checkpoint (a metadata snapshot). A floor says for one partition or user (its
+// scope): "producers with ids issued before this one may have been evicted from memory, so they may not be new".
 func appendFloors(dst []byte, floors []floor) []byte {
 	dst = binary.AppendUvarint(dst, uint64(len(floors)))
 	for _, f := range floors {
@@ -92,7 +93,7 @@ func appendProducer(dst []byte, p *producer) []byte {
 // maxOffset is the largest offset or byte count that a control entry may contain.
 const maxOffset = math.MaxInt64
 
-// parsePart decodes a control entry that contains one part of a checkpoint of the catalog.
+// parsePart decodes one part of a checkpoint, a snapshot of the metadata that is spread over several log entries.
 func parsePart(body []byte) (*part, error) {
 	d := field.NewReader(body[1:])
 	flags := d.Byte()
@@ -102,13 +103,14 @@ func parsePart(body []byte) (*part, error) {
 		number:        d.UvarintUpTo(math.MaxUint32),
 		nextPartition: uint32(d.UvarintUpTo(math.MaxUint32)),
 	}
+	// These two numbers determine which producer ids the log issues.
 	p.ids = idSpace{origin: d.UvarintUpTo(serials - 1), skipped: d.UvarintUpTo(math.MaxInt64)}
 	if p.number == 0 {
 		p.clock, p.timeline = readClock(&d)
 		p.bucket = readBucketState(&d)
 	}
 	if p.hasAncestors() {
-		p.ancestors = readAncestors(&d)
+		p.ancestors = readAncestors(&d) // the earlier clusters from which the log was restored
 	}
 	// The topics are sorted by name, and an empty name ends the list.
 	last := ""
@@ -162,13 +164,14 @@ func parsePart(body []byte) (*part, error) {
 	return p, nil
 }
 
-// checkpointDraft is the next log entry (part) of a metadata snapshot, while it is being built. Each table of the
-// catalog adds its state, continuing where it stopped in the previous part. In part 0, the tables start over.
+// checkpointDraft is one part of a metadata snapshot, while it is being built. A snapshot is split into parts, each of
+// which is one log entry. Each table of the catalog (topics, producers and so on) adds as much as fits. It starts from
+// its beginning in part 0, and otherwise continues where it stopped in the previous part.
 type checkpointDraft struct {
-	part                            // without topics and producers
+	part                            // the contents, except for topics and producers, which are kept in encoded form
 	encodedTopics, encodedProducers []byte
 
-	maxBytes   int
+	maxBytes   int  // the size at which the part is full
 	unfinished bool // a table needs another part
 	// attachments generate extra log entries that follow part 0, for tables that have their own entry format.
 	attachments []attachment
@@ -178,6 +181,7 @@ type checkpointDraft struct {
 // objects. Each call returns the body of the next entry, of about maxBytes, and whether that entry is the last one.
 type attachment func(maxBytes int) (body []byte, last bool)
 
+// freeBytes returns how many more bytes fit into this log entry of a metadata snapshot.
 func (d *checkpointDraft) freeBytes() int {
 	return max(d.maxBytes-len(d.encodedTopics)-len(d.encodedProducers), 0)
 }
@@ -202,7 +206,8 @@ func (c *Catalog) CheckpointPart(first bool, maxBytes int) (body []byte, last bo
 	if first {
 		*at = checkpointCursor{}
 	}
-	// Transactions and tiered objects have their own entries, which come between the first part and the second.
+	// Transactions and tiered objects have their own entries, which come between the first part and the second. Each
+	// attachment is a function that returns the next such entry.
 	if len(at.attachments) > 0 {
 		body, finished := at.attachments[0](maxBytes)
 		if finished {
@@ -210,6 +215,7 @@ func (c *Catalog) CheckpointPart(first bool, maxBytes int) (body []byte, last bo
 		}
 		return body, false
 	}
+	// Each table of the catalog adds as much of its remaining state to d as fits.
 	d := checkpointDraft{part: part{number: at.parts}, maxBytes: maxBytes}
 	for _, t := range c.all {
 		t.checkpoint(&d)
@@ -217,7 +223,7 @@ func (c *Catalog) CheckpointPart(first bool, maxBytes int) (body []byte, last bo
 	at.parts++
 	at.attachments = d.attachments
 	d.last = !d.unfinished && len(d.attachments) == 0
-	// The zero byte ends the list of topics.
+	// The zero byte ends the list of topics. The floors are upper bounds for the ids of evicted producers.
 	body = slices.Concat(d.appendHeader(nil), d.encodedTopics, []byte{0}, appendFloors(nil, d.floors),
 		d.encodedProducers)
 	return body, d.last

@@ -25,7 +25,7 @@ type ClockEntry struct {
 	// nodes, so they can be wrong, and can be less than those of an earlier entry. Nodes compare the age of records
 	// with Earliest, not with their own clocks.
 	Earliest, Latest int64
-	watermark.Grant
+	watermark.Grant  // up to which entries the nodes may rewrite segments and remove tombstones
 }
 
 // Encode returns the body of the entry. Earliest must not exceed Latest.
@@ -35,7 +35,8 @@ func (e ClockEntry) Encode() []byte {
 	return e.Tombstones.AppendTo(body)
 }
 
-// ParseClockEntry decodes the body of a control entry. It returns false unless that is a valid clock entry.
+// ParseClockEntry decodes a clock entry, in which the leader announces the time, as an interval, and how far the nodes
+// may clean their logs. It returns false if body is malformed, or belongs to another type of control entry.
 func ParseClockEntry(body []byte) (ClockEntry, bool) {
 	if len(body) == 0 || body[0] != controlClock {
 		return ClockEntry{}, false
@@ -67,21 +68,24 @@ type clockState struct {
 
 func (t *clockTable) reset(*origin) { *t = clockTable{} }
 
-// add queues the time and the cleaning limits in a log entry until the entry is committed. They come from the leader's
-// periodic announcement, or from the first part of a checkpoint (a metadata snapshot). Other entries are ignored.
+// add processes a log entry that gives the cluster's time and says how far nodes may clean their logs. The values take
+// effect when the entry is committed. They come from the leader's periodic clock entries, or from the first part of a
+// checkpoint (a metadata snapshot). Other entries are ignored.
 func (t *clockTable) add(e *entry) error {
 	switch {
 	case e.control == controlClock:
 		return t.addClockEntry(e)
 	case e.beginsCheckpoint():
 		*t.state.change(e) = e.part.clock
+		// A checkpoint also replaces the timeline, which maps entry indexes to the times of their appends.
 		saved := e.part.timeline
 		t.edits.push(e, func(l *timeline) { *l = slices.Clone(saved) })
 	}
 	return nil
 }
 
-// addClockEntry decodes a [ClockEntry], and queues its time and cleaning limits until the entry is committed.
+// addClockEntry handles an entry in which the leader announces the time, and how far the nodes may clean their logs.
+// Both take effect when the entry is committed.
 func (t *clockTable) addClockEntry(e *entry) error {
 	clock, ok := ParseClockEntry(e.Body)
 	if !ok {
@@ -90,7 +94,8 @@ func (t *clockTable) addClockEntry(e *entry) error {
 	s := t.state.change(e)
 	s.earliest, s.latest = clock.Earliest, clock.Latest
 	s.limits.Apply(e.Index, clock.Grant)
-	// The timeline also records the limit for removing tombstones, because delete.retention.ms counts from its rise.
+	// The timeline maps entry indexes to times. It also records up to which index tombstones were removable at each
+	// time, because a tombstone's delete.retention.ms begins only when that index passes it.
 	index, tombstones := e.Index, s.limits.Tombstones
 	t.edits.push(e, func(l *timeline) { l.add(index, clock.Latest, tombstones) })
 	return nil
@@ -105,12 +110,14 @@ func (t *clockTable) commit(index uint64) {
 	t.state.commit(index)
 }
 
+// truncate discards the uncommitted changes of the log entries from index on.
 func (t *clockTable) truncate(index uint64) {
 	t.edits.truncate(index)
 	t.state.truncate(index)
 }
 
-// checkpoint writes the times and cleaning limits, including uncommitted ones, to the first part of a checkpoint.
+// checkpoint adds to the metadata snapshot d when entries were appended, and how far the nodes may clean their logs. It
+// includes uncommitted changes. A snapshot has several numbered parts, and all of this goes into part 0.
 func (t *clockTable) checkpoint(d *checkpointDraft) {
 	if d.number > 0 {
 		return
@@ -131,14 +138,17 @@ func (t *clockTable) rebootstrap(lastIndex uint64) {
 	t.timeline.forgetTombstones()
 }
 
-// appendClock encodes the times and cleaning limits for the first part of a checkpoint. It omits s.latest and the
-// tombstone limit, because the newest point of the timeline contains both.
+// appendClock encodes, for a snapshot of the metadata, the time and the cleaning limits that the leader last announced
+// (s), and the history of such announcements (points). It omits s.latest and s.limits.Tombstones, because the decoder
+// finds both in the newest point.
 func appendClock(dst []byte, s *clockState, points timeline) []byte {
 	dst = field.AppendUvarints(dst, uint64(s.latest-s.earliest), s.limits.Clean, s.limits.LastRaise)
 	return points.appendTo(dst)
 }
 
-// readClock decodes the times and cleaning limits that appendClock has written to a checkpoint.
+// readClock decodes what appendClock has written to a checkpoint of the metadata. s has the leader's last announcement:
+// the time, as a range from earliest to latest, and how far the nodes may clean their logs. points is the history of
+// such announcements, which maps entry indexes to times.
 func readClock(d *field.Reader) (s clockState, points timeline) {
 	uncertainty := int64(d.UvarintUpTo(math.MaxInt64))
 	s.limits = watermark.Limits{Clean: d.Uvarint(), LastRaise: d.Uvarint()}
@@ -174,9 +184,9 @@ func (r ClockReader) AgedTombstones(now, ageMillis int64) watermark.PerTopic {
 // OlderThan returns an index up to which all log entries are at least ageMillis old, or 0 if there is none. The index
 // can be a little too low, because the catalog knows the age of entries only to within a few percent.
 //
-// The times come from the leaders' clocks, which may have been wrong. OlderThan ignores times in the future, so that a
-// fast clock cannot keep entries for years. It stops at the first time that is too recent, so that a slow clock cannot
-// make later entries look old.
+// The ages come from times that leaders have recorded in the log, and a leader's clock may have been wrong. OlderThan
+// reads these times in log order. It skips those in the future, so that a fast clock cannot delay retention for years.
+// It stops at the first one that is younger than ageMillis, even if a slow clock makes later entries look older.
 func (r ClockReader) OlderThan(now, ageMillis int64) (index uint64) {
 	r.mu.RLock()
 	defer r.mu.RUnlock()
@@ -193,19 +203,21 @@ func (r ClockReader) OldAt(index uint64, ageMillis int64) int64 {
 // the topic's delete.retention.ms. That wait begins when all nodes have compacted the topic up to index, so until then
 // the result is math.MaxInt64.
 func (r ClockReader) TombstonesAt(topic uint32, index uint64, ageMillis int64) int64 {
+	// Find the first recorded time at which all nodes had compacted that far, and add ageMillis.
 	return r.timeAfter(ageMillis, func(p *point) bool { return p.tombstones.Of(topic) >= index })
 }
 
-// timeAfter searches the times that leaders have recorded in the log, and returns the first matching one plus
-// ageMillis. It returns math.MaxInt64 if none matches. The search is binary, so all points after a matching one must
-// match too.
+// timeAfter returns when a point in the log will be ageMillis old. Each point is a time that a leader has recorded in
+// the log. timeAfter takes the first point that matches, and returns math.MaxInt64 if none does. The search is binary,
+// so all points after a matching one must match too.
 func (r ClockReader) timeAfter(ageMillis int64, matches func(*point) bool) int64 {
 	r.mu.RLock()
 	defer r.mu.RUnlock()
 	points := r.clock.timeline
 	first := sort.Search(len(points), func(i int) bool { return matches(&points[i]) })
 	for _, p := range points[first:] {
-		if p.time <= r.clock.state.committed.latest { // a later time came from a wrong clock
+		// Skip a time that is later than that of the newest clock entry: it came from a wrong clock.
+		if p.time <= r.clock.state.committed.latest {
 			return p.time + min(ageMillis, math.MaxInt64-max(p.time, 0)) // capped, so that the sum cannot overflow
 		}
 	}

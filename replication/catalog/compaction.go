@@ -6,8 +6,9 @@ import (
 	"github.com/zue-log/zue/replication/watermark"
 )
 
-// history returns the entry indexes that record when the topic's compaction was turned on and off. They are stored as
-// two hidden settings, so that checkpoints and new partitions inherit them like any other setting.
+// history returns two entry indexes from a topic's past. Since is the entry that last turned compaction on. Frozen is
+// how far tombstones could be removed when compaction was last turned off. Both are stored as hidden settings, so that
+// checkpoints and new partitions inherit them like any other setting.
 func (s settings) history() (h watermark.History) {
 	for v := range s.all() {
 		switch v.Setting {
@@ -31,6 +32,7 @@ func (t *topicTable) withHistory(index uint64, firstPartition uint32, old, chang
 	if before.Compact == after.Compact && !endsImport {
 		return change
 	}
+	// Compute the two values. TurnOff saves the current limit for removing tombstones in Frozen, and TurnOn sets Since.
 	topic := watermark.Topic{ID: firstPartition, Compact: before.Compact, History: old.history()}
 	topic.TurnOff(t.clock.state.latest().limits) // has no effect if compaction was already off
 	if after.Compact {
@@ -51,6 +53,7 @@ func (t *topicTable) forgetHistories() {
 		frozenTombstones: {Setting: frozenTombstones, Op: Unset},
 	}
 	for _, listed := range t.sorted {
+		// A topic is identified by its first partition. Skip the topics that have neither setting.
 		if t.policies.settings(listed.first).history() != (watermark.History{}) {
 			t.policies.alter(&alteration{listed.first, t.partitionsOf(listed.first, inCommitted), forget.settings()})
 		}
@@ -78,10 +81,11 @@ func (r CompactionReader) Partition(number uint32) (Compactable, error) {
 	if !r.log.complete() {
 		return c, ErrIncomplete
 	}
-	c.ID = number // a placeholder, in case the partition was deleted
+	c.ID = number // a deleted partition has no topic, so its own number serves as the topic's id
 	if r.topics.get(number, inCommitted) != nil {
 		c.Topic = r.topicOf(number)
 	}
+	// Find the log entry at which the partition's oldest open transaction begins.
 	c.FirstOpen = r.transactions.open.firstOpen(number).firstIndex
 	return c, nil
 }

@@ -36,13 +36,14 @@ func (s settings) checkImport(ch *Change) error {
 	return fmt.Errorf("%q: %w", ch.Name, ErrNotImporting)
 }
 
-// setImport adds to t the hidden setting that marks the beginning or the end of an import from Kafka, if ch asks for
-// either. old holds the topic's current settings.
+// setImport records in a topic's new settings t that an import from Kafka begins or ends. It uses two settings that
+// clients cannot see. Creating the topic begins the import, and sets importSource. A later change with ch.Import
+// finishes it, and sets importEnd to the end offset of the whole log. old holds the settings before the change.
 func (t *settingTable) setImport(ch *Change, old *settingTable) (err error) {
 	switch {
 	case ch.Import && ch.Op == Create:
 		t[importSource], err = SettingValue{Setting: importSource, Value: ch.Source}.Normalize()
-	case ch.Import && old[importEnd].Setting == 0: // finishing an import again keeps its first end
+	case ch.Import && old[importEnd].Setting == 0: // importEnd is not set yet; a repeated request must not move it
 		t[importEnd], err = SettingValue{Setting: importEnd, Value: strconv.FormatUint(ch.LogEnd, 10)}.Normalize()
 	}
 	return err

@@ -33,9 +33,10 @@ type usedPartition struct {
 	before appended // its end offset and total bytes at the start of the period
 }
 
-// add prepares the measurement of a partition's throughput: at its first batch in each period, it saves the partition's
-// counters as a baseline. Call it before the batch is added to these counters. skippedOffsets is the size of the gap
-// before the batch, which must not count as records.
+// add helps to measure a partition's throughput, which is how much its record and byte counters (p.committed) grow in
+// one period of time. Call it for each batch, before the batch is counted. At the partition's first batch in a period,
+// it saves the counters as the baseline. A batch imported from Kafka may skip offsets; skippedOffsets says how many, so
+// that they do not count as records.
 func (l *load) add(number uint32, p *partition, skippedOffsets uint64) {
 	if skippedOffsets > 0 {
 		l.gaps = append(l.gaps, gap{number, skippedOffsets})
@@ -78,7 +79,7 @@ func (c *Catalog) AdvanceLoad(now time.Time) {
 // Load says how much was appended to a topic.
 type Load struct {
 	Name             string
-	Records, Bytes   uint64  // that were ever appended; Records includes the gaps of an import
+	Records, Bytes   uint64  // totals ever appended; Records also counts offsets that an import from Kafka skipped
 	RecordsPerSecond float64 // over the last 5 to 10 seconds
 	BytesPerSecond   float64
 }
@@ -94,19 +95,21 @@ func (l *Load) busier(other *Load) bool {
 // busiestAtOnce is the number of topics that Busiest looks at while it holds the lock.
 const busiestAtOnce = 1000
 
-// Busiest returns at most n topics, sorted by their bytes per second, and then by their bytes. It looks at all
-// partitions: 100,000 take a few milliseconds.
+// Busiest returns the n topics with the most appended bytes per second, busiest first. Their size breaks ties. It looks
+// at all partitions: 100,000 take a few milliseconds.
 func (r *Reader) Busiest(n int, now time.Time) []Load {
 	r.mu.RLock()
 	l := r.topics.load // safe to use without the lock, because its slices are only appended to
 	r.mu.RUnlock()
-	baseline := map[uint32]appended{} // each active partition's counters when the previous measuring period began
+	// Appends are tracked in periods, and a rate spans the previous period and the current one. baseline gets the end
+	// offset and byte count that each partition had before both. l.previous comes last, so that its older values win.
+	baseline := map[uint32]appended{}
 	for _, used := range [][]usedPartition{l.active, l.previous} {
 		for _, u := range used {
 			baseline[u.number] = u.before
 		}
 	}
-	// Offsets that an import from Kafka has skipped must not count as records.
+	// An import from Kafka can skip offsets. Add them to the baseline, so that they do not count as records.
 	for _, g := range slices.Concat(l.gaps, l.previousGaps) {
 		if b, used := baseline[g.partition]; used {
 			baseline[g.partition] = appended{b.end + g.offsets, b.bytes}
@@ -122,7 +125,7 @@ func (r *Reader) Busiest(n int, now time.Time) []Load {
 		for ; at < end; at++ {
 			l, exists := r.topics.loadOf(at, baseline, seconds)
 			if !exists || len(busiest) == n && (n == 0 || !l.busier(&busiest[n-1])) {
-				continue
+				continue // the topic does not exist, or is not among the n busiest
 			}
 			l.Name = string(r.topics.name(at))
 			i := len(busiest)

@@ -14,16 +14,19 @@ var (
 // logTable is the part of the catalog that tracks which entries have been added and committed, and the log's Raft term,
 // format level and newest checkpoint.
 type logTable struct {
-	waiters *waiters
+	waiters *waiters // the goroutines that wait for new records
 
-	next            uint64        // index of the next entry
-	applied         uint64        // index of the last committed one
-	sinceCheckpoint int64         // bytes of the entries after the newest complete checkpoint
-	boundaries      queue[uint64] // indexes of the uncommitted entries that do more than append batches
-	state           versioned[logState]
+	next            uint64 // index of the next entry
+	applied         uint64 // index of the last committed one
+	sinceCheckpoint int64  // bytes of the entries after the newest complete checkpoint
+	// boundaries has the indexes of the uncommitted entries that do more than append batches, such as creating a topic.
+	// All parts of the catalog must commit such an entry before any part commits a later one.
+	boundaries queue[uint64]
+	state      versioned[logState] // the term, level and checkpoint: as committed, and after each uncommitted change
 }
 
-// logState describes the log after one entry: its Raft term, its format level, and the progress of checkpoints.
+// logState describes the log after one entry: its Raft term, its format level, and the progress of checkpoints. A
+// checkpoint is a snapshot of the catalog (the metadata), written to the log as several entries, called parts.
 type logState struct {
 	term      uint64
 	level     Level
@@ -33,8 +36,9 @@ type logState struct {
 	parts     uint64 // number of its parts
 }
 
-// reset empties the table, for a log that begins at the given position. If earlier entries are missing, the log's
-// format level stays unknown until an entry declares it.
+// reset empties the table, for a log that begins at the given position. from.complete says that no earlier entry is
+// missing. The log then starts at the first format level (like Kafka's metadata.version). Otherwise the level stays
+// unknown until an entry declares it.
 func (t *logTable) reset(from *origin) {
 	*t = logTable{waiters: t.waiters, next: from.Index + 1, applied: from.Index}
 	t.state.committed = logState{term: from.Term, complete: from.complete, keep: t.next}
@@ -43,12 +47,14 @@ func (t *logTable) reset(from *origin) {
 	}
 }
 
-// add counts a log entry, and records any change of the Raft term, the format level or the current checkpoint.
+// add counts a log entry, and records whether it begins a Raft term, raises the format level (like Kafka's
+// metadata.version), or is a part of a checkpoint (a snapshot of the catalog).
 func (t *logTable) add(e *entry) error {
 	t.next++
 	t.sinceCheckpoint += int64(len(e.Body))
 	before := t.state.latest()
-	// The other tables, which receive e next, read these two flags.
+	// The catalog's other tables receive e next. Tell them whether the catalog is still being loaded from a checkpoint,
+	// and whether e is the first entry of its term.
 	e.loading = !before.complete
 	e.beginsTerm = e.Term > before.term
 	if e.beginsTerm {
@@ -80,11 +86,12 @@ func (t *logTable) addPart(e *entry) {
 		s.firstPart = 0 // ignore the rest of this checkpoint
 	}
 	s.parts++
+	// inSequence: all earlier parts have arrived. completes: the catalog was still loading, and this part ends that.
 	e.inSequence = s.firstPart != 0
 	if e.inSequence && e.part.last {
 		e.completes = e.loading
 		s.complete = true
-		s.keep, s.firstPart = s.firstPart, 0
+		s.keep, s.firstPart = s.firstPart, 0 // the log must keep the entries from the first part on
 		t.sinceCheckpoint = 0
 	}
 }
@@ -93,7 +100,8 @@ func (t *logTable) addPart(e *entry) {
 // waiting readers.
 func (t *logTable) commit(index uint64) {
 	t.applied = max(t.applied, min(index, t.next-1))
-	// boundaries lists only uncommitted entries: those that do more than append batches.
+	// t.boundaries has the indexes of the uncommitted entries that do more than append batches. Drop those now
+	// committed.
 	for t.boundaries.len() > 0 && *t.boundaries.front() <= index {
 		t.boundaries.popFirst()
 	}
@@ -107,6 +115,7 @@ func (t *logTable) commit(index uint64) {
 // truncate forgets the uncommitted entries from index on, and removes them from the list of pending metadata changes.
 func (t *logTable) truncate(index uint64) {
 	t.next = min(t.next, index)
+	// A boundary is an uncommitted entry that does more than append batches.
 	for t.hasBoundaryFrom(index) {
 		t.boundaries.popLast()
 	}
@@ -122,8 +131,9 @@ func (t *logTable) checkpointBytes() int { return 0 }
 // complete reports whether the committed catalog is fully loaded: see [Reader.Complete].
 func (t *logTable) complete() bool { return t.state.committed.complete }
 
-// nextBoundary returns the index of the first uncommitted entry that has an effect other than appending batches, or
-// math.MaxUint64. All tables must commit such an entry before any of them commits a later one.
+// nextBoundary returns the index of the first uncommitted entry that does more than append batches, for example one
+// that creates a topic, or math.MaxUint64. The catalog's tables (topics, producers and so on) read each other. So all
+// of them must commit such an entry before any of them commits a later one.
 func (t *logTable) nextBoundary() uint64 {
 	if t.boundaries.len() == 0 {
 		return math.MaxUint64
@@ -140,8 +150,9 @@ func (t *logTable) hasBoundaryFrom(index uint64) bool {
 // the newest complete, committed checkpoint, or else of the log.
 func (c *Catalog) Keep() uint64 { return c.log.state.committed.keep }
 
-// NewestKeep returns the index at which the newest complete checkpoint, or else the log, begins. Unlike [Catalog.Keep],
-// it includes uncommitted entries.
+// NewestKeep returns the index from which the log must be kept so that the metadata can be rebuilt. That is the start
+// of the newest complete checkpoint (a metadata snapshot) or, without one, of the log. Unlike [Catalog.Keep], it also
+// counts a checkpoint that is not committed yet.
 func (c *Catalog) NewestKeep() uint64 { return c.log.state.latest().keep }
 
 // BytesSinceCheckpoint returns how many bytes of entries were added after the newest complete checkpoint.

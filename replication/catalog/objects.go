@@ -37,9 +37,9 @@ type Object struct {
 	// Index is the index of the log entry that contained the object's last batch.
 	Index uint64
 
-	expiryMark uint64 // index of the garbage collection entry that found the object expired, or 0
-	recorded   uint64 // index of the entry from which this catalog has learned of the object
-	repeated   bool   // that entry may belong to a checkpoint, so the object may have been recorded earlier
+	expiryMark uint64 // index of the log entry that marked the object as expired, or 0
+	recorded   uint64 // index of the log entry in which this node first saw the object
+	repeated   bool   // true if that entry may be a metadata snapshot, which only lists an older object again
 }
 
 // Objects is an immutable list of tiered objects of one partition, in offset order.
@@ -80,17 +80,19 @@ type objectTable struct {
 	topics *topicTable
 
 	byPartition map[uint32]Objects // no list is empty
-	count       int
-	recordedAt  uint64 // index of the last entry that has added an object
+	count       int                // number of objects in all lists
+	recordedAt  uint64             // index of the last entry that has added an object
 
 	additions   effects[[]Object]          // uncommitted new objects
 	collections effects[garbageCollection] // uncommitted garbage collections
 }
 
-// garbageCollection is a decoded log entry that removes expired tiered storage objects from the catalog. It marks newly
-// expired objects with its own index, and drops those that were marked by an entry up to dropUpTo.
+// garbageCollection is a decoded log entry that removes expired tiered objects from the catalog. That takes two steps,
+// because a restore may still need them. For example, the collection at index 500 marks the newly expired objects with
+// 500. A later collection with dropUpTo >= 500 removes them.
 type garbageCollection struct{ index, dropUpTo uint64 }
 
+// reset forgets all tiered objects. It keeps only the references to the other tables.
 func (t *objectTable) reset(*origin) {
 	*t = objectTable{log: t.log, topics: t.topics, byPartition: map[uint32]Objects{}}
 }
@@ -118,12 +120,14 @@ func (t *objectTable) commit(index uint64) {
 	t.collections.commit(index, t.commitGC)
 }
 
+// truncate undoes the uncommitted log entries from index on that add or garbage-collect tiered objects.
 func (t *objectTable) truncate(index uint64) {
 	t.additions.truncate(index)
 	t.collections.truncate(index)
 }
 
-// checkpoint attaches the list of all tiered objects, including uncommitted ones, to the first part of a checkpoint.
+// checkpoint adds all tiered objects, including uncommitted ones, to a snapshot of the metadata. The snapshot is
+// written in parts, and d is the next one. The objects go into extra log entries (attachments) that follow part 0.
 func (t *objectTable) checkpoint(d *checkpointDraft) {
 	if d.number > 0 {
 		return
@@ -133,7 +137,7 @@ func (t *objectTable) checkpoint(d *checkpointDraft) {
 		all = append(all, t.byPartition[partition])
 	}
 	for objects := range t.additions.all() {
-		if planted.Bug("checkpoint lacks objects in flight") {
+		if planted.Bug("checkpoint lacks objects in flight") { // a deliberate bug, only in test builds
 			break
 		}
 		all = append(all, *objects)
@@ -166,7 +170,7 @@ func (s *objectSnapshot) take(maxBytes int) (body []byte, last bool) {
 // liveObjects returns a partition's tiered objects that end after its log start offset. The caller holds the lock.
 func (t *objectTable) liveObjects(partition uint32) Objects {
 	l := t.byPartition[partition]
-	// An incomplete catalog still inserts objects in the middle of the list, so readers must not get it.
+	// While the catalog is loading, it still inserts objects in the middle of the list, so readers must not get it.
 	if l == nil || !t.log.complete() || t.topics.get(partition, inCommitted) == nil {
 		return nil
 	}
@@ -194,7 +198,7 @@ func RecordObject(o Object) *Proposal {
 		if planted.Bug("object of an old term") {
 			l.Term = o.Term
 		}
-		if o.Term != l.Term { // a later leader may have deleted it
+		if o.Term != l.Term { // a leader in between may have deleted the object, because the catalog did not list it
 			return nil, fmt.Errorf("%w: it was uploaded in term %d", ErrOrphan, o.Term)
 		}
 		return c.objects.encodeObject(&o)
@@ -267,15 +271,18 @@ func (t *objectTable) addObjects(e *entry) error {
 // record inserts a tiered storage object into its partition's list, which is sorted by offset. It ignores duplicates,
 // because each checkpoint (metadata snapshot) repeats all objects.
 func (t *objectTable) record(o Object) {
+	// complete is false while a node that has restarted is still loading the catalog from its log.
 	complete := t.log.complete()
 	l := t.byPartition[o.Partition]
 	at := len(l) - len(l.From(o.First)) // the first object that ends after o begins
 	if at < len(l) && !complete && l[at].TieredID == o.TieredID {
-		// A catalog that is still loading ignores garbage collections, so it learns from the checkpoint when the object
-		// was found expired. No reader has the list yet, so it may be modified.
+		// o is a checkpoint's repetition of l[at]. Take its expiryMark, which says when garbage collection found it
+		// expired, because a loading catalog skips the entries that set this mark. No reader has the list yet, so it
+		// may be modified.
 		l[at].expiryMark = cmp.Or(l[at].expiryMark, o.expiryMark)
 	}
-	// Only a catalog that is still loading inserts in the middle of the list, and only if the objects do not overlap.
+	// o does not belong at the end of the list. A complete catalog must have seen it before. A loading catalog may
+	// have missed it, and inserts it unless it overlaps l[at].
 	if at < len(l) && (complete || l[at].First < o.End) {
 		return
 	}
@@ -284,12 +291,14 @@ func (t *objectTable) record(o Object) {
 	t.recordedAt = o.recorded
 }
 
-// Unrecord drops the tiered objects that were first recorded after index. Use it if the later entries may never have
-// been committed, because the next leader may then have deleted these objects from the bucket. The catalog must have no
-// readers, and the log must still contain the objects' batches.
+// Unrecord makes the catalog forget the tiered objects that the entries after index have added. It is for forming a new
+// cluster from one node's log. The old cluster may never have committed those entries. In that case its next leader did
+// not know the objects, and may have deleted them from the bucket. The catalog must have no readers, and the log must
+// still contain the objects' batches.
 func (c *Catalog) Unrecord(index uint64) {
 	for partition, old := range c.objects.byPartition {
-		// A repeated object may come from a metadata snapshot, so it can be older than the entry that listed it.
+		// o.recorded is the entry from which the catalog learned of o. If o.repeated is set, that entry may be just a
+		// metadata snapshot that lists an older object again, so o stays.
 		kept := slices.DeleteFunc(old, func(o Object) bool { return o.recorded > index && !o.repeated })
 		c.objects.replace(partition, kept)
 	}
@@ -304,9 +313,10 @@ func (t *objectTable) replace(partition uint32, l Objects) {
 	}
 }
 
-// CollectGarbage proposes a log entry that removes expired tiered objects from the catalog. Removal takes two steps,
-// because a restore may still need the objects. The entry marks newly expired objects with its own index, and drops
-// those that were marked by an entry up to dropUpTo. dropUpTo must be the index of a committed entry, or 0.
+// CollectGarbage proposes a log entry that removes expired tiered objects from the catalog. This takes two such
+// entries, because a restore to an earlier time may still need an object. The first, say at index 100, only marks the
+// expired object with "100". A later one drops the object if its dropUpTo is at least 100. dropUpTo must be the index
+// of a committed entry, or 0.
 func CollectGarbage(dropUpTo uint64) *Proposal {
 	return &Proposal{encode: func(*Catalog, Leader) ([]byte, error) { return encodeGC(dropUpTo), nil }}
 }
@@ -315,6 +325,8 @@ func CollectGarbage(dropUpTo uint64) *Proposal {
 func encodeGC(dropUpTo uint64) []byte { return binary.AppendUvarint([]byte{controlGC}, dropUpTo) }
 
 // addGC decodes a log entry that garbage collects expired tiered objects, and queues it until it is committed.
+// Collection takes two steps: one such entry marks the expired objects, and a later one drops them. The body holds
+// dropUpTo: the objects that were marked by entries up to that index are dropped.
 func (t *objectTable) addGC(e *entry) error {
 	d := field.NewReader(e.Body[1:])
 	dropUpTo := d.UvarintUpTo(e.Index - 1)
@@ -332,9 +344,10 @@ func (t *objectTable) deadObjects(partition uint32) Objects {
 	return l[:len(l)-len(t.liveObjects(partition))]
 }
 
-// commitGC applies a committed garbage collection of tiered objects. It marks newly expired objects with s.index, and
-// drops those whose mark is at most s.dropUpTo. The delay keeps objects that a restore may need. A catalog that is
-// still loading leaves the work to the next garbage collection.
+// commitGC applies a log entry that removes expired tiered objects from the catalog. A restore may still need such an
+// object, so removal takes two steps. For example, the entry at s.index 500 only marks the newly expired objects with
+// 500. A later entry with s.dropUpTo >= 500 drops them. A catalog that is still loading leaves the work to the next
+// such entry.
 func (t *objectTable) commitGC(s *garbageCollection) {
 	if !t.log.complete() {
 		return
@@ -346,7 +359,7 @@ func (t *objectTable) commitGC(s *garbageCollection) {
 		}
 		var l Objects // a copy, because readers keep the old list
 		for _, o := range dead {
-			if planted.Bug("object forgotten at once") {
+			if planted.Bug("object forgotten at once") { // a deliberate bug, only in test builds
 				continue
 			}
 			if o.expiryMark = cmp.Or(o.expiryMark, s.index); o.expiryMark > s.dropUpTo {

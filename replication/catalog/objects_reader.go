@@ -58,7 +58,7 @@ func (r ObjectReader) AllLive() ([]Objects, error) {
 }
 
 // End returns the global offset (counted across all partitions) after the last record in any unexpired tiered object,
-// or 0. It fails like [ObjectReader.Live].
+// or 0. The error wraps [ErrIncomplete] while the node is replaying its log, and may not know all objects yet.
 func (r ObjectReader) End() (end uint64, err error) {
 	r.mu.RLock()
 	defer r.mu.RUnlock()
@@ -104,8 +104,9 @@ func (r ObjectReader) Describe(o *Object) string {
 	return fmt.Sprintf("offsets %d to %d of %s/%d", o.First, o.End-1, t.Name, slices.Index(t.Partitions, o.Partition))
 }
 
-// NeedsGarbageCollection reports whether [CollectGarbage] has anything to do. It has if a tiered object has expired but
-// is not marked yet (its mark is 0), or was marked as expired by a log entry up to dropUpTo.
+// NeedsGarbageCollection reports whether [CollectGarbage] has anything to do. An expired tiered object is removed in
+// two steps: one log entry marks it, and a later one drops it. So there is work if an expired object is not marked yet
+// (expiryMark is 0), or if it was marked at an entry index up to dropUpTo, and may now be dropped.
 func (r ObjectReader) NeedsGarbageCollection(dropUpTo uint64) bool {
 	r.mu.RLock()
 	defer r.mu.RUnlock()
@@ -124,7 +125,7 @@ func (r ObjectReader) ExpiredAfter(index uint64) (objects []Object) {
 	defer r.mu.RUnlock()
 	for _, partition := range slices.Sorted(maps.Keys(r.objects.byPartition)) {
 		for _, o := range r.objects.deadObjects(partition) {
-			// 0 means that no garbage collection has noticed the expiry yet.
+			// expiryMark is the index of the entry in which garbage collection noticed the expiry, or 0 if it has not.
 			if o.expiryMark == 0 || o.expiryMark > index {
 				objects = append(objects, o)
 			}
@@ -158,11 +159,12 @@ func (r *Reader) Stored(partition uint32) (p Policy, first uint64, exists bool) 
 		return Policy{}, 0, false
 	}
 	l := r.objects.liveObjects(partition)
-	// An uploaded object counts only after the node has saved in its state file that it may remove the local copy.
+	// The node may remove its copy of an object's records only after it has saved that permission in its state file. So
+	// leave out the newest objects, which the saved state (r.durable) does not cover yet.
 	for len(l) > 0 && !r.durable.MayDropTiered(l[len(l)-1].recorded) {
 		l = l[:len(l)-1]
 	}
-	if planted.Bug("cleaned before tiered is saved") {
+	if planted.Bug("cleaned before tiered is saved") { // a deliberate bug, only in test builds
 		l = r.objects.liveObjects(partition)
 	}
 	return *r.topics.policies.policy(partition), max(*r.topics.start(partition), l.End()), true

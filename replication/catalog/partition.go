@@ -18,9 +18,10 @@ type partition struct {
 	committed appended // the committed end offset and size, which readers see
 	end       uint64   // offset of the next record, counting uncommitted batches
 	// bytes is the size of the uncommitted batches, modulo 2^32. It can wrap only while a node replays its log.
-	bytes  uint32
-	period uint16 // the last period of measuring throughput in which it got a batch, modulo 2^16
-	exists views  // whether it exists in the committed state, the latest state, or both
+	bytes uint32
+	// Throughput is measured in numbered periods. period is the last one in which a batch arrived, modulo 2^16.
+	period uint16
+	exists views // flags: whether the partition exists as of the committed entries, and as of all entries
 }
 
 // views is a bit set that says in which states of the catalog a partition exists: the committed state that readers see,
@@ -73,23 +74,27 @@ func (s partitions) get(number uint32, view views) *partition {
 
 // start returns a pointer to the committed log start offset of an existing partition.
 func (s partitions) start(number uint32) *uint64 {
+	// s has three levels, like a page table: the block, the page in that block, and the slot in that page.
 	return &s[number/blockPartitions][number/pagePartitions%blockPages].starts[number%pagePartitions]
 }
 
 // namePosition returns a pointer to the field that says where the partition's topic name is in topicIndex.names. The
 // partition must exist. The field is 0 until the topic is inserted.
 func (s partitions) namePosition(number uint32) *uint32 {
+	// The array has three levels: a block has 256 pages, and a page has 16 partitions.
 	return &s[number/blockPartitions][number/pagePartitions%blockPages].names[number%pagePartitions]
 }
 
-// firstOfTopic returns a pointer to the number of the first partition of the same topic, which identifies that topic.
-// The partition must exist.
+// firstOfTopic returns a pointer to the field that identifies the topic of an existing partition. A topic is identified
+// by the number of its first partition.
 func (s partitions) firstOfTopic(number uint32) *uint32 {
+	// s has three levels, like a page table: the block, the page in that block, and the slot in that page.
 	return &s[number/blockPartitions][number/pagePartitions%blockPages].firsts[number%pagePartitions]
 }
 
 // visit calls f for each existing partition.
 func (s partitions) visit(f func(number uint32, p *partition)) {
+	// s is a sparse array with three levels: blocks hold pages, and pages hold partitions. Unused ones are nil.
 	for b, block := range s {
 		if block == nil {
 			continue
@@ -104,8 +109,9 @@ func (s partitions) visit(f func(number uint32, p *partition)) {
 	}
 }
 
-// create adds an uncommitted partition, with the offsets and size in u, which readers do not see yet. It allocates the
-// partition's block and page in the sparse array if necessary.
+// create adds a partition with the offsets and size in u. Readers do not see it until its creation is committed.
+// s is a sparse array with three levels: it holds blocks, which hold pages, which hold partitions. create allocates the
+// block and the page if necessary.
 func (s *partitions) create(number uint32, u Usage) {
 	at := int(number / blockPartitions)
 	if at >= len(*s) {
@@ -126,10 +132,12 @@ func (s *partitions) create(number uint32, u Usage) {
 // publish makes a partition visible to readers when its creation is committed.
 func (s partitions) publish(number uint32) {
 	p := s.get(number, inPending)
+	// exists is a set of flags. Replace "created, but not committed yet" with "committed".
 	p.exists = p.exists&^inPending | inCommitted
 }
 
-// setInLatest marks a known partition as existing or deleted in the uncommitted state. Readers are not affected.
+// setInLatest sets or clears a known partition's flag inLatest, which says that it will exist once all pending changes
+// are committed. Readers are not affected, because they check the flag inCommitted.
 func (s partitions) setInLatest(number uint32, exists bool) {
 	p := s.get(number, inCommitted|inPending)
 	p.exists &^= inLatest
@@ -138,7 +146,8 @@ func (s partitions) setInLatest(number uint32, exists bool) {
 	}
 }
 
-// remove removes a partition from the sparse array, and frees its page and its block if they are now empty.
+// remove removes a partition from s, a sparse array with three levels: s points to blocks, a block points to pages, and
+// a page holds partitions. If the partition's page or block becomes empty, remove frees it.
 func (s partitions) remove(number uint32) {
 	b := s[number/blockPartitions]
 	p := &b[number/pagePartitions%blockPages]

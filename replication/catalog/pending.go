@@ -11,9 +11,10 @@ type effect[T any] struct {
 	value T
 }
 
-// push queues a change that entry e makes, and flags e so that all tables commit it in the same step. The returned
-// pointer to the queued value is valid until the next push.
+// push queues a change of metadata until its log entry e is committed. The returned pointer to the queued value is
+// valid until the next push.
 func (l *effects[T]) push(e *entry, value T) *T {
+	// Make all parts of the catalog (topics, producers and so on) commit e before any of them commits a later entry.
 	e.boundary = true
 	l.queue.push(effect[T]{e.Index, value})
 	return &l.queue.back().value
@@ -47,7 +48,8 @@ func (l *effects[T]) truncate(index uint64) (removed []T) {
 	return removed
 }
 
-// versioned is a small value, with a copy for each uncommitted entry that changes it. Readers use only committed.
+// versioned is a small value that log entries change. Readers see only the field committed. Each uncommitted entry that
+// changes the value has its own copy in pending, which replaces committed when the entry is committed.
 type versioned[T any] struct {
 	committed T
 	pending   effects[T]
@@ -70,6 +72,7 @@ func (v *versioned[T]) change(e *entry) *T {
 	return v.pending.push(e, *v.latest())
 }
 
+// commit is called when the log is committed up to index. The last value that those entries have set becomes visible.
 func (v *versioned[T]) commit(index uint64) {
 	v.pending.commit(index, func(value *T) { v.committed = *value })
 }

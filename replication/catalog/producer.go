@@ -13,7 +13,7 @@ const (
 	// MaxBatches is the number of batches that are remembered for each producer and partition.
 	MaxBatches = batch.MaxInFlight
 	// MaxProducers is the number of pairs of a producer and a partition that are remembered.
-	// docs/internals/replication.md says which pairs are forgotten.
+	// Above it, idle pairs and those of deleted partitions go first, then the oldest of the users with the most pairs.
 	MaxProducers = 100_000
 )
 
@@ -93,13 +93,14 @@ type producerTable struct {
 	transactions *transactionTable
 	maxPairs     int // MaxProducers, except in tests
 
-	ids versioned[idSpace]
+	ids versioned[idSpace] // determines which producer ids the log issues
 	// all and known hold the same committed states. The slice gives them a deterministic order.
 	all   []*producer
 	known map[pair]*producer
 	// complete says that the catalog has finished loading. Until then, no producer is evicted.
 	complete bool
-	// floors has, for each partition and each user with evicted producers, a bound above all evicted ids: see floor.
+	// floors helps to tell new producers from evicted ones. For each partition and each user, it has a bound above the
+	// ids of all evicted producers. An unknown producer whose id reaches the bound must be new.
 	floors      map[scope]uint64
 	evicted     uint64                // number of states that were evicted although they were in use
 	uncommitted queue[addedProducer]  // the uncommitted batches
@@ -108,9 +109,11 @@ type producerTable struct {
 	cursor      producerCursor        // what the current metadata snapshot has yet to write
 }
 
-// producerEdit is the effect of a control entry on the producers.
+// producerEdit is what a metadata entry changes in the state of the idempotent producers once it is committed.
 type producerEdit struct {
-	deletedPartitions map[uint32]uint32 // maps each deleted partition to a hash of its topic name and index
+	// deletedPartitions maps each deleted partition to a hash of its topic's name and its index in the topic. Its
+	// producers are kept under that hash, so that they can continue if the topic is created again.
+	deletedPartitions map[uint32]uint32
 
 	// These fields come from the metadata snapshot that the catalog is loading.
 	producers []producer
@@ -118,6 +121,8 @@ type producerEdit struct {
 	completes bool    // the entry is the snapshot's last part
 }
 
+// reset forgets all producers, before the log is read again from the given position. It keeps only the size limit and
+// the references to the other tables.
 func (t *producerTable) reset(from *origin) {
 	*t = producerTable{
 		log: t.log, topics: t.topics, clock: t.clock, transactions: t.transactions, maxPairs: t.maxPairs,
@@ -129,6 +134,7 @@ func (t *producerTable) reset(from *origin) {
 func (t *producerTable) add(e *entry) error {
 	switch {
 	case e.control == controlID:
+		// The entry issues a producer id.
 		return t.addID(e)
 	case e.control == controlPart:
 		// The entry is part of a metadata snapshot. Always adopt its range of producer ids, which a restore changes.
@@ -162,7 +168,8 @@ func (t *producerTable) truncate(index uint64) {
 	t.ids.truncate(index)
 	for t.uncommitted.len() > 0 && t.uncommitted.back().index >= index {
 		b := t.uncommitted.back()
-		// The producer's previous batch becomes its newest again, if that batch is still in the queue.
+		// b is being removed, so its producer's newest uncommitted batch in this partition is again the one before it.
+		// b.previous is that batch's number in the queue. A number below first() means that there is none.
 		if b.previous >= t.uncommitted.first() {
 			t.newest[b.pair] = b.previous
 		} else {
@@ -172,19 +179,20 @@ func (t *producerTable) truncate(index uint64) {
 	}
 }
 
-// commit applies the producers' batches up to index, and evicts producers if the table is full. Producers with an open
-// transaction are never evicted, so commit advances the transactions in step with the batches. That way all nodes evict
-// the same producers, however many entries they commit at once. The caller holds the lock.
+// commit updates the producers' states with their batches up to entry index, and evicts states if the table is full.
+// There is one state for each pair of a producer and a partition. The caller holds the lock.
 func (t *producerTable) commit(index uint64) {
 	for t.uncommitted.len() > 0 && t.uncommitted.front().index <= index {
 		b := t.uncommitted.front()
+		// A producer with an open transaction is never evicted. So advance the transactions to exactly this entry. All
+		// nodes then evict the same producers, however many entries they commit at once.
 		t.transactions.commitEvents(b.index)
 		t.getOrCreate(b.pair).add(b.epoch, b.storedBatch)
 		if t.newest[b.pair] == t.uncommitted.first() {
-			delete(t.newest, b.pair)
+			delete(t.newest, b.pair) // b was the pair's last uncommitted batch
 		}
 		t.uncommitted.popFirst()
-		// Producers with an open transaction in a partition do not count towards the limit.
+		// Evict only after the catalog has loaded. Pairs with an open transaction (open.ranges) do not count.
 		if t.complete && len(t.all) > t.maxPairs+t.transactions.open.ranges {
 			t.makeSpace()
 		}
@@ -193,29 +201,33 @@ func (t *producerTable) commit(index uint64) {
 	t.ids.commit(index)
 }
 
-// commitEdit applies a committed deletion of partitions, or loads producers from a part of a checkpoint.
+// commitEdit updates the idempotent producers' state for a committed metadata entry. The entry either deletes
+// partitions, or is one part of a snapshot of the metadata that is being loaded.
 func (t *producerTable) commitEdit(edit *producerEdit) {
 	if len(edit.deletedPartitions) > 0 {
 		t.markDeleted(edit.deletedPartitions)
 	}
 	for _, p := range edit.producers {
-		*t.getOrCreate(p.pair) = p
+		*t.getOrCreate(p.pair) = p // pair is the producer id and the partition
 	}
 	for _, f := range edit.floors {
-		t.raiseFloor(f) // an upper bound for the ids of evicted producers
+		t.raiseFloor(f) // a floor bounds the ids of evicted producers, so that they are not mistaken for new ones
 	}
+	// The table is fully loaded after the snapshot's last part.
 	t.complete = t.complete || edit.completes
 }
 
-// producerCursor holds the producer state that the current checkpoint has yet to write.
+// producerCursor holds the producer state that remains to be written to the current checkpoint, a snapshot of the
+// metadata that is spread over several log entries.
 type producerCursor struct {
 	pairs []pair // the remaining producers, each with a partition; nil until all topics were written
-	// floors are upper bounds for the ids of evicted producers. They are collected last, and are nil until then, so
-	// that they cover the producers that were evicted during the checkpoint.
+	// floors are upper bounds for the ids of producers whose state was evicted. They tell a new producer from a
+	// forgotten one. They stay nil until all pairs are written, so that they include evictions in the meantime.
 	floors []floor
 }
 
-// checkpoint adds as much producer state as fits to the next part of a checkpoint, once all topics have been written.
+// checkpoint adds the producers' state to a metadata snapshot, which is spread over several log entries (parts). d is
+// the next part. It gets as much as fits, and t.cursor remembers the rest. d.unfinished asks for another part.
 func (t *producerTable) checkpoint(d *checkpointDraft) {
 	d.ids = *t.ids.latest()
 	at := &t.cursor
@@ -226,7 +238,7 @@ func (t *producerTable) checkpoint(d *checkpointDraft) {
 		return // the topics come first
 	}
 	if at.pairs == nil {
-		at.pairs = t.pairs()
+		at.pairs = t.pairs() // all (producer, partition) pairs that have state
 	}
 	for ; len(at.pairs) > 0; at.pairs = at.pairs[1:] {
 		if d.freeBytes() == 0 {
@@ -237,8 +249,8 @@ func (t *producerTable) checkpoint(d *checkpointDraft) {
 			d.encodedProducers = appendProducer(d.encodedProducers, &p)
 		}
 	}
-	// The upper bounds for the ids of evicted producers come last. Write at least one, so that each part makes
-	// progress.
+	// The floors come last. They are upper bounds for the ids of evicted producers, and tell a new producer from a
+	// forgotten one. Write at least one, so that each part makes progress.
 	if at.floors == nil {
 		at.floors = t.sortedFloors()
 	}
@@ -250,6 +262,7 @@ func (t *producerTable) checkpoint(d *checkpointDraft) {
 // checkpointBytes estimates the size of the producer state in a metadata snapshot.
 func (t *producerTable) checkpointBytes() int {
 	const pairBytes = 80
+	// t.all has an item for each pair of producer and partition. t.floors has bounds for the ids of evicted producers.
 	return pairBytes*len(t.all) + floorBytes*len(t.floors)
 }
 
@@ -291,6 +304,7 @@ func (t *producerTable) pairs() []pair {
 			pairs = append(pairs, p.pair)
 		}
 	}
+	// Uncommitted batches are numbered, and t.newest has the number of each pair's last one. List a pair only there.
 	for number := t.uncommitted.first(); number <= t.uncommitted.last(); number++ {
 		if k := t.uncommitted.at(number).pair; t.newest[k] == number {
 			pairs = append(pairs, k)
@@ -321,12 +335,16 @@ func (c *Catalog) CheckProducer(
 	// An id belongs to the user who requested it. Transactional batches are exempt, because several users may have
 	// permission to use one transactional id.
 	foreign := ownerOfID(h.ProducerID) != sender && !h.Transactional()
+	// p holds the producer's last few batches in this partition. If it has none, the producer is new here, or was
+	// evicted.
 	switch {
 	case foreign, p.batchCount == 0 && !issued && !recovers:
 		return fail(ErrUnknownProducer, "")
 	case p.batchCount == 0 && h.BaseSequence != 0 &&
 		position >= c.producers.floor(p.pair) && // it cannot have been evicted
 		!c.producers.continuesDeleted(partition, h):
+		// The producer is really new: it was not evicted, and is not continuing in a recreated topic. It must start at
+		// 0.
 		return fail(ErrGap, ": the producer has appended nothing yet")
 	case p.batchCount == 0:
 		return 0, 0, false, nil
@@ -395,6 +413,8 @@ func wrap(n int64) int32 { return int32(n & math.MaxInt32) }
 // distance returns the difference b-a of two sequence numbers that may have wrapped. It is negative if b comes before
 // a.
 func distance(a, b int32) int64 {
+	// Sequences wrap at 2^31, so take the difference modulo 2^31, and treat the upper half as negative. For example,
+	// distance(MaxInt32, 0) is 1, and distance(0, MaxInt32) is -1.
 	d := (int64(b) - int64(a)) & math.MaxInt32
 	if d > math.MaxInt32/2 {
 		d -= math.MaxInt32 + 1

@@ -10,7 +10,8 @@ import (
 // idleAge is the time without an append after which a producer's state in a partition is among the first to be evicted.
 const idleAge = 24 * time.Hour
 
-// scope names a group of producers whose evictions are tracked together: those of one partition (the value is the
+// scope names a group of idempotent producers. When the catalog evicts producers' state to save memory, it keeps only
+// an upper bound of their ids for each group. A group is either the producers of one partition (the value is the
 // partition's number), or those of one user (the value is firstOwnerScope plus the user's [Owner]).
 type scope uint64
 
@@ -18,22 +19,24 @@ type scope uint64
 // That lets one map track evicted producers both by user and by partition.
 const firstOwnerScope scope = 1 << 32
 
-// floor is a bound on the ids of the producers that were evicted for one partition or one user. Ids are compared by
-// their position in the order of issue. An unknown producer at or above the floor cannot have been evicted, so it is
-// new, and must start with sequence number 0.
+// floor helps to tell a new producer from one whose state was evicted to save memory. Producer ids are numbered in the
+// order of issue, and all evicted producers are below the floor. So an unknown producer at or above it is new, and must
+// start with sequence number 0.
 type floor struct {
-	scope    scope
-	position uint64
+	scope    scope  // the partition or the user whose evictions the floor covers
+	position uint64 // the floor itself, as a number in the order of issue
 }
 
-// scopes returns the two keys under which the eviction of this producer is tracked: its user and its partition.
+// scopes returns two keys into the map that tracks evictions of producer state: one for the user who owns producer
+// k.id, and one for k.partition. Users' keys start at firstOwnerScope, above all partition numbers, so that none
+// collide.
 func (k pair) scopes() (owner, partition scope) {
 	return firstOwnerScope + scope(ownerOfID(k.id)), scope(k.partition)
 }
 
-// floor helps to tell a new producer from one whose state was evicted. It returns a position in the order in which
-// producer ids were issued. If k's id is at or after that position, k has never been evicted. Each eviction raises the
-// bounds of both the user and the partition, so the lower of the two suffices.
+// floor helps to tell a new producer from one whose state was evicted. Think of the producer ids as numbered in the
+// order of their issue. Evicting number 70 raises two floors above 70: that of the producer's user, and that of its
+// partition. floor returns the lower of k's two floors. If k's number is at least that high, k has never been evicted.
 func (t *producerTable) floor(k pair) uint64 {
 	owner, partition := k.scopes()
 	return min(t.floors[owner], t.floors[partition])
@@ -42,7 +45,8 @@ func (t *producerTable) floor(k pair) uint64 {
 // raiseFloor raises the bound on evicted producer ids for one partition or user to at least f.position.
 func (t *producerTable) raiseFloor(f floor) { t.floors[f.scope] = max(t.floors[f.scope], f.position) }
 
-// sortedFloors returns the bounds on evicted producer ids of all partitions and users. The result is never nil.
+// sortedFloors returns t.floors as a sorted slice, which is never nil. A floor is a bound above the ids of all
+// producers whose state was evicted in one scope, that is, in one partition or for one user.
 func (t *producerTable) sortedFloors() []floor {
 	floors := make([]floor, 0, len(t.floors))
 	for s, position := range t.floors {
@@ -72,7 +76,8 @@ func (t *producerTable) makeSpace() {
 	active := len(t.all)
 	t.evict(t.maxPairs * 9 / 10)
 	t.evicted += uint64(active - len(t.all))
-	// Drop the eviction records of deleted partitions. The keys from firstOwnerScope on stand for users instead.
+	// t.floors has an upper bound for the evicted producer ids of each partition and of each user. Keys below
+	// firstOwnerScope are partitions. Drop those that were deleted.
 	for s := range t.floors {
 		if s < firstOwnerScope && t.topics.get(uint32(s), inCommitted) == nil {
 			delete(t.floors, s)
@@ -106,9 +111,9 @@ func (t *producerTable) evict(maxStates int) {
 		byOwner[s.owner]++
 		byGroup[s]++
 	}
-	quota := fairQuota(byOwner, maxStates)
-	// Reduce each user to the quota. The first pass spares topics with at most half a quota, so large topics lose
-	// first.
+	quota := fairQuota(byOwner, maxStates) // the highest limit per user that keeps the total within maxStates
+	// Reduce each user to the quota, in two passes. The first evicts only from topics in which the user has more than
+	// quota/2 states. If that is not enough, the second evicts from any topic.
 	for _, spared := range []int{quota / 2, 0} {
 		t.forget(func(p *producer) bool {
 			s := groupOf(p)
@@ -143,8 +148,9 @@ func (t *producerTable) forget(selected func(*producer) bool) {
 			return false
 		}
 		delete(t.known, p.pair)
-		// Remember that ids up to this one may have been evicted, so that the producer may later continue with a
-		// sequence number other than 0.
+		// An evicted producer may come back with any sequence number, but a new one must start at 0. To tell them
+		// apart, each user and each partition has a floor: only ids issued before it can have been evicted. Raise both
+		// floors past this id. position is the id's place in the order of issue.
 		if position, issued := t.position(p.id); issued && !p.deleted() {
 			owner, partition := p.scopes()
 			t.raiseFloor(floor{owner, position + 1})

@@ -10,12 +10,13 @@ import (
 	"github.com/zue-log/zue/storage/batch"
 )
 
-// A producer id combines a hash of its user's name (the owner) with a serial number: it is
-// (owner*serials + serial number) * scramble, modulo 2^63. docs/internals/replication.md gives the reasons.
+// A producer id combines a 23-bit hash of its user's name (the owner) with a 40-bit serial number: it is
+// (owner*serials + serial number) * scramble, modulo 2^63. The hash lets the leader refuse another user's id. The
+// multiplication ensures that adding 1 to a valid id does not give another one. See docs/internals/replication.md.
 const (
 	owners  = 1 << 23
 	serials = 1 << 40
-	// The product of scramble and unscramble is 1 modulo 2^64.
+	// Multiplying by unscramble undoes scramble, because their product is 1 modulo 2^64.
 	scramble   = 0x9e3779b97f4a7c15
 	unscramble = 0xf1de83e19937733d
 )
@@ -32,18 +33,19 @@ func OwnerOf(user string) Owner { return Owner(batch.Checksum([]byte(user)) % ow
 // embeds the hash of the user's name.
 func (o Owner) Bind(id int64) int64 { return o.id(serialOfID(id)) }
 
-// id returns the producer id that combines user o (23 bits) with a serial number (40 bits). The multiplication by
-// scramble mixes the bits reversibly, and the mask keeps the id from being negative.
+// id returns a producer id for user o. It puts o into the upper 23 bits and serial into the lower 40 (serials is 2^40).
+// It then multiplies by the constant scramble, which mixes the bits in a way that ownerOfID can undo. The mask clears
+// the sign bit.
 func (o Owner) id(serial uint64) int64 {
 	return int64((uint64(o)*serials + serial%serials) * scramble & math.MaxInt64)
 }
 
-// ownerOfID extracts the hash of the user's name from a producer id. The multiplication undoes the mixing of the id's
-// bits, after which the hash is in the 23 bits above the serial number.
+// ownerOfID extracts the hash of the user's name from a producer id. An id is the number hash*serials + serial,
+// scrambled by a multiplication. Multiplying by the modular inverse, unscramble, restores that number.
 func ownerOfID(id int64) Owner { return Owner(uint64(id) * unscramble / serials % owners) }
 
-// serialOfID extracts the serial number from a producer id. The multiplication undoes the mixing of the id's bits,
-// after which the serial number is in the low 40 bits.
+// serialOfID extracts the serial number from a producer id. An id is the number userHash*serials + serial, scrambled by
+// a multiplication. Multiplying by the modular inverse, unscramble, restores that number.
 func serialOfID(id int64) uint64 { return uint64(id) * unscramble % serials }
 
 // idSpace determines which producer ids a log issues. Each id is issued by one log entry, and has the serial number
@@ -51,20 +53,23 @@ func serialOfID(id int64) uint64 { return uint64(id) * unscramble % serials }
 //	origin + skipped + index of that entry
 type idSpace struct {
 	origin  uint64 // random, so that two logs issue different ids; 0 until the first id
-	skipped uint64 // grows with each Catalog.Rebootstrap, so that a restored cluster reuses no id
+	skipped uint64 // grows with each restore, so that ids issued by lost entries are not issued again
 }
 
 // IssueProducerID proposes an entry that issues a producer id. [ProducerReader.ID] computes the id from the index of
 // the entry.
 func IssueProducerID() *Proposal {
 	return &Proposal{NeedsSpace: true, encode: func(c *Catalog, l Leader) ([]byte, error) {
-		return c.producers.encodeID(l.Incarnation), nil // the incarnation serves as a random seed
+		// Incarnation is a random number. The log's first id uses it as a seed, so that different logs issue different
+		// ids.
+		return c.producers.encodeID(l.Incarnation), nil
 	}}
 }
 
-// encodeID returns the body of a log entry that issues a producer id. The id follows from the entry's index, so the
-// body holds only the origin: the non-zero number at which the log's ids begin. If the log has no origin yet, the seed
-// determines it. A leader must pass the same seed in every call.
+// encodeID returns the body of a log entry that issues a producer id. The id is not stored: each node computes it from
+// the entry's index and the origin, a random non-zero number that makes different logs issue different ids. So the body
+// holds only the origin. For the log's first id, the origin is made from the random number seed. A leader must pass the
+// same seed in every call.
 func (t *producerTable) encodeID(seed uint64) []byte {
 	return binary.AppendUvarint([]byte{controlID}, cmp.Or(t.ids.latest().origin, seed%serials, 1))
 }
@@ -83,21 +88,23 @@ func (t *producerTable) addID(e *entry) error {
 	return nil
 }
 
-// ID returns the producer id that the committed entry with this index has issued. The id does not belong to a user yet:
-// see [Owner.Bind].
+// ID returns the producer id that the committed entry with this index has issued. An id consists of a serial number and
+// a hash of its user's name. The result has no user yet: [Owner.Bind] adds one.
 func (r ProducerReader) ID(index uint64) int64 {
 	r.mu.RLock()
 	defer r.mu.RUnlock()
 	ids := r.producers.ids.committed
-	// Serial numbers begin at a random origin, and each restore skips some.
+	// The serial number is the entry's index, plus a random start (origin), plus the numbers that restores have
+	// skipped.
 	return Owner(0).id(ids.origin + ids.skipped + index)
 }
 
 // position returns where a producer id comes in the order of issue, and whether this log can have issued it already.
 func (t *producerTable) position(id int64) (position uint64, issued bool) {
 	ids := t.ids.latest()
-	// An id's serial number is origin + skipped + the index of the entry that issued it. origin is 0 until the first
-	// id.
+	// Each id contains a serial number: origin + skipped + the index of the entry that issued it, modulo serials.
+	// origin is a random base, or 0 if no id was issued yet. skipped counts the ids that restores have left out.
+	// Subtracting origin leaves skipped + index, and the id can exist only if that index is already in the log.
 	position = (serialOfID(id) - ids.origin) % serials
 	return position, ids.origin != 0 && position < ids.skipped+t.log.next
 }

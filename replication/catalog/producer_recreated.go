@@ -23,8 +23,9 @@ func deletedPair(id int64, nameHash uint32) pair { return pair{^id, nameHash} }
 // deleted reports whether k is the key of a producer's state in a deleted partition: see deletedPair.
 func (k pair) deleted() bool { return k.id < 0 }
 
-// markDeleted moves the producer state of deleted partitions to keys under which it can be found if their topic is
-// created again. nameHashes maps the number of each deleted partition to its partitionNameHash.
+// markDeleted keeps the producer state of deleted partitions, so that producers can continue their sequence numbers if
+// the topic is created again. The new partitions will have different numbers, so the state is stored under a hash of
+// the topic's name and the partition's index instead. nameHashes maps each deleted partition's number to that hash.
 func (t *producerTable) markDeleted(nameHashes map[uint32]uint32) {
 	for _, p := range t.all {
 		if nameHash, gone := nameHashes[p.partition]; gone && !p.deleted() {
@@ -33,7 +34,7 @@ func (t *producerTable) markDeleted(nameHashes map[uint32]uint32) {
 			t.known[p.pair] = p
 		}
 	}
-	// Drop any state from an earlier deletion whose key has just been taken over.
+	// If a topic of the same name was deleted before, the loop may have replaced its state in t.known. Drop that state.
 	t.all = slices.DeleteFunc(t.all, func(p *producer) bool { return p.deleted() && t.known[p.pair] != p })
 }
 

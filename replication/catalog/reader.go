@@ -32,15 +32,16 @@ func (r *Reader) Watermarks() watermark.View {
 // watermarks collects the committed entry indexes that limit the removal of records. The caller holds the lock.
 func (s *tables) watermarks() watermark.View {
 	return watermark.View{
-		Limits:    s.clock.state.committed.limits,
-		Forgotten: s.transactions.forgottenUpTo.committed,
-		Recorded:  s.objects.recordedAt,
+		Limits:    s.clock.state.committed.limits,         // how far the leader permits cleaning
+		Forgotten: s.transactions.forgottenUpTo.committed, // aborted transactions up to here are no longer listed
+		Recorded:  s.objects.recordedAt,                   // the last entry that recorded a tiered object
 		Applied:   s.log.applied,
-		Complete:  s.log.complete(),
+		Complete:  s.log.complete(), // false while the catalog is loading
 	}
 }
 
-// Durable returns the cleaning progress that the node has saved in its state file: see [Catalog.SetDurable].
+// Durable returns how far this node has compacted and cleaned its log, counting only progress that it has saved on
+// disk. It is the last value passed to [Catalog.SetDurable].
 func (r *Reader) Durable() watermark.State {
 	r.mu.RLock()
 	defer r.mu.RUnlock()
@@ -64,7 +65,7 @@ func (r *Reader) Lookup(name string) (Topic, bool) {
 	return Topic{name, r.topics.partitionsOf(first, inCommitted)}, true
 }
 
-// TopicOf is like [Reader.Lookup] for the topic of a partition.
+// TopicOf returns the committed topic to which a partition belongs, and whether there is one.
 func (r *Reader) TopicOf(partition uint32) (Topic, bool) {
 	r.mu.RLock()
 	defer r.mu.RUnlock()

@@ -1,7 +1,8 @@
 package catalog
 
-// End returns the offset that a partition's next batch will get, counting uncommitted and reserved offsets. The error
-// wraps [ErrUnknown] if the partition does not exist, or if the deletion of its topic is in flight.
+// End returns the offset that a partition's next batch will get. It counts uncommitted batches, and those that the
+// leader has proposed but not written yet (reserved). The error wraps [ErrUnknown] if the partition does not exist, or
+// if the deletion of its topic is in flight.
 func (c *Catalog) End(partition uint32) (uint64, error) {
 	p := c.topics.get(partition, inLatest)
 	if p == nil {

@@ -15,14 +15,14 @@ import (
 // partitions and appended records, so it skips enough partition numbers and offsets that none is used twice.
 type Salvager struct {
 	c              *Catalog
-	complete       bool   // the catalog was complete when the first entries were lost
+	complete       bool   // c knew all topics at the moment of the first loss
 	hasLostEntries bool   // entries were lost
 	lost           uint64 // number of records that were lost so far
 	// lostAtLastBatch says, by partition, how many records had been lost when its latest batch was read.
 	lostAtLastBatch map[uint32]uint64
 	// unknown are partitions with batches whose topics are unknown.
 	unknown map[uint32]*Usage
-	holes   []Hole
+	holes   []Hole // ranges of offsets whose records are lost
 	// torn lists the transactions that may have lost entries. withMarkers has the partitions with transaction markers.
 	torn        []*openTransaction
 	withMarkers map[uint32]bool
@@ -34,8 +34,8 @@ type Hole struct {
 	First, End uint64
 }
 
-// NewSalvager returns a Salvager that continues with c, whose entries must all be committed. The caller must not use c
-// until Finish.
+// NewSalvager returns a Salvager, which rebuilds the metadata of a damaged log from the surviving entries. It adds them
+// to the catalog c, whose entries so far must all be committed. The caller must not use c until Finish.
 func NewSalvager(c *Catalog) *Salvager {
 	return &Salvager{
 		c:               c,
@@ -45,9 +45,11 @@ func NewSalvager(c *Catalog) *Salvager {
 	}
 }
 
-// Lose records that entries with this many records are missing before the entry that is passed to Add next.
+// Lose tells the salvager that the replay of a damaged log skips unreadable entries here, with this many records in
+// all.
 func (s *Salvager) Lose(records uint64) {
 	if !s.hasLostEntries {
+		// At the first loss, remember whether the catalog (the metadata) had been fully loaded.
 		s.hasLostEntries, s.complete = true, s.c.log.complete()
 		// Mark the catalog as still loading, because it then tolerates changes of topics that it does not know.
 		s.c.log.state.committed.complete = false
@@ -60,8 +62,8 @@ func (s *Salvager) Lose(records uint64) {
 	}
 }
 
-// Tear marks the open transactions that may have lost a batch or a marker to damage, so that they count as aborted.
-// Call it after Lose if the lost entries had records.
+// Tear is called after [Salvager.Lose] has skipped damaged entries that had records. A transaction that was open there
+// may have lost a batch or a marker. Tear marks each such transaction as torn, so that it counts as aborted.
 //
 // If exactly one entry was lost, and its list of batches is intact, pass it as lostEntry to narrow down the affected
 // transactions. With nil, all open transactions are marked.
@@ -104,6 +106,7 @@ func (s *Salvager) noteTorn(t *openTransaction) {
 // Torn returns the transactions that have ended, and count as aborted because they may have lost entries.
 func (s *Salvager) Torn() (torn []Transaction) {
 	for _, t := range s.torn {
+		// A transaction has ended if it is no longer its producer's open one.
 		if s.c.transactions.open.byProducer[t.producer] != t {
 			torn = append(torn, t.describe())
 		}
@@ -123,6 +126,7 @@ func (s *Salvager) Add(e *storage.Entry) {
 	}
 	switch {
 	case s.hasLostEntries && e.Kind != storage.KindControl:
+		// After a loss, offsets may jump and partitions may be unknown. addBatch tolerates that, unlike Catalog.Add.
 		for row, body := range e.Batches() {
 			s.addBatch(e, &row, body)
 		}
@@ -140,12 +144,13 @@ func (s *Salvager) Add(e *storage.Entry) {
 	c.Commit(e.Index)
 }
 
-// addBatch accounts for a batch that follows lost entries. Unlike [Catalog.Add], it accepts unknown partitions, and
-// records skipped offsets as holes.
+// addBatch updates the catalog with a batch of a damaged log, in which earlier entries may be lost. Unlike
+// [Catalog.Add], it accepts unknown partitions. If offsets are missing before the batch, it records them as a hole.
 func (s *Salvager) addBatch(e *storage.Entry, r *batch.Row, body []byte) {
 	c := s.c
 	end := r.Offset + uint64(r.Count)
-	// An import may skip offsets, so a gap is no hole if nothing was lost since the partition's previous batch.
+	// An import from Kafka may skip offsets on purpose. s.lost counts all records lost so far. If it has not grown
+	// since the partition's previous batch, a gap in an importing partition is not a loss.
 	importedGap := s.lostAtLastBatch[r.Partition] == s.lost && c.topics.policies.policy(r.Partition).Importing
 	s.lostAtLastBatch[r.Partition] = s.lost
 	// Update the producers and transactions, and note the batch's transaction if it may have lost entries.
@@ -180,18 +185,21 @@ func (s *Salvager) track(from *storage.Entry, r *batch.Row, body []byte) bool {
 	return errors.Join(s.c.transactions.add(e), s.c.producers.add(e)) == nil
 }
 
-// Finish completes the catalog of a damaged log. nextIndex is the index of the next entry, and endOffsets covers each
-// partition that still has batches. A partition whose topic is unknown gets a new topic with a name such as
-// "recovered-17". Finish returns these names, and the ranges of offsets that it has found to be lost.
+// Finish completes the catalog (the metadata) after a damaged log has been read. nextIndex is the index of the next
+// entry, and endOffsets has the end offset of each partition that still has batches. If the entry that created a
+// partition is lost, the partition gets a new topic with a name such as "recovered-17". Finish returns these names, and
+// the ranges of offsets that it has found to be lost.
 func (s *Salvager) Finish(nextIndex uint64, endOffsets map[uint32]uint64) (unnamed []string, holes []Hole) {
 	c := s.c
 	if !s.hasLostEntries {
 		s.Lose(0) // sets s.complete, which says whether all topics were known before any loss
 	}
-	last := &entry{Index: nextIndex - 1} // stands for an entry that creates the missing topics
+	// Each change of the catalog must belong to an entry, so make one up.
+	last := &entry{Index: nextIndex - 1}
 	summary := c.topics.summary.change(last)
 	for n, end := range endOffsets {
 		summary.nextPartition = max(summary.nextPartition, n+1)
+		// A partition has batches but no topic. If all topics were known, it was deleted. Otherwise, recover it.
 		if !s.complete && s.unknown[n] == nil && c.topics.get(n, inLatest) == nil {
 			s.unknown[n] = &Usage{End: end}
 		}
@@ -201,13 +209,14 @@ func (s *Salvager) Finish(nextIndex uint64, endOffsets map[uint32]uint64) (unnam
 	if _, found := c.topics.find(Default, inLatest); !found && s.unknown[0] == nil {
 		s.unknown[0] = &Usage{}
 	}
-	summary.nextPartition += MaxPartitions // lost entries may have created some
+	summary.nextPartition += MaxPartitions // skip the partition numbers that lost entries may have used
 	// Any record lost since a partition's last batch may have belonged to it. Skip that many offsets, so none is
 	// reused.
 	c.topics.visit(func(n uint32, p *partition) {
 		p.end += s.lost - s.lostAtLastBatch[n]
 		p.committed.end = p.end
 	})
+	// Create one topic for each unknown partition.
 	edit := c.topics.edits.push(last, topicEdit{})
 	var created []Topic
 	for _, n := range slices.Sorted(maps.Keys(s.unknown)) {
@@ -232,18 +241,20 @@ func (s *Salvager) Finish(nextIndex uint64, endOffsets map[uint32]uint64) (unnam
 	return unnamed, s.holes
 }
 
-// adoptObjects keeps the tiered records of partitions whose topic was lost, by setting their log start offsets to their
-// first tiered objects. It skips the objects that garbage collection has found expired.
+// adoptObjects rescues records in tiered storage after damage has destroyed the log entry that created their topic. The
+// catalog then has objects of a partition that belongs to no topic. adoptObjects enters each such partition in
+// s.unknown, with a log start offset at its first object that has not expired.
 func (s *Salvager) adoptObjects(summary *topicSummary) {
 	c := s.c
 	for _, n := range slices.Sorted(maps.Keys(c.objects.byPartition)) {
 		l, u := c.objects.byPartition[n], s.unknown[n]
-		// Find the first of the objects at the end of the list that are not marked as expired.
+		// l[first:] are the objects after the last expired one.
 		first := len(l)
 		for first > 0 && l[first-1].expiryMark == 0 {
 			first--
 		}
-		// If all topics were known before the loss, an unknown partition without later batches was deleted.
+		// A partition also has no topic if it was deleted. That is the case if the catalog knew all topics before the
+		// damage (s.complete), and no batch of the partition has turned up since (u is nil).
 		deleted := s.complete && u == nil
 		if c.topics.get(n, inLatest) != nil || first == len(l) || deleted {
 			continue

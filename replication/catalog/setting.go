@@ -83,6 +83,7 @@ func int32Setting(name, initial string, least, most int64) settingInfo {
 	return settingInfo{name: name, kind: Int32, kafkaDefault: initial, min: least, max: most}
 }
 
+// int64Setting describes an int64 topic setting whose default in Kafka is initial, and whose minimum is least.
 func int64Setting(name, initial string, least int64) settingInfo {
 	return settingInfo{name: name, kind: Int64, kafkaDefault: initial, min: least, max: math.MaxInt64}
 }
@@ -186,6 +187,7 @@ func (s Setting) Allowed() string { return settingInfos[s].allowed() }
 // InPolicy reports whether the setting is parsed into a [Policy], which decides what records a topic accepts and how
 // long it keeps them. The catalog only stores the other settings.
 func (s Setting) InPolicy() bool {
+	// The ranges select all settings that have a named constant in this file, except MinInSyncReplicas and hidden ones.
 	return s >= 1 && s <= RemoteStorage && s != MinInSyncReplicas || s == SegmentBytes || s == SegmentMillis ||
 		s >= LocalRetentionMillis && s <= RemoteDeleteOnDisable
 }
@@ -274,6 +276,8 @@ func (info *settingInfo) parseList(value string) (normal string, ok bool) {
 		}
 	}
 	normal = strings.Join(list, ",")
+	// Words were checked in the loop. A list of replicas must match the pattern, unless it is too long, which the
+	// caller reports.
 	return normal, info.words != nil || len(normal) > MaxValue || replicaList.MatchString(normal)
 }
 

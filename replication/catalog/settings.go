@@ -51,6 +51,7 @@ func (s settings) public() iter.Seq[SettingValue] {
 // settingTable holds decoded topic settings, indexed by [Setting]. The elements for missing settings are zero.
 type settingTable [lastSetting + 1]SettingValue
 
+// table decodes the settings into an array that is indexed by [Setting]. The elements for unset settings are zero.
 func (s settings) table() (t settingTable) {
 	for v := range s.all() {
 		t[v.Setting] = v
@@ -199,10 +200,10 @@ type Policy struct {
 	MaxDecompressedMessageBytes int64 // maximum length of a record in a compressed batch
 	// How far a producer's timestamps may be before and after the leader's clock.
 	TimestampBeforeMillis, TimestampAfterMillis int64
-	// Tiering has no default: it follows from the settings of a topic alone.
+	// Tiering holds the settings for tiered storage. The server's defaults do not apply to it or to the next fields.
 	Tiering Tiering
-	// Importing says that the partition accepts only imported batches. ImportEnd is the global offset at which a
-	// finished import has ended, or 0. Neither has a default.
+	// Importing says that the topic is being imported from Kafka, and accepts no other batches. ImportEnd is the
+	// offset, counted across all partitions, at which the import was finished, or 0.
 	Importing bool
 	ImportEnd uint64
 }

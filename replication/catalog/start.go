@@ -67,7 +67,9 @@ func (t *topicTable) addStarts(e *entry) error {
 	}
 	known := starts[:0]
 	for _, s := range starts {
-		if p := t.get(s.Partition, inLatest); p != nil { // otherwise it was deleted, or the next checkpoint has it
+		// Skip an unknown partition. Either it was deleted, or the catalog is still loading, and will get its start
+		// offset from the next snapshot of the metadata.
+		if p := t.get(s.Partition, inLatest); p != nil {
 			known = append(known, Start{s.Partition, min(s.Offset, p.end)})
 		}
 	}
@@ -85,8 +87,9 @@ var ErrSettingsChanged = errors.New("the settings of a topic have changed")
 // For a client's DeleteRecords, pass 0 as settingsVersion. The proposal then fails with [ErrUnknown] if a partition
 // does not exist, or with a *storage.OffsetError if an offset is beyond the partition's end.
 //
-// For retention, read [Reader.AppliedSettings] before computing the offsets, and pass it plus 1, so that it is never 0.
-// The proposal then fails with [ErrSettingsChanged] if any topic's settings have changed since.
+// Retention must not apply offsets that it has computed from outdated settings. So it reads [Reader.AppliedSettings]
+// first, and passes that value plus 1 (to avoid 0) as settingsVersion. The proposal then fails with
+// [ErrSettingsChanged] if any topic's settings have changed since.
 func MoveStarts(settingsVersion uint64, starts ...Start) *Proposal {
 	switch {
 	case len(starts) == 0:

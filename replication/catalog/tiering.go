@@ -22,7 +22,7 @@ const sameAsRetention = -2
 
 // value returns the value of a setting, or Kafka's default.
 func (t *settingTable) value(s Setting) string {
-	if t[s].Setting == 0 {
+	if t[s].Setting == 0 { // the topic does not set it
 		return s.KafkaDefault()
 	}
 	return t[s].Value
@@ -39,7 +39,8 @@ func (t *settingTable) number(s Setting) int64 {
 func (s settings) tiering() Tiering {
 	t := s.table()
 	out := Tiering{Enabled: t.isTrue(RemoteStorage), DeleteOnDisable: t.isTrue(RemoteDeleteOnDisable)}
-	// -2 (the same as the total retention) counts as -1 (no limit), because records then stay local until they expire.
+	// As in Kafka, a local retention of -2 means "the same as the total retention". Records then stay local until they
+	// expire, so treat it like -1, which means no local limit.
 	millis, bytes := max(t.number(LocalRetentionMillis), -1), max(t.number(LocalRetentionBytes), -1)
 	if out.Enabled && !t.isTrue(RemoteCopyDisable) && max(millis, bytes) >= 0 {
 		out.Uploads, out.LocalMillis, out.LocalBytes, out.ObjectBytes = true, millis, bytes, t.number(SegmentBytes)
@@ -50,8 +51,9 @@ func (s settings) tiering() Tiering {
 // DropsObjects reports whether a partition must lose its records in the bucket, because tiering was turned off.
 func (p *Policy) DropsObjects() bool { return !p.Tiering.Enabled && p.Tiering.DeleteOnDisable }
 
-// checkTiering rejects the tiered storage settings that Kafka rejects. s holds the topic's new settings. wasTiered must
-// be true for as long as the topic has tiered objects, so that no change can interrupt their removal.
+// checkTiering rejects the tiered storage settings that Kafka rejects. s holds the topic's new settings. wasTiered says
+// that the topic has used tiered storage so far. After tiering is turned off, the caller must keep passing true until
+// all objects are deleted, so that a second change cannot withdraw the permission to delete them.
 func (s settings) checkTiering(wasTiered bool, defaults Policy) error {
 	t, p := s.table(), s.policy(defaults)
 	switch {
@@ -65,6 +67,7 @@ func (s settings) checkTiering(wasTiered bool, defaults Policy) error {
 		return settingError(fmt.Sprintf("%s=true: compacted topics stay local, so it needs %s=delete",
 			RemoteStorage, CleanupPolicy))
 	}
+	// Check each local retention limit against the total one.
 	if err := t.checkLocal(LocalRetentionBytes, RetentionBytes, p.RetentionBytes); err != nil {
 		return err
 	}
@@ -72,7 +75,8 @@ func (s settings) checkTiering(wasTiered bool, defaults Policy) error {
 }
 
 // checkLocal checks that a local retention, such as local.retention.ms, does not exceed the topic's total retention,
-// such as retention.ms. If uploads are disabled, the two must be equal. A value of -1 means no limit.
+// such as retention.ms. If uploads are disabled, the two must be equal. A value of -1 means no limit, and -2
+// (sameAsRetention) means the same as the total.
 func (t *settingTable) checkLocal(localSetting, totalSetting Setting, totalValue int64) error {
 	switch n := t.number(localSetting); {
 	case n == sameAsRetention || n == totalValue:

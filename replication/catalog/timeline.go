@@ -23,7 +23,8 @@ const (
 type point struct {
 	index uint64
 	time  int64 // in milliseconds since 1970
-	// steady is a monotonic time: the sum of the increases of time from point to point, each capped at maxStep.
+	// steady is like time, but limits the effect of a wrong clock. From one point to the next, it never falls, and
+	// grows by at most maxStep.
 	steady     uint64
 	tombstones watermark.PerTopic // how far all nodes had then compacted each topic; a restore resets it to 0
 }
@@ -38,7 +39,8 @@ func (l *timeline) add(index uint64, time int64, tombstones watermark.PerTopic) 
 	p := point{index: index, time: time, tombstones: tombstones}
 	if n := len(*l); n > 0 {
 		last := &(*l)[n-1]
-		// Thinning uses the steady time, which never runs backwards and never jumps by more than maxStep.
+		// To choose the points to drop, thin needs their ages, even if the clock has jumped. So p.steady follows the
+		// clock, but never runs backwards, and advances by at most maxStep per point.
 		p.steady = last.steady
 		if time > last.time && time != UnknownTime {
 			p.steady += min(uint64(time)-uint64(last.time), maxStep)
@@ -74,8 +76,9 @@ func (l *timeline) thin(precision uint64) {
 	*l = append(kept, newest)
 }
 
-// olderThan walks through the recorded times in log order, and returns the last point before the first one that is less
-// than ageMillis old. It returns the zero point if there is none. It skips future times, which come from a wrong clock.
+// olderThan returns the point up to which the log is at least ageMillis old, or the zero point. A point is an entry
+// index with the time that the leader recorded there. The search goes in log order, and stops at the first point that
+// is too young. It skips future times, which come from a wrong clock.
 func (l timeline) olderThan(now, ageMillis int64) (found point) {
 	limit := now - ageMillis
 	if ageMillis > 0 && limit > now { // the subtraction has overflowed
@@ -118,9 +121,11 @@ func readTimeline(d *field.Reader) timeline {
 	for n := d.UvarintUpTo(maxPoints); n > 0 && !d.Failed(); n-- {
 		last := p.index
 		p.index += d.UvarintUpTo(maxOffset)
+		// steady is a version of the time that never falls. The wall-clock time can, so its difference is signed.
 		p.steady += d.UvarintUpTo(maxOffset)
 		difference := d.Uvarint()
 		p.time += int64(difference>>1) ^ -int64(difference&1) // zigzag decoding, as in binary.Varint
+		// How far all nodes had compacted each topic is stored only if it differs from the previous point.
 		if raised := d.Bool(); raised {
 			p.tombstones = watermark.ReadPerTopic(d)
 		}
@@ -133,15 +138,17 @@ func readTimeline(d *field.Reader) timeline {
 }
 
 // forgetTombstones restarts delete.retention.ms for all tombstones. That period begins when all nodes have compacted
-// past a tombstone, so it is enough to erase the compaction progress from each point of the timeline.
+// past a tombstone. The timeline tells when that was, because each of its points has a time, and how far the nodes had
+// compacted by then. With that history erased, the period begins again at the next point.
 func (l *timeline) forgetTombstones() {
 	for i := range *l {
 		(*l)[i].tombstones = watermark.PerTopic{}
 	}
 }
 
-// estimateBytes returns the approximate size of the encoded timeline. A point at which the limit for removing
-// tombstones has changed takes extra bytes for each exception, that is, each topic with its own limit.
+// estimateBytes returns the approximate size of the encoded timeline. Each point has a time, and the entry index up to
+// which tombstones could be removed then. Some topics (exceptions) have an index of their own. The indexes are encoded
+// only if they differ from those of the previous point.
 func (l timeline) estimateBytes() int {
 	const pointBytes, exceptionBytes = 12, 6
 	bytes := pointBytes * len(l)

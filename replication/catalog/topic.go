@@ -17,10 +17,10 @@ var (
 )
 
 // topicTable is the part of the catalog with the topics, their settings, and each partition's log start offset and end
-// offset. Unlike the other tables, it takes the lock in add, because uncommitted topics share topicIndex with the ones
-// that readers see.
+// offset. Uncommitted topics are in the same topicIndex as the committed ones, which readers use concurrently. So this
+// table, unlike the others, must lock mu even to add an uncommitted entry.
 type topicTable struct {
-	mu      *sync.RWMutex
+	mu      *sync.RWMutex // the catalog's lock
 	log     *logTable
 	clock   *clockTable
 	waiters *waiters
@@ -37,11 +37,11 @@ type topicTable struct {
 
 	batches queue[addedBatch]  // uncommitted batches
 	edits   effects[topicEdit] // other uncommitted changes
-	found   []*partition       // reused by addBatches
+	found   []*partition       // scratch space for addBatches
 
 	// The effects of entries that the leader has proposed, but not yet written to the log.
 	reserved map[uint32]uint64 // end offsets of partitions
-	changing bool              // a change is in flight
+	changing bool              // an entry that changes topics is in flight
 	deleting []uint32          // partitions that it deletes
 
 	cursor topicCursor // how far the current metadata snapshot has come
@@ -105,11 +105,11 @@ func (t *topicTable) add(e *entry) error {
 	switch e.control {
 	case 0: // record batches rather than metadata
 		return t.addBatches(e)
-	case controlChange:
+	case controlChange: // creates, alters or deletes topics
 		return t.addChange(e)
-	case controlStarts:
+	case controlStarts: // advances log start offsets
 		return t.addStarts(e)
-	case controlPart:
+	case controlPart: // one part of a checkpoint, which is a snapshot of the metadata
 		return t.addPart(e)
 	}
 	return nil
@@ -150,7 +150,8 @@ func (t *topicTable) addBatch(index uint64, p *partition, r *batch.Row) error {
 	p.end += count
 	p.bytes += r.Length
 	t.batches.push(addedBatch{p, index, count, gap, r.Partition, r.Length})
-	// Drop the leader's reservation of offsets once all batches that it has proposed are in the log.
+	// On the leader, t.reserved has the partition's end offset including proposed batches. Drop it once the log has
+	// them.
 	if len(t.reserved) > 0 && t.reserved[r.Partition] <= p.end {
 		delete(t.reserved, r.Partition)
 	}
@@ -195,10 +196,11 @@ func (t *topicTable) commit(index uint64) {
 		if b.index > t.load.replayedIndex { // entries that are replayed at startup do not count as throughput
 			t.load.add(b.number, b.partition, b.gap)
 		}
+		// Move the batch from the partition's uncommitted size (partition.bytes) to its committed totals.
 		b.partition.committed.end += b.count
 		b.partition.committed.bytes += uint64(b.bytes)
 		b.partition.bytes -= b.bytes
-		if len(t.waiters.first) > 0 {
+		if len(t.waiters.first) > 0 { // some reader is waiting, in any partition
 			t.waiters.wake(b.number, b.partition.committed.end)
 		}
 		t.batches.popFirst()
@@ -264,9 +266,9 @@ func (t *topicTable) truncate(index uint64) {
 
 // uncommitted holds the topic settings and log start offsets that will apply once all added entries are committed.
 type uncommitted struct {
-	policies *policies
-	altered  map[uint32]settings // by the first partitions of the topics
-	starts   map[uint32]uint64
+	policies *policies           // the committed settings
+	altered  map[uint32]settings // the new settings of altered topics, each keyed by its first partition
+	starts   map[uint32]uint64   // the new log start offsets, by partition
 }
 
 // uncommitted collects the pending changes of settings and log start offsets. It scans all uncommitted control entries,
@@ -275,6 +277,7 @@ func (t *topicTable) uncommitted() uncommitted {
 	u := uncommitted{&t.policies, map[uint32]settings{}, map[uint32]uint64{}}
 	for edit := range t.edits.all() {
 		for _, a := range edit.altered {
+			// a.first, the number of the topic's first partition, identifies the topic.
 			u.altered[a.first] = u.settings(a.first).with(a.change)
 		}
 		for _, s := range edit.starts {
@@ -284,7 +287,8 @@ func (t *topicTable) uncommitted() uncommitted {
 	return u
 }
 
-// settings returns the settings of the topic with this first partition, after all added entries.
+// settings returns a topic's settings, including uncommitted changes. first, the number of the topic's first partition,
+// identifies the topic.
 func (u uncommitted) settings(first uint32) settings {
 	if s, altered := u.altered[first]; altered {
 		return s
@@ -298,23 +302,26 @@ type topicCursor struct {
 	finished bool
 }
 
-// checkpoint adds as many topics as fit to the next part of a checkpoint, including their uncommitted changes.
+// checkpoint adds as many topics as fit to d, including their uncommitted changes. d is the next part of a checkpoint,
+// a snapshot of the metadata that is spread over several log entries. t.cursor remembers where the previous part ended.
 func (t *topicTable) checkpoint(d *checkpointDraft) {
 	d.nextPartition = t.summary.latest().nextPartition
-	if d.number == 0 {
+	if d.number == 0 { // the first part also lists the clusters from which this one was restored
 		d.ancestors = t.summary.latest().ancestors
 		t.cursor = topicCursor{}
 	}
 	if t.cursor.finished {
 		return
 	}
-	later := t.uncommitted()
+	later := t.uncommitted() // the settings and log start offsets after all uncommitted entries
 	var next partTopic
 	for i := t.after(t.cursor.lastName); i < len(t.sorted); i++ {
 		if d.freeBytes() == 0 {
 			d.unfinished = true
 			return
 		}
+		// The number of its first partition identifies the topic. Skip a deleted one, even if that is not committed
+		// yet.
 		first := t.sorted[i].first
 		if t.get(first, inLatest) == nil {
 			continue
@@ -334,15 +341,18 @@ func (t *topicTable) checkpoint(d *checkpointDraft) {
 	t.cursor.finished = true
 }
 
+// checkpointBytes estimates the size of the topics in a metadata snapshot: their names, partitions and settings.
 func (t *topicTable) checkpointBytes() int {
 	const partitionBytes = 14
 	return len(t.names) + partitionBytes*t.summary.latest().partitions + t.policies.bytes
 }
 
-// addPart processes the topics in one part of a checkpoint (a metadata snapshot). A catalog that is still loading
-// creates the topics that it does not know. Known topics must have the same partitions and end offsets as in the
-// checkpoint.
+// addPart processes the topics in one part of a checkpoint, which is a metadata snapshot that spans several log
+// entries. If the catalog is still being built (e.loading), addPart creates the topics that it does not know yet.
+// Otherwise the checkpoint serves as a cross-check. Either way, a known topic must have the same partitions and end
+// offsets as in the checkpoint.
 func (t *topicTable) addPart(e *entry) error {
+	// edit collects the entry's effects until it is committed. s holds the values that are common to all topics.
 	edit, s := t.edits.push(e, topicEdit{}), t.summary.change(e)
 	if !e.loading && e.part.nextPartition != s.nextPartition {
 		return fmt.Errorf("%w: checkpoint with next partition %d, not %d",
@@ -350,7 +360,7 @@ func (t *topicTable) addPart(e *entry) error {
 	}
 	s.nextPartition = e.part.nextPartition
 	if e.beginsCheckpoint() {
-		s.ancestors = e.part.ancestors
+		s.ancestors = e.part.ancestors // the former clusters from which the log was restored
 	}
 	var unknown []Topic
 	at := 0 // position in t.sorted; the checkpoint is sorted by name too, so a search is rarely needed
@@ -362,8 +372,8 @@ func (t *topicTable) addPart(e *entry) error {
 		first, found := t.findFrom(at, topic.name, inLatest)
 		at++
 		if e.loading {
-			// Take the settings even of a known topic. Its hidden settings for compaction depend on the cluster's
-			// cleaning limits, which the catalog may not have known when it computed them.
+			// Overwrite the settings even of a known topic. The catalog computes some internal compaction settings from
+			// how far the cluster permits cleaning, and may not have loaded that yet when it computed them.
 			edit.altered = append(edit.altered, alteration{topic.partitions[0], topic.partitions, topic.settings})
 		}
 		if !found && e.loading {

@@ -28,10 +28,11 @@ func (s *topicIndex) name(i int) []byte { return s.nameAt(s.sorted[i].name) }
 // nameAt returns the name at a position in s.names.
 func (s *topicIndex) nameAt(position uint32) []byte { return s.names[position:][:s.names[position-1]] }
 
-// addName appends a topic's name to s.names, after a length byte, and points the topic's partitions to it. It returns
-// the topic's element for s.sorted.
+// addName appends a length byte and a topic's name to s.names, the buffer with all names. first is the number of the
+// topic's first partition. addName records the name's position in each of the topic's partitions, committed or not. The
+// caller must insert the result into s.sorted.
 func (s *topicIndex) addName(name []byte, first uint32) topic {
-	t := topic{uint32(len(s.names)) + 1, first}
+	t := topic{uint32(len(s.names)) + 1, first} // the name begins after the length byte
 	s.names = append(append(s.names, byte(len(name))), name...)
 	s.setTopic(s.partitionsOf(first, inCommitted|inPending), t)
 	return t
@@ -116,8 +117,10 @@ func (s *topicIndex) insert(created []Topic) {
 	for i := len(created) - 1; i >= 0; i-- {
 		t := &created[i]
 		at := sort.Search(old, func(k int) bool { return string(s.name(k)) >= t.Name })
+		// The old topics in [at, old) sort after t. Shift them right by i+1, for t and the i new topics before it.
 		copy(s.sorted[at+i+1:], s.sorted[at:old])
 		if len(t.Partitions) > 1 {
+			// Only a topic with several partitions needs a list of them.
 			s.partitionLists[t.Partitions[0]] = slices.Clone(t.Partitions)
 		}
 		s.sorted[at+i] = s.addName([]byte(t.Name), t.Partitions[0])
@@ -125,9 +128,9 @@ func (s *topicIndex) insert(created []Topic) {
 	}
 }
 
-// grow appends partitions to a topic.
+// grow adds the partitions with these numbers to the topic whose first partition has the number first.
 func (s *topicIndex) grow(first uint32, numbers []uint32) {
-	if s.partitionLists[first] == nil {
+	if s.partitionLists[first] == nil { // a topic with a single partition has no list
 		s.partitionLists[first] = []uint32{first}
 	}
 	s.partitionLists[first] = append(s.partitionLists[first], numbers...)
@@ -137,12 +140,14 @@ func (s *topicIndex) grow(first uint32, numbers []uint32) {
 // prune removes the topics and partitions that no longer exist from the index.
 func (s *topicIndex) prune() {
 	old := *s
+	// A topic stays if its first partition exists, whether its creation is committed or still pending.
 	s.sorted, s.names = s.sorted[:0], make([]byte, 0, len(s.names))
 	for _, t := range old.sorted {
 		if s.get(t.first, inCommitted|inPending) != nil {
 			s.sorted = append(s.sorted, s.addName(old.nameAt(t.name), t.first))
 		}
 	}
+	// Partitions are added at the end of a topic's list, so those whose creation was undone are at the end too.
 	for first, numbers := range s.partitionLists {
 		n := len(numbers)
 		for n > 0 && s.get(numbers[n-1], inCommitted|inPending) == nil {

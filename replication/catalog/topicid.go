@@ -27,7 +27,9 @@ type ancestor struct {
 // ancestors lists the former clusters from whose logs this one was restored, oldest first. The slice is immutable.
 type ancestors []ancestor
 
-// of returns the position in l of the former cluster that created a partition, or len(l) if the current cluster did.
+// of finds the cluster that created a partition. Each restore forms a new cluster, and l lists the earlier ones, oldest
+// first. Partition numbers only grow, so the creator is the first cluster whose next unused number is higher. of
+// returns its position in l, or len(l) for the current cluster.
 func (l ancestors) of(partition uint32) int {
 	return sort.Search(len(l), func(i int) bool { return l[i].nextPartition > partition })
 }
@@ -53,14 +55,16 @@ func readAncestors(d *field.Reader) (l ancestors) {
 	return l
 }
 
-// retireCluster adds the current cluster's id, if known, to the list of former clusters, so that topics keep their ids
-// after a restore. It drops former clusters whose topics have all been deleted. The caller holds the lock.
+// retireCluster lets topics keep their ids when a restore forms a new cluster. A topic's id contains the id of the
+// cluster that created it. So retireCluster adds the current cluster's id, if known, to the list of former clusters
+// (ancestors). The caller holds the lock.
 func (t *topicTable) retireCluster() {
 	s := &t.summary.committed
 	all := slices.Clone(s.ancestors)
 	if t.cluster != 0 {
 		all = append(all, ancestor{t.cluster, s.nextPartition})
 	}
+	// Keep only the former clusters that still have a topic. all.of finds the one that created a given partition.
 	needed := map[int]bool{}
 	for _, topic := range t.sorted {
 		if t.get(topic.first, inLatest) != nil {
@@ -92,7 +96,8 @@ func (r *Reader) TopicID(t Topic) TopicID {
 // topicID computes the id of a topic from its first partition, and from the cluster that created it.
 func (t *topicTable) topicID(first uint32) (id TopicID) {
 	cluster, older := t.cluster, t.summary.committed.ancestors
-	// A topic that was restored from a former cluster keeps that cluster's id.
+	// Each restore from a backup forms a cluster with a new id, but topic ids must not change. older lists the former
+	// clusters. If one of them has created the topic, use that cluster's id.
 	if i := older.of(first); i < len(older) {
 		cluster = older[i].cluster
 	}

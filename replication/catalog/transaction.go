@@ -12,9 +12,9 @@ import (
 
 // batchRange is the range of offsets and log entries that one transaction's batches span in one partition.
 type batchRange struct {
-	pair
-	first, last           uint64 // first offsets of its first and its last batch
-	firstIndex, lastIndex uint64 // of their entries
+	pair                         // the producer id and the partition
+	first, last           uint64 // base offsets of the transaction's first and last batch
+	firstIndex, lastIndex uint64 // indexes of the log entries with these two batches
 }
 
 // openRange locates the batches of an open transaction in one partition. When the transaction ends, the range is only
@@ -58,6 +58,7 @@ type openSet struct {
 // removed. Removing them lazily keeps commits cheap.
 const maxEnded = 1 << 14
 
+// newOpenSet returns an empty set of open transactions.
 func newOpenSet() openSet {
 	return openSet{byProducer: map[int64]*openTransaction{}, byPartition: map[uint32][]*openRange{}}
 }
@@ -85,16 +86,18 @@ func (s *openSet) apply(e *transactionEvent) (ended []*openRange, aborted bool) 
 func (s *openSet) addBatch(e *transactionEvent) {
 	t, k := s.byProducer[e.Producer], pair{e.Producer, e.partition}
 	// The Begin marker is missing if the catalog started in the middle of the log, or if damage has destroyed it.
+	// If the log has lost entries (lossy), the transaction may lack batches (torn), so it will count as aborted.
 	if t == nil {
 		t = &openTransaction{producer: e.Producer, epoch: e.Epoch, torn: s.lossy}
 		s.byProducer[e.Producer] = t
 	}
+	// A transaction has one range of offsets and entry indexes for each partition. Extend it, or start it.
 	if r := t.byPartition[e.partition]; r != nil {
 		r.last, r.lastIndex = e.offset, e.index
 		return
 	}
 	if len(t.ranges) == 0 {
-		t.offset = e.global
+		t.offset = e.global // where the transaction begins, as an offset counted across all partitions
 	}
 	s.addRange(t, batchRange{k, e.offset, e.offset, e.index, e.index})
 }
@@ -131,7 +134,8 @@ func (s *openSet) insert(t openTransaction) {
 	}
 }
 
-// remove removes a transaction that has ended. Its ranges are only flagged, until too many have accumulated.
+// remove removes a transaction that has ended. Its offset ranges, one for each partition, stay in s.byPartition and are
+// only marked as ended, which keeps commits cheap. Once more than maxEnded are marked, remove sweeps them all out.
 func (s *openSet) remove(t *openTransaction) {
 	delete(s.byProducer, t.producer)
 	for _, r := range t.ranges {
@@ -165,9 +169,10 @@ func (s *openSet) sorted() []*openTransaction {
 	})
 }
 
-// firstOpen returns the range of a partition's oldest open transaction. If there is none, the range begins at
-// math.MaxUint64.
+// firstOpen returns the offsets and entry indexes that a partition's oldest open transaction spans. If there is none,
+// the range begins at math.MaxUint64.
 func (s *openSet) firstOpen(partition uint32) batchRange {
+	// Ended transactions are removed from the list lazily, so skip them.
 	for _, r := range s.byPartition[partition] {
 		if !r.ended {
 			return r.batchRange
@@ -233,9 +238,10 @@ func (t *transactionTable) add(e *entry) error {
 
 // commit applies the queued effects of the log entries up to index to the open and aborted transactions.
 func (t *transactionTable) commit(index uint64) {
-	t.commitEvents(index)
+	t.commitEvents(index)             // transactional batches and markers
 	t.loadSteps.commit(index, t.load) // transactions from a metadata snapshot
-	// Drop the aborted transactions whose batches all nodes have now removed.
+	// forgottenUpTo is the entry index up to which all nodes have removed aborted batches from their disks. If it
+	// advances, the catalog no longer needs to remember the aborted transactions up to there.
 	before := t.forgottenUpTo.committed
 	t.forgottenUpTo.commit(index)
 	if t.forgottenUpTo.committed > before {
@@ -243,7 +249,9 @@ func (t *transactionTable) commit(index uint64) {
 	}
 }
 
-// addBatch queues an event for a transactional batch, or for each transaction marker in a control batch.
+// addBatch notes how a newly appended batch affects transactions. It queues one event if the batch belongs to a
+// transaction, and one for each marker (begin, commit or abort) in a control batch. The events are applied when the
+// entry e is committed.
 func (t *transactionTable) addBatch(e *entry, b *trackedBatch) error {
 	if h := &b.header; h.Transactional() {
 		t.events.push(transactionEvent{
@@ -260,7 +268,7 @@ func (t *transactionTable) addBatch(e *entry, b *trackedBatch) error {
 	markers, err := Markers(b.body)
 	for _, m := range markers {
 		t.events.push(transactionEvent{Marker: m, index: e.Index})
-		t.noteEpoch(m)
+		t.noteEpoch(m) // the epochs of open transactions are updated at once, before the commit
 	}
 	return err
 }
@@ -275,6 +283,8 @@ func (t *transactionTable) noteEpoch(m Marker) {
 	}
 }
 
+// truncate discards the uncommitted changes of the entries from index on, which raft has removed from the log. It then
+// recomputes which producers have an open transaction.
 func (t *transactionTable) truncate(index uint64) {
 	for t.events.len() > 0 && t.events.back().index >= index {
 		t.events.popLast()
@@ -313,8 +323,10 @@ func (t *transactionTable) commitEvents(index uint64) {
 	for ; t.events.len() > 0 && t.events.front().index <= index; t.events.popFirst() {
 		e := t.events.front()
 		if t.loading != nil {
+			// A metadata snapshot is still being loaded. Keep the event, to replay it on top of the snapshot.
 			t.eventsSinceCheckpoint = append(t.eventsSinceCheckpoint, *e)
 		}
+		// If e ends a transaction, apply returns the transaction's offset range in each partition.
 		for _, r := range t.apply(e) {
 			if t.waiters.first[r.partition] == nil {
 				continue // no reader waits for this partition
@@ -326,7 +338,8 @@ func (t *transactionTable) commitEvents(index uint64) {
 	}
 }
 
-// abortAll aborts the open transactions. All events must be committed.
+// abortAll aborts the open transactions, so that none survives a restore. The table must have no uncommitted batches or
+// markers.
 func (t *transactionTable) abortAll() {
 	if planted.Bug("transaction survives restore") {
 		return
@@ -344,6 +357,7 @@ type Transaction struct {
 	Starts []Start
 }
 
+// describe returns the transaction's producer, and its first offset in each partition.
 func (t *openTransaction) describe() Transaction {
 	d := Transaction{Producer: t.producer}
 	for _, r := range t.ranges {

@@ -18,15 +18,17 @@ const MaxAborted = 200_000
 // already open can still take the user beyond the limit.
 const maxAbortedPerOwner = MaxAborted / 4 * 3
 
-// abortedSet holds the offset ranges of aborted transactions. It only grows: to forget ranges, the catalog replaces the
-// whole set. So a reader that obtains the set before it reads a file can recognize all aborted batches in that file.
+// abortedSet holds the offset ranges of aborted transactions. It only grows. Once the cleaner has removed the batches
+// of some ranges, the catalog switches to a new set without them. A reader that still reads an old file keeps the old
+// set, and so still recognizes the aborted batches in that file.
 type abortedSet struct {
 	all     []batchRange     // in the order of the aborts
-	byPair  map[pair][]int32 // positions in all, in the order of offsets
-	byOwner map[Owner]int    // number of ranges
+	byPair  map[pair][]int32 // for each producer and partition: positions in all, in the order of offsets
+	byOwner map[Owner]int    // number of ranges of each user
 	excess  int              // ranges beyond maxAbortedPerOwner, summed over all users
 }
 
+// newAbortedSet indexes the offset ranges of aborted transactions by producer and partition, and counts them by user.
 func newAbortedSet(ranges []batchRange) *abortedSet {
 	s := &abortedSet{byPair: map[pair][]int32{}, byOwner: map[Owner]int{}}
 	for _, r := range ranges {
@@ -70,8 +72,9 @@ func (t *transactionTable) forget(index uint64) {
 // because their batches are gone from all disks. It includes instructions that are not committed yet.
 func (c *Catalog) AddedForgotten() uint64 { return *c.transactions.forgottenUpTo.latest() }
 
-// KeepForgotten makes the catalog retain, without a limit, the aborted transactions that later entries tell it to
-// forget. Use it to replay a log that still contains their batches: see [Catalog.ForgottenOutcomes].
+// KeepForgotten makes the catalog remember all aborted transactions from now on. Normally, a log entry tells it to
+// forget one when all nodes have removed its batches. Use KeepForgotten to replay a copy of the log that still has
+// those batches. [Catalog.ForgottenOutcomes] can then tell that they were aborted.
 func (c *Catalog) KeepForgotten() { c.transactions.forgotten = newAbortedSet(nil) }
 
 // ForgottenOutcomes returns the aborted transactions that the catalog has forgotten since [Catalog.KeepForgotten].
@@ -91,15 +94,17 @@ func (r TransactionReader) MayBegin(producer int64) bool {
 	r.mu.RLock()
 	defer r.mu.RUnlock()
 	s := r.transactions.aborted
-	// Three quarters are reached when the user has three times the free space. Ranges by which users have overshot
-	// their maximum (s.excess) count as free, so that they do not block other users.
+	// For example, if the others leave 100 ranges, the user must stop at 75, which is three times the 25 still free.
+	// Transactions that were already open can push a user over its limit. Such ranges (s.excess) count as free, so
+	// that they do not block other users.
 	return s.byOwner[ownerOfID(producer)] < 3*(MaxAborted-len(s.all)+s.excess)
 }
 
 // EncodeForget returns the body of a log entry that tells all nodes to forget aborted transactions whose batches are
-// gone. Every node must have removed its aborted batches up to purgedIndex. The result is nil if there is nothing new
-// to forget.
+// gone. The caller guarantees that every node has removed the aborted batches in the entries up to purgedIndex. The
+// result is nil if there is nothing new to forget.
 func (c *Catalog) EncodeForget(purgedIndex uint64) []byte {
+	// Find the entry index at which the newest of these transactions ends.
 	last := uint64(0)
 	for _, r := range c.transactions.aborted.all {
 		if r.lastIndex <= purgedIndex {
@@ -107,7 +112,7 @@ func (c *Catalog) EncodeForget(purgedIndex uint64) []byte {
 		}
 	}
 	if last <= c.AddedForgotten() {
-		return nil
+		return nil // an earlier entry already tells the nodes to forget that far
 	}
 	return binary.AppendUvarint([]byte{controlForget}, last)
 }

@@ -17,8 +17,8 @@ const MaxTransactionPartitions = 100_000
 // rangeBytes is the approximate size that a transaction takes in a checkpoint for each of its partitions.
 const rangeBytes = 25
 
-// transactionState is a snapshot of the open and aborted transactions, taken at the first part of a checkpoint. It is
-// stored in separate control entries that follow that part.
+// transactionState holds the open and aborted transactions for a checkpoint, a snapshot of the metadata that is spread
+// over several log entries. They are captured with the checkpoint's first entry, and written in later ones.
 type transactionState struct {
 	open    []*openTransaction
 	aborted []batchRange
@@ -26,13 +26,15 @@ type transactionState struct {
 
 func (s *transactionState) empty() bool { return len(s.open)+len(s.aborted) == 0 }
 
-// checkpoint attaches a snapshot of the open and aborted transactions to the first part of a checkpoint.
+// checkpoint adds the open and aborted transactions to a checkpoint, which is a metadata snapshot that is written to
+// the log in parts. They go into extra log entries (attachments) that accompany the first part.
 func (t *transactionTable) checkpoint(d *checkpointDraft) {
 	if d.number > 0 {
 		return
 	}
 	s := t.state()
-	// Even without transactions, the checkpoint must say up to which entry aborted ones have been forgotten.
+	// The catalog drops aborted transactions once all nodes have removed their batches, and forgottenUpTo says up to
+	// which entry it has done so. The checkpoint must save that index even if there are no transactions.
 	if s.empty() && *t.forgottenUpTo.latest() == 0 {
 		return
 	}
@@ -49,8 +51,8 @@ func (t *transactionTable) checkpointBytes() int {
 	return rangeBytes * (t.open.ranges + len(t.aborted.all))
 }
 
-// state returns a snapshot of the open and aborted transactions that includes uncommitted entries. It may still contain
-// aborted transactions that an uncommitted entry forgets.
+// state returns the open and aborted transactions as they will be once all entries in the log are committed. There is
+// one exception: if an uncommitted entry says to forget old aborted transactions, they may still be listed.
 func (t *transactionTable) state() *transactionState {
 	// Apply the uncommitted batches and markers to a copy of the open transactions.
 	next := transactionTable{open: newOpenSet(), aborted: newAbortedSet(nil)}
@@ -60,6 +62,7 @@ func (t *transactionTable) state() *transactionState {
 	for n := t.events.first(); n <= t.events.last(); n++ {
 		next.apply(t.events.at(n))
 	}
+	// A deliberate bug, only in test builds.
 	if planted.Bug("checkpoint without aborts") {
 		return &transactionState{open: next.open.sorted()}
 	}

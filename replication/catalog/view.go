@@ -114,7 +114,9 @@ type LogView struct {
 	Outcomes
 }
 
-// LogView returns how far the log is free of open transactions, and which ones were aborted. It scans all open ones.
+// LogView returns the state of the transactions in all partitions: the entry index up to which all have ended
+// (Decided), the log-wide offset at which the oldest open one begins (FirstOpen), and which ones were aborted. It scans
+// all open transactions.
 func (r *Reader) LogView() LogView {
 	r.mu.RLock()
 	defer r.mu.RUnlock()

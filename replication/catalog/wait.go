@@ -54,8 +54,9 @@ type waiters struct {
 	first map[uint32]*Position // the head of each partition's linked list
 }
 
-// join registers a waiting reader's positions, so that the channel is signalled when a record arrives at one of them.
-// It stops at the first position that need not wait, and returns how many it has registered.
+// join registers a reader that waits for a record at any of the positions, and arranges a signal on changed when one
+// arrives. It stops at the first position that already has a record, or whose partition does not exist. It returns how
+// many positions it has registered.
 func (l *waiters) join(positions []Position, changed chan<- struct{}) int {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -82,6 +83,7 @@ func (l *waiters) reached(w *Position) bool {
 	if p == nil {
 		return l.log.complete() // while the catalog is loading, the partition may still appear
 	}
+	// heldBack is true if an open transaction blocks a read_committed reader.
 	return p.committed.end > w.Offset && !l.heldBack(w)
 }
 
@@ -101,6 +103,7 @@ func (l *waiters) leave(positions []Position) {
 	}
 }
 
+// unlink removes w from the doubly linked list of the readers that wait for records in its partition.
 func (l *waiters) unlink(w *Position) {
 	if w.next != nil {
 		w.next.previous = w.previous

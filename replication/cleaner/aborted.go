@@ -19,20 +19,22 @@ const urgentAbortedRanges = catalog.MaxAborted / 4
 // purgeAborted removes the batches of aborted transactions from the sealed segments up to maxIndex, oldest first.
 func (r *rewriter) purgeAborted(maxIndex uint64) error {
 	p, view := r.progress.snapshot().BeginPurge(), r.catalog.LogView()
-	// p.Index is the entry up to which they are gone. After entry view.Decided, transactions may still be open.
+	// p.Index is the progress: no aborted batch remains up to that entry. Each iteration rewrites the segment with the
+	// next aborted batch. The loop stops at entry view.Decided, because later transactions may still be open.
 	for p.Index < view.Decided {
 		next := view.AbortedAfter(p.Index)
 		if next == 0 || next > view.Decided {
 			return nil
 		}
+		// If retention has already deleted the entry next, just advance to the beginning of the log.
 		p.Index = r.log.Origin().Index
-		if next > p.Index { // otherwise the entry has been removed with the beginning of the log
+		if next > p.Index {
 			s, sealed := r.log.SealedFrom(next)
 			if !sealed || s.Last.Index > min(maxIndex, view.Decided) {
 				return nil
 			}
 			if failed, err := r.tolerate(r.purgeSegment(s, view.Outcomes)); failed {
-				return err
+				return err // nil if the cleaner can go on with its other work
 			}
 			p.Index = s.Last.Index
 		}
@@ -65,11 +67,13 @@ func (r *rewriter) purgeSegment(s storage.Segment, outcomes catalog.Outcomes) er
 // abortedDue returns the index of the first entry that may have a batch of an aborted transaction, if it is time to
 // remove such batches. Otherwise it returns 0. It also starts and stops the timer that limits how long they may wait.
 func (d *deadlines) abortedDue() uint64 {
+	// Aborted batches are already gone up to the entry index Purged.
 	first := d.catalog.LogView().AbortedAfter(d.progress.snapshot().Progress().Purged)
 	if first == 0 {
 		d.abortedTimer = timer{}
 		return 0
 	}
+	// They may wait for the shortest segment.ms of all topics, unless there are too many or the disk is almost full.
 	d.abortedTimer = d.updateTimer(d.abortedTimer, d.clock, d.shortestErasureBound())
 	if d.abortedTimer.isDue(d.clock) ||
 		d.catalog.Transactions().AbortedRanges() >= urgentAbortedRanges ||

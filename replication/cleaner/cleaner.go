@@ -77,7 +77,7 @@ type Cleaner struct {
 	idle      idleState // lets Run skip work while nothing changes
 
 	mu       sync.Mutex // protects schedule
-	schedule schedule
+	schedule schedule   // the next deadline and the requests to the leader, as of the last Run
 
 	expired, expiredLocally expiry // progress of the checks for total and for local retention
 }
@@ -120,18 +120,20 @@ func New(o Options) *Cleaner {
 }
 
 // Run does the cleaning that is worthwhile or due now. It deletes the oldest segments if no reader needs them, rewrites
-// other segments if that frees enough space, and compacts topics if enough was appended to them. It also does any work
-// whose deadline is near; if that work needs the leader's help, [Cleaner.Needs] says so afterwards. Run can be called
-// at any time, and each call continues the work that is left. To meet the deadlines, call it at least six times within
-// Options.MinBound.
+// other segments if that frees enough space, and compacts topics if enough was appended to them. Run can be called at
+// any time, and each call continues the work that is left.
+//
+// Settings such as max.compaction.lag.ms give some work a deadline, and Run also does the work whose deadline is near.
+// If that takes the leader's permission, [Cleaner.Needs] says so afterwards. To meet the deadlines, call Run at least
+// six times per Options.MinBound.
 //
 // If a segment is damaged, or the disk is too full to clean it, Run continues with the others, and returns the first of
 // these errors at the end. It returns early with an error of Options.Pace, and with storage.ErrClosed and
 // storage.ErrFailed.
 func (c *Cleaner) Run() error {
 	for {
-		// runOnce rewrites only a limited amount for the sake of deadlines. If it has hit that limit, more may be
-		// waiting.
+		// runOnce rewrites about maxRewriteSegments segments at most to meet deadlines, and counts their size in
+		// dueBytes. If it has reached that limit, more segments may be due, so repeat it.
 		if err := c.runOnce(); err != nil || c.rewriter.dueBytes < maxRewriteSegments*c.o.SegmentBytes {
 			return err
 		}
@@ -151,13 +153,15 @@ func (c *Cleaner) runOnce() error {
 // tryRun does each kind of cleaning once, and returns only errors that must end Run. The first error that affects
 // only a single segment is left in c.firstErr.
 func (c *Cleaner) tryRun() error {
+	// Reset the state of the previous run, and read the current time and cleaning limits from the catalog.
 	c.rewriter.dueBytes = 0
 	c.failed, c.paceErr = map[uint64]bool{}, nil
 	c.view.refresh()
 	if !c.watermarks.Complete {
 		return nil // the node is still loading its metadata
 	}
-	// Tiered batches may be removed only after the entry that records their object is durable.
+	// A batch that has moved to tiered storage may be removed locally only when the log entry that records the upload
+	// is durable. Recorded is the index of the newest such entry.
 	if c.watermarks.Recorded > c.log.DurableIndex() {
 		if err := c.log.Sync(); err != nil {
 			return err
@@ -172,11 +176,12 @@ func (c *Cleaner) tryRun() error {
 }
 
 // run performs one full cleaning cycle: it scans the segments, removes expired and deleted records, compacts topics,
-// removes aborted batches, and publishes what it needs from the leader.
+// and removes aborted batches. Finally it publishes its next deadlines, and how far it needs the leader's permission to
+// clean.
 func (c *Cleaner) run() error {
 	defer c.inventory.updateUsage()
 	maxIndex := c.cleanableIndex()
-	// A repair or a new cleanup.policy may have set back how far topics are compacted.
+	// Update the record of how far each topic is compacted. A repair or a new cleanup.policy may have undone progress.
 	if err := c.compactor.updateLedger(); err != nil {
 		return err
 	}

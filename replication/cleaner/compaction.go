@@ -29,16 +29,16 @@ const none = math.MaxUint64
 type compaction struct {
 	compactor      *compactor
 	limit          uint64 // entries up to this index take part
-	class          int    // only topics with at most this deadlineClass take part; lower classes are more urgent
+	class          int    // topics are ranked by urgency, lowest number first; those up to this rank take part
 	onlyTombstones bool   // it removes expired tombstones, and ignores records that are not compacted yet
 	now            int64  // the cluster's time when it began, in milliseconds since 1970
 	settings       uint64 // index of the last change of topic settings before it began
 
 	topics    map[uint32]*topicWork
-	processed processedKeys // what earlier passes have covered, if the keys do not all fit into memory
+	processed processedKeys // if the keys do not all fit into memory, the log is read repeatedly; these are done
 	failedAt  uint64        // the first entry of the oldest segment that could not be cleaned, or none
 
-	// These fields decide when the compaction pauses, and which topics are too expensive for it.
+	// A long compaction pauses for other cleaning, and leaves very slow topics to a separate run. These fields decide.
 	bytesSincePause int64 // bytes read since the last pause, after decompression
 	excess          int64 // decompressed bytes beyond a normal compression ratio
 	fullRounds      int   // how often the key table has been full
@@ -70,8 +70,8 @@ func (t *topicWork) noteObstacle(o obstacle) {
 	if old.reason == 0 || o.index < old.index {
 		t.obstacle = o
 	}
-	// If the topic was skipped as too expensive, keep that reason, because it hands the topic over to the separate
-	// background compaction.
+	// One reason wins even if it is not the earliest: that the whole topic was skipped as too expensive (t.skipReason).
+	// A separate background compaction takes over the topics with that reason.
 	if o.reason.expensive() || old.reason.expensive() {
 		t.obstacle.reason = t.skipReason
 	}
@@ -101,8 +101,8 @@ func (c *compactor) newCompaction(maxIndex uint64, maxClass int) *compaction {
 // run compacts the log. segments must list all segments up to c.limit, oldest first. If the keys do not fit into
 // memory, run makes several passes, called rounds.
 //
-// The background compaction, which is for expensive topics, handles only the given topics. An ordinary compaction also
-// handles every other compacted topic that it finds.
+// Topics that are slow to compact ("expensive") have a separate background compaction, which pauses to let ordinary
+// ones run. It handles only the given topics. An ordinary compaction also handles other compacted topics that it finds.
 func (c *compaction) run(segments []segment, topics []uint32) error {
 	for _, id := range topics {
 		p, err := c.compactor.catalog.Compaction().Partition(id)
@@ -121,13 +121,13 @@ func (c *compaction) run(segments []segment, topics []uint32) error {
 		if err := r.run(segments); err != nil || !r.full {
 			return err
 		}
-		c.processed = r.nextProcessed
+		c.processed = r.nextProcessed               // the key table was full; the next round skips the keys that are done
 		c.noteFullTable(r.topicKeys, r.table.count) // may mark the topics with the most keys as expensive
 	}
 }
 
-// addTopic creates the compaction's state for the topic of p. The topic is marked as skipped if its deadline is too
-// long for this compaction, or if it is so expensive that it is compacted separately.
+// addTopic creates the state that this compaction keeps for the topic of partition p, and decides whether to skip the
+// topic.
 func (c *compaction) addTopic(p *catalog.Compactable) {
 	w := c.compactor.workspace
 	t := &topicWork{
@@ -140,8 +140,10 @@ func (c *compaction) addTopic(p *catalog.Compactable) {
 	t.removable = min(w.removable(p), t.compacted, c.limit)
 	switch {
 	case deadlineClass(t.bound) > c.class:
+		// This compaction is for more urgent topics. t.bound is the time within which this one must be compacted.
 		t.skipReason = notDue
 	case !c.inBackground():
+		// A topic that is known to take very long is left to the background compaction. For others, the reason is 0.
 		t.skipReason = c.compactor.expensive[p.ID]
 	}
 	c.topics[p.ID] = t
@@ -150,14 +152,14 @@ func (c *compaction) addTopic(p *catalog.Compactable) {
 // admits reports whether a partition's uncompacted records in the entry with this index may be compacted now. If they
 // must wait, for example for an open transaction or for min.compaction.lag.ms, it records the reason for their topic.
 func (c *compaction) admits(p *catalog.Compactable, partition uint32, index uint64) bool {
-	// The horizon is unlimited unless the topic's compaction is turned off.
+	// Refuse if this run only removes tombstones, or if the topic's compaction was turned off and must stop at Horizon.
 	if c.onlyTombstones || index > p.Horizon() {
 		return false
 	}
 	t := c.topics[p.ID]
-	reason := t.skipReason // 0 unless the whole topic is left out of this compaction
-	undecided := index >= p.FirstOpen
-	if planted.Bug("open record kills") {
+	reason := t.skipReason                // 0 unless the whole topic is left out of this compaction
+	undecided := index >= p.FirstOpen     // at or after the start of the partition's oldest open transaction
+	if planted.Bug("open record kills") { // true only in tests that inject this bug
 		undecided = false
 	}
 	switch {
@@ -179,6 +181,7 @@ func (c *compaction) reached() uint64 {
 	if c.onlyTombstones {
 		return 0
 	}
+	// If no segment has failed, failedAt is higher than any index.
 	return min(c.limit, c.failedAt-1)
 }
 
@@ -188,7 +191,8 @@ func (c *compaction) searched(t *topicWork, segments []segment) uint64 {
 	if t.skipReason != 0 || t.removable < t.knownTombstones.oldest {
 		return 0
 	}
-	// Segments are read whole, so the search went to the end of the one with the last removable tombstone.
+	// Tombstones may be removed up to entry t.removable. Segments are read whole, so the search went on to the end of
+	// the segment with that entry. It counts only up to c.failedAt, where the first segment that failed begins.
 	i := sort.Search(len(segments), func(i int) bool { return segments[i].Last.Index >= t.removable })
 	if i == len(segments) || segments[i].Before.Index >= t.removable { // the log begins later
 		return t.removable

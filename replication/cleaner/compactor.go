@@ -12,11 +12,12 @@ import (
 // compactor decides when to compact the log, runs each compaction, and records how far each topic is compacted.
 type compactor struct {
 	*workspace
-	deadlines *deadlines
-	inventory *inventory
-	rewriter  *rewriter
-	// A long compaction pauses for other work. An ordinary one then calls reclaimSpace, which does all cleaning except
-	// compaction. The background compaction calls runAgain, which does a whole cleaning cycle.
+	deadlines *deadlines // says by when records must be compacted
+	inventory *inventory // counts the removable bytes of each segment
+	rewriter  *rewriter  // writes segments again without those bytes
+	// A long compaction pauses now and then, and calls one of these functions so that other cleaning can go on. An
+	// ordinary compaction calls reclaimSpace, which does all cleaning except compaction. The compaction of the slow
+	// topics (background, below) calls runAgain, which does all cleaning, and so also compacts the other topics.
 	reclaimSpace, runAgain func() error
 
 	ledgerIsValid bool   // false if the record of each topic's progress must be rebuilt, as after a restart or a repair
@@ -35,7 +36,8 @@ type compactor struct {
 // include a change of cleanup.policy that the ledger has missed.
 func (c *compactor) updateLedger() error {
 	if c.progress.beginCompaction() {
-		// Entries were replaced with another node's copies, so forget what is known about them.
+		// A repair has replaced entries with another node's copies, which may be less cleaned. Distrust the ledger,
+		// forget which batches were already cut at the log start offset, and tell any background compaction.
 		c.ledgerIsValid = false
 		clear(c.inventory.stripped)
 		if c.background != nil {
@@ -51,6 +53,7 @@ func (c *compactor) updateLedger() error {
 		return err
 	}
 	if !c.ledgerIsValid || newestSince > c.ledger.newestSince {
+		// Work out where each affected topic's compaction must continue, and store that in the ledger.
 		topics, err := c.catalog.Compaction().Topics()
 		if err != nil {
 			return err
@@ -61,9 +64,9 @@ func (c *compactor) updateLedger() error {
 	return nil
 }
 
-// resumeTopics determines where compaction must continue for each topic whose compaction was just turned on. It stores
-// the result in the ledger, which records each topic's progress. After a restart or a repair, the ledger is invalid,
-// and is rebuilt for all topics from the progress that the cleaner last reported.
+// resumeTopics adds topics to c.ledger, which records the entry index up to which each topic is compacted. Normally it
+// adds only the topics whose compaction was just turned on. After a restart or a repair, the ledger is invalid, so
+// resumeTopics rebuilds it for all topics from the progress that the cleaner last reported.
 func (c *compactor) resumeTopics(topics []watermark.Topic) {
 	progressOf := c.ledger.compacted
 	if c.ledgerIsValid {
@@ -73,6 +76,8 @@ func (c *compactor) resumeTopics(topics []watermark.Topic) {
 		reported := c.progress.compacted()
 		progressOf = reported.Of
 		c.ledger, c.ledgerIsValid = newLedger(reported.Highest()), true
+		// Forget earlier attempts and failures. ledger.shared is the progress of all topics that have not fallen
+		// behind.
 		c.attempted = c.ledger.shared
 		c.deadlines.failedSince, c.deadlines.tombstonesFailed = 0, false
 	}
@@ -85,21 +90,22 @@ func (c *compactor) resumeTopics(topics []watermark.Topic) {
 	clear(c.inventory.known)
 }
 
-// compact compacts the log up to maxIndex if that is worthwhile or a deadline is near, and publishes the progress. Then
-// it compacts the topics that were left out because they take too long.
+// compact compacts the log up to entry maxIndex if that is worthwhile or a deadline is near, and reports how far it has
+// got. Topics that take very long are left out at first, and are compacted separately at the end.
 func (c *compactor) compact(maxIndex uint64) error {
 	segments, err := c.inventory.segments(maxIndex)
 	if err != nil {
 		return err
 	}
+	// Find the topics that an earlier compaction had to skip, say for an open transaction, and that can continue now.
 	ready, err := c.resumableTopics()
 	if err != nil {
 		return err
 	}
 	if next := c.due(segments, ready); next != nil {
-		c.runs = 0
-		// Include all topics that lag behind or have tombstones. If one has lost all its records, the compaction would
-		// not find it in any segment, and would never clear its state.
+		c.runs = 0 // counts the cleaner's runs since the last compaction
+		// A compaction discovers its topics in the segments, so it would miss a topic that has lost all its records.
+		// c.ledger would then list that topic as lagging, or as having tombstones, forever. So pass in all it lists.
 		known := slices.AppendSeq(slices.Collect(maps.Keys(c.ledger.lagging)), maps.Keys(c.ledger.tombstones))
 		if err := next.run(segments, known); err != nil {
 			return err
@@ -123,13 +129,16 @@ func (c *compactor) endOf(segments []segment) uint64 {
 
 // readiness lists the topics that an earlier compaction had to skip, and that can be compacted now.
 type readiness struct {
-	topics   []uint32
-	dueClass int // the highest deadlineClass (least urgent group) with a skipped topic that can wait no longer, or 0
+	topics []uint32
+	// Topics are grouped into classes by how soon they must be compacted; a higher class has more time. dueClass is the
+	// highest class in which a skipped topic can wait no longer, or 0.
+	dueClass int
 }
 
 // resumableTopics finds the topics whose compaction had to wait and can continue now, for example because a transaction
 // has ended. It also forgets the waiting topics that no longer need compaction.
 func (c *compactor) resumableTopics() (r readiness, err error) {
+	// h says why the topic waits, and up to which entry index it is compacted. A topic's id is its first partition.
 	for id, h := range c.ledger.lagging {
 		// Look up the partition that caused the wait, or else the topic's first one.
 		t, err := c.catalog.Compaction().Partition(cmp.Or(h.partition, id))
@@ -143,9 +152,11 @@ func (c *compactor) resumableTopics() (r readiness, err error) {
 		if c.deadlines.failedSince != 0 { // the last compaction has failed, and its retry has its own timer
 			continue
 		}
+		// A topic that was skipped only because it was not urgent can continue at any time.
 		ready := h.reason == notDue
 		switch h.reason {
 		case openTransaction:
+			// Compaction stopped at entry h.index. Have all transactions that were open there ended?
 			ready = t.FirstOpen > h.index
 		case minLag:
 			// The records have reached min.compaction.lag.ms, or other nodes have already compacted them.
@@ -162,8 +173,8 @@ func (c *compactor) resumableTopics() (r readiness, err error) {
 	return r, nil
 }
 
-// retryRuns is the number of calls of Run after which a partly failed compaction is retried, if this node lags behind
-// the index up to which the cluster removes tombstones.
+// retryRuns is how many runs of the cleaner pass before it retries a compaction that has partly failed. This applies
+// when the node has compacted less than the cluster requires, which keeps all nodes from removing more tombstones.
 const retryRuns = 30
 
 // due returns a new compaction if it is time for one, and otherwise nil. ready lists the topics that earlier
@@ -173,12 +184,14 @@ const retryRuns = 30
 // compacted ones, so that at most two bytes are rewritten for each new one. It does not wait if disk space is short, if
 // this node lags behind the cluster, or if a deadline is near.
 func (c *compactor) due(segments []segment, ready readiness) *compaction {
+	// Count the bytes before and after entry from, where the last compaction ended, or where a ready topic was left.
 	from, newest := c.attempted, c.endOf(segments)
 	for _, id := range ready.topics {
 		from = min(from, c.ledger.compacted(id))
 	}
 	compacted, fresh := compactableBytes(segments, from)
-	// If the compacted topics have no new records, and nothing has failed, the progress advances without any work.
+	// If there are no new bytes, and the last compaction reached its goal (c.attempted), there is nothing to compact.
+	// Just record that the topics are compacted up to the newest entry.
 	if fresh == 0 && c.attempted == c.ledger.shared {
 		c.attempted = max(c.attempted, newest)
 		c.ledger.shared = c.attempted
@@ -188,15 +201,16 @@ func (c *compactor) due(segments []segment, ready readiness) *compaction {
 	}
 	// A node that has compacted less than the others keeps the whole cluster from removing more tombstones.
 	behind := c.watermarks.RequiredCompaction(c.progress.compacted()) > 0
-	c.runs++
+	c.runs++ // even without new bytes, a node that is behind tries again every retryRuns calls
 	if fresh > 0 && (fresh >= compacted/2 || c.lowOnSpace || behind) || behind && c.runs >= retryRuns {
 		return c.newCompaction(newest, allClasses)
 	}
-	// Some tombstones must stay until compaction has passed the entry that turned it on for their topic.
+	// If a topic's compaction was turned on at entry awaited, some of its tombstones must stay until a compaction has
+	// passed that entry. So run one as soon as it can get that far.
 	if awaited := c.tombstones.awaited; c.attempted < awaited && awaited <= newest {
 		return c.newCompaction(newest, allClasses)
 	}
-	// Compact the topics whose max.compaction.lag.ms is running out.
+	// Compact the topics whose max.compaction.lag.ms is running out. A class groups topics by that setting.
 	if class := c.deadlines.dueClass(segments, ready.dueClass); class > 0 {
 		return c.newCompaction(newest, class)
 	}
@@ -225,11 +239,14 @@ func compactableBytes(segments []segment, index uint64) (upTo, after int64) {
 	return upTo, after
 }
 
-// finish records how far a finished compaction has compacted each topic, and stops the deadline timers for that work. A
-// topic with skipped records inherits the earliest stopped timer among the topics with a similar deadline.
+// finish records how far the compaction done has compacted each topic, and stops the timers that held its deadlines.
+// Topics with similar deadlines (a deadlineClass) share timers. If the compaction had to skip records of a topic, their
+// deadline still applies, so the topic takes over the earliest stopped timer of its class.
 func (c *compactor) finish(done *compaction, segments []segment) {
 	stopped := c.deadlines.noteFinished(done, segments)
 	if !done.onlyTombstones {
+		// Record the entry index that the compaction aimed for, and the one that topics without skipped records
+		// reached.
 		c.attempted = max(c.attempted, done.limit)
 		c.ledger.shared = max(c.ledger.shared, done.reached())
 	}
@@ -238,9 +255,11 @@ func (c *compactor) finish(done *compaction, segments []segment) {
 	}
 }
 
-// finishTopic records how far a compaction has compacted one topic, and where its tombstones remain. If records had to
-// be skipped, the topic gets a hold: a note of why it lags, with a deadline for catching up. That deadline comes from
-// stoppedTimer, which was running for the compacted segments.
+// finishTopic records how far the finished compaction has compacted topic id, and where its tombstones remain.
+//
+// An obstacle, such as an open transaction, may have forced the compaction to skip records. The topic then lags behind
+// the others, and gets a hold in c.ledger.lagging. The hold's timer has the deadline for compacting the skipped
+// records, which end at entry timedUpTo. It inherits that deadline from stoppedTimer, the timer of their segments.
 func (c *compactor) finishTopic(done *compaction, id uint32, segments []segment, stoppedTimer timer) {
 	t := done.topics[id]
 	c.ledger.noteTombstones(id, t.keptTombstones, done.searched(t, segments))
@@ -249,8 +268,8 @@ func (c *compactor) finishTopic(done *compaction, id uint32, segments []segment,
 			c.ledger.advance(id, done.reached())
 		}
 		if h := c.ledger.lagging[id]; h != nil && h.reason.expensive() && h.compacted >= h.timedUpTo {
-			// The topic still lags, but only by records that arrived during this slow compaction. They get a new
-			// deadline.
+			// This topic is so slow to compact that new records have arrived in the meantime. The old deadline is met,
+			// so start a new one for them, t.bound milliseconds from now.
 			h.timer = c.deadlines.updateTimer(timer{}, c.deadlines.clock, t.bound)
 			h.timedUpTo = h.attempted
 		}
@@ -259,12 +278,13 @@ func (c *compactor) finishTopic(done *compaction, id uint32, segments []segment,
 	h := cmp.Or(c.ledger.lagging[id], &hold{})
 	c.ledger.lagging[id] = h
 	h.obstacle, h.attempted = t.obstacle, done.limit
+	// The topic is compacted up to the obstacle, but no further than the compaction came, or than the other topics.
 	h.compacted = max(t.compacted, min(t.obstacle.index-1, done.reached(), c.ledger.shared))
 	// Stop the timer if its records are compacted now, or if the remaining ones are too young to be compacted.
 	if h.compacted >= h.timedUpTo || h.reason == minLag {
 		h.timer = timer{}
 	}
-	// Records that were not yet due, or too young, are still covered by the timers of their segments.
+	// If the records were skipped only because it is too early for them, their segments still keep the deadline.
 	segmentsHaveTimers := h.reason == notDue || h.reason == minLag
 	if !h.timer.running && !segmentsHaveTimers {
 		h.timer = c.deadlines.updateTimer(stoppedTimer, c.deadlines.clock, t.bound)

@@ -39,9 +39,13 @@ type segmentTimers struct {
 	stuck         bool             // deleted records remain, because their batch would be too large if compressed again
 	truncated     bool             // the file still has bytes of entries that Raft has truncated
 
-	erasure    timer         // for erasing records that readers no longer see
-	release    timer         // for sealing the segment and getting permission to compact it; its deadline is unused
-	compaction map[int]timer // for compacting it; one for each group of topics with similar deadlines (deadlineClass)
+	erasure timer // for erasing records that readers no longer see
+	// release says when to prepare the segment for compaction: to roll it, and to ask the leader for permission to
+	// rewrite it. Only this timer's start time is used.
+	release timer
+	// compaction says when to compact the segment. Topics allow different delays, so there is one timer for each group
+	// of topics with similar ones. The key is the group's deadlineClass.
+	compaction map[int]timer
 }
 
 // pending returns the earliest of the segment's timers for erasing and for compacting records.
@@ -53,11 +57,13 @@ func (t *segmentTimers) pending() timer {
 	return first
 }
 
-// bounds holds the time allowed, in milliseconds, for each kind of cleaning that a segment needs: erasing removed
-// records, making it available to compaction, and compacting it. 0 means that this kind is not needed.
+// bounds holds the time allowed, in milliseconds, for each kind of cleaning that a segment needs. 0 means that this
+// kind is not needed.
 type bounds struct {
+	// erasure is the time for erasing deleted records from the file. release is the time for sealing the segment and
+	// getting the leader's permission to compact it.
 	erasure, release int64
-	compaction       map[int]int64 // by deadlineClass
+	compaction       map[int]int64 // the time for compacting it, for each group of topics with similar deadlines
 }
 
 // shorter returns the lower of two time limits. A bound of 0 means that there is no limit yet.
@@ -67,8 +73,8 @@ const (
 	// maxBound caps the time allowed for cleaning, in milliseconds. It is over a century, and keeps sums from
 	// overflowing.
 	maxBound = 1 << 42
-	// allClasses selects all topics for a compaction. A topic's class is the bit length of its allowed time, so this is
-	// the class of maxBound.
+	// Topics with similar time limits form a class, whose number is the bit length of the limit in milliseconds. A
+	// compaction covers the topics up to a given class. allClasses is the class of maxBound, so it covers all topics.
 	allClasses = 43
 )
 
@@ -82,17 +88,17 @@ type deadlines struct {
 	clock    int64                     // the current time in milliseconds; it changes only in tick
 	previous int64                     // the previous value of clock; math.MinInt64 during the first run
 	timers   map[uint64]*segmentTimers // by segment; the key is the index before its first entry
-	// The first timer runs while removable tombstones exist. The second one schedules a compaction of all topics after
-	// a compaction has skipped some topics or segments.
+	// tombstones runs while the log has tombstones that may be removed. fullCompaction starts when a compaction skips
+	// some topics or segments. When it is due, the cleaner compacts all topics.
 	tombstones, fullCompaction timer
 	tombstonesFailed           bool  // the last compaction of all topics could not clean every segment
 	abortedTimer               timer // runs while aborted batches wait to be removed; its deadline is unused
 	failedSince                int64 // the time of the first in a series of failed compactions, or 0
-	// covered describes the last compaction of each group of topics with similar deadlines (deadlineClass). It is
-	// cleared when topic settings change.
+	// covered says when the last compaction ran, and how far it got. It has one element for each class, which is a
+	// group of topics with similar deadlines. It is cleared when topic settings change.
 	covered  [allClasses + 1]coverage
 	settings uint64 // index of the last change of topic settings
-	wake     int64  // when the leader should next record the time in the log, or 0: see Needs.Wake
+	wake     int64  // when the leader should next append the time to the log, so that records are seen to age; or 0
 }
 
 // coverage records how far a finished compaction went, and when.
@@ -121,15 +127,17 @@ func (d *deadlines) starting() bool { return d.previous == math.MinInt64 }
 func (d *deadlines) addCompactionBounds(b *bounds, s *storage.Segment, p *catalog.Policy, compactedIndex uint64) {
 	bound := d.compactionBound(p)
 	class := deadlineClass(bound) // topics with similar time limits are compacted together
-	// The entries in (seen, last] need compaction.
+	// Find the entries of s that need compaction: those in (seen, last]. d.covered[class] says up to which entry the
+	// class's previous compaction went (limit), and when it ran (now).
 	seen, last := d.covered[class].limit, s.Last.Index
 	lag := p.MinCompactionLagMillis
 	if lag > 0 {
-		// The previous compaction skipped the records that were too young then, and the next one will do the same.
+		// Lower seen to what was old enough when the previous compaction ran, and last to what is old enough now.
 		seen, last = min(seen, d.catalog.Clock().OlderThan(d.covered[class].now, lag)), min(last, d.olderThan(lag))
 	}
 	seen = max(seen, compactedIndex, s.Before.Index)
-	// If some records are still too young, ask the leader to record the time in the log when they will be old enough.
+	// Some records may still be too young. The cleaner learns the time only from the log, so ask the leader to append
+	// the time once they are old enough.
 	if lag > 0 && d.hasRecordsAfter(s, max(seen, last)) {
 		d.wakeAt(d.catalog.Clock().OldAt(max(seen, last)+1, lag))
 	}
@@ -140,19 +148,22 @@ func (d *deadlines) addCompactionBounds(b *bounds, s *storage.Segment, p *catalo
 		b.compaction = map[int]int64{}
 	}
 	b.compaction[class] = shorter(b.compaction[class], bound)
-	b.release = shorter(b.release, d.bound(p.SegmentMillis)) // as in Kafka, the segment must also roll within segment.ms
+	// b.release is the time limit for rolling the segment and getting permission to compact it: segment.ms, as in
+	// Kafka.
+	b.release = shorter(b.release, d.bound(p.SegmentMillis))
 }
 
 // hasRecordsAfter reports whether a segment may have records after the entry with this index. After an error, it
 // assumes so.
 //
-// Metadata entries do not count. While young records exist, the cleaner asks the leader to append the time to the log.
-// If that entry counted as a young record, the requests would never end.
+// Metadata entries do not count, to avoid an endless loop. While records are too young to be cleaned, the cleaner asks
+// the leader to append an entry with the current time. If that entry counted as a young record, it would ask again.
 func (d *deadlines) hasRecordsAfter(s *storage.Segment, index uint64) bool {
 	if index >= s.Last.Index {
 		return false
 	}
 	p, err := d.log.PositionAfter(index)
+	// Only records take up offsets.
 	return err != nil || p.Offset < s.Last.Offset
 }
 
@@ -165,12 +176,13 @@ func (d *deadlines) wakeAt(unixMillis int64) {
 	}
 }
 
-// timersOf returns the cleaning timers of a segment, and creates them if the segment is new.
+// timersOf returns the deadlines for cleaning a segment, and creates an empty set if the segment is new.
 func (d *deadlines) timersOf(s *storage.Segment) *segmentTimers {
 	t := d.timers[s.Before.Index]
 	if t == nil {
-		// Deadlines count from the last scan, which a new segment does not have. Use the cleaner's previous run or the
-		// segment's creation, whichever is later. maxBound only prevents an overflow.
+		// When a scan finds work, its deadline counts from the scan before, because the work may have been due since
+		// then. A new segment has no such scan, so use the cleaner's previous run or the segment's creation, whichever
+		// is later. d.clock is the current time, and maxBound only prevents an overflow.
 		t = &segmentTimers{lastScannedAt: max(d.previous, d.clock-maxBound)}
 		if s.Age >= 0 { // otherwise the clock was wrong
 			t.lastScannedAt = max(t.lastScannedAt, d.clock-s.Age.Milliseconds())
@@ -184,6 +196,7 @@ func (d *deadlines) timersOf(s *storage.Segment) *segmentTimers {
 // it is reported as overdue unless it is repaired in time.
 func (d *deadlines) noteUnreadable(s *storage.Segment) {
 	t := d.timersOf(s)
+	// The segment's topics are unknown, so allow the shortest time of any topic, counted from the last scan.
 	t.erasure = d.updateTimer(t.erasure, t.lastScannedAt, d.shortestErasureBound())
 }
 
@@ -196,9 +209,10 @@ func (d *deadlines) isStale(s *storage.Segment, lastScan *content) bool {
 	return lastScan.minSegmentMillis > 0 && d.clock-d.timersOf(s).lastScannedAt >= lastScan.minSegmentMillis/scansPerBound
 }
 
-// setTimers updates a segment's deadlines after a scan. b holds the time allowed for each kind of cleaning, or 0 if the
-// segment does not need it, which stops that timer. New deadlines count from the previous scan, because the need may
-// have arisen right after it.
+// setTimers updates the deadlines of segment s after the cleaner has scanned it. A segment can need three kinds of
+// work: erasing deleted records (erasure), getting sealed and approved for compaction (release), and compaction itself.
+// b has the time allowed for each kind, or 0 if it is not needed. A new deadline counts from the previous scan, because
+// the need may have arisen right after that scan.
 func (d *deadlines) setTimers(s *storage.Segment, sealed bool, b bounds) error {
 	t := d.timersOf(s)
 	// Check once whether the file still has bytes of entries that Raft has truncated. They must be erased too.
@@ -214,6 +228,7 @@ func (d *deadlines) setTimers(s *storage.Segment, sealed bool, b bounds) error {
 	}
 	t.erasure = d.updateTimer(t.erasure, t.lastScannedAt, b.erasure)
 	t.release = d.updateTimer(t.release, t.lastScannedAt, b.release)
+	// Compaction has one timer for each class, which is a group of topics with similar deadlines.
 	old := t.compaction
 	t.compaction = nil
 	for class, bound := range b.compaction {
@@ -233,7 +248,7 @@ func (d *deadlines) updateTimer(t timer, startTime, allowedMillis int64) timer {
 	if allowedMillis == 0 {
 		return timer{}
 	}
-	// Just after the node has started, startTime can be long ago. The work may then be due at once, but not overdue.
+	// Just after the node has started, startTime can be long ago. Move it forward, so that half of the period remains.
 	if d.starting() {
 		startTime = max(startTime, d.clock-allowedMillis/2)
 	}
@@ -250,7 +265,8 @@ func (d *deadlines) mergeTimers(old []segment, recordsRemain bool) {
 			continue
 		}
 		delete(d.timers, old[i].Before.Index)
-		if recordsRemain && t.erasure.running { // keep the deadline; the next scan schedules the next attempt
+		if recordsRemain && t.erasure.running {
+			// Keep the deadline, but set no time for the next attempt (MaxInt64). The segment's next scan does that.
 			merged.erasure = earliest(merged.erasure, timer{true, math.MaxInt64, t.erasure.deadline})
 		}
 		for class, running := range t.compaction {
@@ -260,17 +276,20 @@ func (d *deadlines) mergeTimers(old []segment, recordsRemain bool) {
 	d.timers[old[0].Before.Index] = merged
 }
 
-// selectiveSegments decides which topics are compacted when one topic's deadline is near. Up to this many full segments
-// of data, all topics are compacted together. With more data, topics with longer deadlines are left out to save work.
+// selectiveSegments is a size, in full segments. When one topic is due for compaction, and the segments with compacted
+// topics are no larger than this in total, the cleaner compacts all topics together. Otherwise it saves work by leaving
+// out the topics with longer deadlines.
 const selectiveSegments = 16
 
-// dueClass returns which topics must be compacted now to meet their deadlines. Topics are grouped into classes by their
-// allowed time, with the most urgent in the lowest class. The result is the highest class to include, or 0 for none.
-// The second argument is the class that the caller already knows to be due, or 0.
+// dueClass decides which topics must be compacted now to meet their deadlines. Each topic has a class number, which
+// grows with the time allowed for compacting it. A result of n means "compact all topics of class n or lower", and 0
+// means that nothing is due. The argument due is a lower bound for the result.
 func (d *deadlines) dueClass(segments []segment, due int) int {
 	if d.fullCompaction.isDue(d.clock) {
 		return allClasses
 	}
+	// Find the highest class that waits for compaction (highest), and the highest one that cannot wait any longer
+	// (due).
 	highest, size := due, int64(0)
 	for i := range segments {
 		s := &segments[i]
@@ -286,7 +305,8 @@ func (d *deadlines) dueClass(segments []segment, due int) int {
 			}
 		}
 	}
-	// Include all topics if that costs little more: no others are waiting, or there is little data.
+	// Include all topics if that costs little more. That is so if there is little data, or if no other topic has work
+	// left: no higher class waits, no topic has fallen behind the rest, and the last compaction did not fail.
 	noOthers := due == highest && len(d.ledger.lagging) == 0 && d.failedSince == 0
 	if due > 0 && (noOthers || size <= selectiveSegments*d.o.SegmentBytes) {
 		return allClasses
@@ -294,11 +314,14 @@ func (d *deadlines) dueClass(segments []segment, due int) int {
 	return due
 }
 
-// noteFinished stops the deadline timers that a compaction of these segments has satisfied. If it has skipped topics or
-// segments, noteFinished schedules another compaction. Timers are kept by class, which is a group of topics with
-// similar deadlines. The result has the earliest stopped timer of each class.
+// noteFinished stops the timers that were waiting for these segments to be compacted. If the compaction has skipped
+// topics or segments, it schedules another one (d.fullCompaction).
+//
+// Topics are grouped into classes by how soon they must be compacted, and each segment has one timer per class. The
+// compaction has handled the classes from 0 to done.class. The result has the earliest stopped timer of each class.
 func (d *deadlines) noteFinished(done *compaction, segments []segment) (stopped [allClasses + 1]timer) {
 	if done.class == allClasses {
+		// All topics took part, so the removable tombstones are gone, unless a segment could not be cleaned.
 		d.tombstonesFailed = done.failedAt != none
 		if d.tombstonesFailed {
 			d.tombstones.due = math.MaxInt64 // the deadline stays, and watchTombstones sets the next attempt
@@ -314,6 +337,8 @@ func (d *deadlines) noteFinished(done *compaction, segments []segment) (stopped 
 			d.covered[class] = coverage{done.limit, done.now}
 		}
 	}
+	// unfinished is the timer for another compaction, should one be needed. After a failure, that compaction inherits
+	// the earliest deadline of all the timers stopped here, which first collects.
 	unfinished := d.updateTimer(d.fullCompaction, d.clock, d.defaultCompactionBound())
 	first := unfinished
 	for i := range segments {

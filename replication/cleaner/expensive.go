@@ -14,18 +14,17 @@ import (
 // These limits keep one topic from monopolizing the cleaner. A topic that exceeds them is called expensive, and is left
 // to a separate background compaction.
 const (
-	// ordinaryExpansion is the compression ratio that counts as normal. Decompressed bytes beyond it are excess. A
-	// topic is expensive, and is compacted separately, when its excess in one compaction reaches Options.SegmentBytes.
-	// Once all topics together exceed excessTopics times that much, any excess makes a topic expensive.
+	// ordinaryExpansion is the compression ratio that counts as normal. If 1 MiB decompresses to 40 MiB, 8 MiB are
+	// excess. A topic is expensive when its excess in one compaction reaches Options.SegmentBytes.
 	ordinaryExpansion = 32
-	excessTopics      = 4
+	// Once the excess of all topics together is above excessTopics * SegmentBytes, any excess makes a topic expensive.
+	excessTopics = 4
 	// ordinaryRounds is how often the key table may fill up before the topics with the most keys count as expensive.
 	ordinaryRounds = 4
-	// pauseSegments is how much an ordinary compaction reads between two pauses, after decompression, in segments of
-	// full size.
+	// An ordinary compaction pauses each time it has read pauseSegments * SegmentBytes of decompressed data.
 	pauseSegments = 16
-	// pauseMemoryDivisor divides Options.CompactionMemory for a compaction that runs while a background compaction is
-	// paused.
+	// A paused background compaction keeps its memory. So a compaction that runs during the pause gets only
+	// Options.CompactionMemory / pauseMemoryDivisor.
 	pauseMemoryDivisor = 3
 )
 
@@ -38,8 +37,9 @@ func (c *compaction) noteExpansion(id uint32, stored, decompressed int) {
 	t, allowance := c.topics[id], c.compactor.o.SegmentBytes
 	t.examined = true
 	c.bytesSincePause += int64(max(decompressed-stored, 0))
-	// Count the bytes beyond a normal compression ratio.
-	// The cap keeps one batch from using up the allowance of other topics.
+	// The excess is the decompressed bytes beyond a normal compression ratio. Each topic is allowed one segment's worth
+	// of it, and all topics together excessTopics times as much. A topic is charged at most its own allowance, so that
+	// one huge batch cannot use up the shared one.
 	excess := min(int64(decompressed-ordinaryExpansion*stored), allowance-t.excess)
 	if excess <= 0 {
 		return
@@ -78,7 +78,8 @@ func (c *compaction) markExpensive(id uint32, reason Reason) {
 	t.expensive = true
 	c.compactor.expensive[id] = reason
 	if !c.inBackground() {
-		// Skip the topic from now on, and record that this compaction has not advanced it.
+		// Skip the topic for the rest of this compaction, and record that it has stopped at its first uncompacted
+		// entry.
 		t.skipReason = reason
 		t.noteObstacle(obstacle{reason, t.compacted + 1, id})
 	}
@@ -103,11 +104,14 @@ func (c *compaction) pause() error {
 		return nil
 	}
 	c.bytesSincePause = 0
+	// Forbid merging until pause returns, because the compaction relies on where its segments begin and end.
 	defer c.compactor.rewriter.pin(c.limit)()
 	if !c.inBackground() {
+		// An ordinary compaction pauses only to free disk space.
 		return c.compactor.reclaimSpace()
 	}
-	// The background compaction yields to a whole cleaning cycle, and then checks that its own work is still valid.
+	// The slow background compaction of expensive topics lets a whole cleaning cycle run. It must then start over if a
+	// topic's settings have changed meanwhile, or a repair has set its progress back.
 	if err := c.compactor.runAgain(); err != nil {
 		return err
 	}
@@ -129,8 +133,9 @@ func (c *compaction) checkOvertaken() error {
 	return nil
 }
 
-// compactExpensive runs the background compaction of the topics that ordinary compactions have skipped as too
-// expensive. It does nothing if it is called during a pause of that compaction.
+// compactExpensive compacts the topics that ordinary compactions have skipped as too expensive. This "background"
+// compaction pauses regularly to run a whole cleaning cycle. That cycle calls compactExpensive again, and the nested
+// call does nothing.
 func (c *compactor) compactExpensive(segments []segment) error {
 	var topics []uint32
 	for id, h := range c.ledger.lagging {
@@ -141,21 +146,25 @@ func (c *compactor) compactExpensive(segments []segment) error {
 	if len(topics) == 0 || c.background != nil {
 		return nil
 	}
+	// allClasses: include the topics whatever their deadlines are.
 	work := c.newCompaction(c.endOf(segments), allClasses)
 	c.background = work
 	defer func() { c.background = nil }()
 	if err := work.run(segments, topics); err != nil {
 		return err
 	}
+	// The result is void if a topic's settings have changed meanwhile, or a repair has set its progress back.
 	if err := work.checkOvertaken(); err != nil {
 		return err
 	}
 	for id, t := range work.topics {
 		if work.failedAt != none {
+			// A segment could not be cleaned, so the topic counts as compacted only up to there.
 			t.noteObstacle(obstacle{failed, work.failedAt, id})
 		} else if t.examined && !t.expensive {
 			delete(c.expensive, id) // it was cheap this time, so ordinary compactions include it again
 		}
+		// Record the topic's progress. The zero timer adds no deadline for records that were skipped.
 		c.finishTopic(work, id, segments, timer{})
 	}
 	return c.publish()
@@ -166,20 +175,23 @@ const maxSlowTopics = 10
 
 // SlowTopic is a topic whose records make compaction expensive or impossible.
 type SlowTopic struct {
-	Name   string
-	Reason Reason // Stuck, Expands or ManyKeys
+	Name string
+	// Reason is Stuck (a batch cannot be rewritten), Expands (the batches are too large when decompressed) or ManyKeys
+	// (far more keys than fit into memory).
+	Reason Reason
 }
 
 // slowTopics lists the topics that are expensive or impossible to compact, for [Delay.Topics]. It also forgets
 // expensive topics that no longer need compaction.
 func (c *compactor) slowTopics() (found []SlowTopic) {
+	// Forget a topic if its compaction is turned off, it is not behind the others, and no background compaction has it.
 	maps.DeleteFunc(c.expensive, func(id uint32, _ Reason) bool {
 		p, _, _ := c.catalog.Policy(id)
 		return !p.Compact && c.ledger.lagging[id] == nil && (c.background == nil || c.background.topics[id] == nil)
 	})
 	reasons := maps.Clone(c.expensive)
 	for id, h := range c.ledger.lagging {
-		if h.reason == Stuck {
+		if h.reason == Stuck { // one of its batches cannot be rewritten
 			reasons[id] = Stuck
 		}
 	}

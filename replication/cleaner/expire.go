@@ -58,8 +58,8 @@ type expiry struct {
 // the time, in milliseconds since 1970. Only the leader calls Expired, and proposes the result. An offset is returned
 // again until the catalog has it, so a failed proposal does no harm. Tiered records expire in whole objects.
 //
-// The result follows from the settings that the catalog has applied when Expired begins. It must not be proposed if
-// there are later ones: see catalog.MoveStarts.
+// If a topic's settings change after Expired has begun, the result is stale and must not be appended.
+// catalog.MoveStarts checks that.
 //
 // The errors are those of storage.Log.PartitionEnds and catalog.ObjectReader.Live. The next call tries again.
 func (c *Cleaner) Expired(now int64) ([]catalog.Start, error) {
@@ -79,6 +79,7 @@ func (c *Cleaner) Expired(now int64) ([]catalog.Start, error) {
 		age := e.millis(&p)
 		for i := range objects {
 			o := &objects[i]
+			// o.Index is the entry with the object's last record. expiredUpTo[age] is the last entry older than age.
 			expired := o.Index <= e.expiredUpTo[age] || p.DropsObjects() || importedExpired(o, &p, now, age)
 			if !expired {
 				break
@@ -86,23 +87,26 @@ func (c *Cleaner) Expired(now int64) ([]catalog.Start, error) {
 			e.starts[partition] = max(e.starts[partition], o.End)
 		}
 	}
+	// Return only the offsets that are ahead of their partition's current log start offset.
 	return e.pendingStarts(func(partition uint32) (uint64, bool) {
 		_, start, exists := c.catalog.Policy(partition)
 		return start, exists
 	}), nil
 }
 
-// ExpiredLocally is like [Cleaner.Expired] for local.retention.ms and local.retention.bytes. The records before each
-// returned offset may move to tiered storage.
+// ExpiredLocally applies local.retention.ms and local.retention.bytes at the time now, in Unix milliseconds. For each
+// partition with records beyond these limits, it returns the offset before which they may move to tiered storage.
 func (c *Cleaner) ExpiredLocally(now int64) ([]catalog.Start, error) {
 	if err := c.expiredLocally.expire(now); err != nil {
 		return nil, err
 	}
+	// Leave out the partitions whose local records already begin at the computed offset, or later.
 	starts := c.expiredLocally.pendingStarts(func(partition uint32) (uint64, bool) {
 		_, first, exists := c.catalog.Stored(partition)
 		return first, exists
 	})
-	// A formerly compacted topic must wait until this node has removed the old values of its deleted keys.
+	// If a topic used to be compacted, other nodes may have removed tombstones while this node still has older values
+	// of their keys. Uploading these would bring the keys back, so the topic waits until this node has compacted them.
 	return slices.DeleteFunc(starts, func(s catalog.Start) bool {
 		topic, err := c.catalog.Compaction().Partition(s.Partition)
 		return err != nil || !topic.MayTier(c.progress.compacted())
@@ -149,9 +153,10 @@ func (e *expiry) pendingStarts(currentStart func(partition uint32) (start uint64
 	return starts
 }
 
-// expiredEntries returns the ranges of log entries that have expired since the last check. It maps each range to the
-// retention times, in milliseconds, under which the range has expired. The ages of entries are known only
-// approximately, so similar retention times share a range, which the caller then has to scan only once.
+// expiredEntries returns the ranges of log entries that have expired since the last check, each with the retention
+// times (in milliseconds) to which it applies. For example, entries 101 to 200 may have just become a day old, and
+// entries 901 to 950 an hour old. Ages are approximate, so similar retention times often get the same range, which the
+// caller then scans only once.
 func (e *expiry) expiredEntries(now int64) map[span][]int64 {
 	expired, old := map[span][]int64{}, map[int64]uint64{}
 	for _, p := range e.catalog.Policies() {
@@ -159,6 +164,7 @@ func (e *expiry) expiredEntries(now int64) map[span][]int64 {
 		if age < 0 {
 			continue // no limit
 		}
+		// The range runs from the end of the last check to the newest entry that has reached this age.
 		old[age] = e.expiredUpTo[age]
 		if entries := (span{old[age], e.catalog.Clock().OlderThan(now, age)}); entries.last > entries.before {
 			expired[entries] = append(expired[entries], age)
@@ -168,8 +174,8 @@ func (e *expiry) expiredEntries(now int64) map[span][]int64 {
 	return expired
 }
 
-// expireOld moves the start offsets in e.starts past an expired range of log entries, for each partition whose
-// retention time is one of ages.
+// expireOld applies retention.ms. The given range of log entries has outlived each retention time in ages. For each
+// partition with one of these times, expireOld moves the start offset in e.starts past its records in the range.
 func (e *expiry) expireOld(entries span, ages []int64) error {
 	slices.Sort(ages)
 	wanted := func(partition uint32) bool {
@@ -198,7 +204,7 @@ func (e *expiry) expireOversized(partition uint32) error {
 	if err != nil || !exists || limit < 0 {
 		return nil // it was just deleted, or its settings were changed
 	}
-	// Look again only after 3 % of the limit were appended.
+	// To save work, wait until 3 % of the limit has been appended since the last check. e.sizes has u.Bytes as of then.
 	if last, ok := e.sizes[partition]; ok && u.Bytes-last <= uint64(limit/32) {
 		return nil
 	}
@@ -217,15 +223,16 @@ func (e *expiry) startForSize(partition uint32, u catalog.Usage, bytes int64) (u
 	if err != nil {
 		return 0, err
 	}
-	// Get the objects after the search, so that they include all batches that were missing from the log during it.
+	// List the tiered objects only now. If a batch moved from the log to the bucket during the search, the list has it.
 	objects, err := e.catalog.Objects().Live(partition)
-	if planted.Bug("retention ignores objects") {
+	if planted.Bug("retention ignores objects") { // a deliberate bug, only in test builds
 		objects = nil
 	}
 	if len(objects) == 0 {
 		return start, err
 	}
-	// If a batch that is not tiered precedes start, the limit was reached without the tiered objects.
+	// A search for 1 byte finds the batch just before start. If there is one, and it is not tiered, then the untiered
+	// records alone fill the limit, and start is right.
 	if before, err := e.log.StartForSize(partition, start, 1); err != nil || objects.End() <= before && before < start {
 		return start, err
 	}
@@ -233,7 +240,7 @@ func (e *expiry) startForSize(partition uint32, u catalog.Usage, bytes int64) (u
 	local, err := e.log.PartitionBytes(partition, objects.End(), u.End)
 	start, bytes = min(objects.End(), u.End), bytes-local
 	for i := len(objects) - 1; i >= 0 && bytes > 0; i-- {
-		if objects[i].First < u.End { // otherwise it is newer than u
+		if objects[i].First < u.End { // skip objects whose records were appended after the caller read u
 			start, bytes = objects[i].First, bytes-objects[i].Size
 		}
 	}

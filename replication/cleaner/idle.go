@@ -10,30 +10,29 @@ import (
 // A full run goes through the list of all segments several times. While nothing changes and no timer is due, it would
 // find no work. So in a large, idle log, a run only continues the incremental scan of the segments.
 
-// manySegments is the number of segments above which the cleaner skips most of its work while the log is idle. It
-// equals the number of segments that one run can rescan. Beyond that, walking the whole list would dominate the cost of
-// a run.
+// manySegments is the number of segments that one run of the cleaner can rescan at most. In a log with more, a run
+// would spend most of its time just walking the list of segments. So while such a log is idle, the cleaner skips most
+// work.
 const manySegments = rowsPerRun / minSegmentRows
 
 // runInputs holds everything that determines what a run of the cleaner does, except for the time and the contents of
 // old segments. If two runs have equal inputs, the log is idle.
 type runInputs struct {
-	// These are the last written, committed, sealed and applied entry, and the first one needed to rebuild the
-	// metadata.
-	last, committed, sealed, applied, keep uint64
-	repaired                               uint64 // grows with each repair of damage
-	segments                               int
-	bytes                                  int64
-	progress                               watermark.Tracker
-	durable                                watermark.State
-	lowOnSpace                             bool
+	last, committed, sealed, applied, keep uint64 // entry indexes; rebuilding the metadata needs those from keep on
+
+	repaired   uint64            // grows with each repair of damage
+	segments   int               // number of segments in the log
+	bytes      int64             // size of all entries
+	progress   watermark.Tracker // how far the node has cleaned its log
+	durable    watermark.State   // how much of that progress it has saved on disk
+	lowOnSpace bool
 }
 
 // idleState remembers the cleaner's last full run, so that later runs can be skipped while nothing changes.
 type idleState struct {
-	inputs runInputs         // at the beginning of that run
-	until  int64             // the time at which the next complete run is necessary, even with the same inputs
-	open   []storage.Segment // the segments that are not sealed
+	inputs runInputs         // the state of the log and of the metadata when that run began
+	until  int64             // the time at which the next full run is necessary, even if that state stays the same
+	open   []storage.Segment // the segments that were not sealed when that run ended
 }
 
 // inputs captures the state of the log and the catalog, so that the cleaner can tell whether anything has changed.
@@ -55,8 +54,9 @@ func (c *Cleaner) inputs() runInputs {
 	}
 }
 
-// runUnlessIdle performs a full cleaning cycle, unless the log is large, nothing has changed, and no timer is due. In
-// that case it only continues the incremental scan of the segments.
+// runUnlessIdle performs a full run of the cleaner, but skips it for a large, idle log. Idle means that the log and the
+// catalog (c.inputs) are the same as at the last run, and that no deadline is due. It then only scans the next few
+// segments for removable records, and does the full run after all if that scan finds a change.
 func (c *Cleaner) runUnlessIdle() error {
 	if len(c.inventory.known) <= manySegments {
 		c.idle = idleState{}
@@ -93,8 +93,10 @@ func (c *Cleaner) hasWork() bool {
 // nextWork returns until when the cleaner can rest if the log stays idle, in milliseconds on the clock of Options.Now.
 // That is the earliest time at which a timer is due, or a segment must be scanned again.
 func (c *Cleaner) nextWork() int64 {
+	// Three timers concern the whole log: for removing tombstones, compacting everything, and removing aborted batches.
 	first := earliest(timer{running: true, due: math.MaxInt64}, earliest(c.deadlines.tombstones, c.deadlines.fullCompaction))
 	first = earliest(first, c.deadlines.abortedTimer)
+	// Each segment has timers for cleaning it (pending), and for getting the leader's permission to compact (release).
 	for _, t := range c.deadlines.timers {
 		first = earliest(first, earliest(t.pending(), t.release))
 	}
@@ -114,16 +116,17 @@ func (v *inventory) continuePass(unsealed []storage.Segment) (changed bool, err 
 		v.next = 0
 		v.sizes.beginPass()
 	}
-	wake := v.deadlines.wake
+	wake := v.deadlines.wake // when the cleaner next needs the leader to record the time
 	for rows := 0; rows < rowsPerRun; {
 		s, ok := v.log.SealedFrom(v.next + 1)
 		if !ok { // no sealed segment is left, so the pass ends with the unsealed ones
-			err := v.scanUnsealed(unsealed, true)
+			err := v.scanUnsealed(unsealed, true) // true: publish the partition sizes that the pass has measured
 			return v.firstErr != nil, err
 		}
+		// Scanning a segment updates its cleaning deadlines (timers). Remember the old ones, to detect a change.
 		t := v.deadlines.timersOf(&s)
 		pending, release := t.pending(), t.release
-		scanned, err := v.scanSegment(&s, true, true)
+		scanned, err := v.scanSegment(&s, true, true) // s is sealed, and counts towards the partition sizes
 		if err != nil {
 			return false, err
 		}

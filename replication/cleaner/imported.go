@@ -51,10 +51,10 @@ func importedExpired(o *catalog.Object, p *catalog.Policy, now, retentionMillis 
 	return imported && retentionMillis >= 0 && o.MaxTime >= 0 && o.MaxTime < now-retentionMillis
 }
 
-// expireImported applies the age limit to the local records that were imported from Kafka, going by their timestamps.
-// It collects the resulting start offsets in e.starts.
+// expireImported applies time-based retention to the local records that were imported from Kafka, going by their
+// timestamps. It stores each partition's new log start offset in e.starts.
 func (e *expiry) expireImported(now int64) error {
-	if planted.Bug("timestamps ignored") {
+	if planted.Bug("timestamps ignored") { // true only in tests that inject this bug
 		return nil
 	}
 	maps.DeleteFunc(e.nextImportedCheck, func(number uint32, _ int64) bool { return isDeleted(e.catalog, number) })
@@ -94,12 +94,13 @@ func (e *expiry) startForImported(
 ) (start uint64, importedRemain bool, err error) {
 	reader, end := partition.Reader{Log: e.log, Catalog: e.catalog}, u.End
 	if !p.Importing {
-		// Find the partition's offset at which the finished import has ended.
+		// The import has finished, so ordinary batches may follow. Translate its end in the log to an offset in this
+		// partition.
 		if end, err = reader.OffsetAt(number, p.ImportEnd, u.Start, u.End); err != nil {
 			return 0, false, err
 		}
 	}
-	if planted.Bug("import end ignored") {
+	if planted.Bug("import end ignored") { // a deliberate bug, only in test builds
 		end = u.End
 	}
 	young, found, err := e.log.FindTimeInPartition(number, u.Start, cutoffMillis)

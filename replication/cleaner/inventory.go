@@ -12,26 +12,27 @@ import (
 	"github.com/zue-log/zue/storage"
 )
 
-// inventory tracks how many bytes of each segment are live (still needed) and dead (removable). While it counts them,
-// it also sets the timers by which the segment must be cleaned.
+// inventory scans the log's segments, and counts how many bytes of each are live (still needed) and dead (removable).
+// When it finds records that must be erased or compacted, it also sets their segment's deadline for that work.
 type inventory struct {
 	*workspace
-	sizes     *sizes
-	deadlines *deadlines
+	sizes     *sizes     // the size of each partition, which the scans measure too
+	deadlines *deadlines // receives the deadlines
 
 	known map[span]content // the latest scan result of each sealed segment
 	open  content          // the sum for the unsealed segments
-	next  uint64           // scan continues its pass with the segment after this entry
-	// stripped remembers, by partition, that the batch that contains the log start offset has already been rewritten
-	// without its earlier records. That saves reading the batch in each scan.
+	next  uint64           // the next scan continues with the segment after this entry index
+	// A partition's log start offset can fall inside a batch, which is then rewritten without its earlier records.
+	// stripped remembers, by partition, the batch for which that is done, so that later scans need not read it.
 	stripped map[uint32]straddle
 
-	live, dead atomic.Int64 // see Cleaner.Usage
+	live, dead atomic.Int64 // the totals that Cleaner.Usage reports
 }
 
 // span identifies a range of entries, such as a segment, by the indexes before its first entry and of its last one.
 type span struct{ before, last uint64 }
 
+// compareSpans orders ranges of log entries by their start, and then by their end.
 func compareSpans(a, b span) int {
 	return cmp.Or(cmp.Compare(a.before, b.before), cmp.Compare(a.last, b.last))
 }
@@ -46,9 +47,12 @@ const rowsPerRun = 4 << 20
 // batch, but even a segment with few batches may have to be memory-mapped first.
 const minSegmentRows = 4 << 10
 
-// scan counts the needed and the removable bytes of segments, and sets their cleaning timers. It visits all new
-// segments, and those that must be rescanned because of a short segment.ms. It also continues an incremental pass
-// through the other segments, for rowsPerRun batches.
+// scan counts the needed and the removable bytes of segments, and sets their cleaning deadlines. It caches the counts
+// of sealed segments in v.known, and reads such a segment only in three cases:
+//   - The segment is new.
+//   - Its counts are too old for a topic with a short segment.ms.
+//   - It is next in the "pass", a slow sweep over the whole log. Each call continues the pass after entry v.next, for
+//     about rowsPerRun batches.
 func (v *inventory) scan() error {
 	sealed, open := v.log.Segments()
 	if v.deadlines.wake <= v.now {
@@ -83,8 +87,9 @@ func (v *inventory) scan() error {
 	return v.scanUnsealed(open, len(sealed) == 0 || v.next >= sealed[len(sealed)-1].Last.Index)
 }
 
-// scanUnsealed counts the bytes and sets the timers of the segments that are not sealed yet. endsPass means that the
-// current pass has seen all sealed segments, so the partition sizes that it has measured can be published.
+// scanUnsealed counts the needed (live) and removable (dead) bytes in the unsealed segments, and sets their cleaning
+// deadlines. The cleaner also measures the partitions' sizes, in a pass over all segments that can take several runs.
+// endsPass says that only the unsealed segments are left in that pass, so the sizes can be published afterwards.
 func (v *inventory) scanUnsealed(open []storage.Segment, endsPass bool) error {
 	v.open = content{}
 	for i := range open {
@@ -129,6 +134,7 @@ func (v *inventory) segments(maxIndex uint64) ([]segment, error) {
 		scanned, ok := v.known[spanOf(s)]
 		if !ok {
 			var err error
+			// The segment is sealed (true). This extra scan does not count towards the partitions' sizes (false).
 			if scanned, err = v.scanSegment(s, true, false); err != nil {
 				return nil, err
 			}
@@ -160,42 +166,43 @@ type tally struct {
 	inventory  *inventory
 	segment    *storage.Segment
 	counts     map[uint32]*partitionCount // sums up the partitions' sizes; nil if this scan does not measure them
-	noted      notedTopic                 // the last compacted topic that was added to needs
-	needs      bounds                     // time limits for the cleaning that the segment needs
+	noted      notedTopic                 // the last compacted topic whose time limits were added to needs
+	needs      bounds                     // how soon the segment must be cleaned, according to its topics' settings
 	live, dead int64                      // bytes of batches
 	batches    int
 	shortest   int64 // the shortest segment.ms of the segment's topics
 	compact    bool  // the segment has batches of compacted topics
 
-	// The partition of the last batch, and the length and offset of this batch.
+	// These fields describe the most recent batch, which is not classified yet, and its partition.
 	partition uint32
 	start     uint64          // first offset that the node must keep; math.MaxUint64 if the partition was deleted
 	bound     int64           // milliseconds allowed for erasing the records before start
 	counted   *partitionCount // the partition's element of counts, or nil
-	end       uint64          // of the partition, if counted is set
-	bytes     int64
-	offset    uint64
+	end       uint64          // the partition's end offset, if counted is set
+	bytes     int64           // the batch's length
+	offset    uint64          // the batch's base offset
 
 	// These maps hold, by partition, a batch that begins before the start offset, but may end after it. The first map
 	// is for batches that are their partition's last in the segment, and the second one for the others.
 	straddlingLast, straddlingInner map[uint32]straddlingBatch
 }
 
-// straddle identifies a batch that may span its partition's log start offset. It holds that start offset, and the
-// offset of the last batch in a segment that begins before it.
+// straddle identifies a batch that may be partly deleted. The batch begins at offset (say 90), below its partition's
+// log start offset, start (say 100), and may extend beyond that.
 type straddle struct{ start, offset uint64 }
 
-// straddlingBatch is a batch that may span its partition's log start offset, with its size, and with the milliseconds
-// allowed for erasing its records before that offset.
+// straddlingBatch is a batch that begins before its partition's log start offset, and may end after it. Its first
+// records must then be erased, while the others stay.
 type straddlingBatch struct {
-	straddle
-	bytes, bound int64
+	straddle           // the log start offset, and the batch's offset
+	bytes, bound int64 // the batch's size, and the milliseconds allowed for erasing those records
 }
 
 // add receives the next batch of a segment's index, which is sorted by partition and offset. The index does not say
 // where a batch ends, so only now can add count the previous batch (t.offset, t.bytes) as live (needed) or dead
 // (removable).
 func (t *tally) add(partition uint32, offset uint64, bytes int) {
+	// t.start is the partition's first offset that the node must keep.
 	switch {
 	case t.batches == 0 || partition != t.partition:
 		t.finishPartition()
@@ -205,7 +212,9 @@ func (t *tally) add(partition uint32, offset uint64, bytes int) {
 		t.needs.erasure = shorter(t.needs.erasure, t.bound) // it must be erased within its topic's segment.ms
 	default:
 		t.live += t.bytes
-		if t.offset < t.start { // the start offset is inside the previous batch, or in a gap after it
+		if t.offset < t.start {
+			// The previous batch begins before t.start, and this one after it. The index cannot tell how much of the
+			// previous batch is needed, so remember it for a closer look.
 			t.straddlingInner[partition] = straddlingBatch{straddle{t.start, t.offset}, t.bytes, t.bound}
 		}
 	}
@@ -216,7 +225,9 @@ func (t *tally) add(partition uint32, offset uint64, bytes int) {
 	}
 }
 
-// beginPartition looks up a partition's start offset and cleaning deadlines before its batches are counted.
+// beginPartition is called when the scan of a segment reaches the batches of another partition. It looks up the first
+// offset that the node must keep (t.start), and the time allowed for erasing earlier records (t.bound). If the topic is
+// compacted, it also notes how soon the segment must be compacted.
 func (t *tally) beginPartition(partition uint32) {
 	p, start, exists := t.inventory.catalog.Stored(partition)
 	if !exists {
@@ -232,13 +243,15 @@ func (t *tally) beginPartition(partition uint32) {
 	}
 	t.shortest = shorter(t.shortest, t.bound)
 	topic, err := t.inventory.catalog.Compaction().Partition(partition)
-	// Note whether compaction applies to the topic in this segment. While the catalog is loading, assume that it does.
+	// Horizon is the entry index up to which the topic may be compacted. Note whether that reaches into this segment.
+	// An error means that the catalog is still loading; assume then that it does.
 	t.compact = t.compact || topic.Horizon() > t.segment.Before.Index || err != nil
 	if !p.Compact {
 		return
 	}
 	now := notedTopic{p, t.inventory.ledger.compacted(topic.ID)}
-	// Give the segment a deadline for compaction, unless the previous partition has already led to the same one.
+	// If the topic is not compacted to the end of this segment, the segment needs a deadline. The deadline depends only
+	// on the topic's settings and progress (now), so skip the work if they equal the last ones handled (t.noted).
 	if now != t.noted && t.segment.Last.Index > now.compacted {
 		t.noted = now
 		t.inventory.deadlines.addCompactionBounds(&t.needs, t.segment, &p, now.compacted)
@@ -246,13 +259,15 @@ func (t *tally) beginPartition(partition uint32) {
 }
 
 // notedTopic holds what determines a topic's compaction deadlines: its settings, and the entry index up to which it is
-// compacted. A scan compares it to avoid computing the same deadlines for each partition.
+// compacted. A segment scan remembers the last such value, and skips computing deadlines for a partition with the same.
 type notedTopic struct {
 	policy    catalog.Policy
 	compacted uint64
 }
 
-// finishPartition counts the current partition's last batch in the segment as live (needed) or dead (removable).
+// finishPartition is called when the scan of a segment's index has passed a partition's last batch. It counts that
+// batch as live (needed) or dead (removable). t.offset and t.bytes describe the batch. t.start is the partition's first
+// offset that must be kept, and t.bound the time allowed for erasing earlier records.
 func (t *tally) finishPartition() {
 	switch {
 	case t.batches == 0: // no partition has begun yet
@@ -276,25 +291,27 @@ func (t *tally) count(sealed bool) error {
 		return err
 	}
 	t.finishPartition()
-	// A batch that spans the log start offset also has records to erase, so it can shorten the segment's deadline.
+	// These batches begin before their partition's log start offset, and may end after it. Their deleted records must
+	// be erased within b.bound, the topic's segment.ms. t.needs.erasure is the shortest such time in the segment, or 0.
 	for _, batches := range []map[uint32]straddlingBatch{t.straddlingLast, t.straddlingInner} {
 		for _, partition := range slices.Sorted(maps.Keys(batches)) { // in a fixed order, for the simulator
 			b := batches[partition]
 			sooner := t.needs.erasure == 0 || b.bound < t.needs.erasure
-			// Only in a cleaned segment can the batch have lost its records before the start offset already.
+			// Ignore the batch if an earlier cleaning has already stripped those records from it.
 			if sooner && (!s.Cleaned || !t.inventory.isStripped(partition, &b)) {
 				t.needs.erasure = b.bound
 			}
 		}
 	}
+	// Count each partition's last batch as needed or removable, where the index alone could not tell.
 	if err := t.inventory.countStraddling(s, t); err != nil {
 		return err
 	}
 	return t.inventory.deadlines.setTimers(s, sealed, t.needs)
 }
 
-// scanSegment counts the needed and the removable bytes of a segment, and sets its cleaning timers. If inPass is set,
-// the batches also count towards the partition sizes that the current pass through the log measures.
+// scanSegment counts the live (needed) and dead (removable) bytes of a segment, and sets the deadlines for cleaning it.
+// inPass says that the call is part of a scan of all segments, which also adds up the size of each partition.
 func (v *inventory) scanSegment(s *storage.Segment, sealed, inPass bool) (content, error) {
 	t := tally{inventory: v, segment: s, straddlingLast: map[uint32]straddlingBatch{}, straddlingInner: map[uint32]straddlingBatch{}}
 	if inPass {
@@ -304,6 +321,7 @@ func (v *inventory) scanSegment(s *storage.Segment, sealed, inPass bool) (conten
 	if gone := new(storage.IndexError); !sealed && errors.As(err, &gone) {
 		return content{}, nil // raft has truncated it
 	}
+	// tolerate returns a nil error if the cleaner can go on with other segments.
 	if failed, err := v.tolerate(err); failed {
 		v.deadlines.noteUnreadable(s)
 		// The segment is unreadable. Assume that all of it is needed, and that compaction must not skip it.
@@ -316,7 +334,9 @@ func (v *inventory) scanSegment(s *storage.Segment, sealed, inPass bool) (conten
 	if all == 0 {
 		return content{dead: s.Bytes}, nil // it has only metadata entries, which a rewrite drops
 	}
-	var control int64 // lower bound for the bytes of metadata entries
+	// Metadata (control) entries are dead too. They take at least the bytes that the batches and their headers
+	// (at most maxOverhead each) do not account for.
+	var control int64
 	if sealed && !s.Cleaned {
 		control = max(0, s.Bytes-all-int64(t.batches)*maxOverhead)
 	}
@@ -327,9 +347,11 @@ func (v *inventory) scanSegment(s *storage.Segment, sealed, inPass bool) (conten
 	return result, v.throttle(t.batches * 24) // throttle the scan as if it had read 24 bytes of index per batch
 }
 
-// countStraddling counts the batches that begin before their log start offset, and whose end the segment's index does
-// not show. It first assumes that they are dead (removable). Only if the segment is then worth rewriting does it look
-// up where they end, and count those that reach beyond the log start offset as live.
+// countStraddling adds the undecided batches of s to t.dead (removable bytes) or t.live (needed bytes). The segment's
+// index has only base offsets, so it does not show where a partition's last batch ends. If that batch begins at 90 and
+// the log start offset is 100, it could be either.
+//
+// Such batches first count as dead. Only if that makes the segment worth rewriting are their real ends looked up.
 func (v *inventory) countStraddling(s *storage.Segment, t *tally) error {
 	var doubtful int64
 	for _, b := range t.straddlingLast {
@@ -351,11 +373,11 @@ func (v *inventory) countStraddling(s *storage.Segment, t *tally) error {
 	})
 }
 
-// mayFreeSpace reports whether disk space is short, and compacting a sealed segment at once may free some. This keeps
-// offset commits working on a full disk.
+// mayFreeSpace reports whether the sealed segment s should be compacted at once, because the disk is almost full and s
+// is likely to shrink. This keeps offset commits working on a full disk.
 func (v *inventory) mayFreeSpace(s *storage.Segment) bool {
 	scanned := v.known[spanOf(s)]
-	// Ignore a segment that is mostly metadata. The leader writes a metadata snapshot before it permits cleaning, and
-	// that snapshot could fill the next segment, so the cycle would never end.
+	// At least half of s must be records (live), rather than metadata. Before each cleaning, the leader appends a
+	// snapshot of the metadata. If that snapshot filled a segment and triggered another cleaning, this would never end.
 	return v.lowOnSpace && scanned.hasCompactedTopics && scanned.live > s.Bytes/2
 }

@@ -71,13 +71,15 @@ type keyedRecord struct {
 	touched   uint64 // never read; it keeps the compiler from removing the prefetch in keyTable.prepare
 }
 
-// newKeyTable returns a table that uses at most limit bytes, also while it grows, but has at least minSlots slots.
+// newKeyTable returns an empty hash table for the record keys that compaction sees. The table starts with minSlots
+// slots, and grows only as far as it fits into limit bytes.
 func newKeyTable(limit int64) *keyTable {
-	// While the table grows for the last time, the old slots take up to 1/lastGrowth as much memory as the new ones.
+	// While the table grows, its old and its new slots are both in memory. The last step grows it by a factor of at
+	// least 8 (lastGrowth), so the final slots can have 8/9 of the limit, which leaves 1/9 for the old ones.
 	maxSlots := max(int(limit/slotBytes)/(lastGrowth+1)*lastGrowth, minSlots)
 	return &keyTable{
 		seed:     maphash.MakeSeed(),
-		mask:     keyID{rand.Uint64(), rand.Uint64()},
+		mask:     keyID{rand.Uint64(), rand.Uint64()}, // a secret, so that producers cannot craft colliding keys
 		slots:    make([]slot, minSlots),
 		maxSlots: maxSlots,
 	}
@@ -101,8 +103,9 @@ func (t *keyTable) insert(partition uint32, r *keyedRecord, s *slot) *slot {
 	return s
 }
 
-// grow doubles the hash table. Once that would exceed a fraction of its maximum size, it jumps straight to the maximum,
-// because the old and the new slots must fit into the memory limit together.
+// grow doubles the hash table, or jumps straight to maxSlots once it would exceed maxSlots/lastGrowth. The old and the
+// new table must fit into the memory limit together. The jump keeps the last old table small, which leaves most of the
+// memory for the final one.
 func (t *keyTable) grow() {
 	old, n := t.slots, 2*len(t.slots)
 	if n > t.maxSlots/lastGrowth {
@@ -116,6 +119,7 @@ func (t *keyTable) grow() {
 	}
 }
 
+// hash returns the table's hash for a record key in a partition. id is the key's 128-bit stand-in.
 func (t *keyTable) hash(partition uint32, id keyID) uint64 {
 	return maphash.Comparable(t.seed, [3]uint64{id[0], id[1], uint64(partition)})
 }
@@ -128,8 +132,8 @@ func (t *keyTable) home(hash uint64) int {
 
 // prepare hashes the keys of at most lookupGroup records of a partition. It must be called before find.
 //
-// It loads the slots that find will need. Here, the loads do not depend on each other, so the processor waits for many
-// of them at the same time. It stores the results only because the compiler would remove the loads otherwise.
+// It also reads each key's slot in the hash table, only to bring it into the CPU cache. In this tight loop, the cache
+// misses overlap. The value is stored in touched so that the compiler does not remove the read.
 func (t *keyTable) prepare(partition uint32, records []keyedRecord) {
 	for i := range records {
 		records[i].hash = t.hash(partition, records[i].id)
@@ -141,6 +145,7 @@ func (t *keyTable) prepare(partition uint32, records []keyedRecord) {
 
 // find returns the slot with the key of r, or the free slot where the key belongs.
 func (t *keyTable) find(partition uint32, r *keyedRecord) *slot {
+	// Linear probing. A slot whose entry index is 0 is free.
 	for i := t.home(r.hash); ; i++ {
 		if i == len(t.slots) {
 			i = 0

@@ -29,18 +29,18 @@ func (r Reason) String() string {
 // expensive reports whether the topic takes so long to compact that it is left to a separate background compaction.
 func (r Reason) expensive() bool { return r == Expands || r == ManyKeys }
 
-// needsRetry reports whether compaction has failed for the topic, so that only another attempt can tell if it works
-// now.
+// needsRetry reports whether a topic lags because a batch (Stuck) or a segment (failed) could not be rewritten. Only
+// another attempt to compact it can tell whether the problem is gone.
 func (r Reason) needsRetry() bool { return r == Stuck || r == failed }
 
 // ledger records the entry index up to which each topic is compacted. Most topics share one index, and only those that
-// lag behind are listed. Unlike watermark.Progress, it can list any number of them. Its maps are keyed by
-// watermark.Topic.ID.
+// lag behind are listed. There may be any number of them, unlike in the report to the leader (watermark.Progress). The
+// maps are keyed by topic (watermark.Topic.ID).
 type ledger struct {
-	shared      uint64 // the index of all topics that do not lag
-	lagging     map[uint32]*hold
+	shared      uint64                    // the index of all topics that do not lag
+	lagging     map[uint32]*hold          // the index of each lagging topic, and why it lags
 	tombstones  map[uint32]tombstoneRange // the entries in which each topic may still have tombstones
-	newestSince uint64                    // topics whose compaction was turned on up to this entry are accounted for
+	newestSince uint64                    // the ledger knows all topics whose compaction was turned on up to this entry
 }
 
 // obstacle says at which log entry, and why, a compaction first had to skip records of a topic. It is zero if none were
@@ -53,8 +53,8 @@ type obstacle struct {
 
 // hold describes a topic whose compaction lags behind the others, for example because of an open transaction.
 type hold struct {
-	obstacle
-	compacted uint64 // entry index up to which the topic is compacted; at most ledger.shared
+	obstacle         // the entry at which compaction first had to skip the topic's records, and why
+	compacted uint64 // entry index up to which the topic is compacted; at most that of the topics that do not lag
 	attempted uint64 // the entry index that the last compaction tried to reach
 	// timer holds the deadline for compacting the skipped records, which end at entry timedUpTo.
 	timer     timer
@@ -66,7 +66,7 @@ func newLedger(shared uint64) ledger {
 	return ledger{shared: shared, lagging: map[uint32]*hold{}, tombstones: map[uint32]tombstoneRange{}}
 }
 
-// compacted returns the index up to which a topic is compacted.
+// compacted returns the entry index up to which a topic is compacted. Only topics that lag behind have their own index.
 func (l *ledger) compacted(topic uint32) uint64 {
 	if h := l.lagging[topic]; h != nil {
 		return h.compacted
@@ -79,7 +79,7 @@ func (l *ledger) compacted(topic uint32) uint64 {
 // entries.
 func (l *ledger) resume(t watermark.Topic, reportedIndex uint64) {
 	compacted := t.Resume(reportedIndex) // lower than reported if the topic's compaction was off at the time
-	if compacted < l.shared {
+	if compacted < l.shared {            // the topic is behind the index that most topics share, so list it separately
 		l.lagging[t.ID] = &hold{obstacle: obstacle{reason: notDue}, compacted: compacted}
 	}
 	if t.Compact && compacted > 0 {

@@ -44,13 +44,15 @@ type entryHeadroom struct {
 
 var errChanged = errors.New("the segment was replaced while it was compacted")
 
+// reset forgets which records of a segment compaction will remove, but keeps the memory for the next segment.
 func (o *obsolete) reset() {
 	o.batches, o.bits, o.headroom = o.batches[:0], o.bits[:0], o.headroom[:0]
 	o.records, o.count, o.next = 0, 0, 0
 }
 
-// measure subtracts the size of a batch from the number of bytes by which its log entry may still grow. It must be
-// called for each batch of the segment, in order.
+// measure tracks how many bytes each log entry may grow by when it is rewritten, without exceeding the size limit. An
+// entry's headroom starts at that limit. Each call subtracts one batch of the given size from the entry with this
+// index. The caller must pass every batch of the segment, in order.
 func (o *obsolete) measure(index uint64, size int) {
 	if n := len(o.headroom); n == 0 || o.headroom[n-1].index != index {
 		o.headroom = append(o.headroom, entryHeadroom{index, storage.MaxBatchBytes})
@@ -59,7 +61,8 @@ func (o *obsolete) measure(index uint64, size int) {
 	o.headroom[len(o.headroom)-1].bytes -= size + batch.TableBytes(2)
 }
 
-// grow reserves n more bytes in the log entry with this index. It returns false if the entry would become too large.
+// grow reserves n more bytes in the log entry with this index, for a batch that became longer when the cleaner
+// compressed it again. It returns false if the entry would become too large.
 func (o *obsolete) grow(index uint64, n int) bool {
 	if n <= 0 {
 		return true
@@ -74,8 +77,8 @@ func (o *obsolete) grow(index uint64, n int) bool {
 	return true
 }
 
-// add registers a batch with this many records, none of them obsolete yet. Records are numbered consecutively within
-// the segment, and add returns the number of the batch's first one.
+// add registers a batch that compaction has read from the entry with this index. Each of its records gets a zero bit in
+// o.bits, which compaction sets if the record is to be removed. add returns the number of the first record's bit.
 func (o *obsolete) add(index uint64, row batch.Row, records int32) (first uint32) {
 	first = o.records
 	o.batches = append(o.batches, examinedBatch{
@@ -103,9 +106,10 @@ func (o *obsolete) mark(record uint32) {
 // has reports whether the record with this number in the segment is marked for removal.
 func (o *obsolete) has(record uint32) bool { return o.bits[record/64]>>(record%64)&1 != 0 }
 
-// selectRecords finds a batch among those that compaction has read, and sets o.keep to say which of its records stay.
-// o.keep is empty if the batch was not read, or is already rewritten. Calls must follow the order of the segment, which
-// may have lost batches since it was read.
+// selectRecords decides which records of a batch survive compaction. Compaction first reads a segment and marks its
+// obsolete records in o. Then it rewrites the segment, and calls selectRecords for each batch that still exists, in
+// order. index and row identify the batch. Afterwards, o.keep[i] is true if the batch's i-th record stays. If the batch
+// was not read in the first step, or is already rewritten, o.keep is empty and the result is nil.
 func (o *obsolete) selectRecords(index uint64, row batch.Row) (*examinedBatch, error) {
 	o.keep = o.keep[:0]
 	for o.next < len(o.batches) && o.batches[o.next].index < index {

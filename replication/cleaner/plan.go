@@ -6,12 +6,13 @@ import (
 	"github.com/zue-log/zue/storage"
 )
 
-// segment is a sealed segment, with an estimate of how many of its bytes a rewrite would keep and free. The two numbers
-// include the entries' headers, so they add up to the size of the segment.
+// segment is a sealed segment, with what the log cleaner needs to know to plan its rewrite.
 type segment struct {
 	storage.Segment
+	// content estimates how many bytes a rewrite would keep, and how many it would free. The two numbers include the
+	// entries' headers, so they add up to the size of the segment.
 	content
-	failed bool // cleaning it has failed in this call of Run
+	failed bool // cleaning it has failed in the cleaner's current run
 	due    bool // a deadline requires erasing its removed records now
 	pinned bool // a paused compaction forbids merging it, or any segment before it
 }
@@ -65,7 +66,7 @@ func chooseRun(segments []segment, maxBytes int64, lowOnSpace bool) (from, to in
 // extendRun returns the end of the longest range segments[from:to] whose segments all satisfy the predicate, and can be
 // merged into one segment of at most maxBytes.
 func extendRun(segments []segment, from int, maxBytes int64, wanted func(*segment) bool) (to int) {
-	var live, all int64
+	var live, all int64 // the bytes that the merge would write, and those that it would read
 	first := segments[from].Before
 	for to = from; to < len(segments); to++ {
 		s := &segments[to]

@@ -27,8 +27,8 @@ func (p *progress) compacted() watermark.PerTopic {
 	return p.tracker.Progress().Compacted
 }
 
-// beginCompaction reports whether entries were replaced with another node's copies since the last call, which may have
-// undone earlier compactions.
+// beginCompaction is called when a compaction starts. It reports whether this node has replaced entries with another
+// node's copies since the last call. Such copies may contain records that this node had already compacted away.
 func (p *progress) beginCompaction() (replaced bool) {
 	p.mu.Lock()
 	defer p.mu.Unlock()

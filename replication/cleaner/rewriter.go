@@ -14,11 +14,11 @@ import (
 // rewriter rewrites and merges segments, leaving out the batches that no reader needs.
 type rewriter struct {
 	*workspace
-	deadlines *deadlines
-	inventory *inventory
+	deadlines *deadlines // says by when records must be removed
+	inventory *inventory // counts the removable bytes of each segment
 
 	dueBytes int64  // bytes of the segments that this cleaning cycle has rewritten to meet a deadline
-	pinned   uint64 // segments up to this entry index must not be merged
+	pinned   uint64 // a paused compaction relies on the segments up to this entry index, so they must not be merged
 }
 
 // rewrite rewrites and merges the segments up to maxIndex, leaving out unneeded records, until no further rewrite is
@@ -29,8 +29,8 @@ func (r *rewriter) rewrite(maxIndex uint64) error {
 		if err != nil {
 			return err
 		}
-		r.markDue(segments)
-		// A paused compaction pins its segments, which keeps them from being merged.
+		r.markDue(segments) // sets due in those that must be rewritten now to meet a deadline
+		// A paused compaction relies on the segment boundaries up to entry r.pinned, so these must not be merged.
 		for i := range segments {
 			segments[i].pinned = segments[i].Last.Index <= r.pinned
 		}
@@ -40,6 +40,7 @@ func (r *rewriter) rewrite(maxIndex uint64) error {
 		if from == to {
 			return nil
 		}
+		// If an error concerns only these segments, failed is true and err is nil, and the loop goes on with others.
 		failed, err := r.tolerate(r.rewriteRun(segments[from:to]))
 		if err != nil {
 			return err
@@ -48,7 +49,7 @@ func (r *rewriter) rewrite(maxIndex uint64) error {
 			if failed {
 				r.failed[s.Last.Index] = true
 			} else if s.due {
-				// Charge this cycle's budget for work on deadlines. Even a tiny segment has a minimum cost.
+				// Each cleaning cycle may rewrite only so many bytes for deadlines. Count a minimum for a tiny segment.
 				r.dueBytes += max(s.Bytes, r.o.SegmentBytes/maxRewriteSegments)
 			}
 		}
@@ -63,14 +64,14 @@ func (r *rewriter) pin(index uint64) (unpin func()) {
 	return func() { r.pinned = before }
 }
 
-// markDue selects the segments to rewrite next among those whose timer for erasing removed records is due. Segments
-// with the shortest segment.ms come first. But each call of runOnce begins with the segment that has been due the
-// longest, so that one topic cannot starve the others.
+// markDue sets the due flag of the segments to rewrite next. It chooses among those whose deleted records are due to be
+// erased. The first choice in a cleaning cycle is the segment that has been due the longest, so that no topic starves.
+// Later choices prefer the segments with the shortest segment.ms.
 func (r *rewriter) markDue(segments []segment) {
-	if planted.Bug("deadline ignored") {
+	if planted.Bug("deadline ignored") { // a deliberate bug, only in test builds
 		return
 	}
-	if r.dueBytes >= maxRewriteSegments*r.o.SegmentBytes { // let the other work run first; Run calls runOnce again
+	if r.dueBytes >= maxRewriteSegments*r.o.SegmentBytes { // this cycle has rewritten enough; let other work run first
 		return
 	}
 	// The segments with the lowest rank are selected. math.MaxInt64 means that a segment is not due.

@@ -21,8 +21,11 @@ type processedKeys struct {
 	partly map[uint32]uint64
 }
 
-// firstUnprocessed tells a compaction that needs several passes where to continue within one log entry. It returns the
-// offset of the partition's first record whose key no earlier pass has handled.
+// firstUnprocessed is for a compaction that takes several passes, because its keys do not fit into memory. It returns
+// the partition's first offset, in the entry with this index, that no earlier pass has handled.
+//
+// Compaction takes the segments from newest to oldest, but reads each one forwards. The last pass stopped in the
+// segment with the entries (a.low, a.high], after finishing entry a.middle.
 func (a *processedKeys) firstUnprocessed(index uint64, partition uint32) uint64 {
 	switch {
 	case index > a.low && index <= a.middle || index > a.high:
@@ -36,13 +39,13 @@ func (a *processedKeys) firstUnprocessed(index uint64, partition uint32) uint64 
 // round is one pass of a compaction through the segments, with as many keys as fit into memory.
 type round struct {
 	*compaction
-	table     *keyTable
+	table     *keyTable       // maps each record key to the position of its last record
 	withKeys  map[uint32]bool // the partitions that have keys in the table
 	topicKeys map[uint32]int  // the number of keys in the table, by topic
 
-	first         uint64            // index of the first entry whose keys were added; 0: none yet
-	progress      map[uint32]uint64 // by partition: the offset before which that entry's keys were added
-	full          bool              // no more keys are added
+	first         uint64            // index of the first entry whose keys were added to the table; 0: none yet
+	progress      map[uint32]uint64 // by partition: the offset up to which the keys of entry first were added
+	full          bool              // the table takes no more keys
 	nextProcessed processedKeys     // where the next round continues, if full is true
 
 	segment storage.Segment // the one that is being compacted
@@ -50,7 +53,7 @@ type round struct {
 	// uncompacted records there.
 	partitionsToRead map[uint32]bool
 	obsolete              // the records to remove from the segment
-	postponed        bool // the rewrite has left some of them, because the compaction must pause
+	postponed        bool // the compaction had to pause, so some obsolete records are still in the segment
 
 	keys []keyedRecord // the group of records that is being looked up
 }
@@ -72,7 +75,7 @@ func (r *round) run(segments []segment) error {
 		if !s.hasCompactedTopics || r.segmentIsGone() {
 			continue
 		}
-		failed, err := r.compactor.tolerate(r.compact())
+		failed, err := r.compactor.tolerate(r.compact()) // err is set only if the cleaner cannot continue
 		if err != nil {
 			return err
 		}
@@ -94,8 +97,9 @@ func (r *round) compact() error {
 	if err := r.read(); err != nil {
 		return err
 	}
-	// A background compaction may have to pause before it has rewritten all batches, and then rewrites the segment
-	// again.
+	// read has marked r.count records for removal, and r.retain drops them during the rewrite. If a background
+	// compaction is due for a pause halfway through, retain keeps the rest and sets r.postponed. After the pause, the
+	// loop rewrites the segment again from its beginning.
 	for r.count > 0 && !r.segmentIsGone() {
 		r.next, r.postponed = 0, false
 		err := r.compactor.rewriter.clean(r.segment.Before.Index, r.segment.Last.Index, r.retain)
@@ -110,9 +114,11 @@ func (r *round) compact() error {
 }
 
 // choosePartitions decides which partitions compaction must read in the current segment: those with uncompacted
-// records, with old records that newer ones may replace, or with tombstones that can be removed.
+// records (hasNew), with old records that newer ones may replace (r.withKeys), or with tombstones that can be removed.
 func (r *round) choosePartitions() error {
 	s, shared := &r.segment, r.compactor.ledger.shared
+	// List the segment's partitions, each with the last entry that may hold one of its batches. shared is the entry
+	// index up to which most topics are already compacted.
 	ends, err := r.partitionEnds(shared)
 	if err != nil {
 		return err
@@ -123,7 +129,8 @@ func (r *round) choosePartitions() error {
 		if err != nil {
 			return err
 		}
-		// An ordinary compaction takes on each compacted topic that it finds. The background one has a fixed list.
+		// An ordinary compaction adds each topic that needs compacting (Horizon > 0) when it first sees it. Very slow
+		// topics get a separate compaction in the background, which adds no others.
 		if r.topics[p.ID] == nil && p.Horizon() > 0 && !r.inBackground() {
 			r.addTopic(&p)
 		}
@@ -131,6 +138,7 @@ func (r *round) choosePartitions() error {
 		if t == nil {
 			continue
 		}
+		// admits is false if the uncompacted records must wait, for example for an open transaction.
 		hasNew := end.index > t.compacted && r.admits(&p, end.partition, max(s.Before.Index, t.compacted)+1)
 		switch {
 		case t.skipReason.expensive() && t.hasRemovableTombstones(s):
@@ -152,14 +160,16 @@ type partitionEnd struct {
 // partitionEnds lists the partitions of the current segment in ascending order, each with an upper bound for the entry
 // index of its last batch.
 //
-// The bound is normally the segment's last index. If the segment contains compactedIndex, partitions without later
-// batches get that index instead. This keeps an idle topic from being compacted again whenever its segment is merged
-// with newer ones.
+// The bound is normally the segment's last index. It can be lower if the log is compacted up to an entry within the
+// segment, compactedIndex. Say the segment has entries 1 to 100, and compactedIndex is 60. A partition without batches
+// after 60 then gets 60, which shows that it has nothing new. Otherwise an idle topic would be compacted again whenever
+// its segment is merged with newer ones.
 func (r *round) partitionEnds(compactedIndex uint64) (ends []partitionEnd, err error) {
 	s, log := &r.segment, r.compactor.log
 	if compactedIndex <= s.Before.Index || compactedIndex > s.Last.Index {
 		compactedIndex = s.Last.Index
 	}
+	// First find the partitions with batches after compactedIndex. Then list all partitions from the segment's index.
 	later := map[uint32]uint64{}
 	all := func(uint32) bool { return true }
 	err = log.PartitionEnds(compactedIndex, s.Last.Index, all, func(partition uint32, _ uint64) {
@@ -205,27 +215,33 @@ func (r *round) consider(index uint64, row batch.Row, body []byte) error {
 	if err != nil || index > p.Horizon() { // the horizon is unlimited unless the topic's compaction is turned off
 		return err
 	}
+	// fate says whether readers still need the batch. Ignore it if they do not (for example, it is aborted), or if this
+	// compaction leaves out its whole topic.
 	fate, err := r.compactor.judge(row, body)
 	t := r.topics[p.ID]
 	if err != nil || fate == unneeded || t.skipReason != 0 {
 		return err
 	}
-	// Only uncompacted records can be made to wait. An older record must go if this compaction has seen a later one
-	// with its key, even if min.compaction.lag.ms has been raised since.
+	// admits makes records wait, for example for min.compaction.lag.ms. Ask it only about records that were never
+	// compacted. An older record must go if this compaction has seen a later one with its key, even if the lag has
+	// been raised since.
 	if index > t.compacted && !r.admits(&p, row.Partition, index) {
 		return nil
 	}
+	// Two deliberate bugs, only in test builds.
 	if planted.Bug("open record kills") {
 		fate = needed
 	}
 	if planted.Bug("uncommitted value kills") {
 		fate = needed
 	}
+	// The first two cases skip the batch. noteObstacle records that the topic is not compacted from here on, and why.
 	switch {
 	case fate == undecided: // after a restart, the catalog may not have reached the end of the transaction yet
 		t.noteObstacle(obstacle{openTransaction, index, row.Partition})
 	case r.records > maxRecords && int(row.Count) > len(body) && isCompressed(body):
-		// Each record takes a bit of memory, so extremely compressed batches could exhaust it.
+		// Compaction needs one bit of memory for each record of the segment, and is over its limit already. Skip a
+		// batch that is so compressed that it has more records than bytes.
 		if t.obstacle.reason != Stuck {
 			r.compactor.o.Logger.Warn("cannot compact a batch: its segment has too many records",
 				"partition", row.Partition, "offset", row.Offset)
@@ -246,8 +262,8 @@ func isCompressed(body []byte) bool {
 // decompressedPerPacedByte is the number of decompressed bytes that count as one byte of disk I/O for throttling.
 const decompressedPerPacedByte = 64
 
-// examine looks up the keys of one batch of a compacted topic. It marks superseded records and expired tombstones for
-// removal.
+// examine looks up the keys of one batch in the compaction's hash table, and marks superseded records and expired
+// tombstones for removal. index is the batch's log entry, and p describes its partition and topic.
 func (r *round) examine(index uint64, row batch.Row, p *catalog.Compactable, body []byte) error {
 	b, size, err := r.open(row, body)
 	if err != nil {
@@ -256,11 +272,14 @@ func (r *round) examine(index uint64, row batch.Row, p *catalog.Compactable, bod
 	t, keysBefore := r.topics[p.ID], r.table.count
 	// Tombstones must have been removable when the compaction began, and must still be under the current settings.
 	removable := index <= t.removable && index <= r.compactor.removable(p)
+	// r.add gives each record a bit for the mark, and returns the first bit's number. The keys are read a few at a
+	// time.
 	err = r.eachGroup(&b, row.Partition, r.add(index, row, b.Header().Count), func() {
 		r.lookUp(index, row.Partition)
 		r.markTombstones(t, index, removable)
 	})
 	if r.table.count > keysBefore {
+		// Remember which partitions and topics take space in the table.
 		r.withKeys[row.Partition] = true
 		r.topicKeys[p.ID] += r.table.count - keysBefore
 	}
@@ -269,9 +288,9 @@ func (r *round) examine(index uint64, row batch.Row, p *catalog.Compactable, bod
 	return cmp.Or(err, r.compactor.throttle(max(size-len(body), 0)/decompressedPerPacedByte))
 }
 
-// eachGroup reads the keys of a batch into r.keys in small groups, and calls visit after each group. It first
-// prefetches the group's slots in the hash table. Records are numbered across the segment, and the batch begins at
-// recordNumber.
+// eachGroup reads the keys of a batch into r.keys, lookupGroup at a time, and calls visit to look each group up in the
+// compaction's hash table. Grouping lets r.table.prepare load the keys' slots into the CPU cache in parallel.
+// recordNumber is the number of the batch's first record, counted across the segment.
 func (r *round) eachGroup(b *batch.Reader, partition, recordNumber uint32, visit func()) (err error) {
 	var rec batch.Record
 	for ok := true; ok; {
@@ -299,11 +318,12 @@ func (r *round) eachGroup(b *batch.Reader, partition, recordNumber uint32, visit
 	return nil
 }
 
-// lookUp looks up the records of r.keys in the key table. Of two records with the same key, it marks the older one as
-// obsolete. It adds unknown keys until the table is full. index and partition say where the records are.
+// lookUp finds the records in r.keys that a newer record with the same key has made obsolete, and marks them. The
+// records are from the given partition and entry index. Compaction visits the newest segment first, but reads each
+// segment forwards. r.table holds the newest record seen so far for each key, and takes new keys until it is full.
 func (r *round) lookUp(index uint64, partition uint32) {
-	// Keys are added to the table from this offset on. If the partition has no uncompacted records in this segment, its
-	// keys are only looked up.
+	// Only records from this offset on add their keys to the table. If the partition has no uncompacted records in this
+	// segment (the map's value is false), none do.
 	from := uint64(none)
 	if r.partitionsToRead[partition] {
 		from = r.processed.firstUnprocessed(index, partition)
@@ -328,11 +348,12 @@ func (r *round) lookUp(index uint64, partition uint32) {
 	}
 }
 
-// insert adds a key to the key table and returns its slot. If the table is full, it returns nil, and notes that the
-// next round must begin with this log entry, or with this record if the entry alone has filled the table.
+// insert adds the key of record k, from the log entry at index, to compaction's hash table. s is the free slot that the
+// lookup has found. insert returns the key's slot, or nil if the table is full. A later round (a pass with an empty
+// table) must then handle the remaining keys, so insert notes where that round begins.
 func (r *round) insert(index uint64, partition uint32, k *keyedRecord, s *slot) *slot {
-	// Track the progress within the round's first entry by offset. Otherwise an entry with more keys than the table can
-	// hold would never be finished.
+	// A round normally begins at the start of an entry. But an entry with more keys than the table can hold would then
+	// never be finished. So for the round's first entry, r.first, r.progress tracks each partition's next offset.
 	if r.first == 0 {
 		r.first, r.progress = index, map[uint32]uint64{}
 		if index == r.processed.middle+1 { // the previous round stopped in this entry
@@ -346,6 +367,7 @@ func (r *round) insert(index uint64, partition uint32, k *keyedRecord, s *slot) 
 		return s
 	}
 	r.full = true
+	// Of this segment's entries (low, high], those up to middle are finished.
 	r.nextProcessed = processedKeys{low: r.segment.Before.Index, middle: index - 1, high: r.segment.Last.Index}
 	if index == r.first {
 		r.nextProcessed.partly = r.progress
@@ -359,6 +381,7 @@ func (r *round) retain(index uint64, row batch.Row, body []byte) ([]byte, error)
 	if _, chosen := r.partitionsToRead[row.Partition]; !chosen {
 		return body, nil
 	}
+	// This sets r.keep, which says for each record whether it stays. e is the compaction's note about the batch.
 	e, err := r.selectRecords(index, row)
 	switch {
 	case err != nil:
@@ -373,6 +396,7 @@ func (r *round) retain(index uint64, row batch.Row, body []byte) ([]byte, error)
 	}
 	e.rewritten = true
 	out, err := r.filterBatch(body)
+	// Count the decompressed batch, r.plain, towards the next pause and, at a discount, towards the limit on disk I/O.
 	r.bytesSincePause += int64(len(r.plain))
 	if err == nil {
 		err = r.compactor.throttle(len(r.plain) / decompressedPerPacedByte)
@@ -380,16 +404,18 @@ func (r *round) retain(index uint64, row batch.Row, body []byte) ([]byte, error)
 	if err != nil || r.grow(index, len(out)-len(body)) {
 		return out, err
 	}
-	// Compressed again, the batch no longer fits into its log entry, so it stays as it is.
+	// Even with fewer records, a batch can grow when it is compressed again. r.grow has found no room for that in the
+	// log entry, so the batch stays as it is. keepWhole makes sure that the tombstones for its keys stay too.
 	return body, r.keepWhole(index, row, body, e.first)
 }
 
 // keepWhole handles a batch that must keep its superseded records, because it would be too large when compressed again.
 // Later tombstones for these keys must then stay too, or the old values would reappear.
 //
-// So keepWhole stops the topic's compaction progress just before the newer records with these keys. Earlier entries
-// still count as compacted, because the cluster may already rely on that. firstRecord is the number of the batch's
-// first record within the segment.
+// For example, the batch in entry 10 keeps k=1, although entry 20 deletes k. keepWhole then records an "obstacle" at
+// entry 20: the topic counts as compacted only up to 19, so the tombstone stays. It does not go back to entry 10,
+// because the cluster may already rely on that progress. firstRecord is the number of the batch's first record within
+// the segment.
 func (r *round) keepWhole(index uint64, row batch.Row, body []byte, firstRecord uint32) error {
 	r.compactor.o.Logger.Warn(
 		"cannot compact a batch: compressed again, it would be too large; later tombstones of its topic stay until it is gone",
@@ -410,7 +436,8 @@ func (r *round) keepWhole(index uint64, row batch.Row, body []byte, firstRecord 
 			if s.index > index || s.index == index && s.record > k.record { // the key has a newer record
 				t.noteObstacle(obstacle{Stuck, s.index, row.Partition})
 			} else if r.has(k.record) {
-				// An expired tombstone has to stay. Report the topic as stuck, but do not hold back its progress.
+				// The record was marked for removal, so it is an expired tombstone, and it has to stay too. An obstacle
+				// after this compaction's last entry (r.limit) reports the problem without holding back progress.
 				t.keptTombstones.add(index)
 				t.noteObstacle(obstacle{Stuck, r.limit + 1, row.Partition})
 			}

@@ -35,11 +35,13 @@ func (c *Cleaner) publishSchedule(maxIndex uint64) (err error) {
 	if c.compactor.tombstones, err = c.compactor.watchTombstones(); err != nil {
 		return err
 	}
+	// next.first collects the earliest deadline, next.obstacle a reason why cleaning cannot finish, and next.Wanted the
+	// entry index up to which the cleaner asks for permission.
 	next := schedule{
 		Needs: Needs{Wake: c.deadlines.wake}, first: earliest(c.deadlines.tombstones, c.deadlines.fullCompaction),
 		tombstones: c.compactor.tombstones.delay, topics: c.compactor.slowTopics(),
 	}
-	for _, h := range c.ledger.lagging {
+	for _, h := range c.ledger.lagging { // the topics in which compaction has skipped records
 		next.first = earliest(next.first, h.timer)
 		if h.reason == failed {
 			next.obstacle = errIncomplete
@@ -60,9 +62,12 @@ func (c *Cleaner) publishSchedule(maxIndex uint64) (err error) {
 		}
 		next.first = earliest(next.first, t.pending())
 		if t.stuck && t.erasure.running {
+			// Deleted records cannot be erased, because their batch would be too large if it were compressed again.
 			next.obstacle = errStuck
 		}
 		isOpen := i >= len(sealed)
+		// A segment is due if it is time to clean it (pending) or to ask for permission (release), or if it may free
+		// space.
 		isDue := earliest(t.pending(), t.release).isDue(c.deadlines.clock) || !isOpen && c.inventory.mayFreeSpace(s)
 		alreadyCleanable := !isOpen && s.Last.Index <= maxIndex
 		canWait := !isDue && s.Before.Index >= required
@@ -95,11 +100,11 @@ func (c *Cleaner) Needs() Needs {
 	return c.schedule.Needs
 }
 
-// Delay says by how much a cleaner has missed its earliest deadline, and why. If neither Waiting nor Err is set, it is
-// still working.
+// Delay says by how much the log cleaner has missed its earliest deadline, and why. If Overdue is set, but neither
+// Waiting nor Err, nothing blocks the cleaner: it just has not finished yet.
 type Delay struct {
-	// Tombstones is how long tombstones have waited until all nodes have compacted past them. It is 0 until that is
-	// longer than the default of max.compaction.lag.ms.
+	// Tombstones is how long tombstones have been unremovable because some node has not compacted past them. It is 0
+	// until that time exceeds the default of max.compaction.lag.ms.
 	Tombstones time.Duration
 	// Topics has up to ten topics that are hard to compact, even if no deadline is missed. Do not modify it.
 	Topics []SlowTopic
@@ -115,6 +120,8 @@ func (c *Cleaner) Delay() Delay {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	s := &c.schedule
+	// s.first is the timer with the earliest deadline. Even if it is not overdue, report how long tombstones have
+	// waited for other nodes, and which topics are hard to compact.
 	if !s.first.running || now <= s.first.deadline {
 		return Delay{Tombstones: s.tombstones, Topics: s.topics}
 	}
@@ -122,7 +129,7 @@ func (c *Cleaner) Delay() Delay {
 		Tombstones: s.tombstones,
 		Topics:     s.topics,
 		Overdue:    time.Duration(now-s.first.deadline) * time.Millisecond,
-		Waiting:    s.Wanted > 0,
+		Waiting:    s.Wanted > 0, // for the leader's permission to rewrite segments
 		Err:        s.obstacle,
 	}
 }

@@ -16,25 +16,28 @@ type sizes struct {
 	measured atomic.Pointer[map[uint32]size] // by partition, from the last pass
 }
 
-// size is the size of one partition as measured by a pass through all segments.
+// size is the size of one partition, as measured by a scan of all segments, during which the partition may change.
 type size struct {
-	catalog.Usage        // Start is from the beginning of the pass; End and Bytes are from its end
-	live          uint64 // length of the batches from Start on
+	// Usage has the log start offset (Start) from when the scan began. The end offset (End) and the bytes ever appended
+	// (Bytes) are from when it ended.
+	catalog.Usage
+	live uint64 // the measured bytes of the batches from Start on
 }
 
 // partitionCount sums the bytes of a partition from its log start offset on. It receives the batches in offset order.
 type partitionCount struct {
 	size
-	// These describe the last batch that begins before Start. Only the next batch shows how much of it lies after
-	// Start. bytes is 0 if no such batch is waiting.
+	// The log start offset may lie inside a batch. Where that batch ends is known only when the next one arrives. Until
+	// then, these fields hold its base offset and its length. bytes is 0 if no such batch is waiting.
 	offset, bytes uint64
 }
 
-// add counts the next batch. Of a batch that spans the log start offset, only a proportional part counts. The last call
-// must pass the partition's end offset, and 0 bytes.
+// add adds the partition's next batch, given its first offset and its size, to p.live. Records before the log start
+// offset (p.Start) do not count. If that is 15, a batch with offsets 10 to 19 counts half. Only the next call shows
+// where a batch ends, so the last call must pass the partition's end offset, and 0 bytes.
 func (p *partitionCount) add(offset, bytes uint64) {
 	if offset < p.Start {
-		p.offset, p.bytes = offset, bytes
+		p.offset, p.bytes = offset, bytes // this batch may reach beyond p.Start, so remember it
 		return
 	}
 	p.live += bytes
@@ -63,12 +66,12 @@ func (s *sizes) beginPass() {
 	}
 }
 
-// endPass publishes the measured partition sizes for [Cleaner.Size].
+// endPass ends a scan of all segments, and publishes the partition sizes that it has measured for [Cleaner.Size].
 func (s *sizes) endPass() {
 	sizes := make(map[uint32]size, len(s.counts))
 	for partition, p := range s.counts {
 		if u, err := s.catalog.Usage(partition); err == nil {
-			p.add(u.End, 0) // tells the counter where the last batch ends
+			p.add(u.End, 0) // p learns where a batch ends from the start of the next one, so add an empty one
 			p.End, p.Bytes = u.End, u.Bytes
 			sizes[partition] = p.size
 		}
@@ -84,10 +87,12 @@ func localUsage(topics *catalog.Reader, partition uint32, u catalog.Usage) catal
 	return u
 }
 
-// Size estimates how many bytes of readable batches a partition has on this node's disk. u holds its current offsets.
-// The result is exact if no record was ever removed. Otherwise it is based on the cleaner's last pass through the log,
-// and assumes that the records removed since then had the average size. That assumption fails if the offsets have large
-// gaps, so the estimate for such a partition shrinks only with the next pass.
+// Size estimates how many bytes of readable batches a partition has on this node's disk. u holds its current offsets,
+// and the bytes that were ever appended. The result is exact if no record was ever removed.
+//
+// Otherwise Size scales the cleaner's last measurement. For example, if offsets 0 to 100 took 1,000 bytes, and the
+// partition now starts at 40, the result is 600. Scaling would be wrong if the offsets have large gaps, so the size of
+// such a partition shrinks only with the next measurement.
 func (c *Cleaner) Size(partition uint32, u catalog.Usage) uint64 {
 	u = localUsage(c.catalog, partition, u)
 	// Given the size of the batches from an offset on, this estimates how much of it lies after u.Start.
@@ -104,7 +109,7 @@ func (c *Cleaner) Size(partition uint32, u catalog.Usage) uint64 {
 		return average
 	}
 	s, measured := (*sizes)[partition]
-	if !measured || s.Start > u.Start || s.Bytes > u.Bytes { // u may be older than the pass
+	if !measured || s.Start > u.Start || s.Bytes > u.Bytes { // there is no measurement, or it is newer than u
 		return average
 	}
 	bytes := remaining(s.Start, s.live+u.Bytes-s.Bytes) // the measured size, plus what was appended since

@@ -43,8 +43,9 @@ func (o *obsolete) strip(row batch.Row, body []byte, startOffset uint64) ([]byte
 	return o.filterBatch(body)
 }
 
-// isStripped reports whether the batch at b.offset spans its partition's log start offset, but has already lost the
-// records before that offset, so that nothing is left to erase.
+// isStripped reports whether the batch b of partition number has no deleted records left to erase. For example, the
+// batch covers offsets 10 (b.offset) to 19, and the log start offset has moved to 15 (b.start). The result is true if
+// the batch has already been rewritten without records 10 to 14.
 func (v *inventory) isStripped(number uint32, b *straddlingBatch) bool {
 	if v.stripped[number] == b.straddle { // cached by an earlier call
 		return true

@@ -13,16 +13,16 @@ import (
 
 // workspace is what all parts of a cleaner share. Except for progress, only Run changes it.
 type workspace struct {
-	log *storage.Log
-	o   Options
-	view
+	log      *storage.Log
+	o        Options
+	view              // the time and the cleaning limits, cached for one run
 	progress progress // how far the log is cleaned, as published to other goroutines
 	ledger   ledger   // how far each topic is compacted, in full detail
 
 	lowOnSpace bool            // disk space is short
-	failed     map[uint64]bool // the last entries of the segments that could not be cleaned in this run
+	failed     map[uint64]bool // the segments that could not be cleaned in this run, by the index of their last entry
 	firstErr   error           // the first error of such a segment
-	unpaced    int             // bytes since the last call of Options.Pace
+	unpaced    int             // bytes processed since the last call of the rate limiter, Options.Pace
 	paceErr    error           // the result of that call
 }
 
@@ -95,15 +95,15 @@ func (w *workspace) shortestErasureBound() int64 {
 type view struct {
 	catalog *catalog.Reader
 	// These change only in refresh.
-	now        int64 // the time that the leader last recorded in the log, in milliseconds since 1970 (a lower bound)
-	watermarks watermark.View
-	older      map[int64]uint64             // results of olderThan
-	permitted  map[int64]watermark.PerTopic // results of permittedTombstones
+	now        int64                        // the time that the leader last recorded in the log, in milliseconds since 1970 (a lower bound)
+	watermarks watermark.View               // how far the cluster permits cleaning
+	older      map[int64]uint64             // by age in milliseconds: the index up to which all entries are that old
+	permitted  map[int64]watermark.PerTopic // by delete.retention.ms: the index up to which tombstones may go
 }
 
 // refresh reads the current time and cleaning limits from the catalog, and clears the cached results.
 func (v *view) refresh() {
-	v.now, _ = v.catalog.Clock().Time() // the lower of two bounds, so that no record expires early
+	v.now, _ = v.catalog.Clock().Time() // the log records the time as a range; use its start, so nothing expires early
 	v.watermarks = v.catalog.Watermarks()
 	v.older, v.permitted = map[int64]uint64{}, map[int64]watermark.PerTopic{}
 }
@@ -121,6 +121,7 @@ const (
 // judge decides whether readers still need a batch. The error wraps catalog.ErrIncomplete if the catalog cannot tell,
 // because the node has reset it in order to copy the log from another node.
 func (v *view) judge(row batch.Row, body []byte) (fate, error) {
+	// first is the partition's first offset that the node must keep on its own disk.
 	_, first, exists := v.catalog.Stored(row.Partition)
 	partition, err := v.catalog.View(row.Partition)
 	switch end := row.Offset + uint64(row.Count); {
@@ -130,7 +131,7 @@ func (v *view) judge(row batch.Row, body []byte) (fate, error) {
 		return undecided, catalog.ErrIncomplete
 	}
 	aborted, err := partition.Aborted(row.Partition, row.Offset, body)
-	if planted.Bug("aborted record kills") {
+	if planted.Bug("aborted record kills") { // a deliberate bug, only in test builds
 		aborted = false
 	}
 	switch {
@@ -142,8 +143,8 @@ func (v *view) judge(row batch.Row, body []byte) (fate, error) {
 	return needed, nil
 }
 
-// isDeleted reports whether a partition was deleted, rather than unknown because the catalog is still loading. It makes
-// only one call, because the catalog could finish loading between two.
+// isDeleted reports whether a partition was deleted. It returns false while the catalog is loading, and may just not
+// know the partition yet. One call of Usage checks both, because the load could finish between two separate checks.
 func isDeleted(topics *catalog.Reader, partition uint32) bool {
 	_, err := topics.Usage(partition)
 	return errors.Is(err, catalog.ErrUnknown)
@@ -164,18 +165,22 @@ func (v *view) oldEnough(t *catalog.Compactable) uint64 {
 	if t.Policy.MinCompactionLagMillis <= 0 {
 		return none // no limit
 	}
-	// Other nodes may have removed tombstones before the lag was raised. This node must compact that far regardless.
+	// If the lag was shorter earlier, other nodes may have removed tombstones that now count as too young. This node
+	// must still compact that far (t.Required), so that it does not keep the values that those tombstones have deleted.
 	return max(v.olderThan(t.Policy.MinCompactionLagMillis), t.Required(v.watermarks.Limits))
 }
 
 // permittedTombstones returns the entry index up to which the cluster permits removing each topic's tombstones,
 // assuming a delete.retention.ms of ageMillis. It caches the result.
 //
-// The result is capped by the limits that were read at the start of this cleaning cycle. So it is never newer than
-// topic settings that the caller has read since, as watermark.Topic.Removable requires.
+// The result never exceeds what the cluster permitted when this cleaning cycle began. That matters because the caller
+// combines it with topic settings that it has read since then. A permission that is newer than the settings could make
+// it miss a change of cleanup.policy.
 func (v *view) permittedTombstones(ageMillis int64) watermark.PerTopic {
 	permitted, ok := v.permitted[ageMillis]
 	if !ok {
+		// A tombstone's age counts from when all nodes had compacted up to it. (The planted bug, which exists only in
+		// test builds, counts from its append.)
 		aged := v.catalog.Clock().AgedTombstones(v.now, ageMillis)
 		if planted.Bug("tombstone ages from append") {
 			aged = watermark.NewPerTopic(v.olderThan(ageMillis))

@@ -80,7 +80,8 @@ const (
 	MaxNodes = 31
 	// MinElectionTimeout is the shortest election timeout.
 	MinElectionTimeout = 50 * time.Millisecond
-	maxMillis          = 24 * 60 * 60 * 1000
+	// maxMillis is the longest timeout or heartbeat interval: one day.
+	maxMillis = 24 * 60 * 60 * 1000
 )
 
 // parser is the state of Parse.

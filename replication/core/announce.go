@@ -19,20 +19,22 @@ func (c *Core) announceCommit() {
 		return
 	}
 	lastChange := c.raft.confs[len(c.raft.confs)-1].index
-	// If the entry was cleaned, the beginning of the log stands in for it, because only committed entries are cleaned.
+	// If the cleaner has already processed that entry, announce the last cleaned entry instead. It is committed too.
 	committed, err := c.log.PositionAfter(max(lastChange, c.log.CleanedEnd().Index))
 	if err != nil {
 		return // the next announcement tries again
 	}
-	// Name a term by which the entry was surely committed. After a crash, c.term alone may be too low.
+	// The receiver must stop following leaders from before the commit, so send a term by which it had happened. A crash
+	// can set c.term back, so also use the separately saved term in which this node last learned of a commit.
 	term := max(c.term, c.knownCommit.learnedIn)
 	for _, n := range c.others() {
 		c.post(&Message{Kind: KindCommitted, To: n, Committed: committed, Term: term})
 	}
 }
 
-// learnCommit advances the commit index to the entry that another node has announced, if this node has the same entry.
-// raft has no call for that, so the node saves the new commit index and restarts raft.
+// learnCommit handles a message in which another node, while there is no leader, announces that an entry is committed.
+// If this node has the same entry, it advances its commit index to it. raft has no call for that, so the node saves the
+// new commit index and restarts raft.
 func (c *Core) learnCommit(m *Message) {
 	c.processReady() // use the latest term and commit index
 	if c.err != nil || c.rawNode == nil || !c.leaderless() || m.Committed.Index <= max(c.state.commit, c.applied) {
@@ -44,7 +46,7 @@ func (c *Core) learnCommit(m *Message) {
 	if own, err := c.log.PositionAfter(m.Committed.Index); err != nil || own != m.Committed {
 		return
 	}
-	// A leader of an earlier term than the sender's need not have the entry, so this node must no longer follow one.
+	// Adopt the sender's term. Otherwise this node might follow a leader of an older term, which may lack the entry.
 	if m.Term > c.state.term {
 		c.state.term, c.state.vote = m.Term, 0
 	}

@@ -41,20 +41,21 @@ var ErrInvalidAppend = errors.New("invalid append")
 // appendKind says what an [Append] is for.
 type appendKind uint8
 
+// The kinds of appends, by what the log entry holds.
 const (
-	appendBatches  appendKind = iota // record batches: from NewAppend, or filled in by the caller to avoid a copy
-	appendProposal                   // a metadata entry of the catalog: from NewControl
-	appendChanges                    // changes of topics: from NewChanges; only one may be in flight
-	appendLevel                      // a higher format level: from NewLevel; depends on members and saved state
-	appendOwn                        // a metadata entry that the core itself writes: from newOwnEntry
+	appendBatches  appendKind = iota // record batches (NewAppend, or filled in by the caller to avoid a copy)
+	appendProposal                   // a change of the cluster's metadata that the caller proposes (NewControl)
+	appendChanges                    // changes of topics (NewChanges); only one such append may be in flight
+	appendLevel                      // a newer data format (NewLevel), if the members and the saved state allow it
+	appendOwn                        // metadata that the core writes by itself, such as a checkpoint (newOwnEntry)
 )
 
 // Append is a request to append one entry to the log, and also holds the result. [NewAppend], [NewChanges] and the
 // other constructors each return one kind of request, and the zero value is a request for record batches. The core owns
 // an Append from the call of [Core.Append] until it returns it in [Output.Appends].
 type Append struct {
-	// Data begins with Headroom(len(Batches)) bytes, which the core fills in. The batches follow in their order. The
-	// caller may reuse Data when the append has succeeded. After an error, it may still be written.
+	// Data begins with Headroom(len(Batches)) free bytes for the entry's header. The batches follow in their order. The
+	// caller may reuse Data after a success, but not after an error, because a disk write may still be reading it.
 	Data []byte
 	// Batches are appended atomically, and must be for distinct partitions. If Independent is set, each batch is
 	// instead appended, refused or recognized as a duplicate by itself, and batches may share a partition unless they
@@ -63,8 +64,8 @@ type Append struct {
 	Batches     []Batch
 	Independent bool
 	// Imported must be set exactly if the batches are for topics that are being imported from Kafka: see
-	// docs/internals/import.md. Such batches must be conditional and have no producer id. They may skip offsets, and a
-	// partition may have several. Imported cannot be combined with Independent.
+	// docs/internals/import.md. Such batches must state their expected offset, and have no producer id. They may skip
+	// offsets, and a partition may have several. Imported cannot be combined with Independent.
 	Imported bool
 	// Tag and Started are for the caller. The core does not use them.
 	Tag     any
@@ -73,7 +74,8 @@ type Append struct {
 	// Err is nil if the append succeeded. It wraps storage.ErrTooLarge if the entry would exceed storage.MaxEntryBytes.
 	// After that error, and after one of package catalog, nothing was appended, and nothing will be.
 	Err error
-	// Index is the index of the entry. catalog.ProducerReader.ID returns the id of a new producer.
+	// Index is the index of the entry. If the entry issues a producer id, catalog.ProducerReader.ID derives it from
+	// Index.
 	Index uint64
 	// Term is the term of the entry. Copies is the number of voters on which it is known to be durable.
 	Term   uint64
@@ -83,11 +85,11 @@ type Append struct {
 	// ChangeErrors has an error for each change of [NewChanges] that was refused, otherwise nil.
 	ChangeErrors []error
 
-	kind     appendKind
-	changes  []catalog.Change  // of appendChanges
-	proposal *catalog.Proposal // of appendProposal
-	level    catalog.Level     // of appendLevel
-	control  []byte            // of appendOwn: the body of the entry
+	kind     appendKind        // selects which of the next four fields is used, if any
+	changes  []catalog.Change  // topics to create, delete or alter
+	proposal *catalog.Proposal // another change of the metadata
+	level    catalog.Level     // a new format level
+	control  []byte            // the body of a metadata entry that the core itself appends
 
 	size      int    // bytes of MaxInFlightBytes that it uses
 	term      uint64 // in which it was proposed to raft
@@ -106,7 +108,8 @@ type Batch struct {
 	// Conditional makes the append fail with storage.ErrNotAtEnd unless the partition ends at EndOffset.
 	Conditional bool
 	EndOffset   uint64
-	// Gap is the number of offsets between EndOffset and an imported batch. It must be 0 in other batches.
+	// Gap is how many offsets to skip after EndOffset, so that a batch imported from Kafka keeps its original offset.
+	// It must be 0 in other batches.
 	Gap uint64
 
 	// First is the offset of the first record in the partition.
@@ -136,7 +139,8 @@ func (b *Batch) Count() uint32 { return uint32(b.header.LastOffsetDelta) + 1 }
 // entry's header and table of batches there, so that it need not copy the batches.
 func Headroom(batches int) int { return EnvelopeBytes + batch.TableBytes(batches) }
 
-// NewAppend returns a request to append copies of bodies, one for each batch. It sets the batches' lengths.
+// NewAppend returns a request to append batches. bodies[i] has the encoded bytes of batches[i], whose Length it sets.
+// It copies the bodies into one buffer, and leaves room at the front (Headroom) for the core to describe the batches.
 func NewAppend(batches []Batch, bodies ...[]byte) Append {
 	size := Headroom(len(batches))
 	for i := range batches {
@@ -174,11 +178,12 @@ func (a *Append) Check() error {
 	case a.empty():
 		return fmt.Errorf("%w: it is empty", ErrInvalidAppend)
 	case a.kind == appendProposal:
-		return a.proposal.Err
+		return a.proposal.Err // a change of metadata carries its own validation error
 	}
 	return a.parse()
 }
 
+// empty reports whether the request lacks the batches or changes that its kind calls for.
 func (a *Append) empty() bool {
 	switch a.kind {
 	case appendBatches:
@@ -193,6 +198,7 @@ func (a *Append) empty() bool {
 
 // parse decodes the header of each record batch in a.Data, and checks that the batches form a valid entry.
 func (a *Append) parse() (err error) {
+	// a.Data begins with free space for the entry's header. The batches follow it.
 	rest, records := a.Data[min(Headroom(len(a.Batches)), len(a.Data)):], int64(0)
 	if limit := storage.MaxEntryBytes - batch.TableBytes(len(a.Batches)); len(rest) > limit {
 		return fmt.Errorf("append of %d bytes: %w (at most %d bytes)", len(rest), storage.ErrTooLarge, limit)
@@ -222,11 +228,13 @@ func (a *Append) parse() (err error) {
 		return fmt.Errorf("append of %d records: %w (at most %d records)",
 			records, storage.ErrTooLarge, batch.MaxRecords)
 	}
+	// Point each batch to the previous one of the same partition, whose offsets it must continue.
 	return a.link()
 }
 
-// checkOffsets returns an error if a batch skips offsets although it is not imported from Kafka, or if an imported
-// batch breaks the rules of Append.Imported.
+// checkOffsets validates the offsets of a batch. An ordinary batch must have a record at each of its offsets. A batch
+// imported from Kafka keeps its original offsets, so it may have holes, and may skip b.Gap offsets before it. It must
+// name the end offset that it expects (Conditional), and be part of an atomic append (not Independent).
 func (a *Append) checkOffsets(b *Batch) error {
 	// header.Count is the number of records, and b.Count() is the number of offsets that they span.
 	switch {
@@ -245,9 +253,10 @@ func (a *Append) checkOffsets(b *Batch) error {
 	return nil
 }
 
-// link points each batch to the previous batch for the same partition, whose offsets it must continue. It returns an
-// error if two batches must not share their partition. They may share it only if they are imported from Kafka, or if
-// they are independent (not atomic) and not from the same producer.
+// link points each batch to the append's previous batch for the same partition, whose offsets it must continue.
+// Two batches for one partition are an error, except in two cases:
+//   - They are imported from Kafka.
+//   - Each can fail on its own (a.Independent), and they are not from the same producer.
 func (a *Append) link() error {
 	if len(a.Batches) < 2 {
 		return nil
@@ -275,7 +284,7 @@ func (c *Core) Append(a *Append) {
 	switch {
 	case c.err != nil || c.closing:
 		a.Err = fmt.Errorf("%w: it is shutting down", ErrNotLeader)
-	case c.willLead(): // the append is queued
+	case c.willLead(): // the only voter is about to elect itself, so the append is queued below
 	case !c.leads() || c.otherIsFixedLeader():
 		a.Err, a.Leader = ErrNotLeader, c.leader.Node()
 		if c.otherIsFixedLeader() {
@@ -361,7 +370,8 @@ func (c *Core) propose(a *Append) {
 		return
 	}
 	if c.solo != nil {
-		// Wait until the writes behind a failed one have ended, or until the node has switched to raft.
+		// This is a single server, which runs without raft. After a failed write, it waits until the writes behind that
+		// one have ended. If a second node is being added, it waits until it has started raft.
 		if c.solo.writeError != nil || c.pendingAdd != nil {
 			c.queue(a)
 			return
@@ -371,11 +381,11 @@ func (c *Core) propose(a *Append) {
 			c.queue(a)
 			return
 		}
-		c.abortCheckpoint(a)
+		c.abortCheckpoint(a) // if a is one part of a metadata snapshot, that snapshot must start over
 		c.appends.complete(a, fmt.Errorf("%w: %d in sync, %d required", ErrInsufficientISR, n, c.quorum()))
 		return
 	}
-	if !a.Independent && !c.hasFreeSpace(a) { // for independent batches, see assignOffsets
+	if !a.Independent && !c.hasFreeSpace(a) { // batches that can fail independently are checked later, one by one
 		c.appends.complete(a, ErrDiskFull)
 		return
 	}
@@ -404,7 +414,9 @@ func (c *Core) propose(a *Append) {
 		c.appends.proposed = slices.Delete(c.appends.proposed, len(c.appends.proposed)-1, len(c.appends.proposed))
 		c.abortCheckpoint(a)
 		if a.kind == appendChanges {
-			c.processReady() // ends all reservations
+			// Undo the change of topics. abandonProposals also drops all reserved offsets, so first let the catalog
+			// see the entries for which they were reserved.
+			c.processReady()
 			c.abandonProposals()
 		}
 		c.appends.reject(a, c.leader, fmt.Errorf("%w: %w", ErrNotLeader, err))
@@ -413,8 +425,8 @@ func (c *Core) propose(a *Append) {
 	// The catalog sees the entry only with raft's next Ready. Reserve its offsets, so that no other append gets them.
 	for i := range a.Batches {
 		if b := &a.Batches[i]; !b.leftOut() {
-			count := b.Gap + uint64(b.Count())
-			if planted.Bug("gap not reserved") {
+			count := b.Gap + uint64(b.Count())   // a batch imported from Kafka may skip b.Gap offsets
+			if planted.Bug("gap not reserved") { // a deliberate bug, only in test builds
 				count -= b.Gap
 			}
 			c.catalog.Reserve(b.Partition, count)
@@ -426,7 +438,7 @@ func (c *Core) propose(a *Append) {
 // because they describe the current end of the log, and would be stale later.
 func (c *Core) queue(a *Append) {
 	if a.kind == appendOwn {
-		c.abortCheckpoint(a)
+		c.abortCheckpoint(a) // if a is one part of a metadata snapshot, that snapshot must start over
 		c.appends.complete(a, nil)
 		return
 	}
@@ -437,13 +449,13 @@ func (c *Core) queue(a *Append) {
 // append is refused, is unnecessary or must wait. The caller then has nothing more to do with the append.
 func (c *Core) encode(a *Append) []byte {
 	switch a.kind {
-	case appendOwn:
+	case appendOwn: // metadata that the core itself writes
 		return controlData(a.control)
-	case appendProposal:
+	case appendProposal: // metadata from the caller, such as new log start offsets
 		return c.encodeProposal(a)
-	case appendChanges:
+	case appendChanges: // changes of topics
 		return c.encodeChanges(a)
-	case appendLevel:
+	case appendLevel: // a higher format level, like Kafka's metadata.version
 		return c.encodeLevel(a)
 	default:
 		return c.encodeBatches(a)
@@ -491,6 +503,7 @@ func (c *Core) encodeBatches(a *Append) []byte {
 	// omitted batches, and then write the table and the header in place, so that the batches are not copied.
 	data := a.Data[Headroom(len(a.Batches))-Headroom(len(c.rows)):]
 	sum := batch.Checksum(batch.AppendTable(data[EnvelopeBytes:EnvelopeBytes], c.rows))
+	// The header has the entry's current checksum and its original one. They are equal until the entry is compacted.
 	appendEnveloped(data[:0], storage.KindBatches, sum, sum, nil)
 	return data
 }
@@ -498,7 +511,8 @@ func (c *Core) encodeBatches(a *Append) []byte {
 // controlData returns the raft entry data for a control (metadata) entry: its kind and checksums, followed by body.
 func controlData(body []byte) []byte {
 	sum := batch.Checksum(body)
-	// The header has the body's current checksum and its original one, which are equal in a new entry.
+	// The header has two checksums: of the body as it is, and as it was first appended. They differ only after the log
+	// cleaner has removed a part of an entry.
 	return appendEnveloped(make([]byte, 0, EnvelopeBytes+len(body)), storage.KindControl, sum, sum, body)
 }
 
@@ -521,13 +535,16 @@ func (c *Core) assignOffsets(a *Append) bool {
 	if c.appends.mayAffect(a) && !c.flushProposed(a) {
 		return false
 	}
-	leftOut, index := 0, uint64(0) // index is that of the last entry with a duplicate
+	// leftOut counts the batches that stay out of the entry, because they are refused or are duplicates. index is the
+	// newest log entry that holds the original of a duplicate.
+	leftOut, index := 0, uint64(0)
 	var refused error
-	var markers []catalog.Marker // in the entry so far
+	var markers []catalog.Marker // the transaction markers in the batches accepted so far
 	space := c.quorumHas(SpaceForAll)
 	for i := range a.Batches {
 		b := &a.Batches[i]
 		b.Duplicate, b.Err = false, ErrDiskFull
+		// Disks that are too full for users' topics may still have space for a batch of an internal topic.
 		if space || c.quorumHas(c.freeSpaceForBatch(b)) {
 			b.Err = c.assignOffset(b, markers, &index)
 		}
@@ -539,7 +556,8 @@ func (c *Core) assignOffsets(a *Append) bool {
 		} else {
 			markers = append(markers, b.markers...)
 		}
-		// An atomic append must consist either entirely of duplicates or entirely of new batches.
+		// An atomic (not Independent) append must consist either entirely of duplicates or entirely of new batches.
+		// Fail if some, but not all, of the i+1 batches so far are duplicates.
 		if b.Err == nil && !a.Independent && leftOut > 0 && leftOut <= i {
 			b.Err = fmt.Errorf("%w: only some of the batches were appended before", catalog.ErrGap)
 		}
@@ -569,10 +587,12 @@ func (c *Core) assignOffsets(a *Append) bool {
 func (c *Core) awaitDuplicate(a *Append, index uint64) {
 	p, err := c.tail.positionAfter(index)
 	switch {
-	case index <= c.log.CleanedEnd().Index: // it was committed, and retention has removed it
+	case index <= c.log.CleanedEnd().Index:
+		// The entry is in the part of the log that was cleaned or deleted, so err does not matter. That happens only to
+		// committed entries, so report success.
 		a.Index, a.Copies = index, c.quorum()
 		c.appends.complete(a, nil)
-	case err != nil: // the producer can try again after the repair
+	case err != nil: // the entry is unreadable: start a repair if it is damaged, and let the producer retry
 		if damaged := storage.DamageIn(err); damaged != nil {
 			c.Damaged(damaged)
 		}
@@ -626,9 +646,9 @@ func (c *Core) assignOffset(b *Batch, markers []catalog.Marker, index *uint64) (
 	if b.First, err = c.catalog.End(b.Partition); err != nil {
 		return err
 	}
-	// A control batch must fail together with the records before it. The check of its expected end offset below does
-	// not ensure that.
-	if b.control && b.previous != nil && b.previous.leftOut() { // its own condition could hold by chance
+	// b.previous is the entry's previous batch for the same partition. If that one was left out, a control batch after
+	// it must fail too. The check of b.EndOffset below is not enough, because the offset could match by chance.
+	if b.control && b.previous != nil && b.previous.leftOut() {
 		return fmt.Errorf("%w: the records before the control batch were refused", storage.ErrNotAtEnd)
 	}
 	// If this entry already has an accepted batch for the partition, continue after that batch.
@@ -659,9 +679,11 @@ func (c *Core) assignOffset(b *Batch, markers []catalog.Marker, index *uint64) (
 	return nil
 }
 
-// minCopies returns on how many voters the entry at index will at least be durable once it is committed. A leader that
-// is deposed before it acknowledges the entry no longer hears from the followers, so it compares this number with the
-// quorum instead.
+// minCopies returns a lower bound for the number of voters that have the entry at index on disk once it is committed.
+//
+// A leader needs this if it appends an entry, is deposed, and then learns that the entry was committed. It may
+// acknowledge the entry only if the configured quorum has it, which can be more than a majority. But the followers no
+// longer report to it, so it uses this bound.
 //
 // Whichever leader commits the entry needs a majority of the current voters, or of the previous voters if it has not
 // applied the last change of membership yet. So the result is the smaller of these two majorities.
@@ -709,7 +731,8 @@ func (c *Core) await(a *Append, p *tailEntry) {
 	}
 	switch {
 	case c.solo == nil:
-		// This is needed if the node loses its leadership before the entry is committed.
+		// The node is part of a cluster. If it is deposed, followers stop telling it whether they have the entry. So
+		// note now how many copies a commit guarantees, to compare that with the configured quorum later.
 		a.minCopies = c.minCopies(p.index)
 	case a.Index <= c.visible: // on a single server, a retry whose original entry is already committed
 		a.Copies = 1

@@ -10,7 +10,7 @@ import (
 // appends tracks each append request through its stages, from its arrival until Core.Ready returns its result.
 type appends struct {
 	queued   []*Append // not proposed yet: followers have not responded to a new leader, or the disk is full
-	changes  []*Append // changes of topics that wait for another one; in order
+	changes  []*Append // changes of topics, which run one at a time, and wait here for their turn
 	proposed []*Append // raft has not assigned an index yet; in order
 	pending  []*Append // in the log, by index, but not acknowledged
 	inDoubt  []*Append // pending when the node lost its leadership
@@ -53,9 +53,9 @@ func (s *appends) completeAll(leader PeerID, err error) {
 	s.rejectQueued(leader)
 }
 
-// mayAffect reports whether any append that was just proposed may change the state of a producer that the given append
-// uses, through a batch of that producer or a transaction marker. If so, the proposed appends must be processed before
-// the new one is validated. The result errs on the side of true.
+// mayAffect reports whether the new append a may depend on one in s.proposed. Those were just passed to raft, and the
+// producers' state does not include them yet. If one of them is from the same producer, or has a transaction marker,
+// it must be processed before a's sequence numbers and transaction can be checked. If in doubt, the result is true.
 func (s *appends) mayAffect(a *Append) bool {
 	return a.hasProducer() && slices.ContainsFunc(s.proposed, func(p *Append) bool {
 		if p.hasMarker() {
@@ -66,13 +66,15 @@ func (s *appends) mayAffect(a *Append) bool {
 	})
 }
 
-// takeProposed removes and returns the proposed append for which raft has created entry e, or returns nil if there is
-// none. It relies on raft appending the proposals of a term in order, and fails those of earlier terms.
+// takeProposed matches e, an entry that raft has just appended, with the request that this node has proposed for it. It
+// removes that request from s.proposed and returns it, or returns nil if there is none. Raft appends a term's proposals
+// in order, so the match is the oldest request of e's term. Requests of earlier terms can no longer get an entry, and
+// fail.
 func (s *appends) takeProposed(e *pb.Entry) *Append {
 	for len(s.proposed) > 0 {
 		a := s.proposed[0]
 		if a.term > e.GetTerm() || a.term == e.GetTerm() && (e.GetType() != pb.EntryNormal || len(e.GetData()) == 0) {
-			return nil // the entry is from another leader, or from raft itself
+			return nil // e is from an earlier leader, or is a change of membership or a new leader's empty entry
 		}
 		s.proposed = slices.Delete(s.proposed, 0, 1)
 		if a.term == e.GetTerm() {
@@ -133,9 +135,9 @@ func (s *appends) expire(tick, timeout uint64) {
 		})
 	}
 	old := func(a *Append) bool { return tick-a.startedAt >= timeout }
-	complete(&s.queued, errNotAccepted, old)
-	complete(&s.changes, errNotAccepted, old)
-	complete(&s.pending, ErrReplicationTimeout, old)
+	complete(&s.queued, errNotAccepted, old)         // not proposed yet
+	complete(&s.changes, errNotAccepted, old)        // changes of topics that wait for their turn
+	complete(&s.pending, ErrReplicationTimeout, old) // in the log, but not acknowledged
 	complete(&s.inDoubt, ErrQuorumFailed, func(a *Append) bool { return tick >= a.decideBy })
 }
 
@@ -154,6 +156,7 @@ func (c *Core) resolveInDoubt() {
 			replaced := fmt.Errorf("%w any more: another leader has replaced the entry of this append", ErrNotLeader)
 			s.reject(a, c.leader, replaced)
 		case err == nil && a.minCopies >= c.quorum():
+			// The entry is committed, so a majority (minCopies) has it. That satisfies the configured quorum.
 			a.Copies = a.minCopies
 			s.complete(a, nil)
 		default:

@@ -67,6 +67,7 @@ func (c *Core) coordinatesBootstrap() bool { return c.cfg.Self == c.cfg.Nodes[0]
 func (c *Core) otherInitialVoters() []NodeID { return c.otherIDs(c.cfg.Nodes) }
 
 // sendHello introduces this node and its cluster to node n. kind is KindHello, or KindWelcome for the response to one.
+// A response repeats the nonce of the hello that it answers.
 func (c *Core) sendHello(n NodeID, kind Kind, nonce uint64) {
 	c.post(&Message{
 		Kind:          kind,
@@ -96,8 +97,9 @@ func (c *Core) missingNodes() (missing []NodeID) {
 	return missing
 }
 
-// requestPromises is the first phase of a bootstrap. It draws a cluster id and saves it with the initial voters. Later
-// calls ask the other nodes to save the same, as their promise to form that cluster.
+// requestPromises is the first phase of forming a new cluster, and is called repeatedly. The first call draws a cluster
+// id, and saves it with the list of initial voters. Later calls ask the other nodes to save the same, as their promise
+// to form that cluster. If a voter's raft id changes meanwhile, it starts over.
 func (c *Core) requestPromises() {
 	initialVoters := []PeerID{c.state.self}
 	for _, n := range c.otherInitialVoters() {
@@ -145,6 +147,7 @@ func (c *Core) becomeInitialVoter() {
 		n, _ := (&nodeList{nodes: c.cfg.Nodes}).get(p.Node())
 		c.state.list = c.state.list.with(Node{p.Node(), n.Address})
 	}
+	// A new log begins after entry 1, which stands for the initial membership and counts as committed in term 1.
 	position := origin(c.state.cluster)
 	c.state.phase, c.state.term, c.state.commit, c.state.applied = phaseActive, 1, position.Index, position.Index
 	c.state.confs = []confAt{{position.Index, pb.EnsureConfState(&pb.ConfState{Voters: voters})}}
@@ -155,7 +158,7 @@ func (c *Core) becomeInitialVoter() {
 	}
 	c.resetCatalog(position)
 	w := &Write{reset: &position, then: func() {
-		for _, n := range c.others() { // they need not wait for the response to their next hello
+		for _, n := range c.others() { // tell them now that the cluster exists, rather than when they next ask
 			c.sendHello(n, KindWelcome, 0)
 		}
 		c.startOrFail()
@@ -163,7 +166,9 @@ func (c *Core) becomeInitialVoter() {
 	c.issueWithState(w, c.state.commit)
 }
 
-// stepBootstrap handles the messages with which nodes discover each other and form a new cluster.
+// stepBootstrap handles the messages with which nodes discover each other and form a new cluster. A node introduces
+// itself with KindHello, and gets a KindWelcome in return. The node with the lowest number then asks the others to
+// promise to be initial voters (KindPromise). Each saves its promise, and responds with KindPromised.
 func (c *Core) stepBootstrap(m *Message) {
 	if c.state.phase >= phaseActive {
 		// This node is in a cluster already. It says so once that is durable.
@@ -185,7 +190,8 @@ func (c *Core) stepBootstrap(m *Message) {
 			c.sendHello(m.From, KindWelcome, m.Nonce)
 		}
 		c.bootstrap.contacts[m.From] = &contact{m.Peer, c.ticks}
-		// A new member sends a welcome to the other initial voters, even without a hello from them.
+		// If the sender is already in a cluster, join it. The message must respond to a recent hello of this node, or
+		// come from the cluster that this node has promised to join, whose members announce themselves unasked.
 		promisedCluster := c.state.phase == phasePromised && m.Cluster == c.state.cluster
 		fromMember := phase(m.Phase) == phaseActive
 		if fromMember && (promisedCluster || c.respondsToRecentHello(m)) && m.list.mayJoin(c.cfg.Self) {
@@ -228,6 +234,7 @@ func (c *Core) joinCluster(m *Message) {
 		c.becomeInitialVoter()
 		return
 	}
+	// Adopt the sender's list of nodes. planted.Bug is false, except in test builds that inject a deliberate bug.
 	if !planted.Bug("list lost at snapshot") {
 		c.learnList(m.list)
 	}
@@ -256,6 +263,7 @@ func (c *Core) bootstrapSolo() error {
 	}
 	c.makeVisible(c.log.LastPosition().Index)
 	if c.state.phase == phasePromised && slices.Equal(c.state.initialVoters, []PeerID{c.state.self}) {
+		// An earlier attempt has saved the id (phasePromised), so only the second step is left.
 		c.appendFirstVoter()
 	} else {
 		// Draw a cluster id, which must not be 0, and save it together with the raft id.
@@ -276,11 +284,13 @@ func (c *Core) appendFirstVoter() {
 	}
 	last := c.log.LastPosition()
 	e := storage.NewEntry(last.Index+1, last.Term+1, storage.KindControl, append([]byte{controlConfV2}, data...))
+	// The only voter needs nobody's agreement, so the entry is committed at once.
 	c.state.phase = phaseActive
 	c.state.term = e.Term
 	c.state.commit, c.state.applied = e.Index, e.Index
 	c.state.list = nodeList{nodes: c.cfg.Nodes}
 	conf := pb.EnsureConfState(&pb.ConfState{Voters: []uint64{uint64(c.state.self)}})
+	// Record this membership as valid from the start of raft's log. Write the entry and the state, and then start.
 	c.state.confs = []confAt{{c.log.CleanedEnd().Index, conf}}
 	c.issueWithState(&Write{entries: []storage.Entry{e}, then: c.startOrFail}, e.Index)
 }
@@ -292,16 +302,16 @@ func (c *Core) adoptLogTerm(lastEntryTerm uint64) error {
 	if lastEntryTerm <= c.state.term {
 		return nil
 	}
-	// The state file knows nothing of the entries with higher terms, so check that no other program has put metadata
-	// among them.
+	// The state file does not prove that this node wrote the entries with higher terms. Fail if another program has put
+	// a metadata entry among them, because it could be mistaken for a change of membership.
 	err := c.checkForeignMetadata(c.state.commit+1, c.state.term)
 	c.state.term, c.state.vote = lastEntryTerm, 0
 	return err
 }
 
-// checkForeignMetadata returns an error if another program has written a control (metadata) entry to the log, because
-// other nodes could mistake it for a change of membership. It checks the entries from fromIndex on, but only those with
-// a term above trustedTerm.
+// checkForeignMetadata guards against a log that another program has written to through the storage library. It returns
+// an error if it finds a control (metadata) entry that is not the server's, because other nodes could mistake that for
+// a change of membership. It checks the entries from fromIndex on whose term is above trustedTerm.
 func (c *Core) checkForeignMetadata(fromIndex, trustedTerm uint64) error {
 	// Read from one segment boundary to the next, so that a read error skips only the rest of the damaged segment.
 	for _, start := range append(c.log.Starts(), c.log.LastPosition()) {
@@ -323,8 +333,8 @@ func (c *Core) checkForeignMetadata(fromIndex, trustedTerm uint64) error {
 	return nil
 }
 
-// ownControl reports whether a single server can have written the control entry with this body: it is either metadata
-// of the catalog, or the change of membership that adds this node as the first voter.
+// ownControl reports whether this node could have written the control entry with this body while it ran alone. A lone
+// node writes only two kinds: metadata such as topics, and the membership change that makes it the first voter.
 func (c *Core) ownControl(body []byte) bool {
 	if catalog.IsControl(body) {
 		return true

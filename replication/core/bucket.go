@@ -19,9 +19,9 @@ func (c *Core) SawClaim(serial uint64) {
 	}
 }
 
-// MajoritySawClaim reports whether this node leads, and a majority of the voters have shown that they use its bucket by
-// finding the claim object with this serial number there. The leader counts as one of them, because it has written the
-// object. serial must not be 0.
+// MajoritySawClaim reports whether this node leads, and a majority of the voters use the same bucket as it does. To
+// test that, the leader writes a numbered marker object, a claim. Each follower looks for it in its own bucket, and
+// reports the number. The leader counts towards the majority. serial is the claim's number, and must not be 0.
 func (c *Core) MajoritySawClaim(serial uint64) bool {
 	return c.majorityReports(func(r *Report) bool { return r.SeenClaim == serial })
 }

@@ -33,11 +33,11 @@ func (c *clock) read() int64 {
 	steady := c.unix + uptime - c.uptime
 	step := steady > minValidTime && unix > steady+maxClockJump
 	switch {
-	case !step:
+	case !step: // no jump, or the clock was corrected
 		c.jumpedAt = 0
-	case c.jumpedAt == 0:
+	case c.jumpedAt == 0: // a new jump: start to ignore it
 		c.jumpedAt, unix = uptime, steady
-	case uptime < c.jumpedAt+jumpProbation:
+	case uptime < c.jumpedAt+jumpProbation: // keep ignoring it; afterwards, the new time is accepted
 		unix = steady
 	}
 	c.unix, c.uptime = unix, uptime

@@ -28,8 +28,8 @@ const (
 	// maxMessageEntries limits the number of entries in a received message, and so the memory for their structs. A
 	// valid message has fewer, because raft counts at least 6 bytes for each entry.
 	maxMessageEntries = 1 << 18
-	// Data of an entry that is shorter than copyBelow is copied into the message. This costs less than one more part in
-	// a system call.
+	// An entry with fewer than copyBelow bytes of data is copied into the message's buffer. For so few bytes, copying
+	// is cheaper than passing one more buffer to writev.
 	copyBelow = 512
 )
 
@@ -48,7 +48,8 @@ const (
 	ClassHeartbeatResponse
 )
 
-// Class returns the message's class.
+// Class returns the kind of traffic that the message belongs to, which determines its frame type on the wire. Messages
+// that fit no other class, such as votes, count as heartbeats.
 func (m *Message) Class() Class {
 	switch {
 	case m.Kind == KindEntries, m.Kind == KindStored:
@@ -88,8 +89,8 @@ const (
 	allHas = 1<<iota - 1
 )
 
-// The layout of the flags byte that begins each entry's header in an encoded message. It has two bits each for type,
-// term and index, and one bit that is set if the entry has data, even if the data is empty.
+// In an encoded message, each raft entry begins with a byte of flags. Bits 0-1 hold the entry's type. Bits 2-3 say how
+// its term is encoded, and bits 4-5 how its index is. Bit 6 is set if the entry has data, even if the data is empty.
 const (
 	entryTypeMask = 3 // 0: no type; otherwise the type plus 1
 	entryTerm     = 2 // shift
@@ -105,7 +106,8 @@ const (
 
 // Encode returns the encoded message as a list of buffers, which must be sent one after the other. The first buffer
 // begins with headerBytes zeros, which the caller can overwrite with a frame header. Large entries are not copied, so
-// neither the message nor the buffers may be changed until they were sent. If NeedsLoad returns true, call Load first.
+// neither the message nor the buffers may be changed until they were sent. If the bodies of some entries are still on
+// the disk (NeedsLoad), the caller must first read them into m.loaded with Load.
 //
 // The message must come from a [Core]. Encode omits fields that do not belong to its kind, and Responses of a raft
 // message, which are for the node itself.
@@ -162,6 +164,8 @@ type raftNumber struct {
 }
 
 // raftNumbers returns the optional integer fields of a raft message, in the order in which they are encoded.
+// Each element has the bit that marks the field as present, whether the field is a raft id (encoded in 8 bytes rather
+// than as a uvarint), and the field's address.
 func raftNumbers(m *pb.Message) [8]raftNumber {
 	return [8]raftNumber{
 		{hasTo, true, &m.To}, {hasFrom, true, &m.From}, {hasVote, true, &m.Vote},
@@ -184,6 +188,7 @@ func appendRaft(b []byte, m *pb.Message) []byte {
 	b = append(b, byte(m.GetType()), 0, 0)
 	hasAt := len(b) - 2
 	has := bitIf(m.Reject != nil, hasReject) | bitIf(m.GetReject(), isReject)
+	// raftNumbers lists the optional integer fields, each with its bit in the mask. Node ids take a fixed 8 bytes.
 	for _, n := range raftNumbers(m) {
 		if *n.field == nil {
 			continue
@@ -209,15 +214,17 @@ func appendRaft(b []byte, m *pb.Message) []byte {
 }
 
 // appendEntries encodes the headers of all entries after b, and then their data, and returns the message as a list of
-// buffers. Where entries[i] is a placeholder without a body, loaded[i] supplies the body. A header omits a term or an
-// index that follows from the previous entry, so term and index must be those of the entry before the first one.
+// buffers. If the body of entries[i] was still on the disk (isPlaceholder), loaded[i] supplies it. A header omits the
+// term if it is unchanged, and the index if it is the next one. The arguments term and index belong to the entry before
+// the first one.
 func appendEntries(b []byte, entries []*pb.Entry, loaded []storage.Entry, term, index uint64) [][]byte {
 	b = binary.AppendUvarint(b, uint64(len(entries)))
 	// small counts the bytes of short entries, which are copied into b. large counts the entries that are not copied.
 	small, large := 0, 0
 	for i, e := range entries {
-		// Each header begins with a byte of flags. For the term and the index, they say either that the value follows
-		// from the previous entry (numberNext), or that it is written out (numberGiven).
+		// Each header begins with a byte of flags, with two bits each for the type plus 1, the term and the index.
+		// entryTerm and entryIndex are shifts. Their bits say that the value follows from the previous entry
+		// (numberNext), or is written out (numberGiven). The XORs below replace numberNext with numberGiven.
 		at := len(b)
 		b = append(b, 0)
 		flags := byte(0)
@@ -243,6 +250,7 @@ func appendEntries(b []byte, entries []*pb.Entry, loaded []storage.Entry, term, 
 		}
 		head, data := 0, e.Data
 		if i < len(loaded) && isPlaceholder(e) {
+			// A body from the disk lacks the prefix with its kind and checksums (the envelope). appendData adds it.
 			head, data = EnvelopeBytes, loaded[i].Body
 		}
 		if data != nil {
@@ -263,13 +271,16 @@ func appendEntries(b []byte, entries []*pb.Entry, loaded []storage.Entry, term, 
 // appendData adds the data of the entries to the encoded message b, and returns the message as a list of buffers. Short
 // data is copied into b, which must have the capacity for it. Long data becomes a buffer of its own, and largeCount is
 // the number of such entries.
+//
+// An entry that was not in memory is only a placeholder, without its data. loaded[i] then has entry i as read from
+// disk.
 func appendData(b []byte, entries []*pb.Entry, loaded []storage.Entry, largeCount int) [][]byte {
 	parts := make([][]byte, 0, 2*largeCount+1)
 	start := 0
 	for i, e := range entries {
 		data := e.Data
 		if i < len(loaded) && isPlaceholder(e) {
-			// The entry's body was read from the disk separately. Prefix it with its kind and checksums.
+			// Prefix the body with its kind, its checksum, and its checksum when it was first appended (Born).
 			s := &loaded[i]
 			b = appendEnveloped(b, s.Kind, s.Checksum, s.Born, nil)
 			data = s.Body
@@ -293,9 +304,9 @@ func appendData(b []byte, entries []*pb.Entry, loaded []storage.Entry, largeCoun
 // DecodeMessage decodes a message that [Message.Encode] has encoded. b must not include the bytes that Encode reserved
 // for a header. Errors wrap [ErrMessage]. [Core.Step] checks whether the message is valid in other respects.
 //
-// The message does not refer to b. The data of all its entries has one allocation, which is freed when the last of them
-// is released. (Copying takes 17 of the 21 us for 64 entries of 1 KiB. To keep b instead would save nothing, because
-// each frame would then need new memory, too.)
+// The caller may reuse b, because the data of all entries is copied into one new allocation. For 64 entries of 1 KiB,
+// the copy takes 17 us out of 21. Pointing into b would be no faster, because the caller would then need a new buffer
+// for each message.
 func DecodeMessage(b []byte) (*Message, error) {
 	if len(b) == 0 || b[0] != messageVersion {
 		return nil, fmt.Errorf("message of %d bytes: version is not %d: %w", len(b), messageVersion, ErrMessage)
@@ -354,12 +365,13 @@ func readIDs[T ~uint64](r *field.Reader) (ids []T) {
 type raftFields struct {
 	m       pb.Message
 	typ     pb.MessageType
-	numbers [8]uint64 // see raftNumbers
+	numbers [8]uint64 // the values of m's integer fields, such as To, From and Term, in the order of raftNumbers
 	reject  bool
 }
 
 // raft decodes a raft message with its entries.
 func (r *messageReader) raft() *pb.Message {
+	// The fields of a pb.Message are pointers. f holds the message and their values in one allocation.
 	f := &raftFields{typ: pb.MessageType(r.Byte())}
 	m := &f.m
 	m.Type = &f.typ
@@ -369,10 +381,12 @@ func (r *messageReader) raft() *pb.Message {
 	case f.typ >= pb.MsgStorageAppend && f.typ <= pb.MsgStorageApplyResp:
 		r.Fail("raft messages of this type never leave a node")
 	}
+	// has is a mask of the fields that are present. isReject is the value of Reject, so it requires hasReject.
 	has := r.Uint16()
 	if has&^allHas != 0 || has&(hasReject|isReject) == isReject {
 		r.Fail("unknown fields in a raft message")
 	}
+	// Read each integer field that is present into f, and point the message at it. Node ids take a fixed 8 bytes.
 	for i, n := range raftNumbers(m) {
 		switch {
 		case has&n.bit == 0:
@@ -516,6 +530,8 @@ func (m *Message) appendStored(b []byte) [][]byte {
 		return [][]byte{append(b, 0)}
 	}
 	s, from := m.Stored, &m.Source
+	// First come the sender's cleaning progress and the last index covered. Then come the positions at which its log
+	// begins and these entries end, their format and checksum seed, and the entries themselves, which are not copied.
 	b = from.Compacted.AppendTo(append(b, 1))
 	b = field.AppendUvarints(b, from.Raise, from.Decided, from.Forgotten, from.Tiered, from.CleanedAsOf, s.Through)
 	b = appendPosition(appendPosition(b, &m.Origin), &s.Upto)
@@ -536,11 +552,15 @@ func (r *messageReader) stored(m *Message) {
 		return
 	}
 	s, from := &storage.Stored{}, &m.Source
+	// These entry indexes tell the receiver which old values, tombstones, aborted batches and tiered batches the sender
+	// may have removed. watermark.Source describes each one.
 	from.Compacted, from.Raise = watermark.ReadPerTopic(&r.Reader), r.Uvarint()
 	from.Decided, from.Forgotten, from.Tiered = r.Uvarint(), r.Uvarint(), r.Uvarint()
 	from.CleanedAsOf = r.Uvarint()
+	// Next come the last index that the response covers, where the sender's log begins, and where the copy can end.
 	m.Stored, s.Through = s, r.Uvarint()
 	m.Origin, s.Upto = r.position(), r.position()
+	// The entries are in their on-disk encoding, so they come with its version and the seed of their checksums.
 	s.Format, s.Seed = r.Byte(), r.Uint32()
 	s.Bytes = r.bytesWithLength()
 }

@@ -99,11 +99,12 @@ const (
 	DefaultMaxPartitions   = 200_000
 )
 
+// Defaults for the fields of Config.
 const (
 	defaultMaxInFlightBytes = 32 << 20
-	defaultRecentBytes      = 4 << 20
-	defaultRetentionTicks   = 100
-	defaultAwayTicks        = 864_000
+	defaultRecentBytes      = 4 << 20 // size of the cache of the newest entries
+	defaultRetentionTicks   = 100     // minimum interval between entries that tell the nodes what they may remove
+	defaultAwayTicks        = 864_000 // how long entries are kept for a stuck member: a day at 10 ticks per second
 )
 
 // withDefaults replaces zero fields with their defaults.

@@ -33,8 +33,8 @@ type Core struct {
 	election election
 	transfer leaderTransfer
 	tail     tail
-	// visible is the index of the last entry that readers see. It does not grow while a membership is being saved.
-	// Otherwise retention could remove the entry of that membership too early.
+	// visible is the index of the last entry that readers see. Retention can remove visible entries, so after a change
+	// of membership, visible stops until the new membership is saved in the state file.
 	visible    uint64
 	applied    uint64 // index of the last applied entry; visible follows it
 	incomplete bool   // the log has lost committed entries: see startIncomplete
@@ -71,9 +71,9 @@ type leadership struct {
 	leader    PeerID // 0: unknown
 	term      uint64
 	electedAt uint64 // tick at which this node became leader
-	// leaderHeard is the tick of the last message that only a leader sends.
+	// leaderHeard is the tick at which this node last received a message from a leader.
 	leaderHeard     uint64
-	leaderlessSince uint64 // tick since which no leader is known: see requestCampaign
+	leaderlessSince uint64 // tick since which no leader is known
 	settled         bool   // this node leads, and has applied an entry of its own term
 }
 
@@ -97,14 +97,14 @@ type Output struct {
 	Outcomes []Outcome
 	// Truncations has the uncommitted entries that Writes remove, for the node's log of events.
 	Truncations []Truncation
-	// Diverged is set when the node begins to ignore a leader. If that node continues to lead, the core fails with this
-	// error.
+	// Diverged is set when the node begins to ignore a leader whose log contradicts committed entries. If that leader
+	// stays in office, the core fails with this error.
 	Diverged *DivergedError
 	// Replaced, unless zero, says from where the log must be compacted again, because a repair may bring back
 	// overwritten records. It must be passed to the cleaner before the Repairs begin.
 	Replaced watermark.Ceiling
-	// ClaimsChanged says that the log has a new claim of the bucket, or that a follower has reported one, so tiering
-	// may have work.
+	// ClaimsChanged says that the log has recorded a new claim (the object that marks the bucket as this cluster's), or
+	// that a follower has seen one. Uploads to tiered storage may be waiting for that.
 	ClaimsChanged bool
 	// Appends and ReadIndexRequests are the completed requests, which contain their results.
 	Appends           []*Append
@@ -156,8 +156,10 @@ func New(cfg Config) (*Core, error) {
 		return nil, err
 	}
 	switch {
-	// The log may have aborted batches that would now look committed, and the only voter has nowhere to get a correct
-	// log from. Uncommitted entries count here, because it will commit all its entries.
+	// The catalog forgets aborted transactions once their batches are gone from all disks. If the state file says that
+	// this log may still have such batches, they would look committed. The only voter cannot get a correct log from
+	// anyone, so it must not start. AddedForgotten includes uncommitted entries, because the only voter will commit
+	// them all.
 	case st.isOnlyVoter() && c.watermarks.Outdated(watermark.View{Forgotten: topics.AddedForgotten()}):
 		return nil, fmt.Errorf("%w: %w", storage.ErrCorrupt, ErrStateOutdated)
 	case st.phase >= phaseActive:
@@ -215,15 +217,17 @@ func (c *Core) recoverPanic() {
 // Ready returns the work that has come up since the last call: messages to send, writes to execute, and results to
 // deliver. The caller may do it in any order, except that writes must be done in order.
 func (c *Core) Ready() Output {
-	// raft's progress may unblock waiting appends. Propose them, and then collect raft's output again.
+	// processReady collects raft's output. That may unblock waiting topic changes and appends, so propose them, and
+	// then collect raft's output again.
 	c.processReady()
 	c.continueChanges()
 	if len(c.appends.queued) > 0 && c.leads() && c.catalogIsCurrent() {
 		c.proposeQueued()
 	}
 	c.processReady()
+	// A refused append gets its error only after a majority has confirmed that this node still leads.
 	c.completeRefused()
-	// A single server bypasses raft, and puts all entries since the last call into one write.
+	// A single server (c.solo) bypasses raft, and puts all entries since the last call into one write.
 	if c.solo != nil && c.solo.write != nil {
 		c.issueWrite(c.solo.write)
 		c.solo.write = nil
@@ -232,8 +236,10 @@ func (c *Core) Ready() Output {
 	if c.solo != nil && c.pendingAdd != nil && len(c.tail.writes) == 0 {
 		c.leaveSolo()
 	}
+	// Tell the caller if the log has recorded a new ownership marker (claim) for the backup bucket.
 	c.noteCurrentClaim()
 	out := c.out
+	// Entries copied from another node may be less compacted than ours. Replaced sets the cleaner's progress back.
 	out.Replaced = c.watermarks.TakeReplaced()
 	if c.nodesChanged {
 		out.Nodes, c.nodesChanged = c.knownNodes(), false
@@ -284,8 +290,9 @@ func (c *Core) Step(m *Message) error {
 		return nil
 	}
 	if c.state.phase < phaseActive || m.Cluster == c.state.cluster || m.Kind == KindHello {
-		c.noteSender(m.From)
+		c.noteSender(m.From) // so that this node can respond even if the sender is not in its list of nodes
 	}
+	// Only the messages with which nodes form a cluster (hello, welcome and promise) may have another cluster id.
 	if m.Cluster != c.state.cluster && m.Kind != KindHello && m.Kind != KindWelcome && m.Kind != KindPromise {
 		return nil // from another cluster, or from one whose bootstrap never finished
 	}
@@ -303,11 +310,12 @@ func (c *Core) Step(m *Message) error {
 		if c.hasFixedLeader() && m.From == c.cfg.Preferred && c.rawNode != nil && c.leaderless() {
 			_ = c.rawNode.Campaign()
 		}
-	case KindCommitted:
+	case KindCommitted: // the sender announces a committed entry
 		c.learnCommit(m)
-	case KindReport:
+	case KindReport: // a follower's status
 		if c.rawNode != nil {
 			p := c.membership.peer(m.Peer)
+			// SeenClaim says which of the leader's marker objects the follower has found in its backup bucket.
 			if p.report.SeenClaim != m.Report.SeenClaim {
 				c.out.ClaimsChanged = true
 			}
@@ -315,11 +323,11 @@ func (c *Core) Step(m *Message) error {
 			p.heardAt, p.report = c.ticks+1, m.Report
 			_, p.reportedAt = c.cfg.Now()
 		}
-	case KindFetch:
+	case KindFetch: // asks for copies of entries that are damaged on the sender; KindEntries is the response
 		c.serveFetch(m)
 	case KindEntries:
 		return c.takeEntries(m)
-	case KindStateTransfer:
+	case KindStateTransfer: // asks for old entries that raft can no longer send; KindStored is the response
 		c.serveStateTransfer(m)
 	case KindStored:
 		c.takeStored(m)
@@ -336,33 +344,33 @@ func (c *Core) Tick() {
 	if c.err != nil {
 		return
 	}
-	// A repair, the cleaner or a background task may have failed. The next write would show that, but there may be
-	// none.
+	// A background task, such as the cleaner, may have put the log into its failed state. Check for that here, because
+	// an idle node has no write that would report it.
 	if err := c.log.Err(); err != nil && c.solo == nil { // a single server continues to serve reads
 		c.fail(err)
 		return
 	}
 	c.ticks++
-	c.tail.tick(int(c.slowStepTicks()))
+	c.tail.tick(int(c.slowStepTicks())) // sample the end offset, for measuring the followers' lag
 	c.tickReadIndexRequests()
 	c.tickRepair()
 	if c.incomplete {
 		// The log has lost committed entries, so the node must join again as a learner.
 		c.requestJoin()
 	}
-	c.requestCampaign()
-	c.forgetLeader()
+	c.requestCampaign() // if this node is the configured leader but cannot win, ask another to campaign
+	c.forgetLeader()    // if the leader has been silent for an election timeout
 	if c.catalog.Next() <= c.tail.last.Index {
 		if err := c.loadCatalog(loadsPerTick); err != nil {
 			c.fail(err)
 			return
 		}
 	}
-	if c.solo != nil { // its appends may take as long as its disk needs
-		c.tickRetention()
-		c.tickForget()
-		c.tickCheckpoint()
-		c.saveLazily()
+	if c.solo != nil { // a single server runs without raft, and its appends never time out
+		c.tickRetention()  // record the time, and what the cleaner may remove
+		c.tickForget()     // drop aborted transactions whose batches are gone
+		c.tickCheckpoint() // append a snapshot of the metadata, if one is due
+		c.saveLazily()     // write the state file, if that is due
 		return
 	}
 	if c.copier != nil {
@@ -379,11 +387,12 @@ func (c *Core) Tick() {
 	}
 	c.makeVisible(c.applied)
 	if c.watermarks.Outdated(c.cleaningLimits()) {
-		// The log may still have aborted batches that the cluster no longer lists as aborted.
+		// The log may still have aborted batches that the cluster no longer lists as aborted. Readers would take them
+		// for committed, so discard the log and join again.
 		c.startEmpty()
 		return
 	}
-	c.continueTransfer()
+	c.continueTransfer() // of the leadership
 	c.appends.expire(c.ticks, uint64(c.cfg.TimeoutTicks))
 	c.proposeQueued()
 	switch {
@@ -401,7 +410,7 @@ func (c *Core) Tick() {
 		c.rejoinWithNewID()
 		return
 	}
-	c.join()
+	c.join() // only if this node is not a member yet
 	c.saveLazily()
 }
 
@@ -413,12 +422,12 @@ const SlowStepTimeouts = 3
 // slowStepTicks returns how many ticks to wait for an operation that needs several syncs or round trips.
 func (c *Core) slowStepTicks() uint64 { return uint64(SlowStepTimeouts * c.cfg.ElectionTicks) }
 
-// saveLazily writes the state file if it has changes that no other write has saved. A new commit index can wait for
-// lazyTicks and an idle disk. A new checkpoint or new progress of the cleaner is saved at once, because the removal of
-// old records waits for it.
+// saveLazily writes the state file if it has changes that no other write has saved. A new commit index is not urgent:
+// it waits for lazyTicks and an idle disk. Two changes are saved at once, because the removal of old records waits for
+// them: the start of a newer metadata snapshot (keepFrom), and new progress of the log cleaner (watermarks).
 func (c *Core) saveLazily() {
 	if slices.ContainsFunc(c.tail.writes, func(w *Write) bool { return w.state != nil }) {
-		return // a slow disk needs several ticks for a save, so the saves would pile up in front of the appends
+		return // a save is still running; on a slow disk, more of them would pile up in front of the appends
 	}
 	commit := c.state.commit > c.saved.commit && c.ticks-c.saved.tick >= lazyTicks && len(c.tail.writes) == 0
 	if c.keepFrom() > c.saved.keep || c.watermarks.NeedsSave(c.cleaningLimits(), c.log.DurableIndex()) || commit {

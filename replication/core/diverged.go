@@ -52,8 +52,8 @@ type dispute struct {
 }
 
 // disputeTimeouts is the number of election timeouts for which a node ignores a leader that is missing committed
-// entries. If that leader is still in office afterwards, the node fails. A leader that a majority ignores steps down
-// within two timeouts, so waiting for three keeps one diverged node from stopping all others.
+// entries. If the leader is the one that has diverged, a majority ignores it, and it steps down within two timeouts.
+// If it still leads after three, a majority agrees with it, and this node stops with an error.
 const disputeTimeouts = 3
 
 // recoverKnownCommit restores, at startup, which entry the node last knew to be committed. noteCommit has saved that in
@@ -109,6 +109,7 @@ func (c *Core) addHashChain(m *pb.Message) {
 func (c *Core) disputes(m *pb.Message) bool {
 	sender := PeerID(m.GetFrom())
 	fromLeader := m.GetType() == pb.MsgApp || m.GetType() == pb.MsgSnap || m.GetType() == pb.MsgHeartbeat
+	// A leader of an old term may rightly lack entries that were committed later, so only a current leader counts.
 	current := fromLeader && m.GetTerm() >= max(c.state.term, c.knownCommit.learnedIn)
 	if d := c.dispute; d != nil && d.Leader == sender {
 		// The sender is already being ignored.
@@ -117,7 +118,7 @@ func (c *Core) disputes(m *pb.Message) bool {
 		}
 		return true
 	}
-	if planted.Bug("divergence not noticed") {
+	if planted.Bug("divergence not noticed") { // true only in tests that inject this bug
 		return false
 	}
 	if !current {
@@ -140,19 +141,20 @@ func (c *Core) disputes(m *pb.Message) bool {
 // contradictedIndex compares a leader's message with this node's log. It returns the index of a committed entry that
 // the leader evidently does not have, or 0 if the message shows no conflict.
 func (c *Core) contradictedIndex(m *pb.Message) uint64 {
-	// In a leader's messages, the field Vote carries a hash of the leader's log up to m.Index, or 0.
+	// c.knownCommit is the newest entry that this node knows to be committed, with the leader that said so and that
+	// leader's term (learnedIn). A leader reuses raft's field Vote to send a hash of its log up to m.Index, or 0.
 	sameTerm := m.GetTerm() == c.knownCommit.learnedIn && c.knownCommit.leader != 0
 	sameLeader := PeerID(m.GetFrom()) == c.knownCommit.leader
 	onlyNewEntries := m.GetType() == pb.MsgApp && m.GetVote() == 0 && m.GetIndex() >= c.knownCommit.index
 	if sameTerm && sameLeader && onlyNewEntries {
-		return 0 // the usual append reads nothing from the log
+		return 0 // the usual case: the same leader appends after the committed entries, so there is nothing to compare
 	}
 	committed, err := c.lastCommitted()
 	if err != nil || committed.Index == 0 {
 		return 0 // the log has nothing to compare
 	}
 	if sameTerm && !sameLeader {
-		return committed.Index // two leaders in one term cannot belong to the same history
+		return committed.Index // Raft allows one leader per term, so the sender belongs to a diverged cluster
 	}
 	theirs := storage.Position{Index: m.GetIndex(), Term: m.GetLogTerm(), ChainHash: m.GetVote()}
 	if m.GetType() == pb.MsgSnap {
@@ -208,10 +210,13 @@ func (c *Core) contradicts(leaderPos, commitPos storage.Position) bool {
 	own, err := c.log.PositionAfter(leaderPos.Index)
 	switch {
 	case err == nil && own.Term == leaderPos.Term:
+		// Both logs have this index in the same term, so only the hashes can show a difference.
 		return leaderPos.ChainHash != 0 && leaderPos.ChainHash != own.ChainHash
 	case leaderPos.Index > commitPos.Index:
-		return leaderPos.Term < commitPos.Term // terms never fall within a log
-	case err != nil: // the entry was cleaned, or is damaged
+		// The leader's entry comes after our last committed one. Terms never fall within a log, so it cannot be older.
+		return leaderPos.Term < commitPos.Term
+	case err != nil:
+		// Our entry is committed, but was cleaned or is damaged. We only know that its term was at most commitPos.Term.
 		return leaderPos.Term > commitPos.Term
 	}
 	// The two logs have different terms at a committed index.

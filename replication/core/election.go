@@ -33,21 +33,21 @@ func (c *Core) tickRaft() {
 	case c.otherIsFixedLeader() && c.role == raft.StateFollower:
 		// Another node is configured as the fixed leader, so let time pass without starting an election.
 		c.rawNode.TickQuiesced() // it does not campaign
-	case c.opensFirstElection():
+	case c.opensFirstElection(): // the cluster is new, and this node is configured as its first leader
 		_ = c.rawNode.Campaign()
-	case !c.awaitsElection():
+	case !c.awaitsElection(): // no tick while, for example, this node's vote is still being written to disk
 		c.rawNode.Tick()
 	}
 }
 
-// opensFirstElection reports whether this node should campaign now, because it is the configured first leader of a new
-// cluster and has not won a pre-vote yet. It campaigns at each tick, because the other nodes can respond only after
-// their bootstrap, and it must be quicker than their election timeouts.
+// opensFirstElection reports whether this node should campaign now, because the cluster is new and this node is
+// configured as its first leader. It stays true until the node wins a pre-vote, which raises its term. The node thus
+// tries at every tick, and reaches the others as soon as they are up, before their own election timeouts expire.
 func (c *Core) opensFirstElection() bool {
-	first := origin(c.state.cluster)
+	first := origin(c.state.cluster) // the index and term with which the cluster's log starts
 	isNew := c.state.phase == phaseActive && c.tail.last.Index == first.Index &&
 		c.rawNode.BasicStatus().GetTerm() == first.Term
-	if planted.Bug("first election cancelled") {
+	if planted.Bug("first election cancelled") { // a deliberate bug, only in test builds
 		isNew = c.state.phase == phaseActive && c.tail.last.Index == first.Index && c.leader == 0
 	}
 	return isNew && c.cfg.Self == c.cfg.Preferred
@@ -58,17 +58,19 @@ func (c *Core) awaitsElection() bool {
 	if c.role == raft.StateLeader {
 		return false
 	}
+	// This node has recently granted a pre-vote for yieldedTerm, and that term has not begun yet.
 	if c.term < c.election.yieldedTerm && c.ticks < c.election.yieldUntil {
 		return true // the candidate that got this node's pre-vote may still be saving its own vote
 	}
 	if c.leader != 0 {
 		return false
 	}
-	// The node's vote, or its request for votes, leaves only when its disk has finished.
+	// The node sends its vote, or its request for votes, only after saving it. Do not count the time for that write.
 	if slices.ContainsFunc(c.tail.writes, func(w *Write) bool { return w.savesVote }) {
 		return true
 	}
-	// The second election in a row gets twice the time, and so on. That also spreads the candidates further apart.
+	// Back off: in the n-th election since the last known leader, count only every n-th tick. That makes the timeout n
+	// times as long, and spreads the candidates further apart.
 	elections := c.term - c.election.lastLedTerm
 	return elections > 1 && c.ticks%min(elections, maxElectionBackoff) != 0
 }

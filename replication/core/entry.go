@@ -23,12 +23,15 @@ const (
 	controlNodes  = 0x04 // followed by the list of nodes
 )
 
-// EnvelopeBytes is the length of the envelope that precedes the body in the data of a raft entry. raft's entries have
-// no checksum. With the envelope, each node can detect bits that changed on the way.
+// EnvelopeBytes is the length of the header (envelope) that precedes the body in the data of a raft entry. raft's
+// entries have no checksum, so the envelope lets each node detect bits that changed on the way.
+//
+// A log entry has two checksums, because compaction can rewrite its body. Here they are equal, because raft never sends
+// rewritten entries. The byte positions are:
 //
 //	0  kind of the log entry
 //	1  CRC-32C of the body
-//	5  CRC-32C of the body as first appended; equal to the one at byte 1, because raft never sends cleaned entries
+//	5  CRC-32C of the body as first appended
 //	9  body
 const EnvelopeBytes = 9
 
@@ -69,6 +72,7 @@ func toStored(e *pb.Entry) (storage.Entry, error) {
 // unenvelope splits the data of a raft entry into the kind, checksums and body of a log entry. The caller sets the
 // index and term. The body is a slice of data.
 func unenvelope(data []byte) storage.Entry {
+	// Born is the checksum that the body had when it was first appended, before any compaction.
 	return storage.Entry{
 		Kind: storage.Kind(data[0]), Body: data[EnvelopeBytes:],
 		Checksum: binary.LittleEndian.Uint32(data[1:]), Born: binary.LittleEndian.Uint32(data[5:]),
@@ -102,6 +106,8 @@ func fromStored(s *storage.Entry) (*pb.Entry, error) {
 			return e, nil
 		}
 	}
+	// A raft entry has only Data, so put the kind and two checksums in front of the body. Checksum is that of the
+	// current body, and Born is the one that the body had before any compaction.
 	e.Data = appendEnveloped(make([]byte, 0, EnvelopeBytes+len(s.Body)), s.Kind, s.Checksum, s.Born, s.Body)
 	return e, nil
 }

@@ -20,7 +20,8 @@ type PeerID uint64
 // incarnationBits is the number of random low bits in a PeerID. The remaining high bits are the node's number.
 const incarnationBits = 48
 
-// newPeerID builds a raft id from a node's number and the low bits of a random number.
+// newPeerID builds a raft id, with the node's number in the high 16 bits and the random incarnation in the low 48. A
+// node that may have lost data takes a new incarnation, so that raft treats it as a new member.
 func newPeerID(node NodeID, incarnation uint64) PeerID {
 	if planted.Bug("old incarnation") {
 		incarnation = 1

@@ -48,7 +48,8 @@ func (m *Message) entries() []*pb.Entry {
 	return m.Entries
 }
 
-// NeedsLoad reports whether the message has entries that [Message.Load] must read from the sender's log.
+// NeedsLoad reports whether [Message.Load] must read entries from the log into the message before it is sent. The core
+// leaves that disk read to its caller, and puts placeholders (entries without their bodies) into raft's messages.
 func (m *Message) NeedsLoad() bool {
 	// m.topics is set only in a response to a node that copies the log, and only until the entries have been read.
 	return m.topics != nil || len(m.loaded) == 0 && slices.ContainsFunc(m.entries(), isPlaceholder)
@@ -56,21 +57,22 @@ func (m *Message) NeedsLoad() bool {
 
 // Bytes returns the total size of the entries that [Message.Load] has read from the log for this message.
 func (m *Message) Bytes() (n int) {
-	if m.Stored != nil {
+	if m.Stored != nil { // entries in their on-disk form
 		n = len(m.Stored.Bytes)
 	}
-	for i := range m.loaded {
+	for i := range m.loaded { // decoded entries
 		n += len(m.loaded[i].Body)
 	}
 	return n
 }
 
-// Load reads and verifies the entries of a message for which NeedsLoad returns true, and returns a message that can be
-// sent. log is the log of the sender. Long bodies stay in the mapped file, so call release exactly once, after the
-// message was sent. Load may wait for the disk, and may be called from any goroutine.
+// Load prepares a message for sending if NeedsLoad returns true. Some of its entries are then placeholders without a
+// body. Load reads and verifies the bodies from log, the sender's log, and returns the complete message. Long bodies
+// stay in the mapped file, so call release exactly once, after the message was sent. Load may wait for the disk, and
+// may be called from any goroutine.
 //
-// If Load returns an error, pass it to [Core.LoadFailed], and drop the messages that are queued behind it for the same
-// node. loaded may still have the entries before the error; otherwise loaded and release are nil.
+// If Load returns an error, pass it to [Core.LoadFailed], and drop the later messages that are queued for the same
+// node. loaded is then either a shorter message with the entries before the error, or nil, and so is release.
 func (m *Message) Load(log *storage.Log) (loaded *Message, release func(), err error) {
 	if m.topics != nil {
 		// This is the response to a node that copies the log.
@@ -99,6 +101,7 @@ func (m *Message) Load(log *storage.Log) (loaded *Message, release func(), err e
 		}
 	}
 	if err == nil {
+		// Copy the short bodies out of the mapped file now, because Encode could not report a disk error.
 		err = copySmall(lease, stored[:got])
 	}
 	if err != nil {
@@ -121,10 +124,11 @@ func (m *Message) Load(log *storage.Log) (loaded *Message, release func(), err e
 // response m that contains them. It leaves out the batches of aborted transactions. Call release after sending.
 func (m *Message) loadStored(log *storage.Log) (loaded *Message, release func(), err error) {
 	whole := *m
-	whole.topics = nil
+	whole.topics = nil // marks the copy as loaded
 	view := m.topics.LogView()
 	stored, lease, err := log.ReadStored(m.FirstIndex-1, m.LastIndex, maxCopyBytes)
 	if err == nil {
+		// Always true, except in test builds that inject this bug.
 		if !planted.Bug("aborted batches copied") {
 			stored.RawEntries, err = stored.Filter(view.WithoutAborted)
 		}
@@ -133,8 +137,9 @@ func (m *Message) loadStored(log *storage.Log) (loaded *Message, release func(),
 		return &whole, lease.Release, err // without entries: the other node asks another member
 	}
 	whole.Source.CleanedAsOf = log.CleanedAsOf()
-	// Source tells the recipient how far these entries were cleaned. If the cleaner or a repair has made that untrue
-	// during the read, send no entries.
+	// Source tells the recipient how far this node had cleaned its log, and was filled in before the read. Confirm
+	// checks that neither the cleaner nor a repair has made it untrue since. Otherwise the response goes without
+	// entries.
 	if whole.Source.Confirm(m.topics.Watermarks(), m.topics.Durable(), view.Decided) {
 		whole.Stored, whole.Origin = &stored, log.Origin()
 	}
@@ -195,6 +200,7 @@ func (e *loadError) Unwrap() error { return e.err }
 func (c *Core) LoadFailed(m *Message, err error) {
 	defer c.recoverPanic()
 	if damage := storage.DamageIn(err); m.Kind == KindStored && damage != nil {
+		// The message was for a node that copies the log outside raft, so raft need not be told.
 		c.Damaged(damage)
 		return
 	}
@@ -204,7 +210,7 @@ func (c *Core) LoadFailed(m *Message, err error) {
 	}
 	// If the entry was replaced since, its damage does not matter.
 	if term, termErr := c.raft.Term(at.index); termErr == nil && term == at.term && at.err != errReplaced {
-		_ = c.raft.readError(at.index, at.err) // records the damage
+		_ = c.raft.readError(at.index, at.err) // notes the damage for reportDamage or, if fatal, in c.raft.failed
 	}
 	if c.raft.failed != nil {
 		c.fail(c.raft.failed)

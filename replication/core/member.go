@@ -17,20 +17,20 @@ import (
 type membership struct {
 	peers        map[PeerID]*peer
 	formerVoters int    // number of voters in the previous membership; 1 if unknown
-	pending      uint64 // the log may have a change up to this index that is not applied
-	lastChange   uint64 // index of the last change in the log
-	unsaved      int    // unfinished writes of memberships and lists
-	list         uint64 // index of the last entry with a list of nodes that this leader has appended
+	pending      uint64 // entries up to this index may hold a membership change that is not applied yet
+	lastChange   uint64 // index of the last membership change in the log
+	unsaved      int    // number of unfinished disk writes of the membership or of the list of node addresses
+	list         uint64 // index of the last entry in which this leader has changed that list
 }
 
 // peer is what a leader knows about another node.
 type peer struct {
 	heardAt    uint64        // tick of its last message, plus 1; 0: none in this term
 	snapshotAt uint64        // tick at which the last snapshot was sent
-	report     Report        // the last one; zero if there was none in this term
-	reportedAt time.Duration // this node's uptime when it arrived
-	// progress is how far the node had replicated when cleaning last waited for it. progressAt is the tick at which
-	// that last changed.
+	report     Report        // its last status report; zero if there was none in this term
+	reportedAt time.Duration // the leader's uptime when that report arrived
+	// Log cleaning waits for a lagging node, unless the node is stuck. To detect that, progress holds how far the node
+	// had replicated at the last check, and progressAt the tick at which that last changed.
 	progress   progress
 	progressAt uint64
 }
@@ -58,19 +58,21 @@ func (c *Core) conf() *pb.ConfState {
 }
 
 // stepRaft validates a raft message from another node, and passes it to raft. It intercepts the messages which show
-// that this node has lost entries, or needs a state transfer.
+// that this node has lost entries, or is so far behind that it must copy the log outside raft (a state transfer).
 func (c *Core) stepRaft(m *pb.Message) error {
 	if m.GetTo() != uint64(c.state.self) {
-		return nil // for an earlier incarnation
+		return nil // addressed to a raft id that this node no longer uses
 	}
 	switch m.GetType() {
 	case pb.MsgApp, pb.MsgSnap, pb.MsgHeartbeat:
 		c.leaderHeard = c.ticks
 		if c.copier != nil && c.rawNode == nil {
-			c.leader = PeerID(m.GetFrom()) // raft is stopped, but progress reports must reach the leader
+			c.leader = PeerID(m.GetFrom()) // raft is stopped during the copy, but reports must reach the leader
 		}
 		if c.incomplete {
-			c.resetLog() // a leader has accepted the new incarnation, and will send all entries again
+			// This node had lost committed entries, and asked to join with a new raft id. The message shows that a
+			// leader has accepted that id, and will send all entries again.
+			c.resetLog()
 		}
 	}
 	if c.rawNode == nil {
@@ -82,14 +84,14 @@ func (c *Core) stepRaft(m *pb.Message) error {
 	}
 	for _, e := range m.GetEntries() {
 		if m.GetType() != pb.MsgApp {
-			break // the data is the id of a ReadIndex request
+			break // other messages use entries only to carry the id of a ReadIndex request
 		}
 		if err := verify(e); err != nil {
 			return fmt.Errorf("%w: %w", ErrMessage, err)
 		}
 	}
 	if m.GetType() == pb.MsgSnap {
-		s, invalid := parseSnapshot(m.GetSnapshot()) // write fails if raft accepts an invalid one
+		s, invalid := parseSnapshot(m.GetSnapshot()) // if raft accepts an invalid snapshot, c.write fails later
 		if err := s.level.Check(); err != nil {
 			c.fail(fmt.Errorf("the leader's log has %w", err))
 			return nil
@@ -116,7 +118,7 @@ func (c *Core) stepRaft(m *pb.Message) error {
 		}
 	}
 	if c.rawNode.BasicStatus().RaftState == raft.StateLeader {
-		c.membership.peer(PeerID(m.GetFrom())).heardAt = c.ticks + 1
+		c.membership.peer(PeerID(m.GetFrom())).heardAt = c.ticks + 1 // plus 1, because 0 means never
 	}
 	_ = c.rawNode.Step(m) // fails if the sender is no member any more
 	return nil
@@ -191,8 +193,8 @@ func (c *Core) replaced() bool {
 func (c *Core) join() {
 	conf, self := c.conf(), uint64(c.state.self)
 	joining := c.state.phase == phaseJoining && !slices.Contains(conf.GetVoters(), self)
-	// A node also sees itself as a learner merely because it has received a snapshot. So if no leader contacts it, it
-	// asks again.
+	// Being listed as a learner does not prove that the leader has added this node, because receiving a snapshot has
+	// the same effect. So a learner asks again if no leader contacts it.
 	if joining && (!slices.Contains(conf.GetLearners(), self) || c.leaderless()) {
 		c.requestJoin()
 	}
@@ -292,7 +294,8 @@ func (c *Core) changeMembers(changes []*pb.ConfChangeSingle) error {
 // tickLeader does the leader's periodic work: it retries lost snapshots, promotes learners that have caught up,
 // continues changes of membership, and hands over its leadership if another node should have it.
 func (c *Core) tickLeader() {
-	// raft proposes only once to leave a joint membership, and drops the proposal during a transfer of leadership.
+	// Propose to leave a joint membership, with an empty change. raft does that itself, but only once, and its proposal
+	// is lost if a transfer of leadership is in progress.
 	if len(c.conf().GetVotersOutgoing()) > 0 {
 		_ = c.changeMembers(nil) // if it fails, the next tick tries again
 	}
@@ -314,10 +317,11 @@ func (c *Core) tickLeader() {
 	}
 	c.promote(learners)
 	c.dropStaleLearner()
-	c.tickList()
+	c.tickList() // continue to add and remove nodes
 	if c.err != nil || c.rawNode == nil || c.role != raft.StateLeader {
 		return
 	}
+	// The configuration names another node as the permanent leader. Hand over as soon as that node is in sync.
 	if c.otherIsFixedLeader() {
 		for _, p := range c.inSync() {
 			if p.Node() == c.cfg.Preferred {
@@ -340,9 +344,9 @@ func (c *Core) caughtUp(p PeerID, match uint64) bool {
 // odd, because four voters tolerate no more failures than three. So a cluster of three waits until it can promote two
 // learners at once.
 //
-// The cluster must keep its majority if the new voters fail at once. So the current voters that are in sync must be a
-// majority of the new membership. If there are too few voters for that, all of them must be in sync. Otherwise the
-// learners wait until the missing voters are back or replaced.
+// The cluster must keep its majority even if the new voters fail at once. To grow from 5 to 7, for example, 4 of the 5
+// current voters must be in sync. If there are too few voters for that, as from 1 to 3, all must be in sync. Until
+// then, the learners wait.
 func (c *Core) promotable(learners []PeerID) []PeerID {
 	voters := c.conf().GetVoters()
 	replaces := func(p PeerID) bool {

@@ -33,13 +33,13 @@ const (
 	KindJoin
 	// KindReport reports the offsets of a follower to the leader.
 	KindReport
-	// KindCampaign asks a node to campaign, because the fixed leader of static elections cannot win.
+	// KindCampaign asks a node to campaign. It is used when one node is configured to always lead, but cannot win.
 	KindCampaign
 	// KindFetch asks for copies of entries that are damaged in the sender's log.
 	KindFetch
 	// KindEntries responds to a KindFetch with a prefix of the requested entries.
 	KindEntries
-	// KindStateTransfer asks for the records that remain of a range of entries that members have cleaned.
+	// KindStateTransfer asks for old entries that raft can no longer replicate, because the cleaner has rewritten them.
 	KindStateTransfer
 	// KindStored responds to a KindStateTransfer with a prefix of the range, or with nothing if the sender cannot help.
 	KindStored
@@ -54,27 +54,28 @@ type Message struct {
 	Kind     Kind
 	From, To NodeID
 	Cluster  uint64 // 0 if the sender is in no cluster
-	// Peer is the incarnation of the sender. It is not used in KindRaft.
+	// Peer is the sender's raft id. It is not used in KindRaft.
 	Peer PeerID
 	// Raft is set for KindRaft.
 	Raft *pb.Message
 
 	// The other fields are set only in messages of some kinds, which are in parentheses.
 
-	// Phase is the phase in the sender's state, which FORMAT.md describes (KindHello, KindWelcome).
+	// Phase says how far the sender has come in forming or joining a cluster (KindHello, KindWelcome).
 	Phase byte
 	// InitialVoters have bootstrapped the sender's cluster (KindHello, KindWelcome, KindPromise, KindPromised).
 	InitialVoters []PeerID
 	// Nonce is chosen for each KindHello, and repeated in the KindWelcome that responds to it.
 	Nonce uint64
-	list  nodeList // of the sender (KindHello, KindWelcome)
+	list  nodeList // the nodes that the sender knows (KindHello, KindWelcome)
 	// Report describes the sender (KindReport).
 	Report Report
 	// FirstIndex and LastIndex are the range of entries that was requested (KindFetch, KindEntries, KindStateTransfer,
-	// KindStored). A response without entries may have a higher FirstIndex: the sender has cleaned the first requested
-	// entry, and a checkpoint begins at FirstIndex or later (KindEntries).
+	// KindStored). If the cleaner has rewritten the first requested entry, a KindEntries response has no entries, and
+	// may have a higher FirstIndex. That tells the requester to look for a metadata snapshot from there on.
 	FirstIndex, LastIndex uint64
-	// Stored has the entries, or is nil if the sender cannot help. The sender's log begins at Origin (KindStored).
+	// Stored has the requested entries in their on-disk format, or is nil if the sender cannot supply them. The
+	// sender's log begins at Origin (KindStored).
 	Stored *storage.Stored
 	Origin storage.Position
 	Source watermark.Source // how far the sender has cleaned its log
@@ -84,15 +85,17 @@ type Message struct {
 	Committed storage.Position
 	Term      uint64
 
-	senderOnly
+	senderOnly // fields that are not transmitted
 }
 
 // senderOnly holds the fields of a Message that are not transmitted. The sender uses them to throttle the message, and
 // to read its entries from the disk.
 type senderOnly struct {
 	catchUp bool            // the message carries old entries, and may be throttled
-	loaded  []storage.Entry // the first entries, with the bodies that Load has read
-	topics  *catalog.Reader // set while Load has yet to read Message.Stored; it identifies aborted batches
+	loaded  []storage.Entry // the entries that Message.Load has read from the disk; may be only the first few
+	// topics is set in a response to a node that copies the log, until Load has read the entries. Load uses this
+	// metadata to leave out the batches of aborted transactions.
+	topics *catalog.Reader
 }
 
 // Report is the status that a follower periodically sends to the leader.
@@ -100,13 +103,17 @@ type Report struct {
 	First, Commit, End uint64 // offsets: the log's first record, the end of its committed records, and its end
 	Last               uint64 // index of the last entry
 	Clock              int64  // in Unix milliseconds; 0: the node does not know the time
+	// Cleaned says how far the follower's log cleaner has come, and how full its disk is.
 	Cleaned
-	// Checkpoint, unless 0, is the last index of a damaged segment that the follower wants to replace. It asks the
-	// leader to append a snapshot of the metadata after that index, and to permit cleaning up to it.
+	// Checkpoint, unless 0, is the last index of a damaged segment that the follower wants to replace with a compacted
+	// copy. Such a copy lacks the metadata entries. So the follower asks the leader to append a snapshot of the
+	// metadata after that index, and to permit cleaning up to it.
 	Checkpoint uint64
 	MaxLevel   catalog.Level // the highest format level that the follower supports
-	SeenClaim  uint64        // serial number of the leader's marker object that the follower has found in its bucket
-	Retention  RetentionLimits
+	// SeenClaim shows whether both nodes use the same backup bucket. The leader writes numbered marker objects to its
+	// bucket, and this is the number of the one that the follower has found in its own.
+	SeenClaim uint64
+	Retention RetentionLimits // the follower's retention flags; the leader deletes data only if a majority agrees
 }
 
 // CatchUp reports whether the message carries old entries, for a lagging follower or for a repair. No append waits for

@@ -38,7 +38,8 @@ type nodeList struct {
 }
 
 const (
-	// maxAddress bounds an address, and maxListBytes an encoded list, so that it fits into the state.
+	// maxAddress is the maximum length of a node's address. maxListBytes limits the encoded list of all nodes, so that
+	// it fits into the state file.
 	maxAddress   = 255
 	maxListBytes = 1536
 )
@@ -54,7 +55,7 @@ func (l *nodeList) get(id NodeID) (Node, bool) {
 // mayJoin reports whether a node may become a member.
 func (l *nodeList) mayJoin(id NodeID) bool {
 	if planted.Bug("removed node joins") {
-		return true
+		return true // a deliberate bug, only in test builds
 	}
 	_, listed := l.get(id)
 	return listed && !slices.Contains(l.leaving, id)
@@ -167,11 +168,12 @@ func (c *Core) learnList(l nodeList) {
 	if len(l.nodes) == 0 || l.index < c.state.list.index {
 		return
 	}
+	// c.unlisted has the senders of messages that the old list did not contain, so it starts over.
 	c.state.list, c.unlisted, c.nodesChanged = l, nil, true
 }
 
-// applyList applies a committed entry with a new list of nodes. Like a membership, the list is saved in the state file
-// before the entry becomes visible, because the cleaner may remove visible entries.
+// applyList applies a committed entry that changes the list of the cluster's nodes. The log cleaner may remove the
+// entry once it is visible to readers, so the node first saves the new list in its state file.
 func (c *Core) applyList(index uint64, body []byte) error {
 	r := field.NewReader(body)
 	l := readList(&r)
@@ -181,15 +183,16 @@ func (c *Core) applyList(index uint64, body []byte) error {
 	c.raft.applied = index
 	l.index = index
 	if index <= c.state.list.index {
-		return nil // after a restart, or a snapshot with a newer list
+		return nil // the node already has this list or a newer one, from its state file or from a raft snapshot
 	}
 	c.learnList(l)
 	c.saveMembership()
 	return nil
 }
 
-// listIsCurrent reports whether this leader has applied all changes to the list of nodes that are in its log. Until
-// then, it can neither refuse another change nor find it unnecessary, because its list may be out of date.
+// listIsCurrent reports whether this leader's list of the cluster's nodes is up to date. It is when the applied index
+// (c.visible) has reached the last entry that changes the list (c.membership.list). Until then, the leader cannot tell
+// whether a request to add or remove a node is invalid, or already fulfilled.
 func (c *Core) listIsCurrent() bool { return c.catalogIsCurrent() && c.membership.list <= c.visible }
 
 // changeList proposes an entry with a new list of nodes. The error is ErrChanging if the caller must try again later.
@@ -201,6 +204,7 @@ func (c *Core) changeList(l nodeList) error {
 	if c.err != nil || !c.leads() {
 		return ErrNotLeader
 	}
+	// Only one change of the list may be in progress.
 	if !c.listIsCurrent() {
 		return ErrChanging
 	}
@@ -265,6 +269,7 @@ func (c *Core) addNode(n Node, self string) error {
 	if c.err != nil || !c.leads() {
 		return ErrNotLeader
 	}
+	// Refuse while an earlier change of the list is not applied yet, or while a node is being removed.
 	if !c.listIsCurrent() || len(l.leaving) > 0 {
 		return fmt.Errorf("add node %d: %w", n.ID, ErrChanging)
 	}
@@ -291,6 +296,8 @@ func (c *Core) addNode(n Node, self string) error {
 func (c *Core) Remove(ids ...NodeID) error {
 	defer c.recoverPanic()
 	c.processReady() // use the latest list
+	// c.solo is set on a single server, which runs without raft. c.pendingAdd is set while it starts raft in order to
+	// add a second node. It may not lead at that moment, but soon will, so the caller should try again.
 	switch {
 	case c.err != nil || !c.leads() && c.pendingAdd == nil:
 		return ErrNotLeader
@@ -325,10 +332,10 @@ func (c *Core) Remove(ids ...NodeID) error {
 	return nil
 }
 
-// tickList lets the leader continue unfinished additions and removals of nodes, and invite the listed nodes that are
-// not raft members yet.
+// tickList lets the leader bring raft's membership in line with the cluster's list of nodes and their addresses. It
+// invites listed nodes that are not members yet, and removes the nodes that the list marks as leaving.
 func (c *Core) tickList() {
-	// Retry the AddNode call for which this node, a former single server, has started raft.
+	// A single server runs without raft. If AddNode has made it start raft, that call is still pending, so retry it.
 	if g := c.pendingAdd; g != nil && !errors.Is(c.addNode(g.node, g.self), ErrChanging) {
 		c.pendingAdd = nil
 	}
@@ -346,7 +353,7 @@ func (c *Core) tickList() {
 		return
 	}
 	if c.membership.pending > c.raft.applied {
-		return // one of these nodes may be joining
+		return // wait for the membership change in flight, which may add one of the leaving nodes
 	}
 	// Remove leaving nodes from raft's membership first, and only then from the list, because their addresses are
 	// needed for as long as they vote.

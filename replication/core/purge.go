@@ -46,7 +46,7 @@ func (c *Core) mayBeOutdated(p PeerID) bool {
 // startEmpty begins to discard a log that can no longer be trusted. It stops raft, and asks to join the cluster with a
 // new raft id. The log is emptied only when a leader has accepted the node.
 func (c *Core) startEmpty() {
-	planted.Rare("outdated: joins again with an empty log")
+	planted.Rare("outdated: joins again with an empty log") // marks a case that the simulator must reach
 	c.stopRaft()
 	c.leader = 0
 	if err := c.startIncomplete(c.visible); err != nil {

@@ -29,10 +29,10 @@ const (
 // raftLog implements raft.Storage on top of the node's log. It only reads; the core's caller executes the writes.
 type raftLog struct {
 	log        *storage.Log
-	hardState  *pb.HardState   // initial state
-	confs      []confAt        // the last one is the membership at applied
-	st         *state          // the current one, for snapshots
-	watermarks *watermark.Node // for snapshots
+	hardState  *pb.HardState   // the term, vote and commit index with which raft starts
+	confs      []confAt        // the memberships, oldest first, up to the last applied entry
+	st         *state          // the node's current state, from which snapshots are built
+	watermarks *watermark.Node // how far the node has cleaned its log, which snapshots also report
 	// applied is the index of the last applied entry.
 	applied uint64
 	// recent has the newest entries that raft has appended, without gaps. recentBytes is their memory. raft commits
@@ -124,7 +124,7 @@ func (r *raftLog) Entries(lo, hi, maxSize uint64) ([]*pb.Entry, error) {
 
 // Term implements raft.Storage.
 func (r *raftLog) Term(i uint64) (uint64, error) {
-	if planted.Bug("boundary term lost") {
+	if planted.Bug("boundary term lost") { // true only in tests that inject this bug
 		if i == r.log.CleanedEnd().Index && i > 1 {
 			return 0, raft.ErrCompacted
 		}
@@ -211,27 +211,30 @@ type snapshot struct {
 	list   nodeList // the cluster's nodes; empty if the list could not be decoded
 }
 
-// parseSnapshot decodes a raft snapshot. s.level is valid even after an error, so that the caller can recognize a
-// snapshot in a newer format.
+// parseSnapshot decodes a raft snapshot, which has no records, and only says where the sender's raft log begins. The
+// format version, s.level, is valid even after an error, so that the caller can recognize a newer format.
 func parseSnapshot(from *pb.Snapshot) (s snapshot, err error) {
 	meta, r := from.GetMetadata(), field.NewReader(from.GetData())
 	s.Index, s.Term, s.conf = meta.GetIndex(), meta.GetTerm(), meta.GetConfState()
 	s.level = catalog.Level(r.Byte())
+	// first is the sender's first offset. metRaise and tiered say how far it has compacted and tiered its log.
 	s.Offset, s.ChainHash, s.first, s.metRaise, s.tiered = r.Uint64(), r.Uint64(), r.Uint64(), r.Uint64(), r.Uint64()
 	if r.Failed() {
 		return s, fmt.Errorf("snapshot of %d bytes: %w", len(from.GetData()), ErrMessage)
 	}
+	// planted.Bug is true only in tests that inject a bug.
 	if planted.Bug("chain lost at install") {
 		s.ChainHash = 0
 	}
 	if !planted.Bug("list lost at snapshot") {
-		s.list = readIndexedList(&r)
+		s.list = readIndexedList(&r) // the cluster's nodes
 	}
 	return s, nil
 }
 
-// confAt returns the raft membership that is in effect at an entry index. The result is reliable only at the beginning
-// of a segment and from the last change on, because neededConfs discards the other memberships.
+// confAt returns the raft membership that is in effect at an entry index. index must be at the beginning of a segment,
+// or at or after the last change of membership. Other old memberships are discarded, because a raft snapshot always
+// describes the beginning of a segment.
 func (r *raftLog) confAt(index uint64) *pb.ConfState {
 	for _, c := range slices.Backward(r.confs) {
 		if c.index <= index {
@@ -242,11 +245,11 @@ func (r *raftLog) confAt(index uint64) *pb.ConfState {
 }
 
 // boundConfs returns the history of memberships in s, shortened as far as necessary to fit into the state file. It
-// keeps the oldest one, which snapshots contain, and the newest ones. A membership without voters stands for the
-// dropped ones.
+// drops memberships from the middle: A B C D E may become A ? D E. The stand-in "?" is a membership without voters.
 //
-// After a restart, the node does not know the dropped memberships. If the log then begins where one of them was in
-// effect, the node can send no snapshots, and new nodes cannot join until retention moves the beginning further.
+// A stays because a raft snapshot must contain the membership at the log's beginning. After a restart, the node no
+// longer knows B and C. If retention then moves the log's beginning into their period, the node can send no snapshots,
+// and new nodes cannot join until the beginning reaches D.
 func boundConfs(s state) []confAt {
 	fits := func(confs []confAt) bool {
 		s.confs = confs
@@ -272,6 +275,7 @@ const stateReserve = 512
 func neededConfs(log *storage.Log, confs []confAt) (needed []confAt) {
 	for i, c := range confs {
 		newest := i == len(confs)-1
+		// start is the first segment boundary at or after the entry at which c took effect.
 		if start, ok := log.StartFrom(c.index); newest || ok && start.Index < confs[i+1].index {
 			needed = append(needed, c)
 		}

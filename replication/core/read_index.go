@@ -23,12 +23,12 @@ type ReadIndex struct {
 	End uint64
 	Err error
 
-	id          [24]byte
-	index       uint64 // the leader's commit index; 0: raft has not responded yet
-	after       uint64 // the request also waits until this entry is visible
-	startedAt   uint64 // tick at which the core received the request
-	requestedAt uint64 // tick of the last request to raft
-	term        uint64 // of that request; 0: none
+	id          [24]byte // matches raft's response to this request
+	index       uint64   // the leader's commit index; 0: raft has not responded yet
+	after       uint64   // the request also waits until this entry is visible
+	startedAt   uint64   // tick at which the core received the request
+	requestedAt uint64   // tick of the last request to raft
+	term        uint64   // of that request; 0: none
 }
 
 // maxReadIndexRequests limits the number of pending read index requests. Further ones fail with ErrOverloaded.
@@ -37,13 +37,14 @@ const maxReadIndexRequests = 10_000
 // readIndexRequests tracks each read index request from its arrival until its result is handed out.
 type readIndexRequests struct {
 	waiting  []*ReadIndex
-	refusals []*ReadIndex // completed requests that the core made before refusing an append: see Core.refuse
+	refusals []*ReadIndex // completed requests with which the core checked that it leads, before refusing an append
 	done     []*ReadIndex // other completed requests, for Ready
 	sequence uint64       // number of requests to raft
 }
 
-// complete queues a finished read index request for delivery. A request tagged with a refusal is the core's own: it
-// confirms the node's leadership before an append is refused. All other requests go back to the core's caller.
+// complete queues a finished read index request for whoever made it. Usually that is the core's caller. But the core
+// also makes such a request before it refuses an invalid append, because a deposed leader could be judging by stale
+// metadata. That request has a *refusal as its Tag.
 func (s *readIndexRequests) complete(b *ReadIndex) {
 	if _, own := b.Tag.(*refusal); own {
 		s.refusals = append(s.refusals, b)
@@ -81,6 +82,7 @@ func (s *readIndexRequests) setIndex(r raft.ReadState) {
 // completeVisible completes the requests that this node has caught up with. visible is the index of the last entry that
 // readers see, and end is the offset after its records.
 func (s *readIndexRequests) completeVisible(visible, end uint64) {
+	// b.index is the commit index in the leader's response, or 0 before that. b.after is a further entry to wait for.
 	s.completeIf(func(b *ReadIndex) bool { return b.index > 0 && max(b.index, b.after) <= visible }, end, nil)
 }
 
@@ -138,7 +140,7 @@ func (c *Core) mayServeReadIndex() bool {
 	if c.err != nil || c.rawNode == nil {
 		return false
 	}
-	if planted.Bug("barrier before commit") {
+	if planted.Bug("barrier before commit") { // a deliberate bug, only in test builds
 		return true
 	}
 	if c.role != raft.StateLeader {
@@ -149,12 +151,15 @@ func (c *Core) mayServeReadIndex() bool {
 	return err == nil && p.Term == c.term
 }
 
-// refusal is an append that has failed validation, but whose error is held back until a read index request has
-// confirmed that this node still leads. It is the Tag of that request: see Core.refuse.
+// refusal is an append that has failed validation, for example because its topic does not exist. A deposed leader could
+// be wrong about that, so the error is held back until a read index request has confirmed that this node still leads.
+// The refusal is stored in that request's Tag.
 type refusal struct {
-	append    *Append
-	err       error  // nil if the append's batches or changes have their own errors
-	duplicate uint64 // if other batches of the append are duplicates: the index of the last entry with one
+	append *Append
+	err    error // nil if the append's batches or changes have their own errors
+	// Some batches of the append may be retries of batches that are already in the log. duplicate is the index of the
+	// last entry with such an original, or 0. The response also waits until that entry is acknowledged.
+	duplicate uint64
 }
 
 // refuse fails an append that is invalid according to the catalog, for example because its topic does not exist. The
@@ -166,12 +171,13 @@ func (c *Core) refuse(r refusal) {
 		c.confirmRefusal(&r)
 		return
 	}
-	// completeRefused delivers the error when this read index request has finished.
+	// Drain waits for both conditions. When it has finished, completeRefused finds r in Tag, and delivers the error.
 	c.Drain(&ReadIndex{Tag: &r})
 }
 
-// completeRefused completes the refused appends that were waiting for a read index request to confirm this node's
-// leadership. If the request has failed, they fail with ErrNotLeader instead of their own error.
+// completeRefused delivers the errors of refused appends. A deposed leader could refuse an append because of stale
+// metadata, so each refusal first waits for a read index request, which confirms that this node still leads. If that
+// request has failed, the append gets ErrNotLeader instead of its own error.
 func (c *Core) completeRefused() {
 	for _, b := range c.readIndexRequests.refusals {
 		if r := b.Tag.(*refusal); b.Err != nil {
@@ -183,10 +189,11 @@ func (c *Core) completeRefused() {
 	c.readIndexRequests.refusals = nil
 }
 
-// confirmRefusal delivers the result of a refused append. If some of its batches are duplicates, and thus count as
-// appended, the result waits until the entry with their originals is acknowledged.
+// confirmRefusal responds to an append that the leader has not written to the log. Some of its batches may be a
+// producer's retries of batches that the log already has. These count as successful, so the response must wait until a
+// quorum has the original batches.
 func (c *Core) confirmRefusal(r *refusal) {
-	// r.duplicate is the index of the last entry with such an original, or 0 if there is none.
+	// r.duplicate is the index of the last entry with an original batch, or 0 if the append has no retries.
 	switch {
 	case r.duplicate == 0:
 		c.appends.complete(r.append, r.err)
@@ -194,7 +201,7 @@ func (c *Core) confirmRefusal(r *refusal) {
 		c.appends.reject(r.append, c.leader, ErrNotLeader)
 	default:
 		c.awaitDuplicate(r.append, r.duplicate)
-		c.acknowledge()
+		c.acknowledge() // a quorum may have that entry already
 	}
 }
 

@@ -89,7 +89,8 @@ func (c *Core) updateLeadership() {
 	if role == raft.StateLeader {
 		c.electedAt = c.ticks
 		c.transfer = leaderTransfer{}
-		// Any entry of an earlier leader may be a change of membership, so allow no new one until all are applied.
+		// Any entry of an earlier leader may be a change of membership, so allow no new one until all are applied
+		// (pending). This leader has not appended a list of nodes yet (list).
 		c.membership.pending, c.membership.list = c.tail.last.Index, 0
 		clear(c.membership.peers) // what they reported in an earlier term is out of date
 	} else if !c.willLead() {
@@ -97,7 +98,8 @@ func (c *Core) updateLeadership() {
 	}
 }
 
-// write turns raft's request to store entries, a snapshot or its hard state (a MsgStorageAppend) into Writes.
+// write turns raft's request to store entries, a snapshot or its hard state (a MsgStorageAppend) into Writes, which the
+// core's caller carries out on disk. (planted.Bug is true only in tests that inject the named bug.)
 func (c *Core) write(m *pb.Message) {
 	w := &Write{}
 	mustSave := false
@@ -113,15 +115,16 @@ func (c *Core) write(m *pb.Message) {
 			c.fail(err)
 			return
 		}
+		// A snapshot gets a write of its own, which empties the log and restarts it at the snapshot's position.
 		c.restore(&s)
 		w.reset = &s.Position
-		w.then = func() { c.visible = max(c.visible, s.Index) } // Reset has made it visible
+		w.then = func() { c.visible = max(c.visible, s.Index) } // runs when the write has finished
 		c.issueWithState(w, s.Index)
 		w, mustSave = &Write{}, false
 	}
 	for _, e := range m.GetEntries() {
 		// Before an entry changes the membership, the list of nodes or the format level, the state file may have to be
-		// saved. In that case w is issued, and the entry begins a new write.
+		// saved. In that case, beforeChange or beforeLevel submits w, and returns a new write for the entry.
 		if e.GetType() != pb.EntryNormal || listIn(e) != nil {
 			w = c.beforeChange(w, e.GetIndex())
 		}
@@ -142,6 +145,7 @@ func (c *Core) write(m *pb.Message) {
 		c.attachState(w, c.state.commit)
 	}
 	w.responses = m.GetResponses()
+	// Even if w stores nothing, its responses must wait for earlier unfinished writes (c.tail.writes).
 	if len(w.entries) == 0 && w.state == nil && (len(w.responses) == 0 || len(c.tail.writes) == 0) {
 		c.deliverResponses(w) // there is nothing to wait for
 		return
@@ -153,15 +157,15 @@ func (c *Core) write(m *pb.Message) {
 	}
 }
 
-// beforeChange prepares for writing the entry at index, which changes the membership or the list of nodes. It returns
-// the write to which the entry must be added: the current write w, or a new one that follows a save of the state.
+// beforeChange makes sure that the commit index is saved before the entry at index, a change of the membership or of
+// the list of nodes, is written. It returns the write to which the entry must be added. That is w, or a new write if w
+// was used for the save. Either is marked as ordered, so it waits for all earlier writes.
 //
-// The commit of the previous change must be durable first. Otherwise the node could restart with several changes in its
-// log, but use the membership from before all of them. A majority of the old voters could then elect it, although this
-// majority may include no current voter. (raft applies a change when it is committed, and expects that the commit index
-// is saved together with the entries.)
+// Suppose that the voters change from A to B, and then to C. raft applies only committed changes. If the node restarted
+// with both changes in its log, but with an older commit index, it would use A. A majority of A could then elect it
+// without any voter of C.
 //
-// The save also records that other nodes may have entries of this log (storage.State.Shared).
+// The save also marks the log as replicated to other nodes (c.saved.shared), so it is needed if that mark is missing.
 func (c *Core) beforeChange(w *Write, index uint64) *Write {
 	commit := min(c.state.commit, index-1)
 	c.membership.lastChange = index
@@ -178,9 +182,11 @@ func (c *Core) beforeChange(w *Write, index uint64) *Write {
 func (c *Core) restore(s *snapshot) {
 	c.tail.reset(s.Position)
 	c.raft.clearRecent()
-	// The membership before the snapshot is unknown, so formerVoters gets the safe minimum of 1.
+	// The snapshot's membership becomes the only known one. The number of voters before it (formerVoters) is unknown.
+	// It serves only to estimate how many copies a committed entry has at least, so 1 is a safe value.
 	c.raft.confs, c.raft.applied, c.membership.formerVoters = []confAt{{s.Index, s.conf}}, s.Index, 1
 	c.state.commit = max(c.state.commit, s.Index)
+	// Empty the catalog (the metadata), and adopt the snapshot's list of nodes and format version.
 	c.learnSnapshot(s)
 }
 
@@ -191,6 +197,7 @@ func (c *Core) learnSnapshot(s *snapshot) {
 	c.updatePhase(s.conf)
 	c.learnList(s.list)
 	c.state.level = max(c.state.level, s.level)
+	// Always true, except in test builds that inject this bug.
 	if !planted.Bug("tiered not copied") {
 		c.watermarks.InheritTiered(s.tiered)
 	}
@@ -203,8 +210,8 @@ func (c *Core) updatePhase(cs *pb.ConfState) {
 	}
 }
 
-// appendEntry appends an entry of raft to a write. If raft replaces entries that the log has, the write removes them
-// first.
+// appendEntry adds the raft entry e to w, the next disk write. If the log already has an entry at that index, a new
+// leader is overwriting it, and w first truncates the log there. c.tail is the log's end, including unfinished writes.
 func (c *Core) appendEntry(w *Write, e *pb.Entry) error {
 	s, err := toStored(e)
 	if err != nil {
@@ -248,17 +255,20 @@ func (c *Core) attachState(w *Write, commit uint64) {
 		c.raft.confs = neededConfs(c.log, c.raft.confs)
 		c.state.confs = c.raft.confs
 	}
-	// The watermarks say how far the log has been cleaned. They must be adjusted if w empties the log.
+	// Save how far the log has been compacted and cleaned (the watermarks). A reset empties the log, and changes that.
 	if w.reset != nil {
 		w.watermarks = c.watermarks.BeginReset(c.cleaningLimits(), c.log.DurableIndex(), w.reset.Index)
 	} else {
 		w.watermarks = c.watermarks.BeginSave(c.cleaningLimits(), c.log.DurableIndex())
 	}
 	c.state.watermarks = w.watermarks
-	c.state.level = max(c.state.level, c.catalog.Reader().Level()) // the state file may be older than the log
+	// Never save a lower format level (like Kafka's metadata.version) than the log itself declares.
+	c.state.level = max(c.state.level, c.catalog.Reader().Level())
 	st := c.state
 	st.commit, st.applied = commit, min(st.applied, commit)
-	st.confs = boundConfs(st)
+	st.confs = boundConfs(st) // drop past memberships that do not fit into the file
+	// Shared and Topics make the storage layer refuse appends that bypass replication. Keep makes it retain the entries
+	// from which a restart rebuilds the metadata.
 	w.state, w.clean = &storage.State{Data: st.encode(), Shared: c.shared(), Topics: true, Keep: c.keepFrom()}, st.clean
 	c.saved.commit, c.saved.keep, c.saved.tick, c.saved.shared = commit, w.state.Keep, c.ticks, w.state.Shared
 }
@@ -267,14 +277,14 @@ func (c *Core) attachState(w *Write, commit uint64) {
 // state file, because such a log must not be appended to without raft.
 func (c *Core) shared() bool {
 	if c.state.phase < phaseActive {
-		return false // its entries were never sent
+		return false // the node is not a member yet, so it has never sent an entry
 	}
 	if !c.onlyMember() {
 		return true
 	}
 	// This node is the only member, but an entry that is not applied yet may add another.
 	if c.raft == nil && c.solo == nil {
-		return c.saved.shared // the log may have a change that is not applied yet
+		return c.saved.shared // raft is not running, so the node cannot tell: keep the saved answer
 	}
 	return c.raft != nil && c.membership.lastChange > c.raft.applied
 }
@@ -313,13 +323,14 @@ func (c *Core) deliverResponses(w *Write) {
 }
 
 // apply applies committed entries: it makes them visible to readers, and changes the membership.
+// The planted.Bug branches are deliberate bugs that exist only in test builds.
 func (c *Core) apply(m *pb.Message) {
 	entries := m.GetEntries()
 	// Remember the commit first, so that a leader that later loses these entries is detected.
 	c.noteCommit(entries[len(entries)-1])
 	for _, e := range entries {
 		var err error
-		if list := listIn(e); list != nil {
+		if list := listIn(e); list != nil { // a new list of the nodes and their addresses
 			err = c.applyList(e.GetIndex(), list)
 		} else if e.GetType() != pb.EntryNormal {
 			if planted.Bug("membership at append") {

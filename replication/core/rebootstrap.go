@@ -36,13 +36,14 @@ type Former struct {
 	Incomplete bool
 	// Committed is an index up to which the entries were surely committed.
 	Committed uint64
-	// Tiered is the index of the last entry that may have caused tiered records to be dropped from the disk. A log that
-	// is cut off before it may be missing records without knowing which objects in the bucket hold them.
+	// Tiered matters for a restore to an earlier point. An entry records each upload to tiered storage, and the node
+	// may have dropped its local copies for the uploads up to this index. A log that is cut off before it may have
+	// neither the records nor the entry that says where they are.
 	Tiered uint64
 	// Level is the highest format level that the log may have.
 	Level catalog.Level
 
-	state state
+	state state // the whole decoded state file
 }
 
 // ReadFormer describes the node that last used a log, so that a new cluster can be built from the log. data comes from
@@ -76,21 +77,24 @@ func ReadFormer(data []byte) (Former, error) {
 // the node has copied compacted segments from other nodes: they may have removed a key's old value because of a newer
 // value that comes after lastIndex.
 func (f *Former) CleanedBeyond(lastIndex uint64) bool {
-	if !f.Alone {
-		lastIndex = min(lastIndex, f.Committed) // later entries may differ from the ones that the other nodes had
+	if !f.Alone { // the node had peers, whose logs may differ from its own after the commit index
+		lastIndex = min(lastIndex, f.Committed)
 	}
+	// CleanedAsOf is the last entry that can hold such a newer value.
 	return f.state.watermarks.CleanedAsOf > lastIndex
 }
 
 // Outdated reports whether the log may still have batches of aborted transactions that the catalog c no longer lists as
 // aborted, so that consumers would take them for committed.
 func (f *Former) Outdated(c *catalog.Reader) bool {
+	// Peer is 0 if no node has used the log. Purged is the index up to which the node had removed aborted batches.
 	return f.Peer != 0 && c.Watermarks().Outdated(f.state.watermarks.Purged)
 }
 
-// Rebootstrap turns an existing log, such as a restored backup, into the log of a new cluster. The only member is the
-// former node, or node 1, with a new raft id. The log must be open with ManualCommit, and must end with a cleaned
-// segment, because raft's log begins there. topics must be the complete catalog of all entries.
+// Rebootstrap turns an existing log, such as a restored backup, into the log of a new cluster with one member. f
+// describes the node that last used the log. The member gets a new raft id, and by default that node's number, or 1.
+// The log must be open with ManualCommit. Its last segment must be marked as cleaned, because raft treats everything up
+// to there as a snapshot. topics must be the catalog (the metadata) after all entries.
 //
 // Rebootstrap appends a checkpoint of the catalog, in which producer ids skip a range, and writes a new state file. So
 // raft, producers and consumers cannot confuse the new cluster's history with that of the old one.
@@ -107,10 +111,11 @@ func Rebootstrap(
 	}
 	topics.SetCluster(f.Cluster)
 	if f.Peer != 0 && !f.Alone && !f.Backup {
-		// The former cluster may never have committed the later entries, so do not rely on their tiered objects.
+		// The log is from one node of several, so its last entries may never have been committed. Forget the tiered
+		// objects that those entries announce, because the old cluster may have deleted them from the bucket.
 		topics.Unrecord(max(f.Committed, f.Tiered))
 	}
-	if !planted.Bug("same producer ids") {
+	if !planted.Bug("same producer ids") { // always taken, except in tests that inject this bug
 		topics.Rebootstrap(rng.Uint32(), f.Level)
 	}
 	term, end := firstTerm(max(f.state.term, last.Term), now), last.Index
@@ -149,7 +154,8 @@ func Rebootstrap(
 	return Identity{Peer: self, Cluster: st.cluster, Member: true, Alone: true}, nil
 }
 
-// Constants for the first raft term of a restored cluster, which is derived from the time: see firstTerm.
+// Kafka's clients ignore a leader whose epoch (raft term) is lower than one they have seen. So a restored cluster
+// starts with a term above all earlier ones: the number of seconds since termOrigin. See firstTerm.
 const (
 	termOrigin = 1_735_689_600 // the start of 2025, in seconds since 1970
 	// maxFirstTerm leaves 2^24 elections within the 31 bits of Kafka's leader epochs. A correct clock reaches it in

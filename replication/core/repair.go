@@ -49,8 +49,8 @@ type Repair struct {
 	err   error
 }
 
-// Do executes the step: it scans a segment for damaged entries, or writes copies of entries. [Repair.Err] returns the
-// result.
+// Do executes one step of the repair of a damaged segment, for which the core needs disk I/O. The fields of r select
+// the step. [Repair.Err] returns the result.
 func (r *Repair) Do(log *storage.Log) {
 	switch {
 	case r.own:
@@ -66,6 +66,7 @@ func (r *Repair) Do(log *storage.Log) {
 		r.err = log.Repair(r.first, r.entries)
 		return
 	}
+	// Otherwise, find out which entries are damaged.
 	r.found, r.err = log.Damaged(r.damage)
 	if r.err == nil && len(r.found) == 0 {
 		r.err = log.RepairIndex(r.damage.Path) // no entry is damaged, but the index may be
@@ -123,19 +124,20 @@ type repairs struct {
 	repaired  uint64     // number of entries repaired so far
 	failed    uint64     // number of repairs that were postponed so far
 	postponed []postponed
-	// checkpoint is the last index of a damaged segment that cannot be replaced yet, or 0. The segment is needed until
-	// the log has a snapshot of the metadata after it, and until the backup, if any, has its entries.
+	// checkpoint is the last entry index of a damaged segment that cannot be replaced yet, or 0. Another node's copy
+	// may lack entries. So the log first needs a newer metadata snapshot, and the backup, if any, needs the entries.
 	checkpoint uint64
 	// awaitingUpload has one corruption of each segment that cannot be replaced until the backup has its entries.
 	awaitingUpload []*storage.CorruptionError
-	// writing is set while a replacement segment is being written, and says how far its entries were compacted. It is
-	// kept here, because the write continues even if the current repair is abandoned.
+	// writing is set while a segment from another node is being written, and says how far that node had compacted it.
+	// It is not part of current, because the write continues even if that repair is abandoned.
 	writing *watermark.Repair
 }
 
-// unfinished returns the compaction state of the repair in progress, or nil if there is none. A repair can bring back
-// records that the cleaner has already removed, so the caller needs this to tell how far the log is really compacted.
-// If the write of an abandoned repair is still running (r.writing), that repair is the one that counts.
+// unfinished returns how far the entries that the running repair copies from other nodes are compacted, or nil if no
+// repair is running. The copies may bring back records that this node has already compacted away.
+//
+// A disk write can outlive a repair that was abandoned. So r.writing, the value for the write in progress, comes first.
 func (r *repairs) unfinished() *watermark.Repair {
 	if r.writing == nil && r.current != nil {
 		return &r.current.watermarks
@@ -184,12 +186,13 @@ func (c *Core) issueRepair(r *Repair) {
 	c.out.Repairs = append(c.out.Repairs, r)
 }
 
-// Repaired tells the core that [Repair.Do] has returned, so that it can continue the repair. A repair first scans the
-// segment for damaged entries, in a step with r.first == 0. It then fetches and writes copies of each damaged range.
+// Repaired tells the core that r, one step of disk work in the repair of a segment, has finished. The core then starts
+// the next step. The first step (r.first == 0) scans the segment, and lists the damaged ranges of entries in r.found.
+// Each later step overwrites one range with copies from another node.
 func (c *Core) Repaired(r *Repair) {
 	defer c.recoverPanic()
 	if r.copier != nil && c.err == nil {
-		// The step has written to a whole new segment instead.
+		// This step belongs to the copying of whole segments from another node, which has its own handler.
 		c.stepCopied(r)
 		return
 	}
@@ -201,16 +204,16 @@ func (c *Core) Repaired(r *Repair) {
 	var cleaned *storage.IndexError
 	switch {
 	case errors.As(r.err, &cleaned):
-		c.replaceDamaged(cleaned.Index) // single entries of a cleaned segment cannot be repaired
+		c.replaceDamaged(cleaned.Index) // a segment that the cleaner has rewritten can only be replaced as a whole
 	case r.err != nil && r.first == 0: // the scan for damaged entries has failed
 		job.err = r.err
 		c.postponeRepair()
 	case r.err != nil: // the copies could not be written, perhaps because they are wrong
 		job.err, job.entries, job.bytes = r.err, nil, 0
 		c.retryRepair()
-	case r.first == 0 && len(r.found) == 0:
+	case r.first == 0 && len(r.found) == 0: // the scan has found no damage
 		c.endRepair()
-	case r.first == 0:
+	case r.first == 0: // the scan has found damage
 		// Only committed entries can be repaired, because other nodes may not have the rest.
 		job.ranges = slices.DeleteFunc(r.found, func(r storage.IndexRange) bool { return r.Last > c.committed() })
 		if len(job.ranges) == 0 {
@@ -218,7 +221,7 @@ func (c *Core) Repaired(r *Repair) {
 			return
 		}
 		c.requestEntries()
-	default:
+	default: // one range is repaired
 		c.repairs.repaired += uint64(len(r.entries))
 		c.nextRange()
 	}
@@ -231,7 +234,7 @@ func (c *Core) nextRange() {
 	switch {
 	case len(job.ranges) > 0:
 		c.requestEntries()
-	case job.skipped:
+	case job.skipped: // some range could not be repaired
 		c.postponeRepair()
 	default:
 		c.finishRepair()
@@ -319,9 +322,8 @@ func (c *Core) tickRepair() {
 	}
 }
 
-// serveFetch sends another node copies of entries that are damaged in its log: as many as are committed here and fit
-// into a message, perhaps none. If this node has cleaned the entries, the response's FirstIndex instead points to the
-// newest checkpoint, from which the other node can load its catalog without the damaged entries.
+// serveFetch answers a node that asks for entries because its own copies are damaged. The response has as many of them
+// as are committed here and fit into a message, perhaps none.
 func (c *Core) serveFetch(m *Message) {
 	response := &Message{Kind: KindEntries, To: m.From, FirstIndex: m.FirstIndex, LastIndex: m.LastIndex}
 	if last := min(m.LastIndex, c.committed()); c.raft != nil && m.FirstIndex > 0 && m.FirstIndex <= last {
@@ -331,8 +333,11 @@ func (c *Core) serveFetch(m *Message) {
 		c.reportDamage()
 	}
 	if begin := c.log.CleanedEnd().Index + 1; len(response.Entries) == 0 && c.raft != nil && m.FirstIndex < begin {
+		// This node has cleaned the entries, so the originals are gone. Point the other node to the newest checkpoint
+		// (metadata snapshot) instead. It can load its catalog from there, without the damaged entries.
 		response.FirstIndex = max(begin, c.catalog.Keep())
 	}
+	// If the entries must still be read from the disk, mark the response as catch-up traffic, which may be throttled.
 	response.catchUp = response.NeedsLoad()
 	c.post(response)
 }
@@ -342,7 +347,7 @@ func (c *Core) serveFetch(m *Message) {
 func (c *Core) takeEntries(msg *Message) error {
 	job := c.repairs.current
 	if job == nil || job.step != nil || len(job.ranges) == 0 || c.copier != nil {
-		return nil // too late
+		return nil // no repair is waiting for entries any more
 	}
 	next := job.ranges[0].First + uint64(len(job.entries))
 	// A sender whose cleaner has already rewritten the entries sends none, and names a later index.
@@ -352,6 +357,7 @@ func (c *Core) takeEntries(msg *Message) error {
 	}
 	if cleaned {
 		planted.Rare("repair: the sender has cleaned the damaged entries")
+		// Single entries cannot be copied from there, so the whole segment must be replaced with a cleaned one.
 		c.replaceCleaned(msg.From, next, msg.FirstIndex)
 		return nil
 	}

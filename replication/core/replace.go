@@ -20,32 +20,33 @@ func (c *Core) replaceDamaged(index uint64) {
 	c.replaceSegment(index)
 }
 
-// replaceCleaned continues a repair after a member has responded that it cannot send the damaged entry at index,
-// because its cleaner has rewritten that part of the log. The whole segment must then be replaced. The member's newest
-// checkpoint (a snapshot of the metadata, or catalog) begins at checkpointIndex or later.
+// replaceCleaned continues the repair of the damaged entry at index. This node has asked member for a copy, but member
+// has already compacted that part of its log. So this node must replace its whole segment with a compacted one.
 //
-// A segment cannot be replaced yet if it contains this node's newest checkpoint, or entries that the backup still
-// needs. The node then asks the leader for a newer checkpoint, and meanwhile asks another member for the entry.
+// A compacted segment lacks entries. The replacement must therefore wait while the backup still needs the segment, or
+// until a checkpoint (a snapshot of the metadata) follows it. Meanwhile, the node asks another member for the entry.
+// member's newest checkpoint begins at checkpointIndex or later.
 func (c *Core) replaceCleaned(member NodeID, index, checkpointIndex uint64) {
 	s, sealed := c.log.SealedFrom(index)
-	// Find a position between the damage and that checkpoint, preferably the end of the damaged segment.
+	// The replay of the metadata (the catalog) may be stuck at the damage. Find a position at which it can resume:
+	// after the damaged segment, or just before member's checkpoint if that comes first.
 	after, err := c.log.PositionAfter(checkpointIndex - 1)
 	if sealed && s.Last.Index < checkpointIndex {
 		after, err = s.Last, nil
 	}
 	if err == nil && c.catalog.Next() <= after.Index && after.Index <= c.committed() {
-		// The catalog cannot read the damaged entries. It continues after them, and is complete again at the
-		// checkpoint.
+		// Skip to that position. The checkpoint will supply the metadata that is skipped.
 		c.resetCatalog(after)
 	}
+	// Waiting for the backup is pointless if the damage itself blocks it. Keep is where this node's checkpoint begins.
 	waitsForUpload := c.heldForUpload(s.Last.Index) && !c.damageBlocksUpload()
 	if sealed && s.Last.Index < c.catalog.Keep() && !waitsForUpload {
 		c.replaceDamaged(index)
 		return
 	}
-	planted.Rare("repair: the segment may not be replaced yet")
+	planted.Rare("repair: the segment may not be replaced yet") // marks a case that the simulator must reach
 	last := s.Last.Index
-	if !sealed { // a deadline has made the member clean entries that are in this node's active segment
+	if !sealed { // the damage is in the active segment, and only a sealed one can be replaced
 		last, _ = c.log.Roll() // after an error, the next attempt comes here again
 	}
 	// The leader learns of this index, and appends a checkpoint after it.
@@ -61,13 +62,14 @@ func (c *Core) replaceCleaned(member NodeID, index, checkpointIndex uint64) {
 // not be replaced in a repair, because a replacement may have gaps, and cannot be uploaded. This applies to followers
 // too, because each of them may be the next leader.
 func (c *Core) heldForUpload(index uint64) bool {
-	// Hold is set only if there is a backup. The leader then permits cleaning (Clean) as the upload advances.
+	// cfg.Hold is nil without a backup. With one, the leader permits cleaning only up to the last uploaded entry, so
+	// entries after that limit may still await their upload.
 	return c.cfg.Hold != nil && index > c.cleaningLimits().Clean
 }
 
-// damageBlocksUpload reports whether the damage under repair stops the continuous backup for good. That is so if this
-// node is the configured fixed leader, so that no other node can take over, and it has yet to upload a damaged entry.
-// A repair normally waits until its segment is uploaded, but in this case waiting would only stall the backup.
+// damageBlocksUpload detects a deadlock between a repair and the continuous backup. A repair normally waits until the
+// leader has uploaded the damaged segment's entries. That never happens if this node has yet to upload a damaged entry,
+// and is configured as the fixed leader, so that no other node can upload it instead.
 func (c *Core) damageBlocksUpload() bool {
 	if !c.hasFixedLeader() || !c.leads() {
 		return false
@@ -82,9 +84,9 @@ func (c *Core) damageBlocksUpload() bool {
 	return lastDamaged > uploaded
 }
 
-// awaitUpload schedules the current repair to be repeated when the continuous backup no longer needs the damaged
-// segment. If this node leads, it also transfers its leadership to the given member, because only the leader uploads,
-// and the damage may keep this node from doing so.
+// awaitUpload postpones the repair of a damaged segment, which must not be replaced until the continuous backup has its
+// entries. Only the leader uploads. If this node leads, the damage may block the very upload that it waits for, so it
+// hands the leadership to member, the node that it has asked for intact copies.
 func (c *Core) awaitUpload(member NodeID) {
 	r := &c.repairs
 	damage := r.current.damage
@@ -103,11 +105,11 @@ func (c *Core) awaitUpload(member NodeID) {
 	}
 }
 
-// resumeHeldRepairs restarts the repairs that were waiting for the continuous backup, once it no longer needs their
-// segments.
+// resumeHeldRepairs restarts the repairs that were waiting for the backup. Such a repair replaces a whole segment, and
+// the replacement cannot be uploaded, so the backup must get the segment's entries first.
 func (c *Core) resumeHeldRepairs() {
 	r := &c.repairs
-	// r.checkpoint is the last index of the newest of these segments.
+	// r.checkpoint is the last entry index of the newest segment that waits.
 	if len(r.awaitingUpload) == 0 || c.closing || c.heldForUpload(r.checkpoint) {
 		return
 	}
@@ -116,9 +118,9 @@ func (c *Core) resumeHeldRepairs() {
 	c.startRepair()
 }
 
-// awaitedByRepairs returns the highest index at which a repair on any member has needed the leader's help, or 0. The
-// index is the end of a damaged segment. The member can replace that segment only when the leader has appended a
-// checkpoint (a snapshot of the metadata) after it, and has permitted cleaning up to it.
+// awaitedByRepairs returns the last entry index of the newest damaged segment that any member has asked to replace, or
+// 0. A member can replace a whole segment only after the leader has done two things: appended a checkpoint (a snapshot
+// of the metadata) after the segment, and permitted cleaning up to the segment's end.
 func (c *Core) awaitedByRepairs() uint64 {
 	last := c.repairs.checkpoint
 	for _, p := range c.membership.peers {
@@ -132,7 +134,8 @@ func (c *Core) awaitedByRepairs() uint64 {
 var errMerged = errors.New("the cleaner has merged the segment with another one")
 
 // replaceSegment rebuilds the segment that contains the entry at index, from the intact entries of this node and the
-// other members. It then does the same with each following segment, up to the damaged one.
+// other members. That is usually the damaged segment. If the repair has to begin earlier in the log, replaceSegment
+// goes on segment by segment until it has replaced the damaged one.
 func (c *Core) replaceSegment(index uint64) {
 	job, members := c.repairs.current, c.repairSources()
 	if job.damagedIndex <= c.log.Origin().Index {
@@ -154,6 +157,7 @@ func (c *Core) replaceSegment(index uint64) {
 		open: func(log *storage.Log, after uint64) (*storage.SegmentWriter, error) {
 			w, now, err := log.Replace(after + 1)
 			if err == nil && (now.Before != s.Before || now.Last != s.Last) {
+				// The cleaner has merged the segment with another one in the meantime.
 				w.Discard()
 				return nil, errMerged
 			}
@@ -168,8 +172,9 @@ func (c *Core) replaceSegment(index uint64) {
 			c.finishRepair()
 		},
 	}
-	// Save the state file first, because it tells the log that the segment is no longer needed to rebuild the metadata.
-	c.saveBeforeCopy(c.requestCopy) // the log protects the segment until State.Keep has passed it
+	// The log refuses to replace a segment that a restart needs for rebuilding the metadata. It learns which segments
+	// those are from the state file (State.Keep), so bring that file up to date before requesting the entries.
+	c.saveBeforeCopy(c.requestCopy)
 }
 
 // saveBeforeCopy pauses the copying of entries from other nodes while it saves the state file. Afterwards it calls
@@ -185,14 +190,15 @@ func (c *Core) saveBeforeCopy(onSaved func()) {
 	})
 }
 
-// admit reports whether the entries in a member's response may be written to the replacement of a damaged segment
-// without bringing deleted keys back. If not, it saves the state and retries, starts over with the first segment, or
-// postpones the repair.
+// admit reports whether a repair may now write the entries in m, which another node has sent to replace a damaged
+// segment. The two nodes may have compacted differently, so mixing their entries could bring deleted keys back. If
+// admit returns false, it has arranged the repair's next step.
 func (c *Core) admit(m *Message) bool {
 	p := c.copier
 	admission := c.watermarks.Admit(c.cleaningLimits(), &c.repairs.current.watermarks, m.Source, p.after)
 	switch admission {
 	case watermark.GiveUp:
+		// The limit for removing tombstones has changed in the middle of the repair. Try again later.
 		c.dropCopier()
 		c.postponeRepair()
 	case watermark.ReplaceFromStart:
@@ -200,7 +206,8 @@ func (c *Core) admit(m *Message) bool {
 		c.dropCopier()
 		c.replaceSegment(0)
 	case watermark.SaveFirst:
-		// Keep the response, and process it again after the save.
+		// The entries may be less compacted than this node's state file says. Save the lower progress first, and then
+		// process m again.
 		p.next = m
 		c.saveBeforeCopy(c.writeReceived)
 	}

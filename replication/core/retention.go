@@ -25,8 +25,8 @@ var ErrDiskFull = errors.New("the disks of too many nodes are almost full; nothi
 // retention holds what the core needs to coordinate the removal of old records. The leader does that with clock
 // entries, which tell all nodes the time and how far they may clean their logs.
 type retention struct {
-	clock clock
-	Needs
+	clock        clock
+	Needs               // what this node's own cleaner needs from the leader
 	clockEntryAt uint64 // tick of this leader's last clock entry
 	end          uint64 // end offset of the log at that time
 	checkedAt    uint64 // tick at which the leader last decided whether to append a clock entry
@@ -54,10 +54,10 @@ type Needs struct {
 // level.
 type FreeSpace uint8
 
-// The levels of free space, from the emptiest disk to the fullest.
+// The levels of free disk space say which records still fit, from the emptiest disk to the fullest.
 const (
 	SpaceForAll      FreeSpace = iota
-	SpaceForReserved           // only for records in Config.ReservedTopics
+	SpaceForReserved           // only records of the server's internal topics (Config.ReservedTopics)
 	SpaceForNone
 )
 
@@ -82,15 +82,19 @@ type Expiry struct {
 	Now int64
 	// Settings is the version of the topics' settings. Pass it to catalog.MoveStarts, which fails if they have changed.
 	Settings uint64
-	// Disputed lists the retention settings whose defaults this leader must not apply, because a majority of the voters
-	// have not reported the same limit or a lower one. KeepDisputed says the same of the retention of backups.
+	// Disputed lists the retention settings whose server-wide defaults the leader must not apply. For example, if its
+	// default is 1 day, but most voters are configured with 7 days, it would delete records that they want to keep.
+	// KeepDisputed is true if the nodes disagree in the same way about how long to keep backups.
 	Disputed     []catalog.Setting
 	KeepDisputed bool
 }
 
-// Clean records the progress and needs of the node's log cleaner. On the leader, it returns the time and the
-// restrictions with which the caller must enforce retention. Elsewhere it returns the zero value. The cleaner must have
-// been told of all repairs ([Output.Replaced]) before it made the report, because they can undo its progress.
+// Clean takes a report r from the node's log cleaner: how far it has got, and how far it wants to clean next. On the
+// leader, the result tells the caller to enforce retention: as of which time, and with which restrictions. On other
+// nodes, the result is zero.
+//
+// A repair can replace compacted entries with uncompacted copies. So the cleaner must know of all repairs
+// ([Output.Replaced]) before it makes the report.
 func (c *Core) Clean(r Cleaned) (e Expiry) {
 	// A running repair or state transfer can still add uncompacted records, which limits how much progress counts.
 	c.watermarks.NoteProgress(c.cleaningLimits(), r.Progress, c.repairs.unfinished(), c.state.target.Index > 0)
@@ -103,8 +107,11 @@ func (c *Core) Clean(r Cleaned) (e Expiry) {
 	if c.err == nil && c.leads() && c.catalogIsCurrent() {
 		// Use the lower bound of the time, so that no record expires early. It is 0 if the time is unknown.
 		e.Now, _, _ = c.Clocks()
-		// Add 1, because catalog.MoveStarts takes 0 to mean a manual trim.
+		// This is the version of the topics' settings. catalog.MoveStarts refuses to expire records if it has changed.
+		// Add 1, because MoveStarts takes 0 to mean a manual trim.
 		e.Settings = c.catalog.Reader().AppliedSettings() + 1
+		// The leader must not delete by its own configuration unless a majority of the voters agrees. That applies to
+		// the default retention of topics (Disputed), and to the retention of backups (KeepDisputed).
 		e.Disputed = c.disputedDefaults()
 		e.KeepDisputed = !c.MayPruneBucket()
 	}
@@ -132,11 +139,13 @@ func (c *Core) freeSpaceFor(a *Append) FreeSpace {
 	if a.proposal != nil && a.proposal.NeedsSpace {
 		return SpaceForAll
 	}
-	// Start with no requirement. Lower values mean more free space, so min selects the strictest requirement.
+	// The levels say which records still fit: SpaceForAll < SpaceForReserved (only those of internal topics) <
+	// SpaceForNone. So min selects the strictest requirement.
 	space := SpaceForNone
 	for i := range a.Batches {
 		space = min(space, c.freeSpaceForBatch(&a.Batches[i]))
 	}
+	// Creating partitions requires the same level as appending records to them.
 	for _, ch := range a.changes {
 		_, exists := c.catalog.Reader().Lookup(ch.Name)
 		if ch.Op == catalog.Grow || ch.Op == catalog.Create && !exists {
@@ -154,11 +163,11 @@ func (c *Core) freeSpaceFor(a *Append) FreeSpace {
 func (c *Core) freeSpaceForBatch(b *Batch) FreeSpace {
 	switch {
 	case b.control:
-		if planted.Bug("abort needs room") {
+		if planted.Bug("abort needs room") { // a deliberate bug, only in test builds
 			return SpaceForReserved
 		}
-		return SpaceForNone
-	case c.reserved(b.Partition):
+		return SpaceForNone // accepted even if the disk has space for no records
+	case c.reserved(b.Partition): // an internal topic, which may still grow when users' topics may not
 		return SpaceForReserved
 	}
 	return SpaceForAll
@@ -195,9 +204,12 @@ func (c *Core) reserved(partition uint32) bool {
 // idle log gets only the clock entries that a cleaner needs.
 func (c *Core) tickRetention() {
 	r := &c.retention
+	// wanted is the entry index up to which members ask to clean, and r.granted its value at the last check.
 	wanted := c.wantedClean()
 	last := r.checkedAt
-	if c.tail.last.Offset != r.end { // the first records after a pause get their clock entry at once
+	// Wait RetentionTicks after the last check. But if records have arrived since the last clock entry, count from that
+	// entry, so that the first records after a pause are dated at once.
+	if c.tail.last.Offset != r.end {
 		last = r.clockEntryAt
 	}
 	// A member that must clean further to meet a deadline does not have to wait for RetentionTicks.
@@ -208,8 +220,8 @@ func (c *Core) tickRetention() {
 	now, high, ok := c.Clocks()
 	old := c.cleaningLimits().Limits
 	oldNow, oldHigh := c.catalog.Reader().Clock().Time()
-	// If the time is unknown, but a repair needs permission to clean entries that are already backed up, repeat the
-	// previous time.
+	// Without the time, there is normally no entry. But a member may need permission to replace a damaged segment. If
+	// the backup already has that segment (Hold), give the permission in an entry that repeats the previous time.
 	if !ok && c.cleanForRepairs() > old.Clean && c.cfg.Hold() >= c.cleanForRepairs() {
 		now, high, ok = oldNow, catalog.UnknownTime, true // a repair must not wait until the clocks are set
 	}
@@ -226,9 +238,9 @@ func (c *Core) tickRetention() {
 	c.propose(c.newOwnEntry(catalog.ClockEntry{Earliest: now, Latest: high, Grant: grant}.Encode()))
 }
 
-// cleanForRepairs returns the index up to which the leader must permit cleaning so that members can replace their
-// damaged segments, or 0 if there is nothing to permit. Replacing a segment counts as cleaning it. The leader grants
-// this index even if a member that is down is still missing the entries.
+// cleanForRepairs returns the entry index up to which members need permission to rewrite their logs for a repair, or 0.
+// A member repairs a damaged segment by replacing it, which needs the same permission from the leader as compaction.
+// The leader normally waits until all members have the entries, but for a repair it does not wait for one that is down.
 func (c *Core) cleanForRepairs() uint64 {
 	last := c.awaitedByRepairs()
 	// Without a backup (Hold is nil), repairs need no permission. And entries from the newest snapshot of the metadata
@@ -269,9 +281,9 @@ func (c *Core) wantedIndex() (index uint64) {
 // catalog.Keep, where the newest snapshot of the metadata begins, because a restart needs the entries from there on.
 func (c *Core) wantedClean() uint64 { return min(c.wantedIndex(), max(c.catalog.Keep(), 1)-1) }
 
-// needsClockEntry reports whether the leader must append an entry with the current time. Cleaners learn the time only
-// from such entries, and each reports the next time that it is waiting for (Wake). An entry is needed if such a time
-// has come since lastRecorded, the time in the previous entry. All times are Unix milliseconds.
+// needsClockEntry reports whether the leader must append an entry with the current time. The nodes' log cleaners learn
+// the time only from such entries, so each cleaner tells the leader which time it is waiting for (Wake). An entry is
+// needed if a Wake has passed since lastRecorded, the time in the previous entry. All times are Unix milliseconds.
 func (c *Core) needsClockEntry(lastRecorded, now int64) bool {
 	needs := func(r *Needs) bool { return lastRecorded < r.Wake && r.Wake <= now }
 	for _, p := range c.membership.peers {
@@ -285,9 +297,10 @@ func (c *Core) needsClockEntry(lastRecorded, now int64) bool {
 // nextGrant computes how far the leader can now permit all nodes to clean their logs and remove tombstones, from the
 // progress of the members and of the backup. old has the limits that are currently in force.
 func (c *Core) nextGrant(old watermark.Limits) watermark.Grant {
-	// Start with what this leader alone could permit, and lower that for each member that is behind.
+	// Start with what this leader alone could permit: cleaning up to a segment before the newest metadata snapshot, or
+	// further if a member has asked for that. Then lower the limits for each member that is behind.
 	plan := watermark.NewPlan(old, max(c.cleanable(), c.wantedClean()), c.watermarks.Report().Compacted)
-	if c.solo == nil {
+	if c.solo == nil { // not a single server
 		c.rawNode.WithProgress(func(id uint64, _ raft.ProgressType, pr tracker.Progress) {
 			p := PeerID(id)
 			if p == c.state.self {
@@ -326,9 +339,10 @@ func (c *Core) away(id PeerID, match uint64) bool {
 	return c.retention.FreeSpace != SpaceForAll || c.ticks-max(p.progressAt, c.electedAt) >= uint64(c.cfg.AwayTicks)
 }
 
-// cleanable returns the last index that every node could clean without touching the newest checkpoint (a snapshot of
-// the metadata in the log), or 0. It walks back from the checkpoint by at least one full segment's bytes, because nodes
-// clean whole segments, and these end at different entries on different nodes.
+// cleanable returns the index up to which every node could clean its log, or 0. The newest checkpoint (a snapshot of
+// the metadata in the log) must stay, and with it the whole segment in which it begins. Segment boundaries differ
+// between nodes, so on another node that segment may begin up to SegmentBytes earlier. cleanable therefore walks back
+// from the checkpoint (catalog.Keep), one segment at a time, until it has passed that many bytes.
 func (c *Core) cleanable() uint64 {
 	s, ok := c.log.SealedBefore(c.catalog.Keep())
 	for size := s.Bytes; ok; size += s.Bytes {
@@ -357,10 +371,12 @@ func (c *Core) reportNow() {
 		// The node is copying the log. Report the last entry received, even if its segment is not finished.
 		last = c.copier.after // so that the leader sees progress within a segment
 	}
+	// How far this node has compacted its log, and what its log cleaner needs from the leader.
 	cleaned := Cleaned{c.watermarks.Report(), c.retention.Needs}
 	if len(c.repairs.awaitingUpload) > 0 {
-		// A repair waits for permission to clean its segment. Ask for that explicitly, because a leader that was
-		// started without a bucket does not infer it from Report.Checkpoint.
+		// This node wants to replace a damaged segment that ends at the index c.repairs.checkpoint. That counts as
+		// cleaning, which the leader must permit. A leader with a bucket infers the request from Report.Checkpoint,
+		// but a leader without one does not, so put it into Wanted too.
 		cleaned.Wanted = max(cleaned.Wanted, c.repairs.checkpoint)
 	}
 	c.post(&Message{Kind: KindReport, To: c.leader.Node(), Report: Report{

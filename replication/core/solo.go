@@ -28,10 +28,11 @@ type solo struct {
 // Such a node leads without raft.
 func (c *Core) isSingleServer() bool {
 	if c.state.phase < phaseActive {
+		// The node belongs to no cluster yet, so its configuration decides.
 		return len(c.cfg.Nodes) == 1 && !c.cfg.Join
 	}
 	neverShared := !c.saved.shared && len(c.state.list.nodes) == 1
-	if planted.Bug("grown server stays solo") {
+	if planted.Bug("grown server stays solo") { // a deliberate bug, only in test builds
 		neverShared = true
 	}
 	// A pending AddNode call means that a second node is about to join.
@@ -39,8 +40,7 @@ func (c *Core) isSingleServer() bool {
 }
 
 // Solo reports whether this node is a single server, which leads without raft. Such a node sends no heartbeats, so the
-// caller can afford to block on its writes.
-// The second case covers a single server that is still starting.
+// caller can afford to block on its writes. The result is already true while the server starts, before c.solo is set.
 func (c *Core) Solo() bool { return c.solo != nil || c.rawNode == nil && c.isSingleServer() }
 
 // willLead reports whether this node does not lead yet, but soon will, because it is the only voter. Appends then wait
@@ -54,9 +54,10 @@ func (c *Core) willLead() bool {
 // must have finished.
 func (c *Core) leaveSolo() {
 	c.solo = nil
-	c.state.commit, c.state.applied, c.applied = c.visible, c.visible, c.visible // raft must not apply these again
+	// The entries up to c.visible were committed and applied without raft, which must not apply them again.
+	c.state.commit, c.state.applied, c.applied = c.visible, c.visible, c.visible
 	c.abandonProposals()
-	c.saveState(c.startOrFail)
+	c.saveState(c.startOrFail) // starts raft once the state is saved
 }
 
 // leadSolo makes a single server the leader of a new term, without raft, and serves the requests that were waiting.
@@ -67,7 +68,7 @@ func (c *Core) leadSolo(last storage.Position) {
 	c.state.term, c.state.vote, c.state.commit, c.state.applied =
 		c.state.term+1, uint64(c.state.self), last.Index, last.Index
 	c.term, c.electedAt = c.state.term, c.ticks
-	if !planted.Bug("barrier before commit") {
+	if !planted.Bug("barrier before commit") { // always taken, except in tests that inject this bug
 		c.makeVisible(last.Index)
 	}
 	c.saveState(nil)
@@ -85,7 +86,7 @@ func (c *Core) appendSolo(a *Append, data []byte) {
 	if c.solo.write == nil {
 		c.solo.write = &Write{}
 	}
-	s := unenvelope(data)
+	s := unenvelope(data) // splits data into the entry's kind, checksums and body
 	s.Index, s.Term = c.tail.last.Index+1, c.term
 	p, err := c.tail.put(c.solo.write, s)
 	if err != nil {
@@ -93,7 +94,7 @@ func (c *Core) appendSolo(a *Append, data []byte) {
 		c.appends.complete(a, ErrStopped)
 		return
 	}
-	c.await(a, &p)
+	c.await(a, &p) // does not block: it queues a until the entry can be acknowledged
 }
 
 // writtenSolo completes the appends of a finished write on a single server. If the write has failed, for example on a
@@ -102,7 +103,9 @@ func (c *Core) writtenSolo(w *Write, err error) {
 	_, end := w.Span()
 	if err == nil {
 		c.makeVisible(end)
-		end = min(end, c.visible) // it lags only if the next write is on the disk, which will complete the rest
+		// Complete only the appends that readers can see. makeVisible can fall short of end only if the next write is
+		// already on the disk. The call for that write then completes the rest.
+		end = min(end, c.visible)
 	} else {
 		err = cmp.Or(c.solo.writeError, err)
 		c.solo.writeError = err

@@ -67,6 +67,7 @@ func (c *Core) start() error {
 	first, last := c.log.CleanedEnd(), c.log.LastPosition()
 	if c.state.isOnlyVoter() {
 		// No other node can resend entries that the only voter has lost, so adapt the saved state to the log.
+		// ResumeAlone caps the saved cleaning progress at the log's last entry.
 		durable, ok := c.watermarks.ResumeAlone(last.Index)
 		if !ok {
 			return fmt.Errorf("%w: the log ends after entry %d, and has lost later entries that name tiered records: "+
@@ -75,7 +76,7 @@ func (c *Core) start() error {
 		if err := c.adoptLogTerm(last.Term); err != nil {
 			return err
 		}
-		c.state.list.index = min(c.state.list.index, last.Index) // later entries were lost
+		c.state.list.index = min(c.state.list.index, last.Index) // the entry with the list of nodes may be lost too
 		c.catalog.SetDurable(durable)
 		if c.isSingleServer() {
 			c.leadSolo(last)
@@ -116,7 +117,8 @@ func (c *Core) start() error {
 	c.rawNode, c.role, c.leader, c.term = rn, raft.StateFollower, 0, c.state.term
 	c.election = election{lastLedTerm: c.term}
 	if c.saved.shared {
-		c.membership.lastChange = last.Index // any entry that is not applied yet may be a change
+		// The log has been replicated, so any unapplied entry may change the membership. Assume that the last one does.
+		c.membership.lastChange = last.Index
 	}
 	c.applied = applied
 	c.makeVisible(applied)
@@ -143,10 +145,11 @@ func (c *Core) startIncomplete(lastIndex uint64) error {
 // resetLog empties a log that has lost committed entries, and starts raft. The leader sends all entries again.
 func (c *Core) resetLog() {
 	c.incomplete, c.copied = false, transferTarget{}
-	// The entries will arrive uncleaned, so forget how far aborted batches were removed.
+	// The resent entries will contain aborted batches again, so forget how far this node had removed them.
 	c.watermarks.Rejoin()
 	c.state.commit, c.state.applied, c.state.confs, c.visible, c.applied = 0, 0, nil, 0, 0
 	c.resetCatalog(storage.Position{})
+	// Empty the log on disk and save the state with commit index 0. Start raft when that write is done.
 	c.issueWithState(&Write{reset: &storage.Position{}, then: c.startOrFail}, 0)
 }
 

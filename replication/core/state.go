@@ -36,7 +36,7 @@ type state struct {
 	// level is the highest format level that the log may have. It also determines the format of the state.
 	level catalog.Level
 
-	phase         phase
+	phase         phase // how far the node has come in forming or joining its cluster
 	cluster       uint64
 	self          PeerID
 	initialVoters []PeerID
@@ -52,8 +52,8 @@ type state struct {
 	confs []confAt
 	// list is the newest committed list of nodes that this node knows. It may be from an entry after applied.
 	list nodeList
-	// boot identifies the boot of the machine in which the node last ran. clean reports that the node was stopped
-	// cleanly after that. If it was not, and does not sync each append, entries may be lost after a reboot.
+	// boot is the machine's boot id when the node last ran, and clean says that the node then shut down cleanly. A node
+	// that does not sync each append may have lost entries if clean is false and the machine has rebooted since.
 	boot  string
 	clean bool
 }
@@ -145,6 +145,7 @@ func decodeAnyState(b []byte) (s state, err error) {
 	if len(b) == 0 {
 		return state{level: catalog.FirstLevel}, nil
 	}
+	// The first byte is the format version.
 	s.level = catalog.Level(b[0])
 	if s.level < catalog.FirstLevel || s.level >= levelLimit {
 		return s, fmt.Errorf("%w: it begins with byte 0x%02x", ErrState, b[0])
@@ -164,6 +165,7 @@ func decodeAnyState(b []byte) (s state, err error) {
 		c.conf.AutoLeave = new(d.Bool())
 		s.confs = append(s.confs, c)
 	}
+	// The target is present only while the node copies the log from other nodes. It says where the copy ends.
 	if s.target.Index = d.Uvarint(); s.target.Index > 0 {
 		t := &s.target
 		t.Term, t.Offset = d.Uvarint(), d.Uvarint()
@@ -171,10 +173,12 @@ func decodeAnyState(b []byte) (s state, err error) {
 		t.ChainHash = d.Uint64()
 	}
 	s.list = readIndexedList(&d)
+	// The watermarks say how far the node has cleaned its log.
 	w := &s.watermarks
 	w.Compacted = watermark.ReadPerTopic(&d)
 	w.UsedRaise, w.MetRaise, w.Purged, w.Tiered = d.Uvarint(), d.Uvarint(), d.Uvarint(), d.Uvarint()
 	w.CleanedAsOf = d.Uvarint()
+	// Last come the machine's boot id, and whether the node has stopped cleanly.
 	s.boot = string(d.Bytes(d.UvarintUpTo(maxBootID)))
 	s.clean = d.Bool()
 	if s.phase == phaseBlank || s.phase > lastPhase || s.self == 0 || s.cluster == 0 {

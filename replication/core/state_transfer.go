@@ -33,12 +33,12 @@ const maxCopyBytes = 4 << 20
 // from other members. The node copies until its log ends at Position. Index is 0 if no transfer is in progress.
 type transferTarget struct {
 	storage.Position
-	watermark.Transfer // how far tombstones may have been removed from the copied entries
+	watermark.Transfer // tracks how far the senders had removed tombstones, so that their copies fit together
 }
 
 // copier fetches a range of entries from other members and writes them as new segments, either to catch up (a state
-// transfer) or to replace a damaged segment. The writing happens in steps outside the core, and while a step runs, only
-// its goroutine may use writer.
+// transfer) or to replace a damaged segment. The core does not write them itself, but hands each disk write, called a
+// step, to another goroutine. While a step runs, only that goroutine may use writer.
 type copier struct {
 	after uint64           // entries up to this index were received
 	end   storage.Position // end of the range
@@ -90,24 +90,27 @@ func (t *sourceRotation) failOver(members []NodeID) (exhausted bool) {
 // exhausted reports whether each member has failed twice since the last progress.
 func (t *sourceRotation) exhausted(members []NodeID) bool { return t.failures >= 2*len(members) }
 
-// needsStateTransfer reports whether this node must copy the records before a raft snapshot from other members before
-// it can use the snapshot, which contains no records itself. term is the term of the leader that sent it.
+// needsStateTransfer reports whether this node must copy records from other members before it can use a raft snapshot.
+// A snapshot contains no records. It only names a log position, before which the sender has the offsets
+// [s.first, s.Offset). term is the sender's term.
 func (c *Core) needsStateTransfer(s *snapshot, term uint64) bool {
 	if s.first == s.Offset || term < c.term || s.Index <= c.applied {
-		return false // there are no records before it, or raft ignores it
+		return false // there is nothing to copy, or raft will ignore the snapshot as stale
 	}
 	own, err := c.tail.positionAfter(s.Index)
-	return err != nil || own.Term != s.Term // otherwise the log has all entries
+	return err != nil || own.Term != s.Term // a log that has the snapshot's last entry needs no copy
 }
 
 // startStateTransfer stops raft, and begins to copy the entries before the leader's snapshot from other members.
 func (c *Core) startStateTransfer(s *snapshot) {
 	c.stopRaft()
 	c.state.commit, c.state.applied = c.applied, c.applied
-	// Copy up to the snapshot's position. The "raise" fields record how far tombstones may have been removed, so that
-	// the node does not mix entries that would bring deleted keys back.
+	// Copy up to the snapshot's position. A "raise" is a version of the cluster's limit for removing tombstones. The
+	// node tracks it, because mixing entries that were cleaned under different versions could bring deleted keys back.
 	c.state.target = transferTarget{s.Position, watermark.Transfer{LeaderMetRaise: s.metRaise}}
-	if c.copied.Index == c.applied { // the leader has cleaned more during the last copy, which this one continues
+	if c.copied.Index == c.applied {
+		// The node has just finished a copy, but the leader's snapshot has moved on meanwhile. This copy continues that
+		// one, so it keeps its version.
 		c.state.target.SourceRaise = c.copied.SourceRaise
 	}
 	c.state.confs = []confAt{{s.Index, s.conf}}
@@ -119,8 +122,9 @@ func (c *Core) startStateTransfer(s *snapshot) {
 // continueStateTransfer starts or resumes copying the log from other members, up to the saved target position. It keeps
 // the entries that are committed or were already copied, and fetches the rest, because the local ones may be wrong.
 func (c *Core) continueStateTransfer() {
+	// Copied entries are stored as cleaned segments, so CleanedEnd says how far an interrupted copy has come.
 	from := max(c.log.CleanedEnd().Index, min(c.state.commit, c.log.LastPosition().Index))
-	if from == c.state.target.Index { // the node has stopped after the last step
+	if from == c.state.target.Index { // all is copied, but the node restarted before it could record that
 		planted.Rare("transfer: restarts after its last write")
 		c.endStateTransfer()
 		return
@@ -142,11 +146,12 @@ func (c *Core) continueStateTransfer() {
 	c.requestCopy()
 }
 
-// endStateTransfer is called when the node has copied the log up to its target. It saves that, and then restarts raft.
+// endStateTransfer is called when a node that was too far behind has copied the log from other nodes, up to the
+// position of the leader's snapshot (the target). It saves the target as committed and applied, and then restarts raft.
 func (c *Core) endStateTransfer() {
-	// Adopt the senders' limits for removing tombstones. Remember the target, in case another transfer continues there.
+	// The copied log lacks the tombstones that the senders had removed, so record how far they were allowed to do that.
 	c.watermarks.FinishTransfer(c.state.target.Transfer)
-	c.copied = c.state.target
+	c.copied = c.state.target // a later transfer may continue from here
 	c.state.commit, c.state.applied, c.state.target = c.state.target.Index, c.state.target.Index, transferTarget{}
 	c.saveState(c.startOrFail)
 }
@@ -159,8 +164,8 @@ func (c *Core) dropCopier() {
 	c.copier = nil
 }
 
-// requestCopy asks a member for the next entries of a state transfer or of a segment that is being replaced. If the
-// member to ask is this node, the entries are read from its own log.
+// requestCopy asks a member for the next entries that this node is copying, either to catch up or to replace a damaged
+// segment. The members take turns as the source, and this node can be one of them.
 func (c *Core) requestCopy() {
 	p := c.copier
 	p.requestedAt = c.ticks
@@ -168,23 +173,27 @@ func (c *Core) requestCopy() {
 		c.post(&Message{Kind: KindStateTransfer, To: to, FirstIndex: p.after + 1, LastIndex: p.end.Index})
 		return
 	}
-	// A pretended response from this node itself causes the local read.
+	// It is this node's turn. For an empty "response" from this node, writeReceived reads the entries from the local
+	// log.
 	p.next = &Message{From: c.cfg.Self}
 	c.writeReceived()
 }
 
-// tickCopy runs at each tick while entries are being copied, and asks another member if a request has timed out. During
-// a state transfer it also reports to the leader, which would otherwise stop keeping entries for this node.
+// tickCopy runs at each tick while the node copies entries from other members, either to catch up (a state transfer)
+// or to repair a segment. If a request has timed out, it asks the next member.
 func (c *Core) tickCopy() {
 	p := c.copier
+	// The timeout applies only while the copy is not waiting for this node's own disk (p.step, p.saving).
 	if p.step == nil && !p.saving && c.ticks-p.requestedAt >= uint64(c.cfg.ElectionTicks) {
+		// A deliberate bug, only in test builds: pretend that the copy is complete.
 		if planted.Bug("unfinished copy") {
 			p.next = &Message{Stored: &storage.Stored{Through: p.end.Index}}
 			p.next.Source.Raise = c.state.target.SourceRaise
 			c.writeReceived()
 			return
 		}
-		// A repair can be postponed, but a state transfer must keep trying, because the node is useless without it.
+		// When each member has failed twice, postpone a repair (which has no target). A state transfer must keep
+		// trying, because the node is useless without it.
 		if exhausted := p.failOver(p.members); exhausted && c.state.target.Index == 0 {
 			planted.Rare("repair: no member sends the segment")
 			c.dropCopier()
@@ -195,6 +204,8 @@ func (c *Core) tickCopy() {
 		c.requestCopy()
 	}
 	if c.rawNode == nil {
+		// raft is stopped during a state transfer. Report to the leader, or it would stop keeping entries for this
+		// node.
 		c.report()
 	}
 }
@@ -208,14 +219,15 @@ func (c *Core) askNext() {
 	}
 }
 
-// serveStateTransfer responds to another node's request for entries of cleaned segments. The response is empty if this
-// node does not have them, or if it may still have a record whose tombstone other nodes have removed.
+// serveStateTransfer responds to a node that is copying the log, and asks for entries of cleaned segments. The response
+// is empty if this node does not have them. It is also empty if this node is behind with cleaning (Offer returns
+// false), because its entries could then bring back deleted keys or aborted records.
 func (c *Core) serveStateTransfer(m *Message) {
 	response := &Message{Kind: KindStored, To: m.From, FirstIndex: m.FirstIndex, LastIndex: m.LastIndex}
 	has := c.raft != nil && m.FirstIndex <= min(c.visible, m.LastIndex)
 	if source, ok := c.watermarks.Offer(c.cleaningLimits()); ok && has {
-		// Message.Load reads the entries later, on another goroutine. Setting topics tells it to do so, and catchUp
-		// lets the message be throttled.
+		// Source tells the recipient how far this node has cleaned. The entries are not read yet: a non-nil topics
+		// makes Message.Load read them later, on another goroutine. catchUp lets the message be throttled.
 		response.Source = source
 		response.topics, response.catchUp = c.catalog.Reader(), true
 	}
@@ -229,15 +241,16 @@ func (c *Core) takeStored(m *Message) {
 	if p == nil || p.next != nil || m.FirstIndex != p.after+1 || m.LastIndex != p.end.Index {
 		return // too late
 	}
-	// An unusable response matters only if it is from the member that was asked last: then the next one is asked.
+	// Accept usable entries from any member. Pass on an unusable response only if it is from the member that was asked
+	// last, because it makes writeReceived ask the next member.
 	if c.isUsable(m) || m.From == p.member(p.members) {
 		p.next = m
 		c.writeReceived()
 	}
 }
 
-// isUsable reports whether a member's response to a state transfer request can be acted on: it has the next entries,
-// and this node can either add them to its log safely or use them to start the transfer over.
+// isUsable reports whether this node can use m, a member's response to its request for a range of the log. m must have
+// the next entries. The node must also be able to add them to its log safely, or else to start the copy over with them.
 func (c *Core) isUsable(m *Message) bool {
 	p := c.copier
 	// The response must have new entries, and must not bring back aborted batches that this node has reported as gone.
@@ -245,19 +258,23 @@ func (c *Core) isUsable(m *Message) bool {
 		return false
 	}
 	if t := &c.state.target; t.Index > 0 {
-		// This is a state transfer. Two kinds of senders are accepted only when all members have failed:
-		//   - One with an outdated limit for removing tombstones, because the transfer must then start over. Refusing
-		//     it forever could deadlock: it learns the new limit from a leader, whose election may need this node's
-		//     vote.
-		//   - One whose log begins after the target. The leader may send the same target again and again.
+		// The node is catching up to the leader's snapshot, t. It avoids two kinds of senders, until it has tried all
+		// members in vain (exhausted):
+		//   - A sender whose limit for removing tombstones is outdated (!Prefers) forces the copy to start over. But
+		//     refusing it forever could deadlock. The sender needs a leader to learn the new limit, and the election
+		//     may need this node's vote.
+		//   - A sender whose log begins after t (m.Origin) lacks the requested entries. But waiting may not help,
+		//     because the leader may send the same snapshot again and again.
 		return t.Prefers(m.Source) && m.Origin.Index <= t.Index || p.exhausted(p.members)
 	}
 	// This is a repair. Both nodes must know the same limit for removing tombstones, or deleted keys could reappear.
 	return c.watermarks.MayMix(c.cleaningLimits(), m.Source)
 }
 
-// writeReceived starts to write the entries that another member has sent, and requests the following ones in the
-// meantime. It does nothing while an earlier write or a save of the state is in progress.
+// writeReceived handles the next response while this node copies entries from another member. The node does that either
+// to catch up (a state transfer, t.Index > 0) or to replace a damaged segment (a repair). Normally, writeReceived
+// starts to write the entries, and requests the following ones. It does nothing while an earlier write or a save of the
+// state file is in progress.
 func (c *Core) writeReceived() {
 	p, t := c.copier, &c.state.target
 	m := p.next
@@ -265,25 +282,25 @@ func (c *Core) writeReceived() {
 		return
 	}
 	p.next = nil
-	if planted.Bug("tiered not copied") {
+	if planted.Bug("tiered not copied") { // a deliberate bug, only in test builds
 		m.Source.Tiered = 0
 	}
 	switch {
 	case m.From == c.cfg.Self:
-		// The entries come from this node's own log.
+		// A repair reuses this node's own intact entries. nil tells the write to read them from the local log.
 		c.issueCopy(nil)
 	case !c.isUsable(m):
-		c.askNext()
+		c.askNext() // try another member
 	case !c.watermarks.Durable().MayDropTiered(m.Source.Tiered):
-		// The sender has dropped tiered records. Save that first, so that readers never take the gap for deleted
-		// records.
+		// The sender has dropped records that are in tiered storage. Note that in the state file, so that readers never
+		// take them for deleted. Then handle m again.
 		planted.Rare("recipient: saves the Tiered of the sender")
 		c.watermarks.InheritTiered(m.Source.Tiered)
 		p.next = m
 		c.saveBeforeCopy(c.writeReceived)
 	case m.Source.CleanedAsOf > c.watermarks.Durable().CleanedAsOf:
-		// Compaction may have removed values whose successors this node does not have yet. Save that first, so that no
-		// cluster is recovered from this log before they have arrived.
+		// The sender's compaction may have removed a key's old value, while the new value has not arrived here yet.
+		// Note that in the state file, so that no cluster is recovered from this log too early. Then handle m again.
 		c.watermarks.InheritCleanedAsOf(m.Source.CleanedAsOf)
 		p.next = m
 		c.saveBeforeCopy(c.writeReceived)
@@ -291,41 +308,46 @@ func (c *Core) writeReceived() {
 		// The sender's log does not fit what this node has so far: it was cleaned with other limits, or begins later.
 		c.restartStateTransfer(m)
 	case t.Index > 0 || c.admit(m):
-		// A state transfer (t.Index > 0) can write now. A repair first checks that no deleted key comes back.
+		// A state transfer can write now. In a repair, admit first checks that the entries bring no deleted key back.
 		c.issueCopy(m.Stored)
 		c.advanceCopy(m.Stored.Through)
 	}
 }
 
-// issueCopy asks the core's caller to write copied entries to the new segment, by adding a step to Output.Repairs. If s
-// is nil, the step reads the entries from this node's own log.
+// issueCopy asks the core's caller to write s, entries that another member has sent, to the segment that is being
+// built. If s is nil, the entries are read from this node's own log instead. The request is a Repair value even if the
+// node is only catching up.
 func (c *Core) issueCopy(s *storage.Stored) {
 	p := c.copier
 	p.step = &Repair{copier: p, after: p.after, own: s == nil, stored: s}
 	if p.job != nil {
-		// During a repair's write, the cleaner's progress is capped, because the copies may be less compacted.
+		// The copy replaces a damaged segment, and its sender may have compacted less than this node. While the write
+		// runs, this node must not claim more compaction progress than the sender.
 		c.repairs.writing = &p.job.watermarks
 	}
 	c.out.Repairs = append(c.out.Repairs, p.step)
 }
 
-// advanceCopy records that the entries up to lastIndex have been received for copying, and requests the following ones
-// unless the range is complete.
+// advanceCopy is called while the node copies a range of the log from other members. It records that the entries up to
+// lastIndex have arrived, and requests the following ones unless the range is complete.
 func (c *Core) advanceCopy(lastIndex uint64) {
 	p := c.copier
 	p.after = lastIndex
-	p.received(lastIndex)
+	p.received(lastIndex) // resets the count of failed requests
 	if lastIndex < p.end.Index {
 		c.requestCopy()
 	}
 }
 
-// restartStateTransfer starts the copying of the log over, because a member's response cannot be combined with the
-// entries copied so far. It empties the log, and continues at from.Origin, where that member's log begins.
+// restartStateTransfer starts the copying of the log over. It is called when the sender of from has cleaned its entries
+// in a way that does not fit those copied so far. It empties the log, and continues at from.Origin, where the sender's
+// log begins.
 func (c *Core) restartStateTransfer(from *Message) {
 	c.dropCopier()
 	t := &c.state.target
-	if from.Origin.Index > t.Index { // everything up to the target has expired since, so a new snapshot is needed
+	if from.Origin.Index > t.Index {
+		// The copy was to end at t.Index, but all entries up to there have expired since. Rejoin the cluster, so that
+		// the leader sends a new snapshot with a later end.
 		c.state.target = transferTarget{}
 		if err := c.startIncomplete(min(c.state.commit, c.log.LastPosition().Index)); err != nil {
 			c.fail(err)
@@ -338,8 +360,8 @@ func (c *Core) restartStateTransfer(from *Message) {
 	c.issueWithState(&Write{reset: &from.Origin, then: c.startOrFail}, from.Origin.Index)
 }
 
-// stepCopied handles the result of writing copied entries to a new segment: it continues, retries or finishes the
-// copying.
+// stepCopied is called when the disk write r has ended. The write has put copied entries into a new segment, either to
+// catch up with the cluster or to repair a damaged segment. stepCopied continues, retries or finishes the copying.
 func (c *Core) stepCopied(r *Repair) {
 	p := r.copier
 	p.step = nil
@@ -364,16 +386,20 @@ func (c *Core) stepCopied(r *Repair) {
 		c.replaceSegment(p.end.Index)
 	case r.err != nil:
 		planted.Rare("recipient: begins a segment again after an error")
+		// Go back to the end of the last finished segment.
 		p.after, p.next, p.requestedAt = p.finished, nil, c.ticks // tickCopy asks another member
 	case r.stored == nil:
 		// This node's own log has no intact copy of the next entry.
 		c.askNext()
 	case r.stored.Through >= p.end.Index:
+		// The whole range is copied.
 		c.copier = nil
 		p.ended()
 	case r.own:
+		// These entries came from this node's own log. Request the following ones.
 		c.advanceCopy(r.stored.Through)
 	default:
+		// The following entries were requested during the write. Write them if they have arrived.
 		c.writeReceived()
 	}
 }
@@ -395,15 +421,17 @@ func (p *copier) write(log *storage.Log, s *storage.Stored) (err error) {
 	if err := p.begin(log); err != nil {
 		return err
 	}
-	// s covers the indexes up to s.Through, but the cleaner may have removed entries. s.Upto is the last known log
-	// position among them, or zero if there is none. A segment can end only there, or at the end of the whole range.
+	// A segment can end only where the full log position, with its term and hash, is known. s covers the indexes up to
+	// s.Through, but the sender's cleaner may have removed that entry. So the segment can end at s.Upto, the last
+	// position that the sender knows (zero if none), or at p.end, the end of the whole range.
 	end := s.Upto
 	if s.Through >= p.end.Index {
 		end = p.end
 	}
 	err = p.writer.Add(s)
 	if errors.Is(err, storage.ErrTooLarge) && p.upto.Index > p.finished {
-		// The entries do not fit. Finish the segment with what it has, and write them to the next one.
+		// The entries do not fit. Finish the segment at p.upto, where the earlier calls have left it, and write the
+		// entries to the next one.
 		if err = p.writer.Finish(p.upto); err == nil {
 			p.finished, p.writer = p.upto.Index, nil
 			return p.write(log, s)

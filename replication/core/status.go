@@ -96,11 +96,14 @@ func (c *Core) BasicStatus() BasicStatus {
 	s := BasicStatus{Self: c.state.self, Role: RoleWaiting, Leader: c.leader}
 	switch {
 	case c.incomplete, c.state.target.Index > 0:
+		// The node has lost committed entries, or is copying the log from other nodes.
 		s.Role = RoleJoining
 	case c.solo != nil:
+		// A single server leads without raft.
 		s.Role, s.Term, s.Voters = RoleLeader, c.term, 1
 	}
 	if c.rawNode == nil {
+		// raft has not started yet. The only voter of a cluster is about to lead all the same.
 		if c.willLead() {
 			s.Role = RoleCandidate
 		}
@@ -149,14 +152,15 @@ func (c *Core) Status() Status {
 		Damage: c.Damage(), Repaired: c.repairs.repaired, FailedRepairs: c.repairs.failed,
 		Full: c.retention.FreeSpace == SpaceForNone || c.leads() && !c.quorumHas(SpaceForReserved),
 	}
-	s.Refusal = c.refusalFor(SpaceForAll)
+	s.Refusal = c.refusalFor(SpaceForAll) // why an append to a user's topic would fail now
 	if c.leads() && c.otherIsFixedLeader() {
 		s.Refusal = ErrNotLeader
 	}
 	if len(c.tail.writes) > 0 {
-		s.Writing = c.ticks - c.tail.writes[0].issued
+		s.Writing = c.ticks - c.tail.writes[0].issued // age of the oldest unfinished disk write
 	}
 	if c.rawNode == nil {
+		// raft is not running, for example on a single server (solo), or before the node is in a cluster.
 		s.Alone = c.solo != nil && c.pendingAdd == nil
 		switch {
 		case c.state.phase < phaseActive:
@@ -171,6 +175,8 @@ func (c *Core) Status() Status {
 	s.Outgoing = peerIDs(conf.GetVotersOutgoing())
 	s.Learners = peerIDs(conf.GetLearners())
 	s.Quorum = c.quorum()
+	// Adding or removing a node changes both raft's membership and the list of node addresses. It is finished when both
+	// changes are applied and saved.
 	membersChange := c.membership.pending > c.raft.applied || len(s.Outgoing) > 0
 	listChanges := c.membership.list > c.visible || len(c.state.list.leaving) > 0
 	s.Changing = membersChange || listChanges || c.membership.unsaved > 0
@@ -191,6 +197,7 @@ func (c *Core) Status() Status {
 
 // replica returns the leader's view of member p. match is the index of the last entry that the member is known to have.
 func (c *Core) replica(p PeerID, match uint64) Replica {
+	// Silent is the number of ticks since the member's last message, or else since this leader's election.
 	r := Replica{Peer: p, Silent: c.ticks - c.electedAt}
 	if known := c.membership.peers[p]; known != nil && known.heardAt > 0 {
 		// heardAt is the tick of the last message plus 1, and 0 if there was none.

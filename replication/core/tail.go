@@ -18,9 +18,9 @@ type tail struct {
 	last    storage.Position // the end
 	entries []tailEntry      // in unfinished writes, in order of index
 	writes  []*Write         // unfinished, in order
-	bytes   int              // total size
-	ends    []uint64         // the end offset at each recent tick, oldest first: see tick
-	catalog *catalog.Catalog
+	bytes   int              // total size of those writes
+	ends    []uint64         // the end offset at each recent tick, oldest first; tells which records are too new to count as lag
+	catalog *catalog.Catalog // the cluster's metadata, which is told about each new entry
 }
 
 // tailEntry describes an entry that is still being written: its position in the log, and the write that contains it.
@@ -62,7 +62,7 @@ func (t *tail) truncate(index uint64) error {
 	}
 	at, _ := t.find(index)
 	t.entries, t.last = slices.Delete(t.entries, at, len(t.entries)), before
-	if !planted.Bug("no catalog rollback") {
+	if !planted.Bug("no catalog rollback") { // always, unless a test injects this bug
 		t.catalog.Truncate(index)
 	}
 	return nil
@@ -71,7 +71,8 @@ func (t *tail) truncate(index uint64) error {
 // reset moves the in-memory end of the log to last, and forgets the entries that were being written.
 func (t *tail) reset(last storage.Position) { t.last, t.entries = last, nil }
 
-// find returns the position in t.entries that an entry has, or would have.
+// find returns the position in t.entries of the entry with this raft index, and true. If there is no such entry, it
+// returns where the entry would be inserted, and false.
 func (t *tail) find(index uint64) (int, bool) {
 	return slices.BinarySearchFunc(t.entries, index, func(p tailEntry, i uint64) int { return cmp.Compare(p.index, i) })
 }

@@ -28,16 +28,16 @@ const (
 	VerdictRolledBack
 )
 
-// Judge checks whether what another node says about its cluster shows that this node's data directory was emptied or
-// rolled back. It changes nothing, because only the caller knows whether the other node is authentic, and has reached
-// the address that it meant. See docs/internals/bootstrap.md.
+// Judge compares what another node says about its cluster (testimony) with this node's state, to detect that this
+// node's data directory was emptied or rolled back. It only returns a verdict. Before acting on it, the caller must
+// know that the other node is authentic, and really meant to contact this one. See docs/internals/bootstrap.md.
 func (c *Core) Judge(testimony Testimony) Verdict {
 	if testimony.Cluster == 0 || c.state.phase < phaseActive {
 		return VerdictNone
 	}
 	if testimony.Cluster != c.state.cluster {
-		// The nodes are in different clusters. Unless an operator has restored or changed this one, it exists only
-		// because this node started with an empty directory.
+		// The other node expects a different cluster here. So this node has lost its data, and has formed a new cluster
+		// by accident, unless an operator has restored this cluster or changed its nodes (intended).
 		if c.intended() {
 			return VerdictNone
 		}
@@ -67,7 +67,7 @@ func (c *Core) intended() bool {
 
 // mayBootstrap reports whether this node may take part in the first start of a cluster now.
 func (c *Core) mayBootstrap() bool {
-	if planted.Bug("bootstrap despite the bucket") {
+	if planted.Bug("bootstrap despite the bucket") { // a deliberate bug, only in test builds
 		return true
 	}
 	return c.cfg.MayBootstrap == nil || c.cfg.MayBootstrap()

@@ -31,7 +31,7 @@ const (
 // changes tracks the entry in flight that creates, deletes or alters topics. There is at most one, because the catalog
 // validates a change only against the changes that it has applied.
 type changes struct {
-	savingLevel bool // the state is being saved before an entry raises the format level
+	savingLevel bool // an entry that raises the cluster's format version waits for a write of the state file
 	inFlight    bool
 	index       uint64 // of the entry in flight; 0: not known yet
 }
@@ -39,9 +39,10 @@ type changes struct {
 // checkpoint tracks the snapshots of the catalog (the cluster's metadata) that the leader writes into the log in parts.
 type checkpoint struct {
 	running bool   // some parts were appended, but not the last one
-	stale   []byte // used only by a planted bug
-	// keep is the index at which the newest durable checkpoint begins. Retention must keep the log from there on.
-	// next and end enclose a newer checkpoint, which takes over when the log has been synced up to its end.
+	stale   []byte // used only by a bug that tests inject on purpose
+	// keep is the index at which the newest durable checkpoint begins. Retention must keep the log from there on. A
+	// newer checkpoint begins at index next, and is complete by index end. Once the log is synced up to end, keep
+	// becomes next.
 	keep, next, end uint64
 }
 
@@ -52,8 +53,8 @@ func (c *Core) Catalog() *catalog.Reader { return c.catalog.Reader() }
 func (c *Core) AdvanceLoad(now time.Time) { c.catalog.AdvanceLoad(now) }
 
 // startCatalog rebuilds the catalog (topics, producers and transactions) at startup by replaying the log. The replay
-// begins at the newest snapshot of the catalog, whose index the state file has in Keep, or else at the first entry that
-// the cleaner has not touched.
+// begins at the newest snapshot of the catalog in the log, which is at index state.Keep. Without a usable snapshot, it
+// begins after CleanedEnd, from where on compaction and retention have removed nothing.
 func (c *Core) startCatalog() error {
 	first, last, state := c.log.CleanedEnd(), c.log.LastPosition(), c.log.State()
 	// Also remember whether the state file says that other nodes may have entries of this log.
@@ -87,13 +88,14 @@ func (c *Core) loadCatalog(maxReads int) error {
 		return nil // the log still has entries that these writes remove; the next tick tries again
 	}
 	if c.state.target.Index > 0 {
-		return nil // entries after the target are from before the state transfer, which removes them
+		return nil // the node is copying the log from other nodes, and its own later entries will be removed
 	}
 	written := c.log.LastPosition().Index
 	if first := c.log.CleanedEnd(); c.catalog.Next() <= first.Index {
-		c.resetCatalog(first) // the next entry was damaged, and was removed
+		c.resetCatalog(first) // the next entry was damaged, and is gone now; start over where the log has no gaps
 	}
-	committed := cmp.Or(c.visible, min(c.state.applied, c.state.commit)) // start makes the log visible up to there
+	// c.visible is the last entry that readers see. During a start it is still 0, so use the saved indexes.
+	committed := cmp.Or(c.visible, min(c.state.applied, c.state.commit))
 	if c.isSingleServer() {
 		committed = written // on a single server, every entry in the log is committed
 	}
@@ -116,9 +118,9 @@ func (c *Core) loadCatalog(maxReads int) error {
 		} else if err != nil {
 			return fmt.Errorf("load the catalog: %w", err)
 		}
-		c.catalog.Commit(committed) // the catalog needs memory for entries that are not committed
+		c.catalog.Commit(committed) // commit as we go, because uncommitted entries take memory
 	}
-	for _, w := range c.tail.writes { // these are not in the log yet
+	for _, w := range c.tail.writes { // also add the entries that are still being written
 		for i := range w.entries {
 			if e := &w.entries[i]; e.Index == c.catalog.Next() {
 				at, _ := c.tail.find(e.Index)
@@ -142,7 +144,8 @@ func (c *Core) onlyMember() bool {
 // them.
 func (c *Core) skipDamage() {
 	next := c.catalog.Next()
-	// ReadHeaders also fails for a damaged control entry, which may have changed topics.
+	// An entry with batches begins with a table of their partitions and offsets, and the catalog needs only that.
+	// ReadHeaders returns it as Body. For a damaged metadata entry, which may have changed topics, ReadHeaders fails.
 	headers, err := c.log.ReadHeaders(nil, next, next, 0)
 	if err == nil && (headers[0].Kind != storage.KindBatches || headers[0].Body == nil) {
 		err = fmt.Errorf("%w: the table of entry %d is damaged", storage.ErrCorrupt, next)
@@ -221,13 +224,16 @@ func (c *Core) abandonProposals() {
 	c.checkpoint.running, c.leadership.settled = false, false
 }
 
-// tickCheckpoint lets the leader append a checkpoint, which is a snapshot of the catalog (the cluster's metadata), in
-// one part per tick. A restart replays the log from the newest checkpoint on, and only entries before it may be
-// cleaned. So a new checkpoint starts when the log has grown enough, or when a node must clean or replace newer
-// entries.
+// tickCheckpoint lets the leader append a checkpoint, which is a snapshot of the catalog (the cluster's metadata). It
+// appends one part per tick. A restart replays the log from the newest checkpoint on, so the entries from there on must
+// stay as they are. A new checkpoint therefore starts in three cases:
+//   - The log has grown enough since the newest one.
+//   - A node must replace a damaged segment that has some of these entries.
+//   - A node wants to compact or remove some of these entries.
 func (c *Core) tickCheckpoint() {
 	s := &c.checkpoint
 	size, grown := int64(c.catalog.Size()), c.catalog.BytesSinceCheckpoint()
+	// Some node wants to clean up to index wanted. NewestKeep is the index at which the newest checkpoint begins.
 	wanted := c.wantedIndex()
 	grownEnough := grown >= max(int64(c.cfg.CheckpointBytes), checkpointFactor*size)
 	due := s.running || grownEnough || c.repairNeedsCheckpoint() || wanted > 0 && wanted >= c.catalog.NewestKeep()
@@ -243,7 +249,7 @@ func (c *Core) tickCheckpoint() {
 		return
 	}
 	s.running = !last
-	if planted.Bug("stale checkpoint") {
+	if planted.Bug("stale checkpoint") { // a deliberate bug, only in test builds: append each part one tick late
 		body, s.stale = s.stale, body
 		if body == nil {
 			return
@@ -274,8 +280,8 @@ func (c *Core) abortCheckpoint(a *Append) {
 // where the newest durable checkpoint (a snapshot of the metadata) begins. It also updates its record of that index.
 func (c *Core) keepFrom() uint64 {
 	s := &c.checkpoint
-	// Unless a candidate is still waiting, take the newest committed checkpoint as the candidate (next). It is durable
-	// once the log is synced up to the current commit index (end).
+	// A checkpoint reaches s.keep in two steps. First it is committed, and waits in s.next. It is durable once the log
+	// is synced up to s.end, the commit index of that moment. s.next == s.keep means that no checkpoint is waiting.
 	if s.next == s.keep || c.closing {
 		s.next, s.end = c.catalog.Keep(), c.visible
 	}

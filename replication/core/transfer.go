@@ -94,6 +94,8 @@ func (c *Core) continueTransfer() {
 // damage keeps this node from reading the catalog.
 func (c *Core) transferIfStalled() {
 	diskLags := c.diskLags()
+	// A new leader needs a moment to bring its catalog (the cluster's metadata) up to date. Taking longer means
+	// trouble.
 	cannotStart := !c.catalogIsCurrent() && !c.justElected()
 	if c.hasFixedLeader() || !diskLags && !cannotStart {
 		return

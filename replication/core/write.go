@@ -62,8 +62,9 @@ func (w *Write) Span() (first, last uint64) {
 // Reset returns the position at which the log begins again if the write empties the log, and otherwise nil.
 func (w *Write) Reset() *storage.Position { return w.reset }
 
-// Begin starts the write. It blocks only if the write is exclusive. After an error, unless MayFail returns true, the
-// core must be discarded, because raft cannot undo its decisions.
+// Begin starts the write: it truncates the log if necessary, and queues the new entries. It blocks only if
+// [Write.Exclusive] is true, as for a truncation. After an error, the core must be discarded, because raft cannot undo
+// its decisions. Only a single server, which runs without raft, can continue (see MayFail).
 func (w *Write) Begin(log *storage.Log) error {
 	if err := w.removeEntries(log); err != nil {
 		return err
@@ -118,8 +119,9 @@ func (w *Write) Done() <-chan struct{} {
 	return w.pending.Done() // a zero Pending is done
 }
 
-// Finish waits until the write is durable. Call it after Begin. Its errors have the same consequences as those of
-// Begin.
+// Finish waits until the entries that Begin has started to write are durable, and then saves the state file if the
+// write changes it. After an error, the core must be discarded unless MayFail returns true, because raft cannot undo
+// its decisions.
 func (w *Write) Finish(log *storage.Log) error {
 	if len(w.entries) > 0 {
 		if _, err := w.pending.Wait(); err != nil {

@@ -14,15 +14,15 @@ import (
 // entry collects the appends of several callers for one log entry. It takes encoded record batches as they are, and
 // builds one batch for each partition from individual records.
 type entry struct {
-	append    core.Append
-	parts     []part
-	lastParts map[uint32]int // position of the last part of each partition; used only if there are several parts
-	joined    []byte         // reused buffer for the data of several parts
-	batches   []core.Batch   // reused
+	append    core.Append    // the combined request
+	parts     []part         // the entry's batches
+	lastParts map[uint32]int // index in parts of each partition's last batch; used only if there are several batches
+	joined    []byte         // reused buffer in which several batches are concatenated
+	batches   []core.Batch   // reused buffer for append.Batches
 	records   int
 	bytes     int
-	waiters   []waiter
-	callers   int // number of waiters that are not about to append again
+	waiters   []waiter // the calls that wait for the entry's result
+	callers   int      // how many of them have no more to append at once; with enough of these, the entry is closed
 }
 
 // part is one record batch of a log entry that is being assembled.
@@ -36,7 +36,7 @@ type part struct {
 
 	// If given is nil, the batch is built here from individual records, with the following fields.
 	end     uint64 // the append fails unless the partition ends at this offset; AnyEnd: no condition
-	control bool
+	control bool   // it is a control batch, which clients do not see
 	batch   batch.Builder
 	buffer  []byte // reused memory for the batch, which begins with free space for the entry's header
 }
@@ -56,7 +56,7 @@ var entries = sync.Pool{New: func() any { return &entry{lastParts: map[uint32]in
 // release returns an entry to the pool, after all its callers have received their results.
 func (e *entry) release() {
 	if e.append.Err != nil || e.bytes > maxPooledBytes || cap(e.joined) > maxPooledBytes {
-		return // its data may still be written after an error, or is too large to keep
+		return // do not reuse it: after an error, a write may still be reading its buffers, and large ones waste memory
 	}
 	for i := range e.parts {
 		p := &e.parts[i]
@@ -93,7 +93,8 @@ func (e *entry) lastPart(partition uint32) int {
 func (e *entry) addPart(partition uint32) *part {
 	n, previous := len(e.parts), e.lastPart(partition)
 	e.parts = slices.Grow(e.parts, 1)[:n+1] // perhaps with the buffer of an earlier batch
-	// An entry with a single batch does not use the map, so the first batch is entered when the second arrives.
+	// e.lastParts maps each partition to its last batch. It stays empty while the entry has only one batch, so the
+	// first batch is added to it together with the second.
 	if n == 1 {
 		e.lastParts[e.parts[0].partition] = 0
 	}
@@ -108,12 +109,14 @@ func (e *entry) addPart(partition uint32) *part {
 // partFor returns the index in e.parts of the batch to which further records of a partition must be added, and starts a
 // batch if necessary. size is the expected size of a new batch, in bytes.
 func (e *entry) partFor(partition uint32, control bool, size int) int {
-	// Extend the partition's last batch, unless a caller has encoded it (given), or it is of the other kind.
+	// Extend the partition's last batch, unless it arrived already encoded (given). Control records and ordinary
+	// records cannot share a batch.
 	if at := e.lastPart(partition); at >= 0 && e.parts[at].given == nil && e.parts[at].control == control {
 		return at
 	}
 	p := e.addPart(partition)
 	if p.buffer == nil {
+		// Leave room for the entry's header in front of the batch.
 		p.buffer = make([]byte, core.Headroom(1), core.Headroom(1)+size)
 	}
 	p.batch, p.control = batch.NewBuilder(p.buffer), control
@@ -125,15 +128,17 @@ func (e *entry) fits(records, bytes int) bool {
 	return e.records+records <= maxGatheredRecords && e.bytes+bytes <= maxGatheredBytes
 }
 
-// continues reports whether records may join this entry if their caller expects the partition to end at expectedEnd.
-// They would be added to the partition's last batch, so that batch must end exactly there.
+// continues reports whether a conditional append may join this log entry. The append requires the partition to end at
+// expectedEnd, unless that is AnyEnd. Its records would extend the entry's last batch for the partition, so that batch
+// must end exactly there.
 func (e *entry) continues(partition uint32, expectedEnd uint64) bool {
 	at := e.lastPart(partition)
 	if at < 0 {
 		return true
 	}
 	p := &e.parts[at]
-	// A batch that a caller has encoded (given) is never extended, so the records would get their own batch.
+	// A batch that a caller has encoded (given) is never extended, so the records would get their own batch. Any other
+	// batch begins at p.end, the end offset that its first append has required.
 	return p.given != nil || expectedEnd == AnyEnd || p.end+uint64(p.batch.Count()) == expectedEnd
 }
 
@@ -144,6 +149,8 @@ func (e *entry) accepts(a *core.Append) bool {
 	for i := range a.Batches {
 		b := &a.Batches[i]
 		records += int(b.Count())
+		// Walk back through the entry's batches of this partition. Only those that a caller has encoded (given) can
+		// have a producer.
 		for at := e.lastPart(b.Partition); at >= 0; at = e.parts[at].previous {
 			if given := e.parts[at].given; given != nil && b.SharesSequence(given) {
 				return false
@@ -177,11 +184,12 @@ func (e *entry) encode(codec batch.Codec, topics *catalog.Reader) {
 	e.append.Data, e.append.Batches = e.joined, e.batches
 }
 
-// encode finishes and compresses a batch that was built from individual records. In data, the batch is preceded by
-// core.Headroom(1) spare bytes, so that it can become an entry without being copied.
+// encode finishes and compresses a batch that was built from individual records. data holds the batch, and b describes
+// it. data begins with core.Headroom(1) spare bytes, which is room for the header of a log entry with one batch. So the
+// batch can become an entry without being copied.
 func (p *part) encode(codec batch.Codec, topics *catalog.Reader) (data []byte, b core.Batch) {
 	data = p.batch.Body()
-	p.buffer = data[:core.Headroom(1)]
+	p.buffer = data[:core.Headroom(1)] // keep the memory for reuse
 	if policy, _, _ := topics.Policy(p.partition); policy.LogAppendTime {
 		batch.MarkAppendTime(data[core.Headroom(1):])
 	}
@@ -203,15 +211,16 @@ func (p *part) encode(codec batch.Codec, topics *catalog.Reader) (data []byte, b
 	}
 }
 
-// streams reports whether the caller w may append more records without waiting for this entry's result. The writer of a
-// control batch, such as the start of a transaction, is not counted: the data batches that follow it have their own
-// waiters, which decide.
+// streams reports whether the caller w may append more records without waiting for this entry's result. It is always
+// false if w has appended a control batch, such as the start of a transaction. The data batches that follow have their
+// own waiters, and streams is asked about those separately.
 func (e *entry) streams(w waiter) bool { return w.next != NextWhenDone && !e.parts[w.part].control }
 
-// respond calls the waiter's callback with its own offsets and errors, taken from the result of the whole shared entry.
+// respond reports the result to one of the callers whose appends were combined into one log entry. whole has the result
+// of that entry, in which this caller's batches begin at w.part.
 func (w *waiter) respond(whole *core.Append) {
 	batches, a := whole.Batches[w.part:], w.shared
-	if planted.Bug("offset of the shared batch") {
+	if planted.Bug("offset of the shared batch") { // a deliberate bug, only in test builds
 		w.first = 0
 	}
 	if a == nil {

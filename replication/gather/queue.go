@@ -26,6 +26,7 @@ import (
 	"github.com/zue-log/zue/storage/batch"
 )
 
+// Limits for gathering the records of concurrent append calls into one log entry.
 const (
 	// maxGatheredRecords and maxGatheredBytes bound an entry with records of several calls.
 	maxGatheredRecords = 4096
@@ -55,6 +56,8 @@ const (
 // records.
 type Next int
 
+// With these values, a caller says when it will append again. The queue uses that to decide how long to wait for more
+// records before it proposes an entry.
 const (
 	// NextUnknown: the caller does not know.
 	NextUnknown Next = iota
@@ -103,22 +106,23 @@ type Queue struct {
 	openedAt time.Time      // when open got its first record
 
 	incomplete atomic.Int64 // number of sealed entries that have no result yet
-	inFlight   int          // how many of these the queue has assembled, as opposed to those from AddEntry
-	expected   int          // number of callers that will probably append again at once
-	countedAt  time.Time    // when the newest of them was counted
+	inFlight   int          // like incomplete, but without the ready-made entries that callers passed to AddEntry
+	expected   int          // number of callers that will probably append again at once; open waits briefly for them
+	countedAt  time.Time    // when expected was last increased
 	size       int          // size of recent entries, at most maxGatheredBytes, to allocate the next one
 }
 
 // EnterTerm records that a new raft term has begun, so that appends tied to an earlier term are refused. It also closes
-// the entry that is being filled. Its records from the old term are thus rejected now, and cannot linger until this
-// node leads again.
+// the entry that is being filled, so that its records from the old term are rejected now. Otherwise they could stay in
+// the queue, and be appended when this node leads again.
 func (q *Queue) EnterTerm(term uint64) {
 	q.Seal()
 	q.term = max(q.term, term)
 }
 
-// AddRecords copies records into the entry that is being filled. size is the result of [Records.Check]. If the given
-// raft term is over, AddRecords returns [core.ErrNotLeader], and done is never called.
+// AddRecords copies records into the entry that is being filled. size is their size, as returned by [Records.Check].
+// next hints at when the caller will append again, and done receives the result. If the given raft term is over,
+// AddRecords returns [core.ErrNotLeader], and done is never called.
 func (q *Queue) AddRecords(term uint64, r *Records, size int, next Next, done Done, now time.Time) error {
 	if term < q.term {
 		return core.ErrNotLeader
@@ -178,11 +182,12 @@ func (q *Queue) Take(now time.Time) []*core.Append {
 }
 
 // Propose encodes the entries from [Queue.Take], and passes them to the core for replication. codec compresses the
-// batches that are built from individual records. streams reports whether a caller may append more without waiting for
-// its result.
+// batches that are built from individual records. The result is true if more appends are likely to arrive before these
+// are committed, because a client sends them without waiting for responses.
 func Propose(c *core.Core, appends []*core.Append, codec batch.Codec) (streams bool) {
 	for _, a := range appends {
 		if e, ok := a.Tag.(*entry); ok {
+			// The entry combines the appends of several callers (e.waiters).
 			e.encode(codec, c.Catalog())
 			streams = streams || slices.ContainsFunc(e.waiters, e.streams)
 		} else {
@@ -230,9 +235,11 @@ func Respond(a *core.Append) {
 	e.release()
 }
 
-// enter registers an arriving caller, and returns the entry that is being filled, starting one if necessary. An entry
-// waits briefly for the callers that will probably append soon, which q.expected counts. This caller is taken off that
-// count, but is counted again if it has more records to append at once.
+// enter returns the log entry to which an arriving caller adds its records, and starts one if none is open. next says
+// when the caller will append again.
+//
+// The queue holds an entry open briefly while it expects more callers, so that they can share the entry. q.expected
+// counts them. This caller has now arrived, so the count drops by one, unless the caller will come back at once.
 func (q *Queue) enter(next Next, now time.Time) *entry {
 	q.expected = max(q.expected-1, 0)
 	if q.open == nil {
@@ -242,12 +249,14 @@ func (q *Queue) enter(next Next, now time.Time) *entry {
 		q.expected++
 		q.countedAt = now
 	} else {
-		q.open.callers++
+		q.open.callers++ // counts the entry's callers that are not about to append again
 	}
 	return q.open
 }
 
-// add copies records into the entry that is being filled, and registers w to receive the result.
+// add copies a caller's records into the log entry that is being filled, and registers w to receive the result.
+// Ordinary records and control records go into separate batches; the bool argument of addTo selects the control batch.
+// w remembers its batch in the entry (part), and its first record in that batch (first).
 func (q *Queue) add(r *Records, w waiter, now time.Time) {
 	e := q.enter(w.next, now)
 	if len(r.Ordinary) > 0 || len(r.Control) == 0 {
@@ -274,7 +283,8 @@ func (q *Queue) addTo(
 	b := &e.parts[part].batch
 	first = b.Count()
 	if first == 0 {
-		// The first records of a batch set the offset at which the partition must end for the batch to be accepted.
+		// A conditional append succeeds only if the partition ends at offset end. The batch takes over the condition of
+		// its first records.
 		e.parts[part].end = end
 	}
 	before := b.Size()
@@ -284,9 +294,11 @@ func (q *Queue) addTo(
 	return part, first
 }
 
-// Share adds the batches of a [Shareable] append to the entry that is being filled, without copying them. Each batch
-// succeeds or fails by itself, and only a.Err is common to all callers. The queue owns the request, and overwrites its
-// Tag, until [Respond] calls done.
+// Share adds the batches of a to the log entry that is being filled, which other callers' appends share. It does not
+// copy them. a must be [Shareable]. next says when the caller will append again.
+//
+// Each batch gets its own result, whereas a.Err reports a failure of the whole entry. The queue owns a until [Respond]
+// calls done, and stores done in a.Tag.
 func (q *Queue) Share(a *core.Append, next Next, done func(*core.Append), now time.Time) {
 	if q.open != nil && !q.open.accepts(a) {
 		q.Seal()
@@ -294,6 +306,8 @@ func (q *Queue) Share(a *core.Append, next Next, done func(*core.Append), now ti
 	a.Tag = done
 	e := q.enter(next, now)
 	e.waiters = append(e.waiters, waiter{part: len(e.parts), next: next, shared: a})
+	// a.Data begins with free space for the entry's header, followed by the batches. Each becomes one part of the
+	// entry.
 	rest := a.Data[core.Headroom(len(a.Batches)):]
 	for i := range a.Batches {
 		b := &a.Batches[i]
@@ -304,14 +318,16 @@ func (q *Queue) Share(a *core.Append, next Next, done func(*core.Append), now ti
 	}
 }
 
-// due reports whether the entry that is being filled should stop waiting for more records, and be proposed now. The
-// package comment explains the rules.
+// due reports whether the entry that is being filled should stop waiting for more records, and be proposed now.
+// Normally it waits until the previous entry is complete, and until the expected callers have appended. It never waits
+// longer than maxGather.
 func (q *Queue) due(now time.Time) bool {
 	if q.open == nil {
 		return false
 	}
-	// q.expected counts the callers that will probably append soon. Normally the entry waits for all of them. A single
-	// server needs only enoughSolo callers, and a node that does not sync needs only a quarter of all callers.
+	// q.expected counts the callers that will probably append soon, for example because they have just got a result.
+	// The entry waits for all of them, but only for maxCallerWait after the last one was counted. A single server stops
+	// at enoughSolo callers. A node that does not sync stops at a quarter: one has arrived for every three expected.
 	callers := q.open.callers
 	enough := q.expected == 0 || q.Solo && callers >= enoughSolo || q.Unsynced && q.expected <= 3*callers
 	if q.inFlight == 0 && (enough || now.Sub(q.countedAt) >= maxCallerWait) {
@@ -331,7 +347,8 @@ func (q *Queue) Delay(now time.Time) time.Duration {
 		return 0
 	}
 	at := q.openedAt.Add(maxGather)
-	// If no other entry is in flight, this one waits only for returning callers, and that wait may end sooner.
+	// If no other entry is in flight, this one waits only for callers that are expected to append again. That wait ends
+	// maxCallerWait after the last of them was counted, which may be sooner.
 	if late := q.countedAt.Add(maxCallerWait); q.inFlight == 0 && late.Before(at) {
 		at = late
 	}
@@ -348,6 +365,8 @@ func (q *Queue) Seal() {
 	q.inFlight++
 	// Remember the size for allocating the next entry. The estimate rises at once, but falls by at most an eighth.
 	q.size = max(min(e.parts[0].batch.Size(), maxGatheredBytes), q.size-q.size/8) // entries of a stream differ in size
+	// Tag leads back to e when the result arrives. Until then, e counts in incomplete (all entries without a result)
+	// and in inFlight (only those that the queue has assembled).
 	e.append.Tag, e.append.Started = e, q.openedAt
 	q.incomplete.Add(1)
 	q.sealed = append(q.sealed, &e.append)

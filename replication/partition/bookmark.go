@@ -38,8 +38,9 @@ type bookmark struct {
 	lruElement *list.Element // in Cache.bookmarks
 }
 
-// target is a search key within a tiered object. It selects the first batch that ends after both the partition offset
-// and the log-wide global offset. A zero field does not restrict the search.
+// target is a search key within a tiered object. A search can go by offset in the partition, by global offset (a
+// record's number across all partitions), or by both. It finds the first batch that ends after the given offsets. A
+// field that the search does not use is 0.
 type target struct{ offset, global uint64 }
 
 // isBefore reports whether t lies before the given end offsets of a batch or a block.
@@ -61,8 +62,9 @@ func (c *Cache) dropIfEmpty(o *cachedObject) {
 	}
 }
 
-// search returns the index of the first cached batch header (bookmark) whose batch ends after the offsets in t, or
-// len(o.bookmarks) if there is none.
+// search finds a batch in o.bookmarks, the cached batch headers of a tiered object. It returns the index of the first
+// batch that ends after t, or len(o.bookmarks) if there is none. t can give an offset in the partition, a global offset
+// (counted across all partitions), or both. An unused one is 0, and matches every batch.
 func (o *cachedObject) search(t target) int {
 	return sort.Search(len(o.bookmarks), func(i int) bool {
 		return t.isBefore(o.bookmarks[i].End(), o.bookmarks[i].GlobalEnd())
@@ -102,14 +104,15 @@ func (c *Cache) evictBookmark() {
 	o := old.object
 	n := slices.Index(o.bookmarks, old)
 	o.bookmarks = slices.Delete(o.bookmarks, n, n+1)
-	if len(o.bookmarks) < cap(o.bookmarks)/4 { // bookmarkMemory does not account for so much unused capacity
+	if len(o.bookmarks) < cap(o.bookmarks)/4 { // shrink a mostly empty slice, or the cache would undercount its memory
 		o.bookmarks = slices.Clone(o.bookmarks)
 	}
 	c.dropIfEmpty(o)
 }
 
-// bookmarkAt returns the header of the first batch in a tiered object that ends after the offsets in t, if that header
-// is cached. c may be nil.
+// bookmarkAt looks for a bookmark: the cached header of a batch in a tiered object. t gives an offset in the partition,
+// a global offset (counted across all partitions), or both. The wanted batch is the first one that ends after them.
+// c may be nil.
 func (c *Cache) bookmarkAt(object *catalog.Object, t target) (f repository.Frame, found bool) {
 	if c == nil {
 		return f, false
@@ -121,7 +124,8 @@ func (c *Cache) bookmarkAt(object *catalog.Object, t target) (f repository.Frame
 		return f, false
 	}
 	n := o.search(t)
-	// If the preceding batch also ends after t, an earlier batch is wanted, and its header is not cached.
+	// Only some batches have bookmarks, so bookmark n may lie beyond the wanted batch. Its header says where the
+	// previous batch ends. If that is also after t, the wanted batch is an earlier one, and has no bookmark.
 	if n == len(o.bookmarks) || t.isBefore(o.bookmarks[n].PreviousEnd, o.bookmarks[n].PreviousGlobalEnd) {
 		return f, false
 	}
@@ -157,15 +161,18 @@ func (c *Cache) loadedPart(object *catalog.Object, t target) (p *part, cachedByt
 	return nil, o.bytes
 }
 
-// has reports whether p, a downloaded range of a tiered object's batches, contains the object's first batch that ends
-// after the offsets in t.
+// has reports whether p, a downloaded range of a tiered object, contains the batch that a search for t wants. That is
+// the object's first batch that ends after t.
 func (p *part) has(t target) bool {
 	first, last := p.Frame(0), p.Frame(len(p.Batches)-1)
+	// The batch before p must not end after t, and the last batch of p must. Each end is given twice, because t may
+	// hold an offset in the partition, an offset across all partitions (global), or both.
 	return !t.isBefore(first.PreviousEnd, first.PreviousGlobalEnd) && t.isBefore(last.End(), last.GlobalEnd())
 }
 
-// search returns the index in p.Batches of the first batch that ends after the offsets in t. p must contain such a
-// batch.
+// search returns the index of the wanted batch in p, a downloaded part of a tiered object. t gives an offset in the
+// partition, a global offset (counted across all partitions), or both. The wanted batch is the first one that ends
+// after them. p must contain it.
 func (p *part) search(t target) int {
 	return sort.Search(len(p.Batches), func(i int) bool {
 		f := p.Frame(i)

@@ -41,7 +41,7 @@ const (
 // ErrBucket is wrapped by the error of a read of tiered records. A later read may succeed.
 var ErrBucket = errors.New("cannot read the records in the bucket")
 
-// CacheOptions configure a [Cache]. Bucket, Bytes and Logger are required.
+// CacheOptions configure the [Cache] of blocks downloaded from tiered storage. Bucket, Bytes and Logger are required.
 type CacheOptions struct {
 	Bucket bucket.Bucket
 	// Bytes bounds the memory. Only a single block can exceed it.
@@ -89,15 +89,16 @@ type partKey struct {
 	wanted int // for a window, the byte position in the object of the batch for which it was downloaded
 }
 
-// Special block numbers, which select the index of a tiered object or a window (a range of a few batches) instead of a
-// block.
+// The cache identifies each downloaded piece of a tiered object by its block number. Pieces that are not blocks use
+// these numbers instead.
 const (
-	indexBlock  = -1
-	windowBlock = -2
+	indexBlock  = -1 // the object's index
+	windowBlock = -2 // a range of just a few batches
 )
 
-// part is a cache entry with one block of a tiered object, its index, or a window (a range of a few batches). done is
-// closed when the download ends, and the fields after it do not change from then on.
+// part is a cached download from an object in tiered storage. It holds one of three things: a block of batches, a
+// shorter range of a few batches, or the object's index of blocks. done is closed when the download ends, and the
+// fields after it do not change from then on.
 type part struct {
 	key        partKey
 	memory     int
@@ -111,15 +112,15 @@ type part struct {
 
 // stream tracks a sequential reader of tiered blocks, in order to size its read-ahead.
 type stream struct {
-	bytes int // that it has read
-	last  time.Time
+	bytes int       // how much it has read
+	last  time.Time // when it last read
 }
 
 // request describes one download from a tiered object: consecutive blocks, the object's index, or a window (a range of
 // a few batches).
 type request struct {
 	object *catalog.Object
-	first  int                // the number of the first block, or indexBlock, or windowBlock
+	first  int                // the first block's number, or the negative constant indexBlock or windowBlock
 	blocks []repository.Block // set for a download of blocks
 	window window             // set for windowBlock
 }
@@ -127,15 +128,16 @@ type request struct {
 // key returns the cache key of the first piece of the tiered object that r downloads.
 func (r *request) key() partKey { return partKey{r.object.TieredID, r.first, r.window.wanted} }
 
-// memory estimates the bytes of each cache entry that the download r creates, and their total. An entry costs its data,
-// a fixed partMemory, and rowMemory for each block or batch that it lists.
+// memory estimates the memory for r, a download from a tiered object: for each cache entry that r creates, and in
+// total. An entry costs its data, a fixed overhead (partMemory), and rowMemory for each block or batch that it lists.
 func (r *request) memory() (each []int, all int) {
-	if r.first == indexBlock {
+	if r.first == indexBlock { // r downloads the object's index of blocks
 		all = partMemory + int(r.object.Blocks)*rowMemory
 		return []int{all}, all
 	}
 	if r.first == windowBlock {
-		// The number of batches is unknown. For the shortest batches, rowMemory adds half of their size.
+		// r downloads a byte range with an unknown number of batches. Assume the worst case, tiny batches, for which
+		// rowMemory adds 50 %.
 		all = partMemory + (r.window.before+r.window.after)*3/2
 		return []int{all}, all
 	}
@@ -234,10 +236,10 @@ func (c *Cache) evictFor(bytes int) {
 	}
 }
 
-// startDownload creates the cache entries for r, starts downloading them, and returns the first one. The caller holds
-// c.mu.
+// startDownload starts to download the pieces of a tiered object that r asks for, such as several blocks. It creates a
+// cache entry (part) for each piece, and returns the first one. The caller holds c.mu.
 func (c *Cache) startDownload(r request) *part {
-	each, all := r.memory()
+	each, all := r.memory() // the bytes that each piece needs, and their sum
 	c.evictFor(all)
 	if c.requests == 0 {
 		// The bucket was idle, so only now begin to measure for how long it has not responded.
@@ -268,18 +270,18 @@ func (c *Cache) startDownload(r request) *part {
 func (c *Cache) download(r request, parts []*part) {
 	var err error
 	switch r.first {
-	case indexBlock:
+	case indexBlock: // the tiered object's index of blocks
 		if parts[0].index, err = r.object.ReadIndex(c.ctx, c.o.Bucket); err == nil {
 			c.loaded(parts[0], int(r.object.IndexBytes()))
 			parts = nil
 		}
-	case windowBlock:
+	case windowBlock: // a byte range around one batch
 		parts[0].Extent, err = r.object.ReadAround(c.ctx, c.o.Bucket, r.window.frame, r.window.before, r.window.after)
 		if err == nil {
 			c.loaded(parts[0], parts[0].Bytes())
 			parts = nil
 		}
-	default:
+	default: // consecutive blocks, with one cache entry each
 		err = r.object.ReadBlocks(c.ctx, c.o.Bucket, r.blocks, func(e repository.Extent) {
 			parts[0].Extent = e
 			c.loaded(parts[0], e.Bytes())
@@ -299,14 +301,15 @@ func (c *Cache) download(r request, parts []*part) {
 	c.finishDownload(parts, err)
 }
 
-// loaded marks p as downloaded and wakes the readers that wait for it. bytes is the size of the download.
+// loaded marks p, a part of a tiered object, as downloaded, and wakes the readers that wait for it. bytes is the size
+// of the download.
 func (c *Cache) loaded(p *part, bytes int) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	p.lruElement = c.lru.PushFront(p)
-	c.silentSince = time.Now()
+	c.silentSince = time.Now() // the bucket has responded, so restart the clock that detects an unresponsive one
 	c.status.Err = nil
-	if p.key.block != indexBlock {
+	if p.key.block != indexBlock { // p holds batches, not the object's index
 		o := c.object(p.key.object)
 		o.parts = append(o.parts, p)
 		o.bytes += bytes
@@ -342,16 +345,17 @@ func (c *Cache) finishDownload(failed []*part, err error) {
 	c.status.Err = err
 }
 
-// readAhead prefetches the following blocks when a reader has finished block k of objects[0]. partitions is the number
-// of partitions that the reader alternates between, which share the memory for prefetching.
+// readAhead prefetches from tiered storage when a reader has finished block k of objects[0]. objects are consecutive
+// objects of one partition. The reader's memory for prefetching is divided by partitions, the number that it consumes.
 func (c *Cache) readAhead(objects catalog.Objects, k, partitions int) {
+	// head is the cached index of the object, which lists its blocks.
 	head := c.peek(partKey{object: objects[0].TieredID, block: indexBlock})
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if head == nil || c.o.Serial || c.ctx.Err() != nil {
 		return
 	}
-	// Prefetching may use half of the cache.
+	// advance returns how far to prefetch for this reader. Prefetching may use at most half of the cache.
 	budgetBytes := min(c.advance(objects, head.index, k), c.o.Bytes/2/partitions)
 	requestBytes := budgetBytes / requestsAhead
 	budgetBytes = c.loadBlocks(&objects[0], head.index, k+1, budgetBytes, requestBytes)
@@ -359,7 +363,7 @@ func (c *Cache) readAhead(objects catalog.Objects, k, partitions int) {
 	for i := 1; i < len(objects) && budgetBytes > 0; i++ {
 		r := request{object: &objects[i], first: indexBlock}
 		p := c.touch(r.key())
-		if p != nil && p.lruElement != nil {
+		if p != nil && p.lruElement != nil { // the index has been downloaded
 			budgetBytes = c.loadBlocks(r.object, p.index, 0, budgetBytes, requestBytes)
 		} else if p != nil || c.startPrefetch(r) {
 			// The index is on its way. Reserve budget for the object's blocks, which a later call requests.
@@ -374,8 +378,8 @@ func (c *Cache) readAhead(objects catalog.Objects, k, partitions int) {
 // for it. The caller holds c.mu.
 func (c *Cache) advance(objects catalog.Objects, index []repository.Block, k int) int {
 	now, key := time.Now(), partKey{object: objects[0].TieredID, block: k}
-	// Readers have no ids. c.streams recognizes each by the block that it reads next, so move its entry to the next
-	// block, and drop those of idle readers.
+	// Readers have no ids, so c.streams stores each reader's byte count under the block that it will read next. Move
+	// this reader's count from block k to the following block. Also forget idle readers.
 	bytes := c.streams[key].bytes + index[k].Bytes
 	maps.DeleteFunc(c.streams, func(at partKey, s stream) bool {
 		return at == key || now.Sub(s.last) > streamIdleTimeout
@@ -399,6 +403,7 @@ func (c *Cache) advance(objects catalog.Objects, index []repository.Block, k int
 // end of the object, and otherwise 0. The caller holds c.mu.
 func (c *Cache) loadBlocks(o *catalog.Object, index []repository.Block, k, budgetBytes, requestBytes int) int {
 	for first, bytes := k, 0; k < len(index); k++ {
+		// A cached block takes its own bytes, plus rowMemory of bookkeeping for each batch.
 		if budgetBytes -= index[k].Bytes + index[k].Batches*rowMemory; budgetBytes < 0 {
 			return 0 // the blocks collected so far do not fill a request, so leave them to a later call
 		}

@@ -31,8 +31,9 @@ func (r Reader) GlobalOffset(partition uint32, offset uint64) (global uint64, st
 // must be the first tiered object that ends after the offset. If no batch covers the offset, stored is false, and the
 // result is that of the next batch.
 func (r Reader) tieredGlobalOffset(o *catalog.Object, offset uint64) (global uint64, stored bool, err error) {
-	// A backward read asks for the last offset of a batch long before it needs that batch. Avoid a download if the
-	// object's metadata, or the cached header of the next batch, has the result.
+	// A reader that moves backwards asks about a batch's last offset long before it needs the batch, so try to avoid a
+	// download. The object's metadata says where its last batch ends. For any other batch, the next batch's header says
+	// so, and that header may be cached.
 	if r.backward && offset == o.End-1 {
 		return o.GlobalEnd - 1, true, nil
 	}
@@ -45,24 +46,29 @@ func (r Reader) tieredGlobalOffset(o *catalog.Object, offset uint64) (global uin
 	if err != nil {
 		return 0, false, err
 	}
+	// f is the header of the batch. Add the record's distance from the batch's start, or 0 if it lies before the batch.
 	return f.Global + max(offset, f.Offset) - f.Offset, f.Offset <= offset, nil
 }
 
-// localGlobalOffset converts an offset that is not tiered to a global offset, the record's number across all
-// partitions. If no committed batch covers the offset, stored is false, and the result is that of the next batch, or
-// else the end of the log.
+// localGlobalOffset converts a partition's offset to a global offset, the record's number across all partitions. It
+// searches only the local log. If no committed batch contains the offset, stored is false, and global is where the
+// partition's next batch begins, or the end of the log if there is no such batch.
 func (r Reader) localGlobalOffset(partition uint32, offset uint64) (global uint64, stored bool, err error) {
-	end := r.Log.EndOffset() // before the search, so that it is not after a batch that the search has missed
+	// Read the end first. Otherwise a batch could be appended after the search, and the returned end would skip it.
+	end := r.Log.EndOffset()
 	first, global, found, err := r.Log.Locate(partition, offset)
 	if !found || global >= end {
 		return end, false, err
 	}
+	// The batch begins at first in the partition, and at global in the log. Add the record's place within the batch.
 	return global + max(offset, first) - first, first <= offset, nil
 }
 
 // OffsetAt converts globalOffset, a record's number across all partitions, to an offset of one partition. The result is
 // the offset after the partition's last stored record that precedes globalOffset. OffsetAt searches only the offsets
 // [start, end), and returns start if there is no such record.
+//
+// For example, if the partition's records 0, 1 and 2 have the global offsets 10, 25 and 40, the result for 30 is 2.
 func (r Reader) OffsetAt(partition uint32, globalOffset, start, end uint64) (uint64, error) {
 	globalOffset = min(globalOffset, r.Log.EndOffset())
 	objects, err := r.objectsFrom(partition, start)
@@ -72,8 +78,8 @@ func (r Reader) OffsetAt(partition uint32, globalOffset, start, end uint64) (uin
 	if i := sort.Search(len(objects), func(i int) bool {
 		return objects[i].GlobalEnd > globalOffset
 	}); i < len(objects) {
-		// The result is in a tiered object. It is the end of the previous batch, unless globalOffset lies inside batch
-		// f.
+		// The result is in a tiered object. f describes the first batch that ends after both start and globalOffset.
+		// The result is the end of the batch before f, unless globalOffset lies inside f.
 		f, err := r.frameOf(&objects[i], target{start, globalOffset})
 		if err != nil {
 			return 0, err

@@ -9,8 +9,8 @@ import (
 	"github.com/zue-log/zue/storage/repository"
 )
 
-// A read that merges many tiered partitions downloads a small range (a window) of each. Together the first windows may
-// fill 1/windowShare of the cache, and each has at most maxFirstWindow bytes.
+// A read that merges many tiered partitions begins by downloading a small range of bytes from each partition. One such
+// range has at most maxFirstWindow bytes, and all of them together may fill 1/windowShare of the cache.
 const (
 	windowShare    = 16
 	maxFirstWindow = 64 << 10
@@ -24,8 +24,9 @@ func (r Reader) Backward(partitions int) Reader {
 	return r
 }
 
-// frameOf returns the header of the first batch in the tiered object o that ends after the offsets in t. There must be
-// such a batch. frameOf downloads the batch's block if necessary, and caches the header.
+// frameOf returns the header (frame) of the first batch in the tiered object o that ends after the offset t. t can be
+// an offset in the partition, an offset counted across all partitions, or both. There must be such a batch. frameOf
+// tries the cached headers (bookmarks), then the cached pieces of o, and finally downloads the batch's block.
 func (r Reader) frameOf(o *catalog.Object, t target) (f repository.Frame, err error) {
 	if f, found := r.Cache.bookmarkAt(o, t); found {
 		return f, nil
@@ -41,8 +42,9 @@ func (r Reader) frameOf(o *catalog.Object, t target) (f repository.Frame, err er
 	return p.Frame(i), nil
 }
 
-// blockWith returns the first block of the tiered object o that ends after the offsets in t. There must be such a
-// block. blockWith downloads the object's index and the block, unless they are cached.
+// blockWith returns the block of the tiered object o in which a read at t begins: the first block that ends after t. t
+// is an offset in the partition, an offset counted across all partitions (global), or both. The block must exist.
+// blockWith downloads the object's index and the block, unless they are cached.
 func (r Reader) blockWith(o *catalog.Object, t target) (*part, error) {
 	head, err := r.get(request{object: o, first: indexBlock})
 	if err != nil {
@@ -54,29 +56,30 @@ func (r Reader) blockWith(o *catalog.Object, t target) (*part, error) {
 	return r.get(request{object: o, first: k, blocks: head.index[k : k+1]})
 }
 
-// partWith returns a part of the tiered object o that contains the first batch ending after offset. On a cache miss it
-// normally downloads a whole block. It downloads a smaller range if it still knows the batch's position from an earlier
-// read, and the reader would not finish a block before the cache evicts it.
+// partWith returns a cached or downloaded range of the tiered object o that contains the first batch ending after
+// offset. Objects are divided into blocks, and a cache miss normally downloads a whole block. But if the cache would
+// evict the block before the reader has finished it, partWith downloads only a few batches (a window).
 func (r Reader) partWith(o *catalog.Object, offset uint64, limit storage.Limit) (*part, error) {
 	t := target{offset: offset}
 	p, cachedBytes := r.Cache.loadedPart(o, t)
 	if p != nil {
 		return p, nil
 	}
-	// A bookmark is the cached header of a batch, which has its position and size.
+	// A window needs the batch's position. The cache may still have the batch's header (a bookmark), which gives it.
 	f, found := r.Cache.bookmarkAt(o, t)
 	if found && limit.Strict && batch.FrameSize+f.BatchBytes() > limit.Bytes {
 		return nil, storage.ErrBeyondLimit
 	}
 	if !found && r.backward {
+		// A reader that moves backwards has just read the following batch, whose header also gives the position.
 		f, found = r.Cache.bookmarkAfter(o, offset)
 	}
 	blockBytes := int(o.Size-o.IndexBytes()) / int(o.Blocks)
 	if !found || max(limit.Bytes, cachedBytes) >= blockBytes {
 		return r.blockWith(o, t)
 	}
-	// The cached bytes show how much of the object the reader uses before the cache evicts it. If a window of half as
-	// many bytes is evicted unread, that wastes at most half a byte for each byte that was read.
+	// cachedBytes, the amount of o in the cache, shows how much the reader gets through before an eviction. Download
+	// half as much, so that little is wasted if the window is evicted unread.
 	bytes := max(limit.Bytes, cachedBytes/2)
 	if r.interleaved > 0 {
 		// The read alternates between this many partitions, so give each a share of the cache.
@@ -85,24 +88,26 @@ func (r Reader) partWith(o *catalog.Object, offset uint64, limit storage.Limit) 
 	return r.get(request{object: o, first: windowBlock, window: r.windowAt(f, offset, bytes)})
 }
 
-// window is a byte range of a tiered object around a known batch header. It is downloaded instead of a whole block: see
-// [repository.Tiered.ReadAround].
+// window is a small byte range to download from a tiered object. If an earlier read has shown where a nearby batch
+// header is, a reader fetches only the bytes around that header, instead of a whole block of many batches.
 type window struct {
 	frame         repository.Frame // the known header
 	before, after int              // how many bytes to download on each side of the header
 	wanted        int              // the position in the object of the batch for which the window is downloaded
 }
 
-// windowAt returns a range of about the given size to download, extending in the reader's direction. The range contains
-// the batch at offset, which must be the batch with the header f or the one before it.
+// windowAt chooses which bytes of a tiered object to download in order to read the batch at offset. f is a known batch
+// header: that of the wanted batch, or of the one after it. The result says how many bytes to fetch before and after
+// f's position. It has about the given size, and extends in the direction in which the reader moves.
 func (r Reader) windowAt(f repository.Frame, offset uint64, bytes int) window {
-	// Neighbouring batches often have the same length, and an incomplete batch is useless.
+	// A partly downloaded batch is useless. Neighbouring batches often have the same length, so fetch a multiple of it.
 	wholeBatches := func(each int) int { return max(bytes/each, 1) * each }
 	switch {
 	case offset < f.PreviousEnd:
 		// The wanted batch is the one before f.
 		return window{frame: f, before: wholeBatches(max(f.PreviousBytes, 1)), wanted: f.Position - f.PreviousBytes}
 	case r.backward:
+		// Fetch f's own batch, and spend the remaining bytes on earlier batches.
 		return window{frame: f, before: wholeBatches(f.Bytes) - f.Bytes, after: f.BatchBytes(), wanted: f.Position}
 	}
 	return window{frame: f, after: wholeBatches(f.Bytes), wanted: f.Position}

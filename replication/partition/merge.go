@@ -8,8 +8,8 @@ import (
 	"github.com/zue-log/zue/storage/batch"
 )
 
-// maxRuns limits how many batches one call of [Reader.Merged] copies when it reads tiered records. Each becomes a [Run]
-// of its own.
+// maxRuns limits how many batches from tiered storage one read across several partitions ([Reader.Merged]) copies. The
+// read returns each of these batches as a separate [Run].
 const maxRuns = 1000
 
 // Run is a sequence of consecutive batches of one partition in the result of [Reader.Merged].
@@ -23,9 +23,11 @@ type Run struct {
 // appended, like [storage.Log.ReadMerged]. It omits batches that the isolation level hides. With ReadCommitted, no
 // range may end after its partition's last stable offset.
 //
-// If the remaining records of some ranges were removed, Merged returns only an empty [Run] for each such range. The
-// lease keeps memory-mapped batches valid, and the caller must release it even if there are none. If the lease is zero,
-// the batches are on the heap.
+// If some ranges have no records left, for example after compaction, Merged returns no batches at all. It returns one
+// empty [Run] for each such range, which tells the caller to skip it.
+//
+// The lease keeps memory-mapped batches valid. The caller must release it, even if it got no batches. If a range is in
+// tiered storage, all batches are copied to the heap, and the lease is zero.
 func (r Reader) Merged(
 	ranges []storage.PartitionRange, limit storage.Limit,
 ) (runs []Run, lease storage.Lease, err error) {
@@ -46,15 +48,16 @@ func (r Reader) Merged(
 // in which they were appended. It returns up to bytesLeft bytes, but the first batch may be larger. On an error, it
 // sets Failed in the range that caused it.
 func (r Reader) mergeCopies(ranges []storage.PartitionRange, bytesLeft int) (runs []Run, err error) {
-	offsets, globals := make([]uint64, len(ranges)), make([]uint64, len(ranges)) // of the next batch of each range
+	// For each range, these hold where its next batch begins: as an offset of its partition, and as a global offset.
+	offsets, globals := make([]uint64, len(ranges)), make([]uint64, len(ranges))
 	for i, p := range ranges {
 		ranges[i].Failed, offsets[i] = false, p.Offset
 		if !r.isLocal(p.Partition, p.Offset) {
-			r.interleaved++
+			r.interleaved++ // counts the tiered ranges, which share the memory for prefetching
 		}
 	}
 	// A global offset numbers the records across all partitions, so the range with the lowest one is read next.
-	last := 0
+	last := 0 // the range to blame for an error
 	err = r.Each(len(ranges), func(r Reader, i int) (err error) {
 		last = i
 		globals[i], _, err = r.GlobalOffset(ranges[i].Partition, ranges[i].Offset)
@@ -65,6 +68,7 @@ func (r Reader) mergeCopies(ranges []storage.PartitionRange, bytesLeft int) (run
 		return nil, err
 	}
 	began := time.Now()
+	// Each iteration adds one run: consecutive batches of a single range.
 	for len(runs) < maxRuns {
 		i := slices.Index(globals, slices.Min(globals))
 		p := &ranges[i]
@@ -76,13 +80,14 @@ func (r Reader) mergeCopies(ranges []storage.PartitionRange, bytesLeft int) (run
 		for _, b := range run.Batches {
 			bytesLeft -= batch.FrameSize + len(b.Body)
 		}
+		// Stop after an error, if the range has nothing more, or if this run does not fit and is not the first.
 		if err != nil || run.Next == offsets[i] || bytesLeft < 0 && len(runs) > 0 {
 			break
 		}
 		run.Range, offsets[i] = i, run.Next
 		runs = append(runs, run)
 		// A slow bucket must not hold back the batches that were already read. From now on, wait only briefly for a
-		// download, and after briefDownloadWait not at all.
+		// download (hurried), and after briefDownloadWait not at all (impatient).
 		r.hurried = true
 		r.impatient = time.Since(began) > briefDownloadWait
 		if globals[i], _, err = r.GlobalOffset(p.Partition, run.Next); err != nil {
@@ -130,7 +135,9 @@ func (r Reader) localMerged(
 			ranges[b.Range].Failed = true
 			return nil, lease, err
 		}
-		// A client learns the offset after a run from its last batch, so hidden batches have runs of their own.
+		// Start a new run when the partition changes, or when visible batches change to hidden ones (such as aborted
+		// ones) or back. A client continues after a run's last batch, so it needs a separate, empty run to skip hidden
+		// batches.
 		if n := len(runs); n == 0 || runs[n-1].Range != b.Range || hidden != (len(runs[n-1].Batches) == 0) {
 			runs = append(runs, Run{Range: b.Range})
 		}

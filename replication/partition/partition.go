@@ -38,15 +38,17 @@ type Reader struct {
 	isolation Isolation
 
 	// These fields say how the reader downloads tiered records, and waits for them.
-	waiter                       Waiter  // may be nil
-	lookup                       *lookup // set during Each
-	interleaved                  int     // the number of partitions of a read in log order; otherwise 0
-	impatient, hurried, backward bool    // see the methods with these names
+	waiter      Waiter  // waits for downloads on behalf of a client; may be nil
+	lookup      *lookup // set while Each runs several reads whose downloads overlap
+	interleaved int     // how many partitions are being read together in log order, or 0
+	// impatient: never wait for a download. hurried: wait only briefly. backward: download the batches before the
+	// requested one, instead of those after it.
+	impatient, hurried, backward bool
 }
 
-// Reserve charges memory to the caller's budget. It is called with the required bytes before a batch is decompressed,
-// or before [Reader.Record] keeps a tiered batch. By then, the memory for the previous batch is no longer in use. An
-// error ends the read.
+// Reserve is a callback with which a read asks its caller for memory. The read calls it before it decompresses a batch,
+// and before [Reader.Record] holds on to a batch from tiered storage. Each call replaces the previous reservation,
+// because a read holds only one batch at a time. An error ends the read.
 type Reserve func(bytes int) error
 
 // Unreserved is a [Reserve] that allows any amount of memory. It is for callers that limit their concurrent reads in
@@ -57,8 +59,8 @@ func Unreserved(int) error { return nil }
 // must not exceed the partition's end offset. If there are no batches, the records in that range were removed. Local
 // batches are valid until the lease is released.
 //
-// Tiered batches are on the heap, and have no lease. With a strict limit, Batches does not wait for their download, and
-// returns storage.ErrBeyondLimit.
+// Tiered batches are on the heap, and have no lease. If they must be downloaded first and limit.Strict is set, Batches
+// does not wait, and returns storage.ErrBeyondLimit.
 func (r Reader) Batches(dst []storage.PartitionBatch, partition uint32, offset, end uint64,
 	limit storage.Limit) ([]storage.PartitionBatch, storage.Lease, error) {
 	for {
@@ -318,11 +320,12 @@ func (s *timeSearch) first(fromOffset uint64, ms int64) (offset uint64, at int64
 }
 
 // nextRange uses the indexes to find the next offsets [first, until), at or after fromOffset, that may contain a
-// timestamp of at least ms. An empty range says where the search continues, which is s.end if no candidates remain.
-// After an error, the range begins at fromOffset.
+// timestamp of at least ms. If the range is empty, the caller must call again from first, or stop if first is s.end.
+// After an error, first is fromOffset.
 func (s *timeSearch) nextRange(fromOffset uint64, ms int64) (first, until uint64, err error) {
 	objects, err := s.objectsFrom(s.partition, fromOffset)
 	if len(objects) == 0 && err == nil {
+		// No tiered object has these offsets, so search the local log.
 		first, until, err = s.nextLocalRange(fromOffset, ms)
 		if !s.isLocal(s.partition, fromOffset) {
 			// The records were tiered during the lookup, so make the caller try again.
@@ -330,6 +333,7 @@ func (s *timeSearch) nextRange(fromOffset uint64, ms int64) (first, until uint64
 		}
 		return first, until, err
 	}
+	// h is the first batch in tiered storage that has such a timestamp.
 	h, failed := s.search(objects, fromOffset, func(r repository.Reach) bool { return r.MaxTime >= ms })
 	if err = cmp.Or(err, failed); err != nil {
 		return fromOffset, 0, err

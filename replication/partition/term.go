@@ -13,7 +13,8 @@ import (
 func (r Reader) TermAt(partition uint32, offset, endOffset uint64) (term uint64, found bool, err error) {
 	// The error is ignored here, because firstBatch returns it too.
 	if objects, _ := r.objectsFrom(partition, offset); len(objects) > 0 && objects[0].End <= endOffset {
-		// Use the catalog if possible, so that clients can look up the log start offset without the bucket.
+		// The offset is in tiered storage. The metadata has each object's first and last term, so no download is needed
+		// if the offset is at the object's start, or if the object has only one term.
 		if o := &objects[0]; offset <= o.First || o.FirstTerm == o.LastTerm {
 			return o.FirstTerm, true, nil
 		}
@@ -27,6 +28,7 @@ func (r Reader) firstBatch(partition uint32, offset, end uint64) (b storage.Part
 	if offset >= end {
 		return b, false, nil
 	}
+	// The zero Limit reads just one batch.
 	batches, lease, err := r.Batches(nil, partition, offset, end, storage.Limit{})
 	lease.Release()
 	if len(batches) == 0 {
@@ -36,8 +38,8 @@ func (r Reader) firstBatch(partition uint32, offset, end uint64) (b storage.Part
 }
 
 // EndOfTerm returns the offset at which a term (Kafka's leader epoch) ends in a partition: that of the first batch from
-// a later term, or else the end offset. The result is at least the log start offset. Removed records count towards the
-// earlier term, so no reader of this log can have passed the result during that term.
+// a later term, or else the end offset. The result is at least the log start offset. If records were removed between
+// two terms, their offsets count towards the earlier term. A consumer that read them thus sees no false truncation.
 //
 // It searches backwards from the end, where most readers are, and reads about 2*log2(n) batches for a distance of n.
 func (r Reader) EndOfTerm(partition uint32, term uint64) (offset uint64, err error) {
@@ -58,6 +60,7 @@ func (r Reader) EndOfTerm(partition uint32, term uint64) (offset uint64, err err
 	// and the variable offset holds its start.
 	low, high, offset := max(u.Start, objects.End()), u.End, u.End
 	for step := uint64(1); low < high; step = min(2*step, u.End) {
+		// Step back by 1, 2, 4 and so on, but never past the middle. From there on, this is a binary search.
 		probe := high - min(step, (high-low+1)/2)
 		b, found, err := r.firstBatch(partition, probe, u.End)
 		switch {

@@ -38,11 +38,13 @@ func (r Reader) tieredBatches(
 	}
 	// With a strict limit, start a download but do not wait for it.
 	r.impatient = r.impatient || limit.Strict
+	// p is a cached piece of the object: either a whole block, or a "window" of just a few batches.
 	p, err := r.partWith(&objects[0], offset, limit)
 	if err != nil {
 		return dst, err
 	}
 	all, from := p.Batches, p.search(target{offset: offset})
+	// A bookmark remembers where a batch is in the object, even after the cache has evicted p.
 	r.Cache.setBookmark(p, from)
 	// Take as many batches as fit the limit. The first batch may exceed it, unless it is strict.
 	to := from
@@ -60,19 +62,23 @@ func (r Reader) tieredBatches(
 		dst = append(dst, b.Framed)
 	}
 	if !r.backward {
-		// Cache the next batch's header, so that the next read can find that batch even if p has been evicted.
+		// The next read will continue at the batch all[to].
 		r.Cache.setBookmark(p, to)
 	}
 	finishedBlock := to == len(all) && p.key.block != windowBlock
 	if finishedBlock && limit.Bytes > 0 && all[to-1].Reach().End < end {
+		// The reader has used up a whole block and wants more, so prefetch the next ones. If it alternates between
+		// several partitions (r.interleaved of them), they share the memory for that.
 		r.Cache.readAhead(objects, p.key.block, max(r.interleaved, 1))
 	}
 	return dst, nil
 }
 
-// search returns the first batch in the tiered objects that ends after fromOffset and satisfies predicate, or nil. To
-// avoid downloads, it first applies predicate to the summary (Reach) of each object and block. So if predicate accepts
-// a batch, it must accept each summary that includes the batch.
+// search returns the first batch in the tiered objects that ends after fromOffset and satisfies predicate, or nil.
+//
+// predicate gets a Reach: the end offsets, last term and greatest timestamp of some batches. To avoid downloads, search
+// tests a whole object first, then each of its blocks, and only then single batches. So a predicate that accepts a
+// batch must also accept its block and its object, as "MaxTime >= t" does.
 func (r Reader) search(
 	objects catalog.Objects, fromOffset uint64, predicate func(repository.Reach) bool,
 ) (*repository.TieredBatch, error) {
@@ -81,6 +87,7 @@ func (r Reader) search(
 		if !wanted(objects[i].Reach) {
 			continue
 		}
+		// Download the object's index, which lists its blocks.
 		head, err := r.get(request{object: &objects[i], first: indexBlock})
 		if err != nil {
 			return nil, err
@@ -103,8 +110,9 @@ func (r Reader) search(
 	return nil, nil
 }
 
-// Copies yields heap copies of a partition's batches from offset to end, with their global offsets, for writing a
-// tiered object. A batch is valid until the next one is yielded. An error, which may be that of ctx, ends the sequence.
+// Copies yields a partition's batches from offset to end, for an upload to tiered storage. It copies each batch out of
+// the memory-mapped segment, and adds its global offset, which counts the records of all partitions. A batch is valid
+// until the next one is yielded. An error, which may be that of ctx, ends the sequence.
 func (r Reader) Copies(
 	ctx context.Context, partition uint32, offset, end uint64,
 ) iter.Seq2[*repository.TieredBatch, error] {
@@ -123,7 +131,7 @@ func (r Reader) Copies(
 				yield(nil, err)
 				return
 			}
-			if stored && !yield(&next, nil) { // otherwise a trim has removed it
+			if stored && !yield(&next, nil) { // stored is false if the batch has been deleted since the scan read it
 				return
 			}
 		}

@@ -181,30 +181,30 @@ func (r Reader) Each(n int, fn func(r Reader, i int) error) error {
 	return nil
 }
 
-// lookupGroup is the state that the calls within one [Reader.Each] share while they wait for downloads of tiered
-// records.
+// lookupGroup is shared by several reads (lookups) whose downloads from tiered storage [Reader.Each] runs in parallel.
 type lookupGroup struct {
-	memory int   // the bytes of cache memory for the awaited downloads
-	err    error // why a wait has failed; no lookup waits after that
+	memory int   // bytes of the cache that their current downloads take together
+	err    error // set if waiting for a download has failed; reads that need a download then fail with it
 }
 
-// lookup is the state of one of the n calls of [Reader.Each]. A call that needs a download is postponed, and repeated
-// when the download has ended.
+// lookup is the state of one of the reads that [Reader.Each] runs by calling its callback. A call that needs a download
+// from tiered storage is postponed, and repeated when the download has ended.
 type lookup struct {
-	group     *lookupGroup
-	i         int
+	group     *lookupGroup    // shared by all reads of this Each
+	i         int             // the callback's argument
 	postponed bool            // the current call must be repeated
 	ready     <-chan struct{} // closed when repeating is worthwhile; nil: repeat after the other lookups
-	part      *part           // the last one for which the lookup has waited
-	memory    int             // its share of group.memory
-	requested []partKey       // all parts for which it has waited
+	part      *part           // the last download for which the lookup has waited
+	memory    int             // bytes of the cache that it counts in group.memory
+	requested []partKey       // all downloads for which it has waited
 }
 
 // errPostponed aborts a call in [Reader.Each] that needs a download. Each repeats the call later.
 var errPostponed = fmt.Errorf("%w: the download has not ended yet", ErrBucket)
 
-// resume prepares to repeat a call that [Reader.Each] has postponed. It waits for the call's download, and releases its
-// share of the memory budget. A failed wait is saved in l.group.err, and no other call waits after that.
+// resume prepares to retry a read that [Reader.Each] has postponed because its tiered records had to be downloaded
+// first. It waits for the download (l.ready), and returns the read's memory to the budget that all reads of l.group
+// share. If the wait fails, it saves the error in l.group.err, and the other reads no longer wait.
 func (l *lookup) resume(r Reader) {
 	if l.ready != nil && l.group.err == nil {
 		l.group.err = r.await(l.ready)
@@ -221,24 +221,26 @@ func (l *lookup) get(r Reader, req request) (*part, error) {
 		return p, nil
 	}
 	switch {
-	case l.postponed:
+	case l.postponed: // this attempt will be repeated anyway
 		return nil, errPostponed
-	case l.part != nil && l.part.key == key && isClosed(l.part.done): // it has failed, or was evicted already
+	case l.part != nil && l.part.key == key && isClosed(l.part.done):
+		// This lookup's last download has ended, but is not cached: it has failed, or was evicted already.
 		return l.part, l.part.err
 	case l.group.err != nil:
 		return nil, l.group.err
 	case slices.Contains(l.requested, key):
-		// The cache cannot hold all that the lookup needs, so repeating it would never end. Block instead.
+		// This lookup has downloaded the part before, and the cache has evicted it. More attempts might never end, so
+		// download it with an ordinary, blocking read.
 		r.lookup = nil
 		return r.get(req)
 	}
 	_, memory := req.memory()
-	// Another download could evict parts before the lookups that wait for them have used them.
+	// Parallel lookups may fill half of the cache together. More downloads could evict parts before they are used.
 	if l.group.memory > 0 && l.group.memory+memory > r.Cache.o.Bytes/2 {
 		l.postponed = true
 		return nil, errPostponed
 	}
-	p, ready, err := r.Cache.find(req)
+	p, ready, err := r.Cache.find(req) // starts the download; p is nil if too many are running
 	if err != nil {
 		return nil, err
 	}

@@ -129,10 +129,10 @@ func (a *archive) Link(oldName, newName string) error {
 	return a.FS.Link(oldName, newName)
 }
 
-// archived is a file in an archive, which can only be read. Its File is the whole archive.
+// archived is a read-only file inside a tar archive.
 type archived struct {
-	vfs.File
-	part *io.SectionReader
+	vfs.File                   // the whole archive
+	part     *io.SectionReader // this file's bytes in it
 }
 
 func (f archived) ReadAt(p []byte, off int64) (int, error) { return f.part.ReadAt(p, off) }

@@ -64,6 +64,7 @@ func (s *Source) build(ctx context.Context, dir string) (id core.Identity, err e
 		return id, err
 	}
 	if s.Carry != nil {
+		// The caller's extra records come with an empty flag file in the new directory.
 		err = CreateMarker(s.o.FS, filepath.Join(dir, s.Carry.Marker))
 	}
 	return id, err
@@ -141,12 +142,13 @@ type rewriter struct {
 	w         *storage.SegmentWriter
 	at        storage.Position // after the last copied entry
 	bytes     int64            // the size at which a segment is full
-	addTables bool             // convert plain entries of the storage library, which name no partition
+	addTables bool             // the old entries name no partitions, so add the table of batches that a server needs
 }
 
 // add appends an entry to the current segment, and starts a new segment when that one is full.
 func (r *rewriter) add(e *storage.Entry) error {
-	// Convert a plain entry of the storage library to the server's format, which names each batch's partition.
+	// A program that embeds the storage library writes entries without partitions. A server needs a table in each entry
+	// that names the partition of each batch, so add one.
 	if r.addTables {
 		converted, err := e.WithTable(r.at.ChainHash)
 		if err != nil {
@@ -185,7 +187,7 @@ func (r *rewriter) next() error {
 // finish completes the last segment of the new log. endPosition is where the log must end, which may be after the last
 // copied entry.
 func (r *rewriter) finish(endPosition storage.Position) error {
-	// Converting the entries to the server's format has changed their hashes.
+	// With addTables, the entries were converted to the server's format, which has changed the log's running hash.
 	if r.addTables && endPosition.Index == r.at.Index {
 		endPosition.ChainHash = r.at.ChainHash
 	}
@@ -211,7 +213,7 @@ func (s *Source) rewrite(ctx context.Context, log *storage.Log, segments []segme
 	}
 	r := &rewriter{log, w, log.LastPosition(), s.o.SegmentBytes, s.converting}
 	first, last := r.at.Index, s.End.Index
-	if planted.Bug("end not recovered") {
+	if planted.Bug("end not recovered") { // a deliberate bug, only in test builds
 		last = min(last, s.Committed)
 	}
 	visit := func(item inspect.Item) error {
@@ -223,7 +225,8 @@ func (s *Source) rewrite(ctx context.Context, log *storage.Log, segments []segme
 		}
 		return ctx.Err()
 	}
-	if len(s.Damage) > 0 { // a walk through a single segment would find fewer entries after damage
+	// Read a damaged log as a whole. That finds more entries after the damage than reading each segment on its own.
+	if len(s.Damage) > 0 {
 		err = inspect.Walk(s.o.FS, s.dir, inspect.Options{}, visit)
 		segments = nil
 	}

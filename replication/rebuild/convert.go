@@ -22,8 +22,9 @@ func NeedsConversion(log *storage.Log) bool {
 	if log.State().Topics {
 		return false
 	}
-	// A log that once had records but now has no entries must be the library's. A server always keeps at least its
-	// first entry or a copy of its metadata.
+	// Only the library writes entries of KindData. If no records are left (kind 0), look whether the log once had some
+	// but now has no entries at all. It is then the library's too, because a server always keeps at least its first
+	// entry or a copy of its metadata.
 	emptied := log.RecordKind() == 0 && log.CleanedEnd() == log.LastPosition() && log.LastPosition().Offset > 0
 	return log.RecordKind() == storage.KindData || emptied
 }
@@ -33,10 +34,12 @@ func NeedsConversion(log *storage.Log) bool {
 // to oldDir, a result of [OldPath]. Options.Until and Options.Salvage must not be set.
 //
 // The error wraps vfs.ErrLocked if a process uses the directory, storage.ErrCorrupt if the log is damaged, or
-// [ErrNotConvertible]. After an error or a crash, call [Resume], and start again if it had nothing to finish.
+// [ErrNotConvertible]. After an error or a crash, call [Resume], which moves a completely built log into place. If
+// there is none, start over.
 func Convert(ctx context.Context, dir, oldDir string, o Options) error {
 	s := &Source{dir: dir, o: o.withDefaults(), last: math.MaxUint64, converting: true}
-	// The log is read under the lock of Swap, so that the library cannot append a record that the new log would miss.
+	// Swap locks dir, lets the callback build the new log in the directory part, and then exchanges the two logs. Read
+	// the old log under that lock, so that the library cannot append a record that the new log would miss.
 	err := Swap(s.o.FS, dir, oldDir, func(part string) error {
 		if err := s.load(ctx); err != nil {
 			return err

@@ -31,15 +31,16 @@ type Point struct {
 
 // Ending describes where a point-in-time recovery (Options.Until) has actually cut the log.
 type Ending struct {
-	// ClockTime is the time at which the log ends for Point.Time, as the leader recorded it. It is zero if record
-	// timestamps determined the end.
+	// ClockTime is set in a recovery to a time (Point.Time). Leaders regularly record their clock in the log, and this
+	// is the recorded time at the cut. It is zero if record timestamps determined the cut instead.
 	ClockTime time.Time
 	// Undecided are the log-wide offsets of records that were cut off, although they may have been appended before
 	// Point.Time. Leaders record the time only every few seconds.
 	Undecided Range
-	// EarlierDeletions are the global offsets at which earlier topics with the name Point.DeletionOf were deleted.
+	// A recovery can also stop before the deletion of a topic (Point.DeletionOf), whose name may have been used several
+	// times. EarlierDeletions are the log-wide offsets at which earlier topics with that name were deleted.
 	EarlierDeletions []uint64
-	// Recreated says that the old log ends with a later topic of that name.
+	// Recreated says that a topic with that name was created again after the cut, and exists at the end of the old log.
 	Recreated bool
 }
 
@@ -59,11 +60,12 @@ func (s *Source) cut(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	// If the cluster made the base backup before the target, all of its entries can be kept.
+	// The search can stop too early, because the log records the time only now and then. If the cluster itself made the
+	// base backup (Cluster != 0) and finished it before the target (!Inside), keep at least that whole backup.
 	p := s.plan
 	baseBeforePoint := p != nil && p.BaseBackup.Cluster != 0 && !p.Inside && s.o.Until.DeletionOf == ""
 	if baseBeforePoint && index < p.BaseBackup.End.Index {
-		index = p.BaseBackup.End.Index // closer to the point than the last clock entry or record
+		index = p.BaseBackup.End.Index
 		if !s.o.Until.Time.IsZero() {
 			s.ClockTime = p.BaseBackup.Time
 		}
@@ -88,6 +90,7 @@ func (s *Source) cut(ctx context.Context) error {
 	if err := s.load(ctx); err != nil {
 		return err
 	}
+	// Undecided reports the records that were cut off although they may precede the target time.
 	s.Undecided.First = s.End.Offset
 	s.Undecided.End = max(s.Undecided.End, s.End.Offset)
 	_, found := s.catalog.Reader().Lookup(s.o.Until.DeletionOf)
@@ -95,12 +98,13 @@ func (s *Source) cut(ctx context.Context) error {
 		return fmt.Errorf("%w: it has lost the list of topics from before the deletion; use an older backup",
 			ErrIncomplete)
 	}
-	if planted.Bug("base cut freely") {
+	if planted.Bug("base cut freely") { // a deliberate bug, only in test builds
 		if s.plan != nil {
 			return nil
 		}
 	}
-	// Entries after the base backup cannot have caused any cleaning of its files, so dropping them is always safe.
+	// A dropped entry may have made the cleaner remove earlier records, for example by overwriting their keys. Check
+	// for that, unless all dropped entries came after the base backup, whose files they cannot have affected.
 	if index >= s.baseEnd() {
 		return nil
 	}
@@ -144,17 +148,18 @@ func (s *Source) findDeletion(ctx context.Context) (index uint64, err error) {
 
 // find returns the index of the last entry to keep in a restore to the time or offset in Options.Until.
 //
-// For a time, it prefers clock entries, in which the leader has recorded bounds for the current time. Record timestamps
-// are only the fallback. It also sets s.ClockTime, and the end of s.Undecided: the records that are cut off although
-// they may be old enough.
+// For a time, it relies on clock entries, in which the leader has recorded the time every few seconds. Suppose that the
+// target is 12:00:03, and that clock entries say 12:00:00 and 12:00:05. find returns the first of the two, and stores
+// its time in s.ClockTime. The records between them are cut off although they may be old enough; s.Undecided.End says
+// where they end. Only if no clock entry is old enough does find go by the timestamps of the records.
 func (s *Source) find(ctx context.Context) (uint64, error) {
 	until := s.o.Until
 	if until.Time.IsZero() && until.Before > s.End.Offset {
 		return s.End.Index, nil
 	}
-	var lastClock uint64 // index of the last clock entry that is not after the point
-	var last uint64      // index of the last entry whose records are before the point
-	passed := false      // the walk has gone past the point
+	var lastClock uint64 // index of the last clock entry that is not after the target
+	var last uint64      // index of the last entry whose records are before the target
+	passed := false      // the walk has gone past the target, so only clock entries still matter
 	if !until.Time.IsZero() {
 		s.Undecided.End = s.End.Offset
 	}
@@ -179,7 +184,7 @@ func (s *Source) find(ctx context.Context) (uint64, error) {
 		case until.includes(&e.Entry):
 			last = e.Entry.Index
 		case until.Time.IsZero():
-			return errEnd
+			return errEnd // the target is an offset, and the walk has reached it
 		default:
 			passed = true // but a later clock entry may prove that this entry is old enough
 		}
@@ -188,13 +193,14 @@ func (s *Source) find(ctx context.Context) (uint64, error) {
 	return cmp.Or(lastClock, last), err
 }
 
-// includes reports whether all records of e come before the restore point p, judging only by their offsets or
-// timestamps.
+// includes reports whether all records of e come before the restore point p. The point is either a time or, if p.Time
+// is zero, the log-wide offset p.Before. includes judges only by the records' timestamps or offsets.
 func (p *Point) includes(e *storage.Entry) bool {
 	if p.Time.IsZero() {
 		return e.Offset+uint64(e.Span) <= p.Before
 	}
 	for row, body := range e.Batches() {
+		// A gap row stands for batches that the cleaner has removed, so it has no timestamp.
 		if h, err := batch.ParseHeader(body); !row.IsGap() && err == nil && h.MaxTimestamp > p.Time.UnixMilli() {
 			return false
 		}
@@ -206,7 +212,8 @@ func (p *Point) includes(e *storage.Entry) bool {
 // describes the next batch, which spans r.Count offsets but has only recordsLeft records.
 func (s *Source) noteBatch(r *batch.Row, recordsLeft uint32) {
 	if recordsLeft < r.Count {
-		// Unless the topic is compacted, the removed records are the first ones of the batch.
+		// Unless the topic is compacted, the removed records are the first ones of the batch. So if a batch at offset
+		// 100 has 7 of its 10 records left, the partition is intact only from 103 on.
 		s.untrimmedFrom[r.Partition] = r.Offset + uint64(r.Count-recordsLeft)
 	}
 	if _, ok := s.firsts[r.Partition]; !ok {
@@ -231,9 +238,10 @@ func (s *Source) checkRecordsKept(finalCatalog *catalog.Reader, cleanedUpTo uint
 	return nil
 }
 
-// checkTopicKept verifies that the log still has the records that topic t had at the restore point. Losses that are
-// tolerable or uncertain are no error, but are added to s.Expired or s.Doubtful. finalCatalog is the metadata at the
-// end of the uncut log. cleanedUpTo is the last entry index that the cleaner may have processed.
+// checkTopicKept is for a restore to an earlier point in the log. The cleaner may have run after that point, on entries
+// up to cleanedUpTo, so checkTopicKept verifies that the records that topic t had then still exist. s.catalog is the
+// metadata at the point, and finalCatalog that at the end of the log. Records that have expired since are noted in
+// s.Expired, and uncertain losses in s.Doubtful. Neither is an error.
 func (s *Source) checkTopicKept(t catalog.Topic, finalCatalog *catalog.Reader, cleanedUpTo uint64) error {
 	for i, n := range t.Partitions {
 		policy, _, _ := s.catalog.Reader().Policy(n)
@@ -247,6 +255,7 @@ func (s *Source) checkTopicKept(t catalog.Topic, finalCatalog *catalog.Reader, c
 		objects, _ := s.catalog.Reader().Objects().Live(n) // fails only in a running node's catalog
 		// Tiered records are in the bucket, so the log needs only the offsets after them.
 		u.Start = max(u.Start, objects.End())
+		// From the offset gaplessFrom on, no batch is missing. From untrimmedFrom on, no batch has lost records.
 		hasBatches := s.gaplessFrom[n] <= u.Start && s.ends[n] >= u.End
 		if hasBatches && s.untrimmedFrom[n] <= u.Start || u.Start == u.End {
 			continue
@@ -260,6 +269,7 @@ func (s *Source) checkTopicKept(t catalog.Topic, finalCatalog *catalog.Reader, c
 			s.Expired = append(s.Expired, fmt.Sprintf("topic %s, partition %d", t.Name, i))
 		case hasBatches && policy.Compact: // the topic was deleted, but only compaction has removed records
 		case s.mayHaveHadGaps(t, finalCatalog):
+			// The topic was deleted, but an import or aborted transactions could also explain the missing offsets.
 			s.Doubtful = append(s.Doubtful, t.Name)
 			return nil
 		default:
@@ -270,9 +280,10 @@ func (s *Source) checkTopicKept(t catalog.Topic, finalCatalog *catalog.Reader, c
 	return nil
 }
 
-// checkCompaction returns an error if compaction may have removed values of a partition that were still current at the
-// restore point. finalCatalog is the metadata at the end of the uncut log. cleanedUpTo is the last entry index that the
-// cleaner may have processed.
+// checkCompaction returns an error if compaction has made it impossible to restore a partition to the point s.End. Say
+// entry 10 sets k=1, entry 30 sets k=2, and compaction has removed k=1. A log that is cut at entry 20 would have no k.
+// finalCatalog is the metadata at the end of the uncut log. cleanedUpTo is the last entry that compaction may have
+// seen. (planted.Bug is true only in tests that inject a deliberate bug.)
 func (s *Source) checkCompaction(
 	topic string, partition uint32, finalCatalog *catalog.Reader, cleanedUpTo uint64,
 ) error {
@@ -287,7 +298,8 @@ func (s *Source) checkCompaction(
 	if planted.Bug("later records ignored") {
 		sawLaterRecords = false
 	}
-	// So may the records of a transaction that was open at the restore point, and has ended since.
+	// So may the records of a transaction that was open at the restore point, and has ended since. FirstOpen is the
+	// entry at which the partition's oldest open transaction begins.
 	sawLaterCommit := then.FirstOpen <= cleanedUpTo && then.FirstOpen < later.FirstOpen
 	if planted.Bug("later commit ignored") {
 		sawLaterCommit = false
@@ -310,7 +322,8 @@ func (s *Source) checkCompaction(
 // mayHaveHadGaps reports whether the gaps in a topic's offsets could be harmless, because they come from an import or
 // from aborted transactions.
 func (s *Source) mayHaveHadGaps(t catalog.Topic, finalCatalog *catalog.Reader) bool {
-	// The metadata eventually forgets which offsets were aborted, so any abort anywhere in the log counts.
+	// Any abort in any topic counts, because the metadata eventually forgets which offsets were aborted. Forgotten is
+	// above 0 once that has happened.
 	hadAborts := finalCatalog.Watermarks().Forgotten > 0 || finalCatalog.Transactions().AbortedRanges() > 0
 	source, _ := s.catalog.Reader().ImportSource(t.Name)
 	// Neither cause explains a topic that has no batches at all.

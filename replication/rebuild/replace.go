@@ -7,18 +7,19 @@ import (
 	"github.com/zue-log/zue/replication/core"
 )
 
-// Replace builds the new log in the data directory dir, which may be the source's own. The log that is now in dir moves
-// to oldDir, a result of [OldPath]. Replace closes the source. After a crash, call [Resume], and start again if it had
-// nothing to finish.
+// Replace builds a new log from the source in the data directory dir, and closes the source. dir may be the directory
+// that the source reads. The log that is now in dir moves to oldDir, a path that [OldPath] has chosen.
+//
+// After a crash, call [Resume], which moves a completely built log into place. If there is none, start over.
 func (s *Source) Replace(ctx context.Context, dir, oldDir string) (core.Identity, error) {
-	if err := s.Close(); err != nil { // Swap takes the lock
+	if err := s.Close(); err != nil { // releases the directory's lock, which swap needs
 		return core.Identity{}, err
 	}
 	return s.swap(ctx, dir, oldDir)
 }
 
-// Install builds the new log in dir, which must pass [CheckVacant]. The source stays as it is, and is closed. After a
-// crash, call [Resume], and start again if it had nothing to finish.
+// Install builds a new cluster's log from the old log s. It goes into dir, which must pass [CheckVacant]. Install
+// closes s, and leaves its files unchanged. After a crash, call [Resume]; if that finds nothing to finish, start over.
 func (s *Source) Install(ctx context.Context, dir string) (core.Identity, error) {
 	defer s.Close()
 	return s.swap(ctx, dir, "")

@@ -66,6 +66,8 @@ func Restore(
 	o = o.withDefaults()
 	// The download is temporary, so the new log may hard-link its files.
 	o.Copy = false
+	// Swap passes an empty temporary directory, part, and then moves the finished log into dir. "" means that dir has
+	// no old log to set aside.
 	err = Swap(o.FS, dir, "", func(part string) error {
 		download := filepath.Join(part, downloadDir)
 		if err := o.FS.MkdirAll(download); err != nil {
@@ -113,7 +115,8 @@ func (s *Source) baseEnd() uint64 {
 
 // beginArchivedSegments is called when a restore has replayed the base backup, and reaches the first entry after it.
 func (s *Source) beginArchivedSegments() {
-	// Decide now whether the base backup has aborted batches that the catalog (the metadata) no longer lists.
+	// Check whether the base backup may have aborted batches that its catalog (the metadata) no longer lists as
+	// aborted. Consumers would take them for committed.
 	s.inArchivedSegments, s.baseOutdated = true, s.Outdated(s.catalog.Reader())
 	// From here on, the catalog must remember all aborted transactions. The running nodes removed their batches and
 	// then forgot them, but the backup still contains those batches.
@@ -128,7 +131,8 @@ func (s *Source) beginArchivedSegments() {
 // Readers would mistake such batches for committed ones.
 func (s *Source) outdated() bool {
 	if s.inArchivedSegments {
-		// After the base backup, a restore remembers all aborted transactions. So only the base backup matters.
+		// The replay has passed the base backup, and is reading the entries that were archived later. From there on,
+		// the catalog forgets no aborted transaction, so the answer is the same as at the end of the base backup.
 		return s.baseOutdated
 	}
 	return s.Outdated(s.catalog.Reader())

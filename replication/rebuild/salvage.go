@@ -23,7 +23,8 @@ type Losses struct {
 	Holes []catalog.Hole
 	// Unnamed are the topics that the salvage has created for records whose original topic is unknown.
 	Unnamed []string
-	// UnknownOutcomes says that transactions may have been aborted in cleaned segments, and no checkpoint says which.
+	// UnknownOutcomes says that the segments that the cleaner has rewritten may have batches of aborted transactions,
+	// and no checkpoint says which batches those are.
 	UnknownOutcomes bool
 	// UnknownChanges says that lost entries may have created, deleted, trimmed or configured topics, and no checkpoint
 	// has the result.
@@ -48,14 +49,14 @@ type Range struct{ First, End uint64 }
 //   - The field guess is a best-effort reconstruction. It is used if no checkpoint follows the damage.
 type salvage struct {
 	guess        *catalog.Catalog
-	salvager     *catalog.Salvager
-	inDamage     bool   // there is damage after the last entry
-	bytes        int64  // of this damage
-	durableIndex uint64 // entries up to this index were durable
+	salvager     *catalog.Salvager // builds guess
+	inDamage     bool              // damaged bytes follow the last intact entry that was read
+	bytes        int64             // the number of these bytes
+	durableIndex uint64            // entries up to this index are known to have been synced
 
-	entry         *storage.Entry        // the entry in the last damaged range, or nil
+	entry         *storage.Entry        // the last damaged entry, if only its batches are damaged; otherwise nil
 	torn          []catalog.Transaction // transactions that may have lost entries
-	knowsOutcomes bool                  // the exact catalog was complete at some loss, so earlier aborts are known
+	knowsOutcomes bool                  // guess has taken the list of aborted transactions from the exact catalog
 
 	lostControl bool // a lost entry may have changed the metadata
 	// lostBatch maps a partition to the index of the last lost entry that is known to have had one of its batches.
@@ -67,8 +68,8 @@ type salvage struct {
 // Bounds for estimating how many entries and records the damaged end of a log can have held. The salvaged log skips
 // that many indexes and offsets, so that none is used twice.
 const (
-	minEntryBytes   = 104                              // headers of the entry and of its batch
-	maxEntryRecords = storage.MaxDecompressedBytes / 7 // of at least 7 bytes each, after decompression
+	minEntryBytes   = 104                              // the smallest entry: its own header and a batch header
+	maxEntryRecords = storage.MaxDecompressedBytes / 7 // an uncompressed record takes at least 7 bytes
 	maxLostEntries  = uint64(1 << 40)                  // so that a wrong durable index cannot use up all indexes
 )
 
@@ -80,18 +81,20 @@ func (s *Source) PartitionName(partition uint32) string {
 	return fmt.Sprintf("a deleted topic, partition number %d in the log", partition)
 }
 
-// startSalvage begins a new best-effort reconstruction of the metadata at log position p. A salvage falls back on it if
-// damage has destroyed the exact metadata.
+// startSalvage starts a second, empty catalog (the cluster's metadata) at log position p. This catalog, the guess,
+// tolerates lost entries. It is used if damage makes it impossible to build the exact catalog.
 func (s *Source) startSalvage(p storage.Position) {
 	s.salvage.guess = newCatalog()
 	s.salvage.guess.Reset(p)
+	// So far, it is unknown which earlier transactions were aborted (knowsOutcomes), and no metadata entry is lost
+	// (lostControl).
 	s.salvage.salvager, s.salvage.knowsOutcomes = catalog.NewSalvager(s.salvage.guess), false
 	s.salvage.lostControl = false
 }
 
-// endDamage records what was lost in the damaged bytes that have just been passed, if there were any. It is called
-// whenever the position in the log is known again. lastIndex is the last entry before that position, and nextOffset is
-// the log-wide offset of the next record. Everything between s.End and there is lost.
+// endDamage is called whenever the scan of the log reaches intact data. If it has just skipped damaged bytes, endDamage
+// records what they held. s.End is the position before the damage. The lost entries reach from there to lastIndex, and
+// the lost records to just before the log-wide offset nextOffset.
 func (s *Source) endDamage(lastIndex, nextOffset uint64) {
 	if !s.salvage.inDamage {
 		return
@@ -103,7 +106,8 @@ func (s *Source) endDamage(lastIndex, nextOffset uint64) {
 	if nextOffset > s.End.Offset {
 		s.Lost = append(s.Lost, Range{s.End.Offset, nextOffset})
 	}
-	// A single lost entry that had records cannot have been a control entry (a change of metadata).
+	// An entry holds either records or a change of metadata (a control entry). So metadata may have been lost, unless
+	// exactly one entry is missing and it had records.
 	onlyRecords := lastIndex == s.End.Index+1 && nextOffset > s.End.Offset
 	s.salvage.lostControl = s.salvage.lostControl || !onlyRecords
 	s.lose(lastIndex, nextOffset-s.End.Offset)
@@ -129,8 +133,8 @@ func (s *Source) lose(lastIndex, recordCount uint64) {
 		s.salvage.salvager.Tear(nil)
 		s.salvage.lostAnyBatch = lastIndex
 	}
-	// The nonzero offset says that the log does not begin here, so the catalog is incomplete until the log has a full
-	// copy of it.
+	// Offset 1 is a dummy. With 0, the catalog would take this for the start of an empty log. Any other value makes it
+	// count as incomplete until it has read the next snapshot of the metadata.
 	s.catalog.Reset(storage.Position{Index: lastIndex, Offset: 1})
 }
 
@@ -175,15 +179,18 @@ func (s *Source) finishSalvage() {
 		return
 	}
 	unnamed, holes := s.salvage.salvager.Finish(s.End.Index+1, s.ends)
-	// Entries up to index s.Tiered have added tiered objects, so a shorter log does not know them all.
+	// The node had moved records to tiered storage, as announced in the entries up to s.Tiered. If the log now ends
+	// before that index, some tiered objects may be unknown.
 	s.UnknownObjects = s.End.Index < s.Tiered
 	if !s.catalog.Reader().Complete() {
-		// Damage has destroyed the exact metadata, so use the best-effort reconstruction.
+		// Damage has destroyed the exact metadata, so use the best-effort reconstruction. Report what it may lack:
+		// which transactions were aborted (Outcomes), changes of topics (Changes), and tiered objects (Objects).
 		s.catalog, s.Unnamed, s.salvage.torn = s.salvage.guess, unnamed, s.salvage.salvager.Torn()
 		s.UnknownOutcomes = s.Transactional && !s.salvage.knowsOutcomes
 		s.UnknownChanges = s.salvage.lostControl || len(unnamed) > 0
 		s.UnknownObjects = s.UnknownObjects || s.UnknownChanges && s.mayHaveObjects()
 	}
+	// Collect the ranges of offsets whose records are lost.
 	s.Holes = append(holes, s.catalog.Reader().Objects().Holes()...)
 	if s.UnknownObjects {
 		s.Holes = append(s.Holes, s.holesAfterObjects()...)
@@ -198,9 +205,9 @@ func (s *Source) holesAfterObjects() (holes []catalog.Hole) {
 			policy, start, _ := s.catalog.Reader().Policy(n)
 			objects, _ := s.catalog.Reader().Objects().Live(n) // fails only in a running node's catalog
 			local, hasBatches := s.firsts[n]
-			// Without local batches, the hole extends to the end offset, unless the salvage has skipped a lost end of
-			// the log.
-			if !hasBatches && s.LostEnd == nil { // otherwise the partition's end is far too high
+			// Without local batches, the hole extends to the partition's end offset. But if the end of the log is lost,
+			// that offset is useless: the salvage has raised it far enough that no lost offset is used again.
+			if !hasBatches && s.LostEnd == nil {
 				usage, _ := s.catalog.Reader().Usage(n) // the partition exists
 				local = usage.End
 			}

@@ -80,7 +80,8 @@ func (o Options) withDefaults() Options {
 type Source struct {
 	// Former says to which node the log belonged.
 	core.Former
-	// First and End are the positions at which the log begins and ends. With Options.Until, End is that point.
+	// First and End are the positions at which the log begins and ends. For a point-in-time recovery, End is the
+	// target, Options.Until.
 	First, End storage.Position
 	// Newest is the largest timestamp of the records before End. It is zero if there are none.
 	Newest time.Time
@@ -90,11 +91,11 @@ type Source struct {
 	Losses
 	// Ending says how the log ends at Options.Until.
 	Ending
-	// Expired are partitions that may be missing records that existed at Options.Until: they have gaps, and retention
-	// has removed records since.
+	// Expired names partitions that may be incomplete at the target: offsets are missing, and retention has run on them
+	// after the target.
 	Expired []string
-	// Doubtful are topics with gaps that were deleted after Options.Until. Aborted transactions or the deletion may
-	// have caused the gaps.
+	// Doubtful names topics that were deleted after the target, and in which offsets are missing. Either the deletion
+	// removed those records, or they were aborted and are no loss.
 	Doubtful []string
 	// Transactional says that the log has a batch of a transaction.
 	Transactional bool
@@ -115,22 +116,22 @@ type Source struct {
 	// firsts has the offset of the first batch of each partition, and lastEntries the index of the entry with its last
 	// batch.
 	firsts, lastEntries map[uint32]uint64
-	markerKeys          map[int64]string // by producer: see MarkerKey
+	markerKeys          map[int64]string // by producer: the key of the record that began its open transaction
 
-	converting bool   // see Convert
+	converting bool   // the log was written with the storage library, and is being converted for a server
 	plainBytes uint64 // length of the batches that the storage library has appended
 
-	plan *repository.Plan // from which the files come; may be nil
-	// inArchivedSegments is true once the catalog has applied an entry after the base backup. baseOutdated is the
-	// result of Outdated at the end of the base backup.
+	plan *repository.Plan // the backup from which the files come, or nil
+	// inArchivedSegments is true once the replay has passed the end of the base backup. baseOutdated says that the base
+	// backup may contain aborted batches that its metadata no longer lists as aborted.
 	inArchivedSegments, baseOutdated bool
 }
 
-// segment is a segment of the old log.
+// segment describes one segment file of the log from which a new one is being built.
 type segment struct {
 	path            string
 	last            storage.Position // after its last entry
-	sealed, cleaned bool
+	sealed, cleaned bool             // sealed: it is complete; cleaned: it was rewritten, so entries may be missing
 	damaged         bool
 }
 
@@ -142,7 +143,8 @@ type segment struct {
 // [fs.ErrNotExist] if there is no such directory. Damage is in the result, and is no error.
 func Open(ctx context.Context, dir string, o Options) (*Source, error) { return open(ctx, dir, nil, o) }
 
-// open implements [Open]. plan describes the backup from which the files in dir come, or is nil.
+// open reads and verifies the old log in dir, which is a directory or a tar archive. plan describes the backup from
+// which the files come, or is nil.
 func open(ctx context.Context, dir string, plan *repository.Plan, o Options) (*Source, error) {
 	s := &Source{dir: filepath.Clean(dir), o: o.withDefaults(), last: math.MaxUint64, plan: plan}
 	_, err := s.o.FS.List(s.dir)
@@ -152,6 +154,7 @@ func open(ctx context.Context, dir string, plan *repository.Plan, o Options) (*S
 	if err != nil {
 		return nil, err
 	}
+	// Take a shared lock, if there is a lock file. Then refuse a directory that an earlier rebuild left half replaced.
 	if s.lock, err = s.o.FS.Lock(filepath.Join(s.dir, lockFile), true); err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return nil, err
 	}
@@ -159,9 +162,10 @@ func open(ctx context.Context, dir string, plan *repository.Plan, o Options) (*S
 		return nil, errors.Join(err, s.Close())
 	}
 	err = s.load(ctx)
+	// A node that was still catching up may have lost a key's old value to compaction, and not have the new one yet.
 	s.CatchingUp = s.CleanedBeyond(s.End.Index)
 	if err == nil && s.o.Until != (Point{}) {
-		err = s.cut(ctx)
+		err = s.cut(ctx) // end the log at the target of the point-in-time recovery
 	}
 	if err == nil && s.o.Salvage && len(s.Damage) > 0 {
 		s.finishSalvage()
@@ -230,7 +234,8 @@ func (s *Source) checkState() error {
 		// The file is gone, or it has no node identity although a server has written the log.
 		return core.ErrStateLost
 	case s.Alone && s.outdated():
-		// The file says that aborted batches still have to be removed, but the log has already forgotten them.
+		// The log's metadata says that all nodes have removed certain aborted batches. This is the only node, yet its
+		// state file says that it has not removed them. So the file is older than the log.
 		return core.ErrStateOutdated
 	}
 	return nil
@@ -248,7 +253,7 @@ func (s *Source) walk(ctx context.Context, visit func(inspect.Item) error) error
 }
 
 // visit updates s with one item that the walk through the old log has found, such as a segment, an entry or a damaged
-// range.
+// range. s.End is the position that the walk has reached, and s.last is the last entry index to include.
 func (s *Source) visit(item inspect.Item) (err error) {
 	current := len(s.segments) - 1
 	switch item := item.(type) {
@@ -287,7 +292,7 @@ func (s *Source) visit(item inspect.Item) (err error) {
 		if item.Last.Index <= s.last {
 			s.endDamage(item.Last.Index, item.Last.Offset)
 			seg.last, s.End = item.Last, item.Last
-			if seg.cleaned { // no entries after it are missing
+			if seg.cleaned { // the cleaner drops metadata entries, so rebuild the metadata from after this segment
 				s.startCatalog(item.Last)
 			}
 		}
@@ -298,10 +303,10 @@ func (s *Source) visit(item inspect.Item) (err error) {
 			s.segments[current].last, s.End = item.Next, item.Next
 		}
 	case *inspect.DamageItem:
-		if errors.Is(item.Err, inspect.ErrMixed) { // all entries are intact
+		if errors.Is(item.Err, inspect.ErrMixed) { // the files were copied at different times, but are intact
 			s.Mixed = true
 			s.Damage = append(s.Damage, item.Corruption())
-		} else if !strings.HasSuffix(item.Path, ".index") { // it will be built again
+		} else if !strings.HasSuffix(item.Path, ".index") { // a damaged index file is simply rebuilt
 			// The length is used to estimate how many entries are lost, so it counts only bytes that held entries.
 			bytes := item.To - item.From
 			if item.Index == 0 && !s.salvage.inDamage {
@@ -335,8 +340,9 @@ func (s *Source) noState() bool {
 	return s.state.Missing || s.state.Copies[0] != nil && s.state.Copies[1] != nil
 }
 
-// startCatalog discards the metadata that has been replayed so far, and starts again at log position p. A replay needs
-// every entry, so p is the start of the log, or the end of a segment that the cleaner has rewritten.
+// startCatalog discards the metadata that has been replayed so far, and restarts the replay at log position p. It is
+// called at the start of the log, and after each segment that the cleaner has rewritten: such a segment may lack
+// entries, and a replay cannot skip any.
 func (s *Source) startCatalog(p storage.Position) {
 	s.catalog.Reset(p)
 	if s.o.Salvage {
@@ -356,10 +362,10 @@ func (s *Source) noteDamage(d *storage.CorruptionError, bytes int64, durableInde
 	}
 }
 
-// addEntry processes an intact entry of the old log: it advances s.End, notes the entry's batches, and applies it to
-// the catalog.
+// addEntry processes an intact entry of the log that is being restored, salvaged or converted. It advances s.End,
+// collects statistics about the entry's batches, and applies the entry to the catalog (the cluster's metadata).
 func (s *Source) addEntry(seg *segment, e *storage.Entry) error {
-	s.endDamage(e.Index-1, e.Offset)
+	s.endDamage(e.Index-1, e.Offset) // if damaged bytes precede e, record what they have cost
 	s.End = positionAfter(e)
 	seg.last = s.End
 	for row, body := range e.Batches() {
@@ -387,6 +393,7 @@ func (s *Source) addEntry(seg *segment, e *storage.Entry) error {
 		s.plainBytes += uint64(len(e.Body))
 		return nil
 	case s.converting, s.plainBytes > 0 && e.Kind == storage.KindBatches:
+		// To convert such a log, all entries must be KindData. Nor may any log mix KindData with a server's batches.
 		return fmt.Errorf("%w: entry %d is of kind %q", ErrNotConvertible, e.Index, e.Kind)
 	case s.plainBytes > 0:
 		return nil // the program that embeds the library has control entries of its own
@@ -398,7 +405,7 @@ func (s *Source) addEntry(seg *segment, e *storage.Entry) error {
 		return nil
 	}
 	if e.Index > s.baseEnd() && !s.inArchivedSegments {
-		s.beginArchivedSegments()
+		s.beginArchivedSegments() // e is the first entry after the base backup
 	}
 	if err := s.catalog.Add(e, e.Offset); err != nil {
 		return fmt.Errorf("list of topics: %w", err)
@@ -429,7 +436,7 @@ func (s *Source) check() error {
 	case s.CatchingUp && !s.o.Salvage:
 		return fmt.Errorf("%s: %w: its node was still catching up, so compacted topics may be missing keys; "+
 			"use a backup, or another node's log", s.dir, ErrIncomplete)
-	case s.outdated() && !s.Mixed: // the state of a mixed log says nothing about its segments
+	case s.outdated() && !s.Mixed: // Mixed: the files were copied at different times, so the state file proves nothing
 		return fmt.Errorf("%s: %w: its node has missed the removal of aborted transactions; use another node's log",
 			s.dir, ErrIncomplete)
 	case s.End.Index < s.Tiered && !salvaged:

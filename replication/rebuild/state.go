@@ -42,7 +42,8 @@ func (l *lastBatch) visit(e *storage.Entry) {
 	}
 }
 
-// applyTo returns state with the key and value of the batch's last record, or unchanged if no batch was found.
+// applyTo copies the key and value of a partition's last record into state, and returns the result. l.body is the
+// partition's last batch. If it is nil, because no batch was found, state is returned unchanged.
 func (l *lastBatch) applyTo(state State) (State, error) {
 	if l.body == nil {
 		return state, nil
@@ -101,7 +102,8 @@ func (s *Source) States(ctx context.Context, topics ...string) ([]State, error) 
 // walkEntries calls visit for the log entries with the given indexes. It reads whole segments, so visit also gets other
 // items, and must ignore them.
 func (s *Source) walkEntries(ctx context.Context, indexes []uint64, visit func(inspect.Item) error) error {
-	if len(s.Damage) > 0 && len(indexes) > 0 { // a walk through a single segment would find fewer entries after damage
+	if len(s.Damage) > 0 && len(indexes) > 0 {
+		// Walk the whole log, because a walk through a single segment recovers fewer of the entries after damage.
 		return s.walk(ctx, visit)
 	}
 	var before uint64

@@ -51,8 +51,8 @@ func OldPath(fsys vfs.FS, dir, why string, now time.Time) string {
 // files of the new log durably to the empty directory that it gets. The former log moves to oldDir, a result of
 // [OldPath], and so does each file that the new log replaces. If oldDir is "", dir must pass [CheckVacant].
 //
-// After a crash, call [Resume], and start again if it had nothing to finish. The error wraps vfs.ErrLocked if a process
-// uses dir.
+// After a crash, call [Resume] to finish the swap. If Resume finds nothing to finish, call Swap again. The error wraps
+// vfs.ErrLocked if a process uses dir.
 func Swap(fsys vfs.FS, dir, oldDir string, build func(dir string) error) error {
 	if err := fsys.MkdirAll(dir); err != nil {
 		return err
@@ -62,8 +62,8 @@ func Swap(fsys vfs.FS, dir, oldDir string, build func(dir string) error) error {
 		return err
 	}
 	defer lock.Close() // it has no data
-	// The new log is built in a subdirectory, which is then renamed. After a crash, its name tells Resume which step
-	// comes next.
+	// The new log is built in a subdirectory, which is then renamed. After a crash, the name tells Resume what is left
+	// to do: with waitingPrefix, the old log must still move out; with movingDir, the new files only have to move in.
 	next := waitingPrefix + filepath.Base(oldDir)
 	if oldDir == "" {
 		next, err = movingDir, CheckVacant(fsys, dir)

@@ -37,8 +37,8 @@ func (s *Source) Topics() ([]Topic, error) {
 	return topics, nil
 }
 
-// Aborted returns the transactions that the new cluster aborts: they are open, or may have lost entries. Call it before
-// the new log is built.
+// Aborted returns the transactions that a cluster restored from this log will abort: those that may have lost records
+// to damage (torn), and those that are still open at the log's end. Call it before the new log is built.
 func (s *Source) Aborted() []catalog.Transaction {
 	return slices.Concat(s.salvage.torn, s.catalog.Reader().Transactions().Open())
 }
@@ -47,8 +47,9 @@ func (s *Source) Aborted() []catalog.Transaction {
 // the control record that began the producer's transaction, or "" if the log has lost that record.
 func (s *Source) MarkerKey(producer int64) string { return s.markerKeys[producer] }
 
-// noteMarker remembers the record key of each transaction's begin marker until the transaction ends, for
-// [Source.MarkerKey].
+// noteMarker is called for each marker that begins or ends a transaction in the old log. It keeps the key of the record
+// that began each open transaction. If the rebuild aborts the transaction, [Source.MarkerKey] identifies it by that
+// key.
 func (s *Source) noteMarker(m catalog.Marker, key []byte) {
 	if m.Kind == catalog.Begin {
 		s.markerKeys[m.Producer] = string(key)

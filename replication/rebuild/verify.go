@@ -31,7 +31,7 @@ type Verifier struct {
 	// Transfer says how objects are read.
 	Transfer repository.Transfer
 
-	intact map[repository.Tiered]bool // so that a second pass does not download them again
+	intact map[repository.Tiered]bool // the tiered objects verified so far, which are not downloaded again
 }
 
 // Verdict is the result of verifying a backup.
@@ -40,9 +40,10 @@ type Verdict struct {
 	Problems []error
 	// Newest is the log that a restore to the end would get. It can be nil if there are problems.
 	Newest *Source
-	// Bytes is the size of what was verified in a repository.
+	// Bytes is the total size of the backup's objects that were verified.
 	Bytes int64
-	// Bucket is where the tiered objects were expected, or nil. InFormer counts those that only a former bucket has.
+	// Bucket is where the tiered objects were expected, or nil. InFormer counts the objects that were not there, but
+	// were found in a bucket that the cluster used earlier.
 	Bucket   bucket.Bucket
 	InFormer int
 }
@@ -50,12 +51,14 @@ type Verdict struct {
 // neededObjects is a set of tiered objects to verify. Each value describes the object's records, for error messages.
 type neededObjects map[repository.Tiered]string
 
-// addLive adds the tiered objects that hold readable records as of the last entry that s has read.
+// addLive adds to n the tiered objects that consumers can still read, at the point that the replay of log s has
+// reached.
 func (n neededObjects) addLive(s *Source) {
 	all, _ := s.catalog.Reader().Objects().AllLive() // can fail only on a running node
 	for _, objects := range all {
 		for _, o := range slices.Backward(objects) {
-			// A partition gains objects only at its end, so all objects before a known one are known too.
+			// Go from the partition's newest object to its oldest. If n has o, an earlier call added the older ones
+			// too.
 			if _, known := n[o.Tiered]; known {
 				break
 			}
@@ -144,6 +147,8 @@ func (v *Verifier) readLogs(
 	ctx context.Context, verdict *Verdict, c *repository.Contents, base string,
 ) (neededObjects, error) {
 	needed, live := neededObjects{}, neededObjects{}
+	// First replay what a restore to the latest point would read. verdict.note records damage, and returns other
+	// errors.
 	newest, err := c.Plan(repository.Point{BaseBackup: base})
 	if err == nil {
 		verdict.Bytes = newest.Size()
@@ -152,8 +157,9 @@ func (v *Verifier) readLogs(
 	if err := verdict.note(err); err != nil {
 		return nil, err
 	}
-	// Now replay the older restorable ranges. Each backup made by zue-client is a range of its own, and they share most
-	// segments. Reading them one by one is therefore only worthwhile to find their tiered objects.
+	// Now replay the older ranges, each an unbroken stretch of the log that can be restored. Skip that for backups made
+	// by zue-client (verdict.Bucket is nil), unless they may refer to tiered objects. Each of these backups is a range
+	// of its own, and they share most segments, so the same data would be read many times.
 	readRanges := base == "" && (verdict.Bucket != nil || verdict.Newest == nil || verdict.Newest.mayHaveObjects())
 	for _, r := range c.Ranges() {
 		if !readRanges || verdict.Newest != nil && r.BaseBackups[0] == newest.BaseBackup {
@@ -178,6 +184,7 @@ func (v *Verifier) readLogs(
 // readLog verifies that the backup objects in plan form a valid log. It also finds the tiered objects that a restore to
 // any point after the base backup requires, and adds them to neededSet.
 func (v *Verifier) readLog(ctx context.Context, plan *repository.Plan, neededSet neededObjects) (*Source, error) {
+	// Inspect replays the log, and collects needed objects in own. They go into neededSet only if the log is valid.
 	own := neededObjects{}
 	s, err := Inspect(ctx, plan, Options{Progress: v.Transfer.Progress, needed: own})
 	if err != nil {
@@ -186,7 +193,7 @@ func (v *Verifier) readLog(ctx context.Context, plan *repository.Plan, neededSet
 	if err := cmp.Or(s.check(), s.checkEnd()); err != nil {
 		return nil, err
 	}
-	own.addLive(s)
+	own.addLive(s) // the objects that consumers can still read at the end of the log
 	maps.Copy(neededSet, own)
 	return s, nil
 }
@@ -217,6 +224,7 @@ func (v *Verifier) checkObjects(ctx context.Context, verdict *Verdict, needed ne
 	if err != nil {
 		return err
 	}
+	// v.intact remembers the objects that an earlier call has verified, so that they are not downloaded again.
 	if v.intact == nil {
 		v.intact = map[repository.Tiered]bool{}
 	}
@@ -238,6 +246,7 @@ func (v *Verifier) checkObjects(ctx context.Context, verdict *Verdict, needed ne
 			verdict.Problems = append(verdict.Problems, fmt.Errorf("%s: %w", needed[o], damage[i]))
 		}
 	}
+	// Count the objects that exist only in a bucket that the cluster used earlier (v.Former).
 	for o := range needed {
 		if _, found := listed[o.TieredID]; !found && v.intact[o] && len(v.Former) > 0 {
 			verdict.InFormer++

@@ -65,6 +65,7 @@ func (f *Follower) CatchUp(ctx context.Context) (version uint64, err error) {
 	if err != nil || version == 0 {
 		return 0, err
 	}
+	// Read from f.next to the end offset. Unreserved means that the read has no memory limit.
 	for r, err := range f.node.Partitions().Records(ctx, f.partition.Load(), f.next, version-1, partition.Unreserved) {
 		if damage := storage.DamageIn(err); damage != nil {
 			f.node.Damaged(damage)
@@ -81,9 +82,10 @@ func (f *Follower) CatchUp(ctx context.Context) (version uint64, err error) {
 	return version, nil
 }
 
-// Write changes the state with a compare-and-swap, on the leader. When the node has all committed records, Write calls
-// decide, which must call CatchUp, and return the version that it has seen and the records to append. Write appends
-// them atomically, and creates the topic if necessary.
+// Write changes the state that is stored in f's topic, with a compare-and-swap. Every node follows that topic, but
+// Write succeeds only on the leader. It waits until the node has all committed records, and then calls decide. decide
+// must call CatchUp to apply them, and return the state's version and the records to append. Write appends these
+// atomically, and creates the topic if necessary.
 //
 // It fails with [storage.ErrNotAtEnd] if another leader has changed the state since that version. Other errors come
 // from decide or from the node.
@@ -104,7 +106,7 @@ func (f *Follower) Write(
 		return err
 	}
 	body := batch.Append(nil, records, time.Now().UnixMilli())
-	// Convert the version back to the end offset that decide has seen. Version 0 means that there was no topic.
+	// A version is the topic's end offset plus 1, or 0 if there was no topic.
 	end := max(version, 1) - 1
 	to := core.Batch{Partition: number, Checksum: batch.Checksum(body), Conditional: true, EndOffset: end}
 	a := core.NewAppend([]core.Batch{to}, body)

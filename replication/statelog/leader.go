@@ -78,7 +78,7 @@ func (c *Change) Put(key, value []byte, headers ...batch.RecordHeader) {
 // the state machine's partition, and the append fails unless its end offset is expectedEnd. now is in Unix
 // milliseconds. The caller must pass the completed append to [Change.Complete].
 func (c *Change) Entry(partition uint32, expectedEnd uint64, now int64) *core.Append {
-	// Such a change has either Records or Control, so this encodes one batch.
+	// The change must not have both Records and Control, so only one of the two calls encodes a batch.
 	own := batch.Append(batch.Append(nil, c.Records, now), c.Control, now)
 	if len(c.Control) > 0 {
 		batch.MarkControl(own)
@@ -91,7 +91,7 @@ func (c *Change) Entry(partition uint32, expectedEnd uint64, now int64) *core.Ap
 		rows, bodies = append(rows, core.Batch{Partition: b.Partition, Checksum: b.Checksum}), append(bodies, b.Body)
 	}
 	a := core.NewAppend(rows, bodies...)
-	if planted.Bug("batches without their change") {
+	if planted.Bug("batches without their change") { // a deliberate bug, only in test builds: the append is not atomic
 		a.Independent = true
 	}
 	return &a
@@ -143,9 +143,9 @@ type Leader[M Machine] struct {
 type instance[M Machine] struct {
 	machine M
 	term    uint64
-	end     uint64   // the topic's end offset, including the appends in flight
-	last    *outcome // the result of the newest append, which may still be pending
-	dropped atomic.Bool
+	end     uint64      // the topic's end offset, including the appends in flight
+	last    *outcome    // the result of the newest append, which may still be pending
+	dropped atomic.Bool // the machine is no longer valid, and must be loaded again
 }
 
 // NewLeader returns a Leader whose state machine is not loaded yet. newMachine must return an empty machine for each
@@ -167,7 +167,7 @@ func (l *Leader[M]) loaded() *instance[M] {
 
 // valid reports whether a machine's term still lasts, and none of its appends has failed.
 func (l *Leader[M]) valid(i *instance[M]) bool {
-	if planted.Bug("machine of an old term") {
+	if planted.Bug("machine of an old term") { // a deliberate bug, only in test builds
 		return !i.dropped.Load()
 	}
 	return !i.dropped.Load() && l.node.Term() == i.term
@@ -196,6 +196,7 @@ func (l *Leader[M]) Load(done func(error)) {
 	if len(l.loading) > 1 {
 		return // the load has begun
 	}
+	// A deliberate bug, only in test builds.
 	if planted.Bug("load without barrier") {
 		l.read(term, nil)
 		return
@@ -285,6 +286,7 @@ func (l *Leader[M]) write(decide func(m M, now time.Time) Change, ignoredErr err
 // outcome is known. The caller holds l.mu.
 func (l *Leader[M]) submit(i *instance[M], c Change) {
 	if len(c.Records)+len(c.Control) == 0 {
+		// Nothing to append. Respond once earlier changes are committed, and a majority confirms that this node leads.
 		l.confirm(i, c.Responses)
 		return
 	}
@@ -292,7 +294,8 @@ func (l *Leader[M]) submit(i *instance[M], c Change) {
 	i.last = o
 	l.inFlight.Add(1)
 	done := func(err error) {
-		// If an earlier append has timed out, this one can still succeed, but a dropped machine returns only errors.
+		// An earlier append may have timed out, which invalidates (drops) the machine. Then report an error even if
+		// this append has succeeded.
 		if i.dropped.Load() {
 			err = errDropped
 		}
@@ -317,13 +320,14 @@ func (l *Leader[M]) submit(i *instance[M], c Change) {
 	l.node.Append(i.term, end, c, done)
 }
 
-// confirm completes an operation that has written nothing. It calls responses when the machine's earlier changes are
-// committed, and a majority has confirmed that this node still leads.
+// confirm completes a read-only operation on state machine i. The operation may have seen uncommitted changes, or the
+// stale state of a deposed leader. So confirm calls responses only when the machine's earlier changes are committed,
+// and a majority has confirmed that this node still leads. (planted.Bug is true only in tests that inject a bug.)
 func (l *Leader[M]) confirm(i *instance[M], responses []func(error)) {
 	if len(responses) == 0 {
 		return
 	}
-	last := i.last
+	last := i.last // the result of the machine's newest append, which may still be pending
 	if planted.Bug("read before commit") {
 		last = &outcome{known: true}
 	}

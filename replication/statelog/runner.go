@@ -40,9 +40,10 @@ type Replica interface {
 	AppendRecordsAt(term uint64, r gather.Records, next gather.Next, done gather.Done)
 }
 
-// Runner runs a state machine on the cluster's leader, and loads it from its topic on first use. It is the blocking
-// counterpart of [Leader]. Its methods may be called concurrently, and run their callbacks on the caller's goroutine.
-// Errors come from the callbacks, from the context, or from the node, such as [core.ErrNotLeader].
+// Runner runs a state machine, such as a group coordinator, on the cluster's leader. The state is stored in a topic,
+// and is loaded on first use. Runner wraps the asynchronous [Leader] in methods that block. They may be called
+// concurrently, and run their callbacks on the caller's goroutine. Errors come from the callbacks, from the context, or
+// from the node, such as [core.ErrNotLeader].
 type Runner[M Machine] struct {
 	leader    *Leader[M]
 	node      *topicNode
@@ -67,7 +68,8 @@ func (r *Runner[M]) Wait() { r.node.tasks.Wait() }
 // tick lets the state machine handle its timeouts every TickInterval, until the runner's context ends.
 func (r *Runner[M]) tick() {
 	for r.node.Sleep(r.node.ctx, TickInterval) == nil {
-		_ = r.admit(M.Tick, nil) // the next tick tries again
+		// Call the machine's Tick, and append the change that it returns. After an error, the next tick tries again.
+		_ = r.admit(M.Tick, nil)
 	}
 }
 
@@ -138,8 +140,8 @@ func (r *Runner[M]) write(
 	return cmp.Or(r.node.Await(ctx, done), refused)
 }
 
-// Begin applies the change that decide returns, and starts to append it. Unlike [Runner.Write], it does not wait for
-// the commit. If it returns an error, it has not called decide.
+// Begin calls decide with the state machine, applies the returned change in memory, and starts to append it to the log.
+// Unlike [Runner.Write], it does not wait for the commit. If it returns an error, it has not called decide.
 func (r *Runner[M]) Begin(ctx context.Context, decide func(m M, now time.Time) Change) error {
 	return r.begin(ctx, nil, decide)
 }
@@ -156,8 +158,9 @@ func (r *Runner[M]) begin(ctx context.Context, ignoredErr error, decide func(m M
 	return r.admit(decide, ignoredErr)
 }
 
-// admit applies backpressure: it waits until fewer than maxInFlight bytes are being appended, and then submits decide's
-// change. It fails if the node is refusing appends, unless the reason is ignoredErr, such as core.ErrDiskFull.
+// admit applies backpressure: it waits until fewer than maxInFlight bytes are being appended. It then calls decide, and
+// appends the change that decide returns. It fails if the node is refusing appends. A caller can exempt one reason for
+// that by passing it as ignoredErr, for example core.ErrDiskFull.
 func (r *Runner[M]) admit(decide func(m M, now time.Time) Change, ignoredErr error) error {
 	// In the simulator, other tasks may run here.
 	r.node.Yield()
@@ -182,8 +185,8 @@ type topicNode struct {
 	topic    string
 	logger   *slog.Logger
 	tasks    sync.WaitGroup
-	inFlight atomic.Int64  // bytes
-	freed    chan struct{} // has a token when an append has ended
+	inFlight atomic.Int64  // bytes in unfinished appends
+	freed    chan struct{} // gets a token when an append ends, to wake a writer that waits for inFlight to fall
 }
 
 // ReadIndex implements [Node]. It calls done, from a new task, when this node has all records committed so far.

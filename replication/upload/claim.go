@@ -67,8 +67,9 @@ type tenure struct {
 	cluster repository.Cluster
 }
 
-// claimListing is the result of comparing the claims (ownership markers) in the bucket with those that the log has
-// announced.
+// claimListing sorts the claims that were found in the bucket. A claim is an empty object with which a leader declares
+// that it writes there. The leader announces each claim in the log first, so the log knows all of this cluster's
+// claims.
 type claimListing struct {
 	// known are the listed claims that this log has announced. The unknown ones come from a copy of the cluster.
 	known, unknown []repository.Claim
@@ -125,7 +126,7 @@ func (u *Uploader) listClaims(ctx context.Context, t tenure) (claimListing, erro
 		}
 	}
 	l.missing = before.Used() && !l.hasCurrent
-	if planted.Bug("unknown claim ignored") {
+	if planted.Bug("unknown claim ignored") { // a deliberate bug, only in test builds
 		l.unknown = nil
 	}
 	if l.err() != nil {
@@ -134,8 +135,9 @@ func (u *Uploader) listClaims(ctx context.Context, t tenure) (claimListing, erro
 	return l, nil
 }
 
-// checkClaims lists the claims (ownership markers) to verify that this is the right bucket and that no copy of the
-// cluster uses it. If not, it returns an error and suspends all work until Ship has examined the bucket again.
+// checkClaims verifies that this is the right bucket, and that no clone of the cluster writes to it. To do so, it lists
+// the claims: the marker objects that each leader writes to its bucket. If the check fails, it returns an error and
+// suspends all work in the leader's term t, until [Uploader.Ship] has examined the bucket again.
 func (u *Uploader) checkClaims(ctx context.Context, t tenure) error {
 	l, err := u.listClaims(ctx, t)
 	if err != nil {
@@ -144,8 +146,8 @@ func (u *Uploader) checkClaims(ctx context.Context, t tenure) error {
 	if planted.Bug("bucket checked only at the election") {
 		return nil
 	}
-	// The caller's work may have begun before a conflict was committed, and an operator may have deleted the unknown
-	// claims since.
+	// A clean listing is not enough. While the caller was working, the log may have recorded a conflict with a clone,
+	// and an operator may then have deleted the clone's claims. So check the log too.
 	if err := cmp.Or(l.err(), conflictErrors[u.bucketState().Conflict]); err != nil {
 		u.suspend(t.term)
 		return err
@@ -172,7 +174,7 @@ func (u *Uploader) suspend(term uint64) {
 }
 
 // commitState durably commits s, the record of who owns the bucket, to the Raft log. s must be a modified copy of the
-// latest such record. commitState increments its version.
+// latest such record. commitState increments its version. It fails unless this node still leads in the term t.term.
 func (u *Uploader) commitState(ctx context.Context, t tenure, s *catalog.BucketState) error {
 	s.Version++
 	if err := u.o.Node.Append(ctx, core.NewControl(catalog.SetBucketState(*s, t.term))); err != nil {
@@ -181,8 +183,9 @@ func (u *Uploader) commitState(ctx context.Context, t tenure, s *catalog.BucketS
 	return u.sync()
 }
 
-// forgetWriters bounds s.Announced, the list of leaders whose claims on the bucket the log recognizes. It keeps the
-// most recent leaders, the writer of the current claim, and those that still have a claim in the listing l.
+// forgetWriters keeps s.Announced from growing forever. Each leader that uploads (a writer) puts marker objects, called
+// claims, into the bucket. s.Announced has each writer's last claim, so that the cluster can tell its own claims from a
+// stranger's. A writer stays in the list if it is recent, still has a claim in the bucket (l), or made the current one.
 func forgetWriters(s *catalog.BucketState, l claimListing) {
 	var kept []repository.Claim
 	for i, last := range s.Announced {
@@ -195,19 +198,22 @@ func forgetWriters(s *catalog.BucketState, l claimListing) {
 	s.Announced = kept
 }
 
-// writeClaim announces a new claim (ownership marker) in the log by committing s, and only then writes the claim to the
-// bucket. In this order, a crash cannot leave a claim that the log does not recognize.
+// writeClaim writes a new claim, an object that marks the bucket as this leader's. First it announces the claim: it
+// adds it to s.Announced, and commits s to the log. In the opposite order, a crash could leave a claim that the log
+// does not know, which would look like that of a second writer.
 func (u *Uploader) writeClaim(ctx context.Context, t tenure, s *catalog.BucketState) (repository.Claim, error) {
 	// A claim's serial is the version of the state that announces it.
 	claim := repository.Claim{Writer: t.writer, Serial: s.Version}
-	// Reuse the announcement of a failed attempt, so that a bucket that rejects uploads does not make the log grow.
+	// If an earlier attempt announced this claim but failed to upload it, retry only the upload. Otherwise a bucket
+	// that rejects uploads would make the log grow with each attempt.
 	if slices.Contains(s.Announced, claim) {
 		if err := u.sync(); err != nil {
 			return claim, err
 		}
 		return claim, repository.WriteClaim(ctx, u.o.Bucket, t.cluster, claim)
 	}
-	// commitState increments the version too. Only the newest claim of each writer stays in s.Announced.
+	// commitState will increment s.Version, so increment the serial to match. The new claim replaces this writer's
+	// earlier ones in s.Announced.
 	claim.Serial++
 	others := slices.DeleteFunc(slices.Clone(s.Announced), func(c repository.Claim) bool {
 		return c.Writer == t.writer
@@ -226,8 +232,9 @@ type renewal struct {
 	newest    repository.TieredID // the tiered object that followers must find in their buckets; may be zero
 }
 
-// renewClaim writes a new claim (ownership marker), checks that the bucket has no claims of others, and commits the new
-// one as current, which clears any recorded conflict. It returns our earlier claims that are still in the bucket.
+// renewClaim replaces the cluster's claim, the object that marks the bucket as ours. It writes a new claim, and checks
+// that the bucket has no claims of others. Then it commits the new claim to the Raft log, which clears any recorded
+// conflict. It returns our earlier claims that are still in the bucket. t identifies this node's term as leader.
 func (u *Uploader) renewClaim(ctx context.Context, t tenure, r renewal) (earlier []repository.Claim, err error) {
 	s := r.state
 	claim, err := u.writeClaim(ctx, t, &s)
@@ -258,24 +265,27 @@ func (u *Uploader) renewClaim(ctx context.Context, t tenure, r renewal) (earlier
 	return l.known[:position], nil
 }
 
-// saveConflict records in the log that a diverged copy of the cluster uses the bucket. It also leaves a claim
-// (ownership marker) that the copy does not know, so that the copy notices the conflict too. It returns the error for
-// the most severe conflict so far.
+// saveConflict is called when a clone of this cluster turns out to write to the same bucket. It records that conflict
+// in the log, and returns the error for the most severe conflict so far.
+//
+// Each leader writes empty marker objects, called claims, to the bucket, and detects a clone by a claim that it does
+// not recognize. So saveConflict also writes a new claim, to make the clone notice the conflict too. t has this
+// leader's term and the id in its claims, and l lists the claims in the bucket.
 func (u *Uploader) saveConflict(ctx context.Context, t tenure, l claimListing, found catalog.Conflict) error {
 	s := u.bucketState()
 	saved := s.Conflict
 	s.Conflict = max(saved, found)
-	// Write a new claim, unless the bucket already has one that we wrote for this same conflict. A conflict that has
-	// got worse needs another claim: the copy may know all our earlier ones, if it was made during claim-bucket.
-	// An empty bucket gets no claim, because it may be an unmounted share.
+	// Write a new claim, unless the bucket already has one that we wrote for this same conflict. If the conflict has
+	// got worse, write another: a clone that was made while an operator ran claim-bucket may recognize all our earlier
+	// claims. An empty bucket gets no claim, because it may be a network share that is not mounted.
 	unchanged := saved != catalog.NoConflict && saved == s.Conflict
 	afterCurrent := func(c repository.Claim) bool { return c.Serial > s.Current.Serial }
 	alreadyClaimed := unchanged && slices.ContainsFunc(l.known, afterCurrent)
 	var err error
 	switch {
 	case !l.empty() && !alreadyClaimed:
-		forgetWriters(&s, l)
-		t.writer = u.o.Random() // the clone of a running machine knows this leader's id
+		forgetWriters(&s, l)    // drops old leaders from s, to bound its size
+		t.writer = u.o.Random() // a clone of this running machine would have our old id too
 		_, err = u.writeClaim(ctx, t, &s)
 	case s.Conflict != saved:
 		err = u.commitState(ctx, t, &s)

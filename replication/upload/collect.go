@@ -19,14 +19,15 @@ import (
 // the garbage, and reports absent objects or copies them from a former bucket.
 
 // reconcileObjects compares the tiered objects in the bucket with the catalog. It deletes those that no reader or
-// restore needs, and notes the needed ones that are absent. It runs once after each listing by Maintain, and again when
-// a missing object seems to have been dealt with.
+// restore needs, and notes the needed ones that are missing. It runs once after each periodic listing of the bucket,
+// and again when a missing object has reappeared or is no longer needed.
 func (u *Uploader) reconcileObjects(ctx context.Context, p progress) error {
 	t := &u.tierer
 	// p.listings counts the listings, so an equal count means that there is no new one.
 	if t.lastReconciled == p.listings && !u.missingHasChanged(ctx) {
 		return nil
 	}
+	// old are the objects that were uploaded before the earliest time to which the backup must stay restorable.
 	listed, old, err := repository.ListTieredBefore(ctx, u.o.Bucket, p.window.since)
 	if err != nil {
 		return err
@@ -35,6 +36,7 @@ func (u *Uploader) reconcileObjects(ctx context.Context, p progress) error {
 	if err != nil {
 		return err
 	}
+	// Before deleting anything, make sure that this cluster still owns the bucket.
 	if err := u.checkClaims(ctx, p.tenure); err != nil {
 		return err
 	}
@@ -42,7 +44,7 @@ func (u *Uploader) reconcileObjects(ctx context.Context, p progress) error {
 		return err
 	}
 	u.findAbsentForRestores(listed, p.firstRestorable)
-	if planted.Bug("unknown object deleted at once") {
+	if planted.Bug("unknown object deleted at once") { // a deliberate bug, only in test builds
 		old = slices.SortedFunc(maps.Keys(listed), repository.TieredID.Compare)
 	}
 	if err := u.collectGarbage(ctx, p, listed, old); err != nil {
@@ -56,8 +58,9 @@ func (u *Uploader) reconcileObjects(ctx context.Context, p progress) error {
 // removes them from the catalog (the cluster's metadata). Then it deletes each of the candidates that is not in the
 // catalog.
 //
-// The candidates are the objects that were uploaded more than Config.Keep ago. They include every object that the entry
-// removes, because such an object predates a base backup of at least that age.
+// The candidates are the objects that are older than the backup's retention, Config.Keep. The entry never removes a
+// younger object, because it only removes objects from before a base backup of at least that age. listed has the sizes
+// of the objects in the bucket.
 func (u *Uploader) collectGarbage(
 	ctx context.Context, p progress, listed repository.TieredSizes, candidates []repository.TieredID,
 ) error {
@@ -66,7 +69,8 @@ func (u *Uploader) collectGarbage(
 	candidates = slices.DeleteFunc(candidates, func(id repository.TieredID) bool {
 		return id.Term > t.term || t.round.has(id)
 	})
-	// This first check only avoids appending an entry when there is nothing to do.
+	// Append no entry if there is nothing to do: the catalog lists every candidate, and needs all objects that it
+	// lists. p.window.oldest is the earliest entry index to which a restore can go back.
 	unknown, err := topics.Objects().Unknown(candidates, 0)
 	if err != nil {
 		return err
@@ -74,7 +78,8 @@ func (u *Uploader) collectGarbage(
 	if len(unknown) == 0 && !topics.Objects().NeedsGarbageCollection(p.window.oldest) {
 		return nil
 	}
-	// Once this entry is committed, no earlier request can still record an object, so an unknown object stays unknown.
+	// The entry is also a barrier. An earlier request to add a candidate to the catalog may still be in flight, but it
+	// cannot take effect after this entry. A candidate that the catalog then does not list is safe to delete.
 	entry := core.NewControl(catalog.CollectGarbage(p.window.oldest))
 	if err := u.o.Node.Append(ctx, entry); err != nil {
 		return err
@@ -128,8 +133,8 @@ func (u *Uploader) findAbsent(listed repository.TieredSizes) error {
 	return nil
 }
 
-// findAbsentForRestores queues more tiered objects to be copied from a bucket that the cluster used earlier. Readers no
-// longer need these objects, for example because their topic was deleted, but a restore to an earlier time does.
+// findAbsentForRestores finds tiered objects that have expired, but that a restore to an earlier time still needs. If
+// listed, the contents of the current bucket, lacks one, it is queued to be copied from a former bucket of the cluster.
 //
 // oldestBackupEnd is the entry index at which the oldest base backup ends. If it is 0, there is no backup, so nothing
 // is queued.
@@ -157,9 +162,9 @@ func (u *Uploader) isLive(o *catalog.Object) bool {
 	return exists && start < o.End
 }
 
-// missingHasChanged reports whether the first missing tiered object has reappeared or is no longer needed, for example
-// because the operator has mounted the former bucket. This lets the warning end before the next periodic listing. It
-// checks at most once every checkIntervals intervals.
+// missingHasChanged reports whether the warning about missing tiered objects may be out of date, so that the bucket
+// should be listed again early. It tests only the first missing object. That may have expired, or have reappeared, for
+// example because the operator has mounted its bucket. It tests at most once in checkIntervals*Interval.
 func (u *Uploader) missingHasChanged(ctx context.Context) bool {
 	t := &u.tierer
 	if len(t.missing) == 0 || u.o.Now()-t.missingCheckedAt < checkIntervals*u.o.Interval {
@@ -196,7 +201,8 @@ func (u *Uploader) copyAbsent(ctx context.Context) (bool, error) {
 	if len(t.absent) == 0 {
 		return false, nil
 	}
-	// The operator will delete the former bucket afterwards, so the copies must not go where only this node sees them.
+	// The operator will delete the former bucket afterwards, so first make sure that the other nodes can read the new
+	// one. A majority must have found the leader's claim there, which is the object that marks the bucket as ours.
 	if !t.bucketShared {
 		return u.majoritySeesClaim(ctx)
 	}
@@ -205,7 +211,8 @@ func (u *Uploader) copyAbsent(ctx context.Context) (bool, error) {
 	}
 	next := t.absent[:min(len(t.absent), u.o.Parallel)]
 	errs := u.each(len(next), func(i int) error { return u.copyObject(ctx, &next[i].Tiered) })
-	if err := u.checkCurrentClaim(ctx, t.tenure); err != nil { // the share may have been unmounted in the meantime
+	// Check the claim again: if the bucket is a network share, it may have been unmounted during the copying.
+	if err := u.checkCurrentClaim(ctx, t.tenure); err != nil {
 		return false, err
 	}
 	t.absent = t.absent[len(next):]
@@ -221,8 +228,8 @@ func (u *Uploader) copyAbsent(ctx context.Context) (bool, error) {
 	return len(t.absent) > 0, failed
 }
 
-// copyObject copies a tiered object from the cluster's former buckets to the current one, where it may replace a
-// damaged object.
+// copyObject copies a tiered object to the current bucket from one that the cluster used earlier, for example before a
+// restore.
 func (u *Uploader) copyObject(ctx context.Context, o *repository.Tiered) error {
 	pace := func(bytes int) { u.o.Tier.Pace(ctx, bytes) }
 	former := repository.Either(u.o.Former...)
@@ -230,7 +237,7 @@ func (u *Uploader) copyObject(ctx context.Context, o *repository.Tiered) error {
 		return err
 	}
 	if u.tierer.markers[o.Key()] {
-		// The copy has replaced a damaged object, whose size is already counted in u.stored.
+		// The bucket already had this object, marked as damaged. Remove the mark. u.stored already includes the size.
 		return repository.SetDamageMarker(ctx, u.o.Bucket, o.Key(), false)
 	}
 	u.stored.Add(o.Size)

@@ -48,8 +48,8 @@ func (u *Uploader) follow(ctx context.Context) {
 	u.report(ctx, following, err)
 }
 
-// findClaim reports whether this node's bucket contains the leader's current claim (ownership marker) and the newest
-// tiered object named in s.
+// findClaim lets a follower check that it uses the same bucket as the leader. It reports whether its bucket has the two
+// objects that the leader has named in s: the leader's claim (ownership marker), and the newest tiered object.
 func (u *Uploader) findClaim(ctx context.Context, s catalog.BucketState) (bool, error) {
 	found, err := repository.Exists(ctx, u.o.Bucket, s.Current.Key(u.cluster()))
 	switch {
@@ -63,8 +63,8 @@ func (u *Uploader) findClaim(ctx context.Context, s catalog.BucketState) (bool, 
 	case s.NewestObject == repository.TieredID{}:
 		return true, nil
 	}
-	// A missing object is no error, because it may have expired since. If the leader still waits for it, the leader
-	// reports that.
+	// A missing object is no error, because it may have expired since. If the leader still needs this node to confirm
+	// the object, the leader reports the problem.
 	return repository.Exists(ctx, u.o.Bucket, s.NewestObject.Key())
 }
 

@@ -14,12 +14,12 @@ import (
 )
 
 const (
-	// The leader lists the whole bucket listingsPerKeep times within Config.Keep, and at least every
-	// maxListingInterval.
+	// The leader regularly lists all objects in the bucket: listingsPerKeep times within the period for which backups
+	// are kept (Config.Keep), and at least every maxListingInterval.
 	listingsPerKeep    = 8
 	maxListingInterval = 6 * time.Hour
-	// listingsPerBaseBackup is the age, in listing intervals, at which the newest base backup is due to be followed by
-	// another. A new one is therefore made within a day.
+	// A new base backup (a full copy of the log) is due when the last one is listingsPerBaseBackup listing intervals
+	// old. That is 18 hours at most, so one is made within a day.
 	listingsPerBaseBackup = 3
 	// baseBackupsPerListing limits how many extra base backups heavy appending can trigger between two listings of the
 	// bucket.
@@ -42,9 +42,9 @@ type maintainer struct {
 	electedAt       time.Duration
 	contents        *repository.Contents // the last listing; nil makes the next attempt list the bucket
 	listedAt        time.Duration
-	listingRequests uint64        // the value of progress.listingRequests when the last listing began
+	listingRequests uint64        // how many extra listings had been requested when the last listing began
 	baseBackupAt    time.Duration // when the newest base backup was begun
-	appended        uint64        // the log's Metrics.Bytes at baseBackupAt, or at the election
+	appended        uint64        // total bytes appended to the log as of baseBackupAt, or as of the election
 	retryAt         time.Duration // no attempt before this time
 	backoff         time.Duration // the delay before the last retry
 }
@@ -53,7 +53,7 @@ type maintainer struct {
 // on a follower, and backs off after errors.
 func (u *Uploader) Maintain(ctx context.Context) {
 	m, p := &u.maintainer, u.loadProgress()
-	// Wait until Ship has verified, in the current term, that the bucket belongs to this cluster.
+	// Wait until the task that uploads the log has verified, in this term, that the bucket belongs to this cluster.
 	if !p.resumed || p.term != u.o.Node.Term() {
 		m.contents = nil
 		return
@@ -84,18 +84,20 @@ func (u *Uploader) Maintain(ctx context.Context) {
 // [Uploader.Maintain], retries after an error.
 func (u *Uploader) maintain(ctx context.Context, p progress) error {
 	m, log := &u.maintainer, u.o.Log.Metrics()
+	// pause is the regular time between two listings: a fraction of the time for which backups are kept.
 	pause := min(u.keep()/listingsPerKeep, maxListingInterval)
+	// A listing is due if there is none yet, if one was requested, or if the last one is too old.
 	listingDue := m.contents == nil ||
 		m.listingRequests != p.listingRequests ||
 		u.o.Now()-m.listedAt >= u.listingInterval()
 		// A gap (entries missing from the backup) cannot wait for the next regular listing.
 	if !listingDue && p.gap == 0 {
-		// Between listings, a base backup is made only if more was appended since the last one than the whole log now
-		// holds. That bounds how much a restore has to download.
+		// Between listings, a base backup (a full copy of the log) is made only if the last one is not too recent, and
+		// more was appended since than the whole log now holds. That bounds how much a restore has to download.
 		if u.o.Now()-m.baseBackupAt < pause/baseBackupsPerListing || log.Bytes-m.appended <= uint64(log.EntryBytes) {
 			return nil
 		}
-		return u.writeBase(ctx, p, false)
+		return u.writeBase(ctx, p, false) // false: even if the newest base backup has the same files
 	}
 	// Use the lower bound of the nodes' clocks, so that one fast clock cannot expire backups early.
 	low, _ := u.o.Node.Clocks(ctx)
@@ -111,7 +113,7 @@ func (u *Uploader) maintain(ctx context.Context, p progress) error {
 	now, c := time.UnixMilli(low), m.contents
 	// The error is returned only at the end, so that a bucket that refuses deletions still gets base backups.
 	window, pruneErr := u.prune(ctx, now)
-	// Reset the size to that of the listing, but keep what other goroutines have added in the meantime.
+	// u.stored counts the bytes in the bucket. Reset it to the listed size, plus what was uploaded in the meantime.
 	u.stored.Add(c.Size() - storedBefore)
 	u.publishListing(c)
 	// Pass the listing on to the scrub (the background check for damage) and to garbage collection.
@@ -128,6 +130,7 @@ func (u *Uploader) maintain(ctx context.Context, p progress) error {
 // listingInterval returns the time between two listings of the whole bucket. It is at most ScrubInterval, because the
 // scrub (the background check for damaged objects) learns of new objects from the listings.
 func (u *Uploader) listingInterval() time.Duration {
+	// List several times within the retention period of backups, u.keep().
 	pause := min(u.keep()/listingsPerKeep, maxListingInterval)
 	if u.o.ScrubInterval > 0 {
 		return min(pause, u.o.ScrubInterval)
@@ -151,8 +154,9 @@ func (u *Uploader) prune(ctx context.Context, now time.Time) (restoreWindow, err
 	return restoreWindow{since: since, oldest: oldestEnd(c)}, err
 }
 
-// writeBaseIfDue makes a base backup if the archived log has a gap, or if the newest base backup is absent,
-// interrupted, damaged or too old. pause is the regular interval between listings of the bucket.
+// writeBaseIfDue makes a base backup (a full copy of the log) if the continuous upload has missed entries, or if the
+// newest base backup is absent, interrupted, damaged or too old. The bucket is listed once per pause, and a base backup
+// is too old after listingsPerBaseBackup such pauses.
 func (u *Uploader) writeBaseIfDue(ctx context.Context, now time.Time, pause time.Duration) error {
 	c, p := u.maintainer.contents, u.loadProgress()
 	switch {
@@ -180,10 +184,12 @@ func (u *Uploader) listBucket(ctx context.Context, p progress) (repository.Damag
 		return nil, err
 	}
 	c.AvoidDamaged(markers)
+	// Check by the ownership markers that this leader is still the bucket's writer.
 	if err := u.checkClaims(ctx, p.tenure); err != nil {
 		return nil, err
 	}
-	// A deposed leader could have listed its successor's unfinished base backup, and must not prune those objects.
+	// The caller deletes listed objects that no backup uses. If this node has been deposed, those could belong to the
+	// new leader's unfinished base backup. So confirm the leadership; only a test's deliberate bug skips this.
 	if !planted.Bug("deposed leader prunes") {
 		if err := u.confirmLeadership(ctx, p.term); err != nil {
 			return nil, err
@@ -196,12 +202,14 @@ func (u *Uploader) listBucket(ctx context.Context, p progress) (repository.Damag
 		_, err = u.hasPosition(end)
 	}
 	if isRefusal(err) {
+		// Only an operator can resolve this error, so pause all uploads and deletions.
 		u.suspend(p.term)
 	}
 	if err != nil {
 		return nil, err
 	}
-	// Unless there is a known gap, a restore must reach everything that the uploader has confirmed.
+	// Plan a restore of the latest state. If it does not reach what was uploaded, objects have been lost. p.gap is
+	// nonzero if that is already known.
 	if _, err := c.Plan(repository.Point{}); p.gap == 0 && (err != nil || end.Index < p.confirmed.Index) {
 		u.o.Logger.Error("the bucket has lost objects, so it needs a new base backup",
 			"bucket", u.o.Bucket.String(), "err", errors.Join(c.Problems()...))
@@ -231,15 +239,15 @@ func firstNeeded(c *repository.Contents, windowStart, now time.Time) int {
 	first := -1
 	for i, base := range c.BaseBackups {
 		if base.Time.After(windowStart) && !base.Time.After(now) {
-			// This backup is inside the window. If a later one has an earlier time, a wrong clock has dated it.
-			// Backups dated in the future are wrong too, so they do not end the search.
+			// Stop at the first backup inside the window. The list is in order of creation, so a later backup can look
+			// older only because of a wrong clock. A date after now also comes from a wrong clock, and is skipped.
 			break
 		}
 		if base.Err == nil && !base.Time.After(windowStart) {
 			first = i
 		}
 	}
-	if planted.Bug("base before window deleted") {
+	if planted.Bug("base before window deleted") { // a deliberate bug, only in test builds
 		first = min(first+1, max(len(c.BaseBackups)-1, 0))
 	}
 	return first
@@ -273,14 +281,19 @@ func (u *Uploader) publishListing(c *repository.Contents) {
 	u.status = st
 }
 
-// writeBase uploads a snapshot of the log as a new base backup. If p records a gap in the archived log, the entries
-// after the gap become restorable. With ifChanged, nothing is written if the newest base backup has the same files.
+// writeBase uploads a snapshot of the whole log as a new base backup. With ifChanged, it writes nothing if the newest
+// base backup has the same files.
+//
+// A restore replays the uploaded entries on top of a base backup. If some entries were never uploaded (p.gap != 0), the
+// replay stops at that gap. The new base backup lets a restore start after the gap.
 func (u *Uploader) writeBase(ctx context.Context, p progress, ifChanged bool) error {
 	m, node := &u.maintainer, u.o.Node
-	// Until the catalog has caught up, the files may be missing tiered records whose objects it does not know.
+	// Records that have moved to tiered storage are not in the snapshot. A restore finds them through the catalog (the
+	// metadata), so the catalog must know all of them first.
 	if !node.Catalog().CoversLog() {
 		return catalog.ErrIncomplete
 	}
+	// Make sure that this cluster still owns the bucket.
 	if err := u.checkClaims(ctx, p.tenure); err != nil {
 		return err
 	}
@@ -292,7 +305,7 @@ func (u *Uploader) writeBase(ctx context.Context, p progress, ifChanged bool) er
 	u.setSnapshot(snap)
 	defer snap.Release()
 	defer u.setSnapshot(nil)
-	// Date the backup with the upper bound of the nodes' clocks, because its time must not precede the snapshot.
+	// The backup must not be dated earlier than the snapshot, so use high, an upper bound of the current time.
 	_, high := node.Clocks(ctx)
 	if high == 0 {
 		return errNoTime
@@ -324,11 +337,11 @@ func (u *Uploader) writeBase(ctx context.Context, p progress, ifChanged bool) er
 			"end_offset", base.End.Offset, "bytes", base.Size(), "new_bytes", sent)
 	}
 	u.updateInTerm(p.term, func(now *progress) {
-		// A gap that began during the upload may lie after the snapshot, so it needs another base backup.
+		// Each gap has its own number. A gap that began during this upload may lie after the snapshot, so it stays.
 		if now.gap == 0 || now.gap != p.gap {
 			return
 		}
-		// The gap is closed. A restore now reaches the end of this backup, or of the entries archived after it.
+		// A restore now reaches (confirmed) the end of this backup, or of the entries uploaded after it (next).
 		now.gap, now.confirmed = 0, base.End
 		if now.next.Index > base.End.Index {
 			now.confirmed = now.next
@@ -355,6 +368,7 @@ func (u *Uploader) mayRead(term uint64, snap *storage.Snapshot) error {
 	return nil
 }
 
+// setSnapshot records which snapshot of the log is being uploaded as a base backup (nil: none), for [Uploader.Status].
 func (u *Uploader) setSnapshot(snap *storage.Snapshot) {
 	u.mu.Lock()
 	defer u.mu.Unlock()

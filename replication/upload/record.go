@@ -31,12 +31,14 @@ type round struct {
 	checkedAt time.Duration // when the leader last verified that the objects exist
 }
 
+// has reports whether the tiered object with this id belongs to this round of uploads.
 func (r *round) has(id repository.TieredID) bool {
 	return slices.ContainsFunc(r.objects, func(o catalog.Object) bool { return o.TieredID == id })
 }
 
-// recordRound records the pending uploads of tiered objects in the Raft log, which lets the nodes delete their local
-// copies. It first needs a majority of the voters to see the uploads in the bucket, and returns false until they do.
+// recordRound records the tiered objects that were just uploaded (the round) in the Raft log, which lets the nodes
+// delete their local copies. First, a majority of the voters must confirm that they see the newest of these objects in
+// the bucket. Until they have, recordRound returns false.
 func (u *Uploader) recordRound(ctx context.Context) (bool, error) {
 	t := &u.tierer
 	objects := t.round.objects
@@ -45,15 +47,18 @@ func (u *Uploader) recordRound(ctx context.Context) (bool, error) {
 	}
 	seen, err := u.majoritySeesClaim(ctx)
 	if err != nil && u.o.Now()-t.round.checkedAt >= checkIntervals*u.o.Interval {
-		return false, cmp.Or(u.checkRound(ctx), err) // the followers can never find an object that was deleted
+		// The confirmations are overdue. Perhaps an object has vanished; if so, checkRound has them all uploaded again.
+		return false, cmp.Or(u.checkRound(ctx), err)
 	}
 	if !seen {
 		return false, err
 	}
-	// The objects may have waited for long, or have gone to the mount point of a share that was briefly unmounted.
+	// Check that all objects are in the bucket. One may have been deleted during the wait, or written to the local disk
+	// while a network share was unmounted.
 	if err := u.checkRound(ctx); err != nil {
 		return false, err
 	}
+	// Check that the bucket still belongs to this cluster alone.
 	if err := u.checkClaims(ctx, t.tenure); err != nil {
 		return false, err
 	}
@@ -62,8 +67,9 @@ func (u *Uploader) recordRound(ctx context.Context) (bool, error) {
 	return true, cmp.Or(errs...)
 }
 
-// showToFollowers asks the followers to look for the given tiered object in their buckets. To do so, it commits a new
-// claim (ownership marker) that names the object. It does nothing if the current claim already names it.
+// showToFollowers asks the followers to check that they can see the newest uploaded object, before any node deletes its
+// local copy of the records. The request travels in a new claim: a marker of ownership that the leader writes to the
+// bucket and records in the log. It does nothing if the current claim already names the object.
 func (u *Uploader) showToFollowers(ctx context.Context, newest repository.TieredID) error {
 	t, s := &u.tierer, u.bucketState()
 	if s.Conflict != catalog.NoConflict { // renewing the claim would clear the conflict
@@ -72,7 +78,8 @@ func (u *Uploader) showToFollowers(ctx context.Context, newest repository.Tiered
 	if s.NewestObject == newest {
 		return nil
 	}
-	// Check before writing, because the clone of a running machine has the same writer id and would repeat a claim.
+	// Look for other writers first. A clone of this running machine would write the very same claim, so the two could
+	// not be told apart afterwards.
 	if err := u.checkClaims(ctx, t.tenure); err != nil {
 		return err
 	}
@@ -89,7 +96,7 @@ func (u *Uploader) showToFollowers(ctx context.Context, newest repository.Tiered
 // which proves that they share its bucket. It does not wait, but returns ErrUnconfirmed once the reports are overdue.
 func (u *Uploader) majoritySeesClaim(ctx context.Context) (bool, error) {
 	t, claim := &u.tierer, u.bucketState().Current
-	if planted.Bug("only the leader sees the bucket") {
+	if planted.Bug("only the leader sees the bucket") { // a deliberate bug, only in test builds
 		return true, nil
 	}
 	if u.o.Node.MajoritySawClaim(ctx, claim.Serial) {
@@ -105,12 +112,12 @@ func (u *Uploader) majoritySeesClaim(ctx context.Context) (bool, error) {
 	return false, nil
 }
 
-// checkRound verifies that the tiered objects that are waiting to be recorded still exist in the bucket. If one is
-// missing, it forgets them all, so that their batches are uploaded again.
+// checkRound verifies that the bucket still has the current round's tiered objects: those that are uploaded, but not
+// yet recorded in the log. If one is missing, it forgets them all, so that their batches are uploaded again.
 func (u *Uploader) checkRound(ctx context.Context) error {
 	t := &u.tierer
 	t.round.checkedAt = u.o.Now()
-	if planted.Bug("failed object counts") {
+	if planted.Bug("failed object counts") { // a deliberate bug, only in test builds
 		return nil
 	}
 	err := errors.Join(u.each(len(t.round.objects), func(i int) error {
@@ -127,12 +134,12 @@ func (u *Uploader) checkRound(ctx context.Context) error {
 	return err
 }
 
-// recordObject appends the log entry that adds an uploaded tiered object to the catalog, and removes the object's
-// batches from its partition's backlog.
+// recordObject appends the log entry that adds an uploaded tiered object to the catalog. It then subtracts the object
+// from its partition's backlog, which describes the batches that still wait for their upload.
 func (u *Uploader) recordObject(ctx context.Context, o catalog.Object) error {
 	err := u.o.Node.Append(ctx, core.NewControl(catalog.RecordObject(o)))
 	if errors.Is(err, catalog.ErrOrphan) {
-		return nil // a client has changed the topic
+		return nil // the object is no longer needed, for example because its topic was deleted
 	}
 	if err != nil {
 		return err
@@ -144,8 +151,9 @@ func (u *Uploader) recordObject(ctx context.Context, o catalog.Object) error {
 	b.from = o.End
 	b.bytes = max(b.bytes-o.Size, 0)
 	b.since = u.o.Now()
-	// The byte count is an estimate, which may include aborted batches or omit the object's overhead. Unless another
-	// full object is clearly waiting, measure the backlog again.
+	// b.bytes is an estimate, which may include aborted batches or omit the object's overhead. Trust it only if this
+	// object had the full size (b.objectBytes), and enough is left for another. Otherwise empty the backlog, so that it
+	// is measured again.
 	if o.Size < b.objectBytes || b.bytes < b.objectBytes {
 		b.end, b.bytes, b.due = o.End, 0, false
 	}

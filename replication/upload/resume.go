@@ -19,12 +19,12 @@ import (
 // ErrLosesRecords is wrapped by the error of [Uploader.Claim] for a bucket that does not have all tiered records.
 var ErrLosesRecords = errors.New("tiered records would be lost")
 
-// examination is what a leader learns about the bucket before it starts uploading: who has claimed the bucket, and how
-// far the backup there reaches.
+// examination is what a leader learns about the bucket before it starts uploading: who has written there, and how far
+// the backup reaches.
 type examination struct {
-	tenure
-	state  catalog.BucketState
-	claims claimListing
+	tenure                     // identifies this leader and its term
+	state  catalog.BucketState // what the log has recorded about the bucket
+	claims claimListing        // the ownership markers that leaders have left in the bucket
 	// end is the log position up to which the backup can be restored, or zero. If continues is true, the local log
 	// still has that position, so the upload can carry on from there.
 	end       storage.Position
@@ -35,7 +35,7 @@ type examination struct {
 
 // examine reads the bucket to find out who writes to it and where its backup ends. It changes nothing.
 func (u *Uploader) examine(ctx context.Context) (*examination, error) {
-	e := &examination{tenure: u.loadProgress().tenure}
+	e := &examination{tenure: u.loadProgress().tenure} // this leader's term, and its id as the bucket's writer
 	if err := u.confirmLeadership(ctx, e.term); err != nil {
 		return nil, err
 	}
@@ -48,11 +48,14 @@ func (u *Uploader) examine(ctx context.Context) (*examination, error) {
 	if err != nil {
 		return nil, err
 	}
+	// Each leader marks the bucket with an object called a claim. A claim that our log does not know reveals another
+	// writer.
 	e.claims, err = u.listClaims(ctx, e.tenure)
 	if err != nil {
 		return nil, err
 	}
-	// errSuperseded means that a diverged copy of the cluster has uploaded here. That is a finding, not a failure.
+	// Find where the backup ends, and whether our log continues it. Either the claims or that end may show that a
+	// diverged copy of the cluster has uploaded here (errSuperseded). Report that in e.superseded, not as an error.
 	err = e.claims.err()
 	if !errors.Is(err, errSuperseded) {
 		e.end, e.continues, err = u.findEnd(ctx, e.tenure)
@@ -64,10 +67,11 @@ func (u *Uploader) examine(ctx context.Context) (*examination, error) {
 	return e, nil
 }
 
-// rivalHasUploaded reports whether a diverged copy of this cluster has uploaded data to the bucket, even though our own
-// claim (ownership marker) is still there.
+// rivalHasUploaded reports whether a diverged copy of this cluster, such as one on a cloned disk, has uploaded to the
+// bucket although our own claim is still there. A claim is a marker object with which a leader declares that it writes
+// to the bucket. It is "unknown" if our log does not mention it. Either of two signs suffices.
 func (e *examination) rivalHasUploaded() bool {
-	// An unknown claim has our own writer id. So this disk is an old snapshot of a server that has uploaded more since.
+	// An unknown claim has our own writer id. So this server made the claim, and its disk was then rolled back.
 	sameWriter := slices.ContainsFunc(e.claims.unknown, func(c repository.Claim) bool {
 		return c.Writer == e.state.Current.Writer
 	})
@@ -83,9 +87,10 @@ func (u *Uploader) cluster() repository.Cluster {
 	return repository.Cluster(id.Cluster)
 }
 
-// resume lets uploads start, after an election or a suspension. It checks that the bucket belongs to this cluster, and
-// writes this leader's claim (ownership marker). If a copy of the cluster uses the bucket too, it records that conflict
-// in the log. The error says why the leader must not use the bucket.
+// resume prepares the leader to upload to the bucket, after an election or a pause. Each leader marks the bucket with a
+// small object, its claim, which it also records in the log. resume compares the claims in the bucket with those in the
+// log, and then writes its own. If a copy of the cluster, such as a cloned disk, uses the bucket too, resume records
+// that conflict in the log instead. The error says why the leader must not use the bucket.
 func (u *Uploader) resume(ctx context.Context) error {
 	e, err := u.examine(ctx)
 	if err != nil {
@@ -93,17 +98,21 @@ func (u *Uploader) resume(ctx context.Context) error {
 	}
 	// A conflict that the log has recorded earlier lasts until an operator resolves it.
 	saved := conflictErrors[e.state.Conflict]
-	if planted.Bug("conflict forgotten") {
+	if planted.Bug("conflict forgotten") { // a deliberate bug, only in test builds
 		saved = nil
 	}
 	switch {
 	case e.superseded:
+		// A copy of the cluster has taken the bucket over. (e.tenure identifies this leader and its term.)
 		return u.saveConflict(ctx, e.tenure, e.claims, catalog.Superseded)
 	case saved != nil && e.claims.empty():
+		// The bucket is empty after a conflict. Only an operator knows whether it is a new one, or just not mounted.
 		return errUnresolved
 	case saved != nil || len(e.claims.unknown) > 0:
+		// The earlier conflict persists, or the bucket has a claim that this cluster has not written.
 		return u.saveConflict(ctx, e.tenure, e.claims, catalog.Contested)
 	case !e.claims.hasCurrent:
+		// The cluster's latest claim is not there, so this is either a new bucket or the wrong one.
 		if err := u.checkNewBucket(ctx, e); err != nil {
 			return err
 		}
@@ -112,13 +121,15 @@ func (u *Uploader) resume(ctx context.Context) error {
 }
 
 // checkNewBucket decides whether the leader may adopt a bucket that does not contain the cluster's claim (ownership
-// marker). It may if the log has never used a bucket, or if the claim is in one of Config.Former. Otherwise the error
-// is ErrWrongBucket.
+// marker). It may if the log has never used a bucket. It also may if the operator is moving the cluster, so that the
+// claim is in one of the previous buckets, Config.Former. Otherwise the error is ErrWrongBucket.
 func (u *Uploader) checkNewBucket(ctx context.Context, e *examination) error {
-	if planted.Bug("empty bucket adopted") {
+	if planted.Bug("empty bucket adopted") { // a deliberate bug, only in test builds
 		return nil
 	}
-	if !e.state.Used() { // a restored log has no claim, but its objects show that it has had a bucket
+	if !e.state.Used() {
+		// The log records no claim, so it is new or restored. A restored log may refer to tiered objects. If none of
+		// them can be found, this is the wrong bucket.
 		lost, all, err := u.findLost(ctx)
 		if err == nil && all > 0 && len(lost) == all {
 			return ErrWrongBucket
@@ -167,9 +178,9 @@ func (u *Uploader) takeOver(ctx context.Context, e *examination) error {
 	if err != nil {
 		return err
 	}
-	// Without the earlier claims, a copy of this log misses its own claim and knows that it is superseded. The error is
-	// ignored because a bucket that refuses deletions must still get the backup. The copy then sees a contested bucket,
-	// and that the archived log is not its own.
+	// Delete our earlier claims. If a clone of this cluster starts later, it finds its claim gone, and knows that it
+	// must not upload. Ignore the error, because a bucket that refuses deletions must still get the backup. The clone
+	// then notices our new claim instead, and that the uploaded log differs from its own.
 	_ = repository.DeleteClaims(ctx, u.o.Bucket, e.cluster, earlier)
 	next := e.end
 	if !e.continues {
@@ -210,8 +221,10 @@ func (u *Uploader) Claim(ctx context.Context, acceptLoss bool) error {
 	if err != nil {
 		return err
 	}
-	// After a recorded conflict, refuse a backup that cannot be proved to be ours. The evidence against it may just be
-	// gone: someone may have deleted the copy's claims, and the cleaner may have removed the entries that differed.
+	// Suppose that a clone of this cluster has uploaded to the bucket. e.superseded says that the bucket shows this
+	// now, and e.state.Conflict that it did earlier. The traces can vanish, for example if someone deletes the clone's
+	// claims. So after such a conflict, an existing backup is accepted only with proof that it is ours: our log
+	// continues it, or the bucket has our current claim.
 	unrecognized := e.end.Index > 0 && !e.continues && !e.claims.hasCurrent
 	if e.superseded || unrecognized && e.state.Conflict == catalog.Superseded {
 		return errSuperseded
@@ -227,6 +240,7 @@ func (u *Uploader) Claim(ctx context.Context, acceptLoss bool) error {
 	if err := u.takeOver(ctx, e); err != nil {
 		return err
 	}
+	// Restart the upload of log entries, and clear its last error.
 	u.shipper = shipper{}
 	u.report(ctx, shipping, nil)
 	return nil
@@ -253,8 +267,9 @@ func (u *Uploader) findEnd(ctx context.Context, t tenure) (end storage.Position,
 	if continues || err != nil {
 		return end, continues, err
 	}
-	// Tail relies on the head object, a note of how far the backup reaches. An earlier leader may have completed a base
-	// backup without updating that note, so list everything.
+	// Tail is a quick lookup that starts from a small object in which leaders note how far the backup reaches. The note
+	// is stale if an earlier leader stopped between finishing a base backup and updating it. So before giving up, list
+	// the whole bucket.
 	return u.findEndByListing(ctx, t.term)
 }
 
@@ -264,7 +279,8 @@ func (u *Uploader) continues(ctx context.Context, term uint64, end storage.Posit
 	if end.Index == 0 {
 		return false, nil
 	}
-	if err := u.confirmLeadership(ctx, term); err != nil { // or else the end could be from a later leader
+	// If this node had been deposed, end could come from a later leader, and the local log would seem to have diverged.
+	if err := u.confirmLeadership(ctx, term); err != nil {
 		return false, err
 	}
 	return u.hasPosition(end)
@@ -275,8 +291,9 @@ func (u *Uploader) continues(ctx context.Context, term uint64, end storage.Posit
 // confirmed its leadership after reading p.
 func (u *Uploader) hasPosition(p storage.Position) (bool, error) {
 	s := u.bucketState()
-	// In this log, s.Term and all earlier terms end before s.NextTermIndex. If p is later but has such a term, it is
-	// from another log. This test works even if the cleaner has removed the entry.
+	// s records where one term, s.Term, has ended in this log. Say term 5 ended before entry 100 (s.NextTermIndex).
+	// Then an entry 120 of term 5 or lower must be from another log. This test works even if the cleaner has removed
+	// the entry.
 	outlastsTerm := p.Term <= s.Term && s.NextTermIndex > 0 && p.Index >= s.NextTermIndex
 	if outlastsTerm || p.Index > u.committed() {
 		return false, errSuperseded
@@ -306,8 +323,8 @@ func (u *Uploader) findEndByListing(
 	if continues, err = u.continues(ctx, term, end); !continues {
 		return end, false, err
 	}
-	// A base backup may be ahead of the archived segments, which splits the backup into several restorable ranges.
-	// Continue from the oldest range whose end the log still has, so that the upload joins the ranges.
+	// The backup can have holes. Say the uploaded log ends at entry 100, and a full copy was taken at entry 150. No
+	// point between them can be restored. If the local log still has entry 100, continue there to fill the hole.
 	for _, r := range c.Ranges() {
 		if has, _ := u.hasPosition(r.End); has {
 			return r.End, true, nil

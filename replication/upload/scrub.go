@@ -22,21 +22,23 @@ type scrubList struct {
 	time    time.Time // of the listing
 }
 
-// scrubber is the state of [Uploader.Scrub], which slowly reads all objects in the bucket to find damage.
+// scrubber is the state of [Uploader.Scrub], which slowly reads all objects in the bucket to find damage. From each
+// listing of the bucket, it picks the objects whose turn has come. It flags a damaged one by writing a marker object.
 type scrubber struct {
-	term        uint64
-	due         []bucket.Object
-	markers     repository.DamageMarkers
-	dueUpTo     time.Time       // objects scheduled up to this time have been read, or are in due
-	nextRead    time.Duration   // keeps the scrub below scrubRate
-	failed      map[string]bool // the keys of the objects that could not be read since the last list
-	foundChange bool            // a marker was written or deleted since the last list
+	term        uint64                   // the leader's term; a new term resets the state
+	due         []bucket.Object          // the objects that wait to be read
+	markers     repository.DamageMarkers // which objects are flagged as damaged
+	dueUpTo     time.Time                // objects whose turn came by this time have been read, or are in due
+	nextRead    time.Duration            // the earliest time for the next read, to limit the rate
+	failed      map[string]bool          // the keys of the objects that could not be read since the last listing
+	foundChange bool                     // a marker was written or deleted since the last listing
 }
 
 // Scrub verifies the checksum of the next object in the bucket that is due, and writes a damage marker if it is wrong.
 // Each object is due once per Config.ScrubInterval.
 func (u *Uploader) Scrub(ctx context.Context) {
 	s, p := &u.scrubber, u.loadProgress()
+	// Only a leader that has verified its ownership of the bucket (p.resumed) scrubs. Each term starts afresh.
 	if s.term != p.term || !p.resumed {
 		*s = scrubber{term: p.term}
 	}
@@ -51,7 +53,7 @@ func (u *Uploader) Scrub(ctx context.Context) {
 			}
 		})
 		u.planScrub(p.scrubList)
-		if len(s.due) == 0 { // an object that could not be read is gone
+		if len(s.due) == 0 { // nothing is left to check or to retry, so clear any reported error
 			u.report(ctx, scrubbing, nil)
 		}
 	}
@@ -67,17 +69,18 @@ func (u *Uploader) Scrub(ctx context.Context) {
 		u.report(ctx, scrubbing, err)
 	}
 	if err != nil {
-		s.failed[o.Key] = true // it waits for the next list, so that it does not hold back the other objects
+		s.failed[o.Key] = true // retry it after the next listing, so that it does not hold back the other objects
 		s.nextRead = u.o.Now() + u.o.Interval
 	}
-	if len(s.due) == 0 && s.foundChange { // markers take effect only with the next listing
+	if len(s.due) == 0 && s.foundChange { // request a listing, because changed damage markers take effect only then
 		s.foundChange = false
 		u.updateInTerm(p.term, func(p *progress) { p.listingRequests++ })
 	}
 }
 
-// planScrub queues the objects that have become due for verification since the previous listing, and those that were
-// unreadable or damaged last time.
+// planScrub chooses which objects to check for damage, given a new listing of the bucket. Each object has its turn once
+// per ScrubInterval. planScrub queues those whose turn has come since the previous listing (s.dueUpTo), and those that
+// were unreadable or damaged last time.
 func (u *Uploader) planScrub(list *scrubList) {
 	s := &u.scrubber
 	if s.dueUpTo.IsZero() { // the previous leader's last listing was at most one interval ago
@@ -112,7 +115,8 @@ func scrubDueBetween(key string, from, to time.Time, period time.Duration) bool 
 	return to.Add(phase).Truncate(period).After(from.Add(phase))
 }
 
-// scrubObject verifies the checksum of an object, and creates or deletes its damage marker in the bucket accordingly.
+// scrubObject downloads an object and verifies its checksum. If the object is damaged, it writes a marker to the bucket
+// that says so. If it is intact, it deletes any such marker. t identifies this node's term as leader.
 func (u *Uploader) scrubObject(ctx context.Context, t tenure, o bucket.Object) error {
 	damaged, err := repository.IsDamaged(ctx, u.o.Bucket, o, repository.Transfer{Progress: func(bytes int) {
 		u.scrubbed.Add(int64(bytes))
@@ -121,6 +125,7 @@ func (u *Uploader) scrubObject(ctx context.Context, t tenure, o bucket.Object) e
 	if err != nil || damaged == u.scrubber.markers[o.Key] {
 		return err
 	}
+	// The marker must change. Before writing, make sure that the bucket still belongs to this cluster alone.
 	if err := u.checkClaims(ctx, t); err != nil {
 		return err
 	}

@@ -30,10 +30,10 @@ const (
 type shipper struct {
 	retryAt             time.Duration    // no attempt before this time
 	failed              bool             // the last attempt has failed
-	appended            uint64           // the log's Metrics.Bytes at progress.shippedAt
+	appended            uint64           // the log's count of appended bytes at the last upload
 	archivedSegmentTime time.Duration    // when the last successful upload of entries began
 	pacedUntil          time.Duration    // after this time, the current upload ignores the rate limit
-	head                storage.Position // the position in the last head object written in this term
+	head                storage.Position // how far the backup reaches, as this leader last wrote in the "head" object
 	headTime            time.Duration    // when that head object was written
 	lastArchivedSegment string           // the key of the last upload; empty if there is none, or it is gone
 }
@@ -43,7 +43,8 @@ type shipper struct {
 func (u *Uploader) Ship(ctx context.Context, flush bool) {
 	term := u.o.Node.Term()
 	if p := u.loadProgress(); p.term != term {
-		// Flush what the old term has committed: if the cluster has lost its majority, no successor will upload it.
+		// The term has changed. If this node was uploading as the leader (p.resumed), upload the remaining committed
+		// entries now. The cluster may have lost its majority, and then no successor would do it.
 		if p.resumed && !u.shipper.failed {
 			u.tryShip(ctx, true)
 		}
@@ -54,7 +55,7 @@ func (u *Uploader) Ship(ctx context.Context, flush bool) {
 		// A follower uploads nothing, so it is never behind.
 		u.update(func(p *progress) { p.shippedAt = u.o.Now() })
 	case flush && !u.shipper.failed, u.o.Now() >= u.shipper.retryAt:
-		// A flush does not skip the retry delay after a failure.
+		// After a failure, wait until retryAt, even for a flush.
 		u.tryShip(ctx, flush)
 	}
 }
@@ -64,6 +65,8 @@ func (u *Uploader) beginTerm(term uint64) {
 	u.shipper = shipper{}
 	u.mu.Lock()
 	defer u.mu.Unlock()
+	// writer is a new random id for this leader's ownership markers in the bucket. Only two counters survive the reset:
+	// that of the gaps in the backup, and that of the failures.
 	u.progress = progress{
 		tenure:    tenure{term: term, writer: u.o.Random()},
 		shippedAt: u.o.Now(),
@@ -83,7 +86,7 @@ func (u *Uploader) tryShip(ctx context.Context, flush bool) {
 		flush = true
 		err = u.resume(ctx)
 	case u.o.Now()-p.checkedAt >= checkIntervals*u.o.Interval:
-		// Verify periodically that the bucket is still ours, and still has our last upload.
+		// Verify periodically that the bucket still has our markers of ownership (claims), and our last upload.
 		err = cmp.Or(u.checkClaims(ctx, p.tenure), u.checkLastArchivedSegment(ctx))
 	}
 	if err == nil {
@@ -93,8 +96,8 @@ func (u *Uploader) tryShip(ctx context.Context, flush bool) {
 	u.shipper.failed = err != nil
 	switch {
 	case isRefusal(err) && !p.resumed:
-		// This error needs an operator, so retry rarely. If it was only just found, the short delay below applies
-		// instead, because resume must still save it in the log.
+		// The bucket must not be used until an operator intervenes, so retry rarely. If the periodic check has found
+		// the problem (p.resumed), the next case retries soon instead, so that u.resume records the problem in the log.
 		u.shipper.retryAt = u.o.Now() + refusalIntervals*u.o.Interval
 	case err != nil:
 		u.shipper.retryAt = u.o.Now() + u.o.Interval/retriesPerInterval
@@ -106,7 +109,9 @@ func (u *Uploader) tryShip(ctx context.Context, flush bool) {
 func (u *Uploader) ship(ctx context.Context, flush bool) error {
 	s, p := &u.shipper, u.loadProgress()
 	now, appended, end := u.o.Now(), u.o.Log.Metrics().Bytes, u.committed()
-	pause := u.o.Interval * 2 / 3 // the rest is for the upload, or for an election
+	// An entry should be in the bucket within Interval. Wait for only 2/3 of that, to leave time for the upload or an
+	// election. Upload sooner if enough bytes for a full object have been appended.
+	pause := u.o.Interval * 2 / 3
 	caughtUp := p.next.Index >= end
 	due := flush || now-p.shippedAt >= pause || appended-s.appended >= uint64(u.o.ArchivedSegmentBytes)
 	if !caughtUp && !due {
@@ -130,9 +135,11 @@ func (u *Uploader) ship(ctx context.Context, flush bool) error {
 		s.head.Index == 0 || // the first head of this term
 		now-s.archivedSegmentTime >= 2*pause || // the log has become idle
 		now-s.headTime >= headIntervals*u.o.Interval
+		// p.confirmed is how far the backup reaches now, and s.head is what the head object says.
 	if p.confirmed == s.head || !headDue {
 		return nil
 	}
+	// Before writing, check that the bucket still has this leader's ownership marker.
 	if err := u.checkCurrentClaim(ctx, p.tenure); err != nil {
 		return err
 	}
@@ -146,11 +153,13 @@ func (u *Uploader) ship(ctx context.Context, flush bool) error {
 // shipUpTo uploads the log's entries up to endIndex. If the log cleaner has removed some before they reached the
 // bucket, it skips ahead to the last committed entry, and a new base backup covers the gap.
 func (u *Uploader) shipUpTo(ctx context.Context, endIndex uint64) error {
+	// Sync the log first, so that a power failure cannot leave the bucket with entries that the log has lost.
 	if err := u.sync(); err != nil {
 		return err
 	}
 	parallel := u.o.Parallel
-	// After a failure, probe with one archived segment, because each is read from disk before its request can fail.
+	// If the last attempt failed, the bucket may still be down. Try a single object first, instead of reading many
+	// from the disk for nothing. Once that succeeds, the loop returns to full parallelism.
 	if u.shipper.failed {
 		parallel = 1
 	}
@@ -166,9 +175,10 @@ func (u *Uploader) shipUpTo(ctx context.Context, endIndex uint64) error {
 	return nil
 }
 
-// checkLastArchivedSegment requests a full listing of the bucket if the most recently uploaded segment has disappeared.
-// It may simply have expired. But if the bucket was replaced by a recent copy, or the segment was written to an
-// unmounted share's mount point, later segments cannot be restored without a new base backup.
+// checkLastArchivedSegment checks that the most recently uploaded segment is still in the bucket. It can vanish if, for
+// example, an operator switches to a copy of the bucket that was made before the upload, or the segment was written
+// while a network share was unmounted. Later segments then cannot be restored without a new base backup. But the
+// segment may also just have expired, so this function only requests a full listing, which finds out.
 func (u *Uploader) checkLastArchivedSegment(ctx context.Context) error {
 	s := &u.shipper
 	if s.lastArchivedSegment == "" {
@@ -192,12 +202,13 @@ func (u *Uploader) skipCleaned(ctx context.Context) error {
 	}
 	archived, continues, err := u.findEndByListing(ctx, p.term)
 	if isRefusal(err) {
-		u.suspend(p.term)
+		u.suspend(p.term) // this cluster must not use the bucket until an operator intervenes
 	}
 	if err != nil {
 		return err
 	}
 	if continues && archived.Index > p.next.Index {
+		// The bucket has more than this leader thought, and the local log continues from there.
 		u.advance(archived)
 		return nil
 	}
@@ -218,13 +229,15 @@ func (u *Uploader) skipCleaned(ctx context.Context) error {
 // segments), which it uploads in parallel.
 func (u *Uploader) shipRound(ctx context.Context, endIndex uint64, maxSegments int) error {
 	p := u.loadProgress()
+	// Check that the bucket still has this cluster's ownership marker (claim), and the object that was uploaded last.
 	if err := u.checkCurrentClaim(ctx, p.tenure); err != nil {
 		return err
 	}
 	if err := u.checkLastArchivedSegment(ctx); err != nil {
 		return err
 	}
-	// A burst would delay appends, so the upload is rate limited, but only while it can still meet Config.Interval.
+	// A burst of uploads would delay appends, so limit the rate. After pacedUntil, go at full speed, because the backup
+	// would otherwise lag by more than Config.Interval.
 	pace := func(bytes int) {
 		if u.o.Now() < u.shipper.pacedUntil {
 			u.o.Pace(ctx, bytes)
@@ -232,6 +245,7 @@ func (u *Uploader) shipRound(ctx context.Context, endIndex uint64, maxSegments i
 	}
 	var uploads []repository.Upload
 	for after := p.next.Index; after < endIndex && len(uploads) < maxSegments; {
+		// Excerpt reads and verifies the entries. Only a fraction of these bytes counts against the rate limit.
 		entries, err := u.o.Log.Excerpt(after, endIndex, u.o.ArchivedSegmentBytes,
 			func(bytes int) { pace(bytes / verifyShare) })
 		if err != nil && len(uploads) > 0 {
@@ -242,8 +256,8 @@ func (u *Uploader) shipRound(ctx context.Context, endIndex uint64, maxSegments i
 		}
 		defer entries.Release()
 		segment := repository.ArchivedSegment{Cluster: p.cluster, Confirmed: p.confirmed.Index}
-		// Note the last time that the leader recorded in these entries, and whether any topic ("") is deleted.
-		// Both go into the object's key, so that a restore can find its target from a listing.
+		// Two facts go into the object's key, so that a restore can find its target without downloads. Passed is the
+		// last time that the leader recorded in these entries. Deletes says that they delete a topic ("" matches any).
 		err = entries.VisitControl(func(_ uint64, body []byte) {
 			if clock, ok := catalog.ParseClockEntry(body); ok {
 				segment.Passed = max(clock.Earliest, 0)
@@ -257,6 +271,7 @@ func (u *Uploader) shipRound(ctx context.Context, endIndex uint64, maxSegments i
 		after = entries.Last.Index
 	}
 	stored, err := repository.WriteArchivedSegments(ctx, u.o.Bucket, uploads, u.transfer(maxSegments, pace))
+	// A deliberate bug, only in test builds.
 	if planted.Bug("failed piece counts") {
 		stored = len(uploads)
 	}

@@ -45,7 +45,8 @@ type TierOptions struct {
 	Leaving func(now int64) ([]catalog.Start, error)
 	// DiskBytes, if set, returns the size of the log's disk, or 0.
 	DiskBytes func() int64
-	// Pace is like Options.Pace. Objects need a rate of their own, or they could not keep up with the appends.
+	// Pace is called with the number of bytes uploaded, and may block to limit the rate. It is separate from the
+	// backup's limit (Options.Pace), because tiering must keep up with the appends.
 	Pace func(ctx context.Context, bytes int)
 	// MinWait is a lower bound for segment.ms, the time after which an object is uploaded even if it is not full.
 	MinWait time.Duration
@@ -77,20 +78,21 @@ type TierStatus struct {
 // tierer is the state with which [Uploader.Tier] moves old records to the bucket during one term. Times are values of
 // Options.Now.
 type tierer struct {
-	tenure
-	round            round               // uploaded objects that are not recorded in the log yet
-	backlogs         map[uint32]*backlog // by partition
-	uploads          uint64              // number of uploads that have begun
-	lastReconciled   uint64              // progress.listings when reconcileObjects last succeeded
-	listed           bool                // the bucket has been compared with the catalog
-	absent           []catalog.Object    // objects to copy from a former bucket
-	missing          []missingObject     // objects that no bucket has
-	retryAt          [kindsOfWork]time.Duration
-	markers          repository.DamageMarkers // as last listed by reconcileObjects
-	missingCheckedAt time.Duration            // see missingHasChanged
+	tenure                             // the leader's term, and its id as the bucket's writer
+	round          round               // uploaded objects that are not recorded in the log yet
+	backlogs       map[uint32]*backlog // the records that wait to be uploaded, by partition
+	uploads        uint64              // number of uploads that have begun
+	lastReconciled uint64              // number of the last bucket listing that was compared with the catalog
+	listed         bool                // there has been such a comparison
+	absent         []catalog.Object    // objects to copy from a bucket that the cluster used earlier
+	missing        []missingObject     // objects that no bucket has
 
-	// bucketShared is true once a majority has seen one of this leader's claims (ownership markers) in the bucket.
-	// awaitedClaim is the claim that the leader wants a majority to see, and awaitedSince is when that wait began.
+	retryAt          [kindsOfWork]time.Duration // when each kind of work may be tried again after a failure
+	markers          repository.DamageMarkers   // the objects known to be damaged, as of the last comparison
+	missingCheckedAt time.Duration              // when the leader last looked whether a missing object is back
+
+	// To prove that the nodes use the same bucket, the leader writes a marker object (awaitedClaim) to it, and waits
+	// (from awaitedSince on) until a majority has seen that object. Then bucketShared becomes true.
 	bucketShared bool
 	awaitedClaim repository.Claim
 	awaitedSince time.Duration
@@ -104,13 +106,13 @@ type backlog struct {
 	since       time.Duration // when the wait of segment.ms began
 	objectBytes int64         // the size at which the next object is full
 	due         bool          // an object should be uploaded now
-	dueSince    time.Duration
-	lastUpload  uint64 // tierer.uploads at the last upload, for round-robin order
+	dueSince    time.Duration // when due became true
+	lastUpload  uint64        // sequence number of this partition's last upload; the lowest is served first
 }
 
-// Tier does one step of tiered storage. On the leader, it uploads the objects that are due, copies some from a former
-// bucket, and deletes unneeded ones. On a follower, it checks that the node sees the leader's bucket. It reports
-// whether it should be called again immediately. Call it periodically, and after core.Output.ClaimsChanged.
+// Tier does one step of tiered storage, and reports whether it should be called again immediately. The leader uploads
+// and deletes objects, while a follower only checks that it sees the leader's bucket. Call Tier periodically, and when
+// the bucket's recorded ownership changes (core.Output.ClaimsChanged).
 func (u *Uploader) Tier(ctx context.Context) (more bool) {
 	t, p := &u.tierer, u.loadProgress()
 	// Node.Term is 0 on a follower.
@@ -119,10 +121,12 @@ func (u *Uploader) Tier(ctx context.Context) (more bool) {
 		return false
 	}
 	u.follower = follower{}
+	// Wait until this leader has taken ownership of the bucket in its current term.
 	if !p.resumed || p.term != u.o.Node.Term() {
 		return false
 	}
 	if t.term != p.term {
+		// Drop the earlier term's state. p.tenure holds the new term, and this node's id as the bucket's writer.
 		*t = tierer{tenure: p.tenure}
 	}
 	// Each kind of work has its own retry delay, so that a failing one does not hold back the others.
@@ -140,6 +144,7 @@ func (u *Uploader) Tier(ctx context.Context) (more bool) {
 		}
 		more = more || again && err == nil
 	}
+	// Delete unneeded objects, upload old records, and copy missing objects from buckets that the cluster used earlier.
 	attempt(collectingGarbage, func(ctx context.Context) (bool, error) { return false, u.reconcileObjects(ctx, p) })
 	attempt(moving, u.moveRecords)
 	attempt(copying, u.copyAbsent)
@@ -161,11 +166,13 @@ func (u *Uploader) publishTierStatus() {
 			oldest = new(b.dueSince)
 		}
 	}
+	// oldest says since when the longest-waiting upload has been due. The update is dropped if the term has ended.
 	u.updateInTerm(t.term, func(p *progress) { p.tier, p.tierDue = st, oldest })
 }
 
-// moveRecords uploads one tiered object for each of several partitions that are due, and records the objects in the log
-// once a majority can see them. It reports whether it has recorded any.
+// moveRecords moves old records to tiered storage. It uploads one object for each of several partitions that are due.
+// Once a majority of the nodes has found the uploads in the bucket, it records the objects in the Raft log. It reports
+// whether it has recorded any.
 func (u *Uploader) moveRecords(ctx context.Context) (bool, error) {
 	t, topics := &u.tierer, u.o.Node.Catalog()
 	if !topics.AnyPolicy(func(p catalog.Policy) bool { return p.Tiering.Uploads }) {
@@ -188,19 +195,22 @@ func (u *Uploader) moveRecords(ctx context.Context) (bool, error) {
 	return recorded, cmp.Or(recordErr, err)
 }
 
-// uploadRound uploads one tiered object for each of the given partition backlogs, but for no more than Options.Parallel
-// of them. The objects then wait in u.tierer.round until they are recorded in the log.
+// uploadRound uploads one tiered object for each of the first Options.Parallel elements of due. Each element describes
+// a partition's records that wait for upload. The objects are collected in u.tierer.round, and a later step records
+// them in the log.
 func (u *Uploader) uploadRound(ctx context.Context, due []*backlog) error {
 	t := &u.tierer
 	if u.o.Node.Catalog().Objects().Count() >= catalog.MaxObjects {
 		return errManyObjects
 	}
+	// Make sure that the bucket still has this leader's ownership marker.
 	if err := u.checkCurrentClaim(ctx, t.tenure); err != nil {
 		return err
 	}
 	due = due[:min(len(due), u.o.Parallel)]
 	ids := make([]repository.TieredID, len(due))
 	for i, b := range due {
+		// Number the uploads, so that the partition that has waited longest goes first next time.
 		t.uploads++
 		b.lastUpload = t.uploads
 		// The serial is random, so that a copy of this server cannot overwrite the object.
@@ -268,9 +278,9 @@ func (u *Uploader) findDue(now int64) (due []*backlog, err error) {
 	return due, err
 }
 
-// measure updates b, the records of a partition that wait to be tiered, so that it reaches up to endOffset. It marks b
-// as due for an upload if it fills an object, or has waited for segment.ms. maxObjectBytes is the approximate size
-// limit of an object.
+// measure extends b, the range of a partition's records that wait for an upload to tiered storage, up to endOffset. It
+// marks b as due if b fills an object, or has waited for segment.ms. maxObjectBytes is the approximate size limit of an
+// object.
 func (u *Uploader) measure(b *backlog, endOffset uint64, maxObjectBytes int64) error {
 	topics, log := u.o.Node.Catalog(), u.o.Log
 	policy, _, _ := topics.Policy(b.partition)
@@ -305,8 +315,8 @@ func (u *Uploader) measure(b *backlog, endOffset uint64, maxObjectBytes int64) e
 	return nil
 }
 
-// uploadObject uploads the first batches of a backlog as one tiered object. It returns nil if there is nothing to
-// upload, because all batches are aborted or the topic was deleted.
+// uploadObject uploads one tiered object with the first batches of b, a partition's batches that wait to be tiered. It
+// returns nil if there is nothing to upload, because all batches are aborted or the topic was deleted.
 func (u *Uploader) uploadObject(ctx context.Context, id repository.TieredID, b *backlog) (*catalog.Object, error) {
 	source := repository.TieredSource{
 		TieredID:   id,
@@ -323,6 +333,7 @@ func (u *Uploader) uploadObject(ctx context.Context, id repository.TieredID, b *
 		return nil, nil
 	}
 	o := catalog.Object{Tiered: tiered}
+	// A deliberate bug, only in test builds.
 	if planted.Bug("failed object counts") {
 		if o.Valid() {
 			err = nil
@@ -361,7 +372,8 @@ func (u *Uploader) batches(ctx context.Context, term uint64, b *backlog) iter.Se
 				return
 			}
 			if paced {
-				u.o.Tier.Pace(ctx, len(next.Body)/2) // each batch is read twice
+				// The upload runs this iterator twice, so each run counts half of the bytes against the rate limit.
+				u.o.Tier.Pace(ctx, len(next.Body)/2)
 			}
 			if bytesLeft -= int64(len(next.Body)); bytesLeft <= 0 {
 				return

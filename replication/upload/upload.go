@@ -81,6 +81,7 @@ type Node interface {
 	// With SawClaim, a follower tells the leader which claim (ownership marker) it has found in the bucket; 0 means
 	// none.
 	SawClaim(ctx context.Context, serial uint64)
+	// MajoritySawClaim reports whether a majority of the voters have found that claim, and so use the same bucket.
 	MajoritySawClaim(ctx context.Context, serial uint64) bool
 	// MayPruneBucket reports whether a majority of the voters agrees that backups older than Config.Keep may be
 	// deleted.
@@ -96,18 +97,18 @@ type Options struct {
 	Node     Node
 	// Now returns the time of a clock that never jumps.
 	Now func() time.Duration
-	// Random returns a random number, which tells this leader from a copy of it. It should come from the kernel, so
-	// that it also differs in the clone of a running virtual machine.
+	// Random returns the id with which this leader marks the bucket as its own. A clone of the server must get another
+	// id, even if a running virtual machine was cloned, so the number should come from the kernel.
 	Random func() uint64
-	// Parallel is the number of archived segments, and of tiered objects, that are uploaded at a time. A base backup
-	// uploads half as many segments. Default: 1.
+	// Parallel is how many archived segments (objects with new log entries), and how many tiered objects, are uploaded
+	// at a time. A base backup (a full copy of the log) uploads half as many files at a time. Default: 1.
 	Parallel int
 	// Serial makes the requests of parallel uploads one after the other, without goroutines. It is for simulations.
 	Serial bool
 	// ArchivedSegmentBytes is the size of entries at which an archived segment is full. Default: 64 MiB.
 	ArchivedSegmentBytes int
-	// Pace, if set, is called with the number of bytes sent, and may block until ctx ends to limit the rate. Overdue
-	// archived segments are exempt.
+	// Pace, if set, is called with the number of bytes sent, and may block until ctx ends to limit the rate. Uploads
+	// of new log entries skip it when the backup is behind schedule.
 	Pace   func(ctx context.Context, bytes int)
 	Tier   TierOptions
 	Logger *slog.Logger
@@ -119,18 +120,19 @@ type Uploader struct {
 	o Options
 
 	mu       sync.Mutex
-	progress progress
-	status   Status // without the fields that follow from progress
-	failures [kindsOfWork]error
-	snapshot *storage.Snapshot // of the base backup that is being uploaded; may be nil
+	progress progress           // how much of the log has been uploaded in this term
+	status   Status             // without the fields that are computed from progress
+	failures [kindsOfWork]error // the current error of each kind of work, or nil
+	snapshot *storage.Snapshot  // of the base backup that is being uploaded; may be nil
 
 	sent, scrubbed, stored atomic.Int64 // in bytes: see Status
 
-	shipper    shipper    // belongs to Ship
-	maintainer maintainer // belongs to Maintain
-	tierer     tierer     // belongs to Tier
-	follower   follower   // belongs to Tier
-	scrubber   scrubber   // belongs to Scrub
+	// Each of these is the private state of one method, and needs no lock.
+	shipper    shipper    // Ship uploads new log entries
+	maintainer maintainer // Maintain makes base backups, and deletes expired ones
+	tierer     tierer     // Tier moves old records to the bucket
+	follower   follower   // on a follower, Tier checks that the node sees the leader's bucket
+	scrubber   scrubber   // Scrub reads the bucket to find damage
 
 	keepDisputed atomic.Bool // a majority of the nodes is configured to keep backups longer than this node
 }
@@ -138,49 +140,51 @@ type Uploader struct {
 // progress records how much of the log has been uploaded in the current term. The uploader's goroutines share it under
 // Uploader.mu. Times are values of Options.Now.
 type progress struct {
-	tenure
+	tenure // identifies this leader and its term
 	// resumed is true once the leader has taken ownership of the bucket and knows where to continue. checkedAt is when
 	// it last verified that ownership.
 	resumed   bool
 	checkedAt time.Duration
-	// next is where the next archived segment begins. All entries that were committed by shippedAt precede it.
+	// next is where the next upload begins. Every entry that was committed at the time shippedAt lies before it.
 	next      storage.Position
 	shippedAt time.Duration
 	// confirmed is the position up to which the bucket can be restored.
 	confirmed storage.Position
-	// gap is nonzero while entries are missing from the backup, so that later uploads cannot be restored without a new
-	// base backup. Each gap gets a new number. gapSince is the earliest time at which an unrestorable entry may have
-	// been committed.
+	// gap is nonzero while the backup has skipped some entries. What is uploaded after them cannot be restored until
+	// there is a new base backup (a full copy). Gaps are numbered 1, 2, 3 and so on. Entries committed since the time
+	// gapSince may be affected.
 	gap      uint64
 	gapSince time.Duration
 	gaps     uint64 // the last value of gap
 	// listings counts the successful listings of the whole bucket. The last one has set the next three fields.
 	// Increment listingRequests to ask for a listing ahead of schedule.
 	listings, listingRequests uint64
-	window                    restoreWindow
-	scrubList                 *scrubList // nil once the scrub has taken it
-	firstRestorable           uint64     // the index at which the oldest base backup ends, or 0
-	// tier is the tiering status without Lag and Err. tierDue is the time from which Lag is measured, or nil.
+	window                    restoreWindow // how far back the backup must stay restorable
+	scrubList                 *scrubList    // the objects to check for damage; nil once that task has taken them
+	firstRestorable           uint64        // the index at which the oldest base backup ends, or 0
+	// tier is the status of tiered storage, with Lag and Err left empty. Lag is the time since tierDue, if that is set.
 	tier    TierStatus
 	tierDue *time.Duration
 }
 
 // restoreWindow says how far back the backup must stay restorable. The zero value means that nothing may be deleted.
 type restoreWindow struct {
-	since  time.Time // Config.Keep ago
-	oldest uint64    // no restore can end before this index
+	since  time.Time // the earliest time that must be restorable: now minus the backup's retention, Config.Keep
+	oldest uint64    // the lowest entry index at which a restored log can end
 }
 
-// beginGap records that entries are missing from the backup, so that later archived segments cannot be restored until
-// there is a new base backup.
+// beginGap records that entries are missing from the backup. A restore cannot replay past this gap, so later uploads
+// are useless until there is a new base backup (a full copy of the log).
 func (p *progress) beginGap() {
 	if planted.Bug("gap without base") {
-		return
+		return // a deliberate bug, only in test builds
 	}
 	if p.gap == 0 {
+		// No earlier gap is open, so the backup is complete up to the time of the last upload.
 		p.gapSince = p.shippedAt
 	}
-	// Number the gaps, so that a base backup can tell whether another gap began while it was being uploaded.
+	// Number the gaps, so that a base backup can tell whether another gap began while it was being uploaded. p.gaps
+	// counts all gaps, and p.gap is the number of the open one, or 0.
 	p.gaps++
 	p.gap = p.gaps
 }
@@ -268,11 +272,12 @@ func (s *Status) BucketsDiffer() bool {
 		errors.Is(s.Tier.Err, ErrUnconfirmed)
 }
 
-// Status returns the present status. It does not wait for the bucket.
+// Status reports the progress and the errors of the backup and of tiered storage. It does not wait for the bucket.
 func (u *Uploader) Status() Status {
 	u.mu.Lock()
 	p, st, snapshot := u.progress, u.status, u.snapshot
-	// u.failures is indexed by kind of work: first the backup's kinds, then the follower's check, then tiering's kinds.
+	// u.failures has the last error of each task. The backup's tasks come before the index "following", which is a
+	// follower's check of the bucket. The tasks of tiered storage start at the index "moving".
 	err := cmp.Or(u.failures[:following]...)
 	followerErr := u.failures[following]
 	p.tier.Err = cmp.Or(u.failures[moving:]...)
@@ -282,7 +287,9 @@ func (u *Uploader) Status() Status {
 	if u.o.Node.Term() == 0 {
 		return Status{Sent: st.Sent, Scrubbed: st.Scrubbed, Failures: st.Failures, FollowerErr: followerErr}
 	}
-	if !isRefusal(err) { // a saved conflict also shows while the bucket is down
+	// The log may record that a second writer uses the bucket. Report that rather than a temporary error, such as an
+	// outage. A refusal is an error that already calls for an operator, so it stays.
+	if !isRefusal(err) {
 		err = cmp.Or(conflictErrors[u.bucketState().Conflict], err)
 	}
 	st.Leading = true
@@ -299,24 +306,30 @@ func (u *Uploader) Status() Status {
 		// Entries are missing from the backup, so nothing that was uploaded since can be restored.
 		st.Lag = u.o.Now() - p.gapSince
 	case !p.resumed || p.next.Index < u.committed():
+		// Uploads have not begun in this term, or committed entries are waiting. The backup was last complete at
+		// shippedAt.
 		st.Lag = u.o.Now() - p.shippedAt
 	}
+	// Report whether a late upload blocks the log cleaner, and whether a running base backup keeps deleted files on
+	// disk.
 	st.HoldsCleaning = u.o.Now()-p.shippedAt > u.o.Interval && u.Hold() != math.MaxUint64
 	st.HoldsRemoved = snapshot != nil && u.o.Log.HoldsRemoved(snapshot)
 	return st
 }
 
-// DisputeKeep tells the uploader whether a majority of the nodes is configured to keep backups for longer than
-// Config.Keep. It may be called at any time. The uploader caches the value for [Uploader.Hold], which runs inside the
-// replication core and so cannot query it. Deletions ask Node.MayPruneBucket instead, because the cached value can be
-// stale.
+// DisputeKeep tells the uploader whether a majority of the nodes is configured to keep backups for longer than this
+// node is (Config.Keep). It may be called at any time.
+//
+// [Uploader.Hold] needs this stored answer: the replication core calls Hold, so Hold cannot call back to ask the
+// core. The answer can be stale, so code that deletes backups asks the core through Node.MayPruneBucket.
 func (u *Uploader) DisputeKeep(disputed bool) { u.keepDisputed.Store(disputed) }
 
-// keep returns the backup retention that the uploader uses for scheduling. Normally that is Config.Keep.
+// keep returns how long backups are kept, for the purpose of scheduling. Normally that is Config.Keep.
 //
-// If a majority of the nodes is configured to keep backups longer, this node's value is probably a mistake, so keep
-// returns at least DefaultKeep. Too short a value would cause frequent base backups that nothing deletes, and would let
-// the log cleaner stop waiting for uploads early.
+// keepDisputed means that a majority of the nodes is configured to keep backups longer. This node's value is then
+// probably a mistake, so keep returns at least DefaultKeep. Too short a value would do harm in two ways. The node would
+// make frequent base backups that nothing deletes. And the log cleaner, which waits at most this long for a late
+// upload, would give up early.
 func (u *Uploader) keep() time.Duration {
 	if u.keepDisputed.Load() {
 		return max(u.o.Keep, DefaultKeep)
@@ -355,7 +368,7 @@ func (u *Uploader) update(change func(p *progress)) {
 // committed returns the index of the last committed entry that the log has.
 func (u *Uploader) committed() uint64 {
 	m := u.o.Log.Metrics()
-	if planted.Bug("uncommitted upload") {
+	if planted.Bug("uncommitted upload") { // a deliberate bug, only in test builds
 		return m.LastIndex
 	}
 	return min(m.CommittedIndex, m.LastIndex)
@@ -363,7 +376,7 @@ func (u *Uploader) committed() uint64 {
 
 // sync makes the committed entries durable, so that a power failure cannot leave the bucket ahead of the log.
 func (u *Uploader) sync() error {
-	if !u.o.Unsynced {
+	if !u.o.Unsynced { // the node syncs each append anyway
 		return nil
 	}
 	return u.o.Log.Sync()
@@ -406,14 +419,15 @@ func isRefusal(err error) bool {
 		errors.Is(err, storage.ErrVersion)
 }
 
-// report records the result of one attempt at a kind of work, such as shipping, for [Uploader.Status]. It logs the
-// beginning and the end of a series of failures. If err shows that the local log is corrupt, it also tells the node.
+// report records the result of one attempt at a task, such as uploading the log (shipping), for [Uploader.Status]. It
+// logs when the task starts to fail, and when it works again. If err shows that the local log is corrupt, it also tells
+// the node.
 func (u *Uploader) report(ctx context.Context, work int, err error) {
 	if ctx.Err() != nil || errors.Is(err, core.ErrNotLeader) {
 		return
 	}
 	if work != shipping && isRefusal(err) && !u.loadProgress().resumed {
-		return // the bucket needs an operator, which Ship reports for all kinds of work
+		return // the leader must not use this bucket; only the shipping task reports that, for all tasks
 	}
 	if damage := storage.DamageIn(err); damage != nil {
 		u.o.Node.Damaged(damage)

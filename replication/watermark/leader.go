@@ -29,10 +29,12 @@ func NewPlan(old Limits, cleanable uint64, own PerTopic) Plan {
 	return Plan{old, Grant{Clean: cleanable, Tombstones: own}}
 }
 
-// WaitsFor reports whether a lagging member, whose log ends at matchIndex, is missing entries that the other nodes may
-// rewrite, or want to. The leader may give up on keeping entries only for such a member: see [Member.Away].
+// WaitsFor reports whether a lagging member, whose log ends at matchIndex, holds up the cleaning of the log. Nodes do
+// not normally rewrite entries that a member has yet to replicate. So if they want to clean up to entry 900, they wait
+// for a member at 700. Only for such a member may the leader decide to stop waiting ([Member.Away]).
 //
-// Both the planned and the current limit count, because the planned one can fall below the current one in an idle log.
+// WaitsFor uses the higher of the planned cleaning limit (grant) and the current one (old), because in an idle log the
+// planned one can be lower.
 func (p *Plan) WaitsFor(matchIndex uint64) bool { return matchIndex < max(p.grant.Clean, p.old.Clean) }
 
 // Include lowers the planned cleaning limits for member m. No node may rewrite entries that m has yet to replicate, or
@@ -42,7 +44,8 @@ func (p *Plan) Include(m Member) {
 	if !m.Away {
 		p.grant.Clean = min(p.grant.Clean, m.Match)
 	}
-	// A member that has returned holds back the tombstones, because a higher limit would force it to restart its copy.
+	// A member that is away but reachable is copying the log. It limits the removal of tombstones too, because
+	// otherwise it would have to restart its copy.
 	if !m.Away || m.Reachable {
 		p.grant.Tombstones = p.grant.Tombstones.Min(m.Compacted)
 	} else {
@@ -50,10 +53,11 @@ func (p *Plan) Include(m Member) {
 	}
 }
 
-// Constraints holds what affects the cluster's next cleaning limits, apart from the progress of the members.
+// Constraints holds what the leader must consider, besides the members' progress, when it decides up to which entry the
+// nodes may clean (rewrite) their logs.
 type Constraints struct {
-	// AwaitedByRepairs is the index up to which repairs of damaged segments need permission to rewrite, or 0. It is
-	// granted even if a member is missing these entries.
+	// AwaitedByRepairs is the last index of a damaged segment that a node wants to replace, or 0. Replacing counts as
+	// cleaning, so the leader permits cleaning up to there, even if a lagging member still needs these entries.
 	AwaitedByRepairs uint64
 	// Uploaded is the index after which the continuous backup still needs the entries, or math.MaxUint64 if cleaning
 	// does not wait for it.
@@ -64,10 +68,12 @@ type Constraints struct {
 	HasCompactedTopics bool
 }
 
-// Grant returns the cleaning limits that the leader should append to the log, after all members were included.
+// Grant returns the cleaning limits that the leader should append to the log. First call [Plan.Include] for each
+// member, which lowers p.grant to what is safe for that member.
 func (p *Plan) Grant(c Constraints) Grant {
 	g := p.grant
-	// Repairs take priority over lagging members, but entries that the backup has not uploaded must stay.
+	// g.Clean is the index up to which segments may be rewritten. Raise it if a repair waits to replace a segment, even
+	// though a lagging member still needs those entries. But never go beyond what the backup has uploaded.
 	g.Clean = min(max(g.Clean, c.AwaitedByRepairs), c.Uploaded)
 	// The limit for removing tombstones rises only if all members have compacted every topic up to the old limit.
 	// Otherwise a slow member might never catch up.

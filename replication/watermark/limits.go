@@ -40,7 +40,8 @@ type Grant struct {
 	Tombstones PerTopic
 }
 
-// Apply raises the cleaning limits to those that the leader has granted in the log entry with this index.
+// Apply takes over the permissions g that the leader has granted in the log entry with this index: how far nodes may
+// rewrite segments (Clean), and how far they may remove each topic's tombstones. Neither limit ever falls.
 func (l *Limits) Apply(index uint64, g Grant) {
 	l.Clean = max(l.Clean, g.Clean)
 	if !l.Tombstones.Covers(g.Tombstones) {
@@ -51,12 +52,14 @@ func (l *Limits) Apply(index uint64, g Grant) {
 
 // Bootstrap resets the cleaning limits when a new cluster is formed from a log that ends at lastIndex, as in a restore.
 // All existing entries may be rewritten. No tombstone may be removed until the new members have compacted their logs.
-// LastRaise, the version of the limit for tombstones, is not 0, because the old cluster may already have removed some.
+// LastRaise, the entry that last allowed more tombstones to be removed, is set to the new cluster's first entry. A 0
+// there would claim that no tombstone was ever removed, but the old cluster may have removed some.
 func (l *Limits) Bootstrap(lastIndex uint64) {
 	*l = Limits{Clean: lastIndex, LastRaise: lastIndex + 1}
 }
 
-// RaisedBy reports whether g permits more cleaning than l does.
+// RaisedBy reports whether the leader's new permission g goes beyond the current limits l: it lets nodes rewrite more
+// entries, or remove more tombstones of some topic.
 func (l Limits) RaisedBy(g Grant) bool {
 	return g.Clean > l.Clean || !l.Tombstones.Covers(g.Tombstones)
 }
@@ -71,10 +74,12 @@ func (l Limits) Cleanable(keepIndex, commitIndex uint64) uint64 {
 	return min(l.Clean, commitIndex, keepIndex-1)
 }
 
-// RequiredCompaction returns the entry index up to which a node must compact at once, because other nodes may already
-// have removed their tombstones up to there. It returns 0 if the node has compacted every topic that far. Until the
-// node catches up, the cluster removes no further tombstones, and the node may be unable to help repair other nodes'
-// logs.
+// RequiredCompaction returns the entry index up to which a node must compact at once, or 0 if it need not. compacted
+// is the node's progress in each topic.
+//
+// Other nodes may have removed tombstones up to l.Tombstones. A node that has compacted less may still have old values
+// of those deleted keys. Until it catches up, the cluster removes no further tombstones, and the node may be unable to
+// help repair other nodes' logs.
 func (l Limits) RequiredCompaction(compacted PerTopic) uint64 {
 	if compacted.Covers(l.Tombstones) {
 		return 0
@@ -83,12 +88,13 @@ func (l Limits) RequiredCompaction(compacted PerTopic) uint64 {
 }
 
 // View holds what one node's catalog (the metadata that it derives from the log) says about which records may be
-// removed. While the node replays its log, the view can be older than the limits under which its files were cleaned.
+// removed. After a restart, the node rebuilds the catalog by replaying its log. Until that is done, its files may
+// already be cleaned further than the view permits.
 type View struct {
 	Limits
 	// Forgotten is the entry index up to which the catalog no longer remembers which batches were aborted, or 0.
 	Forgotten uint64
-	// Recorded is the index of the last entry from which the catalog has learned a tiered object, or 0.
+	// Recorded is the index of the last applied entry that records an upload to tiered storage, or 0.
 	Recorded uint64
 	// Applied is the index of the last entry that the catalog has applied.
 	Applied uint64
@@ -100,12 +106,14 @@ type View struct {
 // lowest of three indexes: the cluster's limit now, its limit one delete.retention.ms ago (agedLimit), and how far the
 // node has compacted according to its state on disk. [Topic.Removable] adds the conditions of single topics.
 func (v View) PermittedTombstones(durable State, agedLimit PerTopic) PerTopic {
-	// The node removes nothing until it has saved that it uses the latest version of the cluster's limit.
+	// The cluster's limit has risen, but the node's state file does not say so yet. If the node removed tombstones now
+	// and crashed, it would not know afterwards that they are missing.
 	if durable.UsedRaise < v.LastRaise {
 		planted.Rare("cleaner: keeps tombstones until the raise is saved")
-		return PerTopic{} // after a crash, the node would not know that tombstones are missing
+		return PerTopic{}
 	}
-	// A running repair may be about to copy old records from another node. Only the saved progress allows for them.
+	// A repair can bring back old values from a node that has compacted less, and their tombstones must then still
+	// exist. Only the progress on disk accounts for such a repair, so use that and not the progress in memory.
 	return agedLimit.Min(v.Tombstones).Min(durable.Compacted)
 }
 
@@ -113,13 +121,14 @@ func (v View) PermittedTombstones(durable State, agedLimit PerTopic) PerTopic {
 // because the cluster has forgotten their transactions. The log is free of aborted batches only up to purgedIndex.
 func (v View) Outdated(purgedIndex uint64) bool { return v.Forgotten > purgedIndex }
 
-// KnowsOutcomes reports whether the node can recognize every batch of an aborted transaction in its log. Its metadata
-// must be fully loaded, and must have forgotten only transactions whose batches are gone from the node's disk.
+// KnowsOutcomes reports whether the node can tell which batches in its log were aborted. It looks them up in the list
+// of aborted transactions in its metadata, so that must be fully loaded. The list also drops old transactions, which is
+// safe only up to durable.Purged, the entry index up to which the node has removed their batches.
 func (v View) KnowsOutcomes(durable State) bool { return v.Complete && !v.Outdated(durable.Purged) }
 
 // KnowsObjects reports whether the node knows where to find every batch that has moved from its disk to tiered storage.
-// Log entries announce the uploaded objects, so the node must have replayed the log up to durable.Tiered. That is the
-// last announcement for which it may have removed local batches, or 0 if there is none.
+// Suppose that entry 60 announces an upload. The node saves durable.Tiered = 60, deletes its own copy of the batches,
+// and restarts. It cannot find them until it has applied entry 60 again. A Tiered of 0 means that nothing was deleted.
 func (v View) KnowsObjects(durable State) bool {
 	return durable.Tiered == 0 || v.Complete && v.Applied >= durable.Tiered
 }

@@ -4,23 +4,23 @@ import "github.com/zue-log/zue/replication/planted"
 
 // State records how far a node's own files have been cleaned. The node saves it on disk.
 //
-// The leader sets a tombstone limit: the entry index up to which all nodes may remove tombstones. The version of that
-// limit is the index of the log entry that last raised it.
+// From time to time, the leader appends a "raise": an entry that lets all nodes remove tombstones up to a higher index.
+// For example, entry 900 may say "tombstones up to entry 500 may go". A raise is identified by its own index, here 900.
 type State struct {
-	// Progress may understate the real progress. The saved Purged is also a promise that the log will never again
-	// accept an aborted batch up to that index.
+	// Progress says how far the log is compacted (Compacted) and free of aborted batches (Purged). It may understate
+	// both. Once Purged is saved, the log never again accepts an aborted batch up to that index.
 	Progress
-	// UsedRaise is the newest version of the limit under which tombstones may have been removed from the files, either
-	// by this node or by a node from which it copied its log.
+	// UsedRaise is the newest raise under which tombstones may have been removed from the files, either by this node or
+	// by a node from which it copied its log.
 	UsedRaise uint64
-	// MetRaise is the newest version of the limit that the log's compaction has reached. Unlike Compacted, it does not
-	// fall when a damaged segment is repaired. A node that copies the whole log inherits it.
+	// MetRaise is the newest raise that compaction has caught up with: 900 once the log is compacted up to 500. Unlike
+	// Compacted, it does not fall when a damaged segment is repaired. A node that copies the whole log inherits it.
 	MetRaise uint64
 	// Tiered is an entry index. If an entry up to there has announced an upload to tiered storage, the uploaded batches
 	// may be gone from the files.
 	Tiered uint64
-	// CleanedAsOf is the last entry that may have caused records to be removed from segments copied from other nodes.
-	// Until this log reaches that entry, it may have neither the old nor the new value of a compacted key.
+	// CleanedAsOf matters for segments copied from another node. That node may have removed a key's old value because
+	// of a new value in a later entry. Until this log reaches the entry CleanedAsOf, it may have neither value.
 	CleanedAsOf uint64
 
 	setbacks uint64 // counts how often Compacted has fallen or the log was emptied; it is not saved
@@ -32,6 +32,7 @@ type State struct {
 // The compaction progress is zero, so the node compacts the whole log again. Earlier compactions ignored records below
 // the log start offsets, and a restore to an earlier time can make these records readable again.
 func BootstrapState(v View) State {
+	// Tiered: the log may lack the local copies of all batches whose upload it has recorded, up to entry v.Recorded.
 	return State{Progress: Progress{Purged: v.Forgotten}, Tiered: v.Recorded}
 }
 
@@ -41,17 +42,19 @@ func (s State) ForBackup() State {
 	return State{Progress: Progress{Purged: s.Purged}, Tiered: s.Tiered}
 }
 
-// MayDropTiered reports whether a node with this saved state may remove its local copy of the batches in a tiered
-// object. index is the log entry that has recorded the object.
+// MayDropTiered reports whether the node may remove its local copy of batches that were uploaded to tiered storage.
+// index is the log entry that has recorded the upload. The node's saved state permits this up to the entry s.Tiered.
 func (s State) MayDropTiered(index uint64) bool { return index <= s.Tiered }
 
-// Node tracks how far one node's log has been cleaned, both in memory and as saved on disk, and decides whether the
-// node may exchange cleaned segments with others. Its methods take the current [View] of the node's catalog.
+// Node tracks how far one node has got with removing obsolete records from its log. From that, it decides whether the
+// node can copy segments to or from another node without bringing deleted records back.
 type Node struct {
-	current  State   // what the next save writes
-	saving   State   // the last result of BeginSave
-	durable  State   // what the node would start with after a crash
-	replaced Ceiling // how far the entries copied from other nodes are compacted; kept until the cleaner is told
+	current State // the progress in memory, which the next save writes to disk
+	saving  State // what the latest save is writing, or has written
+	durable State // what the node would start with after a crash
+	// Entries that were copied from another node may be less compacted than this node's own. replaced says how far
+	// they are compacted. It is kept until the cleaner is told, which must then compact again from there.
+	replaced Ceiling
 }
 
 // NewNode returns a Node that starts from the cleaning state in the node's state file.
@@ -75,14 +78,15 @@ func (n *Node) Report() Progress {
 // while the node receives any. That happens during the repair of a damaged segment (repair is not nil), and while the
 // node copies the whole log (transferring is true).
 func (n *Node) NoteProgress(v View, p Progress, repair *Repair, transferring bool) {
-	p.Compacted = n.replaced.limit(p.Compacted) // allow for copied entries of which the cleaner has not been told
+	// Cap the progress at that of the nodes from which entries were copied, in case the cleaner has not been told yet.
+	p.Compacted = n.replaced.limit(p.Compacted)
 	if repair != nil {
-		planted.Rare("cleaner: reports its progress during a repair")
+		planted.Rare("cleaner: reports its progress during a repair") // marks a case that the simulator must reach
 		p.Compacted = repair.admitted.limit(p.Compacted)
 	}
-	// If the log is known to be compacted up to the cluster's latest limit for removing tombstones, record at least
-	// that. After the log was copied, the cleaner restarts at 0, and all topics would otherwise wait for the slowest
-	// one.
+	// After the log was copied, the cleaner counts from 0 again, and all topics would wait for the slowest one. But the
+	// node may know better. v.Tombstones is the cluster's limit for removing tombstones, and v.LastRaise its version.
+	// If MetRaise equals that version, the log is already compacted up to the limit.
 	n.noteMetRaise(v)
 	if n.current.MetRaise == v.LastRaise {
 		p.Compacted = p.Compacted.Max(v.Tombstones)
@@ -90,23 +94,26 @@ func (n *Node) NoteProgress(v View, p Progress, repair *Repair, transferring boo
 	n.setCompacted(p.Compacted)
 
 	receiving := n.replaced.set || repair != nil || transferring
-	// The removal of aborted batches counts only if none can come back, and if the cleaner could recognize them all.
+	// Purged is the index up to which aborted batches are gone. It must not advance while copies can bring some back,
+	// or if the metadata no longer lists all aborted batches of this log (Outdated).
 	if !receiving && !n.Outdated(v) {
 		n.current.Purged = max(n.current.Purged, p.Purged)
 	}
 }
 
-// TakeReplaced returns and clears the cap that recently copied entries put on the node's compaction progress. The cap
-// exists because their sender may have compacted less than this node. The caller must pass the cap to the cleaner, with
-// [Tracker.Replaced], before it writes these entries and before the next [Node.NoteProgress].
+// TakeReplaced returns the point to which the cleaner's compaction progress must be set back, and clears it. For
+// example, this node has compacted up to entry 900, and copies entries from a node that has reached only 500. It must
+// then compact again from 500. The caller must pass the result to the cleaner, with [Tracker.Replaced], before it
+// writes the copied entries and before the next [Node.NoteProgress].
 func (n *Node) TakeReplaced() Ceiling {
 	c := n.replaced
 	n.replaced = Ceiling{}
 	return c
 }
 
-// setCompacted sets how far each topic is compacted. A decrease means that old records may come back into the log. It
-// is counted, so that [Source.Confirm] can tell that entries read in the meantime must not be sent to another node.
+// setCompacted sets how far each topic is compacted. A decrease means that removed records may come back into the log.
+// Entries that are just being read for another node may then be less compacted than this node has promised. So setbacks
+// counts the decreases, and [Source.Confirm] rejects a read during which the count has changed.
 func (n *Node) setCompacted(c PerTopic) {
 	if !c.Covers(n.current.Compacted) {
 		n.current.setbacks++
@@ -128,14 +135,15 @@ func (n *Node) Behind(v View) bool {
 	return n.current.MetRaise < v.LastRaise && !n.meetsNewRaise(v)
 }
 
-// meetsNewRaise reports whether compaction has newly reached the cluster's latest limit for removing tombstones.
-// v.LastRaise is the version of that limit, and MetRaise is the last version that was recorded as reached.
+// meetsNewRaise reports whether this node's compaction has caught up with the cluster's limit for removing tombstones
+// (v.Tombstones), and the node has not recorded that yet. v.LastRaise is the index of the entry that set the limit. The
+// node records its catching up by copying that index to MetRaise.
 func (n *Node) meetsNewRaise(v View) bool {
 	return n.current.MetRaise < v.LastRaise && n.current.Compacted.Covers(v.Tombstones)
 }
 
-// noteMetRaise records that compaction has reached the cluster's latest limit for removing tombstones, if it has.
-// v.LastRaise is the version of that limit.
+// noteMetRaise checks whether this node has compacted up to the index to which the cluster may remove tombstones. Each
+// increase of that index is called a raise. If the node has, it records the latest raise as met.
 func (n *Node) noteMetRaise(v View) {
 	if n.meetsNewRaise(v) {
 		n.current.MetRaise = v.LastRaise
@@ -149,18 +157,21 @@ func (n *Node) Outdated(v View) bool { return v.Outdated(n.current.Purged) }
 // NeedsSave reports whether the node should write its state file, because its cleaning state has changed in a way that
 // the cleaner or the leader is waiting for. The log's entries are durable up to durableIndex.
 func (n *Node) NeedsSave(v View, durableIndex uint64) bool {
-	// Either the cleaner's progress has changed since the last save, or v has new limits to record.
+	// n.saving is what the most recent save has written. Either the cleaner has made progress since, or the cluster's
+	// cleaning limits in v would change the state.
 	return n.current.Progress != n.saving.Progress || n.stateToSave(v, durableIndex) != n.current
 }
 
-// stateToSave returns the cleaning state to write to disk next. The cleaner may use a new permission in v only after
-// the node has saved it, so the result includes these permissions. The log is synced up to durableIndex.
+// stateToSave returns the cleaning state to write to disk next. v has the leader's latest permissions to remove
+// records. The cleaner may use a permission only after this node has saved it, so the result includes them. The log is
+// synced up to durableIndex.
 func (n *Node) stateToSave(v View, durableIndex uint64) State {
 	s := n.current
+	// The leader sets a limit up to which tombstones may be removed. v.LastRaise is the entry that last raised it.
 	if n.meetsNewRaise(v) {
-		s.MetRaise = v.LastRaise // compaction has reached this version of the limit for removing tombstones
+		s.MetRaise = v.LastRaise // this node has compacted up to that limit
 	}
-	s.UsedRaise = max(s.UsedRaise, v.LastRaise) // tombstones may be removed under this version of the limit
+	s.UsedRaise = max(s.UsedRaise, v.LastRaise) // this node may start to remove tombstones up to that limit
 	// Batches in tiered storage may be removed locally, but only once the entry that announces their upload is synced.
 	s.Tiered = max(s.Tiered, min(v.Recorded, durableIndex))
 	return s
@@ -174,15 +185,19 @@ func (n *Node) BeginSave(v View, durableIndex uint64) State {
 	return n.saving
 }
 
-// BeginReset returns the cleaning state to save when the node discards its log in order to copy it from other nodes.
-// The new log will begin after baseIndex, and the old one is synced up to durableIndex. Pass the result to
-// [Node.FinishSave] when the write is durable.
+// BeginReset is called when the node discards its log in order to copy it from other nodes. It adjusts the node's
+// cleaning progress to the new, empty log, and returns the state to save. The new log will begin after baseIndex, and
+// the old one is synced up to durableIndex. Pass the result to [Node.FinishSave] when it is on disk.
 func (n *Node) BeginReset(v View, durableIndex, baseIndex uint64) State {
 	n.current = n.stateToSave(v, durableIndex)
-	n.lowerCompacted(NewPerTopic(baseIndex))            // the entries to come may not be compacted
-	n.current.setbacks++                                // invalidates entries that are being read for other nodes
-	n.current.MetRaise = 0                              // the new log has reached no limit for removing tombstones
-	n.current.Purged = max(n.current.Purged, baseIndex) // it has no batches up to there, so no aborted ones either
+	// The entries that will be copied may not be compacted.
+	n.lowerCompacted(NewPerTopic(baseIndex))
+	// If old entries are being read for another node right now, the changed counter marks them as invalid.
+	n.current.setbacks++
+	// The node can no longer claim to have compacted as far as the leader has required.
+	n.current.MetRaise = 0
+	// Purged is the index up to which the log has no aborted batches. Up to baseIndex, it has no batches at all.
+	n.current.Purged = max(n.current.Purged, baseIndex)
 	n.saving = n.current
 	return n.saving
 }

@@ -11,8 +11,8 @@ import (
 	"github.com/zue-log/zue/replication/internal/field"
 )
 
-// MaxExceptions is the number of topics that can have a value of their own in a [PerTopic]. With that many, its
-// encoding is still shorter than 1 KiB, and fits into a node's state file.
+// MaxExceptions limits how many topics a [PerTopic] can list with their own entry index; all other topics share one
+// index. With that many, its encoding is still shorter than 1 KiB, and fits into a node's state file.
 const MaxExceptions = 64
 
 // PerTopic holds an entry index for each topic: one that most topics share, and lower ones for a few exceptions. A
@@ -58,7 +58,7 @@ func NewPerTopic(sharedIndex uint64, exceptions ...Exception) PerTopic {
 // Len returns the number of topics whose index is lower than the shared one.
 func (p PerTopic) Len() int { return len(p.exceptions) / exceptionBytes }
 
-// at unpacks the i-th of the topics that have their own entry index.
+// at decodes element i of p.exceptions: a topic (4 bytes) that lags behind the others, and its entry index (8 bytes).
 func (p PerTopic) at(i int) Exception {
 	b := []byte(p.exceptions[i*exceptionBytes:][:exceptionBytes])
 	return Exception{binary.LittleEndian.Uint32(b), binary.LittleEndian.Uint64(b[4:])}
@@ -75,8 +75,10 @@ func (p PerTopic) Of(topic uint32) uint64 {
 // Highest returns the index that most topics share. No topic has a higher one.
 func (p PerTopic) Highest() uint64 { return p.shared }
 
-// Covers reports whether p is at least q for each topic.
+// Covers reports whether each topic's entry index in p is at least its index in q.
 func (p PerTopic) Covers(q PerTopic) bool {
+	// Most topics have the index p.shared. The loop checks the exceptions, whose indexes are lower. The exceptions of q
+	// need no check, because they are below q.shared.
 	for i := range p.Len() {
 		if e := p.at(i); e.Index < q.Of(e.Topic) {
 			return false
@@ -85,19 +87,21 @@ func (p PerTopic) Covers(q PerTopic) bool {
 	return p.shared >= q.shared
 }
 
-// Min returns the lower of p and q for each topic. If more than [MaxExceptions] topics would need their own value, the
-// result is lower still for some topics: see [NewPerTopic].
+// Min returns the lower of p and q for each topic. A PerTopic stores one shared index, and at most [MaxExceptions]
+// topics with a lower one. If the result needs more exceptions, the shared index is lowered until the rest fit. So a
+// topic may get less than its true minimum, but never more.
 func (p PerTopic) Min(q PerTopic) PerTopic {
 	return p.combine(q, func(a, b uint64) uint64 { return min(a, b) })
 }
 
-// Max returns the higher of p and q for each topic. Unlike [PerTopic.Min], it never has to approximate, because the
-// result lists no more individual topics than p or q does.
+// Max returns, for each topic, the higher of its entry indexes in p and q. The result is always exact. A PerTopic can
+// list only a limited number of topics that lag behind the rest, but the maximum never lists more than p or q does.
 func (p PerTopic) Max(q PerTopic) PerTopic {
 	return p.combine(q, func(a, b uint64) uint64 { return max(a, b) })
 }
 
-// combine returns the result of choose, which must be min or max, for each topic's indexes in p and q.
+// combine applies choose, which must be min or max, to each topic's entry indexes in p and q. A PerTopic stores one
+// shared index for most topics and a list of exceptions, so only the topics in either list need their own result.
 func (p PerTopic) combine(q PerTopic, choose func(a, b uint64) uint64) PerTopic {
 	if p.exceptions == q.exceptions {
 		return PerTopic{choose(p.shared, q.shared), p.exceptions}
@@ -134,7 +138,8 @@ func (p PerTopic) AppendTo(dst []byte) []byte {
 	return dst
 }
 
-// ReadPerTopic decodes what [PerTopic.AppendTo] has appended. The reader fails for any other bytes.
+// ReadPerTopic decodes what [PerTopic.AppendTo] has appended: an entry index that most topics share, and then the
+// exceptions, which are topics with a lower index, sorted by topic. Invalid input puts d into its failed state.
 func ReadPerTopic(d *field.Reader) PerTopic {
 	shared := d.Uvarint()
 	list := make([]Exception, d.UvarintUpTo(MaxExceptions))

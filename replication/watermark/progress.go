@@ -1,6 +1,6 @@
 package watermark
 
-// Progress says how far a node has cleaned its log. The zero value is true of every log.
+// Progress says how far a node has cleaned its log. The zero value claims no progress, so it is always safe.
 type Progress struct {
 	// Compacted has the entry index up to which each topic is compacted: if an entry up to there overwrites or deletes
 	// a key, the key's older records are gone. A log made of segments from several nodes has the lowest of their
@@ -21,7 +21,8 @@ type Ceiling struct {
 // far.
 func NewCeiling(compacted PerTopic) Ceiling { return Ceiling{true, compacted} }
 
-// limit caps each topic's compaction progress in p at the ceiling, if one is set.
+// limit caps each topic's compaction progress in p at the ceiling, if one is set. A node has a ceiling after it has
+// copied entries from another node, which may have compacted less.
 func (c Ceiling) limit(p PerTopic) PerTopic {
 	if !c.set {
 		return p
@@ -29,8 +30,8 @@ func (c Ceiling) limit(p PerTopic) PerTopic {
 	return p.Min(c.compacted)
 }
 
-// with lowers the cap on a node's compaction progress after it has copied more entries from another node. The argument
-// says how far that node had compacted them.
+// with returns the lower of c and compacted for each topic. A node that copies entries from others can count its log as
+// compacted only as far as the least compacted copy. c is that limit so far, and compacted describes one more copy.
 func (c Ceiling) with(compacted PerTopic) Ceiling { return NewCeiling(c.limit(compacted)) }
 
 // Tracker records the progress of a cleaner. The cleaner runs at the same time as repairs, which can bring back records
@@ -47,8 +48,9 @@ func NewTracker(done PerTopic) Tracker { return Tracker{progress: Progress{Compa
 // Progress returns the present progress.
 func (t *Tracker) Progress() Progress { return t.progress }
 
-// Replaced records that entries were replaced with copies from another node. Compaction must then resume at c, and the
-// removal of aborted batches at the beginning of the log. The zero ceiling has no effect.
+// Replaced sets the cleaner's progress back after a repair has copied entries from another node, because the copies may
+// contain records that this node had already removed. c says how far the other node had compacted them, so compaction
+// resumes there. The removal of aborted batches starts over at the beginning of the log. A zero c has no effect.
 func (t *Tracker) Replaced(c Ceiling) {
 	if !c.set {
 		return
@@ -75,15 +77,18 @@ func (t *Tracker) FinishCompaction(done PerTopic) {
 
 // Purge is a pass of the cleaner that removes aborted batches.
 type Purge struct {
-	Index        uint64 // the entry index that the pass has reached
-	replacements uint64 // how often entries had been replaced when the pass began; another replacement voids the pass
+	Index uint64 // the entry index that the pass has reached
+	// replacements is how often entries had been replaced with copies from other nodes when the pass began. If that
+	// happens again, the pass does not count, because the copies may bring aborted batches back.
+	replacements uint64
 }
 
 // BeginPurge starts a pass that removes aborted batches, continuing at [Progress.Purged].
 func (t *Tracker) BeginPurge() Purge { return Purge{t.progress.Purged, t.replacements} }
 
-// AdvancePurge records how far a pass has removed aborted batches. If entries were replaced with another node's copies
-// since the pass began, it records nothing, and returns false.
+// AdvancePurge records that the cleaner has removed all aborted batches up to entry p.Index. If a repair has copied
+// entries from another node since p began, the copies may have brought such batches back. AdvancePurge then records
+// nothing, and returns false.
 func (t *Tracker) AdvancePurge(p Purge) bool {
 	if p.replacements != t.replacements {
 		return false

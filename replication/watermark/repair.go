@@ -2,26 +2,32 @@ package watermark
 
 import "github.com/zue-log/zue/replication/planted"
 
-// Repair tracks how far the entries are compacted that a node fetches from others to replace a damaged segment. It is
-// not saved: after a crash, the node has either the old segment or the new one, and its saved state is true of both.
-// The zero value is a repair that has just begun.
+// Repair is the cleaning state of a node that replaces a damaged segment with entries from other nodes. Those nodes may
+// have compacted less, so Repair tracks how far their entries are compacted. The zero value is a repair that has just
+// begun.
+//
+// It need not be saved. After a crash, the node has either the old segment or the new one, and the compaction progress
+// in its state file is valid for both.
 type Repair struct {
 	admitted Ceiling // how far the entries accepted so far are compacted
-	// fromStartAt is 0 unless the repair must replace all earlier segments too. Then it is the version that the
-	// cluster's limit for removing tombstones had when that was decided: see Limits.LastRaise.
+	// Sometimes a repair must replace all earlier segments too, so that no deleted key reappears. fromStartAt is then
+	// the version of the cluster's limit for removing tombstones (Limits.LastRaise) at that decision, and otherwise 0.
 	fromStartAt uint64
 }
 
-// MayKeepOwnEntries reports whether the repair of a segment may reuse the segment's undamaged entries. It returns false
-// if the node's compaction lags so much that the repair replaces the log from its start. The old entries may then
-// contain values whose tombstones the other nodes have removed.
+// MayKeepOwnEntries reports whether the repair of a segment may reuse this node's undamaged entries. Usually it may.
+// But a node whose compaction lags far behind can still have a value whose tombstone the other nodes have removed.
+// Mixing its entries with theirs would bring the deleted key back. Such a node replaces its log from the start, and
+// r.fromStartAt is then nonzero.
 func (r *Repair) MayKeepOwnEntries() bool { return r.fromStartAt == 0 }
 
-// MayMix reports whether a repair may copy cleaned entries from another node. Both nodes must know the same limit for
-// removing tombstones, and this node must have saved that limit. Otherwise a deleted key could reappear.
+// MayMix reports whether this node may repair its log with compacted entries from the sender. The danger is that one
+// node has removed a tombstone while the other still has the key's old value: the key would reappear. So both must
+// agree on how far tombstones may be removed, and this node must have saved that limit on disk.
 func (n *Node) MayMix(v View, sender Source) bool {
-	// Each "raise" below is a version of that limit: the index of the log entry that increased it.
+	// A "raise" is the index of a log entry that increased the limit. planted.Rare only records test coverage.
 	if !n.knowsUsedRaise(v) {
+		// The node has restarted, and has not yet replayed the entry that let it remove tombstones.
 		planted.Rare("repair: the node has not replayed the raise that it has used")
 		return false
 	}
@@ -39,28 +45,31 @@ func (n *Node) MayMix(v View, sender Source) bool {
 // Admission says what a repair must do with the entries of another node.
 type Admission uint8
 
-// The results of [Node.Admit].
+// The results of [Node.Admit], which decides whether a repair may write entries that it has got from another node.
 const (
 	// Write lets the repair write the entries. Call [Node.NoteWritten] afterwards.
 	Write Admission = iota
-	// SaveFirst means that the entries may be less compacted than the node's own. The node must save its lowered
-	// compaction progress, and then call Admit again.
+	// SaveFirst means that the other node may have compacted less than this one. This node must first save on disk that
+	// its log is no longer compacted as far, and then call Admit again.
 	SaveFirst
-	// ReplaceFromStart means that the entries may be missing a tombstone whose old record this node still has. The
-	// repair must replace all segments up to the damaged one, oldest first, so that old records go before their
-	// tombstones even if the node crashes.
+	// ReplaceFromStart means that the other node may have removed a tombstone, while an earlier segment of this node
+	// still has the key's old value. The key would reappear. So the repair must replace all segments up to the damaged
+	// one. It goes oldest first, so that the value is gone before its tombstone, even if the node crashes midway.
 	ReplaceFromStart
-	// GiveUp means that the cluster's limit for removing tombstones has risen since ReplaceFromStart, so the repair
-	// must start over later.
+	// GiveUp means that the leader has allowed more tombstones to be removed while those segments were being replaced.
+	// The repair must start over later.
 	GiveUp
 )
 
 // Admit decides whether r, the repair of a damaged segment, may write the entries that another node has sent, or what
-// it must do first so that no deleted key reappears. The entries begin after prevIndex. The sender must have passed
-// [Node.MayMix].
+// it must do first. The entries begin after prevIndex. The sender must have passed [Node.MayMix].
+//
+// The danger is that a deleted key reappears. Suppose that entry 10 sets a key, and entry 50 has its tombstone. The
+// sender has compacted both away, but this node still has entry 10. If it replaced only the segment with entry 50, the
+// key would be back. So it must replace all segments from the start of its log.
 func (n *Node) Admit(v View, r *Repair, sender Source, prevIndex uint64) Admission {
-	// A repair that replaces the log from its start needs the same version (Raise) of the limit for removing tombstones
-	// throughout.
+	// Raise is the version of the cluster's limit for removing tombstones. fromStartAt is that version when the repair
+	// began to replace the log from its start. If it has changed, more tombstones may be gone, and the danger is back.
 	if r.fromStartAt > 0 && r.fromStartAt != sender.Raise {
 		planted.Rare("repair: gives up after another raise")
 		return GiveUp
@@ -71,8 +80,8 @@ func (n *Node) Admit(v View, r *Repair, sender Source, prevIndex uint64) Admissi
 		*r = Repair{fromStartAt: sender.Raise}
 		return ReplaceFromStart
 	}
-	// If these entries are less compacted than those accepted so far, the node must first lower its saved progress.
-	// They cannot affect the progress up to prevIndex.
+	// If the sender has compacted less than this node, its entries bring old values back. The node must then lower its
+	// saved compaction progress before it writes them, though not below prevIndex. r.admitted is the cap so far.
 	ceiling := r.admitted.with(sender.Compacted.Max(NewPerTopic(prevIndex)))
 	if ceiling == r.admitted {
 		return Write
@@ -83,20 +92,21 @@ func (n *Node) Admit(v View, r *Repair, sender Source, prevIndex uint64) Admissi
 	return SaveFirst
 }
 
-// NoteWritten lowers the node's compaction progress again after a repair has written entries of other nodes, because
-// the cleaner may have compacted the old segment since [Node.Admit]. Call it after each write, even if the repair was
-// abandoned meanwhile.
+// NoteWritten must be called each time a repair has written entries from another node, even if the repair was abandoned
+// meanwhile. These entries may be less compacted than the ones that they replace, so [Node.Admit] has lowered the
+// node's compaction progress before the write. But the cleaner may then have compacted the old segment, and raised the
+// progress. NoteWritten lowers it again.
 func (n *Node) NoteWritten(v View, r *Repair) {
-	if r.admitted.set {
+	if r.admitted.set { // Admit has accepted some entries
 		n.lowerForRepair(v, r)
 	}
 }
 
-// lowerForRepair lowers the node's compaction progress to that of the entries that repair r has accepted from other
-// nodes.
+// lowerForRepair sets the node's compaction progress back, because repair r copies entries from nodes that may have
+// compacted less. If this node has compacted up to entry 900, and a sender only up to 700, the progress becomes 700.
 func (n *Node) lowerForRepair(v View, r *Repair) {
-	// If compaction has reached the cluster's limit for removing tombstones, record that first. The senders have
-	// reached the limit too, so it stays true, even if the lowered progress no longer shows it.
+	// First record whether this node has compacted up to the index to which the cluster may remove tombstones. The
+	// lowered progress may hide that fact. It stays true, because the senders have compacted that far too.
 	n.noteMetRaise(v)
 	n.lowerCompacted(r.admitted.compacted)
 }

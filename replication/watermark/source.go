@@ -7,25 +7,28 @@ import "github.com/zue-log/zue/replication/planted"
 type Source struct {
 	// Compacted is how far the sender had compacted each topic before it read the entries.
 	Compacted PerTopic
-	// Raise is the version of the sender's limit for removing tombstones: see Limits.LastRaise. The sender has
-	// compacted up to that limit, and has removed no tombstone beyond it.
+	// Raise identifies the limit up to which the sender may remove tombstones: it is the index of the log entry that
+	// last raised that limit. The sender has compacted up to the limit, and has removed no tombstone beyond it.
 	Raise uint64
 	// Decided is an index up to which the entries have no batch of an aborted or an open transaction.
 	Decided uint64
-	// Forgotten is the entry index up to which the sender's catalog has dropped aborted transactions.
+	// Forgotten is the entry index up to which the sender no longer remembers which transactions were aborted.
 	Forgotten uint64
-	// Tiered is an entry index. Batches may be missing if an entry up to there announced their upload to tiered
-	// storage. It is read from the sender's saved state after the entries.
+	// Tiered is an entry index. Each upload to tiered storage is recorded in a log entry, and the sender may have
+	// removed the batches of the uploads recorded up to Tiered. It reads the entries first, and then this saved value.
 	Tiered uint64
-	// CleanedAsOf is the last entry that may have been the reason to remove records from the sent entries, on the
-	// sender or on a node from which it has copied them.
+	// CleanedAsOf is the newest entry that may have caused a removal from the sent entries, on any node. For example,
+	// if a record is missing because entry 100 overwrote its key, CleanedAsOf is at least 100.
 	CleanedAsOf uint64
 
-	setbacks uint64 // how often the sender's compaction progress had fallen before the read; it is not sent
+	// setbacks counts how often the sender's compaction progress has been set back, as by a repair. If the count
+	// changes while the sender reads the entries, Compacted may be too high. It is not sent.
+	setbacks uint64
 }
 
-// Offer returns the cleaning state to send along with cleaned entries that another node has requested. Call it before
-// reading the entries. It returns false if sending any could bring back deleted or aborted records.
+// Offer is called before this node reads cleaned entries that another node wants to copy. It returns a description of
+// how far they are cleaned, to be sent with them. It returns false if the node must not send the entries, because they
+// could bring back deleted or aborted records.
 func (n *Node) Offer(v View) (Source, bool) {
 	// While it replays its log, the node cannot tell up to where its files have lost tombstones.
 	if !n.knowsUsedRaise(v) {
@@ -43,26 +46,28 @@ func (n *Node) Offer(v View) (Source, bool) {
 	}
 	return Source{
 		Compacted: n.current.Compacted,
-		Raise:     v.LastRaise,
-		Decided:   n.current.Purged,
-		Forgotten: v.Forgotten,
-		setbacks:  n.current.setbacks,
+		Raise:     v.LastRaise,        // the last entry that permitted the removal of more tombstones
+		Decided:   n.current.Purged,   // up to here, no aborted batches are left
+		Forgotten: v.Forgotten,        // up to here, the metadata no longer lists aborted transactions
+		setbacks:  n.current.setbacks, // to detect if Compacted falls while the entries are read
 	}, true
 }
 
-// knowsUsedRaise reports whether the node knows up to where its files may have lost tombstones. For that, it must have
-// loaded its metadata, and replayed the log up to UsedRaise, the entry that last permitted it to remove tombstones.
+// knowsUsedRaise reports whether the node knows which tombstones it may have removed. Suppose that log entry 60 permits
+// removing some. The node saves UsedRaise = 60, removes them and restarts. It knows what that entry permitted only
+// when it has loaded its metadata (v.Complete), and has applied entry 60 again.
 func (n *Node) knowsUsedRaise(v View) bool { return v.Complete && v.Applied >= n.current.UsedRaise }
 
-// Confirm reports whether cleaned entries that were just read for another node are still safe to send. s, the result of
-// [Node.Offer], says how far the log was cleaned before the read. Confirm updates s with what was removed since.
+// Confirm is the last of three steps in sending cleaned entries to another node. First [Node.Offer] returns s, which
+// tells the recipient how far the log is cleaned. Then the caller reads the entries, while cleaning goes on. Finally
+// Confirm brings s up to date, and reports whether the entries are still safe to send.
 //
 // v holds the cluster's cleaning limits, and durable the node's saved cleaning state, both taken after the read. The
-// caller has filtered out aborted batches up to filteredIndex.
+// caller has filtered out aborted batches up to filteredIndex. (planted.Rare only marks a case that tests must reach.)
 func (s *Source) Confirm(v View, durable State, filteredIndex uint64) bool {
-	s.Decided = max(s.Decided, filteredIndex)
-	s.Tiered = durable.Tiered
-	s.CleanedAsOf = max(s.CleanedAsOf, durable.CleanedAsOf)
+	s.Decided = max(s.Decided, filteredIndex)               // no aborted or open transactions up to here
+	s.Tiered = durable.Tiered                               // batches tiered up to here may be missing
+	s.CleanedAsOf = max(s.CleanedAsOf, durable.CleanedAsOf) // entries up to here may have caused removals
 	// If the limit for removing tombstones was raised, the entries may be missing more tombstones than s says.
 	if !v.Complete || v.LastRaise != s.Raise {
 		planted.Rare("sender: the raise has changed since the offer")
@@ -83,34 +88,39 @@ func (n *Node) KeepsPurged(sender Source, lastIndex uint64) bool {
 	return sender.Decided >= min(n.current.Purged, lastIndex)
 }
 
-// InheritTiered records that entries or a snapshot from another node may be missing batches that have moved to tiered
-// storage. The log entries up to tieredIndex say where these batches are. This node must save its state before it
-// writes the copied entries, so that it still knows of the gaps after a crash.
+// InheritTiered is called when this node copies entries or a snapshot from another node. The sender may have deleted
+// its local copies of batches that are in tiered storage, so this node inherits those gaps. tieredIndex is the last log
+// entry that announces such an upload. The node must save its state before it writes the copied entries, so that it
+// still knows of the gaps after a crash.
 func (n *Node) InheritTiered(tieredIndex uint64) {
 	n.current.Tiered = max(n.current.Tiered, tieredIndex)
 }
 
-// InheritCleanedAsOf records that another node knew the log up to index when it cleaned the entries that it has sent.
-// For example, it may have removed an old value whose replacement this node has yet to receive. This node must save its
-// state before it writes the entries.
+// InheritCleanedAsOf is called when this node receives compacted entries from a node that knew the log up to index. For
+// example, the sender may have removed a key's value from entry 10 because entry 90 overwrites it. This node then has
+// neither value until it gets entry 90. So it remembers index, and must save it before it writes the received entries.
 func (n *Node) InheritCleanedAsOf(index uint64) {
 	n.current.CleanedAsOf = max(n.current.CleanedAsOf, index)
 }
 
-// Transfer records which tombstones may be missing from the cleaned entries that a lagging node copies in order to
-// reach the leader's Raft snapshot. Both fields are versions of the cluster's limit for removing tombstones: see
-// Limits.LastRaise. The node saves them, so that it can continue after a crash.
+// Transfer is what a lagging node remembers while it copies the compacted log from other nodes, up to the leader's Raft
+// snapshot. The node saves it, so that it can continue after a crash.
+//
+// The cluster's limit for removing tombstones rises over time, and each rise gives it a new version (Limits.LastRaise).
+// Mixing entries that were compacted under different versions could keep a key's value but lose its tombstone. So the
+// node tracks the versions.
 type Transfer struct {
-	// SourceRaise is the version under which all entries so far were cleaned. It starts at 0, so the node keeps its own
-	// older entries only if the cluster has never permitted the removal of tombstones.
+	// SourceRaise is the version under which the entries copied so far were compacted. It starts at 0, the version at
+	// which no tombstone may be removed. So the node keeps its own older entries only if the cluster is still at 0.
 	SourceRaise uint64
 	// LeaderMetRaise is the version that the leader's compaction had reached when it sent the snapshot. It describes
 	// the entries after the snapshot.
 	LeaderMetRaise uint64
 }
 
-// Prefers reports whether a sender's limit for removing tombstones is at least as recent as that of the entries copied
-// so far. If not, the state transfer should try other senders first.
+// Prefers reports whether a lagging node should go on copying the log from this sender, or try other senders first.
+// The cluster's limit for removing tombstones rises over time, and Raise is its version. The sender should know at
+// least the version under which the entries copied so far were compacted (t.SourceRaise).
 func (t Transfer) Prefers(sender Source) bool {
 	if sender.Raise < t.SourceRaise {
 		planted.Rare("transfer: the sender knows only an earlier raise")
@@ -120,8 +130,11 @@ func (t Transfer) Prefers(sender Source) bool {
 }
 
 // MayContinue reports whether a node that is copying the log may add a sender's entries to those that it has so far.
-// The sender must still remember each aborted transaction whose batches this log may contain. It must also have the
-// same version (Raise) of the limit for removing tombstones. If the result is false, call [Node.RestartTransfer].
+// If not, call [Node.RestartTransfer]. There are two conditions:
+//   - This log may still have aborted batches after entry Purged. The sender must still know that they were aborted, so
+//     it must not have forgotten aborted transactions beyond that entry.
+//   - The old and the new entries must have been cleaned under the same version (Raise) of the limit for removing
+//     tombstones. Otherwise a deleted key could reappear.
 func (n *Node) MayContinue(t Transfer, sender Source) bool {
 	if sender.Forgotten > n.current.Purged {
 		planted.Rare("transfer: the sender has forgotten more aborted ranges")
@@ -130,26 +143,34 @@ func (n *Node) MayContinue(t Transfer, sender Source) bool {
 	return sender.Raise == t.SourceRaise
 }
 
-// RestartTransfer starts a state transfer over with the cleaning limits of a sender whose entries cannot be combined
-// with those copied so far. The caller must then empty the log, with [Node.BeginReset].
+// RestartTransfer is for a node that is copying the log from others, and gets entries that were cleaned under other
+// limits than those copied so far. Mixing them could bring deleted records back, so the node starts over with the
+// sender's limits. The caller must then empty the log, with [Node.BeginReset].
 func (n *Node) RestartTransfer(t *Transfer, sender Source) {
 	if t.SourceRaise > 0 && t.SourceRaise != sender.Raise {
-		planted.Rare("transfer: begins again with another raise")
+		planted.Rare("transfer: begins again with another raise") // marks a branch that the simulator must reach
 	}
-	t.SourceRaise = sender.Raise // the version of the sender's limit for removing tombstones
-	// From now on, accept no batches of the aborted transactions that the sender has forgotten.
+	t.SourceRaise = sender.Raise // the index of the entry that last allowed the sender to remove more tombstones
+	// Up to entry sender.Forgotten, the sender no longer lists the aborted transactions, so their batches would look
+	// committed. Raising Purged makes this node accept no aborted batch up to there.
 	n.current.Purged = max(n.current.Purged, sender.Forgotten)
 }
 
-// FinishTransfer updates the node's cleaning state when it has copied the log up to the leader's Raft snapshot. Each
-// "raise" is a version of the cluster's limit for removing tombstones. The caller must save the state before it uses
-// the log.
+// FinishTransfer updates the cleaning state of a lagging node that has finished copying the log from other nodes (the
+// senders), up to the leader's Raft snapshot. The caller must save the state before it uses the log.
+//
+// The cluster has a limit up to which tombstones may be removed, and each increase ("raise") makes a new version of it.
+// t.SourceRaise is the version under which the senders had cleaned the copied entries. t.LeaderMetRaise is the version
+// up to which the leader had compacted its log.
 func (n *Node) FinishTransfer(t Transfer) {
 	if t.LeaderMetRaise < t.SourceRaise {
+		// This only marks a case that the simulator must reach.
 		planted.Rare("transfer: ends with a raise that the leader had not met")
 	}
-	// The log is now missing the tombstones that the senders had removed.
+	// UsedRaise is the newest version under which this log may have lost tombstones. It now lacks those that the
+	// senders had removed.
 	n.current.UsedRaise = max(n.current.UsedRaise, t.SourceRaise)
-	// The leader supplies the later entries, so the log is compacted only as far as on both the senders and the leader.
+	// MetRaise is the version up to which this log is compacted. Its older entries come from the senders and its later
+	// ones from the leader, so the lower version applies.
 	n.current.MetRaise = min(t.SourceRaise, t.LeaderMetRaise)
 }

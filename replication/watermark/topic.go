@@ -37,12 +37,14 @@ func (t *Topic) TurnOff(l Limits) {
 	t.Compact = false
 }
 
-// Required returns the index up to which other nodes may have removed the topic's tombstones. A node must compact the
-// topic that far, whatever its present settings are.
+// Required returns the entry index up to which a node must compact the topic. Other nodes may have removed tombstones
+// up to there, so this node must not keep the values that they deleted. l.Tombstones is the current limit for removing
+// tombstones. t.Frozen is the limit from when compaction was last turned off, and still applies.
 func (t Topic) Required(l Limits) uint64 { return max(t.Frozen, t.effectiveIndex(l.Tombstones)) }
 
 // Horizon returns the entry index up to which the topic may be compacted: unlimited while compaction is on, and 0 if it
-// was never on. After compaction was turned off, it is the index up to which some nodes may have removed tombstones.
+// was never on. After compaction was turned off, it is t.Frozen. Some nodes may have removed tombstones up to there, so
+// the others must still remove the values that those tombstones deleted.
 func (t Topic) Horizon() uint64 {
 	if t.Compact {
 		return math.MaxUint64
@@ -51,15 +53,15 @@ func (t Topic) Horizon() uint64 {
 }
 
 // Removable returns the entry index up to which this node may remove the topic's tombstones: the lower of what the
-// cluster permits, and how far the node has compacted. The first argument comes from [View.PermittedTombstones]. It
-// must not be newer than t, or a change of cleanup.policy could be missed.
+// cluster permits, and how far the node has compacted. The caller must read permitted ([View.PermittedTombstones])
+// no later than t. Otherwise t could miss a change of cleanup.policy that came before the permission.
 func (t Topic) Removable(permitted, compacted PerTopic) uint64 {
 	return min(t.effectiveIndex(permitted), t.effectiveIndex(compacted))
 }
 
-// effectiveIndex returns the topic's entry index in p, which is a compaction progress or a limit for tombstones. It
-// returns 0 if compaction is off or was turned on only after that index, because the cleaner may then have skipped the
-// topic.
+// effectiveIndex looks up the topic in p, which has an entry index for each topic, such as how far it is compacted. It
+// returns 0 if compaction is off, or was turned on only after that index. For example, "compacted up to entry 100"
+// means nothing if compaction was turned on at entry 150 (t.Since), because the cleaner may have skipped the topic.
 func (t Topic) effectiveIndex(p PerTopic) uint64 {
 	if index := p.Of(t.ID); t.Compact && index >= t.Since {
 		return index
@@ -67,8 +69,11 @@ func (t Topic) effectiveIndex(p PerTopic) uint64 {
 	return 0
 }
 
-// Resume returns the entry index after which the cleaner must continue to compact the topic, given the progress that it
-// has reported. The two can differ, because the reported progress also advances while the topic's compaction is off.
+// Resume returns the entry index after which the cleaner must continue to compact the topic. compacted is the progress
+// that it has reported, which also advances while the topic's compaction is off.
+//
+// Suppose that the topic was compacted up to entry 100 (t.Frozen) when compaction was turned off, and that entry 500
+// (t.Since) turned it on again. A reported 600 is real, but a reported 300 means only 100.
 func (t Topic) Resume(compacted uint64) uint64 {
 	switch {
 	case compacted >= t.Since: // the cleaner has passed the entry that last turned compaction on
@@ -82,9 +87,9 @@ func (t Topic) Resume(compacted uint64) uint64 {
 
 // Reportable returns the compaction progress to report to the leader for a topic that is compacted up to doneIndex.
 //
-// If compaction was off for a while, the report may skip that period, because no tombstone is removed until the reports
-// reach its end. For example, if compaction stopped at entry 100 (t.Frozen), and entry 500 (t.Since) turned it on
-// again, 120 is reported as 499.
+// The leader uses the reports to decide which tombstones may be removed. Suppose that compaction stopped at entry 100
+// (t.Frozen), and entry 500 (t.Since) turned it on again. No further tombstone is removed until the reports reach 500.
+// So all values from 100 to 499 mean the same for this topic, and are reported as 499.
 func (t Topic) Reportable(doneIndex uint64) uint64 {
 	if t.Frozen <= doneIndex && doneIndex < t.Since {
 		return t.Since - 1

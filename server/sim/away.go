@@ -169,20 +169,23 @@ func (a *absences) fallBehind() {
 	}})
 	created := a.lastCommitted
 	a.write(8 + a.rng.IntN(8))
+	// Wait until every other node that is running and connected has compacted beyond the topic's creation.
 	a.runUntilTrue(scenarioTimeout, func() bool {
 		return !slices.ContainsFunc(a.others, func(n *node) bool {
 			return n.core != nil && !n.lagging && n.core.Watermarks().Report().Compacted.Highest() <= created
 		})
 	})
 	if !a.repairsWhileBehind() && a.rng.IntN(4) == 0 {
-		// Sometimes also corrupt the follower's copy of the new entries. The other nodes have compacted these entries
-		// by now, while the follower has a snapshot of its metadata in the same segment.
+		// Sometimes also corrupt the follower's copy of the new entries, unless it is already stuck in a repair. This
+		// is hard to repair: the other nodes now have only compacted copies, and the damaged segment also holds a
+		// snapshot of the follower's metadata.
 		a.damageAndRestart(created)
 		a.runUntil(a.now + time.Second)
 	}
 }
 
-// stayAway disconnects the absent follower, and waits until the leader permits the removal of tombstones without it.
+// stayAway disconnects the follower a.absentee, and appends records without it. It waits until the leader allows the
+// other nodes to remove tombstones although that follower is still away.
 func (a *absences) stayAway() {
 	a.tracef("%d: is away", a.absentee.id)
 	for _, n := range a.others {
@@ -196,11 +199,12 @@ func (a *absences) stayAway() {
 		return
 	}
 	leader.stalled.cleaner = a.rng.IntN(2) == 0
+	// If the follower is in the middle of repairing a corrupt segment, and its compaction is behind, stall more often.
 	if a.repairsWhileBehind() {
 		leader.stalled.cleaner = a.rng.IntN(5) > 0 // a state transfer would end that repair
 	}
-	// A large cluster can spare a second node, so cut one off from Raft traffic. others[1] is the node that the absent
-	// follower asks for repairs right after the preferred leader.
+	// If the cluster can spare a second node, cut that one off from Raft traffic, so that its log is out of date too.
+	// Choose others[1], because the absent follower asks it for repairs right after it has asked the preferred leader.
 	if second := a.others[1]; second != leader && len(status.Voters) >= max(5, a.plan.quorum+2) {
 		second.lagging = true
 	}
@@ -228,12 +232,14 @@ func (a *absences) repairsWhileBehind() bool {
 	return x.core != nil && x.core.Behind() && len(x.stalled.waitingSteps) > 0
 }
 
-// comeBack reconnects the absent follower, corrupts some logs, and interrupts the repairs or the state transfer that
-// follow.
+// comeBack reconnects the absent follower, and makes its recovery hard. It corrupts some logs, which the nodes then
+// repair by fetching intact copies from each other. It stalls and interrupts the follower's repairs, or its download of
+// a fresh copy of the log, while the nodes continue to compact.
 func (a *absences) comeBack() {
 	x := a.absentee
 	a.tracef("%d: is back", x.id)
 	clear(a.blocked)
+	// waitingSteps holds the steps of a repair that the simulator has stalled.
 	if len(x.stalled.waitingSteps) == 0 && a.rng.IntN(2) == 0 {
 		a.repairWhileLagging()
 	}
@@ -268,14 +274,16 @@ func (a *absences) comeBack() {
 	a.runUntil(a.now + a.rng.between(0, 2*time.Second))
 }
 
-// repairWhileLagging makes the returning follower find damage in its log before it learns that the other nodes may have
-// removed tombstones.
+// repairWhileLagging tests a repair by a follower that has been away. The other nodes may have removed tombstones in
+// the meantime. The follower gets a damaged log, and is cut off from Raft traffic (lagging) for up to a second. So it
+// finds the damage before it learns of that removal.
 func (a *absences) repairWhileLagging() {
 	x := a.absentee
 	x.resumeRepairs()
 	x.lagging = true
 	if x.core != nil && a.rng.IntN(3) > 0 {
-		// Corrupt entries that, as far as the follower knows, no node may clean yet.
+		// Corrupt entries after the last compaction limit (Clean) that the follower knows. It believes that no node has
+		// compacted them yet.
 		a.damageAndRestart(x.core.Catalog().Watermarks().Clean)
 	} else {
 		a.damage(x)
@@ -380,8 +388,8 @@ func (w *world) checkOldImage() {
 	if x == nil || x.corrupted {
 		return
 	}
-	// The image must have all entries that the leader cleans, because a state transfer would replace the aborted
-	// batches.
+	// Stop the follower's cleaner, so that it keeps the aborted batches, and let it receive all entries that the leader
+	// will clean. If the image lacked some, the follower would get a copy of the cleaned log, without those batches.
 	x.stalled.cleaner = true
 	w.runUntil(w.now + scenarioTimeout)
 	// Crash(nil) returns a copy of the synced data, and leaves the disk unchanged.

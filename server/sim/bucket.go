@@ -46,16 +46,18 @@ type prefix struct {
 	// windowStart is the entry index from which restores must be possible: the end of the newest base backup that is
 	// older than the backup's retention period.
 	windowStart uint64
-	// uploaded keeps a copy of each tiered object that this cluster has stored, even after its deletion. If this
-	// cluster was restored from a lost one, inherited is the lost cluster's uploaded, and former offers the same
-	// objects to the nodes as a fallback bucket.
+	// uploaded keeps a copy of each tiered object that this cluster has stored, even after its deletion.
+	// The other two fields are for a cluster that was restored from a lost one. inherited holds the objects that the
+	// lost cluster had stored, and former lets the nodes read them, like --former-bucket.
 	uploaded, inherited store
 	former              []bucket.Bucket
-	// restorable maps the first entry index of each restore window seen in a listing to its last. Windows may overlap.
+	// restorable has each range of entries that the bucket could restore at some time, as a map from the first index
+	// to the last. The ranges may overlap.
 	restorable map[uint64]uint64
 	// baseBackupTimes maps an entry index to the time of the earliest base backup that ends there.
 	baseBackupTimes map[uint64]time.Time
-	// gapAllowed is set once the cleaner may have overtaken the upload, which was overdue or short of disk space.
+	// Retention and compaction normally wait until entries are uploaded, but not if the upload is overdue or the disk
+	// is short of space. gapAllowed is set once that may have happened, because the backup may then miss entries.
 	gapAllowed   bool
 	gap          bool   // a gap between restore windows has been found
 	ownedByRival bool   // another cluster owns the prefix
@@ -73,8 +75,8 @@ func (p *prefix) put(key string, data []byte, now time.Duration) {
 // down reports whether the object store is having an outage.
 func (b *bucketService) down() bool { return b.now < b.downUntil && !b.faultsOver }
 
-// drawBucketPlan chooses the run's backup settings and object store faults at random. A fault frequency of 0 means
-// never.
+// drawBucketPlan chooses the run's backup settings and object store faults at random. For errors, slow and deaths, a
+// value n means that one in n requests fails, takes seconds, or kills its sender. 0 means never.
 func (w *world) drawBucketPlan() bucketPlan {
 	r := w.random("plan of the bucket")
 	return bucketPlan{
@@ -175,6 +177,8 @@ func (b *bucketService) checkObject(key string, data []byte) {
 	if err != nil {
 		b.failRun("%s is sent with damage: %v", key, err)
 	}
+	// The last entry must match the committed entry with its index. An index beyond the last known commit is wrong too,
+	// unless the simulator has not yet seen all entries that the uploading node has applied.
 	p, known := b.positions[s.Last.Index]
 	if known && p != s.Last || s.Last.Index > b.lastCommitted && b.runningTask().node.modelIsCurrent() {
 		b.failRun("%s ends at %+v, which is not committed", key, s.Last)
@@ -233,10 +237,11 @@ func restorableEnd(c *repository.Contents) (uint64, error) {
 	return plan.End.Index, nil
 }
 
-// checkContents checks that all entries that a leader has reported as backed up can be restored, and that the backup
-// has a gap only if the cleaner was allowed to overtake the upload. It returns the listing of the bucket.
+// checkContents checks the backup in the bucket, and returns the bucket's listing. Leaders have reported the log as
+// backed up through entry b.confirmed, so a restore must reach that entry. The backup may have a gap only if a node was
+// allowed to remove entries before their upload, for example because its disk was almost full.
 func (b *bucketService) checkContents() *repository.Contents {
-	// With MaxUint64, only the tiered objects that are still in use must exist.
+	// Check that the tiered objects with readable records exist. MaxUint64 leaves out those that only restores need.
 	b.checkTieredKept(math.MaxUint64)
 	c := b.listContents(b.objects)
 	// A bucket that the simulator has damaged on purpose need not be restorable.
@@ -246,6 +251,8 @@ func (b *bucketService) checkContents() *repository.Contents {
 	if end, err := restorableEnd(c); end < b.confirmed || err != nil && len(c.BaseBackups) > 0 {
 		b.failRun("entry %d was confirmed, but a restore reaches entry %d: %v", b.confirmed, end, err)
 	}
+	// ranges are the stretches of the log that can be restored. The backup's retention period begins at the entry
+	// windowStart. No entry or tiered object that a restore within that period needs may have been deleted.
 	ranges := c.Ranges()
 	b.checkWindow(ranges)
 	if len(ranges) > 0 {
@@ -254,10 +261,11 @@ func (b *bucketService) checkContents() *repository.Contents {
 	if b.confirmed == 0 || b.gap {
 		return c
 	}
-	// Look for a gap, but ignore three places where one is legitimate. Before firstConfirmed, each leader may begin the
-	// backup at the end of its own log. After confirmed, a base (full) backup may be ahead of the uploaded segments.
-	// Before windowStart, a delayed upload can bring back an expired base backup whose following segments have been
-	// deleted.
+	// Look for a gap, but ignore three places where one is legitimate:
+	//   - Before firstConfirmed, the first entry reported as backed up. Until then, each leader may begin the backup
+	//     at the end of its own log.
+	//   - After confirmed. A base (full) backup may be ahead of the uploaded segments.
+	//   - Before windowStart. A delayed upload can bring back an expired base backup, without the segments after it.
 	first := max(b.firstConfirmed, ranges[0].BaseBackups[0].End.Index, b.windowStart)
 	if first < b.confirmed && !covers(ranges, first, b.confirmed) {
 		if !b.gapAllowed {
@@ -353,6 +361,7 @@ func (w *world) knowsTime() bool {
 // within the upload interval. In half of the runs, it finally damages an object, which the cluster must recover from.
 func (w *world) checkUploaded() {
 	b := w.bucket
+	// If too many clocks are years behind, the leader takes no full backup, so there is nothing to check.
 	if b == nil || !w.knowsTime() {
 		return
 	}
@@ -380,10 +389,13 @@ func (w *world) checkUploaded() {
 // base backup from which the whole log can be restored.
 func (w *world) checkIdleBucket() {
 	b := w.bucket
+	// A leader takes no base (full) backup unless a majority of the voters has a plausible clock (knowsTime).
 	if b == nil || !w.knowsTime() {
 		return
 	}
+	// Each await runs the simulation until its condition holds, or else fails the run with the given message.
 	if b.corruptKey != "" {
+		// The simulator has corrupted this object. Only the scrub, a background read of the bucket, can notice that.
 		b.await("the scrub has not replaced "+b.corruptKey, func(*repository.Contents, upload.Status) bool {
 			return b.objects[b.corruptKey] == nil
 		})
@@ -396,6 +408,7 @@ func (w *world) checkIdleBucket() {
 	if w.clocksAreRight() {
 		const failure = "the bucket of an idle cluster has not come to rest"
 		b.await(failure, func(c *repository.Contents, s upload.Status) bool {
+			// Nothing has changed for half of the backup's retention (b.keep), and the upload has caught up.
 			atRest := b.now-b.changedAt > b.keep/2 && b.caughtUp(c, s)
 			return atRest && s.Damage == nil && len(c.Problems()) == 0 && b.hasNoGarbage(c) && b.tierAtRest(c, s.Tier)
 		})
@@ -433,8 +446,9 @@ func (b *bucketService) damage(objects store, inCopy bool) (key string) {
 	})...)
 	data, how := bytes.Clone(objects[key]), pick(rng, "delete", "delete", "cut", "flip")
 	at := rng.IntN(len(data))
-	// The leader reads "head/" and "base/" objects whenever it lists the bucket. A flipped bit in a segment is found
-	// only by the periodic integrity scan, which needs correct clocks.
+	// In the real bucket, flip a bit only if the leader will notice, and otherwise truncate the object. The leader
+	// reads "head/" and "base/" objects whenever it lists the bucket. It reads segments only in its periodic integrity
+	// scan, which needs correct clocks. corruptKey records the object that this scan must find.
 	switch readByListing := strings.HasPrefix(key, "head/") || strings.HasPrefix(key, "base/"); {
 	case how == "delete":
 		delete(objects, key)

@@ -23,7 +23,7 @@ type checker struct {
 	leaders       map[uint64]core.PeerID // by term
 	// lastAcked is the log position after the last acknowledged entry.
 	lastAcked storage.Position
-	probed    bool                     // the append that probes for recovery has succeeded
+	probed    bool                     // a test append has succeeded, which shows that the cluster has recovered
 	sent      map[string]time.Duration // when clients have sent each record, by name
 	// unread has the indexes of acknowledged entries that the model could not read, because the node's log was corrupt.
 	unread map[uint64]bool
@@ -96,8 +96,9 @@ func (n *node) writeStarted(w *core.Write) {
 	first, _ := w.Span()
 	if w.Truncates() {
 		n.stats.Truncations++
-		// Other nodes may have committed the entry in the meantime, but without counting this node's copy. So a
-		// majority must have it without this node.
+		// n.positions has the committed entries, and n.hashes this node's durable ones. The node may truncate its copy
+		// of a committed entry only if the commit did not depend on that copy: a majority must have the entry without
+		// it.
 		if p, ok := n.positions[first]; ok && n.hashes[first] == p.ChainHash && n.durableCopies(p)-1 < n.majority() {
 			n.failRun("node %d truncates committed entry %d, which only %d other nodes have",
 				n.id, first, n.durableCopies(p)-1)
@@ -114,7 +115,8 @@ func (n *node) writeStarted(w *core.Write) {
 // writeDurable updates the simulator's record of the node's disk after the write w has been synced.
 func (n *node) writeDurable(w *core.Write) {
 	if w.Truncates() {
-		// The truncated entries can no longer reappear. Only the writes in flight remain uncertain.
+		// startedTerms lists the entries that may or may not be on the disk after a crash. The truncated entries are
+		// now gone for certain, so rebuild the list from the writes that are still in flight.
 		n.truncatedFrom, n.startedTerms = 0, map[uint64]uint64{}
 		for _, w := range n.writes[:n.started] {
 			for _, e := range w.Entries() {
@@ -164,6 +166,8 @@ func (n *node) checkRecovery() {
 		}
 	}
 	n.checkTruncatedBytesSaved()
+	// An entry after the last synced one must come from the latest write that was started at its index. That does not
+	// hold if the crash has interrupted a truncation (truncatedFrom > 0).
 	if n.truncatedFrom == 0 && !n.corrupted {
 		for i := max(n.lastDurable, first.Index) + 1; i <= last.Index; i++ {
 			if p, err := n.log.PositionAfter(i); err == nil && p.Term != n.startedTerms[i] {
@@ -173,7 +177,8 @@ func (n *node) checkRecovery() {
 	}
 	n.truncatedFrom, n.startedTerms = 0, map[uint64]uint64{}
 	if n.corrupted {
-		// Storage may have mistaken damage for an interrupted write, and truncated the log: see storage/FORMAT.md.
+		// Storage may have mistaken damage for an interrupted write, and truncated the log (see storage/FORMAT.md).
+		// Remember which entries were durable before that.
 		maps.Copy(n.formerHashes, n.hashes)
 	}
 	n.hashes = map[uint64]uint64{first.Index: first.ChainHash}
@@ -204,20 +209,22 @@ func (n *node) checkTruncatedBytesSaved() {
 // updates the model of its disk. The step may remove uncommitted entries.
 func (n *node) runTransferStep(r *core.Repair) {
 	n.stats.Copied++
-	// Until the step is known to have succeeded, treat it as an unfinished truncation of the whole log.
+	// A crash during the step may lose any uncommitted entry. To allow that, tell the model that a truncation from
+	// index 1 is in progress, and that only committed entries are durable.
 	n.truncatedFrom = 1
 	n.lastDurable = min(n.lastDurable, n.core.Status().Committed)
 	r.Do(n.log)
 	first, last := n.log.CleanedEnd(), n.log.LastPosition()
 	n.cleanedEnd = first.Index
 	if r.Err() == nil && last.Index <= first.Index {
-		// The log has no entries after its cleaned segments, so its contents are certain again.
+		// The step has succeeded, and the whole log is in segments that retention or compaction has cleaned. A crash
+		// can lose nothing now, so the model has no truncation and no writes (startedTerms) in progress.
 		n.truncatedFrom, n.startedTerms, n.lastDurable = 0, map[uint64]uint64{}, last.Index
 	}
 }
 
-// diskLost resets the simulator's record of what the node has synced, after the node has lost its disk. The former
-// fields remember the lost entries, because they may already have counted towards a quorum.
+// diskLost resets the simulator's record of what the node has synced, after the node has lost its disk. The lost
+// entries may already have counted towards a quorum, so n.formerHashes and n.formerCleanedEnd remember them.
 func (n *node) diskLost() {
 	maps.Copy(n.formerHashes, n.hashes)
 	n.formerCleanedEnd = max(n.formerCleanedEnd, n.cleanedEnd)
@@ -284,11 +291,10 @@ func replaces(voters []core.PeerID, learner core.PeerID) bool {
 }
 
 // nextVoters returns each set of voters that the leader may move to next by promoting learners, following the rules of
-// package core. The leader may still count a node that has recently lost its disk, because its messages may be in
-// flight.
+// package core.
 func (w *world) nextVoters(leader *core.Status) (next [][]core.PeerID) {
-	// Count the voters that the leader may believe to be intact. It can take this long to learn of a lost disk: the
-	// longest message delay, two status reports, and a margin.
+	// Count the voters that the leader may believe to be intact. They include a node that has lost its disk recently,
+	// because the news can take this long to arrive: the longest message delay, two status reports, and a margin.
 	const longest = 3*time.Second + 2*reportTicks*tick + time.Second
 	believed := 0
 	for _, p := range leader.Voters {
@@ -303,6 +309,8 @@ func (w *world) nextVoters(leader *core.Status) (next [][]core.PeerID) {
 	})
 	// The leader promotes learners in pairs, to keep the number of voters odd. It promotes a single one only if the
 	// number is even, the quorum needs more voters, or the leader is fixed.
+	// The intact voters must be a majority of the new set, or else be all of the old set. For example, growing from 5
+	// to 7 voters needs 4 intact ones, and growing from 1 to 3 needs 1.
 	for i, p := range learners {
 		if (size%2 == 0 || w.plan.quorum > size || w.plan.static) && believed >= min((size+1)/2+1, size) {
 			next = append(next, append(slices.Clone(leader.Voters), p))
@@ -325,6 +333,7 @@ func (n *node) healthy() bool {
 // checkRepaired reports whether the node has recovered from an injected bit flip: it has restarted, its log is intact,
 // and it has all acknowledged entries. If so, checkRepaired clears n.corrupted.
 func (n *node) checkRepaired() bool {
+	// flippedIn is the process that was running when the bit was flipped.
 	if n.pid == n.flippedIn {
 		return false // the index in memory may hide the damage until the node restarts
 	}
@@ -354,6 +363,8 @@ func (n *node) checkNode() {
 		}
 	}
 	n.checkMembers(&s)
+	// Compare the entries that were committed since the last check. Skip those up to CleanedEnd, because the log
+	// cleaner may have removed them.
 	if n.lastChecked == 0 {
 		n.lastChecked = n.log.CleanedEnd().Index
 	}

@@ -45,7 +45,7 @@ func (c *client) nextRequest() {
 	c.waiting = true
 	switch k := c.rng.IntN(20); {
 	case k < 7:
-		c.append(false)
+		c.append(false) // an ordinary append
 	case k < 13:
 		c.appendIdempotent()
 	case k < 14 && c.rng.IntN(5) == 0:
@@ -53,7 +53,7 @@ func (c *client) nextRequest() {
 	case k < 14:
 		c.changeTopics()
 	case k < 15:
-		c.append(true)
+		c.append(true) // an append that requires a particular end offset
 	case k < 18:
 		c.read()
 	default:
@@ -152,8 +152,9 @@ type requestBatch struct {
 	requiredEnd uint64
 	endBefore   uint64 // the partition's end offset when the request was sent
 	op          *history.Operation
-	// wasDropping says that the topic may already have been deleted when the last attempt was sent. It is a copy of
-	// partition.dropping, which can turn false again if a restored cluster reuses the partition's number.
+	// wasDropping says that a client had asked to delete the topic before this batch was last sent. The check of the
+	// response cannot use partition.dropping, which turns false again if a restored cluster reuses the partition's
+	// number.
 	wasDropping bool
 }
 
@@ -233,6 +234,8 @@ func (c *client) tryAppend(r *request, onError func(error), afterError func()) {
 		b := &r.batches[i]
 		b.wasDropping = b.partition.dropping
 	}
+	// The first callback runs on the node that receives the request. The function that it passes to respond runs on the
+	// client when the response arrives. The second callback runs after a timeout.
 	c.ask(func(n *node, respond func(func())) {
 		batches, bodies := make([]core.Batch, len(r.batches)), make([][]byte, len(r.batches))
 		for i, b := range r.batches {
@@ -267,6 +270,7 @@ func (c *client) tryAppend(r *request, onError func(error), afterError func()) {
 			n.appendShared(&a, next, completed)
 			return
 		}
+		// Pass plain records instead of an encoded batch, so that the node builds the batch itself.
 		records := gather.Records{Partition: batches[0].Partition, End: gather.AnyEnd, Ordinary: r.batches[0].records}
 		n.appendRecordsAt(gather.AnyTerm, records, next, func(first uint64, leader core.NodeID, err error) {
 			a.Batches[0].First, a.Leader, a.Err, a.Index = first, leader, err, n.respondingIndex

@@ -65,8 +65,8 @@ func (w *world) atEachLeader(rng *stream, start func(*client)) {
 // offsets. It stops at the first failure, so each commit that a group may accept is higher than all earlier ones.
 func (c *client) consume() {
 	if c.now < c.node().pausedUntil {
-		// The node is paused. A join would fail when it wakes up, and would also fail the offset fetches that test a
-		// deposed leader for stale reads.
+		// The node is paused, and may be a deposed leader when it wakes up. The simulator then wants to see whether it
+		// serves stale offsets. A waiting join would fail, and would make those offset fetches fail too, so send none.
 		return
 	}
 	group, member := c.someGroup(), groups.Sender{Instance: new("i")}
@@ -115,6 +115,7 @@ func (c *client) commitOffsets(group int, member groups.Sender) {
 	c.askCoordinator(func(n *node, caller *broker.Caller) error {
 		offsets := defaultOffset(offset)
 		offsets[0].Metadata = strings.Repeat("m", c.rng.IntN(2000)) // it fills segments
+		// true marks a consumer's routine commit, as opposed to an offset reset by a tool.
 		err := n.coordinator.Commit(caller, strconv.Itoa(group), groups.CommitRequest{Sender: member}, offsets, true)
 		return cmp.Or(err, offsets[0].Err)
 	}, func() {

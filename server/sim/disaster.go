@@ -34,7 +34,7 @@ func (w *world) disaster() {
 	}
 	w.plan.disaster = 0
 	for _, n := range w.nodes {
-		// By default, the new log must keep all tiered objects. tryRebuild may lower this index.
+		// The new cluster must keep the tiered objects registered up to the entry index oldCommit: by default, all.
 		n.oldCommit = math.MaxUint64
 		n.keepDown = true
 		if n.core != nil {
@@ -129,6 +129,8 @@ func (n *node) tryRebuild(sourceDir string, o rebuild.Options) (powerFailed bool
 	}
 	// Save the uncommitted entries now. A power failure can remove them from the old log after they were copied.
 	n.oldTail = n.readUncommitted(sourceDir)
+	// The new cluster must keep the tiered objects that were registered up to the entry n.oldCommit. If the node was
+	// the only voter, all its entries count as committed, so keep the default, which covers them all.
 	if !src.Alone {
 		n.oldCommit = max(src.Committed, src.Tiered)
 	}
@@ -198,7 +200,9 @@ func (w *world) restart(n *node) {
 	w.dropLostObjects(rebuilt, n.oldCommit)
 	w.lastCommitted, w.positions[end.Index] = end.Index, end
 	w.fenceAll(end.Index)
-	// Lost entries may already have caused records to be removed, so carry these reasons over from the old model.
+	// An entry that is now lost, such as a trim or a topic's deletion, may already have made the node remove records.
+	// The replay has not seen that entry, so the new model would report those records as missing. Therefore, copy the
+	// log start offset (expired) and the requested trims and deletions (trimmed, dropping) from the old model.
 	for i, p := range old.partitions {
 		now := w.partitions[i]
 		_, now.expired, _ = old.topics.catalog.Reader().Policy(p.number)
@@ -228,8 +232,8 @@ func (w *world) restart(n *node) {
 			}}
 		}
 	}
-	// Compaction may have removed a share group's state in favour of a record that is now lost, so switch to fresh
-	// groups.
+	// Suppose that compaction has removed a share group's old state record, and the newer one is now lost. The group's
+	// state is then gone, so the workers switch to groups that were not used before.
 	if n.lastDurable < old.lastCommitted {
 		w.firstShareGroup = activeShareGroups
 	}
@@ -254,6 +258,7 @@ func (w *world) restart(n *node) {
 // readUncommitted returns those entries of the log in logDir that the simulator has not seen committed.
 func (n *node) readUncommitted(logDir string) (own []storage.Entry) {
 	err := inspect.Walk(n.disk, logDir, inspect.Options{}, func(item inspect.Item) error {
+		// n.positions has the hash of each committed entry.
 		if e, ok := item.(*inspect.EntryItem); ok && n.positions[e.Entry.Index].ChainHash != e.Entry.ChainHash {
 			entry := e.Entry
 			entry.Body = bytes.Clone(entry.Body)

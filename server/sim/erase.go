@@ -38,6 +38,7 @@ func (w *world) checkErased() {
 		n.checkGone(dead)
 	}
 	w.stats.Erased += len(dead)
+	// Wait until no entry has been committed for idlePeriod, all nodes agree, and no aborted transaction is listed.
 	const timeout = 2 * time.Minute
 	deadline, last, since := w.now+timeout, w.lastCommitted, w.now
 	for w.now < since+idlePeriod || !w.converged() || w.nodes[0].core.Catalog().Transactions().AbortedRanges() > 0 {
@@ -53,8 +54,8 @@ func (w *world) checkErased() {
 	}
 }
 
-// removalMayStall reports whether unrepairable damage or wrong clocks may keep retention and compaction from removing
-// records.
+// removalMayStall reports whether retention and compaction may be unable to remove records. That is so if a single
+// server has a corrupt log, which nobody can repair, or if at least half of the voters have wrong clocks.
 func (w *world) removalMayStall() bool {
 	wrongClocks := 0
 	for _, n := range w.nodes {

@@ -319,6 +319,7 @@ func (w *world) partition(rng *stream) {
 			w.after(rng.between(0, 15*time.Second), func() { w.transferTo(n.id) })
 		}
 	}
+	// Block the messages from a to b if they are on different sides. With oneWay, block only those from side 1.
 	for a := range len(w.nodes) {
 		for b := range len(w.nodes) {
 			if x, y := side>>a&1, side>>b&1; x != y && (!oneWay || x == 1) {

@@ -13,18 +13,19 @@ import (
 // may discard its log, and no deleted key may reappear.
 func (w *world) damageAll() {
 	rng := w.random("damage")
+	// lost is the node whose disk will be wiped, or nil.
 	lost := rng.node()
 	if rng.IntN(4) > 0 || !w.canLoseDisks(lost) {
 		lost = nil
 	}
-	limits := w.nodes[0].core.Catalog().Watermarks() // all nodes agree
+	limits := w.nodes[0].core.Catalog().Watermarks() // how far the cluster allows compaction; all nodes agree
 	// A node whose compaction is behind is no source for repairs, because it may still have deleted keys.
 	sources := slices.DeleteFunc(slices.Clone(w.nodes), func(n *node) bool { return n == lost || n.core.Behind() })
 	if len(sources) < 2 {
 		return // an entry may have no good copy that a node may use
 	}
-	// Earlier damage in an index or in a segment's header shows only in a restart, and may keep the log from being
-	// opened.
+	// Do not restart if a node still has damage from an earlier fault. It may be in an index or in a segment's header,
+	// where it shows only in a restart, and may keep the log from being opened.
 	restart := rng.IntN(2) == 0 && !slices.ContainsFunc(w.nodes, func(n *node) bool {
 		return n.corrupted && !n.checkRepaired()
 	})

@@ -249,6 +249,8 @@ func (m importer) nextAppend(t catalog.Topic, ends []uint64) *core.Append {
 // send pipelines the importer's requests to its node. When all have completed, it checks their results and schedules
 // the importer's next step.
 func (m importer) send(requests []*core.Append) {
+	// ask simulates the network. The callback runs at the node, and the function that it passes to respond runs back at
+	// the importer. m.done schedules the next step, also after a timeout.
 	m.ask(func(n *node, respond func(func())) {
 		pending := len(requests)
 		for _, a := range requests {
@@ -287,6 +289,7 @@ func (m importer) checkOutcomes(n *node, requests []*core.Append) {
 			if a.Err != nil || !n.modelIsCurrent() {
 				continue
 			}
+			// A batch's original offset is the end offset that it expects, plus the gap that it skips.
 			r := m.modelOf(b.Partition).at(b.EndOffset + b.Gap)
 			if r == nil || r.index != a.Index || b.First != r.offset {
 				m.failRun("importer %d got offset %d of partition %d in entry %d, but the log has %v",
@@ -309,6 +312,7 @@ func (w *world) addImport(p *partition, t catalog.Topic, i int) {
 	if name != "" && !importing {
 		p.finishedAt = cmp.Or(p.finishedAt, w.now)
 	}
+	// p.source holds the batches of the external system that p has yet to receive.
 	p.imported, p.importing, p.source = name != "", importing, w.importSources[name].from(i, p.end())
 }
 
@@ -400,13 +404,14 @@ func (w *world) hasOverdueRecords(p *partition) bool {
 	if policy.RetentionMillis < 0 || len(kept) == 0 || w.mayBeRemoved(kept[0]) {
 		return false
 	}
-	// Begin with the entry at the log start offset, even if all its records are before that offset. Their timestamps
-	// still decide when the batch expires.
+	// The first unit spans the log entries from firstIndex to index. The entry at the log start offset belongs to it
+	// even if all its records are before that offset, because their timestamps still decide when the batch expires.
 	firstIndex := p.between(start, p.end())[0].index
 	index := kept[0].index
 	if objects, _ := w.catalog.Reader().Objects().Live(p.number); len(objects) > 0 { // never fails for the model
 		index = objects[0].Index
 	}
+	// The unit is overdue unless one of its records is younger than an hour. A hole is an offset without a record.
 	return !slices.ContainsFunc(p.records, func(r *record) bool {
 		return r.index >= firstIndex && r.index <= max(index, kept[0].index) && !r.hole && w.age(r) < ancient
 	})

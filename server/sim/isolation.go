@@ -98,6 +98,7 @@ func (n *node) checkVisible(p *partition, u catalog.Usage, startOffset uint64) e
 		offset = next
 	}
 	n.checkSeen(s, p.between(startOffset, offset))
+	// The expected last stable offset is that of the first record whose transaction is still open on this node.
 	stable, applied := u.End, n.core.Catalog().Applied()
 	if i := slices.IndexFunc(p.between(0, u.End), func(r *record) bool { return r.openAt(applied) }); i >= 0 {
 		stable = p.records[i].offset
@@ -143,6 +144,8 @@ func (n *node) checkEntries(startOffset uint64) error {
 	if offset == end || view.Decided == 0 {
 		return nil
 	}
+	// The read has stopped early, at the entry with this index. If the node has applied that entry, a transaction must
+	// be open at or before it.
 	index, applied := n.records[offset].index, n.core.Catalog().Applied()
 	blocksReader := func(r *record) bool { return r.index <= index && r.openAt(applied) }
 	if index <= applied && !slices.ContainsFunc(n.records, blocksReader) {
@@ -183,8 +186,9 @@ func (n *node) checkPurged() {
 	}
 }
 
-// afterWrite checks that the disk write w has left no aborted batch below the node's Purged watermark, the entry index
-// up to which it claims to have removed them. oldPurged is the watermark before the write.
+// afterWrite runs after the disk write w. A node claims to have removed all aborted batches up to an entry index, its
+// Purged watermark. afterWrite verifies that claim if w has raised the watermark, or has written entries that it
+// covers. oldPurged is the watermark before the write.
 func (n *node) afterWrite(w *core.Write, oldPurged uint64) {
 	raised := n.core.Watermarks().Durable().Purged > oldPurged
 	if first, _ := w.Span(); raised || first > 0 && first <= oldPurged {

@@ -32,9 +32,10 @@ func (n *node) tieredSpans() (spans []partitionSpan) {
 	return spans
 }
 
-// checkTieredGaps checks that the node has not removed tiered records from its disk too early. It must keep them until
-// it has durably noted that they are in the bucket. If its catalog does not know their object yet, a read may fail, but
-// must not skip them.
+// checkTieredGaps checks two rules for records that have moved to tiered storage, using the first record of each
+// object:
+//   - The node must keep its local copy until it has noted on disk that the object exists.
+//   - If the node does not know the object yet, a read may fail, but must not skip the record.
 func (n *node) checkTieredGaps() {
 	if !n.hasTiering() || !n.modelIsCurrent() || n.corrupted || n.fault.powerOff {
 		return
@@ -45,8 +46,8 @@ func (n *node) checkTieredGaps() {
 	}
 	topics := n.core.Catalog()
 	for _, o := range slices.Backward(n.recordedObjects) {
-		// unsaved: the node has not noted on disk that the object exists. unknown: it has not applied the entry that
-		// registers the object. If neither holds, the same is true for all older objects.
+		// o.index is the entry that registers the object. unsaved: the node has not noted the object on disk. unknown:
+		// it has not applied that entry. Stop at the newest object that is saved and known, because older ones are too.
 		r, unsaved, unknown := o.first, o.index > topics.Durable().Tiered, o.index > topics.Applied()
 		if !unsaved && !unknown {
 			return
@@ -130,6 +131,7 @@ func (n *node) checkGlobal(s partitionSpan, r *record) error {
 	if offset < s.Start || offset > r.offset {
 		return fmt.Errorf("OffsetAt returns %d", offset)
 	}
+	// OffsetAt may return an offset before r, but only if all records in between may have been removed.
 	return n.checkSkipped("OffsetAt", s.between(offset, r.offset), func(*record) bool { return true })
 }
 

@@ -43,8 +43,9 @@ type memberGroup struct {
 	name    string
 	members []*member
 	takers  map[assignor.Partition]*member // the last member that has taken each partition
-	ended   bool                           // all partitions had owners after the faults, so the members stop
-	// stable is set in stableGroup once all members have settled on their assignments since the last join.
+	ended   bool                           // the final check (every partition has an owner) has passed, so members stop
+	// stable says that all members have settled on their assignments since the last join. It is used only for the one
+	// group whose members never leave (stableGroup).
 	stable bool
 }
 
@@ -58,7 +59,7 @@ type member struct {
 
 	owned    []assignor.Partition
 	reported bool // owned has been sent to the coordinator
-	// idle says that the last heartbeat response left no assignment to apply or report.
+	// idle is true if, after the last heartbeat response, the member had no assignment left to apply or to report.
 	idle    bool
 	pending [][]assignor.Partition // assignments that it has yet to apply
 	// liveUntil is the earliest time at which the coordinator may expire the member: one session timeout after its
@@ -103,6 +104,7 @@ func (g *memberGroup) start(w *world) {
 // next performs a simulated consumer's next action. Usually it heartbeats or commits, but it may also hang, leave, or
 // change its subscription. It stops once the run is ending and all partitions have owners.
 func (m *member) next() {
+	// One group keeps its members and subscriptions, to check that its partitions stay put. Only the others may change.
 	changes := m.group.number != stableGroup
 	switch {
 	case m.clusterLost || m.group.ended || m.stopClients && m.hasAllOwners():
@@ -218,7 +220,8 @@ func (n *node) leadsLatestTerm() bool {
 	return true
 }
 
-// refused handles an error response by retrying or rejoining. A member that cannot have timed out must not be fenced.
+// refused handles an error response by retrying or rejoining. The member's session cannot expire before m.liveUntil, so
+// the run fails if the member is fenced earlier.
 func (m *member) refused(err error) {
 	switch {
 	case transient(err) || errors.Is(err, errcode.InstanceInUse): // a static member waits for its predecessor
@@ -234,6 +237,7 @@ func (m *member) refused(err error) {
 // accept handles a successful heartbeat response: it adopts the member epoch, queues any new assignment, and schedules
 // the next request. It fails the run if partitions move in a group that has settled.
 func (m *member) accept(a groups.ConsumerResponse, sentAt time.Duration, fromLatestLeader bool) {
+	// last is the newest assignment that the member has received, whether or not it has applied it.
 	last := m.owned
 	if len(m.pending) > 0 {
 		last = m.pending[len(m.pending)-1]
@@ -244,8 +248,9 @@ func (m *member) accept(a groups.ConsumerResponse, sentAt time.Duration, fromLat
 			m.request.Member, last, a.Assignment)
 	}
 	m.idle = !changed && len(m.pending) == 0 && m.reported && m.now <= m.liveUntil
-	// The coordinator's timers have certainly restarted only after a join, or after a heartbeat to the latest leader
-	// with no rebalance in progress.
+	// The coordinator must not expire the member before m.liveUntil. Extend that time only if the coordinator has
+	// certainly restarted the member's timeouts: after a join, or after a heartbeat to the latest leader that left the
+	// member nothing to apply or report.
 	if m.request.Epoch == 0 || m.idle && fromLatestLeader {
 		m.liveUntil = sentAt + sessionTimeouts[m.group.number]
 	}
@@ -274,11 +279,13 @@ func (m *member) applyLater() {
 		delay = m.rng.between(0, 5*time.Second)
 	}
 	m.after(delay, func() {
+		// After liveUntil, the coordinator may have expired a member, so it no longer owns any partitions.
 		if len(m.pending) == 0 || m.now > m.liveUntil || m.clusterLost {
 			return
 		}
 		m.owned, m.pending, m.reported = m.pending[0], m.pending[1:], false
 		for _, p := range m.owned {
+			// o is the member that has last taken p.
 			o := m.group.takers[p]
 			if o != nil && o != m && o.now <= o.liveUntil && slices.Contains(o.owned, p) {
 				m.failRun("partition %v has two owners in group %d: %s and %s",
@@ -308,6 +315,7 @@ func (m *member) commit() {
 			}
 			respond(func() {
 				switch {
+				// Carry on after a success. Do the same if the topic is gone, but the session cannot have expired.
 				case err == nil || errors.Is(err, errcode.UnknownTopicID) && m.now <= m.liveUntil:
 					m.scheduleNext()
 				case slices.Contains(m.owned, p):

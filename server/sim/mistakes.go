@@ -56,6 +56,7 @@ func (w *world) drawMistakePlan() mistakePlan {
 
 // scheduleMistakes starts the recurring operator mistakes: unmounted buckets, cloned clusters and stray objects.
 func (b *bucketService) scheduleMistakes() {
+	// For a while, most nodes see an empty directory instead of the bucket. At least one still sees the real bucket.
 	b.every("other buckets", b.otherBuckets, func(rng *stream) {
 		spared, duration := rng.node(), rng.between(0, 15*time.Second)
 		if leader, _, ok := b.leader(); ok && rng.faultOneIn(2) {
@@ -67,6 +68,7 @@ func (b *bucketService) scheduleMistakes() {
 			}
 		}
 	})
+	// For a while, all nodes see an empty directory instead of the bucket.
 	b.every("unmounts", b.unmounts, func(rng *stream) {
 		duration := rng.between(0, pick(rng, 100*time.Millisecond, 15*time.Second))
 		for _, n := range b.nodes {
@@ -113,6 +115,7 @@ func (b *bucketService) cloneCluster(rng *stream) {
 	if !ok || !b.claimed() || leader.corrupted {
 		return
 	}
+	// Claims have rising serial numbers. A clone that is made now gives its first claim the number version+1.
 	prefix, cluster, version := b.prefix, b.clusterID(), b.catalog.Reader().BucketState().Version
 	start := func() {
 		// The in-memory store never fails.
@@ -136,6 +139,7 @@ func (b *bucketService) cloneCluster(rng *stream) {
 		b.tracef("a copy of the cluster starts")
 		b.stats.Clones++
 		start()
+		// From frozenAt on, the original leader must neither delete objects nor complete full backups.
 		prefix.cloned, prefix.everCloned, prefix.frozenAt = true, true, b.now
 		// The operator first tries deleting the clone's claims, which must not help, and later runs "cluster
 		// claim-bucket".
@@ -146,10 +150,13 @@ func (b *bucketService) cloneCluster(rng *stream) {
 	})
 }
 
-// deleteUnknownClaims simulates an operator who learns that a second cluster has used the bucket, and deletes that
-// cluster's claim objects by hand. The leader must still refuse to change the bucket afterwards.
+// deleteUnknownClaims simulates an operator's mistake. Each cluster that writes to a bucket leaves marker objects
+// (claims) there. The operator learns that a cloned cluster has used the bucket, and deletes the clone's claims by
+// hand. The leader must still refuse to change the bucket afterwards.
 func (b *bucketService) deleteUnknownClaims(p *prefix, cluster repository.Cluster) {
 	state := b.catalog.Reader().BucketState()
+	// Act only if p is still the cluster's location, a clone has appeared there (frozenAt), and the cluster has
+	// noticed.
 	if p != b.prefix || p.frozenAt == 0 || state.Conflict == catalog.NoConflict {
 		return
 	}
@@ -161,8 +168,9 @@ func (b *bucketService) deleteUnknownClaims(p *prefix, cluster repository.Cluste
 	}
 }
 
-// claimIfAsked runs "cluster claim-bucket", which makes this cluster the bucket's writer again, if the simulated
-// operator is waiting to do so. It does nothing unless the node leads and has the bucket mounted.
+// claimIfAsked runs "cluster claim-bucket" without --accept-loss, if the simulated operator is waiting to do so. The
+// command makes this cluster the bucket's writer again. claimIfAsked does nothing if the node is not the leader (term
+// is 0), or if the bucket is unmounted, so that the node sees a local directory instead.
 func (t *bucketTask) claimIfAsked(ctx context.Context, u *upload.Uploader) {
 	if !t.claimPending || t.term == 0 || t.local != nil {
 		return
@@ -210,11 +218,13 @@ func (n *node) noteVoters() {
 	}
 }
 
-// checkWitnesses checks that a majority of the voters had the bucket mounted at some time between the upload of the
-// tiered object o and its registration in the log.
+// checkWitnesses runs when the log registers the tiered object o. A majority of the voters must have seen o first. The
+// simulated bucket can be a network share that some nodes have not mounted, so count the nodes that had it mounted at
+// some time since the upload.
 func (b *bucketService) checkWitnesses(o *catalog.Object) {
 	witnesses := 0
 	for _, n := range b.nodes {
+		// mount.local is nil while the bucket is mounted.
 		if n.mount.local == nil || n.mount.unmountedAt >= b.modified[o.Key()]-maxLatency {
 			witnesses++
 		}

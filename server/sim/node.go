@@ -63,11 +63,11 @@ type node struct {
 	address     string
 	peers       []core.Node // the nodes with which the process may exchange messages
 	keepDown    bool        // must not boot
-	mount       mount
-	stalled     stalls
-	lagging     bool // cut off from Raft traffic: see droppedByLag
+	mount       mount       // whether the bucket's network file system is mounted
+	stalled     stalls      // the background work that the simulator is holding up
+	lagging     bool        // cut off from Raft traffic: see droppedByLag
 
-	soloSnapshot *soloSnapshot // nil: none
+	soloSnapshot *soloSnapshot // a copy of the disk from when this was the cluster's only node, or nil
 
 	// When a new cluster is built from this node's log, oldTail has the old log's uncommitted entries.
 	oldTail []storage.Entry
@@ -80,11 +80,11 @@ type node struct {
 	log      *storage.Log
 	core     *core.Core
 	cleaner  *cleaner.Cleaner
-	uploader *upload.Uploader // nil without a bucket
-	cache    *readpath.Cache  // nil without tiering
-	feeds    map[core.NodeID]*feed
-	writes   []*core.Write
-	started  int // number of writes that have started
+	uploader *upload.Uploader      // nil without a bucket
+	cache    *readpath.Cache       // nil without tiering
+	feeds    map[core.NodeID]*feed // send queues for lagging peers
+	writes   []*core.Write         // unfinished disk writes, oldest first
+	started  int                   // number of writes that have started
 	// unpaidSyncs counts the fsyncs that have run, but whose simulated latency has yet to pass.
 	unpaidSyncs int
 	report      func() // reports the oldest write to the core; nil unless that write is durable
@@ -298,7 +298,7 @@ func (n *node) tick() {
 	}
 	n.checkHandshakes()
 	n.tickCore()
-	// Cache the errors, if any, with which the broker must currently refuse appends.
+	// Cache the errors, if any, with which the broker must refuse appends to internal topics and to users' topics.
 	n.refusal, n.refusalOfRecords = n.core.Refusal(), n.core.RefusalOfRecords()
 	n.later(n.period(), n.tick)
 	n.handleReady()
@@ -313,8 +313,8 @@ func (n *node) outdated() bool {
 	return n.core.Catalog().Watermarks().Forgotten > n.core.Watermarks().Durable().Purged
 }
 
-// tickCore ticks the replication core, and counts the cases in which the node discards its log because it has missed
-// the removal of aborted batches.
+// tickCore ticks the replication core, and counts how often this makes an outdated node discard its log. A node is
+// outdated if it may still have aborted batches that the cluster no longer lists as aborted.
 func (n *node) tickCore() {
 	if !n.outdated() {
 		n.core.Tick()
@@ -422,7 +422,7 @@ func (n *node) feed(m *core.Message) {
 	})
 }
 
-// load reads the entries of a message from the log, and sends it.
+// load fills in a replication message's entries from the node's log, and sends the message.
 func (n *node) load(m *core.Message) {
 	loaded, release, err := m.Load(n.log)
 	if loaded != nil {
@@ -433,7 +433,7 @@ func (n *node) load(m *core.Message) {
 		}
 		release()
 		n.stats.Loaded++
-		// For coverage statistics, count log copies that span aborted or open transactions.
+		// For coverage statistics, count the messages that copy a part of the log with aborted or open transactions.
 		if s := onWire.Stored; s != nil && n.hasTransactions() && n.findUncommitted(m.FirstIndex, s.Through) != nil {
 			n.stats.UnpurgedCopies++
 		}
@@ -442,7 +442,7 @@ func (n *node) load(m *core.Message) {
 	if err != nil {
 		n.tracef("%d: %v", n.id, err)
 		n.stats.FailedLoads++
-		// This drops the messages that are queued behind m.
+		// Incrementing lost drops the messages to the same node that are queued behind m.
 		n.feeds[m.To].lost++
 		n.core.LoadFailed(m, err)
 		n.handleReady()
@@ -463,6 +463,7 @@ func (n *node) clean() {
 	before, size := n.cleaner.Progress().Compacted, n.log.Metrics().EntryBytes
 	err := n.cleaner.Run()
 	n.cleanedEnd = n.log.CleanedEnd().Index
+	// Check the remaining records if the cleaner has compacted, or may have removed aborted batches.
 	changed := n.cleaner.Progress().Compacted != before || n.hasTransactions() && n.log.Metrics().EntryBytes < size
 	if changed && !n.fault.powerOff {
 		n.checkCompacted()
@@ -484,12 +485,14 @@ func (n *node) clean() {
 		Progress: n.cleaner.Progress(),
 		Needs:    core.Needs{FreeSpace: n.freeSpace, Wanted: needs.Wanted, Wake: needs.Wake},
 	})
-	// Only the leader gets a time with which to enforce retention.
+	// e.Now is the time by which to judge retention, and is 0 on a follower. The leader computes the new log start
+	// offsets, and appends them to the log.
 	if e.Now > 0 {
 		starts, err := n.cleaner.Expired(e.Now)
 		if err != nil && !n.diskFailed && !n.corrupted && !n.isTolerable(err) {
 			n.failRun("node %d: find expired records: %v", n.id, err)
 		}
+		// Skip partitions that use a default retention which a majority of the voters has not confirmed.
 		starts = e.Permitted(n.core.Catalog(), starts)
 		if len(starts) > 0 {
 			n.append(core.NewControl(catalog.MoveStarts(e.Settings, starts...)), func(*core.Append) {})
@@ -526,6 +529,7 @@ func (n *node) repair(r *core.Repair) {
 	}
 	n.core.Repaired(r)
 	n.handleReady()
+	// Check that the step has not removed tiered records from the disk too early.
 	n.checkTieredGaps()
 }
 
@@ -625,6 +629,7 @@ func (n *node) finishWrite() {
 	if err == nil {
 		n.writeDurable(w)
 	}
+	// Wait for this write's fsyncs, and for earlier ones whose latency has not been simulated yet (unpaidSyncs).
 	syncs := n.unpaidSyncs + n.syncs - before
 	n.unpaidSyncs = 0
 	// Keep the callback, so that a graceful shutdown can call it early.
@@ -638,8 +643,8 @@ func (n *node) reportWrite(w *core.Write, err error) {
 	n.report = nil
 	n.writes = n.writes[1:]
 	n.started--
-	// The write may advance the index up to which the node claims to have no aborted batches. afterWrite verifies that
-	// claim.
+	// Purged is the index up to which the node claims to have removed all aborted batches from its disk. The write may
+	// advance it, so note the old value. afterWrite then verifies the new claim.
 	purged := n.core.Watermarks().Durable().Purged
 	n.core.Written(w, err)
 	if n.hasTransactions() {

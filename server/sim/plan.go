@@ -29,9 +29,9 @@ type plan struct {
 	drift         int           // maximum deviation of the nodes' clocks, in per cent
 	sharedEntries bool          // nodes are so busy that many appends share an entry
 
-	away        int // core.Config.AwayTicks
-	recentBytes int // core.Config.RecentBytes
-	checkpoint  int // core.Config.CheckpointBytes
+	away        int // ticks for which the other nodes keep the entries that an absent node needs
+	recentBytes int // bytes of the newest entries that a node keeps in memory
+	checkpoint  int // bytes appended between two checkpoints of the topic metadata
 	// bound is the default of segment.ms and max.compaction.lag.ms; 0: a day.
 	bound time.Duration
 }
@@ -88,7 +88,7 @@ type faults struct {
 	// disaster is the time at which the cluster is destroyed, and rebuilt from one node's log or the backup. 0 means
 	// never.
 	disaster time.Duration
-	absences int // how often a node is away after the other faults: see checkAbsences
+	absences int // how many times a follower is disconnected for long, after the other faults have ended
 }
 
 // defaults returns the retention and compaction settings of topics that do not override them.
@@ -143,6 +143,9 @@ func (p *plan) removeFaults() {
 // yet.
 func (w *world) drawCluster() plan {
 	r := w.random("plan of the cluster")
+	// pick chooses one of its arguments, so a repeated value is more likely. Of the less obvious fields, static lets
+	// only the preferred node lead, drift is the clocks' deviation in per cent, and bound is the default of segment.ms
+	// and max.compaction.lag.ms. away, recentBytes and checkpoint go into core.Config.
 	p := plan{
 		nodes:         cmp.Or(w.opts.Nodes, pick(r, 1, 2, 3, 3, 3, 3, 4, 5, 5, 7)),
 		clients:       1 + r.IntN(6),

@@ -290,6 +290,8 @@ func (t *transactor) think() {
 
 // step performs a random action of the producer: initialize, produce, commit an offset, or end the transaction.
 func (t *transactor) step() {
+	// The odds are 50 % to produce, 15 % to commit an offset, 25 % to commit and 10 % to abort. While the transaction
+	// has no acknowledged batch, the odds to produce are 85 %.
 	switch k := t.rng.IntN(20); {
 	case t.identity.Producer == txn.NoProducer || t.rng.faultOneIn(40):
 		t.init()
@@ -337,6 +339,7 @@ func (t *transactor) sendOffset() {
 // Sometimes the producer aborts while the batch is still in flight.
 func (t *transactor) produce() {
 	p := t.someWritable()
+	// Half of the batches go to tableTopic, which is compacted.
 	if table, exists := t.catalog.Reader().Lookup(tableTopic); exists && t.rng.IntN(2) == 0 {
 		p = t.modelOf(table.Partitions[0])
 	}
@@ -346,6 +349,7 @@ func (t *transactor) produce() {
 		t.init()
 		return
 	}
+	// Build the AddPartitionsToTxn request r, and a batch b of random records.
 	r, batches := t.request(opAdd), &request{keyed: true}
 	r.Partitions = []broker.PartitionRef{broker.Numbered(p.number)}
 	t.add(batches, p)
@@ -354,6 +358,7 @@ func (t *transactor) produce() {
 		t.failRun("%v", err)
 	}
 	batch.MarkTransactional(b.body)
+	// serve runs on the node that gets the batch. It compares the returned offset with the simulator's model.
 	serve := func(n *node, done func(error)) {
 		n.serve(r, func(caller *broker.Caller) {
 			offset, err := r.sendBatch(n, caller, b.body)
@@ -364,6 +369,7 @@ func (t *transactor) produce() {
 			done(err)
 		})
 	}
+	// Add the partition to the transaction, and then send the batch.
 	t.register(r, func() {
 		t.sequences[p] = -1 // unknown without an acknowledgement
 		if t.rng.IntN(15) == 0 {
@@ -386,7 +392,8 @@ func (t *transactor) produce() {
 // end commits or aborts the transaction. On success, it checks that the acknowledged batches have that outcome in the
 // log.
 func (t *transactor) end(op txnOp) {
-	// Before version 2 of the protocol (KIP-890), a delayed earlier EndTxn may have ended this transaction either way.
+	// Before version 2 of the protocol (KIP-890), a delayed EndTxn for an earlier transaction can commit or abort this
+	// one. So while such a request is unanswered (pendingEnds), check only that the transaction has ended.
 	exact := t.identity.V2 || t.pendingEnds == 0
 	t.coordinate(t.request(op), func() {
 		for _, r := range t.acked {
@@ -403,12 +410,13 @@ func (t *transactor) end(op txnOp) {
 // checks that it comes from the last committed transaction.
 func (c *client) fetchOutputOffset() {
 	id := c.rng.IntN(transactionalIDs)
-	// Transactions may commit while the request is in flight, so accept the current offset or any later one.
+	// offsets lists the offsets of all committed transactions, and oldest is the index of the one that is current now.
+	// More transactions may commit while the request is in flight, so accept that offset or any later one.
 	oldest, got := c.ids[id].oldest, uint64(0)
 	c.askCoordinator(func(n *node, caller *broker.Caller) (err error) {
 		got, err = n.committedOffset(caller, classicGroupCount+id)
 		if !n.modelIsCurrent() {
-			// The simulator cannot judge the response, so discard it.
+			// The node is down, or ahead of the simulator's model of the log. The response cannot be checked.
 			return errNoResponse
 		}
 		return err

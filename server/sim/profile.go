@@ -13,6 +13,9 @@ func Profiles() []string { return slices.Sorted(maps.Keys(profiles)) }
 
 // profiles maps the name of each profile to a function that narrows a run's random configuration to certain workloads
 // and faults. Whatever a profile does not set still varies with the seed.
+//
+// p.focus(n, ...) sets up n nodes with only the given workloads and faults. In faults, a duration is the mean time
+// between two faults, and a number such as loss: 15 means "one in 15".
 var profiles = map[string]func(*plan){
 	// These profiles guarantee one feature, and leave the cluster and the faults to the seed.
 	"classic-groups":  func(p *plan) { p.workloads = workloads{groups: classicGroups, transactions: p.transactions} },

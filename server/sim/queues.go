@@ -40,8 +40,8 @@ func (j job) String() string {
 // jobState is the model's state of one record in a share group, derived from committed entries and from responses.
 type jobState struct {
 	outcome share.Outcome // share.Accept, share.Reject, or 0
-	output  outputKind    // "": it has none
-	doneAt  uint64        // number of the first event that has shown that the job is done; 0: none
+	output  outputKind    // whether a worker's result or a dead letter was written for it; "": neither
+	doneAt  uint64        // number of the simulation event that first showed the record as done; 0: none
 
 	// reservations are the record's committed locks and retry delays, oldest first.
 	reservations []reservation
@@ -101,16 +101,16 @@ func (n *node) parseOutput(r *batch.Record) output {
 // shareRequest describes a share group request in progress, such as a fetch or an acknowledgement, for the checks.
 type shareRequest struct {
 	group   int
-	began   uint64 // number of the event in which the request reached the node
+	began   uint64 // number of the simulator event in which the request reached the node
 	viaHTTP bool   // as in the HTTP API, locks are durable, and acknowledgements succeed or fail together
 	acks    []heldJob
-	delay   *time.Duration // replaces the group's backoff
-	results bool           // each accepted job has a result
+	delay   *time.Duration // if not nil, replaces the group's retry backoff
+	results bool           // the request also appends an output record for each record that it accepts
 
 	// ignoredBefore has each share partition's start offset. The coordinator ignores acknowledgements below it.
 	ignoredBefore map[uint32]uint64
-	// locks are the record locks that the request's last attempt has acquired, at the time lockedAt. lastReservation is
-	// the sequence number of the newest durable lock or retry delay that existed then.
+	// locks are the record locks that the request acquired in its last attempt, at the time lockedAt. The simulator
+	// numbers all durable locks and retry delays in order, and lastReservation is the highest number at that time.
 	locks           map[job]*lock
 	lockedAt        time.Duration
 	lastReservation int
@@ -133,12 +133,14 @@ type shareDecision struct {
 // queueHistory records what the coordinators have done for share groups, whether or not it was committed. Unlike the
 // rest of the model, it is kept when the cluster is lost and restored.
 type queueHistory struct {
-	firstShareGroup int                       // the number of the first group that has workers
-	shareGroups     []*shareGroup             // the groups that are set up in the current cluster
-	shareDecisions  map[string]*shareDecision // by the name of the first record of their change
-	outputs         map[string]output         // by name
-	attempts        map[job]int               // locks that may have counted as deliveries
-	lastReservation int                       // the number of the newest reservation
+	firstShareGroup int           // workers use the groups from this number on
+	shareGroups     []*shareGroup // the groups that are set up in the current cluster
+	// The simulator gives each record a unique name, to recognize it when it is committed. shareDecisions has what a
+	// coordinator decided in each state change, by the name of the first record that the change wrote.
+	shareDecisions  map[string]*shareDecision
+	outputs         map[string]output // workers' results and dead letters, by record name
+	attempts        map[job]int       // how many deliveries of each record may count towards the limit
+	lastReservation int               // the serial number of the newest lock or retry delay
 }
 
 func newQueueHistory() queueHistory {
@@ -154,7 +156,8 @@ type lock struct {
 	holder    share.Holder
 	until     time.Duration
 	delivered bool
-	// rivals are other locks on the same record at the same time. At most one of two rivals may lead to a delivery.
+	// rivals are the other locks that existed on the same record at the same time as this one. The run fails if the
+	// record is delivered both under this lock and under a rival.
 	rivals []*lock
 }
 
@@ -206,19 +209,20 @@ func (n *node) endLocks(j job, matches func(*lock) bool) {
 	}
 }
 
-// settleLocks removes from the model the locks that a share fetch has acquired but not used, because the offsets have
-// no record or were not read.
+// settleLocks removes unused locks from the simulator's model. A share fetch first locks offsets, and then reads them.
+// A lock is unused if its offset has no record, or if the read stopped before that offset.
 func (n *node) settleLocks(f *shareRequest, deliveries []share.Delivery, v *shareDecision) {
 	for _, d := range deliveries {
 		found := jobsIn(f.group, d.Partition, d.Found)
 		for _, j := range jobsIn(f.group, d.Partition, d.Locked) {
 			l := f.locks[j]
+			// Skip the lock if its record was found, or if it has already expired or ended.
 			if slices.Contains(found, j) || n.now >= l.until || !slices.Contains(n.locks[j], l) {
 				continue
 			}
 			n.endLocks(j, func(o *lock) bool { return o == l })
-			// An HTTP worker's lock is durable. It comes back if its release is not committed, so the delivery attempt
-			// may still count.
+			// The record was not delivered, so take back the attempt. An HTTP worker's lock, however, is in the log,
+			// and returns if its release is not committed. So keep that attempt, and add the release (time 0) to v.
 			if f.viaHTTP {
 				n.reserve(v, j, l.holder.Name, 0)
 			} else {
@@ -246,10 +250,12 @@ func (n *node) deliver(f *shareRequest, partition uint32, locked []share.Range, 
 		if l == nil {
 			n.failRun("node %d delivers %v without a lock", n.id, j)
 		}
+		// Rivals are other locks that existed on the record at the same time. Only one of them may lead to a delivery.
 		if i := slices.IndexFunc(l.rivals, func(o *lock) bool { return o.delivered }); i >= 0 {
 			n.failRun("%v has two holders on node %d: %v and %v", j, n.id, l.rivals[i].holder, l.holder)
 		}
 		l.delivered = true
+		// The record must not have had a durable lock, or a pending retry delay.
 		n.checkUnreserved(f, j)
 	}
 	n.stats.Deliveries += len(got)
@@ -283,7 +289,9 @@ func (n *node) checkDelivered(jobs []job, framed []byte) {
 	}
 }
 
-// applyAcks mirrors in the model the share group acknowledgements that the coordinator has just applied.
+// applyAcks updates the simulator's model after the coordinator has applied a worker's acknowledgements. f is what the
+// worker sent, and request has the coordinator's error for each partition. v collects the changes that count only once
+// they are committed.
 func (n *node) applyAcks(f *shareRequest, request *share.AckRequest, v *shareDecision) {
 	n.tracef("%d: acknowledges in share group %d: %v", n.id, f.group, f.acks)
 	refused := map[uint32]bool{}
@@ -298,6 +306,7 @@ func (n *node) applyAcks(f *shareRequest, request *share.AckRequest, v *shareDec
 		return
 	}
 	v.results = f.results
+	// Skip refused partitions, and records that were done already, which the coordinator ignores.
 	for _, a := range f.acks {
 		if !refused[a.job.partition] && !f.ignores(a.job) {
 			n.applyAck(f, a, v)
@@ -347,8 +356,9 @@ func (n *node) renew(j job, matches func(*lock) bool) {
 	}
 }
 
-// checkAcknowledged checks that the share group acceptances and rejections that a response has confirmed are committed.
-// It marks the accepted records as done, so that a later delivery fails the run.
+// checkAcknowledged runs when the response to the share group request f confirms a worker's acknowledgements. It checks
+// that each Accept and Reject is committed in the log. It marks the accepted records as done, so that a later delivery
+// fails the run.
 func (n *node) checkAcknowledged(f *shareRequest, confirmed []heldJob) {
 	for _, a := range confirmed {
 		s := n.jobs[a.job]
@@ -356,6 +366,8 @@ func (n *node) checkAcknowledged(f *shareRequest, confirmed []heldJob) {
 		if s.redrivenAt >= f.began || a.outcome != share.Accept && a.outcome != share.Reject {
 			continue
 		}
+		// Outcome 0 means that the simulator has seen no committed acknowledgement. That is allowed if the coordinator
+		// has ignored it because the record was already done, or if the simulator lags behind the node's log.
 		if s.outcome == 0 && !f.ignores(a.job) && n.modelIsCurrent() {
 			n.failRun("node %d confirms the acknowledgement of %v, which is not in the log", n.id, a.job)
 		}
@@ -374,10 +386,12 @@ func (w *world) markDone(j job, s jobState) {
 	w.jobs[j] = s
 }
 
-// addJobs applies the records of one committed entry to the model of share groups. It checks that a worker's result and
-// the acknowledgement that it belongs to are committed together.
+// addJobs applies the records of one committed entry to the simulator's model of share groups. When a worker accepts a
+// record (a job), it may also produce an output record (the result). addJobs checks that the acceptance and the result
+// are in the same entry.
 func (w *world) addJobs(records []*record) {
 	var wanted []job // their results must be in the entry
+	// First apply the coordinator's records, which store the acknowledgements.
 	for _, r := range records {
 		if v := w.shareDecisions[r.name]; v != nil {
 			w.addRetries(v)
@@ -390,6 +404,7 @@ func (w *world) addJobs(records []*record) {
 			}
 		}
 	}
+	// Then match each result with an accepted job.
 	for _, r := range records {
 		o, exists := w.outputs[r.name]
 		if !exists {
@@ -421,9 +436,8 @@ func (w *world) addOutcomes(jobs []job, o share.Outcome) {
 	}
 }
 
-// addOutput records that a worker's result or a dead letter was committed for a share group record, which is then done.
-// A record may have only one such output. A dead letter requires that it was rejected or has reached the delivery
-// limit.
+// addOutput marks a share group's record as done, because its output was committed: either a worker's result or a dead
+// letter. It fails the run if the record already has an output.
 func (w *world) addOutput(o output) {
 	s := w.jobs[o.job]
 	switch {
@@ -432,6 +446,7 @@ func (w *world) addOutput(o output) {
 	case o.kind == result:
 		w.stats.Results++
 	case s.outcome == share.Reject || s.outcome == 0 && w.exhausted(o.job):
+		// The dead letter is justified: the record was rejected, or reached the delivery limit without an outcome.
 		w.stats.DeadLetters++
 	default:
 		w.failRun("%v has a dead letter without a reason: %+v, %d deliveries", o.job, s, w.attempts[o.job])
@@ -456,7 +471,9 @@ func (w *world) checkDrained(group int, q *coordinator.Queue, failedRanges []api
 		failed := s.outcome == share.Reject || w.exhausted(j)
 		switch {
 		case s.outcome == share.Accept || s.output == deadLetter:
+			// The record is done.
 		case s.outcome != share.Reject && w.mayBeRemoved(r):
+			// The group may have skipped the record, because it was deleted, aborted or compacted away.
 			if r.aborted() && w.attempts[j] == 0 {
 				w.stats.SkippedAborts++
 			}

@@ -187,8 +187,9 @@ func (b brokerNode) withNames(body []byte, addNames func([]batch.Record) []strin
 	return named, names
 }
 
-// nameChange gives unique names to the records of a change of the coordinator's state. It files the running task's
-// share group decisions under the first name, so that the model finds them when that record is committed.
+// nameChange adds a header with a unique name to each record that the coordinator is about to append, and returns the
+// names. The current request may also have made decisions for a share group, such as locking records. nameChange
+// stores them under the first name, so that the simulator's model can apply them when that record is committed.
 func (b brokerNode) nameChange(records []batch.Record) (names []string) {
 	n := b.n
 	for i := range records {
@@ -258,9 +259,11 @@ func plantLoss(r *batch.Record, writer *task) {
 		lost = bytes.HasPrefix(r.Key, []byte("qs"))
 	}
 	if planted.Bug("buried offsets not saved") {
+		// Lose the records that the server writes on its own, rather than for a request.
 		_, lost = writer.purpose.(backgroundWork)
 	}
 	if planted.Bug("redrive not saved") {
+		// Lose the records that put a share group's failed jobs back into the queue.
 		lost = writer.shareDecision != nil && len(writer.shareDecision.redriven) > 0
 	}
 	if lost {

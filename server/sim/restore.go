@@ -72,6 +72,8 @@ func (b *bucketService) someTarget() (t restoreTarget) {
 	case 1:
 		t.Before = uint64(1 + max(rng.IntN(len(b.records)+1), rng.IntN(len(b.records)+1)))
 	case 2:
+		// Find the topic that was deleted last. p.deleted is the index of the entry that deleted p, or 0. The restore
+		// must end one entry earlier, where the metadata still has the topic's name.
 		for _, p := range b.partitions {
 			if p.deleted <= t.index {
 				continue
@@ -132,9 +134,11 @@ func (b *bucketService) checkSomeRestore() {
 func (b *bucketService) checkRestore(objects store, t restoreTarget) {
 	disk := vfs.NewMem()
 	r, err := b.restore(objects, disk, t.Point)
-	// Inside means that t may lie before the end of the chosen base (full) backup, so the backup need not cover t.
+	// A restore loads a base (full) backup and replays later entries. If t may lie before the end of that base backup
+	// (plan.Inside), then t counts as outside the covered periods.
 	outside := r.plan != nil && r.plan.Inside
 	if t.DeletionOf != "" {
+		// The target is the moment before a topic was deleted.
 		outside = !covers(b.listContents(objects).Ranges(), t.index, t.index+1)
 	}
 	// A delayed upload can bring back the manifest of an expired base backup whose segments are already deleted. A
@@ -168,7 +172,8 @@ func (t restoreTarget) precedes(ranges []repository.Range) bool {
 func (b *bucketService) checkPoint(r restored, t restoreTarget) error {
 	early := false
 	switch end := r.End; {
-	// The model cannot judge an entry that it has not read yet, because a node's copy was corrupt.
+	// The simulator learns the committed entries by reading them from the nodes, and falls behind if their copies are
+	// corrupt. It cannot judge a restore that ends at an entry that it has not read yet.
 	case end.Index > b.lastCommitted:
 	case t.DeletionOf != "":
 		b.stats.DeletionRestores++
@@ -183,8 +188,8 @@ func (b *bucketService) checkPoint(r restored, t restoreTarget) error {
 		// A restore keeps whole entries. It has stopped too early if the next entry also ends by the target offset.
 		nextEntryFits := end.Offset < r.plan.End.Offset && b.positions[b.records[end.Offset].index].Offset <= t.Before
 		early = nextEntryFits && b.stats.Recovered == 0
-	// Check a restore to a time only if it used the leader's clock readings in the log. Otherwise it used record
-	// timestamps, which in the simulator are from 1970.
+	// A restore to a time must contain no record that was sent later. Check that only if the restore went by the
+	// leader's clock readings in the log. Otherwise it went by record timestamps, which in the simulator are from 1970.
 	case !r.ClockTime.IsZero():
 		b.stats.TimeRestores++
 		for _, record := range b.records[:end.Offset] {
@@ -298,6 +303,7 @@ func (b *bucketService) compareRecords(r restored, records []*record, namesByOff
 	for _, want := range slices.Backward(records) {
 		p, later := want.partition, latest[want.key]
 		got, has := namesByOffset[want.offset]
+		// A reader must not see control records, unused offsets (holes), or aborted or open transactions.
 		if want.control || want.hole || want.aborted() || want.openAt(r.End.Index) {
 			if has {
 				return fmt.Errorf("a reader gets %v", want)
@@ -311,6 +317,7 @@ func (b *bucketService) compareRecords(r restored, records []*record, namesByOff
 		case has && got != want.name:
 			return fmt.Errorf("a reader gets %.20q instead of %v", got, want)
 		case warned || want.offset < p.expired:
+			// The record may be missing: the restore has warned, or the log start offset had already passed it.
 		case !has && !compacted:
 			return fmt.Errorf("a reader lacks %v", want)
 		case has && !want.tombstone && later != nil && later.tombstone && namesByOffset[later.offset] == "":
@@ -385,11 +392,13 @@ func (w *world) restoreCluster() *node {
 	}
 	plan, err := rebuild.PlanFor(context.Background(), c, "", until)
 	if err != nil || plan.Inside || until.DeletionOf != "" {
-		// The random target may be unreachable, so restore everything.
+		// The random target is unreachable, or may be: it lies inside a base backup, or depends on a topic's deletion.
+		// Restore everything instead.
 		until = rebuild.Point{}
 	}
 	machine := &node{world: w, disk: vfs.NewMem()}
 	var r restored
+	// Repeat the restore until it completes. Half of the attempts schedule a power failure.
 	for done := false; !done; {
 		machine.fault = diskFault{opsUntilFailure: pick(rng, 0, 1+rng.IntN(300))}
 		machine.disk.Inject(machine.inject)
@@ -409,10 +418,11 @@ func (w *world) restoreCluster() *node {
 		}
 	}
 	w.stats.BucketRecoveries++
+	// Give the disk to the node that the restored log belongs to, or else to node 1.
 	n := w.nodes[cmp.Or(r.Peer.Node(), 1)-1]
 	n.disk, n.fault, n.oldTail = machine.disk, diskFault{}, nil
-	// Treat the node as fully caught up. Unlike a lagging node's log, a backup was never compacted on account of
-	// entries that it does not contain.
+	// Later checks are more lenient with a lagging node, where compaction may have removed a record in favour of one
+	// that the node never received. That cannot happen in a backup, so treat the node as fully caught up.
 	n.lastDurable = w.lastCommitted
 	return n
 }

@@ -27,9 +27,9 @@ type reservation struct {
 	term   uint64        // of the leader that has made it
 }
 
-// reserve adds to the coordinator's decision that the share group record j must not be delivered before the given time.
-// holder is the owner of a durable lock, or "" for a retry delay. A time of 0 frees the record. The simulator enforces
-// this once the decision is committed.
+// reserve notes that the share group record j must not be delivered before the time until. Either the worker named
+// holder has a durable lock on j or, if holder is "", j waits for a retry. A time of 0 frees the record. The note is
+// attached to the coordinator's decision, and the simulator enforces it once that decision is committed.
 func (n *node) reserve(decision *shareDecision, j job, holder string, until time.Duration) {
 	n.lastReservation++
 	decision.reservations = append(decision.reservations,
@@ -47,11 +47,12 @@ func (w *world) reservationUpTo(j job, maxNumber int) reservation {
 	return reservation{}
 }
 
-// hasReceipt reports whether, according to the committed log, the given holder has a durable lock (a receipt) on the
-// share group record j. It ignores changes after leaderTerm, because a deposed leader cannot know about them.
+// hasReceipt reports whether the committed log says that holder, an HTTP worker, has locked the share group record j.
+// It ignores changes after leaderTerm, because a deposed leader cannot know about them.
 func (w *world) hasReceipt(j job, holder string, leaderTerm uint64) bool {
 	for _, r := range slices.Backward(w.jobs[j].reservations) {
-		// Skip the returns of unused locks, because a request also returns locks that never reached the log.
+		// The newest change decides, unless it gives back an unused lock. That lock may never have been in the log, so
+		// giving it back says nothing about who holds the record.
 		givenBack := r.holder != "" && r.until == 0
 		if !givenBack && r.term <= leaderTerm {
 			return r.holder == holder
@@ -71,6 +72,7 @@ func (f *shareRequest) leastDelay() time.Duration {
 // checkUnreserved checks that the share group record j was neither durably locked nor waiting for a retry when the
 // request acquired it. It runs at delivery, when all earlier locks and delays have been committed.
 func (n *node) checkUnreserved(f *shareRequest, j job) {
+	// r is the newest lock or retry delay of j from before the request f acquired j.
 	r := n.reservationUpTo(j, f.lastReservation)
 	if f.lockedAt >= r.until || !n.modelIsCurrent() {
 		return
@@ -105,8 +107,8 @@ func (n *node) redrive() {
 	})
 }
 
-// addRetries applies the durable locks, retry delays and redeliveries of a committed decision to the model. It checks
-// that only failed records are made available again.
+// addRetries updates the model after a share group coordinator's decision v is committed. It adds the locks and retry
+// delays (reservations), and checks that each record that v makes available again (redrives) had failed.
 func (w *world) addRetries(v *shareDecision) {
 	for _, r := range v.reservations {
 		s := w.jobs[r.job]
@@ -115,6 +117,8 @@ func (w *world) addRetries(v *shareDecision) {
 	}
 	for _, r := range v.redriven {
 		s := w.jobs[r.job]
+		// A record has failed if a worker rejected it, or if it reached the delivery limit. In a group with a
+		// dead-letter topic, it counts as failed only once its dead letter is written.
 		failed := s.outcome == share.Reject || s.outcome == 0 && w.exhausted(r.job)
 		if shareSettings[r.group].DeadLetters.Topic != "" {
 			failed = s.output == deadLetter

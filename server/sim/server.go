@@ -83,7 +83,8 @@ func (n *node) startServer() {
 // request to the model (see task.purpose), and may be nil.
 func (n *node) serve(purpose any, handle func(*broker.Caller)) { n.serveAfter(0, purpose, handle) }
 
-// serveAfter runs a request handler as a new task on the node after a delay. See [node.serve].
+// serveAfter runs a request handler as a new task on the node after a delay. purpose tells the simulator's checks which
+// request the task serves, for example a *shareRequest. It may be nil.
 func (n *node) serveAfter(delay time.Duration, purpose any, handle func(*broker.Caller)) {
 	t := n.startTask(n, delay, func() {
 		caller := n.broker.System()
@@ -167,9 +168,11 @@ func (n *node) leadingTerm() uint64 {
 func (n *node) updateRole() {
 	former := n.role
 	n.role = n.core.BasicStatus()
+	// Solo means that the node is a single server, which leads without Raft.
 	n.appends.Solo = n.core.Solo()
 	if n.role.Term != former.Term {
 		n.appends.EnterTerm(n.role.Term)
+		// Propose the queued appends now, so that those from the old term are rejected instead of staying queued.
 		n.inCore(n.propose)
 	}
 }
@@ -195,7 +198,7 @@ func (n *node) scheduleRound() {
 	}
 	n.later(delay, func() {
 		n.roundScheduled = false
-		// Count entries with at least two real requests. A third may be the invalid batch that the simulator injects.
+		// Count the entry as shared if it has three requests, because one may be the simulator's own invalid batch.
 		if n.appends.Waiting() > 2 {
 			n.stats.Shared++
 		}
@@ -231,7 +234,8 @@ func (n *node) appendAt(term uint64, a *core.Append, done func(*core.Append)) {
 }
 
 // appendRecordsAt queues individual records, which the node combines into a batch. They fail unless the node is in the
-// given Raft term (or term is gather.AnyTerm). It mirrors replication.Node.AppendRecordsAt.
+// given Raft term (or term is gather.AnyTerm). next says when the caller will append again, and done gets the result.
+// It mirrors replication.Node.AppendRecordsAt.
 func (n *node) appendRecordsAt(term uint64, r gather.Records, next gather.Next, done gather.Done) {
 	// In some runs, put an invalid batch into the same entry. It must not affect these records.
 	n.addInvalidBatch(r.Partition)

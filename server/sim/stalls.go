@@ -23,8 +23,8 @@ func (n *node) stallRepairsAfter(steps int) {
 	n.stalled.freeSteps = steps
 }
 
-// defersRepair reports whether the repair step r must wait because repairs are stalled. If so, it queues r for
-// resumeRepairs.
+// defersRepair simulates a log repair that hangs. While repairs are stalled, it lets freeSteps more steps run. It
+// queues each later step r until resumeRepairs is called, and returns true for it.
 func (n *node) defersRepair(r *core.Repair) bool {
 	s := &n.stalled
 	if !s.repairs {

@@ -147,6 +147,7 @@ func (r remote) Put(ctx context.Context, key string, size int64, write func(io.W
 
 // Get downloads a part of an object. Sometimes the body breaks off with an error.
 func (r remote) Get(ctx context.Context, key string, offset, length int64) (io.ReadCloser, error) {
+	// If the bucket's file system is not mounted, the node sees a local directory instead.
 	if local := r.runningTask().localDir(); local != nil {
 		return local.Get(ctx, key, offset, length)
 	}
@@ -166,6 +167,7 @@ func (r remote) Get(ctx context.Context, key string, offset, length int64) (io.R
 // List lists objects. It remembers the cluster's Raft term, so that Delete can catch a deposed leader that acts on the
 // listing.
 func (r remote) List(ctx context.Context, dir, afterKey string) ([]bucket.Object, error) {
+	// The bucket may be a network share that is not mounted. The node then sees a local directory instead.
 	if local := r.runningTask().localDir(); local != nil {
 		return local.List(ctx, dir, afterKey)
 	}
@@ -187,6 +189,7 @@ func (r remote) List(ctx context.Context, dir, afterKey string) ([]bucket.Object
 
 // Delete checks that the caller may delete the objects, and deletes them. Sometimes it deletes only a part, and fails.
 func (r remote) Delete(ctx context.Context, keys []string) error {
+	// If the bucket's file system is not mounted, the node sees a local directory instead.
 	if local := r.runningTask().localDir(); local != nil {
 		return local.Delete(ctx, keys)
 	}
@@ -194,7 +197,8 @@ func (r remote) Delete(ctx context.Context, keys []string) error {
 		r.checkDeletion(key)
 	}
 	dir, _, _ := strings.Cut(keys[0], "/")
-	// A deposed leader must not delete backup objects based on a listing that may show its successor's uploads.
+	// The task's node led in t.term, and listed the bucket in t.listedTerm. A listing from a later term may show the
+	// next leader's uploads, so the deposed leader must not use it to delete backup objects.
 	if t := r.runningTask(); t.listedTerm > t.term && slices.Contains([]string{"base", "segments", "log"}, dir) {
 		r.failRun("the leader of term %d deletes %s after a listing in term %d", t.term, keys[0], t.listedTerm)
 	}

@@ -11,8 +11,8 @@ import (
 )
 
 // task is a coroutine that stands in for a goroutine of the server. Only one task runs at a time, resumed by an event,
-// so runs stay deterministic. A task must not drive the replication core, which may end the task's own process: it uses
-// [node.inCore] instead.
+// so runs stay deterministic. A task must call the replication core through [node.inCore], because a direct call could
+// crash the simulated node, and so stop the task while it is running.
 type task struct {
 	owner *world
 	id    int
@@ -124,6 +124,7 @@ func (t *task) schedulingDelay() time.Duration {
 // wakeReady schedules the tasks whose awaited results have arrived.
 func (w *world) wakeReady() {
 	for _, t := range w.tasks.all {
+		// awaited is a buffered channel, so it is not empty once the result has been sent.
 		if len(t.awaited) > 0 {
 			t.awaited = nil
 			t.wakeAfter(t.schedulingDelay())

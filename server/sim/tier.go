@@ -35,6 +35,7 @@ func isTiered(key string) bool { return strings.HasPrefix(key, "tier/") }
 // reads.
 func (b *bucketService) startTiering() {
 	rng := b.random("plan of tiering")
+	// The sizes, in bytes, of an object, a block and the cache.
 	b.tierPlan = tierPlan{pick(rng, 500, 4000, 20_000), pick(rng, 1, 1000, 8000), pick(rng, 1, 10_000, 100_000)}
 	b.every("tiering", 1500*time.Millisecond, b.alterTiering)
 	b.everyRandomNode("lookups", 200*time.Millisecond, func(n *node, _ *stream) {
@@ -87,8 +88,8 @@ func (b *bucketService) alterTiering(rng *stream) {
 func (n *node) tierOptions() upload.TierOptions {
 	b := n.bucket
 	return upload.TierOptions{
-		Leaving:     n.cleaner.ExpiredLocally,
-		MinWait:     minBound,
+		Leaving:     n.cleaner.ExpiredLocally, // finds the records that have outlived their local retention
+		MinWait:     minBound,                 // the shortest wait before an object is uploaded although it is not full
 		ObjectBytes: b.objectBytes,
 		BlockBytes:  b.blockBytes,
 	}
@@ -202,12 +203,14 @@ func (w *world) addObjects(e *storage.Entry) {
 				end:   o.End,
 				index: e.Index,
 			})
+			// A majority of the voters must have seen the bucket since the object's upload.
 			w.bucket.checkWitnesses(&o)
 			if o.Term != e.Term {
 				w.failRun("entry %d of term %d records the object %s of another term", e.Index, e.Term, o.Key())
 			}
 		}
 	}
+	// Check that no object with readable records was deleted. MaxUint64 leaves out those that only a restore needs.
 	w.bucket.checkTieredKept(math.MaxUint64)
 }
 
@@ -235,15 +238,16 @@ func knowsObject(c *catalog.Reader, id repository.TieredID) bool {
 	return err == nil && len(unknown) == 0
 }
 
-// dropLostObjects updates the model after a cluster was rebuilt from an old log. The new cluster's metadata,
-// newCatalog, may be missing the most recently registered tiered objects, so the model drops them too. It fails the run
-// if a missing object was registered at or before committedIndex.
+// dropLostObjects updates the simulator's model after a new cluster was built from an old log. Each tiered object is
+// registered by a log entry. The new cluster's metadata, newCatalog, may lack objects that were registered after
+// committedIndex. The model forgets the first missing object and all later ones. If an object up to committedIndex is
+// missing, the run fails.
 func (w *world) dropLostObjects(newCatalog *catalog.Reader, committedIndex uint64) {
 	kept := liveObjects(newCatalog)
 	first := slices.IndexFunc(w.recordedObjects, func(r recordedObject) bool {
 		if r.expiredIndex != 0 {
-			// The object's records have expired. Drop it if the new cluster does not know it, because that cluster will
-			// never log its deletion, and the model would keep it forever.
+			// The object's records have expired, so the model is waiting for an entry that records its deletion. If the
+			// new cluster does not know the object, that entry will never come, so the object counts as missing.
 			return r.index > committedIndex && knowsObject(w.catalog.Reader(), r.id) && !knowsObject(newCatalog, r.id)
 		}
 		return !slices.ContainsFunc(kept, func(o catalog.Object) bool { return o.Key() == r.key })
@@ -305,6 +309,7 @@ func (p *partition) keepsBytes(startOffset uint64, bytes int64) bool {
 // tierAtRest reports whether tiered storage has settled: the leader has nothing left to upload, the bucket has exactly
 // the objects that are in use, and retention.bytes has none left to remove.
 func (b *bucketService) tierAtRest(c *repository.Contents, s upload.TierStatus) bool {
+	// c is a listing of the bucket, s is the leader's status, and live has the objects that topics still use.
 	live := liveObjects(b.catalog.Reader())
 	busy := s.Lag > 0 || s.Err != nil || s.Copying+s.Missing > 0
 	if busy || len(c.Tiered()) != len(live) || b.catalog.Reader().Objects().Count() != len(live) {

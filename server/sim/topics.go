@@ -58,12 +58,12 @@ type partition struct {
 	trimmed         uint64            // clients have asked to remove the records before this offset
 	// expired is the log start offset that the partition had reached before it was restored to an earlier point.
 	expired    uint64
-	tiered     uint64 // the records before this offset have been moved to tiered storage
-	deleted    uint64 // index of the entry that has deleted its topic; 0: none
-	operations []*history.Operation
-	dropping   bool // a client has asked to delete its topic, perhaps before the partition was added
+	tiered     uint64               // the records before this offset have been moved to tiered storage
+	deleted    uint64               // index of the entry that has deleted its topic; 0: none
+	operations []*history.Operation // the clients' calls and their results, for the linearizability check
+	dropping   bool                 // a client has asked to delete its topic, perhaps before the partition was added
 
-	imported, importing bool
+	imported, importing bool          // its topic was created by an import; that import is still running
 	finishedAt          time.Duration // of its import; 0: not yet
 	source              []sourceBatch // the batches that are not imported yet
 }
@@ -110,12 +110,12 @@ func (p *partition) someOffset(i int) uint64 {
 // each committed entry once, without restarts, truncations or checkpoints.
 type topics struct {
 	catalog         *catalog.Catalog
-	partitions      []*partition    // all partitions that ever existed, by number
-	live            []*partition    // the partitions that exist now
-	created         int             // number of topics that clients have tried to create
-	dropping        map[string]bool // topics that a client has asked to delete
-	versions        []topicsVersion // after each control entry, if the run has a bucket
-	recordedObjects []recordedObject
+	partitions      []*partition     // all partitions that ever existed, by number
+	live            []*partition     // the partitions that exist now
+	created         int              // number of topics that clients have tried to create
+	dropping        map[string]bool  // topics that a client has asked to delete
+	versions        []topicsVersion  // a snapshot after each metadata entry, to check restores; only with a bucket
+	recordedObjects []recordedObject // the tiered objects that committed entries have registered
 }
 
 // newTopics returns the simulator's model of a new cluster's topics, with a partition limit that no run reaches.
@@ -154,6 +154,8 @@ func (w *world) addEntry(e *storage.Entry) error {
 	}
 	w.catalog.Commit(e.Index)
 	if e.Kind == storage.KindControl {
+		// A metadata entry can create, change or delete topics. Mark the deleted partitions, and rebuild w.live, the
+		// list of those that exist.
 		for _, p := range w.live {
 			if _, _, exists := w.catalog.Reader().Policy(p.number); !exists {
 				p.deleted = e.Index
@@ -167,15 +169,18 @@ func (w *world) addEntry(e *storage.Entry) error {
 				w.addImport(p, t, i)
 				p.dropping = w.dropping[t.Name]
 				policy, _, _ := w.catalog.Reader().Policy(number)
+				// Keep the most aggressive compaction settings that the partition has ever had.
 				p.compacted = p.compacted || policy.Compact
 				p.deleteRetention = min(p.deleteRetention, time.Duration(policy.DeleteRetentionMillis)*time.Millisecond)
 				w.live = append(w.live, p)
 			}
 		}
+		// Save the topic metadata for checking restores, and update the model of tiered storage.
 		w.addVersion(e.Index)
 		w.addObjects(e)
 		return nil
 	}
+	// The entry has records. Add each to its partition, and to the whole log, where its offset is global.
 	global := e.Offset
 	for row, body := range e.Batches() {
 		p := w.modelOf(row.Partition)
@@ -226,6 +231,8 @@ func (w *world) addBatch(records []*record, body []byte) error {
 	if !batch.Control(body) {
 		return nil
 	}
+	// A control batch has the coordinator's own records. w.decisions maps each to the decision, such as a commit, that
+	// caused it. A decision can have several consecutive records, so apply it only at the first.
 	var decided []catalog.Marker
 	var last *txnDecision
 	for _, r := range records { // the node gathers several changes into one batch
@@ -421,12 +428,14 @@ func (w *world) checkExpiry(oldStates map[*partition]retentionState) {
 			dropped := offset < p.tiered && old.policy.DropsObjects()
 			cleaned := r.aborted() || p.compacted // the log start offset skips batches that the leader has removed
 			maxBytes := old.policy.RetentionBytes
-			// The size is verified only for tiered partitions from which the cleaner has removed nothing.
+			// If retention.bytes is set, assume that it explains the removal. Only for a tiered partition that the
+			// cleaner has not touched, verify that at least maxBytes remain.
 			oversized := maxBytes >= 0 && (p.tiered == 0 || cleaned || p.keepsBytes(start, maxBytes))
 			due := !old.policy.Importing && (oversized || limit >= 0 && age >= limit-clockTolerance)
-			// Imported records expire by their timestamps. Retention cannot see the timestamp of one that compaction
-			// has removed.
+			// An imported offset may expire early if it has no record (a hole), or if compaction may have removed the
+			// record. Retention then has no timestamp to go by.
 			gone := r.hole || r.imported && !old.policy.Importing && w.mayBeCompacted(r)
+			// Clients have asked to delete the records before p.trimmed.
 			if offset >= p.trimmed && !dropped && !due && !gone {
 				w.failRun("%.20q at offset %d of partition %d has expired after %v, but the policy is %+v",
 					r.name, offset, p.number, age, old.policy)

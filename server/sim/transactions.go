@@ -55,7 +55,8 @@ func (id *transactionalID) permits(r *txnRequest) bool {
 	if r.Op != opInit {
 		return r.Producer == id.current
 	}
-	// InitProducerId is also allowed for a new id, for a new client, and for any earlier epoch of the current client.
+	// InitProducerId is allowed if the transactional id is new, or if the client is new and so has no producer id. The
+	// id's current client may also send it with any epoch that it has had, from id.first on.
 	sameClient := r.Producer.ID == id.first.ID && r.Producer.Epoch >= id.first.Epoch
 	return !id.exists || r.Producer == txn.NoProducer || sameClient
 }
@@ -69,13 +70,14 @@ type txnDecision struct {
 	at, elected time.Duration // when the change was made, and when the leader took over
 }
 
-// currentDecision describes the request or timeout for which the coordinator is writing the given control records. It
-// returns nil if they cannot concern a transaction.
+// currentDecision runs while the coordinator writes the given control records. It returns their cause, a producer's
+// request or a timeout, and the transaction markers among them. It returns nil if they cannot concern a transaction.
 func (n *node) currentDecision(control []batch.Record) *txnDecision {
 	if len(control) == 0 || !n.hasTransactions() {
 		return nil
 	}
 	d := &txnDecision{at: n.now, elected: n.elected}
+	// Each simulated goroutine (task) is labelled with the work that it does.
 	switch purpose := n.tasks.running.purpose.(type) {
 	case txnRequest:
 		// The lookup succeeds, because the request has created the transactional id if necessary.
@@ -105,6 +107,7 @@ func (n *node) checkTimeouts() {
 	// Transactional ids are numbers that begin at classicGroupCount.
 	id := strconv.Itoa(classicGroupCount + slices.Index(n.ids[:], t.id))
 	n.serve(nil, func(caller *broker.Caller) {
+		// Skip the check if the coordinator is still loading its state machine, or has replaced it in the meantime.
 		loaded := n.coordinator.TransactionStats().IDs > 0 && n.machine == machine
 		if !loaded || slices.Contains(machine.Overdue(n.clock()), id) {
 			return
@@ -174,6 +177,7 @@ func (w *world) addControl(r *record, d *txnDecision) {
 		}
 		return
 	}
+	// Transactional ids double as group names, so their numbers start after those of the classic groups.
 	id := w.ids[d.ID-classicGroupCount]
 	if !id.permits(&d.txnRequest) {
 		w.failRun("a fenced producer has caused entry %d with %+v; the producer is %v",
@@ -200,6 +204,7 @@ func (w *world) addControl(r *record, d *txnDecision) {
 		w.stats.TxnAborts++
 		w.endTransaction(w.open[i], r.index, true)
 	}
+	// d.next is the producer id and epoch that the client must use from now on. A new client's must fence the old one.
 	if d.Op == opInit {
 		if d.Producer == txn.NoProducer || !id.exists {
 			if d.next.ID == id.current.ID && d.next.Epoch <= id.current.Epoch {
@@ -244,6 +249,7 @@ func (w *world) addCommit(t *transaction, marker *record, d *txnDecision) {
 		w.failRun("entry %d commits the transaction of %v without its offset", marker.index, t.producer)
 	}
 	w.stats.TxnOffsets++
+	// From now on, an offset fetch must return this offset or a later one.
 	t.id.oldest, t.id.offsets = len(t.id.offsets), append(t.id.offsets, t.offset)
 }
 
@@ -265,10 +271,12 @@ func (w *world) fenceAll(index uint64) {
 	}
 }
 
-// riskyRestoreOffset finds a point to which a restore is likely to lose data if there is a bug. The point is just
-// before a transaction's commit, so the restore aborts the transaction, but the node may already have compacted away
-// the values that the transaction overwrote. The result is an offset in the whole log, or 0 if there is no such point.
+// riskyRestoreOffset picks a restore point that would expose a bug in compaction. Suppose that a transaction overwrites
+// a key and commits, and compaction removes the old value. A restore to just before the commit aborts the transaction,
+// so the key would have no value at all. The result is such a point, as an offset in the whole log, or 0 if there is
+// none.
 func (n *node) riskyRestoreOffset() uint64 {
+	// The node has compacted its log up to the entry cleanedEnd, and may do so up to the entry Clean.
 	last, clean := uint64(0), max(n.cleanedEnd, n.catalog.Reader().Watermarks().Clean)
 	for _, r := range n.records {
 		// Look for a record in the cleaned part of the log whose transaction committed after that part.

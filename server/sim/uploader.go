@@ -21,11 +21,12 @@ import (
 type bucketTask struct {
 	*bucketService
 	*task
-	// term is the term in which the node led when the current call of the uploader began. listedTerm is the cluster's
-	// term when the task last listed the bucket.
+	// The task calls the uploader again and again. term is the node's term as leader when the current call began.
+	// listedTerm is the cluster's term when the task last listed the bucket.
 	term, listedTerm uint64
-	began            time.Duration // when the present call began
-	// local is the directory that the node saw instead of the bucket at that time, or nil if the bucket was mounted.
+	began            time.Duration // when the current call began
+	// The bucket can be a network share. If the share was not mounted when the call began, local is the mount point's
+	// own directory, which the node sees instead. Otherwise it is nil.
 	local store
 	// tiering says that the task works for tiered storage rather than for the backup.
 	tiering bool
@@ -42,12 +43,12 @@ func (t *bucketTask) beginCall() {
 // task sees instead, or nil if the bucket is mounted.
 func (t *bucketTask) localDir() store {
 	if t.tiering {
-		// Tiered objects are the only copy of their records, so tiering must survive an unmount between any two
-		// requests.
+		// Tiering sees an unmount at once. Tiered objects are the only copy of their records, so it must survive an
+		// unmount between any two requests.
 		return t.node.mount.local
 	}
-	// The backup verifies the bucket only before an upload, so it keeps the state from the start of its current call.
-	// An unmount during the upload would act like a deleted object, which is tested separately.
+	// The backup sees an unmount only at its next call, because it verifies the bucket only before an upload. An
+	// unmount during the upload would look like a deleted object, which is tested separately.
 	return t.local
 }
 
@@ -98,6 +99,7 @@ func (n uploadNode) Damaged(e *storage.CorruptionError) {
 // ReadIndex suspends the calling task until a linearizable read is possible, and returns the log's end offset.
 func (n uploadNode) ReadIndex(context.Context) (uint64, error) {
 	t := n.bucket.runningTask()
+	// The simulator calls the function in Tag when the replication core has completed the request.
 	b := &core.ReadIndex{Tag: func(*core.ReadIndex) { t.wakeAfter(0) }}
 	n.inCore(func() { n.core.ReadIndex(b) })
 	t.suspend()
@@ -186,6 +188,7 @@ func (n *node) startUploader() {
 			for {
 				t.beginCall()
 				work(context.Background())
+				// t.term is 0 unless the node was the leader when the call began.
 				if t.term != 0 {
 					n.checkUploadStatus()
 				}

@@ -29,9 +29,9 @@ const (
 	outputTopic = "outputs"
 )
 
-// shareSettings has the settings of the four simulated share groups, by group number. Groups 2 and 3 repeat the
-// settings of 0 and 1. The workers switch to them if rebuilding a lost cluster may have damaged the state of groups 0
-// and 1.
+// shareSettings has the settings of the four simulated share groups, by group number. The workers begin in groups 0
+// and 1. Rebuilding a lost cluster may damage the state of these groups. The workers then switch to groups 2 and 3,
+// which have the same settings.
 var shareSettings = slices.Repeat([]share.Settings{
 	{
 		Lock:          2 * time.Second,
@@ -79,8 +79,8 @@ type shareGroup struct {
 type worker struct {
 	*client
 	group  *shareGroup
-	holder share.Holder // with receipts, the server chooses a name for each response
-	held   []heldJob
+	holder share.Holder // owns the worker's record locks; with receipts, the server names a new owner for each fetch
+	held   []heldJob    // the records that it has fetched, and still has to acknowledge
 }
 
 // heldJob is a share group record that was delivered to a worker, with the acknowledgement that the worker has chosen.
@@ -137,8 +137,10 @@ func (w *world) addWaitingClient() *client {
 }
 
 // fetchAfterPause tests that a deposed leader delivers no stale share group records. It schedules a fetch for each
-// group at the moment when the paused node wakes up. The fetch must come first, because after a failed append it would
-// fail even if the server forgot to confirm its leadership.
+// group at the moment when the paused node wakes up.
+//
+// The fetch must be the node's first request. If an append failed first, the fetch would fail for that reason, and we
+// would not learn whether a fetch confirms the leadership.
 func (n *node) fetchAfterPause() {
 	for _, g := range n.shareGroups {
 		r := &shareRequest{group: g.number}
@@ -181,6 +183,7 @@ func (c *client) audit(g *shareGroup) {
 // auditQueues checks that the share group has lost no record, and marks it as drained. It does nothing if the group
 // still has a backlog or a request fails.
 func (n *node) auditQueues(caller *broker.Caller, g *shareGroup) {
+	// A queue is the group's state in one partition. Each must reach the last stable offset that its partition has now.
 	var queues []coordinator.Queue
 	ends := map[uint32]uint64{} // before the request
 	for _, p := range n.sharePartitions() {
@@ -245,6 +248,7 @@ func (k *worker) next() {
 // ended.
 func (k *worker) endSession() {
 	n, h := k.node(), k.holder
+	// An HTTP worker (h.Receipts) has no session on the coordinator.
 	if !h.Receipts && k.rng.IntN(3) == 0 {
 		n.later(k.rng.between(0, k.plan.delay), func() {
 			n.serve(nil, func(*broker.Caller) { n.coordinator.EndShareSession(shareGroupName(k.group.number), h) })
@@ -326,6 +330,7 @@ func (n *node) shareFetch(
 		f.Partitions = append(f.Partitions, coordinator.SharePartition{Ref: sources[i]})
 	}
 	err = n.coordinator.ShareFetch(caller, &f)
+	// Keep only the acknowledgements that have succeeded. The coordinator reports errors by partition.
 	confirmed := slices.Clone(r.acks)
 	for _, acks := range f.Acks {
 		confirmed = slices.DeleteFunc(confirmed, func(a heldJob) bool {
@@ -333,6 +338,7 @@ func (n *node) shareFetch(
 		})
 	}
 	n.checkAcknowledged(r, confirmed)
+	// The member now holds the records whose locks it has renewed, and the newly delivered ones.
 	held = renewed(confirmed)
 	for _, p := range f.Partitions {
 		for _, j := range n.deliver(r, p.Ref.Number(), p.Locked, p.Batches) {
@@ -438,6 +444,7 @@ func (k *worker) decide() (acks []heldJob) {
 		case k.rng.faultOneIn(10):
 			a.outcome = share.Renew
 		case k.holder.Receipts && k.rng.faultOneIn(30):
+			// Only HTTP workers, which use receipts, postpone. That is a release whose delivery does not count.
 			a.outcome = share.Postpone
 		default:
 			a.outcome = share.Accept

@@ -495,7 +495,7 @@ func (c *config) readBucket(check checker, flags *pflag.FlagSet) (err error) {
 		return nil
 	}
 	for _, former := range c.formerBuckets {
-		b, err := openBucket("former-bucket", former, false)
+		b, err := openBucket("former-bucket", former, false) // false: do not create it
 		if err != nil {
 			return err
 		}
@@ -506,11 +506,12 @@ func (c *config) readBucket(check checker, flags *pflag.FlagSet) (err error) {
 }
 
 // openBucket opens the bucket at url. flag names the flag that gave the URL, for error messages.
-func openBucket(flag, url string, create bool) (bucket.Bucket, error) {
+// If the last argument is true and the bucket is a directory, new files are readable only by their owner.
+func openBucket(flag, url string, private bool) (bucket.Bucket, error) {
 	if !location.IsURL(url) {
 		return nil, fmt.Errorf("--%s: %w", flag, location.ErrSyntax)
 	}
-	b, err := location.Open(context.Background(), url, create)
+	b, err := location.Open(context.Background(), url, private)
 	if err != nil {
 		return nil, fmt.Errorf("--%s: %w", flag, err)
 	}

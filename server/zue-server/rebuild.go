@@ -52,11 +52,11 @@ type rebuilder struct {
 // rebuildReport is the result that restore, recover and salvage print with --json.
 type rebuildReport struct {
 	Dir          string        `json:"data_dir"`
-	Changed      bool          `json:"changed"`
+	Changed      bool          `json:"changed"` // the command has modified Dir
 	Warnings     []string      `json:"warnings,omitempty"`
-	Tiered       *tieredReport `json:"tiered,omitempty"`
-	Users        *usersReport  `json:"users,omitempty"`
-	AcceptedLoss []string      `json:"accepted_loss,omitempty"`
+	Tiered       *tieredReport `json:"tiered,omitempty"`        // the log's objects in tiered storage
+	Users        *usersReport  `json:"users,omitempty"`         // which users the restored cluster has
+	AcceptedLoss []string      `json:"accepted_loss,omitempty"` // the risks that --accept-loss has allowed
 	*newLog                    // nil if this run has built none
 }
 
@@ -69,8 +69,8 @@ type newLog struct {
 	Lost      [][2]uint64          `json:"lost,omitempty"`      // first and last global offsets
 	LostFrom  *uint64              `json:"lost_from,omitempty"` // all records from this global offset on are lost
 	Aborted   []abortedTransaction `json:"aborted_transactions,omitempty"`
-	Until     *untilReport         `json:"until,omitempty"`
-	Deletion  *deletionReport      `json:"deletion,omitempty"`
+	Until     *untilReport         `json:"until,omitempty"`    // how close the log's end is to the time of --until
+	Deletion  *deletionReport      `json:"deletion,omitempty"` // the topic of --before-deletion-of
 }
 
 // abortedTransaction describes a transaction that was aborted when the log was rebuilt, for the --json output.
@@ -355,7 +355,8 @@ func (r *rebuilder) recover(ctx context.Context, from, dir string) error {
 		switch {
 		case src.Backup:
 			return false, fmt.Errorf("%s is a backup: run \"zue-server restore %s <data_dir>\"", from, from)
-		// Peer is 0 if the log does not say to which node it belonged.
+			// Peer is 0 if the log does not say to which node it belonged. Mixed means that its files do not fit
+			// together, as after an incomplete copy. Alone means that the node was the only voter.
 		case src.Peer == 0 && src.Mixed:
 			return false, fmt.Errorf("without its state file, the log does not name the other nodes: "+
 				"use another node's log, or run \"zue-server salvage %s\"", from)

@@ -86,6 +86,7 @@ func (r *rebuilder) printTieredNextSteps(dir string) {
 	old := cmp.Or(bucketURL(r.bucket), "<old prefix>")
 	fmt.Fprintf(r.out, "The tiered records were not read. To check them, run: zue-server verify %s --bucket %s\n",
 		dir, old)
+	// With "--accept-loss tiered", the operator has accepted that the new log may not list all tiered objects.
 	if slices.Contains(r.result.AcceptedLoss, lossOfTiered) {
 		fmt.Fprintln(r.out,
 			"Do not delete the old prefix: it has the only copy of the tiered records that the new log does not list.")

@@ -116,6 +116,8 @@ func (r *rebuilder) salvageUsers(ctx context.Context, src *rebuild.Source) (lost
 	if err != nil {
 		return false, err
 	}
+	// state is what remains of the internal topic that stores the users. If that topic is not found, the damage may
+	// have destroyed only its name, so findUnnamedUsers looks for it among the topics without names.
 	if state.Exists {
 		requireAuthentication(src)
 	} else if err := r.findUnnamedUsers(ctx, src); err != nil {

@@ -62,7 +62,8 @@ To check only one base backup and what follows it, append base/ and its name.`,
 	return cmd
 }
 
-// openLocation opens a bucket or a directory for reading. argument names the source of the location, for errors.
+// openLocation opens the bucket or directory called name for reading. argument is the flag or command-line argument
+// that name comes from, for error messages.
 func openLocation(ctx context.Context, argument, name string) (bucket.Bucket, error) {
 	if !location.IsURL(name) {
 		name = program.FromCaller(name)
@@ -74,7 +75,8 @@ func openLocation(ctx context.Context, argument, name string) (bucket.Bucket, er
 	return b, nil
 }
 
-// backupContents is what "zue-server verify --json" prints for an undamaged backup.
+// backupContents is what "zue-server verify --json" prints for an undamaged backup. InFormer counts the tiered objects
+// for which the cluster still needs its previous bucket.
 type backupContents struct {
 	Cluster     string        `json:"cluster"` // 16 hexadecimal digits, because some JSON readers round 64-bit numbers
 	FirstOffset uint64        `json:"first_offset"`

@@ -107,6 +107,7 @@ func Start(t testing.TB, options ...Option) *Cluster {
 		t.Cleanup(release)
 		c.start(n)
 	}
+	// Leader waits until there is a leader, and all nodes have caught up with it.
 	c.Leader()
 	if len(cfg.topics)+len(cfg.users) > 0 {
 		c.check(c.populate(cfg))
@@ -196,6 +197,7 @@ func (c *Cluster) Crash(node int) {
 func (c *Cluster) crash(n *local.Node) error {
 	d := c.running[n]
 	delete(c.running, n)
+	// Abort calls the function only if the node is still running. The flag makes its disk, d, fail from then on.
 	err := n.Member.Abort(func() { d.crashed.Store(true) })
 	if d.crashed.Load() {
 		return nil // err says that the log could not be closed

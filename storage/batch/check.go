@@ -31,9 +31,10 @@ func Check(body []byte, limit int) (Header, error) {
 // checker holds the rules for validating one batch, and what has been found so far.
 type checker struct {
 	Rules
-	latest  int64 // the maximum of the records' timestamps
-	refused *RecordsError
-	// prestamped says that the producer has marked the batch as LogAppendTime, although the server sets the time.
+	latest  int64         // the maximum of the records' timestamps
+	refused *RecordsError // lists the records that break the rules; nil if there are none
+	// prestamped says that the producer has set the batch's LogAppendTime flag in a topic where that is the server's
+	// job. All its records are then refused.
 	prestamped bool
 }
 
@@ -133,6 +134,7 @@ func (c *checker) checkRecords(section []byte, h Header) error {
 				ErrTooLarge, i, recordLength(section, at), longest)
 		case c.KeyRequired && !r.hasKey:
 			c.refuse(RefusedRecord{Index: int32(i), NoKey: true})
+		// If the producer has marked the batch as LogAppendTime itself (c.prestamped), every record is refused.
 		case (stamp < c.Earliest || stamp > c.Latest) && stamp != noTimestamp, c.prestamped:
 			c.refuse(RefusedRecord{Index: int32(i), Timestamp: stamp})
 		}
@@ -183,8 +185,8 @@ func checkRecord(b []byte, at int, lenient bool) (r checkedRecord, err error) {
 	}
 	r.timestampDelta, at = varint(b, at+1)
 	r.offsetDelta, at = varint32(b, at)
-	// The last argument is the smallest valid length: -1 allows null. An error makes the position negative from then
-	// on.
+	// checkField skips a field with a length prefix. Its last argument is the smallest valid length: -1 allows null.
+	// After an error, at is negative and stays so, which lets one test cover several calls.
 	keyLength, at := checkField(b, at, -1)
 	valueLength, at := checkField(b, at, -1)
 	count, at := varint32(b, at)

@@ -30,10 +30,12 @@ func AppendFrame(dst []byte, offset uint64, checksum uint32, length int) []byte 
 	return AppendFrameInEpoch(dst, offset, -1, checksum, length)
 }
 
-// AppendFrameInEpoch is like [AppendFrame] for a batch whose leader epoch is known.
+// AppendFrameInEpoch appends the leading fields of a Kafka record batch to dst: base offset, batch length, leader
+// epoch, magic and CRC. The caller must then append the rest of the batch, which is length bytes long.
 func AppendFrameInEpoch(dst []byte, offset uint64, epoch int32, checksum uint32, length int) []byte {
 	be := binary.BigEndian
 	dst = be.AppendUint64(dst, offset)
+	// Kafka's batch length also counts the three fields below, which take afterLength bytes.
 	dst = be.AppendUint32(dst, uint32(afterLength+length))
 	dst = be.AppendUint32(dst, uint32(epoch))
 	return be.AppendUint32(append(dst, magic), checksum)

@@ -59,9 +59,9 @@ func appendLZ4(dst, src []byte) ([]byte, error) {
 
 // lz4Frame has the fields of a frame's header.
 type lz4Frame struct {
-	blockMax   int
-	blockSum   bool
-	contentSum bool
+	blockMax   int   // maximum size of a decompressed block
+	blockSum   bool  // each block is followed by a checksum
+	contentSum bool  // the frame ends with a checksum of its content
 	size       int64 // of the content; -1 if unknown
 }
 

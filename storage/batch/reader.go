@@ -73,6 +73,8 @@ func (r *Reader) Seek(position int) error {
 // Next decodes the next record into rec. The slices of rec point into the body. Next returns false at the end and on an
 // error, and rec is then undefined.
 func (r *Reader) Next(rec *Record) (bool, error) {
+	// These are the timestamp delta, the offset delta, the key's position and length (-1 for null), and the position of
+	// the record's end. end is negative if the record is too unusual for parseHead.
 	stamp, delta, at, key, end := parseHead(r.body, r.at)
 	if end < 0 || r.left == 0 || uint64(delta) > uint64(r.header.LastOffsetDelta) {
 		return r.nextSlow(rec)
@@ -86,6 +88,7 @@ func (r *Reader) Next(rec *Record) (bool, error) {
 	} else if key != -1 {
 		return r.nextSlow(rec)
 	}
+	// Skip the value's length. This fails if the value is null or long, or if the record has headers.
 	if at = simpleValue(b, at); at < 0 {
 		return r.nextSlow(rec)
 	}
@@ -134,22 +137,28 @@ func (r *Reader) SkipTime() (offset uint64, timestamp int64, ok bool, err error)
 	if r.left == 0 || len(r.body)-r.at < 8 {
 		return r.skipSlow()
 	}
-	// Fast path: in most records, all fields before the key fit in one 64-bit word. They are the length (n), a byte of
-	// attributes, the timestamp delta (ts) and the offset delta (d). k, k1 and k2 are the widths of the three varints
-	// in bits. In their zigzag encoding, x&1 is the sign, and x>>1 is the value if it is not negative.
+	// Fast path: in most records, all fields before the key fit in one 64-bit word, w. In order, they are:
+	//
+	//	n   the record's length   a varint of k bits
+	//	    the attributes        8 bits
+	//	ts  the timestamp delta   a varint of k1 bits
+	//	d   the offset delta      a varint of k2 bits
+	//
+	// The varints are zigzag-encoded: x&1 is the sign, and x>>1 is the value if it is not negative.
 	w := binary.LittleEndian.Uint64(r.body[r.at:])
 	n, k := shortVarint(w)
 	end := r.at + int(k>>3) + int(n>>1)
 	w >>= (k + 8) & 63
 	ts, k1 := shortVarint(w)
 	d, k2 := shortVarint(w >> (k1 & 63))
-	// Use the slow path for a varint of more than two bytes, or for an invalid length or offset delta.
+	// Use the slow path if a varint has more than two bytes, if the length is negative, beyond the batch or too short
+	// for these fields, or if the offset delta is negative or too large.
 	if k+k1+k2 >= notShort || n&1 != 0 || end > len(r.body) || n>>1 < uint64(8+k1+k2)>>3 ||
 		d&1 != 0 || d>>1 > uint64(r.header.LastOffsetDelta) {
 		return r.skipSlow()
 	}
 	r.advance(end)
-	return r.first + d>>1, r.base + unzigzag(ts)&r.mask, true, nil
+	return r.first + d>>1, r.base + unzigzag(ts)&r.mask, true, nil // the mask drops the delta for LogAppendTime
 }
 
 // skipSlow is the slow path of SkipTime. It skips any record, and returns its offset and timestamp.
@@ -157,14 +166,14 @@ func (r *Reader) skipSlow() (offset uint64, timestamp int64, ok bool, err error)
 	if r.done() {
 		return 0, 0, false, nil
 	}
-	b, at := r.frame()
+	b, at := r.frame()           // b ends with the record, and at is the position after the record's length
 	stamp, at := varint(b, at+1) // skips the attributes byte
 	delta, at := varint(b, at)
 	if at < 0 || uint64(delta) > uint64(r.header.LastOffsetDelta) {
 		return 0, 0, false, r.malformed()
 	}
 	r.advance(len(b))
-	// The mask drops the timestamp delta for LogAppendTime.
+	// r.mask has all bits set, except with LogAppendTime. Then it is 0, so all records get the timestamp r.base.
 	return r.first + uint64(delta), r.base + stamp&r.mask, true, nil
 }
 
@@ -229,17 +238,16 @@ func parseHead(b []byte, at int) (stamp, delta int64, key, keyLength, end int) {
 	if len(b)-at < 8 {
 		return 0, 0, 0, 0, -1
 	}
-	// The fields are the length (n), a byte of attributes, the timestamp delta (ts), the offset delta (d) and the key
-	// length. k, k1 and k2 are the widths of n, ts and d in bits. n is zigzag-encoded, so n&1 is its sign and n>>1 its
-	// value.
+	// shortVarint decodes the varint in the lowest bytes of its argument, and also returns its width in bits (k, k1,
+	// k2). Each shift drops the fields that are already decoded. "& 63" only saves the compiler a range check.
 	w := binary.LittleEndian.Uint64(b[at:])
-	n, k := shortVarint(w)
-	w >>= k & 63
-	ts, k1 := shortVarint(w >> 8)
-	d, k2 := shortVarint(w >> (8 + k1&63))
-	rest := w >> ((8 + k1 + k2) & 63)
-	end = at + int(k>>3) + int(n>>1)
-	key = at + int((8+k+k1+k2)>>3) + 1
+	n, k := shortVarint(w)                 // the record's length, zigzag-encoded: n&1 is the sign, and n>>1 the value
+	w >>= k & 63                           // the lowest byte is now the attributes
+	ts, k1 := shortVarint(w >> 8)          // the timestamp delta
+	d, k2 := shortVarint(w >> (8 + k1&63)) // the offset delta
+	rest := w >> ((8 + k1 + k2) & 63)      // the lowest byte is the key's length
+	end = at + int(k>>3) + int(n>>1)       // >>3 turns bits into bytes
+	key = at + int((8+k+k1+k2)>>3) + 1     // after the first four fields and the key's length
 	// Give up on a long varint, a negative length, attributes, a long key length, or a record that does not fit.
 	if k+k1+k2 >= notShort || n&1 != 0 || w&0xff != 0 || rest&0x80 != 0 || key > end || end > len(b) {
 		return 0, 0, 0, 0, -1
@@ -254,7 +262,8 @@ func simpleValue(b []byte, at int) int {
 	if len(b)-at < 3 {
 		return -1
 	}
-	// u is the value's zigzag-encoded length, and the second result is the width of that varint in bits.
+	// Decode the varint in the next two bytes. u is twice the value's size (zigzag encoding). length is the varint's
+	// own width in bits, 8 or 16, or notShort if it is longer.
 	u, length := shortVarint(uint64(b[at]) | uint64(b[at+1])<<8)
 	at += int(length >> 3)
 	// The value must reach exactly to the record's last byte, which must be a header count of 0.

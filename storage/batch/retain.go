@@ -11,6 +11,8 @@ func (r *Reader) NextKey(rec *Record) (bool, error) {
 	if r.done() {
 		return false, r.end()
 	}
+	// parseHead is the fast path. It returns the timestamp delta (stamp), the offset delta, the key's position (at) and
+	// length (key), and the record's end, which is -1 if it cannot handle the record.
 	stamp, delta, at, key, end := parseHead(r.body, r.at)
 	if end >= 0 && key >= 0 && key < end-at {
 		rec.Key, at = r.body[at:at+key:at+key], at+key
@@ -21,6 +23,7 @@ func (r *Reader) NextKey(rec *Record) (bool, error) {
 		delta, at = varint(b, at)
 		rec.Key, at = field(b, at)
 	}
+	// Read the value's length, which is -1 for null. at is negative if any field so far was malformed.
 	length, at := varint(r.body[:end], at)
 	if at < 0 || length < -1 || length > int64(end-at) || uint64(delta) > uint64(r.header.LastOffsetDelta) {
 		return false, r.malformed()

@@ -44,8 +44,8 @@ func eachSnappyBlock(src []byte, visit func(block []byte) error) error {
 	return nil
 }
 
-// snappyRatio is the maximum number of bytes that one compressed byte can stand for, rounded up: a copy of 64 bytes
-// takes 3.
+// snappyRatio is an upper bound on snappy's compression ratio. At best, an instruction of 3 bytes copies 64 bytes of
+// earlier output, and 64/3 rounds up to 22.
 const snappyRatio = 22
 
 // snappySize returns the total decompressed size that the snappy blocks in src declare. It fails above limit bytes.

@@ -40,6 +40,7 @@ func shortVarint(w uint64) (u uint64, length uint) {
 		return w & 0x7f, 8
 	}
 	if w&0x8000 == 0 {
+		// Join the low 7 bits of both bytes. The shift closes the gap that the first byte's continuation bit leaves.
 		return w&0x7f | w>>1&0x3f80, 16
 	}
 	return 0, notShort

@@ -16,6 +16,7 @@ type Manual struct {
 	tasks []*manualTask // sorted by due time, then by submission
 }
 
+// manualTask is a function that a [Manual] executor runs when its clock has reached due.
 type manualTask struct {
 	due time.Time
 	run func()

@@ -47,11 +47,11 @@ func (c diagnosis) flaws() []Flaw {
 // structure is an encoded header or footer that is being examined for damage. Its first field is a checksum of the
 // others.
 type structure struct {
-	name   string
-	fields []layout.Field
-	pos    int64
-	b      []byte
-	sum    func(b []byte) uint32
+	name   string                // for messages
+	fields []layout.Field        // the name, position and size of each field
+	pos    int64                 // where it begins in the file
+	b      []byte                // its bytes
+	sum    func(b []byte) uint32 // computes the checksum
 }
 
 // show formats the value of field f, a little-endian integer in the encoded header b.
@@ -125,6 +125,7 @@ func headerDiagnosis(name string, pos int64, b []byte, want any) diagnosis {
 			return []Flaw{{Field: name, Position: pos, Found: "zeros"}}
 		}
 		s := structure{name: name, fields: layout.Fields(want), pos: pos, b: b, sum: batch.Checksum}
+		// If a single wrong byte explains the bad checksum, report just that byte. Otherwise compare the fields too.
 		flaws, explained := s.checksum()
 		if explained {
 			return flaws
@@ -187,6 +188,8 @@ func entryDiagnosis(w *layout.Walk, pos int64, scanErr error) diagnosis {
 			b:      bytes.Clone(b),
 			sum:    w.Seed.Checksum,
 		}
+		// Test the header's checksum first. If no single changed byte explains a mismatch, test the header's fields. If
+		// the header has no flaw at all, the damage is in the body.
 		flaws, explained := s.checksum()
 		if !explained {
 			flaws = append(flaws, s.entryFields(at, known, w.Limit-pos)...)
@@ -299,8 +302,9 @@ func checksumFlaws(name string, filePos int64, b []byte, wantCRC uint32) []Flaw 
 	return flaws
 }
 
-// maxSearched limits the length of data in which a CRC mismatch is blamed on one changed byte. In longer data, some
-// byte explains the mismatch by chance too often. The limit does not apply to a single flipped bit.
+// After a CRC mismatch, the diagnosis searches for one byte whose change would explain it. maxSearched is the longest
+// data for which it does so, because longer data too often has such a byte by chance. The search for a single flipped
+// bit has no such limit.
 const maxSearched = 64 << 10
 
 // changedByte searches for a single corrupted byte that explains a CRC mismatch. crcXOR is the XOR of the computed and
@@ -327,7 +331,8 @@ func changedByte(b []byte, crcXOR uint32) (at int, mask byte, ok bool) {
 
 var castagnoli = crc32.MakeTable(crc32.Castagnoli)
 
-// undoTable returns a table for running CRC-32C backwards. It maps the high byte of each CRC table value to its index.
+// undoTable returns a table for running CRC-32C backwards. Each step of the CRC XORs in one of the 256 values in
+// castagnoli. Their high bytes all differ, so undo[crc>>24] is the index of the value that the last step used.
 func undoTable() (undo [256]byte) {
 	for i, v := range castagnoli {
 		undo[v>>24] = byte(i)
@@ -340,6 +345,9 @@ func recoverSeed(b []byte, sum uint32) layout.Seed {
 	undo := undoTable()
 	state := ^sum
 	for i := len(b) - 1; i >= 0; i-- {
+		// A forward step is state = castagnoli[k] ^ state>>8, where k = byte(state) ^ b[i]. The result's top byte comes
+		// from castagnoli[k] alone, and differs for each k, so it reveals k. XORing castagnoli[k] away then gives the
+		// upper three bytes of the old state, and k^b[i] is its lowest byte.
 		k := undo[state>>24]
 		state = (state^castagnoli[k])<<8 | uint32(k^b[i])
 	}

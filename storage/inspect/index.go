@@ -96,8 +96,9 @@ func (x *indexCheck) read(fsys vfs.FS, segmentSize int64) {
 	x.item.Count, x.item.End, x.item.Last, x.item.b = int(x.header.Count), x.header.End, x.header.Last, b
 }
 
-// entry compares the segment's sparse index with the log entry e. It checks the index records (points) up to those that
-// refer to e, and marks the index as wrong on a mismatch. maxTime is the largest timestamp before e in the segment.
+// entry checks the segment's sparse index against the log entry e. The index consists of points, each of which locates
+// one record. entry checks the next points, up to the last one inside e, and marks the index as wrong on a mismatch.
+// maxTime is the largest timestamp before e in the segment.
 func (x *indexCheck) entry(e *EntryItem, maxTime int64) {
 	if x.item.Health != IndexGood || x.unverifiable || e.Position >= x.header.End {
 		return
@@ -106,29 +107,28 @@ func (x *indexCheck) entry(e *EntryItem, maxTime int64) {
 		p := x.item.point(x.at)
 		switch {
 		case p.Position > e.Position:
-			x.checkEnd(e)
+			x.checkEnd(e) // if the indexed part of the segment ends in e, it must end exactly with e
 			return
 		case p.Position < e.Position:
 			// In a damaged segment, the point may refer to an entry that was lost.
 			if !x.damaged {
 				x.markWrong("point %d refers to position %d, where no entry starts", x.at, p.Position)
 			}
-			// p.Before is the largest earlier timestamp, and p.Record is the record's byte position in the entry.
-		case p.Index != e.Entry.Index,
-			p.Offset < e.Entry.Offset,
-			p.Before < maxTime && !x.damaged,
-			p.Offset-e.Entry.Offset > uint64(e.Entry.Span),
-			p.Record == 0 && p.Offset != e.Entry.Offset,
-			int(p.Record) >= max(len(e.Entry.Body), 1):
+		case p.Index != e.Entry.Index, // p has e's position, but names another entry
+			p.Offset < e.Entry.Offset,                      // its offset is before e
+			p.Before < maxTime && !x.damaged,               // its bound on all earlier timestamps is too low
+			p.Offset-e.Entry.Offset > uint64(e.Entry.Span), // its offset is after e
+			p.Record == 0 && p.Offset != e.Entry.Offset,    // it locates e's first record, but has another offset
+			int(p.Record) >= max(len(e.Entry.Body), 1):     // the record's byte position is outside e's body
 			x.markWrong("point %d does not match the entry at position %d", x.at, e.Position)
 		}
 	}
 	x.checkEnd(e)
 }
 
-// checkEnd verifies the index file's claim about how much of the segment it covers. The covered bytes must not end in
-// the middle of the log entry e. If they end exactly with e, the index's last log position must fit e. Otherwise the
-// index is marked as wrong.
+// checkEnd compares the log entry e with the index file's header, which says where the indexed entries end: as a file
+// position (End), and as a log position (Last). It marks the index as wrong if e extends beyond End, or if e stops at
+// End but does not match Last. In a cleaned segment (x.gaps), Last may also be later than e.
 func (x *indexCheck) checkEnd(e *EntryItem) {
 	stop := e.Position + e.Size
 	last := storage.Position{
@@ -152,7 +152,8 @@ func (d *dirWalk) finishIndex(s *walkedSegment, entriesEnd int64) error {
 	if err := d.visitor(&x.item); err != nil {
 		return err
 	}
-	// A crash can leave an invalid index. It is only known to be complete once the next segment is sealed too.
+	// A crash can leave an invalid index until both s and the next segment are sealed, so report damage only after
+	// that. If a single file is inspected, it is enough that s is sealed.
 	if next := d.next(); x.item.Health != IndexWrong || !s.sealed || !d.singleFile && (next == nil || !next.sealed) {
 		return nil
 	}

@@ -69,8 +69,8 @@ type EntryItem struct {
 	Entry   storage.Entry
 }
 
-// DamageItem describes a corrupted range of a file. Unlike a torn write, these bytes are known to have been written
-// completely (they were synced, or lie before the end of an open log) and have changed since.
+// DamageItem describes a corrupted range of a file. Unlike a torn write, these bytes were once written completely, and
+// have changed since. That is known because they were synced, or because a running log has written past them.
 type DamageItem struct {
 	Path     string
 	From, To int64  // positions of the first byte, and after the last byte
@@ -84,7 +84,7 @@ type DamageItem struct {
 	// table of batches are valid and no batch has been removed. It has Index, Span, Kind and a copy of Body.
 	Entry *storage.Entry
 
-	diagnosis diagnosis
+	diagnosis diagnosis // works out on demand which fields are wrong
 }
 
 // Corruption returns d as an error.

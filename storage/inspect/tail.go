@@ -10,9 +10,9 @@ import (
 
 // tailWalk examines the bytes after the last entry of a segment.
 type tailWalk struct {
-	d *dirWalk
-	s *walkedSegment
-	w *layout.Walk
+	d *dirWalk       // the inspection of the whole data directory
+	s *walkedSegment // the segment
+	w *layout.Walk   // the reader that has gone through the segment's entries
 
 	scanned       bool           // the rest of the file has been searched for entry headers
 	used          int64          // position after the last byte that is not zero
@@ -35,8 +35,9 @@ func (t *tailWalk) mayEnd(pos int64, scanErr error) (bool, error) {
 	}
 	next := t.d.next()
 	if errors.Is(scanErr, errTruncated) || next != nil && next.err == nil && w.Known && next.header.Before == w.At {
-		// The log continues in the next segment. Any leftover bytes here mean that this segment had a footer, which is
-		// now damaged.
+		// The log continues in the next segment: the entry here was truncated, or the next segment begins exactly where
+		// the scan has stopped (w.At). If there are only zeros here (ErrNoEntry), all is well. Any other bytes mean
+		// that this segment had a footer, which is now damaged.
 		t.footerDamaged = !errors.Is(scanErr, layout.ErrNoEntry) && len(t.s.foot) == layout.FooterSize
 		return true, nil
 	}
@@ -57,8 +58,9 @@ func (t *tailWalk) mayEnd(pos int64, scanErr error) (bool, error) {
 		}
 		t.d.durable.Index = min(t.d.durable.Index, now.DurableIndex)
 	}
-	// Two kinds of segment cannot end here: an empty one, because a file gets its name only when its first entry is
-	// synced, and one that the cleaner has rewritten (w.Gaps), which always has a footer.
+	// The segment may end here if no later entry is known to have been synced. There are two exceptions. It cannot be
+	// empty, because a file gets its name only when its first entry is synced. And if the cleaner has rewritten it
+	// (w.Gaps), it must have a footer.
 	return t.d.durable.Index <= w.At.Index && pos > layout.SegmentHeaderSize && !w.Gaps, nil
 }
 
@@ -78,8 +80,9 @@ func (t *tailWalk) findFooter(pos int64) bool {
 	return true
 }
 
-// endsBroken reports whether the entries end at pos and a damaged footer follows. Entries never use the last bytes of a
-// file, so any data there must be the footer.
+// endsBroken reports whether the segment's entries end at file position pos, and a damaged footer follows. That is so
+// if a footer after pos would lie exactly at the end of the file, these bytes (t.s.foot) are not all zero, and only
+// zero padding precedes them. Entries never use the last bytes of a file, so any data there must be the footer.
 func (t *tailWalk) endsBroken(pos int64) bool {
 	at := t.s.size - layout.FooterSize
 	if at != layout.FooterAt(pos) || len(t.s.foot) < layout.FooterSize || layout.IsZero(t.s.foot[:layout.FooterUsed]) {
@@ -106,15 +109,16 @@ func (d *dirWalk) lookBeyond(w *layout.Walk, path string, pos int64) (used int64
 	})
 }
 
-// lookAhead searches the later segments that have no footer for evidence of how far the log had been synced. Each entry
-// header records such an index, and d.durable keeps the highest one. Each segment is searched only once.
+// lookAhead helps to decide whether invalid bytes in the current segment are damage or just an interrupted write. They
+// are damage if the log had been synced beyond them. Each entry header says how far the log was synced when it was
+// written, so lookAhead reads the headers in the later, unsealed segments. d.durable keeps the highest synced index.
 func (d *dirWalk) lookAhead(w *layout.Walk) error {
 	for i := d.current + 1; i < len(d.segments); i++ {
 		s := &d.segments[i]
 		if s.read || s.sealed || s.err != nil || d.isObsolete(s) {
 			continue
 		}
-		s.read = true
+		s.read = true // search each segment only once
 		f, err := d.fs.Open(s.path, false)
 		if errors.Is(err, fs.ErrNotExist) {
 			continue
@@ -142,7 +146,7 @@ func (t *tailWalk) finish(entriesEnd int64, scanErr error) error {
 	switch {
 	case s.sealed:
 		return t.finishFooter(&s.footer, s.size-layout.FooterSize)
-	case t.footer != nil:
+	case t.footer != nil: // the scan has found a footer right after the entries
 		return t.finishFooter(t.footer, layout.FooterAt(t.footer.End))
 	case t.footerDamaged:
 		d.positionKnown = d.positionKnown && !w.Gaps // in a cleaned segment, only the footer has the final log position
@@ -150,10 +154,12 @@ func (t *tailWalk) finish(entriesEnd int64, scanErr error) error {
 		return d.visitor(&DamageItem{Path: s.path, From: at, To: s.size, Err: errFooter,
 			diagnosis: footerDiagnosis(s.foot[:layout.FooterUsed], at, w.At, w.Known)})
 	case scanErr == nil && !w.Known:
-		// The damage extends to the end.
+		// The scan has met damage, and has found no valid entry after it.
 		d.lost = true
 		return nil
 	}
+	// There is no footer, so the log may end here. Report the rest of the file as free space. Any non-zero bytes in it,
+	// which end at t.used, are a torn write.
 	d.ended = true
 	item := SpaceItem{Path: s.path, From: entriesEnd, To: max(s.size, entriesEnd), Next: w.At, DurableIndex: d.durable}
 	if item.Used = max(t.used-entriesEnd, 0); item.Used > 0 {
@@ -175,14 +181,16 @@ var (
 // footer's last log position or largest timestamp does not match the entries.
 func (t *tailWalk) finishFooter(f *layout.Footer, pos int64) error {
 	d, w := t.d, t.w
+	// w.At is the log position after the last entry, if w.Known. The footer must name the same position, or a later one
+	// if compaction may have removed entries (w.Gaps). The timestamps are compared only if no entry was damaged.
 	wrong := w.Known && (layout.CanEnd(w.At, f.Last, w.Gaps) != nil || !d.index.damaged && d.maxTime != f.MaxTime)
 	found := w.At
-	// Either way, the next segment must continue where the footer says.
+	// Even if the footer is wrong, the next segment must continue where the footer says.
 	d.at, d.positionKnown = f.Last, true
 	if wrong {
 		bad := DamageItem{Path: t.s.path, From: pos, To: pos + layout.FooterSize, Err: errFooterLast}
 		if b, err := w.Source.Read(pos, layout.FooterUsed); err == nil && len(b) == layout.FooterUsed {
-			bad.diagnosis = footerDiagnosis(b, pos, found, true)
+			bad.diagnosis = footerDiagnosis(b, pos, found, true) // lists the wrong fields; true: found is known
 		}
 		if err := d.visitor(&bad); err != nil {
 			return err

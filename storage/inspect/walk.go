@@ -135,7 +135,7 @@ type dirWalk struct {
 	maxTime  int64        // largest timestamp in the current segment so far
 }
 
-// walkedSegment describes a segment before the walk reads its entries.
+// walkedSegment holds what the inspection of a data directory learns about a segment file from its header and footer.
 type walkedSegment struct {
 	path   string
 	size   int64
@@ -145,7 +145,7 @@ type walkedSegment struct {
 	foot   []byte        // the last bytes of the file, if a footer fits
 	sealed bool          // the segment is complete, and ends with a valid footer
 	footer layout.Footer // valid if sealed
-	read   bool          // its entry headers have been searched for how far the log was synced
+	read   bool          // lookAhead has already scanned the file, and need not do so again
 }
 
 // cleaned reports whether the log cleaner has rewritten the segment, so that entries may be missing from it.
@@ -180,6 +180,7 @@ func (d *dirWalk) readState() error {
 		if d.state, err = readState(d.fs, filepath.Join(d.dir, layout.StateName)); err != nil {
 			return err
 		}
+		// Copies has one error for each of the file's two copies of the state. Stop if nothing is damaged.
 		if d.state.Copies == [2]error{} && d.state.DurableIndexErr == nil {
 			break
 		}
@@ -295,6 +296,7 @@ func (s *walkedSegment) first() (uint64, bool) {
 // segment. A walk through a single file cannot tell, and returns false.
 func (d *dirWalk) isObsolete(s *walkedSegment) bool {
 	first, _ := s.first()
+	// Sequence is 0 if the state file was never written. The log's start (Origin) is then unknown.
 	return !d.singleFile &&
 		(d.state.Reset || d.state.Sequence > 0 && first <= d.state.Origin.Index || first <= d.cleanedEnd)
 }
@@ -316,6 +318,7 @@ func (d *dirWalk) begin() error {
 	if !errors.Is(bad, storage.ErrVersion) {
 		bad = errors.New("both copies of the state are damaged")
 	}
+	// The two copies take up the file up to position DurableIndexAt.
 	return d.visitor(&DamageItem{Path: d.state.Path, To: layout.DurableIndexAt, Err: bad})
 }
 
@@ -334,6 +337,7 @@ func (d *dirWalk) segment() error {
 	if err != nil {
 		return fmt.Errorf("walk %s: %w", s.path, err)
 	}
+	// Skip s if a running server has meanwhile moved the log's start past it.
 	if passed, err := d.removed(s); passed || err != nil {
 		return err
 	}
@@ -343,6 +347,7 @@ func (d *dirWalk) segment() error {
 	if s.err == nil {
 		item.Before, item.Created = s.header.Before, time.UnixMilli(s.header.Created).UTC()
 	}
+	// Two kinds of file are not part of the log: obsolete leftovers (Void), and files after the log's end (Beyond).
 	if !item.Void {
 		// If the previous segment was unfinished and this one does not continue it, the log has ended there.
 		d.beyond = d.beyond || d.ended && !d.continues(s)
@@ -351,7 +356,7 @@ func (d *dirWalk) segment() error {
 	if err := d.visitor(&item); err != nil || item.Void || item.Beyond {
 		return err
 	}
-	d.fingerprint += s.header.Fingerprint()
+	d.fingerprint += s.header.Fingerprint() // a sum of hashes, which must later match the one in the state file
 	return d.walkEntries(s, f)
 }
 
@@ -368,6 +373,7 @@ func (d *dirWalk) skip() error {
 // readOrigin rereads the log's start position from the state file, and moves the walk there unless it is already past.
 func (d *dirWalk) readOrigin() error {
 	now, err := readState(d.fs, d.state.Path)
+	// Sequence is 0 if the state was never written. Origin is the log's start, and d.at is the walk's position.
 	if err == nil && now.Sequence > 0 && now.Origin.Index >= d.at.Index {
 		d.state.Origin = now.Origin
 		d.at, d.positionKnown = now.Origin, true
@@ -375,9 +381,9 @@ func (d *dirWalk) readOrigin() error {
 	return err
 }
 
-// removed reports whether the log's start has moved past segment s during the walk, because a running server is
-// deleting old segments. It rereads the state file only if there is a gap before s. As a side effect, the walk may move
-// forward to the log's new start.
+// removed reports whether a running server has dropped segment s from the log during the walk. A gap before s may mean
+// that the server is deleting old segments. In that case, removed rereads the log's start (Origin) from the state file,
+// and checks whether s now lies before it (isObsolete). As a side effect, the walk may move forward to the new start.
 func (d *dirWalk) removed(s *walkedSegment) (bool, error) {
 	if d.singleFile || d.isObsolete(s) || d.continues(s) || s.err != nil {
 		return false, nil
@@ -395,10 +401,12 @@ func (d *dirWalk) continues(s *walkedSegment) bool {
 	return s.err == nil && (!d.positionKnown || s.header.Before == d.at)
 }
 
-// walkEntries walks through the entries of s, whose file is f, and visits the space after them, the footer and the
-// index.
+// walkEntries checks segment s, whose file is f, and reports what it finds to the visitor. It goes through the header,
+// the entries, the space after them, the footer, and finally the index file.
 func (d *dirWalk) walkEntries(s *walkedSegment, f vfs.File) error {
 	d.source.Reset(f, s.size)
+	// w scans the entries, and calls d.entry or d.damage for each. Gaps allows for entries that the cleaner has
+	// removed.
 	w := &layout.Walk{Source: &d.source, Limit: s.size, Gaps: s.cleaned(), Entry: d.entry, Damage: d.damage}
 	d.walk = w
 	if s.sealed {
@@ -423,7 +431,7 @@ func (d *dirWalk) walkEntries(s *walkedSegment, f vfs.File) error {
 	}
 	d.index = d.openIndex(s)
 	d.maxTime = layout.NoTime
-	t := &tailWalk{d: d, s: s, w: w}
+	t := &tailWalk{d: d, s: s, w: w} // examines what follows the last valid entry
 	if !s.sealed {
 		// Without a footer, an invalid entry may be the end of the log rather than damage.
 		w.MayEnd = t.mayEnd
@@ -450,7 +458,8 @@ func (d *dirWalk) truncated(index uint64) bool {
 }
 
 // header checks the header of segment s, reports any damage or gap to the visitor, and returns whether the entries can
-// be read. It gives the entry scan w its start position and its seed, the initial CRC value of the entry headers.
+// be read. It also prepares w, the scanner for these entries. w needs their starting log position, and the seed
+// (initial CRC value) of their checksums. If d.positionKnown is set, d.at is the log position at which s should start.
 func (d *dirWalk) header(s *walkedSegment, w *layout.Walk) (bool, error) {
 	damage := DamageItem{Path: s.path, To: min(layout.SegmentHeaderSize, s.size), Err: s.err,
 		diagnosis: segmentDiagnosis(s.head, d.at, d.positionKnown)}
@@ -458,7 +467,8 @@ func (d *dirWalk) header(s *walkedSegment, w *layout.Walk) (bool, error) {
 		damage.Index, damage.Offset = d.at.Index+1, d.at.Offset
 	}
 	if s.err != nil {
-		// Try to derive the seed from the entries. Without it, the whole segment counts as damaged.
+		// The header, which stores the seed, is damaged. Try to derive the seed from the entries. If that fails, they
+		// cannot be verified: the whole segment counts as damaged, and the walk loses track of its log position.
 		w.At, w.Known = d.at, d.positionKnown
 		ok := !errors.Is(s.err, storage.ErrVersion) && s.size <= math.MaxUint32 && findSeed(w, s)
 		if !ok {
@@ -529,7 +539,7 @@ func (d *dirWalk) entry(pos int64, h layout.EntryHeader, body []byte) error {
 		Path:     path,
 		Position: pos,
 		Size:     layout.EntrySize(h.BodyLen),
-		Resumed:  !d.walk.Known,
+		Resumed:  !d.walk.Known, // nothing proves that this entry follows the previous one, as after damage
 		Entry: storage.Entry{
 			Index:        h.Index,
 			Term:         h.Term,
@@ -538,7 +548,7 @@ func (d *dirWalk) entry(pos int64, h layout.EntryHeader, body []byte) error {
 			Kind:         storage.Kind(h.Kind),
 			Body:         body,
 			Checksum:     h.BodyCRC,
-			Born:         h.BornCRC,
+			Born:         h.BornCRC, // the body's original checksum, before any compaction
 			ChainHash:    h.ChainHash,
 			DurableIndex: h.DurableIndex,
 		},
@@ -562,7 +572,8 @@ func (d *dirWalk) damage(bad layout.Damage) error {
 		Entry:     d.damagedEntry(&bad),
 		diagnosis: entryDiagnosis(d.walk, bad.From, bad.Err),
 	}
-	// Attach the evidence that these bytes had been synced, if it reaches this far.
+	// d.durable says up to which entry the log is known to have been synced. If that includes the damaged entry, attach
+	// it as proof that this is not a torn write.
 	if d.durable.Index > d.walk.At.Index {
 		item.DurableIndex = d.durable
 	}
@@ -612,7 +623,8 @@ func (d *dirWalk) end() error {
 		return nil
 	}
 	if d.durable.Source == SourceState {
-		// The log may have been truncated meanwhile, which lowers the durable index in the state file. Read it again.
+		// The evidence of the sync comes from the state file. A running server may have truncated the log since, and
+		// lowered the synced index in that file. So read it again.
 		now, err := readState(d.fs, d.state.Path)
 		if err != nil || now.DurableIndex <= d.at.Index || now.Origin != d.state.Origin {
 			return err

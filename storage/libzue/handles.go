@@ -99,7 +99,8 @@ func (t *table[T]) put(value T) (handle uint64, ok bool) {
 		t.chunks[n/chunkSize].Store(new(chunk[T]))
 	}
 	s := &t.chunks[n/chunkSize].Load()[n%chunkSize]
-	// The generation makes this handle differ from all earlier handles of the same slot.
+	// From its high bits to its low bits, the handle holds the table's type tag, the slot's generation and n. The
+	// generation counts the uses of the slot, so the handle differs from all earlier handles of the same slot.
 	s.generation++
 	handle = t.kind<<(slotBits+generationBits) | s.generation<<slotBits | uint64(n)
 	s.entry.Store(&entry[T]{handle, value})

@@ -99,6 +99,8 @@ func (i *iterator) close() {
 	i.memory, i.size = nil, 0
 }
 
+// zueGoIterClose closes an iterator for a C caller, and invalidates its handle. An unknown handle gives ZUE_EBADF.
+//
 //export zueGoIterClose
 func zueGoIterClose(handle C.zue_iter) C.int {
 	i, ok := iterators.take(uint64(handle))
@@ -114,8 +116,8 @@ func zueGoIterClose(handle C.zue_iter) C.int {
 //export zueGoIterNext
 func zueGoIterNext(handle C.zue_iter, out *C.zue_record, capacity C.size_t, count *C.size_t) C.int {
 	return withIterator(handle, func(i *iterator) C.int {
-		// Cap the length, because a huge capacity would make unsafe.Slice panic. The cap, the initial size of the
-		// iterator's buffer in bytes, is more records than normally fit into that buffer.
+		// A huge capacity would make unsafe.Slice panic, so cap it. The iterator's buffer normally has iteratorBytes
+		// bytes, so one call would not return more records than that anyway.
 		views := unsafe.Slice((*C.zue_internal_record)(unsafe.Pointer(out)), int(min(capacity, iteratorBytes)))
 		n, code := i.next(views)
 		*count = C.size_t(n)

@@ -108,7 +108,8 @@ type packer struct {
 // headers writes one or more record headers to the buffer, as an aligned array of C structs followed by the keys and
 // values. It returns the address of the array.
 func (p *packer) headers(list []storage.RecordHeader) C.uintptr_t {
-	// Skip ahead to the next aligned address. headerSlack is the alignment minus 1.
+	// Skip ahead to the next aligned address. headerSlack is the alignment minus 1, so with an alignment of 8, the
+	// address 13 advances by -13 & 7 = 3 bytes.
 	p.used += -(uintptr(p.memory) + p.used) & headerSlack
 	at := unsafe.Add(p.memory, p.used)
 	headers := unsafe.Slice((*C.zue_internal_header)(at), len(list))

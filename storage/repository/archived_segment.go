@@ -13,22 +13,24 @@ import (
 	"github.com/zue-log/zue/storage/bucket"
 )
 
-// archivedSegmentFormat is the format of an archived segment's key. The last entry index comes first, so that a listing
-// can begin at an index.
+// archivedSegmentFormat is the format of the key of a backup object with new log entries. After the cluster id come the
+// index, term, offset and chain hash at its end, and then the fields Before, Size, Confirmed, Passed and Deletes of
+// [ArchivedSegment]. Keys thus sort by their last entry index, so that a listing can begin at an index.
 const archivedSegmentFormat = logDir + "/%016x/%020d-%d-%d-%016x-%d-%d-%d-%d-%t"
 
 // ArchivedSegment describes an object with consecutive log entries, like a file of PostgreSQL's archived WAL. Its key
 // encodes all fields except Modified and Err, so a listing is enough to plan a restore.
 type ArchivedSegment struct {
 	Cluster Cluster
-	// Before is the index of the entry before its first one, and Last the position after its last one.
+	// The object holds the entries from index Before+1 to Last.Index.
 	Before uint64
 	Last   storage.Position
 	// Size is the length of its segment, in bytes.
 	Size int64
-	// Confirmed is an index up to which the repository could be restored before this segment was written, or 0.
+	// Confirmed is the entry index up to which the backup was known to be restorable before this upload, or 0.
 	Confirmed uint64
-	// Passed is a Unix time in milliseconds, or 0. All entries after this segment were appended later than that.
+	// Passed is a time that had already passed when the entry after Last was appended, so a restore to that time needs
+	// no later object. It is in Unix milliseconds, or 0 if unknown.
 	Passed int64
 	// Deletes says that an entry deletes a topic.
 	Deletes bool
@@ -39,20 +41,22 @@ type ArchivedSegment struct {
 	Err error
 }
 
-// Key returns the key of the object.
+// Key returns the object's name in the bucket. It contains p's metadata, so that a listing needs no downloads.
 func (p *ArchivedSegment) Key() string {
 	return fmt.Sprintf(archivedSegmentFormat, uint64(p.Cluster),
 		p.Last.Index, p.Last.Term, p.Last.Offset, p.Last.ChainHash,
 		p.Before, p.Size, p.Confirmed, p.Passed, p.Deletes)
 }
 
-// parseArchivedSegment decodes the key of a listed object. It returns false if the object is not an archived segment.
+// parseArchivedSegment decodes the key of an object in a bucket's listing. An archived segment is a backup of
+// consecutive log entries, and its key holds its whole description. ok is false for any other object.
 func parseArchivedSegment(o bucket.Object) (p ArchivedSegment, ok bool) {
 	_, err := fmt.Sscanf(o.Key, archivedSegmentFormat, (*uint64)(&p.Cluster),
 		&p.Last.Index, &p.Last.Term, &p.Last.Offset, &p.Last.ChainHash,
 		&p.Before, &p.Size, &p.Confirmed, &p.Passed, &p.Deletes)
 	p.Modified = o.Modified
 	p.Err = checkSize(o, p.Size)
+	// Sscanf is lenient, so encode the key again, and compare.
 	return p, err == nil && p.Key() == o.Key && p.Before < p.Last.Index && validSize(p.Size)
 }
 

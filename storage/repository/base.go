@@ -30,7 +30,10 @@ const (
 )
 
 var (
-	baseName   = regexp.MustCompile(`^(\d{6,15})-(\d{8}T\d{6}\.\d{3}Z)$`)
+	// baseName matches the name of a base backup, and captures its number and time: 000042-20270115T080000.000Z.
+	baseName = regexp.MustCompile(`^(\d{6,15})-(\d{8}T\d{6}\.\d{3}Z)$`)
+	// segmentKey matches the key of an uploaded segment: segments/<base backup>/<file name>-<id of the contents>. It
+	// captures the base backup's name and the file name.
 	segmentKey = regexp.MustCompile(`^` + segmentDir + `/([^/]+)/(\d{20}\.log)-[0-9a-f]{16}$`)
 )
 
@@ -58,10 +61,10 @@ type manifest struct {
 	Cluster   Cluster       `json:"cluster"`         // the uploading cluster; 0 for "zue-client backup"
 	Origin    Cluster       `json:"origin,omitzero"` // the cluster that zue-client has backed up
 	End       jsonPosition  `json:"end"`             // after the last entry
-	Confirmed uint64        `json:"confirmed"`       // entries up to this index were restorable before this backup
-	Files     []file        `json:"files"`
-	Open      activeSegment `json:"open,omitzero"`
-	State     []byte        `json:"state"` // the contents of the log's state file
+	Confirmed uint64        `json:"confirmed"`       // the bucket could already restore up to this entry without this backup
+	Files     []file        `json:"files"`           // the objects that hold the segments
+	Open      activeSegment `json:"open,omitzero"`   // how many of the last Files are pieces of the active segment
+	State     []byte        `json:"state"`           // the contents of the log's state file
 }
 
 // file refers to an object in the bucket that holds a log segment.
@@ -177,6 +180,7 @@ func (f sourceFile) ReadAt(p []byte, offset int64) (int, error) {
 	return len(p), nil
 }
 
+// open returns a reader for s.Files[i].
 func (s *Source) open(i int) *io.SectionReader {
 	return io.NewSectionReader(sourceFile{s, i}, 0, s.Files[i].Size)
 }
@@ -230,19 +234,21 @@ func isSegment(name string) bool { return strings.HasSuffix(name, ".log") }
 // BaseBackupOptions configure [Contents.WriteBaseBackup].
 type BaseBackupOptions struct {
 	Transfer
-	// Cluster is the uploading cluster, or 0 for zue-client. Time dates the backup, and must not be before the
-	// snapshot.
+	// Cluster is the cluster that uploads its own backup, or 0 if the tool zue-client makes the backup.
 	Cluster Cluster
-	Time    time.Time
+	// Time is the date of the backup. It must not be earlier than the snapshot of the log that is being backed up.
+	Time time.Time
 	// Origin is the cluster whose log zue-client backs up, if Cluster is 0.
 	Origin Cluster
-	// Confirmed is an index up to which the repository could restore before the snapshot, or 0.
+	// Confirmed is an entry index up to which the earlier backups could be restored when the snapshot was taken, or 0.
+	// If they later end before that index, objects have been lost.
 	Confirmed uint64
 	// IfChanged skips the backup if the newest base backup has the same files.
 	IfChanged bool
 	// Sending, if set, is called with the number of bytes to send, before the first one.
 	Sending func(bytes int64)
-	// Confirm, if set, is called before the manifest is written. Its error prevents that.
+	// Confirm, if set, is called before the manifest is written, which completes the backup. An error aborts the
+	// backup.
 	Confirm func() error
 }
 
@@ -257,7 +263,8 @@ func (c *Contents) WriteBaseBackup(
 	if err := errors.Join(c.CheckOwner(o.Cluster), source.Check()); err != nil {
 		return nil, 0, err
 	}
-	// Otherwise the backups of an empty new cluster would push out those of the cluster that it has replaced.
+	// Refuse to mix the backups of two clusters. If an empty new cluster took over the bucket, its backups would make
+	// the old cluster's backups expire.
 	if newest := c.newest(); newest != nil && newest.manifest.Origin != o.Origin {
 		return nil, 0, fmt.Errorf("%w: it has backups of cluster %s, and this server belongs to cluster %s; choose another directory or prefix",
 			ErrForeign, newest.manifest.Origin, o.Origin)
@@ -287,7 +294,7 @@ func (c *Contents) WriteBaseBackup(
 		return o.put(ctx, c.bucket, w.missing[i].Key, w.missing[i].Size, w.missing[i].write)
 	})
 	if err == nil && o.Confirm != nil {
-		err = o.Confirm()
+		err = o.Confirm() // the caller's last chance to abort, because writing the manifest completes the backup
 	}
 	if err == nil {
 		err = putJSON(ctx, c.bucket, base.Key(), base.manifest)
@@ -308,7 +315,7 @@ func (c *Contents) WriteBaseBackup(
 func (c *Contents) reusable() map[string]file {
 	found := map[string]file{}
 	for _, key := range c.interrupted() {
-		if !c.markers[key] {
+		if !c.markers[key] { // not marked as damaged
 			found[path.Base(key)] = file{key, c.segments[key].Size - trailerBytes}
 		}
 	}
@@ -324,11 +331,11 @@ func (c *Contents) reusable() map[string]file {
 
 // baseWriter builds the manifest of a new base backup, and works out which segments must be uploaded.
 type baseWriter struct {
-	contents *Contents
-	source   *Source
-	base     *BaseBackup
-	reusable map[string]file
-	missing  []missingFile
+	contents *Contents       // what the bucket has now
+	source   *Source         // the files of the log
+	base     *BaseBackup     // the new backup
+	reusable map[string]file // segments that earlier backups have uploaded, by name
+	missing  []missingFile   // segments to upload
 }
 
 // missingFile is a segment that the repository does not have yet, with a function that writes its contents.
@@ -358,7 +365,7 @@ func (w *baseWriter) plan() error {
 	for _, i := range segments[:len(segments)-1] {
 		w.addWhole(i)
 	}
-	return w.addLast(segments[len(segments)-1])
+	return w.addLast(segments[len(segments)-1]) // of this one, only the newly appended end may need an upload
 }
 
 // addWhole adds file i of the snapshot to the backup as a single object.
@@ -388,6 +395,7 @@ func (w *baseWriter) addLast(i int) error {
 		return fmt.Errorf("%s: %w", f.Name, err)
 	}
 	w.base.End, m.End = segment.Last, jsonPosition(segment.Last)
+	// parts are the previous backup's objects that can be reused, and rest has the entries that were appended since.
 	parts, rest, err := w.split(i, segment)
 	if err != nil {
 		return err
@@ -414,16 +422,18 @@ func (w *baseWriter) addLast(i int) error {
 //   - rest: the entries that were appended since, or nil if there are none.
 func (w *baseWriter) split(i int, segment storage.Segment) (parts []file, rest *storage.Excerpt, err error) {
 	newest, f := w.contents.newest(), w.source.Files[i]
+	// Nothing can be reused without an intact previous backup, or if the cleaner has rewritten the segment.
 	if newest == nil || newest.Err != nil || newest.manifest.Open.Parts == 0 || segment.Cleaned {
 		return nil, nil, nil
 	}
 	m := &newest.manifest
+	// m.Open describes the previous backup's last segment: its size, and how many of the last files make it up.
 	parts = m.Files[len(m.Files)-m.Open.Parts:]
 	switch {
 	case parts[0].name() != f.Name:
 		// The log has moved on to another segment.
 		return nil, nil, nil
-	case segment.Last == newest.End:
+	case segment.Last == newest.End: // nothing was appended
 		return parts, nil, nil
 	case len(parts) >= maxParts || segment.Bytes-m.Open.Bytes > maxPartBytes:
 		return nil, nil, nil

@@ -38,17 +38,18 @@ type Contents struct {
 	// BaseBackups are sorted from oldest to newest.
 	BaseBackups []*BaseBackup
 
-	bucket     bucket.Bucket
-	heads      []Cluster        // the clusters that have reserved the repository with a head object
-	head       storage.Position // the restorable position according to the owner's head object
-	headErr    error            // why head is unknown
-	archived   archivedSegments // of the owning cluster
-	segments   map[string]bucket.Object
-	tiered     TieredSizes
-	markers    DamageMarkers   // the keys of objects that are known to be damaged
-	lastNumber int64           // the highest number of any base backup, including interrupted ones
-	foreign    []string        // keys of the heads of other clusters
-	strays     []bucket.Object // unfinished files, and objects of CheckAccess
+	bucket bucket.Bucket
+	// A head is a small object with which a cluster reserves the repository, and records how far its backup reaches.
+	heads      []Cluster                // the clusters that have a head
+	head       storage.Position         // how far the backup reaches, according to the owning cluster's head
+	headErr    error                    // why head is unknown
+	archived   archivedSegments         // the owning cluster's uploads of entries that follow a base backup
+	segments   map[string]bucket.Object // the files of the base backups, by key
+	tiered     TieredSizes              // the objects of tiered storage
+	markers    DamageMarkers            // the keys of objects that are known to be damaged
+	lastNumber int64                    // the highest number of any base backup, including interrupted ones
+	foreign    []string                 // keys of the heads of other clusters
+	strays     []bucket.Object          // unfinished files, and leftover test objects of CheckAccess
 }
 
 // List lists a repository and reads its manifests, ignoring unknown keys. Damage does not make it fail, but is reported
@@ -71,8 +72,8 @@ func listOnce(ctx context.Context, b bucket.Bucket, t Transfer) (*Contents, erro
 		return nil, err
 	}
 	c.heads = headOwners(heads)
-	// An object refers only to objects that were written before it, so list the referring ones first: heads, manifests,
-	// archived segments, and then the segments of base backups.
+	// A backup may be running. An object refers only to objects that were written before it, so nothing looks missing
+	// if the referring ones are listed first: heads, manifests, archived segments, and then base backups' segments.
 	confirmed, damage := map[Cluster]jsonPosition{}, map[Cluster]error{}
 	for _, cluster := range c.heads {
 		var h head
@@ -85,6 +86,7 @@ func listOnce(ctx context.Context, b bucket.Bucket, t Transfer) (*Contents, erro
 	if err := c.readBaseBackups(ctx, t); err != nil {
 		return nil, err
 	}
+	// Only one head counts: that of the cluster that currently uploads to the repository.
 	if owner := c.Owner(); owner != 0 {
 		c.head, c.headErr = storage.Position(confirmed[owner]), damage[owner]
 		if !slices.Contains(c.heads, owner) {
@@ -99,7 +101,7 @@ func listOnce(ctx context.Context, b bucket.Bucket, t Transfer) (*Contents, erro
 		return nil, err
 	}
 	c.tiered = tieredIn(tiered)
-	// This listing only adds leftover temporary objects to c.strays.
+	// The result is not needed: as a side effect, list notes leftover temporary objects in c.strays.
 	_, err = c.list(ctx, checkDir)
 	return c, err
 }
@@ -130,7 +132,8 @@ func (c *Contents) readBaseBackups(ctx context.Context, t Transfer) error {
 	err = t.each(ctx, len(c.BaseBackups), func(ctx context.Context, i int) error {
 		return c.BaseBackups[i].read(ctx, c.bucket)
 	})
-	// Two leaders can use the same number, and their clocks do not say which backup is later.
+	// Sort by the backups' serial numbers. Two leaders can use the same number, and their clocks may disagree, so the
+	// last entry index breaks the tie.
 	slices.SortStableFunc(c.BaseBackups, func(a, b *BaseBackup) int {
 		return cmp.Or(cmp.Compare(a.number, b.number), cmp.Compare(a.End.Index, b.End.Index))
 	})
@@ -140,8 +143,8 @@ func (c *Contents) readBaseBackups(ctx context.Context, t Transfer) error {
 // listArchivedSegments fills c.archived with the segments of the cluster that owns the repository.
 func (c *Contents) listArchivedSegments(ctx context.Context) error {
 	owner := c.Owner()
-	// Other clusters may have tried to reserve the repository with a head object. Note those objects for Prune to
-	// delete.
+	// A cluster reserves the repository by writing a "head" object. If several clusters tried, only one became the
+	// owner. Collect the heads of the others in c.foreign, which Prune deletes.
 	for _, cluster := range c.heads {
 		if cluster != owner {
 			c.foreign = append(c.foreign, headKey(cluster))
@@ -222,7 +225,7 @@ func (c *Contents) CheckOwner(cluster Cluster) error {
 func (c *Contents) interrupted() []string {
 	newest := c.newest()
 	return slices.DeleteFunc(slices.Sorted(maps.Keys(c.segments)), func(key string) bool {
-		sender, _ := uploadingBackupOf(key)
+		sender, _ := uploadingBackupOf(key) // the base backup that uploaded the segment
 		return newest != nil && sender.number <= newest.number
 	})
 }
@@ -263,8 +266,8 @@ func (c *Contents) Ranges() (ranges []Range) {
 		if base.Err != nil {
 			continue
 		}
-		// Begin a new range if the previous one does not reach this backup. Backups by zue-client (cluster 0) always
-		// stand alone.
+		// Begin a new range if the previous one does not reach this backup. A backup taken by hand with zue-client has
+		// Cluster 0, and always gets its own range, because no archived segments continue it.
 		if n := len(ranges); n == 0 || base.Cluster == 0 || base.End.Index > ranges[n-1].End.Index {
 			run, end := c.archived.follow(base.End)
 			ranges = append(ranges, Range{End: end})
@@ -281,7 +284,8 @@ func (c *Contents) Ranges() (ranges []Range) {
 	return ranges
 }
 
-// Problems returns the damage that a listing shows. Each error wraps ErrMissing or ErrChanged.
+// Problems returns the damage to the backups that is evident from the list of the bucket's objects. Each error wraps
+// ErrMissing or ErrChanged.
 func (c *Contents) Problems() (problems []error) {
 	if c.headErr != nil {
 		problems = append(problems, c.headErr)
@@ -293,7 +297,8 @@ func (c *Contents) Problems() (problems []error) {
 		if base.Err != nil && !slices.ContainsFunc(problems, sameError) {
 			problems = append(problems, base.Err)
 		}
-		// Look for lost archived segments after this backup, unless the check for an earlier backup has covered them.
+		// Follow the archived segments that continue the log after this backup, and check that they do not break off
+		// early. Skip that if those of an earlier backup have already reached this one.
 		if base.readable() && (i == 0 || base.End.Index > reached) {
 			_, end := c.archived.follow(base.End)
 			if err := c.checkForLoss(i, end); err != nil {
@@ -302,7 +307,7 @@ func (c *Contents) Problems() (problems []error) {
 			reached = end.Index
 		}
 	}
-	// The head object says that something was once restorable.
+	// The head object records how far the backup could once be restored. If that is not 0, a base backup has existed.
 	if len(c.BaseBackups) == 0 && c.head.Index > 0 {
 		problems = append(problems, fmt.Errorf("%w: all base backups are gone", ErrMissing))
 	}
@@ -327,11 +332,12 @@ func (c *Contents) nextBaseBackup(i int, end storage.Position) *BaseBackup {
 // checkForLoss returns a [*GapError] if the archived segment after restorableEnd has been lost. restorableEnd is the
 // last position that can be restored from c.BaseBackups[i].
 //
-// Interrupted uploads leave harmless gaps. A gap therefore counts as a loss only if the next segment is damaged, or if
-// another object records that later entries were once restorable ("confirmed").
+// A missing segment is harmless if its upload never finished. To tell the difference, objects in the bucket record up
+// to which entry the backup was restorable when they were written (their "confirmed" index). For example, if a restore
+// now ends at entry 100, but an object confirms 120, a segment was lost. A damaged next segment is a loss too.
 func (c *Contents) checkForLoss(i int, restorableEnd storage.Position) error {
 	next := c.nextBaseBackup(i, restorableEnd)
-	// An index that the next base backup has made restorable proves nothing about this gap.
+	// Ignore an index at or after the end of the next base backup: it was restorable from there, despite the gap.
 	beyond := func(confirmed uint64) bool {
 		return confirmed > restorableEnd.Index && (next == nil || confirmed < next.End.Index)
 	}
@@ -385,7 +391,8 @@ func (c *Contents) Prune(ctx context.Context, firstKept int, now time.Time) erro
 	for _, key := range c.interrupted() {
 		delete(unneeded, key)
 	}
-	// A later base backup whose manifest is damaged or missing keeps its segments for as long as an intact one would.
+	// If a backup's manifest is damaged or missing, the loop above has not protected its segments. So if a cluster
+	// uploads here, also keep every segment that was uploaded by a backup newer than the oldest remaining one.
 	if c.Owner() != 0 {
 		maps.DeleteFunc(unneeded, func(key string, _ bucket.Object) bool {
 			sender, _ := uploadingBackupOf(key)
@@ -395,6 +402,7 @@ func (c *Contents) Prune(ctx context.Context, firstKept int, now time.Time) erro
 	// c.foreign has the objects with which other clusters have tried to reserve the repository.
 	keys := append(slices.Sorted(maps.Keys(unneeded)), c.foreign...)
 	maps.DeleteFunc(c.segments, func(key string, _ bucket.Object) bool { return unneeded[key].Key != "" })
+	// No restore needs the archived segments whose entries are all in the oldest remaining base backup.
 	c.archived = slices.DeleteFunc(c.archived, func(p ArchivedSegment) bool {
 		old := p.Last.Index <= c.BaseBackups[0].End.Index
 		if old {

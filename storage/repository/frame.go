@@ -12,18 +12,17 @@ import (
 )
 
 // Frame is the header of a batch in a tiered object. It has its own checksum, and also describes the previous batch. So
-// a reader that remembers one frame can continue in either direction, without the index and without downloading a whole
-// block.
+// a reader that remembers one frame can download just the batches before or after it, without the object's index.
 type Frame struct {
 	Offset, Global uint64 // the first record's offset in its partition, and across all partitions
 	// PreviousEnd and PreviousGlobalEnd are the offsets after the previous batch of the object, or 0 for the first
 	// batch.
 	PreviousEnd, PreviousGlobalEnd uint64
-	// Position is where the frame begins in the object. Bytes and PreviousBytes are the lengths of the two batches with
-	// their frames.
+	// Position is where the frame begins in the object. Bytes is the length of this batch, and PreviousBytes that of
+	// the previous one, each including its frame.
 	Position, Bytes, PreviousBytes int
 
-	term           uint64
+	term           uint64 // the raft term in which the batch was appended
 	span, checksum uint32 // the number of the batch's offsets, and its CRC
 }
 
@@ -71,8 +70,8 @@ type Extent struct {
 // Bytes returns how many bytes were read for the extent.
 func (e *Extent) Bytes() int { return len(e.data) }
 
-// Frames returns the number of batch headers in the extent. That is len(e.Batches), or one more if the extent ends with
-// a header whose batch is incomplete.
+// Frames returns the number of batch headers in e, a downloaded byte range of a tiered object. That is len(e.Batches),
+// or one more if the range ends within a batch, but includes its header.
 func (e *Extent) Frames() int { return len(e.starts) }
 
 // Frame returns the header that precedes batch i in the tiered object. i must be less than [Extent.Frames].
@@ -153,8 +152,9 @@ func (o *Tiered) ReadAround(
 	return e, err
 }
 
-// parseAround parses data that may begin in the middle of a batch, by walking back from a known header to the first
-// complete one. It verifies each batch's own checksum, because no block checksum covers the data.
+// parseAround decodes the batches in e.data, a downloaded byte range that may begin in the middle of a batch. known is
+// a batch header (frame) within that range. Each header has the length of the previous batch, so parseAround walks back
+// from known to the first complete batch, and decodes from there.
 func (e *Extent) parseAround(known Frame) (valid bool) {
 	at := known.Position - e.position
 	f, valid := e.verifyFrame(at)
@@ -168,6 +168,7 @@ func (e *Extent) parseAround(known Frame) (valid bool) {
 	if !e.parse(at) {
 		return false
 	}
+	// An arbitrary range has no checksum as a whole, so verify each batch.
 	for _, b := range e.Batches {
 		if batch.Checksum(b.Body) != b.Checksum {
 			return false

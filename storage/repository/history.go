@@ -69,7 +69,8 @@ func (c *Contents) ChooseHistory(ctx context.Context, id string, t Transfer) err
 		return err
 	}
 	all := l.histories()
-	// The id may name an earlier end, because a history grows while its cluster runs.
+	// Find the history that id names. An id is derived from where a history ends, but the history may have grown since
+	// the user saw the id. So try the end of each of its objects.
 	named := slices.DeleteFunc(slices.Clone(all), func(h History) bool {
 		return !slices.ContainsFunc(l.ends, func(end storage.Position) bool {
 			return h.ends[end] && historyID(end) == id
@@ -78,6 +79,7 @@ func (c *Contents) ChooseHistory(ctx context.Context, id string, t Transfer) err
 	if len(named) != 1 {
 		return &ForkError{all}
 	}
+	// An object is foreign if it ends after the logs diverge, at a position that is not in the chosen history.
 	foreign := func(end storage.Position) bool {
 		_, known := l.written[end]
 		return known && end.Index > l.common && !named[0].ends[end]
@@ -90,14 +92,14 @@ func (c *Contents) ChooseHistory(ctx context.Context, id string, t Transfer) err
 	return nil
 }
 
-// lineage works out, from their hash chains, which backup objects continue which others, in order to tell diverging
-// logs apart.
+// lineage tells apart the backup objects of diverging logs, such as those of a server and its clone. Each log position
+// includes a hash of the log up to there, so equal positions show which objects continue which others.
 type lineage struct {
 	*Contents
 	written   map[storage.Position]time.Time // each object's upload time, by its end position
 	ends      []storage.Position             // the keys of written, sorted by index
-	ancestors [][]storage.Position           // for each archived segment, earlier positions on its hash chain
-	common    uint64                         // no objects disagree up to this index
+	ancestors [][]storage.Position           // for each archived segment, known earlier positions of the same log
+	common    uint64                         // up to this entry index, all objects have the same log
 }
 
 // newLineage prepares a search for diverging logs in c, by collecting the positions at which its backup objects end. No
@@ -128,9 +130,10 @@ func (l *lineage) endsAfter(index uint64) []storage.Position {
 	return l.ends[sort.Search(len(l.ends), func(i int) bool { return l.ends[i].Index > index }):]
 }
 
-// compareOverlaps detects diverging logs in a backup. Wherever one object ends inside an archived segment, both must
-// have the same hash of the log up to that entry. If they do, that position is added to the segment's l.ancestors. If
-// not, l.common is set to the entry index before the first such segment.
+// compareOverlaps detects whether a backup has objects from diverging logs. Suppose that one object ends at entry 150,
+// and an archived segment has the entries 101 to 200. Both know the hash of the log up to entry 150:
+//   - If the hashes are equal, the segment continues the object, so the object's end joins the segment's l.ancestors.
+//   - Otherwise the logs diverge. If this is the first such segment, l.common, up to which all agree, becomes 100.
 func (l *lineage) compareOverlaps(ctx context.Context, t Transfer) error {
 	diverges := make([]bool, len(l.archived))
 	err := t.each(ctx, len(l.archived), func(ctx context.Context, i int) error {
@@ -143,6 +146,7 @@ func (l *lineage) compareOverlaps(ctx context.Context, t Transfer) error {
 				diverges[i] = diverges[i] || end != p.Last
 				continue
 			}
+			// excerpt downloads the segment, and verifies that its entries continue from end.
 			switch _, err := p.excerpt(ctx, l.bucket, end, Transfer{}); {
 			case err == nil:
 				l.ancestors[i] = append(l.ancestors[i], end)
@@ -160,8 +164,9 @@ func (l *lineage) compareOverlaps(ctx context.Context, t Transfer) error {
 	return err
 }
 
-// readStarts helps to assign archived segments to diverging logs. For each segment after the point of divergence, it
-// downloads the header, which says which log position the segment continues. It adds that position to l.ancestors.
+// readStarts is for a bucket with backups of two logs that diverge after entry l.common. It helps to tell to which log
+// each later archived segment belongs. It downloads the segment's header, which has the index and the hash of the log
+// just before the segment. It adds that position to l.ancestors[i], the known earlier positions of segment i's log.
 func (l *lineage) readStarts(ctx context.Context, t Transfer) error {
 	return t.each(ctx, len(l.archived), func(ctx context.Context, i int) error {
 		if l.archived[i].Before <= l.common {
@@ -179,9 +184,11 @@ func (l *lineage) readStarts(ctx context.Context, t Transfer) error {
 	})
 }
 
-// histories groups the backup objects after the point of divergence into separate logs. It takes the latest object that
-// belongs to no log yet, adds all objects that lead up to it, and repeats.
+// histories sorts out a backup to which diverging logs were uploaded, such as those of a server and its clone. The logs
+// agree up to entry l.common. histories takes the latest object that belongs to no log yet, and starts a log with it.
+// It adds all objects that lead up to that one, and repeats.
 func (l *lineage) histories() (all []History) {
+	// An object is identified by the position at which it ends. earlier maps that to earlier positions of the same log.
 	earlier := map[storage.Position][]storage.Position{}
 	for i, p := range l.archived {
 		earlier[p.Last] = append(earlier[p.Last], l.ancestors[i]...)

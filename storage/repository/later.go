@@ -20,6 +20,7 @@ import (
 func (c *Contents) VisitLater(
 	ctx context.Context, index uint64, visit func(*storage.Entry),
 ) (complete bool, err error) {
+	// newest becomes the highest entry index that any object mentions. A complete visit must get that far.
 	newest := c.head.Index
 	for _, p := range c.archived {
 		newest = max(newest, p.Last.Index)
@@ -30,8 +31,9 @@ func (c *Contents) VisitLater(
 		if !base.readable() {
 			continue
 		}
-		_, end := c.archived.follow(base.End)
-		// Backups by zue-client (cluster 0) have no archived segments, so only the last one can be up to date.
+		_, end := c.archived.follow(base.End) // how far archived segments continue this backup without a gap
+		// A backup taken by hand with zue-client has Cluster 0. No archived segments continue it, so it can be up to
+		// date only if it is the last one.
 		complete = end.Index >= newest && (base.Cluster != 0 || i == len(c.BaseBackups)-1)
 		for _, f := range c.filesAfter(base, index) {
 			if _, read := intact[f.Key]; !read {
@@ -92,14 +94,14 @@ func (c *Contents) visitFile(
 	return cmp.Or(damage, err) == nil, nil
 }
 
-// loadedSegment is a file system with one segment, which is in memory.
+// loadedSegment presents one downloaded segment as a file system, so that package inspect can read it.
 type loadedSegment struct {
-	*View
-	name string
-	data []byte
+	*View // empty; it only supplies the other methods of vfs.FS
+	name  string
+	data  []byte
 }
 
-// Open implements [vfs.FS].
+// Open implements [vfs.FS]. It serves the segment s.name from memory, and all other files from the underlying view.
 func (s loadedSegment) Open(name string, writable bool) (vfs.File, error) {
 	if name != s.name {
 		return s.View.Open(name, writable)

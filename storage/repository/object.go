@@ -32,16 +32,16 @@ import (
 	"github.com/zue-log/zue/storage/bucket"
 )
 
-// The directories of a repository.
+// The directories in a cluster's backup.
 const (
-	headDir    = "head"
-	baseDir    = "base"
-	segmentDir = "segments"
-	logDir     = "log"
-	tierDir    = "tier"
-	checkDir   = "check"
-	writerDir  = "writer"
-	damagedDir = "damaged"
+	headDir    = "head"     // which cluster the backup belongs to, and how far it can be restored
+	baseDir    = "base"     // the list of files of each base backup (a full copy of the log)
+	segmentDir = "segments" // those files
+	logDir     = "log"      // the entries that were appended after a base backup
+	tierDir    = "tier"     // records in tiered storage
+	checkDir   = "check"    // temporary objects that test access to the bucket
+	writerDir  = "writer"   // markers with which leaders declare that they write here
+	damagedDir = "damaged"  // markers for objects that were found damaged
 )
 
 const (

@@ -56,7 +56,8 @@ type ownership struct {
 
 // check returns an error unless the repository belongs to c, or to no cluster.
 func (o ownership) check(c Cluster) error {
-	// The newest base backup decides. Before the first one, every cluster that has reserved the repository counts.
+	// The owner is the cluster that wrote the newest base backup. If there is none yet, look at o.heads, the clusters
+	// that have reserved the repository: none but c may have done so.
 	owners := o.heads
 	if o.newest != nil {
 		owners = []Cluster{o.newest.Cluster}
@@ -64,7 +65,7 @@ func (o ownership) check(c Cluster) error {
 	for _, owner := range owners {
 		switch {
 		case owner == c:
-		case owner == 0:
+		case owner == 0: // backups made by zue-client have no cluster id
 			return errClientBackups
 		default:
 			return fmt.Errorf("%w: it belongs to cluster %s; choose another prefix, or restore that cluster with \"zue-server restore\"",
@@ -102,6 +103,7 @@ func CheckOwner(ctx context.Context, b bucket.Bucket, c Cluster) error {
 	if err != nil {
 		return err
 	}
+	// o.newest is the newest base backup. It names no cluster if a user made it with zue-client.
 	if o.newest != nil && o.newest.Cluster == 0 {
 		return errClientBackups
 	}

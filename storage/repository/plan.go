@@ -46,7 +46,8 @@ func (p *Point) after(base *BaseBackup) bool {
 	return p.Time.IsZero() || !base.Time.After(p.Time)
 }
 
-// within reports whether the log up to the end of segment is enough to reach the restore target p.
+// within reports whether a restore to the target p needs nothing after this archived segment. The target is an offset,
+// an entry index or a time. For a time, it uses segment.Passed: all later entries were appended after that moment.
 func (p *Point) within(segment *ArchivedSegment) bool {
 	return p.Offset > 0 && segment.Last.Offset >= p.Offset || p.Index > 0 && segment.Last.Index >= p.Index ||
 		!p.Time.IsZero() && segment.Passed > p.Time.UnixMilli()
@@ -59,18 +60,20 @@ type Plan struct {
 	ArchivedSegments []*ArchivedSegment
 	// End is the position after the last entry in these objects.
 	End storage.Position
-	// Inside means that the target may lie before the end of BaseBackup, because no earlier backup leads to it.
+	// Inside is true if the restore may have to stop in the middle of BaseBackup. That happens if no earlier base
+	// backup and its archived segments reach the target.
 	Inside bool
-	// Unreachable is nonzero if a gap in the archived segments keeps the plan from reaching the target. It is then the
-	// log-wide offset at which the segments after the gap end. Such a gap means that the cluster has not finished its
-	// uploads, or the base backup that would bridge it.
+	// Unreachable is 0 unless archived segments are missing between End and the target. It is then the log-wide offset
+	// at which the segments after that gap end. The cluster has yet to upload either the missing segments, or a newer
+	// base backup that makes them unnecessary.
 	Unreachable uint64
 
 	bucket bucket.Bucket
 }
 
-// Plan chooses the objects for a restore to p. It avoids a damaged base backup if an earlier one and the archived
-// segments can replace it. The error wraps [ErrEmpty], [ErrChanged] or [ErrMissing]; it may be a [*GapError].
+// Plan chooses the objects for a restore to the target p: a base backup, which is a full copy of the log, and the
+// archived segments that continue it. It avoids a damaged base backup if an earlier one and the archived segments can
+// replace it. The error wraps [ErrEmpty], [ErrChanged] or [ErrMissing]; it may be a [*GapError].
 func (c *Contents) Plan(p Point) (*Plan, error) {
 	if len(c.BaseBackups) == 0 {
 		return nil, c.errEmpty()
@@ -87,9 +90,11 @@ func (c *Contents) Plan(p Point) (*Plan, error) {
 		}
 	}
 	if !p.after(c.BaseBackups[wanted]) {
+		// The target lies within this base backup, so no archived segments are needed.
 		return c.planInside(c.BaseBackups[wanted])
 	}
 	// If that backup is damaged, fall back to an earlier one. The archived segments must then bridge the difference.
+	// That needs a cluster that uploads here (Owner), and a caller that has not asked for a specific backup.
 	used := wanted
 	for used > 0 && c.BaseBackups[used].Err != nil && c.Owner() != 0 && p.BaseBackup == "" {
 		used--
@@ -114,6 +119,7 @@ func (c *Contents) Plan(p Point) (*Plan, error) {
 	if next := c.nextBaseBackup(wanted, plan.End); next != nil && p.BaseBackup == "" {
 		return c.planInside(next)
 	}
+	// If more archived segments exist beyond a gap, tell the caller how far they go.
 	for i := range c.archived {
 		if last := c.archived[i].Last; last.Offset > plan.End.Offset {
 			plan.Unreachable = max(plan.Unreachable, last.Offset)
@@ -150,6 +156,7 @@ func (c *Contents) FindDeletion(ctx context.Context, matches func(body []byte) b
 		if !p.Deletes || p.Last.Index <= index {
 			continue
 		}
+		// Download the segment. The zero Position selects all its entries.
 		entries, err := p.excerpt(ctx, c.bucket, storage.Position{}, Transfer{})
 		if err != nil {
 			return 0, err
@@ -185,7 +192,8 @@ type planFile struct {
 	previousEnd storage.Position
 }
 
-// files returns the segment files of the restored log, in order.
+// files returns the segment files of the restored log, in order: those of the base backup, and then one for each
+// object with later entries (archived segment).
 func (p *Plan) files() (files []planFile) {
 	for _, f := range p.BaseBackup.manifest.Files {
 		files = append(files, planFile{name: f.name(), file: f})
@@ -194,6 +202,7 @@ func (p *Plan) files() (files []planFile) {
 	for _, segment := range p.ArchivedSegments {
 		f := planFile{name: layout.SegmentName(at.Index + 1), file: file{segment.Key(), segment.Size}}
 		if segment.Before < at.Index {
+			// The object begins before the previous file ends, so its first entries must be skipped.
 			f.overlap, f.previousEnd = segment, at
 		}
 		files, at = append(files, f), segment.Last
@@ -252,9 +261,9 @@ func (p *Plan) Fetch(ctx context.Context, fsys vfs.FS, dir string, t Transfer) e
 	return cmp.Or(err, fsys.SyncDir(dir))
 }
 
-// Verify downloads all base backups and archived segments, verifies their checksums and entries, and checks that the
-// archived segments continue the log. It returns [Contents.Problems], plus an error for each further damaged object. It
-// marks those objects in c, so that Ranges and Plan avoid them.
+// Verify downloads the whole backup: the full copies of the log (base backups), and the segments that were archived
+// after them. It verifies their checksums and entries. It returns the problems that c already knew of, plus an error
+// for each further damaged object. It marks those objects in c, so that a restore avoids them.
 func (c *Contents) Verify(ctx context.Context, t Transfer) (problems []error, err error) {
 	files := c.undamaged()
 	starts := make([]storage.Position, len(files))
@@ -285,6 +294,8 @@ func (c *Contents) Verify(ctx context.Context, t Transfer) (problems []error, er
 	for i := range c.archived {
 		c.archived[i].Err = cmp.Or(c.archived[i].Err, damage[c.archived[i].Key()])
 	}
+	// An intact segment may still come from a diverged copy of the cluster (a fork). So check that each archived
+	// segment starts where the previous one ends.
 	forks, err := c.findForks(ctx, startOf)
 	if err != nil {
 		return nil, err
@@ -303,9 +314,10 @@ func peekStart(segment *bufio.Reader) storage.Position {
 	return header.Before
 }
 
-// findForks finds archived segments that a diverged copy of the cluster has uploaded. After each base backup, it looks
-// for the first segment that does not start at the position, including the hash, at which the log so far ends. It marks
-// these segments as damaged and returns their errors. startOf maps each segment's key to its start position.
+// findForks finds archived segments that a diverged copy of the cluster has uploaded. From the end of each base backup,
+// it follows the archived segments in order. Each must continue exactly where the previous one ends, with the same hash
+// of the log. findForks marks the first one that does not as damaged, and returns the errors of all that it has marked.
+// startOf maps each segment's key to its start position.
 func (c *Contents) findForks(ctx context.Context, startOf map[string]storage.Position) (forks []error, err error) {
 	checked := map[storage.Position]bool{}
 	for _, base := range c.BaseBackups {
@@ -320,13 +332,13 @@ func (c *Contents) findForks(ctx context.Context, startOf map[string]storage.Pos
 			if p.Before < at.Index {
 				// The segment overlaps the previous object, so download it to compare the hash in its middle.
 				_, err := p.excerpt(ctx, c.bucket, at, Transfer{})
-				if isDamage(err) { // it has expired since it was read
+				if isDamage(err) { // the object was intact a moment ago, so it has just expired and been deleted
 					return append(forks, err), nil
 				}
 				if err != nil && !errors.Is(err, storage.ErrCorrupt) {
 					return nil, err
 				}
-				continues = err == nil
+				continues = err == nil // ErrCorrupt means that it has another hash there
 			}
 			if !continues {
 				p.Err = damagedError(p.Key(), "it does not continue the log; if two copies of a data directory have used this prefix, choose another one, with this one in --former-bucket if topics are tiered")

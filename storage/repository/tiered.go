@@ -64,8 +64,8 @@ func parseTieredKey(key string) (id TieredID, ok bool) {
 // Reach summarizes consecutive batches of a partition, so that a search can skip them.
 type Reach struct {
 	End, GlobalEnd uint64 // the offset after the last batch, in its partition and across all partitions
-	LastTerm       uint64
-	MaxTime        int64 // the greatest timestamp
+	LastTerm       uint64 // the raft term of the last batch
+	MaxTime        int64  // the greatest timestamp
 }
 
 // then returns the summary of r's batches followed by next's batches. It ends where next ends, and has the greater of
@@ -77,9 +77,11 @@ func (r Reach) then(next Reach) Reach {
 	return next
 }
 
-// Tiered describes a tiered object. A reader needs it to find and to verify the object's index.
+// Tiered describes a tiered object: batches of one partition in object storage, like Kafka's remote log segment. A
+// reader needs this description to find and to verify the object's index.
 type Tiered struct {
 	TieredID
+	// Reach has the object's end offsets, its last Raft term and its greatest timestamp.
 	Reach
 	FirstTerm uint64 // the Raft term of its first batch
 	Size      int64  // in bytes, without the checksum at its end
@@ -99,10 +101,10 @@ func (o *Tiered) Valid() bool {
 // Block is an entry in the index of a tiered object. It describes consecutive batches that are downloaded and verified
 // together.
 type Block struct {
-	Reach
-	Bytes, Batches int
+	Reach              // where the batches end, and their greatest timestamp
+	Bytes, Batches int // the block's size, and its number of batches
 
-	position int64
+	position int64 // where the block begins in the object
 	checksum uint32
 }
 
@@ -113,7 +115,8 @@ type TieredBatch struct {
 	Global uint64
 }
 
-// Reach returns the end offsets, the term and the greatest timestamp of the batch, which must be valid.
+// Reach returns where the batch ends, as an offset in its partition (End) and counted across all partitions
+// (GlobalEnd), with its Raft term and its greatest timestamp. The batch must be valid.
 func (b *TieredBatch) Reach() Reach {
 	h, _ := batch.ParseHeader(b.Body)
 	count := uint64(h.LastOffsetDelta) + 1
@@ -284,7 +287,7 @@ func (o *Tiered) parseIndex(index []byte) []Block {
 		return nil
 	}
 	blocks, le := make([]Block, o.Blocks), binary.LittleEndian
-	var all Reach
+	var all Reach // the end offsets, last term and greatest timestamp of the blocks so far
 	var position int64
 	for i := range blocks {
 		row := index[i*blockRowBytes:]
@@ -295,6 +298,7 @@ func (o *Tiered) parseIndex(index []byte) []Block {
 			checksum: le.Uint32(row[40:]),
 			position: position,
 		}
+		// Each block must advance the offset, and have at least one batch, but no more than fit into its bytes.
 		if k.End <= all.End || k.Batches < 1 || k.Batches > k.Bytes/tieredFrameBytes {
 			return nil
 		}
@@ -408,7 +412,7 @@ func tieredIn(objects []bucket.Object) TieredSizes {
 	sizes := TieredSizes{}
 	for _, o := range objects {
 		if id, ok := parseTieredKey(o.Key); ok {
-			sizes[id] = max(o.Size-trailerBytes, 0)
+			sizes[id] = max(o.Size-trailerBytes, 0) // without the checksum at the end of each object
 		}
 	}
 	return sizes

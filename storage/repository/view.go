@@ -50,7 +50,8 @@ func (v *View) Lock(name string, _ bool) (io.Closer, error) {
 	return nil, &fs.PathError{Op: "lock", Path: name, Err: fs.ErrNotExist}
 }
 
-// Open implements [vfs.FS].
+// Open implements [vfs.FS]. It opens a file of the backup as if the backup were a data directory. The state file comes
+// from the backup's manifest, and each other file from an object in the bucket.
 func (v *View) Open(name string, _ bool) (vfs.File, error) {
 	if filepath.Base(name) == layout.StateName {
 		return &viewFile{view: v, data: bytes.NewReader(v.plan.BaseBackup.manifest.State)}, nil
@@ -60,8 +61,8 @@ func (v *View) Open(name string, _ bool) (vfs.File, error) {
 		return nil, &fs.PathError{Op: "open", Path: name, Err: fs.ErrNotExist}
 	}
 	f := &viewFile{view: v, source: source}
-	// Download a small file at once. Do the same if the object overlaps the previous file, because its size is known
-	// only after the overlap is cut off.
+	// Download a small file at once. Do the same if its first entries repeat the end of the previous file: they must be
+	// cut off, and only then is the file's size known.
 	if source.overlap != nil || source.Size <= copyBytes {
 		return f, f.load()
 	}

@@ -75,10 +75,10 @@ type nameOp struct {
 // inode holds the contents of an in-memory file, both as readers see them and as they would survive a crash.
 type inode struct {
 	mu     sync.Mutex
-	data   []byte
-	synced []byte
-	// stuck holds the sectors that a failed Sync marked as clean although they are not durable. It maps each sector's
-	// number to its contents at that time.
+	data   []byte // what readers see
+	synced []byte // what is durable
+	// stuck holds the sectors that a failed Sync has marked as clean without making them durable. Later syncs skip such
+	// a sector until it is written again. The key is the sector's number, and the value its contents at the failure.
 	stuck map[int]string
 	maps  int // number of open mappings
 }
@@ -204,11 +204,12 @@ func (m *Mem) check(op Op, name string) error {
 	if err := m.begin(op, name); err != nil {
 		return err
 	}
-	m.mu.Unlock()
+	m.mu.Unlock() // begin has locked it
 	return nil
 }
 
-// MkdirAll implements [FS]. The directories, which have nil inodes, are durable at once.
+// MkdirAll implements [FS]. It stores each directory as a name with a nil inode. The name also goes into m.synced at
+// once, so it survives a simulated crash.
 func (m *Mem) MkdirAll(dir string) error {
 	m.mu.Lock()
 	defer m.mu.Unlock()
@@ -247,7 +248,7 @@ func (m *Mem) Create(name string) (File, error) {
 	if err := m.begin(OpCreate, name); err != nil {
 		return nil, err
 	}
-	defer m.mu.Unlock()
+	defer m.mu.Unlock() // begin has locked it
 	name = filepath.Clean(name)
 	if _, exists := m.names[name]; exists {
 		return nil, &fs.PathError{Op: "create", Path: name, Err: fs.ErrExist}
@@ -281,7 +282,7 @@ func (m *Mem) Link(oldName, newName string) error {
 	if err := m.begin(OpLink, newName); err != nil {
 		return err
 	}
-	defer m.mu.Unlock()
+	defer m.mu.Unlock() // begin has locked it
 	oldName, newName = filepath.Clean(oldName), filepath.Clean(newName)
 	n := m.names[oldName]
 	if n == nil || !m.isDir(filepath.Dir(newName)) {
@@ -299,7 +300,7 @@ func (m *Mem) Rename(oldName, newName string) error {
 	if err := m.begin(OpRename, oldName); err != nil {
 		return err
 	}
-	defer m.mu.Unlock()
+	defer m.mu.Unlock() // begin has locked it
 	oldName, newName = filepath.Clean(oldName), filepath.Clean(newName)
 	n, exists := m.names[oldName]
 	_, taken := m.names[newName]
@@ -526,6 +527,7 @@ func (f *memFile) WriteSync(p []byte, off int64) error {
 	return f.sync(func(n *inode) {
 		// The length and the written sectors are now durable.
 		n.synced = append(n.synced, make([]byte, max(0, len(n.data)-len(n.synced)))...)
+		// Widen the written range to whole sectors: round its start down and its end up.
 		from, to := int(off)&^(sectorSize-1), min((int(off)+len(p)+sectorSize-1)&^(sectorSize-1), len(n.data))
 		copy(n.synced[from:to], n.data[from:to])
 	})
@@ -595,6 +597,7 @@ func (f *memFile) Map(length int, writable bool) (Mapping, error) {
 	return &memMapping{f.fs, f.inode, f.inode.data[:length:length]}, nil
 }
 
+// Close only lowers the file system's count of resources in use.
 func (f *memFile) Close() error {
 	f.fs.use(-1)
 	return nil

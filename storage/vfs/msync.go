@@ -39,6 +39,7 @@ func (f *msyncFile) Sync() error {
 	return f.File.Sync()
 }
 
+// msync writes the modified pages of all writable mappings to the file.
 func (f *msyncFile) msync() error {
 	f.mu.Lock()
 	defer f.mu.Unlock()

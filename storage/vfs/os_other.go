@@ -10,6 +10,7 @@ func datasync(f *os.File) error { return f.Sync() }
 
 func writeSync(f *os.File, p []byte, off int64) error { return writeThenSync(f, p, off) }
 
+// allocate reserves disk space by extending f with zeros from currentSize to size.
 func allocate(f *os.File, currentSize, size int64) error {
 	return writeZeros(f, currentSize, max(size-currentSize, 0))
 }

@@ -16,7 +16,7 @@ func Listen(t testing.TB) net.Listener {
 	return listenConsecutive(t, 1)[0]
 }
 
-// FreePorts returns n consecutive free ports, which stay free like the port of [Listen].
+// FreePorts returns n consecutive free ports. No other test takes them until this one ends.
 func FreePorts(t testing.TB, n int) (ports []int) {
 	t.Helper()
 	for _, l := range listenConsecutive(t, n) {

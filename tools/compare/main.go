@@ -31,15 +31,15 @@ import (
 
 // options are the flags of the command.
 type options struct {
-	nodes     []int
-	systems   []system
-	workloads *regexp.Regexp
-	passes    int
-	duration  time.Duration
-	bytes     int64
-	server    string
-	port      int
-	chart     string
+	nodes     []int          // the cluster sizes to measure
+	systems   []system       // the systems to compare, such as Zue and Kafka
+	workloads *regexp.Regexp // selects the workloads to run
+	passes    int            // how often each workload runs
+	duration  time.Duration  // the length of a measurement
+	bytes     int64          // the size of each topic that is read from disk
+	server    string         // the path of zue-server; "": build it
+	port      int            // the first of the ports to listen on
+	chart     string         // the SVG file to draw the results into; "": none
 }
 
 func main() {
@@ -223,6 +223,7 @@ func (c *comparison) runWorkload(ctx context.Context, cl *cluster, w workload) (
 	}
 	if w.cold {
 		// The workload needs an empty page cache. The kernel does not evict mapped pages, so restart the brokers first.
+		// The duration is a pause in which the brokers finish their background work after the start.
 		if err := cl.restart(ctx, c.duration*3/4); err != nil {
 			return nil, err
 		}
@@ -241,6 +242,7 @@ func (c *comparison) runWorkload(ctx context.Context, cl *cluster, w workload) (
 		}
 	}
 	j := c.jobFor(cl, w.job)
+	// Kafka does not fsync by default. With invertFsync, the job sets flush.messages=1 so that it does.
 	j.Flush = cl.system.kafka && cl.system.invertFsync
 	return j.run(ctx)
 }

@@ -41,8 +41,9 @@ type suite struct {
 	workloads  []workload
 }
 
-// The client loads that warm up Kafka's JVM before a measurement, followed by the list of them that each kind of
-// workload needs. Every list includes warmRequests, so that the JIT compiles Kafka's common request path.
+// Before a measurement, clients put load on Kafka to warm up its JVM. The first block defines these loads. The second
+// block lists the loads that each kind of benchmark needs. Every list includes warmRequests, so that the JIT compiles
+// Kafka's common request path.
 var (
 	warmStream   = &job{Kind: "stream", Partitions: 8, Size: 100}
 	warmRequests = &job{Kind: "single", Clients: 8, Partitions: 8, Size: 100}
@@ -109,6 +110,9 @@ var suites = []suite{
 
 // coldSuite returns the workloads that fill a topic and then read it with an empty page cache. batch is the number of
 // 1 KiB records in each record batch.
+//
+// After the fill, they read one partition, read all partitions, look up a timestamp, and measure how much such a reader
+// delays producers.
 func coldSuite(partitions, batch int) suite {
 	prefix := fmt.Sprintf("cold-%d-", partitions)
 	return suite{nodes: 1, needsFirst: true, workloads: []workload{

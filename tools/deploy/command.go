@@ -25,11 +25,11 @@ type app struct {
 	stdin          io.Reader
 	stdout, stderr io.Writer
 
-	inventory string
-	programs  string
-	timeout   time.Duration
-	json      bool
-	started   time.Time
+	inventory string        // the file that lists the machines
+	programs  string        // the directory with the binaries to install
+	timeout   time.Duration // how long each step may wait for the cluster
+	json      bool          // print each step as JSON
+	started   time.Time     // progress lines show the time since then
 }
 
 // run executes a command line, and returns the exit code.

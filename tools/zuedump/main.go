@@ -44,12 +44,12 @@ func run(ctx context.Context, args []string, stdout, stderr io.Writer) int {
 // config has the values of the command line.
 type config struct {
 	path     string
-	records  bool
-	full     bool
-	check    bool
-	json     bool
-	index    bool
-	state    bool
+	records  bool   // print the records, with long keys and values truncated
+	full     bool   // print the records in full
+	check    bool   // check all records, and print a summary and all damage
+	json     bool   // print one JSON object per line
+	index    bool   // print the index files instead of the entries
+	state    bool   // print the state file instead of the entries
 	from, to uint64 // the first and the last offset to print
 }
 

@@ -94,6 +94,8 @@ func newAborts(listed []kmsg.FetchResponseTopicPartitionAbortedTransaction) abor
 // hide reports whether a batch must be skipped because it is aborted or a transaction marker. end is the offset after
 // the batch. It must be called for every batch, in order.
 func (a *aborts) hide(h *batch.Header, marker bool, end int64) bool {
+	// a.later has the fetch response's aborted transactions that have not begun yet. Once one begins, its producer is
+	// in a.open, and that producer's batches are aborted up to its next marker.
 	for len(a.later) > 0 && a.later[0].FirstOffset < end {
 		a.open[a.later[0].ProducerID] = true
 		a.later = a.later[1:]

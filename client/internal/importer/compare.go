@@ -201,6 +201,7 @@ func (c *comparison) pass(source, zue reader) error {
 		if err != nil || original == nil && copied == nil {
 			return err
 		}
+		// Take the lowest offset that either side has next. A side without a record at that offset is compared as nil.
 		offset := min(offsetOf(original), offsetOf(copied))
 		if offsetOf(original) == offset {
 			source.records = source.records[1:]
@@ -269,7 +270,9 @@ type lastRecords struct {
 // value there: it has no record, or the newest one is a tombstone.
 type lastOffsets struct{ original, copied uint64 }
 
-// add notes the source's record and Zue's record at one offset as the newest of their key. One of them may be nil.
+// add takes the source's record and Zue's record at the same offset, and notes each as the newest of its key. One of
+// them may be nil. To save memory, a compacted partition is compared in several passes. Each pass tracks only the keys
+// whose hash has l.value in its low bits (l.mask).
 func (l *lastRecords) add(original, copied *batch.Record) {
 	key := cmp.Or(original, copied).Key
 	hash := maphash.Bytes(l.seed, key)
@@ -283,6 +286,7 @@ func (l *lastRecords) add(original, copied *batch.Record) {
 	l.offsets[hash] = lastOffsets{latest(last.original, original), latest(last.copied, copied)}
 	if len(l.offsets) > l.limit {
 		// Too many keys are in memory. Split them by one more bit of the hash, and leave one half for a later pass.
+		// For example, a pass over the hashes that end in binary 1 keeps those that end in 01, and postpones 11.
 		bit := l.mask + 1
 		l.mask |= bit
 		l.postponed = append(l.postponed, keyShare{l.mask, l.value | bit})

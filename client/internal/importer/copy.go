@@ -17,6 +17,7 @@ func (im *Importer) CopyPartition(ctx context.Context, from, to *client.Partitio
 		sourcePartition: &sourcePartition{start: int64(bounds.First), stable: int64(bounds.End)},
 		number:          to.Number(),
 	}
+	// p.zueEnd is the target's end offset, which grows with each append.
 	for p.zueEnd < p.stable {
 		batches, next, err := im.fetchZue(ctx, from, p)
 		if err != nil {

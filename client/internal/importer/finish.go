@@ -63,14 +63,15 @@ func (im *Importer) Finish(ctx context.Context, o FinishOptions) (*Finished, err
 		im.warnOfGrowth(ctx, first.finished)
 		return &Finished{Others: first.others}, nil
 	}
-	if err := im.Run(ctx, false); err != nil {
+	if err := im.Run(ctx, false); err != nil { // false: stop once the copy has caught up
 		return nil, err
 	}
 	// Wait out o.Quiet, so that a producer that is still running shows up in the source's end offsets.
 	if err := pause(ctx, time.Until(quiet)); err != nil {
 		return nil, err
 	}
-	// The comparison can take a long time, so check the other preconditions first, and again afterwards.
+	// finalState checks that the source is unchanged, that Zue has all records, and that the groups can move. The
+	// comparison can take a long time, so check that both before and after it.
 	checked, groups, err := im.finalState(ctx, first, o)
 	if err != nil {
 		return nil, err
@@ -209,7 +210,7 @@ func (im *Importer) compareWhole(ctx context.Context, p *partition) error {
 	var failed time.Time // of the first failure
 	for {
 		start := p.start
-		err := im.compare(ctx, p, max(start, p.zueStart), false)
+		err := im.compare(ctx, p, max(start, p.zueStart), false) // false: the copy is complete, not partial
 		if err == nil {
 			return nil
 		}

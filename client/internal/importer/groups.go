@@ -92,6 +92,7 @@ func (im *Importer) checkStopped(ctx context.Context, s *snapshot, groups []grou
 				continue
 			}
 			o, _ := g.offsets.Lookup(p.topic.name, p.index)
+			// Look in Zue's copy of the partition for a record at or after the group's committed offset.
 			unread, err := im.readZue(ctx, p, max(o.At, p.zueStart), p.zueEnd).peek()
 			if err != nil {
 				return err

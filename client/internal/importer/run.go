@@ -47,6 +47,8 @@ func (im *Importer) Run(ctx context.Context, follow bool) error {
 			clear(im.stopped) // needs no lock, because no goroutine is copying between rounds
 		}
 		copied := im.bytes.Load()
+		// A round copies the records that the source has when the round begins. complete is false if it ran out of
+		// time. s is the round's snapshot of the topics and offsets.
 		s, complete, err := im.round(ctx)
 		if err == nil || errors.Is(err, errOvertaken) || im.bytes.Load() > copied {
 			progressed = time.Now()
@@ -54,7 +56,7 @@ func (im *Importer) Run(ctx context.Context, follow bool) error {
 		switch {
 		case ctx.Err() != nil:
 			return ctx.Err()
-		case errors.As(err, new(*conflict)): // the next round skips the topic
+		case errors.As(err, new(*conflict)): // one topic cannot be imported; the next round skips it
 			continue
 		case errors.Is(err, errOvertaken):
 			im.warn("another import is copying the same records, which does no harm")
@@ -172,7 +174,8 @@ func (im *Importer) verify(ctx context.Context, s *snapshot) (failure error) {
 func (im *Importer) checkStart(p *partition) {
 	previousStart, seen := im.starts[p.number]
 	im.starts[p.number] = p.start
-	// Records that were already gone when the import began need no warning.
+	// The offsets from first to p.start are lost: Zue does not have them, and the source has removed them since the
+	// last check. On the first check of an empty copy, they were gone before the import began, so they need no warning.
 	if first := max(previousStart, p.zueEnd); first < p.start && (seen || p.zueEnd > 0) {
 		im.warn(fmt.Sprintf("the source has removed the offsets %d to %d of %s before they were copied",
 			first, p.start-1, p))
@@ -194,6 +197,7 @@ func (im *Importer) copyAll(ctx context.Context, partitions []*partition) error 
 	var copies errgroup.Group
 	copies.SetLimit(lanes)
 	for led := range maps.Values(byLeader) { // in a random order, so that no broker waits for ever
+		// Spread the broker's partitions evenly over the lanes, with at most lanePartitions in each.
 		for lane := range slices.Chunk(led, min((len(led)+lanes-1)/lanes, lanePartitions)) {
 			copies.Go(func() error { return im.copyLane(ctx, lane, until) })
 		}
@@ -331,6 +335,7 @@ func (a *appender) add(ctx context.Context, p *partition, b batch.Framed) error 
 	p.zueEnd = int64(b.Offset) + int64(h.LastOffsetDelta) + 1
 	a.size += len(b.Body)
 	a.done.Records += int64(h.Count)
+	// a.done.Lag counts the offsets by which the import's lag will shrink when the queued batches are flushed.
 	a.done.Lag += p.next() - before
 	return nil
 }

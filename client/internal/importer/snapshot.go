@@ -128,7 +128,8 @@ func (im *Importer) takeSnapshot(ctx context.Context) (*snapshot, error) {
 }
 
 // conflict returns the reason why the import cannot continue into Zue's existing topic of this name, or nil if it can.
-// cluster is the source's "<cluster id>/".
+// Zue stores the origin of an imported topic in Source, as "<cluster id>/<topic id>" with an optional suffix. cluster
+// is the "<cluster id>/" of the current source.
 func (t *topic) conflict(cluster string) *conflict {
 	switch {
 	case !t.begun():

@@ -84,6 +84,8 @@ func (c *settingsCheck) check(ctx context.Context, configs []kadm.Config) (topic
 	}
 	wanted := client.Settings{}
 	for _, s := range configs {
+		// Copy the configs that the topic sets itself. Those listed in inherited decide which records a topic keeps and
+		// accepts, so copy them even if they come from the broker, unless Zue has the same default.
 		own := s.Source == kmsg.ConfigSourceDynamicTopicConfig
 		if s.Value != nil && (own || slices.Contains(inherited, s.Key) && *s.Value != c.defaults[s.Key]) {
 			wanted[s.Key] = cmp.Or(*s.Value, " ") // an empty list; "" would mean the default

@@ -36,11 +36,12 @@ type slot struct{ topic, index int32 }
 
 // load holds the partitions that the uniform assignor has given to one member so far.
 type load struct {
-	member, subscription int // indexes into Group.Members and Group.Subscriptions
-	slots                []slot
-	// slots[:unchecked] may still move to another member in this pass.
+	member, subscription int    // indexes into Group.Members and Group.Subscriptions
+	slots                []slot // the member's partitions
+	// Balancing considers each partition in turn for a move to another member. slots[:unchecked] are still to come.
 	unchecked int
-	// positions holds the member's index in the heap of receivers and in the heap of donors, or -1 if it is not there.
+	// Balancing uses two heaps: receivers has the least loaded member on top, and donors the most loaded one. positions
+	// holds this member's index in each, or -1 if it is not there.
 	positions [2]int
 }
 
@@ -92,8 +93,9 @@ type balancer struct {
 	donors    loadHeap   // the members that may give up partitions in this pass
 }
 
-// newBalancer returns the uniform assignor's initial state, in which no member has partitions or is in a heap (position
-// -1).
+// newBalancer returns the uniform assignor's initial state, in which no member has partitions. The balancer keeps
+// members in two kinds of heaps: donors give up partitions, and receivers take them. The heaps start empty, so both
+// heap positions of each member are -1.
 func newBalancer(g Group) *balancer {
 	b := &balancer{
 		topics:    g.topics(),
@@ -125,8 +127,8 @@ func (b *balancer) keepTargets(g Group) (taken [][]bool) {
 				m.slots = append(m.slots, slot{topic, p.Index})
 			}
 		}
-		// A donor gives up its last slots first. Sorting by index interleaves the topics, so that it gives up a part of
-		// each, and a busy topic does not stay with one member.
+		// m.slots lists the member's partitions. If it has too many, it later gives up the last ones. Sort them as a0,
+		// b0, a1, b1, so that it gives up a part of each topic, and a busy topic does not stay with one member.
 		slices.SortStableFunc(m.slots, func(a, b slot) int { return cmp.Compare(a.index, b.index) })
 		// Add the member to the heap from which the least loaded member of its subscription is picked.
 		heap.Push(&b.receivers[m.subscription], m)
@@ -181,6 +183,8 @@ func (b *balancer) reorder(m *load) {
 // movePartitions runs one balancing pass, and reports whether any partition has moved. It considers each partition
 // once, always from the most loaded member, and moves it if another subscriber has at least two partitions fewer.
 func (b *balancer) movePartitions() (moved bool) {
+	// m.slots holds a member's partitions, of which the first m.unchecked are still to be considered. b.donors is a
+	// heap with the most loaded member on top.
 	for _, m := range b.members {
 		m.unchecked = len(m.slots)
 		heap.Push(&b.donors, m)

@@ -49,6 +49,7 @@ func (id *Identity) hasToken() bool { return id.Token != api.TokenHash{} }
 // noAuth returns the most specific error for an anonymous client of a server that requires authentication.
 func (id *Identity) noAuth() error {
 	if id.Unchecked {
+		// The client sent a certificate before this node knew any users. Only a new handshake can check it.
 		return ErrReconnect
 	}
 	if id.CertificateErr != nil {
@@ -79,7 +80,8 @@ func (s *Store) Claim(ctx context.Context, name string, m scram.Mechanism) (Iden
 	// Clients do not retry after the error "no users" below. So a node that has seen no users first catches up with the
 	// leader, in case the first user was just added.
 	if s.mayHaveUsers() && !s.AuthRequired() {
-		if _, err := s.Table(ctx, CatchUpWait); err != nil { // a joining node refuses without the longer wait
+		// Try a short wait first, so that a node that is still joining fails here, before the longer noUsersWait.
+		if _, err := s.Table(ctx, CatchUpWait); err != nil {
 			return Identity{}, err
 		}
 		if err := s.catchUp(ctx, noUsersWait); err != nil {
@@ -107,8 +109,8 @@ func (s *Store) Certify(ctx context.Context, c *x509.Certificate) (Identity, err
 	byWhole := t.users[whole] != nil
 	byCommon := t.users[common] != nil && plainName.MatchString(common) // so that it cannot pose as another subject
 	switch {
-	// Otherwise, deleting its user would give the certificate the permissions of the other one.
 	case byWhole && byCommon:
+		// If we chose one user, deleting that user would give the certificate the permissions of the other.
 		return Identity{}, errcode.New(errcode.Unauthenticated,
 			"the certificate matches two users, %.200q and %s: delete one of them", whole, common)
 	case byWhole:
@@ -281,8 +283,10 @@ func remedy(permission api.Permission) string {
 
 // MayUseGroup reports whether the client has a permission on a consumer group.
 //
-// Zue's own grants are broader than Kafka ACLs in two ways. Read implies delete. And a grant on any topic also applies
-// to every group on which no user has been explicitly granted read or admin.
+// Zue's own grants are broader than Kafka ACLs in two ways:
+//   - Read implies delete.
+//   - A grant on any topic also applies to all unrestricted groups. A group becomes restricted once any user is
+//     explicitly granted read or admin on it.
 func (r Authorizer) MayUseGroup(permission api.Permission, group string) bool {
 	if r.Administrator() {
 		return true

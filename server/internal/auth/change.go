@@ -58,7 +58,9 @@ type UserChange struct {
 // the same user or token again succeeds, so that clients can retry.
 func (t *Table) Change(changes []UserChange, author Identity) ([]byte, error) {
 	permissions := All
-	if author.IsUser() { // checked again, or a waiting change could undo the lockout of its author
+	// Look up the author's permissions again. They may have been revoked while the request waited, and the request
+	// could otherwise grant them back.
+	if author.IsUser() {
 		permissions = t.permissions(&author)
 	}
 	next := &Table{seed: t.seed, users: map[string]*User{}}
@@ -76,7 +78,7 @@ func (t *Table) Change(changes []UserChange, author Identity) ([]byte, error) {
 		}
 		u := next.users[m.Name]
 		if first {
-			// The seed is for the decoy salts that hide which user names exist.
+			// A login as an unknown user gets a fake SCRAM salt derived from this seed, which hides that it is unknown.
 			_, _ = rand.Read(next.seed[:]) // never fails
 			u.Grants = []api.Grant{Everything}
 		} else if len(u.Credentials) == 0 && len(u.Grants) == 0 {

@@ -40,8 +40,8 @@ type passwordCache struct {
 	key []byte // random, and never leaves the process
 
 	mu         sync.Mutex
-	digests    map[string][]byte      // by name
-	rejections map[string]Fingerprint // by digest
+	digests    map[string][]byte      // the hash of the last correct password, by user name
+	rejections map[string]Fingerprint // by the hash of a wrong password: the value that identifies repeats of it
 }
 
 func newPasswordCache() *passwordCache {
@@ -77,6 +77,7 @@ func (p *passwordCache) check(id *Identity, password string) (wrong Fingerprint,
 }
 
 // reject remembers a wrong password for rejectionLifetime, so that a flood of repeats does not run PBKDF2 for each one.
+// digest is a fast hash of the password. wrong is its slow hash, which a repeat then gets from the cache.
 func (p *passwordCache) reject(digest string, wrong Fingerprint) {
 	p.mu.Lock()
 	defer p.mu.Unlock()

@@ -61,9 +61,9 @@ type Store struct {
 	authRequired atomic.Bool   // is never reset
 	savedVersion atomic.Uint64 // the version in AuthRequiredFile
 	loaded       atomic.Pointer[Table]
-	// needsReadIndex is set from the start of a joining node until its first successful read index request. The node's
-	// role does not show when it has the users, because it can become a voter before the entries that it has copied are
-	// readable.
+	// needsReadIndex means that this node has started as a joining node, and may not have the users yet. It is cleared
+	// when a Raft ReadIndex request succeeds. Becoming a voter is not enough, because the entries that the node has
+	// copied may not be readable yet.
 	needsReadIndex atomic.Bool
 
 	loading sync.Mutex
@@ -116,12 +116,11 @@ func (s *Store) CheckSecret() error {
 	return nil
 }
 
-// Table returns the newest user table in this node's log. If that may be stale, because the node has not caught up
-// since joining or has seen a newer version before, Table first waits up to timeout to catch up with the leader. The
-// error is an [errcode.Error].
+// Table returns the newest user table in this node's log. If that table may be stale, Table first waits up to timeout
+// for the node to catch up with the leader. The error is an [errcode.Error].
 func (s *Store) Table(ctx context.Context, timeout time.Duration) (*Table, error) {
-	// A node that started out as joining must catch up once. Check this before using the cached table, which may be an
-	// empty one from a time when the node had no reason to expect users.
+	// A node that has joined a cluster must catch up once to get the users. Do that before looking at the cache,
+	// s.loaded, because the node may have cached an empty table before it knew that there could be users.
 	if s.needsReadIndex.Load() && s.mayHaveUsers() {
 		if err := s.catchUp(ctx, timeout); err != nil {
 			return nil, err
@@ -135,7 +134,8 @@ func (s *Store) Table(ctx context.Context, timeout time.Duration) (*Table, error
 	if loaded != nil && loaded.version == version {
 		return loaded, nil
 	}
-	// savedVersion is the version recorded in the data directory. A lower one means that the log has lost changes.
+	// Also catch up if the node is still joining and has no table yet, or if its log has lost changes. The loss shows
+	// as a version below savedVersion, which the node keeps in a file outside the log.
 	mayMissUsers := loaded == nil && s.mayHaveUsers() && s.joining(ctx)
 	if mayMissUsers || version < s.savedVersion.Load() {
 		if err := s.catchUp(ctx, timeout); err != nil {

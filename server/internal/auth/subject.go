@@ -18,7 +18,7 @@ type attributeSET []struct {
 }
 
 var (
-	// attributeNames has the keywords of RFC 2253.
+	// attributeNames maps the OIDs in a certificate's subject to their keywords in RFC 2253.
 	attributeNames = map[string]string{
 		"2.5.4.3":                    "CN",
 		"2.5.4.6":                    "C",
@@ -30,7 +30,9 @@ var (
 		"0.9.2342.19200300.100.1.25": "DC",
 		"0.9.2342.19200300.100.1.1":  "UID",
 	}
-	textTags       = []int{asn1.TagUTF8String, asn1.TagPrintableString, asn1.TagT61String, asn1.TagIA5String}
+	// textTags are the ASN.1 types whose values are printed as text. Others are printed in hexadecimal.
+	textTags = []int{asn1.TagUTF8String, asn1.TagPrintableString, asn1.TagT61String, asn1.TagIA5String}
+	// specialInValue matches the characters that need a backslash in such a text.
 	specialInValue = regexp.MustCompile(`[,=+<>#;"\\]|^ | $`)
 )
 

@@ -35,11 +35,11 @@ type TLSOptions struct {
 
 // certificates holds the parsed TLS files. It is replaced as a whole when one of them changes.
 type certificates struct {
-	files      [4]string // their contents
+	files      [4]string // contents of the certificate, key, CA and client CA files
 	own        tls.Certificate
 	trustedCAs *x509.CertPool
-	accepting  *tls.Config
-	watched    []watchedCertificate
+	accepting  *tls.Config          // for incoming connections
+	watched    []watchedCertificate // the server warns before these expire
 }
 
 // loadCertificates reads and validates the TLS files, and starts using them if they have changed.
@@ -88,6 +88,7 @@ func (k *Keyring) loadCertificates() (err error) {
 		}
 		return nil, nil
 	}
+	// Register the certificates for expiry warnings.
 	c.watch(o.CertFile, c.files[0])
 	c.watch(o.CAFile, c.files[2])
 	if o.ClientCAFile != o.CAFile {
@@ -100,7 +101,7 @@ func (k *Keyring) loadCertificates() (err error) {
 // checkOwn checks the server's certificate as other nodes do, except for its host names.
 func (c *certificates) checkOwn() error {
 	o := x509.VerifyOptions{Roots: c.trustedCAs, Intermediates: x509.NewCertPool()}
-	o.Intermediates.AppendCertsFromPEM([]byte(c.files[0]))
+	o.Intermediates.AppendCertsFromPEM([]byte(c.files[0])) // the contents of the certificate file
 	for _, usage := range []x509.ExtKeyUsage{x509.ExtKeyUsageServerAuth, x509.ExtKeyUsageClientAuth} {
 		o.KeyUsages = []x509.ExtKeyUsage{usage}
 		if _, err := c.own.Leaf.Verify(o); err != nil {
@@ -173,8 +174,9 @@ func CheckNode(conn net.Conn) error {
 		return nil
 	}
 	state := secure.ConnectionState()
-	if state.NegotiatedProtocol != nodeProtocol { // the CA for users may have signed the certificate
-		// Treat the client as if it had no certificate, which always fails.
+	if state.NegotiatedProtocol != nodeProtocol {
+		// The handshake insists on the nodes' CA only if the client asks for nodeProtocol (ALPN). This client did not,
+		// so the users' CA may have signed its certificate. Refuse it as if it had none.
 		return checkNode(nil)
 	}
 	return checkNode(state.PeerCertificates)

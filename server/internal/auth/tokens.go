@@ -24,6 +24,7 @@ var (
 		"authentication is no longer valid: the token was revoked, or its user was deleted")
 	errTokenExpired = errcode.New(errcode.Unauthenticated, "the token has expired: create a new one")
 
+	// validLabel matches text without Unicode's category C, which has control and other invisible characters.
 	validLabel = regexp.MustCompile(`^\PC*$`)
 )
 

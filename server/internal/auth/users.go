@@ -79,7 +79,8 @@ func Matches(pattern, name string) bool {
 
 // Table is a set of users. The zero value has none.
 type Table struct {
-	// seed is a random key for the decoy salts of unknown users, which hide which users exist.
+	// seed is a random key from which fake SCRAM salts for unknown users are derived. A client that tries to log in
+	// then cannot tell which users exist.
 	seed             [32]byte
 	users            map[string]*User
 	tokens           map[api.TokenHash]ownedToken

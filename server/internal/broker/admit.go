@@ -36,6 +36,7 @@ type batchChecks struct {
 // invalid batch also fails the whole request, through a.Err. If a.Independent is set, the other batches continue.
 func (c *Caller) admit(a *Append, b *Batch, earlier *batchChecks) {
 	if b.Err == nil {
+		// The errors of a request may list only maxListed invalid records in total.
 		b.Err = c.checkBatch(a, b, maxListed-earlier.listed)
 	}
 	if b.Err != nil && a.Imported {
@@ -195,7 +196,7 @@ func (b *Broker) noteRefusal(client string, to *PartitionRef, err error) {
 		return
 	}
 	where := slog.String("topic", to.topic)
-	if !to.named { // the node's callbacks must not wait for a search of the name
+	if !to.named { // looking up the topic's name could delay the replication layer, whose callbacks call this
 		where = slog.Any("partition_number", to.number)
 	}
 	b.Logger.Warn("refused a batch", "client", client, where, "err", err, "refused_since_start", count)

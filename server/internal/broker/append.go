@@ -21,8 +21,8 @@ const (
 	AppendOverhead = 256
 	// maxEntry is the maximum size, in bytes, of the single-record appends that a [Run] combines into one log entry.
 	maxEntry = 4 << 20
-	// maxStreamedEntry is the size, in bytes, at which the independent batches of a request continue in the next log
-	// entry. It leaves space for the entry's table of batches in a pooled buffer.
+	// maxStreamedEntry is the size, in bytes, at which a non-atomic produce request is split into several log entries.
+	// It is 1 KiB less than the largest pooled buffer, so that the entry's table of batches fits into that buffer, too.
 	maxStreamedEntry = limit.MaxPooled - 1<<10
 	// maxRun is the maximum number of records in a [Run].
 	maxRun = 1024
@@ -42,8 +42,9 @@ type Append struct {
 	Imported bool
 	// ResponseBytes is the memory that the caller keeps until Done, besides AppendOverhead for each batch.
 	ResponseBytes int
-	// Last says that the client has sent no further request, and Alone that this is its only append in flight. The node
-	// uses both to decide how long it gathers the records of a [Run], or small independent batches, for one entry.
+	// The node may briefly delay single records and small independent batches, so that several share one log entry.
+	// Two hints tell it how long to wait. Last: the client has sent no further request. Alone: the client has no other
+	// append in flight.
 	Last, Alone bool
 	// Done is called once when the outcome is known: from any goroutine, possibly at once. It must not block.
 	Done func()
@@ -78,7 +79,8 @@ type Batch struct {
 	// write to the partition, so authorization errors take precedence.
 	Malformed error
 
-	// Err is why an independent batch has failed. If the caller sets it, the broker skips the batch.
+	// Err is why this batch has failed, if the request's batches can fail separately. If the caller sets it, the broker
+	// skips the batch.
 	Err error
 	// First is the offset of the first record, and Start the log start offset at the time of the request.
 	First, Start uint64
@@ -206,12 +208,13 @@ func (a *Append) finish() {
 type entry struct {
 	broker   *Broker
 	parent   *Append
-	client   string  // the user or address, for log lines
-	batches  []Batch // the valid ones have been copied into append
-	append   core.Append
-	reserved int64 // bytes taken from Limits.Appends
+	client   string      // the user or address, for log lines
+	batches  []Batch     // this entry's part of parent.Batches, including invalid ones
+	append   core.Append // the request to the replication layer, with only the valid batches
+	reserved int64       // bytes reserved from the limit on appends in flight
 
-	// Callbacks for the node. They are allocated once, because entries are reused.
+	// The node calls one of these when it has appended batches or single records. They are allocated once, because
+	// entries are reused.
 	onBatches func(*core.Append)
 	onRecords gather.Done
 }
@@ -243,6 +246,7 @@ func (c *Caller) newEntry(a *Append, size int, r *Run) *entry {
 func (e *entry) batchesDone(done *core.Append) {
 	a, rows := e.parent, done.Batches
 	err := e.broker.clientError(done.Err, done.Leader)
+	// Unless its batches succeed or fail independently, the request a also has one overall result.
 	if !a.Independent {
 		a.Err, a.Term = err, done.Term
 		// Copies counts the disks that have the entry, which is known only if each append is synced.
@@ -366,7 +370,7 @@ func (r *Run) releaseBuffer(replacement []batch.Record) {
 		*r.pooled = r.records
 		runBuffers.Put(r.pooled)
 	}
-	clear(r.first[:])
+	clear(r.first[:]) // the inline buffer that is used for a single record
 	r.records, r.pooled = replacement, nil
 }
 
@@ -389,7 +393,8 @@ func (c *Caller) createProducerID(api.None) (int64, error) {
 	if err := b.Node.Append(b.Limits.Aborted, a); err != nil {
 		return 0, err
 	}
-	return b.catalog.Producers().ID(a.Index), b.syncNow() // or another producer could get the same id after a crash
+	// Sync the entry under any sync policy. If a crash lost it, another producer could get the same id.
+	return b.catalog.Producers().ID(a.Index), b.syncNow()
 }
 
 // NewProducerID returns an id for an idempotent producer, if the caller may append to some topic. Only the caller's

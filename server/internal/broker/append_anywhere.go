@@ -98,7 +98,8 @@ func (c *Caller) appendForwarded(batches forwardedBatches) (appendOutcome, error
 // that the caller can retry.
 func (c *Caller) appendLocally(batches []Batch) (outcome appendOutcome, err error) {
 	done := make(chan struct{})
-	// A single batch may share its entry with other appends.
+	// Independent lets a single batch share its log entry with other appends. Last and Alone tell the node that this
+	// client sends nothing else until it has the result.
 	a := Append{
 		Batches:     slices.Clone(batches),
 		Independent: len(batches) == 1,
@@ -109,6 +110,8 @@ func (c *Caller) appendLocally(batches []Batch) (outcome appendOutcome, err erro
 	c.Append(&a)
 	<-done
 	err = cmp.Or(a.Err, a.Batches[0].Err)
+	// NotAtEnd means that a conditional append has expected the wrong end offset. The outcome then lists the actual end
+	// offsets, instead of the batches' first offsets.
 	outcome.NotAtEnd = errors.Is(err, errcode.NotAtEnd)
 	if err != nil && !outcome.NotAtEnd {
 		return outcome, err

@@ -36,7 +36,8 @@ func (b *Broker) LogChange(origin Origin, err error, event string, attrs ...any)
 	b.logChangeAt(b.Log.EndOffset(), origin, err, event, attrs...)
 }
 
-// logChangeAt is like [Broker.LogChange], but the audit line gives offset as the change's position in the whole log.
+// logChangeAt writes an audit line for an administrative change, whose position in the whole log is offset. A change
+// that has failed with err is logged only if it may still have taken effect, for example after a timeout.
 func (b *Broker) logChangeAt(offset uint64, origin Origin, err error, event string, attrs ...any) {
 	attrs = append(attrs, "by", origin.User, "client", origin.Address, "global_offset", offset)
 	if err == nil {

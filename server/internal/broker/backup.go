@@ -52,7 +52,7 @@ func (c *Caller) StartBackup() (*Backup, error) {
 		return nil, errcode.New(errcode.DiskFull,
 			"the disk of this node is almost full: back up another node, or free some space")
 	}
-	// A snapshot cannot be restored unless the metadata accounts for all aborted and tiered batches in the log.
+	// A restore needs metadata that lists all aborted and tiered batches of the log. This node's may be incomplete.
 	if !b.catalog.CoversLog() {
 		return nil, b.Error(catalog.ErrIncomplete)
 	}
@@ -66,8 +66,9 @@ func (c *Caller) StartBackup() (*Backup, error) {
 	if errors.Is(err, core.ErrState) { // the node is still copying the log
 		err = errcode.New(errcode.Overloaded, "%w", err)
 	}
-	// Segments copied from another node may have been compacted because of entries up to the index CleanedAsOf. A
-	// snapshot that ends earlier may have neither the old nor the new value of a key.
+	// A node that is catching up copies compacted segments from another node. These may lack a key's old value, because
+	// a later entry, at most at the index CleanedAsOf, has the new value. A snapshot that ends before that entry would
+	// have neither value.
 	if err == nil && snap.LastIndex() < b.catalog.Durable().CleanedAsOf {
 		snap.Release()
 		err = errcode.New(errcode.ChangeRefused, "this node is still catching up, so its compacted topics "+
@@ -124,8 +125,8 @@ func (b *Backup) Close() {
 
 // BackupChunk is a byte range of one file of a backup, ready to be sent to the client. It is valid until Release.
 type BackupChunk struct {
-	// File, if not nil, is positioned at the start of the range. Otherwise the range consists of Mapped followed by
-	// Rest. Mapped is memory-mapped, and must be read only through AppendMapped.
+	// If File is not nil, read the range from File's current position. Otherwise the range is Mapped followed by Rest.
+	// Mapped is memory-mapped, so read it only through AppendMapped, which survives a disk error.
 	File         *os.File
 	Mapped, Rest []byte
 

@@ -66,23 +66,23 @@ type Options struct {
 // Broker serves the log of a node. Its methods may be called concurrently.
 type Broker struct {
 	Options
-	catalog    *catalog.Reader
-	partitions partition.Reader // with ReadUncommitted
-	names      topicNames
+	catalog    *catalog.Reader       // the metadata of topics, producers and transactions
+	partitions partition.Reader      // reads partitions with ReadUncommitted
+	names      topicNames            // caches the topic name of each partition
 	deadlines  *deadlines            // of long polls
-	operations map[string]*Operation // see Handle
+	operations map[string]*Operation // the handlers of administrative operations, by name
 
 	// damageCount is the number of damaged ranges that the last scrub found in segment files. It is at least 1 if a
 	// read has found damage since.
 	damageCount atomic.Int64
-	backups     atomic.Int64
-	snapshots   sync.Map // has the *storage.Snapshot of each backup as a key
-	sentRecords atomic.Uint64
-	refusals    refusals
-	imports     atomic.Pointer[importCount]
-	outages     outages
-	deleting    sync.RWMutex   // see KeepTopics
-	tasks       sync.WaitGroup // the scrub, logOutages, and the watches of backups
+	backups     atomic.Int64                // number of backups in progress
+	snapshots   sync.Map                    // has the *storage.Snapshot of each backup as a key
+	sentRecords atomic.Uint64               // number of records sent to clients
+	refusals    refusals                    // counts the batches that were refused for their contents
+	imports     atomic.Pointer[importCount] // caches the number of topics that are being imported
+	outages     outages                     // counts the appends that failed through the server's fault
+	deleting    sync.RWMutex                // locked to delete topics; KeepTopics read-locks it to prevent that
+	tasks       sync.WaitGroup              // the goroutines that scrub the log, report outages and watch backups
 }
 
 // New returns a broker, and starts its goroutines. The caller must call Wait.
@@ -128,9 +128,9 @@ type Caller struct {
 	origin   *Origin          // nil, unless another node has forwarded the request
 	defaults *settingDefaults // nil until the request needs them
 	caughtUp bool             // this node has caught up with the leader during the request
-	repaired bool             // the request has waited for a repair, and does not wait again
+	repaired bool             // the request has waited once for damage in the log to be repaired, and will not again
 
-	downloads downloads
+	downloads downloads // the state of the request's reads from tiered storage
 }
 
 // Access creates the [Caller] for the next request of a connection. [Broker.As] implements it. Protocols receive this

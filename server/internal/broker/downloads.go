@@ -34,8 +34,8 @@ func (c *Caller) uncommitted() partition.Reader {
 // committed returns a read_committed partition reader for this request.
 func (c *Caller) committed() partition.Reader { return c.uncommitted().With(partition.ReadCommitted) }
 
-// EachPartition calls do for each i from 0 to n-1, and returns the first error. Unlike a plain loop, it lets the
-// downloads from tiered storage that do triggers through c run in parallel.
+// EachPartition calls do for each i from 0 to n-1, and returns the first error. A call that reads through c may need a
+// download from tiered storage. A plain loop would wait for each download in turn; here they run in parallel.
 //
 // The calls themselves are sequential, but in any order. A call that fails because its download is not ready is
 // repeated later, so do must overwrite its earlier result for the same i.

@@ -18,8 +18,9 @@ const NoEpoch = -1
 // firstTerm is the Raft term of a new cluster's first leader. It maps to leader epoch 0, Kafka's first epoch.
 const firstTerm = 2
 
-// epochOf converts a Raft term to a Kafka leader epoch. Term 0 means unknown. Term 1 maps to epoch 0 like firstTerm;
-// only direct users of the storage library append records in it.
+// epochOf converts a Raft term to a Kafka leader epoch. A new cluster's first leader has term 2 (firstTerm), so term 2
+// is epoch 0, term 3 is epoch 1, and so on. Term 0 means unknown. Term 1 is epoch 0 too. It has records only if an
+// application wrote the log directly with the storage library.
 func epochOf(term uint64) int32 {
 	if term == 0 {
 		return NoEpoch

@@ -50,8 +50,9 @@ type FetchOptions struct {
 	// WaitAtGap makes the fetch wait briefly, instead of responding at once, if all remaining records of a partition
 	// are removed or hidden.
 	WaitAtGap bool
-	// TrimTail treats the offsets that compaction has removed from the end of a partition's last batch as a gap after
-	// that batch. Otherwise, a client that continues after the batch's last record gets the same batch again.
+	// TrimTail is for a partition whose last batch has lost its last records to compaction. Suppose the batch covers
+	// offsets 10 to 19, but its last record is 15. A client that continues at 16 would get the same batch again. With
+	// TrimTail, offsets 16 to 19 count as a gap after the batch.
 	TrimTail bool
 	// InOrder merges the committed batches of all partitions in the order in which they were appended, so a partition
 	// can appear in the response several times. The fetch waits only for the first batch. InOrder cannot be combined
@@ -109,7 +110,7 @@ type Fetch struct {
 	caller   Caller
 	next     []catalog.Position // for each partition, the offset for which the fetch waits
 	prepared *Prepared          // prefetched batches, to which the result may refer
-	prepaid  bool               // the request has already reserved basicMemory for the result
+	prepaid  bool               // the request has already reserved the first 64 KiB (basicMemory) of the result
 }
 
 // fetches recycles *Fetch values between requests.
@@ -253,7 +254,8 @@ func (f *Fetch) await() error {
 		m.Account.AwaitClient(cancel)
 		closed = errors.Is(f.awaitRecords(ctx, gather), storage.ErrClosed)
 		m.Account.Resume(0)
-		// Let other connections run first, if this one has used up its processor time.
+		// Let other connections run first, if this one has used up its processor time. Skip that if the wait has ended
+		// without records, or if the fetch holds shared memory.
 		idle := ctx.Err() != nil && !gather // it will read no records
 		if !idle && !m.Account.Charged() {  // otherwise other requests may be waiting for its memory
 			m.TakeTimeSlice()
@@ -275,8 +277,8 @@ func (f *Fetch) awaitRecords(ctx context.Context, gather bool) error {
 			return err
 		}
 	}
-	// A fetch of the whole log (all partitions together) waits for the log to grow. If an open transaction holds it
-	// back (Stable), it waits for a metadata update instead, as fetches of partitions do.
+	// A fetch of the whole log (all partitions together) can simply wait for the log to grow, unless it has stopped at
+	// an open transaction (Stable). All other fetches wait on the catalog, which tracks end offsets and transactions.
 	if f.Partitions[0].Ref.wholeLog() && !f.next[0].Stable {
 		return f.caller.broker.Log.WaitFor(ctx, f.next[0].Offset)
 	}
@@ -286,13 +288,17 @@ func (f *Fetch) awaitRecords(ctx context.Context, gather bool) error {
 // reserveForResponse reserves the memory that the response occupies while a slow client reads it. If it has to wait for
 // that memory, it drops the records and reads them again afterwards.
 func (f *Fetch) reserveForResponse() error {
-	// The response needs the connection's output buffer, and the part of the result that is not reserved yet.
+	// Reserve the connection's output buffer, and the memory that the records need (f.memory) beyond what is already
+	// reserved for them.
 	const buffer = limit.FlushBytes + limit.MaxCopy
 	if f.caller.Meter.TryTake(min(f.size, buffer) + max(f.memory-f.reserved, 0)) {
 		return nil
 	}
-	// Reserve enough for the second read: the buffer, a basic result, and the one read by which a result can exceed its
-	// reservation. Batches from tiered storage are on the heap, so add their size, up to the limit for one request.
+	// Memory is short. Drop the records, and wait for enough memory to read them again:
+	//   - the output buffer;
+	//   - basicMemory for a small result, and as much again because the last read can exceed the reservation;
+	//   - the size of the batches from tiered storage (heap), which are not memory-mapped. This part is cut to what
+	//     the request may still reserve.
 	const least = buffer + 2*basicMemory
 	heap := min(f.heap, f.memory-f.reserved)
 	f.dropResult()

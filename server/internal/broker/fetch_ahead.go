@@ -42,16 +42,18 @@ func (f *Fetch) Following() *Prepared {
 // hasBacklog reports whether a partition has more readable records than the fetch has returned.
 func hasBacklog(p Fetched) bool { return p.Err == nil && !p.Diverged && p.Next < p.Until }
 
-// Read prefetches the batches, unless the server is short of memory.
+// Read prefetches the batches that the client will probably ask for next, unless the server is short of memory.
 func (a *Prepared) Read() {
 	f := a.fetch
+	// Reserve memory for the state of each partition. f.read reserves the memory for the batches.
 	memory := len(f.Partitions) * (waitingMemory + fetchedPartitionMemory)
 	if !f.caller.Meter.Account.TryTakeSpare(int64(memory)) {
 		return
 	}
 	f.next = f.next[:len(f.Partitions)]
 	f.read()
-	// Add the reservation above to the result, so that both are released together.
+	// f.memory is what the result needs, and f.reserved is what it has got. Add the reservation above to both, so that
+	// it is released with the result.
 	f.reserved, f.memory = f.reserved+memory, f.memory+memory
 	if f.reserved < f.memory {
 		// The read could not reserve all the memory that its batches need.

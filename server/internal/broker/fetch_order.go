@@ -26,8 +26,10 @@ func (f *Fetch) readInOrder() {
 			f.addToResponse(*p)
 			continue
 		}
-		// Skip partitions without unread records. Look up the end offset again, because the merge must not pass a
-		// record that has arrived since readBounds. It must also notice a partition that was just deleted.
+		// Leave out partitions without unread records, judging by their current end offset. Suppose that a record has
+		// arrived since readBounds. The merge must see it and stop there, or it could send later records of other
+		// partitions first. A partition that was just deleted (err) stays in too, so that the merge notices the
+		// deletion.
 		if u, err := f.caller.broker.catalog.Usage(p.Ref.number); err != nil || u.End > p.Offset {
 			ranges = append(ranges, storage.PartitionRange{Partition: p.Ref.number, Offset: p.Offset, End: p.Until})
 			partitions = append(partitions, p)
@@ -40,7 +42,8 @@ func (f *Fetch) readInOrder() {
 	f.final = len(f.Response) > 0
 	if !f.final && len(all) > 0 {
 		first := all[0]
-		// Otherwise the client would skip the records that a transaction holds back.
+		// After an empty response, the client continues at Until. But there may be unsent records before Until, which
+		// wait behind an open transaction. Keep the client at its offset, so that it does not skip them.
 		first.Until = min(first.Until, first.Offset)
 		f.Response = append(f.Response, first)
 	}
@@ -91,6 +94,7 @@ func (f *Fetch) readMerged(ranges []storage.PartitionRange, partitions []*Fetche
 	for _, run := range runs {
 		p := *partitions[run.Range]
 		p.Batches, p.Next = run.Batches, run.Next
+		// Batches from tiered storage are on the heap instead of memory-mapped, so they count as the fetch's memory.
 		if onHeap && !f.full {
 			f.countHeap(p.Batches)
 		}
@@ -125,7 +129,7 @@ func (f *Fetch) addToResponse(p Fetched) {
 	}
 	header, bytes := headerSize(&p), 0
 	if len(p.Batches) == 0 && p.Next > p.Offset {
-		header += batch.FrameSize + batch.HeaderSize // an empty batch stands for the hidden ones
+		header += batch.FrameSize + batch.HeaderSize // an empty batch moves the client past removed or aborted records
 	}
 	for _, b := range p.Batches {
 		bytes += batch.FrameSize + len(b.Body)

@@ -14,7 +14,8 @@ import (
 )
 
 const (
-	// Approximate memory, in bytes, for a batch in a response, and for keeping a further segment mapped.
+	// Approximate memory, in bytes, for a batch in a response (batchMemory), for a batch in a fetch of the whole log
+	// (logBatchMemory), and for keeping one more segment memory-mapped (segmentMemory).
 	batchMemory    = 48
 	logBatchMemory = 64
 	segmentMemory  = 2 << 10
@@ -59,6 +60,7 @@ var fetchResults = sync.Pool{New: func() any { return &fetchResult{leases: map[s
 
 // dropResult releases the records and their memory, if the fetch has a result.
 func (f *Fetch) dropResult() {
+	// f.prepared holds the batches that were prefetched for this fetch.
 	f.prepared.Release()
 	f.prepared = nil
 	if f.fetchResult == nil {
@@ -68,6 +70,7 @@ func (f *Fetch) dropResult() {
 	for lease := range f.leases {
 		lease.Release()
 	}
+	// Return the emptied result to the pool, unless it has grown large.
 	if max(cap(f.Response), len(f.leases)) <= maxPooled {
 		clear(f.Response)
 		clear(f.leases)
@@ -77,7 +80,8 @@ func (f *Fetch) dropResult() {
 	f.fetchResult = nil
 }
 
-// read builds a new response from the records that are available now.
+// read builds a new response from the records that are available now. It merges the partitions in the order of their
+// appends if InOrder is set, and otherwise reads them round-robin.
 func (f *Fetch) read() {
 	f.fetchResult = fetchResults.Get().(*fetchResult)
 	if f.options.InOrder {
@@ -95,6 +99,8 @@ func (f *Fetch) readInRounds() {
 		next := unfinished[:0]
 		for _, i := range unfinished {
 			p := &f.Response[i]
+			// A partition stays for the next round until it reaches p.Until, the end of its readable records. After a
+			// read error, it just drops out.
 			if !f.full && f.readBatches(p) == nil && p.Next < p.Until { // the next fetch finds the error again
 				next = append(next, i)
 			}
@@ -106,9 +112,13 @@ func (f *Fetch) readInRounds() {
 	for i := range f.Response {
 		p := &f.Response[i]
 		if f.options.TrimTail {
+			// Shorten the last batch if compaction has removed its last records.
 			f.trimTail(p)
 		}
-		removed := p.OnlyGap() && !f.options.WaitAtGap // the client has to move on
+		// Respond at once if the fetch found only removed or aborted records, which the client must skip. Also do so
+		// after an error, if the client has read records that the log has lost (Diverged), or if more records are
+		// ready.
+		removed := p.OnlyGap() && !f.options.WaitAtGap
 		f.final = f.final || removed || p.Err != nil || p.Diverged || p.Next < p.Until
 	}
 }
@@ -126,13 +136,14 @@ func (f *Fetch) firstRound() (unfinished []int) {
 		// Remember the position at which new records will wake up a long poll.
 		f.next[i] = f.wakePosition(&p)
 		if !f.options.AllPartitions {
-			// In this mode, the response omits partitions with nothing to report, and each header counts towards
-			// MaxBytes.
+			// Omit a partition that has no error and no new records (Until is where its readable records end). For the
+			// other partitions, the header counts towards MaxBytes.
 			if p.Err == nil && p.Offset >= p.Until {
 				continue
 			}
 			size := headerSize(&p)
 			if !fits || f.full || len(f.Response) > 0 && f.size+size > f.options.MaxBytes {
+				// Add nothing more (full), and respond without waiting for further records (final).
 				f.full, f.final = true, true
 				return nil
 			}
@@ -212,7 +223,8 @@ func (f *Fetch) tryReserve() bool {
 func (f *Fetch) readPartition(topics *resolver, i int) (p Fetched, fits bool) {
 	p = Fetched{FetchPartition: &f.Partitions[i], Next: f.Partitions[i].Offset}
 	if p.Ref.wholeLog() {
-		// Read this before the offsets, so that a later wait cannot miss the end of a transaction.
+		// The fetch reads all partitions as one stream. Note the last applied entry before reading the offsets. If a
+		// transaction ends in between, a later wait for new entries then returns at once, instead of missing it.
 		f.applied = f.caller.broker.catalog.Applied()
 	}
 	bounds, err := topics.bounds(&p.Ref)
@@ -244,6 +256,8 @@ func (f *Fetch) checkEpochs(p *Fetched) error {
 	if err := f.caller.CheckEpoch(p.Epoch); err != nil || p.LastEpoch == NoEpoch || int64(p.Offset) < int64(p.Start) {
 		return err
 	}
+	// LastEpoch is the epoch of the client's last batch. If that epoch ends before the fetch offset, the client has
+	// records that this log lacks. A negative end means that the epoch is newer than this node's.
 	end, err := f.caller.EndOfEpoch(p.Ref, p.LastEpoch)
 	if err == nil && end < 0 {
 		return errLaterEpoch
@@ -281,7 +295,7 @@ func (f *Fetch) readLog(p *Fetched) error {
 		return err
 	}
 	if next == p.Offset {
-		p.Until = next // the catalog lags behind the log, and does not know the outcome of the next batch yet
+		p.Until = next // stop here: this node does not know yet whether the next batch is committed or aborted
 	}
 	f.holdLease(lease)
 	f.memory += cap(batches) * logBatchMemory

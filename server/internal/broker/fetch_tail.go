@@ -7,9 +7,9 @@ import (
 	"github.com/zue-log/zue/storage/batch"
 )
 
-// trimTail shortens or drops a partition's last batch if compaction has removed records from the batch's end, so that
-// the client does not fetch the same batch again and again. If memory is scarce, the batch stays unchanged, which is
-// also valid.
+// trimTail shortens or drops a partition's last batch if compaction has removed records from the batch's end. Suppose
+// that the batch covers offsets 10 to 19, but its last record is 15. A client that continues at 16 would get the same
+// batch again and again. If memory is scarce, the batch stays unchanged, which is also valid.
 func (f *Fetch) trimTail(p *Fetched) {
 	if len(p.Batches) == 0 || p.Next < p.Until {
 		return
@@ -30,8 +30,8 @@ func (f *Fetch) trimTail(p *Fetched) {
 		p.records = 0
 		return
 	}
-	// Make the batch end at its last remaining record. With WaitAtGap, leave it unchanged, because the next fetch
-	// would wait at the removed offsets, whereas the original header lets the client skip them at once.
+	// Make the batch end at its last remaining record. The exception is WaitAtGap, with which a fetch that finds only
+	// removed offsets waits. The next fetch would then wait at 16, whereas the original header lets it skip to 20.
 	delta := int32(last - tail.Offset)
 	if delta < header.LastOffsetDelta && !f.options.WaitAtGap {
 		f.shorten(tail, delta)
@@ -60,7 +60,8 @@ func (f *Fetch) lastRecord(b *storage.PartitionBatch) (last uint64, known bool) 
 	}
 }
 
-// shorten replaces a batch with a copy whose header has a smaller lastOffsetDelta, unless memory is scarce.
+// shorten makes a batch end at lastOffsetDelta, after compaction has removed its last records. It changes the header in
+// a copy of the batch, so it does nothing if memory is scarce.
 func (f *Fetch) shorten(b *storage.PartitionBatch, lastOffsetDelta int32) {
 	if !f.caller.Meter.Account.TryTakeSpare(int64(len(b.Body))) {
 		return

@@ -23,8 +23,8 @@ type forwardedRequest struct {
 	// By is the client, who may be anonymous. It is nil for the server itself, and for a client with an admin key,
 	// because only the node that has the key can verify it.
 	By     *auth.Identity `json:"by,omitempty"`
-	Owner  string         `json:"owner,omitempty"` // see [limit.Meter.Owner]
-	Origin Origin         `json:"origin"`
+	Owner  string         `json:"owner,omitempty"` // the user or address whose resource limits apply
+	Origin Origin         `json:"origin"`          // the client's user name and address, for the audit log
 }
 
 // forwardedResponse is the result or the error of a forwarded operation.

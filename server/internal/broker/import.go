@@ -36,14 +36,15 @@ type importCount struct {
 	topics  int
 }
 
-// importingTopics returns the number of topics that are being imported. It counts them only after a change of topics.
+// importingTopics returns the number of topics that are being imported. It caches the count until a topic or a setting
+// changes.
 func (b *Broker) importingTopics() int {
 	version := [2]uint64{b.catalog.TopicsVersion(), b.catalog.AppliedSettings()}
 	if last := b.imports.Load(); last != nil && last.version == version {
 		return last.topics
 	}
 	count, counted := 0, map[uint32]bool{}
-	// Imported lists partitions, so mark all partitions of a topic when the topic is counted.
+	// Imported lists partitions, not topics. To count each topic once, mark all its partitions when the first is seen.
 	for _, number := range b.catalog.Imported() {
 		if policy, _ := b.policy(number); !policy.Importing || counted[number] {
 			continue

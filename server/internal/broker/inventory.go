@@ -25,6 +25,7 @@ func (c *Caller) Inventory(permission api.Permission) (*Inventory, error) {
 	if err := c.CheckCluster(permission); err != nil {
 		return nil, err
 	}
+	// Exact sizes can require reading every segment's index, so the inventory only estimates them for a large log.
 	large := sync.OnceValue(func() bool { return c.broker.Log.Metrics().Segments > maxMeasured })
 	return &Inventory{c.broker, c.Meter, large}, c.CheckCatalog()
 }
@@ -112,7 +113,7 @@ var describeQuorum = api.Op[api.None, Quorum]{Name: "cluster.quorum", OnLeader: 
 func (c *Caller) describeQuorum(api.None) (Quorum, error) {
 	b := c.broker
 	var st api.Status
-	// The log's readable end is the committed offset. The status has the end including uncommitted records.
+	// Log.EndOffset counts only committed records, while st.EndOffset includes uncommitted ones.
 	committed := b.Log.EndOffset()
 	b.Cluster.Describe(&st, b.Sync)
 	return Quorum{*st.Cluster, committed, max(st.EndOffset, committed)}, nil

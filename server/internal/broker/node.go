@@ -19,20 +19,25 @@ import (
 // methods; the simulator has its own implementation.
 type Node interface {
 	statelog.Replica
+	// AppendRecords appends single records, and AppendShared batches that may share a log entry with other callers'.
+	// next says when the caller will append again.
 	AppendRecords(partition uint32, records []storage.Record, next gather.Next, done gather.Done)
 	AppendShared(a *core.Append, next gather.Next, done func(*core.Append))
+	// ClaimBucket makes this cluster the writer of the backup bucket. acceptLoss allows missing tiered objects.
 	ClaimBucket(ctx context.Context, acceptLoss bool) error
-	Damage() int
-	Delay() replication.Delay
-	DiskTight() bool
+	Damage() int              // number of corruptions that are being repaired
+	Delay() replication.Delay // how overdue the erasure of deleted records is
+	DiskTight() bool          // the disk is almost full
 	Err() error
 	HasBucket() bool
+	// RaiseLevel raises the cluster's format level, which is like Kafka's metadata.version.
 	RaiseLevel(ctx context.Context, l catalog.Level) error
-	RefusalOfRecords() error
-	RetentionDisputed() bool
+	RefusalOfRecords() error // why the leader refuses all appends to users' topics, or nil
+	RetentionDisputed() bool // expired data stays, because no majority has confirmed the leader's retention flags
+	// Size estimates a partition's readable bytes on the local disk.
 	Size(partition uint32, u catalog.Usage) uint64
 	Status(ctx context.Context) (core.Status, error)
-	Usage() (live, dead int64)
+	Usage() (live, dead int64) // bytes of readable records, and of deleted ones that are still on disk
 }
 
 // Cluster is what the broker needs to know about and ask of the other nodes. [cluster.Cluster] implements it and

@@ -45,6 +45,7 @@ func Handle[A, R any](b *Broker, op api.Op[A, R], handler func(*Caller, A) (R, e
 	}
 	row.Schema = sync.OnceValue(func() *argument.Schema { return argument.SchemaOf(row.Argument) })
 	row.fromClient = func(c *Caller, encoded []byte) (any, error) {
+		// Decoding needs temporary memory. Reserve it here, and release it with Keep below.
 		taken := c.Meter.Taken()
 		if err := c.Meter.Take(argument.Memory(encoded)); err != nil {
 			return nil, err
@@ -99,8 +100,9 @@ func (op *Operation) Invoke(c *Caller, encoded []byte) ([]byte, error) {
 	if err != nil || !op.OnLeader || c.Leads() {
 		return encoded, err
 	}
-	// The handler has reserved memory only on the leader, so reserve it here too. Do not wait, because the result would
-	// occupy unreserved memory meanwhile, and do not fail a change that has already been applied.
+	// This follower has forwarded the operation, so only the leader has reserved memory for the result. Reserve it here
+	// too, without waiting, because the result is already in memory. If that fails, refuse a read. A change has already
+	// been applied, so its result is returned anyway.
 	if !c.Meter.TryTake(limit.GrowthFactor*len(encoded)) && !op.Changes() {
 		return nil, limit.ErrExhausted
 	}
@@ -120,8 +122,8 @@ func Call[A, R any](c *Caller, op api.Op[A, R], a A) (result R, err error) {
 		return err
 	})
 	if err == nil && forwarded && api.Spec(op).Changes() {
-		// The client's next request to this node should see the change, which is committed even if the read index
-		// request fails.
+		// Catch up with the leader, so that the client's next request to this node sees the change. Ignore a failure,
+		// because the change is committed anyway.
 		_, _ = c.ReadIndex(leaderlessAfter)
 	}
 	return result, err

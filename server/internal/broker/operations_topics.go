@@ -53,6 +53,7 @@ func updateTopic(c *Caller, in api.TopicUpdate) (done api.None, err error) {
 	if len(in.Settings) > 0 {
 		changes = append(changes, Change{Op: api.AlterTopic, Name: t.Name, Settings: settingChanges(in.Settings)})
 	}
+	// The argument true makes this a dry run.
 	for _, change := range changes {
 		if err := c.changeTopic(change, true); err != nil {
 			return done, err
@@ -94,7 +95,7 @@ func changeTopics(c *Caller, in api.TopicChanges) (out api.RefusedChanges, err e
 			return out, err
 		}
 	}
-	if err := c.ChangeTopics(changes, false); err != nil {
+	if err := c.ChangeTopics(changes, false); err != nil { // false: not a dry run
 		return out, err
 	}
 	out.Refused = []api.RefusedChange{}
@@ -152,7 +153,7 @@ func changeOf(in *api.TopicChange) Change {
 // trimPartition deletes a partition's records before an offset, like Kafka's DeleteRecords.
 func trimPartition(c *Caller, in api.Trim) (api.Trimmed, error) {
 	t := Trim{Partition: Named(in.Topic, in.Partition), Before: in.Before}
-	// On a new leader, the name could still mean a deleted topic.
+	// Wait until all committed topic changes are applied. On a new leader, the name could still mean a deleted topic.
 	if _, err := c.ReadIndex(leaderlessAfter); err != nil {
 		return api.Trimmed{}, err
 	}

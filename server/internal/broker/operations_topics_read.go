@@ -22,12 +22,11 @@ const (
 	topicsBytes = 2 << 20
 	// maxFoundTopics is the maximum number of topics in the response to a request without names.
 	maxFoundTopics = 1000
-	// Approximate memory, in bytes, for a topic in a list, for a topic in a response, for each of its partitions, and
-	// for all of its settings.
-	foundMemory     = 320
-	topicMemory     = 100
-	partitionMemory = 80
-	settingsMemory  = 3000
+	// Approximate memory, in bytes.
+	foundMemory     = 320  // a topic in a list
+	topicMemory     = 100  // a topic in a response
+	partitionMemory = 80   // each of its partitions
+	settingsMemory  = 3000 // all of its settings
 	// usageMemory is the approximate memory, in bytes, for a partition's offsets and sizes in a response, both as JSON
 	// and in the frame.
 	usageMemory = 200
@@ -52,8 +51,9 @@ func newRates(c *Caller) rates {
 	for i := range loads {
 		r.busy[loads[i].Name] = &loads[i]
 	}
-	// If the list is full of active topics, the rates of the others are unknown. A full list can be one short, because
-	// Busiest omits the internal topic that stores the users.
+	// r.others is the rate of any topic that is not in the list. It is zero, unless the list is full and even its last
+	// topic is active. Then it is unknown (nil). A full list can be one short, because Busiest omits the internal topic
+	// that stores the users.
 	if len(loads) >= ratedTopics-1 && loads[len(loads)-1].BytesPerSecond > 0 {
 		r.others = nil
 	}
@@ -65,6 +65,7 @@ func (r rates) usage(c *Caller, topic string) api.TopicUsage {
 	u := api.TopicUsage{Name: topic}
 	u.Records, u.Bytes = c.Stored(topic)
 	_, u.Importing = c.ImportSource(topic)
+	// Only the busiest topics have their own rates. r.others applies to each of the rest, and is nil if unknown.
 	if l := cmp.Or(r.busy[topic], r.others); l != nil {
 		u.RecordsPerSecond, u.BytesPerSecond = &l.RecordsPerSecond, &l.BytesPerSecond
 	}
@@ -137,11 +138,13 @@ func describeTopic(c *Caller, in api.TopicName) (out api.TopicDetails, err error
 	if err != nil {
 		return out, err
 	}
-	leave, err := c.Meter.EnterScan() // the rates visit all topics
+	// Computing the append rates visits all topics, so take one of the user's slots for slow requests.
+	leave, err := c.Meter.EnterScan()
 	if err != nil {
 		return out, err
 	}
 	defer leave()
+	// Reserve memory for sorting the busiest topics by rate, and for the partitions in the response.
 	if err := c.Meter.Take(min(c.TopicCount(), ratedTopics)*sortedMemory + len(t.Partitions)*shownMemory); err != nil {
 		return out, err
 	}

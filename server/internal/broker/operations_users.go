@@ -150,7 +150,8 @@ func (c *Caller) commitUsers(changes []auth.UserChange) (done api.None, err erro
 	case err != nil:
 		return done, err
 	}
-	_, _ = b.Users.Table(b.Limits.Stopping, auth.CatchUpWait) // writes auth.AuthRequiredFile
+	// Load the new table for its side effect: it writes the file that makes this node require authentication.
+	_, _ = b.Users.Table(b.Limits.Stopping, auth.CatchUpWait)
 	// Without the sync, a crash could bring back a revoked permission.
 	return done, b.syncNow()
 }
@@ -160,7 +161,8 @@ func (c *Caller) commitUsers(changes []auth.UserChange) (done api.None, err erro
 func (c *Caller) ChangeUsers(changes ...auth.UserChange) error {
 	b, by := c.broker, c.author()
 	for _, m := range changes {
-		if err := cmp.Or(c.CheckChange(m, by), auth.Validate(m)); err != nil { // JSON would alter invalid text
+		// Validate before forwarding, because encoding the change as JSON would alter invalid text.
+		if err := cmp.Or(c.CheckChange(m, by), auth.Validate(m)); err != nil {
 			return err
 		}
 	}

@@ -30,10 +30,11 @@ const (
 	// stuckAfter is how long a node may wait for its disk before the disk counts as stuck. It equals the default
 	// timeout of appends.
 	stuckAfter = 5 * time.Second
-	// failureLasts is how long an outage is reported after a failed append that the node's state does not explain.
+	// failureLasts applies when an append fails although the node's state shows no problem. An outage is then reported
+	// for this long.
 	failureLasts = 10 * time.Second
-	// stateLag is how long failed appends are still attributed to a problem, such as a full disk, after the node's
-	// state last showed it.
+	// stateLag applies when a problem, such as a full disk, has just disappeared from the node's state. Appends that
+	// fail within this time are still blamed on that problem.
 	stateLag = time.Second
 )
 
@@ -73,7 +74,7 @@ type outages struct {
 		failures uint64
 		last     *errcode.Error // the last failure
 		failedAt time.Time
-		shownAt  time.Time // when obstacles last returned this reason
+		shownAt  time.Time // when the node's status last showed this problem, even if no append failed
 	}
 }
 
@@ -109,7 +110,7 @@ func (b *Broker) noteFailure(f *errcode.Error) {
 	b.outages.mu.Lock()
 	defer b.outages.mu.Unlock()
 	// NotLeader is normally just a redirect. It counts as a failure only if the node has recently been without a
-	// leader.
+	// leader. o.shownAt is when that was last the case.
 	switch o := &b.outages.byReason[r]; {
 	case r != noLeader:
 		o.failures, o.last, o.failedAt = o.failures+1, f, time.Now()
@@ -210,10 +211,12 @@ type Episode struct {
 	// Began is the message that is logged while the problem exists, and Ended the one when it is resolved.
 	Began, Ended string
 
-	first, last, logged time.Time // zero while there is no problem
+	// When the problem was first seen, last seen, and last logged. All are zero while there is no problem.
+	first, last, logged time.Time
 }
 
-// Log logs a line if one is due. It must be called regularly, with the current problem or "".
+// Log warns when a problem begins, repeats the warning every episodeRepeat, and logs the end once the problem has been
+// gone for episodeQuiet. It must be called regularly, with the current problem or "".
 func (e *Episode) Log(logger *slog.Logger, problem string, attrs ...any) {
 	now := time.Now()
 	if problem == "" {

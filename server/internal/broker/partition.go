@@ -140,7 +140,8 @@ func (c *Caller) checkNumber(permission api.Permission, number uint32) error {
 	if _, err := b.catalog.Usage(number); err != nil {
 		return b.Error(err)
 	}
-	if c.Administrator() { // has all permissions on other topics, so their names do not matter
+	// An administrator may use every topic that is not reserved, so only the names of reserved topics need a lookup.
+	if c.Administrator() {
 		if name, reserved := b.names.reserved(b.catalog, number); reserved {
 			return c.CheckTopic(permission, name)
 		}
@@ -297,8 +298,9 @@ func (r *reservedNames) add(t catalog.Topic) {
 func (n *topicNames) reserved(topics *catalog.Reader, number uint32) (name string, reserved bool) {
 	known := n.internal.Load()
 	if known == nil || number > known.highest {
-		// The cache does not cover this partition, so rebuild it from the internal topics.
-		complete := topics.Complete() // otherwise, partitions with lower numbers may still be missing
+		// The cache lists the reserved partitions with numbers up to known.highest. It does not cover this one, so
+		// rebuild it.
+		complete := topics.Complete() // false while the node is still copying the log; the result is then not cached
 		known = &reservedNames{map[uint32]string{}, number}
 		offsets, _ := topics.Lookup(wire.OffsetsTopic) // the only internal topic without the prefix
 		known.add(offsets)

@@ -15,7 +15,8 @@ import (
 // This file exposes individual steps of reads and appends to the share group coordinator, which chooses the offsets and
 // builds the log entries itself.
 
-// AsUser returns a caller with the current permissions of a user, or [Broker.System] for the name "". Close its Meter.
+// AsUser returns a caller with the current permissions of a user. For the name "", it returns the server's own caller.
+// When you are done, close the result's Meter to release the memory that it has reserved.
 func (b *Broker) AsUser(name string) Caller {
 	if name == "" {
 		return b.System()
@@ -111,7 +112,8 @@ func (c *Caller) Await(ctx context.Context, timeout time.Duration, positions []c
 	if timeout <= 0 || m.Account.InTheWay() || m.BeforeWait() != nil {
 		return false
 	}
-	// The end of the context "watched" ends the request. The end of ctx only wakes it, through the context "waiting".
+	// The wait uses two contexts. "watched" ends when the request is over, for example at the timeout, and Await then
+	// returns false. Its child "waiting" also ends with ctx. That only stops the wait, and Await returns true.
 	watched, cancel := m.Watch(c.broker.deadlines.after(min(timeout, maxWait)))
 	defer cancel()
 	waiting, wake := context.WithCancel(watched)

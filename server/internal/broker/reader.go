@@ -32,11 +32,12 @@ const (
 type Cursor struct {
 	// Global is the position as a global offset, which counts the records of all partitions in the shared log.
 	Global uint64
-	// Sum adds up the offsets of the non-compacted partitions at the position. If a resumed read computes a larger sum,
-	// unread records may have been deleted.
+	// Sum adds up the next offsets to read in the non-compacted partitions. It reveals that unread records may have
+	// been deleted. For example, a client stops at the offsets 5 and 7, so Sum is 12. Retention then moves the first
+	// partition's start to 8. The resumed read begins at 8 and 7, and finds that the sum has grown to 15.
 	Sum    uint64
-	Check  uint32 // identifies the cluster and the partitions
-	Summed uint32 // identifies the partitions in Sum
+	Check  uint32 // checksum of the cluster id and the partitions, to reject a cursor from another reader
+	Summed uint32 // checksum of the topics that Sum covers, which change with cleanup.policy
 }
 
 // Reader reads the committed records of several partitions in the order in which they were appended, forwards or
@@ -44,11 +45,11 @@ type Cursor struct {
 // needs no closing, but the [Caller] that created it must stay valid.
 type Reader struct {
 	caller    *Caller
-	partition int           // or AllPartitions
-	topics    []readerTopic // sorted by name
-	positions []readPosition
+	partition int            // the index of the partition to read in each topic, or AllPartitions
+	topics    []readerTopic  // sorted by name
+	positions []readPosition // the current offset in each partition
 	cursor    Cursor
-	sum       uint64 // see Cursor.Sum
+	sum       uint64 // the sum of those offsets, without compacted topics; cursors use it to detect deletions
 	// pinned is set once the client expects every record after the cursor, so that deleting unread records must cause
 	// an error. lost holds that error, if a seek has detected it.
 	pinned bool
@@ -82,9 +83,9 @@ func (c *Caller) NewReader(topics []string, partition int) (*Reader, error) {
 		return nil, errBehind
 	}
 	r := &Reader{caller: c, partition: partition}
-	// The reader's cursors carry two checksums. One covers identity (the cluster and the partitions), so that a cursor
-	// from another reader is rejected. The other covers summed, the non-compacted topics, whose offsets the cursor adds
-	// up to detect deleted records.
+	// Each cursor carries the checksums of two byte strings. identity names the cluster and the partitions, so that a
+	// cursor from another reader is rejected. summed names the non-compacted topics. The cursor adds up its offsets in
+	// these topics, and a sum that has grown when the read resumes reveals deleted records.
 	identity := binary.BigEndian.AppendUint64(binary.BigEndian.AppendUint64(nil, cluster), uint64(partition))
 	var summed []byte
 	for _, name := range slices.Compact(slices.Sorted(slices.Values(topics))) {
@@ -209,8 +210,9 @@ func (r *Reader) eachPosition(do func(p *readPosition, number uint32, b Bounds) 
 	})
 }
 
-// move sets the reader's offset in one partition. It also updates r.sum, the sum of the offsets in non-compacted
-// partitions, with which a resumed read detects that unread records were deleted.
+// move sets the reader's offset in one partition, and updates r.sum, the sum of the offsets in non-compacted
+// partitions. The client's cursor stores that sum. If the sum is higher when the client resumes, retention may have
+// deleted records that it has not read.
 func (r *Reader) move(p *readPosition, to uint64) {
 	if !r.topics[p.topic].compacted {
 		r.sum += to - p.offset
@@ -286,8 +288,9 @@ func (r *Reader) SeekOffset(offset uint64) error {
 		return errcode.New(errcode.OutOfRange, "offset %d: name one of the %s, which have their own offsets",
 			offset, units.Count(len(r.positions), "partition"))
 	}
-	// The client has named an exact offset, so deleting unread records must cause an error from now on (pinned).
-	// The cursor becomes the lowest global (log-wide) offset found below.
+	// The client has named an exact offset, so pinned makes later reads fail if unread records get deleted.
+	// The cursor, with which the client resumes, gets the lowest global (log-wide) offset of the new positions. It also
+	// gets the sum of the partitions' offsets, by which a resumed read detects deletions.
 	r.pinned, r.cursor.Global = true, math.MaxUint64
 	return r.eachPosition(func(p *readPosition, number uint32, b Bounds) error {
 		if offset > b.End && !r.caller.caughtUp {
@@ -320,8 +323,9 @@ func (r *Reader) SeekCursor(c Cursor) error {
 	if err := r.seek(c.Global); err != nil {
 		return err
 	}
-	// From now on, deleting unread records causes an error. To detect earlier deletions, compare the sums of the
-	// partitions' offsets, which is possible only if both sums cover the same partitions (Summed).
+	// pinned makes the read fail if unread records are deleted from now on. Some may have been deleted already. Then
+	// seek has ended at higher offsets than the client had reached, and their sum exceeds c.Sum. The two sums are
+	// comparable only if they cover the same topics, which Summed identifies.
 	r.pinned = true
 	if c.Summed != r.cursor.Summed { // cleanup.policy has changed
 		return nil
@@ -330,20 +334,22 @@ func (r *Reader) SeekCursor(c Cursor) error {
 	return r.checkRemoved(c.Sum)
 }
 
-// checkRemoved sets r.lost if unread records were deleted after the client received its cursor. Such a deletion pushes
-// the partitions' offsets forwards, so their sum exceeds cursorSum, the sum that the cursor has recorded.
+// checkRemoved sets r.lost if unread records were deleted after the client received its cursor. cursorSum is the sum of
+// the partitions' read offsets at that time, and r.sum is the sum now. For example, the client stopped at the offsets 5
+// and 7, and retention then moved the first partition's start to 8. The sum has grown from 12 to 15.
 func (r *Reader) checkRemoved(cursorSum uint64) error {
 	if r.sum <= cursorSum {
 		return nil
 	}
+	// Note whether some partition is now read from its log start offset, as it would be after such a deletion.
 	removalReachesCursor := slices.ContainsFunc(r.positions, r.atRaisedStart)
-	// A larger sum can also be harmless: the cursor may come from a node that had already removed aborted batches,
-	// so that its offsets lie before them. Move back over aborted batches, which lowers r.sum, and compare again.
+	// A larger sum can also be harmless. If the node that issued the cursor had already removed an aborted batch, its
+	// offset lay before that batch, while ours lies after it. So move back over aborted batches, and compare again.
 	if err := r.eachPosition(r.backOverAborted); err != nil {
 		return err
 	}
-	// If the sum is too small now, the cursor has counted the aborted records, so they do not explain why the sum was
-	// too large.
+	// If that has lowered r.sum too far, the cursor did count the aborted batches. They then do not explain the
+	// difference, but a deletion may.
 	unexplained := r.sum < cursorSum && removalReachesCursor
 	if r.sum > cursorSum || unexplained {
 		r.lost = errRemoved
@@ -473,10 +479,12 @@ func (r *Reader) visitBatch(p *readPosition, b *storage.PartitionBatch, visit Vi
 		if rec.Offset < p.offset {
 			continue
 		}
+		// The client's cursor is a global offset, which counts the records of all partitions. If this node was lagging
+		// when the client resumed, the reader starts before the cursor, at records that the client has already read.
 		global := first + rec.Offset - b.Offset
-		unread := global >= r.cursor.Global // otherwise this node was behind the cursor at the seek
+		unread := global >= r.cursor.Global
 		r.advance(p, rec.Offset+1, global+1)
-		// The client has now seen a record, so deleting the following ones before it reads them must cause an error.
+		// From now on, the client expects every record. With pinned, it gets an error if unread records are deleted.
 		r.pinned = true
 		if unread && !visit(ref.topic, int(ref.index), rec) {
 			return false, nil

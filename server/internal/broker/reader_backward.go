@@ -27,8 +27,8 @@ type lastRecord struct {
 // compareGlobal orders records by their position in the whole log.
 func compareGlobal(a, b lastRecord) int { return cmp.Compare(a.global, b.global) }
 
-// Backward visits the records before the cursor, the newest first. It ends at the start, or after a batch if the
-// deadline has passed.
+// Backward visits the records before the cursor, the newest first, across all of the reader's partitions. It stops when
+// no older record is left. It also stops between two batches if the deadline has passed.
 func (r *Reader) Backward(deadline time.Time, visit Visit) error {
 	c := r.caller
 	if err := c.Meter.Take(len(r.positions) * lastRecordMemory); err != nil {
@@ -43,7 +43,8 @@ func (r *Reader) Backward(deadline time.Time, visit Visit) error {
 		}
 		return err
 	})
-	// Merge the partitions: visit the batch of the newest candidate, and replace it with its partition's next one.
+	// Merge the partitions. lasts has each partition's newest unvisited record, in the order of their appends. Each
+	// iteration takes the newest of these, visits its batch, and inserts the record that precedes that batch.
 	lasts := slices.SortedFunc(maps.Values(lastOf), compareGlobal)
 	for more := true; err == nil && more && len(lasts) > 0; more = more && time.Now().Before(deadline) {
 		c.Meter.Yield()
@@ -60,6 +61,7 @@ func (r *Reader) Backward(deadline time.Time, visit Visit) error {
 			lasts = slices.Insert(lasts, at, last)
 		}
 	}
+	// With this sum of the partitions' offsets, a later read from the cursor can detect that records were deleted.
 	r.cursor.Sum = r.sum
 	return c.broker.Error(err)
 }
@@ -67,8 +69,8 @@ func (r *Reader) Backward(deadline time.Time, visit Visit) error {
 // backward returns a read_committed partition reader for reading backwards.
 func (r *Reader) backward() partition.Reader { return r.caller.committed().Backward(len(r.positions)) }
 
-// findLast returns the last record of a partition before the cursor. Without such a record, it moves the partition to
-// its start.
+// findLast returns the last record of partition p that precedes the cursor, the reader's position in the whole log. If
+// there is none, it moves p to its log start offset.
 func (r *Reader) findLast(p *readPosition) (last lastRecord, found bool, err error) {
 	b, number := r.caller.broker, r.ref(p).number
 	for {
@@ -85,6 +87,7 @@ func (r *Reader) findLast(p *readPosition) (last lastRecord, found bool, err err
 			r.move(p, end)
 			return last, false, nil
 		}
+		// Look up the record's offset in the whole log. If the record is no longer stored, search again.
 		global, stored, err := r.globalOffset(r.backward(), number, end-1)
 		if stored || err != nil { // otherwise the cleaner has just removed it
 			return lastRecord{p, end - 1, global}, stored, err
@@ -142,6 +145,7 @@ func (r *Reader) batchAt(
 // backOverAborted moves the reader's offset in a partition back over any aborted batches directly before it.
 func (r *Reader) backOverAborted(p *readPosition, number uint32, bounds Bounds) error {
 	for p.offset > bounds.Start {
+		// hidden means that read_committed consumers do not see the batch.
 		b, hidden, lease, err := r.batchAt(number, p.offset-1)
 		lease.Release()
 		if !hidden {

@@ -71,10 +71,12 @@ func (b *Broker) scrubRegularly() {
 // Scrub reads the whole log once, at ScrubRate, and asks the node to repair any corruption that it finds.
 func (b *Broker) Scrub() {
 	began, damaged := time.Now(), int64(0)
+	// The first callback sleeps after n bytes were read, to keep the rate. The second is called for each corruption.
 	report, err := b.Log.VerifyPaced(b.Limits.Stopping, scrubStart, func(n int64) error {
 		return limit.Sleep(b.Limits.Stopping, time.Duration(float64(n)/float64(b.ScrubRate)*float64(time.Second)))
 	}, func(e *storage.CorruptionError) {
 		b.Logger.Error("scrub found damage", "err", e)
+		// foundDamage requests the repair, and reports whether it needs a copy from another node.
 		if b.foundDamage(e) {
 			damaged++
 		}

@@ -196,10 +196,10 @@ func (b *Broker) limitsStatus() (all []api.LimitStatus) {
 type Usage struct {
 	api.Status
 	Log            storage.Metrics
-	SentRecords    uint64 // to clients, since the start
-	RefusedBatches uint64 // because of their contents, since the start
-	Backups        int64  // in progress
-	Busiest        []Load
+	SentRecords    uint64            // to clients, since the start
+	RefusedBatches uint64            // because of their contents, since the start
+	Backups        int64             // in progress
+	Busiest        []Load            // the topics to which the most is appended
 	Sizes          map[string]uint64 // of the busiest topics, in bytes
 }
 

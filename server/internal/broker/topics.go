@@ -71,8 +71,9 @@ var errUnknownTopic = errcode.New(errcode.UnknownTopic, "the topic does not exis
 // TopicID identifies a topic for ever. A topic that is created again, also in another cluster, has another id.
 type TopicID = catalog.TopicID
 
-// TopicID returns the id of a topic. It returns the zero id, which no topic has, for the zero Topic and while the node
-// has no committed entry. Such a node has the topic "default", but does not know yet which cluster has created it.
+// TopicID returns the id of a topic. It returns the zero id, which no topic has, if t is the zero Topic, or if the node
+// has no committed entry yet (term 0). Such a node already has the built-in topic "default", but cannot tell its id,
+// because it does not know yet which cluster has created the topic.
 func (c *Caller) TopicID(t Topic) TopicID {
 	if len(t.Partitions) == 0 || c.broker.catalog.Term() == 0 {
 		return TopicID{}
@@ -165,13 +166,14 @@ type Change struct {
 	Settings   []SettingChange
 	// Replace makes [api.AlterTopic] remove all other settings.
 	Replace bool
-	// Import makes the change a step of an import: a creation begins importing from Source, an alteration finishes, and
-	// a deletion aborts. First identifies the topic by the number of its first partition: see [api.TopicChange].
+	// Import makes the change a step of an import from another system. Creating the topic then begins the import from
+	// Source, altering it finishes the import, and deleting it aborts the import. First is the cluster-wide number of
+	// the topic's first partition, which tells it from a re-created topic of the same name: see [api.TopicChange].
 	Import bool
 	Source string
 	First  uint32
-	// Objection is an error that the protocol has found in the request. As in Kafka, errors in the name and the
-	// settings take precedence.
+	// Objection is an error that the protocol handler has found, such as an invalid replication factor. As in Kafka,
+	// the broker reports it only if the topic's name and settings are valid.
 	Objection error
 
 	// Err is why the change was refused, or why its outcome is unknown. If the caller sets it, the broker skips the
@@ -341,11 +343,13 @@ func (c *Caller) changeWithinLimits(request topicChanges) (refused []*errcode.Er
 	}
 	for i := range refused {
 		if refused[i] == nil && !request.Administrator {
-			// The count includes a growing topic's existing partitions, which a follower cannot tell from the new ones.
+			// Charge the rate limit. A topic that grows from 4 to 6 partitions counts as 6, because a follower cannot
+			// tell how many are new.
 			limits.Created.Add(owner, int(request.Changes[i].Partitions))
 		}
 	}
 	if forwarded {
+		// The leader has made the changes. Wait until this node has them, too.
 		_, _ = c.broker.readIndex(limits.Stopping) // the changes are committed even if this fails
 	}
 	return refused, nil
@@ -380,9 +384,9 @@ func (c *Caller) commitTopics(request topicChanges) (refused []*errcode.Error, e
 	}
 	b := c.broker
 	grows := slices.ContainsFunc(request.Changes, func(ch catalog.Change) bool { return ch.Partitions > 0 })
-	// On a full disk, only administrators may change topics, and nobody may add partitions. A dry run appends nothing,
-	// so it must check the latter here.
-	if !request.Administrator || request.DryRun && grows { // the node itself refuses new partitions
+	// On a full disk, only administrators may change topics. Even they may not add partitions, but the append itself
+	// refuses that. A dry run appends nothing, so it needs the check here to give the same result.
+	if !request.Administrator || request.DryRun && grows {
 		if err := b.checkFreeSpace(); err != nil {
 			return nil, err
 		}

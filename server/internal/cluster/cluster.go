@@ -66,8 +66,8 @@ type Cluster struct {
 	ctx      context.Context // ends with Close
 	cancel   context.CancelFunc
 	tasks    sync.WaitGroup // the monitor, and the responses to forwarded requests
-	forwards forwards
-	witness  witness
+	forwards forwards       // the requests in progress that were forwarded to or from other nodes
+	witness  witness        // detects in handshakes that a data directory was emptied or rolled back
 	// bootstrapHold is why the node must not take part in the first start of a cluster; nil: it may.
 	bootstrapHold atomic.Pointer[string]
 
@@ -80,8 +80,8 @@ type Cluster struct {
 	mu        sync.Mutex
 	id        uint64               // 0: the node is in no cluster yet
 	nodes     []core.Node          // with an address, sorted by ID; never changed in place
-	downSince map[uint16]time.Time // when links first found a link down
-	last      Observation
+	downSince map[uint16]time.Time // by node: since when the link to it is known to be down
+	last      Observation          // the cached status of the local Raft node
 }
 
 // New returns a cluster that connects to no node until SetNodes is called. The caller must close it.
@@ -93,6 +93,7 @@ func New(o Options) (_ *Cluster, err error) {
 	if o.Identity.Member {
 		c.id = o.Identity.Cluster
 	}
+	// The witness holds the history that nodes compare in handshakes, to detect an emptied or rolled-back disk.
 	c.witness = witness{seen: ReadSeen(o.Dir), listIndex: o.Identity.ListIndex(), superseded: make(chan error, 1)}
 	c.peers, err = transport.New(transport.Options{
 		Self: uint16(o.Self), Logger: o.Logger, Dial: o.Keys.DialNode, Secrets: o.Keys.Secrets,
@@ -185,8 +186,8 @@ func (c *Cluster) Leader() core.NodeID {
 	return 0
 }
 
-// SetNodes updates the member list and the connections. The Raft node calls it with every node that it exchanges
-// messages with. Those that are not in the member list have no address.
+// SetNodes updates the member list and the connections. The Raft node passes every node that it exchanges messages
+// with. A node without an address is not a member, so SetNodes leaves it out, unless it is this node.
 func (c *Cluster) SetNodes(nodes []core.Node) {
 	c.mu.Lock()
 	defer c.mu.Unlock()

@@ -39,7 +39,9 @@ func (c *Cluster) admit(conn net.Conn) error {
 // receive dispatches a frame from another node: a forwarded request, its response, or a replication message. It
 // implements transport.Options.Receive.
 func (c *Cluster) receive(from uint16, f wire.Frame) error {
-	if err := c.o.Trust(); err != nil { // the connection may be older than the first user
+	// Once a cluster has users, nodes trust each other only with a strong cluster secret. Check that for each frame,
+	// because the first user may have been added after this connection was accepted.
+	if err := c.o.Trust(); err != nil {
 		return err
 	}
 	if f.Type == wire.TypeForward || f.Type == wire.TypeForwardResponse {
@@ -62,8 +64,7 @@ func (c *Cluster) unreachable(to uint16) {
 	select {
 	case <-c.started:
 		_ = c.node.Unreachable(c.ctx, core.NodeID(to)) // it fails only if the node has stopped
-		// The Raft node has not started yet.
-	default:
+	default: // the Raft node has not started yet
 	}
 }
 

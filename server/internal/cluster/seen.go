@@ -82,9 +82,10 @@ type witness struct {
 	unsaved bool       // the last attempt to save seen has failed; guarded by saving
 
 	mu        sync.Mutex
-	seen      Seen // its map is never changed in place
-	listIndex uint64
+	seen      Seen   // since when the node has known its cluster and each peer; its map is never changed in place
+	listIndex uint64 // the Raft log index of the newest membership list that the node knows
 
+	// If the node's log conflicts with its cluster's history, the error is sent to superseded, and the node stops.
 	refuseOnce sync.Once
 	superseded chan error // buffered; receives at most one error
 }

@@ -92,6 +92,7 @@ func (c *Cluster) Superseded() <-chan error { return c.witness.superseded }
 func (c *Cluster) fillHello(hello *wire.PeerHello, address string) {
 	seen, listIndex := c.witness.load()
 	hello.ListIndex = listIndex
+	// seen is this node's saved history of its peers. It applies only to the same cluster and the same address.
 	if peer := seen.Peers[hello.To]; seen.Cluster == hello.Cluster && peer.Address == address {
 		hello.KnownSince = peer.Since
 	}
@@ -101,11 +102,12 @@ func (c *Cluster) fillHello(hello *wire.PeerHello, address string) {
 // If so, it rejects the connection, and stops this server if the other node has known it as a member. It implements
 // transport.Options.CheckHello.
 func (c *Cluster) checkHello(hello wire.PeerHello) error {
+	// seen is what this node remembers about its cluster. listIndex is the log index of its member list.
 	seen, listIndex := c.witness.load()
 	// Usually the other node is in no cluster yet, or is in this one and has no newer member list. Accept such a
 	// handshake without asking the Raft node, which may be busy.
 	usual := hello.Cluster == 0 || hello.Cluster == seen.Cluster && hello.ListIndex <= listIndex
-	if usual || c.o.Trust() != nil { // admit refuses the dialer if it cannot be trusted
+	if usual || c.o.Trust() != nil { // if other nodes cannot be trusted, admit refuses the connection later
 		return nil
 	}
 	ctx, cancel := context.WithTimeout(c.ctx, nodeTimeout)
@@ -118,8 +120,8 @@ func (c *Cluster) checkHello(hello wire.PeerHello) error {
 	}
 	// The other node has known a member of its cluster at this server's address.
 	wasMember := hello.KnownSince != 0 && hello.To != 0 && hello.To <= core.MaxNodeID
-	// This node's cluster may keep the address if an operator has said so, or if it had the address first. If seen
-	// names another cluster, this node has formed its cluster only a moment ago.
+	// Two clusters then claim this address. This node's cluster keeps it if an operator has said so (Separate), or if
+	// it had the address first. Neither applies to a cluster so new that seen does not name it yet.
 	keepsAddress := seen.Cluster == ownCluster && (seen.Separate || seen.Since < hello.KnownSince)
 	switch {
 	case verdict == core.VerdictRolledBack && !wasMember:

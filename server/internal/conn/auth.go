@@ -51,11 +51,13 @@ func (c *Conn) CountRequest() error {
 
 // AuthPlain authenticates with a password that the client has sent. The error is an [errcode.Error].
 func (c *Conn) AuthPlain(name, password string) error {
+	// Look up the user's credential. 0 accepts that of any SCRAM mechanism.
 	id, err := c.beginAuth(name, 0)
 	if err != nil {
 		return err
 	}
-	// A cached password is throttled too, or an attacker could test it without the delay.
+	// finishAuth slows down password guessing. Even the look-up in the cache of known passwords runs inside it, or an
+	// attacker could test guesses against the cache without the delay.
 	return c.finishAuth(id, func() (auth.Fingerprint, bool) { return c.server.Users.CheckPassword(&id, password) })
 }
 
@@ -68,8 +70,8 @@ func (c *Conn) AuthSCRAM(mechanism scram.Mechanism, message string) (response st
 		err = c.finishAuth(l.claimed, func() (auth.Fingerprint, bool) {
 			var wrong error
 			response, wrong = l.Verify(message)
-			// A wrong proof depends on the nonce, so the server cannot tell whether two of them are from the same
-			// password.
+			// A fingerprint lets the server recognize a client that repeats one wrong password. It stays empty here,
+			// because a SCRAM proof depends on the nonce, and so differs each time.
 			return auth.Fingerprint{}, wrong == nil
 		})
 		return response, false, err

@@ -54,13 +54,13 @@ type Conn struct {
 	try         func([]byte) (int, error) // writes without blocking; may be nil
 	hangUp      func()                    // HangUp, allocated once
 	start       []byte                    // the first bytes, until the protocol has read them
-	pooled      *[]byte                   // owns Out; nil while the connection is idle
+	pooled      *[]byte                   // the buffer from the pool that backs Out; nil while the connection is idle
 	largeSlices []uncopied                // large slices to send between the bytes of Out
 	stopBy      atomic.Int64              // set by stop: the Unix time, in ns, at which the connection must end
 	responses   responseQueue
 
-	external bool
-	extra    bool // see Extra
+	external bool // the client has come through the external listener
+	extra    bool // accepted beyond the connection limit, in case it is another node or asks for metrics
 
 	// authCtx is nil unless the connection still has to authenticate. It ends when the time for that is up.
 	authCtx                 context.Context
@@ -98,7 +98,7 @@ func (c *Conn) run() {
 		c.Out = p.Refusal(err)
 		c.Linger()
 		c.Close()
-	case err != nil && !c.Stopped(err): // the protocol may have a last word for the clients of a stopping server
+	case err != nil && !c.Stopped(err): // during a shutdown, Serve still runs, so that it can tell the client
 		c.Lost(err)
 		c.Close()
 	default:
@@ -225,7 +225,8 @@ func (c *Conn) RefuseExtra() error {
 		units.Count(limits.Plan.Connections, "connection"))
 }
 
-// Read implements io.Reader. While the server stops, it fails when the client pauses: see [Conn.Stopped].
+// Read implements io.Reader. It first returns c.start, the bytes that were already read to detect the protocol. During
+// the server's shutdown, Read fails once the client pauses: see [Conn.Stopped].
 func (c *Conn) Read(b []byte) (int, error) {
 	if len(c.start) == 0 {
 		return c.receive(b)
@@ -352,7 +353,8 @@ func (c *Conn) Close() {
 	c.leave()
 }
 
-// CloseAfterPanic closes the connection if its goroutine panics: see [limit.Limits.Survive]. It must be deferred.
+// CloseAfterPanic must be deferred. It recovers from a panic in the connection's goroutine, logs it, and closes the
+// connection. If the panic may have left shared state inconsistent, [limit.Limits.Survive] ends the process instead.
 func (c *Conn) CloseAfterPanic() {
 	if value := recover(); value != nil {
 		c.server.Limits.Survive(value, c.server.Logger, c.socket.RemoteAddr().String())

@@ -46,7 +46,7 @@ func (q *responseQueue) fail(err error) error {
 	q.mu.Lock()
 	defer q.mu.Unlock()
 	if q.err == nil {
-		// Not wrapped: Stopped would mistake a timeout for that of a read.
+		// Use %v, not %w. Conn.Stopped would mistake a wrapped write timeout for the read timeout of a shutdown.
 		q.err = fmt.Errorf("write responses: %v", err)
 	}
 	return q.err
@@ -70,6 +70,7 @@ const (
 // belowWindow reports whether the connection may continue with its next request, given a limit of windowBytes for its
 // appends in flight. With a limit of 0, all responses must have been written. The caller holds q.mu.
 func (q *responseQueue) belowWindow(windowBytes int) bool {
+	// idle: no response is being written, and none is left to write.
 	idle := !q.writing && (q.first == nil || q.err != nil)
 	// A few large appends may exceed the limit, so that one can be validated while the disk writes another.
 	overlaps := windowBytes > 0 && q.count < overlapAppends && q.inFlight < overlapBytes
@@ -182,8 +183,8 @@ func (c *Conn) writeToSlowClient(rest []byte) {
 		return // Shutdown has closed the connection
 	}
 	q.slow = true
-	// Charge the bytes to a separate memory account. Adding maxPooled puts it above the amount that is free of charge,
-	// so that the budget can disconnect a stalled client when other requests need the memory.
+	// Charge the unsent bytes and the queued appends to a separate memory account. When memory runs short, the budget
+	// disconnects stalled clients, but it ignores small accounts. Adding maxPooled makes this one large enough.
 	memory, size := limits.Requests.Open(q.owner), maxPooled+len(rest)+q.inFlight
 	c.server.running.Go(func() {
 		if memory.TryTake(int64(size)) {

@@ -99,7 +99,8 @@ func NewServer(listeners []Listener, o Options) *Server {
 // Start begins to accept connections.
 func (s *Server) Start() {
 	for _, l := range s.listeners {
-		err := l.SetDeadline(time.Time{}) // an earlier server has set one
+		// An earlier server may have used this listener, and set a deadline to interrupt its Accept. Clear it.
+		err := l.SetDeadline(time.Time{})
 		s.accepting.Go(func() {
 			if err == nil {
 				err = s.accept(l)

@@ -54,7 +54,7 @@ type unauthenticatedConn struct {
 	since  time.Time
 	timer  *time.Timer
 	cancel context.CancelFunc
-	share  chan struct{} // semaphore for all connections from one address: see throttle
+	share  chan struct{} // a semaphore that limits how many connections from this address use the CPU at once
 }
 
 // newUnauthenticatedConns returns an empty set. Unauthenticated clients may use at most half of the server's
@@ -107,9 +107,9 @@ func (g *unauthenticatedConns) enter(ctx context.Context, socket net.Conn) conte
 	return ctx
 }
 
-// throttle returns the limiter for the processor time of an unauthenticated connection. ctx is the result of enter.
-// Connections from the same address first queue behind each other, so that a flood from one machine takes only a few
-// positions in the shared queue.
+// throttle returns a limiter for the CPU use of an unauthenticated connection. The connection must acquire two
+// semaphores: first that of its address (share), and then the one for all addresses (g.processors). A flood from one
+// machine thus waits mostly at its own semaphore. ctx is the context that g.enter returned for the connection.
 func (g *unauthenticatedConns) throttle(ctx context.Context, socket net.Conn) *transport.Throttle {
 	g.mu.Lock()
 	defer g.mu.Unlock()
@@ -182,9 +182,10 @@ var errAuthBusy = errcode.New(errcode.Overloaded, "the server is too busy to che
 // lock stays held for AuthDelay, so that an attacker gains nothing from opening more connections or disconnecting
 // early.
 //
-// Repeating a wrong password tells an attacker nothing new, so a repeat releases the lock at once, and programs that
-// retry an old password do not delay clients with the correct one. A repeat still has to acquire the lock, or an
-// attacker could search for that old password without delays.
+// The exception is a wrong password that the client has tried before. It releases the lock at once, because it tells an
+// attacker nothing new. A program that keeps retrying an old password then does not delay clients with the new one.
+// Such a retry must still wait for the lock. Otherwise an attacker could recognize the old password by its fast
+// response.
 func (g *unauthenticatedConns) checkPassword(
 	ctx context.Context, conn net.Conn, name string, check passwordCheck,
 ) error {
@@ -200,6 +201,7 @@ func (g *unauthenticatedConns) checkPassword(
 		unlock()
 		return errAuthBusy
 	}
+	// If the check fails, wrong is a hash of the password, by which g.guesses recognizes a repeat.
 	wrong, ok := check()
 	throttle.Release()
 	if ok {

@@ -57,7 +57,7 @@ func (c *Conn) parkBuffer() {
 	switch {
 	case len(out) == 0:
 		c.Out = nil
-	case cap(out) <= maxPooled: // the request has reserved memory for a larger one
+	case cap(out) <= maxPooled: // a larger buffer stays in c.Out, because the request has reserved memory for it
 		c.Out = bytes.Clone(out)
 	}
 	if c.pooled == nil {
@@ -194,8 +194,9 @@ func (c *Conn) write() error {
 		return err
 	}
 	written, reserved := 0, c.Meter.Taken()
-	// First try a non-blocking write of the bytes before the first large slice. Skip it if large slices follow anyway,
-	// unless it could spare reserving memory for c.Out.
+	// First try a non-blocking write of the bytes before the first large slice. If there are large slices, this costs
+	// an extra system call. It is then worthwhile only if c.Out is so long that we would have to reserve memory for it
+	// below.
 	if len(c.largeSlices) == 0 || len(c.Out) > max(reserved, smallResponse) {
 		first := c.Out
 		if len(c.largeSlices) > 0 {
@@ -227,7 +228,7 @@ func (c *Conn) write() error {
 	// Insert each large slice at its position in c.Out.
 	parts := make(net.Buffers, 0, 2*len(c.largeSlices)+1)
 	for _, l := range c.largeSlices {
-		at := min(l.at, len(c.Out)) // Out may be written
+		at := min(l.at, len(c.Out)) // c.Out is empty if the non-blocking write has sent all of it
 		parts, written = append(parts, c.Out[written:at], l.bytes), at
 	}
 	return c.writeBlocking(c.Meter.Account, append(parts, c.Out[written:]))

@@ -36,8 +36,9 @@ func (c *Coordinator) ConsumerHeartbeat(
 	r.Owner, r.User, r.TopicsVersion = caller.Meter.Owner(), caller.User().Name, c.node.Catalog().TopicsVersion()
 	r.CheckTopic = func(name string) error { return caller.CheckTopic(api.PermissionDescribe, name) }
 	leaves := r.Epoch < groups.JoinEpoch
-	// A client that has disconnected may have sent a newer heartbeat on another connection. Each step checks for that
-	// under the state machine's lock, so that no newer heartbeat can come between the check and the step.
+	// A client that has disconnected may have sent a newer heartbeat on another connection. This one must not undo it,
+	// so it is dropped, unless it leaves the group. Each step checks for a disconnect under the state machine's lock,
+	// so that no newer heartbeat can come between the check and the step.
 	outdated := func() bool { return !leaves && caller.Meter.Gone() }
 	listen := func(m *txn.Machine, now time.Time) (step groups.Step) {
 		if !outdated() {
@@ -45,8 +46,9 @@ func (c *Coordinator) ConsumerHeartbeat(
 		}
 		return step
 	}
-	// There are up to three steps: update the member, compute the target assignment, and move the member towards it.
-	// Find the first one that this heartbeat needs.
+	// There are up to three steps: update the member (register), compute the target assignment (assign), and move the
+	// member towards it (reconcile). listen, which peek runs under the lock, returns the first step that is needed. If
+	// none is, it sets the response a.
 	step := peek(c, listen)
 	if step == groups.StepRegister {
 		err := c.register(caller, group, r, outdated)
@@ -146,6 +148,7 @@ func (c *Coordinator) assign(caller *broker.Caller, group string, r *groups.Cons
 		return nil
 	}
 	defer leave()
+	// A deliberate bug, which only test builds can enable.
 	if planted.Bug("new topics ignored") {
 		if peek(c, func(m *txn.Machine, _ time.Time) bool { return m.Summary(group).State != groups.Assigning }) {
 			return nil

@@ -128,6 +128,7 @@ func (c *Coordinator) newMachine() *txn.Machine {
 	if term := node.Term(); term != c.term {
 		c.term, c.elected, c.locks = term, c.now(), new(share.Locks)
 	}
+	// A deliberate bug, enabled only to test the simulator.
 	if planted.Bug("locks not inherited") {
 		c.locks = new(share.Locks)
 	}

@@ -82,6 +82,7 @@ var errProgressUnknown = errcode.New(errcode.NotCoordinator, "the leader has cha
 // confirmedProgress returns a group's offsets and lags. It fails if the coordinator's state was not loaded, or was
 // reloaded during the call, for example at a change of leader. The group would then wrongly appear to have no lag.
 func (c *Coordinator) confirmedProgress(caller *broker.Caller, d *groups.Description) (progress, error) {
+	// peek returns nil if no state is loaded. A reload creates a new machine, so compare the pointers before and after.
 	identify := func(m *txn.Machine, _ time.Time) *txn.Machine { return m }
 	machine := peek(c, identify)
 	g := c.progressOf(caller, d)
@@ -128,9 +129,11 @@ func totalLag(offsets []groupOffset) (lag uint64) {
 // Lags returns the largest consumer lags in descending order, or nothing if this node is not the leader. It serves the
 // server's own status and metrics, so it checks no permissions.
 func (c *Coordinator) Lags() []Lag {
+	// withoutGaps sets a partition's lag to 0 if it consists only of removed or aborted records.
 	lags := c.withoutGaps(c.topicLags())
-	// For share groups, also measure the age of the oldest unfinished record. That reads the log, within a budget. So
-	// the worst partition of each (group, topic) pair comes first, then the second worst, and so on.
+	// For share groups (Queue is set), also measure the age of the oldest unfinished record. measureAges reads only a
+	// limited number of bytes, and may not reach all partitions. So list the most lagging partition of each group and
+	// topic first, then the second of each, and so on.
 	var queues []*QueueState
 	for rank := range maxPartitionLags {
 		for _, l := range lags {
@@ -292,7 +295,7 @@ func (c *Coordinator) largestLags() (lags []hashedLag) {
 	return slices.Clone(lags[:min(len(lags), maxSampled)])
 }
 
-// of returns the samples of a group, the oldest first.
+// of returns the recorded lags of a group, the oldest first. The history stores hashes instead of the groups' names.
 func (h *lagHistory) of(group string) []api.LagSample {
 	h.mu.Lock()
 	defer h.mu.Unlock()

@@ -38,8 +38,8 @@ func (o *Offset) name() string { return fmt.Sprint(o.Partition.Topic(), "/", o.P
 // resolve looks up the partition of each offset. It sets Err if the partition does not exist, or if the caller does not
 // have the permission on its topic. It returns an error if this node cannot serve the request at all.
 func (c *Coordinator) resolve(caller *broker.Caller, permission api.Permission, offsets []Offset) error {
-	// Load the coordinator's state before looking up topics.
-	if err := c.runner.Load(c.limits.Stopping); err != nil { // otherwise a name could still mean a deleted topic
+	// Load the coordinator's state first. Until then, a name could still resolve to a topic that has been deleted.
+	if err := c.runner.Load(c.limits.Stopping); err != nil {
 		return c.groupError(err)
 	}
 	for i := range offsets {
@@ -62,9 +62,9 @@ func isNodeError(err error) bool {
 // topic, and charges the offsets' memory to the caller. Only Sender and Retention need to be set in r. Unless Commit
 // returns an error, it reports the result for each offset in its Err field.
 //
-// Tools reset a group by committing as a non-member, so such a commit produces a log message for operators. However,
-// consumers with manually assigned partitions send such commits all the time. The last argument says that the
-// connection's previous commit was for the same group. In that case, only a commit that rewinds an offset is logged.
+// Tools reset a group by committing as a non-member, and Commit logs such a reset for operators. But consumers with
+// manually assigned partitions also commit as non-members, all the time. So the caller sets repeated if the
+// connection's previous commit was for the same group. A repeated commit is logged only if it rewinds an offset.
 func (c *Coordinator) Commit(
 	caller *broker.Caller, group string, r groups.CommitRequest, offsets []Offset, repeated bool,
 ) error {
@@ -187,6 +187,7 @@ func (c *Coordinator) Fetch(caller *broker.Caller, group string, sender *groups.
 func (c *Coordinator) FetchAll(
 	caller *broker.Caller, group string, sender *groups.Sender,
 ) (offsets []Offset, refused, failed error) {
+	// This request is slow and its response is large, so take one of the user's slots for slow requests, and memory.
 	leave, err := caller.Meter.EnterScan()
 	if err != nil {
 		return nil, nil, err
@@ -212,7 +213,8 @@ func (c *Coordinator) FetchAll(
 	}
 	for _, p := range slices.SortedFunc(maps.Keys(all), comparePartitions) {
 		ref := broker.Named(p.Topic, p.Index)
-		// If the partition numbers differ, the offset belongs to a deleted topic of the same name.
+		// A partition's number is unique in the cluster. If it has changed, the topic was deleted and created again,
+		// and the offset belongs to the old topic.
 		if number, err := caller.Resolve(api.PermissionDescribe, &ref); err == nil && number == p.Number {
 			offsets = append(offsets, Offset{Partition: ref, Offset: all[p], Unstable: unstable[p]})
 		}
@@ -231,6 +233,7 @@ var errForbiddenOffsets = errcode.New(errcode.GroupForbidden,
 // permission implicitly, through a permission on any one topic. So unless an ACL on the group allows the deletion, the
 // caller also needs read permission on each topic in which the group has offsets.
 func (c *Coordinator) Delete(caller *broker.Caller, group string) error {
+	// Wait for one of the user's slots for slow requests.
 	leave, err := caller.Meter.EnterScan()
 	if err != nil {
 		return c.groupError(err)
@@ -277,6 +280,8 @@ func (c *Coordinator) Delete(caller *broker.Caller, group string) error {
 			if state := m.Summary(group).State; state != groups.Empty && state != groups.Dead {
 				return change, errcode.GroupNotEmpty
 			}
+			// Delete returns the partitions that did not fit into this entry. false: remove the group with its last
+			// offset.
 			change, partitions = m.Delete(now, group, partitions, false)
 			more = len(partitions) > 0
 			return change, nil
@@ -354,6 +359,7 @@ func (c *Coordinator) Expire() {
 		// Each round deletes as many offsets as fit into one log entry.
 		for peek(c, func(m *txn.Machine, now time.Time) bool { return len(m.Expired(now, d.Name, c.deleted)) > 0 }) {
 			err := c.runner.Write(c.limits.Stopping, func(m *txn.Machine, now time.Time) (statelog.Change, error) {
+				// false: if the group has no members, delete it together with its last offset.
 				change, _ := m.Delete(now, d.Name, m.Expired(now, d.Name, c.deleted), false)
 				return change, nil
 			})

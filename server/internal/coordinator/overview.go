@@ -38,6 +38,7 @@ func (c *Coordinator) listGroups(caller *broker.Caller, q api.GroupQuery) (list 
 	if err := caller.Meter.Take(q.Limit * jsonItemMemory); err != nil {
 		return list, err
 	}
+	// Wait for one of the user's slots for slow requests.
 	leave, err := caller.Meter.EnterScan()
 	if err != nil {
 		return list, err
@@ -47,6 +48,7 @@ func (c *Coordinator) listGroups(caller *broker.Caller, q api.GroupQuery) (list 
 	if err != nil {
 		return list, err
 	}
+	// Computing a group's lag copies its offsets. Only one caller at a time may do that for all groups.
 	c.measuring.Lock()
 	defer c.measuring.Unlock()
 	found, search := []api.GroupSummary{}, strings.ToLower(q.Search)
@@ -109,6 +111,7 @@ func topicsOf(offsets []groupOffset) (topics []string) {
 // describeGroup returns a group's members, offsets and lag history. If there are too many offsets for one response, it
 // keeps those with the largest lag.
 func (c *Coordinator) describeGroup(caller *broker.Caller, s api.GroupSelection) (g api.Group, err error) {
+	// Wait for one of the user's slots for slow requests.
 	leave, err := caller.Meter.EnterScan()
 	if err != nil {
 		return g, err
@@ -153,8 +156,8 @@ func (c *Coordinator) describeGroup(caller *broker.Caller, s api.GroupSelection)
 	if !caller.Meter.TryTake(memory) { // waiting would hold g in memory that is not accounted for
 		return api.Group{}, limit.ErrExhausted
 	}
-	// For a share group, fill in the age of each partition's oldest unfinished record. g.Offsets points to these
-	// states.
+	// For a share group, fill in the age of each partition's oldest unfinished record. This updates the response,
+	// because g.Offsets and queues point to the same values.
 	c.measureAges(queues)
 	slices.SortFunc(g.Offsets, func(a, b api.GroupOffset) int {
 		return cmp.Or(cmp.Compare(a.Topic, b.Topic), cmp.Compare(a.Partition, b.Partition))

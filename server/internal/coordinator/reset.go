@@ -49,6 +49,7 @@ func (c *Coordinator) resetGroup(caller *broker.Caller, r api.Reset) (result api
 		err = c.MoveQueues(caller, r.Group, offsets)
 	default:
 		// Commit as a non-member (generation -1), which succeeds only if the group has no members.
+		// false: always log the commit for operators.
 		err = c.Commit(caller, r.Group, groups.CommitRequest{Sender: groups.Sender{Generation: -1}}, offsets, false)
 	}
 	refused := firstRefusal(offsets)

@@ -52,6 +52,7 @@ func (l *jobList) add(p broker.PartitionRef, failures []share.Failure) {
 		}
 	}
 	if len(ranges) > 0 {
+		// The partition's own fields also take space in the response, so count them as a few more ranges.
 		l.ranges += partitionRanges
 		l.Partitions = append(l.Partitions, api.PartitionJobs{Topic: p.Topic(), Partition: p.Index(), Ranges: ranges})
 	}
@@ -84,6 +85,7 @@ func (c *Coordinator) failedQueues(
 		return nil, result, err
 	}
 	defer leave()
+	// Estimate the number of offset ranges in the response, and reserve memory for them.
 	ranges := c.measure(func(m *txn.Machine) int {
 		return m.Size(query.Group).Offsets + m.Shares.ListedSpans(query.Group)
 	})
@@ -247,6 +249,7 @@ func (s *recordSearch) divide(q failedQueue, start uint64) (present []share.Rang
 func (s *recordSearch) find(p broker.PartitionRef, first, end uint64) (found []share.Range, err error) {
 	reader := shareReader{caller: s.caller}
 	for first < end && s.budget > 0 && s.caller.Compacted(p) {
+		// The budget is in bytes. Each read, and each range that it finds, costs minSearchBytes on top of the batches.
 		s.budget -= minSearchBytes
 		var unreadable error
 		span := broker.Span{Partition: p, From: first, End: end, Bytes: gapBytes}

@@ -118,9 +118,9 @@ func (f *shareFetch) run() error {
 		}
 		f.Settings = a.Settings
 		f.Unfinished = a.Unfinished
-		// If the group or its delivery state is deleted while an HTTP worker (Holder.Receipts) waits, the request must
-		// not recreate it, because it might then deliver all jobs a second time. So what exists now must exist in later
-		// rounds.
+		// An operator may delete the group, or its delivery state, while an HTTP worker (Holder.Receipts) waits here.
+		// If the next iteration recreated it, all jobs might be delivered again. So require that what exists now still
+		// exists then: the group (f.Existing), and its delivery state for the topic (f.continues).
 		f.Existing = f.Holder.Receipts && a.Exists
 		f.continues = f.continues || f.Existing && len(a.Missing) < len(f.bounds)
 		delivered := f.deliver(&a)
@@ -133,7 +133,7 @@ func (f *shareFetch) run() error {
 		}
 		switch {
 		case delivered:
-			return nil // the next request finds the error again
+			return nil // send the records even if startQueues has failed; the next request will get that error
 		case err != nil:
 			return err
 		case len(a.Missing) > 0 || a.Incomplete:
@@ -218,6 +218,8 @@ func (f *shareFetch) ackAndAcquire() (a share.Acquisition, err error) {
 		// Block topic deletions until the dead letters are appended.
 		defer c.broker.KeepTopics()()
 	}
+	// Begin runs the callback with the state machine locked, and starts to append the change that it returns.
+	// planted.Bug is true only in test builds that inject a deliberate bug.
 	err = c.runner.Begin(c.limits.Aborted, func(m *txn.Machine, now time.Time) (change statelog.Change) {
 		if f.acks != nil {
 			change = c.acknowledgeIn(m, now, f.acks)
@@ -264,9 +266,12 @@ func (f *shareFetch) deliver(a *share.Acquisition) bool {
 	}
 	records := 0
 	for i := range a.Deliveries {
+		// d has the offsets that this fetch has locked in one partition. r.read sets d.Found to those that have a
+		// record, and d.Examined to the offset at which it stopped.
 		d := &a.Deliveries[i]
 		p := f.readable[d.Position]
 		p.Batches, p.Err = r.read(p.Ref, d, f.bounds[d.Position].Until(&a.Settings))
+		// This deliberate bug exists only in test builds.
 		if planted.Bug("unread offsets dropped") {
 			d.Examined = max(d.Examined, d.Locked[len(d.Locked)-1].End)
 		}
@@ -283,7 +288,8 @@ func (f *shareFetch) deliver(a *share.Acquisition) bool {
 	return records > 0
 }
 
-// settle gives back the acquired offsets that will not be delivered, because they have no record or were not read.
+// settle runs after a share fetch has locked offsets and read their records. It gives back the locked offsets that the
+// fetch will not deliver, because they have no record or were not read.
 func (f *shareFetch) settle(deliveries []share.Delivery) {
 	if !slices.ContainsFunc(deliveries, func(d share.Delivery) bool { return !d.Complete() }) {
 		return
@@ -368,6 +374,7 @@ func (f *shareFetch) startQueues(missing []int, settings *share.Settings) error 
 		case reset.Earliest:
 			offset = bounds.Start
 		case reset.Age != nil && p.Err == nil:
+			// "by_duration" needs a search by timestamp. All searches run together after the loop.
 			start := share.Position{Partition: bounds.Number, Width: f.partitionCount(topic)}
 			searches = append(searches, queueSearch{p, start})
 			continue
@@ -393,21 +400,24 @@ func (f *shareFetch) startQueues(missing []int, settings *share.Settings) error 
 	return cmp.Or(c.broker.Error(err), refused)
 }
 
-// partitionCount returns the partition count to record for a topic that the group begins to read. Partitions beyond
-// that count are treated as added later, and are read from offset 0. For an HTTP worker, it is the count at the start
-// of the request, because the request does not initialize partitions that were added since.
+// partitionCount returns the partition count that a share group saves when it first reads a topic. If it saves 4 and
+// later finds a fifth partition, it knows that this one is new, and reads it from offset 0.
 func (f *shareFetch) partitionCount(topic broker.Topic) int32 {
 	if f.Holder.Receipts {
+		// The request comes from an HTTP worker. It sets start offsets only in the partitions that existed when it
+		// began, so a partition that was added since must count as new.
 		return int32(len(f.Partitions))
 	}
 	return int32(len(topic.Partitions))
 }
 
-// acknowledgeIn applies acknowledgements to the locked state machine m. It discards dead letters whose topic was
-// deleted after they were built, because a rejected append would force a reload of the state machine. If r has dead
-// letters or appends, the caller must block topic deletions with [broker.Broker.KeepTopics].
+// acknowledgeIn applies acknowledgements to the locked state machine m. The dead letters in r were built earlier, and
+// their topic may have been deleted since. acknowledgeIn discards such dead letters: their append would fail, and the
+// coordinator would then have to reload m from the log. If r has dead letters or appends, the caller must block topic
+// deletions with [broker.Broker.KeepTopics].
 func (c *Coordinator) acknowledgeIn(m *txn.Machine, now time.Time, r *share.AckRequest) statelog.Change {
 	r.DeadLetters = c.deliverable(m, r.Group, r.DeadLetters)
+	// The observer is the simulator's hook. It is called before and after the change.
 	applied := c.options.Observer.Acknowledging(r)
 	defer applied()
 	return m.Shares.Acknowledge(now, r)

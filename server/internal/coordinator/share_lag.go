@@ -91,6 +91,7 @@ func (r *ageReader) isGap(s broker.Span) bool {
 // empty is true only if the whole range was searched.
 func (r *ageReader) firstTimestamp(s broker.Span) (ms int64, empty bool) {
 	ms, found := int64(broker.NoTime), false
+	// r.budget limits the bytes that r may still read. Each read costs at least minAgeBytes.
 	for err := error(nil); !found && err == nil && s.From < s.End && r.budget > 0; {
 		r.budget -= minAgeBytes
 		from := s.From
@@ -108,7 +109,8 @@ func (r *ageReader) firstTimestamp(s broker.Span) (ms int64, empty bool) {
 // during an overload.
 func (r *ageReader) search(b *batch.Framed, minOffset uint64) (ms int64, found bool) {
 	memory := broker.DecompressedSize(b.Body)
-	// The caller has already subtracted minAgeBytes for this read.
+	// r.budget limits the bytes that are read to measure the ages of records. This batch costs its stored size plus
+	// its decompressed size. The caller has already subtracted the minimum cost, minAgeBytes.
 	r.budget -= max(len(b.Body)+memory-minAgeBytes, 0)
 	if !r.caller.Meter.TryTake(memory) {
 		return broker.NoTime, true

@@ -50,6 +50,7 @@ func (r *shareReader) read(p broker.PartitionRef, d *share.Delivery, endOffset u
 				Committed: r.committed,
 				Bytes:     r.bytesLeft,
 			}
+			// A deliberate bug, enabled only to test the simulator.
 			if planted.Bug("aborted jobs read") {
 				span.Committed = false
 			}
@@ -59,8 +60,8 @@ func (r *shareReader) read(p broker.PartitionRef, d *share.Delivery, endOffset u
 					framed, refused = r.add(framed, &batches[i], d)
 				}
 			})
-			// Stop if a read makes no progress.
-			r.full = r.full || failed == nil && next == span.From // the node has lost its log
+			// A read makes no progress if the node has lost its log. Treat the response as full then, to end the loop.
+			r.full = r.full || failed == nil && next == span.From
 			if err = cmp.Or(failed, refused); err == nil && !r.full {
 				d.Examined = max(d.Examined, min(next, locked.End))
 			}
@@ -76,6 +77,7 @@ func (r *shareReader) read(p broker.PartitionRef, d *share.Delivery, endOffset u
 // their offsets in d. If they do not fit into the response, it sets r.full instead. The first batch may exceed the size
 // limit.
 func (r *shareReader) add(out []byte, b *batch.Framed, d *share.Delivery) ([]byte, error) {
+	// Reduce the batch to the acquired offsets, d.Locked. found lists those of them that have a record in b.
 	body, found, err := r.cut(b, d.Locked)
 	size := len(body)
 	if r.decompressed {
@@ -104,6 +106,7 @@ func (r *shareReader) add(out []byte, b *batch.Framed, d *share.Delivery) ([]byt
 	for _, f := range found {
 		d.Found = share.AppendRange(d.Found, f)
 	}
+	// All acquired offsets up to the end of this batch have now been looked at, whether or not they have a record.
 	d.Examined = min(partition.Next(b), d.Locked[len(d.Locked)-1].End)
 	r.bytesLeft -= batch.FrameSize + size
 	r.hasBatch = true
@@ -193,6 +196,7 @@ func (r *shareReader) skipGap(p broker.PartitionRef, from, endOffset uint64) uin
 // firstRecord returns the offset of a batch's first record in [startOffset, endOffset), or endOffset if there is none.
 // If it cannot read the batch, it returns startOffset, so that the caller skips nothing.
 func (r *shareReader) firstRecord(b *batch.Framed, startOffset, endOffset uint64) uint64 {
+	// cutCompacted decodes the batch, and finds the offsets in the range that compaction has not removed.
 	_, found, err := r.cutCompacted(b, []share.Range{{First: startOffset, End: endOffset}})
 	switch {
 	case err != nil:
@@ -200,6 +204,7 @@ func (r *shareReader) firstRecord(b *batch.Framed, startOffset, endOffset uint64
 	case len(found) == 0:
 		return endOffset
 	}
+	// This deliberate bug is enabled only to test that the simulator detects it.
 	if planted.Bug("gap ends too late") {
 		return found[0].First + 1
 	}

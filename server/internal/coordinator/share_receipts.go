@@ -83,6 +83,8 @@ type ReceivedPartition struct {
 func (p *ReceivedPartition) Records(caller *broker.Caller, visit func(rec *batch.Record, deliveries int)) error {
 	defer caller.Meter.FreeBatch()
 	var rec batch.Record
+	// The batches may also contain records that were not acquired. locked lists the acquired offset ranges in order, so
+	// walk through both together, and skip the records outside these ranges.
 	for rest, locked := p.Batches, p.Locked; len(rest) > 0; {
 		b, after, err := batch.ParseFrame(rest)
 		if err != nil {
@@ -153,6 +155,7 @@ func (c *Coordinator) receive(caller *broker.Caller, r Receive) (got Received, e
 	if err = cmp.Or(err, caller.Meter.Take(len(t.Partitions)*sharePartitionMemory)); err != nil {
 		return got, err
 	}
+	// With r.Existing, the group must have read the topic before.
 	gone, err := tryPeek(c, func(m *txn.Machine, _ time.Time) bool {
 		return r.Existing && !m.Shares.Reads(r.Group, t.Partitions)
 	})
@@ -173,6 +176,7 @@ func (c *Coordinator) receive(caller *broker.Caller, r Receive) (got Received, e
 		Existing:     r.Existing,
 		Decompressed: true,
 	}
+	// A deliberate bug, enabled only to test the simulator.
 	if planted.Bug("receipts not durable") {
 		f.Holder.Receipts = false
 	}
@@ -199,7 +203,7 @@ func (c *Coordinator) receive(caller *broker.Caller, r Receive) (got Received, e
 		}
 	}
 	if len(got.Partitions) > 0 {
-		return got, nil // the next request finds the error again
+		return got, nil // deliver the locked records; if a partition has failed, the next request reports that
 	}
 	got.Unfinished = f.Unfinished
 	return got, err
@@ -232,11 +236,13 @@ type ReceiptOutcome struct {
 	Outcome share.Outcome
 }
 
-// Acknowledged is the result of an [Acknowledgement].
+// Acknowledged is the result of an [Acknowledgement], with which an HTTP worker acknowledges records of a share group
+// and can append batches in the same step.
 type Acknowledged struct {
-	// Invalid holds the indexes of the outcomes whose locks have ended. If it is not empty, nothing was applied.
+	// Invalid has the positions, in the request, of the records whose locks have ended. If there are any, nothing was
+	// applied.
 	Invalid []int
-	// Offsets has the first offset of each batch. Lock is the duration of the renewed locks.
+	// Offsets has the first offset of each appended batch. Lock is the duration of the renewed locks.
 	Offsets []uint64
 	Lock    time.Duration
 }

@@ -67,12 +67,14 @@ func (c *Coordinator) end(caller *broker.Caller, r *txn.Request, outcome txn.Sta
 	decide func(*txn.Machine, time.Time) (statelog.Change, txn.Producer, error)) (txn.Producer, error) {
 	var next txn.Producer
 	change := func(m *txn.Machine, now time.Time) (change statelog.Change, err error) {
-		// runner.Force appends even on a full disk, so refuse everything here that is not allowed then.
+		// runner.Force, which runs this function, appends even on a full disk. So the check for space is here: full
+		// means that the disk is full, and this is not one of the requests that may succeed anyway.
 		full := errors.Is(c.node.Refusal(), core.ErrDiskFull) && !m.EndsWithoutFreeSpace(r.ID, outcome)
 		if d, _ := m.Transaction(now, r.ID); full && d.State == txn.Ongoing {
 			return change, core.ErrDiskFull
 		}
 		change, next, err = decide(m, now)
+		// planted.Bug is true only in test builds that inject a deliberate bug.
 		if planted.Bug("commit without offsets") {
 			change.Records = nil
 		}
@@ -136,6 +138,7 @@ func (c *Coordinator) AddGroup(caller *broker.Caller, r txn.Request, group strin
 		return err
 	}
 	return c.write(caller, api.PermissionRead, group, func(m *txn.Machine, now time.Time) (statelog.Change, error) {
+		// Add no partitions (nil), but allow offset commits (true).
 		return m.Add(now, r, nil, true)
 	})
 }
@@ -200,8 +203,11 @@ func (c *Coordinator) Append(caller *broker.Caller, r txn.Request, a *broker.App
 }
 
 // admit checks the producer of a transactional Produce request, and returns the partitions that were not added to its
-// transaction. With transaction version 2 (KIP-890), it adds them instead. It waits for a commit only before it rejects
-// a request. Accepting on stale state is safe, because the replication core checks each batch again.
+// transaction. With transaction version 2 (KIP-890), it adds them instead.
+//
+// It first looks at the coordinator's state without waiting (Peek), although that state may be stale. This is enough to
+// accept a request, because the replication core checks each batch again. Before it rejects a request, it checks again,
+// and waits until the state is confirmed (Read or Write).
 func (c *Coordinator) admit(r txn.Request, partitions []uint32) (missing []uint32, err error) {
 	check := func(m *txn.Machine, _ time.Time) (err error) {
 		missing, err = m.Missing(r, partitions)
@@ -214,7 +220,8 @@ func (c *Coordinator) admit(r txn.Request, partitions []uint32) (missing []uint3
 		err := c.runner.Read(c.limits.Stopping, check)
 		return missing, err
 	}
-	// Add the partitions without waiting for the commit. Followed lets the caller's batches share the log entry.
+	// Add the partitions without waiting for the commit. false means that no consumer offsets are added. Followed says
+	// that the request's batches come next, so that they can share a log entry with this change.
 	var refused error
 	err = c.runner.Begin(c.limits.Stopping, func(m *txn.Machine, now time.Time) (change statelog.Change) {
 		change, refused = m.Add(now, r, partitions, false)

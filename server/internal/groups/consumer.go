@@ -54,8 +54,8 @@ type consumerProfile struct {
 
 // ownership is the current assignment of a KIP-848 group member: its epochs, and the partitions that it holds.
 type ownership struct {
-	// epoch is the member epoch. The field previous holds the epoch that the member sent in the heartbeat that advanced
-	// it. The member may have missed responses, so both epochs and all in between are accepted.
+	// epoch is the member epoch, and previous is the one that the member sent in the heartbeat that last advanced it.
+	// Responses can get lost, so if previous is 5 and epoch is 7, a heartbeat with 5, 6 or 7 is accepted.
 	epoch, previous int32
 	// The member may read the partitions in assigned, and must give up those in revoking. Both are sorted.
 	assigned, revoking []holding
@@ -125,6 +125,8 @@ func (c *consumer) hasEpoch(epoch int32) bool {
 // noteHeartbeat restarts the member's session timeout, and notes the epoch and the owned partitions in its heartbeat.
 func (c *consumer) noteHeartbeat(r *ConsumerRequest) {
 	c.restartSession()
+	// The previous coordinator may have raised the member's epoch, up to maxClaimableEpoch, without saving it. So adopt
+	// such an epoch, but only from the first heartbeat after the group was loaded.
 	if c.hasEpoch(r.Epoch) {
 		c.epoch = r.Epoch
 	}
@@ -133,9 +135,10 @@ func (c *consumer) noteHeartbeat(r *ConsumerRequest) {
 	if r.Owned == nil {
 		return
 	}
-	// Once the member has given up the revoked partitions, only its session timeout applies.
+	// A member is removed if it still has revoked partitions at the time revokeBy. If it reports that it has given them
+	// up, move that deadline to the end of its session. It then stays even if the cluster is slow to store the report.
 	if !stillReads(r.Owned, c.revoking) {
-		c.revokeBy = c.expires // a member that reports in time is not removed while the cluster cannot store the report
+		c.revokeBy = c.expires
 	}
 	// Responses repeat the assignment until the member has reported exactly these partitions.
 	c.reported = samePartitions(c.assigned, r.Owned)
@@ -294,8 +297,10 @@ func (c *consumer) canStep(r *ConsumerRequest) bool {
 		// Nothing else can happen until the member has given up the revoked partitions.
 		return !stillReads(r.Owned, c.revoking)
 	case c.epoch != c.group.consumers.assignedEpoch:
+		// There is a newer target assignment, so the member can move to its epoch.
 		return true
 	case !c.offTarget():
+		// The member already holds exactly its target.
 		return false
 	}
 	// Progress means revoking a partition, or taking one that no other member holds any more.
@@ -312,8 +317,9 @@ func (all *consumers) free(p assignor.Partition) bool {
 // split divides the member's assigned partitions into those to keep and those to revoke, because they are not in its
 // target assignment.
 func (c *consumer) split(r *ConsumerRequest) (kept, surplus []holding) {
-	// A partition that was offered to the member but not acknowledged is kept until offerDeadline. The client may be
-	// about to start reading it, so its absence from a heartbeat would not prove that the client has given it up.
+	// A partition is "offered" if the member was given it, but has not yet listed it in a heartbeat. Such a partition
+	// is not revoked before offerDeadline. Otherwise a heartbeat without it would look as if the member had given it
+	// up, while the member is about to start reading it. (planted.Bug is true only in tests that inject this bug.)
 	mayTake := r.Epoch != JoinEpoch && c.group.machine.now.Before(c.offerDeadline)
 	if planted.Bug("offered partition released") {
 		mayTake = false
@@ -331,13 +337,14 @@ func (c *consumer) split(r *ConsumerRequest) (kept, surplus []holding) {
 // step moves the member towards its target assignment, as Kafka's CurrentAssignmentBuilder does. The member gets new
 // partitions and a new epoch only after it has given up all revoked partitions.
 func (c *consumer) step(r *ConsumerRequest) {
-	if planted.Bug("revocation not awaited") {
+	if planted.Bug("revocation not awaited") { // true only in test builds that inject this bug
 		r.Owned = []assignor.Partition{}
 	}
 	if !c.canStep(r) {
 		return
 	}
-	// A classic member is always saved, because JoinGroup has no field from which a new leader could learn its epoch.
+	// unsaved says that the member must be written to the log. That is always so for a member that uses the classic
+	// protocol: its JoinGroup has no epoch, so a new coordinator can learn the epoch only from the log.
 	unsaved := c.epoch == JoinEpoch || c.classic != nil
 	// Note the newly assigned partitions that this heartbeat lists as owned for the first time.
 	for i, h := range c.assigned {
@@ -360,17 +367,19 @@ func (r *ConsumerRequest) acknowledges(h holding) bool {
 	return h.offered && contains(r.Owned, h.Partition)
 }
 
-// move advances a KIP-848 member that has given up all revoked partitions. It frees those for other members, and
-// revokes any further partitions outside the target assignment. If the member reads none of these, it also gets the new
-// epoch and the free partitions of its target. move reports whether any partition has changed.
+// move takes a KIP-848 member one step towards its target assignment, and reports whether its partitions have changed.
+// The member must already have given up the partitions in c.revoking.
 func (c *consumer) move(r *ConsumerRequest) bool {
 	g, all, freed := c.group, c.group.consumers, len(c.revoking) > 0
+	// Free those partitions for other members. Then revoke any further ones that are not in the target.
 	all.release(c.revoking)
 	c.assigned, c.revoking = c.split(r)
 	changed := len(c.revoking) > 0
 	if stillReads(r.Owned, c.revoking) {
+		// The member has until its rebalance timeout to give them up.
 		c.revokeBy = g.tickAfter(c.rebalance)
 	} else {
+		// The member reads none of them, so it gets the new epoch, and the target partitions that nobody else holds.
 		all.release(c.revoking)
 		c.revoking = nil
 		if c.epoch != all.assignedEpoch {
@@ -413,6 +422,7 @@ func (c *consumer) response(r *ConsumerRequest) ConsumerResponse {
 	if !c.reported || r.full() {
 		a.Assignment = partitionsOf(c.assigned)
 	}
+	// A deliberate bug, enabled only to test the simulator.
 	if planted.Bug("target given at once") {
 		a.Assignment = c.target
 	}

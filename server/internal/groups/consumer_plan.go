@@ -94,11 +94,13 @@ func (m *Machine) Plan(now time.Time, name string, r *ConsumerRequest) *Plan {
 	}
 	c := m.groups[name].consumer(r.Member)
 	all := c.group.consumers
+	// of and installs let Install notice if the group was replaced, or got another assignment, while the plan ran.
 	p := &Plan{
 		group: name, of: all, epoch: c.group.generation, installs: all.installs, topicsVersion: r.TopicsVersion,
 		assignor: assignors[all.assignor()], members: make([]plannedMember, 0, len(all.members)),
 	}
-	// A regex is evaluated with its user's permissions, so this request can refresh only the sender's own regex.
+	// If the list of topics that match the sender's regex may be out of date, ask Run to evaluate the regex again.
+	// Run cannot do that for other members: a regex matches only the topics that its own user may see.
 	if s := c.subscription; s.unchangedBy(r) && s.needsMatch(now, r.TopicsVersion) {
 		p.unmatched, p.matches = s, matches{topicsVersion: r.TopicsVersion, at: now}
 	}
@@ -178,7 +180,7 @@ func (p *Plan) subscriptions(topics Topics) (g assignor.Group, names [][]string)
 	positions := map[*subscription]int{}
 	for _, m := range p.members {
 		s := m.subscription
-		// Use the new matches of the regex that this plan has just evaluated.
+		// m.matched has the topics that match the member's regex. This plan has just recomputed them for p.unmatched.
 		if s == p.unmatched {
 			m.matched = p.matches.names
 		}
@@ -190,7 +192,8 @@ func (p *Plan) subscriptions(topics Topics) (g assignor.Group, names [][]string)
 		}
 		switch {
 		case m.matched == nil && s.pattern != "":
-			// Only a heartbeat of the pattern's own user can evaluate it. Until then, its members keep their topics.
+			// The regex is not evaluated yet, and only a heartbeat of the user who subscribed with it can do that.
+			// Until then, the member keeps the topics of its current target assignment.
 			names[at] = append(names[at], topicNames(topics, m.target)...)
 		case !known:
 			names[at] = append(names[at], m.matched...)
@@ -223,7 +226,7 @@ func (m *Machine) Install(p *Plan) {
 	// epoch.
 	if epoch == all.assignedEpoch && slices.ContainsFunc(p.members, func(m plannedMember) bool { return m.changed }) {
 		if g.generation > epoch {
-			return // the next epoch has other members
+			return // members have changed meanwhile, so the next epoch is taken and needs its own plan
 		}
 		g.bumpEpoch()
 		epoch++
@@ -242,6 +245,7 @@ func (m *Machine) Install(p *Plan) {
 	if epoch == g.generation {
 		g.refund(&all.credit)
 	}
+	// If the plan has evaluated a regex that members still use, cache the matching topics.
 	if s := p.unmatched; s != nil && s.members > 0 {
 		g.setMatches(s, p.matches)
 	}
@@ -260,7 +264,8 @@ func (g *group) setMatches(s *subscription, m matches) {
 // keeps its old one and is marked overQuota.
 func (c *consumer) setTarget(target []assignor.Partition) {
 	g, bytes := c.group, c.memory(&c.consumerProfile, target)
-	// The group's credit is memory that stays reserved for the partitions of removed members. Use it before the quota.
+	// When a member is removed, the memory for its partitions stays reserved, as the group's credit. If this member now
+	// needs more memory, it inherits as much as possible from the credit. Only the rest must fit into its quota.
 	inherited := min(max(bytes-c.charge.bytes, 0), g.consumers.credit.bytes)
 	c.overQuota = c.partitionCount(target) > maxMemberPartitions || !g.tryCharge(&c.charge, c.owner, bytes-inherited)
 	if !c.overQuota {

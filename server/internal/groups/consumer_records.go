@@ -138,7 +138,9 @@ func (c *consumer) savePartitions() {
 	c.group.machine.putControl(controlKey(partitionsKind, c.group.name, c.id), b)
 }
 
-// appendHoldings encodes a member's sorted partitions, grouped by topic, and appends them to b. See FORMAT.md.
+// appendHoldings encodes a member's sorted partitions, and appends them to b. Each topic has a partition count and its
+// id. Each partition has its index, the epoch in which it was assigned (since), and whether the member has yet to
+// confirm it (offered). See FORMAT.md.
 func appendHoldings(b []byte, held []holding) []byte {
 	for len(held) > 0 {
 		n := 1
@@ -157,6 +159,7 @@ func appendHoldings(b []byte, held []holding) []byte {
 
 // readHoldings decodes a list of a member's partitions that was encoded by appendHoldings.
 func readHoldings(b *kbin.Reader) (held []holding) {
+	// Each topic is encoded as a partition count n, the topic's id, and n partitions. A count of 0 ends the list.
 	for n := b.Uvarint(); n > 0; n = b.Uvarint() {
 		for topic := b.Uuid(); n > 0 && b.Ok(); n-- {
 			held = append(held, holding{

@@ -21,13 +21,13 @@ const (
 type subscription struct {
 	// These fields never change.
 	names         []string // sorted
-	pattern, user string   // user is empty without a pattern
+	pattern, user string   // the regex, and the user whose permissions limit its matches; both "" without a regex
 	key           subscriptionKey
-	bytes         int64 // its memory without matches
+	bytes         int64 // its memory, not counting the field matches
 
 	members int // reference count
 	charge  memoryCharge
-	matches matches
+	matches matches // a cache of the topics that match the regex
 }
 
 // subscriptionKey identifies a subscription. It is the hash of the topic names, the regex and the regex's user.

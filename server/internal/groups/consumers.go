@@ -106,6 +106,7 @@ func (m *Machine) BeginHeartbeat(now time.Time, name string, r *ConsumerRequest)
 	case c.needsAssignment(r):
 		return ConsumerResponse{}, StepAssign
 	case !c.reported || r.Epoch != c.epoch || c.canStep(r):
+		// The member has not confirmed its assignment, has another epoch, or can move closer to its target assignment.
 		return ConsumerResponse{}, StepReconcile
 	}
 	return c.response(r), StepNone

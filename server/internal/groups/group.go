@@ -33,13 +33,13 @@ type group struct {
 	expected   map[string]*expectedMember // new members that must repeat their join with the id that they were given
 	supporters map[string]int             // classic members per supported protocol; also in a KIP-848 group
 	joined     int                        // number of members with a waiting JoinGroup
-	peak       int                        // the highest len(members)+len(expected) since the maps were allocated
+	peak       int                        // highest len(members)+len(expected); far below it, the maps are reallocated
 
 	nextTickAt    time.Time    // when the group next needs a tick; no timeout ends earlier
 	chargedBytes  int64        // all memory that the group has charged to quotas
 	chargedAtSave int64        // chargedBytes when the group was last saved
 	assignments   memoryCharge // the memory for the classic members' assignments
-	saved         State        // the result of phase when the group was last saved; "" forces another save
+	saved         State        // Stable, Joining or Empty, as last saved to the log; "" forces another save
 }
 
 // generationState holds a group's current generation, and the progress of the rebalance that leads to the next one.
@@ -99,6 +99,7 @@ func (g *group) finishUpdate() {
 	// Save the group again when it has shrunk by a third. The next leader loads the saved state, which therefore must
 	// not be much larger than what the memory quotas account for.
 	shrunk := g.saved != Empty && g.chargedBytes < g.chargedAtSave/3*2
+	// A group without members keeps its type and generation (groupMeta) with its offsets. That copy may be outdated.
 	metaChanged := g.unused() && offsets != nil && offsets.groupMeta != g.groupMeta.kept()
 	if g.saved != g.phase() || shrunk || metaChanged {
 		g.save()
@@ -129,6 +130,7 @@ func (g *group) finishUpdate() {
 // exists only in memory, and counts against no quota.
 func (g *group) startIdling() {
 	m := g.machine
+	// The state machine checks the deadlines in m.idle itself, so the group's own tick can be far in the future.
 	g.deadline, g.nextTickAt = m.now.Add(idleTime), m.now.Add(maxSession)
 	m.idle = append(m.idle, g)
 	// If there are too many such groups, remove the oldest at once.
@@ -222,6 +224,7 @@ func (g *group) passed(at time.Time) bool {
 // tick handles the group's timeouts: it removes members whose sessions have expired, and ends the join or sync phase of
 // a rebalance when its deadline has passed.
 func (g *group) tick() {
+	// Begin with a distant next tick. Each call of g.passed moves it up to a deadline that is still to come.
 	g.nextTickAt = g.machine.now.Add(maxSession)
 	if g.consumers != nil {
 		// This is a KIP-848 group. The rest of the function is for classic groups.
@@ -241,6 +244,7 @@ func (g *group) tick() {
 	switch f, now := g.forming, g.machine.now; {
 	case g.state == Empty || !g.passed(g.deadline):
 	case g.state != Joining:
+		// The sync phase has timed out. Remove the members that have not sent SyncGroup.
 		g.dropUnsynced()
 	case f != nil && f.grown && now.Before(f.end):
 		// Members are still arriving for the group's first rebalance, so extend the initial delay.
@@ -325,6 +329,7 @@ func (g *group) completeJoin() {
 			g.drop(m)
 		}
 	}
+	// End a new group's initial delay (g.forming), and restart the rebalance timeout.
 	g.forming, g.deadline = nil, g.tickAfter(g.rebalanceTimeout())
 	if g.joined == 0 && len(g.members) > 0 {
 		return // only static members are left, and none has rejoined, so none can lead
@@ -338,6 +343,7 @@ func (g *group) completeJoin() {
 	}
 	g.state, g.protocol, g.leader = Syncing, g.selectProtocol(), g.elect().id
 	for _, m := range g.sorted() {
+		// The member is now part of a generation, and must send SyncGroup next.
 		m.admitted, m.fresh, m.unsynced = true, false, true
 		m.endJoin(nil)
 		m.restartSession()

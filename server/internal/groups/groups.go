@@ -176,7 +176,7 @@ type Config struct {
 	Catalog Catalog
 	// Retention is how long a committed offset is kept when no member needs it.
 	Retention time.Duration
-	// Locks carries the record locks of share groups over to the next state machine of the same Raft term.
+	// Locks keeps the record locks of share groups, so that they survive if the Machine is replaced within a Raft term.
 	Locks *share.Locks
 	// Dropped is called when share groups have given up on records without writing dead letters.
 	Dropped func([]share.Drop)
@@ -196,7 +196,8 @@ type Machine struct {
 	settings    map[string]overrides         // by the name of the group
 	clock       majorityClock
 
-	// Loaded records, by the name of their group. Both are nil after the first tick.
+	// While the log is being loaded, these maps collect the records of classic and KIP-848 groups, by group name. The
+	// first tick rebuilds the groups from them, and sets both to nil.
 	unrestored          map[string]savedGroup
 	unrestoredConsumers map[string]savedConsumers
 
@@ -230,6 +231,7 @@ func (m *Machine) update(name string, do func(g *group)) {
 	if g == nil {
 		g = m.addGroup(name)
 	} else if g.unused() {
+		// An empty group may be scheduled for removal. Cancel that, because it is being used again.
 		g.stopIdling()
 	}
 	do(g)
@@ -247,6 +249,7 @@ func (m *Machine) takeChange() statelog.Change {
 // next call. The first call instead rebuilds the groups from the records that were loaded.
 func (m *Machine) Tick(now time.Time) statelog.Change {
 	m.now = now
+	// This deliberate bug is enabled only to test that the simulator detects it.
 	if planted.Bug("locks never expire") {
 		now = time.Unix(0, 0)
 	}
@@ -255,6 +258,7 @@ func (m *Machine) Tick(now time.Time) statelog.Change {
 		m.restoreAll()
 		return m.takeChange() // must be empty: on a full disk, its append would fail and force another load
 	}
+	// m.idle has the groups with neither members nor offsets, oldest first. Remove those whose time is up.
 	for len(m.idle) > 0 && !now.Before(m.idle[0].deadline) {
 		m.idle[0].end()
 	}
@@ -286,7 +290,7 @@ func (m *Machine) Close() {
 		}
 	}
 	for _, respond := range m.takeChange().Responses {
-		// Each callback already has its error. nil only says that no commit has failed.
+		// failRequests has already put NotCoordinator into the response. The argument is only for a failed log write.
 		respond(nil)
 	}
 }
@@ -393,6 +397,7 @@ func (m *Machine) Heartbeat(now time.Time, name string, s Sender) error {
 		m.now = now
 		return m.groups[name].heartbeatClassic(s)
 	}
+	// Restart the session timeout. While the group is in the state Joining, the result is errcode.Rebalancing.
 	return m.keepAlive(now, name, s, Joining)
 }
 
@@ -537,7 +542,7 @@ func (m *Machine) Size(name string) (s Size) {
 		return Size{summary.Members, summary.Queues, m.Shares.MemberBytes(name)}
 	}
 	if g := m.groups[name]; g != nil {
-		// The memory charge counts each string twice, but a description has one copy.
+		// chargedBytes, the group's use of its memory quota, counts each string twice. A response has only one copy.
 		s.Members, s.Bytes = len(g.members), int(g.chargedBytes/2)+len(g.protocolType)
 		if all := g.consumers; all != nil {
 			s.Members, s.Bytes = len(all.members), s.Bytes+int(all.subscribedBytes)

@@ -109,7 +109,8 @@ func (g *group) instance(id *string) *member {
 // generation.
 func (g *group) find(s Sender) (*member, error) {
 	switch m, static := g.members[s.ID], g.instance(s.Instance); {
-	// The id of a restored member may be out of date. A client that is fenced gives up, but an unknown one joins again.
+	// The instance id belongs to another member id, so fence the sender. But if that id was loaded from the log
+	// (restored), it may be the outdated one. The sender then gets UnknownMember, so it rejoins instead of giving up.
 	case static != nil && static != m && !static.restored:
 		return nil, errcode.InstanceFenced
 	case m == nil || s.Instance != nil && static != m:
@@ -274,10 +275,10 @@ func (g *group) delete(m *member, err error) {
 func (g *group) drop(m *member) {
 	g.delete(m, errcode.UnknownMember)
 	g.refund(&m.charge)
-	// Force a save if the group's record may list the member. A large group skips this, because each save writes all
-	// members.
+	// The group's record in the log may list the member, so the next coordinator would wait for it. Clearing g.saved
+	// forces a new record. A large group skips this, because each record contains all members.
 	if m.admitted && len(g.members) < smallGroup {
-		g.saved = "" // otherwise the next coordinator would wait for the member
+		g.saved = ""
 	}
 }
 

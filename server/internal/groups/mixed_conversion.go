@@ -93,12 +93,14 @@ type ownedClaim struct {
 // translateMembers builds the KIP-848 form of a classic group's members, without changing the group or charging their
 // memory. It fails if checkTopic rejects one of their topics.
 func (g *group) translateMembers(checkTopic func(name string) error) (*consumers, error) {
+	// The group epoch continues from the generation, but skips the g.skip numbers that clients may already have seen.
 	all := newConsumers(max(g.generation+g.skip, firstEpoch))
 	var claims []ownedClaim
 	for _, m := range g.sorted() {
 		if m.fresh && m.anonymous {
-			continue // its client does not know this id, and will join as a new member
+			continue // it still waits for the response with its id, so its client will join again as a new member
 		}
+		// s is the subscription from the member's JoinGroup, and assigned is its assignment from SyncGroup.
 		s, assigned, err := m.parsePayloads()
 		if err != nil {
 			return nil, err
@@ -110,6 +112,7 @@ func (g *group) translateMembers(checkTopic func(name string) error) (*consumers
 			}
 		}
 		c := m.asConsumer(all, &s)
+		// claimSince reserves and returns those of the partitions that no other member holds yet.
 		c.assigned = all.claimSince(c.epoch, assigned.resolve(g.machine.config.Catalog))
 		c.target = partitionsOf(c.assigned)
 		all.insert(c)
@@ -162,7 +165,8 @@ func (m *member) asConsumer(all *consumers, s *classicSubscription) *consumer {
 		rebalance: max(m.Rebalance, initialDelay), session: m.Session,
 		classic: &classicState{protocols: m.Protocols, knowsEpoch: g.state == Stable && !m.unsynced},
 	}
-	// A member that was loaded from the log may know a later generation, which the previous coordinator did not save.
+	// The member was loaded from the log after a change of leader. The previous coordinator may have given it a newer
+	// generation without saving that, so let the member claim any epoch up to that of the target assignment.
 	if m.restored {
 		c.maxClaimableEpoch = all.assignedEpoch
 	}
@@ -231,7 +235,7 @@ func (all *consumers) commonEpoch() (epoch int32, exists bool) {
 }
 
 // tryDowngrade converts a KIP-848 group to a classic group if only classic members are left, they have all confirmed
-// the same epoch, and the result fits into the memory limits.
+// the same epoch, and the result fits into the memory quotas and into one log entry (maxConverted bytes).
 func (g *group) tryDowngrade() {
 	all := g.consumers
 	if all == nil || !all.allClassic() || g.chargedBytes > maxConverted {
@@ -308,6 +312,7 @@ func classicCharges(members []*member, assignments memoryCharge) charges {
 
 // charges sums the memory of a KIP-848 group's members and subscriptions by quota owner.
 func (all *consumers) charges() charges {
+	// all.credit is the memory that stays reserved for the partitions of removed members until the next assignment.
 	p := charges{all.credit.owner: all.credit.bytes}
 	for _, c := range all.members {
 		p[c.charge.owner] += c.charge.bytes
@@ -319,8 +324,8 @@ func (all *consumers) charges() charges {
 }
 
 // canExchange reports whether the memory quotas allow a group to be converted to another protocol. The arguments hold
-// the bytes that each user is charged before and after the conversion. It takes the difference only as a trial, and
-// gives it back before it returns.
+// the bytes that each user is charged before and after the conversion. To find out, canExchange reserves each user's
+// additional bytes, and releases them all before it returns.
 func (g *group) canExchange(current, needed charges) bool {
 	quota := g.machine.config.Members
 	for _, owner := range slices.Sorted(maps.Keys(needed)) {

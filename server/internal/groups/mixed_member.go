@@ -228,12 +228,14 @@ func (g *group) heartbeatClassic(s Sender) error {
 	return errcode.Rebalancing
 }
 
-// mustJoin reports whether a classic member of a KIP-848 group must rejoin to update its assignment. A member with an
-// eager assignor stops consuming at each join, so one that only waits for partitions rejoins when all of them are free.
+// mustJoin reports whether a member that uses the classic protocol in a KIP-848 group must rejoin to update its
+// assignment. It must if its epoch is old, or if it has partitions to give up.
 func (c *consumer) mustJoin() bool {
 	if c.epoch < c.group.generation || len(c.revoking) > 0 {
 		return true
 	}
+	// The member may still be waiting for new partitions. With an eager assignor, each join interrupts its consumption.
+	// So it joins only once, when the other members have released all of these partitions.
 	heldByOther := func(p assignor.Partition) bool {
 		_, own := c.holding(p)
 		return !own && !c.group.consumers.free(p)

@@ -40,7 +40,8 @@ type Offset struct {
 	Metadata string
 }
 
-// Check returns MetadataTooLarge if the offset's metadata is longer than MaxMetadata.
+// Check returns MetadataTooLarge if the offset's metadata is longer than MaxMetadata. Like Kafka, it counts UTF-16
+// code units.
 func (o Offset) Check() error {
 	length := 0
 	for _, r := range o.Metadata {
@@ -77,7 +78,7 @@ type storedOffset struct {
 
 // groupOffsets holds the committed offsets of a group. It exists only while there is at least one.
 type groupOffsets struct {
-	groupMeta          // out of date while the group is in Machine.groups
+	groupMeta          // kind and generation; if the group is in Machine.groups, that entry has the current values
 	owner       string // whose memory quota the group itself counts against
 	byPartition map[partitionName]storedOffset
 	peak        int   // the highest len(byPartition) since the map was allocated
@@ -200,8 +201,10 @@ func (m *Machine) Commit(now time.Time, group string, r *CommitRequest) (c state
 	case state == Empty:
 		err = errcode.UnknownMember
 	default:
+		// A classic group: validate the member and restart its session. The commit fails while the group is Syncing.
 		err = m.keepAlive(now, group, r.Sender, Syncing)
 	}
+	// This deliberate bug exists only in test builds.
 	if planted.Bug("fenced member commits") {
 		err = nil
 	}
@@ -287,8 +290,8 @@ func (m *Machine) Delete(
 // offset's retention has ended. As in Kafka, retention does not end during a rebalance, or while a member may need the
 // offset.
 func (m *Machine) Expired(now time.Time, group string, deleted func(partition uint32) bool) (expired []Partition) {
-	// The time is known only as a range, from m.clock.low to present. Ages use the lower bound, so that nothing expires
-	// early.
+	// The nodes' clocks differ, so the current time is somewhere between m.clock.low and present. Ages are measured up
+	// to m.clock.low, so that nothing expires early. A stored time after present is replaced with present.
 	g, state, present := m.offsets[group], m.Summary(group).State, m.clock.latest(now)
 	if g == nil {
 		return nil
@@ -345,8 +348,8 @@ func (m *Machine) Clocks(now time.Time) (earliest, latest int64) {
 	return m.clock.low, m.clock.latest(now)
 }
 
-// latest returns an upper bound for the current time in Unix milliseconds, or unknownTime if the clocks were never
-// read.
+// latest returns an upper bound for the current time in Unix milliseconds. At c.readAt, the clocks of a majority of the
+// nodes showed times between c.low and c.high. If they were never read, latest returns unknownTime.
 func (c *majorityClock) latest(now time.Time) int64 {
 	if c.low == 0 {
 		return unknownTime

@@ -43,6 +43,7 @@ func (m *Machine) Prepare(
 	}
 	for p := range r.Offsets {
 		record := r.record(group, p, now, m.clock.latest(now))
+		// Store position after the other fields in the record's header.
 		header := kbin.AppendInt64(record.Headers[0].Value, int64(position))
 		pending = append(pending, PendingOffset{record.Key, record.Value, header})
 	}
@@ -59,7 +60,8 @@ func (m *Machine) CommitPending(now time.Time, pending []PendingOffset) (records
 		key.Int16() // offsetKind
 		group := key.String()
 		stored := m.stored(group)[partitionName{unique.Make(key.UnsafeString()), key.Int32()}]
-		// position orders the commits. A lower partition number means that the topic has been recreated since.
+		// Skip the pending offset o if it was sent before the stored one (position). Also skip it if its topic was
+		// deleted and recreated since, which gives the partition a higher cluster-wide id (number).
 		if o, _ := parseOffset(p.Value, p.Header, 0); o.position < stored.position || o.number < stored.number {
 			continue
 		}

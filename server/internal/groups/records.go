@@ -86,8 +86,10 @@ func (r *CommitRequest) record(group string, p Partition, now time.Time, atMilli
 func parseOffset(value, header []byte, position uint64) (o storedOffset, ok bool) {
 	var v kmsg.OffsetCommitValue
 	h := kbin.Reader{Src: header}
+	// The header has the cluster-wide partition number, the commit's time, and whose memory quota the offset uses.
 	o.number, o.at, o.owner = h.Uint32(), h.Int64(), unique.Make(h.UnsafeString())
 	o.position = position
+	// A transaction's offset is ordered by when the client sent it. That earlier position follows in the header.
 	if len(h.Src) > 0 { // the offset was committed by a transaction
 		o.position = uint64(h.Int64())
 	}
@@ -102,8 +104,9 @@ func parseOffset(value, header []byte, position uint64) (o storedOffset, ok bool
 	return o, true
 }
 
-// Apply applies a record of __consumer_offsets, and implements [statelog.Machine]. Records of groups and members matter
-// only while the log is loaded, because afterwards the state machine changes that state before it writes the records.
+// Apply applies a record of __consumer_offsets, and implements [statelog.Machine]. It always applies offsets and
+// settings, but applies groups and members only while the log is being loaded. After the load, the state machine
+// changes a group in memory first and writes the record afterwards, so the record has nothing new.
 func (m *Machine) Apply(r *batch.Record) error {
 	if len(r.Key) > 0 && r.Key[0] == share.KeyPrefix {
 		return m.Shares.Apply(r)
@@ -147,8 +150,10 @@ type savedGroup struct{ value, header []byte }
 func (g *group) phase() State {
 	switch {
 	case g.consumers != nil:
+		// A KIP-848 group is always saved as Stable.
 		return Stable
 	case len(g.members) == 0 || g.forming != nil:
+		// g.forming is set during the first rebalance of a group that was empty.
 		return Empty
 	case g.state == Stable:
 		return Stable
@@ -156,9 +161,10 @@ func (g *group) phase() State {
 	return Joining
 }
 
-// save writes the group's metadata record, or a tombstone if there are neither members nor offsets to save. The record
-// precedes all offset commits of its generation in the log. So a new leader that has such a commit never restores an
-// earlier generation, whose members could rewind the offsets.
+// save writes the group's metadata record, or a tombstone if there are neither members nor offsets to save.
+//
+// In the log, the record of generation 5 precedes all offset commits of generation 5. So a new leader that has such a
+// commit never restores generation 4, whose members could rewind the offsets.
 func (g *group) save() {
 	m := g.machine
 	g.saved, g.chargedAtSave = g.phase(), g.chargedBytes
@@ -167,6 +173,7 @@ func (g *group) save() {
 	case g.saved != Empty:
 		s = g.encodeMembers()
 	case offsets != nil:
+		// The group has offsets but no members. Note since when, because that decides when the offsets expire.
 		offsets.groupMeta, offsets.emptySince = g.groupMeta.kept(), m.clock.latest(m.now)
 		s = g.encode(nil, offsets.emptySince)
 	default:
@@ -183,7 +190,8 @@ func (g *group) classicBytes() int64 {
 }
 
 // encodeMembers encodes the metadata record of a non-empty group. Only a classic group lists its members there, and it
-// omits them if the record would exceed maxSaved.
+// omits them if the record would exceed maxSaved bytes. The record also has a field for the time at which the group
+// became empty, which is set to unknownTime.
 func (g *group) encodeMembers() savedGroup {
 	if g.classicBytes() <= maxSaved {
 		// Omit the members that still wait for their first generation.
@@ -245,6 +253,7 @@ type decodedGroup struct {
 // decode decodes a group metadata record. A malformed record yields a group without members, so its clients rejoin.
 func (s savedGroup) decode() decodedGroup {
 	var v kmsg.GroupMetadataValue
+	// The record's value has Kafka's fields. h reads Zue's additional fields from the record's header.
 	malformed, h := decodedGroup{emptySince: unknownTime}, kbin.Reader{Src: s.header}
 	if v.ReadFrom(s.value) != nil {
 		return malformed
@@ -317,6 +326,7 @@ func (m *Machine) restore(name string, saved savedGroup) {
 		o.admitted, o.restored = true, true
 		g.forceCharge(o.charge)
 		g.insert(o)
+		// Assignments count twice against the memory quota, because saving the group copies them. The leader pays.
 		g.assignments.bytes += 2 * int64(len(o.assignment))
 		if o.id == s.leader {
 			g.assignments.owner = o.Owner
@@ -329,6 +339,7 @@ func (m *Machine) restore(name string, saved savedGroup) {
 		// waiting for a made-up member id. If there is no memory for that, they merely cause another rebalance.
 		g.expect(newID(&Profile{}), g.assignments.owner, returnDelay)
 	}
+	// Mark the group as saved, so that it is written again only after a change.
 	g.saved, g.chargedAtSave = g.phase(), g.chargedBytes
 }
 

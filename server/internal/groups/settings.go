@@ -73,8 +73,8 @@ func (m *Machine) Configured() []string { return slices.Collect(maps.Keys(m.sett
 type Author struct {
 	// Owner is the user or client address whose memory quota the settings count against.
 	Owner string
-	// If the change sets a dead-letter setting, MayWrite must accept the dead-letter topic, and the group's dead
-	// letters are from then on written with the permissions of User.
+	// These matter only for a change of a dead-letter setting. MayWrite checks that the client may write to the
+	// dead-letter topic. From then on, the group writes its dead letters with the permissions of User.
 	User     string
 	MayWrite func(topic string) error
 }

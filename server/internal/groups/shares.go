@@ -27,7 +27,8 @@ func (m *Machine) shareSettings(group string) share.Settings {
 	}
 }
 
-// backoff returns a share group's retry backoff. It applies to Kafka's clients only if the group sets it explicitly.
+// backoff returns a share group's retry backoff. It always applies to HTTP workers. It also applies to Kafka's clients
+// (b.Members) if the group sets it explicitly.
 func (s overrides) backoff() share.Backoff {
 	b := share.Backoff{First: s.duration(retryBackoff), Max: s.duration(maxRetryBackoff)}
 	_, b.Members = s.values[retryBackoff]

@@ -23,8 +23,8 @@ import (
 //     itself (KIP-392).
 //   - Incremental fetch sessions are implemented in fetchsession.go.
 //   - With read_committed, the response has no aborted batches, and so lists no aborted transactions.
-//   - If a partition's last records are aborted or removed, a transaction marker moves the client past them: see
-//     gap.go.
+//   - If a partition's last records are aborted or removed, the response has a made-up transaction marker in their
+//     place, so that the client's position still reaches the end. See gap.go.
 func init() {
 	topic, topicID := text.until(12), fixed(16).since(13)
 	register(requestType{
@@ -78,8 +78,8 @@ func fetch(s *session, request kmsg.Request) error {
 		MinBytes:      int(r.MinBytes),
 		Wait:          time.Duration(r.MaxWaitMillis) * time.Millisecond,
 		AllPartitions: true, CheckEpochs: true, Uncommitted: r.IsolationLevel == 0, TrimTail: true,
-		// Some older clients advance by only one offset for each marker that they get at a gap (see gap.go). Delaying
-		// the response keeps them from spinning.
+		// A fetch that finds only removed or aborted records gets a transaction marker, which moves the client past
+		// them. Some older clients advance by only one offset per marker, so delay the response, or they would spin.
 		WaitAtGap: !hidesMarkers(r),
 	})
 	for i := range partitions {
@@ -131,6 +131,7 @@ const fetchByID = 13
 // response.
 func (s *session) finishLongPoll() error {
 	e := fetchEncoder{longPoll: s.longPoll, caller: &s.caller}
+	// Clear the pending Fetch. streaming notes that the client's next request will probably follow at once.
 	s.longPoll, s.streaming = longPoll{}, true
 	defer e.Release()
 	// A "not leader" error is reported for each partition. Any other error closes the connection.
@@ -367,6 +368,7 @@ func (e *fetchEncoder) leaderEndpoint() []byte {
 		return nil
 	}
 	n := e.cluster.find(e.cluster.leader)
+	// An array with one element: node id, host, port, rack, and 0 tagged fields.
 	b := kbin.AppendCompactString(kbin.AppendInt32(kbin.AppendCompactArrayLen(nil, 1), n.NodeID), n.Host)
 	return append(kbin.AppendCompactNullableString(kbin.AppendInt32(b, n.Port), n.Rack), 0)
 }

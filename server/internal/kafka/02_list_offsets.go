@@ -136,8 +136,8 @@ func findOffset(
 	offset, timestamp := bounds.Start, int64(broker.NoTime)
 	switch p.Timestamp {
 	case earliestLocalOffset, latestTieredOffset, earliestPendingOffset:
-		// local is the first offset that is not in tiered storage. If it is 0, nothing is tiered, so two of the three
-		// queries have no result.
+		// local is the first offset that is not in tiered storage. If it is 0, nothing is tiered, and only
+		// earliestLocalOffset has a result.
 		local, err := c.LocalLogStartOffset(ref)
 		if err != nil || local == 0 && p.Timestamp != earliestLocalOffset {
 			return err

@@ -243,7 +243,7 @@ func autoCreate(c *broker.Caller, names []string, partitions int) map[string]err
 	}
 	for _, ch := range changes {
 		refused[ch.Name] = ch.Err
-		// Report a retriable error unless this particular topic was refused.
+		// The topic was created, or already existed, or the whole request has failed. In each case, a retry may help.
 		if errors.Is(ch.Err, failed) || ch.Err == nil || errors.Is(ch.Err, errcode.TopicExists) {
 			refused[ch.Name] = kerr.LeaderNotAvailable // clients retry if this node does not have the topic yet
 		}

@@ -34,6 +34,7 @@ func deleteTopics(s *session, r *kmsg.DeleteTopicsRequest, resp *kmsg.DeleteTopi
 		all = append(all, deletedTopic{name: name, named: true})
 	}
 	for _, in := range r.Topics {
+		// A valid element has either a name or an id, but not both.
 		if hasID := in.TopicID != [16]byte{}; hasID != (in.Topic != nil) {
 			all = append(all, deletedTopic{orEmpty(in.Topic), in.Topic != nil, in.TopicID})
 			continue
@@ -45,7 +46,7 @@ func deleteTopics(s *session, r *kmsg.DeleteTopicsRequest, resp *kmsg.DeleteTopi
 	// Wait briefly until this node has the leader's latest topic changes.
 	s.catchUp()
 	changes, responses := s.deletions(all)
-	_ = s.caller.ChangeTopics(changes, false) // errors are stored in each change
+	_ = s.caller.ChangeTopics(changes, false) // false: not a dry run. Errors are stored in each change.
 	for i := range changes {
 		responses[i].ErrorCode, responses[i].ErrorMessage = changeError(changes[i].Err)
 	}
@@ -72,8 +73,7 @@ func (s *session) deletions(all []deletedTopic) (changes []broker.Change, respon
 		case in.named:
 			t, c.Err = s.topicToChange(in.name)
 			out.TopicID = s.caller.TopicID(t)
-			// repeated has a key for every requested topic, so it also reveals a topic that is given by both name and
-			// id.
+			// The request must not also give this topic by id. repeated has a key for every requested name and id.
 			if _, alsoByID := repeated[deletedTopic{id: out.TopicID}]; alsoByID {
 				c.Err = errRepeated
 			}
@@ -82,7 +82,7 @@ func (s *session) deletions(all []deletedTopic) (changes []broker.Change, respon
 				break
 			}
 			if twice, alsoByName := repeated[deletedTopic{name: t.Name, named: true}]; alsoByName && !twice {
-				continue // the name gets the error
+				continue // the request also gives this topic by name, and the case above reports that error
 			}
 			c.Name, out.Topic = t.Name, &t.Name
 		}

@@ -12,7 +12,7 @@ import (
 // AddPartitionsToTxn adds all its partitions to a transaction, or none. Required permission: write on the transactional
 // id, and on each topic.
 //
-//   - Later versions are only for Kafka's brokers.
+//   - Versions 4 and later are not supported, because only Kafka's brokers send them.
 func init() {
 	register(requestType{
 		key: kmsg.AddPartitionsToTxn, min: 0, max: 3, handle: reply(addPartitionsToTxn), streaming: true,

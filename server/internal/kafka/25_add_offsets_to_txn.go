@@ -7,7 +7,7 @@ import "github.com/twmb/franz-go/pkg/kmsg"
 func init() {
 	register(requestType{
 		key: kmsg.AddOffsetsToTxn, min: 0, max: 4, handle: reply(addOffsetsToTxn),
-		streaming: true,
+		streaming: true, // the client's next request usually follows at once
 		// The wire format, used to estimate a request's memory before decoding it.
 		layout: []field{text, fixed(10), text},
 	})

@@ -27,6 +27,8 @@ func deleteACLs(s *session, r *kmsg.DeleteACLsRequest, resp *kmsg.DeleteACLsResp
 	var changes []auth.UserChange
 	for i := range r.Filters {
 		f, out := &r.Filters[i], &resp.Results[i]
+		// The enum value UNKNOWN closes the connection, as in Kafka. A number that Kafka does not define at all
+		// (beyondKafka, below) fails only this filter.
 		if hasUnknown(f.ResourceType, f.ResourcePatternType, f.Operation, f.PermissionType) {
 			return errUnknownInACL
 		}

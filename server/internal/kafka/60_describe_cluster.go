@@ -9,7 +9,7 @@ import (
 
 // DescribeCluster describes the nodes. Any authenticated user may send it.
 //
-//   - A node that is down is fenced.
+//   - A node that is down is reported as fenced.
 //   - There are no separate controller endpoints.
 func init() {
 	register(requestType{

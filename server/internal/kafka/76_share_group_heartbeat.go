@@ -21,6 +21,7 @@ func init() {
 	})
 }
 
+// shareGroupHeartbeat handles ShareGroupHeartbeat (KIP-932). A member is assigned all partitions of its topics.
 func shareGroupHeartbeat(s *session, r *kmsg.ShareGroupHeartbeatRequest, resp *kmsg.ShareGroupHeartbeatResponse) error {
 	out, err := s.options.Coordinator.ShareHeartbeat(&s.caller, r.GroupID, &share.Heartbeat{
 		Member:     r.MemberID,

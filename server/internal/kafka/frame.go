@@ -37,6 +37,7 @@ func (s *session) awaitRequest() error {
 	if len(s.unread) >= 4 {
 		return nil
 	}
+	// Move the unread bytes to the front of the read-ahead buffer, and read more behind them.
 	old := copy(s.ahead, s.unread)
 	n, err := io.ReadAtLeast(s.Conn, s.ahead[old:], 4-old)
 	s.unread = s.ahead[:old+n]
@@ -101,8 +102,9 @@ func (s *session) readFrame() error {
 	return nil
 }
 
-// growFrame enlarges s.frame, the full buffer of a request whose total length is n. The buffer grows in steps as data
-// arrives, so that a client cannot tie up memory just by announcing a large length.
+// growFrame enlarges s.frame, which has filled up while a request of n bytes is being read. The buffer grows in steps
+// as data arrives, so that a client cannot tie up memory just by announcing a large length. For a request of 16 MiB,
+// the steps are about 4 KiB (freeFrame), 1 MiB, 4 MiB and 16 MiB.
 func (s *session) growFrame(n int) error {
 	size := n
 	if len(s.frame) == 0 {

@@ -13,9 +13,11 @@ import (
 // An empty batch alone would not do: it crashes some clients, and others ignore it. docs/internals/gaps.md has the
 // design.
 
-// hidesMarkers reports whether the client that sent r is certain to filter out transaction markers instead of
-// delivering them as records. The clients that deliver markers use Fetch version 10 at most. Below version 10, a
-// request for read_committed shows that the client understands transactions.
+// hidesMarkers reports whether the client that sent r is certain to filter out transaction markers. Some clients
+// deliver them to the application as records instead. The Fetch version decides:
+//   - Above 10, all clients filter them out.
+//   - At 10, some do not, so the result is false.
+//   - Below 10, a request for read_committed shows that the client understands transactions.
 func hidesMarkers(r *kmsg.FetchRequest) bool {
 	if r.Version >= 10 {
 		return r.Version > 10

@@ -86,7 +86,7 @@ type requestScan struct {
 func afterHeader(frame []byte, flexible bool) (client, body []byte, err error) {
 	s := requestScan{Reader: kbin.Reader{Src: frame[8:]}} // after key, version and correlation id
 	client = s.Span(s.length(textKind))
-	s.flexible = flexible // the name has the same form in all versions
+	s.flexible = flexible // only now, because the client id never uses the compact encoding
 	s.tags()
 	return client, s.Src, s.Complete()
 }

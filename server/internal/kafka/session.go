@@ -47,7 +47,7 @@ func Protocol(o Options) conn.Protocol {
 	return conn.Protocol{
 		Starts:  func(start []byte) bool { return start[0] == 0 && start[4] == 0 },
 		Serve:   func(c *conn.Conn) { (&session{Conn: c, options: &o, ahead: make([]byte, readAhead)}).run() },
-		Refusal: func(error) []byte { return nil }, // each response needs a request
+		Refusal: func(error) []byte { return nil }, // Kafka's protocol cannot send an error without a request
 	}
 }
 
@@ -68,10 +68,10 @@ type session struct {
 	librdkafka  bool   // the client has named librdkafka, or a binding of it, as its software
 
 	sasl      saslAuth
-	streaming bool     // the session does not expect a long wait: see run
+	streaming bool     // the next request probably follows at once, so keep this goroutine and its grown stack
 	longPoll  longPoll // the Fetch that is waiting for records, if any
 
-	committedTo string // the group of the last commit of offsets
+	committedTo string // the group of the last OffsetCommit; further routine commits for it are not logged
 
 	inRack       bool // the client has fetched with a rack
 	closing      bool // the connection ends after the current response
@@ -149,6 +149,7 @@ func (s *session) handle() error {
 		return &violation{err}
 	}
 	if s.sasl.bare {
+		// The frame is a raw SASL message, without a request header.
 		return s.saslBare()
 	}
 	key, version := kmsg.Key(binary.BigEndian.Uint16(s.frame)), int16(binary.BigEndian.Uint16(s.frame[2:]))

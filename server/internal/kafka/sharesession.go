@@ -197,6 +197,8 @@ func (b *ackBatch) check(previousAcks []share.Ack, mayRenew bool) error {
 // appendTo appends b, which must be valid, to list as offset ranges with one outcome each. Acknowledge type 0 (a gap:
 // the offset has no record) is treated as accept.
 func (b *ackBatch) appendTo(list []share.Ack) []share.Ack {
+	// b.types has one type for all offsets, or one for each. For example, accept, accept, reject for the offsets 5 to 7
+	// become the ranges [5, 7) and [7, 8).
 	for i, kind := range b.types {
 		// Each range first extends to the end of the batch, and is shortened when a different outcome follows.
 		a := share.Ack{

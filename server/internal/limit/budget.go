@@ -17,8 +17,8 @@ const Allowance = 8 << 10
 // A connection's account is overdue if it holds memory for longer than these times. While other requests are waiting
 // for memory, the budget evicts overdue accounts: it interrupts their requests, so that they release their memory.
 const (
-	// clientPatience is how long a client whose request holds memory may send and read nothing. The client earns this
-	// time back by transferring bytes: transferring as many as its account holds earns transferTime.
+	// clientPatience is how long a client may keep the server waiting while its request holds memory. Sending or
+	// reading earns that time back: if the request holds 100 MiB, each MiB earns 1/100 of transferTime.
 	clientPatience = time.Second
 	transferTime   = 10 * time.Second
 	// waitPatience is how long a request that holds memory may wait for more before it can be evicted.
@@ -85,11 +85,11 @@ func (b *Budget) Usage() (taken, size int64) {
 // concurrently.
 type Account struct {
 	budget   *Budget
-	used     int64
-	patience time.Duration // the remainder of clientPatience
+	used     int64         // bytes reserved
+	patience time.Duration // how much longer the client may send and read nothing while it holds memory
 
 	// The budget's mutex guards these. Other goroutines change charged and overdrawn only while the account waits.
-	owner       string
+	owner       string        // the user or client address that the memory counts against
 	charged     int64         // bytes within the budget
 	overdrawn   int64         // bytes beyond it
 	wanted      int64         // additional bytes that the account is asking for
@@ -122,7 +122,8 @@ func (a *Account) Charged() bool { return a.granted() > 0 }
 
 // TryTake reserves n bytes if that is possible without waiting, and reports whether it did.
 func (a *Account) TryTake(n int64) bool {
-	// The shared budget is needed only if the account outgrows what it was granted, plus its free Allowance.
+	// Each account may use Allowance bytes on top of what it has from the shared budget. Beyond that, it must ask for
+	// more.
 	if a.used+n > a.granted()+Allowance {
 		b := a.budget
 		b.mu.Lock()
@@ -175,21 +176,22 @@ func (a *Account) wait(ctx context.Context) {
 	b, woken := a.budget, make(chan struct{})
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	// a.evictableAt is when the account may be evicted. Waiting has its own time limit, so save the time that is left
-	// for working, and restore it at the end.
+	// A request may work for workPatience while it holds memory, and can then be evicted (at a.evictableAt). Waiting
+	// has its own limit, waitPatience. So save the working time that is left, and restore it at the end.
 	workLeft := workPatience
 	if a.Charged() {
 		workLeft = time.Until(a.evictableAt)
 	}
 	a.woken, a.evictableAt = woken, time.Now().Add(waitPatience)
 	b.waiters = append(b.waiters, a)
-	if b.charge(a) { // nothing has changed for the others, of which there can be thousands
+	// Try to grant the memory at once. Do not retry the other waiters: there can be thousands, and no memory was freed.
+	if b.charge(a) {
 		b.wake(a)
 	}
 	// One waiter at a time may exceed the budget, so that waiters cannot deadlock.
 	b.lendOverdraft()
 	if a.woken != nil {
-		// The account has not been granted the memory, so it really has to wait.
+		// b.wake has not cleared a.woken, so the account has not got the memory, and really has to wait.
 		b.Delayed.Add()
 		b.evictOverdue()
 		b.mu.Unlock()
@@ -218,15 +220,16 @@ func (a *Account) GiveBack(n int64) {
 		keep, a.evicted = 0, false
 		delete(b.holders, a)
 	}
-	// Only one account at a time may exceed the budget (the overdraft). If this one exceeds it only slightly, by at
-	// most 1/64 of the budget, move those bytes into the budget. Otherwise a busy connection, which always holds the
-	// beginning of its next request, would never pass the overdraft on.
+	// Split keep into bytes within the budget (charged) and beyond it (overdrawn). Only one account at a time may be
+	// overdrawn. A busy connection always holds the start of its next request, so it could keep that right forever.
+	// Therefore, move a small excess, up to 1/64 of the budget, into the budget if there is room.
 	charged := min(keep, a.charged)
 	if keep-charged <= min(b.shares.size-b.shares.taken, b.shares.size/64) {
 		charged = keep
 	}
 	b.shares.add(a.owner, charged-a.charged)
 	a.charged, a.overdrawn = charged, keep-charged
+	// If the account is back within the budget, another one may now exceed it.
 	if b.overdraft == a && a.overdrawn == 0 {
 		if !b.overdraftEvicted {
 			b.overdraftReturnedAt = time.Now()
@@ -303,17 +306,18 @@ func (a *Account) Resume(transferredBytes int) {
 	a.budget.mu.Lock()
 	defer a.budget.mu.Unlock()
 	now := time.Now()
-	// patience is how long the client may stall before its memory can be reclaimed. Waiting uses it up, and transfers
-	// earn it back: transferring as many bytes as the account holds earns transferTime.
+	// patience is how long the client may stall before its memory can be reclaimed. It keeps what this wait has left
+	// over, and earns more by transferring bytes. If the account holds 100 MiB, 1 MiB earns 1/100 of transferTime.
 	earned := time.Duration(min(int64(transferredBytes), a.granted())) * transferTime / time.Duration(a.granted())
 	a.patience = min(clientPatience, max(a.evictableAt.Sub(now), 0)+earned)
 	// The server is working on the request again, which has its own time limit.
 	a.evictableAt, a.interrupt, a.evicted = now.Add(workPatience), nil, false
 }
 
-// charge tries to grant a.wanted more bytes to an account, and reports whether it did. The owner's share must be left
-// with space for a second request of the same size, so that large requests do not crowd out small ones. The account
-// that may exceed the budget, b.overdraft, always succeeds. The caller holds b.mu.
+// charge tries to grant a.wanted more bytes to an account, and reports whether it did. Each owner, such as a user, may
+// hold only a share of the budget. The bytes must fit into that share with room to spare for a second request of the
+// same size, so that large requests do not crowd out small ones. One account at a time, b.overdraft, may exceed the
+// budget, and always succeeds. The caller holds b.mu.
 func (b *Budget) charge(a *Account) bool {
 	first := !a.Charged()
 	switch {
@@ -326,7 +330,8 @@ func (b *Budget) charge(a *Account) bool {
 		return false
 	}
 	if first {
-		// The account now holds shared memory, so start the time limits after which that memory can be reclaimed.
+		// These are the account's first bytes from the budget. They can be reclaimed once the server has worked on the
+		// request for workPatience, or the client has stalled for clientPatience.
 		b.holders[a] = struct{}{}
 		a.evictableAt, a.patience = time.Now().Add(workPatience), clientPatience
 	}
@@ -341,6 +346,7 @@ func (b *Budget) dispatch() {
 			b.wake(a)
 		}
 	}
+	// Let one of the remaining waiters exceed the budget, so that old requests do not starve.
 	b.lendOverdraft()
 }
 
@@ -367,9 +373,9 @@ func (b *Budget) wake(a *Account) {
 	b.waiters = slices.Delete(b.waiters, i, i+1)
 }
 
-// evictOverdue frees memory for waiting requests by evicting accounts that have held theirs past their deadline. An
-// evicted account's request is interrupted, and must release its memory. evictOverdue repeats every evictInterval while
-// there are waiters. The caller holds b.mu.
+// evictOverdue frees memory for waiting requests. Each connection has an account of the memory that it holds, and may
+// keep that memory until a deadline. Evicting an overdue account interrupts its request, which must then release the
+// memory. evictOverdue repeats every evictInterval while there are waiters. The caller holds b.mu.
 func (b *Budget) evictOverdue() {
 	if b.evicting || len(b.waiters) == 0 {
 		return
@@ -388,12 +394,12 @@ func (b *Budget) evictOverdue() {
 			largestOwner = owner
 		}
 	}
-	// Spare the waiting requests if they all belong to that owner, and their queue has recently moved. Evicting them
-	// would only make the client send them again.
+	// A request can hold some memory while it waits for more (its woken is not nil). Spare such requests if all waiters
+	// belong to that owner, and their queue has recently moved. Evicting them would only make the client resend them.
 	otherOwner := func(w *Account) bool { return w.owner != largestOwner }
 	spareWaiters := now.Sub(b.overdraftReturnedAt) < waitPatience && !slices.ContainsFunc(b.waiters, otherOwner)
-	// Evict only the one account that may exceed the budget (the overdraft), and accounts of the largest owner until
-	// half of the budget is free.
+	// There are two kinds of candidates. One is b.overdraft, the only account that may exceed the budget. The others
+	// are the largest owner's accounts, but only until half of the budget is free.
 	excess := b.shares.taken - b.shares.size/2
 	for a := range b.holders {
 		spared := spareWaiters && a.woken != nil

@@ -13,8 +13,8 @@ const (
 	MaxPooled = 1<<20 + 1<<18
 	// maxLarge is the size, in bytes, of the largest buffer that is kept for reuse by [FindBuffer].
 	maxLarge = 20 << 20
-	// Buffers of up to 1<<unpooledBits bytes are cheap to allocate. Above, each doubling of the size has 1<<stepBits
-	// pools.
+	// Buffers of up to 1<<unpooledBits bytes (4 KiB) are cheap to allocate, and are not pooled. Above that, each
+	// doubling of the size has 1<<stepBits pools: for 5, 6, 7 and 8 KiB, then for 10, 12, 14 and 16 KiB, and so on.
 	unpooledBits = 12
 	stepBits     = 2
 )
@@ -32,10 +32,11 @@ func poolFor(n int) (pool *sync.Pool, size int) {
 	if n <= 1<<unpooledBits || n > MaxPooled {
 		return nil, n
 	}
-	// top is the highest set bit of n-1, and selects the doubling. steps is the three highest bits (4 to 7), and
-	// selects the class within it.
+	// Take n = 5000. The highest set bit of n-1 is top = 12, so n lies between 4 and 8 KiB, where the classes are 1 KiB
+	// apart. n-1 contains steps = 4 whole KiB (steps is always 4 to 7), so n is rounded up to 5 KiB.
 	top := bits.Len(uint(n-1)) - 1
 	steps := (n - 1) >> (top - stepBits)
+	// The index is 4*(top-12) + (steps-4): four pools for each smaller doubling, plus the class within this one.
 	return &buffers[(top-unpooledBits)<<stepBits+steps-1<<stepBits], (steps + 1) << (top - stepBits)
 }
 
@@ -56,7 +57,8 @@ func GetBuffer(n int) []byte {
 	return make([]byte, 0, size)
 }
 
-// PutBuffer returns b to its pool. Nothing may use its bytes afterwards.
+// PutBuffer returns b to the pool for its capacity. Buffers above MaxPooled share one pool, and a buffer that fits no
+// pool is dropped. Nothing may use its bytes afterwards.
 func PutBuffer(b []byte) {
 	if pool, size := poolFor(cap(b)); pool != nil && size == cap(b) {
 		pool.Put(new(b))

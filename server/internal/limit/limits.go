@@ -68,19 +68,19 @@ type Reached struct {
 
 // Limits holds the resource limits that all clients of a server share. Its fields do not change while the server runs.
 type Limits struct {
-	Plan     Plan
-	Timeouts Timeouts
-	Reached  Reached
+	Plan     Plan     // the sizes of the limits
+	Timeouts Timeouts // how long the server waits
+	Reached  Reached  // how often clients have run into each limit
 
-	Requests        *Budget
-	Appends         *Window
-	UserConnections *Quota     // connections of users
-	Sessions        *Quota     // see [Meter.HoldSession]
-	TimeSlices      *Semaphore // see [Meter.TakeTimeSlice]
-	Scans           *Semaphore // see MaxScans
-	Changes         *Semaphore // see MaxChanges
+	Requests        *Budget    // memory of the requests in progress
+	Appends         *Window    // bytes of the appends in flight
+	UserConnections *Quota     // number of connections of each user
+	Sessions        *Quota     // memory of fetch sessions
+	TimeSlices      *Semaphore // a user's busy connections that may wait in Go's run queue at a time
+	Scans           *Semaphore // a user's concurrent slow requests, such as searches
+	Changes         *Semaphore // a user's concurrent changes of topics or users
 	Forwarded       *Semaphore // requests that this node passes to the leader
-	Created         *Rate      // see PartitionsPerSecond
+	Created         *Rate      // partitions that a user may create per second
 
 	// Stopping ends when the server begins to shut down, which interrupts optional waits such as long polls. Aborted
 	// ends when the server gives up on the remaining requests. Stop and Abort cancel these contexts.

@@ -35,6 +35,8 @@ const (
 func (l *Limits) Survive(value any, logger *slog.Logger, client string) {
 	calls := make([]uintptr, 256)
 	frames := runtime.CallersFrames(calls[:runtime.Callers(2, calls)]) // without Survive itself
+	// Search the stack for a function that modifies shared state (sharedCode). For a request that another node has
+	// forwarded, stop at its handler (forwardedRoot), because the handler's callers have modified nothing.
 	var f runtime.Frame
 	for more := true; more && f.Function != forwardedRoot; {
 		f, more = frames.Next()

@@ -18,12 +18,12 @@ var errPatternTooLong = errcode.New(errcode.InvalidPattern,
 // concurrently.
 type Pattern struct {
 	compiled *regexp.Regexp
-	cost     int64 // the most steps for a byte of a name
-	steps    int64 // that are left
+	cost     int64 // the matching steps that one byte of input takes in the worst case
+	steps    int64 // the remaining budget of steps, for all matches together
 }
 
-// NewPattern compiles an expression in the syntax of RE2. steps bounds the work of all its matches: 250 million take at
-// most about 1 s. The error is of kind InvalidPattern.
+// NewPattern compiles a regular expression in RE2 syntax. steps is the work budget that all matches with this pattern
+// share; 250 million steps take at most about 1 s. The error is of kind InvalidPattern.
 func NewPattern(expression string, steps int64) (*Pattern, error) {
 	if len(expression) > maxPattern {
 		return nil, errPatternTooLong

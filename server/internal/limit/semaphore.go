@@ -8,7 +8,7 @@ import (
 // Semaphore is a separate counting semaphore for each owner, such as a user. Goroutines wait in the order of their
 // arrival, and never for those of another owner. Its methods may be called concurrently.
 type Semaphore struct {
-	width int
+	width int // number of slots for each owner
 
 	mu    sync.Mutex
 	lanes map[string]*lane // by owner
@@ -27,6 +27,7 @@ func NewSemaphore(width int) *Semaphore { return &Semaphore{width: width, lanes:
 // Enter returns ctx.Err(). A slot that is free at once is acquired even if ctx has ended.
 func (g *Semaphore) Enter(ctx context.Context, owner string) (leave func(), err error) {
 	g.mu.Lock()
+	// A lane is one owner's semaphore, with g.width slots. l.users counts the goroutines that hold or await a slot.
 	l := g.lanes[owner]
 	if l == nil {
 		l = &lane{inside: make(chan struct{}, g.width)}

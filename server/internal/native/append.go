@@ -14,12 +14,12 @@ const maxIdleRun = 64
 
 // pendingAppend is an append in flight, with what is needed to encode its response.
 type pendingAppend struct {
-	slot      conn.Slot
+	slot      conn.Slot // its place in the connection's queue of responses
 	append    broker.Append
-	singles   int // number of single-record requests; 0 for a batch request
-	saidHello bool
-	external  bool            // see [conn.Conn.External]
-	batches   [1]broker.Batch // for append, if it has only one
+	singles   int             // number of single-record requests; 0 for a batch request
+	saidHello bool            // the client has sent a hello request, so it understands the newer error format
+	external  bool            // the client uses the external listener, so errors must name external addresses
+	batches   [1]broker.Batch // backs append.Batches, so that a single batch needs no allocation
 }
 
 // pendingAppends recycles *pendingAppend values. Each is set up once to send its response when its append is done.
@@ -87,9 +87,10 @@ func (s *session) handlePartitionAppend(m wire.PartitionAppendRequest) error {
 func (s *session) addRecord(partition uint32, key, value []byte, size int) error {
 	// A connection that has reserved no memory for its input (inputBytes is 0) may buffer only a few records.
 	if !s.records.Fits(partition, size) || s.inputBytes == 0 && s.records.Len() == maxIdleRun {
-		s.submitRecords(false)
+		s.submitRecords(false) // false: more input follows
 	}
-	if err := s.Flush(); err != nil { // a slow client must not make the session wait while it has the buffer of a run
+	// Send pending responses first. The write can block on a slow client, and should not hold a buffer of records then.
+	if err := s.Flush(); err != nil {
 		return err
 	}
 	return s.caller.AddRecord(&s.records, partition, key, value, size)
@@ -108,6 +109,7 @@ func (s *session) submitRecords(noMoreInput bool) {
 
 // handleBatchAppend starts appending the batches of a request atomically.
 func (s *session) handleBatchAppend(m wire.BatchAppendRequest) error {
+	// Earlier single-record requests may still be buffered, and must be appended first. false: more input follows.
 	s.submitRecords(false)
 	size := 0
 	for i := range m.Batches {
@@ -121,6 +123,7 @@ func (s *session) handleBatchAppend(m wire.BatchAppendRequest) error {
 
 // handleImport starts appending the batches of an import request atomically. They keep the offsets of their source.
 func (s *session) handleImport(m wire.ImportRequest) error {
+	// Keep the order: first submit the records of earlier requests, then take a place in the queue of responses.
 	s.submitRecords(false)
 	p, _ := s.deferResponse(m.Size() + len(m.Batches)*broker.AppendOverhead)
 	p.append.Imported, p.append.Batches = true, make([]broker.Batch, len(m.Batches))

@@ -106,7 +106,9 @@ func (s *session) headerOf(p *broker.Fetched) wire.FetchedPartition {
 		End:       p.Until,
 		Error:     refusal(p.Err, s.External()),
 	}
-	if p.OnlyGap() && p.Next < p.Until { // without data, the client would continue at the end
+	// A client that gets no batch continues at the end offset, and would miss the records from p.Next on. An empty
+	// batch at p.Next-1 makes it continue at p.Next.
+	if p.OnlyGap() && p.Next < p.Until {
 		if header.Partition == wire.WholeLog {
 			header.Data = wire.BatchPosition{Partition: wire.WholeLog, GlobalOffset: p.Next - 1}.AppendTo(nil)
 		}

@@ -30,7 +30,9 @@ const (
 	atOnce
 )
 
-// requests maps each frame type of Zue's protocol to the precondition for serving it, and to its handler.
+// requests maps each frame type of Zue's protocol to the precondition for serving it, and to its handler. Appends are
+// served atOnce; all other requests wait for the connection's earlier appends. onMember excludes a node that was
+// removed from the cluster.
 var requests = [256]request{
 	wire.TypeAppendRequest:          {atOnce, (*session).handleAppend},
 	wire.TypePartitionAppendRequest: {atOnce, parsed((*session).handlePartitionAppend)},

@@ -35,17 +35,17 @@ func Protocol(access broker.Access, software string) conn.Protocol {
 // have completed.
 type session struct {
 	*conn.Conn
-	access   broker.Access
-	software string
+	access   broker.Access // creates the caller for each request, with the client's current permissions
+	software string        // how the server names itself in its response to a hello
 	caller   broker.Caller // of the current request
 
 	dec        *wire.Decoder
 	inputBytes int  // memory for the buffer of dec
 	midFrame   bool // a part of a frame has arrived, and a read deadline is set
 
-	saidHello bool           // the client has sent a hello, so it understands refusals
-	records   broker.Run     // they point into the buffer of dec
-	backup    *broker.Backup // that the client reads, or nil
+	saidHello bool           // the client has sent a hello, so errors may be sent to it as [wire.Refusal]
+	records   broker.Run     // single records that wait to be appended together; they point into the buffer of dec
+	backup    *broker.Backup // the backup that the client is downloading, or nil
 }
 
 // finalRefusal wraps an error after which the connection is closed, once the error has been sent to the client.
@@ -92,12 +92,14 @@ func (s *session) limitFrames() {
 // fill reads more input from the client, after submitting the buffered records and flushing the responses. It fails if
 // the client pauses for too long within a frame.
 func (s *session) fill() error {
-	// If all requests have been handled, the session now waits for the disk or the client. That wait must not count as
-	// processor time. Full reports that the last read has filled the buffer, so that more input may be pending.
+	// If all requests have been handled, the session now waits for the disk or the client. Pause its time slice, the
+	// processor time after which it must yield to other connections. Full reports that the last read has filled the
+	// buffer, so that more input may be pending.
 	if s.dec.Buffered() == 0 && !s.dec.Full() {
 		left := s.Meter.PauseTimeSlice()
 		defer s.Meter.ResumeTimeSlice(left)
 	}
+	// The argument says that the client has sent no further request.
 	s.submitRecords(!s.dec.Full() || !s.HasInput())
 	if err := s.releaseInput(); err != nil {
 		return err
@@ -129,6 +131,7 @@ func (s *session) fill() error {
 	if err := s.dec.Fill(); err != nil {
 		return err
 	}
+	// If more requests are already arriving, read them too, so that their records are appended together.
 	s.continueBurst()
 	return nil
 }
@@ -172,10 +175,12 @@ func (s *session) awaitResponses() error {
 // handle serves one request. The response is in s.Out, or follows when its append completes. An error ends the session.
 func (s *session) handle(f wire.Frame) error {
 	r := &requests[f.Type]
-	// Fast path for consecutive single records, for which the checks below would cost more than the record itself.
+	// s.records buffers consecutive requests that each append one record. Only the first of them goes through the
+	// checks below, which cost more than the record itself.
 	if s.records.Len() > 0 && isRecord(f.Type) && !s.Unauthenticated() {
 		return s.conclude(r.serve(s, f.Payload))
 	}
+	// Appends start at once. Any other request waits until the earlier appends have completed.
 	if r.when != atOnce {
 		if err := s.awaitResponses(); err != nil { // so that the responses are in order, and reads see earlier appends
 			return err

@@ -49,8 +49,9 @@ type AckRequest struct {
 	// Appends holds batches, for distinct partitions, that are appended if and only if the request succeeds. It
 	// requires Atomic, and at least one outcome other than Renew.
 	Appends []*statelog.Batch
-	// DeadLetters holds the dead letters for the offsets that [Machine.PredictDeadLetters] has returned. They are
-	// appended as by [Machine.WriteDeadLetters].
+	// DeadLetters holds the records for the dead-letter topic, one for each record on which this request makes the
+	// group give up. [Machine.PredictDeadLetters] says which these are. They are appended as by
+	// [Machine.WriteDeadLetters].
 	DeadLetters []DeadLetters
 }
 

@@ -55,9 +55,9 @@ type Delivery struct {
 	Start uint64
 }
 
-// Complete reports whether a share fetch has found a record at each offset that it locked, and has not read beyond the
-// last of them. If not, the caller must call [Machine.Settle], which unlocks the unread offsets and skips those without
-// a record.
+// Complete reports whether a share fetch, which first locks offsets and then reads them, has read exactly what it
+// locked: each locked offset has a record, and the read did not go beyond the last one. If not, the caller must call
+// [Machine.Settle], which unlocks the unread offsets and skips those without a record.
 func (d *Delivery) Complete() bool {
 	return Count(d.Found) == Count(d.Locked) && d.Examined <= d.Locked[len(d.Locked)-1].End
 }
@@ -84,7 +84,8 @@ type Acquisition struct {
 	// Incomplete says that partitions were skipped because their state would not fit into the same log entry. The
 	// caller must try again at once, instead of waiting for records.
 	Incomplete bool
-	// Unfinished is set only if the fetch is from an HTTP worker and nothing was locked.
+	// Unfinished counts the records that are locked or wait for a retry. It is set only if an HTTP worker's fetch got
+	// no records.
 	Unfinished Unfinished
 }
 
@@ -168,13 +169,13 @@ type acquirer struct {
 	lockedAny bool // it has locked at least one offset
 }
 
-// take locks offsets in one partition and returns them: first those that are ready for redelivery, and then new ones.
+// take locks offsets of one partition for a share fetch, which still wants t.left of them, and returns them. It first
+// takes those that are ready for redelivery, and then new ones.
 func (t *acquirer) take(q *queue, p *Partition) (locked []Range) {
-	// Give up on the records that were removed, and make those whose retry delay has ended available.
-	q.expire(p.Start)
-	until := p.Until(t.settings)
+	q.expire(p.Start)            // give up on the records below the log start offset
+	until := p.Until(t.settings) // the end offset, or with read_committed the last stable offset
 	undelivered := until - min(q.next, until)
-	t.unpark(q, undelivered)
+	t.unpark(q, undelivered) // make the records available whose retry delay has ended
 	// Lock the offsets that wait for redelivery.
 	for i := 0; i < len(q.pending) && t.left > 0; i++ {
 		r := q.pending[i]
@@ -182,8 +183,8 @@ func (t *acquirer) take(q *queue, p *Partition) (locked []Range) {
 			continue
 		}
 		n := min(uint64(t.left), min(r.end, until)-r.first)
-		// On its last attempt, a record is delivered by itself, so that no other record loses an attempt if it crashes
-		// the worker.
+		// A record is on its last attempt if one more Release would fail it for good. It is then delivered alone: if it
+		// crashes the worker, no other record loses an attempt.
 		alone := t.settings.DeliveryLimit > 2 && r.failsForGood(Release, t.settings)
 		if alone && t.lockedAny {
 			continue
@@ -211,17 +212,17 @@ func (t *acquirer) add(locked []Range, r *inFlightRun) []Range {
 	return AppendRange(locked, Range{r.first, r.end, r.failures + 1})
 }
 
-// unpark makes withheld offsets available for locking, as many as the fetch wants. These are retries whose delay has
-// ended, and failed records that an operator has asked to deliver again (redriven). undelivered is the number of
-// records in the partition that were never delivered.
+// unpark moves offsets that were set aside back to those that this fetch can lock. It moves at most t.left, the number
+// that the fetch still wants. First come retries whose delay has ended, then failed records that an operator has asked
+// to deliver again (redriven). undelivered is the number of records in the partition that were never delivered.
 func (t *acquirer) unpark(q *queue, undelivered uint64) {
 	retries := 0
 	if q.hasDue() {
 		// The memory for retries is already charged, so only the limit on locks applies to them.
 		retries = min(t.left, t.settings.MaxLocks-q.pendingCount)
 		q.group.atLimit = q.group.atLimit || retries <= 0
-		// If the last fetch got retries, this one prefers other offsets. Otherwise a few slow jobs that are postponed
-		// again and again could keep a worker from ever getting another job.
+		// If the last fetch got retries (q.newFirst), leave room for new and redriven records this time. Otherwise a
+		// few slow jobs that are retried again and again could keep a worker from ever getting another job.
 		if q.newFirst {
 			retries -= max(t.capacity(q, undelivered+q.parked.offsets[redriven]), 0)
 		}
@@ -258,8 +259,8 @@ func (g *group) hasMemoryFor(n int) bool {
 	if g.offsets+n <= minPending {
 		return true
 	}
-	// After the n offsets are charged, the free quota must still be as large as the memory for the offsets of all share
-	// groups. That reserve stays available for offset commits and new groups.
+	// Share groups must leave as much quota free as all their offsets use, for offset commits and new groups. So the
+	// quota needs room for the n new offsets, plus a reserve of machine.offsets+n.
 	return g.machine.config.Queues.CanTake(g.owner, int64(g.machine.offsets+2*n)*offsetMemory)
 }
 

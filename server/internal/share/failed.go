@@ -48,7 +48,7 @@ type unlistedCounts struct{ deadLettered, dropped uint64 }
 // reason, such as Rejected. If the list becomes too long, fail evicts an old range from the partition that has the most
 // ranges.
 func (q *queue) fail(first, end uint64, state State) {
-	before := q.parked.listed
+	before := q.parked.listed // the number of ranges in this partition's list
 	q.park(parkedSpan{first: first, end: end, state: state})
 	// Records without a dead letter are also reported in the server's log and metrics.
 	if state.dropped() {
@@ -64,7 +64,7 @@ func (q *queue) fail(first, end uint64, state State) {
 			longest = other
 		}
 	}
-	if !longest.evictFailure() { // an operator has requeued all its failed records
+	if !longest.evictFailure() { // nothing to evict there: an operator has requeued all of that partition's failures
 		q.evictFailure()
 	}
 }
@@ -99,8 +99,8 @@ func (q *queue) evictFailure() bool {
 // mayList reports whether the share group may remember n more ranges of failed offsets.
 func (g *group) mayList(n int) bool {
 	m := g.machine
-	// Three times the memory of all such ranges of the same user must still be free. They therefore use at most a
-	// quarter of what is available to the user, and old failures never stop deliveries.
+	// Old failures must never use up the memory that deliveries need. So if all such ranges of the group's user take x
+	// bytes, another 3x must still be free. That limits them to a quarter of the memory that is available to the user.
 	return g.listed+n <= maxListed && m.config.Queues.CanTake(g.owner, 3*int64(m.listed[g.owner]+n)*spanMemory)
 }
 
@@ -182,11 +182,13 @@ func (m *Machine) Redrive(name string, partition uint32, ranges []Range) (c stat
 	if q == nil {
 		return c, nil
 	}
-	// Each range can split an element of the list of failures in three. If the list has no space for that, use one
-	// range that covers them all. The offsets in between have no records, so they fail again as expired.
+	// A range in the middle of a run of failed offsets splits that run in three, and a group may remember only so many
+	// runs. If there is no space, use one range that covers them all. The caller has left out the offsets in between
+	// because their records are gone, so they just fail again as expired.
 	if len(ranges) > 1 && !q.group.mayList(2*len(ranges)) {
 		ranges = []Range{{First: ranges[0].First, End: ranges[len(ranges)-1].End}}
 	}
+	// q.parked lists the offsets that are withheld from delivery. Change the state of the failed ones to redriven.
 	var spans []parkedSpan
 	for _, r := range ranges {
 		spans = append(spans, q.parked.find(r.First, r.End, State.canBeRedriven)...)

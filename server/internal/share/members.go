@@ -34,9 +34,9 @@ type Member struct {
 // member is the state of a share group member. It is kept only in memory.
 type member struct {
 	Member
-	owner         string // whose memory quota the member counts against
-	chargedBytes  int64
-	previous      int32     // the epoch in the heartbeat that advanced Epoch; accepted after a lost response
+	owner         string    // whose memory quota the member counts against
+	chargedBytes  int64     // how much it counts against that quota
+	previous      int32     // the member's epoch before Epoch; still accepted, in case the response was lost
 	topicsVersion uint64    // the version of the topic metadata from which Assigned was computed
 	expires       time.Time // when the session times out
 }

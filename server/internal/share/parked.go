@@ -29,6 +29,7 @@ const (
 
 // String returns the name of a state in the HTTP API, in metrics and in the log.
 func (s State) String() string {
+	// Both states that wait for a dead letter are called "dead".
 	return [stateCount]string{
 		"unparked", "delayed", "dead", "dead", "redriven", "dead-lettered", "rejected", "exhausted", "expired",
 	}[s]

@@ -21,7 +21,7 @@ type Position struct {
 // Start sets the offsets at which a share group begins to read up to MaxQueues partitions. It skips partitions that the
 // group reads already. If the group does not exist, Start creates it, and charges its memory to the quota of owner.
 func (m *Machine) Start(now time.Time, name, owner string, positions []Position) (statelog.Change, error) {
-	return m.setPositions(now, name, owner, positions, false)
+	return m.setPositions(now, name, owner, positions, false) // false: do not move existing positions
 }
 
 // MaxMoves returns in how many partitions the named share group's offsets can be reset atomically, that is, in one log
@@ -83,7 +83,8 @@ func (q *queue) clearFor(offset uint64) {
 	for _, s := range q.parked.find(0, offset, State.dead) {
 		q.fail(s.first, s.end, dropReason(s.state == deadRejected))
 	}
-	// Forget all other unfinished records, and the failed records that will now be delivered again.
+	// Forget all other unfinished records, and the failed records that will now be delivered again. Setting their state
+	// to unparked takes them off the list q.parked.
 	q.parkAll(q.parked.find(0, math.MaxUint64, State.inBacklog), unparked)
 	q.parkAll(q.parked.find(offset, math.MaxUint64, State.failed), unparked)
 }
@@ -126,6 +127,7 @@ func (m *Machine) Reads(name string, partitions []uint32) bool {
 // Added returns start positions, at offset 0, for up to MaxQueues partitions that were added to a topic after the group
 // began to read it and have no delivery state yet. partitions holds the numbers of the topic's partitions, in order.
 func (m *Machine) Added(name string, partitions []uint32) (added []Position) {
+	// Width is the number of partitions that the topic had when the group began to read it, so later ones are new.
 	for i := int(m.Width(name, partitions)); i < len(partitions) && len(added) < MaxQueues; i++ {
 		if m.queue(name, partitions[i]) == nil {
 			added = append(added, Position{Partition: partitions[i], Width: int32(len(partitions))})
@@ -195,6 +197,7 @@ type Progress struct {
 // Backlog returns a share group's lag in the partition: the unfinished offsets that it has delivered, plus the
 // undelivered ones below endOffset. The count includes offsets without a record, such as compacted ones.
 func (p *Progress) Backlog(endOffset uint64) uint64 {
+	// Pending offsets wait for a redelivery or an acknowledgement, and Dead ones for their dead letters.
 	return uint64(p.Pending+p.Dead) + endOffset - min(p.Next, endOffset)
 }
 
@@ -218,6 +221,7 @@ func (q *queue) progress(logStart uint64) Progress {
 		Dead:      q.parked.deadCount(),
 		Dropped:   q.droppedCount(),
 	}
+	// q.pending has the ranges of offsets that are locked by a worker, or ready to be delivered again.
 	for _, r := range q.pending {
 		if r.lock != nil {
 			p.Locked += r.length()
@@ -229,6 +233,8 @@ func (q *queue) progress(logStart uint64) Progress {
 			p.Pending += r.length()
 		}
 	}
+	// Add the offsets that are set aside: retries that wait for their delay, and failed records that an operator has
+	// asked to deliver again (redriven).
 	p.Delayed = int(q.parked.offsets[delayed])
 	p.Pending += p.Delayed + int(q.parked.offsets[redriven])
 	p.Start = min(p.Start, q.parked.firstInBacklog())

@@ -43,8 +43,8 @@ func (r *inFlightRun) length() int { return int(r.end - r.first) }
 type lock struct {
 	holder Holder
 	until  time.Time
-	// receipt is the digest of the holder's name if the holder is an HTTP worker, or else 0. It is the only part of a
-	// lock that is saved.
+	// receipt is a hash of holder.Name, the random name in an HTTP worker's receipts, or 0 for a Kafka consumer. It is
+	// the only part of a lock that is saved in the log.
 	receipt uint64
 	// restored says that the lock comes from a former leader, and has not been renewed since.
 	restored bool
@@ -67,7 +67,8 @@ func digestOf(name string) uint64 {
 	return binary.BigEndian.Uint64(sum[:]) | 1
 }
 
-// digest returns the hash of the holder's name under which the lock is saved. It is 0 if l is nil or is not saved.
+// digest returns what the log stores about a record lock: a hash of its holder's name. Only the locks of HTTP workers
+// are stored. For other locks, and if l is nil, the result is 0.
 func (l *lock) digest() uint64 {
 	if l == nil {
 		return 0
@@ -147,6 +148,7 @@ func (g *group) addOffsets(n int) {
 
 // start returns the first unfinished offset, which Kafka calls the share-partition start offset.
 func (q *queue) start() uint64 {
+	// Take the lowest of: the next new offset, the first in flight, and the first that awaits a retry or a dead letter.
 	start := q.next
 	if len(q.pending) > 0 {
 		start = q.pending[0].first
@@ -288,6 +290,7 @@ func (q *queue) giveUp(r *inFlightRun, o Outcome, s *Settings) {
 	if o == Reject {
 		state = deadRejected
 	}
+	// Withhold the offsets from delivery until their dead letters are written. The last delivery counts as a failure.
 	q.park(parkedSpan{first: r.first, end: r.end, state: state, failures: int32(r.failures + 1)})
 }
 

@@ -91,7 +91,10 @@ func appendNumbers(b []byte, numbers ...uint64) []byte {
 func (q *queue) encode() []byte {
 	b := append(make([]byte, 0, 32+len(q.group.owner)+3*len(q.pending)), version)
 	b = kbin.AppendString(b, q.group.owner)
+	// These are the topic's partition count, the first offset that was never delivered, and two counts of failed
+	// records whose offsets are no longer listed.
 	b = appendNumbers(b, uint64(q.width), q.next, q.unlisted.deadLettered, q.unlisted.dropped)
+	// The delayed and failed offsets have a separate snapshot record. Only the changes since then go here.
 	b = q.group.machine.appendSpans(b, q.parked.edits)
 	// Each range of in-flight offsets is stored as its distance from the previous range, its length and its status.
 	// Adjacent ranges with the same state are merged.
@@ -239,17 +242,19 @@ func (m *Machine) unload(key recordKey) {
 	}
 }
 
-// decode loads the partition's delivery state from b, which must be positioned after the owner field. It returns the
-// edits that must be applied to the snapshot of the delayed and failed offsets.
+// decode loads a share group's delivery state for one partition from b, which must be positioned after the owner field.
+// The delayed and failed offsets are stored in a separate snapshot record. decode returns the changes since that
+// snapshot, for the caller to apply.
 func (q *queue) decode(b *decoder) savedSpans {
 	q.clearPending()
 	q.next = 0
 	// The argument of b.number is the largest valid value.
-	q.width = int32(b.number(math.MaxInt32))
+	q.width = int32(b.number(math.MaxInt32)) // the topic's partition count
 	next := b.number(math.MaxInt64)
 	q.unlisted = unlistedCounts{b.number(math.MaxUint64), b.number(math.MaxUint64)}
 	edits := b.spans()
 	// The rest are ranges of in-flight offsets: the distance from the previous range, the length and the status.
+	// During the loop, q.next is the end of the previous range.
 	for b.more() {
 		r := inFlightRun{first: q.next + b.number(next-q.next)}
 		r.end = r.first + b.number(min(next-r.first, uint64(maxPending-q.pendingCount)))
@@ -309,8 +314,10 @@ func (m *Machine) finishLoad() {
 	for name, g := range m.groups {
 		until := m.now.Add(g.settings().Lock)
 		for number, q := range g.queues {
+			// Apply the snapshot, and then the edits since, which the queue also keeps as a list of their own.
 			q.restoreSpans(m.loading[recordKey{snapshotKind, name, number}])
 			q.parked.edits = q.restoreSpans(m.loading[recordKey{queueKind, name, number}])
+			// If a damaged log has lost a record, an offset may be both withheld and in flight. Deliver it again.
 			q.resolveOverlaps()
 			for _, r := range q.pending {
 				if r.lock != nil {
@@ -333,15 +340,17 @@ func (q *queue) resolveOverlaps() {
 	}
 }
 
-// maxClockLag is a safety margin that keeps retry delays from ending early after a change of leader. The new leader
-// subtracts it from the time that seems to have passed since a delay was saved. The saved time may be too early,
-// because it comes from the other nodes' clock reports, which the network or a pause of the process may have held up.
+// maxClockLag is a safety margin that keeps retry delays from ending early after a change of leader. A delay is saved
+// with a timestamp, which can be too early because it comes from other nodes' delayed clock reports. So if a delay
+// seems to have been saved 40 s ago, the new leader counts only 25 s as elapsed.
 const maxClockLag = 15 * time.Second
 
 // restoreSpans adds ranges that were loaded from the log to the offsets that are withheld from delivery, and returns
 // them. It shortens their retry delays by the time that has certainly passed since they were saved.
 func (q *queue) restoreSpans(saved savedSpans) []parkedSpan {
 	m := q.group.machine
+	// No delay may end early, so underestimate the time that has passed: take the lower bound of the current time, and
+	// subtract maxClockLag, in case the clock lagged when the ranges were saved.
 	earliest, _ := m.config.Clocks(m.now)
 	passedMillis := max(earliest-saved.savedAt, 0)
 	passedMillis = min(max(passedMillis-maxClockLag.Milliseconds(), 0), MaxDelay.Milliseconds())

@@ -137,9 +137,9 @@ type Config struct {
 type Machine struct {
 	config  Config
 	groups  map[string]*group
-	unsaved []*queue       // to be saved by the next ticks; some may have been saved or deleted since
-	offsets int            // sum of group.offsets
-	listed  map[string]int // sum of group.listed for each owner
+	unsaved []*queue       // delivery states for the next ticks to save; some may have been saved or deleted since
+	offsets int            // how many offsets, in all groups, are in flight or wait for a retry or a dead letter
+	listed  map[string]int // by user: how many offset ranges the user's groups list as failed
 
 	// loading holds the delayed and failed offsets of each saved record while the log is being read. The first tick
 	// applies them, and sets loading to nil.
@@ -171,15 +171,16 @@ type group struct {
 	members map[string]*member
 	queues  map[uint32]*queue // the delivery state, by partition number
 	offsets int               // number of offsets that are in flight, or wait for a retry or a dead letter
-	listed  int               // number of ranges of failed and redriven offsets
+	listed  int               // number of offset ranges that have failed, or were queued again after failing
 
 	nextTickAt time.Time // when the group next needs a tick; no timeout ends earlier
 	usedAt     time.Time // when it last had members, or was created
 
-	// freed is canceled when offsets become available without an append. It is nil until a fetch waits for that.
+	// freed wakes the waiting fetches: it is canceled when offsets become available without an append. It is nil until
+	// a fetch waits.
 	freed       context.Context
 	cancelFreed context.CancelFunc
-	atLimit     bool // a fetch has hit a limit since the last wake, so finishing an offset must wake it
+	atLimit     bool // a fetch has hit a limit since freed was last canceled, so finishing an offset must cancel freed
 }
 
 var errNoMemory = errcode.New(errcode.GroupFull,
@@ -254,7 +255,8 @@ func (g *group) sortedQueues() []*queue {
 }
 
 // Tick handles the timeouts of record locks, retry delays and member sessions, and adds to c the state that has changed
-// outside of a request. The first call instead completes the load, and adds nothing.
+// outside of a request. The first call after m was loaded from the log is different: it only completes the loading and
+// restores the consumers' record locks.
 func (m *Machine) Tick(now time.Time, c *statelog.Change) {
 	m.now = now
 	if m.loading != nil {
@@ -272,6 +274,7 @@ func (m *Machine) Tick(now time.Time, c *statelog.Change) {
 	for _, name := range due {
 		m.groups[name].tick(now)
 	}
+	// Save the changed share-partitions, up to maxSaveBytes. The rest waits for the next tick.
 	saved := 0
 	for size := 0; saved < len(m.unsaved) && size < maxSaveBytes; saved++ {
 		m.unsaved[saved].awaitsTick = false
@@ -353,7 +356,8 @@ type lockedRun struct {
 	inFlightRun
 }
 
-// Close wakes all waiting fetches, and stores the record locks in Config.Locks for the next state machine.
+// Close wakes all waiting share fetches, and saves the record locks in Config.Locks. Most locks are not in the log. If
+// the leader reloads its state, as it does after a failed append, the new Machine takes them from there.
 func (m *Machine) Close() {
 	for _, g := range m.groups {
 		g.wake()

@@ -81,11 +81,11 @@ func (m *Machine) applyPending(key, value []byte) error {
 	return nil
 }
 
-// removePending forgets a pending offset of a transactional id, if it exists. key identifies the group and the
-// partition.
+// removePending forgets a consumer offset that the transactional id has sent in a transaction, if there is one. key
+// identifies the group and the partition.
 func (m *Machine) removePending(id, key string) {
-	// m.unstable counts the open transactions with an offset for this key. Those that a restore has aborted were never
-	// counted.
+	// m.unstable counts the open transactions with an offset for this key. If old.restored is set, a restore of the
+	// cluster has aborted the transaction, so it was never counted.
 	if old, exists := m.pending[id][key]; exists && !old.restored {
 		m.unstable[key]--
 	}

@@ -30,19 +30,19 @@ const (
 // record is the durable state of a transactional id. Its slices never change.
 type record struct {
 	producer Producer
-	// previous is the producer before the last epoch bump, which may still retry its request. It is NoProducer if that
-	// producer was fenced by a new one.
+	// previous is the producer id and epoch before the last epoch bump. A client that has missed the response retries
+	// with them. previous is NoProducer if a new producer caused the bump, because the old one is then fenced.
 	previous  Producer
 	state     State
 	timeout   time.Duration
 	started   int64  // when the last transaction began, in Unix milliseconds; -1 in the state Empty
-	changedAt int64  // when the record was written, in Unix milliseconds on the clocks of a majority
-	owner     string // whose memory quota the transactional id counts against
+	changedAt int64  // when the record was written, in Unix milliseconds; the id's expiry counts from here
+	owner     string // the user or client address whose memory quota pays for the transactional id
 
 	// The partitions of the open transaction, whether it may commit offsets, and the size of these offsets.
 	partitions  []uint32
 	withOffsets bool
-	offsetBytes int // sum of pendingBytes
+	offsetBytes int // an upper bound for the records that store the offsets
 }
 
 // age returns the time since the last transaction began.
@@ -137,6 +137,7 @@ func decode(value []byte) (r record, bootstrap uint64, ok bool) {
 	r.producer, r.previous = Producer{b.Int64(), b.Int16()}, Producer{b.Int64(), b.Int16()}
 	r.timeout, r.started, r.changedAt = time.Duration(b.Int32())*time.Millisecond, b.Int64(), b.Int64()
 	r.owner, r.withOffsets = b.String(), b.Bool()
+	// Each partition number is stored as the difference from the previous one.
 	last := uint32(0)
 	for range b.ArrayLen() {
 		last += b.Uvarint()

@@ -42,7 +42,7 @@ type Request struct {
 	// V2 selects transaction version 2 (KIP-890), which adds partitions implicitly and bumps the epoch after each
 	// transaction.
 	V2 bool
-	// NewID is an unused producer id, or nil.
+	// NewID is an unused producer id, or nil. It replaces the current id if that has run out of epochs.
 	NewID *int64
 }
 
@@ -99,6 +99,7 @@ func (m *Machine) Init(
 	case e == nil, e.restored && r.Producer == NoProducer:
 	// The id is new, or predates a restore of the cluster. The exhausted epoch makes renew give it a new producer id.
 	case r.Producer == NoProducer:
+		// A new client takes over the id. Clearing previous keeps the former producer from passing as a retry.
 		next = e.record
 		if e.state == Ongoing {
 			next.bumpEpoch() // Kafka's abort takes an epoch, too
@@ -106,6 +107,7 @@ func (m *Machine) Init(
 		next.bumpEpoch()
 		next.previous = NoProducer
 	case e.isCurrent(r.Producer):
+		// The current producer asks for a new epoch (KIP-360).
 		next = e.record
 		next.bumpEpoch()
 	case e.isPrevious(r.Producer):
@@ -120,6 +122,7 @@ func (m *Machine) Init(
 	next.end(Empty)
 	// A start time of -1 means that no transaction has begun.
 	next.timeout, next.started, next.owner = timeout, -1, owner
+	// grow returns the records that save the new state, and makes room for it in the memory quota.
 	c, err = m.grow(now, r.ID, &next)
 	return c, next.producer, err
 }
@@ -131,6 +134,7 @@ func (m *Machine) grow(now time.Time, id string, next *record) (c statelog.Chang
 	if old := m.ids[id]; old != nil && old.owner == next.owner {
 		growth -= old.memory(id)
 	}
+	// Delete ids, oldest first, until the growth fits into the quota. size counts the bytes of their tombstones.
 	oldest := m.longestIdle(next.owner)
 	for size := 0; !m.config.Memory.Take(next.owner, growth); oldest = oldest.Next() {
 		if oldest == nil {
@@ -146,8 +150,8 @@ func (m *Machine) grow(now time.Time, id string, next *record) (c statelog.Chang
 			size += batch.Size(c.Control[before:], 0)
 		}
 	}
-	// Take was only a trial, so give the memory back.
-	m.config.Memory.Add(next.owner, -growth) // Apply charges for the records
+	// Take has only tested that the growth fits. Undo it, because Apply charges the quota when it applies the records.
+	m.config.Memory.Add(next.owner, -growth)
 	m.put(&c, now, id, next)
 	return c, nil
 }
@@ -208,9 +212,9 @@ func (m *Machine) Add(now time.Time, r Request, partitions []uint32, withOffsets
 	return m.grow(now, r.ID, &next)
 }
 
-// AddOffsets handles TxnOffsetCommit: it adds offsets to the open transaction. commit must have passed
-// [groups.CommitRequest.Size]. The errors are those of [Machine.Add] and [groups.Machine.Prepare]. As in Kafka, with
-// transaction version 2 a transaction begins even if the group rejects the offsets.
+// AddOffsets handles TxnOffsetCommit: it adds offsets to the open transaction. The caller must have validated commit
+// with [groups.CommitRequest.Size]. The errors are those of [Machine.Add] and [groups.Machine.Prepare]. As in Kafka,
+// with transaction version 2 a transaction begins even if the group rejects the offsets.
 func (m *Machine) AddOffsets(
 	now time.Time, r Request, group string, commit *groups.CommitRequest,
 ) (c statelog.Change, err error) {
@@ -228,6 +232,7 @@ func (m *Machine) AddOffsets(
 	}
 	offsets, refused := m.Prepare(now, group, commit, m.next)
 	next.withOffsets = true
+	// Update the total size of the transaction's offsets. A new offset replaces an earlier one for the same partition.
 	for _, o := range offsets {
 		next.offsetBytes += pendingBytes(r.ID, o)
 		if old, replaced := m.pending[r.ID][string(o.Key)]; replaced {
@@ -253,6 +258,7 @@ func (m *Machine) AddOffsets(
 // Retrying a successful request succeeds too. The error may be [ErrNeedsProducerID].
 func (m *Machine) End(now time.Time, r Request, outcome State) (c statelog.Change, p Producer, err error) {
 	e := m.ids[r.ID]
+	// A deliberate bug, enabled only to test the simulator.
 	if planted.Bug("epoch ignored") {
 		if e != nil {
 			r.Producer.Epoch = e.producer.Epoch
@@ -273,9 +279,11 @@ func (m *Machine) End(now time.Time, r Request, outcome State) (c statelog.Chang
 		// A retry must ask for the same outcome, and only an open transaction can be committed.
 		return c, NoProducer, errcode.TransactionState
 	case retry && e.producer.Epoch < exhaustedEpoch:
+		// The first attempt has done all the work, so repeat its response.
 		return c, e.producer, nil
-	case !retry && e.state != Ongoing: // the client cannot know whether one of its requests is still on the way
-		// So version 2 allows an abort without an open transaction, which bumps the epoch.
+	case !retry && e.state != Ongoing:
+		// This is an abort without an open transaction. Version 2 allows it, because a request that would open one may
+		// still be on its way. The new epoch fences that request.
 		next.started = now.UnixMilli()
 	}
 	next.end(outcome)

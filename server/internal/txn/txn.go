@@ -67,23 +67,24 @@ type Machine struct {
 	ids      map[string]*idState
 	open     map[string]*idState                 // the ids with an open transaction
 	idle     map[string]*list.List               // the other ids by quota owner, least recently changed first
-	pending  map[string]map[string]pendingOffset // by id, and by the key of the offset
-	unstable map[string]int                      // number of pending offsets, by that key
+	pending  map[string]map[string]pendingOffset // offset commits of open transactions, by id and OffsetCommitKey
+	unstable map[string]int                      // how many of those commits there are for each OffsetCommitKey
 	next     uint64                              // offset after the last applied record
-	ended    Ended
+	ended    Ended                               // counts the commits, aborts and timeouts
 }
 
 // idState is the in-memory state of a transactional id.
 type idState struct {
-	id string
-	record
+	id       string
+	record                 // the part that is stored in the log
 	restored bool          // the record predates a restore or recovery of the cluster, so its producer is fenced
-	deadline time.Time     // of its open transaction; zero until Overdue has seen it
-	idle     *list.Element // nil while it has an open transaction
+	deadline time.Time     // when its open transaction times out; zero until the next check for timeouts
+	idle     *list.Element // its place in the list of ids without an open transaction, or nil
 }
 
 // New returns a state machine without transactional ids, which commits consumer offsets to g.
 func New(g *groups.Machine, c Config) *Machine {
+	// This deliberate bug exists only in test builds. It hides from the machine that the cluster was restored.
 	if planted.Bug("producer survives restore") {
 		c.BootstrapID = func() uint64 { return 0 }
 	}
@@ -107,7 +108,7 @@ func (m *Machine) insert(e *idState) {
 	e.idle = m.idle[e.owner].PushBack(e)
 }
 
-// remove removes a transactional id from memory, and refunds its charge.
+// remove removes a transactional id from memory, and returns that memory to its owner's quota.
 func (m *Machine) remove(e *idState) {
 	delete(m.ids, e.id)
 	delete(m.open, e.id)
@@ -137,6 +138,7 @@ const maxAtOnce = 1000
 // A timeout counts from the start of the transaction or from this leader's election, whichever is later. The first call
 // that sees a transaction stores its deadline.
 func (m *Machine) Overdue(now time.Time) (ids []string) {
+	// planted.Bug is true only in test builds that inject a deliberate bug.
 	if planted.Bug("timeout too late") {
 		now = now.Add(-time.Second)
 	}
@@ -175,7 +177,8 @@ func (m *Machine) AbortOverdue(now time.Time) (c statelog.Change) {
 // ExpireIDs returns tombstones for transactional ids that have been unused for longer than the retention. It limits
 // their number, so the caller must repeat the call until the change is empty.
 func (m *Machine) ExpireIDs(now time.Time) (c statelog.Change) {
-	// The current time is known only as a range. Ages use its lower bound, so that no id expires early.
+	// The nodes' clocks differ, so the current time is somewhere between earliest and latest. Ages are measured up to
+	// earliest, so that no id expires early.
 	earliest, latest := m.Clocks(now)
 	for _, owner := range slices.Sorted(maps.Keys(m.idle)) {
 		for at := m.idle[owner].Front(); at != nil && len(c.Control) < maxAtOnce; at = at.Next() {

@@ -94,7 +94,8 @@ func (s *Server) describeCluster(x *session, q *clusterQuery) (c cluster, err er
 	return c, nil
 }
 
-// nodes polls all nodes concurrently, and returns their states sorted by node id.
+// nodes polls all nodes concurrently, and returns their states sorted by node id. Each state includes the node's append
+// statistics after the time since, in Unix milliseconds.
 func (s *Server) nodes(x *session, since int64) ([]node, error) {
 	own, err := s.node(x, since)
 	if err != nil {

@@ -23,14 +23,14 @@ const metricTopics = 100
 // concurrently. They take about 20 ns, and allocate nothing.
 type Metrics struct {
 	registry      *prometheus.Registry
-	appends       prometheus.Histogram
-	syncs         prometheus.Histogram
-	records       prometheus.Counter
-	bytes         prometheus.Counter
+	appends       prometheus.Histogram // latency of appends
+	syncs         prometheus.Histogram // latency of fsync
+	records       prometheus.Counter   // records acknowledged as the leader
+	bytes         prometheus.Counter   // their size
 	leaderChanges prometheus.Counter
 	elections     prometheus.Counter
-	responses     *prometheus.CounterVec
-	streams       prometheus.Gauge
+	responses     *prometheus.CounterVec // HTTP responses, by status code
+	streams       prometheus.Gauge       // open streams of server-sent events
 }
 
 // latencies holds the bucket bounds of the latency histograms, in seconds: from 50 µs to 13 s.

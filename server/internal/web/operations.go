@@ -153,8 +153,8 @@ func (r route) addParameters(members map[string]json.RawMessage, request *http.R
 			return errcode.New(errcode.InvalidRequest, "body.%s: belongs in the path", name)
 		}
 		text := request.PathValue(name)
-		// A query parameter can supply a value that browsers would remove from a path, such as "..". The path then has
-		// "-".
+		// Browsers remove a name such as ".." from a path. So a client may write "-" in the path instead, and send the
+		// name in a query parameter, the alias.
 		if alias := r.alias(name); alias != "" && query.Has(alias) {
 			if text != "-" {
 				return errcode.New(errcode.Contradiction,
@@ -165,6 +165,7 @@ func (r route) addParameters(members map[string]json.RawMessage, request *http.R
 		}
 		members[name] = parameterJSON(schema, text)
 	}
+	// A read of this node's own data also accepts ?stale, which is not part of the operation's argument.
 	if r.readsOwnCopy() {
 		query.Del(staleParameter)
 	}
@@ -253,6 +254,7 @@ func (r route) describe(registry huma.Registry) *huma.Operation {
 			body.Properties[name] = &huma.Schema{AnyOf: []*huma.Schema{schema, {Type: "null"}}}
 		}
 	}
+	// If the result comes from this node's copy of the log, which may lag, the client can choose to accept stale data.
 	if r.readsOwnCopy() {
 		schema := huma.SchemaFromField(registry, reflect.TypeFor[Consistency]().Field(0), "")
 		addParameter("query", staleParameter, schema.Description, false, schema)

@@ -180,7 +180,8 @@ func (r *read) seek(backward bool) error {
 }
 
 // appendCursor appends c, the token with which a client continues a read, to dst as 32 characters of base64url.
-// docs/internals/http.md describes the fields.
+// The fields are the position in the whole log (Global), a sum of partition offsets that reveals deleted records (Sum),
+// and ids for the partitions that are read (Check) and summed (Summed). See docs/internals/http.md.
 func appendCursor(dst []byte, c broker.Cursor) []byte {
 	var b [24]byte
 	binary.BigEndian.PutUint64(b[0:], c.Global)
@@ -255,10 +256,12 @@ func (r *read) fill(visit broker.Visit) (remaining uint64, err error) {
 		keepWaiting := r.found == 0 && time.Since(began) < maxWait && !r.ended(moved)
 		switch {
 		case err != nil, r.full(), moved && !keepWaiting && time.Now().After(deadline):
+			// The read has failed, the page is full, or the time for one page is over. More records may follow.
 			_, remaining = r.reader.Remaining()
 			return remaining, err
 		case !moved && !keepWaiting:
-			// An open transaction may hold back further records, but asking again at once would not help.
+			// Nothing more can be read now. Report 0 even if an open transaction holds back records, because asking
+			// again at once would not help the client.
 			return 0, nil
 		}
 	}
@@ -281,8 +284,8 @@ var errManyWaiting = errcode.New(errcode.Overloaded,
 // forward passes the next records to visit, and reports whether the reader advanced. If there are none, it blocks for
 // at most maxWait or pollTime, whichever is shorter.
 func (r *read) forward(maxWait time.Duration, visit broker.Visit) (moved bool, err error) {
-	// A waiting request gives up its memory reservation, so count what the read keeps against the limit for fetch
-	// sessions.
+	// While a request waits, it has no memory reserved, but its headers and its reader still occupy some. The first
+	// freeWhileWaiting bytes are not counted. Charge the rest to the quota for fetch sessions.
 	if maxWait > 0 && !r.Meter.HoldSession(max(r.headMemory+r.reader.Memory()-freeWhileWaiting, 0)) {
 		return false, errManyWaiting
 	}
@@ -304,9 +307,11 @@ func (r *read) ended(moved bool) bool {
 func (r *read) follow() error {
 	w := &r.out
 	w.beginStream()
+	// Each record becomes an event "id: <cursor>\ndata: <JSON>\n\n". A client that reconnects resumes at its last id.
 	appendID := func(dst []byte) []byte { return append(appendCursor(append(dst, "id: "...), r.reader.Cursor()), '\n') }
 	visit := r.visitor(func(dst []byte) []byte { return append(appendID(dst), "data: "...) }, "\n\n")
-	// Read once with a negligible wait. A wait above 0 also checks the memory limit for waiting reads.
+	// Do the first read before the response begins. It waits 1 ns rather than 0, because only a read that may wait is
+	// checked against the memory limit for waiting reads.
 	if _, err := r.forward(time.Nanosecond, visit); err != nil && r.found == 0 && !errors.Is(err, errcode.NotLeader) {
 		return err
 	}
@@ -367,7 +372,7 @@ func (r *read) visitor(prefix func([]byte) []byte, suffix string) broker.Visit {
 			rec.Record = cut(stored, int(r.Cut.value))
 		}
 		values := r.Values
-		if len(rec.Value) < len(stored.Value) { // the first digits of a number would pass for another number
+		if len(rec.Value) < len(stored.Value) { // show it as text: 12345 cut to 12 must not look like a JSON number
 			values = recordtext.TextValues
 		}
 		out := recordtext.AppendMembers(append(prefix(w.buffer()), '{'), &rec, values, spill)

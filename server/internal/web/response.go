@@ -165,7 +165,8 @@ func (w *response) appendHead(length int) {
 	w.conn.Out = append(out, "\r\n"...)
 }
 
-// appendChunk appends the body so far to the connection's output.
+// appendChunk appends the buffered part of the body to the connection's output, in HTTP's chunked encoding. HTTP/1.0
+// has no chunks, so such a client gets the plain bytes.
 func (w *response) appendChunk() {
 	w.conn.TakeBuffer()
 	switch out := w.conn.Out; {

@@ -30,8 +30,9 @@ const (
 	// per line.
 	headFactor   = 3
 	headerMemory = 100
-	// The memory for a body, its decoded form and its response is bodyFactor times its length, and elementMemory bytes
-	// for each element of an array or object. Within the value of a record, a member needs only nameMemory bytes.
+	// The memory reserved for a body, its decoded form and its response is bodyFactor times the body's length, plus
+	// elementMemory bytes per element of a JSON array or object. A JSON field inside a record's value costs only
+	// nameMemory bytes.
 	bodyFactor    = 5
 	elementMemory = 400
 	nameMemory    = 64
@@ -83,6 +84,7 @@ func (s *Server) serve(c *conn.Conn) {
 	x.ctx, x.in = context.WithValue(c.Limits().Stopping, sessionKey{}, x), bufio.NewReaderSize(x, inputBytes)
 	// Flush the partial response before any wait, so that streamed records reach the client at once.
 	c.Meter.BeforeWait = x.out.pause
+	// Keep a client that does not read from filling megabytes of the kernel's send buffer.
 	c.LimitUnsent(2 * chunkBytes)
 	for x.next() {
 	}
@@ -251,5 +253,7 @@ func (x *session) readBody() error {
 		}
 	}
 	x.out.bodyUnread = false
+	// The body, its decoded form and the response need bodyFactor times the body's length. The body is reserved
+	// already.
 	return x.Meter.Take((bodyFactor-1)*len(x.body) + structureMemory(x.body))
 }

@@ -108,10 +108,10 @@ type Server struct {
 	o           Options
 	routes      *http.ServeMux        // outside of /v1
 	apiRoutes   func() *http.ServeMux // under /v1
-	working     *limit.Quota          // see maxWorking
-	running     *limit.Semaphore      // see maxRunning
-	polls       chan struct{}         // has a token for each request to another node
-	history     history
+	working     *limit.Quota          // limits the status and metrics requests in progress, including queued ones
+	running     *limit.Semaphore      // limits how many of them run at once for one client and path
+	polls       chan struct{}         // limits the concurrent requests to other nodes
+	history     history               // the last hour of append statistics, for the console's charts
 	stopHistory func()
 }
 

@@ -28,13 +28,14 @@ const (
 
 // EntryHeader is the header of an entry. Put and DecodeEntryHeader encode and decode it field by field, because
 // encoding/binary is too slow to do this for each entry. They take the positions from the struct with unsafe.Offsetof.
+// The tags label the fields in hex dumps, where "#" selects hexadecimal.
 type EntryHeader struct {
 	CRC          uint32  `name:"#header CRC"`
-	BodyCRC      uint32  `name:"#body CRC"` // see BodyChecksum
+	BodyCRC      uint32  `name:"#body CRC"` // of the body or, with KindBatches, of the table that lists the batches
 	Index        uint64  `name:"index"`
 	Offset       uint64  `name:"offset"` // of the first record
 	Term         uint64  `name:"term"`
-	ChainHash    uint64  `name:"#chain hash"`
+	ChainHash    uint64  `name:"#chain hash"`   // a running hash of this entry and all earlier ones
 	DurableIndex uint64  `name:"durable index"` // entries up to this index were durable when this one was written
 	BodyLen      uint32  `name:"body length"`
 	Span         uint32  `name:"span"`      // the number of offsets that the entry takes
@@ -63,7 +64,8 @@ func EntrySize(bodyLen uint32) int64 {
 // it, so they cannot send records whose bytes would pass for a valid header.
 type Seed uint32
 
-// NewSeed derives the seed of a segment from the value in its header.
+// NewSeed returns the initial CRC value for a segment's entry headers. stored is the random number in the segment's
+// own header.
 func NewSeed(stored uint32) Seed {
 	return Seed(batch.Checksum(binary.LittleEndian.AppendUint32(nil, stored)))
 }
@@ -155,7 +157,7 @@ func (h *EntryHeader) Put(b []byte, s Seed) {
 func StampDurableIndex(b []byte, s Seed, durableIndex uint64) {
 	at := b[unsafe.Offsetof(EntryHeader{}.DurableIndex):]
 	if le.Uint64(at) == durableIndex {
-		return // always so if appends do not overlap
+		return // unchanged since the header was encoded, as always without concurrent appends
 	}
 	le.PutUint64(at, durableIndex)
 	le.PutUint32(b, s.Checksum(b[4:EntryHeaderSize]))

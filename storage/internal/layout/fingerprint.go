@@ -24,8 +24,9 @@ var ErrMixed = errors.New("the state file and the segments are from different mo
 // docs/internals/fingerprint.md.
 type Fingerprints struct{ Present, Next uint64 }
 
-// OnlyFingerprint returns the Fingerprints for a log in which no segment is being replaced: the present and the next
-// hash of its rewritten segments are both sum.
+// OnlyFingerprint returns Fingerprints that accept only one value, sum. A fingerprint is a hash over all segments that
+// the cleaner has rewritten. The state file has room for two, so that it can accept both the old and the new value
+// while a segment is being replaced. At all other times, the two are equal.
 func OnlyFingerprint(sum uint64) Fingerprints { return Fingerprints{sum, sum} }
 
 // Accept reports whether sum, the hash of the rewritten segments on disk, is one that the state file expects. The zero
@@ -34,8 +35,8 @@ func (f Fingerprints) Accept(sum uint64) bool {
 	return f == Fingerprints{} || sum == f.Present || sum == f.Next
 }
 
-// Fingerprint returns the hash of the header of a cleaned segment, and 0 for any other segment. The state file stores
-// the sum of these hashes: see [Fingerprints].
+// Fingerprint returns the hash of the header if the cleaner has rewritten the segment, and otherwise 0. The state file
+// stores the sum of these hashes, so that Open can detect a directory whose files were copied at different moments.
 func (h SegmentHeader) Fingerprint() uint64 {
 	if h.Flags&FlagCleaned == 0 {
 		return 0

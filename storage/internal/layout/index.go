@@ -10,20 +10,22 @@ import (
 // Sizes in an index file, in bytes.
 const (
 	IndexHeaderSize = 80
-	PointSize       = 28
-	// pointCRCSize is the size of the checksum before a point's fields. It must come first: the CRC of data followed by
-	// its own CRC is constant. With the checksum last, the header's CRC would therefore miss a stale point.
+	PointSize       = 28 // a point maps one record to its position in the segment
+	// pointCRCSize is the size of a point's own CRC, which must come before its fields. The reason is that the header
+	// has a second CRC, over all points. Any data followed by its own CRC has the same effect on such an outer CRC. So
+	// with the point's CRC last, the header's CRC would not notice an old but valid point in place of the right one.
 	pointCRCSize = 4
 )
 
 var indexMagic = magic("ZUEINDX\n")
 
-// IndexHeader is the header of an index file.
+// IndexHeader is the header of a segment's sparse index file. It is followed by points, each of which maps a record to
+// its position in the segment.
 type IndexHeader struct {
 	Preamble          // its checksum covers the points, too
 	Count    uint32   // number of points
-	Seed     uint32   // the seed in the segment's header
-	End      int64    // the index covers the segment's entries up to this position
+	Seed     uint32   // the segment's checksum seed, which ties the index to that version of the segment
+	End      int64    // the index covers the segment's entries up to this file position
 	Last     Position // the log position after the last covered entry
 	MaxTime  int64    // the largest timestamp in the covered entries; NoTime if there are no records
 	_        uint64
@@ -53,12 +55,14 @@ var (
 	errIndexOrder  = errors.New("index points are out of order")
 )
 
-// Put encodes the header into the index file b, which must contain the points.
+// Put encodes the header at the start of the index file b. b must already contain the h.Count index points that follow
+// the header, because the header's checksum covers them too.
 func (h IndexHeader) Put(b []byte) {
 	encode(b[:IndexHeaderSize+int(h.Count)*PointSize], &h, &h.Preamble, indexMagic)
 }
 
-// ParseIndex decodes the header of an index file. It checks the checksums, and that the points are in order.
+// ParseIndex verifies a segment's sparse index file b, and returns its header. The header is followed by points, each
+// of which maps a record to its position in the segment. All checksums must match, and the points must be in order.
 func ParseIndex(b []byte) (h IndexHeader, err error) {
 	if len(b) >= IndexHeaderSize && IsZero(b[:IndexHeaderSize]) {
 		// The header is written only when the segment is sealed or the log is closed.
@@ -99,7 +103,8 @@ func ValidPoint(b []byte) bool {
 	return le.Uint32(b) == crc32.Checksum(b[pointCRCSize:PointSize], castagnoli)
 }
 
-// ParsePoint decodes the point at the start of b. It does not verify the checksum.
+// ParsePoint decodes one element of a segment's sparse index from the start of b. The encoding is a checksum, which
+// ParsePoint does not verify, followed by the fields in the same layout as in the struct.
 func ParsePoint(b []byte) (p Point) {
 	b = b[:PointSize]
 	p.Offset = le.Uint32(b[PointOffset:])

@@ -99,6 +99,7 @@ func Fields(structure any) (fields []Field) {
 			if tag, ok := f.Tag.Lookup("name"); ok {
 				add(f.Type, strings.Split(tag, ","))
 			} else {
+				// A field without a tag takes name i from the tag of the enclosing struct.
 				add(f.Type, names[min(i, len(names)):])
 			}
 		}

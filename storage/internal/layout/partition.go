@@ -8,12 +8,12 @@ import (
 	"github.com/zue-log/zue/storage/batch"
 )
 
-// Sizes in a partition index, in bytes.
+// Sizes, in bytes, of the parts of a partition index, the file that locates each partition's batches in a segment.
 const (
 	PartitionsHeaderSize = 60
-	TermStartSize        = 12
-	FenceSize            = 16
-	PartitionRowSize     = 32
+	TermStartSize        = 12 // says where a raft term begins
+	FenceSize            = 16 // the first key and the checksum of a block of rows
+	PartitionRowSize     = 32 // locates one batch
 )
 
 // BlockRows is the number of rows in one checksummed block of a partition index. See [Fence].
@@ -21,13 +21,13 @@ const BlockRows = 64
 
 var partitionsMagic = magic("ZUEPART\n")
 
-// PartitionsHeader is the header of a partition index, the file that locates each partition's batches in a segment. It
-// is followed by a [TermStart] for each term, a [Fence] for each block of rows, and a [PartitionRow] for each batch,
-// sorted by partition and offset.
+// PartitionsHeader is the header of a partition index, the file that locates each partition's batches in a segment.
+// Three lists follow it: where each raft term begins ([TermStart]), the first key and checksum of each block of rows
+// ([Fence]), and the rows themselves, one for each batch, sorted by partition and offset ([PartitionRow]).
 type PartitionsHeader struct {
 	Preamble          // its checksum covers the starts of terms, too
 	Count    uint32   // number of rows
-	Seed     uint32   // the seed in the segment's header
+	Seed     uint32   // the segment's checksum seed, which ties the index to that segment
 	Last     Position // the log position after the segment's last entry
 	Terms    uint32   // number of TermStart values
 }
@@ -56,18 +56,21 @@ type PartitionRow struct {
 	MaxTime   int64  // no record of the batch has a greater timestamp
 }
 
-// Partitions holds the sections of a partition index file. Fences and Rows are still encoded, and not verified.
+// Partitions holds the sections of the index file that locates each partition's batches in a segment.
 type Partitions struct {
-	Terms        []TermStart
+	Terms []TermStart // where each Raft term begins in the segment
+	// Rows has one row for each batch. Fences has the first key and the checksum of each block of rows. Both are still
+	// encoded, and not verified.
 	Fences, Rows []byte
 }
 
 // ErrPartitions says that a partition index cannot be used.
 var ErrPartitions = errors.New("partition index is not valid")
 
-// Encode returns the part of a partition index file that precedes its rows, each of which locates one batch. That part
-// has the header, the positions at which Raft terms begin, and the first key and the checksum of each block of rows (a
-// [Fence]). Encode computes h.Count and h.Terms itself.
+// Encode returns the beginning of a partition index file, after which the caller writes rows. Each row locates one
+// batch. The result has three parts: the header, the file positions at which Raft terms begin, and a [Fence] for each
+// block of rows. A fence holds the block's first partition and offset, and its checksum. Encode computes h.Count and
+// h.Terms itself.
 func (h PartitionsHeader) Encode(terms []TermStart, rows []byte) []byte {
 	h.Count, h.Terms = uint32(len(rows)/PartitionRowSize), uint32(len(terms))
 	b, _ := binary.Append(make([]byte, PartitionsHeaderSize), le, terms) // fails only for other types
@@ -86,7 +89,8 @@ func ParsePartitions(b []byte) (h PartitionsHeader, p Partitions, err error) {
 	if _, err := binary.Decode(b, le, &h); err != nil {
 		return h, p, ErrPartitions
 	}
-	// Compute where the sections begin. The fences hold the first key and the checksum of each block of rows.
+	// The file has the header, the start of each Raft term, the fences, and a row for each batch. There is a fence for
+	// each block of BlockRows rows, with its first key and checksum. Compute where the last two sections begin.
 	fences := PartitionsHeaderSize + int64(h.Terms)*TermStartSize
 	rows := fences + (int64(h.Count)+BlockRows-1)/BlockRows*FenceSize
 	if rows+int64(h.Count)*PartitionRowSize != int64(len(b)) {

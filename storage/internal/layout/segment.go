@@ -16,20 +16,21 @@ const (
 // The magic numbers of a segment's header and footer.
 var SegmentMagic, FooterMagic = magic("ZUESEGM\n"), magic("ZUEFOOT\n")
 
-// SegmentHeader is the header of a segment file.
+// SegmentHeader is the header of a segment file. The tags name the fields for dumps of the file.
 type SegmentHeader struct {
 	Preamble
 	// Before is the log position before the first entry.
 	Before  Position `name:"index before,term before,first offset,#chain hash before"`
 	Created int64    `name:"creation time"` // Unix milliseconds
-	Seed    uint32   `name:"#seed"`         // see NewSeed
+	Seed    uint32   `name:"#seed"`         // a random number that goes into the checksum of each entry header
 	Flags   uint32   `name:"flags"`
 }
 
 // FlagCleaned is the flag of a cleaned segment: entries, batches and records may be missing.
 const FlagCleaned = 1
 
-// Footer is the footer of a sealed segment.
+// Footer ends the file of a sealed segment, which receives no more appends. The tags label the fields in hex dumps. A
+// nested struct has one label for each of its fields, and "#" selects hexadecimal.
 type Footer struct {
 	Preamble
 	// End is the file position, and Last the log position, after the last entry.

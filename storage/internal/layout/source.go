@@ -65,7 +65,8 @@ func (s *Source) Read(pos, n int64) ([]byte, error) {
 // Forget discards the buffer, so that the next Read sees the current contents of the file.
 func (s *Source) Forget() { s.start, s.buf, s.bad = 0, s.buf[:0], nil }
 
-// fill reads at least n bytes at pos, or up to the first unreadable one.
+// fill refills the buffer with at least n bytes from file position pos. It stops early at the end of the file, or at
+// the first unreadable block, which it records in s.bad.
 func (s *Source) fill(pos, n int64) {
 	size := max(n, s.readAhead)
 	if int64(cap(s.buf)) < size {
@@ -75,17 +76,18 @@ func (s *Source) fill(pos, n int64) {
 	s.buf = s.buf[:size]
 	k, err := s.file.ReadAt(s.buf, pos)
 	if err != nil && !errors.Is(err, io.EOF) {
+		// The read failed after k bytes. Continue one block at a time, to find the block that is bad.
 		k = s.fillBlocks(k)
 	}
 	s.buf = s.buf[:k]
 }
 
-// fillBlocks continues a read that failed after k bytes, one block at a time, until a block cannot be read. It returns
-// the number of bytes in the buffer.
+// fillBlocks is called when a read into s.buf has failed after k bytes. It retries the rest one disk block at a time,
+// and stops at the first unreadable block, which it records in s.bad. It returns the number of bytes in the buffer.
 func (s *Source) fillBlocks(k int) int {
 	for k < len(s.buf) {
 		at := s.start + int64(k)
-		end := at&^(Block-1) + Block
+		end := at&^(Block-1) + Block // the next block boundary in the file
 		n, err := s.file.ReadAt(s.buf[k:min(int64(len(s.buf)), end-s.start)], at)
 		k += n
 		if errors.Is(err, io.EOF) {

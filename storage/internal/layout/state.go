@@ -43,28 +43,29 @@ type State struct {
 	Sequence uint64   // incremented by each change; 0: never written
 	Origin   Position // the log position before the first entry of the log
 	Reset    bool     // a reset is in progress, so all segment files must be deleted
-	User     User     // what the log's user stores
+	User     User     // the fields that the log's caller sets, such as Raft's term and vote
 
+	// Fingerprints are hashes of the segments that the cleaner has rewritten. With them, Open detects a state file and
+	// segments that were copied at different moments.
 	Fingerprints Fingerprints
 }
 
 // stateHeader is the fixed-size beginning of each of the two copies of the [State] in the state file.
 type stateHeader struct {
 	Preamble
-	Sequence uint64
-	Origin   Position
-	Flags    uint32
-	Length   uint32 // of the fingerprints and the user's data, which follow the header
-	Keep     uint64
+	Sequence uint64   // incremented by each change, so the newer copy has the higher value
+	Origin   Position // where the log begins
+	Flags    uint32   // flagReset and so on
+	Length   uint32   // bytes that follow the header: State.Fingerprints and User.Data
+	Keep     uint64   // index of the first entry that the log's user needs to rebuild its metadata
 }
 
-// Bits of stateHeader.Flags. The first three store State.Reset, User.Shared and User.Topics; flagFingerprints says that
-// State.Fingerprints follow the header.
+// Bits of the Flags field in the header of the log's state file.
 const (
-	flagReset        = 1
-	flagShared       = 2
-	flagTopics       = 4
-	flagFingerprints = 8
+	flagReset        = 1 // State.Reset: the log is being emptied, so all segment files must be deleted
+	flagShared       = 2 // User.Shared: the log is replicated to other nodes
+	flagTopics       = 4 // User.Topics: the log has a server's topics
+	flagFingerprints = 8 // State.Fingerprints, which are hashes of the cleaned segments, follow the header
 )
 
 // Encode returns the on-disk form of s, of which the state file has two copies.
@@ -106,7 +107,7 @@ var (
 	errDurableIndex = errors.New("durable index is not valid")
 )
 
-// parseState decodes one copy of the state. If it was never written, its sequence is 0.
+// parseState decodes one of the two copies in the state file. If that copy was never written, its Sequence is 0.
 func parseState(b []byte) (State, error) {
 	var h stateHeader
 	if IsZero(b) {
@@ -125,6 +126,7 @@ func parseState(b []byte) (State, error) {
 	s := State{Sequence: h.Sequence, Origin: h.Origin, Reset: h.Flags&flagReset != 0}
 	data := b[stateHeaderSize:]
 	if h.Flags&flagFingerprints != 0 {
+		// The data begins with two hashes of the rewritten segments. Open accepts segments that match either one.
 		if len(data) < fingerprintsSize || IsZero(data[:fingerprintsSize]) {
 			return State{}, errStateSlot
 		}
@@ -193,18 +195,19 @@ func parseHint(b []byte) (hint [HintWords]uint64) {
 	return hint
 }
 
-// StateFile is the content of a state file.
+// StateFile is the content of a log's state file. The file stores the state twice, so that one copy survives a crash.
 type StateFile struct {
 	State                    // the newer valid copy
 	Copies          [2]error // why a copy is invalid; nil if it is valid
 	DurableIndex    uint64   // entries up to this index have been synced; 0: unknown
 	DurableIndexErr error    // why DurableIndex is invalid
 
-	Hint [HintWords]uint64 // zero: unknown
+	Hint [HintWords]uint64 // numbers that the log's user saves without a sync, such as its commit index; zero: unknown
 }
 
 // ReadState reads the state file at path. If the file does not exist, it returns the zero StateFile. It returns an
-// error if the file cannot be opened. I/O errors are in Copies and DurableIndexErr.
+// error if the file cannot be opened. Read errors are instead reported in the result, separately for each part of the
+// file: in Copies for the two copies of the state, and in DurableIndexErr for the index of the last synced entry.
 func ReadState(fsys vfs.FS, path string) (StateFile, error) {
 	f, err := fsys.Open(path, false)
 	if errors.Is(err, fs.ErrNotExist) {
@@ -232,6 +235,8 @@ func ParseState(f io.ReaderAt) (s StateFile, err error) {
 			s.State = now
 		}
 	}
+	// Two values are stored outside the copies: the entry index up to which the log is known to be synced, and a hint,
+	// which is a few numbers that the log's caller saves without a sync.
 	s.DurableIndex, s.DurableIndexErr = parseDurableIndex(read(DurableIndexAt, DurableIndexSize))
 	s.Hint = parseHint(read(HintAt, hintSize))
 	return s, err

@@ -11,8 +11,8 @@ import (
 // Sizes, in bytes, of the parts of a summary file, which lists the partitions in many adjacent segments.
 const (
 	SummaryHeaderSize = 60
-	SummarizedSize    = 68
-	PostingSize       = 36
+	SummarizedSize    = 68 // the description of one segment
+	PostingSize       = 36 // the description of one partition in one segment
 )
 
 var summaryMagic = magic("ZUESUMM\n")
@@ -23,13 +23,15 @@ var ErrSummary = errors.New("summary is not valid")
 // SummaryName returns the file name of the summary (an index over many segments) that starts at the entry firstIndex.
 func SummaryName(firstIndex uint64) string { return fmt.Sprintf("%020d.summary", firstIndex) }
 
-// SummaryHeader is the header of a summary file, which lists the partitions in each of many adjacent segments. It is
-// followed by a [Summarized] for each segment, a bitmap of the partitions (the filter), and the [Posting] values,
-// sorted by partition and segment.
+// SummaryHeader is the header of a summary file, which lists the partitions in each of many adjacent segments. Three
+// sections follow it:
+//   - for each segment, a copy of its header and footer ([Summarized]);
+//   - the filter, a bitmap that quickly rules out absent partitions;
+//   - one [Posting] for each partition in each segment, sorted by partition and segment.
 type SummaryHeader struct {
-	Preamble          // its checksum covers the segments and the filter, too
+	Preamble          // its checksum also covers the first two sections
 	Segments uint32   // number of segments
-	Words    uint32   // number of words in the filter; a power of two
+	Words    uint32   // length of the filter in 64-bit words; a power of two
 	Postings uint32   // number of postings
 	Before   Position // the log position before the first segment
 }
@@ -37,12 +39,12 @@ type SummaryHeader struct {
 // Summarized is a summary file's copy of the header and the footer of one sealed segment, so that the log can be opened
 // without opening that segment. The segment's start is not stored: it is the end of the previous one.
 type Summarized struct {
-	Last             Position
-	Created, MaxTime int64
-	End              uint32 // position after the last entry
-	Footer           uint32 // position of the footer
-	Points           uint32 // number of points in the index
-	Seed, Flags      uint32
+	Last             Position // log position after the last entry
+	Created, MaxTime int64    // the creation time and the largest record timestamp, in Unix milliseconds
+	End              uint32   // file position after the last entry
+	Footer           uint32   // file position of the footer
+	Points           uint32   // number of elements in the segment's sparse index
+	Seed, Flags      uint32   // the initial value of the entry headers' checksums, and flags such as FlagCleaned
 }
 
 // Posting describes the batches of one partition in one segment. It is an element of a [Summary]. In the file, a
@@ -58,11 +60,12 @@ type Posting struct {
 // Summary is a decoded summary file: an inverted index that says which of many adjacent segments have batches of each
 // partition.
 type Summary struct {
-	Before   Position
-	Segments []Summarized
-	// Filter is a bitmap in which each partition p with a posting sets bit p, modulo the number of bits.
+	Before   Position     // the log position before the first segment
+	Segments []Summarized // a copy of each segment's header and footer
+	// Filter rules out absent partitions quickly. Each partition p that has batches in the segments sets bit p, modulo
+	// the number of bits.
 	Filter   []uint64
-	Postings []byte // encoded, and not verified
+	Postings []byte // an encoded [Posting] for each partition in each segment; their checksums are not verified yet
 }
 
 // EncodeHead encodes the first part of a summary file: the header, the list of segments and the bitmap of partitions.
@@ -80,9 +83,11 @@ func (s *Summary) EncodeHead(postings int) []byte {
 	return b
 }
 
-// ParseSummary decodes and verifies the summary file b, an index of the partitions in many segments. Its postings, or
-// (partition, segment) pairs, stay encoded and unverified. Before it accesses the first n bytes, it calls load(n), so
-// that the caller can read them from the disk.
+// ParseSummary decodes and verifies the summary file b, which says which segments contain each partition. The file has
+// four parts: a header, a description of each segment, a bitmap of the partitions (the filter), and (partition,
+// segment) pairs (the postings). The postings stay encoded and unverified.
+//
+// Before ParseSummary accesses the first n bytes, it calls load(n), so that the caller can read them from the disk.
 func ParseSummary(b []byte, load func(bytes int64)) (s Summary, err error) {
 	var h SummaryHeader
 	load(SummaryHeaderSize)
@@ -107,6 +112,7 @@ func ParseSummary(b []byte, load func(bytes int64)) (s Summary, err error) {
 	}
 	_, _ = binary.Decode(b[SummaryHeaderSize:], le, s.Segments) // b is long enough
 	_, _ = binary.Decode(b[filter:], le, s.Filter)
+	// The segments must be in log order, and each one's entries must end between its header and its footer.
 	last := s.Before.Index
 	for i := range s.Segments {
 		x := &s.Segments[i]
@@ -132,14 +138,16 @@ func (s *Posting) AppendTo(dst []byte) []byte {
 	return dst
 }
 
-// ParsePosting decodes the posting at the start of b. It does not verify the checksum.
+// ParsePosting decodes the posting at the start of b. A posting is an element of a summary file, and says that a
+// segment has batches of a partition. Its first 4 bytes are a checksum, which ParsePosting does not verify.
 func ParsePosting(b []byte) Posting {
 	b = b[:PostingSize]
 	return Posting{Partition: le.Uint32(b[4:]), Segment: le.Uint32(b[8:]), Offset: le.Uint64(b[12:]),
 		MaxTime: int64(le.Uint64(b[20:])), MaxLater: int64(le.Uint64(b[28:]))}
 }
 
-// ParsePostingKey decodes only the fields of the posting at the start of b that searches compare.
+// ParsePostingKey decodes the search key of the posting at the start of b, after its 4-byte checksum. A posting is an
+// index row that describes the batches of one partition in one segment.
 func ParsePostingKey(b []byte) (partition, segment uint32, offset uint64) {
 	return le.Uint32(b[4:]), le.Uint32(b[8:]), le.Uint64(b[12:])
 }

@@ -5,10 +5,10 @@ import "errors"
 // Walk scans and verifies the entries of one segment. After damage, it searches for the next valid header and continues
 // there.
 type Walk struct {
-	Source *Source
-	Seed   Seed
-	Limit  int64 // entries end at this position at the latest
-	Gaps   bool  // entries may be missing, because the segment is a cleaned one
+	Source *Source // reads the segment's file
+	Seed   Seed    // the segment's seed for the checksums of entry headers
+	Limit  int64   // entries end at this file position at the latest
+	Gaps   bool    // entries may be missing, because the log cleaner has rewritten the segment
 	// At is the log position that the walk has reached. Known is false if damage has hidden an unknown number of
 	// entries after At. The callbacks Entry and Damage run before both fields are updated.
 	At    Position
@@ -23,7 +23,7 @@ type Walk struct {
 	// MayEnd is nil, the entries must extend to Limit.
 	MayEnd func(pos int64, why error) (bool, error)
 
-	// Unreadable is the last range that Beyond skipped because it could not be read, or nil.
+	// Unreadable is the last range that [Walk.Beyond], the search after the last valid entry, could not read, or nil.
 	Unreadable *UnreadableError
 }
 
@@ -39,7 +39,8 @@ type Damage struct {
 // range. It returns the position where the entries end. That is w.Limit, or the position of an invalid entry that
 // w.MayEnd has accepted as the end of the log. endReason then says why that entry is invalid.
 func (w *Walk) Run(pos int64) (stop int64, endReason error, err error) {
-	// tries counts the failed reads at pos. Setting it to -1 makes it 0 for the next position.
+	// Another process may be appending, so an invalid entry is read up to three times before it counts as damaged.
+	// Source.Forget drops the buffered bytes for that. tries counts the failed reads at pos, and -1 restarts the count.
 	for tries := 0; pos < w.Limit; tries++ {
 		h, body, bad := w.EntryAt(pos)
 		switch {
@@ -51,14 +52,14 @@ func (w *Walk) Run(pos int64) (stop int64, endReason error, err error) {
 			pos += EntrySize(h.BodyLen)
 			tries = -1
 		case tries == 0:
-			// Another process may have appended since the bytes were read. Read them again.
+			// The entry may have been written just after the read.
 			w.Source.Forget()
 		case tries == 1 && w.MayEnd != nil:
 			end, err := w.MayEnd(pos, bad)
 			if end || err != nil {
 				return pos, bad, err
 			}
-			// MayEnd has found that the entry was durable, so it may have been written after the last read.
+			// The log cannot end here, because the entry is known to be synced. That too may have happened just now.
 			w.Source.Forget()
 		default:
 			if pos, err = w.damage(pos, h, bad); err != nil {
@@ -122,6 +123,7 @@ func (w *Walk) follows(h *EntryHeader) error {
 // at pos, or zero if that is invalid. It returns the position where the scan continues.
 func (w *Walk) damage(pos int64, h EntryHeader, bad error) (next int64, err error) {
 	d := Damage{From: pos, Err: bad}
+	// Name the damaged entry. w.At is the log position before it, unless earlier damage has made that unknown.
 	if w.Known {
 		d.Index, d.Offset = w.At.Index+1, w.At.Offset
 	} else if h.Kind != 0 {
@@ -133,8 +135,8 @@ func (w *Walk) damage(pos int64, h EntryHeader, bad error) (next int64, err erro
 	outOfOrder := errors.Is(bad, ErrBreak) // a valid entry, but not the next one
 	switch {
 	case fits && (w.follows(&h) == nil || outOfOrder && h.Index > w.At.Index):
-		// The header is valid and continues the log, so the log position after the entry is known. Or the entry itself
-		// belongs elsewhere, but the next ones may follow it.
+		// The header is valid, and either only the body is damaged, or the index jumps ahead. Skip just this entry, and
+		// expect the next one to follow it.
 		at, known = h.After(), true
 		next = pos + size
 		d.To = next
@@ -155,9 +157,11 @@ func (w *Walk) damage(pos int64, h EntryHeader, bad error) (next int64, err erro
 // the damaged range, which is normally *next.
 func (w *Walk) Resume(fromPos int64, next *int64) (to int64) {
 	*next = w.Limit
+	// scan visits each valid header until the callback returns false. used is the position after the last non-zero
+	// byte.
 	used := w.scan(fromPos, func(at int64, h *EntryHeader) bool {
 		if EntrySize(h.BodyLen) > w.Limit-at {
-			return true
+			return true // the entry would extend past the limit, so keep searching
 		}
 		*next = at
 		return false
@@ -169,9 +173,10 @@ func (w *Walk) Resume(fromPos int64, next *int64) (to int64) {
 	return *next
 }
 
-// Beyond searches the rest of the file, from pos on, for valid headers of entries later than w.At. It calls visit with
-// the file position and the DurableIndex of each, which can prove that invalid bytes before it were once synced. It
-// returns the position after the last non-zero byte.
+// Beyond helps to tell damage from a torn write when a walk has stopped at invalid bytes at pos. It searches the rest
+// of the file for valid headers of later entries. Each header records up to which index the log was synced when it was
+// written. Beyond calls visit with the header's file position and that index. If the index covers the invalid entry,
+// that entry was not torn. Beyond returns the file position after the last non-zero byte.
 func (w *Walk) Beyond(pos int64, visit func(at int64, durableIndex uint64)) (used int64) {
 	return w.scan(pos, func(at int64, h *EntryHeader) bool {
 		visit(at, h.DurableIndex)
@@ -183,16 +188,17 @@ func (w *Walk) Beyond(pos int64, visit func(at int64, durableIndex uint64)) (use
 // returns false. It skips unreadable blocks. It returns the position after the last non-zero byte that it has seen;
 // unreadable bytes count as non-zero.
 func (w *Walk) scan(pos int64, visit func(at int64, h *EntryHeader) bool) (used int64) {
-	pos = (pos + EntryAlign - 1) &^ (EntryAlign - 1)
+	pos = (pos + EntryAlign - 1) &^ (EntryAlign - 1) // round up: entries start at multiples of EntryAlign
 	used = pos
 	for pos < w.Limit {
 		b, err := w.Source.Read(pos, min(walkChunk, w.Limit-pos))
 		bad, _ := errors.AsType[*UnreadableError](err)
 		if bad != nil && bad.From > pos {
-			b, _ = w.Source.Read(pos, bad.From-pos) // returns no bytes after an error
+			b, _ = w.Source.Read(pos, bad.From-pos) // read only up to the unreadable block; b is empty if that fails too
 		}
 		if n := lastNonZero(b); n > 0 {
 			used = pos + n
+			// Skip the trailing zeros, except for one header's length, because a header may end with zeros.
 			if !w.scanBytes(pos, b[:min(int64(len(b)), n+EntryHeaderSize)], visit) {
 				return used
 			}
@@ -212,8 +218,9 @@ func (w *Walk) scan(pos int64, visit func(at int64, h *EntryHeader) bool) (used 
 	return used
 }
 
-// scanBytes calls visit for each valid header of an entry later than w.At in b, which starts at file position pos. It
-// stops and returns false as soon as visit does.
+// scanBytes searches b, which starts at file position pos, for entry headers, by trying each aligned position. It calls
+// visit for each valid header whose index is beyond w.At, the walk's current position in the log. If visit returns
+// false, scanBytes stops and returns false.
 func (w *Walk) scanBytes(pos int64, b []byte, visit func(at int64, h *EntryHeader) bool) bool {
 	for ; len(b) >= EntryHeaderSize; b, pos = b[EntryAlign:], pos+EntryAlign {
 		if !mayBeEntryHeader(b) {

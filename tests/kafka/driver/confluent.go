@@ -23,7 +23,8 @@ func (confluent) version() string {
 func (c confluent) config(settings kafka.ConfigMap) *kafka.ConfigMap {
 	settings["bootstrap.servers"] = strings.Join(c.servers, ",")
 	if version, _ := kafka.LibraryVersion(); version < 0x01070000 { // before librdkafka 1.7
-		// Otherwise, these versions can get stuck on a former coordinator: see docs/reference/clients.md.
+		// Disable the address cache, or these versions can get stuck on a former coordinator. See
+		// docs/reference/clients.md.
 		settings["broker.address.ttl"] = 0
 	}
 	return &settings

@@ -67,6 +67,7 @@ func main() {
 	}
 }
 
+// run executes one command of the test driver with the Kafka client library c. args are the arguments after the topic.
 func run(c client, command string, args []string) error {
 	switch command {
 	case "version":

@@ -31,7 +31,8 @@ func WithStallTimeout(parent context.Context, timeout time.Duration) (ctx *Stall
 // Done implements context.Context.
 func (c *StallContext) Done() <-chan struct{} { return c.cancelCtx.Done() }
 
-// Err implements context.Context.
+// Err implements context.Context. When an operation stalls, the inner context is cancelled with the cause
+// DeadlineExceeded. Err then returns that cause instead of Canceled, so that callers see a timeout.
 func (c *StallContext) Err() error {
 	err := c.cancelCtx.Err()
 	if err != nil && context.Cause(c.cancelCtx) == context.DeadlineExceeded {

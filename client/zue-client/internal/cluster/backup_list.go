@@ -104,6 +104,8 @@ func (a *app) listBackups(ctx context.Context, name string) error {
 	return fmt.Errorf("%s has %s", b, units.Count(len(problems), "problem"))
 }
 
+// newBackupListing summarizes a bucket for printing: its full (base) backups, the periods to which the log can be
+// restored, and its problems.
 func newBackupListing(c *repository.Contents, problems []error) *backupListing {
 	l := &backupListing{
 		Bytes:       c.Size(),

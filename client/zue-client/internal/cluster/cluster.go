@@ -61,7 +61,7 @@ func (a *app) transferCommand() *cobra.Command {
 		Long:  "transfer makes node <id> the leader. If <id> is 0, the follower with the longest log becomes the leader.",
 		Example: `  zue-client cluster transfer 2
   zue-client cluster transfer 0`,
-	}, 0, a.transfer)
+	}, 0, a.transfer) // 0 is the lowest valid <id>
 }
 
 // transfer starts a transfer of the leadership to a node, and polls until that node is the leader. If node is 0, the

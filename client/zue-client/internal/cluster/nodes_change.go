@@ -39,7 +39,7 @@ add refuses to proceed if an existing node was started in a way that would boots
 its disk. For this reason, restart a single server with --join 1 before you add nodes to it.`,
 		Example: `  zue-client cluster add 2 127.0.0.1:9002
   zue-client cluster add 2 10.0.0.2:9000 --nodes 10.0.0.1:9000`,
-	}, false)
+	}, false) // false: add a node, rather than replace one
 }
 
 func (a *app) replaceCommand() *cobra.Command {
@@ -50,7 +50,7 @@ func (a *app) replaceCommand() *cobra.Command {
 the old machine is permanently lost. Start the new server first, with "zue-server --join <id>". If replace fails, it
 is safe to run it again.`,
 		Example: `  zue-client cluster replace 2 10.0.0.7:9000 --nodes 10.0.0.1:9000`,
-	}, true)
+	}, true) // true: replace a node instead of adding one
 }
 
 // joinCommand sets the arguments, flags and RunE of "cluster add" or, if replace is set, of "cluster replace".
@@ -102,8 +102,8 @@ func (a *app) join(ctx context.Context, s cli.Server, n newcomer, replace, force
 		return err
 	}
 	request := api.NewNode{Node: n.node, Address: n.address, Replace: replace, Force: force}
-	// Check that the node id suits the request. The leader checks that too, but by then checkNewcomer could already
-	// have advised the user to start a node with the wrong id.
+	// Check the node id first, although the leader checks it too. Otherwise checkNewcomer might tell the user to start
+	// a node with an id that the leader will reject.
 	if poll.Leader != nil {
 		if reason := poll.AgainstNumber(request); reason != "" {
 			return errors.New(reason)

@@ -127,6 +127,7 @@ func (a *app) compare(ctx context.Context, s cli.Server, from, to uint64) (*stat
 	}
 	v := &verification{From: from, To: to, NotCompared: []uint16{}}
 	var ranges []string
+	// first becomes the lowest offset that any node has, and tiered the offset after the last record in tiered storage.
 	first, tiered := uint64(math.MaxUint64), uint64(0)
 	for _, n := range poll.Nodes {
 		if !hasLog(&n) {
@@ -149,7 +150,8 @@ func (a *app) compare(ctx context.Context, s cli.Server, from, to uint64) (*stat
 		ranges = append(ranges, fmt.Sprintf("node %d has global offsets %d to before %d",
 			n.ID, n.Status.FirstOffset, n.Status.CommittedOffset))
 	}
-	// Records up to the last one in tiered storage cannot be fetched, so skip them unless hashes cover them.
+	// Below the offset tiered, records cannot be fetched, so only hashes can compare them. Start where one of the two
+	// methods first works. Afterwards, [From, hashedFrom) is compared by records, and [hashedFrom, To) by hashes.
 	v.From = max(v.From, first, min(tiered, v.hashedFrom))
 	v.hashedFrom = min(max(v.hashedFrom, v.From), v.To)
 	switch {
@@ -163,6 +165,7 @@ func (a *app) compare(ctx context.Context, s cli.Server, from, to uint64) (*stat
 	if v.hashedFrom < v.To {
 		err = a.compareHashes(ctx, v)
 	}
+	// v.Offset is the offset of a difference, or nil if none has been found.
 	if err == nil && v.Offset == nil && v.From < v.hashedFrom {
 		err = a.compareRecords(ctx, v)
 	}

@@ -178,7 +178,8 @@ func (c *comparison) lastStableOffset(ctx context.Context) (uint64, error) {
 // records differ, or if a node is missing a record that neither retention nor compaction can have removed.
 func (c *comparison) compare(ctx context.Context, holders []*logReader) error {
 	t := holders[0].tail
-	c.clearSuspect(t) // this record explains why an older one with its key is missing from some nodes
+	// If some nodes lacked an older record with this key, this newer record shows that compaction could remove it.
+	c.clearSuspect(t)
 	if slices.ContainsFunc(holders[1:], func(r *logReader) bool { return !sameRecord(t, r.tail) }) {
 		c.found = new(c.describe(holders))
 		return nil
@@ -186,6 +187,7 @@ func (c *comparison) compare(ctx context.Context, holders []*logReader) error {
 	if len(holders) == len(c.Nodes) {
 		return nil
 	}
+	// Some nodes lack the record. Find out whether retention or compaction explains that.
 	c.Removed++
 	p, r := t.Partition(), t.Record()
 	if known, ok := c.topics[p.Topic()]; ok && !known.compacted && !known.removed(p.Number(), r.Offset) {
@@ -265,7 +267,8 @@ func (c *comparison) clearSuspect(t *client.Tail) {
 // if the rest of the log has a newer one with the same key. findOverwrites sets c.found to the earliest suspect that
 // neither compaction nor retention explains.
 func (c *comparison) findOverwrites(ctx context.Context) error {
-	// A record that is appended during the first round may overwrite a suspect. The second round finds it.
+	// Search from where the record-by-record comparison ended. Do a second round for the records that are appended
+	// during the first, because they may overwrite a suspect too.
 	from := c.hashedFrom
 	for round := 0; round < 2 && len(c.suspects) > 0; round++ {
 		end, err := c.lastStableOffset(ctx)

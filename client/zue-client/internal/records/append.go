@@ -37,6 +37,7 @@ To append many records, files, headers or tombstones, use "zue-client produce".`
 	return cmd
 }
 
+// appendOne appends one record, and prints its offset. If several partitions are selected, the key chooses among them.
 func (a *app) appendOne(ctx context.Context, s cli.Server, to *cli.Selection, key, value []byte) error {
 	return a.WithClient(ctx, s, client.Options{}, func(ctx context.Context, c *client.Client) error {
 		topic, partitions, err := to.Partitions(ctx, c)

@@ -21,10 +21,10 @@ import (
 
 // bench holds the settings of a benchmark.
 type bench struct {
-	Workload  string  `json:"workload"`
-	Size      int     `json:"size_bytes"`
-	Clients   int     `json:"clients"`
-	Pipeline  int     `json:"pipeline"`
+	Workload  string  `json:"workload"`         // "append", "produce" or "read"
+	Size      int     `json:"size_bytes"`       // of each record's value
+	Clients   int     `json:"clients"`          // number of connections
+	Pipeline  int     `json:"pipeline"`         // requests in flight on each connection
 	Rate      float64 `json:"rate_per_second"`  // 0: as fast as possible
 	Topics    int     `json:"topics,omitempty"` // number of topics to create and use; 0: use --topic and --partition
 	selection *cli.Selection
@@ -316,6 +316,7 @@ func (w *worker) produce(ctx context.Context, a *app, b bench, p *client.Partiti
 // benchQuantiles are the printed percentiles.
 var benchQuantiles = []float64{50, 90, 99, 99.9, 99.99}
 
+// printBench prints the throughput and the latencies that m has measured for benchmark b, as a table or as JSON.
 func (a *app) printBench(b bench, m *meter, took time.Duration) error {
 	n := m.times.TotalCount()
 	rate := float64(n) / took.Seconds()

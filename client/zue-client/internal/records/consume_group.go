@@ -172,7 +172,8 @@ func (c *consumer) printAssigned(a *assignment, kafka *kgo.Client, topics []stri
 		c.app.Warn("all partitions are assigned to other members of group %q", c.options.group)
 		return nil
 	}
-	// printed is copied from src.ranges only after the output was flushed, so no commit covers an unwritten record.
+	// src.ranges advances as records are read. printed is its copy at the last flush of the output, and committed its
+	// copy at the last commit. Only printed is ever committed, so no commit covers an unwritten record.
 	var committed []offsetRange
 	first, printed := slices.Clone(src.ranges), slices.Clone(src.ranges)
 	due := time.Now().Add(commitInterval)
@@ -193,6 +194,7 @@ func (c *consumer) printAssigned(a *assignment, kafka *kgo.Client, topics []stri
 		}
 		err := commit()
 		due = time.Now().Add(commitInterval)
+		// mayRejoin(err, true) recognizes temporary errors: a rebalance, or an unavailable cluster.
 		if err == nil || !mayRejoin(err, true) {
 			return err
 		}

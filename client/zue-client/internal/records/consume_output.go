@@ -14,7 +14,8 @@ import (
 	"github.com/zue-log/zue/internal/progress"
 )
 
-// mayReachScreen reports whether w is a terminal or a pipe.
+// mayReachScreen reports whether output to w may appear on the user's screen: w is a terminal, or a pipe to a program
+// that may print it.
 func mayReachScreen(w io.Writer) bool {
 	f, ok := w.(*os.File)
 	if !ok {
@@ -54,7 +55,8 @@ type interruptibleWriter struct {
 	abandoned bool
 }
 
-// Write implements io.Writer.
+// Write writes p in another goroutine. If the write still blocks outputGrace after i.ctx has ended, Write gives up, and
+// all later calls fail. It copies p, because the goroutine may outlive the call.
 func (i *interruptibleWriter) Write(p []byte) (int, error) {
 	if i.abandoned {
 		return 0, errOutputBlocked

@@ -218,13 +218,14 @@ func (c *consumer) tail(src *source, follow bool, beforeWait func() error) *clie
 // source.ranges, and offset is its offset (its global offset with --all).
 type visitor[T any] func(t *client.Tail, rangeIndex int, offset uint64) T
 
-// scan calls visit for each record of src that passes the filters, until visit returns false. It advances the ranges
-// past the records that it has read. Whenever it is about to wait for the server, it calls beforeWait, which may be
-// nil. Unless follow is set, a wait fails after --timeout.
+// scan calls visit for each record of src that passes the filters, until visit returns false. src holds the offset
+// ranges to read, and scan advances them as it goes. Whenever it is about to wait for the server, it calls beforeWait,
+// which may be nil. Unless follow is set, a wait fails after --timeout.
 func (c *consumer) scan(
 	ctx context.Context, src *source, follow bool, beforeWait func() error, visit visitor[bool],
 ) error {
 	for more := true; ; {
+		// c.read counts the records read. It reaches expected if every offset in the ranges has a record.
 		expected := c.read.Load() + src.offsets()
 		err := c.scanOnce(ctx, src, follow, beforeWait, func(t *client.Tail, rangeIndex int, offset uint64) bool {
 			more = visit(t, rangeIndex, offset)

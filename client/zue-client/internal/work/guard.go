@@ -62,8 +62,9 @@ func (g *failureGuard) fail(now time.Time, j *job) failureStreak {
 	if j.deliveries > 1 {
 		return g.streak // a job that has failed before is no evidence of a broken command
 	}
-	// A failure is "spared" if it does not count towards the job's delivery limit. The job then comes back with a
-	// delivery count of 1, so g.spared remembers it in order not to count it as a new job again.
+	// While the command seems broken, a job is "spared": its failure does not count towards its delivery limit. The job
+	// then comes back with a delivery count of 1, and looks new. g.spared remembers such jobs, so that newJobs counts
+	// each of them only once.
 	name := j.String()
 	if !g.spared[name] {
 		g.streak.newJobs++

@@ -131,6 +131,7 @@ func (w *queueWorker) handleFailure(ctx context.Context, j *job, cause error) er
 	}
 	switch {
 	case streak.neverWorked && errors.As(cause, new(permanentError)):
+		// The command has never handled a job, and waiting will not help, as with a missing program.
 		return w.abandon(ctx, j, fmt.Errorf("%v: %v; the jobs remain in the queue: fix the command", j, cause))
 	case w.untilEmpty && streak.outlasts(w.giveUpAfter):
 		remain := "the jobs remain in the queue"

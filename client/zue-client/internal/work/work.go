@@ -26,7 +26,7 @@ const (
 	receiveWait = time.Second
 )
 
-// workOptions are the arguments and the flags of work.
+// workOptions are the arguments and flags of "zue-client work", which runs a command for each record of a share group.
 type workOptions struct {
 	topic, group string
 	command      []string
@@ -34,8 +34,8 @@ type workOptions struct {
 	parallel     int
 	count        uint64 // math.MaxUint64: no limit
 	untilEmpty   bool
-	countAll     bool // --count-all-failures
-	giveUpAfter  time.Duration
+	countAll     bool          // failures count towards the delivery limit even if the command fails for all records
+	giveUpAfter  time.Duration // with untilEmpty: exit if the command fails for all records for this long
 }
 
 func (a *app) workCommand() *cobra.Command {
@@ -209,7 +209,8 @@ func (w *queueWorker) warnOfLocks() {
 // the group will deliver more later, such as delayed retries.
 func (w *queueWorker) waits() bool { return !w.untilEmpty || w.expectsMore }
 
-// receiveResponse is the JSON response to POST /v1/queues/{group}/receive.
+// receiveResponse is the JSON response to POST /v1/queues/{group}/receive. If it has no deliveries, Locked and Delayed
+// count the records that workers hold, and those that wait for a retry.
 type receiveResponse struct {
 	Deliveries []struct {
 		Receipt string

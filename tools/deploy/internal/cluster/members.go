@@ -88,6 +88,7 @@ func (c *Cluster) prepareGrowth(ctx context.Context) error {
 // installNew installs the cluster's current build on a new node, and starts a server that waits to be added.
 func (c *Cluster) installNew(ctx context.Context, n *node) (err error) {
 	var b *build // the build of the cluster, which may differ from the programs of this computer
+	// Take the build of any other running node, unless n gets its binaries from a Debian package.
 	for _, other := range c.choose(running) {
 		if other != n && other.build != "" && !n.packaged {
 			if b, err = c.findBuild(other.build); err != nil {
@@ -96,7 +97,7 @@ func (c *Cluster) installNew(ctx context.Context, n *node) (err error) {
 			break
 		}
 	}
-	// true configures the server with --join, so it needs no cluster.conf.
+	// The server is started with --join (true), so it needs no cluster.conf (nil).
 	return c.update(ctx, n, true, nil, b)
 }
 

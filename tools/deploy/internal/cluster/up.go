@@ -101,6 +101,7 @@ func (c *Cluster) bootstrap(ctx context.Context) error {
 		return err
 	}
 	err = c.each(c.nodes, func(n *node) error {
+		// Configure and start the server. It joins no existing cluster (false), and keeps its binaries (nil).
 		return c.update(ctx, n, false, initialVoters, nil)
 	})
 	if err != nil {
