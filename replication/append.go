@@ -26,7 +26,7 @@ func (n *Node) enterTerm(term uint64) {
 //
 // The node calls done exactly once, from any goroutine, possibly before AppendRecords returns.
 func (n *Node) AppendRecords(partition uint32, records []storage.Record, next gather.Next, done gather.Done) {
-	r := &gather.Records{Partition: partition, End: gather.AnyEnd, Ordinary: records}
+	r := &gather.Records{Partition: partition, ExpectedEnd: gather.AnyEnd, Ordinary: records}
 	if n.addRecords(gather.AnyTerm, r, next, done) {
 		n.runCore()
 	}
@@ -36,9 +36,9 @@ func (n *Node) AppendRecords(partition uint32, records []storage.Record, next ga
 // node still leads in the given raft term. It is for the only writer of a partition, such as the group coordinator,
 // whose records depend on the state that it has loaded in that term.
 //
-// It fails with storage.ErrNotAtEnd unless the partition, including the appends in flight, ends at r.End. Once the term
-// is over, it fails with core.ErrNotLeader, unless this node is the only voter. It never blocks, so the caller may hold
-// a lock.
+// It fails with storage.ErrNotAtEnd unless the partition, including the appends in flight, ends at r.ExpectedEnd. Once
+// the term is over, it fails with core.ErrNotLeader, unless this node is the only voter. It never blocks, so the caller
+// may hold a lock.
 func (n *Node) AppendRecordsAt(term uint64, r gather.Records, next gather.Next, done gather.Done) {
 	if n.addRecords(term, &r, next, done) {
 		n.wakeMainLoop()
@@ -50,7 +50,7 @@ func (n *Node) AppendRecordsAt(term uint64, r gather.Records, next gather.Next, 
 func (n *Node) addRecords(term uint64, r *gather.Records, next gather.Next, done gather.Done) (due bool) {
 	size, err := r.Check()
 	if err == nil {
-		due, err = n.add(func(now time.Time) error { return n.queue.AddRecords(term, r, size, next, done, now) })
+		due, err = n.addToQueue(func(now time.Time) error { return n.queue.AddRecords(term, r, size, next, done, now) })
 	}
 	if err != nil {
 		done(0, 0, err)
@@ -58,9 +58,9 @@ func (n *Node) addRecords(term uint64, r *gather.Records, next gather.Next, done
 	return due
 }
 
-// add queues an append by calling toQueue with n.mu held, unless the node has stopped. due reports whether a log entry
-// is ready to be proposed to raft. The caller must then call runCore or wakeMainLoop to propose it.
-func (n *Node) add(toQueue func(now time.Time) error) (due bool, err error) {
+// addToQueue queues an append by calling toQueue with n.mu held, unless the node has stopped. due reports whether a log
+// entry is ready to be proposed to raft. The caller must then call runCore or wakeMainLoop to propose it.
+func (n *Node) addToQueue(toQueue func(now time.Time) error) (due bool, err error) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	if n.err != nil {
@@ -70,7 +70,7 @@ func (n *Node) add(toQueue func(now time.Time) error) (due bool, err error) {
 	if err := toQueue(now); err != nil {
 		return false, err
 	}
-	if n.queue.Waiting() == 1 {
+	if n.queue.OpenEntryCalls() == 1 {
 		// This append has begun a new entry, so start the timer that limits its wait for more records.
 		n.setQueueTimer(now)
 	}
@@ -95,7 +95,7 @@ func (n *Node) AppendShared(a *core.Append, next gather.Next, done func(*core.Ap
 		n.AppendAsync(a, done)
 		return
 	}
-	due, err := n.add(func(now time.Time) error {
+	due, err := n.addToQueue(func(now time.Time) error {
 		n.queue.Share(a, next, done, now)
 		return nil
 	})
@@ -128,7 +128,7 @@ func (n *Node) AppendAt(term uint64, a *core.Append, done func(*core.Append)) {
 // enqueue queues an append that gets a log entry to itself, or calls done with an error. It reports whether the caller
 // must run the core to propose the entry.
 func (n *Node) enqueue(term uint64, a *core.Append, done func(*core.Append)) bool {
-	due, err := n.add(func(now time.Time) error { return n.queue.AddEntry(term, a, done, now) })
+	due, err := n.addToQueue(func(now time.Time) error { return n.queue.AddEntry(term, a, done, now) })
 	if err != nil {
 		a.Err = err
 		done(a)
@@ -176,7 +176,7 @@ func (n *Node) reportAppended(a *core.Append, now time.Time) {
 	records, bytes := 0, 0
 	for i := range a.Batches {
 		if b := &a.Batches[i]; b.Err == nil {
-			records, bytes = records+int(b.Count()), bytes+b.Length
+			records, bytes = records+int(b.OffsetCount()), bytes+b.Length
 		}
 	}
 	if records > 0 {

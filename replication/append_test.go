@@ -72,8 +72,8 @@ func dueEntriesAreProposed(t *testing.T, rng *rand.Rand) {
 	n.Stop()
 	callers.Wait()
 	require.Zero(t, unanswered.Load())
-	require.Zero(t, n.queue.Incomplete())
-	require.Zero(t, n.queue.Waiting())
+	require.Zero(t, n.queue.PendingEntries())
+	require.Zero(t, n.queue.OpenEntryCalls())
 }
 
 // The appends of a server that leads alone wait as long as its disk needs. Their memory is not used for other records
@@ -124,7 +124,7 @@ func TestAppendRecordsAt(t *testing.T) {
 		done.Add(len(ends))
 		led.coreLock <- struct{}{} // so that the records could share an entry
 		for i, end := range ends {
-			led.AppendRecordsAt(term, gather.Records{End: end, Ordinary: []storage.Record{{}}}, gather.NextWhenDone, func(_ uint64, _ core.NodeID, err error) {
+			led.AppendRecordsAt(term, gather.Records{ExpectedEnd: end, Ordinary: []storage.Record{{}}}, gather.NextWhenDone, func(_ uint64, _ core.NodeID, err error) {
 				errs[i] = err
 				done.Done()
 			})

@@ -63,21 +63,21 @@ func (n *Node) startBackup(ctx context.Context) {
 		ArchivedSegmentBytes: int(archivedBytes),
 		Now:                  func() time.Duration { return time.Since(start) },
 		Tier: upload.TierOptions{
-			Leaving: n.cleaner.ExpiredLocally, MinWait: n.opts.MinBound, Pace: n.newUploadPace(),
+			ExpiredLocally: n.cleaner.ExpiredLocally, MinWait: n.opts.MinBound, Pace: n.newUploadPace(),
 			DiskBytes: func() int64 { _, size := n.opts.Free(); return size },
 		},
 		Pace: n.newUploadPace(), Random: random,
 	})
-	n.claimsChanged = make(chan struct{}, 1)
-	n.shipping = make(chan struct{}, 1)
+	n.tieringWake = make(chan struct{}, 1)
+	n.uploadLock = make(chan struct{}, 1)
 	n.cache = partition.NewCache(partition.CacheOptions{
-		Bucket: repository.Either(n.opts.Backup.Buckets()...),
+		Bucket: repository.WithFallbacks(n.opts.Backup.Buckets()...),
 		Bytes:  n.opts.MemoryBytes / 2, Logger: n.opts.Logger,
 	})
-	n.repeat(ctx, n.uploader.Period(), nil, func() { n.ship(ctx, false) })
+	n.repeat(ctx, n.uploader.Period(), nil, func() { n.uploadEntries(ctx, false) })
 	n.repeat(ctx, n.uploader.Period(), nil, func() { n.uploader.Maintain(ctx) })
 	n.repeat(ctx, n.uploader.Period(), nil, func() { n.uploader.Scrub(ctx) })
-	n.repeat(ctx, min(tierInterval, n.opts.CleanInterval), n.claimsChanged, func() {
+	n.repeat(ctx, min(tierInterval, n.opts.CleanInterval), n.tieringWake, func() {
 		for n.uploader.Tier(ctx) && ctx.Err() == nil {
 		}
 	})
@@ -100,7 +100,7 @@ func (n *Node) newUploadPace() func(ctx context.Context, bytes int) {
 	pace := limiter{rate: n.opts.CatchUpRate, interval: uploadPause}
 	return func(ctx context.Context, bytes int) {
 		// The limit depends on how much clients append, so copy the node's counter of appended bytes.
-		pace.appended.Store(n.limiter.appended.Load())
+		pace.appendedBytes.Store(n.limiter.appendedBytes.Load())
 		pace.spend(bytes)
 		_ = pace.wait(ctx) // the request ends with ctx, too
 	}
@@ -123,13 +123,13 @@ func (n *Node) repeat(ctx context.Context, period time.Duration, wake <-chan str
 	})
 }
 
-// ship uploads newly committed entries to the continuous backup. If flush is set, it does not wait for the backup
-// interval to pass. The channel n.shipping serves as a lock, so that only one call uploads at a time.
-func (n *Node) ship(ctx context.Context, flush bool) {
+// uploadEntries uploads newly committed entries to the continuous backup. If flush is set, it does not wait for the
+// backup interval to pass. The channel n.uploadLock serves as a lock, so that only one call uploads at a time.
+func (n *Node) uploadEntries(ctx context.Context, flush bool) {
 	select {
-	case n.shipping <- struct{}{}:
+	case n.uploadLock <- struct{}{}:
 		n.uploader.Ship(ctx, flush)
-		<-n.shipping
+		<-n.uploadLock
 	case <-ctx.Done():
 	}
 }
@@ -138,7 +138,7 @@ func (n *Node) ship(ctx context.Context, flush bool) {
 // after an error, which it logs, and when ctx ends.
 func (n *Node) FlushBackup(ctx context.Context) {
 	if n.uploader != nil && ctx.Err() == nil {
-		n.ship(ctx, true)
+		n.uploadEntries(ctx, true)
 	}
 }
 
@@ -155,8 +155,8 @@ func (n *Node) ClaimBucket(ctx context.Context, acceptLoss bool) error {
 	}
 	// Take the lock that keeps the backup from uploading at the same time.
 	select {
-	case n.shipping <- struct{}{}:
-		defer func() { <-n.shipping }()
+	case n.uploadLock <- struct{}{}:
+		defer func() { <-n.uploadLock }()
 	case <-ctx.Done():
 		return fmt.Errorf("%w: an earlier request to the bucket is still running: %w", ErrClaimRefused, ctx.Err())
 	}
@@ -187,7 +187,7 @@ func (n uploadNode) MajoritySawClaim(ctx context.Context, serial uint64) bool {
 // wakeTiering runs the tiered storage task now instead of at its next interval. It does nothing without a bucket.
 func (n *Node) wakeTiering() {
 	select {
-	case n.claimsChanged <- struct{}{}:
+	case n.tieringWake <- struct{}{}:
 	default:
 	}
 }

@@ -23,10 +23,12 @@ const (
 	reserveSegments = 4
 	// reserveDivisor caps the disk reserve at the size of the disk divided by this number.
 	reserveDivisor = 4
-	// diskChecks is how often the node checks the free space while it appends one segment. It also checks at each tick.
-	diskChecks = 8
-	// fullInterval is the longest time between two runs of the cleaner while the disk is too full to accept records.
-	fullInterval = time.Second
+	// diskChecksPerSegment is how often the node checks the free space while it appends one segment. It also checks at
+	// each tick.
+	diskChecksPerSegment = 8
+	// fullDiskInterval is the longest time between two runs of the cleaner while the disk is too full to accept
+	// records.
+	fullDiskInterval = time.Second
 	// maxFreeSpaceWait is the longest time that a write waits for the cleaner. One run can take hours, and the cluster
 	// may need the write.
 	maxFreeSpaceWait = 30 * time.Second
@@ -37,7 +39,7 @@ const (
 // repeatCleaning calls do, a task that removes old records, every CleanInterval until ctx ends, and more often while
 // the disk is full. It logs each error unless the previous call returned the same one.
 func (n *Node) repeatCleaning(ctx context.Context, do func() error) {
-	ticks, whileFull := time.NewTicker(n.opts.CleanInterval), time.NewTicker(fullInterval)
+	ticks, whileFull := time.NewTicker(n.opts.CleanInterval), time.NewTicker(fullDiskInterval)
 	defer ticks.Stop()
 	defer whileFull.Stop()
 	known := "" // the last problem that was logged
@@ -78,9 +80,9 @@ func (n *Node) reportCleaned(ctx context.Context) (core.Expiry, error) {
 	return call(ctx, n, func(c *core.Core) (core.Expiry, error) {
 		needs := n.cleaner.Needs()
 		space := n.checkDisk()
-		return c.Clean(core.Cleaned{
-			Progress: n.cleaner.Progress(),
-			Needs:    core.Needs{FreeSpace: space, Wanted: needs.Wanted, Wake: needs.Wake},
+		return c.ReportCleaning(core.CleanerReport{
+			Progress:     n.cleaner.Progress(),
+			CleanerNeeds: core.CleanerNeeds{FreeSpace: space, WantsCleanUpTo: needs.CleanUpToIndex, WakeAtMillis: needs.ClockEntryAtMillis},
 		}), nil
 	})
 }
@@ -99,21 +101,21 @@ func (n *Node) expire(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	if e.Now == 0 {
+	if e.NowMillis == 0 {
 		// This node does not lead, or does not know the cluster's time.
 		return nil
 	}
 	// Nodes may have been started with different default retentions. The leader's default is "disputed" unless a
 	// majority would delete at least as much. Warn about that.
 	n.noteDisputes(e)
-	starts, err := n.cleaner.Expired(e.Now)
+	starts, err := n.cleaner.Expired(e.NowMillis)
 	if err != nil {
 		return err
 	}
 	// Append the new log start offsets, except for partitions that use a disputed default.
 	for part := range slices.Chunk(e.Permitted(n.catalog, starts), catalog.MaxStarts) {
 		// If it fails, the next call finds the same records again.
-		_ = n.Append(ctx, core.NewControl(catalog.MoveStarts(e.Settings, part...)))
+		_ = n.Append(ctx, core.NewControl(catalog.AdvanceLogStarts(e.SettingsVersion, part...)))
 	}
 	return nil
 }
@@ -123,14 +125,14 @@ func (n *Node) expire(ctx context.Context) error {
 // the uploader whether the retention of backups is disputed, and logs a warning when a dispute begins.
 func (n *Node) noteDisputes(e core.Expiry) {
 	if n.uploader != nil {
-		n.uploader.DisputeKeep(e.KeepDisputed)
+		n.uploader.SetMajorityKeepsLonger(e.BackupsDisputed)
 	}
-	disputed := len(e.Disputed) > 0 || e.KeepDisputed
+	disputed := len(e.DisputedDefaults) > 0 || e.BackupsDisputed
 	known := n.retentionDisputed.Swap(disputed)
 	if disputed && !known {
 		n.opts.Logger.Warn("retention waits, because no majority of the nodes has confirmed this node's limits: "+
 			"use the same flags on all nodes",
-			"defaults", e.Disputed, "bucket_keep", e.KeepDisputed)
+			"defaults", e.DisputedDefaults, "bucket_keep", e.BackupsDisputed)
 	}
 }
 
@@ -145,9 +147,9 @@ func (n *Node) RetentionDisputed() bool { return n.Term() != 0 && n.retentionDis
 // to free space. So the node must refuse appends while some space is left. To keep up with appends at any speed, it
 // schedules the next check by bytes appended, not by time.
 func (n *Node) checkDisk() core.FreeSpace {
-	space, bytes := n.freeSpace()
-	// bytes is the size of a segment. Check again when a fraction of that has been appended.
-	n.nextDiskCheck = n.limiter.appended.Load() + bytes/diskChecks
+	space, segmentBytes := n.freeSpace()
+	// Check again when a fraction of a segment has been appended.
+	n.diskCheckAtBytes = n.limiter.appendedBytes.Load() + segmentBytes/diskChecksPerSegment
 	n.core.SetFreeSpace(space)
 	return space
 }
@@ -156,7 +158,7 @@ func (n *Node) checkDisk() core.FreeSpace {
 // or none. It also returns the size of a segment in bytes, from which the caller decides how soon to check again.
 //
 // Users' topics must leave the whole disk reserve free, and internal topics must leave half of it.
-func (n *Node) freeSpace() (space core.FreeSpace, bytes int64) {
+func (n *Node) freeSpace() (space core.FreeSpace, segmentBytes int64) {
 	segment := n.opts.Core.SegmentBytes
 	free, reserve := n.Reserve()
 	switch {
@@ -191,9 +193,9 @@ func (n *Node) needsFreeSpace(w *core.Write) bool {
 	return !w.MayFail() && entryBytes(w) > n.log.Metrics().UnusedBytes
 }
 
-// hasOrdinaryRecords reports whether a write contains records of a user's topic, as opposed to a reserved (internal)
+// hasUserRecords reports whether a write contains records of a user's topic, as opposed to a reserved (internal)
 // one.
-func (n *Node) hasOrdinaryRecords(w *core.Write) bool {
+func (n *Node) hasUserRecords(w *core.Write) bool {
 	for _, e := range w.Entries() {
 		for row := range e.Batches() {
 			if topic, _ := n.catalog.TopicOf(row.Partition); !slices.Contains(n.opts.Core.ReservedTopics, topic.Name) {
@@ -204,14 +206,14 @@ func (n *Node) hasOrdinaryRecords(w *core.Write) bool {
 	return false
 }
 
-// wantedFree decides whether the write w, which starts a new segment, must wait for the cleaner to free disk space. It
-// returns the number of free bytes to wait for, or 0 to write at once. free is the current free space. reserve is the
-// space that the node tries to keep free; the cleaner needs half of it in order to rewrite segments.
+// freeBytesToAwait decides whether the write w, which starts a new segment, must wait for the cleaner to free disk
+// space. It returns the number of free bytes to wait for, or 0 to write at once. free is the current free space.
+// reserve is the space that the node tries to keep free; the cleaner needs half of it in order to rewrite segments.
 //
 // A write with users' records waits rather than use the cleaner's half. That is safe, because the leader stops
 // accepting such records when the disks are full. Other entries keep arriving, and some of them tell the cleaner what
 // it may remove, so they wait only if their write would otherwise fail.
-func (n *Node) wantedFree(w *core.Write, free, reserve int64) int64 {
+func (n *Node) freeBytesToAwait(w *core.Write, free, reserve int64) int64 {
 	// prepared is the size of the file that is preallocated for the new segment, or 0. The write uses that file, and
 	// the log then preallocates another one. left estimates the free space after both steps.
 	prepared, bytes, segment := n.log.Metrics().PreparedBytes, entryBytes(w), n.opts.Core.SegmentBytes
@@ -222,7 +224,7 @@ func (n *Node) wantedFree(w *core.Write, free, reserve int64) int64 {
 	case bytes <= prepared && free < prepared:
 		// The write fits into the preallocated file, and there is no room for another one, so it uses no free space.
 		return 0
-	case n.hasOrdinaryRecords(w):
+	case n.hasUserRecords(w):
 		return reserve
 	case bytes > prepared:
 		// The write has no users' records, but needs a new file. Wait only until that file fits.
@@ -239,7 +241,7 @@ func (n *Node) wantedFree(w *core.Write, free, reserve int64) int64 {
 // quorum would fail.
 func (n *Node) awaitFreeSpace(ctx context.Context, w *core.Write) {
 	free, reserve := n.Reserve()
-	wanted := n.wantedFree(w, free, reserve)
+	wanted := n.freeBytesToAwait(w, free, reserve)
 	if free >= wanted {
 		return
 	}
@@ -310,14 +312,14 @@ func (n *Node) newCleaner(ctx context.Context) *cleaner.Cleaner {
 	}
 	return cleaner.New(cleaner.Options{
 		Now: now, MinBound: n.opts.MinBound,
-		Log: n.log, Catalog: n.catalog, Compacted: n.core.Watermarks().Current().Compacted,
+		Log: n.log, Catalog: n.catalog, CompactedUpTo: n.core.Watermarks().Current().CompactedUpTo,
 		SegmentBytes: n.opts.Core.SegmentBytes, Logger: n.opts.Logger,
 		CompactionMemory: int64(n.opts.MemoryBytes) / 8 * 3, ReservedTopics: n.opts.Core.ReservedTopics,
 		Free:    n.freeForCleaner,
 		Damaged: n.Damaged, // until damage is repaired, it keeps all nodes from removing tombstones
 		Pace: func(bytes int) error {
 			// Tell the throttle how much the clients have appended, so that it knows whether they are active.
-			pace.appended.Store(n.limiter.appended.Load())
+			pace.appendedBytes.Store(n.limiter.appendedBytes.Load())
 			pace.spend(bytes)
 			return pace.wait(ctx)
 		},

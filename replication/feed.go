@@ -8,11 +8,11 @@ import (
 )
 
 const (
-	// maxFeed is the capacity of a feed's queue of messages to one node. raft keeps fewer than that in flight.
-	maxFeed = 256
-	// maxUnsent limits the bytes that a feed has passed to the transport and that are not sent yet. It is enough to
-	// keep the network busy while the next entries are read. More would be wasted if the connection breaks.
-	maxUnsent = 4 << 20
+	// maxFeedMessages is the capacity of a feed's queue of messages to one node. raft keeps fewer than that in flight.
+	maxFeedMessages = 256
+	// maxUnsentBytes limits the bytes that a feed has passed to the transport and that are not sent yet. It is enough
+	// to keep the network busy while the next entries are read. More would be wasted if the connection breaks.
+	maxUnsentBytes = 4 << 20
 )
 
 // feed is the queue of messages to one node, typically a lagging follower, whose entries must first be read from the
@@ -24,23 +24,24 @@ type feed struct {
 	// queued is the number of messages that the transport has not got yet. Only the core's goroutine increases it. So
 	// if it is 0, that goroutine may pass a message to the transport directly.
 	queued atomic.Int64
-	// lost counts how often messages to the node were lost. All messages that were queued before are then useless,
+	// lossCount counts how often messages to the node were lost. All messages that were queued before are then useless,
 	// because raft sends their entries again.
-	lost   atomic.Uint64
-	unsent atomic.Int64  // bytes that the transport has accepted but not sent yet
-	sent   chan struct{} // has a token when unsent has decreased
+	lossCount   atomic.Uint64
+	unsentBytes atomic.Int64  // bytes that the transport has accepted but not sent yet
+	sent        chan struct{} // has a token when unsentBytes has decreased
 }
 
-// queuedMessage is a message that waits to be sent to another node. lost is the value of feed.lost when the message was
-// queued. If that counter has grown since, the message is dropped, because raft will send its entries again.
+// queuedMessage is a message that waits to be sent to another node. lossCount is the value of feed.lossCount when the
+// message was queued. If that counter has grown since, the message is dropped, because raft will send its entries
+// again.
 type queuedMessage struct {
-	message *core.Message
-	lost    uint64
+	message   *core.Message
+	lossCount uint64
 }
 
 // newFeed returns an empty queue for messages to one follower whose entries must first be read from the disk.
 func newFeed(n *Node) *feed {
-	return &feed{node: n, queue: make(chan queuedMessage, maxFeed), sent: make(chan struct{}, 1)}
+	return &feed{node: n, queue: make(chan queuedMessage, maxFeedMessages), sent: make(chan struct{}, 1)}
 }
 
 // put queues a message for a follower, or returns false if the queue is full. It stores the current count of lost
@@ -48,7 +49,7 @@ func newFeed(n *Node) *feed {
 func (f *feed) put(m *core.Message) bool {
 	f.queued.Add(1)
 	select {
-	case f.queue <- queuedMessage{m, f.lost.Load()}:
+	case f.queue <- queuedMessage{m, f.lossCount.Load()}:
 		return true
 	default:
 		f.queued.Add(-1)
@@ -60,7 +61,7 @@ func (f *feed) put(m *core.Message) bool {
 func (f *feed) run(ctx context.Context) {
 	for next := range f.queue {
 		// If a message was lost since this one was queued, drop this one too: raft will send its entries again.
-		if ctx.Err() == nil && next.lost == f.lost.Load() {
+		if ctx.Err() == nil && next.lossCount == f.lossCount.Load() {
 			f.send(ctx, next.message)
 		}
 		f.queued.Add(-1)
@@ -81,9 +82,9 @@ func (f *feed) send(ctx context.Context, m *core.Message) {
 	}
 	loaded, release, err := m.Load(n.log)
 	if err != nil {
-		// Changing f.lost makes the feed drop the messages that are queued behind this one. Entries that were read
+		// Changing f.lossCount makes the feed drop the messages that are queued behind this one. Entries that were read
 		// before the error are still sent.
-		f.lost.Add(1)
+		f.lossCount.Add(1)
 		_ = n.submit(ctx, func(c *core.Core) { c.LoadFailed(m, err) }) // fails only if the node has stopped
 	}
 	if loaded == nil {
@@ -93,10 +94,10 @@ func (f *feed) send(ctx context.Context, m *core.Message) {
 	if m.CatchUp() {
 		n.limiter.spend(size)
 	}
-	f.unsent.Add(int64(size))
+	f.unsentBytes.Add(int64(size))
 	n.opts.Transport.Send([]*core.Message{loaded}, func() {
 		release()
-		f.unsent.Add(int64(-size))
+		f.unsentBytes.Add(int64(-size))
 		// Wake waitForTransport.
 		select {
 		case f.sent <- struct{}{}:
@@ -105,10 +106,10 @@ func (f *feed) send(ctx context.Context, m *core.Message) {
 	})
 }
 
-// waitForTransport waits until the transport holds at most maxUnsent bytes from this feed. It returns false if ctx
+// waitForTransport waits until the transport holds at most maxUnsentBytes bytes from this feed. It returns false if ctx
 // ends.
 func (f *feed) waitForTransport(ctx context.Context) bool {
-	for f.unsent.Load() > maxUnsent {
+	for f.unsentBytes.Load() > maxUnsentBytes {
 		select {
 		case <-f.sent:
 		case <-ctx.Done():

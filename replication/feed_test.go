@@ -91,7 +91,7 @@ func TestFeed(t *testing.T) {
 		require.EqualValues(t, 6, f.queued.Load())
 		to.done[0]()
 		require.Equal(t, []uint64{1, 2, 3, 100, 4, 5}, indexes())
-		f.lost.Add(1)
+		f.lossCount.Add(1)
 		require.True(t, f.put(stored(11)))
 		for _, done := range to.done[1:] {
 			done()
@@ -101,9 +101,9 @@ func TestFeed(t *testing.T) {
 		require.Len(t, indexes(), 8)
 		require.Len(t, n.inputs, 1, "the core is told about the error")
 
-		for i := range maxFeed + 20 {
+		for i := range maxFeedMessages + 20 {
 			if !f.put(stored(12)) {
-				require.Greater(t, i, maxFeed)
+				require.Greater(t, i, maxFeedMessages)
 				cancel() // the feed is waiting for the transport
 				close(f.queue)
 				<-ended
@@ -134,7 +134,7 @@ func TestLimiter(t *testing.T) {
 			now := time.Now()
 			run := func(d time.Duration) (sent int64) {
 				for end := now.Add(d); now.Before(end); now = now.Add(step) {
-					p.appended.Add(max(c.appends*int64(step)/int64(time.Second), 1))
+					p.appendedBytes.Add(max(c.appends*int64(step)/int64(time.Second), 1))
 					for p.pause(now) == 0 {
 						p.spend(size)
 						sent += size
@@ -145,7 +145,7 @@ func TestLimiter(t *testing.T) {
 			run(time.Second)
 			require.InEpsilon(t, c.want*10, float64(run(10*time.Second)), 0.05)
 			// An unused budget does not accumulate.
-			p.appended.Add(1 << 40)
+			p.appendedBytes.Add(1 << 40)
 			now = now.Add(time.Hour)
 			require.InEpsilon(t, c.want*10, float64(run(10*time.Second)), 0.05)
 			now = now.Add(limiterInterval)
@@ -161,7 +161,7 @@ func TestLimiter(t *testing.T) {
 		})
 	}
 	p := limiter{rate: 1}
-	p.appended.Add(1)
+	p.appendedBytes.Add(1)
 	ctx, cancel := context.WithCancel(t.Context())
 	require.NoError(t, p.wait(ctx))
 	p.spend(1 << 30)

@@ -67,7 +67,7 @@ func TestServerGrowsUnderLoad(t *testing.T) {
 		require.Eventually(t, func() bool {
 			s, err := one.Status(t.Context())
 			list, failed := one.Nodes(t.Context())
-			return err == nil && failed == nil && len(s.Voters) == voters && len(list) == nodes && !s.Changing && appended.Load() > before+100
+			return err == nil && failed == nil && len(s.Voters) == voters && len(list) == nodes && !s.MembershipChanging && appended.Load() > before+100
 		}, time.Minute, time.Millisecond)
 	}
 	change(func() error { return one.AddNode(t.Context(), core.Node{ID: 2, Address: "two:1"}, "one:1") }, 2, 1)

@@ -14,32 +14,32 @@ const (
 	limiterInterval = 20 * time.Millisecond
 	// idleAfter is the time without appends after which a limiter stops throttling.
 	idleAfter = time.Second
-	// appendShare is the number of bytes that lagging followers may be sent for each appended byte. With 1, they would
-	// never catch up.
-	appendShare = 2
+	// catchUpFactor is the number of bytes that lagging followers may be sent for each appended byte. With 1, they
+	// would never catch up.
+	catchUpFactor = 2
 )
 
 // limiter limits the bytes per second that are sent to lagging followers while clients are appending, because both
-// share disk, network and processors. The limit is rate, or appendShare times the appended bytes if that is more. So
+// share disk, network and processors. The limit is rate, or catchUpFactor times the appended bytes if that is more. So
 // appends keep most of the capacity, and followers always catch up. Uploads and the cleaner are throttled in the same
 // way.
 type limiter struct {
-	rate     int64         // bytes per second
-	interval time.Duration // at which the budget grows; 0: limiterInterval
-	appended atomic.Int64  // total bytes that the node has appended to its log
+	rate          int64         // bytes per second
+	interval      time.Duration // at which the budget grows; 0: limiterInterval
+	appendedBytes atomic.Int64  // total bytes that the node has appended to its log
 
-	mu         sync.Mutex
-	budget     int64 // bytes that may be sent now; negative after sending too much
-	counted    int64 // value of appended at the last update
-	updated    time.Time
-	lastAppend time.Time // last update that found new appends
+	mu           sync.Mutex
+	budgetBytes  int64 // bytes that may be sent now; negative after sending too much
+	countedBytes int64 // value of appendedBytes at the last update
+	updated      time.Time
+	lastAppend   time.Time // last update that found new appends
 }
 
 // spend takes n bytes from the budget, which may become negative. Then the next calls of wait block longer.
 func (l *limiter) spend(n int) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	l.budget -= int64(n)
+	l.budgetBytes -= int64(n)
 }
 
 // wait blocks until the rate limit permits more bytes. If ctx ends first, it returns the context's error.
@@ -64,25 +64,25 @@ func (l *limiter) pause(now time.Time) time.Duration {
 	defer l.mu.Unlock()
 	since, interval := now.Sub(l.updated), cmp.Or(l.interval, limiterInterval)
 	if since >= interval {
-		appended := l.appended.Load()
-		if appended > l.counted {
+		appended := l.appendedBytes.Load()
+		if appended > l.countedBytes {
 			l.lastAppend = now
 		}
 		if since > idleAfter { // the limiter was not in use, so grant only one interval's budget for that time
-			l.counted, since = appended, interval
+			l.countedBytes, since = appended, interval
 		}
 		// Grant the configured rate, or a multiple of the newly appended bytes if that is more, so followers catch up.
-		more := max(int64(float64(l.rate)*since.Seconds()), (appended-l.counted)*appendShare)
+		more := max(int64(float64(l.rate)*since.Seconds()), (appended-l.countedBytes)*catchUpFactor)
 		// Debt carries over, but unused budget does not, because a saved-up burst would slow down appends.
-		l.budget = min(l.budget+more, more)
-		l.counted, l.updated, since = appended, now, 0
+		l.budgetBytes = min(l.budgetBytes+more, more)
+		l.countedBytes, l.updated, since = appended, now, 0
 	}
 	// While clients append nothing, there is no limit.
 	if now.Sub(l.lastAppend) > idleAfter {
-		l.budget = max(l.budget, 0) // bytes sent without a limit do not count later
+		l.budgetBytes = max(l.budgetBytes, 0) // bytes sent without a limit do not count later
 		return 0
 	}
-	if l.budget > 0 {
+	if l.budgetBytes > 0 {
 		return 0
 	}
 	return interval - since

@@ -118,9 +118,9 @@ type Node struct {
 	cleaner     *cleaner.Cleaner
 	uploader    *upload.Uploader // nil without a bucket
 	cache       *partition.Cache // nil without a bucket
-	shipping    chan struct{}    // has a token during a call of uploader.Ship
+	uploadLock  chan struct{}    // has a token during a call of uploader.Ship
 
-	claimsChanged chan struct{} // has a token when uploads to tiered storage should run at once; nil without a bucket
+	tieringWake chan struct{} // has a token when uploads to tiered storage should run at once; nil without a bucket
 
 	stop  chan struct{} // closed by Stop
 	once  sync.Once     // for stop
@@ -131,8 +131,8 @@ type Node struct {
 
 	retentionDisputed atomic.Bool // no majority of the nodes agrees with this node's retention flags
 
-	damage atomic.Int64  // number of known corruptions that await a repair
-	term   atomic.Uint64 // the raft term while this node leads, otherwise 0
+	damageCount atomic.Int64  // number of known corruptions that await a repair
+	leaderTerm  atomic.Uint64 // the raft term while this node leads, otherwise 0
 	// refusals caches the errors with which the leader currently refuses appends, such as a full disk.
 	refusals atomic.Pointer[refusals]
 
@@ -143,18 +143,18 @@ type Node struct {
 
 	// coreLock is the lock of the core and of the following fields. A goroutine that has put a token into it holds the
 	// lock.
-	coreLock    chan struct{}
-	core        *core.Core
-	feeds       map[core.NodeID]*feed // for each other node, the messages whose entries must be read from disk
-	feedContext context.Context       // ends when the node stops
-	stopped     bool                  // the node rejects all requests
-	closing     bool                  // the node stops as soon as its disk writes have finished
-	writer      writer                // the queue of disk writes
-	delayed     delayed               // postponed messages that carry only the commit index
-	knownDamage int64                 // how many of the corruptions in n.damage the core has counted
-	logged      core.BasicStatus      // last status that was logged
+	coreLock       chan struct{}
+	core           *core.Core
+	feeds          map[core.NodeID]*feed // for each other node, the messages whose entries must be read from disk
+	feedContext    context.Context       // ends when the node stops
+	stopped        bool                  // the node rejects all requests
+	closing        bool                  // the node stops as soon as its disk writes have finished
+	writer         writer                // the queue of disk writes
+	delayedCommits delayed               // postponed messages that carry only the commit index
+	knownDamage    int64                 // how many of the corruptions in n.damageCount the core has counted
+	loggedStatus   core.BasicStatus      // last status that was logged
 
-	nextDiskCheck int64 // value of limiter.appended at which checkDisk is due
+	diskCheckAtBytes int64 // value of limiter.appendedBytes at which checkDisk is due
 }
 
 // Start starts a node. Its log must stay open until Stop has returned. Start returns an error for invalid options, and
@@ -184,12 +184,12 @@ func Start(o Options) (*Node, error) {
 		return nil, fmt.Errorf("replication: MemoryBytes %d: must be at least %d", o.MemoryBytes, MinMemoryBytes)
 	}
 	var n *Node
-	// A negative BucketKeep tells the core that there is no bucket.
-	o.Core.BucketKeep = -time.Second
+	// A negative BackupRetention tells the core that there is no bucket.
+	o.Core.BackupRetention = -time.Second
 	if o.Backup.Bucket != nil {
-		o.Core.BucketKeep = cmp.Or(o.Backup.Keep, upload.DefaultKeep)
-		// Hold keeps the cleaner away from entries that the backup has not uploaded yet.
-		o.Core.Hold = func() uint64 { return n.uploader.Hold() }
+		o.Core.BackupRetention = cmp.Or(o.Backup.BackupRetention, upload.DefaultKeep)
+		// Keep the cleaner away from entries that the backup has not uploaded yet.
+		o.Core.BackedUpIndex = func() uint64 { return n.uploader.BackedUpIndex() }
 	}
 	c, err := core.New(o.Core)
 	if err != nil {
@@ -206,10 +206,10 @@ func Start(o Options) (*Node, error) {
 		writer: writer{
 			log:    o.Core.Log,
 			writes: make(chan *core.Write, maxWrites),
-			done:   make(chan writeResult, maxWrites+maxBegun+1),
+			done:   make(chan writeResult, maxWrites+maxWritesInProgress+1),
 		},
-		delayed: delayed{messages: map[core.NodeID]*core.Message{}, timer: time.NewTimer(0)},
-		repairs: make(chan *core.Repair, 1), repaired: make(chan *core.Repair, 1),
+		delayedCommits: delayed{messages: map[core.NodeID]*core.Message{}, timer: time.NewTimer(0)},
+		repairs:        make(chan *core.Repair, 1), repaired: make(chan *core.Repair, 1),
 		stop: make(chan struct{}), ended: make(chan struct{}),
 		feeds: map[core.NodeID]*feed{}, limiter: limiter{rate: o.CatchUpRate},
 	}
@@ -264,7 +264,7 @@ func (n *Node) run(endTasks func()) {
 	}()
 	ticks := time.NewTicker(n.opts.Tick)
 	defer ticks.Stop()
-	defer n.delayed.timer.Stop()
+	defer n.delayedCommits.timer.Stop()
 	defer n.queueTimer.Stop()
 	stop := n.stop
 	for event := func() {}; ; event = func() {} {
@@ -277,9 +277,9 @@ func (n *Node) run(endTasks func()) {
 		case <-n.wake:
 		case r := <-n.repaired:
 			event = func() { n.finishRepair(n.core, r) }
-		case <-n.delayed.timer.C: // followers must now get the commit index, even without new entries
+		case <-n.delayedCommits.timer.C: // followers must now get the commit index, even without new entries
 			event = n.sendDelayed
-		case <-n.queueTimer.C: // queued appends may have waited long enough; n.round proposes them
+		case <-n.queueTimer.C: // queued appends may have waited long enough; n.runCoreOnce proposes them
 		case <-ticks.C:
 			event = func() {
 				n.checkDisk()
@@ -300,7 +300,7 @@ func (n *Node) run(endTasks func()) {
 		var out core.Output
 		if !n.stopped {
 			event()
-			out = n.round()
+			out = n.runCoreOnce()
 		}
 		stopped := n.stopped
 		<-n.coreLock
@@ -315,16 +315,16 @@ const (
 	// maxRounds limits how many times in a row a caller's goroutine runs the core before it leaves the rest to
 	// Node.run.
 	maxRounds = 4
-	// maxDirect is the number of entries in flight up to which callers run the core on their own goroutines. With more
-	// in flight, they leave that to Node.run, which processes the input of several callers together.
-	maxDirect = 2
+	// maxDirectEntries is the number of entries in flight up to which callers run the core on their own goroutines.
+	// With more in flight, they leave that to Node.run, which processes the input of several callers together.
+	maxDirectEntries = 2
 )
 
 // runCore lets the core process new input on the caller's goroutine, which saves two goroutine switches for each
 // message, write and append. If another goroutine is already running the core, runCore returns at once, and that
 // goroutine takes the input or wakes the main loop.
 func (n *Node) runCore() {
-	if n.queue.Incomplete() > maxDirect {
+	if n.queue.PendingEntries() > maxDirectEntries {
 		// Under load, the main loop is more efficient, because it processes the input of several callers together.
 		n.wakeMainLoop()
 		return
@@ -337,7 +337,7 @@ func (n *Node) runCore() {
 		}
 		var out core.Output
 		if !n.stopped {
-			out = n.round()
+			out = n.runCoreOnce()
 		}
 		stopped := n.stopped
 		<-n.coreLock
@@ -371,12 +371,12 @@ func (n *Node) hasWork() bool {
 	return n.queue.Ready(time.Now())
 }
 
-// round runs the core (the replication state machine) once: it passes in all queued input, and then carries out the
-// output. Inputs that arrive together thus share a disk write and a message. The caller holds coreLock. After releasing
-// the lock, it must run the callbacks of the returned appends and read index requests.
-func (n *Node) round() core.Output {
+// runCoreOnce runs the core (the replication state machine) once: it passes in all queued input, and then carries out
+// the output. Inputs that arrive together thus share a disk write and a message. The caller holds coreLock. After
+// releasing the lock, it must run the callbacks of the returned appends and read index requests.
+func (n *Node) runCoreOnce() core.Output {
 	c := n.core
-	if n.limiter.appended.Load() >= n.nextDiskCheck {
+	if n.limiter.appendedBytes.Load() >= n.diskCheckAtBytes {
 		n.checkDisk()
 	}
 	n.takeInputs(c)
@@ -389,7 +389,7 @@ func (n *Node) round() core.Output {
 	// Stop after a failure, or when a requested shutdown has finished its last write.
 	if err != nil || n.closing && n.writer.unfinished == 0 {
 		n.stopped = true
-		n.term.Store(0)
+		n.leaderTerm.Store(0)
 		n.rejectRemaining(c, cmp.Or(err, ErrStopped))
 	}
 	return out
@@ -423,7 +423,7 @@ func (n *Node) handleOutput(c *core.Core, streams bool) core.Output {
 	for n.queue.Solo && (n.queue.Unsynced || !streams) && n.writer.unfinished == 0 && len(out.Writes) > 0 {
 		for _, w := range out.Writes {
 			if c.Err() == nil {
-				n.limiter.appended.Add(int64(w.Bytes()))
+				n.limiter.appendedBytes.Add(int64(w.Bytes()))
 				c.Written(w, w.Do(n.log))
 			}
 		}
@@ -432,8 +432,8 @@ func (n *Node) handleOutput(c *core.Core, streams bool) core.Output {
 		next.Appends = append(out.Appends, next.Appends...)
 		next.ReadIndexRequests = append(out.ReadIndexRequests, next.ReadIndexRequests...)
 		next.Repairs = append(out.Repairs, next.Repairs...)
-		next.Outcomes = append(out.Outcomes, next.Outcomes...)
-		next.Replaced = cmp.Or(out.Replaced, next.Replaced) // a solo node sets it at most once, when it starts
+		next.RepairOutcomes = append(out.RepairOutcomes, next.RepairOutcomes...)
+		next.RecompactFrom = cmp.Or(out.RecompactFrom, next.RecompactFrom) // a solo node sets it at most once, when it starts
 		next.Messages = append(out.Messages, next.Messages...)
 		if next.Nodes == nil {
 			next.Nodes = out.Nodes
@@ -447,7 +447,7 @@ func (n *Node) handleOutput(c *core.Core, streams bool) core.Output {
 	}
 	n.send(c, out.Messages)
 	for _, w := range out.Writes {
-		n.limiter.appended.Add(int64(w.Bytes())) // the rate limit for catching up followers depends on the append rate
+		n.limiter.appendedBytes.Add(int64(w.Bytes())) // the rate limit for catching up followers depends on the append rate
 	}
 	n.writer.submit(out.Writes)
 	n.startRepairs(&out)
@@ -459,9 +459,9 @@ func (n *Node) handleOutput(c *core.Core, streams bool) core.Output {
 	n.updateDamage(c)
 	status := c.BasicStatus()
 	if status.Role == core.RoleLeader && !n.closing {
-		n.term.Store(status.Term)
+		n.leaderTerm.Store(status.Term)
 	} else {
-		n.term.Store(0)
+		n.leaderTerm.Store(0)
 	}
 	if !n.closing && !n.queue.Solo { // a solo node always leads
 		n.updateStatus(status)
@@ -470,19 +470,19 @@ func (n *Node) handleOutput(c *core.Core, streams bool) core.Output {
 }
 
 // Term returns the term in which the node leads, or else 0. It does not block, and is cheap.
-func (n *Node) Term() uint64 { return n.term.Load() }
+func (n *Node) Term() uint64 { return n.leaderTerm.Load() }
 
 // refusals caches the errors with which the leader currently refuses all appends: to reserved (internal) topics, and to
 // users' topics. An error is nil if such appends are accepted.
-type refusals struct{ reserved, records error }
+type refusals struct{ internalTopics, userTopics error }
 
 // Refusal returns the error with which this leader refuses all appends to reserved (internal) topics as of the last
 // tick, for example because too few replicas are in sync, or nil. It is cheap, and does not block.
-func (n *Node) Refusal() error { return n.refusals.Load().reserved }
+func (n *Node) Refusal() error { return n.refusals.Load().internalTopics }
 
 // RefusalOfRecords returns the error with which this leader refuses all appends to users' topics as of the last tick,
 // for example because the disks are full, or nil. It is cheap, and does not block.
-func (n *Node) RefusalOfRecords() error { return n.refusals.Load().records }
+func (n *Node) RefusalOfRecords() error { return n.refusals.Load().userTopics }
 
 // updateSolo tells the append queue whether the node is a single server, which runs without raft.
 func (n *Node) updateSolo(solo bool) {
@@ -522,7 +522,7 @@ func (n *Node) runRepairs() {
 func (n *Node) finishRepair(c *core.Core, r *core.Repair) {
 	c.Repaired(r)
 	// Only errors in writing a new segment are logged here. Others are logged when the whole repair has ended.
-	if err := r.Err(); err != nil && r.Copies() {
+	if err := r.Err(); err != nil && r.WritesSegment() {
 		n.opts.Logger.Warn("cannot write entries of another node", "err", err)
 	}
 	n.repairSteps = slices.Delete(n.repairSteps, 0, 1)
@@ -547,7 +547,7 @@ func (n *Node) logConflicts(out *core.Output) {
 // that have ended.
 func (n *Node) startRepairs(out *core.Output) {
 	// Copies from other nodes may bring back overwritten records, so tell the cleaner what it must compact again.
-	n.cleaner.Replaced(out.Replaced)
+	n.cleaner.NoteEntriesReplaced(out.RecompactFrom)
 	for _, r := range out.Repairs {
 		n.repairSteps = append(n.repairSteps, r)
 		// Steps run one at a time. If one is running already, finishRepair starts the next.
@@ -555,7 +555,7 @@ func (n *Node) startRepairs(out *core.Output) {
 			n.repairs <- r
 		}
 	}
-	for _, o := range out.Outcomes {
+	for _, o := range out.RepairOutcomes {
 		if o.Err != nil {
 			n.opts.Logger.Warn("cannot repair damage", "damage", o.Damage, "err", o.Err)
 		} else {
@@ -568,30 +568,30 @@ func (n *Node) startRepairs(out *core.Output) {
 // the input queue is full, it ignores the damage, which will be found again.
 func (n *Node) Damaged(e *storage.CorruptionError) {
 	// Count the report while it is queued, so that Node.Damage shows it before the core has seen it.
-	n.damage.Add(1)
+	n.damageCount.Add(1)
 	select {
 	case n.inputs <- func(c *core.Core) {
 		c.Damaged(e)
 		n.updateDamage(c)
-		n.damage.Add(-1)
+		n.damageCount.Add(-1)
 	}:
 		n.wakeMainLoop()
 	default:
-		n.damage.Add(-1)
+		n.damageCount.Add(-1)
 	}
 }
 
 // updateDamage brings the count that [Node.Damage] returns up to date with the number of repairs pending in the core.
 func (n *Node) updateDamage(c *core.Core) {
 	known := int64(c.Damage())
-	// Add the difference instead of storing the count, because n.damage also counts reports that are still queued.
-	n.damage.Add(known - n.knownDamage)
+	// Add the difference instead of storing the count, because n.damageCount also counts reports that are still queued.
+	n.damageCount.Add(known - n.knownDamage)
 	n.knownDamage = known
 }
 
 // Damage returns the number of corruptions in the log that are known and being repaired. It is cheap, and does not
 // block.
-func (n *Node) Damage() int { return int(n.damage.Load()) }
+func (n *Node) Damage() int { return int(n.damageCount.Load()) }
 
 // rejectRemaining records why the node has stopped, and rejects requests that arrived before that.
 func (n *Node) rejectRemaining(c *core.Core, reason error) {
@@ -619,18 +619,18 @@ func (n *Node) stoppedError() error { return fmt.Errorf("%w: %w", core.ErrNotLea
 
 // updateStatus logs a change of the node's role, term, leader or number of voters, and calls Options.StatusChanged.
 func (n *Node) updateStatus(s core.BasicStatus) {
-	if s.Term != n.logged.Term {
+	if s.Term != n.loggedStatus.Term {
 		// From now on, the append queue refuses appends that are tied to an earlier term.
 		n.enterTerm(s.Term)
 	}
-	if s != n.logged {
+	if s != n.loggedStatus {
 		if n.opts.StatusChanged != nil {
-			n.opts.StatusChanged(n.logged, s)
+			n.opts.StatusChanged(n.loggedStatus, s)
 		}
 		n.opts.Logger.Info("status changed", "node", s.Self.String(), "role", string(s.Role),
 			"term", s.Term, "leader", uint16(s.Leader.Node()), "voters", s.Voters)
 	}
-	n.logged = s
+	n.loggedStatus = s
 }
 
 // submit queues a function to be called with exclusive access to the core. The function may run before or after submit
@@ -704,7 +704,7 @@ func (n *Node) Unreachable(ctx context.Context, id core.NodeID) error {
 	return n.submit(ctx, func(c *core.Core) {
 		if f := n.feeds[id]; f != nil {
 			// This drops the messages that are still queued for that node.
-			f.lost.Add(1)
+			f.lossCount.Add(1)
 		}
 		c.Unreachable(id)
 	})
@@ -760,7 +760,7 @@ func (n *Node) Drain(ctx context.Context) error {
 // offset.
 func (n *Node) readIndex(ctx context.Context, start func(*core.Core, *core.ReadIndex)) (uint64, error) {
 	response := make(chan result[uint64], 1)
-	b := &core.ReadIndex{Tag: func(b *core.ReadIndex) { response <- result[uint64]{b.End, b.Err} }}
+	b := &core.ReadIndex{Tag: func(b *core.ReadIndex) { response <- result[uint64]{b.EndOffset, b.Err} }}
 	return await(ctx, n, response, func(c *core.Core) { start(c, b) })
 }
 

@@ -193,7 +193,7 @@ func TestClusterKeepsAcknowledgedRecords(t *testing.T) {
 						t.Errorf("%s: %v", value, err)
 						continue
 					}
-					add(a.Batches[0].First, value)
+					add(a.Batches[0].BaseOffset, value)
 				}
 			})
 		}
@@ -406,8 +406,8 @@ func (r *recorder) Send(messages []*core.Message, _ func()) { r.sent = append(r.
 func TestCommitsWaitForEntries(t *testing.T) {
 	to := &recorder{}
 	n := &Node{
-		opts:    Options{Transport: to},
-		delayed: delayed{messages: map[core.NodeID]*core.Message{}, timer: time.NewTimer(time.Hour)},
+		opts:           Options{Transport: to},
+		delayedCommits: delayed{messages: map[core.NodeID]*core.Message{}, timer: time.NewTimer(time.Hour)},
 	}
 	app := func(node core.NodeID, commit uint64, entries ...*raftpb.Entry) *core.Message {
 		return &core.Message{

@@ -23,20 +23,20 @@ type delayed struct {
 // through the recipient's feed (a queue with its own goroutine), as do later messages with entries, so that they stay
 // in order. If the feed is full, the message is dropped.
 func (n *Node) send(c *core.Core, messages []*core.Message) {
-	now := messages[:0]
+	sendNow := messages[:0]
 	for _, m := range messages {
 		app := m.Kind == core.KindRaft && m.Raft.GetType() == raftpb.MsgApp
 		switch {
 		case app && len(m.Raft.GetEntries()) == 0:
 			// The message only carries the commit index. Hold it back, in case entries follow soon.
-			if len(n.delayed.messages) == 0 {
-				n.delayed.timer.Reset(commitDelay)
+			if len(n.delayedCommits.messages) == 0 {
+				n.delayedCommits.timer.Reset(commitDelay)
 			}
-			n.delayed.messages[m.To] = m
+			n.delayedCommits.messages[m.To] = m
 			continue
 		case app:
 			// This message carries the commit index too, so a held-back one is no longer needed.
-			delete(n.delayed.messages, m.To)
+			delete(n.delayedCommits.messages, m.To)
 		}
 		// Urgent messages, such as heartbeats and votes, may overtake those in the feed.
 		if f := n.feeds[m.To]; !m.Urgent() && (m.NeedsLoad() || f != nil && f.queued.Load() > 0) {
@@ -44,29 +44,29 @@ func (n *Node) send(c *core.Core, messages []*core.Message) {
 				continue
 			}
 			if !f.put(m) {
-				f.lost.Add(1)
+				f.lossCount.Add(1)
 				c.Unreachable(m.To)
 			}
 			continue
 		}
-		now = append(now, m)
+		sendNow = append(sendNow, m)
 	}
-	if len(now) > 0 {
-		n.opts.Transport.Send(now, nil)
+	if len(sendNow) > 0 {
+		n.opts.Transport.Send(sendNow, nil)
 	}
 }
 
 // sendDelayed sends the updates of the commit index that were held back for commitDelay.
 func (n *Node) sendDelayed() {
 	var messages []*core.Message
-	for id, m := range n.delayed.messages {
+	for id, m := range n.delayedCommits.messages {
 		// If earlier messages to the follower are still queued, queue this one behind them. Otherwise, or if the
 		// queue is full, send it directly.
 		if f := n.feeds[id]; f == nil || f.queued.Load() == 0 || !f.put(m) {
 			messages = append(messages, m)
 		}
 	}
-	clear(n.delayed.messages)
+	clear(n.delayedCommits.messages)
 	if len(messages) > 0 {
 		n.opts.Transport.Send(messages, nil)
 	}

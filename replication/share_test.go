@@ -76,7 +76,7 @@ func TestSharedEntryHasAnOutcomeForEachCaller(t *testing.T) {
 		for a, want := range map[*core.Append]uint64{duplicate: 0, first: 3, second: 6, next: 8} {
 			require.NoError(t, a.Err)
 			require.NoError(t, a.Batches[0].Err)
-			require.Equal(t, want, a.Batches[0].First)
+			require.Equal(t, want, a.Batches[0].BaseOffset)
 			require.Equal(t, a == duplicate, a.Batches[0].Duplicate)
 		}
 		require.Equal(t, first.Index, second.Index)
@@ -97,7 +97,7 @@ func TestSharedEntryHasAnOutcomeForEachCaller(t *testing.T) {
 		together(t, n, good, malformed)
 		require.ErrorIs(t, malformed.Err, batch.ErrMalformed)
 		require.NoError(t, good.Err)
-		require.EqualValues(t, 10, good.Batches[0].First)
+		require.EqualValues(t, 10, good.Batches[0].BaseOffset)
 	})
 }
 

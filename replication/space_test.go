@@ -106,7 +106,7 @@ func (d *day) step() {
 	d.now.Add(int64(dayStep))
 	require.Eventually(d.t, func() bool {
 		now, _ := d.Catalog().Clock().Time()
-		return d.Catalog().Clock().OlderThan(now, 0) > last
+		return d.Catalog().Clock().LastIndexOlderThan(now, 0) > last
 	}, time.Minute, time.Millisecond)
 	for range 2 { // the second time, the limit for cleaning has moved
 		require.NoError(d.t, d.expire(d.t.Context()))

@@ -9,9 +9,9 @@ import (
 )
 
 const (
-	// maxWrites bounds the writes that wait for the writer's goroutine, and maxBegun the writes in progress.
-	maxWrites = 1024
-	maxBegun  = 64
+	// maxWrites bounds the writes that wait for the writer's goroutine, and maxWritesInProgress the writes in progress.
+	maxWrites           = 1024
+	maxWritesInProgress = 64
 )
 
 // writer is the queue of pending disk writes. The core requests them, and the goroutine Node.write executes them in
@@ -94,7 +94,7 @@ func (n *Node) write(ctx context.Context) {
 			begun, next = append(begun, next), nil
 		}
 		// Wait until another write arrives, or the oldest one can be finished.
-		if next == nil && len(begun) > 0 && len(begun) < maxBegun {
+		if next == nil && len(begun) > 0 && len(begun) < maxWritesInProgress {
 			select {
 			case write, ok := <-writes:
 				next = write

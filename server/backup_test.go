@@ -68,7 +68,7 @@ func TestSnapshotOverTheWire(t *testing.T) {
 	defer c.Close()
 	_, err = core.ReadIdentity(c.State().Data)
 	require.ErrorIs(t, err, core.ErrBackup)
-	require.Equal(t, log.State().Keep, c.State().Keep)
+	require.Equal(t, log.State().KeepFromIndex, c.State().KeepFromIndex)
 
 	last := m.Files[len(m.Files)-1]
 	for _, r := range []wire.SnapshotReadRequest{

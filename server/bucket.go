@@ -90,7 +90,7 @@ func (m *Member) checkAccess(ctx context.Context) error {
 	o := &m.opts.Backup
 	// A node that is moving to a new bucket (--former-bucket) does expect it to be empty, until it has passed this
 	// test.
-	migrating := len(o.Former) > 0 && !m.bucketHasPassed()
+	migrating := len(o.FormerBuckets) > 0 && !m.bucketHasPassed()
 	if m.lastBucket() != "" && !migrating {
 		// A bucket is acquired once a cluster has reserved it for its backups.
 		acquired, err := repository.IsAcquired(ctx, o.Bucket)
@@ -197,19 +197,19 @@ func (in *instance) describeBucket(st *api.Status) {
 	st.Bucket = &api.BucketStatus{
 		Location:        o.Bucket.String(),
 		IntervalSeconds: o.Interval.Seconds(),
-		KeepSeconds:     o.Keep.Seconds(),
-		SentBytes:       uploads.Sent,
+		KeepSeconds:     o.BackupRetention.Seconds(),
+		SentBytes:       uploads.SentBytes,
 		Failures:        uploads.Failures,
 		Uploading:       uploads.Leading,
 		LagSeconds:      uploads.Lag.Seconds(),
-		EndOffset:       uploads.Confirmed.Offset,
+		EndOffset:       uploads.RestorableEnd.Offset,
 		NeedsBaseBackup: uploads.NeedsBaseBackup,
-		HoldsCleaning:   uploads.HoldsCleaning,
-		Refused:         uploads.Refused,
-		StoredBytes:     uploads.Stored,
+		HoldsCleaning:   uploads.BlocksCleaner,
+		Refused:         uploads.NeedsOperator,
+		StoredBytes:     uploads.StoredBytes,
 		Problem:         textOf(uploads.Err),
 		Damage:          textOf(uploads.Damage),
-		ScrubbedBytes:   uploads.Scrubbed,
+		ScrubbedBytes:   uploads.ScrubbedBytes,
 		Differs:         uploads.BucketsDiffer(),
 		LogDamaged:      storage.DamageIn(uploads.Err) != nil,
 	}
@@ -218,23 +218,23 @@ func (in *instance) describeBucket(st *api.Status) {
 		ReadBytes:    downloads.Bytes,
 		ReadFailures: downloads.Failures,
 		ReadProblem:  textOf(downloads.Err),
-		BacklogBytes: uploads.Tier.Backlog,
+		BacklogBytes: uploads.Tier.BacklogBytes,
 		LagSeconds:   uploads.Tier.Lag.Seconds(),
 		Problem:      textOf(uploads.Tier.Err),
-		Copying:      uploads.Tier.Copying,
+		Copying:      uploads.Tier.ObjectsToCopy,
 		Missing:      uploads.Tier.Missing,
 		Damage:       textOf(uploads.Tier.Damage),
 		KeptObjects:  topics.Objects().Count(),
 		MaxObjects:   catalog.MaxObjects,
 	}
-	st.Bucket.Tier.EndOffset, _ = topics.Objects().End()
+	st.Bucket.Tier.EndOffset, _ = topics.Objects().GlobalEndOffset()
 	for _, objects := range tiered {
 		st.Bucket.Tier.Objects += len(objects)
 		st.Bucket.Tier.Bytes += objects.Bytes()
 	}
 	// Until the leader has listed the bucket, count all objects as still to be copied, so that the operator does not
 	// conclude that the former bucket can be deleted.
-	if uploads.Leading && !uploads.Tier.Listed && len(o.Former) > 0 {
+	if uploads.Leading && !uploads.Tier.Listed && len(o.FormerBuckets) > 0 {
 		st.Bucket.Tier.Copying = st.Bucket.Tier.Objects
 	}
 	if !uploads.OldestBaseBackup.IsZero() {

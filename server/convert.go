@@ -52,7 +52,7 @@ func convertedSize(log *storage.Log) (size int64) {
 	for _, s := range slices.Concat(sealed, open) {
 		// Each entry grows by convertedEntryOverhead. The range of indexes overstates the number of entries if damaged
 		// ones were dropped. So cap it at the number that fit into the segment: no entry is shorter than the overhead.
-		entries := s.Last.Index - s.Before.Index
+		entries := s.EndLogPos.Index - s.StartLogPos.Index
 		size += s.Bytes + min(int64(entries), s.Bytes/convertedEntryOverhead)*convertedEntryOverhead
 	}
 	return size

@@ -143,7 +143,7 @@ func createEmptyLog(dir, stagingDir string, id core.Identity) error {
 	if id.Member {
 		// The node takes a new random Raft identity, because it no longer has the entries that it has acknowledged.
 		// Shared marks the log as replicated.
-		err = log.SetState(storage.State{Data: id.Rejoin(newRand()), Shared: true})
+		err = log.SetState(storage.State{Data: id.Rejoin(newRand()), Replicated: true})
 	}
 	if err = errors.Join(err, log.Close()); err != nil {
 		return err

@@ -83,9 +83,9 @@ func (in *instance) hostStatus() api.HostStatus {
 	if b := o.Backup; b.Bucket != nil {
 		h.Settings["bucket"] = b.Bucket.String()
 		h.Settings["bucket-interval"] = units.Duration(b.Interval)
-		h.Settings["bucket-keep"] = units.Duration(b.Keep)
-		if len(b.Former) > 0 {
-			h.Settings["former-bucket"] = strings.Trim(fmt.Sprint(b.Former), "[]")
+		h.Settings["bucket-keep"] = units.Duration(b.BackupRetention)
+		if len(b.FormerBuckets) > 0 {
+			h.Settings["former-bucket"] = strings.Trim(fmt.Sprint(b.FormerBuckets), "[]")
 		}
 	} else {
 		h.Settings["bucket"] = "none"

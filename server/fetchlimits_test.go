@@ -246,5 +246,5 @@ func TestPreparedFetch(t *testing.T) {
 	require.Equal(t, kerr.OffsetOutOfRange.Code, trimmed.ErrorCode)
 	require.Empty(t, trimmed.RecordBatches)
 	b.awaitMemory(t, 0, 0)
-	askKafka[*kmsg.MetadataResponse](t, b.c, &kmsg.MetadataRequest{}) // the connection has outlived holdPrepared
+	askKafka[*kmsg.MetadataResponse](t, b.c, &kmsg.MetadataRequest{}) // the connection has outlived prefetchLifetime
 }

@@ -112,7 +112,7 @@ func (n *testNode) awaitCompacted(partition uint32, index uint64) {
 	n.t.Helper()
 	filler := batch.Append(nil, []storage.Record{{Key: []byte("filler"), Value: make([]byte, 200_000)}}, 1)
 	n.eventually("all logs are compacted", func() error {
-		if limits := n.current.node.Catalog().Watermarks(); limits.Tombstones.Of(partition) < index {
+		if limits := n.current.node.Catalog().Watermarks(); limits.TombstoneLimit.Of(partition) < index {
 			n.appendBatch(partition, filler)
 			return fmt.Errorf("limits %+v, index %d", limits, index)
 		}

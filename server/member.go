@@ -91,7 +91,7 @@ func newMember(o MemberOptions) (*Member, error) {
 		return nil, errors.New(
 			"retention: set RetentionAge and RetentionBytes of MemberOptions, not of Storage, to 0 or more")
 	}
-	if o.Backup.Interval < 0 || o.Backup.Keep < 0 {
+	if o.Backup.Interval < 0 || o.Backup.BackupRetention < 0 {
 		return nil, errors.New("backup: Interval and Keep must be positive, or 0 for their defaults")
 	}
 	if o.Deadlines.Min < time.Millisecond {

@@ -287,7 +287,7 @@ func (o *MemberOptions) setDefaults() {
 	o.Storage.Logger = cmp.Or(o.Storage.Logger, slog.New(slog.DiscardHandler))
 	o.MaxDowntime = cmp.Or(o.MaxDowntime, DefaultMaxDowntime)
 	o.Backup.Interval = cmp.Or(o.Backup.Interval, replication.DefaultBackupInterval)
-	o.Backup.Keep = cmp.Or(o.Backup.Keep, replication.DefaultBackupKeep)
+	o.Backup.BackupRetention = cmp.Or(o.Backup.BackupRetention, replication.DefaultBackupKeep)
 	d := &o.Deadlines
 	d.SegmentAge = cmp.Or(d.SegmentAge, DefaultDeadline)
 	d.MaxCompactionLag = cmp.Or(d.MaxCompactionLag, DefaultDeadline)

@@ -611,7 +611,7 @@ func TestIncompleteCatalog(t *testing.T) {
 	log, err := storage.Open(dir, storage.Options{ManualCommit: true})
 	require.NoError(t, err)
 	state := log.State()
-	state.Keep = log.LastPosition().Index + 1
+	state.KeepFromIndex = log.LastPosition().Index + 1
 	require.NoError(t, errors.Join(log.SetState(state), log.Close()))
 	member, p = start()
 	t.Cleanup(func() { require.NoError(t, member.Stop(context.Background())) })
@@ -703,8 +703,8 @@ func TestCompactedPartitions(t *testing.T) {
 		t.Helper()
 		require.Eventually(t, func() bool {
 			for _, s := range log.Sealed() {
-				if s.Last.Index < log.State().Keep {
-					last = s.Last.Index
+				if s.EndLogPos.Index < log.State().KeepFromIndex {
+					last = s.EndLogPos.Index
 				}
 			}
 			return last > after

@@ -17,18 +17,20 @@ import (
 )
 
 const (
-	// maxQueued is the number of bytes that may be queued for writing. Further appends block before they are encoded.
-	maxQueued = 16 << 20
-	// maxGroup is the size limit of one group commit, in bytes. Only a single, larger append can exceed it.
-	maxGroup = 4 << 20
-	// maxSpare is the size, in bytes, of the largest write buffer that the log keeps for reuse. It fits a full group.
-	maxSpare = maxGroup + maxGroup/4
-	// largeGroup is the size, in bytes, above which a group takes its buffer from largeBuffers.
-	largeGroup = 256 << 10
+	// maxQueuedBytes is the number of bytes that may be queued for writing. Further appends block before they are
+	// encoded.
+	maxQueuedBytes = 16 << 20
+	// maxGroupBytes is the size limit of one group commit, in bytes. Only a single, larger append can exceed it.
+	maxGroupBytes = 4 << 20
+	// maxSpareBufferBytes is the size, in bytes, of the largest write buffer that the log keeps for reuse. It fits a
+	// full group.
+	maxSpareBufferBytes = maxGroupBytes + maxGroupBytes/4
+	// largeGroupBytes is the size, in bytes, above which a group takes its buffer from largeBuffers.
+	largeGroupBytes = 256 << 10
 
 	// Appends are faster in a file that was prefilled with zeros. If the active segment was not, the log rolls early to
-	// one that was, unless the active segment has less than minEarlyRoll bytes left anyway.
-	minEarlyRoll = 512 << 10
+	// one that was, unless the active segment has less than minEarlyRollBytes bytes left anyway.
+	minEarlyRollBytes = 512 << 10
 
 	standaloneTerm = 1 // the term of all entries in a log that no replica has written to
 
@@ -38,22 +40,22 @@ const (
 
 // writeGroup is one group commit: consecutive entries, possibly of several appends, that share a write and a sync.
 type writeGroup struct {
-	buf            []byte        // the encoded entries
-	lastEntryPos   int           // position of the last entry in buf
-	calls          int           // number of calls that appended to the group
-	entries        int           // number of entries
-	hasBatchTables bool          // some entries are of KindBatches, and so begin with a table of their batches
-	maxTime        int64         // the largest timestamp in the group
-	tailBefore     tail          // where the log and its active segment ended before the group's first entry
-	after          Position      // the log position after the group's last entry
-	newSize        int64         // if the group starts a new segment, the size of its file; otherwise 0
-	newSeed        uint32        // the seed for the checksums of the entry headers in that new segment
-	done           chan struct{} // closed when err is final; nil if no caller waits for the group
-	err            error         // the result of the commit
+	buf             []byte        // the encoded entries
+	lastEntryPos    int           // position of the last entry in buf
+	appendCalls     int           // number of calls that appended to the group
+	entries         int           // number of entries
+	hasBatchTables  bool          // some entries are of KindBatches, and so begin with a table of their batches
+	maxTime         int64         // the largest timestamp in the group
+	tailBefore      tail          // where the log and its active segment ended before the group's first entry
+	logPosAfter     Position      // the log position after the group's last entry
+	newSegmentBytes int64         // if the group starts a new segment, the size of its file; otherwise 0
+	newSegmentSeed  uint32        // the seed for the checksums of the entry headers in that new segment
+	done            chan struct{} // closed when err is final; nil if no caller waits for the group
+	err             error         // the result of the commit
 }
 
-// rolls reports whether the group starts a new segment.
-func (g *writeGroup) rolls() bool { return g.newSize != 0 }
+// startsSegment reports whether the group starts a new segment.
+func (g *writeGroup) startsSegment() bool { return g.newSegmentBytes != 0 }
 
 // ensureDoneChan returns the channel that is closed when the group has been written or has failed. The channel is
 // created on first use, because a caller that writes the group itself needs none. l.mu is held.
@@ -119,16 +121,16 @@ func (l *Log) appendNow(payloads []payload) (first uint64, err error) {
 		// Another goroutine will write the group.
 		g.ensureDoneChan()
 		l.mu.Unlock()
-		return Pending{log: l, group: g, first: first}.Wait()
+		return Pending{log: l, group: g, firstOffset: first}.Wait()
 	}
 	// No other goroutine is writing, so this one writes and syncs g, the group that holds its entries. Leaving that to
 	// a background goroutine would take 27 to 50 % longer.
 	l.queue.state = committerRunning
-	if l.queue.concurrent && l.opts.Sync.always() {
+	if l.queue.lastWriteShared && l.opts.Sync.always() {
 		// The last write had several callers, so more appends are likely to arrive and share this sync.
 		l.awaitMoreAppends()
 	}
-	l.commitFirst()
+	l.commitOldestGroup()
 	err = g.err
 	if g.done == nil {
 		l.queue.spare = g // no other caller waits for g, so it can be reused
@@ -141,10 +143,10 @@ func (l *Log) appendNow(payloads []payload) (first uint64, err error) {
 
 // Pending is an append in progress. Its methods may be called concurrently.
 type Pending struct {
-	log   *Log
-	group *writeGroup // the group commit that writes the append; nil if the append was not queued
-	first uint64      // offset of the append's first record
-	err   error       // why the append was not queued
+	log         *Log
+	group       *writeGroup // the group commit that writes the append; nil if the append was not queued
+	firstOffset uint64      // offset of the append's first record
+	err         error       // why the append was not queued
 }
 
 // AppendAsync is [Log.Append] without waiting: the records get their offsets, and the returned Pending tells when they
@@ -179,13 +181,13 @@ func (l *Log) AppendBatch(body []byte, checksum uint32) Pending {
 		return Pending{err: fmt.Errorf("append batch: %w", err)}
 	}
 	return l.submit([]payload{{
-		kind:        KindData,
-		span:        uint32(h.LastOffsetDelta) + 1,
-		size:        len(body),
-		body:        body,
-		sum:         checksum,
-		originalSum: checksum,
-		maxTime:     h.MaxTimestamp,
+		kind:             KindData,
+		offsetCount:      uint32(h.LastOffsetDelta) + 1,
+		bodyBytes:        len(body),
+		body:             body,
+		checksum:         checksum,
+		originalChecksum: checksum,
+		maxTime:          h.MaxTimestamp,
 	}})
 }
 
@@ -196,7 +198,7 @@ func (l *Log) AppendControl(body []byte) Pending {
 		return Pending{err: tooLarge(len(body), MaxEntryBytes)}
 	}
 	sum := batch.Checksum(body)
-	return l.submit([]payload{{kind: KindControl, size: len(body), body: body, sum: sum, originalSum: sum}})
+	return l.submit([]payload{{kind: KindControl, bodyBytes: len(body), body: body, checksum: sum, originalChecksum: sum}})
 }
 
 // AppendEntries appends entries that already have an index and a term, as a replica does. Each index must be the next
@@ -246,7 +248,7 @@ func payloadsOf(dst []payload, entries []Entry) ([]payload, error) {
 			return nil, fmt.Errorf("append entry %d of term %d after entry %d of term %d: %w", entries[i].Index,
 				entries[i].Term, entries[i-1].Index, entries[i-1].Term, ErrNotNext)
 		}
-		if size += layout.EntrySize(uint32(w.size)); size > MaxSegmentBytes {
+		if size += layout.EntrySize(uint32(w.bodyBytes)); size > MaxSegmentBytes {
 			return nil, fmt.Errorf("append %d entries: %w (at most %d bytes together)",
 				len(entries), ErrTooLarge, MaxSegmentBytes)
 		}
@@ -258,14 +260,14 @@ func payloadsOf(dst []payload, entries []Entry) ([]payload, error) {
 // payloadOf verifies the size and the checksums of a replicated entry, and converts it to a payload for appending.
 func payloadOf(e *Entry) (payload, error) {
 	w := payload{
-		kind:        e.Kind,
-		index:       e.Index,
-		term:        e.Term,
-		size:        len(e.Body),
-		body:        e.Body,
-		sum:         e.Checksum,
-		originalSum: e.Born,
-		maxTime:     layout.NoTime,
+		kind:             e.Kind,
+		index:            e.Index,
+		term:             e.Term,
+		bodyBytes:        len(e.Body),
+		body:             e.Body,
+		checksum:         e.Checksum,
+		originalChecksum: e.OriginalChecksum,
+		maxTime:          layout.NoTime,
 	}
 	switch {
 	case e.Index == 0 || e.Term == 0:
@@ -295,8 +297,8 @@ func verifyChecksum(b []byte, want uint32) error {
 }
 
 // addBatch verifies the checksum of a batch in w, the contents of a future log entry. It adds the batch's number of
-// offsets to w.span, and updates w.maxTime. It does not copy the batch. Unless allowGaps is true, the batch must have a
-// record at each of its offsets.
+// offsets to w.offsetCount, and updates w.maxTime. It does not copy the batch. Unless allowGaps is true, the batch must
+// have a record at each of its offsets.
 func (w *payload) addBatch(body []byte, checksum uint32, allowGaps bool) error {
 	if err := verifyChecksum(body, checksum); err != nil {
 		return err
@@ -309,7 +311,7 @@ func (w *payload) addBatch(body []byte, checksum uint32, allowGaps bool) error {
 	if uint32(h.Count) != span && !allowGaps {
 		return fmt.Errorf("%w: %d records for %d offsets", batch.ErrUnsupported, h.Count, span)
 	}
-	w.span += span
+	w.offsetCount += span
 	w.maxTime = max(w.maxTime, h.MaxTimestamp)
 	return nil
 }
@@ -326,10 +328,10 @@ func (w *payload) addBatches(body []byte, tableChecksum uint32) error {
 		return fmt.Errorf("table: %w", err)
 	}
 	for r, b := range t.Batches(body) {
-		before := w.span
+		before := w.offsetCount
 		err := w.addBatch(b, r.Checksum, true) // true allows offsets without a record
-		if err == nil && w.span-before != r.Count {
-			err = fmt.Errorf("%w: %d records, but %d offsets in the table", batch.ErrMalformed, w.span-before, r.Count)
+		if err == nil && w.offsetCount-before != r.Count {
+			err = fmt.Errorf("%w: %d records, but %d offsets in the table", batch.ErrMalformed, w.offsetCount-before, r.Count)
 		}
 		if err != nil {
 			return fmt.Errorf("batch of partition %d at offset %d: %w", r.Partition, r.Offset, err)
@@ -343,7 +345,7 @@ func tooLarge(n, limit int) error {
 }
 
 // First returns the offset of the first record. If the append fails, another record may get this offset.
-func (p Pending) First() uint64 { return p.first }
+func (p Pending) First() uint64 { return p.firstOffset }
 
 // Refused returns the error of an append that was rejected at once; Wait returns it, too. It returns nil for an append
 // that is in progress, which may still fail.
@@ -380,7 +382,7 @@ func (p Pending) Wait() (first uint64, err error) {
 		p.log.helpCommit(p.group)
 		<-p.group.done
 	}
-	return p.first, p.group.err
+	return p.firstOffset, p.group.err
 }
 
 var errEmpty = errors.New("wait for an append: the Pending is empty")
@@ -410,7 +412,7 @@ func (l *Log) submit(payloads []payload) Pending {
 	if l.queue.state == committerIdle {
 		l.handOverQueue()
 	}
-	return Pending{log: l, group: g, first: first}
+	return Pending{log: l, group: g, firstOffset: first}
 }
 
 // compressionBuffers is a pool of *[]byte into which appends compress their batches.
@@ -438,8 +440,8 @@ func (l *Log) encode(records []Record) (w payload, pooledBuf *[]byte, err error)
 	if len(records) == 0 {
 		return w, nil, errors.New("append: no records")
 	}
-	w = payload{kind: KindData, span: uint32(len(records)), records: records, now: l.opts.Executor.Now().UnixMilli()}
-	if w.size, err = CheckRecords(records, w.now); err != nil {
+	w = payload{kind: KindData, offsetCount: uint32(len(records)), records: records, now: l.opts.Executor.Now().UnixMilli()}
+	if w.bodyBytes, err = CheckRecords(records, w.now); err != nil {
 		return w, nil, err
 	}
 	if l.opts.Compression == batch.CodecNone {
@@ -450,8 +452,8 @@ func (l *Log) encode(records []Record) (w payload, pooledBuf *[]byte, err error)
 	if err != nil {
 		return w, nil, fmt.Errorf("append: %w", err)
 	}
-	w.body, w.size, w.sum, w.records = *pooledBuf, len(*pooledBuf), batch.Checksum(*pooledBuf), nil
-	w.originalSum, w.maxTime = w.sum, layout.MaxTime(layout.KindData, *pooledBuf)
+	w.body, w.bodyBytes, w.checksum, w.records = *pooledBuf, len(*pooledBuf), batch.Checksum(*pooledBuf), nil
+	w.originalChecksum, w.maxTime = w.checksum, layout.MaxTime(layout.KindData, *pooledBuf)
 	return w, pooledBuf, nil
 }
 
@@ -462,8 +464,8 @@ func (l *Log) enqueue(payloads []payload) (*writeGroup, uint64, error) {
 	var size int64
 	var span uint64 // number of offsets that the payloads take
 	for i := range payloads {
-		size += layout.EntrySize(uint32(payloads[i].size))
-		span += uint64(payloads[i].span)
+		size += layout.EntrySize(uint32(payloads[i].bodyBytes))
+		span += uint64(payloads[i].offsetCount)
 	}
 	if err := l.awaitQueueSpace(size); err != nil {
 		return nil, 0, err
@@ -483,13 +485,13 @@ func (l *Log) enqueue(payloads []payload) (*writeGroup, uint64, error) {
 	if p.Index > maxIndex-uint64(len(payloads)) || p.Offset > maxIndex-span {
 		return nil, 0, fmt.Errorf("append at offset %d: the log has no more offsets", p.Offset)
 	}
-	g := l.openGroup(size, span)
+	g := l.groupForAppend(size, span)
 	g.reserve(int(size))
 	for i := range payloads {
-		g.add(&payloads[i], &l.tail, l.durable.Load())
+		g.add(&payloads[i], &l.tail, l.durableIndex.Load())
 	}
-	g.calls++
-	l.tail.pos += size
+	g.appendCalls++
+	l.tail.filePos += size
 	l.queue.bytes += int(size)
 	return g, p.Offset, nil
 }
@@ -497,7 +499,7 @@ func (l *Log) enqueue(payloads []payload) (*writeGroup, uint64, error) {
 // checkKinds keeps a program that uses this package directly from appending to a server's log, in which every record
 // must belong to a partition. It returns ErrTopics for such an append. l.mu is held.
 func (l *Log) checkKinds(payloads []payload) error {
-	last := l.tail.kind
+	last := l.tail.lastRecordKind
 	for i := range payloads {
 		w := &payloads[i]
 		// Refuse records without a partition (KindData) after records with partitions (KindBatches). In a log with
@@ -512,20 +514,20 @@ func (l *Log) checkKinds(payloads []payload) error {
 	return nil
 }
 
-// largeBuffers is a pool of write buffers (*[]byte) with more than largeGroup bytes.
+// largeBuffers is a pool of write buffers (*[]byte) with more than largeGroupBytes bytes.
 var largeBuffers sync.Pool
 
 // reserve prepares g.buf, which collects appends for one disk write, for n more bytes. If the buffer must grow beyond
-// largeGroup bytes, reserve replaces it with one from a pool, because allocating a large buffer for each write would
-// cost more than the write itself. Smaller buffers are left to grow through append.
+// largeGroupBytes bytes, reserve replaces it with one from a pool, because allocating a large buffer for each write
+// would cost more than the write itself. Smaller buffers are left to grow through append.
 func (g *writeGroup) reserve(n int) {
 	need := len(g.buf) + n
-	if need <= cap(g.buf) || need <= largeGroup {
+	if need <= cap(g.buf) || need <= largeGroupBytes {
 		return
 	}
 	b, _ := largeBuffers.Get().(*[]byte)
 	if b == nil || cap(*b) < need {
-		b = new(make([]byte, 0, max(need, min(2*need, maxSpare))))
+		b = new(make([]byte, 0, max(need, min(2*need, maxSpareBufferBytes))))
 	}
 	g.buf = append((*b)[:0], g.buf...)
 }
@@ -534,12 +536,12 @@ func (g *writeGroup) reserve(n int) {
 // (l.queue.spare), and a large one goes into a pool. l.mu is held.
 func (l *Log) recycle(g *writeGroup) {
 	switch {
-	case cap(g.buf) <= maxSpare && g.done == nil:
+	case cap(g.buf) <= maxSpareBufferBytes && g.done == nil:
 		// Only the appending goroutine knows g. That goroutine will store g itself as the spare, so g keeps its buffer.
 		return
-	case cap(g.buf) <= maxSpare && l.queue.spare == nil:
+	case cap(g.buf) <= maxSpareBufferBytes && l.queue.spare == nil:
 		l.queue.spare = &writeGroup{buf: g.buf} // other goroutines still need g for its result, so take only the buffer
-	case cap(g.buf) > largeGroup && cap(g.buf) <= maxQueued:
+	case cap(g.buf) > largeGroupBytes && cap(g.buf) <= maxQueuedBytes:
 		largeBuffers.Put(new(g.buf))
 	}
 	g.buf = nil
@@ -549,18 +551,18 @@ func (l *Log) recycle(g *writeGroup) {
 // entry, past w. durable is the index up to which the log is synced, which each entry header records.
 func (g *writeGroup) add(w *payload, t *tail, durable uint64) {
 	g.lastEntryPos = len(g.buf)
-	g.buf, g.after = appendEntry(g.buf, t.seed, t.logPos, durable, w)
+	g.buf, g.logPosAfter = appendEntry(g.buf, t.seed, t.logPos, durable, w)
 	if w.kind != KindControl {
 		if w.records != nil {
 			// The records were only just encoded, so their largest timestamp was not known earlier.
 			w.maxTime = layout.MaxTime(uint8(w.kind), g.buf[g.lastEntryPos+layout.EntryHeaderSize:])
 		}
 		g.maxTime = max(g.maxTime, w.maxTime)
-		t.kind = w.kind
+		t.lastRecordKind = w.kind
 		g.hasBatchTables = g.hasBatchTables || w.kind == KindBatches
 	}
 	g.entries++
-	t.logPos = g.after
+	t.logPos = g.logPosAfter
 }
 
 // awaitQueueSpace blocks until appends are not paused and size more bytes fit into the write queue. l.mu is held, and
@@ -570,29 +572,29 @@ func (l *Log) awaitQueueSpace(size int64) error {
 		if err := l.checkWritable(); err != nil {
 			return err
 		}
-		fits := func() bool { return l.queue.bytes == 0 || l.queue.bytes+int(size) <= maxQueued }
+		fits := func() bool { return l.queue.bytes == 0 || l.queue.bytes+int(size) <= maxQueuedBytes }
 		switch {
 		case l.paused > 0:
-			l.changed.Wait()
+			l.stateChanged.Wait()
 		case fits():
 			return nil
 		case l.queue.state == committerRunning:
-			l.changed.Wait()
+			l.stateChanged.Wait()
 		default:
 			l.commitUntil(fits) // no other goroutine is draining the queue
 		}
 	}
 }
 
-// openGroup returns the write group (the entries that share one write and sync) to which an append is added. size is
-// the append's length in bytes, and span its number of offsets. The result is the last queued group if the append fits
-// there. Otherwise it is a new group, which starts a new segment if necessary. l.mu is held.
-func (l *Log) openGroup(size int64, span uint64) *writeGroup {
+// groupForAppend returns the write group (the entries that share one write and sync) to which an append is added. size
+// is the append's length in bytes, and span its number of offsets. The result is the last queued group if the append
+// fits there. Otherwise it is a new group, which starts a new segment if necessary. l.mu is held.
+func (l *Log) groupForAppend(size int64, span uint64) *writeGroup {
 	// The index stores offsets relative to the segment's first, in 32 bits.
-	fits := l.tail.pos+size <= l.tail.limit &&
-		l.tail.logPos.Offset-l.tail.start.Offset <= math.MaxUint32-span &&
+	fits := l.tail.filePos+size <= l.tail.maxFilePos &&
+		l.tail.logPos.Offset-l.tail.segmentStart.Offset <= math.MaxUint32-span &&
 		!l.rollsEarly(size)
-	if n := len(l.queue.groups); n > 0 && fits && len(l.queue.groups[n-1].buf)+int(size) <= maxGroup {
+	if n := len(l.queue.groups); n > 0 && fits && len(l.queue.groups[n-1].buf)+int(size) <= maxGroupBytes {
 		return l.queue.groups[n-1]
 	}
 	before := l.tail
@@ -601,18 +603,18 @@ func (l *Log) openGroup(size int64, span uint64) *writeGroup {
 	if !fits {
 		// Point l.tail, the place of the next entry, at a new segment. Its file is created when the group is written.
 		// Its size and the seed of its checksums are chosen now, because the entries are encoded before that. It counts
-		// as unfilled unless l.next has a file of this size ready that is already filled with zeros.
-		newSize = l.newSize(size)
+		// as notPrefilled unless l.nextSegment has a file of this size ready that is already filled with zeros.
+		newSize = l.newSegmentBytes(size)
 		newSeedValue = l.generateSeed()
 		l.tail = tail{
-			logPos:   before.logPos,
-			kind:     before.kind,
-			pos:      layout.SegmentHeaderSize,
-			limit:    layout.EntryLimit(newSize),
-			seed:     layout.NewSeed(newSeedValue),
-			start:    before.logPos,
-			created:  l.opts.Executor.Now().UnixMilli(),
-			unfilled: l.next.ready == nil || !l.next.ready.prefilled || l.next.ready.fileSize() != newSize,
+			logPos:         before.logPos,
+			lastRecordKind: before.lastRecordKind,
+			filePos:        layout.SegmentHeaderSize,
+			maxFilePos:     layout.EntryLimit(newSize),
+			seed:           layout.NewSeed(newSeedValue),
+			segmentStart:   before.logPos,
+			createdMillis:  l.opts.Executor.Now().UnixMilli(),
+			notPrefilled:   l.nextSegment.ready == nil || !l.nextSegment.ready.prefilled || l.nextSegment.ready.fileSize() != newSize,
 		}
 	}
 	g := l.queue.spare
@@ -620,7 +622,7 @@ func (l *Log) openGroup(size int64, span uint64) *writeGroup {
 	if g == nil {
 		g = new(writeGroup)
 	}
-	*g = writeGroup{buf: g.buf[:0], tailBefore: before, maxTime: layout.NoTime, newSize: newSize, newSeed: newSeedValue}
+	*g = writeGroup{buf: g.buf[:0], tailBefore: before, maxTime: layout.NoTime, newSegmentBytes: newSize, newSegmentSeed: newSeedValue}
 	l.queue.groups = append(l.queue.groups, g)
 	return g
 }
@@ -631,15 +633,15 @@ func (l *Log) openGroup(size int64, span uint64) *writeGroup {
 func (l *Log) rollsEarly(size int64) bool {
 	t := &l.tail
 	// Roll early only into a preallocated file, so that a full disk cannot reject the entry.
-	if l.next.ready == nil || layout.SizeFor(size) > l.next.ready.fileSize() {
+	if l.nextSegment.ready == nil || layout.SegmentSizeFor(size) > l.nextSegment.ready.fileSize() {
 		return false
 	}
 	if l.rollQueued() {
 		return false // a queued entry already starts a new segment, and will take the preallocated file
 	}
 	// Switching to a faster file pays off only if the active segment still has a lot of space to fill.
-	nextIsFaster := t.unfilled && l.next.ready.prefilled && t.limit-t.pos >= minEarlyRoll
-	return t.rollRequested || l.tooOld(t.created) || nextIsFaster
+	nextIsFaster := t.notPrefilled && l.nextSegment.ready.prefilled && t.maxFilePos-t.filePos >= minEarlyRollBytes
+	return t.rollRequested || l.tooOld(t.createdMillis) || nextIsFaster
 }
 
 // tooOld reports whether a segment with this creation time, in Unix milliseconds, has reached Options.SegmentAge.
@@ -672,7 +674,7 @@ func (l *Log) handOverQueue() {
 			}
 		})
 	}
-	l.changed.Broadcast()
+	l.stateChanged.Broadcast()
 }
 
 // commitAll commits until the queue is empty. l.mu is held, and released during system calls.
@@ -687,8 +689,8 @@ func (l *Log) commitUntil(shouldStop func() bool) {
 		if l.opts.Sync.always() {
 			l.awaitMoreAppends()
 		}
-		l.commitFirst()
-		l.changed.Broadcast()
+		l.commitOldestGroup()
+		l.stateChanged.Broadcast()
 	}
 	l.handOverQueue()
 }
@@ -697,8 +699,8 @@ func (l *Log) commitUntil(shouldStop func() bool) {
 // woken often append again at once. It yields the processor until a yield brings no new append, or a second group of
 // appends is queued. l.mu is held, and released while waiting.
 func (l *Log) awaitMoreAppends() {
-	for n := 0; len(l.queue.groups) > 0 && l.queue.groups[0].calls > n && len(l.queue.groups) == 1; {
-		n = l.queue.groups[0].calls
+	for n := 0; len(l.queue.groups) > 0 && l.queue.groups[0].appendCalls > n && len(l.queue.groups) == 1; {
+		n = l.queue.groups[0].appendCalls
 		l.mu.Unlock()
 		runtime.Gosched()
 		l.mu.Lock()
@@ -712,26 +714,26 @@ func (l *Log) pauseWrites() (resume func()) {
 	for {
 		switch {
 		case l.queue.state == committerRunning || l.exclusiveIO:
-			l.changed.Wait()
+			l.stateChanged.Wait()
 		case len(l.queue.groups) > 0:
 			l.commitAll()
 		default:
 			return func() {
 				l.paused--
-				l.changed.Broadcast()
+				l.stateChanged.Broadcast()
 			}
 		}
 	}
 }
 
-// commitFirst writes the oldest queued group of appends to disk, and wakes the callers that wait for it. l.mu is held,
-// and released during system calls. l.queue.state is committerRunning.
-func (l *Log) commitFirst() {
+// commitOldestGroup writes the oldest queued group of appends to disk, and wakes the callers that wait for it. l.mu is
+// held, and released during system calls. l.queue.state is committerRunning.
+func (l *Log) commitOldestGroup() {
 	g := l.queue.groups[0]
 	l.queue.groups = slices.Delete(l.queue.groups, 0, 1) // reuses the array
 	if l.failed == nil {
 		l.mu.Unlock()
-		fatal, err := l.commit(g)
+		fatal, err := l.writeAndIndex(g)
 		l.mu.Lock()
 		if err != nil && fatal {
 			err = l.fail(err)
@@ -754,18 +756,18 @@ func (l *Log) commitFirst() {
 
 // completeGroup updates the log's state after g, a group of appends that share one write, was written. l.mu is held.
 func (l *Log) completeGroup(g *writeGroup) {
-	l.written = g.after
+	l.writtenLogPos = g.logPosAfter
 	// If several callers shared this write, the next write may wait briefly for them to append again.
-	l.queue.concurrent = g.calls > 1
+	l.queue.lastWriteShared = g.appendCalls > 1
 	// Preallocate the next segment's file if it is time. The number of writes decides whether it is filled with zeros.
-	l.next.groups++
+	l.nextSegment.writesSinceRoll++
 	l.prepareNext()
 	l.stats.counts.Groups++
 	l.stats.counts.Entries += uint64(g.entries)
-	l.stats.counts.Records += g.after.Offset - g.tailBefore.logPos.Offset
+	l.stats.counts.Records += g.logPosAfter.Offset - g.tailBefore.logPos.Offset
 	l.stats.counts.Bytes += uint64(len(g.buf))
 	if l.opts.Sync.always() {
-		l.markDurable(g.after.Index)
+		l.markDurable(g.logPosAfter.Index)
 	}
 	if l.opts.ManualCommit {
 		// Commit may have been called for these entries before they were written. If so, show them to readers now.

@@ -439,7 +439,7 @@ func TestMetricsAndEvents(t *testing.T) {
 
 	s := (*l.segments.Load())[0]
 	s.data[layout.SegmentHeaderSize+100] ^= 1
-	_, _, err := l.Read(s.before.Offset)
+	_, _, err := l.Read(s.startLogPos.Offset)
 	require.ErrorIs(t, err, ErrCorrupt)
 	s.data[layout.SegmentHeaderSize+100] ^= 1
 	require.Equal(t, 1, seen["corrupted"])
@@ -608,7 +608,7 @@ func TestTooManyOffsetsStartSegment(t *testing.T) {
 	l := open(t, "d", Options{FS: vfs.NewMem(), Executor: manual(), SegmentBytes: MinSegmentBytes})
 	require.NoError(t, l.Reset(Position{Index: 5, Term: 1, Offset: 1 << 33}, State{}))
 	first := appendValue(t, l, "a")
-	l.tail.start.Offset = first + 2 - math.MaxUint32 // as if the segment started there
+	l.tail.segmentStart.Offset = first + 2 - math.MaxUint32 // as if the segment started there
 	appendValue(t, l, "b")
 	require.EqualValues(t, 1, l.Metrics().Rolls)
 	appendValue(t, l, "c")

@@ -19,7 +19,7 @@ func (e *Entry) Batches() iter.Seq2[batch.Row, []byte] {
 	return func(yield func(batch.Row, []byte) bool) {
 		switch e.Kind {
 		case KindData:
-			yield(batch.Row{Count: e.Span, Offset: e.Offset, Length: uint32(len(e.Body)), Checksum: e.Checksum}, e.Body)
+			yield(batch.Row{Count: e.OffsetCount, Offset: e.Offset, Length: uint32(len(e.Body)), Checksum: e.Checksum}, e.Body)
 		case KindBatches:
 			// Parsing cannot fail once the entry's checksum has been verified.
 			if t, err := batch.ParseCleaned(e.Body); err == nil {
@@ -67,11 +67,11 @@ type RecordReader struct {
 	batch batch.Reader // of the current batch
 	count int
 	// The following fields describe the batches after the current one.
-	table        batch.Table // of all batches; nil if the entry has a single one
-	row          int         // number of the next batch
-	rest         []byte
-	next         uint64 // offset of the first record in rest
-	decompressed []byte // buffer for a decompressed batch
+	table           batch.Table // of all batches; nil if the entry has a single one
+	nextBatchNum    int         // number of the next batch
+	rest            []byte
+	nextBatchOffset uint64 // offset of the first record in rest
+	decompressed    []byte // buffer for a decompressed batch
 }
 
 // Count returns the number of records in the entry.
@@ -95,29 +95,29 @@ func (r *RecordReader) Next(rec *Record) (bool, error) {
 // start points r at the body of an entry whose first record is at baseOffset. It skips the batches that end before
 // fromOffset. r keeps its decompression buffer.
 func (r *RecordReader) start(kind Kind, baseOffset uint64, body []byte, fromOffset uint64) (err error) {
-	r.table, r.row = nil, 0
+	r.table, r.nextBatchNum = nil, 0
 	if kind != KindBatches {
 		return r.open(body, baseOffset)
 	}
 	if r.table, err = batch.ParseCleaned(body); err != nil {
 		return err
 	}
-	r.batch, r.rest, r.next = batch.Reader{}, body[len(r.table):], baseOffset
+	r.batch, r.rest, r.nextBatchOffset = batch.Reader{}, body[len(r.table):], baseOffset
 	_, err = r.nextBatch(fromOffset)
 	return err
 }
 
-// more reports whether there are batches after the current one.
-func (r *RecordReader) more() bool { return r.row < r.table.Len() }
+// hasMoreBatches reports whether there are batches after the current one.
+func (r *RecordReader) hasMoreBatches() bool { return r.nextBatchNum < r.table.Len() }
 
 // nextBatch advances r to the next batch whose last offset is at least fromOffset. It skips removed batches (gaps), and
 // returns false if no batch is left.
 func (r *RecordReader) nextBatch(fromOffset uint64) (bool, error) {
-	for r.more() {
-		row, first := r.table.Row(r.row), r.next
+	for r.hasMoreBatches() {
+		row, first := r.table.Row(r.nextBatchNum), r.nextBatchOffset
 		body := r.rest[:row.Length:row.Length]
-		r.row, r.rest, r.next = r.row+1, r.rest[row.Length:], first+uint64(row.Count)
-		if r.next > fromOffset && !row.IsGap() {
+		r.nextBatchNum, r.rest, r.nextBatchOffset = r.nextBatchNum+1, r.rest[row.Length:], first+uint64(row.Count)
+		if r.nextBatchOffset > fromOffset && !row.IsGap() {
 			return true, r.open(body, first)
 		}
 	}

@@ -78,7 +78,7 @@ func TestBatchesAreVerified(t *testing.T) {
 	e, lease, err := l.ReadEntry(1)
 	require.NoError(t, err)
 	require.Equal(t, body, e.Body)
-	require.EqualValues(t, 3, e.Span)
+	require.EqualValues(t, 3, e.OffsetCount)
 	lease.Release()
 	report, err := l.Verify(t.Context(), nil)
 	require.NoError(t, err)
@@ -117,7 +117,7 @@ func TestBatchesEndData(t *testing.T) {
 	refused()
 
 	// Control entries remain when retention has removed all records. Then the state decides.
-	require.NoError(t, l.SetState(State{Topics: true}))
+	require.NoError(t, l.SetState(State{HasTopics: true}))
 	for range 40 {
 		last := l.LastPosition()
 		require.NoError(t, l.WriteEntries(NewEntry(last.Index+1, last.Term, KindControl, make([]byte, 1000))))
@@ -227,7 +227,7 @@ func rawRecords(t *testing.T, l *Log, offset, limit uint64) (out []Record) {
 		if len(raw.Bytes) == 0 {
 			return out
 		}
-		offset = raw.Next
+		offset = raw.NextOffset
 		entries, err := newEntryReader(raw)
 		require.NoError(t, err)
 		for {
@@ -258,7 +258,7 @@ func TestKeep(t *testing.T) {
 	ex := executor.NewManual(time.Unix(1, 0))
 	l := open(t, "d",
 		Options{FS: vfs.NewMem(), SegmentBytes: MinSegmentBytes, Executor: ex, RetentionBytes: 3 * MinSegmentBytes})
-	require.NoError(t, l.SetState(State{Topics: true, Keep: 60}))
+	require.NoError(t, l.SetState(State{HasTopics: true, KeepFromIndex: 60}))
 	for range 100 {
 		appendParts(t, l, part{values: []string{string(make([]byte, 1000))}})
 	}
@@ -269,7 +269,7 @@ func TestKeep(t *testing.T) {
 	require.Greater(t, first, uint64(40))
 	require.LessOrEqual(t, first, uint64(60))
 
-	require.NoError(t, l.SetState(State{Keep: 60}))
+	require.NoError(t, l.SetState(State{KeepFromIndex: 60}))
 	require.NoError(t, l.TruncatePrefix(90))
 	require.Greater(t, l.CleanedEnd().Index+1, uint64(60), "Keep has no effect without topics")
 	require.NoError(t, l.Close())

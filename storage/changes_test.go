@@ -80,16 +80,16 @@ func (l *changingLog) grow(r *rand.Rand, summarize func()) error {
 // maintain cleans some segments, or builds an index again.
 func (l *changingLog) maintain(r *rand.Rand) error {
 	committed := l.EndOffset()
-	sealed := slices.DeleteFunc(l.Sealed(), func(s Segment) bool { return s.Last.Offset > committed })
+	sealed := slices.DeleteFunc(l.Sealed(), func(s Segment) bool { return s.EndLogPos.Offset > committed })
 	if len(sealed) < 10 {
 		return nil
 	}
 	i := r.IntN(len(sealed) - 2)
 	var err error
 	if r.IntN(3) == 0 {
-		err = l.Repair(sealed[i].Last.Index, nil)
+		err = l.Repair(sealed[i].EndLogPos.Index, nil)
 	} else {
-		err = l.Clean(sealed[i].Before.Index, sealed[i+r.IntN(3)].Last.Index, func(_ uint64, row batch.Row, body []byte) ([]byte, error) {
+		err = l.Clean(sealed[i].StartLogPos.Index, sealed[i+r.IntN(3)].EndLogPos.Index, func(_ uint64, row batch.Row, body []byte) ([]byte, error) {
 			if row.Offset%3 > 0 {
 				return nil, nil
 			}

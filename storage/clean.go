@@ -14,9 +14,9 @@ import (
 
 // Segment describes a segment file, usually a sealed one, which receives no more appends.
 type Segment struct {
-	Before Position // the log position before its first entry
-	Last   Position // the log position after its last entry
-	Bytes  int64    // size of its entries, with their headers
+	StartLogPos Position // the log position before its first entry
+	EndLogPos   Position // the log position after its last entry
+	Bytes       int64    // size of its entries, with their headers
 	// Cleaned says that entries, batches and records may be missing: see [Log.Clean].
 	Cleaned bool
 	// Age is the time since the segment was created; a cleaned segment has the age of the newest segment that it
@@ -31,7 +31,7 @@ func (l *Log) Sealed() []Segment { return l.describeSealed(l.sealedSegments()) }
 func (l *Log) describeSealed(segments []*segment) []Segment {
 	sealed, now := slices.Grow([]Segment(nil), len(segments)), l.opts.Executor.Now()
 	for _, s := range segments {
-		sealed = append(sealed, s.describe(s.last, now))
+		sealed = append(sealed, s.describe(s.endLogPos, now))
 	}
 	return sealed
 }
@@ -47,11 +47,11 @@ func (l *Log) SealedBefore(index uint64) (Segment, bool) { return l.sealedNear(i
 // or the one before it (step -1).
 func (l *Log) sealedNear(index uint64, step int) (Segment, bool) {
 	segments := l.sealedSegments()
-	i := step + sort.Search(len(segments), func(i int) bool { return segments[i].last.Index >= index })
+	i := step + sort.Search(len(segments), func(i int) bool { return segments[i].endLogPos.Index >= index })
 	if i < 0 || i >= len(segments) {
 		return Segment{}, false
 	}
-	return segments[i].describe(segments[i].last, l.opts.Executor.Now()), true
+	return segments[i].describe(segments[i].endLogPos, l.opts.Executor.Now()), true
 }
 
 // sealedSegments returns the sealed segments. Their bounds and sizes never change, so the caller needs no lock to read
@@ -64,13 +64,13 @@ func (l *Log) sealedSegments() []*segment {
 
 // describe returns the exported description of s. last is the log position after the last entry of s.
 func (s *segment) describe(last Position, now time.Time) Segment {
-	age := time.Duration(now.UnixMilli()-s.created) * time.Millisecond
+	age := time.Duration(now.UnixMilli()-s.createdMillis) * time.Millisecond
 	return Segment{
-		Before:  s.before,
-		Last:    last,
-		Bytes:   s.endPos.Load() - layout.SegmentHeaderSize,
-		Cleaned: s.cleaned,
-		Age:     age,
+		StartLogPos: s.startLogPos,
+		EndLogPos:   last,
+		Bytes:       s.endFilePos.Load() - layout.SegmentHeaderSize,
+		Cleaned:     s.cleaned,
+		Age:         age,
 	}
 }
 
@@ -101,7 +101,7 @@ type KeepFunc func(index uint64, row batch.Row, body []byte) ([]byte, error)
 //     the new segment is complete;
 //   - ErrTooLarge if the new segment would span 2^32 offsets or entries, or exceed 4 GiB;
 //   - *CorruptionError, ErrClosed, ErrReadOnly, or a full disk (see [IsFull]);
-//   - the error for an entry last that is not committed, or is protected by [State].Keep.
+//   - the error for an entry last that is not committed, or is protected by [State].KeepFromIndex.
 //
 // After an error that wraps ErrFailed, the log must be opened again, and may have the old segments or the new one.
 func (l *Log) Clean(after, last uint64, keep KeepFunc) error {
@@ -126,18 +126,18 @@ func (l *Log) clean(after, last uint64, keep KeepFunc) error {
 		l.mu.Unlock()
 		return err
 	}
-	seed := l.seedAfter(old[0]) // a new checksum seed, by which the old index files can be recognized as stale
+	seed := l.replacementSeed(old[0]) // a new checksum seed, by which the old index files can be recognized as stale
 	l.mu.Unlock()
 
 	newest := old[len(old)-1]
-	w, err := l.newCleaned(old[0].before, newest.created, seed)
+	w, err := l.newCleanedWriter(old[0].startLogPos, newest.createdMillis, seed)
 	if err != nil {
 		return err
 	}
 	c := cleaning{cleanedWriter: w, tableFilter: tableFilter{keep: keep}}
 	defer func() { l.releaseInBackground(c.pinned) }()
 	// Before copying, check that one segment can span all these indexes and offsets.
-	if err = w.fits(0, newest.last); err == nil {
+	if err = w.checkFits(0, newest.endLogPos); err == nil {
 		err = c.copyAll(old)
 	}
 	// A newer record may be the reason why an old one was removed, so it must be durable before the old one is gone.
@@ -146,7 +146,7 @@ func (l *Log) clean(after, last uint64, keep KeepFunc) error {
 	}
 	var s *segment
 	if err == nil {
-		s, err = w.finish(newest.last)
+		s, err = w.finish(newest.endLogPos)
 	}
 	if err != nil {
 		return errors.Join(err, l.discard(w.s))
@@ -188,8 +188,8 @@ func (r *retiredSegments) release() {
 // cleanable returns the sealed segments with the entry indexes (after, last]. It fails if they must not be rewritten
 // yet, because an entry is uncommitted or replication still needs it. l.mu is held.
 func (l *Log) cleanable(after, last uint64) ([]*segment, error) {
-	if l.opts.ManualCommit && last > l.visible.committed {
-		return nil, fmt.Errorf("only entries up to %d are committed", l.visible.committed)
+	if l.opts.ManualCommit && last > l.visible.commitIndex {
+		return nil, fmt.Errorf("only entries up to %d are committed", l.visible.commitIndex)
 	}
 	if keep := l.keepFromIndex.Load(); keep > 0 && last >= keep {
 		return nil, fmt.Errorf("replication needs the entries from %d on", keep)
@@ -215,8 +215,8 @@ func (c *cleaning) copyAll(old []*segment) error {
 			return err
 		}
 		// Check that the entries that were read are consistent with the segment's recorded end.
-		if err := layout.CanEnd(at, s.last, s.cleaned); err != nil {
-			return s.corrupt(s.endPos.Load(), at.Index+1, at.Offset, err)
+		if err := layout.CheckSegmentEnd(at, s.endLogPos, s.cleaned); err != nil {
+			return s.corruptionAt(s.endFilePos.Load(), at.Index+1, at.Offset, err)
 		}
 	}
 	return nil
@@ -259,7 +259,7 @@ func (c *cleaning) copyEntry(h layout.EntryHeader, body []byte) error {
 		return c.add(&h, left)
 	}
 	// A KindData body is a single batch. No table describes it, so build the row that the KeepFunc expects.
-	row := batch.Row{Count: h.Span, Offset: h.Offset, Length: uint32(len(body)), Checksum: h.BodyCRC}
+	row := batch.Row{Count: h.OffsetCount, Offset: h.Offset, Length: uint32(len(body)), Checksum: h.BodyCRC}
 	left, err := c.applyKeep(h.Index, &row, body)
 	if err != nil || left == nil {
 		return err

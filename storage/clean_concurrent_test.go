@@ -65,7 +65,7 @@ func TestCleanWhileInUse(t *testing.T) {
 			}
 			i := rng.IntN(len(sealed))
 			k := min(i+rng.IntN(5), len(sealed)-1)
-			err := l.Clean(sealed[i].Before.Index, sealed[k].Last.Index, func(_ uint64, r batch.Row, body []byte) ([]byte, error) {
+			err := l.Clean(sealed[i].StartLogPos.Index, sealed[k].EndLogPos.Index, func(_ uint64, r batch.Row, body []byte) ([]byte, error) {
 				return thin(t, body, func(delta uint64) bool { return isKept(r.Offset+delta) || rng.IntN(3) > 0 }), nil
 			})
 			if errors.Is(err, ErrNotSealed) {
@@ -164,7 +164,7 @@ func readRawKept(l *Log, rng *rand.Rand) error {
 		if err != nil {
 			return err
 		}
-		for ; next < raw.Next; next++ {
+		for ; next < raw.NextOffset; next++ {
 			if isKept(next) {
 				return fmt.Errorf("offset %d is missing", next)
 			}
@@ -239,7 +239,7 @@ func TestSyncWhileRemoving(t *testing.T) {
 		disk.syncs(t, l)
 	}
 	s := l.Sealed()
-	require.NoError(t, l.Clean(s[0].Before.Index, s[2].Last.Index, func(uint64, batch.Row, []byte) ([]byte, error) { return nil, nil }))
+	require.NoError(t, l.Clean(s[0].StartLogPos.Index, s[2].EndLogPos.Index, func(uint64, batch.Row, []byte) ([]byte, error) { return nil, nil }))
 	require.Equal(t, 2, removed)
 	disk.remove = nil
 	require.NoError(t, l.Close())

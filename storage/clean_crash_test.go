@@ -49,7 +49,7 @@ func TestCrashWhileCleaning(t *testing.T) {
 			require.NoError(t, e)
 			err = w.Add(&s)
 			lease.Release()
-			after = s.Through
+			after = s.ThroughIndex
 		}
 		return err
 	}
@@ -57,7 +57,7 @@ func TestCrashWhileCleaning(t *testing.T) {
 	changes := map[string]func(l *Log) error{
 		"clean": func(l *Log) error {
 			s := l.Sealed()
-			return l.Clean(s[0].Before.Index, s[2].Last.Index, func(index uint64, _ batch.Row, body []byte) ([]byte, error) {
+			return l.Clean(s[0].StartLogPos.Index, s[2].EndLogPos.Index, func(index uint64, _ batch.Row, body []byte) ([]byte, error) {
 				if index%3 > 0 {
 					return nil, nil
 				}
@@ -66,7 +66,7 @@ func TestCrashWhileCleaning(t *testing.T) {
 		},
 		"clean one": func(l *Log) error { // the names stay, so only the removal of the summary's file tells Open
 			s := l.Sealed()[1]
-			return l.Clean(s.Before.Index, s.Last.Index,
+			return l.Clean(s.StartLogPos.Index, s.EndLogPos.Index,
 				func(uint64, batch.Row, []byte) ([]byte, error) { return nil, nil })
 		},
 		"extend": func(l *Log) error {
@@ -85,8 +85,8 @@ func TestCrashWhileCleaning(t *testing.T) {
 			if err != nil {
 				return err
 			}
-			if err = receive(w, s.Before.Index, s.Last.Index-5); err == nil { // as if another node had removed the others
-				return w.Finish(s.Last)
+			if err = receive(w, s.StartLogPos.Index, s.EndLogPos.Index-5); err == nil { // as if another node had removed the others
+				return w.Finish(s.EndLogPos)
 			}
 			require.NoError(t, w.Discard())
 			return err
@@ -110,7 +110,7 @@ func crashAt(t *testing.T, op int, fault error, cleaned bool, change func(l *Log
 		l := logWith(t, disk, 150)
 		if cleaned {
 			s := l.Sealed()[0]
-			require.NoError(t, l.Clean(0, s.Last.Index, func(_ uint64, _ batch.Row, body []byte) ([]byte, error) { return body, nil }))
+			require.NoError(t, l.Clean(0, s.EndLogPos.Index, func(_ uint64, _ batch.Row, body []byte) ([]byte, error) { return body, nil }))
 		}
 		return disk, l
 	}

@@ -94,7 +94,7 @@ func TestReplaceDamagedSegment(t *testing.T) {
 		}
 		return nil, nil
 	}
-	last := l.Sealed()[1].Last
+	last := l.Sealed()[1].EndLogPos
 	require.NoError(t, l.Clean(0, last.Index, third))
 	require.NoError(t, source.Clean(0, last.Index, third))
 	want := contents(t, l)
@@ -122,13 +122,13 @@ func TestReplaceDamagedSegment(t *testing.T) {
 
 	w, s, err := l.Replace(below.Index)
 	require.NoError(t, err)
-	require.Equal(t, last, s.Last)
-	stored, lease, err := source.ReadStored(s.Before.Index, s.Last.Index, 1<<20)
+	require.Equal(t, last, s.EndLogPos)
+	stored, lease, err := source.ReadStored(s.StartLogPos.Index, s.EndLogPos.Index, 1<<20)
 	require.NoError(t, err)
-	require.Equal(t, last, stored.Upto)
+	require.Equal(t, last, stored.LastKnownLogPos)
 	require.NoError(t, w.Add(&stored))
 	lease.Release()
-	require.NoError(t, w.Finish(s.Last))
+	require.NoError(t, w.Finish(s.EndLogPos))
 	require.Equal(t, want, contents(t, l))
 	ranges, err := l.Damaged(damage)
 	require.NoError(t, err)

@@ -121,7 +121,7 @@ func (m *cleanModel) clean(l *Log) error {
 	}
 	i := m.rng.IntN(len(sealed))
 	k := i + m.rng.IntN(min(len(sealed)-i, 4))
-	from, to := sealed[i].Before, sealed[k].Last
+	from, to := sealed[i].StartLogPos, sealed[k].EndLogPos
 	rare := m.rng.IntN(4) // how often something remains
 	gone := map[[2]uint64]bool{}
 	err := l.Clean(from.Index, to.Index, func(index uint64, r batch.Row, body []byte) ([]byte, error) {
@@ -213,8 +213,8 @@ func (m *cleanModel) raw(l *Log, from uint64) {
 	for offset := from; offset < endOffset; {
 		raw, lease, err := l.ReadRaw(offset, math.MaxUint64, m.rng.IntN(2000))
 		require.NoError(t, err)
-		require.Greater(t, raw.Next, offset)
-		require.True(t, len(raw.Bytes) > 0 || raw.Next == endOffset)
+		require.Greater(t, raw.NextOffset, offset)
+		require.True(t, len(raw.Bytes) > 0 || raw.NextOffset == endOffset)
 		entries, err := newEntryReader(raw)
 		require.NoError(t, err)
 		for {
@@ -238,7 +238,7 @@ func (m *cleanModel) raw(l *Log, from uint64) {
 				}
 			}
 		}
-		offset = raw.Next
+		offset = raw.NextOffset
 		lease.Release()
 	}
 	require.Empty(t, want)
@@ -297,9 +297,9 @@ func (m *cleanModel) send(l *Log, after, last uint64) Stored {
 	m.t.Helper()
 	s, lease, err := l.ReadStored(after, last, m.rng.IntN(3000))
 	require.NoError(m.t, err)
-	require.Greater(m.t, s.Through, after)
-	require.LessOrEqual(m.t, s.Through, last)
-	require.LessOrEqual(m.t, s.Upto.Index, s.Through)
+	require.Greater(m.t, s.ThroughIndex, after)
+	require.LessOrEqual(m.t, s.ThroughIndex, last)
+	require.LessOrEqual(m.t, s.LastKnownLogPos.Index, s.ThroughIndex)
 	s.Bytes = slices.Clone(s.Bytes)
 	lease.Release()
 	return s
@@ -318,8 +318,8 @@ func (m *cleanModel) copy(l *Log) *Log {
 		for n := 1 + m.rng.IntN(10); (n > 0 || upto.Index == 0) && at < end.Index; n-- {
 			s := m.send(l, at, end.Index)
 			require.NoError(m.t, w.Add(&s))
-			if at = s.Through; s.Upto.Index > 0 {
-				upto = s.Upto
+			if at = s.ThroughIndex; s.LastKnownLogPos.Index > 0 {
+				upto = s.LastKnownLogPos
 			}
 		}
 		if m.rng.IntN(10) == 0 {
@@ -339,18 +339,18 @@ func (m *cleanModel) copy(l *Log) *Log {
 func (m *cleanModel) replace(l *Log) {
 	m.t.Helper()
 	base := l.CleanedEnd().Index
-	if len(l.Sealed()) == 0 || l.Sealed()[0].Last.Index > base {
+	if len(l.Sealed()) == 0 || l.Sealed()[0].EndLogPos.Index > base {
 		return
 	}
-	before := l.Sealed()[0].Before.Index
+	before := l.Sealed()[0].StartLogPos.Index
 	w, s, err := l.Replace(before + 1 + m.rng.Uint64N(base-before))
 	require.NoError(m.t, err)
-	for at := s.Before.Index; at < s.Last.Index; {
-		stored := m.send(l, at, s.Last.Index)
+	for at := s.StartLogPos.Index; at < s.EndLogPos.Index; {
+		stored := m.send(l, at, s.EndLogPos.Index)
 		require.NoError(m.t, w.Add(&stored))
-		at = stored.Through
+		at = stored.ThroughIndex
 	}
-	require.NoError(m.t, w.Finish(s.Last))
+	require.NoError(m.t, w.Finish(s.EndLogPos))
 }
 
 // TestCleanModel compares a log with a model, while segments are cleaned, merged and truncated, and the log is opened
@@ -397,7 +397,7 @@ func TestCleanModel(t *testing.T) {
 				case n < 97 && rng.IntN(2) == 0:
 					m.replace(l)
 				case n < 97 && len(l.Sealed()) > 0:
-					first := l.Sealed()[0].Before.Index
+					first := l.Sealed()[0].StartLogPos.Index
 					require.NoError(t, l.Repair(first+1+rng.Uint64N(l.LastPosition().Index-first), nil))
 				case n < 98:
 					copied := m.copy(l)
@@ -445,13 +445,13 @@ func TestCleanRefuses(t *testing.T) {
 	l.opts.Executor.(*executor.Manual).Advance(0)
 	sealed := l.Sealed()
 	require.Greater(t, len(sealed), 2)
-	last := sealed[1].Last
+	last := sealed[1].EndLogPos
 	all := func(_ uint64, _ batch.Row, body []byte) ([]byte, error) { return body, nil }
 	require.ErrorContains(t, l.Clean(0, last.Index, all), "only entries up to 0 are committed")
 	require.NoError(t, l.Commit(l.LastPosition().Index))
-	require.NoError(t, l.SetState(State{Keep: last.Index}))
+	require.NoError(t, l.SetState(State{KeepFromIndex: last.Index}))
 	require.ErrorContains(t, l.Clean(0, last.Index, all), "replication needs")
-	require.NoError(t, l.SetState(State{Keep: last.Index + 1}))
+	require.NoError(t, l.SetState(State{KeepFromIndex: last.Index + 1}))
 	require.ErrorIs(t, l.Clean(1, last.Index, all), ErrNotSealed)
 	require.ErrorIs(t, l.Clean(0, last.Index-1, all), ErrNotSealed)
 	failed := errors.New("failed")
@@ -469,7 +469,7 @@ func TestCleanRefuses(t *testing.T) {
 	require.NoError(t, l.Clean(0, last.Index, all))
 	checkAll(t, l, 150)
 	require.Equal(t, last, l.CleanedEnd())
-	require.Equal(t, last, l.Starts()[0])
+	require.Equal(t, last, l.SegmentStarts()[0])
 	requireNoEntry(t, l, last.Index-1, IndexError{Index: last.Index - 1, First: last.Index + 1, Last: 150})
 	require.ErrorIs(t, l.TruncateSuffix(last.Index-1), ErrCommitted)
 	require.NoError(t, l.Close())
@@ -487,7 +487,7 @@ func TestGapRowsAreRefused(t *testing.T) {
 		{Partition: 1, Count: 1, Length: uint32(len(b)), Checksum: batch.Checksum(b)}}), b...)
 	sum := batch.Checksum(body[:batch.TableBytes(2)])
 	l := open(t, "d", Options{FS: vfs.NewMem()})
-	e := Entry{Index: 1, Term: 1, Kind: KindBatches, Body: body, Checksum: sum, Born: sum}
+	e := Entry{Index: 1, Term: 1, Kind: KindBatches, Body: body, Checksum: sum, OriginalChecksum: sum}
 	require.ErrorIs(t, l.WriteEntries(e), batch.ErrMalformed)
 	require.Zero(t, l.LastPosition())
 	require.NoError(t, l.Close())
@@ -516,9 +516,9 @@ func TestSegmentWriterMisuse(t *testing.T) {
 	require.NoError(t, w.Add(good))
 	require.ErrorIs(t, w.Add(good), ErrCorrupt, "twice")
 	appendValue(t, l, "an append in the meantime")
-	require.ErrorIs(t, w.Finish(good.Upto), ErrNotNext)
+	require.ErrorIs(t, w.Finish(good.LastKnownLogPos), ErrNotNext)
 	require.ErrorIs(t, w.Add(good), errFinished)
-	require.ErrorIs(t, w.Finish(good.Upto), errFinished)
+	require.ErrorIs(t, w.Finish(good.LastKnownLogPos), errFinished)
 	require.NoError(t, w.Discard())
 	require.EqualValues(t, 21, l.LastPosition().Index)
 
@@ -526,7 +526,7 @@ func TestSegmentWriterMisuse(t *testing.T) {
 	require.NoError(t, err)
 	require.NoError(t, l.Close())
 	require.ErrorIs(t, w.Add(stored(21, 25)), ErrClosed)
-	require.ErrorIs(t, w.Finish(good.Upto), ErrClosed)
+	require.ErrorIs(t, w.Finish(good.LastKnownLogPos), ErrClosed)
 	require.Zero(t, disk.InUse())
 	l = open(t, "d", Options{FS: disk, Executor: manual()})
 	names, err := disk.List("d")
@@ -547,16 +547,16 @@ func TestExtendBeyondGap(t *testing.T) {
 	require.NoError(t, err)
 	s, _, err := source.ReadStored(5, 1<<41, 1<<20)
 	require.NoError(t, err)
-	require.Equal(t, Stored{Through: origin.Index, Upto: origin}, s)
+	require.Equal(t, Stored{ThroughIndex: origin.Index, LastKnownLogPos: origin}, s)
 	require.NoError(t, w.Add(&s))
-	s, lease, err := source.ReadStored(s.Through, 1<<41, 1<<20)
+	s, lease, err := source.ReadStored(s.ThroughIndex, 1<<41, 1<<20)
 	require.NoError(t, err)
 	require.ErrorIs(t, w.Add(&s), ErrTooLarge)
 	require.NoError(t, w.Finish(origin))
 	w, err = l.Extend()
 	require.NoError(t, err)
 	require.NoError(t, w.Add(&s))
-	require.NoError(t, w.Finish(s.Upto))
+	require.NoError(t, w.Finish(s.LastKnownLogPos))
 	lease.Release()
 	for range 2 {
 		require.Equal(t, source.LastPosition(), l.LastPosition())
@@ -581,7 +581,7 @@ func TestCleanReleasesOldSegments(t *testing.T) {
 	var old *segment
 	clean := func() {
 		current := (*l.segments.Load())[0]
-		require.NoError(t, l.Clean(0, current.last.Index, func(_ uint64, _ batch.Row, body []byte) ([]byte, error) {
+		require.NoError(t, l.Clean(0, current.endLogPos.Index, func(_ uint64, _ batch.Row, body []byte) ([]byte, error) {
 			require.True(t, old == nil || old.refs.Load() == 0)
 			return body, nil
 		}))
@@ -620,6 +620,6 @@ func TestReadRawAfterRemovedEntries(t *testing.T) {
 	raw, lease, err := l.ReadRaw(1, l.EndOffset(), 1)
 	require.NoError(t, err)
 	defer lease.Release()
-	require.Equal(t, l.EndOffset(), raw.Next)
+	require.Equal(t, l.EndOffset(), raw.NextOffset)
 	require.NotEmpty(t, raw.Bytes)
 }

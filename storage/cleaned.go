@@ -18,34 +18,34 @@ const writeChunk = 1 << 20
 // cleanedWriter sequentially writes a cleaned segment: one from which entries, batches and records may be missing, as
 // after compaction. The files have temporary names until the segment is added to the log.
 type cleanedWriter struct {
-	log  *Log
-	s    *segment  // the new segment; not memory-mapped yet, and its index is on the heap
-	buf  []byte    // the last bytes before pos, which are not written yet
-	pos  int64     // file position of the next entry
-	at   Position  // log position after the last entry
-	rows *liveRows // locates each partition's batches among those added so far
+	log        *Log
+	s          *segment          // the new segment; not memory-mapped yet, and its index is on the heap
+	buf        []byte            // the last bytes before pos, which are not written yet
+	filePos    int64             // file position of the next entry
+	logPos     Position          // log position after the last entry
+	batchIndex *activeBatchIndex // locates each partition's batches among those added so far
 }
 
-// newCleaned creates a temporary file for a cleaned segment (one from which records may be missing), and returns its
-// writer. startPos is the log position before the segment's first entry, and seed initializes its header checksums. The
-// caller must call finish, or discard the segment.
-func (l *Log) newCleaned(startPos Position, created int64, seed uint32) (*cleanedWriter, error) {
+// newCleanedWriter creates a temporary file for a cleaned segment (one from which records may be missing), and returns
+// its writer. startPos is the log position before the segment's first entry, and seed initializes its header checksums.
+// The caller must call finish, or discard the segment.
+func (l *Log) newCleanedWriter(startPos Position, created int64, seed uint32) (*cleanedWriter, error) {
 	path := l.tempName()
 	f, err := l.fs.Create(path)
 	if err != nil {
 		return nil, err
 	}
-	s := l.segmentIn(f, path)
+	s := l.segmentForFile(f, path)
 	s.index = &index{data: make([]byte, layout.IndexHeaderSize)}
-	h := layout.SegmentHeader{Before: startPos, Created: created, Seed: seed, Flags: layout.FlagCleaned}
+	h := layout.SegmentHeader{StartLogPos: startPos, Created: created, Seed: seed, Flags: layout.FlagCleaned}
 	s.initFromHeader(h)
 	buf := h.Encode() // grows up to writeChunk
-	return &cleanedWriter{log: l, s: s, buf: buf, pos: int64(len(buf)), at: startPos, rows: newLiveRows(0)}, nil
+	return &cleanedWriter{log: l, s: s, buf: buf, filePos: int64(len(buf)), logPos: startPos, batchIndex: newActiveBatchIndex(0)}, nil
 }
 
-// seedAfter returns a checksum seed for the segment that will replace s. It differs from the seed of s, so that the old
-// index files, which record the seed, are recognized as stale. l.mu is held.
-func (l *Log) seedAfter(s *segment) uint32 {
+// replacementSeed returns a checksum seed for the segment that will replace s. It differs from the seed of s, so that
+// the old index files, which record the seed, are recognized as stale. l.mu is held.
+func (l *Log) replacementSeed(s *segment) uint32 {
 	seed := l.generateSeed()
 	if seed == s.storedSeed {
 		seed++
@@ -53,11 +53,11 @@ func (l *Log) seedAfter(s *segment) uint32 {
 	return seed
 }
 
-// fits returns an error that wraps ErrTooLarge unless the segment can grow by size bytes and end at the log position p.
-// The limits come from the index file, which has 32 bits for a file position, a relative entry index or a relative
-// offset.
-func (w *cleanedWriter) fits(size int64, p Position) error {
-	before, end := &w.s.before, w.pos+size
+// checkFits returns an error that wraps ErrTooLarge unless the segment can grow by size bytes and end at the log
+// position p. The limits come from the index file, which has 32 bits for a file position, a relative entry index or a
+// relative offset.
+func (w *cleanedWriter) checkFits(size int64, p Position) error {
+	before, end := &w.s.startLogPos, w.filePos+size
 	sizeFits := end <= math.MaxUint32-2*layout.FooterSize
 	rangeFits := max(p.Index-before.Index, p.Offset-before.Offset) <= math.MaxUint32
 	if sizeFits && rangeFits {
@@ -71,7 +71,7 @@ func (w *cleanedWriter) fits(size int64, p Position) error {
 func (w *cleanedWriter) add(h *layout.EntryHeader, body []byte) error {
 	h.BodyLen = uint32(len(body))
 	size := layout.EntrySize(h.BodyLen)
-	if err := w.fits(size, h.After()); err != nil {
+	if err := w.checkFits(size, h.LogPosAfter()); err != nil {
 		return err
 	}
 	if len(w.buf)+int(size) > writeChunk {
@@ -89,24 +89,24 @@ func (w *cleanedWriter) add(h *layout.EntryHeader, body []byte) error {
 	// Update the sparse index, which has one point per interval. It is on the heap, and may have to grow first.
 	interval := int64(w.log.opts.IndexInterval)
 	ix := w.s.index
-	if need := layout.IndexHeaderSize + int(ix.count.Load()+size/interval+2)*layout.PointSize; need > len(ix.data) {
+	if need := layout.IndexHeaderSize + int(ix.pointCount.Load()+size/interval+2)*layout.PointSize; need > len(ix.data) {
 		ix.data = append(ix.data, make([]byte, max(need, 2*len(ix.data))-len(ix.data))...)
 	}
-	w.s.indexEntry(w.pos, h, body, interval)
+	w.s.indexEntry(w.filePos, h, body, interval)
 	// Update the index of each partition's batches.
 	if h.Kind == layout.KindBatches {
 		if t, err := batch.ParseCleaned(body); err == nil {
-			w.rows.add(w.pos, h.Term, t, body, false)
+			w.batchIndex.add(w.filePos, h.Term, t, body, false)
 		}
 	}
-	w.pos += size
-	w.at = h.After()
+	w.filePos += size
+	w.logPos = h.LogPosAfter()
 	return nil
 }
 
-// flush writes the buffered bytes, which end at the file position w.pos, to the new segment.
+// flush writes the buffered bytes, which end at the file position w.filePos, to the new segment.
 func (w *cleanedWriter) flush() error {
-	_, err := w.s.file.WriteAt(w.buf, w.pos-int64(len(w.buf)))
+	_, err := w.s.file.WriteAt(w.buf, w.filePos-int64(len(w.buf)))
 	w.buf = w.buf[:0]
 	return err
 }
@@ -118,20 +118,20 @@ func (w *cleanedWriter) finish(last Position) (*segment, error) {
 	s := w.s
 	// The index file stores entry indexes and offsets in 32 bits, relative to the segment's start, so last must not be
 	// too far away. That does not apply to an empty segment, which has nothing to index.
-	if w.pos > layout.SegmentHeaderSize {
-		if err := w.fits(0, last); err != nil {
+	if w.filePos > layout.SegmentHeaderSize {
+		if err := w.checkFits(0, last); err != nil {
 			return nil, err
 		}
 	}
-	s.last, s.sealed, s.footerPos = last, true, layout.FooterAt(w.pos)
-	s.endPos.Store(w.pos)
+	s.endLogPos, s.sealed, s.footerFilePos = last, true, layout.FooterAt(w.filePos)
+	s.endFilePos.Store(w.filePos)
 	// Pad with zeros up to the footer, which starts at a sector boundary.
-	w.buf = append(w.buf, make([]byte, s.footerPos-w.pos)...)
-	w.pos = s.footerPos
+	w.buf = append(w.buf, make([]byte, s.footerFilePos-w.filePos)...)
+	w.filePos = s.footerFilePos
 	if err := w.flush(); err != nil {
 		return nil, err
 	}
-	if err := s.writeFooter(s.footerPos); err != nil {
+	if err := s.writeFooter(s.footerFilePos); err != nil {
 		return nil, err
 	}
 	if err := w.log.timedSync(s, s.fileSize()); err != nil {
@@ -144,23 +144,23 @@ func (w *cleanedWriter) finish(last Position) (*segment, error) {
 		return nil, err
 	}
 	// Publish the in-memory index that locates each partition's batches in s.
-	s.partitions.sorted.Store(w.rows.sealed())
+	s.partitionIndex.sealed.Store(w.batchIndex.sealed())
 	return s, s.closeFiles()
 }
 
 // saveIndex moves the index of s from the heap to a file with a temporary name, durably.
 func (l *Log) saveIndex(s *segment) error {
-	count := s.index.count.Load()
+	count := s.index.pointCount.Load()
 	b := s.index.data[:layout.IndexHeaderSize+count*layout.PointSize]
 	ix, err := createIndex(l.fs, l.tempName(), int64(len(b)))
 	if err != nil {
 		return err
 	}
 	s.index = ix
-	ix.count.Store(count)
+	ix.pointCount.Store(count)
 	// Set the segment's own copy of the count now, because a backup or a background task may read it as soon as s is in
 	// the log.
-	s.points.Store(count)
+	s.indexPointCount.Store(count)
 	if _, err := ix.file.WriteAt(b, 0); err != nil {
 		return fmt.Errorf("write index: %w", err)
 	}
@@ -178,8 +178,8 @@ func (l *Log) sealedRange(after, last uint64) ([]*segment, error) {
 	i := searchSegments(segments, after+1)
 	// segments[i] must begin exactly after the entry "after". From there, look for a segment that ends exactly at last,
 	// and give up at the first unsealed one.
-	for k := i; i >= 0 && segments[i].before.Index == after && k < len(segments) && segments[k].sealed; k++ {
-		if segments[k].last.Index == last {
+	for k := i; i >= 0 && segments[i].startLogPos.Index == after && k < len(segments) && segments[k].sealed; k++ {
+		if segments[k].endLogPos.Index == last {
 			return segments[i : k+1], nil
 		}
 	}
@@ -199,9 +199,9 @@ func (l *Log) replaceSealed(old []*segment, s *segment, mayAddBatches bool) erro
 	defer resume()
 	err := l.checkWritable()
 	// The log may have changed while s was written. Check that it still has the old segments.
-	current, rangeErr := l.sealedRange(s.before.Index, s.last.Index)
+	current, rangeErr := l.sealedRange(s.startLogPos.Index, s.endLogPos.Index)
 	// Compare the checksum seeds instead of the pointers, because a repair may have swapped in an equivalent copy.
-	same := func(a, b *segment) bool { return a.before == b.before && a.storedSeed == b.storedSeed }
+	same := func(a, b *segment) bool { return a.startLogPos == b.startLogPos && a.storedSeed == b.storedSeed }
 	if err == nil && (rangeErr != nil || !slices.EqualFunc(current, old, same)) {
 		err = fmt.Errorf("%w any more", ErrNotSealed)
 	}
@@ -218,16 +218,16 @@ func (l *Log) replaceSealed(old []*segment, s *segment, mayAddBatches bool) erro
 		return errors.Join(err, l.discard(s))
 	}
 	l.exclusiveIO = true
-	files, err := l.swap(current, s, mayAddBatches, resume)
+	files, err := l.swapInCleaned(current, s, mayAddBatches, resume)
 	l.exclusiveIO = false
-	l.changed.Broadcast()
+	l.stateChanged.Broadcast()
 	if err != nil {
 		return err
 	}
 	// Deleting the old files is slow, so do it without the lock.
 	l.mu.Unlock()
 	defer l.mu.Lock()
-	if err := l.removeAside(current, files); err != nil {
+	if err := l.deleteRenamed(current, files); err != nil {
 		l.warnLeftoverFiles(err)
 	}
 	return nil
@@ -241,10 +241,10 @@ func (l *Log) releaseUnlocked(s *segment) {
 	Lease{s}.Release()
 }
 
-// moveAside gives temporary names to the files of segments that have left the log, deletes their indexes, and returns
-// the new paths. Deleting a large file is slow; renaming frees the name at once, so that syncs need not wait for the
-// deletion.
-func (l *Log) moveAside(segments []*segment) (files []string, err error) {
+// renameForDeletion gives temporary names to the files of segments that have left the log, deletes their indexes, and
+// returns the new paths. Deleting a large file is slow; renaming frees the name at once, so that syncs need not wait
+// for the deletion.
+func (l *Log) renameForDeletion(segments []*segment) (files []string, err error) {
 	for _, s := range segments {
 		s.markGone()
 		path := l.tempName()
@@ -257,8 +257,9 @@ func (l *Log) moveAside(segments []*segment) (files []string, err error) {
 	return files, err
 }
 
-// removeAside completes the removal of segments: it releases them, and deletes the files that moveAside has renamed.
-func (l *Log) removeAside(segments []*segment, files []string) (err error) {
+// deleteRenamed completes the removal of segments: it releases them, and deletes the files that renameForDeletion has
+// renamed.
+func (l *Log) deleteRenamed(segments []*segment, files []string) (err error) {
 	for _, s := range segments {
 		err = errors.Join(err, s.releaseLogRef())
 	}
@@ -268,27 +269,27 @@ func (l *Log) removeAside(segments []*segment, files []string) (err error) {
 	return err
 }
 
-// swap gives the rewritten segment s its final file name, and shows it to readers instead of the segments in old. It
-// calls resume as soon as appends may continue. It returns the temporary paths of the old files, which the caller must
-// delete. mayAddBatches is true if s may contain batches that the old segments do not.
+// swapInCleaned gives the rewritten segment s its final file name, and shows it to readers instead of the segments in
+// old. It calls resume as soon as appends may continue. It returns the temporary paths of the old files, which the
+// caller must delete. mayAddBatches is true if s may contain batches that the old segments do not.
 //
 // l.mu is held, and released during system calls. The caller has set l.exclusiveIO to keep other file operations out.
-func (l *Log) swap(old []*segment, s *segment, mayAddBatches bool, resume func()) (files []string, err error) {
+func (l *Log) swapInCleaned(old []*segment, s *segment, mayAddBatches bool, resume func()) (files []string, err error) {
 	l.mu.Unlock()
 	// The summaries (indexes over many segments) that describe the old segments are about to become stale.
-	err = l.forgetSummaries(spanOf(s), mayAddBatches)
+	err = l.forgetSummaries(entryRangeOf(s), mayAddBatches)
 	l.mu.Lock()
 	if err != nil {
 		return nil, errors.Join(err, l.discard(s))
 	}
-	if err := l.nameCleaned(old, s); err != nil {
+	if err := l.renameCleanedSegment(old, s); err != nil {
 		return nil, err
 	}
 	segments := *l.segments.Load()
 	i := searchSegments(segments, s.firstIndex())
 	// Record that entries may be missing up to the end of s, before readers can see s.
-	l.advanceCleanedEnd(new(Position(s.last)))
-	l.publish(slices.Concat(segments[:i], []*segment{s}, segments[i+len(old):]))
+	l.advanceCleanedEnd(new(Position(s.endLogPos)))
+	l.publishSegments(slices.Concat(segments[:i], []*segment{s}, segments[i+len(old):]))
 	if slices.Contains(old, l.active) {
 		l.active = s
 	}
@@ -299,9 +300,9 @@ func (l *Log) swap(old []*segment, s *segment, mayAddBatches bool, resume func()
 	// The rename has overwritten the file of old[0], so that segment must never be mapped again.
 	old[0].markGone()
 	// Write the partition index of s to its file. After that, the cache of mapped segments may evict s.
-	l.saveCleanedPartitions(s)
+	l.replacePartitionIndex(s)
 	l.allowUnmap(s)
-	if files, err = l.moveAside(old[1:]); err != nil { // gives the other old files their temporary names
+	if files, err = l.renameForDeletion(old[1:]); err != nil { // gives the other old files their temporary names
 		l.warnLeftoverFiles(err)
 	}
 	return files, nil
@@ -312,10 +313,10 @@ func (l *Log) warnLeftoverFiles(err error) {
 		"dir", l.dir, "err", err)
 }
 
-// nameCleaned durably gives the rewritten segment s its final file name. old lists the segments that s replaces. After
-// an error, s is released. If the rename found the disk full, the log is unchanged; any other error fails the log. l.mu
-// is held, and released during system calls. l.exclusiveIO is set.
-func (l *Log) nameCleaned(old []*segment, s *segment) error {
+// renameCleanedSegment durably gives the rewritten segment s its final file name. old lists the segments that s
+// replaces. After an error, s is released. If the rename found the disk full, the log is unchanged; any other error
+// fails the log. l.mu is held, and released during system calls. l.exclusiveIO is set.
+func (l *Log) renameCleanedSegment(old []*segment, s *segment) error {
 	l.mu.Unlock()
 	// Open compares the rewritten segments with a hash (fingerprint) in the state file. Save the hashes from both
 	// before and after the rename, so that a crash is safe at any time. Once the outcome is known, keep only one.
@@ -341,15 +342,15 @@ func (l *Log) nameCleaned(old []*segment, s *segment) error {
 	return errors.Join(l.fail(fmt.Errorf("rename %s: %w", s.path, err)), s.release())
 }
 
-// saveCleanedPartitions moves the partition index of the newly rewritten segment s from the heap to a file. It first
+// replacePartitionIndex moves the partition index of the newly rewritten segment s from the heap to a file. It first
 // deletes the index of the replaced segment, which has the same name. Errors are only logged, because the index can be
 // rebuilt.
-func (l *Log) saveCleanedPartitions(s *segment) {
-	x := &s.partitions
+func (l *Log) replacePartitionIndex(s *segment) {
+	x := &s.partitionIndex
 	x.loading.Lock()
 	defer x.loading.Unlock()
-	if err := l.fs.Remove(s.partitionsPath()); err != nil && !errors.Is(err, fs.ErrNotExist) {
-		l.opts.Logger.Warn("could not remove an old partition index", "file", s.partitionsPath(), "err", err)
+	if err := l.fs.Remove(s.partitionIndexPath()); err != nil && !errors.Is(err, fs.ErrNotExist) {
+		l.opts.Logger.Warn("could not remove an old partition index", "file", s.partitionIndexPath(), "err", err)
 	}
-	x.sorted.Store(l.savePartitions(s, x.sorted.Load()))
+	x.sealed.Store(l.savePartitionIndex(s, x.sealed.Load()))
 }

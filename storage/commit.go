@@ -15,28 +15,28 @@ import (
 // 1.1 KiB take 5.1 us and 3.6 us.
 const maxMappedWrite = 512
 
-// Under SyncAlways, once smallStreak writes in a row have had at most smallGroup bytes, the log writes zerosAhead bytes
-// of zeros after its end. Later small syncs are then faster, because they change no file metadata.
+// Under SyncAlways, once smallStreak writes in a row have had at most smallGroupBytes bytes, the log writes zerosAhead
+// bytes of zeros after its end. Later small syncs are then faster, because they change no file metadata.
 const (
-	zerosAhead  = 512 << 10
-	smallGroup  = 128 << 10
-	smallStreak = 8
+	zerosAhead      = 512 << 10
+	smallGroupBytes = 128 << 10
+	smallStreak     = 8
 )
 
 // zeroing tracks the zeros that are written ahead of small appends. The first sync of a preallocated block also changes
 // the file's metadata, which is slow. Zeroing many blocks at once lets one sync pay that cost for all of them. Only the
 // goroutine that writes the appends uses it.
 type zeroing struct {
-	end    int64 // position in the active segment up to which zeros were written
-	streak int   // number of small writes since the last large one, in this segment
+	endFilePos        int64 // position in the active segment up to which zeros were written
+	smallWritesInARow int   // number of small writes since the last large one, in this segment
 }
 
-// commit writes the group of appends g to the active segment or to a new one, makes it as durable as Options.Sync asks,
-// and indexes it. If it returns an error with fatal set, the caller must fail the log. After any other error, nothing
-// has changed.
-func (l *Log) commit(g *writeGroup) (fatal bool, err error) {
+// writeAndIndex writes the group of appends g to the active segment or to a new one, makes it as durable as
+// Options.Sync asks, and indexes it. If it returns an error with fatal set, the caller must fail the log. After any
+// other error, nothing has changed.
+func (l *Log) writeAndIndex(g *writeGroup) (fatal bool, err error) {
 	s := l.active
-	if g.rolls() {
+	if g.startsSegment() {
 		if s, err = l.newSegment(g); err != nil {
 			return false, fmt.Errorf("start a segment at offset %d: %w", g.tailBefore.logPos.Offset, err)
 		}
@@ -46,35 +46,35 @@ func (l *Log) commit(g *writeGroup) (fatal bool, err error) {
 		case !fatal:
 			// The disk was too full to start the new segment s.
 			err = errors.Join(err, l.discard(s))
-		case g.rolls():
+		case g.startsSegment():
 			err = errors.Join(err, s.release())
 		}
 		return fatal, err
 	}
-	if err := l.indexGroup(s, g, s.endPos.Load()); err != nil {
-		if g.rolls() {
+	if err := l.indexGroup(s, g, s.endFilePos.Load()); err != nil {
+		if g.startsSegment() {
 			err = errors.Join(err, s.release())
 		}
 		return true, err
 	}
 	if g.hasBatchTables {
 		// The entries name partitions, so also record where each partition's batches are.
-		s.indexPartitions(g.buf, s.endPos.Load())
+		s.indexPartitions(g.buf, s.endFilePos.Load())
 	}
 	if l.opts.ManualCommit && l.opts.Sync.always() {
 		// This log is a replica. Note in the state file that the entries are synced, so that recovery does not mistake
 		// damage in them for a torn write.
-		l.noteReplicaSync(g.after.Index)
+		l.noteReplicaSync(g.logPosAfter.Index)
 	}
-	s.last = g.after
-	s.endPos.Add(int64(len(g.buf)))
-	if g.rolls() {
+	s.endLogPos = g.logPosAfter
+	s.endFilePos.Add(int64(len(g.buf)))
+	if g.startsSegment() {
 		l.activate(s)
 	}
 	// Show the records to readers. On a replica, they stay hidden until Log.Commit is called.
 	if !l.opts.ManualCommit {
-		l.endOffset.Store(g.after.Offset)
-		l.grown.notify()
+		l.endOffset.Store(g.logPosAfter.Offset)
+		l.readerWakeup.notify()
 	}
 	return false, nil
 }
@@ -84,20 +84,20 @@ func (l *Log) commit(g *writeGroup) (fatal bool, err error) {
 func (l *Log) write(g *writeGroup, s *segment) (fatal bool, err error) {
 	// Each entry header records how far the log had been synced, for use by recovery. More may have been synced since g
 	// was encoded, so update its last header.
-	layout.StampDurableIndex(g.buf[g.lastEntryPos:], s.seed, l.durable.Load())
+	layout.StampDurableIndex(g.buf[g.lastEntryPos:], s.seed, l.durableIndex.Load())
 	fatal = true
 	switch {
-	case g.rolls(): // g is the first write to s
+	case g.startsSegment(): // g is the first write to s
 		l.zeroing = zeroing{} // zeroAhead starts over in the new file
 		fatal, err = l.startSegment(g, s)
 	case s.writeMapping != nil && (s.prefilled || len(g.buf) <= maxMappedWrite):
 		// If the write is small, or its pages are already cached (prefilled), a copy into the memory mapping is faster
 		// than a system call.
-		err = s.store(g.buf, s.endPos.Load())
+		err = s.store(g.buf, s.endFilePos.Load())
 	default:
-		_, err = s.file.WriteAt(g.buf, s.endPos.Load())
+		_, err = s.file.WriteAt(g.buf, s.endFilePos.Load())
 	}
-	if err == nil && l.opts.Sync.always() && !g.rolls() {
+	if err == nil && l.opts.Sync.always() && !g.startsSegment() {
 		// zeroAhead writes zeros to the blocks after g, which makes the following syncs faster.
 		if err = l.zeroAhead(g, s); err == nil {
 			err = l.timedSync(s, int64(len(g.buf)))
@@ -113,19 +113,19 @@ func (l *Log) write(g *writeGroup, s *segment) (fatal bool, err error) {
 // which doubles its time. So after several small writes in a row, zeroAhead overwrites the next blocks with zeros, and
 // one sync pays that cost for all of them. g is the group of appends that was just written to s.
 func (l *Log) zeroAhead(g *writeGroup, s *segment) error {
-	z, end := &l.zeroing, s.endPos.Load()+int64(len(g.buf))
-	if len(g.buf) > smallGroup {
+	z, end := &l.zeroing, s.endFilePos.Load()+int64(len(g.buf))
+	if len(g.buf) > smallGroupBytes {
 		// For large writes, writing each block twice would cost more than it saves.
-		z.streak = 0
+		z.smallWritesInARow = 0
 		return nil
 	}
-	z.streak = min(z.streak+1, smallStreak)
-	if z.streak < smallStreak || end <= z.end {
+	z.smallWritesInARow = min(z.smallWritesInARow+1, smallStreak)
+	if z.smallWritesInARow < smallStreak || end <= z.endFilePos {
 		return nil
 	}
 	// The earlier zeros are used up. End the new ones at a chunk boundary, within the segment's space for entries.
-	z.end = min((end+zerosAhead)&^(zeroChunk-1), g.tailBefore.limit)
-	err := writeZeros(s.file, end, z.end-end, zeroChunk, func() error { return nil })
+	z.endFilePos = min((end+zerosAhead)&^(zeroChunk-1), g.tailBefore.maxFilePos)
+	err := writeZeros(s.file, end, z.endFilePos-end, zeroChunk, func() error { return nil })
 	if IsFull(err) {
 		return nil // the zeros are only an optimization, and g itself has been written
 	}
@@ -137,7 +137,7 @@ func (l *Log) zeroAhead(g *writeGroup, s *segment) error {
 // header and an entry. A full disk before the rename leaves the log usable. All other errors are fatal, since the disk
 // may be failing.
 func (l *Log) startSegment(g *writeGroup, s *segment) (fatal bool, err error) {
-	b := append(s.ownHeader().Encode(), g.buf...)
+	b := append(s.makeHeader().Encode(), g.buf...)
 	err = l.timed(s, int64(len(b)), func() error { return s.file.WriteSync(b, 0) })
 	named := false
 	if err == nil {
@@ -206,26 +206,26 @@ func (l *Log) Commit(index uint64) error {
 	case l.closed:
 		return ErrClosed
 	}
-	l.visible.committed = max(l.visible.committed, index)
+	l.visible.commitIndex = max(l.visible.commitIndex, index)
 	return l.showCommitted()
 }
 
 // showCommitted shows readers all written entries that are committed. l.mu is held.
 func (l *Log) showCommitted() error {
-	index := min(l.visible.committed, l.written.Index)
-	if index <= l.visible.shown {
+	index := min(l.visible.commitIndex, l.writtenLogPos.Index)
+	if index <= l.visible.lastVisibleIndex {
 		return nil
 	}
-	p := l.written
+	p := l.writtenLogPos
 	if index != p.Index {
 		var err error
 		if p, err = l.PositionAfter(index); err != nil {
 			return fmt.Errorf("show committed entries: %w", err)
 		}
 	}
-	l.visible.shown = index
+	l.visible.lastVisibleIndex = index
 	l.endOffset.Store(p.Offset)
-	l.grown.notify()
+	l.readerWakeup.notify()
 	return nil
 }
 
@@ -256,11 +256,11 @@ func (l *Log) scheduleDurableIndexSync() {
 		return
 	}
 	l.scheduled.durableIndex = true
-	seen := l.durable.Load()
+	seen := l.durableIndex.Load()
 	l.background(idleAfter, func() {
 		l.mu.Lock()
 		l.scheduled.durableIndex = false
-		idle := l.durable.Load() == seen
+		idle := l.durableIndex.Load() == seen
 		if !idle {
 			l.scheduleDurableIndexSync()
 		}

@@ -237,7 +237,7 @@ func (r *crashRun) check() {
 		require.NoError(r.t, r.checkPartition(r.l, i))
 	}
 	if s := r.l.active; s != nil && !s.sealed {
-		require.True(r.t, layout.IsZero(s.data[s.endPos.Load():]), "bytes are left after the end")
+		require.True(r.t, layout.IsZero(s.data[s.endFilePos.Load():]), "bytes are left after the end")
 	}
 	user := string(r.l.State().Data)
 	require.Contains(r.t, r.user, user)
@@ -539,11 +539,11 @@ func (r *crashRun) reset() error {
 
 // repair replaces some entries with themselves, or rebuilds an index.
 func (r *crashRun) repair() error {
-	first, last := r.l.CleanedEnd().Index+1, r.l.LastPosition().Index
-	if last < first {
+	firstIndex, lastIndex := r.l.CleanedEnd().Index+1, r.l.LastPosition().Index
+	if lastIndex < firstIndex {
 		return nil
 	}
-	index := first + r.rng.Uint64N(last-first+1)
+	index := firstIndex + r.rng.Uint64N(lastIndex-firstIndex+1)
 	done := r.read()
 	entries, lease, err := r.l.ReadEntries(nil, index, index+r.rng.Uint64N(20), MaxEntryBytes)
 	done()

@@ -51,20 +51,20 @@ func (r *recovering) saveCuts(i int, invalidBytes int64) error {
 		return nil // a deliberate bug, only in test builds
 	}
 	s := r.segments[i]
-	pos := s.endPos.Load()
+	pos := s.endFilePos.Load()
 	// A crash while s was being sealed can leave just a footer after the entries. It has no records, so do not save it.
 	onlyFooter := s.footerFollows(pos) && pos+invalidBytes <= layout.FooterAt(pos)+layout.FooterSize
 	if invalidBytes > 0 && !onlyFooter {
-		if err := r.saveCut(s, pos, r.at); err != nil {
+		if err := r.saveCut(s, pos, r.recoveredLogPos); err != nil {
 			return err
 		}
 	}
-	for _, first := range r.starts[i+1:] {
+	for _, first := range r.firstIndexes[i+1:] {
 		later, err := r.openSegment(first)
 		if err != nil {
 			return err
 		}
-		err = r.saveCut(later, layout.SegmentHeaderSize, later.before)
+		err = r.saveCut(later, layout.SegmentHeaderSize, later.startLogPos)
 		if err := errors.Join(err, later.release()); err != nil {
 			return err
 		}
@@ -77,8 +77,8 @@ func (r *recovering) saveCuts(i int, invalidBytes int64) error {
 func (r *recovering) saveCut(s *segment, pos int64, logPos Position) error {
 	data := s.data[pos:r.endOfData(s, pos)]
 	name := fmt.Sprintf(cutNameFormat, logPos.Offset, xxhash.Sum64(data))
-	header := s.ownHeader()
-	header.Before = logPos
+	header := s.makeHeader()
+	header.StartLogPos = logPos
 	// The name includes a hash of the data. If it exists, an interrupted recovery has already saved these bytes.
 	if !slices.Contains(r.cutFiles, name) {
 		if err := r.createCutFile(name, header, data); err != nil {
@@ -99,9 +99,9 @@ func (r *recovering) saveCut(s *segment, pos int64, logPos Position) error {
 // can end with zeros, so it looks at the lengths in entry headers as well as for the last non-zero byte.
 func (r *recovering) endOfData(s *segment, pos int64) int64 {
 	lastEntryEnd := pos
-	// Beyond calls the function for each valid entry header that it finds in the rest of the file.
-	nonZeroEnd := r.walk(s).Beyond(pos, func(at int64, _ uint64) {
-		h, _ := layout.ParseEntryHeader(s.data[at:], s.seed) // Beyond has verified the header
+	// ScanLaterHeaders calls the function for each valid entry header that it finds in the rest of the file.
+	nonZeroEnd := r.walk(s).ScanLaterHeaders(pos, func(at int64, _ uint64) {
+		h, _ := layout.ParseEntryHeader(s.data[at:], s.seed) // ScanLaterHeaders has verified the header
 		lastEntryEnd = max(lastEntryEnd, at+layout.EntrySize(h.BodyLen))
 	})
 	return min(max(lastEntryEnd, nonZeroEnd), int64(len(s.data)))
@@ -147,8 +147,7 @@ func (l *Log) noteReplicaSync(index uint64) {
 		return // appends must not wait for a sync of the state file
 	}
 	defer l.state.mu.Unlock()
-	// Shared means that the log is replicated to other nodes.
-	if l.state.current.User.Shared && l.state.durableIndex < index {
+	if l.state.current.User.Replicated && l.state.durableIndex < index {
 		_ = l.state.saveDurableIndex(index, false) // if it fails, recovery recognizes less damage
 	}
 }

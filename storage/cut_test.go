@@ -109,7 +109,7 @@ func TestKilledReplicaKeepsItsDamagedLastEntry(t *testing.T) {
 	o := frozen(disk)
 	o.ManualCommit = true
 	l := open(t, "log", o)
-	require.NoError(t, l.SetState(State{Shared: true}))
+	require.NoError(t, l.SetState(State{Replicated: true}))
 	for i := range uint64(2) {
 		_, err := l.AppendEntries(NewEntry(i+1, 1, KindData, batch.Append(nil, []Record{{Value: []byte("a")}}, 1))).Wait()
 		require.NoError(t, err)

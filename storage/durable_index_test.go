@@ -63,7 +63,7 @@ func TestDurableIndexSurvivesPowerFailure(t *testing.T) {
 			for i := range 10 {
 				appendValue(t, l, fmt.Sprint(i))
 			}
-			end := l.tail.pos
+			end := l.tail.filePos
 			switch how {
 			case "idle":
 				require.NoError(t, l.Sync())

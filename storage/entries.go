@@ -103,30 +103,30 @@ func (l *Log) ReadHeaders(dst []Header, first, last uint64, maxBytes int) ([]Hea
 	return out, err
 }
 
-// Starts returns the log position at which each segment begins, oldest first. It omits the segments before
+// SegmentStarts returns the log position at which each segment begins, oldest first. It omits the segments before
 // [Log.CleanedEnd], where the part of the log that the cleaner has rewritten ends. The result may be empty.
 //
 // The cleaner works on whole segments, so these are the positions to which CleanedEnd can move. Raft's log begins at
 // CleanedEnd, so replication has to remember the cluster's membership only for these positions.
-func (l *Log) Starts() []Position {
+func (l *Log) SegmentStarts() []Position {
 	segments := *l.segments.Load()
 	cleanedEnd := l.cleanedEnd.Load().Index
 	starts := make([]Position, 0, len(segments))
 	for _, s := range segments {
-		if s.before.Index >= cleanedEnd {
-			starts = append(starts, s.before)
+		if s.startLogPos.Index >= cleanedEnd {
+			starts = append(starts, s.startLogPos)
 		}
 	}
 	return starts
 }
 
-// StartFrom returns the log position at which the first segment after the given entry index begins, or false if there
-// is no such segment. It ignores the old segments before [Log.CleanedEnd], from which entries may have been removed.
-// It uses a binary search, so it is cheaper than listing all starts with [Log.Starts].
-func (l *Log) StartFrom(index uint64) (Position, bool) {
+// NextSegmentStart returns the log position at which the first segment after the given entry index begins, or false if
+// there is no such segment. It ignores the old segments before [Log.CleanedEnd], from which entries may have been
+// removed. It uses a binary search, so it is cheaper than listing all starts with [Log.SegmentStarts].
+func (l *Log) NextSegmentStart(index uint64) (Position, bool) {
 	segments := *l.segments.Load()
 	if i := searchSegments(segments, max(index, l.cleanedEnd.Load().Index)) + 1; i < len(segments) {
-		return segments[i].before, true
+		return segments[i].startLogPos, true
 	}
 	return Position{}, false
 }
@@ -164,8 +164,8 @@ func (l *Log) positionAfter(index uint64) (p Position, s *segment, err error) {
 		return Position{}, nil, err
 	}
 	defer catchMmapFault(s.path, &err, debug.SetPanicOnFault(true))
-	_, h, err := s.locateIndex(index, s.endPos.Load())
-	return h.After(), s, err
+	_, h, err := s.locateIndex(index, s.endFilePos.Load())
+	return h.LogPosAfter(), s, err
 }
 
 // FindEntry returns the index of the entry that holds the record at offset. If this entry was removed (see
@@ -212,7 +212,7 @@ func (l *Log) indexRange() (first, last uint64) {
 		return first, first - 1
 	}
 	s := segments[len(segments)-1]
-	last = max(s.before.Index, first-1)
+	last = max(s.startLogPos.Index, first-1)
 	if s.pin() == nil {
 		if h, err := s.lastHeader(); err == nil {
 			last = h.Index
@@ -267,7 +267,7 @@ func segmentByIndex(segments []*segment, index uint64) *segment {
 // searchSegments returns i such that segments[i] is the only segment that can hold the entry with this index, or -1 if
 // the index is before all segments.
 func searchSegments(segments []*segment, index uint64) int {
-	return sort.Search(len(segments), func(i int) bool { return segments[i].before.Index >= index }) - 1
+	return sort.Search(len(segments), func(i int) bool { return segments[i].startLogPos.Index >= index }) - 1
 }
 
 // collect implements ReadEntries and ReadHeaders within one segment. It passes each entry with an index in [first,
@@ -277,7 +277,7 @@ func collect[T any](
 	s *segment, dst []T, first, last uint64, maxBytes int, convert func(h layout.EntryHeader, body []byte) (T, error),
 ) (out []T, err error) {
 	defer catchMmapFault(s.path, &err, debug.SetPanicOnFault(true))
-	end := s.endPos.Load()
+	end := s.endFilePos.Load()
 	pos, h, err := s.locateIndex(first, end)
 	if err != nil {
 		return dst, err
@@ -294,17 +294,17 @@ func collect[T any](
 			e, err = convert(h, s.data[pos+layout.EntryHeaderSize:][:h.BodyLen:h.BodyLen])
 		}
 		if err != nil && h.Index == first {
-			return dst, s.corrupt(pos, first, h.Offset, err)
+			return dst, s.corruptionAt(pos, first, h.Offset, err)
 		}
 		if err != nil {
 			return out, nil // a read that starts at this entry returns the error
 		}
 		out = append(out, e)
-		p := h.After()
+		p := h.LogPosAfter()
 		if pos = next; p.Index >= last || pos+layout.EntryHeaderSize > end {
 			return out, nil
 		}
-		if h, err = layout.ParseEntryHeader(s.data[pos:end], s.seed); err != nil || h.Follows(p) != nil {
+		if h, err = layout.ParseEntryHeader(s.data[pos:end], s.seed); err != nil || h.CheckFollows(p) != nil {
 			return out, nil
 		}
 	}
@@ -337,24 +337,24 @@ func withoutData(h layout.EntryHeader, body []byte) (Header, error) {
 }
 
 // headerOf finds the entry that holds the record at offset, or the next entry if cleaning has removed that one, and
-// verifies only its header. If the segment has no such entry, only two fields of the result are set: e.pos is where the
-// segment's entries end, and e.h.Index is the segment's last index plus 1.
+// verifies only its header. If the segment has no such entry, only two fields of the result are set: e.filePos is where
+// the segment's entries end, and e.h.Index is the segment's last index plus 1.
 func (s *segment) headerOf(offset uint64) (e foundEntry, err error) {
 	defer catchMmapFault(s.path, &err, debug.SetPanicOnFault(true))
-	end := s.endPos.Load()
-	e.pos, _, err = s.locate(offset, end)
+	end := s.endFilePos.Load()
+	e.filePos, _, err = s.locate(offset, end)
 	if errors.Is(err, ErrNoRecord) {
-		e.h.Index = s.last.Index + 1
+		e.h.Index = s.endLogPos.Index + 1
 		return e, nil
 	}
 	if err != nil {
 		return e, err
 	}
-	if e.h, e.body, err = layout.SplitEntry(s.data[e.pos:end], s.seed); err == nil {
+	if e.h, e.body, err = layout.SplitEntry(s.data[e.filePos:end], s.seed); err == nil {
 		err = s.checkFoundEntry(&e.h, offset)
 	}
 	if err != nil {
-		return e, s.corrupt(e.pos, e.h.Index, offset, err)
+		return e, s.corruptionAt(e.filePos, e.h.Index, offset, err)
 	}
 	return e, nil
 }
@@ -364,14 +364,14 @@ func (s *segment) headerOf(offset uint64) (e foundEntry, err error) {
 func (l *Log) RecordKind() Kind {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	return l.tail.kind
+	return l.tail.lastRecordKind
 }
 
 // lastRecordKind returns the kind of the newest entry with records in segments, or 0 if there is none. It skips damaged
 // segments.
 func lastRecordKind(segments []*segment) (kind Kind, err error) {
 	for _, s := range slices.Backward(segments) {
-		if s.last.Offset == s.before.Offset {
+		if s.endLogPos.Offset == s.startLogPos.Offset {
 			// The segment has no records.
 			continue
 		}
@@ -390,14 +390,14 @@ func lastRecordKind(segments []*segment) (kind Kind, err error) {
 // lastRecordKind returns the kind of the segment's last entry with records, or 0 if there is none. No entry may be
 // added meanwhile.
 func (s *segment) lastRecordKind() (Kind, error) {
-	if s.last.Offset == s.before.Offset {
+	if s.endLogPos.Offset == s.startLogPos.Offset {
 		return 0, nil
 	}
 	if s.cleaned { // the log cleaner drops all metadata entries, so the very last entry has records
 		h, err := s.lastHeader()
 		return Kind(h.Kind), err
 	}
-	e, err := s.headerOf(s.last.Offset - 1)
+	e, err := s.headerOf(s.endLogPos.Offset - 1)
 	return Kind(e.h.Kind), err
 }
 
@@ -405,7 +405,7 @@ func (s *segment) lastRecordKind() (Kind, error) {
 func (s *segment) lastHeader() (last layout.EntryHeader, err error) {
 	defer catchMmapFault(s.path, &err, debug.SetPanicOnFault(true))
 	// Scan from the last indexed entry to the end, and remember the last header.
-	_, _, err = s.seek(s.index.findEntry(uint32(s.endPos.Load()-1)), func(_ int64, h *layout.EntryHeader) bool {
+	_, _, err = s.seek(s.index.scanPosBefore(uint32(s.endFilePos.Load()-1)), func(_ int64, h *layout.EntryHeader) bool {
 		last = *h
 		return false
 	})
@@ -416,11 +416,11 @@ func (s *segment) lastHeader() (last layout.EntryHeader, err error) {
 // entry in the sparse index, and verifies each header. It returns errNotInSegment if it reaches the file position
 // endPos first.
 func (s *segment) locateIndex(index uint64, endPos int64) (pos int64, h layout.EntryHeader, err error) {
-	rel := index - s.before.Index - 1
+	rel := index - s.startLogPos.Index - 1
 	if rel > math.MaxUint32 {
 		return 0, h, errNotInSegment
 	}
-	for pos = s.index.findIndex(uint32(rel)); pos < endPos; {
+	for pos = s.index.scanPosForIndex(uint32(rel)); pos < endPos; {
 		if h, err = layout.ParseEntryHeader(s.data[pos:endPos], s.seed); err != nil {
 			// An earlier entry is damaged. Skip it instead of failing: another replica may have to fetch the wanted
 			// entry from here before it can help to repair the damage.
@@ -429,10 +429,10 @@ func (s *segment) locateIndex(index uint64, endPos int64) (pos int64, h layout.E
 				continue
 			}
 		} else if h.Index > index {
-			err = layout.ErrBreak // the indexes jump over the wanted one
+			err = layout.ErrOutOfSequence // the indexes jump over the wanted one
 		}
 		if err != nil {
-			return 0, h, s.corrupt(pos, index, h.Offset, err)
+			return 0, h, s.corruptionAt(pos, index, h.Offset, err)
 		}
 		if h.Index == index {
 			return pos, h, nil

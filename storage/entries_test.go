@@ -38,7 +38,7 @@ func TestEntriesModel(t *testing.T) {
 			p, err := l.PositionAfter(index)
 			require.NoError(t, err)
 			require.Equal(t, Position{
-				Index: index, Term: want.Term, Offset: want.Offset + uint64(want.Span), ChainHash: want.ChainHash,
+				Index: index, Term: want.Term, Offset: want.Offset + uint64(want.OffsetCount), ChainHash: want.ChainHash,
 			}, p)
 			maxBytes := rng.IntN(20_000)
 			prefix := []Entry{{Index: 77}}
@@ -190,12 +190,12 @@ func TestCompactedEntry(t *testing.T) {
 	e := data(1, 1, "a", "b")
 	require.NoError(t, errorOf(whole.AppendEntries(e).Wait()))
 	short := data(1, 1, "", "b")
-	short.Born = e.Checksum
+	short.OriginalChecksum = e.Checksum
 	require.NoError(t, errorOf(compacted.AppendEntries(short).Wait()))
 	require.Equal(t, whole.LastPosition(), compacted.LastPosition())
 	got, lease, err := compacted.ReadEntries(nil, 1, 1, 0)
 	require.NoError(t, err)
-	require.Equal(t, e.Checksum, got[0].Born)
+	require.Equal(t, e.Checksum, got[0].OriginalChecksum)
 	require.Equal(t, short.Checksum, got[0].Checksum)
 	lease.Release()
 }
@@ -221,16 +221,16 @@ func TestReadEntry(t *testing.T) {
 
 func TestStarts(t *testing.T) {
 	l := open(t, "d", Options{FS: vfs.NewMem(), Executor: manual(), SegmentBytes: MinSegmentBytes})
-	require.Empty(t, l.Starts())
+	require.Empty(t, l.SegmentStarts())
 	for i := range 100 {
 		appendValue(t, l, recordValue(i))
 	}
-	starts := l.Starts()
+	starts := l.SegmentStarts()
 	require.Greater(t, len(starts), 2)
 	require.Equal(t, l.CleanedEnd(), starts[0])
 	l.sealRolled()
 	require.NoError(t, l.TruncatePrefix(starts[1].Index+1))
-	require.Equal(t, starts[1:], l.Starts())
+	require.Equal(t, starts[1:], l.SegmentStarts())
 	require.Equal(t, starts[1], l.CleanedEnd())
 	require.NoError(t, l.Close())
 }

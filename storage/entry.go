@@ -55,20 +55,20 @@ type Entry struct {
 	Index uint64 // number of the entry; the first one is 1
 	Term  uint64 // term of the leader that proposed the entry; without replication, see [Log.Append]
 	// Offset is the offset of the first record; for a control entry, the offset of the next record. The log sets
-	// Offset, Span, ChainHash and DurableIndex: [Log.AppendEntries] ignores them.
-	Offset uint64
-	Span   uint32 // number of offsets that the entry takes up; 0 for a control entry
-	Kind   Kind
+	// Offset, OffsetCount, ChainHash and DurableIndex: [Log.AppendEntries] ignores them.
+	Offset      uint64
+	OffsetCount uint32 // number of offsets that the entry takes up; 0 for a control entry
+	Kind        Kind
 	// Body depends on Kind. KindData: one Kafka record batch, without the header fields before its attributes.
 	// KindBatches: a table that lists several batches and their checksums, followed by the batches. KindControl: the
 	// control message.
 	Body     []byte
 	Checksum uint32 // CRC-32C (Castagnoli) of Body; for KindBatches, only of the table
-	// Born is the checksum that the body had when the entry was created. It differs from Checksum if the body was
-	// compacted since. The chain hash includes Born, so that compaction does not change the chain hash.
-	Born         uint32
-	ChainHash    uint64 // hash of this entry and all entries before it; all nodes compute the same one
-	DurableIndex uint64 // all entries up to this index were durable when this one was written
+	// OriginalChecksum is the checksum that the body had when the entry was created. It differs from Checksum if the
+	// body was compacted since. The chain hash includes it, so that compaction does not change the chain hash.
+	OriginalChecksum uint32
+	ChainHash        uint64 // hash of this entry and all entries before it; all nodes compute the same one
+	DurableIndex     uint64 // all entries up to this index were durable when this one was written
 }
 
 // CheckBody returns an error unless an entry's body matches its [Entry].Checksum. For KindBatches, it also verifies the
@@ -77,12 +77,12 @@ func CheckBody(kind Kind, body []byte, checksum uint32) error {
 	return layout.CheckBody(uint8(kind), body, checksum)
 }
 
-// NewEntry returns an entry that refers to body. It sets both Checksum and Born, the original checksum, which stays the
+// NewEntry returns an entry that refers to body. It sets both Checksum and OriginalChecksum, which stays the
 // same when compaction later changes the body. If the body's table of batches is invalid, both are 0, and a log
 // refuses the entry.
 func NewEntry(index, term uint64, kind Kind, body []byte) Entry {
 	sum, _ := layout.BodyChecksum(uint8(kind), body)
-	return Entry{Index: index, Term: term, Kind: kind, Body: body, Checksum: sum, Born: sum}
+	return Entry{Index: index, Term: term, Kind: kind, Body: body, Checksum: sum, OriginalChecksum: sum}
 }
 
 // WithTable converts a KindData entry, which has one batch and no partition, to a KindBatches entry in which the batch
@@ -92,20 +92,20 @@ func (e *Entry) WithTable(previousChain uint64) (Entry, error) {
 	if len(e.Body) > MaxBatchBytes {
 		return Entry{}, tooLarge(len(e.Body), MaxBatchBytes)
 	}
-	row := batch.Row{Count: e.Span, Offset: e.Offset, Length: uint32(len(e.Body)), Checksum: e.Checksum}
+	row := batch.Row{Count: e.OffsetCount, Offset: e.Offset, Length: uint32(len(e.Body)), Checksum: e.Checksum}
 	table := batch.AppendTable(make([]byte, 0, batch.TableBytes(1)+len(e.Body)), []batch.Row{row})
 	sum := batch.Checksum(table)
 	h := layout.EntryHeader{
-		Index:        e.Index,
-		Offset:       e.Offset,
-		Term:         e.Term,
-		DurableIndex: e.DurableIndex,
-		Span:         e.Span,
-		Kind:         layout.KindBatches,
-		BodyCRC:      sum,
-		BornCRC:      sum, // the body's checksum when first appended, which compaction never changes
+		Index:           e.Index,
+		Offset:          e.Offset,
+		Term:            e.Term,
+		DurableIndex:    e.DurableIndex,
+		OffsetCount:     e.OffsetCount,
+		Kind:            layout.KindBatches,
+		BodyCRC:         sum,
+		OriginalBodyCRC: sum,
 	}
-	h.ChainHash = h.Link(previousChain)
+	h.ChainHash = h.ComputeChainHash(previousChain)
 	return asEntry(&h, append(table, e.Body...)), nil
 }
 
@@ -120,14 +120,14 @@ type Position struct {
 
 // payload is the content of an entry that is about to be appended, and has no header or offsets yet.
 type payload struct {
-	kind        Kind
-	index       uint64 // the index that the caller requires, or 0 for the next one
-	term        uint64 // the term that the caller requires, if index is not 0
-	span        uint32 // number of offsets that the entry takes up
-	size        int    // length of the body
-	body        []byte // nil if records is set
-	sum         uint32 // checksum of the body (Entry.Checksum)
-	originalSum uint32 // checksum that the body had before any compaction (Entry.Born)
+	kind             Kind
+	index            uint64 // the index that the caller requires, or 0 for the next one
+	term             uint64 // the term that the caller requires, if index is not 0
+	offsetCount      uint32 // number of offsets that the entry takes up
+	bodyBytes        int    // length of the body
+	body             []byte // nil if records is set
+	checksum         uint32 // checksum of the body (Entry.Checksum)
+	originalChecksum uint32 // checksum that the body had before any compaction (Entry.OriginalChecksum)
 	// records, if set, are encoded later, directly into the write buffer. Records without a timestamp get the value of
 	// now, in Unix milliseconds.
 	records []batch.Record
@@ -147,29 +147,28 @@ func appendEntry(dst []byte, s layout.Seed, p Position, durableIndex uint64, w *
 		Offset:       p.Offset,
 		Term:         w.term,
 		DurableIndex: durableIndex,
-		Span:         w.span,
+		OffsetCount:  w.offsetCount,
 		Kind:         uint8(w.kind),
 	}
-	// BornCRC is the checksum that the body had when it was first appended. Compaction changes only BodyCRC.
 	// w holds either new records, which are encoded here, or a body that is already encoded and has its checksums.
 	if w.records != nil {
 		dst = batch.Append(dst, w.records, w.now)
 		h.BodyCRC = batch.Checksum(dst[start+layout.EntryHeaderSize:])
-		h.BornCRC = h.BodyCRC
+		h.OriginalBodyCRC = h.BodyCRC
 	} else {
 		dst = append(dst, w.body...)
-		h.BodyCRC, h.BornCRC = w.sum, w.originalSum
+		h.BodyCRC, h.OriginalBodyCRC = w.checksum, w.originalChecksum
 	}
 	h.BodyLen = uint32(len(dst) - start - layout.EntryHeaderSize)
-	h.ChainHash = h.Link(p.ChainHash) // a hash of this entry and all earlier ones
+	h.ChainHash = h.ComputeChainHash(p.ChainHash) // a hash of this entry and all earlier ones
 	h.Put(dst[start:], s)
 	var padding [layout.EntryAlign]byte
 	dst = append(dst, padding[:layout.EntrySize(h.BodyLen)-int64(len(dst)-start)]...)
-	return dst, h.After()
+	return dst, h.LogPosAfter()
 }
 
 // asEntry returns the Entry for a header and a body.
 func asEntry(h *layout.EntryHeader, body []byte) Entry {
-	return Entry{Index: h.Index, Term: h.Term, Offset: h.Offset, Span: h.Span, Kind: Kind(h.Kind), Body: body,
-		Checksum: h.BodyCRC, Born: h.BornCRC, ChainHash: h.ChainHash, DurableIndex: h.DurableIndex}
+	return Entry{Index: h.Index, Term: h.Term, Offset: h.Offset, OffsetCount: h.OffsetCount, Kind: Kind(h.Kind), Body: body,
+		Checksum: h.BodyCRC, OriginalChecksum: h.OriginalBodyCRC, ChainHash: h.ChainHash, DurableIndex: h.DurableIndex}
 }

@@ -18,11 +18,11 @@ func (l *Log) Segments() (sealed, open []Segment) {
 	all, n := *l.segments.Load(), l.countSealed()
 	rest := all[n:]
 	for i, s := range rest {
-		last := l.written
+		last := l.writtenLogPos
 		if i+1 < len(rest) {
-			last = rest[i+1].before
+			last = rest[i+1].startLogPos
 		}
-		if last.Index > s.before.Index {
+		if last.Index > s.startLogPos.Index {
 			open = append(open, s.describe(last, l.opts.Executor.Now()))
 		}
 	}
@@ -43,32 +43,32 @@ func (l *Log) Roll() (last uint64, err error) {
 	defer allowClose()
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	if l.next.ready == nil && !l.next.preparing {
-		size := l.nextSize()
-		l.next.preparing = true
+	if l.nextSegment.ready == nil && !l.nextSegment.preparing {
+		size := l.nextSegmentBytes()
+		l.nextSegment.preparing = true
 		l.mu.Unlock()
 		// 0: no disk space has to remain free. false: do not fill the file with zeros.
 		s, err := l.preallocateSegment(size, 0, false)
 		l.mu.Lock()
-		l.next.preparing = false
+		l.nextSegment.preparing = false
 		if err != nil {
 			return 0, fmt.Errorf("start a segment: %w", err)
 		}
-		l.next.ready = s
+		l.nextSegment.ready = s
 	}
 	l.tail.rollRequested = true
 	return l.tail.logPos.Index, nil
 }
 
-// HasTruncated reports whether the file of a sealed segment still has bytes of entries that [Log.TruncateSuffix] has
-// removed. index is that of an entry in the segment. [Log.Clean] removes these bytes.
+// HasTruncatedBytes reports whether the file of a sealed segment still has bytes of entries that [Log.TruncateSuffix]
+// has removed. index is that of an entry in the segment. [Log.Clean] removes these bytes.
 //
 // Errors: *IndexError if the log has no such segment; *FaultError; ErrClosed.
-func (l *Log) HasTruncated(index uint64) (has bool, err error) {
+func (l *Log) HasTruncatedBytes(index uint64) (has bool, err error) {
 	err = l.scanSegment(index, func(s *segment) (err error) {
 		defer catchMmapFault(s.path, &err, debug.SetPanicOnFault(true))
 		// Truncated entries stay between the last valid entry and the footer, where there are otherwise only zeros.
-		has = s.footerPos > 0 && !layout.IsZero(s.data[s.endPos.Load():s.footerPos])
+		has = s.footerFilePos > 0 && !layout.IsZero(s.data[s.endFilePos.Load():s.footerFilePos])
 		return nil
 	})
 	return has, err
@@ -77,5 +77,5 @@ func (l *Log) HasTruncated(index uint64) (has bool, err error) {
 // HoldsRemoved reports whether snap refers to a segment that the log has since removed or replaced. The file of such a
 // segment is unlinked, but its bytes stay on the disk until the snapshot is released.
 func (l *Log) HoldsRemoved(snap *Snapshot) bool {
-	return slices.ContainsFunc(snap.files, func(f snapshotFile) bool { return f.s != nil && !l.has(f.s) })
+	return slices.ContainsFunc(snap.files, func(f snapshotFile) bool { return f.s != nil && !l.hasSegment(f.s) })
 }

@@ -33,7 +33,7 @@ func TestRoll(t *testing.T) {
 	add()
 	sealed, active := l.Segments()
 	require.Empty(t, sealed)
-	require.Equal(t, l.LastPosition(), active[0].Last)
+	require.Equal(t, l.LastPosition(), active[0].EndLogPos)
 	require.Equal(t, 2*time.Second, active[0].Age)
 
 	mem.Inject(nil)
@@ -47,7 +47,7 @@ func TestRoll(t *testing.T) {
 	sealed, active = l.Segments()
 	require.Len(t, sealed, 1)
 	require.Len(t, active, 1)
-	require.Equal(t, last, sealed[0].Last.Index)
+	require.Equal(t, last, sealed[0].EndLogPos.Index)
 
 	snap, err := l.Snapshot(func(saved []byte) ([]byte, error) { return saved, nil })
 	require.NoError(t, err)

@@ -20,8 +20,8 @@ const (
 // Excerpt is a range of consecutive entries of a log, including control entries, that can be written out as a
 // self-contained segment file, for example to archive it. Its methods must not be called concurrently.
 type Excerpt struct {
-	// Before is the log position before the first entry, and Last the log position after the last one.
-	Before, Last Position
+	// StartLogPos is the log position before the first entry, and EndLogPos the log position after the last one.
+	StartLogPos, EndLogPos Position
 
 	created int64      // creation time for the header of the segment file, in Unix milliseconds
 	runs    []entryRun // the encoded entries; each element comes from a single segment of the log
@@ -47,11 +47,11 @@ func (l *Log) Excerpt(after, last uint64, maxBytes int, pace func(bytes int)) (*
 	if err != nil {
 		return nil, err
 	}
-	e := &Excerpt{Before: before, Last: before, created: l.opts.Executor.Now().UnixMilli()}
+	e := &Excerpt{StartLogPos: before, EndLogPos: before, created: l.opts.Executor.Now().UnixMilli()}
 	for segments := 0; e.bytes < int64(maxBytes); {
-		stored, lease, err := l.ReadStored(e.Last.Index, last, min(maxBytes-int(e.bytes), excerptBuffer))
+		stored, lease, err := l.ReadStored(e.EndLogPos.Index, last, min(maxBytes-int(e.bytes), excerptBuffer))
 		if err == nil && (len(stored.Bytes) == 0 || stored.Format == FormatCleaned) {
-			err = &IndexError{Index: e.Last.Index + 1, First: l.CleanedEnd().Index + 1, Last: last}
+			err = &IndexError{Index: e.EndLogPos.Index + 1, First: l.CleanedEnd().Index + 1, Last: last}
 		}
 		if err != nil && len(e.runs) == 0 {
 			lease.Release()
@@ -68,7 +68,7 @@ func (l *Log) Excerpt(after, last uint64, maxBytes int, pace func(bytes int)) (*
 			break
 		}
 		e.runs = append(e.runs, entryRun{stored.Bytes, stored.Seed, lease})
-		e.Last, e.bytes = stored.Upto, e.bytes+int64(len(stored.Bytes))
+		e.EndLogPos, e.bytes = stored.LastKnownLogPos, e.bytes+int64(len(stored.Bytes))
 		if pace != nil {
 			pace(len(stored.Bytes))
 		}
@@ -79,18 +79,18 @@ func (l *Log) Excerpt(after, last uint64, maxBytes int, pace func(bytes int)) (*
 // DescribeSegment reads the header and the footer of a sealed segment of size bytes. The result has no Age. The error
 // is that of f, or wraps ErrCorrupt or ErrVersion.
 func DescribeSegment(f io.ReaderAt, size int64) (Segment, error) {
-	h, footer, err := parseEnds(f, size)
+	h, footer, err := parseHeaderAndFooter(f, size)
 	return Segment{
-		Before:  h.Before,
-		Last:    footer.Last,
-		Bytes:   footer.End - layout.SegmentHeaderSize,
-		Cleaned: h.Flags&layout.FlagCleaned != 0,
+		StartLogPos: h.StartLogPos,
+		EndLogPos:   footer.EndLogPos,
+		Bytes:       footer.EndFilePos - layout.SegmentHeaderSize,
+		Cleaned:     h.Flags&layout.FlagCleaned != 0,
 	}, err
 }
 
-// parseEnds reads and decodes the header and the footer of a sealed segment file of size bytes.
-func parseEnds(f io.ReaderAt, size int64) (h layout.SegmentHeader, footer layout.Footer, err error) {
-	head, foot, err := readEnds(f, size)
+// parseHeaderAndFooter reads and decodes the header and the footer of a sealed segment file of size bytes.
+func parseHeaderAndFooter(f io.ReaderAt, size int64) (h layout.SegmentHeader, footer layout.Footer, err error) {
+	head, foot, err := readHeaderAndFooter(f, size)
 	if err != nil {
 		return h, footer, err
 	}
@@ -110,12 +110,12 @@ func parseEnds(f io.ReaderAt, size int64) (h layout.SegmentHeader, footer layout
 //
 // The error is that of f, or wraps ErrVersion or ErrCorrupt. It is also ErrCorrupt if no entry follows startPos.
 func ExcerptOf(f io.ReaderAt, size, skipBytes int64, startPos Position) (*Excerpt, error) {
-	header, footer, err := parseEnds(f, size)
+	header, footer, err := parseHeaderAndFooter(f, size)
 	if err != nil {
 		return nil, err
 	}
-	from := layout.SegmentHeaderSize + min(max(skipBytes, 0), footer.End-layout.SegmentHeaderSize)
-	b := make([]byte, footer.End-from)
+	from := layout.SegmentHeaderSize + min(max(skipBytes, 0), footer.EndFilePos-layout.SegmentHeaderSize)
+	b := make([]byte, footer.EndFilePos-from)
 	if _, err := io.ReadFull(io.NewSectionReader(f, from, int64(len(b))), b); err != nil {
 		return nil, err
 	}
@@ -126,7 +126,7 @@ func ExcerptOf(f io.ReaderAt, size, skipBytes int64, startPos Position) (*Excerp
 		// Drop the entries up to startPos, and check that each later one follows its predecessor.
 		earlier := at == startPos && h.Index <= startPos.Index
 		if err == nil && !earlier {
-			err, at = h.Follows(at), h.After()
+			err, at = h.CheckFollows(at), h.LogPosAfter()
 		}
 		if err == nil && layout.EntrySize(h.BodyLen) > int64(len(b)) {
 			err = layout.ErrShortEntry
@@ -139,21 +139,21 @@ func ExcerptOf(f io.ReaderAt, size, skipBytes int64, startPos Position) (*Excerp
 			entries = b
 		}
 	}
-	if at == startPos || at != footer.Last {
+	if at == startPos || at != footer.EndLogPos {
 		return nil, fmt.Errorf("entries after %d: %w: they end at %d, and the segment at %d",
-			startPos.Index, ErrCorrupt, at.Index, footer.Last.Index)
+			startPos.Index, ErrCorrupt, at.Index, footer.EndLogPos.Index)
 	}
 	return &Excerpt{
-		Before:  startPos,
-		Last:    at,
-		created: header.Created,
-		runs:    []entryRun{{entries: entries, seed: header.Seed}},
-		bytes:   int64(len(entries)),
+		StartLogPos: startPos,
+		EndLogPos:   at,
+		created:     header.Created,
+		runs:        []entryRun{{entries: entries, seed: header.Seed}},
+		bytes:       int64(len(entries)),
 	}, nil
 }
 
 // Name returns the name for the segment file that [Excerpt.Write] produces.
-func (e *Excerpt) Name() string { return layout.SegmentName(e.Before.Index + 1) }
+func (e *Excerpt) Name() string { return layout.SegmentName(e.StartLogPos.Index + 1) }
 
 // Size returns the number of bytes that [Excerpt.Write] writes.
 func (e *Excerpt) Size() int64 {
@@ -184,8 +184,8 @@ func (e *Excerpt) Write(w io.Writer) error {
 		}
 		return err
 	}
-	header := layout.SegmentHeader{Before: e.Before, Created: e.created, Seed: e.runs[0].seed}
-	footer := layout.Footer{End: layout.SegmentHeaderSize + e.bytes, Last: e.Last, MaxTime: layout.NoTime}
+	header := layout.SegmentHeader{StartLogPos: e.StartLogPos, Created: e.created, Seed: e.runs[0].seed}
+	footer := layout.Footer{EndFilePos: layout.SegmentHeaderSize + e.bytes, EndLogPos: e.EndLogPos, MaxTime: layout.NoTime}
 	_ = write(header.Encode()) // out keeps its first error
 	seed := layout.NewSeed(header.Seed)
 	var head [layout.EntryHeaderSize]byte
@@ -202,7 +202,7 @@ func (e *Excerpt) Write(w io.Writer) error {
 	if err != nil {
 		return err
 	}
-	_, _ = write(zeros[:layout.FooterAt(footer.End)-footer.End]), write(footer.Encode())
+	_, _ = write(zeros[:layout.FooterAt(footer.EndFilePos)-footer.EndFilePos]), write(footer.Encode())
 	return out.Flush()
 }
 

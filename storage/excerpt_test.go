@@ -48,7 +48,7 @@ func excerpt(t testing.TB, l *Log, after, last uint64, maxBytes int) *Excerpt {
 func TestExcerptsFormALog(t *testing.T) {
 	const n = 200
 	l := excerptLog(t, vfs.NewMem(), n)
-	require.Greater(t, len(l.Starts()), 2)
+	require.Greater(t, len(l.SegmentStarts()), 2)
 	for _, maxBytes := range []int{1, 1500, MinSegmentBytes + 1000, math.MaxInt} {
 		disk := vfs.NewMem()
 		require.NoError(t, disk.MkdirAll("copy"))
@@ -62,12 +62,12 @@ func TestExcerptsFormALog(t *testing.T) {
 			file := excerptFile(t, e)
 			s, err := DescribeSegment(bytes.NewReader(file), e.Size())
 			require.NoError(t, err)
-			require.Equal(t, Segment{Before: at, Last: e.Last, Bytes: s.Bytes}, s)
-			require.True(t, s.Bytes <= int64(maxBytes) || e.Last.Index == at.Index+1, "%d bytes", s.Bytes)
+			require.Equal(t, Segment{StartLogPos: at, EndLogPos: e.EndLogPos, Bytes: s.Bytes}, s)
+			require.True(t, s.Bytes <= int64(maxBytes) || e.EndLogPos.Index == at.Index+1, "%d bytes", s.Bytes)
 			f, err := disk.Create("copy/" + e.Name())
 			require.NoError(t, err)
 			require.NoError(t, cmp.Or(f.WriteSync(file, 0), f.Close()))
-			at = e.Last
+			at = e.EndLogPos
 		}
 		require.Len(t, controls, n/10)
 		c := open(t, "copy", Options{AdoptSegments: true, FS: disk, ManualCommit: true})
@@ -84,10 +84,10 @@ func TestExcerptsFormALog(t *testing.T) {
 func TestExcerptLimits(t *testing.T) {
 	disk := vfs.NewMem()
 	l := excerptLog(t, disk, 3000)
-	starts := l.Starts()
+	starts := l.SegmentStarts()
 	for _, c := range [][3]uint64{{3, 7, 7}, {0, 3000, starts[maxExcerptSegments].Index}, {2999, 4000, 3000}} {
 		e := excerpt(t, l, c[0], c[1], math.MaxInt)
-		require.Equal(t, c[2], e.Last.Index)
+		require.Equal(t, c[2], e.EndLogPos.Index)
 		e.Release()
 	}
 	held := excerpt(t, l, 0, 5, math.MaxInt)
@@ -118,7 +118,7 @@ func TestExcerptEndsBeforeDamage(t *testing.T) {
 	l, name := excerptLog(t, disk, 9), "d/"+layout.SegmentName(1)
 	flipByte(t, disk, name, int64(bytes.Index(memFile(t, disk, name), []byte("record 5"))))
 	e := excerpt(t, l, 0, 9, math.MaxInt)
-	require.EqualValues(t, 4, e.Last.Index)
+	require.EqualValues(t, 4, e.EndLogPos.Index)
 	excerptFile(t, e)
 	_, err := l.Excerpt(4, 9, math.MaxInt, nil)
 	require.ErrorAs(t, err, new(*CorruptionError))
@@ -134,27 +134,27 @@ func TestExcerptOf(t *testing.T) {
 	}
 	var want []byte
 	for _, skip := range []int64{-1, 0, first.bytes} {
-		e, err := of(file, skip, first.Last)
+		e, err := of(file, skip, first.EndLogPos)
 		require.NoError(t, err)
-		require.Equal(t, [2]Position{first.Last, whole.Last}, [2]Position{e.Before, e.Last})
+		require.Equal(t, [2]Position{first.EndLogPos, whole.EndLogPos}, [2]Position{e.StartLogPos, e.EndLogPos})
 		want = excerptFile(t, e)
 		require.Len(t, want, int(first.Size()))
 	}
-	other := first.Last
+	other := first.EndLogPos
 	other.ChainHash++
-	for _, after := range []Position{{}, other, whole.Last, {Index: 9}} {
+	for _, after := range []Position{{}, other, whole.EndLogPos, {Index: 9}} {
 		_, err := of(file, 0, after)
 		require.ErrorIs(t, err, ErrCorrupt, after)
 	}
 	for _, skip := range []int64{8, first.bytes + 8, whole.bytes, math.MaxInt64} {
-		_, err := of(file, skip, first.Last)
+		_, err := of(file, skip, first.EndLogPos)
 		require.ErrorIs(t, err, ErrCorrupt, skip)
 	}
 	for at := range file {
-		_, err := of(file[:at], 0, first.Last)
+		_, err := of(file[:at], 0, first.EndLogPos)
 		require.ErrorIs(t, err, ErrCorrupt, "%d bytes", at)
 		file[at] ^= 1
-		if e, err := of(file, 0, first.Last); err == nil {
+		if e, err := of(file, 0, first.EndLogPos); err == nil {
 			require.Equal(t, want, excerptFile(t, e), "byte %d", at)
 		}
 		file[at] ^= 1
@@ -172,11 +172,11 @@ func FuzzExcerptOf(f *testing.F) {
 		f.Add(file[:len(file)-layout.FooterSize], end, end)
 	}
 	f.Fuzz(func(t *testing.T, entries []byte, end, skip int64) {
-		file := append(bytes.Clone(entries), layout.Footer{End: end, Last: e.Last}.Encode()...)
+		file := append(bytes.Clone(entries), layout.Footer{EndFilePos: end, EndLogPos: e.EndLogPos}.Encode()...)
 		if s, err := DescribeSegment(bytes.NewReader(file), int64(len(file))); err == nil {
 			require.Less(t, s.Bytes, int64(len(file)))
 		}
-		if got, err := ExcerptOf(bytes.NewReader(file), int64(len(file)), skip, e.Before); err == nil {
+		if got, err := ExcerptOf(bytes.NewReader(file), int64(len(file)), skip, e.StartLogPos); err == nil {
 			require.LessOrEqual(t, len(excerptFile(t, got)), len(file))
 		}
 	})

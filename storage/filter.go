@@ -21,14 +21,14 @@ import (
 func (r RawEntries) Filter(keep KeepFunc) (out RawEntries, err error) {
 	defer catchMmapFault("a segment", &err, debug.SetPanicOnFault(true))
 	tables, seed := tableFilter{keep: keep}, layout.NewSeed(r.Seed)
-	out = RawEntries{Format: r.Format, Seed: r.Seed, Next: r.Next}
+	out = RawEntries{Format: r.Format, Seed: r.Seed, NextOffset: r.NextOffset}
 	copied := false
 	for rest := r.Bytes; len(rest) > 0; {
 		h, body, next := splitVerified(rest)
 		changed := false
 		if h.Kind == layout.KindBatches {
 			if body, changed, err = tables.filter(&h, body); err != nil {
-				out.Next = h.Offset
+				out.NextOffset = h.Offset
 				return out, err
 			}
 		}

@@ -11,7 +11,7 @@ import (
 // state file stores this sum for the whole log, so that Open can detect files that were copied at different moments.
 func fingerprintOf(segments ...*segment) (sum uint64) {
 	for _, s := range segments {
-		sum += s.ownHeader().Fingerprint()
+		sum += s.makeHeader().Fingerprint()
 	}
 	return sum
 }
@@ -21,7 +21,7 @@ func fingerprintOf(segments ...*segment) (sum uint64) {
 func (r *recovering) checkFingerprint() error {
 	found := layout.EmptyFingerprint + fingerprintOf(r.segments...)
 	if !r.state.current.Fingerprints.Accept(found) {
-		return &CorruptionError{Path: r.state.path, Reason: layout.ErrMixed.Error()}
+		return &CorruptionError{Path: r.state.path, Reason: layout.ErrMixedCopy.Error()}
 	}
 	// While the cleaner replaces a segment, the state file accepts both the old and the new fingerprint, in case of a
 	// crash. From now on, accept only the one that matches the files.
@@ -38,12 +38,12 @@ func (l *Log) announceFingerprint(old []*segment, s *segment) (layout.Fingerprin
 	// Compaction may have removed a record from s because a newer entry overwrote its key. A copy of the directory that
 	// has s, but not that entry, would have lost the key. So save how far the log is synced: Open refuses a log that
 	// ends earlier. This write needs no sync (false), because the save below syncs the file.
-	if durable := l.durable.Load(); durable > l.state.durableIndex {
+	if durable := l.durableIndex.Load(); durable > l.state.durableIndex {
 		if err := l.state.saveDurableIndex(durable, false); err != nil {
 			return layout.Fingerprints{}, err
 		}
 	}
-	l.cleanedAsOf.Store(max(l.cleanedAsOf.Load(), l.durable.Load())) // the newest entry that compaction may have seen
+	l.cleanedAsOfIndex.Store(max(l.cleanedAsOfIndex.Load(), l.durableIndex.Load())) // the newest entry that compaction may have seen
 	next := l.state.current
 	next.Fingerprints.Next = next.Fingerprints.Present - fingerprintOf(old...) + fingerprintOf(s)
 	return next.Fingerprints, l.state.save(next)
@@ -58,9 +58,9 @@ func (sf *stateFile) settleFingerprint(sum uint64) {
 	sf.current.Fingerprints = layout.OnlyFingerprint(sum)
 }
 
-// CleanedAsOf returns the index of the newest entry that compaction may have taken into account. For example, if a
+// CleanedAsOfIndex returns the index of the newest entry that compaction may have taken into account. For example, if a
 // record was removed because entry 100 overwrote its key, the result is at least 100. The value is the last synced
 // index when a segment was last rewritten, or at Open.
 //
 // Call it after reading the segments, so that it covers what was read. It is safe for concurrent use.
-func (l *Log) CleanedAsOf() uint64 { return l.cleanedAsOf.Load() }
+func (l *Log) CleanedAsOfIndex() uint64 { return l.cleanedAsOfIndex.Load() }

@@ -28,7 +28,7 @@ func TestFormatExamples(t *testing.T) {
 		}
 	}
 	b := layout.SegmentHeader{Created: 1_700_000_000_000, Seed: 0x5eed}.Encode()
-	b, _ = appendEntry(b, layout.NewSeed(0x5eed), Position{}, 0, &payload{kind: KindData, term: 1, span: 1,
+	b, _ = appendEntry(b, layout.NewSeed(0x5eed), Position{}, 0, &payload{kind: KindData, term: 1, offsetCount: 1,
 		records: []Record{{Timestamp: 1_700_000_000_123, Key: []byte("k"), Value: []byte("hello")}}})
 	require.Equal(t, hex.EncodeToString(b), dumps[3])
 
@@ -39,9 +39,9 @@ func TestFormatExamples(t *testing.T) {
 		{Partition: 0, Count: 1, Offset: 900, Length: uint32(len(two)), Checksum: batch.Checksum(two)}})
 	require.Equal(t, hex.EncodeToString(table), dumps[1])
 
-	live := newLiveRows(MinSegmentBytes)
+	live := newActiveBatchIndex(MinSegmentBytes)
 	live.add(4096, 1, table, slices.Concat(table, one, two), true)
 	x := live.sealed()
-	b = append(layout.PartitionsHeader{Seed: 0x5eed, Last: Position{Index: 60, Term: 1, Offset: 1200, ChainHash: 0x1234}}.Encode(x.terms, x.rows), x.rows...)
+	b = append(layout.PartitionsHeader{Seed: 0x5eed, EndLogPos: Position{Index: 60, Term: 1, Offset: 1200, ChainHash: 0x1234}}.Encode(x.terms, x.rows), x.rows...)
 	require.Equal(t, hex.EncodeToString(b), dumps[2])
 }

@@ -250,7 +250,7 @@ func TestFullDiskBacksOff(t *testing.T) {
 	ex.Advance(2 * time.Second)
 	appendValue(t, l, "x")
 	ex.Advance(0)
-	require.NotNil(t, l.next.ready)
+	require.NotNil(t, l.nextSegment.ready)
 	require.NoError(t, l.Close())
 }
 
@@ -292,9 +292,9 @@ func TestNoEarlyRollWithoutPreparedSegment(t *testing.T) {
 	_, err = l.Append(Record{Value: value})
 	require.NoError(t, err)
 	a := l.AppendAsync(Record{Value: value}) // does not fit into the active segment
-	require.True(t, l.tail.unfilled)
+	require.True(t, l.tail.notPrefilled)
 	require.True(t, ex.Step()) // prepares the next segment
-	require.NotNil(t, l.next.ready)
+	require.NotNil(t, l.nextSegment.ready)
 	full(mem)
 	b := l.AppendAsync(Record{Value: []byte("b")})
 	_, err = a.Wait()
@@ -383,7 +383,7 @@ func TestPreparedSegmentLeavesSpaceToClean(t *testing.T) {
 			require.EqualValues(t, segment, l.Metrics().PreparedBytes)
 			require.Greater(t, disk.free(), free-segment-segment/16, "the prepared file takes only its own size")
 		}
-		require.NoError(t, l.Clean(0, l.Sealed()[0].Last.Index, keepFirst), "%d bytes were free", free)
+		require.NoError(t, l.Clean(0, l.Sealed()[0].EndLogPos.Index, keepFirst), "%d bytes were free", free)
 		require.NoError(t, l.Close())
 	}
 }

@@ -47,7 +47,7 @@ func writeGolden(t *testing.T) *vfs.Mem {
 	ex := executor.NewManual(time.UnixMilli(1_700_000_000_000))
 	l := open(t, "d", Options{FS: mem, Executor: ex, SegmentBytes: MinSegmentBytes, IndexInterval: 512})
 	require.NoError(t, l.Reset(Position{Index: 5, Term: 2, Offset: 7, ChainHash: 0x1234567890abcdef}, State{}))
-	require.NoError(t, l.SetState(State{Data: []byte("state of the log's user"), Shared: true}))
+	require.NoError(t, l.SetState(State{Data: []byte("state of the log's user"), Replicated: true}))
 	records := goldenValues()
 	_, err := l.AppendEntries(control(6, 3, "leader"), control(7, 3, "")).Wait()
 	require.NoError(t, err)
@@ -73,7 +73,7 @@ func writeGoldenTopics(t *testing.T) *vfs.Mem {
 	mem := vfs.NewMem()
 	ex := executor.NewManual(time.UnixMilli(1_700_000_000_000))
 	l := open(t, "d", Options{FS: mem, Executor: ex, SegmentBytes: MinSegmentBytes, IndexInterval: 512})
-	require.NoError(t, l.SetState(State{Data: []byte("state"), Topics: true, Keep: 3}))
+	require.NoError(t, l.SetState(State{Data: []byte("state"), HasTopics: true, KeepFromIndex: 3}))
 	require.NoError(t, l.WriteEntries(NewEntry(1, 1, KindData, batch.Append(nil, []Record{{Timestamp: 5, Value: []byte("plain")}}, 0))))
 	for i := range uint64(20) {
 		appendParts(t, l, part{70_000, i, []string{"small"}},
@@ -129,7 +129,7 @@ func compareGolden(t *testing.T, golden string, mem *vfs.Mem) string {
 func TestGoldenTopics(t *testing.T) {
 	l := open(t, compareGolden(t, "golden-topics", writeGoldenTopics(t)),
 		Options{SegmentBytes: MinSegmentBytes, IndexInterval: 512})
-	require.Equal(t, State{Data: []byte("state"), Topics: true, Keep: 3}, l.State())
+	require.Equal(t, State{Data: []byte("state"), HasTopics: true, KeepFromIndex: 3}, l.State())
 	require.EqualValues(t, 61, l.EndOffset())
 	for offset := uint64(0); offset < 20; {
 		got, lease, err := l.ReadPartition(nil, 70_000, offset, 20, Limit{Bytes: 1 << 20})
@@ -153,7 +153,7 @@ func TestGolden(t *testing.T) {
 	records := goldenValues()
 	require.EqualValues(t, 7, l.FirstOffset())
 	require.EqualValues(t, 7+len(records), l.EndOffset())
-	require.Equal(t, State{Data: []byte("state of the log's user"), Shared: true}, l.State())
+	require.Equal(t, State{Data: []byte("state of the log's user"), Replicated: true}, l.State())
 	for i, want := range records {
 		want.Offset = uint64(7 + i)
 		got, lease, err := l.Read(want.Offset)
@@ -182,7 +182,7 @@ func writeGoldenCleaned(t *testing.T) *vfs.Mem {
 		appendParts(t, l, part{7, i, []string{"small"}}, part{0, 2 * i, []string{"a", strings.Repeat("b", 1000)}})
 	}
 	ex.Advance(0)
-	require.NoError(t, l.Clean(0, l.Sealed()[0].Last.Index, func(index uint64, r batch.Row, body []byte) ([]byte, error) {
+	require.NoError(t, l.Clean(0, l.Sealed()[0].EndLogPos.Index, func(index uint64, r batch.Row, body []byte) ([]byte, error) {
 		switch {
 		case index == 3, index == 5 && r.Partition == 0:
 			return body, nil

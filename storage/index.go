@@ -22,11 +22,11 @@ import (
 // The kernel may read a page of the file from the disk again at any time. So each search verifies the point that it
 // returns, and skips points with a wrong checksum. That only makes readers walk further, until Open rebuilds the index.
 type index struct {
-	path    string
-	file    vfs.File    // nil once the segment is sealed
-	mapping vfs.Mapping // nil if data is on the heap, because the log is open for reading only
-	data    []byte
-	count   atomic.Int64
+	path       string
+	file       vfs.File    // nil once the segment is sealed
+	mapping    vfs.Mapping // nil if data is on the heap, because the log is open for reading only
+	data       []byte
+	pointCount atomic.Int64
 	// nextPointPos is the position in the segment after which the next record or entry gets a point.
 	nextPointPos int64
 }
@@ -99,8 +99,8 @@ func openIndex(fsys vfs.FS, path string, writable bool) (*index, layout.IndexHea
 	if err != nil {
 		return nil, layout.IndexHeader{}, errors.Join(fmt.Errorf("%s: %w", path, err), ix.close())
 	}
-	ix.count.Store(int64(header.Count))
-	ix.nextPointPos = header.End
+	ix.pointCount.Store(int64(header.PointCount))
+	ix.nextPointPos = header.EndFilePos
 	return ix, header, nil
 }
 
@@ -114,7 +114,7 @@ func (ix *index) parse() (_ layout.IndexHeader, err error) {
 // may be added afterwards.
 func (ix *index) seal(c layout.IndexHeader) (err error) {
 	defer catchMmapFault(ix.path, &err, debug.SetPanicOnFault(true))
-	c.Count = uint32(ix.count.Load())
+	c.PointCount = uint32(ix.pointCount.Load())
 	c.Put(ix.data)
 	return ix.file.Sync()
 }
@@ -122,7 +122,7 @@ func (ix *index) seal(c layout.IndexHeader) (err error) {
 // rewrite writes the header and the points to the file again. A previous process may have failed to sync them. Then the
 // page cache may have them as clean pages that are not on the disk, and another sync would not write them.
 func (ix *index) rewrite() error {
-	end := layout.IndexHeaderSize + ix.count.Load()*layout.PointSize
+	end := layout.IndexHeaderSize + ix.pointCount.Load()*layout.PointSize
 	if _, err := ix.file.WriteAt(append([]byte(nil), ix.data[:end]...), 0); err != nil {
 		return fmt.Errorf("rewrite index: %w", err)
 	}
@@ -132,19 +132,19 @@ func (ix *index) rewrite() error {
 // inMemory returns a copy of ix on the heap, and closes ix.
 func (ix *index) inMemory() (*index, error) {
 	heap := &index{path: ix.path, data: append([]byte(nil), ix.data...), nextPointPos: ix.nextPointPos}
-	heap.count.Store(ix.count.Load())
+	heap.pointCount.Store(ix.pointCount.Load())
 	return heap, ix.close()
 }
 
 // add appends a point to the index. If the file is full, add drops the point, which only makes readers scan further.
 func (ix *index) add(p layout.Point) {
-	n := ix.count.Load()
+	n := ix.pointCount.Load()
 	at := layout.IndexHeaderSize + int(n)*layout.PointSize
 	if at+layout.PointSize > len(ix.data) {
 		return
 	}
 	p.Put(ix.data[at:])
-	ix.count.Store(n + 1)
+	ix.pointCount.Store(n + 1)
 }
 
 // capacity returns the number of points that fit into the index file.
@@ -155,101 +155,102 @@ func (ix *index) point(i int) layout.Point {
 	return layout.ParsePoint(ix.data[layout.IndexHeaderSize+i*layout.PointSize:])
 }
 
-// valid reports whether point i is undamaged.
-func (ix *index) valid(i int) bool {
+// isPointIntact reports whether point i is undamaged.
+func (ix *index) isPointIntact(i int) bool {
 	return layout.ValidPoint(ix.data[layout.IndexHeaderSize+i*layout.PointSize:])
 }
 
-// lastOf returns the last of the first n rows (points) of the sparse index. A reader can scan the segment from there.
-// If n is 0, it makes up a point for the segment's first entry, which follows the header and has no timestamp before
-// it.
-func (ix *index) lastOf(n int) layout.Point {
+// pointBefore returns the last of the first n rows (points) of the sparse index. A reader can scan the segment from
+// there. If n is 0, it makes up a point for the segment's first entry, which follows the header and has no timestamp
+// before it.
+func (ix *index) pointBefore(n int) layout.Point {
 	if n == 0 {
-		return layout.Point{Entry: layout.SegmentHeaderSize, Before: layout.NoTime}
+		return layout.Point{EntryFilePos: layout.SegmentHeaderSize, MaxTimeBefore: layout.NoTime}
 	}
 	return ix.point(n - 1)
 }
 
-// find returns the point of the sparse index from which to scan for a record: the last one at or before offset, which
-// is relative to the segment's first offset. n counts the points up to and including p. If there is no such point, n is
-// 0, and p refers to the segment's first entry.
-func (ix *index) find(offset uint32) (n int, p layout.Point) {
-	n = ix.search(layout.PointOffset, offset)
-	return n, ix.lastOf(n)
+// pointForOffset returns the point of the sparse index from which to scan for a record: the last one at or before
+// offset, which is relative to the segment's first offset. n counts the points up to and including p. If there is no
+// such point, n is 0, and p refers to the segment's first entry.
+func (ix *index) pointForOffset(offset uint32) (n int, p layout.Point) {
+	n = ix.search(layout.PointOffsetField, offset)
+	return n, ix.pointBefore(n)
 }
 
-// stride guesses how many bytes each offset takes between two adjacent points of the sparse index, so that a reader can
-// compute a position instead of scanning. For example, points that are 4,000 bytes and 40 offsets apart give 100. The
-// points are p, which is number n-1, and number n. stride returns 0 if it has no guess. The caller must check the
-// guess.
-func (ix *index) stride(n int, p *layout.Point) uint32 {
-	if n == 0 || int64(n) >= ix.count.Load() {
+// guessBytesPerOffset guesses the record size between two adjacent points of a segment's sparse index, so that a reader
+// can jump to a record instead of scanning. For example, points that are 4,000 bytes and 40 offsets apart give 100. The
+// first point is start, and the second is ix.point(nextPoint).
+//
+// The guess is right only if all records in between have the same size, so the caller must check it. 0 means no guess.
+func (ix *index) guessBytesPerOffset(nextPoint int, start *layout.Point) uint32 {
+	if nextPoint == 0 || int64(nextPoint) >= ix.pointCount.Load() {
+		return 0 // the record is before the first point or after the last one
+	}
+	end := ix.point(nextPoint)
+	bytesApart := end.EntryFilePos - start.EntryFilePos
+	if bytesApart == 0 {
+		// Both points are inside one long log entry, so measure the distance within its batch.
+		bytesApart = end.RecordBodyPos - recordPosInBatch(start)
+	} else if start.RecordBodyPos > 0 || end.RecordBodyPos > 0 {
+		// Whole entries can be measured too, but here one of the points is in the middle of an entry.
 		return 0
 	}
-	q := ix.point(n)
-	size := q.Entry - p.Entry
-	if size == 0 {
-		// Both points are in the same entry, so measure the distance between their records.
-		size = q.Record - recordPosition(p)
-	} else if p.Record > 0 || q.Record > 0 {
-		// The points are in different entries, and not both at the start of one.
-		return 0
-	}
-	if span := q.Offset - p.Offset; span > 0 && size%span == 0 {
-		return size / span
+	if offsetsApart := end.RelativeOffset - start.RelativeOffset; offsetsApart > 0 && bytesApart%offsetsApart == 0 {
+		return bytesApart / offsetsApart
 	}
 	return 0
 }
 
-// recordPosition returns the byte position, within its batch, of the record to which the index point p refers. A
-// p.Record of 0 stands for the first record, which follows the batch header.
-func recordPosition(p *layout.Point) uint32 { return max(p.Record, batch.HeaderSize) }
+// recordPosInBatch returns the byte position, within its batch, of the record to which the index point p refers. A
+// p.RecordBodyPos of 0 stands for the first record, which follows the batch header.
+func recordPosInBatch(p *layout.Point) uint32 { return max(p.RecordBodyPos, batch.HeaderSize) }
 
-// findIndex returns the file position from which to scan for an entry: that of the last indexed entry at or before it.
-// index is relative to the segment's first entry.
-func (ix *index) findIndex(index uint32) int64 {
-	return int64(ix.lastOf(ix.search(layout.PointIndex, index)).Entry)
+// scanPosForIndex returns the file position from which to scan for an entry: that of the last indexed entry at or
+// before it. index is relative to the segment's first entry.
+func (ix *index) scanPosForIndex(index uint32) int64 {
+	return int64(ix.pointBefore(ix.search(layout.PointIndexField, index)).EntryFilePos)
 }
 
-// findEntry returns the file position of the last indexed entry that starts at or before file position pos.
-func (ix *index) findEntry(pos uint32) int64 {
-	return int64(ix.lastOf(ix.search(layout.PointEntry, pos)).Entry)
+// scanPosBefore returns the file position of the last indexed entry that starts at or before file position pos.
+func (ix *index) scanPosBefore(pos uint32) int64 {
+	return int64(ix.pointBefore(ix.search(layout.PointFilePosField, pos)).EntryFilePos)
 }
 
-// findTime returns the point of the sparse index from which to scan for the first record with at least minTimestamp.
-// That is the last point before which all records are older, or else the start of the segment.
-func (ix *index) findTime(minTimestamp int64) layout.Point {
-	count := int(ix.count.Load())
-	// Before is the largest timestamp of the records that precede a point.
-	isAfterTarget := func(i int) bool { return ix.point(i).Before >= minTimestamp }
-	// The binary search ignores checksums, so verify corrects its result n if points are damaged. lastOf returns point
-	// n-1.
-	return ix.lastOf(ix.verify(sort.Search(count, isAfterTarget), count, isAfterTarget))
+// pointForTime returns the point of the sparse index from which to scan for the first record with at least
+// minTimestamp. That is the last point before which all records are older, or else the start of the segment.
+func (ix *index) pointForTime(minTimestamp int64) layout.Point {
+	count := int(ix.pointCount.Load())
+	isAfterTarget := func(i int) bool { return ix.point(i).MaxTimeBefore >= minTimestamp }
+	// The binary search ignores checksums, so confirmSearch corrects its result n if points are damaged. pointBefore
+	// returns point n-1.
+	return ix.pointBefore(ix.confirmSearch(sort.Search(count, isAfterTarget), count, isAfterTarget))
 }
 
 // field returns one 32-bit field of the i-th point (row) of a segment's sparse index. The argument field is the field's
-// byte position within the point, such as layout.PointOffset.
+// byte position within the point, such as layout.PointOffsetField.
 func (ix *index) field(i, field int) uint32 {
 	return binary.LittleEndian.Uint32(ix.data[layout.IndexHeaderSize+i*layout.PointSize+field:])
 }
 
 // search finds the last undamaged row (point) of the index whose given field is at most v. It returns that row's number
-// plus 1, or 0 if there is none. field selects one of the ascending columns, such as layout.PointOffset.
+// plus 1, or 0 if there is none. field selects one of the ascending columns, such as layout.PointOffsetField.
 func (ix *index) search(field int, v uint32) int {
-	count := int(ix.count.Load())
-	// interpolate searches quickly, ignoring checksums. verify then checks the two rows around the result, and searches
-	// again if one is damaged.
-	return ix.verify(ix.interpolate(count, field, v), count, func(i int) bool { return ix.field(i, field) > v })
+	count := int(ix.pointCount.Load())
+	// interpolate searches quickly, ignoring checksums. confirmSearch then checks the two rows around the result, and
+	// searches again if one is damaged.
+	return ix.confirmSearch(ix.interpolate(count, field, v), count, func(i int) bool { return ix.field(i, field) > v })
 }
 
-// verify double-checks a binary search of the index, which for speed has not verified the checksums of the points (the
-// index's rows). The search has placed its target between the points n-1 and n, out of count. If both are undamaged,
-// verify returns n. Otherwise it searches backwards from the end, skipping damaged points, and returns the corrected n.
-func (ix *index) verify(n, count int, isAfterTarget func(i int) bool) int {
-	if (n == 0 || ix.valid(n-1)) && (n == count || ix.valid(n)) {
+// confirmSearch double-checks a binary search of the index, which for speed has not verified the checksums of the
+// points (the index's rows). The search has placed its target between the points n-1 and n, out of count. If both are
+// undamaged, confirmSearch returns n. Otherwise it searches backwards from the end, skipping damaged points, and
+// returns the corrected n.
+func (ix *index) confirmSearch(n, count int, isAfterTarget func(i int) bool) int {
+	if (n == 0 || ix.isPointIntact(n-1)) && (n == count || ix.isPointIntact(n)) {
 		return n
 	}
-	for n = count; n > 0 && (isAfterTarget(n-1) || !ix.valid(n-1)); {
+	for n = count; n > 0 && (isAfterTarget(n-1) || !ix.isPointIntact(n-1)); {
 		n--
 	}
 	return n

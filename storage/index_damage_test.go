@@ -87,12 +87,12 @@ func TestIndexDamagedInUse(t *testing.T) {
 				ex.Advance(0)
 			}
 			if c.cleaned {
-				require.NoError(t, l.Clean(0, l.Sealed()[0].Last.Index, func(index uint64, _ batch.Row, body []byte) ([]byte, error) {
+				require.NoError(t, l.Clean(0, l.Sealed()[0].EndLogPos.Index, func(index uint64, _ batch.Row, body []byte) ([]byte, error) {
 					return thin(t, body, func(delta uint64) bool { return index%3 > 0 && delta != 1 }), nil
 				}))
 			}
 			want := readEverything(l)
-			points := (*l.segments.Load())[0].index.count.Load()
+			points := (*l.segments.Load())[0].index.pointCount.Load()
 			require.Greater(t, points, int64(3))
 			for at := range points * layout.PointSize {
 				flipped(t, disk, layout.IndexName(1), layout.IndexHeaderSize+at)
@@ -117,13 +117,13 @@ func readEverything(l *Log) (results []string) {
 	}
 	for index := range l.LastPosition().Index {
 		stored, lease, err := l.ReadStored(index, math.MaxUint64, 1)
-		note("ReadStored", index, stored.Through, batch.Checksum(stored.Bytes), err)
+		note("ReadStored", index, stored.ThroughIndex, batch.Checksum(stored.Bytes), err)
 		lease.Release()
 		note(l.PositionAfter(index))
 		note(l.PartitionEnds(0, index, func(uint32) bool { return true }, func(p uint32, end uint64) { note("end", p, end) }))
 	}
 	total := 0
-	err := l.VisitRows(1, func(_ uint32, _ uint64, bytes int) { total += bytes })
+	err := l.VisitBatchSizes(1, func(_ uint32, _ uint64, bytes int) { total += bytes })
 	note("VisitRows", total, err)
 	return results
 }
@@ -133,7 +133,7 @@ func readEverything(l *Log) (results []string) {
 func TestLongBatchDamagedInUse(t *testing.T) {
 	disk := vfs.NewMem()
 	l := open(t, "d", Options{FS: disk, Executor: manual(), SegmentBytes: MinSegmentBytes})
-	appendParts(t, l, part{1, 0, []string{strings.Repeat("v", checkedBlock), "second"}})
+	appendParts(t, l, part{1, 0, []string{strings.Repeat("v", verifyOnceBytes), "second"}})
 	batches, lease, err := l.ReadPartition(nil, 1, 1, 2, Limit{})
 	require.NoError(t, err)
 	name := "d/" + layout.SegmentName(1)
@@ -156,7 +156,7 @@ func TestDamagedPointIsNotSealed(t *testing.T) {
 	flipped(t, disk, layout.IndexName(1), layout.IndexHeaderSize)
 	require.NoError(t, l.Close())
 	l = open(t, "d", Options{FS: disk, Executor: manual(), SegmentBytes: MinSegmentBytes})
-	require.True(t, l.active.index.valid(0))
+	require.True(t, l.active.index.isPointIntact(0))
 	require.NoError(t, l.Close())
 }
 
@@ -169,16 +169,16 @@ func TestUnreadableIndexes(t *testing.T) {
 		ex.Advance(0)
 	}
 	want, second := readEverything(l), l.Sealed()[1]
-	require.NoError(t, os.Truncate(filepath.Join(dir, layout.PartitionsName(second.Before.Index+1)), 0))
+	require.NoError(t, os.Truncate(filepath.Join(dir, layout.PartitionsName(second.StartLogPos.Index+1)), 0))
 	require.Equal(t, want, readEverything(l))
 
-	require.NoError(t, os.Truncate(filepath.Join(dir, layout.IndexName(second.Before.Index+1)), 0))
-	_, _, err := l.Read(second.Before.Offset)
+	require.NoError(t, os.Truncate(filepath.Join(dir, layout.IndexName(second.StartLogPos.Index+1)), 0))
+	_, _, err := l.Read(second.StartLogPos.Offset)
 	require.ErrorIs(t, err, ErrFault)
 	require.NoError(t, l.RepairIndex(DamageIn(err).Path))
 	require.Equal(t, want, readEverything(l))
 
-	require.NoError(t, os.Truncate(filepath.Join(dir, layout.IndexName(second.Last.Index+1)), 0))
+	require.NoError(t, os.Truncate(filepath.Join(dir, layout.IndexName(second.EndLogPos.Index+1)), 0))
 	require.ErrorIs(t, l.Close(), ErrFault)
 	l = open(t, dir, Options{Executor: ex, SegmentBytes: MinSegmentBytes})
 	require.Equal(t, want, readEverything(l))
@@ -190,7 +190,7 @@ func TestUnreadableIndexes(t *testing.T) {
 func TestLongDataEntryDamagedInUse(t *testing.T) {
 	disk, name := vfs.NewMem(), "d/"+layout.SegmentName(1)
 	l := open(t, "d", Options{FS: disk, Executor: manual(), SegmentBytes: MinSegmentBytes})
-	appendValue(t, l, strings.Repeat("v", 2*checkedBlock)+"end of the value")
+	appendValue(t, l, strings.Repeat("v", 2*verifyOnceBytes)+"end of the value")
 	_, lease, err := l.ReadRaw(0, 1, 0)
 	require.NoError(t, err)
 	lease.Release()

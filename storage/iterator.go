@@ -37,21 +37,21 @@ type Iterator struct {
 	log *Log
 	err error // once set, Next always returns false
 
-	// ahead[:n] are the decoded records, ahead[at] is the current one.
-	at, n int
-	ahead [readAhead]Record
-	// nextOffset is the offset after the records in ahead.
+	// buffer[:buffered] are the decoded records, and buffer[current] is the one that the caller has last received.
+	current, buffered int
+	buffer            [readAhead]Record
+	// nextOffset is the offset after the records in buffer.
 	nextOffset uint64
 
-	epoch  uint64   // Log.truncationEpoch when the fields below were set; a truncation changes it
-	s      *segment // the segment that is being read
-	pos    int64    // file position in s of the next entry
-	logPos Position // after the current entry
-	// last is the log position after the entry of the record that Next returned last, if returned is true.
-	last     Position
-	returned bool
-	records  RecordReader // reads the rest of the current entry
-	inEntry  bool         // the current entry may have more records
+	truncationEpoch uint64   // Log.truncationEpoch when the fields below were set; a truncation changes it
+	s               *segment // the segment that is being read
+	nextFilePos     int64    // file position in s of the next entry
+	logPos          Position // after the current entry
+	// returnedLogPos is the log position after the entry of the record that Next returned last, if hasReturned is true.
+	returnedLogPos Position
+	hasReturned    bool
+	records        RecordReader // reads the rest of the current entry
+	inEntry        bool         // the current entry may have more records
 }
 
 // Iterate returns an iterator whose first record is at offset from, which may be the end offset. The caller must close
@@ -66,15 +66,15 @@ func (l *Log) Iterate(from uint64) (*Iterator, error) {
 	if first, end := l.FirstOffset(), l.endOffset.Load(); from < first || from > end {
 		return nil, &OffsetError{Offset: from, First: first, End: end}
 	}
-	return &Iterator{log: l, nextOffset: from, epoch: epoch}, nil
+	return &Iterator{log: l, nextOffset: from, truncationEpoch: epoch}, nil
 }
 
 // Next moves to the next record and reports whether there is one. At the end of the log it returns false and Err
 // returns nil; a later call may return true. After an error or Close, Next always returns false.
 func (it *Iterator) Next() bool {
 	// Use a record that is already decoded, unless the log was truncated in the meantime.
-	if it.at+1 < it.n && it.log.truncationEpoch.Load() == it.epoch {
-		it.at++
+	if it.current+1 < it.buffered && it.log.truncationEpoch.Load() == it.truncationEpoch {
+		it.current++
 		return true
 	}
 	return it.advance()
@@ -83,13 +83,12 @@ func (it *Iterator) Next() bool {
 // Record returns the current record, after Next has returned true. The slices of the record point into the mapped file,
 // like those of [Log.Read], or into a buffer of the iterator if the batch is compressed. The record and its slices must
 // not be modified, and are valid until the next call of Next or Close.
-func (it *Iterator) Record() *Record { return &it.ahead[it.at] }
+func (it *Iterator) Record() *Record { return &it.buffer[it.current] }
 
 // Offset returns the offset of the next record, at which another iterator can continue.
 func (it *Iterator) Offset() uint64 {
-	if it.at < it.n {
-		// it.ahead buffers decoded records, and it.at is the one that the caller has just received.
-		return it.ahead[it.at].Offset + 1
+	if it.current < it.buffered {
+		return it.buffer[it.current].Offset + 1
 	}
 	return it.nextOffset
 }
@@ -109,12 +108,12 @@ func (it *Iterator) Wait(ctx context.Context) error {
 	if it.err != nil {
 		return it.err
 	}
-	if it.at+1 < it.n {
+	if it.current+1 < it.buffered {
 		return nil // a decoded record is already buffered
 	}
 	// Wait until the log has a new record, is closed, or is truncated.
-	err := l.grown.wait(ctx, func() bool {
-		return l.endOffset.Load() > it.nextOffset || l.closeCalled.Load() || l.truncationEpoch.Load() != it.epoch
+	err := l.readerWakeup.wait(ctx, func() bool {
+		return l.endOffset.Load() > it.nextOffset || l.closeCalled.Load() || l.truncationEpoch.Load() != it.truncationEpoch
 	})
 	if err == nil && l.closeCalled.Load() {
 		err = ErrClosed
@@ -129,7 +128,7 @@ func (it *Iterator) Close() {
 		it.err = errIteratorClosed
 	}
 	it.nextOffset = it.Offset()
-	it.at, it.n, it.records = 0, 0, RecordReader{}
+	it.current, it.buffered, it.records = 0, 0, RecordReader{}
 }
 
 // releaseSegment releases the segment that the iterator is reading.
@@ -144,23 +143,23 @@ func (it *Iterator) advance() bool {
 	if it.err != nil {
 		return false
 	}
-	if it.n > 0 { // the buffer it.ahead has it.n records, and the caller has last seen number it.at
-		it.nextOffset = it.ahead[it.at].Offset + 1
-		if it.at+1 == it.n && !it.inEntry {
+	if it.buffered > 0 {
+		it.nextOffset = it.buffer[it.current].Offset + 1
+		if it.current+1 == it.buffered && !it.inEntry {
 			// The entry is finished. Skip any offsets at its end that have no record.
 			it.nextOffset = it.logPos.Offset
 		}
 		// Remember the entry, to check after a truncation that it is still in the log.
-		it.last, it.returned = it.logPos, true
-		it.at, it.n = 0, 0
+		it.returnedLogPos, it.hasReturned = it.logPos, true
+		it.current, it.buffered = 0, 0
 	}
 	for {
-		// Each truncation changes truncationEpoch. it.epoch is the value that the iterator has last seen.
+		// Each truncation changes truncationEpoch. it.truncationEpoch is the value that the iterator has last seen.
 		var err error
-		if it.log.truncationEpoch.Load() == it.epoch {
+		if it.log.truncationEpoch.Load() == it.truncationEpoch {
 			err = it.fill()
 		}
-		if it.log.truncationEpoch.Load() != it.epoch {
+		if it.log.truncationEpoch.Load() != it.truncationEpoch {
 			// The truncation may have happened while fill was reading, so its result cannot be used.
 			if err = it.resumeAfterTruncation(); err == nil {
 				continue
@@ -169,18 +168,18 @@ func (it *Iterator) advance() bool {
 		if err != nil {
 			it.log.reportDamage(err)
 			it.err = fmt.Errorf("iterate from offset %d: %w", it.nextOffset, err)
-			it.at, it.n = 0, 0
+			it.current, it.buffered = 0, 0
 			it.releaseSegment()
 			return false
 		}
-		return it.n > 0
+		return it.buffered > 0
 	}
 }
 
-// fill decodes the next records, all from one entry, into the buffer it.ahead, and sets it.n to their number. At the
-// end of the log it decodes none.
+// fill decodes the next records, all from one entry, into the buffer it.buffer, and sets it.buffered to their number.
+// At the end of the log it decodes none.
 func (it *Iterator) fill() error {
-	for it.n == 0 {
+	for it.buffered == 0 {
 		if it.log.closeCalled.Load() {
 			return ErrClosed
 		}
@@ -196,7 +195,7 @@ func (it *Iterator) fill() error {
 				continue
 			}
 			if ended && it.s.cleaned { // skip any offsets that the cleaner has removed from the segment's end
-				it.logPos, it.nextOffset = it.s.last, max(it.nextOffset, it.s.last.Offset)
+				it.logPos, it.nextOffset = it.s.endLogPos, max(it.nextOffset, it.s.endLogPos.Offset)
 			}
 			if ended && it.nextOffset >= it.log.endOffset.Load() {
 				return nil
@@ -232,35 +231,35 @@ func (it *Iterator) switchToReplacement() bool {
 	return true
 }
 
-// read decodes records into it.ahead, from the current entry or else from the next entry of the segment that has
+// read decodes records into it.buffer, from the current entry or else from the next entry of the segment that has
 // records. ended is true if the segment has no more entries.
 func (it *Iterator) read() (ended bool, err error) {
 	defer catchMmapFault(it.s.path, &err, debug.SetPanicOnFault(true))
 	for {
 		if it.inEntry {
-			if err := it.decode(); err != nil || it.n > 0 {
+			if err := it.decode(); err != nil || it.buffered > 0 {
 				return false, err
 			}
 		}
-		end := it.s.endPos.Load()
-		if it.pos >= end {
+		end := it.s.endFilePos.Load()
+		if it.nextFilePos >= end {
 			return true, nil
 		}
-		h, body, err := layout.ParseEntry(it.s.data[it.pos:end], it.s.seed)
+		h, body, err := layout.ParseEntry(it.s.data[it.nextFilePos:end], it.s.seed)
 		if err == nil {
-			err = h.Continues(it.logPos, it.s.cleaned)
+			err = h.CheckContinues(it.logPos, it.s.cleaned)
 		}
 		if err == nil {
 			err = it.beginEntry(&h, body)
 		}
 		if err != nil {
-			return false, it.s.corrupt(it.pos, it.logPos.Index+1, it.logPos.Offset, err)
+			return false, it.s.corruptionAt(it.nextFilePos, it.logPos.Index+1, it.logPos.Offset, err)
 		}
 	}
 }
 
-// beginEntry starts reading the records of the verified entry at it.pos, and moves the iterator's positions past that
-// entry. A control entry has no records, and is only skipped.
+// beginEntry starts reading the records of the verified entry at it.nextFilePos, and moves the iterator's positions
+// past that entry. A control entry has no records, and is only skipped.
 func (it *Iterator) beginEntry(h *layout.EntryHeader, body []byte) error {
 	if h.Kind != layout.KindControl {
 		if err := it.records.start(Kind(h.Kind), h.Offset, body, it.nextOffset); err != nil {
@@ -268,20 +267,20 @@ func (it *Iterator) beginEntry(h *layout.EntryHeader, body []byte) error {
 		}
 		it.inEntry = true
 	}
-	it.logPos = h.After()
-	it.pos += layout.EntrySize(h.BodyLen)
+	it.logPos = h.LogPosAfter()
+	it.nextFilePos += layout.EntrySize(h.BodyLen)
 	return nil
 }
 
-// decode fills the buffer it.ahead with records of the current entry, starting at it.nextOffset. After the entry's last
-// record, it clears it.inEntry.
+// decode fills the buffer it.buffer with records of the current entry, starting at it.nextOffset. After the entry's
+// last record, it clears it.inEntry.
 func (it *Iterator) decode() error {
-	for it.n < readAhead {
-		rec := &it.ahead[it.n]
+	for it.buffered < readAhead {
+		rec := &it.buffer[it.buffered]
 		ok, err := it.records.batch.Next(rec)
 		if !ok && err == nil {
 			// This batch has ended. If records of it are buffered, return them before opening the entry's next batch.
-			if it.n > 0 && it.records.more() {
+			if it.buffered > 0 && it.records.hasMoreBatches() {
 				break // the next batch could overwrite the memory that they point to
 			}
 			if ok, err = it.records.nextBatch(it.nextOffset); ok && err == nil {
@@ -289,10 +288,10 @@ func (it *Iterator) decode() error {
 			}
 		}
 		if err != nil {
-			if it.n > 0 {
+			if it.buffered > 0 {
 				return nil // return these records first; the next call returns the error
 			}
-			return it.s.corrupt(it.pos, it.logPos.Index, it.nextOffset, err)
+			return it.s.corruptionAt(it.nextFilePos, it.logPos.Index, it.nextOffset, err)
 		}
 		if !ok {
 			it.inEntry = false
@@ -300,10 +299,10 @@ func (it *Iterator) decode() error {
 			return nil
 		}
 		if rec.Offset >= it.nextOffset {
-			it.n++
+			it.buffered++
 		}
 	}
-	it.nextOffset = it.ahead[it.n-1].Offset + 1
+	it.nextOffset = it.buffer[it.buffered-1].Offset + 1
 	return nil
 }
 
@@ -320,17 +319,17 @@ func (it *Iterator) enterSegment() error {
 	switch {
 	case s == old:
 		// The segment has ended, although it should contain the record.
-		return s.corrupt(it.pos, it.logPos.Index+1, it.logPos.Offset, layout.ErrShortEntry)
+		return s.corruptionAt(it.nextFilePos, it.logPos.Index+1, it.logPos.Offset, layout.ErrShortEntry)
 	case old == nil || s.cleaned:
 		// This is the iterator's first segment, or the cleaner may have removed entries from it. Search for the record.
 		return it.seek()
-	case s.before.Offset == it.logPos.Offset && s.before.Index >= it.logPos.Index:
+	case s.startLogPos.Offset == it.logPos.Offset && s.startLogPos.Index >= it.logPos.Index:
 		// s continues where the old segment ended. Any segments between the two have no records.
-		it.logPos, it.pos = s.before, layout.SegmentHeaderSize
-	case s.before != old.before:
+		it.logPos, it.nextFilePos = s.startLogPos, layout.SegmentHeaderSize
+	case s.startLogPos != old.startLogPos:
 		// s does not follow old. That is valid only if s is a repaired copy of old, where the iterator keeps its
 		// position.
-		return s.corrupt(0, s.before.Index+1, s.before.Offset, layout.ErrBreak)
+		return s.corruptionAt(0, s.startLogPos.Index+1, s.startLogPos.Offset, layout.ErrOutOfSequence)
 	}
 	return nil
 }
@@ -340,22 +339,23 @@ func (it *Iterator) enterSegment() error {
 func (it *Iterator) seek() (err error) {
 	s := it.s
 	defer catchMmapFault(s.path, &err, debug.SetPanicOnFault(true))
-	e, err := s.entryWith(it.nextOffset, s.endPos.Load())
-	it.pos = e.pos
+	e, err := s.entryWith(it.nextOffset, s.endFilePos.Load())
+	it.nextFilePos = e.filePos
 	if errors.Is(err, ErrNoRecord) {
-		// The segment has no more records, so e.pos is its end.
-		it.logPos = s.before
+		// The segment has no more records, so e.filePos is its end.
+		it.logPos = s.startLogPos
 		return nil
 	}
 	if err != nil {
 		return err
 	}
-	// The sparse index may have located a nearby record inside the batch, at byte e.record. Skip the records before it.
-	if err = it.beginEntry(&e.h, e.body); err == nil && e.record > 0 {
-		err = it.records.batch.Seek(e.record)
+	// The sparse index may have located a nearby record inside the batch, at byte e.recordBodyPos. Skip the records
+	// before it.
+	if err = it.beginEntry(&e.h, e.body); err == nil && e.recordBodyPos > 0 {
+		err = it.records.batch.Seek(e.recordBodyPos)
 	}
 	if err != nil {
-		return s.corrupt(e.pos, e.h.Index, it.nextOffset, err)
+		return s.corruptionAt(e.filePos, e.h.Index, it.nextOffset, err)
 	}
 	return nil
 }
@@ -366,32 +366,32 @@ func (it *Iterator) seek() (err error) {
 func (it *Iterator) resumeAfterTruncation() error {
 	l := it.log
 	it.releaseSegment()
-	it.at, it.n = 0, 0
+	it.current, it.buffered = 0, 0
 	// Remember which truncation was checked. readConsistent repeats the check if another one runs concurrently.
 	_, err := l.readConsistent(func() (*segment, error) {
-		it.epoch = l.truncationEpoch.Load()
-		return nil, it.check()
+		it.truncationEpoch = l.truncationEpoch.Load()
+		return nil, it.checkNotTruncated()
 	})
 	return err
 }
 
-// check is called after a truncation of the log. It returns ErrTruncated if a record that the iterator has returned was
-// truncated. If the iterator has returned none yet, its starting offset must still be in the log.
-func (it *Iterator) check() error {
+// checkNotTruncated is called after a truncation of the log. It returns ErrTruncated if a record that the iterator has
+// returned was truncated. If the iterator has returned none yet, its starting offset must still be in the log.
+func (it *Iterator) checkNotTruncated() error {
 	l := it.log
-	if first, end := l.FirstOffset(), l.endOffset.Load(); !it.returned && (it.nextOffset < first ||
+	if first, end := l.FirstOffset(), l.endOffset.Load(); !it.hasReturned && (it.nextOffset < first ||
 		it.nextOffset > end) {
 		return &OffsetError{Offset: it.nextOffset, First: first, End: end}
 	}
-	if !it.returned {
+	if !it.hasReturned {
 		return nil
 	}
-	p, err := l.PositionAfter(it.last.Index)
+	p, err := l.PositionAfter(it.returnedLogPos.Index)
 	var missing *IndexError
 	switch {
-	case errors.As(err, &missing) && it.last.Index < missing.First:
+	case errors.As(err, &missing) && it.returnedLogPos.Index < missing.First:
 		return nil // also removed from the start of the log; fill will find out whether it.nextOffset is still there
-	case missing != nil || err == nil && p != it.last:
+	case missing != nil || err == nil && p != it.returnedLogPos:
 		// The last returned entry is gone, or another entry now has its index.
 		return ErrTruncated
 	}

@@ -167,7 +167,7 @@ func TestIterateRemovedRecords(t *testing.T) {
 	for len(*l.segments.Load()) < 4 {
 		appendRecords(t, l, 1, 1000)
 	}
-	next := (*l.segments.Load())[1].before.Offset
+	next := (*l.segments.Load())[1].startLogPos.Offset
 	require.NoError(t, l.Sync())
 	require.Eventually(t, func() bool { // segments are sealed in the background
 		require.NoError(t, l.TruncatePrefix(l.LastPosition().Index+1))

@@ -32,87 +32,88 @@ const (
 
 // Log is an append-only log in a directory. Its methods may be called concurrently. Appends never block readers.
 type Log struct {
-	dir       string
-	opts      Options
-	fs        vfs.FS
-	lock      io.Closer     // the file lock on the directory
-	recovery  Recovery      // what Open found and did
-	cutFiles  []string      // names of the files in which Open has saved bytes that it cut from the log's end
-	state     *stateFile    // its mutex may be locked while mu is held
-	durable   atomic.Uint64 // the durable index: all entries up to this one are synced
-	stats     stats
-	repairing sync.Mutex      // held during Repair; mu may be locked while it is held
-	retired   retiredSegments // segments that cleaning has finished reading; a background task releases them
-	mapped    mappedSegments  // limits how many segments are memory-mapped
-	summaries summaries       // indexes that say which segments have batches of which partitions
-	zeroing   zeroing         // tracks the zeros written ahead of small appends, which make syncs faster
-	disk      *diskReads      // limits and measures the readers' disk reads
+	dir          string
+	opts         Options
+	fs           vfs.FS
+	lock         io.Closer     // the file lock on the directory
+	recovery     Recovery      // what Open found and did
+	cutFiles     []string      // names of the files in which Open has saved bytes that it cut from the log's end
+	state        *stateFile    // its mutex may be locked while mu is held
+	durableIndex atomic.Uint64 // the durable index: all entries up to this one are synced
+	stats        stats
+	repairing    sync.Mutex      // held during Repair; mu may be locked while it is held
+	retired      retiredSegments // segments that cleaning has finished reading; a background task releases them
+	mapped       mappedSegments  // limits how many segments are memory-mapped
+	summaries    summaries       // indexes that say which segments have batches of which partitions
+	zeroing      zeroing         // tracks the zeros written ahead of small appends, which make syncs faster
+	disk         *diskReads      // limits and measures the readers' disk reads
 
 	view // the state that readers use without a lock
 
 	mu            sync.Mutex
-	changed       sync.Cond   // signals changes of the queue, the commit in progress and the tasks
+	stateChanged  sync.Cond   // signals changes of the queue, the commit in progress and the tasks
 	tail          tail        // where the next entry goes, after all queued ones
 	queue         queue       // entries that are not written yet
 	paused        int         // number of callers that block new appends: see pauseWrites
-	written       Position    // after the last written entry
+	writtenLogPos Position    // after the last written entry
 	visible       visible     // which entries readers may see, with Options.ManualCommit
-	next          nextSegment // the preallocated file for the next segment
+	nextSegment   nextSegment // the preallocated file for the next segment
 	failed        error       // if set, the log accepts no writes until it is opened again
 	closed        bool
 	tasks         map[*task]struct{}                // background work that is waiting or running
 	exclusiveIO   bool                              // a sync, sealing or removal is in progress
 	scheduled     struct{ sync, durableIndex bool } // which of the delayed syncs are pending
-	hasTopics     atomic.Bool                       // State.Topics, readable without the state's mutex
-	keepFromIndex atomic.Uint64                     // retention removes no entry from here on (State.Keep); 0 means no limit
+	hasTopics     atomic.Bool                       // State.HasTopics, readable without the state's mutex
+	keepFromIndex atomic.Uint64                     // retention removes no entry from here on (State.KeepFromIndex); 0 means no limit
 	active        *segment                          // receives the appends; only the goroutine that writes them changes it, under mu
 }
 
 // view is the part of a Log's state that readers use without a lock. They may read all records before endOffset.
 type view struct {
-	segments        atomic.Pointer[[]*segment] // its elements are never modified
-	endOffset       atomic.Uint64              // the offset after the last visible record
-	origin          atomic.Pointer[Position]   // where the log begins
-	cleanedEnd      atomic.Pointer[Position]   // end of the newest rewritten segment; set before readers can see it
-	cleanedAsOf     atomic.Uint64              // index of the newest entry that compaction may have taken into account
-	truncationEpoch atomic.Uint64              // changes when the log's end is truncated, so that running reads retry
-	grown           notifier                   // signals changes of endOffset, truncationEpoch and closeCalled
-	closeCalled     atomic.Bool                // Close was called
-	failure         atomic.Pointer[error]      // the error that has made the log fail, or nil
-	decompressed    decompressionCache         // the last compressed body that was read
+	segments         atomic.Pointer[[]*segment] // its elements are never modified
+	endOffset        atomic.Uint64              // the offset after the last visible record
+	startLogPos      atomic.Pointer[Position]   // where the log begins
+	cleanedEnd       atomic.Pointer[Position]   // end of the newest rewritten segment; set before readers can see it
+	cleanedAsOfIndex atomic.Uint64              // index of the newest entry that compaction may have taken into account
+	truncationEpoch  atomic.Uint64              // changes when the log's end is truncated, so that running reads retry
+	readerWakeup     notifier                   // signals changes of endOffset, truncationEpoch and closeCalled
+	closeCalled      atomic.Bool                // Close was called
+	failure          atomic.Pointer[error]      // the error that has made the log fail, or nil
+	decompressed     decompressionCache         // the last compressed body that was read
 
-	verified batchCache // long batches that were verified recently, so that reading one record of them is cheap
+	verifiedBatches batchCache // long batches that were verified recently, so that reading one record of them is cheap
 }
 
 // queue holds the entries that wait to be written. They are in groups, each of which shares one write and one sync.
 type queue struct {
-	groups     []*writeGroup
-	bytes      int            // total size of the groups
-	state      committerState // whether a goroutine is writing them
-	spare      *writeGroup    // a written group, whose buffer the next group reuses
-	concurrent bool           // several callers shared the last write, so it pays to wait for more appends
+	groups          []*writeGroup
+	bytes           int            // total size of the groups
+	state           committerState // whether a goroutine is writing them
+	spare           *writeGroup    // a written group, whose buffer the next group reuses
+	lastWriteShared bool           // several callers shared the last write, so it pays to wait for more appends
 }
 
 // visible says which entries readers may see, in a log with Options.ManualCommit.
 type visible struct {
-	committed uint64 // the largest index that Commit was given
-	shown     uint64 // the last entry that readers see; below committed while entries are unwritten or unreadable
+	commitIndex      uint64 // the largest index that Commit was given
+	lastVisibleIndex uint64 // the last entry that readers see; below commitIndex while entries are unwritten or unreadable
 }
 
 // tail describes where the next appended entry will go: after all queued entries, whether they are written yet or not.
 type tail struct {
-	logPos Position    // after the last queued entry
-	kind   Kind        // of the last data entry; 0 if there is none
-	pos    int64       // position in the active segment
-	limit  int64       // position at which the space for entries ends; 0 if the next entry starts a segment
-	seed   layout.Seed // the initial CRC value for the active segment's entry headers
-	// start is the log position before the active segment's first entry; created is when it was created, in Unix ms.
-	start         Position
-	created       int64
+	logPos         Position    // after the last queued entry
+	lastRecordKind Kind        // of the last data entry; 0 if there is none
+	filePos        int64       // position in the active segment
+	maxFilePos     int64       // position at which the space for entries ends; 0 if the next entry starts a segment
+	seed           layout.Seed // the initial CRC value for the active segment's entry headers
+	// segmentStart is the log position before the active segment's first entry; createdMillis is when it was created,
+	// in Unix ms.
+	segmentStart  Position
+	createdMillis int64
 	rollRequested bool // Roll has asked for a new segment
-	// unfilled says that the active segment's file was not filled with zeros, which makes appends without a sync
+	// notPrefilled says that the active segment's file was not filled with zeros, which makes appends without a sync
 	// slower.
-	unfilled bool
+	notPrefilled bool
 }
 
 // Open opens the log in dir, and creates both if they do not exist. After a crash it cuts off the end of the log if
@@ -132,11 +133,11 @@ func Open(dir string, opts Options) (*Log, error) {
 	}
 	opts = opts.withDefaults()
 	l := &Log{dir: dir, opts: opts, fs: opts.FS, tasks: map[*task]struct{}{}, disk: newDiskReads(opts.Executor)}
-	l.changed.L = &l.mu
+	l.stateChanged.L = &l.mu
 	l.segments.Store(new([]*segment))
 	l.summaries.current.Store(&summarySet{})
 	// Limit how many segments are memory-mapped, and how many goroutines open segment files at once.
-	l.mapped.limit, l.mapped.opening = int64(opts.MappedSegments)+maxLeased, make(chan struct{}, maxOpening)
+	l.mapped.limit, l.mapped.opening = int64(opts.MappedSegments)+maxLeasedSegments, make(chan struct{}, maxOpening)
 	if err := l.open(); err != nil {
 		l.closed = true // no task may start
 		l.reportDamage(err)
@@ -151,7 +152,7 @@ func Open(dir string, opts Options) (*Log, error) {
 // open locks the directory, recovers the log and schedules its background tasks.
 func (l *Log) open() error {
 	// Refuse a cluster node's log unless the caller is that node. Check before locking, which writes to the directory.
-	if err := l.refuseShared(); err != nil {
+	if err := l.refuseIfReplicated(); err != nil {
 		return err
 	}
 	if !l.opts.ReadOnly {
@@ -168,7 +169,7 @@ func (l *Log) open() error {
 	}
 	l.lock = lock
 	// Check again with the lock: a replica may have changed the state in the meantime.
-	if err := l.refuseShared(); err != nil {
+	if err := l.refuseIfReplicated(); err != nil {
 		return err
 	}
 	// Refuse a directory in which a server crashed while it was swapping in a rebuilt log.
@@ -190,7 +191,7 @@ func (l *Log) open() error {
 	if l.countSealed() > 0 {
 		l.scheduleSummaries(0) // build the indexes that span many segments, without delay
 	}
-	if l.durable.Load() > 0 {
+	if l.durableIndex.Load() > 0 {
 		l.scheduleDurableIndexSync()
 	}
 	return nil
@@ -212,9 +213,9 @@ func (l *Log) refuseReplacement() error {
 	return err
 }
 
-// refuseShared returns ErrShared if the log is replicated to other nodes, and the caller is not opening it as a replica
-// (Options.ManualCommit). It changes nothing.
-func (l *Log) refuseShared() error {
+// refuseIfReplicated returns ErrShared if the log is replicated to other nodes, and the caller is not opening it as a
+// replica (Options.ManualCommit). It changes nothing.
+func (l *Log) refuseIfReplicated() error {
 	if l.opts.ManualCommit {
 		return nil
 	}
@@ -222,7 +223,7 @@ func (l *Log) refuseShared() error {
 	if err != nil {
 		return fmt.Errorf("open state: %w", err)
 	}
-	if state.User.Shared {
+	if state.User.Replicated {
 		return ErrShared
 	}
 	return nil
@@ -232,7 +233,7 @@ func (l *Log) path(name string) string { return filepath.Join(l.dir, name) }
 
 // FirstOffset returns the first offset in the log. If the log has no records, that is the end offset. After
 // [Log.Clean], the record at the first offset may be missing, like others.
-func (l *Log) FirstOffset() uint64 { return l.origin.Load().Offset }
+func (l *Log) FirstOffset() uint64 { return l.startLogPos.Load().Offset }
 
 // EndOffset returns the offset after the last record that readers see. Under SyncAlways, readers see durable records
 // only. With Options.ManualCommit, they see committed records only.
@@ -244,18 +245,18 @@ func (l *Log) EndOffset() uint64 { return l.endOffset.Load() }
 func (l *Log) CleanedEnd() Position { return *l.cleanedEnd.Load() }
 
 // Origin returns the log position before the first segment, cleaned or not. Retention has removed everything before it.
-func (l *Log) Origin() Position { return *l.origin.Load() }
+func (l *Log) Origin() Position { return *l.startLogPos.Load() }
 
 // LastPosition returns the log position after the last written entry. It does not count pending appends. Under
 // SyncAlways, all entries before it are durable.
 func (l *Log) LastPosition() Position {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	return l.written
+	return l.writtenLogPos
 }
 
 // DurableIndex returns the index up to which all entries are durable. It never blocks.
-func (l *Log) DurableIndex() uint64 { return l.durable.Load() }
+func (l *Log) DurableIndex() uint64 { return l.durableIndex.Load() }
 
 // State returns a copy of the state that SetState or Reset last stored. Its Data is nil if it was empty.
 func (l *Log) State() State {
@@ -318,11 +319,11 @@ func (l *Log) Sync() error {
 // goroutine does. l.mu is held, and released while waiting.
 func (l *Log) drain() {
 	last := l.tail.logPos.Index
-	done := func() bool { return l.written.Index >= last }
+	done := func() bool { return l.writtenLogPos.Index >= last }
 	for !done() {
 		switch {
 		case l.queue.state == committerRunning:
-			l.changed.Wait()
+			l.stateChanged.Wait()
 		case len(l.queue.groups) > 0:
 			l.commitUntil(done)
 		default:
@@ -334,8 +335,8 @@ func (l *Log) drain() {
 // syncLocked syncs all written entries. l.mu is held, and released during system calls.
 func (l *Log) syncLocked() error {
 	l.awaitExclusiveIO()
-	target := l.written
-	if l.failed != nil || l.durable.Load() >= target.Index {
+	target := l.writtenLogPos
+	if l.failed != nil || l.durableIndex.Load() >= target.Index {
 		return l.failed
 	}
 	l.exclusiveIO = true
@@ -343,11 +344,11 @@ func (l *Log) syncLocked() error {
 	l.mu.Unlock()
 	var err error
 	for _, s := range unsealed {
-		err = errors.Join(err, l.timedSync(s, s.endPos.Load()))
+		err = errors.Join(err, l.timedSync(s, s.endFilePos.Load()))
 	}
 	l.mu.Lock()
 	l.exclusiveIO = false
-	l.changed.Broadcast()
+	l.stateChanged.Broadcast()
 	if err != nil {
 		return l.fail(fmt.Errorf("sync: %w", err))
 	}
@@ -363,7 +364,7 @@ func (l *Log) syncLocked() error {
 // because the kernel reports a failed write to only one fdatasync. l.mu is held, and released while waiting.
 func (l *Log) awaitExclusiveIO() {
 	for l.exclusiveIO {
-		l.changed.Wait()
+		l.stateChanged.Wait()
 	}
 }
 
@@ -375,15 +376,15 @@ func (l *Log) trySaveDurableIndex() {
 		return
 	}
 	defer l.state.mu.Unlock()
-	if durable := l.durable.Load(); l.state.durableIndex < durable {
+	if durable := l.durableIndex.Load(); l.state.durableIndex < durable {
 		_ = l.state.saveDurableIndex(durable, false) // if it fails, recovery recognizes less damage
 	}
 }
 
 // markDurable records that all entries up to index have been synced. l.mu is held.
 func (l *Log) markDurable(index uint64) {
-	if index > l.durable.Load() {
-		l.durable.Store(index)
+	if index > l.durableIndex.Load() {
+		l.durableIndex.Store(index)
 		l.scheduleDurableIndexSync()
 	}
 }
@@ -431,8 +432,8 @@ func (l *Log) Close() error {
 	}
 	l.closed = true
 	l.closeCalled.Store(true)
-	l.changed.Broadcast()
-	l.grown.notify()
+	l.stateChanged.Broadcast()
+	l.readerWakeup.notify()
 	// Finish the queued appends. Writes are never resumed, so the result is not needed.
 	l.pauseWrites()
 	l.stopTasks()
@@ -455,9 +456,9 @@ func (l *Log) saveCleanShutdown() error {
 	for _, s := range l.unsealed() {
 		var err error
 		switch {
-		case s == l.active && s.footerPos == 0:
-			// The segment will take appends again after the next Open, so only its index is completed. (footerPos is
-			// nonzero after a truncation, which ends a segment's appends.)
+		case s == l.active && s.footerFilePos == 0:
+			// The segment will take appends again after the next Open, so only its index is completed. (footerFilePos
+			// is nonzero after a truncation, which ends a segment's appends.)
 			err = s.index.seal(s.indexHeader())
 		default: // the segment takes no more appends, but the shutdown has stopped the task that would seal it
 			err = l.seal(s)
@@ -473,7 +474,7 @@ func (l *Log) saveCleanShutdown() error {
 func (l *Log) syncDurableIndex() error {
 	l.state.mu.Lock()
 	defer l.state.mu.Unlock()
-	durable := l.durable.Load()
+	durable := l.durableIndex.Load()
 	if l.state.durableIndex == durable && l.state.durableIndexSynced {
 		return nil
 	}
@@ -484,8 +485,8 @@ func (l *Log) syncDurableIndex() error {
 func (l *Log) release() error {
 	l.retired.release() // segments that were waiting to be released in the background
 	var err error
-	if l.next.ready != nil { // the preallocated next segment
-		err = l.discard(l.next.ready)
+	if l.nextSegment.ready != nil { // the preallocated next segment
+		err = l.discard(l.nextSegment.ready)
 	}
 	for _, s := range *l.segments.Load() {
 		err = errors.Join(err, s.drop())
@@ -528,7 +529,7 @@ func (l *Log) background(d time.Duration, run func()) {
 		}
 		l.mu.Lock()
 		delete(l.tasks, t)
-		l.changed.Broadcast()
+		l.stateChanged.Broadcast()
 		l.mu.Unlock()
 	})
 }
@@ -550,21 +551,21 @@ func (l *Log) stopTasks() {
 		}
 	}
 	for len(l.tasks) > 0 {
-		l.changed.Wait()
+		l.stateChanged.Wait()
 	}
 }
 
-// publish makes segments, which must not be modified afterwards, visible to readers. l.mu is held.
-func (l *Log) publish(segments []*segment) {
+// publishSegments makes segments, which must not be modified afterwards, visible to readers. l.mu is held.
+func (l *Log) publishSegments(segments []*segment) {
 	// Invalidate the cached total size of the sealed segments.
 	l.stats.sealed = sizes{}
 	segments = slices.Clip(segments)
 	l.segments.Store(&segments)
 }
 
-// publishNext appends s to the list of segments that readers see. It may reuse the array of the old list, because
+// publishNewSegment appends s to the list of segments that readers see. It may reuse the array of the old list, because
 // readers of that list never look beyond its length. l.mu is held.
-func (l *Log) publishNext(s *segment) { l.segments.Store(new(append(*l.segments.Load(), s))) }
+func (l *Log) publishNewSegment(s *segment) { l.segments.Store(new(append(*l.segments.Load(), s))) }
 
 // countSealed returns the number of sealed segments. They come before the others. l.mu is held.
 func (l *Log) countSealed() int {
@@ -579,5 +580,7 @@ func (l *Log) countSealed() int {
 // unsealed returns the segments that are not sealed, oldest first. l.mu is held.
 func (l *Log) unsealed() []*segment { return (*l.segments.Load())[l.countSealed():] }
 
-// has reports whether s is in the log.
-func (l *Log) has(s *segment) bool { return segmentByIndex(*l.segments.Load(), s.firstIndex()) == s }
+// hasSegment reports whether s is in the log.
+func (l *Log) hasSegment(s *segment) bool {
+	return segmentByIndex(*l.segments.Load(), s.firstIndex()) == s
+}

@@ -15,9 +15,10 @@ import (
 
 // This file maps sealed segments on demand: see docs/internals/large-logs.md.
 
-// maxLeased is the number of segments that readers may keep memory-mapped, in addition to Options.MappedSegments. Linux
-// allows a process 65,530 mappings by default, a segment takes three, and the Go runtime crashes if it cannot get one.
-const maxLeased = 12288
+// maxLeasedSegments is the number of segments that readers may keep memory-mapped, in addition to
+// Options.MappedSegments. Linux allows a process 65,530 mappings by default, a segment takes three, and the Go runtime
+// crashes if it cannot get one.
+const maxLeasedSegments = 12288
 
 // maxOpening is the number of goroutines that may have files open to map them, so that readers leave descriptors for
 // appends.
@@ -36,9 +37,9 @@ type mappedSegments struct {
 	hand int        // index in ring of the next candidate for eviction
 }
 
-// enter acquires the semaphore that limits how many goroutines have files open to map them. The caller must call leave
-// when it has closed its files.
-func (m *mappedSegments) enter() (leave func()) {
+// acquireOpenSlot acquires the semaphore that limits how many goroutines have files open to map them. The caller must
+// call leave when it has closed its files.
+func (m *mappedSegments) acquireOpenSlot() (leave func()) {
 	m.opening <- struct{}{}
 	return func() { <-m.opening }
 }
@@ -46,20 +47,23 @@ func (m *mappedSegments) enter() (leave func()) {
 // mapState is the reference count that keeps a segment's files memory-mapped.
 type mapState struct {
 	// refs counts the users of the mappings. While it is 0, the mappings change under mu.
-	refs atomic.Int64
-	used atomic.Bool // the segment was read recently, so the cache of mappings prefers to evict another one
-	// points is the number of elements in a sealed segment's sparse index. It is known even while that is unmapped.
-	points atomic.Int64
+	refs         atomic.Int64
+	recentlyUsed atomic.Bool // the segment was read recently, so the cache of mappings prefers to evict another one
+	// indexPointCount is the number of elements in a sealed segment's sparse index. It is known even while that is
+	// unmapped.
+	indexPointCount atomic.Int64
 
 	mu             sync.Mutex
 	hasLogRef      bool // the log itself holds one of the references
-	gone           bool // the segment was removed or replaced, so its paths may now name other files
+	removedFromLog bool // the segment was removed or replaced, so its paths may now name other files
 	snapshots      int  // number of snapshots that include the segment
 	hasSnapshotRef bool // one of refs keeps the removed segment readable for those snapshots
 }
 
 // indexSize returns the bytes that the header and the points take in the index of a sealed segment.
-func (s *segment) indexSize() int64 { return layout.IndexHeaderSize + s.points.Load()*layout.PointSize }
+func (s *segment) indexSize() int64 {
+	return layout.IndexHeaderSize + s.indexPointCount.Load()*layout.PointSize
+}
 
 // acquire adds a reference, and maps the segment if necessary. Errors: errSegmentGone if the segment has left the log
 // and is not mapped; ErrBusy; *FaultError if its file is missing.
@@ -78,9 +82,9 @@ func (s *segment) acquire() error {
 // not take more, so that other readers do not get ErrBusy.
 func (l *Log) CanSpareLeases() bool {
 	kept := l.opts.MappedSegments
-	// The log caches kept mappings, and leases may hold maxLeased more. Report false once they hold a third of that, or
-	// four times the size of the cache.
-	return l.mapped.count.Load() < int64(kept+min(4*kept, maxLeased/3))
+	// The log caches kept mappings, and leases may hold maxLeasedSegments more. Report false once they hold a third of
+	// that, or four times the size of the cache.
+	return l.mapped.count.Load() < int64(kept+min(4*kept, maxLeasedSegments/3))
 }
 
 // pin adds a reference to s, and maps it if necessary. Unlike acquire, it ignores the limit on mapped segments: it is
@@ -90,7 +94,7 @@ func (s *segment) pin() error {
 		return nil
 	}
 	s.mu.Lock()
-	if s.gone && s.addRef() { // s has just left the log, but was mapped first, because a snapshot still needs it
+	if s.removedFromLog && s.addRef() { // s has just left the log, but was mapped first, because a snapshot still needs it
 		s.mu.Unlock()
 		return nil
 	}
@@ -112,8 +116,8 @@ func (s *segment) pin() error {
 // unmapped. It also marks s as recently used, which delays its eviction from the cache of mapped segments.
 func (s *segment) addRef() bool {
 	ok := addRef(&s.refs)
-	if ok && !s.used.Load() {
-		s.used.Store(true)
+	if ok && !s.recentlyUsed.Load() {
+		s.recentlyUsed.Store(true)
 	}
 	return ok
 }
@@ -130,14 +134,14 @@ func addRef(refs *atomic.Int64) bool {
 
 // mapAndRef adds a reference to a sealed segment, and maps it unless it is mapped. s.mu is held.
 func (s *segment) mapAndRef() error {
-	if s.gone {
+	if s.removedFromLog {
 		return errSegmentGone
 	}
 	if s.mapping == nil {
 		if err := s.mapSealed(); err != nil {
 			return errors.Join(asBusy(err), s.unmap())
 		}
-		s.used.Store(false) // the "recently used" bit of the cache that decides which segment to unmap
+		s.recentlyUsed.Store(false) // the "recently used" bit of the cache that decides which segment to unmap
 	}
 	s.refs.Add(1)
 	return nil
@@ -146,7 +150,7 @@ func (s *segment) mapAndRef() error {
 // mapSealed maps a sealed segment and its index. It reads nothing, unless the index must be built again. s.mu is held.
 func (s *segment) mapSealed() error {
 	// Hold the semaphore that limits the number of open files.
-	defer s.log.mapped.enter()()
+	defer s.log.mapped.acquireOpenSlot()()
 	f, err := s.log.fs.Open(s.path, false)
 	if errors.Is(err, fs.ErrNotExist) {
 		return fmt.Errorf("%w: %w", &FaultError{Path: s.path}, err)
@@ -175,7 +179,7 @@ func (s *segment) mapSealedIndex() (*index, error) {
 		return nil, err
 	}
 	if size < s.indexSize() {
-		return nil, errors.Join(fmt.Errorf("%d bytes are too few for %d points", size, s.points.Load()), f.Close())
+		return nil, errors.Join(fmt.Errorf("%d bytes are too few for %d points", size, s.indexPointCount.Load()), f.Close())
 	}
 	ix, err := mapIndex(f, s.indexPath(), size, false)
 	if err != nil {
@@ -185,11 +189,11 @@ func (s *segment) mapSealedIndex() (*index, error) {
 		// A crash may have left the index of an earlier segment with the same file name. Open normally rebuilds such
 		// an index, but cannot in a read-only log. Detect it by the segment's checksum seed and last position, which
 		// the index's header repeats.
-		if h, err := ix.parse(); err != nil || h.Seed != s.storedSeed || h.Last != s.last {
+		if h, err := ix.parse(); err != nil || h.Seed != s.storedSeed || h.EndLogPos != s.endLogPos {
 			return nil, errors.Join(cmp.Or(err, errors.New("the index belongs to another segment")), ix.close())
 		}
 	}
-	ix.count.Store(s.points.Load())
+	ix.pointCount.Store(s.indexPointCount.Load())
 	return ix, nil
 }
 
@@ -208,12 +212,12 @@ func (s *segment) rebuildSealedIndex(reason error) error {
 	// Building an index recomputes the segment's maxTime from scratch, but readers may use s.maxTime at any moment. So
 	// build it through twin, a temporary segment that shares the bytes and the new index of s.
 	twin := &segment{log: l, path: s.path, data: s.data, index: s.index}
-	twin.initFromHeader(s.ownHeader())
+	twin.initFromHeader(s.makeHeader())
 	twin.maxTime.Store(layout.NoTime)
 	if err := l.reindex(twin, s); err != nil {
 		return err
 	}
-	s.points.Store(s.index.count.Load())
+	s.indexPointCount.Store(s.index.pointCount.Load())
 	if s.index.file == nil {
 		return nil
 	}
@@ -252,7 +256,7 @@ func (s *segment) unmap() error {
 	if s.mapping != nil {
 		s.log.mapped.count.Add(-1)
 	}
-	for _, m := range []vfs.Mapping{s.mapping, s.partitions.m} {
+	for _, m := range []vfs.Mapping{s.mapping, s.partitionIndex.mapping} {
 		if m != nil {
 			err = errors.Join(err, m.Close())
 		}
@@ -260,12 +264,12 @@ func (s *segment) unmap() error {
 	if s.index != nil {
 		err = errors.Join(err, s.index.close())
 	}
-	s.mapping, s.data, s.index, s.partitions.m = nil, nil, nil, nil
+	s.mapping, s.data, s.index, s.partitionIndex.mapping = nil, nil, nil, nil
 	// Drop what was cached about the mapped bytes, such as which pages are loaded and which entries were verified.
-	s.partitions.sorted.Store(nil)
-	s.resident.current.Store(nil)
+	s.partitionIndex.sealed.Store(nil)
+	s.cachedPages.current.Store(nil)
 	s.verifiedBodies.words.Store(nil)
-	s.uniform.words.Store(nil)
+	s.equalSizeRanges.words.Store(nil)
 	return err
 }
 
@@ -273,7 +277,7 @@ func (s *segment) unmap() error {
 // s must be sealed, and its files must have their final names, so that it can be mapped again.
 func (l *Log) allowUnmap(s *segment) {
 	// Remember the number of rows in the index, which is needed to map it again.
-	s.points.Store(s.index.count.Load())
+	s.indexPointCount.Store(s.index.pointCount.Load())
 	l.addToMappedCache(s)
 }
 
@@ -288,7 +292,7 @@ func (l *Log) addToMappedCache(s *segment) {
 		return
 	}
 	for range m.ring {
-		if !m.ring[m.hand].used.Swap(false) {
+		if !m.ring[m.hand].recentlyUsed.Swap(false) {
 			break
 		}
 		m.hand = (m.hand + 1) % len(m.ring)
@@ -319,11 +323,11 @@ func (s *segment) markGone() {
 	defer s.mu.Unlock()
 	m := &s.log.mapped
 	// A snapshot for a backup still needs s. Map s now, because a mapping outlives the file's deletion. But leave half
-	// of the maxLeased mappings for other readers.
-	if s.snapshots > 0 && !s.gone && m.count.Load() < m.limit-maxLeased/2 {
+	// of the maxLeasedSegments mappings for other readers.
+	if s.snapshots > 0 && !s.removedFromLog && m.count.Load() < m.limit-maxLeasedSegments/2 {
 		s.hasSnapshotRef = s.mapAndRef() == nil // otherwise Snapshot.Read fails
 	}
-	s.gone = true
+	s.removedFromLog = true
 }
 
 // drop marks s as no longer part of the log, and releases the log's reference to it.
@@ -332,10 +336,10 @@ func (s *segment) drop() error {
 	return s.releaseLogRef()
 }
 
-// countSnapshots adds n, which may be negative, to the number of snapshots that include s. If s is removed from the log
-// while snapshots include it, one extra reference keeps it readable (hasSnapshotRef). countSnapshots releases that
+// addSnapshotRefs adds n, which may be negative, to the number of snapshots that include s. If s is removed from the
+// log while snapshots include it, one extra reference keeps it readable (hasSnapshotRef). addSnapshotRefs releases that
 // reference when the last snapshot is gone.
-func (s *segment) countSnapshots(n int) {
+func (s *segment) addSnapshotRefs(n int) {
 	s.mu.Lock()
 	s.snapshots += n
 	release := s.hasSnapshotRef && s.snapshots == 0

@@ -159,7 +159,7 @@ func TestReadOnlyLogWithForeignIndex(t *testing.T) {
 		}
 		return nil
 	})
-	require.ErrorIs(t, l.Clean(0, l.Sealed()[1].Last.Index, func(index uint64, _ batch.Row, body []byte) ([]byte, error) {
+	require.ErrorIs(t, l.Clean(0, l.Sealed()[1].EndLogPos.Index, func(index uint64, _ batch.Row, body []byte) ([]byte, error) {
 		if index == 1 {
 			return nil, nil
 		}
@@ -191,7 +191,7 @@ func TestSnapshotKeepsUnmappedSegments(t *testing.T) {
 		require.Equal(t, segmentValue(i), readValue(t, c, uint64(i)))
 	}
 
-	l.mapped.limit = maxLeased / 2 // no space for further ones
+	l.mapped.limit = maxLeasedSegments / 2 // no space for further ones
 	require.NoError(t, l.TruncatePrefix(math.MaxUint64))
 	_, err = copySnapshot(snap)
 	require.ErrorIs(t, err, ErrOutdated)
@@ -219,7 +219,7 @@ func TestSnapshotReadWhileSegmentLeaves(t *testing.T) {
 	for stack := make([]byte, 1<<20); !bytes.Contains(stack[:runtime.Stack(stack, true)], []byte("(*segment).pin(")); {
 		runtime.Gosched()
 	}
-	s.hasSnapshotRef, s.gone = s.mapAndRef() == nil, true // as in leave, which cannot be interrupted there
+	s.hasSnapshotRef, s.removedFromLog = s.mapAndRef() == nil, true // as in leave, which cannot be interrupted there
 	s.mu.Unlock()
 	require.NoError(t, <-read)
 }
@@ -243,8 +243,8 @@ func TestReadWhileUnmappedSegmentsChange(t *testing.T) {
 		})
 	}
 	for _, s := range slices.Backward(l.Sealed()) {
-		require.NoError(t, l.Repair(s.Last.Index, nil))
-		require.NoError(t, l.Clean(s.Before.Index, s.Last.Index, keepBatch))
+		require.NoError(t, l.Repair(s.EndLogPos.Index, nil))
+		require.NoError(t, l.Clean(s.StartLogPos.Index, s.EndLogPos.Index, keepBatch))
 	}
 	require.NoError(t, l.Clean(2, 6, keepBatch))
 	stop.Store(true)

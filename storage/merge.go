@@ -11,9 +11,9 @@ import (
 	"github.com/zue-log/zue/storage/internal/layout"
 )
 
-// mergeRows returns how many batch locations (rows of the partition index) ReadMerged buffers for each partition. The
-// partitions share a budget of twice the batches that one read can return, but each gets at least 4.
-func mergeRows(ranges []PartitionRange) int { return max(4, 2*maxReadBatches/len(ranges)) }
+// rowsPerCursor returns how many batch locations (rows of the partition index) ReadMerged buffers for each partition.
+// The partitions share a budget of twice the batches that one read can return, but each gets at least 4.
+func rowsPerCursor(ranges []PartitionRange) int { return max(4, 2*maxReadBatches/len(ranges)) }
 
 // PartitionRange selects batches of a partition for [Log.ReadMerged]. The first batch has the record at Offset, and the
 // last batch starts before End.
@@ -25,7 +25,7 @@ type PartitionRange struct {
 }
 
 // has reports whether the batch at the cursor h starts before r.End. It is always false for an empty range.
-func (r *PartitionRange) has(h *mergeCursor) bool { return max(h.Offset, r.Offset) < r.End }
+func (r *PartitionRange) has(h *mergeCursor) bool { return max(h.BaseOffset, r.Offset) < r.End }
 
 // MergedBatch is a batch that [Log.ReadMerged] returns. Its Term is 0.
 type MergedBatch struct {
@@ -76,7 +76,7 @@ type mergeCursor struct {
 type mergeHeap []mergeCursor
 
 func (h mergeHeap) Len() int           { return len(h) }
-func (h mergeHeap) Less(i, j int) bool { return h[i].Position < h[j].Position }
+func (h mergeHeap) Less(i, j int) bool { return h[i].FilePos < h[j].FilePos }
 func (h mergeHeap) Swap(i, j int)      { h[i], h[j] = h[j], h[i] }
 func (h *mergeHeap) Push(x any)        { *h = append(*h, x.(mergeCursor)) }
 
@@ -92,10 +92,10 @@ func (l *Log) firstCursors(ranges []PartitionRange) (first *segment, found merge
 	segments := *l.segments.Load()
 	for i := range ranges {
 		r := &ranges[i]
-		s, rows, err := l.rowsFrom(segments, r.Partition, r.Offset, mergeRows(ranges))
+		s, rows, err := l.rowsFrom(segments, r.Partition, r.Offset, rowsPerCursor(ranges))
 		h := mergeCursor{rangeIndex: i}
 		if err == nil && s != nil {
-			err = h.take(s, rows, mergeRows(ranges))
+			err = h.setRows(s, rows, rowsPerCursor(ranges))
 		}
 		if err != nil {
 			Lease{first}.Release()
@@ -107,7 +107,7 @@ func (l *Log) firstCursors(ranges []PartitionRange) (first *segment, found merge
 		case s == nil:
 		case s == first:
 			found = append(found, h)
-		case first == nil || s.before.Index < first.before.Index:
+		case first == nil || s.startLogPos.Index < first.startLogPos.Index:
 			// s is the oldest segment so far. Keep it, and release the previous candidate below.
 			s, first, found = first, s, append(found[:0], h)
 		}
@@ -116,10 +116,10 @@ func (l *Log) firstCursors(ranges []PartitionRange) (first *segment, found merge
 	return first, found, nil
 }
 
-// take points the cursor at the batch that rows[0] locates. The rows come from the partition index of s, which has one
-// for each batch. take also copies up to n following rows of the same partition to h.rest. A subslice would keep all of
-// rows from being garbage collected.
-func (h *mergeCursor) take(s *segment, rows partitionRows, n int) (err error) {
+// setRows points the cursor at the batch that rows[0] locates. The rows come from the partition index of s, which has
+// one for each batch. setRows also copies up to n following rows of the same partition to h.rest. A subslice would keep
+// all of rows from being garbage collected.
+func (h *mergeCursor) setRows(s *segment, rows partitionRows, n int) (err error) {
 	defer catchMmapFault(s.path, &err, debug.SetPanicOnFault(true))
 	h.PartitionRow = rows.row(0)
 	end := min(1+n, rows.search(h.Partition, math.MaxUint64)) // the search finds the end of the partition's rows
@@ -132,9 +132,9 @@ func (h *mergeCursor) take(s *segment, rows partitionRows, n int) (err error) {
 func (l *Log) advance(s *segment, h *mergeCursor, n int) (bool, error) {
 	if len(h.rest) == 0 {
 		// The lookup returns the current batch again, followed by the rows that refill the buffer.
-		rows, _, err := l.findRows(s, h.Partition, h.Offset, n)
+		rows, _, err := l.findBatchRows(s, h.Partition, h.BaseOffset, n)
 		if err == nil && len(rows) > 0 {
-			err = h.take(s, rows, n)
+			err = h.setRows(s, rows, n)
 		}
 		if err != nil || len(h.rest) == 0 {
 			return false, err
@@ -151,8 +151,8 @@ func (l *Log) merge(
 	s *segment, cursors mergeHeap, ranges []PartitionRange, limit Limit,
 ) (out []MergedBatch, err error) {
 	defer catchMmapFault(s.path, &err, debug.SetPanicOnFault(true))
-	end := s.endPos.Load()
-	pages := l.disk.loader(s.mapping, &s.resident, end) // s.resident remembers which pages are already in memory
+	end := s.endFilePos.Load()
+	pages := l.disk.loader(s.mapping, &s.cachedPages, end)
 	// First choose the batches, so that their pages can be loaded from the disk together. Then verify them.
 	var chosen []mergeCursor
 	for heap.Init(&cursors); len(cursors) > 0 && ranges[cursors[0].rangeIndex].has(&cursors[0]); {
@@ -164,10 +164,10 @@ func (l *Log) merge(
 			break
 		}
 		chosen = append(chosen, *h)
-		pages.want(int64(h.Position), int64(h.Length))
-		more, err := l.advance(s, h, mergeRows(ranges))
+		pages.enqueue(int64(h.FilePos), int64(h.Length))
+		more, err := l.advance(s, h, rowsPerCursor(ranges))
 		if err != nil {
-			pages.wait()
+			pages.loadQueued()
 			ranges[h.rangeIndex].Failed = true
 			return nil, err
 		}
@@ -177,7 +177,7 @@ func (l *Log) merge(
 			heap.Pop(&cursors)
 		}
 	}
-	pages.wait()
+	pages.loadQueued()
 	out = make([]MergedBatch, 0, len(chosen))
 	for _, h := range chosen {
 		body, err := s.batchAt(&h.PartitionRow, end)
@@ -188,7 +188,7 @@ func (l *Log) merge(
 			ranges[h.rangeIndex].Failed = true
 			return nil, s.corruptBatch(&h.PartitionRow, err)
 		}
-		out = append(out, MergedBatch{PartitionBatch{Offset: h.Offset, Checksum: h.Checksum, Body: body}, h.rangeIndex})
+		out = append(out, MergedBatch{PartitionBatch{Offset: h.BaseOffset, Checksum: h.Checksum, Body: body}, h.rangeIndex})
 	}
 	return out, nil
 }

@@ -58,13 +58,13 @@ func (l *Log) Metrics() Metrics {
 	m := l.stats.counts
 	segments := *l.segments.Load()
 	m.FirstOffset, m.EndOffset = l.FirstOffset(), l.EndOffset()
-	m.LastIndex, m.DurableIndex, m.CommittedIndex = l.written.Index, l.durable.Load(), l.visible.committed
+	m.LastIndex, m.DurableIndex, m.CommittedIndex = l.writtenLogPos.Index, l.durableIndex.Load(), l.visible.commitIndex
 	m.Segments, m.QueuedBytes = len(segments), l.queue.bytes
 	if !l.tail.rollRequested {
-		m.UnusedBytes = max(l.tail.limit-l.tail.pos, 0)
+		m.UnusedBytes = max(l.tail.maxFilePos-l.tail.filePos, 0)
 	}
-	if l.next.ready != nil {
-		m.PreparedBytes = l.next.ready.fileSize()
+	if l.nextSegment.ready != nil {
+		m.PreparedBytes = l.nextSegment.ready.fileSize()
 	}
 	all := l.sizes()
 	m.MappedSegments, m.FileBytes, m.EntryBytes = int(l.mapped.count.Load()), all.files, all.entries
@@ -86,7 +86,7 @@ func (l *Log) sizes() sizes {
 	all := l.stats.sealed
 	for _, s := range (*l.segments.Load())[all.segments:] {
 		all = sizes{
-			all.segments + 1, all.files + s.fileSize(), all.entries + s.endPos.Load() - layout.SegmentHeaderSize,
+			all.segments + 1, all.files + s.fileSize(), all.entries + s.endFilePos.Load() - layout.SegmentHeaderSize,
 		}
 		if s.sealed {
 			l.stats.sealed = all

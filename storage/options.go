@@ -60,7 +60,7 @@ type Options struct {
 	// smaller. Readers see no difference. Default: batch.CodecNone.
 	Compression batch.Codec
 	// ManualCommit is for a replica, whose durable entries may still be truncated. Readers see only entries that Commit
-	// has declared committed. A log whose State is Shared cannot be opened without this option.
+	// has declared committed. A log whose State is Replicated cannot be opened without this option.
 	ManualCommit bool
 	// AdoptSegments lets Open create a state file for a directory that has segments but no state. It is for programs
 	// that assemble a log from segments, and know that none is missing: the log starts with the first segment, and an

@@ -49,7 +49,7 @@ func (l *Limit) take(batchesSoFar, n int) bool {
 func (l *Log) ReadPartition(
 	dst []PartitionBatch, partition uint32, offset, end uint64, limit Limit,
 ) ([]PartitionBatch, Lease, error) {
-	r := partitionRead{dst: dst, partition: partition, offset: offset, end: end, limit: limit}
+	r := partitionRead{dst: dst, partition: partition, offset: offset, endOffset: end, limit: limit}
 	out := dst
 	s, err := l.readConsistent(func() (s *segment, err error) {
 		s, out, err = l.readPartition(&r)
@@ -93,12 +93,12 @@ func (l *Log) Locate(partition uint32, offset uint64) (first, global uint64, fou
 func (s *segment) globalOffset(rows partitionRows) (inPartition, global uint64, err error) {
 	defer catchMmapFault(s.path, &err, debug.SetPanicOnFault(true))
 	r := rows.row(0)
-	pos, h, err := s.entryAt(r.Position)
+	pos, h, err := s.entryAt(r.FilePos)
 	if err != nil {
 		return 0, 0, err
 	}
 	from, to := pos+layout.EntryHeaderSize, pos+layout.EntryHeaderSize+int64(h.BodyLen)
-	if to > s.endPos.Load() {
+	if to > s.endFilePos.Load() {
 		return 0, 0, s.corruptBatch(&r, layout.ErrShortEntry)
 	}
 	table, err := batch.ParseCleaned(s.data[from:to])
@@ -109,8 +109,8 @@ func (s *segment) globalOffset(rows partitionRows) (inPartition, global uint64, 
 	global = h.Offset
 	for i := range table.Len() {
 		row := table.Row(i)
-		if row.Partition == r.Partition && row.Offset == r.Offset {
-			return r.Offset, global, nil
+		if row.Partition == r.Partition && row.Offset == r.BaseOffset {
+			return r.BaseOffset, global, nil
 		}
 		global += uint64(row.Count)
 	}
@@ -119,10 +119,10 @@ func (s *segment) globalOffset(rows partitionRows) (inPartition, global uint64, 
 
 // partitionRead has the arguments of ReadPartition.
 type partitionRead struct {
-	dst         []PartitionBatch
-	partition   uint32
-	offset, end uint64
-	limit       Limit
+	dst               []PartitionBatch
+	partition         uint32
+	offset, endOffset uint64
+	limit             Limit
 }
 
 // readPartition implements ReadPartition. It returns the segment that it has read last, which the caller must release.
@@ -143,17 +143,17 @@ func (l *Log) readPartition(r *partitionRead) (s *segment, out []PartitionBatch,
 func (l *Log) rowsFrom(
 	segments []*segment, partition uint32, offset uint64, limit int,
 ) (s *segment, rows partitionRows, err error) {
-	// Find the last batch that starts at or before offset. search.best is its segment, and search.next is the position
-	// of the following segment.
-	search := partitionSearch{log: l, segments: segments, partition: partition, offset: offset, limit: limit}
+	// Find the last batch that starts at or before offset. search.bestSegment is its segment, and search.nextSegmentNum
+	// is the position of the following segment.
+	search := partitionSearch{log: l, segments: segments, partition: partition, offset: offset, maxBatches: limit}
 	if err := search.run(); err != nil {
-		return search.best, nil, err
+		return search.bestSegment, nil, err
 	}
-	s, rows, next := search.best, search.rows, search.next
+	s, rows, next := search.bestSegment, search.rows, search.nextSegmentNum
 	for {
 		if len(rows) > 0 {
 			// Skip the first row if its batch ends before offset.
-			if rows, err = s.rowsReaching(rows, offset, l.disk); err != nil || len(rows) > 0 {
+			if rows, err = s.skipBatchBefore(rows, offset, l.disk); err != nil || len(rows) > 0 {
 				return s, rows, err
 			}
 		}
@@ -167,30 +167,30 @@ func (l *Log) rowsFrom(
 		if err := s.acquire(); err != nil {
 			return nil, nil, err
 		}
-		if rows, _, err = l.findRows(s, partition, offset, limit); err != nil {
+		if rows, _, err = l.findBatchRows(s, partition, offset, limit); err != nil {
 			return s, nil, err
 		}
 	}
 }
 
-// rowsReaching returns rows without its first row if that row's batch ends before offset. Each row locates one batch,
-// but has only its base offset, so the batch's header must be read. The result is empty if the partition has no further
-// batch in s.
-func (s *segment) rowsReaching(rows partitionRows, offset uint64, disk *diskReads) (_ partitionRows, err error) {
+// skipBatchBefore returns rows without its first row if that row's batch ends before offset. Each row locates one
+// batch, but has only its base offset, so the batch's header must be read. The result is empty if the partition has no
+// further batch in s.
+func (s *segment) skipBatchBefore(rows partitionRows, offset uint64, disk *diskReads) (_ partitionRows, err error) {
 	defer catchMmapFault(s.path, &err, debug.SetPanicOnFault(true))
 	r := rows.row(0)
-	if r.Offset >= offset {
+	if r.BaseOffset >= offset {
 		return rows, nil
 	}
-	end := s.endPos.Load()
-	// Load the header's page explicitly, to avoid a slow page fault. s.resident remembers the pages already loaded.
-	pages := disk.loader(s.mapping, &s.resident, end)
-	pages.load(int64(r.Position), batch.HeaderSize)
-	if reaches(s.data[min(int64(r.Position), end):end], offset-r.Offset) {
+	end := s.endFilePos.Load()
+	// Load the header's page explicitly, to avoid a slow page fault.
+	pages := disk.loader(s.mapping, &s.cachedPages, end)
+	pages.load(int64(r.FilePos), batch.HeaderSize)
+	if batchReachesDelta(s.data[min(int64(r.FilePos), end):end], offset-r.BaseOffset) {
 		return rows, nil
 	}
 	// Verify the batch before skipping it, so that a damaged header cannot hide records.
-	pages.load(int64(r.Position), int64(r.Length))
+	pages.load(int64(r.FilePos), int64(r.Length))
 	if _, err := s.batchAt(&r, end); err != nil {
 		return nil, s.corruptBatch(&r, err)
 	}
@@ -200,21 +200,21 @@ func (s *segment) rowsReaching(rows partitionRows, offset uint64, disk *diskRead
 // partitionSearch finds the segment in which a read of a partition begins: the last one that has a batch of the
 // partition with a base offset of at most offset.
 type partitionSearch struct {
-	log       *Log
-	segments  []*segment
-	partition uint32
-	offset    uint64
-	limit     int // the most batches that the caller will read
+	log        *Log
+	segments   []*segment
+	partition  uint32
+	offset     uint64
+	maxBatches int // the most batches that the caller will read
 
 	// The result of the search.
-	best *segment      // the segment, or nil if there is none; the caller must release it, even after an error
-	rows partitionRows // the locations of the partition's batches in best, from the batch that was found on
-	next int           // segments[next] follows best; 0 if best is nil
+	bestSegment    *segment      // the segment, or nil if there is none; the caller must release it, even after an error
+	rows           partitionRows // the locations of the partition's batches in best, from the batch that was found on
+	nextSegmentNum int           // segments[next] follows best; 0 if best is nil
 }
 
-// run finds the segment in which a read of p.partition at p.offset begins, and stores it in p.best. That is the last
-// segment in which the partition starts at or before the offset. To avoid opening every segment, run uses summaries:
-// indexes over many segments, which list each partition's first offset in each of them.
+// run finds the segment in which a read of p.partition at p.offset begins, and stores it in p.bestSegment. That is the
+// last segment in which the partition starts at or before the offset. To avoid opening every segment, run uses
+// summaries: indexes over many segments, which list each partition's first offset in each of them.
 func (p *partitionSearch) run() error {
 	if p.log.closeCalled.Load() {
 		return ErrClosed
@@ -225,8 +225,8 @@ func (p *partitionSearch) run() error {
 		return nil
 	}
 	// Skip the newest segment if its in-memory index shows that the partition starts there after the offset.
-	if live := p.segments[end].partitions.live.Load(); live == nil || !live.startsAfter(p.partition, p.offset) {
-		if _, err := p.try(end); err != nil || p.best != nil {
+	if live := p.segments[end].partitionIndex.active.Load(); live == nil || !live.startsAfter(p.partition, p.offset) {
+		if _, err := p.trySegment(end); err != nil || p.bestSegment != nil {
 			return err
 		}
 	}
@@ -234,41 +234,43 @@ func (p *partitionSearch) run() error {
 	// The loop repeats only if a summary names a segment from which the batches have since been removed.
 	// p.segments[end:] have been searched.
 	for offset := p.offset; end > 0; {
-		b, err := p.log.bracket(d, p.partition, offset)
+		b, err := p.log.boundsFromSummaries(d, p.partition, offset)
 		if err != nil {
 			return err
 		}
-		// According to the summaries, the answer is b.from. But they do not cover all segments (d.gaps lists the rest).
-		// An uncovered segment between b.from and entry b.until would be a later match, so try those first.
-		from, entries := -1, entrySpan{0, b.until}
-		if b.from != nil {
-			from, entries.after = searchSegments(p.segments, b.from.firstIndex()), b.from.last.Index
+		// According to the summaries, the answer is b.lowerSegment. But they do not cover all segments (d.unsummarized
+		// lists the rest). An uncovered segment between b.lowerSegment and entry b.upperEntryIndex would be a later
+		// match, so try those first.
+		from, entries := -1, entryRange{0, b.upperEntryIndex}
+		if b.lowerSegment != nil {
+			from, entries.afterIndex = searchSegments(p.segments, b.lowerSegment.firstIndex()), b.lowerSegment.endLogPos.Index
 		}
-		if err := p.searchGaps(d.gaps, entries, end); err != nil || p.best != nil || from < 0 {
+		if err := p.searchUnsummarized(d.unsummarized, entries, end); err != nil || p.bestSegment != nil || from < 0 {
 			return err
 		}
-		if _, err := p.try(from); err != nil || p.best != nil || b.first == 0 {
+		if _, err := p.trySegment(from); err != nil || p.bestSegment != nil || b.lowerOffset == 0 {
 			return err
 		}
-		// b.from no longer has the batches. They began at offset b.first, so look for the segment before that offset.
-		offset, end = b.first-1, from
+		// b.lowerSegment no longer has the batches. They began at offset b.lowerOffset, so look for the segment before
+		// that offset.
+		offset, end = b.lowerOffset-1, from
 	}
 	return nil
 }
 
-// searchGaps looks for the segment with the wanted offset of a partition, and stores it in p.best. Most segments are
-// covered by summaries (indexes over many segments), with which the caller has narrowed the search to the entries in
-// candidateSpan, and to p.segments[:end]. gaps lists the ranges of entries that no summary covers. searchGaps does a
-// binary search through the segments of each gap within those bounds, newest gap first.
-func (p *partitionSearch) searchGaps(gaps []entrySpan, candidateSpan entrySpan, end int) error {
+// searchUnsummarized looks for the segment with the wanted offset of a partition, and stores it in p.bestSegment. Most
+// segments are covered by summaries (indexes over many segments), with which the caller has narrowed the search to the
+// entries in candidateSpan, and to p.segments[:end]. gaps lists the ranges of entries that no summary covers.
+// searchUnsummarized does a binary search through the segments of each gap within those bounds, newest gap first.
+func (p *partitionSearch) searchUnsummarized(gaps []entryRange, candidateSpan entryRange, end int) error {
 	for _, gap := range slices.Backward(gaps) {
-		if !gap.overlaps(candidateSpan) || gap.after >= p.segments[end].before.Index {
+		if !gap.overlaps(candidateSpan) || gap.afterIndex >= p.segments[end].startLogPos.Index {
 			continue
 		}
 		segments := p.segments[:end]
-		lo := max(searchSegments(segments, gap.after+1), 0)
-		hi := searchSegments(segments, gap.last) + 1
-		if err := p.bisect(lo, hi); err != nil || p.best != nil {
+		lo := max(searchSegments(segments, gap.afterIndex+1), 0)
+		hi := searchSegments(segments, gap.lastIndex) + 1
+		if err := p.bisect(lo, hi); err != nil || p.bestSegment != nil {
 			return err
 		}
 	}
@@ -276,22 +278,22 @@ func (p *partitionSearch) searchGaps(gaps []entrySpan, candidateSpan entrySpan, 
 }
 
 // bisect does a binary search of p.segments[lo:hi] for the last segment in which the partition starts at or before
-// p.offset, and stores it in p.best. A segment without batches of the partition does not show which half to choose, so
-// bisect steps back from the middle to one that has some.
+// p.offset, and stores it in p.bestSegment. A segment without batches of the partition does not show which half to
+// choose, so bisect steps back from the middle to one that has some.
 func (p *partitionSearch) bisect(lo, hi int) (err error) {
 	for lo < hi {
 		middle, found := (lo+hi)/2, false
 		at := middle + 1
 		for at > lo && !found {
 			at--
-			// try reports whether the segment has batches of the partition. If one starts at or before the offset, it
-			// also makes the segment p.best, and sets p.next to at+1.
-			if found, err = p.try(at); err != nil {
+			// trySegment reports whether the segment has batches of the partition. If one starts at or before the
+			// offset, it also makes the segment p.bestSegment, and sets p.nextSegmentNum to at+1.
+			if found, err = p.trySegment(at); err != nil {
 				return err
 			}
 		}
-		if found && p.next != at+1 {
-			// The segment did not become p.best, so its batches all start after the offset.
+		if found && p.nextSegmentNum != at+1 {
+			// The segment did not become p.bestSegment, so its batches all start after the offset.
 			hi = at
 		} else {
 			lo = middle + 1
@@ -300,19 +302,20 @@ func (p *partitionSearch) bisect(lo, hi int) (err error) {
 	return nil
 }
 
-// try is one step of the search for the segment in which a read from p.offset begins. It reports whether p.segments[i]
-// has batches of the partition. If one of them starts at or before p.offset, the segment becomes the best match so far.
-func (p *partitionSearch) try(i int) (found bool, err error) {
+// trySegment is one step of the search for the segment in which a read from p.offset begins. It reports whether
+// p.segments[i] has batches of the partition. If one of them starts at or before p.offset, the segment becomes the best
+// match so far.
+func (p *partitionSearch) trySegment(i int) (found bool, err error) {
 	s := p.segments[i]
 	if err := s.acquire(); err != nil {
 		return false, err
 	}
 	// Each row locates one batch. first is the base offset of the batch in the first row.
-	rows, first, err := p.log.findRows(s, p.partition, p.offset, p.limit)
+	rows, first, err := p.log.findBatchRows(s, p.partition, p.offset, p.maxBatches)
 	if err == nil && len(rows) > 0 && first <= p.offset {
 		// Swap, so that the previous best segment is released below.
-		s, p.best = p.best, s
-		p.rows, p.next = rows, i+1
+		s, p.bestSegment = p.bestSegment, s
+		p.rows, p.nextSegmentNum = rows, i+1
 	}
 	Lease{s}.Release()
 	return len(rows) > 0, err
@@ -322,25 +325,24 @@ func (p *partitionSearch) try(i int) (found bool, err error) {
 // comes from the segment's index, and gives the file position and length of each batch.
 func (s *segment) readRows(rows partitionRows, read *partitionRead, disk *diskReads) (out []PartitionBatch, err error) {
 	defer catchMmapFault(s.path, &err, debug.SetPanicOnFault(true))
-	end := s.endPos.Load()
+	end := s.endFilePos.Load()
 	if planted("stale partition index") { // a deliberate bug, only in test builds
 		end = int64(len(s.data)) // includes truncated entries
 	}
 	// First choose the batches, so that their pages can be loaded from the disk together. Then verify them.
-	// s.resident remembers which pages are already in memory.
-	pages := disk.loader(s.mapping, &s.resident, end)
+	pages := disk.loader(s.mapping, &s.cachedPages, end)
 	n := 0
 	for limit := read.limit; read.wants(rows, n); n++ {
 		r := rows.row(n)
 		if !limit.take(n, int(r.Length)) {
 			break
 		}
-		pages.want(int64(r.Position), int64(r.Length))
+		pages.enqueue(int64(r.FilePos), int64(r.Length))
 	}
 	if n == 0 && read.wants(rows, 0) {
 		return read.dst, ErrBeyondLimit
 	}
-	pages.wait()
+	pages.loadQueued()
 	out = slices.Grow(read.dst, n)
 	for i := range n {
 		r := rows.row(i)
@@ -351,7 +353,7 @@ func (s *segment) readRows(rows partitionRows, read *partitionRead, disk *diskRe
 		if err != nil {
 			return read.dst, s.corruptBatch(&r, err)
 		}
-		out = append(out, PartitionBatch{Offset: r.Offset, Checksum: r.Checksum, Body: body})
+		out = append(out, PartitionBatch{Offset: r.BaseOffset, Checksum: r.Checksum, Body: body})
 	}
 	setTerms(out[len(read.dst):], rows, s.terms())
 	return out, nil
@@ -360,7 +362,7 @@ func (s *segment) readRows(rows partitionRows, read *partitionRead, disk *diskRe
 // wants reports whether the read includes the batch that index row i locates: the row exists, and the batch belongs to
 // the partition and starts before the read's end offset.
 func (r *partitionRead) wants(rows partitionRows, i int) bool {
-	return i < rows.count() && rows.row(i).Partition == r.partition && rows.row(i).Offset < r.end
+	return i < rows.count() && rows.row(i).Partition == r.partition && rows.row(i).BaseOffset < r.endOffset
 }
 
 // setTerms sets the Raft term of each batch. rows gives the file position of each batch, and terms the file position at
@@ -368,7 +370,7 @@ func (r *partitionRead) wants(rows partitionRows, i int) bool {
 func setTerms(batches []PartitionBatch, rows partitionRows, terms []layout.TermStart) {
 	term := uint64(0)
 	for i := range batches {
-		for len(terms) > 0 && terms[0].Position <= rows.row(i).Position {
+		for len(terms) > 0 && terms[0].FilePos <= rows.row(i).FilePos {
 			term, terms = terms[0].Term, terms[1:]
 		}
 		batches[i].Term = term
@@ -377,7 +379,7 @@ func setTerms(batches []PartitionBatch, rows partitionRows, terms []layout.TermS
 
 // entryAt returns the file position and the header of the entry that contains the byte at the given file position.
 func (s *segment) entryAt(position uint32) (int64, layout.EntryHeader, error) {
-	pos, h, err := s.seek(s.index.findEntry(position), func(pos int64, h *layout.EntryHeader) bool {
+	pos, h, err := s.seek(s.index.scanPosBefore(position), func(pos int64, h *layout.EntryHeader) bool {
 		return pos+layout.EntrySize(h.BodyLen) > int64(position)
 	})
 	if err != nil {
@@ -386,9 +388,9 @@ func (s *segment) entryAt(position uint32) (int64, layout.EntryHeader, error) {
 	return pos, h, nil
 }
 
-// reaches reports whether the last offset delta of the batch in body is at least delta. It also returns true for a
-// malformed batch, so that the batch is not skipped silently.
-func reaches(body []byte, delta uint64) bool {
+// batchReachesDelta reports whether the last offset delta of the batch in body is at least delta. It also returns true
+// for a malformed batch, so that the batch is not skipped silently.
+func batchReachesDelta(body []byte, delta uint64) bool {
 	h, err := batch.ParseHeader(body)
 	return err != nil || uint64(h.LastOffsetDelta) >= delta // readers report a malformed batch
 }
@@ -396,11 +398,11 @@ func reaches(body []byte, delta uint64) bool {
 // batchAt returns the batch to which the partition index row r points, after verifying its checksum. end is the file
 // position after the segment's last entry.
 func (s *segment) batchAt(r *layout.PartitionRow, end int64) ([]byte, error) {
-	to := int64(r.Position) + int64(r.Length)
+	to := int64(r.FilePos) + int64(r.Length)
 	if to > end {
 		return nil, layout.ErrShortEntry
 	}
-	body := s.data[r.Position:to:to]
+	body := s.data[r.FilePos:to:to]
 	if batch.Checksum(body) != r.Checksum {
 		return nil, layout.ErrBodyCRC
 	}
@@ -409,12 +411,12 @@ func (s *segment) batchAt(r *layout.PartitionRow, end int64) ([]byte, error) {
 
 // corruptBatch returns a *CorruptionError for the damaged batch r, which names the entry that contains the batch.
 func (s *segment) corruptBatch(r *layout.PartitionRow, reason error) error {
-	reason = fmt.Errorf("%w in the batch at offset %d of its partition", reason, r.Offset)
-	pos, h, err := s.entryAt(r.Position)
+	reason = fmt.Errorf("%w in the batch at offset %d of its partition", reason, r.BaseOffset)
+	pos, h, err := s.entryAt(r.FilePos)
 	if err != nil {
 		return err
 	}
-	return s.corrupt(min(pos, int64(r.Position)), h.Index, max(h.Offset, s.before.Offset), reason)
+	return s.corruptionAt(min(pos, int64(r.FilePos)), h.Index, max(h.Offset, s.startLogPos.Offset), reason)
 }
 
 // eachSegment calls visit for each of segments[i:] that may have a batch of the partition with at least minTimestamp.
@@ -441,7 +443,7 @@ func (l *Log) eachRow(s *segment, partition uint32, offset uint64, visit func(la
 	// A lookup may return only some of the rows, so repeat it until it brings no new row. Rows with an offset below
 	// nextOffset have already been visited.
 	for nextOffset, more := uint64(0), true; more; {
-		rows, _, err := l.findRows(s, partition, max(nextOffset, offset), maxReadBatches)
+		rows, _, err := l.findBatchRows(s, partition, max(nextOffset, offset), maxReadBatches)
 		if err != nil {
 			return err
 		}
@@ -449,13 +451,13 @@ func (l *Log) eachRow(s *segment, partition uint32, offset uint64, visit func(la
 		for ; len(rows) > 0; rows = rows[layout.PartitionRowSize:] {
 			r := layout.ParsePartitionRow(rows)
 			if r.Partition != partition {
-				break // a live segment may have newer rows that are not sorted yet
+				break // the active segment may have newer rows that are not sorted yet
 			}
-			if r.Offset >= nextOffset && !visit(r) {
+			if r.BaseOffset >= nextOffset && !visit(r) {
 				return nil
 			}
-			if r.Offset >= nextOffset {
-				nextOffset, more = r.Offset+1, true
+			if r.BaseOffset >= nextOffset {
+				nextOffset, more = r.BaseOffset+1, true
 			}
 		}
 	}

@@ -80,11 +80,11 @@ func BenchmarkLiveRows(b *testing.B) {
 		tables[i], bodies[i] = slices.Clone(t), slices.Clone(e.Body)
 	}
 	b.ResetTimer()
-	x := newLiveRows(64 << 20)
+	x := newActiveBatchIndex(64 << 20)
 	for i := 0; i < b.N; i += 64 {
 		k := i / 64 % len(tables)
 		if k == 0 {
-			x = newLiveRows(64 << 20)
+			x = newActiveBatchIndex(64 << 20)
 		}
 		x.add(int64(k*64), 1, tables[k], bodies[k], false)
 	}

@@ -18,14 +18,14 @@ import (
 )
 
 // partitionIndex locates the batches of each partition within a segment, which all partitions share. It has one row for
-// each batch. While the segment receives appends, the rows are in memory, in the field live. Afterwards they are sorted
-// and written to a file. That file is mapped on first use, and rebuilt from the segment if it is missing, damaged or
-// stale.
+// each batch. While the segment receives appends, the rows are in memory, in the field active. Afterwards they are
+// sorted and written to a file. That file is mapped on first use, and rebuilt from the segment if it is missing,
+// damaged or stale.
 type partitionIndex struct {
-	live    atomic.Pointer[liveRows]
-	sorted  atomic.Pointer[sortedRows]
-	loading sync.Mutex  // held while sorted and m are set
-	m       vfs.Mapping // of the file, or nil
+	active  atomic.Pointer[activeBatchIndex]
+	sealed  atomic.Pointer[sealedBatchIndex]
+	loading sync.Mutex  // held while sealed and mapping are set
+	mapping vfs.Mapping // of the file, or nil
 }
 
 // partitionRows is a sequence of encoded layout.PartitionRow values, sorted by partition and offset. Each locates one
@@ -69,41 +69,43 @@ func (r partitionRows) startingNear(partition uint32, n int) partitionRows {
 	return r[n*layout.PartitionRowSize:]
 }
 
-// sortedRows is the complete partition index of a segment that receives no more appends: one row for each batch.
+// sealedBatchIndex is the complete partition index of a segment that receives no more appends: one row for each batch.
 //
 // If the rows are in a mapped file, each use verifies the checksums of their blocks. Once would not be enough, because
 // the kernel may reread a page from a failing disk at any time, and a damaged row would look like a removed batch.
-type sortedRows struct {
+type sealedBatchIndex struct {
 	rows  partitionRows
 	terms []layout.TermStart // where each raft term begins in the segment
 	// The rest is zero if the rows are on the heap.
-	fences   []byte      // an encoded layout.Fence for each block of rows: its first key and its checksum
-	mapping  vfs.Mapping // of the file, which ends with the fences and the rows
-	resident residency   // which pages of mapping were recently loaded into memory
+	fences      []byte           // an encoded layout.Fence for each block of rows: its first key and its checksum
+	mapping     vfs.Mapping      // of the file, which ends with the fences and the rows
+	cachedPages pageCacheTracker // which pages of mapping were recently loaded into memory
 }
 
 // blocks returns the number of checksummed blocks into which the rows are divided. It is 0 if the rows are on the heap.
-func (x *sortedRows) blocks() int { return len(x.fences) / layout.FenceSize }
+func (x *sealedBatchIndex) blocks() int { return len(x.fences) / layout.FenceSize }
 
 // fence returns the summary of block i of the index: the partition and offset of its first row, and its checksum.
-func (x *sortedRows) fence(i int) layout.Fence {
+func (x *sealedBatchIndex) fence(i int) layout.Fence {
 	return layout.ParseFence(x.fences[i*layout.FenceSize:])
 }
 
 // block returns block i of the rows. The rows of a block share one checksum.
-func (x *sortedRows) block(i int) partitionRows {
+func (x *sealedBatchIndex) block(i int) partitionRows {
 	const size = layout.BlockRows * layout.PartitionRowSize
 	return x.rows[i*size : min((i+1)*size, len(x.rows))]
 }
 
 // valid reports whether block i of the rows matches its checksum.
-func (x *sortedRows) valid(i int) bool { return batch.Checksum(x.block(i)) == x.fence(i).Checksum }
+func (x *sealedBatchIndex) valid(i int) bool {
+	return batch.Checksum(x.block(i)) == x.fence(i).Checksum
+}
 
-// all returns all rows, or layout.ErrPartitions if one is damaged.
-func (x *sortedRows) all() (partitionRows, error) {
+// all returns all rows, or layout.ErrBadPartitionIndex if one is damaged.
+func (x *sealedBatchIndex) all() (partitionRows, error) {
 	for i := range x.blocks() {
 		if !x.valid(i) {
-			return nil, layout.ErrPartitions
+			return nil, layout.ErrBadPartitionIndex
 		}
 	}
 	return x.rows, nil
@@ -113,16 +115,16 @@ func (x *sortedRows) all() (partitionRows, error) {
 // begins with the last batch that starts at or before offset, or else with the partition's first batch.
 //
 // The index file is sorted by partition and offset, and divided into blocks with checksums. To load few blocks, find
-// may cut the result after limit+1 rows; limit must be positive. It returns layout.ErrPartitions if it needs a damaged
-// block.
-func (x *sortedRows) find(partition uint32, offset uint64, limit int, disk *diskReads) (partitionRows, error) {
+// may cut the result after limit+1 rows; limit must be positive. It returns layout.ErrBadPartitionIndex if it needs a
+// damaged block.
+func (x *sealedBatchIndex) find(partition uint32, offset uint64, limit int, disk *diskReads) (partitionRows, error) {
 	if x.mapping == nil {
 		// The rows are on the heap, and need no verification.
 		return x.rows.find(partition, offset), nil
 	}
 	// The rows fill the file from the position start to its end. load(i) reads their i-th block from the disk.
 	size := int64(len(x.mapping.Bytes()))
-	pages, start := disk.loader(x.mapping, &x.resident, size), size-int64(len(x.rows))
+	pages, start := disk.loader(x.mapping, &x.cachedPages, size), size-int64(len(x.rows))
 	load := func(i int) {
 		pages.load(start+int64(i)*layout.BlockRows*layout.PartitionRowSize, int64(len(x.block(i))))
 	}
@@ -139,7 +141,7 @@ func (x *sortedRows) find(partition uint32, offset uint64, limit int, disk *disk
 	for i := max(n-1, 0) / layout.BlockRows; i < x.blocks(); i++ {
 		load(i)
 		if !x.valid(i) {
-			return nil, layout.ErrPartitions
+			return nil, layout.ErrBadPartitionIndex
 		}
 		end = min((i+1)*layout.BlockRows, x.rows.count())
 		if end > n+limit || end > n && x.rows.row(end-1).Partition != partition {
@@ -149,7 +151,7 @@ func (x *sortedRows) find(partition uint32, offset uint64, limit int, disk *disk
 	// The binary search used unverified bytes, so damage may have misled it. Confirm its result: the offset must lie
 	// between the rows n-1 and n, which are verified now.
 	if n > 0 && x.rows.after(n-1, partition, offset) || n < end && !x.rows.after(n, partition, offset) {
-		return nil, layout.ErrPartitions
+		return nil, layout.ErrBadPartitionIndex
 	}
 	return x.rows[:end*layout.PartitionRowSize].startingNear(partition, n), nil
 }
@@ -165,39 +167,40 @@ const (
 	lookupWalk = 32
 )
 
-// liveRows is the in-memory index that locates each partition's batches in a segment that still receives appends. It
-// has one row for each batch, stored in log order, so that an append does not cost a cache miss per partition.
+// activeBatchIndex is the in-memory index that locates each partition's batches in a segment that still receives
+// appends. It has one row for each batch, stored in log order, so that an append does not cost a cache miss per
+// partition.
 //
 // It is also a hash table by partition. The rows of each bucket are linked from the newest to the oldest, which suits
 // consumers at the end of the log. For lagging consumers, a sorted copy of the rows is made on demand.
-type liveRows struct {
+type activeBatchIndex struct {
 	buckets int // size of the hash table
 
-	mu      sync.RWMutex
-	chunks  [][]liveRow   // the rows, in log order
-	count   uint32        // number of rows
-	oldest  []uint32      // each bucket's oldest row, counting rows from 1; 0 if the bucket is empty
-	newest  []uint32      // likewise, each bucket's newest row
-	sorted  partitionRows // the copy that is sorted by partition and offset
-	nsorted uint32        // number of rows when that copy was made
+	mu          sync.RWMutex
+	chunks      [][]linkedBatchRow // the rows, in log order
+	count       uint32             // number of rows
+	oldest      []uint32           // each bucket's oldest row, counting rows from 1; 0 if the bucket is empty
+	newest      []uint32           // likewise, each bucket's newest row
+	sorted      partitionRows      // the copy that is sorted by partition and offset
+	sortedCount uint32             // number of rows when that copy was made
 
 	sorting    sync.Mutex                         // held while rows are sorted
 	termStarts atomic.Pointer[[]layout.TermStart] // where each Raft term begins; never nil, and elements never change
 }
 
-// liveRow locates one batch of the active segment. The rows form a hash table by partition, in which each bucket is a
-// linked list from the newest row to the oldest.
-type liveRow struct {
+// linkedBatchRow locates one batch of the active segment. The rows form a hash table by partition, in which each bucket
+// is a linked list from the newest row to the oldest.
+type linkedBatchRow struct {
 	layout.PartitionRow
 	older uint32 // the next row in the list, counting rows from 1; 0 ends the list
 }
 
-// newLiveRows returns an empty in-memory index that locates each partition's batches in a segment that is being
+// newActiveBatchIndex returns an empty in-memory index that locates each partition's batches in a segment that is being
 // written.
-func newLiveRows(segmentBytes int) *liveRows {
+func newActiveBatchIndex(segmentBytes int) *activeBatchIndex {
 	// The index is a hash table by partition, which never grows. A larger segment can hold more partitions, so it gets
 	// one bucket for each KiB.
-	x := &liveRows{buckets: segmentBytes/1024 + 1}
+	x := &activeBatchIndex{buckets: segmentBytes/1024 + 1}
 	// The index also lists where each Raft term begins. Readers rely on that pointer never being nil.
 	x.termStarts.Store(new([]layout.TermStart))
 	return x
@@ -205,12 +208,12 @@ func newLiveRows(segmentBytes int) *liveRows {
 
 // bucketOf returns the hash table bucket of a partition. It scrambles the number by Fibonacci hashing, and scales the
 // result to [0, x.buckets).
-func (x *liveRows) bucketOf(partition uint32) int {
+func (x *activeBatchIndex) bucketOf(partition uint32) int {
 	// The 32-bit hash h stands for the fraction h / 2^32. For example, h = 2^31 selects the middle bucket.
 	return int(uint64(partition*0x9e3779b1) * uint64(x.buckets) >> 32)
 }
 
-func (x *liveRows) row(i uint32) *liveRow { return &x.chunks[i/rowChunk][i%rowChunk] }
+func (x *activeBatchIndex) row(i uint32) *linkedBatchRow { return &x.chunks[i/rowChunk][i%rowChunk] }
 
 // unknownTime is the timestamp that the partition index records for a batch that was damaged when it was indexed. It is
 // the greatest possible value, so that searches by time do not skip the batch.
@@ -218,10 +221,10 @@ const unknownTime = math.MaxInt64
 
 // add indexes the batches of the entry at file position pos. t is the batch table at the start of body. If verify is
 // true, add checks each batch's checksum, and records unknownTime as the timestamp of a damaged one.
-func (x *liveRows) add(pos int64, term uint64, t batch.Table, body []byte, verify bool) {
+func (x *activeBatchIndex) add(pos int64, term uint64, t batch.Table, body []byte, verify bool) {
 	// Record where each Raft term begins, so that readers can tell the term of a batch.
 	if terms := *x.termStarts.Load(); len(terms) == 0 || terms[len(terms)-1].Term != term {
-		x.termStarts.Store(new(append(terms, layout.TermStart{Position: uint32(pos), Term: term})))
+		x.termStarts.Store(new(append(terms, layout.TermStart{FilePos: uint32(pos), Term: term})))
 	}
 	x.mu.Lock()
 	defer x.mu.Unlock()
@@ -238,7 +241,7 @@ func (x *liveRows) add(pos int64, term uint64, t batch.Table, body []byte, verif
 			maxTime = batch.MaxTimestamp(b)
 		}
 		if x.count%rowChunk == 0 {
-			x.chunks = append(x.chunks, make([]liveRow, rowChunk))
+			x.chunks = append(x.chunks, make([]linkedBatchRow, rowChunk))
 		}
 		// Link the new row into the partition's hash bucket. Links are row numbers plus 1, so that 0 means none.
 		hash := x.bucketOf(r.Partition)
@@ -246,14 +249,14 @@ func (x *liveRows) add(pos int64, term uint64, t batch.Table, body []byte, verif
 		if *newest == 0 {
 			x.oldest[hash] = x.count + 1
 		}
-		*x.row(x.count) = liveRow{
+		*x.row(x.count) = linkedBatchRow{
 			PartitionRow: layout.PartitionRow{
-				Partition: r.Partition,
-				Length:    r.Length,
-				Offset:    r.Offset,
-				Position:  at,
-				Checksum:  r.Checksum,
-				MaxTime:   maxTime,
+				Partition:  r.Partition,
+				Length:     r.Length,
+				BaseOffset: r.Offset,
+				FilePos:    at,
+				Checksum:   r.Checksum,
+				MaxTime:    maxTime,
 			},
 			older: *newest,
 		}
@@ -266,7 +269,7 @@ func (x *liveRows) add(pos int64, term uint64, t batch.Table, body []byte, verif
 // find returns the locations (rows) of the batches that a read of a partition at offset needs. The first row is the
 // last batch that starts at or before offset or, if there is none, the partition's first batch. The result need not
 // reach the partition's end. limit is the most batches that the caller will read.
-func (x *liveRows) find(partition uint32, offset uint64, limit int) partitionRows {
+func (x *activeBatchIndex) find(partition uint32, offset uint64, limit int) partitionRows {
 	rows, ok := x.walk(partition, offset, limit)
 	if !ok {
 		// Following the linked list of rows would take too long, so sort them for a binary search.
@@ -277,7 +280,7 @@ func (x *liveRows) find(partition uint32, offset uint64, limit int) partitionRow
 
 // startsAfter reports whether the partition's first batch in this segment is known to start after offset. A lagging
 // consumer can then skip the segment without searching its index.
-func (x *liveRows) startsAfter(partition uint32, offset uint64) bool {
+func (x *activeBatchIndex) startsAfter(partition uint32, offset uint64) bool {
 	x.mu.RLock()
 	defer x.mu.RUnlock()
 	if x.count == 0 || x.oldest[x.bucketOf(partition)] == 0 {
@@ -286,16 +289,16 @@ func (x *liveRows) startsAfter(partition uint32, offset uint64) bool {
 	// Look at the oldest row in the partition's hash bucket, whose number is stored plus 1. If that row belongs to
 	// another partition, the answer is unknown.
 	r := x.row(x.oldest[x.bucketOf(partition)] - 1)
-	return r.Partition == partition && r.Offset > offset
+	return r.Partition == partition && r.BaseOffset > offset
 }
 
 // walk looks up a partition's batches in the active segment's index, which has one row for each batch. The oldest
-// x.nsorted rows have a sorted copy, x.sorted. The newer rows are only in linked lists, which walk follows so that it
-// need not sort them. ok is false if that would take too many steps.
+// x.sortedCount rows have a sorted copy, x.sorted. The newer rows are only in linked lists, which walk follows so that
+// it need not sort them. ok is false if that would take too many steps.
 //
 // The result starts with the last batch that starts at or before offset, or else with the partition's first batch.
 // limit is the most batches that the caller will read.
-func (x *liveRows) walk(partition uint32, offset uint64, limit int) (rows partitionRows, ok bool) {
+func (x *activeBatchIndex) walk(partition uint32, offset uint64, limit int) (rows partitionRows, ok bool) {
 	x.mu.RLock()
 	defer x.mu.RUnlock()
 	if x.count == 0 {
@@ -317,18 +320,18 @@ func (x *liveRows) walk(partition uint32, offset uint64, limit int) (rows partit
 	var few [32]uint32
 	found, reachedOffset := few[:0], false
 	at := x.newest[x.bucketOf(partition)]
-	for steps := 0; at > x.nsorted && steps < maxSteps && !reachedOffset; steps++ {
+	for steps := 0; at > x.sortedCount && steps < maxSteps && !reachedOffset; steps++ {
 		r := x.row(at - 1)
 		if r.Partition == partition {
 			found = append(found, at-1)
-			reachedOffset = r.Offset <= offset
+			reachedOffset = r.BaseOffset <= offset
 		}
 		at = r.older
 	}
 	if at > 0 && !reachedOffset {
 		// The walk has not reached offset. If it ran out of steps, give up. Otherwise it has arrived at the sorted
 		// rows, and the result begins with the match among them, if there is one.
-		if at > x.nsorted {
+		if at > x.sortedCount {
 			return nil, false
 		}
 		rows = slices.Clip(older[:min(len(older), layout.PartitionRowSize)])
@@ -344,13 +347,13 @@ func (x *liveRows) walk(partition uint32, offset uint64, limit int) (rows partit
 
 // sort returns all rows of the index, sorted by partition and offset, and caches the result. It sorts without holding
 // x.mu, so appends do not wait.
-func (x *liveRows) sort() partitionRows {
+func (x *activeBatchIndex) sort() partitionRows {
 	x.sorting.Lock()
 	defer x.sorting.Unlock()
 	x.mu.RLock()
-	// Take the rows that exist now. If the cached result has as many rows (nsorted), it is still valid.
-	now := liveRows{chunks: x.chunks, count: x.count}
-	sorted, n := x.sorted, x.nsorted
+	// Take the rows that exist now. If the cached result has as many rows (sortedCount), it is still valid.
+	now := activeBatchIndex{chunks: x.chunks, count: x.count}
+	sorted, n := x.sorted, x.sortedCount
 	x.mu.RUnlock()
 	if n == now.count {
 		return sorted
@@ -362,13 +365,13 @@ func (x *liveRows) sort() partitionRows {
 	}
 	x.mu.Lock()
 	defer x.mu.Unlock()
-	x.sorted, x.nsorted = sorted, now.count
+	x.sorted, x.sortedCount = sorted, now.count
 	return sorted
 }
 
 // sealed returns the final, sorted form of the partition index. No rows may be added afterwards.
-func (x *liveRows) sealed() *sortedRows {
-	return &sortedRows{rows: x.sort(), terms: *x.termStarts.Load()}
+func (x *activeBatchIndex) sealed() *sealedBatchIndex {
+	return &sealedBatchIndex{rows: x.sort(), terms: *x.termStarts.Load()}
 }
 
 // orderByPartition stably sorts the numbers 0 to count-1 by partition(i). Each element of the result has the partition
@@ -400,50 +403,51 @@ func orderByPartition(count uint32, partition func(i uint32) uint32) []uint64 {
 	return keys
 }
 
-// partitionsPath returns the path of the segment's partition index.
-func (s *segment) partitionsPath() string {
+// partitionIndexPath returns the path of the segment's partition index.
+func (s *segment) partitionIndexPath() string {
 	return filepath.Join(filepath.Dir(s.path), layout.PartitionsName(s.firstIndex()))
 }
 
 // terms returns the file positions at which Raft terms begin in s. A lookup must already have loaded the partition
 // index.
 func (s *segment) terms() []layout.TermStart {
-	if live := s.partitions.live.Load(); live != nil {
+	if live := s.partitionIndex.active.Load(); live != nil {
 		return *live.termStarts.Load()
 	}
-	return s.partitions.sorted.Load().terms
+	return s.partitionIndex.sealed.Load().terms
 }
 
-// findRows looks up a partition's batches in s, and returns one index row for each. The first row is for the last batch
-// that starts at or before offset, or else for the partition's first batch. baseOffset is where that batch starts.
+// findBatchRows looks up a partition's batches in s, and returns one index row for each. The first row is for the last
+// batch that starts at or before offset, or else for the partition's first batch. baseOffset is where that batch
+// starts.
 //
 // The result may be incomplete, with as few as two rows, so a caller that needs more must call again. It may also run
 // on into other partitions, so the caller must check each row. limit is the most batches that the caller will read.
 // With a low limit, less of the index has to be verified.
-func (l *Log) findRows(
+func (l *Log) findBatchRows(
 	s *segment, partition uint32, offset uint64, limit int,
 ) (rows partitionRows, baseOffset uint64, err error) {
 	defer catchMmapFault(s.path, &err, debug.SetPanicOnFault(true))
-	if live := s.partitions.live.Load(); live != nil {
+	if live := s.partitionIndex.active.Load(); live != nil {
 		// The segment still receives appends, so its index is in memory.
 		rows = live.find(partition, offset, limit)
 	} else {
-		rows, err = l.selectRows(s, func(x *sortedRows) (partitionRows, error) {
+		rows, err = l.selectRows(s, func(x *sealedBatchIndex) (partitionRows, error) {
 			return x.find(partition, offset, limit, l.disk)
 		})
 	}
 	if len(rows) > 0 {
-		baseOffset = rows.row(0).Offset
+		baseOffset = rows.row(0).BaseOffset
 	}
 	return rows, baseOffset, err
 }
 
 // selectRows runs query on the partition index of s, which receives no more appends. An error of query means that the
 // index is damaged or unreadable, so selectRows then rebuilds the index and runs query again.
-func (l *Log) selectRows(s *segment, query func(*sortedRows) (partitionRows, error)) (rows partitionRows, err error) {
-	x := s.partitions.sorted.Load()
+func (l *Log) selectRows(s *segment, query func(*sealedBatchIndex) (partitionRows, error)) (rows partitionRows, err error) {
+	x := s.partitionIndex.sealed.Load()
 	if x == nil {
-		if x, err = l.loadPartitions(s); err != nil {
+		if x, err = l.loadPartitionIndex(s); err != nil {
 			return nil, err
 		}
 	}
@@ -454,92 +458,93 @@ func (l *Log) selectRows(s *segment, query func(*sortedRows) (partitionRows, err
 	if err == nil {
 		return rows, nil
 	}
-	if x, err = l.replacePartitions(s, err); err != nil {
+	if x, err = l.repairPartitionIndex(s, err); err != nil {
 		return nil, err
 	}
 	return query(x)
 }
 
-// loadPartitions loads the partition index of s from its file or, if the file is unusable, rebuilds it from the
+// loadPartitionIndex loads the partition index of s from its file or, if the file is unusable, rebuilds it from the
 // entries. s must no longer receive appends.
-func (l *Log) loadPartitions(s *segment) (sorted *sortedRows, err error) {
-	x := &s.partitions
+func (l *Log) loadPartitionIndex(s *segment) (sorted *sealedBatchIndex, err error) {
+	x := &s.partitionIndex
 	x.loading.Lock()
 	defer x.loading.Unlock()
-	if sorted := x.sorted.Load(); sorted != nil {
+	if sorted := x.sealed.Load(); sorted != nil {
 		return sorted, nil // in the meantime, another reader has loaded them
 	}
 	defer func() {
 		if err == nil {
-			x.sorted.Store(sorted)
+			x.sealed.Store(sorted)
 		}
 	}()
-	if sorted, err = l.openPartitions(s); err == nil || isResourceExhausted(err) {
+	if sorted, err = l.openPartitionIndex(s); err == nil || isResourceExhausted(err) {
 		return sorted, asBusy(err)
 	}
 	// Only KindBatches entries have partitions, and a log never goes back from them to plain KindData entries. So if
 	// the segment's last records are of another kind, all of them are, and the index is empty.
 	if kind, err := s.lastRecordKind(); err != nil || kind != KindBatches {
-		return &sortedRows{}, err
+		return &sealedBatchIndex{}, err
 	}
-	if sorted, err = l.buildPartitions(s, err); err != nil {
+	if sorted, err = l.buildPartitionIndex(s, err); err != nil {
 		return nil, err
 	}
-	return l.savePartitions(s, sorted), nil
+	return l.savePartitionIndex(s, sorted), nil
 }
 
-// replacePartitions rebuilds the damaged partition index of s on the heap, and writes a new file. The old mapping stays
-// until s is unmapped, because other readers may be using it.
-func (l *Log) replacePartitions(s *segment, damage error) (*sortedRows, error) {
-	x := &s.partitions
+// repairPartitionIndex rebuilds the damaged partition index of s on the heap, and writes a new file. The old mapping
+// stays until s is unmapped, because other readers may be using it.
+func (l *Log) repairPartitionIndex(s *segment, damage error) (*sealedBatchIndex, error) {
+	x := &s.partitionIndex
 	x.loading.Lock()
 	defer x.loading.Unlock()
-	if x.sorted.Load().mapping != nil { // nil means that another reader has already rebuilt the index
-		rows, err := l.buildPartitions(s, damage)
+	if x.sealed.Load().mapping != nil { // nil means that another reader has already rebuilt the index
+		rows, err := l.buildPartitionIndex(s, damage)
 		if err != nil {
 			return nil, err
 		}
-		x.sorted.Store(rows)
+		x.sealed.Store(rows)
 		if l.maySave(s, rows) {
-			_ = l.writePartitions(s, rows) // if this fails, the index is rebuilt the next time s is mapped
+			_ = l.writePartitionIndex(s, rows) // if this fails, the index is rebuilt the next time s is mapped
 		}
 	}
-	return x.sorted.Load(), nil
+	return x.sealed.Load(), nil
 }
 
-// buildPartitions rebuilds the partition index of s by reading its entries. reason says why the index file is unusable.
-func (l *Log) buildPartitions(s *segment, reason error) (*sortedRows, error) {
+// buildPartitionIndex rebuilds the partition index of s by reading its entries. reason says why the index file is
+// unusable.
+func (l *Log) buildPartitionIndex(s *segment, reason error) (*sealedBatchIndex, error) {
 	if !errors.Is(reason, fs.ErrNotExist) {
-		l.opts.Logger.Warn("rebuilding a partition index", "file", s.partitionsPath(), "reason", reason)
+		l.opts.Logger.Warn("rebuilding a partition index", "file", s.partitionIndexPath(), "reason", reason)
 	}
-	live := newLiveRows(len(s.data))
-	if err := s.collectRows(live, s.endPos.Load()); err != nil {
+	live := newActiveBatchIndex(len(s.data))
+	if err := s.collectRows(live, s.endFilePos.Load()); err != nil {
 		return nil, err
 	}
 	return live.sealed(), nil
 }
 
-// openPartitions maps the partition index file of s, and checks its header. s.partitions.loading is held.
-func (l *Log) openPartitions(s *segment) (*sortedRows, error) {
-	m, err := l.mapWhole(s.partitionsPath())
+// openPartitionIndex maps the partition index file of s, and checks its header. s.partitionIndex.loading is held.
+func (l *Log) openPartitionIndex(s *segment) (*sealedBatchIndex, error) {
+	m, err := l.mapWhole(s.partitionIndexPath())
 	if err != nil {
 		return nil, err
 	}
-	x := &sortedRows{mapping: m}
-	// Read the header's page from the disk before parsing it. x.resident remembers which pages have been read.
-	pages := l.disk.loader(m, &x.resident, int64(len(m.Bytes())))
+	x := &sealedBatchIndex{mapping: m}
+	// Read the header's page from the disk before parsing it.
+	pages := l.disk.loader(m, &x.cachedPages, int64(len(m.Bytes())))
 	pages.load(0, layout.PartitionsHeaderSize)
-	if err := s.parsePartitions(x); err != nil {
+	if err := s.parsePartitionIndex(x); err != nil {
 		return nil, errors.Join(err, m.Close())
 	}
-	s.partitions.m = m
+	s.partitionIndex.mapping = m
 	return x, nil
 }
 
 // mapWhole maps a whole file, such as a partition index, for reading. It keeps no file descriptor open.
 func (l *Log) mapWhole(path string) (vfs.Mapping, error) {
 	// Take a semaphore that limits how many files are open for mapping.
-	defer l.mapped.enter()()
+	defer l.mapped.acquireOpenSlot()()
 	f, err := l.fs.Open(path, false)
 	if err != nil {
 		return nil, err
@@ -555,50 +560,51 @@ func (l *Log) mapWhole(path string) (vfs.Mapping, error) {
 	return f.Map(int(size), false)
 }
 
-// parsePartitions decodes the mapped partition index x.mapping into x, and checks that it belongs to this version of s.
-func (s *segment) parsePartitions(x *sortedRows) (err error) {
+// parsePartitionIndex decodes the mapped partition index x.mapping into x, and checks that it belongs to this version
+// of s.
+func (s *segment) parsePartitionIndex(x *sealedBatchIndex) (err error) {
 	defer catchMmapFault(s.path, &err, debug.SetPanicOnFault(true))
 	h, p, err := layout.ParsePartitions(x.mapping.Bytes())
 	if err != nil {
 		return err
 	}
 	// A rewrite of the segment changes its checksum seed, and a truncation changes its end.
-	if h.Seed != s.storedSeed || h.Last != s.last || h.Count == 0 || h.Terms == 0 {
+	if h.Seed != s.storedSeed || h.EndLogPos != s.endLogPos || h.Count == 0 || h.Terms == 0 {
 		return errors.New("it belongs to an older version of the segment")
 	}
 	x.rows, x.terms, x.fences = p.Rows, p.Terms, p.Fences // a fence has the first key and checksum of a block of rows
 	return nil
 }
 
-// savePartitions writes the partition index of s to a file, and returns a version that is mapped from the file. If that
-// fails or is unnecessary, it returns rows. The file is not synced, because its checksums reveal a partial write.
-// s.partitions.loading is held.
-func (l *Log) savePartitions(s *segment, rows *sortedRows) *sortedRows {
+// savePartitionIndex writes the partition index of s to a file, and returns a version that is mapped from the file. If
+// that fails or is unnecessary, it returns rows. The file is not synced, because its checksums reveal a partial write.
+// s.partitionIndex.loading is held.
+func (l *Log) savePartitionIndex(s *segment, rows *sealedBatchIndex) *sealedBatchIndex {
 	if !l.maySave(s, rows) {
 		return rows
 	}
-	err := l.writePartitions(s, rows)
+	err := l.writePartitionIndex(s, rows)
 	if err == nil {
-		var mapped *sortedRows
-		if mapped, err = l.openPartitions(s); err == nil {
+		var mapped *sealedBatchIndex
+		if mapped, err = l.openPartitionIndex(s); err == nil {
 			return mapped
 		}
 	}
-	l.opts.Logger.Warn("could not save a partition index; it stays in memory", "file", s.partitionsPath(), "err", err)
+	l.opts.Logger.Warn("could not save a partition index; it stays in memory", "file", s.partitionIndexPath(), "err", err)
 	return rows
 }
 
 // maySave reports whether to write the partition index of s to a file: the index is not empty, the log is writable, and
 // s is still in the log. A reader can hold s after it was removed or the log was closed.
-func (l *Log) maySave(s *segment, rows *sortedRows) bool {
+func (l *Log) maySave(s *segment, rows *sealedBatchIndex) bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	return len(rows.rows) > 0 && !l.opts.ReadOnly && !s.gone
+	return len(rows.rows) > 0 && !l.opts.ReadOnly && !s.removedFromLog
 }
 
-// writePartitions writes x to the partition index file of s, replacing any existing one. It leaves no partial file.
-func (l *Log) writePartitions(s *segment, x *sortedRows) error {
-	path := s.partitionsPath()
+// writePartitionIndex writes x to the partition index file of s, replacing any existing one. It leaves no partial file.
+func (l *Log) writePartitionIndex(s *segment, x *sealedBatchIndex) error {
+	path := s.partitionIndexPath()
 	if err := l.fs.Remove(path); err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return err
 	}
@@ -607,7 +613,7 @@ func (l *Log) writePartitions(s *segment, x *sortedRows) error {
 		return err
 	}
 	// The segment's checksum seed and end position tie the index to this version of the segment.
-	head := layout.PartitionsHeader{Seed: s.storedSeed, Last: s.last}.Encode(x.terms, x.rows)
+	head := layout.PartitionsHeader{Seed: s.storedSeed, EndLogPos: s.endLogPos}.Encode(x.terms, x.rows)
 	if _, err = f.WriteAt(x.rows, int64(len(head))); err == nil {
 		_, err = f.WriteAt(head, 0)
 	}
@@ -619,13 +625,13 @@ func (l *Log) writePartitions(s *segment, x *sortedRows) error {
 
 // collectRows scans s up to the file position endPos, and adds its batches to the partition index dst. A damaged entry
 // header or batch table is an error, but a damaged batch is not.
-func (s *segment) collectRows(dst *liveRows, endPos int64) (err error) {
+func (s *segment) collectRows(dst *activeBatchIndex, endPos int64) (err error) {
 	defer catchMmapFault(s.path, &err, debug.SetPanicOnFault(true))
-	p := s.before
+	p := s.startLogPos
 	for pos := int64(layout.SegmentHeaderSize); pos < endPos; {
 		h, body, err := layout.SplitEntry(s.data[pos:endPos], s.seed)
 		if err == nil {
-			err = h.Continues(p, s.cleaned)
+			err = h.CheckContinues(p, s.cleaned)
 		}
 		if err == nil && h.Kind == layout.KindBatches {
 			var t batch.Table
@@ -635,32 +641,32 @@ func (s *segment) collectRows(dst *liveRows, endPos int64) (err error) {
 			}
 		}
 		if err != nil {
-			return s.corrupt(pos, p.Index+1, p.Offset, fmt.Errorf("index the partitions: %w", err))
+			return s.corruptionAt(pos, p.Index+1, p.Offset, fmt.Errorf("index the partitions: %w", err))
 		}
-		p = h.After()
+		p = h.LogPosAfter()
 		pos += layout.EntrySize(h.BodyLen)
 	}
 	return nil
 }
 
-// sealPartitions is called when s gets no more entries. It replaces the growing in-memory index of the segment's
-// batches (live) with one that is sorted by partition and saved to a file (sorted).
-func (l *Log) sealPartitions(s *segment) {
-	x := &s.partitions
+// sealPartitionIndex is called when s gets no more entries. It replaces the growing in-memory index of the segment's
+// batches (active) with one that is sorted by partition and saved to a file (sealed).
+func (l *Log) sealPartitionIndex(s *segment) {
+	x := &s.partitionIndex
 	x.loading.Lock()
 	defer x.loading.Unlock()
-	live := x.live.Load()
+	live := x.active.Load()
 	if live == nil {
 		return // there is no index in memory; the first reader will load one
 	}
-	x.sorted.Store(l.savePartitions(s, live.sealed()))
-	x.live.Store(nil)
+	x.sealed.Store(l.savePartitionIndex(s, live.sealed()))
+	x.active.Store(nil)
 }
 
 // indexPartitions updates the partition index of s for the encoded entries in buf, which were written at file position
 // pos.
 func (s *segment) indexPartitions(buf []byte, pos int64) {
-	live := s.partitions.live.Load()
+	live := s.partitionIndex.active.Load()
 	for len(buf) > 0 {
 		h := layout.DecodeEntryHeader(buf)
 		if h.Kind == layout.KindBatches {

@@ -282,7 +282,7 @@ func (m *partitionModel) damageIndexes(mem *vfs.Mem) {
 // long lists.
 func TestLiveRows(t *testing.T) {
 	rng := rand.New(rand.NewPCG(1, 2))
-	x := newLiveRows(64 << 20)
+	x := newActiveBatchIndex(64 << 20)
 	require.Empty(t, x.find(1, 0, 1))
 	partitions := []uint32{7}
 	for p := uint32(8); len(partitions) < 4; p++ {
@@ -319,7 +319,7 @@ func TestLiveRows(t *testing.T) {
 		}
 		require.NotEmpty(t, rows)
 		for k := 0; k < rows.count() && rows.row(k).Partition == p; k++ {
-			require.Equal(t, want[p][n+k], rows.row(k).Offset)
+			require.Equal(t, want[p][n+k], rows.row(k).BaseOffset)
 		}
 	}
 }
@@ -328,30 +328,30 @@ func TestLiveRows(t *testing.T) {
 func FuzzPartitionIndex(f *testing.F) {
 	var rows []byte
 	for i := range uint32(20) {
-		r := layout.PartitionRow{Partition: i / 5, Length: 50, Offset: uint64(i), Position: 64 + 50*i}
+		r := layout.PartitionRow{Partition: i / 5, Length: 50, BaseOffset: uint64(i), FilePos: 64 + 50*i}
 		rows = r.AppendTo(rows)
 	}
 	f.Add(rows, uint32(2), uint64(11))
 	f.Fuzz(func(t *testing.T, rows []byte, partition uint32, offset uint64) {
 		n := len(rows) / layout.PartitionRowSize
 		rows = rows[:n*layout.PartitionRowSize]
-		b := append(layout.PartitionsHeader{}.Encode([]layout.TermStart{{Position: 64, Term: 1}}, rows), rows...)
-		x, disk := &sortedRows{mapping: &coldMapping{bytes: b}}, newDiskReads(executor.System{})
+		b := append(layout.PartitionsHeader{}.Encode([]layout.TermStart{{FilePos: 64, Term: 1}}, rows), rows...)
+		x, disk := &sealedBatchIndex{mapping: &coldMapping{bytes: b}}, newDiskReads(executor.System{})
 		s := &segment{
 			mapping: &coldMapping{bytes: make([]byte, 1000)}, data: make([]byte, 1000), index: &index{data: make([]byte, 4096)},
 		}
-		if s.parsePartitions(x) != nil {
+		if s.parsePartitionIndex(x) != nil {
 			require.Zero(t, n)
 			return
 		}
-		s.partitions.sorted.Store(x)
+		s.partitionIndex.sealed.Store(x)
 		found, _ := x.find(partition, offset, maxReadBatches, disk) // fails if the rows are not sorted
 		if len(found) > 0 {
 			require.Equal(t, partition, found.row(0).Partition)
 		}
-		s.endPos.Store(1000)
-		got, err := s.readRows(found, &partitionRead{partition: partition, end: math.MaxUint64, limit: Limit{Bytes: 1000}}, disk)
-		require.True(t, err != nil || len(got) > 0 || len(found) == 0 || found.row(0).Offset == math.MaxUint64)
+		s.endFilePos.Store(1000)
+		got, err := s.readRows(found, &partitionRead{partition: partition, endOffset: math.MaxUint64, limit: Limit{Bytes: 1000}}, disk)
+		require.True(t, err != nil || len(got) > 0 || len(found) == 0 || found.row(0).BaseOffset == math.MaxUint64)
 		b[len(b)-1]++
 		_, err = x.all()
 		require.Error(t, err)
@@ -545,7 +545,7 @@ func TestRowsAfterTheSortedOnes(t *testing.T) {
 	add(0)
 	add(1)
 	segments := *l.segments.Load()
-	segments[len(segments)-1].partitions.live.Load().sort()
+	segments[len(segments)-1].partitionIndex.active.Load().sort()
 	add(2)
 	start, err := l.StartForSize(1, 3, 1)
 	require.NoError(t, err)

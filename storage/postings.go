@@ -26,8 +26,8 @@ const (
 // for each partition in each segment. The draft's segments are chosen, but its postings are not filled in yet.
 type summaryDraft struct {
 	*summary
-	sources []*summary // the summaries from which to copy the postings; they may cover other segments too
-	total   int        // number of postings
+	sources      []*summary // the summaries from which to copy the postings; they may cover other segments too
+	postingCount int        // number of postings
 }
 
 // planSummary chooses the segments for a new summary, and collects its contents. A summary is an index over adjacent
@@ -40,11 +40,11 @@ func (l *Log) planSummary(segments []*segment, old []*summary, postingLimit int)
 	d, countBySegment := &summaryDraft{summary: &summary{}}, map[*segment]int{}
 	// Reuse the postings of the old summaries, which is cheaper than reading each segment's partition index.
 	for _, o := range old {
-		if o.overlaps(spanOf(segments...)) && !o.unusable.Load() {
+		if o.overlaps(entryRangeOf(segments...)) && !o.unusable.Load() {
 			if err := l.countPostings(o, countBySegment); err != nil {
 				return nil, err
 			}
-			d.sources, d.batches = append(d.sources, o), d.batches+o.batches
+			d.sources, d.batchCount = append(d.sources, o), d.batchCount+o.batchCount
 		}
 	}
 	var postings []layout.Posting
@@ -53,7 +53,7 @@ func (l *Log) planSummary(segments []*segment, old []*summary, postingLimit int)
 		count, ok := countBySegment[s]
 		err := l.errIfClosed()
 		if !ok && err == nil { // no old summary covers s, so read its postings
-			own, err = l.postingsOf(s, &d.batches)
+			own, err = l.postingsOf(s, &d.batchCount)
 			count = len(own)
 		}
 		if DamageIn(err) != nil {
@@ -63,21 +63,21 @@ func (l *Log) planSummary(segments []*segment, old []*summary, postingLimit int)
 		if err != nil {
 			return nil, err
 		}
-		if i > 0 && (d.total+count > postingLimit || len(postings)+len(own) > maxNewPostings) {
+		if i > 0 && (d.postingCount+count > postingLimit || len(postings)+len(own) > maxNewPostings) {
 			break
 		}
 		for _, posting := range own {
-			posting.Segment = uint32(i)
+			posting.SegmentNum = uint32(i)
 			postings = append(postings, posting)
 		}
-		d.segments, d.total = append(d.segments, s), d.total+count
+		d.segments, d.postingCount = append(d.segments, s), d.postingCount+count
 	}
 	if len(d.segments) == 0 {
 		return nil, nil
 	}
 	d.initFromSegments()
 	// The newly read postings will be merged with the old summaries. The filter is a bitmap of the partitions in them.
-	d.sources = append(d.sources, newSource(d.segments, postings))
+	d.sources = append(d.sources, summaryFromPostings(d.segments, postings))
 	return d, l.setFilter(d)
 }
 
@@ -95,9 +95,9 @@ func (l *Log) countPostings(x *summary, countBySegment map[*segment]int) (err er
 		r.load(x.headBytes, len(x.postings))
 	}
 	counts := make([]int, len(x.segments))
-	for i := range x.count() {
+	for i := range x.numPostings() {
 		if s, ok := r.posting(i); ok {
-			counts[s.Segment]++
+			counts[s.SegmentNum]++
 		}
 	}
 	for i, s := range x.segments {
@@ -114,7 +114,7 @@ func (l *Log) postingsOf(s *segment, count *int) (postings []layout.Posting, err
 	}
 	defer Lease{s}.Release()
 	defer catchMmapFault(s.path, &err, debug.SetPanicOnFault(true))
-	rows, err := l.selectRows(s, (*sortedRows).all)
+	rows, err := l.selectRows(s, (*sealedBatchIndex).all)
 	if err != nil {
 		return nil, err
 	}
@@ -124,15 +124,15 @@ func (l *Log) postingsOf(s *segment, count *int) (postings []layout.Posting, err
 		if n := len(postings); n > 0 && postings[n-1].Partition == r.Partition {
 			postings[n-1].MaxTime = max(postings[n-1].MaxTime, r.MaxTime)
 		} else {
-			postings = append(postings, layout.Posting{Partition: r.Partition, Offset: r.Offset, MaxTime: r.MaxTime})
+			postings = append(postings, layout.Posting{Partition: r.Partition, FirstOffset: r.BaseOffset, MaxTime: r.MaxTime})
 		}
 	}
 	return postings, nil
 }
 
-// newSource wraps newly read postings, or (partition, segment) pairs, in an in-memory summary, so that they can be
-// merged with existing summaries. The postings come in segment order, and are sorted by partition here.
-func newSource(segments []*segment, postings []layout.Posting) *summary {
+// summaryFromPostings wraps newly read postings, or (partition, segment) pairs, in an in-memory summary, so that they
+// can be merged with existing summaries. The postings come in segment order, and are sorted by partition here.
+func summaryFromPostings(segments []*segment, postings []layout.Posting) *summary {
 	x := &summary{segments: segments, postings: make([]byte, 0, len(postings)*layout.PostingSize)}
 	// orderByPartition returns sorted keys. Each has a partition in its high 32 bits, and an index into postings below.
 	for _, k := range orderByPartition(uint32(len(postings)), func(i uint32) uint32 { return postings[i].Partition }) {
@@ -142,8 +142,8 @@ func newSource(segments []*segment, postings []layout.Posting) *summary {
 	return x
 }
 
-// setFilter builds d.filter for a new summary (an index over many segments). Like a Bloom filter, this bitmap lets a
-// search tell quickly that a partition has no batches in these segments.
+// setFilter builds d.partitionBitmap for a new summary (an index over many segments). Like a Bloom filter, this bitmap
+// lets a search tell quickly that a partition has no batches in these segments.
 func (l *Log) setFilter(d *summaryDraft) error {
 	var partitions []uint32
 	var highest uint32
@@ -156,9 +156,9 @@ func (l *Log) setFilter(d *summaryDraft) error {
 	// Partition p sets bit p, modulo the bitmap's size. With more than highest/64 words, no two partitions share a bit.
 	// That is wasteful if the numbers are sparse, so cap it at one word per partition, or 64 words if that is more.
 	// 1<<Len32 then takes the next higher power of two.
-	d.filter = make([]uint64, 1<<bits.Len32(min(highest/64, max(uint32(len(partitions)), 64))))
+	d.partitionBitmap = make([]uint64, 1<<bits.Len32(min(highest/64, max(uint32(len(partitions)), 64))))
 	for _, p := range partitions {
-		d.filter[int(p/64)&(len(d.filter)-1)] |= 1 << (p % 64)
+		d.partitionBitmap[int(p/64)&(len(d.partitionBitmap)-1)] |= 1 << (p % 64)
 	}
 	return err
 }
@@ -168,10 +168,10 @@ func (l *Log) setFilter(d *summaryDraft) error {
 // that the merged summary will not cover.
 type postingCursor struct {
 	postingReader
-	numbers []int          // maps a segment's number in the input to its number in the merged summary, or to -1 to skip it
-	next    int            // number of the posting after current
-	current layout.Posting // its segment number is already translated through numbers
-	valid   bool           // current is set
+	newSegmentNums []int          // maps a segment's number in the input to its number in the merged summary, or to -1 to skip it
+	next           int            // number of the posting after current
+	current        layout.Posting // its segment number is already translated through numbers
+	valid          bool           // current is set
 }
 
 // advance moves to the next posting, or (partition, segment) pair, whose segment belongs to the summary that is being
@@ -182,8 +182,8 @@ func (c *postingCursor) advance() {
 			return
 		}
 		c.next++
-		if n := c.numbers[c.current.Segment]; n >= 0 {
-			c.current.Segment = uint32(n)
+		if n := c.newSegmentNums[c.current.SegmentNum]; n >= 0 {
+			c.current.SegmentNum = uint32(n)
 			return
 		}
 	}
@@ -216,7 +216,7 @@ func (l *Log) mergePostings(d *summaryDraft, visit func([]layout.Posting) error)
 			if n < 0 || d.segments[n] != s {
 				n = -1
 			}
-			c.numbers = append(c.numbers, n)
+			c.newSegmentNums = append(c.newSegmentNums, n)
 		}
 		c.advance()
 	}
@@ -246,12 +246,12 @@ func nextPartition(postings []layout.Posting, cursors []*postingCursor) []layout
 			postings = append(postings, c.current)
 		}
 	}
-	slices.SortFunc(postings, func(a, b layout.Posting) int { return cmp.Compare(a.Segment, b.Segment) })
-	// MaxLater is the partition's largest timestamp from this segment on. It lets a search by time stop early.
+	slices.SortFunc(postings, func(a, b layout.Posting) int { return cmp.Compare(a.SegmentNum, b.SegmentNum) })
+	// MaxTimeFromHere is the partition's largest timestamp from this segment on. It lets a search by time stop early.
 	for i := len(postings) - 1; i >= 0; i-- {
-		postings[i].MaxLater = postings[i].MaxTime
+		postings[i].MaxTimeFromHere = postings[i].MaxTime
 		if i+1 < len(postings) {
-			postings[i].MaxLater = max(postings[i].MaxTime, postings[i+1].MaxLater)
+			postings[i].MaxTimeFromHere = max(postings[i].MaxTime, postings[i+1].MaxTimeFromHere)
 		}
 	}
 	return postings
@@ -268,24 +268,24 @@ func appendPostings(dst []byte, postings []layout.Posting) []byte {
 // writeSummary writes d, an index of the partitions in many segments, to a new file, and maps that file. It includes
 // each segment's header and footer fields, so that Open need not read the segments. After an error there is no file.
 func (l *Log) writeSummary(d *summaryDraft, path string) error {
-	s := layout.Summary{Before: d.segments[0].before, Filter: d.filter}
+	s := layout.Summary{StartLogPos: d.segments[0].startLogPos, Filter: d.partitionBitmap}
 	for _, g := range d.segments {
-		s.Segments = append(s.Segments, layout.Summarized{
-			Last:    g.last,
-			Created: g.created,
-			MaxTime: g.maxTime.Load(),
-			End:     uint32(g.endPos.Load()),
-			Footer:  uint32(g.footerPosition()),
-			Points:  uint32(g.points.Load()),
-			Seed:    g.storedSeed,
-			Flags:   g.ownHeader().Flags,
+		s.Segments = append(s.Segments, layout.SummarySegment{
+			EndLogPos:       g.endLogPos,
+			Created:         g.createdMillis,
+			MaxTime:         g.maxTime.Load(),
+			EndFilePos:      uint32(g.endFilePos.Load()),
+			FooterFilePos:   uint32(g.footerPosition()),
+			IndexPointCount: uint32(g.indexPointCount.Load()),
+			Seed:            g.storedSeed,
+			Flags:           g.makeHeader().Flags,
 		})
 	}
 	f, err := l.fs.Create(path)
 	if err != nil {
 		return err
 	}
-	head := s.EncodeHead(d.total)
+	head := s.EncodeHead(d.postingCount)
 	if _, err = f.WriteAt(head, 0); err == nil {
 		err = l.writePostings(d, f, int64(len(head)))
 	}

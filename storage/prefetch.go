@@ -12,28 +12,28 @@ import (
 // A page fault reads up to half a megabyte around its page, and blocks a thread without Go's scheduler knowing. So a
 // reader first loads the pages that it needs, with system calls. docs/internals/large-logs.md has the design.
 const (
-	// A mapped file is divided into blocks of blockPages pages. denseReads small reads cost about as much disk time as
-	// reading a whole block. So after that many reads in one block, the next reader loads all of it.
-	blockPages = 256
-	denseReads = 32
-	// A reader has at most loadRanges ranges and loadPages pages in flight, so that a sync does not wait long behind
-	// them.
-	loadRanges = 64
-	loadPages  = 2 * blockPages
+	// A mapped file is divided into blocks of blockPages pages. readsBeforeFullLoad small reads cost about as much disk
+	// time as reading a whole block. So after that many reads in one block, the next reader loads all of it.
+	blockPages          = 256
+	readsBeforeFullLoad = 32
+	// A reader has at most maxRangesInFlight ranges and maxPagesInFlight pages in flight, so that a sync does not wait
+	// long behind them.
+	maxRangesInFlight = 64
+	maxPagesInFlight  = 2 * blockPages
 	// aheadBytes is the size of each read of the background read-ahead. That task keeps the disk busy, so nearly every
 	// sync has to wait behind one such read.
 	aheadBytes = 256 << 10
 	// maxLoaders is the number of readers that may wait for the disk at a time, because each blocks a thread. Readers
 	// whose pages are in memory are not limited.
 	maxLoaders = 16
-	// loadedFor is how long a loaded page counts as being in memory. If the kernel evicts it sooner, a page fault reads
-	// it again.
-	loadedFor = 10 * time.Second
+	// pageCacheTTL is how long a loaded page counts as being in memory. If the kernel evicts it sooner, a page fault
+	// reads it again.
+	pageCacheTTL = 10 * time.Second
 )
 
-// residency remembers which pages of a mapping were loaded lately, so that reads from memory need no system calls. The
-// zero value knows of none. It is safe for concurrent use.
-type residency struct {
+// pageCacheTracker remembers which pages of a mapping were loaded lately, so that reads from memory need no system
+// calls. The zero value knows of none. It is safe for concurrent use.
+type pageCacheTracker struct {
 	current atomic.Pointer[loadedPages]
 }
 
@@ -82,23 +82,23 @@ func newDiskReads(clock executor.Executor) *diskReads {
 }
 
 // loader returns a loader that reads pages of mapping into memory, up to the file position endPos. r remembers the
-// pages that are already loaded. It forgets them after the time loadedFor, because the kernel may have evicted them.
-func (d *diskReads) loader(mapping vfs.Mapping, r *residency, endPos int64) loader {
+// pages that are already loaded. It forgets them after the time pageCacheTTL, because the kernel may have evicted them.
+func (d *diskReads) loader(mapping vfs.Mapping, r *pageCacheTracker, endFilePos int64) loader {
 	p, now := r.current.Load(), d.clock.Now()
-	if p == nil || now.Sub(p.since).Abs() > loadedFor {
+	if p == nil || now.Sub(p.since).Abs() > pageCacheTTL {
 		p = &loadedPages{since: now, blocks: make([]loadedBlock, len(mapping.Bytes())/(blockPages*pageSize)+1)}
 		r.current.Store(p)
 	}
-	return loader{disk: d, mapping: mapping, loaded: p, endPos: endPos}
+	return loader{disk: d, mapping: mapping, loaded: p, endFilePos: endFilePos}
 }
 
 // loader reads ranges of a memory-mapped file from the disk before they are accessed, many at a time. Its user calls
-// the method want for each range, in ascending order, and then the method wait.
+// enqueue for each range, in ascending order, and then loadQueued.
 type loader struct {
-	disk    *diskReads
-	mapping vfs.Mapping
-	loaded  *loadedPages // the pages that were read recently, and need not be read again
-	endPos  int64        // nothing is read beyond this file position
+	disk       *diskReads
+	mapping    vfs.Mapping
+	loaded     *loadedPages // the pages that were read recently, and need not be read again
+	endFilePos int64        // nothing is read beyond this file position
 
 	ranges []pageRange // the ranges to read; usually none, so a slice is cheaper to copy than a fixed array
 	pages  int         // the total number of pages in ranges
@@ -107,11 +107,12 @@ type loader struct {
 // pageRange is the pages [from, to) of a mapped file.
 type pageRange struct{ from, to int }
 
-// want queues the n bytes at file position pos for loading. If many ranges are queued, it loads them before it returns.
-func (l *loader) want(pos, n int64) {
+// enqueue queues the n bytes at file position pos for loading. If many ranges are queued, it loads them before it
+// returns.
+func (l *loader) enqueue(pos, n int64) {
 	// These are page numbers, both exclusive: last is the end of the file's data, and stop the end of the request.
-	last := int((l.endPos + pageSize - 1) / pageSize)
-	stop := int((min(pos+n, l.endPos) + pageSize - 1) / pageSize)
+	last := int((l.endFilePos + pageSize - 1) / pageSize)
+	stop := int((min(pos+n, l.endFilePos) + pageSize - 1) / pageSize)
 	for page := int(pos / pageSize); page < stop; {
 		var previous *pageRange
 		if len(l.ranges) > 0 {
@@ -131,22 +132,22 @@ func (l *loader) want(pos, n int64) {
 			r.from = previous.from
 			l.pages -= previous.to - previous.from
 			l.ranges = l.ranges[:len(l.ranges)-1]
-		case l.loaded.blocks[page/blockPages].reads.Add(1) > denseReads:
+		case l.loaded.blocks[page/blockPages].reads.Add(1) > readsBeforeFullLoad:
 			// This block has had many small reads, so load all of it.
 			r = pageRange{start, min(last, start+blockPages)}
 		}
 		l.ranges = append(l.ranges, r)
 		l.pages += r.to - r.from
 		page = r.to
-		if len(l.ranges) == loadRanges || l.pages >= loadPages {
-			l.wait()
+		if len(l.ranges) == maxRangesInFlight || l.pages >= maxPagesInFlight {
+			l.loadQueued()
 		}
 	}
 }
 
-// wait reads the queued page ranges of a mapped file from the disk, unless they are in the page cache already. It
+// loadQueued reads the queued page ranges of a mapped file from the disk, unless they are in the page cache already. It
 // reports no I/O errors: they surface when the caller accesses the bytes.
-func (l *loader) wait() {
+func (l *loader) loadQueued() {
 	missing := l.ranges[:0]
 	for _, r := range l.ranges {
 		if l.mapping.Resident(l.bytesOf(r)) {
@@ -175,24 +176,24 @@ func (l *loader) wait() {
 	l.disk.waited.Add(int64(l.disk.clock.Now().Sub(began)))
 }
 
-// bytesOf converts a range of pages to a file position and a length. The result ends at l.endPos at the latest.
+// bytesOf converts a range of pages to a file position and a length. The result ends at l.endFilePos at the latest.
 func (l *loader) bytesOf(r pageRange) (pos, n int64) {
 	pos = int64(r.from) * pageSize
-	return pos, min(int64(r.to)*pageSize, l.endPos) - pos
+	return pos, min(int64(r.to)*pageSize, l.endFilePos) - pos
 }
 
 // load brings the n bytes at file position pos into memory, and waits for them.
 func (l *loader) load(pos, n int64) {
-	l.want(pos, n)
-	l.wait()
+	l.enqueue(pos, n)
+	l.loadQueued()
 }
 
 // readAhead loads the segment after s into memory in the background, if readers seem to be reading through s. The sign
-// is that they have recently loaded half of its pages, and at least loadPages; s.resident tracks those pages. Only one
-// such task runs at a time. The caller holds a reference to s.
+// is that they have recently loaded half of its pages, and at least maxPagesInFlight; s.cachedPages tracks those pages.
+// Only one such task runs at a time. The caller holds a reference to s.
 func (l *Log) readAhead(s *segment) {
-	p, segments := s.resident.current.Load(), *l.segments.Load()
-	if p == nil || p.count.Load() < max(s.endPos.Load()/pageSize/2, loadPages) || p.readAheadStarted.Load() {
+	p, segments := s.cachedPages.current.Load(), *l.segments.Load()
+	if p == nil || p.count.Load() < max(s.endFilePos.Load()/pageSize/2, maxPagesInFlight) || p.readAheadStarted.Load() {
 		return
 	}
 	i := sort.Search(len(segments), func(i int) bool { return segments[i].firstIndex() > s.firstIndex() })
@@ -215,13 +216,13 @@ func (l *Log) readAhead(s *segment) {
 }
 
 // loadSegment reads all of s into the page cache, before readers reach it. It does not mark the pages as loaded in
-// s.resident. These marks trigger the read-ahead of the next segment, which should wait until readers really use s.
+// s.cachedPages. These marks trigger the read-ahead of the next segment, which should wait until readers really use s.
 func (l *Log) loadSegment(s *segment) {
 	if s.acquire() != nil {
 		return // the readers will get the error
 	}
 	defer Lease{s}.Release()
-	for pos, end := int64(0), s.endPos.Load(); pos < end && l.errIfClosed() == nil; pos += aheadBytes {
+	for pos, end := int64(0), s.endFilePos.Load(); pos < end && l.errIfClosed() == nil; pos += aheadBytes {
 		n := min(aheadBytes, end-pos)
 		// Prefetch starts the disk read for exactly this range, and Load waits until it is done.
 		s.mapping.Prefetch(pos, n)

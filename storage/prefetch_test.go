@@ -72,18 +72,18 @@ func (m *coldMapping) Load(off, n int64) {
 }
 
 // loadEach loads n bytes at every step bytes of m, from a position on.
-func loadEach(d *diskReads, m *coldMapping, r *residency, from, n, step int64) {
+func loadEach(d *diskReads, m *coldMapping, r *pageCacheTracker, from, n, step int64) {
 	size := int64(len(m.bytes))
 	pages := d.loader(m, r, size)
 	for pos := from; pos+n <= size; pos += step {
-		pages.want(pos, n)
+		pages.enqueue(pos, n)
 	}
-	pages.wait()
+	pages.loadQueued()
 }
 
 func TestLoadScatteredRanges(t *testing.T) {
 	clock := executor.NewManual(time.Unix(1, 0))
-	d, m, r := newDiskReads(clock), &coldMapping{bytes: make([]byte, 64<<20)}, new(residency)
+	d, m, r := newDiskReads(clock), &coldMapping{bytes: make([]byte, 64<<20)}, new(pageCacheTracker)
 	loadEach(d, m, r, 4000, 1000, 1<<20)
 	require.Len(t, m.cached, 2*64, "only the pages of the ranges")
 	require.Equal(t, 2*64, m.deepest, "all at once")
@@ -94,37 +94,37 @@ func TestLoadScatteredRanges(t *testing.T) {
 	require.Zero(t, m.calls, "a read from memory makes no system call")
 
 	clear(m.cached)
-	clock.Advance(loadedFor + 1)
+	clock.Advance(pageCacheTTL + 1)
 	loadEach(d, m, r, 4000, 1000, 1<<20)
 	require.Len(t, m.cached, 2*64, "evicted pages are loaded again")
 }
 
 // Readers of many partitions cause few, large reads, but never keep the disk busy for long.
 func TestLoadDenseRanges(t *testing.T) {
-	d, m, r := newDiskReads(executor.NewManual(time.Unix(1, 0))), &coldMapping{bytes: make([]byte, 16<<20+100)}, new(residency)
+	d, m, r := newDiskReads(executor.NewManual(time.Unix(1, 0))), &coldMapping{bytes: make([]byte, 16<<20+100)}, new(pageCacheTracker)
 	for _, partition := range rand.Perm(1024) {
 		loadEach(d, m, r, int64(partition)<<10, 1<<10, 1<<20)
 	}
 	require.GreaterOrEqual(t, len(m.cached), 16<<20/pageSize)
-	require.LessOrEqual(t, m.reads, 16*(denseReads+1))
-	require.LessOrEqual(t, m.deepest, loadPages+blockPages)
+	require.LessOrEqual(t, m.reads, 16*(readsBeforeFullLoad+1))
+	require.LessOrEqual(t, m.deepest, maxPagesInFlight+blockPages)
 }
 
 func TestLoadAnyRanges(t *testing.T) {
 	for seed := range uint64(200) {
 		rng := rand.New(rand.NewPCG(seed, 0))
 		size := 1 + rng.Int64N(5<<20)
-		d, m, r := newDiskReads(executor.System{}), &coldMapping{bytes: make([]byte, size)}, new(residency)
+		d, m, r := newDiskReads(executor.System{}), &coldMapping{bytes: make([]byte, size)}, new(pageCacheTracker)
 		for range 5 {
 			end := rng.Int64N(size + 1)
 			pages := d.loader(m, r, end)
 			var wanted [][2]int64
 			for pos := int64(0); pos < end; pos += rng.Int64N(1 << rng.IntN(20)) {
 				n := 1 + rng.Int64N(1<<rng.IntN(22))
-				pages.want(pos, n)
+				pages.enqueue(pos, n)
 				wanted, pos = append(wanted, [2]int64{pos, min(n, end-pos)}), pos+n
 			}
-			pages.wait()
+			pages.loadQueued()
 			for _, w := range wanted {
 				require.True(t, m.Resident(w[0], w[1]), "seed %d, range %v", seed, w)
 			}
@@ -141,7 +141,7 @@ func TestLoadFromMemoryPassesTheDisk(t *testing.T) {
 		entered <- struct{}{}
 		<-hang
 	}
-	var r residency
+	var r pageCacheTracker
 	load := func(pos int64) {
 		pages := d.loader(m, &r, 64<<20)
 		pages.load(pos, 1)

@@ -21,8 +21,9 @@ type RawEntries struct {
 	Format uint8
 	// Seed is the seed in the segment's header. The checksums of the entries' headers include it.
 	Seed uint32
-	// Next is the offset at which to continue. There are no records between the last entry in Bytes and Next.
-	Next uint64
+	// NextOffset is the offset at which to continue. There are no records between the last entry in Bytes and
+	// NextOffset.
+	NextOffset uint64
 }
 
 // FormatCleaned is the value of RawEntries.Format for entries from a segment that [Log.Clean] has rewritten. Each entry
@@ -50,8 +51,8 @@ func (r RawEntries) Entries() iter.Seq[Entry] {
 // The bytes point into the mapped file, and stay valid until the lease is released.
 //
 // If offset is the end offset, or at least limit, ReadRaw returns no entries, and the lease need not be released. The
-// same holds if all entries from offset to limit were removed; then RawEntries.Next is limit, or the end offset if that
-// is lower. If an entry after the first one is damaged, ReadRaw returns the entries before it.
+// same holds if all entries from offset to limit were removed; then RawEntries.NextOffset is limit, or the end offset
+// if that is lower. If an entry after the first one is damaged, ReadRaw returns the entries before it.
 //
 // Errors: *OffsetError if offset is before the first or after the end offset; *CorruptionError if the first entry is
 // damaged; *FaultError; ErrClosed.
@@ -59,16 +60,16 @@ func (l *Log) ReadRaw(offset, limit uint64, maxBytes int) (RawEntries, Lease, er
 	var raw RawEntries
 	s, err := l.readConsistent(func() (*segment, error) {
 		end := l.endOffset.Load()
-		raw = RawEntries{Next: offset}
+		raw = RawEntries{NextOffset: offset}
 		// A valid offset at the end of the log, or at the limit, gives an empty result and no error.
 		if offset >= min(end, limit) && offset <= end && offset >= l.FirstOffset() && !l.closeCalled.Load() {
 			return nil, nil
 		}
 		// Skip segments in which all remaining entries were removed.
 		for {
-			s, err := l.acquireByOffset(raw.Next)
+			s, err := l.acquireByOffset(raw.NextOffset)
 			if err == nil {
-				raw, err = s.raw(raw.Next, min(end, limit), maxBytes, l.disk)
+				raw, err = s.raw(raw.NextOffset, min(end, limit), maxBytes, l.disk)
 			}
 			if len(raw.Bytes) > 0 {
 				l.readAhead(s)
@@ -77,7 +78,7 @@ func (l *Log) ReadRaw(offset, limit uint64, maxBytes int) (RawEntries, Lease, er
 				return s, err
 			}
 			Lease{s}.Release()
-			if raw.Next >= min(end, limit) {
+			if raw.NextOffset >= min(end, limit) {
 				return nil, nil
 			}
 		}
@@ -89,15 +90,15 @@ func (l *Log) ReadRaw(offset, limit uint64, maxBytes int) (RawEntries, Lease, er
 }
 
 // raw implements [Log.ReadRaw] for one segment. It returns encoded entries, from the one that holds offset up to
-// endOffset or maxBytes. If compaction or retention has removed these entries, the result is empty, and its Next says
-// where to continue.
+// endOffset or maxBytes. If compaction or retention has removed these entries, the result is empty, and its NextOffset
+// says where to continue.
 func (s *segment) raw(offset, endOffset uint64, maxBytes int, disk *diskReads) (raw RawEntries, err error) {
 	defer catchMmapFault(s.path, &err, debug.SetPanicOnFault(true))
-	endPos := s.endPos.Load()
+	endPos := s.endFilePos.Load()
 	s.loadFrom(offset, maxBytes, disk)
 	pos, _, err := s.locate(offset, endPos)
 	if errors.Is(err, ErrNoRecord) {
-		return RawEntries{Next: min(s.last.Offset, endOffset)}, nil
+		return RawEntries{NextOffset: min(s.endLogPos.Offset, endOffset)}, nil
 	}
 	if err != nil {
 		return raw, err
@@ -107,10 +108,10 @@ func (s *segment) raw(offset, endOffset uint64, maxBytes int, disk *diskReads) (
 		err = s.checkFoundEntry(&h, offset)
 	}
 	if err != nil {
-		return raw, s.corrupt(pos, h.Index, offset, err)
+		return raw, s.corruptionAt(pos, h.Index, offset, err)
 	}
 	if h.Offset >= endOffset {
-		return RawEntries{Next: endOffset}, nil
+		return RawEntries{NextOffset: endOffset}, nil
 	}
 	// The first entry is always returned. Add the following ones while they are within the limits.
 	stop := pos + layout.EntrySize(h.BodyLen)
@@ -121,17 +122,17 @@ func (s *segment) raw(offset, endOffset uint64, maxBytes int, disk *diskReads) (
 			break
 		}
 		next, _, err := layout.ParseEntry(s.data[stop:endPos], s.seed)
-		if err != nil || next.Continues(h.After(), s.cleaned) != nil {
+		if err != nil || next.CheckContinues(h.LogPosAfter(), s.cleaned) != nil {
 			break // a read that starts at this entry returns the error
 		}
 		h, stop = next, stop+layout.EntrySize(next.BodyLen)
 	}
-	raw = RawEntries{Bytes: s.data[pos:stop:stop], Format: layout.Version, Seed: s.storedSeed, Next: h.After().Offset}
+	raw = RawEntries{Bytes: s.data[pos:stop:stop], Format: layout.Version, Seed: s.storedSeed, NextOffset: h.LogPosAfter().Offset}
 	if s.cleaned {
 		raw.Format = FormatCleaned
 		if stop == endPos {
 			// No entry is left in the segment, so skip any removed offsets at its end.
-			raw.Next = min(s.last.Offset, endOffset)
+			raw.NextOffset = min(s.endLogPos.Offset, endOffset)
 		}
 	}
 	return raw, nil
@@ -140,16 +141,14 @@ func (s *segment) raw(offset, endOffset uint64, maxBytes int, disk *diskReads) (
 // loadFrom brings about n bytes of s into memory for a read at offset. It starts at the nearest entry that the sparse
 // index has at or before offset.
 func (s *segment) loadFrom(offset uint64, n int, disk *diskReads) {
-	_, p := s.index.find(uint32(offset - s.before.Offset))
-	// s.resident remembers which pages were loaded recently, so that the loader can skip them. p.Entry is the entry's
-	// position in the file.
-	pages := disk.loader(s.mapping, &s.resident, s.endPos.Load())
-	pages.load(int64(p.Entry), int64(min(n, maxLoadAhead)))
+	_, p := s.index.pointForOffset(uint32(offset - s.startLogPos.Offset))
+	pages := disk.loader(s.mapping, &s.cachedPages, s.endFilePos.Load())
+	pages.load(int64(p.EntryFilePos), int64(min(n, maxLoadAhead)))
 }
 
 // WaitFor waits until the end offset is greater than offset. Otherwise it returns the error of ctx, or ErrClosed.
 func (l *Log) WaitFor(ctx context.Context, offset uint64) error {
-	err := l.grown.wait(ctx, func() bool { return l.endOffset.Load() > offset || l.closeCalled.Load() })
+	err := l.readerWakeup.wait(ctx, func() bool { return l.endOffset.Load() > offset || l.closeCalled.Load() })
 	if err == nil && l.closeCalled.Load() {
 		return ErrClosed
 	}
@@ -160,11 +159,11 @@ func (l *Log) WaitFor(ctx context.Context, offset uint64) error {
 // verifies the checksums of the header and the body, and that the entry follows the one before it. Entries of a cleaned
 // segment need only have ascending offsets.
 type entryReader struct {
-	b       []byte
-	seed    layout.Seed
-	gaps    bool     // entries may be missing, because they come from a cleaned segment
-	last    Position // after the previous entry
-	hasLast bool     // last is set
+	b         []byte
+	seed      layout.Seed
+	allowGaps bool     // entries may be missing, because they come from a cleaned segment
+	last      Position // after the previous entry
+	hasLast   bool     // last is set
 }
 
 // newEntryReader returns a reader of raw. The error wraps ErrVersion if this library does not know the format.
@@ -173,7 +172,7 @@ func newEntryReader(raw RawEntries) (*entryReader, error) {
 		return nil, fmt.Errorf("%w: the entries have format %d, but this library reads format %d",
 			ErrVersion, raw.Format, layout.Version)
 	}
-	return &entryReader{b: raw.Bytes, seed: layout.NewSeed(raw.Seed), gaps: raw.Format == FormatCleaned}, nil
+	return &entryReader{b: raw.Bytes, seed: layout.NewSeed(raw.Seed), allowGaps: raw.Format == FormatCleaned}, nil
 }
 
 // Next returns the next entry, or false after the last one. The entry's body points into the bytes that the reader was
@@ -184,8 +183,8 @@ func (r *entryReader) Next() (Entry, bool, error) {
 	}
 	h, body, err := layout.ParseEntry(r.b, r.seed)
 	if err == nil && r.hasLast {
-		// The entry must follow the previous one. With r.gaps, removed entries may be missing between them.
-		err = h.Continues(r.last, r.gaps)
+		// The entry must follow the previous one. With r.allowGaps, removed entries may be missing between them.
+		err = h.CheckContinues(r.last, r.allowGaps)
 	}
 	if err == nil && layout.EntrySize(h.BodyLen) > int64(len(r.b)) {
 		err = layout.ErrShortEntry
@@ -195,6 +194,6 @@ func (r *entryReader) Next() (Entry, bool, error) {
 			r.last.Index, r.last.Offset, ErrCorrupt, err)
 	}
 	r.b = r.b[layout.EntrySize(h.BodyLen):]
-	r.last, r.hasLast = h.After(), true
+	r.last, r.hasLast = h.LogPosAfter(), true
 	return asEntry(&h, body), true, nil
 }

@@ -45,7 +45,7 @@ func TestReadRaw(t *testing.T) {
 		lease.Release()
 		require.True(t, entries == 1 || len(raw.Bytes) <= most)
 		require.Equal(t, want[offset:offset+len(got)], got)
-		require.EqualValues(t, offset+len(got), raw.Next)
+		require.EqualValues(t, offset+len(got), raw.NextOffset)
 		require.NotEmpty(t, got)
 	}
 	raw, _, err := l.ReadRaw(uint64(len(want)), math.MaxUint64, 1000)
@@ -159,7 +159,7 @@ func TestEntryReaderFindsDamage(t *testing.T) {
 
 func FuzzEntryReader(f *testing.F) {
 	b, p := appendEntry(nil, layout.NewSeed(7), Position{}, 0,
-		&payload{kind: KindData, span: 1, records: []Record{{Value: []byte("v")}}, now: 1})
+		&payload{kind: KindData, offsetCount: 1, records: []Record{{Value: []byte("v")}}, now: 1})
 	b, _ = appendEntry(b, layout.NewSeed(7), p, 0, &payload{kind: KindControl, body: []byte("c")})
 	f.Add(b, uint32(7))
 	f.Fuzz(func(t *testing.T, b []byte, seed uint32) {

@@ -132,7 +132,7 @@ func (l *Log) beginTruncation() { l.truncationEpoch.Add(1) }
 // waiting readers. Call it once the segments no longer have the removed entries, and before the next append.
 func (l *Log) endTruncation() {
 	l.truncationEpoch.Add(1)
-	l.grown.notify()
+	l.readerWakeup.notify()
 }
 
 // readError ends a failed read of offset in s: it reports any damage, releases s, and adds the offset to err. If s is
@@ -151,7 +151,7 @@ func (l *Log) reportDamage(err error) {
 	if damage, ok := errors.AsType[*CorruptionError](err); ok {
 		l.stats.corruptions.Add(1)
 		l.markSuspect(damage.Path)
-		l.verified.clear()
+		l.verifiedBatches.clear()
 		if hook := l.opts.Events.Corrupted; hook != nil {
 			hook(damage)
 		}
@@ -181,7 +181,7 @@ func (l *Log) acquireByOffset(offset uint64) (*segment, error) {
 // segmentByOffset returns the only segment that can hold the record at offset, or nil if offset is before all segments.
 // If several segments start at the same offset, only the last of them can have records.
 func segmentByOffset(segments []*segment, offset uint64) *segment {
-	n := sort.Search(len(segments), func(i int) bool { return segments[i].before.Offset > offset })
+	n := sort.Search(len(segments), func(i int) bool { return segments[i].startLogPos.Offset > offset })
 	if n == 0 {
 		return nil
 	}
@@ -195,7 +195,7 @@ func (l *Log) replacementOf(s *segment) *segment {
 	for {
 		current := segmentByIndex(*l.segments.Load(), s.firstIndex())
 		// The cleaner moves entries to other file positions. Its output is recognized by a new checksum seed.
-		if current == nil || current == s || current.before != s.before || current.storedSeed != s.storedSeed ||
+		if current == nil || current == s || current.startLogPos != s.startLogPos || current.storedSeed != s.storedSeed ||
 			l.closeCalled.Load() {
 			return nil
 		}
@@ -234,7 +234,7 @@ func copyRecord(rec *Record, dst []byte) []byte {
 // batch was imported without it. Anywhere else, a missing record is corruption.
 func (s *segment) read(offset uint64, z *decompressionCache, rec *Record) (err error) {
 	defer catchMmapFault(s.path, &err, debug.SetPanicOnFault(true))
-	e, err := s.entryWith(offset, s.endPos.Load())
+	e, err := s.entryWith(offset, s.endFilePos.Load())
 	if err != nil {
 		return err
 	}
@@ -249,34 +249,34 @@ func (s *segment) read(offset uint64, z *decompressionCache, rec *Record) (err e
 	if errors.Is(err, ErrNoRecord) {
 		err = errors.New("the entry does not have the record")
 	}
-	return s.corrupt(e.pos, e.h.Index, offset, err)
+	return s.corruptionAt(e.filePos, e.h.Index, offset, err)
 }
 
 // foundEntry is the entry that a search for an offset has found in a segment.
 type foundEntry struct {
-	pos    int64 // file position of the entry
-	record int   // position in body from which to scan for the record; 0 stands for the first record
-	h      layout.EntryHeader
-	body   []byte
+	filePos       int64 // file position of the entry
+	recordBodyPos int   // position in body from which to scan for the record; 0 stands for the first record
+	h             layout.EntryHeader
+	body          []byte
 }
 
 // entryWith returns the verified entry that holds the record at offset or, if that entry was removed, the next one. It
 // searches up to the file position endPos, and returns ErrNoRecord if it finds none.
 func (s *segment) entryWith(offset uint64, endPos int64) (e foundEntry, err error) {
-	if e.pos, e.record, err = s.locate(offset, endPos); err != nil {
+	if e.filePos, e.recordBodyPos, err = s.locate(offset, endPos); err != nil {
 		return e, err
 	}
-	if e.h, e.body, err = s.entry(e.pos, endPos); err == nil {
+	if e.h, e.body, err = s.entry(e.filePos, endPos); err == nil {
 		err = s.checkFoundEntry(&e.h, offset)
 	}
 	if err != nil {
-		return e, s.corrupt(e.pos, e.h.Index, offset, err)
+		return e, s.corruptionAt(e.filePos, e.h.Index, offset, err)
 	}
 	return e, nil
 }
 
 // read decodes the entry's record at offset into rec, or returns ErrNoRecord. It picks the batch that contains offset,
-// decompresses it through the cache z if necessary, and scans it from the byte position e.record.
+// decompresses it through the cache z if necessary, and scans it from the byte position e.recordBodyPos.
 func (e *foundEntry) read(offset uint64, z *decompressionCache, rec *Record) error {
 	body, first, err := batchWith(&e.h, e.body, offset)
 	if err != nil {
@@ -286,7 +286,7 @@ func (e *foundEntry) read(offset uint64, z *decompressionCache, rec *Record) err
 	if err != nil {
 		return err
 	}
-	return findRecord(&r, e.record, offset, rec)
+	return findRecord(&r, e.recordBodyPos, offset, rec)
 }
 
 // findRecord decodes the record at offset into rec, or returns ErrNoRecord. position is the byte position in the batch
@@ -312,17 +312,17 @@ func findRecord(r *batch.Reader, position int, offset uint64, rec *Record) error
 // For speed, locate skips from entry to entry without verifying their headers. The caller must therefore verify the
 // resulting entry, and check its offsets.
 func (s *segment) locate(offset uint64, endPos int64) (pos int64, recordPos int, err error) {
-	at := uint32(offset - s.before.Offset)
+	at := uint32(offset - s.startLogPos.Offset)
 	// p is the last point (element) of the index at or before offset. Its number is n-1.
-	n, p := s.index.find(at)
-	pos = int64(p.Entry)
+	n, p := s.index.pointForOffset(at)
+	pos = int64(p.EntryFilePos)
 	// Try to compute the position, because scanning costs a cache miss at each step. If the next point is 4,000 bytes
 	// and 40 offsets after p, guess that each offset takes 100 bytes.
-	if size := s.index.stride(n, &p); size > 0 {
-		ahead := int64(at-p.Offset) * int64(size)
+	if size := s.index.guessBytesPerOffset(n, &p); size > 0 {
+		ahead := int64(at-p.RelativeOffset) * int64(size)
 		// The guess is right if the records between the points are known to have one size, and point n is undamaged.
-		if s.uniform.has(n-1) && s.index.valid(n) {
-			return pos, int(recordPosition(&p)) + int(ahead), nil
+		if s.equalSizeRanges.has(n-1) && s.index.isPointIntact(n) {
+			return pos, int(recordPosInBatch(&p)) + int(ahead), nil
 		}
 		// It is also right if the wanted entry starts there, as with equally long entries of one record each.
 		if s.isEntry(pos+ahead, offset, endPos) {
@@ -335,17 +335,17 @@ func (s *segment) locate(offset uint64, endPos int64) (pos int64, recordPos int,
 	for pos+layout.EntryHeaderSize <= endPos {
 		bodyLen, first, span := layout.PeekEntryHeader(s.data[pos:])
 		if offset < first {
-			return 0, 0, s.corrupt(pos, 0, offset, layout.ErrBreak)
+			return 0, 0, s.corruptionAt(pos, 0, offset, layout.ErrOutOfSequence)
 		}
 		if offset-first < uint64(span) {
-			if pos == int64(p.Entry) {
-				recordPos = int(p.Record)
+			if pos == int64(p.EntryFilePos) {
+				recordPos = int(p.RecordBodyPos)
 			}
 			return pos, recordPos, nil
 		}
 		pos += layout.EntrySize(bodyLen)
 	}
-	return 0, 0, s.corrupt(pos, 0, offset, layout.ErrShortEntry)
+	return 0, 0, s.corruptionAt(pos, 0, offset, layout.ErrShortEntry)
 }
 
 // locateNext finds the entry that contains offset or, if the cleaner has removed that entry, the next one. It returns
@@ -357,20 +357,20 @@ func (s *segment) locate(offset uint64, endPos int64) (pos int64, recordPos int,
 func (s *segment) locateNext(
 	offset uint64, p *layout.Point, isRealPoint bool, endPos int64,
 ) (pos int64, recordPos int, err error) {
-	start := int64(p.Entry)
+	start := int64(p.EntryFilePos)
 	for pos = start; pos < endPos; {
 		h, err := layout.ParseEntryHeader(s.data[pos:endPos], s.seed)
 		if err == nil && isRealPoint && pos == start && h.Offset > offset {
 			// The index says that this entry starts at or before offset, but its header disagrees.
-			err = layout.ErrBreak
+			err = layout.ErrOutOfSequence
 		}
 		if err != nil {
-			return 0, 0, s.corrupt(pos, 0, offset, err)
+			return 0, 0, s.corruptionAt(pos, 0, offset, err)
 		}
-		if h.After().Offset > offset {
+		if h.LogPosAfter().Offset > offset {
 			if pos == start && h.Offset <= offset {
 				// The index points to a record within this entry, so the records before that one can be skipped.
-				recordPos = int(p.Record)
+				recordPos = int(p.RecordBodyPos)
 			}
 			return pos, recordPos, nil
 		}
@@ -379,13 +379,14 @@ func (s *segment) locateNext(
 	return endPos, 0, ErrNoRecord
 }
 
-// checkFoundEntry checks that a search for offset has found a plausible entry, and returns ErrBreak if not. The entry h
-// must contain the offset. In a cleaned segment, from which entries may be missing, it may also start after the offset.
+// checkFoundEntry checks that a search for offset has found a plausible entry, and returns ErrOutOfSequence if not. The
+// entry h must contain the offset. In a cleaned segment, from which entries may be missing, it may also start after the
+// offset.
 func (s *segment) checkFoundEntry(h *layout.EntryHeader, offset uint64) error {
 	if s.cleaned && h.Offset > offset {
 		return nil
 	}
-	return h.Holds(offset)
+	return h.CheckHasOffset(offset)
 }
 
 // isEntry checks a guess: it reports whether the entry with the record at offset starts at the file position pos. The
@@ -396,38 +397,38 @@ func (s *segment) isEntry(pos int64, offset uint64, end int64) bool {
 		return false
 	}
 	h, err := layout.ParseEntryHeader(s.data[pos:], s.seed)
-	return err == nil && h.Holds(offset) == nil
+	return err == nil && h.CheckHasOffset(offset) == nil
 }
 
-// checkedBlock is the minimum size, in bytes, of an entry body whose checksum is verified only once instead of at each
-// read. Verifying a shorter body takes less than half a microsecond. A segment remembers its verified bodies with one
-// bit for each block of this size, because at most one such entry can start in a block.
-const checkedBlock = 4096
+// verifyOnceBytes is the minimum size, in bytes, of an entry body whose checksum is verified only once instead of at
+// each read. Verifying a shorter body takes less than half a microsecond. A segment remembers its verified bodies with
+// one bit for each block of this size, because at most one such entry can start in a block.
+const verifyOnceBytes = 4096
 
 // entry returns the header and the body of the entry at file position pos, after verifying their checksums. A long
-// body, of at least checkedBlock bytes, is verified only the first time. At most one long entry can start in each
+// body, of at least verifyOnceBytes bytes, is verified only the first time. At most one long entry can start in each
 // block of that size, so s.verifiedBodies remembers the entry by the number of its block.
 func (s *segment) entry(pos, end int64) (h layout.EntryHeader, body []byte, err error) {
 	if h, body, err = layout.SplitEntry(s.data[pos:end], s.seed); err != nil {
 		return h, nil, err
 	}
-	block := int(pos / checkedBlock)
-	if len(body) >= checkedBlock && s.verifiedBodies.has(block) {
+	block := int(pos / verifyOnceBytes)
+	if len(body) >= verifyOnceBytes && s.verifiedBodies.has(block) {
 		return h, body, nil
 	}
 	if err := layout.CheckBody(h.Kind, body, h.BodyCRC); err != nil {
 		return h, nil, err
 	}
-	if len(body) >= checkedBlock {
+	if len(body) >= verifyOnceBytes {
 		s.noteUniformRecords(pos, &h, body) // where records have equal sizes, later reads can jump instead of scanning
-		s.verifiedBodies.add(block, len(s.data)/checkedBlock+1)
+		s.verifiedBodies.add(block, len(s.data)/verifyOnceBytes+1)
 	}
 	return h, body, nil
 }
 
 // noteUniformRecords speeds up later reads of the long entry at file position pos. The points of the sparse index
 // divide the entry into intervals. If all records in an interval have the same size, a reader can compute a record's
-// position instead of scanning. noteUniformRecords marks each such interval in the bit set s.uniform.
+// position instead of scanning. noteUniformRecords marks each such interval in the bit set s.equalSizeRanges.
 func (s *segment) noteUniformRecords(pos int64, h *layout.EntryHeader, body []byte) {
 	// Index points lie inside an entry only if it is a single batch (KindData) and uncompressed (else NewReader fails).
 	if h.Kind != layout.KindData {
@@ -437,32 +438,32 @@ func (s *segment) noteUniformRecords(pos int64, h *layout.EntryHeader, body []by
 	if err != nil {
 		return
 	}
-	// Visit each interval that begins in the entry. It runs from p, which is point n-1, to point n. stride guesses the
-	// size of its records, and isUniform checks the guess.
-	for n, p := s.index.find(uint32(h.Offset - s.before.Offset)); int64(p.Entry) <= pos; n++ {
-		if size := s.index.stride(n, &p); size > 0 && int64(p.Entry) == pos && s.isUniform(r, n, &p, size) {
-			s.uniform.add(n-1, s.index.capacity())
+	// Visit each interval that begins in the entry. It runs from p, which is point n-1, to point n. guessBytesPerOffset
+	// guesses the size of its records, and hasEqualSizes checks the guess.
+	for n, p := s.index.pointForOffset(uint32(h.Offset - s.startLogPos.Offset)); int64(p.EntryFilePos) <= pos; n++ {
+		if size := s.index.guessBytesPerOffset(n, &p); size > 0 && int64(p.EntryFilePos) == pos && s.hasEqualSizes(r, n, &p, size) {
+			s.equalSizeRanges.add(n-1, s.index.capacity())
 		}
-		if int64(n) >= s.index.count.Load() {
+		if int64(n) >= s.index.pointCount.Load() {
 			return
 		}
 		p = s.index.point(n)
 	}
 }
 
-// isUniform reports whether all records between two adjacent points of the sparse index have the given size and
+// hasEqualSizes reports whether all records between two adjacent points of the sparse index have the given size and
 // consecutive offsets. The points are p, which is number n-1, and number n. r reads the batch that contains p.
-func (s *segment) isUniform(r batch.Reader, n int, p *layout.Point, size uint32) bool {
+func (s *segment) hasEqualSizes(r batch.Reader, n int, p *layout.Point, size uint32) bool {
 	q := s.index.point(n)
-	if !s.index.valid(n-1) || !s.index.valid(n) || q.Entry != p.Entry || r.Seek(int(recordPosition(p))) != nil {
+	if !s.index.isPointIntact(n-1) || !s.index.isPointIntact(n) || q.EntryFilePos != p.EntryFilePos || r.Seek(int(recordPosInBatch(p))) != nil {
 		return false
 	}
-	for i := range q.Offset - p.Offset {
-		if r.Position() != int(recordPosition(p)+i*size) {
+	for i := range q.RelativeOffset - p.RelativeOffset {
+		if r.Position() != int(recordPosInBatch(p)+i*size) {
 			return false
 		}
 		offset, ok, err := r.Skip()
-		if !ok || err != nil || offset != s.before.Offset+uint64(p.Offset+i) {
+		if !ok || err != nil || offset != s.startLogPos.Offset+uint64(p.RelativeOffset+i) {
 			return false
 		}
 	}
@@ -516,9 +517,9 @@ func batchIDOf(h *layout.EntryHeader, baseOffset uint64) batchID {
 	return batchID{container: h.ChainHash, position: baseOffset, checksum: h.BodyCRC}
 }
 
-// errReserve wraps a caller's refusal to reserve memory for decompressing a batch, so that it is not mistaken for
+// errMemoryRefused wraps a caller's refusal to reserve memory for decompressing a batch, so that it is not mistaken for
 // corruption.
-var errReserve = errors.New("decompress")
+var errMemoryRefused = errors.New("decompress")
 
 // reader returns a reader for a verified batch. A compressed batch is decompressed, or taken from the cache. Before
 // that, the callback reserve, if not nil, gets the decompressed size, and can refuse the memory with an error.
@@ -531,7 +532,7 @@ func (z *decompressionCache) reader(
 	}
 	if reserve != nil {
 		if err := reserve(batch.DecompressedSize(body, MaxDecompressedBytes)); err != nil {
-			return batch.Reader{}, fmt.Errorf("%w: %w", errReserve, err)
+			return batch.Reader{}, fmt.Errorf("%w: %w", errMemoryRefused, err)
 		}
 	}
 	if p := z.last.Load(); p != nil {

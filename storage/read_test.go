@@ -35,7 +35,7 @@ func (m *model) fill(t testing.TB, l *Log, rng *rand.Rand, n int) {
 		} else {
 			e.Kind = KindData
 			e.Body = m.batch(t, rng)
-			e.Span = uint32(len(m.records) - int(e.Offset))
+			e.OffsetCount = uint32(len(m.records) - int(e.Offset))
 		}
 		e.Checksum = batch.Checksum(e.Body)
 		_, err := l.AppendEntries(e).Wait()
@@ -183,9 +183,9 @@ func TestReadRecordsOfOneSize(t *testing.T) {
 		}
 	}
 	s, uniform := (*l.segments.Load())[0], 0
-	points := int(s.index.count.Load())
+	points := int(s.index.pointCount.Load())
 	for i := range points {
-		if s.uniform.has(i) {
+		if s.equalSizeRanges.has(i) {
 			uniform++
 		}
 	}
@@ -248,7 +248,7 @@ func TestBitFlips(t *testing.T) {
 	require.NoError(t, l.Close())
 	l = open(t, "d", o)
 	first := (*l.segments.Load())[0]
-	end, after := first.endPos.Load(), first.last
+	end, after := first.endFilePos.Load(), first.endLogPos
 	require.True(t, first.sealed)
 	require.NoError(t, l.Close())
 
@@ -279,7 +279,7 @@ func checkFlipped(t *testing.T, l *Log, m *model, pos int64, after Position) {
 	var damage *CorruptionError
 	bad := map[uint64]uint32{} // number of unreadable records by index of their entry
 	for _, e := range m.entries {
-		for i := e.Offset; i < e.Offset+uint64(e.Span); i++ {
+		for i := e.Offset; i < e.Offset+uint64(e.OffsetCount); i++ {
 			got, lease, err := l.Read(i)
 			lease.Release()
 			if err != nil {
@@ -295,7 +295,7 @@ func checkFlipped(t *testing.T, l *Log, m *model, pos int64, after Position) {
 	if padding {
 		require.Empty(t, bad)
 	} else {
-		require.Equal(t, hit.Span, bad[hit.Index], "all records of the entry that was hit")
+		require.Equal(t, hit.OffsetCount, bad[hit.Index], "all records of the entry that was hit")
 	}
 	// If the length in the header is damaged, reads also miss the entries up to the next index point.
 	for index := range bad {

@@ -45,21 +45,20 @@ func (l *Log) ReadPartitionRecord(
 // verifiedBatch locates a batch whose checksum was verified recently, so that reads of its single records can skip that
 // work.
 type verifiedBatch struct {
-	row     layout.PartitionRow
-	end     uint64      // the offset after it
-	index   recordIndex // locates records within the batch; may be empty
-	segment uint64      // the index of its segment's first entry
-	seed    uint32      // the segment's checksum seed; if that changes, the segment was rewritten
-	epoch   uint64      // Log.truncationEpoch; if that changes, the log was truncated
+	row               layout.PartitionRow
+	endOffset         uint64      // the offset after it
+	index             recordIndex // locates records within the batch; may be empty
+	segmentFirstIndex uint64      // the index of its segment's first entry
+	seed              uint32      // the segment's checksum seed; if that changes, the segment was rewritten
+	truncationEpoch   uint64      // Log.truncationEpoch; if that changes, the log was truncated
 }
 
 // acquireSegment returns the batch's segment, which the caller must release, or nil if it has been removed or cleaned
 // since.
 func (b *verifiedBatch) acquireSegment(segments []*segment) *segment {
-	// b.segment is the index of the segment's first entry. A rewritten segment can keep that, but gets a new checksum
-	// seed.
-	s := segmentByIndex(segments, b.segment)
-	unchanged := s != nil && s.firstIndex() == b.segment && s.storedSeed == b.seed
+	// A rewritten segment can keep its first index, but gets a new checksum seed.
+	s := segmentByIndex(segments, b.segmentFirstIndex)
+	unchanged := s != nil && s.firstIndex() == b.segmentFirstIndex && s.storedSeed == b.seed
 	if !unchanged || s.acquire() != nil {
 		return nil
 	}
@@ -72,40 +71,39 @@ func (l *Log) findBatch(partition uint32, offset uint64) (*segment, verifiedBatc
 	epoch := l.truncationEpoch.Load()
 	segments := *l.segments.Load()
 	// Long batches are cached after their verification. A truncation of the log invalidates them.
-	cached, found := l.verified.get(partition, offset, l.opts.Executor)
-	if found && cached.epoch == epoch && !l.closeCalled.Load() {
+	cached, found := l.verifiedBatches.get(partition, offset, l.opts.Executor)
+	if found && cached.truncationEpoch == epoch && !l.closeCalled.Load() {
 		if s := cached.acquireSegment(segments); s != nil {
 			return s, cached, nil
 		}
 	}
-	search := partitionSearch{log: l, segments: segments, partition: partition, offset: offset, limit: 1}
-	if err := search.run(); err != nil || search.best == nil {
-		return search.best, verifiedBatch{}, cmp.Or(err, ErrNoRecord)
+	search := partitionSearch{log: l, segments: segments, partition: partition, offset: offset, maxBatches: 1}
+	if err := search.run(); err != nil || search.bestSegment == nil {
+		return search.bestSegment, verifiedBatch{}, cmp.Or(err, ErrNoRecord)
 	}
-	b, err := search.best.verifyBatch(search.rows)
-	if err == nil && b.row.Length >= checkedBlock {
-		b.epoch = epoch
-		l.verified.put(b, offset, l.opts.Executor.Now())
+	b, err := search.bestSegment.verifyBatch(search.rows)
+	if err == nil && b.row.Length >= verifyOnceBytes {
+		b.truncationEpoch = epoch
+		l.verifiedBatches.put(b, offset, l.opts.Executor.Now())
 	}
-	return search.best, b, err
+	return search.bestSegment, b, err
 }
 
 // verifyBatch reads the batch that the first of the partition index rows locates, and verifies its checksum. For a
-// batch of at least checkedBlock bytes, it also builds an index of the records.
+// batch of at least verifyOnceBytes bytes, it also builds an index of the records.
 func (s *segment) verifyBatch(rows partitionRows) (b verifiedBatch, err error) {
 	defer catchMmapFault(s.path, &err, debug.SetPanicOnFault(true))
-	b = verifiedBatch{row: rows.row(0), segment: s.firstIndex(), seed: s.storedSeed}
-	end := s.endPos.Load()
-	// Bring the batch's pages into memory, unless s.resident says that they were loaded recently.
-	pages := s.log.disk.loader(s.mapping, &s.resident, end)
-	pages.load(int64(b.row.Position), int64(b.row.Length))
+	b = verifiedBatch{row: rows.row(0), segmentFirstIndex: s.firstIndex(), seed: s.storedSeed}
+	end := s.endFilePos.Load()
+	pages := s.log.disk.loader(s.mapping, &s.cachedPages, end)
+	pages.load(int64(b.row.FilePos), int64(b.row.Length))
 	body, err := s.batchAt(&b.row, end)
 	if err != nil {
 		return b, s.corruptBatch(&b.row, err)
 	}
-	if len(body) >= checkedBlock {
+	if len(body) >= verifyOnceBytes {
 		h, _ := batch.ParseHeader(body) // readRecord reports a malformed batch
-		b.end, b.index = b.row.Offset+uint64(h.LastOffsetDelta)+1, newRecordIndex(body)
+		b.endOffset, b.index = b.row.BaseOffset+uint64(h.LastOffsetDelta)+1, newRecordIndex(body)
 	}
 	return b, nil
 }
@@ -117,18 +115,18 @@ func (s *segment) readRecord(
 ) (_ PartitionBatch, err error) {
 	defer catchMmapFault(s.path, &err, debug.SetPanicOnFault(true))
 	row := &b.row
-	body := s.data[row.Position:][:row.Length:row.Length]
+	body := s.data[row.FilePos:][:row.Length:row.Length]
 	// id is the batch's key in the cache of decompressed batches.
-	id := batchID{container: b.segment, seed: b.seed, position: uint64(row.Position), checksum: row.Checksum}
-	records, err := s.log.decompressed.reader(id, row.Offset, body, reserve)
+	id := batchID{container: b.segmentFirstIndex, seed: b.seed, position: uint64(row.FilePos), checksum: row.Checksum}
+	records, err := s.log.decompressed.reader(id, row.BaseOffset, body, reserve)
 	if err == nil {
-		err = findRecord(&records, b.index.positionBefore(offset-row.Offset), offset, rec)
+		err = findRecord(&records, b.index.positionBefore(offset-row.BaseOffset), offset, rec)
 	}
 	// Any error means damage, except that reserve has refused the memory or that the offset has no record.
-	if err != nil && !errors.Is(err, errReserve) && !errors.Is(err, ErrNoRecord) {
+	if err != nil && !errors.Is(err, errMemoryRefused) && !errors.Is(err, ErrNoRecord) {
 		err = s.corruptBatch(row, err)
 	}
-	return PartitionBatch{Offset: row.Offset, Checksum: row.Checksum, Body: body}, err
+	return PartitionBatch{Offset: row.BaseOffset, Checksum: row.Checksum, Body: body}, err
 }
 
 // Sizes for batchCache, which remembers long batches that were verified recently, and where their records are.
@@ -139,8 +137,8 @@ const (
 	maxIndexedBytes = 16 << 20
 	// The approximate memory of a cached batch, and of each of its points, in bytes.
 	cachedBatchBytes, recordPointBytes = 192, 8
-	// The cache groups batches by offset/cacheRange, so that a lookup searches only a short list.
-	cacheRange = 4096
+	// The cache groups batches by offset/offsetsPerCacheKey, so that a lookup searches only a short list.
+	offsetsPerCacheKey = 4096
 )
 
 // recordIndex is a sparse index of the records in one batch, in ascending order.
@@ -181,8 +179,8 @@ func (x recordIndex) positionBefore(delta uint64) int {
 }
 
 // batchCache remembers long batches that were verified recently, so that reading one record does not cost as much as
-// finding and checksumming its whole batch. The cache is emptied after the time loadedFor. By then the kernel may have
-// evicted a batch and reread it from a failing disk, so it must be verified again. It is safe for concurrent use.
+// finding and checksumming its whole batch. The cache is emptied after the time pageCacheTTL. By then the kernel may
+// have evicted a batch and reread it from a failing disk, so it must be verified again. It is safe for concurrent use.
 type batchCache struct {
 	mu      sync.RWMutex
 	batches map[cacheKey][]verifiedBatch // each list is sorted by offset
@@ -190,19 +188,19 @@ type batchCache struct {
 	since   time.Time                    // when batches was empty
 }
 
-// cacheKey selects a list of batches in a batchCache. offsetRange is the offset divided by cacheRange.
+// cacheKey selects a list of batches in a batchCache. offsetRange is the offset divided by offsetsPerCacheKey.
 type cacheKey struct{ partition, offsetRange uint64 }
 
-func (c *batchCache) expired(now time.Time) bool { return now.Sub(c.since).Abs() > loadedFor }
+func (c *batchCache) expired(now time.Time) bool { return now.Sub(c.since).Abs() > pageCacheTTL }
 
 // get returns the cached batch that holds an offset of a partition. It finds nothing if the cache is too old to trust.
 func (c *batchCache) get(partition uint32, offset uint64, clock executor.Executor) (b verifiedBatch, found bool) {
 	c.mu.RLock()
 	defer c.mu.RUnlock()
-	// The cache has one short, sorted list of batches for each cacheRange offsets of a partition.
-	list := c.batches[cacheKey{uint64(partition), offset / cacheRange}]
-	i := sort.Search(len(list), func(i int) bool { return list[i].end > offset })
-	if i == len(list) || list[i].row.Offset > offset || c.expired(clock.Now()) {
+	// The cache has one short, sorted list of batches for each offsetsPerCacheKey offsets of a partition.
+	list := c.batches[cacheKey{uint64(partition), offset / offsetsPerCacheKey}]
+	i := sort.Search(len(list), func(i int) bool { return list[i].endOffset > offset })
+	if i == len(list) || list[i].row.BaseOffset > offset || c.expired(clock.Now()) {
 		return b, false
 	}
 	return list[i], true
@@ -216,11 +214,11 @@ func (c *batchCache) put(b verifiedBatch, offset uint64, now time.Time) {
 	if c.batches == nil || c.expired(now) || c.bytes >= maxIndexedBytes {
 		c.batches, c.bytes, c.since = map[cacheKey][]verifiedBatch{}, 0, now
 	}
-	// The cache has one sorted list of batches for each partition and each range of cacheRange offsets.
-	key := cacheKey{uint64(b.row.Partition), offset / cacheRange}
+	// The cache has one sorted list of batches for each partition and each range of offsetsPerCacheKey offsets.
+	key := cacheKey{uint64(b.row.Partition), offset / offsetsPerCacheKey}
 	list := c.batches[key]
-	from := sort.Search(len(list), func(i int) bool { return list[i].end > b.row.Offset })
-	to := sort.Search(len(list), func(i int) bool { return list[i].row.Offset >= b.end })
+	from := sort.Search(len(list), func(i int) bool { return list[i].endOffset > b.row.BaseOffset })
+	to := sort.Search(len(list), func(i int) bool { return list[i].row.BaseOffset >= b.endOffset })
 	c.batches[key] = slices.Replace(list, from, to, b) // overlapping batches are outdated
 	c.bytes += cachedBatchBytes + cap(b.index)*recordPointBytes
 }

@@ -94,7 +94,7 @@ func TestIndexedBatchIsVerifiedAgain(t *testing.T) {
 		lease.Release()
 		flipByte(t, disk, name, int64(bytes.Index(memFile(t, disk, name), numberedValue(50))))
 		if expires {
-			clock.Advance(loadedFor + time.Second)
+			clock.Advance(pageCacheTTL + time.Second)
 		} else {
 			_, _, err = l.ReadPartition(nil, 7, 0, 100, Limit{})
 			require.ErrorIs(t, err, ErrCorrupt)

@@ -31,19 +31,19 @@ func (l *Log) Recovery() Recovery { return l.recovery }
 // recovering holds the temporary state of Open while it finds the segments and recovers from a crash.
 type recovering struct {
 	*Log
-	starts       []uint64 // indexes of the segments' first entries, from the file names
-	obsolete     []uint64 // like starts, for leftover segments from before the beginning of the log
-	segments     []*segment
-	limit        uint64   // the highest index that the current segment can have: truncated entries may follow it
-	at           Position // after the last intact entry
-	durableIndex uint64   // the highest entry index that any file so far proves to have been synced
-	dirty        bool     // recovery has changed files
+	firstIndexes    []uint64 // indexes of the segments' first entries, from the file names
+	obsolete        []uint64 // like starts, for leftover segments from before the beginning of the log
+	segments        []*segment
+	maxEntryIndex   uint64   // the highest index that the current segment can have: truncated entries may follow it
+	recoveredLogPos Position // after the last intact entry
+	durableIndex    uint64   // the highest entry index that any file so far proves to have been synced
+	filesChanged    bool     // recovery has changed files
 	// source is a buffered file reader that is reused for each segment.
 	source layout.Source
 
-	indexed      map[uint64]bool // by first entry index: the segments that have an index file
-	summaryFiles map[uint64]bool // likewise, the summaries (indexes over many segments) that are not loaded
-	used         []*summary      // the summaries that were loaded
+	hasIndexFile    map[uint64]bool // by first entry index: the segments that have an index file
+	summaryFiles    map[uint64]bool // likewise, the summaries (indexes over many segments) that are not loaded
+	loadedSummaries []*summary      // the summaries that were loaded
 }
 
 // recover opens the log's segments, and scans the unfinished ones, which have no footer. If the log ends with invalid
@@ -52,48 +52,48 @@ type recovering struct {
 func (l *Log) recover() (err error) {
 	defer catchMmapFault(l.dir, &err, debug.SetPanicOnFault(true))
 	r := &recovering{Log: l, durableIndex: l.state.durableIndex}
-	if err := r.list(); err != nil {
+	if err := r.classifyFiles(); err != nil {
 		return err
 	}
-	if err = r.begin(); err == nil {
+	if err = r.findLogStart(); err == nil {
 		err = r.openAll()
 	}
 	if err == nil {
 		err = r.checkFingerprint() // do the segments match the hash in the state file?
 	}
 	if err == nil {
-		err = r.fixSealed() // corrects flipped bits in the entry headers of finished segments
+		err = r.fixSealedHeaders() // corrects flipped bits in the entry headers of finished segments
 	}
 	if err == nil {
 		err = r.finish()
 	}
 	l.segments.Store(&r.segments) // also after an error, since release closes them
-	l.summaries.update(func([]*summary) []*summary { return r.used })
+	l.summaries.update(func([]*summary) []*summary { return r.loadedSummaries })
 	if err != nil {
 		return err
 	}
-	// The files are valid. Initialize the log's state in memory from them. The log runs from its origin to r.at.
-	// cleanedEnd is the end of the last segment that the cleaner has rewritten.
-	l.origin.Store(new(Position(r.state.current.Origin)))
-	l.cleanedEnd.Store(l.origin.Load())
+	// The files are valid. Initialize the log's state in memory from them. The log runs from its origin to
+	// r.recoveredLogPos. cleanedEnd is the end of the last segment that the cleaner has rewritten.
+	l.startLogPos.Store(new(Position(r.state.current.StartLogPos)))
+	l.cleanedEnd.Store(l.startLogPos.Load())
 	for _, s := range r.segments {
 		if s.cleaned {
-			l.advanceCleanedEnd(&s.last)
+			l.advanceCleanedEnd(&s.endLogPos)
 		}
 	}
-	l.written = r.at
-	l.durable.Store(r.at.Index)
-	l.cleanedAsOf.Store(r.at.Index)
-	l.tail = tail{logPos: r.at}
-	if l.tail.kind, err = lastRecordKind(r.segments); err != nil {
+	l.writtenLogPos = r.recoveredLogPos
+	l.durableIndex.Store(r.recoveredLogPos.Index)
+	l.cleanedAsOfIndex.Store(r.recoveredLogPos.Index)
+	l.tail = tail{logPos: r.recoveredLogPos}
+	if l.tail.lastRecordKind, err = lastRecordKind(r.segments); err != nil {
 		return err
 	}
 	l.cacheStateFields((*State)(&l.state.current.User))
-	l.endOffset.Store(r.at.Offset)
+	l.endOffset.Store(r.recoveredLogPos.Offset)
 	if l.opts.ManualCommit {
 		// A replica learns later what is committed. For now, that is certain only for the part that has been cleaned.
 		cleanedEnd := l.cleanedEnd.Load()
-		l.visible.committed, l.visible.shown = cleanedEnd.Index, cleanedEnd.Index
+		l.visible.commitIndex, l.visible.lastVisibleIndex = cleanedEnd.Index, cleanedEnd.Index
 		l.endOffset.Store(cleanedEnd.Offset)
 	}
 	n := len(r.segments)
@@ -107,7 +107,7 @@ func (l *Log) recover() (err error) {
 	}
 	// Let appends continue in s, unless it has reached its maximum age. Then the next append starts a new segment.
 	// Without this check, a program that opens the log for each single append would never roll it by age.
-	if !l.tooOld(s.created) {
+	if !l.tooOld(s.createdMillis) {
 		l.tail = l.tailOf(s)
 	}
 	// In a copy of the directory, the files may have holes instead of allocated blocks.
@@ -119,9 +119,9 @@ func (l *Log) recover() (err error) {
 	return l.mapForWriting(s)
 }
 
-// list sorts the files of the data directory by type, and records them in r. Unless the log is read-only, it deletes
-// temporary files, and indexes whose segment is missing.
-func (r *recovering) list() error {
+// classifyFiles sorts the files of the data directory by type, and records them in r. Unless the log is read-only, it
+// deletes temporary files, and indexes whose segment is missing.
+func (r *recovering) classifyFiles() error {
 	names, err := r.fs.List(r.dir)
 	if err != nil {
 		return err
@@ -129,18 +129,18 @@ func (r *recovering) list() error {
 	for _, name := range names {
 		if first, ext, ok := layout.ParseName(name); ok && ext == ".log" {
 			// A segment and its index files are named after the index of the segment's first entry.
-			r.starts = append(r.starts, first)
+			r.firstIndexes = append(r.firstIndexes, first)
 		}
 	}
-	r.indexed, r.summaryFiles = make(map[uint64]bool, len(r.starts)), map[uint64]bool{}
+	r.hasIndexFile, r.summaryFiles = make(map[uint64]bool, len(r.firstIndexes)), map[uint64]bool{}
 	for _, name := range names {
 		first, ext, ok := layout.ParseName(name)
-		_, hasSegment := slices.BinarySearch(r.starts, first)
+		_, hasSegment := slices.BinarySearch(r.firstIndexes, first)
 		switch {
 		case ok && ext == ".summary":
 			r.summaryFiles[first] = true
 		case ok && hasSegment && ext == ".index":
-			r.indexed[first] = true
+			r.hasIndexFile[first] = true
 		case ok && hasSegment, name == lockName, name == layout.StateName:
 			// These files are expected, and need no action.
 		case IsCutFile(name):
@@ -158,26 +158,26 @@ func (r *recovering) list() error {
 	return nil
 }
 
-// begin sets r.at to the log position at which the log begins (its origin), according to the state file. It also saves
-// the first state of a new log, and finishes an interrupted Reset. r.starts has the first index of each segment file.
-func (r *recovering) begin() error {
+// findLogStart sets r.recoveredLogPos to the log position at which the log begins (its origin), according to the state
+// file. It also saves the first state of a new log, and finishes an interrupted Reset.
+func (r *recovering) findLogStart() error {
 	state := r.state.current
 	switch {
 	case state.Sequence == 0:
 		// No state was ever saved.
-		if len(r.starts) > 0 {
+		if len(r.firstIndexes) > 0 {
 			r.opts.Logger.Warn("the state file is missing; the log starts with the first existing segment",
 				"dir", r.dir)
-			s, err := r.openSegment(r.starts[0])
+			s, err := r.openSegment(r.firstIndexes[0])
 			if err != nil {
-				return r.badHeader(r.starts[0], err)
+				return r.badHeader(r.firstIndexes[0], err)
 			}
-			state.Origin = s.before
+			state.StartLogPos = s.startLogPos
 			if err := s.release(); err != nil {
 				return err
 			}
 		}
-		if len(r.starts) == 0 {
+		if len(r.firstIndexes) == 0 {
 			// The log is new, so start the checksum over its rewritten segments (the fingerprint) with none.
 			state.Fingerprints = layout.OnlyFingerprint(layout.EmptyFingerprint)
 		}
@@ -186,24 +186,24 @@ func (r *recovering) begin() error {
 				return err
 			}
 		}
-		r.state.current.Origin = state.Origin
-	case state.Reset:
+		r.state.current.StartLogPos = state.StartLogPos
+	case state.ResetInProgress:
 		// A crash has interrupted a Reset, which deletes all segments.
-		if err := r.drop(0, len(r.starts)); err != nil {
+		if err := r.dropSegments(0, len(r.firstIndexes)); err != nil {
 			return err
 		}
 		if r.opts.ReadOnly {
-			r.state.durableIndex = state.Origin.Index
+			r.state.durableIndex = state.StartLogPos.Index
 		} else if err := r.endReset(); err != nil {
 			return err
 		}
 	default:
 		// According to the state, the segments before the origin are no longer part of the log.
-		n, _ := slices.BinarySearch(r.starts, state.Origin.Index+1)
-		r.obsolete = r.starts[:n]
-		r.starts = r.starts[n:]
+		n, _ := slices.BinarySearch(r.firstIndexes, state.StartLogPos.Index+1)
+		r.obsolete = r.firstIndexes[:n]
+		r.firstIndexes = r.firstIndexes[n:]
 	}
-	r.at = r.state.current.Origin
+	r.recoveredLogPos = r.state.current.StartLogPos
 	r.durableIndex = r.state.durableIndex
 	return nil
 }
@@ -215,23 +215,24 @@ func (l *Log) endReset() error {
 		return err
 	}
 	next := l.state.current
-	// The empty log is synced exactly up to its beginning, Origin. true means that this write is synced too.
-	if err := l.state.saveDurableIndex(next.Origin.Index, true); err != nil {
+	// The empty log is synced exactly up to its beginning, StartLogPos. true means that this write is synced too.
+	if err := l.state.saveDurableIndex(next.StartLogPos.Index, true); err != nil {
 		return err
 	}
-	next.Reset = false
+	next.ResetInProgress = false
 	return l.state.save(next)
 }
 
-// drop forgets the segments r.starts[i:k]. Unless the log is read-only, it removes their files, newest first.
-func (r *recovering) drop(i, k int) error {
+// dropSegments forgets the segments r.firstIndexes[i:k]. Unless the log is read-only, it removes their files, newest
+// first.
+func (r *recovering) dropSegments(i, k int) error {
 	for n := k - 1; n >= i && !r.opts.ReadOnly; n-- {
-		r.dirty = true
-		if err := r.removeFiles(r.starts[n]); err != nil {
+		r.filesChanged = true
+		if err := r.removeFiles(r.firstIndexes[n]); err != nil {
 			return err
 		}
 	}
-	r.starts = slices.Delete(r.starts, i, k)
+	r.firstIndexes = slices.Delete(r.firstIndexes, i, k)
 	return nil
 }
 
@@ -279,7 +280,7 @@ func (r *recovering) badHeader(first uint64, err error) error {
 		return &CorruptionError{
 			Path:   r.path(layout.SegmentName(first)),
 			Index:  first,
-			Offset: r.at.Offset,
+			Offset: r.recoveredLogPos.Offset,
 			Reason: err.Error(),
 		}
 	}
@@ -287,50 +288,49 @@ func (r *recovering) badHeader(first uint64, err error) error {
 }
 
 // openAll opens the segments in order, and checks that each continues the previous one. It scans the unsealed ones, and
-// cuts off a torn write at the end of the log. r.starts has the first entry index of each segment file. r.at is the
-// position after the last intact entry so far.
+// cuts off a torn write at the end of the log.
 func (r *recovering) openAll() error {
-	for i := 0; i < len(r.starts); i++ {
+	for i := 0; i < len(r.firstIndexes); i++ {
 		if n := r.useSummary(i); n > 0 {
 			// A summary file describes the next n segments, so they need not be opened.
 			i += n - 1
 			continue
 		}
-		first := r.starts[i]
+		first := r.firstIndexes[i]
 		// After a truncation, a file may still have entries whose indexes now belong to the next segment.
-		r.limit = math.MaxUint64
-		if i+1 < len(r.starts) {
-			r.limit = r.starts[i+1] - 1
+		r.maxEntryIndex = math.MaxUint64
+		if i+1 < len(r.firstIndexes) {
+			r.maxEntryIndex = r.firstIndexes[i+1] - 1
 		}
 		s, err := r.openSegment(first)
 		if err != nil {
 			return r.badHeader(first, err)
 		}
 		if s.firstIndex() != first {
-			return errors.Join(s.corrupt(0, s.firstIndex(), s.before.Offset, errName), s.release())
+			return errors.Join(s.corruptionAt(0, s.firstIndex(), s.startLogPos.Offset, errName), s.release())
 		}
-		if s.before != r.at {
+		if s.startLogPos != r.recoveredLogPos {
 			// s does not begin where the log so far ends. A crash can cause that only by losing the last entries of an
 			// unsealed previous segment, and the log is then cut there. Anything else is corruption.
-			if i == 0 || r.segments[i-1].sealed || s.before.Index == r.at.Index {
-				return errors.Join(s.corrupt(0, r.at.Index+1, r.at.Offset, layout.ErrBreak), s.release())
+			if i == 0 || r.segments[i-1].sealed || s.startLogPos.Index == r.recoveredLogPos.Index {
+				return errors.Join(s.corruptionAt(0, r.recoveredLogPos.Index+1, r.recoveredLogPos.Offset, layout.ErrOutOfSequence), s.release())
 			}
 			if err := s.release(); err != nil {
 				return err
 			}
-			return r.cut(i-1, layout.ErrBreak)
+			return r.truncateTornWrite(i-1, layout.ErrOutOfSequence)
 		}
 		r.segments = append(r.segments, s)
-		if err := r.restoreFooter(s, i == len(r.starts)-1); err != nil {
+		if err := r.restoreFooter(s, i == len(r.firstIndexes)-1); err != nil {
 			return err
 		}
 		if s.cleaned {
 			// The cleaner has merged several segments into s. Delete any of them that a crash has left behind.
-			if err := r.dropCovered(s, i+1); err != nil {
+			if err := r.dropMergedSegments(s, i+1); err != nil {
 				return err
 			}
 		}
-		r.at = s.last
+		r.recoveredLogPos = s.endLogPos
 		if s.sealed {
 			if err := r.openSealed(s); err != nil {
 				return err
@@ -342,29 +342,29 @@ func (r *recovering) openAll() error {
 		if err != nil {
 			return err
 		}
-		if entryErr != nil || i == len(r.starts)-1 {
-			return r.cut(i, entryErr)
+		if entryErr != nil || i == len(r.firstIndexes)-1 {
+			return r.truncateTornWrite(i, entryErr)
 		}
 	}
-	if r.durableIndex > r.at.Index {
-		return &CorruptionError{Path: r.dir, Index: r.at.Index + 1, Offset: r.at.Offset,
+	if r.durableIndex > r.recoveredLogPos.Index {
+		return &CorruptionError{Path: r.dir, Index: r.recoveredLogPos.Index + 1, Offset: r.recoveredLogPos.Offset,
 			Reason: fmt.Sprintf("entries up to %d are missing, although they were durable", r.durableIndex)}
 	}
 	return nil
 }
 
-// dropCovered finishes the work of a cleaner that crashed after it had merged several segments into s, but before it
-// had deleted them. r.starts[i:] has the first entry index of each later segment file. dropCovered deletes the files
-// that start within s.
-func (r *recovering) dropCovered(s *segment, i int) error {
+// dropMergedSegments finishes the work of a cleaner that crashed after it had merged several segments into s, but
+// before it had deleted them. r.firstIndexes[i:] has the first entry index of each later segment file.
+// dropMergedSegments deletes the files that start within s.
+func (r *recovering) dropMergedSegments(s *segment, i int) error {
 	if !s.sealed {
 		// A cleaned segment is always written with a footer. Without one, its end is unknown.
 		reason := errors.New("the footer and the index of a cleaned segment are damaged")
-		return s.corrupt(int64(len(s.data)), s.firstIndex(), s.before.Offset, reason)
+		return s.corruptionAt(int64(len(s.data)), s.firstIndex(), s.startLogPos.Offset, reason)
 	}
-	r.limit = math.MaxUint64 // a cleaned segment has no truncated entries at which a scan would have to stop
-	n, _ := slices.BinarySearch(r.starts[i:], s.last.Index+1)
-	return r.drop(i, i+n)
+	r.maxEntryIndex = math.MaxUint64 // a cleaned segment has no truncated entries at which a scan would have to stop
+	n, _ := slices.BinarySearch(r.firstIndexes[i:], s.endLogPos.Index+1)
+	return r.dropSegments(i, i+n)
 }
 
 // restoreFooter makes sure that a finished segment has a valid footer on the disk. s.sealed is false if no valid footer
@@ -384,7 +384,7 @@ func (r *recovering) restoreFooter(s *segment, mustRewrite bool) error {
 	if !s.sealed || !mustRewrite || r.opts.ReadOnly {
 		return nil
 	}
-	if err := s.writeFooter(s.footerPos); err != nil {
+	if err := s.writeFooter(s.footerFilePos); err != nil {
 		return err
 	}
 	return s.file.Sync()
@@ -402,18 +402,18 @@ func (r *recovering) remakeFooter(s *segment) error {
 	if err != nil {
 		return nil // the segment will be scanned
 	}
-	if r.checkIndex(s, ix, header) == nil && s.footerBehind(header.End) == at {
+	if r.checkIndex(s, ix, header) == nil && s.footerPosAfter(header.EndFilePos) == at {
 		r.opts.Logger.Warn("segment footer is damaged; using the index instead", "file", s.path)
-		s.last, s.footerPos, s.sealed = header.Last, at, true
-		s.endPos.Store(header.End)
+		s.endLogPos, s.footerFilePos, s.sealed = header.EndLogPos, at, true
+		s.endFilePos.Store(header.EndFilePos)
 		s.maxTime.Store(header.MaxTime)
 	}
 	return ix.close()
 }
 
-// footerBehind returns the file position at which the footer belongs if the segment's entries end at pos. It skips any
-// entries that TruncateSuffix has left in the file after pos.
-func (s *segment) footerBehind(pos int64) int64 {
+// footerPosAfter returns the file position at which the footer belongs if the segment's entries end at pos. It skips
+// any entries that TruncateSuffix has left in the file after pos.
+func (s *segment) footerPosAfter(pos int64) int64 {
 	for {
 		h, err := layout.ParseEntryHeader(s.data[min(pos, int64(len(s.data))):], s.seed)
 		if err != nil {
@@ -428,55 +428,56 @@ func (s *segment) footerBehind(pos int64) int64 {
 func (r *recovering) openSealed(s *segment) error {
 	ix, header, err := openIndex(r.fs, s.indexPath(), !r.opts.ReadOnly)
 	if err == nil {
-		if header.Seed == s.storedSeed && header.End == s.endPos.Load() && header.Last == s.last {
+		if header.Seed == s.storedSeed && header.EndFilePos == s.endFilePos.Load() && header.EndLogPos == s.endLogPos {
 			s.index = ix
-			return r.cutToSize(s)
+			return r.trimAndClose(s)
 		}
 		err = errors.Join(errors.New("the index belongs to another segment"), ix.close())
 	}
-	// s.last and s.endPos say where the entries end according to the footer. rebuild overwrites both with what its scan
-	// finds, so save them. If the scan ends elsewhere, the segment is damaged.
-	last, end := s.last, s.endPos.Load()
-	entryErr, err := r.rebuild(s, err)
+	// s.endLogPos and s.endFilePos say where the entries end according to the footer. rebuildIndex overwrites both with
+	// what its scan finds, so save them. If the scan ends elsewhere, the segment is damaged.
+	last, end := s.endLogPos, s.endFilePos.Load()
+	entryErr, err := r.rebuildIndex(s, err)
 	if err != nil {
 		return err
 	}
-	if s.endPos.Load() != end || layout.CanEnd(r.at, last, s.cleaned) != nil {
-		return s.corrupt(s.endPos.Load(), r.at.Index+1, r.at.Offset, cmp.Or(entryErr, layout.ErrBreak))
+	if s.endFilePos.Load() != end || layout.CheckSegmentEnd(r.recoveredLogPos, last, s.cleaned) != nil {
+		return s.corruptionAt(s.endFilePos.Load(), r.recoveredLogPos.Index+1, r.recoveredLogPos.Offset, cmp.Or(entryErr, layout.ErrOutOfSequence))
 	}
-	r.at, s.last = last, last
+	r.recoveredLogPos, s.endLogPos = last, last
 	if !r.opts.ReadOnly {
 		if err := s.index.seal(s.indexHeader()); err != nil {
 			return err
 		}
 	}
-	return r.cutToSize(s)
+	return r.trimAndClose(s)
 }
 
-// cutToSize closes the files of the sealed segment s, after trimming any unused space from it. TruncateSuffix writes a
-// footer at the very end of the preallocated file, and leaves the trimming for later, so a crash can leave such space.
-func (r *recovering) cutToSize(s *segment) error {
-	if end := s.endPos.Load(); s.footerPos > layout.FooterAt(end) && !r.opts.ReadOnly {
+// trimAndClose closes the files of the sealed segment s, after trimming any unused space from it. TruncateSuffix writes
+// a footer at the very end of the preallocated file, and leaves the trimming for later, so a crash can leave such
+// space.
+func (r *recovering) trimAndClose(s *segment) error {
+	if end := s.endFilePos.Load(); s.footerFilePos > layout.FooterAt(end) && !r.opts.ReadOnly {
 		// Truncated entries may still follow end. foot is the first place for a footer after them.
-		if foot := s.footerBehind(end); foot < s.footerPos {
+		if foot := s.footerPosAfter(end); foot < s.footerFilePos {
 			// Sealing again writes the footer at its proper position, and truncates and closes the file.
-			s.footerPos = foot
+			s.footerFilePos = foot
 			return r.seal(s)
 		}
 	}
 	return s.closeFiles()
 }
 
-// rebuild creates a new index for s by scanning all its entries. reason says why the old index is unusable. entryErr
-// describes the invalid entry at which the scan ended, and is nil if only unused space follows.
-func (r *recovering) rebuild(s *segment, reason error) (entryErr, err error) {
+// rebuildIndex creates a new index for s by scanning all its entries. reason says why the old index is unusable.
+// entryErr describes the invalid entry at which the scan ended, and is nil if only unused space follows.
+func (r *recovering) rebuildIndex(s *segment, reason error) (entryErr, err error) {
 	r.opts.Logger.Info("rebuilding index", "file", s.indexPath(), "reason", reason)
 	r.recovery.IndexesRebuilt++
 	capacity := indexCapacity(int64(len(s.data)), r.opts.IndexInterval)
 	if r.opts.ReadOnly {
 		s.index = &index{path: s.indexPath(), data: make([]byte, capacity)}
 	} else {
-		r.dirty = true
+		r.filesChanged = true
 		if s.index, err = createIndex(r.fs, s.indexPath(), capacity); err != nil {
 			return nil, err
 		}
@@ -485,7 +486,7 @@ func (r *recovering) rebuild(s *segment, reason error) (entryErr, err error) {
 			return nil, err
 		}
 	}
-	r.at = s.before
+	r.recoveredLogPos = s.startLogPos
 	s.maxTime.Store(layout.NoTime)
 	return r.scanFrom(s, layout.SegmentHeaderSize)
 }
@@ -501,8 +502,8 @@ func (r *recovering) scan(s *segment) (entryErr, err error) {
 	}
 	if err != nil {
 		// The index file is unusable, so scan the whole segment, starting with an empty partition index.
-		s.partitions.live.Store(newLiveRows(len(s.data)))
-		return r.rebuild(s, err)
+		s.partitionIndex.active.Store(newActiveBatchIndex(len(s.data)))
+		return r.rebuildIndex(s, err)
 	}
 	if r.opts.ReadOnly { // points are added to it in memory
 		s.index, err = ix.inMemory()
@@ -513,30 +514,31 @@ func (r *recovering) scan(s *segment) (entryErr, err error) {
 	if err != nil {
 		return nil, err
 	}
-	// Resume where the index file ends. collectCovered adds the batches before that to the in-memory partition index.
-	r.at = indexHeader.Last
+	// Resume where the index file ends. indexSkippedBatches adds the batches before that to the in-memory partition
+	// index.
+	r.recoveredLogPos = indexHeader.EndLogPos
 	s.maxTime.Store(indexHeader.MaxTime)
-	r.collectCovered(s, indexHeader)
-	return r.scanFrom(s, indexHeader.End)
+	r.indexSkippedBatches(s, indexHeader)
+	return r.scanFrom(s, indexHeader.EndFilePos)
 }
 
-// collectCovered rebuilds the in-memory index that locates each partition's batches, for the bytes of s before
+// indexSkippedBatches rebuilds the in-memory index that locates each partition's batches, for the bytes of s before
 // indexHeader.End. Recovery's main scan skips those bytes, because the segment's index file covers them. If they are
 // damaged, s gets no in-memory index, and therefore takes no more appends.
-func (r *recovering) collectCovered(s *segment, indexHeader layout.IndexHeader) {
-	s.last = indexHeader.Last
-	s.endPos.Store(indexHeader.End)
-	live := newLiveRows(len(s.data))
+func (r *recovering) indexSkippedBatches(s *segment, indexHeader layout.IndexHeader) {
+	s.endLogPos = indexHeader.EndLogPos
+	s.endFilePos.Store(indexHeader.EndFilePos)
+	live := newActiveBatchIndex(len(s.data))
 	kind, err := s.lastRecordKind()
 	// Only entries of KindBatches name partitions. Each of their batches becomes one row of the index.
 	if err == nil && kind == KindBatches {
-		err = s.collectRows(live, indexHeader.End)
+		err = s.collectRows(live, indexHeader.EndFilePos)
 	}
 	if err != nil {
 		r.opts.Logger.Warn("cannot index the partitions of a segment; the next append starts a new one", "err", err)
 		return
 	}
-	s.partitions.live.Store(live)
+	s.partitionIndex.active.Store(live)
 }
 
 // checkIndex checks that the index file ix belongs to the segment s. The index is sparse: its rows, called points,
@@ -546,50 +548,50 @@ func (r *recovering) checkIndex(s *segment, ix *index, header layout.IndexHeader
 	if header.Seed != s.storedSeed { // each segment has its own checksum seed, which its index repeats
 		return errors.New("the index belongs to another segment")
 	}
-	if header.Last.Index > r.limit && !s.cleaned {
+	if header.EndLogPos.Index > r.maxEntryIndex && !s.cleaned {
 		return errors.New("the index covers truncated entries")
 	}
 	// An index must have a point, and room for the points of a full segment. The exception is a segment that the log
 	// cleaner has rewritten.
-	if header.End > int64(len(s.data)) ||
-		!s.cleaned && (header.Count == 0 ||
+	if header.EndFilePos > int64(len(s.data)) ||
+		!s.cleaned && (header.PointCount == 0 ||
 			int64(len(ix.data)) < indexCapacity(int64(len(s.data)), r.opts.IndexInterval)) {
 		return errors.New("the index does not cover the segment")
 	}
-	p, pos := s.before, ix.findEntry(math.MaxUint32) // the entry of the last point
-	for pos >= layout.SegmentHeaderSize && pos < header.End {
+	p, pos := s.startLogPos, ix.scanPosBefore(math.MaxUint32) // the entry of the last point
+	for pos >= layout.SegmentHeaderSize && pos < header.EndFilePos {
 		h, err := layout.ParseEntryHeader(s.data[pos:], s.seed)
 		if err != nil {
 			return err
 		}
-		p, pos = h.After(), pos+layout.EntrySize(h.BodyLen)
+		p, pos = h.LogPosAfter(), pos+layout.EntrySize(h.BodyLen)
 	}
-	if pos != header.End || layout.CanEnd(p, header.Last, s.cleaned) != nil {
+	if pos != header.EndFilePos || layout.CheckSegmentEnd(p, header.EndLogPos, s.cleaned) != nil {
 		return errors.New("the index belongs to another segment")
 	}
 	return nil
 }
 
-// walk returns a scanner for the entries of s, which expects the first entry to follow the log position r.at. It reads
-// the file instead of the mapping: the first access to a mapped page costs several times as much as copying it, and
-// most pages are not needed again.
+// walk returns a scanner for the entries of s, which expects the first entry to follow the log position
+// r.recoveredLogPos. It reads the file instead of the mapping: the first access to a mapped page costs several times as
+// much as copying it, and most pages are not needed again.
 func (r *recovering) walk(s *segment) *layout.Walk {
 	r.source.Reset(s.file, int64(len(s.data)))
 	w := &layout.Walk{
-		Source: &r.source, Seed: s.seed, Limit: int64(len(s.data)), Gaps: s.cleaned, At: r.at, Known: true,
+		Source: &r.source, Seed: s.seed, MaxFilePos: int64(len(s.data)), AllowGaps: s.cleaned, LogPos: r.recoveredLogPos, LogPosExact: true,
 	}
 	if s.sealed {
-		w.Limit = s.endPos.Load()
+		w.MaxFilePos = s.endFilePos.Load()
 	}
 	return w
 }
 
-// scanFrom verifies and indexes the entries of s, starting at file position pos. It advances r.at and the end of s past
-// the last intact entry. entryErr describes the invalid entry at which the scan ended, and is nil if only unused space
-// follows.
+// scanFrom verifies and indexes the entries of s, starting at file position pos. It advances r.recoveredLogPos and the
+// end of s past the last intact entry. entryErr describes the invalid entry at which the scan ended, and is nil if only
+// unused space follows.
 func (r *recovering) scanFrom(s *segment, pos int64) (entryErr, err error) {
 	start, w := pos, r.walk(s)
-	for pos+layout.EntryHeaderSize <= w.Limit && w.At.Index < r.limit {
+	for pos+layout.EntryHeaderSize <= w.MaxFilePos && w.LogPos.Index < r.maxEntryIndex {
 		h, body, bad, err := r.nextEntry(s, w, pos)
 		if err != nil {
 			return nil, err
@@ -606,19 +608,19 @@ func (r *recovering) scanFrom(s *segment, pos int64) (entryErr, err error) {
 		}
 		s.indexEntry(pos, &h, body, int64(r.opts.IndexInterval))
 		// Also add the batches to the in-memory index by partition. false: do not verify their checksums here.
-		if live := s.partitions.live.Load(); live != nil && h.Kind == layout.KindBatches {
+		if live := s.partitionIndex.active.Load(); live != nil && h.Kind == layout.KindBatches {
 			if t, err := batch.ParseTable(body); err == nil {
 				live.add(pos, h.Term, t, body, false)
 			}
 		}
 		// Each header records how far the log had been synced when the entry was written.
 		r.durableIndex = max(r.durableIndex, h.DurableIndex)
-		w.At = h.After()
+		w.LogPos = h.LogPosAfter()
 		pos += layout.EntrySize(h.BodyLen)
 	}
-	r.at = w.At
-	s.last = r.at
-	s.endPos.Store(pos)
+	r.recoveredLogPos = w.LogPos
+	s.endLogPos = r.recoveredLogPos
+	s.endFilePos.Store(pos)
 	r.recovery.Scanned += pos - start
 	return entryErr, nil
 }
@@ -630,34 +632,35 @@ func (s *segment) footerFollows(pos int64) bool {
 		return false
 	}
 	f, err := layout.ParseFooter(s.data[at:], at)
-	return err == nil && f.End == pos
+	return err == nil && f.EndFilePos == pos
 }
 
-// cut truncates a torn write from the end of the log. The last intact entry is in r.segments[i], and ends at r.at. cut
-// saves the following bytes to separate files, removes the later segments, and zeroes the rest of the segment.
+// truncateTornWrite truncates a torn write from the end of the log. The last intact entry is in r.segments[i], and ends
+// at r.recoveredLogPos. It saves the following bytes to separate files, removes the later segments, and zeroes the rest
+// of the segment.
 //
-// If a later entry is known to have been synced, the bytes are damaged and not torn. cut then changes nothing, and
-// returns a *CorruptionError with the given reason.
-func (r *recovering) cut(i int, reason error) error {
+// If a later entry is known to have been synced, the bytes are damaged and not torn. truncateTornWrite then changes
+// nothing, and returns a *CorruptionError with the given reason.
+func (r *recovering) truncateTornWrite(i int, reason error) error {
 	s := r.segments[i]
-	pos := s.endPos.Load()
-	// Each entry header says how far the log was synced when the entry was written. scanBeyond searches the remaining
-	// bytes for such headers, and raises r.durableIndex to what they say.
-	invalidBytes, err := r.scanBeyond(s, pos)
+	pos := s.endFilePos.Load()
+	// Each entry header says how far the log was synced when the entry was written. scanForSyncProof searches the
+	// remaining bytes for such headers, and raises r.durableIndex to what they say.
+	invalidBytes, err := r.scanForSyncProof(s, pos)
 	if err != nil {
 		return err
 	}
 	torn := invalidBytes
-	for _, first := range r.starts[i+1:] { // the first entry index of each later segment
+	for _, first := range r.firstIndexes[i+1:] {
 		later, err := r.openSegment(first)
 		if err != nil {
 			return r.badHeader(first, err)
 		}
 		if later.sealed {
 			// A segment is sealed when it and all segments before it are durable.
-			r.durableIndex = max(r.durableIndex, later.last.Index)
+			r.durableIndex = max(r.durableIndex, later.endLogPos.Index)
 		}
-		n, err := r.scanBeyond(later, layout.SegmentHeaderSize)
+		n, err := r.scanForSyncProof(later, layout.SegmentHeaderSize)
 		if err := errors.Join(err, later.release()); err != nil {
 			return err
 		}
@@ -665,8 +668,8 @@ func (r *recovering) cut(i int, reason error) error {
 	}
 	// A segment file gets its final name only when its first entry is durable. So an invalid first entry is damage,
 	// too.
-	if r.durableIndex > r.at.Index || pos == layout.SegmentHeaderSize {
-		return s.corrupt(pos, r.at.Index+1, r.at.Offset, cmp.Or(reason, layout.ErrNoEntry))
+	if r.durableIndex > r.recoveredLogPos.Index || pos == layout.SegmentHeaderSize {
+		return s.corruptionAt(pos, r.recoveredLogPos.Index+1, r.recoveredLogPos.Offset, cmp.Or(reason, layout.ErrNoEntry))
 	}
 	if r.opts.ReadOnly {
 		return nil // readers see nothing after the end
@@ -676,10 +679,10 @@ func (r *recovering) cut(i int, reason error) error {
 			"nothing was cut off: check the disk and its free space", err)
 	}
 	r.recovery.Torn += torn
-	if err := r.drop(i+1, len(r.starts)); err != nil {
+	if err := r.dropSegments(i+1, len(r.firstIndexes)); err != nil {
 		return err
 	}
-	r.dirty = r.dirty || invalidBytes > 0
+	r.filesChanged = r.filesChanged || invalidBytes > 0
 	return writeZeros(s.file, pos, invalidBytes, zeroChunk, r.errIfClosed)
 }
 
@@ -707,13 +710,13 @@ func (r *recovering) finish() error {
 			continue
 		}
 		// Sync if some entries are not known to be durable, or if recovery has changed files.
-		mustSync := r.durableIndex < s.last.Index || r.dirty
+		mustSync := r.durableIndex < s.endLogPos.Index || r.filesChanged
 		if planted("recovery not synced") {
 			mustSync = false // a deliberate bug, only in test builds
 		}
 		if mustSync {
 			// After a failed sync, the kernel may treat unwritten pages as clean, so write them again first.
-			if err := rewrite(s, r.durableIndex); err != nil {
+			if err := rewriteUnsynced(s, r.durableIndex); err != nil {
 				return err
 			}
 			if err := s.file.Sync(); err != nil {
@@ -756,26 +759,27 @@ func (r *recovering) syncIndex(s *segment) (err error) {
 	return s.closeFiles()
 }
 
-// rewrite writes the entries of s after durableIndex again, with the same bytes. If an fdatasync failed before the
-// crash, the kernel may have marked their pages clean although they are not on disk. Only a write makes them dirty
+// rewriteUnsynced writes the entries of s after durableIndex again, with the same bytes. If an fdatasync failed before
+// the crash, the kernel may have marked their pages clean although they are not on disk. Only a write makes them dirty
 // again.
-func rewrite(s *segment, durableIndex uint64) error {
-	pos, err := s.positionAfter(durableIndex)
+func rewriteUnsynced(s *segment, durableIndex uint64) error {
+	pos, err := s.filePosAfter(durableIndex)
 	if err != nil {
 		return err
 	}
-	return s.copyTo(s.file, pos, s.endPos.Load())
+	return s.copyTo(s.file, pos, s.endFilePos.Load())
 }
 
-// scanBeyond looks for proof that the invalid bytes at file position pos were once synced. Each entry header records
-// how far the log was synced when the entry was written. scanBeyond searches the rest of s for such headers, and raises
-// r.durableIndex to the highest value in them. It returns the number of bytes from pos to the last non-zero one.
-func (r *recovering) scanBeyond(s *segment, pos int64) (used int64, err error) {
+// scanForSyncProof looks for proof that the invalid bytes at file position pos were once synced. Each entry header
+// records how far the log was synced when the entry was written. scanForSyncProof searches the rest of s for such
+// headers, and raises r.durableIndex to the highest value in them. It returns the number of bytes from pos to the last
+// non-zero one.
+func (r *recovering) scanForSyncProof(s *segment, pos int64) (used int64, err error) {
 	w := r.walk(s)
 	raise := func(_ int64, durableIndex uint64) { r.durableIndex = max(r.durableIndex, durableIndex) }
-	used = w.Beyond(pos, raise) - pos
-	if w.Unreadable != nil {
-		return 0, fmt.Errorf("%s: %w", s.path, w.Unreadable)
+	used = w.ScanLaterHeaders(pos, raise) - pos
+	if w.LastReadError != nil {
+		return 0, fmt.Errorf("%s: %w", s.path, w.LastReadError)
 	}
 	return used, nil
 }

@@ -13,9 +13,9 @@ import (
 
 // isReplica reports whether the caller can repair damage with other nodes' copies of the entries. For that, it must
 // open the log for writing as a replica (ManualCommit), and the state file must say that the log is replicated
-// (Shared).
+// (State.Replicated).
 func (r *recovering) isReplica() bool {
-	return r.opts.ManualCommit && !r.opts.ReadOnly && r.state.current.User.Shared
+	return r.opts.ManualCommit && !r.opts.ReadOnly && r.state.current.User.Replicated
 }
 
 // correctBit repairs a header with a single flipped bit. It flips each bit in turn, and returns the copy that passes
@@ -63,29 +63,29 @@ func (r *recovering) fixEntryHeader(s *segment, f vfs.File, w *layout.Walk, pos 
 	}
 	b = correctBit(b, func(header []byte) bool {
 		h, err := layout.ParseEntryHeader(header, s.seed)
-		return err == nil && h.Follows(w.At) == nil
+		return err == nil && h.CheckFollows(w.LogPos) == nil
 	})
 	if b == nil {
 		return false, nil
 	}
 	r.opts.Logger.Warn("correcting a flipped bit in an entry's header; check the disk", "file", s.path, "position", pos)
 	// The scanner's buffer still has the damaged header.
-	w.Source.Forget()
+	w.Source.DiscardBuffer()
 	return true, f.WriteSync(b, pos)
 }
 
-// fixSealed corrects single flipped bits in the entry headers of a replica's sealed segments after a crash.
+// fixSealedHeaders corrects single flipped bits in the entry headers of a replica's sealed segments after a crash.
 //
 // Damage is normally repaired with copies from another node, but only in entries that are known to be committed. At
-// startup, a replica may have to read the headers from entry State.Keep on before it knows what is committed. So
-// fixSealed corrects the segments with these headers locally.
-func (r *recovering) fixSealed() error {
+// startup, a replica may have to read the headers from entry State.KeepFromIndex on before it knows what is committed.
+// So fixSealedHeaders corrects the segments with these headers locally.
+func (r *recovering) fixSealedHeaders() error {
 	// After a clean shutdown, recovery has scanned nothing.
 	if !r.isReplica() || r.recovery.Scanned == 0 {
 		return nil
 	}
 	for _, s := range r.segments {
-		if !s.sealed || s.cleaned || s.last.Index < r.state.current.User.Keep {
+		if !s.sealed || s.cleaned || s.endLogPos.Index < r.state.current.User.KeepFromIndex {
 			continue
 		}
 		f, err := r.fs.Open(s.path, true)
@@ -102,9 +102,9 @@ func (r *recovering) fixSealed() error {
 // fixEntryHeaders corrects single flipped bits in the entry headers of s, whose file is f. It stops at any other
 // damage, which is left to [Log.Repair].
 func (r *recovering) fixEntryHeaders(s *segment, f vfs.File) error {
-	r.source.Reset(f, s.endPos.Load())
-	w := &layout.Walk{Source: &r.source, At: s.before}
-	for pos := int64(layout.SegmentHeaderSize); pos+layout.EntryHeaderSize <= s.endPos.Load(); {
+	r.source.Reset(f, s.endFilePos.Load())
+	w := &layout.Walk{Source: &r.source, LogPos: s.startLogPos}
+	for pos := int64(layout.SegmentHeaderSize); pos+layout.EntryHeaderSize <= s.endFilePos.Load(); {
 		b, err := w.Source.Read(pos, layout.EntryHeaderSize)
 		if err != nil {
 			// Unreadable bytes are left to Repair, too.
@@ -112,7 +112,7 @@ func (r *recovering) fixEntryHeaders(s *segment, f vfs.File) error {
 		}
 		// Advance past a valid header. After correcting an invalid one, stay at pos and read it again.
 		if h, err := layout.ParseEntryHeader(b, s.seed); err == nil {
-			w.At, pos = h.After(), pos+layout.EntrySize(h.BodyLen)
+			w.LogPos, pos = h.LogPosAfter(), pos+layout.EntrySize(h.BodyLen)
 		} else if fixed, err := r.fixEntryHeader(s, f, w, pos); !fixed || err != nil {
 			return err
 		}
@@ -124,13 +124,13 @@ func (r *recovering) fixEntryHeaders(s *segment, f vfs.File) error {
 // reports true if the entry stays in the log, to be repaired from another node. For that, the entry must follow the
 // last one that w has read, and must be known to have been synced. Otherwise it may be a torn write.
 func (r *recovering) keepDamaged(s *segment, w *layout.Walk, pos int64, h *layout.EntryHeader) (kept bool, err error) {
-	if h.Follows(w.At) != nil || layout.EntrySize(h.BodyLen) > w.Limit-pos {
+	if h.CheckFollows(w.LogPos) != nil || layout.EntrySize(h.BodyLen) > w.MaxFilePos-pos {
 		return false, nil
 	}
 	if r.durableIndex < h.Index {
 		// Each later entry header records how far the log was synced when it was written.
 		durable := false
-		w.Beyond(pos, func(_ int64, durableIndex uint64) { durable = durable || durableIndex >= h.Index })
+		w.ScanLaterHeaders(pos, func(_ int64, durableIndex uint64) { durable = durable || durableIndex >= h.Index })
 		if !durable {
 			return false, nil
 		}
@@ -145,7 +145,7 @@ func (r *recovering) keepDamaged(s *segment, w *layout.Walk, pos int64, h *layou
 		"file", s.path, "position", pos, "entry", h.Index)
 	// The damaged batches cannot be indexed, so drop the segment's in-memory partition index. As a side effect, the
 	// next append starts a new segment.
-	s.partitions.live.Store(nil)
+	s.partitionIndex.active.Store(nil)
 	return true, nil
 }
 

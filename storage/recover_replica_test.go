@@ -31,7 +31,7 @@ func replicaDisks(t *testing.T) (disks map[string]*vfs.Mem, entries []Entry) {
 	for range 5 {
 		m.append(l)
 	}
-	require.NoError(t, l.SetState(State{Shared: true}))
+	require.NoError(t, l.SetState(State{Replicated: true}))
 	ex.Advance(3 * idleAfter)
 	for index := l.CleanedEnd().Index + 1; index <= l.LastPosition().Index; index++ {
 		read, lease, err := l.ReadEntries(nil, index, index, math.MaxInt)
@@ -101,10 +101,10 @@ func nextFlip(at, size int64) int64 {
 func TestReplicaCutsTornBody(t *testing.T) {
 	disk := vfs.NewMem()
 	l := open(t, "d", Options{FS: disk, Executor: manual(), SegmentBytes: MinSegmentBytes})
-	require.NoError(t, l.SetState(State{Shared: true}))
+	require.NoError(t, l.SetState(State{Replicated: true}))
 	appendValue(t, l, "first")
 	appendValue(t, l, "second")
-	pos := l.active.endPos.Load()
+	pos := l.active.endFilePos.Load()
 	appendValue(t, l, "third")
 	for at, want := range map[int64]uint64{layout.SegmentHeaderSize: 3, pos: 2} {
 		crashed := disk.Crash(nil)

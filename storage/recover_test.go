@@ -139,7 +139,7 @@ func TestTornTail(t *testing.T) {
 				require.Contains(t, out.String(), "may have been acknowledged")
 				require.Len(t, l.CutFiles(), 1)
 			}
-			require.True(t, layout.IsZero(l.active.data[l.active.endPos.Load():]), "bytes are left after the end")
+			require.True(t, layout.IsZero(l.active.data[l.active.endFilePos.Load():]), "bytes are left after the end")
 			// The next append gets the same offset.
 			require.EqualValues(t, 99, appendValue(t, l, recordValue(99)))
 			checkAll(t, l, 100)
@@ -398,7 +398,7 @@ func TestDirectoryThatIsAFile(t *testing.T) {
 // must not take the value for an entry.
 func TestValueThatLooksLikeAnEntry(t *testing.T) {
 	forged, _ := appendEntry(nil, 0, Position{Index: 1000}, 999,
-		&payload{kind: KindData, span: 1, records: []Record{{Value: []byte("forged")}}, now: 1})
+		&payload{kind: KindData, offsetCount: 1, records: []Record{{Value: []byte("forged")}}, now: 1})
 	dir := t.TempDir()
 	l := open(t, dir, small)
 	appendValue(t, l, "first")
@@ -479,8 +479,8 @@ func TestStateCopies(t *testing.T) {
 	sf, err := stateIn(mem, true)
 	require.NoError(t, err)
 	for n := range byte(4) {
-		want := layout.State{Sequence: uint64(n) + 1, Origin: Position{1, 2, 3, uint64(n)}, Reset: n%2 == 1,
-			User: State{Data: bytes.Repeat([]byte{n}, int(n)*1000), Shared: n >= 2}}
+		want := layout.State{Sequence: uint64(n) + 1, StartLogPos: Position{1, 2, 3, uint64(n)}, ResetInProgress: n%2 == 1,
+			User: State{Data: bytes.Repeat([]byte{n}, int(n)*1000), Replicated: n >= 2}}
 		require.NoError(t, sf.save(want))
 		require.NoError(t, sf.saveDurableIndex(uint64(n)+10, true))
 		want.User = State(want.User).clone()
@@ -595,7 +595,7 @@ func TestShortFileOfControlEntries(t *testing.T) {
 	dir := t.TempDir()
 	l := open(t, dir, small)
 	require.NoError(t, appendControl(l, 6))
-	pos := l.tail.pos
+	pos := l.tail.filePos
 	require.NoError(t, l.Close())
 	require.NoError(t, os.Truncate(filepath.Join(dir, layout.SegmentName(1)), pos))
 	l = open(t, dir, small)

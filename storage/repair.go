@@ -71,12 +71,12 @@ func (l *Log) segmentOfDamage(e *CorruptionError) *segment {
 // damagedIn scans s, and returns the index ranges of its damaged entries. e is the error that has led to the scan. The
 // caller holds a reference to s.
 func (l *Log) damagedIn(s *segment, e *CorruptionError) (ranges []IndexRange, err error) {
-	end, last := l.extent(s)
+	end, last := l.segmentEnd(s)
 	if s.path != e.Path && (e.Index > last.Index || e.Index == 0 && e.Offset >= last.Offset) {
 		// e refers to another file, and to a place after the end of s. The log no longer has that damage.
 		return nil, nil
 	}
-	lastIntact := s.before.Index // index of the last undamaged entry
+	lastIntact := s.startLogPos.Index // index of the last undamaged entry
 	// The scan visits only intact entries, so the indexes that it skips are the damaged ones.
 	addDamagedUpTo := func(index uint64) {
 		if index > lastIntact {
@@ -85,11 +85,11 @@ func (l *Log) damagedIn(s *segment, e *CorruptionError) (ranges []IndexRange, er
 	}
 	w := s.newScanner(end)
 	damaged := false
-	w.Damage = func(layout.Damage) error {
+	w.OnDamage = func(layout.Damage) error {
 		damaged = true
 		return l.errIfClosed()
 	}
-	w.Entry = func(_ int64, h layout.EntryHeader, _ []byte) error {
+	w.OnEntry = func(_ int64, h layout.EntryHeader, _ []byte) error {
 		addDamagedUpTo(h.Index - 1)
 		lastIntact = h.Index
 		return l.errIfClosed()
@@ -110,22 +110,22 @@ func (l *Log) damagedIn(s *segment, e *CorruptionError) (ranges []IndexRange, er
 	return ranges, nil
 }
 
-// extent returns the file position and the log position after the last entry of s.
-func (l *Log) extent(s *segment) (end int64, last Position) {
+// segmentEnd returns the file position and the log position after the last entry of s.
+func (l *Log) segmentEnd(s *segment) (end int64, last Position) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	if !s.sealed {
 		defer l.pauseWrites()() // so that end and last belong together
 	}
-	return s.endPos.Load(), s.last
+	return s.endFilePos.Load(), s.endLogPos
 }
 
 // Repair replaces damaged entries with copies from another replica. The copies have the indexes first, first+1 and so
 // on. Nothing else in the log changes.
 //
 // Without entries, Repair rebuilds the index of the segment that holds entry first, or held it before [Log.Clean].
-// While an index is unreadable or wrong, reads may fail. ([Log.Starts] and [Log.Sealed] return the log position before
-// each segment's first entry.)
+// While an index is unreadable or wrong, reads may fail. ([Log.SegmentStarts] and [Log.Sealed] return the log position
+// before each segment's first entry.)
 //
 // The other replica need not be trusted, because each entry header has a chain hash of the whole log up to there. For
 // example, to replace entries 5 to 7, Repair continues the hash and the offsets of the local entry 4 over the copies.
@@ -133,8 +133,9 @@ func (l *Log) extent(s *segment) (end int64, last Position) {
 // entry. So the copies must reach the end of a damaged range, and belong to one segment. They may include undamaged
 // entries. The ranges that [Log.Damaged] returns meet these conditions.
 //
-// Repair ignores the copies' fields Offset, Span, ChainHash and DurableIndex. The chain hash covers only an entry's
-// original body. So Repair accepts a compacted entry only if the local header, which has the new checksum, is intact.
+// Repair ignores the copies' fields Offset, OffsetCount, ChainHash and DurableIndex. The chain hash covers only an
+// entry's original body. So Repair accepts a compacted entry only if the local header, which has the new checksum, is
+// intact.
 //
 // Repair writes a copy of the segment, which takes disk space, syncs it, and renames it over the old file. Other damage
 // in the segment remains, and can be repaired later. But bytes that the disk cannot read cannot be copied, so the
@@ -152,14 +153,14 @@ func (l *Log) extent(s *segment) (end int64, last Position) {
 func (l *Log) Repair(first uint64, entries []Entry) error {
 	r := repair{
 		log:          l,
-		first:        first,
-		last:         first + uint64(len(entries)) - 1,
+		firstIndex:   first,
+		lastIndex:    first + uint64(len(entries)) - 1,
 		replacements: make([]payload, len(entries)),
 	}
 	for i := range entries {
 		var err error
 		if r.replacements[i], err = payloadOf(&entries[i]); err != nil {
-			return r.failed(fmt.Errorf("%w: entry %d: %w", ErrNotProven, first+uint64(i), err))
+			return r.wrapError(fmt.Errorf("%w: entry %d: %w", ErrNotProven, first+uint64(i), err))
 		}
 	}
 	l.repairing.Lock()
@@ -167,12 +168,12 @@ func (l *Log) Repair(first uint64, entries []Entry) error {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	if err := l.checkWritable(); err != nil {
-		return r.failed(err)
+		return r.wrapError(err)
 	}
 	defer l.delayClose()()
 	for {
 		if again, err := r.try(); !again {
-			return r.failed(err)
+			return r.wrapError(err)
 		}
 	}
 }
@@ -199,7 +200,7 @@ func (l *Log) delayClose() (allowClose func()) {
 	l.tasks[t] = struct{}{}
 	return func() {
 		delete(l.tasks, t)
-		l.changed.Broadcast()
+		l.stateChanged.Broadcast()
 	}
 }
 
@@ -221,33 +222,33 @@ func (l *Log) holdOpen() (allowClose func(), err error) {
 
 // repair holds the arguments of one call of [Log.Repair].
 type repair struct {
-	log          *Log
-	first, last  uint64    // indexes of the entries to replace
-	replacements []payload // the intact copies; empty if only the index is rebuilt
+	log                   *Log
+	firstIndex, lastIndex uint64    // indexes of the entries to replace
+	replacements          []payload // the intact copies; empty if only the index is rebuilt
 }
 
-// failed wraps err with a description of the repair that has failed. It returns nil if err is nil.
-func (r *repair) failed(err error) error {
+// wrapError wraps err with a description of the repair that has failed. It returns nil if err is nil.
+func (r *repair) wrapError(err error) error {
 	switch {
 	case err == nil:
 		return nil
 	case len(r.replacements) == 0:
-		return fmt.Errorf("rebuild the index for entry %d: %w", r.first, err)
+		return fmt.Errorf("rebuild the index for entry %d: %w", r.firstIndex, err)
 	}
-	return fmt.Errorf("repair entries %d to %d: %w", r.first, r.last, err)
+	return fmt.Errorf("repair entries %d to %d: %w", r.firstIndex, r.lastIndex, err)
 }
 
 // repairable returns the segment to be repaired. l.mu must be held.
 func (r *repair) repairable() (*segment, error) {
-	l, index := r.log, r.first
+	l, index := r.log, r.firstIndex
 	if err := l.checkWritable(); err != nil {
 		return nil, err
 	}
 	// Entries can be replaced only after the cleaned (rewritten) part of the log, but any segment's index can be
 	// rebuilt.
-	first, last := l.cleanedEnd.Load().Index+1, l.written.Index
+	first, last := l.cleanedEnd.Load().Index+1, l.writtenLogPos.Index
 	if len(r.replacements) == 0 {
-		first = l.origin.Load().Index + 1
+		first = l.startLogPos.Load().Index + 1
 	}
 	s := segmentByIndex(*l.segments.Load(), index)
 	if s == nil || index < first || index > last {
@@ -297,7 +298,7 @@ func (r *repair) try() (retry bool, err error) {
 		return false, err
 	}
 	// Delete the summaries (indexes over many segments) that cover old, so that no stale one survives a crash.
-	if err := l.forgetSummaries(spanOf(old), addsNothing); err != nil {
+	if err := l.forgetSummaries(entryRangeOf(old), addsNothing); err != nil {
 		return false, errors.Join(err, l.discard(s))
 	}
 	renamed, err := l.renameOverOriginal(s)
@@ -319,8 +320,8 @@ func (r *repair) try() (retry bool, err error) {
 func (r *repair) swap(old, s *segment) error {
 	l := r.log
 	// The batches have the same file positions in the copy, so the partition index remains valid.
-	s.partitions.live.Store(old.partitions.live.Load())
-	if err := l.exchange(old, s); err != nil {
+	s.partitionIndex.active.Store(old.partitionIndex.active.Load())
+	if err := l.swapSegment(old, s); err != nil {
 		return err
 	}
 	if s.sealed {
@@ -337,9 +338,9 @@ func (r *repair) swap(old, s *segment) error {
 		return err
 	}
 	l.stats.counts.Repaired += uint64(len(r.replacements))
-	l.opts.Logger.Info("repaired a segment", "file", s.path, "first", r.first, "entries", len(r.replacements))
+	l.opts.Logger.Info("repaired a segment", "file", s.path, "first", r.firstIndex, "entries", len(r.replacements))
 	if hook := l.opts.Events.Repaired; hook != nil {
-		hook(RepairEvent{Path: s.path, First: r.first, Entries: len(r.replacements)})
+		hook(RepairEvent{Path: s.path, First: r.firstIndex, Entries: len(r.replacements)})
 	}
 	return nil
 }
@@ -350,7 +351,7 @@ func (r *repair) swap(old, s *segment) error {
 func (r *repair) build(old *segment) (*segment, error) {
 	l := r.log
 	if len(r.replacements) == 0 {
-		return l.reopen(old)
+		return l.reopenWithNewIndex(old)
 	}
 	at, err := r.verifyReplacements(old)
 	if err != nil {
@@ -366,7 +367,7 @@ func (r *repair) build(old *segment) (*segment, error) {
 			return nil, err
 		}
 	}
-	s.initFromHeader(old.ownHeader())
+	s.initFromHeader(old.makeHeader())
 	if err := r.fill(s, old, at); err != nil {
 		return nil, errors.Join(err, l.discard(s))
 	}
@@ -375,13 +376,13 @@ func (r *repair) build(old *segment) (*segment, error) {
 }
 
 // fill copies the old segment to the empty segment s, and substitutes the replacement entries for the damaged bytes
-// [loc.from, loc.to). It then indexes and syncs s.
+// [loc.fromFilePos, loc.toFilePos). It then indexes and syncs s.
 func (r *repair) fill(s, old *segment, loc repairLocation) error {
 	// The header is encoded again, since the one in the file may be damaged.
-	if _, err := s.file.WriteAt(s.ownHeader().Encode(), 0); err != nil {
+	if _, err := s.file.WriteAt(s.makeHeader().Encode(), 0); err != nil {
 		return err
 	}
-	if err := old.copyTo(s.file, layout.SegmentHeaderSize, loc.from); err != nil {
+	if err := old.copyTo(s.file, layout.SegmentHeaderSize, loc.fromFilePos); err != nil {
 		return err
 	}
 	if _, err := r.encode(s, loc, func(pos int64, b []byte) error {
@@ -390,7 +391,7 @@ func (r *repair) fill(s, old *segment, loc repairLocation) error {
 	}); err != nil {
 		return err
 	}
-	if err := old.copyTo(s.file, loc.to, old.endPos.Load()); err != nil {
+	if err := old.copyTo(s.file, loc.toFilePos, old.endFilePos.Load()); err != nil {
 		return err
 	}
 	if err := r.log.reindex(s, old); err != nil {
@@ -412,16 +413,16 @@ func (r *repair) fill(s, old *segment, loc repairLocation) error {
 // entry and file position.
 func (l *Log) reindex(s, old *segment) (err error) {
 	defer catchMmapFault(s.path, &err, debug.SetPanicOnFault(true))
-	s.last = old.last
-	s.endPos.Store(old.endPos.Load())
-	w := s.newScanner(s.endPos.Load())
-	w.Damage = func(layout.Damage) error {
+	s.endLogPos = old.endLogPos
+	s.endFilePos.Store(old.endFilePos.Load())
+	w := s.newScanner(s.endFilePos.Load())
+	w.OnDamage = func(layout.Damage) error {
 		// The timestamps of damaged entries are unknown. Assume the segment's largest, so that searches by time do not
 		// skip them.
 		s.maxTime.Store(old.maxTime.Load())
 		return nil
 	}
-	w.Entry = func(pos int64, h layout.EntryHeader, body []byte) error {
+	w.OnEntry = func(pos int64, h layout.EntryHeader, body []byte) error {
 		s.indexEntry(pos, &h, body, int64(l.opts.IndexInterval))
 		return nil
 	}
@@ -436,25 +437,25 @@ func (l *Log) mapAgain(old *segment) (*segment, error) {
 	if err != nil {
 		return nil, err
 	}
-	s := l.segmentIn(f, old.path)
+	s := l.segmentForFile(f, old.path)
 	if err := s.mapFile(old.fileSize()); err != nil {
 		return nil, errors.Join(err, s.release())
 	}
-	s.initFromHeader(old.ownHeader())
-	s.prefilled, s.footerPos = old.prefilled, old.footerPos
+	s.initFromHeader(old.makeHeader())
+	s.prefilled, s.footerFilePos = old.prefilled, old.footerFilePos
 	return s, nil
 }
 
-// reopen repairs the indexes of the old segment. It returns a new segment value for the same .log file, with a rebuilt
-// sparse index under a temporary name. After an error, it removes that index.
-func (l *Log) reopen(old *segment) (*segment, error) {
+// reopenWithNewIndex repairs the indexes of the old segment. It returns a new segment value for the same .log file,
+// with a rebuilt sparse index under a temporary name. After an error, it removes that index.
+func (l *Log) reopenWithNewIndex(old *segment) (*segment, error) {
 	s, err := l.mapAgain(old)
 	if err != nil {
 		return nil, err
 	}
 	s.sealed = old.sealed
 	// The partition index may be damaged too. It is rebuilt when it is next needed.
-	if err := l.fs.Remove(s.partitionsPath()); err != nil && !errors.Is(err, fs.ErrNotExist) {
+	if err := l.fs.Remove(s.partitionIndexPath()); err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return nil, errors.Join(err, s.release())
 	}
 	if s.index, err = createIndex(l.fs, l.tempName(), indexCapacity(old.fileSize(), l.opts.IndexInterval)); err != nil {
@@ -476,17 +477,17 @@ func (l *Log) reopen(old *segment) (*segment, error) {
 }
 
 // repairLocation says where in a segment the replacement entries of a repair go: to the file positions [from, to).
-// startPos is the log position before the first of them.
+// startLogPos is the log position before the first of them.
 type repairLocation struct {
-	startPos Position
-	from, to int64
+	startLogPos            Position
+	fromFilePos, toFilePos int64
 }
 
 // encode encodes the replacement entries for s, and calls emit with each one and its file position, starting at
-// loc.from. It stops at the first error, and returns the log position after the last entry.
+// loc.fromFilePos. It stops at the first error, and returns the log position after the last entry.
 func (r *repair) encode(s *segment, loc repairLocation, emit func(pos int64, b []byte) error) (Position, error) {
 	var b []byte
-	p, pos := loc.startPos, loc.from
+	p, pos := loc.startLogPos, loc.fromFilePos
 	for i := range r.replacements {
 		w := &r.replacements[i]
 		if w.index != p.Index+1 || w.term < p.Term {
@@ -495,7 +496,7 @@ func (r *repair) encode(s *segment, loc repairLocation, emit func(pos int64, b [
 		}
 		// A header records how far the log was synced. The original value is lost, so use the current one, which is at
 		// least as high and equally true.
-		durableIndex := min(r.log.durable.Load(), p.Index)
+		durableIndex := min(r.log.durableIndex.Load(), p.Index)
 		b, p = appendEntry(b[:0], s.seed, p, durableIndex, w)
 		if err := emit(pos, b); err != nil {
 			return p, err
@@ -514,55 +515,57 @@ func notProven(format string, args ...any) error {
 // between their intact neighbours, both in size and in the hash chain. It returns where in s they go.
 func (r *repair) verifyReplacements(s *segment) (at repairLocation, err error) {
 	defer catchMmapFault(s.path, &err, debug.SetPanicOnFault(true))
-	end := s.endPos.Load()
-	at = repairLocation{startPos: s.before, from: layout.SegmentHeaderSize}
+	end := s.endFilePos.Load()
+	at = repairLocation{startLogPos: s.startLogPos, fromFilePos: layout.SegmentHeaderSize}
 	// Start after the preceding entry, unless the replacements begin the segment.
-	if r.first > s.before.Index+1 {
-		pos, h, err := s.findHeader(r.first-1, end)
+	if r.firstIndex > s.startLogPos.Index+1 {
+		pos, h, err := s.findHeader(r.firstIndex-1, end)
 		if err != nil {
 			return at, err
 		}
-		at.startPos, at.from = h.After(), pos+layout.EntrySize(h.BodyLen)
+		at.startLogPos, at.fromFilePos = h.LogPosAfter(), pos+layout.EntrySize(h.BodyLen)
 	}
-	at.to = at.from
-	// Encode the replacements without writing them, to find where they end: at.to in the file, and p in the log. The
-	// hash chain does not cover a body that compaction has changed, so proveBody checks that against the old header.
+	at.toFilePos = at.fromFilePos
+	// Encode the replacements without writing them, to find where they end: at.toFilePos in the file, and p in the log.
+	// The hash chain does not cover a body that compaction has changed, so checkCompactedBody checks that against the
+	// old header.
 	p, err := r.encode(s, at, func(pos int64, b []byte) error {
-		if at.to += int64(len(b)); at.to > end {
-			return notProven("the entries extend beyond segment %s, which ends with entry %d", s.path, s.last.Index)
+		if at.toFilePos += int64(len(b)); at.toFilePos > end {
+			return notProven("the entries extend beyond segment %s, which ends with entry %d", s.path, s.endLogPos.Index)
 		}
-		return s.proveBody(pos, b)
+		return s.checkCompactedBody(pos, b)
 	})
 	switch {
 	case err != nil:
 		return at, err
-	case at.to == end && p != s.last:
-		return at, notProven("the entries end at %+v, but segment %s ends at %+v", p, s.path, s.last)
-	case at.to == end:
+	case at.toFilePos == end && p != s.endLogPos:
+		return at, notProven("the entries end at %+v, but segment %s ends at %+v", p, s.path, s.endLogPos)
+	case at.toFilePos == end:
 		return at, nil
 	}
 	// The next entry's chain hash covers all earlier entries, so it confirms the replacements.
-	next, err := layout.ParseEntryHeader(s.data[at.to:end], s.seed)
+	next, err := layout.ParseEntryHeader(s.data[at.toFilePos:end], s.seed)
 	if err == nil {
-		err = next.Follows(p)
+		err = next.CheckFollows(p)
 	}
 	if err != nil {
 		return at, fmt.Errorf("%w: the next entry in the log does not follow them: %w",
-			ErrNotProven, s.corrupt(at.to, p.Index+1, p.Offset, err))
+			ErrNotProven, s.corruptionAt(at.toFilePos, p.Index+1, p.Offset, err))
 	}
 	return at, nil
 }
 
-// proveBody checks the body checksum of b, another node's copy of the damaged entry at file position pos. An entry
-// header has two such checksums: of the original body (BornCRC), and of the current one (BodyCRC). The log's running
-// hash proves only BornCRC. So if compaction has changed the body, the local header must be intact and confirm BodyCRC.
-func (s *segment) proveBody(pos int64, b []byte) error {
+// checkCompactedBody checks the body checksum of b, another node's copy of the damaged entry at file position pos. An
+// entry header has two such checksums: of the original body (OriginalBodyCRC), and of the current one (BodyCRC). The
+// log's running hash proves only OriginalBodyCRC. So if compaction has changed the body, the local header must be
+// intact and confirm BodyCRC.
+func (s *segment) checkCompactedBody(pos int64, b []byte) error {
 	h := layout.DecodeEntryHeader(b)
-	if h.BodyCRC == h.BornCRC {
+	if h.BodyCRC == h.OriginalBodyCRC {
 		return nil
 	}
 	own, err := layout.ParseEntryHeader(s.data[pos:], s.seed)
-	if err == nil && own.BodyCRC == h.BodyCRC && own.BornCRC == h.BornCRC {
+	if err == nil && own.BodyCRC == h.BodyCRC && own.OriginalBodyCRC == h.OriginalBodyCRC {
 		return nil
 	}
 	return notProven("entry %d was compacted, but its header in this log does not confirm the new checksum", h.Index)
@@ -584,19 +587,19 @@ func (s *segment) findHeader(index uint64, endPos int64) (pos int64, h layout.En
 			return pos, h, nil
 		case err == nil && h.Index > index:
 			// The scan has passed the wanted entry, so that entry lies in the damage that was skipped last.
-			return 0, h, s.corrupt(bad, index, 0, reason)
-		case err == nil && h.Index > w.At.Index && layout.EntrySize(h.BodyLen) <= endPos-pos:
-			// This is an intact earlier entry. Step over it. w.At is the log position that the scan has reached.
-			w.At = h.After()
+			return 0, h, s.corruptionAt(bad, index, 0, reason)
+		case err == nil && h.Index > w.LogPos.Index && layout.EntrySize(h.BodyLen) <= endPos-pos:
+			// This is an intact earlier entry. Step over it. w.LogPos is the log position that the scan has reached.
+			w.LogPos = h.LogPosAfter()
 			pos += layout.EntrySize(h.BodyLen)
 		default:
 			if err == nil {
-				err = layout.ErrBreak
+				err = layout.ErrOutOfSequence
 			}
 			bad, reason = pos, err
 			// Move pos to the next valid header.
-			w.Resume(pos+layout.EntryAlign, &pos)
+			w.FindNextHeader(pos+layout.EntryAlign, &pos)
 		}
 	}
-	return 0, h, s.corrupt(bad, index, 0, reason)
+	return 0, h, s.corruptionAt(bad, index, 0, reason)
 }

@@ -49,7 +49,7 @@ func TestRepairConcurrently(t *testing.T) {
 			m.whole(m.l)
 		}},
 		"truncation after it": {1, func(m *repairTest) {
-			last := m.segment(1).last.Index
+			last := m.segment(1).endLogPos.Index
 			m.peer = m.peer[:last]
 			require.NoError(t, m.l.TruncateSuffix(last))
 		}, func(m *repairTest, err error) {
@@ -58,7 +58,7 @@ func TestRepairConcurrently(t *testing.T) {
 			m.whole(m.l)
 		}},
 		"truncation in it": {1, func(m *repairTest) {
-			last := m.segment(1).before.Index + 10
+			last := m.segment(1).startLogPos.Index + 10
 			m.peer = m.peer[:last]
 			require.NoError(t, m.l.TruncateSuffix(last))
 		}, func(m *repairTest, err error) {
@@ -70,7 +70,7 @@ func TestRepairConcurrently(t *testing.T) {
 		for _, indexOnly := range []bool{false, true} {
 			t.Run(fmt.Sprint(name, indexOnly), func(t *testing.T) {
 				m := newRepairTest(t, vfs.NewMem(), Options{})
-				i := m.segment(c.segment).before.Index + 4
+				i := m.segment(c.segment).startLogPos.Index + 4
 				entries := m.of(i, i)
 				if indexOnly {
 					entries = nil
@@ -154,7 +154,7 @@ func (c *repairCase) begin(t *testing.T) (m *repairTest, first uint64, entries [
 	}
 	s := m.segment(c.segment)
 	require.Equal(t, c.segment == 1, s.sealed)
-	first = s.before.Index + 4
+	first = s.startLogPos.Index + 4
 	other = IndexRange{first + 8, first + 9}
 	if c.other {
 		m.flip(first+9, 10)
@@ -308,7 +308,7 @@ func TestRepairedIndexIsDurable(t *testing.T) {
 	for _, entries := range []bool{false, true} {
 		m := newRepairTest(t, vfs.NewMem(), Options{})
 		s := m.segment(1)
-		i := s.before.Index + 4
+		i := s.startLogPos.Index + 4
 		m.flip(i, 10)
 		m.flip(i+5, 10)
 		flipByte(t, m.fs, s.index.path, layout.IndexHeaderSize+8)
@@ -332,7 +332,7 @@ func TestRepairedIndexIsDurable(t *testing.T) {
 // TestVerifyDuringRepair repairs a segment before a running Verify reaches it. Verify must read the new copy.
 func TestVerifyDuringRepair(t *testing.T) {
 	m := newRepairTest(t, vfs.NewMem(), Options{})
-	i := m.segment(1).before.Index + 4
+	i := m.segment(1).startLogPos.Index + 4
 	m.flip(3, 70)
 	m.flip(i, 10)
 	m.flip(i+5, 10)
@@ -352,9 +352,9 @@ func TestRepairFullDisk(t *testing.T) {
 	for _, i := range []uint64{3, 99} {
 		m := newRepairTest(t, vfs.NewMem(), Options{})
 		m.flip(i, 10)
-		if m.l.next.ready != nil { // otherwise the copy of the last segment would use it
-			require.NoError(t, m.l.discard(m.l.next.ready))
-			m.l.next.ready = nil
+		if m.l.nextSegment.ready != nil { // otherwise the copy of the last segment would use it
+			require.NoError(t, m.l.discard(m.l.nextSegment.ready))
+			m.l.nextSegment.ready = nil
 		}
 		before := m.contents()
 		full(m.mem)
@@ -464,7 +464,7 @@ func repairOne(t *testing.T, l *Log, rng *rand.Rand) {
 	entries, lease, err := l.ReadEntries(nil, index, index, MaxEntryBytes)
 	require.NoError(t, err)
 	entries[0].Body = bytes.Clone(entries[0].Body)
-	pos, _, err := lease.s.findHeader(index, lease.s.endPos.Load())
+	pos, _, err := lease.s.findHeader(index, lease.s.endFilePos.Load())
 	require.NoError(t, err)
 	lease.Release()
 	flipByte(t, vfs.OS{}, lease.s.path, pos+rng.Int64N(layout.EntryHeaderSize+50))

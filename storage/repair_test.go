@@ -97,7 +97,7 @@ func (mapping *repairTest) segment(i int) *segment {
 func (m *repairTest) flip(index uint64, at int64) {
 	m.t.Helper()
 	s := segmentByIndex(*m.l.segments.Load(), index)
-	pos, h, err := s.findHeader(index, s.endPos.Load())
+	pos, h, err := s.findHeader(index, s.endFilePos.Load())
 	require.NoError(m.t, err)
 	if at < 0 {
 		at += layout.EntryHeaderSize + int64(h.BodyLen)
@@ -127,7 +127,7 @@ func (m *repairTest) contents() map[string][]byte {
 	require.NoError(m.t, err)
 	files := map[string][]byte{}
 	for _, name := range names {
-		if name == layout.StateName || name == lockName || isTemp(name) && m.l.next.ready != nil {
+		if name == layout.StateName || name == lockName || isTemp(name) && m.l.nextSegment.ready != nil {
 			continue
 		}
 		f, err := m.fs.Open(filepath.Join(m.l.dir, name), false)
@@ -164,8 +164,8 @@ func (m *repairTest) bad(l *Log) (bad []uint64) {
 			continue
 		}
 		require.Equal(m.t, want.Body, got[0].Body)
-		require.Equal(m.t, [4]uint64{want.Term, want.Offset, uint64(want.Checksum), uint64(want.Born)},
-			[4]uint64{got[0].Term, got[0].Offset, uint64(got[0].Checksum), uint64(got[0].Born)})
+		require.Equal(m.t, [4]uint64{want.Term, want.Offset, uint64(want.Checksum), uint64(want.OriginalChecksum)},
+			[4]uint64{got[0].Term, got[0].Offset, uint64(got[0].Checksum), uint64(got[0].OriginalChecksum)})
 		lease.Release()
 	}
 	return bad
@@ -208,7 +208,7 @@ func (m *repairTest) whole(l *Log) {
 			}
 			require.Equal(m.t, m.peer[e.Index-1].Body, e.Body)
 		}
-		offset = raw.Next
+		offset = raw.NextOffset
 		lease.Release()
 	}
 	it, err := l.Iterate(0)
@@ -300,50 +300,50 @@ func TestRepair(t *testing.T) {
 	const body = layout.EntryHeaderSize
 	for name, damage := range map[string]func(m *repairTest, s *segment) (first, last uint64){
 		"body": func(m *repairTest, s *segment) (first, last uint64) {
-			i := s.before.Index + 7
+			i := s.startLogPos.Index + 7
 			m.flip(i, body)
 			return i, i
 		},
 		"header": func(m *repairTest, s *segment) (first, last uint64) {
-			i := s.before.Index + 7
+			i := s.startLogPos.Index + 7
 			m.flip(i, 9)
 			return i, i
 		},
 		"length": func(m *repairTest, s *segment) (first, last uint64) {
-			i := s.before.Index + 8
+			i := s.startLogPos.Index + 8
 			m.flip(i, 48)
 			return i, i
 		},
 		"end of the body": func(m *repairTest, s *segment) (first, last uint64) {
-			i := s.before.Index + 9
+			i := s.startLogPos.Index + 9
 			m.flip(i, -1)
 			return i, i
 		},
 		"several": func(m *repairTest, s *segment) (first, last uint64) {
-			i := s.before.Index + 5
+			i := s.startLogPos.Index + 5
 			for k, at := range []int64{1, body + 3, 60, 20, -3, 33} {
 				m.flip(i+5-uint64(k), at) // last entry first, so that flip finds all of them
 			}
 			return i, i + 5
 		},
 		"first": func(m *repairTest, s *segment) (first, last uint64) {
-			i := s.before.Index + 1
+			i := s.startLogPos.Index + 1
 			m.flip(i, 30)
 			return i, i
 		},
 		"last": func(m *repairTest, s *segment) (first, last uint64) {
-			m.flip(s.last.Index, 50)
-			return s.last.Index, s.last.Index
+			m.flip(s.endLogPos.Index, 50)
+			return s.endLogPos.Index, s.endLogPos.Index
 		},
 		"last body": func(m *repairTest, s *segment) (first, last uint64) {
-			m.flip(s.last.Index, -1)
-			return s.last.Index, s.last.Index
+			m.flip(s.endLogPos.Index, -1)
+			return s.endLogPos.Index, s.endLogPos.Index
 		},
 		"all": func(m *repairTest, s *segment) (first, last uint64) {
-			for i := s.last.Index; i > s.before.Index; i-- {
+			for i := s.endLogPos.Index; i > s.startLogPos.Index; i-- {
 				m.flip(i, 1)
 			}
-			return s.before.Index + 1, s.last.Index
+			return s.startLogPos.Index + 1, s.endLogPos.Index
 		},
 	} {
 		for _, policy := range policies {
@@ -384,7 +384,7 @@ func TestRepairOnDisk(t *testing.T) {
 		}
 		unsealed := m.segment(-2)
 		require.False(t, unsealed.sealed)
-		for _, i := range []uint64{5, unsealed.before.Index + 1, unsealed.last.Index, repairEntries + 40} {
+		for _, i := range []uint64{5, unsealed.startLogPos.Index + 1, unsealed.endLogPos.Index, repairEntries + 40} {
 			m.flip(i, 70)
 			m.damaged(i, IndexRange{i, i})
 			require.NoError(t, m.l.Repair(i, m.of(i, i)))
@@ -394,7 +394,7 @@ func TestRepairOnDisk(t *testing.T) {
 		require.True(t, m.segment(-2).sealed)
 		m.reopened()
 		m.whole(m.l)
-		last := m.segment(-2).last.Index
+		last := m.segment(-2).endLogPos.Index
 		require.NoError(t, m.l.TruncateSuffix(last))
 		m.peer = m.peer[:last]
 		require.True(t, m.l.active.sealed)
@@ -423,7 +423,7 @@ func TestRepairTwoRanges(t *testing.T) {
 				m := newRepairTest(t, vfs.NewMem(), Options{})
 				before := m.contents()
 				s := m.segment(which)
-				a, b := IndexRange{s.before.Index + 4, s.before.Index + 4}, IndexRange{s.before.Index + 9, s.before.Index + 10}
+				a, b := IndexRange{s.startLogPos.Index + 4, s.startLogPos.Index + 4}, IndexRange{s.startLogPos.Index + 9, s.startLogPos.Index + 10}
 				for _, i := range []uint64{b.Last, b.First, a.First} {
 					m.flip(i, at)
 				}
@@ -474,9 +474,9 @@ func TestRepairIndex(t *testing.T) {
 			m := newRepairTest(t, vfs.NewMem(), Options{Sync: policy})
 			before := m.contents()
 			s := m.segment(which)
-			for i := range int(s.index.count.Load()) {
+			for i := range int(s.index.pointCount.Load()) {
 				p := s.index.point(i)
-				p.Entry ^= 0x10
+				p.EntryFilePos ^= 0x10
 				p.Put(s.index.data[layout.IndexHeaderSize+i*layout.PointSize:])
 			}
 			bad := m.bad(m.l)
@@ -511,13 +511,13 @@ func TestRepairIndex(t *testing.T) {
 func TestRepairIndexAmongDamage(t *testing.T) {
 	m := newRepairTest(t, vfs.NewMem(), Options{})
 	s := m.segment(1)
-	i := s.before.Index + 6
+	i := s.startLogPos.Index + 6
 	m.flip(i, 50)
-	m.flip(s.last.Index, 1)
+	m.flip(s.endLogPos.Index, 1)
 	s.index.data[layout.IndexHeaderSize+8] ^= 0x40
 	require.NoError(t, m.l.Repair(i, nil))
-	m.damaged(i, IndexRange{i, i}, IndexRange{s.last.Index, s.last.Index})
-	require.NoError(t, m.l.Repair(s.last.Index, m.of(s.last.Index, s.last.Index)))
+	m.damaged(i, IndexRange{i, i}, IndexRange{s.endLogPos.Index, s.endLogPos.Index})
+	require.NoError(t, m.l.Repair(s.endLogPos.Index, m.of(s.endLogPos.Index, s.endLogPos.Index)))
 	require.NoError(t, m.l.Repair(i, m.of(i, i)))
 	m.whole(m.l)
 	m.reopened()
@@ -531,7 +531,7 @@ func TestRepairHeader(t *testing.T) {
 	before := m.contents()
 	flipByte(t, m.fs, m.segment(1).path, 58)
 	flipByte(t, m.fs, m.segment(1).path, m.segment(1).fileSize()-layout.FooterSize+20)
-	i := m.segment(1).last.Index
+	i := m.segment(1).endLogPos.Index
 	m.flip(i, 50)
 	m.damaged(i, IndexRange{i, i})
 	require.NoError(t, m.l.Repair(i, m.of(i, i)))
@@ -544,7 +544,7 @@ func TestRepairHeader(t *testing.T) {
 func TestRepairNotProven(t *testing.T) {
 	m := newRepairTest(t, vfs.NewMem(), Options{})
 	s := m.segment(1)
-	i, last := s.before.Index+4, s.last.Index
+	i, last := s.startLogPos.Index+4, s.endLogPos.Index
 	for _, k := range []uint64{i, i + 1, last} {
 		m.flip(k, 1)
 	}
@@ -575,11 +575,15 @@ func TestRepairNotProven(t *testing.T) {
 		"longer": {i, changed(func(e *Entry) {
 			*e = control(e.Index, e.Term, strings.Repeat("x", 2000))
 		})},
-		"shorter":              {i, changed(func(e *Entry) { *e = control(e.Index, e.Term, "") })},
-		"much too long":        {i, changed(func(e *Entry) { e.Body = make([]byte, MaxEntryBytes+1) })},
-		"checksum":             {i, changed(func(e *Entry) { e.Checksum++ })},
-		"born":                 {i, changed(func(e *Entry) { e.Born++ })},
-		"born with another":    {i, changed(func(e *Entry) { o := same(*e); o.Born = e.Born; *e = o })},
+		"shorter":       {i, changed(func(e *Entry) { *e = control(e.Index, e.Term, "") })},
+		"much too long": {i, changed(func(e *Entry) { e.Body = make([]byte, MaxEntryBytes+1) })},
+		"checksum":      {i, changed(func(e *Entry) { e.Checksum++ })},
+		"born":          {i, changed(func(e *Entry) { e.OriginalChecksum++ })},
+		"born with another": {i, changed(func(e *Entry) {
+			o := same(*e)
+			o.OriginalChecksum = e.OriginalChecksum
+			*e = o
+		})},
 		"index":                {i, changed(func(e *Entry) { e.Index++ })},
 		"out of order":         {i, []Entry{m.peer[i], m.peer[i-1]}},
 		"twice":                {i, []Entry{m.peer[i-1], m.peer[i-1]}},
@@ -617,7 +621,7 @@ func (m *repairTest) unchanged(before map[string][]byte, damage ...IndexRange) {
 func TestRepairCompacted(t *testing.T) {
 	m := newRepairTest(t, vfs.NewMem(), Options{})
 	e := control(m.l.LastPosition().Index+1, 50, "body")
-	e.Born = 77
+	e.OriginalChecksum = 77
 	_, err := m.l.AppendEntries(e).Wait()
 	require.NoError(t, err)
 	m.peer = append(m.peer, e)
@@ -637,7 +641,7 @@ func TestRepairCompacted(t *testing.T) {
 func TestRepairErrors(t *testing.T) {
 	m := newRepairTest(t, vfs.NewMem(), Options{})
 	s := m.segment(1)
-	i := s.before.Index + 4
+	i := s.startLogPos.Index + 4
 	for _, index := range []uint64{0, repairEntries + 1, 1 << 62, 1<<64 - 1} {
 		var missing *IndexError
 		require.ErrorAs(t, m.l.Repair(index, nil), &missing)
@@ -651,13 +655,13 @@ func TestRepairErrors(t *testing.T) {
 	require.ErrorAs(t, err, &e)
 	require.Equal(t, s.path, e.Path)
 	require.Equal(t, i, e.Index)
-	pos, h, err2 := s.findHeader(i-1, s.endPos.Load())
+	pos, h, err2 := s.findHeader(i-1, s.endFilePos.Load())
 	require.NoError(t, err2)
 	require.Equal(t, pos+layout.EntrySize(h.BodyLen), e.Position)
 	require.NotErrorIs(t, err, ErrNotProven)
 	m.unchanged(before, IndexRange{i, i})
 
-	require.NoError(t, m.l.TruncatePrefix(s.last.Index+1))
+	require.NoError(t, m.l.TruncatePrefix(s.endLogPos.Index+1))
 	require.ErrorIs(t, m.l.Repair(i, m.of(i, i)), ErrNoEntry)
 	require.NoError(t, m.l.Close())
 	require.ErrorIs(t, m.l.Repair(repairEntries, m.of(repairEntries, repairEntries)), ErrClosed)
@@ -685,7 +689,7 @@ func TestRepairErrors(t *testing.T) {
 func TestDamaged(t *testing.T) {
 	m := newRepairTest(t, vfs.NewMem(), Options{})
 	s := m.segment(1)
-	i := s.before.Index + 4
+	i := s.startLogPos.Index + 4
 	m.flip(i, 10)
 	want := []IndexRange{{i, i}}
 	for _, c := range []struct {
@@ -695,22 +699,24 @@ func TestDamaged(t *testing.T) {
 		{nil, nil},
 		{&CorruptionError{Path: s.path}, want},
 		{&CorruptionError{Path: s.path, Index: 1, Offset: 1}, want},
-		{&CorruptionError{Path: "gone", Index: s.last.Index}, want},
-		{&CorruptionError{Path: "gone", Index: s.before.Index + 1, Offset: 1}, want},
-		{&CorruptionError{Path: "gone", Index: s.before.Index}, nil},
-		{&CorruptionError{Path: "gone", Index: s.last.Index + 1}, nil},
-		{&CorruptionError{Path: "gone", Index: 1000, Offset: s.before.Offset}, nil},
-		{&CorruptionError{Path: "gone", Offset: s.before.Offset}, want},
-		{&CorruptionError{Path: "gone", Offset: s.last.Offset - 1}, want},
-		{&CorruptionError{Path: "gone", Offset: s.last.Offset}, nil},
+		{&CorruptionError{Path: "gone", Index: s.endLogPos.Index}, want},
+		{&CorruptionError{Path: "gone", Index: s.startLogPos.Index + 1, Offset: 1}, want},
+		{&CorruptionError{Path: "gone", Index: s.startLogPos.Index}, nil},
+		{&CorruptionError{Path: "gone", Index: s.endLogPos.Index + 1}, nil},
+		{&CorruptionError{Path: "gone", Index: 1000, Offset: s.startLogPos.Offset}, nil},
+		{&CorruptionError{Path: "gone", Offset: s.startLogPos.Offset}, want},
+		{&CorruptionError{Path: "gone", Offset: s.endLogPos.Offset - 1}, want},
+		{&CorruptionError{Path: "gone", Offset: s.endLogPos.Offset}, nil},
 		{&CorruptionError{Path: "gone", Offset: 1 << 60}, nil},
 	} {
 		got, err := m.l.Damaged(c.e)
 		require.NoError(t, err)
 		require.Equal(t, c.want, got, "%v", c.e)
 	}
-	require.NoError(t, m.l.TruncatePrefix(s.last.Index+1))
-	for _, e := range []*CorruptionError{{Path: s.path, Index: i, Offset: s.before.Offset}, {Path: s.path, Offset: 1}} {
+	require.NoError(t, m.l.TruncatePrefix(s.endLogPos.Index+1))
+	for _, e := range []*CorruptionError{
+		{Path: s.path, Index: i, Offset: s.startLogPos.Offset}, {Path: s.path, Offset: 1},
+	} {
 		got, err := m.l.Damaged(e)
 		require.NoError(t, err)
 		require.Empty(t, got)
@@ -731,11 +737,11 @@ func TestDamaged(t *testing.T) {
 func TestReadDuringRepair(t *testing.T) {
 	m := newRepairTest(t, vfs.NewMem(), Options{})
 	s := m.segment(1)
-	i := s.before.Index + 4
+	i := s.startLogPos.Index + 4
 	entries, lease, err := m.l.ReadEntries(nil, i-2, i-1, MaxEntryBytes)
 	require.NoError(t, err)
 	var its []*Iterator
-	for _, offset := range []uint64{0, m.peer[i-3].Offset, s.before.Offset} {
+	for _, offset := range []uint64{0, m.peer[i-3].Offset, s.startLogPos.Offset} {
 		it, err := m.l.Iterate(offset)
 		require.NoError(t, err)
 		require.True(t, it.Next())
@@ -773,8 +779,8 @@ func TestRepairDurableIndex(t *testing.T) {
 		lease.Release()
 		return e[0].DurableIndex
 	}
-	durable := m.l.durable.Load()
-	require.Equal(t, m.segment(2).last.Index, durable)
+	durable := m.l.durableIndex.Load()
+	require.Equal(t, m.segment(2).endLogPos.Index, durable)
 	require.NoError(t, m.l.Repair(7, m.of(7, 8)))
 	require.NoError(t, m.l.Repair(98, m.of(98, 99)))
 	require.EqualValues(t, 6, durableIndex(7))

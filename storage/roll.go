@@ -28,46 +28,46 @@ const (
 	firstSegmentBytes = 1 << 20
 )
 
-// nextSize returns the file size for the next segment: four times that of the active one, but at most
+// nextSegmentBytes returns the file size for the next segment: four times that of the active one, but at most
 // Options.SegmentBytes. So a small log takes little space, and a large log has few segments. If there is no active
 // segment, or it is nearly empty, the size starts again at firstSegmentBytes. l.mu is held.
-func (l *Log) nextSize() int64 {
-	if l.tail.limit == 0 || l.tail.nearlyEmpty() {
+func (l *Log) nextSegmentBytes() int64 {
+	if l.tail.maxFilePos == 0 || l.tail.nearlyEmpty() {
 		return min(firstSegmentBytes, l.opts.SegmentBytes)
 	}
-	// The active file's size is tail.limit plus the space that is reserved for footers.
-	return min(max(firstSegmentBytes, 4*(l.tail.limit+2*layout.FooterSize)), l.opts.SegmentBytes)
+	// The active file's size is tail.maxFilePos plus the space that is reserved for footers.
+	return min(max(firstSegmentBytes, 4*(l.tail.maxFilePos+2*layout.FooterSize)), l.opts.SegmentBytes)
 }
 
 // nearlyEmpty reports whether less than a sixteenth of the active segment is used.
-func (t *tail) nearlyEmpty() bool { return t.pos < t.limit/16 }
+func (t *tail) nearlyEmpty() bool { return t.filePos < t.maxFilePos/16 }
 
-// newSize returns the file size for a new segment that must hold at least entryBytes. It prefers the size of the
-// preallocated file, so that this file can be used. l.mu is held.
-func (l *Log) newSize(entryBytes int64) int64 {
-	if l.next.ready != nil && l.next.ready.fileSize() >= layout.SizeFor(entryBytes) {
-		return l.next.ready.fileSize()
+// newSegmentBytes returns the file size for a new segment that must hold at least entryBytes. It prefers the size of
+// the preallocated file, so that this file can be used. l.mu is held.
+func (l *Log) newSegmentBytes(entryBytes int64) int64 {
+	if l.nextSegment.ready != nil && l.nextSegment.ready.fileSize() >= layout.SegmentSizeFor(entryBytes) {
+		return l.nextSegment.ready.fileSize()
 	}
-	return max(l.nextSize(), layout.SizeFor(entryBytes))
+	return max(l.nextSegmentBytes(), layout.SegmentSizeFor(entryBytes))
 }
 
 // nextSegment tracks the file that is preallocated in the background, so that rolling to a new segment is fast.
 type nextSegment struct {
-	ready     *segment     // made by preallocateSegment; nil if there is no prepared file
-	preparing bool         // a task is preparing one
-	retry     backoff      // delays the next attempt after a failure
-	groups    int64        // writes to the active segment; if they are small, the next file may be filled with zeros
-	temps     atomic.Int64 // counter that gives each temporary file a unique name
+	ready           *segment     // made by preallocateSegment; nil if there is no prepared file
+	preparing       bool         // a task is preparing one
+	retry           backoff      // delays the next attempt after a failure
+	writesSinceRoll int64        // writes to the active segment; if they are small, the next file may be filled with zeros
+	tempFileCounter atomic.Int64 // counter that gives each temporary file a unique name
 }
 
 // takePreallocated hands the preallocated next segment to the caller if its file has size bytes, and otherwise returns
 // nil. l.mu is held.
 func (l *Log) takePreallocated(size int64) *segment {
-	s := l.next.ready
+	s := l.nextSegment.ready
 	if s == nil || s.fileSize() != size {
 		return nil
 	}
-	l.next.ready = nil
+	l.nextSegment.ready = nil
 	return s
 }
 
@@ -75,7 +75,7 @@ func (l *Log) takePreallocated(size int64) *segment {
 // header is not written yet, and its files have temporary names. After an error no file is left.
 func (l *Log) newSegment(g *writeGroup) (s *segment, err error) {
 	l.mu.Lock()
-	s = l.takePreallocated(g.newSize)
+	s = l.takePreallocated(g.newSegmentBytes)
 	behind := len(l.unsealed()) >= maxUnsealed
 	l.mu.Unlock()
 	if behind {
@@ -85,16 +85,16 @@ func (l *Log) newSegment(g *writeGroup) (s *segment, err error) {
 	if s == nil {
 		// No file was prepared in the background. Create one now, requiring no spare disk space (0) and no zero fill
 		// (false).
-		if s, err = l.preallocateSegment(g.newSize, 0, false); err != nil {
+		if s, err = l.preallocateSegment(g.newSegmentBytes, 0, false); err != nil {
 			return nil, err
 		}
 	}
 	// The segment begins where the log ended before g. Seed is the initial CRC value for its entry headers.
 	s.initFromHeader(layout.SegmentHeader{
-		Before: g.tailBefore.logPos, Created: l.opts.Executor.Now().UnixMilli(), Seed: g.newSeed,
+		StartLogPos: g.tailBefore.logPos, Created: l.opts.Executor.Now().UnixMilli(), Seed: g.newSegmentSeed,
 	})
 	// Start an empty in-memory index of each partition's batches.
-	s.partitions.live.Store(newLiveRows(len(s.data)))
+	s.partitionIndex.active.Store(newActiveBatchIndex(len(s.data)))
 	return s, nil
 }
 
@@ -147,18 +147,18 @@ func (l *Log) activate(s *segment) {
 	l.active = s
 	// l.tail describes the segment that the next append will go to, which may already be a later one. If it is s, note
 	// whether the file was filled with zeros in advance, which makes appends faster.
-	if l.tail.start == s.before {
-		l.tail.unfilled = !s.prefilled
+	if l.tail.segmentStart == s.startLogPos {
+		l.tail.notPrefilled = !s.prefilled
 	}
-	l.publishNext(s)
+	l.publishNewSegment(s)
 	l.stats.counts.Rolls++
-	l.next.groups = 0 // counts the writes to the active segment
+	l.nextSegment.writesSinceRoll = 0
 	if old != nil && !old.sealed {
 		l.background(0, l.sealRolled)
 	}
 	l.mu.Unlock()
 	if hook := l.opts.Events.Rolled; hook != nil {
-		hook(RollEvent{Path: s.path, FirstOffset: s.before.Offset})
+		hook(RollEvent{Path: s.path, FirstOffset: s.startLogPos.Offset})
 	}
 }
 
@@ -167,20 +167,20 @@ func (l *Log) activate(s *segment) {
 // Options.SegmentAge, a roll can come at any time, so a small file is prepared at once and replaced by a larger one
 // later. l.mu is held.
 func (l *Log) prepareNext() {
-	if l.next.preparing || l.opts.SegmentAge == 0 && l.tail.nearlyEmpty() {
+	if l.nextSegment.preparing || l.opts.SegmentAge == 0 && l.tail.nearlyEmpty() {
 		return
 	}
-	size := l.nextSize()
+	size := l.nextSegmentBytes()
 	// Keep a prepared file if it is large enough, or if queued appends are about to use it.
-	haveFile := l.next.ready != nil && (l.next.ready.fileSize() >= size || l.rollQueued())
-	if haveFile || !l.next.retry.due(l.opts.Executor) {
+	haveFile := l.nextSegment.ready != nil && (l.nextSegment.ready.fileSize() >= size || l.rollQueued())
+	if haveFile || !l.nextSegment.retry.due(l.opts.Executor) {
 		return
 	}
-	l.next.preparing = true
+	l.nextSegment.preparing = true
 	// Prefill the file with zeros if the average write (bytes so far / number of writes) is at most a page: small
 	// writes are faster if their pages are already cached. Under SyncAlways, zeroAhead writes the zeros bit by bit
 	// instead.
-	fill := !l.opts.Sync.always() && l.next.groups > 0 && l.tail.pos/l.next.groups <= pageSize
+	fill := !l.opts.Sync.always() && l.nextSegment.writesSinceRoll > 0 && l.tail.filePos/l.nextSegment.writesSinceRoll <= pageSize
 	l.background(0, func() {
 		// No append needs the file yet, so give up unless size/4 bytes stay free. The cleaner needs room to rewrite
 		// segments, which is how disk space is freed.
@@ -196,27 +196,29 @@ func (l *Log) prepareNext() {
 func (l *Log) setPreallocated(s *segment, err error) (unused *segment) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	l.next.preparing = false
+	l.nextSegment.preparing = false
 	switch {
 	case errors.Is(err, ErrClosed):
 	case err != nil:
 		// The append that needs the segment will try again, and report the error.
-		if l.next.retry.wait == 0 { // warn only about the first failure in a row
+		if l.nextSegment.retry.wait == 0 { // warn only about the first failure in a row
 			l.opts.Logger.Warn("could not prepare the next segment", "dir", l.dir, "err", err)
 		}
-		l.next.retry.failed(l.opts.Executor.Now())
-	case l.next.ready != nil && l.rollQueued():
+		l.nextSegment.retry.failed(l.opts.Executor.Now())
+	case l.nextSegment.ready != nil && l.rollQueued():
 		unused = s // queued appends are about to start a segment, and rely on the earlier file
 	default:
-		unused, l.next.ready, l.next.retry = l.next.ready, s, backoff{}
+		unused, l.nextSegment.ready, l.nextSegment.retry = l.nextSegment.ready, s, backoff{}
 	}
 	return unused
 }
 
-// rollQueued reports whether the next entry goes to a segment that has yet to be created. l.tail.start is the log
-// position at which that entry's segment begins, and l.active.before is where the newest existing one does. l.mu is
-// held.
-func (l *Log) rollQueued() bool { return l.active == nil || l.active.before != l.tail.start }
+// rollQueued reports whether the next entry goes to a segment that has yet to be created. l.tail.segmentStart is the
+// log position at which that entry's segment begins, and l.active.startLogPos is where the newest existing one does.
+// l.mu is held.
+func (l *Log) rollQueued() bool {
+	return l.active == nil || l.active.startLogPos != l.tail.segmentStart
+}
 
 // backoff spaces out the attempts of an operation that fails. The zero value means that the last attempt did not fail.
 type backoff struct {
@@ -234,7 +236,7 @@ func (b *backoff) failed(now time.Time) {
 
 // tempName returns a new name for a temporary file.
 func (l *Log) tempName() string {
-	return l.path(tempPrefix + strconv.FormatInt(l.next.temps.Add(1), 10) + tempSuffix)
+	return l.path(tempPrefix + strconv.FormatInt(l.nextSegment.tempFileCounter.Add(1), 10) + tempSuffix)
 }
 
 // isTemp reports whether name has the form that tempName returns.
@@ -255,10 +257,10 @@ func (l *Log) preallocateSegment(size, minFreeBytes int64, fill bool) (*segment,
 	if err != nil {
 		return nil, err
 	}
-	s := l.segmentIn(f, path)
+	s := l.segmentForFile(f, path)
 	s.prefilled = fill
 	if err = allocateLeaving(f, size, minFreeBytes); err == nil && fill {
-		err = l.fill(f, size)
+		err = l.fillWithZeros(f, size)
 	}
 	if err == nil {
 		s.index, err = createIndex(l.fs, l.tempName(), indexCapacity(size, l.opts.IndexInterval))
@@ -284,8 +286,8 @@ func allocateLeaving(f vfs.File, size, minFreeBytes int64) error {
 	return f.Truncate(size)
 }
 
-// fill writes zeros to the whole file of a new segment.
-func (l *Log) fill(f vfs.File, size int64) error {
+// fillWithZeros writes zeros to the whole file of a new segment.
+func (l *Log) fillWithZeros(f vfs.File, size int64) error {
 	chunk := zeroChunk
 	if l.opts.Sync.never {
 		// Appends will go through a memory mapping. Large writes let Linux use huge pages, which saves page faults.
@@ -319,7 +321,7 @@ func (l *Log) sealBeforeActive() {
 		}
 		l.mu.Lock()
 		l.exclusiveIO = false
-		l.changed.Broadcast()
+		l.stateChanged.Broadcast()
 		if err != nil {
 			// Later appends return the error.
 			_ = l.fail(fmt.Errorf("seal %s: %w", s.path, err))
@@ -328,14 +330,14 @@ func (l *Log) sealBeforeActive() {
 		s.sealed = true
 		l.stats.counts.Seals++
 		l.scheduleSummaries(summarizeAfter)
-		l.markDurable(s.last.Index)
+		l.markDurable(s.endLogPos.Index)
 	}
 }
 
 // seal makes all entries of s durable, completes the index, writes the footer and truncates the file after it. Nothing
 // is appended to s afterwards.
 func (l *Log) seal(s *segment) error {
-	if err := l.timedSync(s, s.endPos.Load()); err != nil {
+	if err := l.timedSync(s, s.endFilePos.Load()); err != nil {
 		return err
 	}
 	if err := s.index.seal(s.indexHeader()); err != nil {
@@ -344,7 +346,7 @@ func (l *Log) seal(s *segment) error {
 	if err := s.writeFooter(s.footerPosition()); err != nil {
 		return err
 	}
-	if s.footerPos > 0 {
+	if s.footerFilePos > 0 {
 		// An earlier truncation has put a footer at the very end of the file, to mark where the valid entries end.
 		// Truncate below cuts that footer off, so the new one must be durable first.
 		if err := s.file.Sync(); err != nil {
@@ -360,12 +362,12 @@ func (l *Log) seal(s *segment) error {
 	if err := s.file.Sync(); err != nil {
 		return err
 	}
-	l.sealPartitions(s) // save the index of each partition's batches
+	l.sealPartitionIndex(s) // save the index of each partition's batches
 	return s.closeFiles()
 }
 
 // writeFooter writes the segment's footer to position at.
 func (s *segment) writeFooter(at int64) error {
-	_, err := s.file.WriteAt(s.ownFooter().Encode(), at)
+	_, err := s.file.WriteAt(s.makeFooter().Encode(), at)
 	return err
 }

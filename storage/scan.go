@@ -49,13 +49,13 @@ func (l *Log) PartitionEnds(
 func (l *Log) acquireNext(after, last uint64) (s *segment, end uint64, err error) {
 	for !l.closeCalled.Load() {
 		segments := *l.segments.Load()
-		n := max(0, sort.Search(len(segments), func(i int) bool { return segments[i].before.Index > after })-1)
-		if n == len(segments) || segments[n].before.Index >= last {
+		n := max(0, sort.Search(len(segments), func(i int) bool { return segments[i].startLogPos.Index > after })-1)
+		if n == len(segments) || segments[n].startLogPos.Index >= last {
 			return nil, 0, nil
 		}
 		end = last
 		if n+1 < len(segments) {
-			end = min(last, segments[n+1].before.Index)
+			end = min(last, segments[n+1].startLogPos.Index)
 		}
 		if err := segments[n].pin(); err == nil {
 			return segments[n], end, nil
@@ -86,7 +86,7 @@ func (l *Log) partitionEnds(
 	}
 	newest := rows.newest(from, to, wanted)
 	// The index has only base offsets, so the batches must be read. Do that in file order.
-	slices.SortFunc(newest, func(a, b layout.PartitionRow) int { return cmp.Compare(a.Position, b.Position) })
+	slices.SortFunc(newest, func(a, b layout.PartitionRow) int { return cmp.Compare(a.FilePos, b.FilePos) })
 	for _, r := range newest {
 		body, err := s.batchAt(&r, to)
 		var h batch.Header
@@ -96,7 +96,7 @@ func (l *Log) partitionEnds(
 		if err != nil {
 			return s.corruptBatch(&r, err)
 		}
-		visit(r.Partition, r.Offset+uint64(h.LastOffsetDelta)+1)
+		visit(r.Partition, r.BaseOffset+uint64(h.LastOffsetDelta)+1)
 	}
 	return nil
 }
@@ -105,7 +105,7 @@ func (l *Log) partitionEnds(
 func (r partitionRows) newest(from, to int64, wanted func(partition uint32) bool) (out []layout.PartitionRow) {
 	for i := range r.count() {
 		row := r.row(i)
-		if at := int64(row.Position); at < from || at >= to {
+		if at := int64(row.FilePos); at < from || at >= to {
 			continue
 		}
 		// The rows are sorted by partition and offset, so a later row replaces the previous one of its partition.
@@ -131,7 +131,7 @@ func (l *Log) StartForSize(partition uint32, endOffset uint64, minBytes int64) (
 			break
 		}
 		for _, r := range slices.Backward(rows) {
-			start, minBytes = r.Offset, minBytes-int64(r.Length)
+			start, minBytes = r.BaseOffset, minBytes-int64(r.Length)
 			if minBytes <= 0 {
 				return start, nil
 			}
@@ -160,11 +160,11 @@ func (l *Log) PartitionBytes(partition uint32, start, end uint64) (bytes int64, 
 			break
 		}
 		for _, r := range rows {
-			if r.Offset >= start {
+			if r.BaseOffset >= start {
 				bytes += int64(r.Length)
 			}
 		}
-		end = rows[0].Offset
+		end = rows[0].BaseOffset
 	}
 	return bytes, nil
 }
@@ -175,30 +175,30 @@ func (l *Log) PartitionBytes(partition uint32, start, end uint64) (bytes int64, 
 func (l *Log) rowsBefore(partition uint32, endOffset uint64) (out []layout.PartitionRow, err error) {
 	s, err := l.readConsistent(func() (*segment, error) {
 		search := partitionSearch{
-			log: l, segments: *l.segments.Load(), partition: partition, offset: endOffset - 1, limit: 1,
+			log: l, segments: *l.segments.Load(), partition: partition, offset: endOffset - 1, maxBatches: 1,
 		}
 		err := search.run()
-		return search.best, err
+		return search.bestSegment, err
 	})
 	defer Lease{s}.Release()
 	if err != nil || s == nil {
 		return nil, err
 	}
 	err = l.eachRow(s, partition, 0, func(r layout.PartitionRow) bool {
-		if r.Offset < endOffset {
+		if r.BaseOffset < endOffset {
 			out = append(out, r)
 		}
-		return r.Offset < endOffset
+		return r.BaseOffset < endOffset
 	})
 	return out, err
 }
 
-// VisitRows calls visit for each batch in the segment that holds the entry with this index, with the offset of its
-// first record and its length. The batches are sorted by partition and offset. VisitRows reads the partition index
-// only.
+// VisitBatchSizes calls visit for each batch in the segment that holds the entry with this index, with the offset of
+// its first record and its length. The batches are sorted by partition and offset. VisitBatchSizes reads the partition
+// index only.
 //
 // Errors: *IndexError if the log has no such segment; *CorruptionError, *FaultError, ErrClosed.
-func (l *Log) VisitRows(index uint64, visit func(partition uint32, offset uint64, bytes int)) error {
+func (l *Log) VisitBatchSizes(index uint64, visit func(partition uint32, offset uint64, bytes int)) error {
 	return l.scanSegment(index, func(s *segment) error { return l.visitRows(s, visit) })
 }
 
@@ -219,14 +219,14 @@ func (l *Log) scanSegment(index uint64, scan func(s *segment) error) error {
 // visitRows calls visit for each batch that the partition index of s lists.
 func (l *Log) visitRows(s *segment, visit func(partition uint32, offset uint64, bytes int)) (err error) {
 	defer catchMmapFault(s.path, &err, debug.SetPanicOnFault(true))
-	end := s.endPos.Load() // before the rows, so that there is a row for each batch before end
+	end := s.endFilePos.Load() // before the rows, so that there is a row for each batch before end
 	rows, err := l.allRows(s)
 	if err != nil {
 		return err
 	}
 	for ; len(rows) > 0; rows = rows[layout.PartitionRowSize:] {
-		if r := layout.ParsePartitionRow(rows); int64(r.Position) < end {
-			visit(r.Partition, r.Offset, int(r.Length))
+		if r := layout.ParsePartitionRow(rows); int64(r.FilePos) < end {
+			visit(r.Partition, r.BaseOffset, int(r.Length))
 		}
 	}
 	return nil
@@ -261,20 +261,20 @@ func (l *Log) ReadBatches(index uint64, visit func(index uint64, r batch.Row, bo
 func (l *Log) readAll(
 	s *segment, source *layout.Source, visit func(h layout.EntryHeader, body []byte) error,
 ) (Position, error) {
-	w, done := l.walkFile(s, s.endPos.Load(), source)
+	w, done := l.walkFile(s, s.endFilePos.Load(), source)
 	defer done()
-	for pos := int64(layout.SegmentHeaderSize); pos < w.Limit; {
+	for pos := int64(layout.SegmentHeaderSize); pos < w.MaxFilePos; {
 		h, body, err := w.EntryAt(pos)
 		if err != nil {
-			return w.At, s.corrupt(pos, w.At.Index+1, w.At.Offset, err)
+			return w.LogPos, s.corruptionAt(pos, w.LogPos.Index+1, w.LogPos.Offset, err)
 		}
 		if err := visit(h, body); err != nil {
-			return w.At, err
+			return w.LogPos, err
 		}
-		w.At = h.After()
+		w.LogPos = h.LogPosAfter()
 		pos += layout.EntrySize(h.BodyLen)
 	}
-	return w.At, nil
+	return w.LogPos, nil
 }
 
 // seek scans and verifies entry headers, starting at file position pos, until match returns true. It returns the
@@ -283,11 +283,11 @@ func (l *Log) readAll(
 func (s *segment) seek(
 	pos int64, match func(pos int64, h *layout.EntryHeader) bool,
 ) (int64, layout.EntryHeader, error) {
-	end := s.endPos.Load()
+	end := s.endFilePos.Load()
 	for pos < end {
 		h, err := layout.ParseEntryHeader(s.data[pos:end], s.seed)
 		if err != nil {
-			return 0, h, s.corrupt(pos, 0, s.before.Offset, err)
+			return 0, h, s.corruptionAt(pos, 0, s.startLogPos.Offset, err)
 		}
 		if match(pos, &h) {
 			return pos, h, nil
@@ -301,17 +301,17 @@ func (s *segment) seek(
 // returns the position after the last entry.
 func (s *segment) entryAfter(index uint64) (int64, layout.EntryHeader, error) {
 	from := int64(layout.SegmentHeaderSize)
-	if index > s.before.Index {
+	if index > s.startLogPos.Index {
 		// Start at the nearest entry in the sparse index, which counts from the segment's first entry.
-		from = s.index.findIndex(uint32(min(index-s.before.Index-1, math.MaxUint32)))
+		from = s.index.scanPosForIndex(uint32(min(index-s.startLogPos.Index-1, math.MaxUint32)))
 	}
 	return s.seek(from, func(_ int64, h *layout.EntryHeader) bool { return h.Index > index })
 }
 
 // allRows returns the whole partition index of s: one row for each batch, sorted by partition and offset.
 func (l *Log) allRows(s *segment) (partitionRows, error) {
-	if live := s.partitions.live.Load(); live != nil {
+	if live := s.partitionIndex.active.Load(); live != nil {
 		return live.sort(), nil
 	}
-	return l.selectRows(s, (*sortedRows).all)
+	return l.selectRows(s, (*sealedBatchIndex).all)
 }

@@ -109,7 +109,7 @@ func (m *partitionModel) checkScans(l *Log) {
 	}
 }
 
-// checkRows compares VisitRows with the batches of a segment.
+// checkRows compares VisitBatchSizes with the batches of a segment.
 func (m *partitionModel) checkRows(l *Log, index uint64, batches []scanned) {
 	m.t.Helper()
 	type row struct {
@@ -127,7 +127,7 @@ func (m *partitionModel) checkRows(l *Log, index uint64, batches []scanned) {
 		}
 		return int(a.offset) - int(b.offset)
 	})
-	require.NoError(m.t, l.VisitRows(index, func(partition uint32, offset uint64, bytes int) {
+	require.NoError(m.t, l.VisitBatchSizes(index, func(partition uint32, offset uint64, bytes int) {
 		got = append(got, row{partition, offset, bytes})
 	}))
 	require.Equal(m.t, want, got)
@@ -177,7 +177,7 @@ func TestScanCleaned(t *testing.T) {
 			if sealed := l.Sealed(); len(sealed) > 0 {
 				from := rng.IntN(len(sealed))
 				to := from + rng.IntN(len(sealed)-from)
-				m.clean(l, sealed[from].Before.Index, sealed[to].Last.Index)
+				m.clean(l, sealed[from].StartLogPos.Index, sealed[to].EndLogPos.Index)
 			}
 			m.checkScans(l)
 		}
@@ -266,15 +266,15 @@ func TestScanDamage(t *testing.T) {
 	require.ErrorAs(t, l.PartitionEnds(0, 6, all, func(uint32, uint64) {}), &damage)
 	require.EqualValues(t, 6, damage.Index)
 	require.NoError(t, l.PartitionEnds(0, 7, all, func(uint32, uint64) {}))
-	require.NoError(t, l.VisitRows(1, func(uint32, uint64, int) {}))
+	require.NoError(t, l.VisitBatchSizes(1, func(uint32, uint64, int) {}))
 
 	stop := errors.New("stop")
 	require.ErrorIs(t, l.ReadBatches(1, func(uint64, batch.Row, []byte) error { return stop }), stop)
 	require.ErrorIs(t, l.ReadBatches(0, nil), ErrNoEntry)
-	require.ErrorIs(t, l.VisitRows(0, nil), ErrNoEntry)
+	require.ErrorIs(t, l.VisitBatchSizes(0, nil), ErrNoEntry)
 	require.NoError(t, l.Close())
 	require.ErrorIs(t, l.ReadBatches(1, nil), ErrClosed)
-	require.ErrorIs(t, l.VisitRows(1, nil), ErrClosed)
+	require.ErrorIs(t, l.VisitBatchSizes(1, nil), ErrClosed)
 	require.ErrorIs(t, l.PartitionEnds(0, 1, all, nil), ErrClosed)
 	_, err = l.StartForSize(1, 5, 0)
 	require.ErrorIs(t, err, ErrClosed)
@@ -326,15 +326,15 @@ func BenchmarkScan(b *testing.B) {
 	b.Run("ReadBatches", func(b *testing.B) {
 		b.SetBytes(512 << 20)
 		for b.Loop() {
-			for _, p := range l.Starts() {
+			for _, p := range l.SegmentStarts() {
 				require.NoError(b, l.ReadBatches(p.Index+1, func(uint64, batch.Row, []byte) error { return nil }))
 			}
 		}
 	})
 	b.Run("VisitRows", func(b *testing.B) {
 		for b.Loop() {
-			for _, p := range l.Starts() {
-				require.NoError(b, l.VisitRows(p.Index+1, func(uint32, uint64, int) {}))
+			for _, p := range l.SegmentStarts() {
+				require.NoError(b, l.VisitBatchSizes(p.Index+1, func(uint32, uint64, int) {}))
 			}
 		}
 	})

@@ -26,38 +26,38 @@ type segment struct {
 	mapState
 	damageFound atomic.Bool // damage was found in it, so indexes that span many segments (summaries) leave it out
 
-	resident   residency      // which pages of mapping were recently loaded from the disk
-	partitions partitionIndex // locates each partition's batches
+	cachedPages    pageCacheTracker // which pages of mapping were recently loaded from the disk
+	partitionIndex partitionIndex   // locates each partition's batches
 
 	storedSeed uint32      // a random number from the file's header
 	seed       layout.Seed // derived from storedSeed; the initial value of each entry header's checksum
 	// cleaned says that entries, batches and records may be missing: see [Log.Clean]. Such a segment is always sealed.
-	cleaned bool
-	before  Position     // log position before the first entry
-	endPos  atomic.Int64 // file position after the last readable entry
+	cleaned     bool
+	startLogPos Position     // log position before the first entry
+	endFilePos  atomic.Int64 // file position after the last readable entry
 	// verifiedBodies marks the large entries whose checksums need not be verified again. An entry at file position pos
-	// has bit pos/checkedBlock.
+	// has bit pos/verifyOnceBytes.
 	verifiedBodies bitSet
-	// uniform has bit i set if all records between the index points i and i+1 have the same size.
-	uniform bitSet
+	// equalSizeRanges has bit i set if all records between the index points i and i+1 have the same size.
+	equalSizeRanges bitSet
 
 	// maxTime is the largest timestamp of its records, or layout.NoTime if it has no records.
-	maxTime   atomic.Int64
-	created   int64 // when it was created, in Unix milliseconds
-	size      int64 // of the file when it was first mapped
-	prefilled bool  // this process has filled the file with zeros
-	// footerPos is the file position of the footer, or 0 if it is simply the next sector after the last entry. It is
-	// always set after a truncation: the segment then gets no more appends, and the footer goes after the truncated
+	maxTime       atomic.Int64
+	createdMillis int64 // when it was created, in Unix milliseconds
+	size          int64 // of the file when it was first mapped
+	prefilled     bool  // this process has filled the file with zeros
+	// footerFilePos is the file position of the footer, or 0 if it is simply the next sector after the last entry. It
+	// is always set after a truncation: the segment then gets no more appends, and the footer goes after the truncated
 	// entries.
-	footerPos int64
+	footerFilePos int64
 
 	// Only the goroutine that writes appends accesses these without Log.mu.
-	last   Position // after the last entry
-	sealed bool
+	endLogPos Position // after the last entry
+	sealed    bool
 }
 
 // firstIndex returns the index of the segment's first entry, which is also the name of its files.
-func (s *segment) firstIndex() uint64 { return s.before.Index + 1 }
+func (s *segment) firstIndex() uint64 { return s.startLogPos.Index + 1 }
 
 // openSegmentFile maps an existing segment file, and reads its header and its footer, if it has one. It does not open
 // the index.
@@ -73,7 +73,7 @@ func (l *Log) openSegmentFile(path string, writable bool) (*segment, error) {
 	if size < layout.SegmentHeaderSize || size > math.MaxUint32 {
 		return nil, errors.Join(fmt.Errorf("%s: %d bytes: %w", path, size, layout.ErrNoSegment), f.Close())
 	}
-	s := l.segmentIn(f, path)
+	s := l.segmentForFile(f, path)
 	if err := s.mapFile(size); err != nil {
 		return nil, errors.Join(err, s.release())
 	}
@@ -86,10 +86,10 @@ func (l *Log) openSegmentFile(path string, writable bool) (*segment, error) {
 	if at := size - layout.FooterSize; at >= layout.SegmentHeaderSize {
 		f, err := layout.ParseFooter(s.data[at:], at)
 		if err == nil {
-			s.endPos.Store(f.End)
-			s.last = f.Last
+			s.endFilePos.Store(f.EndFilePos)
+			s.endLogPos = f.EndLogPos
 			s.maxTime.Store(f.MaxTime)
-			s.footerPos, s.sealed = at, true
+			s.footerFilePos, s.sealed = at, true
 		} else if errors.Is(err, ErrVersion) {
 			return nil, errors.Join(fmt.Errorf("%s: %w", path, err), s.release())
 		}
@@ -97,8 +97,8 @@ func (l *Log) openSegmentFile(path string, writable bool) (*segment, error) {
 	return s, nil
 }
 
-// segmentIn returns a segment for a file that is not mapped yet, with one reference, which the log holds.
-func (l *Log) segmentIn(f vfs.File, path string) *segment {
+// segmentForFile returns a segment for a file that is not mapped yet, with one reference, which the log holds.
+func (l *Log) segmentForFile(f vfs.File, path string) *segment {
 	s := &segment{log: l, path: path, file: f}
 	s.hasLogRef = true
 	s.maxTime.Store(layout.NoTime)
@@ -122,23 +122,23 @@ func (s *segment) mapFile(size int64) error {
 
 // initFromHeader sets the fields that the segment's header determines.
 func (s *segment) initFromHeader(h layout.SegmentHeader) {
-	s.before, s.last, s.created, s.storedSeed, s.seed = h.Before, h.Before, h.Created, h.Seed, layout.NewSeed(h.Seed)
+	s.startLogPos, s.endLogPos, s.createdMillis, s.storedSeed, s.seed = h.StartLogPos, h.StartLogPos, h.Created, h.Seed, layout.NewSeed(h.Seed)
 	s.cleaned = h.Flags&layout.FlagCleaned != 0
-	s.endPos.Store(layout.SegmentHeaderSize)
+	s.endFilePos.Store(layout.SegmentHeaderSize)
 }
 
-// ownHeader returns the segment's header, made from memory and not read from the file.
-func (s *segment) ownHeader() layout.SegmentHeader {
-	h := layout.SegmentHeader{Before: s.before, Created: s.created, Seed: s.storedSeed}
+// makeHeader returns the segment's header, made from memory and not read from the file.
+func (s *segment) makeHeader() layout.SegmentHeader {
+	h := layout.SegmentHeader{StartLogPos: s.startLogPos, Created: s.createdMillis, Seed: s.storedSeed}
 	if s.cleaned {
 		h.Flags = layout.FlagCleaned
 	}
 	return h
 }
 
-// ownFooter returns the segment's footer, made from memory. No entry may be added meanwhile.
-func (s *segment) ownFooter() layout.Footer {
-	return layout.Footer{End: s.endPos.Load(), Last: s.last, MaxTime: s.maxTime.Load()}
+// makeFooter returns the segment's footer, made from memory. No entry may be added meanwhile.
+func (s *segment) makeFooter() layout.Footer {
+	return layout.Footer{EndFilePos: s.endFilePos.Load(), EndLogPos: s.endLogPos, MaxTime: s.maxTime.Load()}
 }
 
 // indexPath returns the path of the segment's index file.
@@ -158,10 +158,10 @@ func (s *segment) closeWriteMapping() error {
 
 // footerPosition returns the file position at which the segment's footer is, or will be written.
 func (s *segment) footerPosition() int64 {
-	if s.footerPos > 0 {
-		return s.footerPos
+	if s.footerFilePos > 0 {
+		return s.footerFilePos
 	}
-	return layout.FooterAt(s.endPos.Load())
+	return layout.FooterAt(s.endFilePos.Load())
 }
 
 // fileSize returns the size of the .log file. l.mu must be held.
@@ -191,7 +191,7 @@ func (s *segment) closeFiles() error {
 
 // indexHeader returns the header for the index file of s, which declares that all current entries are indexed.
 func (s *segment) indexHeader() layout.IndexHeader {
-	return layout.IndexHeader{Seed: s.storedSeed, End: s.endPos.Load(), Last: s.last, MaxTime: s.maxTime.Load()}
+	return layout.IndexHeader{Seed: s.storedSeed, EndFilePos: s.endFilePos.Load(), EndLogPos: s.endLogPos, MaxTime: s.maxTime.Load()}
 }
 
 // indexEntry updates the sparse index and the largest timestamp of s for the entry at file position pos. The index has
@@ -199,13 +199,13 @@ func (s *segment) indexHeader() layout.IndexHeader {
 // an entry. If the entry is one long, uncompressed batch (KindData), records inside it get points too.
 func (s *segment) indexEntry(pos int64, h *layout.EntryHeader, body []byte, interval int64) {
 	entry := layout.Point{
-		Offset: uint32(h.Offset - s.before.Offset),
-		Index:  uint32(h.Index - s.before.Index - 1),
-		Entry:  uint32(pos),
-		Before: s.maxTime.Load(),
+		RelativeOffset: uint32(h.Offset - s.startLogPos.Offset),
+		RelativeIndex:  uint32(h.Index - s.startLogPos.Index - 1),
+		EntryFilePos:   uint32(pos),
+		MaxTimeBefore:  s.maxTime.Load(),
 	}
-	s.maxTime.Store(max(entry.Before, layout.MaxTime(h.Kind, body)))
-	if h.Offset-s.before.Offset > math.MaxUint32-uint64(h.Span) {
+	s.maxTime.Store(max(entry.MaxTimeBefore, layout.MaxTime(h.Kind, body)))
+	if h.Offset-s.startLogPos.Offset > math.MaxUint32-uint64(h.OffsetCount) {
 		// The relative offset does not fit into a point's 32 bits. A Log never writes such a segment, but readers can
 		// still scan it from the last point.
 		return
@@ -231,18 +231,18 @@ func (s *segment) indexEntry(pos int64, h *layout.EntryHeader, body []byte, inte
 		last = offset
 		if abs := pos + layout.EntryHeaderSize + at; abs >= s.index.nextPointPos {
 			p := entry
-			p.Offset = uint32(offset - s.before.Offset)
-			p.Record = uint32(at)
+			p.RelativeOffset = uint32(offset - s.startLogPos.Offset)
+			p.RecordBodyPos = uint32(at)
 			s.index.add(p)
 			s.index.nextPointPos = abs + interval
 		}
-		// Before is the largest timestamp that precedes a point. Cap it at the maximum from the batch headers, so that
-		// the points stay in order even if a header understates its timestamps.
-		entry.Before = max(entry.Before, min(stamp, s.maxTime.Load()))
+		// MaxTimeBefore is the largest timestamp that precedes a point. Cap it at the maximum from the batch headers,
+		// so that the points stay in order even if a header understates its timestamps.
+		entry.MaxTimeBefore = max(entry.MaxTimeBefore, min(stamp, s.maxTime.Load()))
 	}
 }
 
-// corrupt returns the error for damage at position pos.
-func (s *segment) corrupt(pos int64, index, offset uint64, reason error) *CorruptionError {
+// corruptionAt returns the error for damage at position pos.
+func (s *segment) corruptionAt(pos int64, index, offset uint64, reason error) *CorruptionError {
 	return &CorruptionError{Path: s.path, Position: pos, Index: index, Offset: offset, Reason: reason.Error()}
 }

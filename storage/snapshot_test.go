@@ -71,7 +71,7 @@ func openCopy(disk *vfs.Mem) (*Log, error) {
 
 func TestSnapshotHasCommittedEntriesOnly(t *testing.T) {
 	l := open(t, "d", Options{FS: vfs.NewMem(), ManualCommit: true, SegmentBytes: MinSegmentBytes, IndexInterval: 256})
-	require.NoError(t, l.SetState(State{Data: []byte("mine"), Topics: true, Keep: 5}))
+	require.NoError(t, l.SetState(State{Data: []byte("mine"), HasTopics: true, KeepFromIndex: 5}))
 	const entries = 100
 	for i := range uint64(entries) {
 		e := data(i+1, 1, recordValue(int(i)))
@@ -99,7 +99,7 @@ func TestSnapshotHasCommittedEntriesOnly(t *testing.T) {
 		require.ErrorIs(t, err, ErrShared)
 		c, err := openCopy(disk)
 		require.NoError(t, err)
-		require.Equal(t, State{Data: []byte("mine!"), Shared: true, Topics: true, Keep: 5}, c.State())
+		require.Equal(t, State{Data: []byte("mine!"), Replicated: true, HasTopics: true, KeepFromIndex: 5}, c.State())
 		require.Equal(t, committed, c.EndOffset())
 		for i := range committed {
 			require.Equal(t, recordValue(int(i)), readValue(t, c, i))
@@ -173,10 +173,10 @@ func TestSnapshotWhileInUse(t *testing.T) {
 		}
 		i := rng.IntN(len(sealed))
 		k := min(i+rng.IntN(3), len(sealed)-1)
-		if sealed[k].Last.Offset > l.EndOffset() {
+		if sealed[k].EndLogPos.Offset > l.EndOffset() {
 			return nil // not committed
 		}
-		err := l.Clean(sealed[i].Before.Index, sealed[k].Last.Index, func(_ uint64, r batch.Row, body []byte) ([]byte, error) {
+		err := l.Clean(sealed[i].StartLogPos.Index, sealed[k].EndLogPos.Index, func(_ uint64, r batch.Row, body []byte) ([]byte, error) {
 			return thin(t, body, func(delta uint64) bool { return isKept(r.Offset+delta) || rng.IntN(3) > 0 }), nil
 		})
 		if errors.Is(err, ErrNotSealed) {
@@ -256,12 +256,12 @@ func TestSnapshotOfNewlyCleanedSegment(t *testing.T) {
 	var snap *Snapshot
 	var err error
 	disk.Inject(func(op vfs.Op, name string) error {
-		if op == vfs.OpRemove && name == old.partitionsPath() && (*l.segments.Load())[0] != old && snap == nil {
+		if op == vfs.OpRemove && name == old.partitionIndexPath() && (*l.segments.Load())[0] != old && snap == nil {
 			snap, err = l.Snapshot(sameData)
 		}
 		return nil
 	})
-	require.NoError(t, l.Clean(0, old.last.Index, func(_ uint64, _ batch.Row, body []byte) ([]byte, error) { return body, nil }))
+	require.NoError(t, l.Clean(0, old.endLogPos.Index, func(_ uint64, _ batch.Row, body []byte) ([]byte, error) { return body, nil }))
 	require.NoError(t, err)
 	require.NotNil(t, snap)
 	defer snap.Release()

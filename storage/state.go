@@ -19,15 +19,15 @@ const MaxStateBytes = layout.MaxStateBytes
 type State struct {
 	// Data belongs to the program, and has at most MaxStateBytes. Replication stores its term and vote here.
 	Data []byte
-	// Shared says that other nodes have, or may have, entries of this log. Appends outside of replication would make
-	// the replicas diverge, so [Open] fails with ErrShared, unless Options.ManualCommit is set.
-	Shared bool
-	// Topics says that the log is divided into topics, which is true once a server has used it. Then only replication
-	// can append: [Log.Append] and the like fail with ErrTopics.
-	Topics bool
-	// Keep is the index of the first entry that replication needs at the next start. Retention removes no entry from
-	// here on. Without Options.ManualCommit, Keep has an effect only if Topics is set. 0 means no limit.
-	Keep uint64
+	// Replicated says that other nodes have, or may have, entries of this log. Appends outside of replication would
+	// make the replicas diverge, so [Open] fails with ErrShared, unless Options.ManualCommit is set.
+	Replicated bool
+	// HasTopics says that the log is divided into topics, which is true once a server has used it. Then only
+	// replication can append: [Log.Append] and the like fail with ErrTopics.
+	HasTopics bool
+	// KeepFromIndex is the index of the first entry that replication needs at the next start. Retention removes no
+	// entry from here on. Without Options.ManualCommit, it has an effect only if HasTopics is set. 0 means no limit.
+	KeepFromIndex uint64
 }
 
 // clone returns a copy of s that shares no memory with it.
@@ -115,13 +115,13 @@ func (sf *stateFile) read(repair bool) error {
 	if err != nil {
 		return fmt.Errorf("read state: %w", err)
 	}
-	for _, err := range s.Copies {
+	for _, err := range s.CopyErrs {
 		if errors.Is(err, ErrVersion) {
 			return fmt.Errorf("%s: %w", sf.path, err)
 		}
 	}
-	// s.Copies has each copy's error. The copies are written one after the other, so a crash damages at most one.
-	if s.Copies[0] != nil && s.Copies[1] != nil {
+	// s.CopyErrs has each copy's error. The copies are written one after the other, so a crash damages at most one.
+	if s.CopyErrs[0] != nil && s.CopyErrs[1] != nil {
 		return &CorruptionError{Path: sf.path, Reason: "both copies of the state are damaged"}
 	}
 	// The file also says up to which entry the log is synced (the durable index). That value is often written without

@@ -194,7 +194,7 @@ func TestStateWithoutBlocks(t *testing.T) {
 func TestSharedLogIsRefused(t *testing.T) {
 	dir := t.TempDir()
 	l := open(t, dir, Options{ManualCommit: true, SegmentBytes: MinSegmentBytes})
-	require.NoError(t, l.SetState(State{Data: []byte("vote"), Shared: true}))
+	require.NoError(t, l.SetState(State{Data: []byte("vote"), Replicated: true}))
 	require.NoError(t, l.WriteEntries(control(1, 3, "leader")))
 	require.NoError(t, l.Close())
 	overwrite(t, vfs.OS{}, filepath.Join(dir, layout.StateName), 30, 0xff)
@@ -214,7 +214,7 @@ func TestSharedLogIsRefused(t *testing.T) {
 
 	l = open(t, dir, Options{ManualCommit: true, SegmentBytes: MinSegmentBytes})
 	require.Positive(t, l.Recovery().Torn)
-	require.Equal(t, State{Data: []byte("vote"), Shared: true}, l.State())
+	require.Equal(t, State{Data: []byte("vote"), Replicated: true}, l.State())
 	require.NoError(t, l.SetState(State{Data: []byte("alone")}))
 	require.NoError(t, l.Close())
 	require.NoError(t, open(t, dir, Options{}).Close())
@@ -231,14 +231,14 @@ func (f lockFS) Lock(name string, shared bool) (io.Closer, error) {
 	return f.Mem.Lock(name, shared)
 }
 
-// TestLogBecomesSharedDuringOpen: a replica sets State.Shared after Open has read the state, and before it has the
+// TestLogBecomesSharedDuringOpen: a replica sets State.Replicated after Open has read the state, and before it has the
 // lock.
 func TestLogBecomesSharedDuringOpen(t *testing.T) {
 	mem := vfs.NewMem()
 	require.NoError(t, open(t, "d", Options{FS: mem, Executor: manual()}).Close())
 	_, err := Open("d", Options{Executor: manual(), FS: lockFS{mem, func() {
 		l := open(t, "d", Options{FS: mem, Executor: manual(), ManualCommit: true})
-		require.NoError(t, l.SetState(State{Shared: true}))
+		require.NoError(t, l.SetState(State{Replicated: true}))
 		require.NoError(t, l.Close())
 	}}})
 	require.ErrorIs(t, err, ErrShared)

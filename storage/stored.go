@@ -10,47 +10,47 @@ import (
 
 // Stored is a range of entries in their on-disk encoding, for copying to the log of another node. See [Log.ReadStored].
 type Stored struct {
-	RawEntries // the encoded entries, in Bytes; the field Next is unused
-	// Through is the last entry index of the range, after which the next ReadStored continues. Entries of the range
-	// that are not in Bytes were removed by cleaning or retention.
-	Through uint64
-	// Upto is the last point in the range at which a copy of the log can end. That needs a full Position, with term and
-	// hash, which the log may not know for a removed entry. So Upto can lie before Through, and is zero if the range
-	// has no such point.
-	Upto Position
+	RawEntries // the encoded entries, in Bytes; the field NextOffset is unused
+	// ThroughIndex is the last entry index of the range, after which the next ReadStored continues. Entries of the
+	// range that are not in Bytes were removed by cleaning or retention.
+	ThroughIndex uint64
+	// LastKnownLogPos is the last point in the range at which a copy of the log can end. That needs a full Position,
+	// with term and hash, which the log may not know for a removed entry. So it can lie before ThroughIndex, and is
+	// zero if the range has no such point.
+	LastKnownLogPos Position
 }
 
 // ReadStored returns the entries with the indexes (after, last] in their on-disk encoding, for copying to another log.
 // Unlike [Log.ReadEntries], it also reads segments from which the cleaner has removed entries.
 //
-// One call reads from one segment, and returns at most maxBytes, unless the first entry alone is larger. Stored.Through
-// is the index that the call has reached: pass it as after to continue. If all entries up to there were removed, the
-// result has none, and the lease need not be released.
+// One call reads from one segment, and returns at most maxBytes, unless the first entry alone is larger.
+// Stored.ThroughIndex is the index that the call has reached: pass it as after to continue. If all entries up to there
+// were removed, the result has none, and the lease need not be released.
 //
-// ReadStored returns only committed entries. If the range has none, Stored.Through equals the argument after. The
+// ReadStored returns only committed entries. If the range has none, Stored.ThroughIndex equals the argument after. The
 // checksums are verified, as in [Log.ReadEntries]. ReadStored stops before a damaged entry, and a call for a later
 // index continues beyond it.
 //
 // Errors: *CorruptionError if the first entry is damaged; *FaultError; ErrClosed.
 func (l *Log) ReadStored(after, last uint64, maxBytes int) (Stored, Lease, error) {
 	l.mu.Lock()
-	last = min(last, l.written.Index)
+	last = min(last, l.writtenLogPos.Index)
 	if l.opts.ManualCommit {
-		last = min(last, l.visible.committed)
+		last = min(last, l.visible.commitIndex)
 	}
 	l.mu.Unlock()
 	var out Stored
 	s, err := l.readConsistent(func() (s *segment, err error) {
-		first := l.origin.Load()
+		first := l.startLogPos.Load()
 		switch {
 		case after >= last:
-			out = Stored{Through: after}
+			out = Stored{ThroughIndex: after}
 		case last < first.Index:
 			// Retention has removed the whole range.
-			out = Stored{Through: last}
+			out = Stored{ThroughIndex: last}
 		case after < first.Index:
 			// Retention has removed the start of the range. The next call continues where the log begins.
-			out = Stored{Through: first.Index, Upto: *first}
+			out = Stored{ThroughIndex: first.Index, LastKnownLogPos: *first}
 		default:
 			if s, err = l.pinByIndex(after + 1); err == nil {
 				out, err = s.readStored(after, last, maxBytes)
@@ -72,16 +72,16 @@ func (l *Log) ReadStored(after, last uint64, maxBytes int) (Stored, Lease, error
 // node. The range of s must include the index after+1. If the first entry is damaged, that is an error. A later damaged
 // entry just ends the result.
 //
-// The next read continues after the index out.Through. It can be beyond the last returned entry, if the log cleaner has
-// removed the entries in between. out.Upto is the last known log position up to there.
+// The next read continues after the index out.ThroughIndex. It can be beyond the last returned entry, if the log
+// cleaner has removed the entries in between. out.LastKnownLogPos is the last known log position up to there.
 func (s *segment) readStored(after, last uint64, maxBytes int) (out Stored, err error) {
 	defer catchMmapFault(s.path, &err, debug.SetPanicOnFault(true))
-	end := s.endPos.Load()
+	end := s.endFilePos.Load()
 	// p is the log position after the last entry passed. whole becomes false if maxBytes or damage ends the scan early.
-	p, whole := s.before, true
-	pos := s.index.findIndex(uint32(after - s.before.Index)) // relative to the segment's first entry
-	from, to := int64(0), int64(0)                           // the byte range of the entries to return
-	through := uint64(0)                                     // if not 0, a damaged body follows this index
+	p, whole := s.startLogPos, true
+	pos := s.index.scanPosForIndex(uint32(after - s.startLogPos.Index)) // relative to the segment's first entry
+	from, to := int64(0), int64(0)                                      // the byte range of the entries to return
+	through := uint64(0)                                                // if not 0, a damaged body follows this index
 	for pos < end {
 		h, body, err := layout.SplitEntry(s.data[pos:end], s.seed)
 		// While to == 0, no entry has been selected, and the damage may be in entries before the requested range.
@@ -98,10 +98,10 @@ func (s *segment) readStored(after, last uint64, maxBytes int) (out Stored, err 
 			}
 		}
 		if err == nil && to > 0 {
-			err = h.Continues(p, s.cleaned)
+			err = h.CheckContinues(p, s.cleaned)
 		}
 		if err != nil && to == 0 {
-			return out, s.corrupt(pos, after+1, h.Offset, err)
+			return out, s.corruptionAt(pos, after+1, h.Offset, err)
 		}
 		next := pos + layout.EntrySize(h.BodyLen)
 		if err != nil || h.Index > last || to > 0 && next-from > int64(maxBytes) {
@@ -114,28 +114,28 @@ func (s *segment) readStored(after, last uint64, maxBytes int) (out Stored, err 
 			}
 			to = next
 		}
-		p, pos = h.After(), next
+		p, pos = h.LogPosAfter(), next
 	}
-	out = Stored{RawEntries: RawEntries{Format: layout.Version, Seed: s.storedSeed}, Through: p.Index, Upto: p}
+	out = Stored{RawEntries: RawEntries{Format: layout.Version, Seed: s.storedSeed}, ThroughIndex: p.Index, LastKnownLogPos: p}
 	if s.cleaned {
 		// Entries may be missing from this segment. Let the caller continue beyond those that are known to be removed.
 		out.Format = FormatCleaned
 		if through > 0 {
 			// Report the entries before the damaged one as removed. They may be just those that the other node needs to
 			// repair in its own log.
-			out.Through = through
+			out.ThroughIndex = through
 		} else if whole {
-			out.Through = min(last, s.last.Index)
+			out.ThroughIndex = min(last, s.endLogPos.Index)
 		}
-		if out.Through == s.last.Index {
-			out.Upto = s.last
+		if out.ThroughIndex == s.endLogPos.Index {
+			out.LastKnownLogPos = s.endLogPos
 		}
 	}
 	if to > 0 {
 		out.Bytes = s.data[from:to:to]
 	}
-	if out.Upto.Index <= after {
-		out.Upto = Position{}
+	if out.LastKnownLogPos.Index <= after {
+		out.LastKnownLogPos = Position{}
 	}
 	return out, nil
 }
@@ -143,8 +143,8 @@ func (s *segment) readStored(after, last uint64, maxBytes int) (out Stored, err 
 // skipDamage returns the file position of the next intact entry header after the damaged one at pos. ok is true only if
 // no skipped entry has an index above maxSkippedIndex.
 func (s *segment) skipDamage(pos int64, maxSkippedIndex uint64) (next int64, ok bool) {
-	end := s.endPos.Load()
-	s.newScanner(end).Resume(pos+layout.EntryAlign, &next)
+	end := s.endFilePos.Load()
+	s.newScanner(end).FindNextHeader(pos+layout.EntryAlign, &next)
 	h, err := layout.ParseEntryHeader(s.data[next:end], s.seed)
 	return next, err == nil && h.Index <= maxSkippedIndex+1
 }
@@ -170,18 +170,18 @@ func (l *Log) Extend() (*SegmentWriter, error) {
 	if err := l.checkWritable(); err != nil {
 		return nil, fmt.Errorf("extend log: %w", err)
 	}
-	if l.opts.ManualCommit && l.written.Index > l.visible.committed {
-		return nil, fmt.Errorf("extend log: it has entry %d, but only entries up to %d are committed", l.written.Index,
-			l.visible.committed)
+	if l.opts.ManualCommit && l.writtenLogPos.Index > l.visible.commitIndex {
+		return nil, fmt.Errorf("extend log: it has entry %d, but only entries up to %d are committed", l.writtenLogPos.Index,
+			l.visible.commitIndex)
 	}
 	if err := l.sealAllBut(nil); err != nil {
 		return nil, l.fail(fmt.Errorf("extend log: %w", err))
 	}
 	// The last segment is sealed now, so the next append must start a new one.
-	l.tail = tail{logPos: l.written, kind: l.tail.kind}
-	l.markDurable(l.written.Index)
+	l.tail = tail{logPos: l.writtenLogPos, lastRecordKind: l.tail.lastRecordKind}
+	l.markDurable(l.writtenLogPos.Index)
 	// Mark the segment as cleaned, which allows gaps: the other log may have removed some of the entries.
-	w, err := l.newCleaned(l.written, l.opts.Executor.Now().UnixMilli(), l.generateSeed())
+	w, err := l.newCleanedWriter(l.writtenLogPos, l.opts.Executor.Now().UnixMilli(), l.generateSeed())
 	if err != nil {
 		return nil, fmt.Errorf("extend log: %w", err)
 	}
@@ -189,33 +189,34 @@ func (l *Log) Extend() (*SegmentWriter, error) {
 }
 
 // Replace begins to replace the whole sealed segment that holds the entry with this index. It returns a writer for the
-// new segment, and a description of the old one. The caller adds another replica's entries from Segment.Before to
-// Segment.Last, and calls Finish with Segment.Last.
+// new segment, and a description of the old one. The caller adds another replica's entries from Segment.StartLogPos to
+// Segment.EndLogPos, and calls Finish with Segment.EndLogPos.
 //
 // Use it when damaged entries cannot be repaired one by one, because the cleaner has rewritten them, either here
 // ([Log.Damaged] then returns an *IndexError) or on the other replicas.
 //
 // Errors: *IndexError if there is no such segment; ErrClosed, ErrReadOnly, ErrFailed, and others, after which the log
-// is unchanged. The segment must be committed, and end before [State].Keep, the first entry that replication needs.
+// is unchanged. The segment must be committed, and end before [State].KeepFromIndex, the first entry that replication
+// needs.
 func (l *Log) Replace(index uint64) (*SegmentWriter, Segment, error) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	err := l.checkWritable()
 	s := segmentByIndex(*l.segments.Load(), index)
 	if err == nil && (s == nil || !s.sealed) {
-		err = &IndexError{Index: index, First: l.cleanedEnd.Load().Index + 1, Last: l.written.Index}
+		err = &IndexError{Index: index, First: l.cleanedEnd.Load().Index + 1, Last: l.writtenLogPos.Index}
 	}
 	if err == nil {
-		_, err = l.cleanable(s.before.Index, s.last.Index)
+		_, err = l.cleanable(s.startLogPos.Index, s.endLogPos.Index)
 	}
 	var w *cleanedWriter
 	if err == nil {
-		w, err = l.newCleaned(s.before, s.created, l.seedAfter(s))
+		w, err = l.newCleanedWriter(s.startLogPos, s.createdMillis, l.replacementSeed(s))
 	}
 	if err != nil {
 		return nil, Segment{}, fmt.Errorf("replace the segment of entry %d: %w", index, err)
 	}
-	return &SegmentWriter{w, s}, s.describe(s.last, l.opts.Executor.Now()), nil
+	return &SegmentWriter{w, s}, s.describe(s.endLogPos, l.opts.Executor.Now()), nil
 }
 
 // errFinished says that a SegmentWriter is used after Finish or Discard.
@@ -226,7 +227,7 @@ func (w *SegmentWriter) Bytes() int64 {
 	if w.w == nil {
 		return 0
 	}
-	return w.w.pos
+	return w.w.filePos
 }
 
 // Add adds entries from another log to the new segment. They must come after the ones added before. Add verifies their
@@ -258,23 +259,23 @@ func (w *SegmentWriter) add(s *Stored) error {
 		return err
 	}
 	// The entries must come after the last one that was added, but may have gaps.
-	entries.gaps, entries.hasLast, entries.last = true, true, w.w.at
+	entries.allowGaps, entries.hasLast, entries.last = true, true, w.w.logPos
 	for ok := true; ok; {
 		if _, ok, err = entries.Next(); err != nil {
 			return err
 		}
 	}
 	// The sender may have compacted away the entries after the last one in s. Then the segment must reach further, to
-	// the log position s.Upto. The argument true allows that gap.
-	if s.Upto.Index > entries.last.Index {
-		if err := layout.CanEnd(entries.last, s.Upto, true); err != nil {
-			return fmt.Errorf("%w: log position %+v cannot follow %+v: %w", ErrCorrupt, s.Upto, entries.last, err)
+	// the log position s.LastKnownLogPos. The argument true allows that gap.
+	if s.LastKnownLogPos.Index > entries.last.Index {
+		if err := layout.CheckSegmentEnd(entries.last, s.LastKnownLogPos, true); err != nil {
+			return fmt.Errorf("%w: log position %+v cannot follow %+v: %w", ErrCorrupt, s.LastKnownLogPos, entries.last, err)
 		}
-		entries.last = s.Upto
+		entries.last = s.LastKnownLogPos
 	}
 	// The size limits do not apply to a segment without entries.
-	if len(s.Bytes) > 0 || w.w.pos > layout.SegmentHeaderSize {
-		if err := w.w.fits(int64(len(s.Bytes)), entries.last); err != nil {
+	if len(s.Bytes) > 0 || w.w.filePos > layout.SegmentHeaderSize {
+		if err := w.w.checkFits(int64(len(s.Bytes)), entries.last); err != nil {
 			return err
 		}
 	}
@@ -301,22 +302,22 @@ func (w *SegmentWriter) AddEntry(e *Entry) error {
 		return err
 	}
 	h := layout.EntryHeader{
-		Index:        e.Index,
-		Offset:       e.Offset,
-		Term:         e.Term,
-		ChainHash:    e.ChainHash,
-		DurableIndex: e.DurableIndex,
-		Span:         e.Span,
-		BodyCRC:      e.Checksum,
-		BornCRC:      e.Born,
-		Kind:         uint8(e.Kind),
+		Index:           e.Index,
+		Offset:          e.Offset,
+		Term:            e.Term,
+		ChainHash:       e.ChainHash,
+		DurableIndex:    e.DurableIndex,
+		OffsetCount:     e.OffsetCount,
+		BodyCRC:         e.Checksum,
+		OriginalBodyCRC: e.OriginalChecksum,
+		Kind:            uint8(e.Kind),
 	}
-	err := h.Continues(w.w.at, true) // e must come after the previous entry; true allows a gap between them
+	err := h.CheckContinues(w.w.logPos, true) // e must come after the previous entry; true allows a gap between them
 	if err == nil {
 		err = layout.CheckBody(h.Kind, e.Body, h.BodyCRC)
 	}
 	if err != nil {
-		return fmt.Errorf("add entry %d after entry %d: %w: %w", e.Index, w.w.at.Index, ErrCorrupt, err)
+		return fmt.Errorf("add entry %d after entry %d: %w: %w", e.Index, w.w.logPos.Index, ErrCorrupt, err)
 	}
 	if h.Kind == layout.KindControl {
 		// Like compaction, the writer drops control entries.
@@ -341,7 +342,7 @@ func (w *SegmentWriter) Finish(last Position) error {
 	if c == nil {
 		return errFinished
 	}
-	before := c.s.before
+	before := c.s.startLogPos
 	err := w.finish(last)
 	if !errors.Is(err, ErrTooLarge) {
 		err = errors.Join(err, w.Discard())
@@ -361,10 +362,10 @@ func (w *SegmentWriter) finish(last Position) error {
 		return err
 	}
 	defer allowClose()
-	// The segment must cover at least one index. It may end after its last entry (CanEnd's true allows that), because
-	// compaction may have removed the final ones. A replacement must end where the old segment does.
-	if layout.CanEnd(c.at, last, true) != nil || last == c.s.before || w.old != nil && last != w.old.last {
-		return fmt.Errorf("%w: it cannot end at %+v after %+v", ErrNotNext, last, c.at)
+	// The segment must cover at least one index. It may end after its last entry (CheckSegmentEnd's true allows that),
+	// because compaction may have removed the final ones. A replacement must end where the old segment does.
+	if layout.CheckSegmentEnd(c.logPos, last, true) != nil || last == c.s.startLogPos || w.old != nil && last != w.old.endLogPos {
+		return fmt.Errorf("%w: it cannot end at %+v after %+v", ErrNotNext, last, c.logPos)
 	}
 	s, err := c.finish(last)
 	if err != nil {
@@ -384,8 +385,8 @@ func (w *SegmentWriter) finish(last Position) error {
 func (l *Log) extend(s *segment) error {
 	defer l.pauseWrites()()
 	err := l.checkWritable()
-	if err == nil && l.written != s.before {
-		err = fmt.Errorf("%w: it ends at %+v", ErrNotNext, l.written)
+	if err == nil && l.writtenLogPos != s.startLogPos {
+		err = fmt.Errorf("%w: it ends at %+v", ErrNotNext, l.writtenLogPos)
 	}
 	if err != nil {
 		return errors.Join(err, l.discard(s))
@@ -393,29 +394,29 @@ func (l *Log) extend(s *segment) error {
 	l.exclusiveIO = true
 	defer func() {
 		l.exclusiveIO = false
-		l.changed.Broadcast()
+		l.stateChanged.Broadcast()
 	}()
 	// Give the file of s its final name. A copied segment may lack entries, so it counts as cleaned (compacted).
-	if err := l.nameCleaned(nil, s); err != nil {
+	if err := l.renameCleanedSegment(nil, s); err != nil {
 		return err
 	}
-	l.advanceCleanedEnd(new(Position(s.last)))
+	l.advanceCleanedEnd(new(Position(s.endLogPos)))
 	// Make s the last segment, and let the next append continue after it.
-	l.publishNext(s)
-	l.active, l.written = s, s.last
-	l.tail = tail{logPos: s.last, kind: l.tail.kind}
+	l.publishNewSegment(s)
+	l.active, l.writtenLogPos = s, s.endLogPos
+	l.tail = tail{logPos: s.endLogPos, lastRecordKind: l.tail.lastRecordKind}
 	if kind, err := s.lastRecordKind(); err == nil && kind != 0 {
-		l.tail.kind = kind
+		l.tail.lastRecordKind = kind
 	}
 	// Mark its entries as durable and committed, and wake the waiting readers.
-	l.markDurable(s.last.Index)
+	l.markDurable(s.endLogPos.Index)
 	if l.opts.ManualCommit {
-		l.visible.committed, l.visible.shown = max(l.visible.committed, s.last.Index), s.last.Index
+		l.visible.commitIndex, l.visible.lastVisibleIndex = max(l.visible.commitIndex, s.endLogPos.Index), s.endLogPos.Index
 	}
-	l.endOffset.Store(s.last.Offset)
-	l.grown.notify()
+	l.endOffset.Store(s.endLogPos.Offset)
+	l.readerWakeup.notify()
 	// s is complete, so its partition index can go to a file, and s may be unmapped while nobody reads it.
-	l.saveCleanedPartitions(s)
+	l.replacePartitionIndex(s)
 	l.allowUnmap(s)
 	l.scheduleSummaries(summarizeAfter)
 	return nil

@@ -21,8 +21,9 @@ const (
 	// takes a memory mapping, however, so the limit grows once the log would need more than fullSummaries summaries.
 	maxPostings   = 1 << 19
 	fullSummaries = 2048
-	// fileRows is the number of batches that a summary must cover to be written to a file, even if it has few segments.
-	fileRows = 1 << 16
+	// minBatchesForFile is the number of batches that a summary must cover to be written to a file, even if it has few
+	// segments.
+	minBatchesForFile = 1 << 16
 )
 
 // summarySizes configures how many segments a summary (an index of the partitions in adjacent segments) covers.
@@ -37,14 +38,14 @@ var defaultSummarySizes = summarySizes{maxSegments: 4096, minForFile: 64}
 // update is already running, another one follows. l.mu is held.
 func (l *Log) scheduleSummaries(after time.Duration) {
 	s := &l.summaries
-	s.again = true
+	s.updateRequested = true
 	if s.scheduled || l.opts.ReadOnly || l.failed != nil {
 		return
 	}
 	s.scheduled = true
 	l.background(after, func() {
 		l.mu.Lock()
-		s.again = false
+		s.updateRequested = false
 		l.mu.Unlock()
 		err := l.summarize()
 		l.mu.Lock()
@@ -54,7 +55,7 @@ func (l *Log) scheduleSummaries(after time.Duration) {
 		case err != nil && l.checkWritable() == nil:
 			l.opts.Logger.Warn("could not summarize segments; trying again in a minute", "dir", l.dir, "err", err)
 			l.scheduleSummaries(time.Minute)
-		case s.again:
+		case s.updateRequested:
 			l.scheduleSummaries(summarizeAfter)
 		}
 	})
@@ -81,8 +82,8 @@ func (l *Log) markSuspect(path string) {
 		return
 	}
 	for _, x := range l.summaries.current.Load().all {
-		if x.after < first && first <= x.last {
-			x.outdated.Store(true)
+		if x.afterIndex < first && first <= x.lastIndex {
+			x.needsRebuild.Store(true)
 			l.requestSummaries(0)
 		}
 	}
@@ -91,7 +92,7 @@ func (l *Log) markSuspect(path string) {
 // summarize brings the summaries up to date. A summary is an index that says which of many adjacent segments contain
 // each partition. summarize builds and merges them until they cover every undamaged sealed segment.
 func (l *Log) summarize() error {
-	if err := l.exclusively(l.dropObsoleteSummaries); err != nil {
+	if err := l.withExclusiveIO(l.dropObsoleteSummaries); err != nil {
 		return err
 	}
 	for {
@@ -100,7 +101,7 @@ func (l *Log) summarize() error {
 		// summaries.
 		limit := 0
 		for _, x := range all {
-			limit += x.count()
+			limit += x.numPostings()
 		}
 		limit = max(maxPostings, limit/fullSummaries)
 		segments := l.chooseSummary(l.sealedSegments(), all, limit)
@@ -120,9 +121,9 @@ func (l *Log) summarize() error {
 	}
 }
 
-// exclusively calls do without l.mu, while no sync, sealing or other change of the sealed segments is in progress.
+// withExclusiveIO calls do without l.mu, while no sync, sealing or other change of the sealed segments is in progress.
 // Appends continue.
-func (l *Log) exclusively(do func() error) error {
+func (l *Log) withExclusiveIO(do func() error) error {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	l.awaitExclusiveIO()
@@ -134,7 +135,7 @@ func (l *Log) exclusively(do func() error) error {
 	err := do()
 	l.mu.Lock()
 	l.exclusiveIO = false
-	l.changed.Broadcast()
+	l.stateChanged.Broadcast()
 	return err
 }
 
@@ -145,14 +146,14 @@ func (l *Log) exclusively(do func() error) error {
 // No other file operation may run. The caller must either have set l.exclusiveIO, or hold l.mu while it is clear.
 func (l *Log) dropObsoleteSummaries() error {
 	for _, x := range l.summaries.current.Load().all {
-		if x.outdated.Load() {
+		if x.needsRebuild.Load() {
 			if err := l.removeSummaryFile(x); err != nil {
 				return err
 			}
 		}
 	}
-	origin := l.origin.Load().Index // the log begins after this entry
-	return l.replaceSummaries(nil, func(x *summary) bool { return x.unusable.Load() || x.last <= origin })
+	origin := l.startLogPos.Load().Index // the log begins after this entry
+	return l.replaceSummaries(nil, func(x *summary) bool { return x.unusable.Load() || x.lastIndex <= origin })
 }
 
 // replaceSummaries removes the summaries (indexes over many segments) for which drop returns true, including their
@@ -173,7 +174,7 @@ func (l *Log) replaceSummaries(newSummary *summary, drop func(*summary) bool) er
 	}
 	if newSummary != nil {
 		i := len(kept)
-		for i > 0 && kept[i-1].after > newSummary.after {
+		for i > 0 && kept[i-1].afterIndex > newSummary.afterIndex {
 			i--
 		}
 		kept = slices.Insert(kept, i, newSummary)
@@ -189,11 +190,11 @@ func (l *Log) replaceSummaries(newSummary *summary, drop func(*summary) bool) er
 // does not sync the directory, but notes that a sync is needed. No other file operation may run: the caller must either
 // have set l.exclusiveIO, or hold l.mu while that flag is clear.
 func (l *Log) removeSummaryFile(x *summary) error {
-	x.outdated.Store(true)
+	x.needsRebuild.Store(true)
 	if x.file == "" {
 		return nil
 	}
-	l.summaries.unsynced = true
+	l.summaries.needsDirSync = true
 	if err := l.fs.Remove(x.file); err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return err
 	}
@@ -214,7 +215,7 @@ const (
 //
 // Until readers see the change, the caller must exclude other file operations, by setting l.exclusiveIO or by holding
 // l.mu while that flag is clear.
-func (l *Log) forgetSummaries(changedSpan entrySpan, mayAddBatches bool) error {
+func (l *Log) forgetSummaries(changedSpan entryRange, mayAddBatches bool) error {
 	for _, x := range l.summaries.current.Load().all {
 		if !x.overlaps(changedSpan) {
 			continue
@@ -228,20 +229,20 @@ func (l *Log) forgetSummaries(changedSpan entrySpan, mayAddBatches bool) error {
 			return fmt.Errorf("remove a summary: %w", err)
 		}
 	}
-	if !l.summaries.unsynced {
+	if !l.summaries.needsDirSync {
 		return nil
 	}
 	if err := l.fs.SyncDir(l.dir); err != nil {
 		return fmt.Errorf("remove a summary: %w", err)
 	}
-	l.summaries.unsynced = false
+	l.summaries.needsDirSync = false
 	return nil
 }
 
 // indexIn returns the position of x.segments as a contiguous part of segments, or -1 if any of them was removed or
 // replaced.
 func (x *summary) indexIn(segments []*segment) int {
-	i := searchSegments(segments, x.after+1)
+	i := searchSegments(segments, x.afterIndex+1)
 	if i < 0 || !slices.Equal(segments[i:min(i+len(x.segments), len(segments))], x.segments) {
 		return -1
 	}
@@ -252,28 +253,28 @@ func (x *summary) indexIn(segments []*segment) int {
 // oldest segments without an up-to-date summary. Otherwise it picks those of two adjacent summaries that are worth
 // merging, or none. limit is the maximum number of (partition, segment) pairs in a summary.
 func (l *Log) chooseSummary(sealed []*segment, all []*summary, limit int) (merge []*segment) {
-	most := l.opts.summarySizes.maxSegments // "most" is the number of segments in a full summary
-	// A summary is full at most segments, or at limit pairs. weight is the larger of the two fractions, multiplied by
-	// limit*most to avoid division. So a full summary weighs limit*most.
-	weight := func(x *summary) int { return max(len(x.segments)*limit, x.count()*most) }
+	maxSegments := l.opts.summarySizes.maxSegments
+	// A summary is full at maxSegments segments, or at limit pairs. weight is the larger of the two fractions,
+	// multiplied by limit*maxSegments to avoid division. So a full summary weighs limit*maxSegments.
+	weight := func(x *summary) int { return max(len(x.segments)*limit, x.numPostings()*maxSegments) }
 	var previous *summary
 	next := 0 // the position after the segments of previous
 	for _, x := range all {
 		i := x.indexIn(sealed)
-		if i < 0 || x.outdated.Load() {
+		if i < 0 || x.needsRebuild.Load() {
 			continue
 		}
-		if uncovered := firstSummarizable(sealed[next:i], all, most); len(uncovered) > 0 {
+		if uncovered := firstSummarizable(sealed[next:i], all, maxSegments); len(uncovered) > 0 {
 			return uncovered
 		}
 		// Merge only if the older summary is less than twice as large, and the result fits. As in an LSM tree, each
 		// pair is then copied about once for each doubling.
-		if previous != nil && next == i && weight(previous) < 2*weight(x) && weight(previous)+weight(x) <= limit*most {
+		if previous != nil && next == i && weight(previous) < 2*weight(x) && weight(previous)+weight(x) <= limit*maxSegments {
 			merge = sealed[i-len(previous.segments) : i+len(x.segments)]
 		}
 		previous, next = x, i+len(x.segments)
 	}
-	if uncovered := firstSummarizable(sealed[next:], all, most); len(uncovered) > 0 {
+	if uncovered := firstSummarizable(sealed[next:], all, maxSegments); len(uncovered) > 0 {
 		return uncovered
 	}
 	return merge
@@ -292,8 +293,8 @@ func firstSummarizable(segments []*segment, all []*summary, n int) []*segment {
 	}
 	// Stop where the next existing summary begins. An overlap would discard it before its contents can be reused.
 	for _, x := range all {
-		if len(segments) > 0 && x.after >= segments[0].firstIndex() {
-			return segments[:searchSegments(segments, x.after)+1]
+		if len(segments) > 0 && x.afterIndex >= segments[0].firstIndex() {
+			return segments[:searchSegments(segments, x.afterIndex)+1]
 		}
 	}
 	return segments
@@ -302,7 +303,7 @@ func firstSummarizable(segments []*segment, all []*summary, n int) []*segment {
 // initFromSegments initializes the entry range and the largest timestamp of x from its segments, and sets its reference
 // count to 1.
 func (x *summary) initFromSegments() {
-	x.entrySpan, x.maxTime = spanOf(x.segments...), layout.NoTime
+	x.entryRange, x.maxTime = entryRangeOf(x.segments...), layout.NoTime
 	for _, s := range x.segments {
 		x.maxTime = max(x.maxTime, s.maxTime.Load())
 	}
@@ -314,7 +315,7 @@ func (x *summary) initFromSegments() {
 // segments has left the log, or if a summary from which it is merged is damaged.
 func (l *Log) addSummary(d *summaryDraft) (err error) {
 	x, temp := d.summary, ""
-	if len(x.segments) >= l.opts.summarySizes.minForFile || x.batches >= fileRows {
+	if len(x.segments) >= l.opts.summarySizes.minForFile || x.batchCount >= minBatchesForFile {
 		temp = l.tempName()
 		err = l.writeSummary(d, temp)
 	} else {
@@ -329,25 +330,25 @@ func (l *Log) addSummary(d *summaryDraft) (err error) {
 	}
 	added := false
 	// Install the summary while no other file operation runs.
-	err = l.exclusively(func() error {
+	err = l.withExclusiveIO(func() error {
 		if x.indexIn(*l.segments.Load()) < 0 {
 			return errSegmentGone
 		}
-		if err := l.replaceSummaries(x, func(o *summary) bool { return o.overlaps(x.entrySpan) }); err != nil {
+		if err := l.replaceSummaries(x, func(o *summary) bool { return o.overlaps(x.entryRange) }); err != nil {
 			return err
 		}
 		added = true
 		// Open does not read the segments that a summary file covers, so it would miss damage in them. If damage was
 		// found in the meantime, mark the summary for rebuilding, and keep no file.
 		if slices.ContainsFunc(x.segments, func(s *segment) bool { return s.damageFound.Load() }) {
-			x.outdated.Store(true)
+			x.needsRebuild.Store(true)
 		}
-		if temp == "" || x.outdated.Load() {
+		if temp == "" || x.needsRebuild.Load() {
 			return nil
 		}
-		x.file = l.path(layout.SummaryName(x.after + 1))
+		x.file = l.path(layout.SummaryName(x.afterIndex + 1))
 		if err := l.fs.Rename(temp, x.file); err != nil {
-			x.outdated.Store(true)
+			x.needsRebuild.Store(true)
 			return err
 		}
 		temp = ""
@@ -363,64 +364,64 @@ func (l *Log) addSummary(d *summaryDraft) (err error) {
 }
 
 // useSummary speeds up Open. A summary file describes many adjacent segments, including their headers and footers. If a
-// valid one begins at segment r.starts[i], useSummary adds its segments to r.segments without opening them. It returns
-// their number, or 0.
+// valid one begins at segment r.firstIndexes[i], useSummary adds its segments to r.segments without opening them. It
+// returns their number, or 0.
 func (r *recovering) useSummary(i int) int {
-	if !r.summaryFiles[r.starts[i]] {
+	if !r.summaryFiles[r.firstIndexes[i]] {
 		return 0
 	}
-	// The file does not store its number of batches. Assume fileRows, the number from which a summary is always saved
-	// to a file, so that this one is saved again after a rebuild.
-	x := &summary{file: r.path(layout.SummaryName(r.starts[i])), batches: fileRows}
+	// The file does not store its number of batches. Assume minBatchesForFile, the number from which a summary is
+	// always saved to a file, so that this one is saved again after a rebuild.
+	x := &summary{file: r.path(layout.SummaryName(r.firstIndexes[i])), batchCount: minBatchesForFile}
 	var err error
 	if x.mapping, err = r.mapWhole(x.file); err != nil {
 		return 0
 	}
-	if err := r.parseSummary(x, r.starts[i:]); err != nil {
+	if err := r.parseSummary(x, r.firstIndexes[i:]); err != nil {
 		r.opts.Logger.Info("not using a summary", "file", x.file, "reason", err)
 		_ = x.mapping.Close() // only read
 		return 0
 	}
 	x.initFromSegments()
-	delete(r.summaryFiles, r.starts[i])
-	r.used = append(r.used, x)
+	delete(r.summaryFiles, r.firstIndexes[i])
+	r.loadedSummaries = append(r.loadedSummaries, x)
 	r.segments = append(r.segments, x.segments...)
-	r.at = x.segments[len(x.segments)-1].last
+	r.recoveredLogPos = x.segments[len(x.segments)-1].endLogPos
 	return len(x.segments)
 }
 
 // parseSummary decodes the file of the summary x, an index over many adjacent segments. The file has copies of their
 // headers and footers, so x.segments can be filled in without opening them. parseSummary fails unless the summary
-// begins where recovery has got to (r.at), and matches the next segment files in the directory. firstIndexes has the
-// first entry index of each of those files.
+// begins where recovery has got to (r.recoveredLogPos), and matches the next segment files in the directory.
+// firstIndexes has the first entry index of each of those files.
 func (r *recovering) parseSummary(x *summary, firstIndexes []uint64) (err error) {
 	defer catchMmapFault(x.file, &err, debug.SetPanicOnFault(true))
-	pages := r.disk.loader(x.mapping, &x.resident, int64(len(x.mapping.Bytes())))
+	pages := r.disk.loader(x.mapping, &x.cachedPages, int64(len(x.mapping.Bytes())))
 	file, err := layout.ParseSummary(x.mapping.Bytes(), func(n int64) { pages.load(0, n) })
 	if err != nil {
 		return err
 	}
-	at, n := file.Before, len(file.Segments)
-	if at != r.at || n > len(firstIndexes) ||
-		n < len(firstIndexes) && firstIndexes[n] != file.Segments[n-1].Last.Index+1 {
+	at, n := file.StartLogPos, len(file.Segments)
+	if at != r.recoveredLogPos || n > len(firstIndexes) ||
+		n < len(firstIndexes) && firstIndexes[n] != file.Segments[n-1].EndLogPos.Index+1 {
 		return errors.New("it does not fit between its neighbours")
 	}
 	for i, g := range file.Segments {
-		if firstIndexes[i] != at.Index+1 || !r.indexed[firstIndexes[i]] {
+		if firstIndexes[i] != at.Index+1 || !r.hasIndexFile[firstIndexes[i]] {
 			return fmt.Errorf("the segment after entry %d, or its index, is missing from the directory", at.Index)
 		}
 		s := &segment{
-			log: r.Log, path: r.path(layout.SegmentName(firstIndexes[i])), sealed: true, footerPos: int64(g.Footer),
+			log: r.Log, path: r.path(layout.SegmentName(firstIndexes[i])), sealed: true, footerFilePos: int64(g.FooterFilePos),
 		}
-		s.initFromHeader(layout.SegmentHeader{Before: at, Created: g.Created, Seed: g.Seed, Flags: g.Flags})
-		s.last, at = g.Last, g.Last
-		s.endPos.Store(int64(g.End))
+		s.initFromHeader(layout.SegmentHeader{StartLogPos: at, Created: g.Created, Seed: g.Seed, Flags: g.Flags})
+		s.endLogPos, at = g.EndLogPos, g.EndLogPos
+		s.endFilePos.Store(int64(g.EndFilePos))
 		s.maxTime.Store(g.MaxTime)
-		s.points.Store(int64(g.Points))
+		s.indexPointCount.Store(int64(g.IndexPointCount))
 		x.segments = append(x.segments, s)
 	}
 	// The postings, at the end of the file, say which segment has which partition. The filter rules partitions out.
-	x.filter, x.postings, x.headBytes = file.Filter, file.Postings, len(x.mapping.Bytes())-len(file.Postings)
+	x.partitionBitmap, x.postings, x.headBytes = file.Filter, file.Postings, len(x.mapping.Bytes())-len(file.Postings)
 	return nil
 }
 

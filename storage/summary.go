@@ -18,38 +18,40 @@ import (
 // opening each segment. It has one "posting" for each partition in each segment, with the partition's first offset and
 // largest timestamp there. A posting is only a hint, because the batches may have been removed since.
 type summary struct {
-	entrySpan
-	filter   []uint64   // like a Bloom filter, rules out partitions that have no posting
-	segments []*segment // the indexed segments; the log may have removed some since
-	maxTime  int64      // of all segments
-	batches  int        // number of batches in the segments; a measure of the cost of rebuilding
+	entryRange
+	partitionBitmap []uint64   // like a Bloom filter, rules out partitions that have no posting
+	segments        []*segment // the indexed segments; the log may have removed some since
+	maxTime         int64      // of all segments
+	batchCount      int        // number of batches in the segments; a measure of the cost of rebuilding
 
-	refs      atomic.Int64 // users of postings, including the log's summarySet
-	postings  []byte       // encoded layout.Posting values, sorted by partition and segment
-	mapping   vfs.Mapping  // of the file, which ends with the postings; nil if they are on the heap
-	headBytes int          // number of bytes in the file before the postings
-	resident  residency    // which pages of mapping were recently loaded into memory
+	refs        atomic.Int64     // users of postings, including the log's summarySet
+	postings    []byte           // encoded layout.Posting values, sorted by partition and segment
+	mapping     vfs.Mapping      // of the file, which ends with the postings; nil if they are on the heap
+	headBytes   int              // number of bytes in the file before the postings
+	cachedPages pageCacheTracker // which pages of mapping were recently loaded into memory
 
-	outdated atomic.Bool // the summary must be rebuilt
-	unusable atomic.Bool // in addition, readers must not use it until then
-	file     string      // path of its file, or "" if it has none; locked like summaries.unsynced
+	needsRebuild atomic.Bool // the summary must be rebuilt
+	unusable     atomic.Bool // in addition, readers must not use it until then
+	file         string      // path of its file, or "" if it has none; locked like summaries.needsDirSync
 }
 
-// entrySpan is the range of entry indexes (after, last].
-type entrySpan struct{ after, last uint64 }
+// entryRange is the range of entry indexes (after, last].
+type entryRange struct{ afterIndex, lastIndex uint64 }
 
-func (a entrySpan) overlaps(b entrySpan) bool { return a.after < b.last && b.after < a.last }
+func (a entryRange) overlaps(b entryRange) bool {
+	return a.afterIndex < b.lastIndex && b.afterIndex < a.lastIndex
+}
 
-// spanOf returns the range of entry indexes that adjacent sealed segments cover.
-func spanOf(segments ...*segment) entrySpan {
-	return entrySpan{segments[0].before.Index, segments[len(segments)-1].last.Index}
+// entryRangeOf returns the range of entry indexes that adjacent sealed segments cover.
+func entryRangeOf(segments ...*segment) entryRange {
+	return entryRange{segments[0].startLogPos.Index, segments[len(segments)-1].endLogPos.Index}
 }
 
 // summarySet is an immutable list of a log's summaries (indexes of the partitions in adjacent segments), in log order.
 type summarySet struct {
-	all    []*summary
-	usable []*summary
-	gaps   []entrySpan // all entries without a usable summary, including future ones
+	all          []*summary
+	usable       []*summary
+	unsummarized []entryRange // all entries without a usable summary, including future ones
 }
 
 // summaries holds a log's summaries, and the state of the background task that updates them. A summary is an index over
@@ -58,12 +60,12 @@ type summaries struct {
 	current atomic.Pointer[summarySet]
 	mu      sync.Mutex // held while current is replaced
 
-	// unsynced says that a summary's file was deleted, and the directory has not been synced since. Log.mu guards this
-	// field and summary.file. But while Log.exclusiveIO is set, only the goroutine that set it may use them.
-	unsynced bool
-	// scheduled is true while the task is waiting or running. again is true if an update was requested since the task
-	// last started. Log.mu guards both.
-	scheduled, again bool
+	// needsDirSync says that a summary's file was deleted, and the directory has not been synced since. Log.mu guards
+	// this field and summary.file. But while Log.exclusiveIO is set, only the goroutine that set it may use them.
+	needsDirSync bool
+	// scheduled is true while the task is waiting or running. updateRequested is true if an update was requested since
+	// the task last started. Log.mu guards both.
+	scheduled, updateRequested bool
 }
 
 // update replaces the log's list of summaries with the result of change, which must not modify its argument. A summary
@@ -77,19 +79,19 @@ func (s *summaries) update(change func(all []*summary) []*summary) {
 		if x.unusable.Load() {
 			continue
 		}
-		if x.after > at {
-			d.gaps = append(d.gaps, entrySpan{at, x.after})
+		if x.afterIndex > at {
+			d.unsummarized = append(d.unsummarized, entryRange{at, x.afterIndex})
 		}
-		d.usable, at = append(d.usable, x), x.last
+		d.usable, at = append(d.usable, x), x.lastIndex
 	}
-	d.gaps = append(d.gaps, entrySpan{at, math.MaxUint64})
+	d.unsummarized = append(d.unsummarized, entryRange{at, math.MaxUint64})
 	s.current.Store(d)
 }
 
 // disable stops readers from using x, an index over many segments, so that they search these segments one by one. It
 // also marks x for rebuilding.
 func (s *summaries) disable(x *summary) {
-	x.outdated.Store(true)
+	x.needsRebuild.Store(true)
 	x.unusable.Store(true)
 	// The list stays the same, but update recomputes which summaries are usable.
 	s.update(func(all []*summary) []*summary { return all })
@@ -99,11 +101,11 @@ func (s *summaries) disable(x *summary) {
 // negatives.
 func (x *summary) mayHave(partition uint32) bool {
 	// Test the partition's bit, modulo the bitmap's size, which is a power of two.
-	return x.filter[int(partition/64)&(len(x.filter)-1)]>>(partition%64)&1 != 0
+	return x.partitionBitmap[int(partition/64)&(len(x.partitionBitmap)-1)]>>(partition%64)&1 != 0
 }
 
-// count returns the number of postings, or (partition, segment) pairs, in x.
-func (x *summary) count() int { return len(x.postings) / layout.PostingSize }
+// numPostings returns the number of postings, or (partition, segment) pairs, in x.
+func (x *summary) numPostings() int { return len(x.postings) / layout.PostingSize }
 
 // release drops one reference to x. Dropping the last one unmaps its file.
 func (x *summary) release() {
@@ -117,7 +119,7 @@ func (x *summary) release() {
 type postingReader struct {
 	*summary
 	disk *diskReads
-	err  error // layout.ErrSummary after a damaged posting
+	err  error // layout.ErrBadSummary after a damaged posting
 }
 
 // open prepares r to read the summary x, an index that says which segments contain each partition. It takes a reference
@@ -135,21 +137,21 @@ func (l *Log) closePostings(r *postingReader, err *error) {
 	if *err == nil && r.err == nil {
 		return
 	}
-	l.opts.Logger.Warn("a summary is damaged; rebuilding it", "first_entry", r.after+1, "err", errors.Join(*err, r.err))
+	l.opts.Logger.Warn("a summary is damaged; rebuilding it", "first_entry", r.afterIndex+1, "err", errors.Join(*err, r.err))
 	l.summaries.disable(r.summary)
 	l.requestSummaries(0)
 	*err = errSegmentGone
 }
 
 // encoded returns the bytes of a summary (an index over many segments), starting at its element i. If the summary is a
-// mapped file, it first loads that element from the disk, unless r.resident says that its pages are in memory. That
+// mapped file, it first loads that element from the disk, unless r.cachedPages says that its pages are in memory. That
 // check is cheap, because a binary search calls encoded at each step.
 func (r *postingReader) encoded(i int) []byte {
 	b := r.postings[i*layout.PostingSize:]
 	if r.mapping == nil {
 		return b
 	}
-	pos, loaded := r.headBytes+i*layout.PostingSize, r.resident.current.Load()
+	pos, loaded := r.headBytes+i*layout.PostingSize, r.cachedPages.current.Load()
 	if loaded == nil || !loaded.has(pos/pageSize) || !loaded.has((pos+layout.PostingSize-1)/pageSize) {
 		r.load(pos, layout.PostingSize)
 	}
@@ -157,22 +159,22 @@ func (r *postingReader) encoded(i int) []byte {
 }
 
 // load brings n bytes of the memory-mapped summary file into memory, starting at pos, and waits for the disk. It skips
-// the pages that were loaded recently, which r.resident remembers.
+// the pages that were loaded recently, which r.cachedPages remembers.
 func (r *postingReader) load(pos, n int) {
-	pages := r.disk.loader(r.mapping, &r.resident, int64(r.headBytes+len(r.postings)))
+	pages := r.disk.loader(r.mapping, &r.cachedPages, int64(r.headBytes+len(r.postings)))
 	pages.load(int64(pos), int64(n))
 }
 
 // posting returns element i of the summary, which describes one partition in one segment. It returns false if i is out
 // of range, or if this or an earlier call has found damage, which is recorded in r.err.
 func (r *postingReader) posting(i int) (s layout.Posting, ok bool) {
-	if i < 0 || i >= r.count() {
+	if i < 0 || i >= r.numPostings() {
 		return s, false
 	}
 	b := r.encoded(i)
 	s = layout.ParsePosting(b)
-	if !layout.ValidPosting(b) || int(s.Segment) >= len(r.segments) {
-		r.err = layout.ErrSummary
+	if !layout.ValidPosting(b) || int(s.SegmentNum) >= len(r.segments) {
+		r.err = layout.ErrBadSummary
 	}
 	return s, r.err == nil
 }
@@ -184,7 +186,7 @@ func (r *postingReader) posting(i int) (s layout.Posting, ok bool) {
 // of the two. If there is none, it returns the first posting of a later partition. It checks no checksums, so the
 // caller must verify that posting and the one before it.
 func (r *postingReader) search(partition, segment uint32, offset uint64) int {
-	lo, hi := 0, r.count()
+	lo, hi := 0, r.numPostings()
 	for page := false; lo < hi; {
 		// r.encoded(i) makes sure that posting i has been read from the disk. Once the range is no longer than a page,
 		// read all of it, and use r.postings directly from then on.
@@ -207,22 +209,22 @@ func (r *postingReader) search(partition, segment uint32, offset uint64) int {
 	return lo
 }
 
-// bracket narrows down which segments can hold a given offset of a partition. It comes from the summaries, indexes that
-// list each partition's first offset in each segment. For example, if the partition starts at 100 in segment A and at
-// 200 in a later segment B, offset 150 lies in A or after it, but before B.
-type bracket struct {
+// segmentBounds narrows down which segments can hold a given offset of a partition. It comes from the summaries,
+// indexes that list each partition's first offset in each segment. For example, if the partition starts at 100 in
+// segment A and at 200 in a later segment B, offset 150 lies in A or after it, but before B.
+type segmentBounds struct {
 	// The lower bound: the last listed segment in which the partition starts at or before the offset, or nil, and the
 	// partition's first offset in that segment.
-	from  *segment
-	first uint64
+	lowerSegment *segment
+	lowerOffset  uint64
 	// The upper bound: an entry index after which all batches of the partition start after the offset.
-	until uint64
+	upperEntryIndex uint64
 }
 
-// narrow tightens the bounds b of a search for a partition's offset. It uses the summary x, which lists the partition's
-// first offset in each of many segments. foundLower reports a segment in which the partition starts at or before the
-// offset, and foundUpper one in which it starts after the offset.
-func (l *Log) narrow(b *bracket, x *summary, partition uint32, offset uint64) (foundLower, foundUpper bool, err error) {
+// narrowBounds tightens the bounds b of a search for a partition's offset. It uses the summary x, which lists the
+// partition's first offset in each of many segments. foundLower reports a segment in which the partition starts at or
+// before the offset, and foundUpper one in which it starts after the offset.
+func (l *Log) narrowBounds(b *segmentBounds, x *summary, partition uint32, offset uint64) (foundLower, foundUpper bool, err error) {
 	var r postingReader
 	if !r.open(x, l.disk) {
 		return false, false, errSegmentGone
@@ -233,19 +235,20 @@ func (l *Log) narrow(b *bracket, x *summary, partition uint32, offset uint64) (f
 	// segment (0). It gives the upper bound, and the one before it the lower bound. min prevents an overflow.
 	n := r.search(partition, 0, min(offset, math.MaxUint64-1)+1)
 	if s, ok := r.posting(n - 1); ok && s.Partition == partition {
-		b.from, b.first, foundLower = x.segments[s.Segment], s.Offset, true
+		b.lowerSegment, b.lowerOffset, foundLower = x.segments[s.SegmentNum], s.FirstOffset, true
 	}
 	if s, ok := r.posting(n); ok && s.Partition == partition {
-		b.until, foundUpper = x.segments[s.Segment].before.Index, true
+		b.upperEntryIndex, foundUpper = x.segments[s.SegmentNum].startLogPos.Index, true
 	}
 	return foundLower, foundUpper, nil
 }
 
-// bracket returns a lower and an upper bound for the part of the log that can hold an offset of a partition. It does a
-// binary search of the summaries in d. Each summary covers many adjacent segments, and lists the partition's first
-// offset in each. A segment is a lower bound if that first offset is at most offset, and an upper bound otherwise.
-func (l *Log) bracket(d *summarySet, partition uint32, offset uint64) (b bracket, err error) {
-	b.until = math.MaxUint64
+// boundsFromSummaries returns a lower and an upper bound for the part of the log that can hold an offset of a
+// partition. It does a binary search of the summaries in d. Each summary covers many adjacent segments, and lists the
+// partition's first offset in each. A segment is a lower bound if that first offset is at most offset, and an upper
+// bound otherwise.
+func (l *Log) boundsFromSummaries(d *summarySet, partition uint32, offset uint64) (b segmentBounds, err error) {
+	b.upperEntryIndex = math.MaxUint64
 	for lo, hi := 0, len(d.usable); lo < hi; {
 		middle, foundLower, foundUpper := (lo+hi)/2, false, false
 		// A summary without the partition does not show which half to choose, so step back to one that has it.
@@ -255,12 +258,12 @@ func (l *Log) bracket(d *summarySet, partition uint32, offset uint64) (b bracket
 			if !d.usable[at].mayHave(partition) {
 				continue
 			}
-			if foundLower, foundUpper, err = l.narrow(&b, d.usable[at], partition, offset); err != nil {
+			if foundLower, foundUpper, err = l.narrowBounds(&b, d.usable[at], partition, offset); err != nil {
 				return b, err
 			}
 		}
 		switch {
-		case foundLower && (foundUpper || b.first == offset): // no other summary can have a closer lower bound
+		case foundLower && (foundUpper || b.lowerOffset == offset): // no other summary can have a closer lower bound
 			return b, nil
 		case foundUpper: // this summary has only later offsets
 			hi = at
@@ -271,12 +274,12 @@ func (l *Log) bracket(d *summarySet, partition uint32, offset uint64) (b bracket
 	return b, nil
 }
 
-// skipIn lets a search by time skip segments. It finds the first segment after entry afterIndex in which the partition
-// may have a timestamp of at least minTimestamp. It returns the index of the last entry that the caller can skip, which
-// is x.last if there is no such segment.
+// skipOlderSegments lets a search by time skip segments. It finds the first segment after entry afterIndex in which the
+// partition may have a timestamp of at least minTimestamp. It returns the index of the last entry that the caller can
+// skip, which is x.lastIndex if there is no such segment.
 //
 // x is an index over many segments. It has one row, called a posting, for each partition in each segment.
-func (l *Log) skipIn(x *summary, afterIndex uint64, partition uint32, minTimestamp int64) (index uint64, err error) {
+func (l *Log) skipOlderSegments(x *summary, afterIndex uint64, partition uint32, minTimestamp int64) (index uint64, err error) {
 	var r postingReader
 	if !r.open(x, l.disk) {
 		return 0, errSegmentGone
@@ -290,12 +293,12 @@ func (l *Log) skipIn(x *summary, afterIndex uint64, partition uint32, minTimesta
 	r.posting(n - 1)
 	for ; ; n++ {
 		s, ok := r.posting(n)
-		// MaxLater is the partition's largest timestamp in this segment and all later ones of x.
-		if !ok || s.Partition != partition || s.MaxLater < minTimestamp {
-			return x.last, nil
+		// MaxTimeFromHere is the partition's largest timestamp in this segment and all later ones of x.
+		if !ok || s.Partition != partition || s.MaxTimeFromHere < minTimestamp {
+			return x.lastIndex, nil
 		}
 		if s.MaxTime >= minTimestamp {
-			return max(afterIndex, x.segments[s.Segment].before.Index), nil
+			return max(afterIndex, x.segments[s.SegmentNum].startLogPos.Index), nil
 		}
 	}
 }
@@ -306,21 +309,21 @@ func (l *Log) skipIn(x *summary, afterIndex uint64, partition uint32, minTimesta
 func (l *Log) nextSegmentWith(segments []*segment, i int, partition uint32, minTimestamp int64) (_ int, err error) {
 	usable := l.summaries.current.Load().usable
 	for ; i < len(segments); i++ {
-		// skipTo is the last entry that is known not to match. A summary x covers the entries (x.after, x.last]. Drop
-		// the summaries that end by skipTo, and then let each adjoining one move skipTo forward.
-		skipTo := segments[i].before.Index
-		usable = usable[sort.Search(len(usable), func(k int) bool { return usable[k].last > skipTo }):]
-		for ; len(usable) > 0 && usable[0].after <= skipTo; usable = usable[1:] {
+		// skipTo is the last entry that is known not to match. A summary x covers the entries (x.afterIndex,
+		// x.lastIndex]. Drop the summaries that end by skipTo, and then let each adjoining one move skipTo forward.
+		skipTo := segments[i].startLogPos.Index
+		usable = usable[sort.Search(len(usable), func(k int) bool { return usable[k].lastIndex > skipTo }):]
+		for ; len(usable) > 0 && usable[0].afterIndex <= skipTo; usable = usable[1:] {
 			x := usable[0]
 			if x.maxTime < minTimestamp || !x.mayHave(partition) {
-				skipTo = x.last // no segment of x matches
-			} else if skipTo, err = l.skipIn(x, skipTo, partition, minTimestamp); err != nil {
+				skipTo = x.lastIndex // no segment of x matches
+			} else if skipTo, err = l.skipOlderSegments(x, skipTo, partition, minTimestamp); err != nil {
 				return 0, err
-			} else if skipTo < x.last {
-				break // skipIn has stopped before a segment that may match
+			} else if skipTo < x.lastIndex {
+				break // skipOlderSegments has stopped before a segment that may match
 			}
 		}
-		if skipTo > segments[i].before.Index {
+		if skipTo > segments[i].startLogPos.Index {
 			i += searchSegments(segments[i:], skipTo+1)
 		}
 		if segments[i].maxTime.Load() >= minTimestamp {

@@ -161,7 +161,7 @@ func TestSummaryAfterReplace(t *testing.T) {
 	w, s, err := l.Replace(16)
 	require.NoError(t, err)
 	require.NoError(t, w.Add(&stored))
-	require.NoError(t, w.Finish(s.Last))
+	require.NoError(t, w.Finish(s.EndLogPos))
 	require.Equal(t, []uint64{0, 1, 2, 3}, l.offsets(quiet))
 }
 
@@ -213,9 +213,9 @@ func TestMergeOfSummariesTakesLittleMemory(t *testing.T) {
 	for i := range sealed {
 		postings := make([]layout.Posting, partitions)
 		for p := range postings {
-			postings[p] = layout.Posting{Partition: uint32(p), Offset: uint64(i), MaxTime: int64(i % 10)}
+			postings[p] = layout.Posting{Partition: uint32(p), FirstOffset: uint64(i), MaxTime: int64(i % 10)}
 		}
-		old = append(old, newSource(sealed[i:i+1], postings))
+		old = append(old, summaryFromPostings(sealed[i:i+1], postings))
 	}
 	var before, after runtime.MemStats
 	runtime.ReadMemStats(&before)
@@ -232,14 +232,14 @@ func TestMergeOfSummariesTakesLittleMemory(t *testing.T) {
 	for n := range segments * partitions {
 		i := n % segments
 		want := layout.Posting{
-			Partition: uint32(n / segments),
-			Segment:   uint32(i),
-			Offset:    uint64(i),
-			MaxTime:   int64(i % 10),
-			MaxLater:  9,
+			Partition:       uint32(n / segments),
+			SegmentNum:      uint32(i),
+			FirstOffset:     uint64(i),
+			MaxTime:         int64(i % 10),
+			MaxTimeFromHere: 9,
 		}
 		if i >= 10 {
-			want.MaxLater = 5
+			want.MaxTimeFromHere = 5
 		}
 		if got := layout.ParsePosting(file.Postings[n*layout.PostingSize:]); got != want {
 			t.Fatalf("posting %d is %+v, want %+v", n, got, want)
@@ -269,7 +269,7 @@ func TestUnsealedSegmentsAreBounded(t *testing.T) {
 // FuzzSummary parses arbitrary files.
 func FuzzSummary(f *testing.F) {
 	s := layout.Summary{
-		Segments: []layout.Summarized{{Last: Position{Index: 1}, End: 128, Footer: 512}}, Filter: []uint64{1},
+		Segments: []layout.SummarySegment{{EndLogPos: Position{Index: 1}, EndFilePos: 128, FooterFilePos: 512}}, Filter: []uint64{1},
 	}
 	s.Postings = (&layout.Posting{}).AppendTo(nil)
 	f.Add(append(s.EncodeHead(len(s.Postings)/layout.PostingSize), s.Postings...))

@@ -72,19 +72,20 @@ func (l *Log) FindTimeInPartition(
 ) (offset uint64, found bool, err error) {
 	_, err = l.readConsistent(func() (*segment, error) {
 		search := partitionSearch{
-			log: l, segments: *l.segments.Load(), partition: partition, offset: fromOffset, limit: 1,
+			log: l, segments: *l.segments.Load(), partition: partition, offset: fromOffset, maxBatches: 1,
 		}
 		err := search.run()
-		Lease{search.best}.Release()
+		Lease{search.bestSegment}.Release()
 		if err != nil {
 			return nil, err
 		}
 		found = false
-		// Begin with the segment that holds fromOffset, which is the one before search.next, or else with the oldest.
-		start := max(search.next-1, 0)
+		// Begin with the segment that holds fromOffset, which is the one before search.nextSegmentNum, or else with the
+		// oldest.
+		start := max(search.nextSegmentNum-1, 0)
 		return nil, l.eachSegment(search.segments, start, partition, ms, func(s *segment) (bool, error) {
 			err := l.eachRow(s, partition, fromOffset, func(r layout.PartitionRow) bool {
-				offset, found = r.Offset, s.maxTimeOf(&r) >= ms
+				offset, found = r.BaseOffset, s.maxTimeOf(&r) >= ms
 				return !found
 			})
 			return found, err
@@ -104,7 +105,7 @@ func (s *segment) maxTimeOf(r *layout.PartitionRow) int64 {
 	if r.MaxTime != unknownTime {
 		return r.MaxTime
 	}
-	body, err := s.batchAt(r, s.endPos.Load())
+	body, err := s.batchAt(r, s.endFilePos.Load())
 	if err != nil || len(body) < batch.HeaderSize {
 		return unknownTime
 	}
@@ -114,9 +115,9 @@ func (s *segment) maxTimeOf(r *layout.PartitionRow) int64 {
 // offsetForTime finds the segment's first record with a timestamp of at least ms. It ignores entries from endOffset on.
 func (s *segment) offsetForTime(ms int64, endOffset uint64, z decompressor) (offset uint64, found bool, err error) {
 	defer catchMmapFault(s.path, &err, debug.SetPanicOnFault(true))
-	limit := s.endPos.Load()
-	p := s.index.findTime(ms)
-	pos, recordPos := int64(p.Entry), int(p.Record)
+	limit := s.endFilePos.Load()
+	p := s.index.pointForTime(ms)
+	pos, recordPos := int64(p.EntryFilePos), int(p.RecordBodyPos)
 	for pos+layout.EntryHeaderSize <= limit {
 		h, body, err := s.entry(pos, limit)
 		if err == nil && h.Offset >= endOffset {
@@ -125,12 +126,12 @@ func (s *segment) offsetForTime(ms int64, endOffset uint64, z decompressor) (off
 		if err == nil {
 			offset, found, err = firstSince(ms, &h, body, recordPos, z)
 		}
-		if errors.Is(err, errReserve) {
+		if errors.Is(err, errMemoryRefused) {
 			// The caller has refused the memory for decompression, which is no corruption.
 			return 0, false, err
 		}
 		if err != nil {
-			return 0, false, s.corrupt(pos, h.Index, h.Offset, err)
+			return 0, false, s.corruptionAt(pos, h.Index, h.Offset, err)
 		}
 		if found {
 			return offset, true, nil

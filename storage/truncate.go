@@ -30,10 +30,10 @@ func (l *Log) TruncateSuffix(lastIndex uint64) error {
 		return err
 	}
 	switch {
-	case lastIndex >= l.written.Index:
+	case lastIndex >= l.writtenLogPos.Index:
 		return nil
-	case lastIndex < l.visible.committed:
-		return fmt.Errorf("truncate after entry %d: %w up to %d", lastIndex, ErrCommitted, l.visible.committed)
+	case lastIndex < l.visible.commitIndex:
+		return fmt.Errorf("truncate after entry %d: %w up to %d", lastIndex, ErrCommitted, l.visible.commitIndex)
 	}
 	p, err := l.PositionAfter(lastIndex)
 	if err != nil {
@@ -56,17 +56,17 @@ func (l *Log) truncateAfter(p Position) (fatal bool, err error) {
 	segments := *l.segments.Load()
 	// The first n segments stay, because they begin before p.
 	n := len(segments)
-	for n > 0 && segments[n-1].before.Index >= p.Index {
+	for n > 0 && segments[n-1].startLogPos.Index >= p.Index {
 		n--
 	}
 	// Delete the summaries (indexes over many segments) that cover entries after p. Other batches will take their
 	// place.
-	if err := l.forgetSummaries(entrySpan{p.Index, math.MaxUint64}, addsBatches); err != nil {
+	if err := l.forgetSummaries(entryRange{p.Index, math.MaxUint64}, addsBatches); err != nil {
 		return false, err
 	}
 	// If p is inside a segment, prepare a shortened view of that segment.
 	var short *segment
-	if n > 0 && segments[n-1].last != p {
+	if n > 0 && segments[n-1].endLogPos != p {
 		if err := segments[n-1].pin(); err != nil {
 			return false, err
 		}
@@ -86,11 +86,11 @@ func (l *Log) truncateAfter(p Position) (fatal bool, err error) {
 	}
 	l.beginTruncation() // makes concurrent readers retry
 	defer l.endTruncation()
-	l.written = p
+	l.writtenLogPos = p
 	l.active, l.tail = nil, tail{logPos: p}
 	// Remove the later segments newest first, so that a crash leaves a log without holes that ends at p or later.
 	for k := len(segments); k > n; k-- {
-		l.publish(segments[:k-1])
+		l.publishSegments(segments[:k-1])
 		if err := l.dropSegment(segments[k-1]); err != nil {
 			Lease{short}.Release()
 			return true, err
@@ -102,7 +102,7 @@ func (l *Log) truncateAfter(p Position) (fatal bool, err error) {
 		}
 	}
 	// Let the next append continue after the last remaining entry.
-	if l.tail.kind, err = lastRecordKind(*l.segments.Load()); err != nil {
+	if l.tail.lastRecordKind, err = lastRecordKind(*l.segments.Load()); err != nil {
 		return true, err
 	}
 	if n > 0 {
@@ -115,7 +115,7 @@ func (l *Log) truncateAfter(p Position) (fatal bool, err error) {
 // shorten prepares a truncation. It returns a new segment value that shares the old segment's files, but ends at the
 // log position p. It writes nothing.
 func (l *Log) shorten(old *segment, p Position) (s *segment, err error) {
-	end, err := old.positionAfter(p.Index)
+	end, err := old.filePosAfter(p.Index)
 	if err != nil {
 		return nil, err
 	}
@@ -123,11 +123,11 @@ func (l *Log) shorten(old *segment, p Position) (s *segment, err error) {
 		return nil, err
 	}
 	// The footer goes after the truncated entries, which stay in the file for readers that still use them.
-	s.last, s.footerPos = p, old.footerPosition()
+	s.endLogPos, s.footerFilePos = p, old.footerPosition()
 	if planted("stale partition index") { // a deliberate bug, only in test builds
-		s.partitions.live.Store(old.partitions.live.Load())
+		s.partitionIndex.active.Store(old.partitionIndex.active.Load())
 	}
-	s.endPos.Store(end)
+	s.endFilePos.Store(end)
 	f, err := l.fs.Open(old.index.path, true)
 	if err == nil {
 		s.index, err = mapIndex(f, old.index.path, int64(len(old.index.data)), true)
@@ -145,9 +145,9 @@ func (l *Log) shorten(old *segment, p Position) (s *segment, err error) {
 // describe only the remaining entries. old is the same segment before the truncation.
 func (s *segment) trimIndexAndMaxTime(old *segment) (err error) {
 	defer catchMmapFault(s.path, &err, debug.SetPanicOnFault(true))
-	endPos := s.endPos.Load()
+	endPos := s.endFilePos.Load()
 	// Count only the index points whose entries start before endPos, the new end of the entries in the file.
-	s.index.count.Store(int64(old.index.search(layout.PointEntry, uint32(endPos-1))))
+	s.index.pointCount.Store(int64(old.index.search(layout.PointFilePosField, uint32(endPos-1))))
 	// If a damaged entry hides its timestamps, the old maximum serves as an upper bound.
 	newest, err := s.maxTimeBefore(endPos, old.maxTime.Load())
 	s.maxTime.Store(newest)
@@ -158,18 +158,18 @@ func (s *segment) trimIndexAndMaxTime(old *segment) (err error) {
 // of the same file without the truncated entries. It makes the new end durable by writing a footer to the file's last
 // sector, which never holds entries. Trimming the file is slow, so that is left until the next segment starts.
 func (l *Log) replaceShortened(old, shortened *segment) error {
-	if err := l.exchange(old, shortened); err != nil {
+	if err := l.swapSegment(old, shortened); err != nil {
 		return err
 	}
 	if planted("suffix stays") { // a deliberate bug, only in test builds
-		shortened.footerPos = 0
+		shortened.footerFilePos = 0
 		return nil
 	}
 	// A footer tells recovery that all earlier entries are durable, so make them durable first.
 	if err := l.sealAllBut(shortened); err != nil {
 		return err
 	}
-	if l.durable.Load() < shortened.last.Index {
+	if l.durableIndex.Load() < shortened.endLogPos.Index {
 		if err := shortened.file.Sync(); err != nil {
 			return err
 		}
@@ -205,44 +205,44 @@ func (l *Log) dropSegment(s *segment) error {
 }
 
 // tailOf returns where the next entry goes if s is the last segment: at the end of s or, if s cannot take appends, into
-// a new segment. l.tail.kind must be up to date.
+// a new segment. l.tail.lastRecordKind must be up to date.
 func (l *Log) tailOf(s *segment) tail {
 	// s takes no appends if it is sealed, was truncated, or has no partition index in memory. A tail without a limit
 	// makes the next append start a segment.
-	if s.sealed || s.footerPos > 0 || s.partitions.live.Load() == nil {
-		return tail{logPos: s.last, kind: l.tail.kind}
+	if s.sealed || s.footerFilePos > 0 || s.partitionIndex.active.Load() == nil {
+		return tail{logPos: s.endLogPos, lastRecordKind: l.tail.lastRecordKind}
 	}
 	return tail{
-		logPos:  s.last,
-		kind:    l.tail.kind,
-		pos:     s.endPos.Load(),
-		limit:   layout.EntryLimit(int64(len(s.data))),
-		seed:    s.seed,
-		start:   s.before,
-		created: s.created,
+		logPos:         s.endLogPos,
+		lastRecordKind: l.tail.lastRecordKind,
+		filePos:        s.endFilePos.Load(),
+		maxFilePos:     layout.EntryLimit(int64(len(s.data))),
+		seed:           s.seed,
+		segmentStart:   s.startLogPos,
+		createdMillis:  s.createdMillis,
 	}
 }
 
 // lowerDurableIndex ensures that neither memory nor the state file claims that entries after index are durable. A
 // truncation must do that first, or recovery would report the removed entries as lost.
 func (l *Log) lowerDurableIndex(index uint64) error {
-	l.durable.Store(min(l.durable.Load(), index))
-	// cleanedAsOf is the last entry that may have caused records to be removed. The truncated entries were never
+	l.durableIndex.Store(min(l.durableIndex.Load(), index))
+	// cleanedAsOfIndex is the last entry that may have caused records to be removed. The truncated entries were never
 	// committed, so they cannot have done that.
-	l.cleanedAsOf.Store(min(l.cleanedAsOf.Load(), index))
+	l.cleanedAsOfIndex.Store(min(l.cleanedAsOfIndex.Load(), index))
 	l.state.mu.Lock()
 	defer l.state.mu.Unlock()
 	if l.state.maxDurableIndex <= index { // the highest value that the file could have after a crash
 		return nil
 	}
-	return l.state.saveDurableIndex(l.durable.Load(), true) // true: sync the file
+	return l.state.saveDurableIndex(l.durableIndex.Load(), true) // true: sync the file
 }
 
-// exchange makes readers see s instead of old.
-func (l *Log) exchange(old, s *segment) error {
+// swapSegment makes readers see s instead of old.
+func (l *Log) swapSegment(old, s *segment) error {
 	segments := slices.Clone(*l.segments.Load())
 	segments[slices.Index(segments, old)] = s
-	l.publish(segments)
+	l.publishSegments(segments)
 	return old.drop()
 }
 
@@ -295,18 +295,18 @@ func (s *segment) ReadAt(b []byte, pos int64) (n int, err error) {
 func (s *segment) newScanner(end int64) *layout.Walk {
 	var src layout.Source
 	src.Reset(io.NewSectionReader(s, 0, end), end)
-	return &layout.Walk{Source: &src, Seed: s.seed, Limit: end, Gaps: s.cleaned, At: s.before, Known: true}
+	return &layout.Walk{Source: &src, Seed: s.seed, MaxFilePos: end, AllowGaps: s.cleaned, LogPos: s.startLogPos, LogPosExact: true}
 }
 
-// positionAfter returns the file position after the entry with this index. An index before the segment gives the
+// filePosAfter returns the file position after the entry with this index. An index before the segment gives the
 // position of the first entry, and an index beyond the segment gives the end of the last one.
-func (s *segment) positionAfter(index uint64) (pos int64, err error) {
+func (s *segment) filePosAfter(index uint64) (pos int64, err error) {
 	defer catchMmapFault(s.path, &err, debug.SetPanicOnFault(true))
-	end := s.endPos.Load()
+	end := s.endFilePos.Load()
 	switch {
-	case index <= s.before.Index:
+	case index <= s.startLogPos.Index:
 		return layout.SegmentHeaderSize, nil
-	case index >= s.last.Index:
+	case index >= s.endLogPos.Index:
 		return end, nil
 	}
 	pos, h, err := s.locateIndex(index, end)
@@ -339,12 +339,12 @@ func (l *Log) Reset(p Position, state State) error {
 			len(state.Data), ErrTooLarge, MaxStateBytes)
 	}
 	// First delete all summaries (index files over many segments), so that Open never trusts a stale one.
-	if err := l.forgetSummaries(entrySpan{0, math.MaxUint64}, addsBatches); err != nil {
+	if err := l.forgetSummaries(entryRange{0, math.MaxUint64}, addsBatches); err != nil {
 		return l.fail(fmt.Errorf("reset to entry %d: %w", p.Index, err))
 	}
 	// Saving this state is the commit point. After a crash, its Reset flag makes Open delete the remaining segments.
 	reset := func(s *layout.State) {
-		s.Origin, s.Reset, s.User = p, true, state.clone()
+		s.StartLogPos, s.ResetInProgress, s.User = p, true, state.clone()
 		s.Fingerprints = layout.OnlyFingerprint(layout.EmptyFingerprint)
 	}
 	if err := l.saveState(reset); err != nil {
@@ -356,15 +356,15 @@ func (l *Log) Reset(p Position, state State) error {
 	defer l.endTruncation()
 	// Hide the old segments before moving the end offset. Otherwise a reader could see the new end, and look for the
 	// offsets before it in the old segments.
-	l.publish(nil)
+	l.publishSegments(nil)
 	l.endOffset.Store(p.Offset)
-	l.origin.Store(&p)
+	l.startLogPos.Store(&p)
 	l.cleanedEnd.Store(&p)
-	l.durable.Store(p.Index)
-	l.written, l.tail, l.active = p, tail{logPos: p}, nil
+	l.durableIndex.Store(p.Index)
+	l.writtenLogPos, l.tail, l.active = p, tail{logPos: p}, nil
 	l.cacheStateFields(&state)
 	if l.opts.ManualCommit {
-		l.visible.committed, l.visible.shown = p.Index, p.Index
+		l.visible.commitIndex, l.visible.lastVisibleIndex = p.Index, p.Index
 	}
 	for _, s := range segments {
 		s.markGone()
@@ -390,9 +390,9 @@ func (l *Log) Reset(p Position, state State) error {
 
 // TruncatePrefix removes old segments, as long as all their entries are before index. So it may keep entries before
 // index, but removes none from index on. ([Log.FindEntry] returns the index for an offset.) It never removes the active
-// segment, or an entry from [State].Keep on. With Options.ManualCommit, it removes only committed entries. It may seal
-// full segments first, which syncs them. Leases stay valid; the disk space is free when the last of them is released.
-// Appends continue.
+// segment, or an entry from [State].KeepFromIndex on. With Options.ManualCommit, it removes only committed entries. It
+// may seal full segments first, which syncs them. Leases stay valid; the disk space is free when the last of them is
+// released. Appends continue.
 //
 // After an error that wraps ErrFailed, the log must be opened again. After any other error, some files may be left,
 // which the next Open removes.
@@ -400,18 +400,18 @@ func (l *Log) TruncatePrefix(index uint64) error {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	l.awaitExclusiveIO()
-	if open := l.unsealed(); len(open) > 1 && open[1].before.Index < index && l.checkWritable() == nil {
+	if open := l.unsealed(); len(open) > 1 && open[1].startLogPos.Index < index && l.checkWritable() == nil {
 		l.sealBeforeActive() // only sealed segments can go
 	}
 	if err := l.checkWritable(); err != nil {
 		return err
 	}
 	segments, k := *l.segments.Load(), 0
-	for k < len(segments) && l.removable(segments[k]) && segments[k].last.Index < index &&
+	for k < len(segments) && l.removable(segments[k]) && segments[k].endLogPos.Index < index &&
 		!l.neededByReplication(segments[k]) {
 		k++
 	}
-	if err := l.dropFirst(k); err != nil {
+	if err := l.dropOldestSegments(k); err != nil {
 		return fmt.Errorf("truncate before entry %d: %w", index, err)
 	}
 	return nil
@@ -420,22 +420,22 @@ func (l *Log) TruncatePrefix(index uint64) error {
 // removable reports whether s may be removed when it is the oldest segment. l.mu is held.
 func (l *Log) removable(s *segment) bool {
 	// In a replicated log (ManualCommit), all entries of s must also be committed.
-	return s.sealed && s != l.active && (!l.opts.ManualCommit || s.last.Index <= l.visible.committed)
+	return s.sealed && s != l.active && (!l.opts.ManualCommit || s.endLogPos.Index <= l.visible.commitIndex)
 }
 
 // neededByReplication reports whether s must stay because it has entries that replication needs at its next start (see
-// State.Keep).
+// State.KeepFromIndex).
 func (l *Log) neededByReplication(s *segment) bool {
 	keep := l.keepFromIndex.Load()
-	return keep > 0 && s.last.Index >= keep
+	return keep > 0 && s.endLogPos.Index >= keep
 }
 
-// cacheStateFields copies s.Topics and s.Keep, the first entry index that replication needs, to atomic fields. Appends
-// and retention can then read them without the state file's lock.
+// cacheStateFields copies s.HasTopics and s.KeepFromIndex, the first entry index that replication needs, to atomic
+// fields. Appends and retention can then read them without the state file's lock.
 func (l *Log) cacheStateFields(s *State) {
-	l.hasTopics.Store(s.Topics)
-	keep := s.Keep
-	if !l.opts.ManualCommit && !s.Topics {
+	l.hasTopics.Store(s.HasTopics)
+	keep := s.KeepFromIndex
+	if !l.opts.ManualCommit && !s.HasTopics {
 		// Replication does not use this log, so no entries need protection.
 		keep = 0
 	}
@@ -464,7 +464,7 @@ func (l *Log) applyRetention() {
 		total -= s.fileSize()
 		k++
 	}
-	if err := l.dropFirst(k); err != nil {
+	if err := l.dropOldestSegments(k); err != nil {
 		l.opts.Logger.Warn("could not remove old segments", "dir", l.dir, "err", err)
 	}
 }
@@ -475,7 +475,7 @@ func (s *segment) newestTimestamp() int64 {
 	if t := s.maxTime.Load(); t != layout.NoTime {
 		return t
 	}
-	return s.created
+	return s.createdMillis
 }
 
 // scheduleRetention schedules applyRetention to run periodically, for RetentionAge. l.mu is held.
@@ -493,49 +493,49 @@ func (l *Log) scheduleRetention() {
 	})
 }
 
-// dropFirst removes the k oldest segments; at least one must stay. l.mu is held, and released during system calls. No
-// sync is in progress.
-func (l *Log) dropFirst(k int) error {
+// dropOldestSegments removes the k oldest segments; at least one must stay. l.mu is held, and released during system
+// calls. No sync is in progress.
+func (l *Log) dropOldestSegments(k int) error {
 	if k == 0 {
 		return nil
 	}
 	defer l.delayClose()()
 	segments := *l.segments.Load()
-	gone, origin := segments[:k], segments[k].before
+	gone, origin := segments[:k], segments[k].startLogPos
 	l.exclusiveIO = true
 	l.mu.Unlock()
 	// Save the log's new beginning first. After a crash, recovery then knows that the earlier files were meant to go.
 	// The state also has a sum of segment hashes that Open checks (the fingerprint), so subtract the removed segments.
 	err := l.saveState(func(s *layout.State) {
-		s.Origin = origin
+		s.StartLogPos = origin
 		s.Fingerprints = layout.OnlyFingerprint(s.Fingerprints.Present - fingerprintOf(gone...))
 	})
 	l.mu.Lock()
 	var files []string
 	if err == nil {
-		l.origin.Store(&origin)
+		l.startLogPos.Store(&origin)
 		l.advanceCleanedEnd(&origin)
-		l.publish(slices.Clone((*l.segments.Load())[k:]))
+		l.publishSegments(slices.Clone((*l.segments.Load())[k:]))
 		l.scheduleSummaries(summarizeAfter)
 		l.stats.counts.RemovedSegments += uint64(k)
 		l.mu.Unlock()
 		// Only rename the files for now. Deleting is slow, and syncs must not wait for it.
-		files, err = l.moveAside(gone)
+		files, err = l.renameForDeletion(gone)
 		l.mu.Lock()
 	} else {
 		// It is unknown where the log begins when it is opened again, so nothing may be appended until then.
 		err, gone = l.fail(err), nil
 	}
 	l.exclusiveIO = false
-	l.changed.Broadcast()
+	l.stateChanged.Broadcast()
 	if gone == nil {
 		return err
 	}
 	l.mu.Unlock()
 	defer l.mu.Lock()
-	err = errors.Join(err, l.removeAside(gone, files))
+	err = errors.Join(err, l.deleteRenamed(gone, files))
 	if hook := l.opts.Events.Removed; hook != nil {
-		hook(RemoveEvent{FirstOffset: gone[0].before.Offset, EndOffset: origin.Offset})
+		hook(RemoveEvent{FirstOffset: gone[0].startLogPos.Offset, EndOffset: origin.Offset})
 	}
 	return err
 }

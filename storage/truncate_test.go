@@ -78,7 +78,7 @@ func TestTruncateSuffixInSegmentOfAnySize(t *testing.T) {
 				entries[i] = NewEntry(uint64(i+1), 1, KindControl, make([]byte, 3001))
 			}
 			require.NoError(t, l.WriteEntries(entries...))
-			require.Len(t, l.Starts(), 1)
+			require.Len(t, l.SegmentStarts(), 1)
 			require.NoError(t, l.TruncateSuffix(4))
 			o.FS = mem.Crash(nil)
 			l = open(t, "d", o)
@@ -202,7 +202,7 @@ func TestTruncateSuffixAfterDamagedEntry(t *testing.T) {
 	entries[0].Body = bytes.Clone(entries[0].Body)
 	lease.Release()
 	s := (*l.segments.Load())[0]
-	end, err := s.positionAfter(5)
+	end, err := s.filePosAfter(5)
 	require.NoError(t, err)
 	overwrite(t, mem, s.path, end-100, 0x55)
 	require.NoError(t, l.TruncateSuffix(5))
@@ -563,7 +563,7 @@ func TestSyncWhileTruncatingPrefix(t *testing.T) {
 		removed++
 		disk.syncs(t, l)
 	}
-	require.NoError(t, l.TruncatePrefix(l.Sealed()[1].Last.Index+1))
+	require.NoError(t, l.TruncatePrefix(l.Sealed()[1].EndLogPos.Index+1))
 	require.Equal(t, 2, removed)
 	disk.remove = nil
 	require.NoError(t, l.Close())

@@ -30,7 +30,7 @@ type Report struct {
 func (r *Report) AddEntry(e *Entry) {
 	r.Entries++
 	r.Bytes += layout.EntrySize(uint32(len(e.Body)))
-	r.EndOffset = max(r.EndOffset, e.Offset+uint64(e.Span))
+	r.EndOffset = max(r.EndOffset, e.Offset+uint64(e.OffsetCount))
 	for _, b := range e.Batches() {
 		if h, err := batch.ParseHeader(b); err == nil {
 			r.Records += uint64(h.Count)
@@ -69,14 +69,14 @@ func (l *Log) VerifyPaced(
 		first = 0
 	}
 	for _, run := range [][]*segment{segments[first:], segments[:first]} {
-		v.known = false // the run's first segment has no previous entry to be checked against
+		v.logPosExact = false // the run's first segment has no previous entry to be checked against
 		for _, s := range run {
 			if err := v.segment(s); err != nil {
 				return v.report, fmt.Errorf("verify: %w", err)
 			}
 		}
 	}
-	if first > 0 && l.has(segments[first]) {
+	if first > 0 && l.hasSegment(segments[first]) {
 		v.checkFollows(segments[first]) // its predecessor was read last
 	}
 	if err := v.throttle(); err != nil {
@@ -87,15 +87,15 @@ func (l *Log) VerifyPaced(
 
 // logVerify holds the state of one call of [Log.Verify], which scans the whole log for damage.
 type logVerify struct {
-	log      *Log
-	ctx      context.Context
-	pace     func(bytes int64) error // may be nil
-	paced    int64                   // report.Bytes at the last call of pace
-	onDamage func(*CorruptionError)
-	report   Report
-	at       Position // after the last entry read
-	known    bool     // at is valid: the entry before was neither removed nor damaged
-	file     layout.Source
+	log         *Log
+	ctx         context.Context
+	pace        func(bytes int64) error // may be nil
+	pacedBytes  int64                   // report.Bytes at the last call of pace
+	onDamage    func(*CorruptionError)
+	report      Report
+	logPos      Position // after the last entry read
+	logPosExact bool     // logPos is valid: the entry before was neither removed nor damaged
+	file        layout.Source
 }
 
 // segment verifies s or, if a repair or truncation has replaced s, its replacement. It skips a segment that was
@@ -106,18 +106,19 @@ func (v *logVerify) segment(s *segment) error {
 	}
 	// pin keeps s mapped. It also succeeds for a removed segment that a reader still holds, so ask the log first.
 	err := errSegmentGone
-	if v.log.has(s) {
+	if v.log.hasSegment(s) {
 		err = s.pin()
 	}
-	// When a segment is skipped, v.known is cleared, so that the next entry is not checked against its predecessor.
+	// When a segment is skipped, v.logPosExact is cleared, so that the next entry is not checked against its
+	// predecessor.
 	switch damage := DamageIn(err); {
 	case errors.Is(err, errSegmentGone):
 		if s = v.log.replacementOf(s); s == nil {
-			v.known = false
+			v.logPosExact = false
 			return nil // it was removed
 		}
 	case damage != nil:
-		v.known = false
+		v.logPosExact = false
 		v.damage(damage)
 		return nil
 	case err != nil:
@@ -129,8 +130,8 @@ func (v *logVerify) segment(s *segment) error {
 // checkFollows records damage if s does not begin where the previously verified entry ended. It does nothing if that
 // position is unknown.
 func (v *logVerify) checkFollows(s *segment) {
-	if v.known && s.before != v.at {
-		v.damage(s.corrupt(0, v.at.Index+1, v.at.Offset, layout.Gap(v.at, s.before)))
+	if v.logPosExact && s.startLogPos != v.logPos {
+		v.damage(s.corruptionAt(0, v.logPos.Index+1, v.logPos.Offset, layout.SegmentGapError(v.logPos, s.startLogPos)))
 	}
 }
 
@@ -143,23 +144,23 @@ func (v *logVerify) walk(s *segment) error {
 		v.report.Sealed++
 	}
 	v.log.mu.Unlock()
-	v.known = false // v.at, the log position at which the next segment must begin, is unknown until the scan ends
-	end := s.endPos.Load()
+	v.logPosExact = false // v.logPos, the log position at which the next segment must begin, is unknown until the scan ends
+	end := s.endFilePos.Load()
 	w, done := v.log.walkFile(s, end, &v.file)
 	defer done()
-	w.Entry, w.Damage = v.entry, func(d layout.Damage) error {
-		v.damage(s.corrupt(d.From, d.Index, d.Offset, d.Err))
+	w.OnEntry, w.OnDamage = v.entry, func(d layout.Damage) error {
+		v.damage(s.corruptionAt(d.FromFilePos, d.Index, d.Offset, d.Err))
 		return v.errIfStopped()
 	}
 	_, _, err := w.Run(layout.SegmentHeaderSize)
-	v.at, v.known = w.At, w.Known
+	v.logPos, v.logPosExact = w.LogPos, w.LogPosExact
 	if s.cleaned && err == nil {
-		// The log cleaner may have removed the final entries of s. So the scan may end (w.At) before the end that the
-		// segment declares (s.last), but not after it. The next segment begins at the declared end.
-		if w.Known && layout.CanEnd(w.At, s.last, true) != nil {
-			v.damage(s.corrupt(end, w.At.Index, w.At.Offset, layout.ErrBreak))
+		// The log cleaner may have removed the final entries of s. So the scan may end (w.LogPos) before the end that
+		// the segment declares (s.endLogPos), but not after it. The next segment begins at the declared end.
+		if w.LogPosExact && layout.CheckSegmentEnd(w.LogPos, s.endLogPos, true) != nil {
+			v.damage(s.corruptionAt(end, w.LogPos.Index, w.LogPos.Offset, layout.ErrOutOfSequence))
 		}
-		v.at, v.known = s.last, true
+		v.logPos, v.logPosExact = s.endLogPos, true
 	}
 	return err
 }
@@ -173,7 +174,7 @@ func (l *Log) walkFile(s *segment, end int64, source *layout.Source) (w *layout.
 	// During and after a truncation of the log's end, the file name may belong to a shorter copy. The epoch is odd
 	// while a truncation is in progress.
 	epoch := l.truncationEpoch.Load()
-	if epoch%2 != 0 || !l.has(s) {
+	if epoch%2 != 0 || !l.hasSegment(s) {
 		return w, done
 	}
 	f, err := l.fs.Open(s.path, false)
@@ -196,7 +197,7 @@ func (l *Log) walkFile(s *segment, end int64, source *layout.Source) (w *layout.
 func (v *logVerify) entry(_ int64, h layout.EntryHeader, body []byte) error {
 	e := asEntry(&h, body)
 	v.report.AddEntry(&e)
-	if v.report.Bytes-v.paced < verifyStep {
+	if v.report.Bytes-v.pacedBytes < verifyStep {
 		return nil
 	}
 	if err := v.throttle(); err != nil {
@@ -208,8 +209,8 @@ func (v *logVerify) entry(_ int64, h layout.EntryHeader, body []byte) error {
 // throttle lets the caller throttle the verification: it calls v.pace, which may sleep, with the number of bytes read
 // since the last call.
 func (v *logVerify) throttle() error {
-	n := v.report.Bytes - v.paced
-	v.paced = v.report.Bytes
+	n := v.report.Bytes - v.pacedBytes
+	v.pacedBytes = v.report.Bytes
 	if v.pace == nil || n == 0 {
 		return nil
 	}

@@ -157,7 +157,7 @@ func TestVerifyBesideTruncation(t *testing.T) {
 	for i := range 100 {
 		appendValue(t, l, recordValue(i))
 	}
-	starts := l.Starts()
+	starts := l.SegmentStarts()
 	_, lease, err := l.Read(100)
 	require.NoError(t, err)
 	defer lease.Release()

@@ -162,7 +162,7 @@ func TestListContinuousBackup(t *testing.T) {
 	defer entries.Release()
 	_, err = repository.WriteArchivedSegments(t.Context(), b, []repository.Upload{{ArchivedSegment: repository.ArchivedSegment{Cluster: 7}, Entries: entries}}, repository.Transfer{})
 	require.NoError(t, err)
-	require.NoError(t, repository.WriteHead(t.Context(), b, 7, entries.Last))
+	require.NoError(t, repository.WriteHead(t.Context(), b, 7, entries.EndLogPos))
 
 	r := runCommand(t.Context(), nil, "backup", "list", b.Path)
 	require.Regexp(t, `(?s)continuous backup of cluster 0000000000000007, .*\nrestorable: from 2020-01-15T08:00:01Z to \S+Z, global offsets 1 to 3\n`, r.stdout)

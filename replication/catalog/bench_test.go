@@ -91,7 +91,7 @@ func randomEntries(c *Catalog) func() storage.Entry {
 			n++
 		}
 		batch.AppendTable(body[:0], rows)
-		return storage.Entry{Index: c.Next(), Kind: storage.KindBatches, Body: body}
+		return storage.Entry{Index: c.NextIndex(), Kind: storage.KindBatches, Body: body}
 	}
 }
 
@@ -180,7 +180,7 @@ func BenchmarkCheckpoint(b *testing.B) {
 	}
 	b.ReportMetric(float64(bytes)/100_000, "B/topic")
 	b.ReportMetric(float64(parts), "parts")
-	b.ReportMetric(float64(c.Size())/float64(bytes), "Size/bytes")
+	b.ReportMetric(float64(c.CheckpointBytes())/float64(bytes), "Size/bytes")
 }
 
 func BenchmarkLookup(b *testing.B) {

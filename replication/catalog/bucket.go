@@ -62,7 +62,7 @@ func (s BucketState) Knows(claim repository.Claim) bool {
 }
 
 // BucketState returns the committed metadata with which the cluster detects a second writer in its backup bucket. The
-// result may be outdated or zero while the catalog is still loading: see [Reader.Complete].
+// result may be outdated or zero while the catalog is still loading: see [Reader.FullyLoaded].
 func (r *Reader) BucketState() BucketState {
 	r.mu.RLock()
 	defer r.mu.RUnlock()
@@ -106,7 +106,7 @@ func (t *bucketTable) add(e *entry) error {
 	if e.beginsTerm || e.beginsCheckpoint() {
 		t.change(e).noteTerm(e)
 	}
-	if e.control != controlBucket {
+	if e.controlType != controlBucket {
 		return nil
 	}
 	d := field.NewReader(e.Body[1:])

@@ -18,7 +18,7 @@ var goldenBucketState = BucketState{
 
 func TestBucketState(t *testing.T) {
 	add := func(c *Catalog, term uint64, body []byte) {
-		e := storage.NewEntry(c.Next(), term, storage.KindControl, body)
+		e := storage.NewEntry(c.NextIndex(), term, storage.KindControl, body)
 		require.NoError(t, c.Add(&e, 0))
 	}
 	c, want := New(1, DefaultPolicy), goldenBucketState

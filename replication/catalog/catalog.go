@@ -8,7 +8,7 @@
 // A [Catalog] is derived from that log alone, so nodes with the same log have the same catalog, and it needs no file.
 // Changes of metadata are control entries in the log, which replication/FORMAT.md describes. From time to time the
 // leader appends a checkpoint: a snapshot of the catalog, split into entries called parts. A catalog that starts in the
-// middle of the log is incomplete until it has loaded a whole checkpoint.
+// middle of the log is still loading until it has read a whole checkpoint.
 //
 // An entry takes effect in two steps. [Catalog.Add] validates it when it is written, and [Catalog.Commit] makes its
 // effects visible to readers when Raft has committed it. [Catalog.Truncate] undoes entries that were never committed.
@@ -35,9 +35,9 @@ const Default = "default"
 var (
 	// ErrUnknown is wrapped by errors about a topic or partition that does not exist.
 	ErrUnknown = errors.New("unknown topic or partition")
-	// ErrIncomplete is wrapped by errors about a partition that may exist, but is unknown because the catalog is still
-	// loading: see [Reader.Complete].
-	ErrIncomplete = errors.New("the node is still reading its list of topics")
+	// ErrStillLoading is wrapped by errors about a partition that may exist, but is unknown because the catalog is
+	// still loading: see [Reader.FullyLoaded].
+	ErrStillLoading = errors.New("the node is still reading its list of topics")
 	// ErrMalformed is wrapped by errors about an entry that cannot be decoded, or that contradicts the entries before
 	// it.
 	ErrMalformed = errors.New("malformed entry")
@@ -73,7 +73,7 @@ type table interface {
 // origin describes the log position at which a catalog starts to read, and what it knows there.
 type origin struct {
 	storage.Position
-	complete     bool  // no earlier metadata needs to be loaded: as in a new log, the only topic is "default"
+	fullyLoaded  bool  // no earlier metadata needs to be loaded: as in a new log, the only topic is "default"
 	defaultUsage Usage // offsets and size of the partition of the topic "default"
 }
 
@@ -91,8 +91,8 @@ type tables struct {
 	producers    producerTable
 	bucket       bucketTable // which leaders have written to the backup bucket
 
-	waiters waiters         // readers that wait for new records
-	durable watermark.State // the cleaning progress that the node has saved on disk
+	waiters       waiters         // readers that wait for new records
+	savedCleaning watermark.State // the cleaning progress that the node has saved on disk
 }
 
 // Catalog is the metadata that a node derives from its log: topics, partitions, producers, transactions and tiered
@@ -131,10 +131,10 @@ func New(maxPartitions int, defaults Policy) *Catalog {
 	}
 	c.all = []table{&c.log, &c.clock, &c.topics, &c.objects, &c.transactions, &c.producers, &c.bucket}
 
-	c.waiters = waiters{tables: &c.tables, first: map[uint32]*Position{}}
-	// c.durable is the node's saved cleaning progress. Until SetDurable supplies it, assume that the node is not behind
-	// with removing (purging) aborted batches.
-	c.durable = watermark.State{Progress: watermark.Progress{Purged: math.MaxUint64}}
+	c.waiters = waiters{tables: &c.tables, byPartition: map[uint32]*Position{}}
+	// c.savedCleaning is the node's saved cleaning progress. Until SetSavedCleaningState supplies it, assume that the
+	// node is not behind with removing (purging) aborted batches.
+	c.savedCleaning = watermark.State{Progress: watermark.Progress{AbortsPurgedUpTo: math.MaxUint64}}
 	c.reader = Reader{&c.tables}
 	c.Reset(storage.Position{})
 	return c
@@ -144,29 +144,29 @@ func New(maxPartitions int, defaults Policy) *Catalog {
 // method.
 func (c *Catalog) Reader() *Reader { return &c.reader }
 
-// SetDurable tells the catalog how far this node has cleaned its log, according to the state that it has saved on disk.
-// Until the first call, the catalog assumes that:
+// SetSavedCleaningState tells the catalog how far this node has cleaned its log, according to the state that it has
+// saved on disk. Until the first call, the catalog assumes that:
 //   - all batches in tiered storage are also still in the local log;
 //   - it can recognize every aborted batch in the log;
 //   - no tombstone may be removed.
-func (c *Catalog) SetDurable(s watermark.State) {
+func (c *Catalog) SetSavedCleaningState(s watermark.State) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	c.durable = s
+	c.savedCleaning = s
 }
 
 // Reset empties the catalog, so that it can read a log that begins after position p. Unless p is the very beginning of
 // the cluster's log, earlier entries may have created topics. The catalog then counts as still loading until it has
-// read a whole checkpoint (a metadata snapshot): see [Reader.Complete].
+// read a whole checkpoint (a metadata snapshot): see [Reader.FullyLoaded].
 func (c *Catalog) Reset(p storage.Position) {
-	c.reset(&origin{Position: p, complete: p.Offset == 0 && p.Index <= 1})
+	c.reset(&origin{Position: p, fullyLoaded: p.Offset == 0 && p.Index <= 1})
 }
 
-// ResetWithDefault makes c the complete catalog of a log that ends at p and contains only the topic "default", whose
-// partition has the offsets and size in u. No log entry records this state, so the caller must append a checkpoint
-// before a node uses the log.
-func (c *Catalog) ResetWithDefault(p storage.Position, u Usage) {
-	c.reset(&origin{Position: p, complete: true, defaultUsage: u})
+// ResetToDefaultTopic discards all metadata, and starts again at logEnd with a single topic, named "default". usage
+// gives the offsets and size of that topic's only partition. The result exists only in memory, so the caller must
+// append a metadata snapshot (see [Catalog.CheckpointPart]) before a node starts from this log.
+func (c *Catalog) ResetToDefaultTopic(logEnd storage.Position, usage Usage) {
+	c.reset(&origin{Position: logEnd, fullyLoaded: true, defaultUsage: usage})
 }
 
 // reset clears all tables of the catalog, so that it can read the log again from the given position. It also wakes all
@@ -181,8 +181,8 @@ func (c *Catalog) reset(from *origin) {
 	c.waiters.wakeAll()
 }
 
-// Next returns the index of the entry that Add expects.
-func (c *Catalog) Next() uint64 { return c.log.next }
+// NextIndex returns the index of the entry that Add expects.
+func (c *Catalog) NextIndex() uint64 { return c.log.nextIndex }
 
 // Add validates the next entry of the log and records its effects. offset is the global offset (counted across all
 // partitions) of the entry's first record; Add ignores e.Offset and e.Span.
@@ -192,10 +192,10 @@ func (c *Catalog) Next() uint64 { return c.log.next }
 // before it: for example, a batch must continue its partition, unless it is imported. It wraps [ErrNewerFormat] if the
 // entry has an unknown type or level. Such an entry has no effect.
 func (c *Catalog) Add(e *storage.Entry, offset uint64) error {
-	if e.Index != c.log.next {
-		return fmt.Errorf("%w %d: the next index is %d", ErrMalformed, e.Index, c.log.next)
+	if e.Index != c.log.nextIndex {
+		return fmt.Errorf("%w %d: the next index is %d", ErrMalformed, e.Index, c.log.nextIndex)
 	}
-	oldSinceCheckpoint := c.log.sinceCheckpoint
+	oldSinceCheckpoint := c.log.bytesSinceCheckpoint
 	err := c.entry.decode(e, offset)
 	// Pass the entry to each table of the catalog: topics, producers, transactions and so on.
 	for i := 0; err == nil && i < len(c.all); i++ {
@@ -208,7 +208,7 @@ func (c *Catalog) Add(e *storage.Entry, offset uint64) error {
 	}
 	c.entry.release()
 	if err != nil {
-		c.log.sinceCheckpoint = oldSinceCheckpoint
+		c.log.bytesSinceCheckpoint = oldSinceCheckpoint
 		c.Truncate(e.Index)
 		return fmt.Errorf("entry %d: %w", e.Index, err)
 	}
@@ -235,7 +235,7 @@ func (c *Catalog) Skip(e *storage.Entry) error {
 			return err
 		}
 	}
-	c.log.next++
+	c.log.nextIndex++
 	return nil
 }
 
@@ -246,7 +246,7 @@ func (c *Catalog) mayConcernTransaction(rows []batch.Row) bool {
 	// The markers that begin and end transactions are stored only in the server's internal topics.
 	markers := slices.ContainsFunc(rows, func(r batch.Row) bool {
 		t, _ := c.topics.topicOf(r.Partition, inLatest)
-		return slices.Contains(c.topics.reservedTopics, t.Name)
+		return slices.Contains(c.topics.internalTopics, t.Name)
 	})
 	if len(rows) == 1 {
 		// The only batch is the damaged one, so no consumer can read it. Only a lost commit or abort matters.
@@ -281,7 +281,7 @@ func (c *Catalog) Commit(index uint64) {
 			break
 		}
 	}
-	c.waiters.wake(AnyEntry, c.log.applied)
+	c.waiters.wake(AnyEntry, c.log.appliedIndex)
 }
 
 // Rebootstrap prepares the catalog for forming a new cluster from an existing log, as a restore does. All added entries
@@ -299,7 +299,7 @@ func (c *Catalog) Rebootstrap(n uint32, level Level) {
 	c.log.state.committed.level = max(c.log.state.committed.level, level, FirstLevel)
 	c.topics.retireCluster()
 	c.topics.forgetHistories()
-	c.clock.rebootstrap(c.log.next - 1)
+	c.clock.rebootstrap(c.log.nextIndex - 1)
 	c.transactions.abortAll()
 	c.producers.ids.committed.skipped += 1<<32 + uint64(n)
 	c.bucket.committed = BucketState{} // the new cluster must back up to a new location

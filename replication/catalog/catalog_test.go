@@ -18,7 +18,7 @@ import (
 
 // applyControl adds and commits a control entry.
 func applyControl(t testing.TB, c *Catalog, body []byte) {
-	e := storage.NewEntry(c.Next(), 1, storage.KindControl, body)
+	e := storage.NewEntry(c.NextIndex(), 1, storage.KindControl, body)
 	require.NoError(t, c.Add(&e, 0))
 	c.Commit(e.Index)
 }
@@ -41,7 +41,7 @@ func appendTo(t testing.TB, c *Catalog, partitions ...uint32) (e storage.Entry) 
 		rows = append(rows, batch.Row{Partition: n, Count: 1, Offset: c.Reserve(n, 1), Length: uint32(len(one))})
 		batches = append(batches, one...)
 	}
-	e = storage.NewEntry(c.Next(), 1, storage.KindBatches, append(batch.AppendTable(nil, rows), batches...))
+	e = storage.NewEntry(c.NextIndex(), 1, storage.KindBatches, append(batch.AppendTable(nil, rows), batches...))
 	require.NoError(t, c.Add(&e, 0))
 	return e
 }
@@ -140,8 +140,8 @@ func TestMalformed(t *testing.T) {
 	changes := func(next byte, op Op, name string, more int) []byte {
 		return appendChange([]byte{controlChange, next, 0, 0, 0}, op, name, more, settings{})
 	}
-	part := func(next uint32, topics ...partTopic) []byte {
-		p := part{level: 1, last: true, nextPartition: next}
+	part := func(next uint32, topics ...checkpointTopic) []byte {
+		p := checkpointPart{level: 1, last: true, nextPartition: next}
 		body := p.appendHeader(nil)
 		for i := range topics {
 			body = appendTopic(body, &topics[i])
@@ -168,30 +168,30 @@ func TestMalformed(t *testing.T) {
 		{storage.KindControl, changes(3, Create, "b", 0), "changes of topics"},
 		{storage.KindControl, changes(3, Grow, "a", 0), "changes of topics"},
 		{storage.KindControl, appendObject([]byte{controlObjects}, &Object{}), "objects"},
-		{storage.KindControl, part(3, partTopic{name: "a"}), "part of a checkpoint"},
-		{storage.KindControl, part(3, partTopic{"a", settings{}, []uint32{1}, []Usage{{Start: 1}}}),
+		{storage.KindControl, part(3, checkpointTopic{name: "a"}), "part of a checkpoint"},
+		{storage.KindControl, part(3, checkpointTopic{"a", settings{}, []uint32{1}, []Usage{{Start: 1}}}),
 			"part of a checkpoint"},
 		{storage.KindControl, appendChange(changes(3, Delete, "a", 0), Alter, "b", 0, altered),
 			`operation 4 of topic "b"`},
 		{storage.KindControl, ClockEntry{}.Encode()[:10], "clock entry"},
 		{storage.KindControl, nil, "without a type"},
 		{storage.KindControl, []byte{controlLevel}, "format level"},
-		{storage.KindControl, []byte{controlID}, "producer id"},
+		{storage.KindControl, []byte{controlProducerID}, "producer id"},
 		{storage.KindControl, []byte{controlStarts}, "log start offsets"},
 		{storage.KindControl, []byte{controlStarts, 2, 0, 1, 0}, "log start offsets"},
 		{storage.KindControl, part(4), "checkpoint with next partition 4, not 3"},
-		{storage.KindControl, part(3, partTopic{"a", settings{}, []uint32{1}, []Usage{{}}}),
+		{storage.KindControl, part(3, checkpointTopic{"a", settings{}, []uint32{1}, []Usage{{}}}),
 			`checkpoint of topic "a" with partitions [1]`},
-		{storage.KindControl, part(3, partTopic{"b", settings{}, []uint32{1}, []Usage{{}}}),
+		{storage.KindControl, part(3, checkpointTopic{"b", settings{}, []uint32{1}, []Usage{{}}}),
 			`checkpoint of topic "b" with partitions [1]`},
-		{storage.KindControl, part(3, partTopic{"a", settings{}, []uint32{1, 2}, []Usage{{0, 2, 0}, {0, 2, 0}}}),
+		{storage.KindControl, part(3, checkpointTopic{"a", settings{}, []uint32{1, 2}, []Usage{{0, 2, 0}, {0, 2, 0}}}),
 			"checkpoint of partition 2 with end offset 2: it ends at 1"},
 	} {
-		e := storage.NewEntry(c.Next(), 1, test.kind, test.body)
+		e := storage.NewEntry(c.NextIndex(), 1, test.kind, test.body)
 		err := c.Add(&e, 9)
 		require.ErrorContains(t, err, test.text)
 		require.ErrorContains(t, err, "entry 3: malformed ")
-		require.EqualValues(t, 3, c.Next())
+		require.EqualValues(t, 3, c.NextIndex())
 	}
 	e := storage.Entry{Index: 9}
 	require.EqualError(t, c.Add(&e, 9), "malformed entry 9: the next index is 3")
@@ -208,15 +208,17 @@ func TestMalformed(t *testing.T) {
 // TestConvertedLog begins after records of the storage library, and skips a damaged entry.
 func TestConvertedLog(t *testing.T) {
 	c := New(20, DefaultPolicy)
-	c.ResetWithDefault(storage.Position{Index: 9, Offset: 108}, Usage{40, 108, 5000})
-	require.True(t, c.Reader().Complete())
+	c.ResetToDefaultTopic(storage.Position{Index: 9, Offset: 108}, Usage{40, 108, 5000})
+	require.True(t, c.Reader().FullyLoaded())
 	u, err := c.Reader().Usage(0)
 	require.NoError(t, err)
 	require.Equal(t, Usage{40, 108, 5000}, u)
 	require.ErrorIs(t, c.Skip(&storage.Entry{Index: 10, Body: batch.AppendTable(nil, []batch.Row{{Offset: 108, Count: 1}, {Offset: 107, Count: 5}})}), ErrMalformed)
 	change(t, c, changeOf(Create, "a", 1, nil))
 	table := batch.AppendTable(nil, []batch.Row{{Partition: 0, Offset: 108, Count: 2}, {Partition: 1, Count: 3}})
-	require.NoError(t, c.Skip(&storage.Entry{Index: 11, Kind: storage.KindBatches, Offset: 108, Span: 5, Body: table}))
+	require.NoError(t, c.Skip(&storage.Entry{
+		Index: 11, Kind: storage.KindBatches, Offset: 108, OffsetCount: 5, Body: table,
+	}))
 	appendTo(t, c, 0, 1)
 	c.Commit(12)
 	for partition, end := range []uint64{111, 4} {
@@ -244,14 +246,14 @@ func TestBusiest(t *testing.T) {
 	}
 	require.Equal(t, []Load{load("a", 4, 4, 2), load("b", 1, 1, 2)}, c.Reader().Busiest(2, start.Add(2*time.Second)))
 	require.Empty(t, c.Reader().Busiest(0, start))
-	c.AdvanceLoad(start.Add(5 * time.Second))
+	c.AdvanceRatePeriod(start.Add(5 * time.Second))
 	e = appendTo(t, c, 3, 3, 3, 3, 2)
 	c.Commit(e.Index)
 	require.Equal(t, []Load{load("a", 5, 5, 8), load("b", 5, 5, 8), load("c", 0, 0, 1), load(Default, 0, 0, 1)},
 		c.Reader().Busiest(9, start.Add(8*time.Second)))
-	c.AdvanceLoad(start.Add(10 * time.Second))
+	c.AdvanceRatePeriod(start.Add(10 * time.Second))
 	require.Equal(t, []Load{load("b", 5, 4, 10)}, c.Reader().Busiest(1, start.Add(15*time.Second)))
-	c.AdvanceLoad(start.Add(15 * time.Second))
+	c.AdvanceRatePeriod(start.Add(15 * time.Second))
 	require.Equal(t, []Load{load("a", 5, 0, 1), load("b", 5, 0, 1)}, c.Reader().Busiest(2, start.Add(20*time.Second)))
 }
 
@@ -272,13 +274,13 @@ func TestReaders(t *testing.T) {
 					_ = topic.Partitions[len(topic.Partitions)-1]
 				}
 				c.Reader().Counts()
-				c.Reader().Complete()
+				c.Reader().FullyLoaded()
 				c.Reader().Busiest(3, time.Now())
 				c.Reader().Policy(uint32(i))
 				c.Reader().Settings("a")
 				c.Reader().Policies()
 				c.Reader().Oversized(retentionBytes)
-				c.Reader().Clock().OlderThan(int64(c.Reader().Watermarks().Applied), 10)
+				c.Reader().Clock().LastIndexOlderThan(int64(c.Reader().Watermarks().AppliedIndex), 10)
 				_ = c.Reader().Wait(ctx, at(uint32(i), uint64(i)), at(uint32(i/2), math.MaxUint64))
 			}
 		})
@@ -301,7 +303,7 @@ func TestReaders(t *testing.T) {
 		applyControl(t, c, ClockEntry{Latest: int64(i)}.Encode())
 		applyControl(t, c, EncodeStarts([]Start{{0, uint64(i)}}))
 		change(t, c, changeOf(Delete, name, 0, nil))
-		c.AdvanceLoad(time.Now().Add(time.Duration(i) * loadPeriod))
+		c.AdvanceRatePeriod(time.Now().Add(time.Duration(i) * loadPeriod))
 	}
 	cancel()
 	readers.Wait()
@@ -314,7 +316,7 @@ func TestLevelEntry(t *testing.T) {
 	applyControl(t, c, EncodeLevel(FirstLevel))
 	require.Equal(t, FirstLevel, c.Reader().Level())
 	for _, body := range [][]byte{EncodeLevel(MaxLevel + 1), {0xff}} {
-		e := storage.NewEntry(c.Next(), 1, storage.KindControl, body)
+		e := storage.NewEntry(c.NextIndex(), 1, storage.KindControl, body)
 		require.ErrorIs(t, c.Add(&e, 1), ErrNewerFormat)
 	}
 }
@@ -326,12 +328,12 @@ func TestMoveStarts(t *testing.T) {
 	change(t, c, changeOf(Create, "a", 1, nil), changeOf(Create, "b", 1, nil))
 	c.Commit(appendTo(t, c, 1, 2).Index)
 	starts := []Start{{2, 1}, {1, 1}}
-	expired := MoveStarts(c.Reader().AppliedSettings()+1, starts...)
+	expired := AdvanceLogStarts(c.Reader().AppliedSettingsIndex()+1, starts...)
 	change(t, c, changeOf(Delete, "a", 0, nil))
 
-	_, err := c.Encode(MoveStarts(0, starts...), Leader{})
+	_, err := c.Encode(AdvanceLogStarts(0, starts...), Leader{})
 	require.ErrorIs(t, err, ErrUnknown)
-	_, err = c.Encode(MoveStarts(0, Start{2, 2}), Leader{})
+	_, err = c.Encode(AdvanceLogStarts(0, Start{2, 2}), Leader{})
 	require.ErrorAs(t, err, new(*storage.OffsetError))
 	body, err := c.Encode(expired, Leader{})
 	require.NoError(t, err)
@@ -350,18 +352,19 @@ func TestMoveStarts(t *testing.T) {
 func TestRebootstrapForgetsCompaction(t *testing.T) {
 	c := New(20, DefaultPolicy)
 	change(t, c, changeOf(Create, "a", 1, []SettingValue{set(CleanupPolicy, "compact")}))
-	applyControl(t, c, ClockEntry{Grant: watermark.Grant{Clean: 1, Tombstones: watermark.NewPerTopic(1)}}.Encode())
+	applyControl(t, c,
+		ClockEntry{Grant: watermark.Grant{CleanableUpTo: 1, TombstoneLimit: watermark.NewPerTopic(1)}}.Encode())
 	change(t, c, changeOf(Alter, "a", 0, []SettingValue{set(CleanupPolicy, "delete")}))
 	topics, err := c.Reader().Compaction().Topics()
 	require.NoError(t, err)
-	require.Equal(t, []watermark.Topic{{ID: 1, History: watermark.History{Frozen: 1}}}, topics)
+	require.Equal(t, []watermark.Topic{{ID: 1, History: watermark.History{FrozenTombstoneLimit: 1}}}, topics)
 
 	c.Rebootstrap(0, FirstLevel)
 	topics, err = c.Reader().Compaction().Topics()
 	require.NoError(t, err)
 	require.Empty(t, topics)
-	require.Equal(t, watermark.Limits{Clean: 3, LastRaise: 4}, c.Reader().Watermarks().Limits)
-	require.Zero(t, c.Reader().Clock().AgedTombstones(1, 0))
+	require.Equal(t, watermark.Limits{CleanableUpTo: 3, TombstoneLimitVersion: 4}, c.Reader().Watermarks().Limits)
+	require.Zero(t, c.Reader().Clock().PastTombstoneLimit(1, 0))
 }
 
 func TestDeletedTopicsFreeTheirMemory(t *testing.T) {
@@ -385,8 +388,8 @@ func TestCheckpointWithMissingPart(t *testing.T) {
 			applyControl(t, c, body)
 		}
 	}
-	require.False(t, c.Reader().Complete())
-	require.Zero(t, c.Reader().LogView().Decided, "it may not know an open transaction")
+	require.False(t, c.Reader().FullyLoaded())
+	require.Zero(t, c.Reader().LogView().LastStableIndex, "it may not know an open transaction")
 }
 
 func TestEmptyQueueKeepsOnlyASmallBuffer(t *testing.T) {

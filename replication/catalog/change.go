@@ -96,7 +96,7 @@ func CheckName(name string) error {
 func (c *Catalog) Change(changes []Change) (body []byte, errs []error) {
 	body, deleting, errs := c.encodeChanges(changes, inLatest, c.topics.summary.latest())
 	c.topics.setAllInLatest(deleting, false) // partitions that will be deleted accept no more appends
-	c.topics.changing, c.topics.deleting = body != nil, deleting
+	c.topics.changeInFlight, c.topics.deleting = body != nil, deleting
 	return body, errs
 }
 
@@ -228,12 +228,12 @@ func (s *tables) checkChange(ch *Change, view views, totalPartitions int, nextPa
 
 // SetReservedTopics names the server's internal topics. They may exceed the cluster's partition limit by one partition
 // each, so that they can be created even if users have reached the limit. It must be called before all other methods.
-func (c *Catalog) SetReservedTopics(topics []string) { c.topics.reservedTopics = topics }
+func (c *Catalog) SetReservedTopics(topics []string) { c.topics.internalTopics = topics }
 
 // sparePartitions returns by how much a topic may exceed the cluster's partition limit: 0 unless the topic is internal.
 func (t *topicTable) sparePartitions(name string) int {
-	if slices.Contains(t.reservedTopics, name) {
-		return len(t.reservedTopics)
+	if slices.Contains(t.internalTopics, name) {
+		return len(t.internalTopics)
 	}
 	return 0
 }
@@ -242,7 +242,7 @@ func (t *topicTable) sparePartitions(name string) int {
 // change would have deleted accept appends again.
 func (t *topicTable) forgetChange() {
 	t.setAllInLatest(t.deleting, true)
-	t.changing, t.deleting = false, nil
+	t.changeInFlight, t.deleting = false, nil
 }
 
 // setAllInLatest marks partitions as existing or deleted in the uncommitted state. Readers are not affected.
@@ -296,7 +296,7 @@ func (t *topicTable) addChange(e *entry) error {
 			continue
 		}
 		if ch.Op == Alter {
-			s.alteredAt = e.Index
+			s.settingsIndex = e.Index
 			// If the change turns compaction on or off, also record at which entry that happened.
 			change := t.withHistory(e.Index, first, earlier().settings(first), ch.settings)
 			edit.altered = append(edit.altered, alteration{first, t.partitionsOf(first, inLatest), change})

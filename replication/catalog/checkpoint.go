@@ -9,25 +9,25 @@ import (
 	"github.com/zue-log/zue/replication/internal/field"
 )
 
-// part is one decoded log entry of a checkpoint. A checkpoint is a snapshot of the catalog, which the leader splits
-// into parts so that it can append them between other entries.
-type part struct {
+// checkpointPart is one decoded log entry of a checkpoint. A checkpoint is a snapshot of the catalog, which the leader
+// splits into parts so that it can append them between other entries.
+type checkpointPart struct {
 	level         Level  // like Kafka's metadata.version
 	number        uint64 // 0 for the first part
 	last          bool
-	nextPartition uint32      // the cluster-wide number that the next new partition will get
-	ids           idSpace     // determines the producer ids that the log issues
-	ancestors     ancestors   // former clusters from which the log was restored; only in part 0
-	clock         clockState  // the leader's time and the cleaning limits; only in part 0
-	timeline      timeline    // when entries were appended; only in part 0
-	bucket        BucketState // who writes to the backup bucket; only in part 0
-	topics        []partTopic
-	floors        []floor // upper bounds for the ids of evicted producers
+	nextPartition uint32         // the cluster-wide number that the next new partition will get
+	ids           idSpace        // determines the producer ids that the log issues
+	ancestors     formerClusters // former clusters from which the log was restored; only in part 0
+	clock         clockState     // the leader's time and the cleaning limits; only in part 0
+	timeline      timeline       // when entries were appended; only in part 0
+	bucket        BucketState    // who writes to the backup bucket; only in part 0
+	topics        []checkpointTopic
+	floors        []evictionFloor // upper bounds for the ids of evicted producers
 	producers     []producer
 }
 
-// partTopic is a topic as a checkpoint of the catalog stores it.
-type partTopic struct {
+// checkpointTopic is a topic as a checkpoint of the catalog stores it.
+type checkpointTopic struct {
 	name       string
 	settings   settings
 	partitions []uint32
@@ -37,16 +37,16 @@ type partTopic struct {
 // hasAncestors reports whether this part of a metadata snapshot lists the former clusters from which the log was
 // restored. Only the first part of a restored log's snapshot does. Every restore skips some producer ids, so a non-zero
 // p.ids.skipped serves as the flag.
-func (p *part) hasAncestors() bool { return p.number == 0 && p.ids.skipped > 0 }
+func (p *checkpointPart) hasAncestors() bool { return p.number == 0 && p.ids.skipped > 0 }
 
 // appendHeader encodes the fields of a checkpoint part that precede its topics.
-func (p *part) appendHeader(dst []byte) []byte {
+func (p *checkpointPart) appendHeader(dst []byte) []byte {
 	// Bit 0 marks the last part. The other bits hold the format level, which is like Kafka's metadata.version.
 	flags := byte(p.level-FirstLevel) << 1
 	if p.last {
 		flags |= 1
 	}
-	dst = append(dst, controlPart, flags)
+	dst = append(dst, controlCheckpoint, flags)
 	dst = field.AppendUvarints(dst, p.number, uint64(p.nextPartition), p.ids.origin, p.ids.skipped)
 	if p.number == 0 {
 		dst = appendClock(dst, &p.clock, p.timeline)
@@ -59,7 +59,7 @@ func (p *part) appendHeader(dst []byte) []byte {
 }
 
 // appendTopic encodes a topic for a checkpoint. The caller must end the list of topics with an empty name.
-func appendTopic(dst []byte, t *partTopic) []byte {
+func appendTopic(dst []byte, t *checkpointTopic) []byte {
 	dst = append(append(dst, byte(len(t.name))), t.name...)
 	dst = t.settings.appendTo(dst)
 	dst = binary.AppendUvarint(dst, uint64(len(t.partitions)))
@@ -71,10 +71,10 @@ func appendTopic(dst []byte, t *partTopic) []byte {
 
 // appendFloors encodes floors for a checkpoint (a metadata snapshot). A floor says for one partition or user (its
 // scope): "producers with ids issued before this one may have been evicted from memory, so they may not be new".
-func appendFloors(dst []byte, floors []floor) []byte {
+func appendFloors(dst []byte, floors []evictionFloor) []byte {
 	dst = binary.AppendUvarint(dst, uint64(len(floors)))
 	for _, f := range floors {
-		dst = field.AppendUvarints(dst, uint64(f.scope), f.position)
+		dst = field.AppendUvarints(dst, uint64(f.scope), f.issueOrder)
 	}
 	return dst
 }
@@ -85,7 +85,7 @@ func appendProducer(dst []byte, p *producer) []byte {
 	dst = field.AppendUvarints(dst, uint64(p.id), uint64(p.partition), uint64(uint16(p.epoch)))
 	dst = append(dst, p.batchCount)
 	for _, b := range p.batches[:p.batchCount] {
-		dst = field.AppendUvarints(dst, uint64(uint32(b.sequence)), uint64(b.count), b.first, b.index)
+		dst = field.AppendUvarints(dst, uint64(uint32(b.baseSequence)), uint64(b.count), b.baseOffset, b.index)
 	}
 	return dst
 }
@@ -94,17 +94,17 @@ func appendProducer(dst []byte, p *producer) []byte {
 const maxOffset = math.MaxInt64
 
 // parsePart decodes one part of a checkpoint, a snapshot of the metadata that is spread over several log entries.
-func parsePart(body []byte) (*part, error) {
+func parsePart(body []byte) (*checkpointPart, error) {
 	d := field.NewReader(body[1:])
 	flags := d.Byte()
-	p := &part{
+	p := &checkpointPart{
 		level:         LevelIn(body),
 		last:          flags&1 == 1,
 		number:        d.UvarintUpTo(math.MaxUint32),
 		nextPartition: uint32(d.UvarintUpTo(math.MaxUint32)),
 	}
 	// These two numbers determine which producer ids the log issues.
-	p.ids = idSpace{origin: d.UvarintUpTo(serials - 1), skipped: d.UvarintUpTo(math.MaxInt64)}
+	p.ids = idSpace{origin: d.UvarintUpTo(numSerials - 1), skipped: d.UvarintUpTo(math.MaxInt64)}
 	if p.number == 0 {
 		p.clock, p.timeline = readClock(&d)
 		p.bucket = readBucketState(&d)
@@ -115,7 +115,7 @@ func parsePart(body []byte) (*part, error) {
 	// The topics are sorted by name, and an empty name ends the list.
 	last := ""
 	for length := d.Byte(); length > 0 && !d.Failed(); length = d.Byte() {
-		t := partTopic{name: readName(&d, length), settings: readSettings(&d)}
+		t := checkpointTopic{name: readName(&d, length), settings: readSettings(&d)}
 		n := int(d.UvarintUpTo(MaxPartitions))
 		// Each partition takes at least one byte, so the check against d.Len bounds the allocations below.
 		if n == 0 || n > d.Len() || t.name <= last || t.settings.unsets() {
@@ -135,14 +135,14 @@ func parsePart(body []byte) (*part, error) {
 	}
 	// The upper bounds for the ids of evicted producers follow.
 	for n := d.UvarintUpTo(math.MaxUint32); n > 0 && !d.Failed(); n-- {
-		p.floors = append(p.floors, floor{scope(d.Uvarint()), d.UvarintUpTo(serials)})
+		p.floors = append(p.floors, evictionFloor{evictionScope(d.Uvarint()), d.UvarintUpTo(numSerials)})
 	}
 	// The producers fill the rest of the entry.
 	for d.Len() > 0 {
 		q := producer{
-			pair:       pair{int64(d.Uvarint()), uint32(d.UvarintUpTo(math.MaxUint32))},
-			epoch:      int16(d.UvarintUpTo(math.MaxUint16)),
-			batchCount: d.Byte(),
+			producerPartition: producerPartition{int64(d.Uvarint()), uint32(d.UvarintUpTo(math.MaxUint32))},
+			epoch:             int16(d.UvarintUpTo(math.MaxUint16)),
+			batchCount:        d.Byte(),
 		}
 		if q.batchCount == 0 || q.batchCount > MaxBatches {
 			d.Fail("invalid number of batches")
@@ -150,10 +150,10 @@ func parsePart(body []byte) (*part, error) {
 		}
 		for i := range q.batchCount {
 			q.batches[i] = storedBatch{
-				sequence: int32(d.UvarintUpTo(math.MaxUint32)),
-				count:    int32(d.UvarintUpTo(math.MaxInt32)),
-				first:    d.UvarintUpTo(maxOffset),
-				index:    d.Uvarint(),
+				baseSequence: int32(d.UvarintUpTo(math.MaxUint32)),
+				count:        int32(d.UvarintUpTo(math.MaxInt32)),
+				baseOffset:   d.UvarintUpTo(maxOffset),
+				index:        d.Uvarint(),
 			}
 		}
 		p.producers = append(p.producers, q)
@@ -168,7 +168,7 @@ func parsePart(body []byte) (*part, error) {
 // which is one log entry. Each table of the catalog (topics, producers and so on) adds as much as fits. It starts from
 // its beginning in part 0, and otherwise continues where it stopped in the previous part.
 type checkpointDraft struct {
-	part                            // the contents, except for topics and producers, which are kept in encoded form
+	checkpointPart                  // the contents, except for topics and producers, which are kept in encoded form
 	encodedTopics, encodedProducers []byte
 
 	maxBytes   int  // the size at which the part is full
@@ -199,7 +199,7 @@ type checkpointCursor struct {
 //
 // The body is nil while a proposed batch or topic change has not been passed to [Catalog.Add] yet. Try again later.
 func (c *Catalog) CheckpointPart(first bool, maxBytes int) (body []byte, last bool) {
-	if len(c.topics.reserved) > 0 || c.topics.changing {
+	if len(c.topics.reservedEndOffsets) > 0 || c.topics.changeInFlight {
 		return nil, false
 	}
 	at := &c.cursor
@@ -216,7 +216,7 @@ func (c *Catalog) CheckpointPart(first bool, maxBytes int) (body []byte, last bo
 		return body, false
 	}
 	// Each table of the catalog adds as much of its remaining state to d as fits.
-	d := checkpointDraft{part: part{number: at.parts}, maxBytes: maxBytes}
+	d := checkpointDraft{checkpointPart: checkpointPart{number: at.parts}, maxBytes: maxBytes}
 	for _, t := range c.all {
 		t.checkpoint(&d)
 	}
@@ -229,8 +229,8 @@ func (c *Catalog) CheckpointPart(first bool, maxBytes int) (body []byte, last bo
 	return body, d.last
 }
 
-// Size returns the approximate length of a checkpoint in bytes.
-func (c *Catalog) Size() (bytes int) {
+// CheckpointBytes returns the approximate length of a checkpoint in bytes.
+func (c *Catalog) CheckpointBytes() (bytes int) {
 	for _, t := range c.all {
 		bytes += t.checkpointBytes()
 	}

@@ -31,8 +31,8 @@ type ClockEntry struct {
 // Encode returns the body of the entry. Earliest must not exceed Latest.
 func (e ClockEntry) Encode() []byte {
 	body := binary.LittleEndian.AppendUint64([]byte{controlClock}, uint64(e.Latest))
-	body = field.AppendUvarints(body, uint64(e.Latest-e.Earliest), e.Clean)
-	return e.Tombstones.AppendTo(body)
+	body = field.AppendUvarints(body, uint64(e.Latest-e.Earliest), e.CleanableUpTo)
+	return e.TombstoneLimit.AppendTo(body)
 }
 
 // ParseClockEntry decodes a clock entry, in which the leader announces the time, as an interval, and how far the nodes
@@ -44,7 +44,7 @@ func ParseClockEntry(body []byte) (ClockEntry, bool) {
 	d := field.NewReader(body[1:])
 	e := ClockEntry{Latest: int64(d.Uint64())}
 	e.Earliest = e.Latest - int64(d.UvarintUpTo(math.MaxInt64))
-	e.Grant = watermark.Grant{Clean: d.Uvarint(), Tombstones: watermark.ReadPerTopic(&d)}
+	e.Grant = watermark.Grant{CleanableUpTo: d.Uvarint(), TombstoneLimit: watermark.ReadPerTopic(&d)}
 	if d.End() != nil || e.Earliest > e.Latest {
 		return ClockEntry{}, false
 	}
@@ -73,7 +73,7 @@ func (t *clockTable) reset(*origin) { *t = clockTable{} }
 // checkpoint (a metadata snapshot). Other entries are ignored.
 func (t *clockTable) add(e *entry) error {
 	switch {
-	case e.control == controlClock:
+	case e.controlType == controlClock:
 		return t.addClockEntry(e)
 	case e.beginsCheckpoint():
 		*t.state.change(e) = e.part.clock
@@ -96,7 +96,7 @@ func (t *clockTable) addClockEntry(e *entry) error {
 	s.limits.Apply(e.Index, clock.Grant)
 	// The timeline maps entry indexes to times. It also records up to which index tombstones were removable at each
 	// time, because a tombstone's delete.retention.ms begins only when that index passes it.
-	index, tombstones := e.Index, s.limits.Tombstones
+	index, tombstones := e.Index, s.limits.TombstoneLimit
 	t.edits.push(e, func(l *timeline) { l.add(index, clock.Latest, tombstones) })
 	return nil
 }
@@ -139,10 +139,10 @@ func (t *clockTable) rebootstrap(lastIndex uint64) {
 }
 
 // appendClock encodes, for a snapshot of the metadata, the time and the cleaning limits that the leader last announced
-// (s), and the history of such announcements (points). It omits s.latest and s.limits.Tombstones, because the decoder
-// finds both in the newest point.
+// (s), and the history of such announcements (points). It omits s.latest and s.limits.TombstoneLimit, because the
+// decoder finds both in the newest point.
 func appendClock(dst []byte, s *clockState, points timeline) []byte {
-	dst = field.AppendUvarints(dst, uint64(s.latest-s.earliest), s.limits.Clean, s.limits.LastRaise)
+	dst = field.AppendUvarints(dst, uint64(s.latest-s.earliest), s.limits.CleanableUpTo, s.limits.TombstoneLimitVersion)
 	return points.appendTo(dst)
 }
 
@@ -151,11 +151,11 @@ func appendClock(dst []byte, s *clockState, points timeline) []byte {
 // such announcements, which maps entry indexes to times.
 func readClock(d *field.Reader) (s clockState, points timeline) {
 	uncertainty := int64(d.UvarintUpTo(math.MaxInt64))
-	s.limits = watermark.Limits{Clean: d.Uvarint(), LastRaise: d.Uvarint()}
+	s.limits = watermark.Limits{CleanableUpTo: d.Uvarint(), TombstoneLimitVersion: d.Uvarint()}
 	// The latest time and the limit for removing tombstones are stored only in the timeline's newest point.
 	if points = readTimeline(d); len(points) > 0 {
 		newest := points[len(points)-1]
-		s.latest, s.limits.Tombstones = newest.time, newest.tombstones
+		s.latest, s.limits.TombstoneLimit = newest.unixMillis, newest.tombstoneLimit
 	}
 	s.earliest = s.latest - uncertainty
 	return s, points
@@ -172,53 +172,55 @@ func (r ClockReader) Time() (earliest, latest int64) {
 	return r.clock.state.committed.earliest, r.clock.state.committed.latest
 }
 
-// AgedTombstones looks ageMillis into the past, and returns the entry index up to which all nodes had then compacted
-// each topic. If ageMillis is delete.retention.ms, tombstones up to that index are old enough to be removed. Times are
-// approximate, as in [ClockReader.OlderThan].
-func (r ClockReader) AgedTombstones(now, ageMillis int64) watermark.PerTopic {
+// PastTombstoneLimit looks ageMillis into the past, and returns the entry index up to which all nodes had then
+// compacted each topic. If ageMillis is delete.retention.ms, tombstones up to that index are old enough to be removed.
+// Times are approximate, as in [ClockReader.LastIndexOlderThan].
+func (r ClockReader) PastTombstoneLimit(now, ageMillis int64) watermark.PerTopic {
 	r.mu.RLock()
 	defer r.mu.RUnlock()
-	return r.clock.timeline.olderThan(now, ageMillis).tombstones
+	return r.clock.timeline.olderThan(now, ageMillis).tombstoneLimit
 }
 
-// OlderThan returns an index up to which all log entries are at least ageMillis old, or 0 if there is none. The index
-// can be a little too low, because the catalog knows the age of entries only to within a few percent.
+// LastIndexOlderThan returns an index up to which all log entries are at least ageMillis old, or 0 if there is none.
+// The index can be a little too low, because the catalog knows the age of entries only to within a few percent.
 //
-// The ages come from times that leaders have recorded in the log, and a leader's clock may have been wrong. OlderThan
-// reads these times in log order. It skips those in the future, so that a fast clock cannot delay retention for years.
-// It stops at the first one that is younger than ageMillis, even if a slow clock makes later entries look older.
-func (r ClockReader) OlderThan(now, ageMillis int64) (index uint64) {
+// The ages come from times that leaders have recorded in the log, and a leader's clock may have been wrong.
+// LastIndexOlderThan reads these times in log order. It skips those in the future, so that a fast clock cannot delay
+// retention for years. It stops at the first one that is younger than ageMillis, even if a slow clock makes later
+// entries look older.
+func (r ClockReader) LastIndexOlderThan(now, ageMillis int64) (index uint64) {
 	r.mu.RLock()
 	defer r.mu.RUnlock()
 	return r.clock.timeline.olderThan(now, ageMillis).index
 }
 
-// OldAt returns when the log entry with this index will be ageMillis old, in milliseconds since 1970. An entry is dated
-// by the next time that the leader records in the log. If there is none yet, OldAt returns math.MaxInt64.
-func (r ClockReader) OldAt(index uint64, ageMillis int64) int64 {
-	return r.timeAfter(ageMillis, func(p *point) bool { return p.index >= index })
+// WhenEntryReachesAge returns when the log entry with this index will be ageMillis old, in milliseconds since 1970. An
+// entry is dated by the next time that the leader records in the log. If there is none yet, WhenEntryReachesAge returns
+// math.MaxInt64.
+func (r ClockReader) WhenEntryReachesAge(index uint64, ageMillis int64) int64 {
+	return r.timeAfter(ageMillis, func(p *timePoint) bool { return p.index >= index })
 }
 
-// TombstonesAt returns when a topic's tombstones up to index may be removed, in milliseconds since 1970. ageMillis is
-// the topic's delete.retention.ms. That wait begins when all nodes have compacted the topic up to index, so until then
-// the result is math.MaxInt64.
-func (r ClockReader) TombstonesAt(topic uint32, index uint64, ageMillis int64) int64 {
+// WhenTombstonesExpire returns when a topic's tombstones up to index may be removed, in milliseconds since 1970.
+// ageMillis is the topic's delete.retention.ms. That wait begins when all nodes have compacted the topic up to index,
+// so until then the result is math.MaxInt64.
+func (r ClockReader) WhenTombstonesExpire(topic uint32, index uint64, ageMillis int64) int64 {
 	// Find the first recorded time at which all nodes had compacted that far, and add ageMillis.
-	return r.timeAfter(ageMillis, func(p *point) bool { return p.tombstones.Of(topic) >= index })
+	return r.timeAfter(ageMillis, func(p *timePoint) bool { return p.tombstoneLimit.Of(topic) >= index })
 }
 
 // timeAfter returns when a point in the log will be ageMillis old. Each point is a time that a leader has recorded in
 // the log. timeAfter takes the first point that matches, and returns math.MaxInt64 if none does. The search is binary,
 // so all points after a matching one must match too.
-func (r ClockReader) timeAfter(ageMillis int64, matches func(*point) bool) int64 {
+func (r ClockReader) timeAfter(ageMillis int64, matches func(*timePoint) bool) int64 {
 	r.mu.RLock()
 	defer r.mu.RUnlock()
 	points := r.clock.timeline
 	first := sort.Search(len(points), func(i int) bool { return matches(&points[i]) })
 	for _, p := range points[first:] {
 		// Skip a time that is later than that of the newest clock entry: it came from a wrong clock.
-		if p.time <= r.clock.state.committed.latest {
-			return p.time + min(ageMillis, math.MaxInt64-max(p.time, 0)) // capped, so that the sum cannot overflow
+		if p.unixMillis <= r.clock.state.committed.latest {
+			return p.unixMillis + min(ageMillis, math.MaxInt64-max(p.unixMillis, 0)) // capped, so that the sum cannot overflow
 		}
 	}
 	return math.MaxInt64

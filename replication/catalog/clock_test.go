@@ -32,10 +32,11 @@ func (m *clockedCatalog) addClockEntry(now, clock int64) {
 	m.clock.timeline.add(uint64(len(m.times)), clock, watermark.PerTopic{})
 }
 
-// requireOlder compares OlderThan with the truth. It may be wrong by a part of the age, and by an absolute time.
+// requireOlder compares LastIndexOlderThan with the truth. It may be wrong by a part of the age, and by an absolute
+// time.
 func (m *clockedCatalog) requireOlder(t *testing.T, age int64, early, late float64, slack int64) {
 	now := m.times[len(m.times)-1]
-	index := int(m.Reader().Clock().OlderThan(now, age))
+	index := int(m.Reader().Clock().LastIndexOlderThan(now, age))
 	if index > 0 {
 		require.GreaterOrEqual(t, now-m.times[index-1], age-int64(early*float64(age))-slack, "too early")
 	}
@@ -55,7 +56,7 @@ func TestOlderThan(t *testing.T) {
 		m.requireOlder(t, age, 0, 0.04, hour/60)
 	}
 	require.Greater(t, len(m.clock.timeline), 300)
-	require.Zero(t, m.Reader().Clock().OlderThan(start+10*year, 11*year))
+	require.Zero(t, m.Reader().Clock().LastIndexOlderThan(start+10*year, 11*year))
 }
 
 // TestWrongClocks has clocks that are sometimes wrong by years. Marks are thinned out then, too.
@@ -105,7 +106,7 @@ func TestRandomClocks(t *testing.T) {
 		clock := int64(rng.Uint64() >> rng.IntN(64))
 		m.addClockEntry(0, clock)
 		require.LessOrEqual(t, len(m.clock.timeline), maxPoints)
-		require.Equal(t, clock, m.clock.timeline[len(m.clock.timeline)-1].time, "the newest one is in Limits")
+		require.Equal(t, clock, m.clock.timeline[len(m.clock.timeline)-1].unixMillis, "the newest one is in Limits")
 	}
 }
 
@@ -115,7 +116,7 @@ func TestMarksOfCheckpoint(t *testing.T) {
 	all := []*Catalog{whole}
 	rng := rand.New(rand.NewPCG(1, 4))
 	add := func(body []byte) {
-		e := storage.NewEntry(whole.Next(), 1, storage.KindControl, body)
+		e := storage.NewEntry(whole.NextIndex(), 1, storage.KindControl, body)
 		for _, c := range all {
 			require.NoError(t, c.Add(&e, 5))
 		}
@@ -127,13 +128,13 @@ func TestMarksOfCheckpoint(t *testing.T) {
 		switch rng.IntN(100) {
 		case 0:
 			c := New(10, DefaultPolicy)
-			c.Reset(storage.Position{Index: whole.Next() - 1, Offset: 5})
+			c.Reset(storage.Position{Index: whole.NextIndex() - 1, Offset: 5})
 			all = append(all, c)
 			body, last := whole.CheckpointPart(true, 1000)
 			require.True(t, last)
 			add(body)
 		case 1, 2, 3:
-			index := whole.Next() - rng.Uint64N(3)
+			index := whole.NextIndex() - rng.Uint64N(3)
 			for _, c := range all {
 				c.Commit(index)
 				c.Truncate(index + 1)
@@ -142,7 +143,7 @@ func TestMarksOfCheckpoint(t *testing.T) {
 	}
 	require.Greater(t, len(all), 20)
 	for _, c := range all {
-		c.Commit(whole.Next())
+		c.Commit(whole.NextIndex())
 		require.Equal(t, whole.clock.timeline, c.clock.timeline)
 		require.Equal(t, whole.clock.state.committed, c.clock.state.committed)
 	}
@@ -164,7 +165,7 @@ func BenchmarkOlderThan(b *testing.B) {
 		m.addClockEntry(now, now)
 	}
 	for b.Loop() {
-		m.Reader().Clock().OlderThan(10*year, day)
+		m.Reader().Clock().LastIndexOlderThan(10*year, day)
 	}
 }
 

@@ -26,11 +26,11 @@ var goldenChanges = []loggedChange{
 var goldenTombstones = watermark.NewPerTopic(100, watermark.Exception{Topic: 3, Index: 30})
 
 var goldenClockEntry = ClockEntry{
-	1_800_000_004_000, 1_800_000_005_000, watermark.Grant{Clean: 150, Tombstones: goldenTombstones},
+	1_800_000_004_000, 1_800_000_005_000, watermark.Grant{CleanableUpTo: 150, TombstoneLimit: goldenTombstones},
 }
 
 var goldenClock = clockState{1_800_000_004_000, 1_800_000_005_000, watermark.Limits{
-	Clean: 150, Tombstones: goldenTombstones, LastRaise: 180,
+	CleanableUpTo: 150, TombstoneLimit: goldenTombstones, TombstoneLimitVersion: 180,
 }}
 
 var update = flag.Bool("update", false, "write the golden files")
@@ -45,7 +45,7 @@ func reencode(first uint32, changes []loggedChange) []byte {
 }
 
 // encode encodes a part again.
-func (p *part) encode() []byte {
+func (p *checkpointPart) encode() []byte {
 	body := p.appendHeader(nil)
 	for i := range p.topics {
 		body = appendTopic(body, &p.topics[i])
@@ -59,36 +59,36 @@ func (p *part) encode() []byte {
 
 func goldenTransactions() *transactionState {
 	open := &openTransaction{
-		producer: 3,
-		epoch:    1,
-		offset:   1300,
-		ranges:   []*openRange{{batchRange: batchRange{pair{3, 7}, 0, 100, 200, 201}}},
+		producer:          3,
+		epoch:             1,
+		firstGlobalOffset: 1300,
+		ranges:            []*openRange{{batchRange: batchRange{producerPartition{3, 7}, 0, 100, 200, 201}}},
 	}
-	return &transactionState{[]*openTransaction{open}, []batchRange{{pair{4, 9}, 0, 0, 120, 120}}}
+	return &transactionState{[]*openTransaction{open}, []batchRange{{producerPartition{4, 9}, 0, 0, 120, 120}}}
 }
 
 // TestGolden pins the bytes that FORMAT.md describes.
 func TestGolden(t *testing.T) {
 	changes := reencode(7, goldenChanges)
-	first := part{level: 1, nextPartition: 12, ids: idSpace{3, 1 << 42}, clock: goldenClock,
-		ancestors: ancestors{{0x1122334455667789, 9}},
-		timeline:  timeline{{20, 1_800_000_000_000, 0, watermark.PerTopic{}}, {180, 1_800_000_005_000, 5000, goldenTombstones}}, topics: []partTopic{
+	first := checkpointPart{level: 1, nextPartition: 12, ids: idSpace{3, 1 << 42}, clock: goldenClock,
+		ancestors: formerClusters{{0x1122334455667789, 9}},
+		timeline:  timeline{{20, 1_800_000_000_000, 0, watermark.PerTopic{}}, {180, 1_800_000_005_000, 5000, goldenTombstones}}, topics: []checkpointTopic{
 			{Default, settings{}, []uint32{0}, []Usage{{400, 1000, 70000}}},
 			{"orders", settingsOf(set(RetentionMillis, "3600000")), []uint32{7, 8, 9, 10},
 				[]Usage{{0, 300, 40000}, {}, {1, 1, 100}, {}}},
 		}}
-	last := part{level: 1, number: 1, last: true, nextPartition: 12, ids: idSpace{3, 1 << 42}, floors: []floor{{7, 5}}, producers: []producer{
+	last := checkpointPart{level: 1, number: 1, last: true, nextPartition: 12, ids: idSpace{3, 1 << 42}, floors: []evictionFloor{{7, 5}}, producers: []producer{
 		{
-			pair:       pair{3, 7},
-			epoch:      1,
-			batchCount: 2,
-			batches:    [MaxBatches]storedBatch{{0, 100, 0, 200}, {100, 200, 100, 201}},
+			producerPartition: producerPartition{3, 7},
+			epoch:             1,
+			batchCount:        2,
+			batches:           [MaxBatches]storedBatch{{0, 100, 0, 200}, {100, 200, 100, 201}},
 		},
 	}}
 	aborted := New(1, DefaultPolicy)
 	aborted.transactions.restore(goldenTransactions())
 	for name, body := range map[string][]byte{"changes": changes, "first_part": first.encode(), "last_part": last.encode(),
-		"transactions": goldenTransactions().take(2, 1000), "forget": aborted.EncodeForget(200), "objects": goldenObjects(), "sweep": encodeGC(150),
+		"transactions": goldenTransactions().take(2, 1000), "forget": aborted.EncodeForgetAborts(200), "objects": goldenObjects(), "sweep": encodeGC(150),
 		"bucket": goldenBucketState.appendTo([]byte{controlBucket}),
 		"level":  EncodeLevel(2), "id": New(1, DefaultPolicy).producers.encodeID(300), "mark": goldenClockEntry.Encode(), "starts": EncodeStarts([]Start{{7, 200}, {0, 400}, {7, 250}})} {
 		require.True(t, IsControl(body))
@@ -134,7 +134,7 @@ func FuzzParsePart(f *testing.F) {
 		}
 	}
 	f.Fuzz(func(t *testing.T, body []byte) {
-		body = append([]byte{controlPart}, body...)
+		body = append([]byte{controlCheckpoint}, body...)
 		p, err := parsePart(body)
 		if err != nil {
 			require.ErrorIs(t, err, ErrMalformed)
@@ -173,7 +173,7 @@ func fuzzed(t testing.TB) (whole, part *Catalog) {
 	whole.Commit(appendTo(t, whole, 0, 2, 3, 2).Index)
 	part.Reset(storage.Position{Index: 2, Offset: 4})
 	for _, body := range [][]byte{
-		ClockEntry{Earliest: 900, Latest: 1000, Grant: watermark.Grant{Clean: 2, Tombstones: watermark.NewPerTopic(1)}}.Encode(),
+		ClockEntry{Earliest: 900, Latest: 1000, Grant: watermark.Grant{CleanableUpTo: 2, TombstoneLimit: watermark.NewPerTopic(1)}}.Encode(),
 		EncodeStarts([]Start{{2, 1}}),
 	} {
 		applyControl(t, whole, body)
@@ -201,8 +201,8 @@ func FuzzAdd(f *testing.F) {
 	f.Add(body, e.Body)
 	f.Add(goldenTransactions().take(2, 1000), body)
 	f.Add(appendObject([]byte{controlObjects}, objectOf(2, 0, 1)), encodeGC(2))
-	f.Add([]byte{controlForget, 1}, tableOf(whole, placed{2, markerBatch(Marker{Begin, 3, 1})}))
-	f.Add(ClockEntry{Earliest: 2000, Latest: 2000, Grant: watermark.Grant{Clean: 2, Tombstones: watermark.NewPerTopic(1)}}.Encode(), EncodeStarts([]Start{{1, 1}, {2, 9}}))
+	f.Add([]byte{controlForgetAborts, 1}, tableOf(whole, placed{2, markerBatch(Marker{Begin, 3, 1})}))
+	f.Add(ClockEntry{Earliest: 2000, Latest: 2000, Grant: watermark.Grant{CleanableUpTo: 2, TombstoneLimit: watermark.NewPerTopic(1)}}.Encode(), EncodeStarts([]Start{{1, 1}, {2, 9}}))
 	f.Fuzz(func(t *testing.T, one, two []byte) {
 		whole, part := fuzzed(t)
 		for _, c := range []*Catalog{whole, part} {
@@ -214,16 +214,16 @@ func FuzzAdd(f *testing.F) {
 				}
 				for _, kind := range []storage.Kind{storage.KindControl, storage.KindBatches, storage.KindData} {
 					before, topics := addedState(c), c.Reader().List("", 100)
-					e := storage.NewEntry(c.Next(), 1, kind, body)
+					e := storage.NewEntry(c.NextIndex(), 1, kind, body)
 					if err := c.Add(&e, 4); err != nil {
 						require.Equal(t, before, addedState(c))
-						require.Equal(t, e.Index, c.Next())
+						require.Equal(t, e.Index, c.NextIndex())
 						require.Equal(t, topics, c.Reader().List("", 100))
 					}
 				}
 			}
-			c.Truncate(c.Next() - 1)
-			c.Commit(c.Next())
+			c.Truncate(c.NextIndex() - 1)
+			c.Commit(c.NextIndex())
 			for _, topic := range c.Reader().List("", 100) {
 				for _, n := range topic.Partitions {
 					u, err := c.Reader().Usage(n)

@@ -6,16 +6,16 @@ import (
 	"github.com/zue-log/zue/replication/watermark"
 )
 
-// history returns two entry indexes from a topic's past. Since is the entry that last turned compaction on. Frozen is
-// how far tombstones could be removed when compaction was last turned off. Both are stored as hidden settings, so that
-// checkpoints and new partitions inherit them like any other setting.
+// history returns two entry indexes from a topic's past. TurnedOnIndex is the entry that last turned compaction on.
+// FrozenTombstoneLimit is how far tombstones could be removed when compaction was last turned off. Both are stored as
+// hidden settings, so that checkpoints and new partitions inherit them like any other setting.
 func (s settings) history() (h watermark.History) {
 	for v := range s.all() {
 		switch v.Setting {
 		case compactedSince:
-			h.Since, _ = strconv.ParseUint(v.Value, 10, 64) // stored values are always valid
+			h.TurnedOnIndex, _ = strconv.ParseUint(v.Value, 10, 64) // stored values are always valid
 		case frozenTombstones:
-			h.Frozen, _ = strconv.ParseUint(v.Value, 10, 64)
+			h.FrozenTombstoneLimit, _ = strconv.ParseUint(v.Value, 10, 64)
 		}
 	}
 	return h
@@ -32,15 +32,16 @@ func (t *topicTable) withHistory(index uint64, firstPartition uint32, old, chang
 	if before.Compact == after.Compact && !endsImport {
 		return change
 	}
-	// Compute the two values. TurnOff saves the current limit for removing tombstones in Frozen, and TurnOn sets Since.
+	// Compute the two values. TurnOff saves the current limit for removing tombstones in FrozenTombstoneLimit, and
+	// TurnOn sets TurnedOnIndex.
 	topic := watermark.Topic{ID: firstPartition, Compact: before.Compact, History: old.history()}
 	topic.TurnOff(t.clock.state.latest().limits) // has no effect if compaction was already off
 	if after.Compact {
 		topic.TurnOn(index)
 	}
 	values := change.table()
-	values[compactedSince] = SettingValue{Setting: compactedSince, Value: strconv.FormatUint(topic.Since, 10)}
-	values[frozenTombstones] = SettingValue{Setting: frozenTombstones, Value: strconv.FormatUint(topic.Frozen, 10)}
+	values[compactedSince] = SettingValue{Setting: compactedSince, Value: strconv.FormatUint(topic.TurnedOnIndex, 10)}
+	values[frozenTombstones] = SettingValue{Setting: frozenTombstones, Value: strconv.FormatUint(topic.FrozenTombstoneLimit, 10)}
 	return values.settings()
 }
 
@@ -54,8 +55,8 @@ func (t *topicTable) forgetHistories() {
 	}
 	for _, listed := range t.sorted {
 		// A topic is identified by its first partition. Skip the topics that have neither setting.
-		if t.policies.settings(listed.first).history() != (watermark.History{}) {
-			t.policies.alter(&alteration{listed.first, t.partitionsOf(listed.first, inCommitted), forget.settings()})
+		if t.policies.settings(listed.firstPartition).history() != (watermark.History{}) {
+			t.policies.alter(&alteration{listed.firstPartition, t.partitionsOf(listed.firstPartition, inCommitted), forget.settings()})
 		}
 	}
 }
@@ -64,12 +65,13 @@ func (t *topicTable) forgetHistories() {
 type Compactable struct {
 	watermark.Topic
 	Policy Policy
-	// FirstOpen is the index of the partition's first entry with a batch of an open transaction, or math.MaxUint64.
-	FirstOpen uint64
+	// FirstOpenTxnIndex is the index of the partition's first entry with a batch of an open transaction, or
+	// math.MaxUint64.
+	FirstOpenTxnIndex uint64
 }
 
 // CompactionReader is the part of a [Reader] that knows which topics are or were compacted. Its methods return
-// [ErrIncomplete] unless the catalog is complete.
+// [ErrStillLoading] unless the catalog is fully loaded.
 type CompactionReader struct{ *tables }
 
 // Partition returns what compaction needs to know about a partition. A deleted partition has the default policy, and
@@ -78,15 +80,15 @@ func (r CompactionReader) Partition(number uint32) (Compactable, error) {
 	r.mu.RLock()
 	defer r.mu.RUnlock()
 	c := Compactable{Policy: *r.topics.policies.policy(number)}
-	if !r.log.complete() {
-		return c, ErrIncomplete
+	if !r.log.fullyLoaded() {
+		return c, ErrStillLoading
 	}
 	c.ID = number // a deleted partition has no topic, so its own number serves as the topic's id
 	if r.topics.get(number, inCommitted) != nil {
 		c.Topic = r.topicOf(number)
 	}
 	// Find the log entry at which the partition's oldest open transaction begins.
-	c.FirstOpen = r.transactions.open.firstOpen(number).firstIndex
+	c.FirstOpenTxnIndex = r.transactions.open.firstOpen(number).firstIndex
 	return c, nil
 }
 
@@ -94,7 +96,7 @@ func (r CompactionReader) Partition(number uint32) (Compactable, error) {
 // and off. The caller holds the lock.
 func (r CompactionReader) topicOf(partition uint32) watermark.Topic {
 	t := watermark.Topic{ID: *r.topics.firstOfTopic(partition)}
-	if p := r.topics.policies.of[partition]; p != nil {
+	if p := r.topics.policies.byPartition[partition]; p != nil {
 		t.Compact, t.History = p.Compact, p.history
 	}
 	return t
@@ -104,29 +106,29 @@ func (r CompactionReader) topicOf(partition uint32) watermark.Topic {
 func (r CompactionReader) Topics() (found []watermark.Topic, err error) {
 	r.mu.RLock()
 	defer r.mu.RUnlock()
-	if !r.log.complete() {
-		return nil, ErrIncomplete
+	if !r.log.fullyLoaded() {
+		return nil, ErrStillLoading
 	}
 	for _, listed := range r.topics.sorted {
-		if r.topics.get(listed.first, inCommitted) == nil {
+		if r.topics.get(listed.firstPartition, inCommitted) == nil {
 			continue
 		}
-		if t := r.topicOf(listed.first); t.Horizon() > 0 { // 0 means that none of its records may be compacted
+		if t := r.topicOf(listed.firstPartition); t.MayCompactUpTo() > 0 { // 0 means that none of its records may be compacted
 			found = append(found, t)
 		}
 	}
 	return found, nil
 }
 
-// NewestSince returns the index of the last log entry that turned compaction on for an existing topic, or 0.
-func (r CompactionReader) NewestSince() (index uint64, err error) {
+// LastTurnedOnIndex returns the index of the last log entry that turned compaction on for an existing topic, or 0.
+func (r CompactionReader) LastTurnedOnIndex() (index uint64, err error) {
 	r.mu.RLock()
 	defer r.mu.RUnlock()
-	if !r.log.complete() {
-		return 0, ErrIncomplete
+	if !r.log.fullyLoaded() {
+		return 0, ErrStillLoading
 	}
 	for _, p := range r.topics.policies.distinct {
-		index = max(index, p.history.Since)
+		index = max(index, p.history.TurnedOnIndex)
 	}
 	return index, nil
 }

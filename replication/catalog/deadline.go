@@ -9,7 +9,7 @@ const maxRememberedDeletions = 100_000
 // noteDeleted remembers the segment.ms of a partition that is being deleted, if it is below the default, because the
 // cleaner must erase the partition's records within that time. The caller holds the lock.
 func (t *topicTable) noteDeleted(partition uint32) {
-	policy := t.policies.of[partition]
+	policy := t.policies.byPartition[partition]
 	if policy == nil || policy.SegmentMillis >= t.policies.defaults.SegmentMillis {
 		return
 	}
@@ -26,18 +26,18 @@ func (r *Reader) Deleted(partition uint32) (segmentMillis int64, deleted bool) {
 	r.mu.RLock()
 	defer r.mu.RUnlock()
 	// Partition numbers are issued in order, and are never reused.
-	wasCreated := r.log.complete() && partition < r.topics.summary.committed.nextPartition
+	wasCreated := r.log.fullyLoaded() && partition < r.topics.summary.committed.nextPartition
 	return r.topics.deletedSegmentMillis[partition], wasCreated && r.topics.get(partition, inCommitted) == nil
 }
 
-// Shrinking returns the non-empty partitions that may be smaller than the sum of their appends, because their log start
-// offset has advanced, or because they are compacted or tiered.
-func (r *Reader) Shrinking() (found []uint32) {
+// ShrinkingPartitions returns the non-empty partitions that may be smaller than the sum of their appends, because their
+// log start offset has advanced, or because they are compacted or tiered.
+func (r *Reader) ShrinkingPartitions() (found []uint32) {
 	r.mu.RLock()
 	defer r.mu.RUnlock()
 	r.topics.visit(func(n uint32, p *partition) {
 		compact, start := r.topics.policies.policy(n).Compact, *r.topics.start(n)
-		if p.exists&inCommitted != 0 && start < p.committed.end && (start > 0 || compact || r.objects.byPartition[n] != nil) {
+		if p.exists&inCommitted != 0 && start < p.committed.endOffset && (start > 0 || compact || r.objects.byPartition[n] != nil) {
 			found = append(found, n)
 		}
 	})

@@ -29,20 +29,20 @@ func IsControl(body []byte) bool { return len(body) > 0 && definedControls[body[
 // entry is a decoded log entry that [Catalog.Add] passes to each table of the catalog in turn, so that it is decoded
 // only once. Earlier tables set some of its fields for the later ones.
 type entry struct {
-	Index, Term uint64
-	Body        []byte
-	offset      uint64 // global offset of its first record
+	Index, Term  uint64
+	Body         []byte
+	globalOffset uint64 // global offset of its first record
 
-	control byte           // type of a metadata entry, or 0 if the entry holds record batches
-	part    *part          // set if the entry is one part of a checkpoint (a metadata snapshot)
-	rows    batch.Table    // the partition, offset and length of each batch
-	tracked []trackedBatch // the batches that affect producers or transactions
+	controlType     byte            // type of a metadata entry, or 0 if the entry holds record batches
+	part            *checkpointPart // set if the entry is one part of a checkpoint (a metadata snapshot)
+	rows            batch.Table     // the partition, offset and length of each batch
+	producerBatches []trackedBatch  // the batches that affect producers or transactions
 
 	// The log table sets these fields for the later tables.
-	beginsTerm bool
-	loading    bool // the catalog was still loading before this entry, so it takes its state from checkpoints
-	inSequence bool // it is a part of a checkpoint whose earlier parts the catalog has seen
-	completes  bool // it is the part with which the catalog finishes loading
+	beginsTerm      bool
+	loading         bool // the catalog was still loading before this entry, so it takes its state from checkpoints
+	hasEarlierParts bool // it is a part of a checkpoint whose earlier parts the catalog has seen
+	finishesLoading bool // it is the part with which the catalog finishes loading
 
 	// The topic table sets this one.
 	deletedPartitions map[uint32]uint32 // the partitionNameHash of each partition that the entry deletes
@@ -62,7 +62,7 @@ type trackedBatch struct {
 // decode fills in e, which must be empty, from a stored log entry whose first record has the given global offset.
 // It returns the errors that [Catalog.Add] describes.
 func (e *entry) decode(from *storage.Entry, offset uint64) error {
-	e.Index, e.Term, e.Body, e.offset = from.Index, from.Term, from.Body, offset
+	e.Index, e.Term, e.Body, e.globalOffset = from.Index, from.Term, from.Body, offset
 	switch from.Kind {
 	case storage.KindBatches:
 		return e.decodeBatches()
@@ -81,12 +81,12 @@ func (e *entry) decodeControl() (err error) {
 	if err := LevelIn(e.Body).Check(); err != nil {
 		return err
 	}
-	e.control = e.Body[0]
+	e.controlType = e.Body[0]
 	// The types up to lastCoreControl belong to package core, and the catalog ignores them.
-	if e.control > lastCoreControl && !IsControl(e.Body) {
-		return fmt.Errorf("control entry of unknown type 0x%02x: %w", e.control, ErrNewerFormat)
+	if e.controlType > lastCoreControl && !IsControl(e.Body) {
+		return fmt.Errorf("control entry of unknown type 0x%02x: %w", e.controlType, ErrNewerFormat)
 	}
-	if e.control == controlPart {
+	if e.controlType == controlCheckpoint {
 		e.part, err = parsePart(e.Body)
 	}
 	return err
@@ -113,13 +113,14 @@ func (e *entry) decodeBatches() (err error) {
 // isTracked reports whether a record batch affects the state of producers or transactions.
 func isTracked(body []byte) bool { return batch.ProducerID(body) >= 0 || batch.Control(body) }
 
-// track parses the header of a batch that affects producers or transactions, and appends the batch to e.tracked.
+// track parses the header of a batch that affects producers or transactions, and appends the batch to
+// e.producerBatches.
 func (e *entry) track(row batch.Row, body []byte) error {
 	header, err := batch.ParseHeader(body)
 	if err != nil {
 		return err
 	}
-	e.tracked = append(e.tracked, trackedBatch{row, header, body})
+	e.producerBatches = append(e.producerBatches, trackedBatch{row, header, body})
 	return nil
 }
 
@@ -128,6 +129,6 @@ func (e *entry) beginsCheckpoint() bool { return e.part != nil && e.part.number 
 
 // release empties the entry, so that it keeps no reference to its body.
 func (e *entry) release() {
-	clear(e.tracked)
-	*e = entry{tracked: e.tracked[:0]}
+	clear(e.producerBatches)
+	*e = entry{producerBatches: e.producerBatches[:0]}
 }

@@ -53,7 +53,7 @@ func (t *settingTable) setImport(ch *Change, old *settingTable) (err error) {
 // [ErrChanging] while a change of topic settings is uncommitted, and [ErrNotImporting] if the topic has no running
 // import.
 func (c *Catalog) CheckImported(partition uint32) error {
-	changing := c.SettingsIndex() != c.topics.summary.committed.alteredAt
+	changing := c.SettingsIndex() != c.topics.summary.committed.settingsIndex
 	if planted.Bug("import during change") {
 		changing = false
 	}
@@ -93,7 +93,7 @@ func (r *Reader) ImportSource(topic string) (source string, importing bool) {
 func (r *Reader) Imported() (partitions []uint32) {
 	r.mu.RLock()
 	defer r.mu.RUnlock()
-	for n, t := range r.topics.policies.of {
+	for n, t := range r.topics.policies.byPartition {
 		if t.Importing || t.ImportEnd > 0 {
 			partitions = append(partitions, n)
 		}

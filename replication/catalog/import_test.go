@@ -23,7 +23,7 @@ var (
 func addAt(c *Catalog, offset uint64) error {
 	one := batch.Append(nil, []batch.Record{{Value: []byte("v")}}, 1)
 	table := batch.AppendTable(nil, []batch.Row{{Partition: 1, Count: 1, Offset: offset, Length: uint32(len(one))}})
-	e := storage.NewEntry(c.Next(), 1, storage.KindBatches, append(table, one...))
+	e := storage.NewEntry(c.NextIndex(), 1, storage.KindBatches, append(table, one...))
 	return c.Add(&e, 0)
 }
 
@@ -54,21 +54,21 @@ func TestClientsCannotSetImports(t *testing.T) {
 func TestImportedGaps(t *testing.T) {
 	c, now := New(20, DefaultPolicy), time.Now().Add(loadPeriod)
 	change(t, c, beginImport)
-	c.AdvanceLoad(now)
-	c.AdvanceLoad(now.Add(loadPeriod))
+	c.AdvanceRatePeriod(now)
+	c.AdvanceRatePeriod(now.Add(loadPeriod))
 	require.NoError(t, addAt(c, 1e12))
 	require.ErrorIs(t, addAt(c, 1e12), ErrMalformed)
 	require.NoError(t, addAt(c, 2e12))
-	c.Truncate(c.Next() - 1)
+	c.Truncate(c.NextIndex() - 1)
 	require.NoError(t, addAt(c, 1e12+5))
-	c.Commit(c.Next() - 1)
+	c.Commit(c.NextIndex() - 1)
 	for _, c := range []*Catalog{c, (&producerLog{t, c}).reloaded().Catalog} {
 		u, err := c.Reader().Usage(1)
 		require.NoError(t, err)
 		require.EqualValues(t, 1e12+6, u.End)
 	}
 	require.Equal(t, 0.2, c.Reader().Busiest(1, now.Add(2*loadPeriod))[0].RecordsPerSecond, "gaps are not records")
-	c.AdvanceLoad(now.Add(2 * loadPeriod))
+	c.AdvanceRatePeriod(now.Add(2 * loadPeriod))
 	require.Equal(t, 0.2, c.Reader().Busiest(1, now.Add(3*loadPeriod))[0].RecordsPerSecond,
 		"nor in the previous period")
 }

@@ -37,7 +37,7 @@ func LevelIn(body []byte) Level {
 	switch {
 	case len(body) > 1 && body[0] == controlLevel:
 		return Level(body[1])
-	case len(body) > 1 && body[0] == controlPart:
+	case len(body) > 1 && body[0] == controlCheckpoint:
 		// In a part of a metadata snapshot, the lowest bit of that byte is a flag.
 		return FirstLevel + Level(body[1]>>1)
 	}

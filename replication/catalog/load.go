@@ -8,8 +8,9 @@ import (
 // loadPeriod is the length of the windows in which appends are counted. Rates are averaged over one to two windows.
 const loadPeriod = 5 * time.Second
 
-// load tracks recent appends to each partition, from which [Reader.Busiest] computes the throughput of topics.
-type load struct {
+// throughputMeter tracks recent appends to each partition, from which [Reader.Busiest] computes the throughput of
+// topics.
+type throughputMeter struct {
 	previousStart time.Time       // start of the previous period
 	currentStart  time.Time       // start of the current period
 	period        uint16          // number of the current period
@@ -37,7 +38,7 @@ type usedPartition struct {
 // one period of time. Call it for each batch, before the batch is counted. At the partition's first batch in a period,
 // it saves the counters as the baseline. A batch imported from Kafka may skip offsets; skippedOffsets says how many, so
 // that they do not count as records.
-func (l *load) add(number uint32, p *partition, skippedOffsets uint64) {
+func (l *throughputMeter) add(number uint32, p *partition, skippedOffsets uint64) {
 	if skippedOffsets > 0 {
 		l.gaps = append(l.gaps, gap{number, skippedOffsets})
 	}
@@ -47,14 +48,14 @@ func (l *load) add(number uint32, p *partition, skippedOffsets uint64) {
 	}
 }
 
-// ExcludeFromLoad restarts the measurement of the topics' throughput, and excludes the log entries up to index, even
+// ExcludeFromRates restarts the measurement of the topics' throughput, and excludes the log entries up to index, even
 // those that are committed later. A node calls it at its start, because the entries that it replays are not new
 // appends.
-func (c *Catalog) ExcludeFromLoad(index uint64) {
+func (c *Catalog) ExcludeFromRates(index uint64) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	old := &c.topics.load
-	c.topics.load = load{
+	c.topics.load = throughputMeter{
 		period:        old.period + 1,
 		previousStart: old.previousStart,
 		currentStart:  old.currentStart,
@@ -62,8 +63,9 @@ func (c *Catalog) ExcludeFromLoad(index uint64) {
 	}
 }
 
-// AdvanceLoad begins a new period for measuring append rates if the current one is over. Call it every few seconds.
-func (c *Catalog) AdvanceLoad(now time.Time) {
+// AdvanceRatePeriod begins a new period for measuring append rates if the current one is over. Call it every few
+// seconds.
+func (c *Catalog) AdvanceRatePeriod(now time.Time) {
 	if now.Sub(c.topics.load.currentStart) < loadPeriod {
 		return
 	}
@@ -112,7 +114,7 @@ func (r *Reader) Busiest(n int, now time.Time) []Load {
 	// An import from Kafka can skip offsets. Add them to the baseline, so that they do not count as records.
 	for _, g := range slices.Concat(l.gaps, l.previousGaps) {
 		if b, used := baseline[g.partition]; used {
-			baseline[g.partition] = appended{b.end + g.offsets, b.bytes}
+			baseline[g.partition] = appended{b.endOffset + g.offsets, b.bytes}
 		}
 	}
 	seconds := max(now.Sub(l.previousStart), time.Second).Seconds()
@@ -146,7 +148,7 @@ func (r *Reader) Busiest(n int, now time.Time) []Load {
 // loadOf returns the totals and append rates of the topic s.sorted[at], without its name. baseline holds the counters
 // that partitions had the given number of seconds ago. It omits partitions that have been idle since.
 func (s *topicIndex) loadOf(at int, baseline map[uint32]appended, seconds float64) (l Load, exists bool) {
-	first := s.sorted[at].first
+	first := s.sorted[at].firstPartition
 	numbers := s.partitionLists[first]
 	if numbers == nil { // a topic with one partition has no list
 		numbers = []uint32{first}
@@ -157,10 +159,10 @@ func (s *topicIndex) loadOf(at int, baseline map[uint32]appended, seconds float6
 			continue // it is not committed yet
 		}
 		u := p.committed
-		l.Records += u.end
+		l.Records += u.endOffset
 		l.Bytes += u.bytes
 		if b, used := baseline[number]; used {
-			l.RecordsPerSecond += float64(u.end-b.end) / seconds
+			l.RecordsPerSecond += float64(u.endOffset-b.endOffset) / seconds
 			l.BytesPerSecond += float64(u.bytes-b.bytes) / seconds
 		}
 	}

@@ -15,7 +15,7 @@ func FirstPartitionIn(body []byte, topic string) (partition uint32, found bool) 
 			}
 			next += ch.Partitions // the entry's new partitions are numbered consecutively
 		}
-	case controlPart:
+	case controlCheckpoint:
 		p, err := parsePart(body)
 		if err != nil {
 			return 0, false

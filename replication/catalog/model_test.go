@@ -23,16 +23,16 @@ type model struct {
 	usage     map[uint32]Usage
 	settings  map[string]map[Setting]string // of topics that have some
 	clockState
-	marks     []point
+	marks     []timePoint
 	next      uint32
 	keep      uint64
 	firstPart uint64
-	producers map[pair]*producer // none is forgotten
+	producers map[producerPartition]*producer // none is forgotten
 }
 
 func newModel() *model {
 	return &model{topics: map[string][]uint32{Default: {0}}, usage: map[uint32]Usage{0: {}}, settings: map[string]map[Setting]string{}, next: 1,
-		keep: 1, producers: map[pair]*producer{}}
+		keep: 1, producers: map[producerPartition]*producer{}}
 }
 
 func (m *model) batch(index uint64, r *batch.Row, h *batch.Header) {
@@ -41,10 +41,10 @@ func (m *model) batch(index uint64, r *batch.Row, h *batch.Header) {
 	if h.ProducerID < 0 {
 		return
 	}
-	k := pair{h.ProducerID, r.Partition}
+	k := producerPartition{h.ProducerID, r.Partition}
 	p := m.producers[k]
 	if p == nil {
-		p = &producer{pair: k}
+		p = &producer{producerPartition: k}
 		m.producers[k] = p
 	}
 	p.add(h.ProducerEpoch, storedBatch{h.BaseSequence, h.Count, r.Offset, index})
@@ -125,13 +125,13 @@ func (m *model) policy(name string) Policy {
 	return p
 }
 
-// olderThan is the rule of Catalog.OlderThan, without limits.
-func (m *model) olderThan(now, age int64) (found point) {
+// olderThan is the rule of Catalog.LastIndexOlderThan, without limits.
+func (m *model) olderThan(now, age int64) (found timePoint) {
 	for _, mark := range m.marks {
-		if mark.time <= now && mark.time > now-age {
+		if mark.unixMillis <= now && mark.unixMillis > now-age {
 			break
 		}
-		if mark.time <= now {
+		if mark.unixMillis <= now {
 			found = mark
 		}
 	}
@@ -141,12 +141,12 @@ func (m *model) olderThan(now, age int64) (found point) {
 // noteAltered is called after the entry with this index has changed the settings of a topic.
 func (m *model) noteAltered(name string, index uint64, wasCompacted bool) {
 	first := m.topics[name][0]
-	history, limit := m.histories[first], m.limits.Tombstones.Of(first)
+	history, limit := m.histories[first], m.limits.TombstoneLimit.Of(first)
 	switch compacted := m.policy(name).Compact; {
 	case compacted && !wasCompacted:
-		history.Since = index
-	case wasCompacted && !compacted && limit >= history.Since:
-		history.Frozen = limit
+		history.TurnedOnIndex = index
+	case wasCompacted && !compacted && limit >= history.TurnedOnIndex:
+		history.FrozenTombstoneLimit = limit
 	}
 	if m.histories == nil {
 		m.histories = map[uint32]watermark.History{}
@@ -225,8 +225,8 @@ func (h *history) newBatch(partition uint32) (body []byte, header batch.Header) 
 	if h.rng.IntN(3) > 0 {
 		id, epoch := Owner(h.rng.IntN(3)).id(testOrigin+h.rng.Uint64N(2)), int16(h.rng.IntN(2)*h.rng.IntN(2))
 		sequence := int32(0)
-		if p := h.c.producers.latest(pair{id, partition}); p.batchCount > 0 && p.epoch >= epoch {
-			epoch, sequence = p.epoch, wrap(int64(p.last().sequence)+int64(p.last().count))
+		if p := h.c.producers.latest(producerPartition{id, partition}); p.batchCount > 0 && p.epoch >= epoch {
+			epoch, sequence = p.epoch, wrapSequence(int64(p.last().baseSequence)+int64(p.last().count))
 		}
 		require.NoError(h, batch.SetProducer(body, id, epoch, sequence))
 	}
@@ -252,7 +252,7 @@ func (h *history) appendTable() {
 		if slices.ContainsFunc(headers, func(o batch.Header) bool { return o.ProducerID >= 0 && o.ProducerID == header.ProducerID }) {
 			continue // its sequence number would be the same
 		}
-		end, err := h.c.End(n)
+		end, err := h.c.EndOffset(n)
 		require.NoError(h, err)
 		require.Equal(h, end, h.c.Reserve(n, uint64(header.Count)))
 		rows = append(rows, batch.Row{
@@ -298,7 +298,7 @@ func (h *history) appendChange() {
 		}
 	}
 	for n := range before.usage {
-		_, err := h.c.End(n)
+		_, err := h.c.EndOffset(n)
 		_, exists := after.usage[n]
 		require.Equal(h, exists, err == nil, "a deletion is in flight")
 	}
@@ -362,8 +362,10 @@ func (h *history) appendStarts() {
 var someTimes = []int64{math.MinInt64, -1, 0, 5, 1000, 1010, 1020, 1030, 1040, 9000, math.MaxInt64}
 
 func (h *history) appendClockEntry() {
-	l := ClockEntry{Latest: someTimes[h.rng.IntN(len(someTimes))], Grant: watermark.Grant{Clean: h.rng.Uint64N(100)}}
-	l.Tombstones = watermark.NewPerTopic(h.rng.Uint64N(h.last()+1),
+	l := ClockEntry{
+		Latest: someTimes[h.rng.IntN(len(someTimes))], Grant: watermark.Grant{CleanableUpTo: h.rng.Uint64N(100)},
+	}
+	l.TombstoneLimit = watermark.NewPerTopic(h.rng.Uint64N(h.last()+1),
 		watermark.Exception{Topic: h.rng.Uint32N(5), Index: h.rng.Uint64N(100)})
 	if l.Earliest = l.Latest; l.Earliest > 0 {
 		l.Earliest -= h.rng.Int64N(3)
@@ -372,7 +374,8 @@ func (h *history) appendClockEntry() {
 	h.append(storage.KindControl, l.Encode(), 0, func(m *model) {
 		m.earliest, m.latest = l.Earliest, l.Latest
 		m.limits.Apply(index, l.Grant)
-		m.marks = append(m.marks, point{index: index, time: l.Latest, tombstones: m.limits.Tombstones})
+		m.marks = append(m.marks,
+			timePoint{index: index, unixMillis: l.Latest, tombstoneLimit: m.limits.TombstoneLimit})
 	})
 }
 
@@ -412,7 +415,7 @@ func (h *history) commit() {
 // compare compares what readers of a catalog see after committed, and what the leader sees at the end of the log.
 func (h *history) compare(c *Catalog, committed uint64) {
 	m := h.model(committed)
-	require.True(h, c.Reader().Complete())
+	require.True(h, c.Reader().FullyLoaded())
 	var topics []Topic
 	policies := []Policy{testPolicy}
 	for _, name := range slices.Sorted(maps.Keys(m.topics)) {
@@ -430,8 +433,9 @@ func (h *history) compare(c *Catalog, committed uint64) {
 	for _, now := range someTimes[2:] {
 		for _, age := range []int64{0, 10, 25, 1000} {
 			want := m.olderThan(now, age)
-			require.Equal(h, want.index, c.Reader().Clock().OlderThan(now, age), "now %d, age %d", now, age)
-			require.Equal(h, want.tombstones, c.Reader().Clock().AgedTombstones(now, age), "now %d, age %d", now, age)
+			require.Equal(h, want.index, c.Reader().Clock().LastIndexOlderThan(now, age), "now %d, age %d", now, age)
+			require.Equal(h, want.tombstoneLimit, c.Reader().Clock().PastTombstoneLimit(now, age),
+				"now %d, age %d", now, age)
 		}
 	}
 	require.Equal(h, topics, c.Reader().List("", 100))
@@ -445,7 +449,7 @@ func (h *history) compare(c *Catalog, committed uint64) {
 		want, exists := m.usage[n]
 		require.Equal(h, exists, err == nil)
 		require.Equal(h, want, u)
-		offset, err := c.End(n)
+		offset, err := c.EndOffset(n)
 		want, exists = end.usage[n]
 		require.Equal(h, exists, err == nil)
 		require.Equal(h, want.End, offset)
@@ -469,7 +473,7 @@ func (h *history) compareSettings(c *Catalog, m *model, name string) {
 		require.Contains(h, c.Reader().Policies(), p)
 		require.Equal(h, p.RetentionBytes >= 0 && m.usage[n].Bytes > uint64(p.RetentionBytes),
 			slices.Contains(c.Reader().Oversized(retentionBytes), n))
-		if !c.Reader().Complete() {
+		if !c.Reader().FullyLoaded() {
 			continue
 		}
 		compactable, err := c.Reader().Compaction().Partition(n)
@@ -490,7 +494,7 @@ func (h *history) compareProducers(c *Catalog) {
 		}
 		if p.batchCount == 0 {
 			require.Greater(h, len(m.producers), h.limit)
-			position, _ := c.producers.position(k.id)
+			position, _ := c.producers.issueOrder(k.id)
 			require.Less(h, position, c.producers.floor(k))
 			h.stats["forgotten"]++
 			continue
@@ -512,7 +516,7 @@ func (h *history) replay() {
 		position.Offset = h.log[from].offset
 	}
 	c.Reset(position)
-	require.Equal(h, from+1, c.Next())
+	require.Equal(h, from+1, c.NextIndex())
 	for i := from; i < h.last(); i++ {
 		h.add(c, &h.log[i])
 		switch h.rng.IntN(6) {
@@ -527,7 +531,7 @@ func (h *history) replay() {
 	c.Commit(h.last())
 	m := h.model(h.last())
 	if from > 0 && !(from <= 1 && position.Offset == 0) && m.keep <= from {
-		require.False(h, c.Reader().Complete())
+		require.False(h, c.Reader().FullyLoaded())
 		h.stats["incomplete"]++
 		for _, t := range c.Reader().List("", 100) {
 			require.Equal(h, m.topics[t.Name], t.Partitions)
@@ -543,7 +547,7 @@ func (h *history) replay() {
 	h.stats["complete"]++
 	h.compare(c, h.last())
 	h.compareProducers(c)
-	require.Equal(h, max(m.keep, from+1), c.Keep())
+	require.Equal(h, max(m.keep, from+1), c.KeepFromIndex())
 }
 
 // TestHistory compares catalogs with a simple model, after random histories of entries, commits, truncations and
@@ -581,7 +585,7 @@ func TestHistory(t *testing.T) {
 		}
 		h.compareProducers(h.c)
 		require.LessOrEqual(t, len(h.c.producers.all), h.limit)
-		require.Equal(t, h.model(h.last()).keep, h.c.Keep())
+		require.Equal(t, h.model(h.last()).keep, h.c.KeepFromIndex())
 		if t.Failed() {
 			t.Fatalf("seed %d", seed)
 		}

@@ -37,9 +37,9 @@ type Object struct {
 	// Index is the index of the log entry that contained the object's last batch.
 	Index uint64
 
-	expiryMark uint64 // index of the log entry that marked the object as expired, or 0
-	recorded   uint64 // index of the log entry in which this node first saw the object
-	repeated   bool   // true if that entry may be a metadata snapshot, which only lists an older object again
+	expiredAtIndex      uint64 // index of the log entry that marked the object as expired, or 0
+	recordedAtIndex     uint64 // index of the log entry in which this node first saw the object
+	maybeFromCheckpoint bool   // true if that entry may be a metadata snapshot, which only lists an older object again
 }
 
 // Objects is an immutable list of tiered objects of one partition, in offset order.
@@ -79,9 +79,9 @@ type objectTable struct {
 	log    *logTable
 	topics *topicTable
 
-	byPartition map[uint32]Objects // no list is empty
-	count       int                // number of objects in all lists
-	recordedAt  uint64             // index of the last entry that has added an object
+	byPartition     map[uint32]Objects // no list is empty
+	count           int                // number of objects in all lists
+	lastUploadIndex uint64             // index of the last entry that has added an object
 
 	additions   effects[[]Object]          // uncommitted new objects
 	collections effects[garbageCollection] // uncommitted garbage collections
@@ -99,7 +99,7 @@ func (t *objectTable) reset(*origin) {
 
 // add queues a log entry that records or garbage collects tiered storage objects. It ignores other entries.
 func (t *objectTable) add(e *entry) error {
-	switch e.control {
+	switch e.controlType {
 	case controlObjects:
 		return t.addObjects(e)
 	case controlGC:
@@ -171,7 +171,7 @@ func (s *objectSnapshot) take(maxBytes int) (body []byte, last bool) {
 func (t *objectTable) liveObjects(partition uint32) Objects {
 	l := t.byPartition[partition]
 	// While the catalog is loading, it still inserts objects in the middle of the list, so readers must not get it.
-	if l == nil || !t.log.complete() || t.topics.get(partition, inCommitted) == nil {
+	if l == nil || !t.log.fullyLoaded() || t.topics.get(partition, inCommitted) == nil {
 		return nil
 	}
 	return slices.Clip(l.From(*t.topics.start(partition)))
@@ -180,7 +180,7 @@ func (t *objectTable) liveObjects(partition uint32) Objects {
 // hasExpired reports whether a tiered object is known to lie before the log start offset, or to belong to a deleted
 // partition. The caller holds the lock.
 func (t *objectTable) hasExpired(o *Object) bool {
-	if !t.log.complete() {
+	if !t.log.fullyLoaded() {
 		return false
 	}
 	return t.topics.get(o.Partition, inCommitted) == nil || o.End <= *t.topics.start(o.Partition)
@@ -228,7 +228,7 @@ func (t *objectTable) encodeObject(o *Object) ([]byte, error) {
 	case !o.Valid(),
 		o.First < objectsEnd, // it overlaps an earlier object
 		o.First > max(objectsEnd, *t.topics.start(o.Partition)), // it skips readable records
-		o.End > t.topics.get(o.Partition, inLatest).end:
+		o.End > t.topics.get(o.Partition, inLatest).latestEndOffset:
 		return nil, fmt.Errorf("%w: it has the offsets %d to %d, and the objects end at %d",
 			ErrOrphan, o.First, o.End, objectsEnd)
 	}
@@ -239,7 +239,7 @@ func (t *objectTable) encodeObject(o *Object) ([]byte, error) {
 func appendObject(dst []byte, o *Object) []byte {
 	dst = field.AppendUvarints(dst, uint64(o.Partition), o.First, o.End-o.First, o.Term, o.Serial,
 		o.GlobalEnd, o.FirstTerm, o.LastTerm,
-		uint64(o.MaxTime), uint64(o.Size), uint64(o.Blocks), o.Index, o.expiryMark)
+		uint64(o.MaxTime), uint64(o.Size), uint64(o.Blocks), o.Index, o.expiredAtIndex)
 	return binary.LittleEndian.AppendUint32(dst, o.Checksum)
 }
 
@@ -248,14 +248,14 @@ func (t *objectTable) addObjects(e *entry) error {
 	var objects []Object
 	d := field.NewReader(e.Body[1:])
 	for d.Len() > 0 {
-		o := Object{recorded: e.Index}
+		o := Object{recordedAtIndex: e.Index}
 		o.Partition, o.First = uint32(d.UvarintUpTo(math.MaxUint32)), d.UvarintUpTo(maxOffset)
 		o.End, o.Term, o.Serial = o.First+d.UvarintUpTo(maxOffset-o.First), d.Uvarint(), d.Uvarint()
 		o.GlobalEnd = d.UvarintUpTo(maxOffset)
 		o.FirstTerm, o.LastTerm = d.Uvarint(), d.Uvarint()
 		o.MaxTime = int64(d.Uvarint())
 		o.Size, o.Blocks = int64(d.UvarintUpTo(repository.MaxTieredBytes)), uint32(d.UvarintUpTo(math.MaxUint32))
-		o.Index, o.expiryMark, o.Checksum = d.UvarintUpTo(e.Index), d.UvarintUpTo(e.Index), d.Uint32()
+		o.Index, o.expiredAtIndex, o.Checksum = d.UvarintUpTo(e.Index), d.UvarintUpTo(e.Index), d.Uint32()
 		if !o.Valid() {
 			d.Fail("invalid object")
 		}
@@ -272,34 +272,34 @@ func (t *objectTable) addObjects(e *entry) error {
 // because each checkpoint (metadata snapshot) repeats all objects.
 func (t *objectTable) record(o Object) {
 	// complete is false while a node that has restarted is still loading the catalog from its log.
-	complete := t.log.complete()
+	complete := t.log.fullyLoaded()
 	l := t.byPartition[o.Partition]
 	at := len(l) - len(l.From(o.First)) // the first object that ends after o begins
 	if at < len(l) && !complete && l[at].TieredID == o.TieredID {
-		// o is a checkpoint's repetition of l[at]. Take its expiryMark, which says when garbage collection found it
+		// o is a checkpoint's repetition of l[at]. Take its expiredAtIndex, which says when garbage collection found it
 		// expired, because a loading catalog skips the entries that set this mark. No reader has the list yet, so it
 		// may be modified.
-		l[at].expiryMark = cmp.Or(l[at].expiryMark, o.expiryMark)
+		l[at].expiredAtIndex = cmp.Or(l[at].expiredAtIndex, o.expiredAtIndex)
 	}
 	// o does not belong at the end of the list. A complete catalog must have seen it before. A loading catalog may
 	// have missed it, and inserts it unless it overlaps l[at].
 	if at < len(l) && (complete || l[at].First < o.End) {
 		return
 	}
-	o.repeated = !complete // an earlier entry, which this catalog has not read, may have recorded it first
+	o.maybeFromCheckpoint = !complete // an earlier entry, which this catalog has not read, may have recorded it first
 	t.replace(o.Partition, slices.Insert(l, at, o))
-	t.recordedAt = o.recorded
+	t.lastUploadIndex = o.recordedAtIndex
 }
 
-// Unrecord makes the catalog forget the tiered objects that the entries after index have added. It is for forming a new
-// cluster from one node's log. The old cluster may never have committed those entries. In that case its next leader did
-// not know the objects, and may have deleted them from the bucket. The catalog must have no readers, and the log must
-// still contain the objects' batches.
-func (c *Catalog) Unrecord(index uint64) {
+// ForgetObjectsAfter makes the catalog forget the tiered objects that the entries after index have added. It is for
+// forming a new cluster from one node's log. The old cluster may never have committed those entries. In that case its
+// next leader did not know the objects, and may have deleted them from the bucket. The catalog must have no readers,
+// and the log must still contain the objects' batches.
+func (c *Catalog) ForgetObjectsAfter(index uint64) {
 	for partition, old := range c.objects.byPartition {
-		// o.recorded is the entry from which the catalog learned of o. If o.repeated is set, that entry may be just a
-		// metadata snapshot that lists an older object again, so o stays.
-		kept := slices.DeleteFunc(old, func(o Object) bool { return o.recorded > index && !o.repeated })
+		// o.recordedAtIndex is the entry from which the catalog learned of o. If o.maybeFromCheckpoint is set, that
+		// entry may be just a metadata snapshot that lists an older object again, so o stays.
+		kept := slices.DeleteFunc(old, func(o Object) bool { return o.recordedAtIndex > index && !o.maybeFromCheckpoint })
 		c.objects.replace(partition, kept)
 	}
 }
@@ -349,7 +349,7 @@ func (t *objectTable) deadObjects(partition uint32) Objects {
 // 500. A later entry with s.dropUpTo >= 500 drops them. A catalog that is still loading leaves the work to the next
 // such entry.
 func (t *objectTable) commitGC(s *garbageCollection) {
-	if !t.log.complete() {
+	if !t.log.fullyLoaded() {
 		return
 	}
 	for partition, old := range t.byPartition {
@@ -362,7 +362,7 @@ func (t *objectTable) commitGC(s *garbageCollection) {
 			if planted.Bug("object forgotten at once") { // a deliberate bug, only in test builds
 				continue
 			}
-			if o.expiryMark = cmp.Or(o.expiryMark, s.index); o.expiryMark > s.dropUpTo {
+			if o.expiredAtIndex = cmp.Or(o.expiredAtIndex, s.index); o.expiredAtIndex > s.dropUpTo {
 				l = append(l, o)
 			}
 		}

@@ -14,7 +14,7 @@ import (
 type ObjectReader struct{ *tables }
 
 // errMissingObjects means that the node has not replayed enough of its log to know all objects in tiered storage.
-var errMissingObjects = fmt.Errorf("tiered records: %w", ErrIncomplete)
+var errMissingObjects = fmt.Errorf("tiered records: %w", ErrStillLoading)
 
 // missingObjects reports whether some batches may have moved to tiered storage without the catalog knowing where they
 // are. That happens while the node replays its log after a restart. The caller holds the lock.
@@ -22,17 +22,17 @@ func (s *tables) missingObjects() bool {
 	if planted.Bug("gap before objects are known") {
 		return false
 	}
-	return !s.watermarks().KnowsObjects(s.durable)
+	return !s.watermarks().KnowsTieredObjects(s.savedCleaning)
 }
 
-// Live returns a partition's tiered objects that end after its log start offset. The error wraps [ErrIncomplete] while
-// the node is replaying its log, and may not know all objects yet.
+// Live returns a partition's tiered objects that end after its log start offset. The error wraps [ErrStillLoading]
+// while the node is replaying its log, and may not know all objects yet.
 func (r ObjectReader) Live(partition uint32) (Objects, error) {
 	r.mu.RLock()
 	defer r.mu.RUnlock()
 	if r.missingObjects() {
 		// The server's internal topics are never tiered, so they stay readable.
-		if t, _ := r.topics.topicOf(partition, inCommitted); !slices.Contains(r.topics.reservedTopics, t.Name) {
+		if t, _ := r.topics.topicOf(partition, inCommitted); !slices.Contains(r.topics.internalTopics, t.Name) {
 			return nil, errMissingObjects
 		}
 	}
@@ -57,9 +57,10 @@ func (r ObjectReader) AllLive() ([]Objects, error) {
 	return all, nil
 }
 
-// End returns the global offset (counted across all partitions) after the last record in any unexpired tiered object,
-// or 0. The error wraps [ErrIncomplete] while the node is replaying its log, and may not know all objects yet.
-func (r ObjectReader) End() (end uint64, err error) {
+// GlobalEndOffset returns the global offset (counted across all partitions) after the last record in any unexpired
+// tiered object, or 0. The error wraps [ErrStillLoading] while the node is replaying its log, and may not know all
+// objects yet.
+func (r ObjectReader) GlobalEndOffset() (end uint64, err error) {
 	r.mu.RLock()
 	defer r.mu.RUnlock()
 	if r.missingObjects() {
@@ -82,11 +83,11 @@ func (r ObjectReader) Count() int {
 }
 
 // Unknown returns those ids of tiered objects that the catalog does not list, because they were never recorded or have
-// been garbage collected. The error wraps [ErrIncomplete] unless the catalog is fully loaded and has applied index.
+// been garbage collected. The error wraps [ErrStillLoading] unless the catalog is fully loaded and has applied index.
 func (r ObjectReader) Unknown(ids []repository.TieredID, index uint64) ([]repository.TieredID, error) {
 	r.mu.RLock()
 	defer r.mu.RUnlock()
-	if !r.log.complete() || r.log.applied < index {
+	if !r.log.fullyLoaded() || r.log.appliedIndex < index {
 		return nil, errMissingObjects
 	}
 	return slices.DeleteFunc(slices.Clone(ids), func(id repository.TieredID) bool {
@@ -106,12 +107,12 @@ func (r ObjectReader) Describe(o *Object) string {
 
 // NeedsGarbageCollection reports whether [CollectGarbage] has anything to do. An expired tiered object is removed in
 // two steps: one log entry marks it, and a later one drops it. So there is work if an expired object is not marked yet
-// (expiryMark is 0), or if it was marked at an entry index up to dropUpTo, and may now be dropped.
+// (expiredAtIndex is 0), or if it was marked at an entry index up to dropUpTo, and may now be dropped.
 func (r ObjectReader) NeedsGarbageCollection(dropUpTo uint64) bool {
 	r.mu.RLock()
 	defer r.mu.RUnlock()
 	for partition := range r.objects.byPartition {
-		if slices.ContainsFunc(r.objects.deadObjects(partition), func(o Object) bool { return o.expiryMark <= dropUpTo }) {
+		if slices.ContainsFunc(r.objects.deadObjects(partition), func(o Object) bool { return o.expiredAtIndex <= dropUpTo }) {
 			return true
 		}
 	}
@@ -125,8 +126,9 @@ func (r ObjectReader) ExpiredAfter(index uint64) (objects []Object) {
 	defer r.mu.RUnlock()
 	for _, partition := range slices.Sorted(maps.Keys(r.objects.byPartition)) {
 		for _, o := range r.objects.deadObjects(partition) {
-			// expiryMark is the index of the entry in which garbage collection noticed the expiry, or 0 if it has not.
-			if o.expiryMark == 0 || o.expiryMark > index {
+			// expiredAtIndex is the index of the entry in which garbage collection noticed the expiry, or 0 if it has
+			// not.
+			if o.expiredAtIndex == 0 || o.expiredAtIndex > index {
 				objects = append(objects, o)
 			}
 		}
@@ -150,9 +152,9 @@ func (r ObjectReader) Holes() (holes []Hole) {
 	return holes
 }
 
-// Stored returns a partition's settings, and the first offset that the node must keep on its own disk. Earlier records
-// are below the log start offset, or have moved to tiered storage.
-func (r *Reader) Stored(partition uint32) (p Policy, first uint64, exists bool) {
+// PolicyAndLocalStart returns a partition's settings, and the first offset that the node must keep on its own disk.
+// Earlier records are below the log start offset, or have moved to tiered storage.
+func (r *Reader) PolicyAndLocalStart(partition uint32) (p Policy, first uint64, exists bool) {
 	r.mu.RLock()
 	defer r.mu.RUnlock()
 	if r.topics.get(partition, inCommitted) == nil {
@@ -160,8 +162,8 @@ func (r *Reader) Stored(partition uint32) (p Policy, first uint64, exists bool) 
 	}
 	l := r.objects.liveObjects(partition)
 	// The node may remove its copy of an object's records only after it has saved that permission in its state file. So
-	// leave out the newest objects, which the saved state (r.durable) does not cover yet.
-	for len(l) > 0 && !r.durable.MayDropTiered(l[len(l)-1].recorded) {
+	// leave out the newest objects, which the saved state (r.savedCleaning) does not cover yet.
+	for len(l) > 0 && !r.savedCleaning.MayDropTiered(l[len(l)-1].recordedAtIndex) {
 		l = l[:len(l)-1]
 	}
 	if planted.Bug("cleaned before tiered is saved") { // a deliberate bug, only in test builds

@@ -15,7 +15,7 @@ var tiered = []SettingValue{set(RemoteStorage, "true"), set(LocalRetentionMillis
 
 func objectOf(partition uint32, first, end uint64) *Object {
 	return &Object{Index: 1, Tiered: repository.Tiered{
-		TieredID: repository.TieredID{Partition: partition, First: first, Term: 1, Serial: end}, Reach: repository.Reach{End: end}, Size: 1000, Blocks: 1,
+		TieredID: repository.TieredID{Partition: partition, First: first, Term: 1, Serial: end}, BatchSummary: repository.BatchSummary{End: end}, Size: 1000, Blocks: 1,
 	}}
 }
 
@@ -31,7 +31,7 @@ func tieredCatalog(t *testing.T) *Catalog {
 
 // propose adds a control entry without a commit.
 func propose(t *testing.T, c *Catalog, body []byte) storage.Entry {
-	e := storage.NewEntry(c.Next(), 1, storage.KindControl, body)
+	e := storage.NewEntry(c.NextIndex(), 1, storage.KindControl, body)
 	require.NoError(t, c.Add(&e, 0))
 	return e
 }
@@ -95,9 +95,9 @@ func TestCheckpointBetweenObjects(t *testing.T) {
 			case 0:
 				log = append(log, propose(t, led, EncodeStarts([]Start{{p, rng.Uint64N(ends[p] + 1)}})))
 			case 1:
-				log = append(log, propose(t, led, encodeGC(led.Next()-1)))
+				log = append(log, propose(t, led, encodeGC(led.NextIndex()-1)))
 			case 2:
-				led.Commit(led.Next() - 1)
+				led.Commit(led.NextIndex() - 1)
 			default:
 				log = append(log, appendTo(t, led, p), proposeObject(t, led, p, ends[p], ends[p]+1))
 				ends[p]++
@@ -119,16 +119,16 @@ func TestCheckpointBetweenObjects(t *testing.T) {
 			require.NoError(t, late.Add(&e, 0))
 			late.Commit(e.Index)
 		}
-		led.Commit(led.Next() - 1)
-		require.True(t, late.Reader().Complete())
+		led.Commit(led.NextIndex() - 1)
+		require.True(t, late.Reader().FullyLoaded())
 		require.Equal(t, liveIDs(t, led), liveIDs(t, late), "seed %d", seed)
 	}
 }
 
 func goldenObjects() []byte {
-	return appendObject([]byte{controlObjects}, &Object{Index: 90, expiryMark: 120, Tiered: repository.Tiered{
+	return appendObject([]byte{controlObjects}, &Object{Index: 90, expiredAtIndex: 120, Tiered: repository.Tiered{
 		TieredID: repository.TieredID{Partition: 7, First: 100, Term: 6, Serial: 42}, FirstTerm: 4, Size: 1000, Blocks: 2, Checksum: 0x11223344,
-		Reach: repository.Reach{End: 109, GlobalEnd: 1022, LastTerm: 5, MaxTime: 1_800_000_000_000},
+		BatchSummary: repository.BatchSummary{End: 109, GlobalEnd: 1022, LastTerm: 5, MaxTime: 1_800_000_000_000},
 	}})
 }
 
@@ -164,7 +164,7 @@ func TestTruncatedGarbageCollectionHasNoEffect(t *testing.T) {
 	proposeObject(t, c, 1, 0, 1)
 	applyControl(t, c, EncodeStarts([]Start{{1, 1}}))
 	applyControl(t, c, encodeGC(0))
-	forgets := encodeGC(c.Reader().Applied())
+	forgets := encodeGC(c.Reader().AppliedIndex())
 	c.Truncate(propose(t, c, forgets).Index)
 	applyControl(t, c, ClockEntry{}.Encode())
 	require.Equal(t, 1, c.Reader().Objects().Count())

@@ -10,15 +10,16 @@ type Usage struct {
 }
 
 // appended counts all records and bytes that were ever appended to a partition: see [Usage].
-type appended struct{ end, bytes uint64 }
+type appended struct{ endOffset, bytes uint64 }
 
 // partition holds the end offset and size of one partition, both committed and uncommitted. It takes 32 bytes, so that
 // it fits in one CPU cache line.
 type partition struct {
-	committed appended // the committed end offset and size, which readers see
-	end       uint64   // offset of the next record, counting uncommitted batches
-	// bytes is the size of the uncommitted batches, modulo 2^32. It can wrap only while a node replays its log.
-	bytes uint32
+	committed       appended // the committed end offset and size, which readers see
+	latestEndOffset uint64   // offset of the next record, counting uncommitted batches
+	// uncommittedBytes is the size of the uncommitted batches, modulo 2^32. It can wrap only while a node replays its
+	// log.
+	uncommittedBytes uint32
 	// Throughput is measured in numbered periods. period is the last one in which a batch arrived, modulo 2^16.
 	period uint16
 	exists views // flags: whether the partition exists as of the committed entries, and as of all entries
@@ -125,7 +126,7 @@ func (s *partitions) create(number uint32, u Usage) {
 		*p = &page{}
 	}
 	at = int(number % pagePartitions)
-	(*p).partitions[at] = partition{committed: appended{u.End, u.Bytes}, end: u.End, exists: inPending | inLatest}
+	(*p).partitions[at] = partition{committed: appended{u.End, u.Bytes}, latestEndOffset: u.End, exists: inPending | inLatest}
 	(*p).starts[at], (*p).names[at] = u.Start, 0
 }
 

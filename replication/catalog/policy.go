@@ -9,10 +9,10 @@ import (
 // policies stores the settings of all topics. Topics with only defaults take no memory here, and equal settings are
 // stored once.
 type policies struct {
-	defaults Policy // of topics without settings
-	distinct map[settings]*topicPolicy
-	of       map[uint32]*topicPolicy // by partition
-	bytes    int                     // encoded size of the settings of all topics
+	defaults    Policy // of topics without settings
+	distinct    map[settings]*topicPolicy
+	byPartition map[uint32]*topicPolicy // by partition
+	bytes       int                     // encoded size of the settings of all topics
 }
 
 // topicPolicy holds a set of topic settings, both encoded and parsed. All topics with equal settings share one.
@@ -25,15 +25,15 @@ type topicPolicy struct {
 
 func newPolicies(defaults Policy) policies {
 	return policies{
-		defaults: settings{}.policy(defaults),
-		distinct: map[settings]*topicPolicy{},
-		of:       map[uint32]*topicPolicy{},
+		defaults:    settings{}.policy(defaults),
+		distinct:    map[settings]*topicPolicy{},
+		byPartition: map[uint32]*topicPolicy{},
 	}
 }
 
 // settings returns the settings of a partition's topic.
 func (p *policies) settings(partition uint32) settings {
-	if t := p.of[partition]; t != nil {
+	if t := p.byPartition[partition]; t != nil {
 		return t.settings
 	}
 	return settings{}
@@ -41,7 +41,7 @@ func (p *policies) settings(partition uint32) settings {
 
 // policy returns the policy of a partition's topic. The caller must not modify it.
 func (p *policies) policy(partition uint32) *Policy {
-	if t := p.of[partition]; t != nil {
+	if t := p.byPartition[partition]; t != nil {
 		return &t.Policy
 	}
 	return &p.defaults
@@ -50,12 +50,12 @@ func (p *policies) policy(partition uint32) *Policy {
 // set assigns topic settings to a partition. Partitions with equal settings share one reference-counted copy. Empty
 // settings mean the defaults, and are not stored.
 func (p *policies) set(partition uint32, s settings) {
-	if old := p.of[partition]; old != nil {
+	if old := p.byPartition[partition]; old != nil {
 		old.partitions--
 		if old.partitions == 0 {
 			delete(p.distinct, old.settings)
 		}
-		delete(p.of, partition)
+		delete(p.byPartition, partition)
 	}
 	if s == (settings{}) {
 		return
@@ -66,20 +66,20 @@ func (p *policies) set(partition uint32, s settings) {
 		p.distinct[s] = t
 	}
 	t.partitions++
-	p.of[partition] = t
+	p.byPartition[partition] = t
 }
 
 // alteration is a change of a topic's settings. The topic is identified by its first partition, and the resulting
 // settings are assigned to the listed partitions.
 type alteration struct {
-	first      uint32
-	partitions []uint32
-	change     settings
+	firstPartition uint32
+	partitions     []uint32
+	change         settings
 }
 
 // alter applies a change to a topic's settings, and assigns the result to a.partitions.
 func (p *policies) alter(a *alteration) {
-	old := p.settings(a.first)
+	old := p.settings(a.firstPartition)
 	s := old.with(a.change)
 	p.bytes += len(s.encoded) - len(old.encoded) // for estimating the size of a metadata snapshot
 	for _, n := range a.partitions {
@@ -88,7 +88,7 @@ func (p *policies) alter(a *alteration) {
 }
 
 // Policy returns the effective settings and the log start offset of a partition. It is fast enough to be called for
-// each batch. While the catalog is still loading, it may not find a partition that exists: see [Reader.Complete].
+// each batch. While the catalog is still loading, it may not find a partition that exists: see [Reader.FullyLoaded].
 func (r *Reader) Policy(partition uint32) (p Policy, start uint64, exists bool) {
 	r.mu.RLock()
 	defer r.mu.RUnlock()
@@ -153,7 +153,7 @@ func (r *Reader) Oversized(limitOf func(*Policy) int64) []uint32 {
 	r.mu.RLock()
 	defer r.mu.RUnlock()
 	var found []uint32
-	for n, t := range r.topics.policies.of {
+	for n, t := range r.topics.policies.byPartition {
 		if limit := limitOf(&t.Policy); limit >= 0 && r.topics.get(n, inCommitted).committed.bytes > uint64(limit) {
 			found = append(found, n)
 		}
@@ -161,7 +161,7 @@ func (r *Reader) Oversized(limitOf func(*Policy) int64) []uint32 {
 	// The loop above has covered only the partitions whose topics have their own settings.
 	if limit := limitOf(&r.topics.policies.defaults); limit >= 0 {
 		r.topics.visit(func(n uint32, p *partition) {
-			if p.exists&inCommitted != 0 && p.committed.bytes > uint64(limit) && r.topics.policies.of[n] == nil {
+			if p.exists&inCommitted != 0 && p.committed.bytes > uint64(limit) && r.topics.policies.byPartition[n] == nil {
 				found = append(found, n)
 			}
 		})
@@ -181,10 +181,10 @@ func (r *Reader) Settings(topic string) (values []SettingValue, exists bool) {
 	return slices.Collect(r.topics.policies.settings(first).public()), true
 }
 
-// AppliedSettings returns the index of the last applied entry that changed the settings of an existing topic, or 0 if
-// the catalog has seen none. [Catalog.SettingsIndex] also knows entries that are not applied yet.
-func (r *Reader) AppliedSettings() uint64 {
+// AppliedSettingsIndex returns the index of the last applied entry that changed the settings of an existing topic, or 0
+// if the catalog has seen none. [Catalog.SettingsIndex] also knows entries that are not applied yet.
+func (r *Reader) AppliedSettingsIndex() uint64 {
 	r.mu.RLock()
 	defer r.mu.RUnlock()
-	return r.topics.summary.committed.alteredAt
+	return r.topics.summary.committed.settingsIndex
 }

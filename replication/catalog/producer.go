@@ -25,28 +25,28 @@ var (
 	ErrFenced = errors.New("a newer epoch of the producer has appended")
 	// ErrGap is wrapped by the error for a batch whose predecessor is missing.
 	ErrGap = errors.New("an earlier batch of the producer is missing")
-	// ErrForgotten is wrapped by the error for a batch that is older than all remembered batches of its producer. It is
-	// in the log, unless it was never appended.
-	ErrForgotten = errors.New("the batch is too old to tell whether it is a duplicate; it may be in the log")
+	// ErrSequenceTooOld is wrapped by the error for a batch that is older than all remembered batches of its producer.
+	// It is in the log, unless it was never appended.
+	ErrSequenceTooOld = errors.New("the batch is too old to tell whether it is a duplicate; it may be in the log")
 )
 
-// pair identifies an idempotent producer in one partition. Each pair has its own sequence numbers.
-type pair struct {
+// producerPartition identifies an idempotent producer in one partition. Each pair has its own sequence numbers.
+type producerPartition struct {
 	id        int64
 	partition uint32
 }
 
 // storedBatch remembers where an idempotent producer's batch is in the log, so that a retry can be recognized.
 type storedBatch struct {
-	sequence int32 // of its first record
-	count    int32
-	first    uint64 // offset of its first record in the partition
-	index    uint64 // of its entry
+	baseSequence int32 // of its first record
+	count        int32
+	baseOffset   uint64 // offset of its first record in the partition
+	index        uint64 // of its entry
 }
 
 // producer holds the latest batches of one idempotent producer in one partition.
 type producer struct {
-	pair
+	producerPartition
 	epoch      int16
 	batchCount uint8                   // number of batches; 0 only in the zero producer
 	batches    [MaxBatches]storedBatch // the newest comes last
@@ -68,12 +68,14 @@ func (p *producer) add(epoch int16, b storedBatch) {
 // last returns the newest batch.
 func (p *producer) last() *storedBatch { return &p.batches[p.batchCount-1] }
 
-// next returns the sequence number that follows the newest batch.
-func (p *producer) next() int32 { return wrap(int64(p.last().sequence) + int64(p.last().count)) }
+// nextSequence returns the sequence number that follows the newest batch.
+func (p *producer) nextSequence() int32 {
+	return wrapSequence(int64(p.last().baseSequence) + int64(p.last().count))
+}
 
 // addedProducer is a producer's batch that is not committed yet.
 type addedProducer struct {
-	pair
+	producerPartition
 	epoch int16
 	storedBatch
 	// previous is the number, in the queue of uncommitted batches, of the producer's previous batch in this partition.
@@ -81,8 +83,8 @@ type addedProducer struct {
 	previous uint64
 }
 
-// controlID is the type byte of the log entry that issues a producer id.
-var controlID = defineControl(0x10)
+// controlProducerID is the type byte of the log entry that issues a producer id.
+var controlProducerID = defineControl(0x10)
 
 // producerTable is the part of the catalog that detects duplicates. It remembers the latest batches of each pair of an
 // idempotent producer and a partition.
@@ -96,17 +98,17 @@ type producerTable struct {
 	ids versioned[idSpace] // determines which producer ids the log issues
 	// all and known hold the same committed states. The slice gives them a deterministic order.
 	all   []*producer
-	known map[pair]*producer
-	// complete says that the catalog has finished loading. Until then, no producer is evicted.
-	complete bool
+	known map[producerPartition]*producer
+	// fullyLoaded says that the catalog has finished loading. Until then, no producer is evicted.
+	fullyLoaded bool
 	// floors helps to tell new producers from evicted ones. For each partition and each user, it has a bound above the
 	// ids of all evicted producers. An unknown producer whose id reaches the bound must be new.
-	floors      map[scope]uint64
-	evicted     uint64                // number of states that were evicted although they were in use
-	uncommitted queue[addedProducer]  // the uncommitted batches
-	newest      map[pair]uint64       // number of each pair's newest batch in that queue
-	edits       effects[producerEdit] // other uncommitted changes
-	cursor      producerCursor        // what the current metadata snapshot has yet to write
+	floors      map[evictionScope]uint64
+	evicted     uint64                       // number of states that were evicted although they were in use
+	uncommitted queue[addedProducer]         // the uncommitted batches
+	newest      map[producerPartition]uint64 // number of each pair's newest batch in that queue
+	edits       effects[producerEdit]        // other uncommitted changes
+	cursor      producerCursor               // what the current metadata snapshot has yet to write
 }
 
 // producerEdit is what a metadata entry changes in the state of the idempotent producers once it is committed.
@@ -116,9 +118,9 @@ type producerEdit struct {
 	deletedPartitions map[uint32]uint32
 
 	// These fields come from the metadata snapshot that the catalog is loading.
-	producers []producer
-	floors    []floor // upper bounds for the ids of evicted producers
-	completes bool    // the entry is the snapshot's last part
+	producers       []producer
+	floors          []evictionFloor // upper bounds for the ids of evicted producers
+	finishesLoading bool            // the entry is the snapshot's last part
 }
 
 // reset forgets all producers, before the log is read again from the given position. It keeps only the size limit and
@@ -126,28 +128,28 @@ type producerEdit struct {
 func (t *producerTable) reset(from *origin) {
 	*t = producerTable{
 		log: t.log, topics: t.topics, clock: t.clock, transactions: t.transactions, maxPairs: t.maxPairs,
-		known: map[pair]*producer{}, complete: from.complete, floors: map[scope]uint64{}, newest: map[pair]uint64{},
+		known: map[producerPartition]*producer{}, fullyLoaded: from.fullyLoaded, floors: map[evictionScope]uint64{}, newest: map[producerPartition]uint64{},
 	}
 }
 
 // add queues the effects of a log entry on the idempotent producers until the entry is committed.
 func (t *producerTable) add(e *entry) error {
 	switch {
-	case e.control == controlID:
+	case e.controlType == controlProducerID:
 		// The entry issues a producer id.
 		return t.addID(e)
-	case e.control == controlPart:
+	case e.controlType == controlCheckpoint:
 		// The entry is part of a metadata snapshot. Always adopt its range of producer ids, which a restore changes.
 		// Adopt its producers only if the catalog is loading, and has seen all earlier parts.
 		*t.ids.change(e) = e.part.ids
-		if e.loading && e.inSequence {
-			t.edits.push(e, producerEdit{producers: e.part.producers, floors: e.part.floors, completes: e.completes})
+		if e.loading && e.hasEarlierParts {
+			t.edits.push(e, producerEdit{producers: e.part.producers, floors: e.part.floors, finishesLoading: e.finishesLoading})
 		}
 	case len(e.deletedPartitions) > 0:
 		t.edits.push(e, producerEdit{deletedPartitions: e.deletedPartitions})
 	}
-	for i := range e.tracked {
-		if b := &e.tracked[i]; b.header.ProducerID >= 0 {
+	for i := range e.producerBatches {
+		if b := &e.producerBatches[i]; b.header.ProducerID >= 0 {
 			t.addBatch(&b.row, &b.header, e.Index)
 		}
 	}
@@ -156,7 +158,7 @@ func (t *producerTable) add(e *entry) error {
 
 // addBatch queues an idempotent producer's batch, from the uncommitted log entry with this index.
 func (t *producerTable) addBatch(r *batch.Row, h *batch.Header, index uint64) {
-	k := pair{h.ProducerID, r.Partition}
+	k := producerPartition{h.ProducerID, r.Partition}
 	// Each queued batch links to the producer's previous one in the partition, and t.newest points to the last.
 	t.uncommitted.push(addedProducer{k, h.ProducerEpoch, storedBatch{h.BaseSequence, h.Count, r.Offset, index}, t.newest[k]})
 	t.newest[k] = t.uncommitted.last()
@@ -171,9 +173,9 @@ func (t *producerTable) truncate(index uint64) {
 		// b is being removed, so its producer's newest uncommitted batch in this partition is again the one before it.
 		// b.previous is that batch's number in the queue. A number below first() means that there is none.
 		if b.previous >= t.uncommitted.first() {
-			t.newest[b.pair] = b.previous
+			t.newest[b.producerPartition] = b.previous
 		} else {
-			delete(t.newest, b.pair)
+			delete(t.newest, b.producerPartition)
 		}
 		t.uncommitted.popLast()
 	}
@@ -187,13 +189,13 @@ func (t *producerTable) commit(index uint64) {
 		// A producer with an open transaction is never evicted. So advance the transactions to exactly this entry. All
 		// nodes then evict the same producers, however many entries they commit at once.
 		t.transactions.commitEvents(b.index)
-		t.getOrCreate(b.pair).add(b.epoch, b.storedBatch)
-		if t.newest[b.pair] == t.uncommitted.first() {
-			delete(t.newest, b.pair) // b was the pair's last uncommitted batch
+		t.getOrCreate(b.producerPartition).add(b.epoch, b.storedBatch)
+		if t.newest[b.producerPartition] == t.uncommitted.first() {
+			delete(t.newest, b.producerPartition) // b was the pair's last uncommitted batch
 		}
 		t.uncommitted.popFirst()
-		// Evict only after the catalog has loaded. Pairs with an open transaction (open.ranges) do not count.
-		if t.complete && len(t.all) > t.maxPairs+t.transactions.open.ranges {
+		// Evict only after the catalog has loaded. Pairs with an open transaction (open.numOpenRanges) do not count.
+		if t.fullyLoaded && len(t.all) > t.maxPairs+t.transactions.open.numOpenRanges {
 			t.makeSpace()
 		}
 	}
@@ -208,22 +210,22 @@ func (t *producerTable) commitEdit(edit *producerEdit) {
 		t.markDeleted(edit.deletedPartitions)
 	}
 	for _, p := range edit.producers {
-		*t.getOrCreate(p.pair) = p // pair is the producer id and the partition
+		*t.getOrCreate(p.producerPartition) = p
 	}
 	for _, f := range edit.floors {
 		t.raiseFloor(f) // a floor bounds the ids of evicted producers, so that they are not mistaken for new ones
 	}
 	// The table is fully loaded after the snapshot's last part.
-	t.complete = t.complete || edit.completes
+	t.fullyLoaded = t.fullyLoaded || edit.finishesLoading
 }
 
 // producerCursor holds the producer state that remains to be written to the current checkpoint, a snapshot of the
 // metadata that is spread over several log entries.
 type producerCursor struct {
-	pairs []pair // the remaining producers, each with a partition; nil until all topics were written
+	pairs []producerPartition // the remaining producers, each with a partition; nil until all topics were written
 	// floors are upper bounds for the ids of producers whose state was evicted. They tell a new producer from a
 	// forgotten one. They stay nil until all pairs are written, so that they include evictions in the meantime.
-	floors []floor
+	floors []evictionFloor
 }
 
 // checkpoint adds the producers' state to a metadata snapshot, which is spread over several log entries (parts). d is
@@ -267,17 +269,17 @@ func (t *producerTable) checkpointBytes() int {
 }
 
 // getOrCreate returns the committed state of a producer in a partition, and creates an empty one if there is none.
-func (t *producerTable) getOrCreate(k pair) *producer {
+func (t *producerTable) getOrCreate(k producerPartition) *producer {
 	p := t.known[k]
 	if p == nil {
-		p = &producer{pair: k}
+		p = &producer{producerPartition: k}
 		t.known[k], t.all = p, append(t.all, p)
 	}
 	return p
 }
 
 // latest returns the latest batches of a producer in a partition, committed or not. The result may have no batches.
-func (t *producerTable) latest(k pair) (p producer) {
+func (t *producerTable) latest(k producerPartition) (p producer) {
 	if committed := t.known[k]; committed != nil {
 		p = *committed
 	}
@@ -292,21 +294,21 @@ func (t *producerTable) latest(k pair) (p producer) {
 		b := t.uncommitted.at(newest[n-1])
 		p.add(b.epoch, b.storedBatch)
 	}
-	p.pair = k
+	p.producerPartition = k
 	return p
 }
 
 // pairs returns all known combinations of a producer and a partition, committed or not.
-func (t *producerTable) pairs() []pair {
-	pairs := make([]pair, 0, len(t.known)+len(t.newest))
+func (t *producerTable) pairs() []producerPartition {
+	pairs := make([]producerPartition, 0, len(t.known)+len(t.newest))
 	for _, p := range t.all {
-		if t.newest[p.pair] == 0 { // otherwise it has uncommitted batches, and the next loop lists it
-			pairs = append(pairs, p.pair)
+		if t.newest[p.producerPartition] == 0 { // otherwise it has uncommitted batches, and the next loop lists it
+			pairs = append(pairs, p.producerPartition)
 		}
 	}
 	// Uncommitted batches are numbered, and t.newest has the number of each pair's last one. List a pair only there.
 	for number := t.uncommitted.first(); number <= t.uncommitted.last(); number++ {
-		if k := t.uncommitted.at(number).pair; t.newest[k] == number {
+		if k := t.uncommitted.at(number).producerPartition; t.newest[k] == number {
 			pairs = append(pairs, k)
 		}
 	}
@@ -317,19 +319,19 @@ func (t *producerTable) pairs() []pair {
 // were passed to [Catalog.Add], committed or not. There are three outcomes:
 //   - The log already has the batch: duplicate is true, and the batch's first offset and entry index are returned.
 //   - The batch is new, and should be appended: all results are zero.
-//   - The batch is rejected: the error wraps [ErrUnknownProducer], [ErrFenced], [ErrGap] or [ErrForgotten].
+//   - The batch is rejected: the error wraps [ErrUnknownProducer], [ErrFenced], [ErrGap] or [ErrSequenceTooOld].
 //
 // Sequence numbers start at 0 in each partition and each epoch. A producer whose state was evicted may continue with
 // any number. If a topic was deleted and recreated, a producer may continue where it was.
 func (c *Catalog) CheckProducer(
 	sender Owner, partition uint32, h *batch.Header,
 ) (first, index uint64, duplicate bool, err error) {
-	p := c.producers.latest(pair{h.ProducerID, partition})
+	p := c.producers.latest(producerPartition{h.ProducerID, partition})
 	fail := func(err error, format string, args ...any) (uint64, uint64, bool, error) {
 		detail := fmt.Sprintf(format, args...)
 		return 0, 0, false, fmt.Errorf("producer %d, sequence %d: %w%s", h.ProducerID, h.BaseSequence, err, detail)
 	}
-	position, issued := c.producers.position(h.ProducerID) // the id's position in the order of issue
+	position, issued := c.producers.issueOrder(h.ProducerID) // the id's position in the order of issue
 	// When their id is refused, Kafka's clients do not request a new one. They raise the epoch, and start again at 0.
 	recovers := h.ProducerEpoch > 0 && h.BaseSequence == 0
 	// An id belongs to the user who requested it. Transactional batches are exempt, because several users may have
@@ -341,7 +343,7 @@ func (c *Catalog) CheckProducer(
 	case foreign, p.batchCount == 0 && !issued && !recovers:
 		return fail(ErrUnknownProducer, "")
 	case p.batchCount == 0 && h.BaseSequence != 0 &&
-		position >= c.producers.floor(p.pair) && // it cannot have been evicted
+		position >= c.producers.floor(p.producerPartition) && // it cannot have been evicted
 		!c.producers.continuesDeleted(partition, h):
 		// The producer is really new: it was not evicted, and is not continuing in a recreated topic. It must start at
 		// 0.
@@ -356,17 +358,17 @@ func (c *Catalog) CheckProducer(
 		return 0, 0, false, nil
 	}
 	for _, b := range p.batches[:p.batchCount] {
-		if b.sequence == h.BaseSequence && b.count == h.Count {
-			return b.first, b.index, true, nil
+		if b.baseSequence == h.BaseSequence && b.count == h.Count {
+			return b.baseOffset, b.index, true, nil
 		}
 	}
-	next := p.next()
+	next := p.nextSequence()
 	if h.BaseSequence == next {
 		return 0, 0, false, nil
 	}
 	// If the batch ends before the oldest remembered one, nobody can tell whether it is a duplicate.
-	if end := wrap(int64(h.BaseSequence) + int64(h.Count)); distance(p.batches[0].sequence, end) <= 0 {
-		return fail(ErrForgotten, " (next sequence: %d)", next)
+	if end := wrapSequence(int64(h.BaseSequence) + int64(h.Count)); sequenceDistance(p.batches[0].baseSequence, end) <= 0 {
+		return fail(ErrSequenceTooOld, " (next sequence: %d)", next)
 	}
 	return fail(ErrGap, ", or the batch was sent before with other records (next sequence: %d)", next)
 }
@@ -398,21 +400,21 @@ func (r ProducerReader) In(partitions []uint32) map[uint32][]ProducerState {
 			continue
 		}
 		start := int64(-1)
-		if batches := r.transactions.open.find(p.pair); batches != nil {
-			start = int64(batches.first)
+		if batches := r.transactions.open.find(p.producerPartition); batches != nil {
+			start = int64(batches.firstOffset)
 		}
-		lastSequence := wrap(int64(p.next()) - 1)
-		states[p.partition] = append(found, ProducerState{p.id, p.epoch, lastSequence, p.last().first, start})
+		lastSequence := wrapSequence(int64(p.nextSequence()) - 1)
+		states[p.partition] = append(found, ProducerState{p.id, p.epoch, lastSequence, p.last().baseOffset, start})
 	}
 	return states
 }
 
-// wrap returns the sequence number n modulo 2^31: 0 follows the largest.
-func wrap(n int64) int32 { return int32(n & math.MaxInt32) }
+// wrapSequence returns the sequence number n modulo 2^31: 0 follows the largest.
+func wrapSequence(n int64) int32 { return int32(n & math.MaxInt32) }
 
-// distance returns the difference b-a of two sequence numbers that may have wrapped. It is negative if b comes before
-// a.
-func distance(a, b int32) int64 {
+// sequenceDistance returns the difference b-a of two sequence numbers that may have wrapped. It is negative if b comes
+// before a.
+func sequenceDistance(a, b int32) int64 {
 	// Sequences wrap at 2^31, so take the difference modulo 2^31, and treat the upper half as negative. For example,
 	// distance(MaxInt32, 0) is 1, and distance(0, MaxInt32) is -1.
 	d := (int64(b) - int64(a)) & math.MaxInt32

@@ -10,49 +10,51 @@ import (
 // idleAge is the time without an append after which a producer's state in a partition is among the first to be evicted.
 const idleAge = 24 * time.Hour
 
-// scope names a group of idempotent producers. When the catalog evicts producers' state to save memory, it keeps only
-// an upper bound of their ids for each group. A group is either the producers of one partition (the value is the
-// partition's number), or those of one user (the value is firstOwnerScope plus the user's [Owner]).
-type scope uint64
+// evictionScope names a group of idempotent producers. When the catalog evicts producers' state to save memory, it
+// keeps only an upper bound of their ids for each group. A group is either the producers of one partition (the value is
+// the partition's number), or those of one user (the value is firstOwnerScope plus the user's [Owner]).
+type evictionScope uint64
 
 // firstOwnerScope is added to the hash of a user's name to form a map key that cannot collide with a partition number.
 // That lets one map track evicted producers both by user and by partition.
-const firstOwnerScope scope = 1 << 32
+const firstOwnerScope evictionScope = 1 << 32
 
-// floor helps to tell a new producer from one whose state was evicted to save memory. Producer ids are numbered in the
-// order of issue, and all evicted producers are below the floor. So an unknown producer at or above it is new, and must
-// start with sequence number 0.
-type floor struct {
-	scope    scope  // the partition or the user whose evictions the floor covers
-	position uint64 // the floor itself, as a number in the order of issue
+// evictionFloor helps to tell a new producer from one whose state was evicted to save memory. Producer ids are numbered
+// in the order of issue, and all evicted producers are below the floor. So an unknown producer at or above it is new,
+// and must start with sequence number 0.
+type evictionFloor struct {
+	scope      evictionScope // the partition or the user whose evictions the floor covers
+	issueOrder uint64        // the floor itself, as a number in the order of issue
 }
 
 // scopes returns two keys into the map that tracks evictions of producer state: one for the user who owns producer
 // k.id, and one for k.partition. Users' keys start at firstOwnerScope, above all partition numbers, so that none
 // collide.
-func (k pair) scopes() (owner, partition scope) {
-	return firstOwnerScope + scope(ownerOfID(k.id)), scope(k.partition)
+func (k producerPartition) scopes() (owner, partition evictionScope) {
+	return firstOwnerScope + evictionScope(ownerOfID(k.id)), evictionScope(k.partition)
 }
 
 // floor helps to tell a new producer from one whose state was evicted. Think of the producer ids as numbered in the
 // order of their issue. Evicting number 70 raises two floors above 70: that of the producer's user, and that of its
 // partition. floor returns the lower of k's two floors. If k's number is at least that high, k has never been evicted.
-func (t *producerTable) floor(k pair) uint64 {
+func (t *producerTable) floor(k producerPartition) uint64 {
 	owner, partition := k.scopes()
 	return min(t.floors[owner], t.floors[partition])
 }
 
-// raiseFloor raises the bound on evicted producer ids for one partition or user to at least f.position.
-func (t *producerTable) raiseFloor(f floor) { t.floors[f.scope] = max(t.floors[f.scope], f.position) }
+// raiseFloor raises the bound on evicted producer ids for one partition or user to at least f.issueOrder.
+func (t *producerTable) raiseFloor(f evictionFloor) {
+	t.floors[f.scope] = max(t.floors[f.scope], f.issueOrder)
+}
 
 // sortedFloors returns t.floors as a sorted slice, which is never nil. A floor is a bound above the ids of all
 // producers whose state was evicted in one scope, that is, in one partition or for one user.
-func (t *producerTable) sortedFloors() []floor {
-	floors := make([]floor, 0, len(t.floors))
+func (t *producerTable) sortedFloors() []evictionFloor {
+	floors := make([]evictionFloor, 0, len(t.floors))
 	for s, position := range t.floors {
-		floors = append(floors, floor{s, position})
+		floors = append(floors, evictionFloor{s, position})
 	}
-	slices.SortFunc(floors, func(a, b floor) int { return cmp.Compare(a.scope, b.scope) })
+	slices.SortFunc(floors, func(a, b evictionFloor) int { return cmp.Compare(a.scope, b.scope) })
 	return floors
 }
 
@@ -144,21 +146,21 @@ func fairQuota(counts map[Owner]int, total int) int {
 // those with an open transaction.
 func (t *producerTable) forget(selected func(*producer) bool) {
 	t.all = slices.DeleteFunc(t.all, func(p *producer) bool {
-		if t.transactions.open.find(p.pair) != nil || !selected(p) {
+		if t.transactions.open.find(p.producerPartition) != nil || !selected(p) {
 			return false
 		}
-		delete(t.known, p.pair)
+		delete(t.known, p.producerPartition)
 		// An evicted producer may come back with any sequence number, but a new one must start at 0. To tell them
 		// apart, each user and each partition has a floor: only ids issued before it can have been evicted. Raise both
 		// floors past this id. position is the id's place in the order of issue.
-		if position, issued := t.position(p.id); issued && !p.deleted() {
+		if position, issued := t.issueOrder(p.id); issued && !p.deleted() {
 			owner, partition := p.scopes()
-			t.raiseFloor(floor{owner, position + 1})
-			t.raiseFloor(floor{partition, position + 1})
+			t.raiseFloor(evictionFloor{owner, position + 1})
+			t.raiseFloor(evictionFloor{partition, position + 1})
 		}
 		return true
 	})
 }
 
-// floorBytes is the maximum size, in a checkpoint, of one bound on evicted producer ids: see [floor].
+// floorBytes is the maximum size, in a checkpoint, of one bound on evicted producer ids: see [evictionFloor].
 const floorBytes = 11

@@ -11,11 +11,11 @@ import (
 )
 
 // A producer id combines a 23-bit hash of its user's name (the owner) with a 40-bit serial number: it is
-// (owner*serials + serial number) * scramble, modulo 2^63. The hash lets the leader refuse another user's id. The
+// (owner*numSerials + serial number) * scramble, modulo 2^63. The hash lets the leader refuse another user's id. The
 // multiplication ensures that adding 1 to a valid id does not give another one. See docs/internals/replication.md.
 const (
-	owners  = 1 << 23
-	serials = 1 << 40
+	numOwners  = 1 << 23
+	numSerials = 1 << 40
 	// Multiplying by unscramble undoes scramble, because their product is 1 modulo 2^64.
 	scramble   = 0x9e3779b97f4a7c15
 	unscramble = 0xf1de83e19937733d
@@ -27,26 +27,26 @@ type Owner uint32
 
 // OwnerOf returns the hash of a user's name that is embedded in the user's producer ids. Two names collide with a
 // probability of 2^-23.
-func OwnerOf(user string) Owner { return Owner(batch.Checksum([]byte(user)) % owners) }
+func OwnerOf(user string) Owner { return Owner(batch.Checksum([]byte(user)) % numOwners) }
 
 // Bind ties a newly issued producer id, from [ProducerReader.ID], to user o. The result has the same serial number, and
 // embeds the hash of the user's name.
 func (o Owner) Bind(id int64) int64 { return o.id(serialOfID(id)) }
 
-// id returns a producer id for user o. It puts o into the upper 23 bits and serial into the lower 40 (serials is 2^40).
-// It then multiplies by the constant scramble, which mixes the bits in a way that ownerOfID can undo. The mask clears
-// the sign bit.
+// id returns a producer id for user o. It puts o into the upper 23 bits and serial into the lower 40 (numSerials is
+// 2^40). It then multiplies by the constant scramble, which mixes the bits in a way that ownerOfID can undo. The mask
+// clears the sign bit.
 func (o Owner) id(serial uint64) int64 {
-	return int64((uint64(o)*serials + serial%serials) * scramble & math.MaxInt64)
+	return int64((uint64(o)*numSerials + serial%numSerials) * scramble & math.MaxInt64)
 }
 
-// ownerOfID extracts the hash of the user's name from a producer id. An id is the number hash*serials + serial,
+// ownerOfID extracts the hash of the user's name from a producer id. An id is the number hash*numSerials + serial,
 // scrambled by a multiplication. Multiplying by the modular inverse, unscramble, restores that number.
-func ownerOfID(id int64) Owner { return Owner(uint64(id) * unscramble / serials % owners) }
+func ownerOfID(id int64) Owner { return Owner(uint64(id) * unscramble / numSerials % numOwners) }
 
-// serialOfID extracts the serial number from a producer id. An id is the number userHash*serials + serial, scrambled by
-// a multiplication. Multiplying by the modular inverse, unscramble, restores that number.
-func serialOfID(id int64) uint64 { return uint64(id) * unscramble % serials }
+// serialOfID extracts the serial number from a producer id. An id is the number userHash*numSerials + serial, scrambled
+// by a multiplication. Multiplying by the modular inverse, unscramble, restores that number.
+func serialOfID(id int64) uint64 { return uint64(id) * unscramble % numSerials }
 
 // idSpace determines which producer ids a log issues. Each id is issued by one log entry, and has the serial number
 //
@@ -71,14 +71,14 @@ func IssueProducerID() *Proposal {
 // holds only the origin. For the log's first id, the origin is made from the random number seed. A leader must pass the
 // same seed in every call.
 func (t *producerTable) encodeID(seed uint64) []byte {
-	return binary.AppendUvarint([]byte{controlID}, cmp.Or(t.ids.latest().origin, seed%serials, 1))
+	return binary.AppendUvarint([]byte{controlProducerID}, cmp.Or(t.ids.latest().origin, seed%numSerials, 1))
 }
 
 // addID processes a log entry that issues a producer id. The id follows from the entry's index, so there is nothing to
 // store except the origin: the random number at which the log's ids begin.
 func (t *producerTable) addID(e *entry) error {
 	d := field.NewReader(e.Body[1:])
-	origin := d.UvarintUpTo(serials - 1)
+	origin := d.UvarintUpTo(numSerials - 1)
 	if d.End() != nil {
 		return fmt.Errorf("%w: producer id", ErrMalformed)
 	}
@@ -99,14 +99,14 @@ func (r ProducerReader) ID(index uint64) int64 {
 	return Owner(0).id(ids.origin + ids.skipped + index)
 }
 
-// position returns where a producer id comes in the order of issue, and whether this log can have issued it already.
-func (t *producerTable) position(id int64) (position uint64, issued bool) {
+// issueOrder returns where a producer id comes in the order of issue, and whether this log can have issued it already.
+func (t *producerTable) issueOrder(id int64) (position uint64, issued bool) {
 	ids := t.ids.latest()
-	// Each id contains a serial number: origin + skipped + the index of the entry that issued it, modulo serials.
+	// Each id contains a serial number: origin + skipped + the index of the entry that issued it, modulo numSerials.
 	// origin is a random base, or 0 if no id was issued yet. skipped counts the ids that restores have left out.
 	// Subtracting origin leaves skipped + index, and the id can exist only if that index is already in the log.
-	position = (serialOfID(id) - ids.origin) % serials
-	return position, ids.origin != 0 && position < ids.skipped+t.log.next
+	position = (serialOfID(id) - ids.origin) % numSerials
+	return position, ids.origin != 0 && position < ids.skipped+t.log.nextIndex
 }
 
 // BootstrapID returns a number that changes only when a new cluster is formed from the log, as in a restore.

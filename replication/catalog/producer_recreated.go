@@ -18,10 +18,12 @@ func partitionNameHash(topic string, index int) uint32 {
 
 // deletedPair returns the key under which a producer's state is kept after its partition was deleted. nameHash is that
 // partition's partitionNameHash. The id is inverted so that the key cannot equal one of an existing partition.
-func deletedPair(id int64, nameHash uint32) pair { return pair{^id, nameHash} }
+func deletedPair(id int64, nameHash uint32) producerPartition {
+	return producerPartition{^id, nameHash}
+}
 
 // deleted reports whether k is the key of a producer's state in a deleted partition: see deletedPair.
-func (k pair) deleted() bool { return k.id < 0 }
+func (k producerPartition) deleted() bool { return k.id < 0 }
 
 // markDeleted keeps the producer state of deleted partitions, so that producers can continue their sequence numbers if
 // the topic is created again. The new partitions will have different numbers, so the state is stored under a hash of
@@ -29,13 +31,13 @@ func (k pair) deleted() bool { return k.id < 0 }
 func (t *producerTable) markDeleted(nameHashes map[uint32]uint32) {
 	for _, p := range t.all {
 		if nameHash, gone := nameHashes[p.partition]; gone && !p.deleted() {
-			delete(t.known, p.pair)
-			p.pair = deletedPair(p.id, nameHash)
-			t.known[p.pair] = p
+			delete(t.known, p.producerPartition)
+			p.producerPartition = deletedPair(p.id, nameHash)
+			t.known[p.producerPartition] = p
 		}
 	}
 	// If a topic of the same name was deleted before, the loop may have replaced its state in t.known. Drop that state.
-	t.all = slices.DeleteFunc(t.all, func(p *producer) bool { return p.deleted() && t.known[p.pair] != p })
+	t.all = slices.DeleteFunc(t.all, func(p *producer) bool { return p.deleted() && t.known[p.producerPartition] != p })
 }
 
 // continuesDeleted reports whether a batch follows or repeats one of the last batches that its producer sent to the
@@ -49,6 +51,6 @@ func (t *producerTable) continuesDeleted(partition uint32, h *batch.Header) bool
 	if p == nil || p.epoch != h.ProducerEpoch {
 		return false
 	}
-	repeats := slices.ContainsFunc(p.batches[:p.batchCount], func(b storedBatch) bool { return b.sequence == h.BaseSequence })
-	return repeats || h.BaseSequence == p.next()
+	repeats := slices.ContainsFunc(p.batches[:p.batchCount], func(b storedBatch) bool { return b.baseSequence == h.BaseSequence })
+	return repeats || h.BaseSequence == p.nextSequence()
 }

@@ -29,7 +29,7 @@ type producerLog struct {
 func newProducerLog(t *testing.T) *producerLog {
 	p := &producerLog{t, New(2000, DefaultPolicy)}
 	change(t, p.Catalog, changeOf(Create, "a", 1000, nil), changeOf(Create, "b", 3, nil))
-	p.Commit(p.Next())
+	p.Commit(p.NextIndex())
 	return p
 }
 
@@ -37,7 +37,7 @@ const inA, inB = 1, 1001
 
 // issue returns a new id.
 func (p *producerLog) issue(o Owner) int64 {
-	index := p.Next()
+	index := p.NextIndex()
 	applyControl(p.T, p.Catalog, p.producers.encodeID(12345))
 	p.Commit(index)
 	return o.Bind(p.Reader().Producers().ID(index))
@@ -45,9 +45,9 @@ func (p *producerLog) issue(o Owner) int64 {
 
 // has adds an entry with a batch, and returns its index.
 func (p *producerLog) has(partition uint32, first uint64, h *batch.Header) uint64 {
-	p.producers.addBatch(&batch.Row{Partition: partition, Offset: first}, h, p.log.next)
-	p.log.next++
-	return p.log.next - 1
+	p.producers.addBatch(&batch.Row{Partition: partition, Offset: first}, h, p.log.nextIndex)
+	p.log.nextIndex++
+	return p.log.nextIndex - 1
 }
 
 // check requires a result of CheckProducer in words, for a batch from the owner of its id.
@@ -66,15 +66,15 @@ func (p *producerLog) check(want string, partition uint32, h *batch.Header) {
 // reloaded returns the catalog of a node that has read only a new checkpoint.
 func (p *producerLog) reloaded() *producerLog {
 	other := New(2000, DefaultPolicy)
-	other.Reset(storage.Position{Index: p.Next() - 1, Offset: 1})
+	other.Reset(storage.Position{Index: p.NextIndex() - 1, Offset: 1})
 	for first, last := true, false; !last; first = false {
 		var body []byte
 		body, last = p.CheckpointPart(first, 1000)
 		applyControl(p.T, p.Catalog, body)
 		applyControl(p.T, other, body)
 	}
-	other.Commit(other.Next())
-	require.True(p, other.Reader().Complete())
+	other.Commit(other.NextIndex())
+	require.True(p, other.Reader().FullyLoaded())
 	return &producerLog{p.T, other}
 }
 
@@ -105,7 +105,7 @@ func TestCheckProducer(t *testing.T) {
 	}
 	p.Commit(8)
 	_, _, _, err := p.CheckProducer(0, 0, header(id, 0, 70, 3))
-	require.ErrorIs(t, err, ErrForgotten)
+	require.ErrorIs(t, err, ErrSequenceTooOld)
 	p.check("duplicate of offset 200 in entry 5", 0, header(id, 0, 73, 1))
 	p.check("duplicate of offset 4 in entry 14", 1, header(id, 0, 4, 1))
 	p.Truncate(14)
@@ -125,7 +125,7 @@ func TestSequencesWrap(t *testing.T) {
 	p.check("new", 0, header(id, 0, 1, 1))
 	p.check("duplicate of offset 0 in entry 3", 0, header(id, 0, math.MaxInt32-1, 3))
 	_, _, _, err := p.CheckProducer(0, 0, header(id, 0, math.MaxInt32-5, 1))
-	require.ErrorIs(t, err, ErrForgotten)
+	require.ErrorIs(t, err, ErrSequenceTooOld)
 	_, _, _, err = p.CheckProducer(0, 0, header(id, 0, 5, 1))
 	require.ErrorIs(t, err, ErrGap)
 }
@@ -139,7 +139,7 @@ func TestGoldenProducerID(t *testing.T) {
 func TestInventedIDsAreRefused(t *testing.T) {
 	p := newProducerLog(t)
 	id := p.issue(0)
-	p.log.next += 1_000_000
+	p.log.nextIndex += 1_000_000
 	for _, p := range []*producerLog{p, p.reloaded()} {
 		for n := int64(1); n <= 10_000; n++ {
 			for _, invented := range []int64{n, id - n, id + n, math.MaxInt64 - n} {
@@ -150,7 +150,7 @@ func TestInventedIDsAreRefused(t *testing.T) {
 				}
 			}
 		}
-		p.check(ErrUnknownProducer.Error(), 0, header(p.Reader().Producers().ID(p.Next()), 0, 0, 1))
+		p.check(ErrUnknownProducer.Error(), 0, header(p.Reader().Producers().ID(p.NextIndex()), 0, 0, 1))
 		p.check("new", 0, header(id, 0, 0, 1))
 	}
 }
@@ -206,7 +206,7 @@ func TestFloodsSpareOtherProducers(t *testing.T) {
 			for n := range 10_000 / flood.width {
 				id := p.issue(flood.owner)
 				if flood.foreign {
-					id = flood.owner.id(serials - uint64(n))
+					id = flood.owner.id(numSerials - uint64(n))
 				}
 				for i := range flood.width {
 					p.Commit(p.has(flood.first+i, 0, header(id, 1, 0, 1)))

@@ -1,8 +1,8 @@
 package catalog
 
-// Proposal asks the leader to append a control entry, that is, a change of metadata. Functions such as [MoveStarts] and
-// [RecordObject] create proposals.
-// Package core appends any proposal without knowing what it is for.
+// Proposal asks the leader to append a control entry, that is, a change of metadata. Functions such as
+// [AdvanceLogStarts] and [RecordObject] create proposals. Package core appends any proposal without knowing what it is
+// for.
 type Proposal struct {
 	// Conditional means that earlier entries can invalidate the proposal. The leader must therefore pass all entries
 	// that it has proposed so far to [Catalog.Add] before it calls [Catalog.Encode].

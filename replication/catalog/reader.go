@@ -32,20 +32,20 @@ func (r *Reader) Watermarks() watermark.View {
 // watermarks collects the committed entry indexes that limit the removal of records. The caller holds the lock.
 func (s *tables) watermarks() watermark.View {
 	return watermark.View{
-		Limits:    s.clock.state.committed.limits,         // how far the leader permits cleaning
-		Forgotten: s.transactions.forgottenUpTo.committed, // aborted transactions up to here are no longer listed
-		Recorded:  s.objects.recordedAt,                   // the last entry that recorded a tiered object
-		Applied:   s.log.applied,
-		Complete:  s.log.complete(), // false while the catalog is loading
+		Limits:              s.clock.state.committed.limits, // how far the leader permits cleaning
+		AbortsForgottenUpTo: s.transactions.forgottenUpTo.committed,
+		LastUploadIndex:     s.objects.lastUploadIndex,
+		AppliedIndex:        s.log.appliedIndex,
+		FullyLoaded:         s.log.fullyLoaded(),
 	}
 }
 
-// Durable returns how far this node has compacted and cleaned its log, counting only progress that it has saved on
-// disk. It is the last value passed to [Catalog.SetDurable].
-func (r *Reader) Durable() watermark.State {
+// SavedCleaningState returns how far this node has compacted and cleaned its log, counting only progress that it has
+// saved on disk. It is the last value passed to [Catalog.SetSavedCleaningState].
+func (r *Reader) SavedCleaningState() watermark.State {
 	r.mu.RLock()
 	defer r.mu.RUnlock()
-	return r.durable
+	return r.savedCleaning
 }
 
 // Topic is a topic's name and its partitions.
@@ -54,7 +54,8 @@ type Topic struct {
 	Partitions []uint32 // the cluster-wide number of each partition; do not modify the slice
 }
 
-// Lookup returns a topic. While the catalog is incomplete, it may not find a topic that exists: see [Reader.Complete].
+// Lookup returns a topic. While the catalog is still loading, it may not find a topic that exists: see
+// [Reader.FullyLoaded].
 func (r *Reader) Lookup(name string) (Topic, bool) {
 	r.mu.RLock()
 	defer r.mu.RUnlock()
@@ -79,7 +80,7 @@ func (r *Reader) List(afterName string, limit int) []Topic {
 	defer r.mu.RUnlock()
 	var topics []Topic
 	for i := r.topics.after(afterName); i < len(r.topics.sorted) && len(topics) < limit; i++ {
-		if first := r.topics.sorted[i].first; r.topics.get(first, inCommitted) != nil {
+		if first := r.topics.sorted[i].firstPartition; r.topics.get(first, inCommitted) != nil {
 			topics = append(topics, Topic{string(r.topics.name(i)), r.topics.partitionsOf(first, inCommitted)})
 		}
 	}
@@ -105,7 +106,7 @@ func (r *Reader) TopicsVersion() uint64 {
 }
 
 // Usage returns the offsets and cumulative size of a partition. The error wraps [ErrUnknown] if the partition does not
-// exist, or [ErrIncomplete] if it may exist, but the catalog is still loading.
+// exist, or [ErrStillLoading] if it may exist, but the catalog is still loading.
 func (r *Reader) Usage(partition uint32) (Usage, error) {
 	v, err := r.View(partition)
 	return v.Usage, err

@@ -21,7 +21,7 @@ type original struct {
 func newOriginal(t *testing.T) *original { return &original{t: t, c: New(20, DefaultPolicy)} }
 
 func (o *original) add(kind storage.Kind, body []byte) (index uint64) {
-	e := storage.NewEntry(o.c.Next(), 1, kind, body)
+	e := storage.NewEntry(o.c.NextIndex(), 1, kind, body)
 	require.NoError(o.t, o.c.Add(&e, 0))
 	o.c.Commit(e.Index)
 	o.entries = append(o.entries, e)
@@ -54,13 +54,13 @@ func (o *original) without(tablesKnown bool, lost ...uint64) *Salvager {
 		case !slices.Contains(lost, e.Index):
 			s.Add(&e)
 		case e.Kind == storage.KindControl:
-			s.Lose(0)
+			s.NoteLostRecords(0)
 		case tablesKnown:
-			s.Lose(1)
-			s.Tear(&e)
+			s.NoteLostRecords(1)
+			s.MarkOpenTxnsDamaged(&e)
 		default:
-			s.Lose(1)
-			s.Tear(nil)
+			s.NoteLostRecords(1)
+			s.MarkOpenTxnsDamaged(nil)
 		}
 	}
 	return s
@@ -68,7 +68,7 @@ func (o *original) without(tablesKnown bool, lost ...uint64) *Salvager {
 
 // offsets bootstraps a cluster from a salvaged catalog, and describes the first partition of each topic there.
 func offsets(t *testing.T, c *Catalog) (topics []string) {
-	require.True(t, c.Reader().Complete())
+	require.True(t, c.Reader().FullyLoaded())
 	c.Rebootstrap(0, FirstLevel)
 	r := (&producerLog{t, c}).reloaded().Reader()
 	for _, topic := range r.List("", 99) {
@@ -93,7 +93,7 @@ func TestSalvageUsesNoOffsetTwice(t *testing.T) {
 	o.record(2)
 
 	s := o.without(false, lost)
-	unnamed, holes := s.Finish(o.c.Next(), map[uint32]uint64{1: 3, 2: 1})
+	unnamed, holes := s.Finish(o.c.NextIndex(), map[uint32]uint64{1: 3, 2: 1})
 	require.Empty(t, unnamed)
 	require.Equal(t, []Hole{{1, 1, 2}}, holes)
 	require.Equal(t, []string{"a 1-3", "b 0-1", "default 0-1"}, offsets(t, s.c))
@@ -110,7 +110,7 @@ func TestSalvageKeepsRecordsOfLostTopic(t *testing.T) {
 	last := o.record(10)
 
 	s := o.without(false, creation, first, last)
-	unnamed, _ := s.Finish(o.c.Next(), map[uint32]uint64{9: 3, 10: 1})
+	unnamed, _ := s.Finish(o.c.NextIndex(), map[uint32]uint64{9: 3, 10: 1})
 	require.Equal(t, []string{"recovered-9", "recovered-10"}, unnamed)
 	require.Equal(t, []string{"b 0-2", "default 0-2", "recovered-10 0-2", "recovered-9 1-4"}, offsets(t, s.c))
 	change(t, s.c, changeOf(Create, "c", 1, nil))
@@ -128,7 +128,7 @@ func TestSalvageDoesNotReviveDeletedTopic(t *testing.T) {
 	last := o.record(0)
 	ends := map[uint32]uint64{1: 1}
 	for _, s := range []*Salvager{o.without(false), o.without(false, last)} {
-		s.Finish(o.c.Next(), ends)
+		s.Finish(o.c.NextIndex(), ends)
 		require.Equal(t, []string{"default 0-1"}, offsets(t, s.c))
 	}
 
@@ -146,7 +146,7 @@ func TestSalvageKeepsTieredRecordsOfLostTopic(t *testing.T) {
 		o.add(storage.KindControl, appendObject([]byte{controlObjects}, objectOf(1, offset, offset+1)))
 	}
 	s := o.without(false, lost...)
-	_, holes := s.Finish(o.c.Next(), map[uint32]uint64{1: 3})
+	_, holes := s.Finish(o.c.NextIndex(), map[uint32]uint64{1: 3})
 	require.Empty(t, holes)
 	require.Equal(t, []string{"default 0-2", "recovered-1 0-3"}, offsets(t, s.c))
 	require.Len(t, liveIDs(t, s.c), 2)
@@ -179,11 +179,11 @@ func TestSalvageAbortsTornTransactions(t *testing.T) {
 		"the beginning": {o.without(true, begin), []int64{3}},
 	} {
 		var torn []int64
-		for _, transaction := range test.salvager.Torn() {
+		for _, transaction := range test.salvager.DamagedTransactions() {
 			torn = append(torn, transaction.Producer)
 		}
 		require.Equal(t, test.torn, torn, name)
-		test.salvager.Finish(o.c.Next(), nil)
+		test.salvager.Finish(o.c.NextIndex(), nil)
 		for producer := int64(1); producer <= 3; producer++ {
 			aborted, err := test.salvager.c.Reader().LogView().Aborted(uint32(producer), 0,
 				transactionalBatch(producer))

@@ -45,7 +45,7 @@ func (s *scripted) commands() script.Commands {
 		"delete":  func(a args) any { return s.change(Change{Op: Delete}, a.Word(0), a.Words[1:]) },
 		"append":  func(a args) any { appendTo(s.t, s.c, partition(a)); return s.commit() },
 		"gap":     func(a args) any { return describe(nil, addAt(s.c, a.Number(0))) }, // appends to partition 1 at an offset
-		"trim":    func(a args) any { return s.propose(MoveStarts(0, Start{partition(a), a.Number(1)})) },
+		"trim":    func(a args) any { return s.propose(AdvanceLogStarts(0, Start{partition(a), a.Number(1)})) },
 		"gc":      func(a args) any { return s.propose(CollectGarbage(a.Number(0))) },
 		"object": func(a args) any { // partition, first offset, end
 			o := objectOf(partition(a), a.Number(1), a.Number(2))
@@ -58,16 +58,19 @@ func (s *scripted) commands() script.Commands {
 		},
 
 		// These are the other things that a node does.
-		"hold":        func(args) any { s.holding = true; return nil },
-		"commit":      func(args) any { s.holding = false; return s.commit() },
-		"truncate":    func(args) any { s.c.Truncate(s.c.Next() - 1); return nil },
-		"reload":      func(args) any { s.c = (&producerLog{s.t, s.c}).reloaded().Catalog; return nil }, // from a new checkpoint
-		"reset":       func(a args) any { s.c.Reset(storage.Position{Index: a.Number(0), Offset: 1}); return nil },
-		"save-tiered": func(a args) any { s.c.SetDurable(watermark.State{Tiered: a.Number(0)}); return nil },
-		"unrecord":    func(a args) any { s.c.Unrecord(a.Number(0)); return nil },
+		"hold":     func(args) any { s.holding = true; return nil },
+		"commit":   func(args) any { s.holding = false; return s.commit() },
+		"truncate": func(args) any { s.c.Truncate(s.c.NextIndex() - 1); return nil },
+		"reload":   func(args) any { s.c = (&producerLog{s.t, s.c}).reloaded().Catalog; return nil }, // from a new checkpoint
+		"reset":    func(a args) any { s.c.Reset(storage.Position{Index: a.Number(0), Offset: 1}); return nil },
+		"save-tiered": func(a args) any {
+			s.c.SetSavedCleaningState(watermark.State{TieredUpTo: a.Number(0)})
+			return nil
+		},
+		"unrecord": func(a args) any { s.c.ForgetObjectsAfter(a.Number(0)); return nil },
 
 		// These only ask.
-		"last-index": func(args) any { return s.c.Next() - 1 },
+		"last-index": func(args) any { return s.c.NextIndex() - 1 },
 		"settings":   func(a args) any { return s.settings(a.Word(0)) },
 		"collision":  func(a args) any { return cmp.Or(s.c.Reader().CollidingTopic(a.Word(0)), "none") },
 		"imports":    func(args) any { return s.imports() },
@@ -79,7 +82,7 @@ func (s *scripted) commands() script.Commands {
 		},
 		"unknown":     func(a args) any { return describe(s.c.Reader().Objects().Unknown(s.objects, a.Number(0))) },
 		"needs-gc":    func(a args) any { return s.c.Reader().Objects().NeedsGarbageCollection(a.Number(0)) },
-		"stored-from": func(a args) any { _, first, _ := s.c.Reader().Stored(partition(a)); return first },
+		"stored-from": func(a args) any { _, first, _ := s.c.Reader().PolicyAndLocalStart(partition(a)); return first },
 		"covers-log":  func(args) any { return s.c.Reader().CoversLog() },
 	}
 }
@@ -90,7 +93,7 @@ func describe(result any, err error) any {
 		return result
 	}
 	for name, sentinel := range map[string]error{
-		"ErrOrphan": ErrOrphan, "ErrIncomplete": ErrIncomplete, "ErrMalformed": ErrMalformed, "ErrUnknown": ErrUnknown,
+		"ErrOrphan": ErrOrphan, "ErrIncomplete": ErrStillLoading, "ErrMalformed": ErrMalformed, "ErrUnknown": ErrUnknown,
 		"ErrChanging": ErrChanging, "ErrNotImporting": ErrNotImporting,
 	} {
 		if errors.Is(err, sentinel) {
@@ -106,7 +109,7 @@ func (s *scripted) change(ch Change, topic string, words []string) any {
 	ch.Name = topic
 	for _, word := range words {
 		if word == "import" {
-			ch.Import, ch.Source, ch.LogEnd = true, "kafka/1", 10*s.c.Next()
+			ch.Import, ch.Source, ch.LogEnd = true, "kafka/1", 10*s.c.NextIndex()
 			continue
 		}
 		left, value, _ := strings.Cut(word, "=")
@@ -132,7 +135,7 @@ func (s *scripted) add(body []byte, err error) any {
 
 func (s *scripted) commit() any {
 	if !s.holding {
-		s.c.Commit(s.c.Next() - 1)
+		s.c.Commit(s.c.NextIndex() - 1)
 	}
 	return nil
 }

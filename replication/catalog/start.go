@@ -70,7 +70,7 @@ func (t *topicTable) addStarts(e *entry) error {
 		// Skip an unknown partition. Either it was deleted, or the catalog is still loading, and will get its start
 		// offset from the next snapshot of the metadata.
 		if p := t.get(s.Partition, inLatest); p != nil {
-			known = append(known, Start{s.Partition, min(s.Offset, p.end)})
+			known = append(known, Start{s.Partition, min(s.Offset, p.latestEndOffset)})
 		}
 	}
 	t.edits.push(e, topicEdit{starts: known})
@@ -81,16 +81,16 @@ func (t *topicTable) addStarts(e *entry) error {
 // The next retention check can succeed.
 var ErrSettingsChanged = errors.New("the settings of a topic have changed")
 
-// MoveStarts proposes a log entry that advances log start offsets, as [EncodeStarts] describes. With more than
+// AdvanceLogStarts proposes a log entry that advances log start offsets, as [EncodeStarts] describes. With more than
 // [MaxStarts] offsets, it fails with storage.ErrTooLarge.
 //
 // For a client's DeleteRecords, pass 0 as settingsVersion. The proposal then fails with [ErrUnknown] if a partition
 // does not exist, or with a *storage.OffsetError if an offset is beyond the partition's end.
 //
-// Retention must not apply offsets that it has computed from outdated settings. So it reads [Reader.AppliedSettings]
-// first, and passes that value plus 1 (to avoid 0) as settingsVersion. The proposal then fails with
-// [ErrSettingsChanged] if any topic's settings have changed since.
-func MoveStarts(settingsVersion uint64, starts ...Start) *Proposal {
+// Retention must not apply offsets that it has computed from outdated settings. So it reads
+// [Reader.AppliedSettingsIndex] first, and passes that value plus 1 (to avoid 0) as settingsVersion. The proposal then
+// fails with [ErrSettingsChanged] if any topic's settings have changed since.
+func AdvanceLogStarts(settingsVersion uint64, starts ...Start) *Proposal {
 	switch {
 	case len(starts) == 0:
 		return &Proposal{}
@@ -118,7 +118,7 @@ func (c *Catalog) checkStarts(settingsVersion uint64, starts []Start) error {
 		return nil
 	}
 	for _, s := range starts {
-		end, err := c.End(s.Partition)
+		end, err := c.EndOffset(s.Partition)
 		if err != nil {
 			return err
 		}

@@ -13,37 +13,37 @@ const (
 	keptPoints = 750 // a timeline with more than maxPoints is thinned out to at most this many
 	// pointPrecision is the resolution that thinning aims for: neighbouring points are about 1/32 of their age apart.
 	pointPrecision = 32
-	// maxStep caps the time between two points, in milliseconds, for the purpose of thinning. Otherwise a clock that
-	// jumped by years would make all earlier points look equally old.
-	maxStep = 7 * 86_400_000
+	// maxStepMillis caps the time between two points, in milliseconds, for the purpose of thinning. Otherwise a clock
+	// that jumped by years would make all earlier points look equally old.
+	maxStepMillis = 7 * 86_400_000
 )
 
-// point is one of the times that the leader periodically records in the log. All entries up to index were appended by
-// that time.
-type point struct {
-	index uint64
-	time  int64 // in milliseconds since 1970
-	// steady is like time, but limits the effect of a wrong clock. From one point to the next, it never falls, and
-	// grows by at most maxStep.
-	steady     uint64
-	tombstones watermark.PerTopic // how far all nodes had then compacted each topic; a restore resets it to 0
+// timePoint is one of the times that the leader periodically records in the log. All entries up to index were appended
+// by that time.
+type timePoint struct {
+	index      uint64
+	unixMillis int64 // in milliseconds since 1970
+	// monotonicMillis is like time, but limits the effect of a wrong clock. From one point to the next, it never falls,
+	// and grows by at most maxStepMillis.
+	monotonicMillis uint64
+	tombstoneLimit  watermark.PerTopic // how far all nodes had then compacted each topic; a restore resets it to 0
 }
 
 // timeline maps entry indexes to the times at which they were appended. It has a point for each [ClockEntry], in log
 // order. Old points are thinned out deterministically, so all nodes have the same timeline.
-type timeline []point
+type timeline []timePoint
 
 // add records that the log entry with this index was appended by the given time, together with the cluster's limit for
 // removing tombstones at that time. If the timeline becomes too long, add thins it out.
 func (l *timeline) add(index uint64, time int64, tombstones watermark.PerTopic) {
-	p := point{index: index, time: time, tombstones: tombstones}
+	p := timePoint{index: index, unixMillis: time, tombstoneLimit: tombstones}
 	if n := len(*l); n > 0 {
 		last := &(*l)[n-1]
-		// To choose the points to drop, thin needs their ages, even if the clock has jumped. So p.steady follows the
-		// clock, but never runs backwards, and advances by at most maxStep per point.
-		p.steady = last.steady
-		if time > last.time && time != UnknownTime {
-			p.steady += min(uint64(time)-uint64(last.time), maxStep)
+		// To choose the points to drop, thin needs their ages, even if the clock has jumped. So p.monotonicMillis
+		// follows the clock, but never runs backwards, and advances by at most maxStepMillis per point.
+		p.monotonicMillis = last.monotonicMillis
+		if time > last.unixMillis && time != UnknownTime {
+			p.monotonicMillis += min(uint64(time)-uint64(last.unixMillis), maxStepMillis)
 		}
 	}
 	*l = append(*l, p)
@@ -64,13 +64,13 @@ func (l *timeline) thin(precision uint64) {
 	kept := (*l)[:2]
 	for _, p := range (*l)[2 : len(*l)-1] {
 		before, last := &kept[len(kept)-2], &kept[len(kept)-1]
-		// steady is a point's time without the jumps of a wrong clock.
-		if p.steady-before.steady > (newest.steady-before.steady)/precision {
+		// monotonicMillis is a point's time without the jumps of a wrong clock.
+		if p.monotonicMillis-before.monotonicMillis > (newest.monotonicMillis-before.monotonicMillis)/precision {
 			kept = append(kept, p)
 			continue
 		}
 		// p replaces the previous point. It takes the later of their times, so that no entry looks older than it did.
-		p.time = max(p.time, last.time)
+		p.unixMillis = max(p.unixMillis, last.unixMillis)
 		*last = p
 	}
 	*l = append(kept, newest)
@@ -79,15 +79,15 @@ func (l *timeline) thin(precision uint64) {
 // olderThan returns the point up to which the log is at least ageMillis old, or the zero point. A point is an entry
 // index with the time that the leader recorded there. The search goes in log order, and stops at the first point that
 // is too young. It skips future times, which come from a wrong clock.
-func (l timeline) olderThan(now, ageMillis int64) (found point) {
+func (l timeline) olderThan(now, ageMillis int64) (found timePoint) {
 	limit := now - ageMillis
 	if ageMillis > 0 && limit > now { // the subtraction has overflowed
-		return point{}
+		return timePoint{}
 	}
 	for i := range l {
 		switch p := &l[i]; {
-		case p.time > now:
-		case p.time > limit:
+		case p.unixMillis > now:
+		case p.unixMillis > limit:
 			return found
 		default:
 			found = *p
@@ -99,15 +99,15 @@ func (l timeline) olderThan(now, ageMillis int64) (found point) {
 // appendTo encodes the timeline for a metadata snapshot. Each point is stored as its difference from the previous one.
 func (l timeline) appendTo(dst []byte) []byte {
 	dst = binary.AppendUvarint(dst, uint64(len(l)))
-	last := point{}
+	last := timePoint{}
 	for _, p := range l {
-		dst = field.AppendUvarints(dst, p.index-last.index, p.steady-last.steady)
-		dst = binary.AppendVarint(dst, p.time-last.time) // an overflow is harmless, because the decoder's sum undoes it
+		dst = field.AppendUvarints(dst, p.index-last.index, p.monotonicMillis-last.monotonicMillis)
+		dst = binary.AppendVarint(dst, p.unixMillis-last.unixMillis) // an overflow is harmless, because the decoder's sum undoes it
 		// A flag byte says whether a new limit for removing tombstones follows.
-		if p.tombstones == last.tombstones {
+		if p.tombstoneLimit == last.tombstoneLimit {
 			dst = append(dst, 0)
 		} else {
-			dst = p.tombstones.AppendTo(append(dst, 1))
+			dst = p.tombstoneLimit.AppendTo(append(dst, 1))
 		}
 		last = p
 	}
@@ -117,17 +117,18 @@ func (l timeline) appendTo(dst []byte) []byte {
 // readTimeline decodes the times at which log entries were appended. Each point is stored as its difference from the
 // previous one.
 func readTimeline(d *field.Reader) timeline {
-	l, p := timeline{}, point{}
+	l, p := timeline{}, timePoint{}
 	for n := d.UvarintUpTo(maxPoints); n > 0 && !d.Failed(); n-- {
 		last := p.index
 		p.index += d.UvarintUpTo(maxOffset)
-		// steady is a version of the time that never falls. The wall-clock time can, so its difference is signed.
-		p.steady += d.UvarintUpTo(maxOffset)
+		// monotonicMillis is a version of the time that never falls. The wall-clock time can, so its difference is
+		// signed.
+		p.monotonicMillis += d.UvarintUpTo(maxOffset)
 		difference := d.Uvarint()
-		p.time += int64(difference>>1) ^ -int64(difference&1) // zigzag decoding, as in binary.Varint
+		p.unixMillis += int64(difference>>1) ^ -int64(difference&1) // zigzag decoding, as in binary.Varint
 		// How far all nodes had compacted each topic is stored only if it differs from the previous point.
 		if raised := d.Bool(); raised {
-			p.tombstones = watermark.ReadPerTopic(d)
+			p.tombstoneLimit = watermark.ReadPerTopic(d)
 		}
 		if p.index <= last {
 			d.Fail("points are not in order")
@@ -142,7 +143,7 @@ func readTimeline(d *field.Reader) timeline {
 // compacted by then. With that history erased, the period begins again at the next point.
 func (l *timeline) forgetTombstones() {
 	for i := range *l {
-		(*l)[i].tombstones = watermark.PerTopic{}
+		(*l)[i].tombstoneLimit = watermark.PerTopic{}
 	}
 }
 
@@ -153,8 +154,8 @@ func (l timeline) estimateBytes() int {
 	const pointBytes, exceptionBytes = 12, 6
 	bytes := pointBytes * len(l)
 	for i := 1; i < len(l); i++ {
-		if l[i].tombstones != l[i-1].tombstones {
-			bytes += exceptionBytes * l[i].tombstones.Len()
+		if l[i].tombstoneLimit != l[i-1].tombstoneLimit {
+			bytes += exceptionBytes * l[i].tombstoneLimit.NumExceptions()
 		}
 	}
 	return bytes

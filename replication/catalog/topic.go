@@ -26,13 +26,13 @@ type topicTable struct {
 	waiters *waiters
 
 	maxPartitions  int
-	reservedTopics []string // names of the server's internal topics
+	internalTopics []string // their names
 	cluster        uint64   // the cluster's id, which topic ids contain
 
-	topicIndex                            // readers do not use partition.end and partition.bytes
+	topicIndex                            // readers do not use partition.latestEndOffset and partition.uncommittedBytes
 	policies             policies         // topic settings
 	deletedSegmentMillis map[uint32]int64 // segment.ms of deleted partitions, within which they must be erased
-	load                 load             // recent throughput
+	load                 throughputMeter  // recent throughput
 	summary              versioned[topicSummary]
 
 	batches queue[addedBatch]  // uncommitted batches
@@ -40,9 +40,9 @@ type topicTable struct {
 	found   []*partition       // scratch space for addBatches
 
 	// The effects of entries that the leader has proposed, but not yet written to the log.
-	reserved map[uint32]uint64 // end offsets of partitions
-	changing bool              // an entry that changes topics is in flight
-	deleting []uint32          // partitions that it deletes
+	reservedEndOffsets map[uint32]uint64 // end offsets of partitions
+	changeInFlight     bool              // an entry that changes topics is in flight
+	deleting           []uint32          // partitions that it deletes
 
 	cursor topicCursor // how far the current metadata snapshot has come
 }
@@ -51,8 +51,8 @@ type topicTable struct {
 type topicSummary struct {
 	nextPartition      uint32 // number of the next new partition
 	topics, partitions int
-	alteredAt          uint64    // index of the last entry that changed the settings of an existing topic
-	ancestors          ancestors // former clusters from which the log was restored
+	settingsIndex      uint64         // index of the last entry that changed the settings of an existing topic
+	ancestors          formerClusters // former clusters from which the log was restored
 }
 
 // addedBatch is a batch that is not committed yet.
@@ -82,17 +82,17 @@ func (t *topicTable) reset(from *origin) {
 		clock:                t.clock,
 		waiters:              t.waiters,
 		maxPartitions:        t.maxPartitions,
-		reservedTopics:       t.reservedTopics,
+		internalTopics:       t.internalTopics,
 		cluster:              t.cluster,
 		topicIndex:           topicIndex{partitionLists: map[uint32][]uint32{}},
 		policies:             newPolicies(t.policies.defaults),
 		deletedSegmentMillis: map[uint32]int64{},
-		load:                 load{period: 1, previousStart: time.Now(), currentStart: time.Now()},
-		reserved:             map[uint32]uint64{},
+		load:                 throughputMeter{period: 1, previousStart: time.Now(), currentStart: time.Now()},
+		reservedEndOffsets:   map[uint32]uint64{},
 	}
 	s := &t.summary.committed
 	s.nextPartition = 1
-	if from.complete {
+	if from.fullyLoaded {
 		s.topics, s.partitions = 1, 1
 		t.create(0, from.defaultUsage)
 		t.publish(0)
@@ -102,14 +102,14 @@ func (t *topicTable) reset(from *origin) {
 
 // add validates a log entry against the topics, and queues its effects on them until the entry is committed.
 func (t *topicTable) add(e *entry) error {
-	switch e.control {
+	switch e.controlType {
 	case 0: // record batches rather than metadata
 		return t.addBatches(e)
 	case controlChange: // creates, alters or deletes topics
 		return t.addChange(e)
 	case controlStarts: // advances log start offsets
 		return t.addStarts(e)
-	case controlPart: // one part of a checkpoint, which is a snapshot of the metadata
+	case controlCheckpoint: // one part of a checkpoint, which is a snapshot of the metadata
 		return t.addPart(e)
 	}
 	return nil
@@ -135,25 +135,25 @@ func (t *topicTable) addBatches(e *entry) error {
 // offset. p is nil if the catalog does not know the partition.
 func (t *topicTable) addBatch(index uint64, p *partition, r *batch.Row) error {
 	if p == nil {
-		if !t.log.state.latest().complete {
+		if !t.log.state.latest().fullyLoaded {
 			return nil // the catalog is still loading, and will learn of the partition from a metadata snapshot
 		}
 		return fmt.Errorf("%w: partition %d does not exist", ErrMalformed, r.Partition)
 	}
 	// Only an import from Kafka may skip offsets.
-	if r.Offset < p.end || r.Offset > p.end && !t.mayHaveGaps(r.Partition, p) {
+	if r.Offset < p.latestEndOffset || r.Offset > p.latestEndOffset && !t.mayHaveGaps(r.Partition, p) {
 		return fmt.Errorf("%w: a batch at offset %d of partition %d, which ends at %d",
-			ErrMalformed, r.Offset, r.Partition, p.end)
+			ErrMalformed, r.Offset, r.Partition, p.latestEndOffset)
 	}
-	gap := r.Offset - p.end
+	gap := r.Offset - p.latestEndOffset
 	count := gap + uint64(r.Count)
-	p.end += count
-	p.bytes += r.Length
+	p.latestEndOffset += count
+	p.uncommittedBytes += r.Length
 	t.batches.push(addedBatch{p, index, count, gap, r.Partition, r.Length})
-	// On the leader, t.reserved has the partition's end offset including proposed batches. Drop it once the log has
-	// them.
-	if len(t.reserved) > 0 && t.reserved[r.Partition] <= p.end {
-		delete(t.reserved, r.Partition)
+	// On the leader, t.reservedEndOffsets has the partition's end offset including proposed batches. Drop it once the
+	// log has them.
+	if len(t.reservedEndOffsets) > 0 && t.reservedEndOffsets[r.Partition] <= p.latestEndOffset {
+		delete(t.reservedEndOffsets, r.Partition)
 	}
 	return nil
 }
@@ -196,12 +196,12 @@ func (t *topicTable) commit(index uint64) {
 		if b.index > t.load.replayedIndex { // entries that are replayed at startup do not count as throughput
 			t.load.add(b.number, b.partition, b.gap)
 		}
-		// Move the batch from the partition's uncommitted size (partition.bytes) to its committed totals.
-		b.partition.committed.end += b.count
+		// Move the batch from the partition's uncommitted size (partition.uncommittedBytes) to its committed totals.
+		b.partition.committed.endOffset += b.count
 		b.partition.committed.bytes += uint64(b.bytes)
-		b.partition.bytes -= b.bytes
-		if len(t.waiters.first) > 0 { // some reader is waiting, in any partition
-			t.waiters.wake(b.number, b.partition.committed.end)
+		b.partition.uncommittedBytes -= b.bytes
+		if len(t.waiters.byPartition) > 0 { // some reader is waiting, in any partition
+			t.waiters.wake(b.number, b.partition.committed.endOffset)
 		}
 		t.batches.popFirst()
 	}
@@ -245,8 +245,8 @@ func (t *topicTable) commitEdit(edit *topicEdit) {
 func (t *topicTable) truncate(index uint64) {
 	for t.batches.len() > 0 && t.batches.back().index >= index {
 		b := t.batches.back()
-		b.partition.end -= b.count
-		b.partition.bytes -= b.bytes
+		b.partition.latestEndOffset -= b.count
+		b.partition.uncommittedBytes -= b.bytes
 		t.batches.popLast()
 	}
 	if !t.log.hasBoundaryFrom(index) {
@@ -277,8 +277,8 @@ func (t *topicTable) uncommitted() uncommitted {
 	u := uncommitted{&t.policies, map[uint32]settings{}, map[uint32]uint64{}}
 	for edit := range t.edits.all() {
 		for _, a := range edit.altered {
-			// a.first, the number of the topic's first partition, identifies the topic.
-			u.altered[a.first] = u.settings(a.first).with(a.change)
+			// a.firstPartition, the number of the topic's first partition, identifies the topic.
+			u.altered[a.firstPartition] = u.settings(a.firstPartition).with(a.change)
 		}
 		for _, s := range edit.starts {
 			u.starts[s.Partition] = max(u.starts[s.Partition], s.Offset)
@@ -314,7 +314,7 @@ func (t *topicTable) checkpoint(d *checkpointDraft) {
 		return
 	}
 	later := t.uncommitted() // the settings and log start offsets after all uncommitted entries
-	var next partTopic
+	var next checkpointTopic
 	for i := t.after(t.cursor.lastName); i < len(t.sorted); i++ {
 		if d.freeBytes() == 0 {
 			d.unfinished = true
@@ -322,17 +322,17 @@ func (t *topicTable) checkpoint(d *checkpointDraft) {
 		}
 		// The number of its first partition identifies the topic. Skip a deleted one, even if that is not committed
 		// yet.
-		first := t.sorted[i].first
+		first := t.sorted[i].firstPartition
 		if t.get(first, inLatest) == nil {
 			continue
 		}
-		next = partTopic{string(t.name(i)), later.settings(first), t.partitionsOf(first, inLatest), next.usage[:0]}
+		next = checkpointTopic{string(t.name(i)), later.settings(first), t.partitionsOf(first, inLatest), next.usage[:0]}
 		for _, n := range next.partitions {
 			p := t.get(n, inLatest)
 			next.usage = append(next.usage, Usage{
 				Start: max(*t.start(n), later.starts[n]),
-				End:   p.end,
-				Bytes: p.committed.bytes + uint64(p.bytes),
+				End:   p.latestEndOffset,
+				Bytes: p.committed.bytes + uint64(p.uncommittedBytes),
 			})
 		}
 		d.encodedTopics = appendTopic(d.encodedTopics, &next)
@@ -388,7 +388,7 @@ func (t *topicTable) addPart(e *entry) error {
 				ErrMalformed, topic.name, topic.partitions)
 		}
 		for k, n := range topic.partitions {
-			if end := t.get(n, inLatest).end; end != topic.usage[k].End {
+			if end := t.get(n, inLatest).latestEndOffset; end != topic.usage[k].End {
 				return fmt.Errorf("%w: checkpoint of partition %d with end offset %d: it ends at %d",
 					ErrMalformed, n, topic.usage[k].End, end)
 			}

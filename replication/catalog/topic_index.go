@@ -7,8 +7,8 @@ import (
 
 // topic is a topic in topicIndex. It exists if its first partition exists.
 type topic struct {
-	name  uint32 // position in topicIndex.names
-	first uint32 // number of its first partition, which identifies the topic
+	namePos        uint32 // position in topicIndex.names
+	firstPartition uint32 // number of its first partition, which identifies the topic
 }
 
 // topicIndex looks up topics by name, and partitions by number. Deleted topics may stay in it until prune is called.
@@ -23,7 +23,7 @@ type topicIndex struct {
 }
 
 // name returns the bytes of a topic's name.
-func (s *topicIndex) name(i int) []byte { return s.nameAt(s.sorted[i].name) }
+func (s *topicIndex) name(i int) []byte { return s.nameAt(s.sorted[i].namePos) }
 
 // nameAt returns the name at a position in s.names.
 func (s *topicIndex) nameAt(position uint32) []byte { return s.names[position:][:s.names[position-1]] }
@@ -41,8 +41,8 @@ func (s *topicIndex) addName(name []byte, first uint32) topic {
 // setTopic records that the partitions with these numbers belong to topic t.
 func (s *topicIndex) setTopic(numbers []uint32, t topic) {
 	for _, n := range numbers {
-		*s.namePosition(n) = t.name
-		*s.firstOfTopic(n) = t.first
+		*s.namePosition(n) = t.namePos
+		*s.firstOfTopic(n) = t.firstPartition
 	}
 }
 
@@ -77,7 +77,7 @@ func (s *topicIndex) find(name string, view views) (first uint32, found bool) {
 // topics stay in the list for a while.
 func (s *topicIndex) findFrom(pos int, name string, view views) (first uint32, found bool) {
 	for ; pos < len(s.sorted) && string(s.name(pos)) == name; pos++ {
-		if first = s.sorted[pos].first; s.get(first, view) != nil {
+		if first = s.sorted[pos].firstPartition; s.get(first, view) != nil {
 			return first, true
 		}
 	}
@@ -143,8 +143,8 @@ func (s *topicIndex) prune() {
 	// A topic stays if its first partition exists, whether its creation is committed or still pending.
 	s.sorted, s.names = s.sorted[:0], make([]byte, 0, len(s.names))
 	for _, t := range old.sorted {
-		if s.get(t.first, inCommitted|inPending) != nil {
-			s.sorted = append(s.sorted, s.addName(old.nameAt(t.name), t.first))
+		if s.get(t.firstPartition, inCommitted|inPending) != nil {
+			s.sorted = append(s.sorted, s.addName(old.nameAt(t.namePos), t.firstPartition))
 		}
 	}
 	// Partitions are added at the end of a topic's list, so those whose creation was undone are at the end too.

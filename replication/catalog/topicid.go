@@ -17,25 +17,25 @@ type TopicID [16]byte
 // '-' in base64.
 const topicIDPrefix = "zue\x00"
 
-// ancestor is a former cluster from whose log this one was restored. The ids of the topics that it created still
+// formerCluster is a former cluster from whose log this one was restored. The ids of the topics that it created still
 // contain its cluster id.
-type ancestor struct {
+type formerCluster struct {
 	cluster       uint64
 	nextPartition uint32 // all partitions that it created have lower numbers
 }
 
-// ancestors lists the former clusters from whose logs this one was restored, oldest first. The slice is immutable.
-type ancestors []ancestor
+// formerClusters lists the former clusters from whose logs this one was restored, oldest first. The slice is immutable.
+type formerClusters []formerCluster
 
-// of finds the cluster that created a partition. Each restore forms a new cluster, and l lists the earlier ones, oldest
-// first. Partition numbers only grow, so the creator is the first cluster whose next unused number is higher. of
+// creatorOf finds the cluster that created a partition. Each restore forms a new cluster, and l lists the earlier ones,
+// oldest first. Partition numbers only grow, so the creator is the first cluster whose next unused number is higher. of
 // returns its position in l, or len(l) for the current cluster.
-func (l ancestors) of(partition uint32) int {
+func (l formerClusters) creatorOf(partition uint32) int {
 	return sort.Search(len(l), func(i int) bool { return l[i].nextPartition > partition })
 }
 
 // appendTo encodes the list of former clusters for a checkpoint.
-func (l ancestors) appendTo(dst []byte) []byte {
+func (l formerClusters) appendTo(dst []byte) []byte {
 	dst = binary.AppendUvarint(dst, uint64(len(l)))
 	for _, a := range l {
 		dst = binary.AppendUvarint(binary.LittleEndian.AppendUint64(dst, a.cluster), uint64(a.nextPartition))
@@ -44,9 +44,9 @@ func (l ancestors) appendTo(dst []byte) []byte {
 }
 
 // readAncestors decodes a checkpoint's list of the former clusters from which the log was restored.
-func readAncestors(d *field.Reader) (l ancestors) {
+func readAncestors(d *field.Reader) (l formerClusters) {
 	for n := d.UvarintUpTo(math.MaxUint32); n > 0 && !d.Failed(); n-- {
-		a := ancestor{d.Uint64(), uint32(d.UvarintUpTo(math.MaxUint32))}
+		a := formerCluster{d.Uint64(), uint32(d.UvarintUpTo(math.MaxUint32))}
 		if len(l) > 0 && a.nextPartition <= l[len(l)-1].nextPartition {
 			d.Fail("ancestors are not in order")
 		}
@@ -62,13 +62,14 @@ func (t *topicTable) retireCluster() {
 	s := &t.summary.committed
 	all := slices.Clone(s.ancestors)
 	if t.cluster != 0 {
-		all = append(all, ancestor{t.cluster, s.nextPartition})
+		all = append(all, formerCluster{t.cluster, s.nextPartition})
 	}
-	// Keep only the former clusters that still have a topic. all.of finds the one that created a given partition.
+	// Keep only the former clusters that still have a topic. all.creatorOf finds the one that created a given
+	// partition.
 	needed := map[int]bool{}
 	for _, topic := range t.sorted {
-		if t.get(topic.first, inLatest) != nil {
-			needed[all.of(topic.first)] = true
+		if t.get(topic.firstPartition, inLatest) != nil {
+			needed[all.creatorOf(topic.firstPartition)] = true
 		}
 	}
 	t.cluster, s.ancestors = 0, nil
@@ -98,7 +99,7 @@ func (t *topicTable) topicID(first uint32) (id TopicID) {
 	cluster, older := t.cluster, t.summary.committed.ancestors
 	// Each restore from a backup forms a cluster with a new id, but topic ids must not change. older lists the former
 	// clusters. If one of them has created the topic, use that cluster's id.
-	if i := older.of(first); i < len(older) {
+	if i := older.creatorOf(first); i < len(older) {
 		cluster = older[i].cluster
 	}
 	copy(id[:], topicIDPrefix)

@@ -20,7 +20,7 @@ func (p *producerLog) id(name string) TopicID {
 
 func (p *producerLog) commitChanges(changes ...Change) {
 	change(p.T, p.Catalog, changes...)
-	p.Commit(p.Next())
+	p.Commit(p.NextIndex())
 }
 
 // restored returns the catalog of a new cluster with a copy of the log.

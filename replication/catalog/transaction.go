@@ -12,9 +12,9 @@ import (
 
 // batchRange is the range of offsets and log entries that one transaction's batches span in one partition.
 type batchRange struct {
-	pair                         // the producer id and the partition
-	first, last           uint64 // base offsets of the transaction's first and last batch
-	firstIndex, lastIndex uint64 // indexes of the log entries with these two batches
+	producerPartition                  // the producer id and the partition
+	firstOffset, lastBaseOffset uint64 // base offsets of the transaction's first and last batch
+	firstIndex, lastIndex       uint64 // indexes of the log entries with these two batches
 }
 
 // openRange locates the batches of an open transaction in one partition. When the transaction ends, the range is only
@@ -26,12 +26,12 @@ type openRange struct {
 
 // openTransaction is a transaction that has not ended.
 type openTransaction struct {
-	producer    int64
-	epoch       int16
-	ranges      []*openRange          // in the order of their first batches
-	byPartition map[uint32]*openRange // the same, by partition
-	offset      uint64                // global offset of the entry with its first batch
-	torn        bool                  // it may have lost entries in a damaged log, so even a commit counts as an abort
+	producer          int64
+	epoch             int16
+	ranges            []*openRange          // in the order of their first batches
+	byPartition       map[uint32]*openRange // the same, by partition
+	firstGlobalOffset uint64                // global offset of the entry with its first batch
+	damaged           bool                  // it may have lost entries in a damaged log, so even a commit counts as an abort
 }
 
 // transactionEvent is something in the log that affects a transaction: a marker that begins, commits or aborts it or,
@@ -40,8 +40,8 @@ type transactionEvent struct {
 	Marker
 	index uint64
 
-	partition      uint32
-	offset, global uint64 // the batch's offset in its partition, and its entry's offset counted across all partitions
+	partition            uint32
+	offset, globalOffset uint64 // the batch's offset in its partition, and its entry's offset counted across all partitions
 }
 
 // openSet holds the transactions that are open at one position of the log.
@@ -49,9 +49,9 @@ type openSet struct {
 	byProducer map[int64]*openTransaction
 	// byPartition lists the offset ranges of the transactions in each partition, oldest first. The range of an ended
 	// transaction stays until the partition gets a new one, so that a commit need not update this map.
-	byPartition   map[uint32][]*openRange
-	ranges, ended int  // numbers of open and of ended ranges in byPartition
-	lossy         bool // the log is being salvaged, and has lost earlier entries
+	byPartition                   map[uint32][]*openRange
+	numOpenRanges, numEndedRanges int  // numbers of open and of ended ranges in byPartition
+	logLostEntries                bool // the log is being salvaged, and has lost earlier entries
 }
 
 // maxEnded is how many offset ranges of ended transactions may accumulate among the open ones before they are all
@@ -74,7 +74,7 @@ func (s *openSet) apply(e *transactionEvent) (ended []*openRange, aborted bool) 
 	// A transaction that may have lost entries counts as aborted.
 	if t := s.byProducer[e.Producer]; t != nil {
 		s.remove(t)
-		ended, aborted = t.ranges, e.Kind != Commit || t.torn
+		ended, aborted = t.ranges, e.Kind != Commit || t.damaged
 	}
 	if e.Kind == Begin {
 		s.byProducer[e.Producer] = &openTransaction{producer: e.Producer, epoch: e.Epoch}
@@ -84,20 +84,20 @@ func (s *openSet) apply(e *transactionEvent) (ended []*openRange, aborted bool) 
 
 // addBatch extends the producer's open transaction by the batch that e describes.
 func (s *openSet) addBatch(e *transactionEvent) {
-	t, k := s.byProducer[e.Producer], pair{e.Producer, e.partition}
+	t, k := s.byProducer[e.Producer], producerPartition{e.Producer, e.partition}
 	// The Begin marker is missing if the catalog started in the middle of the log, or if damage has destroyed it.
-	// If the log has lost entries (lossy), the transaction may lack batches (torn), so it will count as aborted.
+	// If the log has lost entries, the transaction may lack batches, so it will count as aborted.
 	if t == nil {
-		t = &openTransaction{producer: e.Producer, epoch: e.Epoch, torn: s.lossy}
+		t = &openTransaction{producer: e.Producer, epoch: e.Epoch, damaged: s.logLostEntries}
 		s.byProducer[e.Producer] = t
 	}
 	// A transaction has one range of offsets and entry indexes for each partition. Extend it, or start it.
 	if r := t.byPartition[e.partition]; r != nil {
-		r.last, r.lastIndex = e.offset, e.index
+		r.lastBaseOffset, r.lastIndex = e.offset, e.index
 		return
 	}
 	if len(t.ranges) == 0 {
-		t.offset = e.global // where the transaction begins, as an offset counted across all partitions
+		t.firstGlobalOffset = e.globalOffset // where the transaction begins, as an offset counted across all partitions
 	}
 	s.addRange(t, batchRange{k, e.offset, e.offset, e.index, e.index})
 }
@@ -106,11 +106,11 @@ func (s *openSet) addBatch(e *transactionEvent) {
 func (s *openSet) addRange(t *openTransaction, batches batchRange) {
 	r := &openRange{batchRange: batches}
 	list := s.dropEnded(s.byPartition[batches.partition])
-	at, _ := slices.BinarySearchFunc(list, r.first, func(o *openRange, first uint64) int {
-		return cmp.Compare(o.first, first)
+	at, _ := slices.BinarySearchFunc(list, r.firstOffset, func(o *openRange, first uint64) int {
+		return cmp.Compare(o.firstOffset, first)
 	})
 	s.byPartition[r.partition] = slices.Insert(list, at, r)
-	s.ranges++
+	s.numOpenRanges++
 	if t.byPartition == nil {
 		t.byPartition = map[uint32]*openRange{}
 	}
@@ -121,7 +121,7 @@ func (s *openSet) addRange(t *openTransaction, batches batchRange) {
 // s.byPartition.
 func (s *openSet) dropEnded(list []*openRange) []*openRange {
 	open := slices.DeleteFunc(list, func(r *openRange) bool { return r.ended })
-	s.ended -= len(list) - len(open)
+	s.numEndedRanges -= len(list) - len(open)
 	return open
 }
 
@@ -141,8 +141,8 @@ func (s *openSet) remove(t *openTransaction) {
 	for _, r := range t.ranges {
 		r.ended = true
 	}
-	s.ranges, s.ended = s.ranges-len(t.ranges), s.ended+len(t.ranges)
-	if s.ended <= maxEnded {
+	s.numOpenRanges, s.numEndedRanges = s.numOpenRanges-len(t.ranges), s.numEndedRanges+len(t.ranges)
+	if s.numEndedRanges <= maxEnded {
 		return
 	}
 	for partition, list := range s.byPartition {
@@ -155,7 +155,7 @@ func (s *openSet) remove(t *openTransaction) {
 }
 
 // find returns the range of a producer's open transaction in a partition, or nil.
-func (s *openSet) find(k pair) *openRange {
+func (s *openSet) find(k producerPartition) *openRange {
 	if t := s.byProducer[k.id]; t != nil {
 		return t.byPartition[k.partition]
 	}
@@ -178,11 +178,11 @@ func (s *openSet) firstOpen(partition uint32) batchRange {
 			return r.batchRange
 		}
 	}
-	return batchRange{first: math.MaxUint64, firstIndex: math.MaxUint64}
+	return batchRange{firstOffset: math.MaxUint64, firstIndex: math.MaxUint64}
 }
 
 var (
-	controlForget       = defineControl(0x16) // forgets aborted transactions whose batches all nodes have removed
+	controlForgetAborts = defineControl(0x16) // forgets aborted transactions whose batches all nodes have removed
 	controlTransactions = defineControl(0x17) // transactions of a checkpoint
 )
 
@@ -195,7 +195,7 @@ type transactionTable struct {
 	open          openSet
 	aborted       *abortedSet
 	forgottenUpTo versioned[uint64] // entry index up to which aborted transactions have been dropped
-	forgotten     *abortedSet       // the dropped ones; nil unless [Catalog.KeepForgotten] was called
+	forgotten     *abortedSet       // the dropped ones; nil unless [Catalog.RememberAllAborts] was called
 
 	events    queue[transactionEvent] // uncommitted transactional batches and markers
 	epochs    map[int64]int16         // of the producers with an open transaction after all added entries
@@ -219,17 +219,17 @@ func (t *transactionTable) reset(*origin) {
 
 // add queues the effects of a log entry on the transactions until the entry is committed.
 func (t *transactionTable) add(e *entry) error {
-	switch e.control {
-	case controlForget:
+	switch e.controlType {
+	case controlForgetAborts:
 		return t.addForget(e)
 	case controlTransactions:
 		return t.addTransactions(e)
-	case controlPart:
+	case controlCheckpoint:
 		// Note whether this part of a metadata snapshot begins or completes the loading of the catalog.
-		t.loadSteps.push(e, loadStep{first: e.loading && e.beginsCheckpoint(), last: e.completes})
+		t.loadSteps.push(e, loadStep{first: e.loading && e.beginsCheckpoint(), last: e.finishesLoading})
 	}
-	for i := range e.tracked {
-		if err := t.addBatch(e, &e.tracked[i]); err != nil {
+	for i := range e.producerBatches {
+		if err := t.addBatch(e, &e.producerBatches[i]); err != nil {
 			return err
 		}
 	}
@@ -255,11 +255,11 @@ func (t *transactionTable) commit(index uint64) {
 func (t *transactionTable) addBatch(e *entry, b *trackedBatch) error {
 	if h := &b.header; h.Transactional() {
 		t.events.push(transactionEvent{
-			Marker:    Marker{Producer: h.ProducerID, Epoch: h.ProducerEpoch},
-			index:     e.Index,
-			partition: b.row.Partition,
-			offset:    b.row.Offset,
-			global:    e.offset,
+			Marker:       Marker{Producer: h.ProducerID, Epoch: h.ProducerEpoch},
+			index:        e.Index,
+			partition:    b.row.Partition,
+			offset:       b.row.Offset,
+			globalOffset: e.globalOffset,
 		})
 	}
 	if !batch.Control(b.body) {
@@ -328,11 +328,11 @@ func (t *transactionTable) commitEvents(index uint64) {
 		}
 		// If e ends a transaction, apply returns the transaction's offset range in each partition.
 		for _, r := range t.apply(e) {
-			if t.waiters.first[r.partition] == nil {
+			if t.waiters.byPartition[r.partition] == nil {
 				continue // no reader waits for this partition
 			}
 			if p := t.topics.get(r.partition, inCommitted); p != nil {
-				t.waiters.wake(r.partition, p.committed.end)
+				t.waiters.wake(r.partition, p.committed.endOffset)
 			}
 		}
 	}
@@ -361,7 +361,7 @@ type Transaction struct {
 func (t *openTransaction) describe() Transaction {
 	d := Transaction{Producer: t.producer}
 	for _, r := range t.ranges {
-		d.Starts = append(d.Starts, Start{r.partition, r.first})
+		d.Starts = append(d.Starts, Start{r.partition, r.firstOffset})
 	}
 	return d
 }

@@ -22,15 +22,15 @@ const maxAbortedPerOwner = MaxAborted / 4 * 3
 // of some ranges, the catalog switches to a new set without them. A reader that still reads an old file keeps the old
 // set, and so still recognizes the aborted batches in that file.
 type abortedSet struct {
-	all     []batchRange     // in the order of the aborts
-	byPair  map[pair][]int32 // for each producer and partition: positions in all, in the order of offsets
-	byOwner map[Owner]int    // number of ranges of each user
-	excess  int              // ranges beyond maxAbortedPerOwner, summed over all users
+	all     []batchRange                  // in the order of the aborts
+	byPair  map[producerPartition][]int32 // for each producer and partition: positions in all, in the order of offsets
+	byOwner map[Owner]int                 // number of ranges of each user
+	excess  int                           // ranges beyond maxAbortedPerOwner, summed over all users
 }
 
 // newAbortedSet indexes the offset ranges of aborted transactions by producer and partition, and counts them by user.
 func newAbortedSet(ranges []batchRange) *abortedSet {
-	s := &abortedSet{byPair: map[pair][]int32{}, byOwner: map[Owner]int{}}
+	s := &abortedSet{byPair: map[producerPartition][]int32{}, byOwner: map[Owner]int{}}
 	for _, r := range ranges {
 		s.add(r)
 	}
@@ -40,7 +40,7 @@ func newAbortedSet(ranges []batchRange) *abortedSet {
 // add records the offset range of an aborted transaction in one partition, and counts it against the quota of the user
 // who owns the producer id.
 func (s *abortedSet) add(r batchRange) {
-	s.byPair[r.pair] = append(s.byPair[r.pair], int32(len(s.all)))
+	s.byPair[r.producerPartition] = append(s.byPair[r.producerPartition], int32(len(s.all)))
 	s.all = append(s.all, r)
 	s.byOwner[ownerOfID(r.id)]++
 	if s.byOwner[ownerOfID(r.id)] > maxAbortedPerOwner {
@@ -49,10 +49,10 @@ func (s *abortedSet) add(r batchRange) {
 }
 
 // has reports whether the batch that producer k.id wrote at this offset of k.partition is aborted.
-func (s *abortedSet) has(k pair, offset uint64) bool {
+func (s *abortedSet) has(k producerPartition, offset uint64) bool {
 	list := s.byPair[k]
-	i := sort.Search(len(list), func(i int) bool { return s.all[list[i]].last >= offset })
-	return i < len(list) && s.all[list[i]].first <= offset
+	i := sort.Search(len(list), func(i int) bool { return s.all[list[i]].lastBaseOffset >= offset })
+	return i < len(list) && s.all[list[i]].firstOffset <= offset
 }
 
 // forget drops the offset ranges of aborted transactions whose last batch is in the entry with this index, or earlier.
@@ -61,23 +61,23 @@ func (t *transactionTable) forget(index uint64) {
 	for _, r := range t.aborted.all {
 		if r.lastIndex > index {
 			left.add(r)
-		} else if t.forgotten != nil { // Catalog.KeepForgotten has asked for the dropped ranges
+		} else if t.forgotten != nil { // Catalog.RememberAllAborts has asked for the dropped ranges
 			t.forgotten.add(r)
 		}
 	}
 	t.aborted = left
 }
 
-// AddedForgotten returns the entry index up to which the leader has told the nodes to forget aborted transactions,
+// AbortsForgottenUpTo returns the entry index up to which the leader has told the nodes to forget aborted transactions,
 // because their batches are gone from all disks. It includes instructions that are not committed yet.
-func (c *Catalog) AddedForgotten() uint64 { return *c.transactions.forgottenUpTo.latest() }
+func (c *Catalog) AbortsForgottenUpTo() uint64 { return *c.transactions.forgottenUpTo.latest() }
 
-// KeepForgotten makes the catalog remember all aborted transactions from now on. Normally, a log entry tells it to
-// forget one when all nodes have removed its batches. Use KeepForgotten to replay a copy of the log that still has
+// RememberAllAborts makes the catalog remember all aborted transactions from now on. Normally, a log entry tells it to
+// forget one when all nodes have removed its batches. Use RememberAllAborts to replay a copy of the log that still has
 // those batches. [Catalog.ForgottenOutcomes] can then tell that they were aborted.
-func (c *Catalog) KeepForgotten() { c.transactions.forgotten = newAbortedSet(nil) }
+func (c *Catalog) RememberAllAborts() { c.transactions.forgotten = newAbortedSet(nil) }
 
-// ForgottenOutcomes returns the aborted transactions that the catalog has forgotten since [Catalog.KeepForgotten].
+// ForgottenOutcomes returns the aborted transactions that the catalog has forgotten since [Catalog.RememberAllAborts].
 func (c *Catalog) ForgottenOutcomes() Outcomes { return Outcomes{&c.mu, c.transactions.forgotten} }
 
 // AbortedRanges returns the number of aborted offset ranges that the catalog tracks: one per transaction and partition.
@@ -100,10 +100,10 @@ func (r TransactionReader) MayBegin(producer int64) bool {
 	return s.byOwner[ownerOfID(producer)] < 3*(MaxAborted-len(s.all)+s.excess)
 }
 
-// EncodeForget returns the body of a log entry that tells all nodes to forget aborted transactions whose batches are
-// gone. The caller guarantees that every node has removed the aborted batches in the entries up to purgedIndex. The
+// EncodeForgetAborts returns the body of a log entry that tells all nodes to forget aborted transactions whose batches
+// are gone. The caller guarantees that every node has removed the aborted batches in the entries up to purgedIndex. The
 // result is nil if there is nothing new to forget.
-func (c *Catalog) EncodeForget(purgedIndex uint64) []byte {
+func (c *Catalog) EncodeForgetAborts(purgedIndex uint64) []byte {
 	// Find the entry index at which the newest of these transactions ends.
 	last := uint64(0)
 	for _, r := range c.transactions.aborted.all {
@@ -111,10 +111,10 @@ func (c *Catalog) EncodeForget(purgedIndex uint64) []byte {
 			last = max(last, r.lastIndex)
 		}
 	}
-	if last <= c.AddedForgotten() {
+	if last <= c.AbortsForgottenUpTo() {
 		return nil // an earlier entry already tells the nodes to forget that far
 	}
-	return binary.AppendUvarint([]byte{controlForget}, last)
+	return binary.AppendUvarint([]byte{controlForgetAborts}, last)
 }
 
 // addForget decodes a control entry that drops aborted transactions from the catalog, and queues it until its commit.

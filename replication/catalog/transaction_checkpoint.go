@@ -48,7 +48,7 @@ func (t *transactionTable) checkpoint(d *checkpointDraft) {
 // checkpointBytes estimates the size of the transactions in a metadata snapshot. Each has one offset range per
 // partition.
 func (t *transactionTable) checkpointBytes() int {
-	return rangeBytes * (t.open.ranges + len(t.aborted.all))
+	return rangeBytes * (t.open.numOpenRanges + len(t.aborted.all))
 }
 
 // state returns the open and aborted transactions as they will be once all entries in the log are committed. There is
@@ -84,7 +84,7 @@ func (s *transactionState) take(forgottenUpTo uint64, maxBytes int) []byte {
 	count := uint64(0)
 	for ; len(s.open) > 0 && len(b) < maxBytes; s.open, count = s.open[1:], count+1 {
 		t := s.open[0]
-		b = field.AppendUvarints(b, uint64(t.producer), uint64(uint16(t.epoch)), t.offset, uint64(len(t.ranges)))
+		b = field.AppendUvarints(b, uint64(t.producer), uint64(uint16(t.epoch)), t.firstGlobalOffset, uint64(len(t.ranges)))
 		for _, r := range t.ranges {
 			b = r.appendTo(b)
 		}
@@ -98,13 +98,13 @@ func (s *transactionState) take(forgottenUpTo uint64, maxBytes int) []byte {
 // appendTo encodes the offsets and entry indexes that a transaction spans in one partition. It omits the producer id.
 func (r *batchRange) appendTo(dst []byte) []byte {
 	return field.AppendUvarints(dst, uint64(r.partition),
-		r.first, r.last-r.first, r.firstIndex, r.lastIndex-r.firstIndex)
+		r.firstOffset, r.lastBaseOffset-r.firstOffset, r.firstIndex, r.lastIndex-r.firstIndex)
 }
 
 // readRange decodes the offsets and entry indexes that a transaction spans in one partition.
 func readRange(d *field.Reader, producer int64) batchRange {
-	r := batchRange{pair: pair{producer, uint32(d.UvarintUpTo(math.MaxUint32))}, first: d.UvarintUpTo(maxOffset)}
-	r.last = r.first + d.UvarintUpTo(maxOffset)
+	r := batchRange{producerPartition: producerPartition{producer, uint32(d.UvarintUpTo(math.MaxUint32))}, firstOffset: d.UvarintUpTo(maxOffset)}
+	r.lastBaseOffset = r.firstOffset + d.UvarintUpTo(maxOffset)
 	r.firstIndex = d.UvarintUpTo(maxOffset)
 	r.lastIndex = r.firstIndex + d.UvarintUpTo(maxOffset)
 	return r
@@ -118,9 +118,9 @@ func (t *transactionTable) addTransactions(e *entry) error {
 	var s transactionState
 	for n := d.Uvarint(); n > 0 && !d.Failed(); n-- {
 		open := &openTransaction{
-			producer: int64(d.UvarintUpTo(math.MaxInt64)),
-			epoch:    int16(d.UvarintUpTo(math.MaxUint16)),
-			offset:   d.Uvarint(),
+			producer:          int64(d.UvarintUpTo(math.MaxInt64)),
+			epoch:             int16(d.UvarintUpTo(math.MaxUint16)),
+			firstGlobalOffset: d.Uvarint(),
 		}
 		for k := d.Uvarint(); k > 0 && !d.Failed(); k-- {
 			open.ranges = append(open.ranges, &openRange{batchRange: readRange(&d, open.producer)})

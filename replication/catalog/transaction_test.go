@@ -35,13 +35,13 @@ type placed struct {
 
 // tableOf returns the body of the next entry of c.
 func tableOf(c *Catalog, b placed) []byte {
-	end, _ := c.End(b.partition)
+	end, _ := c.EndOffset(b.partition)
 	return append(batch.AppendTable(nil, []batch.Row{{Partition: b.partition, Count: 1, Offset: end, Length: uint32(len(b.body))}}), b.body...)
 }
 
 func commitBatches(t *testing.T, c *Catalog, batches ...placed) {
 	for _, b := range batches {
-		e := storage.NewEntry(c.Next(), 1, storage.KindBatches, tableOf(c, b))
+		e := storage.NewEntry(c.NextIndex(), 1, storage.KindBatches, tableOf(c, b))
 		require.NoError(t, c.Add(&e, 0))
 		c.Commit(e.Index)
 	}
@@ -60,7 +60,7 @@ func TestCheckpointBetweenTransactions(t *testing.T) {
 		change(t, led, changeOf(Create, "a", 3, nil))
 		all := []*Catalog{led}
 		add := func(kind storage.Kind, body []byte, lost bool) {
-			e := storage.NewEntry(led.Next(), 1, kind, body)
+			e := storage.NewEntry(led.NextIndex(), 1, kind, body)
 			for _, c := range all {
 				require.NoError(t, c.Add(&e, e.Index))
 				if lost {
@@ -79,14 +79,14 @@ func TestCheckpointBetweenTransactions(t *testing.T) {
 					b = placed{0, markerBatch(Marker{Commit + MarkerKind(rng.IntN(2)), producer, 0})}
 				}
 				add(storage.KindBatches, tableOf(led, b), rng.IntN(8) == 0)
-				if body := led.EncodeForget(led.Reader().LogView().Decided / 2); body != nil && rng.IntN(8) == 0 {
+				if body := led.EncodeForgetAborts(led.Reader().LogView().LastStableIndex / 2); body != nil && rng.IntN(8) == 0 {
 					add(storage.KindControl, body, false)
 				}
 			}
 		}
 		work(60)
 		late := New(10, DefaultPolicy)
-		late.Reset(storage.Position{Index: led.Next() - 1, Offset: 1})
+		late.Reset(storage.Position{Index: led.NextIndex() - 1, Offset: 1})
 		all = append(all, late)
 		for first, last := true, false; !last; first = false {
 			work(rng.IntN(4))
@@ -98,10 +98,12 @@ func TestCheckpointBetweenTransactions(t *testing.T) {
 		for _, c := range all {
 			c.Commit(math.MaxUint64)
 		}
-		require.Equal(t, led.Reader().Watermarks().Forgotten, late.Reader().Watermarks().Forgotten, seed)
+		require.Equal(t, led.Reader().Watermarks().AbortsForgottenUpTo,
+			late.Reader().Watermarks().AbortsForgottenUpTo, seed)
 		require.Equal(t, led.transactions.open.byProducer, late.transactions.open.byProducer, seed)
 		for n := range uint32(4) {
-			require.Equal(t, led.transactions.open.firstOpen(n).first, late.transactions.open.firstOpen(n).first, seed)
+			require.Equal(t, led.transactions.open.firstOpen(n).firstOffset,
+				late.transactions.open.firstOpen(n).firstOffset, seed)
 		}
 		require.Equal(t, led.transactions.epochs, late.transactions.epochs, seed)
 		require.True(t, slices.Equal(led.transactions.aborted.all, late.transactions.aborted.all), seed)
@@ -115,15 +117,15 @@ func TestViewOutlivesForgetting(t *testing.T) {
 		placed{0, markerBatch(Marker{Abort, 7, 0})})
 	view, err := c.Reader().View(inA)
 	require.NoError(t, err)
-	applyControl(t, c, c.EncodeForget(c.Reader().Applied()))
+	applyControl(t, c, c.EncodeForgetAborts(c.Reader().AppliedIndex()))
 	require.Zero(t, c.Reader().Transactions().AbortedRanges())
 	aborted, err := view.Aborted(inA, 0, body)
 	require.NoError(t, err)
 	require.True(t, aborted)
 
-	c.SetDurable(watermark.State{})
+	c.SetSavedCleaningState(watermark.State{})
 	_, err = c.Reader().LogView().Aborted(inA, 0, body)
-	require.ErrorIs(t, err, ErrIncomplete, "the log of this node still has the batch")
+	require.ErrorIs(t, err, ErrStillLoading, "the log of this node still has the batch")
 	require.False(t, c.Reader().CoversLog())
 }
 
@@ -164,12 +166,12 @@ func TestEvictionDoesNotDependOnCommitSteps(t *testing.T) {
 func TestAbortsLeaveSpaceForOthers(t *testing.T) {
 	c, alice, mallory := New(1, DefaultPolicy), OwnerOf("alice").id(1), OwnerOf("mallory").id(2)
 	for offset := uint64(0); c.Reader().Transactions().MayBegin(mallory); offset++ {
-		c.transactions.aborted.add(batchRange{pair{mallory, 0}, offset, offset, offset, offset})
+		c.transactions.aborted.add(batchRange{producerPartition{mallory, 0}, offset, offset, offset, offset})
 	}
 	require.Equal(t, MaxAborted/4*3, c.Reader().Transactions().AbortedRanges())
 	require.True(t, c.Reader().Transactions().MayBegin(alice))
 	for partition := range uint32(MaxTransactionPartitions) { // of a transaction that was open
-		c.transactions.aborted.add(batchRange{pair: pair{mallory, 1 + partition}})
+		c.transactions.aborted.add(batchRange{producerPartition: producerPartition{mallory, 1 + partition}})
 	}
 	require.False(t, c.Reader().Transactions().MayBegin(mallory))
 	require.True(t, c.Reader().Transactions().MayBegin(alice))
@@ -178,7 +180,7 @@ func TestAbortsLeaveSpaceForOthers(t *testing.T) {
 func TestDamageInATransactionIsNotSkipped(t *testing.T) {
 	c := newProducerLog(t).Catalog
 	commitBatches(t, c, placed{0, markerBatch(Marker{Begin, 7, 0})})
-	e := storage.NewEntry(c.Next(), 1, storage.KindBatches,
+	e := storage.NewEntry(c.NextIndex(), 1, storage.KindBatches,
 		batch.AppendTable(nil, []batch.Row{{Partition: inA, Count: 1}, {Partition: inB, Count: 1}}))
 	require.ErrorIs(t, c.Skip(&e), ErrMalformed)
 }
@@ -191,42 +193,42 @@ func TestEndedRangesAreBounded(t *testing.T) {
 		s.apply(&transactionEvent{Marker: Marker{Kind: Commit, Producer: 2}})
 		require.LessOrEqual(t, len(s.byPartition), maxEnded+1)
 	}
-	require.EqualValues(t, 5, s.firstOpen(0).first)
-	require.Equal(t, len(s.byPartition)-1, s.ended)
-	require.Positive(t, s.ended, "only a few commits visit all partitions")
+	require.EqualValues(t, 5, s.firstOpen(0).firstOffset)
+	require.Equal(t, len(s.byPartition)-1, s.numEndedRanges)
+	require.Positive(t, s.numEndedRanges, "only a few commits visit all partitions")
 }
 
 // Readers of the whole log must stop at the transaction's first batch, whichever partitions it writes to later.
 func TestLogViewStopsAtOpenTransaction(t *testing.T) {
 	c := newProducerLog(t).Catalog
-	begin := c.Next()
+	begin := c.NextIndex()
 	for i, b := range []placed{
 		{0, markerBatch(Marker{Begin, 7, 0})}, {inA, transactionalBatch(7)}, {inB, transactionalBatch(7)},
 	} {
-		e := storage.NewEntry(c.Next(), 1, storage.KindBatches, tableOf(c, b))
+		e := storage.NewEntry(c.NextIndex(), 1, storage.KindBatches, tableOf(c, b))
 		require.NoError(t, c.Add(&e, 100+uint64(i)))
 	}
-	deposed := storage.NewEntry(c.Next(), 1, storage.KindBatches,
+	deposed := storage.NewEntry(c.NextIndex(), 1, storage.KindBatches,
 		tableOf(c, placed{0, markerBatch(Marker{Commit, 7, 0})}))
 	require.NoError(t, c.Add(&deposed, 103))
 	c.Truncate(deposed.Index)
 	applyControl(t, c, ClockEntry{}.Encode())
 	view := c.Reader().LogView()
-	require.Equal(t, begin, view.Decided)
-	require.EqualValues(t, 101, view.FirstOpen)
+	require.Equal(t, begin, view.LastStableIndex)
+	require.EqualValues(t, 101, view.FirstOpenGlobalOffset)
 
 	commitBatches(t, c, placed{0, markerBatch(Marker{Abort, 7, 0})})
 	view = c.Reader().LogView()
-	require.Equal(t, c.Reader().Applied(), view.Decided)
+	require.Equal(t, c.Reader().AppliedIndex(), view.LastStableIndex)
 	require.Equal(t, []uint64{begin + 1, begin + 2, 0},
-		[]uint64{view.AbortedAfter(0), view.AbortedAfter(begin + 1), view.AbortedAfter(begin + 2)})
-	require.Zero(t, c.transactions.open.ranges)
+		[]uint64{view.NextAbortedIndex(0), view.NextAbortedIndex(begin + 1), view.NextAbortedIndex(begin + 2)})
+	require.Zero(t, c.transactions.open.numOpenRanges)
 
-	require.Nil(t, c.EncodeForget(begin), "no range ends there")
-	c.KeepForgotten()
-	applyControl(t, c, c.EncodeForget(begin+1))
-	require.Equal(t, begin+2, c.Reader().LogView().AbortedAfter(0))
-	require.Equal(t, begin+1, c.ForgottenOutcomes().AbortedAfter(0))
+	require.Nil(t, c.EncodeForgetAborts(begin), "no range ends there")
+	c.RememberAllAborts()
+	applyControl(t, c, c.EncodeForgetAborts(begin+1))
+	require.Equal(t, begin+2, c.Reader().LogView().NextAbortedIndex(0))
+	require.Equal(t, begin+1, c.ForgottenOutcomes().NextAbortedIndex(0))
 }
 
 // The leader gathers markers and batches into one entry, so a batch must be judged by the markers before it.

@@ -20,7 +20,7 @@ type Outcomes struct {
 // outcomes returns the current set of aborted transactions, or the zero value if the log may contain aborted batches
 // that the catalog cannot recognize. The caller holds the lock.
 func (s *tables) outcomes() Outcomes {
-	if !s.watermarks().KnowsOutcomes(s.durable) {
+	if !s.watermarks().KnowsAllAborts(s.savedCleaning) {
 		return Outcomes{}
 	}
 	return Outcomes{&s.mu, s.transactions.aborted}
@@ -35,17 +35,17 @@ func (r *Reader) CoversLog() bool {
 }
 
 // Aborted reports whether the batch that begins at an offset of a partition belongs to an aborted transaction. The
-// error wraps [ErrIncomplete] if the batch is transactional, and the node cannot tell.
+// error wraps [ErrStillLoading] if the batch is transactional, and the node cannot tell.
 func (o Outcomes) Aborted(partition uint32, offset uint64, body []byte) (bool, error) {
 	if !batch.Transactional(body) {
 		return false, nil
 	}
 	if o.aborted == nil {
-		return false, fmt.Errorf("outcome of a transaction: %w", ErrIncomplete)
+		return false, fmt.Errorf("outcome of a transaction: %w", ErrStillLoading)
 	}
 	o.mu.RLock()
 	defer o.mu.RUnlock()
-	return o.aborted.has(pair{batch.ProducerID(body), partition}, offset), nil
+	return o.aborted.has(producerPartition{batch.ProducerID(body), partition}, offset), nil
 }
 
 // WithoutAborted is a filter for rewriting segments. It returns nil for a batch of an aborted transaction, and any
@@ -57,9 +57,9 @@ func (o Outcomes) WithoutAborted(_ uint64, row batch.Row, body []byte) ([]byte, 
 	return body, nil
 }
 
-// AbortedAfter returns the index of the first log entry after index that may contain an aborted batch, or 0 if none is
-// known. It scans all aborted transactions.
-func (o Outcomes) AbortedAfter(index uint64) (first uint64) {
+// NextAbortedIndex returns the index of the first log entry after index that may contain an aborted batch, or 0 if none
+// is known. It scans all aborted transactions.
+func (o Outcomes) NextAbortedIndex(index uint64) (first uint64) {
 	if o.aborted == nil {
 		return 0
 	}
@@ -77,10 +77,10 @@ func (o Outcomes) AbortedAfter(index uint64) (first uint64) {
 // View is a consistent snapshot of a partition's offsets and aborted transactions.
 type View struct {
 	Usage
-	// Stable is the last stable offset: the first offset of the oldest open transaction, or else End. It is at least
+	// LastStableOffset is the first offset of the oldest open transaction, or else End. It is at least
 	// Start.
-	Stable uint64
-	// Outcomes tells which batches are aborted. The answer is final for the batches before Stable.
+	LastStableOffset uint64
+	// Outcomes tells which batches are aborted. The answer is final for the batches before LastStableOffset.
 	Outcomes
 }
 
@@ -91,42 +91,41 @@ func (r *Reader) View(partition uint32) (View, error) {
 	p := r.topics.get(partition, inCommitted)
 	switch {
 	case p != nil:
-		u := Usage{*r.topics.start(partition), p.committed.end, p.committed.bytes}
+		u := Usage{*r.topics.start(partition), p.committed.endOffset, p.committed.bytes}
 		if planted.Bug("open records visible") {
 			return View{u, u.End, r.outcomes()}, nil
 		}
 		// The last stable offset is where the oldest open transaction begins, clamped to the partition's offsets.
-		return View{u, max(u.Start, min(u.End, r.transactions.open.firstOpen(partition).first)), r.outcomes()}, nil
-	case !r.log.complete():
-		return View{}, ErrIncomplete
+		return View{u, max(u.Start, min(u.End, r.transactions.open.firstOpen(partition).firstOffset)), r.outcomes()}, nil
+	case !r.log.fullyLoaded():
+		return View{}, ErrStillLoading
 	}
 	return View{}, ErrUnknown
 }
 
 // LogView is a consistent snapshot of the state of transactions across all partitions.
 type LogView struct {
-	// Decided is the entry index up to which every transactional batch is known to be committed or aborted.
-	Decided uint64
-	// FirstOpen is the offset, counted across all partitions, of the first entry with a batch of an open transaction.
-	// It is math.MaxUint64 if there is none.
-	FirstOpen uint64
-	// Outcomes tells which batches are aborted. The answer is final for the entries up to Decided.
+	// LastStableIndex is the entry index up to which every transactional batch is known to be committed or aborted.
+	LastStableIndex uint64
+	// FirstOpenTxnIndex is the offset, counted across all partitions, of the first entry with a batch of an open
+	// transaction. It is math.MaxUint64 if there is none.
+	FirstOpenGlobalOffset uint64
+	// Outcomes tells which batches are aborted. The answer is final for the entries up to LastStableIndex.
 	Outcomes
 }
 
-// LogView returns the state of the transactions in all partitions: the entry index up to which all have ended
-// (Decided), the log-wide offset at which the oldest open one begins (FirstOpen), and which ones were aborted. It scans
-// all open transactions.
+// LogView returns the state of the transactions in all partitions: the entry index up to which all have ended, the
+// log-wide offset at which the oldest open one begins, and which ones were aborted. It scans all open transactions.
 func (r *Reader) LogView() LogView {
 	r.mu.RLock()
 	defer r.mu.RUnlock()
-	v := LogView{r.log.applied, math.MaxUint64, r.outcomes()}
+	v := LogView{r.log.appliedIndex, math.MaxUint64, r.outcomes()}
 	if v.aborted == nil {
-		v.Decided = 0 // the catalog does not know all aborted transactions, so no outcome is certain
+		v.LastStableIndex = 0 // the catalog does not know all aborted transactions, so no outcome is certain
 	}
 	for _, t := range r.transactions.open.byProducer {
 		if len(t.ranges) > 0 {
-			v.Decided, v.FirstOpen = min(v.Decided, t.ranges[0].firstIndex-1), min(v.FirstOpen, t.offset)
+			v.LastStableIndex, v.FirstOpenGlobalOffset = min(v.LastStableIndex, t.ranges[0].firstIndex-1), min(v.FirstOpenGlobalOffset, t.firstGlobalOffset)
 		}
 	}
 	return v

@@ -16,9 +16,9 @@ const AnyEntry = math.MaxUint32
 
 // Position is an offset in a partition, at which a reader waits for a record.
 type Position struct {
-	Partition uint32
-	Stable    bool // only records before the last stable offset count
-	Offset    uint64
+	Partition     uint32
+	ReadCommitted bool // only records before the last stable offset count
+	Offset        uint64
 
 	// During a wait, the positions of a partition form a linked list, so that one can be removed in constant time.
 	changed        chan<- struct{} // has capacity 1
@@ -27,7 +27,7 @@ type Position struct {
 
 // Wait waits until one of the partitions has a record at or after the given offset, or does not exist. It can also
 // return for no reason, so callers must check what has changed. It fails only when ctx ends. While the catalog is
-// incomplete, Wait also waits for partitions that it does not know. Wait modifies positions, so concurrent calls need
+// loading, Wait also waits for partitions that it does not know. Wait modifies positions, so concurrent calls need
 // separate slices.
 func (r *Reader) Wait(ctx context.Context, positions ...Position) error {
 	changed := make(chan struct{}, 1)
@@ -51,7 +51,7 @@ func (r *Reader) Wait(ctx context.Context, positions ...Position) error {
 // waiters tracks the offsets for which goroutines are blocked in [Reader.Wait]. tables.mu protects it.
 type waiters struct {
 	*tables
-	first map[uint32]*Position // the head of each partition's linked list
+	byPartition map[uint32]*Position // the head of each partition's linked list
 }
 
 // join registers a reader that waits for a record at any of the positions, and arranges a signal on changed when one
@@ -65,11 +65,11 @@ func (l *waiters) join(positions []Position, changed chan<- struct{}) int {
 		if l.reached(w) {
 			return i
 		}
-		w.changed, w.next = changed, l.first[w.Partition]
+		w.changed, w.next = changed, l.byPartition[w.Partition]
 		if w.next != nil {
 			w.next.previous = w
 		}
-		l.first[w.Partition] = w
+		l.byPartition[w.Partition] = w
 	}
 	return len(positions)
 }
@@ -77,19 +77,19 @@ func (l *waiters) join(positions []Position, changed chan<- struct{}) int {
 // reached reports whether a reader at w need not wait: a record is available, or the partition does not exist.
 func (l *waiters) reached(w *Position) bool {
 	if w.Partition == AnyEntry { // the reader waits for any log entry, and w.Offset is an entry index
-		return l.log.applied > w.Offset
+		return l.log.appliedIndex > w.Offset
 	}
 	p := l.topics.get(w.Partition, inCommitted)
 	if p == nil {
-		return l.log.complete() // while the catalog is loading, the partition may still appear
+		return l.log.fullyLoaded() // while the catalog is loading, the partition may still appear
 	}
-	// heldBack is true if an open transaction blocks a read_committed reader.
-	return p.committed.end > w.Offset && !l.heldBack(w)
+	// blockedByOpenTxn is true if an open transaction blocks a read_committed reader.
+	return p.committed.endOffset > w.Offset && !l.blockedByOpenTxn(w)
 }
 
-// heldBack reports whether w belongs to a read_committed reader that an open transaction blocks.
-func (l *waiters) heldBack(w *Position) bool {
-	return w.Stable && l.transactions.open.firstOpen(w.Partition).first <= w.Offset
+// blockedByOpenTxn reports whether w belongs to a read_committed reader that an open transaction blocks.
+func (l *waiters) blockedByOpenTxn(w *Position) bool {
+	return w.ReadCommitted && l.transactions.open.firstOpen(w.Partition).firstOffset <= w.Offset
 }
 
 // leave unregisters the positions at which a reader has waited. It works in chunks, so that it holds the lock briefly.
@@ -112,9 +112,9 @@ func (l *waiters) unlink(w *Position) {
 	case w.previous != nil:
 		w.previous.next = w.next
 	case w.next != nil:
-		l.first[w.Partition] = w.next
+		l.byPartition[w.Partition] = w.next
 	default:
-		delete(l.first, w.Partition)
+		delete(l.byPartition, w.Partition)
 	}
 	w.changed, w.previous, w.next = nil, nil, nil
 }
@@ -122,8 +122,8 @@ func (l *waiters) unlink(w *Position) {
 // wake wakes the readers that can continue now that a partition has reached endOffset. It skips read_committed readers
 // that an open transaction blocks. An endOffset of math.MaxUint64 wakes all readers of the partition.
 func (l *waiters) wake(partition uint32, endOffset uint64) {
-	for w := l.first[partition]; w != nil; w = w.next {
-		if endOffset == math.MaxUint64 || endOffset > w.Offset && !l.heldBack(w) {
+	for w := l.byPartition[partition]; w != nil; w = w.next {
+		if endOffset == math.MaxUint64 || endOffset > w.Offset && !l.blockedByOpenTxn(w) {
 			select {
 			case w.changed <- struct{}{}:
 			default: // it was woken before
@@ -134,7 +134,7 @@ func (l *waiters) wake(partition uint32, endOffset uint64) {
 
 // wakeAll wakes all waiters.
 func (l *waiters) wakeAll() {
-	for partition := range l.first {
+	for partition := range l.byPartition {
 		l.wake(partition, math.MaxUint64)
 	}
 }

@@ -45,7 +45,7 @@ func TestWait(t *testing.T) {
 		}
 		wait("grown already", at(0, 0), at(7, 5)) // partition 7 does not exist
 		expect("grown already")
-		require.Empty(t, c.waiters.first)
+		require.Empty(t, c.waiters.byPartition)
 
 		wait("1", at(1, 0))
 		wait("1 again", at(1, 0), at(1, 0))
@@ -60,7 +60,7 @@ func TestWait(t *testing.T) {
 		expect("1 from 1 on")
 		grow(2)
 		expect("1 and 2", "2")
-		require.Len(t, c.waiters.first, 1)
+		require.Len(t, c.waiters.byPartition, 1)
 		change(t, c, Change{Op: Delete, Name: "a"})
 		expect("3")
 
@@ -70,7 +70,7 @@ func TestWait(t *testing.T) {
 		cancel()
 		synctest.Wait()
 		require.Equal(t, map[string]bool{"0": false, "0 again": false}, woken)
-		require.Empty(t, c.waiters.first, "nothing remains")
+		require.Empty(t, c.waiters.byPartition, "nothing remains")
 	})
 }
 
@@ -99,7 +99,7 @@ func TestWaitAgain(t *testing.T) {
 				require.NoError(t, c.Reader().Wait(t.Context(), positions...), "the record is there already")
 				positions[grown-1].Offset++
 			}
-			require.Empty(t, c.waiters.first)
+			require.Empty(t, c.waiters.byPartition)
 		}
 	})
 }
@@ -116,10 +116,10 @@ func TestWaitWhileIncomplete(t *testing.T) {
 		from := New(10, DefaultPolicy)
 		for last := false; !last; {
 			var body []byte
-			body, last = from.CheckpointPart(from.Next() == 1, 1000)
-			e := storage.NewEntry(from.Next(), 1, storage.KindControl, body)
+			body, last = from.CheckpointPart(from.NextIndex() == 1, 1000)
+			e := storage.NewEntry(from.NextIndex(), 1, storage.KindControl, body)
 			require.NoError(t, from.Add(&e, 0))
-			e = storage.NewEntry(c.Next(), 1, storage.KindControl, body)
+			e = storage.NewEntry(c.NextIndex(), 1, storage.KindControl, body)
 			require.NoError(t, c.Add(&e, 1))
 			c.Commit(e.Index)
 		}

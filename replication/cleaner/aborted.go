@@ -20,25 +20,25 @@ const urgentAbortedRanges = catalog.MaxAborted / 4
 func (r *rewriter) purgeAborted(maxIndex uint64) error {
 	p, view := r.progress.snapshot().BeginPurge(), r.catalog.LogView()
 	// p.Index is the progress: no aborted batch remains up to that entry. Each iteration rewrites the segment with the
-	// next aborted batch. The loop stops at entry view.Decided, because later transactions may still be open.
-	for p.Index < view.Decided {
-		next := view.AbortedAfter(p.Index)
-		if next == 0 || next > view.Decided {
+	// next aborted batch. The loop stops at entry view.LastStableIndex, because later transactions may still be open.
+	for p.Index < view.LastStableIndex {
+		next := view.NextAbortedIndex(p.Index)
+		if next == 0 || next > view.LastStableIndex {
 			return nil
 		}
 		// If retention has already deleted the entry next, just advance to the beginning of the log.
 		p.Index = r.log.Origin().Index
 		if next > p.Index {
 			s, sealed := r.log.SealedFrom(next)
-			if !sealed || s.Last.Index > min(maxIndex, view.Decided) {
+			if !sealed || s.EndLogPos.Index > min(maxIndex, view.LastStableIndex) {
 				return nil
 			}
 			if failed, err := r.tolerate(r.purgeSegment(s, view.Outcomes)); failed {
 				return err // nil if the cleaner can go on with its other work
 			}
-			p.Index = s.Last.Index
+			p.Index = s.EndLogPos.Index
 		}
-		p.Index = min(p.Index, view.Decided)
+		p.Index = min(p.Index, view.LastStableIndex)
 		if r.progress.advancePurge(p) {
 			r.deadlines.abortedTimer = timer{} // after progress, the wait for the remaining batches starts over
 		}
@@ -51,7 +51,7 @@ var errFound = errors.New("found")
 
 // purgeSegment rewrites a segment if it has an aborted batch.
 func (r *rewriter) purgeSegment(s storage.Segment, outcomes catalog.Outcomes) error {
-	err := r.log.ReadBatches(s.Last.Index, func(_ uint64, row batch.Row, body []byte) error {
+	err := r.log.ReadBatches(s.EndLogPos.Index, func(_ uint64, row batch.Row, body []byte) error {
 		aborted, err := outcomes.Aborted(row.Partition, row.Offset, body)
 		if aborted {
 			return errFound
@@ -61,21 +61,20 @@ func (r *rewriter) purgeSegment(s storage.Segment, outcomes catalog.Outcomes) er
 	if !errors.Is(err, errFound) {
 		return err
 	}
-	return r.clean(s.Before.Index, s.Last.Index, outcomes.WithoutAborted)
+	return r.rewriteRange(s.StartLogPos.Index, s.EndLogPos.Index, outcomes.WithoutAborted)
 }
 
 // abortedDue returns the index of the first entry that may have a batch of an aborted transaction, if it is time to
 // remove such batches. Otherwise it returns 0. It also starts and stops the timer that limits how long they may wait.
 func (d *deadlines) abortedDue() uint64 {
-	// Aborted batches are already gone up to the entry index Purged.
-	first := d.catalog.LogView().AbortedAfter(d.progress.snapshot().Progress().Purged)
+	first := d.catalog.LogView().NextAbortedIndex(d.progress.snapshot().Progress().AbortsPurgedUpTo)
 	if first == 0 {
 		d.abortedTimer = timer{}
 		return 0
 	}
 	// They may wait for the shortest segment.ms of all topics, unless there are too many or the disk is almost full.
-	d.abortedTimer = d.updateTimer(d.abortedTimer, d.clock, d.shortestErasureBound())
-	if d.abortedTimer.isDue(d.clock) ||
+	d.abortedTimer = d.updateTimer(d.abortedTimer, d.clockMillis, d.shortestErasureBound())
+	if d.abortedTimer.isDue(d.clockMillis) ||
 		d.catalog.Transactions().AbortedRanges() >= urgentAbortedRanges ||
 		d.lowOnSpace {
 		return first

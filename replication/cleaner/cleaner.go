@@ -10,7 +10,7 @@
 // The package uses these terms:
 //   - A bound is the time within which some cleaning must be finished. It follows from segment.ms or
 //     max.compaction.lag.ms. Topics with similar bounds for compaction form a deadline class.
-//   - The ledger records how far each topic is compacted. It has a hold for each topic that lags behind the others.
+//   - The ledger records how far each topic is compacted. It lists each topic that lags behind the others.
 //   - An expensive topic has so many keys, or decompresses to so many bytes, that it is compacted separately in a
 //     background compaction. That compaction runs on the same goroutine, and pauses often for all other work.
 //
@@ -59,10 +59,10 @@ type Options struct {
 	// MinBound is the least value of segment.ms and max.compaction.lag.ms that has an effect. Lower ones count as
 	// MinBound.
 	MinBound time.Duration
-	// Compacted is how far Cleaner.Progress reported this log as compacted before a restart. It saves Run from
+	// CompactedUpTo is how far Cleaner.Progress reported this log as compacted before a restart. It saves Run from
 	// compacting the log from its beginning. The zero value is always safe.
-	Compacted watermark.PerTopic
-	Logger    *slog.Logger // nil discards messages
+	CompactedUpTo watermark.PerTopic
+	Logger        *slog.Logger // nil discards messages
 }
 
 // Cleaner applies retention and compaction to one node's log. Each of the methods Run, Expired and ExpiredLocally may
@@ -97,17 +97,17 @@ func New(o Options) *Cleaner {
 		o.Now = func() time.Duration { return time.Since(start) + time.Millisecond } // never 0, which means "unset"
 	}
 	w := &workspace{log: o.Log, o: o, view: view{catalog: o.Catalog}}
-	w.progress.tracker = watermark.NewTracker(o.Compacted)
+	w.progress.tracker = watermark.NewTracker(o.CompactedUpTo)
 	c := &Cleaner{workspace: w}
 	c.sizes.catalog = o.Catalog
 	// The clock's initial value lets the first run recognize that it is the first.
-	c.deadlines = deadlines{workspace: w, clock: math.MinInt64, timers: map[uint64]*segmentTimers{}}
+	c.deadlines = deadlines{workspace: w, clockMillis: math.MinInt64, timers: map[uint64]*segmentTimers{}}
 	c.inventory = inventory{
-		workspace: w,
-		sizes:     &c.sizes,
-		deadlines: &c.deadlines,
-		known:     map[span]content{},
-		stripped:  map[uint32]straddle{},
+		workspace:   w,
+		sizes:       &c.sizes,
+		deadlines:   &c.deadlines,
+		sealedStats: map[indexRange]segmentStats{},
+		stripped:    map[uint32]straddle{},
 	}
 	c.rewriter = rewriter{workspace: w, deadlines: &c.deadlines, inventory: &c.inventory}
 	c.compactor = compactor{
@@ -157,19 +157,19 @@ func (c *Cleaner) tryRun() error {
 	c.rewriter.dueBytes = 0
 	c.failed, c.paceErr = map[uint64]bool{}, nil
 	c.view.refresh()
-	if !c.watermarks.Complete {
+	if !c.watermarks.FullyLoaded {
 		return nil // the node is still loading its metadata
 	}
 	// A batch that has moved to tiered storage may be removed locally only when the log entry that records the upload
-	// is durable. Recorded is the index of the newest such entry.
-	if c.watermarks.Recorded > c.log.DurableIndex() {
+	// is durable.
+	if c.watermarks.LastUploadIndex > c.log.DurableIndex() {
 		if err := c.log.Sync(); err != nil {
 			return err
 		}
 	}
 	c.checkDiskAndClock()
 	err := c.runUnlessIdle()
-	if errors.Is(err, catalog.ErrIncomplete) || errors.Is(err, errOvertaken) {
+	if errors.Is(err, catalog.ErrStillLoading) || errors.Is(err, errCompactionStale) {
 		return nil // the metadata is reloading, or a compaction must start over; a later call continues
 	}
 	return err
@@ -221,7 +221,7 @@ func (c *Cleaner) reclaimSpace() error {
 // checkDiskAndClock notes whether disk space is short, and reads the clock for the deadline timers.
 func (c *Cleaner) checkDiskAndClock() {
 	_, c.lowOnSpace = c.o.Free()
-	c.deadlines.tick()
+	c.deadlines.readClock()
 }
 
 // prepare does the quick first steps of a cleaning cycle. It scans the segments, deletes the oldest ones up to maxIndex

@@ -44,7 +44,7 @@ func (n *node) allow(tombstones uint64) {
 	n.t.Helper()
 	n.checkpoint()
 	n.settle()
-	n.addClockEntry(n.catalog.Keep()-1, tombstones)
+	n.addClockEntry(n.catalog.KeepFromIndex()-1, tombstones)
 }
 
 // sealedBytes returns the size of the segments that could be cleaned.
@@ -105,7 +105,7 @@ func TestEnabled(t *testing.T) {
 	require.NoError(t, c.Run())
 	require.Nil(t, during)
 	require.NoError(t, c.Run())
-	require.Positive(t, c.Progress().Compacted.Of(1))
+	require.Positive(t, c.Progress().CompactedUpTo.Of(1))
 	require.Less(t, n.sealedBytes(), int64(storage.MinSegmentBytes))
 	require.NoError(t, n.log.Close())
 }
@@ -119,7 +119,7 @@ func TestDamage(t *testing.T) {
 	sealed := n.log.Sealed()
 	require.Greater(t, len(sealed), 6)
 	s := sealed[len(sealed)/2]
-	f, err := disk.Open(fmt.Sprintf("d/%020d.log", s.Before.Index+1), true)
+	f, err := disk.Open(fmt.Sprintf("d/%020d.log", s.StartLogPos.Index+1), true)
 	require.NoError(t, err)
 	_, err = f.WriteAt([]byte("damage"), s.Bytes/2)
 	require.NoError(t, err)
@@ -130,7 +130,7 @@ func TestDamage(t *testing.T) {
 	c.o.Damaged = func(e *storage.CorruptionError) { reported = e }
 	require.ErrorIs(t, c.Run(), storage.ErrCorrupt)
 	require.ErrorIs(t, reported, storage.ErrCorrupt)
-	require.Equal(t, s.Before.Index, c.Progress().Compacted.Of(1))
+	require.Equal(t, s.StartLogPos.Index, c.Progress().CompactedUpTo.Of(1))
 	require.Less(t, n.sealedBytes(), s.Bytes+3000)
 	require.NoError(t, n.log.Close())
 }
@@ -223,7 +223,7 @@ func TestUnreadableSegment(t *testing.T) {
 	n.allow(0)
 	s := n.log.Sealed()[3]
 	require.NoError(t, n.log.Close())
-	name := fmt.Sprintf("d/%020d", s.Before.Index+1)
+	name := fmt.Sprintf("d/%020d", s.StartLogPos.Index+1)
 	require.NoError(t, disk.Remove(name+".partitions"))
 	f, err := disk.Open(name+".log", true)
 	require.NoError(t, err)
@@ -236,7 +236,7 @@ func TestUnreadableSegment(t *testing.T) {
 
 	c := New(Options{Log: log, Catalog: n.catalog.Reader(), SegmentBytes: storage.MinSegmentBytes})
 	require.ErrorIs(t, c.Run(), storage.ErrCorrupt)
-	require.Equal(t, s.Before.Index, c.Progress().Compacted.Of(1))
+	require.Equal(t, s.StartLogPos.Index, c.Progress().CompactedUpTo.Of(1))
 	require.NoError(t, log.Close())
 }
 

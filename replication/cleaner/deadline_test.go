@@ -40,11 +40,11 @@ func newTimed(t *testing.T) *timed {
 }
 
 // restart replaces the cleaner with one that has no timers.
-func (d *timed) restart() { d.start(d.c.Progress().Compacted) }
+func (d *timed) restart() { d.start(d.c.Progress().CompactedUpTo) }
 
 func (d *timed) start(saved watermark.PerTopic) {
 	d.c = New(Options{
-		Log: d.log, Catalog: d.catalog.Reader(), SegmentBytes: storage.MinSegmentBytes, MinBound: time.Minute, Compacted: saved,
+		Log: d.log, Catalog: d.catalog.Reader(), SegmentBytes: storage.MinSegmentBytes, MinBound: time.Minute, CompactedUpTo: saved,
 		Now: func() time.Duration { return time.Duration(d.ex.Now().UnixNano()) },
 	})
 }
@@ -66,14 +66,14 @@ func (d *timed) pass(duration time.Duration) (err error) {
 
 // respond appends what a leader would append after the report of the cleaner.
 func (d *timed) respond() {
-	needs, limits, compacted := d.c.Needs(), d.catalog.Reader().Watermarks(), d.c.Progress().Compacted
+	needs, limits, compacted := d.c.Needs(), d.catalog.Reader().Watermarks(), d.c.Progress().CompactedUpTo
 	switch {
 	case d.blocked:
-	case needs.Wanted > 0:
+	case needs.CleanUpToIndex > 0:
 		d.checkpoint()
 		d.settle()
-		d.grant(d.catalog.Keep()-1, compacted)
-	case !limits.Tombstones.Covers(compacted) || needs.Wake > 0 && needs.Wake <= d.now:
+		d.grant(d.catalog.KeepFromIndex()-1, compacted)
+	case !limits.TombstoneLimit.AllAtLeast(compacted) || needs.ClockEntryAtMillis > 0 && needs.ClockEntryAtMillis <= d.now:
 		d.grant(0, compacted)
 	}
 }

@@ -28,8 +28,8 @@ const (
 	pauseMemoryDivisor = 3
 )
 
-// errOvertaken aborts a background compaction that a repair or a change of topic settings has invalidated.
-var errOvertaken = errors.New("the compaction must begin again")
+// errCompactionStale aborts a background compaction that a repair or a change of topic settings has invalidated.
+var errCompactionStale = errors.New("the compaction must begin again")
 
 // noteExpansion accounts for the stored and the decompressed size of a batch of topic id. If the topic's batches expand
 // too much, it marks the topic as expensive, so that it is compacted separately.
@@ -40,14 +40,14 @@ func (c *compaction) noteExpansion(id uint32, stored, decompressed int) {
 	// The excess is the decompressed bytes beyond a normal compression ratio. Each topic is allowed one segment's worth
 	// of it, and all topics together excessTopics times as much. A topic is charged at most its own allowance, so that
 	// one huge batch cannot use up the shared one.
-	excess := min(int64(decompressed-ordinaryExpansion*stored), allowance-t.excess)
+	excess := min(int64(decompressed-ordinaryExpansion*stored), allowance-t.excessBytes)
 	if excess <= 0 {
 		return
 	}
-	t.excess += excess
-	c.excess += excess
+	t.excessBytes += excess
+	c.excessBytes += excess
 	// The topic has used up its own allowance, or all topics together have used up the shared one.
-	if t.excess == allowance || c.excess > excessTopics*allowance {
+	if t.excessBytes == allowance || c.excessBytes > excessTopics*allowance {
 		c.markExpensive(id, Expands)
 	}
 }
@@ -81,7 +81,7 @@ func (c *compaction) markExpensive(id uint32, reason Reason) {
 		// Skip the topic for the rest of this compaction, and record that it has stopped at its first uncompacted
 		// entry.
 		t.skipReason = reason
-		t.noteObstacle(obstacle{reason, t.compacted + 1, id})
+		t.noteObstacle(obstacle{reason, t.compactedUpTo + 1, id})
 	}
 }
 
@@ -105,7 +105,7 @@ func (c *compaction) pause() error {
 	}
 	c.bytesSincePause = 0
 	// Forbid merging until pause returns, because the compaction relies on where its segments begin and end.
-	defer c.compactor.rewriter.pin(c.limit)()
+	defer c.compactor.rewriter.pin(c.maxIndex)()
 	if !c.inBackground() {
 		// An ordinary compaction pauses only to free disk space.
 		return c.compactor.reclaimSpace()
@@ -115,19 +115,19 @@ func (c *compaction) pause() error {
 	if err := c.compactor.runAgain(); err != nil {
 		return err
 	}
-	return c.checkOvertaken()
+	return c.checkStale()
 }
 
-// checkOvertaken returns errOvertaken if the background compaction must start over, because the settings of one of its
-// topics have changed, or because a topic's progress was set back, for example by a repair.
-func (c *compaction) checkOvertaken() error {
+// checkStale returns errCompactionStale if the background compaction must start over, because the settings of one of
+// its topics have changed, or because a topic's progress was set back, for example by a repair.
+func (c *compaction) checkStale() error {
 	for id, t := range c.topics {
 		now, err := c.compactor.catalog.Compaction().Partition(id)
 		// New settings may require keeping records that the compaction has already marked as obsolete.
 		altered := err != nil || now.Topic != t.initial.Topic || now.Policy != t.initial.Policy
-		setBack := c.repaired || c.compactor.ledger.compacted(id) < t.compacted
+		setBack := c.repaired || c.compactor.ledger.compactedUpTo(id) < t.compactedUpTo
 		if altered || setBack {
-			return errOvertaken
+			return errCompactionStale
 		}
 	}
 	return nil
@@ -147,20 +147,20 @@ func (c *compactor) compactExpensive(segments []segment) error {
 		return nil
 	}
 	// allClasses: include the topics whatever their deadlines are.
-	work := c.newCompaction(c.endOf(segments), allClasses)
+	work := c.newCompaction(c.lastIndexOf(segments), allClasses)
 	c.background = work
 	defer func() { c.background = nil }()
 	if err := work.run(segments, topics); err != nil {
 		return err
 	}
 	// The result is void if a topic's settings have changed meanwhile, or a repair has set its progress back.
-	if err := work.checkOvertaken(); err != nil {
+	if err := work.checkStale(); err != nil {
 		return err
 	}
 	for id, t := range work.topics {
-		if work.failedAt != none {
+		if work.firstFailedIndex != none {
 			// A segment could not be cleaned, so the topic counts as compacted only up to there.
-			t.noteObstacle(obstacle{failed, work.failedAt, id})
+			t.noteObstacle(obstacle{failed, work.firstFailedIndex, id})
 		} else if t.examined && !t.expensive {
 			delete(c.expensive, id) // it was cheap this time, so ordinary compactions include it again
 		}

@@ -68,7 +68,7 @@ func TestExpensiveTopicDelaysNoOther(t *testing.T) {
 	d.rests()
 	require.False(t, d.has(secret))
 	require.Zero(t, *pauses, "an idle topic is not decompressed again")
-	require.Zero(t, d.c.Progress().Compacted.Len())
+	require.Zero(t, d.c.Progress().CompactedUpTo.NumExceptions())
 
 	d.trim(bomb, 80)
 	d.put(bomb, "k", "small")
@@ -87,7 +87,7 @@ func TestEventsDuringPause(t *testing.T) {
 		}, 40},
 		"the topic is deleted": {func(d *timed, _ uint32) { d.change(catalog.Delete, "bomb", 0) }, 0},
 		"a batch is cut":       {func(d *timed, bomb uint32) { d.trim(bomb, 21); d.advance(day) }, 1},
-		"a repair":             {func(d *timed, _ uint32) { d.c.Replaced(compactedTo(0)) }, 1},
+		"a repair":             {func(d *timed, _ uint32) { d.c.NoteEntriesReplaced(compactedTo(0)) }, 1},
 	} {
 		t.Run(name, func(t *testing.T) {
 			d := newTimed(t)
@@ -151,7 +151,7 @@ func TestHundredThousandTopics(t *testing.T) {
 	require.NoError(t, d.c.Run())
 	require.Len(t, d.c.ledger.lagging, lagging)
 	require.Equal(t, []int{2, 1, 1}, []int{d.keys(lagging)["k"], d.keys(lagging + 1)["k"], d.keys(topics)["k"]})
-	require.Less(t, len(d.c.Progress().Compacted.AppendTo(nil)), 1<<10)
+	require.Less(t, len(d.c.Progress().CompactedUpTo.AppendTo(nil)), 1<<10)
 }
 
 // A topic becomes compacted during a compaction, which finds that its new batches are expensive. Its old records must

@@ -47,7 +47,7 @@ type expiry struct {
 	catalog *catalog.Reader
 	retention
 
-	settings          uint64            // index of the last change of topic settings; another change resets the maps
+	settingsIndex     uint64            // index of the last change of topic settings; another change resets the maps
 	expiredUpTo       map[int64]uint64  // by age limit: index of the last entry that was found expired
 	sizes             map[uint32]uint64 // by partition: Usage.Bytes when the size limit was last applied
 	starts            map[uint32]uint64 // by partition: new start offsets that the catalog does not have yet
@@ -59,7 +59,7 @@ type expiry struct {
 // again until the catalog has it, so a failed proposal does no harm. Tiered records expire in whole objects.
 //
 // If a topic's settings change after Expired has begun, the result is stale and must not be appended.
-// catalog.MoveStarts checks that.
+// catalog.AdvanceLogStarts checks that.
 //
 // The errors are those of storage.Log.PartitionEnds and catalog.ObjectReader.Live. The next call tries again.
 func (c *Cleaner) Expired(now int64) ([]catalog.Start, error) {
@@ -102,7 +102,7 @@ func (c *Cleaner) ExpiredLocally(now int64) ([]catalog.Start, error) {
 	}
 	// Leave out the partitions whose local records already begin at the computed offset, or later.
 	starts := c.expiredLocally.pendingStarts(func(partition uint32) (uint64, bool) {
-		_, first, exists := c.catalog.Stored(partition)
+		_, first, exists := c.catalog.PolicyAndLocalStart(partition)
 		return first, exists
 	})
 	// If a topic used to be compacted, other nodes may have removed tombstones while this node still has older values
@@ -117,15 +117,15 @@ func (c *Cleaner) ExpiredLocally(now int64) ([]catalog.Start, error) {
 // milliseconds since 1970.
 func (e *expiry) expire(now int64) error {
 	// Start over in the first call, and whenever topic settings have changed.
-	if settings := e.catalog.AppliedSettings(); e.starts == nil || e.settings != settings {
-		e.settings = settings
+	if settings := e.catalog.AppliedSettingsIndex(); e.starts == nil || e.settingsIndex != settings {
+		e.settingsIndex = settings
 		e.expiredUpTo = map[int64]uint64{}
 		e.sizes = map[uint32]uint64{}
 		e.starts = map[uint32]uint64{}
 		e.nextImportedCheck = map[uint32]int64{}
 	}
 	expired := e.expiredEntries(now)
-	for _, entries := range slices.SortedFunc(maps.Keys(expired), compareSpans) { // in a fixed order, for the simulator
+	for _, entries := range slices.SortedFunc(maps.Keys(expired), compareIndexRanges) { // in a fixed order, for the simulator
 		if err := e.expireOld(entries, expired[entries]); err != nil {
 			return err
 		}
@@ -157,8 +157,8 @@ func (e *expiry) pendingStarts(currentStart func(partition uint32) (start uint64
 // times (in milliseconds) to which it applies. For example, entries 101 to 200 may have just become a day old, and
 // entries 901 to 950 an hour old. Ages are approximate, so similar retention times often get the same range, which the
 // caller then scans only once.
-func (e *expiry) expiredEntries(now int64) map[span][]int64 {
-	expired, old := map[span][]int64{}, map[int64]uint64{}
+func (e *expiry) expiredEntries(now int64) map[indexRange][]int64 {
+	expired, old := map[indexRange][]int64{}, map[int64]uint64{}
 	for _, p := range e.catalog.Policies() {
 		age := e.millis(&p)
 		if age < 0 {
@@ -166,7 +166,7 @@ func (e *expiry) expiredEntries(now int64) map[span][]int64 {
 		}
 		// The range runs from the end of the last check to the newest entry that has reached this age.
 		old[age] = e.expiredUpTo[age]
-		if entries := (span{old[age], e.catalog.Clock().OlderThan(now, age)}); entries.last > entries.before {
+		if entries := (indexRange{old[age], e.catalog.Clock().LastIndexOlderThan(now, age)}); entries.lastIndex > entries.prevIndex {
 			expired[entries] = append(expired[entries], age)
 		}
 	}
@@ -176,21 +176,21 @@ func (e *expiry) expiredEntries(now int64) map[span][]int64 {
 
 // expireOld applies retention.ms. The given range of log entries has outlived each retention time in ages. For each
 // partition with one of these times, expireOld moves the start offset in e.starts past its records in the range.
-func (e *expiry) expireOld(entries span, ages []int64) error {
+func (e *expiry) expireOld(entries indexRange, ages []int64) error {
 	slices.Sort(ages)
 	wanted := func(partition uint32) bool {
 		p, _, exists := e.catalog.Policy(partition)
 		_, found := slices.BinarySearch(ages, e.millis(&p))
 		return exists && found
 	}
-	err := e.log.PartitionEnds(entries.before, entries.last, wanted, func(partition uint32, end uint64) {
+	err := e.log.PartitionEnds(entries.prevIndex, entries.lastIndex, wanted, func(partition uint32, end uint64) {
 		e.starts[partition] = max(e.starts[partition], end)
 	})
 	if err != nil {
 		return err
 	}
 	for _, age := range ages {
-		e.expiredUpTo[age] = entries.last
+		e.expiredUpTo[age] = entries.lastIndex
 	}
 	return nil
 }

@@ -18,7 +18,7 @@ const manySegments = rowsPerRun / minSegmentRows
 // runInputs holds everything that determines what a run of the cleaner does, except for the time and the contents of
 // old segments. If two runs have equal inputs, the log is idle.
 type runInputs struct {
-	last, committed, sealed, applied, keep uint64 // entry indexes; rebuilding the metadata needs those from keep on
+	lastIndex, committedIndex, sealedIndex, appliedIndex, keepFromIndex uint64 // rebuilding the metadata needs the entries from keepFromIndex on
 
 	repaired   uint64            // grows with each repair of damage
 	segments   int               // number of segments in the log
@@ -40,17 +40,17 @@ func (c *Cleaner) inputs() runInputs {
 	m := c.log.Metrics()
 	sealed, _ := c.log.SealedBefore(math.MaxUint64)
 	return runInputs{
-		last:       m.LastIndex,
-		committed:  m.CommittedIndex,
-		sealed:     sealed.Last.Index,
-		applied:    c.catalog.Applied(),
-		keep:       c.log.State().Keep,
-		repaired:   m.Repaired,
-		segments:   m.Segments,
-		bytes:      m.EntryBytes,
-		lowOnSpace: c.lowOnSpace,
-		progress:   *c.progress.snapshot(),
-		durable:    c.catalog.Durable(),
+		lastIndex:      m.LastIndex,
+		committedIndex: m.CommittedIndex,
+		sealedIndex:    sealed.EndLogPos.Index,
+		appliedIndex:   c.catalog.AppliedIndex(),
+		keepFromIndex:  c.log.State().KeepFromIndex,
+		repaired:       m.Repaired,
+		segments:       m.Segments,
+		bytes:          m.EntryBytes,
+		lowOnSpace:     c.lowOnSpace,
+		progress:       *c.progress.snapshot(),
+		durable:        c.catalog.SavedCleaningState(),
 	}
 }
 
@@ -58,13 +58,13 @@ func (c *Cleaner) inputs() runInputs {
 // catalog (c.inputs) are the same as at the last run, and that no deadline is due. It then only scans the next few
 // segments for removable records, and does the full run after all if that scan finds a change.
 func (c *Cleaner) runUnlessIdle() error {
-	if len(c.inventory.known) <= manySegments {
+	if len(c.inventory.sealedStats) <= manySegments {
 		c.idle = idleState{}
 		return c.run()
 	}
 	now := c.inputs()
 	same := now == c.idle.inputs
-	if same && c.deadlines.clock < c.idle.until {
+	if same && c.deadlines.clockMillis < c.idle.until {
 		if changed, err := c.inventory.continuePass(c.idle.open); !changed || err != nil {
 			return err
 		}
@@ -81,58 +81,58 @@ func (c *Cleaner) runUnlessIdle() error {
 
 // hasWork reports whether the cleaner's last run has left unfinished work, so that the next run must not be skipped.
 func (c *Cleaner) hasWork() bool {
-	behind := c.watermarks.RequiredCompaction(c.progress.compacted()) > 0
+	behind := c.watermarks.MustCompactUpTo(c.progress.compacted()) > 0
 	return c.firstErr != nil ||
 		len(c.ledger.lagging) > 0 || // the compaction of a topic had to wait
 		c.rewriter.dueBytes > 0 || // segments were rewritten for a deadline, and more may follow
 		c.compactor.tombstones.waiting || // tombstones wait until all nodes have compacted past them
 		behind || // this node has compacted less than the cluster requires
-		c.Needs().Wanted > 0 // segments wait for the leader's permission to rewrite them
+		c.Needs().CleanUpToIndex > 0 // segments wait for the leader's permission to rewrite them
 }
 
 // nextWork returns until when the cleaner can rest if the log stays idle, in milliseconds on the clock of Options.Now.
 // That is the earliest time at which a timer is due, or a segment must be scanned again.
 func (c *Cleaner) nextWork() int64 {
 	// Three timers concern the whole log: for removing tombstones, compacting everything, and removing aborted batches.
-	first := earliest(timer{running: true, due: math.MaxInt64}, earliest(c.deadlines.tombstones, c.deadlines.fullCompaction))
+	first := earliest(timer{running: true, beginAt: math.MaxInt64}, earliest(c.deadlines.tombstoneTimer, c.deadlines.fullCompaction))
 	first = earliest(first, c.deadlines.abortedTimer)
-	// Each segment has timers for cleaning it (pending), and for getting the leader's permission to compact (release).
+	// Each segment has timers for cleaning it, and for getting the leader's permission to compact it.
 	for _, t := range c.deadlines.timers {
-		first = earliest(first, earliest(t.pending(), t.release))
+		first = earliest(first, earliest(t.earliestCleaning(), t.askPermission))
 	}
 	// Each segment must be scanned several times within the shortest segment.ms of its topics.
-	for entries, scanned := range c.inventory.known {
-		if t := c.deadlines.timers[entries.before]; t != nil && scanned.minSegmentMillis > 0 {
-			first.due = min(first.due, t.lastScannedAt+scanned.minSegmentMillis/scansPerBound)
+	for entries, scanned := range c.inventory.sealedStats {
+		if t := c.deadlines.timers[entries.prevIndex]; t != nil && scanned.minSegmentMillis > 0 {
+			first.beginAt = min(first.beginAt, t.lastScannedAt+scanned.minSegmentMillis/scansPerBound)
 		}
 	}
-	return first.due
+	return first.beginAt
 }
 
 // continuePass rescans the next few segments of an idle log. Successive calls make a pass through all segments. It
 // stops and reports true at a segment whose contents or deadlines have changed, because that segment may need cleaning.
 func (v *inventory) continuePass(unsealed []storage.Segment) (changed bool, err error) {
 	if v.sizes.counts == nil { // the previous pass is finished, so begin a new one
-		v.next = 0
+		v.scannedUpTo = 0
 		v.sizes.beginPass()
 	}
-	wake := v.deadlines.wake // when the cleaner next needs the leader to record the time
+	wake := v.deadlines.clockEntryAtMillis // when the cleaner next needs the leader to record the time
 	for rows := 0; rows < rowsPerRun; {
-		s, ok := v.log.SealedFrom(v.next + 1)
+		s, ok := v.log.SealedFrom(v.scannedUpTo + 1)
 		if !ok { // no sealed segment is left, so the pass ends with the unsealed ones
 			err := v.scanUnsealed(unsealed, true) // true: publish the partition sizes that the pass has measured
 			return v.firstErr != nil, err
 		}
 		// Scanning a segment updates its cleaning deadlines (timers). Remember the old ones, to detect a change.
 		t := v.deadlines.timersOf(&s)
-		pending, release := t.pending(), t.release
+		pending, release := t.earliestCleaning(), t.askPermission
 		scanned, err := v.scanSegment(&s, true, true) // s is sealed, and counts towards the partition sizes
 		if err != nil {
 			return false, err
 		}
-		old := v.known[spanOf(&s)]
-		v.known[spanOf(&s)], v.next = scanned, s.Last.Index
-		timersChanged := t.pending() != pending || t.release != release || v.deadlines.wake != wake
+		old := v.sealedStats[indexRangeOf(&s)]
+		v.sealedStats[indexRangeOf(&s)], v.scannedUpTo = scanned, s.EndLogPos.Index
+		timersChanged := t.earliestCleaning() != pending || t.askPermission != release || v.deadlines.clockEntryAtMillis != wake
 		if scanned != old || timersChanged || v.firstErr != nil {
 			return true, nil
 		}

@@ -44,7 +44,7 @@ func TestIdleLargeLog(t *testing.T) {
 	}
 	d.trim(partition, 1)
 	require.NoError(t, d.pass(time.Minute))
-	require.Greater(t, d.c.idle.until, d.c.deadlines.clock)
+	require.Greater(t, d.c.idle.until, d.c.deadlines.clockMillis)
 	require.Equal(t, uint64(1), (*d.c.sizes.measured.Load())[partition].Start)
 	require.True(t, d.has(secret))
 	require.NoError(t, d.pass(day-time.Hour))

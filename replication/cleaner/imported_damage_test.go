@@ -40,7 +40,7 @@ func (n *node) indexWithDamage(index uint64) storage.Entry {
 	n.log, err = storage.Open(n.dir, n.o)
 	require.NoError(n.t, err)
 	require.NoError(n.t, n.log.Commit(n.log.LastPosition().Index))
-	require.NoError(n.t, n.log.VisitRows(index, func(uint32, uint64, int) {}))
+	require.NoError(n.t, n.log.VisitBatchSizes(index, func(uint32, uint64, int) {}))
 	return found.Entry
 }
 

@@ -97,7 +97,7 @@ func TestTombstonesWaitForTheImport(t *testing.T) {
 	keptAfter := func(millis int64) bool {
 		for range 3 { // compact, raise the limit for tombstones, and remove them
 			n.fill(0, 20, 1)
-			n.allow(c.Progress().Compacted.Of(1))
+			n.allow(c.Progress().CompactedUpTo.Of(1))
 			require.NoError(t, c.Run())
 			n.now += millis / 3
 		}
@@ -119,7 +119,7 @@ func TestImportedObjectsExpireByTimestamp(t *testing.T) {
 			require.EqualValues(t, 11, n.startOf(c.ExpiredLocally(n.now)), "the local retention does not wait")
 		}
 		body, err := n.catalog.Encode(catalog.RecordObject(catalog.Object{Index: 2, Tiered: repository.Tiered{
-			TieredID: repository.TieredID{Partition: 1}, Reach: repository.Reach{End: 1, GlobalEnd: 1, MaxTime: stamp}, Size: 100, Blocks: 1,
+			TieredID: repository.TieredID{Partition: 1}, BatchSummary: repository.BatchSummary{End: 1, GlobalEnd: 1, MaxTime: stamp}, Size: 100, Blocks: 1,
 		}}), catalog.Leader{})
 		require.NoError(t, err)
 		n.append(storage.KindControl, body)

@@ -33,8 +33,8 @@ func TestRoundingDoesNotMakeSegmentDirty(t *testing.T) {
 		require.NoError(t, c.inventory.scan())
 		segments, err := c.inventory.segments(last)
 		require.NoError(t, err)
-		require.InDelta(t, segments[0].Bytes/3, segments[0].dead, 1)
-		from, to := chooseRun(segments, storage.MinSegmentBytes, false)
+		require.InDelta(t, segments[0].Bytes/3, segments[0].removableBytes, 1)
+		from, to := chooseSegments(segments, storage.MinSegmentBytes, false)
 		require.Equal(t, from, to, "the cleaner has chosen %+v", segments[0])
 		require.NoError(t, n.log.Close())
 	}

@@ -37,10 +37,10 @@ func (r Reason) needsRetry() bool { return r == Stuck || r == failed }
 // lag behind are listed. There may be any number of them, unlike in the report to the leader (watermark.Progress). The
 // maps are keyed by topic (watermark.Topic.ID).
 type ledger struct {
-	shared      uint64                    // the index of all topics that do not lag
-	lagging     map[uint32]*hold          // the index of each lagging topic, and why it lags
-	tombstones  map[uint32]tombstoneRange // the entries in which each topic may still have tombstones
-	newestSince uint64                    // the ledger knows all topics whose compaction was turned on up to this entry
+	sharedIndex       uint64                    // the index of all topics that do not lag
+	lagging           map[uint32]*laggingTopic  // the index of each lagging topic, and why it lags
+	tombstones        map[uint32]tombstoneRange // the entries in which each topic may still have tombstones
+	lastTurnedOnIndex uint64                    // the ledger knows all topics whose compaction was turned on up to this entry
 }
 
 // obstacle says at which log entry, and why, a compaction first had to skip records of a topic. It is zero if none were
@@ -51,39 +51,40 @@ type obstacle struct {
 	partition uint32
 }
 
-// hold describes a topic whose compaction lags behind the others, for example because of an open transaction.
-type hold struct {
-	obstacle         // the entry at which compaction first had to skip the topic's records, and why
-	compacted uint64 // entry index up to which the topic is compacted; at most that of the topics that do not lag
-	attempted uint64 // the entry index that the last compaction tried to reach
-	// timer holds the deadline for compacting the skipped records, which end at entry timedUpTo.
-	timer     timer
-	timedUpTo uint64
+// laggingTopic describes a topic whose compaction lags behind the others, for example because of an open transaction.
+type laggingTopic struct {
+	obstacle             // the entry at which compaction first had to skip the topic's records, and why
+	compactedUpTo uint64 // entry index up to which the topic is compacted; at most that of the topics that do not lag
+	attemptedUpTo uint64 // the entry index that the last compaction tried to reach
+	// timer holds the deadline for compacting the skipped records, which end at entry timerCoversUpTo.
+	timer           timer
+	timerCoversUpTo uint64
 }
 
 // newLedger returns a record of compaction progress in which all topics are compacted up to the same entry index.
 func newLedger(shared uint64) ledger {
-	return ledger{shared: shared, lagging: map[uint32]*hold{}, tombstones: map[uint32]tombstoneRange{}}
+	return ledger{sharedIndex: shared, lagging: map[uint32]*laggingTopic{}, tombstones: map[uint32]tombstoneRange{}}
 }
 
-// compacted returns the entry index up to which a topic is compacted. Only topics that lag behind have their own index.
-func (l *ledger) compacted(topic uint32) uint64 {
+// compactedUpTo returns the entry index up to which a topic is compacted. Only topics that lag behind have their own
+// index.
+func (l *ledger) compactedUpTo(topic uint32) uint64 {
 	if h := l.lagging[topic]; h != nil {
-		return h.compacted
+		return h.compactedUpTo
 	}
-	return l.shared
+	return l.sharedIndex
 }
 
 // resume begins to track a topic's compaction progress, as after a restart. All that is known is reportedIndex, up to
 // which the topic was last reported as compacted. So its tombstones are assumed to be anywhere in the compacted
 // entries.
 func (l *ledger) resume(t watermark.Topic, reportedIndex uint64) {
-	compacted := t.Resume(reportedIndex) // lower than reported if the topic's compaction was off at the time
-	if compacted < l.shared {            // the topic is behind the index that most topics share, so list it separately
-		l.lagging[t.ID] = &hold{obstacle: obstacle{reason: notDue}, compacted: compacted}
+	compacted := t.ResumeIndex(reportedIndex) // lower than reported if the topic's compaction was off at the time
+	if compacted < l.sharedIndex {            // the topic is behind the index that most topics share, so list it separately
+		l.lagging[t.ID] = &laggingTopic{obstacle: obstacle{reason: notDue}, compactedUpTo: compacted}
 	}
 	if t.Compact && compacted > 0 {
-		l.tombstones[t.ID] = tombstoneRange{oldest: 1, newest: compacted}
+		l.tombstones[t.ID] = tombstoneRange{firstIndex: 1, lastIndex: compacted}
 	}
 }
 
@@ -94,8 +95,8 @@ func (l *ledger) advance(topic uint32, index uint64) {
 	if h == nil {
 		return
 	}
-	h.compacted = max(h.compacted, index)
-	if h.compacted >= l.shared {
+	h.compactedUpTo = max(h.compactedUpTo, index)
+	if h.compactedUpTo >= l.sharedIndex {
 		delete(l.lagging, topic)
 	}
 }
@@ -109,7 +110,7 @@ func (l *ledger) progress(topics catalog.CompactionReader) (watermark.PerTopic, 
 		if err != nil {
 			return watermark.PerTopic{}, err
 		}
-		exceptions = append(exceptions, watermark.Exception{Topic: id, Index: t.Reportable(h.compacted)})
+		exceptions = append(exceptions, watermark.Exception{Topic: id, Index: t.IndexToReport(h.compactedUpTo)})
 	}
-	return watermark.NewPerTopic(l.shared, exceptions...), nil
+	return watermark.NewPerTopic(l.sharedIndex, exceptions...), nil
 }

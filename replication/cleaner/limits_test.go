@@ -35,7 +35,7 @@ func (n *node) keys(partition uint32) map[string]int {
 	n.t.Helper()
 	found := map[string]int{}
 	for _, s := range n.log.Sealed() {
-		require.NoError(n.t, n.log.ReadBatches(s.Last.Index, func(_ uint64, row batch.Row, body []byte) error {
+		require.NoError(n.t, n.log.ReadBatches(s.EndLogPos.Index, func(_ uint64, row batch.Row, body []byte) error {
 			if row.Partition != partition {
 				return nil
 			}
@@ -87,7 +87,7 @@ func TestHugeEntry(t *testing.T) {
 	n.allow(0)
 	c := n.smallCleaner(nil)
 	require.NoError(t, c.Run())
-	require.Greater(t, c.Progress().Compacted.Of(1), huge)
+	require.Greater(t, c.Progress().CompactedUpTo.Of(1), huge)
 	for _, partition := range partitions {
 		found := n.keys(partition)
 		require.Len(t, found, keys)
@@ -110,7 +110,7 @@ func TestLongKeys(t *testing.T) {
 	n.allow(0)
 	c := n.smallCleaner(nil)
 	require.NoError(t, c.Run())
-	require.GreaterOrEqual(t, c.Progress().Compacted.Of(1), last)
+	require.GreaterOrEqual(t, c.Progress().CompactedUpTo.Of(1), last)
 	found := n.keys(partition)
 	require.Equal(t, []int{3, 1, 1, 1}, []int{len(found), found[long+"0"], found[long+"1"], found[long+"2"]})
 	require.NoError(t, n.log.Close())
@@ -163,7 +163,7 @@ func TestLongCompactionPauses(t *testing.T) {
 				return nil
 			}, test.reserved...)
 			require.ErrorIs(t, c.Run(), errPaced)
-			require.Zero(t, c.Progress().Compacted.Of(hostile[len(hostile)-1]), "the compaction has not ended")
+			require.Zero(t, c.Progress().CompactedUpTo.Of(hostile[len(hostile)-1]), "the compaction has not ended")
 			require.NoError(t, n.log.Close())
 		})
 	}
@@ -220,13 +220,13 @@ func TestEntryCannotGrow(t *testing.T) {
 		for range 3 {
 			n.now++
 			n.fill(0, 50, 1)
-			n.allow(c.Progress().Compacted.Of(1))
+			n.allow(c.Progress().CompactedUpTo.Of(1))
 			c.o.Free = func() (int64, bool) { return 1 << 30, true } // so that little is worth a compaction
 			require.NoError(t, c.Run())
 		}
 	}
 	settle()
-	require.Greater(t, n.catalog.Reader().Watermarks().Tombstones.Of(1), large)
+	require.Greater(t, n.catalog.Reader().Watermarks().TombstoneLimit.Of(1), large)
 
 	n.put(grows, "a 3", []byte("new"))
 	deleted := n.put(stays, "b 3", nil)
@@ -235,9 +235,9 @@ func TestEntryCannotGrow(t *testing.T) {
 		require.Equal(t, 1, n.keys(grows)["a 3"])
 		require.Equal(t, 2, n.keys(stays)["b 3"], "the record and its tombstone")
 		require.Len(t, n.keys(stays), 7)
-		require.Equal(t, deleted-1, c.Progress().Compacted.Of(1),
+		require.Equal(t, deleted-1, c.Progress().CompactedUpTo.Of(1),
 			"below the cluster's limit, a node refuses requests to copy its log")
-		require.Greater(t, c.Progress().Compacted.Highest(), deleted, "other topics go on")
+		require.Greater(t, c.Progress().CompactedUpTo.Highest(), deleted, "other topics go on")
 		require.Equal(t, []SlowTopic{{"t", Stuck}}, c.Delay().Topics)
 		c = n.smallCleaner(nil) // as on a node that has copied the log
 	}
@@ -285,7 +285,7 @@ func TestManyRetentions(t *testing.T) {
 // A round that adds the keys of a finished entry again may never get beyond it, and one that skips keys leaves old
 // records.
 func TestNextRoundAddsOnlyMissingKeys(t *testing.T) {
-	a := processedKeys{low: 10, middle: 12, high: 15, partly: map[uint32]uint64{1: 7}}
+	a := processedKeys{segmentPrevIndex: 10, doneUpTo: 12, segmentLastIndex: 15, resumeOffsets: map[uint32]uint64{1: 7}}
 	for index, want := range map[uint64]uint64{10: 0, 11: none, 12: none, 13: 7, 14: 0, 15: 0, 16: none} {
 		require.Equal(t, want, a.firstUnprocessed(index, 1), index)
 	}

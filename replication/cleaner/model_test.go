@@ -130,10 +130,10 @@ func (m *model) read() map[uint32][]appended {
 	}
 	last := uint64(0)
 	for _, s := range m.log.Sealed() {
-		require.NoError(m.t, m.log.ReadBatches(s.Last.Index, visit))
-		last = s.Last.Index
+		require.NoError(m.t, m.log.ReadBatches(s.EndLogPos.Index, visit))
+		last = s.EndLogPos.Index
 	}
-	for _, p := range m.log.Starts() {
+	for _, p := range m.log.SegmentStarts() {
 		if p.Index >= last {
 			require.NoError(m.t, m.log.ReadBatches(p.Index+1, visit))
 		}
@@ -176,7 +176,7 @@ func (m *model) checkCompacted(partition uint32, all, got []appended) {
 	}
 	topic, err := m.catalog.Reader().Compaction().Partition(partition)
 	require.NoError(m.t, err)
-	compacted := topic.Resume(m.cleaner.Progress().Compacted.Of(topic.ID))
+	compacted := topic.ResumeIndex(m.cleaner.Progress().CompactedUpTo.Of(topic.ID))
 	for _, r := range got {
 		if r.Key == nil {
 			without--
@@ -210,7 +210,7 @@ func (m *model) checkFinishes() {
 	d.addClockEntry(0, 0)
 	require.NoError(m.t, d.pass(6*day))
 	d.rests()
-	m.allowed = m.catalog.Reader().Watermarks().Tombstones
+	m.allowed = m.catalog.Reader().Watermarks().TombstoneLimit
 	m.check()
 	for partition, records := range m.read() {
 		p, _, _ := m.catalog.Reader().Policy(partition)
@@ -304,9 +304,9 @@ func TestCompactRounds(t *testing.T) {
 		}
 		m.checkpoint()
 		m.settle()
-		m.addClockEntry(m.catalog.Keep()-1, 0)
+		m.addClockEntry(m.catalog.KeepFromIndex()-1, 0)
 		sealed := m.log.Sealed()
-		for m.cleaner.Progress().Compacted.Of(1) < sealed[len(sealed)-1].Last.Index-50 {
+		for m.cleaner.Progress().CompactedUpTo.Of(1) < sealed[len(sealed)-1].EndLogPos.Index-50 {
 			if err := m.cleaner.Run(); err != nil {
 				require.ErrorIs(t, err, errPaced)
 			}
@@ -339,9 +339,9 @@ func TestModel(t *testing.T) {
 					m.note(m.append(storage.KindBatches, m.body(parts...)), parts...)
 				case n < 70:
 					m.now += m.rng.Int64N(40)
-					tombstones := m.cleaner.Progress().Compacted
+					tombstones := m.cleaner.Progress().CompactedUpTo
 					m.allowed = m.allowed.Max(tombstones)
-					m.grant(min(m.catalog.Keep()-1, m.log.LastPosition().Index), tombstones)
+					m.grant(min(m.catalog.KeepFromIndex()-1, m.log.LastPosition().Index), tombstones)
 				case n < 75:
 					m.checkpoint()
 				case n < 80:

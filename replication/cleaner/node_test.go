@@ -55,7 +55,7 @@ func (n *node) openUpTo(committed uint64) {
 	}
 	require.NoError(n.t, n.log.Commit(min(last, committed)))
 	n.catalog.Commit(min(last, committed))
-	require.True(n.t, n.catalog.Reader().Complete())
+	require.True(n.t, n.catalog.Reader().FullyLoaded())
 	n.saveAll()
 }
 
@@ -91,7 +91,8 @@ func (n *node) checkpoint() {
 		body, last = n.catalog.CheckpointPart(first, 1000)
 		n.append(storage.KindControl, body)
 	}
-	require.NoError(n.t, n.log.SetState(storage.State{Shared: true, Topics: true, Keep: n.catalog.Keep()}))
+	require.NoError(n.t,
+		n.log.SetState(storage.State{Replicated: true, HasTopics: true, KeepFromIndex: n.catalog.KeepFromIndex()}))
 }
 
 // addClockEntry appends a clock entry. The log may be cleaned up to index clean, and tombstones up to index tombstones
@@ -103,7 +104,7 @@ func (n *node) addClockEntry(clean, tombstones uint64) {
 // grant is like mark with a limit for each topic.
 func (n *node) grant(clean uint64, tombstones watermark.PerTopic) {
 	n.t.Helper()
-	grant := watermark.Grant{Clean: clean, Tombstones: tombstones}
+	grant := watermark.Grant{CleanableUpTo: clean, TombstoneLimit: tombstones}
 	n.append(storage.KindControl, catalog.ClockEntry{Earliest: n.now, Latest: n.now, Grant: grant}.Encode())
 	n.saveAll()
 }
@@ -116,10 +117,10 @@ func compactedTo(index uint64) watermark.Ceiling {
 // saveAll pretends that the node has saved every raise and every compaction, so that only the cleaner's own progress
 // keeps tombstones.
 func (n *node) saveAll() {
-	s := n.catalog.Reader().Durable()
-	s.UsedRaise = math.MaxUint64
-	s.Compacted = watermark.NewPerTopic(math.MaxUint64)
-	n.catalog.SetDurable(s)
+	s := n.catalog.Reader().SavedCleaningState()
+	s.UsedLimitVersion = math.MaxUint64
+	s.CompactedUpTo = watermark.NewPerTopic(math.MaxUint64)
+	n.catalog.SetSavedCleaningState(s)
 }
 
 // part is a batch of a partition.
@@ -146,7 +147,7 @@ func (n *node) body(parts ...part) []byte {
 		}
 		end, ok := ends[p.partition]
 		if !ok {
-			end, err = n.catalog.End(p.partition)
+			end, err = n.catalog.EndOffset(p.partition)
 			require.NoError(n.t, err)
 		}
 		b := bodies[at:]

@@ -12,16 +12,16 @@ import (
 // obsolete records which records of one segment compaction will remove. It lists the batches that compaction has read,
 // in log order, and has one bit for each of their records.
 type obsolete struct {
-	batches  []examinedBatch
-	bits     []uint64        // for each record of the batches, whether it is obsolete
-	records  uint32          // number of records of the batches
-	count    int             // number of obsolete records
-	next     int             // the batch at which selectRecords continues its search
-	headroom []entryHeadroom // how much each log entry may grow when its batches are compressed again
+	batches     []examinedBatch
+	bits        []uint64        // for each record of the batches, whether it is obsolete
+	records     uint32          // number of records of the batches
+	numObsolete int             // number of obsolete records
+	nextBatch   int             // the batch at which selectRecords continues its search
+	headroom    []entryHeadroom // how much each log entry may grow when its batches are compressed again
 
-	keep  []bool // for each record of the current batch, whether it stays
-	plain []byte // buffer for a batch without compression
-	zip   []byte // buffer for a batch that was compressed again
+	keep         []bool // for each record of the current batch, whether it stays
+	decompressed []byte // buffer for a batch without compression
+	recompressed []byte // buffer for a batch that was compressed again
 }
 
 // examinedBatch identifies a batch that compaction has read, so that it can be found again when the segment is
@@ -47,13 +47,13 @@ var errChanged = errors.New("the segment was replaced while it was compacted")
 // reset forgets which records of a segment compaction will remove, but keeps the memory for the next segment.
 func (o *obsolete) reset() {
 	o.batches, o.bits, o.headroom = o.batches[:0], o.bits[:0], o.headroom[:0]
-	o.records, o.count, o.next = 0, 0, 0
+	o.records, o.numObsolete, o.nextBatch = 0, 0, 0
 }
 
-// measure tracks how many bytes each log entry may grow by when it is rewritten, without exceeding the size limit. An
-// entry's headroom starts at that limit. Each call subtracts one batch of the given size from the entry with this
-// index. The caller must pass every batch of the segment, in order.
-func (o *obsolete) measure(index uint64, size int) {
+// subtractHeadroom tracks how many bytes each log entry may grow by when it is rewritten, without exceeding the size
+// limit. An entry's headroom starts at that limit. Each call subtracts one batch of the given size from the entry with
+// this index. The caller must pass every batch of the segment, in order.
+func (o *obsolete) subtractHeadroom(index uint64, size int) {
 	if n := len(o.headroom); n == 0 || o.headroom[n-1].index != index {
 		o.headroom = append(o.headroom, entryHeadroom{index, storage.MaxBatchBytes})
 	}
@@ -61,9 +61,9 @@ func (o *obsolete) measure(index uint64, size int) {
 	o.headroom[len(o.headroom)-1].bytes -= size + batch.TableBytes(2)
 }
 
-// grow reserves n more bytes in the log entry with this index, for a batch that became longer when the cleaner
-// compressed it again. It returns false if the entry would become too large.
-func (o *obsolete) grow(index uint64, n int) bool {
+// reserveHeadroom reserves n more bytes in the log entry with this index, for a batch that became longer when the
+// cleaner compressed it again. It returns false if the entry would become too large.
+func (o *obsolete) reserveHeadroom(index uint64, n int) bool {
 	if n <= 0 {
 		return true
 	}
@@ -95,16 +95,16 @@ func (o *obsolete) add(index uint64, row batch.Row, records int32) (first uint32
 	return first
 }
 
-// mark flags the record with this number in the segment for removal.
-func (o *obsolete) mark(record uint32) {
-	if !o.has(record) {
+// markObsolete flags the record with this number in the segment for removal.
+func (o *obsolete) markObsolete(record uint32) {
+	if !o.isObsolete(record) {
 		o.bits[record/64] |= 1 << (record % 64)
-		o.count++
+		o.numObsolete++
 	}
 }
 
-// has reports whether the record with this number in the segment is marked for removal.
-func (o *obsolete) has(record uint32) bool { return o.bits[record/64]>>(record%64)&1 != 0 }
+// isObsolete reports whether the record with this number in the segment is marked for removal.
+func (o *obsolete) isObsolete(record uint32) bool { return o.bits[record/64]>>(record%64)&1 != 0 }
 
 // selectRecords decides which records of a batch survive compaction. Compaction first reads a segment and marks its
 // obsolete records in o. Then it rewrites the segment, and calls selectRecords for each batch that still exists, in
@@ -112,10 +112,10 @@ func (o *obsolete) has(record uint32) bool { return o.bits[record/64]>>(record%6
 // was not read in the first step, or is already rewritten, o.keep is empty and the result is nil.
 func (o *obsolete) selectRecords(index uint64, row batch.Row) (*examinedBatch, error) {
 	o.keep = o.keep[:0]
-	for o.next < len(o.batches) && o.batches[o.next].index < index {
-		o.next++
+	for o.nextBatch < len(o.batches) && o.batches[o.nextBatch].index < index {
+		o.nextBatch++
 	}
-	for i := o.next; i < len(o.batches) && o.batches[i].index == index; i++ {
+	for i := o.nextBatch; i < len(o.batches) && o.batches[i].index == index; i++ {
 		e := &o.batches[i]
 		if e.partition != row.Partition || e.offset != row.Offset || e.rewritten {
 			continue
@@ -123,32 +123,32 @@ func (o *obsolete) selectRecords(index uint64, row batch.Row) (*examinedBatch, e
 		if e.checksum != row.Checksum {
 			return nil, errChanged
 		}
-		o.next = i + 1
+		o.nextBatch = i + 1
 		// Records are numbered across the segment, so this batch's records end where those of the next batch begin.
 		end := o.records
-		if o.next < len(o.batches) {
-			end = o.batches[o.next].first
+		if o.nextBatch < len(o.batches) {
+			end = o.batches[o.nextBatch].first
 		}
 		for record := e.first; record < end; record++ {
-			o.keep = append(o.keep, !o.has(record))
+			o.keep = append(o.keep, !o.isObsolete(record))
 		}
 		return e, nil
 	}
 	return nil, nil
 }
 
-// open returns a reader for the records of a batch, and the batch's uncompressed length. The reader is valid until the
-// next call of open or filterBatch.
-func (o *obsolete) open(row batch.Row, body []byte) (batch.Reader, int, error) {
+// openBatch returns a reader for the records of a batch, and the batch's uncompressed length. The reader is valid until
+// the next call of open or filterBatch.
+func (o *obsolete) openBatch(row batch.Row, body []byte) (batch.Reader, int, error) {
 	b, err := batch.NewReader(body, row.Offset)
 	if !errors.Is(err, batch.ErrCompressed) {
 		return b, len(body), err
 	}
-	if o.plain, err = batch.Decompress(o.plain[:0], body, storage.MaxDecompressedBytes); err != nil {
+	if o.decompressed, err = batch.Decompress(o.decompressed[:0], body, storage.MaxDecompressedBytes); err != nil {
 		return b, 0, err
 	}
-	b, err = batch.NewReader(o.plain, row.Offset)
-	return b, len(o.plain), err
+	b, err = batch.NewReader(o.decompressed, row.Offset)
+	return b, len(o.decompressed), err
 }
 
 // filterBatch returns the batch with only the records for which o.keep is true, compressed with the same codec. The
@@ -159,12 +159,12 @@ func (o *obsolete) filterBatch(body []byte) ([]byte, error) {
 	if err != nil {
 		return nil, err
 	}
-	if o.plain, err = batch.Decompress(o.plain[:0], body, storage.MaxDecompressedBytes); err != nil {
+	if o.decompressed, err = batch.Decompress(o.decompressed[:0], body, storage.MaxDecompressedBytes); err != nil {
 		return nil, err
 	}
-	if o.plain, err = batch.Retain(o.plain[:0], o.plain, o.keep); err != nil || h.Codec() == batch.CodecNone {
-		return o.plain, err
+	if o.decompressed, err = batch.Retain(o.decompressed[:0], o.decompressed, o.keep); err != nil || h.Codec() == batch.CodecNone {
+		return o.decompressed, err
 	}
-	o.zip, err = batch.Compress(o.zip[:0], o.plain, h.Codec())
-	return o.zip, err
+	o.recompressed, err = batch.Compress(o.recompressed[:0], o.decompressed, h.Codec())
+	return o.recompressed, err
 }

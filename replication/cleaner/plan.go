@@ -11,35 +11,37 @@ type segment struct {
 	storage.Segment
 	// content estimates how many bytes a rewrite would keep, and how many it would free. The two numbers include the
 	// entries' headers, so they add up to the size of the segment.
-	content
+	segmentStats
 	failed bool // cleaning it has failed in the cleaner's current run
 	due    bool // a deadline requires erasing its removed records now
 	pinned bool // a paused compaction forbids merging it, or any segment before it
 }
 
-// content is the result of scanning a segment.
-type content struct {
-	live, dead         int64 // bytes that readers still need, and bytes that a rewrite would free
-	hasCompactedTopics bool  // it has batches of compacted topics
-	batches            int
-	minSegmentMillis   int64 // the shortest effective segment.ms of its topics, or 0 if that is unknown
+// segmentStats is the result of scanning a segment.
+type segmentStats struct {
+	liveBytes, removableBytes int64 // bytes that readers still need, and bytes that a rewrite would free
+	hasCompactedTopics        bool  // it has batches of compacted topics
+	batches                   int
+	minSegmentMillis          int64 // the shortest effective segment.ms of its topics, or 0 if that is unknown
 }
 
 // maxRewriteSegments limits the input of one rewrite to the size of this many full segments. The old segments stay on
 // disk until the rewrite ends, and an interrupted rewrite must start over, so it should not take too long.
 const maxRewriteSegments = 16
 
-// chooseRun picks the adjacent segments to rewrite next, as segments[from:to]. They will become one segment of at most
-// maxBytes. The range is empty if no rewrite is worthwhile.
+// chooseSegments picks the adjacent segments to rewrite next, as segments[from:to]. They will become one segment of at
+// most maxBytes. The range is empty if no rewrite is worthwhile.
 //
-// A segment is worth rewriting if its removable (dead) bytes exceed half of its needed (live) bytes. So the log takes
+// A segment is worth rewriting if its removable bytes exceed half of its live bytes. So the log takes
 // at most 1.5 times its live size, and at most two bytes are written for each one freed. If disk space is short, any
-// dead byte is enough. A segment whose deadline is near is always rewritten.
-func chooseRun(segments []segment, maxBytes int64, lowOnSpace bool) (from, to int) {
-	dirty := func(s *segment) bool { return s.due || s.dead > s.live/2 || lowOnSpace && s.dead > 0 }
+// removable byte is enough. A segment whose deadline is near is always rewritten.
+func chooseSegments(segments []segment, maxBytes int64, lowOnSpace bool) (from, to int) {
+	dirty := func(s *segment) bool {
+		return s.due || s.removableBytes > s.liveBytes/2 || lowOnSpace && s.removableBytes > 0
+	}
 	for i := range segments {
 		if dirty(&segments[i]) {
-			if to := extendRun(segments, i, maxBytes, dirty); to > i {
+			if to := mergeableEnd(segments, i, maxBytes, dirty); to > i {
 				return i, to
 			}
 		}
@@ -47,11 +49,11 @@ func chooseRun(segments []segment, maxBytes int64, lowOnSpace bool) (from, to in
 	// Otherwise merge small segments, but only if the result is at least twice as large as the largest of them. Each
 	// merge then doubles the size of a record's segment, so no record is copied more than about 10 times.
 	for i := range segments {
-		end := extendRun(segments, i, maxBytes, func(*segment) bool { return true })
+		end := mergeableEnd(segments, i, maxBytes, func(*segment) bool { return true })
 		var live, largest int64
 		for k := i; k < end; k++ {
-			live += segments[k].live
-			largest = max(largest, segments[k].live)
+			live += segments[k].liveBytes
+			largest = max(largest, segments[k].liveBytes)
 			if k > i && live >= 2*largest {
 				to = k + 1
 			}
@@ -63,17 +65,17 @@ func chooseRun(segments []segment, maxBytes int64, lowOnSpace bool) (from, to in
 	return 0, 0
 }
 
-// extendRun returns the end of the longest range segments[from:to] whose segments all satisfy the predicate, and can be
-// merged into one segment of at most maxBytes.
-func extendRun(segments []segment, from int, maxBytes int64, wanted func(*segment) bool) (to int) {
+// mergeableEnd returns the end of the longest range segments[from:to] whose segments all satisfy the predicate, and can
+// be merged into one segment of at most maxBytes.
+func mergeableEnd(segments []segment, from int, maxBytes int64, wanted func(*segment) bool) (to int) {
 	var live, all int64 // the bytes that the merge would write, and those that it would read
-	first := segments[from].Before
+	first := segments[from].StartLogPos
 	for to = from; to < len(segments); to++ {
 		s := &segments[to]
-		live += s.live
+		live += s.liveBytes
 		all += s.Bytes
 		// The offsets and the indexes within one segment must each span at most 32 bits.
-		if s.failed || !wanted(s) || max(s.Last.Offset-first.Offset, s.Last.Index-first.Index) > math.MaxUint32 {
+		if s.failed || !wanted(s) || max(s.EndLogPos.Offset-first.Offset, s.EndLogPos.Index-first.Index) > math.MaxUint32 {
 			break
 		}
 		// The first segment is always allowed. Add no more if a paused compaction forbids merging (pinned), or if the

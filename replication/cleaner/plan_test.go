@@ -42,15 +42,15 @@ func TestChoose(t *testing.T) {
 					for _, g := range groups[i] {
 						c.Bytes += g.bytes
 						if g.end > now {
-							c.live += g.bytes
+							c.liveBytes += g.bytes
 						}
 					}
-					c.dead = c.Bytes - c.live
-					c.Before, c.Last = storage.Position{Index: before, Offset: before}, storage.Position{Index: indexes[i], Offset: indexes[i]}
+					c.removableBytes = c.Bytes - c.liveBytes
+					c.StartLogPos, c.EndLogPos = storage.Position{Index: before, Offset: before}, storage.Position{Index: indexes[i], Offset: indexes[i]}
 					before = indexes[i]
-					total, live = total+c.Bytes, live+c.live
+					total, live = total+c.Bytes, live+c.liveBytes
 				}
-				from, to := chooseRun(segments, size, false)
+				from, to := chooseSegments(segments, size, false)
 				if from == to {
 					break
 				}
@@ -81,15 +81,15 @@ func TestChoose(t *testing.T) {
 func TestChooseUrgent(t *testing.T) {
 	segments := make([]segment, 3)
 	for i := range segments {
-		segments[i].Before.Index, segments[i].Last.Index = uint64(i), uint64(i+1)
-		segments[i].Bytes, segments[i].live = 1000, 1000
+		segments[i].StartLogPos.Index, segments[i].EndLogPos.Index = uint64(i), uint64(i+1)
+		segments[i].Bytes, segments[i].liveBytes = 1000, 1000
 	}
-	segments[1].live, segments[1].dead = 900, 100
-	from, to := chooseRun(segments, 1000, false)
+	segments[1].liveBytes, segments[1].removableBytes = 900, 100
+	from, to := chooseSegments(segments, 1000, false)
 	require.Equal(t, from, to)
-	from, to = chooseRun(segments, 1000, true)
+	from, to = chooseSegments(segments, 1000, true)
 	require.Equal(t, []int{1, 2}, []int{from, to})
 	segments[1].failed = true
-	from, to = chooseRun(segments, 1000, true)
+	from, to = chooseSegments(segments, 1000, true)
 	require.Equal(t, from, to)
 }

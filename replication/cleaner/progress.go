@@ -24,7 +24,7 @@ func (p *progress) snapshot() *watermark.Tracker {
 func (p *progress) compacted() watermark.PerTopic {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	return p.tracker.Progress().Compacted
+	return p.tracker.Progress().CompactedUpTo
 }
 
 // beginCompaction is called when a compaction starts. It reports whether this node has replaced entries with another
@@ -50,19 +50,19 @@ func (p *progress) advancePurge(purge watermark.Purge) bool {
 	return p.tracker.AdvancePurge(purge)
 }
 
-// Progress returns the entry indexes up to which the log is compacted (Compacted), and free of aborted batches
-// (Purged). Compacted advances even if no topic uses compaction. Purged advances only while there are aborted
-// transactions to remove, and returns to 0 after a restart or [Cleaner.Replaced].
+// Progress returns the entry indexes up to which the log is compacted, and free of aborted batches. CompactedUpTo
+// advances even if no topic uses compaction. AbortsPurgedUpTo advances only while there are aborted transactions to
+// remove, and returns to 0 after a restart or [Cleaner.NoteEntriesReplaced].
 func (c *Cleaner) Progress() watermark.Progress { return c.progress.snapshot().Progress() }
 
-// Replaced tells the cleaner that entries were replaced with copies from another node, which may have compacted less.
-// The cleaner lowers its compaction progress to ceiling, and will compact the rest again. The zero ceiling has no
-// effect.
-func (c *Cleaner) Replaced(ceiling watermark.Ceiling) {
+// NoteEntriesReplaced tells the cleaner that entries were replaced with copies from another node, which may have
+// compacted less. The cleaner lowers its compaction progress to ceiling, and will compact the rest again. The zero
+// ceiling has no effect.
+func (c *Cleaner) NoteEntriesReplaced(ceiling watermark.Ceiling) {
 	if ceiling == (watermark.Ceiling{}) { // the usual case on the append path, which must not wait for the lock
 		return
 	}
 	c.progress.mu.Lock()
 	defer c.progress.mu.Unlock()
-	c.progress.tracker.Replaced(ceiling)
+	c.progress.tracker.NoteEntriesReplaced(ceiling)
 }

@@ -28,7 +28,7 @@ func deletedKey(t *testing.T) (n *node, partition uint32, old, tombstone uint64)
 func TestReplacedAfterLook(t *testing.T) {
 	n, partition, old, tombstone := deletedKey(t)
 	n.allow(0)
-	stored, lease, err := n.log.ReadStored(0, n.log.Sealed()[0].Last.Index, math.MaxInt)
+	stored, lease, err := n.log.ReadStored(0, n.log.Sealed()[0].EndLogPos.Index, math.MaxInt)
 	require.NoError(t, err)
 	stored.Bytes = slices.Clone(stored.Bytes)
 	lease.Release()
@@ -39,12 +39,12 @@ func TestReplacedAfterLook(t *testing.T) {
 	w, s, err := n.log.Replace(old)
 	require.NoError(t, err)
 	require.NoError(t, w.Add(&stored))
-	require.NoError(t, w.Finish(s.Last))
-	c.Replaced(compactedTo(s.Last.Index))
+	require.NoError(t, w.Finish(s.EndLogPos))
+	c.NoteEntriesReplaced(compactedTo(s.EndLogPos.Index))
 	require.NoError(t, c.compactor.compact(c.cleanableIndex())) // as in a call of Run that has begun before
-	require.Less(t, c.Progress().Compacted.Of(1), tombstone)
+	require.Less(t, c.Progress().CompactedUpTo.Of(1), tombstone)
 	require.NoError(t, c.Run())
-	require.Greater(t, c.Progress().Compacted.Of(1), tombstone)
+	require.Greater(t, c.Progress().CompactedUpTo.Of(1), tombstone)
 	require.Equal(t, 1, n.keys(partition)["k"])
 }
 
@@ -67,7 +67,7 @@ func TestCatalogResetInRun(t *testing.T) {
 			c := New(o)
 			require.NoError(t, c.Run())
 			require.Equal(t, 2, n.keys(partition)["k"])
-			require.Less(t, c.Progress().Compacted.Of(1), tombstone)
+			require.Less(t, c.Progress().CompactedUpTo.Of(1), tombstone)
 		})
 	}
 }
@@ -82,15 +82,15 @@ func TestEarlierCatalog(t *testing.T) {
 	n.change(catalog.Alter, "u", 0, compact)
 	c := n.smallCleaner(nil)
 	require.NoError(t, c.Run())
-	saved := c.Progress().Compacted
+	saved := c.Progress().CompactedUpTo
 	require.NotZero(t, saved)
 	altered := n.log.LastPosition().Index
 
 	require.NoError(t, n.log.Close())
 	n.openUpTo(altered - 1)
-	c = New(Options{Log: n.log, Catalog: n.catalog.Reader(), Compacted: saved})
+	c = New(Options{Log: n.log, Catalog: n.catalog.Reader(), CompactedUpTo: saved})
 	require.NoError(t, c.Run())
-	require.Equal(t, saved, c.Progress().Compacted)
+	require.Equal(t, saved, c.Progress().CompactedUpTo)
 }
 
 // The lag rises when a compaction has read the tombstone, but has not reached the older record yet.
@@ -107,7 +107,7 @@ func TestLagRaisedDuringCompaction(t *testing.T) {
 	tombstone := n.put(partition, "k", nil)
 	n.allow(0)
 
-	o.Compacted = c.Progress().Compacted
+	o.CompactedUpTo = c.Progress().CompactedUpTo
 	o.Free = func() (int64, bool) { return 1 << 30, true } // so that little is worth a compaction
 	o.Pace = func(int) error {
 		n.change(catalog.Alter, "t", 0, setting(catalog.MinCompactionLagMillis, day))
@@ -115,8 +115,8 @@ func TestLagRaisedDuringCompaction(t *testing.T) {
 	}
 	c = New(o)
 	require.NoError(t, c.Run())
-	require.NotZero(t, n.catalog.Reader().AppliedSettings())
-	require.Greater(t, c.Progress().Compacted.Of(1), tombstone)
+	require.NotZero(t, n.catalog.Reader().AppliedSettingsIndex())
+	require.Greater(t, c.Progress().CompactedUpTo.Of(1), tombstone)
 	require.Equal(t, 1, n.keys(partition)["k"])
 	require.NoError(t, n.log.Close())
 }
@@ -129,7 +129,7 @@ func TestReturnedTombstoneGoes(t *testing.T) {
 	d.fill(0, 50, 1)
 	d.allow(0)
 	s := d.log.Sealed()[0]
-	stored, lease, err := d.log.ReadStored(0, s.Last.Index, math.MaxInt)
+	stored, lease, err := d.log.ReadStored(0, s.EndLogPos.Index, math.MaxInt)
 	require.NoError(t, err)
 	stored.Bytes = slices.Clone(stored.Bytes)
 	lease.Release()
@@ -138,8 +138,8 @@ func TestReturnedTombstoneGoes(t *testing.T) {
 
 	w, _, err := d.log.Replace(1)
 	require.NoError(t, err)
-	require.NoError(t, errors.Join(w.Add(&stored), w.Finish(s.Last)))
-	d.c.Replaced(compactedTo(s.Last.Index))
+	require.NoError(t, errors.Join(w.Add(&stored), w.Finish(s.EndLogPos)))
+	d.c.NoteEntriesReplaced(compactedTo(s.EndLogPos.Index))
 	require.True(t, d.has(secret))
 	d.rests()
 	require.False(t, d.has(secret))
@@ -161,7 +161,7 @@ func TestExceptionOfUnknownTopic(t *testing.T) {
 	d.openUpTo(beforeTopic)
 	d.restart()
 	require.NoError(t, d.c.Run())
-	require.Less(t, d.c.Progress().Compacted.Of(p), tombstone)
+	require.Less(t, d.c.Progress().CompactedUpTo.Of(p), tombstone)
 }
 
 // While compactions fail, held topics wait for the timer of the next attempt. A repair has removed the reason for that.
@@ -176,7 +176,7 @@ func TestRepairEndsWaitAfterFailure(t *testing.T) {
 	require.ErrorIs(t, d.c.Run(), storage.ErrCorrupt)
 
 	d.overwrite("BROKEN", "INTACT")
-	d.c.Replaced(watermark.NewCeiling(watermark.NewPerTopic(math.MaxUint64, watermark.Exception{Topic: p, Index: old})))
+	d.c.NoteEntriesReplaced(watermark.NewCeiling(watermark.NewPerTopic(math.MaxUint64, watermark.Exception{Topic: p, Index: old})))
 	require.NoError(t, d.c.compactor.updateLedger())
 	ready, err := d.c.compactor.resumableTopics()
 	require.NoError(t, err)

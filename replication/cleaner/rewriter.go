@@ -17,8 +17,8 @@ type rewriter struct {
 	deadlines *deadlines // says by when records must be removed
 	inventory *inventory // counts the removable bytes of each segment
 
-	dueBytes int64  // bytes of the segments that this cleaning cycle has rewritten to meet a deadline
-	pinned   uint64 // a paused compaction relies on the segments up to this entry index, so they must not be merged
+	dueBytes    int64  // bytes of the segments that this cleaning cycle has rewritten to meet a deadline
+	noMergeUpTo uint64 // a paused compaction relies on the segments up to this entry index, so they must not be merged
 }
 
 // rewrite rewrites and merges the segments up to maxIndex, leaving out unneeded records, until no further rewrite is
@@ -30,13 +30,13 @@ func (r *rewriter) rewrite(maxIndex uint64) error {
 			return err
 		}
 		r.markDue(segments) // sets due in those that must be rewritten now to meet a deadline
-		// A paused compaction relies on the segment boundaries up to entry r.pinned, so these must not be merged.
+		// A paused compaction relies on the segment boundaries up to entry r.noMergeUpTo, so these must not be merged.
 		for i := range segments {
-			segments[i].pinned = segments[i].Last.Index <= r.pinned
+			segments[i].pinned = segments[i].EndLogPos.Index <= r.noMergeUpTo
 		}
 		free, _ := r.o.Free()
 		// The old segments stay until the new one is complete, so it may take only half of the free space.
-		from, to := chooseRun(segments, min(r.o.SegmentBytes, free/2), r.lowOnSpace)
+		from, to := chooseSegments(segments, min(r.o.SegmentBytes, free/2), r.lowOnSpace)
 		if from == to {
 			return nil
 		}
@@ -47,7 +47,7 @@ func (r *rewriter) rewrite(maxIndex uint64) error {
 		}
 		for _, s := range segments[from:to] {
 			if failed {
-				r.failed[s.Last.Index] = true
+				r.failed[s.EndLogPos.Index] = true
 			} else if s.due {
 				// Each cleaning cycle may rewrite only so many bytes for deadlines. Count a minimum for a tiny segment.
 				r.dueBytes += max(s.Bytes, r.o.SegmentBytes/maxRewriteSegments)
@@ -59,9 +59,9 @@ func (r *rewriter) rewrite(maxIndex uint64) error {
 // pin keeps the segments up to index from being merged until unpin is called, because a paused compaction relies on
 // where they begin and end.
 func (r *rewriter) pin(index uint64) (unpin func()) {
-	before := r.pinned
-	r.pinned = max(before, index)
-	return func() { r.pinned = before }
+	before := r.noMergeUpTo
+	r.noMergeUpTo = max(before, index)
+	return func() { r.noMergeUpTo = before }
 }
 
 // markDue sets the due flag of the segments to rewrite next. It chooses among those whose deleted records are due to be
@@ -76,14 +76,14 @@ func (r *rewriter) markDue(segments []segment) {
 	}
 	// The segments with the lowest rank are selected. math.MaxInt64 means that a segment is not due.
 	rank := func(s *segment) int64 {
-		switch t := r.deadlines.timers[s.Before.Index]; {
-		case t == nil || !t.erasure.isDue(r.deadlines.clock) || s.failed:
+		switch t := r.deadlines.timers[s.StartLogPos.Index]; {
+		case t == nil || !t.erasure.isDue(r.deadlines.clockMillis) || s.failed:
 			return math.MaxInt64
 		case r.dueBytes == 0: // the first choice in this cycle
-			return t.erasure.due
+			return t.erasure.beginAt
 		default:
-			// The time from due to deadline is half of segment.ms. Similar times get the same rank.
-			return int64(deadlineClass(max(t.erasure.deadline-t.erasure.due, 0)))
+			// The time from beginAt to deadline is half of segment.ms. Similar times get the same rank.
+			return int64(deadlineClass(max(t.erasure.deadline-t.erasure.beginAt, 0)))
 		}
 	}
 	lowest := int64(math.MaxInt64 - 1)
@@ -102,21 +102,21 @@ func (r *rewriter) removeBeginning(maxIndex uint64) error {
 	if err != nil {
 		return err
 	}
-	n := slices.IndexFunc(segments, func(s segment) bool { return s.live > 0 })
+	n := slices.IndexFunc(segments, func(s segment) bool { return s.liveBytes > 0 })
 	if n < 0 {
 		n = len(segments)
 	}
 	if n == 0 {
 		return nil
 	}
-	return r.log.TruncatePrefix(segments[n-1].Last.Index + 1)
+	return r.log.TruncatePrefix(segments[n-1].EndLogPos.Index + 1)
 }
 
 // rewriteRun replaces adjacent segments with one that has no records before the log start offsets of their partitions.
 func (r *rewriter) rewriteRun(old []segment) error {
 	var o obsolete // used only for its buffers
 	mayGrow, stuck := true, false
-	// r.clean drops whole batches. This filter handles a batch that has the log start offset in its middle.
+	// r.rewriteRange drops whole batches. This filter handles a batch that has the log start offset in its middle.
 	strip := func(_ uint64, row batch.Row, body []byte) ([]byte, error) {
 		_, start, exists := r.catalog.Policy(row.Partition)
 		if !exists || start <= row.Offset || start >= row.Offset+uint64(row.Count) {
@@ -130,14 +130,14 @@ func (r *rewriter) rewriteRun(old []segment) error {
 			stuck = true
 			return body, nil
 		}
-		return out, cmp.Or(err, r.throttle(len(o.plain)/decompressedPerPacedByte))
+		return out, cmp.Or(err, r.throttle(len(o.decompressed)/decompressedPerPacedByte))
 	}
-	after, last := old[0].Before.Index, old[len(old)-1].Last.Index
-	err := r.clean(after, last, strip)
+	after, last := old[0].StartLogPos.Index, old[len(old)-1].EndLogPos.Index
+	err := r.rewriteRange(after, last, strip)
 	// A batch can grow if its producer compressed it better. If it no longer fits, retry and leave such batches whole.
 	if errors.Is(err, storage.ErrTooLarge) {
 		mayGrow = false
-		err = r.clean(after, last, strip)
+		err = r.rewriteRange(after, last, strip)
 	}
 	if err == nil {
 		r.deadlines.mergeTimers(old, stuck)
@@ -145,16 +145,16 @@ func (r *rewriter) rewriteRun(old []segment) error {
 	return err
 }
 
-// clean rewrites the segments with the entries in (after, last] as one segment, without the batches that no reader
-// needs. retain may remove further records or batches.
-func (r *rewriter) clean(after, last uint64, retain storage.KeepFunc) error {
-	defer delete(r.inventory.known, span{after, last}) // the cached byte counts will be out of date
+// rewriteRange rewrites the segments with the entries in (after, last] as one segment, without the batches that no
+// reader needs. retain may remove further records or batches.
+func (r *rewriter) rewriteRange(after, last uint64, retain storage.KeepFunc) error {
+	defer delete(r.inventory.sealedStats, indexRange{after, last}) // the cached byte counts will be out of date
 	return r.log.Clean(after, last, func(index uint64, row batch.Row, body []byte) ([]byte, error) {
 		out, err := retain(index, row, body)
 		if err != nil {
 			return nil, err
 		}
-		if fate, _ := r.judge(row, body); fate == unneeded { // after an error, the batch stays
+		if fate, _ := r.classifyBatch(row, body); fate == unneeded { // after an error, the batch stays
 			out = nil
 		}
 		return out, r.throttle(len(body) + len(out))

@@ -12,26 +12,27 @@ import (
 )
 
 // processedKeys says where a compaction continues when its keys did not fit into memory in one pass. Compaction visits
-// the segments from newest to oldest, but reads each one forwards. Memory ran out in the segment with the entries (low,
-// high]. So the finished entries are (low, middle] in that segment, and all entries after high.
+// the segments from newest to oldest, but reads each one forwards. Memory ran out in the segment with the entries
+// (segmentPrevIndex, segmentLastIndex]. So that segment is finished up to entry doneUpTo, and all later segments are
+// finished.
 type processedKeys struct {
-	low, middle, high uint64
-	// partly is set if entry middle+1 is partly finished. It has each partition's first unfinished offset in that
-	// entry.
-	partly map[uint32]uint64
+	segmentPrevIndex, doneUpTo, segmentLastIndex uint64
+	// resumeOffsets is set if entry doneUpTo+1 is partly finished. It has each partition's first unfinished offset in
+	// that entry.
+	resumeOffsets map[uint32]uint64
 }
 
 // firstUnprocessed is for a compaction that takes several passes, because its keys do not fit into memory. It returns
 // the partition's first offset, in the entry with this index, that no earlier pass has handled.
 //
 // Compaction takes the segments from newest to oldest, but reads each one forwards. The last pass stopped in the
-// segment with the entries (a.low, a.high], after finishing entry a.middle.
+// segment with the entries (a.segmentPrevIndex, a.segmentLastIndex], after finishing entry a.doneUpTo.
 func (a *processedKeys) firstUnprocessed(index uint64, partition uint32) uint64 {
 	switch {
-	case index > a.low && index <= a.middle || index > a.high:
+	case index > a.segmentPrevIndex && index <= a.doneUpTo || index > a.segmentLastIndex:
 		return none // the whole entry was handled, and this value is above all offsets
-	case index == a.middle+1: // the previous pass ran out of memory in this entry
-		return a.partly[partition]
+	case index == a.doneUpTo+1: // the previous pass ran out of memory in this entry
+		return a.resumeOffsets[partition]
 	}
 	return 0 // none of the entry was handled
 }
@@ -39,14 +40,14 @@ func (a *processedKeys) firstUnprocessed(index uint64, partition uint32) uint64 
 // round is one pass of a compaction through the segments, with as many keys as fit into memory.
 type round struct {
 	*compaction
-	table     *keyTable       // maps each record key to the position of its last record
-	withKeys  map[uint32]bool // the partitions that have keys in the table
-	topicKeys map[uint32]int  // the number of keys in the table, by topic
+	table             *keyTable       // maps each record key to the position of its last record
+	partitionsInTable map[uint32]bool // the partitions that have keys in the table
+	topicKeys         map[uint32]int  // the number of keys in the table, by topic
 
-	first         uint64            // index of the first entry whose keys were added to the table; 0: none yet
-	progress      map[uint32]uint64 // by partition: the offset up to which the keys of entry first were added
-	full          bool              // the table takes no more keys
-	nextProcessed processedKeys     // where the next round continues, if full is true
+	firstIndex    uint64            // index of the first entry whose keys were added to the table; 0: none yet
+	resumeOffsets map[uint32]uint64 // by partition: the offset up to which the keys of entry firstIndex were added
+	tableFull     bool              // the table takes no more keys
+	nextProcessed processedKeys     // where the next round continues, if tableFull is true
 
 	segment storage.Segment // the one that is being compacted
 	// partitionsToRead has a key for each partition that must be read in the segment. The value says whether it has
@@ -62,8 +63,8 @@ type round struct {
 func (r *round) run(segments []segment) error {
 	// This deliberate bug is active only in tests, which check that the simulator detects it.
 	if planted.Bug("uncommitted value kills") {
-		if starts := r.compactor.log.Starts(); len(starts) > 0 && starts[len(starts)-1].Index >= r.limit {
-			r.segment = storage.Segment{Before: starts[len(starts)-1], Last: r.compactor.log.LastPosition()}
+		if starts := r.compactor.log.SegmentStarts(); len(starts) > 0 && starts[len(starts)-1].Index >= r.maxIndex {
+			r.segment = storage.Segment{StartLogPos: starts[len(starts)-1], EndLogPos: r.compactor.log.LastPosition()}
 			_, _ = r.choosePartitions(), r.read()
 		}
 	}
@@ -80,14 +81,16 @@ func (r *round) run(segments []segment) error {
 			return err
 		}
 		if failed {
-			r.failedAt = min(r.failedAt, s.Before.Index+1)
+			r.firstFailedIndex = min(r.firstFailedIndex, s.StartLogPos.Index+1)
 		}
 	}
 	return nil
 }
 
 // segmentIsGone reports whether the current segment was deleted while the compaction was paused.
-func (r *round) segmentIsGone() bool { return r.segment.Last.Index <= r.compactor.log.Origin().Index }
+func (r *round) segmentIsGone() bool {
+	return r.segment.EndLogPos.Index <= r.compactor.log.Origin().Index
+}
 
 // compact finds the superseded records and expired tombstones in the current segment, and rewrites it without them.
 func (r *round) compact() error {
@@ -97,12 +100,12 @@ func (r *round) compact() error {
 	if err := r.read(); err != nil {
 		return err
 	}
-	// read has marked r.count records for removal, and r.retain drops them during the rewrite. If a background
+	// read has marked r.numObsolete records for removal, and r.retain drops them during the rewrite. If a background
 	// compaction is due for a pause halfway through, retain keeps the rest and sets r.postponed. After the pause, the
 	// loop rewrites the segment again from its beginning.
-	for r.count > 0 && !r.segmentIsGone() {
-		r.next, r.postponed = 0, false
-		err := r.compactor.rewriter.clean(r.segment.Before.Index, r.segment.Last.Index, r.retain)
+	for r.numObsolete > 0 && !r.segmentIsGone() {
+		r.nextBatch, r.postponed = 0, false
+		err := r.compactor.rewriter.rewriteRange(r.segment.StartLogPos.Index, r.segment.EndLogPos.Index, r.retain)
 		if err != nil || !r.postponed {
 			return err
 		}
@@ -114,9 +117,10 @@ func (r *round) compact() error {
 }
 
 // choosePartitions decides which partitions compaction must read in the current segment: those with uncompacted
-// records (hasNew), with old records that newer ones may replace (r.withKeys), or with tombstones that can be removed.
+// records (hasNew), with old records that newer ones may replace (r.partitionsInTable), or with tombstones that can be
+// removed.
 func (r *round) choosePartitions() error {
-	s, shared := &r.segment, r.compactor.ledger.shared
+	s, shared := &r.segment, r.compactor.ledger.sharedIndex
 	// List the segment's partitions, each with the last entry that may hold one of its batches. shared is the entry
 	// index up to which most topics are already compacted.
 	ends, err := r.partitionEnds(shared)
@@ -129,22 +133,22 @@ func (r *round) choosePartitions() error {
 		if err != nil {
 			return err
 		}
-		// An ordinary compaction adds each topic that needs compacting (Horizon > 0) when it first sees it. Very slow
-		// topics get a separate compaction in the background, which adds no others.
-		if r.topics[p.ID] == nil && p.Horizon() > 0 && !r.inBackground() {
+		// An ordinary compaction adds each topic that needs compacting (MayCompactUpTo > 0) when it first sees it. Very
+		// slow topics get a separate compaction in the background, which adds no others.
+		if r.topics[p.ID] == nil && p.MayCompactUpTo() > 0 && !r.inBackground() {
 			r.addTopic(&p)
 		}
 		t := r.topics[p.ID]
 		if t == nil {
 			continue
 		}
-		// admits is false if the uncompacted records must wait, for example for an open transaction.
-		hasNew := end.index > t.compacted && r.admits(&p, end.partition, max(s.Before.Index, t.compacted)+1)
+		// mayCompactEntry is false if the uncompacted records must wait, for example for an open transaction.
+		hasNew := end.index > t.compactedUpTo && r.mayCompactEntry(&p, end.partition, max(s.StartLogPos.Index, t.compactedUpTo)+1)
 		switch {
 		case t.skipReason.expensive() && t.hasRemovableTombstones(s):
 			// The topic takes too long for this compaction. Mark it as lagging, so that the background one handles it.
-			t.noteObstacle(obstacle{t.skipReason, t.compacted + 1, end.partition})
-		case t.skipReason == 0 && (hasNew || r.withKeys[end.partition] || t.hasRemovableTombstones(s)):
+			t.noteObstacle(obstacle{t.skipReason, t.compactedUpTo + 1, end.partition})
+		case t.skipReason == 0 && (hasNew || r.partitionsInTable[end.partition] || t.hasRemovableTombstones(s)):
 			r.partitionsToRead[end.partition] = hasNew
 		}
 	}
@@ -166,19 +170,19 @@ type partitionEnd struct {
 // its segment is merged with newer ones.
 func (r *round) partitionEnds(compactedIndex uint64) (ends []partitionEnd, err error) {
 	s, log := &r.segment, r.compactor.log
-	if compactedIndex <= s.Before.Index || compactedIndex > s.Last.Index {
-		compactedIndex = s.Last.Index
+	if compactedIndex <= s.StartLogPos.Index || compactedIndex > s.EndLogPos.Index {
+		compactedIndex = s.EndLogPos.Index
 	}
 	// First find the partitions with batches after compactedIndex. Then list all partitions from the segment's index.
 	later := map[uint32]uint64{}
 	all := func(uint32) bool { return true }
-	err = log.PartitionEnds(compactedIndex, s.Last.Index, all, func(partition uint32, _ uint64) {
-		later[partition] = s.Last.Index
+	err = log.PartitionEnds(compactedIndex, s.EndLogPos.Index, all, func(partition uint32, _ uint64) {
+		later[partition] = s.EndLogPos.Index
 	})
 	if err != nil {
 		return nil, err
 	}
-	err = log.VisitRows(s.Last.Index, func(partition uint32, _ uint64, _ int) {
+	err = log.VisitBatchSizes(s.EndLogPos.Index, func(partition uint32, _ uint64, _ int) {
 		if n := len(ends); n == 0 || ends[n-1].partition != partition {
 			ends = append(ends, partitionEnd{partition, max(compactedIndex, later[partition])})
 		}
@@ -189,9 +193,9 @@ func (r *round) partitionEnds(compactedIndex uint64) (ends []partitionEnd, err e
 // read reads the current segment, and marks the records that compaction will remove from the chosen partitions.
 func (r *round) read() error {
 	r.reset()
-	return r.compactor.log.ReadBatches(r.segment.Last.Index, func(index uint64, row batch.Row, body []byte) error {
+	return r.compactor.log.ReadBatches(r.segment.EndLogPos.Index, func(index uint64, row batch.Row, body []byte) error {
 		r.bytesSincePause += int64(len(body))
-		r.measure(index, len(body)) // tracks how much the entry may grow when it is rewritten
+		r.subtractHeadroom(index, len(body)) // tracks how much the entry may grow when it is rewritten
 		if _, chosen := r.partitionsToRead[row.Partition]; chosen {
 			if err := r.consider(index, row, body); err != nil {
 				return err
@@ -212,20 +216,20 @@ const maxRecords = 1 << 26
 // for each batch, so that a change of settings takes effect at once.
 func (r *round) consider(index uint64, row batch.Row, body []byte) error {
 	p, err := r.compactor.catalog.Compaction().Partition(row.Partition)
-	if err != nil || index > p.Horizon() { // the horizon is unlimited unless the topic's compaction is turned off
+	if err != nil || index > p.MayCompactUpTo() { // there is no limit unless the topic's compaction is turned off
 		return err
 	}
 	// fate says whether readers still need the batch. Ignore it if they do not (for example, it is aborted), or if this
 	// compaction leaves out its whole topic.
-	fate, err := r.compactor.judge(row, body)
+	fate, err := r.compactor.classifyBatch(row, body)
 	t := r.topics[p.ID]
 	if err != nil || fate == unneeded || t.skipReason != 0 {
 		return err
 	}
-	// admits makes records wait, for example for min.compaction.lag.ms. Ask it only about records that were never
-	// compacted. An older record must go if this compaction has seen a later one with its key, even if the lag has
-	// been raised since.
-	if index > t.compacted && !r.admits(&p, row.Partition, index) {
+	// mayCompactEntry makes records wait, for example for min.compaction.lag.ms. Ask it only about records that were
+	// never compacted. An older record must go if this compaction has seen a later one with its key, even if the lag
+	// has been raised since.
+	if index > t.compactedUpTo && !r.mayCompactEntry(&p, row.Partition, index) {
 		return nil
 	}
 	// Two deliberate bugs, only in test builds.
@@ -265,13 +269,13 @@ const decompressedPerPacedByte = 64
 // examine looks up the keys of one batch in the compaction's hash table, and marks superseded records and expired
 // tombstones for removal. index is the batch's log entry, and p describes its partition and topic.
 func (r *round) examine(index uint64, row batch.Row, p *catalog.Compactable, body []byte) error {
-	b, size, err := r.open(row, body)
+	b, size, err := r.openBatch(row, body)
 	if err != nil {
 		return err
 	}
 	t, keysBefore := r.topics[p.ID], r.table.count
 	// Tombstones must have been removable when the compaction began, and must still be under the current settings.
-	removable := index <= t.removable && index <= r.compactor.removable(p)
+	removable := index <= t.tombstoneLimit && index <= r.compactor.tombstonesRemovableUpTo(p)
 	// r.add gives each record a bit for the mark, and returns the first bit's number. The keys are read a few at a
 	// time.
 	err = r.eachGroup(&b, row.Partition, r.add(index, row, b.Header().Count), func() {
@@ -280,7 +284,7 @@ func (r *round) examine(index uint64, row batch.Row, p *catalog.Compactable, bod
 	})
 	if r.table.count > keysBefore {
 		// Remember which partitions and topics take space in the table.
-		r.withKeys[row.Partition] = true
+		r.partitionsInTable[row.Partition] = true
 		r.topicKeys[p.ID] += r.table.count - keysBefore
 	}
 	// Account for the cost of decompression, both to detect expensive topics and to throttle the cleaner.
@@ -332,12 +336,12 @@ func (r *round) lookUp(index uint64, partition uint32) {
 		k := &r.keys[i]
 		s := r.table.find(partition, k)
 		switch {
-		case s.index > r.segment.Last.Index: // a newer segment has the key
-			r.mark(k.record)
+		case s.index > r.segment.EndLogPos.Index: // a newer segment has the key
+			r.markObsolete(k.record)
 			continue
 		case s.index != 0: // an earlier record of this segment has the key
-			r.mark(s.record)
-		case k.offset < from || r.full: // the key was handled before, or must wait for the next round
+			r.markObsolete(s.record)
+		case k.offset < from || r.tableFull: // the key was handled before, or must wait for the next round
 			continue
 		default:
 			if s = r.insert(index, partition, k, s); s == nil {
@@ -353,24 +357,25 @@ func (r *round) lookUp(index uint64, partition uint32) {
 // table) must then handle the remaining keys, so insert notes where that round begins.
 func (r *round) insert(index uint64, partition uint32, k *keyedRecord, s *slot) *slot {
 	// A round normally begins at the start of an entry. But an entry with more keys than the table can hold would then
-	// never be finished. So for the round's first entry, r.first, r.progress tracks each partition's next offset.
-	if r.first == 0 {
-		r.first, r.progress = index, map[uint32]uint64{}
-		if index == r.processed.middle+1 { // the previous round stopped in this entry
-			maps.Copy(r.progress, r.processed.partly)
+	// never be finished. So for the round's first entry, r.firstIndex, r.resumeOffsets tracks each partition's next
+	// offset.
+	if r.firstIndex == 0 {
+		r.firstIndex, r.resumeOffsets = index, map[uint32]uint64{}
+		if index == r.processed.doneUpTo+1 { // the previous round stopped in this entry
+			maps.Copy(r.resumeOffsets, r.processed.resumeOffsets)
 		}
 	}
 	if s = r.table.insert(partition, k, s); s != nil {
-		if index == r.first {
-			r.progress[partition] = k.offset + 1
+		if index == r.firstIndex {
+			r.resumeOffsets[partition] = k.offset + 1
 		}
 		return s
 	}
-	r.full = true
-	// Of this segment's entries (low, high], those up to middle are finished.
-	r.nextProcessed = processedKeys{low: r.segment.Before.Index, middle: index - 1, high: r.segment.Last.Index}
-	if index == r.first {
-		r.nextProcessed.partly = r.progress
+	r.tableFull = true
+	// Of this segment's entries, those before the current one are finished.
+	r.nextProcessed = processedKeys{segmentPrevIndex: r.segment.StartLogPos.Index, doneUpTo: index - 1, segmentLastIndex: r.segment.EndLogPos.Index}
+	if index == r.firstIndex {
+		r.nextProcessed.resumeOffsets = r.resumeOffsets
 	}
 	return nil
 }
@@ -396,16 +401,18 @@ func (r *round) retain(index uint64, row batch.Row, body []byte) ([]byte, error)
 	}
 	e.rewritten = true
 	out, err := r.filterBatch(body)
-	// Count the decompressed batch, r.plain, towards the next pause and, at a discount, towards the limit on disk I/O.
-	r.bytesSincePause += int64(len(r.plain))
+	// Count the decompressed batch, r.decompressed, towards the next pause and, at a discount, towards the limit on
+	// disk I/O.
+	r.bytesSincePause += int64(len(r.decompressed))
 	if err == nil {
-		err = r.compactor.throttle(len(r.plain) / decompressedPerPacedByte)
+		err = r.compactor.throttle(len(r.decompressed) / decompressedPerPacedByte)
 	}
-	if err != nil || r.grow(index, len(out)-len(body)) {
+	if err != nil || r.reserveHeadroom(index, len(out)-len(body)) {
 		return out, err
 	}
-	// Even with fewer records, a batch can grow when it is compressed again. r.grow has found no room for that in the
-	// log entry, so the batch stays as it is. keepWhole makes sure that the tombstones for its keys stay too.
+	// Even with fewer records, a batch can grow when it is compressed again. r.reserveHeadroom has found no room for
+	// that in the log entry, so the batch stays as it is. keepWhole makes sure that the tombstones for its keys stay
+	// too.
 	return body, r.keepWhole(index, row, body, e.first)
 }
 
@@ -421,10 +428,10 @@ func (r *round) keepWhole(index uint64, row batch.Row, body []byte, firstRecord 
 		"cannot compact a batch: compressed again, it would be too large; later tombstones of its topic stay until it is gone",
 		"partition", row.Partition, "offset", row.Offset)
 	p, err := r.compactor.catalog.Compaction().Partition(row.Partition)
-	if err != nil || p.Horizon() == 0 { // 0 means that the topic no longer needs compaction
+	if err != nil || p.MayCompactUpTo() == 0 { // 0 means that the topic no longer needs compaction
 		return err
 	}
-	b, _, err := r.open(row, body)
+	b, _, err := r.openBatch(row, body)
 	if err != nil {
 		return err
 	}
@@ -435,11 +442,11 @@ func (r *round) keepWhole(index uint64, row batch.Row, body []byte, firstRecord 
 			s := r.table.find(row.Partition, k)
 			if s.index > index || s.index == index && s.record > k.record { // the key has a newer record
 				t.noteObstacle(obstacle{Stuck, s.index, row.Partition})
-			} else if r.has(k.record) {
+			} else if r.isObsolete(k.record) {
 				// The record was marked for removal, so it is an expired tombstone, and it has to stay too. An obstacle
-				// after this compaction's last entry (r.limit) reports the problem without holding back progress.
+				// after this compaction's last entry (r.maxIndex) reports the problem without holding back progress.
 				t.keptTombstones.add(index)
-				t.noteObstacle(obstacle{Stuck, r.limit + 1, row.Partition})
+				t.noteObstacle(obstacle{Stuck, r.maxIndex + 1, row.Partition})
 			}
 		}
 	})
@@ -451,9 +458,9 @@ func (r *round) markTombstones(t *topicWork, index uint64, removable bool) {
 	for i := range r.keys {
 		k := &r.keys[i]
 		switch {
-		case !k.tombstone || r.has(k.record): // not a tombstone, or already marked
+		case !k.tombstone || r.isObsolete(k.record): // not a tombstone, or already marked
 		case removable:
-			r.mark(k.record)
+			r.markObsolete(k.record)
 		default:
 			t.keptTombstones.add(index)
 		}

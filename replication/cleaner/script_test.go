@@ -55,7 +55,7 @@ func (d *timed) commands() script.Commands {
 		"advance":   silent(func(a args) { d.advance(a.Duration(0)) }), // without running the cleaner
 		"restart":   silent(func(args) { d.restart() }),
 		"crash":     silent(func(a args) { d.start(watermark.NewPerTopic(a.Number(0))) }), // restarts with this saved value
-		"replaced":  silent(func(a args) { d.c.Replaced(compactedTo(a.Number(0) - 1)) }),
+		"replaced":  silent(func(a args) { d.c.NoteEntriesReplaced(compactedTo(a.Number(0) - 1)) }),
 		"disk":      silent(func(a args) { d.setFull(a.Word(0) == "full") }),
 		"overwrite": silent(func(a args) { d.overwrite(a.Word(0), a.Word(1)) }),
 
@@ -66,8 +66,8 @@ func (d *timed) commands() script.Commands {
 		"has":         func(a args) any { return d.has(a.Word(0)) },
 		"records":     func(a args) any { return d.keys(d.partitionOf(a)) },
 		"last-index":  func(args) any { return d.log.LastPosition().Index },
-		"compacted":   func(args) any { return d.c.Progress().Compacted },
-		"forgettable": func(args) any { return d.catalog.EncodeForget(d.c.Progress().Purged) != nil }, // an aborted range
+		"compacted":   func(args) any { return d.c.Progress().CompactedUpTo },
+		"forgettable": func(args) any { return d.catalog.EncodeForgetAborts(d.c.Progress().AbortsPurgedUpTo) != nil }, // an aborted range
 		"delay": func(args) any {
 			delay := d.c.Delay()
 			delay.Err = cause(delay.Err)

@@ -58,7 +58,7 @@ func prorate(bytes, part, whole uint64) uint64 {
 // beginPass starts a new measurement of the partitions that may have shrunk through retention, compaction or tiering.
 func (s *sizes) beginPass() {
 	s.counts = map[uint32]*partitionCount{}
-	for _, partition := range s.catalog.Shrinking() {
+	for _, partition := range s.catalog.ShrinkingPartitions() {
 		if u, err := s.catalog.Usage(partition); err == nil {
 			u = localUsage(s.catalog, partition, u)
 			s.counts[partition] = &partitionCount{size: size{Usage: u}}

@@ -19,7 +19,7 @@ var errStuck = errors.New(
 // strip returns a batch without the records before startOffset, or nil if it has no others. The result is valid until
 // the next call of a method of o.
 func (o *obsolete) strip(row batch.Row, body []byte, startOffset uint64) ([]byte, error) {
-	b, _, err := o.open(row, body)
+	b, _, err := o.openBatch(row, body)
 	if err != nil {
 		return nil, err
 	}
@@ -44,8 +44,8 @@ func (o *obsolete) strip(row batch.Row, body []byte, startOffset uint64) ([]byte
 }
 
 // isStripped reports whether the batch b of partition number has no deleted records left to erase. For example, the
-// batch covers offsets 10 (b.offset) to 19, and the log start offset has moved to 15 (b.start). The result is true if
-// the batch has already been rewritten without records 10 to 14.
+// batch covers offsets 10 (b.baseOffset) to 19, and the log start offset has moved to 15 (b.logStartOffset). The result
+// is true if the batch has already been rewritten without records 10 to 14.
 func (v *inventory) isStripped(number uint32, b *straddlingBatch) bool {
 	if v.stripped[number] == b.straddle { // cached by an earlier call
 		return true
@@ -55,12 +55,12 @@ func (v *inventory) isStripped(number uint32, b *straddlingBatch) bool {
 		return false
 	}
 	reader := partition.Reader{Log: v.log, Catalog: v.catalog}
-	batches, lease, err := reader.Batches(nil, number, b.start, u.End, storage.Limit{Bytes: 1})
+	batches, lease, err := reader.Batches(nil, number, b.logStartOffset, u.End, storage.Limit{Bytes: 1})
 	if err != nil || len(batches) == 0 {
 		return false // the segment will then be rewritten, and that reports any error
 	}
 	defer lease.Release()
-	if batches[0].Offset != b.offset || !beginsAt(&batches[0], lease, b.start) {
+	if batches[0].Offset != b.baseOffset || !beginsAt(&batches[0], lease, b.logStartOffset) {
 		return false
 	}
 	v.stripped[number] = b.straddle
@@ -74,7 +74,7 @@ func beginsAt(b *storage.PartitionBatch, lease storage.Lease, startOffset uint64
 	if err != nil {
 		return false
 	}
-	records, _, err := new(obsolete).open(batch.Row{Offset: b.Offset}, body) // decompresses it if necessary
+	records, _, err := new(obsolete).openBatch(batch.Row{Offset: b.Offset}, body) // decompresses it if necessary
 	if err != nil {
 		return false
 	}

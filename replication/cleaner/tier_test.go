@@ -33,7 +33,7 @@ func tieredNode(t *testing.T) (n *node, c *Cleaner, batchBytes int64) {
 	batchBytes = int64(u.Bytes / 100)
 	for i := range uint64(3) {
 		body, err := n.catalog.Encode(catalog.RecordObject(catalog.Object{Index: indexes[2*i+1], Tiered: repository.Tiered{
-			TieredID: repository.TieredID{Partition: 1, First: 200 * i}, Reach: repository.Reach{End: 200*i + 200}, Size: 20 * batchBytes, Blocks: 1,
+			TieredID: repository.TieredID{Partition: 1, First: 200 * i}, BatchSummary: repository.BatchSummary{End: 200*i + 200}, Size: 20 * batchBytes, Blocks: 1,
 		}}), catalog.Leader{})
 		require.NoError(t, err)
 		n.append(storage.KindControl, body)
@@ -44,7 +44,7 @@ func tieredNode(t *testing.T) (n *node, c *Cleaner, batchBytes int64) {
 
 // removeTiered saves tiered, cleans the log, and returns the first offset that it still has of partition 1.
 func (n *node) removeTiered(c *Cleaner, tiered uint64) uint64 {
-	n.catalog.SetDurable(watermark.State{Tiered: tiered})
+	n.catalog.SetSavedCleaningState(watermark.State{TieredUpTo: tiered})
 	require.NoError(n.t, c.Run())
 	first, _, _, err := n.log.Locate(1, 0)
 	require.NoError(n.t, err)
@@ -64,7 +64,7 @@ func (n *node) startOf(starts []catalog.Start, err error) uint64 {
 func TestTieredBatchesLeave(t *testing.T) {
 	n, c, _ := tieredNode(t)
 	require.Zero(t, n.removeTiered(c, 0), "the node has not saved tiered")
-	first := n.removeTiered(c, n.catalog.Reader().Watermarks().Recorded)
+	first := n.removeTiered(c, n.catalog.Reader().Watermarks().LastUploadIndex)
 	require.Greater(t, first, uint64(400))
 	require.LessOrEqual(t, first, uint64(600))
 }
@@ -73,7 +73,7 @@ func TestObjectsExpireBySize(t *testing.T) {
 	for _, cleaned := range []bool{false, true} {
 		n, c, batchBytes := tieredNode(t)
 		if cleaned {
-			n.removeTiered(c, n.catalog.Reader().Watermarks().Recorded)
+			n.removeTiered(c, n.catalog.Reader().Watermarks().LastUploadIndex)
 		}
 		for batches := range int64(105) {
 			n.change(catalog.Alter, "a", 0, valueOf(catalog.RetentionBytes, (batches+1)*batchBytes))
@@ -88,7 +88,7 @@ func TestObjectsExpireBySize(t *testing.T) {
 
 func TestObjectsExpireByTime(t *testing.T) {
 	n, c, _ := tieredNode(t)
-	local := n.removeTiered(c, n.catalog.Reader().Watermarks().Recorded)
+	local := n.removeTiered(c, n.catalog.Reader().Watermarks().LastUploadIndex)
 	require.Zero(t, n.startOf(c.Expired(n.now+1e9)), "no retention")
 	n.change(catalog.Alter, "a", 0, valueOf(catalog.RetentionMillis, 10_000))
 	for seconds := range uint64(11) {
@@ -111,7 +111,7 @@ func TestDisabledTieringDropsObjects(t *testing.T) {
 
 func TestLeaving(t *testing.T) {
 	n, c, batchBytes := tieredNode(t)
-	n.removeTiered(c, n.catalog.Reader().Watermarks().Recorded)
+	n.removeTiered(c, n.catalog.Reader().Watermarks().LastUploadIndex)
 	for _, test := range []struct{ millis, bytes, want int64 }{
 		{-2, -2, 0}, {3000, -2, 700}, {5000, -2, 0}, {-2, 15 * batchBytes, 850}, {-2, 50 * batchBytes, 0}, {1000, 15 * batchBytes, 900},
 	} {
@@ -129,7 +129,7 @@ func TestLeaving(t *testing.T) {
 func TestGapAtLocalStart(t *testing.T) {
 	n, c, batchBytes := tieredNode(t)
 	for _, s := range n.log.Sealed()[:7] {
-		require.NoError(t, n.log.Clean(s.Before.Index, s.Last.Index, func(_ uint64, row batch.Row, body []byte) ([]byte, error) {
+		require.NoError(t, n.log.Clean(s.StartLogPos.Index, s.EndLogPos.Index, func(_ uint64, row batch.Row, body []byte) ([]byte, error) {
 			if row.Offset == 600 {
 				return nil, nil
 			}
@@ -145,9 +145,9 @@ func TestGapAtLocalStart(t *testing.T) {
 func TestRetentionWaitsForObjects(t *testing.T) {
 	n, c, batchBytes := tieredNode(t)
 	n.change(catalog.Alter, "a", 0, valueOf(catalog.LocalRetentionBytes, batchBytes))
-	n.catalog.SetDurable(watermark.State{Tiered: n.catalog.Next()})
+	n.catalog.SetSavedCleaningState(watermark.State{TieredUpTo: n.catalog.NextIndex()})
 	_, err := c.ExpiredLocally(n.now)
-	require.ErrorIs(t, err, catalog.ErrIncomplete)
+	require.ErrorIs(t, err, catalog.ErrStillLoading)
 	_, err = c.Expired(n.now)
-	require.ErrorIs(t, err, catalog.ErrIncomplete)
+	require.ErrorIs(t, err, catalog.ErrStillLoading)
 }

@@ -27,10 +27,10 @@ type workspace struct {
 }
 
 // cleanableIndex returns the entry index up to which the log may be cleaned. The leader must have permitted that, and
-// the entries must be committed. Those from State.Keep on must stay, because the node rebuilds its metadata from them
-// after a crash.
+// the entries must be committed. Those from State.KeepFromIndex on must stay, because the node rebuilds its metadata
+// from them after a crash.
 func (w *workspace) cleanableIndex() uint64 {
-	return w.catalog.Watermarks().Cleanable(w.log.State().Keep, w.log.Metrics().CommittedIndex)
+	return w.catalog.Watermarks().CleanableIndex(w.log.State().KeepFromIndex, w.log.Metrics().CommittedIndex)
 }
 
 // tolerate decides whether the cleaner can continue with other segments after an error. If it can, the error is logged
@@ -40,7 +40,7 @@ func (w *workspace) tolerate(err error) (failed bool, fatal error) {
 	switch {
 	case err == nil:
 		return false, nil
-	case w.paceErr != nil, errors.Is(err, catalog.ErrIncomplete), errors.Is(err, errOvertaken),
+	case w.paceErr != nil, errors.Is(err, catalog.ErrStillLoading), errors.Is(err, errCompactionStale),
 		errors.Is(err, storage.ErrClosed), errors.Is(err, storage.ErrFailed), errors.Is(err, storage.ErrReadOnly):
 		return true, err
 	}
@@ -63,8 +63,8 @@ func (w *workspace) throttle(n int) error {
 	return w.paceErr
 }
 
-// bound clamps a time limit for cleaning, such as segment.ms, to the range from Options.MinBound to maxBound.
-func (w *workspace) bound(millis int64) int64 {
+// clampTimeLimit clamps a time limit for cleaning, such as segment.ms, to the range from Options.MinBound to maxBound.
+func (w *workspace) clampTimeLimit(millis int64) int64 {
 	// At least 2 ms, so that half of the limit, after which work is due, is not 0.
 	return min(max(millis, w.o.MinBound.Milliseconds(), 2), maxBound)
 }
@@ -73,7 +73,7 @@ func (w *workspace) bound(millis int64) int64 {
 // so: max.compaction.lag.ms minus min.compaction.lag.ms. The result is at least a quarter of the minimum lag, because
 // compactions would otherwise run constantly if the two settings are close.
 func (w *workspace) compactionBound(p *catalog.Policy) int64 {
-	return w.bound(max(p.MaxCompactionLagMillis-p.MinCompactionLagMillis, p.MinCompactionLagMillis/4))
+	return w.clampTimeLimit(max(p.MaxCompactionLagMillis-p.MinCompactionLagMillis, p.MinCompactionLagMillis/4))
 }
 
 // defaultCompactionBound returns the milliseconds allowed for compacting a topic that has the default settings.
@@ -86,7 +86,7 @@ func (w *workspace) defaultCompactionBound() int64 {
 func (w *workspace) shortestErasureBound() int64 {
 	least := int64(maxBound)
 	for _, p := range w.catalog.Policies() {
-		least = min(least, w.bound(p.SegmentMillis))
+		least = min(least, w.clampTimeLimit(p.SegmentMillis))
 	}
 	return least
 }
@@ -118,17 +118,17 @@ const (
 	unneeded              // it is before the log start offset, of a deleted topic, aborted, empty, or tiered
 )
 
-// judge decides whether readers still need a batch. The error wraps catalog.ErrIncomplete if the catalog cannot tell,
-// because the node has reset it in order to copy the log from another node.
-func (v *view) judge(row batch.Row, body []byte) (fate, error) {
+// classifyBatch decides whether readers still need a batch. The error wraps catalog.ErrStillLoading if the catalog
+// cannot tell, because the node has reset it in order to copy the log from another node.
+func (v *view) classifyBatch(row batch.Row, body []byte) (fate, error) {
 	// first is the partition's first offset that the node must keep on its own disk.
-	_, first, exists := v.catalog.Stored(row.Partition)
+	_, first, exists := v.catalog.PolicyAndLocalStart(row.Partition)
 	partition, err := v.catalog.View(row.Partition)
 	switch end := row.Offset + uint64(row.Count); {
 	case errors.Is(err, catalog.ErrUnknown), err == nil && end <= max(first, partition.Start):
 		return unneeded, nil // its topic was deleted, or it is below the log start offset, or in tiered storage
 	case err != nil || !exists:
-		return undecided, catalog.ErrIncomplete
+		return undecided, catalog.ErrStillLoading
 	}
 	aborted, err := partition.Aborted(row.Partition, row.Offset, body)
 	if planted.Bug("aborted record kills") { // a deliberate bug, only in test builds
@@ -137,7 +137,7 @@ func (v *view) judge(row batch.Row, body []byte) (fate, error) {
 	switch {
 	case aborted, len(body) >= batch.HeaderSize && batch.IsEmpty(body):
 		return unneeded, nil
-	case err != nil, row.Offset+uint64(row.Count) > partition.Stable:
+	case err != nil, row.Offset+uint64(row.Count) > partition.LastStableOffset:
 		return undecided, err // its transaction may still be open
 	}
 	return needed, nil
@@ -154,20 +154,21 @@ func isDeleted(topics *catalog.Reader, partition uint32) bool {
 func (v *view) olderThan(ageMillis int64) uint64 {
 	index, ok := v.older[ageMillis]
 	if !ok {
-		index = v.catalog.Clock().OlderThan(v.now, ageMillis)
+		index = v.catalog.Clock().LastIndexOlderThan(v.now, ageMillis)
 		v.older[ageMillis] = index
 	}
 	return index
 }
 
-// oldEnough returns the entry index up to which a topic's min.compaction.lag.ms allows compaction.
-func (v *view) oldEnough(t *catalog.Compactable) uint64 {
+// pastMinLagUpTo returns the entry index up to which a topic's min.compaction.lag.ms allows compaction.
+func (v *view) pastMinLagUpTo(t *catalog.Compactable) uint64 {
 	if t.Policy.MinCompactionLagMillis <= 0 {
 		return none // no limit
 	}
 	// If the lag was shorter earlier, other nodes may have removed tombstones that now count as too young. This node
-	// must still compact that far (t.Required), so that it does not keep the values that those tombstones have deleted.
-	return max(v.olderThan(t.Policy.MinCompactionLagMillis), t.Required(v.watermarks.Limits))
+	// must still compact that far (t.MustCompactUpTo), so that it does not keep the values that those tombstones have
+	// deleted.
+	return max(v.olderThan(t.Policy.MinCompactionLagMillis), t.MustCompactUpTo(v.watermarks.Limits))
 }
 
 // permittedTombstones returns the entry index up to which the cluster permits removing each topic's tombstones,
@@ -181,11 +182,11 @@ func (v *view) permittedTombstones(ageMillis int64) watermark.PerTopic {
 	if !ok {
 		// A tombstone's age counts from when all nodes had compacted up to it. (The planted bug, which exists only in
 		// test builds, counts from its append.)
-		aged := v.catalog.Clock().AgedTombstones(v.now, ageMillis)
+		aged := v.catalog.Clock().PastTombstoneLimit(v.now, ageMillis)
 		if planted.Bug("tombstone ages from append") {
 			aged = watermark.NewPerTopic(v.olderThan(ageMillis))
 		}
-		permitted = v.watermarks.PermittedTombstones(v.catalog.Durable(), aged)
+		permitted = v.watermarks.PermittedTombstones(v.catalog.SavedCleaningState(), aged)
 		v.permitted[ageMillis] = permitted
 	}
 	return permitted

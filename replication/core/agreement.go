@@ -30,7 +30,7 @@ func (c *Config) retentionLimits() RetentionLimits {
 	return RetentionLimits{
 		Millis:           limit(c.Defaults.RetentionMillis),
 		Bytes:            limit(c.Defaults.RetentionBytes),
-		BucketKeepMillis: limit(c.BucketKeep.Milliseconds()),
+		BucketKeepMillis: limit(c.BackupRetention.Milliseconds()),
 	}
 }
 
@@ -65,7 +65,8 @@ func (c *Core) majorityAgrees(limit func(RetentionLimits) uint64) bool {
 }
 
 // MayPruneBucket reports whether this node may delete old backups: it leads, and a majority of the voters have the same
-// [Config.BucketKeep] or a shorter one. On a node without a bucket, which has nothing to delete, it is always true.
+// [Config.BackupRetention] or a shorter one. On a node without a bucket, which has nothing to delete, it is always
+// true.
 func (c *Core) MayPruneBucket() bool {
 	return c.majorityAgrees(func(l RetentionLimits) uint64 { return l.BucketKeepMillis })
 }
@@ -87,7 +88,7 @@ func (c *Core) disputedDefaults() (disputed []catalog.Setting) {
 // It drops the partitions that rely on a default retention which a majority of the voters have not confirmed. It reuses
 // the slice.
 func (e Expiry) Permitted(topics *catalog.Reader, starts []catalog.Start) []catalog.Start {
-	for _, setting := range e.Disputed {
+	for _, setting := range e.DisputedDefaults {
 		usesDefault := func(s catalog.Start) bool { return !topics.HasSetting(s.Partition, setting) }
 		starts = slices.DeleteFunc(starts, usesDefault)
 	}

@@ -26,7 +26,7 @@ func (c *Core) announceCommit() {
 	}
 	// The receiver must stop following leaders from before the commit, so send a term by which it had happened. A crash
 	// can set c.term back, so also use the separately saved term in which this node last learned of a commit.
-	term := max(c.term, c.knownCommit.learnedIn)
+	term := max(c.term, c.knownCommit.learnedInTerm)
 	for _, n := range c.others() {
 		c.post(&Message{Kind: KindCommitted, To: n, Committed: committed, Term: term})
 	}
@@ -37,10 +37,10 @@ func (c *Core) announceCommit() {
 // new commit index and restarts raft.
 func (c *Core) learnCommit(m *Message) {
 	c.processReady() // use the latest term and commit index
-	if c.err != nil || c.rawNode == nil || !c.leaderless() || m.Committed.Index <= max(c.state.commit, c.applied) {
+	if c.err != nil || c.rawNode == nil || !c.leaderless() || m.Committed.Index <= max(c.state.commit, c.appliedIndex) {
 		return
 	}
-	if len(c.tail.writes) > 0 {
+	if len(c.tail.pendingWrites) > 0 {
 		return // an unfinished write may replace the entry; the announcement will be repeated
 	}
 	if own, err := c.log.PositionAfter(m.Committed.Index); err != nil || own != m.Committed {

@@ -23,7 +23,7 @@ func (n *testNode) replaceDisk() {
 // missCommit lets the node receive all entries, but hides that the count-th change of membership from now on is
 // committed.
 func (n *testNode) missCommit(count int) {
-	before := n.leader().core.Status().Last
+	before := n.leader().core.Status().LastIndex
 	var changes []uint64
 	n.intercept = func(m *core.Message) bool {
 		for _, e := range m.Raft.GetEntries() {
@@ -42,8 +42,8 @@ func (n *testNode) missCommit(count int) {
 // leader fails for good, and the node restarts.
 func (n *testNode) outliveLeader() {
 	leader := n.leader()
-	require.False(n.t, leader.core.Status().Changing)
-	require.True(n.t, n.core.Status().Changing)
+	require.False(n.t, leader.core.Status().MembershipChanging)
+	require.True(n.t, n.core.Status().MembershipChanging)
 	for _, other := range n.nodes {
 		n.cut[[2]core.NodeID{leader.id, other.id}] = other != n
 	}
@@ -59,7 +59,7 @@ func (s *cluster) requireElection() {
 	s.t.Helper()
 	s.tick(nil, 200)
 	status := s.leader().core.Status()
-	require.Equal(s.t, status.Last, status.Committed)
+	require.Equal(s.t, status.LastIndex, status.CommitIndex)
 }
 
 // startStaleSurvivor replaces the disk of node 3, and then loses node 1. The stale node is still in the joint
@@ -117,7 +117,7 @@ func TestAnnouncedCommitMustMatchTheLog(t *testing.T) {
 	s.tick(nil, 30)
 	status := stale.core.Status()
 	require.Empty(t, status.Outgoing)
-	require.Equal(t, announcement.Committed.Index, status.Committed)
+	require.Equal(t, announcement.Committed.Index, status.CommitIndex)
 	require.Equal(t, announcement.Term, status.Term)
 
 	require.NoError(t, stale.core.Step(&announcement))

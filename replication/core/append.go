@@ -47,7 +47,7 @@ const (
 	appendProposal                   // a change of the cluster's metadata that the caller proposes (NewControl)
 	appendChanges                    // changes of topics (NewChanges); only one such append may be in flight
 	appendLevel                      // a newer data format (NewLevel), if the members and the saved state allow it
-	appendOwn                        // metadata that the core writes by itself, such as a checkpoint (newOwnEntry)
+	appendInternal                   // metadata that the core writes by itself, such as a checkpoint (newInternalEntry)
 )
 
 // Append is a request to append one entry to the log, and also holds the result. [NewAppend], [NewChanges] and the
@@ -85,17 +85,17 @@ type Append struct {
 	// ChangeErrors has an error for each change of [NewChanges] that was refused, otherwise nil.
 	ChangeErrors []error
 
-	kind     appendKind        // selects which of the next four fields is used, if any
-	changes  []catalog.Change  // topics to create, delete or alter
-	proposal *catalog.Proposal // another change of the metadata
-	level    catalog.Level     // a new format level
-	control  []byte            // the body of a metadata entry that the core itself appends
+	kind         appendKind        // selects which of the next four fields is used, if any
+	topicChanges []catalog.Change  // topics to create, delete or alter
+	proposal     *catalog.Proposal // another change of the metadata
+	level        catalog.Level     // a new format level
+	control      []byte            // the body of a metadata entry that the core itself appends
 
-	size      int    // bytes of MaxInFlightBytes that it uses
-	term      uint64 // in which it was proposed to raft
-	startedAt uint64 // tick at which the core received the append
-	decideBy  uint64 // tick at which it fails if its outcome is still unknown after a loss of leadership
-	minCopies int    // least number of voters that have the entry once it is committed
+	size         int    // bytes of MaxInFlightBytes that it uses
+	term         uint64 // in which it was proposed to raft
+	startTick    uint64 // tick at which the core received the append
+	deadlineTick uint64 // tick at which it fails if its outcome is still unknown after a loss of leadership
+	minCopies    int    // least number of voters that have the entry once it is committed
 }
 
 // Batch is a record batch of an [Append], and its result.
@@ -105,24 +105,24 @@ type Batch struct {
 	Checksum  uint32 // CRC-32C of the batch
 	// Sender is the client's user. The batch's producer id must belong to it.
 	Sender catalog.Owner
-	// Conditional makes the append fail with storage.ErrNotAtEnd unless the partition ends at EndOffset.
+	// Conditional makes the append fail with storage.ErrNotAtEnd unless the partition ends at ExpectedEnd.
 	Conditional bool
-	EndOffset   uint64
-	// Gap is how many offsets to skip after EndOffset, so that a batch imported from Kafka keeps its original offset.
-	// It must be 0 in other batches.
-	Gap uint64
+	ExpectedEnd uint64
+	// SkippedOffsets is how many offsets to skip after ExpectedEnd, so that a batch imported from Kafka keeps its
+	// original offset. It must be 0 in other batches.
+	SkippedOffsets uint64
 
-	// First is the offset of the first record in the partition.
-	First uint64
+	// BaseOffset is the offset of the first record in the partition.
+	BaseOffset uint64
 	// Duplicate reports that the log already had the batch.
 	Duplicate bool
 	// Err is why the batch was refused.
 	Err error
 
-	header   batch.Header
-	control  bool
-	markers  []catalog.Marker // of a control batch
-	previous *Batch           // the batch before it in its append that has the same partition, or nil
+	header          batch.Header
+	control         bool
+	markers         []catalog.Marker // of a control batch
+	prevInPartition *Batch           // the batch before it in its append that has the same partition, or nil
 }
 
 // SharesSequence reports whether two batches are from the same producer, for the same partition. They cannot be in one
@@ -132,8 +132,8 @@ func (b *Batch) SharesSequence(other *Batch) bool {
 	return b.Partition == other.Partition && b.header.ProducerID >= 0 && b.header.ProducerID == other.header.ProducerID
 }
 
-// Count returns the number of offsets that the batch takes up. It is valid when the append is complete.
-func (b *Batch) Count() uint32 { return uint32(b.header.LastOffsetDelta) + 1 }
+// OffsetCount returns the number of offsets that the batch takes up. It is valid when the append is complete.
+func (b *Batch) OffsetCount() uint32 { return uint32(b.header.LastOffsetDelta) + 1 }
 
 // Headroom returns the number of bytes that [Append.Data] must leave free before this many batches. The core writes the
 // entry's header and table of batches there, so that it need not copy the batches.
@@ -157,17 +157,17 @@ func NewAppend(batches []Batch, bodies ...[]byte) Append {
 // NewChanges returns a request to create, delete or alter topics. Each change succeeds or fails by itself: see
 // [Append.ChangeErrors].
 func NewChanges(changes ...catalog.Change) *Append {
-	return &Append{kind: appendChanges, changes: changes}
+	return &Append{kind: appendChanges, topicChanges: changes}
 }
 
 // NewControl returns a request to append a control entry, which holds the change of metadata that p describes. The
 // request fails with the errors of the proposal, and with [ErrNotLeader] if the proposal was made for another term.
 func NewControl(p *catalog.Proposal) *Append { return &Append{kind: appendProposal, proposal: p} }
 
-// newOwnEntry returns a request for a metadata entry that the core appends on its own initiative, such as a part of a
-// checkpoint. No caller waits for the request, so it never appears in Output.Appends.
-func (c *Core) newOwnEntry(body []byte) *Append {
-	return &Append{kind: appendOwn, control: body, startedAt: c.ticks}
+// newInternalEntry returns a request for a metadata entry that the core appends on its own initiative, such as a part
+// of a checkpoint. No caller waits for the request, so it never appears in Output.Appends.
+func (c *Core) newInternalEntry(body []byte) *Append {
+	return &Append{kind: appendInternal, control: body, startTick: c.ticks}
 }
 
 // Check returns the error with which [Core.Append] would reject the request as invalid, or nil.
@@ -191,7 +191,7 @@ func (a *Append) empty() bool {
 	case appendProposal:
 		return a.proposal == nil || a.proposal.Empty()
 	case appendChanges:
-		return len(a.changes) == 0
+		return len(a.topicChanges) == 0
 	}
 	return false
 }
@@ -208,7 +208,7 @@ func (a *Append) parse() (err error) {
 		if b.Length < 0 || b.Length > len(rest) {
 			return fmt.Errorf("batch of %d bytes in %d bytes: %w", b.Length, len(rest), batch.ErrMalformed)
 		}
-		b.previous = nil
+		b.prevInPartition = nil
 		if b.header, err = batch.ParseHeader(rest[:b.Length]); err != nil {
 			return err
 		}
@@ -221,7 +221,7 @@ func (a *Append) parse() (err error) {
 				return err
 			}
 		}
-		records += int64(b.Count())
+		records += int64(b.OffsetCount())
 		rest = rest[b.Length:]
 	}
 	if records > batch.MaxRecords {
@@ -233,20 +233,19 @@ func (a *Append) parse() (err error) {
 }
 
 // checkOffsets validates the offsets of a batch. An ordinary batch must have a record at each of its offsets. A batch
-// imported from Kafka keeps its original offsets, so it may have holes, and may skip b.Gap offsets before it. It must
-// name the end offset that it expects (Conditional), and be part of an atomic append (not Independent).
+// imported from Kafka keeps its original offsets, so it may have holes, and may skip b.SkippedOffsets offsets before
+// it. It must name the end offset that it expects (Conditional), and be part of an atomic append (not Independent).
 func (a *Append) checkOffsets(b *Batch) error {
-	// header.Count is the number of records, and b.Count() is the number of offsets that they span.
 	switch {
-	case !a.Imported && (int64(b.header.Count) != int64(b.Count()) || b.Gap > 0):
+	case !a.Imported && (int64(b.header.Count) != int64(b.OffsetCount()) || b.SkippedOffsets > 0):
 		return fmt.Errorf("batch of %d records that takes up %d offsets: %w",
-			b.header.Count, b.Gap+uint64(b.Count()), batch.ErrMalformed)
+			b.header.Count, b.SkippedOffsets+uint64(b.OffsetCount()), batch.ErrMalformed)
 	case !a.Imported:
 		return nil
 	case a.Independent || !b.Conditional || b.control || b.header.ProducerID >= 0 || b.header.Transactional():
 		return fmt.Errorf("%w: an imported batch must be conditional, "+
 			"and cannot be independent, a control batch, or a producer's", ErrInvalidAppend)
-	case b.Gap > catalog.MaxImportOffset || b.EndOffset > catalog.MaxImportOffset-b.Gap:
+	case b.SkippedOffsets > catalog.MaxImportOffset || b.ExpectedEnd > catalog.MaxImportOffset-b.SkippedOffsets:
 		return fmt.Errorf("%w: an imported batch cannot begin after offset %d",
 			ErrInvalidAppend, uint64(catalog.MaxImportOffset))
 	}
@@ -264,8 +263,8 @@ func (a *Append) link() error {
 	last := make(map[uint32]*Batch, len(a.Batches))
 	for i := range a.Batches {
 		b := &a.Batches[i]
-		b.previous, last[b.Partition] = last[b.Partition], b
-		for other := b.previous; other != nil && !a.Imported; other = other.previous {
+		b.prevInPartition, last[b.Partition] = last[b.Partition], b
+		for other := b.prevInPartition; other != nil && !a.Imported; other = other.prevInPartition {
 			if !a.Independent || b.SharesSequence(other) {
 				return fmt.Errorf("two batches for partition %d: %w: each partition can have one",
 					b.Partition, batch.ErrMalformed)
@@ -280,7 +279,7 @@ func (a *Append) link() error {
 func (c *Core) Append(a *Append) {
 	defer c.recoverPanic()
 	// size is what the request counts against MaxInFlightBytes. For changes of topics it is an estimate.
-	a.startedAt, a.size = c.ticks, max(len(a.Data), EnvelopeBytes)+len(a.changes)*catalog.MaxName
+	a.startTick, a.size = c.ticks, max(len(a.Data), EnvelopeBytes)+len(a.topicChanges)*catalog.MaxName
 	switch {
 	case c.err != nil || c.closing:
 		a.Err = fmt.Errorf("%w: it is shutting down", ErrNotLeader)
@@ -294,7 +293,7 @@ func (c *Core) Append(a *Append) {
 	if a.Err == nil {
 		a.Err = a.Check()
 	}
-	if a.Err == nil && c.leads() && c.inFlight() >= c.cfg.MaxInFlightBytes {
+	if a.Err == nil && c.leads() && c.inFlightBytes() >= c.cfg.MaxInFlightBytes {
 		a.Err = ErrOverloaded
 	}
 	if a.Err != nil {
@@ -309,9 +308,10 @@ func (c *Core) Append(a *Append) {
 	c.propose(a)
 }
 
-// inFlight returns the bytes that count against Config.MaxInFlightBytes: those of the unacknowledged appends, or those
-// of the unfinished disk writes if that is more. An append that has timed out still takes memory until it is written.
-func (c *Core) inFlight() int { return max(c.appends.bytes, c.tail.bytes) }
+// inFlightBytes returns the bytes that count against Config.MaxInFlightBytes: those of the unacknowledged appends, or
+// those of the unfinished disk writes if that is more. An append that has timed out still takes memory until it is
+// written.
+func (c *Core) inFlightBytes() int { return max(c.appends.bytes, c.tail.bytes) }
 
 // leads reports whether this node is the leader. A single server (c.solo) leads without running raft.
 func (c *Core) leads() bool {
@@ -344,7 +344,7 @@ func (c *Core) refusalFor(space FreeSpace) error {
 		return nil
 	case c.solo == nil && !c.justElected() && len(c.inSync()) < c.quorum():
 		return ErrInsufficientISR
-	case !c.quorumHas(space):
+	case !c.quorumHasSpace(space):
 		return ErrDiskFull
 	}
 	// This is nil unless the node is a single server with a damaged log.
@@ -355,7 +355,7 @@ func (c *Core) refusalFor(space FreeSpace) error {
 // entry yet, and so do not count as in sync.
 func (c *Core) justElected() bool {
 	// c.role lags behind raft. If it does not say leader yet, the election was won a moment ago.
-	return c.role != raft.StateLeader || c.ticks-c.electedAt < c.slowStepTicks()
+	return c.role != raft.StateLeader || c.ticks-c.electedTick < c.slowStepTicks()
 }
 
 // propose checks that this leader can accept an append, and proposes its entry to raft. If the obstacle is temporary,
@@ -425,9 +425,9 @@ func (c *Core) propose(a *Append) {
 	// The catalog sees the entry only with raft's next Ready. Reserve its offsets, so that no other append gets them.
 	for i := range a.Batches {
 		if b := &a.Batches[i]; !b.leftOut() {
-			count := b.Gap + uint64(b.Count())   // a batch imported from Kafka may skip b.Gap offsets
-			if planted.Bug("gap not reserved") { // a deliberate bug, only in test builds
-				count -= b.Gap
+			count := b.SkippedOffsets + uint64(b.OffsetCount()) // a batch imported from Kafka may skip b.SkippedOffsets offsets
+			if planted.Bug("gap not reserved") {                // a deliberate bug, only in test builds
+				count -= b.SkippedOffsets
 			}
 			c.catalog.Reserve(b.Partition, count)
 		}
@@ -437,7 +437,7 @@ func (c *Core) propose(a *Append) {
 // queue makes an append wait until this node can propose it. The core's own metadata entries are dropped instead,
 // because they describe the current end of the log, and would be stale later.
 func (c *Core) queue(a *Append) {
-	if a.kind == appendOwn {
+	if a.kind == appendInternal {
 		c.abortCheckpoint(a) // if a is one part of a metadata snapshot, that snapshot must start over
 		c.appends.complete(a, nil)
 		return
@@ -449,7 +449,7 @@ func (c *Core) queue(a *Append) {
 // append is refused, is unnecessary or must wait. The caller then has nothing more to do with the append.
 func (c *Core) encode(a *Append) []byte {
 	switch a.kind {
-	case appendOwn: // metadata that the core itself writes
+	case appendInternal: // metadata that the core itself writes
 		return controlData(a.control)
 	case appendProposal: // metadata from the caller, such as new log start offsets
 		return c.encodeProposal(a)
@@ -492,8 +492,8 @@ func (c *Core) encodeBatches(a *Append) []byte {
 		if b := &a.Batches[i]; !b.leftOut() {
 			c.rows = append(c.rows, batch.Row{
 				Partition: b.Partition,
-				Count:     b.Count(),
-				Offset:    b.First,
+				Count:     b.OffsetCount(),
+				Offset:    b.BaseOffset,
 				Length:    uint32(b.Length),
 				Checksum:  b.Checksum,
 			})
@@ -535,18 +535,18 @@ func (c *Core) assignOffsets(a *Append) bool {
 	if c.appends.mayAffect(a) && !c.flushProposed(a) {
 		return false
 	}
-	// leftOut counts the batches that stay out of the entry, because they are refused or are duplicates. index is the
-	// newest log entry that holds the original of a duplicate.
-	leftOut, index := 0, uint64(0)
+	// leftOut counts the batches that stay out of the entry, because they are refused or are duplicates. duplicateIndex
+	// is the newest log entry that holds the original of a duplicate.
+	leftOut, duplicateIndex := 0, uint64(0)
 	var refused error
 	var markers []catalog.Marker // the transaction markers in the batches accepted so far
-	space := c.quorumHas(SpaceForAll)
+	space := c.quorumHasSpace(SpaceForAll)
 	for i := range a.Batches {
 		b := &a.Batches[i]
 		b.Duplicate, b.Err = false, ErrDiskFull
 		// Disks that are too full for users' topics may still have space for a batch of an internal topic.
-		if space || c.quorumHas(c.freeSpaceForBatch(b)) {
-			b.Err = c.assignOffset(b, markers, &index)
+		if space || c.quorumHasSpace(c.freeSpaceForBatch(b)) {
+			b.Err = c.assignOffset(b, markers, &duplicateIndex)
 		}
 		if a.Imported && !errors.Is(b.Err, catalog.ErrUnknown) {
 			b.Err = cmp.Or(c.catalog.CheckImported(b.Partition), b.Err)
@@ -574,10 +574,10 @@ func (c *Core) assignOffsets(a *Append) bool {
 		return true
 	case refused != nil:
 		// No batch is new. The refused ones have their own errors, and the others are duplicates.
-		c.refuse(refusal{append: a, duplicate: index})
+		c.refuse(refusal{append: a, duplicateIndex: duplicateIndex})
 	default:
 		// All batches are duplicates, so wait until their originals are acknowledged.
-		c.awaitDuplicate(a, index)
+		c.awaitDuplicate(a, duplicateIndex)
 	}
 	return false
 }
@@ -598,7 +598,7 @@ func (c *Core) awaitDuplicate(a *Append, index uint64) {
 		}
 		c.appends.complete(a, fmt.Errorf("%w: find the earlier batch of the producer: %w", ErrOverloaded, err))
 	default:
-		c.await(a, &tailEntry{index: index, term: p.Term})
+		c.awaitQuorum(a, &tailEntry{index: index, term: p.Term})
 	}
 }
 
@@ -639,22 +639,22 @@ func (a *Append) hasProducer() bool {
 	return false
 }
 
-// assignOffset validates a batch against the state of its partition, producer and transaction, and sets b.First to its
-// base offset. If the log already has the batch, it sets b.Duplicate, and raises *index to the index of the entry that
-// holds it. markers are the transaction markers that precede the batch in the new entry.
-func (c *Core) assignOffset(b *Batch, markers []catalog.Marker, index *uint64) (err error) {
-	if b.First, err = c.catalog.End(b.Partition); err != nil {
+// assignOffset validates a batch against the state of its partition, producer and transaction, and sets b.BaseOffset to
+// its base offset. If the log already has the batch, it sets b.Duplicate, and raises *duplicateIndex to the index of
+// the entry that holds it. markers are the transaction markers that precede the batch in the new entry.
+func (c *Core) assignOffset(b *Batch, markers []catalog.Marker, duplicateIndex *uint64) (err error) {
+	if b.BaseOffset, err = c.catalog.EndOffset(b.Partition); err != nil {
 		return err
 	}
-	// b.previous is the entry's previous batch for the same partition. If that one was left out, a control batch after
-	// it must fail too. The check of b.EndOffset below is not enough, because the offset could match by chance.
-	if b.control && b.previous != nil && b.previous.leftOut() {
+	// b.prevInPartition is the entry's previous batch for the same partition. If that one was left out, a control batch
+	// after it must fail too. The check of b.ExpectedEnd below is not enough, because the offset could match by chance.
+	if b.control && b.prevInPartition != nil && b.prevInPartition.leftOut() {
 		return fmt.Errorf("%w: the records before the control batch were refused", storage.ErrNotAtEnd)
 	}
 	// If this entry already has an accepted batch for the partition, continue after that batch.
-	for before := b.previous; before != nil; before = before.previous {
+	for before := b.prevInPartition; before != nil; before = before.prevInPartition {
 		if !before.leftOut() {
-			b.First = before.First + uint64(before.Count())
+			b.BaseOffset = before.BaseOffset + uint64(before.OffsetCount())
 			break
 		}
 	}
@@ -667,15 +667,15 @@ func (c *Core) assignOffset(b *Batch, markers []catalog.Marker, index *uint64) (
 			return err
 		}
 		if duplicate {
-			b.First, b.Duplicate, *index = first, true, max(*index, at)
+			b.BaseOffset, b.Duplicate, *duplicateIndex = first, true, max(*duplicateIndex, at)
 			return nil
 		}
 	}
-	if b.Conditional && b.EndOffset != b.First {
-		return fmt.Errorf("%w: it ends at offset %d, not at %d", storage.ErrNotAtEnd, b.First, b.EndOffset)
+	if b.Conditional && b.ExpectedEnd != b.BaseOffset {
+		return fmt.Errorf("%w: it ends at offset %d, not at %d", storage.ErrNotAtEnd, b.BaseOffset, b.ExpectedEnd)
 	}
 	// Only batches that are imported from Kafka skip offsets.
-	b.First += b.Gap
+	b.BaseOffset += b.SkippedOffsets
 	return nil
 }
 
@@ -688,15 +688,16 @@ func (c *Core) assignOffset(b *Batch, markers []catalog.Marker, index *uint64) (
 // Whichever leader commits the entry needs a majority of the current voters, or of the previous voters if it has not
 // applied the last change of membership yet. So the result is the smaller of these two majorities.
 func (c *Core) minCopies(index uint64) int {
-	if newest := c.raft.confs[len(c.raft.confs)-1].index; c.membership.pending > c.raft.applied || index <= newest {
+	if newest := c.raft.confs[len(c.raft.confs)-1].index; c.membership.pendingConfIndex > c.raft.applied || index <= newest {
 		// A change of membership is in progress or follows the entry, so the deciding voters are unknown.
 		return 1
 	}
-	return min(len(c.conf().GetVoters()), c.membership.formerVoters)/2 + 1
+	return min(len(c.conf().GetVoters()), c.membership.formerVoterCount)/2 + 1
 }
 
-// matches returns, for each voter, the index up to which its durable log equals the leader's. The largest comes first.
-func (c *Core) matches() (matches []uint64) {
+// voterMatchIndexes returns, for each voter, the index up to which its durable log equals the leader's. The largest
+// comes first.
+func (c *Core) voterMatchIndexes() (matches []uint64) {
 	voters := c.conf().GetVoters()
 	c.rawNode.WithProgress(func(id uint64, _ raft.ProgressType, pr tracker.Progress) {
 		if slices.Contains(voters, id) {
@@ -721,41 +722,41 @@ func (c *Core) proposeQueued() {
 	}
 }
 
-// await adds an append to the list of those that wait for their acknowledgement, which is sorted by index. p is the
-// append's entry in the leader's log.
-func (c *Core) await(a *Append, p *tailEntry) {
+// awaitQuorum adds an append to the list of those that wait for their acknowledgement, which is sorted by index. p is
+// the append's entry in the leader's log.
+func (c *Core) awaitQuorum(a *Append, p *tailEntry) {
 	a.Term, a.Index = p.term, p.index
 	if a.kind == appendChanges {
 		// The next change of topics waits until this entry is applied.
-		c.changes.index = p.index
+		c.topicChanges.index = p.index
 	}
 	switch {
 	case c.solo == nil:
 		// The node is part of a cluster. If it is deposed, followers stop telling it whether they have the entry. So
 		// note now how many copies a commit guarantees, to compare that with the configured quorum later.
 		a.minCopies = c.minCopies(p.index)
-	case a.Index <= c.visible: // on a single server, a retry whose original entry is already committed
+	case a.Index <= c.visibleIndex: // on a single server, a retry whose original entry is already committed
 		a.Copies = 1
 		c.appends.complete(a, nil)
 		return
 	}
 	byIndex := func(a *Append, i uint64) int { return cmp.Compare(a.Index, i) }
-	at, _ := slices.BinarySearchFunc(c.appends.pending, a.Index+1, byIndex)
-	c.appends.pending = slices.Insert(c.appends.pending, at, a)
+	at, _ := slices.BinarySearchFunc(c.appends.awaitingQuorum, a.Index+1, byIndex)
+	c.appends.awaitingQuorum = slices.Insert(c.appends.awaitingQuorum, at, a)
 }
 
-// acknowledge completes the pending appends whose entries are committed, durable on this node (up to c.visible), and
-// durable on a quorum of the voters.
+// acknowledge completes the pending appends whose entries are committed, durable on this node (up to c.visibleIndex),
+// and durable on a quorum of the voters.
 //
 // raft's Progress.Match says what is durable on a follower, because a follower responds only after its write has
 // finished. A follower that has lost its data returns with a new raft id, so its old Match is not counted for it.
 func (c *Core) acknowledge() {
-	if len(c.appends.pending) == 0 || c.role != raft.StateLeader {
+	if len(c.appends.awaitingQuorum) == 0 || c.role != raft.StateLeader {
 		return
 	}
-	matches := c.matches()
+	matches := c.voterMatchIndexes()
 	if quorum := c.quorum(); len(matches) >= quorum {
 		// matches is sorted in descending order, so a quorum has all entries up to matches[quorum-1].
-		c.appends.acknowledge(min(c.visible, matches[quorum-1]), matches)
+		c.appends.acknowledge(min(c.visibleIndex, matches[quorum-1]), matches)
 	}
 }

@@ -9,21 +9,21 @@ import (
 
 // appends tracks each append request through its stages, from its arrival until Core.Ready returns its result.
 type appends struct {
-	queued   []*Append // not proposed yet: followers have not responded to a new leader, or the disk is full
-	changes  []*Append // changes of topics, which run one at a time, and wait here for their turn
-	proposed []*Append // raft has not assigned an index yet; in order
-	pending  []*Append // in the log, by index, but not acknowledged
-	inDoubt  []*Append // pending when the node lost its leadership
-	bytes    int       // total size
-	done     []*Append // complete, for Ready
+	queued         []*Append // not proposed yet: followers have not responded to a new leader, or the disk is full
+	queuedChanges  []*Append // changes of topics, which run one at a time, and wait here for their turn
+	proposed       []*Append // raft has not assigned an index yet; in order
+	awaitingQuorum []*Append // in the log, by index, but not acknowledged
+	inDoubt        []*Append // pending when the node lost its leadership
+	bytes          int       // total size
+	done           []*Append // complete, for Ready
 }
 
 // complete ends an append with the result err, and queues it to be returned to the caller. The core's own metadata
-// entries (appendOwn) have no caller.
+// entries (appendInternal) have no caller.
 func (s *appends) complete(a *Append, err error) {
 	s.bytes -= a.size
 	a.Err = err
-	if a.kind != appendOwn {
+	if a.kind != appendInternal {
 		s.done = append(s.done, a)
 	}
 }
@@ -36,8 +36,8 @@ func (s *appends) reject(a *Append, leader PeerID, err error) {
 
 // rejectQueued rejects the appends that were never proposed.
 func (s *appends) rejectQueued(leader PeerID) {
-	rejected := slices.Concat(s.changes, s.queued)
-	s.changes, s.queued = nil, nil
+	rejected := slices.Concat(s.queuedChanges, s.queued)
+	s.queuedChanges, s.queued = nil, nil
 	for _, a := range rejected {
 		s.reject(a, leader, ErrNotLeader)
 	}
@@ -46,10 +46,10 @@ func (s *appends) rejectQueued(leader PeerID) {
 // completeAll fails all unfinished appends. Those that were proposed to raft may still be committed, and fail with err.
 // The others fail with ErrNotLeader, which tells the client that a retry is safe.
 func (s *appends) completeAll(leader PeerID, err error) {
-	for _, a := range slices.Concat(s.inDoubt, s.pending, s.proposed) {
+	for _, a := range slices.Concat(s.inDoubt, s.awaitingQuorum, s.proposed) {
 		s.complete(a, err)
 	}
-	s.inDoubt, s.pending, s.proposed = nil, nil, nil
+	s.inDoubt, s.awaitingQuorum, s.proposed = nil, nil, nil
 	s.rejectQueued(leader)
 }
 
@@ -89,7 +89,7 @@ func (s *appends) takeProposed(e *pb.Entry) *Append {
 // from which it counts the copies of each entry.
 func (s *appends) acknowledge(lastIndex uint64, matches []uint64) {
 	n := 0
-	for _, a := range s.pending {
+	for _, a := range s.awaitingQuorum {
 		if a.Index > lastIndex {
 			break
 		}
@@ -102,19 +102,19 @@ func (s *appends) acknowledge(lastIndex uint64, matches []uint64) {
 		s.complete(a, nil)
 		n++
 	}
-	s.pending = slices.Delete(s.pending, 0, n)
+	s.awaitingQuorum = slices.Delete(s.awaitingQuorum, 0, n)
 }
 
 // loseLeadership handles the unfinished appends when this node stops leading. Those whose entries are already in the
-// log become "in doubt": the next leader may still commit them, so they wait for that until the tick decideBy. All
+// log become "in doubt": the next leader may still commit them, so they wait for that until the tick deadlineTick. All
 // others fail at once.
-func (s *appends) loseLeadership(decideBy uint64, leader PeerID) {
-	for _, a := range s.pending {
-		a.decideBy = decideBy
+func (s *appends) loseLeadership(deadlineTick uint64, leader PeerID) {
+	for _, a := range s.awaitingQuorum {
+		a.deadlineTick = deadlineTick
 	}
 	// Set the appends in doubt aside, so that completeAll does not fail them.
-	inDoubt := append(s.inDoubt, s.pending...)
-	s.inDoubt, s.pending = nil, nil
+	inDoubt := append(s.inDoubt, s.awaitingQuorum...)
+	s.inDoubt, s.awaitingQuorum = nil, nil
 	s.completeAll(leader, ErrQuorumFailed)
 	s.inDoubt = inDoubt
 }
@@ -123,7 +123,7 @@ func (s *appends) loseLeadership(decideBy uint64, leader PeerID) {
 var errNotAccepted = fmt.Errorf("%w: this node could not accept it in time", ErrOverloaded)
 
 // expire fails the appends that have waited for timeout ticks. An append whose outcome is unknown after a loss of
-// leadership fails at its own deadline, decideBy.
+// leadership fails at its own deadline, deadlineTick.
 func (s *appends) expire(tick, timeout uint64) {
 	complete := func(list *[]*Append, err error, late func(*Append) bool) {
 		*list = slices.DeleteFunc(*list, func(a *Append) bool {
@@ -134,11 +134,11 @@ func (s *appends) expire(tick, timeout uint64) {
 			return true
 		})
 	}
-	old := func(a *Append) bool { return tick-a.startedAt >= timeout }
-	complete(&s.queued, errNotAccepted, old)         // not proposed yet
-	complete(&s.changes, errNotAccepted, old)        // changes of topics that wait for their turn
-	complete(&s.pending, ErrReplicationTimeout, old) // in the log, but not acknowledged
-	complete(&s.inDoubt, ErrQuorumFailed, func(a *Append) bool { return tick >= a.decideBy })
+	old := func(a *Append) bool { return tick-a.startTick >= timeout }
+	complete(&s.queued, errNotAccepted, old)                // not proposed yet
+	complete(&s.queuedChanges, errNotAccepted, old)         // changes of topics that wait for their turn
+	complete(&s.awaitingQuorum, ErrReplicationTimeout, old) // in the log, but not acknowledged
+	complete(&s.inDoubt, ErrQuorumFailed, func(a *Append) bool { return tick >= a.deadlineTick })
 }
 
 // resolveInDoubt completes the appends that were unacknowledged when this node lost its leadership, once the log is
@@ -147,7 +147,7 @@ func (s *appends) expire(tick, timeout uint64) {
 func (c *Core) resolveInDoubt() {
 	s := &c.appends
 	s.inDoubt = slices.DeleteFunc(s.inDoubt, func(a *Append) bool {
-		if a.Index > c.visible {
+		if a.Index > c.visibleIndex {
 			return false
 		}
 		p, err := c.log.PositionAfter(a.Index)

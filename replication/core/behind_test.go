@@ -47,15 +47,15 @@ func TestLimitAndCompactedTopicAtOnce(t *testing.T) {
 	for _, restart := range []bool{false, true} {
 		h := startTwoTopics(t)
 		h.cleanAll(h.nodes)
-		moved := h.limits().LastRaise
-		h.until(func() bool { return h.limits().LastRaise > moved }, func() { h.tick(nil, 1) })
+		moved := h.limits().TombstoneLimitVersion
+		h.until(func() bool { return h.limits().TombstoneLimitVersion > moved }, func() { h.tick(nil, 1) })
 		h.compactWithLag()
 		if restart {
 			h.restartAll()
 		}
 		for _, n := range h.nodes {
 			n.clean()
-			require.False(t, n.core.Behind(), "node %d", n.id)
+			require.False(t, n.core.CompactionLags(), "node %d", n.id)
 		}
 		h.wipe(h.away)
 	}
@@ -103,7 +103,7 @@ func TestIdleNodeCatchesUp(t *testing.T) {
 	h.away.corrupt(h.kept, false)
 	require.Error(t, h.away.cleaner.Run())
 	h.heal()
-	h.until(func() bool { return !h.away.core.Behind() }, h.away.clean)
+	h.until(func() bool { return !h.away.core.CompactionLags() }, h.away.clean)
 }
 
 // A node is away while a tombstone is removed, and the topic's policy changes before the node has compacted. It then
@@ -120,7 +120,7 @@ func TestKeyStaysDeletedAfterChangeOfPolicy(t *testing.T) {
 	})
 	h.fill(200)
 	require.Contains(t, h.away.records(), "gone:3")
-	h.until(func() bool { return !h.away.core.Behind() }, h.away.clean)
+	h.until(func() bool { return !h.away.core.CompactionLags() }, h.away.clean)
 
 	n := h.others[1]
 	n.corrupt(h.kept, true)

@@ -24,8 +24,8 @@ import (
 
 // contact records, during the bootstrap of a cluster, another node's raft id and when it was last heard from.
 type contact struct {
-	peer PeerID
-	at   uint64 // tick
+	peer          PeerID
+	lastHeardTick uint64 // tick
 }
 
 // bootstrap is what a node knows about the other nodes while they form a new cluster.
@@ -37,17 +37,18 @@ type bootstrap struct {
 // helloTicks is the interval at which a node that is not a member yet repeats its KindHello or KindJoin messages.
 const helloTicks = 2
 
-// origin returns the position at which the log of a new cluster begins, which is after entry 1. That entry stands for
-// the initial membership, and is never stored. raft must therefore send each new node a snapshot, from which the node
-// learns the initial voters. The cluster id seeds the running hash of the entries, so it differs between clusters.
-func origin(cluster uint64) storage.Position {
+// initialPosition returns the position at which the log of a new cluster begins, which is after entry 1. That entry
+// stands for the initial membership, and is never stored. raft must therefore send each new node a snapshot, from which
+// the node learns the initial voters. The cluster id seeds the running hash of the entries, so it differs between
+// clusters.
+func initialPosition(cluster uint64) storage.Position {
 	return storage.Position{Index: 1, Term: 1, ChainHash: cluster}
 }
 
 // tickBootstrap lets a node that is in no cluster yet greet the other nodes. When all have responded, the node with the
 // lowest number begins to bootstrap the cluster.
 func (c *Core) tickBootstrap() {
-	if c.state.phase >= phaseActive || len(c.tail.writes) > 0 || c.ticks%helloTicks != 0 {
+	if c.state.phase >= phaseActive || len(c.tail.pendingWrites) > 0 || c.ticks%helloTicks != 0 {
 		return
 	}
 	for _, n := range c.others() {
@@ -75,7 +76,7 @@ func (c *Core) sendHello(n NodeID, kind Kind, nonce uint64) {
 		Phase:         byte(c.state.phase),
 		InitialVoters: c.state.initialVoters,
 		Nonce:         nonce,
-		list:          c.state.list,
+		list:          c.state.nodeList,
 	})
 }
 
@@ -90,7 +91,7 @@ func (c *Core) respondsToRecentHello(m *Message) bool {
 // recently. The timeout is generous, because a node sends nothing while it saves its state.
 func (c *Core) missingNodes() (missing []NodeID) {
 	for _, n := range c.otherInitialVoters() {
-		if m := c.bootstrap.contacts[n]; m == nil || c.ticks-m.at > c.slowStepTicks() {
+		if m := c.bootstrap.contacts[n]; m == nil || c.ticks-m.lastHeardTick > c.slowStepTicks() {
 			missing = append(missing, n)
 		}
 	}
@@ -141,23 +142,23 @@ func (c *Core) bootstrapIfPromised() {
 // other nodes, and starts raft.
 func (c *Core) becomeInitialVoter() {
 	var voters []uint64
-	c.state.list = nodeList{}
+	c.state.nodeList = nodeList{}
 	for _, p := range c.state.initialVoters {
 		voters = append(voters, uint64(p))
 		n, _ := (&nodeList{nodes: c.cfg.Nodes}).get(p.Node())
-		c.state.list = c.state.list.with(Node{p.Node(), n.Address})
+		c.state.nodeList = c.state.nodeList.with(Node{p.Node(), n.Address})
 	}
 	// A new log begins after entry 1, which stands for the initial membership and counts as committed in term 1.
-	position := origin(c.state.cluster)
+	position := initialPosition(c.state.cluster)
 	c.state.phase, c.state.term, c.state.commit, c.state.applied = phaseActive, 1, position.Index, position.Index
 	c.state.confs = []confAt{{position.Index, pb.EnsureConfState(&pb.ConfState{Voters: voters})}}
 	c.nodesChanged = true
 	if c.cfg.Unsynced {
 		// The next start compares the machine's boot id, to detect a reboot that may have lost unsynced entries.
-		c.state.boot = c.cfg.BootID
+		c.state.bootID = c.cfg.BootID
 	}
 	c.resetCatalog(position)
-	w := &Write{reset: &position, then: func() {
+	w := &Write{resetTo: &position, onDurable: func() {
 		for _, n := range c.others() { // tell them now that the cluster exists, rather than when they next ask
 			c.sendHello(n, KindWelcome, 0)
 		}
@@ -172,7 +173,7 @@ func (c *Core) becomeInitialVoter() {
 func (c *Core) stepBootstrap(m *Message) {
 	if c.state.phase >= phaseActive {
 		// This node is in a cluster already. It says so once that is durable.
-		if m.Kind == KindHello && (len(c.tail.writes) == 0 || c.rawNode != nil) {
+		if m.Kind == KindHello && (len(c.tail.pendingWrites) == 0 || c.rawNode != nil) {
 			c.sendHello(m.From, KindWelcome, m.Nonce)
 		}
 		if m.Kind == KindHello && m.Cluster == c.state.cluster && c.leaderless() {
@@ -181,7 +182,7 @@ func (c *Core) stepBootstrap(m *Message) {
 		}
 		return
 	}
-	if len(c.tail.writes) > 0 {
+	if len(c.tail.pendingWrites) > 0 {
 		return // the promise of this node is not durable yet
 	}
 	switch m.Kind {
@@ -236,7 +237,7 @@ func (c *Core) joinCluster(m *Message) {
 	}
 	// Adopt the sender's list of nodes. planted.Bug is false, except in test builds that inject a deliberate bug.
 	if !planted.Bug("list lost at snapshot") {
-		c.learnList(m.list)
+		c.adoptNodeList(m.list)
 	}
 	if planted.Bug("vote while blank") {
 		for _, p := range m.InitialVoters {
@@ -288,11 +289,11 @@ func (c *Core) appendFirstVoter() {
 	c.state.phase = phaseActive
 	c.state.term = e.Term
 	c.state.commit, c.state.applied = e.Index, e.Index
-	c.state.list = nodeList{nodes: c.cfg.Nodes}
+	c.state.nodeList = nodeList{nodes: c.cfg.Nodes}
 	conf := pb.EnsureConfState(&pb.ConfState{Voters: []uint64{uint64(c.state.self)}})
 	// Record this membership as valid from the start of raft's log. Write the entry and the state, and then start.
 	c.state.confs = []confAt{{c.log.CleanedEnd().Index, conf}}
-	c.issueWithState(&Write{entries: []storage.Entry{e}, then: c.startOrFail}, e.Index)
+	c.issueWithState(&Write{entries: []storage.Entry{e}, onDurable: c.startOrFail}, e.Index)
 }
 
 // adoptLogTerm makes sure at startup that the node's raft term is at least lastEntryTerm, the term of its newest log
@@ -314,7 +315,7 @@ func (c *Core) adoptLogTerm(lastEntryTerm uint64) error {
 // a change of membership. It checks the entries from fromIndex on whose term is above trustedTerm.
 func (c *Core) checkForeignMetadata(fromIndex, trustedTerm uint64) error {
 	// Read from one segment boundary to the next, so that a read error skips only the rest of the damaged segment.
-	for _, start := range append(c.log.Starts(), c.log.LastPosition()) {
+	for _, start := range append(c.log.SegmentStarts(), c.log.LastPosition()) {
 		for fromIndex <= start.Index {
 			headers, err := c.log.ReadHeaders(nil, fromIndex, start.Index, maxFetchBytes)
 			if err != nil {

@@ -17,7 +17,7 @@ import (
 // fill appends a record to each partition until the log has this number of segments.
 func (n *testNode) fill(segments int, partitions ...uint32) {
 	n.t.Helper()
-	for len(n.log.Starts()) < segments {
+	for len(n.log.SegmentStarts()) < segments {
 		require.NoError(n.t, n.do(to(partitions...)).Err)
 	}
 }
@@ -48,7 +48,7 @@ func TestUnconvertedLogIsRefused(t *testing.T) {
 func TestSoloNodeWithDamagedCatalog(t *testing.T) {
 	for name, damaged := range map[string]func(n *testNode, created uint64) uint64{
 		"change":     func(_ *testNode, created uint64) uint64 { return created },
-		"checkpoint": func(n *testNode, _ uint64) uint64 { return n.log.State().Keep },
+		"checkpoint": func(n *testNode, _ uint64) uint64 { return n.log.State().KeepFromIndex },
 	} {
 		t.Run(name, func(t *testing.T) {
 			s, n := newSolo(t)
@@ -64,7 +64,7 @@ func TestSoloNodeWithDamagedCatalog(t *testing.T) {
 				require.NoError(t, n.do(to(0, 1)).Err)
 				s.tick(nil, 1)
 			}
-			n.fill(len(n.log.Starts())+2, 0, 1)
+			n.fill(len(n.log.SegmentStarts())+2, 0, 1)
 			at := damaged(n, create.Index)
 			n.stop()
 			n.corrupt(at, false)
@@ -86,7 +86,7 @@ func TestCatalogAfterRepairAndTruncation(t *testing.T) {
 	for range 5 {
 		led.do(to(0)) // only node 3 keeps these records
 	}
-	end := n.core.Status().End
+	end := n.core.Status().EndOffset
 	n.stop()
 	led.crash()
 	led.held = false
@@ -110,7 +110,7 @@ func TestCatalogAfterRepairAndTruncation(t *testing.T) {
 	}
 	n.boot()
 	n.held = true
-	for i := 0; copies == nil || n.core.Status().End == end; i++ {
+	for i := 0; copies == nil || n.core.Status().EndOffset == end; i++ {
 		require.Less(t, i, 100)
 		s.tick(nil, 1)
 	}
@@ -186,7 +186,7 @@ func TestJoinSingleServer(t *testing.T) {
 			s.tick(nil, 2)
 			for _, m := range s.nodes {
 				require.Len(t, m.core.Status().Voters, 3)
-				require.True(t, m.core.Catalog().Complete())
+				require.True(t, m.core.Catalog().FullyLoaded())
 				require.Equal(t, led.core.Catalog().List("", 10), m.core.Catalog().List("", 10))
 				require.Equal(t, led.end(0), m.end(0))
 				require.Equal(t, led.end(1), m.end(1))
@@ -206,10 +206,10 @@ func TestCleanStopKeepsNewestCheckpoint(t *testing.T) {
 		require.NoError(t, n.do(to(0)).Err)
 		s.tick(nil, 1)
 	}
-	require.Len(t, n.log.Starts(), 1, "no segment was synced")
+	require.Len(t, n.log.SegmentStarts(), 1, "no segment was synced")
 	n.stop()
 	n.boot()
-	require.Greater(t, n.log.State().Keep, uint64(20))
+	require.Greater(t, n.log.State().KeepFromIndex, uint64(20))
 }
 
 // While a log is idle, the leader appends neither checkpoints nor marks.
@@ -222,7 +222,7 @@ func TestIdleLogDoesNotGrow(t *testing.T) {
 	s.tick(nil, 300)
 	_, latest := n.core.Catalog().Clock().Time()
 	require.Positive(t, latest)
-	last := n.core.Status().Last
+	last := n.core.Status().LastIndex
 	s.tick(nil, 1000)
-	require.Equal(t, last, n.core.Status().Last)
+	require.Equal(t, last, n.core.Status().LastIndex)
 }

@@ -64,9 +64,9 @@ func (c *Core) Clocks() (low, high int64, ok bool) {
 		t := own
 		if p != c.state.self {
 			t = 0
-			if m := c.membership.peer(p); c.heardRecently(p) && m.report.Clock > 0 {
+			if m := c.membership.peer(p); c.heardRecently(p) && m.report.ClockMillis > 0 {
 				// Take the follower's last reported time, and add the time that has passed since the report.
-				t = m.report.Clock + (c.retention.clock.uptime - m.reportedAt).Milliseconds()
+				t = m.report.ClockMillis + (c.retention.clock.uptime - m.reportUptime).Milliseconds()
 			}
 		}
 		if t > 0 {

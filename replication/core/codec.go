@@ -28,9 +28,9 @@ const (
 	// maxMessageEntries limits the number of entries in a received message, and so the memory for their structs. A
 	// valid message has fewer, because raft counts at least 6 bytes for each entry.
 	maxMessageEntries = 1 << 18
-	// An entry with fewer than copyBelow bytes of data is copied into the message's buffer. For so few bytes, copying
-	// is cheaper than passing one more buffer to writev.
-	copyBelow = 512
+	// An entry with fewer than copyBelowBytes bytes of data is copied into the message's buffer. For so few bytes,
+	// copying is cheaper than passing one more buffer to writev.
+	copyBelowBytes = 512
 )
 
 // Class is the kind of traffic that a message belongs to. It determines the type of the frame: see net/PROTOCOL.md.
@@ -86,22 +86,22 @@ const (
 	hasRejectHint
 	hasContext
 	hasSnapshot
-	allHas = 1<<iota - 1
+	allFieldBits = 1<<iota - 1
 )
 
 // In an encoded message, each raft entry begins with a byte of flags. Bits 0-1 hold the entry's type. Bits 2-3 say how
 // its term is encoded, and bits 4-5 how its index is. Bit 6 is set if the entry has data, even if the data is empty.
 const (
-	entryTypeMask = 3 // 0: no type; otherwise the type plus 1
-	entryTerm     = 2 // shift
-	entryIndex    = 4 // shift
-	entryData     = 1 << 6
-	allEntry      = 1<<7 - 1
+	entryTypeMask   = 3 // 0: no type; otherwise the type plus 1
+	entryTermShift  = 2 // shift
+	entryIndexShift = 4 // shift
+	entryData       = 1 << 6
+	allEntryBits    = 1<<7 - 1
 
 	// How the term or the index is encoded.
-	numberNone  = 0 // it is absent
-	numberNext  = 1 // the same term as the previous entry; the next index
-	numberGiven = 2 // the number follows
+	numberNone     = 0 // it is absent
+	numberImplied  = 1 // the same term as the previous entry; the next index
+	numberExplicit = 2 // the number follows
 )
 
 // Encode returns the encoded message as a list of buffers, which must be sent one after the other. The first buffer
@@ -132,9 +132,9 @@ func (m *Message) Encode(headerBytes int) [][]byte {
 		b = appendIDs(b, m.InitialVoters)
 	case KindReport:
 		r := &m.Report
-		b = field.AppendUvarints(b, r.First, r.Commit, r.End, r.Last, uint64(r.Clock))
-		b = r.Compacted.AppendTo(b)
-		b = field.AppendUvarints(b, uint64(r.FreeSpace), r.Checkpoint, r.Wanted, uint64(r.Wake), r.Purged)
+		b = field.AppendUvarints(b, r.FirstOffset, r.CommitOffset, r.EndOffset, r.LastIndex, uint64(r.ClockMillis))
+		b = r.CompactedUpTo.AppendTo(b)
+		b = field.AppendUvarints(b, uint64(r.FreeSpace), r.DamagedSegmentEnd, r.WantsCleanUpTo, uint64(r.WakeAtMillis), r.AbortsPurgedUpTo)
 		b = append(b, byte(r.MaxLevel))
 		b = field.AppendUvarints(b, r.SeenClaim, r.Retention.Millis, r.Retention.Bytes, r.Retention.BucketKeepMillis)
 	case KindFetch, KindStateTransfer:
@@ -223,8 +223,9 @@ func appendEntries(b []byte, entries []*pb.Entry, loaded []storage.Entry, term, 
 	small, large := 0, 0
 	for i, e := range entries {
 		// Each header begins with a byte of flags, with two bits each for the type plus 1, the term and the index.
-		// entryTerm and entryIndex are shifts. Their bits say that the value follows from the previous entry
-		// (numberNext), or is written out (numberGiven). The XORs below replace numberNext with numberGiven.
+		// entryTermShift and entryIndexShift are shifts. Their bits say that the value follows from the previous entry
+		// (numberImplied), or is written out (numberExplicit). The XORs below replace numberImplied with
+		// numberExplicit.
 		at := len(b)
 		b = append(b, 0)
 		flags := byte(0)
@@ -232,18 +233,18 @@ func appendEntries(b []byte, entries []*pb.Entry, loaded []storage.Entry, term, 
 			flags = byte(*e.Type+1) & entryTypeMask
 		}
 		if e.Term != nil {
-			flags |= numberNext << entryTerm
+			flags |= numberImplied << entryTermShift
 			if *e.Term != term {
-				flags ^= (numberNext ^ numberGiven) << entryTerm
+				flags ^= (numberImplied ^ numberExplicit) << entryTermShift
 				b = binary.AppendUvarint(b, *e.Term)
 			}
 			term = *e.Term
 		}
 		if e.Index != nil {
-			flags |= numberNext << entryIndex
+			flags |= numberImplied << entryIndexShift
 			index++
 			if *e.Index != index {
-				flags ^= (numberNext ^ numberGiven) << entryIndex
+				flags ^= (numberImplied ^ numberExplicit) << entryIndexShift
 				b = binary.AppendUvarint(b, *e.Index)
 			}
 			index = *e.Index
@@ -259,7 +260,7 @@ func appendEntries(b []byte, entries []*pb.Entry, loaded []storage.Entry, term, 
 		}
 		b[at] = flags
 		small += head
-		if len(data) < copyBelow {
+		if len(data) < copyBelowBytes {
 			small += len(data)
 		} else {
 			large++
@@ -280,12 +281,12 @@ func appendData(b []byte, entries []*pb.Entry, loaded []storage.Entry, largeCoun
 	for i, e := range entries {
 		data := e.Data
 		if i < len(loaded) && isPlaceholder(e) {
-			// Prefix the body with its kind, its checksum, and its checksum when it was first appended (Born).
+			// Prefix the body with its kind, its checksum, and its checksum when it was first appended.
 			s := &loaded[i]
-			b = appendEnveloped(b, s.Kind, s.Checksum, s.Born, nil)
+			b = appendEnveloped(b, s.Kind, s.Checksum, s.OriginalChecksum, nil)
 			data = s.Body
 		}
-		if len(data) < copyBelow {
+		if len(data) < copyBelowBytes {
 			b = append(b, data...)
 			continue
 		}
@@ -383,7 +384,7 @@ func (r *messageReader) raft() *pb.Message {
 	}
 	// has is a mask of the fields that are present. isReject is the value of Reject, so it requires hasReject.
 	has := r.Uint16()
-	if has&^allHas != 0 || has&(hasReject|isReject) == isReject {
+	if has&^allFieldBits != 0 || has&(hasReject|isReject) == isReject {
 		r.Fail("unknown fields in a raft message")
 	}
 	// Read each integer field that is present into f, and point the message at it. Node ids take a fixed 8 bytes.
@@ -465,10 +466,10 @@ func (r *messageReader) entries(term, index uint64) []*pb.Entry {
 // previous entry, and are updated.
 func (r *messageReader) entry(f *entryFields, term, index *uint64) {
 	// The first byte has two bits each for the type plus 1, the term and the index. A term or index is absent
-	// (numberNone), follows from the previous entry, or is written out (numberGiven).
+	// (numberNone), follows from the previous entry, or is written out (numberExplicit).
 	first := r.Byte()
-	typ, termMode, indexMode := first&entryTypeMask, first>>entryTerm&3, first>>entryIndex&3
-	if first&^allEntry != 0 || termMode > numberGiven || indexMode > numberGiven {
+	typ, termMode, indexMode := first&entryTypeMask, first>>entryTermShift&3, first>>entryIndexShift&3
+	if first&^allEntryBits != 0 || termMode > numberExplicit || indexMode > numberExplicit {
 		r.Fail("unknown fields in an entry")
 	}
 	if typ > 0 {
@@ -477,7 +478,7 @@ func (r *messageReader) entry(f *entryFields, term, index *uint64) {
 	}
 	if termMode != numberNone {
 		f.term, f.e.Term = *term, &f.term
-		if termMode == numberGiven {
+		if termMode == numberExplicit {
 			if f.term = r.Uvarint(); f.term == *term {
 				r.Fail("the term of an entry is redundant")
 			}
@@ -486,7 +487,7 @@ func (r *messageReader) entry(f *entryFields, term, index *uint64) {
 	}
 	if indexMode != numberNone {
 		f.index, f.e.Index = *index+1, &f.index
-		if indexMode == numberGiven {
+		if indexMode == numberExplicit {
 			if f.index = r.Uvarint(); f.index == *index+1 {
 				r.Fail("the index of an entry is redundant")
 			}
@@ -506,15 +507,15 @@ func (r *messageReader) entry(f *entryFields, term, index *uint64) {
 
 // report decodes the status report that a follower sends to its leader.
 func (r *messageReader) report() Report {
-	s := Report{First: r.Uvarint(), Commit: r.Uvarint(), End: r.Uvarint(), Last: r.Uvarint(), Clock: int64(r.Uvarint())}
-	s.Compacted = watermark.ReadPerTopic(&r.Reader)
+	s := Report{FirstOffset: r.Uvarint(), CommitOffset: r.Uvarint(), EndOffset: r.Uvarint(), LastIndex: r.Uvarint(), ClockMillis: int64(r.Uvarint())}
+	s.CompactedUpTo = watermark.ReadPerTopic(&r.Reader)
 	if s.FreeSpace = FreeSpace(r.Byte()); s.FreeSpace > SpaceForNone {
 		r.Fail("the level of free space is more than 2")
 	}
-	s.Checkpoint = r.Uvarint()
-	s.Wanted = r.Uvarint()
-	s.Wake = int64(r.Uvarint())
-	s.Purged = r.Uvarint()
+	s.DamagedSegmentEnd = r.Uvarint()
+	s.WantsCleanUpTo = r.Uvarint()
+	s.WakeAtMillis = int64(r.Uvarint())
+	s.AbortsPurgedUpTo = r.Uvarint()
 	s.MaxLevel = catalog.Level(r.Byte())
 	s.SeenClaim = r.Uvarint()
 	s.Retention = RetentionLimits{Millis: r.Uvarint(), Bytes: r.Uvarint(), BucketKeepMillis: r.Uvarint()}
@@ -532,9 +533,9 @@ func (m *Message) appendStored(b []byte) [][]byte {
 	s, from := m.Stored, &m.Source
 	// First come the sender's cleaning progress and the last index covered. Then come the positions at which its log
 	// begins and these entries end, their format and checksum seed, and the entries themselves, which are not copied.
-	b = from.Compacted.AppendTo(append(b, 1))
-	b = field.AppendUvarints(b, from.Raise, from.Decided, from.Forgotten, from.Tiered, from.CleanedAsOf, s.Through)
-	b = appendPosition(appendPosition(b, &m.Origin), &s.Upto)
+	b = from.CompactedUpTo.AppendTo(append(b, 1))
+	b = field.AppendUvarints(b, from.TombstoneLimitVersion, from.AbortsPurgedUpTo, from.AbortsForgottenUpTo, from.TieredUpTo, from.CleanedAsOf, s.ThroughIndex)
+	b = appendPosition(appendPosition(b, &m.Origin), &s.LastKnownLogPos)
 	b = append(b, s.Format)
 	b = binary.LittleEndian.AppendUint32(b, s.Seed)
 	return [][]byte{binary.AppendUvarint(b, uint64(len(s.Bytes))), s.Bytes}
@@ -554,12 +555,12 @@ func (r *messageReader) stored(m *Message) {
 	s, from := &storage.Stored{}, &m.Source
 	// These entry indexes tell the receiver which old values, tombstones, aborted batches and tiered batches the sender
 	// may have removed. watermark.Source describes each one.
-	from.Compacted, from.Raise = watermark.ReadPerTopic(&r.Reader), r.Uvarint()
-	from.Decided, from.Forgotten, from.Tiered = r.Uvarint(), r.Uvarint(), r.Uvarint()
+	from.CompactedUpTo, from.TombstoneLimitVersion = watermark.ReadPerTopic(&r.Reader), r.Uvarint()
+	from.AbortsPurgedUpTo, from.AbortsForgottenUpTo, from.TieredUpTo = r.Uvarint(), r.Uvarint(), r.Uvarint()
 	from.CleanedAsOf = r.Uvarint()
 	// Next come the last index that the response covers, where the sender's log begins, and where the copy can end.
-	m.Stored, s.Through = s, r.Uvarint()
-	m.Origin, s.Upto = r.position(), r.position()
+	m.Stored, s.ThroughIndex = s, r.Uvarint()
+	m.Origin, s.LastKnownLogPos = r.position(), r.position()
 	// The entries are in their on-disk encoding, so they come with its version and the seed of their checksums.
 	s.Format, s.Seed = r.Byte(), r.Uint32()
 	s.Bytes = r.bytesWithLength()

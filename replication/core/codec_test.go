@@ -62,7 +62,7 @@ func goldenMessages() map[string]*Message {
 	}
 	hello := message(KindHello)
 	hello.Phase, hello.Nonce, hello.InitialVoters = 2, 0x0102030405060708, []PeerID{other, 2}
-	hello.list = someState().list
+	hello.list = someState().nodeList
 	welcome := message(KindWelcome)
 	welcome.Phase, welcome.Nonce = 2, 9
 	promise := message(KindPromise)
@@ -70,14 +70,14 @@ func goldenMessages() map[string]*Message {
 	promised := message(KindPromised)
 	promised.InitialVoters = []PeerID{other, 2}
 	report := message(KindReport)
-	report.Report = Report{First: 10, Commit: 300, End: 301, Last: 210, Clock: 1_800_000_005_000,
-		Cleaned: Cleaned{
+	report.Report = Report{FirstOffset: 10, CommitOffset: 300, EndOffset: 301, LastIndex: 210, ClockMillis: 1_800_000_005_000,
+		CleanerReport: CleanerReport{
 			watermark.Progress{
-				Compacted: watermark.NewPerTopic(150, watermark.Exception{Topic: 3, Index: 30}), Purged: 140,
+				CompactedUpTo: watermark.NewPerTopic(150, watermark.Exception{Topic: 3, Index: 30}), AbortsPurgedUpTo: 140,
 			},
-			Needs{FreeSpace: SpaceForReserved, Wanted: 205, Wake: 1_800_000_006_000},
+			CleanerNeeds{FreeSpace: SpaceForReserved, WantsCleanUpTo: 205, WakeAtMillis: 1_800_000_006_000},
 		},
-		Checkpoint: 120, MaxLevel: 1, SeenClaim: 9, Retention: RetentionLimits{
+		DamagedSegmentEnd: 120, MaxLevel: 1, SeenClaim: 9, Retention: RetentionLimits{
 			Millis: 3_600_000, Bytes: 1 << 30, BucketKeepMillis: 86_400_000,
 		}}
 	fetch := message(KindFetch)
@@ -88,16 +88,16 @@ func goldenMessages() map[string]*Message {
 	stored.FirstIndex, stored.LastIndex = 101, 205
 	stored.Origin = storage.Position{Index: 1, Term: 1, ChainHash: 0x1122334455667788}
 	stored.Source = watermark.Source{
-		Compacted:   watermark.NewPerTopic(150, watermark.Exception{Topic: 3, Index: 30}),
-		Raise:       180,
-		Decided:     190,
-		Forgotten:   90,
-		Tiered:      80,
-		CleanedAsOf: 210,
+		CompactedUpTo:         watermark.NewPerTopic(150, watermark.Exception{Topic: 3, Index: 30}),
+		TombstoneLimitVersion: 180,
+		AbortsPurgedUpTo:      190,
+		AbortsForgottenUpTo:   90,
+		TieredUpTo:            80,
+		CleanedAsOf:           210,
 	}
 	stored.Stored = &storage.Stored{
-		RawEntries: storage.RawEntries{Format: 3, Seed: 0x5eed, Bytes: []byte("entries!")}, Through: 160,
-		Upto: storage.Position{Index: 155, Term: 6, Offset: 300, ChainHash: 0x1234},
+		RawEntries: storage.RawEntries{Format: 3, Seed: 0x5eed, Bytes: []byte("entries!")}, ThroughIndex: 160,
+		LastKnownLogPos: storage.Position{Index: 155, Term: 6, Offset: 300, ChainHash: 0x1234},
 	}
 	committed := message(KindCommitted)
 	committed.Committed, committed.Term = storage.Position{
@@ -187,8 +187,8 @@ func TestMessageFields(t *testing.T) {
 	require.Equal(t, 18, count(reflect.TypeFor[Message]()))
 	require.Equal(t, 6, count(reflect.TypeFor[watermark.Source]()))
 	require.Equal(t, 10, count(reflect.TypeFor[Report]()))
-	require.Equal(t, 2, count(reflect.TypeFor[Cleaned]()))
-	require.Equal(t, 3, count(reflect.TypeFor[Needs]()))
+	require.Equal(t, 2, count(reflect.TypeFor[CleanerReport]()))
+	require.Equal(t, 3, count(reflect.TypeFor[CleanerNeeds]()))
 	require.Equal(t, 2, count(reflect.TypeFor[watermark.Progress]()))
 	require.Equal(t, 14, count(reflect.TypeFor[pb.Message]()))
 	require.Equal(t, 4, count(reflect.TypeFor[pb.Entry]()))
@@ -212,7 +212,7 @@ func someBytes(rng *rand.Rand) []byte {
 	case 1:
 		return []byte{}
 	}
-	b := make([]byte, rng.IntN(3*copyBelow))
+	b := make([]byte, rng.IntN(3*copyBelowBytes))
 	for i := range b {
 		b[i] = byte(rng.Uint32())
 	}
@@ -293,11 +293,11 @@ func someMessage(rng *rand.Rand) *Message {
 		m.InitialVoters = someIDs[PeerID](rng)
 	case KindReport:
 		m.Report = Report{random(rng), random(rng), random(rng), random(rng), int64(random(rng)),
-			Cleaned{watermark.Progress{
-				Compacted: watermark.NewPerTopic(random(rng), watermark.Exception{Topic: 3, Index: random(rng)}),
-				Purged:    random(rng),
+			CleanerReport{watermark.Progress{
+				CompactedUpTo:    watermark.NewPerTopic(random(rng), watermark.Exception{Topic: 3, Index: random(rng)}),
+				AbortsPurgedUpTo: random(rng),
 			},
-				Needs{FreeSpace(rng.IntN(3)), random(rng), int64(random(rng))}},
+				CleanerNeeds{FreeSpace(rng.IntN(3)), random(rng), int64(random(rng))}},
 			random(rng), catalog.Level(rng.Uint32()), random(rng), RetentionLimits{random(rng), random(rng), random(rng)}}
 	case KindStored:
 		m.FirstIndex, m.LastIndex = random(rng), random(rng)
@@ -308,14 +308,14 @@ func someMessage(rng *rand.Rand) *Message {
 				}
 			}
 			m.Origin = position()
-			m.Source = watermark.Source{Compacted: watermark.NewPerTopic(random(rng), watermark.Exception{Topic: 3, Index: random(rng)}),
-				Raise: random(rng), Decided: random(rng), Forgotten: random(rng), Tiered: random(rng), CleanedAsOf: random(rng)}
+			m.Source = watermark.Source{CompactedUpTo: watermark.NewPerTopic(random(rng), watermark.Exception{Topic: 3, Index: random(rng)}),
+				TombstoneLimitVersion: random(rng), AbortsPurgedUpTo: random(rng), AbortsForgottenUpTo: random(rng), TieredUpTo: random(rng), CleanedAsOf: random(rng)}
 			m.Stored = &storage.Stored{
 				RawEntries: storage.RawEntries{
 					Format: byte(random(rng)), Seed: uint32(random(rng)), Bytes: make([]byte, rng.IntN(9)),
 				},
-				Through: random(rng),
-				Upto:    position(),
+				ThroughIndex:    random(rng),
+				LastKnownLogPos: position(),
 			}
 		}
 	case KindCommitted:
@@ -376,15 +376,17 @@ func TestDecodeRejectsInvalidMessages(t *testing.T) {
 		"missing entries":          {raft(app, 0, 0, 0xff, 0xff, 0xff, 0xff, 0x0f), "ends in its entries"},
 		"too many entries":         {raft(append([]byte{app, 0, 0, 0x81, 0x80, 0x10}, make([]byte, maxMessageEntries+1)...)...), "at most 262144"},
 		"an entry's unknown field": {raft(app, 0, 0, 1, 0x80), "unknown fields in an entry"},
-		"an entry's unknown term":  {raft(app, 0, 0, 1, 3<<entryTerm), "unknown fields in an entry"},
-		"a redundant term":         {raft(app, 0, 0, 1, numberGiven<<entryTerm, 0), "term of an entry is redundant"},
-		"a redundant index":        {raft(app, 0, 0, 1, numberGiven<<entryIndex, 1), "index of an entry is redundant"},
-		"missing data":             {raft(app, 0, 0, 1, entryData, 2, 'x'), "2 bytes of data, but 1 follow"},
-		"data too long":            {raft(app, 0, 0, 1, entryData, 0xff, 0xff, 0xff, 0xff, 0x0f), "too long"},
-		"too much data":            {raft(app, 0, 0, 1, entryData, 0, 'x'), "0 bytes of data, but 1 follow"},
-		"a malformed snapshot":     {raft(app, 0, 8, 1, 0x80, 0), "snapshot is malformed"},
-		"a missing snapshot":       {raft(app, 0, 8, 9, 0), "ends in a field"},
-		"extra bytes":              {head(KindJoin, 0), "extra bytes at its end"},
+		"an entry's unknown term":  {raft(app, 0, 0, 1, 3<<entryTermShift), "unknown fields in an entry"},
+		"a redundant term": {raft(app, 0, 0, 1, numberExplicit<<entryTermShift, 0),
+			"term of an entry is redundant"},
+		"a redundant index": {raft(app, 0, 0, 1, numberExplicit<<entryIndexShift, 1),
+			"index of an entry is redundant"},
+		"missing data":         {raft(app, 0, 0, 1, entryData, 2, 'x'), "2 bytes of data, but 1 follow"},
+		"data too long":        {raft(app, 0, 0, 1, entryData, 0xff, 0xff, 0xff, 0xff, 0x0f), "too long"},
+		"too much data":        {raft(app, 0, 0, 1, entryData, 0, 'x'), "0 bytes of data, but 1 follow"},
+		"a malformed snapshot": {raft(app, 0, 8, 1, 0x80, 0), "snapshot is malformed"},
+		"a missing snapshot":   {raft(app, 0, 8, 9, 0), "ends in a field"},
+		"extra bytes":          {head(KindJoin, 0), "extra bytes at its end"},
 	} {
 		t.Run(name, func(t *testing.T) {
 			_, err := DecodeMessage(c.b)

@@ -61,9 +61,9 @@ type Config struct {
 	// catalog.DefaultPolicy. A leader applies its retention only if a majority of the voters have the same or a shorter
 	// one.
 	Defaults catalog.Policy
-	// BucketKeep is how far back this node wants restores from a bucket to go: see [Core.MayPruneBucket]. Negative: it
-	// has no bucket.
-	BucketKeep time.Duration
+	// BackupRetention is how far back this node wants restores from a bucket to go: see [Core.MayPruneBucket].
+	// Negative: it has no bucket.
+	BackupRetention time.Duration
 	// ReservedTopics are the server's internal topics. They still accept records when the disks are too full for other
 	// topics (see [FreeSpace]), and other topics cannot keep them from being compacted.
 	ReservedTopics []string
@@ -73,9 +73,9 @@ type Config struct {
 	// AwayTicks is how long the other nodes keep the entries that a member is missing while it makes no progress. After
 	// that, the member needs a state transfer. 0 means 864,000, which is a day at 10 ticks per second.
 	AwayTicks int
-	// Hold, if set, returns the index after which the continuous backup still needs the entries. The leader lets no
-	// member clean beyond it, unless a disk is full or too many aborted transactions wait to be purged.
-	Hold func() uint64
+	// BackedUpIndex, if set, returns the index after which the continuous backup still needs the entries. The leader
+	// lets no member clean beyond it, unless a disk is full or too many aborted transactions wait to be purged.
+	BackedUpIndex func() uint64
 	// SegmentBytes is the size of the log's segments. It should be the same on all nodes. 0 means
 	// storage.DefaultSegmentBytes.
 	SegmentBytes int64

@@ -30,15 +30,15 @@ type Core struct {
 	closing bool
 
 	leadership
-	election election
-	transfer leaderTransfer
-	tail     tail
-	// visible is the index of the last entry that readers see. Retention can remove visible entries, so after a change
-	// of membership, visible stops until the new membership is saved in the state file.
-	visible    uint64
-	applied    uint64 // index of the last applied entry; visible follows it
-	incomplete bool   // the log has lost committed entries: see startIncomplete
-	saved      saved
+	election       election
+	leaderTransfer leaderTransfer
+	tail           tail
+	// visibleIndex is the index of the last entry that readers see. Retention can remove visible entries, so after a
+	// change of membership, visibleIndex stops until the new membership is saved in the state file.
+	visibleIndex  uint64
+	appliedIndex  uint64 // index of the last applied entry; visibleIndex follows it
+	lostCommitted bool   // the log has lost committed entries: see rejoinAfterDataLoss
+	saved         saved
 
 	knownCommit knownCommit // the newest entry that this node knows to be committed
 	dispute     *dispute    // set while the node ignores a leader that is missing committed entries
@@ -46,17 +46,17 @@ type Core struct {
 	appends           appends
 	readIndexRequests readIndexRequests
 	catalog           *catalog.Catalog
-	changes           changes // the change of topics that is in flight
+	topicChanges      changes // the change of topics that is in flight
 	checkpoint        checkpoint
 	retention         retention
 	watermarks        watermark.Node
 	copier            *copier        // nil: no entries are being copied
-	copied            transferTarget // of the last finished state transfer
+	lastStateTransfer transferTarget // of the last finished state transfer
 	rows              []batch.Row    // reused by encode
 	readOnlyErr       error          // why a single server with a damaged log refuses appends: see skipDamage
 	bootstrap         bootstrap
 	membership        membership
-	unlisted          []NodeID    // nodes that have sent messages to this one, but are not in the list of nodes
+	unlistedSenders   []NodeID    // nodes that have sent messages to this one, but are not in the list of nodes
 	nodesChanged      bool        // Output.Nodes has changed
 	pendingAdd        *pendingAdd // an AddNode call that waits until this single server has started raft, or nil
 	repairs           repairs
@@ -67,22 +67,22 @@ type Core struct {
 
 // leadership describes the current leader, as of raft's last Ready.
 type leadership struct {
-	role      raft.StateType
-	leader    PeerID // 0: unknown
-	term      uint64
-	electedAt uint64 // tick at which this node became leader
-	// leaderHeard is the tick at which this node last received a message from a leader.
-	leaderHeard     uint64
-	leaderlessSince uint64 // tick since which no leader is known
-	settled         bool   // this node leads, and has applied an entry of its own term
+	role        raft.StateType
+	leader      PeerID // 0: unknown
+	term        uint64
+	electedTick uint64 // tick at which this node became leader
+	// leaderHeardTick is the tick at which this node last received a message from a leader.
+	leaderHeardTick     uint64
+	leaderlessSinceTick uint64 // tick since which no leader is known
+	appliedOwnTerm      bool   // this node leads, and has applied an entry of its own term
 }
 
 // saved remembers what the most recent write of the state file contained, to decide when the next one is needed.
 type saved struct {
-	commit uint64 // the commit index
-	keep   uint64 // storage.State.Keep: the first entry that is needed to rebuild the catalog
-	tick   uint64 // when the write was issued
-	shared bool   // storage.State.Shared: other nodes may have entries of this log
+	commit          uint64 // the commit index
+	checkpointIndex uint64 // storage.State.KeepFromIndex: the first entry that is needed to rebuild the catalog
+	tick            uint64 // when the write was issued
+	replicated      bool   // storage.State.Replicated: other nodes may have entries of this log
 }
 
 // Output is what the caller of [Core.Ready] must do.
@@ -93,8 +93,8 @@ type Output struct {
 	Writes []*Write
 	// Repairs must be done one at a time. They may run at the same time as writes.
 	Repairs []*Repair
-	// Outcomes has the repairs that have ended, for the node's log of events.
-	Outcomes []Outcome
+	// RepairOutcomes has the repairs that have ended, for the node's log of events.
+	RepairOutcomes []RepairOutcome
 	// Truncations has the uncommitted entries that Writes remove, for the node's log of events.
 	Truncations []Truncation
 	// Diverged is set when the node begins to ignore a leader whose log contradicts committed entries. If that leader
@@ -102,7 +102,7 @@ type Output struct {
 	Diverged *DivergedError
 	// Replaced, unless zero, says from where the log must be compacted again, because a repair may bring back
 	// overwritten records. It must be passed to the cleaner before the Repairs begin.
-	Replaced watermark.Ceiling
+	RecompactFrom watermark.Ceiling
 	// ClaimsChanged says that the log has recorded a new claim (the object that marks the bucket as this cluster's), or
 	// that a follower has seen one. Uploads to tiered storage may be waiting for that.
 	ClaimsChanged bool
@@ -130,7 +130,7 @@ func New(cfg Config) (*Core, error) {
 	}
 	topics := catalog.New(cfg.MaxPartitions, cfg.Defaults)
 	topics.SetReservedTopics(cfg.ReservedTopics)
-	topics.SetDurable(st.watermarks)
+	topics.SetSavedCleaningState(st.watermarks)
 	topics.SetCluster(st.cluster)
 	c := &Core{
 		cfg:        cfg,
@@ -147,8 +147,8 @@ func New(cfg Config) (*Core, error) {
 	if c.state.self == 0 {
 		c.state.self = newPeerID(cfg.Self, cfg.Rand.Uint64())
 	}
-	if len(c.state.list.nodes) == 0 && st.phase >= phaseActive {
-		c.state.list.nodes = []Node{{ID: cfg.Self}} // the log was made from the files of another one
+	if len(c.state.nodeList.nodes) == 0 && st.phase >= phaseActive {
+		c.state.nodeList.nodes = []Node{{ID: cfg.Self}} // the log was made from the files of another one
 	}
 	c.nodesChanged = true
 	c.recoverKnownCommit()
@@ -158,16 +158,16 @@ func New(cfg Config) (*Core, error) {
 	switch {
 	// The catalog forgets aborted transactions once their batches are gone from all disks. If the state file says that
 	// this log may still have such batches, they would look committed. The only voter cannot get a correct log from
-	// anyone, so it must not start. AddedForgotten includes uncommitted entries, because the only voter will commit
-	// them all.
-	case st.isOnlyVoter() && c.watermarks.Outdated(watermark.View{Forgotten: topics.AddedForgotten()}):
+	// anyone, so it must not start. AbortsForgottenUpTo includes uncommitted entries, because the only voter will
+	// commit them all.
+	case st.isOnlyVoter() && c.watermarks.HasForgottenAborts(watermark.View{AbortsForgottenUpTo: topics.AbortsForgottenUpTo()}):
 		return nil, fmt.Errorf("%w: %w", storage.ErrCorrupt, ErrStateOutdated)
 	case st.phase >= phaseActive:
 		// The node is in a cluster already. If it runs or ran without syncs, check whether a reboot has lost entries.
-		if cfg.Unsynced || st.boot != "" {
+		if cfg.Unsynced || st.bootID != "" {
 			c.recordBoot()
 		}
-		if c.rawNode == nil && len(c.tail.writes) == 0 {
+		if c.rawNode == nil && len(c.tail.pendingWrites) == 0 {
 			c.startOrFail()
 		}
 	case c.isSingleServer():
@@ -176,7 +176,7 @@ func New(cfg Config) (*Core, error) {
 		}
 	}
 	// Replayed entries must not count as new traffic.
-	topics.ExcludeFromLoad(c.log.Metrics().LastIndex)
+	topics.ExcludeFromRates(c.log.Metrics().LastIndex)
 	return c, c.err
 }
 
@@ -220,7 +220,7 @@ func (c *Core) Ready() Output {
 	// processReady collects raft's output. That may unblock waiting topic changes and appends, so propose them, and
 	// then collect raft's output again.
 	c.processReady()
-	c.continueChanges()
+	c.proposeNextTopicChange()
 	if len(c.appends.queued) > 0 && c.leads() && c.catalogIsCurrent() {
 		c.proposeQueued()
 	}
@@ -233,14 +233,14 @@ func (c *Core) Ready() Output {
 		c.solo.write = nil
 	}
 	// Before it can add a second node, it must finish its writes and start raft.
-	if c.solo != nil && c.pendingAdd != nil && len(c.tail.writes) == 0 {
+	if c.solo != nil && c.pendingAdd != nil && len(c.tail.pendingWrites) == 0 {
 		c.leaveSolo()
 	}
 	// Tell the caller if the log has recorded a new ownership marker (claim) for the backup bucket.
 	c.noteCurrentClaim()
 	out := c.out
-	// Entries copied from another node may be less compacted than ours. Replaced sets the cleaner's progress back.
-	out.Replaced = c.watermarks.TakeReplaced()
+	// Entries copied from another node may be less compacted than ours. RecompactFrom sets the cleaner's progress back.
+	out.RecompactFrom = c.watermarks.TakeCompactionCeiling()
 	if c.nodesChanged {
 		out.Nodes, c.nodesChanged = c.knownNodes(), false
 	}
@@ -256,7 +256,7 @@ func (c *Core) Written(w *Write, err error) {
 		return
 	}
 	defer c.recoverPanic()
-	if order := c.tail.finished(w); order != nil {
+	if order := c.tail.untrackWrite(w); order != nil {
 		c.fail(order)
 		return
 	}
@@ -268,11 +268,11 @@ func (c *Core) Written(w *Write, err error) {
 	if w.state != nil && err == nil {
 		// The write has saved the state file, so the cleaning progress in it now survives a crash.
 		c.watermarks.FinishSave(w.watermarks)
-		c.catalog.SetDurable(w.watermarks)
+		c.catalog.SetSavedCleaningState(w.watermarks)
 	}
 	c.deliverResponses(w)
-	if w.then != nil {
-		w.then()
+	if w.onDurable != nil {
+		w.onDurable()
 	}
 	if w.solo && c.solo != nil {
 		c.writtenSolo(w, err)
@@ -298,7 +298,7 @@ func (c *Core) Step(m *Message) error {
 	}
 	switch m.Kind {
 	case KindRaft:
-		if c.disputes(m.Raft) {
+		if c.ignoresAsDiverged(m.Raft) {
 			// The sender leads without entries that this node knows to be committed.
 			return nil
 		}
@@ -319,18 +319,18 @@ func (c *Core) Step(m *Message) error {
 			if p.report.SeenClaim != m.Report.SeenClaim {
 				c.out.ClaimsChanged = true
 			}
-			// heardAt is the tick plus 1, because 0 means never.
-			p.heardAt, p.report = c.ticks+1, m.Report
-			_, p.reportedAt = c.cfg.Now()
+			// lastHeardTick is the tick plus 1, because 0 means never.
+			p.lastHeardTick, p.report = c.ticks+1, m.Report
+			_, p.reportUptime = c.cfg.Now()
 		}
 	case KindFetch: // asks for copies of entries that are damaged on the sender; KindEntries is the response
 		c.serveFetch(m)
 	case KindEntries:
-		return c.takeEntries(m)
+		return c.receiveRepairEntries(m)
 	case KindStateTransfer: // asks for old entries that raft can no longer send; KindStored is the response
 		c.serveStateTransfer(m)
 	case KindStored:
-		c.takeStored(m)
+		c.receiveCopy(m)
 	default:
 		c.stepBootstrap(m)
 	}
@@ -354,23 +354,23 @@ func (c *Core) Tick() {
 	c.tail.tick(int(c.slowStepTicks())) // sample the end offset, for measuring the followers' lag
 	c.tickReadIndexRequests()
 	c.tickRepair()
-	if c.incomplete {
+	if c.lostCommitted {
 		// The log has lost committed entries, so the node must join again as a learner.
 		c.requestJoin()
 	}
 	c.requestCampaign() // if this node is the configured leader but cannot win, ask another to campaign
 	c.forgetLeader()    // if the leader has been silent for an election timeout
-	if c.catalog.Next() <= c.tail.last.Index {
+	if c.catalog.NextIndex() <= c.tail.last.Index {
 		if err := c.loadCatalog(loadsPerTick); err != nil {
 			c.fail(err)
 			return
 		}
 	}
 	if c.solo != nil { // a single server runs without raft, and its appends never time out
-		c.tickRetention()  // record the time, and what the cleaner may remove
-		c.tickForget()     // drop aborted transactions whose batches are gone
-		c.tickCheckpoint() // append a snapshot of the metadata, if one is due
-		c.saveLazily()     // write the state file, if that is due
+		c.tickRetention()     // record the time, and what the cleaner may remove
+		c.tickForgetAborted() // drop aborted transactions whose batches are gone
+		c.tickCheckpoint()    // append a snapshot of the metadata, if one is due
+		c.saveLazily()        // write the state file, if that is due
 		return
 	}
 	if c.copier != nil {
@@ -385,27 +385,27 @@ func (c *Core) Tick() {
 	if c.err != nil || c.rawNode == nil {
 		return
 	}
-	c.makeVisible(c.applied)
-	if c.watermarks.Outdated(c.cleaningLimits()) {
+	c.makeVisible(c.appliedIndex)
+	if c.watermarks.HasForgottenAborts(c.cleaningLimits()) {
 		// The log may still have aborted batches that the cluster no longer lists as aborted. Readers would take them
 		// for committed, so discard the log and join again.
-		c.startEmpty()
+		c.discardLogAndRejoin()
 		return
 	}
-	c.continueTransfer() // of the leadership
+	c.renewLeaderTransfer() // of the leadership
 	c.appends.expire(c.ticks, uint64(c.cfg.TimeoutTicks))
 	c.proposeQueued()
 	switch {
 	case c.role == raft.StateLeader:
 		c.tickLeader()
 		c.tickRetention()
-		c.tickForget()
+		c.tickForgetAborted()
 		c.tickCheckpoint()
 	default:
-		c.report()
+		c.reportIfDue()
 		c.announceCommit()
 	}
-	if c.replaced() {
+	if c.listedUnderOldID() {
 		// The membership lists an earlier raft id of this node, so join again with a new one.
 		c.rejoinWithNewID()
 		return
@@ -423,14 +423,15 @@ const SlowStepTimeouts = 3
 func (c *Core) slowStepTicks() uint64 { return uint64(SlowStepTimeouts * c.cfg.ElectionTicks) }
 
 // saveLazily writes the state file if it has changes that no other write has saved. A new commit index is not urgent:
-// it waits for lazyTicks and an idle disk. Two changes are saved at once, because the removal of old records waits for
-// them: the start of a newer metadata snapshot (keepFrom), and new progress of the log cleaner (watermarks).
+// it waits for commitSaveTicks and an idle disk. Two changes are saved at once, because the removal of old records
+// waits for them: the start of a newer metadata snapshot (durableCheckpointIndex), and new progress of the log cleaner
+// (watermarks).
 func (c *Core) saveLazily() {
-	if slices.ContainsFunc(c.tail.writes, func(w *Write) bool { return w.state != nil }) {
+	if slices.ContainsFunc(c.tail.pendingWrites, func(w *Write) bool { return w.state != nil }) {
 		return // a save is still running; on a slow disk, more of them would pile up in front of the appends
 	}
-	commit := c.state.commit > c.saved.commit && c.ticks-c.saved.tick >= lazyTicks && len(c.tail.writes) == 0
-	if c.keepFrom() > c.saved.keep || c.watermarks.NeedsSave(c.cleaningLimits(), c.log.DurableIndex()) || commit {
+	commit := c.state.commit > c.saved.commit && c.ticks-c.saved.tick >= commitSaveTicks && len(c.tail.pendingWrites) == 0
+	if c.durableCheckpointIndex() > c.saved.checkpointIndex || c.watermarks.NeedsSave(c.cleaningLimits(), c.log.DurableIndex()) || commit {
 		c.saveState(nil)
 	}
 }
@@ -447,7 +448,7 @@ func (c *Core) Close() {
 	c.completeAll(ErrStopped)
 	c.rawNode, c.solo = nil, nil
 	if c.state.phase >= phaseActive {
-		c.state.clean = true
+		c.state.cleanShutdown = true
 		c.saveState(nil)
 	}
 }

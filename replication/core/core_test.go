@@ -67,9 +67,9 @@ func TestHeartbeatRevealsLostEntries(t *testing.T) {
 			},
 		}))
 	}
-	beat(two.Last)
+	beat(two.LastIndex)
 	require.Equal(t, two.Self, s.nodes[1].core.Status().Self)
-	beat(two.Last + 1)
+	beat(two.LastIndex + 1)
 	s.settle()
 	require.NotNil(t, s.nodes[1].core, "the node has failed instead of joining again")
 	now := s.nodes[1].core.Status()
@@ -93,11 +93,11 @@ func TestAppendDuringTransferIsRejected(t *testing.T) {
 	a := values("b")
 	led.core.Append(a)
 	require.ErrorIs(t, a.Err, core.ErrNotLeader)
-	end := led.core.Status().End
+	end := led.core.Status().EndOffset
 	s.nodes[1].held = false
 	s.tick(nil, 5)
 	require.Equal(t, core.RoleLeader, s.nodes[1].core.Status().Role)
-	require.Equal(t, end, s.nodes[1].core.Status().End)
+	require.Equal(t, end, s.nodes[1].core.Status().EndOffset)
 }
 
 // Appends that exceed MaxInFlightBytes are rejected before raft gets them.

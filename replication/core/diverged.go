@@ -39,16 +39,16 @@ type Truncation struct {
 // detect a leader that has lost committed entries, for example because its disk was rolled back.
 type knownCommit struct {
 	index, term uint64
-	// learnedIn is the term in which the node learned of the commit. Only leaders of this or a later term must have the
-	// entry. It is saved here, because a crash may come before raft's own term is saved.
-	learnedIn uint64
-	leader    PeerID // of term learnedIn; 0: unknown
+	// learnedInTerm is the term in which the node learned of the commit. Only leaders of this or a later term must have
+	// the entry. It is saved here, because a crash may come before raft's own term is saved.
+	learnedInTerm uint64
+	leader        PeerID // of term learnedInTerm; 0: unknown
 }
 
 // dispute records that the node ignores a leader whose log contradicts committed entries, and since when.
 type dispute struct {
 	DivergedError
-	since uint64 // tick
+	sinceTick uint64 // tick
 }
 
 // disputeTimeouts is the number of election timeouts for which a node ignores a leader that is missing committed
@@ -61,7 +61,7 @@ const disputeTimeouts = 3
 // another cluster is ignored.
 func (c *Core) recoverKnownCommit() {
 	if h := c.log.RecoveredHint(); h[0] == c.state.cluster {
-		c.knownCommit = knownCommit{index: h[1], term: h[2], learnedIn: h[3], leader: PeerID(h[4])}
+		c.knownCommit = knownCommit{index: h[1], term: h[2], learnedInTerm: h[3], leader: PeerID(h[4])}
 	}
 }
 
@@ -71,7 +71,7 @@ func (c *Core) noteCommit(e *pb.Entry) {
 	if e.GetIndex() <= c.knownCommit.index {
 		return // raft applies entries again after a restart
 	}
-	k := knownCommit{index: e.GetIndex(), term: e.GetTerm(), learnedIn: c.term, leader: c.leader}
+	k := knownCommit{index: e.GetIndex(), term: e.GetTerm(), learnedInTerm: c.term, leader: c.leader}
 	c.knownCommit = k
 	// c.dispute names a leader that this node ignores for having lost committed entries. If another leader commits
 	// entries, that conflict is over.
@@ -80,7 +80,7 @@ func (c *Core) noteCommit(e *pb.Entry) {
 	}
 	if !planted.Bug("commit forgotten at kill") {
 		// The error can be ignored: the disk then still names an older committed entry, which only weakens the check.
-		_ = c.log.SaveHint(storage.Hint{c.state.cluster, k.index, k.term, k.learnedIn, uint64(k.leader)})
+		_ = c.log.SaveHint(storage.Hint{c.state.cluster, k.index, k.term, k.learnedInTerm, uint64(k.leader)})
 	}
 }
 
@@ -92,8 +92,8 @@ func (c *Core) addHashChain(m *pb.Message) {
 	var index uint64
 	switch {
 	case m.GetType() == pb.MsgHeartbeat:
-		index = min(m.GetCommit(), c.applied) // the recipient has confirmed this entry
-	case m.GetType() == pb.MsgApp && m.GetIndex() < c.applied:
+		index = min(m.GetCommit(), c.appliedIndex) // the recipient has confirmed this entry
+	case m.GetType() == pb.MsgApp && m.GetIndex() < c.appliedIndex:
 		index = m.GetIndex()
 	default:
 		return
@@ -104,16 +104,16 @@ func (c *Core) addHashChain(m *pb.Message) {
 	}
 }
 
-// disputes reports whether a raft message must be ignored, because its sender's log contradicts entries that this node
-// knows to be committed. If the sender continues to lead nevertheless, the core fails with a *DivergedError.
-func (c *Core) disputes(m *pb.Message) bool {
+// ignoresAsDiverged reports whether a raft message must be ignored, because its sender's log contradicts entries that
+// this node knows to be committed. If the sender continues to lead nevertheless, the core fails with a *DivergedError.
+func (c *Core) ignoresAsDiverged(m *pb.Message) bool {
 	sender := PeerID(m.GetFrom())
 	fromLeader := m.GetType() == pb.MsgApp || m.GetType() == pb.MsgSnap || m.GetType() == pb.MsgHeartbeat
 	// A leader of an old term may rightly lack entries that were committed later, so only a current leader counts.
-	current := fromLeader && m.GetTerm() >= max(c.state.term, c.knownCommit.learnedIn)
+	current := fromLeader && m.GetTerm() >= max(c.state.term, c.knownCommit.learnedInTerm)
 	if d := c.dispute; d != nil && d.Leader == sender {
 		// The sender is already being ignored.
-		if current && c.ticks-d.since >= uint64(disputeTimeouts*c.cfg.ElectionTicks) {
+		if current && c.ticks-d.sinceTick >= uint64(disputeTimeouts*c.cfg.ElectionTicks) {
 			c.fail(&d.DivergedError)
 		}
 		return true
@@ -142,8 +142,8 @@ func (c *Core) disputes(m *pb.Message) bool {
 // the leader evidently does not have, or 0 if the message shows no conflict.
 func (c *Core) contradictedIndex(m *pb.Message) uint64 {
 	// c.knownCommit is the newest entry that this node knows to be committed, with the leader that said so and that
-	// leader's term (learnedIn). A leader reuses raft's field Vote to send a hash of its log up to m.Index, or 0.
-	sameTerm := m.GetTerm() == c.knownCommit.learnedIn && c.knownCommit.leader != 0
+	// leader's term (learnedInTerm). A leader reuses raft's field Vote to send a hash of its log up to m.Index, or 0.
+	sameTerm := m.GetTerm() == c.knownCommit.learnedInTerm && c.knownCommit.leader != 0
 	sameLeader := PeerID(m.GetFrom()) == c.knownCommit.leader
 	onlyNewEntries := m.GetType() == pb.MsgApp && m.GetVote() == 0 && m.GetIndex() >= c.knownCommit.index
 	if sameTerm && sameLeader && onlyNewEntries {
@@ -200,7 +200,7 @@ func (c *Core) lastCommitted() (storage.Position, error) {
 	}
 	// The remembered entry is no longer in the log, for example after a power failure of a node that does not sync.
 	// Fall back to the last entry that readers see.
-	return c.log.PositionAfter(min(c.knownCommit.index, c.visible))
+	return c.log.PositionAfter(min(c.knownCommit.index, c.visibleIndex))
 }
 
 // contradicts reports whether the leader's log has diverged from this node's. leaderPos is a position in the leader's

@@ -46,7 +46,7 @@ func TestDuplicateOfRemovedBatch(t *testing.T) {
 	}
 	s.tick(nil, 5)
 	require.NoError(t, n.log.TruncatePrefix(n.log.LastPosition().Index+1))
-	require.Greater(t, n.log.FirstOffset(), a.Batches[0].First)
+	require.Greater(t, n.log.FirstOffset(), a.Batches[0].BaseOffset)
 	b := idempotent(t, n.core.Catalog().Producers().ID(p.Index), 0, 100)
 	n.core.Append(b)
 	require.NoError(t, n.core.Err())
@@ -105,7 +105,7 @@ func TestPendingResetShowsNoEntries(t *testing.T) {
 	n := s.nodes[1]
 	one, st := s.nodes[0].core.Status(), n.core.Status()
 	s.nodes[0].core, s.nodes[2].core = nil, nil // the test takes the part of the leader
-	last, term := st.Last, one.Term
+	last, term := st.LastIndex, one.Term
 	ents, lease, err := n.log.ReadEntries(nil, last, last, 1<<20)
 	require.NoError(t, err)
 	body := append([]byte(nil), ents[0].Body...)
@@ -277,18 +277,20 @@ func TestFollowerWritesSecondChangeAfterCommitOfFirst(t *testing.T) {
 			Type: pb.ConfChangeAddLearnerNode.Enum(), NodeId: new(uint64(4)<<48 | i),
 		}}})
 		require.NoError(t, err)
-		return &pb.Entry{Index: new(st.Last + i), Term: new(one.Term), Type: pb.EntryConfChangeV2.Enum(), Data: data}
+		return &pb.Entry{
+			Index: new(st.LastIndex + i), Term: new(one.Term), Type: pb.EntryConfChangeV2.Enum(), Data: data,
+		}
 	}
-	empty := &pb.Entry{Index: new(st.Last + 2), Term: new(one.Term), Type: pb.EntryNormal.Enum()}
+	empty := &pb.Entry{Index: new(st.LastIndex + 2), Term: new(one.Term), Type: pb.EntryNormal.Enum()}
 	require.NoError(t, n.core.Step(&core.Message{Kind: core.KindRaft, From: 1, To: 2, Cluster: one.Cluster, Raft: &pb.Message{
 		Type: pb.MsgApp.Enum(), From: new(uint64(one.Self)), To: new(uint64(st.Self)), Term: new(one.Term),
-		Index: new(st.Last), LogTerm: new(one.Term), Commit: new(st.Last + 1), Entries: []*pb.Entry{change(1), empty, change(3)},
+		Index: new(st.LastIndex), LogTerm: new(one.Term), Commit: new(st.LastIndex + 1), Entries: []*pb.Entry{change(1), empty, change(3)},
 	}}))
 	writes := n.core.Ready().Writes
 	require.GreaterOrEqual(t, len(writes), 2)
 	last := writes[len(writes)-1]
-	first, _ := last.Span()
-	require.Equal(t, st.Last+3, first, "the second change has its own write")
+	first, _ := last.IndexRange()
+	require.Equal(t, st.LastIndex+3, first, "the second change has its own write")
 	require.True(t, last.Exclusive(), "it begins when the earlier writes are durable")
 	for _, w := range writes[:len(writes)-1] {
 		require.NoError(t, w.Begin(n.log))
@@ -300,7 +302,7 @@ func TestFollowerWritesSecondChangeAfterCommitOfFirst(t *testing.T) {
 	s.nodes[0].core, s.nodes[2].core = nil, nil
 	n.boot()
 	s.settle()
-	require.Equal(t, st.Last+1, n.core.Status().Committed, "the first is known to be committed")
+	require.Equal(t, st.LastIndex+1, n.core.Status().CommitIndex, "the first is known to be committed")
 	require.Len(t, n.core.Status().Learners, 1)
 }
 
@@ -324,11 +326,11 @@ func TestJointMembershipIsLeftAfterTransfer(t *testing.T) {
 	two.held = true
 	for range 100 {
 		s.tick(nil, 1)
-		if led.core.Status().Changing {
+		if led.core.Status().MembershipChanging {
 			break
 		}
 	}
-	require.True(t, led.core.Status().Changing)
+	require.True(t, led.core.Status().MembershipChanging)
 	_, err := led.core.Transfer(2)
 	require.NoError(t, err)
 	two.held = false
@@ -338,7 +340,7 @@ func TestJointMembershipIsLeftAfterTransfer(t *testing.T) {
 	st := led.core.Status()
 	require.Equal(t, core.RoleLeader, st.Role)
 	require.Empty(t, st.Outgoing)
-	require.False(t, st.Changing)
+	require.False(t, st.MembershipChanging)
 	require.Contains(t, st.Voters, three.core.Status().Self)
 }
 
@@ -411,7 +413,7 @@ func TestJoinAfterManyChanges(t *testing.T) {
 	big := string(make([]byte, 1500))
 	joined := func() bool {
 		st := s.nodes[0].core.Status()
-		return !st.Changing && len(st.Learners) == 0 && s.nodes[2].core.Status().Role == core.RoleFollower
+		return !st.MembershipChanging && len(st.Learners) == 0 && s.nodes[2].core.Status().Role == core.RoleFollower
 	}
 	for i := range 150 {
 		three := s.nodes[2]

@@ -19,15 +19,15 @@ const maxElectionBackoff = 4
 
 // election is what a node remembers in order to decide when it campaigns.
 type election struct {
-	lastLedTerm uint64 // the last term in which this node knew a leader, or the term in which it started
-	yieldedTerm uint64 // the last term for which this node has granted a pre-vote
-	yieldUntil  uint64 // tick until which it waits for that candidate instead of campaigning
+	lastTermWithLeader uint64 // the last term in which this node knew a leader, or the term in which it started
+	yieldedTerm        uint64 // the last term for which this node has granted a pre-vote
+	yieldUntilTick     uint64 // tick until which it waits for that candidate instead of campaigning
 }
 
 // tickRaft advances raft's clock, unless an election needs more time.
 func (c *Core) tickRaft() {
 	if c.leader != 0 {
-		c.election.lastLedTerm = c.term
+		c.election.lastTermWithLeader = c.term
 	}
 	switch {
 	case c.otherIsFixedLeader() && c.role == raft.StateFollower:
@@ -44,7 +44,7 @@ func (c *Core) tickRaft() {
 // configured as its first leader. It stays true until the node wins a pre-vote, which raises its term. The node thus
 // tries at every tick, and reaches the others as soon as they are up, before their own election timeouts expire.
 func (c *Core) opensFirstElection() bool {
-	first := origin(c.state.cluster) // the index and term with which the cluster's log starts
+	first := initialPosition(c.state.cluster) // the index and term with which the cluster's log starts
 	isNew := c.state.phase == phaseActive && c.tail.last.Index == first.Index &&
 		c.rawNode.BasicStatus().GetTerm() == first.Term
 	if planted.Bug("first election cancelled") { // a deliberate bug, only in test builds
@@ -59,19 +59,19 @@ func (c *Core) awaitsElection() bool {
 		return false
 	}
 	// This node has recently granted a pre-vote for yieldedTerm, and that term has not begun yet.
-	if c.term < c.election.yieldedTerm && c.ticks < c.election.yieldUntil {
+	if c.term < c.election.yieldedTerm && c.ticks < c.election.yieldUntilTick {
 		return true // the candidate that got this node's pre-vote may still be saving its own vote
 	}
 	if c.leader != 0 {
 		return false
 	}
 	// The node sends its vote, or its request for votes, only after saving it. Do not count the time for that write.
-	if slices.ContainsFunc(c.tail.writes, func(w *Write) bool { return w.savesVote }) {
+	if slices.ContainsFunc(c.tail.pendingWrites, func(w *Write) bool { return w.savesVote }) {
 		return true
 	}
 	// Back off: in the n-th election since the last known leader, count only every n-th tick. That makes the timeout n
 	// times as long, and spreads the candidates further apart.
-	elections := c.term - c.election.lastLedTerm
+	elections := c.term - c.election.lastTermWithLeader
 	return elections > 1 && c.ticks%min(elections, maxElectionBackoff) != 0
 }
 
@@ -82,6 +82,6 @@ func (c *Core) yieldToCandidate(m *pb.Message) {
 	grants := m.GetType() == pb.MsgPreVoteResp && !m.GetReject()
 	if grants && m.GetTerm() > c.election.yieldedTerm {
 		c.election.yieldedTerm = m.GetTerm()
-		c.election.yieldUntil = c.ticks + uint64(c.cfg.ElectionTicks)
+		c.election.yieldUntilTick = c.ticks + uint64(c.cfg.ElectionTicks)
 	}
 }

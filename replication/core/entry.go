@@ -36,11 +36,11 @@ const (
 const EnvelopeBytes = 9
 
 // appendEnveloped appends the data of a raft entry to dst: a header with the kind and two checksums, and then body.
-// born is the checksum that the body had when it was first appended, before any cleaning.
-func appendEnveloped(dst []byte, kind storage.Kind, checksum, born uint32, body []byte) []byte {
+// originalChecksum is the checksum that the body had when it was first appended, before any cleaning.
+func appendEnveloped(dst []byte, kind storage.Kind, checksum, originalChecksum uint32, body []byte) []byte {
 	dst = append(dst, byte(kind))
 	dst = binary.LittleEndian.AppendUint32(dst, checksum)
-	dst = binary.LittleEndian.AppendUint32(dst, born)
+	dst = binary.LittleEndian.AppendUint32(dst, originalChecksum)
 	return append(dst, body...)
 }
 
@@ -72,10 +72,10 @@ func toStored(e *pb.Entry) (storage.Entry, error) {
 // unenvelope splits the data of a raft entry into the kind, checksums and body of a log entry. The caller sets the
 // index and term. The body is a slice of data.
 func unenvelope(data []byte) storage.Entry {
-	// Born is the checksum that the body had when it was first appended, before any compaction.
+	// OriginalChecksum is the checksum that the body had when it was first appended, before any compaction.
 	return storage.Entry{
 		Kind: storage.Kind(data[0]), Body: data[EnvelopeBytes:],
-		Checksum: binary.LittleEndian.Uint32(data[1:]), Born: binary.LittleEndian.Uint32(data[5:]),
+		Checksum: binary.LittleEndian.Uint32(data[1:]), OriginalChecksum: binary.LittleEndian.Uint32(data[5:]),
 	}
 }
 
@@ -107,8 +107,8 @@ func fromStored(s *storage.Entry) (*pb.Entry, error) {
 		}
 	}
 	// A raft entry has only Data, so put the kind and two checksums in front of the body. Checksum is that of the
-	// current body, and Born is the one that the body had before any compaction.
-	e.Data = appendEnveloped(make([]byte, 0, EnvelopeBytes+len(s.Body)), s.Kind, s.Checksum, s.Born, s.Body)
+	// current body, and OriginalChecksum is the one that the body had before any compaction.
+	e.Data = appendEnveloped(make([]byte, 0, EnvelopeBytes+len(s.Body)), s.Kind, s.Checksum, s.OriginalChecksum, s.Body)
 	return e, nil
 }
 

@@ -41,7 +41,7 @@ func stallUpload(t *testing.T, static bool) *stalledUpload {
 	}
 	h.fill(100)
 	for _, n := range h.others {
-		n.rewrite(h.limits().Clean)
+		n.rewrite(h.limits().CleanableUpTo)
 		require.Equal(t, h.uploaded, n.log.CleanedEnd().Index)
 	}
 	return h
@@ -90,7 +90,7 @@ func TestLeaderStepsDownWhileRepairWaitsForUpload(t *testing.T) {
 	h.tick(nil, 10)
 	next, err := h.leader().log.Excerpt(h.uploaded, math.MaxUint64, math.MaxInt, nil)
 	require.NoError(t, err, "the leader cannot continue the upload")
-	h.uploaded = next.Last.Index
+	h.uploaded = next.EndLogPos.Index
 	next.Release()
 	h.tick(nil, 20)
 	require.Empty(t, h.away.damage())
@@ -167,10 +167,10 @@ func TestRepairUnderLeaderWithoutBucket(t *testing.T) {
 		require.NoError(t, err)
 	}
 	h.put(1, "later", nil)
-	h.led.core.Clean(core.Cleaned{Needs: core.Needs{Wanted: index}})
+	h.led.core.ReportCleaning(core.CleanerReport{CleanerNeeds: core.CleanerNeeds{WantsCleanUpTo: index}})
 	h.tick(nil, 100)
 	for _, n := range h.others {
-		n.rewrite(h.limits().Clean)
+		n.rewrite(h.limits().CleanableUpTo)
 		require.Equal(t, index, n.log.CleanedEnd().Index)
 	}
 	h.away.corrupt(index, false)

@@ -33,7 +33,7 @@ func ReadIdentity(state []byte) (Identity, error) {
 	}
 	return Identity{
 		Peer: st.self, Cluster: st.cluster, Member: st.phase >= phaseActive,
-		Alone: st.phase == phaseActive && st.isOnlyVoter(), Nodes: st.list.nodes, list: st.list,
+		Alone: st.phase == phaseActive && st.isOnlyVoter(), Nodes: st.nodeList.nodes, list: st.nodeList,
 	}, nil
 }
 
@@ -52,11 +52,11 @@ func (id Identity) ListIndex() uint64 { return id.list.index }
 // and the loss would go unnoticed.
 func (id Identity) Rejoin(rng *rand.Rand) []byte {
 	st := state{
-		level:   catalog.FirstLevel,
-		phase:   phaseJoining,
-		cluster: id.Cluster,
-		self:    newPeerID(id.Peer.Node(), rng.Uint64()),
-		list:    id.list,
+		level:    catalog.FirstLevel,
+		phase:    phaseJoining,
+		cluster:  id.Cluster,
+		self:     newPeerID(id.Peer.Node(), rng.Uint64()),
+		nodeList: id.list,
 	}
 	return st.encode()
 }
@@ -67,14 +67,14 @@ var ErrBackup = fmt.Errorf("%w: it is a backup: run \"zue-server restore <backup
 
 // BackupState returns the state file's data for a backup, given the data of the node that is being backed up. The
 // result marks the log as a backup, so that no node starts on it without a restore. The caller must also set
-// storage.State.Shared, so that the storage library does not append to the backup either. The error wraps [ErrState] if
-// the node has no complete log yet, or if the log is itself a backup.
+// storage.State.Replicated, so that the storage library does not append to the backup either. The error wraps
+// [ErrState] if the node has no complete log yet, or if the log is itself a backup.
 func BackupState(data []byte) ([]byte, error) {
 	st, err := decodeState(data)
 	if err != nil {
 		return nil, err
 	}
-	if st.phase < phaseActive || st.target.Index > 0 {
+	if st.phase < phaseActive || st.copyTarget.Index > 0 {
 		return nil, fmt.Errorf("%w: the node is still copying the log; make the backup from another node", ErrState)
 	}
 	backup := state{

@@ -80,7 +80,7 @@ func TestBackupState(t *testing.T) {
 		storage.Options{FS: vfs.NewMem(), ManualCommit: true, SegmentBytes: storage.MinSegmentBytes})
 	require.NoError(t, err)
 	defer log.Close()
-	require.NoError(t, log.SetState(storage.State{Data: backup, Shared: true}))
+	require.NoError(t, log.SetState(storage.State{Data: backup, Replicated: true}))
 	_, err = core.New(core.Config{
 		Self:          2,
 		Preferred:     1,

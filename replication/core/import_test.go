@@ -17,7 +17,7 @@ func imported(end uint64, offsets ...uint64) *core.Append {
 	var bodies [][]byte
 	for _, offset := range offsets {
 		b, body := one(1, "v")
-		b.Conditional, b.EndOffset, b.Gap = true, end, offset-end
+		b.Conditional, b.ExpectedEnd, b.SkippedOffsets = true, end, offset-end
 		batches, bodies, end = append(batches, b), append(bodies, body), offset+1
 	}
 	a := core.NewAppend(batches, bodies...)
@@ -41,7 +41,7 @@ func TestImport(t *testing.T) {
 	require.ErrorIs(t, led.do(late).Err, catalog.ErrChanging)
 	require.NoError(t, first.Err)
 	require.NoError(t, second.Err)
-	require.EqualValues(t, 3e12, second.Batches[0].First)
+	require.EqualValues(t, 3e12, second.Batches[0].BaseOffset)
 	require.ErrorIs(t, led.do(imported(3e12+1, 3e12+1)).Err, catalog.ErrNotImporting)
 	require.NoError(t, led.do(to(1)).Err)
 	s.tick(nil, 2)
@@ -56,8 +56,8 @@ func TestInvalidImports(t *testing.T) {
 	for name, spoil := range map[string]func(*core.Append){
 		"independent":   func(a *core.Append) { a.Independent = true },
 		"unconditional": func(a *core.Append) { a.Batches[0].Conditional = false },
-		"too far":       func(a *core.Append) { a.Batches[0].EndOffset = catalog.MaxImportOffset },
-		"overflow":      func(a *core.Append) { a.Batches[0].EndOffset, a.Batches[0].Gap = 1<<63, 1<<63 },
+		"too far":       func(a *core.Append) { a.Batches[0].ExpectedEnd = catalog.MaxImportOffset },
+		"overflow":      func(a *core.Append) { a.Batches[0].ExpectedEnd, a.Batches[0].SkippedOffsets = 1<<63, 1<<63 },
 		"producer": func(a *core.Append) {
 			require.NoError(t, batch.SetProducer(a.Data[core.Headroom(1):], 7, 0, 0))
 		},

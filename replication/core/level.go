@@ -28,25 +28,25 @@ func (c *Core) encodeLevel(a *Append) []byte {
 		c.appends.complete(a, nil)
 		return nil
 	}
-	if err := c.checkRaise(a.level); err != nil {
+	if err := c.checkNewLevel(a.level); err != nil {
 		c.appends.complete(a, fmt.Errorf("%w to %d: %w", ErrRaiseRefused, a.level, err))
 		return nil
 	}
-	if a.level > c.state.level && !c.changes.savingLevel {
+	if a.level > c.state.level && !c.topicChanges.savingLevel {
 		c.state.level = a.level
-		c.changes.savingLevel = true
-		c.saveState(func() { c.changes.savingLevel = false })
+		c.topicChanges.savingLevel = true
+		c.saveState(func() { c.topicChanges.savingLevel = false })
 	}
-	if c.changes.savingLevel {
-		c.appends.changes = append(c.appends.changes, a)
+	if c.topicChanges.savingLevel {
+		c.appends.queuedChanges = append(c.appends.queuedChanges, a)
 		return nil
 	}
 	return controlData(catalog.EncodeLevel(a.level))
 }
 
-// checkRaise returns an error if the cluster cannot move to format level l, because l is lower than the current level,
-// or because a member has not recently reported that it supports l.
-func (c *Core) checkRaise(l catalog.Level) error {
+// checkNewLevel returns an error if the cluster cannot move to format level l, because l is lower than the current
+// level, or because a member has not recently reported that it supports l.
+func (c *Core) checkNewLevel(l catalog.Level) error {
 	if now := c.catalog.Reader().Level(); l < now {
 		return fmt.Errorf("the cluster has level %d, and the level never falls", now)
 	}
@@ -72,12 +72,13 @@ func (c *Core) knowsLevel(p PeerID) bool {
 	return max(c.membership.peer(p).report.MaxLevel, catalog.FirstLevel) >= c.state.level
 }
 
-// beforeLevel prepares for writing an entry that may raise the format level (like Kafka's metadata.version). The state
-// file must have the new level before the entry is on the disk, so that an older version of Zue refuses the log.
+// saveBeforeLevelChange prepares for writing an entry that may raise the format level (like Kafka's metadata.version).
+// The state file must have the new level before the entry is on the disk, so that an older version of Zue refuses the
+// log.
 //
 // It returns the write to which the caller must add the entry. That is w if the level stays the same. Otherwise w is
 // issued together with the state file, and the result is a new write that waits for it.
-func (c *Core) beforeLevel(w *Write, e *pb.Entry) (*Write, error) {
+func (c *Core) saveBeforeLevelChange(w *Write, e *pb.Entry) (*Write, error) {
 	l := catalog.LevelIn(controlIn(e))
 	if l <= c.state.level {
 		return w, nil
@@ -87,5 +88,5 @@ func (c *Core) beforeLevel(w *Write, e *pb.Entry) (*Write, error) {
 	}
 	c.state.level = l
 	c.issueWithState(w, min(c.state.commit, e.GetIndex()-1))
-	return &Write{ordered: true}, nil
+	return &Write{waitsForEarlier: true}, nil
 }

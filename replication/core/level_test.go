@@ -77,10 +77,10 @@ func TestLevelNeedsAllMembers(t *testing.T) {
 
 	s.tick(nil, 5)
 	require.NoError(t, led.raise(2))
-	last := led.core.Status().Last
+	last := led.core.Status().LastIndex
 	require.NoError(t, led.raise(2))
 	refused(1, "never falls")
-	require.Equal(t, last, led.core.Status().Last)
+	require.Equal(t, last, led.core.Status().LastIndex)
 }
 
 // A node saves the level before it writes the entry. If the entry is lost, the cluster keeps its level.
@@ -90,7 +90,7 @@ func TestLevelIsSavedFirst(t *testing.T) {
 	last := led.log.LastPosition()
 	led.held = true
 	a := led.do(core.NewLevel(2))
-	require.Equal(t, last.Index, led.core.Status().Last)
+	require.Equal(t, last.Index, led.core.Status().LastIndex)
 
 	follower.held, led.held = true, false
 	s.nodes[2].isolate()

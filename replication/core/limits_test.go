@@ -28,7 +28,7 @@ func (h *keyed) requireFailover() {
 // hideCommit changes a message so that the node does not learn from it that more entries are committed.
 func (n *testNode) hideCommit(m *core.Message) {
 	if m.Kind == core.KindRaft && m.To == n.id {
-		m.Raft.Commit = new(min(m.Raft.GetCommit(), n.core.Catalog().Applied()))
+		m.Raft.Commit = new(min(m.Raft.GetCommit(), n.core.Catalog().AppliedIndex()))
 	}
 }
 
@@ -61,7 +61,9 @@ func TestCopyFromEarlierLimits(t *testing.T) {
 		}
 		return m.Kind == core.KindStored && (m.From == n.id || responses > 1)
 	}
-	h.until(func() bool { return h.limits().LastRaise > n.core.Catalog().Watermarks().LastRaise },
+	h.until(func() bool {
+		return h.limits().TombstoneLimitVersion > n.core.Catalog().Watermarks().TombstoneLimitVersion
+	},
 		func() { h.cleanAll(h.others) })
 	clear(h.cut)
 	h.tick(nil, 40)
@@ -72,7 +74,7 @@ func TestCopyFromEarlierLimits(t *testing.T) {
 // requireNoReturn damages the tombstone of the node that was away, and lets only the other follower respond to it.
 func (h *forgetful) requireNoReturn(drop func(*core.Message) bool) {
 	h.t.Helper()
-	h.away.rewrite(h.away.core.Catalog().Watermarks().Clean)
+	h.away.rewrite(h.away.core.Catalog().Watermarks().CleanableUpTo)
 	h.away.corrupt(h.tombstone, false)
 	h.intercept = drop
 	h.scrub(h.away)
@@ -107,7 +109,7 @@ func TestNoResponseAfterCopyAndRestart(t *testing.T) {
 	n.boot()
 	h.tick(nil, 60)
 	require.Contains(t, n.records(), "kept:1")
-	require.True(t, n.core.Catalog().Complete())
+	require.True(t, n.core.Catalog().FullyLoaded())
 	n.crash()
 	n.boot()
 	h.requireNoReturn(func(m *core.Message) bool {
@@ -128,7 +130,7 @@ func TestTombstonesWaitForSavedLimit(t *testing.T) {
 	h.tick(nil, 30)
 	n.held, h.intercept = true, nil
 	h.tick(nil, 3)
-	require.NotZero(t, n.core.Catalog().Watermarks().Tombstones)
+	require.NotZero(t, n.core.Catalog().Watermarks().TombstoneLimit)
 	n.clean()
 	require.Contains(t, n.records(), "gone:0")
 	n.held = false
@@ -155,7 +157,7 @@ func TestCopyAfterLostMark(t *testing.T) {
 		h.put(1, "lost", nil)
 	}
 	h.tick(nil, 20)
-	moved := h.limits().LastRaise
+	moved := h.limits().TombstoneLimitVersion
 	n.crash()
 	n.bootID = "two"
 	n.boot()
@@ -179,7 +181,7 @@ func TestBehindWhenAnotherTopicIsCompacted(t *testing.T) {
 	h.tick(nil, 20)
 	h.compactSecondTopic()
 	for _, n := range h.nodes {
-		n.core.Clean(core.Cleaned{Progress: watermark.Progress{Compacted: watermark.NewPerTopic(h.kept)}})
+		n.core.ReportCleaning(core.CleanerReport{Progress: watermark.Progress{CompactedUpTo: watermark.NewPerTopic(h.kept)}})
 	}
 	h.tick(nil, 20)
 	require.Subset(t, h.away.records(), []string{"gone:3", "gone:0"})
@@ -227,13 +229,13 @@ func TestBehindAfterNewCopy(t *testing.T) {
 	h.cleanLeader()
 	h.away.rewrite(h.tombstone)
 	n := h.others[1]
-	require.False(t, n.core.Behind())
+	require.False(t, n.core.CompactionLags())
 	_, err := h.led.core.Transfer(h.away.id)
 	require.NoError(t, err)
 	h.settle()
 	h.intercept = func(m *core.Message) bool { return m.Raft.GetType() == pb.MsgTimeoutNow }
 	h.wipe(n)
 	require.Same(t, h.away, h.led)
-	require.True(t, n.core.Behind())
-	h.until(func() bool { return !n.core.Behind() }, func() { h.cleanAll(h.nodes[1:2]) })
+	require.True(t, n.core.CompactionLags())
+	h.until(func() bool { return !n.core.CompactionLags() }, func() { h.cleanAll(h.nodes[1:2]) })
 }

@@ -136,11 +136,11 @@ func (m *Message) loadStored(log *storage.Log) (loaded *Message, release func(),
 	if err != nil {
 		return &whole, lease.Release, err // without entries: the other node asks another member
 	}
-	whole.Source.CleanedAsOf = log.CleanedAsOf()
+	whole.Source.CleanedAsOf = log.CleanedAsOfIndex()
 	// Source tells the recipient how far this node had cleaned its log, and was filled in before the read. Confirm
 	// checks that neither the cleaner nor a repair has made it untrue since. Otherwise the response goes without
 	// entries.
-	if whole.Source.Confirm(m.topics.Watermarks(), m.topics.Durable(), view.Decided) {
+	if whole.Source.ConfirmAfterRead(m.topics.Watermarks(), m.topics.SavedCleaningState(), view.LastStableIndex) {
 		whole.Stored, whole.Origin = &stored, log.Origin()
 	}
 	return &whole, lease.Release, nil
@@ -151,13 +151,13 @@ func (m *Message) loadStored(log *storage.Log) (loaded *Message, release func(),
 func copySmall(lease storage.Lease, stored []storage.Entry) (err error) {
 	size := 0
 	for i := range stored {
-		if len(stored[i].Body) < copyBelow {
+		if len(stored[i].Body) < copyBelowBytes {
 			size += len(stored[i].Body)
 		}
 	}
 	b := make([]byte, 0, size)
 	for i := range stored {
-		if body := stored[i].Body; len(body) < copyBelow {
+		if body := stored[i].Body; len(body) < copyBelowBytes {
 			at := len(b)
 			if b, err = lease.Append(b, body); err != nil {
 				return err

@@ -15,7 +15,7 @@ import (
 )
 
 // loadLog returns a log of eight entries in terms 1 and 2. The third one is a control entry. Some bodies are shorter
-// than copyBelow, others longer.
+// than copyBelowBytes, others longer.
 func loadLog(t *testing.T) *storage.Log {
 	log, err := storage.Open(t.TempDir(), storage.Options{ManualCommit: true, Sync: storage.SyncNever()})
 	require.NoError(t, err)

@@ -15,24 +15,24 @@ import (
 
 // membership is what a node knows about the members, in addition to raft's configuration.
 type membership struct {
-	peers        map[PeerID]*peer
-	formerVoters int    // number of voters in the previous membership; 1 if unknown
-	pending      uint64 // entries up to this index may hold a membership change that is not applied yet
-	lastChange   uint64 // index of the last membership change in the log
-	unsaved      int    // number of unfinished disk writes of the membership or of the list of node addresses
-	list         uint64 // index of the last entry in which this leader has changed that list
+	peers            map[PeerID]*peer
+	formerVoterCount int    // number of voters in the previous membership; 1 if unknown
+	pendingConfIndex uint64 // entries up to this index may hold a membership change that is not applied yet
+	lastConfIndex    uint64 // index of the last membership change in the log
+	savesInFlight    int    // number of unfinished disk writes of the membership or of the list of node addresses
+	nodeListIndex    uint64 // index of the last entry in which this leader has changed that list
 }
 
 // peer is what a leader knows about another node.
 type peer struct {
-	heardAt    uint64        // tick of its last message, plus 1; 0: none in this term
-	snapshotAt uint64        // tick at which the last snapshot was sent
-	report     Report        // its last status report; zero if there was none in this term
-	reportedAt time.Duration // the leader's uptime when that report arrived
+	lastHeardTick    uint64        // tick of its last message, plus 1; 0: none in this term
+	snapshotSentTick uint64        // tick at which the last snapshot was sent
+	report           Report        // its last status report; zero if there was none in this term
+	reportUptime     time.Duration // the leader's uptime when that report arrived
 	// Log cleaning waits for a lagging node, unless the node is stuck. To detect that, progress holds how far the node
-	// had replicated at the last check, and progressAt the tick at which that last changed.
-	progress   progress
-	progressAt uint64
+	// had replicated at the last check, and progressTick the tick at which that last changed.
+	progress     progress
+	progressTick uint64
 }
 
 // progress says how far a follower has replicated the log. The leader watches it to detect a follower that is stuck.
@@ -52,7 +52,7 @@ func (m *membership) peer(id PeerID) *peer {
 // it takes them from its saved state.
 func (c *Core) conf() *pb.ConfState {
 	if c.solo != nil {
-		return c.state.latest()
+		return c.state.latestConf()
 	}
 	return c.raft.confAt(c.raft.applied)
 }
@@ -65,11 +65,11 @@ func (c *Core) stepRaft(m *pb.Message) error {
 	}
 	switch m.GetType() {
 	case pb.MsgApp, pb.MsgSnap, pb.MsgHeartbeat:
-		c.leaderHeard = c.ticks
+		c.leaderHeardTick = c.ticks
 		if c.copier != nil && c.rawNode == nil {
 			c.leader = PeerID(m.GetFrom()) // raft is stopped during the copy, but reports must reach the leader
 		}
-		if c.incomplete {
+		if c.lostCommitted {
 			// This node had lost committed entries, and asked to join with a new raft id. The message shows that a
 			// leader has accepted that id, and will send all entries again.
 			c.resetLog()
@@ -118,15 +118,15 @@ func (c *Core) stepRaft(m *pb.Message) error {
 		}
 	}
 	if c.rawNode.BasicStatus().RaftState == raft.StateLeader {
-		c.membership.peer(PeerID(m.GetFrom())).heardAt = c.ticks + 1 // plus 1, because 0 means never
+		c.membership.peer(PeerID(m.GetFrom())).lastHeardTick = c.ticks + 1 // plus 1, because 0 means never
 	}
 	_ = c.rawNode.Step(m) // fails if the sender is no member any more
 	return nil
 }
 
-// lazyTicks is the number of ticks after which a new commit index is written to the state file, unless another change
-// has caused a write before then.
-const lazyTicks = 50
+// commitSaveTicks is the number of ticks after which a new commit index is written to the state file, unless another
+// change has caused a write before then.
+const commitSaveTicks = 50
 
 // requestCampaign resolves a deadlock in a cluster with a fixed leader (Config.Static), in which only the preferred
 // node starts elections. If that node is missing committed entries, it cannot win, so it asks the other nodes in turn
@@ -138,12 +138,12 @@ func (c *Core) requestCampaign() {
 	if !c.cfg.Static || c.cfg.Self != c.cfg.Preferred || c.state.phase < phaseActive {
 		return
 	}
-	mayStillWin := c.role == raft.StateCandidate || len(c.tail.writes) > 0
-	if mayStillWin || !c.leaderless() || c.leaderlessSince == 0 {
-		c.leaderlessSince = c.ticks
+	mayStillWin := c.role == raft.StateCandidate || len(c.tail.pendingWrites) > 0
+	if mayStillWin || !c.leaderless() || c.leaderlessSinceTick == 0 {
+		c.leaderlessSinceTick = c.ticks
 	}
 	patience := c.slowStepTicks()
-	if waited := c.ticks - c.leaderlessSince; waited >= patience && waited%patience == 0 {
+	if waited := c.ticks - c.leaderlessSinceTick; waited >= patience && waited%patience == 0 {
 		if others := c.others(); len(others) > 0 {
 			c.post(&Message{Kind: KindCampaign, To: others[int(waited/patience)%len(others)]})
 		}
@@ -152,7 +152,7 @@ func (c *Core) requestCampaign() {
 
 // leaderless reports whether this node has not heard from a leader for longer than an election timeout.
 func (c *Core) leaderless() bool {
-	return c.role != raft.StateLeader && c.ticks-c.leaderHeard > uint64(c.cfg.ElectionTicks)
+	return c.role != raft.StateLeader && c.ticks-c.leaderHeardTick > uint64(c.cfg.ElectionTicks)
 }
 
 // forgetLeader clears the known leader after an election timeout without a message from it, so that clients are no
@@ -172,7 +172,7 @@ func (c *Core) forgetLeader() {
 // hasFixedLeader reports whether the cluster is configured so that only the node Config.Preferred may accept appends.
 // The setting has no effect while that node is not a voter, because it was removed or has not been added yet.
 func (c *Core) hasFixedLeader() bool {
-	conf := c.state.latest()
+	conf := c.state.latestConf()
 	isPreferred := func(id uint64) bool { return PeerID(id).Node() == c.cfg.Preferred }
 	return c.cfg.Static && (conf == nil || slices.ContainsFunc(conf.GetVoters(), isPreferred))
 }
@@ -181,9 +181,10 @@ func (c *Core) hasFixedLeader() bool {
 // temporarily, to bring that node up to date, and accepts no appends.
 func (c *Core) otherIsFixedLeader() bool { return c.cfg.Self != c.cfg.Preferred && c.hasFixedLeader() }
 
-// replaced reports whether the membership lists an earlier incarnation (raft id) of this node instead of the current
-// one. A delayed join request can cause this. The earlier incarnation no longer exists, so the node must join again.
-func (c *Core) replaced() bool {
+// listedUnderOldID reports whether the membership lists an earlier incarnation (raft id) of this node instead of the
+// current one. A delayed join request can cause this. The earlier incarnation no longer exists, so the node must join
+// again.
+func (c *Core) listedUnderOldID() bool {
 	all := members(c.conf())
 	return c.state.phase == phaseActive && !slices.Contains(all, c.state.self) &&
 		slices.ContainsFunc(all, func(p PeerID) bool { return p.Node() == c.cfg.Self })
@@ -232,14 +233,14 @@ func (c *Core) addLearner(p PeerID) {
 		return
 	}
 	conf := c.conf()
-	if slices.Contains(members(conf), p) || !c.state.list.mayJoin(p.Node()) || p.Node() == c.cfg.Self {
+	if slices.Contains(members(conf), p) || !c.state.nodeList.mayJoin(p.Node()) || p.Node() == c.cfg.Self {
 		return
 	}
 	changes := []*pb.ConfChangeSingle{{Type: pb.ConfChangeAddLearnerNode.Enum(), NodeId: new(uint64(p))}}
 	sameNode := func(l PeerID) bool { return l.Node() == p.Node() }
 	changes = append(changes, removals(peerIDs(conf.GetLearners()), sameNode)...)
-	// The request counts as a sign of life. heardAt is the tick plus 1, because 0 means never.
-	c.membership.peer(p).heardAt = c.ticks + 1
+	// The request counts as a sign of life. lastHeardTick is the tick plus 1, because 0 means never.
+	c.membership.peer(p).lastHeardTick = c.ticks + 1
 	_ = c.changeMembers(changes) // the node repeats its request
 }
 
@@ -260,7 +261,7 @@ func removals(peers []PeerID, selected func(PeerID) bool) (changes []*pb.ConfCha
 func (c *Core) dropStaleLearner() {
 	voters := c.conf().GetVoters()
 	for _, id := range c.conf().GetLearners() {
-		silent := c.ticks + 1 - max(c.membership.peer(PeerID(id)).heardAt, c.electedAt)
+		silent := c.ticks + 1 - max(c.membership.peer(PeerID(id)).lastHeardTick, c.electedTick)
 		if silent > uint64(10*c.cfg.ElectionTicks) && slices.ContainsFunc(voters, func(v uint64) bool {
 			return PeerID(v).Node() == PeerID(id).Node() && c.heardRecently(PeerID(v))
 		}) {
@@ -281,7 +282,7 @@ func (c *Core) changeMembers(changes []*pb.ConfChangeSingle) error {
 	c.processReady()
 	// In a joint configuration, the only valid change is to leave it. Otherwise there is nothing to leave.
 	joint, leave := len(c.conf().GetVotersOutgoing()) > 0, len(changes) == 0
-	if c.err != nil || c.role != raft.StateLeader || c.membership.pending > c.raft.applied || joint != leave {
+	if c.err != nil || c.role != raft.StateLeader || c.membership.pendingConfIndex > c.raft.applied || joint != leave {
 		return ErrChanging
 	}
 	if err := c.rawNode.ProposeConfChange(&pb.ConfChangeV2{Changes: changes}); err != nil {
@@ -304,11 +305,11 @@ func (c *Core) tickLeader() {
 	c.rawNode.WithProgress(func(id uint64, typ raft.ProgressType, pr tracker.Progress) {
 		p := PeerID(id)
 		awaitsSnapshot := p != c.state.self && pr.State == tracker.StateSnapshot
-		if awaitsSnapshot && c.ticks-c.membership.peer(p).snapshotAt >= uint64(c.cfg.ElectionTicks) {
+		if awaitsSnapshot && c.ticks-c.membership.peer(p).snapshotSentTick >= uint64(c.cfg.ElectionTicks) {
 			stuck = p // the snapshot may have been lost
 		}
 		// A new voter must also support the log's format, and must not hold aborted batches that look committed.
-		if typ == raft.ProgressTypeLearner && c.caughtUp(p, pr.Match) && c.knowsLevel(p) && !c.mayBeOutdated(p) {
+		if typ == raft.ProgressTypeLearner && c.caughtUp(p, pr.Match) && c.knowsLevel(p) && !c.mayHaveStaleAborts(p) {
 			learners = append(learners, p)
 		}
 	})
@@ -317,7 +318,7 @@ func (c *Core) tickLeader() {
 	}
 	c.promote(learners)
 	c.dropStaleLearner()
-	c.tickList() // continue to add and remove nodes
+	c.tickNodeList() // continue to add and remove nodes
 	if c.err != nil || c.rawNode == nil || c.role != raft.StateLeader {
 		return
 	}
@@ -325,7 +326,7 @@ func (c *Core) tickLeader() {
 	if c.otherIsFixedLeader() {
 		for _, p := range c.inSync() {
 			if p.Node() == c.cfg.Preferred {
-				c.startTransfer(p)
+				c.startLeaderTransfer(p)
 			}
 		}
 	}
@@ -353,7 +354,7 @@ func (c *Core) promotable(learners []PeerID) []PeerID {
 		return slices.ContainsFunc(voters, func(id uint64) bool { return PeerID(id).Node() == p.Node() })
 	}
 	learners = slices.DeleteFunc(learners, func(p PeerID) bool {
-		return slices.Contains(c.state.list.leaving, p.Node())
+		return slices.Contains(c.state.nodeList.leaving, p.Node())
 	})
 	// A learner that replaces an earlier raft id of its own node leaves the number of voters unchanged.
 	if i := slices.IndexFunc(learners, replaces); i >= 0 {
@@ -411,8 +412,8 @@ func (c *Core) heardRecently(p PeerID) bool {
 		return true
 	}
 	known := c.membership.peers[p]
-	// heardAt is the tick of the last message plus 1, and 0 if there was none.
-	return known != nil && known.heardAt > 0 && c.ticks+1-known.heardAt <= 2*uint64(c.cfg.ReportTicks)
+	// lastHeardTick is the tick of the last message plus 1, and 0 if there was none.
+	return known != nil && known.lastHeardTick > 0 && c.ticks+1-known.lastHeardTick <= 2*uint64(c.cfg.ReportTicks)
 }
 
 // inSync returns the in-sync replicas: this leader, and the voters that have responded recently and lag by at most

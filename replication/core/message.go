@@ -100,16 +100,16 @@ type senderOnly struct {
 
 // Report is the status that a follower periodically sends to the leader.
 type Report struct {
-	First, Commit, End uint64 // offsets: the log's first record, the end of its committed records, and its end
-	Last               uint64 // index of the last entry
-	Clock              int64  // in Unix milliseconds; 0: the node does not know the time
-	// Cleaned says how far the follower's log cleaner has come, and how full its disk is.
-	Cleaned
+	FirstOffset, CommitOffset, EndOffset uint64 // offsets: the log's first record, the end of its committed records, and its end
+	LastIndex                            uint64 // index of the last entry
+	ClockMillis                          int64  // in Unix milliseconds; 0: the node does not know the time
+	// CleanerReport says how far the follower's log cleaner has come, and how full its disk is.
+	CleanerReport
 	// Checkpoint, unless 0, is the last index of a damaged segment that the follower wants to replace with a compacted
 	// copy. Such a copy lacks the metadata entries. So the follower asks the leader to append a snapshot of the
 	// metadata after that index, and to permit cleaning up to it.
-	Checkpoint uint64
-	MaxLevel   catalog.Level // the highest format level that the follower supports
+	DamagedSegmentEnd uint64
+	MaxLevel          catalog.Level // the highest format level that the follower supports
 	// SeenClaim shows whether both nodes use the same backup bucket. The leader writes numbered marker objects to its
 	// bucket, and this is the number of the one that the follower has found in its own.
 	SeenClaim uint64

@@ -127,13 +127,13 @@ func (c *Core) Nodes() []Node {
 	if c.state.phase < phaseActive {
 		return c.cfg.Nodes
 	}
-	return c.state.list.nodes
+	return c.state.nodeList.nodes
 }
 
 // knownNodes returns the cluster's nodes and, without addresses, any other nodes that have sent messages to this one.
 func (c *Core) knownNodes() []Node {
 	nodes := c.Nodes()
-	for _, id := range c.unlisted {
+	for _, id := range c.unlistedSenders {
 		if at, listed := slices.BinarySearchFunc(nodes, Node{ID: id}, compareNodes); !listed {
 			nodes = slices.Insert(slices.Clone(nodes), at, Node{ID: id})
 		}
@@ -157,24 +157,24 @@ func (c *Core) otherIDs(nodes []Node) (ids []NodeID) {
 // noteSender remembers the sender of a message if it is not in the list of nodes, so that this node can respond to it.
 func (c *Core) noteSender(id NodeID) {
 	_, listed := slices.BinarySearchFunc(c.Nodes(), Node{ID: id}, compareNodes)
-	if !listed && !slices.Contains(c.unlisted, id) {
-		c.unlisted = append(c.unlisted, id)
+	if !listed && !slices.Contains(c.unlistedSenders, id) {
+		c.unlistedSenders = append(c.unlistedSenders, id)
 		c.nodesChanged = true
 	}
 }
 
-// learnList adopts l as the list of the cluster's nodes, unless it is empty or older than the current list.
-func (c *Core) learnList(l nodeList) {
-	if len(l.nodes) == 0 || l.index < c.state.list.index {
+// adoptNodeList adopts l as the list of the cluster's nodes, unless it is empty or older than the current list.
+func (c *Core) adoptNodeList(l nodeList) {
+	if len(l.nodes) == 0 || l.index < c.state.nodeList.index {
 		return
 	}
-	// c.unlisted has the senders of messages that the old list did not contain, so it starts over.
-	c.state.list, c.unlisted, c.nodesChanged = l, nil, true
+	// c.unlistedSenders has the senders of messages that the old list did not contain, so it starts over.
+	c.state.nodeList, c.unlistedSenders, c.nodesChanged = l, nil, true
 }
 
-// applyList applies a committed entry that changes the list of the cluster's nodes. The log cleaner may remove the
+// applyNodeList applies a committed entry that changes the list of the cluster's nodes. The log cleaner may remove the
 // entry once it is visible to readers, so the node first saves the new list in its state file.
-func (c *Core) applyList(index uint64, body []byte) error {
+func (c *Core) applyNodeList(index uint64, body []byte) error {
 	r := field.NewReader(body)
 	l := readList(&r)
 	if r.End() != nil {
@@ -182,21 +182,24 @@ func (c *Core) applyList(index uint64, body []byte) error {
 	}
 	c.raft.applied = index
 	l.index = index
-	if index <= c.state.list.index {
+	if index <= c.state.nodeList.index {
 		return nil // the node already has this list or a newer one, from its state file or from a raft snapshot
 	}
-	c.learnList(l)
+	c.adoptNodeList(l)
 	c.saveMembership()
 	return nil
 }
 
-// listIsCurrent reports whether this leader's list of the cluster's nodes is up to date. It is when the applied index
-// (c.visible) has reached the last entry that changes the list (c.membership.list). Until then, the leader cannot tell
-// whether a request to add or remove a node is invalid, or already fulfilled.
-func (c *Core) listIsCurrent() bool { return c.catalogIsCurrent() && c.membership.list <= c.visible }
+// nodeListIsCurrent reports whether this leader's list of the cluster's nodes is up to date. It is when the applied
+// index (c.visibleIndex) has reached the last entry that changes the list (c.membership.nodeListIndex). Until then, the
+// leader cannot tell whether a request to add or remove a node is invalid, or already fulfilled.
+func (c *Core) nodeListIsCurrent() bool {
+	return c.catalogIsCurrent() && c.membership.nodeListIndex <= c.visibleIndex
+}
 
-// changeList proposes an entry with a new list of nodes. The error is ErrChanging if the caller must try again later.
-func (c *Core) changeList(l nodeList) error {
+// proposeNodeList proposes an entry with a new list of nodes. The error is ErrChanging if the caller must try again
+// later.
+func (c *Core) proposeNodeList(l nodeList) error {
 	if size := len(appendList(nil, &l)); size > maxListBytes {
 		return fmt.Errorf("the list of nodes would have %d bytes: at most %d are possible", size, maxListBytes)
 	}
@@ -205,16 +208,16 @@ func (c *Core) changeList(l nodeList) error {
 		return ErrNotLeader
 	}
 	// Only one change of the list may be in progress.
-	if !c.listIsCurrent() {
+	if !c.nodeListIsCurrent() {
 		return ErrChanging
 	}
-	a := c.newOwnEntry(appendList([]byte{controlNodes}, &l))
+	a := c.newInternalEntry(appendList([]byte{controlNodes}, &l))
 	c.propose(a)
 	c.processReady()
 	switch {
 	// The entry has an index only if raft has appended it.
 	case a.Index > 0:
-		c.membership.list = a.Index
+		c.membership.nodeListIndex = a.Index
 		return nil
 	case a.Err == nil || errors.Is(a.Err, ErrNotLeader): // leadership is being transferred
 		return ErrChanging
@@ -224,8 +227,8 @@ func (c *Core) changeList(l nodeList) error {
 
 // pendingAdd holds the arguments of an AddNode call while a single server starts raft, which it needs to add the node.
 type pendingAdd struct {
-	node Node
-	self string // this server's own address
+	node        Node
+	selfAddress string // this server's own address
 }
 
 // AddNode adds a node to the cluster's list of nodes, which allows it to join, or changes its address. Only the leader
@@ -256,7 +259,7 @@ func (c *Core) AddNode(n Node, self string) error {
 		return nil // Ready calls leaveSolo
 	}
 	// A single server is changing its own address.
-	c.learnList(c.state.list.with(n)) // no other node needs to know
+	c.adoptNodeList(c.state.nodeList.with(n)) // no other node needs to know
 	c.saveState(nil)
 	return nil
 }
@@ -265,12 +268,12 @@ func (c *Core) AddNode(n Node, self string) error {
 // is empty, replaces the leader's own address in that list.
 func (c *Core) addNode(n Node, self string) error {
 	c.processReady() // use the latest list
-	l := c.state.list
+	l := c.state.nodeList
 	if c.err != nil || !c.leads() {
 		return ErrNotLeader
 	}
 	// Refuse while an earlier change of the list is not applied yet, or while a node is being removed.
-	if !c.listIsCurrent() || len(l.leaving) > 0 {
+	if !c.nodeListIsCurrent() || len(l.leaving) > 0 {
 		return fmt.Errorf("add node %d: %w", n.ID, ErrChanging)
 	}
 	if self != "" {
@@ -282,10 +285,10 @@ func (c *Core) addNode(n Node, self string) error {
 		}
 	}
 	l = l.with(n)
-	if slices.Equal(l.nodes, c.state.list.nodes) {
+	if slices.Equal(l.nodes, c.state.nodeList.nodes) {
 		return nil
 	}
-	if err := c.changeList(l); err != nil {
+	if err := c.proposeNodeList(l); err != nil {
 		return fmt.Errorf("add node %d: %w", n.ID, err)
 	}
 	return nil
@@ -303,12 +306,12 @@ func (c *Core) Remove(ids ...NodeID) error {
 		return ErrNotLeader
 	case c.solo != nil && c.pendingAdd == nil:
 		return errSolo
-	case c.pendingAdd != nil || !c.listIsCurrent() || len(c.state.list.leaving) > 0:
+	case c.pendingAdd != nil || !c.nodeListIsCurrent() || len(c.state.nodeList.leaving) > 0:
 		return fmt.Errorf("remove nodes %v: %w", ids, ErrChanging)
 	case c.cfg.Static && slices.Contains(ids, c.cfg.Preferred):
 		return fmt.Errorf("remove node %d: elections are static, so only this node accepts appends", c.cfg.Preferred)
 	}
-	l := c.state.list
+	l := c.state.nodeList
 	l.leaving = slices.Compact(slices.Sorted(slices.Values(ids)))
 	for _, id := range ids {
 		if _, listed := l.get(id); !listed {
@@ -326,24 +329,24 @@ func (c *Core) Remove(ids ...NodeID) error {
 		return fmt.Errorf("remove nodes %v: too few of the remaining voters are in sync (%d of %d), "+
 			"so the cluster would stop: start or replace the others first", ids, inSync, left)
 	}
-	if err := c.changeList(l); err != nil {
+	if err := c.proposeNodeList(l); err != nil {
 		return fmt.Errorf("remove nodes %v: %w", ids, err)
 	}
 	return nil
 }
 
-// tickList lets the leader bring raft's membership in line with the cluster's list of nodes and their addresses. It
+// tickNodeList lets the leader bring raft's membership in line with the cluster's list of nodes and their addresses. It
 // invites listed nodes that are not members yet, and removes the nodes that the list marks as leaving.
-func (c *Core) tickList() {
+func (c *Core) tickNodeList() {
 	// A single server runs without raft. If AddNode has made it start raft, that call is still pending, so retry it.
-	if g := c.pendingAdd; g != nil && !errors.Is(c.addNode(g.node, g.self), ErrChanging) {
+	if g := c.pendingAdd; g != nil && !errors.Is(c.addNode(g.node, g.selfAddress), ErrChanging) {
 		c.pendingAdd = nil
 	}
 	c.processReady() // use the latest list
 	if c.err != nil || !c.leads() {
 		return
 	}
-	l, all := &c.state.list, members(c.conf())
+	l, all := &c.state.nodeList, members(c.conf())
 	if len(l.leaving) == 0 {
 		for _, n := range l.nodes {
 			if c.ticks%helloTicks == 0 && !slices.ContainsFunc(all, func(p PeerID) bool { return p.Node() == n.ID }) {
@@ -352,7 +355,7 @@ func (c *Core) tickList() {
 		}
 		return
 	}
-	if c.membership.pending > c.raft.applied {
+	if c.membership.pendingConfIndex > c.raft.applied {
 		return // wait for the membership change in flight, which may add one of the leaving nodes
 	}
 	// Remove leaving nodes from raft's membership first, and only then from the list, because their addresses are
@@ -364,5 +367,5 @@ func (c *Core) tickList() {
 	}
 	isLeaving := func(n Node) bool { return slices.Contains(l.leaving, n.ID) }
 	rest := nodeList{nodes: slices.DeleteFunc(slices.Clone(l.nodes), isLeaving)}
-	_ = c.changeList(rest) // as above
+	_ = c.proposeNodeList(rest) // as above
 }

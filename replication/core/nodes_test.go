@@ -138,7 +138,7 @@ func (s *cluster) electSecondBeforeCommit() *testNode {
 	s.settle()
 	s.intercept = nil
 	require.Equal(s.t, core.RoleLeader, two.core.Status().Role)
-	require.Less(s.t, two.core.Status().Committed, one.Last)
+	require.Less(s.t, two.core.Status().CommitIndex, one.LastIndex)
 	return two
 }
 

@@ -10,9 +10,9 @@ import (
 // The catalog lists the offset ranges of aborted transactions, so that readers can skip them. A range is forgotten once
 // all members have purged its batches from their disks. See invariants 4 to 6 in docs/internals/transactions.md.
 
-// tickForget lets the leader append an entry that drops aborted transactions from the catalog, once every member has
-// reported that their batches are gone from its disk.
-func (c *Core) tickForget() {
+// tickForgetAborted lets the leader append an entry that drops aborted transactions from the catalog, once every member
+// has reported that their batches are gone from its disk.
+func (c *Core) tickForgetAborted() {
 	due := c.ticks%uint64(c.cfg.ReportTicks) == 0
 	if !due || c.catalog.Reader().Transactions().AbortedRanges() == 0 || !c.catalogIsCurrent() {
 		return
@@ -23,7 +23,7 @@ func (c *Core) tickForget() {
 		replicated = false
 	}
 	if replicated {
-		if c.membership.pending > c.raft.applied {
+		if c.membership.pendingConfIndex > c.raft.applied {
 			return // a new member may be getting entries
 		}
 		for _, p := range members(c.conf()) {
@@ -32,24 +32,24 @@ func (c *Core) tickForget() {
 			}
 		}
 	}
-	if body := c.catalog.EncodeForget(watermark.Forgettable(c.watermarks.Report(), others)); body != nil {
-		c.propose(c.newOwnEntry(body))
+	if body := c.catalog.EncodeForgetAborts(watermark.AbortsPurgedByAll(c.watermarks.Report(), others)); body != nil {
+		c.propose(c.newInternalEntry(body))
 	}
 }
 
-// mayBeOutdated reports whether, according to its last report, node p may still have batches of aborted transactions
-// that the cluster no longer tracks. Such a node must discard its log and join again.
-func (c *Core) mayBeOutdated(p PeerID) bool {
-	return c.cleaningLimits().Outdated(c.membership.peer(p).report.Purged)
+// mayHaveStaleAborts reports whether, according to its last report, node p may still have batches of aborted
+// transactions that the cluster no longer tracks. Such a node must discard its log and join again.
+func (c *Core) mayHaveStaleAborts(p PeerID) bool {
+	return c.cleaningLimits().ForgotAbortsAfter(c.membership.peer(p).report.AbortsPurgedUpTo)
 }
 
-// startEmpty begins to discard a log that can no longer be trusted. It stops raft, and asks to join the cluster with a
-// new raft id. The log is emptied only when a leader has accepted the node.
-func (c *Core) startEmpty() {
+// discardLogAndRejoin begins to discard a log that can no longer be trusted. It stops raft, and asks to join the
+// cluster with a new raft id. The log is emptied only when a leader has accepted the node.
+func (c *Core) discardLogAndRejoin() {
 	planted.Rare("outdated: joins again with an empty log") // marks a case that the simulator must reach
 	c.stopRaft()
 	c.leader = 0
-	if err := c.startIncomplete(c.visible); err != nil {
+	if err := c.rejoinAfterDataLoss(c.visibleIndex); err != nil {
 		c.fail(err)
 	}
 }
@@ -59,6 +59,6 @@ func (c *Core) stopRaft() {
 	c.completeAll(ErrQuorumFailed)
 	c.dropCopier()
 	// Keep only the counters, and the record of a repair's write that is still running.
-	c.repairs = repairs{repaired: c.repairs.repaired, failed: c.repairs.failed, writing: c.repairs.writing}
+	c.repairs = repairs{repaired: c.repairs.repaired, failed: c.repairs.failed, writeWatermarks: c.repairs.writeWatermarks}
 	c.role, c.rawNode, c.raft = raft.StateFollower, nil, nil
 }

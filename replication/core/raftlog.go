@@ -181,14 +181,14 @@ func (r *raftLog) Snapshot() (*pb.Snapshot, error) {
 		// The log is still complete, or the membership at that position was dropped to keep the state file small.
 		return nil, raft.ErrSnapshotTemporarilyUnavailable
 	}
-	// The data also has the format level, and says how far this node has compacted its log (MetRaise) and dropped
-	// records that are in tiered storage (Tiered). parseSnapshot decodes it.
+	// The data also has the format level, and says how far this node has compacted its log (MetLimitVersion) and
+	// dropped records that are in tiered storage (Tiered). parseSnapshot decodes it.
 	data, current := []byte{byte(r.st.level)}, r.watermarks.Current()
-	for _, v := range []uint64{p.Offset, p.ChainHash, r.log.FirstOffset(), current.MetRaise, current.Tiered} {
+	for _, v := range []uint64{p.Offset, p.ChainHash, r.log.FirstOffset(), current.MetLimitVersion, current.TieredUpTo} {
 		data = binary.LittleEndian.AppendUint64(data, v)
 	}
 	return &pb.Snapshot{
-		Data: appendIndexedList(data, &r.st.list),
+		Data: appendIndexedList(data, &r.st.nodeList),
 		Metadata: &pb.SnapshotMetadata{
 			Index: new(p.Index), Term: new(p.Term), ConfState: r.confAt(p.Index),
 		},
@@ -200,15 +200,15 @@ func (r *raftLog) Snapshot() (*pb.Snapshot, error) {
 type snapshot struct {
 	storage.Position // where the sender's raft log begins
 
-	conf  *pb.ConfState // the membership at that position
-	first uint64        // offset of the first record that the sender still has
-	level catalog.Level // the sender's format version
+	conf        *pb.ConfState // the membership at that position
+	firstOffset uint64        // offset of the first record that the sender still has
+	level       catalog.Level // the sender's format version
 	// The leader appends entries that permit the removal of more tombstones. metRaise is the index of the last such
 	// entry that the sender's compaction has caught up with.
 	metRaise uint64
 	// The sender may have dropped the records that entries up to this index have moved to tiered storage.
-	tiered uint64
-	list   nodeList // the cluster's nodes; empty if the list could not be decoded
+	tieredUpTo uint64
+	nodeList   nodeList // the cluster's nodes; empty if the list could not be decoded
 }
 
 // parseSnapshot decodes a raft snapshot, which has no records, and only says where the sender's raft log begins. The
@@ -217,8 +217,8 @@ func parseSnapshot(from *pb.Snapshot) (s snapshot, err error) {
 	meta, r := from.GetMetadata(), field.NewReader(from.GetData())
 	s.Index, s.Term, s.conf = meta.GetIndex(), meta.GetTerm(), meta.GetConfState()
 	s.level = catalog.Level(r.Byte())
-	// first is the sender's first offset. metRaise and tiered say how far it has compacted and tiered its log.
-	s.Offset, s.ChainHash, s.first, s.metRaise, s.tiered = r.Uint64(), r.Uint64(), r.Uint64(), r.Uint64(), r.Uint64()
+	// The last two numbers say how far the sender has compacted and tiered its log.
+	s.Offset, s.ChainHash, s.firstOffset, s.metRaise, s.tieredUpTo = r.Uint64(), r.Uint64(), r.Uint64(), r.Uint64(), r.Uint64()
 	if r.Failed() {
 		return s, fmt.Errorf("snapshot of %d bytes: %w", len(from.GetData()), ErrMessage)
 	}
@@ -227,7 +227,7 @@ func parseSnapshot(from *pb.Snapshot) (s snapshot, err error) {
 		s.ChainHash = 0
 	}
 	if !planted.Bug("list lost at snapshot") {
-		s.list = readIndexedList(&r) // the cluster's nodes
+		s.nodeList = readIndexedList(&r) // the cluster's nodes
 	}
 	return s, nil
 }
@@ -276,7 +276,7 @@ func neededConfs(log *storage.Log, confs []confAt) (needed []confAt) {
 	for i, c := range confs {
 		newest := i == len(confs)-1
 		// start is the first segment boundary at or after the entry at which c took effect.
-		if start, ok := log.StartFrom(c.index); newest || ok && start.Index < confs[i+1].index {
+		if start, ok := log.NextSegmentStart(c.index); newest || ok && start.Index < confs[i+1].index {
 			needed = append(needed, c)
 		}
 	}

@@ -19,15 +19,15 @@ type ReadIndex struct {
 	// Tag is for the caller. The core does not use it.
 	Tag any
 
-	// End is the end offset, unless Err is set. Both are valid when the request is in [Output.ReadIndexRequests].
-	End uint64
-	Err error
+	// EndOffset is the end offset, unless Err is set. Both are valid when the request is in [Output.ReadIndexRequests].
+	EndOffset uint64
+	Err       error
 
 	id          [24]byte // matches raft's response to this request
-	index       uint64   // the leader's commit index; 0: raft has not responded yet
-	after       uint64   // the request also waits until this entry is visible
-	startedAt   uint64   // tick at which the core received the request
-	requestedAt uint64   // tick of the last request to raft
+	commitIndex uint64   // the leader's commit index; 0: raft has not responded yet
+	minIndex    uint64   // the request also waits until this entry is visible
+	startTick   uint64   // tick at which the core received the request
+	requestTick uint64   // tick of the last request to raft
 	term        uint64   // of that request; 0: none
 }
 
@@ -59,7 +59,7 @@ func (s *readIndexRequests) completeIf(selected func(*ReadIndex) bool, end uint6
 		if !selected(b) {
 			return false
 		}
-		b.End, b.Err = end, err
+		b.EndOffset, b.Err = end, err
 		s.complete(b)
 		return true
 	})
@@ -74,7 +74,7 @@ func (s *readIndexRequests) completeAll(err error) {
 func (s *readIndexRequests) setIndex(r raft.ReadState) {
 	for _, b := range s.waiting {
 		if string(b.id[:]) == string(r.RequestCtx) {
-			b.index = r.Index
+			b.commitIndex = r.Index
 		}
 	}
 }
@@ -82,8 +82,8 @@ func (s *readIndexRequests) setIndex(r raft.ReadState) {
 // completeVisible completes the requests that this node has caught up with. visible is the index of the last entry that
 // readers see, and end is the offset after its records.
 func (s *readIndexRequests) completeVisible(visible, end uint64) {
-	// b.index is the commit index in the leader's response, or 0 before that. b.after is a further entry to wait for.
-	s.completeIf(func(b *ReadIndex) bool { return b.index > 0 && max(b.index, b.after) <= visible }, end, nil)
+	// b.commitIndex is 0 until the leader has responded.
+	s.completeIf(func(b *ReadIndex) bool { return b.commitIndex > 0 && max(b.commitIndex, b.minIndex) <= visible }, end, nil)
 }
 
 // ReadIndex starts a request for an up-to-date end offset. When it is complete, [Core.Ready] returns it in
@@ -99,11 +99,11 @@ func (c *Core) ReadIndex(b *ReadIndex) {
 		b.Err = ErrNoLeader
 	}
 	if b.Err != nil || c.solo != nil { // without raft, readers see all acknowledged records
-		b.End = c.log.EndOffset()
+		b.EndOffset = c.log.EndOffset()
 		c.readIndexRequests.complete(b)
 		return
 	}
-	b.startedAt = c.ticks
+	b.startTick = c.ticks
 	// The id must be unique in the cluster, because the leader finds requests by their ids. A repeated request keeps
 	// its id, so that a slow response to the first one still counts.
 	c.readIndexRequests.sequence++
@@ -119,7 +119,7 @@ func (c *Core) ReadIndex(b *ReadIndex) {
 // is visible to readers or never will be.
 func (c *Core) Drain(b *ReadIndex) {
 	c.processReady() // so that the tail has all proposed entries
-	b.after = c.tail.last.Index
+	b.minIndex = c.tail.last.Index
 	c.ReadIndex(b)
 }
 
@@ -128,7 +128,7 @@ func (c *Core) requestReadIndex(b *ReadIndex) {
 	if c.rawNode == nil || !c.mayServeReadIndex() || c.leader == 0 { // without a leader, raft would drop the request
 		return // the next tick asks again
 	}
-	b.requestedAt, b.term = c.ticks, c.term
+	b.requestTick, b.term = c.ticks, c.term
 	c.rawNode.ReadIndex(b.id[:])
 }
 
@@ -147,7 +147,7 @@ func (c *Core) mayServeReadIndex() bool {
 		return true
 	}
 	// Check that the last committed entry is from this term.
-	p, err := c.tail.positionAfter(c.visible)
+	p, err := c.tail.positionAfter(c.visibleIndex)
 	return err == nil && p.Term == c.term
 }
 
@@ -157,9 +157,9 @@ func (c *Core) mayServeReadIndex() bool {
 type refusal struct {
 	append *Append
 	err    error // nil if the append's batches or changes have their own errors
-	// Some batches of the append may be retries of batches that are already in the log. duplicate is the index of the
-	// last entry with such an original, or 0. The response also waits until that entry is acknowledged.
-	duplicate uint64
+	// Some batches of the append may be retries of batches that are already in the log. duplicateIndex is the index of
+	// the last entry with such an original, or 0. The response also waits until that entry is acknowledged.
+	duplicateIndex uint64
 }
 
 // refuse fails an append that is invalid according to the catalog, for example because its topic does not exist. The
@@ -193,24 +193,24 @@ func (c *Core) completeRefused() {
 // producer's retries of batches that the log already has. These count as successful, so the response must wait until a
 // quorum has the original batches.
 func (c *Core) confirmRefusal(r *refusal) {
-	// r.duplicate is the index of the last entry with an original batch, or 0 if the append has no retries.
+	// r.duplicateIndex is the index of the last entry with an original batch, or 0 if the append has no retries.
 	switch {
-	case r.duplicate == 0:
+	case r.duplicateIndex == 0:
 		c.appends.complete(r.append, r.err)
 	case c.err != nil || !c.leads():
 		c.appends.reject(r.append, c.leader, ErrNotLeader)
 	default:
-		c.awaitDuplicate(r.append, r.duplicate)
+		c.awaitDuplicate(r.append, r.duplicateIndex)
 		c.acknowledge() // a quorum may have that entry already
 	}
 }
 
 // tickReadIndexRequests fails the read index requests that have timed out, and repeats those that have had no response.
 func (c *Core) tickReadIndexRequests() {
-	late := func(b *ReadIndex) bool { return c.ticks-b.startedAt >= uint64(c.cfg.TimeoutTicks) }
+	late := func(b *ReadIndex) bool { return c.ticks-b.startTick >= uint64(c.cfg.TimeoutTicks) }
 	c.readIndexRequests.completeIf(late, 0, ErrNoLeader)
 	for _, b := range slices.Clone(c.readIndexRequests.waiting) { // raft may respond at once, and change the slice
-		if b.index == 0 && (b.term != c.term || c.ticks-b.requestedAt >= uint64(c.cfg.ElectionTicks)) {
+		if b.commitIndex == 0 && (b.term != c.term || c.ticks-b.requestTick >= uint64(c.cfg.ElectionTicks)) {
 			c.requestReadIndex(b)
 		}
 	}

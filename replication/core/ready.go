@@ -49,7 +49,7 @@ func (c *Core) processReady() {
 		c.acknowledge()
 		c.resolveInDoubt()
 		// A read can proceed when its entries are both readable and reflected in the metadata.
-		c.readIndexRequests.completeVisible(min(c.visible, c.catalog.Next()-1), c.log.EndOffset())
+		c.readIndexRequests.completeVisible(min(c.visibleIndex, c.catalog.NextIndex()-1), c.log.EndOffset())
 	}
 }
 
@@ -57,8 +57,8 @@ func (c *Core) processReady() {
 // The other voters could then elect this node before its vote is durable. After a crash, it would not remember that
 // term, and could lead in it again, with other entries.
 func (c *Core) askForVotes(votes []*pb.Message) {
-	if n := len(c.tail.writes); n > 0 {
-		w := c.tail.writes[n-1] // the write of the vote, or a later one
+	if n := len(c.tail.pendingWrites); n > 0 {
+		w := c.tail.pendingWrites[n-1] // the write of the vote, or a later one
 		w.responses = append(w.responses, votes...)
 		return
 	}
@@ -78,7 +78,7 @@ func (c *Core) updateLeadership() {
 	}
 	if c.role == raft.StateLeader {
 		wait := uint64(c.cfg.ElectionTicks)
-		if c.transfer.to != 0 { // the successor will commit these appends, but must win its election first
+		if c.leaderTransfer.to != 0 { // the successor will commit these appends, but must win its election first
 			wait = c.slowStepTicks()
 		}
 		c.appends.loseLeadership(c.ticks+wait, c.leader)
@@ -87,11 +87,11 @@ func (c *Core) updateLeadership() {
 	}
 	c.role, c.term = role, term
 	if role == raft.StateLeader {
-		c.electedAt = c.ticks
-		c.transfer = leaderTransfer{}
-		// Any entry of an earlier leader may be a change of membership, so allow no new one until all are applied
-		// (pending). This leader has not appended a list of nodes yet (list).
-		c.membership.pending, c.membership.list = c.tail.last.Index, 0
+		c.electedTick = c.ticks
+		c.leaderTransfer = leaderTransfer{}
+		// Any entry of an earlier leader may be a change of membership, so allow no new one until all are applied.
+		// This leader has not appended a list of nodes yet.
+		c.membership.pendingConfIndex, c.membership.nodeListIndex = c.tail.last.Index, 0
 		clear(c.membership.peers) // what they reported in an earlier term is out of date
 	} else if !c.willLead() {
 		c.appends.rejectQueued(c.leader)
@@ -117,19 +117,20 @@ func (c *Core) write(m *pb.Message) {
 		}
 		// A snapshot gets a write of its own, which empties the log and restarts it at the snapshot's position.
 		c.restore(&s)
-		w.reset = &s.Position
-		w.then = func() { c.visible = max(c.visible, s.Index) } // runs when the write has finished
+		w.resetTo = &s.Position
+		w.onDurable = func() { c.visibleIndex = max(c.visibleIndex, s.Index) } // runs when the write has finished
 		c.issueWithState(w, s.Index)
 		w, mustSave = &Write{}, false
 	}
 	for _, e := range m.GetEntries() {
 		// Before an entry changes the membership, the list of nodes or the format level, the state file may have to be
-		// saved. In that case, beforeChange or beforeLevel submits w, and returns a new write for the entry.
+		// saved. In that case, saveBeforeConfChange or saveBeforeLevelChange submits w, and returns a new write for the
+		// entry.
 		if e.GetType() != pb.EntryNormal || listIn(e) != nil {
-			w = c.beforeChange(w, e.GetIndex())
+			w = c.saveBeforeConfChange(w, e.GetIndex())
 		}
 		var err error
-		if w, err = c.beforeLevel(w, e); err == nil {
+		if w, err = c.saveBeforeLevelChange(w, e); err == nil {
 			err = c.appendEntry(w, e)
 		}
 		if err != nil {
@@ -145,8 +146,8 @@ func (c *Core) write(m *pb.Message) {
 		c.attachState(w, c.state.commit)
 	}
 	w.responses = m.GetResponses()
-	// Even if w stores nothing, its responses must wait for earlier unfinished writes (c.tail.writes).
-	if len(w.entries) == 0 && w.state == nil && (len(w.responses) == 0 || len(c.tail.writes) == 0) {
+	// Even if w stores nothing, its responses must wait for earlier unfinished writes (c.tail.pendingWrites).
+	if len(w.entries) == 0 && w.state == nil && (len(w.responses) == 0 || len(c.tail.pendingWrites) == 0) {
 		c.deliverResponses(w) // there is nothing to wait for
 		return
 	}
@@ -157,24 +158,25 @@ func (c *Core) write(m *pb.Message) {
 	}
 }
 
-// beforeChange makes sure that the commit index is saved before the entry at index, a change of the membership or of
-// the list of nodes, is written. It returns the write to which the entry must be added. That is w, or a new write if w
-// was used for the save. Either is marked as ordered, so it waits for all earlier writes.
+// saveBeforeConfChange makes sure that the commit index is saved before the entry at index, a change of the membership
+// or of the list of nodes, is written. It returns the write to which the entry must be added. That is w, or a new write
+// if w was used for the save. Either one waits for all earlier writes.
 //
 // Suppose that the voters change from A to B, and then to C. raft applies only committed changes. If the node restarted
 // with both changes in its log, but with an older commit index, it would use A. A majority of A could then elect it
 // without any voter of C.
 //
-// The save also marks the log as replicated to other nodes (c.saved.shared), so it is needed if that mark is missing.
-func (c *Core) beforeChange(w *Write, index uint64) *Write {
+// The save also marks the log as replicated to other nodes (c.saved.replicated), so it is needed if that mark is
+// missing.
+func (c *Core) saveBeforeConfChange(w *Write, index uint64) *Write {
 	commit := min(c.state.commit, index-1)
-	c.membership.lastChange = index
-	if commit <= c.saved.commit && len(w.entries) == 0 && c.saved.shared {
-		w.ordered = true // the write that saves the commit may still be in flight
+	c.membership.lastConfIndex = index
+	if commit <= c.saved.commit && len(w.entries) == 0 && c.saved.replicated {
+		w.waitsForEarlier = true // the write that saves the commit may still be in flight
 		return w
 	}
 	c.issueWithState(w, commit)
-	return &Write{ordered: true}
+	return &Write{waitsForEarlier: true}
 }
 
 // restore resets the core's in-memory state to a raft snapshot. The caller issues the write that resets the log on
@@ -182,9 +184,9 @@ func (c *Core) beforeChange(w *Write, index uint64) *Write {
 func (c *Core) restore(s *snapshot) {
 	c.tail.reset(s.Position)
 	c.raft.clearRecent()
-	// The snapshot's membership becomes the only known one. The number of voters before it (formerVoters) is unknown.
-	// It serves only to estimate how many copies a committed entry has at least, so 1 is a safe value.
-	c.raft.confs, c.raft.applied, c.membership.formerVoters = []confAt{{s.Index, s.conf}}, s.Index, 1
+	// The snapshot's membership becomes the only known one. The number of voters before it (formerVoterCount) is
+	// unknown. It serves only to estimate how many copies a committed entry has at least, so 1 is a safe value.
+	c.raft.confs, c.raft.applied, c.membership.formerVoterCount = []confAt{{s.Index, s.conf}}, s.Index, 1
 	c.state.commit = max(c.state.commit, s.Index)
 	// Empty the catalog (the metadata), and adopt the snapshot's list of nodes and format version.
 	c.learnSnapshot(s)
@@ -195,11 +197,11 @@ func (c *Core) restore(s *snapshot) {
 func (c *Core) learnSnapshot(s *snapshot) {
 	c.resetCatalog(s.Position)
 	c.updatePhase(s.conf)
-	c.learnList(s.list)
+	c.adoptNodeList(s.nodeList)
 	c.state.level = max(c.state.level, s.level)
 	// Always true, except in test builds that inject this bug.
 	if !planted.Bug("tiered not copied") {
-		c.watermarks.InheritTiered(s.tiered)
+		c.watermarks.InheritTiered(s.tieredUpTo)
 	}
 }
 
@@ -224,7 +226,7 @@ func (c *Core) appendEntry(w *Write, e *pb.Entry) error {
 		}
 		c.out.Truncations = append(c.out.Truncations, Truncation{From: c.tail.last.Offset, End: end})
 		w.truncate = true
-		c.membership.pending = min(c.membership.pending, s.Index-1)
+		c.membership.pendingConfIndex = min(c.membership.pendingConfIndex, s.Index-1)
 	}
 	p, err := c.tail.put(w, s)
 	if err != nil {
@@ -232,7 +234,7 @@ func (c *Core) appendEntry(w *Write, e *pb.Entry) error {
 	}
 	if e.GetType() != pb.EntryNormal {
 		// This is a change of membership. No other one may be proposed until it is applied.
-		c.membership.pending = s.Index
+		c.membership.pendingConfIndex = s.Index
 		if planted.Bug("membership at append") {
 			if err := c.applyConf(e); err != nil {
 				return err
@@ -242,7 +244,7 @@ func (c *Core) appendEntry(w *Write, e *pb.Entry) error {
 	c.raft.addRecent(e)
 	if a := c.appends.takeProposed(e); a != nil {
 		// The entry is this node's own proposal, which now has an index, and waits to be committed.
-		c.await(a, &p)
+		c.awaitQuorum(a, &p)
 	}
 	return nil
 }
@@ -256,8 +258,8 @@ func (c *Core) attachState(w *Write, commit uint64) {
 		c.state.confs = c.raft.confs
 	}
 	// Save how far the log has been compacted and cleaned (the watermarks). A reset empties the log, and changes that.
-	if w.reset != nil {
-		w.watermarks = c.watermarks.BeginReset(c.cleaningLimits(), c.log.DurableIndex(), w.reset.Index)
+	if w.resetTo != nil {
+		w.watermarks = c.watermarks.BeginReset(c.cleaningLimits(), c.log.DurableIndex(), w.resetTo.Index)
 	} else {
 		w.watermarks = c.watermarks.BeginSave(c.cleaningLimits(), c.log.DurableIndex())
 	}
@@ -269,13 +271,13 @@ func (c *Core) attachState(w *Write, commit uint64) {
 	st.confs = boundConfs(st) // drop past memberships that do not fit into the file
 	// Shared and Topics make the storage layer refuse appends that bypass replication. Keep makes it retain the entries
 	// from which a restart rebuilds the metadata.
-	w.state, w.clean = &storage.State{Data: st.encode(), Shared: c.shared(), Topics: true, Keep: c.keepFrom()}, st.clean
-	c.saved.commit, c.saved.keep, c.saved.tick, c.saved.shared = commit, w.state.Keep, c.ticks, w.state.Shared
+	w.state, w.cleanShutdown = &storage.State{Data: st.encode(), Replicated: c.logIsReplicated(), HasTopics: true, KeepFromIndex: c.durableCheckpointIndex()}, st.cleanShutdown
+	c.saved.commit, c.saved.checkpointIndex, c.saved.tick, c.saved.replicated = commit, w.state.KeepFromIndex, c.ticks, w.state.Replicated
 }
 
-// shared reports whether other nodes may have entries of this log, or may soon receive some. The result is saved in the
-// state file, because such a log must not be appended to without raft.
-func (c *Core) shared() bool {
+// logIsReplicated reports whether other nodes may have entries of this log, or may soon receive some. The result is
+// saved in the state file, because such a log must not be appended to without raft.
+func (c *Core) logIsReplicated() bool {
 	if c.state.phase < phaseActive {
 		return false // the node is not a member yet, so it has never sent an entry
 	}
@@ -284,15 +286,15 @@ func (c *Core) shared() bool {
 	}
 	// This node is the only member, but an entry that is not applied yet may add another.
 	if c.raft == nil && c.solo == nil {
-		return c.saved.shared // raft is not running, so the node cannot tell: keep the saved answer
+		return c.saved.replicated // raft is not running, so the node cannot tell: keep the saved answer
 	}
-	return c.raft != nil && c.membership.lastChange > c.raft.applied
+	return c.raft != nil && c.membership.lastConfIndex > c.raft.applied
 }
 
 // issueWrite hands a log write to the core's caller through the next Output, and tracks it until it has finished.
 func (c *Core) issueWrite(w *Write) {
 	w.solo = c.solo != nil
-	c.tail.issued(w, c.ticks)
+	c.tail.trackWrite(w, c.ticks)
 	c.out.Writes = append(c.out.Writes, w)
 }
 
@@ -305,7 +307,9 @@ func (c *Core) issueWithState(w *Write, commit uint64) {
 
 // saveState asks the core's caller to write the state file (term, vote, membership). onSaved, which may be nil, is
 // called when the file is durable.
-func (c *Core) saveState(onSaved func()) { c.issueWithState(&Write{then: onSaved}, c.state.commit) }
+func (c *Core) saveState(onSaved func()) {
+	c.issueWithState(&Write{onDurable: onSaved}, c.state.commit)
+}
 
 // deliverResponses delivers the raft messages, such as votes and acknowledgements, that had to wait until w was
 // durable.
@@ -331,7 +335,7 @@ func (c *Core) apply(m *pb.Message) {
 	for _, e := range entries {
 		var err error
 		if list := listIn(e); list != nil { // a new list of the nodes and their addresses
-			err = c.applyList(e.GetIndex(), list)
+			err = c.applyNodeList(e.GetIndex(), list)
 		} else if e.GetType() != pb.EntryNormal {
 			if planted.Bug("membership at append") {
 				continue
@@ -344,8 +348,8 @@ func (c *Core) apply(m *pb.Message) {
 		}
 	}
 	c.raft.applied = entries[len(entries)-1].GetIndex()
-	c.applied = c.raft.applied
-	c.makeVisible(c.applied)
+	c.appliedIndex = c.raft.applied
+	c.makeVisible(c.appliedIndex)
 	if planted.Bug("serve above commit") {
 		c.makeVisible(min(c.tail.last.Index, c.log.LastPosition().Index))
 	}
@@ -359,7 +363,7 @@ func (c *Core) apply(m *pb.Message) {
 // that, the next tick tries again, or on a single server the next write.
 func (c *Core) makeVisible(index uint64) {
 	// Wait while a new membership is being saved, because the cleaner could remove its entry once that is visible.
-	if c.membership.unsaved > 0 || index <= c.visible {
+	if c.membership.savesInFlight > 0 || index <= c.visibleIndex {
 		return
 	}
 	err := c.log.Commit(index)
@@ -374,7 +378,7 @@ func (c *Core) makeVisible(index uint64) {
 		c.fail(fmt.Errorf("commit entry %d: %w", index, err))
 		return
 	}
-	c.visible = index
+	c.visibleIndex = index
 	c.catalog.Commit(index)
 }
 
@@ -387,7 +391,7 @@ func (c *Core) applyConf(e *pb.Entry) error {
 	if err := proto.Unmarshal(e.GetData(), cc.(proto.Message)); err != nil {
 		return fmt.Errorf("change of membership in entry %d: %w", e.GetIndex(), err)
 	}
-	c.membership.formerVoters = len(c.conf().GetVoters())
+	c.membership.formerVoterCount = len(c.conf().GetVoters())
 	cs := c.rawNode.ApplyConfChange(cc)
 	c.raft.confs = append(c.raft.confs, confAt{e.GetIndex(), cs})
 	c.raft.applied = e.GetIndex()
@@ -400,10 +404,10 @@ func (c *Core) applyConf(e *pb.Entry) error {
 // become visible to readers. The cleaner may remove visible entries, and could otherwise remove the only record of the
 // change.
 func (c *Core) saveMembership() {
-	c.membership.unsaved++
+	c.membership.savesInFlight++
 	c.saveState(func() {
-		c.membership.unsaved--
-		c.makeVisible(c.applied)
+		c.membership.savesInFlight--
+		c.makeVisible(c.appliedIndex)
 	})
 }
 
@@ -412,7 +416,7 @@ func (c *Core) send(m *pb.Message) {
 	if m.GetType() == pb.MsgSnap {
 		// raft ignores a snapshot whose membership does not include the recipient.
 		m = addRecipient(m)
-		c.membership.peer(PeerID(m.GetTo())).snapshotAt = c.ticks
+		c.membership.peer(PeerID(m.GetTo())).snapshotSentTick = c.ticks
 	}
 	// If the message grants a pre-vote, delay this node's own campaign.
 	c.yieldToCandidate(m)

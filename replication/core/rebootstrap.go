@@ -22,8 +22,8 @@ type Former struct {
 	// Cluster is the id of the cluster, and Peer the node's raft id. Both are 0 if no node has used the log.
 	Cluster uint64
 	Peer    PeerID
-	// Next is the number of the node in the new cluster. Default: that of Peer, or 1.
-	Next NodeID
+	// NewNodeID is the number of the node in the new cluster. Default: that of Peer, or 1.
+	NewNodeID NodeID
 	// Voters are the cluster's raft voters, as far as this node knew. Nodes are all nodes with their addresses. Both
 	// are empty in a backup.
 	Voters []PeerID
@@ -34,12 +34,12 @@ type Former struct {
 	Backup bool
 	// Incomplete reports that the node had only a part of the log, because it was still copying or joining.
 	Incomplete bool
-	// Committed is an index up to which the entries were surely committed.
-	Committed uint64
-	// Tiered matters for a restore to an earlier point. An entry records each upload to tiered storage, and the node
-	// may have dropped its local copies for the uploads up to this index. A log that is cut off before it may have
+	// CommitIndex is an index up to which the entries were surely committed.
+	CommitIndex uint64
+	// TieredUpTo matters for a restore to an earlier point. An entry records each upload to tiered storage, and the
+	// node may have dropped its local copies for the uploads up to this index. A log that is cut off before it may have
 	// neither the records nor the entry that says where they are.
-	Tiered uint64
+	TieredUpTo uint64
 	// Level is the highest format level that the log may have.
 	Level catalog.Level
 
@@ -55,19 +55,19 @@ func ReadFormer(data []byte) (Former, error) {
 		return Former{}, err
 	}
 	f := Former{
-		Cluster:   st.cluster,
-		Peer:      st.self,
-		Nodes:     st.list.nodes,
-		Backup:    st.phase == phaseBackup,
-		Committed: st.commit,
-		Tiered:    st.watermarks.Tiered,
-		Level:     st.level,
-		state:     st,
+		Cluster:     st.cluster,
+		Peer:        st.self,
+		Nodes:       st.nodeList.nodes,
+		Backup:      st.phase == phaseBackup,
+		CommitIndex: st.commit,
+		TieredUpTo:  st.watermarks.TieredUpTo,
+		Level:       st.level,
+		state:       st,
 	}
 	// The node was still copying the log from other nodes, or had not finished bootstrapping.
-	f.Incomplete = st.target.Index > 0 || st.phase == phasePromised
+	f.Incomplete = st.copyTarget.Index > 0 || st.phase == phasePromised
 	f.Alone = st.phase == phaseActive && st.isOnlyVoter()
-	f.Voters = peerIDs(slices.Concat(st.latest().GetVoters(), st.latest().GetVotersOutgoing()))
+	f.Voters = peerIDs(slices.Concat(st.latestConf().GetVoters(), st.latestConf().GetVotersOutgoing()))
 	slices.Sort(f.Voters)
 	f.Voters = slices.Compact(f.Voters)
 	return f, nil
@@ -78,7 +78,7 @@ func ReadFormer(data []byte) (Former, error) {
 // value that comes after lastIndex.
 func (f *Former) CleanedBeyond(lastIndex uint64) bool {
 	if !f.Alone { // the node had peers, whose logs may differ from its own after the commit index
-		lastIndex = min(lastIndex, f.Committed)
+		lastIndex = min(lastIndex, f.CommitIndex)
 	}
 	// CleanedAsOf is the last entry that can hold such a newer value.
 	return f.state.watermarks.CleanedAsOf > lastIndex
@@ -87,8 +87,9 @@ func (f *Former) CleanedBeyond(lastIndex uint64) bool {
 // Outdated reports whether the log may still have batches of aborted transactions that the catalog c no longer lists as
 // aborted, so that consumers would take them for committed.
 func (f *Former) Outdated(c *catalog.Reader) bool {
-	// Peer is 0 if no node has used the log. Purged is the index up to which the node had removed aborted batches.
-	return f.Peer != 0 && c.Watermarks().Outdated(f.state.watermarks.Purged)
+	// Peer is 0 if no node has used the log. AbortsPurgedUpTo is the index up to which the node had removed aborted
+	// batches.
+	return f.Peer != 0 && c.Watermarks().ForgotAbortsAfter(f.state.watermarks.AbortsPurgedUpTo)
 }
 
 // Rebootstrap turns an existing log, such as a restored backup, into the log of a new cluster with one member. f
@@ -104,16 +105,16 @@ func Rebootstrap(
 	log *storage.Log, f *Former, topics *catalog.Catalog, rng *rand.Rand, now time.Time,
 ) (Identity, error) {
 	last := log.LastPosition()
-	if log.CleanedEnd() != last || topics.Next() != last.Index+1 || !topics.Reader().Complete() {
+	if log.CleanedEnd() != last || topics.NextIndex() != last.Index+1 || !topics.Reader().FullyLoaded() {
 		return Identity{}, fmt.Errorf("bootstrap a new cluster after entry %d: "+
 			"the log has uncleaned entries from %d on, and its catalog ends before entry %d (complete: %t)",
-			last.Index, log.CleanedEnd().Index+1, topics.Next(), topics.Reader().Complete())
+			last.Index, log.CleanedEnd().Index+1, topics.NextIndex(), topics.Reader().FullyLoaded())
 	}
 	topics.SetCluster(f.Cluster)
 	if f.Peer != 0 && !f.Alone && !f.Backup {
 		// The log is from one node of several, so its last entries may never have been committed. Forget the tiered
 		// objects that those entries announce, because the old cluster may have deleted them from the bucket.
-		topics.Unrecord(max(f.Committed, f.Tiered))
+		topics.ForgetObjectsAfter(max(f.CommitIndex, f.TieredUpTo))
 	}
 	if !planted.Bug("same producer ids") { // always taken, except in tests that inject this bug
 		topics.Rebootstrap(rng.Uint32(), f.Level)
@@ -135,7 +136,7 @@ func Rebootstrap(
 		}
 		topics.Commit(end)
 	}
-	self := newPeerID(cmp.Or(f.Next, f.Peer.Node(), 1), rng.Uint64())
+	self := newPeerID(cmp.Or(f.NewNodeID, f.Peer.Node(), 1), rng.Uint64())
 	st := state{
 		phase:      phaseActive,
 		cluster:    rng.Uint64() | 1,
@@ -143,12 +144,12 @@ func Rebootstrap(
 		term:       term,
 		commit:     end,
 		applied:    end,
-		list:       nodeList{nodes: []Node{{ID: self.Node()}}},
+		nodeList:   nodeList{nodes: []Node{{ID: self.Node()}}},
 		level:      topics.Reader().Level(),
 		watermarks: watermark.BootstrapState(topics.Reader().Watermarks()),
 		confs:      []confAt{{last.Index, pb.EnsureConfState(&pb.ConfState{Voters: []uint64{uint64(self)}})}},
 	}
-	if err := log.SetState(storage.State{Data: st.encode(), Topics: true, Keep: last.Index + 1}); err != nil {
+	if err := log.SetState(storage.State{Data: st.encode(), HasTopics: true, KeepFromIndex: last.Index + 1}); err != nil {
 		return Identity{}, fmt.Errorf("bootstrap a new cluster: %w", err)
 	}
 	return Identity{Peer: self, Cluster: st.cluster, Member: true, Alone: true}, nil

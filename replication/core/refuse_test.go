@@ -16,7 +16,7 @@ func TestRefusedAppendsStayInOrder(t *testing.T) {
 	led := s.nodes[0]
 	require.NoError(t, led.do(to(0)).Err)
 	first, second := values("first"), values("second")
-	first.Batches[0].Conditional, first.Batches[0].EndOffset = true, 2
+	first.Batches[0].Conditional, first.Batches[0].ExpectedEnd = true, 2
 	led.core.Append(first)
 	led.core.Append(second)
 	s.settle()
@@ -71,24 +71,24 @@ func TestRefusalWaitsForItsReason(t *testing.T) {
 func TestRefusedChanges(t *testing.T) {
 	s := startThree(t)
 	s.nodes[0].create("a")
-	last := s.nodes[0].core.Status().Last
+	last := s.nodes[0].core.Status().LastIndex
 	a := s.nodes[0].do(core.NewChanges(catalog.Change{Op: catalog.Create, Name: "a", Partitions: 1}, catalog.Change{Op: catalog.Delete, Name: "b"}))
 	require.NoError(t, a.Err)
 	require.ErrorIs(t, a.ChangeErrors[0], catalog.ErrExists)
 	require.ErrorIs(t, a.ChangeErrors[1], catalog.ErrUnknown)
-	require.Equal(t, last, s.nodes[0].core.Status().Last)
+	require.Equal(t, last, s.nodes[0].core.Status().LastIndex)
 }
 
 // An append of one kind never becomes an entry of another kind.
 func TestInvalidAppends(t *testing.T) {
 	led := startThree(t).nodes[0]
-	last := led.core.Status().Last
+	last := led.core.Status().LastIndex
 	mixed, records := core.NewControl(catalog.IssueProducerID()), values("a")
 	mixed.Data, mixed.Batches = records.Data, records.Batches
-	for _, a := range []*core.Append{{}, core.NewChanges(), core.NewControl(catalog.MoveStarts(0)), mixed} {
+	for _, a := range []*core.Append{{}, core.NewChanges(), core.NewControl(catalog.AdvanceLogStarts(0)), mixed} {
 		require.ErrorIs(t, led.do(a).Err, core.ErrInvalidAppend)
 	}
-	require.Equal(t, last, led.core.Status().Last)
+	require.Equal(t, last, led.core.Status().LastIndex)
 }
 
 // On a nearly full disk, the commits of offsets are appended although they share an entry with other records.

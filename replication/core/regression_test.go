@@ -40,11 +40,11 @@ func TestMembershipIsChangingUntilItIsSaved(t *testing.T) {
 	s.tick(nil, 40)
 	require.True(t, n.held)
 	require.False(t, isJoint(n))
-	require.True(t, n.core.Status().Changing)
+	require.True(t, n.core.Status().MembershipChanging)
 
 	n.held = false
 	s.settle()
-	require.False(t, n.core.Status().Changing)
+	require.False(t, n.core.Status().MembershipChanging)
 }
 
 // A deposed leader has uncommitted entries beyond the target of its state transfer. They must not get into its catalog,
@@ -61,7 +61,7 @@ func TestStateTransferIgnoresUncommittedTail(t *testing.T) {
 	h.led = h.leader()
 	h.fill(150)
 	for _, n := range h.others {
-		n.rewrite(h.limits().Clean)
+		n.rewrite(h.limits().CleanableUpTo)
 	}
 	target := h.led.log.CleanedEnd().Index
 	require.Greater(t, h.away.log.LastPosition().Index, target)
@@ -91,9 +91,9 @@ func TestStateTransferAvoidsMemberThatBeginsAfterTarget(t *testing.T) {
 		require.NoError(t, err)
 		h.tick(nil, 10)
 		h.led = h.leader()
-		h.led.rewrite(h.limits().Clean / 2)
+		h.led.rewrite(h.limits().CleanableUpTo / 2)
 		follower := h.others[1-leader]
-		require.NoError(t, follower.log.TruncatePrefix(h.limits().Clean+1))
+		require.NoError(t, follower.log.TruncatePrefix(h.limits().CleanableUpTo+1))
 		require.Greater(t, follower.log.Origin().Index, h.led.log.CleanedEnd().Index)
 
 		h.away.crash()
@@ -109,7 +109,7 @@ func TestStateTransferAvoidsMemberThatBeginsAfterTarget(t *testing.T) {
 func TestAppendInDoubtCountsTheVotersOfItsTime(t *testing.T) {
 	s := startThree(t, func(n *testNode) { n.quorum = 3 })
 	deposed, leader := s.nodes[0], s.nodes[1]
-	committed := deposed.core.Status().Committed
+	committed := deposed.core.Status().CommitIndex
 	s.intercept = func(m *core.Message) bool { // the deposed leader gets all entries, but does not learn that they are committed
 		if m.Kind != core.KindRaft || m.To != deposed.id {
 			return false

@@ -35,40 +35,40 @@ const (
 // its caller, because it may read and write a lot. Call [Repair.Do] and then [Core.Repaired]. Steps must run one at a
 // time, but ordinary writes can continue meanwhile.
 type Repair struct {
-	damage  *storage.CorruptionError
-	first   uint64 // replace entries from this index on; 0: find the damaged entries
-	entries []storage.Entry
+	damage     *storage.CorruptionError
+	firstIndex uint64 // replace entries from this index on; 0: find the damaged entries
+	entries    []storage.Entry
 
 	// The next four fields are for steps that write a whole new segment.
-	copier *copier         // writes the segment; nil in other steps
-	stored *storage.Stored // the entries to write
-	own    bool            // the entries must first be read from this node's own log
-	after  uint64          // if own is set: the index after which to read
+	copier     *copier         // writes the segment; nil in other steps
+	stored     *storage.Stored // the entries to write
+	fromOwnLog bool            // the entries must first be read from this node's own log
+	afterIndex uint64          // if fromOwnLog is set: the index after which to read
 
-	found []storage.IndexRange
-	err   error
+	damagedRanges []storage.IndexRange
+	err           error
 }
 
 // Do executes one step of the repair of a damaged segment, for which the core needs disk I/O. The fields of r select
 // the step. [Repair.Err] returns the result.
 func (r *Repair) Do(log *storage.Log) {
 	switch {
-	case r.own:
+	case r.fromOwnLog:
 		// Copy this node's intact entries to a new segment.
-		r.stored, r.err = r.copier.copyOwn(log, r.after)
+		r.stored, r.err = r.copier.copyOwn(log, r.afterIndex)
 		return
 	case r.copier != nil:
 		// Write another node's entries to a new segment.
 		r.err = r.copier.write(log, r.stored)
 		return
-	case r.first > 0:
+	case r.firstIndex > 0:
 		// Replace the damaged entries within their segment.
-		r.err = log.Repair(r.first, r.entries)
+		r.err = log.Repair(r.firstIndex, r.entries)
 		return
 	}
 	// Otherwise, find out which entries are damaged.
-	r.found, r.err = log.Damaged(r.damage)
-	if r.err == nil && len(r.found) == 0 {
+	r.damagedRanges, r.err = log.Damaged(r.damage)
+	if r.err == nil && len(r.damagedRanges) == 0 {
 		r.err = log.RepairIndex(r.damage.Path) // no entry is damaged, but the index may be
 	}
 }
@@ -82,8 +82,8 @@ func (r *Repair) Damage() *storage.CorruptionError { return r.damage }
 // Replaced returns the number of entries that the step replaces; 0 if it only looks for damage.
 func (r *Repair) Replaced() int { return len(r.entries) }
 
-// Outcome is the result of an attempt to repair damaged log entries with copies from another node.
-type Outcome struct {
+// RepairOutcome is the result of an attempt to repair damaged log entries with copies from another node.
+type RepairOutcome struct {
 	Damage *storage.CorruptionError
 	Err    error // nil: the entries were replaced with copies
 }
@@ -100,8 +100,8 @@ type repairJob struct {
 	entries        []storage.Entry
 	bytes          int
 	sourceRotation         // chooses the member to ask for the first range
-	requestedAt    uint64  // tick of the last request
-	step           *Repair // the disk work in progress, or nil
+	requestTick    uint64  // tick of the last request
+	diskStep       *Repair // the disk work in progress, or nil
 	skipped        bool    // a range could not be repaired
 	err            error   // of the last step that has failed
 
@@ -113,8 +113,8 @@ type repairJob struct {
 // postponed is damage that could not be repaired, and that the node ignores for a while. Otherwise two nodes with the
 // same damage would ask each other forever, because reading an entry for the other node finds the damage again.
 type postponed struct {
-	damage *storage.CorruptionError
-	until  uint64 // the tick from which the repair may be tried again
+	damage    *storage.CorruptionError
+	untilTick uint64 // the tick from which the repair may be tried again
 }
 
 // repairs holds the known damage in the node's log.
@@ -124,31 +124,33 @@ type repairs struct {
 	repaired  uint64     // number of entries repaired so far
 	failed    uint64     // number of repairs that were postponed so far
 	postponed []postponed
-	// checkpoint is the last entry index of a damaged segment that cannot be replaced yet, or 0. Another node's copy
-	// may lack entries. So the log first needs a newer metadata snapshot, and the backup, if any, needs the entries.
-	checkpoint uint64
+	// blockedSegmentEnd is the last entry index of a damaged segment that cannot be replaced yet, or 0. Another node's
+	// copy may lack entries. So the log first needs a newer metadata snapshot, and the backup, if any, needs the
+	// entries.
+	blockedSegmentEnd uint64
 	// awaitingUpload has one corruption of each segment that cannot be replaced until the backup has its entries.
 	awaitingUpload []*storage.CorruptionError
-	// writing is set while a segment from another node is being written, and says how far that node had compacted it.
-	// It is not part of current, because the write continues even if that repair is abandoned.
-	writing *watermark.Repair
+	// writeWatermarks is set while a segment from another node is being written, and says how far that node had
+	// compacted it. It is not part of current, because the write continues even if that repair is abandoned.
+	writeWatermarks *watermark.Repair
 }
 
-// unfinished returns how far the entries that the running repair copies from other nodes are compacted, or nil if no
-// repair is running. The copies may bring back records that this node has already compacted away.
+// copyWatermarks returns how far the entries that the running repair copies from other nodes are compacted, or nil if
+// no repair is running. The copies may bring back records that this node has already compacted away.
 //
-// A disk write can outlive a repair that was abandoned. So r.writing, the value for the write in progress, comes first.
-func (r *repairs) unfinished() *watermark.Repair {
-	if r.writing == nil && r.current != nil {
+// A disk write can outlive a repair that was abandoned. So r.writeWatermarks, the value for the write in progress,
+// comes first.
+func (r *repairs) copyWatermarks() *watermark.Repair {
+	if r.writeWatermarks == nil && r.current != nil {
 		return &r.current.watermarks
 	}
-	return r.writing
+	return r.writeWatermarks
 }
 
 // add queues a corruption that was found at this tick for repair, unless it is already known or the queue is full.
 func (r *repairs) add(e *storage.CorruptionError, tick uint64) {
 	same := func(d *storage.CorruptionError) bool { return d.Path == e.Path && d.Index == e.Index }
-	r.postponed = slices.DeleteFunc(r.postponed, func(p postponed) bool { return tick >= p.until })
+	r.postponed = slices.DeleteFunc(r.postponed, func(p postponed) bool { return tick >= p.untilTick })
 	known := r.current != nil && same(r.current.damage) || slices.ContainsFunc(r.waiting, same) ||
 		slices.ContainsFunc(r.postponed, func(p postponed) bool { return same(p.damage) })
 	if !known && len(r.waiting) < maxDamage {
@@ -165,9 +167,9 @@ func (c *Core) Damaged(e *storage.CorruptionError) {
 	}
 }
 
-// committed returns the index of the last entry that is known to be committed. That is normally the last entry that
-// readers see (c.visible), but damage in the log can keep that index behind the one that raft has applied.
-func (c *Core) committed() uint64 { return max(c.visible, c.applied) }
+// committedIndex returns the index of the last entry that is known to be committed. That is normally the last entry
+// that readers see (c.visibleIndex), but damage in the log can keep that index behind the one that raft has applied.
+func (c *Core) committedIndex() uint64 { return max(c.visibleIndex, c.appliedIndex) }
 
 // startRepair starts to repair the next damage, unless a repair is in progress.
 func (c *Core) startRepair() {
@@ -182,40 +184,40 @@ func (c *Core) startRepair() {
 
 // issueRepair asks the core's caller to do the next piece of disk work for the repair of a damaged segment.
 func (c *Core) issueRepair(r *Repair) {
-	c.repairs.current.step = r
+	c.repairs.current.diskStep = r
 	c.out.Repairs = append(c.out.Repairs, r)
 }
 
 // Repaired tells the core that r, one step of disk work in the repair of a segment, has finished. The core then starts
-// the next step. The first step (r.first == 0) scans the segment, and lists the damaged ranges of entries in r.found.
-// Each later step overwrites one range with copies from another node.
+// the next step. The first step (r.firstIndex == 0) scans the segment, and lists the damaged ranges of entries in
+// r.damagedRanges. Each later step overwrites one range with copies from another node.
 func (c *Core) Repaired(r *Repair) {
 	defer c.recoverPanic()
 	if r.copier != nil && c.err == nil {
 		// This step belongs to the copying of whole segments from another node, which has its own handler.
-		c.stepCopied(r)
+		c.copyWritten(r)
 		return
 	}
 	job := c.repairs.current
-	if c.err != nil || job == nil || job.step != r {
+	if c.err != nil || job == nil || job.diskStep != r {
 		return
 	}
-	job.step = nil
+	job.diskStep = nil
 	var cleaned *storage.IndexError
 	switch {
 	case errors.As(r.err, &cleaned):
 		c.replaceDamaged(cleaned.Index) // a segment that the cleaner has rewritten can only be replaced as a whole
-	case r.err != nil && r.first == 0: // the scan for damaged entries has failed
+	case r.err != nil && r.firstIndex == 0: // the scan for damaged entries has failed
 		job.err = r.err
 		c.postponeRepair()
 	case r.err != nil: // the copies could not be written, perhaps because they are wrong
 		job.err, job.entries, job.bytes = r.err, nil, 0
 		c.retryRepair()
-	case r.first == 0 && len(r.found) == 0: // the scan has found no damage
+	case r.firstIndex == 0 && len(r.damagedRanges) == 0: // the scan has found no damage
 		c.endRepair()
-	case r.first == 0: // the scan has found damage
+	case r.firstIndex == 0: // the scan has found damage
 		// Only committed entries can be repaired, because other nodes may not have the rest.
-		job.ranges = slices.DeleteFunc(r.found, func(r storage.IndexRange) bool { return r.Last > c.committed() })
+		job.ranges = slices.DeleteFunc(r.damagedRanges, func(r storage.IndexRange) bool { return r.Last > c.committedIndex() })
 		if len(job.ranges) == 0 {
 			c.postponeRepair()
 			return
@@ -243,7 +245,7 @@ func (c *Core) nextRange() {
 
 // finishRepair ends the current repair, which has replaced all damaged entries.
 func (c *Core) finishRepair() {
-	c.out.Outcomes = append(c.out.Outcomes, Outcome{Damage: c.repairs.current.damage})
+	c.out.RepairOutcomes = append(c.out.RepairOutcomes, RepairOutcome{Damage: c.repairs.current.damage})
 	c.endRepair()
 }
 
@@ -258,7 +260,7 @@ func (c *Core) endRepair() {
 func (c *Core) postponeRepair() {
 	job := c.repairs.current
 	c.repairs.failed++
-	c.out.Outcomes = append(c.out.Outcomes, Outcome{job.damage, cmp.Or(job.err, errNoCopy)})
+	c.out.RepairOutcomes = append(c.out.RepairOutcomes, RepairOutcome{job.damage, cmp.Or(job.err, errNoCopy)})
 	if len(c.repairs.postponed) < maxDamage {
 		until := c.ticks + uint64(10*c.cfg.ElectionTicks)
 		c.repairs.postponed = append(c.repairs.postponed, postponed{job.damage, until})
@@ -287,7 +289,7 @@ func (c *Core) requestEntries() {
 		c.postponeRepair()
 		return
 	}
-	job.requestedAt = c.ticks
+	job.requestTick = c.ticks
 	c.post(&Message{
 		Kind: KindFetch, To: job.member(from),
 		FirstIndex: job.ranges[0].First + uint64(len(job.entries)), LastIndex: job.ranges[0].Last,
@@ -316,8 +318,8 @@ func (c *Core) repairSources() (nodes []NodeID) {
 func (c *Core) tickRepair() {
 	c.resumeHeldRepairs()
 	job := c.repairs.current
-	awaitsResponse := job != nil && job.step == nil && c.copier == nil
-	if awaitsResponse && c.ticks-job.requestedAt >= uint64(c.cfg.ElectionTicks) {
+	awaitsResponse := job != nil && job.diskStep == nil && c.copier == nil
+	if awaitsResponse && c.ticks-job.requestTick >= uint64(c.cfg.ElectionTicks) {
 		c.retryRepair()
 	}
 }
@@ -326,7 +328,7 @@ func (c *Core) tickRepair() {
 // as are committed here and fit into a message, perhaps none.
 func (c *Core) serveFetch(m *Message) {
 	response := &Message{Kind: KindEntries, To: m.From, FirstIndex: m.FirstIndex, LastIndex: m.LastIndex}
-	if last := min(m.LastIndex, c.committed()); c.raft != nil && m.FirstIndex > 0 && m.FirstIndex <= last {
+	if last := min(m.LastIndex, c.committedIndex()); c.raft != nil && m.FirstIndex > 0 && m.FirstIndex <= last {
 		// After an error, the response has no entries, and the other node asks another member. This node repairs its
 		// own damage.
 		response.Entries, _ = c.raft.Entries(m.FirstIndex, last+1, maxFetchBytes)
@@ -335,18 +337,18 @@ func (c *Core) serveFetch(m *Message) {
 	if begin := c.log.CleanedEnd().Index + 1; len(response.Entries) == 0 && c.raft != nil && m.FirstIndex < begin {
 		// This node has cleaned the entries, so the originals are gone. Point the other node to the newest checkpoint
 		// (metadata snapshot) instead. It can load its catalog from there, without the damaged entries.
-		response.FirstIndex = max(begin, c.catalog.Keep())
+		response.FirstIndex = max(begin, c.catalog.KeepFromIndex())
 	}
 	// If the entries must still be read from the disk, mark the response as catch-up traffic, which may be throttled.
 	response.catchUp = response.NeedsLoad()
 	c.post(response)
 }
 
-// takeEntries verifies and collects the copies of damaged entries that another member has sent. When a damaged range is
-// complete, it issues the step that writes the copies.
-func (c *Core) takeEntries(msg *Message) error {
+// receiveRepairEntries verifies and collects the copies of damaged entries that another member has sent. When a damaged
+// range is complete, it issues the step that writes the copies.
+func (c *Core) receiveRepairEntries(msg *Message) error {
 	job := c.repairs.current
-	if job == nil || job.step != nil || len(job.ranges) == 0 || c.copier != nil {
+	if job == nil || job.diskStep != nil || len(job.ranges) == 0 || c.copier != nil {
 		return nil // no repair is waiting for entries any more
 	}
 	next := job.ranges[0].First + uint64(len(job.entries))
@@ -385,7 +387,7 @@ func (c *Core) takeEntries(msg *Message) error {
 	}
 	switch {
 	case next > msg.LastIndex:
-		c.issueRepair(&Repair{damage: job.damage, first: job.ranges[0].First, entries: job.entries})
+		c.issueRepair(&Repair{damage: job.damage, firstIndex: job.ranges[0].First, entries: job.entries})
 	case job.bytes > maxRepairBytes:
 		c.fail(fmt.Errorf("entries %d to %d are damaged, which is too much to repair: %w",
 			job.ranges[0].First, job.ranges[0].Last, job.damage))
@@ -404,6 +406,6 @@ func (c *Core) reportDamage() {
 	}
 }
 
-// Copies reports whether the step writes copied entries to a new segment, for a state transfer or to replace a damaged
-// segment. Such a step may first remove uncommitted entries.
-func (r *Repair) Copies() bool { return r.copier != nil }
+// WritesSegment reports whether the step writes copied entries to a new segment, for a state transfer or to replace a
+// damaged segment. Such a step may first remove uncommitted entries.
+func (r *Repair) WritesSegment() bool { return r.copier != nil }

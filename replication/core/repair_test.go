@@ -68,7 +68,7 @@ func full(t *testing.T) *cluster {
 	}
 	s.tick(nil, 2)
 	for _, n := range s.nodes {
-		require.Greater(t, len(n.log.Starts()), 3)
+		require.Greater(t, len(n.log.SegmentStarts()), 3)
 		require.EqualValues(t, 60, n.log.EndOffset())
 	}
 	return s
@@ -267,7 +267,7 @@ func TestRepeatedBatchWithDamagedEntry(t *testing.T) {
 		}
 		require.NoError(t, again.Err)
 		require.True(t, again.Batches[0].Duplicate)
-		require.Equal(t, first.Batches[0].First, again.Batches[0].First)
+		require.Equal(t, first.Batches[0].BaseOffset, again.Batches[0].BaseOffset)
 		require.NoError(t, led.core.Err())
 	}
 }
@@ -296,7 +296,7 @@ func TestReadIndexWithDamagedEntry(t *testing.T) {
 	led.held = true // so that only node 2 has the third entry
 	led.core.Append(values("third"))
 	s.settle()
-	require.Less(t, n.core.Status().Committed, second.Index)
+	require.Less(t, n.core.Status().CommitIndex, second.Index)
 	require.Greater(t, n.log.LastPosition().Index, second.Index)
 
 	n.corrupt(second.Index, true)
@@ -304,7 +304,7 @@ func TestReadIndexWithDamagedEntry(t *testing.T) {
 	s.out.Reset()
 	n.core.ReadIndex(&core.ReadIndex{})
 	s.tick(nil, 3)
-	require.Equal(t, fmt.Sprintf("2: read-index: end %d, <nil>\n", second.Batches[0].First+1), s.out.String())
+	require.Equal(t, fmt.Sprintf("2: read-index: end %d, <nil>\n", second.Batches[0].BaseOffset+1), s.out.String())
 	require.EqualValues(t, 1, n.core.Status().Repaired)
 }
 

@@ -31,40 +31,40 @@ func (c *Core) replaceCleaned(member NodeID, index, checkpointIndex uint64) {
 	// The replay of the metadata (the catalog) may be stuck at the damage. Find a position at which it can resume:
 	// after the damaged segment, or just before member's checkpoint if that comes first.
 	after, err := c.log.PositionAfter(checkpointIndex - 1)
-	if sealed && s.Last.Index < checkpointIndex {
-		after, err = s.Last, nil
+	if sealed && s.EndLogPos.Index < checkpointIndex {
+		after, err = s.EndLogPos, nil
 	}
-	if err == nil && c.catalog.Next() <= after.Index && after.Index <= c.committed() {
+	if err == nil && c.catalog.NextIndex() <= after.Index && after.Index <= c.committedIndex() {
 		// Skip to that position. The checkpoint will supply the metadata that is skipped.
 		c.resetCatalog(after)
 	}
 	// Waiting for the backup is pointless if the damage itself blocks it. Keep is where this node's checkpoint begins.
-	waitsForUpload := c.heldForUpload(s.Last.Index) && !c.damageBlocksUpload()
-	if sealed && s.Last.Index < c.catalog.Keep() && !waitsForUpload {
+	waitsForUpload := c.neededByBackup(s.EndLogPos.Index) && !c.damageBlocksUpload()
+	if sealed && s.EndLogPos.Index < c.catalog.KeepFromIndex() && !waitsForUpload {
 		c.replaceDamaged(index)
 		return
 	}
 	planted.Rare("repair: the segment may not be replaced yet") // marks a case that the simulator must reach
-	last := s.Last.Index
+	last := s.EndLogPos.Index
 	if !sealed { // the damage is in the active segment, and only a sealed one can be replaced
 		last, _ = c.log.Roll() // after an error, the next attempt comes here again
 	}
 	// The leader learns of this index, and appends a checkpoint after it.
-	c.repairs.checkpoint = max(c.repairs.checkpoint, last)
-	if c.heldForUpload(last) {
+	c.repairs.blockedSegmentEnd = max(c.repairs.blockedSegmentEnd, last)
+	if c.neededByBackup(last) {
 		planted.Rare("repair: waits for the upload")
 		c.awaitUpload(member)
 	}
 	c.retryRepair()
 }
 
-// heldForUpload reports whether the continuous backup may still need the entries up to index. If so, their segment must
-// not be replaced in a repair, because a replacement may have gaps, and cannot be uploaded. This applies to followers
-// too, because each of them may be the next leader.
-func (c *Core) heldForUpload(index uint64) bool {
-	// cfg.Hold is nil without a backup. With one, the leader permits cleaning only up to the last uploaded entry, so
-	// entries after that limit may still await their upload.
-	return c.cfg.Hold != nil && index > c.cleaningLimits().Clean
+// neededByBackup reports whether the continuous backup may still need the entries up to index. If so, their segment
+// must not be replaced in a repair, because a replacement may have gaps, and cannot be uploaded. This applies to
+// followers too, because each of them may be the next leader.
+func (c *Core) neededByBackup(index uint64) bool {
+	// cfg.BackedUpIndex is nil without a backup. With one, the leader permits cleaning only up to the last uploaded
+	// entry, so entries after that limit may still await their upload.
+	return c.cfg.BackedUpIndex != nil && index > c.cleaningLimits().CleanableUpTo
 }
 
 // damageBlocksUpload detects a deadlock between a repair and the continuous backup. A repair normally waits until the
@@ -74,8 +74,8 @@ func (c *Core) damageBlocksUpload() bool {
 	if !c.hasFixedLeader() || !c.leads() {
 		return false
 	}
-	// The backup needs neither what it has uploaded (Hold), nor what the nodes may already clean.
-	uploaded := max(c.cfg.Hold(), c.cleaningLimits().Clean)
+	// The backup needs neither what it has uploaded (BackedUpIndex), nor what the nodes may already clean.
+	uploaded := max(c.cfg.BackedUpIndex(), c.cleaningLimits().CleanableUpTo)
 	lastDamaged := c.repairs.current.ranges[0].Last
 	if lastDamaged == uploaded {
 		_, err := c.log.PositionAfter(uploaded) // the next upload needs this entry's header, but not its body
@@ -100,7 +100,7 @@ func (c *Core) awaitUpload(member NodeID) {
 	}
 	for _, p := range c.inSync() {
 		if p.Node() == member {
-			c.startTransfer(p)
+			c.startLeaderTransfer(p)
 		}
 	}
 }
@@ -109,8 +109,8 @@ func (c *Core) awaitUpload(member NodeID) {
 // the replacement cannot be uploaded, so the backup must get the segment's entries first.
 func (c *Core) resumeHeldRepairs() {
 	r := &c.repairs
-	// r.checkpoint is the last entry index of the newest segment that waits.
-	if len(r.awaitingUpload) == 0 || c.closing || c.heldForUpload(r.checkpoint) {
+	// r.blockedSegmentEnd is the last entry index of the newest segment that waits.
+	if len(r.awaitingUpload) == 0 || c.closing || c.neededByBackup(r.blockedSegmentEnd) {
 		return
 	}
 	r.waiting = append(r.waiting, r.awaitingUpload...)
@@ -118,13 +118,13 @@ func (c *Core) resumeHeldRepairs() {
 	c.startRepair()
 }
 
-// awaitedByRepairs returns the last entry index of the newest damaged segment that any member has asked to replace, or
+// damagedSegmentEnd returns the last entry index of the newest damaged segment that any member has asked to replace, or
 // 0. A member can replace a whole segment only after the leader has done two things: appended a checkpoint (a snapshot
 // of the metadata) after the segment, and permitted cleaning up to the segment's end.
-func (c *Core) awaitedByRepairs() uint64 {
-	last := c.repairs.checkpoint
+func (c *Core) damagedSegmentEnd() uint64 {
+	last := c.repairs.blockedSegmentEnd
 	for _, p := range c.membership.peers {
-		last = max(last, p.report.Checkpoint)
+		last = max(last, p.report.DamagedSegmentEnd)
 	}
 	return last
 }
@@ -153,19 +153,19 @@ func (c *Core) replaceSegment(index uint64) {
 		members = slices.Insert(members, 0, c.cfg.Self)
 	}
 	c.copier = &copier{
-		after: s.Before.Index, finished: s.Before.Index, end: s.Last, size: math.MaxInt64, members: members, job: job,
+		receivedUpTo: s.StartLogPos.Index, finishedUpTo: s.StartLogPos.Index, end: s.EndLogPos, segmentBytes: math.MaxInt64, members: members, job: job,
 		open: func(log *storage.Log, after uint64) (*storage.SegmentWriter, error) {
 			w, now, err := log.Replace(after + 1)
-			if err == nil && (now.Before != s.Before || now.Last != s.Last) {
+			if err == nil && (now.StartLogPos != s.StartLogPos || now.EndLogPos != s.EndLogPos) {
 				// The cleaner has merged the segment with another one in the meantime.
 				w.Discard()
 				return nil, errMerged
 			}
 			return w, err
 		},
-		ended: func() {
-			if s.Last.Index < job.damagedIndex {
-				c.replaceSegment(s.Last.Index + 1)
+		onComplete: func() {
+			if s.EndLogPos.Index < job.damagedIndex {
+				c.replaceSegment(s.EndLogPos.Index + 1)
 				return
 			}
 			c.repairs.repaired++
@@ -173,7 +173,7 @@ func (c *Core) replaceSegment(index uint64) {
 		},
 	}
 	// The log refuses to replace a segment that a restart needs for rebuilding the metadata. It learns which segments
-	// those are from the state file (State.Keep), so bring that file up to date before requesting the entries.
+	// those are from the state file (State.KeepFromIndex), so bring that file up to date before requesting the entries.
 	c.saveBeforeCopy(c.requestCopy)
 }
 
@@ -181,21 +181,21 @@ func (c *Core) replaceSegment(index uint64) {
 // onSaved, unless the copying was abandoned in the meantime.
 func (c *Core) saveBeforeCopy(onSaved func()) {
 	p := c.copier
-	p.saving = true
+	p.savingState = true
 	c.saveState(func() {
-		p.saving = false
+		p.savingState = false
 		if c.copier == p {
 			onSaved()
 		}
 	})
 }
 
-// admit reports whether a repair may now write the entries in m, which another node has sent to replace a damaged
-// segment. The two nodes may have compacted differently, so mixing their entries could bring deleted keys back. If
-// admit returns false, it has arranged the repair's next step.
-func (c *Core) admit(m *Message) bool {
+// admitRepairCopy reports whether a repair may now write the entries in m, which another node has sent to replace a
+// damaged segment. The two nodes may have compacted differently, so mixing their entries could bring deleted keys back.
+// If admitRepairCopy returns false, it has arranged the repair's next step.
+func (c *Core) admitRepairCopy(m *Message) bool {
 	p := c.copier
-	admission := c.watermarks.Admit(c.cleaningLimits(), &c.repairs.current.watermarks, m.Source, p.after)
+	admission := c.watermarks.Admit(c.cleaningLimits(), &c.repairs.current.watermarks, m.Source, p.receivedUpTo)
 	switch admission {
 	case watermark.GiveUp:
 		// The limit for removing tombstones has changed in the middle of the repair. Try again later.
@@ -208,7 +208,7 @@ func (c *Core) admit(m *Message) bool {
 	case watermark.SaveFirst:
 		// The entries may be less compacted than this node's state file says. Save the lower progress first, and then
 		// process m again.
-		p.next = m
+		p.queuedResponse = m
 		c.saveBeforeCopy(c.writeReceived)
 	}
 	return admission == watermark.Write
@@ -219,7 +219,7 @@ func (c *Core) admit(m *Message) bool {
 func (p *copier) copyOwn(log *storage.Log, afterIndex uint64) (*storage.Stored, error) {
 	// Open the writer before reading. If the cleaner then rewrites the segment, the writer fails instead of restoring
 	// removed records.
-	if err := p.begin(log); err != nil {
+	if err := p.ensureSegmentOpen(log); err != nil {
 		return nil, err
 	}
 	s, lease, err := log.ReadStored(afterIndex, p.end.Index, maxCopyBytes)
@@ -228,7 +228,7 @@ func (p *copier) copyOwn(log *storage.Log, afterIndex uint64) (*storage.Stored, 
 		s.Bytes, err = lease.Append(nil, s.Bytes) // the disk may fail to read them again
 	}
 	lease.Release()
-	if err != nil || s.Through <= afterIndex {
+	if err != nil || s.ThroughIndex <= afterIndex {
 		return nil, nil // another member must send them
 	}
 	return &s, p.write(log, &s)

@@ -18,15 +18,15 @@ func TestMergeDuringRepairLosesNothing(t *testing.T) {
 	h := startForgetful(t)
 	h.tick(nil, 20)
 	h.cleanLeader()
-	h.away.rewrite(h.limits().Clean)
+	h.away.rewrite(h.limits().CleanableUpTo)
 	second := h.away.log.Sealed()[1]
-	require.Less(t, second.Last.Index, h.tombstone)
+	require.Less(t, second.EndLogPos.Index, h.tombstone)
 	h.away.corrupt(h.tombstone, false)
 	merged := false
 	h.intercept = func(m *core.Message) bool {
-		if m.Kind == core.KindStateTransfer && m.LastIndex == second.Last.Index && !merged {
+		if m.Kind == core.KindStateTransfer && m.LastIndex == second.EndLogPos.Index && !merged {
 			keep := func(_ uint64, _ batch.Row, body []byte) ([]byte, error) { return body, nil }
-			require.NoError(t, h.away.log.Clean(h.away.log.Origin().Index, second.Last.Index, keep))
+			require.NoError(t, h.away.log.Clean(h.away.log.Origin().Index, second.EndLogPos.Index, keep))
 			merged = true
 		}
 		return false
@@ -69,7 +69,7 @@ func (h *deletion) pad(records int) {
 func (h *deletion) beginSlowRepair() {
 	n, admitted := h.away, false
 	n.pauseRepairs = func() bool {
-		admitted = admitted || n.core.Watermarks().Current().Compacted.Of(1) < h.tombstone
+		admitted = admitted || n.core.Watermarks().Current().CompactedUpTo.Of(1) < h.tombstone
 		return admitted
 	}
 	n.corrupt(h.neighbour, false)
@@ -93,7 +93,7 @@ func TestRaiseDuringRepair(t *testing.T) {
 	h := startDeletion(t)
 	h.intercept = func(m *core.Message) bool { return m.Kind == core.KindReport && m.From == h.away.id }
 	h.beginSlowRepair()
-	h.until(func() bool { return h.limits().Tombstones.Of(1) > h.tombstone }, func() { h.cleanAll(h.others) })
+	h.until(func() bool { return h.limits().TombstoneLimit.Of(1) > h.tombstone }, func() { h.cleanAll(h.others) })
 	h.pad(20)
 	h.away.clean()
 	h.requireStaysDeleted()
@@ -105,12 +105,13 @@ func TestTransferDuringRepair(t *testing.T) {
 	h.beginSlowRepair()
 	h.leaveBehind(func() {
 		h.pad(20)
-		h.led.rewrite(h.limits().Clean)
+		h.led.rewrite(h.limits().CleanableUpTo)
 	})
 	h.tick(nil, 20)
 	require.Equal(t, core.RoleJoining, h.away.core.Status().Role)
 	h.away.reportCleaned()
-	assert.Less(t, h.away.core.Watermarks().Current().Compacted.Of(1), h.tombstone, "the old value is about to return")
+	assert.Less(t, h.away.core.Watermarks().Current().CompactedUpTo.Of(1), h.tombstone,
+		"the old value is about to return")
 	h.requireStaysDeleted()
 }
 
@@ -140,7 +141,7 @@ func TestExpiryDuringRepair(t *testing.T) {
 	n.corrupt(damaged, false)
 	h.intercept = func(m *core.Message) bool {
 		if m.Kind == core.KindFetch {
-			require.NoError(t, n.log.TruncatePrefix(n.log.Sealed()[0].Last.Index+1))
+			require.NoError(t, n.log.TruncatePrefix(n.log.Sealed()[0].EndLogPos.Index+1))
 		}
 		return false
 	}

@@ -31,7 +31,7 @@ func startKeyed(t *testing.T) *keyed {
 			h.put(1, "gone", nil)
 		}
 	}
-	h.until(func() bool { return !h.anyHas("gone:0") && h.limits().Tombstones.Of(1) > h.indexes[119] },
+	h.until(func() bool { return !h.anyHas("gone:0") && h.limits().TombstoneLimit.Of(1) > h.indexes[119] },
 		func() { h.cleanAll(h.nodes) })
 	return h
 }
@@ -105,8 +105,8 @@ func TestDamageOnSeveralNodes(t *testing.T) {
 				}
 				h.heal()
 				h.requireKeys()
-				limit := h.limits().Tombstones.Of(1)
-				h.until(func() bool { return h.limits().Tombstones.Of(1) > limit }, func() { h.cleanAll(h.nodes) })
+				limit := h.limits().TombstoneLimit.Of(1)
+				h.until(func() bool { return h.limits().TombstoneLimit.Of(1) > limit }, func() { h.cleanAll(h.nodes) })
 			})
 		}
 	}
@@ -144,7 +144,7 @@ func TestDamageAfterCrash(t *testing.T) {
 	}
 	h.restartAll()
 	for _, n := range h.nodes {
-		require.GreaterOrEqual(t, n.core.Watermarks().Current().Compacted.Of(1), h.limits().Tombstones.Of(1))
+		require.GreaterOrEqual(t, n.core.Watermarks().Current().CompactedUpTo.Of(1), h.limits().TombstoneLimit.Of(1))
 	}
 	h.heal()
 	h.requireKeys()
@@ -162,12 +162,12 @@ func TestDamagedTombstone(t *testing.T) {
 	h.until(func() bool { return !slices.Contains(h.others[1].records(), "gone:0") }, func() {
 		h.fill(20)
 		h.others[1].clean()
-		h.led.core.Clean(core.Cleaned{Progress: h.others[1].cleaner.Progress()}) // it keeps the entries for raft
+		h.led.core.ReportCleaning(core.CleanerReport{Progress: h.others[1].cleaner.Progress()}) // it keeps the entries for raft
 	})
 	clear(h.cut)
 	h.tick(nil, 20)
 	h.requireSame()
-	h.away.rewrite(h.limits().Clean)
+	h.away.rewrite(h.limits().CleanableUpTo)
 	require.Subset(t, h.away.records(), []string{"gone:3", "gone:0"})
 	h.away.corrupt(tombstone, false)
 	h.intercept = func(m *core.Message) bool { return m.Kind == core.KindStored && m.From == h.led.id }
@@ -225,7 +225,7 @@ func TestCopyContinues(t *testing.T) {
 		},
 		"a topic is trimmed": func(h *keyed) {
 			require.NoError(h.t,
-				h.led.do(core.NewControl(catalog.MoveStarts(0, catalog.Start{Partition: 2, Offset: h.led.end(2)}))).Err)
+				h.led.do(core.NewControl(catalog.AdvanceLogStarts(0, catalog.Start{Partition: 2, Offset: h.led.end(2)}))).Err)
 		},
 		"the leader's disk is full": func(h *keyed) { h.led.core.SetFreeSpace(core.SpaceForNone) },
 	} {
@@ -240,7 +240,7 @@ func TestCopyContinues(t *testing.T) {
 				if m.Kind != core.KindStored || m.Stored == nil {
 					return false
 				}
-				if passes--; passes >= 0 && m.FirstIndex <= h.indexes[0] && m.Stored.Through >= h.indexes[0] {
+				if passes--; passes >= 0 && m.FirstIndex <= h.indexes[0] && m.Stored.ThroughIndex >= h.indexes[0] {
 					starts++
 				}
 				return passes < 0
@@ -268,7 +268,7 @@ func TestSecondCopyContinuesTheFirst(t *testing.T) {
 	h.away.boot()
 	h.tick(nil, 20)
 	target := h.led.log.CleanedEnd().Index
-	h.led.rewrite(h.limits().Clean)
+	h.led.rewrite(h.limits().CleanableUpTo)
 	require.Greater(t, h.led.log.CleanedEnd().Index, target)
 	starts := 0
 	h.intercept = func(m *core.Message) bool {
@@ -296,9 +296,9 @@ func TestDamageBeforeCheckpointInOneSegment(t *testing.T) {
 		h.until(func() bool { return len(h.away.log.Sealed()) > 0 }, func() { h.fill(3) })
 		h.tick(nil, 20)
 		for _, n := range h.others {
-			n.rewrite(h.limits().Clean)
+			n.rewrite(h.limits().CleanableUpTo)
 		}
-		require.GreaterOrEqual(t, h.away.log.Sealed()[0].Last.Index, h.away.log.State().Keep)
+		require.GreaterOrEqual(t, h.away.log.Sealed()[0].EndLogPos.Index, h.away.log.State().KeepFromIndex)
 		require.Greater(t, h.led.log.CleanedEnd().Index, index)
 		h.away.corrupt(index, false)
 		if restart {
@@ -310,7 +310,7 @@ func TestDamageBeforeCheckpointInOneSegment(t *testing.T) {
 			h.tick(nil, 110)
 		}
 		require.Empty(t, h.away.damage())
-		require.True(t, h.away.core.Catalog().Complete())
+		require.True(t, h.away.core.Catalog().FullyLoaded())
 		require.Equal(t, h.led.records(), h.away.records())
 	}
 }
@@ -337,7 +337,7 @@ func startForgetful(t *testing.T) *forgetful {
 	h.until(func() bool { return !slices.Contains(h.others[1].records(), "gone:0") }, func() {
 		h.tick(nil, 20)
 		h.others[1].clean()
-		h.led.core.Clean(core.Cleaned{Progress: h.others[1].cleaner.Progress()}) // it keeps the entries for raft
+		h.led.core.ReportCleaning(core.CleanerReport{Progress: h.others[1].cleaner.Progress()}) // it keeps the entries for raft
 	})
 	clear(h.cut)
 	return h
@@ -353,8 +353,8 @@ func (h *forgetful) restartEarlier(n *testNode) {
 	n.corrupt(h.before, false)
 	n.crash()
 	n.boot()
-	require.True(h.t, n.core.Catalog().Complete())
-	require.Zero(h.t, n.core.Catalog().Watermarks().Tombstones)
+	require.True(h.t, n.core.Catalog().FullyLoaded())
+	require.Zero(h.t, n.core.Catalog().Watermarks().TombstoneLimit)
 }
 
 // After a restart, a node has an earlier limit for tombstones than the one with which it has cleaned its log. It must
@@ -382,7 +382,7 @@ func TestNoRepairWithEarlierLimits(t *testing.T) {
 // Nor must it send entries with that limit: the recipient would not know that they are missing a tombstone.
 func TestNoResponseWithEarlierLimits(t *testing.T) {
 	h := startForgetful(t)
-	h.away.rewrite(h.away.core.Catalog().Watermarks().Clean)
+	h.away.rewrite(h.away.core.Catalog().Watermarks().CleanableUpTo)
 	h.away.corrupt(h.tombstone, false)
 	h.intercept = func(m *core.Message) bool {
 		return m.Kind == core.KindRaft && m.To == h.away.id || m.Kind == core.KindStored && m.From == h.led.id || m.Kind == core.KindEntries
@@ -402,7 +402,7 @@ func TestNoResponseWithEarlierLimits(t *testing.T) {
 // its earlier limit.
 func TestNoRepairWithLaterLimits(t *testing.T) {
 	h := startForgetful(t)
-	h.away.rewrite(h.away.core.Catalog().Watermarks().Clean)
+	h.away.rewrite(h.away.core.Catalog().Watermarks().CleanableUpTo)
 	h.away.corrupt(h.tombstone, false)
 	h.intercept = func(m *core.Message) bool {
 		return m.Kind == core.KindRaft && m.To == h.away.id || m.Kind == core.KindStored && m.From == h.led.id
@@ -427,8 +427,8 @@ func TestNoResponseRightAfterCopy(t *testing.T) {
 	}
 	h.away.boot()
 	h.tick(nil, 60)
-	require.True(t, h.away.core.Catalog().Complete())
-	require.Zero(t, h.away.core.Catalog().Watermarks().Tombstones)
+	require.True(t, h.away.core.Catalog().FullyLoaded())
+	require.Zero(t, h.away.core.Catalog().Watermarks().TombstoneLimit)
 	require.NotContains(t, h.away.records(), "gone:0")
 	answered := false
 	h.intercept = func(m *core.Message) bool {
@@ -453,12 +453,12 @@ func TestDamageInActiveSegmentThatOthersHaveCleaned(t *testing.T) {
 	for _, n := range h.others {
 		last, err := n.log.Roll()
 		require.NoError(t, err)
-		n.core.Clean(core.Cleaned{Needs: core.Needs{Wanted: last}})
+		n.core.ReportCleaning(core.CleanerReport{CleanerNeeds: core.CleanerNeeds{WantsCleanUpTo: last}})
 	}
 	h.tick(nil, 20)
-	require.Greater(t, h.limits().Clean, index)
+	require.Greater(t, h.limits().CleanableUpTo, index)
 	for _, n := range h.others {
-		require.NoError(t, n.log.Clean(n.log.CleanedEnd().Index, n.log.Sealed()[0].Last.Index, func(_ uint64, _ batch.Row, body []byte) ([]byte, error) {
+		require.NoError(t, n.log.Clean(n.log.CleanedEnd().Index, n.log.Sealed()[0].EndLogPos.Index, func(_ uint64, _ batch.Row, body []byte) ([]byte, error) {
 			return body, nil
 		}))
 	}
@@ -484,7 +484,7 @@ func startUneven(t *testing.T, sealed bool) (h *history, cleaned uint64) {
 	for _, n := range h.others {
 		_, err := n.log.Roll()
 		require.NoError(t, err)
-		n.core.Clean(core.Cleaned{Needs: core.Needs{Wanted: cleaned}})
+		n.core.ReportCleaning(core.CleanerReport{CleanerNeeds: core.CleanerNeeds{WantsCleanUpTo: cleaned}})
 	}
 	h.tick(nil, 20)
 	h.fill(2)
@@ -494,7 +494,7 @@ func startUneven(t *testing.T, sealed bool) (h *history, cleaned uint64) {
 		n.rewrite(cleaned)
 		require.Equal(t, cleaned, n.log.CleanedEnd().Index)
 	}
-	require.Equal(t, cleaned+2, h.away.log.State().Keep)
+	require.Equal(t, cleaned+2, h.away.log.State().KeepFromIndex)
 	return h, cleaned
 }
 
@@ -535,7 +535,7 @@ func TestDamageWhereOthersHaveStoppedCleaning(t *testing.T) {
 				}
 				for _, n := range h.nodes {
 					require.Empty(t, n.damage(), "node %d", n.id)
-					require.True(t, n.core.Catalog().Complete(), "node %d", n.id)
+					require.True(t, n.core.Catalog().FullyLoaded(), "node %d", n.id)
 					require.Equal(t, records, n.records(), "node %d", n.id)
 					require.EqualValues(t, len(records), n.end(1), "node %d", n.id)
 				}

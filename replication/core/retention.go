@@ -25,29 +25,30 @@ var ErrDiskFull = errors.New("the disks of too many nodes are almost full; nothi
 // retention holds what the core needs to coordinate the removal of old records. The leader does that with clock
 // entries, which tell all nodes the time and how far they may clean their logs.
 type retention struct {
-	clock        clock
-	Needs               // what this node's own cleaner needs from the leader
-	clockEntryAt uint64 // tick of this leader's last clock entry
-	end          uint64 // end offset of the log at that time
-	checkedAt    uint64 // tick at which the leader last decided whether to append a clock entry
-	granted      uint64 // the index up to which members had asked to clean at that time
+	clock            clock
+	CleanerNeeds            // what this node's own cleaner needs from the leader
+	clockEntryTick   uint64 // tick of this leader's last clock entry
+	clockEntryOffset uint64 // end offset of the log at that time
+	lastCheckTick    uint64 // tick at which the leader last decided whether to append a clock entry
+	grantedIndex     uint64 // the index up to which members had asked to clean at that time
 }
 
-// Cleaned is the report of a node's log cleaner: how far it has come, and what it needs from the leader to continue.
-type Cleaned struct {
+// CleanerReport is the report of a node's log cleaner: how far it has come, and what it needs from the leader to
+// continue.
+type CleanerReport struct {
 	watermark.Progress
-	Needs
+	CleanerNeeds
 }
 
-// Needs says how urgently a node must clean its log.
-type Needs struct {
+// CleanerNeeds says how urgently a node must clean its log.
+type CleanerNeeds struct {
 	FreeSpace FreeSpace
-	// Wanted is the index up to which the node asks the leader for permission to clean, so that it can erase deleted
-	// records on time. 0 means no request. See docs/internals/deletion-deadlines.md.
-	Wanted uint64
-	// Wake asks the leader to append an entry with the current time once this time (Unix milliseconds) has passed,
-	// because the cleaner learns the time only from the log. 0 means no request.
-	Wake int64
+	// WantsCleanUpTo is the index up to which the node asks the leader for permission to clean, so that it can erase
+	// deleted records on time. 0 means no request. See docs/internals/deletion-deadlines.md.
+	WantsCleanUpTo uint64
+	// WakeAtMillis asks the leader to append an entry with the current time once this time (Unix milliseconds) has
+	// passed, because the cleaner learns the time only from the log. 0 means no request.
+	WakeAtMillis int64
 }
 
 // FreeSpace says which kinds of records still fit on a node's disk. Entries that remove records are accepted at any
@@ -69,51 +70,52 @@ func (c *Core) cleaningLimits() watermark.View { return c.catalog.Reader().Water
 // log.
 func (c *Core) Watermarks() *watermark.Node { return new(c.watermarks) }
 
-// Behind reports whether this node's compaction lags so far that its log may still have a record whose tombstone
-// another node has already removed.
-func (c *Core) Behind() bool { return c.watermarks.Behind(c.cleaningLimits()) }
+// CompactionLags reports whether this node's compaction lags so far that its log may still have a record whose
+// tombstone another node has already removed.
+func (c *Core) CompactionLags() bool { return c.watermarks.BehindTombstoneLimit(c.cleaningLimits()) }
 
-// Expiry is the result of [Core.Clean]. It tells the caller whether to enforce retention now, and with which
+// Expiry is the result of [Core.ReportCleaning]. It tells the caller whether to enforce retention now, and with which
 // restrictions.
 type Expiry struct {
-	// Now is the cluster's time in Unix milliseconds, or 0 if this node does not lead or does not know the time. Unless
-	// it is 0, the caller must find the records that have expired by then, filter the new log start offsets with
-	// [Expiry.Permitted], and pass them to catalog.MoveStarts.
-	Now int64
-	// Settings is the version of the topics' settings. Pass it to catalog.MoveStarts, which fails if they have changed.
-	Settings uint64
-	// Disputed lists the retention settings whose server-wide defaults the leader must not apply. For example, if its
-	// default is 1 day, but most voters are configured with 7 days, it would delete records that they want to keep.
-	// KeepDisputed is true if the nodes disagree in the same way about how long to keep backups.
-	Disputed     []catalog.Setting
-	KeepDisputed bool
+	// NowMillis is the cluster's time in Unix milliseconds, or 0 if this node does not lead or does not know the time.
+	// Unless it is 0, the caller must find the records that have expired by then, filter the new log start offsets with
+	// [Expiry.Permitted], and pass them to catalog.AdvanceLogStarts.
+	NowMillis int64
+	// SettingsVersion is the version of the topics' settings. Pass it to catalog.AdvanceLogStarts, which fails if they
+	// have changed.
+	SettingsVersion uint64
+	// DisputedDefaults lists the retention settings whose server-wide defaults the leader must not apply. For example,
+	// if its default is 1 day, but most voters are configured with 7 days, it would delete records that they want to
+	// keep. BackupsDisputed is true if the nodes disagree in the same way about how long to keep backups.
+	DisputedDefaults []catalog.Setting
+	BackupsDisputed  bool
 }
 
-// Clean takes a report r from the node's log cleaner: how far it has got, and how far it wants to clean next. On the
-// leader, the result tells the caller to enforce retention: as of which time, and with which restrictions. On other
-// nodes, the result is zero.
+// ReportCleaning takes a report r from the node's log cleaner: how far it has got, and how far it wants to clean next.
+// On the leader, the result tells the caller to enforce retention: as of which time, and with which restrictions. On
+// other nodes, the result is zero.
 //
 // A repair can replace compacted entries with uncompacted copies. So the cleaner must know of all repairs
-// ([Output.Replaced]) before it makes the report.
-func (c *Core) Clean(r Cleaned) (e Expiry) {
+// ([Output.RecompactFrom]) before it makes the report.
+func (c *Core) ReportCleaning(r CleanerReport) (e Expiry) {
 	// A running repair or state transfer can still add uncompacted records, which limits how much progress counts.
-	c.watermarks.NoteProgress(c.cleaningLimits(), r.Progress, c.repairs.unfinished(), c.state.target.Index > 0)
-	wants := r.Wanted > c.retention.Wanted
-	c.retention.Needs = r.Needs
+	c.watermarks.NoteProgress(c.cleaningLimits(), r.Progress, c.repairs.copyWatermarks(), c.state.copyTarget.Index > 0)
+	wants := r.WantsCleanUpTo > c.retention.WantsCleanUpTo
+	c.retention.CleanerNeeds = r.CleanerNeeds
 	if wants && c.err == nil {
 		// The cleaner needs permission to clean further, so ask the leader at once.
 		c.reportNow()
 	}
 	if c.err == nil && c.leads() && c.catalogIsCurrent() {
 		// Use the lower bound of the time, so that no record expires early. It is 0 if the time is unknown.
-		e.Now, _, _ = c.Clocks()
-		// This is the version of the topics' settings. catalog.MoveStarts refuses to expire records if it has changed.
-		// Add 1, because MoveStarts takes 0 to mean a manual trim.
-		e.Settings = c.catalog.Reader().AppliedSettings() + 1
-		// The leader must not delete by its own configuration unless a majority of the voters agrees. That applies to
-		// the default retention of topics (Disputed), and to the retention of backups (KeepDisputed).
-		e.Disputed = c.disputedDefaults()
-		e.KeepDisputed = !c.MayPruneBucket()
+		e.NowMillis, _, _ = c.Clocks()
+		// catalog.AdvanceLogStarts refuses to expire records if the topics' settings have changed.
+		// Add 1, because AdvanceLogStarts takes 0 to mean a manual trim.
+		e.SettingsVersion = c.catalog.Reader().AppliedSettingsIndex() + 1
+		// The leader must not delete records or backups by its own configuration unless a majority of the voters
+		// agrees.
+		e.DisputedDefaults = c.disputedDefaults()
+		e.BackupsDisputed = !c.MayPruneBucket()
 	}
 	return e
 }
@@ -130,7 +132,7 @@ func (c *Core) SetFreeSpace(space FreeSpace) {
 // hasFreeSpace reports whether a quorum of the voters have enough disk space for an append.
 func (c *Core) hasFreeSpace(a *Append) bool {
 	// The first test is a shortcut for the usual case, in which every kind of append fits.
-	return c.quorumHas(SpaceForAll) || c.quorumHas(c.freeSpaceFor(a))
+	return c.quorumHasSpace(SpaceForAll) || c.quorumHasSpace(c.freeSpaceFor(a))
 }
 
 // freeSpaceFor returns the level of free disk space that an append requires. Only entries that may help to remove
@@ -146,7 +148,7 @@ func (c *Core) freeSpaceFor(a *Append) FreeSpace {
 		space = min(space, c.freeSpaceForBatch(&a.Batches[i]))
 	}
 	// Creating partitions requires the same level as appending records to them.
-	for _, ch := range a.changes {
+	for _, ch := range a.topicChanges {
 		_, exists := c.catalog.Reader().Lookup(ch.Name)
 		if ch.Op == catalog.Grow || ch.Op == catalog.Create && !exists {
 			if !slices.Contains(c.cfg.ReservedTopics, ch.Name) {
@@ -167,15 +169,15 @@ func (c *Core) freeSpaceForBatch(b *Batch) FreeSpace {
 			return SpaceForReserved
 		}
 		return SpaceForNone // accepted even if the disk has space for no records
-	case c.reserved(b.Partition): // an internal topic, which may still grow when users' topics may not
+	case c.isInternalPartition(b.Partition): // an internal topic, which may still grow when users' topics may not
 		return SpaceForReserved
 	}
 	return SpaceForAll
 }
 
-// quorumHas reports whether a quorum of the voters have at least this level of free disk space. A lower FreeSpace value
-// means an emptier disk.
-func (c *Core) quorumHas(space FreeSpace) bool {
+// quorumHasSpace reports whether a quorum of the voters have at least this level of free disk space. A lower FreeSpace
+// value means an emptier disk.
+func (c *Core) quorumHasSpace(space FreeSpace) bool {
 	if c.solo != nil {
 		return c.retention.FreeSpace <= space
 	}
@@ -192,8 +194,9 @@ func (c *Core) quorumHas(space FreeSpace) bool {
 	return n >= c.quorum()
 }
 
-// reserved reports whether a partition belongs to one of the server's internal topics, Config.ReservedTopics.
-func (c *Core) reserved(partition uint32) bool {
+// isInternalPartition reports whether a partition belongs to one of the server's internal topics,
+// Config.ReservedTopics.
+func (c *Core) isInternalPartition(partition uint32) bool {
 	return slices.ContainsFunc(c.cfg.ReservedTopics, func(name string) bool {
 		topic, _ := c.catalog.Reader().Lookup(name)
 		return slices.Contains(topic.Partitions, partition)
@@ -204,16 +207,16 @@ func (c *Core) reserved(partition uint32) bool {
 // idle log gets only the clock entries that a cleaner needs.
 func (c *Core) tickRetention() {
 	r := &c.retention
-	// wanted is the entry index up to which members ask to clean, and r.granted its value at the last check.
-	wanted := c.wantedClean()
-	last := r.checkedAt
+	// wanted is the entry index up to which members ask to clean, and r.grantedIndex its value at the last check.
+	wanted := c.grantableCleanIndex()
+	last := r.lastCheckTick
 	// Wait RetentionTicks after the last check. But if records have arrived since the last clock entry, count from that
 	// entry, so that the first records after a pause are dated at once.
-	if c.tail.last.Offset != r.end {
-		last = r.clockEntryAt
+	if c.tail.last.Offset != r.clockEntryOffset {
+		last = r.clockEntryTick
 	}
 	// A member that must clean further to meet a deadline does not have to wait for RetentionTicks.
-	if c.ticks-last < uint64(c.cfg.RetentionTicks) && wanted <= r.granted || !c.catalogIsCurrent() {
+	if c.ticks-last < uint64(c.cfg.RetentionTicks) && wanted <= r.grantedIndex || !c.catalogIsCurrent() {
 		return
 	}
 	// now and high are a lower and an upper bound for the time, from the clocks of a majority.
@@ -221,39 +224,40 @@ func (c *Core) tickRetention() {
 	old := c.cleaningLimits().Limits
 	oldNow, oldHigh := c.catalog.Reader().Clock().Time()
 	// Without the time, there is normally no entry. But a member may need permission to replace a damaged segment. If
-	// the backup already has that segment (Hold), give the permission in an entry that repeats the previous time.
-	if !ok && c.cleanForRepairs() > old.Clean && c.cfg.Hold() >= c.cleanForRepairs() {
+	// the backup already has that segment (BackedUpIndex), give the permission in an entry that repeats the previous
+	// time.
+	if !ok && c.repairCleanIndex() > old.CleanableUpTo && c.cfg.BackedUpIndex() >= c.repairCleanIndex() {
 		now, high, ok = oldNow, catalog.UnknownTime, true // a repair must not wait until the clocks are set
 	}
 	if !ok {
 		return
 	}
 	grant := c.nextGrant(old)
-	r.checkedAt, r.granted = c.ticks, wanted
+	r.lastCheckTick, r.grantedIndex = c.ticks, wanted
 	needsTime := oldHigh == catalog.UnknownTime || c.needsClockEntry(oldNow, now)
-	if c.tail.last.Offset == r.end && !old.RaisedBy(grant) && !needsTime {
+	if c.tail.last.Offset == r.clockEntryOffset && !old.RaisedBy(grant) && !needsTime {
 		return // there are no new records to date, no new limits, and no node waits for the time
 	}
-	r.clockEntryAt, r.end = c.ticks, c.tail.last.Offset
-	c.propose(c.newOwnEntry(catalog.ClockEntry{Earliest: now, Latest: high, Grant: grant}.Encode()))
+	r.clockEntryTick, r.clockEntryOffset = c.ticks, c.tail.last.Offset
+	c.propose(c.newInternalEntry(catalog.ClockEntry{Earliest: now, Latest: high, Grant: grant}.Encode()))
 }
 
-// cleanForRepairs returns the entry index up to which members need permission to rewrite their logs for a repair, or 0.
-// A member repairs a damaged segment by replacing it, which needs the same permission from the leader as compaction.
+// repairCleanIndex returns the entry index up to which members need permission to rewrite their logs for a repair, or
+// 0. A member repairs a damaged segment by replacing it, which needs the same permission from the leader as compaction.
 // The leader normally waits until all members have the entries, but for a repair it does not wait for one that is down.
-func (c *Core) cleanForRepairs() uint64 {
-	last := c.awaitedByRepairs()
-	// Without a backup (Hold is nil), repairs need no permission. And entries from the newest snapshot of the metadata
-	// on (Keep) must never be cleaned.
-	if c.cfg.Hold == nil || last >= c.catalog.Keep() {
+func (c *Core) repairCleanIndex() uint64 {
+	last := c.damagedSegmentEnd()
+	// Without a backup (BackedUpIndex is nil), repairs need no permission. And entries from the newest snapshot of the
+	// metadata on (Keep) must never be cleaned.
+	if c.cfg.BackedUpIndex == nil || last >= c.catalog.KeepFromIndex() {
 		return 0
 	}
 	return last
 }
 
-// mustClean reports whether cleaning is too urgent to wait for the backup, because a disk is full or the list of
+// cleaningIsUrgent reports whether cleaning is too urgent to wait for the backup, because a disk is full or the list of
 // aborted transactions is half full. Clients are then being refused, or soon will be.
-func (c *Core) mustClean() bool {
+func (c *Core) cleaningIsUrgent() bool {
 	for id, p := range c.membership.peers {
 		if p.report.FreeSpace != SpaceForAll && c.heardRecently(id) {
 			return true
@@ -263,35 +267,38 @@ func (c *Core) mustClean() bool {
 		c.catalog.Reader().Transactions().AbortedRanges() >= catalog.MaxAborted/2
 }
 
-// wantedIndex returns the highest index up to which any member has asked for permission to clean its log. It ignores
-// requests beyond the commit index, because the leader may not have these entries.
-func (c *Core) wantedIndex() (index uint64) {
-	if c.retention.Wanted <= c.visible {
-		index = c.retention.Wanted
+// requestedCleanIndex returns the highest index up to which any member has asked for permission to clean its log. It
+// ignores requests beyond the commit index, because the leader may not have these entries.
+func (c *Core) requestedCleanIndex() (index uint64) {
+	if c.retention.WantsCleanUpTo <= c.visibleIndex {
+		index = c.retention.WantsCleanUpTo
 	}
 	for _, p := range c.membership.peers {
-		if p.report.Wanted <= c.visible {
-			index = max(index, p.report.Wanted)
+		if p.report.WantsCleanUpTo <= c.visibleIndex {
+			index = max(index, p.report.WantsCleanUpTo)
 		}
 	}
 	return index
 }
 
-// wantedClean returns the highest index up to which a member has asked to clean its log. The result stays below
+// grantableCleanIndex returns the highest index up to which a member has asked to clean its log. The result stays below
 // catalog.Keep, where the newest snapshot of the metadata begins, because a restart needs the entries from there on.
-func (c *Core) wantedClean() uint64 { return min(c.wantedIndex(), max(c.catalog.Keep(), 1)-1) }
+func (c *Core) grantableCleanIndex() uint64 {
+	return min(c.requestedCleanIndex(), max(c.catalog.KeepFromIndex(), 1)-1)
+}
 
 // needsClockEntry reports whether the leader must append an entry with the current time. The nodes' log cleaners learn
-// the time only from such entries, so each cleaner tells the leader which time it is waiting for (Wake). An entry is
-// needed if a Wake has passed since lastRecorded, the time in the previous entry. All times are Unix milliseconds.
+// the time only from such entries, so each cleaner tells the leader which time it is waiting for (WakeAtMillis). An
+// entry is needed if such a time has passed since lastRecorded, the time in the previous entry. All times are Unix
+// milliseconds.
 func (c *Core) needsClockEntry(lastRecorded, now int64) bool {
-	needs := func(r *Needs) bool { return lastRecorded < r.Wake && r.Wake <= now }
+	needs := func(r *CleanerNeeds) bool { return lastRecorded < r.WakeAtMillis && r.WakeAtMillis <= now }
 	for _, p := range c.membership.peers {
-		if needs(&p.report.Needs) {
+		if needs(&p.report.CleanerNeeds) {
 			return true
 		}
 	}
-	return needs(&c.retention.Needs)
+	return needs(&c.retention.CleanerNeeds)
 }
 
 // nextGrant computes how far the leader can now permit all nodes to clean their logs and remove tombstones, from the
@@ -299,7 +306,7 @@ func (c *Core) needsClockEntry(lastRecorded, now int64) bool {
 func (c *Core) nextGrant(old watermark.Limits) watermark.Grant {
 	// Start with what this leader alone could permit: cleaning up to a segment before the newest metadata snapshot, or
 	// further if a member has asked for that. Then lower the limits for each member that is behind.
-	plan := watermark.NewPlan(old, max(c.cleanable(), c.wantedClean()), c.watermarks.Report().Compacted)
+	plan := watermark.NewPlan(old, max(c.cleanableIndex(), c.grantableCleanIndex()), c.watermarks.Report().CompactedUpTo)
 	if c.solo == nil { // not a single server
 		c.rawNode.WithProgress(func(id uint64, _ raft.ProgressType, pr tracker.Progress) {
 			p := PeerID(id)
@@ -307,55 +314,56 @@ func (c *Core) nextGrant(old watermark.Limits) watermark.Grant {
 				return
 			}
 			// A member is "away" if it has been stuck for so long that the others stop keeping entries for it.
-			away := plan.WaitsFor(pr.Match) && c.away(p, pr.Match)
+			away := plan.WaitsFor(pr.Match) && c.shouldStopWaitingFor(p, pr.Match)
 			plan.Include(watermark.Member{
-				Match:     pr.Match,
-				Compacted: c.membership.peer(p).report.Compacted,
-				Away:      away,
-				Reachable: c.heardRecently(p),
+				MatchIndex:    pr.Match,
+				CompactedUpTo: c.membership.peer(p).report.CompactedUpTo,
+				LeftBehind:    away,
+				Reachable:     c.heardRecently(p),
 			})
 		})
 	}
 	constraints := watermark.Constraints{
-		AwaitedByRepairs:   c.cleanForRepairs(),
-		Uploaded:           math.MaxUint64,
+		RepairsNeedUpTo:    c.repairCleanIndex(),
+		BackedUpIndex:      math.MaxUint64,
 		HasCompactedTopics: c.catalog.Reader().AnyPolicy(func(p catalog.Policy) bool { return p.Compact }),
 	}
-	if c.cfg.Hold != nil && !c.mustClean() {
+	if c.cfg.BackedUpIndex != nil && !c.cleaningIsUrgent() {
 		// Keep the entries that the backup has not uploaded, unless cleaning is urgent, as on a full disk.
-		constraints.Uploaded = c.cfg.Hold()
+		constraints.BackedUpIndex = c.cfg.BackedUpIndex()
 	}
 	return plan.Grant(constraints)
 }
 
-// away reports whether the cluster should stop keeping entries for a lagging member, because the member has made no
-// progress for AwayTicks, or the leader's disk is almost full. The member will then need a state transfer to catch up.
-func (c *Core) away(id PeerID, match uint64) bool {
+// shouldStopWaitingFor reports whether the cluster should stop keeping entries for a lagging member, because the member
+// has made no progress for AwayTicks, or the leader's disk is almost full. The member will then need a state transfer
+// to catch up.
+func (c *Core) shouldStopWaitingFor(id PeerID, match uint64) bool {
 	p := c.membership.peer(id)
 	// Restart the timer at any change. The last index can also fall, if the member empties its log to copy it anew.
-	if at := (progress{match, p.report.Last}); at != p.progress {
-		p.progress, p.progressAt = at, c.ticks
+	if at := (progress{match, p.report.LastIndex}); at != p.progress {
+		p.progress, p.progressTick = at, c.ticks
 	}
-	return c.retention.FreeSpace != SpaceForAll || c.ticks-max(p.progressAt, c.electedAt) >= uint64(c.cfg.AwayTicks)
+	return c.retention.FreeSpace != SpaceForAll || c.ticks-max(p.progressTick, c.electedTick) >= uint64(c.cfg.AwayTicks)
 }
 
-// cleanable returns the index up to which every node could clean its log, or 0. The newest checkpoint (a snapshot of
-// the metadata in the log) must stay, and with it the whole segment in which it begins. Segment boundaries differ
-// between nodes, so on another node that segment may begin up to SegmentBytes earlier. cleanable therefore walks back
-// from the checkpoint (catalog.Keep), one segment at a time, until it has passed that many bytes.
-func (c *Core) cleanable() uint64 {
-	s, ok := c.log.SealedBefore(c.catalog.Keep())
+// cleanableIndex returns the index up to which every node could clean its log, or 0. The newest checkpoint (a snapshot
+// of the metadata in the log) must stay, and with it the whole segment in which it begins. Segment boundaries differ
+// between nodes, so on another node that segment may begin up to SegmentBytes earlier. cleanableIndex therefore walks
+// back from the checkpoint (catalog.Keep), one segment at a time, until it has passed that many bytes.
+func (c *Core) cleanableIndex() uint64 {
+	s, ok := c.log.SealedBefore(c.catalog.KeepFromIndex())
 	for size := s.Bytes; ok; size += s.Bytes {
 		if size >= c.cfg.SegmentBytes {
-			return s.Before.Index
+			return s.StartLogPos.Index
 		}
-		s, ok = c.log.SealedBefore(s.Before.Index + 1)
+		s, ok = c.log.SealedBefore(s.StartLogPos.Index + 1)
 	}
 	return 0
 }
 
-// report sends this follower's status to the leader, once every ReportTicks.
-func (c *Core) report() {
+// reportIfDue sends this follower's status to the leader, once every ReportTicks.
+func (c *Core) reportIfDue() {
 	if c.ticks%uint64(c.cfg.ReportTicks) == 0 {
 		c.reportNow()
 	}
@@ -369,19 +377,19 @@ func (c *Core) reportNow() {
 	last := c.log.LastPosition().Index
 	if c.rawNode == nil && c.copier != nil {
 		// The node is copying the log. Report the last entry received, even if its segment is not finished.
-		last = c.copier.after // so that the leader sees progress within a segment
+		last = c.copier.receivedUpTo // so that the leader sees progress within a segment
 	}
 	// How far this node has compacted its log, and what its log cleaner needs from the leader.
-	cleaned := Cleaned{c.watermarks.Report(), c.retention.Needs}
+	cleaned := CleanerReport{c.watermarks.Report(), c.retention.CleanerNeeds}
 	if len(c.repairs.awaitingUpload) > 0 {
-		// This node wants to replace a damaged segment that ends at the index c.repairs.checkpoint. That counts as
-		// cleaning, which the leader must permit. A leader with a bucket infers the request from Report.Checkpoint,
-		// but a leader without one does not, so put it into Wanted too.
-		cleaned.Wanted = max(cleaned.Wanted, c.repairs.checkpoint)
+		// This node wants to replace a damaged segment that ends at the index c.repairs.blockedSegmentEnd. That counts
+		// as cleaning, which the leader must permit. A leader with a bucket infers the request from
+		// Report.DamagedSegmentEnd, but a leader without one does not, so put it into WantsCleanUpTo too.
+		cleaned.WantsCleanUpTo = max(cleaned.WantsCleanUpTo, c.repairs.blockedSegmentEnd)
 	}
 	c.post(&Message{Kind: KindReport, To: c.leader.Node(), Report: Report{
-		First: c.log.FirstOffset(), Commit: c.log.EndOffset(), End: c.tail.last.Offset, Last: last,
-		Clock: c.retention.clock.read(), Cleaned: cleaned, Checkpoint: c.repairs.checkpoint, MaxLevel: catalog.MaxLevel,
+		FirstOffset: c.log.FirstOffset(), CommitOffset: c.log.EndOffset(), EndOffset: c.tail.last.Offset, LastIndex: last,
+		ClockMillis: c.retention.clock.read(), CleanerReport: cleaned, DamagedSegmentEnd: c.repairs.blockedSegmentEnd, MaxLevel: catalog.MaxLevel,
 		SeenClaim: c.claims.seen, Retention: c.cfg.retentionLimits(),
 	}})
 }

@@ -24,7 +24,7 @@ func TestFullDisks(t *testing.T) {
 	for n := range core.FreeSpace(27) {
 		rooms := []core.FreeSpace{n % 3, n / 3 % 3, n / 9}
 		for i, n := range s.nodes {
-			n.core.Clean(core.Cleaned{Needs: core.Needs{FreeSpace: rooms[i]}})
+			n.core.ReportCleaning(core.CleanerReport{CleanerNeeds: core.CleanerNeeds{FreeSpace: rooms[i]}})
 		}
 		s.tick(nil, 5) // until the followers have reported it
 		median := slices.Sorted(slices.Values(rooms))[1]
@@ -43,8 +43,8 @@ func TestFullDisks(t *testing.T) {
 			}
 			require.Equal(t, want, led.do(a).Err, "rooms %v, append %+v", rooms, a)
 		}
-		require.Equal(t, max(median, rooms[0]) == core.SpaceForNone, led.core.Status().Full, "rooms %v", rooms)
-		require.NoError(t, led.do(core.NewControl(catalog.MoveStarts(0, catalog.Start{Partition: 1, Offset: led.end(1)}))).Err)
+		require.Equal(t, max(median, rooms[0]) == core.SpaceForNone, led.core.Status().DiskFull, "rooms %v", rooms)
+		require.NoError(t, led.do(core.NewControl(catalog.AdvanceLogStarts(0, catalog.Start{Partition: 1, Offset: led.end(1)}))).Err)
 	}
 }
 
@@ -72,7 +72,7 @@ func TestOneWrongClock(t *testing.T) {
 				led = n
 			}
 			expired := func() []catalog.Start {
-				starts, err := led.cleaner.Expired(led.core.Clean(core.Cleaned{}).Now)
+				starts, err := led.cleaner.Expired(led.core.ReportCleaning(core.CleanerReport{}).NowMillis)
 				require.NoError(t, err)
 				return starts
 			}

@@ -73,13 +73,13 @@ type testNode struct {
 	cleaner    *cleaner.Cleaner
 	writes     []*core.Write
 	begun      int
-	outcomes   []core.Outcome
+	outcomes   []core.RepairOutcome
 	held       bool          // the disk does not finish writes
 	recent     int           // bytes of entries in memory, in addition to the newest entry
 	checkpoint int           // core.Config.CheckpointBytes
 	segment    int64         // storage.Options.SegmentBytes
 	wrong      time.Duration // how far the node's clock is ahead
-	uploadHold func() uint64 // core.Config.Hold
+	uploadHold func() uint64 // core.Config.BackedUpIndex
 
 	unsynced bool
 	bootID   string
@@ -254,15 +254,15 @@ func (n *testNode) settle() (busy bool) {
 			n.answered(a)
 		}
 		for _, b := range out.ReadIndexRequests {
-			n.printf("%d: read-index: end %d, %v\n", n.id, b.End, b.Err)
+			n.printf("%d: read-index: end %d, %v\n", n.id, b.EndOffset, b.Err)
 		}
 		if err := n.core.Err(); err != nil {
 			n.printf("%d: failed: %v\n", n.id, strings.SplitN(err.Error(), "\n", 2)[0])
 			n.crash()
 			return true
 		}
-		n.cleaner.Replaced(out.Replaced)
-		n.outcomes = append(n.outcomes, out.Outcomes...)
+		n.cleaner.NoteEntriesReplaced(out.RecompactFrom)
+		n.outcomes = append(n.outcomes, out.RepairOutcomes...)
 		n.truncations = append(n.truncations, out.Truncations...)
 		worked := len(out.Messages)+len(out.Appends) > 0
 		n.repairs = append(n.repairs, out.Repairs...)
@@ -356,7 +356,7 @@ func (n *testNode) boot() {
 	n.core, err = core.New(core.Config{
 		Self: n.id, Nodes: nodes, Join: n.joins, Preferred: preferred, Static: n.static, Quorum: n.quorum,
 		MaxLag: 100, ElectionTicks: 10, ReportTicks: 5, TimeoutTicks: 30, RecentBytes: 1 + n.recent, CheckpointBytes: n.checkpoint,
-		Unsynced: n.unsynced, BootID: n.bootID, Hold: n.uploadHold, MayBootstrap: n.mayBootstrap,
+		Unsynced: n.unsynced, BootID: n.bootID, BackedUpIndex: n.uploadHold, MayBootstrap: n.mayBootstrap,
 		RetentionTicks: cmp.Or(n.retentionTicks, 5), AwayTicks: 50, SegmentBytes: storage.MinSegmentBytes, ReservedTopics: []string{reservedTopic},
 		Now: func() (time.Duration, time.Duration) {
 			d := time.Duration(n.cluster.now.Unix()) * time.Second
@@ -367,7 +367,7 @@ func (n *testNode) boot() {
 	require.NoError(n.t, err)
 	n.cleaner = cleaner.New(cleaner.Options{
 		Log: log, Catalog: n.core.Catalog(), SegmentBytes: storage.MinSegmentBytes,
-		Compacted: n.core.Watermarks().Current().Compacted,
+		CompactedUpTo: n.core.Watermarks().Current().CompactedUpTo,
 	})
 }
 
@@ -402,7 +402,7 @@ func (n *testNode) append(d *datadriven.TestData, words []string) {
 	a := tagged(body, strings.Join(words, " "))
 	if d.HasArg("at") {
 		a.Batches[0].Conditional = true
-		d.ScanArgs(n.t, "at", &a.Batches[0].EndOffset)
+		d.ScanArgs(n.t, "at", &a.Batches[0].ExpectedEnd)
 	}
 	n.core.Append(a)
 }
@@ -420,7 +420,7 @@ func (n *testNode) answered(a *core.Append) {
 	if len(a.Batches) > 0 {
 		b = a.Batches[0]
 	}
-	n.printf("%d: %v: offset %d, entry %d, term %d, on %d, duplicate %t\n", n.id, a.Tag, b.First, a.Index, a.Term,
+	n.printf("%d: %v: offset %d, entry %d, term %d, on %d, duplicate %t\n", n.id, a.Tag, b.BaseOffset, a.Index, a.Term,
 		a.Copies, b.Duplicate)
 }
 
@@ -474,7 +474,7 @@ func (s *cluster) status() {
 		}
 		if st.Cluster != 0 {
 			s.printf(", term %d, leader %s, last %d, committed %d, end %d, voters %s", st.Term, s.name(st.Leader),
-				st.Last, st.Committed, st.End, s.nameAll(st.Voters))
+				st.LastIndex, st.CommitIndex, st.EndOffset, s.nameAll(st.Voters))
 		}
 		if len(st.Learners) > 0 {
 			s.printf(", learners %s", s.nameAll(st.Learners))

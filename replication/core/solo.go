@@ -31,7 +31,7 @@ func (c *Core) isSingleServer() bool {
 		// The node belongs to no cluster yet, so its configuration decides.
 		return len(c.cfg.Nodes) == 1 && !c.cfg.Join
 	}
-	neverShared := !c.saved.shared && len(c.state.list.nodes) == 1
+	neverShared := !c.saved.replicated && len(c.state.nodeList.nodes) == 1
 	if planted.Bug("grown server stays solo") { // a deliberate bug, only in test builds
 		neverShared = true
 	}
@@ -46,7 +46,7 @@ func (c *Core) Solo() bool { return c.solo != nil || c.rawNode == nil && c.isSin
 // willLead reports whether this node does not lead yet, but soon will, because it is the only voter. Appends then wait
 // instead of failing. It is false if the log has lost committed entries, or another node is the fixed leader.
 func (c *Core) willLead() bool {
-	return !c.leads() && !c.incomplete && !c.otherIsFixedLeader() &&
+	return !c.leads() && !c.lostCommitted && !c.otherIsFixedLeader() &&
 		(c.isSingleServer() || c.state.phase == phaseActive && c.state.isOnlyVoter())
 }
 
@@ -54,8 +54,8 @@ func (c *Core) willLead() bool {
 // must have finished.
 func (c *Core) leaveSolo() {
 	c.solo = nil
-	// The entries up to c.visible were committed and applied without raft, which must not apply them again.
-	c.state.commit, c.state.applied, c.applied = c.visible, c.visible, c.visible
+	// The entries up to c.visibleIndex were committed and applied without raft, which must not apply them again.
+	c.state.commit, c.state.applied, c.appliedIndex = c.visibleIndex, c.visibleIndex, c.visibleIndex
 	c.abandonProposals()
 	c.saveState(c.startOrFail) // starts raft once the state is saved
 }
@@ -67,7 +67,7 @@ func (c *Core) leadSolo(last storage.Position) {
 	// Act as if the node had elected itself. With one voter, every entry in the log is committed.
 	c.state.term, c.state.vote, c.state.commit, c.state.applied =
 		c.state.term+1, uint64(c.state.self), last.Index, last.Index
-	c.term, c.electedAt = c.state.term, c.ticks
+	c.term, c.electedTick = c.state.term, c.ticks
 	if !planted.Bug("barrier before commit") { // always taken, except in tests that inject this bug
 		c.makeVisible(last.Index)
 	}
@@ -94,31 +94,31 @@ func (c *Core) appendSolo(a *Append, data []byte) {
 		c.appends.complete(a, ErrStopped)
 		return
 	}
-	c.await(a, &p) // does not block: it queues a until the entry can be acknowledged
+	c.awaitQuorum(a, &p) // does not block: it queues a until the entry can be acknowledged
 }
 
 // writtenSolo completes the appends of a finished write on a single server. If the write has failed, for example on a
 // full disk, the writes behind it fail too, and new appends wait until the last of them has ended.
 func (c *Core) writtenSolo(w *Write, err error) {
-	_, end := w.Span()
+	_, end := w.IndexRange()
 	if err == nil {
 		c.makeVisible(end)
 		// Complete only the appends that readers can see. makeVisible can fall short of end only if the next write is
 		// already on the disk. The call for that write then completes the rest.
-		end = min(end, c.visible)
+		end = min(end, c.visibleIndex)
 	} else {
 		err = cmp.Or(c.solo.writeError, err)
 		c.solo.writeError = err
 	}
-	n, pending := 0, c.appends.pending
+	n, pending := 0, c.appends.awaitingQuorum
 	for ; n < len(pending) && pending[n].Index <= end; n++ {
 		if err == nil {
 			pending[n].Copies = 1
 		}
 		c.appends.complete(pending[n], err)
 	}
-	c.appends.pending = slices.Delete(pending, 0, n)
-	if c.solo.writeError != nil && len(c.tail.writes) == 0 && c.solo.write == nil {
+	c.appends.awaitingQuorum = slices.Delete(pending, 0, n)
+	if c.solo.writeError != nil && len(c.tail.pendingWrites) == 0 && c.solo.write == nil {
 		// The last failed write has ended. Roll the in-memory state back to what is on the disk, and continue.
 		c.solo.writeError = nil
 		c.tail.reset(c.log.LastPosition())

@@ -78,7 +78,7 @@ func TestServerContinuesLibraryLog(t *testing.T) {
 	n.core.Append(a) // before the node leads, and without a tick
 	s.settle()
 	require.NoError(t, a.Err)
-	require.EqualValues(t, 2, a.Batches[0].First)
+	require.EqualValues(t, 2, a.Batches[0].BaseOffset)
 	n.stop()
 
 	n.boot()
@@ -182,7 +182,7 @@ func TestFullDiskOfSoloNode(t *testing.T) {
 	n.core.Append(again)
 	s.settle()
 	require.NoError(t, again.Err)
-	require.Equal(t, n.log.EndOffset()-1, again.Batches[0].First)
+	require.Equal(t, n.log.EndOffset()-1, again.Batches[0].BaseOffset)
 }
 
 // Late messages of a former incarnation can make it replace the current one in the membership. The current one then
@@ -230,7 +230,7 @@ func TestLeaderWritesSecondChangeAfterCommitOfFirst(t *testing.T) {
 	n := s.nodes[0]
 	require.NoError(t, n.core.AddNode(core.Node{ID: 4}, ""))
 	s.settle()
-	first := n.core.Status().Last + 2 // after the list of nodes
+	first := n.core.Status().LastIndex + 2 // after the list of nodes
 	s.intercept = func(m *core.Message) bool {
 		if m.To == 1 && m.Kind == core.KindRaft && m.Raft.GetType() == pb.MsgAppResp && m.Raft.GetIndex() >= first {
 			n.held = true
@@ -329,7 +329,7 @@ func TestSoloReadIndexAfterRestart(t *testing.T) {
 	n.core.ReadIndex(&b)
 	s.settle()
 	require.NoError(t, b.Err)
-	require.EqualValues(t, 1, b.End, "the read index misses an acknowledged record")
+	require.EqualValues(t, 1, b.EndOffset, "the read index misses an acknowledged record")
 }
 
 // If a later write is already on the disk, the log must read a header to show an entry to readers, and that can fail.

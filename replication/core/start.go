@@ -29,10 +29,10 @@ var (
 //
 // For the next such check, recordBoot saves the current boot id, or "" if this run syncs each append.
 func (c *Core) recordBoot() {
-	lost := c.state.boot != "" && !c.state.clean && c.state.boot != c.cfg.BootID && !c.state.isOnlyVoter()
-	c.state.clean, c.state.boot = false, ""
+	lost := c.state.bootID != "" && !c.state.cleanShutdown && c.state.bootID != c.cfg.BootID && !c.state.isOnlyVoter()
+	c.state.cleanShutdown, c.state.bootID = false, ""
 	if c.cfg.Unsynced {
-		c.state.boot = c.cfg.BootID
+		c.state.bootID = c.cfg.BootID
 	}
 	if lost {
 		c.rejoinWithNewID()
@@ -55,7 +55,7 @@ func (c *Core) startOrFail() {
 
 // start starts raft, or leads without raft if this is the only node.
 func (c *Core) start() error {
-	if c.state.target.Index > 0 {
+	if c.state.copyTarget.Index > 0 {
 		// The node is copying the log from other members. raft starts when that is finished.
 		c.tail.reset(c.log.LastPosition())
 		c.continueStateTransfer()
@@ -67,8 +67,8 @@ func (c *Core) start() error {
 	first, last := c.log.CleanedEnd(), c.log.LastPosition()
 	if c.state.isOnlyVoter() {
 		// No other node can resend entries that the only voter has lost, so adapt the saved state to the log.
-		// ResumeAlone caps the saved cleaning progress at the log's last entry.
-		durable, ok := c.watermarks.ResumeAlone(last.Index)
+		// ResumeAsOnlyVoter caps the saved cleaning progress at the log's last entry.
+		durable, ok := c.watermarks.ResumeAsOnlyVoter(last.Index)
 		if !ok {
 			return fmt.Errorf("%w: the log ends after entry %d, and has lost later entries that name tiered records: "+
 				"restore it from the bucket", ErrState, last.Index)
@@ -76,8 +76,8 @@ func (c *Core) start() error {
 		if err := c.adoptLogTerm(last.Term); err != nil {
 			return err
 		}
-		c.state.list.index = min(c.state.list.index, last.Index) // the entry with the list of nodes may be lost too
-		c.catalog.SetDurable(durable)
+		c.state.nodeList.index = min(c.state.nodeList.index, last.Index) // the entry with the list of nodes may be lost too
+		c.catalog.SetSavedCleaningState(durable)
 		if c.isSingleServer() {
 			c.leadSolo(last)
 			return nil
@@ -85,7 +85,7 @@ func (c *Core) start() error {
 	}
 	if c.state.commit > last.Index && !c.state.isOnlyVoter() {
 		// Committed entries were lost, so the node must join again.
-		return c.startIncomplete(last.Index)
+		return c.rejoinAfterDataLoss(last.Index)
 	}
 	// Retention may have removed entries beyond the saved commit index.
 	commit := min(max(c.state.commit, first.Index), last.Index)
@@ -110,17 +110,17 @@ func (c *Core) start() error {
 		return fmt.Errorf("start raft: %w", err)
 	}
 	// The number of voters before the last change of membership is unknown, so assume the safe minimum.
-	c.membership.formerVoters = 1
-	if n := len(c.raft.confs); n > 0 && c.raft.confs[n-1].index == origin(0).Index {
-		c.membership.formerVoters = len(c.conf().GetVoters()) // it is the first membership
+	c.membership.formerVoterCount = 1
+	if n := len(c.raft.confs); n > 0 && c.raft.confs[n-1].index == initialPosition(0).Index {
+		c.membership.formerVoterCount = len(c.conf().GetVoters()) // it is the first membership
 	}
 	c.rawNode, c.role, c.leader, c.term = rn, raft.StateFollower, 0, c.state.term
-	c.election = election{lastLedTerm: c.term}
-	if c.saved.shared {
+	c.election = election{lastTermWithLeader: c.term}
+	if c.saved.replicated {
 		// The log has been replicated, so any unapplied entry may change the membership. Assume that the last one does.
-		c.membership.lastChange = last.Index
+		c.membership.lastConfIndex = last.Index
 	}
-	c.applied = applied
+	c.appliedIndex = applied
 	c.makeVisible(applied)
 	if c.state.isOnlyVoter() && !c.otherIsFixedLeader() {
 		return c.rawNode.Campaign() // the only voter
@@ -128,29 +128,29 @@ func (c *Core) start() error {
 	return nil
 }
 
-// startIncomplete makes a node whose log has lost committed entries rejoin the cluster. The node takes a new raft id,
-// and then sets c.incomplete, which makes it ask to join. raft does not run yet, because the membership may depend on
-// the lost entries. Readers still see the entries up to lastIndex, until a leader accepts the node and the log is
-// emptied.
-func (c *Core) startIncomplete(lastIndex uint64) error {
+// rejoinAfterDataLoss makes a node whose log has lost committed entries rejoin the cluster. The node takes a new raft
+// id, and then sets c.lostCommitted, which makes it ask to join. raft does not run yet, because the membership may
+// depend on the lost entries. Readers still see the entries up to lastIndex, until a leader accepts the node and the
+// log is emptied.
+func (c *Core) rejoinAfterDataLoss(lastIndex uint64) error {
 	c.newIncarnation()
 	if err := c.log.Commit(lastIndex); err != nil {
 		return fmt.Errorf("commit entry %d: %w", lastIndex, err)
 	}
-	c.visible = lastIndex
-	c.saveState(func() { c.incomplete = true })
+	c.visibleIndex = lastIndex
+	c.saveState(func() { c.lostCommitted = true })
 	return nil
 }
 
 // resetLog empties a log that has lost committed entries, and starts raft. The leader sends all entries again.
 func (c *Core) resetLog() {
-	c.incomplete, c.copied = false, transferTarget{}
+	c.lostCommitted, c.lastStateTransfer = false, transferTarget{}
 	// The resent entries will contain aborted batches again, so forget how far this node had removed them.
 	c.watermarks.Rejoin()
-	c.state.commit, c.state.applied, c.state.confs, c.visible, c.applied = 0, 0, nil, 0, 0
+	c.state.commit, c.state.applied, c.state.confs, c.visibleIndex, c.appliedIndex = 0, 0, nil, 0, 0
 	c.resetCatalog(storage.Position{})
 	// Empty the log on disk and save the state with commit index 0. Start raft when that write is done.
-	c.issueWithState(&Write{reset: &storage.Position{}, then: c.startOrFail}, 0)
+	c.issueWithState(&Write{resetTo: &storage.Position{}, onDurable: c.startOrFail}, 0)
 }
 
 // rejoinWithNewID restarts raft with a new id for this node, so that the leader no longer relies on what the node has

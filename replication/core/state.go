@@ -42,20 +42,21 @@ type state struct {
 	initialVoters []PeerID
 	term          uint64
 	vote          uint64
-	// commit and applied may be out of date.
+	// The commit index and the applied index may be out of date.
 	commit, applied uint64
-	// target is set while the node copies the log from other members, and says up to where.
-	target transferTarget
+	// copyTarget is set while the node copies the log from other members, and says up to where.
+	copyTarget transferTarget
 	// watermarks say how far the log was cleaned at the last save. Core.watermarks has the current values.
 	watermarks watermark.State
 	// confs has the raft memberships that a snapshot may still need. The last one is in effect at the applied index.
 	confs []confAt
-	// list is the newest committed list of nodes that this node knows. It may be from an entry after applied.
-	list nodeList
-	// boot is the machine's boot id when the node last ran, and clean says that the node then shut down cleanly. A node
-	// that does not sync each append may have lost entries if clean is false and the machine has rebooted since.
-	boot  string
-	clean bool
+	// nodeList is the newest committed list of nodes that this node knows. It may be from an entry after applied.
+	nodeList nodeList
+	// bootID is the machine's boot id when the node last ran, and cleanShutdown says that the node then shut down
+	// cleanly. A node that does not sync each append may have lost entries if cleanShutdown is false and the machine
+	// has rebooted since.
+	bootID        string
+	cleanShutdown bool
 }
 
 // confAt is a raft membership, with the index of the entry at which it took effect.
@@ -64,8 +65,8 @@ type confAt struct {
 	conf  *pb.ConfState
 }
 
-// latest returns the newest membership, or nil if no membership is known.
-func (s *state) latest() *pb.ConfState {
+// latestConf returns the newest membership, or nil if no membership is known.
+func (s *state) latestConf() *pb.ConfState {
 	if len(s.confs) == 0 {
 		return nil
 	}
@@ -74,7 +75,7 @@ func (s *state) latest() *pb.ConfState {
 
 // isOnlyVoter reports whether the node is the only voter, so that its log is the only copy.
 func (s *state) isOnlyVoter() bool {
-	return slices.Equal(s.latest().GetVoters(), []uint64{uint64(s.self)})
+	return slices.Equal(s.latestConf().GetVoters(), []uint64{uint64(s.self)})
 }
 
 const (
@@ -117,18 +118,18 @@ func (s *state) encode() []byte {
 		b = appendBool(b, c.conf.GetAutoLeave())
 	}
 	// The target of a state transfer has further fields only while a transfer is in progress.
-	b = binary.AppendUvarint(b, s.target.Index)
-	if t := &s.target; t.Index > 0 {
-		b = field.AppendUvarints(b, t.Term, t.Offset, t.SourceRaise, t.LeaderMetRaise)
+	b = binary.AppendUvarint(b, s.copyTarget.Index)
+	if t := &s.copyTarget; t.Index > 0 {
+		b = field.AppendUvarints(b, t.Term, t.Offset, t.SourceLimitVersion, t.LeaderMetLimitVersion)
 		b = binary.LittleEndian.AppendUint64(b, t.ChainHash)
 	}
-	b = appendIndexedList(b, &s.list)
+	b = appendIndexedList(b, &s.nodeList)
 	// The watermarks say how far the log has been compacted and cleaned.
 	w := &s.watermarks
-	b = w.Compacted.AppendTo(b)
-	b = field.AppendUvarints(b, w.UsedRaise, w.MetRaise, w.Purged, w.Tiered, w.CleanedAsOf)
-	b = appendWithLength(b, []byte(s.boot))
-	return appendBool(b, s.clean)
+	b = w.CompactedUpTo.AppendTo(b)
+	b = field.AppendUvarints(b, w.UsedLimitVersion, w.MetLimitVersion, w.AbortsPurgedUpTo, w.TieredUpTo, w.CleanedAsOf)
+	b = appendWithLength(b, []byte(s.bootID))
+	return appendBool(b, s.cleanShutdown)
 }
 
 // decodeState decodes the data of a node's state file, which is empty if the log is new. It returns ErrBackup for the
@@ -166,21 +167,21 @@ func decodeAnyState(b []byte) (s state, err error) {
 		s.confs = append(s.confs, c)
 	}
 	// The target is present only while the node copies the log from other nodes. It says where the copy ends.
-	if s.target.Index = d.Uvarint(); s.target.Index > 0 {
-		t := &s.target
+	if s.copyTarget.Index = d.Uvarint(); s.copyTarget.Index > 0 {
+		t := &s.copyTarget
 		t.Term, t.Offset = d.Uvarint(), d.Uvarint()
-		t.SourceRaise, t.LeaderMetRaise = d.Uvarint(), d.Uvarint()
+		t.SourceLimitVersion, t.LeaderMetLimitVersion = d.Uvarint(), d.Uvarint()
 		t.ChainHash = d.Uint64()
 	}
-	s.list = readIndexedList(&d)
+	s.nodeList = readIndexedList(&d)
 	// The watermarks say how far the node has cleaned its log.
 	w := &s.watermarks
-	w.Compacted = watermark.ReadPerTopic(&d)
-	w.UsedRaise, w.MetRaise, w.Purged, w.Tiered = d.Uvarint(), d.Uvarint(), d.Uvarint(), d.Uvarint()
+	w.CompactedUpTo = watermark.ReadPerTopic(&d)
+	w.UsedLimitVersion, w.MetLimitVersion, w.AbortsPurgedUpTo, w.TieredUpTo = d.Uvarint(), d.Uvarint(), d.Uvarint(), d.Uvarint()
 	w.CleanedAsOf = d.Uvarint()
 	// Last come the machine's boot id, and whether the node has stopped cleanly.
-	s.boot = string(d.Bytes(d.UvarintUpTo(maxBootID)))
-	s.clean = d.Bool()
+	s.bootID = string(d.Bytes(d.UvarintUpTo(maxBootID)))
+	s.cleanShutdown = d.Bool()
 	if s.phase == phaseBlank || s.phase > lastPhase || s.self == 0 || s.cluster == 0 {
 		d.Fail("invalid phase, node or cluster")
 	}

@@ -26,15 +26,15 @@ func someState() state {
 	return state{
 		level: 1, phase: phaseActive, cluster: 0x1122334455667788, self: newPeerID(3, 0xa1b2c3d4e5f6),
 		initialVoters: []PeerID{newPeerID(1, 1), newPeerID(2, 2)},
-		term:          7, vote: uint64(newPeerID(1, 1)), commit: 300, applied: 299, boot: "boot", clean: true,
+		term:          7, vote: uint64(newPeerID(1, 1)), commit: 300, applied: 299, bootID: "boot", cleanShutdown: true,
 		watermarks: watermark.State{
-			Progress: watermark.Progress{Compacted: watermark.NewPerTopic(290, watermark.Exception{Topic: 3, Index: 180}), Purged: 260}, UsedRaise: 295, MetRaise: 270, Tiered: 250,
+			Progress: watermark.Progress{CompactedUpTo: watermark.NewPerTopic(290, watermark.Exception{Topic: 3, Index: 180}), AbortsPurgedUpTo: 260}, UsedLimitVersion: 295, MetLimitVersion: 270, TieredUpTo: 250,
 			CleanedAsOf: 280,
 		},
-		list: nodeList{250, []Node{{1, "a.example:9001"}, {3, "b.example:9001"}, {4, ""}}, []NodeID{4}},
-		target: transferTarget{
+		nodeList: nodeList{250, []Node{{1, "a.example:9001"}, {3, "b.example:9001"}, {4, ""}}, []NodeID{4}},
+		copyTarget: transferTarget{
 			storage.Position{Index: 400, Term: 6, Offset: 900, ChainHash: 0x1234},
-			watermark.Transfer{SourceRaise: 180, LeaderMetRaise: 170},
+			watermark.Transfer{SourceLimitVersion: 180, LeaderMetLimitVersion: 170},
 		},
 		confs: []confAt{
 			{1, &pb.ConfState{Voters: []uint64{1, 2}, AutoLeave: new(false)}},
@@ -221,7 +221,7 @@ func TestValidate(t *testing.T) {
 func TestBackupStateGolden(t *testing.T) {
 	path := filepath.Join("testdata", "golden", "state_backup.hex")
 	s := someState()
-	s.target = transferTarget{}
+	s.copyTarget = transferTarget{}
 	b, err := BackupState(s.encode())
 	require.NoError(t, err)
 	if *update {
@@ -238,7 +238,7 @@ func TestSnapshotData(t *testing.T) {
 	s, err := parseSnapshot(&pb.Snapshot{Data: data})
 	require.NoError(t, err)
 	require.Equal(t, snapshot{
-		Position: storage.Position{Offset: 10, ChainHash: 20}, first: 5, level: 1, metRaise: 30, tiered: 40,
+		Position: storage.Position{Offset: 10, ChainHash: 20}, firstOffset: 5, level: 1, metRaise: 30, tieredUpTo: 40,
 	}, s)
 	_, err = parseSnapshot(&pb.Snapshot{Data: data[:40]})
 	require.ErrorIs(t, err, ErrMessage)

@@ -40,24 +40,24 @@ type transferTarget struct {
 // transfer) or to replace a damaged segment. The core does not write them itself, but hands each disk write, called a
 // step, to another goroutine. While a step runs, only that goroutine may use writer.
 type copier struct {
-	after uint64           // entries up to this index were received
-	end   storage.Position // end of the range
-	size  int64            // bytes at which a segment is finished
+	receivedUpTo uint64           // entries up to this index were received
+	end          storage.Position // end of the range
+	segmentBytes int64            // bytes at which a segment is finished
 	// open begins a new segment after the given index.
 	open   func(*storage.Log, uint64) (*storage.SegmentWriter, error)
 	writer *storage.SegmentWriter // nil: the next response begins a segment
-	// finished is the index up to which entries are in finished segments.
-	finished uint64
-	upto     storage.Position // the position after the last entry that was written
+	// finishedUpTo is the index up to which entries are in finished segments.
+	finishedUpTo uint64
+	writtenEnd   storage.Position // the position after the last entry that was written
 
 	job     *repairJob // the repair whose segment is being replaced; nil in a state transfer
 	members []NodeID   // the nodes to ask in turn; this node's own id means reading the local log
 	sourceRotation
-	requestedAt uint64   // tick of the last request
-	step        *Repair  // the disk write in progress, or nil
-	saving      bool     // the next step waits until the state is saved
-	next        *Message // a response that waits for the running step to end
-	ended       func()   // called when the log has the whole range
+	requestTick    uint64   // tick of the last request
+	diskStep       *Repair  // the disk write in progress, or nil
+	savingState    bool     // the next step waits until the state is saved
+	queuedResponse *Message // a response that waits for the running step to end
+	onComplete     func()   // called when the log has the whole range
 }
 
 // sourceRotation chooses which member to ask for copies of entries. It moves to the next member after each failure,
@@ -92,9 +92,9 @@ func (t *sourceRotation) exhausted(members []NodeID) bool { return t.failures >=
 
 // needsStateTransfer reports whether this node must copy records from other members before it can use a raft snapshot.
 // A snapshot contains no records. It only names a log position, before which the sender has the offsets
-// [s.first, s.Offset). term is the sender's term.
+// [s.firstOffset, s.Offset). term is the sender's term.
 func (c *Core) needsStateTransfer(s *snapshot, term uint64) bool {
-	if s.first == s.Offset || term < c.term || s.Index <= c.applied {
+	if s.firstOffset == s.Offset || term < c.term || s.Index <= c.appliedIndex {
 		return false // there is nothing to copy, or raft will ignore the snapshot as stale
 	}
 	own, err := c.tail.positionAfter(s.Index)
@@ -104,14 +104,14 @@ func (c *Core) needsStateTransfer(s *snapshot, term uint64) bool {
 // startStateTransfer stops raft, and begins to copy the entries before the leader's snapshot from other members.
 func (c *Core) startStateTransfer(s *snapshot) {
 	c.stopRaft()
-	c.state.commit, c.state.applied = c.applied, c.applied
+	c.state.commit, c.state.applied = c.appliedIndex, c.appliedIndex
 	// Copy up to the snapshot's position. A "raise" is a version of the cluster's limit for removing tombstones. The
 	// node tracks it, because mixing entries that were cleaned under different versions could bring deleted keys back.
-	c.state.target = transferTarget{s.Position, watermark.Transfer{LeaderMetRaise: s.metRaise}}
-	if c.copied.Index == c.applied {
+	c.state.copyTarget = transferTarget{s.Position, watermark.Transfer{LeaderMetLimitVersion: s.metRaise}}
+	if c.lastStateTransfer.Index == c.appliedIndex {
 		// The node has just finished a copy, but the leader's snapshot has moved on meanwhile. This copy continues that
 		// one, so it keeps its version.
-		c.state.target.SourceRaise = c.copied.SourceRaise
+		c.state.copyTarget.SourceLimitVersion = c.lastStateTransfer.SourceLimitVersion
 	}
 	c.state.confs = []confAt{{s.Index, s.conf}}
 	c.learnSnapshot(s)
@@ -124,7 +124,7 @@ func (c *Core) startStateTransfer(s *snapshot) {
 func (c *Core) continueStateTransfer() {
 	// Copied entries are stored as cleaned segments, so CleanedEnd says how far an interrupted copy has come.
 	from := max(c.log.CleanedEnd().Index, min(c.state.commit, c.log.LastPosition().Index))
-	if from == c.state.target.Index { // all is copied, but the node restarted before it could record that
+	if from == c.state.copyTarget.Index { // all is copied, but the node restarted before it could record that
 		planted.Rare("transfer: restarts after its last write")
 		c.endStateTransfer()
 		return
@@ -134,14 +134,14 @@ func (c *Core) continueStateTransfer() {
 		return
 	}
 	c.copier = &copier{
-		after: from, finished: from, end: c.state.target.Position, size: c.cfg.SegmentBytes, members: c.others(),
+		receivedUpTo: from, finishedUpTo: from, end: c.state.copyTarget.Position, segmentBytes: c.cfg.SegmentBytes, members: c.others(),
 		open: func(log *storage.Log, after uint64) (*storage.SegmentWriter, error) {
 			if err := log.TruncateSuffix(after); err != nil {
 				return nil, err
 			}
 			return log.Extend()
 		},
-		ended: c.endStateTransfer,
+		onComplete: c.endStateTransfer,
 	}
 	c.requestCopy()
 }
@@ -150,15 +150,15 @@ func (c *Core) continueStateTransfer() {
 // position of the leader's snapshot (the target). It saves the target as committed and applied, and then restarts raft.
 func (c *Core) endStateTransfer() {
 	// The copied log lacks the tombstones that the senders had removed, so record how far they were allowed to do that.
-	c.watermarks.FinishTransfer(c.state.target.Transfer)
-	c.copied = c.state.target // a later transfer may continue from here
-	c.state.commit, c.state.applied, c.state.target = c.state.target.Index, c.state.target.Index, transferTarget{}
+	c.watermarks.FinishTransfer(c.state.copyTarget.Transfer)
+	c.lastStateTransfer = c.state.copyTarget // a later transfer may continue from here
+	c.state.commit, c.state.applied, c.state.copyTarget = c.state.copyTarget.Index, c.state.copyTarget.Index, transferTarget{}
 	c.saveState(c.startOrFail)
 }
 
 // dropCopier abandons the copying of entries from other members, and removes the unfinished segment.
 func (c *Core) dropCopier() {
-	if p := c.copier; p != nil && p.step == nil { // if a write is running, the segment is removed when it ends
+	if p := c.copier; p != nil && p.diskStep == nil { // if a write is running, the segment is removed when it ends
 		p.discard()
 	}
 	c.copier = nil
@@ -168,14 +168,14 @@ func (c *Core) dropCopier() {
 // segment. The members take turns as the source, and this node can be one of them.
 func (c *Core) requestCopy() {
 	p := c.copier
-	p.requestedAt = c.ticks
+	p.requestTick = c.ticks
 	if to := p.member(p.members); to != c.cfg.Self {
-		c.post(&Message{Kind: KindStateTransfer, To: to, FirstIndex: p.after + 1, LastIndex: p.end.Index})
+		c.post(&Message{Kind: KindStateTransfer, To: to, FirstIndex: p.receivedUpTo + 1, LastIndex: p.end.Index})
 		return
 	}
 	// It is this node's turn. For an empty "response" from this node, writeReceived reads the entries from the local
 	// log.
-	p.next = &Message{From: c.cfg.Self}
+	p.queuedResponse = &Message{From: c.cfg.Self}
 	c.writeReceived()
 }
 
@@ -183,18 +183,18 @@ func (c *Core) requestCopy() {
 // or to repair a segment. If a request has timed out, it asks the next member.
 func (c *Core) tickCopy() {
 	p := c.copier
-	// The timeout applies only while the copy is not waiting for this node's own disk (p.step, p.saving).
-	if p.step == nil && !p.saving && c.ticks-p.requestedAt >= uint64(c.cfg.ElectionTicks) {
+	// The timeout applies only while the copy is not waiting for this node's own disk (p.diskStep, p.savingState).
+	if p.diskStep == nil && !p.savingState && c.ticks-p.requestTick >= uint64(c.cfg.ElectionTicks) {
 		// A deliberate bug, only in test builds: pretend that the copy is complete.
 		if planted.Bug("unfinished copy") {
-			p.next = &Message{Stored: &storage.Stored{Through: p.end.Index}}
-			p.next.Source.Raise = c.state.target.SourceRaise
+			p.queuedResponse = &Message{Stored: &storage.Stored{ThroughIndex: p.end.Index}}
+			p.queuedResponse.Source.TombstoneLimitVersion = c.state.copyTarget.SourceLimitVersion
 			c.writeReceived()
 			return
 		}
 		// When each member has failed twice, postpone a repair (which has no target). A state transfer must keep
 		// trying, because the node is useless without it.
-		if exhausted := p.failOver(p.members); exhausted && c.state.target.Index == 0 {
+		if exhausted := p.failOver(p.members); exhausted && c.state.copyTarget.Index == 0 {
 			planted.Rare("repair: no member sends the segment")
 			c.dropCopier()
 			c.postponeRepair()
@@ -206,13 +206,13 @@ func (c *Core) tickCopy() {
 	if c.rawNode == nil {
 		// raft is stopped during a state transfer. Report to the leader, or it would stop keeping entries for this
 		// node.
-		c.report()
+		c.reportIfDue()
 	}
 }
 
-// askNext asks the next member for entries after one could not supply them. Once all members have failed, it does
+// askNextMember asks the next member for entries after one could not supply them. Once all members have failed, it does
 // nothing, so that further attempts wait for the timeout in tickCopy.
-func (c *Core) askNext() {
+func (c *Core) askNextMember() {
 	if p := c.copier; p.failures+1 < len(p.members) {
 		p.failOver(p.members)
 		c.requestCopy()
@@ -224,8 +224,8 @@ func (c *Core) askNext() {
 // false), because its entries could then bring back deleted keys or aborted records.
 func (c *Core) serveStateTransfer(m *Message) {
 	response := &Message{Kind: KindStored, To: m.From, FirstIndex: m.FirstIndex, LastIndex: m.LastIndex}
-	has := c.raft != nil && m.FirstIndex <= min(c.visible, m.LastIndex)
-	if source, ok := c.watermarks.Offer(c.cleaningLimits()); ok && has {
+	has := c.raft != nil && m.FirstIndex <= min(c.visibleIndex, m.LastIndex)
+	if source, ok := c.watermarks.PrepareToSend(c.cleaningLimits()); ok && has {
 		// Source tells the recipient how far this node has cleaned. The entries are not read yet: a non-nil topics
 		// makes Message.Load read them later, on another goroutine. catchUp lets the message be throttled.
 		response.Source = source
@@ -234,17 +234,17 @@ func (c *Core) serveStateTransfer(m *Message) {
 	c.post(response)
 }
 
-// takeStored handles a member's response with entries that this node has requested, in order to catch up or to replace
+// receiveCopy handles a member's response with entries that this node has requested, in order to catch up or to replace
 // a damaged segment. It ignores duplicates, and responses to earlier requests.
-func (c *Core) takeStored(m *Message) {
+func (c *Core) receiveCopy(m *Message) {
 	p := c.copier
-	if p == nil || p.next != nil || m.FirstIndex != p.after+1 || m.LastIndex != p.end.Index {
+	if p == nil || p.queuedResponse != nil || m.FirstIndex != p.receivedUpTo+1 || m.LastIndex != p.end.Index {
 		return // too late
 	}
 	// Accept usable entries from any member. Pass on an unusable response only if it is from the member that was asked
 	// last, because it makes writeReceived ask the next member.
 	if c.isUsable(m) || m.From == p.member(p.members) {
-		p.next = m
+		p.queuedResponse = m
 		c.writeReceived()
 	}
 }
@@ -254,10 +254,10 @@ func (c *Core) takeStored(m *Message) {
 func (c *Core) isUsable(m *Message) bool {
 	p := c.copier
 	// The response must have new entries, and must not bring back aborted batches that this node has reported as gone.
-	if m.Stored == nil || m.Stored.Through <= p.after || !c.watermarks.KeepsPurged(m.Source, m.Stored.Through) {
+	if m.Stored == nil || m.Stored.ThroughIndex <= p.receivedUpTo || !c.watermarks.StaysFreeOfAborts(m.Source, m.Stored.ThroughIndex) {
 		return false
 	}
-	if t := &c.state.target; t.Index > 0 {
+	if t := &c.state.copyTarget; t.Index > 0 {
 		// The node is catching up to the leader's snapshot, t. It avoids two kinds of senders, until it has tried all
 		// members in vain (exhausted):
 		//   - A sender whose limit for removing tombstones is outdated (!Prefers) forces the copy to start over. But
@@ -268,7 +268,7 @@ func (c *Core) isUsable(m *Message) bool {
 		return t.Prefers(m.Source) && m.Origin.Index <= t.Index || p.exhausted(p.members)
 	}
 	// This is a repair. Both nodes must know the same limit for removing tombstones, or deleted keys could reappear.
-	return c.watermarks.MayMix(c.cleaningLimits(), m.Source)
+	return c.watermarks.MayRepairFrom(c.cleaningLimits(), m.Source)
 }
 
 // writeReceived handles the next response while this node copies entries from another member. The node does that either
@@ -276,41 +276,42 @@ func (c *Core) isUsable(m *Message) bool {
 // starts to write the entries, and requests the following ones. It does nothing while an earlier write or a save of the
 // state file is in progress.
 func (c *Core) writeReceived() {
-	p, t := c.copier, &c.state.target
-	m := p.next
-	if m == nil || p.step != nil || p.saving {
+	p, t := c.copier, &c.state.copyTarget
+	m := p.queuedResponse
+	if m == nil || p.diskStep != nil || p.savingState {
 		return
 	}
-	p.next = nil
+	p.queuedResponse = nil
 	if planted.Bug("tiered not copied") { // a deliberate bug, only in test builds
-		m.Source.Tiered = 0
+		m.Source.TieredUpTo = 0
 	}
 	switch {
 	case m.From == c.cfg.Self:
 		// A repair reuses this node's own intact entries. nil tells the write to read them from the local log.
 		c.issueCopy(nil)
 	case !c.isUsable(m):
-		c.askNext() // try another member
-	case !c.watermarks.Durable().MayDropTiered(m.Source.Tiered):
+		c.askNextMember() // try another member
+	case !c.watermarks.Durable().MayDropTiered(m.Source.TieredUpTo):
 		// The sender has dropped records that are in tiered storage. Note that in the state file, so that readers never
 		// take them for deleted. Then handle m again.
 		planted.Rare("recipient: saves the Tiered of the sender")
-		c.watermarks.InheritTiered(m.Source.Tiered)
-		p.next = m
+		c.watermarks.InheritTiered(m.Source.TieredUpTo)
+		p.queuedResponse = m
 		c.saveBeforeCopy(c.writeReceived)
 	case m.Source.CleanedAsOf > c.watermarks.Durable().CleanedAsOf:
 		// The sender's compaction may have removed a key's old value, while the new value has not arrived here yet.
 		// Note that in the state file, so that no cluster is recovered from this log too early. Then handle m again.
 		c.watermarks.InheritCleanedAsOf(m.Source.CleanedAsOf)
-		p.next = m
+		p.queuedResponse = m
 		c.saveBeforeCopy(c.writeReceived)
-	case t.Index > 0 && (!c.watermarks.MayContinue(t.Transfer, m.Source) || m.Origin.Index > p.after):
+	case t.Index > 0 && (!c.watermarks.MayContinueTransfer(t.Transfer, m.Source) || m.Origin.Index > p.receivedUpTo):
 		// The sender's log does not fit what this node has so far: it was cleaned with other limits, or begins later.
 		c.restartStateTransfer(m)
-	case t.Index > 0 || c.admit(m):
-		// A state transfer can write now. In a repair, admit first checks that the entries bring no deleted key back.
+	case t.Index > 0 || c.admitRepairCopy(m):
+		// A state transfer can write now. In a repair, admitRepairCopy first checks that the entries bring no deleted
+		// key back.
 		c.issueCopy(m.Stored)
-		c.advanceCopy(m.Stored.Through)
+		c.advanceCopy(m.Stored.ThroughIndex)
 	}
 }
 
@@ -319,20 +320,20 @@ func (c *Core) writeReceived() {
 // node is only catching up.
 func (c *Core) issueCopy(s *storage.Stored) {
 	p := c.copier
-	p.step = &Repair{copier: p, after: p.after, own: s == nil, stored: s}
+	p.diskStep = &Repair{copier: p, afterIndex: p.receivedUpTo, fromOwnLog: s == nil, stored: s}
 	if p.job != nil {
 		// The copy replaces a damaged segment, and its sender may have compacted less than this node. While the write
 		// runs, this node must not claim more compaction progress than the sender.
-		c.repairs.writing = &p.job.watermarks
+		c.repairs.writeWatermarks = &p.job.watermarks
 	}
-	c.out.Repairs = append(c.out.Repairs, p.step)
+	c.out.Repairs = append(c.out.Repairs, p.diskStep)
 }
 
 // advanceCopy is called while the node copies a range of the log from other members. It records that the entries up to
 // lastIndex have arrived, and requests the following ones unless the range is complete.
 func (c *Core) advanceCopy(lastIndex uint64) {
 	p := c.copier
-	p.after = lastIndex
+	p.receivedUpTo = lastIndex
 	p.received(lastIndex) // resets the count of failed requests
 	if lastIndex < p.end.Index {
 		c.requestCopy()
@@ -344,31 +345,31 @@ func (c *Core) advanceCopy(lastIndex uint64) {
 // log begins.
 func (c *Core) restartStateTransfer(from *Message) {
 	c.dropCopier()
-	t := &c.state.target
+	t := &c.state.copyTarget
 	if from.Origin.Index > t.Index {
 		// The copy was to end at t.Index, but all entries up to there have expired since. Rejoin the cluster, so that
 		// the leader sends a new snapshot with a later end.
-		c.state.target = transferTarget{}
-		if err := c.startIncomplete(min(c.state.commit, c.log.LastPosition().Index)); err != nil {
+		c.state.copyTarget = transferTarget{}
+		if err := c.rejoinAfterDataLoss(min(c.state.commit, c.log.LastPosition().Index)); err != nil {
 			c.fail(err)
 		}
 		return
 	}
 	c.watermarks.RestartTransfer(&t.Transfer, from.Source)
 	c.state.commit, c.state.applied = from.Origin.Index, from.Origin.Index
-	c.visible, c.applied = 0, 0
-	c.issueWithState(&Write{reset: &from.Origin, then: c.startOrFail}, from.Origin.Index)
+	c.visibleIndex, c.appliedIndex = 0, 0
+	c.issueWithState(&Write{resetTo: &from.Origin, onDurable: c.startOrFail}, from.Origin.Index)
 }
 
-// stepCopied is called when the disk write r has ended. The write has put copied entries into a new segment, either to
-// catch up with the cluster or to repair a damaged segment. stepCopied continues, retries or finishes the copying.
-func (c *Core) stepCopied(r *Repair) {
+// copyWritten is called when the disk write r has ended. The write has put copied entries into a new segment, either to
+// catch up with the cluster or to repair a damaged segment. copyWritten continues, retries or finishes the copying.
+func (c *Core) copyWritten(r *Repair) {
 	p := r.copier
-	p.step = nil
+	p.diskStep = nil
 	if p.job != nil {
 		// The write belongs to a repair. Its entries may be less compacted, so lower the node's compaction progress.
-		c.repairs.writing = nil
-		c.watermarks.NoteWritten(c.cleaningLimits(), &p.job.watermarks)
+		c.repairs.writeWatermarks = nil
+		c.watermarks.NoteRepairWritten(c.cleaningLimits(), &p.job.watermarks)
 		p.job.err = cmp.Or(r.err, p.job.err)
 	}
 	if p != c.copier {
@@ -387,30 +388,30 @@ func (c *Core) stepCopied(r *Repair) {
 	case r.err != nil:
 		planted.Rare("recipient: begins a segment again after an error")
 		// Go back to the end of the last finished segment.
-		p.after, p.next, p.requestedAt = p.finished, nil, c.ticks // tickCopy asks another member
+		p.receivedUpTo, p.queuedResponse, p.requestTick = p.finishedUpTo, nil, c.ticks // tickCopy asks another member
 	case r.stored == nil:
 		// This node's own log has no intact copy of the next entry.
-		c.askNext()
-	case r.stored.Through >= p.end.Index:
+		c.askNextMember()
+	case r.stored.ThroughIndex >= p.end.Index:
 		// The whole range is copied.
 		c.copier = nil
-		p.ended()
-	case r.own:
+		p.onComplete()
+	case r.fromOwnLog:
 		// These entries came from this node's own log. Request the following ones.
-		c.advanceCopy(r.stored.Through)
+		c.advanceCopy(r.stored.ThroughIndex)
 	default:
 		// The following entries were requested during the write. Write them if they have arrived.
 		c.writeReceived()
 	}
 }
 
-// begin opens a new segment for the copied entries, unless one is already open.
-func (p *copier) begin(log *storage.Log) (err error) {
+// ensureSegmentOpen opens a new segment for the copied entries, unless one is already open.
+func (p *copier) ensureSegmentOpen(log *storage.Log) (err error) {
 	if p.writer != nil {
 		return nil
 	}
-	if p.writer, err = p.open(log, p.finished); err != nil {
-		return fmt.Errorf("copy entries after %d: %w", p.finished, err)
+	if p.writer, err = p.open(log, p.finishedUpTo); err != nil {
+		return fmt.Errorf("copy entries after %d: %w", p.finishedUpTo, err)
 	}
 	return nil
 }
@@ -418,36 +419,37 @@ func (p *copier) begin(log *storage.Log) (err error) {
 // write adds copied entries to the new segment, and finishes the segment when it is full or the range is complete.
 // After an error, the unfinished segment is discarded.
 func (p *copier) write(log *storage.Log, s *storage.Stored) (err error) {
-	if err := p.begin(log); err != nil {
+	if err := p.ensureSegmentOpen(log); err != nil {
 		return err
 	}
 	// A segment can end only where the full log position, with its term and hash, is known. s covers the indexes up to
-	// s.Through, but the sender's cleaner may have removed that entry. So the segment can end at s.Upto, the last
-	// position that the sender knows (zero if none), or at p.end, the end of the whole range.
-	end := s.Upto
-	if s.Through >= p.end.Index {
+	// s.ThroughIndex, but the sender's cleaner may have removed that entry. So the segment can end at
+	// s.LastKnownLogPos, the last position that the sender knows (zero if none), or at p.end, the end of the whole
+	// range.
+	end := s.LastKnownLogPos
+	if s.ThroughIndex >= p.end.Index {
 		end = p.end
 	}
 	err = p.writer.Add(s)
-	if errors.Is(err, storage.ErrTooLarge) && p.upto.Index > p.finished {
-		// The entries do not fit. Finish the segment at p.upto, where the earlier calls have left it, and write the
-		// entries to the next one.
-		if err = p.writer.Finish(p.upto); err == nil {
-			p.finished, p.writer = p.upto.Index, nil
+	if errors.Is(err, storage.ErrTooLarge) && p.writtenEnd.Index > p.finishedUpTo {
+		// The entries do not fit. Finish the segment at p.writtenEnd, where the earlier calls have left it, and write
+		// the entries to the next one.
+		if err = p.writer.Finish(p.writtenEnd); err == nil {
+			p.finishedUpTo, p.writer = p.writtenEnd.Index, nil
 			return p.write(log, s)
 		}
 	}
-	if s.Upto.Index > 0 {
-		p.upto = s.Upto
+	if s.LastKnownLogPos.Index > 0 {
+		p.writtenEnd = s.LastKnownLogPos
 	}
-	if err == nil && (end == p.end || end.Index > 0 && p.writer.Bytes() >= p.size) {
+	if err == nil && (end == p.end || end.Index > 0 && p.writer.Bytes() >= p.segmentBytes) {
 		if err = p.writer.Finish(end); err == nil {
-			p.finished, p.writer = end.Index, nil
+			p.finishedUpTo, p.writer = end.Index, nil
 		}
 	}
 	if err != nil {
 		p.discard()
-		return fmt.Errorf("copy entries %d to %d: %w", p.finished+1, s.Through, err)
+		return fmt.Errorf("copy entries %d to %d: %w", p.finishedUpTo+1, s.ThroughIndex, err)
 	}
 	return nil
 }
@@ -456,6 +458,6 @@ func (p *copier) write(log *storage.Log, s *storage.Stored) (err error) {
 func (p *copier) discard() {
 	if p.writer != nil {
 		p.writer.Discard()
-		p.writer, p.upto = nil, storage.Position{}
+		p.writer, p.writtenEnd = nil, storage.Position{}
 	}
 }

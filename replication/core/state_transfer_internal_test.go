@@ -18,18 +18,18 @@ func TestAway(t *testing.T) {
 	c := &Core{cfg: Config{AwayTicks: 100}, membership: membership{peers: map[PeerID]*peer{}}}
 	const id, match = PeerID(2), 50
 	p := c.membership.peer(id)
-	p.report.Last = match
-	require.False(t, c.away(id, match))
+	p.report.LastIndex = match
+	require.False(t, c.shouldStopWaitingFor(id, match))
 	c.ticks += 99
-	require.False(t, c.away(id, match))
+	require.False(t, c.shouldStopWaitingFor(id, match))
 	c.ticks++
-	require.True(t, c.away(id, match))
-	for p.report.Last = range uint64(match) {
+	require.True(t, c.shouldStopWaitingFor(id, match))
+	for p.report.LastIndex = range uint64(match) {
 		c.ticks += 99
-		require.False(t, c.away(id, match), "it has copied entries up to %d", p.report.Last)
+		require.False(t, c.shouldStopWaitingFor(id, match), "it has copied entries up to %d", p.report.LastIndex)
 	}
 	c.ticks += 100
-	require.True(t, c.away(id, match))
+	require.True(t, c.shouldStopWaitingFor(id, match))
 }
 
 // A segment with records spans fewer than 2^32 offsets. If one record is left of more than that, the copy needs a
@@ -53,10 +53,12 @@ func TestCopyOfManyOffsets(t *testing.T) {
 	nothing := storage.RawEntries{Format: storage.FormatCleaned}
 	for i := range uint64(6) { // 2^31 offsets each
 		end := storage.Position{Index: 100 * (i + 1), Term: 1, Offset: (i + 1) << 31, ChainHash: i}
-		responses = append(responses, storage.Stored{RawEntries: nothing, Through: end.Index, Upto: end})
+		responses = append(responses, storage.Stored{
+			RawEntries: nothing, ThroughIndex: end.Index, LastKnownLogPos: end,
+		})
 	}
 	p := &copier{
-		end: responses[6].Upto, size: 64 << 20,
+		end: responses[6].LastKnownLogPos, segmentBytes: 64 << 20,
 		open: func(log *storage.Log, _ uint64) (*storage.SegmentWriter, error) { return log.Extend() },
 	}
 	for i := range responses {
@@ -80,7 +82,7 @@ func TestRepairKeepsOnlyCurrentEntries(t *testing.T) {
 		require.NoError(t, err)
 	}
 	ex.Advance(0)
-	p := &copier{end: log.Sealed()[0].Last, open: func(log *storage.Log, _ uint64) (*storage.SegmentWriter, error) {
+	p := &copier{end: log.Sealed()[0].EndLogPos, open: func(log *storage.Log, _ uint64) (*storage.SegmentWriter, error) {
 		require.NoError(t, log.Clean(0, 1, func(uint64, batch.Row, []byte) ([]byte, error) { return nil, nil }))
 		w, _, err := log.Replace(1)
 		return w, err

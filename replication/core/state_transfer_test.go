@@ -103,7 +103,7 @@ func (h *history) cleanAll(nodes []*testNode) {
 // entries copies the log from its beginning.
 func (h *history) removeTombstones() {
 	h.t.Helper()
-	h.until(func() bool { return h.limits().Tombstones.Of(1) > 0 }, func() { h.cleanAll(h.nodes) })
+	h.until(func() bool { return h.limits().TombstoneLimit.Of(1) > 0 }, func() { h.cleanAll(h.nodes) })
 }
 
 // leaveBehind isolates the node that will be away, until the leader has cleaned entries that it is missing.
@@ -123,7 +123,7 @@ func (n *testNode) clean() {
 }
 
 func (n *testNode) reportCleaned() {
-	n.core.Clean(core.Cleaned{Progress: n.cleaner.Progress()})
+	n.core.ReportCleaning(core.CleanerReport{Progress: n.cleaner.Progress()})
 }
 
 // rewrite cleans the segments up to an index without removing any records.
@@ -131,8 +131,8 @@ func (n *testNode) rewrite(last uint64) {
 	n.t.Helper()
 	keep := func(_ uint64, _ batch.Row, body []byte) ([]byte, error) { return body, nil }
 	for _, s := range n.log.Sealed() {
-		if !s.Cleaned && s.Last.Index <= min(last, n.log.State().Keep-1) {
-			require.NoError(n.t, n.log.Clean(s.Before.Index, s.Last.Index, keep))
+		if !s.Cleaned && s.EndLogPos.Index <= min(last, n.log.State().KeepFromIndex-1) {
+			require.NoError(n.t, n.log.Clean(s.StartLogPos.Index, s.EndLogPos.Index, keep))
 		}
 	}
 }
@@ -169,7 +169,7 @@ func (h *history) holdCopies() {
 func (h *history) trim() {
 	h.t.Helper()
 	require.NoError(h.t,
-		h.led.do(core.NewControl(catalog.MoveStarts(0, catalog.Start{Partition: 1, Offset: h.led.end(1)}))).Err)
+		h.led.do(core.NewControl(catalog.AdvanceLogStarts(0, catalog.Start{Partition: 1, Offset: h.led.end(1)}))).Err)
 	h.fill(5)
 	for _, n := range h.others {
 		n.clean()
@@ -188,10 +188,10 @@ func TestInterruptedCopy(t *testing.T) {
 			require.Greater(t, h.led.log.Origin().Index, target)
 		},
 		"the others remove even what they must keep for it": func(h *history, target uint64) {
-			h.until(func() bool { return h.led.log.Origin().Index > max(target, h.limits().Clean) }, func() {
+			h.until(func() bool { return h.led.log.Origin().Index > max(target, h.limits().CleanableUpTo) }, func() {
 				h.fill(5)
 				for _, n := range h.others {
-					require.NoError(h.t, n.log.TruncatePrefix(n.log.State().Keep))
+					require.NoError(h.t, n.log.TruncatePrefix(n.log.State().KeepFromIndex))
 				}
 			})
 		},
@@ -203,7 +203,7 @@ func TestInterruptedCopy(t *testing.T) {
 			h.away.crash()
 			h.fill(150)
 			for _, n := range h.others {
-				n.rewrite(h.limits().Clean * 2 / 3)
+				n.rewrite(h.limits().CleanableUpTo * 2 / 3)
 			}
 			target := h.led.log.CleanedEnd().Index
 			require.Greater(t, target, had)
@@ -240,7 +240,7 @@ func TestUncommittedEntriesStayHidden(t *testing.T) {
 	require.NotSame(t, h.away, h.led)
 	h.fill(150)
 	for _, n := range h.others {
-		n.rewrite(h.limits().Clean * 2 / 3)
+		n.rewrite(h.limits().CleanableUpTo * 2 / 3)
 	}
 	h.holdCopies()
 	clear(h.cut)
@@ -263,18 +263,18 @@ func TestDeletedKeyStaysDeleted(t *testing.T) {
 	h := startHistory(t, compacted...)
 	h.removeTombstones()
 	compact := func(index uint64) {
-		h.until(func() bool { return h.away.cleaner.Progress().Compacted.Of(1) > index },
+		h.until(func() bool { return h.away.cleaner.Progress().CompactedUpTo.Of(1) > index },
 			func() { h.cleanAll(h.nodes[2:]) })
 	}
 	compact(h.put(1, "k", []byte("old")))
 	tombstone := h.put(1, "k", nil)
 	compact(tombstone)
 	require.NotContains(t, h.away.records(), "k:3")
-	require.Less(t, h.limits().Tombstones.Of(1), tombstone)
+	require.Less(t, h.limits().TombstoneLimit.Of(1), tombstone)
 	h.leaveBehind(func() {
 		h.fill(20)
 		for _, n := range h.others {
-			n.rewrite(h.limits().Clean)
+			n.rewrite(h.limits().CleanableUpTo)
 		}
 	})
 	h.tick(nil, 50)
@@ -283,7 +283,7 @@ func TestDeletedKeyStaysDeleted(t *testing.T) {
 	for range 5 {
 		h.cleanAll(h.others)
 	}
-	require.Less(t, h.limits().Tombstones.Of(1), tombstone, "the node has not compacted its log yet")
+	require.Less(t, h.limits().TombstoneLimit.Of(1), tombstone, "the node has not compacted its log yet")
 	h.until(func() bool { return !slices.Contains(h.led.records(), "k:0") }, func() { h.cleanAll(h.nodes) })
 	for range 5 {
 		h.cleanAll(h.nodes)
@@ -306,7 +306,7 @@ func TestCopyAfterChangeOfLag(t *testing.T) {
 	for range 10 {
 		h.cleanAll(h.nodes)
 	}
-	require.GreaterOrEqual(t, h.led.cleaner.Progress().Compacted.Of(1), h.limits().Tombstones.Of(1))
+	require.GreaterOrEqual(t, h.led.cleaner.Progress().CompactedUpTo.Of(1), h.limits().TombstoneLimit.Of(1))
 	for _, n := range h.others {
 		n.crash()
 		n.boot()
@@ -375,14 +375,14 @@ func TestDamagedSegmentIsReplaced(t *testing.T) {
 				h := startHistory(t)
 				h.fill(10)
 				index := h.put(1, "k", []byte("v"))
-				h.until(func() bool { return h.limits().Clean > index }, func() { h.fill(10) })
+				h.until(func() bool { return h.limits().CleanableUpTo > index }, func() { h.fill(10) })
 				n := h.nodes[damaged]
 				for _, o := range h.nodes {
 					if cleaned == "everywhere" || (o == n) == (cleaned == "on the damaged node") {
-						o.rewrite(h.limits().Clean)
+						o.rewrite(h.limits().CleanableUpTo)
 					}
 				}
-				h.until(func() bool { return n.cleaner.Progress().Compacted.Of(1) > index }, n.clean)
+				h.until(func() bool { return n.cleaner.Progress().CompactedUpTo.Of(1) > index }, n.clean)
 				before := n.records()
 				n.corrupt(index, false)
 				require.NotEmpty(t, n.damage())
@@ -394,7 +394,8 @@ func TestDamagedSegmentIsReplaced(t *testing.T) {
 				require.Empty(t, n.damage())
 				require.NotZero(t, n.core.Status().Repaired)
 				require.Equal(t, before, n.records())
-				require.Less(t, n.cleaner.Progress().Compacted.Of(1), index, "the others have not compacted their logs")
+				require.Less(t, n.cleaner.Progress().CompactedUpTo.Of(1), index,
+					"the others have not compacted their logs")
 				require.Len(t, n.outcomes, 1)
 				require.NoError(t, n.outcomes[0].Err)
 			})
@@ -406,7 +407,7 @@ func TestDamagedSegmentIsReplaced(t *testing.T) {
 // cleaned this entry since, which means that there is a later checkpoint.
 func TestDamageAfterLastCheckpoint(t *testing.T) {
 	h := startHistoryWith(t, 20_000)
-	keep := func() uint64 { return h.away.log.State().Keep }
+	keep := func() uint64 { return h.away.log.State().KeepFromIndex }
 	first := keep()
 	h.until(func() bool { return keep() > first }, func() { h.fill(1) })
 	index := h.put(1, "k", []byte("v"))
@@ -417,9 +418,9 @@ func TestDamageAfterLastCheckpoint(t *testing.T) {
 		h.put(1, "k", make([]byte, 500))
 	}
 	h.fill(20) // the others still wait for the node
-	require.Greater(t, h.limits().Clean, index)
+	require.Greater(t, h.limits().CleanableUpTo, index)
 	for _, n := range h.others {
-		n.rewrite(h.limits().Clean)
+		n.rewrite(h.limits().CleanableUpTo)
 	}
 	h.away.corrupt(index, false)
 	h.away.boot()

@@ -31,10 +31,10 @@ type Status struct {
 	Cluster uint64 // 0: none yet
 	Term    uint64
 	Leader  PeerID // 0: unknown
-	// Last is the index of the last entry, and Committed the index of the last entry that readers see. End is the
-	// offset after the last record, committed or not.
-	Last, Committed uint64
-	End             uint64
+	// LastIndex is the index of the last entry, and CommitIndex the index of the last entry that readers see. EndOffset
+	// is the offset after the last record, committed or not.
+	LastIndex, CommitIndex uint64
+	EndOffset              uint64
 	// Voters and Learners are the membership. While it changes, Outgoing has the previous voters: a majority of them
 	// must agree, too.
 	Voters, Learners, Outgoing []PeerID
@@ -44,18 +44,18 @@ type Status struct {
 	Alone bool
 	// Quorum is the number of voters on which an append must be durable before it is acknowledged.
 	Quorum int
-	// Changing reports that a change of membership may be in progress. That includes the time until this node has saved
-	// it, because after a crash the node would need a majority of the previous voters.
-	Changing bool
-	// Full reports that not even reserved topics fit on this node's disk or, if it leads, on the disks of a quorum.
-	Full bool
+	// MembershipChanging reports that a change of membership may be in progress. That includes the time until this node
+	// has saved it, because after a crash the node would need a majority of the previous voters.
+	MembershipChanging bool
+	// DiskFull reports that not even reserved topics fit on this node's disk or, if it leads, on the disks of a quorum.
+	DiskFull bool
 	// Refusal is the error with which this node, as the leader, would now refuse an append to an ordinary topic, or
 	// nil. It is [ErrNotLeader] while the node leads in place of a static leader.
 	Refusal error
 	// Missing has the nodes that the first start of the cluster is waiting for.
 	Missing []NodeID
-	// Writing is the number of ticks since the oldest unfinished write was issued; 0 if there is none.
-	Writing uint64
+	// OldestWriteTicks is the number of ticks since the oldest unfinished write was issued; 0 if there is none.
+	OldestWriteTicks uint64
 	// Damage is the number of known corruptions that are not repaired yet. Repaired is the number of entries that
 	// were repaired since the core was created.
 	Damage   int
@@ -69,17 +69,17 @@ type Status struct {
 // Replica describes a node as the leader sees it.
 type Replica struct {
 	Peer PeerID
-	// Lag is the number of records by which the node is behind, if Known is set.
-	Lag   uint64
-	Known bool
+	// Lag is the number of records by which the node is behind, if LagKnown is set.
+	Lag      uint64
+	LagKnown bool
 	// InSync reports that the leader has heard from the node recently, and that the node is at most MaxLag records
 	// behind. Records that were appended during the last [SlowStepTimeouts] election timeouts do not count.
 	InSync bool
-	// Silent is the number of ticks since the last message from the node.
-	Silent uint64
-	// First, Commit and End are the offsets that the node reported last: its first record, the end that its readers
+	// SilentTicks is the number of ticks since the last message from the node.
+	SilentTicks uint64
+	// These are the offsets that the node reported last: its first record, the end that its readers
 	// see, and the end of its log.
-	First, Commit, End uint64
+	FirstOffset, CommitOffset, EndOffset uint64
 }
 
 // BasicStatus is the part of a node's [Status] that is logged when it changes.
@@ -95,7 +95,7 @@ type BasicStatus struct {
 func (c *Core) BasicStatus() BasicStatus {
 	s := BasicStatus{Self: c.state.self, Role: RoleWaiting, Leader: c.leader}
 	switch {
-	case c.incomplete, c.state.target.Index > 0:
+	case c.lostCommitted, c.state.copyTarget.Index > 0:
 		// The node has lost committed entries, or is copying the log from other nodes.
 		s.Role = RoleJoining
 	case c.solo != nil:
@@ -148,16 +148,16 @@ func (c *Core) Status() Status {
 	basic := c.BasicStatus()
 	s := Status{
 		Self: basic.Self, Role: basic.Role, Cluster: c.state.cluster, Term: basic.Term, Leader: basic.Leader,
-		Last: c.tail.last.Index, Committed: c.visible, End: c.tail.last.Offset, ListIndex: c.state.list.index,
+		LastIndex: c.tail.last.Index, CommitIndex: c.visibleIndex, EndOffset: c.tail.last.Offset, ListIndex: c.state.nodeList.index,
 		Damage: c.Damage(), Repaired: c.repairs.repaired, FailedRepairs: c.repairs.failed,
-		Full: c.retention.FreeSpace == SpaceForNone || c.leads() && !c.quorumHas(SpaceForReserved),
+		DiskFull: c.retention.FreeSpace == SpaceForNone || c.leads() && !c.quorumHasSpace(SpaceForReserved),
 	}
 	s.Refusal = c.refusalFor(SpaceForAll) // why an append to a user's topic would fail now
 	if c.leads() && c.otherIsFixedLeader() {
 		s.Refusal = ErrNotLeader
 	}
-	if len(c.tail.writes) > 0 {
-		s.Writing = c.ticks - c.tail.writes[0].issued // age of the oldest unfinished disk write
+	if len(c.tail.pendingWrites) > 0 {
+		s.OldestWriteTicks = c.ticks - c.tail.pendingWrites[0].issuedTick // age of the oldest unfinished disk write
 	}
 	if c.rawNode == nil {
 		// raft is not running, for example on a single server (solo), or before the node is in a cluster.
@@ -177,10 +177,10 @@ func (c *Core) Status() Status {
 	s.Quorum = c.quorum()
 	// Adding or removing a node changes both raft's membership and the list of node addresses. It is finished when both
 	// changes are applied and saved.
-	membersChange := c.membership.pending > c.raft.applied || len(s.Outgoing) > 0
-	listChanges := c.membership.list > c.visible || len(c.state.list.leaving) > 0
-	s.Changing = membersChange || listChanges || c.membership.unsaved > 0
-	s.Alone = len(c.state.list.nodes) == 1 && c.onlyMember()
+	membersChange := c.membership.pendingConfIndex > c.raft.applied || len(s.Outgoing) > 0
+	listChanges := c.membership.nodeListIndex > c.visibleIndex || len(c.state.nodeList.leaving) > 0
+	s.MembershipChanging = membersChange || listChanges || c.membership.savesInFlight > 0
+	s.Alone = len(c.state.nodeList.nodes) == 1 && c.onlyMember()
 	if s.Role == RoleLeader {
 		matches := map[PeerID]uint64{}
 		c.rawNode.WithProgress(func(id uint64, _ raft.ProgressType, pr tracker.Progress) {
@@ -197,14 +197,14 @@ func (c *Core) Status() Status {
 
 // replica returns the leader's view of member p. match is the index of the last entry that the member is known to have.
 func (c *Core) replica(p PeerID, match uint64) Replica {
-	// Silent is the number of ticks since the member's last message, or else since this leader's election.
-	r := Replica{Peer: p, Silent: c.ticks - c.electedAt}
-	if known := c.membership.peers[p]; known != nil && known.heardAt > 0 {
-		// heardAt is the tick of the last message plus 1, and 0 if there was none.
-		r.Silent = c.ticks + 1 - known.heardAt
-		r.First, r.Commit, r.End = known.report.First, known.report.Commit, known.report.End
+	// If the member has sent nothing yet, count its silence from this leader's election.
+	r := Replica{Peer: p, SilentTicks: c.ticks - c.electedTick}
+	if known := c.membership.peers[p]; known != nil && known.lastHeardTick > 0 {
+		// lastHeardTick is the tick of the last message plus 1, and 0 if there was none.
+		r.SilentTicks = c.ticks + 1 - known.lastHeardTick
+		r.FirstOffset, r.CommitOffset, r.EndOffset = known.report.FirstOffset, known.report.CommitOffset, known.report.EndOffset
 	}
-	r.Lag, r.Known = c.lag(match)
+	r.Lag, r.LagKnown = c.lag(match)
 	r.InSync = c.caughtUp(p, match)
 	return r
 }

@@ -14,42 +14,42 @@ import (
 
 // tail is the end of the log as raft sees it: the log on disk, followed by the entries in unfinished writes.
 type tail struct {
-	log     *storage.Log
-	last    storage.Position // the end
-	entries []tailEntry      // in unfinished writes, in order of index
-	writes  []*Write         // unfinished, in order
-	bytes   int              // total size of those writes
-	ends    []uint64         // the end offset at each recent tick, oldest first; tells which records are too new to count as lag
-	catalog *catalog.Catalog // the cluster's metadata, which is told about each new entry
+	log              *storage.Log
+	last             storage.Position // the end
+	entries          []tailEntry      // in unfinished writes, in order of index
+	pendingWrites    []*Write         // unfinished, in order
+	bytes            int              // total size of those writes
+	recentEndOffsets []uint64         // the end offset at each recent tick, oldest first; tells which records are too new to count as lag
+	catalog          *catalog.Catalog // the cluster's metadata, which is told about each new entry
 }
 
 // tailEntry describes an entry that is still being written: its position in the log, and the write that contains it.
 type tailEntry struct {
 	index, term uint64
-	offset      uint64 // global offset of its first record
-	end         uint64 // global offset after its last record
+	firstOffset uint64 // global offset of its first record
+	endOffset   uint64 // global offset after its last record
 	write       *Write
 }
 
 // put adds a new entry to the pending write w, advances the in-memory end of the log, and passes the entry to the
 // catalog.
 func (t *tail) put(w *Write, s storage.Entry) (tailEntry, error) {
-	p := tailEntry{index: s.Index, term: s.Term, offset: t.last.Offset, end: t.last.Offset, write: w}
+	p := tailEntry{index: s.Index, term: s.Term, firstOffset: t.last.Offset, endOffset: t.last.Offset, write: w}
 	if s.Kind == storage.KindBatches {
 		table, err := batch.ParseTable(s.Body)
 		if err != nil {
 			return p, fmt.Errorf("entry %d: %w", s.Index, err)
 		}
-		p.end += uint64(table.Span())
+		p.endOffset += uint64(table.Span())
 	}
-	if t.catalog.Next() == s.Index { // otherwise loadCatalog adds the entry later
-		if err := t.catalog.Add(&s, p.offset); err != nil {
+	if t.catalog.NextIndex() == s.Index { // otherwise loadCatalog adds the entry later
+		if err := t.catalog.Add(&s, p.firstOffset); err != nil {
 			return p, fmt.Errorf("entry %d: %w", s.Index, err)
 		}
 	}
 	w.entries = append(w.entries, s)
 	t.entries = append(t.entries, p)
-	t.last = storage.Position{Index: s.Index, Term: s.Term, Offset: p.end}
+	t.last = storage.Position{Index: s.Index, Term: s.Term, Offset: p.endOffset}
 	return p, nil
 }
 
@@ -85,7 +85,7 @@ func (t *tail) positionAfter(index uint64) (storage.Position, error) {
 	}
 	if at, ok := t.find(index); ok {
 		p := t.entries[at]
-		return storage.Position{Index: p.index, Term: p.term, Offset: p.end}, nil
+		return storage.Position{Index: p.index, Term: p.term, Offset: p.endOffset}, nil
 	}
 	p, err := t.log.PositionAfter(index)
 	if err != nil {
@@ -94,22 +94,22 @@ func (t *tail) positionAfter(index uint64) (storage.Position, error) {
 	return p, err
 }
 
-// issued starts to track a write that the core hands to its caller at this tick.
-func (t *tail) issued(w *Write, tick uint64) {
-	w.issued = tick
+// trackWrite starts to track a write that the core hands to its caller at this tick.
+func (t *tail) trackWrite(w *Write, tick uint64) {
+	w.issuedTick = tick
 	for i := range w.entries {
 		w.size += len(w.entries[i].Body)
 	}
 	t.bytes += w.size
-	t.writes = append(t.writes, w)
+	t.pendingWrites = append(t.pendingWrites, w)
 }
 
-// finished stops tracking a write that has ended. It returns an error unless w is the oldest unfinished write.
-func (t *tail) finished(w *Write) error {
-	if len(t.writes) == 0 || t.writes[0] != w {
+// untrackWrite stops tracking a write that has ended. It returns an error unless w is the oldest unfinished write.
+func (t *tail) untrackWrite(w *Write) error {
+	if len(t.pendingWrites) == 0 || t.pendingWrites[0] != w {
 		return errors.New("writes were finished out of order")
 	}
-	t.writes = slices.Delete(t.writes, 0, 1)
+	t.pendingWrites = slices.Delete(t.pendingWrites, 0, 1)
 	t.bytes -= w.size
 	n := 0
 	for n < len(t.entries) && t.entries[n].write == w {
@@ -122,18 +122,19 @@ func (t *tail) finished(w *Write) error {
 // tick records the log's current end offset, and keeps one such sample for each of the last windowTicks ticks. The
 // samples show how many records are too new to count towards a follower's lag.
 func (t *tail) tick(windowTicks int) {
-	if len(t.ends) == windowTicks {
-		t.ends = slices.Delete(t.ends, 0, 1)
+	if len(t.recentEndOffsets) == windowTicks {
+		t.recentEndOffsets = slices.Delete(t.recentEndOffsets, 0, 1)
 	}
-	t.ends = append(t.ends, t.last.Offset)
+	t.recentEndOffsets = append(t.recentEndOffsets, t.last.Offset)
 }
 
 // recentRecords returns the number of records that were appended during the last few election timeouts. They are too
 // new to count towards a follower's lag.
 func (t *tail) recentRecords() uint64 {
-	if len(t.ends) == 0 {
+	if len(t.recentEndOffsets) == 0 {
 		return 0
 	}
-	// ends[0] is the end offset at the start of that period. It can exceed the current one after a truncation.
-	return t.last.Offset - min(t.ends[0], t.last.Offset)
+	// The oldest sample is the end offset at the start of that period. It can exceed the current one after a
+	// truncation.
+	return t.last.Offset - min(t.recentEndOffsets[0], t.last.Offset)
 }

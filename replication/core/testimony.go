@@ -37,8 +37,8 @@ func (c *Core) Judge(testimony Testimony) Verdict {
 	}
 	if testimony.Cluster != c.state.cluster {
 		// The other node expects a different cluster here. So this node has lost its data, and has formed a new cluster
-		// by accident, unless an operator has restored this cluster or changed its nodes (intended).
-		if c.intended() {
+		// by accident, unless an operator has restored this cluster or changed its nodes.
+		if c.clusterIsDeliberate() {
 			return VerdictNone
 		}
 		return VerdictBootstrapped
@@ -46,23 +46,23 @@ func (c *Core) Judge(testimony Testimony) Verdict {
 	// A cluster's only voter commits every change to the list of nodes itself. So if the other node knows a newer list,
 	// this node's log was rolled back. That is certain only when this node has applied its whole log.
 	switch {
-	case !c.state.isOnlyVoter() || len(c.state.latest().GetVotersOutgoing()) > 0 ||
-		testimony.ListIndex <= c.state.list.index:
+	case !c.state.isOnlyVoter() || len(c.state.latestConf().GetVotersOutgoing()) > 0 ||
+		testimony.ListIndex <= c.state.nodeList.index:
 		return VerdictNone
-	case c.solo != nil || c.leads() && c.listIsCurrent():
+	case c.solo != nil || c.leads() && c.nodeListIsCurrent():
 		return VerdictRolledBack
 	}
 	return VerdictUndecided
 }
 
-// intended reports whether an operator has shown that this cluster is meant to exist, and was not created by accident
-// when a node started with an empty directory. Two things show that: the cluster was restored from another log (it then
-// has no initial voters), or its list of nodes has been changed (the list then has a log index).
-func (c *Core) intended() bool {
+// clusterIsDeliberate reports whether an operator has shown that this cluster is meant to exist, and was not created by
+// accident when a node started with an empty directory. Two things show that: the cluster was restored from another log
+// (it then has no initial voters), or its list of nodes has been changed (the list then has a log index).
+func (c *Core) clusterIsDeliberate() bool {
 	if planted.Bug("empty directory proves a new cluster") {
 		return true
 	}
-	return len(c.state.initialVoters) == 0 || c.state.list.index > 0
+	return len(c.state.initialVoters) == 0 || c.state.nodeList.index > 0
 }
 
 // mayBootstrap reports whether this node may take part in the first start of a cluster now.

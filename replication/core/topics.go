@@ -40,17 +40,17 @@ type changes struct {
 type checkpoint struct {
 	running bool   // some parts were appended, but not the last one
 	stale   []byte // used only by a bug that tests inject on purpose
-	// keep is the index at which the newest durable checkpoint begins. Retention must keep the log from there on. A
-	// newer checkpoint begins at index next, and is complete by index end. Once the log is synced up to end, keep
-	// becomes next.
-	keep, next, end uint64
+	// durableStart is the index at which the newest durable checkpoint begins. Retention must keep the log from there
+	// on. A newer checkpoint begins at index pendingStart, and is complete by index pendingEnd. Once the log is synced
+	// up to pendingEnd, durableStart becomes pendingStart.
+	durableStart, pendingStart, pendingEnd uint64
 }
 
 // Catalog returns the reader of the node's catalog, which may be used concurrently with the core.
 func (c *Core) Catalog() *catalog.Reader { return c.catalog.Reader() }
 
 // AdvanceLoad updates the traffic rates that catalog.Reader.Busiest reports. Call it at least every few seconds.
-func (c *Core) AdvanceLoad(now time.Time) { c.catalog.AdvanceLoad(now) }
+func (c *Core) AdvanceLoad(now time.Time) { c.catalog.AdvanceRatePeriod(now) }
 
 // startCatalog rebuilds the catalog (topics, producers and transactions) at startup by replaying the log. The replay
 // begins at the newest snapshot of the catalog in the log, which is at index state.Keep. Without a usable snapshot, it
@@ -58,15 +58,15 @@ func (c *Core) AdvanceLoad(now time.Time) { c.catalog.AdvanceLoad(now) }
 func (c *Core) startCatalog() error {
 	first, last, state := c.log.CleanedEnd(), c.log.LastPosition(), c.log.State()
 	// Also remember whether the state file says that other nodes may have entries of this log.
-	c.saved.shared = state.Shared
-	if t := c.state.target; t.Index > 0 {
+	c.saved.replicated = state.Replicated
+	if t := c.state.copyTarget; t.Index > 0 {
 		// The node is copying the log from other members up to t, so there is nothing to replay yet.
 		c.resetCatalog(t.Position)
 		return nil
 	}
 	from := first
-	if first.Index+1 < state.Keep && state.Keep <= last.Index+1 {
-		if p, err := c.log.PositionAfter(state.Keep - 1); err == nil {
+	if first.Index+1 < state.KeepFromIndex && state.KeepFromIndex <= last.Index+1 {
+		if p, err := c.log.PositionAfter(state.KeepFromIndex - 1); err == nil {
 			from = p
 		}
 	}
@@ -84,23 +84,23 @@ func (c *Core) resetCatalog(p storage.Position) {
 // loadCatalog replays the log entries that the catalog (the cluster's metadata) has not seen yet, after a start or a
 // repair. It stops after maxReads reads of loadBytes each, and a later call continues from there.
 func (c *Core) loadCatalog(maxReads int) error {
-	if slices.ContainsFunc(c.tail.writes, (*Write).Truncates) {
+	if slices.ContainsFunc(c.tail.pendingWrites, (*Write).Truncates) {
 		return nil // the log still has entries that these writes remove; the next tick tries again
 	}
-	if c.state.target.Index > 0 {
+	if c.state.copyTarget.Index > 0 {
 		return nil // the node is copying the log from other nodes, and its own later entries will be removed
 	}
 	written := c.log.LastPosition().Index
-	if first := c.log.CleanedEnd(); c.catalog.Next() <= first.Index {
+	if first := c.log.CleanedEnd(); c.catalog.NextIndex() <= first.Index {
 		c.resetCatalog(first) // the next entry was damaged, and is gone now; start over where the log has no gaps
 	}
-	// c.visible is the last entry that readers see. During a start it is still 0, so use the saved indexes.
-	committed := cmp.Or(c.visible, min(c.state.applied, c.state.commit))
+	// c.visibleIndex is the last entry that readers see. During a start it is still 0, so use the saved indexes.
+	committed := cmp.Or(c.visibleIndex, min(c.state.applied, c.state.commit))
 	if c.isSingleServer() {
 		committed = written // on a single server, every entry in the log is committed
 	}
-	for ; maxReads > 0 && c.readOnlyErr == nil && c.catalog.Next() <= written; maxReads-- {
-		entries, lease, err := c.log.ReadEntries(nil, c.catalog.Next(), written, loadBytes)
+	for ; maxReads > 0 && c.readOnlyErr == nil && c.catalog.NextIndex() <= written; maxReads-- {
+		entries, lease, err := c.log.ReadEntries(nil, c.catalog.NextIndex(), written, loadBytes)
 		for i := range entries {
 			if e := &entries[i]; err == nil {
 				err = c.catalog.Add(e, e.Offset)
@@ -109,7 +109,7 @@ func (c *Core) loadCatalog(maxReads int) error {
 		lease.Release()
 		// A damaged entry is repaired from another node if there is one, and is otherwise skipped.
 		if damage := storage.DamageIn(err); damage != nil && !c.isSingleServer() && !c.onlyMember() {
-			if c.catalog.Next() <= c.committed() { // otherwise it cannot be repaired yet
+			if c.catalog.NextIndex() <= c.committedIndex() { // otherwise it cannot be repaired yet
 				c.Damaged(damage)
 			}
 			return nil // the next tick tries again
@@ -120,30 +120,30 @@ func (c *Core) loadCatalog(maxReads int) error {
 		}
 		c.catalog.Commit(committed) // commit as we go, because uncommitted entries take memory
 	}
-	for _, w := range c.tail.writes { // also add the entries that are still being written
+	for _, w := range c.tail.pendingWrites { // also add the entries that are still being written
 		for i := range w.entries {
-			if e := &w.entries[i]; e.Index == c.catalog.Next() {
+			if e := &w.entries[i]; e.Index == c.catalog.NextIndex() {
 				at, _ := c.tail.find(e.Index)
-				if err := c.catalog.Add(e, c.tail.entries[at].offset); err != nil {
+				if err := c.catalog.Add(e, c.tail.entries[at].firstOffset); err != nil {
 					return err
 				}
 			}
 		}
 	}
-	c.catalog.Commit(c.visible)
+	c.catalog.Commit(c.visibleIndex)
 	return nil
 }
 
 // onlyMember reports whether the membership has only this node.
 func (c *Core) onlyMember() bool {
-	return slices.Equal(members(c.state.latest()), []PeerID{c.state.self})
+	return slices.Equal(members(c.state.latestConf()), []PeerID{c.state.self})
 }
 
 // skipDamage lets the catalog's replay continue past a damaged entry when there is no other node to repair it from. If
 // it is impossible to tell which offsets the entry used, the node becomes read-only, because an append could reuse
 // them.
 func (c *Core) skipDamage() {
-	next := c.catalog.Next()
+	next := c.catalog.NextIndex()
 	// An entry with batches begins with a table of their partitions and offsets, and the catalog needs only that.
 	// ReadHeaders returns it as Body. For a damaged metadata entry, which may have changed topics, ReadHeaders fails.
 	headers, err := c.log.ReadHeaders(nil, next, next, 0)
@@ -163,54 +163,54 @@ func (c *Core) skipDamage() {
 // catalogIsCurrent reports whether this leader's metadata is current enough to validate new appends: the catalog has
 // seen every entry in the log, and has applied those of earlier leaders.
 func (c *Core) catalogIsCurrent() bool {
-	if c.catalog.Next() <= c.tail.last.Index {
+	if c.catalog.NextIndex() <= c.tail.last.Index {
 		return false // loadCatalog has not caught up yet
 	}
 	if c.solo == nil && (c.role != raft.StateLeader || c.term != c.rawNode.BasicStatus().GetTerm()) {
 		return false // processReady has not recorded this node as the leader of the current term
 	}
-	if !c.leadership.settled {
+	if !c.leadership.appliedOwnTerm {
 		// Earlier leaders' entries are applied once an entry of this term is committed. The result is cached.
-		p, err := c.tail.positionAfter(c.visible)
-		c.leadership.settled = c.catalog.Reader().Complete() && (c.solo != nil || err == nil && p.Term == c.term)
+		p, err := c.tail.positionAfter(c.visibleIndex)
+		c.leadership.appliedOwnTerm = c.catalog.Reader().FullyLoaded() && (c.solo != nil || err == nil && p.Term == c.term)
 	}
-	return c.leadership.settled
+	return c.leadership.appliedOwnTerm
 }
 
 // encodeChanges validates a request to create, delete or alter topics, and returns the data of its raft entry. It
 // returns nil if all changes are refused. It also returns nil, and queues the request, while another such entry is in
 // flight.
 func (c *Core) encodeChanges(a *Append) []byte {
-	if c.changes.inFlight {
-		c.appends.changes = append(c.appends.changes, a)
+	if c.topicChanges.inFlight {
+		c.appends.queuedChanges = append(c.appends.queuedChanges, a)
 		return nil
 	}
 	if !c.flushProposed(a) { // proposed batches may be for a partition that is about to be deleted
 		return nil
 	}
-	for i := range a.changes {
-		a.changes[i].LogEnd = c.tail.last.Offset
+	for i := range a.topicChanges {
+		a.topicChanges[i].LogEnd = c.tail.last.Offset
 	}
-	body, errs := c.catalog.Change(a.changes)
+	body, errs := c.catalog.Change(a.topicChanges)
 	a.ChangeErrors = errs
 	if body == nil {
 		c.refuse(refusal{append: a})
 		return nil
 	}
-	c.changes.inFlight = true
+	c.topicChanges.inFlight = true
 	return controlData(body)
 }
 
-// continueChanges proposes the next queued change of topics once the previous one is committed and applied. Only one
-// may be in flight, because each is validated against the applied metadata. Changes also wait while the node saves a
-// new format level.
-func (c *Core) continueChanges() {
-	if c.changes.index > 0 && c.changes.index <= c.visible {
-		c.changes.inFlight, c.changes.index = false, 0
+// proposeNextTopicChange proposes the next queued change of topics once the previous one is committed and applied. Only
+// one may be in flight, because each is validated against the applied metadata. Changes also wait while the node saves
+// a new format level.
+func (c *Core) proposeNextTopicChange() {
+	if c.topicChanges.index > 0 && c.topicChanges.index <= c.visibleIndex {
+		c.topicChanges.inFlight, c.topicChanges.index = false, 0
 	}
-	for !c.changes.inFlight && !c.changes.savingLevel && len(c.appends.changes) > 0 {
-		a := c.appends.changes[0]
-		c.appends.changes = slices.Delete(c.appends.changes, 0, 1)
+	for !c.topicChanges.inFlight && !c.topicChanges.savingLevel && len(c.appends.queuedChanges) > 0 {
+		a := c.appends.queuedChanges[0]
+		c.appends.queuedChanges = slices.Delete(c.appends.queuedChanges, 0, 1)
 		c.propose(a)
 	}
 }
@@ -219,9 +219,9 @@ func (c *Core) continueChanges() {
 // progress. It is called when the entries in flight may never be committed, for example after a loss of leadership.
 func (c *Core) abandonProposals() {
 	c.catalog.ForgetReserved()
-	c.changes.inFlight, c.changes.index = false, 0
-	// Clearing settled makes the next append check again that the metadata is up to date.
-	c.checkpoint.running, c.leadership.settled = false, false
+	c.topicChanges.inFlight, c.topicChanges.index = false, 0
+	// Clearing appliedOwnTerm makes the next append check again that the metadata is up to date.
+	c.checkpoint.running, c.leadership.appliedOwnTerm = false, false
 }
 
 // tickCheckpoint lets the leader append a checkpoint, which is a snapshot of the catalog (the cluster's metadata). It
@@ -232,11 +232,12 @@ func (c *Core) abandonProposals() {
 //   - A node wants to compact or remove some of these entries.
 func (c *Core) tickCheckpoint() {
 	s := &c.checkpoint
-	size, grown := int64(c.catalog.Size()), c.catalog.BytesSinceCheckpoint()
-	// Some node wants to clean up to index wanted. NewestKeep is the index at which the newest checkpoint begins.
-	wanted := c.wantedIndex()
+	size, grown := int64(c.catalog.CheckpointBytes()), c.catalog.BytesSinceCheckpoint()
+	// Some node wants to clean up to index wanted. LatestKeepFromIndex is the index at which the newest checkpoint
+	// begins.
+	wanted := c.requestedCleanIndex()
 	grownEnough := grown >= max(int64(c.cfg.CheckpointBytes), checkpointFactor*size)
-	due := s.running || grownEnough || c.repairNeedsCheckpoint() || wanted > 0 && wanted >= c.catalog.NewestKeep()
+	due := s.running || grownEnough || c.repairNeedsCheckpoint() || wanted > 0 && wanted >= c.catalog.LatestKeepFromIndex()
 	if !due || !c.catalogIsCurrent() {
 		return
 	}
@@ -255,39 +256,41 @@ func (c *Core) tickCheckpoint() {
 			return
 		}
 	}
-	c.propose(c.newOwnEntry(body))
+	c.propose(c.newInternalEntry(body))
 }
 
 // repairNeedsCheckpoint reports whether a member's repair is waiting for the leader to append a new checkpoint (a
 // snapshot of the metadata). The entries from the newest checkpoint on (catalog.Keep) are needed to rebuild the
 // metadata, so a damaged segment can be replaced only if it ends before them.
 func (c *Core) repairNeedsCheckpoint() bool {
-	segmentEnd := c.awaitedByRepairs()
-	allVisible := c.visible == c.tail.last.Index // otherwise a newer checkpoint may be in flight
-	return segmentEnd > 0 && segmentEnd >= c.catalog.Keep() && allVisible
+	segmentEnd := c.damagedSegmentEnd()
+	allVisible := c.visibleIndex == c.tail.last.Index // otherwise a newer checkpoint may be in flight
+	return segmentEnd > 0 && segmentEnd >= c.catalog.KeepFromIndex() && allVisible
 }
 
 // abortCheckpoint is called for an append that could not be proposed. If the core itself has made the append, it may be
 // one part of a checkpoint (a snapshot of the metadata). A checkpoint with a missing part is useless, so the next tick
 // must start it over.
 func (c *Core) abortCheckpoint(a *Append) {
-	if a.kind == appendOwn {
+	if a.kind == appendInternal {
 		c.checkpoint.running = false
 	}
 }
 
-// keepFrom returns the first index that the log must keep so that the metadata can be rebuilt after a crash. That is
-// where the newest durable checkpoint (a snapshot of the metadata) begins. It also updates its record of that index.
-func (c *Core) keepFrom() uint64 {
+// durableCheckpointIndex returns the first index that the log must keep so that the metadata can be rebuilt after a
+// crash. That is where the newest durable checkpoint (a snapshot of the metadata) begins. It also updates its record of
+// that index.
+func (c *Core) durableCheckpointIndex() uint64 {
 	s := &c.checkpoint
-	// A checkpoint reaches s.keep in two steps. First it is committed, and waits in s.next. It is durable once the log
-	// is synced up to s.end, the commit index of that moment. s.next == s.keep means that no checkpoint is waiting.
-	if s.next == s.keep || c.closing {
-		s.next, s.end = c.catalog.Keep(), c.visible
+	// A checkpoint reaches s.durableStart in two steps. First it is committed, and waits in s.pendingStart. It is
+	// durable once the log is synced up to s.pendingEnd, the commit index of that moment. s.pendingStart ==
+	// s.durableStart means that no checkpoint is waiting.
+	if s.pendingStart == s.durableStart || c.closing {
+		s.pendingStart, s.pendingEnd = c.catalog.KeepFromIndex(), c.visibleIndex
 	}
 	// When closing, the checkpoint counts as durable, because a clean stop syncs the log before it saves the state.
-	if s.keep == 0 || c.closing || s.end <= c.log.DurableIndex() {
-		s.keep = s.next
+	if s.durableStart == 0 || c.closing || s.pendingEnd <= c.log.DurableIndex() {
+		s.durableStart = s.pendingStart
 	}
-	return s.keep
+	return s.durableStart
 }

@@ -81,10 +81,11 @@ func TestPartitionsHaveOwnOffsets(t *testing.T) {
 	require.NoError(t, led.do(to(2)).Err)
 	a := led.do(to(0, 1, 2))
 	require.NoError(t, a.Err)
-	require.Equal(t, []uint64{1, 0, 1}, []uint64{a.Batches[0].First, a.Batches[1].First, a.Batches[2].First})
+	require.Equal(t, []uint64{1, 0, 1},
+		[]uint64{a.Batches[0].BaseOffset, a.Batches[1].BaseOffset, a.Batches[2].BaseOffset})
 
 	a = to(0, 1)
-	a.Batches[1].Conditional, a.Batches[1].EndOffset = true, 2
+	a.Batches[1].Conditional, a.Batches[1].ExpectedEnd = true, 2
 	require.ErrorIs(t, led.do(a).Err, storage.ErrNotAtEnd)
 	require.ErrorIs(t, led.do(to(0, 3)).Err, catalog.ErrUnknown)
 	require.ErrorIs(t, led.do(to(1, 1)).Err, batch.ErrMalformed, "each partition can have one batch")
@@ -179,7 +180,7 @@ func TestProducersHaveSequencesByPartition(t *testing.T) {
 	for range 2 {
 		a := led.do(produced(0, 1, 2))
 		require.NoError(t, a.Err)
-		require.Zero(t, a.Batches[0].First+a.Batches[1].First)
+		require.Zero(t, a.Batches[0].BaseOffset+a.Batches[1].BaseOffset)
 	}
 	require.NoError(t, led.do(produced(0, 0)).Err)
 	require.NoError(t, led.do(produced(1, 1)).Err)
@@ -204,7 +205,7 @@ func TestCheckpointsReplaceTheBeginning(t *testing.T) {
 		require.NoError(t, led.do(to(1, 3)).Err)
 		s.tick(nil, 1)
 		for _, n := range s.nodes {
-			require.NoError(t, n.log.TruncatePrefix(n.log.State().Keep))
+			require.NoError(t, n.log.TruncatePrefix(n.log.State().KeepFromIndex))
 		}
 	}
 	ends := []uint64{led.end(0), led.end(1), led.end(2), led.end(3)}
@@ -218,7 +219,7 @@ func TestCheckpointsReplaceTheBeginning(t *testing.T) {
 	}
 	s.tick(nil, 100)
 	for _, n := range s.nodes {
-		require.True(t, n.core.Catalog().Complete())
+		require.True(t, n.core.Catalog().FullyLoaded())
 		require.Equal(t, ends, []uint64{n.end(0), n.end(1), n.end(2), n.end(3)})
 		topic, found := n.core.Catalog().Lookup("b")
 		require.True(t, found)
@@ -259,7 +260,7 @@ func TestSoloNodeWithDamagedTopics(t *testing.T) {
 		b1, body1 := one(1, string(make([]byte, 1000)))
 		large := core.NewAppend([]core.Batch{b0, b1}, body0, body1)
 		require.NoError(t, n.do(&large).Err)
-		for len(n.log.Starts()) < 3 { // Open does not check sealed segments
+		for len(n.log.SegmentStarts()) < 3 { // Open does not check sealed segments
 			require.NoError(t, n.do(to(0, 1)).Err)
 		}
 		end := n.end(1)
@@ -273,7 +274,7 @@ func TestSoloNodeWithDamagedTopics(t *testing.T) {
 			continue
 		}
 		require.NoError(t, a.Err)
-		require.Equal(t, []uint64{end, end}, []uint64{a.Batches[0].First, a.Batches[1].First})
+		require.Equal(t, []uint64{end, end}, []uint64{a.Batches[0].BaseOffset, a.Batches[1].BaseOffset})
 	}
 }
 
@@ -296,7 +297,7 @@ func TestControlEntriesFitIntoFrames(t *testing.T) {
 	for i := range starts {
 		starts[i] = catalog.Start{Partition: math.MaxUint32 - 1 - uint32(i), Offset: math.MaxUint64}
 	}
-	require.ErrorIs(t, led.do(core.NewControl(catalog.MoveStarts(0, starts...))).Err, storage.ErrTooLarge)
+	require.ErrorIs(t, led.do(core.NewControl(catalog.AdvanceLogStarts(0, starts...))).Err, storage.ErrTooLarge)
 	require.LessOrEqual(t, len(catalog.EncodeStarts(starts[1:])), storage.MaxEntryBytes)
 	require.NoError(t, led.do(to(0)).Err)
 }

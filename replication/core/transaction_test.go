@@ -106,7 +106,7 @@ func TestMarkerNeedsItsRecords(t *testing.T) {
 	p.begin([]byte("output"))
 	a := entryOf(batch.Append(nil, []batch.Record{{Key: []byte("offset")}}, 1), p.marker(catalog.Commit))
 	for i := range a.Batches {
-		a.Batches[i].Conditional, a.Batches[i].EndOffset = true, uint64(i)
+		a.Batches[i].Conditional, a.Batches[i].ExpectedEnd = true, uint64(i)
 	}
 	require.ErrorIs(t, p.led.do(a).Batches[1].Err, storage.ErrNotAtEnd)
 	require.Empty(t, p.led.committed())
@@ -174,7 +174,7 @@ func TestOutdatedNodeStartsEmpty(t *testing.T) {
 	former := p.away.core.Status().Self
 	p.intercept = func(m *core.Message) bool {
 		if m.Kind == core.KindReport && m.Peer == former {
-			m.Report.Purged = m.Report.Last
+			m.Report.AbortsPurgedUpTo = m.Report.LastIndex
 		}
 		return false
 	}
@@ -190,10 +190,11 @@ func TestOutdatedLearnerGetsNoVote(t *testing.T) {
 	p.put(1, "kept", []byte("v"))
 	p.begin([]byte("aborted"))
 	p.end(catalog.Abort)
-	p.until(func() bool { return p.led.core.Catalog().Watermarks().Forgotten > 0 }, func() { p.cleanAll(p.nodes) })
+	p.until(func() bool { return p.led.core.Catalog().Watermarks().AbortsForgottenUpTo > 0 },
+		func() { p.cleanAll(p.nodes) })
 	p.intercept = func(m *core.Message) bool {
 		if m.Kind == core.KindReport && m.From == p.away.id {
-			m.Report.Purged = 0
+			m.Report.AbortsPurgedUpTo = 0
 		}
 		return false
 	}
@@ -239,19 +240,19 @@ func TestOutdatedSingleServerRefusesToStart(t *testing.T) {
 	p.begin([]byte("aborted"))
 	p.end(catalog.Abort)
 	beforePurge := n.log.State()
-	p.until(func() bool { return p.limits().Forgotten > 0 }, func() { p.cleanAll(p.nodes) })
+	p.until(func() bool { return p.limits().AbortsForgottenUpTo > 0 }, func() { p.cleanAll(p.nodes) })
 	n.stop()
 	for _, c := range []struct{ unsynced, shared bool }{{}, {unsynced: true}, {shared: true}} {
 		log, err := storage.Open("log", storage.Options{FS: n.disk, ManualCommit: true})
 		require.NoError(t, err)
-		beforePurge.Shared = c.shared
+		beforePurge.Replicated = c.shared
 		require.NoError(t, log.SetState(beforePurge))
 		assert.ErrorIs(t, startAlone(log, c.unsynced), core.ErrStateOutdated, "%+v", c)
 	}
 
 	src, err := rebuild.Open(t.Context(), "log", rebuild.Options{FS: n.disk, Salvage: true})
 	require.NoError(t, err)
-	require.True(t, src.Mixed)
+	require.True(t, src.InconsistentFiles)
 	_, err = src.Replace(t.Context(), "log", "log/old/damaged")
 	require.NoError(t, err)
 	n.boot()

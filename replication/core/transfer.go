@@ -11,11 +11,11 @@ import (
 // leaderTransfer is what a leader remembers in order to hand its leadership over.
 type leaderTransfer struct {
 	to        PeerID // 0: no transfer is in progress
-	startedAt uint64 // tick
+	startTick uint64 // tick
 
-	// A follower had the entry followerIndex on its disk at the tick followerIndexAt. If the leader's own disk takes
+	// A follower had the entry sampledIndex on its disk at the tick sampleTick. If the leader's own disk takes
 	// much longer to write that entry, the leader hands over.
-	followerIndex, followerIndexAt uint64
+	sampledIndex, sampleTick uint64
 }
 
 // successor returns the best node to transfer the leadership to: the in-sync follower with the most entries, or 0 if no
@@ -58,31 +58,31 @@ func (c *Core) Transfer(n NodeID) (NodeID, error) {
 		}
 		return 0, fmt.Errorf("transfer leadership: %s, or elections are static", reason)
 	}
-	c.startTransfer(to)
+	c.startLeaderTransfer(to)
 	return to.Node(), nil
 }
 
-// startTransfer begins a transfer of leadership. raft refuses appends until the transfer ends.
-func (c *Core) startTransfer(to PeerID) {
-	if to == c.transfer.to {
+// startLeaderTransfer begins a transfer of leadership. raft refuses appends until the transfer ends.
+func (c *Core) startLeaderTransfer(to PeerID) {
+	if to == c.leaderTransfer.to {
 		return
 	}
-	c.transfer.to = to
-	c.transfer.startedAt = c.ticks
+	c.leaderTransfer.to = to
+	c.leaderTransfer.startTick = c.ticks
 	c.rawNode.TransferLeader(uint64(to))
 }
 
-// continueTransfer gives a slow successor more time to take over the leadership. raft gives up a transfer after one
+// renewLeaderTransfer gives a slow successor more time to take over the leadership. raft gives up a transfer after one
 // election timeout, and accepts appends again. A successor that is still saving its vote would miss these appends, so
 // it would depose this leader and then lose the election. The transfer is therefore renewed for a few more timeouts.
-func (c *Core) continueTransfer() {
-	t := &c.transfer
+func (c *Core) renewLeaderTransfer() {
+	t := &c.leaderTransfer
 	if t.to == 0 || c.rawNode.BasicStatus().LeadTransferee != 0 {
 		return
 	}
-	// heardAt is the tick of the last message plus 1.
-	hasResponded := c.membership.peer(t.to).heardAt > t.startedAt+1
-	inTime := c.ticks-t.startedAt < c.slowStepTicks()
+	// lastHeardTick is the tick of the last message plus 1.
+	hasResponded := c.membership.peer(t.to).lastHeardTick > t.startTick+1
+	inTime := c.ticks-t.startTick < c.slowStepTicks()
 	if hasResponded && inTime && slices.Contains(c.inSync(), t.to) {
 		c.rawNode.TransferLeader(uint64(t.to))
 		return
@@ -101,16 +101,16 @@ func (c *Core) transferIfStalled() {
 		return
 	}
 	if to := c.successor(); to != 0 {
-		c.startTransfer(to)
+		c.startLeaderTransfer(to)
 	}
 }
 
-// maxDiskLag is the number of election timeouts by which a leader's disk may be behind that of a follower.
-const maxDiskLag = 2
+// maxDiskLagTimeouts is the number of election timeouts by which a leader's disk may be behind that of a follower.
+const maxDiskLagTimeouts = 2
 
 // diskLags reports whether this leader's disk is stuck: it has still not written an entry that a follower had written
-// maxDiskLag election timeouts ago. The duration of a write alone says nothing, because all disks may be equally slow.
-// diskLags must be called at each tick.
+// maxDiskLagTimeouts election timeouts ago. The duration of a write alone says nothing, because all disks may be
+// equally slow. diskLags must be called at each tick.
 func (c *Core) diskLags() bool {
 	var own, furthest uint64
 	c.rawNode.WithProgress(func(id uint64, typ raft.ProgressType, pr tracker.Progress) {
@@ -120,11 +120,11 @@ func (c *Core) diskLags() bool {
 			furthest = max(furthest, pr.Match)
 		}
 	})
-	t := &c.transfer
-	if own >= t.followerIndex {
+	t := &c.leaderTransfer
+	if own >= t.sampledIndex {
 		// The leader has reached the previous sample, so take a new one and restart the timer.
-		t.followerIndex = furthest
-		t.followerIndexAt = c.ticks
+		t.sampledIndex = furthest
+		t.sampleTick = c.ticks
 	}
-	return c.ticks-t.followerIndexAt >= uint64(maxDiskLag*c.cfg.ElectionTicks)
+	return c.ticks-t.sampleTick >= uint64(maxDiskLagTimeouts*c.cfg.ElectionTicks)
 }

@@ -17,42 +17,42 @@ import (
 //
 // A Write must not be used concurrently. It may be used by another goroutine than the core.
 type Write struct {
-	reset      *storage.Position // if not nil, the log is emptied, and restarts at this position
-	truncate   bool              // the log is truncated before the first of the new entries
-	ordered    bool              // begins only when all earlier writes are finished
-	entries    []storage.Entry
-	state      *storage.State  // nil: unchanged
-	savesVote  bool            // the state has a new term or vote
-	clean      bool            // the state records a clean stop
-	watermarks watermark.State // the cleaning progress that the state records
+	resetTo         *storage.Position // if not nil, the log is emptied, and restarts at this position
+	truncate        bool              // the log is truncated before the first of the new entries
+	waitsForEarlier bool              // begins only when all earlier writes are finished
+	entries         []storage.Entry
+	state           *storage.State  // nil: unchanged
+	savesVote       bool            // the state has a new term or vote
+	cleanShutdown   bool            // the state records a clean stop
+	watermarks      watermark.State // the cleaning progress that the state records
 
 	solo      bool          // the node leads without raft: see MayFail
 	responses []*pb.Message // raft's responses, which the core delivers when the write is durable
-	then      func()        // called when the write is durable; may be nil
+	onDurable func()        // called when the write is durable; may be nil
 
-	pending storage.Pending
-	issued  uint64 // tick
-	size    int    // see Bytes
+	pending    storage.Pending
+	issuedTick uint64 // tick
+	size       int    // see Bytes
 }
 
 // Exclusive reports whether the write must wait for all earlier writes, because it removes entries or depends on them.
-func (w *Write) Exclusive() bool { return w.Truncates() || w.ordered }
+func (w *Write) Exclusive() bool { return w.Truncates() || w.waitsForEarlier }
 
 // Truncates reports whether the write removes entries.
-func (w *Write) Truncates() bool { return w.truncate || w.reset != nil }
+func (w *Write) Truncates() bool { return w.truncate || w.resetTo != nil }
 
 // Entries returns the entries that the write appends. They must not be changed.
 func (w *Write) Entries() []storage.Entry { return w.entries }
 
 // Changes reports whether the write changes the log or its state. Otherwise it only holds back messages until earlier
 // writes are finished.
-func (w *Write) Changes() bool { return len(w.entries) > 0 || w.state != nil || w.reset != nil }
+func (w *Write) Changes() bool { return len(w.entries) > 0 || w.state != nil || w.resetTo != nil }
 
 // Bytes returns the total length of the bodies that the write appends.
 func (w *Write) Bytes() int { return w.size }
 
-// Span returns the first and the last index that the write appends; 0 and 0 if it appends nothing.
-func (w *Write) Span() (first, last uint64) {
+// IndexRange returns the first and the last index that the write appends; 0 and 0 if it appends nothing.
+func (w *Write) IndexRange() (first, last uint64) {
 	if len(w.entries) == 0 {
 		return 0, 0
 	}
@@ -60,7 +60,7 @@ func (w *Write) Span() (first, last uint64) {
 }
 
 // Reset returns the position at which the log begins again if the write empties the log, and otherwise nil.
-func (w *Write) Reset() *storage.Position { return w.reset }
+func (w *Write) Reset() *storage.Position { return w.resetTo }
 
 // Begin starts the write: it truncates the log if necessary, and queues the new entries. It blocks only if
 // [Write.Exclusive] is true, as for a truncation. After an error, the core must be discarded, because raft cannot undo
@@ -86,7 +86,7 @@ func (w *Write) Do(log *storage.Log) error {
 			return w.appendError(err)
 		}
 	}
-	return w.save(log)
+	return w.saveStateFile(log)
 }
 
 // MayFail reports whether the core can continue if the write fails. Only a single server can continue, because it runs
@@ -95,9 +95,9 @@ func (w *Write) MayFail() bool { return w.solo }
 
 // removeEntries removes the entries that the write replaces.
 func (w *Write) removeEntries(log *storage.Log) error {
-	if w.reset != nil {
-		if err := log.Reset(*w.reset, *w.state); err != nil {
-			return fmt.Errorf("restart the log after entry %d: %w", w.reset.Index, err)
+	if w.resetTo != nil {
+		if err := log.Reset(*w.resetTo, *w.state); err != nil {
+			return fmt.Errorf("restart the log after entry %d: %w", w.resetTo.Index, err)
 		}
 	}
 	if w.truncate {
@@ -128,20 +128,20 @@ func (w *Write) Finish(log *storage.Log) error {
 			return w.appendError(err)
 		}
 	}
-	return w.save(log)
+	return w.saveStateFile(log)
 }
 
-// save writes the node's state file, if the write changes it.
-func (w *Write) save(log *storage.Log) error {
-	// Save the state only after the entries are durable. Otherwise, after a crash, the saved commit index could refer
-	// to the old entries that these entries replace.
-	if w.clean {
-		if err := log.Sync(); err != nil { // a clean stop promises that all entries are durable
+// saveStateFile is the last step of a write: it writes the node's state file (term, vote, commit index), if that has
+// changed. The write's entries must be durable by now. Otherwise, after a crash, the saved commit index could refer to
+// the old entries that they replace.
+func (w *Write) saveStateFile(log *storage.Log) error {
+	if w.cleanShutdown {
+		if err := log.Sync(); err != nil { // the state file is about to promise that all entries are durable
 			return fmt.Errorf("sync before a clean stop: %w", err)
 		}
 	}
 	// A write that empties the log has already saved the state, as a part of log.Reset.
-	if w.state != nil && w.reset == nil {
+	if w.state != nil && w.resetTo == nil {
 		if err := log.SetState(*w.state); err != nil {
 			return fmt.Errorf("save the state: %w", err)
 		}

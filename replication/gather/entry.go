@@ -31,27 +31,27 @@ type part struct {
 	previous  int // position of the part before it with the same partition, or -1
 
 	// A batch that a caller has encoded.
-	given *core.Batch
-	body  []byte
+	preEncoded *core.Batch
+	body       []byte
 
-	// If given is nil, the batch is built here from individual records, with the following fields.
-	end     uint64 // the append fails unless the partition ends at this offset; AnyEnd: no condition
-	control bool   // it is a control batch, which clients do not see
-	batch   batch.Builder
-	buffer  []byte // reused memory for the batch, which begins with free space for the entry's header
+	// If preEncoded is nil, the batch is built here from individual records, with the following fields.
+	expectedEnd uint64 // the append fails unless the partition ends at this offset; AnyEnd: no condition
+	control     bool   // it is a control batch, which clients do not see
+	batch       batch.Builder
+	buffer      []byte // reused memory for the batch, which begins with free space for the entry's header
 }
 
 // waiter is a caller that waits for the result of a log entry which it shares with other callers.
 type waiter struct {
-	// The caller's data begins in the entry's batch number part, at the record number first.
-	part, first int
-	next        Next         // when the caller will append again
-	done        Done         // the callback, if the caller has added individual records
-	shared      *core.Append // the request, if the caller has added encoded batches; its Tag is the callback
+	// The caller's data begins in the entry's batch number partIndex, at the record number firstRecord.
+	partIndex, firstRecord int
+	next                   Next         // when the caller will append again
+	done                   Done         // the callback, if the caller has added individual records
+	request                *core.Append // the request, if the caller has added encoded batches; its Tag is the callback
 }
 
-// entries recycles entry structs together with their buffers.
-var entries = sync.Pool{New: func() any { return &entry{lastParts: map[uint32]int{}} }}
+// entryPool recycles entry structs together with their buffers.
+var entryPool = sync.Pool{New: func() any { return &entry{lastParts: map[uint32]int{}} }}
 
 // release returns an entry to the pool, after all its callers have received their results.
 func (e *entry) release() {
@@ -75,7 +75,7 @@ func (e *entry) release() {
 		batches:   e.batches[:0],
 		waiters:   e.waiters[:0],
 	}
-	entries.Put(e)
+	entryPool.Put(e)
 }
 
 // lastPart returns the index in e.parts of the entry's last batch for a partition, or -1 if it has none.
@@ -109,9 +109,9 @@ func (e *entry) addPart(partition uint32) *part {
 // partFor returns the index in e.parts of the batch to which further records of a partition must be added, and starts a
 // batch if necessary. size is the expected size of a new batch, in bytes.
 func (e *entry) partFor(partition uint32, control bool, size int) int {
-	// Extend the partition's last batch, unless it arrived already encoded (given). Control records and ordinary
+	// Extend the partition's last batch, unless it arrived already encoded. Control records and ordinary
 	// records cannot share a batch.
-	if at := e.lastPart(partition); at >= 0 && e.parts[at].given == nil && e.parts[at].control == control {
+	if at := e.lastPart(partition); at >= 0 && e.parts[at].preEncoded == nil && e.parts[at].control == control {
 		return at
 	}
 	p := e.addPart(partition)
@@ -137,9 +137,9 @@ func (e *entry) continues(partition uint32, expectedEnd uint64) bool {
 		return true
 	}
 	p := &e.parts[at]
-	// A batch that a caller has encoded (given) is never extended, so the records would get their own batch. Any other
-	// batch begins at p.end, the end offset that its first append has required.
-	return p.given != nil || expectedEnd == AnyEnd || p.end+uint64(p.batch.Count()) == expectedEnd
+	// A batch that a caller has encoded is never extended, so the records would get their own batch. Any other
+	// batch begins at p.expectedEnd, the end offset that its first append has required.
+	return p.preEncoded != nil || expectedEnd == AnyEnd || p.expectedEnd+uint64(p.batch.Count()) == expectedEnd
 }
 
 // accepts reports whether the batches of a valid append can join this entry: they must fit, and none may have the same
@@ -148,11 +148,11 @@ func (e *entry) accepts(a *core.Append) bool {
 	records := 0
 	for i := range a.Batches {
 		b := &a.Batches[i]
-		records += int(b.Count())
-		// Walk back through the entry's batches of this partition. Only those that a caller has encoded (given) can
+		records += int(b.OffsetCount())
+		// Walk back through the entry's batches of this partition. Only those that a caller has encoded can
 		// have a producer.
 		for at := e.lastPart(b.Partition); at >= 0; at = e.parts[at].previous {
-			if given := e.parts[at].given; given != nil && b.SharesSequence(given) {
+			if given := e.parts[at].preEncoded; given != nil && b.SharesSequence(given) {
 				return false
 			}
 		}
@@ -163,19 +163,19 @@ func (e *entry) accepts(a *core.Append) bool {
 // encode fills in e.append with the encoded batches, once the entry accepts no more records.
 func (e *entry) encode(codec batch.Codec, topics *catalog.Reader) {
 	e.append.Independent = true
-	if p := &e.parts[0]; len(e.parts) == 1 && p.given == nil {
+	if p := &e.parts[0]; len(e.parts) == 1 && p.preEncoded == nil {
 		// The only batch was built here, with free space for the entry's header before it, so it needs no copy.
 		data, b := p.encode(codec, topics)
 		e.batches = append(e.batches, b)
 		e.append.Data, e.append.Batches = data, e.batches
 		return
 	}
-	// Concatenate the batches after free space for the header. Callers have already encoded the "given" ones.
+	// Concatenate the batches after free space for the header.
 	e.joined = append(e.joined[:0], make([]byte, core.Headroom(len(e.parts)))...)
 	for i := range e.parts {
 		p := &e.parts[i]
-		if p.given != nil {
-			e.joined, e.batches = append(e.joined, p.body...), append(e.batches, *p.given)
+		if p.preEncoded != nil {
+			e.joined, e.batches = append(e.joined, p.body...), append(e.batches, *p.preEncoded)
 			continue
 		}
 		data, b := p.encode(codec, topics)
@@ -206,32 +206,34 @@ func (p *part) encode(codec batch.Codec, topics *catalog.Reader) (data []byte, b
 		Partition:   p.partition,
 		Length:      len(body),
 		Checksum:    batch.Checksum(body),
-		Conditional: p.end != AnyEnd,
-		EndOffset:   p.end,
+		Conditional: p.expectedEnd != AnyEnd,
+		ExpectedEnd: p.expectedEnd,
 	}
 }
 
 // streams reports whether the caller w may append more records without waiting for this entry's result. It is always
 // false if w has appended a control batch, such as the start of a transaction. The data batches that follow have their
 // own waiters, and streams is asked about those separately.
-func (e *entry) streams(w waiter) bool { return w.next != NextWhenDone && !e.parts[w.part].control }
+func (e *entry) streams(w waiter) bool {
+	return w.next != NextWhenDone && !e.parts[w.partIndex].control
+}
 
 // respond reports the result to one of the callers whose appends were combined into one log entry. whole has the result
-// of that entry, in which this caller's batches begin at w.part.
+// of that entry, in which this caller's batches begin at w.partIndex.
 func (w *waiter) respond(whole *core.Append) {
-	batches, a := whole.Batches[w.part:], w.shared
+	batches, a := whole.Batches[w.partIndex:], w.request
 	if planted.Bug("offset of the shared batch") { // a deliberate bug, only in test builds
-		w.first = 0
+		w.firstRecord = 0
 	}
 	if a == nil {
-		// The caller has added individual records, which begin at record w.first of the batch.
-		w.done(batches[0].First+uint64(w.first), whole.Leader, cmp.Or(whole.Err, batches[0].Err))
+		// The caller has added individual records, which begin at record w.firstRecord of the batch.
+		w.done(batches[0].BaseOffset+uint64(w.firstRecord), whole.Leader, cmp.Or(whole.Err, batches[0].Err))
 		return
 	}
 	// The caller has added encoded batches. Copy the results to its request, whose Tag is the callback.
 	for i := range a.Batches {
 		b := &a.Batches[i]
-		b.First, b.Duplicate, b.Err = batches[i].First, batches[i].Duplicate, batches[i].Err
+		b.BaseOffset, b.Duplicate, b.Err = batches[i].BaseOffset, batches[i].Duplicate, batches[i].Err
 	}
 	a.Err, a.Index, a.Term, a.Copies, a.Leader = whole.Err, whole.Index, whole.Term, whole.Copies, whole.Leader
 	a.Tag.(func(*core.Append))(a)

@@ -6,13 +6,13 @@
 // A caller is expected if it has just received a result or has more records at hand, because it will probably append
 // again at once. These rules decide when the open entry is sealed:
 //
-//   - One gathered entry is in flight at a time, except for entries of largeEntry bytes or more. Large entries wait for
-//     expected callers only in a cluster, where having fewer entries matters more than the disk's idle time.
+//   - One gathered entry is in flight at a time, except for entries of largeEntryBytes bytes or more. Large entries
+//     wait for expected callers only in a cluster, where having fewer entries matters more than the disk's idle time.
 //   - The next entry waits until the expected callers have appended, for maxCallerWait at most.
-//   - An entry waits for maxGather at most, so that records which just miss an entry do not wait for two round trips.
+//   - An entry waits for maxLinger at most, so that records which just miss an entry do not wait for two round trips.
 //   - If writes do not wait for the disk, a quarter of the expected callers is enough.
-//   - A single server does not wait for more than enoughSolo callers, so that its disk writes their records while the
-//     others receive their results. A caller with more records at hand does not count.
+//   - A single server does not wait for more than enoughSoloCallers callers, so that its disk writes their records
+//     while the others receive their results. A caller with more records at hand does not count.
 package gather
 
 import (
@@ -31,14 +31,14 @@ const (
 	// maxGatheredRecords and maxGatheredBytes bound an entry with records of several calls.
 	maxGatheredRecords = 4096
 	maxGatheredBytes   = 256 << 10
-	// largeEntry is the size in bytes from which an entry does not wait for the previous one to complete.
-	largeEntry = 32 << 10
+	// largeEntryBytes is the size in bytes from which an entry does not wait for the previous one to complete.
+	largeEntryBytes = 32 << 10
 	// maxCallerWait is how long an entry waits for callers that are expected to append again.
 	maxCallerWait = time.Millisecond
-	// maxGather is the longest time for which an entry collects records.
-	maxGather = time.Millisecond
-	// enoughSolo is the number of callers in an entry at which a single server stops waiting for more.
-	enoughSolo = 32
+	// maxLinger is the longest time for which an entry collects records.
+	maxLinger = time.Millisecond
+	// enoughSoloCallers is the number of callers in an entry at which a single server stops waiting for more.
+	enoughSoloCallers = 32
 	// minPartBytes is the size of the smallest buffer for a batch.
 	minPartBytes = 256
 	// maxPooledBytes is the size above which an entry's buffers are not reused.
@@ -46,7 +46,7 @@ const (
 )
 
 const (
-	// AnyEnd, as [Records.End], appends the records wherever the partition ends.
+	// AnyEnd, as [Records.ExpectedEnd], appends the records wherever the partition ends.
 	AnyEnd = math.MaxUint64
 	// AnyTerm, as the term of an append, lets the append succeed in any raft term.
 	AnyTerm = math.MaxUint64
@@ -73,10 +73,10 @@ const (
 type Done func(first uint64, leader core.NodeID, err error)
 
 // Records is a request to append records to one partition atomically, on condition that the partition ends at offset
-// End.
+// ExpectedEnd.
 type Records struct {
-	Partition uint32
-	End       uint64 // or AnyEnd
+	Partition   uint32
+	ExpectedEnd uint64 // or AnyEnd
 	// The Control records follow the Ordinary ones, in a control batch. They are accepted even on a full disk, so their
 	// writer must limit them.
 	Ordinary, Control []storage.Record
@@ -95,7 +95,7 @@ func (r *Records) Check() (size int, err error) {
 // passes the result of [Queue.Take] to [Propose], and each completed append to [Queue.Completed] and then to [Respond].
 //
 // The queue has no size limit, so callers must limit their appends in flight. The zero value is an empty queue. Except
-// for Incomplete, its methods must not be called concurrently.
+// for PendingEntries, its methods must not be called concurrently.
 type Queue struct {
 	// Unsynced says that writes do not wait for the disk, and Solo that the node leads without raft.
 	Unsynced, Solo bool
@@ -105,11 +105,11 @@ type Queue struct {
 	open     *entry         // accepts more records; may be nil
 	openedAt time.Time      // when open got its first record
 
-	incomplete atomic.Int64 // number of sealed entries that have no result yet
-	inFlight   int          // like incomplete, but without the ready-made entries that callers passed to AddEntry
-	expected   int          // number of callers that will probably append again at once; open waits briefly for them
-	countedAt  time.Time    // when expected was last increased
-	size       int          // size of recent entries, at most maxGatheredBytes, to allocate the next one
+	pendingEntries   atomic.Int64 // number of sealed entries that have no result yet
+	inFlight         int          // like pendingEntries, but without the ready-made entries that callers passed to AddEntry
+	expectedCallers  int          // number of callers that will probably append again at once; open waits briefly for them
+	expectedSince    time.Time    // when expectedCallers was last increased
+	recentEntryBytes int          // size of recent entries, at most maxGatheredBytes, to allocate the next one
 }
 
 // EnterTerm records that a new raft term has begun, so that appends tied to an earlier term are refused. It also closes
@@ -129,7 +129,7 @@ func (q *Queue) AddRecords(term uint64, r *Records, size int, next Next, done Do
 	}
 	count := len(r.Ordinary) + len(r.Control)
 	// Start a new entry if the records do not fit, or do not continue at the offset that the caller expects.
-	if e := q.open; e != nil && !(e.fits(count, size) && e.continues(r.Partition, r.End)) {
+	if e := q.open; e != nil && !(e.fits(count, size) && e.continues(r.Partition, r.ExpectedEnd)) {
 		q.Seal()
 	}
 	q.add(r, waiter{next: next, done: done}, now)
@@ -144,7 +144,7 @@ func (q *Queue) AddEntry(term uint64, a *core.Append, done func(*core.Append), n
 	}
 	q.Seal() // close the entry that is being filled, so that its records stay ahead of this append
 	a.Tag, a.Started = done, now
-	q.incomplete.Add(1)
+	q.pendingEntries.Add(1)
 	q.sealed = append(q.sealed, a)
 	return nil
 }
@@ -152,28 +152,28 @@ func (q *Queue) AddEntry(term uint64, a *core.Append, done func(*core.Append), n
 // Shareable reports whether an append may share a log entry with other appends. It must be small, its batches must not
 // need to be atomic, and it must be valid, because it would otherwise fail the whole entry.
 func Shareable(a *core.Append) bool {
-	return a.Independent && len(a.Batches) > 0 && len(a.Data) < largeEntry && a.Check() == nil
+	return a.Independent && len(a.Batches) > 0 && len(a.Data) < largeEntryBytes && a.Check() == nil
 }
 
 // Ready reports whether an entry is ready to be proposed to raft, so that [Queue.Take] would return it.
-func (q *Queue) Ready(now time.Time) bool { return len(q.sealed) > 0 || q.due(now) }
+func (q *Queue) Ready(now time.Time) bool { return len(q.sealed) > 0 || q.openEntryIsDue(now) }
 
-// Waiting returns the number of calls whose records are in the entry that is being filled.
-func (q *Queue) Waiting() int {
+// OpenEntryCalls returns the number of calls whose records are in the entry that is being filled.
+func (q *Queue) OpenEntryCalls() int {
 	if q.open == nil {
 		return 0
 	}
 	return len(q.open.waiters)
 }
 
-// Incomplete returns the number of entries that accept no more records, and have no result yet. It may be called
+// PendingEntries returns the number of entries that accept no more records, and have no result yet. It may be called
 // concurrently with all methods.
-func (q *Queue) Incomplete() int { return int(q.incomplete.Load()) }
+func (q *Queue) PendingEntries() int { return int(q.pendingEntries.Load()) }
 
 // Take removes and returns the entries that are ready to be proposed. That includes the entry being filled, if it has
 // waited long enough.
 func (q *Queue) Take(now time.Time) []*core.Append {
-	if q.due(now) {
+	if q.openEntryIsDue(now) {
 		q.Seal()
 	}
 	ready := q.sealed
@@ -192,7 +192,7 @@ func Propose(c *core.Core, appends []*core.Append, codec batch.Codec) (streams b
 			streams = streams || slices.ContainsFunc(e.waiters, e.streams)
 		} else {
 			// The append has an entry to itself, and is already encoded. If it is large, assume that more will follow.
-			streams = streams || len(a.Data) >= largeEntry
+			streams = streams || len(a.Data) >= largeEntryBytes
 		}
 		c.Append(a)
 	}
@@ -200,22 +200,22 @@ func Propose(c *core.Core, appends []*core.Append, codec batch.Codec) (streams b
 }
 
 // Completed tells the queue that an entry has its result. The callers that were waiting for it will probably append
-// again at once, so the queue counts them in q.expected, and the next entry waits briefly for them.
+// again at once, so the queue counts them in q.expectedCallers, and the next entry waits briefly for them.
 func (q *Queue) Completed(a *core.Append, now time.Time) {
-	q.incomplete.Add(-1)
+	q.pendingEntries.Add(-1)
 	e, ok := a.Tag.(*entry)
 	if !ok {
 		// The append had an entry to itself.
 		return
 	}
-	if now.Sub(q.countedAt) >= maxCallerWait {
-		q.expected = 0 // the callers that were counted earlier did not come back in time
+	if now.Sub(q.expectedSince) >= maxCallerWait {
+		q.expectedCallers = 0 // the callers that were counted earlier did not come back in time
 	}
 	q.inFlight--
-	q.countedAt = now
+	q.expectedSince = now
 	for _, w := range e.waiters {
 		if w.next == NextWhenDone {
-			q.expected++
+			q.expectedCallers++
 		}
 	}
 }
@@ -235,19 +235,20 @@ func Respond(a *core.Append) {
 	e.release()
 }
 
-// enter returns the log entry to which an arriving caller adds its records, and starts one if none is open. next says
-// when the caller will append again.
+// joinOpenEntry returns the log entry to which an arriving caller adds its records, and starts one if none is open.
+// next says when the caller will append again.
 //
-// The queue holds an entry open briefly while it expects more callers, so that they can share the entry. q.expected
-// counts them. This caller has now arrived, so the count drops by one, unless the caller will come back at once.
-func (q *Queue) enter(next Next, now time.Time) *entry {
-	q.expected = max(q.expected-1, 0)
+// The queue holds an entry open briefly while it expects more callers, so that they can share the entry.
+// q.expectedCallers counts them. This caller has now arrived, so the count drops by one, unless the caller will come
+// back at once.
+func (q *Queue) joinOpenEntry(next Next, now time.Time) *entry {
+	q.expectedCallers = max(q.expectedCallers-1, 0)
 	if q.open == nil {
-		q.open, q.openedAt = entries.Get().(*entry), now
+		q.open, q.openedAt = entryPool.Get().(*entry), now
 	}
 	if next == NextAtOnce {
-		q.expected++
-		q.countedAt = now
+		q.expectedCallers++
+		q.expectedSince = now
 	} else {
 		q.open.callers++ // counts the entry's callers that are not about to append again
 	}
@@ -256,15 +257,14 @@ func (q *Queue) enter(next Next, now time.Time) *entry {
 
 // add copies a caller's records into the log entry that is being filled, and registers w to receive the result.
 // Ordinary records and control records go into separate batches; the bool argument of addTo selects the control batch.
-// w remembers its batch in the entry (part), and its first record in that batch (first).
 func (q *Queue) add(r *Records, w waiter, now time.Time) {
-	e := q.enter(w.next, now)
+	e := q.joinOpenEntry(w.next, now)
 	if len(r.Ordinary) > 0 || len(r.Control) == 0 {
-		w.part, w.first = q.addTo(r.Partition, r.End, false, r.Ordinary, now)
+		w.partIndex, w.firstRecord = q.addTo(r.Partition, r.ExpectedEnd, false, r.Ordinary, now)
 	}
 	// The control batch succeeds or fails together with the ordinary records, so w needs only its result.
 	if len(r.Control) > 0 {
-		w.part, w.first = q.addTo(r.Partition, r.End+uint64(len(r.Ordinary)), true, r.Control, now)
+		w.partIndex, w.firstRecord = q.addTo(r.Partition, r.ExpectedEnd+uint64(len(r.Ordinary)), true, r.Control, now)
 	}
 	e.waiters = append(e.waiters, w)
 }
@@ -272,20 +272,20 @@ func (q *Queue) add(r *Records, w waiter, now time.Time) {
 // addTo copies records into their partition's batch in the entry that is being filled. It returns the index of the
 // batch in the entry, and the index of the first new record in the batch.
 func (q *Queue) addTo(
-	partition uint32, end uint64, control bool, records []storage.Record, now time.Time,
+	partition uint32, expectedEnd uint64, control bool, records []storage.Record, now time.Time,
 ) (part, first int) {
 	e, size := q.open, minPartBytes
 	if len(e.parts) == 0 {
 		// Allocate the entry's first batch as large as those of recent entries.
-		size = max(q.size, size)
+		size = max(q.recentEntryBytes, size)
 	}
 	part = e.partFor(partition, control, size)
 	b := &e.parts[part].batch
 	first = b.Count()
 	if first == 0 {
-		// A conditional append succeeds only if the partition ends at offset end. The batch takes over the condition of
-		// its first records.
-		e.parts[part].end = end
+		// A conditional append succeeds only if the partition ends at expectedEnd. The batch takes over the condition
+		// of its first records.
+		e.parts[part].expectedEnd = expectedEnd
 	}
 	before := b.Size()
 	b.Add(records, now.UnixMilli())
@@ -304,52 +304,53 @@ func (q *Queue) Share(a *core.Append, next Next, done func(*core.Append), now ti
 		q.Seal()
 	}
 	a.Tag = done
-	e := q.enter(next, now)
-	e.waiters = append(e.waiters, waiter{part: len(e.parts), next: next, shared: a})
+	e := q.joinOpenEntry(next, now)
+	e.waiters = append(e.waiters, waiter{partIndex: len(e.parts), next: next, request: a})
 	// a.Data begins with free space for the entry's header, followed by the batches. Each becomes one part of the
 	// entry.
 	rest := a.Data[core.Headroom(len(a.Batches)):]
 	for i := range a.Batches {
 		b := &a.Batches[i]
 		p := e.addPart(b.Partition)
-		p.given, p.body, rest = b, rest[:b.Length], rest[b.Length:]
-		e.records += int(b.Count())
+		p.preEncoded, p.body, rest = b, rest[:b.Length], rest[b.Length:]
+		e.records += int(b.OffsetCount())
 		e.bytes += b.Length
 	}
 }
 
-// due reports whether the entry that is being filled should stop waiting for more records, and be proposed now.
-// Normally it waits until the previous entry is complete, and until the expected callers have appended. It never waits
-// longer than maxGather.
-func (q *Queue) due(now time.Time) bool {
+// openEntryIsDue reports whether the entry that is being filled should stop waiting for more records, and be proposed
+// now. Normally it waits until the previous entry is complete, and until the expected callers have appended. It never
+// waits longer than maxLinger.
+func (q *Queue) openEntryIsDue(now time.Time) bool {
 	if q.open == nil {
 		return false
 	}
-	// q.expected counts the callers that will probably append soon, for example because they have just got a result.
-	// The entry waits for all of them, but only for maxCallerWait after the last one was counted. A single server stops
-	// at enoughSolo callers. A node that does not sync stops at a quarter: one has arrived for every three expected.
+	// q.expectedCallers counts the callers that will probably append soon, for example because they have just got a
+	// result. The entry waits for all of them, but only for maxCallerWait after the last one was counted. A single
+	// server stops at enoughSoloCallers callers. A node that does not sync stops at a quarter: one has arrived for
+	// every three expected.
 	callers := q.open.callers
-	enough := q.expected == 0 || q.Solo && callers >= enoughSolo || q.Unsynced && q.expected <= 3*callers
-	if q.inFlight == 0 && (enough || now.Sub(q.countedAt) >= maxCallerWait) {
+	enough := q.expectedCallers == 0 || q.Solo && callers >= enoughSoloCallers || q.Unsynced && q.expectedCallers <= 3*callers
+	if q.inFlight == 0 && (enough || now.Sub(q.expectedSince) >= maxCallerWait) {
 		return true
 	}
 	// A large entry need not wait until the previous one is complete.
-	if (enough || q.Solo) && q.open.bytes >= largeEntry {
+	if (enough || q.Solo) && q.open.bytes >= largeEntryBytes {
 		return true
 	}
-	return now.Sub(q.openedAt) >= maxGather
+	return now.Sub(q.openedAt) >= maxLinger
 }
 
 // Delay returns the time until the entry that is being filled must be proposed, if no append arrives or completes
 // before then. It returns 0 if there is no such entry, or if it is already due.
 func (q *Queue) Delay(now time.Time) time.Duration {
-	if q.open == nil || q.due(now) {
+	if q.open == nil || q.openEntryIsDue(now) {
 		return 0
 	}
-	at := q.openedAt.Add(maxGather)
+	at := q.openedAt.Add(maxLinger)
 	// If no other entry is in flight, this one waits only for callers that are expected to append again. That wait ends
 	// maxCallerWait after the last of them was counted, which may be sooner.
-	if late := q.countedAt.Add(maxCallerWait); q.inFlight == 0 && late.Before(at) {
+	if late := q.expectedSince.Add(maxCallerWait); q.inFlight == 0 && late.Before(at) {
 		at = late
 	}
 	return at.Sub(now)
@@ -364,10 +365,10 @@ func (q *Queue) Seal() {
 	q.open = nil
 	q.inFlight++
 	// Remember the size for allocating the next entry. The estimate rises at once, but falls by at most an eighth.
-	q.size = max(min(e.parts[0].batch.Size(), maxGatheredBytes), q.size-q.size/8) // entries of a stream differ in size
-	// Tag leads back to e when the result arrives. Until then, e counts in incomplete (all entries without a result)
-	// and in inFlight (only those that the queue has assembled).
+	q.recentEntryBytes = max(min(e.parts[0].batch.Size(), maxGatheredBytes), q.recentEntryBytes-q.recentEntryBytes/8) // entries of a stream differ in size
+	// Tag leads back to e when the result arrives. Until then, e counts in pendingEntries (all entries without a
+	// result) and in inFlight (only those that the queue has assembled).
 	e.append.Tag, e.append.Started = e, q.openedAt
-	q.incomplete.Add(1)
+	q.pendingEntries.Add(1)
 	q.sealed = append(q.sealed, &e.append)
 }

@@ -24,35 +24,41 @@ func TestDue(t *testing.T) {
 		{from: ago},
 		{from: ago, expected: 1, wait: maxCallerWait - ago},
 		{from: maxCallerWait, expected: 1000},
-		{since: maxGather - ago/2, expected: 1, wait: ago / 2},
-		{since: maxGather, expected: 1},
-		{inFlight: 1, from: long, wait: maxGather},
-		{inFlight: 1, from: long, since: ago, wait: maxGather - ago},
-		{inFlight: 1, from: long, since: maxGather},
+		{since: maxLinger - ago/2, expected: 1, wait: ago / 2},
+		{since: maxLinger, expected: 1},
+		{inFlight: 1, from: long, wait: maxLinger},
+		{inFlight: 1, from: long, since: ago, wait: maxLinger - ago},
+		{inFlight: 1, from: long, since: maxLinger},
 	} {
 		now := time.Unix(1e6, 0)
 		q := Queue{
-			open:      new(entry),
-			inFlight:  c.inFlight,
-			expected:  c.expected,
-			openedAt:  now.Add(-c.since),
-			countedAt: now.Add(-c.from),
+			open:            new(entry),
+			inFlight:        c.inFlight,
+			expectedCallers: c.expected,
+			openedAt:        now.Add(-c.since),
+			expectedSince:   now.Add(-c.from),
 		}
-		require.Equal(t, c.wait == 0, q.due(now), c)
+		require.Equal(t, c.wait == 0, q.openEntryIsDue(now), c)
 		if c.wait > 0 {
 			require.Equal(t, c.wait, q.Delay(now), c)
-			require.False(t, q.due(now.Add(c.wait-1)), c)
-			require.True(t, q.due(now.Add(c.wait)), c)
+			require.False(t, q.openEntryIsDue(now.Add(c.wait-1)), c)
+			require.True(t, q.openEntryIsDue(now.Add(c.wait)), c)
 		}
 	}
-	require.False(t, new(Queue).due(time.Now()), "there is no open entry")
+	require.False(t, new(Queue).openEntryIsDue(time.Now()), "there is no open entry")
 
 	now := time.Unix(1e6, 0)
 	for _, solo := range []bool{true, false} {
-		q := Queue{open: &entry{callers: enoughSolo - 1}, Solo: solo, expected: 1, openedAt: now, countedAt: now}
-		require.False(t, q.due(now))
+		q := Queue{
+			open:            &entry{callers: enoughSoloCallers - 1},
+			Solo:            solo,
+			expectedCallers: 1,
+			openedAt:        now,
+			expectedSince:   now,
+		}
+		require.False(t, q.openEntryIsDue(now))
 		q.open.callers++
-		require.Equal(t, solo, q.due(now))
+		require.Equal(t, solo, q.openEntryIsDue(now))
 	}
 }
 
@@ -69,12 +75,12 @@ func TestRecycledEntriesAreSmall(t *testing.T) {
 			if p == long {
 				r[0].Value = value
 			}
-			q.add(&Records{Partition: uint32(p), End: AnyEnd, Ordinary: r}, waiter{}, time.Now())
+			q.add(&Records{Partition: uint32(p), ExpectedEnd: AnyEnd, Ordinary: r}, waiter{}, time.Now())
 		}
 		q.open.encode(batch.CodecNone, catalog.New(1, catalog.DefaultPolicy).Reader())
 		q.open.release()
 	}
-	e := entries.Get().(*entry)
+	e := entryPool.Get().(*entry)
 	size := cap(e.joined)
 	for _, p := range e.parts[:cap(e.parts)] {
 		size += cap(p.buffer)
@@ -85,9 +91,9 @@ func TestRecycledEntriesAreSmall(t *testing.T) {
 // The size of recent entries predicts the size of the next one, but a single long record must not.
 func TestBufferAfterLongRecord(t *testing.T) {
 	var q Queue
-	q.add(&Records{Partition: 0, End: AnyEnd, Ordinary: []storage.Record{{Value: make([]byte, 10<<20)}}},
+	q.add(&Records{Partition: 0, ExpectedEnd: AnyEnd, Ordinary: []storage.Record{{Value: make([]byte, 10<<20)}}},
 		waiter{}, time.Now())
 	q.Seal()
-	q.add(&Records{Partition: 0, End: AnyEnd, Ordinary: []storage.Record{{}}}, waiter{}, time.Now())
+	q.add(&Records{Partition: 0, ExpectedEnd: AnyEnd, Ordinary: []storage.Record{{}}}, waiter{}, time.Now())
 	require.LessOrEqual(t, cap(q.open.parts[0].buffer), maxPooledBytes)
 }

@@ -10,8 +10,8 @@ import (
 )
 
 // A reader that alternates between many partitions may return to one only after the cache has evicted its block.
-// Downloading that block again for each batch would multiply the traffic. So the cache keeps bookmarks: the frames
-// (headers) of the batches that were read or looked up last. A bookmark tells where its batch is in the order of the
+// Downloading that block again for each batch would multiply the traffic. So the cache keeps bookmarks: the
+// headers of the batches that were read or looked up last. A bookmark tells where its batch is in the order of the
 // log, and lets the reader download just the next few batches.
 
 const (
@@ -25,26 +25,28 @@ const (
 // cachedObject holds the cached batches and batch headers of one tiered object.
 type cachedObject struct {
 	id        repository.TieredID
-	parts     []*part     // the downloaded ranges of batches
-	bytes     int         // the total size of parts
-	bookmarks []*bookmark // the cached batch headers, sorted by offset
+	parts     []*cacheEntry // the downloaded ranges of batches
+	bytes     int           // the total size of parts
+	bookmarks []*bookmark   // the cached batch headers, sorted by offset
 }
 
 // bookmark is the cached header of a tiered batch at which a reader has stopped. It outlives the batch's block in the
 // cache, so that the reader can continue with a small download.
 type bookmark struct {
-	repository.Frame
+	repository.TieredHeader
 	object     *cachedObject
 	lruElement *list.Element // in Cache.bookmarks
 }
 
-// target is a search key within a tiered object. A search can go by offset in the partition, by global offset (a
+// searchOffsets is a search key within a tiered object. A search can go by offset in the partition, by global offset (a
 // record's number across all partitions), or by both. It finds the first batch that ends after the given offsets. A
 // field that the search does not use is 0.
-type target struct{ offset, global uint64 }
+type searchOffsets struct{ offset, globalOffset uint64 }
 
 // isBefore reports whether t lies before the given end offsets of a batch or a block.
-func (t target) isBefore(end, globalEnd uint64) bool { return t.offset < end && t.global < globalEnd }
+func (t searchOffsets) isBefore(end, globalEnd uint64) bool {
+	return t.offset < end && t.globalOffset < globalEnd
+}
 
 // object returns the entry for an object, and creates it if necessary. The caller holds c.mu.
 func (c *Cache) object(id repository.TieredID) *cachedObject {
@@ -65,7 +67,7 @@ func (c *Cache) dropIfEmpty(o *cachedObject) {
 // search finds a batch in o.bookmarks, the cached batch headers of a tiered object. It returns the index of the first
 // batch that ends after t, or len(o.bookmarks) if there is none. t can give an offset in the partition, a global offset
 // (counted across all partitions), or both. An unused one is 0, and matches every batch.
-func (o *cachedObject) search(t target) int {
+func (o *cachedObject) search(t searchOffsets) int {
 	return sort.Search(len(o.bookmarks), func(i int) bool {
 		return t.isBefore(o.bookmarks[i].End(), o.bookmarks[i].GlobalEnd())
 	})
@@ -73,20 +75,20 @@ func (o *cachedObject) search(t target) int {
 
 // setBookmark caches the header of the i-th batch in p, a downloaded range of a tiered object. With this bookmark, a
 // reader can continue at that batch after p is evicted. It does nothing if p has no such header.
-func (c *Cache) setBookmark(p *part, i int) {
-	if i >= p.Frames() {
+func (c *Cache) setBookmark(p *cacheEntry, i int) {
+	if i >= p.HeaderCount() {
 		return
 	}
-	f := p.Frame(i)
+	f := p.Header(i)
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	o := c.object(p.key.object)
-	n := o.search(target{offset: f.Offset})
-	if n < len(o.bookmarks) && o.bookmarks[n].Position == f.Position {
+	n := o.search(searchOffsets{offset: f.Offset})
+	if n < len(o.bookmarks) && o.bookmarks[n].BytePos == f.BytePos {
 		c.bookmarks.MoveToFront(o.bookmarks[n].lruElement)
 		return
 	}
-	b := &bookmark{Frame: f, object: o}
+	b := &bookmark{TieredHeader: f, object: o}
 	b.lruElement = c.bookmarks.PushFront(b)
 	o.bookmarks = slices.Insert(o.bookmarks, n, b)
 	if c.bookmarks.Len()*bookmarkMemory > c.o.Bytes/bookmarkShare {
@@ -113,7 +115,7 @@ func (c *Cache) evictBookmark() {
 // bookmarkAt looks for a bookmark: the cached header of a batch in a tiered object. t gives an offset in the partition,
 // a global offset (counted across all partitions), or both. The wanted batch is the first one that ends after them.
 // c may be nil.
-func (c *Cache) bookmarkAt(object *catalog.Object, t target) (f repository.Frame, found bool) {
+func (c *Cache) bookmarkAt(object *catalog.Object, t searchOffsets) (f repository.TieredHeader, found bool) {
 	if c == nil {
 		return f, false
 	}
@@ -126,24 +128,24 @@ func (c *Cache) bookmarkAt(object *catalog.Object, t target) (f repository.Frame
 	n := o.search(t)
 	// Only some batches have bookmarks, so bookmark n may lie beyond the wanted batch. Its header says where the
 	// previous batch ends. If that is also after t, the wanted batch is an earlier one, and has no bookmark.
-	if n == len(o.bookmarks) || t.isBefore(o.bookmarks[n].PreviousEnd, o.bookmarks[n].PreviousGlobalEnd) {
+	if n == len(o.bookmarks) || t.isBefore(o.bookmarks[n].PreviousEndOffset, o.bookmarks[n].PreviousGlobalEnd) {
 		return f, false
 	}
 	c.bookmarks.MoveToFront(o.bookmarks[n].lruElement)
-	return o.bookmarks[n].Frame, true
+	return o.bookmarks[n].TieredHeader, true
 }
 
 // bookmarkAfter returns the cached header of the tiered batch that follows lastOffset. found is false if that header is
 // not cached, or if lastOffset is not the last offset of a batch.
-func (c *Cache) bookmarkAfter(object *catalog.Object, lastOffset uint64) (f repository.Frame, found bool) {
-	f, found = c.bookmarkAt(object, target{offset: lastOffset + 1})
-	return f, found && f.PreviousEnd == lastOffset+1
+func (c *Cache) bookmarkAfter(object *catalog.Object, lastOffset uint64) (f repository.TieredHeader, found bool) {
+	f, found = c.bookmarkAt(object, searchOffsets{offset: lastOffset + 1})
+	return f, found && f.PreviousEndOffset == lastOffset+1
 }
 
 // loadedPart returns the cached range of a tiered object that contains the first batch ending after the offsets in t.
 // On a cache miss, it returns nil and how many bytes of the object are cached, from which the caller sizes its
 // download.
-func (c *Cache) loadedPart(object *catalog.Object, t target) (p *part, cachedBytes int) {
+func (c *Cache) loadedPart(object *catalog.Object, t searchOffsets) (p *cacheEntry, cachedBytes int) {
 	if c == nil {
 		return nil, 0
 	}
@@ -163,19 +165,19 @@ func (c *Cache) loadedPart(object *catalog.Object, t target) (p *part, cachedByt
 
 // has reports whether p, a downloaded range of a tiered object, contains the batch that a search for t wants. That is
 // the object's first batch that ends after t.
-func (p *part) has(t target) bool {
-	first, last := p.Frame(0), p.Frame(len(p.Batches)-1)
+func (p *cacheEntry) has(t searchOffsets) bool {
+	first, last := p.Header(0), p.Header(len(p.Batches)-1)
 	// The batch before p must not end after t, and the last batch of p must. Each end is given twice, because t may
 	// hold an offset in the partition, an offset across all partitions (global), or both.
-	return !t.isBefore(first.PreviousEnd, first.PreviousGlobalEnd) && t.isBefore(last.End(), last.GlobalEnd())
+	return !t.isBefore(first.PreviousEndOffset, first.PreviousGlobalEnd) && t.isBefore(last.End(), last.GlobalEnd())
 }
 
 // search returns the index of the wanted batch in p, a downloaded part of a tiered object. t gives an offset in the
 // partition, a global offset (counted across all partitions), or both. The wanted batch is the first one that ends
 // after them. p must contain it.
-func (p *part) search(t target) int {
+func (p *cacheEntry) search(t searchOffsets) int {
 	return sort.Search(len(p.Batches), func(i int) bool {
-		f := p.Frame(i)
+		f := p.Header(i)
 		return t.isBefore(f.End(), f.GlobalEnd())
 	})
 }

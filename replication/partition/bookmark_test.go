@@ -17,7 +17,7 @@ func TestInterleavedReadsDownloadLittle(t *testing.T) {
 	const partitions = 12
 	for _, backward := range []bool{false, true} {
 		c := newCached(t, partitions, 48<<10)
-		c.interleaved, c.backward = partitions, backward
+		c.mergedPartitions, c.backward = partitions, backward
 		for round := range uint64(partitionRecords) {
 			offset := round
 			if backward {
@@ -61,7 +61,7 @@ func TestEachOverlapsSlowDownloads(t *testing.T) {
 			began := time.Now()
 			var errs [partitions]error
 			require.NoError(t, c.Each(partitions, func(r Reader, i int) error {
-				_, errs[i] = r.blockWith(&c.objects[i][0], target{offset: 100})
+				_, errs[i] = r.blockWith(&c.objects[i][0], searchOffsets{offset: 100})
 				return nil
 			}))
 			require.Equal(t, test.want, time.Since(began), test.name)

@@ -26,16 +26,16 @@ const (
 	// maxRequests bounds the requests in flight. Reading ahead uses at most maxRequestsAhead of them.
 	maxRequests      = 64
 	maxRequestsAhead = 24
-	// A sequential reader prefetches at least minAhead bytes, split into about requestsAhead requests. The cache
-	// forgets the reader after streamIdleTimeout without a read.
-	minAhead          = 1 << 20
+	// A sequential reader prefetches at least minPrefetchBytes bytes, split into about requestsAhead requests. The
+	// cache forgets the reader after streamIdleTimeout without a read.
+	minPrefetchBytes  = 1 << 20
 	requestsAhead     = 16
 	streamIdleTimeout = 10 * time.Second
 
-	// The approximate overhead in bytes of a cache entry (partMemory), and of each block or batch that it lists
+	// The approximate overhead in bytes of a cache entry (cacheEntryMemory), and of each block or batch that it lists
 	// (rowMemory).
-	partMemory = 512
-	rowMemory  = 64
+	cacheEntryMemory = 512
+	rowMemory        = 64
 )
 
 // ErrBucket is wrapped by the error of a read of tiered records. A later read may succeed.
@@ -59,19 +59,19 @@ type Cache struct {
 	cancel    context.CancelFunc
 	downloads sync.WaitGroup
 
-	mu          sync.Mutex
-	parts       map[partKey]*part
-	lru         list.List          // the downloaded parts, most recently used first
-	used        int                // memory of all parts
-	loading     int                // memory of the parts that are still being downloaded
-	requests    int                // in flight
-	freed       chan struct{}      // closed when a request ends
-	streams     map[partKey]stream // the sequential readers, by the block that they read next
-	silentSince time.Time          // since when requests have been in flight without a success
-	objects     map[repository.TieredID]*cachedObject
-	bookmarks   list.List // the cached batch headers, most recently used first
-	failedAt    time.Time // when status.Err was set
-	status      CacheStatus
+	mu           sync.Mutex
+	parts        map[cacheKey]*cacheEntry
+	lru          list.List                     // the downloaded parts, most recently used first
+	usedBytes    int                           // memory of all parts
+	loadingBytes int                           // memory of the parts that are still being downloaded
+	requests     int                           // in flight
+	slotFreed    chan struct{}                 // closed when a request ends
+	streams      map[cacheKey]sequentialReader // the sequential readers, by the block that they read next
+	silentSince  time.Time                     // since when requests have been in flight without a success
+	objects      map[repository.TieredID]*cachedObject
+	bookmarks    list.List // the cached batch headers, most recently used first
+	failedAt     time.Time // when status.Err was set
+	status       CacheStatus
 }
 
 // CacheStatus describes the downloads of tiered records since the cache was created.
@@ -82,11 +82,11 @@ type CacheStatus struct {
 	Err error
 }
 
-// partKey is the cache key of a part of a tiered object: one block, the index, or a window (a range of a few batches).
-type partKey struct {
-	object repository.TieredID
-	block  int // a block number, indexBlock or windowBlock
-	wanted int // for a window, the byte position in the object of the batch for which it was downloaded
+// cacheKey is the cache key of a part of a tiered object: one block, the index, or a window (a range of a few batches).
+type cacheKey struct {
+	object       repository.TieredID
+	block        int // a block number, indexBlock or windowBlock
+	batchBytePos int // for a window, the byte position in the object of the batch for which it was downloaded
 }
 
 // The cache identifies each downloaded piece of a tiered object by its block number. Pieces that are not blocks use
@@ -96,53 +96,56 @@ const (
 	windowBlock = -2 // a range of just a few batches
 )
 
-// part is a cached download from an object in tiered storage. It holds one of three things: a block of batches, a
+// cacheEntry is a cached download from an object in tiered storage. It holds one of three things: a block of batches, a
 // shorter range of a few batches, or the object's index of blocks. done is closed when the download ends, and the
 // fields after it do not change from then on.
-type part struct {
-	key        partKey
+type cacheEntry struct {
+	key        cacheKey
 	memory     int
 	lruElement *list.Element // in Cache.lru; nil until the part is downloaded
 
-	done  chan struct{}
-	index []repository.Block
+	done       chan struct{}
+	blockIndex []repository.Block
 	repository.Extent
 	err error
 }
 
-// stream tracks a sequential reader of tiered blocks, in order to size its read-ahead.
-type stream struct {
-	bytes int       // how much it has read
-	last  time.Time // when it last read
+// sequentialReader tracks a sequential reader of tiered blocks, in order to size its read-ahead.
+type sequentialReader struct {
+	bytes      int       // how much it has read
+	lastReadAt time.Time // when it last read
 }
 
-// request describes one download from a tiered object: consecutive blocks, the object's index, or a window (a range of
-// a few batches).
-type request struct {
-	object *catalog.Object
-	first  int                // the first block's number, or the negative constant indexBlock or windowBlock
-	blocks []repository.Block // set for a download of blocks
-	window window             // set for windowBlock
+// downloadRequest describes one download from a tiered object: consecutive blocks, the object's index, or a window (a
+// range of a few batches).
+type downloadRequest struct {
+	object     *catalog.Object
+	firstBlock int                // the first block's number, or the negative constant indexBlock or windowBlock
+	blocks     []repository.Block // set for a download of blocks
+	window     window             // set for windowBlock
 }
 
 // key returns the cache key of the first piece of the tiered object that r downloads.
-func (r *request) key() partKey { return partKey{r.object.TieredID, r.first, r.window.wanted} }
+func (r *downloadRequest) key() cacheKey {
+	return cacheKey{r.object.TieredID, r.firstBlock, r.window.batchBytePos}
+}
 
 // memory estimates the memory for r, a download from a tiered object: for each cache entry that r creates, and in
-// total. An entry costs its data, a fixed overhead (partMemory), and rowMemory for each block or batch that it lists.
-func (r *request) memory() (each []int, all int) {
-	if r.first == indexBlock { // r downloads the object's index of blocks
-		all = partMemory + int(r.object.Blocks)*rowMemory
+// total. An entry costs its data, a fixed overhead (cacheEntryMemory), and rowMemory for each block or batch that it
+// lists.
+func (r *downloadRequest) memory() (each []int, all int) {
+	if r.firstBlock == indexBlock { // r downloads the object's index of blocks
+		all = cacheEntryMemory + int(r.object.Blocks)*rowMemory
 		return []int{all}, all
 	}
-	if r.first == windowBlock {
+	if r.firstBlock == windowBlock {
 		// r downloads a byte range with an unknown number of batches. Assume the worst case, tiny batches, for which
 		// rowMemory adds 50 %.
-		all = partMemory + (r.window.before+r.window.after)*3/2
+		all = cacheEntryMemory + (r.window.bytesBefore+r.window.bytesAfter)*3/2
 		return []int{all}, all
 	}
 	for _, k := range r.blocks {
-		n := partMemory + k.Bytes + k.Batches*rowMemory
+		n := cacheEntryMemory + k.Bytes + k.Batches*rowMemory
 		each, all = append(each, n), all+n
 	}
 	return each, all
@@ -150,7 +153,7 @@ func (r *request) memory() (each []int, all int) {
 
 // NewCache returns an empty cache. The caller must close it.
 func NewCache(o CacheOptions) *Cache {
-	c := &Cache{o: o, parts: map[partKey]*part{}, freed: make(chan struct{}), streams: map[partKey]stream{}}
+	c := &Cache{o: o, parts: map[cacheKey]*cacheEntry{}, slotFreed: make(chan struct{}), streams: map[cacheKey]sequentialReader{}}
 	c.objects = map[repository.TieredID]*cachedObject{}
 	c.ctx, c.cancel = context.WithCancel(context.Background())
 	return c
@@ -176,7 +179,7 @@ func (c *Cache) Status() CacheStatus {
 
 // peek returns the cache entry with this key if its download is complete, and otherwise nil. It never starts a
 // download.
-func (c *Cache) peek(key partKey) *part {
+func (c *Cache) peek(key cacheKey) *cacheEntry {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	// An entry gets its element in the LRU list only when it is downloaded.
@@ -186,10 +189,10 @@ func (c *Cache) peek(key partKey) *part {
 	return nil
 }
 
-// find returns the cache entry for the download r, and starts that download if necessary. The channel is closed when
-// the download ends. If too much is being downloaded already, the entry is nil, and the caller should try again when
-// the channel is closed.
-func (c *Cache) find(r request) (p *part, ready <-chan struct{}, err error) {
+// findOrDownload returns the cache entry for the download r, and starts that download if necessary. The channel is
+// closed when the download ends. If too much is being downloaded already, the entry is nil, and the caller should try
+// again when the channel is closed.
+func (c *Cache) findOrDownload(r downloadRequest) (p *cacheEntry, ready <-chan struct{}, err error) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if p = c.touch(r.key()); p != nil {
@@ -198,8 +201,8 @@ func (c *Cache) find(r request) (p *part, ready <-chan struct{}, err error) {
 	if c.ctx.Err() != nil {
 		return nil, nil, storage.ErrClosed
 	}
-	if _, memory := r.memory(); c.requests > 0 && (c.requests >= maxRequests || c.loading+memory > c.o.Bytes) {
-		return nil, c.freed, nil
+	if _, memory := r.memory(); c.requests > 0 && (c.requests >= maxRequests || c.loadingBytes+memory > c.o.Bytes) {
+		return nil, c.slotFreed, nil
 	}
 	p = c.startDownload(r)
 	return p, p.done, nil
@@ -208,12 +211,12 @@ func (c *Cache) find(r request) (p *part, ready <-chan struct{}, err error) {
 // affectsOneObject reports whether a download failed because its object is missing or damaged, rather than because the
 // whole bucket is unavailable.
 func affectsOneObject(err error) bool {
-	return errors.Is(err, repository.ErrMissing) || errors.Is(err, repository.ErrChanged)
+	return errors.Is(err, repository.ErrMissing) || errors.Is(err, repository.ErrDamaged)
 }
 
 // touch returns the cache entry with this key, or nil. If its download is complete, touch marks it as recently used.
 // The caller holds c.mu.
-func (c *Cache) touch(key partKey) *part {
+func (c *Cache) touch(key cacheKey) *cacheEntry {
 	p := c.parts[key]
 	if p != nil && p.lruElement != nil {
 		c.lru.MoveToFront(p.lruElement)
@@ -223,13 +226,13 @@ func (c *Cache) touch(key partKey) *part {
 
 // evictFor evicts the least recently used parts until the given number of additional bytes fits. The caller holds c.mu.
 func (c *Cache) evictFor(bytes int) {
-	for c.used+c.bookmarks.Len()*bookmarkMemory+bytes > c.o.Bytes && c.lru.Len() > 0 {
-		old := c.lru.Remove(c.lru.Back()).(*part)
+	for c.usedBytes+c.bookmarks.Len()*bookmarkMemory+bytes > c.o.Bytes && c.lru.Len() > 0 {
+		old := c.lru.Remove(c.lru.Back()).(*cacheEntry)
 		delete(c.parts, old.key)
-		c.used -= old.memory
+		c.usedBytes -= old.memory
 		if old.key.block != indexBlock {
 			o := c.objects[old.key.object]
-			o.parts = slices.DeleteFunc(o.parts, func(p *part) bool { return p == old })
+			o.parts = slices.DeleteFunc(o.parts, func(p *cacheEntry) bool { return p == old })
 			o.bytes -= old.Bytes()
 			c.dropIfEmpty(o)
 		}
@@ -237,22 +240,22 @@ func (c *Cache) evictFor(bytes int) {
 }
 
 // startDownload starts to download the pieces of a tiered object that r asks for, such as several blocks. It creates a
-// cache entry (part) for each piece, and returns the first one. The caller holds c.mu.
-func (c *Cache) startDownload(r request) *part {
+// cache entry for each piece, and returns the first one. The caller holds c.mu.
+func (c *Cache) startDownload(r downloadRequest) *cacheEntry {
 	each, all := r.memory() // the bytes that each piece needs, and their sum
 	c.evictFor(all)
 	if c.requests == 0 {
 		// The bucket was idle, so only now begin to measure for how long it has not responded.
 		c.silentSince = time.Now()
 	}
-	parts := make([]*part, len(each))
+	parts := make([]*cacheEntry, len(each))
 	for i, memory := range each {
-		key := partKey{r.object.TieredID, r.first + i, r.window.wanted}
-		parts[i] = &part{key: key, memory: memory, done: make(chan struct{})}
+		key := cacheKey{r.object.TieredID, r.firstBlock + i, r.window.batchBytePos}
+		parts[i] = &cacheEntry{key: key, memory: memory, done: make(chan struct{})}
 		c.parts[parts[i].key] = parts[i]
 	}
-	c.used += all
-	c.loading += all
+	c.usedBytes += all
+	c.loadingBytes += all
 	c.requests++
 	if c.o.Serial {
 		// A simulation downloads on the caller's goroutine, and download takes the lock itself.
@@ -267,24 +270,24 @@ func (c *Cache) startDownload(r request) *part {
 
 // download performs r, and fills in the given cache entries as their bytes arrive from the bucket. Each completed entry
 // is removed from the slice, so that only the failed ones remain at the end.
-func (c *Cache) download(r request, parts []*part) {
+func (c *Cache) download(r downloadRequest, parts []*cacheEntry) {
 	var err error
-	switch r.first {
+	switch r.firstBlock {
 	case indexBlock: // the tiered object's index of blocks
-		if parts[0].index, err = r.object.ReadIndex(c.ctx, c.o.Bucket); err == nil {
-			c.loaded(parts[0], int(r.object.IndexBytes()))
+		if parts[0].blockIndex, err = r.object.ReadIndex(c.ctx, c.o.Bucket); err == nil {
+			c.markDownloaded(parts[0], int(r.object.IndexBytes()))
 			parts = nil
 		}
 	case windowBlock: // a byte range around one batch
-		parts[0].Extent, err = r.object.ReadAround(c.ctx, c.o.Bucket, r.window.frame, r.window.before, r.window.after)
+		parts[0].Extent, err = r.object.ReadAround(c.ctx, c.o.Bucket, r.window.knownHeader, r.window.bytesBefore, r.window.bytesAfter)
 		if err == nil {
-			c.loaded(parts[0], parts[0].Bytes())
+			c.markDownloaded(parts[0], parts[0].Bytes())
 			parts = nil
 		}
 	default: // consecutive blocks, with one cache entry each
 		err = r.object.ReadBlocks(c.ctx, c.o.Bucket, r.blocks, func(e repository.Extent) {
 			parts[0].Extent = e
-			c.loaded(parts[0], e.Bytes())
+			c.markDownloaded(parts[0], e.Bytes())
 			parts = parts[1:]
 		})
 	}
@@ -301,9 +304,9 @@ func (c *Cache) download(r request, parts []*part) {
 	c.finishDownload(parts, err)
 }
 
-// loaded marks p, a part of a tiered object, as downloaded, and wakes the readers that wait for it. bytes is the size
-// of the download.
-func (c *Cache) loaded(p *part, bytes int) {
+// markDownloaded marks p, a part of a tiered object, as downloaded, and wakes the readers that wait for it. bytes is
+// the size of the download.
+func (c *Cache) markDownloaded(p *cacheEntry, bytes int) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	p.lruElement = c.lru.PushFront(p)
@@ -314,20 +317,20 @@ func (c *Cache) loaded(p *part, bytes int) {
 		o.parts = append(o.parts, p)
 		o.bytes += bytes
 	}
-	c.loading -= p.memory
+	c.loadingBytes -= p.memory
 	c.status.Bytes += int64(bytes)
 	close(p.done)
 }
 
 // finishDownload frees a download's request slot. It removes the parts that did not arrive from the cache, and passes
 // err to their readers.
-func (c *Cache) finishDownload(failed []*part, err error) {
+func (c *Cache) finishDownload(failed []*cacheEntry, err error) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	for _, p := range failed {
 		delete(c.parts, p.key)
-		c.used -= p.memory
-		c.loading -= p.memory
+		c.usedBytes -= p.memory
+		c.loadingBytes -= p.memory
 		p.err = err
 		close(p.done)
 	}
@@ -339,9 +342,9 @@ func (c *Cache) finishDownload(failed []*part, err error) {
 		c.failedAt = time.Now()
 	}
 	// Wake the readers that wait for a free request slot.
-	close(c.freed)
+	close(c.slotFreed)
 	c.requests--
-	c.freed = make(chan struct{})
+	c.slotFreed = make(chan struct{})
 	c.status.Err = err
 }
 
@@ -349,22 +352,22 @@ func (c *Cache) finishDownload(failed []*part, err error) {
 // objects of one partition. The reader's memory for prefetching is divided by partitions, the number that it consumes.
 func (c *Cache) readAhead(objects catalog.Objects, k, partitions int) {
 	// head is the cached index of the object, which lists its blocks.
-	head := c.peek(partKey{object: objects[0].TieredID, block: indexBlock})
+	head := c.peek(cacheKey{object: objects[0].TieredID, block: indexBlock})
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if head == nil || c.o.Serial || c.ctx.Err() != nil {
 		return
 	}
-	// advance returns how far to prefetch for this reader. Prefetching may use at most half of the cache.
-	budgetBytes := min(c.advance(objects, head.index, k), c.o.Bytes/2/partitions)
+	// trackSequentialRead returns how far to prefetch for this reader. Prefetching may use at most half of the cache.
+	budgetBytes := min(c.trackSequentialRead(objects, head.blockIndex, k), c.o.Bytes/2/partitions)
 	requestBytes := budgetBytes / requestsAhead
-	budgetBytes = c.loadBlocks(&objects[0], head.index, k+1, budgetBytes, requestBytes)
+	budgetBytes = c.prefetchBlocks(&objects[0], head.blockIndex, k+1, budgetBytes, requestBytes)
 	// Spend the remaining budget on the next objects. Their blocks can be requested only once their index is cached.
 	for i := 1; i < len(objects) && budgetBytes > 0; i++ {
-		r := request{object: &objects[i], first: indexBlock}
+		r := downloadRequest{object: &objects[i], firstBlock: indexBlock}
 		p := c.touch(r.key())
 		if p != nil && p.lruElement != nil { // the index has been downloaded
-			budgetBytes = c.loadBlocks(r.object, p.index, 0, budgetBytes, requestBytes)
+			budgetBytes = c.prefetchBlocks(r.object, p.blockIndex, 0, budgetBytes, requestBytes)
 		} else if p != nil || c.startPrefetch(r) {
 			// The index is on its way. Reserve budget for the object's blocks, which a later call requests.
 			budgetBytes -= int(r.object.Size)
@@ -374,34 +377,34 @@ func (c *Cache) readAhead(objects catalog.Objects, k, partitions int) {
 	}
 }
 
-// advance records that a sequential reader has finished block k of objects[0], and returns how many bytes to prefetch
-// for it. The caller holds c.mu.
-func (c *Cache) advance(objects catalog.Objects, index []repository.Block, k int) int {
-	now, key := time.Now(), partKey{object: objects[0].TieredID, block: k}
+// trackSequentialRead records that a sequential reader has finished block k of objects[0], and returns how many bytes
+// to prefetch for it. The caller holds c.mu.
+func (c *Cache) trackSequentialRead(objects catalog.Objects, index []repository.Block, k int) int {
+	now, key := time.Now(), cacheKey{object: objects[0].TieredID, block: k}
 	// Readers have no ids, so c.streams stores each reader's byte count under the block that it will read next. Move
 	// this reader's count from block k to the following block. Also forget idle readers.
 	bytes := c.streams[key].bytes + index[k].Bytes
-	maps.DeleteFunc(c.streams, func(at partKey, s stream) bool {
-		return at == key || now.Sub(s.last) > streamIdleTimeout
+	maps.DeleteFunc(c.streams, func(at cacheKey, s sequentialReader) bool {
+		return at == key || now.Sub(s.lastReadAt) > streamIdleTimeout
 	})
 	switch {
 	case k+1 < len(index):
 		key.block++
 	case len(objects) > 1:
-		key = partKey{object: objects[1].TieredID}
+		key = cacheKey{object: objects[1].TieredID}
 	default:
 		return 0
 	}
 	bytes = min(max(bytes, c.streams[key].bytes), c.o.Bytes) // a reader may read a block twice
-	c.streams[key] = stream{bytes, now}
+	c.streams[key] = sequentialReader{bytes, now}
 	// Prefetch twice what the reader has read so far. All readers share half of the cache.
-	return min(max(2*bytes, minAhead), c.o.Bytes/2/len(c.streams))
+	return min(max(2*bytes, minPrefetchBytes), c.o.Bytes/2/len(c.streams))
 }
 
-// loadBlocks prefetches the uncached blocks of the tiered object o, starting with block k, in requests of about
+// prefetchBlocks prefetches the uncached blocks of the tiered object o, starting with block k, in requests of about
 // requestBytes each. It stops when it has covered budgetBytes. It returns the remaining budget if it has reached the
 // end of the object, and otherwise 0. The caller holds c.mu.
-func (c *Cache) loadBlocks(o *catalog.Object, index []repository.Block, k, budgetBytes, requestBytes int) int {
+func (c *Cache) prefetchBlocks(o *catalog.Object, index []repository.Block, k, budgetBytes, requestBytes int) int {
 	for first, bytes := k, 0; k < len(index); k++ {
 		// A cached block takes its own bytes, plus rowMemory of bookkeeping for each batch.
 		if budgetBytes -= index[k].Bytes + index[k].Batches*rowMemory; budgetBytes < 0 {
@@ -409,14 +412,14 @@ func (c *Cache) loadBlocks(o *catalog.Object, index []repository.Block, k, budge
 		}
 		// Collect uncached blocks in index[first:end]. Request them at a cached block, when they fill a request, or at
 		// the end of the object.
-		end, present := k, c.touch(partKey{object: o.TieredID, block: k}) != nil
+		end, present := k, c.touch(cacheKey{object: o.TieredID, block: k}) != nil
 		if !present {
 			end, bytes = k+1, bytes+index[k].Bytes
 		}
 		if !present && bytes < requestBytes && end < len(index) {
 			continue
 		}
-		if first < end && !c.startPrefetch(request{object: o, first: first, blocks: index[first:end]}) {
+		if first < end && !c.startPrefetch(downloadRequest{object: o, firstBlock: first, blocks: index[first:end]}) {
 			return 0
 		}
 		first, bytes = k+1, 0
@@ -426,8 +429,8 @@ func (c *Cache) loadBlocks(o *catalog.Object, index []repository.Block, k, budge
 
 // startPrefetch starts a download for read-ahead, unless it would take requests or memory that waiting readers need. It
 // reports whether it did. The caller holds c.mu.
-func (c *Cache) startPrefetch(r request) bool {
-	if _, memory := r.memory(); c.requests >= maxRequestsAhead || c.loading+memory > c.o.Bytes/2 {
+func (c *Cache) startPrefetch(r downloadRequest) bool {
+	if _, memory := r.memory(); c.requests >= maxRequestsAhead || c.loadingBytes+memory > c.o.Bytes/2 {
 		return false
 	}
 	c.startDownload(r)

@@ -138,7 +138,7 @@ func TestCacheBoundsItsMemory(t *testing.T) {
 			for _, p := range c.Cache.parts {
 				used += p.memory
 			}
-			assert.Equal(t, used, c.Cache.used)
+			assert.Equal(t, used, c.Cache.usedBytes)
 			assert.LessOrEqual(t, used, limit)
 			c.Cache.mu.Unlock()
 			<-time.After(time.Millisecond)
@@ -185,7 +185,7 @@ func TestChangedBlockIsNotSkipped(t *testing.T) {
 		c := newCached(t, 1, 4<<20)
 		data, _ := c.bucket.objects.Load(c.objects[0][0].Key())
 		data.([]byte)[40<<10] ^= 1
-		for offset, want := range []error{nil, nil, repository.ErrChanged, nil} {
+		for offset, want := range []error{nil, nil, repository.ErrDamaged, nil} {
 			_, err := c.read(0, 4*uint64(offset), storage.Limit{Bytes: 1 << 20})
 			require.ErrorIs(t, err, want)
 			require.Equal(t, want != nil, errors.Is(err, ErrBucket))
@@ -265,7 +265,7 @@ func TestMissingObjectFailsOnlyItsReaders(t *testing.T) {
 func TestImpatientReaderDoesNotWait(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c := newCached(t, 1, 1<<20)
-		c.bucket.before, c.Reader = latency, c.Impatient()
+		c.bucket.before, c.Reader = latency, c.WithoutWaiting()
 		for range 2 { // the index, and the block
 			_, err := c.read(0, 0, storage.Limit{})
 			require.ErrorIs(t, err, storage.ErrBeyondLimit)

@@ -12,7 +12,7 @@ import (
 // never has a lower result.
 func (r Reader) GlobalOffset(partition uint32, offset uint64) (global uint64, stored bool, err error) {
 	for {
-		objects, err := r.objectsFrom(partition, offset)
+		objects, err := r.tieredObjectsFrom(partition, offset)
 		if err != nil {
 			return 0, false, err
 		}
@@ -42,12 +42,12 @@ func (r Reader) tieredGlobalOffset(o *catalog.Object, offset uint64) (global uin
 			return next.PreviousGlobalEnd - 1, true, nil
 		}
 	}
-	f, err := r.frameOf(o, target{offset: offset})
+	f, err := r.tieredBatchHeader(o, searchOffsets{offset: offset})
 	if err != nil {
 		return 0, false, err
 	}
 	// f is the header of the batch. Add the record's distance from the batch's start, or 0 if it lies before the batch.
-	return f.Global + max(offset, f.Offset) - f.Offset, f.Offset <= offset, nil
+	return f.GlobalOffset + max(offset, f.Offset) - f.Offset, f.Offset <= offset, nil
 }
 
 // localGlobalOffset converts a partition's offset to a global offset, the record's number across all partitions. It
@@ -64,42 +64,45 @@ func (r Reader) localGlobalOffset(partition uint32, offset uint64) (global uint6
 	return global + max(offset, first) - first, first <= offset, nil
 }
 
-// OffsetAt converts globalOffset, a record's number across all partitions, to an offset of one partition. The result is
-// the offset after the partition's last stored record that precedes globalOffset. OffsetAt searches only the offsets
-// [start, end), and returns start if there is no such record.
+// OffsetAt finds where to start reading a partition in order to get its records from globalOffset on. A global offset
+// numbers the records of all partitions together. For example, if the partition's records 0, 1 and 2 have the global
+// offsets 10, 25 and 40, the result for 30 is 2.
 //
-// For example, if the partition's records 0, 1 and 2 have the global offsets 10, 25 and 40, the result for 30 is 2.
-func (r Reader) OffsetAt(partition uint32, globalOffset, start, end uint64) (uint64, error) {
+// The result is the offset after the last earlier record that still exists. It is clamped to the partition's offsets
+// [startOffset, endOffset].
+func (r Reader) OffsetAt(partition uint32, globalOffset, startOffset, endOffset uint64) (uint64, error) {
 	globalOffset = min(globalOffset, r.Log.EndOffset())
-	objects, err := r.objectsFrom(partition, start)
+	objects, err := r.tieredObjectsFrom(partition, startOffset)
 	if err != nil {
 		return 0, err
 	}
+	// Old records are in tiered objects. Find the first object that has a record at or after globalOffset.
 	if i := sort.Search(len(objects), func(i int) bool {
 		return objects[i].GlobalEnd > globalOffset
 	}); i < len(objects) {
-		// The result is in a tiered object. f describes the first batch that ends after both start and globalOffset.
-		// The result is the end of the batch before f, unless globalOffset lies inside f.
-		f, err := r.frameOf(&objects[i], target{start, globalOffset})
+		// Get the header of the object's first batch that ends after both startOffset and globalOffset.
+		header, err := r.tieredBatchHeader(&objects[i], searchOffsets{startOffset, globalOffset})
 		if err != nil {
 			return 0, err
 		}
-		offset := max(f.PreviousEnd, objects[:i].End())
-		if f.Global < globalOffset {
-			offset = f.Offset + globalOffset - f.Global
+		// Start where the previous batch ends. That batch is in this object, or is the last one of the object before.
+		offset := max(header.PreviousEndOffset, objects[:i].End())
+		if header.GlobalOffset < globalOffset {
+			// globalOffset is inside this batch, where both kinds of offset advance in step.
+			offset = header.Offset + globalOffset - header.GlobalOffset
 		}
-		return min(max(offset, start), end), nil
+		return min(max(offset, startOffset), endOffset), nil
 	}
-	// Search the local log backwards from the end in steps that double, and then bisect. That takes about 2*log2(n)
-	// lookups for a distance of n.
-	low, high := min(max(start, objects.End()), end), end
-	for step := uint64(1); low < high; step = min(2*step, end) {
+	// The result is in the local log, and usually near the end. Step back by 1, 2, 4 and so on, but never past the
+	// middle of [low, high), so that this turns into a binary search.
+	low, high := min(max(startOffset, objects.End()), endOffset), endOffset
+	for step := uint64(1); low < high; step = min(2*step, endOffset) {
 		probe := high - min(step, (high-low+1)/2)
-		at, _, err := r.GlobalOffset(partition, probe)
+		probeGlobalOffset, _, err := r.GlobalOffset(partition, probe)
 		switch {
 		case err != nil:
 			return 0, err
-		case at >= globalOffset:
+		case probeGlobalOffset >= globalOffset:
 			high = probe
 		default:
 			low = probe + 1

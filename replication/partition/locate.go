@@ -10,24 +10,25 @@ import (
 )
 
 // A read that merges many tiered partitions begins by downloading a small range of bytes from each partition. One such
-// range has at most maxFirstWindow bytes, and all of them together may fill 1/windowShare of the cache.
+// range has at most maxFirstWindowBytes bytes, and all of them together may fill 1/windowShare of the cache.
 const (
-	windowShare    = 16
-	maxFirstWindow = 64 << 10
+	windowShare         = 16
+	maxFirstWindowBytes = 64 << 10
 )
 
 // Backward returns a reader for a caller that moves backwards through this many partitions at once. The reader's
 // results are the same, but it downloads the batches before the requested one, instead of those after it.
 func (r Reader) Backward(partitions int) Reader {
 	r.backward = true
-	r.interleaved = partitions
+	r.mergedPartitions = partitions
 	return r
 }
 
-// frameOf returns the header (frame) of the first batch in the tiered object o that ends after the offset t. t can be
-// an offset in the partition, an offset counted across all partitions, or both. There must be such a batch. frameOf
-// tries the cached headers (bookmarks), then the cached pieces of o, and finally downloads the batch's block.
-func (r Reader) frameOf(o *catalog.Object, t target) (f repository.Frame, err error) {
+// tieredBatchHeader returns the header of the first batch in the tiered object o that ends after the offset t. t can be
+// an offset in the partition, an offset counted across all partitions, or both. There must be such a batch.
+// tieredBatchHeader tries the cached headers (bookmarks), then the cached pieces of o, and finally downloads the
+// batch's block.
+func (r Reader) tieredBatchHeader(o *catalog.Object, t searchOffsets) (f repository.TieredHeader, err error) {
 	if f, found := r.Cache.bookmarkAt(o, t); found {
 		return f, nil
 	}
@@ -39,28 +40,28 @@ func (r Reader) frameOf(o *catalog.Object, t target) (f repository.Frame, err er
 	}
 	i := p.search(t)
 	r.Cache.setBookmark(p, i)
-	return p.Frame(i), nil
+	return p.Header(i), nil
 }
 
 // blockWith returns the block of the tiered object o in which a read at t begins: the first block that ends after t. t
 // is an offset in the partition, an offset counted across all partitions (global), or both. The block must exist.
 // blockWith downloads the object's index and the block, unless they are cached.
-func (r Reader) blockWith(o *catalog.Object, t target) (*part, error) {
-	head, err := r.get(request{object: o, first: indexBlock})
+func (r Reader) blockWith(o *catalog.Object, t searchOffsets) (*cacheEntry, error) {
+	head, err := r.getOrDownload(downloadRequest{object: o, firstBlock: indexBlock})
 	if err != nil {
 		return nil, err
 	}
-	k := sort.Search(len(head.index), func(k int) bool {
-		return t.isBefore(head.index[k].End, head.index[k].GlobalEnd)
+	k := sort.Search(len(head.blockIndex), func(k int) bool {
+		return t.isBefore(head.blockIndex[k].End, head.blockIndex[k].GlobalEnd)
 	})
-	return r.get(request{object: o, first: k, blocks: head.index[k : k+1]})
+	return r.getOrDownload(downloadRequest{object: o, firstBlock: k, blocks: head.blockIndex[k : k+1]})
 }
 
 // partWith returns a cached or downloaded range of the tiered object o that contains the first batch ending after
 // offset. Objects are divided into blocks, and a cache miss normally downloads a whole block. But if the cache would
 // evict the block before the reader has finished it, partWith downloads only a few batches (a window).
-func (r Reader) partWith(o *catalog.Object, offset uint64, limit storage.Limit) (*part, error) {
-	t := target{offset: offset}
+func (r Reader) partWith(o *catalog.Object, offset uint64, limit storage.Limit) (*cacheEntry, error) {
+	t := searchOffsets{offset: offset}
 	p, cachedBytes := r.Cache.loadedPart(o, t)
 	if p != nil {
 		return p, nil
@@ -81,34 +82,34 @@ func (r Reader) partWith(o *catalog.Object, offset uint64, limit storage.Limit) 
 	// cachedBytes, the amount of o in the cache, shows how much the reader gets through before an eviction. Download
 	// half as much, so that little is wasted if the window is evicted unread.
 	bytes := max(limit.Bytes, cachedBytes/2)
-	if r.interleaved > 0 {
+	if r.mergedPartitions > 0 {
 		// The read alternates between this many partitions, so give each a share of the cache.
-		bytes = max(bytes, min(r.Cache.o.Bytes/windowShare/r.interleaved, maxFirstWindow))
+		bytes = max(bytes, min(r.Cache.o.Bytes/windowShare/r.mergedPartitions, maxFirstWindowBytes))
 	}
-	return r.get(request{object: o, first: windowBlock, window: r.windowAt(f, offset, bytes)})
+	return r.getOrDownload(downloadRequest{object: o, firstBlock: windowBlock, window: r.windowAt(f, offset, bytes)})
 }
 
 // window is a small byte range to download from a tiered object. If an earlier read has shown where a nearby batch
 // header is, a reader fetches only the bytes around that header, instead of a whole block of many batches.
 type window struct {
-	frame         repository.Frame // the known header
-	before, after int              // how many bytes to download on each side of the header
-	wanted        int              // the position in the object of the batch for which the window is downloaded
+	knownHeader             repository.TieredHeader // the known header
+	bytesBefore, bytesAfter int                     // how many bytes to download on each side of the header
+	batchBytePos            int                     // the position in the object of the batch for which the window is downloaded
 }
 
 // windowAt chooses which bytes of a tiered object to download in order to read the batch at offset. f is a known batch
 // header: that of the wanted batch, or of the one after it. The result says how many bytes to fetch before and after
 // f's position. It has about the given size, and extends in the direction in which the reader moves.
-func (r Reader) windowAt(f repository.Frame, offset uint64, bytes int) window {
+func (r Reader) windowAt(f repository.TieredHeader, offset uint64, bytes int) window {
 	// A partly downloaded batch is useless. Neighbouring batches often have the same length, so fetch a multiple of it.
 	wholeBatches := func(each int) int { return max(bytes/each, 1) * each }
 	switch {
-	case offset < f.PreviousEnd:
+	case offset < f.PreviousEndOffset:
 		// The wanted batch is the one before f.
-		return window{frame: f, before: wholeBatches(max(f.PreviousBytes, 1)), wanted: f.Position - f.PreviousBytes}
+		return window{knownHeader: f, bytesBefore: wholeBatches(max(f.PreviousBytes, 1)), batchBytePos: f.BytePos - f.PreviousBytes}
 	case r.backward:
 		// Fetch f's own batch, and spend the remaining bytes on earlier batches.
-		return window{frame: f, before: wholeBatches(f.Bytes) - f.Bytes, after: f.BatchBytes(), wanted: f.Position}
+		return window{knownHeader: f, bytesBefore: wholeBatches(f.Bytes) - f.Bytes, bytesAfter: f.BatchBytes(), batchBytePos: f.BytePos}
 	}
-	return window{frame: f, after: wholeBatches(f.Bytes), wanted: f.Position}
+	return window{knownHeader: f, bytesAfter: wholeBatches(f.Bytes), batchBytePos: f.BytePos}
 }

@@ -22,8 +22,8 @@ type LogBatch struct {
 
 // LogBatches reads the batches of all partitions in log order, with ReadCommitted isolation. Its offsets are global:
 // they number the records across all partitions. It starts with the batch that contains offset, and stops before
-// endOffset. It reads up to maxBytes, but at least one log entry. Offsets before [catalog.ObjectReader.End] are out of
-// range, because tiering may have removed records there.
+// endOffset. It reads up to maxBytes, but at least one log entry. Offsets before [catalog.ObjectReader.GlobalEndOffset]
+// are out of range, because tiering may have removed records there.
 //
 // The result next is the offset for the next call. The read makes no progress if it is at its end, or at a transaction
 // that is still undecided in the given view.
@@ -41,7 +41,7 @@ func (r Reader) LogBatches(
 		})
 	}
 	// This check comes last, because records can be tiered during the read.
-	if first, refusal := r.Catalog.Objects().End(); refusal != nil {
+	if first, refusal := r.Catalog.Objects().GlobalEndOffset(); refusal != nil {
 		err = refusal
 	} else if offset < first {
 		err = &storage.OffsetError{Offset: offset, First: first, End: r.Log.EndOffset()}
@@ -67,7 +67,7 @@ func (r Reader) visibleIn(
 			if row.IsGap() || end <= offset {
 				continue
 			}
-			undecided := e.Index > view.Decided && batch.Transactional(body)
+			undecided := e.Index > view.LastStableIndex && batch.Transactional(body)
 			if undecided || len(batches) == maxLogBatches {
 				return batches, max(first, offset), nil
 			}
@@ -81,5 +81,5 @@ func (r Reader) visibleIn(
 			}
 		}
 	}
-	return batches, raw.Next, nil
+	return batches, raw.NextOffset, nil
 }

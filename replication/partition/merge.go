@@ -14,9 +14,9 @@ const maxRuns = 1000
 
 // Run is a sequence of consecutive batches of one partition in the result of [Reader.Merged].
 type Run struct {
-	Range   int                      // the position of its range in the argument of [Reader.Merged]
-	Batches []storage.PartitionBatch // may be empty
-	Next    uint64                   // the offset at which the range continues
+	RangeIndex int                      // the position of its range in the argument of [Reader.Merged]
+	Batches    []storage.PartitionBatch // may be empty
+	NextOffset uint64                   // the offset at which the range continues
 }
 
 // Merged reads ranges of several partitions, and returns their batches interleaved in the order in which they were
@@ -53,7 +53,7 @@ func (r Reader) mergeCopies(ranges []storage.PartitionRange, bytesLeft int) (run
 	for i, p := range ranges {
 		ranges[i].Failed, offsets[i] = false, p.Offset
 		if !r.isLocal(p.Partition, p.Offset) {
-			r.interleaved++ // counts the tiered ranges, which share the memory for prefetching
+			r.mergedPartitions++ // counts the tiered ranges, which share the memory for prefetching
 		}
 	}
 	// A global offset numbers the records across all partitions, so the range with the lowest one is read next.
@@ -81,16 +81,16 @@ func (r Reader) mergeCopies(ranges []storage.PartitionRange, bytesLeft int) (run
 			bytesLeft -= batch.FrameSize + len(b.Body)
 		}
 		// Stop after an error, if the range has nothing more, or if this run does not fit and is not the first.
-		if err != nil || run.Next == offsets[i] || bytesLeft < 0 && len(runs) > 0 {
+		if err != nil || run.NextOffset == offsets[i] || bytesLeft < 0 && len(runs) > 0 {
 			break
 		}
-		run.Range, offsets[i] = i, run.Next
+		run.RangeIndex, offsets[i] = i, run.NextOffset
 		runs = append(runs, run)
 		// A slow bucket must not hold back the batches that were already read. From now on, wait only briefly for a
-		// download (hurried), and after briefDownloadWait not at all (impatient).
-		r.hurried = true
-		r.impatient = time.Since(began) > briefDownloadWait
-		if globals[i], _, err = r.GlobalOffset(p.Partition, run.Next); err != nil {
+		// download, and after briefDownloadWait not at all.
+		r.waitBriefly = true
+		r.neverWait = time.Since(began) > briefDownloadWait
+		if globals[i], _, err = r.GlobalOffset(p.Partition, run.NextOffset); err != nil {
 			break // the next call gets the error
 		}
 	}
@@ -101,7 +101,7 @@ func (r Reader) mergeCopies(ranges []storage.PartitionRange, bytesLeft int) (run
 func (r Reader) copyNext(partition uint32, offset, end uint64) (run Run, err error) {
 	var lease storage.Lease
 	// A limit of one byte reads exactly one batch.
-	run.Batches, run.Next, lease, err = r.Visible(nil, partition, offset, end, storage.Limit{Bytes: 1})
+	run.Batches, run.NextOffset, lease, err = r.Visible(nil, partition, offset, end, storage.Limit{Bytes: 1})
 	defer lease.Release()
 	// A batch with a lease points into a memory-mapped file. One without a lease is already on the heap.
 	if len(run.Batches) > 0 && lease != (storage.Lease{}) {
@@ -123,7 +123,7 @@ func (r Reader) localMerged(
 	// If all remaining records of some ranges were removed, only tell the caller to skip those ranges.
 	for i, p := range ranges {
 		if p.Empty && p.Offset < p.End {
-			runs = append(runs, Run{Range: i, Next: p.End})
+			runs = append(runs, Run{RangeIndex: i, NextOffset: p.End})
 		}
 	}
 	if len(runs) > 0 {
@@ -138,11 +138,11 @@ func (r Reader) localMerged(
 		// Start a new run when the partition changes, or when visible batches change to hidden ones (such as aborted
 		// ones) or back. A client continues after a run's last batch, so it needs a separate, empty run to skip hidden
 		// batches.
-		if n := len(runs); n == 0 || runs[n-1].Range != b.Range || hidden != (len(runs[n-1].Batches) == 0) {
-			runs = append(runs, Run{Range: b.Range})
+		if n := len(runs); n == 0 || runs[n-1].RangeIndex != b.Range || hidden != (len(runs[n-1].Batches) == 0) {
+			runs = append(runs, Run{RangeIndex: b.Range})
 		}
 		run := &runs[len(runs)-1]
-		run.Next = Next(&b.PartitionBatch)
+		run.NextOffset = OffsetAfter(&b.PartitionBatch)
 		if !hidden {
 			run.Batches = append(run.Batches, b.PartitionBatch)
 		}

@@ -38,12 +38,12 @@ type Reader struct {
 	isolation Isolation
 
 	// These fields say how the reader downloads tiered records, and waits for them.
-	waiter      Waiter  // waits for downloads on behalf of a client; may be nil
-	lookup      *lookup // set while Each runs several reads whose downloads overlap
-	interleaved int     // how many partitions are being read together in log order, or 0
-	// impatient: never wait for a download. hurried: wait only briefly. backward: download the batches before the
+	waiter           Waiter  // waits for downloads on behalf of a client; may be nil
+	lookup           *lookup // set while Each runs several reads whose downloads overlap
+	mergedPartitions int     // how many partitions are being read together in log order, or 0
+	// neverWait: never wait for a download. waitBriefly: wait only briefly. backward: download the batches before the
 	// requested one, instead of those after it.
-	impatient, hurried, backward bool
+	neverWait, waitBriefly, backward bool
 }
 
 // Reserve is a callback with which a read asks its caller for memory. The read calls it before it decompresses a batch,
@@ -64,7 +64,7 @@ func Unreserved(int) error { return nil }
 func (r Reader) Batches(dst []storage.PartitionBatch, partition uint32, offset, end uint64,
 	limit storage.Limit) ([]storage.PartitionBatch, storage.Lease, error) {
 	for {
-		objects, err := r.objectsFrom(partition, offset)
+		objects, err := r.tieredObjectsFrom(partition, offset)
 		if len(objects) > 0 {
 			dst, err = r.tieredBatches(dst, objects, offset, end, limit)
 		}
@@ -163,16 +163,16 @@ func open(b *storage.PartitionBatch, reserve Reserve) (batch.Reader, error) {
 	return batch.Open(b.Body, b.Offset, storage.MaxDecompressedBytes)
 }
 
-// leased is a batch together with the lease that keeps its memory-mapped body valid.
-type leased struct {
+// leasedBatch is a batch together with the lease that keeps its memory-mapped body valid.
+type leasedBatch struct {
 	*storage.PartitionBatch
 	lease storage.Lease
 }
 
 // scan yields a partition's batches in the offset range [offset, end), except those that the isolation level hides. A
 // batch is valid until the next one is yielded. An error ends the sequence.
-func (r Reader) scan(ctx context.Context, partition uint32, offset, end uint64) iter.Seq2[leased, error] {
-	return func(yield func(leased, error) bool) {
+func (r Reader) scan(ctx context.Context, partition uint32, offset, end uint64) iter.Seq2[leasedBatch, error] {
+	return func(yield func(leasedBatch, error) bool) {
 		var batches []storage.PartitionBatch
 		var lease storage.Lease
 		defer func() { lease.Release() }()
@@ -182,7 +182,7 @@ func (r Reader) scan(ctx context.Context, partition uint32, offset, end uint64) 
 			var err error
 			batches, next, lease, err = r.Visible(batches[:0], partition, offset, end, storage.Limit{Bytes: scanBytes})
 			if err = cmp.Or(err, ctx.Err()); err != nil {
-				yield(leased{}, err)
+				yield(leasedBatch{}, err)
 				return
 			}
 			if next == offset {
@@ -190,7 +190,7 @@ func (r Reader) scan(ctx context.Context, partition uint32, offset, end uint64) 
 				return
 			}
 			for i := range batches {
-				if !yield(leased{&batches[i], lease}, nil) {
+				if !yield(leasedBatch{&batches[i], lease}, nil) {
 					return
 				}
 			}
@@ -199,8 +199,8 @@ func (r Reader) scan(ctx context.Context, partition uint32, offset, end uint64) 
 	}
 }
 
-// Next returns the offset after a batch of [Reader.Batches].
-func Next(b *storage.PartitionBatch) uint64 {
+// OffsetAfter returns the offset after a batch of [Reader.Batches].
+func OffsetAfter(b *storage.PartitionBatch) uint64 {
 	h, _ := batch.ParseHeader(b.Body) // the log has verified the batch
 	return b.Offset + uint64(h.LastOffsetDelta) + 1
 }
@@ -312,7 +312,7 @@ func (s *timeSearch) first(fromOffset uint64, ms int64) (offset uint64, at int64
 			if offset, at, found, err := findTime(b.PartitionBatch, fromOffset, ms, s.reserve); found || err != nil {
 				return offset, at, found, err
 			}
-			fromOffset = Next(b.PartitionBatch)
+			fromOffset = OffsetAfter(b.PartitionBatch)
 		}
 		fromOffset = max(fromOffset, until)
 	}
@@ -323,7 +323,7 @@ func (s *timeSearch) first(fromOffset uint64, ms int64) (offset uint64, at int64
 // timestamp of at least ms. If the range is empty, the caller must call again from first, or stop if first is s.end.
 // After an error, first is fromOffset.
 func (s *timeSearch) nextRange(fromOffset uint64, ms int64) (first, until uint64, err error) {
-	objects, err := s.objectsFrom(s.partition, fromOffset)
+	objects, err := s.tieredObjectsFrom(s.partition, fromOffset)
 	if len(objects) == 0 && err == nil {
 		// No tiered object has these offsets, so search the local log.
 		first, until, err = s.nextLocalRange(fromOffset, ms)
@@ -334,7 +334,7 @@ func (s *timeSearch) nextRange(fromOffset uint64, ms int64) (first, until uint64
 		return first, until, err
 	}
 	// h is the first batch in tiered storage that has such a timestamp.
-	h, failed := s.search(objects, fromOffset, func(r repository.Reach) bool { return r.MaxTime >= ms })
+	h, failed := s.findTieredBatch(objects, fromOffset, func(r repository.BatchSummary) bool { return r.MaxTime >= ms })
 	if err = cmp.Or(err, failed); err != nil {
 		return fromOffset, 0, err
 	}

@@ -12,7 +12,7 @@ import (
 // end.
 func (r Reader) TermAt(partition uint32, offset, endOffset uint64) (term uint64, found bool, err error) {
 	// The error is ignored here, because firstBatch returns it too.
-	if objects, _ := r.objectsFrom(partition, offset); len(objects) > 0 && objects[0].End <= endOffset {
+	if objects, _ := r.tieredObjectsFrom(partition, offset); len(objects) > 0 && objects[0].End <= endOffset {
 		// The offset is in tiered storage. The metadata has each object's first and last term, so no download is needed
 		// if the offset is at the object's start, or if the object has only one term.
 		if o := &objects[0]; offset <= o.First || o.FirstTerm == o.LastTerm {
@@ -48,8 +48,8 @@ func (r Reader) EndOfTerm(partition uint32, term uint64) (offset uint64, err err
 		return 0, err
 	}
 	// Search the tiered objects first, and then the local log.
-	objects, err := r.objectsFrom(partition, u.Start)
-	h, failed := r.search(objects, u.Start, func(r repository.Reach) bool { return r.LastTerm > term })
+	objects, err := r.tieredObjectsFrom(partition, u.Start)
+	h, failed := r.findTieredBatch(objects, u.Start, func(r repository.BatchSummary) bool { return r.LastTerm > term })
 	if err = cmp.Or(err, failed); err != nil {
 		return 0, err
 	}

@@ -46,7 +46,9 @@ func (m *modelLog) appendBatch(partition uint32) {
 	}
 	u, _ := m.Catalog.Usage(partition)
 	records := make([]batch.Record, 1+m.rng.IntN(4))
-	b := modelBatch{partition, u.End, u.End + uint64(len(records)), m.writer.Next(), m.term, nil, m.Log.EndOffset()}
+	b := modelBatch{
+		partition, u.End, u.End + uint64(len(records)), m.writer.NextIndex(), m.term, nil, m.Log.EndOffset(),
+	}
 	for i := range records {
 		b.times = append(b.times, 1000+int64(b.index/4)+m.rng.Int64N(50))
 		records[i] = batch.Record{Value: make([]byte, 200), Timestamp: b.times[i]}
@@ -67,8 +69,10 @@ func (m *modelLog) appendBatch(partition uint32) {
 // clean removes runs of batches from the sealed segments.
 func (m *modelLog) clean() {
 	for _, s := range m.Log.Sealed() {
-		removed := func(index uint64) bool { return index > s.Before.Index && index <= s.Last.Index && index/15%2 == 0 }
-		require.NoError(m.t, m.Log.Clean(s.Before.Index, s.Last.Index, func(index uint64, _ batch.Row, body []byte) ([]byte, error) {
+		removed := func(index uint64) bool {
+			return index > s.StartLogPos.Index && index <= s.EndLogPos.Index && index/15%2 == 0
+		}
+		require.NoError(m.t, m.Log.Clean(s.StartLogPos.Index, s.EndLogPos.Index, func(index uint64, _ batch.Row, body []byte) ([]byte, error) {
 			if removed(index) {
 				return nil, nil
 			}

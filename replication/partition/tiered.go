@@ -15,16 +15,16 @@ import (
 // offset can advance during a read of the log, and the cleaner can then remove the batches. Each read of the log is
 // therefore followed by a call of isLocal.
 
-// objectsFrom returns the tiered objects of a partition that end after offset. If there are none, the records from
-// offset on are in the local log.
-func (r Reader) objectsFrom(partition uint32, offset uint64) (catalog.Objects, error) {
+// tieredObjectsFrom returns the tiered objects of a partition that end after offset. If there are none, the records
+// from offset on are in the local log.
+func (r Reader) tieredObjectsFrom(partition uint32, offset uint64) (catalog.Objects, error) {
 	objects, err := r.Catalog.Objects().Live(partition)
 	return objects.From(offset), err
 }
 
 // isLocal reports whether the records of a partition from offset on are in the local log, rather than tiered.
 func (r Reader) isLocal(partition uint32, offset uint64) bool {
-	objects, err := r.objectsFrom(partition, offset)
+	objects, err := r.tieredObjectsFrom(partition, offset)
 	return len(objects) == 0 && err == nil
 }
 
@@ -37,13 +37,13 @@ func (r Reader) tieredBatches(
 		return dst, nil
 	}
 	// With a strict limit, start a download but do not wait for it.
-	r.impatient = r.impatient || limit.Strict
+	r.neverWait = r.neverWait || limit.Strict
 	// p is a cached piece of the object: either a whole block, or a "window" of just a few batches.
 	p, err := r.partWith(&objects[0], offset, limit)
 	if err != nil {
 		return dst, err
 	}
-	all, from := p.Batches, p.search(target{offset: offset})
+	all, from := p.Batches, p.search(searchOffsets{offset: offset})
 	// A bookmark remembers where a batch is in the object, even after the cache has evicted p.
 	r.Cache.setBookmark(p, from)
 	// Take as many batches as fit the limit. The first batch may exceed it, unless it is strict.
@@ -66,42 +66,43 @@ func (r Reader) tieredBatches(
 		r.Cache.setBookmark(p, to)
 	}
 	finishedBlock := to == len(all) && p.key.block != windowBlock
-	if finishedBlock && limit.Bytes > 0 && all[to-1].Reach().End < end {
+	if finishedBlock && limit.Bytes > 0 && all[to-1].Summary().End < end {
 		// The reader has used up a whole block and wants more, so prefetch the next ones. If it alternates between
-		// several partitions (r.interleaved of them), they share the memory for that.
-		r.Cache.readAhead(objects, p.key.block, max(r.interleaved, 1))
+		// several partitions (r.mergedPartitions of them), they share the memory for that.
+		r.Cache.readAhead(objects, p.key.block, max(r.mergedPartitions, 1))
 	}
 	return dst, nil
 }
 
-// search returns the first batch in the tiered objects that ends after fromOffset and satisfies predicate, or nil.
+// findTieredBatch returns the first batch in the tiered objects that ends after fromOffset and satisfies predicate, or
+// nil.
 //
-// predicate gets a Reach: the end offsets, last term and greatest timestamp of some batches. To avoid downloads, search
-// tests a whole object first, then each of its blocks, and only then single batches. So a predicate that accepts a
+// predicate gets a BatchSummary: the end offsets, last term and greatest timestamp of some batches. To avoid downloads,
+// it tests a whole object first, then each of its blocks, and only then single batches. So a predicate that accepts a
 // batch must also accept its block and its object, as "MaxTime >= t" does.
-func (r Reader) search(
-	objects catalog.Objects, fromOffset uint64, predicate func(repository.Reach) bool,
+func (r Reader) findTieredBatch(
+	objects catalog.Objects, fromOffset uint64, predicate func(repository.BatchSummary) bool,
 ) (*repository.TieredBatch, error) {
-	wanted := func(reach repository.Reach) bool { return reach.End > fromOffset && predicate(reach) }
+	wanted := func(reach repository.BatchSummary) bool { return reach.End > fromOffset && predicate(reach) }
 	for i := range objects {
-		if !wanted(objects[i].Reach) {
+		if !wanted(objects[i].BatchSummary) {
 			continue
 		}
 		// Download the object's index, which lists its blocks.
-		head, err := r.get(request{object: &objects[i], first: indexBlock})
+		head, err := r.getOrDownload(downloadRequest{object: &objects[i], firstBlock: indexBlock})
 		if err != nil {
 			return nil, err
 		}
-		for k := range head.index {
-			if !wanted(head.index[k].Reach) {
+		for k := range head.blockIndex {
+			if !wanted(head.blockIndex[k].BatchSummary) {
 				continue
 			}
-			block, err := r.get(request{object: &objects[i], first: k, blocks: head.index[k : k+1]})
+			block, err := r.getOrDownload(downloadRequest{object: &objects[i], firstBlock: k, blocks: head.blockIndex[k : k+1]})
 			if err != nil {
 				return nil, err
 			}
-			for n := block.search(target{offset: fromOffset}); n < len(block.Batches); n++ {
-				if wanted(block.Batches[n].Reach()) {
+			for n := block.search(searchOffsets{offset: fromOffset}); n < len(block.Batches); n++ {
+				if wanted(block.Batches[n].Summary()) {
 					return &block.Batches[n], nil
 				}
 			}
@@ -110,10 +111,10 @@ func (r Reader) search(
 	return nil, nil
 }
 
-// Copies yields a partition's batches from offset to end, for an upload to tiered storage. It copies each batch out of
-// the memory-mapped segment, and adds its global offset, which counts the records of all partitions. A batch is valid
-// until the next one is yielded. An error, which may be that of ctx, ends the sequence.
-func (r Reader) Copies(
+// BatchesForTiering yields a partition's batches from offset to end, for an upload to tiered storage. It copies each
+// batch out of the memory-mapped segment, and adds its global offset, which counts the records of all partitions. A
+// batch is valid until the next one is yielded. An error, which may be that of ctx, ends the sequence.
+func (r Reader) BatchesForTiering(
 	ctx context.Context, partition uint32, offset, end uint64,
 ) iter.Seq2[*repository.TieredBatch, error] {
 	return func(yield func(*repository.TieredBatch, error) bool) {
@@ -125,7 +126,7 @@ func (r Reader) Copies(
 				next.Body, err = b.lease.Append(body, b.Body)
 			}
 			if err == nil {
-				next.Global, stored, err = r.GlobalOffset(partition, b.Offset)
+				next.GlobalOffset, stored, err = r.GlobalOffset(partition, b.Offset)
 			}
 			if err != nil {
 				yield(nil, err)

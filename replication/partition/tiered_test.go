@@ -99,7 +99,7 @@ func (l *tieredLog) appendTransaction(partition uint32, producer int64, outcome 
 func (l *tieredLog) upload(partition uint32, first, end uint64) *catalog.Object {
 	o, err := repository.WriteTiered(l.t.Context(), l.bucket, repository.TieredSource{
 		TieredID: repository.TieredID{Partition: partition, First: first}, BlockBytes: 1500,
-		Batches: l.With(ReadCommitted).Copies(l.t.Context(), partition, first, end),
+		Batches: l.With(ReadCommitted).BatchesForTiering(l.t.Context(), partition, first, end),
 	}, repository.Transfer{})
 	if err == repository.ErrNoBatch {
 		return nil
@@ -127,7 +127,7 @@ func (l *tieredLog) tier(partition uint32, offsets uint64) uint64 {
 func (l *tieredLog) remove(local [tieredPartitions + 1]uint64) {
 	outcomes := l.Catalog.LogView().Outcomes
 	for _, s := range l.Log.Sealed() {
-		require.NoError(l.t, l.Log.Clean(s.Before.Index, s.Last.Index, func(_ uint64, row batch.Row, body []byte) ([]byte, error) {
+		require.NoError(l.t, l.Log.Clean(s.StartLogPos.Index, s.EndLogPos.Index, func(_ uint64, row batch.Row, body []byte) ([]byte, error) {
 			if aborted, err := outcomes.Aborted(row.Partition, row.Offset, body); aborted || row.Offset < local[row.Partition] {
 				return nil, err
 			}
@@ -180,9 +180,9 @@ func (l *tieredLog) responses() (lines []string) {
 		runs, lease, err := r.Merged(ranges, storage.Limit{Bytes: 2000})
 		require.NoError(l.t, err)
 		for _, run := range runs {
-			ranges[run.Range].Offset = run.Next
+			ranges[run.RangeIndex].Offset = run.NextOffset
 			for _, b := range run.Batches {
-				ask("Merged")(run.Range, b.Offset, batch.Checksum(b.Body))
+				ask("Merged")(run.RangeIndex, b.Offset, batch.Checksum(b.Body))
 			}
 		}
 		lease.Release()
@@ -314,14 +314,14 @@ func TestLocalLogStartOffsetMovesDuringRead(t *testing.T) {
 		"Merged": func(l *tieredLog) string {
 			runs, lease, err := l.Merged([]storage.PartitionRange{{Partition: 1, End: 50}}, storage.Limit{})
 			lease.Release()
-			return fmt.Sprint(runs[0].Next, err)
+			return fmt.Sprint(runs[0].NextOffset, err)
 		},
 	} {
 		l := newTieredLog(t, 1)
 		want, o := read(l), l.upload(1, 0, 30)
 		body, err := l.writer.Encode(catalog.RecordObject(*o), catalog.Leader{Term: o.Term})
 		require.NoError(t, err)
-		e := storage.NewEntry(l.writer.Next(), l.term, storage.KindControl, body)
+		e := storage.NewEntry(l.writer.NextIndex(), l.term, storage.KindControl, body)
 		require.NoError(t, l.writer.Add(&e, l.Log.EndOffset()))
 		l.remove([...]uint64{0, o.End, 0, 0})
 

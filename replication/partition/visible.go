@@ -37,7 +37,7 @@ func (r Reader) Visible(dst []storage.PartitionBatch, partition uint32, offset, 
 	var view catalog.View
 	if r.isolation == ReadCommitted {
 		view, err = r.Catalog.View(partition)
-		end = min(end, view.Stable)
+		end = min(end, view.LastStableOffset)
 	}
 	if err != nil || offset >= end {
 		return dst, offset, lease, err
@@ -48,7 +48,7 @@ func (r Reader) Visible(dst []storage.PartitionBatch, partition uint32, offset, 
 		return dst, end, lease, err
 	}
 	// Filter the new batches in place.
-	batches, next = all[:len(dst)], Next(&all[len(all)-1])
+	batches, next = all[:len(dst)], OffsetAfter(&all[len(all)-1])
 	for _, b := range all[len(dst):] {
 		hidden, err := r.hides(view.Outcomes, partition, b.Offset, b.Body)
 		if err != nil {
@@ -78,9 +78,9 @@ func (r Reader) hides(outcomes catalog.Outcomes, partition uint32, offset uint64
 
 // checkVisible returns an error if the reader's isolation level hides the record at offset, which is in batch b.
 func (r Reader) checkVisible(view *catalog.View, partition uint32, offset uint64, b *storage.PartitionBatch) error {
-	if r.isolation == ReadCommitted && offset >= view.Stable && batch.Transactional(b.Body) {
+	if r.isolation == ReadCommitted && offset >= view.LastStableOffset && batch.Transactional(b.Body) {
 		return fmt.Errorf("%w: a transaction is still open",
-			&storage.OffsetError{Offset: offset, First: view.Start, End: view.Stable})
+			&storage.OffsetError{Offset: offset, First: view.Start, End: view.LastStableOffset})
 	}
 	hidden, err := r.hides(view.Outcomes, partition, b.Offset, b.Body)
 	if hidden {

@@ -11,7 +11,7 @@ import (
 const (
 	// maxDownloadWait is how long a reader waits for one download. It is shorter than the 30 s after which most clients
 	// drop a silent connection, so that they still receive the error. briefDownloadWait replaces it for a reader from
-	// [Reader.Hurried].
+	// [Reader.WithBriefWait].
 	maxDownloadWait   = 20 * time.Second
 	briefDownloadWait = 2 * time.Second
 	// minDownloadWait applies while the bucket is unresponsive or failing, so that a request for many partitions ends
@@ -40,22 +40,22 @@ func (r Reader) WithWaiter(w Waiter) Reader {
 	return r
 }
 
-// Hurried returns a reader that waits only briefly for a download. It is for a caller that has other records to
+// WithBriefWait returns a reader that waits only briefly for a download. It is for a caller that has other records to
 // deliver.
-func (r Reader) Hurried() Reader {
-	r.hurried = true
+func (r Reader) WithBriefWait() Reader {
+	r.waitBriefly = true
 	return r
 }
 
-// Impatient returns a reader that never waits for the bucket. If tiered records are not cached, it starts their
+// WithoutWaiting returns a reader that never waits for the bucket. If tiered records are not cached, it starts their
 // download and returns storage.ErrBeyondLimit.
-func (r Reader) Impatient() Reader {
-	r.impatient = true
+func (r Reader) WithoutWaiting() Reader {
+	r.neverWait = true
 	return r
 }
 
-// get returns the first part of a tiered object that req asks for, from the cache or by downloading it.
-func (r Reader) get(req request) (*part, error) {
+// getOrDownload returns the first part of a tiered object that req asks for, from the cache or by downloading it.
+func (r Reader) getOrDownload(req downloadRequest) (*cacheEntry, error) {
 	if r.Cache == nil {
 		return nil, fmt.Errorf("%w: this node has none: start it with --bucket", ErrBucket)
 	}
@@ -64,7 +64,7 @@ func (r Reader) get(req request) (*part, error) {
 		return r.lookup.get(r, req)
 	}
 	for {
-		p, ready, err := r.Cache.find(req)
+		p, ready, err := r.Cache.findOrDownload(req)
 		if err != nil {
 			return nil, err
 		}
@@ -84,12 +84,12 @@ func (r Reader) await(ready <-chan struct{}) error {
 	if isClosed(ready) {
 		return nil
 	}
-	if r.impatient {
+	if r.neverWait {
 		// This reader never waits for the bucket.
 		return storage.ErrBeyondLimit
 	}
 	limit := maxDownloadWait
-	if r.hurried {
+	if r.waitBriefly {
 		limit = briefDownloadWait
 	}
 	timeout := r.Cache.timeLeft(limit)
@@ -194,9 +194,9 @@ type lookup struct {
 	i         int             // the callback's argument
 	postponed bool            // the current call must be repeated
 	ready     <-chan struct{} // closed when repeating is worthwhile; nil: repeat after the other lookups
-	part      *part           // the last download for which the lookup has waited
+	part      *cacheEntry     // the last download for which the lookup has waited
 	memory    int             // bytes of the cache that it counts in group.memory
-	requested []partKey       // all downloads for which it has waited
+	requested []cacheKey      // all downloads for which it has waited
 }
 
 // errPostponed aborts a call in [Reader.Each] that needs a download. Each repeats the call later.
@@ -215,7 +215,7 @@ func (l *lookup) resume(r Reader) {
 
 // get returns the requested part of a tiered object if it is cached. Otherwise it starts the download, if memory
 // allows, and returns errPostponed, so that [Reader.Each] repeats the lookup later.
-func (l *lookup) get(r Reader, req request) (*part, error) {
+func (l *lookup) get(r Reader, req downloadRequest) (*cacheEntry, error) {
 	key := req.key()
 	if p := r.Cache.peek(key); p != nil {
 		return p, nil
@@ -232,7 +232,7 @@ func (l *lookup) get(r Reader, req request) (*part, error) {
 		// This lookup has downloaded the part before, and the cache has evicted it. More attempts might never end, so
 		// download it with an ordinary, blocking read.
 		r.lookup = nil
-		return r.get(req)
+		return r.getOrDownload(req)
 	}
 	_, memory := req.memory()
 	// Parallel lookups may fill half of the cache together. More downloads could evict parts before they are used.
@@ -240,7 +240,7 @@ func (l *lookup) get(r Reader, req request) (*part, error) {
 		l.postponed = true
 		return nil, errPostponed
 	}
-	p, ready, err := r.Cache.find(req) // starts the download; p is nil if too many are running
+	p, ready, err := r.Cache.findOrDownload(req) // starts the download; p is nil if too many are running
 	if err != nil {
 		return nil, err
 	}

@@ -23,7 +23,7 @@ const copyBytes = 1 << 20
 // single-node cluster that it belongs to.
 func (s *Source) build(ctx context.Context, dir string) (id core.Identity, err error) {
 	// Link or copy the oldest segments as whole files. The remaining ones are rewritten entry by entry below.
-	shared, err := s.shareSegments(ctx, dir)
+	shared, err := s.linkOrCopySegments(ctx, dir)
 	if err != nil {
 		return id, err
 	}
@@ -49,29 +49,29 @@ func (s *Source) build(ctx context.Context, dir string) (id core.Identity, err e
 	}
 	if err == nil {
 		// Remove aborted batches that the metadata no longer lists as aborted.
-		err = s.purge(ctx, log)
+		err = s.removeAbortedBatches(ctx, log)
 	}
 	// The log of a program that embeds the storage library gets no cluster identity, unless it is being converted.
 	forServer := s.converting || !s.isLibraryLog()
 	if err == nil && forServer {
 		id, err = core.Rebootstrap(log, &s.Former, s.catalog, s.o.Rand, s.o.Now())
 	}
-	if err == nil && forServer && s.Carry != nil {
+	if err == nil && forServer && s.ExtraRecords != nil {
 		// Append the caller's extra records, such as the newest list of users.
-		err = s.appendCarry(log)
+		err = s.appendExtraRecords(log)
 	}
 	if err = errors.Join(err, log.Close()); err != nil {
 		return id, err
 	}
-	if s.Carry != nil {
+	if s.ExtraRecords != nil {
 		// The caller's extra records come with an empty flag file in the new directory.
-		err = CreateMarker(s.o.FS, filepath.Join(dir, s.Carry.Marker))
+		err = CreateMarker(s.o.FS, filepath.Join(dir, s.ExtraRecords.FlagFile))
 	}
 	return id, err
 }
 
-// CreateMarker creates an empty flag file, such as Carry.Marker, in the directory of a log that is being built. It does
-// not sync the directory, because [Swap] does.
+// CreateMarker creates an empty flag file, such as ExtraRecords.FlagFile, in the directory of a log that is being
+// built. It does not sync the directory, because [Swap] does.
 func CreateMarker(fsys vfs.FS, path string) error {
 	f, err := fsys.Create(path)
 	if err != nil {
@@ -80,14 +80,14 @@ func CreateMarker(fsys vfs.FS, path string) error {
 	return errors.Join(f.Sync(), f.Close())
 }
 
-// shareSegments hard-links or copies the leading segments of the old log into dir, and returns their number. Only
+// linkOrCopySegments hard-links or copies the leading segments of the old log into dir, and returns their number. Only
 // sealed, undamaged and committed segments qualify, because neither log ever changes them. The last segment is never
 // shared.
-func (s *Source) shareSegments(ctx context.Context, dir string) (n int, err error) {
+func (s *Source) linkOrCopySegments(ctx context.Context, dir string) (n int, err error) {
 	for ; n < len(s.segments); n++ {
 		seg := &s.segments[n]
 		// All entries count as committed if the log is a backup, or if its node was the cluster's only voter.
-		committed := s.Alone || s.Backup || seg.last.Index <= s.Committed
+		committed := s.Alone || s.Backup || seg.last.Index <= s.CommitIndex
 		if s.converting || !seg.sealed || seg.damaged || !committed || seg.last.Index >= s.End.Index {
 			break
 		}
@@ -138,11 +138,11 @@ func (s *Source) copyFile(ctx context.Context, from, to string) (err error) {
 // rewriter copies entries into the new log. It writes the segment format of the log cleaner, which allows gaps between
 // entries.
 type rewriter struct {
-	log       *storage.Log
-	w         *storage.SegmentWriter
-	at        storage.Position // after the last copied entry
-	bytes     int64            // the size at which a segment is full
-	addTables bool             // the old entries name no partitions, so add the table of batches that a server needs
+	log          *storage.Log
+	w            *storage.SegmentWriter
+	copiedEnd    storage.Position // after the last copied entry
+	segmentBytes int64            // the size at which a segment is full
+	addTables    bool             // the old entries name no partitions, so add the table of batches that a server needs
 }
 
 // add appends an entry to the current segment, and starts a new segment when that one is full.
@@ -150,7 +150,7 @@ func (r *rewriter) add(e *storage.Entry) error {
 	// A program that embeds the storage library writes entries without partitions. A server needs a table in each entry
 	// that names the partition of each batch, so add one.
 	if r.addTables {
-		converted, err := e.WithTable(r.at.ChainHash)
+		converted, err := e.WithTable(r.copiedEnd.ChainHash)
 		if err != nil {
 			return err
 		}
@@ -158,23 +158,23 @@ func (r *rewriter) add(e *storage.Entry) error {
 	}
 	err := r.w.AddEntry(e)
 	if errors.Is(err, storage.ErrTooLarge) {
-		if err = r.next(); err == nil {
+		if err = r.rollSegment(); err == nil {
 			err = r.w.AddEntry(e)
 		}
 	}
 	if err != nil {
 		return err
 	}
-	r.at = positionAfter(e)
-	if r.w.Bytes() >= r.bytes {
-		return r.next()
+	r.copiedEnd = positionAfter(e)
+	if r.w.Bytes() >= r.segmentBytes {
+		return r.rollSegment()
 	}
 	return nil
 }
 
-// next finishes the current segment and starts a new one.
-func (r *rewriter) next() error {
-	if err := r.w.Finish(r.at); err != nil {
+// rollSegment finishes the current segment and starts a new one.
+func (r *rewriter) rollSegment() error {
+	if err := r.w.Finish(r.copiedEnd); err != nil {
 		return err
 	}
 	w, err := r.log.Extend()
@@ -188,8 +188,8 @@ func (r *rewriter) next() error {
 // copied entry.
 func (r *rewriter) finish(endPosition storage.Position) error {
 	// With addTables, the entries were converted to the server's format, which has changed the log's running hash.
-	if r.addTables && endPosition.Index == r.at.Index {
-		endPosition.ChainHash = r.at.ChainHash
+	if r.addTables && endPosition.Index == r.copiedEnd.Index {
+		endPosition.ChainHash = r.copiedEnd.ChainHash
 	}
 	if endPosition == r.log.LastPosition() {
 		// The log already ends there, so the segment that was just begun is not needed.
@@ -197,7 +197,7 @@ func (r *rewriter) finish(endPosition storage.Position) error {
 	}
 	err := r.w.Finish(endPosition)
 	if errors.Is(err, storage.ErrTooLarge) { // the end is too far away for this segment, so try a new, empty one
-		if err = r.next(); err == nil {
+		if err = r.rollSegment(); err == nil {
 			err = r.w.Finish(endPosition)
 		}
 	}
@@ -212,14 +212,14 @@ func (s *Source) rewrite(ctx context.Context, log *storage.Log, segments []segme
 		return err
 	}
 	r := &rewriter{log, w, log.LastPosition(), s.o.SegmentBytes, s.converting}
-	first, last := r.at.Index, s.End.Index
+	first, last := r.copiedEnd.Index, s.End.Index
 	if planted.Bug("end not recovered") { // a deliberate bug, only in test builds
-		last = min(last, s.Committed)
+		last = min(last, s.CommitIndex)
 	}
 	visit := func(item inspect.Item) error {
-		s.progress(item)
+		s.reportProgress(item)
 		if e, ok := item.(*inspect.EntryItem); ok && e.Entry.Index > last {
-			return errEnd
+			return errStopWalk
 		} else if ok && e.Entry.Index > first {
 			return errors.Join(r.add(&e.Entry), ctx.Err())
 		}
@@ -235,11 +235,11 @@ func (s *Source) rewrite(ctx context.Context, log *storage.Log, segments []segme
 			break
 		}
 	}
-	if err == nil || errors.Is(err, errEnd) {
+	if err == nil || errors.Is(err, errStopWalk) {
 		err = r.finish(s.End)
 	}
 	if err != nil {
-		return errors.Join(fmt.Errorf("copy entries after %d: %w", r.at.Index, err), r.w.Discard())
+		return errors.Join(fmt.Errorf("copy entries after %d: %w", r.copiedEnd.Index, err), r.w.Discard())
 	}
 	return nil
 }

@@ -19,7 +19,7 @@ var ErrNotConvertible = errors.New("the log has entries that a server cannot tak
 // NeedsConversion reports whether log was written by a program that embeds the storage library, rather than by a
 // server. A server can use such a log only after [Convert].
 func NeedsConversion(log *storage.Log) bool {
-	if log.State().Topics {
+	if log.State().HasTopics {
 		return false
 	}
 	// Only the library writes entries of KindData. If no records are left (kind 0), look whether the log once had some
@@ -37,7 +37,7 @@ func NeedsConversion(log *storage.Log) bool {
 // [ErrNotConvertible]. After an error or a crash, call [Resume], which moves a completely built log into place. If
 // there is none, start over.
 func Convert(ctx context.Context, dir, oldDir string, o Options) error {
-	s := &Source{dir: dir, o: o.withDefaults(), last: math.MaxUint64, converting: true}
+	s := &Source{dir: dir, o: o.withDefaults(), stopIndex: math.MaxUint64, converting: true}
 	// Swap locks dir, lets the callback build the new log in the directory part, and then exchanges the two logs. Read
 	// the old log under that lock, so that the library cannot append a record that the new log would miss.
 	err := Swap(s.o.FS, dir, oldDir, func(part string) error {
@@ -62,18 +62,18 @@ func Convert(ctx context.Context, dir, oldDir string, o Options) error {
 // isLibraryLog reports whether the log was written by a program that embeds the storage library, rather than by a
 // server. Salvaging keeps such a log in its format, because that program may still need it.
 func (s *Source) isLibraryLog() bool {
-	// plainBytes counts the batches without a partition, which only the library writes.
-	return s.converting || s.plainBytes > 0 || s.untouchedByNodes()
+	// libraryBatchBytes counts the batches without a partition, which only the library writes.
+	return s.converting || s.libraryBatchBytes > 0 || s.untouchedByNodes()
 }
 
 // untouchedByNodes reports whether the log has an intact state file and shows no sign of use by a server: no node
 // identity, no topics or batches, and no term after the first.
 func (s *Source) untouchedByNodes() bool {
-	return !s.noState() && s.Peer == 0 && !s.state.Topics && len(s.ends) == 0 && s.End.Term <= 1
+	return !s.stateFileLost() && s.Peer == 0 && !s.state.HasTopics && len(s.endOffsets) == 0 && s.End.Term <= 1
 }
 
-// describeLibrary resets the catalog to a single topic, "default", that holds all records. This is how a server sees a
-// log that the embedded storage library has written.
-func (s *Source) describeLibrary() {
-	s.catalog.ResetWithDefault(s.End, catalog.Usage{Start: s.First.Offset, End: s.End.Offset, Bytes: s.plainBytes})
+// useSingleTopicCatalog resets the catalog to a single topic, "default", that holds all records. This is how a server
+// sees a log that the embedded storage library has written.
+func (s *Source) useSingleTopicCatalog() {
+	s.catalog.ResetToDefaultTopic(s.End, catalog.Usage{Start: s.First.Offset, End: s.End.Offset, Bytes: s.libraryBatchBytes})
 }

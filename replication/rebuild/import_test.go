@@ -26,7 +26,7 @@ func (s *server) importAt(offset uint64) {
 	u, err := s.Catalog().Usage(1)
 	require.NoError(s, err)
 	body := batch.Append(nil, []batch.Record{{Value: fmt.Appendf(nil, "imported at %d", offset)}}, 1)
-	a := core.NewAppend([]core.Batch{{Partition: 1, Checksum: batch.Checksum(body), Conditional: true, EndOffset: u.End, Gap: offset - u.End}}, body)
+	a := core.NewAppend([]core.Batch{{Partition: 1, Checksum: batch.Checksum(body), Conditional: true, ExpectedEnd: u.End, SkippedOffsets: offset - u.End}}, body)
 	a.Imported = true
 	s.do(&a)
 }
@@ -40,13 +40,13 @@ func TestRestoreIntoAnImport(t *testing.T) {
 	s.write(1, 1)
 	s.stop()
 	for before, importing := range map[uint64][]string{2: {"a"}, 0: nil} {
-		src, err := openAt(t, disk, Point{Before: before})
+		src, err := openAt(t, disk, Point{BeforeGlobalOffset: before})
 		require.NoError(t, err)
 		require.Equal(t, importing, src.Importing())
-		require.Empty(t, src.Expired)
-		require.Empty(t, src.Doubtful)
+		require.Empty(t, src.ExpiredPartitions)
+		require.Empty(t, src.MaybeIncompleteTopics)
 	}
-	s = startRestored(t, disk, Point{Before: 2})
+	s = startRestored(t, disk, Point{BeforeGlobalOffset: 2})
 	defer s.stop()
 	for _, offset := range []uint64{30, 40, 1e12} {
 		s.importAt(offset)

@@ -30,16 +30,16 @@ func (s *server) clean() {
 
 // newCleaner returns a cleaner that continues with the saved state.
 func (s *server) newCleaner() *cleaner.Cleaner {
-	done := s.Watermarks().Current().Compacted
+	done := s.Watermarks().Current().CompactedUpTo
 	return cleaner.New(cleaner.Options{
-		Log: s.log, Catalog: s.Catalog(), SegmentBytes: storage.MinSegmentBytes, Compacted: done,
+		Log: s.log, Catalog: s.Catalog(), SegmentBytes: storage.MinSegmentBytes, CompactedUpTo: done,
 	})
 }
 
 // run runs a cleaner once, and saves its result.
 func (s *server) run(c *cleaner.Cleaner) {
 	require.NoError(s, c.Run())
-	s.Core.Clean(core.Cleaned{Progress: watermark.Progress{Compacted: c.Progress().Compacted}})
+	s.Core.ReportCleaning(core.CleanerReport{Progress: watermark.Progress{CompactedUpTo: c.Progress().CompactedUpTo}})
 	s.settle()
 }
 
@@ -80,10 +80,10 @@ func TestUntil(t *testing.T) {
 	s.tick(10)
 	after := s.records()
 	s.stop()
-	require.Equal(t, before, until(t, disk, Point{Before: end}))
-	require.Equal(t, between, until(t, disk, Point{Before: end + 1}))
+	require.Equal(t, before, until(t, disk, Point{BeforeGlobalOffset: end}))
+	require.Equal(t, between, until(t, disk, Point{BeforeGlobalOffset: end + 1}))
 	require.Equal(t, before, until(t, disk, Point{Time: time.Unix(0, int64(at)).Add(5 * time.Second)}))
-	require.Equal(t, after, until(t, disk, Point{Before: 1000}), "the log ends earlier")
+	require.Equal(t, after, until(t, disk, Point{BeforeGlobalOffset: 1000}), "the log ends earlier")
 	require.Equal(t, after, until(t, disk, Point{}))
 	early := options(disk, 1)
 	early.Until.Time = time.UnixMilli(-1)
@@ -96,7 +96,7 @@ func TestUntil(t *testing.T) {
 	s.clean()
 	require.True(t, s.log.Sealed()[0].Cleaned)
 	s.stop()
-	for _, p := range []Point{{Before: end}, {Time: time.Unix(0, int64(at))}, {Before: 1}} {
+	for _, p := range []Point{{BeforeGlobalOffset: end}, {Time: time.Unix(0, int64(at))}, {BeforeGlobalOffset: 1}} {
 		o := options(disk, 1)
 		o.Until = p
 		_, err := Open(context.Background(), "data", o)
@@ -119,7 +119,7 @@ func TestUntilBeforeCompaction(t *testing.T) {
 	s.stop()
 	for _, offset := range []uint64{before, before + 1} { // before and after the change of the policy
 		o := options(disk, 1)
-		o.Until.Before = offset
+		o.Until.BeforeGlobalOffset = offset
 		_, err := Open(t.Context(), "data", o)
 		require.ErrorContains(t, err, "was compacted since")
 	}
@@ -142,13 +142,13 @@ func TestUntilWithoutLastRecords(t *testing.T) {
 	var segment storage.Segment
 	require.Eventually(t, func() bool {
 		sealed := s.log.Sealed()
-		i := slices.IndexFunc(sealed, func(s storage.Segment) bool { return s.Last.Index >= last })
+		i := slices.IndexFunc(sealed, func(s storage.Segment) bool { return s.EndLogPos.Index >= last })
 		if i >= 0 {
 			segment = sealed[i]
 		}
 		return i >= 0
 	}, time.Minute, time.Millisecond)
-	require.NoError(t, s.log.Clean(segment.Before.Index, segment.Last.Index, func(_ uint64, row batch.Row, body []byte) ([]byte, error) {
+	require.NoError(t, s.log.Clean(segment.StartLogPos.Index, segment.EndLogPos.Index, func(_ uint64, row batch.Row, body []byte) ([]byte, error) {
 		if row.Partition == 1 {
 			return nil, nil
 		}
@@ -156,7 +156,7 @@ func TestUntilWithoutLastRecords(t *testing.T) {
 	}))
 	s.stop()
 	o := options(disk, 1)
-	o.Until.Before = end
+	o.Until.BeforeGlobalOffset = end
 	_, err := Open(t.Context(), "data", o)
 	require.ErrorContains(t, err, `topic "orders" was deleted since`)
 }
@@ -180,7 +180,7 @@ func testUntilBeforeTrimInBatch(t *testing.T, policy string) {
 	s.tick(10)
 	s.write(1, 0)
 	beforeTrim := s.log.EndOffset()
-	s.do(core.NewControl(catalog.MoveStarts(0, catalog.Start{Partition: 1, Offset: 2})))
+	s.do(core.NewControl(catalog.AdvanceLogStarts(0, catalog.Start{Partition: 1, Offset: 2})))
 	s.write(1, 0)
 	afterTrim := s.log.EndOffset()
 	var clock time.Duration
@@ -195,10 +195,10 @@ func testUntilBeforeTrimInBatch(t *testing.T, policy string) {
 	s.stop()
 	for before, expired := range map[uint64][]string{beforeTrim: {"topic orders, partition 0"}, afterTrim: nil} {
 		o := options(disk, 1)
-		o.Until.Before = before
+		o.Until.BeforeGlobalOffset = before
 		src, err := Open(t.Context(), "data", o)
 		require.NoError(t, err)
-		require.Equal(t, expired, src.Expired)
+		require.Equal(t, expired, src.ExpiredPartitions)
 		_, err = src.Install(t.Context(), fmt.Sprint("restored", before))
 		require.NoError(t, err)
 	}
@@ -221,11 +221,11 @@ func TestUntilBeforeTrimOfCompactedTopic(t *testing.T) {
 	s.tick(10)
 	s.write(1, 0)
 	beforeTrim := s.log.EndOffset()
-	s.do(core.NewControl(catalog.MoveStarts(0, catalog.Start{Partition: 1, Offset: 1})))
+	s.do(core.NewControl(catalog.AdvanceLogStarts(0, catalog.Start{Partition: 1, Offset: 1})))
 	s.run(s.newCleaner())
 	s.stop()
 
-	s = startRestored(t, disk, Point{Before: beforeTrim})
+	s = startRestored(t, disk, Point{BeforeGlobalOffset: beforeTrim})
 	defer s.stop()
 	require.True(t, strings.HasPrefix(s.records(), "0 deleted\n"), "the restored log has the trimmed record")
 	s.clean()
@@ -248,7 +248,7 @@ func TestUntilBeforeDeletionOfCompactedTopic(t *testing.T) {
 	before, end := s.records(), s.log.EndOffset()
 	s.do(core.NewChanges(catalog.Change{Op: catalog.Delete, Name: "accounts"}))
 	s.stop()
-	require.Equal(t, before, until(t, disk, Point{Before: end}))
+	require.Equal(t, before, until(t, disk, Point{BeforeGlobalOffset: end}))
 }
 
 // openAt reads the log in "data" up to a point.
@@ -288,7 +288,7 @@ func TestBeforeDeletion(t *testing.T) {
 	require.NoError(t, err)
 	require.Equal(t, []uint64{17}, src.EarlierDeletions)
 	require.False(t, src.Recreated)
-	require.Equal(t, first, until(t, disk, Point{Before: 17}))
+	require.Equal(t, first, until(t, disk, Point{BeforeGlobalOffset: 17}))
 	require.Equal(t, first, until(t, disk, Point{DeletionOf: "other"}), "one entry has deleted both")
 	src, err = openAt(t, disk, Point{DeletionOf: "other"})
 	require.NoError(t, err)
@@ -348,16 +348,16 @@ func TestUntilTimeNamesUndecidedRecords(t *testing.T) {
 
 	src, err := openAt(t, disk, Point{Time: between})
 	require.NoError(t, err)
-	require.Equal(t, Range{100, 110}, src.Undecided)
+	require.Equal(t, Range{100, 110}, src.MaybeBeforeTarget)
 	require.WithinRange(t, src.ClockTime, between.Add(-12*time.Second), between)
 	src, err = openAt(t, disk, Point{Time: between.Add(time.Hour)})
 	require.NoError(t, err)
-	require.Equal(t, Range{110, 115}, src.Undecided, "no mark follows")
+	require.Equal(t, Range{110, 115}, src.MaybeBeforeTarget, "no mark follows")
 
 	s = start(t, disk, "data")
 	s.tick(12)
 	s.stop()
 	src, err = openAt(t, disk, Point{Time: between.Add(time.Hour)})
 	require.NoError(t, err)
-	require.Equal(t, Range{115, 115}, src.Undecided)
+	require.Equal(t, Range{115, 115}, src.MaybeBeforeTarget)
 }

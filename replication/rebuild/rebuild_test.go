@@ -95,7 +95,7 @@ func (s *server) write(n int, partitions ...uint32) (last uint64) {
 		for _, p := range partitions {
 			body := batch.Append(nil, []batch.Record{{Value: fmt.Appendf(nil, "%d in %d %01000d", i, p, 0), Timestamp: now.Milliseconds()}}, 0)
 			a := core.NewAppend([]core.Batch{{Partition: p, Checksum: batch.Checksum(body)}}, body)
-			last = s.do(&a).Batches[0].First
+			last = s.do(&a).Batches[0].BaseOffset
 		}
 	}
 	return last
@@ -195,7 +195,7 @@ func TestReplace(t *testing.T) {
 	require.True(t, src.Alone)
 	require.Empty(t, src.Damage)
 	require.EqualValues(t, 71, src.End.Offset)
-	require.Less(t, int64(1_000_000), src.Newest.Unix())
+	require.Less(t, int64(1_000_000), src.MaxTimestamp.Unix())
 	_, err = storage.Open("data", storage.Options{FS: disk, ManualCommit: true})
 	require.ErrorIs(t, err, vfs.ErrLocked)
 	id, err := src.Replace(context.Background(), "data", old)

@@ -28,7 +28,7 @@ func (s *Source) Install(ctx context.Context, dir string) (core.Identity, error)
 // swap checks that the source is usable, builds a new log from it, and puts that log into dir. The log that is now in
 // dir moves to oldDir. If oldDir is "", dir must not contain a log.
 func (s *Source) swap(ctx context.Context, dir, oldDir string) (id core.Identity, err error) {
-	if err := s.check(); err != nil {
+	if err := s.checkUsable(); err != nil {
 		return id, err
 	}
 	err = Swap(s.o.FS, dir, oldDir, func(part string) error {

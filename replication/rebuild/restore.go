@@ -23,7 +23,7 @@ const downloadDir = "download"
 func PlanFor(ctx context.Context, c *repository.Contents, base string, target Point) (*repository.Plan, error) {
 	point := repository.Point{BaseBackup: base, Time: target.Time}
 	if target.Time.IsZero() {
-		point.Offset = target.Before
+		point.GlobalOffset = target.BeforeGlobalOffset
 	}
 	if target.DeletionOf == "" {
 		return c.Plan(point)
@@ -81,7 +81,7 @@ func Restore(
 			return err
 		}
 		defer s.Close() // it has no lock
-		if err := cmp.Or(s.check(), s.checkEnd()); err != nil {
+		if err := cmp.Or(s.checkUsable(), s.checkEnd()); err != nil {
 			return err
 		}
 		if err := onOpen(s); err != nil {
@@ -104,9 +104,9 @@ func (s *Source) checkEnd() error {
 	return nil
 }
 
-// baseEnd returns the index of the last entry of the base backup that is being restored; later entries come from
-// archived segments. It returns math.MaxUint64 if the source is not from a backup repository.
-func (s *Source) baseEnd() uint64 {
+// baseBackupEndIndex returns the index of the last entry of the base backup that is being restored; later entries come
+// from archived segments. It returns math.MaxUint64 if the source is not from a backup repository.
+func (s *Source) baseBackupEndIndex() uint64 {
 	if s.plan == nil {
 		return math.MaxUint64
 	}
@@ -117,31 +117,31 @@ func (s *Source) baseEnd() uint64 {
 func (s *Source) beginArchivedSegments() {
 	// Check whether the base backup may have aborted batches that its catalog (the metadata) no longer lists as
 	// aborted. Consumers would take them for committed.
-	s.inArchivedSegments, s.baseOutdated = true, s.Outdated(s.catalog.Reader())
+	s.inArchivedSegments, s.baseHasUnlistedAborts = true, s.Outdated(s.catalog.Reader())
 	// From here on, the catalog must remember all aborted transactions. The running nodes removed their batches and
 	// then forgot them, but the backup still contains those batches.
-	s.catalog.KeepForgotten()
-	if s.o.needed != nil {
+	s.catalog.RememberAllAborts()
+	if s.o.neededObjects != nil {
 		// The backup is being verified, so collect the tiered objects that a restore to this point needs.
-		s.o.needed.addLive(s)
+		s.o.neededObjects.addLive(s)
 	}
 }
 
-// outdated reports whether the log may still contain batches of aborted transactions that the catalog has forgotten.
-// Readers would mistake such batches for committed ones.
-func (s *Source) outdated() bool {
+// hasUnlistedAborts reports whether the log may still contain batches of aborted transactions that the catalog has
+// forgotten. Readers would mistake such batches for committed ones.
+func (s *Source) hasUnlistedAborts() bool {
 	if s.inArchivedSegments {
 		// The replay has passed the base backup, and is reading the entries that were archived later. From there on,
 		// the catalog forgets no aborted transaction, so the answer is the same as at the end of the base backup.
-		return s.baseOutdated
+		return s.baseHasUnlistedAborts
 	}
 	return s.Outdated(s.catalog.Reader())
 }
 
-// purge removes leftover batches of aborted transactions from a restored log. After the base backup was made, the
-// original cluster removed these batches from its disks, and then dropped the transactions from its metadata. The
-// backup still has the batches, and readers would mistake them for committed ones.
-func (s *Source) purge(ctx context.Context, log *storage.Log) error {
+// removeAbortedBatches removes leftover batches of aborted transactions from a restored log. After the base backup was
+// made, the original cluster removed these batches from its disks, and then dropped the transactions from its metadata.
+// The backup still has the batches, and readers would mistake them for committed ones.
+func (s *Source) removeAbortedBatches(ctx context.Context, log *storage.Log) error {
 	if planted.Bug("forgotten batches restored") {
 		return nil
 	}
@@ -149,14 +149,14 @@ func (s *Source) purge(ctx context.Context, log *storage.Log) error {
 		return nil
 	}
 	forgotten := s.catalog.ForgottenOutcomes()
-	// Rewrite each segment that has such batches. AbortedAfter returns 0 when there are no more.
-	for index := forgotten.AbortedAfter(log.Origin().Index); index > 0; {
+	// Rewrite each segment that has such batches. NextAbortedIndex returns 0 when there are no more.
+	for index := forgotten.NextAbortedIndex(log.Origin().Index); index > 0; {
 		segment, _ := log.SealedFrom(index) // all segments are sealed
-		err := log.Clean(segment.Before.Index, segment.Last.Index, forgotten.WithoutAborted)
+		err := log.Clean(segment.StartLogPos.Index, segment.EndLogPos.Index, forgotten.WithoutAborted)
 		if err = cmp.Or(err, ctx.Err()); err != nil {
 			return fmt.Errorf("remove aborted batches: %w", err)
 		}
-		index = forgotten.AbortedAfter(segment.Last.Index)
+		index = forgotten.NextAbortedIndex(segment.EndLogPos.Index)
 	}
 	return nil
 }

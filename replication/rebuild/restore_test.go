@@ -76,7 +76,7 @@ func newHistory(t *testing.T) *history {
 		require.NoError(t, err)
 		defer snap.Release()
 		_, _, err = h.listing(t).WriteBaseBackup(t.Context(), repository.Source{Files: snap.Files(), ReadAt: snap.ReadAt},
-			repository.BaseBackupOptions{Cluster: cluster, Time: time.Unix(0, int64(now)), Confirmed: confirmed})
+			repository.BaseBackupOptions{Cluster: cluster, Time: time.Unix(0, int64(now)), RestorableIndex: confirmed})
 		require.NoError(t, err)
 		confirmed = max(confirmed, s.log.LastPosition().Index)
 	}
@@ -85,19 +85,21 @@ func newHistory(t *testing.T) *history {
 		require.NoError(t, err)
 		defer entries.Release()
 		upload := repository.Upload{
-			ArchivedSegment: repository.ArchivedSegment{Cluster: cluster, Confirmed: confirmed, Deletes: true},
-			Entries:         entries,
+			ArchivedSegment: repository.ArchivedSegment{
+				Cluster: cluster, RestorableIndex: confirmed, DeletesTopic: true,
+			},
+			Entries: entries,
 		}
 		_, err = repository.WriteArchivedSegments(t.Context(), h.objects, []repository.Upload{upload},
 			repository.Transfer{})
 		require.NoError(t, err)
-		confirmed = entries.Last.Index
+		confirmed = entries.EndLogPos.Index
 	}
 	s.write(1, 0)
 	base()
 	s.create("orders", 1)
 	s.write(1, 1)
-	h.points[Point{Before: 2}] = s.records()
+	h.points[Point{BeforeGlobalOffset: 2}] = s.records()
 	archiveAfter(confirmed - 1)
 	s.write(1, 0)
 	s.tick(10)
@@ -185,7 +187,7 @@ func TestRestoreInsideCompactedBase(t *testing.T) {
 		repository.BaseBackupOptions{Cluster: 7, Time: time.Unix(0, int64(now))})
 	require.NoError(t, err)
 
-	require.ErrorContains(t, backup.restore(t, vfs.NewMem(), Point{Before: 5}), "was compacted since")
+	require.ErrorContains(t, backup.restore(t, vfs.NewMem(), Point{BeforeGlobalOffset: 5}), "was compacted since")
 	require.NoError(t, backup.restore(t, vfs.NewMem(), Point{}))
 }
 
@@ -201,7 +203,7 @@ func TestInspect(t *testing.T) {
 	require.Equal(t, plan.End, src.End)
 	h.objects[h.unconfirmed][100] ^= 1
 	_, err = Inspect(t.Context(), plan, Options{})
-	require.ErrorIs(t, err, repository.ErrChanged)
+	require.ErrorIs(t, err, repository.ErrDamaged)
 	delete(h.objects, h.unconfirmed)
 	_, err = Inspect(t.Context(), plan, Options{})
 	require.ErrorIs(t, err, repository.ErrMissing)

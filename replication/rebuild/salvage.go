@@ -15,14 +15,14 @@ import (
 type Losses struct {
 	// Lost are the ranges of global offsets in damaged entries. They may include records that had already been removed.
 	Lost []Range
-	// LostEnd is the global offset after which records are lost at the end of the log. Their number is unknown. It is
-	// nil if there are none.
-	LostEnd *uint64
+	// LostTailOffset is the global offset after which records are lost at the end of the log. Their number is unknown.
+	// It is nil if there are none.
+	LostTailOffset *uint64
 	// Holes are the lost offset ranges of each partition, as far as they are known. A loss at the end of a partition is
 	// not listed. Unlike Lost, Holes includes tiered records whose objects are no longer known.
 	Holes []catalog.Hole
-	// Unnamed are the topics that the salvage has created for records whose original topic is unknown.
-	Unnamed []string
+	// PlaceholderTopics are the topics that the salvage has created for records whose original topic is unknown.
+	PlaceholderTopics []string
 	// UnknownOutcomes says that the segments that the cleaner has rewritten may have batches of aborted transactions,
 	// and no checkpoint says which batches those are.
 	UnknownOutcomes bool
@@ -32,9 +32,9 @@ type Losses struct {
 	// UnknownObjects says that lost entries may have added tiered objects that no checkpoint lists. Holes may then be
 	// incomplete.
 	UnknownObjects bool
-	// Mixed says that the files may have been copied at different moments, so that records may be missing, and removed
-	// ones may be back.
-	Mixed bool
+	// InconsistentFiles says that the files may have been copied at different moments, so that records may be missing,
+	// and removed ones may be back.
+	InconsistentFiles bool
 	// CatchingUp says that the node had copied compacted segments from other nodes, but not yet the later entries that
 	// overwrite the removed values. Keys may therefore be missing altogether.
 	CatchingUp bool
@@ -46,23 +46,23 @@ type Range struct{ First, End uint64 }
 // salvage is the state of reading a damaged log. The metadata (topics, transactions and so on) is tracked twice:
 //   - Source.catalog is exact. It is emptied whenever entries are lost, and becomes complete again at the next
 //     checkpoint, which is a copy of all metadata in the log.
-//   - The field guess is a best-effort reconstruction. It is used if no checkpoint follows the damage.
+//   - The field bestEffortCatalog is a best-effort reconstruction. It is used if no checkpoint follows the damage.
 type salvage struct {
-	guess        *catalog.Catalog
-	salvager     *catalog.Salvager // builds guess
-	inDamage     bool              // damaged bytes follow the last intact entry that was read
-	bytes        int64             // the number of these bytes
-	durableIndex uint64            // entries up to this index are known to have been synced
+	bestEffortCatalog *catalog.Catalog
+	salvager          *catalog.Salvager // builds bestEffortCatalog
+	inDamage          bool              // damaged bytes follow the last intact entry that was read
+	damagedBytes      int64             // the number of these bytes
+	durableIndex      uint64            // entries up to this index are known to have been synced
 
-	entry         *storage.Entry        // the last damaged entry, if only its batches are damaged; otherwise nil
-	torn          []catalog.Transaction // transactions that may have lost entries
-	knowsOutcomes bool                  // guess has taken the list of aborted transactions from the exact catalog
+	damagedEntry     *storage.Entry        // the last damaged entry, if only its batches are damaged; otherwise nil
+	tornTransactions []catalog.Transaction // transactions that may have lost entries
+	knowsOutcomes    bool                  // bestEffortCatalog has taken the list of aborted transactions from the exact catalog
 
-	lostControl bool // a lost entry may have changed the metadata
-	// lostBatch maps a partition to the index of the last lost entry that is known to have had one of its batches.
-	// lostAnyBatch is the index of the last lost entry whose partitions are unknown.
-	lostBatch    map[uint32]uint64
-	lostAnyBatch uint64
+	lostMetadata bool // a lost entry may have changed the metadata
+	// lastLostIndex maps a partition to the index of the last lost entry that is known to have had one of its batches.
+	// lastUnknownLostIndex is the index of the last lost entry whose partitions are unknown.
+	lastLostIndex        map[uint32]uint64
+	lastUnknownLostIndex uint64
 }
 
 // Bounds for estimating how many entries and records the damaged end of a log can have held. The salvaged log skips
@@ -81,15 +81,15 @@ func (s *Source) PartitionName(partition uint32) string {
 	return fmt.Sprintf("a deleted topic, partition number %d in the log", partition)
 }
 
-// startSalvage starts a second, empty catalog (the cluster's metadata) at log position p. This catalog, the guess,
+// startSalvage starts a second, empty catalog (the cluster's metadata) at log position p. This catalog
 // tolerates lost entries. It is used if damage makes it impossible to build the exact catalog.
 func (s *Source) startSalvage(p storage.Position) {
-	s.salvage.guess = newCatalog()
-	s.salvage.guess.Reset(p)
+	s.salvage.bestEffortCatalog = newCatalog()
+	s.salvage.bestEffortCatalog.Reset(p)
 	// So far, it is unknown which earlier transactions were aborted (knowsOutcomes), and no metadata entry is lost
-	// (lostControl).
-	s.salvage.salvager, s.salvage.knowsOutcomes = catalog.NewSalvager(s.salvage.guess), false
-	s.salvage.lostControl = false
+	// (lostMetadata).
+	s.salvage.salvager, s.salvage.knowsOutcomes = catalog.NewSalvager(s.salvage.bestEffortCatalog), false
+	s.salvage.lostMetadata = false
 }
 
 // endDamage is called whenever the scan of the log reaches intact data. If it has just skipped damaged bytes, endDamage
@@ -99,7 +99,7 @@ func (s *Source) endDamage(lastIndex, nextOffset uint64) {
 	if !s.salvage.inDamage {
 		return
 	}
-	s.salvage.inDamage, s.salvage.bytes = false, 0
+	s.salvage.inDamage, s.salvage.damagedBytes = false, 0
 	if !s.o.Salvage || lastIndex == s.End.Index {
 		return
 	}
@@ -109,29 +109,29 @@ func (s *Source) endDamage(lastIndex, nextOffset uint64) {
 	// An entry holds either records or a change of metadata (a control entry). So metadata may have been lost, unless
 	// exactly one entry is missing and it had records.
 	onlyRecords := lastIndex == s.End.Index+1 && nextOffset > s.End.Offset
-	s.salvage.lostControl = s.salvage.lostControl || !onlyRecords
-	s.lose(lastIndex, nextOffset-s.End.Offset)
+	s.salvage.lostMetadata = s.salvage.lostMetadata || !onlyRecords
+	s.noteLostEntries(lastIndex, nextOffset-s.End.Offset)
 }
 
-// lose updates the metadata after damage has destroyed the entries up to lastIndex, which held recordCount records. The
-// exact metadata, s.catalog, is discarded. The salvager continues with a best-effort reconstruction.
-func (s *Source) lose(lastIndex, recordCount uint64) {
-	if s.catalog.Reader().Complete() {
+// noteLostEntries updates the metadata after damage has destroyed the entries up to lastIndex, which held recordCount
+// records. The exact metadata, s.catalog, is discarded. The salvager continues with a best-effort reconstruction.
+func (s *Source) noteLostEntries(lastIndex, recordCount uint64) {
+	if s.catalog.Reader().FullyLoaded() {
 		// Copy what the exact metadata knows, including the outcomes of transactions, before it is discarded.
-		s.salvage.salvager.Correct(s.catalog)
+		s.salvage.salvager.CopyTransactionsFrom(s.catalog)
 		s.salvage.knowsOutcomes = true
 	}
-	s.salvage.salvager.Lose(recordCount)
+	s.salvage.salvager.NoteLostRecords(recordCount)
 	// Tear marks the transactions that may have lost records. If a single entry is lost and its list of batches is
 	// still readable, the affected partitions are known. Otherwise any partition may be affected.
-	if e := s.salvage.entry; e != nil && e.Index == lastIndex && uint64(e.Span) == recordCount {
-		s.salvage.salvager.Tear(e)
+	if e := s.salvage.damagedEntry; e != nil && e.Index == lastIndex && uint64(e.OffsetCount) == recordCount {
+		s.salvage.salvager.MarkOpenTxnsDamaged(e)
 		for row := range e.Batches() {
-			s.salvage.lostBatch[row.Partition] = lastIndex
+			s.salvage.lastLostIndex[row.Partition] = lastIndex
 		}
 	} else if recordCount > 0 {
-		s.salvage.salvager.Tear(nil)
-		s.salvage.lostAnyBatch = lastIndex
+		s.salvage.salvager.MarkOpenTxnsDamaged(nil)
+		s.salvage.lastUnknownLostIndex = lastIndex
 	}
 	// Offset 1 is a dummy. With 0, the catalog would take this for the start of an empty log. Any other value makes it
 	// count as incomplete until it has read the next snapshot of the metadata.
@@ -149,8 +149,8 @@ func (s *Source) salvageEntry(seg *segment, e *storage.Entry) error {
 	if err := s.catalog.Add(e, e.Offset); errors.Is(err, catalog.ErrNewerFormat) {
 		return err
 	} else if err != nil {
-		s.salvage.lostControl = true
-		s.lose(e.Index, 0)
+		s.salvage.lostMetadata = true
+		s.noteLostEntries(e.Index, 0)
 	}
 	s.catalog.Commit(e.Index)
 	// Save the format level now, because the state file may be lost, and later damage empties the catalog.
@@ -161,34 +161,34 @@ func (s *Source) salvageEntry(seg *segment, e *storage.Entry) error {
 // finishSalvage runs after a damaged log has been read. It decides where the new log ends and which metadata it gets,
 // and fills in s.Losses.
 func (s *Source) finishSalvage() {
-	if s.salvage.inDamage && (s.salvage.bytes > 0 || s.salvage.durableIndex > s.End.Index) {
+	if s.salvage.inDamage && (s.salvage.damagedBytes > 0 || s.salvage.durableIndex > s.End.Index) {
 		// The end of the log is lost. Skip as many indexes and offsets as it can have held, so that none is used twice.
 		end := s.End.Offset
-		entries := uint64(s.salvage.bytes)/minEntryBytes + 1
+		entries := uint64(s.salvage.damagedBytes)/minEntryBytes + 1
 		if s.salvage.durableIndex > s.End.Index {
 			entries = max(entries, min(s.salvage.durableIndex-s.End.Index, maxLostEntries))
 		}
-		s.LostEnd = &end
-		s.salvage.lostControl = true
+		s.LostTailOffset = &end
+		s.salvage.lostMetadata = true
 		s.End.Index += entries
 		s.End.Offset += entries * maxEntryRecords
-		s.lose(s.End.Index, entries*maxEntryRecords)
+		s.noteLostEntries(s.End.Index, entries*maxEntryRecords)
 	}
 	if s.isLibraryLog() {
-		s.describeLibrary() // the log has no topics that could be lost
+		s.useSingleTopicCatalog() // the log has no topics that could be lost
 		return
 	}
-	unnamed, holes := s.salvage.salvager.Finish(s.End.Index+1, s.ends)
-	// The node had moved records to tiered storage, as announced in the entries up to s.Tiered. If the log now ends
+	unnamed, holes := s.salvage.salvager.Finish(s.End.Index+1, s.endOffsets)
+	// The node had moved records to tiered storage, as announced in the entries up to s.TieredUpTo. If the log now ends
 	// before that index, some tiered objects may be unknown.
-	s.UnknownObjects = s.End.Index < s.Tiered
-	if !s.catalog.Reader().Complete() {
+	s.UnknownObjects = s.End.Index < s.TieredUpTo
+	if !s.catalog.Reader().FullyLoaded() {
 		// Damage has destroyed the exact metadata, so use the best-effort reconstruction. Report what it may lack:
 		// which transactions were aborted (Outcomes), changes of topics (Changes), and tiered objects (Objects).
-		s.catalog, s.Unnamed, s.salvage.torn = s.salvage.guess, unnamed, s.salvage.salvager.Torn()
+		s.catalog, s.PlaceholderTopics, s.salvage.tornTransactions = s.salvage.bestEffortCatalog, unnamed, s.salvage.salvager.DamagedTransactions()
 		s.UnknownOutcomes = s.Transactional && !s.salvage.knowsOutcomes
-		s.UnknownChanges = s.salvage.lostControl || len(unnamed) > 0
-		s.UnknownObjects = s.UnknownObjects || s.UnknownChanges && s.mayHaveObjects()
+		s.UnknownChanges = s.salvage.lostMetadata || len(unnamed) > 0
+		s.UnknownObjects = s.UnknownObjects || s.UnknownChanges && s.mayHaveTieredObjects()
 	}
 	// Collect the ranges of offsets whose records are lost.
 	s.Holes = append(holes, s.catalog.Reader().Objects().Holes()...)
@@ -204,10 +204,10 @@ func (s *Source) holesAfterObjects() (holes []catalog.Hole) {
 		for _, n := range t.Partitions {
 			policy, start, _ := s.catalog.Reader().Policy(n)
 			objects, _ := s.catalog.Reader().Objects().Live(n) // fails only in a running node's catalog
-			local, hasBatches := s.firsts[n]
+			local, hasBatches := s.firstOffsets[n]
 			// Without local batches, the hole extends to the partition's end offset. But if the end of the log is lost,
 			// that offset is useless: the salvage has raised it far enough that no lost offset is used again.
-			if !hasBatches && s.LostEnd == nil {
+			if !hasBatches && s.LostTailOffset == nil {
 				usage, _ := s.catalog.Reader().Usage(n) // the partition exists
 				local = usage.End
 			}
@@ -223,15 +223,15 @@ func (s *Source) holesAfterObjects() (holes []catalog.Hole) {
 func (s *Source) mayHaveLostEnd(partition uint32) bool {
 	usage, _ := s.catalog.Reader().Usage(partition)
 	// Was an entry lost that comes after the partition's last intact batch, and that may have had one of its batches?
-	lostLaterEntry := max(s.salvage.lostAnyBatch, s.salvage.lostBatch[partition]) > s.lastEntries[partition]
+	lostLaterEntry := max(s.salvage.lastUnknownLostIndex, s.salvage.lastLostIndex[partition]) > s.lastEntryIndexes[partition]
 	// Even then, nothing is lost if the metadata says that the partition ends with that intact batch.
-	return lostLaterEntry && usage.End > s.ends[partition]
+	return lostLaterEntry && usage.End > s.endOffsets[partition]
 }
 
-// mayHaveObjects reports whether the log shows any sign of tiered storage. It checks several signs, because damage may
-// have destroyed the state file or any entry.
-func (s *Source) mayHaveObjects() bool {
-	return s.Tiered > 0 ||
+// mayHaveTieredObjects reports whether the log shows any sign of tiered storage. It checks several signs, because
+// damage may have destroyed the state file or any entry.
+func (s *Source) mayHaveTieredObjects() bool {
+	return s.TieredUpTo > 0 ||
 		s.catalog.Reader().Objects().Count() > 0 ||
 		s.catalog.Reader().AnyPolicy(func(p catalog.Policy) bool { return p.Tiering.Enabled })
 }

@@ -62,7 +62,7 @@ func TestSalvageOneRecord(t *testing.T) {
 	lost := src.Lost[0]
 	require.Equal(t, lost.First+1, lost.End)
 	require.Equal(t, []catalog.Hole{{Partition: 1, First: 18, End: 19}}, src.Holes)
-	require.Empty(t, src.Unnamed)
+	require.Empty(t, src.PlaceholderTopics)
 	for line := range strings.Lines(want) {
 		if !strings.HasPrefix(line, fmt.Sprint(lost.First, " ")) && strings.Contains(line, " in ") {
 			require.Contains(t, s.records(), line)
@@ -86,7 +86,7 @@ func TestSalvageEnd(t *testing.T) {
 	require.ErrorIs(t, err, storage.ErrCorrupt)
 	src, s := salvaged(t, disk)
 	defer s.stop()
-	require.EqualValues(t, 70, *src.LostEnd)
+	require.EqualValues(t, 70, *src.LostTailOffset)
 	require.Empty(t, src.Lost)
 	kept, _, _ := strings.Cut(want, "70 0 in 2")
 	require.True(t, strings.HasPrefix(s.records(), kept))
@@ -101,7 +101,7 @@ func TestSalvageTopics(t *testing.T) {
 	damage(t, disk, "orders")
 	src, s := salvaged(t, disk)
 	defer s.stop()
-	require.Equal(t, []string{"recovered-1", "recovered-2"}, src.Unnamed)
+	require.Equal(t, []string{"recovered-1", "recovered-2"}, src.PlaceholderTopics)
 	require.Empty(t, src.Lost)
 	kept, _, _ := strings.Cut(want, "default")
 	require.Equal(t, kept+"default 0 0 30\nrecovered-1 1 0 20\nrecovered-2 2 0 21\n", s.records())
@@ -143,7 +143,7 @@ func TestSalvageAnything(t *testing.T) {
 		require.LessOrEqual(t, missing, 3, "seed %d: one for each bit", seed)
 		if missing > 0 {
 			require.NotEmpty(t, src.Damage)
-			require.True(t, len(src.Lost) > 0 || src.LostEnd != nil, "seed %d: %+v", seed, src.Damage)
+			require.True(t, len(src.Lost) > 0 || src.LostTailOffset != nil, "seed %d: %+v", seed, src.Damage)
 		}
 		for p, end := range []uint64{30, 20, 21} {
 			u, err := s.Catalog().Usage(uint32(p))

@@ -55,7 +55,7 @@ type Options struct {
 	Executor executor.Executor
 
 	// needed, if not nil, collects the tiered objects that a restore to any point after the base backup would need.
-	needed neededObjects
+	neededObjects neededObjects
 }
 
 func (o Options) withDefaults() Options {
@@ -83,48 +83,48 @@ type Source struct {
 	// First and End are the positions at which the log begins and ends. For a point-in-time recovery, End is the
 	// target, Options.Until.
 	First, End storage.Position
-	// Newest is the largest timestamp of the records before End. It is zero if there are none.
-	Newest time.Time
+	// MaxTimestamp is the largest timestamp of the records before End. It is zero if there are none.
+	MaxTimestamp time.Time
 	// Damage are the damaged ranges.
 	Damage []*storage.CorruptionError
 	// Losses are the records that are lost, if Options.Salvage is set.
 	Losses
 	// Ending says how the log ends at Options.Until.
 	Ending
-	// Expired names partitions that may be incomplete at the target: offsets are missing, and retention has run on them
-	// after the target.
-	Expired []string
-	// Doubtful names topics that were deleted after the target, and in which offsets are missing. Either the deletion
-	// removed those records, or they were aborted and are no loss.
-	Doubtful []string
+	// ExpiredPartitions names partitions that may be incomplete at the target: offsets are missing, and retention has
+	// run on them after the target.
+	ExpiredPartitions []string
+	// MaybeIncompleteTopics names topics that were deleted after the target, and in which offsets are missing. Either
+	// the deletion removed those records, or they were aborted and are no loss.
+	MaybeIncompleteTopics []string
 	// Transactional says that the log has a batch of a transaction.
 	Transactional bool
-	// Carry holds extra records for the new log. The caller may set it before the log is built.
-	Carry *Carry
+	// ExtraRecords holds extra records for the new log. The caller may set it before the log is built.
+	ExtraRecords *ExtraRecords
 
-	dir      string
-	o        Options
-	lock     io.Closer // nil if there is no lock file
-	state    inspect.StateItem
-	segments []segment
-	catalog  *catalog.Catalog
-	salvage  salvage
-	last     uint64 // index at which to end
-	// For each partition, ends has the offset after its last batch, gaplessFrom the offset from which no batch is
+	dir       string
+	o         Options
+	lock      io.Closer // nil if there is no lock file
+	state     inspect.StateItem
+	segments  []segment
+	catalog   *catalog.Catalog
+	salvage   salvage
+	stopIndex uint64 // index at which to end
+	// For each partition, endOffsets has the offset after its last batch, gaplessFrom the offset from which no batch is
 	// missing, and untrimmedFrom the offset from which no batch has lost records (unless the partition is compacted).
-	ends, gaplessFrom, untrimmedFrom map[uint32]uint64
-	// firsts has the offset of the first batch of each partition, and lastEntries the index of the entry with its last
-	// batch.
-	firsts, lastEntries map[uint32]uint64
-	markerKeys          map[int64]string // by producer: the key of the record that began its open transaction
+	endOffsets, gaplessFrom, untrimmedFrom map[uint32]uint64
+	// firstOffsets has the offset of the first batch of each partition, and lastEntryIndexes the index of the entry
+	// with its last batch.
+	firstOffsets, lastEntryIndexes map[uint32]uint64
+	markerKeys                     map[int64]string // by producer: the key of the record that began its open transaction
 
-	converting bool   // the log was written with the storage library, and is being converted for a server
-	plainBytes uint64 // length of the batches that the storage library has appended
+	converting        bool   // the log was written with the storage library, and is being converted for a server
+	libraryBatchBytes uint64 // length of the batches that the storage library has appended
 
 	plan *repository.Plan // the backup from which the files come, or nil
-	// inArchivedSegments is true once the replay has passed the end of the base backup. baseOutdated says that the base
-	// backup may contain aborted batches that its metadata no longer lists as aborted.
-	inArchivedSegments, baseOutdated bool
+	// inArchivedSegments is true once the replay has passed the end of the base backup. baseHasUnlistedAborts says that
+	// the base backup may contain aborted batches that its metadata no longer lists as aborted.
+	inArchivedSegments, baseHasUnlistedAborts bool
 }
 
 // segment describes one segment file of the log from which a new one is being built.
@@ -146,7 +146,7 @@ func Open(ctx context.Context, dir string, o Options) (*Source, error) { return 
 // open reads and verifies the old log in dir, which is a directory or a tar archive. plan describes the backup from
 // which the files come, or is nil.
 func open(ctx context.Context, dir string, plan *repository.Plan, o Options) (*Source, error) {
-	s := &Source{dir: filepath.Clean(dir), o: o.withDefaults(), last: math.MaxUint64, plan: plan}
+	s := &Source{dir: filepath.Clean(dir), o: o.withDefaults(), stopIndex: math.MaxUint64, plan: plan}
 	_, err := s.o.FS.List(s.dir)
 	if errors.Is(err, syscall.ENOTDIR) {
 		s.o.FS, err = openArchive(s.o.FS, s.dir)
@@ -165,7 +165,7 @@ func open(ctx context.Context, dir string, plan *repository.Plan, o Options) (*S
 	// A node that was still catching up may have lost a key's old value to compaction, and not have the new one yet.
 	s.CatchingUp = s.CleanedBeyond(s.End.Index)
 	if err == nil && s.o.Until != (Point{}) {
-		err = s.cut(ctx) // end the log at the target of the point-in-time recovery
+		err = s.cutAtTarget(ctx) // end the log at the target of the point-in-time recovery
 	}
 	if err == nil && s.o.Salvage && len(s.Damage) > 0 {
 		s.finishSalvage()
@@ -194,33 +194,33 @@ func (s *Source) Close() error {
 	return lock.Close()
 }
 
-// errEnd is returned by a visitor to stop a walk through the log early, without an error.
-var errEnd = errors.New("end")
+// errStopWalk is returned by a visitor to stop a walk through the log early, without an error.
+var errStopWalk = errors.New("end")
 
 // newCatalog returns empty cluster metadata. It has no partition limit, so that a restore can always add a topic of its
 // own, such as the one for users.
 func newCatalog() *catalog.Catalog { return catalog.New(math.MaxInt, catalog.DefaultPolicy) }
 
-// load reads the old log from its beginning up to entry index s.last. It replaces what an earlier call has found out
-// about the segments, the metadata and the damage.
+// load reads the old log from its beginning up to entry index s.stopIndex. It replaces what an earlier call has found
+// out about the segments, the metadata and the damage.
 func (s *Source) load(ctx context.Context) error {
 	s.catalog = newCatalog()
-	s.segments, s.Damage, s.Newest = nil, nil, time.Time{}
-	s.ends, s.gaplessFrom, s.untrimmedFrom = map[uint32]uint64{}, map[uint32]uint64{}, map[uint32]uint64{}
-	s.firsts, s.lastEntries = map[uint32]uint64{}, map[uint32]uint64{}
-	s.salvage.lostBatch = map[uint32]uint64{}
+	s.segments, s.Damage, s.MaxTimestamp = nil, nil, time.Time{}
+	s.endOffsets, s.gaplessFrom, s.untrimmedFrom = map[uint32]uint64{}, map[uint32]uint64{}, map[uint32]uint64{}
+	s.firstOffsets, s.lastEntryIndexes = map[uint32]uint64{}, map[uint32]uint64{}
+	s.salvage.lastLostIndex = map[uint32]uint64{}
 	s.markerKeys, s.inArchivedSegments = map[int64]string{}, false
-	s.plainBytes = 0
+	s.libraryBatchBytes = 0
 	if err := s.walk(ctx, s.visit); err != nil {
 		return err
 	}
 	if s.isLibraryLog() {
 		// A log of the embedded storage library has no metadata, so present it as one topic.
-		s.describeLibrary()
+		s.useSingleTopicCatalog()
 	}
 	if err := s.checkState(); err != nil {
 		// The state file does not fit the segments, so the files may have been copied at different moments.
-		s.Mixed = s.Mixed || !s.isLibraryLog()
+		s.InconsistentFiles = s.InconsistentFiles || !s.isLibraryLog()
 		s.Damage = append(s.Damage, &storage.CorruptionError{Path: s.state.Path, Reason: err.Error()})
 	}
 	return nil
@@ -233,7 +233,7 @@ func (s *Source) checkState() error {
 	case len(s.segments) > 0 && (s.state.Missing || s.Peer == 0 && !s.isLibraryLog()):
 		// The file is gone, or it has no node identity although a server has written the log.
 		return core.ErrStateLost
-	case s.Alone && s.outdated():
+	case s.Alone && s.hasUnlistedAborts():
 		// The log's metadata says that all nodes have removed certain aborted batches. This is the only node, yet its
 		// state file says that it has not removed them. So the file is older than the log.
 		return core.ErrStateOutdated
@@ -241,19 +241,19 @@ func (s *Source) checkState() error {
 	return nil
 }
 
-// walk calls visit for each item of the old log, until it returns errEnd.
+// walk calls visit for each item of the old log, until it returns errStopWalk.
 func (s *Source) walk(ctx context.Context, visit func(inspect.Item) error) error {
 	err := inspect.Walk(s.o.FS, s.dir, inspect.Options{}, func(item inspect.Item) error {
 		return cmp.Or(visit(item), ctx.Err())
 	})
-	if errors.Is(err, errEnd) {
+	if errors.Is(err, errStopWalk) {
 		return nil
 	}
 	return err
 }
 
 // visit updates s with one item that the walk through the old log has found, such as a segment, an entry or a damaged
-// range. s.End is the position that the walk has reached, and s.last is the last entry index to include.
+// range. s.End is the position that the walk has reached, and s.stopIndex is the last entry index to include.
 func (s *Source) visit(item inspect.Item) (err error) {
 	current := len(s.segments) - 1
 	switch item := item.(type) {
@@ -266,12 +266,12 @@ func (s *Source) visit(item inspect.Item) (err error) {
 		s.begin(item.Origin)
 	case *inspect.SegmentItem:
 		switch {
-		case item.Void || item.Beyond:
+		case item.Obsolete || item.AfterLogEnd:
 			// The segment is obsolete, or lies after the end of the log.
 			return nil
-		case s.End.Index >= s.last:
-			return errEnd
-		case current < 0 && s.noState():
+		case s.End.Index >= s.stopIndex:
+			return errStopWalk
+		case current < 0 && s.stateFileLost():
 			// Without a state file, the first segment says where the log begins.
 			s.begin(item.Before)
 		}
@@ -282,14 +282,14 @@ func (s *Source) visit(item inspect.Item) (err error) {
 			cleaned: item.Cleaned,
 		})
 	case *inspect.EntryItem:
-		if item.Entry.Index > s.last {
-			return errEnd
+		if item.Entry.Index > s.stopIndex {
+			return errStopWalk
 		}
-		s.progress(item)
+		s.reportProgress(item)
 		return s.addEntry(&s.segments[current], &item.Entry)
 	case *inspect.FooterItem:
 		seg := &s.segments[current]
-		if item.Last.Index <= s.last {
+		if item.Last.Index <= s.stopIndex {
 			s.endDamage(item.Last.Index, item.Last.Offset)
 			seg.last, s.End = item.Last, item.Last
 			if seg.cleaned { // the cleaner drops metadata entries, so rebuild the metadata from after this segment
@@ -304,7 +304,7 @@ func (s *Source) visit(item inspect.Item) (err error) {
 		}
 	case *inspect.DamageItem:
 		if errors.Is(item.Err, inspect.ErrMixed) { // the files were copied at different times, but are intact
-			s.Mixed = true
+			s.InconsistentFiles = true
 			s.Damage = append(s.Damage, item.Corruption())
 		} else if !strings.HasSuffix(item.Path, ".index") { // a damaged index file is simply rebuilt
 			// The length is used to estimate how many entries are lost, so it counts only bytes that held entries.
@@ -312,7 +312,7 @@ func (s *Source) visit(item inspect.Item) (err error) {
 			if item.Index == 0 && !s.salvage.inDamage {
 				bytes = 0 // a footer
 			}
-			s.salvage.entry = item.Entry
+			s.salvage.damagedEntry = item.Entry
 			s.noteDamage(item.Corruption(), bytes, item.DurableIndex.Index)
 		}
 	case *inspect.GapItem:
@@ -321,8 +321,8 @@ func (s *Source) visit(item inspect.Item) (err error) {
 	return nil
 }
 
-// progress passes the size of item to the Options.Progress callback, if the item is a log entry.
-func (s *Source) progress(item inspect.Item) {
+// reportProgress passes the size of item to the Options.Progress callback, if the item is a log entry.
+func (s *Source) reportProgress(item inspect.Item) {
 	if e, ok := item.(*inspect.EntryItem); ok {
 		s.o.Progress(int(e.Size))
 	}
@@ -334,8 +334,8 @@ func (s *Source) begin(p storage.Position) {
 	s.startCatalog(p)
 }
 
-// noState reports whether the state file is missing, or both copies of the state in it are damaged.
-func (s *Source) noState() bool {
+// stateFileLost reports whether the state file is missing, or both copies of the state in it are damaged.
+func (s *Source) stateFileLost() bool {
 	// Copies holds the error of each copy.
 	return s.state.Missing || s.state.Copies[0] != nil && s.state.Copies[1] != nil
 }
@@ -355,7 +355,7 @@ func (s *Source) startCatalog(p storage.Position) {
 func (s *Source) noteDamage(d *storage.CorruptionError, bytes int64, durableIndex uint64) {
 	s.Damage = append(s.Damage, d)
 	s.salvage.inDamage = true
-	s.salvage.bytes += bytes
+	s.salvage.damagedBytes += bytes
 	s.salvage.durableIndex = max(s.salvage.durableIndex, durableIndex)
 	if n := len(s.segments); n > 0 {
 		s.segments[n-1].damaged = true
@@ -376,12 +376,12 @@ func (s *Source) addEntry(seg *segment, e *storage.Entry) error {
 		if h, err := batch.ParseHeader(body); err == nil {
 			records = min(records, uint32(h.Count))
 			s.Transactional = s.Transactional || h.Transactional()
-			if h.MaxTimestamp > s.Newest.UnixMilli() {
-				s.Newest = time.UnixMilli(h.MaxTimestamp).UTC()
+			if h.MaxTimestamp > s.MaxTimestamp.UnixMilli() {
+				s.MaxTimestamp = time.UnixMilli(h.MaxTimestamp).UTC()
 			}
 		}
 		s.noteBatch(&row, records)
-		s.lastEntries[row.Partition] = e.Index
+		s.lastEntryIndexes[row.Partition] = e.Index
 		if len(body) >= batch.HeaderSize && batch.Control(body) {
 			// The batch holds transaction markers.
 			_ = catalog.VisitMarkers(body, s.noteMarker) // the catalog reports the error
@@ -390,12 +390,12 @@ func (s *Source) addEntry(seg *segment, e *storage.Entry) error {
 	switch {
 	case e.Kind == storage.KindData:
 		// Only a program that embeds the storage library writes such entries. Its log has no metadata.
-		s.plainBytes += uint64(len(e.Body))
+		s.libraryBatchBytes += uint64(len(e.Body))
 		return nil
-	case s.converting, s.plainBytes > 0 && e.Kind == storage.KindBatches:
+	case s.converting, s.libraryBatchBytes > 0 && e.Kind == storage.KindBatches:
 		// To convert such a log, all entries must be KindData. Nor may any log mix KindData with a server's batches.
 		return fmt.Errorf("%w: entry %d is of kind %q", ErrNotConvertible, e.Index, e.Kind)
-	case s.plainBytes > 0:
+	case s.libraryBatchBytes > 0:
 		return nil // the program that embeds the library has control entries of its own
 	case s.o.Salvage:
 		return s.salvageEntry(seg, e)
@@ -404,7 +404,7 @@ func (s *Source) addEntry(seg *segment, e *storage.Entry) error {
 	if seg.cleaned || len(s.Damage) > 0 {
 		return nil
 	}
-	if e.Index > s.baseEnd() && !s.inArchivedSegments {
+	if e.Index > s.baseBackupEndIndex() && !s.inArchivedSegments {
 		s.beginArchivedSegments() // e is the first entry after the base backup
 	}
 	if err := s.catalog.Add(e, e.Offset); err != nil {
@@ -412,19 +412,19 @@ func (s *Source) addEntry(seg *segment, e *storage.Entry) error {
 	}
 	s.catalog.Commit(e.Index)
 	// If a backup is being verified and this entry has added a tiered object, that object must be checked too.
-	if s.inArchivedSegments && s.o.needed != nil && s.catalog.Reader().Watermarks().Recorded == e.Index {
-		s.o.needed.addLive(s)
+	if s.inArchivedSegments && s.o.neededObjects != nil && s.catalog.Reader().Watermarks().LastUploadIndex == e.Index {
+		s.o.neededObjects.addLive(s)
 	}
 	return nil
 }
 
 // positionAfter returns the log position that follows e.
 func positionAfter(e *storage.Entry) storage.Position {
-	return storage.Position{Index: e.Index, Term: e.Term, Offset: e.Offset + uint64(e.Span), ChainHash: e.ChainHash}
+	return storage.Position{Index: e.Index, Term: e.Term, Offset: e.Offset + uint64(e.OffsetCount), ChainHash: e.ChainHash}
 }
 
-// check returns the reason why a new cluster cannot be built from this log, or nil.
-func (s *Source) check() error {
+// checkUsable returns the reason why a new cluster cannot be built from this log, or nil.
+func (s *Source) checkUsable() error {
 	salvaged := s.o.Salvage && len(s.Damage) > 0
 	switch {
 	case len(s.Damage) > 0 && !salvaged:
@@ -436,16 +436,16 @@ func (s *Source) check() error {
 	case s.CatchingUp && !s.o.Salvage:
 		return fmt.Errorf("%s: %w: its node was still catching up, so compacted topics may be missing keys; "+
 			"use a backup, or another node's log", s.dir, ErrIncomplete)
-	case s.outdated() && !s.Mixed: // Mixed: the files were copied at different times, so the state file proves nothing
+	case s.hasUnlistedAborts() && !s.InconsistentFiles: // with inconsistent files, the state file proves nothing
 		return fmt.Errorf("%s: %w: its node has missed the removal of aborted transactions; use another node's log",
 			s.dir, ErrIncomplete)
-	case s.End.Index < s.Tiered && !salvaged:
+	case s.End.Index < s.TieredUpTo && !salvaged:
 		return fmt.Errorf("%s: %w: records that it had at this point have moved to the bucket since; use an older backup, or another node's log",
 			s.dir, ErrIncomplete)
 	case s.End == s.First:
 		return fmt.Errorf("%s: %w: it has no entries", s.dir, ErrIncomplete)
 	}
-	if !s.catalog.Reader().Complete() {
+	if !s.catalog.Reader().FullyLoaded() {
 		return fmt.Errorf("%s: %w: it does not have the list of all topics", s.dir, ErrIncomplete)
 	}
 	return nil

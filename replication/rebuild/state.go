@@ -79,7 +79,7 @@ func (s *Source) States(ctx context.Context, topics ...string) ([]State, error) 
 		if t, exists := s.catalog.Reader().Lookup(name); exists {
 			partitions[i] = t.Partitions[0]
 			states[i] = State{Exists: true, MayBeOutdated: s.mayHaveLostEnd(partitions[i])}
-			index := s.lastEntries[partitions[i]]
+			index := s.lastEntryIndexes[partitions[i]]
 			endingIn[index] = append(endingIn[index], i)
 		}
 	}
@@ -169,23 +169,23 @@ func (s *Source) visitLater(
 	})
 }
 
-// Carry holds records to append to a rebuilt log, such as the newest list of users after a restore to an earlier time.
-// They are written before the new log is put in place, so no server can start without them, even after a crash.
-type Carry struct {
+// ExtraRecords holds records to append to a rebuilt log, such as the newest list of users after a restore to an earlier
+// time. They are written before the new log is put in place, so no server can start without them, even after a crash.
+type ExtraRecords struct {
 	// Topic describes the topic for the records. It is created unless the log already has it.
 	Topic catalog.Change
 	// Records are appended to the topic. There may be none.
 	Records []batch.Record
-	// Marker is the name of an empty flag file to create in the new data directory.
-	Marker string
+	// FlagFile is the name of an empty flag file to create in the new data directory.
+	FlagFile string
 }
 
-// appendCarry appends the caller's extra records, such as the newest list of users, to the rebuilt log. It creates
-// their topic if necessary. The new cluster's only node commits these entries when it starts.
-func (s *Source) appendCarry(log *storage.Log) error {
-	name := s.Carry.Topic.Name
+// appendExtraRecords appends the caller's extra records, such as the newest list of users, to the rebuilt log. It
+// creates their topic if necessary. The new cluster's only node commits these entries when it starts.
+func (s *Source) appendExtraRecords(log *storage.Log) error {
+	name := s.ExtraRecords.Topic.Name
 	if _, exists := s.catalog.Reader().Lookup(name); !exists {
-		body, refused := s.catalog.Change([]catalog.Change{s.Carry.Topic})
+		body, refused := s.catalog.Change([]catalog.Change{s.ExtraRecords.Topic})
 		if refused[0] != nil {
 			return refused[0]
 		}
@@ -193,7 +193,7 @@ func (s *Source) appendCarry(log *storage.Log) error {
 			return err
 		}
 	}
-	if len(s.Carry.Records) == 0 {
+	if len(s.ExtraRecords.Records) == 0 {
 		return nil
 	}
 	t, _ := s.catalog.Reader().Lookup(name)
@@ -201,11 +201,11 @@ func (s *Source) appendCarry(log *storage.Log) error {
 	if err != nil {
 		return err
 	}
-	body := batch.Append(nil, s.Carry.Records, s.o.Now().UnixMilli())
+	body := batch.Append(nil, s.ExtraRecords.Records, s.o.Now().UnixMilli())
 	// An entry begins with a table of contents, which has one row for each batch.
 	row := batch.Row{
 		Partition: t.Partitions[0],
-		Count:     uint32(len(s.Carry.Records)),
+		Count:     uint32(len(s.ExtraRecords.Records)),
 		Offset:    usage.End,
 		Length:    uint32(len(body)),
 		Checksum:  batch.Checksum(body),

@@ -17,17 +17,17 @@ import (
 func TestCarrySurvivesPowerFailure(t *testing.T) {
 	plan, err := PlanFor(t.Context(), newHistory(t).listing(t), "", Point{})
 	require.NoError(t, err)
-	carry := &Carry{
-		Topic:   catalog.Change{Op: catalog.Create, Name: "state", Partitions: 1},
-		Records: []batch.Record{{Value: []byte("newest")}},
-		Marker:  "marker",
+	carry := &ExtraRecords{
+		Topic:    catalog.Change{Op: catalog.Create, Name: "state", Partitions: 1},
+		Records:  []batch.Record{{Value: []byte("newest")}},
+		FlagFile: "marker",
 	}
 	for n, interrupted := 1, true; interrupted; n++ {
 		disk := vfs.NewMem()
 		require.NoError(t, disk.MkdirAll("data"))
 		disk, interrupted = interrupt(t, disk, n, rand.New(rand.NewPCG(uint64(n), 1)), func(disk vfs.FS) error {
 			_, err := Restore(t.Context(), plan, repository.Transfer{}, "data", options(disk, 1), func(s *Source) error {
-				s.Carry = carry
+				s.ExtraRecords = carry
 				return nil
 			})
 			return err
@@ -67,7 +67,7 @@ func TestNewestStateInCleanedBase(t *testing.T) {
 	s.create("state", 1)
 	s.write(3, 1)
 	s.write(200, 0)
-	s.do(core.NewControl(catalog.MoveStarts(s.Catalog().AppliedSettings(), catalog.Start{Offset: 200})))
+	s.do(core.NewControl(catalog.AdvanceLogStarts(s.Catalog().AppliedSettingsIndex(), catalog.Start{Offset: 200})))
 	s.tick(10)
 	s.clean()
 	require.Greater(t, s.log.CleanedEnd().Index, uint64(10))

@@ -111,7 +111,7 @@ func Resume(fsys vfs.FS, dir string) (finished bool, err error) {
 	if errors.Is(err, fs.ErrNotExist) {
 		return false, nil
 	}
-	if err != nil || completeLog(names) == "" && !slices.Contains(names, buildingDir) {
+	if err != nil || findBuiltLogDir(names) == "" && !slices.Contains(names, buildingDir) {
 		return false, err
 	}
 	lock, err := fsys.Lock(filepath.Join(dir, lockFile), false)
@@ -124,7 +124,7 @@ func Resume(fsys vfs.FS, dir string) (finished bool, err error) {
 		return false, err
 	}
 	part := filepath.Join(dir, buildingDir)
-	switch complete := completeLog(names); {
+	switch complete := findBuiltLogDir(names); {
 	case complete != "":
 		return true, finish(fsys, dir, complete)
 	case !slices.Contains(names, buildingDir): // another process has finished it
@@ -139,9 +139,9 @@ func Resume(fsys vfs.FS, dir string) (finished bool, err error) {
 	return false, removeEmpty(fsys, part)
 }
 
-// completeLog searches the listing of a data directory for a subdirectory in which [Swap] has left a fully built log
-// that is not in place yet. It returns the subdirectory's name, or "".
-func completeLog(names []string) string {
+// findBuiltLogDir searches the listing of a data directory for a subdirectory in which [Swap] has left a fully built
+// log that is not in place yet. It returns the subdirectory's name, or "".
+func findBuiltLogDir(names []string) string {
 	for _, name := range names {
 		if name == movingDir || strings.HasPrefix(name, waitingPrefix) {
 			return name
@@ -153,7 +153,7 @@ func completeLog(names []string) string {
 // checkFinished returns an error if a swap has built a new log in dir, but has not moved all files yet.
 func checkFinished(fsys vfs.FS, dir string) error {
 	names, err := fsys.List(dir)
-	if err == nil && completeLog(names) != "" {
+	if err == nil && findBuiltLogDir(names) != "" {
 		return fmt.Errorf("%s: %w: run it again, or start the server, which finishes it", dir, ErrInterrupted)
 	}
 	return err

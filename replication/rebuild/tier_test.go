@@ -41,7 +41,7 @@ func newTieredHistory(t *testing.T, finish func(*server)) *tieredHistory {
 		{Partition: 1}, {Partition: 1, First: 10}, {Partition: 1, First: 20}, {Partition: 2},
 	} {
 		id.Term = s.log.LastPosition().Term
-		batches := partition.Reader{Log: s.log, Catalog: s.Catalog()}.Copies(t.Context(), id.Partition,
+		batches := partition.Reader{Log: s.log, Catalog: s.Catalog()}.BatchesForTiering(t.Context(), id.Partition,
 			id.First, id.First+10)
 		o, err := repository.WriteTiered(t.Context(), h.bucket,
 			repository.TieredSource{TieredID: id, Batches: batches, BlockBytes: 4000}, repository.Transfer{})
@@ -115,7 +115,7 @@ func TestEndBeforeTiered(t *testing.T) {
 		require.ErrorIs(t, err, ErrIncomplete)
 		require.ErrorContains(t, err, "moved to the bucket")
 	}
-	refused(h.disk, Point{Before: 45})
+	refused(h.disk, Point{BeforeGlobalOffset: 45})
 
 	long, disk := start(t, h.disk, "data"), vfs.NewMem()
 	defer long.stop()
@@ -150,14 +150,14 @@ func TestSalvageObjectsFromCheckpoint(t *testing.T) {
 // If the names of topics are lost, their partitions keep their objects, also without any batch in the log.
 func TestSalvageUnnamedObjects(t *testing.T) {
 	h := newTieredHistory(t, func(s *server) {
-		s.do(core.NewControl(catalog.MoveStarts(s.Catalog().AppliedSettings(), catalog.Start{Partition: 1, Offset: 10})))
+		s.do(core.NewControl(catalog.AdvanceLogStarts(s.Catalog().AppliedSettingsIndex(), catalog.Start{Partition: 1, Offset: 10})))
 		s.do(core.NewControl(catalog.CollectGarbage(0)))
 		cleanTiered(s)
 	})
 	h.damageEntries(t, func(e *storage.Entry) bool { return e.Kind == storage.KindControl && e.Body[0] == 0x12 })
 	src, s := salvaged(t, h.disk)
 	defer s.stop()
-	require.Equal(t, []string{"recovered-1", "recovered-2"}, src.Unnamed)
+	require.Equal(t, []string{"recovered-1", "recovered-2"}, src.PlaceholderTopics)
 	require.Empty(t, src.Holes)
 	require.Len(t, h.offsets(s, 1), 30)
 	require.Len(t, h.offsets(s, 2), 10)
@@ -172,8 +172,8 @@ func TestRecoverForgetsUncommittedObjects(t *testing.T) {
 	require.NoError(t, err)
 	// Pretend that the log is from a member of a cluster, which knew only the first object to be committed.
 	src.Former.Alone = false
-	src.Former.Committed = h.entries[0]
-	src.Former.Tiered = h.entries[0]
+	src.Former.CommitIndex = h.entries[0]
+	src.Former.TieredUpTo = h.entries[0]
 	_, err = src.Install(t.Context(), "recovered")
 	require.NoError(t, err)
 

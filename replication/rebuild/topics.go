@@ -19,7 +19,7 @@ type Topic struct {
 // Topics returns the topics at the end of the log, sorted by name. If no cluster can be built from the log, the error
 // wraps ErrDamaged or ErrIncomplete.
 func (s *Source) Topics() ([]Topic, error) {
-	if err := s.check(); err != nil {
+	if err := s.checkUsable(); err != nil {
 		return nil, err
 	}
 	var topics []Topic
@@ -40,7 +40,7 @@ func (s *Source) Topics() ([]Topic, error) {
 // Aborted returns the transactions that a cluster restored from this log will abort: those that may have lost records
 // to damage (torn), and those that are still open at the log's end. Call it before the new log is built.
 func (s *Source) Aborted() []catalog.Transaction {
-	return slices.Concat(s.salvage.torn, s.catalog.Reader().Transactions().Open())
+	return slices.Concat(s.salvage.tornTransactions, s.catalog.Reader().Transactions().Open())
 }
 
 // MarkerKey helps to identify a transaction that the rebuilt log aborts (see [Source.Aborted]). It returns the key of

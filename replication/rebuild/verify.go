@@ -23,8 +23,8 @@ var ErrNoBucket = errors.New("the tiered records cannot be verified without thei
 type Verifier struct {
 	// Bucket has the tiered objects. Default: the repository itself, if it is a continuous backup.
 	Bucket bucket.Bucket
-	// Former are buckets that the cluster used earlier. They are searched for objects that are not in Bucket.
-	Former []bucket.Bucket
+	// FormerBuckets are buckets that the cluster used earlier. They are searched for objects that are not in Bucket.
+	FormerBuckets []bucket.Bucket
 	// History selects one log if diverged copies of a cluster have written to the repository: see
 	// [repository.Contents.ChooseHistory].
 	History string
@@ -70,7 +70,7 @@ func (n neededObjects) addLive(s *Source) {
 // Log verifies the tiered objects of a log that [Open] has read. The error wraps [ErrNoBucket], or is one of
 // [Source.Topics] or of a bucket.
 func (v *Verifier) Log(ctx context.Context, s *Source) (*Verdict, error) {
-	if err := s.check(); err != nil {
+	if err := s.checkUsable(); err != nil {
 		return nil, err
 	}
 	verdict, needed := &Verdict{Newest: s, Bucket: v.Bucket}, neededObjects{}
@@ -86,7 +86,7 @@ func (v *Verifier) Log(ctx context.Context, s *Source) (*Verdict, error) {
 func (v *Verifier) Repository(ctx context.Context, b bucket.Bucket, base string) (*Verdict, error) {
 	seen := map[string]bool{}
 	for range maxVerifyPasses {
-		verdict, err := v.pass(ctx, b, base)
+		verdict, err := v.verifyOnce(ctx, b, base)
 		if err != nil || len(verdict.Problems) == 0 {
 			return verdict, err
 		}
@@ -102,9 +102,9 @@ func (v *Verifier) Repository(ctx context.Context, b bucket.Bucket, base string)
 		"%s was not verified, because its objects expire faster than they can be read: raise --bucket-keep", b)
 }
 
-// pass lists and verifies the backups in b once. If base is not "", it verifies only what a restore from the base
+// verifyOnce lists and verifies the backups in b once. If base is not "", it verifies only what a restore from the base
 // backup with that name needs.
-func (v *Verifier) pass(ctx context.Context, b bucket.Bucket, base string) (*Verdict, error) {
+func (v *Verifier) verifyOnce(ctx context.Context, b bucket.Bucket, base string) (*Verdict, error) {
 	c, err := repository.List(ctx, b, v.Transfer)
 	if err != nil {
 		return nil, err
@@ -147,26 +147,26 @@ func (v *Verifier) readLogs(
 	ctx context.Context, verdict *Verdict, c *repository.Contents, base string,
 ) (neededObjects, error) {
 	needed, live := neededObjects{}, neededObjects{}
-	// First replay what a restore to the latest point would read. verdict.note records damage, and returns other
-	// errors.
+	// First replay what a restore to the latest point would read. verdict.recordIfDamage records damage, and returns
+	// other errors.
 	newest, err := c.Plan(repository.Point{BaseBackup: base})
 	if err == nil {
 		verdict.Bytes = newest.Size()
 		verdict.Newest, err = v.readLog(ctx, newest, needed)
 	}
-	if err := verdict.note(err); err != nil {
+	if err := verdict.recordIfDamage(err); err != nil {
 		return nil, err
 	}
 	// Now replay the older ranges, each an unbroken stretch of the log that can be restored. Skip that for backups made
 	// by zue-client (verdict.Bucket is nil), unless they may refer to tiered objects. Each of these backups is a range
 	// of its own, and they share most segments, so the same data would be read many times.
-	readRanges := base == "" && (verdict.Bucket != nil || verdict.Newest == nil || verdict.Newest.mayHaveObjects())
+	readRanges := base == "" && (verdict.Bucket != nil || verdict.Newest == nil || verdict.Newest.mayHaveTieredObjects())
 	for _, r := range c.Ranges() {
 		if !readRanges || verdict.Newest != nil && r.BaseBackups[0] == newest.BaseBackup {
 			continue
 		}
 		_, err := v.readLog(ctx, c.PlanRange(r), needed)
-		if err := verdict.note(err); err != nil {
+		if err := verdict.recordIfDamage(err); err != nil {
 			return nil, err
 		}
 	}
@@ -186,11 +186,11 @@ func (v *Verifier) readLogs(
 func (v *Verifier) readLog(ctx context.Context, plan *repository.Plan, neededSet neededObjects) (*Source, error) {
 	// Inspect replays the log, and collects needed objects in own. They go into neededSet only if the log is valid.
 	own := neededObjects{}
-	s, err := Inspect(ctx, plan, Options{Progress: v.Transfer.Progress, needed: own})
+	s, err := Inspect(ctx, plan, Options{Progress: v.Transfer.Progress, neededObjects: own})
 	if err != nil {
 		return nil, err
 	}
-	if err := cmp.Or(s.check(), s.checkEnd()); err != nil {
+	if err := cmp.Or(s.checkUsable(), s.checkEnd()); err != nil {
 		return nil, err
 	}
 	own.addLive(s) // the objects that consumers can still read at the end of the log
@@ -198,10 +198,10 @@ func (v *Verifier) readLog(ctx context.Context, plan *repository.Plan, neededSet
 	return s, nil
 }
 
-// note adds err to v.Problems, once, and returns nil if err says that the backup is damaged or incomplete. Any other
-// error, such as a network failure, is returned unchanged.
-func (v *Verdict) note(err error) error {
-	damage := []error{repository.ErrMissing, repository.ErrChanged, ErrDamaged, ErrIncomplete}
+// recordIfDamage adds err to v.Problems, once, and returns nil if err says that the backup is damaged or incomplete.
+// Any other error, such as a network failure, is returned unchanged.
+func (v *Verdict) recordIfDamage(err error) error {
+	damage := []error{repository.ErrMissing, repository.ErrDamaged, ErrDamaged, ErrIncomplete}
 	if !slices.ContainsFunc(damage, func(kind error) bool { return errors.Is(err, kind) }) {
 		return err
 	}
@@ -232,7 +232,7 @@ func (v *Verifier) checkObjects(ctx context.Context, verdict *Verdict, needed ne
 		return cmp.Or(cmp.Compare(a.Partition, b.Partition), cmp.Compare(a.First, b.First))
 	})
 	unread = slices.DeleteFunc(unread, func(o repository.Tiered) bool { return v.intact[o] })
-	anyBucket := repository.Either(append([]bucket.Bucket{verdict.Bucket}, v.Former...)...)
+	anyBucket := repository.WithFallbacks(append([]bucket.Bucket{verdict.Bucket}, v.FormerBuckets...)...)
 	damage, err := repository.CheckTiered(ctx, anyBucket, unread, v.Transfer)
 	if err != nil {
 		return err
@@ -246,9 +246,9 @@ func (v *Verifier) checkObjects(ctx context.Context, verdict *Verdict, needed ne
 			verdict.Problems = append(verdict.Problems, fmt.Errorf("%s: %w", needed[o], damage[i]))
 		}
 	}
-	// Count the objects that exist only in a bucket that the cluster used earlier (v.Former).
+	// Count the objects that exist only in a bucket that the cluster used earlier (v.FormerBuckets).
 	for o := range needed {
-		if _, found := listed[o.TieredID]; !found && v.intact[o] && len(v.Former) > 0 {
+		if _, found := listed[o.TieredID]; !found && v.intact[o] && len(v.FormerBuckets) > 0 {
 			verdict.InFormer++
 		}
 	}

@@ -24,10 +24,10 @@ type Follower struct {
 	topic string
 	apply func(*storage.Record) error
 
-	partition atomic.Uint32 // 0 until the topic is known
-	reading   sync.Mutex
-	next      uint64     // offset of the next record to apply; reading guards it
-	writing   sync.Mutex // held by Write
+	partition  atomic.Uint32 // 0 until the topic is known
+	reading    sync.Mutex
+	nextOffset uint64     // offset of the next record to apply; reading guards it
+	writing    sync.Mutex // held by Write
 }
 
 // NewFollower returns a follower of a topic, which need not exist, and must never be deleted. apply gets the records in
@@ -38,8 +38,8 @@ func NewFollower(node Replica, topic string, apply func(*storage.Record) error) 
 
 // Version returns a number that grows with each committed change to the topic, so that callers can tell whether their
 // state is stale. It is 0 if the topic does not exist, and otherwise the topic's end offset plus 1. Once the topic
-// exists, Version does not allocate. The error wraps [catalog.ErrIncomplete] or [catalog.ErrUnknown] while the node is
-// copying the log from other nodes.
+// exists, Version does not allocate. The error wraps [catalog.ErrStillLoading] or [catalog.ErrUnknown] while the node
+// is copying the log from other nodes.
 func (f *Follower) Version() (uint64, error) {
 	topics := f.node.Catalog()
 	number := f.partition.Load()
@@ -65,8 +65,8 @@ func (f *Follower) CatchUp(ctx context.Context) (version uint64, err error) {
 	if err != nil || version == 0 {
 		return 0, err
 	}
-	// Read from f.next to the end offset. Unreserved means that the read has no memory limit.
-	for r, err := range f.node.Partitions().Records(ctx, f.partition.Load(), f.next, version-1, partition.Unreserved) {
+	// Read from f.nextOffset to the end offset. Unreserved means that the read has no memory limit.
+	for r, err := range f.node.Partitions().Records(ctx, f.partition.Load(), f.nextOffset, version-1, partition.Unreserved) {
 		if damage := storage.DamageIn(err); damage != nil {
 			f.node.Damaged(damage)
 		}
@@ -74,11 +74,11 @@ func (f *Follower) CatchUp(ctx context.Context) (version uint64, err error) {
 			err = f.apply(r)
 		}
 		if err != nil {
-			return 0, fmt.Errorf("read %s from offset %d: %w", f.topic, f.next, err)
+			return 0, fmt.Errorf("read %s from offset %d: %w", f.topic, f.nextOffset, err)
 		}
-		f.next = r.Offset + 1
+		f.nextOffset = r.Offset + 1
 	}
-	f.next = max(f.next, version-1)
+	f.nextOffset = max(f.nextOffset, version-1)
 	return version, nil
 }
 
@@ -108,7 +108,7 @@ func (f *Follower) Write(
 	body := batch.Append(nil, records, time.Now().UnixMilli())
 	// A version is the topic's end offset plus 1, or 0 if there was no topic.
 	end := max(version, 1) - 1
-	to := core.Batch{Partition: number, Checksum: batch.Checksum(body), Conditional: true, EndOffset: end}
+	to := core.Batch{Partition: number, Checksum: batch.Checksum(body), Conditional: true, ExpectedEnd: end}
 	a := core.NewAppend([]core.Batch{to}, body)
 	return f.node.Append(ctx, &a)
 }
@@ -131,7 +131,7 @@ func createTopic(ctx context.Context, node Replica, name string) (uint32, error)
 	}
 	t, exists := node.Catalog().Lookup(name)
 	if !exists {
-		return 0, fmt.Errorf("create the topic %s: %w", name, cmp.Or(err, catalog.ErrIncomplete))
+		return 0, fmt.Errorf("create the topic %s: %w", name, cmp.Or(err, catalog.ErrStillLoading))
 	}
 	return t.Partitions[0], nil
 }

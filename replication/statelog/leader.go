@@ -51,8 +51,8 @@ type Change struct {
 	// Batches go into the same entry, which the node accepts as a whole or not at all. They must be for distinct
 	// partitions of other topics, and the change must have either Records or Control.
 	Batches []*Batch
-	// Followed says that the caller is about to append batches, so the entry should wait briefly to include them.
-	Followed bool
+	// MoreFollows says that the caller is about to append batches, so the entry should wait briefly to include them.
+	MoreFollows bool
 	// Responses are called when the records and all earlier ones are committed, or with the reason why that is not
 	// known. They must return quickly, and call neither the machine nor the node.
 	Responses []func(error)
@@ -64,9 +64,9 @@ type Batch struct {
 	Partition uint32
 	Body      []byte // from the attributes on
 	Checksum  uint32
-	// First is the offset of the batch's first record. If the change succeeds, it is set before the Responses are
+	// BaseOffset is the offset of the batch's first record. If the change succeeds, it is set before the Responses are
 	// called.
-	First uint64
+	BaseOffset uint64
 }
 
 // Put adds a record. A nil value deletes the key.
@@ -74,17 +74,17 @@ func (c *Change) Put(key, value []byte, headers ...batch.RecordHeader) {
 	c.Records = append(c.Records, storage.Record{Key: key, Value: value, Headers: headers})
 }
 
-// Entry builds the request that atomically appends the change's records and its Batches for other topics. partition is
-// the state machine's partition, and the append fails unless its end offset is expectedEnd. now is in Unix
+// BuildAppend builds the request that atomically appends the change's records and its Batches for other topics.
+// partition is the state machine's partition, and the append fails unless its end offset is expectedEnd. now is in Unix
 // milliseconds. The caller must pass the completed append to [Change.Complete].
-func (c *Change) Entry(partition uint32, expectedEnd uint64, now int64) *core.Append {
+func (c *Change) BuildAppend(partition uint32, expectedEnd uint64, now int64) *core.Append {
 	// The change must not have both Records and Control, so only one of the two calls encodes a batch.
 	own := batch.Append(batch.Append(nil, c.Records, now), c.Control, now)
 	if len(c.Control) > 0 {
 		batch.MarkControl(own)
 	}
 	rows := []core.Batch{
-		{Partition: partition, Checksum: batch.Checksum(own), Conditional: true, EndOffset: expectedEnd},
+		{Partition: partition, Checksum: batch.Checksum(own), Conditional: true, ExpectedEnd: expectedEnd},
 	}
 	bodies := [][]byte{own}
 	for _, b := range c.Batches {
@@ -97,11 +97,11 @@ func (c *Change) Entry(partition uint32, expectedEnd uint64, now int64) *core.Ap
 	return &a
 }
 
-// Complete takes the finished append that [Change.Entry] has built, copies the assigned offsets to c.Batches, and
+// Complete takes the finished append that [Change.BuildAppend] has built, copies the assigned offsets to c.Batches, and
 // returns the append's error. The append's batch 0 has the state machine's own records, and c.Batches follow it.
 func (c *Change) Complete(a *core.Append) error {
 	for i, b := range c.Batches {
-		b.First = a.Batches[1+i].First
+		b.BaseOffset = a.Batches[1+i].BaseOffset
 	}
 	return cmp.Or(a.Err, a.Batches[0].Err)
 }
@@ -129,9 +129,9 @@ type Node interface {
 // starts no goroutines, and its methods may be called concurrently. They return [core.ErrNotLeader] unless
 // [Leader.Load] has loaded a machine that is still valid.
 type Leader[M Machine] struct {
-	node       Node
-	newMachine func() M
-	inFlight   atomic.Int64 // number of appends without an outcome
+	node            Node
+	newMachine      func() M
+	appendsInFlight atomic.Int64 // number of appends without an outcome
 
 	mu      sync.Mutex
 	current *instance[M]  // use loaded to get it
@@ -141,11 +141,11 @@ type Leader[M Machine] struct {
 // instance is a state machine that was loaded from its topic. It is valid until its term ends or one of its appends
 // fails.
 type instance[M Machine] struct {
-	machine M
-	term    uint64
-	end     uint64      // the topic's end offset, including the appends in flight
-	last    *outcome    // the result of the newest append, which may still be pending
-	dropped atomic.Bool // the machine is no longer valid, and must be loaded again
+	machine    M
+	term       uint64
+	endOffset  uint64        // the topic's end offset, including the appends in flight
+	lastAppend *appendFuture // the result of the newest append, which may still be pending
+	dropped    atomic.Bool   // the machine is no longer valid, and must be loaded again
 }
 
 // NewLeader returns a Leader whose state machine is not loaded yet. newMachine must return an empty machine for each
@@ -188,7 +188,7 @@ func (l *Leader[M]) Load(done func(error)) {
 		done(core.ErrNotLeader)
 		return
 	}
-	if l.inFlight.Load() > 0 {
+	if l.appendsInFlight.Load() > 0 {
 		done(errInFlight)
 		return
 	}
@@ -198,25 +198,25 @@ func (l *Leader[M]) Load(done func(error)) {
 	}
 	// A deliberate bug, only in test builds.
 	if planted.Bug("load without barrier") {
-		l.read(term, nil)
+		l.replayTopic(term, nil)
 		return
 	}
 	// Read the topic only when all proposed entries are committed, including those of appends that have timed out.
-	l.node.Drain(func(err error) { l.read(term, err) })
+	l.node.Drain(func(err error) { l.replayTopic(term, err) })
 }
 
-// read replays the topic into a new state machine. drainErr is the result of waiting for earlier appends to commit; if
-// it is not nil, the load fails. If the term ends during the replay, the machine may be missing records. That is
-// harmless, because a machine is used only in its own term.
-func (l *Leader[M]) read(term uint64, drainErr error) {
+// replayTopic replays the topic into a new state machine. drainErr is the result of waiting for earlier appends to
+// commit; if it is not nil, the load fails. If the term ends during the replay, the machine may be missing records.
+// That is harmless, because a machine is used only in its own term.
+func (l *Leader[M]) replayTopic(term uint64, drainErr error) {
 	if drainErr != nil {
 		l.finishLoad(nil, drainErr)
 		return
 	}
 	m := l.newMachine()
 	l.node.Read(m.Apply, func(end uint64, err error) {
-		// The new machine has no append to wait for, so its "last" result is already known.
-		l.finishLoad(&instance[M]{machine: m, term: term, end: end, last: &outcome{known: true}}, err)
+		// The new machine has no append to wait for, so lastAppend starts out as finished.
+		l.finishLoad(&instance[M]{machine: m, term: term, endOffset: end, lastAppend: &appendFuture{known: true}}, err)
 	})
 }
 
@@ -287,12 +287,12 @@ func (l *Leader[M]) write(decide func(m M, now time.Time) Change, ignoredErr err
 func (l *Leader[M]) submit(i *instance[M], c Change) {
 	if len(c.Records)+len(c.Control) == 0 {
 		// Nothing to append. Respond once earlier changes are committed, and a majority confirms that this node leads.
-		l.confirm(i, c.Responses)
+		l.confirmRead(i, c.Responses)
 		return
 	}
-	o := &outcome{waiting: c.Responses}
-	i.last = o
-	l.inFlight.Add(1)
+	o := &appendFuture{waiting: c.Responses}
+	i.lastAppend = o
+	l.appendsInFlight.Add(1)
 	done := func(err error) {
 		// An earlier append may have timed out, which invalidates (drops) the machine. Then report an error even if
 		// this append has succeeded.
@@ -303,14 +303,14 @@ func (l *Leader[M]) submit(i *instance[M], c Change) {
 			// The machine has applied records that may not be in the log, so it must be loaded again.
 			i.dropped.Store(true)
 		}
-		l.inFlight.Add(-1)
+		l.appendsInFlight.Add(-1)
 		o.set(err)
 	}
-	end := i.end
+	end := i.endOffset
 	for _, records := range [][]storage.Record{c.Records, c.Control} {
 		for k := range records {
-			records[k].Offset = i.end
-			i.end++
+			records[k].Offset = i.endOffset
+			i.endOffset++
 			if err := i.machine.Apply(&records[k]); err != nil {
 				done(err)
 				return
@@ -320,16 +320,17 @@ func (l *Leader[M]) submit(i *instance[M], c Change) {
 	l.node.Append(i.term, end, c, done)
 }
 
-// confirm completes a read-only operation on state machine i. The operation may have seen uncommitted changes, or the
-// stale state of a deposed leader. So confirm calls responses only when the machine's earlier changes are committed,
-// and a majority has confirmed that this node still leads. (planted.Bug is true only in tests that inject a bug.)
-func (l *Leader[M]) confirm(i *instance[M], responses []func(error)) {
+// confirmRead completes a read-only operation on state machine i. The operation may have seen uncommitted changes, or
+// the stale state of a deposed leader. So confirmRead calls responses only when the machine's earlier changes are
+// committed, and a majority has confirmed that this node still leads. (planted.Bug is true only in tests that inject a
+// bug.)
+func (l *Leader[M]) confirmRead(i *instance[M], responses []func(error)) {
 	if len(responses) == 0 {
 		return
 	}
-	last := i.last // the result of the machine's newest append, which may still be pending
+	last := i.lastAppend // the result of the machine's newest append, which may still be pending
 	if planted.Bug("read before commit") {
-		last = &outcome{known: true}
+		last = &appendFuture{known: true}
 	}
 	confirmed := func(err error) {
 		if !l.valid(i) {
@@ -346,9 +347,9 @@ func (l *Leader[M]) confirm(i *instance[M], responses []func(error)) {
 	l.node.ReadIndex(confirmed)
 }
 
-// outcome is a future for the result of an append. It has its own lock, so that the node can deliver the result without
-// waiting for the state machine's lock.
-type outcome struct {
+// appendFuture is a future for the result of an append. It has its own lock, so that the node can deliver the result
+// without waiting for the state machine's lock.
+type appendFuture struct {
 	mu      sync.Mutex
 	known   bool
 	err     error
@@ -356,7 +357,7 @@ type outcome struct {
 }
 
 // set stores the result, and calls the functions that are waiting for it.
-func (o *outcome) set(err error) {
+func (o *appendFuture) set(err error) {
 	o.mu.Lock()
 	defer o.mu.Unlock()
 	for _, respond := range o.waiting {
@@ -366,7 +367,7 @@ func (o *outcome) set(err error) {
 }
 
 // await calls respond with the result of the append, at once if it is already known.
-func (o *outcome) await(respond func(error)) {
+func (o *appendFuture) await(respond func(error)) {
 	o.mu.Lock()
 	defer o.mu.Unlock()
 	if o.known {

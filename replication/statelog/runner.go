@@ -20,8 +20,8 @@ import (
 const (
 	// TickInterval is the time between two calls of [Machine.Tick].
 	TickInterval = 50 * time.Millisecond
-	// maxInFlight limits the bytes of a Runner's unfinished appends. At the limit, further changes wait.
-	maxInFlight = 1 << 20
+	// maxInFlightBytes limits the bytes of a Runner's unfinished appends. At the limit, further changes wait.
+	maxInFlightBytes = 1 << 20
 )
 
 // Replica is the part of replication.Node that this package uses; the methods are documented there. The simulator has
@@ -158,15 +158,15 @@ func (r *Runner[M]) begin(ctx context.Context, ignoredErr error, decide func(m M
 	return r.admit(decide, ignoredErr)
 }
 
-// admit applies backpressure: it waits until fewer than maxInFlight bytes are being appended. It then calls decide, and
-// appends the change that decide returns. It fails if the node is refusing appends. A caller can exempt one reason for
-// that by passing it as ignoredErr, for example core.ErrDiskFull.
+// admit applies backpressure: it waits until fewer than maxInFlightBytes bytes are being appended. It then calls
+// decide, and appends the change that decide returns. It fails if the node is refusing appends. A caller can exempt one
+// reason for that by passing it as ignoredErr, for example core.ErrDiskFull.
 func (r *Runner[M]) admit(decide func(m M, now time.Time) Change, ignoredErr error) error {
 	// In the simulator, other tasks may run here.
 	r.node.Yield()
 	r.admitting.Lock()
 	defer r.admitting.Unlock()
-	for r.node.inFlight.Load() >= maxInFlight {
+	for r.node.inFlightBytes.Load() >= maxInFlightBytes {
 		<-r.node.freed // each append ends, at the latest with the node's timeout
 	}
 	return r.leader.write(decide, ignoredErr)
@@ -181,12 +181,12 @@ func (r result) set(err error) { r <- err }
 type topicNode struct {
 	Replica
 	scheduler.Scheduler
-	ctx      context.Context
-	topic    string
-	logger   *slog.Logger
-	tasks    sync.WaitGroup
-	inFlight atomic.Int64  // bytes in unfinished appends
-	freed    chan struct{} // gets a token when an append ends, to wake a writer that waits for inFlight to fall
+	ctx           context.Context
+	topic         string
+	logger        *slog.Logger
+	tasks         sync.WaitGroup
+	inFlightBytes atomic.Int64  // bytes in unfinished appends
+	freed         chan struct{} // gets a token when an append ends, to wake a writer that waits for inFlightBytes to fall
 }
 
 // ReadIndex implements [Node]. It calls done, from a new task, when this node has all records committed so far.
@@ -222,13 +222,13 @@ func (n *topicNode) Append(term, end uint64, c Change, done func(error)) {
 		return
 	}
 	size, next := int64(batch.Size(c.Records, 0)+batch.Size(c.Control, 0)), gather.NextWhenDone
-	if c.Followed {
+	if c.MoreFollows {
 		// The caller is about to append more, so let the log entry wait briefly for that.
 		next = gather.NextAtOnce
 	}
-	n.inFlight.Add(size)
+	n.inFlightBytes.Add(size)
 	finish := func(_ uint64, _ core.NodeID, err error) {
-		n.inFlight.Add(-size)
+		n.inFlightBytes.Add(-size)
 		// Wake a writer that is waiting for the bytes in flight to fall.
 		select {
 		case n.freed <- struct{}{}:
@@ -238,10 +238,10 @@ func (n *topicNode) Append(term, end uint64, c Change, done func(error)) {
 	}
 	if len(c.Batches) > 0 {
 		// Batches for other topics must be atomic with the change, so it gets a log entry to itself.
-		entry := c.Entry(t.Partitions[0], end, n.Now().UnixMilli())
+		entry := c.BuildAppend(t.Partitions[0], end, n.Now().UnixMilli())
 		n.AppendAt(term, entry, func(a *core.Append) { finish(0, 0, c.Complete(a)) })
 		return
 	}
-	records := gather.Records{Partition: t.Partitions[0], End: end, Ordinary: c.Records, Control: c.Control}
+	records := gather.Records{Partition: t.Partitions[0], ExpectedEnd: end, Ordinary: c.Records, Control: c.Control}
 	n.AppendRecordsAt(term, records, next, finish)
 }

@@ -60,21 +60,21 @@ var (
 	}
 )
 
-// tenure identifies this node as the writer of the bucket during one term as leader.
-type tenure struct {
-	term    uint64 // 0: the node does not lead
-	writer  uint64 // a random id, which appears in the claims (ownership markers) that it writes to the bucket
-	cluster repository.Cluster
+// leaderIdentity identifies this node as the writer of the bucket during one term as leader.
+type leaderIdentity struct {
+	term     uint64 // 0: the node does not lead
+	writerID uint64 // a random id, which appears in the claims (ownership markers) that it writes to the bucket
+	cluster  repository.Cluster
 }
 
 // claimListing sorts the claims that were found in the bucket. A claim is an empty object with which a leader declares
 // that it writes there. The leader announces each claim in the log first, so the log knows all of this cluster's
 // claims.
 type claimListing struct {
-	// known are the listed claims that this log has announced. The unknown ones come from a copy of the cluster.
-	known, unknown []repository.Claim
-	// missing says that the log has a current claim, which the bucket does not have.
-	missing bool
+	// ours are the listed claims that this log has announced. The foreign ones come from a copy of the cluster.
+	ours, foreign []repository.Claim
+	// currentMissing says that the log has a current claim, which the bucket does not have.
+	currentMissing bool
 	// hasCurrent says that the bucket has the log's current claim. Both fields are false if the log has never used a
 	// bucket.
 	hasCurrent bool
@@ -82,19 +82,19 @@ type claimListing struct {
 
 // empty reports whether the bucket has no claims (ownership markers) at all. It could then be the mount point of an
 // unmounted network share, to which nothing must be written.
-func (l *claimListing) empty() bool { return len(l.known)+len(l.unknown) == 0 }
+func (l *claimListing) empty() bool { return len(l.ours)+len(l.foreign) == 0 }
 
 // err returns the reason why the claims (ownership markers) in the bucket forbid using it. It returns nil if the bucket
 // is ours or still unused.
 func (l *claimListing) err() error {
 	switch {
-	case len(l.unknown) > 0 && l.hasCurrent:
+	case len(l.foreign) > 0 && l.hasCurrent:
 		// A copy of this cluster has put its claim next to ours.
 		return errContested
-	case len(l.unknown) > 0:
+	case len(l.foreign) > 0:
 		// A copy of this cluster has claimed the bucket, and our claim is not there.
 		return errSuperseded
-	case l.missing:
+	case l.currentMissing:
 		return ErrWrongBucket
 	}
 	return nil
@@ -106,7 +106,7 @@ func (u *Uploader) bucketState() catalog.BucketState { return u.o.Node.Catalog()
 // listClaims lists the claims (ownership markers) in the bucket and compares them with the log. If they indicate a
 // conflict or a wrong bucket, it confirms that this node is still the leader, because a legitimate successor's claims
 // would look the same.
-func (u *Uploader) listClaims(ctx context.Context, t tenure) (claimListing, error) {
+func (u *Uploader) listClaims(ctx context.Context, t leaderIdentity) (claimListing, error) {
 	before := u.bucketState()
 	claims, err := repository.ListClaims(ctx, u.o.Bucket, t.cluster)
 	if err != nil {
@@ -116,18 +116,18 @@ func (u *Uploader) listClaims(ctx context.Context, t tenure) (claimListing, erro
 	var l claimListing
 	for _, claim := range claims {
 		if !after.Knows(claim) {
-			l.unknown = append(l.unknown, claim)
+			l.foreign = append(l.foreign, claim)
 			continue
 		}
-		l.known = append(l.known, claim)
+		l.ours = append(l.ours, claim)
 		// Accept any claim that was the current one at some time during the request.
 		if before.Current.Serial <= claim.Serial && claim.Serial <= after.Current.Serial {
 			l.hasCurrent = true
 		}
 	}
-	l.missing = before.Used() && !l.hasCurrent
+	l.currentMissing = before.Used() && !l.hasCurrent
 	if planted.Bug("unknown claim ignored") { // a deliberate bug, only in test builds
-		l.unknown = nil
+		l.foreign = nil
 	}
 	if l.err() != nil {
 		return l, u.confirmLeadership(ctx, t.term)
@@ -138,7 +138,7 @@ func (u *Uploader) listClaims(ctx context.Context, t tenure) (claimListing, erro
 // checkClaims verifies that this is the right bucket, and that no clone of the cluster writes to it. To do so, it lists
 // the claims: the marker objects that each leader writes to its bucket. If the check fails, it returns an error and
 // suspends all work in the leader's term t, until [Uploader.Ship] has examined the bucket again.
-func (u *Uploader) checkClaims(ctx context.Context, t tenure) error {
+func (u *Uploader) checkClaims(ctx context.Context, t leaderIdentity) error {
 	l, err := u.listClaims(ctx, t)
 	if err != nil {
 		return err
@@ -152,14 +152,14 @@ func (u *Uploader) checkClaims(ctx context.Context, t tenure) error {
 		u.suspend(t.term)
 		return err
 	}
-	u.updateInTerm(t.term, func(p *progress) { p.checkedAt = u.o.Now() })
+	u.updateInTerm(t.term, func(p *progress) { p.ownerCheckedAt = u.o.Now() })
 	return nil
 }
 
 // checkCurrentClaim verifies that our own claim (ownership marker) is still in the bucket, which is cheaper than
 // listing all claims. It detects a wrong bucket and a takeover by a copy of the cluster, but not a copy that has only
 // added its claim next to ours.
-func (u *Uploader) checkCurrentClaim(ctx context.Context, t tenure) error {
+func (u *Uploader) checkCurrentClaim(ctx context.Context, t leaderIdentity) error {
 	found, err := repository.Exists(ctx, u.o.Bucket, u.bucketState().Current.Key(t.cluster))
 	if found || err != nil {
 		return err
@@ -170,27 +170,29 @@ func (u *Uploader) checkCurrentClaim(ctx context.Context, t tenure) error {
 // suspend pauses all uploads and deletions, unless the given Raft term is already over. They continue when
 // [Uploader.Ship] has verified again that the bucket belongs to this cluster.
 func (u *Uploader) suspend(term uint64) {
-	u.updateInTerm(term, func(p *progress) { p.resumed = false })
+	u.updateInTerm(term, func(p *progress) { p.ownsBucket = false })
 }
 
-// commitState durably commits s, the record of who owns the bucket, to the Raft log. s must be a modified copy of the
-// latest such record. commitState increments its version. It fails unless this node still leads in the term t.term.
-func (u *Uploader) commitState(ctx context.Context, t tenure, s *catalog.BucketState) error {
+// commitBucketState durably commits s, the record of who owns the bucket, to the Raft log. s must be a modified copy of
+// the latest such record. commitBucketState increments its version. It fails unless this node still leads in the term
+// t.term.
+func (u *Uploader) commitBucketState(ctx context.Context, t leaderIdentity, s *catalog.BucketState) error {
 	s.Version++
 	if err := u.o.Node.Append(ctx, core.NewControl(catalog.SetBucketState(*s, t.term))); err != nil {
 		return fmt.Errorf("append the claim of the bucket to the log: %w", err)
 	}
-	return u.sync()
+	return u.syncLog()
 }
 
-// forgetWriters keeps s.Announced from growing forever. Each leader that uploads (a writer) puts marker objects, called
-// claims, into the bucket. s.Announced has each writer's last claim, so that the cluster can tell its own claims from a
-// stranger's. A writer stays in the list if it is recent, still has a claim in the bucket (l), or made the current one.
-func forgetWriters(s *catalog.BucketState, l claimListing) {
+// pruneAnnouncedClaims keeps s.Announced from growing forever. Each leader that uploads (a writer) puts marker objects,
+// called claims, into the bucket. s.Announced has each writer's last claim, so that the cluster can tell its own claims
+// from a stranger's. A writer stays in the list if it is recent, still has a claim in the bucket (l), or made the
+// current one.
+func pruneAnnouncedClaims(s *catalog.BucketState, l claimListing) {
 	var kept []repository.Claim
 	for i, last := range s.Announced {
 		recent := len(s.Announced)-i <= rememberedWriters
-		listed := slices.ContainsFunc(l.known, func(c repository.Claim) bool { return c.Writer == last.Writer })
+		listed := slices.ContainsFunc(l.ours, func(c repository.Claim) bool { return c.Writer == last.Writer })
 		if recent || listed || last.Writer == s.Current.Writer {
 			kept = append(kept, last)
 		}
@@ -201,41 +203,41 @@ func forgetWriters(s *catalog.BucketState, l claimListing) {
 // writeClaim writes a new claim, an object that marks the bucket as this leader's. First it announces the claim: it
 // adds it to s.Announced, and commits s to the log. In the opposite order, a crash could leave a claim that the log
 // does not know, which would look like that of a second writer.
-func (u *Uploader) writeClaim(ctx context.Context, t tenure, s *catalog.BucketState) (repository.Claim, error) {
+func (u *Uploader) writeClaim(ctx context.Context, t leaderIdentity, s *catalog.BucketState) (repository.Claim, error) {
 	// A claim's serial is the version of the state that announces it.
-	claim := repository.Claim{Writer: t.writer, Serial: s.Version}
+	claim := repository.Claim{Writer: t.writerID, Serial: s.Version}
 	// If an earlier attempt announced this claim but failed to upload it, retry only the upload. Otherwise a bucket
 	// that rejects uploads would make the log grow with each attempt.
 	if slices.Contains(s.Announced, claim) {
-		if err := u.sync(); err != nil {
+		if err := u.syncLog(); err != nil {
 			return claim, err
 		}
 		return claim, repository.WriteClaim(ctx, u.o.Bucket, t.cluster, claim)
 	}
-	// commitState will increment s.Version, so increment the serial to match. The new claim replaces this writer's
-	// earlier ones in s.Announced.
+	// commitBucketState will increment s.Version, so increment the serial to match. The new claim replaces this
+	// writer's earlier ones in s.Announced.
 	claim.Serial++
 	others := slices.DeleteFunc(slices.Clone(s.Announced), func(c repository.Claim) bool {
-		return c.Writer == t.writer
+		return c.Writer == t.writerID
 	})
 	s.Announced = append(others, claim)
-	if err := u.commitState(ctx, t, s); err != nil {
+	if err := u.commitBucketState(ctx, t, s); err != nil {
 		return claim, err
 	}
 	return claim, repository.WriteClaim(ctx, u.o.Bucket, t.cluster, claim)
 }
 
-// renewal holds the arguments of renewClaim, which replaces the cluster's ownership marker in the bucket.
-type renewal struct {
-	state     catalog.BucketState // the log's record of who owns the bucket, as the caller has read it
-	newBucket bool                // the cluster is adopting this bucket, so the previous claim may be absent
-	newest    repository.TieredID // the tiered object that followers must find in their buckets; may be zero
+// claimRenewal holds the arguments of renewClaim, which replaces the cluster's ownership marker in the bucket.
+type claimRenewal struct {
+	state        catalog.BucketState // the log's record of who owns the bucket, as the caller has read it
+	newBucket    bool                // the cluster is adopting this bucket, so the previous claim may be absent
+	newestObject repository.TieredID // the tiered object that followers must find in their buckets; may be zero
 }
 
 // renewClaim replaces the cluster's claim, the object that marks the bucket as ours. It writes a new claim, and checks
 // that the bucket has no claims of others. Then it commits the new claim to the Raft log, which clears any recorded
-// conflict. It returns our earlier claims that are still in the bucket. t identifies this node's term as leader.
-func (u *Uploader) renewClaim(ctx context.Context, t tenure, r renewal) (earlier []repository.Claim, err error) {
+// conflict. It returns our earlier claims that are still in the bucket.
+func (u *Uploader) renewClaim(ctx context.Context, t leaderIdentity, r claimRenewal) (earlier []repository.Claim, err error) {
 	s := r.state
 	claim, err := u.writeClaim(ctx, t, &s)
 	if err != nil {
@@ -245,9 +247,9 @@ func (u *Uploader) renewClaim(ctx context.Context, t tenure, r renewal) (earlier
 	if err != nil {
 		return nil, err
 	}
-	position := slices.Index(l.known, claim)
+	position := slices.Index(l.ours, claim)
 	// The new claim must be listed. So must the previous one, unless the cluster is adopting this bucket.
-	l.missing = position < 0 || l.missing && !r.newBucket
+	l.currentMissing = position < 0 || l.currentMissing && !r.newBucket
 	if err := l.err(); err != nil {
 		u.suspend(t.term)
 		return nil, err
@@ -257,12 +259,12 @@ func (u *Uploader) renewClaim(ctx context.Context, t tenure, r renewal) (earlier
 		Announced:    s.Announced,
 		Current:      claim,
 		Term:         t.term,
-		NewestObject: r.newest,
+		NewestObject: r.newestObject,
 	}
-	if err := u.commitState(ctx, t, &s); err != nil {
+	if err := u.commitBucketState(ctx, t, &s); err != nil {
 		return nil, err
 	}
-	return l.known[:position], nil
+	return l.ours[:position], nil
 }
 
 // saveConflict is called when a clone of this cluster turns out to write to the same bucket. It records that conflict
@@ -271,7 +273,7 @@ func (u *Uploader) renewClaim(ctx context.Context, t tenure, r renewal) (earlier
 // Each leader writes empty marker objects, called claims, to the bucket, and detects a clone by a claim that it does
 // not recognize. So saveConflict also writes a new claim, to make the clone notice the conflict too. t has this
 // leader's term and the id in its claims, and l lists the claims in the bucket.
-func (u *Uploader) saveConflict(ctx context.Context, t tenure, l claimListing, found catalog.Conflict) error {
+func (u *Uploader) saveConflict(ctx context.Context, t leaderIdentity, l claimListing, found catalog.Conflict) error {
 	s := u.bucketState()
 	saved := s.Conflict
 	s.Conflict = max(saved, found)
@@ -280,15 +282,15 @@ func (u *Uploader) saveConflict(ctx context.Context, t tenure, l claimListing, f
 	// claims. An empty bucket gets no claim, because it may be a network share that is not mounted.
 	unchanged := saved != catalog.NoConflict && saved == s.Conflict
 	afterCurrent := func(c repository.Claim) bool { return c.Serial > s.Current.Serial }
-	alreadyClaimed := unchanged && slices.ContainsFunc(l.known, afterCurrent)
+	alreadyClaimed := unchanged && slices.ContainsFunc(l.ours, afterCurrent)
 	var err error
 	switch {
 	case !l.empty() && !alreadyClaimed:
-		forgetWriters(&s, l)    // drops old leaders from s, to bound its size
-		t.writer = u.o.Random() // a clone of this running machine would have our old id too
+		pruneAnnouncedClaims(&s, l) // drops old leaders from s, to bound its size
+		t.writerID = u.o.Random()   // a clone of this running machine would have our old id too
 		_, err = u.writeClaim(ctx, t, &s)
 	case s.Conflict != saved:
-		err = u.commitState(ctx, t, &s)
+		err = u.commitBucketState(ctx, t, &s)
 	}
 	// Once the conflict is in the log, it is reported even if the claim could not be written.
 	if err != nil && u.bucketState().Conflict == catalog.NoConflict {

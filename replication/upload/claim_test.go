@@ -30,10 +30,10 @@ func TestCopyFromFormerBucketWaitsForMajority(t *testing.T) {
 	s.moveToNewPrefix()
 	s.outvoted = true
 	s.settle()
-	require.Equal(t, 1, s.Status().Tier.Copying)
+	require.Equal(t, 1, s.Status().Tier.ObjectsToCopy)
 	s.outvoted = false
 	s.settle()
-	require.Zero(t, s.Status().Tier.Copying)
+	require.Zero(t, s.Status().Tier.ObjectsToCopy)
 	require.Len(t, s.bucket.keys("tier/"), 1)
 }
 
@@ -194,7 +194,7 @@ func TestConflictDuringMaintenance(t *testing.T) {
 		atConflict = s.bucket.data()
 		return nil
 	}
-	s.clock.elapsed += 2 * s.o.Keep // so that a base backup is due
+	s.clock.elapsed += 2 * s.o.BackupRetention // so that a base backup is due
 	s.settle()
 	require.NotNil(t, atConflict)
 	require.Equal(t, slices.Sorted(maps.Keys(atConflict)), slices.Sorted(maps.Keys(s.bucket.data())))
@@ -217,9 +217,9 @@ func TestRollbackAfterCleaning(t *testing.T) {
 			rolledBack.appendRecord()
 		}
 		require.NoError(t, rolledBack.log.Reset(rolledBack.log.LastPosition(), rolledBack.log.State()))
-		_, err := rolledBack.log.PositionAfter(s.committed())
+		_, err := rolledBack.log.PositionAfter(s.committedIndex())
 		require.ErrorIs(t, err, storage.ErrNoEntry)
-		require.Greater(t, rolledBack.committed(), s.committed())
+		require.Greater(t, rolledBack.committedIndex(), s.committedIndex())
 		require.ErrorIs(t, rolledBack.Claim(t.Context(), true), errSuperseded)
 	}
 }
@@ -228,7 +228,7 @@ func TestRollbackAfterCleaning(t *testing.T) {
 // would write next.
 func TestCloneWithMemory(t *testing.T) {
 	s := startTiered(t)
-	next := repository.Claim{Writer: s.loadProgress().writer, Serial: s.bucketState().Version + 1}
+	next := repository.Claim{Writer: s.loadProgress().writerID, Serial: s.bucketState().Version + 1}
 	require.NoError(t, repository.WriteClaim(t.Context(), s.bucket, s.cluster(), next))
 	s.appendRecord()
 	s.Tier(t.Context())
@@ -259,10 +259,10 @@ func TestCloneDuringClaim(t *testing.T) {
 func TestFailingClaimDoesNotGrowTheLog(t *testing.T) {
 	s := startTiered(t)
 	s.restart()
-	before := s.committed()
+	before := s.committedIndex()
 	s.bucket.fail("put ")
 	s.settle()
-	require.Equal(t, before+1, s.committed())
+	require.Equal(t, before+1, s.committedIndex())
 }
 
 // Each request of a takeover and of a round of tiering is the last one before a crash. The server must never take

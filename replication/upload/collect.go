@@ -23,34 +23,34 @@ import (
 // and again when a missing object has reappeared or is no longer needed.
 func (u *Uploader) reconcileObjects(ctx context.Context, p progress) error {
 	t := &u.tierer
-	// p.listings counts the listings, so an equal count means that there is no new one.
-	if t.lastReconciled == p.listings && !u.missingHasChanged(ctx) {
+	// p.listingCount counts the listings, so an equal count means that there is no new one.
+	if t.reconciledListing == p.listingCount && !u.missingHasChanged(ctx) {
 		return nil
 	}
 	// old are the objects that were uploaded before the earliest time to which the backup must stay restorable.
-	listed, old, err := repository.ListTieredBefore(ctx, u.o.Bucket, p.window.since)
+	listed, old, err := repository.ListTieredBefore(ctx, u.o.Bucket, p.window.earliestTime)
 	if err != nil {
 		return err
 	}
-	t.markers, err = repository.ListDamageMarkers(ctx, u.o.Bucket)
+	t.damagedKeys, err = repository.ListDamageMarkers(ctx, u.o.Bucket)
 	if err != nil {
 		return err
 	}
 	// Before deleting anything, make sure that this cluster still owns the bucket.
-	if err := u.checkClaims(ctx, p.tenure); err != nil {
+	if err := u.checkClaims(ctx, p.leaderIdentity); err != nil {
 		return err
 	}
 	if err := u.findAbsent(listed); err != nil {
 		return err
 	}
-	u.findAbsentForRestores(listed, p.firstRestorable)
+	u.findAbsentForRestores(listed, p.oldestBackupEndIndex)
 	if planted.Bug("unknown object deleted at once") { // a deliberate bug, only in test builds
 		old = slices.SortedFunc(maps.Keys(listed), repository.TieredID.Compare)
 	}
 	if err := u.collectGarbage(ctx, p, listed, old); err != nil {
 		return err
 	}
-	t.lastReconciled = p.listings
+	t.reconciledListing = p.listingCount
 	return nil
 }
 
@@ -58,29 +58,29 @@ func (u *Uploader) reconcileObjects(ctx context.Context, p progress) error {
 // removes them from the catalog (the cluster's metadata). Then it deletes each of the candidates that is not in the
 // catalog.
 //
-// The candidates are the objects that are older than the backup's retention, Config.Keep. The entry never removes a
-// younger object, because it only removes objects from before a base backup of at least that age. listed has the sizes
-// of the objects in the bucket.
+// The candidates are the objects that are older than the backup's retention, Config.BackupRetention. The entry never
+// removes a younger object, because it only removes objects from before a base backup of at least that age. listed has
+// the sizes of the objects in the bucket.
 func (u *Uploader) collectGarbage(
 	ctx context.Context, p progress, listed repository.TieredSizes, candidates []repository.TieredID,
 ) error {
 	t, topics := &u.tierer, u.o.Node.Catalog()
 	// Spare the objects that may still be added to the catalog: a later leader's, and our own pending uploads.
 	candidates = slices.DeleteFunc(candidates, func(id repository.TieredID) bool {
-		return id.Term > t.term || t.round.has(id)
+		return id.Term > t.term || t.pending.has(id)
 	})
 	// Append no entry if there is nothing to do: the catalog lists every candidate, and needs all objects that it
-	// lists. p.window.oldest is the earliest entry index to which a restore can go back.
+	// lists. p.window.earliestIndex is the earliest entry index to which a restore can go back.
 	unknown, err := topics.Objects().Unknown(candidates, 0)
 	if err != nil {
 		return err
 	}
-	if len(unknown) == 0 && !topics.Objects().NeedsGarbageCollection(p.window.oldest) {
+	if len(unknown) == 0 && !topics.Objects().NeedsGarbageCollection(p.window.earliestIndex) {
 		return nil
 	}
 	// The entry is also a barrier. An earlier request to add a candidate to the catalog may still be in flight, but it
 	// cannot take effect after this entry. A candidate that the catalog then does not list is safe to delete.
-	entry := core.NewControl(catalog.CollectGarbage(p.window.oldest))
+	entry := core.NewControl(catalog.CollectGarbage(p.window.earliestIndex))
 	if err := u.o.Node.Append(ctx, entry); err != nil {
 		return err
 	}
@@ -88,12 +88,12 @@ func (u *Uploader) collectGarbage(
 	if err != nil {
 		return err
 	}
-	return u.deleteObjects(ctx, p.tenure, listed, unknown)
+	return u.deleteObjects(ctx, p.leaderIdentity, listed, unknown)
 }
 
 // deleteObjects deletes tiered objects after verifying that this cluster is still the bucket's only writer.
 func (u *Uploader) deleteObjects(
-	ctx context.Context, t tenure, listed repository.TieredSizes, ids []repository.TieredID,
+	ctx context.Context, t leaderIdentity, listed repository.TieredSizes, ids []repository.TieredID,
 ) error {
 	if len(ids) == 0 {
 		return nil
@@ -105,7 +105,7 @@ func (u *Uploader) deleteObjects(
 		return err
 	}
 	for _, id := range ids {
-		u.stored.Add(-listed[id])
+		u.storedBytes.Add(-listed[id])
 	}
 	return nil
 }
@@ -119,12 +119,12 @@ func (u *Uploader) findAbsent(listed repository.TieredSizes) error {
 	if err != nil {
 		return err
 	}
-	t.listed, t.absent, t.missing = true, nil, nil
+	t.listed, t.toCopy, t.missing = true, nil, nil
 	for _, objects := range all {
 		for _, o := range objects {
-			err := cmp.Or(listed.Check(&o.Tiered), t.markers.Check(o.Key()))
-			if err != nil && len(u.o.Former) > 0 {
-				t.absent = append(t.absent, o)
+			err := cmp.Or(listed.Check(&o.Tiered), t.damagedKeys.Check(o.Key()))
+			if err != nil && len(u.o.FormerBuckets) > 0 {
+				t.toCopy = append(t.toCopy, o)
 			} else if err != nil {
 				u.noteMissing(&o, err)
 			}
@@ -139,12 +139,12 @@ func (u *Uploader) findAbsent(listed repository.TieredSizes) error {
 // oldestBackupEnd is the entry index at which the oldest base backup ends. If it is 0, there is no backup, so nothing
 // is queued.
 func (u *Uploader) findAbsentForRestores(listed repository.TieredSizes, oldestBackupEnd uint64) {
-	if len(u.o.Former) == 0 {
+	if len(u.o.FormerBuckets) == 0 {
 		return
 	}
 	for _, o := range u.o.Node.Catalog().Objects().ExpiredAfter(cmp.Or(oldestBackupEnd, math.MaxUint64)) {
 		if listed.Check(&o.Tiered) != nil {
-			u.tierer.absent = append(u.tierer.absent, o)
+			u.tierer.toCopy = append(u.tierer.toCopy, o)
 		}
 	}
 }
@@ -176,7 +176,7 @@ func (u *Uploader) missingHasChanged(ctx context.Context) bool {
 		return true
 	}
 	// An error can be ignored, because a later call checks again.
-	found, _ := repository.Exists(ctx, repository.Either(u.o.Buckets()...), first.Key())
+	found, _ := repository.Exists(ctx, repository.WithFallbacks(u.o.Buckets()...), first.Key())
 	// A damaged object has existed all along, so finding it is no change.
 	return found && errors.Is(first.err, repository.ErrMissing)
 }
@@ -194,11 +194,11 @@ func (u *Uploader) noteMissing(o *catalog.Object, err error) {
 	u.tierer.missing = append(u.tierer.missing, missingObject{*o, err})
 }
 
-// copyAbsent copies up to Options.Parallel tiered objects from the cluster's former buckets to the current one, and
-// reports whether there is more to do.
-func (u *Uploader) copyAbsent(ctx context.Context) (bool, error) {
+// copyFromFormerBuckets copies up to Options.Parallel tiered objects from the cluster's former buckets to the current
+// one, and reports whether there is more to do.
+func (u *Uploader) copyFromFormerBuckets(ctx context.Context) (bool, error) {
 	t := &u.tierer
-	if len(t.absent) == 0 {
+	if len(t.toCopy) == 0 {
 		return false, nil
 	}
 	// The operator will delete the former bucket afterwards, so first make sure that the other nodes can read the new
@@ -206,40 +206,41 @@ func (u *Uploader) copyAbsent(ctx context.Context) (bool, error) {
 	if !t.bucketShared {
 		return u.majoritySeesClaim(ctx)
 	}
-	if err := u.checkCurrentClaim(ctx, t.tenure); err != nil {
+	if err := u.checkCurrentClaim(ctx, t.leaderIdentity); err != nil {
 		return false, err
 	}
-	next := t.absent[:min(len(t.absent), u.o.Parallel)]
-	errs := u.each(len(next), func(i int) error { return u.copyObject(ctx, &next[i].Tiered) })
+	next := t.toCopy[:min(len(t.toCopy), u.o.Parallel)]
+	errs := u.runParallel(len(next), func(i int) error { return u.copyObject(ctx, &next[i].Tiered) })
 	// Check the claim again: if the bucket is a network share, it may have been unmounted during the copying.
-	if err := u.checkCurrentClaim(ctx, t.tenure); err != nil {
+	if err := u.checkCurrentClaim(ctx, t.leaderIdentity); err != nil {
 		return false, err
 	}
-	t.absent = t.absent[len(next):]
+	t.toCopy = t.toCopy[len(next):]
 	var failed error
 	for i, err := range errs {
-		if errors.Is(err, repository.ErrMissing) || errors.Is(err, repository.ErrChanged) {
+		if errors.Is(err, repository.ErrMissing) || errors.Is(err, repository.ErrDamaged) {
 			u.noteMissing(&next[i], err)
 		} else if err != nil {
 			// The error may be temporary, so queue the object again.
-			t.absent, failed = append(t.absent, next[i]), err
+			t.toCopy, failed = append(t.toCopy, next[i]), err
 		}
 	}
-	return len(t.absent) > 0, failed
+	return len(t.toCopy) > 0, failed
 }
 
 // copyObject copies a tiered object to the current bucket from one that the cluster used earlier, for example before a
 // restore.
 func (u *Uploader) copyObject(ctx context.Context, o *repository.Tiered) error {
 	pace := func(bytes int) { u.o.Tier.Pace(ctx, bytes) }
-	former := repository.Either(u.o.Former...)
-	if err := repository.CopyTiered(ctx, former, u.o.Bucket, o, u.transfer(1, pace)); err != nil {
+	former := repository.WithFallbacks(u.o.FormerBuckets...)
+	if err := repository.CopyTiered(ctx, former, u.o.Bucket, o, u.transferOptions(1, pace)); err != nil {
 		return err
 	}
-	if u.tierer.markers[o.Key()] {
-		// The bucket already had this object, marked as damaged. Remove the mark. u.stored already includes the size.
+	if u.tierer.damagedKeys[o.Key()] {
+		// The bucket already had this object, marked as damaged. Remove the mark. u.storedBytes already includes the
+		// size.
 		return repository.SetDamageMarker(ctx, u.o.Bucket, o.Key(), false)
 	}
-	u.stored.Add(o.Size)
+	u.storedBytes.Add(o.Size)
 	return nil
 }

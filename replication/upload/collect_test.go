@@ -37,7 +37,7 @@ func TestMoveCopiesWhatRestoresNeed(t *testing.T) {
 	s.settle()
 	s.trimAll()
 	s.run(day)
-	require.Equal(t, 1, s.Status().Tier.Copying)
+	require.Equal(t, 1, s.Status().Tier.ObjectsToCopy)
 	s.bucket.before = nil
 	s.settle()
 	require.Len(t, s.bucket.keys("tier/"), 1)
@@ -123,14 +123,14 @@ func TestShorterKeepThanTheMajorityDeletesNothing(t *testing.T) {
 
 func TestDisputedKeepDoesNotShortenTheHold(t *testing.T) {
 	s := startTiered(t)
-	s.o.Keep = 30 * time.Minute
-	s.DisputeKeep(true)
+	s.o.BackupRetention = 30 * time.Minute
+	s.SetMajorityKeepsLonger(true)
 	s.bucket.fail("put ")
 	s.appendRecord()
 	s.run(time.Hour)
-	require.True(t, s.Status().HoldsCleaning)
-	s.DisputeKeep(false)
-	require.False(t, s.Status().HoldsCleaning)
+	require.True(t, s.Status().BlocksCleaner)
+	s.SetMajorityKeepsLonger(false)
+	require.False(t, s.Status().BlocksCleaner)
 }
 
 func TestLongBacklogFillsSeveralObjects(t *testing.T) {
@@ -144,5 +144,5 @@ func TestLongBacklogFillsSeveralObjects(t *testing.T) {
 
 	s.moveToNewPrefix()
 	s.settle()
-	require.InDelta(t, s.contents().Size(), s.Status().Stored, 1000, "the copies count, too")
+	require.InDelta(t, s.contents().Size(), s.Status().StoredBytes, 1000, "the copies count, too")
 }

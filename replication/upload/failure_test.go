@@ -100,7 +100,7 @@ func TestTopicDeletedDuringUpload(t *testing.T) {
 	s := startTiered(t)
 	const deleted = 5
 	o, err := s.uploadObject(t.Context(), repository.TieredID{Partition: deleted, Term: s.Term()},
-		&backlog{partition: deleted, end: 1})
+		&backlog{partition: deleted, endOffset: 1})
 	require.NoError(t, err)
 	require.Nil(t, o)
 }
@@ -108,11 +108,11 @@ func TestTopicDeletedDuringUpload(t *testing.T) {
 // A backlog of control batches or aborted ones needs no object, and must not be read again and again.
 func TestBacklogWithoutRecords(t *testing.T) {
 	s := startTiered(t)
-	b := &backlog{from: 1, end: 1, bytes: 100, due: true}
+	b := &backlog{startOffset: 1, endOffset: 1, bytes: 100, due: true}
 	o, err := s.uploadObject(t.Context(), repository.TieredID{First: 1, Term: s.Term()}, b)
 	require.NoError(t, err)
 	require.Nil(t, o)
-	require.Equal(t, &backlog{from: 1, end: 1, since: s.clock.elapsed}, b)
+	require.Equal(t, &backlog{startOffset: 1, endOffset: 1, waitingSince: s.clock.elapsed}, b)
 }
 
 // Neither the other tests nor the simulator run requests at the same time.
@@ -121,7 +121,7 @@ func TestEachRunsInParallel(t *testing.T) {
 		want := []error{nil, errDown, nil}
 		var started sync.WaitGroup
 		started.Add(len(want))
-		require.Equal(t, want, new(Uploader).each(len(want), func(i int) error {
+		require.Equal(t, want, new(Uploader).runParallel(len(want), func(i int) error {
 			started.Done()
 			started.Wait()
 			return want[i]

@@ -20,10 +20,10 @@ type follower struct {
 	pause     time.Duration // between the last check and nextCheck
 }
 
-// follow checks that this follower sees the same bucket as the leader, by looking for the leader's claim (ownership
-// marker), and tells the leader the result. It checks each new claim, and then periodically, because a network share
-// can be unmounted at any time.
-func (u *Uploader) follow(ctx context.Context) {
+// checkBucketAsFollower checks that this follower sees the same bucket as the leader, by looking for the leader's claim
+// (ownership marker), and tells the leader the result. It checks each new claim, and then periodically, because a
+// network share can be unmounted at any time.
+func (u *Uploader) checkBucketAsFollower(ctx context.Context) {
 	f, s := &u.follower, u.bucketState()
 	if s.Current != f.claim {
 		*f = follower{claim: s.Current}
@@ -42,10 +42,10 @@ func (u *Uploader) follow(ctx context.Context) {
 		f.pause = min(max(2*f.pause, u.o.Interval/retriesPerInterval), longest)
 	}
 	f.nextCheck = u.o.Now() + f.pause
-	if errors.Is(err, ErrDifferentBuckets) && !u.isCurrent(ctx, s.Current) {
+	if errors.Is(err, ErrDifferentBuckets) && !u.isCurrentClaim(ctx, s.Current) {
 		return // the leader may have deleted the claim, because a later one has replaced it
 	}
-	u.report(ctx, following, err)
+	u.recordResult(ctx, following, err)
 }
 
 // findClaim lets a follower check that it uses the same bucket as the leader. It reports whether its bucket has the two
@@ -68,9 +68,9 @@ func (u *Uploader) findClaim(ctx context.Context, s catalog.BucketState) (bool, 
 	return repository.Exists(ctx, u.o.Bucket, s.NewestObject.Key())
 }
 
-// isCurrent catches up with the leader, and then reports whether claim is still the cluster's current ownership marker
-// in the bucket. It returns false if this node has become the leader, which Node.Term shows by a nonzero result.
-func (u *Uploader) isCurrent(ctx context.Context, claim repository.Claim) bool {
+// isCurrentClaim catches up with the leader, and then reports whether claim is still the cluster's current ownership
+// marker in the bucket. It returns false if this node has become the leader, which Node.Term shows by a nonzero result.
+func (u *Uploader) isCurrentClaim(ctx context.Context, claim repository.Claim) bool {
 	_, err := u.o.Node.ReadIndex(ctx)
 	return err == nil && u.o.Node.Term() == 0 && u.bucketState().Current == claim
 }

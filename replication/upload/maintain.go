@@ -15,7 +15,7 @@ import (
 
 const (
 	// The leader regularly lists all objects in the bucket: listingsPerKeep times within the period for which backups
-	// are kept (Config.Keep), and at least every maxListingInterval.
+	// are kept (Config.BackupRetention), and at least every maxListingInterval.
 	listingsPerKeep    = 8
 	maxListingInterval = 6 * time.Hour
 	// A new base backup (a full copy of the log) is due when the last one is listingsPerBaseBackup listing intervals
@@ -40,11 +40,11 @@ var (
 type maintainer struct {
 	term            uint64
 	electedAt       time.Duration
-	contents        *repository.Contents // the last listing; nil makes the next attempt list the bucket
+	listing         *repository.Contents // the last listing; nil makes the next attempt list the bucket
 	listedAt        time.Duration
 	listingRequests uint64        // how many extra listings had been requested when the last listing began
 	baseBackupAt    time.Duration // when the newest base backup was begun
-	appended        uint64        // total bytes appended to the log as of baseBackupAt, or as of the election
+	appendedBytes   uint64        // total bytes appended to the log as of baseBackupAt, or as of the election
 	retryAt         time.Duration // no attempt before this time
 	backoff         time.Duration // the delay before the last retry
 }
@@ -54,12 +54,12 @@ type maintainer struct {
 func (u *Uploader) Maintain(ctx context.Context) {
 	m, p := &u.maintainer, u.loadProgress()
 	// Wait until the task that uploads the log has verified, in this term, that the bucket belongs to this cluster.
-	if !p.resumed || p.term != u.o.Node.Term() {
-		m.contents = nil
+	if !p.ownsBucket || p.term != u.o.Node.Term() {
+		m.listing = nil
 		return
 	}
 	if m.term != p.term {
-		*m = maintainer{term: p.term, electedAt: u.o.Now(), baseBackupAt: u.o.Now(), appended: u.o.Log.Metrics().Bytes}
+		*m = maintainer{term: p.term, electedAt: u.o.Now(), baseBackupAt: u.o.Now(), appendedBytes: u.o.Log.Metrics().Bytes}
 	}
 	if u.o.Now() < m.retryAt {
 		return
@@ -67,17 +67,17 @@ func (u *Uploader) Maintain(ctx context.Context) {
 	err := u.maintain(ctx, p)
 	if errors.Is(err, errNoTime) && u.o.Now()-m.electedAt < clockWait {
 		// The followers have not reported their clocks to the new leader yet. Retry without reporting an error.
-		m.contents = nil
+		m.listing = nil
 		return
 	}
-	u.report(ctx, maintaining, err)
+	u.recordResult(ctx, maintaining, err)
 	if err == nil {
 		m.backoff = 0
 		return
 	}
-	m.backoff = min(max(2*m.backoff, u.o.Interval/retriesPerInterval), refusalIntervals*u.o.Interval)
+	m.backoff = min(max(2*m.backoff, u.o.Interval/retriesPerInterval), slowRetryIntervals*u.o.Interval)
 	// Dropping the listing makes the retry list the bucket again.
-	m.contents, m.retryAt = nil, u.o.Now()+m.backoff
+	m.listing, m.retryAt = nil, u.o.Now()+m.backoff
 }
 
 // maintain lists the bucket, deletes expired backups and makes a new base backup, each if it is due. The caller,
@@ -85,43 +85,44 @@ func (u *Uploader) Maintain(ctx context.Context) {
 func (u *Uploader) maintain(ctx context.Context, p progress) error {
 	m, log := &u.maintainer, u.o.Log.Metrics()
 	// pause is the regular time between two listings: a fraction of the time for which backups are kept.
-	pause := min(u.keep()/listingsPerKeep, maxListingInterval)
+	pause := min(u.backupRetention()/listingsPerKeep, maxListingInterval)
 	// A listing is due if there is none yet, if one was requested, or if the last one is too old.
-	listingDue := m.contents == nil ||
+	listingDue := m.listing == nil ||
 		m.listingRequests != p.listingRequests ||
 		u.o.Now()-m.listedAt >= u.listingInterval()
 		// A gap (entries missing from the backup) cannot wait for the next regular listing.
-	if !listingDue && p.gap == 0 {
+	if !listingDue && p.openGapID == 0 {
 		// Between listings, a base backup (a full copy of the log) is made only if the last one is not too recent, and
 		// more was appended since than the whole log now holds. That bounds how much a restore has to download.
-		if u.o.Now()-m.baseBackupAt < pause/baseBackupsPerListing || log.Bytes-m.appended <= uint64(log.EntryBytes) {
+		if u.o.Now()-m.baseBackupAt < pause/baseBackupsPerListing || log.Bytes-m.appendedBytes <= uint64(log.EntryBytes) {
 			return nil
 		}
-		return u.writeBase(ctx, p, false) // false: even if the newest base backup has the same files
+		return u.writeBaseBackup(ctx, p, false) // false: even if the newest base backup has the same files
 	}
 	// Use the lower bound of the nodes' clocks, so that one fast clock cannot expire backups early.
 	low, _ := u.o.Node.Clocks(ctx)
 	if low == 0 {
 		return errNoTime
 	}
-	storedBefore := u.stored.Load()
+	storedBefore := u.storedBytes.Load()
 	markers, err := u.listBucket(ctx, p)
 	if err != nil {
 		return err
 	}
 	m.listingRequests = p.listingRequests
-	now, c := time.UnixMilli(low), m.contents
+	now, c := time.UnixMilli(low), m.listing
 	// The error is returned only at the end, so that a bucket that refuses deletions still gets base backups.
 	window, pruneErr := u.prune(ctx, now)
-	// u.stored counts the bytes in the bucket. Reset it to the listed size, plus what was uploaded in the meantime.
-	u.stored.Add(c.Size() - storedBefore)
+	// u.storedBytes counts the bytes in the bucket. Reset it to the listed size, plus what was uploaded in the
+	// meantime.
+	u.storedBytes.Add(c.Size() - storedBefore)
 	u.publishListing(c)
 	// Pass the listing on to the scrub (the background check for damage) and to garbage collection.
-	list := &scrubList{objects: c.DataObjects(), markers: markers, time: now}
+	list := &scrubList{objects: c.DataObjects(), damagedKeys: markers, time: now}
 	u.updateInTerm(p.term, func(p *progress) {
-		p.listings++
+		p.listingCount++
 		p.window = window
-		p.firstRestorable = oldestEnd(c)
+		p.oldestBackupEndIndex = oldestBackupEndIndex(c)
 		p.scrubList = list
 	})
 	return cmp.Or(u.writeBaseIfDue(ctx, now, pause), pruneErr)
@@ -130,8 +131,8 @@ func (u *Uploader) maintain(ctx context.Context, p progress) error {
 // listingInterval returns the time between two listings of the whole bucket. It is at most ScrubInterval, because the
 // scrub (the background check for damaged objects) learns of new objects from the listings.
 func (u *Uploader) listingInterval() time.Duration {
-	// List several times within the retention period of backups, u.keep().
-	pause := min(u.keep()/listingsPerKeep, maxListingInterval)
+	// List several times within the retention period of backups.
+	pause := min(u.backupRetention()/listingsPerKeep, maxListingInterval)
 	if u.o.ScrubInterval > 0 {
 		return min(pause, u.o.ScrubInterval)
 	}
@@ -139,43 +140,43 @@ func (u *Uploader) listingInterval() time.Duration {
 }
 
 // prune deletes expired backups, and returns the period that must stay restorable. It keeps the newest intact base
-// backup that is older than Config.Keep, and everything after it.
+// backup that is older than Config.BackupRetention, and everything after it.
 //
 // In two cases it deletes nothing, and returns the zero window:
 //   - There is no such base backup. Objects that look unneeded may then belong to one whose manifest is missing.
-//   - No majority of the voters is configured with this Config.Keep or a shorter one.
+//   - No majority of the voters is configured with this Config.BackupRetention or a shorter one.
 func (u *Uploader) prune(ctx context.Context, now time.Time) (restoreWindow, error) {
-	c, since := u.maintainer.contents, now.Add(-u.o.Keep)
-	first := firstNeeded(c, since, now)
+	c, since := u.maintainer.listing, now.Add(-u.o.BackupRetention)
+	first := oldestNeededBackup(c, since, now)
 	if first < 0 || !u.o.Node.MayPruneBucket(ctx) {
 		return restoreWindow{}, nil
 	}
 	err := c.Prune(ctx, first, now)
-	return restoreWindow{since: since, oldest: oldestEnd(c)}, err
+	return restoreWindow{earliestTime: since, earliestIndex: oldestBackupEndIndex(c)}, err
 }
 
 // writeBaseIfDue makes a base backup (a full copy of the log) if the continuous upload has missed entries, or if the
 // newest base backup is absent, interrupted, damaged or too old. The bucket is listed once per pause, and a base backup
 // is too old after listingsPerBaseBackup such pauses.
 func (u *Uploader) writeBaseIfDue(ctx context.Context, now time.Time, pause time.Duration) error {
-	c, p := u.maintainer.contents, u.loadProgress()
+	c, p := u.maintainer.listing, u.loadProgress()
 	switch {
 	case p.term != u.maintainer.term:
 		return core.ErrNotLeader
-	case p.gap != 0, len(c.BaseBackups) == 0, c.Interrupted(), c.BaseBackups[len(c.BaseBackups)-1].Err != nil:
-		return u.writeBase(ctx, p, false)
+	case p.openGapID != 0, len(c.BaseBackups) == 0, c.Interrupted(), c.BaseBackups[len(c.BaseBackups)-1].Err != nil:
+		return u.writeBaseBackup(ctx, p, false)
 	case now.Sub(c.BaseBackups[len(c.BaseBackups)-1].Time).Abs() >= listingsPerBaseBackup*pause:
 		// The absolute value also covers a backup that a wrong clock has dated in the future.
 		// The argument true skips the backup if the log's files have not changed.
-		return u.writeBase(ctx, p, true)
+		return u.writeBaseBackup(ctx, p, true)
 	}
 	return nil
 }
 
-// listBucket lists the whole bucket into u.maintainer.contents, and verifies that the backup there belongs to this log.
+// listBucket lists the whole bucket into u.maintainer.listing, and verifies that the backup there belongs to this log.
 // It requests a new base backup if objects have been lost, and returns the keys that the scrub has marked as damaged.
 func (u *Uploader) listBucket(ctx context.Context, p progress) (repository.DamageMarkers, error) {
-	c, err := repository.List(ctx, u.o.Bucket, repository.Transfer{Parallel: u.concurrent(u.o.Parallel)})
+	c, err := repository.List(ctx, u.o.Bucket, repository.Transfer{Parallel: u.parallelism(u.o.Parallel)})
 	if err != nil {
 		return nil, err
 	}
@@ -185,7 +186,7 @@ func (u *Uploader) listBucket(ctx context.Context, p progress) (repository.Damag
 	}
 	c.AvoidDamaged(markers)
 	// Check by the ownership markers that this leader is still the bucket's writer.
-	if err := u.checkClaims(ctx, p.tenure); err != nil {
+	if err := u.checkClaims(ctx, p.leaderIdentity); err != nil {
 		return nil, err
 	}
 	// The caller deletes listed objects that no backup uses. If this node has been deposed, those could belong to the
@@ -195,47 +196,47 @@ func (u *Uploader) listBucket(ctx context.Context, p progress) (repository.Damag
 			return nil, err
 		}
 	}
-	end := endOf(c)
+	end := restorableEndOf(c)
 	err = c.CheckOwner(p.cluster)
 	if err == nil {
 		// Only the error matters. It says whether the backup comes from a diverged copy of this log.
-		_, err = u.hasPosition(end)
+		_, err = u.logHasPosition(end)
 	}
-	if isRefusal(err) {
+	if isBucketUnusable(err) {
 		// Only an operator can resolve this error, so pause all uploads and deletions.
 		u.suspend(p.term)
 	}
 	if err != nil {
 		return nil, err
 	}
-	// Plan a restore of the latest state. If it does not reach what was uploaded, objects have been lost. p.gap is
-	// nonzero if that is already known.
-	if _, err := c.Plan(repository.Point{}); p.gap == 0 && (err != nil || end.Index < p.confirmed.Index) {
+	// Plan a restore of the latest state. If it does not reach what was uploaded, objects have been lost. p.openGapID
+	// is nonzero if that is already known.
+	if _, err := c.Plan(repository.Point{}); p.openGapID == 0 && (err != nil || end.Index < p.restorableEnd.Index) {
 		u.o.Logger.Error("the bucket has lost objects, so it needs a new base backup",
 			"bucket", u.o.Bucket.String(), "err", errors.Join(c.Problems()...))
 		u.updateInTerm(p.term, (*progress).beginGap)
 	}
-	u.maintainer.contents, u.maintainer.listedAt = c, u.o.Now()
+	u.maintainer.listing, u.maintainer.listedAt = c, u.o.Now()
 	// Rewrite the head object, which records how far the backup reaches, if it is lost or damaged.
 	if !c.HasHead() {
-		return markers, repository.WriteHead(ctx, u.o.Bucket, p.cluster, p.confirmed)
+		return markers, repository.WriteHead(ctx, u.o.Bucket, p.cluster, p.restorableEnd)
 	}
 	return markers, nil
 }
 
 // updateInTerm applies change to u.progress under the lock, unless the uploader has moved on to another term.
 func (u *Uploader) updateInTerm(term uint64, change func(p *progress)) {
-	u.update(func(p *progress) {
+	u.updateProgress(func(p *progress) {
 		if p.term == term {
 			change(p)
 		}
 	})
 }
 
-// firstNeeded returns the index in c.BaseBackups of the oldest base backup that must be kept, so that any time between
-// windowStart and now can be restored. That is the newest intact one from windowStart or earlier. It returns -1 if
-// there is none.
-func firstNeeded(c *repository.Contents, windowStart, now time.Time) int {
+// oldestNeededBackup returns the index in c.BaseBackups of the oldest base backup that must be kept, so that any time
+// between windowStart and now can be restored. That is the newest intact one from windowStart or earlier. It returns -1
+// if there is none.
+func oldestNeededBackup(c *repository.Contents, windowStart, now time.Time) int {
 	first := -1
 	for i, base := range c.BaseBackups {
 		if base.Time.After(windowStart) && !base.Time.After(now) {
@@ -253,9 +254,9 @@ func firstNeeded(c *repository.Contents, windowStart, now time.Time) int {
 	return first
 }
 
-// oldestEnd returns the entry index at which the oldest base backup with a readable manifest ends, or 0 if there is
-// none.
-func oldestEnd(c *repository.Contents) (index uint64) {
+// oldestBackupEndIndex returns the entry index at which the oldest base backup with a readable manifest ends, or 0 if
+// there is none.
+func oldestBackupEndIndex(c *repository.Contents) (index uint64) {
 	for _, base := range c.BaseBackups {
 		if end := base.End.Index; end > 0 {
 			index = min(cmp.Or(index, end), end)
@@ -281,20 +282,20 @@ func (u *Uploader) publishListing(c *repository.Contents) {
 	u.status = st
 }
 
-// writeBase uploads a snapshot of the whole log as a new base backup. With ifChanged, it writes nothing if the newest
-// base backup has the same files.
+// writeBaseBackup uploads a snapshot of the whole log as a new base backup. With ifChanged, it writes nothing if the
+// newest base backup has the same files.
 //
-// A restore replays the uploaded entries on top of a base backup. If some entries were never uploaded (p.gap != 0), the
-// replay stops at that gap. The new base backup lets a restore start after the gap.
-func (u *Uploader) writeBase(ctx context.Context, p progress, ifChanged bool) error {
+// A restore replays the uploaded entries on top of a base backup. If some entries were never uploaded (p.openGapID !=
+// 0), the replay stops at that gap. The new base backup lets a restore start after the gap.
+func (u *Uploader) writeBaseBackup(ctx context.Context, p progress, ifChanged bool) error {
 	m, node := &u.maintainer, u.o.Node
 	// Records that have moved to tiered storage are not in the snapshot. A restore finds them through the catalog (the
 	// metadata), so the catalog must know all of them first.
 	if !node.Catalog().CoversLog() {
-		return catalog.ErrIncomplete
+		return catalog.ErrStillLoading
 	}
 	// Make sure that this cluster still owns the bucket.
-	if err := u.checkClaims(ctx, p.tenure); err != nil {
+	if err := u.checkClaims(ctx, p.leaderIdentity); err != nil {
 		return err
 	}
 	began, appended := u.o.Now(), u.o.Log.Metrics().Bytes
@@ -310,41 +311,41 @@ func (u *Uploader) writeBase(ctx context.Context, p progress, ifChanged bool) er
 	if high == 0 {
 		return errNoTime
 	}
-	if err := u.sync(); err != nil {
+	if err := u.syncLog(); err != nil {
 		return err
 	}
 	source := repository.Source{Files: snap.Files(), ReadAt: func(file int, to []byte, offset int64) error {
-		if err := u.mayRead(p.term, snap); err != nil {
+		if err := u.checkMayReadSnapshot(p.term, snap); err != nil {
 			return err
 		}
 		return snap.ReadAt(file, to, offset)
 	}}
-	base, sent, err := m.contents.WriteBaseBackup(ctx, source, repository.BaseBackupOptions{
-		Transfer:  u.transfer(u.o.Parallel/2, func(bytes int) { u.o.Pace(ctx, bytes) }),
-		Cluster:   p.cluster,
-		Time:      time.UnixMilli(high),
-		Confirmed: p.confirmed.Index,
-		IfChanged: ifChanged,
-		Confirm:   func() error { return cmp.Or(u.checkClaims(ctx, p.tenure), u.confirmLeadership(ctx, p.term)) },
+	base, sent, err := m.listing.WriteBaseBackup(ctx, source, repository.BaseBackupOptions{
+		Transfer:        u.transferOptions(u.o.Parallel/2, func(bytes int) { u.o.Pace(ctx, bytes) }),
+		Cluster:         p.cluster,
+		Time:            time.UnixMilli(high),
+		RestorableIndex: p.restorableEnd.Index,
+		IfChanged:       ifChanged,
+		BeforeManifest:  func() error { return cmp.Or(u.checkClaims(ctx, p.leaderIdentity), u.confirmLeadership(ctx, p.term)) },
 	})
 	if err != nil {
 		return err
 	}
-	m.baseBackupAt, m.appended = began, appended
-	u.stored.Add(sent)
+	m.baseBackupAt, m.appendedBytes = began, appended
+	u.storedBytes.Add(sent)
 	if sent > 0 || !ifChanged {
 		u.o.Logger.Info("uploaded a base backup", "bucket", u.o.Bucket.String(), "name", base.Name,
 			"end_offset", base.End.Offset, "bytes", base.Size(), "new_bytes", sent)
 	}
 	u.updateInTerm(p.term, func(now *progress) {
 		// Each gap has its own number. A gap that began during this upload may lie after the snapshot, so it stays.
-		if now.gap == 0 || now.gap != p.gap {
+		if now.openGapID == 0 || now.openGapID != p.openGapID {
 			return
 		}
-		// A restore now reaches (confirmed) the end of this backup, or of the entries uploaded after it (next).
-		now.gap, now.confirmed = 0, base.End
-		if now.next.Index > base.End.Index {
-			now.confirmed = now.next
+		// A restore now reaches the end of this backup, or of the entries uploaded after it.
+		now.openGapID, now.restorableEnd = 0, base.End
+		if now.uploadedEnd.Index > base.End.Index {
+			now.restorableEnd = now.uploadedEnd
 		}
 	})
 	u.mu.Lock()
@@ -356,9 +357,9 @@ func (u *Uploader) writeBase(ctx context.Context, p progress, ifChanged bool) er
 	return nil
 }
 
-// mayRead returns an error if a base backup must stop reading its snapshot: the node is no longer the leader, or the
-// disk is almost full and the snapshot keeps deleted files from being freed.
-func (u *Uploader) mayRead(term uint64, snap *storage.Snapshot) error {
+// checkMayReadSnapshot returns an error if a base backup must stop reading its snapshot: the node is no longer the
+// leader, or the disk is almost full and the snapshot keeps deleted files from being freed.
+func (u *Uploader) checkMayReadSnapshot(term uint64, snap *storage.Snapshot) error {
 	switch {
 	case u.o.Node.Term() != term:
 		return core.ErrNotLeader

@@ -23,54 +23,55 @@ const minMajorityWait = 3 * time.Second
 var ErrUnconfirmed = errors.New("no majority of the nodes sees what the leader has uploaded, so no records leave the disks: " +
 	"the nodes see different buckets, or cannot read the bucket")
 
-// round holds tiered objects that are uploaded, but not yet recorded in the Raft log. Once an object is recorded, all
-// nodes may delete their local copies of its batches. The leader therefore waits until a majority of the voters has
-// found the newest of these objects in the bucket.
-type round struct {
+// pendingObjects holds tiered objects that are uploaded, but not yet recorded in the Raft log. Once an object is
+// recorded, all nodes may delete their local copies of its batches. The leader therefore waits until a majority of the
+// voters has found the newest of these objects in the bucket.
+type pendingObjects struct {
 	objects   []catalog.Object
 	checkedAt time.Duration // when the leader last verified that the objects exist
 }
 
-// has reports whether the tiered object with this id belongs to this round of uploads.
-func (r *round) has(id repository.TieredID) bool {
+// has reports whether the tiered object with this id is among these uploads.
+func (r *pendingObjects) has(id repository.TieredID) bool {
 	return slices.ContainsFunc(r.objects, func(o catalog.Object) bool { return o.TieredID == id })
 }
 
-// recordRound records the tiered objects that were just uploaded (the round) in the Raft log, which lets the nodes
+// commitPendingObjects records the tiered objects that were just uploaded in the Raft log, which lets the nodes
 // delete their local copies. First, a majority of the voters must confirm that they see the newest of these objects in
-// the bucket. Until they have, recordRound returns false.
-func (u *Uploader) recordRound(ctx context.Context) (bool, error) {
+// the bucket. Until they have, commitPendingObjects returns false.
+func (u *Uploader) commitPendingObjects(ctx context.Context) (bool, error) {
 	t := &u.tierer
-	objects := t.round.objects
-	if err := u.showToFollowers(ctx, objects[len(objects)-1].TieredID); err != nil {
+	objects := t.pending.objects
+	if err := u.askFollowersToConfirm(ctx, objects[len(objects)-1].TieredID); err != nil {
 		return false, err
 	}
 	seen, err := u.majoritySeesClaim(ctx)
-	if err != nil && u.o.Now()-t.round.checkedAt >= checkIntervals*u.o.Interval {
-		// The confirmations are overdue. Perhaps an object has vanished; if so, checkRound has them all uploaded again.
-		return false, cmp.Or(u.checkRound(ctx), err)
+	if err != nil && u.o.Now()-t.pending.checkedAt >= checkIntervals*u.o.Interval {
+		// The confirmations are overdue. Perhaps an object has vanished; if so, checkPendingObjects has them all
+		// uploaded again.
+		return false, cmp.Or(u.checkPendingObjects(ctx), err)
 	}
 	if !seen {
 		return false, err
 	}
 	// Check that all objects are in the bucket. One may have been deleted during the wait, or written to the local disk
 	// while a network share was unmounted.
-	if err := u.checkRound(ctx); err != nil {
+	if err := u.checkPendingObjects(ctx); err != nil {
 		return false, err
 	}
 	// Check that the bucket still belongs to this cluster alone.
-	if err := u.checkClaims(ctx, t.tenure); err != nil {
+	if err := u.checkClaims(ctx, t.leaderIdentity); err != nil {
 		return false, err
 	}
-	t.round = round{}
-	errs := u.each(len(objects), func(i int) error { return u.recordObject(ctx, objects[i]) })
+	t.pending = pendingObjects{}
+	errs := u.runParallel(len(objects), func(i int) error { return u.commitObject(ctx, objects[i]) })
 	return true, cmp.Or(errs...)
 }
 
-// showToFollowers asks the followers to check that they can see the newest uploaded object, before any node deletes its
-// local copy of the records. The request travels in a new claim: a marker of ownership that the leader writes to the
-// bucket and records in the log. It does nothing if the current claim already names the object.
-func (u *Uploader) showToFollowers(ctx context.Context, newest repository.TieredID) error {
+// askFollowersToConfirm asks the followers to check that they can see the newest uploaded object, before any node
+// deletes its local copy of the records. The request travels in a new claim: a marker of ownership that the leader
+// writes to the bucket and records in the log. It does nothing if the current claim already names the object.
+func (u *Uploader) askFollowersToConfirm(ctx context.Context, newest repository.TieredID) error {
 	t, s := &u.tierer, u.bucketState()
 	if s.Conflict != catalog.NoConflict { // renewing the claim would clear the conflict
 		return conflictErrors[s.Conflict]
@@ -80,10 +81,10 @@ func (u *Uploader) showToFollowers(ctx context.Context, newest repository.Tiered
 	}
 	// Look for other writers first. A clone of this running machine would write the very same claim, so the two could
 	// not be told apart afterwards.
-	if err := u.checkClaims(ctx, t.tenure); err != nil {
+	if err := u.checkClaims(ctx, t.leaderIdentity); err != nil {
 		return err
 	}
-	earlier, err := u.renewClaim(ctx, t.tenure, renewal{state: s, newest: newest})
+	earlier, err := u.renewClaim(ctx, t.leaderIdentity, claimRenewal{state: s, newestObject: newest})
 	if len(earlier) > maxOldClaims {
 		// Delete the outdated claims, except the last one, which concurrent checks may still look for.
 		// An error is harmless, because the next renewal tries again.
@@ -112,16 +113,16 @@ func (u *Uploader) majoritySeesClaim(ctx context.Context) (bool, error) {
 	return false, nil
 }
 
-// checkRound verifies that the bucket still has the current round's tiered objects: those that are uploaded, but not
+// checkPendingObjects verifies that the bucket still has the pending tiered objects: those that are uploaded, but not
 // yet recorded in the log. If one is missing, it forgets them all, so that their batches are uploaded again.
-func (u *Uploader) checkRound(ctx context.Context) error {
+func (u *Uploader) checkPendingObjects(ctx context.Context) error {
 	t := &u.tierer
-	t.round.checkedAt = u.o.Now()
+	t.pending.checkedAt = u.o.Now()
 	if planted.Bug("failed object counts") { // a deliberate bug, only in test builds
 		return nil
 	}
-	err := errors.Join(u.each(len(t.round.objects), func(i int) error {
-		key := t.round.objects[i].Key()
+	err := errors.Join(u.runParallel(len(t.pending.objects), func(i int) error {
+		key := t.pending.objects[i].Key()
 		found, err := repository.Exists(ctx, u.o.Bucket, key)
 		if err == nil && !found {
 			return fmt.Errorf("%w after its upload: %s", repository.ErrMissing, key)
@@ -129,14 +130,14 @@ func (u *Uploader) checkRound(ctx context.Context) error {
 		return err
 	})...)
 	if errors.Is(err, repository.ErrMissing) {
-		t.round = round{}
+		t.pending = pendingObjects{}
 	}
 	return err
 }
 
-// recordObject appends the log entry that adds an uploaded tiered object to the catalog. It then subtracts the object
+// commitObject appends the log entry that adds an uploaded tiered object to the catalog. It then subtracts the object
 // from its partition's backlog, which describes the batches that still wait for their upload.
-func (u *Uploader) recordObject(ctx context.Context, o catalog.Object) error {
+func (u *Uploader) commitObject(ctx context.Context, o catalog.Object) error {
 	err := u.o.Node.Append(ctx, core.NewControl(catalog.RecordObject(o)))
 	if errors.Is(err, catalog.ErrOrphan) {
 		return nil // the object is no longer needed, for example because its topic was deleted
@@ -148,14 +149,14 @@ func (u *Uploader) recordObject(ctx context.Context, o catalog.Object) error {
 	if b == nil {
 		return nil // its records have expired while the object waited
 	}
-	b.from = o.End
+	b.startOffset = o.End
 	b.bytes = max(b.bytes-o.Size, 0)
-	b.since = u.o.Now()
+	b.waitingSince = u.o.Now()
 	// b.bytes is an estimate, which may include aborted batches or omit the object's overhead. Trust it only if this
-	// object had the full size (b.objectBytes), and enough is left for another. Otherwise empty the backlog, so that it
-	// is measured again.
-	if o.Size < b.objectBytes || b.bytes < b.objectBytes {
-		b.end, b.bytes, b.due = o.End, 0, false
+	// object had the full size (b.fullObjectBytes), and enough is left for another. Otherwise empty the backlog, so
+	// that it is measured again.
+	if o.Size < b.fullObjectBytes || b.bytes < b.fullObjectBytes {
+		b.endOffset, b.bytes, b.due = o.End, 0, false
 	}
 	return nil
 }

@@ -19,28 +19,28 @@ import (
 // ErrLosesRecords is wrapped by the error of [Uploader.Claim] for a bucket that does not have all tiered records.
 var ErrLosesRecords = errors.New("tiered records would be lost")
 
-// examination is what a leader learns about the bucket before it starts uploading: who has written there, and how far
-// the backup reaches.
-type examination struct {
-	tenure                     // identifies this leader and its term
+// bucketFindings is what a leader learns about the bucket before it starts uploading: who has written there, and how
+// far the backup reaches.
+type bucketFindings struct {
+	leaderIdentity
 	state  catalog.BucketState // what the log has recorded about the bucket
 	claims claimListing        // the ownership markers that leaders have left in the bucket
-	// end is the log position up to which the backup can be restored, or zero. If continues is true, the local log
-	// still has that position, so the upload can carry on from there.
-	end       storage.Position
-	continues bool
+	// backupEnd is the log position up to which the backup can be restored, or zero. If logHasBackupEnd is true, the
+	// local log still has that position, so the upload can carry on from there.
+	backupEnd       storage.Position
+	logHasBackupEnd bool
 	// superseded is true if a diverged copy of this cluster, such as a cloned disk, has uploaded to the bucket.
 	superseded bool
 }
 
-// examine reads the bucket to find out who writes to it and where its backup ends. It changes nothing.
-func (u *Uploader) examine(ctx context.Context) (*examination, error) {
-	e := &examination{tenure: u.loadProgress().tenure} // this leader's term, and its id as the bucket's writer
+// examineBucket reads the bucket to find out who writes to it and where its backup ends. It changes nothing.
+func (u *Uploader) examineBucket(ctx context.Context) (*bucketFindings, error) {
+	e := &bucketFindings{leaderIdentity: u.loadProgress().leaderIdentity} // this leader's term, and its id as the bucket's writer
 	if err := u.confirmLeadership(ctx, e.term); err != nil {
 		return nil, err
 	}
 	e.cluster = u.cluster()
-	if e.cluster == 0 || !u.o.Node.Catalog().Complete() {
+	if e.cluster == 0 || !u.o.Node.Catalog().FullyLoaded() {
 		return nil, core.ErrNotLeader // the node has not saved its state or loaded its catalog yet
 	}
 	e.state = u.bucketState()
@@ -50,7 +50,7 @@ func (u *Uploader) examine(ctx context.Context) (*examination, error) {
 	}
 	// Each leader marks the bucket with an object called a claim. A claim that our log does not know reveals another
 	// writer.
-	e.claims, err = u.listClaims(ctx, e.tenure)
+	e.claims, err = u.listClaims(ctx, e.leaderIdentity)
 	if err != nil {
 		return nil, err
 	}
@@ -58,7 +58,7 @@ func (u *Uploader) examine(ctx context.Context) (*examination, error) {
 	// diverged copy of the cluster has uploaded here (errSuperseded). Report that in e.superseded, not as an error.
 	err = e.claims.err()
 	if !errors.Is(err, errSuperseded) {
-		e.end, e.continues, err = u.findEnd(ctx, e.tenure)
+		e.backupEnd, e.logHasBackupEnd, err = u.findBackupEnd(ctx, e.leaderIdentity)
 	}
 	if err != nil && !errors.Is(err, errSuperseded) {
 		return nil, err
@@ -69,15 +69,15 @@ func (u *Uploader) examine(ctx context.Context) (*examination, error) {
 
 // rivalHasUploaded reports whether a diverged copy of this cluster, such as one on a cloned disk, has uploaded to the
 // bucket although our own claim is still there. A claim is a marker object with which a leader declares that it writes
-// to the bucket. It is "unknown" if our log does not mention it. Either of two signs suffices.
-func (e *examination) rivalHasUploaded() bool {
-	// An unknown claim has our own writer id. So this server made the claim, and its disk was then rolled back.
-	sameWriter := slices.ContainsFunc(e.claims.unknown, func(c repository.Claim) bool {
+// to the bucket. It is "foreign" if our log does not mention it. Either of two signs suffices.
+func (e *bucketFindings) rivalHasUploaded() bool {
+	// A foreign claim has our own writer id. So this server made the claim, and its disk was then rolled back.
+	sameWriter := slices.ContainsFunc(e.claims.foreign, func(c repository.Claim) bool {
 		return c.Writer == e.state.Current.Writer
 	})
 	// Our log cannot confirm the backup's last entry, and that entry is from a later term than our last claim. So the
-	// writer of the unknown claims must have uploaded it.
-	laterTerm := len(e.claims.unknown) > 0 && !e.continues && e.end.Term > e.state.Term
+	// writer of the foreign claims must have uploaded it.
+	laterTerm := len(e.claims.foreign) > 0 && !e.logHasBackupEnd && e.backupEnd.Term > e.state.Term
 	return sameWriter || laterTerm
 }
 
@@ -87,12 +87,12 @@ func (u *Uploader) cluster() repository.Cluster {
 	return repository.Cluster(id.Cluster)
 }
 
-// resume prepares the leader to upload to the bucket, after an election or a pause. Each leader marks the bucket with a
-// small object, its claim, which it also records in the log. resume compares the claims in the bucket with those in the
-// log, and then writes its own. If a copy of the cluster, such as a cloned disk, uses the bucket too, resume records
-// that conflict in the log instead. The error says why the leader must not use the bucket.
-func (u *Uploader) resume(ctx context.Context) error {
-	e, err := u.examine(ctx)
+// acquireBucket prepares the leader to upload to the bucket, after an election or a pause. Each leader marks the bucket
+// with a small object, its claim, which it also records in the log. acquireBucket compares the claims in the bucket
+// with those in the log, and then writes its own. If a copy of the cluster, such as a cloned disk, uses the bucket too,
+// it records that conflict in the log instead. The error says why the leader must not use the bucket.
+func (u *Uploader) acquireBucket(ctx context.Context) error {
+	e, err := u.examineBucket(ctx)
 	if err != nil {
 		return err
 	}
@@ -103,14 +103,14 @@ func (u *Uploader) resume(ctx context.Context) error {
 	}
 	switch {
 	case e.superseded:
-		// A copy of the cluster has taken the bucket over. (e.tenure identifies this leader and its term.)
-		return u.saveConflict(ctx, e.tenure, e.claims, catalog.Superseded)
+		// A copy of the cluster has taken the bucket over.
+		return u.saveConflict(ctx, e.leaderIdentity, e.claims, catalog.Superseded)
 	case saved != nil && e.claims.empty():
 		// The bucket is empty after a conflict. Only an operator knows whether it is a new one, or just not mounted.
 		return errUnresolved
-	case saved != nil || len(e.claims.unknown) > 0:
+	case saved != nil || len(e.claims.foreign) > 0:
 		// The earlier conflict persists, or the bucket has a claim that this cluster has not written.
-		return u.saveConflict(ctx, e.tenure, e.claims, catalog.Contested)
+		return u.saveConflict(ctx, e.leaderIdentity, e.claims, catalog.Contested)
 	case !e.claims.hasCurrent:
 		// The cluster's latest claim is not there, so this is either a new bucket or the wrong one.
 		if err := u.checkNewBucket(ctx, e); err != nil {
@@ -122,8 +122,8 @@ func (u *Uploader) resume(ctx context.Context) error {
 
 // checkNewBucket decides whether the leader may adopt a bucket that does not contain the cluster's claim (ownership
 // marker). It may if the log has never used a bucket. It also may if the operator is moving the cluster, so that the
-// claim is in one of the previous buckets, Config.Former. Otherwise the error is ErrWrongBucket.
-func (u *Uploader) checkNewBucket(ctx context.Context, e *examination) error {
+// claim is in one of the previous buckets, Config.FormerBuckets. Otherwise the error is ErrWrongBucket.
+func (u *Uploader) checkNewBucket(ctx context.Context, e *bucketFindings) error {
 	if planted.Bug("empty bucket adopted") { // a deliberate bug, only in test builds
 		return nil
 	}
@@ -136,7 +136,7 @@ func (u *Uploader) checkNewBucket(ctx context.Context, e *examination) error {
 		}
 		return err
 	}
-	for _, former := range u.o.Former { // the operator moves the cluster to a new prefix
+	for _, former := range u.o.FormerBuckets { // the operator moves the cluster to a new prefix
 		found, err := repository.Exists(ctx, former, e.state.Current.Key(e.cluster))
 		if found || err != nil {
 			return err
@@ -169,12 +169,12 @@ func (u *Uploader) findLost(ctx context.Context) (lost catalog.Objects, all int,
 
 // takeOver makes this leader the writer of the bucket: it replaces earlier claims (ownership markers) with its own, and
 // sets the log position at which the upload continues.
-func (u *Uploader) takeOver(ctx context.Context, e *examination) error {
+func (u *Uploader) takeOver(ctx context.Context, e *bucketFindings) error {
 	if err := repository.Acquire(ctx, u.o.Bucket, e.cluster); err != nil {
 		return err
 	}
-	forgetWriters(&e.state, e.claims)
-	earlier, err := u.renewClaim(ctx, e.tenure, renewal{state: e.state, newBucket: !e.claims.hasCurrent})
+	pruneAnnouncedClaims(&e.state, e.claims)
+	earlier, err := u.renewClaim(ctx, e.leaderIdentity, claimRenewal{state: e.state, newBucket: !e.claims.hasCurrent})
 	if err != nil {
 		return err
 	}
@@ -182,21 +182,21 @@ func (u *Uploader) takeOver(ctx context.Context, e *examination) error {
 	// must not upload. Ignore the error, because a bucket that refuses deletions must still get the backup. The clone
 	// then notices our new claim instead, and that the uploaded log differs from its own.
 	_ = repository.DeleteClaims(ctx, u.o.Bucket, e.cluster, earlier)
-	next := e.end
-	if !e.continues {
+	next := e.backupEnd
+	if !e.logHasBackupEnd {
 		// The backup does not connect to this log. Skip to the log's end; beginGap below requests a new base backup.
-		next, err = u.o.Log.PositionAfter(u.committed())
+		next, err = u.o.Log.PositionAfter(u.committedIndex())
 		if err != nil {
 			return err
 		}
 	}
-	u.update(func(p *progress) {
-		p.tenure = e.tenure
-		p.resumed = true
-		p.checkedAt = u.o.Now()
+	u.updateProgress(func(p *progress) {
+		p.leaderIdentity = e.leaderIdentity
+		p.ownsBucket = true
+		p.ownerCheckedAt = u.o.Now()
 		p.listingRequests++ // the bucket may have changed while the work was suspended
-		p.next, p.confirmed, p.gap = next, e.end, 0
-		if !e.continues {
+		p.uploadedEnd, p.restorableEnd, p.openGapID = next, e.backupEnd, 0
+		if !e.logHasBackupEnd {
 			p.beginGap()
 		}
 	})
@@ -217,7 +217,7 @@ func (u *Uploader) Claim(ctx context.Context, acceptLoss bool) error {
 	if u.loadProgress().term != term {
 		u.beginTerm(term)
 	}
-	e, err := u.examine(ctx)
+	e, err := u.examineBucket(ctx)
 	if err != nil {
 		return err
 	}
@@ -225,7 +225,7 @@ func (u *Uploader) Claim(ctx context.Context, acceptLoss bool) error {
 	// now, and e.state.Conflict that it did earlier. The traces can vanish, for example if someone deletes the clone's
 	// claims. So after such a conflict, an existing backup is accepted only with proof that it is ours: our log
 	// continues it, or the bucket has our current claim.
-	unrecognized := e.end.Index > 0 && !e.continues && !e.claims.hasCurrent
+	unrecognized := e.backupEnd.Index > 0 && !e.logHasBackupEnd && !e.claims.hasCurrent
 	if e.superseded || unrecognized && e.state.Conflict == catalog.Superseded {
 		return errSuperseded
 	}
@@ -234,7 +234,7 @@ func (u *Uploader) Claim(ctx context.Context, acceptLoss bool) error {
 			return err
 		}
 	}
-	if err := repository.DeleteClaims(ctx, u.o.Bucket, e.cluster, e.claims.unknown); err != nil {
+	if err := repository.DeleteClaims(ctx, u.o.Bucket, e.cluster, e.claims.foreign); err != nil {
 		return err
 	}
 	if err := u.takeOver(ctx, e); err != nil {
@@ -242,7 +242,7 @@ func (u *Uploader) Claim(ctx context.Context, acceptLoss bool) error {
 	}
 	// Restart the upload of log entries, and clear its last error.
 	u.shipper = shipper{}
-	u.report(ctx, shipping, nil)
+	u.recordResult(ctx, shipping, nil)
 	return nil
 }
 
@@ -256,26 +256,26 @@ func (u *Uploader) checkNothingLost(ctx context.Context) error {
 		ErrLosesRecords, len(lost), all, u.o.Node.Catalog().Objects().Describe(&lost[0]))
 }
 
-// findEnd returns the log position up to which the backup can be restored, or zero if there is none, and whether this
-// node can continue archiving its log from there.
-func (u *Uploader) findEnd(ctx context.Context, t tenure) (end storage.Position, continues bool, err error) {
-	end, err = repository.Tail(ctx, u.o.Bucket, t.cluster)
+// findBackupEnd returns the log position up to which the backup can be restored, or zero if there is none, and whether
+// this node can continue archiving its log from there.
+func (u *Uploader) findBackupEnd(ctx context.Context, t leaderIdentity) (end storage.Position, continues bool, err error) {
+	end, err = repository.FindRestorableEnd(ctx, u.o.Bucket, t.cluster)
 	if err != nil {
 		return end, false, err
 	}
-	continues, err = u.continues(ctx, t.term, end)
+	continues, err = u.canContinueFrom(ctx, t.term, end)
 	if continues || err != nil {
 		return end, continues, err
 	}
-	// Tail is a quick lookup that starts from a small object in which leaders note how far the backup reaches. The note
-	// is stale if an earlier leader stopped between finishing a base backup and updating it. So before giving up, list
-	// the whole bucket.
+	// FindRestorableEnd is a quick lookup that starts from a small object in which leaders note how far the backup
+	// reaches. The note is stale if an earlier leader stopped between finishing a base backup and updating it. So
+	// before giving up, list the whole bucket.
 	return u.findEndByListing(ctx, t.term)
 }
 
-// continues reports whether this leader can continue archiving its log from end, the last position in the backup. A
-// zero end means that there is no backup.
-func (u *Uploader) continues(ctx context.Context, term uint64, end storage.Position) (bool, error) {
+// canContinueFrom reports whether this leader can continue archiving its log from end, the last position in the backup.
+// A zero end means that there is no backup.
+func (u *Uploader) canContinueFrom(ctx context.Context, term uint64, end storage.Position) (bool, error) {
 	if end.Index == 0 {
 		return false, nil
 	}
@@ -283,19 +283,19 @@ func (u *Uploader) continues(ctx context.Context, term uint64, end storage.Posit
 	if err := u.confirmLeadership(ctx, term); err != nil {
 		return false, err
 	}
-	return u.hasPosition(end)
+	return u.logHasPosition(end)
 }
 
-// hasPosition reports whether the local log still contains p, a position that was read from the backup. It returns
+// logHasPosition reports whether the local log still contains p, a position that was read from the backup. It returns
 // false if that entry has been cleaned, and errSuperseded if p comes from a diverged log. The caller must have
 // confirmed its leadership after reading p.
-func (u *Uploader) hasPosition(p storage.Position) (bool, error) {
+func (u *Uploader) logHasPosition(p storage.Position) (bool, error) {
 	s := u.bucketState()
 	// s records where one term, s.Term, has ended in this log. Say term 5 ended before entry 100 (s.NextTermIndex).
 	// Then an entry 120 of term 5 or lower must be from another log. This test works even if the cleaner has removed
 	// the entry.
 	outlastsTerm := p.Term <= s.Term && s.NextTermIndex > 0 && p.Index >= s.NextTermIndex
-	if outlastsTerm || p.Index > u.committed() {
+	if outlastsTerm || p.Index > u.committedIndex() {
 		return false, errSuperseded
 	}
 	own, err := u.o.Log.PositionAfter(p.Index)
@@ -315,26 +315,26 @@ func (u *Uploader) hasPosition(p storage.Position) (bool, error) {
 func (u *Uploader) findEndByListing(
 	ctx context.Context, term uint64,
 ) (end storage.Position, continues bool, err error) {
-	c, err := repository.List(ctx, u.o.Bucket, repository.Transfer{Parallel: u.concurrent(u.o.Parallel)})
+	c, err := repository.List(ctx, u.o.Bucket, repository.Transfer{Parallel: u.parallelism(u.o.Parallel)})
 	if err != nil {
 		return end, false, err
 	}
-	end = endOf(c)
-	if continues, err = u.continues(ctx, term, end); !continues {
+	end = restorableEndOf(c)
+	if continues, err = u.canContinueFrom(ctx, term, end); !continues {
 		return end, false, err
 	}
 	// The backup can have holes. Say the uploaded log ends at entry 100, and a full copy was taken at entry 150. No
 	// point between them can be restored. If the local log still has entry 100, continue there to fill the hole.
 	for _, r := range c.Ranges() {
-		if has, _ := u.hasPosition(r.End); has {
+		if has, _ := u.logHasPosition(r.End); has {
 			return r.End, true, nil
 		}
 	}
 	return end, true, nil
 }
 
-// endOf returns the last log position that can be restored from c, or zero if there is none.
-func endOf(c *repository.Contents) storage.Position {
+// restorableEndOf returns the last log position that can be restored from c, or zero if there is none.
+func restorableEndOf(c *repository.Contents) storage.Position {
 	ranges := c.Ranges()
 	if len(ranges) == 0 {
 		return storage.Position{}

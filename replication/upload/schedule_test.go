@@ -80,7 +80,7 @@ func TestFailedTieringIsRetriedEachSecond(t *testing.T) {
 	s.runInSteps(2*time.Second, time.Second/2)
 	require.Equal(t, seconds(1, 2, 3), attempts)
 	require.Equal(t, 2*time.Second, s.Status().Tier.Lag)
-	require.Greater(t, s.Status().Tier.Backlog, int64(1000))
+	require.Greater(t, s.Status().Tier.BacklogBytes, int64(1000))
 }
 
 func TestNewLeaderWaitsForClocksBeforeItWarns(t *testing.T) {
@@ -104,7 +104,7 @@ func TestBaseAfterTheLogHasTurnedOver(t *testing.T) {
 	s := startTiered(t)
 	log := s.log.Metrics()
 	for excess := range 2 {
-		s.maintainer.appended = log.Bytes - uint64(log.EntryBytes) - uint64(excess)
+		s.maintainer.appendedBytes = log.Bytes - uint64(log.EntryBytes) - uint64(excess)
 		s.run(2 * time.Hour)
 		require.Len(t, s.contents().BaseBackups, 1+excess)
 	}
@@ -125,7 +125,7 @@ func TestTransfersArePaced(t *testing.T) {
 	s.appendRecord()
 	ship(t.Context())
 	require.Greater(t, paced(s.Maintain), recordBytes, "a base backup")
-	require.Greater(t, s.Status().Sent, int64(recordBytes))
+	require.Greater(t, s.Status().SentBytes, int64(recordBytes))
 	tier(t.Context())
 
 	s.appendRecord()
@@ -138,7 +138,7 @@ func TestTransfersArePaced(t *testing.T) {
 	s.scrubber = scrubber{term: s.Term(), due: s.contents().DataObjects()}
 	scrubbed := paced(s.Scrub)
 	require.Positive(t, scrubbed)
-	require.EqualValues(t, scrubbed, s.Status().Scrubbed)
+	require.EqualValues(t, scrubbed, s.Status().ScrubbedBytes)
 
 	s.moveToNewPrefix()
 	s.o.Tier.ManyObjects = 1

@@ -17,44 +17,44 @@ const scrubRate = 16 << 20
 
 // scrubList is the part of a bucket listing that the scrub, the background check for damaged objects, works from.
 type scrubList struct {
-	objects []bucket.Object
-	markers repository.DamageMarkers
-	time    time.Time // of the listing
+	objects     []bucket.Object
+	damagedKeys repository.DamageMarkers
+	time        time.Time // of the listing
 }
 
 // scrubber is the state of [Uploader.Scrub], which slowly reads all objects in the bucket to find damage. From each
 // listing of the bucket, it picks the objects whose turn has come. It flags a damaged one by writing a marker object.
 type scrubber struct {
-	term        uint64                   // the leader's term; a new term resets the state
-	due         []bucket.Object          // the objects that wait to be read
-	markers     repository.DamageMarkers // which objects are flagged as damaged
-	dueUpTo     time.Time                // objects whose turn came by this time have been read, or are in due
-	nextRead    time.Duration            // the earliest time for the next read, to limit the rate
-	failed      map[string]bool          // the keys of the objects that could not be read since the last listing
-	foundChange bool                     // a marker was written or deleted since the last listing
+	term           uint64                   // the leader's term; a new term resets the state
+	due            []bucket.Object          // the objects that wait to be read
+	damagedKeys    repository.DamageMarkers // which objects are flagged as damaged
+	dueUpTo        time.Time                // objects whose turn came by this time have been read, or are in due
+	nextReadAt     time.Duration            // the earliest time for the next read, to limit the rate
+	failed         map[string]bool          // the keys of the objects that could not be read since the last listing
+	markersChanged bool                     // a marker was written or deleted since the last listing
 }
 
 // Scrub verifies the checksum of the next object in the bucket that is due, and writes a damage marker if it is wrong.
 // Each object is due once per Config.ScrubInterval.
 func (u *Uploader) Scrub(ctx context.Context) {
 	s, p := &u.scrubber, u.loadProgress()
-	// Only a leader that has verified its ownership of the bucket (p.resumed) scrubs. Each term starts afresh.
-	if s.term != p.term || !p.resumed {
+	// Only a leader that has verified its ownership of the bucket scrubs. Each term starts afresh.
+	if s.term != p.term || !p.ownsBucket {
 		*s = scrubber{term: p.term}
 	}
-	if !p.resumed || p.term != u.o.Node.Term() || u.o.Now() < s.nextRead {
+	if !p.ownsBucket || p.term != u.o.Node.Term() || u.o.Now() < s.nextReadAt {
 		return
 	}
 	if len(s.due) == 0 && p.scrubList != nil {
 		// The queue is empty, so refill it from the latest listing of the bucket. Each listing is used only once.
-		u.update(func(now *progress) {
+		u.updateProgress(func(now *progress) {
 			if now.scrubList == p.scrubList {
 				now.scrubList = nil
 			}
 		})
 		u.planScrub(p.scrubList)
 		if len(s.due) == 0 { // nothing is left to check or to retry, so clear any reported error
-			u.report(ctx, scrubbing, nil)
+			u.recordResult(ctx, scrubbing, nil)
 		}
 	}
 	if len(s.due) == 0 {
@@ -62,18 +62,18 @@ func (u *Uploader) Scrub(ctx context.Context) {
 	}
 	o := s.due[0]
 	s.due = s.due[1:]
-	s.nextRead = u.o.Now() + time.Duration(float64(o.Size)/scrubRate*float64(time.Second))
-	err := u.scrubObject(ctx, p.tenure, o)
+	s.nextReadAt = u.o.Now() + time.Duration(float64(o.Size)/scrubRate*float64(time.Second))
+	err := u.scrubObject(ctx, p.leaderIdentity, o)
 	// A success must not clear the reported error while another object is still unreadable.
 	if err != nil || len(s.failed) == 0 {
-		u.report(ctx, scrubbing, err)
+		u.recordResult(ctx, scrubbing, err)
 	}
 	if err != nil {
 		s.failed[o.Key] = true // retry it after the next listing, so that it does not hold back the other objects
-		s.nextRead = u.o.Now() + u.o.Interval
+		s.nextReadAt = u.o.Now() + u.o.Interval
 	}
-	if len(s.due) == 0 && s.foundChange { // request a listing, because changed damage markers take effect only then
-		s.foundChange = false
+	if len(s.due) == 0 && s.markersChanged { // request a listing, because changed damage markers take effect only then
+		s.markersChanged = false
 		u.updateInTerm(p.term, func(p *progress) { p.listingRequests++ })
 	}
 }
@@ -86,18 +86,18 @@ func (u *Uploader) planScrub(list *scrubList) {
 	if s.dueUpTo.IsZero() { // the previous leader's last listing was at most one interval ago
 		s.dueUpTo = list.time.Add(-u.listingInterval())
 	}
-	// list.markers has the keys that are marked as damaged. Those left in unlisted belong to deleted objects.
-	unlisted := maps.Clone(list.markers)
+	// list.damagedKeys has the keys that are marked as damaged. Those left in unlisted belong to deleted objects.
+	unlisted := maps.Clone(list.damagedKeys)
 	for _, o := range list.objects {
 		delete(unlisted, o.Key)
-		if list.markers[o.Key] || s.failed[o.Key] || scrubDueBetween(o.Key, s.dueUpTo, list.time, u.o.ScrubInterval) {
+		if list.damagedKeys[o.Key] || s.failed[o.Key] || scrubDueBetween(o.Key, s.dueUpTo, list.time, u.o.ScrubInterval) {
 			s.due = append(s.due, o)
 		}
 	}
 	for _, key := range slices.Sorted(maps.Keys(unlisted)) { // to delete their markers
 		s.due = append(s.due, bucket.Object{Key: key})
 	}
-	s.markers = list.markers
+	s.damagedKeys = list.damagedKeys
 	s.failed = map[string]bool{}
 	s.dueUpTo = list.time
 }
@@ -116,13 +116,13 @@ func scrubDueBetween(key string, from, to time.Time, period time.Duration) bool 
 }
 
 // scrubObject downloads an object and verifies its checksum. If the object is damaged, it writes a marker to the bucket
-// that says so. If it is intact, it deletes any such marker. t identifies this node's term as leader.
-func (u *Uploader) scrubObject(ctx context.Context, t tenure, o bucket.Object) error {
+// that says so. If it is intact, it deletes any such marker.
+func (u *Uploader) scrubObject(ctx context.Context, t leaderIdentity, o bucket.Object) error {
 	damaged, err := repository.IsDamaged(ctx, u.o.Bucket, o, repository.Transfer{Progress: func(bytes int) {
-		u.scrubbed.Add(int64(bytes))
+		u.scrubbedBytes.Add(int64(bytes))
 		u.o.Pace(ctx, bytes)
 	}})
-	if err != nil || damaged == u.scrubber.markers[o.Key] {
+	if err != nil || damaged == u.scrubber.damagedKeys[o.Key] {
 		return err
 	}
 	// The marker must change. Before writing, make sure that the bucket still belongs to this cluster alone.
@@ -136,6 +136,6 @@ func (u *Uploader) scrubObject(ctx context.Context, t tenure, o bucket.Object) e
 	if err := repository.SetDamageMarker(ctx, u.o.Bucket, o.Key, damaged); err != nil {
 		return err
 	}
-	u.scrubber.foundChange = true
+	u.scrubber.markersChanged = true
 	return nil
 }

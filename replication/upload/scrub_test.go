@@ -38,7 +38,7 @@ func TestScrubFindsChangedTieredObject(t *testing.T) {
 			}
 			s.restart()
 			s.settle()
-			require.ErrorIs(t, s.Status().Tier.Damage, repository.ErrChanged)
+			require.ErrorIs(t, s.Status().Tier.Damage, repository.ErrDamaged)
 			require.ErrorContains(t, s.Status().Tier.Damage, "offsets 0 to 0 of default/0")
 
 			repair(s, key, intact)

@@ -154,7 +154,7 @@ type server struct {
 	core   *core.Core
 	// outvoted makes the server behave like a leader whose followers do not see its bucket.
 	outvoted       bool
-	othersKeepMore bool // its followers have a longer Config.Keep
+	othersKeepMore bool // its followers have a longer Config.BackupRetention
 	clockError     time.Duration
 	knowsNoTime    bool
 	follows        bool         // it behaves like a follower that has the same log
@@ -244,9 +244,9 @@ func (s *server) restart() {
 	s.finishWrites()
 	leaving := func(int64) ([]catalog.Start, error) { return []catalog.Start{{Offset: s.log.EndOffset()}}, nil }
 	s.Uploader = New(Options{
-		Config: Config{Bucket: s.bucket, Former: s.former}, Log: s.log, Node: s, Serial: true, Random: rand.Uint64,
+		Config: Config{Bucket: s.bucket, FormerBuckets: s.former}, Log: s.log, Node: s, Serial: true, Random: rand.Uint64,
 		Now:  func() time.Duration { return s.clock.elapsed },
-		Tier: TierOptions{Leaving: leaving}, Logger: slog.New(slog.DiscardHandler),
+		Tier: TierOptions{ExpiredLocally: leaving}, Logger: slog.New(slog.DiscardHandler),
 	})
 }
 
@@ -298,7 +298,7 @@ func (s *server) tierRecord() {
 }
 
 func (s *server) tieredEnd() uint64 {
-	end, err := s.Catalog().Objects().End()
+	end, err := s.Catalog().Objects().GlobalEndOffset()
 	require.NoError(s.t, err)
 	return end
 }
@@ -306,7 +306,7 @@ func (s *server) tieredEnd() uint64 {
 // trimAll makes all records expire.
 func (s *server) trimAll() {
 	require.NoError(s.t,
-		s.Append(s.t.Context(), core.NewControl(catalog.MoveStarts(0, catalog.Start{Offset: s.log.EndOffset()}))))
+		s.Append(s.t.Context(), core.NewControl(catalog.AdvanceLogStarts(0, catalog.Start{Offset: s.log.EndOffset()}))))
 }
 
 // requireRefusal requires that the server changes nothing in the bucket but claims, for longer than it keeps objects.
@@ -317,7 +317,7 @@ func (s *server) requireRefusal(want error) {
 	s.appendRecord()
 	s.run(10 * day)
 	require.ErrorIs(s.t, s.Status().Err, want)
-	require.True(s.t, s.Status().Refused)
+	require.True(s.t, s.Status().NeedsOperator)
 	require.Equal(s.t, before, s.bucket.data())
 	require.Equal(s.t, tiered, s.tieredEnd())
 }

@@ -17,25 +17,25 @@ const (
 	// headIntervals is the time between updates of the head object, which records how far the backup reaches, while the
 	// log is growing. It is a multiple of Config.Interval.
 	headIntervals = 20
-	// refusalIntervals is the retry delay after an error that needs an operator, as a multiple of Config.Interval.
-	refusalIntervals = 4
+	// slowRetryIntervals is the retry delay after an error that needs an operator, as a multiple of Config.Interval.
+	slowRetryIntervals = 4
 	// retriesPerInterval is how often per Config.Interval an upload is retried after an ordinary error.
 	retriesPerInterval = 15
-	// verifyShare is the number of bytes whose verification counts as one sent byte for rate limiting.
-	verifyShare = 4
+	// verifyCostDivisor is the number of bytes whose verification counts as one sent byte for rate limiting.
+	verifyCostDivisor = 4
 )
 
 // shipper is the state of [Uploader.Ship], which archives new log entries in the bucket. Times are values of
 // Options.Now.
 type shipper struct {
-	retryAt             time.Duration    // no attempt before this time
-	failed              bool             // the last attempt has failed
-	appended            uint64           // the log's count of appended bytes at the last upload
-	archivedSegmentTime time.Duration    // when the last successful upload of entries began
-	pacedUntil          time.Duration    // after this time, the current upload ignores the rate limit
-	head                storage.Position // how far the backup reaches, as this leader last wrote in the "head" object
-	headTime            time.Duration    // when that head object was written
-	lastArchivedSegment string           // the key of the last upload; empty if there is none, or it is gone
+	retryAt        time.Duration    // no attempt before this time
+	failed         bool             // the last attempt has failed
+	appendedBytes  uint64           // the log's count of appended bytes at the last upload
+	lastUploadAt   time.Duration    // when the last successful upload of entries began
+	throttledUntil time.Duration    // after this time, the current upload ignores the rate limit
+	headPosition   storage.Position // how far the backup reaches, as this leader last wrote in the "head" object
+	headWrittenAt  time.Duration    // when that head object was written
+	lastSegmentKey string           // the key of the last upload; empty if there is none, or it is gone
 }
 
 // Ship uploads newly committed entries to the bucket as archived segments, if an upload is due. With flush, which is
@@ -43,9 +43,9 @@ type shipper struct {
 func (u *Uploader) Ship(ctx context.Context, flush bool) {
 	term := u.o.Node.Term()
 	if p := u.loadProgress(); p.term != term {
-		// The term has changed. If this node was uploading as the leader (p.resumed), upload the remaining committed
+		// The term has changed. If this node was uploading as the leader (p.ownsBucket), upload the remaining committed
 		// entries now. The cluster may have lost its majority, and then no successor would do it.
-		if p.resumed && !u.shipper.failed {
+		if p.ownsBucket && !u.shipper.failed {
 			u.tryShip(ctx, true)
 		}
 		u.beginTerm(term)
@@ -53,7 +53,7 @@ func (u *Uploader) Ship(ctx context.Context, flush bool) {
 	switch {
 	case term == 0:
 		// A follower uploads nothing, so it is never behind.
-		u.update(func(p *progress) { p.shippedAt = u.o.Now() })
+		u.updateProgress(func(p *progress) { p.caughtUpAt = u.o.Now() })
 	case flush && !u.shipper.failed, u.o.Now() >= u.shipper.retryAt:
 		// After a failure, wait until retryAt, even for a flush.
 		u.tryShip(ctx, flush)
@@ -65,12 +65,12 @@ func (u *Uploader) beginTerm(term uint64) {
 	u.shipper = shipper{}
 	u.mu.Lock()
 	defer u.mu.Unlock()
-	// writer is a new random id for this leader's ownership markers in the bucket. Only two counters survive the reset:
-	// that of the gaps in the backup, and that of the failures.
+	// writerID is a new random id for this leader's ownership markers in the bucket. Only two counters survive the
+	// reset: that of the gaps in the backup, and that of the failures.
 	u.progress = progress{
-		tenure:    tenure{term: term, writer: u.o.Random()},
-		shippedAt: u.o.Now(),
-		gaps:      u.progress.gaps,
+		leaderIdentity: leaderIdentity{term: term, writerID: u.o.Random()},
+		caughtUpAt:     u.o.Now(),
+		lastGapID:      u.progress.lastGapID,
 	}
 	u.status, u.failures = Status{Failures: u.status.Failures}, [kindsOfWork]error{}
 }
@@ -81,24 +81,25 @@ func (u *Uploader) tryShip(ctx context.Context, flush bool) {
 	var err error
 	p := u.loadProgress()
 	switch {
-	case !p.resumed:
+	case !p.ownsBucket:
 		// After an election or a suspension, take ownership of the bucket first, and then catch up at once.
 		flush = true
-		err = u.resume(ctx)
-	case u.o.Now()-p.checkedAt >= checkIntervals*u.o.Interval:
+		err = u.acquireBucket(ctx)
+	case u.o.Now()-p.ownerCheckedAt >= checkIntervals*u.o.Interval:
 		// Verify periodically that the bucket still has our markers of ownership (claims), and our last upload.
-		err = cmp.Or(u.checkClaims(ctx, p.tenure), u.checkLastArchivedSegment(ctx))
+		err = cmp.Or(u.checkClaims(ctx, p.leaderIdentity), u.checkLastArchivedSegment(ctx))
 	}
 	if err == nil {
 		err = u.ship(ctx, flush || u.shipper.failed)
 	}
-	u.report(ctx, shipping, err)
+	u.recordResult(ctx, shipping, err)
 	u.shipper.failed = err != nil
 	switch {
-	case isRefusal(err) && !p.resumed:
+	case isBucketUnusable(err) && !p.ownsBucket:
 		// The bucket must not be used until an operator intervenes, so retry rarely. If the periodic check has found
-		// the problem (p.resumed), the next case retries soon instead, so that u.resume records the problem in the log.
-		u.shipper.retryAt = u.o.Now() + refusalIntervals*u.o.Interval
+		// the problem (p.ownsBucket), the next case retries soon instead, so that u.acquireBucket records the problem
+		// in the log.
+		u.shipper.retryAt = u.o.Now() + slowRetryIntervals*u.o.Interval
 	case err != nil:
 		u.shipper.retryAt = u.o.Now() + u.o.Interval/retriesPerInterval
 	}
@@ -108,45 +109,45 @@ func (u *Uploader) tryShip(ctx context.Context, flush bool) {
 // object, which records how far the backup reaches.
 func (u *Uploader) ship(ctx context.Context, flush bool) error {
 	s, p := &u.shipper, u.loadProgress()
-	now, appended, end := u.o.Now(), u.o.Log.Metrics().Bytes, u.committed()
+	now, appended, end := u.o.Now(), u.o.Log.Metrics().Bytes, u.committedIndex()
 	// An entry should be in the bucket within Interval. Wait for only 2/3 of that, to leave time for the upload or an
 	// election. Upload sooner if enough bytes for a full object have been appended.
 	pause := u.o.Interval * 2 / 3
-	caughtUp := p.next.Index >= end
-	due := flush || now-p.shippedAt >= pause || appended-s.appended >= uint64(u.o.ArchivedSegmentBytes)
+	caughtUp := p.uploadedEnd.Index >= end
+	due := flush || now-p.caughtUpAt >= pause || appended-s.appendedBytes >= uint64(u.o.ArchivedSegmentBytes)
 	if !caughtUp && !due {
 		return nil
 	}
 	if !caughtUp {
 		// Limit the upload's rate only during the first 3/4 of the interval, so that it can still finish in time.
-		s.pacedUntil = p.shippedAt + u.o.Interval*3/4
+		s.throttledUntil = p.caughtUpAt + u.o.Interval*3/4
 		if flush {
-			s.pacedUntil = now
+			s.throttledUntil = now
 		}
 		if err := u.shipUpTo(ctx, end); err != nil {
 			return err
 		}
-		s.archivedSegmentTime = now
+		s.lastUploadAt = now
 	}
-	s.appended = appended
-	u.update(func(p *progress) { p.shippedAt = now })
+	s.appendedBytes = appended
+	u.updateProgress(func(p *progress) { p.caughtUpAt = now })
 	p = u.loadProgress()
 	headDue := flush ||
-		s.head.Index == 0 || // the first head of this term
-		now-s.archivedSegmentTime >= 2*pause || // the log has become idle
-		now-s.headTime >= headIntervals*u.o.Interval
-		// p.confirmed is how far the backup reaches now, and s.head is what the head object says.
-	if p.confirmed == s.head || !headDue {
+		s.headPosition.Index == 0 || // the first head of this term
+		now-s.lastUploadAt >= 2*pause || // the log has become idle
+		now-s.headWrittenAt >= headIntervals*u.o.Interval
+		// p.restorableEnd is how far the backup reaches now, and s.headPosition is what the head object says.
+	if p.restorableEnd == s.headPosition || !headDue {
 		return nil
 	}
 	// Before writing, check that the bucket still has this leader's ownership marker.
-	if err := u.checkCurrentClaim(ctx, p.tenure); err != nil {
+	if err := u.checkCurrentClaim(ctx, p.leaderIdentity); err != nil {
 		return err
 	}
-	if err := repository.WriteHead(ctx, u.o.Bucket, p.cluster, p.confirmed); err != nil {
+	if err := repository.WriteHead(ctx, u.o.Bucket, p.cluster, p.restorableEnd); err != nil {
 		return err
 	}
-	s.head, s.headTime = p.confirmed, now
+	s.headPosition, s.headWrittenAt = p.restorableEnd, now
 	return nil
 }
 
@@ -154,7 +155,7 @@ func (u *Uploader) ship(ctx context.Context, flush bool) error {
 // bucket, it skips ahead to the last committed entry, and a new base backup covers the gap.
 func (u *Uploader) shipUpTo(ctx context.Context, endIndex uint64) error {
 	// Sync the log first, so that a power failure cannot leave the bucket with entries that the log has lost.
-	if err := u.sync(); err != nil {
+	if err := u.syncLog(); err != nil {
 		return err
 	}
 	parallel := u.o.Parallel
@@ -163,7 +164,7 @@ func (u *Uploader) shipUpTo(ctx context.Context, endIndex uint64) error {
 	if u.shipper.failed {
 		parallel = 1
 	}
-	for ; u.loadProgress().next.Index < endIndex; parallel = u.o.Parallel {
+	for ; u.loadProgress().uploadedEnd.Index < endIndex; parallel = u.o.Parallel {
 		err := u.shipRound(ctx, endIndex, parallel)
 		if errors.Is(err, storage.ErrNoEntry) {
 			err = u.skipCleaned(ctx)
@@ -181,13 +182,13 @@ func (u *Uploader) shipUpTo(ctx context.Context, endIndex uint64) error {
 // segment may also just have expired, so this function only requests a full listing, which finds out.
 func (u *Uploader) checkLastArchivedSegment(ctx context.Context) error {
 	s := &u.shipper
-	if s.lastArchivedSegment == "" {
+	if s.lastSegmentKey == "" {
 		return nil
 	}
-	found, err := repository.Exists(ctx, u.o.Bucket, s.lastArchivedSegment)
+	found, err := repository.Exists(ctx, u.o.Bucket, s.lastSegmentKey)
 	if err == nil && !found {
-		s.lastArchivedSegment = ""
-		u.update(func(p *progress) { p.listingRequests++ })
+		s.lastSegmentKey = ""
+		u.updateProgress(func(p *progress) { p.listingRequests++ })
 	}
 	return err
 }
@@ -201,25 +202,25 @@ func (u *Uploader) skipCleaned(ctx context.Context) error {
 		return core.ErrNotLeader
 	}
 	archived, continues, err := u.findEndByListing(ctx, p.term)
-	if isRefusal(err) {
+	if isBucketUnusable(err) {
 		u.suspend(p.term) // this cluster must not use the bucket until an operator intervenes
 	}
 	if err != nil {
 		return err
 	}
-	if continues && archived.Index > p.next.Index {
+	if continues && archived.Index > p.uploadedEnd.Index {
 		// The bucket has more than this leader thought, and the local log continues from there.
-		u.advance(archived)
+		u.markUploaded(archived)
 		return nil
 	}
-	next, err := u.o.Log.PositionAfter(u.committed())
+	next, err := u.o.Log.PositionAfter(u.committedIndex())
 	if err != nil {
 		return err
 	}
 	u.o.Logger.Warn("the log was cleaned before it was uploaded, so the bucket needs a new base backup",
-		"bucket", u.o.Bucket.String(), "from_offset", p.next.Offset, "to_offset", next.Offset)
-	u.update(func(p *progress) {
-		p.next = next
+		"bucket", u.o.Bucket.String(), "from_offset", p.uploadedEnd.Offset, "to_offset", next.Offset)
+	u.updateProgress(func(p *progress) {
+		p.uploadedEnd = next
 		p.beginGap()
 	})
 	return nil
@@ -230,24 +231,24 @@ func (u *Uploader) skipCleaned(ctx context.Context) error {
 func (u *Uploader) shipRound(ctx context.Context, endIndex uint64, maxSegments int) error {
 	p := u.loadProgress()
 	// Check that the bucket still has this cluster's ownership marker (claim), and the object that was uploaded last.
-	if err := u.checkCurrentClaim(ctx, p.tenure); err != nil {
+	if err := u.checkCurrentClaim(ctx, p.leaderIdentity); err != nil {
 		return err
 	}
 	if err := u.checkLastArchivedSegment(ctx); err != nil {
 		return err
 	}
-	// A burst of uploads would delay appends, so limit the rate. After pacedUntil, go at full speed, because the backup
-	// would otherwise lag by more than Config.Interval.
+	// A burst of uploads would delay appends, so limit the rate. After throttledUntil, go at full speed, because the
+	// backup would otherwise lag by more than Config.Interval.
 	pace := func(bytes int) {
-		if u.o.Now() < u.shipper.pacedUntil {
+		if u.o.Now() < u.shipper.throttledUntil {
 			u.o.Pace(ctx, bytes)
 		}
 	}
 	var uploads []repository.Upload
-	for after := p.next.Index; after < endIndex && len(uploads) < maxSegments; {
+	for after := p.uploadedEnd.Index; after < endIndex && len(uploads) < maxSegments; {
 		// Excerpt reads and verifies the entries. Only a fraction of these bytes counts against the rate limit.
 		entries, err := u.o.Log.Excerpt(after, endIndex, u.o.ArchivedSegmentBytes,
-			func(bytes int) { pace(bytes / verifyShare) })
+			func(bytes int) { pace(bytes / verifyCostDivisor) })
 		if err != nil && len(uploads) > 0 {
 			break // the next round gets the error
 		}
@@ -255,43 +256,44 @@ func (u *Uploader) shipRound(ctx context.Context, endIndex uint64, maxSegments i
 			return err
 		}
 		defer entries.Release()
-		segment := repository.ArchivedSegment{Cluster: p.cluster, Confirmed: p.confirmed.Index}
-		// Two facts go into the object's key, so that a restore can find its target without downloads. Passed is the
-		// last time that the leader recorded in these entries. Deletes says that they delete a topic ("" matches any).
+		segment := repository.ArchivedSegment{Cluster: p.cluster, RestorableIndex: p.restorableEnd.Index}
+		// Two facts go into the object's key, so that a restore can find its target without downloads.
+		// CoversUntilMillis is the last time that the leader recorded in these entries. DeletesTopic says that they
+		// delete a topic ("" matches any).
 		err = entries.VisitControl(func(_ uint64, body []byte) {
 			if clock, ok := catalog.ParseClockEntry(body); ok {
-				segment.Passed = max(clock.Earliest, 0)
+				segment.CoversUntilMillis = max(clock.Earliest, 0)
 			}
-			segment.Deletes = segment.Deletes || catalog.Deletes(body, "")
+			segment.DeletesTopic = segment.DeletesTopic || catalog.Deletes(body, "")
 		})
 		if err != nil {
 			return err
 		}
 		uploads = append(uploads, repository.Upload{ArchivedSegment: segment, Entries: entries})
-		after = entries.Last.Index
+		after = entries.EndLogPos.Index
 	}
-	stored, err := repository.WriteArchivedSegments(ctx, u.o.Bucket, uploads, u.transfer(maxSegments, pace))
+	stored, err := repository.WriteArchivedSegments(ctx, u.o.Bucket, uploads, u.transferOptions(maxSegments, pace))
 	// A deliberate bug, only in test builds.
 	if planted.Bug("failed piece counts") {
 		stored = len(uploads)
 	}
 	for _, segment := range uploads[:stored] {
-		u.stored.Add(segment.Entries.Size())
+		u.storedBytes.Add(segment.Entries.Size())
 	}
 	if stored > 0 {
-		u.shipper.lastArchivedSegment = uploads[stored-1].Key()
-		u.advance(uploads[stored-1].Entries.Last)
+		u.shipper.lastSegmentKey = uploads[stored-1].Key()
+		u.markUploaded(uploads[stored-1].Entries.EndLogPos)
 	}
 	return err
 }
 
-// advance records that the log has been uploaded up to the given position. The restorable position, p.confirmed,
-// advances too, unless earlier entries are missing from the backup.
-func (u *Uploader) advance(to storage.Position) {
-	u.update(func(p *progress) {
-		p.next = to
-		if p.gap == 0 && to.Index > p.confirmed.Index {
-			p.confirmed = to
+// markUploaded records that the log has been uploaded up to the given position. The restorable position,
+// p.restorableEnd, advances too, unless earlier entries are missing from the backup.
+func (u *Uploader) markUploaded(to storage.Position) {
+	u.updateProgress(func(p *progress) {
+		p.uploadedEnd = to
+		if p.openGapID == 0 && to.Index > p.restorableEnd.Index {
+			p.restorableEnd = to
 		}
 	})
 }

@@ -45,11 +45,11 @@ func TestStoredSizeFollowsUploads(t *testing.T) {
 	s := startTiered(t)
 	for range 5 {
 		s.tierRecord()
-		require.InEpsilon(t, s.contents().Size(), s.Status().Stored, 0.02)
+		require.InEpsilon(t, s.contents().Size(), s.Status().StoredBytes, 0.02)
 	}
 	s.trimAll()
 	s.run(10 * day)
-	require.InEpsilon(t, s.contents().Size(), s.Status().Stored, 0.02)
+	require.InEpsilon(t, s.contents().Size(), s.Status().StoredBytes, 0.02)
 }
 
 // The copy has the current claim, because no records were tiered since it was made.
@@ -91,9 +91,9 @@ func TestOutdatedHeadLeavesNoGap(t *testing.T) {
 	s.Ship(t.Context(), false)
 	require.ErrorIs(t, s.Status().Err, errDown)
 	sealed := s.log.Sealed()
-	archived := sealed[len(sealed)-1].Last.Index
+	archived := sealed[len(sealed)-1].EndLogPos.Index
 	state := s.log.State()
-	state.Keep = archived + 1 // as an earlier leader has allowed
+	state.KeepFromIndex = archived + 1 // as an earlier leader has allowed
 	require.NoError(t, s.log.SetState(state))
 	require.NoError(t, s.log.Clean(0, archived, func(_ uint64, _ batch.Row, body []byte) ([]byte, error) { return body, nil }))
 	s.bucket.before = nil
@@ -114,11 +114,11 @@ func TestRestoreToTimeSkipsLaterArchive(t *testing.T) {
 	for range 2 {
 		s.clock.elapsed += time.Second
 		now := s.clock.now().UnixMilli()
-		e := storage.NewEntry(s.committed()+1, s.Term(), storage.KindControl,
+		e := storage.NewEntry(s.committedIndex()+1, s.Term(), storage.KindControl,
 			catalog.ClockEntry{Earliest: now, Latest: now}.Encode())
 		require.NoError(t, errors.Join(s.log.WriteEntries(e), s.log.Commit(e.Index)))
 		s.Ship(t.Context(), true)
-		ends = append(ends, s.Status().Confirmed)
+		ends = append(ends, s.Status().RestorableEnd)
 	}
 	plan, err := s.contents().Plan(point)
 	require.NoError(t, err)

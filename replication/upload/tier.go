@@ -26,9 +26,9 @@ const (
 	// defaultBlockBytes is the target size of a block, the unit in which readers download a tiered object.
 	defaultBlockBytes = 256 << 10
 	// Tiered objects are made smaller if the records that wait to fill them would otherwise take more than
-	// 1/waitingShare of the disk, but not smaller than minObjectBytes.
-	waitingShare   = 4
-	minObjectBytes = 1 << 20
+	// 1/backlogDiskDivisor of the disk, but not smaller than minObjectBytes.
+	backlogDiskDivisor = 4
+	minObjectBytes     = 1 << 20
 	// defaultManyObjects is the number of tiered objects at which the leader stops uploading small ones. It reserves
 	// four fifths of the cluster's limit for full-sized objects.
 	defaultManyObjects = catalog.MaxObjects / 5
@@ -38,11 +38,11 @@ var errManyObjects = fmt.Errorf(
 	"the cluster has %d objects, which is the maximum: shorten the retention of tiered topics",
 	catalog.MaxObjects)
 
-// TierOptions configure [Uploader.Tier]. Leaving is required.
+// TierOptions configure [Uploader.Tier]. ExpiredLocally is required.
 type TierOptions struct {
-	// Leaving returns, for each tiered partition, the offset before which records have outlived their local retention.
-	// Its argument is the current time in Unix milliseconds. The server uses cleaner.Cleaner.ExpiredLocally.
-	Leaving func(now int64) ([]catalog.Start, error)
+	// ExpiredLocally returns, for each tiered partition, the offset before which records have outlived their local
+	// retention. Its argument is the current time in Unix milliseconds. The server uses cleaner.Cleaner.ExpiredLocally.
+	ExpiredLocally func(now int64) ([]catalog.Start, error)
 	// DiskBytes, if set, returns the size of the log's disk, or 0.
 	DiskBytes func() int64
 	// Pace is called with the number of bytes uploaded, and may block to limit the rate. It is separate from the
@@ -59,14 +59,15 @@ type TierOptions struct {
 
 // TierStatus describes the leader's work for tiered topics.
 type TierStatus struct {
-	// Backlog is the bytes that have outlived their local retention, and are not in an object yet.
-	Backlog int64
+	// BacklogBytes is the bytes that have outlived their local retention, and are not in an object yet.
+	BacklogBytes int64
 	// Lag is the longest time for which any partition has continuously been due for an upload.
 	Lag time.Duration
-	// Listed says that the leader has compared the bucket with its catalog. Until then, Copying and Missing are 0.
+	// Listed says that the leader has compared the bucket with its catalog. Until then, ObjectsToCopy and Missing are
+	// 0.
 	Listed bool
-	// Copying is the number of objects that must still be copied from a former bucket.
-	Copying int
+	// ObjectsToCopy is the number of objects that must still be copied from a former bucket.
+	ObjectsToCopy int
 	// Missing is the number of objects that readers need and no bucket has, as far as the leader knows. Damage
 	// describes the first one.
 	Missing int
@@ -78,17 +79,17 @@ type TierStatus struct {
 // tierer is the state with which [Uploader.Tier] moves old records to the bucket during one term. Times are values of
 // Options.Now.
 type tierer struct {
-	tenure                             // the leader's term, and its id as the bucket's writer
-	round          round               // uploaded objects that are not recorded in the log yet
-	backlogs       map[uint32]*backlog // the records that wait to be uploaded, by partition
-	uploads        uint64              // number of uploads that have begun
-	lastReconciled uint64              // number of the last bucket listing that was compared with the catalog
-	listed         bool                // there has been such a comparison
-	absent         []catalog.Object    // objects to copy from a bucket that the cluster used earlier
-	missing        []missingObject     // objects that no bucket has
+	leaderIdentity                        // the leader's term, and its id as the bucket's writer
+	pending           pendingObjects      // uploaded objects that are not recorded in the log yet
+	backlogs          map[uint32]*backlog // the records that wait to be uploaded, by partition
+	uploadCount       uint64              // number of uploads that have begun
+	reconciledListing uint64              // number of the last bucket listing that was compared with the catalog
+	listed            bool                // there has been such a comparison
+	toCopy            []catalog.Object    // objects to copy from a bucket that the cluster used earlier
+	missing           []missingObject     // objects that no bucket has
 
 	retryAt          [kindsOfWork]time.Duration // when each kind of work may be tried again after a failure
-	markers          repository.DamageMarkers   // the objects known to be damaged, as of the last comparison
+	damagedKeys      repository.DamageMarkers   // the objects known to be damaged, as of the last comparison
 	missingCheckedAt time.Duration              // when the leader last looked whether a missing object is back
 
 	// To prove that the nodes use the same bucket, the leader writes a marker object (awaitedClaim) to it, and waits
@@ -100,14 +101,14 @@ type tierer struct {
 
 // backlog describes the batches of a partition that have outlived their local retention and are waiting to be tiered.
 type backlog struct {
-	partition   uint32
-	from, end   uint64 // the range of offsets
-	bytes       int64
-	since       time.Duration // when the wait of segment.ms began
-	objectBytes int64         // the size at which the next object is full
-	due         bool          // an object should be uploaded now
-	dueSince    time.Duration // when due became true
-	lastUpload  uint64        // sequence number of this partition's last upload; the lowest is served first
+	partition              uint32
+	startOffset, endOffset uint64 // the range of offsets
+	bytes                  int64
+	waitingSince           time.Duration // when the wait of segment.ms began
+	fullObjectBytes        int64         // the size at which the next object is full
+	due                    bool          // an object should be uploaded now
+	dueSince               time.Duration // when due became true
+	lastUploadNumber       uint64        // sequence number of this partition's last upload; the lowest is served first
 }
 
 // Tier does one step of tiered storage, and reports whether it should be called again immediately. The leader uploads
@@ -117,25 +118,25 @@ func (u *Uploader) Tier(ctx context.Context) (more bool) {
 	t, p := &u.tierer, u.loadProgress()
 	// Node.Term is 0 on a follower.
 	if u.o.Node.Term() == 0 {
-		u.follow(ctx)
+		u.checkBucketAsFollower(ctx)
 		return false
 	}
 	u.follower = follower{}
 	// Wait until this leader has taken ownership of the bucket in its current term.
-	if !p.resumed || p.term != u.o.Node.Term() {
+	if !p.ownsBucket || p.term != u.o.Node.Term() {
 		return false
 	}
 	if t.term != p.term {
-		// Drop the earlier term's state. p.tenure holds the new term, and this node's id as the bucket's writer.
-		*t = tierer{tenure: p.tenure}
+		// Drop the earlier term's state.
+		*t = tierer{leaderIdentity: p.leaderIdentity}
 	}
 	// Each kind of work has its own retry delay, so that a failing one does not hold back the others.
 	attempt := func(work int, do func(context.Context) (bool, error)) {
-		if u.o.Now() < t.retryAt[work] || !u.loadProgress().resumed {
+		if u.o.Now() < t.retryAt[work] || !u.loadProgress().ownsBucket {
 			return
 		}
 		again, err := do(ctx)
-		u.report(ctx, work, err)
+		u.recordResult(ctx, work, err)
 		if err != nil {
 			t.retryAt[work] = u.o.Now() + u.o.Interval/retriesPerInterval
 		}
@@ -147,7 +148,7 @@ func (u *Uploader) Tier(ctx context.Context) (more bool) {
 	// Delete unneeded objects, upload old records, and copy missing objects from buckets that the cluster used earlier.
 	attempt(collectingGarbage, func(ctx context.Context) (bool, error) { return false, u.reconcileObjects(ctx, p) })
 	attempt(moving, u.moveRecords)
-	attempt(copying, u.copyAbsent)
+	attempt(copying, u.copyFromFormerBuckets)
 	u.publishTierStatus()
 	return more
 }
@@ -155,19 +156,19 @@ func (u *Uploader) Tier(ctx context.Context) (more bool) {
 // publishTierStatus makes the current tiering backlog and the missing objects visible to [Uploader.Status].
 func (u *Uploader) publishTierStatus() {
 	t := &u.tierer
-	st := TierStatus{Listed: t.listed, Copying: len(t.absent), Missing: len(t.missing)}
+	st := TierStatus{Listed: t.listed, ObjectsToCopy: len(t.toCopy), Missing: len(t.missing)}
 	if len(t.missing) > 0 {
 		st.Damage = t.missing[0].err
 	}
 	var oldest *time.Duration
 	for _, b := range t.backlogs {
-		st.Backlog += b.bytes
+		st.BacklogBytes += b.bytes
 		if b.due && (oldest == nil || b.dueSince < *oldest) {
 			oldest = new(b.dueSince)
 		}
 	}
 	// oldest says since when the longest-waiting upload has been due. The update is dropped if the term has ended.
-	u.updateInTerm(t.term, func(p *progress) { p.tier, p.tierDue = st, oldest })
+	u.updateInTerm(t.term, func(p *progress) { p.tier, p.tierDueSince = st, oldest })
 }
 
 // moveRecords moves old records to tiered storage. It uploads one object for each of several partitions that are due.
@@ -176,7 +177,7 @@ func (u *Uploader) publishTierStatus() {
 func (u *Uploader) moveRecords(ctx context.Context) (bool, error) {
 	t, topics := &u.tierer, u.o.Node.Catalog()
 	if !topics.AnyPolicy(func(p catalog.Policy) bool { return p.Tiering.Uploads }) {
-		t.backlogs, t.round = nil, round{}
+		t.backlogs, t.pending = nil, pendingObjects{}
 		return false, nil
 	}
 	now, _ := u.o.Node.Clocks(ctx)
@@ -184,54 +185,54 @@ func (u *Uploader) moveRecords(ctx context.Context) (bool, error) {
 		return false, nil
 	}
 	due, err := u.findDue(now)
-	// t.round holds the uploads that are not recorded yet. New uploads wait until it is empty.
-	if len(due) > 0 && len(t.round.objects) == 0 {
-		err = cmp.Or(u.uploadRound(ctx, due), err)
+	// t.pending holds the uploads that are not recorded yet. New uploads wait until it is empty.
+	if len(due) > 0 && len(t.pending.objects) == 0 {
+		err = cmp.Or(u.uploadDueObjects(ctx, due), err)
 	}
-	if len(t.round.objects) == 0 {
+	if len(t.pending.objects) == 0 {
 		return false, err
 	}
-	recorded, recordErr := u.recordRound(ctx)
+	recorded, recordErr := u.commitPendingObjects(ctx)
 	return recorded, cmp.Or(recordErr, err)
 }
 
-// uploadRound uploads one tiered object for each of the first Options.Parallel elements of due. Each element describes
-// a partition's records that wait for upload. The objects are collected in u.tierer.round, and a later step records
-// them in the log.
-func (u *Uploader) uploadRound(ctx context.Context, due []*backlog) error {
+// uploadDueObjects uploads one tiered object for each of the first Options.Parallel elements of due. Each element
+// describes a partition's records that wait for upload. The objects are collected in u.tierer.pending, and a later step
+// records them in the log.
+func (u *Uploader) uploadDueObjects(ctx context.Context, due []*backlog) error {
 	t := &u.tierer
 	if u.o.Node.Catalog().Objects().Count() >= catalog.MaxObjects {
 		return errManyObjects
 	}
 	// Make sure that the bucket still has this leader's ownership marker.
-	if err := u.checkCurrentClaim(ctx, t.tenure); err != nil {
+	if err := u.checkCurrentClaim(ctx, t.leaderIdentity); err != nil {
 		return err
 	}
 	due = due[:min(len(due), u.o.Parallel)]
 	ids := make([]repository.TieredID, len(due))
 	for i, b := range due {
 		// Number the uploads, so that the partition that has waited longest goes first next time.
-		t.uploads++
-		b.lastUpload = t.uploads
+		t.uploadCount++
+		b.lastUploadNumber = t.uploadCount
 		// The serial is random, so that a copy of this server cannot overwrite the object.
-		ids[i] = repository.TieredID{Partition: b.partition, First: b.from, Term: t.term, Serial: u.o.Random() >> 32}
+		ids[i] = repository.TieredID{Partition: b.partition, First: b.startOffset, Term: t.term, Serial: u.o.Random() >> 32}
 	}
 	u.publishTierStatus() // an upload can take long
 	objects := make([]*catalog.Object, len(due))
-	errs := u.each(len(due), func(i int) (err error) {
+	errs := u.runParallel(len(due), func(i int) (err error) {
 		objects[i], err = u.uploadObject(ctx, ids[i], due[i])
 		return err
 	})
 	for _, o := range objects {
 		if o != nil {
-			t.round.objects = append(t.round.objects, *o)
+			t.pending.objects = append(t.pending.objects, *o)
 		}
 	}
 	return cmp.Or(errs...)
 }
 
-// each calls do concurrently for each i from 0 to n-1, and returns the error of each call.
-func (u *Uploader) each(n int, do func(i int) error) []error {
+// runParallel calls do concurrently for each i from 0 to n-1, and returns the error of each call.
+func (u *Uploader) runParallel(n int, do func(i int) error) []error {
 	var calls sync.WaitGroup
 	errs := make([]error, n)
 	for i := range n {
@@ -250,20 +251,20 @@ func (u *Uploader) each(n int, do func(i int) error) []error {
 func (u *Uploader) findDue(now int64) (due []*backlog, err error) {
 	t := &u.tierer
 	// For each tiered partition, get the offset before which records have outlived their local retention.
-	leaving, err := u.o.Tier.Leaving(now)
+	leaving, err := u.o.Tier.ExpiredLocally(now)
 	if err != nil {
 		return nil, err
 	}
 	// Each partition keeps up to one object's worth of records waiting on disk. Shrink the objects so that together
-	// these records take about 1/waitingShare of the disk at most.
+	// these records take about 1/backlogDiskDivisor of the disk at most.
 	size := int64(u.o.Tier.ObjectBytes)
 	if disk := u.o.Tier.DiskBytes(); disk > 0 && len(leaving) > 0 {
-		size = min(size, max(disk/waitingShare/int64(len(leaving)), minObjectBytes))
+		size = min(size, max(disk/backlogDiskDivisor/int64(len(leaving)), minObjectBytes))
 	}
 	backlogs := make(map[uint32]*backlog, len(leaving))
 	for _, s := range leaving {
-		b := cmp.Or(t.backlogs[s.Partition], &backlog{partition: s.Partition, since: u.o.Now()})
-		failed := u.measure(b, s.Offset, size)
+		b := cmp.Or(t.backlogs[s.Partition], &backlog{partition: s.Partition, waitingSince: u.o.Now()})
+		failed := u.updateBacklog(b, s.Offset, size)
 		if errors.Is(failed, catalog.ErrUnknown) { // the topic was deleted
 			continue
 		}
@@ -274,14 +275,14 @@ func (u *Uploader) findDue(now int64) (due []*backlog, err error) {
 		}
 	}
 	t.backlogs = backlogs
-	slices.SortStableFunc(due, func(a, b *backlog) int { return cmp.Compare(a.lastUpload, b.lastUpload) })
+	slices.SortStableFunc(due, func(a, b *backlog) int { return cmp.Compare(a.lastUploadNumber, b.lastUploadNumber) })
 	return due, err
 }
 
-// measure extends b, the range of a partition's records that wait for an upload to tiered storage, up to endOffset. It
-// marks b as due if b fills an object, or has waited for segment.ms. maxObjectBytes is the approximate size limit of an
-// object.
-func (u *Uploader) measure(b *backlog, endOffset uint64, maxObjectBytes int64) error {
+// updateBacklog extends b, the range of a partition's records that wait for an upload to tiered storage, up to
+// endOffset. It marks b as due if b fills an object, or has waited for segment.ms. maxObjectBytes is the approximate
+// size limit of an object.
+func (u *Uploader) updateBacklog(b *backlog, endOffset uint64, maxObjectBytes int64) error {
 	topics, log := u.o.Node.Catalog(), u.o.Log
 	policy, _, _ := topics.Policy(b.partition)
 	view, err := topics.View(b.partition)
@@ -290,28 +291,28 @@ func (u *Uploader) measure(b *backlog, endOffset uint64, maxObjectBytes int64) e
 		return err
 	}
 	// Count again if the beginning of the backlog has moved, for example because retention has removed records.
-	if from := max(view.Start, objects.End()); b.from != from {
-		b.from, b.end, b.bytes = from, from, 0
+	if from := max(view.Start, objects.End()); b.startOffset != from {
+		b.startOffset, b.endOffset, b.bytes = from, from, 0
 	}
 	// Open transactions may still be aborted, so tiering stops at the last stable offset.
-	if endOffset = min(endOffset, view.Stable); endOffset > b.end {
-		bytes, err := log.PartitionBytes(b.partition, b.end, endOffset)
+	if endOffset = min(endOffset, view.LastStableOffset); endOffset > b.endOffset {
+		bytes, err := log.PartitionBytes(b.partition, b.endOffset, endOffset)
 		if err != nil {
 			return err
 		}
-		b.end, b.bytes = endOffset, b.bytes+bytes
+		b.endOffset, b.bytes = endOffset, b.bytes+bytes
 	}
-	b.objectBytes = min(maxObjectBytes, policy.Tiering.ObjectBytes)
-	waited := (u.o.Now() - b.since).Milliseconds() >= max(policy.SegmentMillis, u.o.Tier.MinWait.Milliseconds())
+	b.fullObjectBytes = min(maxObjectBytes, policy.Tiering.ObjectBytes)
+	waited := (u.o.Now() - b.waitingSince).Milliseconds() >= max(policy.SegmentMillis, u.o.Tier.MinWait.Milliseconds())
 	// With many objects, upload only full-sized ones, so that small ones do not use up catalog.MaxObjects.
 	if topics.Objects().Count() >= u.o.Tier.ManyObjects {
-		b.objectBytes, waited = maxObjectBytes, false
+		b.fullObjectBytes, waited = maxObjectBytes, false
 	}
-	full := b.bytes >= b.objectBytes
+	full := b.bytes >= b.fullObjectBytes
 	if !b.due {
 		b.dueSince = u.o.Now()
 	}
-	b.due = policy.Tiering.Uploads && b.from < b.end && (full || waited)
+	b.due = policy.Tiering.Uploads && b.startOffset < b.endOffset && (full || waited)
 	return nil
 }
 
@@ -320,13 +321,13 @@ func (u *Uploader) measure(b *backlog, endOffset uint64, maxObjectBytes int64) e
 func (u *Uploader) uploadObject(ctx context.Context, id repository.TieredID, b *backlog) (*catalog.Object, error) {
 	source := repository.TieredSource{
 		TieredID:   id,
-		Batches:    u.batches(ctx, id.Term, b),
+		Batches:    u.batchesToTier(ctx, id.Term, b),
 		BlockBytes: u.o.Tier.BlockBytes,
 	}
-	// No rate limiter is needed here, because u.batches limits the rate.
-	tiered, err := repository.WriteTiered(ctx, u.o.Bucket, source, u.transfer(1, func(int) {}))
+	// No rate limiter is needed here, because u.batchesToTier limits the rate.
+	tiered, err := repository.WriteTiered(ctx, u.o.Bucket, source, u.transferOptions(1, func(int) {}))
 	if errors.Is(err, repository.ErrNoBatch) { // all are aborted
-		b.bytes, b.since, b.due = 0, u.o.Now(), false
+		b.bytes, b.waitingSince, b.due = 0, u.o.Now(), false
 		return nil, nil
 	}
 	if errors.Is(err, catalog.ErrUnknown) { // its topic was deleted
@@ -345,7 +346,7 @@ func (u *Uploader) uploadObject(ctx context.Context, id repository.TieredID, b *
 		_ = repository.DeleteTiered(ctx, u.o.Bucket, []repository.TieredID{id})
 		return nil, err
 	}
-	u.stored.Add(o.Size)
+	u.storedBytes.Add(o.Size)
 	// Note the index of the log entry that holds the object's last record.
 	o.Index, err = u.o.Log.FindEntry(o.GlobalEnd - 1)
 	if err != nil {
@@ -354,17 +355,17 @@ func (u *Uploader) uploadObject(ctx context.Context, id repository.TieredID, b *
 	return &o, nil
 }
 
-// batches yields the batches for a partition's next tiered object, until they fill it. It leaves out aborted
+// batchesToTier yields the batches for a partition's next tiered object, until they fill it. It leaves out aborted
 // transactions, and fails if this node is no longer the leader of the given term.
-func (u *Uploader) batches(ctx context.Context, term uint64, b *backlog) iter.Seq2[*repository.TieredBatch, error] {
+func (u *Uploader) batchesToTier(ctx context.Context, term uint64, b *backlog) iter.Seq2[*repository.TieredBatch, error] {
 	reader := u.o.Node.Partitions().With(partition.ReadCommitted)
 	if planted.Bug("aborted batches tiered") {
 		reader = reader.With(partition.ReadUncommitted)
 	}
 	return func(yield func(*repository.TieredBatch, error) bool) {
-		bytesLeft := b.objectBytes
+		bytesLeft := b.fullObjectBytes
 		paced := !u.o.Node.DiskTight() // an almost full disk needs the space as soon as possible
-		for next, err := range reader.Copies(ctx, b.partition, b.from, b.end) {
+		for next, err := range reader.BatchesForTiering(ctx, b.partition, b.startOffset, b.endOffset) {
 			if err == nil && u.o.Node.Term() != term {
 				err = core.ErrNotLeader
 			}

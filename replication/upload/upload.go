@@ -40,8 +40,8 @@ const (
 )
 
 const (
-	// maxHold is the longest time for which an overdue backup upload may hold back the log cleaner.
-	maxHold = 6 * time.Hour
+	// maxCleanerDelay is the longest time for which an overdue backup upload may hold back the log cleaner.
+	maxCleanerDelay = 6 * time.Hour
 	// MaxArchivedSegmentBytes is the default of Options.ArchivedSegmentBytes, and the most that is useful.
 	MaxArchivedSegmentBytes = 64 << 20
 )
@@ -51,18 +51,20 @@ type Config struct {
 	Bucket bucket.Bucket
 	// Interval is the time within which a committed entry is in the bucket. Default: DefaultInterval.
 	Interval time.Duration
-	// Keep is how far back a restore can go. Default: DefaultKeep.
-	Keep time.Duration
+	// BackupRetention is how far back a restore can go. Default: DefaultKeep.
+	BackupRetention time.Duration
 	// ScrubInterval is the time within which the leader reads each object, to find damage. Negative: never. Default:
 	// DefaultScrubInterval.
 	ScrubInterval time.Duration
-	// Former are buckets that the cluster used earlier. Tiered objects that are not in Bucket are read and copied from
-	// there. They are never written to.
-	Former []bucket.Bucket
+	// FormerBuckets are buckets that the cluster used earlier. Tiered objects that are not in Bucket are read and
+	// copied from there. They are never written to.
+	FormerBuckets []bucket.Bucket
 }
 
 // Buckets returns Bucket and the former ones, in the order in which readers look for an object.
-func (c Config) Buckets() []bucket.Bucket { return append([]bucket.Bucket{c.Bucket}, c.Former...) }
+func (c Config) Buckets() []bucket.Bucket {
+	return append([]bucket.Bucket{c.Bucket}, c.FormerBuckets...)
+}
 
 // Node has the methods of replication.Node that an uploader needs.
 type Node interface {
@@ -83,8 +85,8 @@ type Node interface {
 	SawClaim(ctx context.Context, serial uint64)
 	// MajoritySawClaim reports whether a majority of the voters have found that claim, and so use the same bucket.
 	MajoritySawClaim(ctx context.Context, serial uint64) bool
-	// MayPruneBucket reports whether a majority of the voters agrees that backups older than Config.Keep may be
-	// deleted.
+	// MayPruneBucket reports whether a majority of the voters agrees that backups older than Config.BackupRetention may
+	// be deleted.
 	MayPruneBucket(ctx context.Context) bool
 }
 
@@ -125,7 +127,7 @@ type Uploader struct {
 	failures [kindsOfWork]error // the current error of each kind of work, or nil
 	snapshot *storage.Snapshot  // of the base backup that is being uploaded; may be nil
 
-	sent, scrubbed, stored atomic.Int64 // in bytes: see Status
+	sentBytes, scrubbedBytes, storedBytes atomic.Int64 // in bytes: see Status
 
 	// Each of these is the private state of one method, and needs no lock.
 	shipper    shipper    // Ship uploads new log entries
@@ -134,43 +136,45 @@ type Uploader struct {
 	follower   follower   // on a follower, Tier checks that the node sees the leader's bucket
 	scrubber   scrubber   // Scrub reads the bucket to find damage
 
-	keepDisputed atomic.Bool // a majority of the nodes is configured to keep backups longer than this node
+	majorityKeepsLonger atomic.Bool // a majority of the nodes is configured to keep backups longer than this node
 }
 
 // progress records how much of the log has been uploaded in the current term. The uploader's goroutines share it under
 // Uploader.mu. Times are values of Options.Now.
 type progress struct {
-	tenure // identifies this leader and its term
-	// resumed is true once the leader has taken ownership of the bucket and knows where to continue. checkedAt is when
-	// it last verified that ownership.
-	resumed   bool
-	checkedAt time.Duration
-	// next is where the next upload begins. Every entry that was committed at the time shippedAt lies before it.
-	next      storage.Position
-	shippedAt time.Duration
-	// confirmed is the position up to which the bucket can be restored.
-	confirmed storage.Position
-	// gap is nonzero while the backup has skipped some entries. What is uploaded after them cannot be restored until
-	// there is a new base backup (a full copy). Gaps are numbered 1, 2, 3 and so on. Entries committed since the time
-	// gapSince may be affected.
-	gap      uint64
-	gapSince time.Duration
-	gaps     uint64 // the last value of gap
-	// listings counts the successful listings of the whole bucket. The last one has set the next three fields.
+	leaderIdentity
+	// ownsBucket is true once the leader has taken ownership of the bucket and knows where to continue. ownerCheckedAt
+	// is when it last verified that ownership.
+	ownsBucket     bool
+	ownerCheckedAt time.Duration
+	// uploadedEnd is where the next upload begins. Every entry that was committed at the time caughtUpAt lies before
+	// it.
+	uploadedEnd storage.Position
+	caughtUpAt  time.Duration
+	// restorableEnd is the position up to which the bucket can be restored.
+	restorableEnd storage.Position
+	// openGapID is nonzero while the backup has skipped some entries. What is uploaded after them cannot be restored
+	// until there is a new base backup (a full copy). Gaps are numbered 1, 2, 3 and so on. Entries committed since the
+	// time gapSince may be affected.
+	openGapID uint64
+	gapSince  time.Duration
+	lastGapID uint64 // the last value of openGapID
+	// listingCount counts the successful listings of the whole bucket. The last one has set the next three fields.
 	// Increment listingRequests to ask for a listing ahead of schedule.
-	listings, listingRequests uint64
-	window                    restoreWindow // how far back the backup must stay restorable
-	scrubList                 *scrubList    // the objects to check for damage; nil once that task has taken them
-	firstRestorable           uint64        // the index at which the oldest base backup ends, or 0
-	// tier is the status of tiered storage, with Lag and Err left empty. Lag is the time since tierDue, if that is set.
-	tier    TierStatus
-	tierDue *time.Duration
+	listingCount, listingRequests uint64
+	window                        restoreWindow // how far back the backup must stay restorable
+	scrubList                     *scrubList    // the objects to check for damage; nil once that task has taken them
+	oldestBackupEndIndex          uint64        // the index at which the oldest base backup ends, or 0
+	// tier is the status of tiered storage, with Lag and Err left empty. Lag is the time since tierDueSince, if that is
+	// set.
+	tier         TierStatus
+	tierDueSince *time.Duration
 }
 
 // restoreWindow says how far back the backup must stay restorable. The zero value means that nothing may be deleted.
 type restoreWindow struct {
-	since  time.Time // the earliest time that must be restorable: now minus the backup's retention, Config.Keep
-	oldest uint64    // the lowest entry index at which a restored log can end
+	earliestTime  time.Time // the earliest time that must be restorable: now minus the backup's retention, Config.BackupRetention
+	earliestIndex uint64    // the lowest entry index at which a restored log can end
 }
 
 // beginGap records that entries are missing from the backup. A restore cannot replay past this gap, so later uploads
@@ -179,14 +183,14 @@ func (p *progress) beginGap() {
 	if planted.Bug("gap without base") {
 		return // a deliberate bug, only in test builds
 	}
-	if p.gap == 0 {
+	if p.openGapID == 0 {
 		// No earlier gap is open, so the backup is complete up to the time of the last upload.
-		p.gapSince = p.shippedAt
+		p.gapSince = p.caughtUpAt
 	}
-	// Number the gaps, so that a base backup can tell whether another gap began while it was being uploaded. p.gaps
-	// counts all gaps, and p.gap is the number of the open one, or 0.
-	p.gaps++
-	p.gap = p.gaps
+	// Number the gaps, so that a base backup can tell whether another gap began while it was being uploaded.
+	// p.lastGapID counts all gaps, and p.openGapID is the number of the open one, or 0.
+	p.lastGapID++
+	p.openGapID = p.lastGapID
 }
 
 // The kinds of work whose failures the uploader tracks separately. They index Uploader.failures, and Status depends on
@@ -204,7 +208,7 @@ const (
 
 // New returns an uploader.
 func New(o Options) *Uploader {
-	o.Interval, o.Keep = cmp.Or(o.Interval, DefaultInterval), cmp.Or(o.Keep, DefaultKeep)
+	o.Interval, o.BackupRetention = cmp.Or(o.Interval, DefaultInterval), cmp.Or(o.BackupRetention, DefaultKeep)
 	o.ScrubInterval = cmp.Or(o.ScrubInterval, DefaultScrubInterval)
 	o.Tier.ManyObjects = cmp.Or(o.Tier.ManyObjects, defaultManyObjects)
 	o.Parallel, o.ArchivedSegmentBytes = max(o.Parallel, 1), cmp.Or(o.ArchivedSegmentBytes, MaxArchivedSegmentBytes)
@@ -219,7 +223,7 @@ func New(o Options) *Uploader {
 	}
 	o.Tier.ObjectBytes = cmp.Or(o.Tier.ObjectBytes, defaultObjectBytes)
 	o.Tier.BlockBytes = cmp.Or(o.Tier.BlockBytes, defaultBlockBytes)
-	return &Uploader{o: o, progress: progress{shippedAt: o.Now()}}
+	return &Uploader{o: o, progress: progress{caughtUpAt: o.Now()}}
 }
 
 // Period returns how often the owner should call Ship and Maintain: 30 times per Config.Interval, so that they notice
@@ -230,10 +234,10 @@ func (u *Uploader) Period() time.Duration {
 
 // Status describes the state of continuous backup and tiering on one node.
 type Status struct {
-	// Sent counts the uploaded bytes, Scrubbed the bytes that the scrub has read, and Failures the failed attempts,
-	// since the start of the node.
-	Sent, Scrubbed int64
-	Failures       uint64
+	// SentBytes counts the uploaded bytes, ScrubbedBytes the bytes that the scrub has read, and Failures the failed
+	// attempts, since the start of the node.
+	SentBytes, ScrubbedBytes int64
+	Failures                 uint64
 	// FollowerErr says why a follower has not found the current claim in its bucket. It may be ErrDifferentBuckets.
 	FollowerErr error
 	// Leading says that this node uploads. Otherwise the later fields are zero.
@@ -241,23 +245,23 @@ type Status struct {
 	// Lag is an upper bound for the age of the oldest committed entry that cannot be restored, or 0. It counts at most
 	// from the election.
 	Lag time.Duration
-	// Confirmed is the log position up to which the backup can be restored, or zero while that is unknown.
-	Confirmed storage.Position
+	// RestorableEnd is the log position up to which the backup can be restored, or zero while that is unknown.
+	RestorableEnd storage.Position
 	// NeedsBaseBackup means that the newest entries cannot be restored until a new base backup is complete.
 	NeedsBaseBackup bool
-	// HoldsCleaning means that an overdue upload is holding back the log cleaner on all nodes. HoldsRemoved means that
+	// BlocksCleaner means that an overdue upload is holding back the log cleaner on all nodes. HoldsRemoved means that
 	// the snapshot of a running base backup keeps deleted files on the disk.
-	HoldsCleaning, HoldsRemoved bool
+	BlocksCleaner, HoldsRemoved bool
 	// Err is the error of the last attempt to archive entries, or else to maintain the base backups, or to scrub.
 	Err error
-	// Refused says that Err lasts until an operator acts: this is the wrong bucket, or it has another cluster, history
-	// or version.
-	Refused bool
+	// NeedsOperator says that Err lasts until an operator acts: this is the wrong bucket, or it has another cluster,
+	// history or version.
+	NeedsOperator bool
 
 	// OldestBaseBackup and NewestBaseBackup are zero if no base backup is known.
 	OldestBaseBackup, NewestBaseBackup time.Time
-	// Stored is the size in bytes of the objects in the last listing, plus what this leader has uploaded since.
-	Stored int64
+	// StoredBytes is the size in bytes of the objects in the last listing, plus what this leader has uploaded since.
+	StoredBytes int64
 	// Damage is the first problem that the last listing found in the bucket.
 	Damage error
 
@@ -282,75 +286,77 @@ func (u *Uploader) Status() Status {
 	followerErr := u.failures[following]
 	p.tier.Err = cmp.Or(u.failures[moving:]...)
 	u.mu.Unlock()
-	st.Sent, st.Scrubbed, st.Stored = u.sent.Load(), u.scrubbed.Load(), u.stored.Load()
+	st.SentBytes, st.ScrubbedBytes, st.StoredBytes = u.sentBytes.Load(), u.scrubbedBytes.Load(), u.storedBytes.Load()
 	// Node.Term is 0 on a follower.
 	if u.o.Node.Term() == 0 {
-		return Status{Sent: st.Sent, Scrubbed: st.Scrubbed, Failures: st.Failures, FollowerErr: followerErr}
+		return Status{SentBytes: st.SentBytes, ScrubbedBytes: st.ScrubbedBytes, Failures: st.Failures, FollowerErr: followerErr}
 	}
 	// The log may record that a second writer uses the bucket. Report that rather than a temporary error, such as an
 	// outage. A refusal is an error that already calls for an operator, so it stays.
-	if !isRefusal(err) {
+	if !isBucketUnusable(err) {
 		err = cmp.Or(conflictErrors[u.bucketState().Conflict], err)
 	}
 	st.Leading = true
-	st.Confirmed = p.confirmed
-	st.NeedsBaseBackup = p.gap != 0
+	st.RestorableEnd = p.restorableEnd
+	st.NeedsBaseBackup = p.openGapID != 0
 	st.Err = err
-	st.Refused = isRefusal(err)
+	st.NeedsOperator = isBucketUnusable(err)
 	st.Tier = p.tier
-	if p.tierDue != nil {
-		st.Tier.Lag = u.o.Now() - *p.tierDue
+	if p.tierDueSince != nil {
+		st.Tier.Lag = u.o.Now() - *p.tierDueSince
 	}
 	switch {
-	case p.gap != 0:
+	case p.openGapID != 0:
 		// Entries are missing from the backup, so nothing that was uploaded since can be restored.
 		st.Lag = u.o.Now() - p.gapSince
-	case !p.resumed || p.next.Index < u.committed():
+	case !p.ownsBucket || p.uploadedEnd.Index < u.committedIndex():
 		// Uploads have not begun in this term, or committed entries are waiting. The backup was last complete at
-		// shippedAt.
-		st.Lag = u.o.Now() - p.shippedAt
+		// caughtUpAt.
+		st.Lag = u.o.Now() - p.caughtUpAt
 	}
 	// Report whether a late upload blocks the log cleaner, and whether a running base backup keeps deleted files on
 	// disk.
-	st.HoldsCleaning = u.o.Now()-p.shippedAt > u.o.Interval && u.Hold() != math.MaxUint64
+	st.BlocksCleaner = u.o.Now()-p.caughtUpAt > u.o.Interval && u.BackedUpIndex() != math.MaxUint64
 	st.HoldsRemoved = snapshot != nil && u.o.Log.HoldsRemoved(snapshot)
 	return st
 }
 
-// DisputeKeep tells the uploader whether a majority of the nodes is configured to keep backups for longer than this
-// node is (Config.Keep). It may be called at any time.
+// SetMajorityKeepsLonger tells the uploader whether a majority of the nodes is configured to keep backups for longer
+// than this node is (Config.BackupRetention). It may be called at any time.
 //
-// [Uploader.Hold] needs this stored answer: the replication core calls Hold, so Hold cannot call back to ask the
-// core. The answer can be stale, so code that deletes backups asks the core through Node.MayPruneBucket.
-func (u *Uploader) DisputeKeep(disputed bool) { u.keepDisputed.Store(disputed) }
+// [Uploader.BackedUpIndex] needs this stored answer: the replication core calls that method, which therefore cannot
+// call back to ask the core. The answer can be stale, so code that deletes backups asks the core through
+// Node.MayPruneBucket.
+func (u *Uploader) SetMajorityKeepsLonger(disputed bool) { u.majorityKeepsLonger.Store(disputed) }
 
-// keep returns how long backups are kept, for the purpose of scheduling. Normally that is Config.Keep.
+// backupRetention returns how long backups are kept, for the purpose of scheduling. Normally that is
+// Config.BackupRetention.
 //
-// keepDisputed means that a majority of the nodes is configured to keep backups longer. This node's value is then
-// probably a mistake, so keep returns at least DefaultKeep. Too short a value would do harm in two ways. The node would
-// make frequent base backups that nothing deletes. And the log cleaner, which waits at most this long for a late
+// majorityKeepsLonger means that a majority of the nodes is configured to keep backups longer. This node's value is
+// then probably a mistake, so the result is at least DefaultKeep. Too short a value would do harm in two ways. The node
+// would make frequent base backups that nothing deletes. And the log cleaner, which waits at most this long for a late
 // upload, would give up early.
-func (u *Uploader) keep() time.Duration {
-	if u.keepDisputed.Load() {
-		return max(u.o.Keep, DefaultKeep)
+func (u *Uploader) backupRetention() time.Duration {
+	if u.majorityKeepsLonger.Load() {
+		return max(u.o.BackupRetention, DefaultKeep)
 	}
-	return u.o.Keep
+	return u.o.BackupRetention
 }
 
-// Hold keeps the log cleaner from removing entries that are not backed up yet. It returns the index of the last
-// uploaded entry, beyond which no node may clean. It implements [core.Config.Hold].
+// BackedUpIndex keeps the log cleaner from removing entries that are not backed up yet. It returns the index of the
+// last uploaded entry, beyond which no node may clean. It implements [core.Config.BackedUpIndex].
 //
-// A broken bucket must not fill the disks. Hold therefore returns math.MaxUint64 (no limit) if the upload is long
-// overdue, or if it is late or failing while the disk is almost full.
-func (u *Uploader) Hold() uint64 {
+// A broken bucket must not fill the disks. BackedUpIndex therefore returns math.MaxUint64 (no limit) if the upload is
+// long overdue, or if it is late or failing while the disk is almost full.
+func (u *Uploader) BackedUpIndex() uint64 {
 	u.mu.Lock()
 	p, failing := u.progress, u.failures[shipping] != nil
 	u.mu.Unlock()
-	late := u.o.Now() - p.shippedAt - u.o.Interval
-	if late > min(maxHold, u.keep()) || (late > 0 || failing) && u.o.Node.DiskTight() {
+	late := u.o.Now() - p.caughtUpAt - u.o.Interval
+	if late > min(maxCleanerDelay, u.backupRetention()) || (late > 0 || failing) && u.o.Node.DiskTight() {
 		return math.MaxUint64
 	}
-	return p.next.Index
+	return p.uploadedEnd.Index
 }
 
 func (u *Uploader) loadProgress() progress {
@@ -359,14 +365,14 @@ func (u *Uploader) loadProgress() progress {
 	return u.progress
 }
 
-func (u *Uploader) update(change func(p *progress)) {
+func (u *Uploader) updateProgress(change func(p *progress)) {
 	u.mu.Lock()
 	defer u.mu.Unlock()
 	change(&u.progress)
 }
 
-// committed returns the index of the last committed entry that the log has.
-func (u *Uploader) committed() uint64 {
+// committedIndex returns the index of the last committed entry that the log has.
+func (u *Uploader) committedIndex() uint64 {
 	m := u.o.Log.Metrics()
 	if planted.Bug("uncommitted upload") { // a deliberate bug, only in test builds
 		return m.LastIndex
@@ -374,8 +380,8 @@ func (u *Uploader) committed() uint64 {
 	return min(m.CommittedIndex, m.LastIndex)
 }
 
-// sync makes the committed entries durable, so that a power failure cannot leave the bucket ahead of the log.
-func (u *Uploader) sync() error {
+// syncLog makes the committed entries durable, so that a power failure cannot leave the bucket ahead of the log.
+func (u *Uploader) syncLog() error {
 	if !u.o.Unsynced { // the node syncs each append anyway
 		return nil
 	}
@@ -394,39 +400,39 @@ func (u *Uploader) confirmLeadership(ctx context.Context, term uint64) error {
 	return nil
 }
 
-// concurrent returns how many requests may be in flight: count, or 1 in a simulation.
-func (u *Uploader) concurrent(count int) int {
+// parallelism returns how many requests may be in flight: count, or 1 in a simulation.
+func (u *Uploader) parallelism(count int) int {
 	if u.o.Serial {
 		return 1
 	}
 	return count
 }
 
-// transfer returns the options for an upload. They count the sent bytes for the status, and call pace, which may block
-// to limit the rate.
-func (u *Uploader) transfer(parallel int, pace func(bytes int)) repository.Transfer {
-	return repository.Transfer{Parallel: u.concurrent(parallel), Progress: func(bytes int) {
-		u.sent.Add(int64(bytes))
+// transferOptions returns the options for an upload. They count the sent bytes for the status, and call pace, which may
+// block to limit the rate.
+func (u *Uploader) transferOptions(parallel int, pace func(bytes int)) repository.Transfer {
+	return repository.Transfer{Parallel: u.parallelism(parallel), Progress: func(bytes int) {
+		u.sentBytes.Add(int64(bytes))
 		pace(bytes)
 	}}
 }
 
-// isRefusal reports whether err means that the leader must not use the bucket until an operator intervenes.
-func isRefusal(err error) bool {
+// isBucketUnusable reports whether err means that the leader must not use the bucket until an operator intervenes.
+func isBucketUnusable(err error) bool {
 	return errors.Is(err, ErrConflict) ||
 		errors.Is(err, ErrWrongBucket) ||
 		errors.Is(err, repository.ErrForeign) ||
 		errors.Is(err, storage.ErrVersion)
 }
 
-// report records the result of one attempt at a task, such as uploading the log (shipping), for [Uploader.Status]. It
-// logs when the task starts to fail, and when it works again. If err shows that the local log is corrupt, it also tells
-// the node.
-func (u *Uploader) report(ctx context.Context, work int, err error) {
+// recordResult records the result of one attempt at a task, such as uploading the log (shipping), for
+// [Uploader.Status]. It logs when the task starts to fail, and when it works again. If err shows that the local log is
+// corrupt, it also tells the node.
+func (u *Uploader) recordResult(ctx context.Context, work int, err error) {
 	if ctx.Err() != nil || errors.Is(err, core.ErrNotLeader) {
 		return
 	}
-	if work != shipping && isRefusal(err) && !u.loadProgress().resumed {
+	if work != shipping && isBucketUnusable(err) && !u.loadProgress().ownsBucket {
 		return // the leader must not use this bucket; only the shipping task reports that, for all tasks
 	}
 	if damage := storage.DamageIn(err); damage != nil {
@@ -448,7 +454,7 @@ func (u *Uploader) report(ctx context.Context, work int, err error) {
 		collectingGarbage: "delete tiered objects in",
 		copying:           "copy tiered objects to",
 	}[work]
-	needsOperator := isRefusal(err) || errors.Is(err, ErrDifferentBuckets) || errors.Is(err, ErrUnconfirmed)
+	needsOperator := isBucketUnusable(err) || errors.Is(err, ErrDifferentBuckets) || errors.Is(err, ErrUnconfirmed)
 	switch {
 	case err != nil && earlier == nil, needsOperator && err.Error() != earlier.Error():
 		u.o.Logger.Warn("cannot "+what+" the bucket", "bucket", u.o.Bucket.String(), "err", err)

@@ -168,7 +168,7 @@ func TestModelMembersStayUseful(t *testing.T) {
 		deletedValue: {crashes: 2, policyChanges: 1, partialCompactions: true}, abortedBatch: {crashes: 2, repairs: 1},
 	} {
 		result := explore(newCluster(s, f, deletion), func(c *cluster, r *replica) string {
-			if r.node.Behind(c.view(r)) || r.node.Outdated(c.view(r)) {
+			if r.node.BehindTombstoneLimit(c.view(r)) || r.node.HasForgottenAborts(c.view(r)) {
 				return "the node cannot serve repairs"
 			}
 			return ""

@@ -5,10 +5,11 @@ import "github.com/zue-log/zue/replication/planted"
 // Member is what the leader knows about another voter or learner when it decides how far the nodes may clean their
 // logs.
 type Member struct {
-	Match     uint64   // index of the last entry that it has
-	Compacted PerTopic // entry index up to which it has reported each topic as compacted; zero without a report
-	// Away says that the cluster no longer keeps entries for the member, which will therefore need a state transfer.
-	Away bool
+	MatchIndex    uint64   // index of the last entry that it has
+	CompactedUpTo PerTopic // entry index up to which it has reported each topic as compacted; zero without a report
+	// LeftBehind says that the cluster no longer keeps entries for the member, which will therefore need a state
+	// transfer.
+	LeftBehind bool
 	// Reachable says that the leader has heard from it recently.
 	Reachable bool
 }
@@ -26,28 +27,30 @@ type Plan struct {
 //   - cleanable is the entry index up to which no entry is needed to rebuild the cluster's metadata.
 //   - own says how far the leader has compacted each topic, according to [Node.Report].
 func NewPlan(old Limits, cleanable uint64, own PerTopic) Plan {
-	return Plan{old, Grant{Clean: cleanable, Tombstones: own}}
+	return Plan{old, Grant{CleanableUpTo: cleanable, TombstoneLimit: own}}
 }
 
 // WaitsFor reports whether a lagging member, whose log ends at matchIndex, holds up the cleaning of the log. Nodes do
 // not normally rewrite entries that a member has yet to replicate. So if they want to clean up to entry 900, they wait
-// for a member at 700. Only for such a member may the leader decide to stop waiting ([Member.Away]).
+// for a member at 700. Only for such a member may the leader decide to stop waiting ([Member.LeftBehind]).
 //
 // WaitsFor uses the higher of the planned cleaning limit (grant) and the current one (old), because in an idle log the
 // planned one can be lower.
-func (p *Plan) WaitsFor(matchIndex uint64) bool { return matchIndex < max(p.grant.Clean, p.old.Clean) }
+func (p *Plan) WaitsFor(matchIndex uint64) bool {
+	return matchIndex < max(p.grant.CleanableUpTo, p.old.CleanableUpTo)
+}
 
 // Include lowers the planned cleaning limits for member m. No node may rewrite entries that m has yet to replicate, or
-// remove a tombstone while m may still have an older value of its key. If m.Away is set, the cluster has stopped
+// remove a tombstone while m may still have an older value of its key. If m.LeftBehind is set, the cluster has stopped
 // keeping entries for m, so m must copy the cleaned log from the others when it returns.
 func (p *Plan) Include(m Member) {
-	if !m.Away {
-		p.grant.Clean = min(p.grant.Clean, m.Match)
+	if !m.LeftBehind {
+		p.grant.CleanableUpTo = min(p.grant.CleanableUpTo, m.MatchIndex)
 	}
 	// A member that is away but reachable is copying the log. It limits the removal of tombstones too, because
 	// otherwise it would have to restart its copy.
-	if !m.Away || m.Reachable {
-		p.grant.Tombstones = p.grant.Tombstones.Min(m.Compacted)
+	if !m.LeftBehind || m.Reachable {
+		p.grant.TombstoneLimit = p.grant.TombstoneLimit.Min(m.CompactedUpTo)
 	} else {
 		planted.Rare("leader: ignores a member that is away")
 	}
@@ -56,12 +59,12 @@ func (p *Plan) Include(m Member) {
 // Constraints holds what the leader must consider, besides the members' progress, when it decides up to which entry the
 // nodes may clean (rewrite) their logs.
 type Constraints struct {
-	// AwaitedByRepairs is the last index of a damaged segment that a node wants to replace, or 0. Replacing counts as
+	// RepairsNeedUpTo is the last index of a damaged segment that a node wants to replace, or 0. Replacing counts as
 	// cleaning, so the leader permits cleaning up to there, even if a lagging member still needs these entries.
-	AwaitedByRepairs uint64
-	// Uploaded is the index after which the continuous backup still needs the entries, or math.MaxUint64 if cleaning
-	// does not wait for it.
-	Uploaded uint64
+	RepairsNeedUpTo uint64
+	// BackedUpIndex is the index after which the continuous backup still needs the entries, or math.MaxUint64 if
+	// cleaning does not wait for it.
+	BackedUpIndex uint64
 	// HasCompactedTopics must be true before the leader permits the removal of more tombstones. Without compacted
 	// topics, that permission would free nothing, but would force a node that is far behind to copy the whole log
 	// again.
@@ -72,27 +75,27 @@ type Constraints struct {
 // member, which lowers p.grant to what is safe for that member.
 func (p *Plan) Grant(c Constraints) Grant {
 	g := p.grant
-	// g.Clean is the index up to which segments may be rewritten. Raise it if a repair waits to replace a segment, even
-	// though a lagging member still needs those entries. But never go beyond what the backup has uploaded.
-	g.Clean = min(max(g.Clean, c.AwaitedByRepairs), c.Uploaded)
+	// Raise the limit if a repair waits to replace a segment, even though a lagging member still needs those entries.
+	// But never go beyond what the backup has uploaded.
+	g.CleanableUpTo = min(max(g.CleanableUpTo, c.RepairsNeedUpTo), c.BackedUpIndex)
 	// The limit for removing tombstones rises only if all members have compacted every topic up to the old limit.
 	// Otherwise a slow member might never catch up.
-	raises := g.Tombstones != p.old.Tombstones && g.Tombstones.Covers(p.old.Tombstones)
+	raises := g.TombstoneLimit != p.old.TombstoneLimit && g.TombstoneLimit.AllAtLeast(p.old.TombstoneLimit)
 	if !raises || !c.HasCompactedTopics {
-		g.Tombstones = PerTopic{} // leaves the limit unchanged
+		g.TombstoneLimit = PerTopic{} // leaves the limit unchanged
 	}
 	return g
 }
 
-// Forgettable returns the entry index up to which all nodes have removed the batches of aborted transactions, so that
-// the cluster no longer needs to remember these transactions.
+// AbortsPurgedByAll returns the entry index up to which all nodes have removed the batches of aborted transactions, so
+// that the cluster no longer needs to remember these transactions.
 //
 // The arguments are the progress reports of the leader and of all other members, even those that have long been down.
 // A member that was left out could no longer recognize its aborted batches, and would have to discard its log.
-func Forgettable(own Progress, others []Progress) uint64 {
-	index := own.Purged
+func AbortsPurgedByAll(own Progress, others []Progress) uint64 {
+	index := own.AbortsPurgedUpTo
 	for _, p := range others {
-		index = min(index, p.Purged)
+		index = min(index, p.AbortsPurgedUpTo)
 	}
 	return index
 }

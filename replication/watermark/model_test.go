@@ -96,17 +96,17 @@ func (c *cluster) end() uint64 { return deletion + c.controls }
 
 func (c *cluster) view(r *replica) View {
 	if r.snapshot > 0 {
-		return View{Applied: r.snapshot}
+		return View{AppliedIndex: r.snapshot}
 	}
 	v := c.views[max(r.applied, deletion)-deletion]
-	v.Applied, v.Complete = r.applied, true
+	v.AppliedIndex, v.FullyLoaded = r.applied, true
 	return v
 }
 
 func (c *cluster) topic(r *replica) Topic { return c.topics[max(r.applied, deletion)-deletion] }
 
 func (c *cluster) mayLead(r *replica) bool {
-	return r.applied == c.end() && r.snapshot == 0 && !r.node.Outdated(c.view(r))
+	return r.applied == c.end() && r.snapshot == 0 && !r.node.HasForgottenAborts(c.view(r))
 }
 
 // appendControl appends an entry with an effect on the view, unless the log is full.
@@ -157,7 +157,7 @@ var ownSteps = []step{
 			return false
 		}
 		saved := r.node.Durable()
-		*r = replica{disk: r.disk, applied: r.last, node: NewNode(saved), tracker: NewTracker(saved.Compacted)}
+		*r = replica{disk: r.disk, applied: r.last, node: NewNode(saved), tracker: NewTracker(saved.CompactedUpTo)}
 		return true
 	}},
 	{"loses its disk", func(c *cluster, r, _ *replica) bool {
@@ -173,13 +173,13 @@ var ownSteps = []step{
 	}},
 	{"compacts up to the tombstone", func(c *cluster, r, _ *replica) bool { return c.compact(r, deletion, deletion) }},
 	{"compacts up to the change of policy", func(c *cluster, r, _ *replica) bool {
-		since := c.topic(r).Since
+		since := c.topic(r).TurnedOnIndex
 		return since > 0 && c.compact(r, since, since)
 	}},
 	{"removes the tombstone", (*cluster).removeTombstone},
 	{"purges the aborted batch", (*cluster).purge},
 	{"drops the tiered batch", func(c *cluster, r, _ *replica) bool {
-		recorded := c.view(r).Recorded
+		recorded := c.view(r).LastUploadIndex
 		if recorded == 0 || !r.node.Durable().MayDropTiered(recorded) {
 			return false
 		}
@@ -193,7 +193,7 @@ var ownSteps = []step{
 	}},
 	{"forgets the aborted range", (*cluster).forget},
 	{"records the object", func(c *cluster, r, _ *replica) bool {
-		return c.subject == tieredBatch && c.controls == 0 && c.appendControl(func(index uint64, v *View) { v.Recorded = index })
+		return c.subject == tieredBatch && c.controls == 0 && c.appendControl(func(index uint64, v *View) { v.LastUploadIndex = index })
 	}},
 	{"changes the policy", func(c *cluster, r, _ *replica) bool {
 		return c.left.policyChanges > 0 && c.mayLead(r) && c.appendControl(func(index uint64, v *View) {
@@ -244,13 +244,13 @@ func (c *cluster) save(r *replica) {
 	r.tellCleaner()
 }
 
-func (r *replica) tellCleaner() { r.tracker.Replaced(r.node.TakeReplaced()) }
+func (r *replica) tellCleaner() { r.tracker.NoteEntriesReplaced(r.node.TakeCompactionCeiling()) }
 
 // forgetCounters clears the counters that detect a repair during a purge or a read. Each of these is a single step of
 // the model, so the counters would only multiply its states.
 func (r *replica) forgetCounters() {
 	r.tracker.replacements = 0
-	r.node.current.setbacks, r.node.saving.setbacks, r.node.durable.setbacks = 0, 0, 0
+	r.node.current.progressSetbacks, r.node.saving.progressSetbacks, r.node.durable.progressSetbacks = 0, 0, 0
 }
 
 func (c *cluster) noteProgress(r *replica) {
@@ -263,24 +263,24 @@ func (c *cluster) noteProgress(r *replica) {
 
 // compact compacts the other topics up to index limit, and the topic of the value up to index reached.
 func (c *cluster) compact(r *replica, limit, reached uint64) bool {
-	if c.subject != deletedValue || !c.view(r).Complete || limit > r.applied {
+	if c.subject != deletedValue || !c.view(r).FullyLoaded || limit > r.applied {
 		return false
 	}
 	r.tracker.BeginCompaction()
 	t := c.topic(r)
-	isNew := t.Resume(r.tracker.Progress().Compacted.Of(topicID)) < deletion // a compaction looks only at keys that are new to it
-	if isNew && min(reached, t.Horizon()) >= deletion {
+	isNew := t.ResumeIndex(r.tracker.Progress().CompactedUpTo.Of(topicID)) < deletion // a compaction looks only at keys that are new to it
+	if isNew && min(reached, t.MayCompactUpTo()) >= deletion {
 		r.has[old] = false
 	}
-	r.tracker.FinishCompaction(NewPerTopic(limit, Exception{topicID, t.Reportable(reached)}))
+	r.tracker.FinishCompaction(NewPerTopic(limit, Exception{topicID, t.IndexToReport(reached)}))
 	c.noteProgress(r)
 	return true
 }
 
 func (c *cluster) removeTombstone(r, _ *replica) bool {
-	v, done := c.view(r), r.tracker.Progress().Compacted
-	permitted := v.PermittedTombstones(r.node.Durable(), v.Tombstones) // delete.retention.ms is 0
-	if !r.has[deletion] || c.topic(r).Removable(permitted, done) < deletion {
+	v, done := c.view(r), r.tracker.Progress().CompactedUpTo
+	permitted := v.PermittedTombstones(r.node.Durable(), v.TombstoneLimit) // delete.retention.ms is 0
+	if !r.has[deletion] || c.topic(r).TombstonesRemovableUpTo(permitted, done) < deletion {
 		return false
 	}
 	r.has[deletion] = false
@@ -289,7 +289,7 @@ func (c *cluster) removeTombstone(r, _ *replica) bool {
 
 // seesAbort reports whether a catalog recognizes the batch at index old as aborted.
 func (c *cluster) seesAbort(v View) bool {
-	return c.subject == abortedBatch && v.Complete && v.Applied >= deletion && v.Forgotten < old
+	return c.subject == abortedBatch && v.FullyLoaded && v.AppliedIndex >= deletion && v.AbortsForgottenUpTo < old
 }
 
 func (c *cluster) purge(r, _ *replica) bool {
@@ -311,13 +311,15 @@ func (c *cluster) grant(leader *replica, othersAway bool) bool {
 		return false
 	}
 	limits := c.view(leader).Limits
-	plan := NewPlan(limits, 0, leader.node.Report().Compacted)
+	plan := NewPlan(limits, 0, leader.node.Report().CompactedUpTo)
 	for i := range c.nodes {
 		if r := &c.nodes[i]; r != leader {
-			plan.Include(Member{Match: r.last, Compacted: r.node.Report().Compacted, Away: othersAway || r.down})
+			plan.Include(Member{
+				MatchIndex: r.last, CompactedUpTo: r.node.Report().CompactedUpTo, LeftBehind: othersAway || r.down,
+			})
 		}
 	}
-	g := plan.Grant(Constraints{Uploaded: math.MaxUint64, HasCompactedTopics: true})
+	g := plan.Grant(Constraints{BackedUpIndex: math.MaxUint64, HasCompactedTopics: true})
 	return limits.RaisedBy(g) && c.appendControl(func(index uint64, v *View) {
 		v.Apply(index, g)
 		if othersAway {
@@ -336,7 +338,7 @@ func (c *cluster) forget(leader, _ *replica) bool {
 	for i := 0; i < len(c.nodes) && c.left.absences == 0; i++ {
 		others = append(others, c.nodes[i].node.Report())
 	}
-	return Forgettable(leader.node.Report(), others) >= old && c.appendControl(func(_ uint64, v *View) { v.Forgotten = old })
+	return AbortsPurgedByAll(leader.node.Report(), others) >= old && c.appendControl(func(_ uint64, v *View) { v.AbortsForgottenUpTo = old })
 }
 
 func (c *cluster) beginRepair(r *replica, segment uint64) bool {
@@ -354,8 +356,8 @@ func (c *cluster) beginTransfer(r, leader *replica, snapshot uint64) bool {
 	if r.snapshot > 0 || snapshot <= r.last || !c.mayLead(leader) {
 		return false
 	}
-	r.snapshot, r.transfer = snapshot, Transfer{LeaderMetRaise: leader.node.Current().MetRaise}
-	r.node.InheritTiered(leader.node.Current().Tiered)
+	r.snapshot, r.transfer = snapshot, Transfer{LeaderMetLimitVersion: leader.node.Current().MetLimitVersion}
+	r.node.InheritTiered(leader.node.Current().TieredUpTo)
 	c.save(r)
 	return true
 }
@@ -374,12 +376,12 @@ func (c *cluster) readSegment(r, sender *replica) bool {
 		return false
 	}
 	v := c.view(sender)
-	source, ok := sender.node.Offer(v)
-	decided := v.Applied
-	if c.subject == abortedBatch && v.Applied < deletion {
+	source, ok := sender.node.PrepareToSend(v)
+	decided := v.AppliedIndex
+	if c.subject == abortedBatch && v.AppliedIndex < deletion {
 		decided = old - 1 // the transaction is still open
 	}
-	if !ok || !source.Confirm(v, sender.node.Durable(), min(decided, deletion)) {
+	if !ok || !source.ConfirmAfterRead(v, sender.node.Durable(), min(decided, deletion)) {
 		return false
 	}
 	leftOut := segment == old && c.seesAbort(v)
@@ -394,10 +396,10 @@ func (c *cluster) checkResponse(r, _ *replica) bool {
 	}
 	v, from, segment := c.view(r), r.response.source, r.wanted()
 	switch {
-	case !r.node.KeepsPurged(from, segment), r.snapshot == 0 && !r.node.MayMix(v, from):
+	case !r.node.StaysFreeOfAborts(from, segment), r.snapshot == 0 && !r.node.MayRepairFrom(v, from):
 		r.response = response{}
-	case !r.node.Durable().MayDropTiered(from.Tiered):
-		r.node.InheritTiered(from.Tiered)
+	case !r.node.Durable().MayDropTiered(from.TieredUpTo):
+		r.node.InheritTiered(from.TieredUpTo)
 		c.save(r)
 	case r.snapshot > 0:
 		c.continueTransfer(r)
@@ -420,7 +422,7 @@ func (c *cluster) checkResponse(r, _ *replica) bool {
 func (c *cluster) continueTransfer(r *replica) {
 	got := r.response
 	r.response = response{}
-	if !r.node.MayContinue(r.transfer, got.source) {
+	if !r.node.MayContinueTransfer(r.transfer, got.source) {
 		r.node.RestartTransfer(&r.transfer, got.source)
 		r.node.FinishSave(r.node.BeginReset(c.view(r), c.end(), 0))
 		r.tellCleaner()
@@ -442,7 +444,7 @@ func (c *cluster) replaceSegment(r, _ *replica) bool {
 	}
 	r.has[r.replacing] = r.response.hasRecord
 	r.response = response{}
-	r.node.NoteWritten(c.view(r), &r.repair)
+	r.node.NoteRepairWritten(c.view(r), &r.repair)
 	r.tellCleaner()
 	r.replacing++
 	if r.replacing > r.damaged {
@@ -457,13 +459,13 @@ func (c *cluster) violation(r *replica) string {
 	switch {
 	case c.subject == deletedValue && r.last == deletion && r.has[old] && !r.has[deletion]:
 		return "the deleted key is back"
-	case c.subject == deletedValue && r.has[old] && c.topics[c.controls].effectiveIndex(durable.Compacted) >= deletion:
+	case c.subject == deletedValue && r.has[old] && c.topics[c.controls].effectiveIndex(durable.CompactedUpTo) >= deletion:
 		return "the saved Compacted is too high"
-	case c.subject == abortedBatch && r.has[old] && v.Forgotten >= old && v.KnowsOutcomes(durable):
+	case c.subject == abortedBatch && r.has[old] && v.AbortsForgottenUpTo >= old && v.KnowsAllAborts(durable):
 		return "the aborted batch is visible"
-	case c.subject == abortedBatch && r.has[old] && durable.Purged >= old:
+	case c.subject == abortedBatch && r.has[old] && durable.AbortsPurgedUpTo >= old:
 		return "the saved Purged is too high"
-	case c.subject == tieredBatch && r.last >= old && !r.has[old] && v.Recorded == 0 && v.KnowsObjects(durable):
+	case c.subject == tieredBatch && r.last >= old && !r.has[old] && v.LastUploadIndex == 0 && v.KnowsTieredObjects(durable):
 		return "a reader skips the tiered batch"
 	}
 	return ""

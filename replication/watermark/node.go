@@ -4,47 +4,50 @@ import "github.com/zue-log/zue/replication/planted"
 
 // State records how far a node's own files have been cleaned. The node saves it on disk.
 //
-// From time to time, the leader appends a "raise": an entry that lets all nodes remove tombstones up to a higher index.
-// For example, entry 900 may say "tombstones up to entry 500 may go". A raise is identified by its own index, here 900.
+// From time to time, the leader raises the limit up to which all nodes may remove tombstones. For example, entry 900
+// may say "tombstones up to entry 500 may go". The index of that entry, here 900, is the limit's version.
 type State struct {
-	// Progress says how far the log is compacted (Compacted) and free of aborted batches (Purged). It may understate
-	// both. Once Purged is saved, the log never again accepts an aborted batch up to that index.
+	// Progress says how far the log is compacted and free of aborted batches. It may understate both. Once
+	// AbortsPurgedUpTo is saved, the log never again accepts an aborted batch up to that index.
 	Progress
-	// UsedRaise is the newest raise under which tombstones may have been removed from the files, either by this node or
-	// by a node from which it copied its log.
-	UsedRaise uint64
-	// MetRaise is the newest raise that compaction has caught up with: 900 once the log is compacted up to 500. Unlike
-	// Compacted, it does not fall when a damaged segment is repaired. A node that copies the whole log inherits it.
-	MetRaise uint64
-	// Tiered is an entry index. If an entry up to there has announced an upload to tiered storage, the uploaded batches
-	// may be gone from the files.
-	Tiered uint64
+	// UsedLimitVersion is the newest version under which tombstones may have been removed from the files, either by
+	// this node or by a node from which it copied its log.
+	UsedLimitVersion uint64
+	// MetLimitVersion is the newest version that compaction has caught up with: 900 once the log is compacted up to
+	// 500. Unlike CompactedUpTo, it does not fall when a damaged segment is repaired. A node that copies the whole log
+	// inherits it.
+	MetLimitVersion uint64
+	// TieredUpTo is an entry index. If an entry up to there has announced an upload to tiered storage, the uploaded
+	// batches may be gone from the files.
+	TieredUpTo uint64
 	// CleanedAsOf matters for segments copied from another node. That node may have removed a key's old value because
 	// of a new value in a later entry. Until this log reaches the entry CleanedAsOf, it may have neither value.
 	CleanedAsOf uint64
 
-	setbacks uint64 // counts how often Compacted has fallen or the log was emptied; it is not saved
+	progressSetbacks uint64 // counts how often CompactedUpTo has fallen or the log was emptied; it is not saved
 }
 
 // BootstrapState returns the cleaning state for the first node of a cluster that is formed from an existing log, as in
-// a restore. The log must have no aborted batches up to v.Forgotten, because their transactions are no longer known.
+// a restore. The log must have no aborted batches up to v.AbortsForgottenUpTo, because their transactions are no longer
+// known.
 //
 // The compaction progress is zero, so the node compacts the whole log again. Earlier compactions ignored records below
 // the log start offsets, and a restore to an earlier time can make these records readable again.
 func BootstrapState(v View) State {
-	// Tiered: the log may lack the local copies of all batches whose upload it has recorded, up to entry v.Recorded.
-	return State{Progress: Progress{Purged: v.Forgotten}, Tiered: v.Recorded}
+	// The log may lack the local copies of all batches whose upload to tiered storage it has recorded.
+	return State{Progress: Progress{AbortsPurgedUpTo: v.AbortsForgottenUpTo}, TieredUpTo: v.LastUploadIndex}
 }
 
 // ForBackup returns the part of the state that a backup must include: how far aborted and tiered batches have been
 // removed from the files.
 func (s State) ForBackup() State {
-	return State{Progress: Progress{Purged: s.Purged}, Tiered: s.Tiered}
+	return State{Progress: Progress{AbortsPurgedUpTo: s.AbortsPurgedUpTo}, TieredUpTo: s.TieredUpTo}
 }
 
 // MayDropTiered reports whether the node may remove its local copy of batches that were uploaded to tiered storage.
-// index is the log entry that has recorded the upload. The node's saved state permits this up to the entry s.Tiered.
-func (s State) MayDropTiered(index uint64) bool { return index <= s.Tiered }
+// index is the log entry that has recorded the upload. The node's saved state permits this up to the entry
+// s.TieredUpTo.
+func (s State) MayDropTiered(index uint64) bool { return index <= s.TieredUpTo }
 
 // Node tracks how far one node has got with removing obsolete records from its log. From that, it decides whether the
 // node can copy segments to or from another node without bringing deleted records back.
@@ -52,9 +55,9 @@ type Node struct {
 	current State // the progress in memory, which the next save writes to disk
 	saving  State // what the latest save is writing, or has written
 	durable State // what the node would start with after a crash
-	// Entries that were copied from another node may be less compacted than this node's own. replaced says how far
-	// they are compacted. It is kept until the cleaner is told, which must then compact again from there.
-	replaced Ceiling
+	// Entries that were copied from another node may be less compacted than this node's own. pendingCeiling says how
+	// far they are compacted. It is kept until the cleaner is told, which must then compact again from there.
+	pendingCeiling Ceiling
 }
 
 // NewNode returns a Node that starts from the cleaning state in the node's state file.
@@ -69,7 +72,7 @@ func (n *Node) Durable() State { return n.durable }
 // Report tells the leader how far this node has compacted its log and removed aborted batches. The report must stay
 // true after a crash, so it claims no more than the node has saved.
 func (n *Node) Report() Progress {
-	return Progress{Compacted: n.current.Compacted.Min(n.durable.Compacted), Purged: n.durable.Purged}
+	return Progress{CompactedUpTo: n.current.CompactedUpTo.Min(n.durable.CompactedUpTo), AbortsPurgedUpTo: n.durable.AbortsPurgedUpTo}
 }
 
 // NoteProgress records p, the cleaner's report of how far it has compacted the log and removed aborted batches.
@@ -79,80 +82,80 @@ func (n *Node) Report() Progress {
 // node copies the whole log (transferring is true).
 func (n *Node) NoteProgress(v View, p Progress, repair *Repair, transferring bool) {
 	// Cap the progress at that of the nodes from which entries were copied, in case the cleaner has not been told yet.
-	p.Compacted = n.replaced.limit(p.Compacted)
+	p.CompactedUpTo = n.pendingCeiling.clamp(p.CompactedUpTo)
 	if repair != nil {
 		planted.Rare("cleaner: reports its progress during a repair") // marks a case that the simulator must reach
-		p.Compacted = repair.admitted.limit(p.Compacted)
+		p.CompactedUpTo = repair.compactionCeiling.clamp(p.CompactedUpTo)
 	}
 	// After the log was copied, the cleaner counts from 0 again, and all topics would wait for the slowest one. But the
-	// node may know better. v.Tombstones is the cluster's limit for removing tombstones, and v.LastRaise its version.
-	// If MetRaise equals that version, the log is already compacted up to the limit.
-	n.noteMetRaise(v)
-	if n.current.MetRaise == v.LastRaise {
-		p.Compacted = p.Compacted.Max(v.Tombstones)
+	// node may know better: if it has met the current tombstone limit, the log is already compacted up to there.
+	n.noteMetLimit(v)
+	if n.current.MetLimitVersion == v.TombstoneLimitVersion {
+		p.CompactedUpTo = p.CompactedUpTo.Max(v.TombstoneLimit)
 	}
-	n.setCompacted(p.Compacted)
+	n.setCompacted(p.CompactedUpTo)
 
-	receiving := n.replaced.set || repair != nil || transferring
-	// Purged is the index up to which aborted batches are gone. It must not advance while copies can bring some back,
-	// or if the metadata no longer lists all aborted batches of this log (Outdated).
-	if !receiving && !n.Outdated(v) {
-		n.current.Purged = max(n.current.Purged, p.Purged)
+	receiving := n.pendingCeiling.isSet || repair != nil || transferring
+	// Claim no further removal of aborted batches while copies can bring some back, or if the metadata no longer lists
+	// all aborted batches of this log.
+	if !receiving && !n.HasForgottenAborts(v) {
+		n.current.AbortsPurgedUpTo = max(n.current.AbortsPurgedUpTo, p.AbortsPurgedUpTo)
 	}
 }
 
-// TakeReplaced returns the point to which the cleaner's compaction progress must be set back, and clears it. For
-// example, this node has compacted up to entry 900, and copies entries from a node that has reached only 500. It must
-// then compact again from 500. The caller must pass the result to the cleaner, with [Tracker.Replaced], before it
-// writes the copied entries and before the next [Node.NoteProgress].
-func (n *Node) TakeReplaced() Ceiling {
-	c := n.replaced
-	n.replaced = Ceiling{}
+// TakeCompactionCeiling returns the point to which the cleaner's compaction progress must be set back, and clears it.
+// For example, this node has compacted up to entry 900, and copies entries from a node that has reached only 500. It
+// must then compact again from 500. The caller must pass the result to the cleaner, with [Tracker.NoteEntriesReplaced],
+// before it writes the copied entries and before the next [Node.NoteProgress].
+func (n *Node) TakeCompactionCeiling() Ceiling {
+	c := n.pendingCeiling
+	n.pendingCeiling = Ceiling{}
 	return c
 }
 
 // setCompacted sets how far each topic is compacted. A decrease means that removed records may come back into the log.
-// Entries that are just being read for another node may then be less compacted than this node has promised. So setbacks
-// counts the decreases, and [Source.Confirm] rejects a read during which the count has changed.
+// Entries that are just being read for another node may then be less compacted than this node has promised. So
+// progressSetbacks counts the decreases, and [Source.ConfirmAfterRead] rejects a read during which the count has
+// changed.
 func (n *Node) setCompacted(c PerTopic) {
-	if !c.Covers(n.current.Compacted) {
-		n.current.setbacks++
+	if !c.AllAtLeast(n.current.CompactedUpTo) {
+		n.current.progressSetbacks++
 	}
-	n.current.Compacted = c
+	n.current.CompactedUpTo = c
 }
 
 // lowerCompacted caps the node's compaction progress at limit, because the log receives entries from a node that has
-// compacted only that far. It also keeps the cap in n.replaced, to be passed on to the cleaner.
+// compacted only that far. It also keeps the cap in n.pendingCeiling, to be passed on to the cleaner.
 func (n *Node) lowerCompacted(limit PerTopic) {
-	n.setCompacted(n.current.Compacted.Min(limit))
-	n.replaced = n.replaced.with(limit)
+	n.setCompacted(n.current.CompactedUpTo.Min(limit))
+	n.pendingCeiling = n.pendingCeiling.loweredTo(limit)
 }
 
-// Behind reports whether the node has yet to compact up to the cluster's latest limit for removing tombstones. If so,
-// it may still have an old value of a key whose tombstone other nodes have already removed.
-func (n *Node) Behind(v View) bool {
-	// v.LastRaise is the version of that limit, and MetRaise is the last version that was recorded as reached.
-	return n.current.MetRaise < v.LastRaise && !n.meetsNewRaise(v)
+// BehindTombstoneLimit reports whether the node has yet to compact up to the cluster's latest limit for removing
+// tombstones. If so, it may still have an old value of a key whose tombstone other nodes have already removed.
+func (n *Node) BehindTombstoneLimit(v View) bool {
+	return n.current.MetLimitVersion < v.TombstoneLimitVersion && !n.meetsNewLimit(v)
 }
 
-// meetsNewRaise reports whether this node's compaction has caught up with the cluster's limit for removing tombstones
-// (v.Tombstones), and the node has not recorded that yet. v.LastRaise is the index of the entry that set the limit. The
-// node records its catching up by copying that index to MetRaise.
-func (n *Node) meetsNewRaise(v View) bool {
-	return n.current.MetRaise < v.LastRaise && n.current.Compacted.Covers(v.Tombstones)
+// meetsNewLimit reports whether this node has compacted up to the cluster's latest limit for removing tombstones, but
+// has not recorded that in MetLimitVersion yet.
+func (n *Node) meetsNewLimit(v View) bool {
+	return n.current.MetLimitVersion < v.TombstoneLimitVersion && n.current.CompactedUpTo.AllAtLeast(v.TombstoneLimit)
 }
 
-// noteMetRaise checks whether this node has compacted up to the index to which the cluster may remove tombstones. Each
-// increase of that index is called a raise. If the node has, it records the latest raise as met.
-func (n *Node) noteMetRaise(v View) {
-	if n.meetsNewRaise(v) {
-		n.current.MetRaise = v.LastRaise
+// noteMetLimit records the version of the cluster's limit for removing tombstones, if this node has compacted up to
+// that limit.
+func (n *Node) noteMetLimit(v View) {
+	if n.meetsNewLimit(v) {
+		n.current.MetLimitVersion = v.TombstoneLimitVersion
 	}
 }
 
-// Outdated reports whether the log may have batches of aborted transactions that the catalog has already forgotten.
-// They would look committed, so the node must not continue with this log.
-func (n *Node) Outdated(v View) bool { return v.Outdated(n.current.Purged) }
+// HasForgottenAborts reports whether the log may have batches of aborted transactions that the catalog has already
+// forgotten. They would look committed, so the node must not continue with this log.
+func (n *Node) HasForgottenAborts(v View) bool {
+	return v.ForgotAbortsAfter(n.current.AbortsPurgedUpTo)
+}
 
 // NeedsSave reports whether the node should write its state file, because its cleaning state has changed in a way that
 // the cleaner or the leader is waiting for. The log's entries are durable up to durableIndex.
@@ -167,13 +170,12 @@ func (n *Node) NeedsSave(v View, durableIndex uint64) bool {
 // synced up to durableIndex.
 func (n *Node) stateToSave(v View, durableIndex uint64) State {
 	s := n.current
-	// The leader sets a limit up to which tombstones may be removed. v.LastRaise is the entry that last raised it.
-	if n.meetsNewRaise(v) {
-		s.MetRaise = v.LastRaise // this node has compacted up to that limit
+	if n.meetsNewLimit(v) {
+		s.MetLimitVersion = v.TombstoneLimitVersion // this node has compacted up to the tombstone limit
 	}
-	s.UsedRaise = max(s.UsedRaise, v.LastRaise) // this node may start to remove tombstones up to that limit
+	s.UsedLimitVersion = max(s.UsedLimitVersion, v.TombstoneLimitVersion) // this node may start to remove tombstones up to that limit
 	// Batches in tiered storage may be removed locally, but only once the entry that announces their upload is synced.
-	s.Tiered = max(s.Tiered, min(v.Recorded, durableIndex))
+	s.TieredUpTo = max(s.TieredUpTo, min(v.LastUploadIndex, durableIndex))
 	return s
 }
 
@@ -193,11 +195,11 @@ func (n *Node) BeginReset(v View, durableIndex, baseIndex uint64) State {
 	// The entries that will be copied may not be compacted.
 	n.lowerCompacted(NewPerTopic(baseIndex))
 	// If old entries are being read for another node right now, the changed counter marks them as invalid.
-	n.current.setbacks++
+	n.current.progressSetbacks++
 	// The node can no longer claim to have compacted as far as the leader has required.
-	n.current.MetRaise = 0
-	// Purged is the index up to which the log has no aborted batches. Up to baseIndex, it has no batches at all.
-	n.current.Purged = max(n.current.Purged, baseIndex)
+	n.current.MetLimitVersion = 0
+	// Up to baseIndex, the new log has no batches at all, and so no aborted ones.
+	n.current.AbortsPurgedUpTo = max(n.current.AbortsPurgedUpTo, baseIndex)
 	n.saving = n.current
 	return n.saving
 }
@@ -207,27 +209,27 @@ func (n *Node) FinishSave(s State) { n.durable = s }
 
 // Rejoin resets the index up to which the log is promised to be free of aborted batches. Call it when the node rejoins
 // the cluster under a new Raft identity, and is about to receive all entries again.
-func (n *Node) Rejoin() { n.current.Purged = 0 }
+func (n *Node) Rejoin() { n.current.AbortsPurgedUpTo = 0 }
 
-// ResumeAlone caps the cleaning progress at the end of the log, lastIndex, when a cluster's only voter starts. A crash
-// may have lost later entries, and no other node can supply them. The caller may treat the returned state as saved,
-// because the next start would compute the same one.
+// ResumeAsOnlyVoter caps the cleaning progress at the end of the log, lastIndex, when a cluster's only voter starts. A
+// crash may have lost later entries, and no other node can supply them. The caller may treat the returned state as
+// saved, because the next start would compute the same one.
 //
 // It returns false if lost entries had announced uploads to tiered storage. The node may have removed its own copies of
 // the uploaded batches, and would no longer know where to find them.
-func (n *Node) ResumeAlone(lastIndex uint64) (durable State, ok bool) {
+func (n *Node) ResumeAsOnlyVoter(lastIndex uint64) (durable State, ok bool) {
 	s := &n.current
-	if lastIndex < s.Tiered {
+	if lastIndex < s.TieredUpTo {
 		return State{}, false
 	}
-	if s.Compacted.Highest() > lastIndex {
+	if s.CompactedUpTo.Highest() > lastIndex {
 		n.lowerCompacted(NewPerTopic(lastIndex))
 	}
 	// These fields are entry indexes too, so they must not point beyond the log.
-	s.UsedRaise = min(s.UsedRaise, lastIndex)
-	s.MetRaise = min(s.MetRaise, lastIndex)
-	s.Purged = min(s.Purged, lastIndex)
+	s.UsedLimitVersion = min(s.UsedLimitVersion, lastIndex)
+	s.MetLimitVersion = min(s.MetLimitVersion, lastIndex)
+	s.AbortsPurgedUpTo = min(s.AbortsPurgedUpTo, lastIndex)
 	durable = n.durable
-	durable.Purged = s.Purged
+	durable.AbortsPurgedUpTo = s.AbortsPurgedUpTo
 	return durable, true
 }

@@ -19,7 +19,7 @@ const MaxExceptions = 64
 // topic is identified by the number of its first partition. PerTopic is immutable, and its zero value is 0 for all
 // topics.
 type PerTopic struct {
-	shared uint64
+	sharedIndex uint64
 	// exceptions holds packed pairs of a topic and its index, sorted by topic. It is a string rather than a slice, so
 	// that a PerTopic can be copied, and compared with ==.
 	exceptions string
@@ -55,36 +55,37 @@ func NewPerTopic(sharedIndex uint64, exceptions ...Exception) PerTopic {
 	return PerTopic{sharedIndex, string(packed)}
 }
 
-// Len returns the number of topics whose index is lower than the shared one.
-func (p PerTopic) Len() int { return len(p.exceptions) / exceptionBytes }
+// NumExceptions returns the number of topics whose index is lower than the shared one.
+func (p PerTopic) NumExceptions() int { return len(p.exceptions) / exceptionBytes }
 
-// at decodes element i of p.exceptions: a topic (4 bytes) that lags behind the others, and its entry index (8 bytes).
-func (p PerTopic) at(i int) Exception {
+// exceptionAt decodes element i of p.exceptions: a topic (4 bytes) that lags behind the others, and its entry index (8
+// bytes).
+func (p PerTopic) exceptionAt(i int) Exception {
 	b := []byte(p.exceptions[i*exceptionBytes:][:exceptionBytes])
 	return Exception{binary.LittleEndian.Uint32(b), binary.LittleEndian.Uint64(b[4:])}
 }
 
 // Of returns the entry index that p holds for a topic: its own one, or else the one that all other topics share.
 func (p PerTopic) Of(topic uint32) uint64 {
-	if i, found := sort.Find(p.Len(), func(i int) int { return cmp.Compare(topic, p.at(i).Topic) }); found {
-		return p.at(i).Index
+	if i, found := sort.Find(p.NumExceptions(), func(i int) int { return cmp.Compare(topic, p.exceptionAt(i).Topic) }); found {
+		return p.exceptionAt(i).Index
 	}
-	return p.shared
+	return p.sharedIndex
 }
 
 // Highest returns the index that most topics share. No topic has a higher one.
-func (p PerTopic) Highest() uint64 { return p.shared }
+func (p PerTopic) Highest() uint64 { return p.sharedIndex }
 
-// Covers reports whether each topic's entry index in p is at least its index in q.
-func (p PerTopic) Covers(q PerTopic) bool {
-	// Most topics have the index p.shared. The loop checks the exceptions, whose indexes are lower. The exceptions of q
-	// need no check, because they are below q.shared.
-	for i := range p.Len() {
-		if e := p.at(i); e.Index < q.Of(e.Topic) {
+// AllAtLeast reports whether each topic's entry index in p is at least its index in q.
+func (p PerTopic) AllAtLeast(q PerTopic) bool {
+	// Most topics have the index p.sharedIndex. The loop checks the exceptions, whose indexes are lower. The exceptions
+	// of q need no check, because they are below q.sharedIndex.
+	for i := range p.NumExceptions() {
+		if e := p.exceptionAt(i); e.Index < q.Of(e.Topic) {
 			return false
 		}
 	}
-	return p.shared >= q.shared
+	return p.sharedIndex >= q.sharedIndex
 }
 
 // Min returns the lower of p and q for each topic. A PerTopic stores one shared index, and at most [MaxExceptions]
@@ -104,36 +105,36 @@ func (p PerTopic) Max(q PerTopic) PerTopic {
 // shared index for most topics and a list of exceptions, so only the topics in either list need their own result.
 func (p PerTopic) combine(q PerTopic, choose func(a, b uint64) uint64) PerTopic {
 	if p.exceptions == q.exceptions {
-		return PerTopic{choose(p.shared, q.shared), p.exceptions}
+		return PerTopic{choose(p.sharedIndex, q.sharedIndex), p.exceptions}
 	}
 	var list []Exception
-	for i := range p.Len() {
-		e := p.at(i)
+	for i := range p.NumExceptions() {
+		e := p.exceptionAt(i)
 		list = append(list, Exception{e.Topic, choose(e.Index, q.Of(e.Topic))})
 	}
-	for i := range q.Len() {
-		if e := q.at(i); p.Of(e.Topic) == p.shared { // otherwise the first loop has handled the topic
-			list = append(list, Exception{e.Topic, choose(e.Index, p.shared)})
+	for i := range q.NumExceptions() {
+		if e := q.exceptionAt(i); p.Of(e.Topic) == p.sharedIndex { // otherwise the first loop has handled the topic
+			list = append(list, Exception{e.Topic, choose(e.Index, p.sharedIndex)})
 		}
 	}
-	return NewPerTopic(choose(p.shared, q.shared), list...)
+	return NewPerTopic(choose(p.sharedIndex, q.sharedIndex), list...)
 }
 
 // String returns a text such as "90, 7:40", which means index 40 for topic 7, and index 90 for all other topics.
 func (p PerTopic) String() string {
-	text := fmt.Append(nil, p.shared)
-	for i := range p.Len() {
-		text = fmt.Appendf(text, ", %d:%d", p.at(i).Topic, p.at(i).Index)
+	text := fmt.Append(nil, p.sharedIndex)
+	for i := range p.NumExceptions() {
+		text = fmt.Appendf(text, ", %d:%d", p.exceptionAt(i).Topic, p.exceptionAt(i).Index)
 	}
 	return string(text)
 }
 
 // AppendTo appends the encoding that FORMAT.md in package replication describes.
 func (p PerTopic) AppendTo(dst []byte) []byte {
-	dst = field.AppendUvarints(dst, p.shared, uint64(p.Len()))
-	for i := range p.Len() {
-		e := p.at(i)
-		dst = field.AppendUvarints(dst, uint64(e.Topic), p.shared-e.Index)
+	dst = field.AppendUvarints(dst, p.sharedIndex, uint64(p.NumExceptions()))
+	for i := range p.NumExceptions() {
+		e := p.exceptionAt(i)
+		dst = field.AppendUvarints(dst, uint64(e.Topic), p.sharedIndex-e.Index)
 	}
 	return dst
 }

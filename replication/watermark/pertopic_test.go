@@ -28,7 +28,7 @@ func TestPerTopic(t *testing.T) {
 			require.Equal(t, max(p.Of(topic), q.Of(topic)), p.Max(q).Of(topic))
 			covers = covers && p.Of(topic) >= q.Of(topic)
 		}
-		require.Equal(t, covers, p.Covers(q))
+		require.Equal(t, covers, p.AllAtLeast(q))
 		require.Equal(t, covers, p.Max(q) == p, "equal values have the same form")
 	}
 }
@@ -39,12 +39,12 @@ func TestHundredThousandExceptions(t *testing.T) {
 		list[i] = Exception{math.MaxUint32 - uint32(i), uint64(len(list) - i)}
 	}
 	p := NewPerTopic(math.MaxUint64, list...)
-	require.Equal(t, MaxExceptions, p.Len())
+	require.Equal(t, MaxExceptions, p.NumExceptions())
 	for _, e := range list {
 		require.Equal(t, min(e.Index, MaxExceptions+1), p.Of(e.Topic))
 	}
 	longest := NewPerTopic(math.MaxUint64, list[:MaxExceptions]...)
-	require.Equal(t, MaxExceptions, longest.Len())
+	require.Equal(t, MaxExceptions, longest.NumExceptions())
 	require.Less(t, len(longest.AppendTo(nil)), 1<<10)
 }
 

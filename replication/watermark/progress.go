@@ -2,61 +2,63 @@ package watermark
 
 // Progress says how far a node has cleaned its log. The zero value claims no progress, so it is always safe.
 type Progress struct {
-	// Compacted has the entry index up to which each topic is compacted: if an entry up to there overwrites or deletes
-	// a key, the key's older records are gone. A log made of segments from several nodes has the lowest of their
-	// values. [Topic] has the rules for changes of cleanup.policy.
-	Compacted PerTopic
-	// Purged is an index up to which the log has no batch of an aborted or an open transaction.
-	Purged uint64
+	// CompactedUpTo has the entry index up to which each topic is compacted: if an entry up to there overwrites or
+	// deletes a key, the key's older records are gone. A log made of segments from several nodes has the lowest of
+	// their values. [Topic] has the rules for changes of cleanup.policy.
+	CompactedUpTo PerTopic
+	// AbortsPurgedUpTo is an index up to which the log has no batch of an aborted or an open transaction.
+	AbortsPurgedUpTo uint64
 }
 
 // Ceiling caps a node's compaction progress after it has copied entries from other nodes, which may have compacted
 // less. The zero value means that no entries were copied, and caps nothing.
 type Ceiling struct {
-	set       bool
-	compacted PerTopic
+	isSet         bool
+	compactedUpTo PerTopic
 }
 
 // NewCeiling returns the cap on a node's compaction progress after it has copied entries that are compacted only this
 // far.
 func NewCeiling(compacted PerTopic) Ceiling { return Ceiling{true, compacted} }
 
-// limit caps each topic's compaction progress in p at the ceiling, if one is set. A node has a ceiling after it has
+// clamp caps each topic's compaction progress in p at the ceiling, if one is set. A node has a ceiling after it has
 // copied entries from another node, which may have compacted less.
-func (c Ceiling) limit(p PerTopic) PerTopic {
-	if !c.set {
+func (c Ceiling) clamp(p PerTopic) PerTopic {
+	if !c.isSet {
 		return p
 	}
-	return p.Min(c.compacted)
+	return p.Min(c.compactedUpTo)
 }
 
-// with returns the lower of c and compacted for each topic. A node that copies entries from others can count its log as
-// compacted only as far as the least compacted copy. c is that limit so far, and compacted describes one more copy.
-func (c Ceiling) with(compacted PerTopic) Ceiling { return NewCeiling(c.limit(compacted)) }
+// loweredTo returns the lower of c and compacted for each topic. A node that copies entries from others can count its
+// log as compacted only as far as the least compacted copy. c is that limit so far, and compacted describes one more
+// copy.
+func (c Ceiling) loweredTo(compacted PerTopic) Ceiling { return NewCeiling(c.clamp(compacted)) }
 
 // Tracker records the progress of a cleaner. The cleaner runs at the same time as repairs, which can bring back records
 // that it has removed, so the tracker discards results that a repair has invalidated.
 type Tracker struct {
-	progress     Progress
-	replaced     Ceiling // how far the entries that were repaired during the current compaction are compacted
-	replacements uint64  // number of calls of Replaced
+	progress      Progress
+	repairCeiling Ceiling // how far the entries that were repaired during the current compaction are compacted
+	replacements  uint64  // number of calls of NoteEntriesReplaced
 }
 
 // NewTracker returns the tracker of a log that is compacted this far.
-func NewTracker(done PerTopic) Tracker { return Tracker{progress: Progress{Compacted: done}} }
+func NewTracker(done PerTopic) Tracker { return Tracker{progress: Progress{CompactedUpTo: done}} }
 
 // Progress returns the present progress.
 func (t *Tracker) Progress() Progress { return t.progress }
 
-// Replaced sets the cleaner's progress back after a repair has copied entries from another node, because the copies may
-// contain records that this node had already removed. c says how far the other node had compacted them, so compaction
-// resumes there. The removal of aborted batches starts over at the beginning of the log. A zero c has no effect.
-func (t *Tracker) Replaced(c Ceiling) {
-	if !c.set {
+// NoteEntriesReplaced sets the cleaner's progress back after a repair has copied entries from another node, because the
+// copies may contain records that this node had already removed. c says how far the other node had compacted them, so
+// compaction resumes there. The removal of aborted batches starts over at the beginning of the log. A zero c has no
+// effect.
+func (t *Tracker) NoteEntriesReplaced(c Ceiling) {
+	if !c.isSet {
 		return
 	}
-	t.progress = Progress{Compacted: c.limit(t.progress.Compacted)}
-	t.replaced = t.replaced.with(c.compacted)
+	t.progress = Progress{CompactedUpTo: c.clamp(t.progress.CompactedUpTo)}
+	t.repairCeiling = t.repairCeiling.loweredTo(c.compactedUpTo)
 	t.replacements++
 }
 
@@ -64,15 +66,15 @@ func (t *Tracker) Replaced(c Ceiling) {
 // another node's copies since the last call. Such copies can bring back old records, so the caller must then discard
 // what it remembers of earlier compactions, and continue from [Tracker.Progress].
 func (t *Tracker) BeginCompaction() (replaced bool) {
-	replaced = t.replaced.set
-	t.replaced = Ceiling{}
+	replaced = t.repairCeiling.isSet
+	t.repairCeiling = Ceiling{}
 	return replaced
 }
 
 // FinishCompaction records the entry index up to which a compaction has compacted each topic. If entries were replaced
 // with another node's copies in the meantime, the result counts only as far as that node had compacted them.
 func (t *Tracker) FinishCompaction(done PerTopic) {
-	t.progress.Compacted = t.progress.Compacted.Max(t.replaced.limit(done))
+	t.progress.CompactedUpTo = t.progress.CompactedUpTo.Max(t.repairCeiling.clamp(done))
 }
 
 // Purge is a pass of the cleaner that removes aborted batches.
@@ -83,8 +85,8 @@ type Purge struct {
 	replacements uint64
 }
 
-// BeginPurge starts a pass that removes aborted batches, continuing at [Progress.Purged].
-func (t *Tracker) BeginPurge() Purge { return Purge{t.progress.Purged, t.replacements} }
+// BeginPurge starts a pass that removes aborted batches, continuing at [Progress.AbortsPurgedUpTo].
+func (t *Tracker) BeginPurge() Purge { return Purge{t.progress.AbortsPurgedUpTo, t.replacements} }
 
 // AdvancePurge records that the cleaner has removed all aborted batches up to entry p.Index. If a repair has copied
 // entries from another node since p began, the copies may have brought such batches back. AdvancePurge then records
@@ -93,6 +95,6 @@ func (t *Tracker) AdvancePurge(p Purge) bool {
 	if p.replacements != t.replacements {
 		return false
 	}
-	t.progress.Purged = p.Index
+	t.progress.AbortsPurgedUpTo = p.Index
 	return true
 }

@@ -9,33 +9,34 @@ import "github.com/zue-log/zue/replication/planted"
 // It need not be saved. After a crash, the node has either the old segment or the new one, and the compaction progress
 // in its state file is valid for both.
 type Repair struct {
-	admitted Ceiling // how far the entries accepted so far are compacted
-	// Sometimes a repair must replace all earlier segments too, so that no deleted key reappears. fromStartAt is then
-	// the version of the cluster's limit for removing tombstones (Limits.LastRaise) at that decision, and otherwise 0.
-	fromStartAt uint64
+	compactionCeiling Ceiling // how far the entries accepted so far are compacted
+	// Sometimes a repair must replace all earlier segments too, so that no deleted key reappears. fullRepairVersion is
+	// then the version of the cluster's limit for removing tombstones (Limits.TombstoneLimitVersion) at that decision,
+	// and otherwise 0.
+	fullRepairVersion uint64
 }
 
 // MayKeepOwnEntries reports whether the repair of a segment may reuse this node's undamaged entries. Usually it may.
 // But a node whose compaction lags far behind can still have a value whose tombstone the other nodes have removed.
 // Mixing its entries with theirs would bring the deleted key back. Such a node replaces its log from the start, and
-// r.fromStartAt is then nonzero.
-func (r *Repair) MayKeepOwnEntries() bool { return r.fromStartAt == 0 }
+// r.fullRepairVersion is then nonzero.
+func (r *Repair) MayKeepOwnEntries() bool { return r.fullRepairVersion == 0 }
 
-// MayMix reports whether this node may repair its log with compacted entries from the sender. The danger is that one
-// node has removed a tombstone while the other still has the key's old value: the key would reappear. So both must
+// MayRepairFrom reports whether this node may repair its log with compacted entries from the sender. The danger is that
+// one node has removed a tombstone while the other still has the key's old value: the key would reappear. So both must
 // agree on how far tombstones may be removed, and this node must have saved that limit on disk.
-func (n *Node) MayMix(v View, sender Source) bool {
-	// A "raise" is the index of a log entry that increased the limit. planted.Rare only records test coverage.
-	if !n.knowsUsedRaise(v) {
+func (n *Node) MayRepairFrom(v View, sender Source) bool {
+	// planted.Rare only records test coverage.
+	if !n.knowsUsedLimit(v) {
 		// The node has restarted, and has not yet replayed the entry that let it remove tombstones.
 		planted.Rare("repair: the node has not replayed the raise that it has used")
 		return false
 	}
-	if sender.Raise != v.LastRaise {
+	if sender.TombstoneLimitVersion != v.TombstoneLimitVersion {
 		planted.Rare("repair: the sender knows another raise")
 		return false
 	}
-	if sender.Raise > n.durable.UsedRaise {
+	if sender.TombstoneLimitVersion > n.durable.UsedLimitVersion {
 		planted.Rare("repair: the raise is not saved yet")
 		return false
 	}
@@ -47,7 +48,7 @@ type Admission uint8
 
 // The results of [Node.Admit], which decides whether a repair may write entries that it has got from another node.
 const (
-	// Write lets the repair write the entries. Call [Node.NoteWritten] afterwards.
+	// Write lets the repair write the entries. Call [Node.NoteRepairWritten] afterwards.
 	Write Admission = iota
 	// SaveFirst means that the other node may have compacted less than this one. This node must first save on disk that
 	// its log is no longer compacted as far, and then call Admit again.
@@ -62,42 +63,43 @@ const (
 )
 
 // Admit decides whether r, the repair of a damaged segment, may write the entries that another node has sent, or what
-// it must do first. The entries begin after prevIndex. The sender must have passed [Node.MayMix].
+// it must do first. The entries begin after prevIndex. The sender must have passed [Node.MayRepairFrom].
 //
 // The danger is that a deleted key reappears. Suppose that entry 10 sets a key, and entry 50 has its tombstone. The
 // sender has compacted both away, but this node still has entry 10. If it replaced only the segment with entry 50, the
 // key would be back. So it must replace all segments from the start of its log.
 func (n *Node) Admit(v View, r *Repair, sender Source, prevIndex uint64) Admission {
-	// Raise is the version of the cluster's limit for removing tombstones. fromStartAt is that version when the repair
-	// began to replace the log from its start. If it has changed, more tombstones may be gone, and the danger is back.
-	if r.fromStartAt > 0 && r.fromStartAt != sender.Raise {
+	// If the tombstone limit has risen since the repair began to replace the log from its start, more tombstones may be
+	// gone, and the danger is back.
+	if r.fullRepairVersion > 0 && r.fullRepairVersion != sender.TombstoneLimitVersion {
 		planted.Rare("repair: gives up after another raise")
 		return GiveUp
 	}
 	// This node may still have old values whose tombstones are missing from the sender's entries.
-	if r.fromStartAt == 0 && n.Behind(v) && prevIndex < v.Tombstones.Highest() {
+	if r.fullRepairVersion == 0 && n.BehindTombstoneLimit(v) && prevIndex < v.TombstoneLimit.Highest() {
 		planted.Rare("repair: a node that is behind replaces all earlier segments")
-		*r = Repair{fromStartAt: sender.Raise}
+		*r = Repair{fullRepairVersion: sender.TombstoneLimitVersion}
 		return ReplaceFromStart
 	}
 	// If the sender has compacted less than this node, its entries bring old values back. The node must then lower its
-	// saved compaction progress before it writes them, though not below prevIndex. r.admitted is the cap so far.
-	ceiling := r.admitted.with(sender.Compacted.Max(NewPerTopic(prevIndex)))
-	if ceiling == r.admitted {
+	// saved compaction progress before it writes them, though not below prevIndex. r.compactionCeiling is the cap so
+	// far.
+	ceiling := r.compactionCeiling.loweredTo(sender.CompactedUpTo.Max(NewPerTopic(prevIndex)))
+	if ceiling == r.compactionCeiling {
 		return Write
 	}
 	planted.Rare("repair: saves its progress before it writes")
-	r.admitted = ceiling
+	r.compactionCeiling = ceiling
 	n.lowerForRepair(v, r)
 	return SaveFirst
 }
 
-// NoteWritten must be called each time a repair has written entries from another node, even if the repair was abandoned
-// meanwhile. These entries may be less compacted than the ones that they replace, so [Node.Admit] has lowered the
-// node's compaction progress before the write. But the cleaner may then have compacted the old segment, and raised the
-// progress. NoteWritten lowers it again.
-func (n *Node) NoteWritten(v View, r *Repair) {
-	if r.admitted.set { // Admit has accepted some entries
+// NoteRepairWritten must be called each time a repair has written entries from another node, even if the repair was
+// abandoned meanwhile. These entries may be less compacted than the ones that they replace, so [Node.Admit] has lowered
+// the node's compaction progress before the write. But the cleaner may then have compacted the old segment, and raised
+// the progress. NoteRepairWritten lowers it again.
+func (n *Node) NoteRepairWritten(v View, r *Repair) {
+	if r.compactionCeiling.isSet { // Admit has accepted some entries
 		n.lowerForRepair(v, r)
 	}
 }
@@ -107,6 +109,6 @@ func (n *Node) NoteWritten(v View, r *Repair) {
 func (n *Node) lowerForRepair(v View, r *Repair) {
 	// First record whether this node has compacted up to the index to which the cluster may remove tombstones. The
 	// lowered progress may hide that fact. It stays true, because the senders have compacted that far too.
-	n.noteMetRaise(v)
-	n.lowerCompacted(r.admitted.compacted)
+	n.noteMetLimit(v)
+	n.lowerCompacted(r.compactionCeiling.compactedUpTo)
 }

@@ -5,87 +5,92 @@ import "github.com/zue-log/zue/replication/planted"
 // Source describes how far a node has cleaned the entries that it sends for a [Repair] or a [Transfer]. The recipient
 // uses it to decide whether it can safely combine them with its own.
 type Source struct {
-	// Compacted is how far the sender had compacted each topic before it read the entries.
-	Compacted PerTopic
-	// Raise identifies the limit up to which the sender may remove tombstones: it is the index of the log entry that
-	// last raised that limit. The sender has compacted up to the limit, and has removed no tombstone beyond it.
-	Raise uint64
-	// Decided is an index up to which the entries have no batch of an aborted or an open transaction.
-	Decided uint64
-	// Forgotten is the entry index up to which the sender no longer remembers which transactions were aborted.
-	Forgotten uint64
-	// Tiered is an entry index. Each upload to tiered storage is recorded in a log entry, and the sender may have
-	// removed the batches of the uploads recorded up to Tiered. It reads the entries first, and then this saved value.
-	Tiered uint64
+	// CompactedUpTo is how far the sender had compacted each topic before it read the entries.
+	CompactedUpTo PerTopic
+	// TombstoneLimitVersion identifies the limit up to which the sender may remove tombstones: it is the index of the
+	// log entry that last raised that limit. The sender has compacted up to the limit, and has removed no tombstone
+	// beyond it.
+	TombstoneLimitVersion uint64
+	// AbortsPurgedUpTo is an index up to which the entries have no batch of an aborted or an open transaction.
+	AbortsPurgedUpTo uint64
+	// AbortsForgottenUpTo is the entry index up to which the sender no longer remembers which transactions were
+	// aborted.
+	AbortsForgottenUpTo uint64
+	// TieredUpTo is an entry index. Each upload to tiered storage is recorded in a log entry, and the sender may have
+	// removed the batches of the uploads recorded up to TieredUpTo. It reads the entries first, and then this saved
+	// value.
+	TieredUpTo uint64
 	// CleanedAsOf is the newest entry that may have caused a removal from the sent entries, on any node. For example,
 	// if a record is missing because entry 100 overwrote its key, CleanedAsOf is at least 100.
 	CleanedAsOf uint64
 
-	// setbacks counts how often the sender's compaction progress has been set back, as by a repair. If the count
-	// changes while the sender reads the entries, Compacted may be too high. It is not sent.
-	setbacks uint64
+	// progressSetbacks counts how often the sender's compaction progress has been set back, as by a repair. If the
+	// count changes while the sender reads the entries, CompactedUpTo may be too high. It is not sent.
+	progressSetbacks uint64
 }
 
-// Offer is called before this node reads cleaned entries that another node wants to copy. It returns a description of
-// how far they are cleaned, to be sent with them. It returns false if the node must not send the entries, because they
-// could bring back deleted or aborted records.
-func (n *Node) Offer(v View) (Source, bool) {
+// PrepareToSend is called before this node reads cleaned entries that another node wants to copy. It returns a
+// description of how far they are cleaned, to be sent with them. It returns false if the node must not send the
+// entries, because they could bring back deleted or aborted records.
+func (n *Node) PrepareToSend(v View) (Source, bool) {
 	// While it replays its log, the node cannot tell up to where its files have lost tombstones.
-	if !n.knowsUsedRaise(v) {
+	if !n.knowsUsedLimit(v) {
 		planted.Rare("sender: has not replayed the raise that it has used")
 		return Source{}, false
 	}
 	// The node may still have old values whose tombstones the recipient has removed.
-	if n.Behind(v) {
+	if n.BehindTombstoneLimit(v) {
 		planted.Rare("sender: is behind")
 		return Source{}, false
 	}
 	// The node may still have aborted batches that nobody can recognize any more.
-	if n.Outdated(v) {
+	if n.HasForgottenAborts(v) {
 		return Source{}, false
 	}
 	return Source{
-		Compacted: n.current.Compacted,
-		Raise:     v.LastRaise,        // the last entry that permitted the removal of more tombstones
-		Decided:   n.current.Purged,   // up to here, no aborted batches are left
-		Forgotten: v.Forgotten,        // up to here, the metadata no longer lists aborted transactions
-		setbacks:  n.current.setbacks, // to detect if Compacted falls while the entries are read
+		CompactedUpTo:         n.current.CompactedUpTo,
+		TombstoneLimitVersion: v.TombstoneLimitVersion,
+		AbortsPurgedUpTo:      n.current.AbortsPurgedUpTo,
+		AbortsForgottenUpTo:   v.AbortsForgottenUpTo,
+		progressSetbacks:      n.current.progressSetbacks, // to detect if the progress falls while the entries are read
 	}, true
 }
 
-// knowsUsedRaise reports whether the node knows which tombstones it may have removed. Suppose that log entry 60 permits
-// removing some. The node saves UsedRaise = 60, removes them and restarts. It knows what that entry permitted only
-// when it has loaded its metadata (v.Complete), and has applied entry 60 again.
-func (n *Node) knowsUsedRaise(v View) bool { return v.Complete && v.Applied >= n.current.UsedRaise }
+// knowsUsedLimit reports whether the node knows which tombstones it may have removed. Suppose that log entry 60 permits
+// removing some. The node saves UsedLimitVersion = 60, removes them and restarts. It knows what that entry permitted
+// only when it has loaded its metadata, and has applied entry 60 again.
+func (n *Node) knowsUsedLimit(v View) bool {
+	return v.FullyLoaded && v.AppliedIndex >= n.current.UsedLimitVersion
+}
 
-// Confirm is the last of three steps in sending cleaned entries to another node. First [Node.Offer] returns s, which
-// tells the recipient how far the log is cleaned. Then the caller reads the entries, while cleaning goes on. Finally
-// Confirm brings s up to date, and reports whether the entries are still safe to send.
+// ConfirmAfterRead is the last of three steps in sending cleaned entries to another node. First [Node.PrepareToSend]
+// returns s, which tells the recipient how far the log is cleaned. Then the caller reads the entries, while cleaning
+// goes on. Finally ConfirmAfterRead brings s up to date, and reports whether the entries are still safe to send.
 //
 // v holds the cluster's cleaning limits, and durable the node's saved cleaning state, both taken after the read. The
 // caller has filtered out aborted batches up to filteredIndex. (planted.Rare only marks a case that tests must reach.)
-func (s *Source) Confirm(v View, durable State, filteredIndex uint64) bool {
-	s.Decided = max(s.Decided, filteredIndex)               // no aborted or open transactions up to here
-	s.Tiered = durable.Tiered                               // batches tiered up to here may be missing
+func (s *Source) ConfirmAfterRead(v View, durable State, filteredIndex uint64) bool {
+	s.AbortsPurgedUpTo = max(s.AbortsPurgedUpTo, filteredIndex)
+	s.TieredUpTo = durable.TieredUpTo
 	s.CleanedAsOf = max(s.CleanedAsOf, durable.CleanedAsOf) // entries up to here may have caused removals
 	// If the limit for removing tombstones was raised, the entries may be missing more tombstones than s says.
-	if !v.Complete || v.LastRaise != s.Raise {
+	if !v.FullyLoaded || v.TombstoneLimitVersion != s.TombstoneLimitVersion {
 		planted.Rare("sender: the raise has changed since the offer")
 		return false
 	}
 	// If the compaction progress was set back, entries may have been replaced with less compacted copies.
-	if durable.setbacks > s.setbacks {
+	if durable.progressSetbacks > s.progressSetbacks {
 		planted.Rare("sender: its progress has fallen since the offer")
 		return false
 	}
 	return true
 }
 
-// KeepsPurged reports whether the node can accept another node's entries, which end at lastIndex, without getting
-// aborted batches back. The node has promised the leader that it has none up to entry n.current.Purged. The sender
-// guarantees the same only up to entry sender.Decided.
-func (n *Node) KeepsPurged(sender Source, lastIndex uint64) bool {
-	return sender.Decided >= min(n.current.Purged, lastIndex)
+// StaysFreeOfAborts reports whether this node can copy the sender's entries, which end at lastIndex, without getting
+// back aborted batches that it has already removed. For example, if this node has removed them up to entry 90, and the
+// sender only up to entry 70, the copied entries must end at 70 or earlier.
+func (n *Node) StaysFreeOfAborts(sender Source, lastIndex uint64) bool {
+	return sender.AbortsPurgedUpTo >= min(n.current.AbortsPurgedUpTo, lastIndex)
 }
 
 // InheritTiered is called when this node copies entries or a snapshot from another node. The sender may have deleted
@@ -93,7 +98,7 @@ func (n *Node) KeepsPurged(sender Source, lastIndex uint64) bool {
 // entry that announces such an upload. The node must save its state before it writes the copied entries, so that it
 // still knows of the gaps after a crash.
 func (n *Node) InheritTiered(tieredIndex uint64) {
-	n.current.Tiered = max(n.current.Tiered, tieredIndex)
+	n.current.TieredUpTo = max(n.current.TieredUpTo, tieredIndex)
 }
 
 // InheritCleanedAsOf is called when this node receives compacted entries from a node that knew the log up to index. For
@@ -106,71 +111,71 @@ func (n *Node) InheritCleanedAsOf(index uint64) {
 // Transfer is what a lagging node remembers while it copies the compacted log from other nodes, up to the leader's Raft
 // snapshot. The node saves it, so that it can continue after a crash.
 //
-// The cluster's limit for removing tombstones rises over time, and each rise gives it a new version (Limits.LastRaise).
-// Mixing entries that were compacted under different versions could keep a key's value but lose its tombstone. So the
-// node tracks the versions.
+// The cluster's limit for removing tombstones rises over time, and each rise gives it a new version
+// (Limits.TombstoneLimitVersion). Mixing entries that were compacted under different versions could keep a key's value
+// but lose its tombstone. So the node tracks the versions.
 type Transfer struct {
-	// SourceRaise is the version under which the entries copied so far were compacted. It starts at 0, the version at
-	// which no tombstone may be removed. So the node keeps its own older entries only if the cluster is still at 0.
-	SourceRaise uint64
-	// LeaderMetRaise is the version that the leader's compaction had reached when it sent the snapshot. It describes
-	// the entries after the snapshot.
-	LeaderMetRaise uint64
+	// SourceLimitVersion is the version under which the entries copied so far were compacted. It starts at 0, the
+	// version at which no tombstone may be removed. So the node keeps its own older entries only if the cluster is
+	// still at 0.
+	SourceLimitVersion uint64
+	// LeaderMetLimitVersion is the version that the leader's compaction had reached when it sent the snapshot. It
+	// describes the entries after the snapshot.
+	LeaderMetLimitVersion uint64
 }
 
 // Prefers reports whether a lagging node should go on copying the log from this sender, or try other senders first.
-// The cluster's limit for removing tombstones rises over time, and Raise is its version. The sender should know at
-// least the version under which the entries copied so far were compacted (t.SourceRaise).
+// The cluster's limit for removing tombstones rises over time. The sender should know at least the version of that
+// limit under which the entries copied so far were compacted.
 func (t Transfer) Prefers(sender Source) bool {
-	if sender.Raise < t.SourceRaise {
+	if sender.TombstoneLimitVersion < t.SourceLimitVersion {
 		planted.Rare("transfer: the sender knows only an earlier raise")
 		return false
 	}
 	return true
 }
 
-// MayContinue reports whether a node that is copying the log may add a sender's entries to those that it has so far.
-// If not, call [Node.RestartTransfer]. There are two conditions:
-//   - This log may still have aborted batches after entry Purged. The sender must still know that they were aborted, so
-//     it must not have forgotten aborted transactions beyond that entry.
-//   - The old and the new entries must have been cleaned under the same version (Raise) of the limit for removing
+// MayContinueTransfer reports whether a node that is copying the log may add a sender's entries to those that it has so
+// far. If not, call [Node.RestartTransfer]. There are two conditions:
+//   - This log may still have aborted batches after entry AbortsPurgedUpTo. The sender must still know that they were
+//     aborted, so it must not have forgotten aborted transactions beyond that entry.
+//   - The old and the new entries must have been cleaned under the same version of the limit for removing
 //     tombstones. Otherwise a deleted key could reappear.
-func (n *Node) MayContinue(t Transfer, sender Source) bool {
-	if sender.Forgotten > n.current.Purged {
+func (n *Node) MayContinueTransfer(t Transfer, sender Source) bool {
+	if sender.AbortsForgottenUpTo > n.current.AbortsPurgedUpTo {
 		planted.Rare("transfer: the sender has forgotten more aborted ranges")
 		return false
 	}
-	return sender.Raise == t.SourceRaise
+	return sender.TombstoneLimitVersion == t.SourceLimitVersion
 }
 
 // RestartTransfer is for a node that is copying the log from others, and gets entries that were cleaned under other
 // limits than those copied so far. Mixing them could bring deleted records back, so the node starts over with the
 // sender's limits. The caller must then empty the log, with [Node.BeginReset].
 func (n *Node) RestartTransfer(t *Transfer, sender Source) {
-	if t.SourceRaise > 0 && t.SourceRaise != sender.Raise {
+	if t.SourceLimitVersion > 0 && t.SourceLimitVersion != sender.TombstoneLimitVersion {
 		planted.Rare("transfer: begins again with another raise") // marks a branch that the simulator must reach
 	}
-	t.SourceRaise = sender.Raise // the index of the entry that last allowed the sender to remove more tombstones
-	// Up to entry sender.Forgotten, the sender no longer lists the aborted transactions, so their batches would look
-	// committed. Raising Purged makes this node accept no aborted batch up to there.
-	n.current.Purged = max(n.current.Purged, sender.Forgotten)
+	t.SourceLimitVersion = sender.TombstoneLimitVersion
+	// Up to entry sender.AbortsForgottenUpTo, the sender no longer lists the aborted transactions, so their batches
+	// would look committed. Raising AbortsPurgedUpTo makes this node accept no aborted batch up to there.
+	n.current.AbortsPurgedUpTo = max(n.current.AbortsPurgedUpTo, sender.AbortsForgottenUpTo)
 }
 
 // FinishTransfer updates the cleaning state of a lagging node that has finished copying the log from other nodes (the
 // senders), up to the leader's Raft snapshot. The caller must save the state before it uses the log.
 //
-// The cluster has a limit up to which tombstones may be removed, and each increase ("raise") makes a new version of it.
-// t.SourceRaise is the version under which the senders had cleaned the copied entries. t.LeaderMetRaise is the version
-// up to which the leader had compacted its log.
+// The cluster has a limit up to which tombstones may be removed, and each increase makes a new version of it.
+// t.SourceLimitVersion is the version under which the senders had cleaned the copied entries. t.LeaderMetLimitVersion
+// is the version up to which the leader had compacted its log.
 func (n *Node) FinishTransfer(t Transfer) {
-	if t.LeaderMetRaise < t.SourceRaise {
+	if t.LeaderMetLimitVersion < t.SourceLimitVersion {
 		// This only marks a case that the simulator must reach.
 		planted.Rare("transfer: ends with a raise that the leader had not met")
 	}
-	// UsedRaise is the newest version under which this log may have lost tombstones. It now lacks those that the
-	// senders had removed.
-	n.current.UsedRaise = max(n.current.UsedRaise, t.SourceRaise)
-	// MetRaise is the version up to which this log is compacted. Its older entries come from the senders and its later
-	// ones from the leader, so the lower version applies.
-	n.current.MetRaise = min(t.SourceRaise, t.LeaderMetRaise)
+	// This log now lacks the tombstones that the senders had removed.
+	n.current.UsedLimitVersion = max(n.current.UsedLimitVersion, t.SourceLimitVersion)
+	// The log's older entries come from the senders and its later ones from the leader, so it is compacted only up to
+	// the lower of their limits.
+	n.current.MetLimitVersion = min(t.SourceLimitVersion, t.LeaderMetLimitVersion)
 }

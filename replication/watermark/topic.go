@@ -8,12 +8,12 @@ import (
 
 // History records where in the log a topic's compaction was turned on and off. It is zero if that never happened.
 type History struct {
-	// Since is the index of the last entry that turned compaction on. Compactions up to a lower index may have skipped
-	// the topic.
-	Since uint64
-	// Frozen is the topic's limit for tombstones when compaction was last turned off. Tombstones up to there may be
-	// gone on some nodes, so the other nodes must still compact the topic that far.
-	Frozen uint64
+	// TurnedOnIndex is the index of the last entry that turned compaction on. Compactions up to a lower index may have
+	// skipped the topic.
+	TurnedOnIndex uint64
+	// FrozenTombstoneLimit is the topic's limit for tombstones when compaction was last turned off. Tombstones up to
+	// there may be gone on some nodes, so the other nodes must still compact the topic that far.
+	FrozenTombstoneLimit uint64
 }
 
 // Topic holds a topic's current and past cleanup.policy, which determine how far it must be compacted and which of its
@@ -27,77 +27,83 @@ type Topic struct {
 // TurnOn records that the log entry with this index turns the topic's compaction on.
 func (t *Topic) TurnOn(index uint64) {
 	t.Compact = true
-	t.Since = index
+	t.TurnedOnIndex = index
 }
 
-// TurnOff records that the topic's compaction is turned off. It stores in t.Frozen the entry index up to which some
-// nodes may already have removed tombstones. All nodes must still compact that far, or deleted keys could reappear.
+// TurnOff records that the topic's compaction is turned off. It stores in t.FrozenTombstoneLimit the entry index up to
+// which some nodes may already have removed tombstones. All nodes must still compact that far, or deleted keys could
+// reappear.
 func (t *Topic) TurnOff(l Limits) {
-	t.Frozen = t.Required(l)
+	t.FrozenTombstoneLimit = t.MustCompactUpTo(l)
 	t.Compact = false
 }
 
-// Required returns the entry index up to which a node must compact the topic. Other nodes may have removed tombstones
-// up to there, so this node must not keep the values that they deleted. l.Tombstones is the current limit for removing
-// tombstones. t.Frozen is the limit from when compaction was last turned off, and still applies.
-func (t Topic) Required(l Limits) uint64 { return max(t.Frozen, t.effectiveIndex(l.Tombstones)) }
+// MustCompactUpTo returns the entry index up to which a node must compact the topic. Other nodes may have removed
+// tombstones up to there, so this node must not keep the values that they deleted. l.TombstoneLimit is the current
+// limit for removing tombstones. t.FrozenTombstoneLimit is the limit from when compaction was last turned off, and
+// still applies.
+func (t Topic) MustCompactUpTo(l Limits) uint64 {
+	return max(t.FrozenTombstoneLimit, t.effectiveIndex(l.TombstoneLimit))
+}
 
-// Horizon returns the entry index up to which the topic may be compacted: unlimited while compaction is on, and 0 if it
-// was never on. After compaction was turned off, it is t.Frozen. Some nodes may have removed tombstones up to there, so
-// the others must still remove the values that those tombstones deleted.
-func (t Topic) Horizon() uint64 {
+// MayCompactUpTo returns the entry index up to which the topic may be compacted: unlimited while compaction is on, and
+// 0 if it was never on. After compaction was turned off, it is t.FrozenTombstoneLimit. Some nodes may have removed
+// tombstones up to there, so the others must still remove the values that those tombstones deleted.
+func (t Topic) MayCompactUpTo() uint64 {
 	if t.Compact {
 		return math.MaxUint64
 	}
-	return t.Frozen
+	return t.FrozenTombstoneLimit
 }
 
-// Removable returns the entry index up to which this node may remove the topic's tombstones: the lower of what the
-// cluster permits, and how far the node has compacted. The caller must read permitted ([View.PermittedTombstones])
-// no later than t. Otherwise t could miss a change of cleanup.policy that came before the permission.
-func (t Topic) Removable(permitted, compacted PerTopic) uint64 {
+// TombstonesRemovableUpTo returns the entry index up to which this node may remove the topic's tombstones: the lower of
+// what the cluster permits, and how far the node has compacted. The caller must read permitted
+// ([View.PermittedTombstones]) no later than t. Otherwise t could miss a change of cleanup.policy that came before the
+// permission.
+func (t Topic) TombstonesRemovableUpTo(permitted, compacted PerTopic) uint64 {
 	return min(t.effectiveIndex(permitted), t.effectiveIndex(compacted))
 }
 
 // effectiveIndex looks up the topic in p, which has an entry index for each topic, such as how far it is compacted. It
 // returns 0 if compaction is off, or was turned on only after that index. For example, "compacted up to entry 100"
-// means nothing if compaction was turned on at entry 150 (t.Since), because the cleaner may have skipped the topic.
+// means nothing if compaction was turned on at entry 150 (t.TurnedOnIndex), because the cleaner may have skipped the
+// topic.
 func (t Topic) effectiveIndex(p PerTopic) uint64 {
-	if index := p.Of(t.ID); t.Compact && index >= t.Since {
+	if index := p.Of(t.ID); t.Compact && index >= t.TurnedOnIndex {
 		return index
 	}
 	return 0
 }
 
-// Resume returns the entry index after which the cleaner must continue to compact the topic. compacted is the progress
-// that it has reported, which also advances while the topic's compaction is off.
+// ResumeIndex returns the entry index after which the cleaner must continue to compact the topic. compacted is the
+// progress that it has reported, which also advances while the topic's compaction is off.
 //
-// Suppose that the topic was compacted up to entry 100 (t.Frozen) when compaction was turned off, and that entry 500
-// (t.Since) turned it on again. A reported 600 is real, but a reported 300 means only 100.
-func (t Topic) Resume(compacted uint64) uint64 {
+// Suppose that the topic was compacted up to entry 100 (t.FrozenTombstoneLimit) when compaction was turned off, and
+// that entry 500 (t.TurnedOnIndex) turned it on again. A reported 600 is real, but a reported 300 means only 100.
+func (t Topic) ResumeIndex(compacted uint64) uint64 {
 	switch {
-	case compacted >= t.Since: // the cleaner has passed the entry that last turned compaction on
+	case compacted >= t.TurnedOnIndex: // the cleaner has passed the entry that last turned compaction on
 		return compacted
-	case compacted >= t.Frozen: // while compaction was off, the topic was compacted only up to t.Frozen
-		return t.Frozen
+	case compacted >= t.FrozenTombstoneLimit: // while compaction was off, the topic was compacted only up to t.FrozenTombstoneLimit
+		return t.FrozenTombstoneLimit
 	}
 	planted.Rare("cleaner: is below Frozen after compaction was turned on again")
 	return 0 // start over
 }
 
-// Reportable returns the compaction progress to report to the leader for a topic that is compacted up to doneIndex.
+// IndexToReport returns the compaction progress to report to the leader for a topic that is compacted up to doneIndex.
 //
 // The leader uses the reports to decide which tombstones may be removed. Suppose that compaction stopped at entry 100
-// (t.Frozen), and entry 500 (t.Since) turned it on again. No further tombstone is removed until the reports reach 500.
-// So all values from 100 to 499 mean the same for this topic, and are reported as 499.
-func (t Topic) Reportable(doneIndex uint64) uint64 {
-	if t.Frozen <= doneIndex && doneIndex < t.Since {
-		return t.Since - 1
+// (t.FrozenTombstoneLimit), and entry 500 (t.TurnedOnIndex) turned it on again. No further tombstone is removed until
+// the reports reach 500. So all values from 100 to 499 mean the same for this topic, and are reported as 499.
+func (t Topic) IndexToReport(doneIndex uint64) uint64 {
+	if t.FrozenTombstoneLimit <= doneIndex && doneIndex < t.TurnedOnIndex {
+		return t.TurnedOnIndex - 1
 	}
 	return doneIndex
 }
 
 // MayTier reports whether the leader has compacted a formerly compacted topic far enough to upload it to tiered
-// storage. Other nodes may have removed tombstones up to entry t.Frozen. If the leader uploaded older values of these
-// keys, the keys would reappear on those nodes.
-func (t Topic) MayTier(compacted PerTopic) bool { return compacted.Of(t.ID) >= t.Frozen }
+// storage. Other nodes may have removed tombstones up to entry t.FrozenTombstoneLimit. If the leader uploaded older
+// values of these keys, the keys would reappear on those nodes.
+func (t Topic) MayTier(compacted PerTopic) bool { return compacted.Of(t.ID) >= t.FrozenTombstoneLimit }

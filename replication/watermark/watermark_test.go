@@ -12,7 +12,11 @@ import (
 // These tests cover what the model leaves out or treats as one step, and that the rules permit as much as they should.
 
 // raised is the view after entry 50 has raised the limit for tombstones to 20.
-var raised = View{Limits: Limits{Clean: 40, Tombstones: at(20), LastRaise: 50}, Applied: 50, Complete: true}
+var raised = View{
+	Limits:       Limits{CleanableUpTo: 40, TombstoneLimit: at(20), TombstoneLimitVersion: 50},
+	AppliedIndex: 50,
+	FullyLoaded:  true,
+}
 
 // at returns a shared value with exceptions, which are pairs of a topic and an index.
 func at(shared uint64, pairs ...uint64) PerTopic {
@@ -23,7 +27,7 @@ func at(shared uint64, pairs ...uint64) PerTopic {
 	return NewPerTopic(shared, list...)
 }
 
-func compactedTo(index uint64) Progress { return Progress{Compacted: at(index)} }
+func compactedTo(index uint64) Progress { return Progress{CompactedUpTo: at(index)} }
 
 // savedNode returns a node that has saved its progress in the view raised.
 func savedNode(p Progress) *Node {
@@ -40,17 +44,17 @@ func TestLimits(t *testing.T) {
 		l.Apply(60, g)
 		require.Equal(t, raised.Limits, l)
 	}
-	require.True(t, l.RaisedBy(Grant{Clean: 41}))
-	require.True(t, l.RaisedBy(Grant{Tombstones: at(21)}))
+	require.True(t, l.RaisedBy(Grant{CleanableUpTo: 41}))
+	require.True(t, l.RaisedBy(Grant{TombstoneLimit: at(21)}))
 	require.Equal(t, []uint64{40, 35, 29, 25},
-		[]uint64{l.Cleanable(0, 99), l.Cleanable(0, 35), l.Cleanable(30, 99), l.Cleanable(30, 25)})
+		[]uint64{l.CleanableIndex(0, 99), l.CleanableIndex(0, 35), l.CleanableIndex(30, 99), l.CleanableIndex(30, 25)})
 
-	l.Apply(70, Grant{Tombstones: at(30, 7, 5)})
+	l.Apply(70, Grant{TombstoneLimit: at(30, 7, 5)})
 	require.Equal(t, Limits{40, at(30, 7, 20), 70}, l)
-	require.EqualValues(t, 30, l.RequiredCompaction(at(40, 7, 19)))
-	require.Zero(t, l.RequiredCompaction(at(30, 7, 20)))
+	require.EqualValues(t, 30, l.MustCompactUpTo(at(40, 7, 19)))
+	require.Zero(t, l.MustCompactUpTo(at(30, 7, 20)))
 	l.Bootstrap(80)
-	require.Equal(t, Limits{Clean: 80, LastRaise: 81}, l)
+	require.Equal(t, Limits{CleanableUpTo: 80, TombstoneLimitVersion: 81}, l)
 }
 
 func TestTopicIsTurnedOffAndOn(t *testing.T) {
@@ -61,68 +65,68 @@ func TestTopicIsTurnedOffAndOn(t *testing.T) {
 		return results
 	}
 	topic := Topic{ID: 7, Compact: true}
-	topic.TurnOff(Limits{Tombstones: at(30, 7, 20)})
-	require.EqualValues(t, 20, topic.Horizon())
-	require.EqualValues(t, 20, topic.Required(Limits{Tombstones: at(90)}))
-	require.Zero(t, topic.Removable(at(90), at(90)))
+	topic.TurnOff(Limits{TombstoneLimit: at(30, 7, 20)})
+	require.EqualValues(t, 20, topic.MayCompactUpTo())
+	require.EqualValues(t, 20, topic.MustCompactUpTo(Limits{TombstoneLimit: at(90)}))
+	require.Zero(t, topic.TombstonesRemovableUpTo(at(90), at(90)))
 	require.False(t, topic.MayTier(at(90, 7, 19)))
 	require.True(t, topic.MayTier(at(20)))
 
 	topic.TurnOn(100)
-	require.Equal(t, []uint64{0, 20, 20, 100}, each(topic.Resume, 19, 20, 99, 100))
-	require.Equal(t, []uint64{19, 99, 99, 100}, each(topic.Reportable, 19, 20, 99, 100))
-	require.Zero(t, topic.Removable(at(99), at(200)))
-	require.Zero(t, topic.Removable(at(200), at(99)))
-	require.EqualValues(t, 100, topic.Removable(at(100), at(200)))
-	topic.TurnOff(Limits{Tombstones: at(99)})
-	require.EqualValues(t, 20, topic.Frozen, "records that were appended without compaction stay")
+	require.Equal(t, []uint64{0, 20, 20, 100}, each(topic.ResumeIndex, 19, 20, 99, 100))
+	require.Equal(t, []uint64{19, 99, 99, 100}, each(topic.IndexToReport, 19, 20, 99, 100))
+	require.Zero(t, topic.TombstonesRemovableUpTo(at(99), at(200)))
+	require.Zero(t, topic.TombstonesRemovableUpTo(at(200), at(99)))
+	require.EqualValues(t, 100, topic.TombstonesRemovableUpTo(at(100), at(200)))
+	topic.TurnOff(Limits{TombstoneLimit: at(99)})
+	require.EqualValues(t, 20, topic.FrozenTombstoneLimit, "records that were appended without compaction stay")
 }
 
 // The cleaner of a new node needs long for one topic. The leader can still raise the limit of the others.
 func TestSlowTopicAfterTransfer(t *testing.T) {
 	for leaderMet, want := range map[uint64]PerTopic{50: at(40, 7, 20), 0: at(40, 7, 0)} {
 		n := &Node{}
-		n.FinishTransfer(Transfer{SourceRaise: 50, LeaderMetRaise: leaderMet})
-		n.NoteProgress(raised, Progress{Compacted: at(40, 7, 0)}, nil, false)
+		n.FinishTransfer(Transfer{SourceLimitVersion: 50, LeaderMetLimitVersion: leaderMet})
+		n.NoteProgress(raised, Progress{CompactedUpTo: at(40, 7, 0)}, nil, false)
 		n.FinishSave(n.BeginSave(raised, 50))
-		require.Equal(t, want, n.Report().Compacted)
+		require.Equal(t, want, n.Report().CompactedUpTo)
 	}
 }
 
 // A repair lowers only the topics in which the sender has come less far. Otherwise a raise in flight would leave the
 // node behind.
 func TestRepairKeepsOtherTopics(t *testing.T) {
-	n := savedNode(Progress{Compacted: at(40, 7, 25)})
-	from, _ := savedNode(Progress{Compacted: at(40, 8, 22)}).Offer(raised)
+	n := savedNode(Progress{CompactedUpTo: at(40, 7, 25)})
+	from, _ := savedNode(Progress{CompactedUpTo: at(40, 8, 22)}).PrepareToSend(raised)
 	n.Admit(raised, &Repair{}, from, 23)
-	require.Equal(t, at(40, 7, 25, 8, 23), n.Current().Compacted)
+	require.Equal(t, at(40, 7, 25, 8, 23), n.Current().CompactedUpTo)
 }
 
 func TestViewWaitsForTheCatalog(t *testing.T) {
-	require.True(t, raised.KnowsObjects(State{Tiered: 50}))
-	require.False(t, raised.KnowsObjects(State{Tiered: 51}))
+	require.True(t, raised.KnowsTieredObjects(State{TieredUpTo: 50}))
+	require.False(t, raised.KnowsTieredObjects(State{TieredUpTo: 51}))
 
-	loading := View{Applied: 50}
-	require.False(t, loading.KnowsObjects(State{Tiered: 1}))
-	require.True(t, loading.KnowsObjects(State{}))
+	loading := View{AppliedIndex: 50}
+	require.False(t, loading.KnowsTieredObjects(State{TieredUpTo: 1}))
+	require.True(t, loading.KnowsTieredObjects(State{}))
 }
 
 func TestPlan(t *testing.T) {
-	usual := Constraints{Uploaded: math.MaxUint64, HasCompactedTopics: true}
+	usual := Constraints{BackedUpIndex: math.MaxUint64, HasCompactedTopics: true}
 	for name, test := range map[string]struct {
 		Member
 		Constraints
 		clean, tombstones uint64
 	}{
-		"in sync":               {Member{Match: 99, Compacted: at(99)}, usual, 90, 30},
-		"lagging":               {Member{Match: 45, Compacted: at(21)}, usual, 45, 21},
-		"below the last raise":  {Member{Match: 45, Compacted: at(19)}, usual, 45, 0},
-		"below it in one topic": {Member{Match: 99, Compacted: at(99, 7, 19)}, usual, 90, 0},
-		"away":                  {Member{Away: true}, usual, 90, 30},
-		"back":                  {Member{Away: true, Reachable: true}, usual, 90, 0},
-		"repair": {Member{Match: 45, Compacted: at(25)},
-			Constraints{AwaitedByRepairs: 60, Uploaded: 70}, 60, 0},
-		"upload": {Member{Match: 45}, Constraints{AwaitedByRepairs: 60, Uploaded: 55}, 55, 0},
+		"in sync":               {Member{MatchIndex: 99, CompactedUpTo: at(99)}, usual, 90, 30},
+		"lagging":               {Member{MatchIndex: 45, CompactedUpTo: at(21)}, usual, 45, 21},
+		"below the last raise":  {Member{MatchIndex: 45, CompactedUpTo: at(19)}, usual, 45, 0},
+		"below it in one topic": {Member{MatchIndex: 99, CompactedUpTo: at(99, 7, 19)}, usual, 90, 0},
+		"away":                  {Member{LeftBehind: true}, usual, 90, 30},
+		"back":                  {Member{LeftBehind: true, Reachable: true}, usual, 90, 0},
+		"repair": {Member{MatchIndex: 45, CompactedUpTo: at(25)},
+			Constraints{RepairsNeedUpTo: 60, BackedUpIndex: 70}, 60, 0},
+		"upload": {Member{MatchIndex: 45}, Constraints{RepairsNeedUpTo: 60, BackedUpIndex: 55}, 55, 0},
 	} {
 		plan := NewPlan(raised.Limits, 90, at(30))
 		plan.Include(test.Member)
@@ -140,26 +144,26 @@ func TestRepairOvertakesCleaner(t *testing.T) {
 	require.True(t, tracker.AdvancePurge(purge))
 	require.False(t, tracker.BeginCompaction())
 	for _, index := range []uint64{20, 10, 15} {
-		tracker.Replaced(NewCeiling(at(index)))
+		tracker.NoteEntriesReplaced(NewCeiling(at(index)))
 	}
 	tracker.FinishCompaction(at(40))
 	require.False(t, tracker.AdvancePurge(purge))
-	require.Equal(t, Progress{Compacted: at(10)}, tracker.Progress())
+	require.Equal(t, Progress{CompactedUpTo: at(10)}, tracker.Progress())
 
 	require.True(t, tracker.BeginCompaction())
 	tracker.FinishCompaction(at(40))
-	tracker.Replaced(Ceiling{}) // nothing was replaced
-	require.EqualValues(t, 40, tracker.Progress().Compacted.Highest())
-	tracker.Replaced(NewCeiling(at(0)))
+	tracker.NoteEntriesReplaced(Ceiling{}) // nothing was replaced
+	require.EqualValues(t, 40, tracker.Progress().CompactedUpTo.Highest())
+	tracker.NoteEntriesReplaced(NewCeiling(at(0)))
 	require.Zero(t, tracker.Progress())
 }
 
 func TestSaveInFlight(t *testing.T) {
 	n, v, next := savedNode(compactedTo(20)), raised, Progress{at(30), 25}
 	n.NoteProgress(v, next, nil, false)
-	v.Recorded = 48
+	v.LastUploadIndex = 48
 	saving := n.BeginSave(v, 45)
-	require.Equal(t, State{Progress: next, UsedRaise: 50, MetRaise: 50, Tiered: 45}, saving)
+	require.Equal(t, State{Progress: next, UsedLimitVersion: 50, MetLimitVersion: 50, TieredUpTo: 45}, saving)
 	require.False(t, n.NeedsSave(v, 45))
 	require.True(t, n.NeedsSave(v, 48))
 	require.Equal(t, compactedTo(20), n.Report())
@@ -169,95 +173,97 @@ func TestSaveInFlight(t *testing.T) {
 
 func TestAdmit(t *testing.T) {
 	n, r := savedNode(compactedTo(30)), &Repair{}
-	offer, _ := n.Offer(raised)
+	offer, _ := n.PrepareToSend(raised)
 	for _, compacted := range []uint64{25, 22} {
-		from, _ := savedNode(compactedTo(compacted)).Offer(raised)
+		from, _ := savedNode(compactedTo(compacted)).PrepareToSend(raised)
 		require.Equal(t, SaveFirst, n.Admit(raised, r, from, 0))
 		require.Equal(t, Write, n.Admit(raised, r, from, 0))
 	}
 	require.True(t, r.MayKeepOwnEntries())
 	n.NoteProgress(raised, Progress{at(30), 9}, nil, false)
 	require.Equal(t, compactedTo(22), n.Current().Progress, "the cleaner does not know of the repair yet")
-	require.Equal(t, NewCeiling(at(22)), n.TakeReplaced())
-	require.Zero(t, n.TakeReplaced())
+	require.Equal(t, NewCeiling(at(22)), n.TakeCompactionCeiling())
+	require.Zero(t, n.TakeCompactionCeiling())
 
-	require.True(t, offer.Confirm(raised, n.Durable(), 7), "the repair writes only after the save")
-	require.EqualValues(t, 7, offer.Decided)
-	require.False(t, offer.Confirm(View{}, n.Durable(), 7), "another raise")
-	require.False(t, offer.Confirm(raised, n.BeginSave(raised, 50), 7))
+	require.True(t, offer.ConfirmAfterRead(raised, n.Durable(), 7), "the repair writes only after the save")
+	require.EqualValues(t, 7, offer.AbortsPurgedUpTo)
+	require.False(t, offer.ConfirmAfterRead(View{}, n.Durable(), 7), "another raise")
+	require.False(t, offer.ConfirmAfterRead(raised, n.BeginSave(raised, 50), 7))
 }
 
 func TestAdmitWhileBehind(t *testing.T) {
 	n, r := savedNode(compactedTo(10)), &Repair{}
-	from, _ := savedNode(compactedTo(30)).Offer(raised)
+	from, _ := savedNode(compactedTo(30)).PrepareToSend(raised)
 	require.Equal(t, SaveFirst, n.Admit(raised, &Repair{}, from, 20), "they have all their tombstones")
 	require.Equal(t, ReplaceFromStart, n.Admit(raised, r, from, 10))
 	require.False(t, r.MayKeepOwnEntries())
 	require.Equal(t, SaveFirst, n.Admit(raised, r, from, 10))
-	from.Raise++
+	from.TombstoneLimitVersion++
 	require.Equal(t, GiveUp, n.Admit(raised, r, from, 11))
 }
 
 func TestTransfer(t *testing.T) {
-	n, from := savedNode(compactedTo(30)), Source{Raise: 60, Forgotten: 8}
-	transfer := Transfer{LeaderMetRaise: 70}
-	require.False(t, n.MayContinue(transfer, from))
+	n, from := savedNode(compactedTo(30)), Source{TombstoneLimitVersion: 60, AbortsForgottenUpTo: 8}
+	transfer := Transfer{LeaderMetLimitVersion: 70}
+	require.False(t, n.MayContinueTransfer(transfer, from))
 	n.RestartTransfer(&transfer, from)
-	require.True(t, n.MayContinue(transfer, from))
+	require.True(t, n.MayContinueTransfer(transfer, from))
 	require.True(t, transfer.Prefers(from))
-	require.False(t, transfer.Prefers(Source{Raise: 59}))
+	require.False(t, transfer.Prefers(Source{TombstoneLimitVersion: 59}))
 
-	v := View{Recorded: 3}
-	require.Equal(t, State{Progress: Progress{at(9), 9}, UsedRaise: 50, Tiered: 3, setbacks: 2}, n.BeginReset(v, 50, 9))
+	v := View{LastUploadIndex: 3}
+	require.Equal(t, State{Progress: Progress{at(9), 9}, UsedLimitVersion: 50, TieredUpTo: 3, progressSetbacks: 2},
+		n.BeginReset(v, 50, 9))
 	n.FinishTransfer(transfer)
-	require.Equal(t, []uint64{60, 60}, []uint64{n.Current().UsedRaise, n.Current().MetRaise})
+	require.Equal(t, []uint64{60, 60}, []uint64{n.Current().UsedLimitVersion, n.Current().MetLimitVersion})
 	n.Rejoin()
-	require.Zero(t, n.Current().Purged)
+	require.Zero(t, n.Current().AbortsPurgedUpTo)
 }
 
 // The state file of a single server is newer than its segments.
 func TestResumeAlone(t *testing.T) {
-	n := NewNode(State{Progress: Progress{at(90), 90}, UsedRaise: 95, MetRaise: 95, Tiered: 40})
-	_, ok := n.ResumeAlone(39)
+	n := NewNode(State{Progress: Progress{at(90), 90}, UsedLimitVersion: 95, MetLimitVersion: 95, TieredUpTo: 40})
+	_, ok := n.ResumeAsOnlyVoter(39)
 	require.False(t, ok)
-	durable, ok := n.ResumeAlone(40)
+	durable, ok := n.ResumeAsOnlyVoter(40)
 	require.True(t, ok)
-	require.Equal(t, State{Progress: Progress{Purged: 40}, Tiered: 40}, durable.ForBackup())
-	require.Equal(t, State{Progress: Progress{at(40), 40}, UsedRaise: 40, MetRaise: 40, Tiered: 40, setbacks: 1}, n.Current())
-	require.Equal(t, NewCeiling(at(40)), n.TakeReplaced())
+	require.Equal(t, State{Progress: Progress{AbortsPurgedUpTo: 40}, TieredUpTo: 40}, durable.ForBackup())
+	require.Equal(t, State{Progress: Progress{at(40), 40}, UsedLimitVersion: 40, MetLimitVersion: 40, TieredUpTo: 40, progressSetbacks: 1}, n.Current())
+	require.Equal(t, NewCeiling(at(40)), n.TakeCompactionCeiling())
 
-	n.ResumeAlone(40)
-	require.Zero(t, n.TakeReplaced(), "a log that is compacted exactly to its end has lost nothing")
+	n.ResumeAsOnlyVoter(40)
+	require.Zero(t, n.TakeCompactionCeiling(), "a log that is compacted exactly to its end has lost nothing")
 }
 
 // A state transfer empties the catalog, whose view then looks like that of a cluster without raises.
 func TestEmptiedCatalog(t *testing.T) {
-	n, first := &Node{}, View{Complete: true}
-	offer, _ := n.Offer(first)
-	assert.False(t, offer.Confirm(View{}, n.Durable(), 0))
-	assert.False(t, offer.Confirm(first, n.BeginReset(View{}, 0, 0), 0))
+	n, first := &Node{}, View{FullyLoaded: true}
+	offer, _ := n.PrepareToSend(first)
+	assert.False(t, offer.ConfirmAfterRead(View{}, n.Durable(), 0))
+	assert.False(t, offer.ConfirmAfterRead(first, n.BeginReset(View{}, 0, 0), 0))
 }
 
 // A sender that does not know yet whether a transaction has aborted cannot leave out its batches.
 func TestPurgedNodeRefusesUndecidedEntries(t *testing.T) {
-	n := NewNode(State{Progress: Progress{Purged: 20}})
-	require.False(t, n.KeepsPurged(Source{Decided: 19}, 30))
-	require.True(t, n.KeepsPurged(Source{Decided: 20}, 30), "the node has promised nothing about later entries")
-	require.True(t, n.KeepsPurged(Source{Decided: 19}, 19), "all entries that were sent are decided")
+	n := NewNode(State{Progress: Progress{AbortsPurgedUpTo: 20}})
+	require.False(t, n.StaysFreeOfAborts(Source{AbortsPurgedUpTo: 19}, 30))
+	require.True(t, n.StaysFreeOfAborts(Source{AbortsPurgedUpTo: 20}, 30),
+		"the node has promised nothing about later entries")
+	require.True(t, n.StaysFreeOfAborts(Source{AbortsPurgedUpTo: 19}, 19), "all entries that were sent are decided")
 }
 
 // An outdated node would send the batches of a forgotten range as if they were committed.
 func TestOutdatedNodeOffersNothing(t *testing.T) {
-	n := NewNode(State{Progress: Progress{Purged: 20}})
-	_, ok := n.Offer(View{Complete: true, Forgotten: 20})
+	n := NewNode(State{Progress: Progress{AbortsPurgedUpTo: 20}})
+	_, ok := n.PrepareToSend(View{FullyLoaded: true, AbortsForgottenUpTo: 20})
 	require.True(t, ok)
-	_, ok = n.Offer(View{Complete: true, Forgotten: 21})
+	_, ok = n.PrepareToSend(View{FullyLoaded: true, AbortsForgottenUpTo: 21})
 	require.False(t, ok)
 }
 
 // The raise arrives after the cleaner has finished. The node must still save that it has met it, because its snapshots
 // pass that on.
 func TestSaveRecordsMetRaise(t *testing.T) {
-	require.Equal(t, raised.LastRaise, savedNode(compactedTo(20)).Durable().MetRaise)
-	require.Zero(t, savedNode(compactedTo(19)).Durable().MetRaise)
+	require.Equal(t, raised.TombstoneLimitVersion, savedNode(compactedTo(20)).Durable().MetLimitVersion)
+	require.Zero(t, savedNode(compactedTo(19)).Durable().MetLimitVersion)
 }

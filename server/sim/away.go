@@ -140,7 +140,7 @@ func (w *world) checkAbsences() {
 		n.checkTopics()
 	}
 	// Let the follower's compaction catch up, so that the next check begins with a healthy cluster.
-	w.runUntilTrue(repairTimeout, func() bool { return w.converged() && !a.absentee.core.Behind() })
+	w.runUntilTrue(repairTimeout, func() bool { return w.converged() && !a.absentee.core.CompactionLags() })
 }
 
 // extraRepairTime estimates how much longer the repair of the corrupted entries may take on slow hardware. It assumes
@@ -172,7 +172,7 @@ func (a *absences) fallBehind() {
 	// Wait until every other node that is running and connected has compacted beyond the topic's creation.
 	a.runUntilTrue(scenarioTimeout, func() bool {
 		return !slices.ContainsFunc(a.others, func(n *node) bool {
-			return n.core != nil && !n.lagging && n.core.Watermarks().Report().Compacted.Highest() <= created
+			return n.core != nil && !n.lagging && n.core.Watermarks().Report().CompactedUpTo.Highest() <= created
 		})
 	})
 	if !a.repairsWhileBehind() && a.rng.IntN(4) == 0 {
@@ -213,7 +213,7 @@ func (a *absences) stayAway() {
 	a.runUntilTrue(scenarioTimeout, func() bool {
 		limits := a.catalog.Reader().Watermarks()
 		// Since the follower left, the leader must have allowed both more cleaning and more tombstone removal.
-		return limits.Clean > indexAtDeparture && limits.LastRaise > indexAtDeparture
+		return limits.CleanableUpTo > indexAtDeparture && limits.TombstoneLimitVersion > indexAtDeparture
 	})
 	if !leader.stalled.cleaner {
 		a.runUntilTrue(scenarioTimeout, func() bool { return leader.cleanedEnd > indexAtDeparture })
@@ -229,7 +229,7 @@ func (a *absences) stayAway() {
 // it may still have records whose tombstones the other nodes have removed.
 func (a *absences) repairsWhileBehind() bool {
 	x := a.absentee
-	return x.core != nil && x.core.Behind() && len(x.stalled.waitingSteps) > 0
+	return x.core != nil && x.core.CompactionLags() && len(x.stalled.waitingSteps) > 0
 }
 
 // comeBack reconnects the absent follower, and makes its recovery hard. It corrupts some logs, which the nodes then
@@ -260,7 +260,7 @@ func (a *absences) comeBack() {
 	x.resumeRepairs()
 	if a.rng.IntN(4) == 0 {
 		// Corrupt entries whose tombstones no node may remove yet.
-		a.damageAndRestart(a.catalog.Reader().Watermarks().Tombstones.Highest())
+		a.damageAndRestart(a.catalog.Reader().Watermarks().TombstoneLimit.Highest())
 	} else {
 		a.damage(x)
 	}
@@ -284,7 +284,7 @@ func (a *absences) repairWhileLagging() {
 	if x.core != nil && a.rng.IntN(3) > 0 {
 		// Corrupt entries after the last compaction limit (Clean) that the follower knows. It believes that no node has
 		// compacted them yet.
-		a.damageAndRestart(x.core.Catalog().Watermarks().Clean)
+		a.damageAndRestart(x.core.Catalog().Watermarks().CleanableUpTo)
 	} else {
 		a.damage(x)
 	}
@@ -331,7 +331,7 @@ func (a *absences) damage(n *node) {
 // damaged entries hold topic metadata, the follower's catalog is older than its files until the damage is repaired.
 func (a *absences) damageAndRestart(afterIndex uint64) {
 	x := a.absentee
-	if x.core == nil || x.core.Status().Committed <= afterIndex {
+	if x.core == nil || x.core.Status().CommitIndex <= afterIndex {
 		return
 	}
 	if _, err := x.log.Roll(); err != nil { // only damage in a sealed segment can be told from a torn write

@@ -172,22 +172,22 @@ func (b *bucketService) checkObject(key string, data []byte) {
 	size := int64(len(data) - checksumBytes)
 	s, err := storage.DescribeSegment(bytes.NewReader(data), size)
 	if err == nil {
-		err = inspect.CheckSegment(segmentName(s.Before.Index+1), size, bytes.NewReader(data[:size]))
+		err = inspect.CheckSegment(segmentName(s.StartLogPos.Index+1), size, bytes.NewReader(data[:size]))
 	}
 	if err != nil {
 		b.failRun("%s is sent with damage: %v", key, err)
 	}
 	// The last entry must match the committed entry with its index. An index beyond the last known commit is wrong too,
 	// unless the simulator has not yet seen all entries that the uploading node has applied.
-	p, known := b.positions[s.Last.Index]
-	if known && p != s.Last || s.Last.Index > b.lastCommitted && b.runningTask().node.modelIsCurrent() {
-		b.failRun("%s ends at %+v, which is not committed", key, s.Last)
+	p, known := b.positions[s.EndLogPos.Index]
+	if known && p != s.EndLogPos || s.EndLogPos.Index > b.lastCommitted && b.runningTask().node.modelIsCurrent() {
+		b.failRun("%s ends at %+v, which is not committed", key, s.EndLogPos)
 	}
 }
 
 // segmentName returns the file name of the segment whose first entry has the given index.
 func segmentName(first uint64) string {
-	return (&storage.Excerpt{Before: storage.Position{Index: first - 1}}).Name()
+	return (&storage.Excerpt{StartLogPos: storage.Position{Index: first - 1}}).Name()
 }
 
 // checkUploadStatus checks the status that the node's backup uploader reports. If the node is the newest leader, it
@@ -208,11 +208,11 @@ func (n *node) checkUploadStatus() {
 	// Do not count the backup as started while this leader knows of no base (full) backup. The previous leader's first
 	// one may still be on its way to the bucket.
 	if b.firstConfirmed == 0 && !s.NeedsBaseBackup {
-		b.firstConfirmed = s.Confirmed.Index
+		b.firstConfirmed = s.RestorableEnd.Index
 	}
-	b.confirmed = max(b.confirmed, s.Confirmed.Index)
+	b.confirmed = max(b.confirmed, s.RestorableEnd.Index)
 	m := n.log.Metrics()
-	behind := s.Confirmed.Index > 0 && s.Confirmed.Index < min(m.CommittedIndex, m.LastIndex)
+	behind := s.RestorableEnd.Index > 0 && s.RestorableEnd.Index < min(m.CommittedIndex, m.LastIndex)
 	if s.Lag == 0 && behind && !b.damaged {
 		n.failRun("node %d reports no lag, but has committed entry %d: %+v", n.id, m.CommittedIndex, s)
 	}

@@ -93,7 +93,7 @@ func (n *node) writeStarted(w *core.Write) {
 	for _, e := range w.Entries() {
 		n.startedTerms[e.Index] = e.Term
 	}
-	first, _ := w.Span()
+	first, _ := w.IndexRange()
 	if w.Truncates() {
 		n.stats.Truncations++
 		// n.positions has the committed entries, and n.hashes this node's durable ones. The node may truncate its copy
@@ -129,7 +129,7 @@ func (n *node) writeDurable(w *core.Write) {
 		n.hashes = map[uint64]uint64{p.Index: p.ChainHash}
 		n.lastDurable = p.Index
 	}
-	if first, last := w.Span(); first > 0 {
+	if first, last := w.IndexRange(); first > 0 {
 		n.tracef("%d: durable up to %d", n.id, last)
 		n.markDurable(first, last)
 	}
@@ -212,7 +212,7 @@ func (n *node) runTransferStep(r *core.Repair) {
 	// A crash during the step may lose any uncommitted entry. To allow that, tell the model that a truncation from
 	// index 1 is in progress, and that only committed entries are durable.
 	n.truncatedFrom = 1
-	n.lastDurable = min(n.lastDurable, n.core.Status().Committed)
+	n.lastDurable = min(n.lastDurable, n.core.Status().CommitIndex)
 	r.Do(n.log)
 	first, last := n.log.CleanedEnd(), n.log.LastPosition()
 	n.cleanedEnd = first.Index
@@ -251,7 +251,7 @@ func (w *world) durableCopies(p storage.Position) (count int) {
 // for each membership that the leader may choose next by promoting learners.
 func (w *world) canLoseDisks(lost ...*node) bool {
 	_, leader, ok := w.leader()
-	if !ok || leader.Changing {
+	if !ok || leader.MembershipChanging {
 		return false
 	}
 	for _, voters := range append(w.nextVoters(&leader), leader.Voters, leader.Outgoing) {
@@ -266,7 +266,7 @@ func (w *world) canLoseDisks(lost ...*node) bool {
 			// others.
 			if s := n.core.Status(); s.Self == p && slices.Equal(s.Voters, leader.Voters) && n.healthy() {
 				healthy++
-				isSaved = isSaved || !s.Changing
+				isSaved = isSaved || !s.MembershipChanging
 			}
 		}
 		if len(voters) > 0 && (healthy < len(voters)/2+1 || !isSaved) {
@@ -368,11 +368,11 @@ func (n *node) checkNode() {
 	if n.lastChecked == 0 {
 		n.lastChecked = n.log.CleanedEnd().Index
 	}
-	if s.Committed < n.lastChecked && s.Committed != 0 && n.lastChecked > n.log.CleanedEnd().Index {
-		n.failRun("node %d: the committed index went back from %d to %d", n.id, n.lastChecked, s.Committed)
+	if s.CommitIndex < n.lastChecked && s.CommitIndex != 0 && n.lastChecked > n.log.CleanedEnd().Index {
+		n.failRun("node %d: the committed index went back from %d to %d", n.id, n.lastChecked, s.CommitIndex)
 	}
-	checked := s.Committed
-	for i := max(n.lastChecked, n.log.CleanedEnd().Index) + 1; i <= s.Committed; i++ {
+	checked := s.CommitIndex
+	for i := max(n.lastChecked, n.log.CleanedEnd().Index) + 1; i <= s.CommitIndex; i++ {
 		p, err := n.log.PositionAfter(i)
 		if _, known := n.positions[i]; err != nil && known && n.corrupted {
 			// Compare this corrupt entry after its repair. Continue with the later entries now, because the cleaner may
@@ -404,7 +404,7 @@ func (n *node) checkMembers(s *core.Status) {
 	if staysOdd && len(s.Voters) > 0 && len(s.Voters)%2 == 0 {
 		n.failRun("node %d has %d voters", n.id, len(s.Voters))
 	}
-	if s.Role != core.RoleLeader || s.Changing || s.Committed < s.Last {
+	if s.Role != core.RoleLeader || s.MembershipChanging || s.CommitIndex < s.LastIndex {
 		return
 	}
 	for _, p := range slices.Concat(s.Voters, s.Learners) {
@@ -453,12 +453,12 @@ func (n *node) addCommitted(i uint64, p storage.Position) bool {
 	defer lease.Release()
 	n.positions[i] = p
 	n.lastCommitted = max(n.lastCommitted, i)
-	// Forgotten advances if the entry drops the metadata of aborted transactions.
-	forgotten := n.catalog.Reader().Watermarks().Forgotten
+	// AbortsForgottenUpTo advances if the entry drops the metadata of aborted transactions.
+	forgotten := n.catalog.Reader().Watermarks().AbortsForgottenUpTo
 	if err := n.addEntry(&entries[0]); err != nil {
 		n.failRun("node %d: committed entry %d: %v", n.id, i, err)
 	}
-	if index := n.catalog.Reader().Watermarks().Forgotten; index > forgotten {
+	if index := n.catalog.Reader().Watermarks().AbortsForgottenUpTo; index > forgotten {
 		n.checkForgotten(index)
 	}
 	if n.now < n.plan.disaster {
@@ -490,7 +490,7 @@ func (n *node) checkAppend(a *core.Append) {
 	// Trace only these fields. The batches contain pointers, which would make the trace differ between runs.
 	var results []any
 	for _, b := range a.Batches {
-		results = append(results, []any{b.Partition, b.Checksum, b.First, b.Duplicate, b.Err})
+		results = append(results, []any{b.Partition, b.Checksum, b.BaseOffset, b.Duplicate, b.Err})
 	}
 	n.tracef("%d: acknowledges entry %d: %v", n.id, a.Index, results)
 	p, ok := n.positions[a.Index]

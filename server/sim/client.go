@@ -243,7 +243,7 @@ func (c *client) tryAppend(r *request, onError func(error), afterError func()) {
 				Partition:   b.partition.number,
 				Checksum:    batch.Checksum(b.body),
 				Conditional: b.conditional,
-				EndOffset:   b.requiredEnd,
+				ExpectedEnd: b.requiredEnd,
 			}
 			bodies[i] = b.body
 		}
@@ -271,9 +271,9 @@ func (c *client) tryAppend(r *request, onError func(error), afterError func()) {
 			return
 		}
 		// Pass plain records instead of an encoded batch, so that the node builds the batch itself.
-		records := gather.Records{Partition: batches[0].Partition, End: gather.AnyEnd, Ordinary: r.batches[0].records}
+		records := gather.Records{Partition: batches[0].Partition, ExpectedEnd: gather.AnyEnd, Ordinary: r.batches[0].records}
 		n.appendRecordsAt(gather.AnyTerm, records, next, func(first uint64, leader core.NodeID, err error) {
-			a.Batches[0].First, a.Leader, a.Err, a.Index = first, leader, err, n.respondingIndex
+			a.Batches[0].BaseOffset, a.Leader, a.Err, a.Index = first, leader, err, n.respondingIndex
 			completed(&a)
 		})
 	}, func() {
@@ -296,7 +296,7 @@ func (c *client) checkRefusal(batches []requestBatch, err error) {
 		c.failRun("client %d: %v, but the partitions end there: %v", c.id, err, batches)
 	}
 	// The simulated clients always use valid sequence numbers and producer ids.
-	badSequence := errors.Is(err, catalog.ErrGap) || errors.Is(err, catalog.ErrForgotten)
+	badSequence := errors.Is(err, catalog.ErrGap) || errors.Is(err, catalog.ErrSequenceTooOld)
 	badProducer := errors.Is(err, catalog.ErrFenced) || errors.Is(err, catalog.ErrUnknownProducer)
 	if badSequence || badProducer {
 		c.failRun("client %d: %v: %v", c.id, err, batches)
@@ -318,7 +318,7 @@ func (c *client) followLeader(a *core.Append) {
 // checkBatchResult checks the result of batch i of the produce request r against the model. a is the completed append.
 // It also updates the producer's sequence number and the history for the linearizability check.
 func (c *client) checkBatchResult(r *request, i int, a *core.Append) {
-	b, first := &r.batches[i], a.Batches[i].First
+	b, first := &r.batches[i], a.Batches[i].BaseOffset
 	if err := a.Batches[i].Err; err != nil {
 		c.checkRefusal(r.batches[i:i+1], err)
 		// An idempotent batch is not definitely rejected, because an earlier attempt may have succeeded.

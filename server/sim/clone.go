@@ -79,14 +79,14 @@ func (c singleServer) finishWrites() {
 func (b *bucketService) checkClone(c singleServer) {
 	ctx, rng := context.Background(), b.random("clones")
 	u := upload.New(upload.Options{
-		Config: upload.Config{Bucket: b.objects, Interval: b.interval, Keep: b.keep, Former: b.former},
+		Config: upload.Config{Bucket: b.objects, Interval: b.interval, BackupRetention: b.keep, FormerBuckets: b.former},
 		Log:    c.log,
 		Node:   c,
 		Now:    func() time.Duration { return b.now },
 		Random: rng.Uint64,
 		Serial: true,
 		Logger: slog.New(slog.DiscardHandler),
-		Tier:   upload.TierOptions{Leaving: func(int64) ([]catalog.Start, error) { return nil, nil }},
+		Tier:   upload.TierOptions{ExpiredLocally: func(int64) ([]catalog.Start, error) { return nil, nil }},
 	})
 	before := maps.Clone(b.objects)
 	// Run the backup upload, the bucket's maintenance, and tiered storage once each.

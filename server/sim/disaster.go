@@ -81,13 +81,13 @@ func (n *node) rebuild() bool {
 		// Restore to an earlier offset only if the node has all committed entries, as a real backup does. A lagging
 		// node might not know how far its segments have been compacted.
 		if n.lastDurable >= n.lastCommitted && rng.IntN(4) > 0 {
-			o.Until.Before = cmp.Or(n.riskyRestoreOffset(), 1+rng.Uint64N(uint64(len(n.records)+1)))
+			o.Until.BeforeGlobalOffset = cmp.Or(n.riskyRestoreOffset(), 1+rng.Uint64N(uint64(len(n.records)+1)))
 		}
 	}
 	for {
 		powerFailed, err := n.tryRebuild(from, o)
 		n.tracef("%d: new cluster from %s, until %d, power failure %t: %v",
-			n.id, from, o.Until.Before, powerFailed, err)
+			n.id, from, o.Until.BeforeGlobalOffset, powerFailed, err)
 		switch {
 		case powerFailed:
 			n.disk = n.disk.Crash(rng.Rand)
@@ -103,9 +103,9 @@ func (n *node) rebuild() bool {
 			return true
 		case !errors.Is(err, rebuild.ErrIncomplete) && !errors.Is(err, fs.ErrNotExist):
 			n.failRun("node %d: new cluster: %v", n.id, err)
-		case o.Until.Before > 0:
+		case o.Until.BeforeGlobalOffset > 0:
 			// The log cannot be restored to that offset, so try again with the whole log.
-			o.Until.Before = 0
+			o.Until.BeforeGlobalOffset = 0
 		default:
 			if o.Copy && n.hasDir(oldDir) {
 				n.rename(oldDir, dir)
@@ -124,7 +124,7 @@ func (n *node) tryRebuild(sourceDir string, o rebuild.Options) (powerFailed bool
 		return false, err
 	}
 	// Doubtful topics were deleted after the restore point and may be missing records, so they cannot be checked.
-	if len(src.Doubtful) > 0 {
+	if len(src.MaybeIncompleteTopics) > 0 {
 		return false, rebuild.ErrIncomplete
 	}
 	// Save the uncommitted entries now. A power failure can remove them from the old log after they were copied.
@@ -132,7 +132,7 @@ func (n *node) tryRebuild(sourceDir string, o rebuild.Options) (powerFailed bool
 	// The new cluster must keep the tiered objects that were registered up to the entry n.oldCommit. If the node was
 	// the only voter, all its entries count as committed, so keep the default, which covers them all.
 	if !src.Alone {
-		n.oldCommit = max(src.Committed, src.Tiered)
+		n.oldCommit = max(src.CommitIndex, src.TieredUpTo)
 	}
 	rng := n.random("disaster")
 	if rng.IntN(2) == 0 {

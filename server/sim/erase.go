@@ -71,7 +71,7 @@ func (w *world) removalMayStall() bool {
 func (n *node) checkGone(dead map[*record]bool) {
 	sealed, open := n.log.Segments()
 	for _, s := range append(sealed, open...) {
-		err := n.log.ReadBatches(s.Last.Index, func(index uint64, row batch.Row, body []byte) error {
+		err := n.log.ReadBatches(s.EndLogPos.Index, func(index uint64, row batch.Row, body []byte) error {
 			p := n.world.modelOf(row.Partition)
 			records, err := p.decode(body, row.Offset)
 			for _, r := range records {

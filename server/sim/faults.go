@@ -266,7 +266,7 @@ func (w *world) add(leader, x *node) {
 func (w *world) grow() {
 	w.after(time.Second, w.grow)
 	leader, s, ok := w.leader()
-	if !ok || s.Changing || w.now < leader.pausedUntil {
+	if !ok || s.MembershipChanging || w.now < leader.pausedUntil {
 		return
 	}
 	rng := w.random("growth")

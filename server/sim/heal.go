@@ -20,7 +20,7 @@ func (w *world) damageAll() {
 	}
 	limits := w.nodes[0].core.Catalog().Watermarks() // how far the cluster allows compaction; all nodes agree
 	// A node whose compaction is behind is no source for repairs, because it may still have deleted keys.
-	sources := slices.DeleteFunc(slices.Clone(w.nodes), func(n *node) bool { return n == lost || n.core.Behind() })
+	sources := slices.DeleteFunc(slices.Clone(w.nodes), func(n *node) bool { return n == lost || n.core.CompactionLags() })
 	if len(sources) < 2 {
 		return // an entry may have no good copy that a node may use
 	}
@@ -48,8 +48,8 @@ func (w *world) damageAll() {
 	w.awaitRepairs(repairTimeout, func() {
 		for _, n := range sources {
 			// A repair must not set a node's compaction back. Falling behind is legitimate only if the cluster has
-			// since allowed more tombstones to be removed, which changes LastRaise.
-			if n.core != nil && n.core.Catalog().Watermarks().LastRaise == limits.LastRaise && n.core.Behind() {
+			// since allowed more tombstones to be removed, which changes TombstoneLimitVersion.
+			if n.core != nil && n.core.Catalog().Watermarks().TombstoneLimitVersion == limits.TombstoneLimitVersion && n.core.CompactionLags() {
 				w.failRun("node %d has fallen behind: it has %+v, and the limits are %+v",
 					n.id, n.core.Watermarks(), limits)
 			}
@@ -83,7 +83,7 @@ func (n *node) damageEntriesAfter(afterIndex uint64, damagedRanges []storage.Ind
 	var entries []inspect.EntryItem
 	err := inspect.Walk(n.disk, dir, inspect.Options{}, func(item inspect.Item) error {
 		e, ok := item.(*inspect.EntryItem)
-		if ok && afterIndex <= e.Entry.Index && e.Entry.Index <= sealed[len(sealed)-1].Last.Index {
+		if ok && afterIndex <= e.Entry.Index && e.Entry.Index <= sealed[len(sealed)-1].EndLogPos.Index {
 			entries = append(entries, *e)
 		}
 		return nil

@@ -203,7 +203,7 @@ func (m importer) nextRequests(from *catalog.Reader, t catalog.Topic) (requests 
 		offset := min(p.someOffset(m.rng.IntN(len(p.records)/2+1)), ends[i])
 		p.trimmed = max(p.trimmed, offset)
 		start := catalog.Start{Partition: p.number, Offset: offset}
-		return []*core.Append{core.NewControl(catalog.MoveStarts(0, start))}
+		return []*core.Append{core.NewControl(catalog.AdvanceLogStarts(0, start))}
 	}
 	for range 1 + m.rng.IntN(2) {
 		if a := m.nextAppend(t, ends); len(a.Batches) > 0 {
@@ -232,11 +232,11 @@ func (m importer) nextAppend(t catalog.Topic, ends []uint64) *core.Append {
 		if rest := m.importSources[t.Name].from(i, ends[i]); len(rest) > 0 {
 			b := rest[0]
 			batches = append(batches, core.Batch{
-				Partition:   t.Partitions[i],
-				Checksum:    batch.Checksum(b.body),
-				Conditional: true,
-				EndOffset:   ends[i],
-				Gap:         b.offset - ends[i],
+				Partition:      t.Partitions[i],
+				Checksum:       batch.Checksum(b.body),
+				Conditional:    true,
+				ExpectedEnd:    ends[i],
+				SkippedOffsets: b.offset - ends[i],
 			})
 			bodies, ends[i] = append(bodies, b.body), b.end
 		}
@@ -290,10 +290,10 @@ func (m importer) checkOutcomes(n *node, requests []*core.Append) {
 				continue
 			}
 			// A batch's original offset is the end offset that it expects, plus the gap that it skips.
-			r := m.modelOf(b.Partition).at(b.EndOffset + b.Gap)
-			if r == nil || r.index != a.Index || b.First != r.offset {
+			r := m.modelOf(b.Partition).at(b.ExpectedEnd + b.SkippedOffsets)
+			if r == nil || r.index != a.Index || b.BaseOffset != r.offset {
 				m.failRun("importer %d got offset %d of partition %d in entry %d, but the log has %v",
-					m.id, b.First, b.Partition, a.Index, r)
+					m.id, b.BaseOffset, b.Partition, a.Index, r)
 			}
 		}
 		if a.Err == nil && len(a.Batches) > 0 {
@@ -362,7 +362,7 @@ func (n *node) readImported() {
 	p := pick(n.random("reads of imports"), imported...)
 	if u, err := n.core.Catalog().Usage(p.number); err == nil {
 		err := n.checkVisible(p, u, u.Start)
-		if err != nil && !errors.Is(err, catalog.ErrIncomplete) && !n.isTolerable(err) {
+		if err != nil && !errors.Is(err, catalog.ErrStillLoading) && !n.isTolerable(err) {
 			n.failRun("node %d: read imported partition %d: %v", n.id, p.number, err)
 		}
 	}

@@ -25,7 +25,7 @@ func (n *node) readCommitted(rng *stream) {
 	} else if u, unknown := n.core.Catalog().Usage(p.number); unknown == nil {
 		err = n.checkVisible(p, u, max(u.Start, rng.Uint64N(u.End+1)))
 	}
-	if err != nil && !n.corrupted && !errors.Is(err, catalog.ErrIncomplete) && !n.isTolerable(err) {
+	if err != nil && !n.corrupted && !errors.Is(err, catalog.ErrStillLoading) && !n.isTolerable(err) {
 		n.failRun("node %d: read committed records: %v", n.id, err)
 	}
 }
@@ -51,7 +51,7 @@ type recordSet map[*record]bool
 // one is wrong, is a control record, or belongs to an aborted or open transaction.
 func (n *node) addVisible(s recordSet, p *partition, offset uint64, body []byte) error {
 	records, err := p.decode(body, offset)
-	applied := n.core.Catalog().Applied()
+	applied := n.core.Catalog().AppliedIndex()
 	for _, got := range records {
 		r := p.at(got.offset)
 		if got.name != r.name && !n.corrupted || r.control || r.aborted() || r.openAt(applied) {
@@ -99,11 +99,11 @@ func (n *node) checkVisible(p *partition, u catalog.Usage, startOffset uint64) e
 	}
 	n.checkSeen(s, p.between(startOffset, offset))
 	// The expected last stable offset is that of the first record whose transaction is still open on this node.
-	stable, applied := u.End, n.core.Catalog().Applied()
+	stable, applied := u.End, n.core.Catalog().AppliedIndex()
 	if i := slices.IndexFunc(p.between(0, u.End), func(r *record) bool { return r.openAt(applied) }); i >= 0 {
 		stable = p.records[i].offset
 	}
-	if offset != max(startOffset, stable) && n.core.Catalog().Complete() {
+	if offset != max(startOffset, stable) && n.core.Catalog().FullyLoaded() {
 		n.failRun("a reader of partition %d on node %d stops at %d, but the last stable offset is %d at entry %d",
 			p.number, n.id, offset, stable, applied)
 	}
@@ -131,7 +131,7 @@ func (n *node) checkEntries(startOffset uint64) error {
 		}
 		lease.Release()
 		// This kind of read cannot reach records in tiered storage, so start again after them.
-		if end, _ := n.core.Catalog().Objects().End(); errors.Is(err, storage.ErrOutOfRange) && startOffset < end {
+		if end, _ := n.core.Catalog().Objects().GlobalEndOffset(); errors.Is(err, storage.ErrOutOfRange) && startOffset < end {
 			return n.checkEntries(end)
 		}
 		if err != nil {
@@ -140,13 +140,14 @@ func (n *node) checkEntries(startOffset uint64) error {
 		offset = next
 	}
 	n.checkSeen(s, n.records[startOffset:offset])
-	// Decided is the index up to which the node knows each transaction's outcome. At 0, the read may stop anywhere.
-	if offset == end || view.Decided == 0 {
+	// LastStableIndex is the index up to which the node knows each transaction's outcome. At 0, the read may stop
+	// anywhere.
+	if offset == end || view.LastStableIndex == 0 {
 		return nil
 	}
 	// The read has stopped early, at the entry with this index. If the node has applied that entry, a transaction must
 	// be open at or before it.
-	index, applied := n.records[offset].index, n.core.Catalog().Applied()
+	index, applied := n.records[offset].index, n.core.Catalog().AppliedIndex()
 	blocksReader := func(r *record) bool { return r.index <= index && r.openAt(applied) }
 	if index <= applied && !slices.ContainsFunc(n.records, blocksReader) {
 		n.failRun("a reader of the whole log on node %d stops at entry %d, but no transaction is open there",
@@ -160,11 +161,11 @@ func (n *node) checkEntries(startOffset uint64) error {
 func (n *node) findUncommitted(first, last uint64) (found *record) {
 	sealed, open := n.log.Segments()
 	for _, s := range append(sealed, open...) {
-		if s.Last.Index < first || s.Before.Index >= last {
+		if s.EndLogPos.Index < first || s.StartLogPos.Index >= last {
 			continue
 		}
 		// Other checks find unreadable entries.
-		_ = n.log.ReadBatches(s.Last.Index, func(index uint64, row batch.Row, body []byte) error {
+		_ = n.log.ReadBatches(s.EndLogPos.Index, func(index uint64, row batch.Row, body []byte) error {
 			if index < first || index > min(last, n.lastCommitted) || !batch.Transactional(body) {
 				return nil
 			}
@@ -177,21 +178,21 @@ func (n *node) findUncommitted(first, last uint64) (found *record) {
 	return found
 }
 
-// checkPurged verifies the node's Purged watermark, the entry index up to which it claims to have removed all aborted
-// batches. Up to that index, its files must have no batch of an aborted or open transaction.
+// checkPurged verifies the node's AbortsPurgedUpTo watermark, the entry index up to which it claims to have removed all
+// aborted batches. Up to that index, its files must have no batch of an aborted or open transaction.
 func (n *node) checkPurged() {
-	purged := n.core.Watermarks().Durable().Purged
+	purged := n.core.Watermarks().Durable().AbortsPurgedUpTo
 	if r := n.findUncommitted(1, purged); r != nil {
 		n.failRun("node %d is purged up to entry %d, but has %v", n.id, purged, r)
 	}
 }
 
 // afterWrite runs after the disk write w. A node claims to have removed all aborted batches up to an entry index, its
-// Purged watermark. afterWrite verifies that claim if w has raised the watermark, or has written entries that it
-// covers. oldPurged is the watermark before the write.
+// AbortsPurgedUpTo watermark. afterWrite verifies that claim if w has raised the watermark, or has written entries that
+// it covers. oldPurged is the watermark before the write.
 func (n *node) afterWrite(w *core.Write, oldPurged uint64) {
-	raised := n.core.Watermarks().Durable().Purged > oldPurged
-	if first, _ := w.Span(); raised || first > 0 && first <= oldPurged {
+	raised := n.core.Watermarks().Durable().AbortsPurgedUpTo > oldPurged
+	if first, _ := w.IndexRange(); raised || first > 0 && first <= oldPurged {
 		n.checkPurged()
 	}
 	// If the watermark has advanced, sometimes corrupt the log. The repair then fetches entries from nodes that still

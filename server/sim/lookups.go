@@ -48,7 +48,7 @@ func (n *node) checkTieredGaps() {
 	for _, o := range slices.Backward(n.recordedObjects) {
 		// o.index is the entry that registers the object. unsaved: the node has not noted the object on disk. unknown:
 		// it has not applied that entry. Stop at the newest object that is saved and known, because older ones are too.
-		r, unsaved, unknown := o.first, o.index > topics.Durable().Tiered, o.index > topics.Applied()
+		r, unsaved, unknown := o.first, o.index > topics.SavedCleaningState().TieredUpTo, o.index > topics.AppliedIndex()
 		if !unsaved && !unknown {
 			return
 		}
@@ -57,7 +57,7 @@ func (n *node) checkTieredGaps() {
 			lease.Release()
 			if errors.Is(err, storage.ErrNoRecord) || errors.Is(err, storage.ErrOutOfRange) {
 				n.failRun("node %d has saved entry %d as tiered, but lacks %v, whose object is in entry %d",
-					n.id, topics.Durable().Tiered, r, o.index)
+					n.id, topics.SavedCleaningState().TieredUpTo, r, o.index)
 			}
 		}
 		u, err := topics.Usage(r.partition.number)
@@ -169,14 +169,14 @@ func (n *node) checkMerged(s partitionSpan, r *record) error {
 	}
 	var last uint64 // the greatest global offset so far
 	for _, run := range runs {
-		at := &ranges[run.Range]
+		at := &ranges[run.RangeIndex]
 		p := n.world.modelOf(at.Partition)
 		found, _, err := p.decodeFrom(run.Batches, at.Offset)
 		if err != nil {
 			return err
 		}
-		n.checkRead(p, at.Offset, run.Next, found)
-		at.Offset = run.Next
+		n.checkRead(p, at.Offset, run.NextOffset, found)
+		at.Offset = run.NextOffset
 		for _, got := range found {
 			if p.at(got.offset).global < last {
 				return fmt.Errorf("the merge returns %v after global offset %d", p.at(got.offset), last)

@@ -203,7 +203,7 @@ func (n *node) boot() {
 		Now:              func() time.Duration { return n.now + time.Millisecond },
 		MinBound:         minBound,
 		Free:             n.free,
-		Compacted:        n.core.Watermarks().Current().Compacted,
+		CompactedUpTo:    n.core.Watermarks().Current().CompactedUpTo,
 	})
 	n.startUploader()
 	n.startServer()
@@ -254,7 +254,7 @@ func coreConfig(n *node) core.Config {
 		Defaults:        n.plan.defaults(),
 		RetentionTicks:  10,
 		AwayTicks:       n.plan.away,
-		Hold:            n.hold(),
+		BackedUpIndex:   n.hold(),
 		SegmentBytes:    storage.MinSegmentBytes,
 		Now:             func() (unix, uptime time.Duration) { return epoch + n.now + n.clockError, n.now + 1 },
 	}
@@ -308,9 +308,9 @@ func (n *node) tick() {
 // outdated reports whether the node's log may still have aborted batches that the cluster no longer lists as aborted.
 // Such a node must discard its log and rejoin.
 func (n *node) outdated() bool {
-	// Up to the index Forgotten, the cluster has dropped its list of aborted transactions. Up to Purged, this node has
-	// removed their batches.
-	return n.core.Catalog().Watermarks().Forgotten > n.core.Watermarks().Durable().Purged
+	// Up to the index AbortsForgottenUpTo, the cluster has dropped its list of aborted transactions. Up to
+	// AbortsPurgedUpTo, this node has removed their batches.
+	return n.core.Catalog().Watermarks().AbortsForgottenUpTo > n.core.Watermarks().Durable().AbortsPurgedUpTo
 }
 
 // tickCore ticks the replication core, and counts how often this makes an outdated node discard its log. A node is
@@ -348,7 +348,7 @@ func (n *node) handleReady() {
 	}
 	n.writes = append(n.writes, out.Writes...)
 	// Tell the cleaner which entries repairs have replaced, because that can undo its progress.
-	n.cleaner.Replaced(out.Replaced)
+	n.cleaner.NoteEntriesReplaced(out.RecompactFrom)
 	for _, r := range out.Repairs {
 		d := n.random("disk latency").between(0, n.plan.writeTime) + repairSyncs*n.plan.syncTime
 		n.later(d, func() { n.repair(r) })
@@ -434,7 +434,7 @@ func (n *node) load(m *core.Message) {
 		release()
 		n.stats.Loaded++
 		// For coverage statistics, count the messages that copy a part of the log with aborted or open transactions.
-		if s := onWire.Stored; s != nil && n.hasTransactions() && n.findUncommitted(m.FirstIndex, s.Through) != nil {
+		if s := onWire.Stored; s != nil && n.hasTransactions() && n.findUncommitted(m.FirstIndex, s.ThroughIndex) != nil {
 			n.stats.UnpurgedCopies++
 		}
 		n.send(onWire)
@@ -460,16 +460,16 @@ func (n *node) clean() {
 		// Cut the power during one of the next 30 disk operations.
 		n.fault.opsUntilFailure, n.fault.once = 1+rng.IntN(30), false
 	}
-	before, size := n.cleaner.Progress().Compacted, n.log.Metrics().EntryBytes
+	before, size := n.cleaner.Progress().CompactedUpTo, n.log.Metrics().EntryBytes
 	err := n.cleaner.Run()
 	n.cleanedEnd = n.log.CleanedEnd().Index
 	// Check the remaining records if the cleaner has compacted, or may have removed aborted batches.
-	changed := n.cleaner.Progress().Compacted != before || n.hasTransactions() && n.log.Metrics().EntryBytes < size
+	changed := n.cleaner.Progress().CompactedUpTo != before || n.hasTransactions() && n.log.Metrics().EntryBytes < size
 	if changed && !n.fault.powerOff {
 		n.checkCompacted()
 	}
 	beforeDisaster := n.now < n.plan.disaster
-	if n.hasTransactions() && n.cleaner.Progress().Compacted != before && beforeDisaster && n.riskyRestoreOffset() > 0 {
+	if n.hasTransactions() && n.cleaner.Progress().CompactedUpTo != before && beforeDisaster && n.riskyRestoreOffset() > 0 {
 		// Compaction has just passed a recently committed transaction. That is a rare and risky moment for a restore,
 		// so destroy the cluster now instead of at the planned time.
 		n.after(0, n.disaster)
@@ -481,21 +481,21 @@ func (n *node) clean() {
 		n.failRun("node %d: clean: %v", n.id, err)
 	}
 	needs := n.cleaner.Needs()
-	e := n.core.Clean(core.Cleaned{
-		Progress: n.cleaner.Progress(),
-		Needs:    core.Needs{FreeSpace: n.freeSpace, Wanted: needs.Wanted, Wake: needs.Wake},
+	e := n.core.ReportCleaning(core.CleanerReport{
+		Progress:     n.cleaner.Progress(),
+		CleanerNeeds: core.CleanerNeeds{FreeSpace: n.freeSpace, WantsCleanUpTo: needs.CleanUpToIndex, WakeAtMillis: needs.ClockEntryAtMillis},
 	})
 	// e.Now is the time by which to judge retention, and is 0 on a follower. The leader computes the new log start
 	// offsets, and appends them to the log.
-	if e.Now > 0 {
-		starts, err := n.cleaner.Expired(e.Now)
+	if e.NowMillis > 0 {
+		starts, err := n.cleaner.Expired(e.NowMillis)
 		if err != nil && !n.diskFailed && !n.corrupted && !n.isTolerable(err) {
 			n.failRun("node %d: find expired records: %v", n.id, err)
 		}
 		// Skip partitions that use a default retention which a majority of the voters has not confirmed.
 		starts = e.Permitted(n.core.Catalog(), starts)
 		if len(starts) > 0 {
-			n.append(core.NewControl(catalog.MoveStarts(e.Settings, starts...)), func(*core.Append) {})
+			n.append(core.NewControl(catalog.AdvanceLogStarts(e.SettingsVersion, starts...)), func(*core.Append) {})
 		}
 	}
 	pause := 2 * time.Second
@@ -514,7 +514,7 @@ func (n *node) repair(r *core.Repair) {
 		return
 	}
 	size := n.log.Metrics().EntryBytes
-	if r.Copies() {
+	if r.WritesSegment() {
 		n.runTransferStep(r)
 	} else {
 		r.Do(n.log)
@@ -643,9 +643,9 @@ func (n *node) reportWrite(w *core.Write, err error) {
 	n.report = nil
 	n.writes = n.writes[1:]
 	n.started--
-	// Purged is the index up to which the node claims to have removed all aborted batches from its disk. The write may
-	// advance it, so note the old value. afterWrite then verifies the new claim.
-	purged := n.core.Watermarks().Durable().Purged
+	// AbortsPurgedUpTo is the index up to which the node claims to have removed all aborted batches from its disk. The
+	// write may advance it, so note the old value. afterWrite then verifies the new claim.
+	purged := n.core.Watermarks().Durable().AbortsPurgedUpTo
 	n.core.Written(w, err)
 	if n.hasTransactions() {
 		n.afterWrite(w, purged)

@@ -87,7 +87,7 @@ func (b brokerNode) readIndex(submit func(*core.Core, *core.ReadIndex)) (end uin
 	readIndex := &core.ReadIndex{Tag: func(readIndex *core.ReadIndex) { done <- readIndex.Err }}
 	b.n.inCore(func() { submit(b.n.core, readIndex) })
 	err = b.n.await(done)
-	return readIndex.End, err
+	return readIndex.EndOffset, err
 }
 
 // Append appends a as a log entry of its own, and suspends the calling task until the outcome is known.
@@ -126,7 +126,7 @@ func (b brokerNode) AppendRecordsAt(term uint64, r gather.Records, next gather.N
 	op := b.recordAppend(r.Partition, names)
 	r.Ordinary, r.Control = records[:len(r.Ordinary)], records[len(r.Ordinary):]
 	b.n.appendRecordsAt(term, r, next, func(first uint64, leader core.NodeID, err error) {
-		b.recordOutcome(op, r.End, err)
+		b.recordOutcome(op, r.ExpectedEnd, err)
 		done(first, leader, err)
 	})
 }
@@ -158,7 +158,7 @@ func (b brokerNode) AppendAt(term uint64, a *core.Append, done func(*core.Append
 	a.Batches, a.Data = named.Batches, named.Data
 	b.n.appendAt(term, a, func(a *core.Append) {
 		for i, op := range ops {
-			b.recordOutcome(op, a.Batches[i].First, cmp.Or(a.Err, a.Batches[0].Err))
+			b.recordOutcome(op, a.Batches[i].BaseOffset, cmp.Or(a.Err, a.Batches[0].Err))
 		}
 		done(a)
 	})

@@ -42,7 +42,7 @@ func (w *world) addVersion(index uint64) {
 			index:     index,
 			topics:    listTopics(w.catalog.Reader()),
 			retention: w.retentionStates(),
-			forgotten: w.catalog.Reader().Watermarks().Forgotten,
+			forgotten: w.catalog.Reader().Watermarks().AbortsForgottenUpTo,
 		})
 	}
 }
@@ -70,7 +70,7 @@ func (b *bucketService) someTarget() (t restoreTarget) {
 		t.Time = wallTime(b.now - rng.between(0, b.keep+b.interval)).Truncate(time.Millisecond)
 	// The greater of two random numbers favours recent offsets.
 	case 1:
-		t.Before = uint64(1 + max(rng.IntN(len(b.records)+1), rng.IntN(len(b.records)+1)))
+		t.BeforeGlobalOffset = uint64(1 + max(rng.IntN(len(b.records)+1), rng.IntN(len(b.records)+1)))
 	case 2:
 		// Find the topic that was deleted last. p.deleted is the index of the entry that deleted p, or 0. The restore
 		// must end one entry earlier, where the metadata still has the topic's name.
@@ -136,7 +136,7 @@ func (b *bucketService) checkRestore(objects store, t restoreTarget) {
 	r, err := b.restore(objects, disk, t.Point)
 	// A restore loads a base (full) backup and replays later entries. If t may lie before the end of that base backup
 	// (plan.Inside), then t counts as outside the covered periods.
-	outside := r.plan != nil && r.plan.Inside
+	outside := r.plan != nil && r.plan.TargetInBaseBackup
 	if t.DeletionOf != "" {
 		// The target is the moment before a topic was deleted.
 		outside = !covers(b.listContents(objects).Ranges(), t.index, t.index+1)
@@ -164,7 +164,7 @@ func (t restoreTarget) precedes(ranges []repository.Range) bool {
 	// Only one kind of target is set: a time, an offset (Before), or an entry index.
 	first := ranges[0].BaseBackups[0]
 	return !t.Time.IsZero() && t.Time.Before(first.Time) ||
-		t.Before > 0 && t.Before <= first.End.Offset ||
+		t.BeforeGlobalOffset > 0 && t.BeforeGlobalOffset <= first.End.Offset ||
 		t.index > 0 && t.index < first.End.Index
 }
 
@@ -180,13 +180,13 @@ func (b *bucketService) checkPoint(r restored, t restoreTarget) error {
 		if end.Index != t.index {
 			return fmt.Errorf("it ends after entry %d instead of %d", end.Index, t.index)
 		}
-	case t.Before > 0:
+	case t.BeforeGlobalOffset > 0:
 		b.stats.OffsetRestores++
-		if end.Offset > t.Before {
+		if end.Offset > t.BeforeGlobalOffset {
 			return fmt.Errorf("it ends at offset %d", end.Offset)
 		}
 		// A restore keeps whole entries. It has stopped too early if the next entry also ends by the target offset.
-		nextEntryFits := end.Offset < r.plan.End.Offset && b.positions[b.records[end.Offset].index].Offset <= t.Before
+		nextEntryFits := end.Offset < r.plan.End.Offset && b.positions[b.records[end.Offset].index].Offset <= t.BeforeGlobalOffset
 		early = nextEntryFits && b.stats.Recovered == 0
 	// A restore to a time must contain no record that was sent later. Check that only if the restore went by the
 	// leader's clock readings in the log. Otherwise it went by record timestamps, which in the simulator are from 1970.
@@ -297,7 +297,7 @@ func readVisible(reader readpath.Reader, p *partition, offset, end uint64) (map[
 // names of the records that a read_committed read has returned. A record may be missing if compaction can have removed
 // it, or if the restore has warned of losses.
 func (b *bucketService) compareRecords(r restored, records []*record, namesByOffset map[uint64]string) error {
-	warned := len(r.Expired) > 0 || len(r.Doubtful) > 0
+	warned := len(r.ExpiredPartitions) > 0 || len(r.MaybeIncompleteTopics) > 0
 	latest := map[string]*record{}
 	// Go backwards, so that the newest record of each key is seen first.
 	for _, want := range slices.Backward(records) {
@@ -346,7 +346,7 @@ func (b *bucketService) checkDamagedCopy() {
 	r, err := b.restore(objects, disk, rebuild.Point{})
 	switch {
 	case errors.Is(err, repository.ErrMissing),
-		errors.Is(err, repository.ErrChanged),
+		errors.Is(err, repository.ErrDamaged),
 		errors.Is(err, repository.ErrEmpty):
 		b.stats.RefusedCopies++
 		return
@@ -391,7 +391,7 @@ func (w *world) restoreCluster() *node {
 		return nil
 	}
 	plan, err := rebuild.PlanFor(context.Background(), c, "", until)
-	if err != nil || plan.Inside || until.DeletionOf != "" {
+	if err != nil || plan.TargetInBaseBackup || until.DeletionOf != "" {
 		// The random target is unreachable, or may be: it lies inside a base backup, or depends on a topic's deletion.
 		// Restore everything instead.
 		until = rebuild.Point{}

@@ -199,11 +199,11 @@ func (n *node) scheduleRound() {
 	n.later(delay, func() {
 		n.roundScheduled = false
 		// Count the entry as shared if it has three requests, because one may be the simulator's own invalid batch.
-		if n.appends.Waiting() > 2 {
+		if n.appends.OpenEntryCalls() > 2 {
 			n.stats.Shared++
 		}
 		n.propose()
-		if n.appends.Waiting() > 0 {
+		if n.appends.OpenEntryCalls() > 0 {
 			n.scheduleRound()
 		}
 		n.handleReady()
@@ -252,7 +252,7 @@ func (n *node) appendRecordsAt(term uint64, r gather.Records, next gather.Next, 
 // addInvalidBatch queues a batch of an unknown producer at the start of a log entry that several requests will share.
 // The batch must be refused without affecting the other requests.
 func (n *node) addInvalidBatch(partition uint32) {
-	if !n.plan.sharedEntries || n.appends.Waiting() > 0 {
+	if !n.plan.sharedEntries || n.appends.OpenEntryCalls() > 0 {
 		return
 	}
 	body := batch.Append(nil, []batch.Record{{Value: []byte("intruder")}}, 1)

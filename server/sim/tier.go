@@ -88,10 +88,10 @@ func (b *bucketService) alterTiering(rng *stream) {
 func (n *node) tierOptions() upload.TierOptions {
 	b := n.bucket
 	return upload.TierOptions{
-		Leaving:     n.cleaner.ExpiredLocally, // finds the records that have outlived their local retention
-		MinWait:     minBound,                 // the shortest wait before an object is uploaded although it is not full
-		ObjectBytes: b.objectBytes,
-		BlockBytes:  b.blockBytes,
+		ExpiredLocally: n.cleaner.ExpiredLocally, // finds the records that have outlived their local retention
+		MinWait:        minBound,                 // the shortest wait before an object is uploaded although it is not full
+		ObjectBytes:    b.objectBytes,
+		BlockBytes:     b.blockBytes,
 	}
 }
 
@@ -117,7 +117,7 @@ func (n *node) startTierer() {
 // newCache returns a cache of tiered objects. It reads from the primary bucket, and falls back to the buckets that the
 // cluster used before it was restored. It has no goroutines, so it need not be closed.
 func (b *bucketService) newCache(primary bucket.Bucket) *readpath.Cache {
-	from := repository.Either(append([]bucket.Bucket{primary}, b.former...)...)
+	from := repository.WithFallbacks(append([]bucket.Bucket{primary}, b.former...)...)
 	return readpath.NewCache(readpath.CacheOptions{
 		Bucket: from,
 		Bytes:  b.cacheBytes,
@@ -145,9 +145,9 @@ func (v nodeView) Get(ctx context.Context, key string, offset, length int64) (io
 // lags and has asked for a deleted object, or its metadata is still incomplete.
 func (n *node) isTolerable(err error) bool {
 	topics := n.core.Catalog()
-	deleted := errors.Is(err, repository.ErrMissing) && topics.Applied() < n.lastCommitted
+	deleted := errors.Is(err, repository.ErrMissing) && topics.AppliedIndex() < n.lastCommitted
 	if errors.Is(err, errBucket) || deleted ||
-		errors.Is(err, catalog.ErrIncomplete) && n.hasTiering() && !topics.CoversLog() {
+		errors.Is(err, catalog.ErrStillLoading) && n.hasTiering() && !topics.CoversLog() {
 		n.stats.RefusedReads++
 		return true
 	}
@@ -187,7 +187,7 @@ func (w *world) addObjects(e *storage.Entry) {
 		}
 	}
 	// Recorded is the index of the last entry that registered a tiered object.
-	if w.catalog.Reader().Watermarks().Recorded != e.Index {
+	if w.catalog.Reader().Watermarks().LastUploadIndex != e.Index {
 		return
 	}
 	for _, p := range w.live {
@@ -218,8 +218,8 @@ func (w *world) addObjects(e *storage.Entry) {
 func (w *world) catalogOfNewLog(log *storage.Log) *catalog.Reader {
 	c, first := catalog.New(0, catalog.DefaultPolicy), log.CleanedEnd()
 	c.Reset(first)
-	for c.Next() <= log.LastPosition().Index {
-		e, lease, err := log.ReadEntry(c.Next())
+	for c.NextIndex() <= log.LastPosition().Index {
+		e, lease, err := log.ReadEntry(c.NextIndex())
 		if err == nil {
 			err = c.Add(&e, first.Offset)
 		}
@@ -258,7 +258,7 @@ func (w *world) dropLostObjects(newCatalog *catalog.Reader, committedIndex uint6
 	if r := w.recordedObjects[first]; r.index <= committedIndex {
 		w.failRun("the new log lacks the object %s of entry %d", r.key, r.index)
 	}
-	w.catalog.Unrecord(w.recordedObjects[first].index - 1)
+	w.catalog.ForgetObjectsAfter(w.recordedObjects[first].index - 1)
 	w.recordedObjects = w.recordedObjects[:first]
 	for _, p := range w.live {
 		p.tiered = w.localLogStart(p)
@@ -282,7 +282,7 @@ func (b *bucketService) checkTieredKept(restoreIndex uint64) {
 
 // checkObjects checks that the node lists the same tiered objects as the model, unless its metadata is behind.
 func (n *node) checkObjects() {
-	if topics := n.core.Catalog(); topics.Applied() != n.lastCommitted || !topics.CoversLog() {
+	if topics := n.core.Catalog(); topics.AppliedIndex() != n.lastCommitted || !topics.CoversLog() {
 		return
 	}
 	got, want := liveObjects(n.core.Catalog()), liveObjects(n.world.catalog.Reader())
@@ -311,7 +311,7 @@ func (p *partition) keepsBytes(startOffset uint64, bytes int64) bool {
 func (b *bucketService) tierAtRest(c *repository.Contents, s upload.TierStatus) bool {
 	// c is a listing of the bucket, s is the leader's status, and live has the objects that topics still use.
 	live := liveObjects(b.catalog.Reader())
-	busy := s.Lag > 0 || s.Err != nil || s.Copying+s.Missing > 0
+	busy := s.Lag > 0 || s.Err != nil || s.ObjectsToCopy+s.Missing > 0
 	if busy || len(c.Tiered()) != len(live) || b.catalog.Reader().Objects().Count() != len(live) {
 		return false
 	}

@@ -142,7 +142,7 @@ func listTopics(c *catalog.Reader) (topics []catalog.Topic) { return c.List("", 
 // addEntry applies the next committed entry to the model. It returns an error if the entry contradicts the earlier
 // ones.
 func (w *world) addEntry(e *storage.Entry) error {
-	if e.Index > 1 && w.catalog.Next() == 1 {
+	if e.Index > 1 && w.catalog.NextIndex() == 1 {
 		w.catalog.Reset(storage.Position{Index: e.Index - 1}) // entry 1 stands for the initial membership
 	}
 	if e.Kind == storage.KindControl {
@@ -328,7 +328,7 @@ func (c *client) trim() {
 	// The 2 extra choices are offsets at or beyond the partition's end.
 	offset := p.someOffset(c.rng.IntN(len(p.records) + 2))
 	p.trimmed = max(p.trimmed, offset)
-	a := core.NewControl(catalog.MoveStarts(0, catalog.Start{Partition: p.number, Offset: offset}))
+	a := core.NewControl(catalog.AdvanceLogStarts(0, catalog.Start{Partition: p.number, Offset: offset}))
 	c.submit(a, func() {
 		u, err := c.world.catalog.Reader().Usage(p.number)
 		inModel := a.Index <= c.lastCommitted // otherwise, the entry is damaged on the node that responded
@@ -519,7 +519,7 @@ func (p *partition) decodeFrom(
 			return nil, 0, err
 		}
 		found = append(found, slices.DeleteFunc(records, func(r *record) bool { return r.offset < offset })...)
-		next = readpath.Next(&b)
+		next = readpath.OffsetAfter(&b)
 	}
 	return found, next, nil
 }
@@ -552,7 +552,7 @@ func (n *node) checkTopics() {
 	topics := n.core.Catalog()
 	got, want := listTopics(topics), listTopics(n.world.catalog.Reader())
 	same := func(a, b catalog.Topic) bool { return a.Name == b.Name && slices.Equal(a.Partitions, b.Partitions) }
-	if !topics.Complete() || !slices.EqualFunc(got, want, same) {
+	if !topics.FullyLoaded() || !slices.EqualFunc(got, want, same) {
 		n.failRun("node %d has the topics %v, not %v", n.id, got, want)
 	}
 	n.checkObjects()

@@ -140,7 +140,7 @@ func newTransactions() transactions {
 // and the model has every entry that the node has applied. The model reads its entries from the nodes, so it falls
 // behind if all committed copies of an entry are corrupt.
 func (n *node) modelIsCurrent() bool {
-	return n.core != nil && n.core.Catalog().Applied() <= n.lastCommitted
+	return n.core != nil && n.core.Catalog().AppliedIndex() <= n.lastCommitted
 }
 
 // openOf returns the open transaction of the producer p, and fails the run if there is none. index is the log entry
@@ -277,7 +277,7 @@ func (w *world) fenceAll(index uint64) {
 // none.
 func (n *node) riskyRestoreOffset() uint64 {
 	// The node has compacted its log up to the entry cleanedEnd, and may do so up to the entry Clean.
-	last, clean := uint64(0), max(n.cleanedEnd, n.catalog.Reader().Watermarks().Clean)
+	last, clean := uint64(0), max(n.cleanedEnd, n.catalog.Reader().Watermarks().CleanableUpTo)
 	for _, r := range n.records {
 		// Look for a record in the cleaned part of the log whose transaction committed after that part.
 		if r.index <= n.cleanedEnd && r.partition.compacted && r.txn != nil && !r.txn.aborted && r.txn.ended > clean {

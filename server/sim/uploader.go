@@ -103,7 +103,7 @@ func (n uploadNode) ReadIndex(context.Context) (uint64, error) {
 	b := &core.ReadIndex{Tag: func(*core.ReadIndex) { t.wakeAfter(0) }}
 	n.inCore(func() { n.core.ReadIndex(b) })
 	t.suspend()
-	return b.End, b.Err
+	return b.EndOffset, b.Err
 }
 
 // SawClaim reports that this node has found the leader's claim (its ownership marker) with this serial number in the
@@ -159,11 +159,11 @@ func (n *node) startUploader() {
 	}
 	u := upload.New(upload.Options{
 		Config: upload.Config{
-			Bucket:        remote{b, b.prefix},
-			Interval:      b.interval,
-			Keep:          b.keep,
-			ScrubInterval: scrubInterval,
-			Former:        b.former,
+			Bucket:          remote{b, b.prefix},
+			Interval:        b.interval,
+			BackupRetention: b.keep,
+			ScrubInterval:   scrubInterval,
+			FormerBuckets:   b.former,
 		},
 		Log:    n.log,
 		Node:   uploadNode{n},
@@ -201,15 +201,15 @@ func (n *node) startUploader() {
 	}
 }
 
-// hold returns the callback for core.Config.Hold, or nil if the run has no backup. The callback returns the entry index
-// up to which the log may be cleaned, so that entries are not removed before they are backed up.
+// hold returns the callback for core.Config.BackedUpIndex, or nil if the run has no backup. The callback returns the
+// entry index up to which the log may be cleaned, so that entries are not removed before they are backed up.
 func (n *node) hold() func() uint64 {
 	b := n.bucket
 	if b == nil {
 		return nil
 	}
 	return func() uint64 {
-		index := n.uploader.Hold()
+		index := n.uploader.BackedUpIndex()
 		// This deliberate bug is enabled only to test that the simulator detects it.
 		if planted.Bug("cleaning ignores upload") {
 			index = math.MaxUint64

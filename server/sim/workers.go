@@ -189,7 +189,7 @@ func (n *node) auditQueues(caller *broker.Caller, g *shareGroup) {
 	for _, p := range n.sharePartitions() {
 		queues = append(queues, coordinator.Queue{Partition: p})
 		view, _ := n.core.Catalog().View(p.Number()) // empty after an error
-		ends[p.Number()] = view.Stable
+		ends[p.Number()] = view.LastStableOffset
 	}
 	name, redrives := shareGroupName(g.number), n.stats.Redrives
 	err := n.coordinator.Queues(caller, name, queues)

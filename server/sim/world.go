@@ -286,13 +286,13 @@ func (w *world) converged() bool {
 		default:
 			return false
 		}
-		if s.Changing || s.Committed != p.Index || len(n.writes) > 0 {
+		if s.MembershipChanging || s.CommitIndex != p.Index || len(n.writes) > 0 {
 			return false
 		}
 		if n.corrupted && !n.logIsIntact() {
 			return false // the damage must be repaired from another node
 		}
-		if n.core.Catalog().Applied() < p.Index {
+		if n.core.Catalog().AppliedIndex() < p.Index {
 			return false // the next tick reads the repaired entries
 		}
 		if n.outdated() {

@@ -185,12 +185,12 @@ func (c *config) flags(f *pflag.FlagSet) {
 	f.StringSliceVar(&c.formerBuckets, "former-bucket", nil,
 		"copy the tiered records that are missing from --bucket from these `locations`")
 	c.member.Backup = replication.Backup{
-		Interval: replication.DefaultBackupInterval,
-		Keep:     replication.DefaultBackupKeep,
+		Interval:        replication.DefaultBackupInterval,
+		BackupRetention: replication.DefaultBackupKeep,
 	}
 	f.Var((*longDuration)(&c.member.Backup.Interval), "bucket-interval",
 		"upload each acknowledged record to the bucket within this time")
-	f.Var((*longDuration)(&c.member.Backup.Keep), "bucket-keep",
+	f.Var((*longDuration)(&c.member.Backup.BackupRetention), "bucket-keep",
 		"how far back in time a restore from the bucket can go")
 	c.member.Backup.ScrubInterval = replication.DefaultBackupScrubInterval
 	f.Var((*longDuration)(&c.member.Backup.ScrubInterval), "bucket-scrub-interval",
@@ -479,7 +479,7 @@ func (c *config) readBucket(check checker, flags *pflag.FlagSet) (err error) {
 	o := &c.member.Backup
 	check(o.Interval >= minBucketInterval && o.Interval <= time.Hour, "bucket-interval", "must be between %v and 1h",
 		minBucketInterval)
-	check(o.Keep >= time.Second, "bucket-keep", "must be at least 1s")
+	check(o.BackupRetention >= time.Second, "bucket-keep", "must be at least 1s")
 	check(o.ScrubInterval == 0 || o.ScrubInterval >= time.Second, "bucket-scrub-interval", "must be at least 1s, or 0")
 	if o.ScrubInterval == 0 {
 		o.ScrubInterval = -1 // never
@@ -495,18 +495,18 @@ func (c *config) readBucket(check checker, flags *pflag.FlagSet) (err error) {
 		return nil
 	}
 	for _, former := range c.formerBuckets {
-		b, err := openBucket("former-bucket", former, false) // false: do not create it
+		b, err := openBucket("former-bucket", former, false)
 		if err != nil {
 			return err
 		}
-		o.Former = append(o.Former, b)
+		o.FormerBuckets = append(o.FormerBuckets, b)
 	}
 	o.Bucket, err = openBucket("bucket", c.bucket, true)
 	return err
 }
 
 // openBucket opens the bucket at url. flag names the flag that gave the URL, for error messages.
-// If the last argument is true and the bucket is a directory, new files are readable only by their owner.
+// If private is true and the bucket is a directory, new files are readable only by their owner.
 func openBucket(flag, url string, private bool) (bucket.Bucket, error) {
 	if !location.IsURL(url) {
 		return nil, fmt.Errorf("--%s: %w", flag, location.ErrSyntax)

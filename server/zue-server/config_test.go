@@ -132,7 +132,7 @@ func TestCAOfTheClient(t *testing.T) {
 func TestBucketFlags(t *testing.T) {
 	c, err := configured(t, "ZUE_BUCKET=file:///a/b/ ZUE_BUCKET_KEEP=2d 0 d --bucket-interval 1m")
 	require.NoError(t, err)
-	require.Equal(t, replication.Backup{Bucket: bucket.Dir{Path: "/a/b", Private: true}, ScrubInterval: replication.DefaultBackupScrubInterval, Interval: time.Minute, Keep: 48 * time.Hour}, c.member.Backup)
+	require.Equal(t, replication.Backup{Bucket: bucket.Dir{Path: "/a/b", Private: true}, ScrubInterval: replication.DefaultBackupScrubInterval, Interval: time.Minute, BackupRetention: 48 * time.Hour}, c.member.Backup)
 	for flags, want := range map[string]string{
 		"--bucket=":                                "--bucket: must be s3://name/prefix, azblob://container/prefix or file:///directory",
 		"--bucket /dir":                            "--bucket: must be s3://",

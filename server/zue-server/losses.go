@@ -63,13 +63,13 @@ It changes neither the bucket nor this log. If it ends at a lower global offset 
 		effects = append(effects, "undo changes of users")
 	}
 	// Mixed means that the files may be from different moments, as in a copy of a running server's directory.
-	if src.Mixed || src.CatchingUp {
+	if src.InconsistentFiles || src.CatchingUp {
 		losses = append(losses, lossOfConsistency)
 	}
 	if src.CatchingUp {
 		effects = append(effects, "be missing users and keys of compacted topics (this node was still catching up)")
 	}
-	if src.Mixed {
+	if src.InconsistentFiles {
 		effects = append(effects, "bring back deleted keys, deleted users and aborted records")
 	}
 	if slices.ContainsFunc(losses, func(loss string) bool { return !slices.Contains(r.acceptLoss, loss) }) {
@@ -91,19 +91,19 @@ func (r *rebuilder) printDamage(src *rebuild.Source) {
 	for _, l := range src.Lost {
 		fmt.Fprintf(r.out, "- global offsets %d to %d\n", l.First, l.End-1)
 	}
-	if src.LostEnd != nil {
+	if src.LostTailOffset != nil {
 		fmt.Fprintf(r.out,
 			"- all records from global offset %d on. Their number is unknown, so new records get much higher offsets\n",
-			*src.LostEnd)
+			*src.LostTailOffset)
 	}
 	switch {
 	case src.UnknownObjects:
 		fmt.Fprintln(r.out, "- all tiered records whose objects were listed only in the damaged entries, "+
 			"although the bucket still has these objects")
-	case src.Mixed:
+	case src.InconsistentFiles:
 		fmt.Fprintln(r.out, "- if the files were copied from a running server: any that it overwrote, "+
 			"tiered or removed in the meantime")
-	case len(src.Lost) > 0 || src.LostEnd != nil || len(src.Holes) > 0: // listed separately
+	case len(src.Lost) > 0 || src.LostTailOffset != nil || len(src.Holes) > 0: // listed separately
 	case src.UnknownChanges:
 		fmt.Fprintln(r.out,
 			"- the damaged entries had no records themselves, but they may have decided which records are kept")
@@ -121,7 +121,7 @@ func (r *rebuilder) printDamage(src *rebuild.Source) {
 			"and check the topics and their settings")
 	}
 	// Peer is 0 if the log does not say to which node it belonged.
-	if src.Mixed && src.Peer == 0 {
+	if src.InconsistentFiles && src.Peer == 0 {
 		fmt.Fprintln(r.out)
 		r.warn("without its state file, the log does not say whether it belongs to a cluster. " +
 			"If other nodes have it, stop here, and join them with an " +
@@ -137,8 +137,8 @@ func (r *rebuilder) printDamage(src *rebuild.Source) {
 			"%s. Abort their imports, and begin again.\n",
 			strings.Join(topics, ", "))
 	}
-	if len(src.Unnamed) > 0 {
+	if len(src.PlaceholderTopics) > 0 {
 		fmt.Fprintf(r.out, "\nThe names of some topics are lost. They get new ones: %s.\n",
-			strings.Join(src.Unnamed, ", "))
+			strings.Join(src.PlaceholderTopics, ", "))
 	}
 }

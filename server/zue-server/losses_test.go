@@ -29,7 +29,7 @@ func mixedCopy(t *testing.T) string {
 	log, err := storage.Open(dir, storage.Options{ManualCommit: true})
 	require.NoError(t, err)
 	first := log.Sealed()[0]
-	require.NoError(t, log.Clean(first.Before.Index, first.Last.Index, func(_ uint64, _ batch.Row, body []byte) ([]byte, error) { return body, nil }))
+	require.NoError(t, log.Clean(first.StartLogPos.Index, first.EndLogPos.Index, func(_ uint64, _ batch.Row, body []byte) ([]byte, error) { return body, nil }))
 	require.NoError(t, log.SetState(log.State()))
 	require.NoError(t, log.Close())
 	require.NoError(t, os.Rename(filepath.Join(dir, "state"), filepath.Join(mixed, "state")))

@@ -122,7 +122,7 @@ func (r *rebuilder) reportBuilt(src *rebuild.Source, id core.Identity, aborted [
 		Cluster:   fmt.Sprintf("%016x", id.Cluster),
 		Node:      id.Peer.Node(),
 		EndOffset: src.End.Offset,
-		LostFrom:  src.LostEnd,
+		LostFrom:  src.LostTailOffset,
 		Aborted:   aborted,
 	}
 	for _, l := range src.Lost {
@@ -257,7 +257,7 @@ func (r *rebuilder) printSource(src *rebuild.Source) {
 		fmt.Fprintln(r.out, "Its files have no records.")
 	} else {
 		fmt.Fprintf(r.out, "It has the global offsets %d to %d. Its newest record is from %s.\n",
-			src.First.Offset, src.End.Offset-1, src.Newest.Format(time.RFC3339))
+			src.First.Offset, src.End.Offset-1, src.MaxTimestamp.Format(time.RFC3339))
 	}
 	r.printTiered(src)
 }
@@ -357,7 +357,7 @@ func (r *rebuilder) recover(ctx context.Context, from, dir string) error {
 			return false, fmt.Errorf("%s is a backup: run \"zue-server restore %s <data_dir>\"", from, from)
 			// Peer is 0 if the log does not say to which node it belonged. Mixed means that its files do not fit
 			// together, as after an incomplete copy. Alone means that the node was the only voter.
-		case src.Peer == 0 && src.Mixed:
+		case src.Peer == 0 && src.InconsistentFiles:
 			return false, fmt.Errorf("without its state file, the log does not name the other nodes: "+
 				"use another node's log, or run \"zue-server salvage %s\"", from)
 		case src.Peer == 0, src.Alone:

@@ -66,9 +66,9 @@ func (r *rebuilder) plan(ctx context.Context, source string, point rebuild.Point
 	}
 	fmt.Fprintf(r.out, "Using base backup %s and %s: %s.\n", plan.BaseBackup.Name,
 		units.Count(len(plan.ArchivedSegments), "archived segment"), units.Size(r.size))
-	if plan.Unreachable > 0 {
+	if plan.UnreachableEndOffset > 0 {
 		r.warn(fmt.Sprintf("the cluster had not finished an upload, so the global offsets %d to %d cannot be restored",
-			plan.End.Offset, plan.Unreachable-1))
+			plan.End.Offset, plan.UnreachableEndOffset-1))
 	}
 	if plan.BaseBackup.Cluster == 0 && base == "" && contents.Interrupted() {
 		r.warn("a later backup is running or was interrupted, or its manifest is missing")
@@ -105,10 +105,10 @@ func explainRepository(err error) error {
 	if gap, ok := errors.AsType[*repository.GapError](err); ok && gap.After.Offset > 0 {
 		return fmt.Errorf("%w; to get the records before it, restore with --until %d", err, gap.After.Offset)
 	}
-	if errors.Is(err, repository.ErrChanged) {
+	if errors.Is(err, repository.ErrDamaged) {
 		err = fmt.Errorf("%w; if it is in segments/, delete it, or later backups will use it, too", err)
 	}
-	if errors.Is(err, repository.ErrMissing) || errors.Is(err, repository.ErrChanged) {
+	if errors.Is(err, repository.ErrMissing) || errors.Is(err, repository.ErrDamaged) {
 		return fmt.Errorf("%w; \"zue-server verify\" finds all damage, "+
 			"and \"zue-client backup list\" shows other base backups to restore", err)
 	}
@@ -123,7 +123,7 @@ func explainPoint(plan *repository.Plan, point rebuild.Point, err error) error {
 		return fmt.Errorf("the restorable part of the bucket has no deletion of topic %q: check the name, "+
 			"or wait for --bucket-interval if it was just deleted; %s",
 			point.DeletionOf, list)
-	case plan.Inside:
+	case plan.TargetInBaseBackup:
 		return fmt.Errorf("the bucket cannot restore this point, which is before base backup %s: %s",
 			plan.BaseBackup.Name, list)
 	}
@@ -154,7 +154,7 @@ func (r *rebuilder) restoreRepository(
 		stopProgress()
 		src = s
 		aborted = abortedIn(s)
-		s.Next = node
+		s.NewNodeID = node
 		r.printSource(src)
 		err := r.restoreUsers(ctx, src, contents)
 		r.bytesRead.Store(0)

@@ -74,7 +74,7 @@ func parsePoint(until, topic string) (rebuild.Point, error) {
 		return rebuild.Point{}, errors.New("--until and --before-deletion-of exclude each other: leave one out")
 	}
 	if offset, err := strconv.ParseUint(until, 10, 64); err == nil && offset > 0 {
-		return rebuild.Point{Before: offset}, nil
+		return rebuild.Point{BeforeGlobalOffset: offset}, nil
 	}
 	at, err := time.Parse(time.RFC3339, until)
 	if err != nil || at.UnixMilli() <= 0 {
@@ -104,10 +104,10 @@ func (r *rebuilder) restore(ctx context.Context, source, dir string, point rebui
 	if err != nil {
 		return err
 	}
-	for _, p := range src.Expired {
+	for _, p := range src.ExpiredPartitions {
 		fmt.Fprintf(r.out, "Some records that %s had at this point have expired since, and may be missing.\n", p)
 	}
-	for _, topic := range src.Doubtful {
+	for _, topic := range src.MaybeIncompleteTopics {
 		fmt.Fprintf(r.out, "The topic %q has gaps, and may be incomplete. "+
 			"The missing records were aborted or compacted, or were removed after the topic was deleted.\n", topic)
 	}
@@ -151,7 +151,7 @@ func (r *rebuilder) restoreFiles(
 		return nil, core.Identity{}, err
 	}
 	// Next is the node's id in the new cluster.
-	src.Next = node
+	src.NewNodeID = node
 	id, err := r.build(src, func() (core.Identity, error) { return src.Install(ctx, dir) })
 	return src, id, err
 }
@@ -172,7 +172,7 @@ type untilReport struct {
 func (r *rebuilder) reportTime(src *rebuild.Source, until time.Time) {
 	// Undecided is the range of offsets that may have been appended just before or just after the requested time.
 	// ClockTime is the server time at which the restored log ends, or zero if the log records none.
-	undecided := src.Undecided.End - src.Undecided.First
+	undecided := src.MaybeBeforeTarget.End - src.MaybeBeforeTarget.First
 	report := &untilReport{Exact: !src.ClockTime.IsZero() && undecided == 0}
 	r.result.Until = report
 	if src.ClockTime.IsZero() {
@@ -191,10 +191,10 @@ func (r *rebuilder) reportTime(src *rebuild.Source, until time.Time) {
 			src.ClockTime.Format(millisecondLayout), until.Sub(src.ClockTime))
 	}
 	if undecided > 0 {
-		report.Undecided = &[2]uint64{src.Undecided.First, src.Undecided.End - 1}
+		report.Undecided = &[2]uint64{src.MaybeBeforeTarget.First, src.MaybeBeforeTarget.End - 1}
 		fmt.Fprintf(r.out, "It does not include global offsets %d to %d, "+
 			"which were appended shortly before or after that time. To include them, restore with --until %d.\n",
-			src.Undecided.First, src.Undecided.End-1, src.Undecided.End)
+			src.MaybeBeforeTarget.First, src.MaybeBeforeTarget.End-1, src.MaybeBeforeTarget.End)
 	}
 }
 

@@ -36,7 +36,7 @@ type usersReport struct {
 // users. It sets src.Carry, the additions to the new log: a marker file for this node, and the internal users topic,
 // which passes the requirement on to new nodes and to backups.
 func requireAuthentication(src *rebuild.Source) {
-	src.Carry = &rebuild.Carry{Topic: statelog.Creation(wire.UsersTopic), Marker: server.AuthRequiredFile}
+	src.ExtraRecords = &rebuild.ExtraRecords{Topic: statelog.Creation(wire.UsersTopic), FlagFile: server.AuthRequiredFile}
 }
 
 // parseUsers decodes the table of users from a record of the internal users topic. Without a record, the table is
@@ -65,7 +65,7 @@ func (r *rebuilder) restoreUsers(ctx context.Context, src *rebuild.Source, conte
 			"and may have had later changes of users")
 	}
 	// src.Carry is already set if the old data directory required authentication.
-	if !newest.Exists && src.Carry == nil {
+	if !newest.Exists && src.ExtraRecords == nil {
 		return nil
 	}
 	requireAuthentication(src)
@@ -81,7 +81,7 @@ func (r *rebuilder) restoreUsers(ctx context.Context, src *rebuild.Source, conte
 	if r.users == newestUsers && !bytes.Equal(newest.Value, restored.Value) {
 		kept = newest
 		// Append the newest users to the new log, where they supersede the restored ones.
-		src.Carry.Records = []batch.Record{{Key: newest.Key, Value: newest.Value}}
+		src.ExtraRecords.Records = []batch.Record{{Key: newest.Key, Value: newest.Value}}
 	}
 	r.reportUsers(after.ChangesSince(before))
 	if kept.Value == nil {
@@ -124,7 +124,7 @@ func (r *rebuilder) salvageUsers(ctx context.Context, src *rebuild.Source) (lost
 		return false, err
 	}
 	// src.Carry is set if the old cluster required authentication, so a missing users topic was probably destroyed.
-	topicLost := !state.Exists && src.Carry != nil && len(src.Damage) > 0
+	topicLost := !state.Exists && src.ExtraRecords != nil && len(src.Damage) > 0
 	if !state.MayBeOutdated && !topicLost {
 		return false, nil
 	}
@@ -149,13 +149,13 @@ func (r *rebuilder) salvageUsers(ctx context.Context, src *rebuild.Source) (lost
 // topic. If so, it warns, and makes the new cluster require authentication. It does not reinstate those users, because
 // any client could have appended such a record to a topic of its own.
 func (r *rebuilder) findUnnamedUsers(ctx context.Context, src *rebuild.Source) error {
-	states, err := src.States(ctx, src.Unnamed...)
+	states, err := src.States(ctx, src.PlaceholderTopics...)
 	for i, state := range states {
 		if _, invalid := auth.Parse(state.Value); invalid == nil {
 			requireAuthentication(src)
 			r.warn(fmt.Sprintf(
 				"topic %s has the hashes of the former users' passwords and tokens: delete it before you add users",
-				src.Unnamed[i]))
+				src.PlaceholderTopics[i]))
 		}
 	}
 	return err

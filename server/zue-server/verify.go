@@ -50,7 +50,7 @@ To check only one base backup and what follows it, append base/ and its name.`,
 				if err != nil {
 					return err
 				}
-				v.Former = append(v.Former, b)
+				v.FormerBuckets = append(v.FormerBuckets, b)
 			}
 			return r.verify(ctx, v, dirs[0])
 		})
@@ -123,7 +123,7 @@ func (r *rebuilder) verify(ctx context.Context, v *rebuild.Verifier, path string
 		fmt.Fprintf(r.out, "Problem: %v.\n", p)
 	}
 	r.report = map[string][]string{"problems": problems}
-	if r.result.Tiered != nil && len(v.Former) == 0 {
+	if r.result.Tiered != nil && len(v.FormerBuckets) == 0 {
 		fmt.Fprintln(r.out,
 			"If the cluster still copies tiered objects from a former bucket, name that bucket with --former-bucket.")
 	}
@@ -172,8 +172,8 @@ func (r *rebuilder) reportVerified(path string, verdict *rebuild.Verdict) error 
 		Cluster: fmt.Sprintf("%016x", src.Cluster), FirstOffset: src.First.Offset, EndOffset: src.End.Offset,
 		Bytes: cmp.Or(verdict.Bytes, r.size), Tiered: r.result.Tiered, InFormer: verdict.InFormer,
 	}
-	if !src.Newest.IsZero() {
-		c.Newest = &src.Newest
+	if !src.MaxTimestamp.IsZero() {
+		c.Newest = &src.MaxTimestamp
 	}
 	if c.InFormer > 0 {
 		fmt.Fprintf(r.out, "The former bucket is still needed for %s. Do not delete it.\n",

@@ -61,7 +61,7 @@ func TestWalkDuringRemoval(t *testing.T) {
 		appendValue(t, l, walkValue(i))
 	}
 	ex.Advance(2 * time.Second)
-	starts := l.Starts()
+	starts := l.SegmentStarts()
 	require.Greater(t, len(starts), 5)
 	second := "d/" + layout.SegmentName(starts[1].Index+1)
 	reached, proceed, removed := make(chan struct{}), make(chan struct{}), make(chan error, 1)

@@ -44,9 +44,9 @@ func (c diagnosis) flaws() []Flaw {
 	return c()
 }
 
-// structure is an encoded header or footer that is being examined for damage. Its first field is a checksum of the
+// headerOrFooter is an encoded header or footer that is being examined for damage. Its first field is a checksum of the
 // others.
-type structure struct {
+type headerOrFooter struct {
 	name   string                // for messages
 	fields []layout.Field        // the name, position and size of each field
 	pos    int64                 // where it begins in the file
@@ -54,8 +54,8 @@ type structure struct {
 	sum    func(b []byte) uint32 // computes the checksum
 }
 
-// show formats the value of field f, a little-endian integer in the encoded header b.
-func show(f layout.Field, b []byte) string {
+// formatField formats the value of field f, a little-endian integer in the encoded header b.
+func formatField(f layout.Field, b []byte) string {
 	var v [8]byte
 	copy(v[:], b[f.At:][:f.Size])
 	n := binary.LittleEndian.Uint64(v[:])
@@ -66,18 +66,18 @@ func show(f layout.Field, b []byte) string {
 }
 
 // flaw describes field f of this header or footer as wrong, with its actual value and the given expected one.
-func (s *structure) flaw(f layout.Field, want string) Flaw {
-	return Flaw{s.name + " " + f.Name, s.pos + int64(f.At), show(f, s.b), want}
+func (s *headerOrFooter) flaw(f layout.Field, want string) Flaw {
+	return Flaw{s.name + " " + f.Name, s.pos + int64(f.At), formatField(f, s.b), want}
 }
 
 // differs compares the encoded header or footer s with a struct of expected values. It returns a Flaw for each field
 // that differs, except the first one, which is the checksum.
-func (s *structure) differs(want any) (flaws []Flaw) {
+func (s *headerOrFooter) differs(want any) (flaws []Flaw) {
 	b := make([]byte, len(s.b))
 	_, _ = binary.Encode(b, binary.LittleEndian, want) // cannot fail: b has the right length
 	for _, f := range s.fields[1:] {
 		if !bytes.Equal(b[f.At:][:f.Size], s.b[f.At:][:f.Size]) {
-			flaws = append(flaws, s.flaw(f, show(f, b)))
+			flaws = append(flaws, s.flaw(f, formatField(f, b)))
 		}
 	}
 	return flaws
@@ -86,7 +86,7 @@ func (s *structure) differs(want any) (flaws []Flaw) {
 // checksum verifies the checksum in the first 4 bytes of the header or footer s. On a mismatch, it searches for a
 // single-byte change that would fix it. If there is one, it reports that byte and returns true. (Each candidate matches
 // by chance with a probability of about 2^-32.) Otherwise it reports the computed and the stored checksum.
-func (s *structure) checksum() (flaws []Flaw, explained bool) {
+func (s *headerOrFooter) checksum() (flaws []Flaw, explained bool) {
 	le := binary.LittleEndian
 	want := s.sum(s.b[4:])
 	if le.Uint32(s.b) == want {
@@ -101,7 +101,7 @@ func (s *structure) checksum() (flaws []Flaw, explained bool) {
 			}
 			for _, f := range s.fields {
 				if i >= f.At && i < f.At+f.Size {
-					flaw := s.flaw(f, show(f, fixed))
+					flaw := s.flaw(f, formatField(f, fixed))
 					flaw.Position = s.pos + int64(i)
 					return []Flaw{flaw}, true
 				}
@@ -124,7 +124,7 @@ func headerDiagnosis(name string, pos int64, b []byte, want any) diagnosis {
 		case layout.IsZero(b):
 			return []Flaw{{Field: name, Position: pos, Found: "zeros"}}
 		}
-		s := structure{name: name, fields: layout.Fields(want), pos: pos, b: b, sum: batch.Checksum}
+		s := headerOrFooter{name: name, fields: layout.Fields(want), pos: pos, b: b, sum: batch.Checksum}
 		// If a single wrong byte explains the bad checksum, report just that byte. Otherwise compare the fields too.
 		flaws, explained := s.checksum()
 		if explained {
@@ -140,7 +140,7 @@ func segmentDiagnosis(b []byte, wantStart storage.Position, startKnown bool) dia
 	want, _ := layout.ParseSegmentHeader(b) // errors do not matter here
 	want.Magic, want.Version = layout.SegmentMagic, layout.Version
 	if startKnown {
-		want.Before = wantStart
+		want.StartLogPos = wantStart
 	}
 	return headerDiagnosis("segment header", 0, b, want)
 }
@@ -151,7 +151,7 @@ func footerDiagnosis(b []byte, pos int64, wantEnd storage.Position, endKnown boo
 	want, _ := layout.ParseFooter(b, pos) // errors do not matter here
 	want.Magic, want.Version = layout.FooterMagic, layout.Version
 	if endKnown {
-		want.Last = wantEnd
+		want.EndLogPos = wantEnd
 	}
 	return headerDiagnosis("footer", pos, b, want)
 }
@@ -161,12 +161,12 @@ func footerDiagnosis(b []byte, pos int64, wantEnd storage.Position, endKnown boo
 func entryDiagnosis(w *layout.Walk, pos int64, scanErr error) diagnosis {
 	// The entry's index and offset can be predicted only if the scan knows where it is, and the cleaner has removed no
 	// entries.
-	at, known := w.At, w.Known && !w.Gaps
+	at, known := w.LogPos, w.LogPosExact && !w.AllowGaps
 	return func() []Flaw {
 		if unreadable, ok := errors.AsType[*layout.UnreadableError](scanErr); ok {
 			return []Flaw{{Field: "block", Position: unreadable.From, Found: "unreadable: " + unreadable.Err.Error()}}
 		}
-		b, err := w.Source.Read(pos, min(layout.EntryHeaderSize, w.Limit-pos))
+		b, err := w.Source.Read(pos, min(layout.EntryHeaderSize, w.MaxFilePos-pos))
 		if err != nil {
 			return nil
 		}
@@ -181,7 +181,7 @@ func entryDiagnosis(w *layout.Walk, pos int64, scanErr error) diagnosis {
 		if layout.IsZero(b) {
 			return []Flaw{{"entry header", pos, "64 zeros", next}}
 		}
-		s := structure{
+		s := headerOrFooter{
 			name:   "entry",
 			fields: layout.Fields(layout.EntryHeader{}),
 			pos:    pos,
@@ -192,7 +192,7 @@ func entryDiagnosis(w *layout.Walk, pos int64, scanErr error) diagnosis {
 		// the header has no flaw at all, the damage is in the body.
 		flaws, explained := s.checksum()
 		if !explained {
-			flaws = append(flaws, s.entryFields(at, known, w.Limit-pos)...)
+			flaws = append(flaws, s.entryFields(at, known, w.MaxFilePos-pos)...)
 		}
 		if flaws == nil {
 			return bodyFlaws(w.Source, pos, layout.DecodeEntryHeader(s.b), scanErr)
@@ -204,12 +204,12 @@ func entryDiagnosis(w *layout.Walk, pos int64, scanErr error) diagnosis {
 // entryFields returns a Flaw for each impossible value in the entry header s. The entry must come after the log
 // position prevEnd, and directly after it if isAdjacent is true. bytesLeft is the space that the segment has for the
 // entry.
-func (s *structure) entryFields(prevEnd storage.Position, isAdjacent bool, bytesLeft int64) []Flaw {
+func (s *headerOrFooter) entryFields(prevEnd storage.Position, isAdjacent bool, bytesLeft int64) []Flaw {
 	h := layout.DecodeEntryHeader(s.b)
 	want := h
 	want.Zeros = [3]byte{}
 	if isAdjacent {
-		want.Index, want.Offset, want.ChainHash = prevEnd.Index+1, prevEnd.Offset, h.Link(prevEnd.ChainHash)
+		want.Index, want.Offset, want.ChainHash = prevEnd.Index+1, prevEnd.Offset, h.ComputeChainHash(prevEnd.ChainHash)
 	}
 	flaws := s.differs(want)
 	bad := func(name, want string, args ...any) {
@@ -233,9 +233,9 @@ func (s *structure) entryFields(prevEnd storage.Position, isAdjacent bool, bytes
 	switch {
 	case h.Kind < layout.KindData || h.Kind > layout.KindBatches:
 		bad("kind", "1, 2 or 3")
-	case h.Kind == layout.KindControl && h.Span != 0:
+	case h.Kind == layout.KindControl && h.OffsetCount != 0:
 		bad("span", "0 for a control entry")
-	case h.Kind != layout.KindControl && h.Span == 0:
+	case h.Kind != layout.KindControl && h.OffsetCount == 0:
 		bad("span", "at least 1 for a data entry")
 	}
 	slices.SortFunc(flaws, func(a, b Flaw) int { return cmp.Compare(a.Position, b.Position) })
@@ -302,14 +302,14 @@ func checksumFlaws(name string, filePos int64, b []byte, wantCRC uint32) []Flaw 
 	return flaws
 }
 
-// After a CRC mismatch, the diagnosis searches for one byte whose change would explain it. maxSearched is the longest
-// data for which it does so, because longer data too often has such a byte by chance. The search for a single flipped
-// bit has no such limit.
-const maxSearched = 64 << 10
+// After a CRC mismatch, the diagnosis searches for one byte whose change would explain it. maxSearchedBytes is the
+// longest data for which it does so, because longer data too often has such a byte by chance. The search for a single
+// flipped bit has no such limit.
+const maxSearchedBytes = 64 << 10
 
 // changedByte searches for a single corrupted byte that explains a CRC mismatch. crcXOR is the XOR of the computed and
 // the stored CRC of b. If ok is true, b[at] ^= mask repairs b. A single flipped bit is unambiguous and is always
-// accepted. Any other change is accepted only if it is the sole candidate and b has at most maxSearched bytes.
+// accepted. Any other change is accepted only if it is the sole candidate and b has at most maxSearchedBytes bytes.
 func changedByte(b []byte, crcXOR uint32) (at int, mask byte, ok bool) {
 	undo := undoTable()
 	found := 0
@@ -326,7 +326,7 @@ func changedByte(b []byte, crcXOR uint32) (at int, mask byte, ok bool) {
 		}
 		crcXOR = (crcXOR^castagnoli[k])<<8 | uint32(k)
 	}
-	return at, mask, found == 1 && len(b) <= maxSearched
+	return at, mask, found == 1 && len(b) <= maxSearchedBytes
 }
 
 var castagnoli = crc32.MakeTable(crc32.Castagnoli)

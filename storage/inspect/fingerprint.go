@@ -5,7 +5,7 @@ import "github.com/zue-log/zue/storage/internal/layout"
 // ErrMixed is reported in [DamageItem.Err] if the cleaned (rewritten) segments in a data directory are not those that
 // its state file expects. Either the files are intact but were copied at different times, or a cleaned segment or its
 // header has been lost.
-var ErrMixed = layout.ErrMixed
+var ErrMixed = layout.ErrMixedCopy
 
 // checkFingerprint detects a data directory whose files were copied at different times. The log's state file stores a
 // hash (fingerprint) of the segments that the cleaner has rewritten. If the segments that were read have another hash,

@@ -55,7 +55,7 @@ func rewritable(t *testing.T, disk vfs.FS) (l *storage.Log, rewrite func(segment
 	return l, func(segment int) {
 		clock.Advance(time.Millisecond)
 		s := l.Sealed()[segment]
-		require.NoError(t, l.Clean(s.Before.Index, s.Last.Index, keepAll))
+		require.NoError(t, l.Clean(s.StartLogPos.Index, s.EndLogPos.Index, keepAll))
 	}
 }
 

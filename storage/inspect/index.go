@@ -14,27 +14,27 @@ import (
 
 // indexCheck verifies a segment's sparse index file against the segment's entries as they are read.
 type indexCheck struct {
-	item         IndexItem
-	size         int64              // of the file
-	header       layout.IndexHeader // says how much of the segment the index covers
-	at           int                // the next point (index record) to compare
-	unverifiable bool               // the segment's header is damaged, so the points cannot be compared
-	gaps         bool               // entries of the segment may be missing
-	damaged      bool               // some entries are damaged, and points may refer to them
+	item           IndexItem
+	size           int64              // of the file
+	header         layout.IndexHeader // says how much of the segment the index covers
+	nextPoint      int                // the next point (index record) to compare
+	unverifiable   bool               // the segment's header is damaged, so the points cannot be compared
+	cleaned        bool               // entries of the segment may be missing
+	segmentDamaged bool               // some entries are damaged, and points may refer to them
 }
 
 // openIndex reads the index file of segment s, and checks it against the segment's header and footer. It reads an
 // invalid file up to three times, because another process may be writing it.
 func (d *dirWalk) openIndex(s *walkedSegment) *indexCheck {
-	base := s.header.Before
-	if s.err != nil {
+	base := s.header.StartLogPos
+	if s.headerErr != nil {
 		// The header is damaged, so take the segment's start from the previous segment and from the file name.
-		base = d.at
-		if first, ok := s.first(); ok {
+		base = d.logPosition
+		if first, ok := s.firstIndex(); ok {
 			base.Index = first - 1
 		}
 	}
-	x := &indexCheck{unverifiable: s.err != nil, gaps: s.cleaned()}
+	x := &indexCheck{unverifiable: s.headerErr != nil, cleaned: s.cleaned()}
 	for range 3 {
 		x.item = IndexItem{Path: filepath.Join(filepath.Dir(s.path), layout.IndexName(base.Index+1)), base: base}
 		x.read(d.fs, s.size)
@@ -42,14 +42,14 @@ func (d *dirWalk) openIndex(s *walkedSegment) *indexCheck {
 			break
 		}
 	}
-	if x.item.Health == IndexGood && s.err == nil && x.header.Seed != s.header.Seed {
+	if x.item.Health == IndexGood && s.headerErr == nil && x.header.Seed != s.header.Seed {
 		// The index belongs to another version of the segment: a crash has interrupted the cleaner between renaming the
 		// two files. That counts as unfinished, not as damage.
 		x.item.Health = IndexOpen
 	}
-	if x.item.Health == IndexGood && s.sealed && (x.header.End != s.footer.End || x.header.Last != s.footer.Last) {
+	if x.item.Health == IndexGood && s.sealed && (x.header.EndFilePos != s.footer.EndFilePos || x.header.EndLogPos != s.footer.EndLogPos) {
 		x.markWrong("it ends at position %d (offset %d), but the segment at %d (offset %d)",
-			x.header.End, x.header.Last.Offset, s.footer.End, s.footer.Last.Offset)
+			x.header.EndFilePos, x.header.EndLogPos.Offset, s.footer.EndFilePos, s.footer.EndLogPos.Offset)
 	}
 	return x
 }
@@ -81,7 +81,7 @@ func (x *indexCheck) read(fsys vfs.FS, segmentSize int64) {
 	// more points than a segment of this size can have.
 	b, _ := layout.ReadUpTo(f, 0, min(x.size, layout.IndexHeaderSize)) // ParseIndex rejects missing bytes
 	if _, err := binary.Decode(b, binary.LittleEndian, &x.header); err == nil {
-		count := min(int64(x.header.Count), segmentSize/storage.MinIndexInterval+2)
+		count := min(int64(x.header.PointCount), segmentSize/storage.MinIndexInterval+2)
 		b, _ = layout.ReadUpTo(f, 0, min(x.size, layout.IndexHeaderSize+count*layout.PointSize))
 	}
 	x.header, err = layout.ParseIndex(b)
@@ -93,34 +93,34 @@ func (x *indexCheck) read(fsys vfs.FS, segmentSize int64) {
 		x.markWrong("%w", err)
 		return
 	}
-	x.item.Count, x.item.End, x.item.Last, x.item.b = int(x.header.Count), x.header.End, x.header.Last, b
+	x.item.Count, x.item.End, x.item.Last, x.item.b = int(x.header.PointCount), x.header.EndFilePos, x.header.EndLogPos, b
 }
 
-// entry checks the segment's sparse index against the log entry e. The index consists of points, each of which locates
-// one record. entry checks the next points, up to the last one inside e, and marks the index as wrong on a mismatch.
-// maxTime is the largest timestamp before e in the segment.
-func (x *indexCheck) entry(e *EntryItem, maxTime int64) {
-	if x.item.Health != IndexGood || x.unverifiable || e.Position >= x.header.End {
+// checkEntry checks the segment's sparse index against the log entry e. The index consists of points, each of which
+// locates one record. checkEntry checks the next points, up to the last one inside e, and marks the index as wrong on a
+// mismatch. maxTime is the largest timestamp before e in the segment.
+func (x *indexCheck) checkEntry(e *EntryItem, maxTime int64) {
+	if x.item.Health != IndexGood || x.unverifiable || e.Position >= x.header.EndFilePos {
 		return
 	}
-	for ; x.at < x.item.Count; x.at++ {
-		p := x.item.point(x.at)
+	for ; x.nextPoint < x.item.Count; x.nextPoint++ {
+		p := x.item.point(x.nextPoint)
 		switch {
-		case p.Position > e.Position:
+		case p.EntryFilePos > e.Position:
 			x.checkEnd(e) // if the indexed part of the segment ends in e, it must end exactly with e
 			return
-		case p.Position < e.Position:
+		case p.EntryFilePos < e.Position:
 			// In a damaged segment, the point may refer to an entry that was lost.
-			if !x.damaged {
-				x.markWrong("point %d refers to position %d, where no entry starts", x.at, p.Position)
+			if !x.segmentDamaged {
+				x.markWrong("point %d refers to position %d, where no entry starts", x.nextPoint, p.EntryFilePos)
 			}
 		case p.Index != e.Entry.Index, // p has e's position, but names another entry
-			p.Offset < e.Entry.Offset,                      // its offset is before e
-			p.Before < maxTime && !x.damaged,               // its bound on all earlier timestamps is too low
-			p.Offset-e.Entry.Offset > uint64(e.Entry.Span), // its offset is after e
-			p.Record == 0 && p.Offset != e.Entry.Offset,    // it locates e's first record, but has another offset
-			int(p.Record) >= max(len(e.Entry.Body), 1):     // the record's byte position is outside e's body
-			x.markWrong("point %d does not match the entry at position %d", x.at, e.Position)
+			p.Offset < e.Entry.Offset,                             // its offset is before e
+			p.MaxTimeBefore < maxTime && !x.segmentDamaged,        // its bound on all earlier timestamps is too low
+			p.Offset-e.Entry.Offset > uint64(e.Entry.OffsetCount), // its offset is after e
+			p.RecordBodyPos == 0 && p.Offset != e.Entry.Offset,    // it locates e's first record, but has another offset
+			int(p.RecordBodyPos) >= max(len(e.Entry.Body), 1):     // the record's byte position is outside e's body
+			x.markWrong("point %d does not match the entry at position %d", x.nextPoint, e.Position)
 		}
 	}
 	x.checkEnd(e)
@@ -128,17 +128,17 @@ func (x *indexCheck) entry(e *EntryItem, maxTime int64) {
 
 // checkEnd compares the log entry e with the index file's header, which says where the indexed entries end: as a file
 // position (End), and as a log position (Last). It marks the index as wrong if e extends beyond End, or if e stops at
-// End but does not match Last. In a cleaned segment (x.gaps), Last may also be later than e.
+// End but does not match Last. In a cleaned segment (x.cleaned), Last may also be later than e.
 func (x *indexCheck) checkEnd(e *EntryItem) {
 	stop := e.Position + e.Size
 	last := storage.Position{
 		Index:     e.Entry.Index,
 		Term:      e.Entry.Term,
-		Offset:    e.Entry.Offset + uint64(e.Entry.Span),
+		Offset:    e.Entry.Offset + uint64(e.Entry.OffsetCount),
 		ChainHash: e.Entry.ChainHash,
 	}
-	if stop > x.header.End || stop == x.header.End && layout.CanEnd(last, x.header.Last, x.gaps) != nil {
-		x.markWrong("it ends at position %d (offset %d), but no entry ends there", x.header.End, x.header.Last.Offset)
+	if stop > x.header.EndFilePos || stop == x.header.EndFilePos && layout.CheckSegmentEnd(last, x.header.EndLogPos, x.cleaned) != nil {
+		x.markWrong("it ends at position %d (offset %d), but no entry ends there", x.header.EndFilePos, x.header.EndLogPos.Offset)
 	}
 }
 
@@ -146,15 +146,15 @@ func (x *indexCheck) checkEnd(e *EntryItem) {
 // crash cannot explain that. entriesEnd is the file position after the segment's last entry.
 func (d *dirWalk) finishIndex(s *walkedSegment, entriesEnd int64) error {
 	x := d.index
-	if x.header.End > entriesEnd && !x.damaged {
-		x.markWrong("it ends at position %d, after the segment's last entry", x.header.End)
+	if x.header.EndFilePos > entriesEnd && !x.segmentDamaged {
+		x.markWrong("it ends at position %d, after the segment's last entry", x.header.EndFilePos)
 	}
 	if err := d.visitor(&x.item); err != nil {
 		return err
 	}
 	// A crash can leave an invalid index until both s and the next segment are sealed, so report damage only after
 	// that. If a single file is inspected, it is enough that s is sealed.
-	if next := d.next(); x.item.Health != IndexWrong || !s.sealed || !d.singleFile && (next == nil || !next.sealed) {
+	if next := d.nextSegment(); x.item.Health != IndexWrong || !s.sealed || !d.singleFile && (next == nil || !next.sealed) {
 		return nil
 	}
 	return d.visitor(&DamageItem{Path: x.item.Path, To: x.size, Err: fmt.Errorf("the index is wrong: %w", x.item.Err)})

@@ -48,14 +48,14 @@ type SegmentItem struct {
 	Created time.Time        // with a precision of 1 ms
 	Sealed  bool             // the segment is complete, and ends with a footer
 	Cleaned bool             // entries may be missing: see [storage.Log.Clean]
-	// Void is true for an obsolete segment: the state file excludes it from the log, or a cleaned segment has replaced
-	// it. It will be deleted when the log is next opened. A walk does not visit its entries.
-	Void bool
-	// Beyond is true if the log ends before this segment, for example at a write that a crash interrupted. Nothing
+	// Obsolete is true for an obsolete segment: the state file excludes it from the log, or a cleaned segment has
+	// replaced it. It will be deleted when the log is next opened. A walk does not visit its entries.
+	Obsolete bool
+	// AfterLogEnd is true if the log ends before this segment, for example at a write that a crash interrupted. Nothing
 	// proves that the segment was synced, so it will be set aside as a cut-*.saved file when the log is next opened. A
 	// walk does not visit its entries.
-	Beyond bool
-	Err    error // why its header is invalid; a *DamageItem follows
+	AfterLogEnd bool
+	Err         error // why its header is invalid; a *DamageItem follows
 }
 
 // EntryItem describes an intact log entry and where it is in its segment file.
@@ -63,10 +63,10 @@ type EntryItem struct {
 	Path     string
 	Position int64 // of its header, in the file
 	Size     int64 // in the file, with padding, in bytes
-	// Resumed is true if the bytes before this entry are damaged or missing. Its checksums are valid, but nothing
+	// AfterDamage is true if the bytes before this entry are damaged or missing. Its checksums are valid, but nothing
 	// proves that it is the next entry of the log.
-	Resumed bool
-	Entry   storage.Entry
+	AfterDamage bool
+	Entry       storage.Entry
 }
 
 // DamageItem describes a corrupted range of a file. Unlike a torn write, these bytes were once written completely, and
@@ -114,7 +114,7 @@ type GapItem struct {
 
 // Corruption returns g as an error.
 func (g *GapItem) Corruption() *storage.CorruptionError {
-	reason := layout.Gap(g.Want, g.Found)
+	reason := layout.SegmentGapError(g.Want, g.Found)
 	if g.AtEnd {
 		reason = fmt.Errorf("entries up to %d were durable, but are missing", g.DurableIndex.Index)
 	}
@@ -131,11 +131,11 @@ func (g *GapItem) Corruption() *storage.CorruptionError {
 type SpaceItem struct {
 	Path     string
 	From, To int64 // positions of the end of the last entry, and of the end of the file
-	// Used is the number of bytes up to the last one that is not zero. These bytes are torn: nothing proves that they
-	// were durable, and the log will overwrite them after it is opened next. If a process is appending to the log, they
-	// may be an entry that is being written.
-	Used int64
-	Err  error // why there is no valid entry at From, if Used is not 0
+	// TornBytes is the number of bytes up to the last one that is not zero. These bytes are torn: nothing proves that
+	// they were durable, and the log will overwrite them after it is opened next. If a process is appending to the log,
+	// they may be an entry that is being written.
+	TornBytes int64
+	Err       error // why there is no valid entry at From, if TornBytes is not 0
 	// Next is the log position at which the next entry will be appended.
 	Next storage.Position
 	// DurableIndex is the highest entry index that is known to have been synced. It does not exceed Next.Index.
@@ -191,12 +191,12 @@ type IndexItem struct {
 
 // IndexPoint is one element of a segment's sparse index. It maps a record's offset to its location in the segment.
 type IndexPoint struct {
-	Offset   uint64 // of the record
-	Index    uint64 // of its entry
-	Position int64  // of the entry, in the segment
-	Record   int64  // of the record, in the entry's body; 0: it is the first record
-	Before   int64  // largest timestamp before the record in the segment, if HasTime
-	HasTime  bool
+	Offset        uint64 // of the record
+	Index         uint64 // of its entry
+	EntryFilePos  int64  // of the entry, in the segment
+	RecordBodyPos int64  // of the record, in the entry's body; 0: it is the first record
+	MaxTimeBefore int64  // largest timestamp before the record in the segment, if HasTime
+	HasTime       bool
 }
 
 // Points iterates over the contents of the index file in order. They are unreliable if Health is IndexWrong.
@@ -214,12 +214,12 @@ func (x *IndexItem) Points() iter.Seq[IndexPoint] {
 func (x *IndexItem) point(i int) IndexPoint {
 	p := layout.ParsePoint(x.b[layout.IndexHeaderSize+i*layout.PointSize:])
 	return IndexPoint{
-		Offset:   x.base.Offset + uint64(p.Offset),
-		Index:    x.base.Index + 1 + uint64(p.Index),
-		Position: int64(p.Entry),
-		Record:   int64(p.Record),
-		Before:   p.Before,
-		HasTime:  p.Before != layout.NoTime,
+		Offset:        x.base.Offset + uint64(p.RelativeOffset),
+		Index:         x.base.Index + 1 + uint64(p.RelativeIndex),
+		EntryFilePos:  int64(p.EntryFilePos),
+		RecordBodyPos: int64(p.RecordBodyPos),
+		MaxTimeBefore: p.MaxTimeBefore,
+		HasTime:       p.MaxTimeBefore != layout.NoTime,
 	}
 }
 

@@ -19,13 +19,13 @@ func CheckSegment(name string, size int64, r io.Reader) error {
 	// The buffer must hold the largest entry, or the whole file and one more byte to detect a file that is too long.
 	buffer := min(size+1, layout.EntrySize(layout.MaxEntryBytes))
 	c := &segmentCheck{r: bufio.NewReaderSize(r, int(buffer)), maxTime: layout.NoTime}
-	err := c.segment(name, size)
+	err := c.checkSegment(name, size)
 	if c.readErr == nil && err != nil {
 		return &storage.CorruptionError{
 			Path:     name,
-			Position: c.pos,
-			Index:    c.at.Index + 1,
-			Offset:   c.at.Offset,
+			Position: c.filePos,
+			Index:    c.logPosition.Index + 1,
+			Offset:   c.logPosition.Offset,
 			Reason:   err.Error(),
 		}
 	}
@@ -36,12 +36,12 @@ func CheckSegment(name string, size int64, r io.Reader) error {
 type segmentCheck struct {
 	r       *bufio.Reader
 	readErr error
-	pos     int64 // of r in the file
+	filePos int64 // of r in the file
 
-	seed    layout.Seed      // the initial CRC value for the segment's entry headers
-	gaps    bool             // the segment has been cleaned, so entries may be missing
-	at      storage.Position // after the last entry so far
-	maxTime int64
+	seed        layout.Seed      // the initial CRC value for the segment's entry headers
+	cleaned     bool             // the segment has been cleaned, so entries may be missing
+	logPosition storage.Position // after the last entry so far
+	maxTime     int64
 }
 
 // peek returns the next n bytes, or fewer if the file ends or cannot be read.
@@ -56,29 +56,29 @@ func (c *segmentCheck) peek(n int64) []byte {
 // skip skips n bytes that peek has returned.
 func (c *segmentCheck) skip(n int64) {
 	_, _ = c.r.Discard(int(n)) // cannot fail
-	c.pos += n
+	c.filePos += n
 }
 
-// segment verifies the header, entries and footer of the segment, which must have the given file name and size.
-func (c *segmentCheck) segment(name string, size int64) error {
+// checkSegment verifies the header, entries and footer of the segment, which must have the given file name and size.
+func (c *segmentCheck) checkSegment(name string, size int64) error {
 	h, err := layout.ParseSegmentHeader(c.peek(layout.SegmentHeaderSize))
-	c.seed, c.gaps, c.at = layout.NewSeed(h.Seed), h.Flags&layout.FlagCleaned != 0, h.Before
+	c.seed, c.cleaned, c.logPosition = layout.NewSeed(h.Seed), h.Flags&layout.FlagCleaned != 0, h.StartLogPos
 	if err != nil {
 		return err
 	}
-	if layout.SegmentName(h.Before.Index+1) != name {
-		return fmt.Errorf("the segment follows entry %d, which its name does not say", h.Before.Index)
+	if layout.SegmentName(h.StartLogPos.Index+1) != name {
+		return fmt.Errorf("the segment follows entry %d, which its name does not say", h.StartLogPos.Index)
 	}
 	c.skip(layout.SegmentHeaderSize)
 	// Everything before the last tailBytes is certainly entries.
-	if err := c.entries(size - tailBytes); err != nil {
+	if err := c.checkEntries(size - tailBytes); err != nil {
 		return err
 	}
 	// The rest holds padding, the footer and perhaps more entries, so read the footer first. The extra byte detects a
 	// file that is too long.
-	tail := c.peek(max(size-c.pos, 0) + 1)
+	tail := c.peek(max(size-c.filePos, 0) + 1)
 	switch {
-	case c.pos+int64(len(tail)) != size:
+	case c.filePos+int64(len(tail)) != size:
 		return fmt.Errorf("the file does not have %d bytes", size)
 	case len(tail) < layout.FooterSize:
 		return errors.New("there is no footer")
@@ -87,19 +87,19 @@ func (c *segmentCheck) segment(name string, size int64) error {
 	if err != nil {
 		return err
 	}
-	if err := c.entries(f.End); err != nil {
+	if err := c.checkEntries(f.EndFilePos); err != nil {
 		return err
 	}
-	if c.pos != f.End || layout.CanEnd(c.at, f.Last, c.gaps) != nil || c.maxTime != f.MaxTime {
+	if c.filePos != f.EndFilePos || layout.CheckSegmentEnd(c.logPosition, f.EndLogPos, c.cleaned) != nil || c.maxTime != f.MaxTime {
 		return errFooterLast
 	}
 	return nil
 }
 
-// entries reads and verifies the log entries that begin before the file position endPos. Each must have valid
+// checkEntries reads and verifies the log entries that begin before the file position endPos. Each must have valid
 // checksums, and continue the one before it.
-func (c *segmentCheck) entries(endPos int64) error {
-	for c.pos < endPos {
+func (c *segmentCheck) checkEntries(endPos int64) error {
+	for c.filePos < endPos {
 		h, err := layout.ParseEntryHeader(c.peek(layout.EntryHeaderSize), c.seed)
 		if err != nil {
 			return err
@@ -108,10 +108,10 @@ func (c *segmentCheck) entries(endPos int64) error {
 		if err != nil {
 			return err
 		}
-		if err := h.Continues(c.at, c.gaps); err != nil {
+		if err := h.CheckContinues(c.logPosition, c.cleaned); err != nil {
 			return err
 		}
-		c.at, c.maxTime = h.After(), max(c.maxTime, layout.MaxTime(h.Kind, body))
+		c.logPosition, c.maxTime = h.LogPosAfter(), max(c.maxTime, layout.MaxTime(h.Kind, body))
 		c.skip(layout.EntrySize(h.BodyLen))
 	}
 	return nil

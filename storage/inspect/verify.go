@@ -23,7 +23,7 @@ func (r *Report) Add(item Item) {
 	switch item := item.(type) {
 	case *SegmentItem:
 		switch {
-		case item.Beyond || item.Void:
+		case item.AfterLogEnd || item.Obsolete:
 			// The segment is not part of the log: it lies after the log's end, or is obsolete.
 			r.Beyond++
 		case item.Sealed:
@@ -39,7 +39,7 @@ func (r *Report) Add(item Item) {
 	case *GapItem:
 		r.Damage = append(r.Damage, item.Corruption())
 	case *SpaceItem:
-		r.Torn += item.Used
+		r.Torn += item.TornBytes
 	case *IndexItem:
 		r.Indexes[item.Health]++
 	}

@@ -61,15 +61,15 @@ func Walk(fsys vfs.FS, dir string, o Options, visit func(Item) error) error {
 	if err := d.list(); err != nil {
 		return fmt.Errorf("walk %s: %w", dir, err)
 	}
-	if err := d.begin(); err != nil {
+	if err := d.visitState(); err != nil {
 		return err
 	}
 	for d.current = range d.segments {
-		if err := d.segment(); err != nil {
+		if err := d.visitSegment(); err != nil {
 			return err
 		}
 	}
-	if err := d.end(); err != nil {
+	if err := d.checkLogEnd(); err != nil {
 		return err
 	}
 	return d.checkFingerprint()
@@ -87,13 +87,13 @@ func ReadState(fsys vfs.FS, dir string) (StateItem, error) {
 // durable, so it finds less damage than Walk.
 func WalkSegment(fsys vfs.FS, path string, o Options, visit func(Item) error) error {
 	d := &dirWalk{fs: fsys, dir: filepath.Dir(path), opts: o, visitor: visit, singleFile: true}
-	s, err := d.peek(path)
+	s, err := d.readHeaderAndFooter(path)
 	if err != nil {
 		return fmt.Errorf("walk %s: %w", path, err)
 	}
 	d.segments = []walkedSegment{s}
 	d.raiseDurable(s.footerDurableIndex())
-	if err := d.segment(); err != nil {
+	if err := d.visitSegment(); err != nil {
 		return err
 	}
 	// The file was deleted after its header was read.
@@ -116,36 +116,36 @@ type dirWalk struct {
 	segments    []walkedSegment
 	current     int // position in segments of the current segment
 
-	// at is the log position that the walk has reached. If positionKnown is false, it is only a lower bound.
-	at            storage.Position
+	// logPosition is the log position that the walk has reached. If positionKnown is false, it is only a lower bound.
+	logPosition   storage.Position
 	positionKnown bool
 	durable       DurableIndex // the highest entry index that the files read so far prove to have been synced
-	// cleanedEnd is the last entry index of the newest segment that the cleaner has rewritten. Later files that begin
-	// at or before it are obsolete.
-	cleanedEnd uint64
+	// cleanedEndIndex is the last entry index of the newest segment that the cleaner has rewritten. Later files that
+	// begin at or before it are obsolete.
+	cleanedEndIndex uint64
 
-	ended    bool // the log may end at the current position
-	lost     bool // the bytes after the current position are damaged, which has been reported
-	beyond   bool // the log ended before the current segment
-	vanished bool // the segment was removed after it was listed
-	source   layout.Source
-	walk     *layout.Walk // through the current segment
-	item     EntryItem    // reused for each entry
-	index    *indexCheck  // of the current segment
-	maxTime  int64        // largest timestamp in the current segment so far
+	logMayEndHere bool // the log may end at the current position
+	inDamage      bool // the bytes after the current position are damaged, which has been reported
+	pastLogEnd    bool // the log ended before the current segment
+	vanished      bool // the segment was removed after it was listed
+	source        layout.Source
+	walk          *layout.Walk // through the current segment
+	item          EntryItem    // reused for each entry
+	index         *indexCheck  // of the current segment
+	maxTime       int64        // largest timestamp in the current segment so far
 }
 
 // walkedSegment holds what the inspection of a data directory learns about a segment file from its header and footer.
 type walkedSegment struct {
-	path   string
-	size   int64
-	head   []byte // its header, or less if the file is shorter
-	header layout.SegmentHeader
-	err    error         // why the header is invalid
-	foot   []byte        // the last bytes of the file, if a footer fits
-	sealed bool          // the segment is complete, and ends with a valid footer
-	footer layout.Footer // valid if sealed
-	read   bool          // lookAhead has already scanned the file, and need not do so again
+	path          string
+	size          int64
+	headerBytes   []byte // its header, or less if the file is shorter
+	header        layout.SegmentHeader
+	headerErr     error         // why the header is invalid
+	footerBytes   []byte        // the last bytes of the file, if a footer fits
+	sealed        bool          // the segment is complete, and ends with a valid footer
+	footer        layout.Footer // valid if sealed
+	searchedAhead bool          // findDurableInLater has already scanned the file, and need not do so again
 }
 
 // cleaned reports whether the log cleaner has rewritten the segment, so that entries may be missing from it.
@@ -158,7 +158,7 @@ func (s *walkedSegment) footerDurableIndex() DurableIndex {
 		return DurableIndex{}
 	}
 	return DurableIndex{
-		Index:    s.footer.Last.Index,
+		Index:    s.footer.EndLogPos.Index,
 		Source:   SourceFooter,
 		Path:     s.path,
 		Position: s.size - layout.FooterSize,
@@ -205,11 +205,11 @@ func readState(fsys vfs.FS, path string) (StateItem, error) {
 	s, err := layout.ReadState(fsys, path)
 	return StateItem{
 		Path:            path,
-		Missing:         s.Sequence == 0 && s.Copies == [2]error{},
-		Copies:          s.Copies,
+		Missing:         s.Sequence == 0 && s.CopyErrs == [2]error{},
+		Copies:          s.CopyErrs,
 		Sequence:        s.Sequence,
-		Origin:          s.Origin,
-		Reset:           s.Reset,
+		Origin:          s.StartLogPos,
+		Reset:           s.ResetInProgress,
 		State:           s.User,
 		DurableIndex:    s.DurableIndex,
 		DurableIndexErr: s.DurableIndexErr,
@@ -227,7 +227,7 @@ func (d *dirWalk) list() error {
 		if _, ext, ok := layout.ParseName(name); !ok || ext != ".log" {
 			continue
 		}
-		s, err := d.peek(filepath.Join(d.dir, name))
+		s, err := d.readHeaderAndFooter(filepath.Join(d.dir, name))
 		if errors.Is(err, fs.ErrNotExist) {
 			continue // removed after it was listed
 		}
@@ -243,8 +243,8 @@ func (d *dirWalk) list() error {
 	return nil
 }
 
-// peek reads the header and the footer of a segment.
-func (d *dirWalk) peek(path string) (walkedSegment, error) {
+// readHeaderAndFooter reads the header and the footer of a segment.
+func (d *dirWalk) readHeaderAndFooter(path string) (walkedSegment, error) {
 	s := walkedSegment{path: path}
 	f, err := d.fs.Open(path, false)
 	if err != nil {
@@ -254,39 +254,40 @@ func (d *dirWalk) peek(path string) (walkedSegment, error) {
 	return s, s.readEnds(f)
 }
 
-// readEnds reads the segment's size, header and footer from f. An invalid header is recorded in s.err, not returned.
+// readEnds reads the segment's size, header and footer from f. An invalid header is recorded in s.headerErr, not
+// returned.
 func (s *walkedSegment) readEnds(f vfs.File) (err error) {
 	if s.size, err = f.Size(); err != nil {
 		return err
 	}
-	s.head = make([]byte, min(layout.SegmentHeaderSize, s.size))
-	if _, err := f.ReadAt(s.head, 0); err != nil && !errors.Is(err, io.EOF) {
-		s.err = &layout.UnreadableError{To: layout.Block, Err: err}
+	s.headerBytes = make([]byte, min(layout.SegmentHeaderSize, s.size))
+	if _, err := f.ReadAt(s.headerBytes, 0); err != nil && !errors.Is(err, io.EOF) {
+		s.headerErr = &layout.UnreadableError{To: layout.Block, Err: err}
 	} else {
-		s.header, s.err = layout.ParseSegmentHeader(s.head)
+		s.header, s.headerErr = layout.ParseSegmentHeader(s.headerBytes)
 	}
 	if s.size > math.MaxUint32 {
-		s.err = fmt.Errorf("%w: the file has %d bytes", layout.ErrNoSegment, s.size)
+		s.headerErr = fmt.Errorf("%w: the file has %d bytes", layout.ErrNoSegment, s.size)
 	}
 	at := s.size - layout.FooterSize
 	if at < layout.SegmentHeaderSize {
 		return nil
 	}
-	s.foot = make([]byte, layout.FooterSize)
-	if _, err := f.ReadAt(s.foot, at); err != nil && !errors.Is(err, io.EOF) {
+	s.footerBytes = make([]byte, layout.FooterSize)
+	if _, err := f.ReadAt(s.footerBytes, at); err != nil && !errors.Is(err, io.EOF) {
 		return nil // the walk will report it
 	}
-	s.footer, err = layout.ParseFooter(s.foot, at)
+	s.footer, err = layout.ParseFooter(s.footerBytes, at)
 	s.sealed = err == nil
-	if errors.Is(err, storage.ErrVersion) && s.err == nil {
+	if errors.Is(err, storage.ErrVersion) && s.headerErr == nil {
 		// A footer of an unknown format version makes the whole segment unreadable.
-		s.err = err
+		s.headerErr = err
 	}
 	return nil
 }
 
-// first returns the index of the first entry, from the segment's file name.
-func (s *walkedSegment) first() (uint64, bool) {
+// firstIndex returns the index of the first entry, from the segment's file name.
+func (s *walkedSegment) firstIndex() (uint64, bool) {
 	first, _, ok := layout.ParseName(filepath.Base(s.path))
 	return first, ok
 }
@@ -295,21 +296,21 @@ func (s *walkedSegment) first() (uint64, bool) {
 // whole log was being reset, if the segment precedes the log's start, or if the cleaner has merged it into an earlier
 // segment. A walk through a single file cannot tell, and returns false.
 func (d *dirWalk) isObsolete(s *walkedSegment) bool {
-	first, _ := s.first()
+	first, _ := s.firstIndex()
 	// Sequence is 0 if the state file was never written. The log's start (Origin) is then unknown.
 	return !d.singleFile &&
-		(d.state.Reset || d.state.Sequence > 0 && first <= d.state.Origin.Index || first <= d.cleanedEnd)
+		(d.state.Reset || d.state.Sequence > 0 && first <= d.state.Origin.Index || first <= d.cleanedEndIndex)
 }
 
-// begin reports the state file to the visitor, and takes the log's start position from it. It reports damage if both of
-// the file's redundant copies are invalid.
-func (d *dirWalk) begin() error {
+// visitState reports the state file to the visitor, and takes the log's start position from it. It reports damage if
+// both of the file's redundant copies are invalid.
+func (d *dirWalk) visitState() error {
 	if err := d.visitor(&d.state); err != nil {
 		return err
 	}
 	// Sequence is 0 if no state could be read. Copies holds the error of each copy.
 	d.positionKnown = d.state.Sequence > 0
-	d.at = d.state.Origin
+	d.logPosition = d.state.Origin
 	if d.state.Copies[0] == nil || d.state.Copies[1] == nil {
 		return nil
 	}
@@ -322,12 +323,13 @@ func (d *dirWalk) begin() error {
 	return d.visitor(&DamageItem{Path: d.state.Path, To: layout.DurableIndexAt, Err: bad})
 }
 
-// segment opens the current segment, and reports it to the visitor, followed by its contents if it is part of the log.
-func (d *dirWalk) segment() error {
+// visitSegment opens the current segment, and reports it to the visitor, followed by its contents if it is part of the
+// log.
+func (d *dirWalk) visitSegment() error {
 	s := &d.segments[d.current]
 	f, err := d.fs.Open(s.path, false)
 	if errors.Is(err, fs.ErrNotExist) {
-		return d.skip()
+		return d.skipDeletedSegment()
 	}
 	if err == nil {
 		defer f.Close() // only read, so the error does not matter
@@ -338,58 +340,61 @@ func (d *dirWalk) segment() error {
 		return fmt.Errorf("walk %s: %w", s.path, err)
 	}
 	// Skip s if a running server has meanwhile moved the log's start past it.
-	if passed, err := d.removed(s); passed || err != nil {
+	if passed, err := d.removedDuringWalk(s); passed || err != nil {
 		return err
 	}
 	item := SegmentItem{
-		Path: s.path, Size: s.size, Sealed: s.sealed, Cleaned: s.cleaned(), Err: s.err, Void: d.isObsolete(s),
+		Path: s.path, Size: s.size, Sealed: s.sealed, Cleaned: s.cleaned(), Err: s.headerErr, Obsolete: d.isObsolete(s),
 	}
-	if s.err == nil {
-		item.Before, item.Created = s.header.Before, time.UnixMilli(s.header.Created).UTC()
+	if s.headerErr == nil {
+		item.Before, item.Created = s.header.StartLogPos, time.UnixMilli(s.header.Created).UTC()
 	}
-	// Two kinds of file are not part of the log: obsolete leftovers (Void), and files after the log's end (Beyond).
-	if !item.Void {
+	// Two kinds of file are not part of the log: obsolete leftovers, and files after the log's end.
+	if !item.Obsolete {
 		// If the previous segment was unfinished and this one does not continue it, the log has ended there.
-		d.beyond = d.beyond || d.ended && !d.continues(s)
-		item.Beyond = d.beyond
+		d.pastLogEnd = d.pastLogEnd || d.logMayEndHere && !d.continues(s)
+		item.AfterLogEnd = d.pastLogEnd
 	}
-	if err := d.visitor(&item); err != nil || item.Void || item.Beyond {
+	if err := d.visitor(&item); err != nil || item.Obsolete || item.AfterLogEnd {
 		return err
 	}
 	d.fingerprint += s.header.Fingerprint() // a sum of hashes, which must later match the one in the state file
 	return d.walkEntries(s, f)
 }
 
-// skip handles a segment that was deleted after the directory was listed. It rereads the log's start position, which
-// has advanced if the earlier segments were deleted too.
-func (d *dirWalk) skip() error {
+// skipDeletedSegment handles a segment that was deleted after the directory was listed. It rereads the log's start
+// position, which has advanced if the earlier segments were deleted too.
+func (d *dirWalk) skipDeletedSegment() error {
 	d.vanished, d.positionKnown = true, false
 	if d.singleFile {
 		return nil
 	}
-	return d.readOrigin()
+	return d.rereadLogStart()
 }
 
-// readOrigin rereads the log's start position from the state file, and moves the walk there unless it is already past.
-func (d *dirWalk) readOrigin() error {
+// rereadLogStart rereads the log's start position from the state file, and moves the walk there unless it is already
+// past.
+func (d *dirWalk) rereadLogStart() error {
 	now, err := readState(d.fs, d.state.Path)
-	// Sequence is 0 if the state was never written. Origin is the log's start, and d.at is the walk's position.
-	if err == nil && now.Sequence > 0 && now.Origin.Index >= d.at.Index {
+	// Sequence is 0 if the state was never written. Origin is the log's start, and d.logPosition is the walk's
+	// position.
+	if err == nil && now.Sequence > 0 && now.Origin.Index >= d.logPosition.Index {
 		d.state.Origin = now.Origin
-		d.at, d.positionKnown = now.Origin, true
+		d.logPosition, d.positionKnown = now.Origin, true
 	}
 	return err
 }
 
-// removed reports whether a running server has dropped segment s from the log during the walk. A gap before s may mean
-// that the server is deleting old segments. In that case, removed rereads the log's start (Origin) from the state file,
-// and checks whether s now lies before it (isObsolete). As a side effect, the walk may move forward to the new start.
-func (d *dirWalk) removed(s *walkedSegment) (bool, error) {
-	if d.singleFile || d.isObsolete(s) || d.continues(s) || s.err != nil {
+// removedDuringWalk reports whether a running server has dropped segment s from the log during the walk. A gap before s
+// may mean that the server is deleting old segments. In that case, it rereads the log's start (Origin) from the state
+// file, and checks whether s now lies before it (isObsolete). As a side effect, the walk may move forward to the new
+// start.
+func (d *dirWalk) removedDuringWalk(s *walkedSegment) (bool, error) {
+	if d.singleFile || d.isObsolete(s) || d.continues(s) || s.headerErr != nil {
 		return false, nil
 	}
 	was := d.state.Origin
-	if err := d.readOrigin(); err != nil {
+	if err := d.rereadLogStart(); err != nil {
 		return false, fmt.Errorf("walk %s: %w", s.path, err)
 	}
 	return d.state.Origin != was && d.isObsolete(s), nil
@@ -398,25 +403,25 @@ func (d *dirWalk) removed(s *walkedSegment) (bool, error) {
 // continues reports whether segment s has a valid header, and starts at the log position that the walk has reached. If
 // that position is unknown, any start is accepted.
 func (d *dirWalk) continues(s *walkedSegment) bool {
-	return s.err == nil && (!d.positionKnown || s.header.Before == d.at)
+	return s.headerErr == nil && (!d.positionKnown || s.header.StartLogPos == d.logPosition)
 }
 
 // walkEntries checks segment s, whose file is f, and reports what it finds to the visitor. It goes through the header,
 // the entries, the space after them, the footer, and finally the index file.
 func (d *dirWalk) walkEntries(s *walkedSegment, f vfs.File) error {
 	d.source.Reset(f, s.size)
-	// w scans the entries, and calls d.entry or d.damage for each. Gaps allows for entries that the cleaner has
-	// removed.
-	w := &layout.Walk{Source: &d.source, Limit: s.size, Gaps: s.cleaned(), Entry: d.entry, Damage: d.damage}
+	// w scans the entries, and calls d.visitEntry or d.visitDamage for each. Gaps allows for entries that the cleaner
+	// has removed.
+	w := &layout.Walk{Source: &d.source, MaxFilePos: s.size, AllowGaps: s.cleaned(), OnEntry: d.visitEntry, OnDamage: d.visitDamage}
 	d.walk = w
 	if s.sealed {
-		w.Limit = s.footer.End
+		w.MaxFilePos = s.footer.EndFilePos
 	}
 	if s.sealed && s.cleaned() {
 		// This segment is the cleaner's output, so it replaces any later files that begin within its range.
-		defer func() { d.cleanedEnd = s.footer.Last.Index }()
+		defer func() { d.cleanedEndIndex = s.footer.EndLogPos.Index }()
 	}
-	w.Check = func(h layout.EntryHeader, body []byte) error {
+	w.ExtraCheck = func(h layout.EntryHeader, body []byte) error {
 		if !s.sealed && d.truncated(h.Index) {
 			return errTruncated
 		}
@@ -425,7 +430,7 @@ func (d *dirWalk) walkEntries(s *walkedSegment, f vfs.File) error {
 		}
 		return nil
 	}
-	ok, err := d.header(s, w)
+	ok, err := d.checkHeader(s, w)
 	if err != nil || !ok {
 		return err
 	}
@@ -434,7 +439,7 @@ func (d *dirWalk) walkEntries(s *walkedSegment, f vfs.File) error {
 	t := &tailWalk{d: d, s: s, w: w} // examines what follows the last valid entry
 	if !s.sealed {
 		// Without a footer, an invalid entry may be the end of the log rather than damage.
-		w.MayEnd = t.mayEnd
+		w.IsEndOfLog = t.mayEnd
 	}
 	stop, why, err := w.Run(layout.SegmentHeaderSize)
 	if err == nil {
@@ -449,51 +454,52 @@ func (d *dirWalk) walkEntries(s *walkedSegment, f vfs.File) error {
 // truncated reports whether the entry with this index, in the current segment, was truncated: the next segment starts
 // with that index or a lower one.
 func (d *dirWalk) truncated(index uint64) bool {
-	next := d.next()
+	next := d.nextSegment()
 	if next == nil {
 		return false
 	}
-	first, ok := next.first()
+	first, ok := next.firstIndex()
 	return ok && index >= first
 }
 
-// header checks the header of segment s, reports any damage or gap to the visitor, and returns whether the entries can
-// be read. It also prepares w, the scanner for these entries. w needs their starting log position, and the seed
-// (initial CRC value) of their checksums. If d.positionKnown is set, d.at is the log position at which s should start.
-func (d *dirWalk) header(s *walkedSegment, w *layout.Walk) (bool, error) {
-	damage := DamageItem{Path: s.path, To: min(layout.SegmentHeaderSize, s.size), Err: s.err,
-		diagnosis: segmentDiagnosis(s.head, d.at, d.positionKnown)}
+// checkHeader checks the header of segment s, reports any damage or gap to the visitor, and returns whether the entries
+// can be read. It also prepares w, the scanner for these entries. w needs their starting log position, and the seed
+// (initial CRC value) of their checksums. If d.positionKnown is set, d.logPosition is the log position at which s
+// should start.
+func (d *dirWalk) checkHeader(s *walkedSegment, w *layout.Walk) (bool, error) {
+	damage := DamageItem{Path: s.path, To: min(layout.SegmentHeaderSize, s.size), Err: s.headerErr,
+		diagnosis: segmentDiagnosis(s.headerBytes, d.logPosition, d.positionKnown)}
 	if d.positionKnown {
-		damage.Index, damage.Offset = d.at.Index+1, d.at.Offset
+		damage.Index, damage.Offset = d.logPosition.Index+1, d.logPosition.Offset
 	}
-	if s.err != nil {
+	if s.headerErr != nil {
 		// The header, which stores the seed, is damaged. Try to derive the seed from the entries. If that fails, they
 		// cannot be verified: the whole segment counts as damaged, and the walk loses track of its log position.
-		w.At, w.Known = d.at, d.positionKnown
-		ok := !errors.Is(s.err, storage.ErrVersion) && s.size <= math.MaxUint32 && findSeed(w, s)
+		w.LogPos, w.LogPosExact = d.logPosition, d.positionKnown
+		ok := !errors.Is(s.headerErr, storage.ErrVersion) && s.size <= math.MaxUint32 && findSeed(w, s)
 		if !ok {
 			damage.To = s.size
-			d.positionKnown, d.ended, d.lost = false, false, true
+			d.positionKnown, d.logMayEndHere, d.inDamage = false, false, true
 			if s.sealed {
 				// The footer still says where the next segment must start.
-				d.at, d.positionKnown, d.lost = s.footer.Last, true, false
+				d.logPosition, d.positionKnown, d.inDamage = s.footer.EndLogPos, true, false
 			}
 		}
 		return ok, d.visitor(&damage)
 	}
-	w.Seed, w.At, w.Known = layout.NewSeed(s.header.Seed), s.header.Before, true
-	if first, ok := s.first(); ok && !d.singleFile && first != s.header.Before.Index+1 {
+	w.Seed, w.LogPos, w.LogPosExact = layout.NewSeed(s.header.Seed), s.header.StartLogPos, true
+	if first, ok := s.firstIndex(); ok && !d.singleFile && first != s.header.StartLogPos.Index+1 {
 		damage.Err = errors.New("the file name does not match the index of the segment's first entry")
 		damage.diagnosis = func() []Flaw {
 			// 16 is the byte position of that field in the header.
-			return []Flaw{{"segment header index before", 16, fmt.Sprint(s.header.Before.Index), fmt.Sprint(first - 1)}}
+			return []Flaw{{"segment header index before", 16, fmt.Sprint(s.header.StartLogPos.Index), fmt.Sprint(first - 1)}}
 		}
 		if err := d.visitor(&damage); err != nil {
 			return false, err
 		}
 	}
-	if !d.singleFile && d.positionKnown && s.header.Before != d.at {
-		g := GapItem{Path: s.path, Want: d.at, Found: s.header.Before}
+	if !d.singleFile && d.positionKnown && s.header.StartLogPos != d.logPosition {
+		g := GapItem{Path: s.path, Want: d.logPosition, Found: s.header.StartLogPos}
 		return true, d.visitor(&g)
 	}
 	return true, nil
@@ -510,16 +516,16 @@ func findSeed(w *layout.Walk, s *walkedSegment) bool {
 	// An entry header's first 4 bytes are the CRC of its other bytes.
 	derived := recoverSeed(b[4:], layout.DecodeEntryHeader(b).CRC)
 	stored := derived
-	if len(s.head) == layout.SegmentHeaderSize {
+	if len(s.headerBytes) == layout.SegmentHeaderSize {
 		stored = layout.NewSeed(s.header.Seed)
 	}
-	first := layout.Walk{Source: w.Source, Limit: w.Limit, Seed: derived}
+	first := layout.Walk{Source: w.Source, MaxFilePos: w.MaxFilePos, Seed: derived}
 	h, _, err := first.EntryAt(layout.SegmentHeaderSize)
 	if err != nil {
 		return false
 	}
 	w.Seed = derived
-	if derived == stored || w.Known && h.Follows(w.At) == nil || s.sealed && h.After() == s.footer.Last {
+	if derived == stored || w.LogPosExact && h.CheckFollows(w.LogPos) == nil || s.sealed && h.LogPosAfter() == s.footer.EndLogPos {
 		return true
 	}
 	b, err = w.Source.Read(layout.SegmentHeaderSize+layout.EntrySize(h.BodyLen), layout.EntryHeaderSize)
@@ -527,54 +533,54 @@ func findSeed(w *layout.Walk, s *walkedSegment) bool {
 		return false
 	}
 	next, err := layout.ParseEntryHeader(b, derived)
-	return err == nil && next.Follows(h.After()) == nil
+	return err == nil && next.CheckFollows(h.LogPosAfter()) == nil
 }
 
-// entry checks the valid entry at file position pos against the index file, and reports it to the visitor.
-func (d *dirWalk) entry(pos int64, h layout.EntryHeader, body []byte) error {
+// visitEntry checks the valid entry at file position pos against the index file, and reports it to the visitor.
+func (d *dirWalk) visitEntry(pos int64, h layout.EntryHeader, body []byte) error {
 	path := d.segments[d.current].path
 	// Each entry header records how far the log had been synced.
 	d.raiseDurable(DurableIndex{Index: h.DurableIndex, Source: SourceEntry, Path: path, Position: pos})
 	d.item = EntryItem{
-		Path:     path,
-		Position: pos,
-		Size:     layout.EntrySize(h.BodyLen),
-		Resumed:  !d.walk.Known, // nothing proves that this entry follows the previous one, as after damage
+		Path:        path,
+		Position:    pos,
+		Size:        layout.EntrySize(h.BodyLen),
+		AfterDamage: !d.walk.LogPosExact, // nothing proves that this entry follows the previous one, as after damage
 		Entry: storage.Entry{
-			Index:        h.Index,
-			Term:         h.Term,
-			Offset:       h.Offset,
-			Span:         h.Span,
-			Kind:         storage.Kind(h.Kind),
-			Body:         body,
-			Checksum:     h.BodyCRC,
-			Born:         h.BornCRC, // the body's original checksum, before any compaction
-			ChainHash:    h.ChainHash,
-			DurableIndex: h.DurableIndex,
+			Index:            h.Index,
+			Term:             h.Term,
+			Offset:           h.Offset,
+			OffsetCount:      h.OffsetCount,
+			Kind:             storage.Kind(h.Kind),
+			Body:             body,
+			Checksum:         h.BodyCRC,
+			OriginalChecksum: h.OriginalBodyCRC, // the body's original checksum, before any compaction
+			ChainHash:        h.ChainHash,
+			DurableIndex:     h.DurableIndex,
 		},
 	}
-	d.index.entry(&d.item, d.maxTime)
+	d.index.checkEntry(&d.item, d.maxTime)
 	d.maxTime = max(d.maxTime, layout.MaxTime(h.Kind, body))
 	return d.visitor(&d.item)
 }
 
-// damage reports a damaged range among the entries of the current segment to the visitor.
-func (d *dirWalk) damage(bad layout.Damage) error {
+// visitDamage reports a damaged range among the entries of the current segment to the visitor.
+func (d *dirWalk) visitDamage(bad layout.Damage) error {
 	// The index file may now refer to entries that cannot be read, which is not its fault.
-	d.index.damaged = true
+	d.index.segmentDamaged = true
 	item := DamageItem{
 		Path:      d.segments[d.current].path,
-		From:      bad.From,
-		To:        bad.To,
+		From:      bad.FromFilePos,
+		To:        bad.ToFilePos,
 		Index:     bad.Index,
 		Offset:    bad.Offset,
 		Err:       bad.Err,
 		Entry:     d.damagedEntry(&bad),
-		diagnosis: entryDiagnosis(d.walk, bad.From, bad.Err),
+		diagnosis: entryDiagnosis(d.walk, bad.FromFilePos, bad.Err),
 	}
 	// d.durable says up to which entry the log is known to have been synced. If that includes the damaged entry, attach
 	// it as proof that this is not a torn write.
-	if d.durable.Index > d.walk.At.Index {
+	if d.durable.Index > d.walk.LogPos.Index {
 		item.DurableIndex = d.durable
 	}
 	return d.visitor(&item)
@@ -583,23 +589,23 @@ func (d *dirWalk) damage(bad layout.Damage) error {
 // damagedEntry returns a copy of the entry in a damaged range, if the range is exactly one entry whose header and table
 // of batches are intact, so that only its batches are damaged. Otherwise it returns nil.
 func (d *dirWalk) damagedEntry(bad *layout.Damage) *storage.Entry {
-	b, err := d.walk.Source.Read(bad.From, min(bad.To-bad.From, layout.EntrySize(storage.MaxEntryBytes)))
+	b, err := d.walk.Source.Read(bad.FromFilePos, min(bad.ToFilePos-bad.FromFilePos, layout.EntrySize(storage.MaxEntryBytes)))
 	if err != nil {
 		return nil
 	}
 	h, body, err := layout.SplitEntry(b, d.walk.Seed)
-	if err != nil || h.Kind != layout.KindBatches || layout.EntrySize(h.BodyLen) != bad.To-bad.From {
+	if err != nil || h.Kind != layout.KindBatches || layout.EntrySize(h.BodyLen) != bad.ToFilePos-bad.FromFilePos {
 		return nil
 	}
 	if t, err := batch.ParseTable(body); err != nil || batch.Checksum(t) != h.BodyCRC {
 		return nil
 	}
-	return &storage.Entry{Index: h.Index, Span: h.Span, Kind: storage.KindBatches, Body: slices.Clone(body)}
+	return &storage.Entry{Index: h.Index, OffsetCount: h.OffsetCount, Kind: storage.KindBatches, Body: slices.Clone(body)}
 }
 
 // checkRecords checks that all records of a data entry can be decoded, and that their offsets match the entry's header.
 func checkRecords(h layout.EntryHeader, body []byte) error {
-	e := storage.Entry{Kind: storage.Kind(h.Kind), Offset: h.Offset, Span: h.Span, Body: body}
+	e := storage.Entry{Kind: storage.Kind(h.Kind), Offset: h.Offset, OffsetCount: h.OffsetCount, Body: body}
 	r, err := e.Records()
 	if err != nil {
 		return err
@@ -616,19 +622,19 @@ func checkRecords(h layout.EntryHeader, body []byte) error {
 	}
 }
 
-// end reports a gap to the visitor if the last segment ends before entries that are known to have been synced. It
-// reports nothing if damage or a torn write has already ended the log.
-func (d *dirWalk) end() error {
-	if d.durable.Index <= d.at.Index || d.lost || d.beyond {
+// checkLogEnd reports a gap to the visitor if the last segment ends before entries that are known to have been synced.
+// It reports nothing if damage or a torn write has already ended the log.
+func (d *dirWalk) checkLogEnd() error {
+	if d.durable.Index <= d.logPosition.Index || d.inDamage || d.pastLogEnd {
 		return nil
 	}
 	if d.durable.Source == SourceState {
 		// The evidence of the sync comes from the state file. A running server may have truncated the log since, and
 		// lowered the synced index in that file. So read it again.
 		now, err := readState(d.fs, d.state.Path)
-		if err != nil || now.DurableIndex <= d.at.Index || now.Origin != d.state.Origin {
+		if err != nil || now.DurableIndex <= d.logPosition.Index || now.Origin != d.state.Origin {
 			return err
 		}
 	}
-	return d.visitor(&GapItem{Path: d.dir, Want: d.at, AtEnd: true, DurableIndex: d.durable})
+	return d.visitor(&GapItem{Path: d.dir, Want: d.logPosition, AtEnd: true, DurableIndex: d.durable})
 }

@@ -162,14 +162,14 @@ func TestWalkWhole(t *testing.T) {
 	require.Len(t, w.entries, n)
 	for i, e := range w.entries {
 		require.EqualValues(t, i+1, e.Entry.Index)
-		require.False(t, e.Resumed)
+		require.False(t, e.AfterDamage)
 		require.Contains(t, string(e.Entry.Body), walkValue(i))
 	}
 	for _, x := range w.indexes {
 		require.Equal(t, IndexGood, x.Health, x.Err)
 	}
 	require.EqualValues(t, n, w.state.DurableIndex)
-	require.Zero(t, w.spaces[0].Used)
+	require.Zero(t, w.spaces[0].TornBytes)
 	require.EqualValues(t, n, w.spaces[0].Next.Index)
 	require.Empty(t, w.report.Damage)
 	require.Equal(t, Report{Report: storage.Report{Segments: 4, Sealed: 3, Entries: n, Records: n, Bytes: w.report.Bytes, EndOffset: n}, Indexes: [4]int{4}}, w.report)
@@ -324,11 +324,11 @@ func TestWalkIndexPoints(t *testing.T) {
 		}
 	}
 	for name, change := range map[string]func(b []byte){
-		"entry":  point(func(p *layout.Point) { p.Entry += 8 }),
-		"index":  point(func(p *layout.Point) { p.Index++ }),
-		"offset": point(func(p *layout.Point) { p.Offset++ }),
-		"record": point(func(p *layout.Point) { p.Record += 1 << 16 }),
-		"before": point(func(p *layout.Point) { p.Before -= 257 }),
+		"entry":  point(func(p *layout.Point) { p.EntryFilePos += 8 }),
+		"index":  point(func(p *layout.Point) { p.RelativeIndex++ }),
+		"offset": point(func(p *layout.Point) { p.RelativeOffset++ }),
+		"record": point(func(p *layout.Point) { p.RecordBodyPos += 1 << 16 }),
+		"before": point(func(p *layout.Point) { p.MaxTimeBefore -= 257 }),
 		"end":    func(b []byte) { b[24] += 8 },
 	} {
 		bad := bytes.Clone(b)
@@ -443,7 +443,7 @@ func TestWalkBeyond(t *testing.T) {
 	require.Empty(t, w.report.Damage)
 	require.Len(t, w.entries, 2)
 	require.EqualValues(t, 4320, w.spaces[0].From)
-	require.Positive(t, w.spaces[0].Used)
+	require.Positive(t, w.spaces[0].TornBytes)
 	require.Equal(t, 1, w.report.Beyond)
 	require.Equal(t, []string{"state", "segment", "entries", "space", "index", "segment"}, w.items)
 }
@@ -464,7 +464,7 @@ func TestWalkFooter(t *testing.T) {
 	require.EqualValues(t, len(whole)-layout.FooterSize, w.footers[1].Position)
 
 	wrong := layout.Footer{
-		End: w.footers[1].End, Last: storage.Position{Index: 14, Term: 1, Offset: 14, ChainHash: 5}, MaxTime: 1,
+		EndFilePos: w.footers[1].End, EndLogPos: storage.Position{Index: 14, Term: 1, Offset: 14, ChainHash: 5}, MaxTime: 1,
 	}
 	copy(whole[len(whole)-layout.FooterSize:], wrong.Encode())
 	f, err = disk.Open(path, true)
@@ -574,14 +574,16 @@ func TestWalkUnreadable(t *testing.T) {
 
 func TestWalkVoid(t *testing.T) {
 	disk := memLog(t, 18)
-	s := layout.State{Sequence: 100, Origin: walk(t, disk, "log").footers[0].Last}
+	s := layout.State{Sequence: 100, StartLogPos: walk(t, disk, "log").footers[0].Last}
 	memWrite(t, disk, "log/state", s.Encode(), 0)
 	w := walk(t, disk, "log")
 	require.Empty(t, w.report.Damage)
 	require.Len(t, w.entries, 11)
 	require.Equal(t, 1, w.report.Beyond)
 
-	s = layout.State{Sequence: 101, Origin: storage.Position{Index: 100, Term: 1, Offset: 90}, Reset: true}
+	s = layout.State{
+		Sequence: 101, StartLogPos: storage.Position{Index: 100, Term: 1, Offset: 90}, ResetInProgress: true,
+	}
 	memWrite(t, disk, "log/state", s.Encode(), 0)
 	w = walk(t, disk, "log")
 	require.Empty(t, w.report.Damage)
@@ -773,8 +775,8 @@ func FuzzWalkSegment(f *testing.F) {
 	require.NoError(f, err)
 	end := l.Metrics().Bytes + layout.SegmentHeaderSize
 	b := memRead(f, disk, "log/"+layout.SegmentName(1))[:end]
-	footer := layout.Footer{End: int64(end), Last: l.LastPosition(), MaxTime: manual().Now().UnixMilli()}
-	sealed := append(bytes.Clone(b), make([]byte, layout.FooterAt(footer.End)-footer.End)...)
+	footer := layout.Footer{EndFilePos: int64(end), EndLogPos: l.LastPosition(), MaxTime: manual().Now().UnixMilli()}
+	sealed := append(bytes.Clone(b), make([]byte, layout.FooterAt(footer.EndFilePos)-footer.EndFilePos)...)
 	sealed = append(sealed, footer.Encode()...)
 	for _, b := range [][]byte{b, sealed} {
 		f.Add(b, uint16(0), uint16(0), byte(0))

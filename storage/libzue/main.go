@@ -206,8 +206,8 @@ func zueGoTruncatePrefix(handle C.zue_log, offset C.zue_u64) C.int {
 		index := uint64(0)
 		sealed, open := l.Segments()
 		for _, s := range append(sealed, open...) {
-			if s.Last.Offset <= uint64(offset) {
-				index = s.Last.Index + 1
+			if s.EndLogPos.Offset <= uint64(offset) {
+				index = s.EndLogPos.Index + 1
 			}
 		}
 		return fail(l.TruncatePrefix(index))

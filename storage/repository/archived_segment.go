@@ -14,30 +14,31 @@ import (
 )
 
 // archivedSegmentFormat is the format of the key of a backup object with new log entries. After the cluster id come the
-// index, term, offset and chain hash at its end, and then the fields Before, Size, Confirmed, Passed and Deletes of
-// [ArchivedSegment]. Keys thus sort by their last entry index, so that a listing can begin at an index.
+// index, term, offset and chain hash at its end, and then the fields PreviousIndex, Size, RestorableIndex,
+// CoversUntilMillis and DeletesTopic of [ArchivedSegment]. Keys thus sort by their last entry index, so that a listing
+// can begin at an index.
 const archivedSegmentFormat = logDir + "/%016x/%020d-%d-%d-%016x-%d-%d-%d-%d-%t"
 
 // ArchivedSegment describes an object with consecutive log entries, like a file of PostgreSQL's archived WAL. Its key
 // encodes all fields except Modified and Err, so a listing is enough to plan a restore.
 type ArchivedSegment struct {
 	Cluster Cluster
-	// The object holds the entries from index Before+1 to Last.Index.
-	Before uint64
-	Last   storage.Position
+	// The object holds the entries from index PreviousIndex+1 to Last.Index.
+	PreviousIndex uint64
+	Last          storage.Position
 	// Size is the length of its segment, in bytes.
 	Size int64
-	// Confirmed is the entry index up to which the backup was known to be restorable before this upload, or 0.
-	Confirmed uint64
-	// Passed is a time that had already passed when the entry after Last was appended, so a restore to that time needs
-	// no later object. It is in Unix milliseconds, or 0 if unknown.
-	Passed int64
-	// Deletes says that an entry deletes a topic.
-	Deletes bool
+	// RestorableIndex is the entry index up to which the backup was known to be restorable before this upload, or 0.
+	RestorableIndex uint64
+	// CoversUntilMillis is a time that had already passed when the entry after Last was appended, so a restore to that
+	// time needs no later object. It is in Unix milliseconds, or 0 if unknown.
+	CoversUntilMillis int64
+	// DeletesTopic says that an entry deletes a topic.
+	DeletesTopic bool
 
 	// Modified is the time of the upload, by the bucket's clock.
 	Modified time.Time
-	// Err says why the object is damaged, as far as that is known. It wraps ErrChanged or ErrMissing.
+	// Err says why the object is damaged, as far as that is known. It wraps ErrDamaged or ErrMissing.
 	Err error
 }
 
@@ -45,7 +46,7 @@ type ArchivedSegment struct {
 func (p *ArchivedSegment) Key() string {
 	return fmt.Sprintf(archivedSegmentFormat, uint64(p.Cluster),
 		p.Last.Index, p.Last.Term, p.Last.Offset, p.Last.ChainHash,
-		p.Before, p.Size, p.Confirmed, p.Passed, p.Deletes)
+		p.PreviousIndex, p.Size, p.RestorableIndex, p.CoversUntilMillis, p.DeletesTopic)
 }
 
 // parseArchivedSegment decodes the key of an object in a bucket's listing. An archived segment is a backup of
@@ -53,11 +54,11 @@ func (p *ArchivedSegment) Key() string {
 func parseArchivedSegment(o bucket.Object) (p ArchivedSegment, ok bool) {
 	_, err := fmt.Sscanf(o.Key, archivedSegmentFormat, (*uint64)(&p.Cluster),
 		&p.Last.Index, &p.Last.Term, &p.Last.Offset, &p.Last.ChainHash,
-		&p.Before, &p.Size, &p.Confirmed, &p.Passed, &p.Deletes)
+		&p.PreviousIndex, &p.Size, &p.RestorableIndex, &p.CoversUntilMillis, &p.DeletesTopic)
 	p.Modified = o.Modified
 	p.Err = checkSize(o, p.Size)
 	// Sscanf is lenient, so encode the key again, and compare.
-	return p, err == nil && p.Key() == o.Key && p.Before < p.Last.Index && validSize(p.Size)
+	return p, err == nil && p.Key() == o.Key && p.PreviousIndex < p.Last.Index && validSize(p.Size)
 }
 
 // validSize reports whether a segment can have this many bytes.
@@ -73,14 +74,14 @@ func checkSize(o bucket.Object, size int64) error {
 
 // Upload is an archived segment that is ready to be uploaded, with its entries.
 type Upload struct {
-	// Before, Last and Size need not be set, because they follow from Entries.
+	// PreviousIndex, Last and Size need not be set, because they follow from Entries.
 	ArchivedSegment
 	Entries *storage.Excerpt
 }
 
 // Key returns the key under which [WriteArchivedSegments] stores the segment.
 func (u Upload) Key() string {
-	u.Before, u.Last, u.Size = u.Entries.Before.Index, u.Entries.Last, u.Entries.Size()
+	u.PreviousIndex, u.Last, u.Size = u.Entries.StartLogPos.Index, u.Entries.EndLogPos, u.Entries.Size()
 	return u.ArchivedSegment.Key()
 }
 
@@ -105,16 +106,16 @@ func WriteArchivedSegments(ctx context.Context, b bucket.Bucket, uploads []Uploa
 type archivedSegments []ArchivedSegment
 
 func (all archivedSegments) sort() {
-	slices.SortStableFunc(all, func(a, b ArchivedSegment) int { return cmp.Compare(a.Before, b.Before) })
+	slices.SortStableFunc(all, func(a, b ArchivedSegment) int { return cmp.Compare(a.PreviousIndex, b.PreviousIndex) })
 }
 
-// follow returns the undamaged archived segments that continue the log after start, as far as they have no gap. It also
-// returns the position at which they end, which is start if there are none.
-func (all archivedSegments) follow(start storage.Position) (run []*ArchivedSegment, end storage.Position) {
+// contiguousAfter returns the undamaged archived segments that continue the log after start, as far as they have no
+// gap. It also returns the position at which they end, which is start if there are none.
+func (all archivedSegments) contiguousAfter(start storage.Position) (run []*ArchivedSegment, end storage.Position) {
 	for end = start; ; {
 		// Segments may overlap. Of those that connect, take the one that reaches furthest.
 		var longest *ArchivedSegment
-		for ; len(all) > 0 && all[0].Before <= end.Index; all = all[1:] {
+		for ; len(all) > 0 && all[0].PreviousIndex <= end.Index; all = all[1:] {
 			p := &all[0]
 			extends := p.Err == nil && p.Last.Index > end.Index
 			if extends && (longest == nil || p.Last.Index > longest.Last.Index) {
@@ -128,21 +129,21 @@ func (all archivedSegments) follow(start storage.Position) (run []*ArchivedSegme
 	}
 }
 
-// Tail returns the log position up to which a cluster's backup can be restored. It starts at the position that the
-// leader last saved in the small "head" object, and lists only the later archived segments. It therefore needs few
-// requests, but does not notice the loss of earlier objects. The result is zero if the head is missing, is damaged or
-// has no position.
-func Tail(ctx context.Context, b bucket.Bucket, c Cluster) (storage.Position, error) {
+// FindRestorableEnd returns the log position up to which a cluster's backup can be restored. It starts at the position
+// that the leader last saved in the small "head" object, and lists only the later archived segments. It therefore needs
+// few requests, but does not notice the loss of earlier objects. The result is zero if the head is missing, is damaged
+// or has no position.
+func FindRestorableEnd(ctx context.Context, b bucket.Bucket, c Cluster) (storage.Position, error) {
 	var h head
 	err := getJSON(ctx, b, headKey(c), &h)
-	if isDamage(err) || err == nil && h.Confirmed.Index == 0 {
+	if isDamage(err) || err == nil && h.RestorableEnd.Index == 0 {
 		return storage.Position{}, nil
 	}
 	if err != nil {
 		return storage.Position{}, err
 	}
 	// A segment's name begins with its last entry index and a "-", so the listing can start at that prefix.
-	first := ArchivedSegment{Cluster: c, Last: storage.Position{Index: h.Confirmed.Index}}
+	first := ArchivedSegment{Cluster: c, Last: storage.Position{Index: h.RestorableEnd.Index}}
 	after, _, _ := strings.Cut(first.Key(), "-")
 	objects, err := b.List(ctx, logDir+"/"+c.String(), after)
 	var later archivedSegments
@@ -152,13 +153,13 @@ func Tail(ctx context.Context, b bucket.Bucket, c Cluster) (storage.Position, er
 		}
 	}
 	later.sort()
-	_, end := later.follow(storage.Position(h.Confirmed))
+	_, end := later.contiguousAfter(storage.Position(h.RestorableEnd))
 	return end, err
 }
 
-// excerpt downloads the archived segment, and returns its entries after the log position start. If start is zero, it
-// returns all entries.
-func (p *ArchivedSegment) excerpt(
+// downloadEntriesAfter downloads the archived segment, and returns its entries after the log position start. If start
+// is zero, it returns all entries.
+func (p *ArchivedSegment) downloadEntriesAfter(
 	ctx context.Context, b bucket.Bucket, start storage.Position, t Transfer,
 ) (*storage.Excerpt, error) {
 	if p.Err != nil { // p.Size may be wrong, and load would allocate that many bytes
@@ -173,7 +174,7 @@ func (p *ArchivedSegment) excerpt(
 	if err != nil {
 		return nil, fmt.Errorf("%s: %w", p.Key(), err)
 	}
-	entries, err := storage.ExcerptOf(file, p.Size, 0, cmp.Or(start, segment.Before))
+	entries, err := storage.ExcerptOf(file, p.Size, 0, cmp.Or(start, segment.StartLogPos))
 	if err != nil {
 		return nil, fmt.Errorf("%s does not continue the log: %w", p.Key(), err)
 	}

@@ -47,7 +47,7 @@ type BaseBackup struct {
 	// manifest is damaged.
 	Cluster Cluster
 	End     storage.Position
-	// Err says why the backup cannot be restored, as far as a listing shows. It wraps ErrMissing or ErrChanged.
+	// Err says why the backup cannot be restored, as far as a listing shows. It wraps ErrMissing or ErrDamaged.
 	Err error
 
 	number   int64
@@ -58,13 +58,13 @@ type BaseBackup struct {
 // it is complete. FORMAT.md describes the fields.
 type manifest struct {
 	document
-	Cluster   Cluster       `json:"cluster"`         // the uploading cluster; 0 for "zue-client backup"
-	Origin    Cluster       `json:"origin,omitzero"` // the cluster that zue-client has backed up
-	End       jsonPosition  `json:"end"`             // after the last entry
-	Confirmed uint64        `json:"confirmed"`       // the bucket could already restore up to this entry without this backup
-	Files     []file        `json:"files"`           // the objects that hold the segments
-	Open      activeSegment `json:"open,omitzero"`   // how many of the last Files are pieces of the active segment
-	State     []byte        `json:"state"`           // the contents of the log's state file
+	Cluster         Cluster       `json:"cluster"`         // the uploading cluster; 0 for "zue-client backup"
+	Origin          Cluster       `json:"origin,omitzero"` // the cluster that zue-client has backed up
+	End             jsonPosition  `json:"end"`             // after the last entry
+	RestorableIndex uint64        `json:"confirmed"`       // the bucket could already restore up to this entry without this backup
+	Files           []file        `json:"files"`           // the objects that hold the segments
+	ActiveSegment   activeSegment `json:"open,omitzero"`   // how many of the last Files are pieces of the active segment
+	State           []byte        `json:"state"`           // the contents of the log's state file
 }
 
 // file refers to an object in the bucket that holds a log segment.
@@ -99,9 +99,9 @@ func (b *BaseBackup) Size() (bytes int64) {
 // or if the manifest is damaged.
 func (b *BaseBackup) Origin() Cluster { return b.manifest.Origin }
 
-// readable reports whether the backup's manifest, its list of files, was read and is intact. Otherwise b.manifest is
+// hasManifest reports whether the backup's manifest, its list of files, was read and is intact. Otherwise b.manifest is
 // zero.
-func (b *BaseBackup) readable() bool { return b.manifest.Version != 0 }
+func (b *BaseBackup) hasManifest() bool { return b.manifest.Version != 0 }
 
 // SplitLocation splits a location of the form <repository>/base/<name> into the repository and the name of the base
 // backup. Any other location is returned unchanged, with an empty name.
@@ -141,13 +141,13 @@ func uploadingBackupOf(key string) (*BaseBackup, bool) {
 	return parseBaseKey(baseDir + "/" + match[1])
 }
 
-// read downloads the backup's manifest, its list of files, into b. If the manifest is missing or damaged, read sets
-// b.Err and returns nil.
-func (b *BaseBackup) read(ctx context.Context, from bucket.Bucket) error {
+// readManifest downloads the backup's manifest, its list of files, into b. If the manifest is missing or damaged, it
+// sets b.Err and returns nil.
+func (b *BaseBackup) readManifest(ctx context.Context, from bucket.Bucket) error {
 	var m manifest
 	err := getJSON(ctx, from, b.Key(), &m)
 	invalid := func(f file) bool { return !segmentKey.MatchString(f.Key) || !fs.ValidPath(f.Key) || !validSize(f.Size) }
-	if err == nil && (slices.ContainsFunc(m.Files, invalid) || m.Open.Parts < 0 || m.Open.Parts > len(m.Files)) {
+	if err == nil && (slices.ContainsFunc(m.Files, invalid) || m.ActiveSegment.Parts < 0 || m.ActiveSegment.Parts > len(m.Files)) {
 		err = damagedError(b.Key(), "its list of files is invalid")
 	}
 	if isDamage(err) {
@@ -168,13 +168,13 @@ type Source struct {
 
 // sourceFile is an io.ReaderAt for one file of the log snapshot that is being backed up.
 type sourceFile struct {
-	source   *Source
-	position int // the file's index in source.Files
+	source    *Source
+	fileIndex int // the file's index in source.Files
 }
 
 // ReadAt implements io.ReaderAt. The range must lie within the file.
 func (f sourceFile) ReadAt(p []byte, offset int64) (int, error) {
-	if err := f.source.ReadAt(f.position, p, offset); err != nil {
+	if err := f.source.ReadAt(f.fileIndex, p, offset); err != nil {
 		return 0, err
 	}
 	return len(p), nil
@@ -240,16 +240,16 @@ type BaseBackupOptions struct {
 	Time time.Time
 	// Origin is the cluster whose log zue-client backs up, if Cluster is 0.
 	Origin Cluster
-	// Confirmed is an entry index up to which the earlier backups could be restored when the snapshot was taken, or 0.
-	// If they later end before that index, objects have been lost.
-	Confirmed uint64
+	// RestorableIndex is an entry index up to which the earlier backups could be restored when the snapshot was taken,
+	// or 0. If they later end before that index, objects have been lost.
+	RestorableIndex uint64
 	// IfChanged skips the backup if the newest base backup has the same files.
 	IfChanged bool
 	// Sending, if set, is called with the number of bytes to send, before the first one.
 	Sending func(bytes int64)
 	// Confirm, if set, is called before the manifest is written, which completes the backup. An error aborts the
 	// backup.
-	Confirm func() error
+	BeforeManifest func() error
 }
 
 // WriteBaseBackup uploads a snapshot as a new base backup, and adds it to c. It uploads and verifies only the segments
@@ -265,23 +265,23 @@ func (c *Contents) WriteBaseBackup(
 	}
 	// Refuse to mix the backups of two clusters. If an empty new cluster took over the bucket, its backups would make
 	// the old cluster's backups expire.
-	if newest := c.newest(); newest != nil && newest.manifest.Origin != o.Origin {
+	if newest := c.newestBaseBackup(); newest != nil && newest.manifest.Origin != o.Origin {
 		return nil, 0, fmt.Errorf("%w: it has backups of cluster %s, and this server belongs to cluster %s; choose another directory or prefix",
 			ErrForeign, newest.manifest.Origin, o.Origin)
 	}
 	at := o.Time.UTC().Truncate(time.Millisecond)
 	base = &BaseBackup{
-		Name:    fmt.Sprintf("%06d-%s", c.lastNumber+1, at.Format(timeFormat)),
+		Name:    fmt.Sprintf("%06d-%s", c.lastBackupNumber+1, at.Format(timeFormat)),
 		Time:    at,
 		Cluster: o.Cluster,
-		number:  c.lastNumber + 1,
+		number:  c.lastBackupNumber + 1,
 	}
 	w := baseWriter{contents: c, source: &source, base: base, reusable: c.reusable()}
-	base.manifest = manifest{document: document{version}, Cluster: o.Cluster, Origin: o.Origin, Confirmed: o.Confirmed}
+	base.manifest = manifest{document: document{version}, Cluster: o.Cluster, Origin: o.Origin, RestorableIndex: o.RestorableIndex}
 	if err := w.plan(); err != nil {
 		return nil, 0, err
 	}
-	if newest := c.newest(); o.IfChanged && newest != nil && slices.Equal(newest.manifest.Files, base.manifest.Files) {
+	if newest := c.newestBaseBackup(); o.IfChanged && newest != nil && slices.Equal(newest.manifest.Files, base.manifest.Files) {
 		return newest, 0, nil
 	}
 	for _, f := range w.missing {
@@ -293,8 +293,8 @@ func (c *Contents) WriteBaseBackup(
 	err = o.each(ctx, len(w.missing), func(ctx context.Context, i int) error {
 		return o.put(ctx, c.bucket, w.missing[i].Key, w.missing[i].Size, w.missing[i].write)
 	})
-	if err == nil && o.Confirm != nil {
-		err = o.Confirm() // the caller's last chance to abort, because writing the manifest completes the backup
+	if err == nil && o.BeforeManifest != nil {
+		err = o.BeforeManifest() // the caller's last chance to abort, because writing the manifest completes the backup
 	}
 	if err == nil {
 		err = putJSON(ctx, c.bucket, base.Key(), base.manifest)
@@ -305,7 +305,7 @@ func (c *Contents) WriteBaseBackup(
 	for _, f := range w.missing {
 		c.segments[f.Key] = bucket.Object{Key: f.Key, Size: f.Size + trailerBytes, Modified: at}
 	}
-	c.BaseBackups, c.lastNumber = append(c.BaseBackups, base), base.number
+	c.BaseBackups, c.lastBackupNumber = append(c.BaseBackups, base), base.number
 	return base, sent, nil
 }
 
@@ -314,12 +314,12 @@ func (c *Contents) WriteBaseBackup(
 // ones, qualify. Any other segment may be about to be deleted.
 func (c *Contents) reusable() map[string]file {
 	found := map[string]file{}
-	for _, key := range c.interrupted() {
-		if !c.markers[key] { // not marked as damaged
+	for _, key := range c.interruptedBackupKeys() {
+		if !c.damagedKeys[key] { // not marked as damaged
 			found[path.Base(key)] = file{key, c.segments[key].Size - trailerBytes}
 		}
 	}
-	if newest := c.newest(); newest != nil {
+	if newest := c.newestBaseBackup(); newest != nil {
 		for _, f := range newest.manifest.Files {
 			if c.check(f) == nil {
 				found[path.Base(f.Key)] = f
@@ -394,7 +394,7 @@ func (w *baseWriter) addLast(i int) error {
 	if err != nil {
 		return fmt.Errorf("%s: %w", f.Name, err)
 	}
-	w.base.End, m.End = segment.Last, jsonPosition(segment.Last)
+	w.base.End, m.End = segment.EndLogPos, jsonPosition(segment.EndLogPos)
 	// parts are the previous backup's objects that can be reused, and rest has the entries that were appended since.
 	parts, rest, err := w.split(i, segment)
 	if err != nil {
@@ -410,7 +410,7 @@ func (w *baseWriter) addLast(i int) error {
 	}
 	if !segment.Cleaned {
 		// Record how the segment is stored, so that the next backup can add to it.
-		m.Open = activeSegment{Parts: len(m.Files) - before, Bytes: segment.Bytes}
+		m.ActiveSegment = activeSegment{Parts: len(m.Files) - before, Bytes: segment.Bytes}
 	}
 	return nil
 }
@@ -421,24 +421,25 @@ func (w *baseWriter) addLast(i int) error {
 //     be uploaded.
 //   - rest: the entries that were appended since, or nil if there are none.
 func (w *baseWriter) split(i int, segment storage.Segment) (parts []file, rest *storage.Excerpt, err error) {
-	newest, f := w.contents.newest(), w.source.Files[i]
+	newest, f := w.contents.newestBaseBackup(), w.source.Files[i]
 	// Nothing can be reused without an intact previous backup, or if the cleaner has rewritten the segment.
-	if newest == nil || newest.Err != nil || newest.manifest.Open.Parts == 0 || segment.Cleaned {
+	if newest == nil || newest.Err != nil || newest.manifest.ActiveSegment.Parts == 0 || segment.Cleaned {
 		return nil, nil, nil
 	}
 	m := &newest.manifest
-	// m.Open describes the previous backup's last segment: its size, and how many of the last files make it up.
-	parts = m.Files[len(m.Files)-m.Open.Parts:]
+	// m.ActiveSegment describes the previous backup's last segment: its size, and how many of the last files make it
+	// up.
+	parts = m.Files[len(m.Files)-m.ActiveSegment.Parts:]
 	switch {
 	case parts[0].name() != f.Name:
 		// The log has moved on to another segment.
 		return nil, nil, nil
-	case segment.Last == newest.End: // nothing was appended
+	case segment.EndLogPos == newest.End: // nothing was appended
 		return parts, nil, nil
-	case len(parts) >= maxParts || segment.Bytes-m.Open.Bytes > maxPartBytes:
+	case len(parts) >= maxParts || segment.Bytes-m.ActiveSegment.Bytes > maxPartBytes:
 		return nil, nil, nil
 	}
-	rest, err = storage.ExcerptOf(w.source.open(i), f.Size, m.Open.Bytes, newest.End)
+	rest, err = storage.ExcerptOf(w.source.open(i), f.Size, m.ActiveSegment.Bytes, newest.End)
 	// The entries do not continue the previous backup. If the reason is damage, uploading the whole segment reports it.
 	if errors.Is(err, storage.ErrCorrupt) {
 		return nil, nil, nil

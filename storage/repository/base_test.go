@@ -18,7 +18,7 @@ import (
 func (f *fixture) requireParts(end uint64, parts int) (sent int64) {
 	f.Helper()
 	base, sent := f.base(end, 0)
-	require.Equal(f, parts, base.manifest.Open.Parts)
+	require.Equal(f, parts, base.manifest.ActiveSegment.Parts)
 	plan, err := f.plan(Point{})
 	require.NoError(f, err)
 	require.Equal(f, end, plan.End.Index)
@@ -144,7 +144,7 @@ func TestOwner(t *testing.T) {
 	keys := f.keys("")
 	require.NoError(t, CheckAccess(t.Context(), f.memory))
 	require.NoError(t, Acquire(t.Context(), f.memory, f.cluster))
-	require.Equal(t, f.position(30), f.listing().head, "the claim keeps the head")
+	require.Equal(t, f.position(30), f.listing().headPosition, "the claim keeps the head")
 	for _, f.cluster = range []Cluster{0, 2} {
 		require.ErrorContains(t, CheckOwner(t.Context(), f.memory, f.cluster), "belongs to cluster 00000000000000c1")
 		require.ErrorIs(t, Acquire(t.Context(), f.memory, f.cluster), ErrForeign)

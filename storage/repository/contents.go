@@ -40,16 +40,16 @@ type Contents struct {
 
 	bucket bucket.Bucket
 	// A head is a small object with which a cluster reserves the repository, and records how far its backup reaches.
-	heads      []Cluster                // the clusters that have a head
-	head       storage.Position         // how far the backup reaches, according to the owning cluster's head
-	headErr    error                    // why head is unknown
-	archived   archivedSegments         // the owning cluster's uploads of entries that follow a base backup
-	segments   map[string]bucket.Object // the files of the base backups, by key
-	tiered     TieredSizes              // the objects of tiered storage
-	markers    DamageMarkers            // the keys of objects that are known to be damaged
-	lastNumber int64                    // the highest number of any base backup, including interrupted ones
-	foreign    []string                 // keys of the heads of other clusters
-	strays     []bucket.Object          // unfinished files, and leftover test objects of CheckAccess
+	reservedBy       []Cluster                // the clusters that have a head
+	headPosition     storage.Position         // how far the backup reaches, according to the owning cluster's head
+	headErr          error                    // why headPosition is unknown
+	archived         archivedSegments         // the owning cluster's uploads of entries that follow a base backup
+	segments         map[string]bucket.Object // the files of the base backups, by key
+	tiered           TieredSizes              // the objects of tiered storage
+	damagedKeys      DamageMarkers            // the keys of objects that are known to be damaged
+	lastBackupNumber int64                    // the highest number of any base backup, including interrupted ones
+	foreignHeadKeys  []string                 // keys of the heads of other clusters
+	tempObjects      []bucket.Object          // unfinished files, and leftover test objects of CheckAccess
 }
 
 // List lists a repository and reads its manifests, ignoring unknown keys. Damage does not make it fail, but is reported
@@ -71,26 +71,26 @@ func listOnce(ctx context.Context, b bucket.Bucket, t Transfer) (*Contents, erro
 	if err != nil {
 		return nil, err
 	}
-	c.heads = headOwners(heads)
+	c.reservedBy = headOwners(heads)
 	// A backup may be running. An object refers only to objects that were written before it, so nothing looks missing
 	// if the referring ones are listed first: heads, manifests, archived segments, and then base backups' segments.
 	confirmed, damage := map[Cluster]jsonPosition{}, map[Cluster]error{}
-	for _, cluster := range c.heads {
+	for _, cluster := range c.reservedBy {
 		var h head
 		err := getJSON(ctx, b, headKey(cluster), &h)
 		if err != nil && !isDamage(err) {
 			return nil, err
 		}
-		confirmed[cluster], damage[cluster] = h.Confirmed, err
+		confirmed[cluster], damage[cluster] = h.RestorableEnd, err
 	}
 	if err := c.readBaseBackups(ctx, t); err != nil {
 		return nil, err
 	}
 	// Only one head counts: that of the cluster that currently uploads to the repository.
 	if owner := c.Owner(); owner != 0 {
-		c.head, c.headErr = storage.Position(confirmed[owner]), damage[owner]
-		if !slices.Contains(c.heads, owner) {
-			c.headErr = missing(headKey(owner))
+		c.headPosition, c.headErr = storage.Position(confirmed[owner]), damage[owner]
+		if !slices.Contains(c.reservedBy, owner) {
+			c.headErr = missingError(headKey(owner))
 		}
 	}
 	if err := cmp.Or(c.listArchivedSegments(ctx), c.listSegments(ctx)); err != nil {
@@ -101,18 +101,18 @@ func listOnce(ctx context.Context, b bucket.Bucket, t Transfer) (*Contents, erro
 		return nil, err
 	}
 	c.tiered = tieredIn(tiered)
-	// The result is not needed: as a side effect, list notes leftover temporary objects in c.strays.
+	// The result is not needed: as a side effect, list notes leftover temporary objects in c.tempObjects.
 	_, err = c.list(ctx, checkDir)
 	return c, err
 }
 
-// list returns the objects in a directory of the repository. Temporary objects go to c.strays instead.
+// list returns the objects in a directory of the repository. Temporary objects go to c.tempObjects instead.
 func (c *Contents) list(ctx context.Context, dir string) ([]bucket.Object, error) {
 	objects, err := c.bucket.List(ctx, dir, "")
 	return slices.DeleteFunc(objects, func(o bucket.Object) bool {
 		stray := strings.Contains(path.Base(o.Key), bucket.Unfinished) || checkKey.MatchString(o.Key)
 		if stray {
-			c.strays = append(c.strays, o)
+			c.tempObjects = append(c.tempObjects, o)
 		}
 		return stray
 	}), err
@@ -126,11 +126,11 @@ func (c *Contents) readBaseBackups(ctx context.Context, t Transfer) error {
 	}
 	for _, m := range manifests {
 		if base, ok := parseBaseKey(m.Key); ok {
-			c.BaseBackups, c.lastNumber = append(c.BaseBackups, base), max(c.lastNumber, base.number)
+			c.BaseBackups, c.lastBackupNumber = append(c.BaseBackups, base), max(c.lastBackupNumber, base.number)
 		}
 	}
 	err = t.each(ctx, len(c.BaseBackups), func(ctx context.Context, i int) error {
-		return c.BaseBackups[i].read(ctx, c.bucket)
+		return c.BaseBackups[i].readManifest(ctx, c.bucket)
 	})
 	// Sort by the backups' serial numbers. Two leaders can use the same number, and their clocks may disagree, so the
 	// last entry index breaks the tie.
@@ -144,10 +144,10 @@ func (c *Contents) readBaseBackups(ctx context.Context, t Transfer) error {
 func (c *Contents) listArchivedSegments(ctx context.Context) error {
 	owner := c.Owner()
 	// A cluster reserves the repository by writing a "head" object. If several clusters tried, only one became the
-	// owner. Collect the heads of the others in c.foreign, which Prune deletes.
-	for _, cluster := range c.heads {
+	// owner. Collect the heads of the others in c.foreignHeadKeys, which Prune deletes.
+	for _, cluster := range c.reservedBy {
 		if cluster != owner {
-			c.foreign = append(c.foreign, headKey(cluster))
+			c.foreignHeadKeys = append(c.foreignHeadKeys, headKey(cluster))
 		}
 	}
 	objects, err := c.list(ctx, logDir)
@@ -166,7 +166,7 @@ func (c *Contents) listSegments(ctx context.Context) error {
 	for _, o := range objects {
 		// The key names the backup that uploaded the segment. Its number counts as used, even if it was interrupted.
 		if sender, ok := uploadingBackupOf(o.Key); ok {
-			c.segments[o.Key], c.lastNumber = o, max(c.lastNumber, sender.number)
+			c.segments[o.Key], c.lastBackupNumber = o, max(c.lastBackupNumber, sender.number)
 		}
 	}
 	c.checkBaseBackups()
@@ -188,15 +188,15 @@ func (c *Contents) checkBaseBackups() {
 func (c *Contents) check(f file) error {
 	o, found := c.segments[f.Key]
 	if !found {
-		return missing(f.Key)
+		return missingError(f.Key)
 	}
-	return cmp.Or(checkSize(o, f.Size), c.markers.Check(f.Key))
+	return cmp.Or(checkSize(o, f.Size), c.damagedKeys.Check(f.Key))
 }
 
-// newest returns the newest base backup with a readable manifest, or nil.
-func (c *Contents) newest() *BaseBackup {
+// newestBaseBackup returns the newest base backup with a readable manifest, or nil.
+func (c *Contents) newestBaseBackup() *BaseBackup {
 	for _, base := range slices.Backward(c.BaseBackups) {
-		if base.readable() {
+		if base.hasManifest() {
 			return base
 		}
 	}
@@ -206,24 +206,24 @@ func (c *Contents) newest() *BaseBackup {
 // Owner returns the cluster that uploads to the repository: the one that wrote the newest base backup. Before the first
 // backup, it is the only cluster that has reserved the repository. If there is no such cluster, Owner returns 0.
 func (c *Contents) Owner() Cluster {
-	if newest := c.newest(); newest != nil {
+	if newest := c.newestBaseBackup(); newest != nil {
 		return newest.Cluster
 	}
-	if len(c.heads) == 1 {
-		return c.heads[0]
+	if len(c.reservedBy) == 1 {
+		return c.reservedBy[0]
 	}
 	return 0
 }
 
 // CheckOwner returns an error that wraps [ErrForeign] unless the repository is unused, or belongs to the given cluster.
 func (c *Contents) CheckOwner(cluster Cluster) error {
-	return ownership{c.newest(), c.heads}.check(cluster)
+	return ownership{c.newestBaseBackup(), c.reservedBy}.check(cluster)
 }
 
-// interrupted returns the sorted keys of the segments that unfinished base backups have uploaded since the newest
-// complete one.
-func (c *Contents) interrupted() []string {
-	newest := c.newest()
+// interruptedBackupKeys returns the sorted keys of the segments that unfinished base backups have uploaded since the
+// newest complete one.
+func (c *Contents) interruptedBackupKeys() []string {
+	newest := c.newestBaseBackup()
 	return slices.DeleteFunc(slices.Sorted(maps.Keys(c.segments)), func(key string) bool {
 		sender, _ := uploadingBackupOf(key) // the base backup that uploaded the segment
 		return newest != nil && sender.number <= newest.number
@@ -232,7 +232,7 @@ func (c *Contents) interrupted() []string {
 
 // Interrupted reports whether a base backup was begun after the newest complete one. Its objects are kept until another
 // base backup is complete.
-func (c *Contents) Interrupted() bool { return len(c.interrupted()) > 0 }
+func (c *Contents) Interrupted() bool { return len(c.interruptedBackupKeys()) > 0 }
 
 // HasHead reports whether the owning cluster's head object, which records how far the backup reaches, is present and
 // intact.
@@ -269,7 +269,7 @@ func (c *Contents) Ranges() (ranges []Range) {
 		// Begin a new range if the previous one does not reach this backup. A backup taken by hand with zue-client has
 		// Cluster 0, and always gets its own range, because no archived segments continue it.
 		if n := len(ranges); n == 0 || base.Cluster == 0 || base.End.Index > ranges[n-1].End.Index {
-			run, end := c.archived.follow(base.End)
+			run, end := c.archived.contiguousAfter(base.End)
 			ranges = append(ranges, Range{End: end})
 			if len(run) > 0 {
 				ranges[n].Until = run[len(run)-1].Modified
@@ -285,7 +285,7 @@ func (c *Contents) Ranges() (ranges []Range) {
 }
 
 // Problems returns the damage to the backups that is evident from the list of the bucket's objects. Each error wraps
-// ErrMissing or ErrChanged.
+// ErrMissing or ErrDamaged.
 func (c *Contents) Problems() (problems []error) {
 	if c.headErr != nil {
 		problems = append(problems, c.headErr)
@@ -299,8 +299,8 @@ func (c *Contents) Problems() (problems []error) {
 		}
 		// Follow the archived segments that continue the log after this backup, and check that they do not break off
 		// early. Skip that if those of an earlier backup have already reached this one.
-		if base.readable() && (i == 0 || base.End.Index > reached) {
-			_, end := c.archived.follow(base.End)
+		if base.hasManifest() && (i == 0 || base.End.Index > reached) {
+			_, end := c.archived.contiguousAfter(base.End)
 			if err := c.checkForLoss(i, end); err != nil {
 				problems = append(problems, err)
 			}
@@ -308,7 +308,7 @@ func (c *Contents) Problems() (problems []error) {
 		}
 	}
 	// The head object records how far the backup could once be restored. If that is not 0, a base backup has existed.
-	if len(c.BaseBackups) == 0 && c.head.Index > 0 {
+	if len(c.BaseBackups) == 0 && c.headPosition.Index > 0 {
 		problems = append(problems, fmt.Errorf("%w: all base backups are gone", ErrMissing))
 	}
 	for i := range c.archived {
@@ -333,19 +333,19 @@ func (c *Contents) nextBaseBackup(i int, end storage.Position) *BaseBackup {
 // last position that can be restored from c.BaseBackups[i].
 //
 // A missing segment is harmless if its upload never finished. To tell the difference, objects in the bucket record up
-// to which entry the backup was restorable when they were written (their "confirmed" index). For example, if a restore
-// now ends at entry 100, but an object confirms 120, a segment was lost. A damaged next segment is a loss too.
+// to which entry the backup was restorable when they were written (RestorableIndex). For example, if a restore
+// now ends at entry 100, but an object records 120, a segment was lost. A damaged next segment is a loss too.
 func (c *Contents) checkForLoss(i int, restorableEnd storage.Position) error {
 	next := c.nextBaseBackup(i, restorableEnd)
 	// Ignore an index at or after the end of the next base backup: it was restorable from there, despite the gap.
 	beyond := func(confirmed uint64) bool {
 		return confirmed > restorableEnd.Index && (next == nil || confirmed < next.End.Index)
 	}
-	lost := beyond(c.head.Index) || next != nil && next.manifest.Confirmed > restorableEnd.Index
+	lost := beyond(c.headPosition.Index) || next != nil && next.manifest.RestorableIndex > restorableEnd.Index
 	for k := range c.archived {
 		p := &c.archived[k]
-		lost = lost || beyond(p.Confirmed) ||
-			p.Err != nil && p.Before <= restorableEnd.Index && p.Last.Index > restorableEnd.Index
+		lost = lost || beyond(p.RestorableIndex) ||
+			p.Err != nil && p.PreviousIndex <= restorableEnd.Index && p.Last.Index > restorableEnd.Index
 	}
 	if lost {
 		return &GapError{restorableEnd}
@@ -388,7 +388,7 @@ func (c *Contents) Prune(ctx context.Context, firstKept int, now time.Time) erro
 		}
 	}
 	// Keep the segments of an interrupted base backup, because the next attempt reuses them.
-	for _, key := range c.interrupted() {
+	for _, key := range c.interruptedBackupKeys() {
 		delete(unneeded, key)
 	}
 	// If a backup's manifest is damaged or missing, the loop above has not protected its segments. So if a cluster
@@ -399,8 +399,8 @@ func (c *Contents) Prune(ctx context.Context, firstKept int, now time.Time) erro
 			return sender.number > c.BaseBackups[0].number
 		})
 	}
-	// c.foreign has the objects with which other clusters have tried to reserve the repository.
-	keys := append(slices.Sorted(maps.Keys(unneeded)), c.foreign...)
+	// c.foreignHeadKeys has the objects with which other clusters have tried to reserve the repository.
+	keys := append(slices.Sorted(maps.Keys(unneeded)), c.foreignHeadKeys...)
 	maps.DeleteFunc(c.segments, func(key string, _ bucket.Object) bool { return unneeded[key].Key != "" })
 	// No restore needs the archived segments whose entries are all in the oldest remaining base backup.
 	c.archived = slices.DeleteFunc(c.archived, func(p ArchivedSegment) bool {
@@ -410,19 +410,19 @@ func (c *Contents) Prune(ctx context.Context, firstKept int, now time.Time) erro
 		}
 		return old
 	})
-	for _, o := range c.strays {
+	for _, o := range c.tempObjects {
 		if now.Sub(o.Modified) >= StrayAge {
 			keys = append(keys, o.Key)
 		}
 	}
-	c.foreign, c.strays = nil, nil
+	c.foreignHeadKeys, c.tempObjects = nil, nil
 	return deleteKeys(ctx, c.bucket, keys)
 }
 
 // errEmpty returns the error for a repository without a base backup.
 func (c *Contents) errEmpty() error {
 	// A cluster has reserved the repository, but has not recorded any restorable position yet.
-	if len(c.heads) > 0 && c.head.Index == 0 {
+	if len(c.reservedBy) > 0 && c.headPosition.Index == 0 {
 		return fmt.Errorf("%w in %s: the cluster has not finished its first base backup", ErrEmpty, c.bucket)
 	}
 	return errors.Join(append(c.Problems(), fmt.Errorf("%w in %s", ErrEmpty, c.bucket))...)

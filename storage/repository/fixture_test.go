@@ -193,7 +193,7 @@ func (f *fixture) writeBase(c *Contents, o BaseBackupOptions) (*BaseBackup, int6
 
 func (f *fixture) base(end, confirmed uint64) (base *BaseBackup, sent int64) {
 	f.position(end)
-	base, sent, err := f.writeBase(f.listing(), BaseBackupOptions{Confirmed: confirmed})
+	base, sent, err := f.writeBase(f.listing(), BaseBackupOptions{RestorableIndex: confirmed})
 	require.NoError(f, err)
 	return base, sent
 }
@@ -203,7 +203,10 @@ func (f *fixture) upload(after, last, confirmed uint64) Upload {
 	entries, err := f.log.Excerpt(after, last, math.MaxInt, nil)
 	require.NoError(f, err)
 	f.Cleanup(entries.Release)
-	return Upload{ArchivedSegment{Cluster: f.cluster, Confirmed: confirmed, Passed: minute(last).UnixMilli()}, entries}
+	return Upload{
+		ArchivedSegment{Cluster: f.cluster, RestorableIndex: confirmed, CoversUntilMillis: minute(last).UnixMilli()},
+		entries,
+	}
 }
 
 func (f *fixture) archive(after, last, confirmed uint64) {
@@ -255,11 +258,11 @@ func (f *fixture) describe(p Point) string {
 	for _, segment := range plan.ArchivedSegments {
 		text += fmt.Sprint(" ", segment.Last.Index)
 	}
-	if plan.Inside {
+	if plan.TargetInBaseBackup {
 		text += " inside"
 	}
-	if plan.Unreachable > 0 {
-		text += fmt.Sprint(" not ", plan.Unreachable)
+	if plan.UnreachableEndOffset > 0 {
+		text += fmt.Sprint(" not ", plan.UnreachableEndOffset)
 	}
 	return text
 }

@@ -87,7 +87,7 @@ func FuzzObject(f *testing.F) {
 		f.Add(key, data[:len(data)-trailerBytes])
 	}
 	huge := ArchivedSegment{
-		Cluster: original.cluster, Before: 35, Last: storage.Position{Index: 36}, Size: 4 << 30, Deletes: true,
+		Cluster: original.cluster, PreviousIndex: 35, Last: storage.Position{Index: 36}, Size: 4 << 30, DeletesTopic: true,
 	}
 	f.Add(huge.Key(), []byte("small"))
 	for _, manifest := range []string{
@@ -110,7 +110,7 @@ func FuzzObject(f *testing.F) {
 // useAll ignores errors, because any of them is a valid response to a strange object.
 func useAll(t *testing.T, b bucket.Bucket, original *fixture) {
 	ctx := t.Context()
-	_, _ = Tail(ctx, b, original.cluster)
+	_, _ = FindRestorableEnd(ctx, b, original.cluster)
 	_ = CheckOwner(ctx, b, original.cluster)
 	c, err := List(ctx, b, Transfer{})
 	if err != nil {
@@ -121,7 +121,7 @@ func useAll(t *testing.T, b bucket.Bucket, original *fixture) {
 	_, _ = c.VisitLater(ctx, 5, func(*storage.Entry) {})
 	_, _ = c.Verify(ctx, Transfer{})
 	_, _ = c.FindDeletion(ctx, func([]byte) bool { return true })
-	for _, p := range []Point{{}, {Offset: 17}, {Time: minute(5)}, {BaseBackup: firstBase}} {
+	for _, p := range []Point{{}, {GlobalOffset: 17}, {Time: minute(5)}, {BaseBackup: firstBase}} {
 		if plan, err := c.Plan(p); err == nil {
 			disk := vfs.NewMem()
 			require.NoError(t, disk.MkdirAll("d"))

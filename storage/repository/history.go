@@ -61,8 +61,8 @@ func (c *Contents) ChooseHistory(ctx context.Context, id string, t Transfer) err
 		return nil
 	}
 	l := newLineage(c)
-	// l.common is the entry index up to which the logs agree. It stays at MaxUint64 if they never diverge.
-	if err := l.compareOverlaps(ctx, t); err != nil || l.common == math.MaxUint64 {
+	// l.lastCommonIndex is the entry index up to which the logs agree. It stays at MaxUint64 if they never diverge.
+	if err := l.compareOverlaps(ctx, t); err != nil || l.lastCommonIndex == math.MaxUint64 {
 		return err
 	}
 	if err := l.readStarts(ctx, t); err != nil {
@@ -81,13 +81,13 @@ func (c *Contents) ChooseHistory(ctx context.Context, id string, t Transfer) err
 	}
 	// An object is foreign if it ends after the logs diverge, at a position that is not in the chosen history.
 	foreign := func(end storage.Position) bool {
-		_, known := l.written[end]
-		return known && end.Index > l.common && !named[0].ends[end]
+		_, known := l.uploadTimes[end]
+		return known && end.Index > l.lastCommonIndex && !named[0].ends[end]
 	}
 	c.BaseBackups = slices.DeleteFunc(c.BaseBackups, func(b *BaseBackup) bool { return foreign(b.End) })
 	c.archived = slices.DeleteFunc(c.archived, func(p ArchivedSegment) bool { return foreign(p.Last) })
-	if foreign(c.head) {
-		c.head = storage.Position{}
+	if foreign(c.headPosition) {
+		c.headPosition = storage.Position{}
 	}
 	return nil
 }
@@ -96,30 +96,30 @@ func (c *Contents) ChooseHistory(ctx context.Context, id string, t Transfer) err
 // includes a hash of the log up to there, so equal positions show which objects continue which others.
 type lineage struct {
 	*Contents
-	written   map[storage.Position]time.Time // each object's upload time, by its end position
-	ends      []storage.Position             // the keys of written, sorted by index
-	ancestors [][]storage.Position           // for each archived segment, known earlier positions of the same log
-	common    uint64                         // up to this entry index, all objects have the same log
+	uploadTimes     map[storage.Position]time.Time // each object's upload time, by its end position
+	ends            []storage.Position             // the keys of uploadTimes, sorted by index
+	ancestors       [][]storage.Position           // for each archived segment, known earlier positions of the same log
+	lastCommonIndex uint64                         // up to this entry index, all objects have the same log
 }
 
 // newLineage prepares a search for diverging logs in c, by collecting the positions at which its backup objects end. No
 // divergence is known yet, so the logs count as equal up to index MaxUint64.
 func newLineage(c *Contents) *lineage {
 	l := &lineage{
-		Contents:  c,
-		written:   map[storage.Position]time.Time{},
-		ancestors: make([][]storage.Position, len(c.archived)),
-		common:    math.MaxUint64,
+		Contents:        c,
+		uploadTimes:     map[storage.Position]time.Time{},
+		ancestors:       make([][]storage.Position, len(c.archived)),
+		lastCommonIndex: math.MaxUint64,
 	}
 	for _, base := range c.BaseBackups {
-		if base.readable() {
-			l.written[base.End] = base.Time
+		if base.hasManifest() {
+			l.uploadTimes[base.End] = base.Time
 		}
 	}
 	for _, p := range c.archived {
-		l.written[p.Last] = p.Modified
+		l.uploadTimes[p.Last] = p.Modified
 	}
-	l.ends = slices.SortedFunc(maps.Keys(l.written), func(a, b storage.Position) int {
+	l.ends = slices.SortedFunc(maps.Keys(l.uploadTimes), func(a, b storage.Position) int {
 		return cmp.Or(cmp.Compare(a.Index, b.Index), cmp.Compare(a.ChainHash, b.ChainHash))
 	})
 	return l
@@ -133,12 +133,13 @@ func (l *lineage) endsAfter(index uint64) []storage.Position {
 // compareOverlaps detects whether a backup has objects from diverging logs. Suppose that one object ends at entry 150,
 // and an archived segment has the entries 101 to 200. Both know the hash of the log up to entry 150:
 //   - If the hashes are equal, the segment continues the object, so the object's end joins the segment's l.ancestors.
-//   - Otherwise the logs diverge. If this is the first such segment, l.common, up to which all agree, becomes 100.
+//   - Otherwise the logs diverge. If this is the first such segment, l.lastCommonIndex, up to which all agree, becomes
+//     100.
 func (l *lineage) compareOverlaps(ctx context.Context, t Transfer) error {
 	diverges := make([]bool, len(l.archived))
 	err := t.each(ctx, len(l.archived), func(ctx context.Context, i int) error {
 		p := &l.archived[i]
-		for _, end := range l.endsAfter(p.Before) {
+		for _, end := range l.endsAfter(p.PreviousIndex) {
 			if end.Index > p.Last.Index {
 				break
 			}
@@ -146,8 +147,8 @@ func (l *lineage) compareOverlaps(ctx context.Context, t Transfer) error {
 				diverges[i] = diverges[i] || end != p.Last
 				continue
 			}
-			// excerpt downloads the segment, and verifies that its entries continue from end.
-			switch _, err := p.excerpt(ctx, l.bucket, end, Transfer{}); {
+			// Download the segment, and verify that its entries continue from end.
+			switch _, err := p.downloadEntriesAfter(ctx, l.bucket, end, Transfer{}); {
 			case err == nil:
 				l.ancestors[i] = append(l.ancestors[i], end)
 			case errors.Is(err, storage.ErrCorrupt): // the object is intact, but has a different hash chain
@@ -159,17 +160,18 @@ func (l *lineage) compareOverlaps(ctx context.Context, t Transfer) error {
 		return nil
 	})
 	if first := slices.Index(diverges, true); first >= 0 {
-		l.common = l.archived[first].Before
+		l.lastCommonIndex = l.archived[first].PreviousIndex
 	}
 	return err
 }
 
-// readStarts is for a bucket with backups of two logs that diverge after entry l.common. It helps to tell to which log
-// each later archived segment belongs. It downloads the segment's header, which has the index and the hash of the log
-// just before the segment. It adds that position to l.ancestors[i], the known earlier positions of segment i's log.
+// readStarts is for a bucket with backups of two logs that diverge after entry l.lastCommonIndex. It helps to tell to
+// which log each later archived segment belongs. It downloads the segment's header, which has the index and the hash of
+// the log just before the segment. It adds that position to l.ancestors[i], the known earlier positions of segment i's
+// log.
 func (l *lineage) readStarts(ctx context.Context, t Transfer) error {
 	return t.each(ctx, len(l.archived), func(ctx context.Context, i int) error {
-		if l.archived[i].Before <= l.common {
+		if l.archived[i].PreviousIndex <= l.lastCommonIndex {
 			return nil
 		}
 		body, err := l.bucket.Get(ctx, l.archived[i].Key(), 0, layout.SegmentHeaderSize)
@@ -185,15 +187,15 @@ func (l *lineage) readStarts(ctx context.Context, t Transfer) error {
 }
 
 // histories sorts out a backup to which diverging logs were uploaded, such as those of a server and its clone. The logs
-// agree up to entry l.common. histories takes the latest object that belongs to no log yet, and starts a log with it.
-// It adds all objects that lead up to that one, and repeats.
+// agree up to entry l.lastCommonIndex. histories takes the latest object that belongs to no log yet, and starts a log
+// with it. It adds all objects that lead up to that one, and repeats.
 func (l *lineage) histories() (all []History) {
 	// An object is identified by the position at which it ends. earlier maps that to earlier positions of the same log.
 	earlier := map[storage.Position][]storage.Position{}
 	for i, p := range l.archived {
 		earlier[p.Last] = append(earlier[p.Last], l.ancestors[i]...)
 	}
-	for _, end := range slices.Backward(l.endsAfter(l.common)) {
+	for _, end := range slices.Backward(l.endsAfter(l.lastCommonIndex)) {
 		continued := false
 		for _, h := range all {
 			continued = continued || h.ends[end]
@@ -201,7 +203,7 @@ func (l *lineage) histories() (all []History) {
 		if continued {
 			continue
 		}
-		h := History{End: end, Written: l.written[end], ends: map[storage.Position]bool{}}
+		h := History{End: end, Written: l.uploadTimes[end], ends: map[storage.Position]bool{}}
 		for queue := []storage.Position{end}; len(queue) > 0; queue = queue[1:] {
 			if at := queue[0]; !h.ends[at] {
 				h.ends[at] = true

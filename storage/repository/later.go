@@ -21,17 +21,17 @@ func (c *Contents) VisitLater(
 	ctx context.Context, index uint64, visit func(*storage.Entry),
 ) (complete bool, err error) {
 	// newest becomes the highest entry index that any object mentions. A complete visit must get that far.
-	newest := c.head.Index
+	newest := c.headPosition.Index
 	for _, p := range c.archived {
 		newest = max(newest, p.Last.Index)
 	}
 	intact := map[string]bool{} // for each key that was read
 	for i, base := range slices.Backward(c.BaseBackups) {
 		newest = max(newest, base.End.Index)
-		if !base.readable() {
+		if !base.hasManifest() {
 			continue
 		}
-		_, end := c.archived.follow(base.End) // how far archived segments continue this backup without a gap
+		_, end := c.archived.contiguousAfter(base.End) // how far archived segments continue this backup without a gap
 		// A backup taken by hand with zue-client has Cluster 0. No archived segments continue it, so it can be up to
 		// date only if it is the last one.
 		complete = end.Index >= newest && (base.Cluster != 0 || i == len(c.BaseBackups)-1)
@@ -65,7 +65,7 @@ func (c *Contents) filesAfter(base *BaseBackup, index uint64) (files []planFile)
 	}
 	for _, p := range c.archived {
 		if p.Last.Index > max(index, base.End.Index) {
-			files = append(files, planFile{name: layout.SegmentName(p.Before + 1), file: file{p.Key(), p.Size}})
+			files = append(files, planFile{name: layout.SegmentName(p.PreviousIndex + 1), file: file{p.Key(), p.Size}})
 		}
 	}
 	return files

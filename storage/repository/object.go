@@ -58,8 +58,8 @@ var (
 	ErrEmpty = errors.New("there is no backup")
 	// ErrMissing says that an object was deleted by another program.
 	ErrMissing = errors.New("an object is missing")
-	// ErrChanged says that an object does not have the contents with which it was written.
-	ErrChanged = errors.New("an object is damaged")
+	// ErrDamaged says that an object does not have the contents with which it was written.
+	ErrDamaged = errors.New("an object is damaged")
 )
 
 // Transfer configures the concurrency and the progress reporting of uploads and downloads.
@@ -138,12 +138,12 @@ func (t Transfer) put(ctx context.Context, b bucket.Bucket, key string, size int
 }
 
 // get downloads an object with size bytes of contents, and streams them to the read callback, which must consume them
-// all. It then verifies the checksum at the object's end. The error wraps ErrMissing or ErrChanged if the object is
+// all. It then verifies the checksum at the object's end. The error wraps ErrMissing or ErrDamaged if the object is
 // missing or damaged.
 func (t Transfer) get(ctx context.Context, b bucket.Bucket, key string, size int64, read func(io.Reader) error) error {
 	body, err := b.Get(ctx, key, 0, size+trailerBytes)
 	if errors.Is(err, fs.ErrNotExist) {
-		return missing(key)
+		return missingError(key)
 	}
 	if err != nil {
 		return err
@@ -175,11 +175,11 @@ func (t Transfer) load(ctx context.Context, b bucket.Bucket, key string, size in
 	return data.Bytes(), err
 }
 
-func missing(key string) error              { return fmt.Errorf("%w: %s", ErrMissing, key) }
-func damagedError(key, reason string) error { return fmt.Errorf("%w: %s: %s", ErrChanged, key, reason) }
+func missingError(key string) error         { return fmt.Errorf("%w: %s", ErrMissing, key) }
+func damagedError(key, reason string) error { return fmt.Errorf("%w: %s: %s", ErrDamaged, key, reason) }
 
 // isDamage reports whether an error is about the contents of the repository, and not about reaching it.
-func isDamage(err error) bool { return errors.Is(err, ErrMissing) || errors.Is(err, ErrChanged) }
+func isDamage(err error) bool { return errors.Is(err, ErrMissing) || errors.Is(err, ErrDamaged) }
 
 // document holds the format version, the field that all JSON objects in a repository begin with.
 type document struct {
@@ -201,12 +201,12 @@ func putJSON(ctx context.Context, b bucket.Bucket, key string, v any) error {
 	})
 }
 
-// getJSON reads a JSON object into v, and verifies its checksum and version. The error wraps ErrMissing, ErrChanged or
+// getJSON reads a JSON object into v, and verifies its checksum and version. The error wraps ErrMissing, ErrDamaged or
 // storage.ErrVersion.
 func getJSON(ctx context.Context, b bucket.Bucket, key string, v interface{ formatVersion() int }) error {
 	body, err := b.Get(ctx, key, 0, -1) // read to the end, because the object may be rewritten with another size
 	if errors.Is(err, fs.ErrNotExist) {
-		return missing(key)
+		return missingError(key)
 	}
 	if err != nil {
 		return err

@@ -23,7 +23,7 @@ var errClientBackups = fmt.Errorf("%w: it has backups that zue-client has made; 
 // backup can be restored.
 type head struct {
 	document
-	Confirmed jsonPosition `json:"confirmed"`
+	RestorableEnd jsonPosition `json:"confirmed"`
 }
 
 // headKey returns the key of the object with which cluster c reserves a repository and records how far its backup
@@ -50,17 +50,17 @@ func headOwners(objects []bucket.Object) (clusters []Cluster) {
 // ownership determines which cluster owns a repository: the one that wrote the newest base backup or, if there is none,
 // the only one that has reserved it with a head object.
 type ownership struct {
-	newest *BaseBackup // with a readable manifest; may be nil
-	heads  []Cluster
+	newestBaseBackup *BaseBackup // with a readable manifest; may be nil
+	reservedBy       []Cluster
 }
 
 // check returns an error unless the repository belongs to c, or to no cluster.
 func (o ownership) check(c Cluster) error {
-	// The owner is the cluster that wrote the newest base backup. If there is none yet, look at o.heads, the clusters
-	// that have reserved the repository: none but c may have done so.
-	owners := o.heads
-	if o.newest != nil {
-		owners = []Cluster{o.newest.Cluster}
+	// The owner is the cluster that wrote the newest base backup. If there is none yet, look at o.reservedBy, the
+	// clusters that have reserved the repository: none but c may have done so.
+	owners := o.reservedBy
+	if o.newestBaseBackup != nil {
+		owners = []Cluster{o.newestBaseBackup.Cluster}
 	}
 	for _, owner := range owners {
 		switch {
@@ -81,7 +81,7 @@ func readOwnership(ctx context.Context, b bucket.Bucket) (o ownership, err error
 	if err != nil {
 		return o, err
 	}
-	o.heads = headOwners(heads)
+	o.reservedBy = headOwners(heads)
 	manifests, err := b.List(ctx, baseDir, "")
 	for _, m := range slices.Backward(manifests) {
 		base, ok := parseBaseKey(m.Key)
@@ -89,8 +89,8 @@ func readOwnership(ctx context.Context, b bucket.Bucket) (o ownership, err error
 			continue
 		}
 		// Use the newest base backup whose manifest is intact.
-		if err := base.read(ctx, b); err != nil || base.Err == nil {
-			return ownership{base, o.heads}, err
+		if err := base.readManifest(ctx, b); err != nil || base.Err == nil {
+			return ownership{base, o.reservedBy}, err
 		}
 	}
 	return o, err
@@ -103,11 +103,11 @@ func CheckOwner(ctx context.Context, b bucket.Bucket, c Cluster) error {
 	if err != nil {
 		return err
 	}
-	// o.newest is the newest base backup. It names no cluster if a user made it with zue-client.
-	if o.newest != nil && o.newest.Cluster == 0 {
+	// o.newestBaseBackup is the newest base backup. It names no cluster if a user made it with zue-client.
+	if o.newestBaseBackup != nil && o.newestBaseBackup.Cluster == 0 {
 		return errClientBackups
 	}
-	if o.newest == nil && slices.Contains(o.heads, c) {
+	if o.newestBaseBackup == nil && slices.Contains(o.reservedBy, c) {
 		return nil // c has reserved the repository; if other clusters have too, Acquire decides between them
 	}
 	return o.check(c)
@@ -118,7 +118,7 @@ func CheckOwner(ctx context.Context, b bucket.Bucket, c Cluster) error {
 func Acquire(ctx context.Context, b bucket.Bucket, c Cluster) error {
 	o, err := readOwnership(ctx, b)
 	// Reserve the repository by writing a head object, and read again to see whether another cluster did the same.
-	if err == nil && o.check(c) == nil && !slices.Contains(o.heads, c) {
+	if err == nil && o.check(c) == nil && !slices.Contains(o.reservedBy, c) {
 		if err = WriteHead(ctx, b, c, storage.Position{}); err == nil {
 			o, err = readOwnership(ctx, b)
 		}
@@ -127,7 +127,7 @@ func Acquire(ctx context.Context, b bucket.Bucket, c Cluster) error {
 		return err
 	}
 	refusal := o.check(c)
-	if refusal != nil && slices.Contains(o.heads, c) {
+	if refusal != nil && slices.Contains(o.reservedBy, c) {
 		// Withdraw the reservation.
 		return cmp.Or(b.Delete(ctx, []string{headKey(c)}), refusal)
 	}

@@ -22,35 +22,36 @@ import (
 // can make writing five times slower.
 const copyBytes = 128 << 10
 
-// Point is the target of a restore. The zero Point is the end of the backup. At most one of Time, Offset and Index may
-// be set.
+// Point is the target of a restore. The zero Point is the end of the backup. At most one of Time, GlobalOffset and
+// Index may be set.
 type Point struct {
 	// BaseBackup, if set, is the name of the base backup to start from.
 	BaseBackup string
 	// Time is a time by the clocks of the cluster.
 	Time time.Time
-	// Offset is the log-wide offset, counted across all partitions, of the first record after the point.
-	Offset uint64
+	// GlobalOffset is the log-wide offset, counted across all partitions, of the first record after the point.
+	GlobalOffset uint64
 	// Index is the index of the first entry after the point.
 	Index uint64
 }
 
-// after reports whether the restore target p is at or after the end of a base backup.
-func (p *Point) after(base *BaseBackup) bool {
+// isAfterBackup reports whether the restore target p is at or after the end of a base backup.
+func (p *Point) isAfterBackup(base *BaseBackup) bool {
 	switch {
-	case p.Offset > 0:
-		return base.readable() && base.End.Offset < p.Offset
+	case p.GlobalOffset > 0:
+		return base.hasManifest() && base.End.Offset < p.GlobalOffset
 	case p.Index > 0:
-		return base.readable() && base.End.Index < p.Index
+		return base.hasManifest() && base.End.Index < p.Index
 	}
 	return p.Time.IsZero() || !base.Time.After(p.Time)
 }
 
-// within reports whether a restore to the target p needs nothing after this archived segment. The target is an offset,
-// an entry index or a time. For a time, it uses segment.Passed: all later entries were appended after that moment.
-func (p *Point) within(segment *ArchivedSegment) bool {
-	return p.Offset > 0 && segment.Last.Offset >= p.Offset || p.Index > 0 && segment.Last.Index >= p.Index ||
-		!p.Time.IsZero() && segment.Passed > p.Time.UnixMilli()
+// isCoveredBy reports whether a restore to the target p needs nothing after this archived segment. The target is an
+// offset, an entry index or a time. For a time, it uses segment.CoversUntilMillis: all later entries were appended
+// after that moment.
+func (p *Point) isCoveredBy(segment *ArchivedSegment) bool {
+	return p.GlobalOffset > 0 && segment.Last.Offset >= p.GlobalOffset || p.Index > 0 && segment.Last.Index >= p.Index ||
+		!p.Time.IsZero() && segment.CoversUntilMillis > p.Time.UnixMilli()
 }
 
 // Plan lists the objects that a restore must download: one base backup, and the archived segments that lead from it to
@@ -60,27 +61,27 @@ type Plan struct {
 	ArchivedSegments []*ArchivedSegment
 	// End is the position after the last entry in these objects.
 	End storage.Position
-	// Inside is true if the restore may have to stop in the middle of BaseBackup. That happens if no earlier base
-	// backup and its archived segments reach the target.
-	Inside bool
-	// Unreachable is 0 unless archived segments are missing between End and the target. It is then the log-wide offset
-	// at which the segments after that gap end. The cluster has yet to upload either the missing segments, or a newer
-	// base backup that makes them unnecessary.
-	Unreachable uint64
+	// TargetInBaseBackup is true if the restore may have to stop in the middle of BaseBackup. That happens if no
+	// earlier base backup and its archived segments reach the target.
+	TargetInBaseBackup bool
+	// UnreachableEndOffset is 0 unless archived segments are missing between End and the target. It is then the
+	// log-wide offset at which the segments after that gap end. The cluster has yet to upload either the missing
+	// segments, or a newer base backup that makes them unnecessary.
+	UnreachableEndOffset uint64
 
 	bucket bucket.Bucket
 }
 
 // Plan chooses the objects for a restore to the target p: a base backup, which is a full copy of the log, and the
 // archived segments that continue it. It avoids a damaged base backup if an earlier one and the archived segments can
-// replace it. The error wraps [ErrEmpty], [ErrChanged] or [ErrMissing]; it may be a [*GapError].
+// replace it. The error wraps [ErrEmpty], [ErrDamaged] or [ErrMissing]; it may be a [*GapError].
 func (c *Contents) Plan(p Point) (*Plan, error) {
 	if len(c.BaseBackups) == 0 {
 		return nil, c.errEmpty()
 	}
 	// Start from the newest base backup that precedes the target.
 	wanted := len(c.BaseBackups) - 1
-	for wanted > 0 && !p.after(c.BaseBackups[wanted]) {
+	for wanted > 0 && !p.isAfterBackup(c.BaseBackups[wanted]) {
 		wanted--
 	}
 	if p.BaseBackup != "" {
@@ -89,7 +90,7 @@ func (c *Contents) Plan(p Point) (*Plan, error) {
 			return nil, fmt.Errorf("%w %s in %s", ErrEmpty, p.BaseBackup, c.bucket)
 		}
 	}
-	if !p.after(c.BaseBackups[wanted]) {
+	if !p.isAfterBackup(c.BaseBackups[wanted]) {
 		// The target lies within this base backup, so no archived segments are needed.
 		return c.planInside(c.BaseBackups[wanted])
 	}
@@ -100,16 +101,16 @@ func (c *Contents) Plan(p Point) (*Plan, error) {
 		used--
 	}
 	plan := &Plan{BaseBackup: c.BaseBackups[used], bucket: c.bucket}
-	plan.ArchivedSegments, plan.End = c.archived.follow(plan.BaseBackup.End)
+	plan.ArchivedSegments, plan.End = c.archived.contiguousAfter(plan.BaseBackup.End)
 	if plan.BaseBackup.Err != nil || plan.End.Index < c.BaseBackups[wanted].End.Index {
 		return nil, c.BaseBackups[wanted].Err
 	}
 	// Stop at the first archived segment that reaches the target.
-	if last := slices.IndexFunc(plan.ArchivedSegments, p.within); last >= 0 {
+	if last := slices.IndexFunc(plan.ArchivedSegments, p.isCoveredBy); last >= 0 {
 		plan.ArchivedSegments, plan.End = plan.ArchivedSegments[:last+1], plan.ArchivedSegments[last].Last
 		return plan, nil
 	}
-	if p.Offset > 0 && p.Offset <= plan.End.Offset {
+	if p.GlobalOffset > 0 && p.GlobalOffset <= plan.End.Offset {
 		return plan, nil
 	}
 	// The segments may end before the target. Unless objects were lost, try the next base backup, which may contain it.
@@ -122,7 +123,7 @@ func (c *Contents) Plan(p Point) (*Plan, error) {
 	// If more archived segments exist beyond a gap, tell the caller how far they go.
 	for i := range c.archived {
 		if last := c.archived[i].Last; last.Offset > plan.End.Offset {
-			plan.Unreachable = max(plan.Unreachable, last.Offset)
+			plan.UnreachableEndOffset = max(plan.UnreachableEndOffset, last.Offset)
 		}
 	}
 	return plan, nil
@@ -132,7 +133,7 @@ func (c *Contents) Plan(p Point) (*Plan, error) {
 // [Contents.Ranges].
 func (c *Contents) PlanRange(r Range) *Plan {
 	plan := &Plan{BaseBackup: r.BaseBackups[0], bucket: c.bucket}
-	plan.ArchivedSegments, plan.End = c.archived.follow(plan.BaseBackup.End)
+	plan.ArchivedSegments, plan.End = c.archived.contiguousAfter(plan.BaseBackup.End)
 	return plan
 }
 
@@ -142,7 +143,7 @@ func (c *Contents) planInside(base *BaseBackup) (*Plan, error) {
 	if base.Err != nil {
 		return nil, base.Err
 	}
-	return &Plan{BaseBackup: base, End: base.End, Inside: true, bucket: c.bucket}, nil
+	return &Plan{BaseBackup: base, End: base.End, TargetInBaseBackup: true, bucket: c.bucket}, nil
 }
 
 // FindDeletion searches the archived segments for the last deletion of a topic, and returns its entry index, or 0. The
@@ -153,11 +154,11 @@ func (c *Contents) FindDeletion(ctx context.Context, matches func(body []byte) b
 		return cmp.Compare(b.Last.Index, a.Last.Index)
 	})
 	for _, p := range newestFirst {
-		if !p.Deletes || p.Last.Index <= index {
+		if !p.DeletesTopic || p.Last.Index <= index {
 			continue
 		}
 		// Download the segment. The zero Position selects all its entries.
-		entries, err := p.excerpt(ctx, c.bucket, storage.Position{}, Transfer{})
+		entries, err := p.downloadEntriesAfter(ctx, c.bucket, storage.Position{}, Transfer{})
 		if err != nil {
 			return 0, err
 		}
@@ -201,7 +202,7 @@ func (p *Plan) files() (files []planFile) {
 	at := p.BaseBackup.End
 	for _, segment := range p.ArchivedSegments {
 		f := planFile{name: layout.SegmentName(at.Index + 1), file: file{segment.Key(), segment.Size}}
-		if segment.Before < at.Index {
+		if segment.PreviousIndex < at.Index {
 			// The object begins before the previous file ends, so its first entries must be skipped.
 			f.overlap, f.previousEnd = segment, at
 		}
@@ -214,7 +215,7 @@ func (p *Plan) files() (files []planFile) {
 func (p *Plan) copy(ctx context.Context, w io.Writer, f *planFile, t Transfer) error {
 	if f.overlap != nil {
 		// The object overlaps the previous file, so write only the entries that follow that file.
-		entries, err := f.overlap.excerpt(ctx, p.bucket, f.previousEnd, t)
+		entries, err := f.overlap.downloadEntriesAfter(ctx, p.bucket, f.previousEnd, t)
 		if err != nil {
 			return err
 		}
@@ -235,7 +236,7 @@ func (p *Plan) copy(ctx context.Context, w io.Writer, f *planFile, t Transfer) e
 }
 
 // Fetch writes the files of the log durably to an empty directory. It verifies the checksums of the objects, but not
-// that the entries form a log. Errors: [ErrMissing], [ErrChanged], and errors of the file system.
+// that the entries form a log. Errors: [ErrMissing], [ErrDamaged], and errors of the file system.
 func (p *Plan) Fetch(ctx context.Context, fsys vfs.FS, dir string, t Transfer) error {
 	create := func(name string, write func(io.Writer) error) error {
 		f, err := fsys.Create(filepath.Join(dir, name))
@@ -311,7 +312,7 @@ func peekStart(segment *bufio.Reader) storage.Position {
 		return storage.Position{}
 	}
 	header, _ := layout.ParseSegmentHeader(data)
-	return header.Before
+	return header.StartLogPos
 }
 
 // findForks finds archived segments that a diverged copy of the cluster has uploaded. From the end of each base backup,
@@ -324,14 +325,14 @@ func (c *Contents) findForks(ctx context.Context, startOf map[string]storage.Pos
 		if base.Err != nil {
 			continue
 		}
-		run, _ := c.archived.follow(base.End)
+		run, _ := c.archived.contiguousAfter(base.End)
 		for at := base.End; len(run) > 0 && !checked[at]; at, run = run[0].Last, run[1:] {
 			checked[at] = true
 			p := run[0]
 			continues := startOf[p.Key()] == at
-			if p.Before < at.Index {
+			if p.PreviousIndex < at.Index {
 				// The segment overlaps the previous object, so download it to compare the hash in its middle.
-				_, err := p.excerpt(ctx, c.bucket, at, Transfer{})
+				_, err := p.downloadEntriesAfter(ctx, c.bucket, at, Transfer{})
 				if isDamage(err) { // the object was intact a moment ago, so it has just expired and been deleted
 					return append(forks, err), nil
 				}
@@ -363,7 +364,7 @@ func (c *Contents) undamaged() (files []planFile) {
 	}
 	for _, p := range c.archived {
 		if p.Err == nil {
-			files = append(files, planFile{name: layout.SegmentName(p.Before + 1), file: file{p.Key(), p.Size}})
+			files = append(files, planFile{name: layout.SegmentName(p.PreviousIndex + 1), file: file{p.Key(), p.Size}})
 		}
 	}
 	return files

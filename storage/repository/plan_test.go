@@ -18,24 +18,24 @@ const firstBase, secondBase = "000001-20270115T081000.000Z", "000002-20270115T08
 func TestPlan(t *testing.T) {
 	f := example(t)
 	for p, want := range map[Point]string{
-		{}:                                   "22 25 30 35",
-		{Offset: 5}:                          "10 inside",
-		{Offset: 10}:                         "10 inside",
-		{Offset: 15}:                         "10 15",
-		{Offset: 22}:                         "10 15 20 25",
-		{Offset: 23}:                         "22 25",
-		{Offset: 99}:                         "22 25 30 35",
-		{Index: 16}:                          "10 15 20",
-		{Index: 26}:                          "22 25 30",
-		{Time: minute(9)}:                    "10 inside",
-		{Time: minute(10)}:                   "10 15",
-		{Time: minute(15)}:                   "10 15 20",
-		{Time: minute(22)}:                   "22 25",
-		{Time: minute(99)}:                   "22 25 30 35",
-		{BaseBackup: firstBase}:              "10 15 20 25 30 35",
-		{BaseBackup: firstBase, Offset: 27}:  "10 15 20 25 30",
-		{BaseBackup: secondBase, Offset: 12}: "22 inside",
-		{BaseBackup: "other"}:                "there is no backup other in memory",
+		{}:                      "22 25 30 35",
+		{GlobalOffset: 5}:       "10 inside",
+		{GlobalOffset: 10}:      "10 inside",
+		{GlobalOffset: 15}:      "10 15",
+		{GlobalOffset: 22}:      "10 15 20 25",
+		{GlobalOffset: 23}:      "22 25",
+		{GlobalOffset: 99}:      "22 25 30 35",
+		{Index: 16}:             "10 15 20",
+		{Index: 26}:             "22 25 30",
+		{Time: minute(9)}:       "10 inside",
+		{Time: minute(10)}:      "10 15",
+		{Time: minute(15)}:      "10 15 20",
+		{Time: minute(22)}:      "22 25",
+		{Time: minute(99)}:      "22 25 30 35",
+		{BaseBackup: firstBase}: "10 15 20 25 30 35",
+		{BaseBackup: firstBase, GlobalOffset: 27}:  "10 15 20 25 30",
+		{BaseBackup: secondBase, GlobalOffset: 12}: "22 inside",
+		{BaseBackup: "other"}:                      "there is no backup other in memory",
 	} {
 		require.Equal(t, want, f.describe(p), "%+v", p)
 	}
@@ -47,8 +47,8 @@ func TestPlanWithLostArchivedSegment(t *testing.T) {
 	f := example(t)
 	delete(f.objects, f.archivedSegmentKey(20))
 	require.Equal(t, "22 25 30 35", f.describe(Point{}))
-	require.Equal(t, "10 15", f.describe(Point{Offset: 15}))
-	for _, p := range []Point{{Offset: 16}, {Time: minute(17)}, {BaseBackup: firstBase}} {
+	require.Equal(t, "10 15", f.describe(Point{GlobalOffset: 15}))
+	for _, p := range []Point{{GlobalOffset: 16}, {Time: minute(17)}, {BaseBackup: firstBase}} {
 		_, err := f.plan(p)
 		require.Equal(t, &GapError{f.position(15)}, err)
 	}
@@ -66,7 +66,7 @@ func TestGapIsNoLoss(t *testing.T) {
 	f.archive(40, 45, 35)
 	require.Empty(t, f.listing().Problems())
 	require.Equal(t, "22 25 30 35 not 45", f.describe(Point{}))
-	tail, err := Tail(t.Context(), f.memory, f.cluster)
+	tail, err := FindRestorableEnd(t.Context(), f.memory, f.cluster)
 	require.NoError(t, err)
 	require.Equal(t, f.position(35), tail)
 
@@ -75,7 +75,7 @@ func TestGapIsNoLoss(t *testing.T) {
 	f.head(50)
 	require.Empty(t, f.listing().Problems())
 	require.Equal(t, "47 50", f.describe(Point{}))
-	require.Equal(t, "47 inside", f.describe(Point{Offset: 38}))
+	require.Equal(t, "47 inside", f.describe(Point{GlobalOffset: 38}))
 	require.Len(t, f.listing().Ranges(), 2)
 }
 
@@ -144,7 +144,7 @@ func TestView(t *testing.T) {
 	}
 	s, err := describe(names[1])
 	require.NoError(t, err)
-	require.Equal(t, f.position(3), s.Before, "without the overlap")
+	require.Equal(t, f.position(3), s.StartLogPos, "without the overlap")
 
 	key := f.keys("segments/")[0]
 	f.objects[key][1000] ^= 1
@@ -153,8 +153,8 @@ func TestView(t *testing.T) {
 	file, err := v.Open(names[0], false)
 	require.NoError(t, err)
 	_, err = file.ReadAt(make([]byte, 4096), 0)
-	require.ErrorIs(t, err, ErrChanged)
-	require.ErrorIs(t, v.Err(), ErrChanged)
+	require.ErrorIs(t, err, ErrDamaged)
+	require.ErrorIs(t, v.Err(), ErrDamaged)
 
 	delete(f.objects, key)
 	v = plan.View(t.Context())
@@ -172,7 +172,7 @@ func TestPrune(t *testing.T) {
 		newest, _ := f.base(37, 35)
 		f.archive(35, 40, 37)
 		f.position(41)
-		_, _, err = f.writeBase(f.listing(), BaseBackupOptions{Confirm: func() error { return io.EOF }})
+		_, _, err = f.writeBase(f.listing(), BaseBackupOptions{BeforeManifest: func() error { return io.EOF }})
 		require.ErrorIs(t, err, io.EOF)
 		want := slices.Concat(unknown, f.keys("head/"), f.keys("segments/000004"),
 			[]string{newest.Key(), f.archivedSegmentKey(40)})
@@ -221,7 +221,7 @@ func TestVerifyFindsArchivedSegmentsOfAnotherHistory(t *testing.T) {
 		problems, err := c.Verify(t.Context(), Transfer{})
 		require.NoError(t, err)
 		require.Len(t, problems, 1)
-		require.ErrorIs(t, problems[0], ErrChanged)
+		require.ErrorIs(t, problems[0], ErrDamaged)
 		require.ErrorContains(t, problems[0], f.archivedSegmentKey(40))
 		require.Equal(t, f.position(35), c.Ranges()[0].End)
 	}

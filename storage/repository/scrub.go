@@ -37,7 +37,7 @@ func SetDamageMarker(ctx context.Context, b bucket.Bucket, key string, damaged b
 	return b.Delete(ctx, []string{marker})
 }
 
-// Check returns an error that wraps [ErrChanged] if the object with this key is marked as damaged.
+// Check returns an error that wraps [ErrDamaged] if the object with this key is marked as damaged.
 func (m DamageMarkers) Check(key string) error {
 	if m[key] {
 		return damagedError(key, "the scrub has found a wrong checksum")
@@ -48,7 +48,7 @@ func (m DamageMarkers) Check(key string) error {
 // AvoidDamaged makes c treat the marked objects as damaged, so that [Contents.Problems] reports them and a new base
 // backup does not reuse them.
 func (c *Contents) AvoidDamaged(markers DamageMarkers) {
-	c.markers = markers
+	c.damagedKeys = markers
 	c.checkBaseBackups()
 	for i := range c.archived {
 		p := &c.archived[i]
@@ -77,7 +77,7 @@ func (c *Contents) DataObjects() (objects []bucket.Object) {
 func IsDamaged(ctx context.Context, b bucket.Bucket, o bucket.Object, t Transfer) (bool, error) {
 	err := t.get(ctx, b, o.Key, max(o.Size-trailerBytes, 0), discard)
 	if isDamage(err) {
-		return errors.Is(err, ErrChanged), nil
+		return errors.Is(err, ErrDamaged), nil
 	}
 	return false, err
 }

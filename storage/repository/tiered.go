@@ -22,9 +22,9 @@ import (
 
 // Lengths of the parts of a tiered object, in bytes: see FORMAT.md.
 const (
-	tieredFrameBytes = 60 // the header before each batch
-	blockRowBytes    = 44 // the index entry for each block of batches
-	indexEndBytes    = 5  // the block count and the version, which end the index
+	tieredHeaderBytes = 60 // the header before each batch
+	blockRowBytes     = 44 // the index entry for each block of batches
+	indexEndBytes     = 5  // the block count and the version, which end the index
 )
 
 // MaxTieredBytes bounds the size of a tiered object.
@@ -61,16 +61,16 @@ func parseTieredKey(key string) (id TieredID, ok bool) {
 	return id, err == nil && id.Key() == key
 }
 
-// Reach summarizes consecutive batches of a partition, so that a search can skip them.
-type Reach struct {
+// BatchSummary summarizes consecutive batches of a partition, so that a search can skip them.
+type BatchSummary struct {
 	End, GlobalEnd uint64 // the offset after the last batch, in its partition and across all partitions
 	LastTerm       uint64 // the raft term of the last batch
 	MaxTime        int64  // the greatest timestamp
 }
 
-// then returns the summary of r's batches followed by next's batches. It ends where next ends, and has the greater of
-// the two timestamps. A zero r stands for no batches.
-func (r Reach) then(next Reach) Reach {
+// followedBy returns the summary of r's batches followed by next's batches. It ends where next ends, and has the
+// greater of the two timestamps. A zero r stands for no batches.
+func (r BatchSummary) followedBy(next BatchSummary) BatchSummary {
 	if r.End > 0 {
 		next.MaxTime = max(next.MaxTime, r.MaxTime)
 	}
@@ -81,8 +81,8 @@ func (r Reach) then(next Reach) Reach {
 // reader needs this description to find and to verify the object's index.
 type Tiered struct {
 	TieredID
-	// Reach has the object's end offsets, its last Raft term and its greatest timestamp.
-	Reach
+	// BatchSummary has the object's end offsets, its last Raft term and its greatest timestamp.
+	BatchSummary
 	FirstTerm uint64 // the Raft term of its first batch
 	Size      int64  // in bytes, without the checksum at its end
 	Blocks    uint32 // the number of blocks, the units in which it is downloaded
@@ -101,26 +101,26 @@ func (o *Tiered) Valid() bool {
 // Block is an entry in the index of a tiered object. It describes consecutive batches that are downloaded and verified
 // together.
 type Block struct {
-	Reach              // where the batches end, and their greatest timestamp
+	BatchSummary       // where the batches end, and their greatest timestamp
 	Bytes, Batches int // the block's size, and its number of batches
 
-	position int64 // where the block begins in the object
+	bytePos  int64 // where the block begins in the object
 	checksum uint32
 }
 
-// TieredBatch is a record batch in a tiered object. Global is the log-wide offset of its first record, counted across
-// all partitions.
+// TieredBatch is a record batch in a tiered object. GlobalOffset is the log-wide offset of its first record, counted
+// across all partitions.
 type TieredBatch struct {
 	batch.Framed
-	Global uint64
+	GlobalOffset uint64
 }
 
-// Reach returns where the batch ends, as an offset in its partition (End) and counted across all partitions
+// Summary returns where the batch ends, as an offset in its partition (End) and counted across all partitions
 // (GlobalEnd), with its Raft term and its greatest timestamp. The batch must be valid.
-func (b *TieredBatch) Reach() Reach {
+func (b *TieredBatch) Summary() BatchSummary {
 	h, _ := batch.ParseHeader(b.Body)
 	count := uint64(h.LastOffsetDelta) + 1
-	return Reach{End: b.Offset + count, GlobalEnd: b.Global + count, LastTerm: b.Term, MaxTime: h.MaxTimestamp}
+	return BatchSummary{End: b.Offset + count, GlobalEnd: b.GlobalOffset + count, LastTerm: b.Term, MaxTime: h.MaxTimestamp}
 }
 
 // TieredSource supplies the batches for a new tiered object.
@@ -134,7 +134,7 @@ type TieredSource struct {
 }
 
 // WriteTiered uploads a tiered object, and reads it back to verify it. Errors: an error of s.Batches; [ErrNoBatch];
-// [ErrMissing] or [ErrChanged] if the bucket does not return what it was sent.
+// [ErrMissing] or [ErrDamaged] if the bucket does not return what it was sent.
 func WriteTiered(ctx context.Context, b bucket.Bucket, s TieredSource, t Transfer) (Tiered, error) {
 	o, err := s.encode(io.Discard) // a dry run, because an upload must state its size first
 	if err != nil {
@@ -150,7 +150,7 @@ func WriteTiered(ctx context.Context, b bucket.Bucket, s TieredSource, t Transfe
 	})
 }
 
-// CopyTiered copies an object to another bucket, and reads it back. Errors: [ErrMissing], [ErrChanged].
+// CopyTiered copies an object to another bucket, and reads it back. Errors: [ErrMissing], [ErrDamaged].
 func CopyTiered(ctx context.Context, from, to bucket.Bucket, o *Tiered, t Transfer) error {
 	return t.putVerified(ctx, to, o, func(w io.Writer) error {
 		return Transfer{}.get(ctx, from, o.Key(), o.Size, func(r io.Reader) error {
@@ -180,7 +180,7 @@ var castagnoli = crc32.MakeTable(crc32.Castagnoli)
 // header, and then an index. The index groups the batches into blocks of about s.BlockBytes.
 func (s *TieredSource) encode(w io.Writer) (Tiered, error) {
 	o := Tiered{TieredID: s.TieredID}
-	var header Frame
+	var header TieredHeader
 	var blocks []Block
 	var frame []byte
 	for b, err := range s.Batches {
@@ -199,12 +199,12 @@ func (s *TieredSource) encode(w io.Writer) (Tiered, error) {
 			return o, err
 		}
 		// Add the batch to the summaries (end offsets, term, greatest timestamp) of its block and of the whole object.
-		k, reach := &blocks[len(blocks)-1], b.Reach()
-		k.Reach = k.then(reach)
+		k, reach := &blocks[len(blocks)-1], b.Summary()
+		k.BatchSummary = k.followedBy(reach)
 		k.Bytes += len(frame)
 		k.Batches++
 		k.checksum = crc32.Update(k.checksum, castagnoli, frame)
-		o.Reach = o.then(reach)
+		o.BatchSummary = o.followedBy(reach)
 		o.Size += int64(len(frame))
 	}
 	if len(blocks) == 0 {
@@ -248,7 +248,7 @@ func (o *Tiered) readRange(
 	}
 	body, err := b.Get(ctx, o.Key(), position, total)
 	if errors.Is(err, fs.ErrNotExist) {
-		return missing(o.Key())
+		return missingError(o.Key())
 	}
 	if err != nil {
 		return err
@@ -270,7 +270,7 @@ func (o *Tiered) readRange(
 }
 
 // ReadIndex returns the verified index of an object, whose description must be valid. Errors: [ErrMissing],
-// [ErrChanged].
+// [ErrDamaged].
 func (o *Tiered) ReadIndex(ctx context.Context, b bucket.Bucket) (blocks []Block, err error) {
 	err = o.readRange(ctx, b, o.Size-o.IndexBytes(), []int{int(o.IndexBytes())}, func(_ int, data []byte) error {
 		if blocks = o.parseIndex(data); blocks == nil {
@@ -287,39 +287,39 @@ func (o *Tiered) parseIndex(index []byte) []Block {
 		return nil
 	}
 	blocks, le := make([]Block, o.Blocks), binary.LittleEndian
-	var all Reach // the end offsets, last term and greatest timestamp of the blocks so far
+	var all BatchSummary // the end offsets, last term and greatest timestamp of the blocks so far
 	var position int64
 	for i := range blocks {
 		row := index[i*blockRowBytes:]
 		k := Block{
-			Reach:    Reach{le.Uint64(row), le.Uint64(row[8:]), le.Uint64(row[16:]), int64(le.Uint64(row[24:]))},
-			Bytes:    int(le.Uint32(row[32:])),
-			Batches:  int(le.Uint32(row[36:])),
-			checksum: le.Uint32(row[40:]),
-			position: position,
+			BatchSummary: BatchSummary{le.Uint64(row), le.Uint64(row[8:]), le.Uint64(row[16:]), int64(le.Uint64(row[24:]))},
+			Bytes:        int(le.Uint32(row[32:])),
+			Batches:      int(le.Uint32(row[36:])),
+			checksum:     le.Uint32(row[40:]),
+			bytePos:      position,
 		}
 		// Each block must advance the offset, and have at least one batch, but no more than fit into its bytes.
-		if k.End <= all.End || k.Batches < 1 || k.Batches > k.Bytes/tieredFrameBytes {
+		if k.End <= all.End || k.Batches < 1 || k.Batches > k.Bytes/tieredHeaderBytes {
 			return nil
 		}
 		blocks[i] = k
-		all = all.then(k.Reach)
+		all = all.followedBy(k.BatchSummary)
 		position += int64(k.Bytes)
 	}
-	if all != o.Reach || position != o.Size-o.IndexBytes() {
+	if all != o.BatchSummary || position != o.Size-o.IndexBytes() {
 		return nil
 	}
 	return blocks
 }
 
 // ReadBlocks reads consecutive blocks of [Tiered.ReadIndex] with one request. It passes the verified batches of each
-// block to visit, which may keep them. Errors: [ErrMissing], [ErrChanged].
+// block to visit, which may keep them. Errors: [ErrMissing], [ErrDamaged].
 func (o *Tiered) ReadBlocks(ctx context.Context, b bucket.Bucket, blocks []Block, visit func(Extent)) error {
 	lengths := make([]int, len(blocks))
 	for i := range blocks {
 		lengths[i] = blocks[i].Bytes
 	}
-	return o.readRange(ctx, b, blocks[0].position, lengths, func(i int, data []byte) error {
+	return o.readRange(ctx, b, blocks[0].bytePos, lengths, func(i int, data []byte) error {
 		e := blocks[i].parse(data)
 		if e == nil {
 			return damagedError(o.Key(), fmt.Sprintf("the block before offset %d is wrong", blocks[i].End))
@@ -333,21 +333,21 @@ func (o *Tiered) ReadBlocks(ctx context.Context, b bucket.Bucket, blocks []Block
 // k.
 func (k *Block) parse(data []byte) *Extent {
 	e := &Extent{
-		Batches:  make([]TieredBatch, 0, k.Batches),
-		data:     data,
-		position: int(k.position),
-		starts:   make([]int32, 0, k.Batches),
+		Batches:         make([]TieredBatch, 0, k.Batches),
+		data:            data,
+		bytePos:         int(k.bytePos),
+		headerPositions: make([]int32, 0, k.Batches),
 	}
 	if crc32.Checksum(data, castagnoli) != k.checksum || !e.parse(0) || len(e.Batches) != k.Batches {
 		return nil
 	}
 	// The batches must add up to the offsets, term and timestamp in the index, and must fill the block exactly.
-	var all Reach
+	var all BatchSummary
 	for i := range e.Batches {
-		all = all.then(e.Batches[i].Reach())
+		all = all.followedBy(e.Batches[i].Summary())
 	}
-	last := e.Frame(k.Batches - 1)
-	if all != k.Reach || last.Position+last.Bytes != e.position+len(data) {
+	last := e.Header(k.Batches - 1)
+	if all != k.BatchSummary || last.BytePos+last.Bytes != e.bytePos+len(data) {
 		return nil
 	}
 	return e
@@ -388,21 +388,23 @@ func DeleteTiered(ctx context.Context, b bucket.Bucket, ids []TieredID) error {
 	return b.Delete(ctx, keys)
 }
 
-// Either returns a bucket whose Get reads from the first of buckets that has the object. All other methods use only the
-// first bucket.
-func Either(buckets ...bucket.Bucket) bucket.Bucket { return either{buckets[0], buckets[1:]} }
+// WithFallbacks returns a bucket whose Get reads from the first of buckets that has the object. All other methods use
+// only the first bucket.
+func WithFallbacks(buckets ...bucket.Bucket) bucket.Bucket {
+	return fallbackBucket{buckets[0], buckets[1:]}
+}
 
-// either is a bucket that falls back to others when it does not have the object to read.
-type either struct {
+// fallbackBucket is a bucket that falls back to others when it does not have the object to read.
+type fallbackBucket struct {
 	bucket.Bucket
 	others []bucket.Bucket
 }
 
 // Get implements [bucket.Bucket].
-func (e either) Get(ctx context.Context, key string, offset, length int64) (io.ReadCloser, error) {
+func (e fallbackBucket) Get(ctx context.Context, key string, offset, length int64) (io.ReadCloser, error) {
 	body, err := e.Bucket.Get(ctx, key, offset, length)
 	if errors.Is(err, fs.ErrNotExist) && len(e.others) > 0 {
-		return Either(e.others...).Get(ctx, key, offset, length)
+		return WithFallbacks(e.others...).Get(ctx, key, offset, length)
 	}
 	return body, err
 }
@@ -418,11 +420,11 @@ func tieredIn(objects []bucket.Object) TieredSizes {
 	return sizes
 }
 
-// Check returns an error that wraps [ErrMissing] if o is not in the listing, or [ErrChanged] if it has the wrong size.
+// Check returns an error that wraps [ErrMissing] if o is not in the listing, or [ErrDamaged] if it has the wrong size.
 func (s TieredSizes) Check(o *Tiered) error {
 	switch size, found := s[o.TieredID]; {
 	case !found:
-		return missing(o.Key())
+		return missingError(o.Key())
 	case size != o.Size:
 		return damagedError(o.Key(), fmt.Sprintf("it has %d bytes instead of %d", size, o.Size))
 	}

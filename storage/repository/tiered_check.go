@@ -12,7 +12,7 @@ import (
 )
 
 // CheckTiered downloads the given tiered objects, and verifies them against the checksums that the log has recorded.
-// damage[i] is nil if objects[i] is intact, and otherwise wraps [ErrMissing] or [ErrChanged].
+// damage[i] is nil if objects[i] is intact, and otherwise wraps [ErrMissing] or [ErrDamaged].
 func CheckTiered(ctx context.Context, b bucket.Bucket, objects []Tiered, t Transfer) (damage []error, err error) {
 	return t.findDamage(ctx, len(objects), func(ctx context.Context, i int) error {
 		o := &objects[i]
@@ -44,7 +44,7 @@ func CheckUnrecorded(
 	problems, err = t.findDamage(ctx, len(ids), func(ctx context.Context, i int) error {
 		return t.get(ctx, b, ids[i].Key(), listed[ids[i]], discard)
 	})
-	return slices.DeleteFunc(problems, func(err error) bool { return !errors.Is(err, ErrChanged) }), err
+	return slices.DeleteFunc(problems, func(err error) bool { return !errors.Is(err, ErrDamaged) }), err
 }
 
 // findDamage calls check for each i from 0 to n-1, and returns each result. A missing or damaged object does not stop

@@ -65,7 +65,8 @@ func TestTieredGolden(t *testing.T) {
 	want, err := os.ReadFile(path)
 	require.NoError(t, err)
 	require.Equal(t, string(want), written)
-	require.Equal(t, []any{Reach{109, 1022, 5, 3000}, uint64(4), uint32(2)}, []any{o.Reach, o.FirstTerm, o.Blocks})
+	require.Equal(t, []any{BatchSummary{109, 1022, 5, 3000}, uint64(4), uint32(2)},
+		[]any{o.BatchSummary, o.FirstTerm, o.Blocks})
 	got, err := readTiered(t.Context(), m, o)
 	require.NoError(t, err)
 	require.Equal(t, tieredBatches(), got)
@@ -80,7 +81,7 @@ func TestTieredDamageIsFound(t *testing.T) {
 		flipped[i] ^= 1
 		for _, m.objects[o.Key()] = range [][]byte{flipped, good[:i]} {
 			_, err := readTiered(t.Context(), m, o)
-			require.ErrorIs(t, err, ErrChanged, "byte %d", i)
+			require.ErrorIs(t, err, ErrDamaged, "byte %d", i)
 		}
 	}
 	_, err := readTiered(t.Context(), newMemory(), o)
@@ -110,9 +111,9 @@ func TestTieredIsReadBack(t *testing.T) {
 		want  error
 	}{
 		{slices.Clone[[]byte], nil},
-		{bytes.ToUpper, ErrChanged},
-		{func(b []byte) []byte { return b[:50] }, ErrChanged},
-		{func(b []byte) []byte { return b[:len(b)-1] }, ErrChanged},
+		{bytes.ToUpper, ErrDamaged},
+		{func(b []byte) []byte { return b[:50] }, ErrDamaged},
+		{func(b []byte) []byte { return b[:len(b)-1] }, ErrDamaged},
 		{func([]byte) []byte { return nil }, ErrMissing},
 	} {
 		_, err := WriteTiered(t.Context(), careless{newMemory(), test.spoil}, sourceOf(tieredBatches()), Transfer{})
@@ -125,7 +126,7 @@ func TestWriteTieredRefuses(t *testing.T) {
 	m, batches := newMemory(), tieredBatches()
 	_, err := WriteTiered(t.Context(), m, sourceOf(nil), Transfer{})
 	require.ErrorIs(t, err, ErrNoBatch)
-	changing := hooked{m, func() error { batches[1].Global++; return nil }}
+	changing := hooked{m, func() error { batches[1].GlobalOffset++; return nil }}
 	_, err = WriteTiered(t.Context(), changing, sourceOf(batches), Transfer{})
 	require.ErrorContains(t, err, "in the meantime")
 	require.Empty(t, m.objects)
@@ -136,7 +137,7 @@ func TestCopyTiered(t *testing.T) {
 	o := writeTiered(t, from)
 	require.ErrorIs(t, CopyTiered(t.Context(), newMemory(), to, o, Transfer{}), ErrMissing)
 	from.objects[o.Key()][40] ^= 1
-	require.ErrorIs(t, CopyTiered(t.Context(), from, to, o, Transfer{}), ErrChanged)
+	require.ErrorIs(t, CopyTiered(t.Context(), from, to, o, Transfer{}), ErrDamaged)
 	require.Empty(t, to.objects, "a changed object must not get a new checksum")
 	from.objects[o.Key()][40] ^= 1
 	require.NoError(t, CopyTiered(t.Context(), from, to, o, Transfer{}))
@@ -145,7 +146,7 @@ func TestCopyTiered(t *testing.T) {
 
 func TestEither(t *testing.T) {
 	first, last := newMemory(), newMemory()
-	o, b := writeTiered(t, last), Either(first, newMemory(), last)
+	o, b := writeTiered(t, last), WithFallbacks(first, newMemory(), last)
 	_, err := readTiered(t.Context(), b, o)
 	require.NoError(t, err)
 	require.NoError(t, DeleteTiered(t.Context(), b, []TieredID{o.TieredID}))
@@ -165,7 +166,7 @@ func TestListingOfTiered(t *testing.T) {
 	require.EqualValues(t, len(f.objects[o.Key()]), c.Size()-before)
 	require.NoError(t, c.Tiered().Check(o))
 	require.ErrorIs(t, TieredSizes{}.Check(o), ErrMissing)
-	require.ErrorIs(t, TieredSizes{o.TieredID: 1}.Check(o), ErrChanged)
+	require.ErrorIs(t, TieredSizes{o.TieredID: 1}.Check(o), ErrDamaged)
 
 	verify := func() []error {
 		problems, err := CheckUnrecorded(t.Context(), f.memory, c.Tiered(), Transfer{})
@@ -175,7 +176,7 @@ func TestListingOfTiered(t *testing.T) {
 	require.Empty(t, verify())
 	f.objects[o.Key()][40] ^= 1
 	require.Len(t, verify(), 1)
-	require.ErrorIs(t, verify()[0], ErrChanged)
+	require.ErrorIs(t, verify()[0], ErrDamaged)
 	delete(f.objects, o.Key())
 	require.Empty(t, verify(), "the leader may delete an object after the listing")
 }
@@ -192,12 +193,12 @@ func TestCheckTieredFindsEachChangedByte(t *testing.T) {
 	data := m.objects[o.Key()]
 	for i := range data {
 		data[i] ^= 1
-		require.ErrorIs(t, check(), ErrChanged, "byte %d", i)
+		require.ErrorIs(t, check(), ErrDamaged, "byte %d", i)
 		data[i] ^= 1
 	}
 	data[40] ^= 1
 	m.objects[o.Key()] = sealed(o.Key(), data[:o.Size])
-	require.ErrorIs(t, check(), ErrChanged,
+	require.ErrorIs(t, check(), ErrDamaged,
 		"its own checksum is right, but it is not the object that the log has recorded")
 }
 
@@ -212,12 +213,12 @@ func FuzzTiered(f *testing.F) {
 		if !o.Valid() {
 			return
 		}
-		for at := 0; at+tieredFrameBytes <= int(o.Size-o.IndexBytes()); {
+		for at := 0; at+tieredHeaderBytes <= int(o.Size-o.IndexBytes()); {
 			e := Extent{data: data}
-			frame := e.decodeFrame(at)
+			frame := e.decodeHeader(at)
 			frame.appendTo(data[:at])
 			e.parseAround(frame) // it must not panic
-			at += max(frame.Bytes, tieredFrameBytes)
+			at += max(frame.Bytes, tieredHeaderBytes)
 		}
 		rest, index := data[:o.Size-o.IndexBytes()], data[o.Size-o.IndexBytes():]
 		for row := range slices.Chunk(index[:len(index)-indexEndBytes], blockRowBytes) {
@@ -228,14 +229,14 @@ func FuzzTiered(f *testing.F) {
 		o.Checksum = crc32.Checksum(index, castagnoli)
 		batches, err := readTiered(t.Context(), &memory{objects: map[string][]byte{o.Key(): data}}, &o)
 		if err != nil {
-			require.ErrorIs(t, err, ErrChanged)
+			require.ErrorIs(t, err, ErrDamaged)
 			return
 		}
-		var all Reach
+		var all BatchSummary
 		for _, b := range batches { // readers search by these ends
-			require.Greater(t, b.Reach().End, all.End)
-			all = all.then(b.Reach())
+			require.Greater(t, b.Summary().End, all.End)
+			all = all.followedBy(b.Summary())
 		}
-		require.Equal(t, o.Reach, all)
+		require.Equal(t, o.BatchSummary, all)
 	})
 }

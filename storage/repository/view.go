@@ -108,7 +108,7 @@ func (f *viewFile) peek(p []byte, offset int64) (n int, err error) {
 		_ = body.Close() // only read
 	}
 	if errors.Is(err, fs.ErrNotExist) {
-		err = missing(f.source.Key)
+		err = missingError(f.source.Key)
 	}
 	f.view.err = err
 	return n, err

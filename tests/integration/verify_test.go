@@ -39,7 +39,7 @@ func (s *server) forge(value, other string) {
 		if !segment.Cleaned {
 			continue
 		}
-		require.NoError(t, log.Clean(segment.Before.Index, segment.Last.Index, func(_ uint64, _ batch.Row, body []byte) ([]byte, error) {
+		require.NoError(t, log.Clean(segment.StartLogPos.Index, segment.EndLogPos.Index, func(_ uint64, _ batch.Row, body []byte) ([]byte, error) {
 			if !bytes.Contains(body, []byte(value)) {
 				return body, nil
 			}

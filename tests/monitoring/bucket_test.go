@@ -52,7 +52,7 @@ func (s *scene) useBucket() {
 	s.bucket.Path = s.t.TempDir()
 	for _, n := range s.nodes {
 		n.options.Backup = replication.Backup{
-			Bucket: &s.bucket, Interval: 200 * time.Millisecond, Keep: 4 * time.Second,
+			Bucket: &s.bucket, Interval: 200 * time.Millisecond, BackupRetention: 4 * time.Second,
 		}
 	}
 }
@@ -74,7 +74,7 @@ func refuseDeletions(s *scene) func() {
 }
 
 // keepLong keeps a damaged base in the bucket during a test.
-func keepLong(_ *testing.T, o *server.MemberOptions) { o.Backup.Keep = time.Hour }
+func keepLong(_ *testing.T, o *server.MemberOptions) { o.Backup.BackupRetention = time.Hour }
 
 // damageBucket overwrites the manifests. The server reads them when it starts to lead.
 func damageBucket(s *scene) func() {

@@ -61,7 +61,7 @@ func TestFormerBucket(t *testing.T) {
 	require.Equal(t, 1, s.run("doctor").Code)
 
 	restart := s.stopNodes(s.nodes...)
-	s.nodes[0].options.Backup.Former = []bucket.Bucket{former}
+	s.nodes[0].options.Backup.FormerBuckets = []bucket.Bucket{former}
 	s.bucket.onTier.set(unavailable)
 	restart()
 	s.awaitText("the former bucket is still needed, with 1 object left to copy")

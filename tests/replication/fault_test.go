@@ -241,7 +241,7 @@ func (n *node) flipBit(offset uint64) {
 	found := errors.New("found")
 	err := inspect.Walk(vfs.OS{}, n.Dir, inspect.Options{}, func(item inspect.Item) error {
 		e, ok := item.(*inspect.EntryItem)
-		if !ok || e.Entry.Offset > offset || e.Entry.Offset+uint64(e.Entry.Span) <= offset {
+		if !ok || e.Entry.Offset > offset || e.Entry.Offset+uint64(e.Entry.OffsetCount) <= offset {
 			return nil
 		}
 		f, err := os.OpenFile(e.Path, os.O_RDWR, 0)

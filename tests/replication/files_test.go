@@ -23,7 +23,7 @@ func (n *node) files() (f files) {
 	require.NoError(n.t, inspect.Walk(vfs.OS{}, n.Dir, inspect.Options{}, func(i inspect.Item) error {
 		switch item := i.(type) {
 		case *inspect.StateItem:
-			f.keep = item.Keep
+			f.keep = item.KeepFromIndex
 		case *inspect.SegmentItem:
 			f.segments = append(f.segments, *item)
 		case *inspect.EntryItem:

@@ -69,10 +69,10 @@ func (d *dumper) wanted(item inspect.Item) bool {
 	case *inspect.EntryItem:
 		e := &item.Entry
 		// Print the entry if its e.Span offsets overlap the range from --from to --to.
-		return c.entries() && e.Offset <= c.to && (e.Offset >= c.from || e.Offset+uint64(e.Span) > c.from)
+		return c.entries() && e.Offset <= c.to && (e.Offset >= c.from || e.Offset+uint64(e.OffsetCount) > c.from)
 	case *inspect.SpaceItem:
 		// Used bytes in the space after the last entry are a torn write, which is always printed.
-		return c.entries() || item.Used > 0
+		return c.entries() || item.TornBytes > 0
 	}
 	return true
 }
@@ -130,11 +130,11 @@ func (d *dumper) state(s *inspect.StateItem) {
 	}
 	d.printf("%s: the log %s; durable index %d; %d bytes of user data\n",
 		s.Path, start(s.Origin), s.DurableIndex, len(s.Data))
-	if s.Shared {
+	if s.Replicated {
 		d.printf("  shared: the log belongs to a node of a cluster with several members; only zue-server can open it\n")
 	}
-	if s.Keep > 0 {
-		d.printf("  retention keeps entry %d and all later ones\n", s.Keep)
+	if s.KeepFromIndex > 0 {
+		d.printf("  retention keeps entry %d and all later ones\n", s.KeepFromIndex)
 	}
 	if s.Reset {
 		d.printf("  a reset of the log was interrupted: all segments are void\n")
@@ -156,9 +156,9 @@ func (d *dumper) state(s *inspect.StateItem) {
 func (d *dumper) segment(s *inspect.SegmentItem) {
 	kind := "not sealed"
 	switch {
-	case s.Void:
+	case s.Obsolete:
 		kind = "void: it does not belong to the log, which will remove it when it is opened next"
-	case s.Beyond:
+	case s.AfterLogEnd:
 		kind = "after the end of the log, and not known to have been durable; " +
 			"the log will move it to a cut file when it is opened next"
 	case s.Err != nil:
@@ -189,7 +189,7 @@ func (d *dumper) entry(item *inspect.EntryItem) {
 		codec, times = describe(e.Body)
 	}
 	d.printf("%12d %8d %5d %-14s %-7s %8d %-6s %016x %s\n",
-		item.Position, e.Index, e.Term, offsets(e.Offset, e.Span), e.Kind, len(e.Body), codec, e.ChainHash, times)
+		item.Position, e.Index, e.Term, offsets(e.Offset, e.OffsetCount), e.Kind, len(e.Body), codec, e.ChainHash, times)
 	if e.Kind == storage.KindBatches {
 		d.table(item)
 	}
@@ -292,7 +292,7 @@ func (d *dumper) eachRecord(item *inspect.EntryItem, print func(partition uint32
 		}
 		// Wrap the batch in an entry of its own to decode it. rec.Offset then counts the records of the whole log, and
 		// is converted to an offset in the partition below.
-		one := storage.Entry{Kind: storage.KindData, Offset: b.first, Span: b.Count, Body: b.body}
+		one := storage.Entry{Kind: storage.KindData, Offset: b.first, OffsetCount: b.Count, Body: b.body}
 		r, err := one.Records()
 		var rec storage.Record
 		for err == nil {
@@ -344,7 +344,7 @@ func (d *dumper) index(x *inspect.IndexItem) {
 	}
 	for p := range x.Points() {
 		if d.config.inRange(p.Offset) {
-			d.printf("%12d %12d %12d %12d  %s\n", p.Offset, p.Index, p.Position, p.Record, stamp(p.Before, p.HasTime))
+			d.printf("%12d %12d %12d %12d  %s\n", p.Offset, p.Index, p.EntryFilePos, p.RecordBodyPos, stamp(p.MaxTimeBefore, p.HasTime))
 		}
 	}
 }

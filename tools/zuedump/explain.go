@@ -166,7 +166,7 @@ func explainGap(g *inspect.GapItem) explanation {
 
 // space prints what follows the last entry of an unfinished segment: free space or a torn write.
 func (d *dumper) space(s *inspect.SpaceItem) {
-	if s.Used == 0 {
+	if s.TornBytes == 0 {
 		d.printf("%12d  free space: %d bytes; the next entry will be %d, offset %d\n",
 			s.From, s.To-s.From, s.Next.Index+1, s.Next.Offset)
 		return
@@ -176,7 +176,7 @@ func (d *dumper) space(s *inspect.SpaceItem) {
 		reason = s.Err.Error()
 	}
 	d.printf("torn write: position %d to %d of %s (where entry %d, offset %d, will be): %s\n",
-		s.From, s.From+s.Used-1, s.Path, s.Next.Index+1, s.Next.Offset, reason)
+		s.From, s.From+s.TornBytes-1, s.Path, s.Next.Index+1, s.Next.Offset, reason)
 	d.explainFirst(s.Flaws, d.explainSpace(s))
 }
 

@@ -33,8 +33,8 @@ func (d *dumper) json(item inspect.Item) {
 			"created": item.Created.UnixMilli(),
 			"sealed":  item.Sealed,
 			"cleaned": item.Cleaned,
-			"void":    item.Void,
-			"beyond":  item.Beyond,
+			"void":    item.Obsolete,
+			"beyond":  item.AfterLogEnd,
 			"error":   text(item.Err),
 		})
 	case *inspect.EntryItem:
@@ -107,9 +107,9 @@ func (d *dumper) jsonPoints(x *inspect.IndexItem) {
 			d.write("point", object{
 				"offset":               p.Offset,
 				"index":                p.Index,
-				"position":             p.Position,
-				"record":               p.Record,
-				"max_timestamp_before": optional(p.Before, p.HasTime),
+				"position":             p.EntryFilePos,
+				"record":               p.RecordBodyPos,
+				"max_timestamp_before": optional(p.MaxTimeBefore, p.HasTime),
 			})
 		}
 	}
@@ -182,8 +182,8 @@ func stateObject(s *inspect.StateItem) object {
 		"sequence":            s.Sequence,
 		"origin":              positionObject(s.Origin),
 		"reset":               s.Reset,
-		"shared":              s.Shared,
-		"keep":                s.Keep,
+		"shared":              s.Replicated,
+		"keep":                s.KeepFromIndex,
 		"durable_index":       s.DurableIndex,
 		"copies":              []any{text(s.Copies[0]), text(s.Copies[1])},
 		"durable_index_error": text(s.DurableIndexErr),
@@ -202,13 +202,13 @@ func entryObject(item *inspect.EntryItem) object {
 		"index":          e.Index,
 		"term":           e.Term,
 		"offset":         e.Offset,
-		"span":           e.Span,
+		"span":           e.OffsetCount,
 		"kind":           e.Kind.String(),
 		"bytes":          len(e.Body),
 		"checksum":       fmt.Sprintf("%08x", e.Checksum),
 		"chain_hash":     fmt.Sprintf("%016x", e.ChainHash),
 		"durable_index":  e.DurableIndex,
-		"resumed":        item.Resumed,
+		"resumed":        item.AfterDamage,
 		"codec":          nil,
 		"records":        0,
 		"base_timestamp": nil,
@@ -274,7 +274,7 @@ func (d *dumper) spaceObject(s *inspect.SpaceItem) object {
 		"path":          s.Path,
 		"from":          s.From,
 		"to":            s.To,
-		"torn_bytes":    s.Used,
+		"torn_bytes":    s.TornBytes,
 		"reason":        text(s.Err),
 		"next":          positionObject(s.Next),
 		"durable_index": durableIndexObject(s.DurableIndex),
@@ -282,7 +282,7 @@ func (d *dumper) spaceObject(s *inspect.SpaceItem) object {
 		"meaning":       "zeros",
 		"advice":        "",
 	}
-	if s.Used > 0 {
+	if s.TornBytes > 0 {
 		e := d.explainSpace(s)
 		o["meaning"], o["advice"] = e.meaning, e.advice
 	}

@@ -90,7 +90,7 @@ func addBatches(t *testing.T, dir string) {
 	})
 	p := l.LastPosition()
 	require.NoError(t, l.WriteEntries(storage.NewEntry(p.Index+1, p.Term, storage.KindBatches, append(append(body, one...), two...))))
-	require.NoError(t, l.SetState(storage.State{Data: []byte("term 1"), Keep: 5}))
+	require.NoError(t, l.SetState(storage.State{Data: []byte("term 1"), KeepFromIndex: 5}))
 	require.NoError(t, l.Close())
 }
 
@@ -211,7 +211,7 @@ func TestGolden(t *testing.T) {
 		{name: "shared", args: []string{"--state"}, damage: func(t *testing.T, dir string) {
 			l, err := storage.Open(dir, storage.Options{})
 			require.NoError(t, err)
-			require.NoError(t, l.SetState(storage.State{Data: []byte("term 2"), Shared: true}))
+			require.NoError(t, l.SetState(storage.State{Data: []byte("term 2"), Replicated: true}))
 			require.NoError(t, l.Close())
 		}},
 		{name: "batches", args: []string{"--records", "--from", "9"}, damage: addBatches},

@@ -167,7 +167,7 @@ func (s *Store) Version() uint64 {
 // As soon as it finds a table, it makes authentication mandatory. It fails if the node's metadata is too incomplete to
 // tell.
 func (s *Store) version() (uint64, error) {
-	if s.mayHaveUsers() && !s.node.Catalog().Complete() {
+	if s.mayHaveUsers() && !s.node.Catalog().FullyLoaded() {
 		return 0, errUsersUnknown
 	}
 	version, err := s.follower.Version()

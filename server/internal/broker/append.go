@@ -165,7 +165,7 @@ func (e *entry) fill(batches []Batch, sender catalog.Owner) {
 		if b := &batches[i]; b.Err == nil {
 			rows = append(rows, core.Batch{
 				Partition: b.To.number, Length: len(b.Body), Checksum: b.Checksum, Sender: sender,
-				Conditional: b.Conditional, EndOffset: b.EndOffset, Gap: b.Gap,
+				Conditional: b.Conditional, ExpectedEnd: b.EndOffset, SkippedOffsets: b.Gap,
 			})
 			data, b.Body = append(data, b.Body...), nil
 		}
@@ -261,7 +261,7 @@ func (e *entry) batchesDone(done *core.Append) {
 			continue
 		}
 		row := &rows[0]
-		b.First, b.Count, b.Duplicate = row.First, row.Count(), row.Duplicate
+		b.First, b.Count, b.Duplicate = row.BaseOffset, row.OffsetCount(), row.Duplicate
 		b.Err = cmp.Or(err, e.broker.Error(row.Err))
 		if b.Err != nil {
 			e.broker.noteRefusal(e.client, &b.To, b.Err)

@@ -54,7 +54,7 @@ func (c *Caller) StartBackup() (*Backup, error) {
 	}
 	// A restore needs metadata that lists all aborted and tiered batches of the log. This node's may be incomplete.
 	if !b.catalog.CoversLog() {
-		return nil, b.Error(catalog.ErrIncomplete)
+		return nil, b.Error(catalog.ErrStillLoading)
 	}
 	if b.backups.Add(1) > MaxBackups {
 		b.backups.Add(-1)
@@ -69,7 +69,7 @@ func (c *Caller) StartBackup() (*Backup, error) {
 	// A node that is catching up copies compacted segments from another node. These may lack a key's old value, because
 	// a later entry, at most at the index CleanedAsOf, has the new value. A snapshot that ends before that entry would
 	// have neither value.
-	if err == nil && snap.LastIndex() < b.catalog.Durable().CleanedAsOf {
+	if err == nil && snap.LastIndex() < b.catalog.SavedCleaningState().CleanedAsOf {
 		snap.Release()
 		err = errcode.New(errcode.ChangeRefused, "this node is still catching up, so its compacted topics "+
 			"may be missing keys: retry later, or back up another node")

@@ -26,7 +26,7 @@ func (c *Caller) uncommitted() partition.Reader {
 	r := c.broker.partitions.WithWaiter((*downloadWaiter)(c))
 	if c.downloads.hurried {
 		// This request has other records to deliver, so it waits only briefly for a download.
-		return r.Hurried()
+		return r.WithBriefWait()
 	}
 	return r
 }

@@ -279,7 +279,7 @@ func (f *Fetch) awaitRecords(ctx context.Context, gather bool) error {
 	}
 	// A fetch of the whole log (all partitions together) can simply wait for the log to grow, unless it has stopped at
 	// an open transaction (Stable). All other fetches wait on the catalog, which tracks end offsets and transactions.
-	if f.Partitions[0].Ref.wholeLog() && !f.next[0].Stable {
+	if f.Partitions[0].Ref.wholeLog() && !f.next[0].ReadCommitted {
 		return f.caller.broker.Log.WaitFor(ctx, f.next[0].Offset)
 	}
 	return f.caller.broker.catalog.Wait(ctx, f.next...)

@@ -58,7 +58,7 @@ func (f *Fetch) readBounds() []Fetched {
 		p := &all[i]
 		p.FetchPartition, p.Position, p.Next = &f.Partitions[i], i, f.Partitions[i].Offset
 		bounds, err := topics.bounds(&p.Ref)
-		p.Start, p.Stable, p.End, p.Until = bounds.Start, bounds.Stable, bounds.End, bounds.Stable
+		p.Start, p.Stable, p.End, p.Until = bounds.Start, bounds.LastStableOffset, bounds.End, bounds.LastStableOffset
 		if err == nil && (p.Offset < p.Start || p.Offset > p.End) {
 			err = &storage.OffsetError{Offset: p.Offset, First: p.Start, End: p.End}
 		}
@@ -92,8 +92,8 @@ func (f *Fetch) readMerged(ranges []storage.PartitionRange, partitions []*Fetche
 	}
 	// Each run consists of consecutive batches from one partition.
 	for _, run := range runs {
-		p := *partitions[run.Range]
-		p.Batches, p.Next = run.Batches, run.Next
+		p := *partitions[run.RangeIndex]
+		p.Batches, p.Next = run.Batches, run.NextOffset
 		// Batches from tiered storage are on the heap instead of memory-mapped, so they count as the fetch's memory.
 		if onHeap && !f.full {
 			f.countHeap(p.Batches)

@@ -170,10 +170,10 @@ func (f *Fetch) firstRound() (unfinished []int) {
 func (f *Fetch) wakePosition(p *Fetched) catalog.Position {
 	switch {
 	case !p.Ref.wholeLog():
-		return catalog.Position{Partition: p.Ref.number, Offset: max(p.Next, p.Until), Stable: !f.options.Uncommitted}
+		return catalog.Position{Partition: p.Ref.number, Offset: max(p.Next, p.Until), ReadCommitted: !f.options.Uncommitted}
 	case p.Until < p.End:
 		// An open transaction holds back the read of the whole log. Any new log entry may end that transaction.
-		return catalog.Position{Partition: catalog.AnyEntry, Offset: f.applied, Stable: true}
+		return catalog.Position{Partition: catalog.AnyEntry, Offset: f.applied, ReadCommitted: true}
 	}
 	// The whole log was read to its end, so wait for the next record.
 	return catalog.Position{Offset: max(p.Next, p.End)}
@@ -225,11 +225,11 @@ func (f *Fetch) readPartition(topics *resolver, i int) (p Fetched, fits bool) {
 	if p.Ref.wholeLog() {
 		// The fetch reads all partitions as one stream. Note the last applied entry before reading the offsets. If a
 		// transaction ends in between, a later wait for new entries then returns at once, instead of missing it.
-		f.applied = f.caller.broker.catalog.Applied()
+		f.applied = f.caller.broker.catalog.AppliedIndex()
 	}
 	bounds, err := topics.bounds(&p.Ref)
 	// Until is where the fetch must stop: the last stable offset, or the high watermark for read_uncommitted.
-	p.Start, p.Stable, p.End, p.Until = bounds.Start, bounds.Stable, bounds.End, bounds.Stable
+	p.Start, p.Stable, p.End, p.Until = bounds.Start, bounds.LastStableOffset, bounds.End, bounds.LastStableOffset
 	if f.options.Uncommitted {
 		p.Until = p.End
 	}
@@ -315,7 +315,7 @@ func (f *Fetch) readBatches(p *Fetched) error {
 	}
 	if f.stalled {
 		// A read from tiered storage has already failed in this fetch, so do not wait for further downloads.
-		reader = reader.Impatient()
+		reader = reader.WithoutWaiting()
 	}
 	batches, next, lease, err := reader.Visible(p.Batches, p.Ref.number, p.Next, p.Until, f.remainingLimit(p))
 	f.stalled = f.stalled || errors.Is(err, partition.ErrBucket)

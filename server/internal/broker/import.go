@@ -39,7 +39,7 @@ type importCount struct {
 // importingTopics returns the number of topics that are being imported. It caches the count until a topic or a setting
 // changes.
 func (b *Broker) importingTopics() int {
-	version := [2]uint64{b.catalog.TopicsVersion(), b.catalog.AppliedSettings()}
+	version := [2]uint64{b.catalog.TopicsVersion(), b.catalog.AppliedSettingsIndex()}
 	if last := b.imports.Load(); last != nil && last.version == version {
 		return last.topics
 	}

@@ -165,7 +165,7 @@ func describeTopic(c *Caller, in api.TopicName) (out api.TopicDetails, err error
 			Partition:        i,
 			LogStartOffset:   b.Start,
 			End:              b.End,
-			LastStableOffset: b.Stable,
+			LastStableOffset: b.LastStableOffset,
 			Bytes:            c.Size(number, b),
 			Tiered:           c.TieredSize(number),
 		})
@@ -267,8 +267,8 @@ func lookUpTopic(c *Caller, name string, usage bool) (out api.Topic, err error) 
 		out.Partitions[i] = api.TopicPartition{
 			Number:           number,
 			LogStartOffset:   bounds.Start,
-			LastStableOffset: bounds.Stable,
-			Withheld:         bounds.End - bounds.Stable,
+			LastStableOffset: bounds.LastStableOffset,
+			Withheld:         bounds.End - bounds.LastStableOffset,
 			Bytes:            c.Size(number, bounds),
 			TieredBytes:      c.TieredSize(number),
 		}

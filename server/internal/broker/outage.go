@@ -136,7 +136,7 @@ func (b *Broker) obstacles() (found [numReasons]string) {
 	}
 	st := b.Cluster.Observation()
 	// The cached status ages while the node is blocked. Writing is how many ticks its oldest write had already waited.
-	if b.Node.Err() == nil && time.Since(st.At)+time.Duration(st.Writing)*b.Cluster.Tick() > stuckAfter {
+	if b.Node.Err() == nil && time.Since(st.At)+time.Duration(st.OldestWriteTicks)*b.Cluster.Tick() > stuckAfter {
 		found[diskStuck] = fmt.Sprintf("the node has waited for more than %v", stuckAfter)
 	}
 	// Led is when the node last had a leader, and Refusal is the error that an append would get now.
@@ -152,7 +152,7 @@ func (b *Broker) obstacles() (found [numReasons]string) {
 	case st.Refusal != nil && !errors.Is(st.Refusal, core.ErrNotLeader):
 		found[ioError] = st.Refusal.Error()
 	}
-	if found[diskFull] != "" && st.Full {
+	if found[diskFull] != "" && st.DiskFull {
 		found[diskFull] += ", so consumer groups cannot commit offsets or change their members either"
 	}
 	if refused, ago := b.Limits.Reached.Connections.Load(); refused > 0 && ago < failureLasts {

@@ -103,9 +103,9 @@ func (r *resolver) resolve(p *PartitionRef) (uint32, error) {
 	case p.index >= 0 && int(p.index) < len(r.topic.Partitions):
 		p.number, p.numbered = r.topic.Partitions[p.index], true
 		return p.number, nil
-	case !c.broker.catalog.Complete():
+	case !c.broker.catalog.FullyLoaded():
 		// This node is still loading its metadata, so the partition may exist.
-		return 0, c.broker.Error(catalog.ErrIncomplete)
+		return 0, c.broker.Error(catalog.ErrStillLoading)
 	}
 	return 0, errcode.New(errcode.UnknownTopic, "%v: partition %d of %q", errcode.UnknownTopic, p.index, p.topic)
 }
@@ -177,7 +177,7 @@ func (c *Caller) ResolveOnLeader(permission api.Permission, p *PartitionRef) (ui
 func mayExist(err error) bool {
 	return errors.Is(err, errcode.UnknownTopic) ||
 		errors.Is(err, errcode.UnknownTopicID) ||
-		errors.Is(err, catalog.ErrIncomplete)
+		errors.Is(err, catalog.ErrStillLoading)
 }
 
 // Bounds is the readable range of a partition: its log start offset, last stable offset and end offset.
@@ -213,14 +213,14 @@ func (r *resolver) bounds(p *PartitionRef) (Bounds, error) {
 // logBounds returns the readable range of the whole log in global offsets, which count the records of all partitions.
 // The range begins after the last record that was moved to tiered storage.
 func (b *Broker) logBounds() Bounds {
-	tiered, _ := b.catalog.Objects().End() // a read gets the error
+	tiered, _ := b.catalog.Objects().GlobalEndOffset() // a read gets the error
 	u := catalog.Usage{Start: max(b.Log.FirstOffset(), tiered), End: b.Log.EndOffset()}
-	return Bounds{Usage: u, Stable: max(u.Start, min(u.End, b.catalog.LogView().FirstOpen))}
+	return Bounds{Usage: u, LastStableOffset: max(u.Start, min(u.End, b.catalog.LogView().FirstOpenGlobalOffset))}
 }
 
 // LastStableOffset returns the last stable offset of the whole log, counted across all partitions. Fetches of the whole
 // log stop there. It requires no permission.
-func (c *Caller) LastStableOffset() uint64 { return c.broker.logBounds().Stable }
+func (c *Caller) LastStableOffset() uint64 { return c.broker.logBounds().LastStableOffset }
 
 // PartitionName returns the topic of a partition and its index there, if it exists and the caller may describe it.
 func (c *Caller) PartitionName(number uint32) (topic string, index int32, ok bool) {
@@ -235,7 +235,7 @@ func (c *Caller) Stored(topic string) (records, bytes uint64) {
 	t, _ := c.broker.catalog.Lookup(topic)
 	for _, number := range t.Partitions {
 		u, _ := c.broker.catalog.View(number) // it is empty if the topic was just deleted
-		records, bytes = records+u.Stable-u.Start, bytes+c.Size(number, u)
+		records, bytes = records+u.LastStableOffset-u.Start, bytes+c.Size(number, u)
 	}
 	return records, bytes
 }
@@ -300,7 +300,7 @@ func (n *topicNames) reserved(topics *catalog.Reader, number uint32) (name strin
 	if known == nil || number > known.highest {
 		// The cache lists the reserved partitions with numbers up to known.highest. It does not cover this one, so
 		// rebuild it.
-		complete := topics.Complete() // false while the node is still copying the log; the result is then not cached
+		complete := topics.FullyLoaded() // false while the node is still copying the log; the result is then not cached
 		known = &reservedNames{map[uint32]string{}, number}
 		offsets, _ := topics.Lookup(wire.OffsetsTopic) // the only internal topic without the prefix
 		known.add(offsets)
@@ -309,7 +309,7 @@ func (n *topicNames) reserved(topics *catalog.Reader, number uint32) (name strin
 			known.add(next[0])
 			next = topics.List(next[0].Name, 1)
 		}
-		if complete && topics.Complete() {
+		if complete && topics.FullyLoaded() {
 			n.internal.Store(known)
 		}
 	}

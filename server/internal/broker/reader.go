@@ -79,7 +79,7 @@ func (c *Caller) NewReader(topics []string, partition int) (*Reader, error) {
 		return nil, err
 	}
 	cluster := c.broker.Cluster.ID()
-	if cluster == 0 || !c.broker.catalog.Complete() {
+	if cluster == 0 || !c.broker.catalog.FullyLoaded() {
 		return nil, errBehind
 	}
 	r := &Reader{caller: c, partition: partition}
@@ -180,8 +180,8 @@ func (r *Reader) Remaining() (before, after uint64) {
 	for i := range r.positions {
 		p := &r.positions[i]
 		b, _ := r.caller.broker.catalog.View(r.ref(p).number) // it is empty if the topic was just deleted
-		offset := min(max(p.offset, b.Start), b.Stable)
-		before, after = before+offset-b.Start, after+b.Stable-offset
+		offset := min(max(p.offset, b.Start), b.LastStableOffset)
+		before, after = before+offset-b.Start, after+b.LastStableOffset-offset
 	}
 	return before, after
 }
@@ -239,7 +239,7 @@ func (r *Reader) SeekStart() error { return r.seek(0) }
 
 // SeekEnd moves the reader after the last record, or else before the first one of an open transaction.
 func (r *Reader) SeekEnd() error {
-	return r.seekFirst(func(_ *readPosition, b Bounds) (uint64, error) { return b.Stable, nil })
+	return r.seekFirst(func(_ *readPosition, b Bounds) (uint64, error) { return b.LastStableOffset, nil })
 }
 
 // SeekTime moves the reader before the first record with a timestamp of at least ms, but not past the first record of
@@ -247,7 +247,7 @@ func (r *Reader) SeekEnd() error {
 func (r *Reader) SeekTime(ms int64) error {
 	return r.seekFirst(func(p *readPosition, b Bounds) (uint64, error) {
 		offset, _, err := r.caller.search(new(r.ref(p)), ms)
-		return min(offset, b.Stable), searchError(err, ms, offset)
+		return min(offset, b.LastStableOffset), searchError(err, ms, offset)
 	})
 }
 
@@ -276,7 +276,7 @@ func (r *Reader) seekFirst(choose func(*readPosition, Bounds) (uint64, error)) e
 // appliedEnd returns the global (log-wide) offset up to which records are reflected in the partitions' end offsets. The
 // log itself can be further ahead, because the metadata is derived from it.
 func (b *Broker) appliedEnd() uint64 {
-	if position, err := b.Log.PositionAfter(b.catalog.Applied()); err == nil {
+	if position, err := b.Log.PositionAfter(b.catalog.AppliedIndex()); err == nil {
 		return min(position.Offset, b.Log.EndOffset())
 	}
 	return b.Log.EndOffset()

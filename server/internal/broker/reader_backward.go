@@ -79,7 +79,7 @@ func (r *Reader) findLast(p *readPosition) (last lastRecord, found bool, err err
 			return last, false, err
 		}
 		// end is the offset after the partition's last stored record that precedes the cursor.
-		end, err := r.backward().OffsetAt(number, r.cursor.Global, bounds.Start, min(p.offset, bounds.Stable))
+		end, err := r.backward().OffsetAt(number, r.cursor.Global, bounds.Start, min(p.offset, bounds.LastStableOffset))
 		if err != nil {
 			return last, false, err
 		}

@@ -242,7 +242,7 @@ func (b *Broker) Health(ready bool) []Check {
 		err = fmt.Errorf("the node has not responded for %v: its disk may be stuck", healthTimeout)
 	}
 	// Writing is the age of the oldest unfinished disk write, in Raft ticks.
-	if waited := time.Duration(st.Writing) * b.Cluster.Tick(); err == nil && waited > b.Limits.Timeouts.StuckWrite {
+	if waited := time.Duration(st.OldestWriteTicks) * b.Cluster.Tick(); err == nil && waited > b.Limits.Timeouts.StuckWrite {
 		err = fmt.Errorf("a write has waited for the disk for %v", waited.Round(time.Second))
 	}
 	if failed := b.Log.Err(); failed != nil {

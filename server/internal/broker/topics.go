@@ -110,10 +110,10 @@ func CheckName(name string) error {
 // CheckCatalog returns an error while this node's topic metadata may be incomplete, because it is still copying the log
 // from another node. It also returns the caller's authentication error, if any.
 func (c *Caller) CheckCatalog() error {
-	if c.Err != nil || c.broker.catalog.Complete() {
+	if c.Err != nil || c.broker.catalog.FullyLoaded() {
 		return c.Err
 	}
-	return c.broker.Error(catalog.ErrIncomplete)
+	return c.broker.Error(catalog.ErrStillLoading)
 }
 
 // Topics returns the topics whose names sort after the given one and that the caller may describe, sorted by name. To
@@ -436,7 +436,7 @@ func (b *Broker) appendChanges(origin Origin, changes []catalog.Change) (refused
 // nodes, so callers use this check to restrict them to administrators.
 func (b *Broker) checkFreeSpace() error {
 	st, err := b.Cluster.Status()
-	if err == nil && st.Full {
+	if err == nil && st.DiskFull {
 		return b.Error(fmt.Errorf("only an administrator may change topics now, and none may add partitions: %w",
 			core.ErrDiskFull))
 	}

@@ -71,7 +71,7 @@ func (c *Caller) commitTrims(trims []*Trim) {
 		starts[i] = catalog.Start{Partition: t.number, Offset: t.Before}
 	}
 	// The settings version 0 makes the entry apply even if topic settings change in the meantime.
-	a := core.NewControl(catalog.MoveStarts(0, starts...))
+	a := core.NewControl(catalog.AdvanceLogStarts(0, starts...))
 	err := b.Node.Append(b.Limits.Aborted, a)
 	oneIsInvalid := errors.As(err, new(*storage.OffsetError)) || errors.Is(b.Error(err), errcode.UnknownTopic)
 	if half := len(trims) / 2; oneIsInvalid && half > 0 { // the core has refused all of them

@@ -113,10 +113,10 @@ func (c *Cluster) outOfSyncReason(st *core.Status, peer core.PeerID) string {
 		r := &st.Replicas[i]
 		switch {
 		case r.Peer != peer:
-		case r.Known && r.Lag > c.o.Conf.MaxLag:
+		case r.LagKnown && r.Lag > c.o.Conf.MaxLag:
 			return "its lag is greater than max_lag"
 		default:
-			return "last contact was " + (time.Duration(r.Silent) * c.Tick()).String() + " ago"
+			return "last contact was " + (time.Duration(r.SilentTicks) * c.Tick()).String() + " ago"
 		}
 	}
 	return "it is no longer a member"

@@ -28,7 +28,7 @@ func (c *Cluster) Describe(st *api.Status, sync storage.SyncPolicy) {
 	switch {
 	case err == nil:
 		c.setObservation(&s, links)
-		st.EndOffset = s.End
+		st.EndOffset = s.EndOffset
 	case c.Alone():
 		// A single server's Raft node is stuck or has failed, so use its last cached status.
 		if ctx.Err() != nil { // any other reason is in st.Failed
@@ -36,7 +36,7 @@ func (c *Cluster) Describe(st *api.Status, sync storage.SyncPolicy) {
 				statusTimeout))
 		}
 		s = c.Observation().Status // it still serves reads, for which Kafka's clients need a leader
-		s.Alone, s.Writing = true, 0
+		s.Alone, s.OldestWriteTicks = true, 0
 	default:
 		st.Role, st.SyncMeaning = "stopped", c.describeDurability(sync)
 		if ctx.Err() != nil {
@@ -52,7 +52,7 @@ func (c *Cluster) Describe(st *api.Status, sync storage.SyncPolicy) {
 	out.Quorum = s.Quorum
 	out.Term, out.Leader, out.LeaderAddress = s.Term, uint16(s.Leader.Node()), c.address(s.Leader.Node())
 	out.Voters, out.Learners = numbers(s.Voters), numbers(s.Learners)
-	out.Changing, out.Damaged, out.Repaired, out.FailedRepairs = s.Changing, s.Damage, s.Repaired, s.FailedRepairs
+	out.Changing, out.Damaged, out.Repaired, out.FailedRepairs = s.MembershipChanging, s.Damage, s.Repaired, s.FailedRepairs
 	for _, n := range s.Missing {
 		out.Missing = append(out.Missing, uint16(n))
 	}
@@ -70,7 +70,7 @@ func (c *Cluster) Describe(st *api.Status, sync storage.SyncPolicy) {
 		})
 	}
 	// Writing is the age of the oldest unfinished disk write, in Raft ticks.
-	if waited := time.Duration(s.Writing) * c.Tick(); waited > statusTimeout {
+	if waited := time.Duration(s.OldestWriteTicks) * c.Tick(); waited > statusTimeout {
 		st.Warnings = append(st.Warnings, fmt.Sprintf("the server has waited %v for a write: check its disk",
 			waited.Round(time.Second)))
 	}
@@ -109,10 +109,10 @@ func (c *Cluster) fillReplicas(out *api.ClusterStatus, s *core.Status) {
 			Address:           c.address(r.Peer.Node()),
 			Kind:              "learner",
 			InSync:            r.InSync,
-			LastContactMillis: (time.Duration(r.Silent) * c.Tick()).Milliseconds(),
-			First:             r.First,
-			Committed:         r.Commit,
-			End:               r.End,
+			LastContactMillis: (time.Duration(r.SilentTicks) * c.Tick()).Milliseconds(),
+			First:             r.FirstOffset,
+			Committed:         r.CommitOffset,
+			End:               r.EndOffset,
 		}
 		if slices.Contains(s.Voters, r.Peer) {
 			to.Kind = "voter"
@@ -120,7 +120,7 @@ func (c *Cluster) fillReplicas(out *api.ClusterStatus, s *core.Status) {
 				out.InSync++
 			}
 		}
-		if r.Known {
+		if r.LagKnown {
 			to.Lag = &r.Lag
 		}
 		out.Replicas = append(out.Replicas, to)

@@ -112,7 +112,7 @@ func (c *Coordinator) progressOf(caller *broker.Caller, d *groups.Description) (
 			// Lag counts up to the last stable offset, and excludes the records below the log start offset.
 			g.offsets = append(g.offsets, groupOffset{GroupOffset: api.GroupOffset{
 				Topic: p.Topic, Partition: p.Index, Offset: next, Metadata: o.Metadata,
-				End: b.Stable, Lag: b.Stable - min(max(next, b.Start), b.Stable),
+				End: b.LastStableOffset, Lag: b.LastStableOffset - min(max(next, b.Start), b.LastStableOffset),
 			}})
 		}
 	}

@@ -271,10 +271,10 @@ func (t *resetTarget) clamp(caller *broker.Caller, o *Offset) error {
 	if err != nil {
 		return err
 	}
-	within := min(max(wanted, bounds.Start), bounds.Stable)
+	within := min(max(wanted, bounds.Start), bounds.LastStableOffset)
 	if t.exact && within != wanted {
 		return errcode.New(errcode.OutOfRange, "offset %d of %s: must be between its first offset, %d, and its end, %d",
-			wanted, o.name(), bounds.Start, bounds.Stable)
+			wanted, o.name(), bounds.Start, bounds.LastStableOffset)
 	}
 	o.Next = int64(within)
 	return nil

@@ -330,7 +330,7 @@ func (f *recordFinder) open(number uint32, offset uint64) (err error) {
 	if f.records, err = f.caller.OpenBatch(&b); err != nil {
 		return err
 	}
-	f.end = partition.Next(&b)
+	f.end = partition.OffsetAfter(&b)
 	f.hasRecord, err = f.records.Next(&f.record)
 	return err
 }

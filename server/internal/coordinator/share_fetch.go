@@ -203,7 +203,7 @@ func (f *shareFetch) resolve() error {
 		b, deleted := f.caller.Bounds(p.Ref)
 		if p.Err = cmp.Or(err, deleted); p.Err == nil {
 			f.readable = append(f.readable, p)
-			f.bounds = append(f.bounds, share.Partition{Number: number, Start: b.Start, Stable: b.Stable, End: b.End})
+			f.bounds = append(f.bounds, share.Partition{Number: number, Start: b.Start, Stable: b.LastStableOffset, End: b.End})
 		}
 	}
 	return nil
@@ -313,9 +313,9 @@ func (f *shareFetch) await(a *share.Acquisition, maxWait time.Duration) bool {
 	positions := make([]catalog.Position, len(f.bounds))
 	for i := range f.bounds {
 		positions[i] = catalog.Position{
-			Partition: f.bounds[i].Number,
-			Offset:    f.bounds[i].Until(&a.Settings),
-			Stable:    a.Settings.Committed,
+			Partition:     f.bounds[i].Number,
+			Offset:        f.bounds[i].Until(&a.Settings),
+			ReadCommitted: a.Settings.Committed,
 		}
 	}
 	return f.caller.Await(a.Freed, maxWait, positions)

@@ -75,7 +75,7 @@ func (c *Coordinator) measureQueues(m *txn.Machine, group string, queues []Queue
 			continue
 		}
 		q.Progress, q.Exists = m.Shares.Progress(group, q.Partition.Number(), b.Start)
-		q.End = (&share.Partition{Stable: b.Stable, End: b.End}).Until(&settings)
+		q.End = (&share.Partition{Stable: b.LastStableOffset, End: b.End}).Until(&settings)
 		q.Backlog = q.Progress.Backlog(q.End)
 	}
 }

@@ -107,7 +107,7 @@ func (r *shareReader) add(out []byte, b *batch.Framed, d *share.Delivery) ([]byt
 		d.Found = share.AppendRange(d.Found, f)
 	}
 	// All acquired offsets up to the end of this batch have now been looked at, whether or not they have a record.
-	d.Examined = min(partition.Next(b), d.Locked[len(d.Locked)-1].End)
+	d.Examined = min(partition.OffsetAfter(b), d.Locked[len(d.Locked)-1].End)
 	r.bytesLeft -= batch.FrameSize + size
 	r.hasBatch = true
 	r.full = r.bytesLeft <= 0

@@ -321,7 +321,7 @@ func (c *Coordinator) acknowledge(caller *broker.Caller, a Acknowledgement) (res
 		}
 	}
 	for _, b := range r.Appends {
-		result.Offsets = append(result.Offsets, b.First)
+		result.Offsets = append(result.Offsets, b.BaseOffset)
 	}
 	return result, nil
 }

@@ -225,7 +225,7 @@ func (c *Coordinator) admit(r txn.Request, partitions []uint32) (missing []uint3
 	var refused error
 	err = c.runner.Begin(c.limits.Stopping, func(m *txn.Machine, now time.Time) (change statelog.Change) {
 		change, refused = m.Add(now, r, partitions, false)
-		change.Followed = refused == nil
+		change.MoreFollows = refused == nil
 		return change
 	})
 	if err != nil || refused == nil {

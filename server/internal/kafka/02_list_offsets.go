@@ -131,7 +131,7 @@ func findOffset(
 	}
 	committed, end := r.IsolationLevel == 1, bounds.End
 	if committed {
-		end = bounds.Stable
+		end = bounds.LastStableOffset
 	}
 	offset, timestamp := bounds.Start, int64(broker.NoTime)
 	switch p.Timestamp {

@@ -131,7 +131,7 @@ func readIndex(c *broker.Caller, m wire.ReadIndexRequest) (wire.ReadIndexRespons
 		return wire.ReadIndexResponse{End: min(end, c.LastStableOffset())}, err
 	}
 	bounds, err := c.Bounds(broker.Numbered(m.Partition))
-	return wire.ReadIndexResponse{End: bounds.Stable}, err
+	return wire.ReadIndexResponse{End: bounds.LastStableOffset}, err
 }
 
 // snapshot starts a backup, and responds with the list of files that the client can then download. It ends the

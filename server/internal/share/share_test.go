@@ -314,7 +314,7 @@ func TestLargestChangeFitsIntoAnEntry(t *testing.T) {
 		}
 		q.save(&c)
 	}
-	require.Less(t, len(c.Entry(0, 0, 1).Data)+batch.TableBytes(2*MaxQueues), storage.MaxEntryBytes)
+	require.Less(t, len(c.BuildAppend(0, 0, 1).Data)+batch.TableBytes(2*MaxQueues), storage.MaxEntryBytes)
 }
 
 // modelled is the state of an offset in TestAgainstModel.

@@ -30,28 +30,28 @@ const (
 // encoding/binary is too slow to do this for each entry. They take the positions from the struct with unsafe.Offsetof.
 // The tags label the fields in hex dumps, where "#" selects hexadecimal.
 type EntryHeader struct {
-	CRC          uint32  `name:"#header CRC"`
-	BodyCRC      uint32  `name:"#body CRC"` // of the body or, with KindBatches, of the table that lists the batches
-	Index        uint64  `name:"index"`
-	Offset       uint64  `name:"offset"` // of the first record
-	Term         uint64  `name:"term"`
-	ChainHash    uint64  `name:"#chain hash"`   // a running hash of this entry and all earlier ones
-	DurableIndex uint64  `name:"durable index"` // entries up to this index were durable when this one was written
-	BodyLen      uint32  `name:"body length"`
-	Span         uint32  `name:"span"`      // the number of offsets that the entry takes
-	BornCRC      uint32  `name:"#born CRC"` // the body CRC before compaction
-	Kind         uint8   `name:"kind"`
-	Zeros        [3]byte `name:"#zeros"`
+	CRC             uint32  `name:"#header CRC"`
+	BodyCRC         uint32  `name:"#body CRC"` // of the body or, with KindBatches, of the table that lists the batches
+	Index           uint64  `name:"index"`
+	Offset          uint64  `name:"offset"` // of the first record
+	Term            uint64  `name:"term"`
+	ChainHash       uint64  `name:"#chain hash"`   // a running hash of this entry and all earlier ones
+	DurableIndex    uint64  `name:"durable index"` // entries up to this index were durable when this one was written
+	BodyLen         uint32  `name:"body length"`
+	OffsetCount     uint32  `name:"span"`      // the number of offsets that the entry takes
+	OriginalBodyCRC uint32  `name:"#born CRC"` // the body CRC before compaction
+	Kind            uint8   `name:"kind"`
+	Zeros           [3]byte `name:"#zeros"`
 }
 
 // The reasons why there is no valid entry.
 var (
-	ErrNoEntry     = errors.New("zeros where an entry should be")
-	ErrShortEntry  = errors.New("the file ends within the entry")
-	ErrBreak       = errors.New("it does not follow the previous entry")
-	errHeaderCRC   = errors.New("header checksum mismatch")
-	ErrBodyCRC     = errors.New("body checksum mismatch")
-	errHeaderField = errors.New("impossible header field")
+	ErrNoEntry       = errors.New("zeros where an entry should be")
+	ErrShortEntry    = errors.New("the file ends within the entry")
+	ErrOutOfSequence = errors.New("it does not follow the previous entry")
+	errHeaderCRC     = errors.New("header checksum mismatch")
+	ErrBodyCRC       = errors.New("body checksum mismatch")
+	errHeaderField   = errors.New("impossible header field")
 )
 
 // EntrySize returns the number of bytes that an entry takes in a segment: its header, and its body padded to a multiple
@@ -75,62 +75,62 @@ var castagnoli = crc32.MakeTable(crc32.Castagnoli)
 // Checksum returns the CRC-32C of the seed (4 bytes) and b.
 func (s Seed) Checksum(b []byte) uint32 { return crc32.Update(uint32(s), castagnoli, b) }
 
-// Link computes the chain hash of h, which covers this entry and, through previousHash, all earlier ones. It hashes
-// only the fields that are equal on all nodes and that compaction does not change. That is why it uses BornCRC, the
-// checksum of the body as it was first appended.
-func (h *EntryHeader) Link(previousHash uint64) uint64 {
+// ComputeChainHash computes the chain hash of h, which covers this entry and, through previousHash, all earlier ones.
+// It hashes only the fields that are equal on all nodes and that compaction does not change. That is why it uses
+// OriginalBodyCRC, the checksum of the body as it was first appended.
+func (h *EntryHeader) ComputeChainHash(previousHash uint64) uint64 {
 	var b [48]byte
 	le.PutUint64(b[0:], previousHash)
 	le.PutUint64(b[8:], h.Index)
 	le.PutUint64(b[16:], h.Offset)
 	le.PutUint64(b[24:], h.Term)
-	le.PutUint32(b[32:], h.Span)
-	le.PutUint32(b[36:], h.BornCRC)
+	le.PutUint32(b[32:], h.OffsetCount)
+	le.PutUint32(b[36:], h.OriginalBodyCRC)
 	b[40] = h.Kind
 	return xxhash.Sum64(b[:])
 }
 
-// After returns the log position after the entry.
-func (h *EntryHeader) After() Position {
-	return Position{Index: h.Index, Term: h.Term, Offset: h.Offset + uint64(h.Span), ChainHash: h.ChainHash}
+// LogPosAfter returns the log position after the entry.
+func (h *EntryHeader) LogPosAfter() Position {
+	return Position{Index: h.Index, Term: h.Term, Offset: h.Offset + uint64(h.OffsetCount), ChainHash: h.ChainHash}
 }
 
-// Follows returns ErrBreak unless h is the next entry after p.
-func (h *EntryHeader) Follows(p Position) error {
-	if h.Index != p.Index+1 || h.Offset != p.Offset || h.Term < p.Term || h.ChainHash != h.Link(p.ChainHash) {
-		return ErrBreak
+// CheckFollows returns ErrOutOfSequence unless h is the next entry after p.
+func (h *EntryHeader) CheckFollows(p Position) error {
+	if h.Index != p.Index+1 || h.Offset != p.Offset || h.Term < p.Term || h.ChainHash != h.ComputeChainHash(p.ChainHash) {
+		return ErrOutOfSequence
 	}
 	return nil
 }
 
-// Continues returns ErrBreak unless h can be the next entry after p. If gaps is true, as in a cleaned segment, entries
-// between them may be missing.
-func (h *EntryHeader) Continues(p Position, gaps bool) error {
+// CheckContinues returns ErrOutOfSequence unless h can be the next entry after p. If gaps is true, as in a cleaned
+// segment, entries between them may be missing.
+func (h *EntryHeader) CheckContinues(p Position, gaps bool) error {
 	if !gaps || h.Index == p.Index+1 {
-		return h.Follows(p)
+		return h.CheckFollows(p)
 	}
 	if h.Index <= p.Index || h.Offset < p.Offset || h.Term < p.Term {
-		return ErrBreak
+		return ErrOutOfSequence
 	}
 	return nil
 }
 
-// CanEnd checks the end that a segment declares, for example in its footer, against the log position after its last
-// entry. It returns ErrBreak if they differ. With allowGaps, the declared end may also be later, because compaction may
-// have removed the segment's final entries.
-func CanEnd(afterLastEntry, declared Position, allowGaps bool) error {
+// CheckSegmentEnd checks the end that a segment declares, for example in its footer, against the log position after its
+// last entry. It returns ErrOutOfSequence if they differ. With allowGaps, the declared end may also be later, because
+// compaction may have removed the segment's final entries.
+func CheckSegmentEnd(afterLastEntry, declared Position, allowGaps bool) error {
 	if afterLastEntry == declared || allowGaps && afterLastEntry.Index < declared.Index &&
 		afterLastEntry.Offset <= declared.Offset && afterLastEntry.Term <= declared.Term {
 		return nil
 	}
-	return ErrBreak
+	return ErrOutOfSequence
 }
 
-// Holds returns ErrBreak unless the entry contains the record at offset.
-func (h *EntryHeader) Holds(offset uint64) error {
+// CheckHasOffset returns ErrOutOfSequence unless the entry contains the record at offset.
+func (h *EntryHeader) CheckHasOffset(offset uint64) error {
 	// For an offset before the entry, the subtraction wraps around to a large number.
-	if offset-h.Offset >= uint64(h.Span) {
-		return ErrBreak
+	if offset-h.Offset >= uint64(h.OffsetCount) {
+		return ErrOutOfSequence
 	}
 	return nil
 }
@@ -145,8 +145,8 @@ func (h *EntryHeader) Put(b []byte, s Seed) {
 	le.PutUint64(b[unsafe.Offsetof(h.ChainHash):], h.ChainHash)
 	le.PutUint64(b[unsafe.Offsetof(h.DurableIndex):], h.DurableIndex)
 	le.PutUint32(b[unsafe.Offsetof(h.BodyLen):], h.BodyLen)
-	le.PutUint32(b[unsafe.Offsetof(h.Span):], h.Span)
-	le.PutUint32(b[unsafe.Offsetof(h.BornCRC):], h.BornCRC)
+	le.PutUint32(b[unsafe.Offsetof(h.OffsetCount):], h.OffsetCount)
+	le.PutUint32(b[unsafe.Offsetof(h.OriginalBodyCRC):], h.OriginalBodyCRC)
 	b[unsafe.Offsetof(h.Kind)] = h.Kind
 	clear(b[unsafe.Offsetof(h.Zeros):])
 	le.PutUint32(b, s.Checksum(b[4:]))
@@ -169,7 +169,7 @@ func PeekEntryHeader(b []byte) (bodyLen uint32, offset uint64, span uint32) {
 	var h EntryHeader
 	bodyLen = le.Uint32(b[unsafe.Offsetof(h.BodyLen):])
 	offset = le.Uint64(b[unsafe.Offsetof(h.Offset):])
-	span = le.Uint32(b[unsafe.Offsetof(h.Span):])
+	span = le.Uint32(b[unsafe.Offsetof(h.OffsetCount):])
 	return bodyLen, offset, span
 }
 
@@ -184,8 +184,8 @@ func DecodeEntryHeader(b []byte) (h EntryHeader) {
 	h.ChainHash = le.Uint64(b[unsafe.Offsetof(h.ChainHash):])
 	h.DurableIndex = le.Uint64(b[unsafe.Offsetof(h.DurableIndex):])
 	h.BodyLen = le.Uint32(b[unsafe.Offsetof(h.BodyLen):])
-	h.Span = le.Uint32(b[unsafe.Offsetof(h.Span):])
-	h.BornCRC = le.Uint32(b[unsafe.Offsetof(h.BornCRC):])
+	h.OffsetCount = le.Uint32(b[unsafe.Offsetof(h.OffsetCount):])
+	h.OriginalBodyCRC = le.Uint32(b[unsafe.Offsetof(h.OriginalBodyCRC):])
 	h.Kind = b[unsafe.Offsetof(h.Kind)]
 	h.Zeros = [3]byte(b[unsafe.Offsetof(h.Zeros):])
 	return h
@@ -214,8 +214,8 @@ func ParseEntryHeader(b []byte, s Seed) (EntryHeader, error) {
 		return EntryHeader{}, fmt.Errorf("%w: reserved bytes", errHeaderField)
 	case h.BodyLen > MaxEntryBytes:
 		return EntryHeader{}, fmt.Errorf("%w: body length %d", errHeaderField, h.BodyLen)
-	case (h.Span == 0) != (h.Kind == KindControl):
-		return EntryHeader{}, fmt.Errorf("%w: entry of kind %d that spans %d offsets", errHeaderField, h.Kind, h.Span)
+	case (h.OffsetCount == 0) != (h.Kind == KindControl):
+		return EntryHeader{}, fmt.Errorf("%w: entry of kind %d that spans %d offsets", errHeaderField, h.Kind, h.OffsetCount)
 	case h.Index == 0 || h.DurableIndex >= h.Index:
 		return EntryHeader{}, fmt.Errorf("%w: index %d, durable index %d", errHeaderField, h.Index, h.DurableIndex)
 	}

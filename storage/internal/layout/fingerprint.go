@@ -13,8 +13,9 @@ const (
 	fingerprintsSize = 16
 )
 
-// ErrMixed says that the state file was written for other versions of the cleaned segments than those in the directory.
-var ErrMixed = errors.New("the state file and the segments are from different moments, " +
+// ErrMixedCopy says that the state file was written for other versions of the cleaned segments than those in the
+// directory.
+var ErrMixedCopy = errors.New("the state file and the segments are from different moments, " +
 	"as in a copy of a directory that was in use, or segments are missing or damaged; " +
 	"if the original still exists, stop its server, and copy it again")
 

@@ -22,29 +22,29 @@ var indexMagic = magic("ZUEINDX\n")
 // IndexHeader is the header of a segment's sparse index file. It is followed by points, each of which maps a record to
 // its position in the segment.
 type IndexHeader struct {
-	Preamble          // its checksum covers the points, too
-	Count    uint32   // number of points
-	Seed     uint32   // the segment's checksum seed, which ties the index to that version of the segment
-	End      int64    // the index covers the segment's entries up to this file position
-	Last     Position // the log position after the last covered entry
-	MaxTime  int64    // the largest timestamp in the covered entries; NoTime if there are no records
-	_        uint64
+	Preamble            // its checksum covers the points, too
+	PointCount uint32   // number of points
+	Seed       uint32   // the segment's checksum seed, which ties the index to that version of the segment
+	EndFilePos int64    // the index covers the segment's entries up to this file position
+	EndLogPos  Position // the log position after the last covered entry
+	MaxTime    int64    // the largest timestamp in the covered entries; NoTime if there are no records
+	_          uint64
 }
 
 // Point is an element of a segment's sparse index. It maps a record to its position in the segment file.
 type Point struct {
-	Offset uint32 // of the record, relative to the segment's first offset
-	Index  uint32 // of the entry, relative to the segment's first index
-	Entry  uint32 // position of the entry in the segment
-	Record uint32 // position of the record in the entry's body; 0: it is the first record
-	Before int64  // no earlier record in the segment has a larger timestamp
+	RelativeOffset uint32 // of the record, relative to the segment's first offset
+	RelativeIndex  uint32 // of the entry, relative to the segment's first index
+	EntryFilePos   uint32 // byte position of the record's entry in the segment file
+	RecordBodyPos  uint32 // byte position of the record in the entry's body; 0 for the first record
+	MaxTimeBefore  int64  // no earlier record in the segment has a larger timestamp
 }
 
 // Byte positions, within an encoded index [Point], of the fields by which the index can be searched.
 const (
-	PointOffset = pointCRCSize + int(unsafe.Offsetof(Point{}.Offset))
-	PointIndex  = pointCRCSize + int(unsafe.Offsetof(Point{}.Index))
-	PointEntry  = pointCRCSize + int(unsafe.Offsetof(Point{}.Entry))
+	PointOffsetField  = pointCRCSize + int(unsafe.Offsetof(Point{}.RelativeOffset))
+	PointIndexField   = pointCRCSize + int(unsafe.Offsetof(Point{}.RelativeIndex))
+	PointFilePosField = pointCRCSize + int(unsafe.Offsetof(Point{}.EntryFilePos))
 )
 
 // The reasons why an index cannot be used.
@@ -58,7 +58,7 @@ var (
 // Put encodes the header at the start of the index file b. b must already contain the h.Count index points that follow
 // the header, because the header's checksum covers them too.
 func (h IndexHeader) Put(b []byte) {
-	encode(b[:IndexHeaderSize+int(h.Count)*PointSize], &h, &h.Preamble, indexMagic)
+	encode(b[:IndexHeaderSize+int(h.PointCount)*PointSize], &h, &h.Preamble, indexMagic)
 }
 
 // ParseIndex verifies a segment's sparse index file b, and returns its header. The header is followed by points, each
@@ -69,21 +69,21 @@ func ParseIndex(b []byte) (h IndexHeader, err error) {
 		return h, ErrIndexOpen
 	}
 	_, err = binary.Decode(b, le, &h)
-	if err != nil || int64(h.Count) > int64(len(b)-IndexHeaderSize)/PointSize || h.End < SegmentHeaderSize {
+	if err != nil || int64(h.PointCount) > int64(len(b)-IndexHeaderSize)/PointSize || h.EndFilePos < SegmentHeaderSize {
 		return h, errIndexHeader
 	}
-	end := IndexHeaderSize + int(h.Count)*PointSize
+	end := IndexHeaderSize + int(h.PointCount)*PointSize
 	if h.check(b[:end], indexMagic, "index", errIndexHeader) != nil {
 		return h, errIndexHeader
 	}
-	last := Point{Entry: SegmentHeaderSize, Before: NoTime}
+	last := Point{EntryFilePos: SegmentHeaderSize, MaxTimeBefore: NoTime}
 	for at := IndexHeaderSize; at < end; at += PointSize {
 		if !ValidPoint(b[at:]) {
 			return h, errIndexPoint
 		}
 		p := ParsePoint(b[at:])
-		descends := p.Offset < last.Offset || p.Index < last.Index || p.Entry < last.Entry || p.Before < last.Before
-		if descends || int64(p.Entry) >= h.End {
+		descends := p.RelativeOffset < last.RelativeOffset || p.RelativeIndex < last.RelativeIndex || p.EntryFilePos < last.EntryFilePos || p.MaxTimeBefore < last.MaxTimeBefore
+		if descends || int64(p.EntryFilePos) >= h.EndFilePos {
 			return h, errIndexOrder
 		}
 		last = p
@@ -107,10 +107,10 @@ func ValidPoint(b []byte) bool {
 // ParsePoint does not verify, followed by the fields in the same layout as in the struct.
 func ParsePoint(b []byte) (p Point) {
 	b = b[:PointSize]
-	p.Offset = le.Uint32(b[PointOffset:])
-	p.Index = le.Uint32(b[PointIndex:])
-	p.Entry = le.Uint32(b[PointEntry:])
-	p.Record = le.Uint32(b[pointCRCSize+unsafe.Offsetof(p.Record):])
-	p.Before = int64(le.Uint64(b[pointCRCSize+unsafe.Offsetof(p.Before):]))
+	p.RelativeOffset = le.Uint32(b[PointOffsetField:])
+	p.RelativeIndex = le.Uint32(b[PointIndexField:])
+	p.EntryFilePos = le.Uint32(b[PointFilePosField:])
+	p.RecordBodyPos = le.Uint32(b[pointCRCSize+unsafe.Offsetof(p.RecordBodyPos):])
+	p.MaxTimeBefore = int64(le.Uint64(b[pointCRCSize+unsafe.Offsetof(p.MaxTimeBefore):]))
 	return p
 }

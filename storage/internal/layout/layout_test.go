@@ -53,16 +53,16 @@ func TestFields(t *testing.T) {
 // TestFieldwiseEncoding compares the encodings that do not use encoding/binary with encoding/binary.
 func TestFieldwiseEncoding(t *testing.T) {
 	h := EntryHeader{
-		BodyCRC:      1,
-		Index:        2,
-		Offset:       3,
-		Term:         4,
-		ChainHash:    5,
-		DurableIndex: 1,
-		BodyLen:      7,
-		Span:         8,
-		BornCRC:      9,
-		Kind:         KindData,
+		BodyCRC:         1,
+		Index:           2,
+		Offset:          3,
+		Term:            4,
+		ChainHash:       5,
+		DurableIndex:    1,
+		BodyLen:         7,
+		OffsetCount:     8,
+		OriginalBodyCRC: 9,
+		Kind:            KindData,
 	}
 	b, want := make([]byte, EntryHeaderSize), make([]byte, EntryHeaderSize)
 	h.Put(b, 7)
@@ -71,7 +71,7 @@ func TestFieldwiseEncoding(t *testing.T) {
 	require.NoError(t, err)
 	require.Equal(t, want, b)
 
-	p := Point{Offset: 1, Index: 2, Entry: 3, Record: 4, Before: -5}
+	p := Point{RelativeOffset: 1, RelativeIndex: 2, EntryFilePos: 3, RecordBodyPos: 4, MaxTimeBefore: -5}
 	p.Put(b)
 	_, err = binary.Encode(want, le, &p)
 	require.NoError(t, err)
@@ -79,7 +79,7 @@ func TestFieldwiseEncoding(t *testing.T) {
 	require.True(t, ValidPoint(b))
 	require.Equal(t, p, ParsePoint(b))
 
-	r := PartitionRow{Partition: 1, Length: 2, Offset: 3, Position: 4, Checksum: 5, MaxTime: -6}
+	r := PartitionRow{Partition: 1, Length: 2, BaseOffset: 3, FilePos: 4, Checksum: 5, MaxTime: -6}
 	_, err = binary.Encode(want, le, &r)
 	require.NoError(t, err)
 	require.Equal(t, want[:PartitionRowSize], r.AppendTo(nil))
@@ -90,19 +90,19 @@ func TestFieldwiseEncoding(t *testing.T) {
 func entry(p Position, kind uint8, body string) []byte {
 	sum := batch.Checksum([]byte(body))
 	h := EntryHeader{
-		BodyCRC:      sum,
-		Index:        p.Index + 1,
-		Offset:       p.Offset,
-		Term:         p.Term + 1,
-		DurableIndex: p.Index,
-		BodyLen:      uint32(len(body)),
-		BornCRC:      sum,
-		Kind:         kind,
+		BodyCRC:         sum,
+		Index:           p.Index + 1,
+		Offset:          p.Offset,
+		Term:            p.Term + 1,
+		DurableIndex:    p.Index,
+		BodyLen:         uint32(len(body)),
+		OriginalBodyCRC: sum,
+		Kind:            kind,
 	}
 	if kind == KindData {
-		h.Span = 2
+		h.OffsetCount = 2
 	}
-	h.ChainHash = h.Link(p.ChainHash)
+	h.ChainHash = h.ComputeChainHash(p.ChainHash)
 	b := make([]byte, EntrySize(h.BodyLen))
 	copy(b[EntryHeaderSize:], body)
 	h.Put(b, 7)
@@ -114,24 +114,24 @@ func TestEntry(t *testing.T) {
 	b := entry(p, KindData, "the body")
 	h, body, err := ParseEntry(b, 7)
 	require.NoError(t, err)
-	require.NoError(t, h.Follows(p))
+	require.NoError(t, h.CheckFollows(p))
 	require.Equal(t, "the body", string(body))
-	require.Equal(t, Position{Index: 42, Term: 4, Offset: 102, ChainHash: h.ChainHash}, h.After())
+	require.Equal(t, Position{Index: 42, Term: 4, Offset: 102, ChainHash: h.ChainHash}, h.LogPosAfter())
 
 	// The chain hash covers every field that is equal on all nodes.
 	for _, change := range []func(h *EntryHeader){
 		func(h *EntryHeader) { h.Index++ }, func(h *EntryHeader) { h.Offset++ }, func(h *EntryHeader) { h.Term++ },
-		func(h *EntryHeader) { h.Span++ }, func(h *EntryHeader) { h.BornCRC++ }, func(h *EntryHeader) { h.Kind++ },
+		func(h *EntryHeader) { h.OffsetCount++ }, func(h *EntryHeader) { h.OriginalBodyCRC++ }, func(h *EntryHeader) { h.Kind++ },
 	} {
 		other := h
 		change(&other)
-		require.NotEqual(t, h.ChainHash, other.Link(p.ChainHash))
+		require.NotEqual(t, h.ChainHash, other.ComputeChainHash(p.ChainHash))
 	}
-	require.NotEqual(t, h.ChainHash, h.Link(p.ChainHash+1))
+	require.NotEqual(t, h.ChainHash, h.ComputeChainHash(p.ChainHash+1))
 	// The durable index differs between nodes, and compaction may change the body.
 	other := h
 	other.DurableIndex, other.BodyCRC, other.BodyLen = 1, 2, 3
-	require.Equal(t, h.ChainHash, other.Link(p.ChainHash))
+	require.Equal(t, h.ChainHash, other.ComputeChainHash(p.ChainHash))
 
 	// Checksums cover every byte of the header and the body.
 	for i := range EntryHeaderSize + len(body) {
@@ -163,8 +163,8 @@ func FuzzParseEntry(f *testing.F) {
 
 func FuzzParseIndex(f *testing.F) {
 	b := make([]byte, IndexHeaderSize+PointSize)
-	(&Point{Entry: SegmentHeaderSize}).Put(b[IndexHeaderSize:])
-	IndexHeader{Count: 1, End: 200}.Put(b)
+	(&Point{EntryFilePos: SegmentHeaderSize}).Put(b[IndexHeaderSize:])
+	IndexHeader{PointCount: 1, EndFilePos: 200}.Put(b)
 	f.Add(b)
 	f.Fuzz(func(t *testing.T, b []byte) {
 		if len(b) >= IndexHeaderSize {
@@ -173,15 +173,15 @@ func FuzzParseIndex(f *testing.F) {
 			}
 		}
 		if h, err := ParseIndex(b); err == nil {
-			require.LessOrEqual(t, IndexHeaderSize+int(h.Count)*PointSize, len(b))
+			require.LessOrEqual(t, IndexHeaderSize+int(h.PointCount)*PointSize, len(b))
 		}
 	})
 }
 
 func FuzzParseSegment(f *testing.F) {
-	b := SegmentHeader{Before: Position{Index: 1, Term: 1, Offset: 1, ChainHash: 1}, Created: 5, Seed: 6}.Encode()
+	b := SegmentHeader{StartLogPos: Position{Index: 1, Term: 1, Offset: 1, ChainHash: 1}, Created: 5, Seed: 6}.Encode()
 	b = append(append(b, make([]byte, 512-len(b))...),
-		Footer{End: 300, Last: Position{Index: 2, Term: 1, Offset: 5}, MaxTime: 99}.Encode()...)
+		Footer{EndFilePos: 300, EndLogPos: Position{Index: 2, Term: 1, Offset: 5}, MaxTime: 99}.Encode()...)
 	f.Add(b)
 	f.Fuzz(func(t *testing.T, b []byte) {
 		if len(b) >= SegmentHeaderSize {
@@ -193,7 +193,7 @@ func FuzzParseSegment(f *testing.F) {
 		if len(b) >= 512+FooterUsed {
 			sum(b[512 : 512+FooterUsed])
 			if h, err := ParseFooter(b[512:], 512); err == nil {
-				require.Equal(t, int64(512), FooterAt(h.End))
+				require.Equal(t, int64(512), FooterAt(h.EndFilePos))
 				require.Equal(t, b[512:512+FooterUsed], h.Encode()[:FooterUsed])
 			}
 		}
@@ -201,7 +201,7 @@ func FuzzParseSegment(f *testing.F) {
 }
 
 func FuzzParseState(f *testing.F) {
-	f.Add((&State{Sequence: 1, User: User{Data: []byte("user"), Shared: true}}).Encode())
+	f.Add((&State{Sequence: 1, User: User{Data: []byte("user"), Replicated: true}}).Encode())
 	f.Add(EncodeDurableIndex(5))
 	f.Fuzz(func(t *testing.T, b []byte) {
 		if len(b) >= stateHeaderSize {
@@ -225,11 +225,11 @@ func FuzzParseState(f *testing.F) {
 func TestStalePoint(t *testing.T) {
 	b := make([]byte, IndexHeaderSize+PointSize)
 	require.False(t, ValidPoint(b[IndexHeaderSize:]), "zeros")
-	(&Point{Entry: SegmentHeaderSize}).Put(b[IndexHeaderSize:])
-	IndexHeader{Count: 1, End: 1000}.Put(b)
+	(&Point{EntryFilePos: SegmentHeaderSize}).Put(b[IndexHeaderSize:])
+	IndexHeader{PointCount: 1, EndFilePos: 1000}.Put(b)
 	_, err := ParseIndex(b)
 	require.NoError(t, err)
-	(&Point{Entry: SegmentHeaderSize, Offset: 1}).Put(b[IndexHeaderSize:])
+	(&Point{EntryFilePos: SegmentHeaderSize, RelativeOffset: 1}).Put(b[IndexHeaderSize:])
 	_, err = ParseIndex(b)
 	require.ErrorIs(t, err, errIndexHeader)
 }

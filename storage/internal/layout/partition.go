@@ -25,17 +25,17 @@ var partitionsMagic = magic("ZUEPART\n")
 // Three lists follow it: where each raft term begins ([TermStart]), the first key and checksum of each block of rows
 // ([Fence]), and the rows themselves, one for each batch, sorted by partition and offset ([PartitionRow]).
 type PartitionsHeader struct {
-	Preamble          // its checksum covers the starts of terms, too
-	Count    uint32   // number of rows
-	Seed     uint32   // the segment's checksum seed, which ties the index to that segment
-	Last     Position // the log position after the segment's last entry
-	Terms    uint32   // number of TermStart values
+	Preamble           // its checksum covers the starts of terms, too
+	Count     uint32   // number of rows
+	Seed      uint32   // the segment's checksum seed, which ties the index to that segment
+	EndLogPos Position // the log position after the segment's last entry
+	Terms     uint32   // number of TermStart values
 }
 
 // TermStart records the file position at which the batches of a Raft term begin in a segment.
 type TermStart struct {
-	Position uint32 // in the segment
-	Term     uint64
+	FilePos uint32 // in the segment
+	Term    uint64
 }
 
 // Fence holds the first key and the checksum of a block of BlockRows rows in a partition index, so that a search can
@@ -48,12 +48,12 @@ type Fence struct {
 
 // PartitionRow locates a batch in a segment.
 type PartitionRow struct {
-	Partition uint32
-	Length    uint32 // in bytes
-	Offset    uint64 // of the first record, in the partition
-	Position  uint32 // in the segment
-	Checksum  uint32 // CRC-32C
-	MaxTime   int64  // no record of the batch has a greater timestamp
+	Partition  uint32
+	Length     uint32 // in bytes
+	BaseOffset uint64 // of the first record, in the partition
+	FilePos    uint32 // in the segment
+	Checksum   uint32 // CRC-32C
+	MaxTime    int64  // no record of the batch has a greater timestamp
 }
 
 // Partitions holds the sections of the index file that locates each partition's batches in a segment.
@@ -64,8 +64,8 @@ type Partitions struct {
 	Fences, Rows []byte
 }
 
-// ErrPartitions says that a partition index cannot be used.
-var ErrPartitions = errors.New("partition index is not valid")
+// ErrBadPartitionIndex says that a partition index cannot be used.
+var ErrBadPartitionIndex = errors.New("partition index is not valid")
 
 // Encode returns the beginning of a partition index file, after which the caller writes rows. Each row locates one
 // batch. The result has three parts: the header, the file positions at which Raft terms begin, and a [Fence] for each
@@ -78,7 +78,7 @@ func (h PartitionsHeader) Encode(terms []TermStart, rows []byte) []byte {
 	for len(rows) > 0 {
 		block := rows[:min(len(rows), BlockRows*PartitionRowSize)]
 		first := ParsePartitionRow(block)
-		b = le.AppendUint64(le.AppendUint32(le.AppendUint32(b, first.Partition), batch.Checksum(block)), first.Offset)
+		b = le.AppendUint64(le.AppendUint32(le.AppendUint32(b, first.Partition), batch.Checksum(block)), first.BaseOffset)
 		rows = rows[len(block):]
 	}
 	return b
@@ -87,16 +87,16 @@ func (h PartitionsHeader) Encode(terms []TermStart, rows []byte) []byte {
 // ParsePartitions splits a partition index file into its sections. It reads and verifies only the header and p.Terms.
 func ParsePartitions(b []byte) (h PartitionsHeader, p Partitions, err error) {
 	if _, err := binary.Decode(b, le, &h); err != nil {
-		return h, p, ErrPartitions
+		return h, p, ErrBadPartitionIndex
 	}
 	// The file has the header, the start of each Raft term, the fences, and a row for each batch. There is a fence for
 	// each block of BlockRows rows, with its first key and checksum. Compute where the last two sections begin.
 	fences := PartitionsHeaderSize + int64(h.Terms)*TermStartSize
 	rows := fences + (int64(h.Count)+BlockRows-1)/BlockRows*FenceSize
 	if rows+int64(h.Count)*PartitionRowSize != int64(len(b)) {
-		return h, p, ErrPartitions
+		return h, p, ErrBadPartitionIndex
 	}
-	if err := h.check(b[:fences], partitionsMagic, "partition index", ErrPartitions); err != nil {
+	if err := h.check(b[:fences], partitionsMagic, "partition index", ErrBadPartitionIndex); err != nil {
 		return h, p, err
 	}
 	p = Partitions{Terms: make([]TermStart, h.Terms), Fences: b[fences:rows], Rows: b[rows:]}
@@ -114,8 +114,8 @@ func ParseFence(b []byte) Fence {
 func (r *PartitionRow) AppendTo(dst []byte) []byte {
 	dst = le.AppendUint32(dst, r.Partition)
 	dst = le.AppendUint32(dst, r.Length)
-	dst = le.AppendUint64(dst, r.Offset)
-	dst = le.AppendUint32(dst, r.Position)
+	dst = le.AppendUint64(dst, r.BaseOffset)
+	dst = le.AppendUint32(dst, r.FilePos)
 	dst = le.AppendUint32(dst, r.Checksum)
 	return le.AppendUint64(dst, uint64(r.MaxTime))
 }
@@ -125,8 +125,8 @@ func ParsePartitionRow(b []byte) (r PartitionRow) {
 	b = b[:PartitionRowSize]
 	r.Partition = le.Uint32(b)
 	r.Length = le.Uint32(b[unsafe.Offsetof(r.Length):])
-	r.Offset = le.Uint64(b[unsafe.Offsetof(r.Offset):])
-	r.Position = le.Uint32(b[unsafe.Offsetof(r.Position):])
+	r.BaseOffset = le.Uint64(b[unsafe.Offsetof(r.BaseOffset):])
+	r.FilePos = le.Uint32(b[unsafe.Offsetof(r.FilePos):])
 	r.Checksum = le.Uint32(b[unsafe.Offsetof(r.Checksum):])
 	r.MaxTime = int64(le.Uint64(b[unsafe.Offsetof(r.MaxTime):]))
 	return r
@@ -134,5 +134,5 @@ func ParsePartitionRow(b []byte) (r PartitionRow) {
 
 // ParsePartitionKey decodes only the fields of the row at the start of b by which rows are sorted.
 func ParsePartitionKey(b []byte) (partition uint32, offset uint64) {
-	return le.Uint32(b), le.Uint64(b[unsafe.Offsetof(PartitionRow{}.Offset):])
+	return le.Uint32(b), le.Uint64(b[unsafe.Offsetof(PartitionRow{}.BaseOffset):])
 }

@@ -19,11 +19,11 @@ var SegmentMagic, FooterMagic = magic("ZUESEGM\n"), magic("ZUEFOOT\n")
 // SegmentHeader is the header of a segment file. The tags name the fields for dumps of the file.
 type SegmentHeader struct {
 	Preamble
-	// Before is the log position before the first entry.
-	Before  Position `name:"index before,term before,first offset,#chain hash before"`
-	Created int64    `name:"creation time"` // Unix milliseconds
-	Seed    uint32   `name:"#seed"`         // a random number that goes into the checksum of each entry header
-	Flags   uint32   `name:"flags"`
+	// StartLogPos is the log position before the first entry.
+	StartLogPos Position `name:"index before,term before,first offset,#chain hash before"`
+	Created     int64    `name:"creation time"` // Unix milliseconds
+	Seed        uint32   `name:"#seed"`         // a random number that goes into the checksum of each entry header
+	Flags       uint32   `name:"flags"`
 }
 
 // FlagCleaned is the flag of a cleaned segment: entries, batches and records may be missing.
@@ -33,9 +33,9 @@ const FlagCleaned = 1
 // nested struct has one label for each of its fields, and "#" selects hexadecimal.
 type Footer struct {
 	Preamble
-	// End is the file position, and Last the log position, after the last entry.
-	End  int64    `name:"end of the entries"`
-	Last Position `name:"last index,last term,next offset,#last chain hash"`
+	// EndFilePos is the file position, and EndLogPos the log position, after the last entry.
+	EndFilePos int64    `name:"end of the entries"`
+	EndLogPos  Position `name:"last index,last term,next offset,#last chain hash"`
 	// MaxTime is the largest timestamp of the segment's records, or NoTime if there are none.
 	MaxTime int64  `name:"largest timestamp"`
 	Zeros   uint64 `name:"#zeros"`
@@ -45,9 +45,11 @@ type Footer struct {
 // footers is reserved: the regular one after the entries, and one in the last sector, which a truncation writes.
 func EntryLimit(size int64) int64 { return size - 2*FooterSize }
 
-// SizeFor returns the size of a segment file that can hold entryBytes of entries. It includes the header, and space for
-// two footers: the regular one, and one in the last sector, which a truncation writes.
-func SizeFor(entryBytes int64) int64 { return FooterAt(SegmentHeaderSize+entryBytes) + 2*FooterSize }
+// SegmentSizeFor returns the size of a segment file that can hold entryBytes of entries. It includes the header, and
+// space for two footers: the regular one, and one in the last sector, which a truncation writes.
+func SegmentSizeFor(entryBytes int64) int64 {
+	return FooterAt(SegmentHeaderSize+entryBytes) + 2*FooterSize
+}
 
 // FooterAt returns the file position of a segment's footer: entriesEnd, rounded up to a sector boundary. If truncated
 // entries are still in the file, entriesEnd must include them.
@@ -60,8 +62,8 @@ var (
 	errFooter        = errors.New("not a footer")
 )
 
-// Gap returns the error for a segment that does not start where the previous one ends.
-func Gap(previousEnd, start Position) error {
+// SegmentGapError returns the error for a segment that does not start where the previous one ends.
+func SegmentGapError(previousEnd, start Position) error {
 	if start.Index <= previousEnd.Index {
 		return fmt.Errorf("the segment follows entry %d (offset %d) of a different log; "+
 			"this log continues after entry %d (offset %d)",
@@ -103,7 +105,7 @@ func ParseFooter(b []byte, filePos int64) (f Footer, err error) {
 		return f, errFooter
 	}
 	err = f.check(b[:FooterUsed], FooterMagic, "footer", errFooter)
-	if err == nil && (f.End < SegmentHeaderSize || filePos%FooterSize != 0 || f.End > filePos) {
+	if err == nil && (f.EndFilePos < SegmentHeaderSize || filePos%FooterSize != 0 || f.EndFilePos > filePos) {
 		err = errFooter
 	}
 	return f, err

@@ -41,13 +41,13 @@ type Source struct {
 // Reset makes s read another file. It keeps the buffer. size is the number of bytes that the caller expects to need. It
 // only limits the read-ahead, so that a small file gets a small buffer: Read still returns bytes beyond size.
 func (s *Source) Reset(file io.ReaderAt, size int64) {
-	s.Forget()
+	s.DiscardBuffer()
 	s.file = file
 	s.readAhead = min(size, walkChunk)
 }
 
-// Read returns the n bytes at pos, or fewer at the end of the file. They are valid until the next Read or Forget. If
-// some of them cannot be read, Read returns an *UnreadableError for the first ones.
+// Read returns the n bytes at pos, or fewer at the end of the file. They are valid until the next Read or
+// DiscardBuffer. If some of them cannot be read, Read returns an *UnreadableError for the first ones.
 func (s *Source) Read(pos, n int64) ([]byte, error) {
 	if pos < s.start || pos+n > s.start+int64(len(s.buf)) {
 		s.fill(pos, n)
@@ -62,8 +62,8 @@ func (s *Source) Read(pos, n int64) ([]byte, error) {
 	return b, nil
 }
 
-// Forget discards the buffer, so that the next Read sees the current contents of the file.
-func (s *Source) Forget() { s.start, s.buf, s.bad = 0, s.buf[:0], nil }
+// DiscardBuffer discards the buffer, so that the next Read sees the current contents of the file.
+func (s *Source) DiscardBuffer() { s.start, s.buf, s.bad = 0, s.buf[:0], nil }
 
 // fill refills the buffer with at least n bytes from file position pos. It stops early at the end of the file, or at
 // the first unreadable block, which it records in s.bad.

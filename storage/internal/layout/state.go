@@ -32,18 +32,18 @@ var stateMagic, durableIndexMagic = magic("ZUESTAT\n"), magic("ZUEMARK\n")
 // User is the part of the state file that the log's caller sets; storage.State documents the fields. It is an alias of
 // an unnamed struct, so that it is assignable to and from storage.State.
 type User = struct {
-	Data   []byte
-	Shared bool
-	Topics bool
-	Keep   uint64
+	Data          []byte
+	Replicated    bool
+	HasTopics     bool
+	KeepFromIndex uint64
 }
 
 // State is the metadata that a log stores in its state file.
 type State struct {
-	Sequence uint64   // incremented by each change; 0: never written
-	Origin   Position // the log position before the first entry of the log
-	Reset    bool     // a reset is in progress, so all segment files must be deleted
-	User     User     // the fields that the log's caller sets, such as Raft's term and vote
+	Sequence        uint64   // incremented by each change; 0: never written
+	StartLogPos     Position // the log position before the first entry of the log
+	ResetInProgress bool     // a reset is in progress, so all segment files must be deleted
+	User            User     // the fields that the log's caller sets, such as Raft's term and vote
 
 	// Fingerprints are hashes of the segments that the cleaner has rewritten. With them, Open detects a state file and
 	// segments that were copied at different moments.
@@ -53,31 +53,31 @@ type State struct {
 // stateHeader is the fixed-size beginning of each of the two copies of the [State] in the state file.
 type stateHeader struct {
 	Preamble
-	Sequence uint64   // incremented by each change, so the newer copy has the higher value
-	Origin   Position // where the log begins
-	Flags    uint32   // flagReset and so on
-	Length   uint32   // bytes that follow the header: State.Fingerprints and User.Data
-	Keep     uint64   // index of the first entry that the log's user needs to rebuild its metadata
+	Sequence      uint64   // incremented by each change, so the newer copy has the higher value
+	StartLogPos   Position // where the log begins
+	Flags         uint32   // flagReset and so on
+	Length        uint32   // bytes that follow the header: State.Fingerprints and User.Data
+	KeepFromIndex uint64   // index of the first entry that the log's user needs to rebuild its metadata
 }
 
 // Bits of the Flags field in the header of the log's state file.
 const (
-	flagReset        = 1 // State.Reset: the log is being emptied, so all segment files must be deleted
-	flagShared       = 2 // User.Shared: the log is replicated to other nodes
-	flagTopics       = 4 // User.Topics: the log has a server's topics
+	flagReset        = 1 // State.ResetInProgress: the log is being emptied, so all segment files must be deleted
+	flagShared       = 2 // User.Replicated: the log is replicated to other nodes
+	flagTopics       = 4 // User.HasTopics: the log has a server's topics
 	flagFingerprints = 8 // State.Fingerprints, which are hashes of the cleaned segments, follow the header
 )
 
 // Encode returns the on-disk form of s, of which the state file has two copies.
 func (s *State) Encode() []byte {
-	h := stateHeader{Sequence: s.Sequence, Origin: s.Origin, Keep: s.User.Keep}
-	if s.Reset {
+	h := stateHeader{Sequence: s.Sequence, StartLogPos: s.StartLogPos, KeepFromIndex: s.User.KeepFromIndex}
+	if s.ResetInProgress {
 		h.Flags |= flagReset
 	}
-	if s.User.Shared {
+	if s.User.Replicated {
 		h.Flags |= flagShared
 	}
-	if s.User.Topics {
+	if s.User.HasTopics {
 		h.Flags |= flagTopics
 	}
 	b := make([]byte, stateHeaderSize, stateHeaderSize+fingerprintsSize+len(s.User.Data))
@@ -123,7 +123,7 @@ func parseState(b []byte) (State, error) {
 	if h.Flags&^(flagReset|flagShared|flagTopics|flagFingerprints) != 0 {
 		return State{}, fmt.Errorf("%w: state flags %#x", ErrVersion, h.Flags)
 	}
-	s := State{Sequence: h.Sequence, Origin: h.Origin, Reset: h.Flags&flagReset != 0}
+	s := State{Sequence: h.Sequence, StartLogPos: h.StartLogPos, ResetInProgress: h.Flags&flagReset != 0}
 	data := b[stateHeaderSize:]
 	if h.Flags&flagFingerprints != 0 {
 		// The data begins with two hashes of the rewritten segments. Open accepts segments that match either one.
@@ -137,10 +137,10 @@ func parseState(b []byte) (State, error) {
 		return State{}, errStateSlot
 	}
 	s.User = User{
-		Data:   append([]byte(nil), data...),
-		Shared: h.Flags&flagShared != 0,
-		Topics: h.Flags&flagTopics != 0,
-		Keep:   h.Keep,
+		Data:          append([]byte(nil), data...),
+		Replicated:    h.Flags&flagShared != 0,
+		HasTopics:     h.Flags&flagTopics != 0,
+		KeepFromIndex: h.KeepFromIndex,
 	}
 	return s, nil
 }
@@ -198,7 +198,7 @@ func parseHint(b []byte) (hint [HintWords]uint64) {
 // StateFile is the content of a log's state file. The file stores the state twice, so that one copy survives a crash.
 type StateFile struct {
 	State                    // the newer valid copy
-	Copies          [2]error // why a copy is invalid; nil if it is valid
+	CopyErrs        [2]error // why a copy is invalid; nil if it is valid
 	DurableIndex    uint64   // entries up to this index have been synced; 0: unknown
 	DurableIndexErr error    // why DurableIndex is invalid
 
@@ -207,7 +207,7 @@ type StateFile struct {
 
 // ReadState reads the state file at path. If the file does not exist, it returns the zero StateFile. It returns an
 // error if the file cannot be opened. Read errors are instead reported in the result, separately for each part of the
-// file: in Copies for the two copies of the state, and in DurableIndexErr for the index of the last synced entry.
+// file: in CopyErrs for the two copies of the state, and in DurableIndexErr for the index of the last synced entry.
 func ReadState(fsys vfs.FS, path string) (StateFile, error) {
 	f, err := fsys.Open(path, false)
 	if errors.Is(err, fs.ErrNotExist) {
@@ -216,22 +216,22 @@ func ReadState(fsys vfs.FS, path string) (StateFile, error) {
 	if err != nil {
 		return StateFile{}, err
 	}
-	s, _ := ParseState(f) // I/O errors are in Copies and DurableIndexErr, too
+	s, _ := ParseState(f) // I/O errors are in CopyErrs and DurableIndexErr, too
 	return s, f.Close()
 }
 
 // ParseState reads an open state file, and picks the newer valid one of its two copies of the state. It reports invalid
-// parts in the result's Copies and DurableIndexErr, and returns an error only for failed reads.
+// parts in the result's CopyErrs and DurableIndexErr, and returns an error only for failed reads.
 func ParseState(f io.ReaderAt) (s StateFile, err error) {
 	read := func(pos, n int64) []byte {
 		b, e := ReadUpTo(f, pos, n)
 		err = errors.Join(err, e)
 		return b
 	}
-	for i := range s.Copies {
+	for i := range s.CopyErrs {
 		var now State
-		now, s.Copies[i] = parseState(read(int64(i)*StateSlot, StateSlot))
-		if s.Copies[i] == nil && now.Sequence >= s.Sequence {
+		now, s.CopyErrs[i] = parseState(read(int64(i)*StateSlot, StateSlot))
+		if s.CopyErrs[i] == nil && now.Sequence >= s.Sequence {
 			s.State = now
 		}
 	}

@@ -10,58 +10,58 @@ import (
 
 // Sizes, in bytes, of the parts of a summary file, which lists the partitions in many adjacent segments.
 const (
-	SummaryHeaderSize = 60
-	SummarizedSize    = 68 // the description of one segment
-	PostingSize       = 36 // the description of one partition in one segment
+	SummaryHeaderSize  = 60
+	SummarySegmentSize = 68 // the description of one segment
+	PostingSize        = 36 // the description of one partition in one segment
 )
 
 var summaryMagic = magic("ZUESUMM\n")
 
-// ErrSummary says that a summary cannot be used.
-var ErrSummary = errors.New("summary is not valid")
+// ErrBadSummary says that a summary cannot be used.
+var ErrBadSummary = errors.New("summary is not valid")
 
 // SummaryName returns the file name of the summary (an index over many segments) that starts at the entry firstIndex.
 func SummaryName(firstIndex uint64) string { return fmt.Sprintf("%020d.summary", firstIndex) }
 
 // SummaryHeader is the header of a summary file, which lists the partitions in each of many adjacent segments. Three
 // sections follow it:
-//   - for each segment, a copy of its header and footer ([Summarized]);
+//   - for each segment, a copy of its header and footer ([SummarySegment]);
 //   - the filter, a bitmap that quickly rules out absent partitions;
 //   - one [Posting] for each partition in each segment, sorted by partition and segment.
 type SummaryHeader struct {
-	Preamble          // its checksum also covers the first two sections
-	Segments uint32   // number of segments
-	Words    uint32   // length of the filter in 64-bit words; a power of two
-	Postings uint32   // number of postings
-	Before   Position // the log position before the first segment
+	Preamble             // its checksum also covers the first two sections
+	Segments    uint32   // number of segments
+	FilterWords uint32   // length of the filter in 64-bit words; a power of two
+	Postings    uint32   // number of postings
+	StartLogPos Position // the log position before the first segment
 }
 
-// Summarized is a summary file's copy of the header and the footer of one sealed segment, so that the log can be opened
-// without opening that segment. The segment's start is not stored: it is the end of the previous one.
-type Summarized struct {
-	Last             Position // log position after the last entry
+// SummarySegment is a summary file's copy of the header and the footer of one sealed segment, so that the log can be
+// opened without opening that segment. The segment's start is not stored: it is the end of the previous one.
+type SummarySegment struct {
+	EndLogPos        Position // log position after the last entry
 	Created, MaxTime int64    // the creation time and the largest record timestamp, in Unix milliseconds
-	End              uint32   // file position after the last entry
-	Footer           uint32   // file position of the footer
-	Points           uint32   // number of elements in the segment's sparse index
+	EndFilePos       uint32   // file position after the last entry
+	FooterFilePos    uint32   // file position of the footer
+	IndexPointCount  uint32   // number of elements in the segment's sparse index
 	Seed, Flags      uint32   // the initial value of the entry headers' checksums, and flags such as FlagCleaned
 }
 
 // Posting describes the batches of one partition in one segment. It is an element of a [Summary]. In the file, a
 // checksum precedes it.
 type Posting struct {
-	Partition uint32
-	Segment   uint32 // number of the segment in the summary, from 0
-	Offset    uint64 // of the first record, in the partition
-	MaxTime   int64  // no record has a greater timestamp
-	MaxLater  int64  // the greatest MaxTime of this posting and the later ones of the partition
+	Partition       uint32
+	SegmentNum      uint32 // number of the segment in the summary, from 0
+	FirstOffset     uint64 // of the first record, in the partition
+	MaxTime         int64  // no record has a greater timestamp
+	MaxTimeFromHere int64  // the greatest MaxTime of this posting and the later ones of the partition
 }
 
 // Summary is a decoded summary file: an inverted index that says which of many adjacent segments have batches of each
 // partition.
 type Summary struct {
-	Before   Position     // the log position before the first segment
-	Segments []Summarized // a copy of each segment's header and footer
+	StartLogPos Position         // the log position before the first segment
+	Segments    []SummarySegment // a copy of each segment's header and footer
 	// Filter rules out absent partitions quickly. Each partition p that has batches in the segments sets bit p, modulo
 	// the number of bits.
 	Filter   []uint64
@@ -72,10 +72,10 @@ type Summary struct {
 // The caller must write the given number of postings, or (partition, segment) pairs, after it. s.Postings is ignored.
 func (s *Summary) EncodeHead(postings int) []byte {
 	h := SummaryHeader{
-		Segments: uint32(len(s.Segments)),
-		Words:    uint32(len(s.Filter)),
-		Postings: uint32(postings),
-		Before:   s.Before,
+		Segments:    uint32(len(s.Segments)),
+		FilterWords: uint32(len(s.Filter)),
+		Postings:    uint32(postings),
+		StartLogPos: s.StartLogPos,
 	}
 	b, _ := binary.Append(make([]byte, SummaryHeaderSize), le, s.Segments) // fails only for other types
 	b, _ = binary.Append(b, le, s.Filter)
@@ -91,35 +91,35 @@ func (s *Summary) EncodeHead(postings int) []byte {
 func ParseSummary(b []byte, load func(bytes int64)) (s Summary, err error) {
 	var h SummaryHeader
 	load(SummaryHeaderSize)
-	// Words, the length of the bitmap of partitions, must be a power of two.
-	if _, err := binary.Decode(b, le, &h); err != nil || h.Segments == 0 || h.Words == 0 || h.Words&(h.Words-1) != 0 {
-		return s, ErrSummary
+	// FilterWords, the length of the bitmap of partitions, must be a power of two.
+	if _, err := binary.Decode(b, le, &h); err != nil || h.Segments == 0 || h.FilterWords == 0 || h.FilterWords&(h.FilterWords-1) != 0 {
+		return s, ErrBadSummary
 	}
-	filter := SummaryHeaderSize + int64(h.Segments)*SummarizedSize
-	postings := filter + int64(h.Words)*8
+	filter := SummaryHeaderSize + int64(h.Segments)*SummarySegmentSize
+	postings := filter + int64(h.FilterWords)*8
 	if postings+int64(h.Postings)*PostingSize != int64(len(b)) {
-		return s, ErrSummary
+		return s, ErrBadSummary
 	}
 	load(postings)
-	if err := h.check(b[:postings], summaryMagic, "summary", ErrSummary); err != nil {
+	if err := h.check(b[:postings], summaryMagic, "summary", ErrBadSummary); err != nil {
 		return s, err
 	}
 	s = Summary{
-		Before:   h.Before,
-		Segments: make([]Summarized, h.Segments),
-		Filter:   make([]uint64, h.Words),
-		Postings: b[postings:],
+		StartLogPos: h.StartLogPos,
+		Segments:    make([]SummarySegment, h.Segments),
+		Filter:      make([]uint64, h.FilterWords),
+		Postings:    b[postings:],
 	}
 	_, _ = binary.Decode(b[SummaryHeaderSize:], le, s.Segments) // b is long enough
 	_, _ = binary.Decode(b[filter:], le, s.Filter)
 	// The segments must be in log order, and each one's entries must end between its header and its footer.
-	last := s.Before.Index
+	last := s.StartLogPos.Index
 	for i := range s.Segments {
 		x := &s.Segments[i]
-		if x.Last.Index <= last || x.End < SegmentHeaderSize || x.Footer < x.End {
-			return s, ErrSummary
+		if x.EndLogPos.Index <= last || x.EndFilePos < SegmentHeaderSize || x.FooterFilePos < x.EndFilePos {
+			return s, ErrBadSummary
 		}
-		last = x.Last.Index
+		last = x.EndLogPos.Index
 	}
 	return s, nil
 }
@@ -130,10 +130,10 @@ func (s *Posting) AppendTo(dst []byte) []byte {
 	// Leave space for the checksum.
 	dst = le.AppendUint32(dst, 0)
 	dst = le.AppendUint32(dst, s.Partition)
-	dst = le.AppendUint32(dst, s.Segment)
-	dst = le.AppendUint64(dst, s.Offset)
+	dst = le.AppendUint32(dst, s.SegmentNum)
+	dst = le.AppendUint64(dst, s.FirstOffset)
 	dst = le.AppendUint64(dst, uint64(s.MaxTime))
-	dst = le.AppendUint64(dst, uint64(s.MaxLater))
+	dst = le.AppendUint64(dst, uint64(s.MaxTimeFromHere))
 	le.PutUint32(dst[start:], batch.Checksum(dst[start+4:]))
 	return dst
 }
@@ -142,8 +142,8 @@ func (s *Posting) AppendTo(dst []byte) []byte {
 // segment has batches of a partition. Its first 4 bytes are a checksum, which ParsePosting does not verify.
 func ParsePosting(b []byte) Posting {
 	b = b[:PostingSize]
-	return Posting{Partition: le.Uint32(b[4:]), Segment: le.Uint32(b[8:]), Offset: le.Uint64(b[12:]),
-		MaxTime: int64(le.Uint64(b[20:])), MaxLater: int64(le.Uint64(b[28:]))}
+	return Posting{Partition: le.Uint32(b[4:]), SegmentNum: le.Uint32(b[8:]), FirstOffset: le.Uint64(b[12:]),
+		MaxTime: int64(le.Uint64(b[20:])), MaxTimeFromHere: int64(le.Uint64(b[28:]))}
 }
 
 // ParsePostingKey decodes the search key of the posting at the start of b, after its 4-byte checksum. A posting is an

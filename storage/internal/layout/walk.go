@@ -2,65 +2,69 @@ package layout
 
 import "errors"
 
-// Walk scans and verifies the entries of one segment. After damage, it searches for the next valid header and continues
-// there.
+// Walk scans and verifies the entries of one segment file. After damage, it searches for the next valid entry header
+// and continues there. Set the fields, and call [Walk.Run].
 type Walk struct {
-	Source *Source // reads the segment's file
-	Seed   Seed    // the segment's seed for the checksums of entry headers
-	Limit  int64   // entries end at this file position at the latest
-	Gaps   bool    // entries may be missing, because the log cleaner has rewritten the segment
-	// At is the log position that the walk has reached. Known is false if damage has hidden an unknown number of
-	// entries after At. The callbacks Entry and Damage run before both fields are updated.
-	At    Position
-	Known bool
+	Source     *Source // reads the file
+	Seed       Seed    // the initial CRC value for the entry headers, which differs for each segment
+	MaxFilePos int64   // the scan stops here at the latest
+	AllowGaps  bool    // entries may be missing, because the log cleaner has rewritten the segment
 
-	// Run calls Entry for each valid entry, and Damage for each damaged range. If one returns an error, Run ends.
-	Entry  func(pos int64, h EntryHeader, body []byte) error
-	Damage func(d Damage) error
-	// Check is an optional further check of valid entries.
-	Check func(h EntryHeader, body []byte) error
-	// MayEnd decides whether the log may end at pos, where there is no valid entry. why says what is wrong there. If
-	// MayEnd is nil, the entries must extend to Limit.
-	MayEnd func(pos int64, why error) (bool, error)
+	// LogPos has the index, term and end offset of the last entry passed. During a callback, that is the previous
+	// entry.
+	LogPos Position
+	// LogPosExact is true if the next entry must continue from LogPos. Skipping damaged bytes clears it until the next
+	// valid entry, because those bytes may have held any number of entries.
+	LogPosExact bool
 
-	// Unreadable is the last range that [Walk.Beyond], the search after the last valid entry, could not read, or nil.
-	Unreadable *UnreadableError
+	// Run calls OnEntry for each valid entry, and OnDamage for each damaged range. An error from either ends the scan.
+	OnEntry  func(filePos int64, h EntryHeader, body []byte) error
+	OnDamage func(d Damage) error
+	// Check, if set, can reject an entry whose checksums are correct. The entry then counts as damaged.
+	ExtraCheck func(h EntryHeader, body []byte) error
+	// IsEndOfLog is called where no valid entry is found. It returns true if the log just ends there, for example in
+	// preallocated zeros, and false if the bytes are damaged. If it is nil, they always count as damaged.
+	IsEndOfLog func(filePos int64, entryErr error) (bool, error)
+
+	// LastReadError is the last I/O error that a search for entry headers has skipped, or nil.
+	LastReadError *UnreadableError
 }
 
 // Damage is a range of damaged bytes.
 type Damage struct {
-	From, To int64  // positions of the first byte, and after the last byte
-	Index    uint64 // the entry that should be here; 0: unknown
-	Offset   uint64 // its first offset, if Index is not 0
-	Err      error  // the reason
+	FromFilePos, ToFilePos int64  // positions of the first byte, and after the last byte
+	Index                  uint64 // the entry that should be here; 0: unknown
+	Offset                 uint64 // its first offset, if Index is not 0
+	Err                    error  // the reason
 }
 
-// Run scans the segment from file position pos, and calls w.Entry for each valid entry and w.Damage for each damaged
-// range. It returns the position where the entries end. That is w.Limit, or the position of an invalid entry that
-// w.MayEnd has accepted as the end of the log. endReason then says why that entry is invalid.
+// Run scans the segment from file position pos, and calls w.OnEntry for each valid entry and w.OnDamage for each
+// damaged range. It returns the position where the entries end. That is w.MaxFilePos, or the position of an invalid
+// entry that w.IsEndOfLog has accepted as the end of the log. endReason then says why that entry is invalid.
 func (w *Walk) Run(pos int64) (stop int64, endReason error, err error) {
 	// Another process may be appending, so an invalid entry is read up to three times before it counts as damaged.
-	// Source.Forget drops the buffered bytes for that. tries counts the failed reads at pos, and -1 restarts the count.
-	for tries := 0; pos < w.Limit; tries++ {
+	// Source.DiscardBuffer drops the buffered bytes for that. tries counts the failed reads at pos, and -1 restarts the
+	// count.
+	for tries := 0; pos < w.MaxFilePos; tries++ {
 		h, body, bad := w.EntryAt(pos)
 		switch {
 		case bad == nil:
-			if err := w.Entry(pos, h, body); err != nil {
+			if err := w.OnEntry(pos, h, body); err != nil {
 				return pos, nil, err
 			}
-			w.At, w.Known = h.After(), true
+			w.LogPos, w.LogPosExact = h.LogPosAfter(), true
 			pos += EntrySize(h.BodyLen)
 			tries = -1
 		case tries == 0:
 			// The entry may have been written just after the read.
-			w.Source.Forget()
-		case tries == 1 && w.MayEnd != nil:
-			end, err := w.MayEnd(pos, bad)
+			w.Source.DiscardBuffer()
+		case tries == 1 && w.IsEndOfLog != nil:
+			end, err := w.IsEndOfLog(pos, bad)
 			if end || err != nil {
 				return pos, bad, err
 			}
 			// The log cannot end here, because the entry is known to be synced. That too may have happened just now.
-			w.Source.Forget()
+			w.Source.DiscardBuffer()
 		default:
 			if pos, err = w.damage(pos, h, bad); err != nil {
 				return pos, nil, err
@@ -73,7 +77,7 @@ func (w *Walk) Run(pos int64) (stop int64, endReason error, err error) {
 
 // EntryAt reads and checks the entry at pos. It returns the header even with an error, if the header itself is valid.
 func (w *Walk) EntryAt(pos int64) (h EntryHeader, body []byte, err error) {
-	b, err := w.Source.Read(pos, min(EntryHeaderSize, w.Limit-pos))
+	b, err := w.Source.Read(pos, min(EntryHeaderSize, w.MaxFilePos-pos))
 	if err != nil {
 		return h, nil, err
 	}
@@ -84,7 +88,7 @@ func (w *Walk) EntryAt(pos int64) (h EntryHeader, body []byte, err error) {
 		return h, nil, err
 	}
 	size := EntrySize(h.BodyLen)
-	if size > w.Limit-pos {
+	if size > w.MaxFilePos-pos {
 		return h, nil, ErrShortEntry
 	}
 	if b, err = w.Source.Read(pos, size); err != nil {
@@ -101,97 +105,97 @@ func (w *Walk) EntryAt(pos int64) (h EntryHeader, body []byte, err error) {
 	if err := w.follows(&h); err != nil {
 		return h, nil, err
 	}
-	if w.Check != nil {
-		err = w.Check(h, body)
+	if w.ExtraCheck != nil {
+		err = w.ExtraCheck(h, body)
 	}
 	return h, body, err
 }
 
-// follows returns ErrBreak unless h can be the next entry of the scan. After damage, the exact position is unknown, so
-// any later entry is accepted.
+// follows returns ErrOutOfSequence unless h can be the next entry of the scan. After damage, the exact position is
+// unknown, so any later entry is accepted.
 func (w *Walk) follows(h *EntryHeader) error {
-	if w.Known {
-		return h.Continues(w.At, w.Gaps)
+	if w.LogPosExact {
+		return h.CheckContinues(w.LogPos, w.AllowGaps)
 	}
-	if h.Index <= w.At.Index {
-		return ErrBreak
+	if h.Index <= w.LogPos.Index {
+		return ErrOutOfSequence
 	}
 	return nil
 }
 
-// damage determines how far the damage at file position pos extends, and reports it to w.Damage. h is the entry header
-// at pos, or zero if that is invalid. It returns the position where the scan continues.
+// damage determines how far the damage at file position pos extends, and reports it to w.OnDamage. h is the entry
+// header at pos, or zero if that is invalid. It returns the position where the scan continues.
 func (w *Walk) damage(pos int64, h EntryHeader, bad error) (next int64, err error) {
-	d := Damage{From: pos, Err: bad}
-	// Name the damaged entry. w.At is the log position before it, unless earlier damage has made that unknown.
-	if w.Known {
-		d.Index, d.Offset = w.At.Index+1, w.At.Offset
+	d := Damage{FromFilePos: pos, Err: bad}
+	// Name the damaged entry. w.LogPos is the log position before it, unless earlier damage has made that unknown.
+	if w.LogPosExact {
+		d.Index, d.Offset = w.LogPos.Index+1, w.LogPos.Offset
 	} else if h.Kind != 0 {
 		d.Index, d.Offset = h.Index, h.Offset
 	}
-	at, known := w.At, false
+	at, known := w.LogPos, false
 	size := EntrySize(h.BodyLen)
-	fits := h.Kind != 0 && size <= w.Limit-pos
-	outOfOrder := errors.Is(bad, ErrBreak) // a valid entry, but not the next one
+	fits := h.Kind != 0 && size <= w.MaxFilePos-pos
+	outOfOrder := errors.Is(bad, ErrOutOfSequence) // a valid entry, but not the next one
 	switch {
-	case fits && (w.follows(&h) == nil || outOfOrder && h.Index > w.At.Index):
+	case fits && (w.follows(&h) == nil || outOfOrder && h.Index > w.LogPos.Index):
 		// The header is valid, and either only the body is damaged, or the index jumps ahead. Skip just this entry, and
 		// expect the next one to follow it.
-		at, known = h.After(), true
+		at, known = h.LogPosAfter(), true
 		next = pos + size
-		d.To = next
+		d.ToFilePos = next
 	case fits && outOfOrder:
 		// The entry is intact, but has an old index. Search for the next header after it.
-		d.To = w.Resume(pos+size, &next)
+		d.ToFilePos = w.FindNextHeader(pos+size, &next)
 	default:
 		// The length cannot be trusted, so search from the next possible position of a header.
-		d.To = w.Resume(pos+EntryAlign, &next)
+		d.ToFilePos = w.FindNextHeader(pos+EntryAlign, &next)
 	}
-	err = w.Damage(d)
-	w.At, w.Known = at, known
+	err = w.OnDamage(d)
+	w.LogPos, w.LogPosExact = at, known
 	return next, err
 }
 
-// Resume finds where the scan can continue after damage. Starting at fromPos, it searches the file for the header of an
-// entry later than w.At. It sets *next to that header's position, or to w.Limit if there is none. It returns the end of
-// the damaged range, which is normally *next.
-func (w *Walk) Resume(fromPos int64, next *int64) (to int64) {
-	*next = w.Limit
+// FindNextHeader finds where the scan can continue after damage. Starting at fromPos, it searches the file for the
+// header of an entry later than w.LogPos. It sets *next to that header's position, or to w.MaxFilePos if there is none.
+// It returns the end of the damaged range, which is normally *next.
+func (w *Walk) FindNextHeader(fromPos int64, next *int64) (to int64) {
+	*next = w.MaxFilePos
 	// scan visits each valid header until the callback returns false. used is the position after the last non-zero
 	// byte.
 	used := w.scan(fromPos, func(at int64, h *EntryHeader) bool {
-		if EntrySize(h.BodyLen) > w.Limit-at {
+		if EntrySize(h.BodyLen) > w.MaxFilePos-at {
 			return true // the entry would extend past the limit, so keep searching
 		}
 		*next = at
 		return false
 	})
-	if *next == w.Limit && w.MayEnd != nil {
+	if *next == w.MaxFilePos && w.IsEndOfLog != nil {
 		// No entry follows, and the log may end here. The trailing zeros are then unused space, not damage.
-		return min(used, w.Limit)
+		return min(used, w.MaxFilePos)
 	}
 	return *next
 }
 
-// Beyond helps to tell damage from a torn write when a walk has stopped at invalid bytes at pos. It searches the rest
-// of the file for valid headers of later entries. Each header records up to which index the log was synced when it was
-// written. Beyond calls visit with the header's file position and that index. If the index covers the invalid entry,
-// that entry was not torn. Beyond returns the file position after the last non-zero byte.
-func (w *Walk) Beyond(pos int64, visit func(at int64, durableIndex uint64)) (used int64) {
+// ScanLaterHeaders helps to tell damage from a torn write when a walk has stopped at invalid bytes at pos. It searches
+// the rest of the file for valid headers of later entries. Each header records up to which index the log was synced
+// when it was written. ScanLaterHeaders calls visit with the header's file position and that index. If the index covers
+// the invalid entry, that entry was not torn. ScanLaterHeaders returns the file position after the last non-zero byte.
+func (w *Walk) ScanLaterHeaders(pos int64, visit func(at int64, durableIndex uint64)) (used int64) {
 	return w.scan(pos, func(at int64, h *EntryHeader) bool {
 		visit(at, h.DurableIndex)
 		return true
 	})
 }
 
-// scan searches the file from pos on for valid headers of entries later than w.At, and calls visit for each until visit
-// returns false. It skips unreadable blocks. It returns the position after the last non-zero byte that it has seen;
-// unreadable bytes count as non-zero.
+// scan searches the file from pos on for valid headers of entries later than w.LogPos, and calls visit for each until
+// visit returns false. It skips unreadable blocks. It returns the position after the last non-zero byte that it has
+// seen; unreadable bytes count as non-zero.
 func (w *Walk) scan(pos int64, visit func(at int64, h *EntryHeader) bool) (used int64) {
 	pos = (pos + EntryAlign - 1) &^ (EntryAlign - 1) // round up: entries start at multiples of EntryAlign
 	used = pos
-	for pos < w.Limit {
-		b, err := w.Source.Read(pos, min(walkChunk, w.Limit-pos))
+	for pos < w.MaxFilePos {
+		b, err := w.Source.Read(pos, min(walkChunk, w.MaxFilePos-pos))
 		bad, _ := errors.AsType[*UnreadableError](err)
 		if bad != nil && bad.From > pos {
 			b, _ = w.Source.Read(pos, bad.From-pos) // read only up to the unreadable block; b is empty if that fails too
@@ -205,8 +209,8 @@ func (w *Walk) scan(pos int64, visit func(at int64, h *EntryHeader) bool) (used 
 		}
 		switch {
 		case bad != nil:
-			w.Unreadable = bad
-			used = min(bad.To, w.Limit)
+			w.LastReadError = bad
+			used = min(bad.To, w.MaxFilePos)
 			pos = (bad.To + EntryAlign - 1) &^ (EntryAlign - 1)
 		case len(b) < walkChunk:
 			return used
@@ -219,14 +223,14 @@ func (w *Walk) scan(pos int64, visit func(at int64, h *EntryHeader) bool) (used 
 }
 
 // scanBytes searches b, which starts at file position pos, for entry headers, by trying each aligned position. It calls
-// visit for each valid header whose index is beyond w.At, the walk's current position in the log. If visit returns
+// visit for each valid header whose index is beyond w.LogPos, the walk's current position in the log. If visit returns
 // false, scanBytes stops and returns false.
 func (w *Walk) scanBytes(pos int64, b []byte, visit func(at int64, h *EntryHeader) bool) bool {
 	for ; len(b) >= EntryHeaderSize; b, pos = b[EntryAlign:], pos+EntryAlign {
 		if !mayBeEntryHeader(b) {
 			continue
 		}
-		if h, err := ParseEntryHeader(b, w.Seed); err == nil && h.Index > w.At.Index && !visit(pos, &h) {
+		if h, err := ParseEntryHeader(b, w.Seed); err == nil && h.Index > w.LogPos.Index && !visit(pos, &h) {
 			return false
 		}
 	}
