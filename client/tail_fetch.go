@@ -52,7 +52,8 @@ func (t *Tail) refill(ctx context.Context) bool {
 			t.pending = nil
 			if a.err == nil {
 				ok := t.handleFetch(ctx, fetch, a.value.Partitions)
-				// Retry here rather than through Next, so that TailOptions.Waiting is not called again.
+				// If the response had a retriable error and no records, fetch again. Returning to Next would do that
+				// too, but would call TailOptions.Waiting a second time.
 				if retry := ok && len(t.fetched) == 0 && t.lastErr != nil; !retry {
 					return ok
 				}
@@ -66,7 +67,8 @@ func (t *Tail) refill(ctx context.Context) bool {
 	}
 }
 
-// position returns the tail's position in the i-th partition in fetch order, which rotates between requests.
+// position returns the read position of the i-th partition of a fetch request. The order of the partitions rotates
+// between requests, so that the first ones cannot starve the others.
 func (t *Tail) position(i int) *position { return &t.positions[(t.rotation+i)%len(t.positions)] }
 
 // subject describes the last request for error messages. If it concerns several partitions, it names the first one.
@@ -123,6 +125,7 @@ func (t *Tail) checkCluster(ctx context.Context, c *conn) error {
 // addNewPartitions starts reading any partitions that have been added to the tail's topics.
 func (t *Tail) addNewPartitions() {
 	for _, topic := range t.topics {
+		// New partitions are at the end of the list, so go backwards until a known one.
 		for _, p := range slices.Backward(topic.current(tailRefresh)) {
 			if _, known := t.indexes[p.number]; known {
 				break
@@ -144,6 +147,7 @@ const minWait = 5 * time.Millisecond
 // handleFetch queues the records of a fetch response for Next, and sends the next fetch. On failure, it sets t.err or
 // t.ctxErr and returns false.
 func (t *Tail) handleFetch(ctx context.Context, fetch *pendingFetch, response []wire.FetchedPartition) bool {
+	// next becomes the index of the partition after the last one in this response. The next fetch lists it first.
 	next, empty := t.rotation, true
 	for i := range response {
 		f := &response[i]
@@ -159,6 +163,7 @@ func (t *Tail) handleFetch(ctx context.Context, fetch *pendingFetch, response []
 			if f.Error.Code != wire.CodeInvalidOffset || f.First <= p.from {
 				return t.prepareRetry(ctx, fetch.conn, p, newOpError(p.subject(), fetch.conn.address, nil, f.Error))
 			}
+			// The offset is below the log start offset, f.First, so continue there.
 			if !p.atStart && t.opts.Skipped != nil { // the tail should have read these records, but they were removed
 				t.opts.Skipped(p.partition, p.from, min(f.First, p.to))
 			}
@@ -167,6 +172,8 @@ func (t *Tail) handleFetch(ctx context.Context, fetch *pendingFetch, response []
 		}
 		got := newFetched(p.from, f)
 		t.fetched = append(t.fetched, fetchedPartition{p.partition, p.to, got})
+		// atStart means "begin at the oldest record, whatever its offset is". It applies until the first records
+		// arrive.
 		p.from, p.atStart = got.Next(), p.atStart && len(f.Data) == 0
 		p.partition.observeEnd(f.End)
 		empty = empty && len(f.Data) == 0
@@ -174,6 +181,7 @@ func (t *Tail) handleFetch(ctx context.Context, fetch *pendingFetch, response []
 	t.backoff, t.lastErr, t.caughtUp = backoff{}, nil, false
 	t.rotation = next % len(t.positions) // so that the first partitions cannot starve the others
 	if empty && time.Since(fetch.since) < minWait {
+		// The server did not wait for records. Back off, to avoid a busy loop.
 		if t.emptySince.IsZero() {
 			t.emptySince = time.Now()
 		}
@@ -201,6 +209,7 @@ func (t *Tail) prepareRetry(ctx context.Context, c *conn, p *position, err error
 			return true
 		}
 	}
+	// Retry a temporary error. For a while, also retry an offset that a lagging follower may not have yet.
 	if ctx.Err() != nil || !t.client.worthRetrying(err) && !t.waitForLag(p, err) {
 		t.fail(ctx, err)
 		return false

@@ -23,10 +23,12 @@ const (
 	reserveSegments = 4
 	// reserveDivisor caps the disk reserve at the size of the disk divided by this number.
 	reserveDivisor = 4
-	// diskChecks is how often the node checks the free space while it appends one segment. It also checks at each tick.
-	diskChecks = 8
-	// fullInterval is the longest time between two runs of the cleaner while the disk is too full to accept records.
-	fullInterval = time.Second
+	// diskChecksPerSegment is how often the node checks the free space while it appends one segment. It also checks at
+	// each tick.
+	diskChecksPerSegment = 8
+	// fullDiskInterval is the longest time between two runs of the cleaner while the disk is too full to accept
+	// records.
+	fullDiskInterval = time.Second
 	// maxFreeSpaceWait is the longest time that a write waits for the cleaner. One run can take hours, and the cluster
 	// may need the write.
 	maxFreeSpaceWait = 30 * time.Second
@@ -37,7 +39,7 @@ const (
 // repeatCleaning calls do, a task that removes old records, every CleanInterval until ctx ends, and more often while
 // the disk is full. It logs each error unless the previous call returned the same one.
 func (n *Node) repeatCleaning(ctx context.Context, do func() error) {
-	ticks, whileFull := time.NewTicker(n.opts.CleanInterval), time.NewTicker(fullInterval)
+	ticks, whileFull := time.NewTicker(n.opts.CleanInterval), time.NewTicker(fullDiskInterval)
 	defer ticks.Stop()
 	defer whileFull.Stop()
 	known := "" // the last problem that was logged
@@ -45,6 +47,7 @@ func (n *Node) repeatCleaning(ctx context.Context, do func() error) {
 		select {
 		case <-ticks.C:
 		case <-whileFull.C:
+			// The faster ticker counts only while the free space is below the disk reserve.
 			if free, reserve := n.Reserve(); free >= reserve {
 				continue
 			}
@@ -77,9 +80,9 @@ func (n *Node) reportCleaned(ctx context.Context) (core.Expiry, error) {
 	return call(ctx, n, func(c *core.Core) (core.Expiry, error) {
 		needs := n.cleaner.Needs()
 		space := n.checkDisk()
-		return c.Clean(core.Cleaned{
-			Progress: n.cleaner.Progress(),
-			Needs:    core.Needs{FreeSpace: space, Wanted: needs.Wanted, Wake: needs.Wake},
+		return c.ReportCleaning(core.CleanerReport{
+			Progress:     n.cleaner.Progress(),
+			CleanerNeeds: core.CleanerNeeds{FreeSpace: space, WantsCleanUpTo: needs.CleanUpToIndex, WakeAtMillis: needs.ClockEntryAtMillis},
 		}), nil
 	})
 }
@@ -98,57 +101,64 @@ func (n *Node) expire(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	if e.Now == 0 {
+	if e.NowMillis == 0 {
+		// This node does not lead, or does not know the cluster's time.
 		return nil
 	}
+	// Nodes may have been started with different default retentions. The leader's default is "disputed" unless a
+	// majority would delete at least as much. Warn about that.
 	n.noteDisputes(e)
-	starts, err := n.cleaner.Expired(e.Now)
+	starts, err := n.cleaner.Expired(e.NowMillis)
 	if err != nil {
 		return err
 	}
+	// Append the new log start offsets, except for partitions that use a disputed default.
 	for part := range slices.Chunk(e.Permitted(n.catalog, starts), catalog.MaxStarts) {
 		// If it fails, the next call finds the same records again.
-		_ = n.Append(ctx, core.NewControl(catalog.MoveStarts(e.Settings, part...)))
+		_ = n.Append(ctx, core.NewControl(catalog.AdvanceLogStarts(e.SettingsVersion, part...)))
 	}
 	return nil
 }
 
-// noteDisputes tells the uploader, and warns the operator, if this leader must not apply its retention flags because a
-// majority of the voters have not confirmed them.
+// noteDisputes handles nodes that were started with different retention flags. The leader applies a retention limit
+// only if a majority of the voters would delete at least as much; otherwise the limit is "disputed". noteDisputes tells
+// the uploader whether the retention of backups is disputed, and logs a warning when a dispute begins.
 func (n *Node) noteDisputes(e core.Expiry) {
 	if n.uploader != nil {
-		n.uploader.DisputeKeep(e.KeepDisputed)
+		n.uploader.SetMajorityKeepsLonger(e.BackupsDisputed)
 	}
-	disputed := len(e.Disputed) > 0 || e.KeepDisputed
+	disputed := len(e.DisputedDefaults) > 0 || e.BackupsDisputed
 	known := n.retentionDisputed.Swap(disputed)
 	if disputed && !known {
 		n.opts.Logger.Warn("retention waits, because no majority of the nodes has confirmed this node's limits: "+
 			"use the same flags on all nodes",
-			"defaults", e.Disputed, "bucket_keep", e.KeepDisputed)
+			"defaults", e.DisputedDefaults, "bucket_keep", e.BackupsDisputed)
 	}
 }
 
-// RetentionDisputed reports whether this node leads, and keeps data because no majority has confirmed its retention
-// limits: see [core.RetentionLimits]. The result is that of the last search for expired records. It does not block.
+// RetentionDisputed reports whether this leader keeps expired data because a majority of the voters have not confirmed
+// its retention flags, for example because they were started with longer ones. The result is updated each time
+// retention runs. RetentionDisputed does not block.
 func (n *Node) RetentionDisputed() bool { return n.Term() != 0 && n.retentionDisputed.Load() }
 
 // checkDisk measures how full the disk is, passes the result to the core, and returns it. The caller holds coreLock.
 //
-// A node of a cluster fails if a write runs out of space, and a cluster without a majority cannot remove records. So
-// the node must notice a full disk before appends have used up the reserve, however fast they are.
+// A node of a cluster fails if a write runs out of space. If a majority fails, the cluster cannot even delete records
+// to free space. So the node must refuse appends while some space is left. To keep up with appends at any speed, it
+// schedules the next check by bytes appended, not by time.
 func (n *Node) checkDisk() core.FreeSpace {
-	space, bytes := n.freeSpace()
-	n.nextDiskCheck = n.limiter.appended.Load() + bytes/diskChecks
+	space, segmentBytes := n.freeSpace()
+	// Check again when a fraction of a segment has been appended.
+	n.diskCheckAtBytes = n.limiter.appendedBytes.Load() + segmentBytes/diskChecksPerSegment
 	n.core.SetFreeSpace(space)
 	return space
 }
 
-// freeSpace returns which kinds of records still fit on the disk. It also returns the size of a segment, which
-// determines how soon to check again.
+// freeSpace returns which records still fit on the disk: those of all topics, only those of reserved (internal) topics,
+// or none. It also returns the size of a segment in bytes, from which the caller decides how soon to check again.
 //
-// The log preallocates whole segments, and other programs may fill the rest of the disk. So reserved (internal) topics
-// may also use the preallocated space, except for a quarter of a segment that is kept for entries that remove records.
-func (n *Node) freeSpace() (space core.FreeSpace, bytes int64) {
+// Users' topics must leave the whole disk reserve free, and internal topics must leave half of it.
+func (n *Node) freeSpace() (space core.FreeSpace, segmentBytes int64) {
 	segment := n.opts.Core.SegmentBytes
 	free, reserve := n.Reserve()
 	switch {
@@ -157,12 +167,17 @@ func (n *Node) freeSpace() (space core.FreeSpace, bytes int64) {
 	case free >= reserve/2:
 		return core.SpaceForReserved, segment
 	}
+	// The disk is full, perhaps because of other programs, but the log's preallocated files may still have space: the
+	// rest of the active segment (UnusedBytes), and the file for the next segment (PreparedBytes).
 	m := n.log.Metrics()
 	allocated := m.UnusedBytes
-	if free < m.PreparedBytes { // otherwise the segment after the prepared one would take the cleaner's space
+	// The prepared file counts only if the disk has no room for another one. If it has room, using the file would make
+	// the log allocate the next one, and take the space that the cleaner needs.
+	if free < m.PreparedBytes {
 		allocated += m.PreparedBytes
 	}
 	segment = min(segment, m.FileBytes) // the first segments are smaller
+	// A quarter of a segment is kept for the entries that remove old records.
 	if allocated > segment/4 {
 		return core.SpaceForReserved, segment
 	}
@@ -178,9 +193,9 @@ func (n *Node) needsFreeSpace(w *core.Write) bool {
 	return !w.MayFail() && entryBytes(w) > n.log.Metrics().UnusedBytes
 }
 
-// hasOrdinaryRecords reports whether a write contains records of a user's topic, as opposed to a reserved (internal)
+// hasUserRecords reports whether a write contains records of a user's topic, as opposed to a reserved (internal)
 // one.
-func (n *Node) hasOrdinaryRecords(w *core.Write) bool {
+func (n *Node) hasUserRecords(w *core.Write) bool {
 	for _, e := range w.Entries() {
 		for row := range e.Batches() {
 			if topic, _ := n.catalog.TopicOf(row.Partition); !slices.Contains(n.opts.Core.ReservedTopics, topic.Name) {
@@ -191,22 +206,28 @@ func (n *Node) hasOrdinaryRecords(w *core.Write) bool {
 	return false
 }
 
-// wantedFree returns how many bytes should be free before a write starts a segment, or 0 if the write need not wait.
+// freeBytesToAwait decides whether the write w, which starts a new segment, must wait for the cleaner to free disk
+// space. It returns the number of free bytes to wait for, or 0 to write at once. free is the current free space.
+// reserve is the space that the node tries to keep free; the cleaner needs half of it in order to rewrite segments.
 //
-// The leader accepts records for users' topics only while a quorum has free space, so such writes wait rather than use
-// the cleaner's half of the disk reserve. Other entries keep arriving while all disks are full, and the cleaner depends
-// on the clock entries among them, so these writes wait only if they would otherwise fail.
-func (n *Node) wantedFree(w *core.Write, free, reserve int64) int64 {
+// A write with users' records waits rather than use the cleaner's half. That is safe, because the leader stops
+// accepting such records when the disks are full. Other entries keep arriving, and some of them tell the cleaner what
+// it may remove, so they wait only if their write would otherwise fail.
+func (n *Node) freeBytesToAwait(w *core.Write, free, reserve int64) int64 {
+	// prepared is the size of the file that is preallocated for the new segment, or 0. The write uses that file, and
+	// the log then preallocates another one. left estimates the free space after both steps.
 	prepared, bytes, segment := n.log.Metrics().PreparedBytes, entryBytes(w), n.opts.Core.SegmentBytes
-	left := free + prepared - segment - bytes // without a prepared segment, the log allocates two
+	left := free + prepared - segment - bytes
 	switch {
 	case left >= reserve/2:
 		return 0
-	case bytes <= prepared && free < prepared: // the log cannot prepare another segment, so the cleaner keeps its space
+	case bytes <= prepared && free < prepared:
+		// The write fits into the preallocated file, and there is no room for another one, so it uses no free space.
 		return 0
-	case n.hasOrdinaryRecords(w):
+	case n.hasUserRecords(w):
 		return reserve
 	case bytes > prepared:
+		// The write has no users' records, but needs a new file. Wait only until that file fits.
 		return min(reserve, segment+segment/4+bytes) // the quarter is for its indexes, and for the cleaner
 	}
 	return 0
@@ -220,7 +241,7 @@ func (n *Node) wantedFree(w *core.Write, free, reserve int64) int64 {
 // quorum would fail.
 func (n *Node) awaitFreeSpace(ctx context.Context, w *core.Write) {
 	free, reserve := n.Reserve()
-	wanted := n.wantedFree(w, free, reserve)
+	wanted := n.freeBytesToAwait(w, free, reserve)
 	if free >= wanted {
 		return
 	}
@@ -230,7 +251,7 @@ func (n *Node) awaitFreeSpace(ctx context.Context, w *core.Write) {
 	defer cancel()
 	ticks := time.NewTicker(n.opts.Tick)
 	defer ticks.Stop()
-	// The next run to end may have begun before the node applied the earlier entries.
+	// Wait for two runs, because the one in progress may have begun before the node applied the earlier entries.
 	for enough := n.cleanerRuns.Load() + 2; n.cleanerRuns.Load() < enough && free < wanted; free, _ = n.Reserve() {
 		select {
 		case <-ticks.C:
@@ -256,8 +277,8 @@ func (n *Node) Reserve() (free, reserve int64) {
 	return free, min(reserveSegments*n.opts.Core.SegmentBytes, size/reserveDivisor)
 }
 
-// Usage returns how many bytes of records readers can still read, and how many more the log has until it is cleaned.
-// Both are estimates: bytes count as live until the cleaner has found them dead.
+// Usage estimates the size of the log in bytes. live counts the records that consumers can still read. dead counts
+// the deleted records that still take disk space. Deleted records count as live until the cleaner has scanned them.
 func (n *Node) Usage() (live, dead int64) {
 	all := n.log.Metrics().EntryBytes
 	_, dead = n.cleaner.Usage()
@@ -270,8 +291,8 @@ func (n *Node) Usage() (live, dead int64) {
 // only when the cleaner has scanned the log again. Size is cheap, and does not block.
 func (n *Node) Size(partition uint32, u catalog.Usage) uint64 { return n.cleaner.Size(partition, u) }
 
-// freeForCleaner returns the free bytes of the disk, and whether they are less than a tenth of the disk or less than
-// the reserve.
+// freeForCleaner returns the free bytes of the disk. little tells the cleaner to work more eagerly. It is true if the
+// free space is below a tenth of the disk, or below the disk reserve, at which appends are refused.
 func (n *Node) freeForCleaner() (bytes int64, little bool) {
 	free, size := n.opts.Free()
 	if size == 0 { // unknown
@@ -286,17 +307,19 @@ func (n *Node) newCleaner(ctx context.Context) *cleaner.Cleaner {
 	pace := limiter{rate: cleanRate}
 	var now func() time.Duration
 	if clocks := n.opts.Core.Now; clocks != nil {
+		// The cleaner needs a monotonic clock that starts above 0.
 		now = func() time.Duration { _, uptime := clocks(); return uptime + time.Millisecond }
 	}
 	return cleaner.New(cleaner.Options{
 		Now: now, MinBound: n.opts.MinBound,
-		Log: n.log, Catalog: n.catalog, Compacted: n.core.Watermarks().Current().Compacted,
+		Log: n.log, Catalog: n.catalog, CompactedUpTo: n.core.Watermarks().Current().CompactedUpTo,
 		SegmentBytes: n.opts.Core.SegmentBytes, Logger: n.opts.Logger,
 		CompactionMemory: int64(n.opts.MemoryBytes) / 8 * 3, ReservedTopics: n.opts.Core.ReservedTopics,
 		Free:    n.freeForCleaner,
 		Damaged: n.Damaged, // until damage is repaired, it keeps all nodes from removing tombstones
 		Pace: func(bytes int) error {
-			pace.appended.Store(n.limiter.appended.Load())
+			// Tell the throttle how much the clients have appended, so that it knows whether they are active.
+			pace.appendedBytes.Store(n.limiter.appendedBytes.Load())
 			pace.spend(bytes)
 			return pace.wait(ctx)
 		},

@@ -75,9 +75,9 @@ type Options struct {
 	Logger *slog.Logger
 }
 
-// CleansPerBound is the number of times that the cleaner must run within the shortest deletion deadline,
-// [Options.MinBound]. Three runs must fit into the second half of that time: one to notice the deadline, one to get the
-// leader's permission in a clock entry, and one to begin the cleaning.
+// CleansPerBound is how many times the cleaner must run within [Options.MinBound], the shortest time in which a topic
+// can require deleted records to be erased. It is 6 because three runs must fit into the second half of that time: one
+// to notice the deadline, one to get the leader's permission to clean, and one to begin the cleaning.
 const CleansPerBound = 6
 
 // DefaultCatchUpRate is the default limit for the traffic to lagging followers, 64 MiB per second.
@@ -89,8 +89,9 @@ const (
 	MinMemoryBytes     = 32 << 20
 )
 
-// MaxInFlightBytes returns the limit of appends in flight, in bytes, for a node with this [Options.MemoryBytes]. Below
-// the limit, the node accepts an append of any size. At the limit, it refuses appends with core.ErrOverloaded.
+// MaxInFlightBytes returns how many bytes of unacknowledged appends a node allows: a quarter of its
+// [Options.MemoryBytes]. Below that limit, the node accepts an append of any size. At the limit, it refuses appends
+// with core.ErrOverloaded.
 func MaxInFlightBytes(memoryBytes int) int { return cmp.Or(memoryBytes, DefaultMemoryBytes) / 4 }
 
 // maxInputs is the capacity of the queue of messages and requests that wait for the core.
@@ -106,20 +107,20 @@ type Node struct {
 	opts     Options
 	log      *storage.Log
 	catalog  *catalog.Reader
-	inputs   chan func(*core.Core)
-	wake     chan struct{} // has a token when run must check for work
-	repairs  chan *core.Repair
-	repaired chan *core.Repair // finished steps of repairs
+	inputs   chan func(*core.Core) // calls that wait for their turn on the core
+	wake     chan struct{}         // has a token when run must check for work
+	repairs  chan *core.Repair     // steps for the goroutine that repairs the log
+	repaired chan *core.Repair     // the steps that it has finished
 	// repairSteps has the unfinished steps, of which only the first is in the channels. coreLock protects it. It stays
 	// short, because each repair and each state transfer waits for its own step.
 	repairSteps []*core.Repair
-	limiter     limiter
+	limiter     limiter // throttles what is sent to lagging followers
 	cleaner     *cleaner.Cleaner
 	uploader    *upload.Uploader // nil without a bucket
 	cache       *partition.Cache // nil without a bucket
-	shipping    chan struct{}    // has a token during a call of uploader.Ship
+	uploadLock  chan struct{}    // has a token during a call of uploader.Ship
 
-	claimsChanged chan struct{} // has a token when uploader.Tier should run at once; nil without a bucket
+	tieringWake chan struct{} // has a token when uploads to tiered storage should run at once; nil without a bucket
 
 	stop  chan struct{} // closed by Stop
 	once  sync.Once     // for stop
@@ -128,31 +129,32 @@ type Node struct {
 
 	cleanerRuns atomic.Int64 // number of finished runs of the cleaner
 
-	retentionDisputed atomic.Bool // the last result of noteDisputes
+	retentionDisputed atomic.Bool // no majority of the nodes agrees with this node's retention flags
 
-	damage   atomic.Int64  // see Damage
-	term     atomic.Uint64 // see Term
+	damageCount atomic.Int64  // number of known corruptions that await a repair
+	leaderTerm  atomic.Uint64 // the raft term while this node leads, otherwise 0
+	// refusals caches the errors with which the leader currently refuses appends, such as a full disk.
 	refusals atomic.Pointer[refusals]
 
 	mu         sync.Mutex
-	queue      gather.Queue
-	queueTimer *time.Timer // fires when the open entry is due
-	err        error       // why the node has stopped
+	queue      gather.Queue // gathers concurrent appends into one entry
+	queueTimer *time.Timer  // fires when that entry must be proposed
+	err        error        // why the node has stopped
 
 	// coreLock is the lock of the core and of the following fields. A goroutine that has put a token into it holds the
 	// lock.
-	coreLock    chan struct{}
-	core        *core.Core
-	feeds       map[core.NodeID]*feed
-	feedContext context.Context // ends when the node stops
-	stopped     bool            // the node rejects all requests
-	closing     bool
-	writer      writer
-	delayed     delayed
-	knownDamage int64            // the core's part of damage
-	logged      core.BasicStatus // last status that was logged
+	coreLock       chan struct{}
+	core           *core.Core
+	feeds          map[core.NodeID]*feed // for each other node, the messages whose entries must be read from disk
+	feedContext    context.Context       // ends when the node stops
+	stopped        bool                  // the node rejects all requests
+	closing        bool                  // the node stops as soon as its disk writes have finished
+	writer         writer                // the queue of disk writes
+	delayedCommits delayed               // postponed messages that carry only the commit index
+	knownDamage    int64                 // how many of the corruptions in n.damageCount the core has counted
+	loggedStatus   core.BasicStatus      // last status that was logged
 
-	nextDiskCheck int64 // value of limiter.appended at which checkDisk is due
+	diskCheckAtBytes int64 // value of limiter.appendedBytes at which checkDisk is due
 }
 
 // Start starts a node. Its log must stay open until Stop has returned. Start returns an error for invalid options, and
@@ -182,10 +184,12 @@ func Start(o Options) (*Node, error) {
 		return nil, fmt.Errorf("replication: MemoryBytes %d: must be at least %d", o.MemoryBytes, MinMemoryBytes)
 	}
 	var n *Node
-	o.Core.BucketKeep = -time.Second
+	// A negative BackupRetention tells the core that there is no bucket.
+	o.Core.BackupRetention = -time.Second
 	if o.Backup.Bucket != nil {
-		o.Core.BucketKeep = cmp.Or(o.Backup.Keep, upload.DefaultKeep)
-		o.Core.Hold = func() uint64 { return n.uploader.Hold() }
+		o.Core.BackupRetention = cmp.Or(o.Backup.BackupRetention, upload.DefaultKeep)
+		// Keep the cleaner away from entries that the backup has not uploaded yet.
+		o.Core.BackedUpIndex = func() uint64 { return n.uploader.BackedUpIndex() }
 	}
 	c, err := core.New(o.Core)
 	if err != nil {
@@ -202,10 +206,10 @@ func Start(o Options) (*Node, error) {
 		writer: writer{
 			log:    o.Core.Log,
 			writes: make(chan *core.Write, maxWrites),
-			done:   make(chan writeResult, maxWrites+maxBegun+1),
+			done:   make(chan writeResult, maxWrites+maxWritesInProgress+1),
 		},
-		delayed: delayed{messages: map[core.NodeID]*core.Message{}, timer: time.NewTimer(0)},
-		repairs: make(chan *core.Repair, 1), repaired: make(chan *core.Repair, 1),
+		delayedCommits: delayed{messages: map[core.NodeID]*core.Message{}, timer: time.NewTimer(0)},
+		repairs:        make(chan *core.Repair, 1), repaired: make(chan *core.Repair, 1),
 		stop: make(chan struct{}), ended: make(chan struct{}),
 		feeds: map[core.NodeID]*feed{}, limiter: limiter{rate: o.CatchUpRate},
 	}
@@ -219,6 +223,7 @@ func Start(o Options) (*Node, error) {
 	n.startBackup(ctx)
 	n.tasks.Go(func() { n.run(endTasks) })
 	n.tasks.Go(func() { n.repeatCleaning(ctx, func() error { return n.clean(ctx) }) })
+	// Retention has its own goroutine, so that it does not wait for the cleaner.
 	n.tasks.Go(func() { n.repeatCleaning(ctx, func() error { return n.expire(ctx) }) }) // cleaning can take hours
 	n.tasks.Go(func() { n.write(ctx) })
 	n.tasks.Go(n.runRepairs)
@@ -259,7 +264,7 @@ func (n *Node) run(endTasks func()) {
 	}()
 	ticks := time.NewTicker(n.opts.Tick)
 	defer ticks.Stop()
-	defer n.delayed.timer.Stop()
+	defer n.delayedCommits.timer.Stop()
 	defer n.queueTimer.Stop()
 	stop := n.stop
 	for event := func() {}; ; event = func() {} {
@@ -272,13 +277,14 @@ func (n *Node) run(endTasks func()) {
 		case <-n.wake:
 		case r := <-n.repaired:
 			event = func() { n.finishRepair(n.core, r) }
-		case <-n.delayed.timer.C:
+		case <-n.delayedCommits.timer.C: // followers must now get the commit index, even without new entries
 			event = n.sendDelayed
-		case <-n.queueTimer.C: // the open entry may be due
+		case <-n.queueTimer.C: // queued appends may have waited long enough; n.runCoreOnce proposes them
 		case <-ticks.C:
 			event = func() {
 				n.checkDisk()
 				n.core.Tick()
+				// Cache why appends are refused now, such as a full disk, and update the topics' append rates.
 				n.refusals.Store(&refusals{n.core.Refusal(), n.core.RefusalOfRecords()})
 				n.core.AdvanceLoad(time.Now())
 			}
@@ -289,11 +295,12 @@ func (n *Node) run(endTasks func()) {
 				n.core.Close()
 			}
 		}
+		// Lock the core, and let it process the event together with all queued input.
 		n.coreLock <- struct{}{}
 		var out core.Output
 		if !n.stopped {
 			event()
-			out = n.round()
+			out = n.runCoreOnce()
 		}
 		stopped := n.stopped
 		<-n.coreLock
@@ -308,17 +315,18 @@ const (
 	// maxRounds limits how many times in a row a caller's goroutine runs the core before it leaves the rest to
 	// Node.run.
 	maxRounds = 4
-	// maxDirect is the number of entries in flight up to which callers run the core. With more in flight, the run
-	// goroutine takes the input of several callers in one round.
-	maxDirect = 2
+	// maxDirectEntries is the number of entries in flight up to which callers run the core on their own goroutines.
+	// With more in flight, they leave that to Node.run, which processes the input of several callers together.
+	maxDirectEntries = 2
 )
 
 // runCore lets the core process new input on the caller's goroutine, which saves two goroutine switches for each
 // message, write and append. If another goroutine is already running the core, runCore returns at once, and that
 // goroutine takes the input or wakes the main loop.
 func (n *Node) runCore() {
-	if n.queue.Incomplete() > maxDirect {
-		n.wakeRun()
+	if n.queue.PendingEntries() > maxDirectEntries {
+		// Under load, the main loop is more efficient, because it processes the input of several callers together.
+		n.wakeMainLoop()
 		return
 	}
 	for range maxRounds {
@@ -329,30 +337,31 @@ func (n *Node) runCore() {
 		}
 		var out core.Output
 		if !n.stopped {
-			out = n.round()
+			out = n.runCoreOnce()
 		}
 		stopped := n.stopped
 		<-n.coreLock
 		runCallbacks(out.Appends, out.ReadIndexRequests)
 		if stopped {
-			break // run must return
+			break // wake the main loop, so that it ends too
 		}
 		if !n.hasWork() {
 			return
 		}
 	}
-	n.wakeRun()
+	n.wakeMainLoop()
 }
 
-// wakeRun wakes the node's main loop, so that it checks for work. It does not block.
-func (n *Node) wakeRun() {
+// wakeMainLoop wakes the node's main loop, so that it checks for work. It does not block.
+func (n *Node) wakeMainLoop() {
 	select {
 	case n.wake <- struct{}{}:
 	default: // it was woken already
 	}
 }
 
-// hasWork reports whether there is input for the core.
+// hasWork reports whether anything waits for the core (the replication state machine): a request or message, a finished
+// disk write, or queued appends that are ready to be proposed.
 func (n *Node) hasWork() bool {
 	if len(n.inputs)+len(n.writer.done) > 0 {
 		return true
@@ -362,24 +371,25 @@ func (n *Node) hasWork() bool {
 	return n.queue.Ready(time.Now())
 }
 
-// round passes all available input to the core, and then handles its output, so that inputs that arrive together share
-// a write and a message. The caller holds coreLock. After releasing the lock, it must run the callbacks of the returned
-// appends and read index requests.
-func (n *Node) round() core.Output {
+// runCoreOnce runs the core (the replication state machine) once: it passes in all queued input, and then carries out
+// the output. Inputs that arrive together thus share a disk write and a message. The caller holds coreLock. After
+// releasing the lock, it must run the callbacks of the returned appends and read index requests.
+func (n *Node) runCoreOnce() core.Output {
 	c := n.core
-	if n.limiter.appended.Load() >= n.nextDiskCheck {
+	if n.limiter.appendedBytes.Load() >= n.diskCheckAtBytes {
 		n.checkDisk()
 	}
 	n.takeInputs(c)
-	streams := n.propose(c)
+	streams := n.propose(c) // true if a caller may append more without waiting for its result
 	out := n.handleOutput(c, streams)
 	err := c.Err()
 	if err != nil {
 		n.opts.Logger.Error("the node has failed", "node", n.opts.Core.Self, "err", err)
 	}
+	// Stop after a failure, or when a requested shutdown has finished its last write.
 	if err != nil || n.closing && n.writer.unfinished == 0 {
 		n.stopped = true
-		n.term.Store(0)
+		n.leaderTerm.Store(0)
 		n.rejectRemaining(c, cmp.Or(err, ErrStopped))
 	}
 	return out
@@ -400,27 +410,30 @@ func (n *Node) takeInputs(c *core.Core) {
 	}
 }
 
-// handleOutput sends the core's messages, and starts its writes and repairs. streams says that a caller has more
-// records to append while the current ones are written.
+// handleOutput sends the core's messages, and starts its writes and repairs. streams is true if some producer will
+// append more records without waiting for the result of the current ones.
 //
 // A single server writes to the disk directly in this function, which saves two goroutine switches for each write. It
 // can afford to block, because it sends no heartbeats.
 func (n *Node) handleOutput(c *core.Core, streams bool) core.Output {
 	out := c.Ready()
 	n.logConflicts(&out)
+	// Write directly on a single server (Solo), if no earlier write is unfinished. But do not block on an fsync while a
+	// producer streams, because its next records could be accepted during that time.
 	for n.queue.Solo && (n.queue.Unsynced || !streams) && n.writer.unfinished == 0 && len(out.Writes) > 0 {
 		for _, w := range out.Writes {
 			if c.Err() == nil {
-				n.limiter.appended.Add(int64(w.Bytes()))
+				n.limiter.appendedBytes.Add(int64(w.Bytes()))
 				c.Written(w, w.Do(n.log))
 			}
 		}
+		// The finished writes cause more output. Merge it with the output that has not been handled yet.
 		next := c.Ready()
 		next.Appends = append(out.Appends, next.Appends...)
 		next.ReadIndexRequests = append(out.ReadIndexRequests, next.ReadIndexRequests...)
 		next.Repairs = append(out.Repairs, next.Repairs...)
-		next.Outcomes = append(out.Outcomes, next.Outcomes...)
-		next.Replaced = cmp.Or(out.Replaced, next.Replaced) // a solo node sets it at most once, when it starts
+		next.RepairOutcomes = append(out.RepairOutcomes, next.RepairOutcomes...)
+		next.RecompactFrom = cmp.Or(out.RecompactFrom, next.RecompactFrom) // a solo node sets it at most once, when it starts
 		next.Messages = append(out.Messages, next.Messages...)
 		if next.Nodes == nil {
 			next.Nodes = out.Nodes
@@ -434,20 +447,21 @@ func (n *Node) handleOutput(c *core.Core, streams bool) core.Output {
 	}
 	n.send(c, out.Messages)
 	for _, w := range out.Writes {
-		n.limiter.appended.Add(int64(w.Bytes())) // the bytes for lagging followers depend on this
+		n.limiter.appendedBytes.Add(int64(w.Bytes())) // the rate limit for catching up followers depends on the append rate
 	}
 	n.writer.submit(out.Writes)
 	n.startRepairs(&out)
 	if out.ClaimsChanged {
+		// Uploads to tiered storage may be waiting for news about the bucket's ownership marker (claim).
 		n.wakeTiering()
 	}
 	n.countCompleted(out.Appends)
 	n.updateDamage(c)
 	status := c.BasicStatus()
 	if status.Role == core.RoleLeader && !n.closing {
-		n.term.Store(status.Term)
+		n.leaderTerm.Store(status.Term)
 	} else {
-		n.term.Store(0)
+		n.leaderTerm.Store(0)
 	}
 	if !n.closing && !n.queue.Solo { // a solo node always leads
 		n.updateStatus(status)
@@ -456,19 +470,19 @@ func (n *Node) handleOutput(c *core.Core, streams bool) core.Output {
 }
 
 // Term returns the term in which the node leads, or else 0. It does not block, and is cheap.
-func (n *Node) Term() uint64 { return n.term.Load() }
+func (n *Node) Term() uint64 { return n.leaderTerm.Load() }
 
 // refusals caches the errors with which the leader currently refuses all appends: to reserved (internal) topics, and to
 // users' topics. An error is nil if such appends are accepted.
-type refusals struct{ reserved, records error }
+type refusals struct{ internalTopics, userTopics error }
 
 // Refusal returns the error with which this leader refuses all appends to reserved (internal) topics as of the last
 // tick, for example because too few replicas are in sync, or nil. It is cheap, and does not block.
-func (n *Node) Refusal() error { return n.refusals.Load().reserved }
+func (n *Node) Refusal() error { return n.refusals.Load().internalTopics }
 
 // RefusalOfRecords returns the error with which this leader refuses all appends to users' topics as of the last tick,
 // for example because the disks are full, or nil. It is cheap, and does not block.
-func (n *Node) RefusalOfRecords() error { return n.refusals.Load().records }
+func (n *Node) RefusalOfRecords() error { return n.refusals.Load().userTopics }
 
 // updateSolo tells the append queue whether the node is a single server, which runs without raft.
 func (n *Node) updateSolo(solo bool) {
@@ -507,7 +521,8 @@ func (n *Node) runRepairs() {
 // finishRepair reports a finished step of a repair to the core, and starts the next one.
 func (n *Node) finishRepair(c *core.Core, r *core.Repair) {
 	c.Repaired(r)
-	if err := r.Err(); err != nil && r.Copies() {
+	// Only errors in writing a new segment are logged here. Others are logged when the whole repair has ended.
+	if err := r.Err(); err != nil && r.WritesSegment() {
 		n.opts.Logger.Warn("cannot write entries of another node", "err", err)
 	}
 	n.repairSteps = slices.Delete(n.repairSteps, 0, 1)
@@ -528,16 +543,19 @@ func (n *Node) logConflicts(out *core.Output) {
 	}
 }
 
-// startRepairs starts the steps of repairs, and logs the repairs that have ended.
+// startRepairs queues the disk work that the core has requested for repairing damaged segments, and logs the repairs
+// that have ended.
 func (n *Node) startRepairs(out *core.Output) {
-	n.cleaner.Replaced(out.Replaced)
+	// Copies from other nodes may bring back overwritten records, so tell the cleaner what it must compact again.
+	n.cleaner.NoteEntriesReplaced(out.RecompactFrom)
 	for _, r := range out.Repairs {
 		n.repairSteps = append(n.repairSteps, r)
+		// Steps run one at a time. If one is running already, finishRepair starts the next.
 		if len(n.repairSteps) == 1 {
 			n.repairs <- r
 		}
 	}
-	for _, o := range out.Outcomes {
+	for _, o := range out.RepairOutcomes {
 		if o.Err != nil {
 			n.opts.Logger.Warn("cannot repair damage", "damage", o.Damage, "err", o.Err)
 		} else {
@@ -549,29 +567,31 @@ func (n *Node) startRepairs(out *core.Output) {
 // Damaged reports damage in the node's log, which the node repairs: see [core.Core.Damaged]. It does not block. If
 // the input queue is full, it ignores the damage, which will be found again.
 func (n *Node) Damaged(e *storage.CorruptionError) {
-	n.damage.Add(1)
+	// Count the report while it is queued, so that Node.Damage shows it before the core has seen it.
+	n.damageCount.Add(1)
 	select {
 	case n.inputs <- func(c *core.Core) {
 		c.Damaged(e)
 		n.updateDamage(c)
-		n.damage.Add(-1)
+		n.damageCount.Add(-1)
 	}:
-		n.wakeRun()
+		n.wakeMainLoop()
 	default:
-		n.damage.Add(-1)
+		n.damageCount.Add(-1)
 	}
 }
 
 // updateDamage brings the count that [Node.Damage] returns up to date with the number of repairs pending in the core.
 func (n *Node) updateDamage(c *core.Core) {
 	known := int64(c.Damage())
-	n.damage.Add(known - n.knownDamage)
+	// Add the difference instead of storing the count, because n.damageCount also counts reports that are still queued.
+	n.damageCount.Add(known - n.knownDamage)
 	n.knownDamage = known
 }
 
 // Damage returns the number of corruptions in the log that are known and being repaired. It is cheap, and does not
 // block.
-func (n *Node) Damage() int { return int(n.damage.Load()) }
+func (n *Node) Damage() int { return int(n.damageCount.Load()) }
 
 // rejectRemaining records why the node has stopped, and rejects requests that arrived before that.
 func (n *Node) rejectRemaining(c *core.Core, reason error) {
@@ -579,6 +599,7 @@ func (n *Node) rejectRemaining(c *core.Core, reason error) {
 	n.err = reason
 	n.mu.Unlock()
 	c.Close()
+	// A closed core fails every request, so pass it the queued ones until none is left.
 	for {
 		n.propose(c)
 		out := c.Ready()
@@ -598,20 +619,22 @@ func (n *Node) stoppedError() error { return fmt.Errorf("%w: %w", core.ErrNotLea
 
 // updateStatus logs a change of the node's role, term, leader or number of voters, and calls Options.StatusChanged.
 func (n *Node) updateStatus(s core.BasicStatus) {
-	if s.Term != n.logged.Term {
+	if s.Term != n.loggedStatus.Term {
+		// From now on, the append queue refuses appends that are tied to an earlier term.
 		n.enterTerm(s.Term)
 	}
-	if s != n.logged {
+	if s != n.loggedStatus {
 		if n.opts.StatusChanged != nil {
-			n.opts.StatusChanged(n.logged, s)
+			n.opts.StatusChanged(n.loggedStatus, s)
 		}
 		n.opts.Logger.Info("status changed", "node", s.Self.String(), "role", string(s.Role),
 			"term", s.Term, "leader", uint16(s.Leader.Node()), "voters", s.Voters)
 	}
-	n.logged = s
+	n.loggedStatus = s
 }
 
-// submit queues do to be called with exclusive access to the core. do may run before or after submit returns.
+// submit queues a function to be called with exclusive access to the core. The function may run before or after submit
+// returns.
 func (n *Node) submit(ctx context.Context, do func(*core.Core)) error {
 	select {
 	case <-n.ended:
@@ -629,7 +652,7 @@ func (n *Node) submit(ctx context.Context, do func(*core.Core)) error {
 	}
 }
 
-// call runs do with exclusive access to the node's core, and waits for its result.
+// call runs a function with exclusive access to the node's core, and waits for its result.
 func call[T any](ctx context.Context, n *Node, do func(*core.Core) (T, error)) (T, error) {
 	response := make(chan result[T], 1)
 	return await(ctx, n, response, func(c *core.Core) {
@@ -644,8 +667,9 @@ type result[T any] struct {
 	err   error
 }
 
-// await runs do with exclusive access to the core, and waits for the result that do causes to be sent on response. It
-// also returns if ctx ends, or with ErrStopped if the node stops.
+// await makes a request to the node's core, and waits for the result. The function do runs with exclusive access to
+// the core, and must arrange for the result to be sent on the response channel. await returns early if ctx ends, or
+// with ErrStopped if the node stops.
 func await[T any](ctx context.Context, n *Node, response <-chan result[T], do func(*core.Core)) (none T, err error) {
 	if err := n.submit(ctx, do); err != nil {
 		return none, err
@@ -675,19 +699,20 @@ func (n *Node) Step(ctx context.Context, m *core.Message) error {
 	})
 }
 
-// Unreachable reports that messages to a node are being lost.
+// Unreachable tells this node that its messages to node id are being lost, so that raft sends their entries again.
 func (n *Node) Unreachable(ctx context.Context, id core.NodeID) error {
 	return n.submit(ctx, func(c *core.Core) {
 		if f := n.feeds[id]; f != nil {
-			f.lost.Add(1)
+			// This drops the messages that are still queued for that node.
+			f.lossCount.Add(1)
 		}
 		c.Unreachable(id)
 	})
 }
 
-// Append appends a batch, and returns when the append is complete; a then has the result. The node sets a.Tag. If the
-// context ends first, Append returns the context's error. The batch may still be appended, and the caller must not use
-// a again.
+// Append appends one log entry, waits for the result, and stores it in the request. It overwrites a.Tag. If the context
+// ends first, Append returns the context's error. The entry may then still be appended, so the caller must not use the
+// request again.
 func (n *Node) Append(ctx context.Context, a *core.Append) error {
 	response := make(chan error, 1)
 	n.AppendAsync(a, func(a *core.Append) { response <- a.Err })
@@ -735,7 +760,7 @@ func (n *Node) Drain(ctx context.Context) error {
 // offset.
 func (n *Node) readIndex(ctx context.Context, start func(*core.Core, *core.ReadIndex)) (uint64, error) {
 	response := make(chan result[uint64], 1)
-	b := &core.ReadIndex{Tag: func(b *core.ReadIndex) { response <- result[uint64]{b.End, b.Err} }}
+	b := &core.ReadIndex{Tag: func(b *core.ReadIndex) { response <- result[uint64]{b.EndOffset, b.Err} }}
 	return await(ctx, n, response, func(c *core.Core) { start(c, b) })
 }
 
@@ -759,7 +784,8 @@ func (n *Node) Transfer(ctx context.Context, to core.NodeID) (core.NodeID, error
 	return call(ctx, n, func(c *core.Core) (core.NodeID, error) { return c.Transfer(to) })
 }
 
-// AddNode adds a node to the cluster, or changes its address: see [core.Core.AddNode].
+// AddNode adds a node to the cluster, or changes its address: see [core.Core.AddNode]. self is the address at which the
+// new node can reach this leader, or "" to keep the one that the cluster knows.
 func (n *Node) AddNode(ctx context.Context, node core.Node, self string) error {
 	_, err := call(ctx, n, func(c *core.Core) (struct{}, error) { return struct{}{}, c.AddNode(node, self) })
 	return err

@@ -42,6 +42,8 @@ func (m *Member) checkBucket() error {
 		return err
 	}
 	contents, unreadable := inspectDir(o.Dir) // opening the log reports the error
+	// A node that forms a cluster by itself cannot be about to join the cluster that owns the bucket. So the owner can
+	// be checked even if the node's cluster id is still 0.
 	bootstrapsAlone := unreadable == nil && len(o.Conf.Nodes) == 1 && !o.Join
 	ctx, cancel := context.WithTimeout(context.Background(), bucketCheckTimeout)
 	defer cancel()
@@ -74,17 +76,23 @@ func (m *Member) checkBucket() error {
 		return fmt.Errorf("cannot use the bucket %s: %w", b, err)
 	}
 	m.logger.Warn("cannot use the bucket; the server starts, and uploads when it can", "bucket", b.String(), "err", err)
+	// The status reports the problem until a background check of the bucket succeeds.
 	m.bucketProblem.Store(new(err.Error()))
 	return nil
 }
 
-// checkAccess tests the backup bucket by writing, reading and deleting an object. If the bucket is empty although the
-// node has used one before, it returns errEmptyBucket and writes nothing, because the location may be the mount point
-// of a network share that is not mounted. Only the leader knows whether the cluster may use such a bucket.
+// checkAccess tests the backup bucket by writing, reading and deleting an object.
+//
+// A node that has used a bucket before does not expect an empty one. It may be looking at the mount point of a network
+// share that is not mounted. checkAccess then writes nothing, and returns errEmptyBucket. Only the leader knows whether
+// the cluster may use such a bucket.
 func (m *Member) checkAccess(ctx context.Context) error {
 	o := &m.opts.Backup
-	migrating := len(o.Former) > 0 && !m.bucketHasPassed()
+	// A node that is moving to a new bucket (--former-bucket) does expect it to be empty, until it has passed this
+	// test.
+	migrating := len(o.FormerBuckets) > 0 && !m.bucketHasPassed()
 	if m.lastBucket() != "" && !migrating {
+		// A bucket is acquired once a cluster has reserved it for its backups.
 		acquired, err := repository.IsAcquired(ctx, o.Bucket)
 		if !acquired {
 			return cmp.Or(err, errEmptyBucket)
@@ -125,7 +133,7 @@ func (in *instance) recheckBucket() {
 	for m.bucketProblem.Load() != nil && limit.Sleep(stopping, m.opts.Backup.Interval) == nil {
 		if m.checkAccess(stopping) == nil {
 			m.bucketProblem.Store(nil)
-			m.noteBucket()
+			m.saveBucketLocation()
 		}
 	}
 }
@@ -139,9 +147,10 @@ func (m *Member) lastBucket() string {
 // bucketHasPassed reports whether the configured bucket is recorded as having passed the startup check before.
 func (m *Member) bucketHasPassed() bool { return m.lastBucket() == m.opts.Backup.Bucket.String() }
 
-// noteBucket records the location of the backup bucket in BucketFile, so that the server can later start during an
-// outage of that bucket. The log must be open, because its lock protects the directory.
-func (m *Member) noteBucket() {
+// saveBucketLocation records the location of the backup bucket in BucketFile, unless it is already there. The server
+// checks its bucket at startup, and tolerates an outage of a bucket that is recorded in this file. The log must be
+// open, because its lock protects the directory.
+func (m *Member) saveBucketLocation() {
 	if m.opts.Backup.Bucket == nil || m.bucketHasPassed() {
 		return
 	}
@@ -176,61 +185,61 @@ func (in *instance) describeBucket(st *api.Status) {
 		}
 		return
 	}
-	up := in.node.BackupStatus()
-	if problem := in.member.bucketProblem.Load(); problem != nil && !up.Leading {
+	uploads := in.node.BackupStatus()
+	if problem := in.member.bucketProblem.Load(); problem != nil && !uploads.Leading {
 		st.Warnings = append(st.Warnings, "this node has not been able to use the bucket since its start, "+
 			"so it could not upload as the leader: "+*problem)
 	}
-	if up.FollowerErr != nil {
-		st.Warnings = append(st.Warnings, fmt.Sprintf("cannot use the bucket %s: %v", o.Bucket, up.FollowerErr))
+	if uploads.FollowerErr != nil {
+		st.Warnings = append(st.Warnings, fmt.Sprintf("cannot use the bucket %s: %v", o.Bucket, uploads.FollowerErr))
 	}
-	st.Erasure.BackupHolds = st.Erasure.BackupHolds || up.HoldsRemoved
+	st.Erasure.BackupHolds = st.Erasure.BackupHolds || uploads.HoldsRemoved
 	st.Bucket = &api.BucketStatus{
 		Location:        o.Bucket.String(),
 		IntervalSeconds: o.Interval.Seconds(),
-		KeepSeconds:     o.Keep.Seconds(),
-		SentBytes:       up.Sent,
-		Failures:        up.Failures,
-		Uploading:       up.Leading,
-		LagSeconds:      up.Lag.Seconds(),
-		EndOffset:       up.Confirmed.Offset,
-		NeedsBaseBackup: up.NeedsBaseBackup,
-		HoldsCleaning:   up.HoldsCleaning,
-		Refused:         up.Refused,
-		StoredBytes:     up.Stored,
-		Problem:         textOf(up.Err),
-		Damage:          textOf(up.Damage),
-		ScrubbedBytes:   up.Scrubbed,
-		Differs:         up.BucketsDiffer(),
-		LogDamaged:      storage.DamageIn(up.Err) != nil,
+		KeepSeconds:     o.BackupRetention.Seconds(),
+		SentBytes:       uploads.SentBytes,
+		Failures:        uploads.Failures,
+		Uploading:       uploads.Leading,
+		LagSeconds:      uploads.Lag.Seconds(),
+		EndOffset:       uploads.RestorableEnd.Offset,
+		NeedsBaseBackup: uploads.NeedsBaseBackup,
+		HoldsCleaning:   uploads.BlocksCleaner,
+		Refused:         uploads.NeedsOperator,
+		StoredBytes:     uploads.StoredBytes,
+		Problem:         textOf(uploads.Err),
+		Damage:          textOf(uploads.Damage),
+		ScrubbedBytes:   uploads.ScrubbedBytes,
+		Differs:         uploads.BucketsDiffer(),
+		LogDamaged:      storage.DamageIn(uploads.Err) != nil,
 	}
-	down := in.node.Downloads()
+	downloads := in.node.Downloads()
 	st.Bucket.Tier = api.TierStatus{
-		ReadBytes:    down.Bytes,
-		ReadFailures: down.Failures,
-		ReadProblem:  textOf(down.Err),
-		BacklogBytes: up.Tier.Backlog,
-		LagSeconds:   up.Tier.Lag.Seconds(),
-		Problem:      textOf(up.Tier.Err),
-		Copying:      up.Tier.Copying,
-		Missing:      up.Tier.Missing,
-		Damage:       textOf(up.Tier.Damage),
+		ReadBytes:    downloads.Bytes,
+		ReadFailures: downloads.Failures,
+		ReadProblem:  textOf(downloads.Err),
+		BacklogBytes: uploads.Tier.BacklogBytes,
+		LagSeconds:   uploads.Tier.Lag.Seconds(),
+		Problem:      textOf(uploads.Tier.Err),
+		Copying:      uploads.Tier.ObjectsToCopy,
+		Missing:      uploads.Tier.Missing,
+		Damage:       textOf(uploads.Tier.Damage),
 		KeptObjects:  topics.Objects().Count(),
 		MaxObjects:   catalog.MaxObjects,
 	}
-	st.Bucket.Tier.EndOffset, _ = topics.Objects().End()
+	st.Bucket.Tier.EndOffset, _ = topics.Objects().GlobalEndOffset()
 	for _, objects := range tiered {
 		st.Bucket.Tier.Objects += len(objects)
 		st.Bucket.Tier.Bytes += objects.Bytes()
 	}
 	// Until the leader has listed the bucket, count all objects as still to be copied, so that the operator does not
 	// conclude that the former bucket can be deleted.
-	if up.Leading && !up.Tier.Listed && len(o.Former) > 0 {
+	if uploads.Leading && !uploads.Tier.Listed && len(o.FormerBuckets) > 0 {
 		st.Bucket.Tier.Copying = st.Bucket.Tier.Objects
 	}
-	if !up.OldestBaseBackup.IsZero() {
-		st.Bucket.OldestBaseBackup = up.OldestBaseBackup.UnixMilli()
-		st.Bucket.NewestBaseBackup = up.NewestBaseBackup.UnixMilli()
+	if !uploads.OldestBaseBackup.IsZero() {
+		st.Bucket.OldestBaseBackup = uploads.OldestBaseBackup.UnixMilli()
+		st.Bucket.NewestBaseBackup = uploads.NewestBaseBackup.UnixMilli()
 	}
 }
 

@@ -30,6 +30,7 @@ func (o *MemberOptions) fitSegments() {
 	if size == 0 || size/diskSegments >= cmp.Or(o.Storage.SegmentBytes, storage.DefaultSegmentBytes) {
 		return
 	}
+	// Round down to a power of two.
 	o.Storage.SegmentBytes = 1 << (bits.Len64(uint64(max(size/diskSegments, storage.MinSegmentBytes))) - 1)
 	o.Server.Logger.Info("the disk is small, so segments are smaller than --segment-size",
 		"disk_bytes", size, "segment_bytes", o.Storage.SegmentBytes)
@@ -82,9 +83,9 @@ func (in *instance) hostStatus() api.HostStatus {
 	if b := o.Backup; b.Bucket != nil {
 		h.Settings["bucket"] = b.Bucket.String()
 		h.Settings["bucket-interval"] = units.Duration(b.Interval)
-		h.Settings["bucket-keep"] = units.Duration(b.Keep)
-		if len(b.Former) > 0 {
-			h.Settings["former-bucket"] = strings.Trim(fmt.Sprint(b.Former), "[]")
+		h.Settings["bucket-keep"] = units.Duration(b.BackupRetention)
+		if len(b.FormerBuckets) > 0 {
+			h.Settings["former-bucket"] = strings.Trim(fmt.Sprint(b.FormerBuckets), "[]")
 		}
 	} else {
 		h.Settings["bucket"] = "none"

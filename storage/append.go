@@ -17,18 +17,20 @@ import (
 )
 
 const (
-	// maxQueued is the number of bytes that may be queued for writing. Further appends block before they are encoded.
-	maxQueued = 16 << 20
-	// maxGroup is the size limit of one group commit, in bytes. Only a single, larger append can exceed it.
-	maxGroup = 4 << 20
-	// maxSpare is the size, in bytes, of the largest write buffer that the log keeps for reuse. It fits a full group.
-	maxSpare = maxGroup + maxGroup/4
-	// largeGroup is the size, in bytes, above which a group takes its buffer from largeBuffers.
-	largeGroup = 256 << 10
+	// maxQueuedBytes is the number of bytes that may be queued for writing. Further appends block before they are
+	// encoded.
+	maxQueuedBytes = 16 << 20
+	// maxGroupBytes is the size limit of one group commit, in bytes. Only a single, larger append can exceed it.
+	maxGroupBytes = 4 << 20
+	// maxSpareBufferBytes is the size, in bytes, of the largest write buffer that the log keeps for reuse. It fits a
+	// full group.
+	maxSpareBufferBytes = maxGroupBytes + maxGroupBytes/4
+	// largeGroupBytes is the size, in bytes, above which a group takes its buffer from largeBuffers.
+	largeGroupBytes = 256 << 10
 
-	// minEarlyRoll is the number of bytes that must still be free in an active segment that was not prefilled with
-	// zeros, for the log to roll early to a prefilled one, which makes appends faster.
-	minEarlyRoll = 512 << 10
+	// Appends are faster in a file that was prefilled with zeros. If the active segment was not, the log rolls early to
+	// one that was, unless the active segment has less than minEarlyRollBytes bytes left anyway.
+	minEarlyRollBytes = 512 << 10
 
 	standaloneTerm = 1 // the term of all entries in a log that no replica has written to
 
@@ -38,32 +40,33 @@ const (
 
 // writeGroup is one group commit: consecutive entries, possibly of several appends, that share a write and a sync.
 type writeGroup struct {
-	buf            []byte
-	last           int   // position of the last entry in buf
-	calls          int   // number of calls that appended to it
-	entries        int   // number of entries
-	hasBatchTables bool  // it has entries of KindBatches
-	maxTime        int64 // the largest timestamp in it
-	before         tail  // the log's tail before the group's first entry
-	after          Position
-	newSize        int64         // size of the segment that the group starts; 0: none
-	newSeed        uint32        // the seed that this segment's header stores
-	done           chan struct{} // closed when err is final; nil if no caller waits for the group
-	err            error         // the result of the commit
+	buf             []byte        // the encoded entries
+	lastEntryPos    int           // position of the last entry in buf
+	appendCalls     int           // number of calls that appended to the group
+	entries         int           // number of entries
+	hasBatchTables  bool          // some entries are of KindBatches, and so begin with a table of their batches
+	maxTime         int64         // the largest timestamp in the group
+	tailBefore      tail          // where the log and its active segment ended before the group's first entry
+	logPosAfter     Position      // the log position after the group's last entry
+	newSegmentBytes int64         // if the group starts a new segment, the size of its file; otherwise 0
+	newSegmentSeed  uint32        // the seed for the checksums of the entry headers in that new segment
+	done            chan struct{} // closed when err is final; nil if no caller waits for the group
+	err             error         // the result of the commit
 }
 
-// rolls reports whether the group starts a new segment.
-func (g *writeGroup) rolls() bool { return g.newSize != 0 }
+// startsSegment reports whether the group starts a new segment.
+func (g *writeGroup) startsSegment() bool { return g.newSegmentBytes != 0 }
 
-// await returns the channel that is closed when the group has been committed or has failed. l.mu is held.
-func (g *writeGroup) await() chan struct{} {
+// ensureDoneChan returns the channel that is closed when the group has been written or has failed. The channel is
+// created on first use, because a caller that writes the group itself needs none. l.mu is held.
+func (g *writeGroup) ensureDoneChan() chan struct{} {
 	if g.done == nil {
 		g.done = make(chan struct{})
 	}
 	return g.done
 }
 
-// ended reports whether the group has been committed or has failed. await was called before.
+// ended reports whether the group has been written or has failed. ensureDoneChan must have been called.
 func (g *writeGroup) ended() bool {
 	select {
 	case <-g.done:
@@ -77,6 +80,7 @@ func (g *writeGroup) ended() bool {
 // is called the committer.
 type committerState int
 
+// The states of the group commit, which writes the queued appends to disk. One goroutine at a time does that.
 const (
 	committerIdle    committerState = iota
 	committerPending                // a background task will commit the queue
@@ -114,32 +118,35 @@ func (l *Log) appendNow(payloads []payload) (first uint64, err error) {
 		return 0, err
 	}
 	if l.queue.state != committerIdle {
-		g.await()
+		// Another goroutine will write the group.
+		g.ensureDoneChan()
 		l.mu.Unlock()
-		return Pending{log: l, group: g, first: first}.Wait()
+		return Pending{log: l, group: g, firstOffset: first}.Wait()
 	}
-	// No other goroutine is committing. A lone caller commits by itself: handing over to another goroutine would make
-	// it wait 27 to 50 % longer.
+	// No other goroutine is writing, so this one writes and syncs g, the group that holds its entries. Leaving that to
+	// a background goroutine would take 27 to 50 % longer.
 	l.queue.state = committerRunning
-	if l.queue.concurrent && l.opts.Sync.always() {
+	if l.queue.lastWriteShared && l.opts.Sync.always() {
+		// The last write had several callers, so more appends are likely to arrive and share this sync.
 		l.awaitMoreAppends()
 	}
-	l.commitFirst()
+	l.commitOldestGroup()
 	err = g.err
 	if g.done == nil {
-		l.queue.spare = g // no other goroutine has a reference
+		l.queue.spare = g // no other caller waits for g, so it can be reused
 	}
-	l.handOver()
+	// Leave any appends that were queued meanwhile to another goroutine.
+	l.handOverQueue()
 	l.mu.Unlock()
 	return first, err
 }
 
 // Pending is an append in progress. Its methods may be called concurrently.
 type Pending struct {
-	log   *Log
-	group *writeGroup
-	first uint64
-	err   error
+	log         *Log
+	group       *writeGroup // the group commit that writes the append; nil if the append was not queued
+	firstOffset uint64      // offset of the append's first record
+	err         error       // why the append was not queued
 }
 
 // AppendAsync is [Log.Append] without waiting: the records get their offsets, and the returned Pending tells when they
@@ -174,13 +181,13 @@ func (l *Log) AppendBatch(body []byte, checksum uint32) Pending {
 		return Pending{err: fmt.Errorf("append batch: %w", err)}
 	}
 	return l.submit([]payload{{
-		kind:    KindData,
-		span:    uint32(h.LastOffsetDelta) + 1,
-		size:    len(body),
-		body:    body,
-		sum:     checksum,
-		born:    checksum,
-		maxTime: h.MaxTimestamp,
+		kind:             KindData,
+		offsetCount:      uint32(h.LastOffsetDelta) + 1,
+		bodyBytes:        len(body),
+		body:             body,
+		checksum:         checksum,
+		originalChecksum: checksum,
+		maxTime:          h.MaxTimestamp,
 	}})
 }
 
@@ -191,7 +198,7 @@ func (l *Log) AppendControl(body []byte) Pending {
 		return Pending{err: tooLarge(len(body), MaxEntryBytes)}
 	}
 	sum := batch.Checksum(body)
-	return l.submit([]payload{{kind: KindControl, size: len(body), body: body, sum: sum, born: sum}})
+	return l.submit([]payload{{kind: KindControl, bodyBytes: len(body), body: body, checksum: sum, originalChecksum: sum}})
 }
 
 // AppendEntries appends entries that already have an index and a term, as a replica does. Each index must be the next
@@ -241,7 +248,7 @@ func payloadsOf(dst []payload, entries []Entry) ([]payload, error) {
 			return nil, fmt.Errorf("append entry %d of term %d after entry %d of term %d: %w", entries[i].Index,
 				entries[i].Term, entries[i-1].Index, entries[i-1].Term, ErrNotNext)
 		}
-		if size += layout.EntrySize(uint32(w.size)); size > MaxSegmentBytes {
+		if size += layout.EntrySize(uint32(w.bodyBytes)); size > MaxSegmentBytes {
 			return nil, fmt.Errorf("append %d entries: %w (at most %d bytes together)",
 				len(entries), ErrTooLarge, MaxSegmentBytes)
 		}
@@ -253,14 +260,14 @@ func payloadsOf(dst []payload, entries []Entry) ([]payload, error) {
 // payloadOf verifies the size and the checksums of a replicated entry, and converts it to a payload for appending.
 func payloadOf(e *Entry) (payload, error) {
 	w := payload{
-		kind:    e.Kind,
-		index:   e.Index,
-		term:    e.Term,
-		size:    len(e.Body),
-		body:    e.Body,
-		sum:     e.Checksum,
-		born:    e.Born,
-		maxTime: layout.NoTime,
+		kind:             e.Kind,
+		index:            e.Index,
+		term:             e.Term,
+		bodyBytes:        len(e.Body),
+		body:             e.Body,
+		checksum:         e.Checksum,
+		originalChecksum: e.OriginalChecksum,
+		maxTime:          layout.NoTime,
 	}
 	switch {
 	case e.Index == 0 || e.Term == 0:
@@ -273,7 +280,7 @@ func payloadOf(e *Entry) (payload, error) {
 	case KindControl:
 		err = verifyChecksum(e.Body, e.Checksum)
 	case KindData:
-		err = w.addBatch(e.Body, e.Checksum, false)
+		err = w.addBatch(e.Body, e.Checksum, false) // false: the batch must not skip offsets
 	case KindBatches:
 		err = w.addBatches(e.Body, e.Checksum)
 	default:
@@ -289,10 +296,11 @@ func verifyChecksum(b []byte, want uint32) error {
 	return nil
 }
 
-// addBatch verifies a batch against the checksum sum, and accounts for it in the payload's number of offsets and
-// largest timestamp. Unless gaps is true, the batch must have a record at each of its offsets.
-func (w *payload) addBatch(body []byte, sum uint32, gaps bool) error {
-	if err := verifyChecksum(body, sum); err != nil {
+// addBatch verifies the checksum of a batch in w, the contents of a future log entry. It adds the batch's number of
+// offsets to w.offsetCount, and updates w.maxTime. It does not copy the batch. Unless allowGaps is true, the batch must
+// have a record at each of its offsets.
+func (w *payload) addBatch(body []byte, checksum uint32, allowGaps bool) error {
+	if err := verifyChecksum(body, checksum); err != nil {
 		return err
 	}
 	h, err := batch.ParseHeader(body)
@@ -300,30 +308,30 @@ func (w *payload) addBatch(body []byte, sum uint32, gaps bool) error {
 		return err
 	}
 	span := uint32(h.LastOffsetDelta) + 1
-	if uint32(h.Count) != span && !gaps {
+	if uint32(h.Count) != span && !allowGaps {
 		return fmt.Errorf("%w: %d records for %d offsets", batch.ErrUnsupported, h.Count, span)
 	}
-	w.span += span
+	w.offsetCount += span
 	w.maxTime = max(w.maxTime, h.MaxTimestamp)
 	return nil
 }
 
-// addBatches calls addBatch for each batch in the body of a KindBatches entry. It also verifies the batch table at the
-// start of the body against the checksum sum, and against each batch's number of offsets. The batches may have offsets
+// addBatches verifies the body of a KindBatches entry, and updates the payload's number of offsets and largest
+// timestamp. The body is a table that lists the batches, followed by the batches themselves. A batch may have offsets
 // without a record, as those imported from Kafka do.
-func (w *payload) addBatches(body []byte, sum uint32) error {
+func (w *payload) addBatches(body []byte, tableChecksum uint32) error {
 	t, err := batch.ParseTable(body)
 	if err == nil {
-		err = verifyChecksum(t, sum)
+		err = verifyChecksum(t, tableChecksum)
 	}
 	if err != nil {
 		return fmt.Errorf("table: %w", err)
 	}
 	for r, b := range t.Batches(body) {
-		before := w.span
-		err := w.addBatch(b, r.Checksum, true)
-		if err == nil && w.span-before != r.Count {
-			err = fmt.Errorf("%w: %d records, but %d offsets in the table", batch.ErrMalformed, w.span-before, r.Count)
+		before := w.offsetCount
+		err := w.addBatch(b, r.Checksum, true) // true allows offsets without a record
+		if err == nil && w.offsetCount-before != r.Count {
+			err = fmt.Errorf("%w: %d records, but %d offsets in the table", batch.ErrMalformed, w.offsetCount-before, r.Count)
 		}
 		if err != nil {
 			return fmt.Errorf("batch of partition %d at offset %d: %w", r.Partition, r.Offset, err)
@@ -337,7 +345,7 @@ func tooLarge(n, limit int) error {
 }
 
 // First returns the offset of the first record. If the append fails, another record may get this offset.
-func (p Pending) First() uint64 { return p.first }
+func (p Pending) First() uint64 { return p.firstOffset }
 
 // Refused returns the error of an append that was rejected at once; Wait returns it, too. It returns nil for an append
 // that is in progress, which may still fail.
@@ -345,6 +353,7 @@ func (p Pending) Refused() error {
 	if p.group != nil {
 		return nil
 	}
+	// The zero Pending has neither a group nor an error.
 	return cmp.Or(p.err, errEmpty)
 }
 
@@ -373,13 +382,14 @@ func (p Pending) Wait() (first uint64, err error) {
 		p.log.helpCommit(p.group)
 		<-p.group.done
 	}
-	return p.first, p.group.err
+	return p.firstOffset, p.group.err
 }
 
 var errEmpty = errors.New("wait for an append: the Pending is empty")
 
-// helpCommit lets a caller that waits for g write the queued groups up to g itself, instead of waiting for the
-// background task to start. It does nothing if another goroutine is already committing.
+// helpCommit is called by a goroutine that waits for g, a group of appends that share one write and sync. If the
+// background task for the queued groups has not started yet, the goroutine writes them itself, up to g. Otherwise
+// helpCommit does nothing.
 func (l *Log) helpCommit(g *writeGroup) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -389,7 +399,8 @@ func (l *Log) helpCommit(g *writeGroup) {
 	l.commitUntil(g.ended)
 }
 
-// submit queues payloads, and starts a task that commits them if none is running.
+// submit queues one entry for each payload, and returns without waiting for the write. It starts a background task to
+// write the queue, unless another goroutine is already responsible for that.
 func (l *Log) submit(payloads []payload) Pending {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -397,11 +408,11 @@ func (l *Log) submit(payloads []payload) Pending {
 	if err != nil {
 		return Pending{err: err}
 	}
-	g.await()
+	g.ensureDoneChan()
 	if l.queue.state == committerIdle {
-		l.handOver()
+		l.handOverQueue()
 	}
-	return Pending{log: l, group: g, first: first}
+	return Pending{log: l, group: g, firstOffset: first}
 }
 
 // compressionBuffers is a pool of *[]byte into which appends compress their batches.
@@ -422,44 +433,45 @@ func CheckRecords(records []Record, now int64) (size int, err error) {
 	return size, nil
 }
 
-// encode checks the size of records and turns them into a payload. If compression is on, it compresses them into
-// pooled, which the caller must return to compressionBuffers. Otherwise pooled is nil, and the records are encoded
-// later, directly into the write buffer.
-func (l *Log) encode(records []Record) (w payload, pooled *[]byte, err error) {
+// encode checks the size of the records, and turns them into the payload of one entry. If compression is on, the
+// payload uses the buffer pooledBuf, which the caller must return to compressionBuffers. Otherwise pooledBuf is nil,
+// and the records are encoded later, directly into the write buffer.
+func (l *Log) encode(records []Record) (w payload, pooledBuf *[]byte, err error) {
 	if len(records) == 0 {
 		return w, nil, errors.New("append: no records")
 	}
-	w = payload{kind: KindData, span: uint32(len(records)), records: records, now: l.opts.Executor.Now().UnixMilli()}
-	if w.size, err = CheckRecords(records, w.now); err != nil {
+	w = payload{kind: KindData, offsetCount: uint32(len(records)), records: records, now: l.opts.Executor.Now().UnixMilli()}
+	if w.bodyBytes, err = CheckRecords(records, w.now); err != nil {
 		return w, nil, err
 	}
 	if l.opts.Compression == batch.CodecNone {
 		return w, nil, nil
 	}
-	pooled = compressionBuffers.Get().(*[]byte)
-	*pooled, err = batch.AppendCompressed((*pooled)[:0], records, w.now, l.opts.Compression)
+	pooledBuf = compressionBuffers.Get().(*[]byte)
+	*pooledBuf, err = batch.AppendCompressed((*pooledBuf)[:0], records, w.now, l.opts.Compression)
 	if err != nil {
 		return w, nil, fmt.Errorf("append: %w", err)
 	}
-	w.body, w.size, w.sum, w.records = *pooled, len(*pooled), batch.Checksum(*pooled), nil
-	w.born, w.maxTime = w.sum, layout.MaxTime(layout.KindData, *pooled)
-	return w, pooled, nil
+	w.body, w.bodyBytes, w.checksum, w.records = *pooledBuf, len(*pooledBuf), batch.Checksum(*pooledBuf), nil
+	w.originalChecksum, w.maxTime = w.checksum, layout.MaxTime(layout.KindData, *pooledBuf)
+	return w, pooledBuf, nil
 }
 
-// enqueue assigns entry indexes and offsets to payloads, and encodes them into one queued write group. It returns the
-// group and the offset of the first record. Only the first payload's index and term are checked against the log; the
-// caller has checked that the others follow. l.mu is held, and released while the queue is full.
+// enqueue assigns entry indexes and offsets to payloads, and encodes them into a write group: queued entries that share
+// one write and sync. It returns the group and the offset of the first record. It checks only the first payload's index
+// and term; the caller has checked that the others follow. l.mu is held, and released while the queue is full.
 func (l *Log) enqueue(payloads []payload) (*writeGroup, uint64, error) {
 	var size int64
-	var span uint64
+	var span uint64 // number of offsets that the payloads take
 	for i := range payloads {
-		size += layout.EntrySize(uint32(payloads[i].size))
-		span += uint64(payloads[i].span)
+		size += layout.EntrySize(uint32(payloads[i].bodyBytes))
+		span += uint64(payloads[i].offsetCount)
 	}
-	if err := l.admit(size); err != nil {
+	if err := l.awaitQueueSpace(size); err != nil {
 		return nil, 0, err
 	}
 	w, p := &payloads[0], l.tail.logPos
+	// A replicated entry brings its own index and term. Index 0 means that the log chooses both.
 	if w.index != 0 && (w.index != p.Index+1 || w.term < p.Term) {
 		return nil, 0, fmt.Errorf("append entry %d of term %d after entry %d of term %d: %w",
 			w.index, w.term, p.Index, p.Term, ErrNotNext)
@@ -473,24 +485,26 @@ func (l *Log) enqueue(payloads []payload) (*writeGroup, uint64, error) {
 	if p.Index > maxIndex-uint64(len(payloads)) || p.Offset > maxIndex-span {
 		return nil, 0, fmt.Errorf("append at offset %d: the log has no more offsets", p.Offset)
 	}
-	g := l.openGroup(size, span)
+	g := l.groupForAppend(size, span)
 	g.reserve(int(size))
 	for i := range payloads {
-		g.add(&payloads[i], &l.tail, l.durable.Load())
+		g.add(&payloads[i], &l.tail, l.durableIndex.Load())
 	}
-	g.calls++
-	l.tail.pos += size
+	g.appendCalls++
+	l.tail.filePos += size
 	l.queue.bytes += int(size)
 	return g, p.Offset, nil
 }
 
-// checkKinds protects a server's log from appends that belong to no partition. It returns ErrTopics if a KindData entry
-// would follow a KindBatches entry, or if the log has topics and an entry does not come from replication. l.mu is held.
+// checkKinds keeps a program that uses this package directly from appending to a server's log, in which every record
+// must belong to a partition. It returns ErrTopics for such an append. l.mu is held.
 func (l *Log) checkKinds(payloads []payload) error {
-	last := l.tail.kind
+	last := l.tail.lastRecordKind
 	for i := range payloads {
 		w := &payloads[i]
-		if w.kind == KindData && last == KindBatches || w.index == 0 && l.topics.Load() {
+		// Refuse records without a partition (KindData) after records with partitions (KindBatches). In a log with
+		// topics, also refuse all entries that do not come from replication, which have index 0.
+		if w.kind == KindData && last == KindBatches || w.index == 0 && l.hasTopics.Load() {
 			return fmt.Errorf("append at offset %d: %w", l.tail.logPos.Offset, ErrTopics)
 		}
 		if w.kind != KindControl {
@@ -500,98 +514,107 @@ func (l *Log) checkKinds(payloads []payload) error {
 	return nil
 }
 
-// largeBuffers is a pool of write buffers (*[]byte) with more than largeGroup bytes.
+// largeBuffers is a pool of write buffers (*[]byte) with more than largeGroupBytes bytes.
 var largeBuffers sync.Pool
 
-// reserve moves the group to a pooled buffer if n more bytes would make it large and do not fit. A stream of large
-// appends has several groups in flight, and allocating memory for each would cost more than writing it.
+// reserve prepares g.buf, which collects appends for one disk write, for n more bytes. If the buffer must grow beyond
+// largeGroupBytes bytes, reserve replaces it with one from a pool, because allocating a large buffer for each write
+// would cost more than the write itself. Smaller buffers are left to grow through append.
 func (g *writeGroup) reserve(n int) {
 	need := len(g.buf) + n
-	if need <= cap(g.buf) || need <= largeGroup {
+	if need <= cap(g.buf) || need <= largeGroupBytes {
 		return
 	}
 	b, _ := largeBuffers.Get().(*[]byte)
 	if b == nil || cap(*b) < need {
-		b = new(make([]byte, 0, max(need, min(2*need, maxSpare))))
+		b = new(make([]byte, 0, max(need, min(2*need, maxSpareBufferBytes))))
 	}
 	g.buf = append((*b)[:0], g.buf...)
 }
 
-// recycle keeps the buffer of a written group for a later one. l.mu is held.
+// recycle saves the buffer of a finished group commit for reuse. A small buffer becomes the log's one spare
+// (l.queue.spare), and a large one goes into a pool. l.mu is held.
 func (l *Log) recycle(g *writeGroup) {
 	switch {
-	case cap(g.buf) <= maxSpare && g.done == nil:
-		return // its caller makes g the spare group
-	case cap(g.buf) <= maxSpare && l.queue.spare == nil:
-		l.queue.spare = &writeGroup{buf: g.buf} // the waiters keep g itself
-	case cap(g.buf) > largeGroup && cap(g.buf) <= maxQueued:
+	case cap(g.buf) <= maxSpareBufferBytes && g.done == nil:
+		// Only the appending goroutine knows g. That goroutine will store g itself as the spare, so g keeps its buffer.
+		return
+	case cap(g.buf) <= maxSpareBufferBytes && l.queue.spare == nil:
+		l.queue.spare = &writeGroup{buf: g.buf} // other goroutines still need g for its result, so take only the buffer
+	case cap(g.buf) > largeGroupBytes && cap(g.buf) <= maxQueuedBytes:
 		largeBuffers.Put(new(g.buf))
 	}
 	g.buf = nil
 }
 
-// add encodes an entry at the end of the group, and moves the log's tail to the entry's end.
+// add encodes the entry w into g, a group of entries that share one write. It advances t, the place of the log's next
+// entry, past w. durable is the index up to which the log is synced, which each entry header records.
 func (g *writeGroup) add(w *payload, t *tail, durable uint64) {
-	g.last = len(g.buf)
-	g.buf, g.after = appendEntry(g.buf, t.seed, t.logPos, durable, w)
+	g.lastEntryPos = len(g.buf)
+	g.buf, g.logPosAfter = appendEntry(g.buf, t.seed, t.logPos, durable, w)
 	if w.kind != KindControl {
 		if w.records != nil {
-			w.maxTime = layout.MaxTime(uint8(w.kind), g.buf[g.last+layout.EntryHeaderSize:])
+			// The records were only just encoded, so their largest timestamp was not known earlier.
+			w.maxTime = layout.MaxTime(uint8(w.kind), g.buf[g.lastEntryPos+layout.EntryHeaderSize:])
 		}
 		g.maxTime = max(g.maxTime, w.maxTime)
-		t.kind = w.kind
+		t.lastRecordKind = w.kind
 		g.hasBatchTables = g.hasBatchTables || w.kind == KindBatches
 	}
 	g.entries++
-	t.logPos = g.after
+	t.logPos = g.logPosAfter
 }
 
-// admit blocks until appends are not paused and size more bytes fit into the write queue. l.mu is held, and released
-// while waiting.
-func (l *Log) admit(size int64) error {
+// awaitQueueSpace blocks until appends are not paused and size more bytes fit into the write queue. l.mu is held, and
+// released while waiting.
+func (l *Log) awaitQueueSpace(size int64) error {
 	for {
-		if err := l.usable(); err != nil {
+		if err := l.checkWritable(); err != nil {
 			return err
 		}
-		fits := func() bool { return l.queue.bytes == 0 || l.queue.bytes+int(size) <= maxQueued }
+		fits := func() bool { return l.queue.bytes == 0 || l.queue.bytes+int(size) <= maxQueuedBytes }
 		switch {
 		case l.paused > 0:
-			l.changed.Wait()
+			l.stateChanged.Wait()
 		case fits():
 			return nil
 		case l.queue.state == committerRunning:
-			l.changed.Wait()
+			l.stateChanged.Wait()
 		default:
 			l.commitUntil(fits) // no other goroutine is draining the queue
 		}
 	}
 }
 
-// openGroup returns the write group for new entries that take size bytes and span offsets: the last queued group if
-// they fit, or else a new one, which starts a new segment if necessary. l.mu is held.
-func (l *Log) openGroup(size int64, span uint64) *writeGroup {
+// groupForAppend returns the write group (the entries that share one write and sync) to which an append is added. size
+// is the append's length in bytes, and span its number of offsets. The result is the last queued group if the append
+// fits there. Otherwise it is a new group, which starts a new segment if necessary. l.mu is held.
+func (l *Log) groupForAppend(size int64, span uint64) *writeGroup {
 	// The index stores offsets relative to the segment's first, in 32 bits.
-	fits := l.tail.pos+size <= l.tail.limit &&
-		l.tail.logPos.Offset-l.tail.start.Offset <= math.MaxUint32-span &&
+	fits := l.tail.filePos+size <= l.tail.maxFilePos &&
+		l.tail.logPos.Offset-l.tail.segmentStart.Offset <= math.MaxUint32-span &&
 		!l.rollsEarly(size)
-	if n := len(l.queue.groups); n > 0 && fits && len(l.queue.groups[n-1].buf)+int(size) <= maxGroup {
+	if n := len(l.queue.groups); n > 0 && fits && len(l.queue.groups[n-1].buf)+int(size) <= maxGroupBytes {
 		return l.queue.groups[n-1]
 	}
 	before := l.tail
 	var newSize int64
 	var newSeedValue uint32
 	if !fits {
-		newSize = l.newSize(size)
+		// Point l.tail, the place of the next entry, at a new segment. Its file is created when the group is written.
+		// Its size and the seed of its checksums are chosen now, because the entries are encoded before that. It counts
+		// as notPrefilled unless l.nextSegment has a file of this size ready that is already filled with zeros.
+		newSize = l.newSegmentBytes(size)
 		newSeedValue = l.generateSeed()
 		l.tail = tail{
-			logPos:   before.logPos,
-			kind:     before.kind,
-			pos:      layout.SegmentHeaderSize,
-			limit:    layout.EntryLimit(newSize),
-			seed:     layout.NewSeed(newSeedValue),
-			start:    before.logPos,
-			created:  l.opts.Executor.Now().UnixMilli(),
-			unfilled: l.next.ready == nil || !l.next.ready.filled || l.next.ready.fileSize() != newSize,
+			logPos:         before.logPos,
+			lastRecordKind: before.lastRecordKind,
+			filePos:        layout.SegmentHeaderSize,
+			maxFilePos:     layout.EntryLimit(newSize),
+			seed:           layout.NewSeed(newSeedValue),
+			segmentStart:   before.logPos,
+			createdMillis:  l.opts.Executor.Now().UnixMilli(),
+			notPrefilled:   l.nextSegment.ready == nil || !l.nextSegment.ready.prefilled || l.nextSegment.ready.fileSize() != newSize,
 		}
 	}
 	g := l.queue.spare
@@ -599,24 +622,26 @@ func (l *Log) openGroup(size int64, span uint64) *writeGroup {
 	if g == nil {
 		g = new(writeGroup)
 	}
-	*g = writeGroup{buf: g.buf[:0], before: before, maxTime: layout.NoTime, newSize: newSize, newSeed: newSeedValue}
+	*g = writeGroup{buf: g.buf[:0], tailBefore: before, maxTime: layout.NoTime, newSegmentBytes: newSize, newSegmentSeed: newSeedValue}
 	l.queue.groups = append(l.queue.groups, g)
 	return g
 }
 
-// rollsEarly reports whether an entry of size bytes should start a new segment although it fits into the active one.
-// That is so if Roll was called, if the active segment has reached its maximum age, or if only the next segment is
-// prefilled with zeros. The next file must be preallocated, so that a full disk cannot reject the entry. l.mu is held.
+// rollsEarly reports whether an entry of the given size should start a new segment although it fits into the active
+// one. The possible reasons are that Roll was called, that the active segment has reached its maximum age, or that the
+// next segment is faster to write because it is prefilled with zeros. l.mu is held.
 func (l *Log) rollsEarly(size int64) bool {
 	t := &l.tail
-	if l.next.ready == nil || layout.SizeFor(size) > l.next.ready.fileSize() {
+	// Roll early only into a preallocated file, so that a full disk cannot reject the entry.
+	if l.nextSegment.ready == nil || layout.SegmentSizeFor(size) > l.nextSegment.ready.fileSize() {
 		return false
 	}
 	if l.rollQueued() {
-		return false // the tail's segment will use the prepared file
+		return false // a queued entry already starts a new segment, and will take the preallocated file
 	}
-	nextIsFaster := t.unfilled && l.next.ready.filled && t.limit-t.pos >= minEarlyRoll
-	return t.rollRequested || l.tooOld(t.created) || nextIsFaster
+	// Switching to a faster file pays off only if the active segment still has a lot of space to fill.
+	nextIsFaster := t.notPrefilled && l.nextSegment.ready.prefilled && t.maxFilePos-t.filePos >= minEarlyRollBytes
+	return t.rollRequested || l.tooOld(t.createdMillis) || nextIsFaster
 }
 
 // tooOld reports whether a segment with this creation time, in Unix milliseconds, has reached Options.SegmentAge.
@@ -624,8 +649,9 @@ func (l *Log) tooOld(created int64) bool {
 	return l.opts.SegmentAge > 0 && l.opts.Executor.Now().UnixMilli()-created >= l.opts.SegmentAge.Milliseconds()
 }
 
-// generateSeed returns the seed for the header checksums of a new segment. Clients cannot guess it, because it depends
-// on the log's chain hash. Its only other input is the clock, so that simulations are repeatable. l.mu is held.
+// generateSeed returns the initial CRC value for the entry headers of a new segment. It depends on the running hash of
+// all log entries, so clients cannot guess it and forge a header inside a record. It uses the clock instead of a random
+// number, so that simulations are repeatable. l.mu is held.
 func (l *Log) generateSeed() uint32 {
 	var b [16]byte
 	binary.LittleEndian.PutUint64(b[:], uint64(l.opts.Executor.Now().UnixNano()))
@@ -633,9 +659,10 @@ func (l *Log) generateSeed() uint32 {
 	return uint32(xxhash.Sum64(b[:]))
 }
 
-// handOver gives up the role of writing the queued groups. If the queue is not empty, it starts a background task that
-// commits the rest. l.mu is held.
-func (l *Log) handOver() {
+// handOverQueue is called by the committer, the one goroutine that writes and syncs the queued appends, to give up that
+// role. If appends are still queued, a background task writes them, unless another goroutine takes the role first.
+// l.mu is held.
+func (l *Log) handOverQueue() {
 	l.queue.state = committerIdle
 	if len(l.queue.groups) > 0 {
 		l.queue.state = committerPending
@@ -647,67 +674,68 @@ func (l *Log) handOver() {
 			}
 		})
 	}
-	l.changed.Broadcast()
+	l.stateChanged.Broadcast()
 }
 
 // commitAll commits until the queue is empty. l.mu is held, and released during system calls.
 func (l *Log) commitAll() { l.commitUntil(func() bool { return false }) }
 
-// commitUntil commits groups in the caller's goroutine until enough returns true or the queue is empty. A task commits
-// the remaining groups. l.mu is held, and released during system calls. No other goroutine is committing.
-func (l *Log) commitUntil(enough func() bool) {
+// commitUntil writes the queued groups of appends to disk in the caller's goroutine, until shouldStop returns true or
+// the queue is empty. It leaves any remaining groups to a background task. No other goroutine may be writing. l.mu is
+// held, and released during system calls.
+func (l *Log) commitUntil(shouldStop func() bool) {
 	l.queue.state = committerRunning
-	for len(l.queue.groups) > 0 && !enough() {
+	for len(l.queue.groups) > 0 && !shouldStop() {
 		if l.opts.Sync.always() {
 			l.awaitMoreAppends()
 		}
-		l.commitFirst()
-		l.changed.Broadcast()
+		l.commitOldestGroup()
+		l.stateChanged.Broadcast()
 	}
-	l.handOver()
+	l.handOverQueue()
 }
 
-// awaitMoreAppends yields the processor for as long as appends keep joining the only queued group. Callers that the
-// last commit has woken often append again at once, and can then share the next sync. l.mu is held, and released while
-// waiting.
+// awaitMoreAppends delays a write briefly, so that more appends can share its sync. The callers that the last write has
+// woken often append again at once. It yields the processor until a yield brings no new append, or a second group of
+// appends is queued. l.mu is held, and released while waiting.
 func (l *Log) awaitMoreAppends() {
-	for n := 0; len(l.queue.groups) > 0 && l.queue.groups[0].calls > n && len(l.queue.groups) == 1; {
-		n = l.queue.groups[0].calls
+	for n := 0; len(l.queue.groups) > 0 && l.queue.groups[0].appendCalls > n && len(l.queue.groups) == 1; {
+		n = l.queue.groups[0].appendCalls
 		l.mu.Unlock()
 		runtime.Gosched()
 		l.mu.Lock()
 	}
 }
 
-// quiesce waits until no append, sync, sealing or removal is in progress, and blocks new appends until resume is
+// pauseWrites waits until no append, sync, sealing or removal is in progress, and blocks new appends until resume is
 // called. l.mu is held, and released while waiting.
-func (l *Log) quiesce() (resume func()) {
+func (l *Log) pauseWrites() (resume func()) {
 	l.paused++
 	for {
 		switch {
-		case l.queue.state == committerRunning || l.syncing:
-			l.changed.Wait()
+		case l.queue.state == committerRunning || l.exclusiveIO:
+			l.stateChanged.Wait()
 		case len(l.queue.groups) > 0:
 			l.commitAll()
 		default:
 			return func() {
 				l.paused--
-				l.changed.Broadcast()
+				l.stateChanged.Broadcast()
 			}
 		}
 	}
 }
 
-// commitFirst commits the first group of the queue and wakes the callers that wait for it. l.mu is held, and released
-// during system calls. l.queue.state is committerRunning.
-func (l *Log) commitFirst() {
+// commitOldestGroup writes the oldest queued group of appends to disk, and wakes the callers that wait for it. l.mu is
+// held, and released during system calls. l.queue.state is committerRunning.
+func (l *Log) commitOldestGroup() {
 	g := l.queue.groups[0]
 	l.queue.groups = slices.Delete(l.queue.groups, 0, 1) // reuses the array
 	if l.failed == nil {
 		l.mu.Unlock()
-		final, err := l.commit(g)
+		fatal, err := l.writeAndIndex(g)
 		l.mu.Lock()
-		if err != nil && final {
+		if err != nil && fatal {
 			err = l.fail(err)
 		}
 		g.err = err
@@ -726,20 +754,23 @@ func (l *Log) commitFirst() {
 	}
 }
 
-// completeGroup updates the log's state after g was written. l.mu is held.
+// completeGroup updates the log's state after g, a group of appends that share one write, was written. l.mu is held.
 func (l *Log) completeGroup(g *writeGroup) {
-	l.written = g.after
-	l.queue.concurrent = g.calls > 1
-	l.next.groups++
+	l.writtenLogPos = g.logPosAfter
+	// If several callers shared this write, the next write may wait briefly for them to append again.
+	l.queue.lastWriteShared = g.appendCalls > 1
+	// Preallocate the next segment's file if it is time. The number of writes decides whether it is filled with zeros.
+	l.nextSegment.writesSinceRoll++
 	l.prepareNext()
 	l.stats.counts.Groups++
 	l.stats.counts.Entries += uint64(g.entries)
-	l.stats.counts.Records += g.after.Offset - g.before.logPos.Offset
+	l.stats.counts.Records += g.logPosAfter.Offset - g.tailBefore.logPos.Offset
 	l.stats.counts.Bytes += uint64(len(g.buf))
 	if l.opts.Sync.always() {
-		l.markDurable(g.after.Index)
+		l.markDurable(g.logPosAfter.Index)
 	}
 	if l.opts.ManualCommit {
+		// Commit may have been called for these entries before they were written. If so, show them to readers now.
 		_ = l.showCommitted() // the next Commit returns the error
 	}
 	l.scheduleSync()
@@ -748,7 +779,7 @@ func (l *Log) completeGroup(g *writeGroup) {
 // failGroup undoes the append of g, whose write has failed. All queued groups fail with the same error, because their
 // entries follow those of g. l.mu is held.
 func (l *Log) failGroup(g *writeGroup) {
-	l.tail = g.before
+	l.tail = g.tailBefore
 	for _, next := range l.queue.groups {
 		l.queue.bytes -= len(next.buf)
 		next.err = g.err

@@ -14,9 +14,9 @@ import (
 
 // Segment describes a segment file, usually a sealed one, which receives no more appends.
 type Segment struct {
-	Before Position // the log position before its first entry
-	Last   Position // the log position after its last entry
-	Bytes  int64    // size of its entries, with their headers
+	StartLogPos Position // the log position before its first entry
+	EndLogPos   Position // the log position after its last entry
+	Bytes       int64    // size of its entries, with their headers
 	// Cleaned says that entries, batches and records may be missing: see [Log.Clean].
 	Cleaned bool
 	// Age is the time since the segment was created; a cleaned segment has the age of the newest segment that it
@@ -27,10 +27,11 @@ type Segment struct {
 // Sealed returns the sealed segments, oldest first. They are adjacent: each starts where the one before it ends.
 func (l *Log) Sealed() []Segment { return l.describeSealed(l.sealedSegments()) }
 
+// describeSealed returns the public description of each of the segments, which must be sealed.
 func (l *Log) describeSealed(segments []*segment) []Segment {
 	sealed, now := slices.Grow([]Segment(nil), len(segments)), l.opts.Executor.Now()
 	for _, s := range segments {
-		sealed = append(sealed, s.describe(s.last, now))
+		sealed = append(sealed, s.describe(s.endLogPos, now))
 	}
 	return sealed
 }
@@ -46,11 +47,11 @@ func (l *Log) SealedBefore(index uint64) (Segment, bool) { return l.sealedNear(i
 // or the one before it (step -1).
 func (l *Log) sealedNear(index uint64, step int) (Segment, bool) {
 	segments := l.sealedSegments()
-	i := step + sort.Search(len(segments), func(i int) bool { return segments[i].last.Index >= index })
+	i := step + sort.Search(len(segments), func(i int) bool { return segments[i].endLogPos.Index >= index })
 	if i < 0 || i >= len(segments) {
 		return Segment{}, false
 	}
-	return segments[i].describe(segments[i].last, l.opts.Executor.Now()), true
+	return segments[i].describe(segments[i].endLogPos, l.opts.Executor.Now()), true
 }
 
 // sealedSegments returns the sealed segments. Their bounds and sizes never change, so the caller needs no lock to read
@@ -61,15 +62,15 @@ func (l *Log) sealedSegments() []*segment {
 	return (*l.segments.Load())[:l.countSealed()]
 }
 
-// describe returns the Segment for s, which ends at last.
+// describe returns the exported description of s. last is the log position after the last entry of s.
 func (s *segment) describe(last Position, now time.Time) Segment {
-	age := time.Duration(now.UnixMilli()-s.created) * time.Millisecond
+	age := time.Duration(now.UnixMilli()-s.createdMillis) * time.Millisecond
 	return Segment{
-		Before:  s.before,
-		Last:    last,
-		Bytes:   s.end.Load() - layout.SegmentHeaderSize,
-		Cleaned: s.cleaned,
-		Age:     age,
+		StartLogPos: s.startLogPos,
+		EndLogPos:   last,
+		Bytes:       s.endFilePos.Load() - layout.SegmentHeaderSize,
+		Cleaned:     s.cleaned,
+		Age:         age,
 	}
 }
 
@@ -100,7 +101,7 @@ type KeepFunc func(index uint64, row batch.Row, body []byte) ([]byte, error)
 //     the new segment is complete;
 //   - ErrTooLarge if the new segment would span 2^32 offsets or entries, or exceed 4 GiB;
 //   - *CorruptionError, ErrClosed, ErrReadOnly, or a full disk (see [IsFull]);
-//   - the error for an entry last that is not committed, or is protected by [State].Keep.
+//   - the error for an entry last that is not committed, or is protected by [State].KeepFromIndex.
 //
 // After an error that wraps ErrFailed, the log must be opened again, and may have the old segments or the new one.
 func (l *Log) Clean(after, last uint64, keep KeepFunc) error {
@@ -118,32 +119,34 @@ func (l *Log) clean(after, last uint64, keep KeepFunc) error {
 		return err
 	}
 	defer allowClose()
-	l.retired.release() // the new segment may need the space of the files that the last call removed
+	l.retired.release() // free the files that the last call deleted, because the new segment may need their space
 	l.mu.Lock()
 	old, err := l.cleanable(after, last)
 	if err != nil {
 		l.mu.Unlock()
 		return err
 	}
-	seed := l.seedAfter(old[0])
+	seed := l.replacementSeed(old[0]) // a new checksum seed, by which the old index files can be recognized as stale
 	l.mu.Unlock()
 
 	newest := old[len(old)-1]
-	w, err := l.newCleaned(old[0].before, newest.created, seed)
+	w, err := l.newCleanedWriter(old[0].startLogPos, newest.createdMillis, seed)
 	if err != nil {
 		return err
 	}
 	c := cleaning{cleanedWriter: w, tableFilter: tableFilter{keep: keep}}
-	defer func() { l.retire(c.pinned) }()
-	if err = w.fits(0, newest.last); err == nil {
+	defer func() { l.releaseInBackground(c.pinned) }()
+	// Before copying, check that one segment can span all these indexes and offsets.
+	if err = w.checkFits(0, newest.endLogPos); err == nil {
 		err = c.copyAll(old)
 	}
+	// A newer record may be the reason why an old one was removed, so it must be durable before the old one is gone.
 	if err == nil && l.Metrics().CommittedIndex > l.DurableIndex() {
 		err = l.Sync()
 	}
 	var s *segment
 	if err == nil {
-		s, err = w.finish(newest.last)
+		s, err = w.finish(newest.endLogPos)
 	}
 	if err != nil {
 		return errors.Join(err, l.discard(w.s))
@@ -153,9 +156,9 @@ func (l *Log) clean(after, last uint64, keep KeepFunc) error {
 	return l.replaceSealed(old, s, addsNothing)
 }
 
-// retire releases a reference to each segment in the background. Releasing the last reference to a removed file frees
-// its blocks, which can take as long as cleaning it.
-func (l *Log) retire(segments []*segment) {
+// releaseInBackground releases a reference to each segment in the background. Releasing the last reference to a removed
+// file frees its blocks, which can take as long as cleaning it.
+func (l *Log) releaseInBackground(segments []*segment) {
 	l.retired.mu.Lock()
 	l.retired.segments = append(l.retired.segments, segments...)
 	l.retired.mu.Unlock()
@@ -171,7 +174,8 @@ type retiredSegments struct {
 	segments []*segment
 }
 
-// release returns when all references are released.
+// release drops the references that r holds to removed segments, so that their disk space can be freed. It holds the
+// lock throughout, so a concurrent call also returns only when all of them are dropped.
 func (r *retiredSegments) release() {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -181,13 +185,13 @@ func (r *retiredSegments) release() {
 	r.segments = nil
 }
 
-// cleanable returns the sealed segments with the entry indexes (after, last], or an error if they must not be rewritten
-// yet. l.mu is held.
+// cleanable returns the sealed segments with the entry indexes (after, last]. It fails if they must not be rewritten
+// yet, because an entry is uncommitted or replication still needs it. l.mu is held.
 func (l *Log) cleanable(after, last uint64) ([]*segment, error) {
-	if l.opts.ManualCommit && last > l.visible.committed {
-		return nil, fmt.Errorf("only entries up to %d are committed", l.visible.committed)
+	if l.opts.ManualCommit && last > l.visible.commitIndex {
+		return nil, fmt.Errorf("only entries up to %d are committed", l.visible.commitIndex)
 	}
-	if keep := l.keep.Load(); keep > 0 && last >= keep {
+	if keep := l.keepFromIndex.Load(); keep > 0 && last >= keep {
 		return nil, fmt.Errorf("replication needs the entries from %d on", keep)
 	}
 	return l.sealedRange(after, last)
@@ -195,10 +199,12 @@ func (l *Log) cleanable(after, last uint64) ([]*segment, error) {
 
 // cleaning holds the state of one call of [Log.Clean], which filters old segments into a new one.
 type cleaning struct {
-	*cleanedWriter
-	tableFilter
-	source layout.Source
-	pinned []*segment // references to the first old segments, for retire
+	*cleanedWriter               // writes the new segment
+	tableFilter                  // drops the unwanted batches from each entry
+	source         layout.Source // reads the old segments
+	// pinned holds references to the first few old segments. Dropping the last reference to a deleted file frees its
+	// disk blocks, which is slow, so these references are dropped in the background.
+	pinned []*segment
 }
 
 // copyAll copies the old segments to the new one, without the batches and records that the KeepFunc rejects.
@@ -208,8 +214,9 @@ func (c *cleaning) copyAll(old []*segment) error {
 		if err != nil {
 			return err
 		}
-		if err := layout.CanEnd(at, s.last, s.cleaned); err != nil {
-			return s.corrupt(s.end.Load(), at.Index+1, at.Offset, err)
+		// Check that the entries that were read are consistent with the segment's recorded end.
+		if err := layout.CheckSegmentEnd(at, s.endLogPos, s.cleaned); err != nil {
+			return s.corruptionAt(s.endFilePos.Load(), at.Index+1, at.Offset, err)
 		}
 	}
 	return nil
@@ -221,13 +228,15 @@ const maxRetired = 64
 // copy filters the entries of the old segment s into the new segment. It returns the log position after the last entry
 // read.
 func (c *cleaning) copy(s *segment) (Position, error) {
-	if err := s.pin(); errors.Is(err, errGone) {
-		if s = c.log.copyOf(s); s == nil {
+	if err := s.pin(); errors.Is(err, errSegmentGone) {
+		// s has left the log. Continue with its repaired copy, if it has one.
+		if s = c.log.replacementOf(s); s == nil {
 			return Position{}, fmt.Errorf("%w any more", ErrNotSealed)
 		}
 	} else if err != nil {
 		return Position{}, err
 	}
+	// Releasing the last reference to a deleted file is slow, so keep some references for a background task to release.
 	if len(c.pinned) < maxRetired {
 		c.pinned = append(c.pinned, s)
 	} else {
@@ -239,7 +248,7 @@ func (c *cleaning) copy(s *segment) (Position, error) {
 // copyEntry passes the batches of an entry through the KeepFunc, and writes what is left to the new segment. It drops
 // control entries.
 func (c *cleaning) copyEntry(h layout.EntryHeader, body []byte) error {
-	if err := c.log.closing(); err != nil || h.Kind == layout.KindControl {
+	if err := c.log.errIfClosed(); err != nil || h.Kind == layout.KindControl {
 		return err
 	}
 	if h.Kind == layout.KindBatches {
@@ -249,7 +258,8 @@ func (c *cleaning) copyEntry(h layout.EntryHeader, body []byte) error {
 		}
 		return c.add(&h, left)
 	}
-	row := batch.Row{Count: h.Span, Offset: h.Offset, Length: uint32(len(body)), Checksum: h.BodyCRC}
+	// A KindData body is a single batch. No table describes it, so build the row that the KeepFunc expects.
+	row := batch.Row{Count: h.OffsetCount, Offset: h.Offset, Length: uint32(len(body)), Checksum: h.BodyCRC}
 	left, err := c.applyKeep(h.Index, &row, body)
 	if err != nil || left == nil {
 		return err

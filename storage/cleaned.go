@@ -18,33 +18,34 @@ const writeChunk = 1 << 20
 // cleanedWriter sequentially writes a cleaned segment: one from which entries, batches and records may be missing, as
 // after compaction. The files have temporary names until the segment is added to the log.
 type cleanedWriter struct {
-	log  *Log
-	s    *segment // not mapped yet; its index is on the heap
-	buf  []byte   // the last bytes before pos, which are not written yet
-	pos  int64    // position of the next entry
-	at   Position // after the last entry
-	rows *liveRows
+	log        *Log
+	s          *segment          // the new segment; not memory-mapped yet, and its index is on the heap
+	buf        []byte            // the last bytes before pos, which are not written yet
+	filePos    int64             // file position of the next entry
+	logPos     Position          // log position after the last entry
+	batchIndex *activeBatchIndex // locates each partition's batches among those added so far
 }
 
-// newCleaned creates a temporary file for a cleaned segment that starts at the log position before, and returns its
-// writer. The caller must call finish, or discard the segment.
-func (l *Log) newCleaned(before Position, created int64, seed uint32) (*cleanedWriter, error) {
+// newCleanedWriter creates a temporary file for a cleaned segment (one from which records may be missing), and returns
+// its writer. startPos is the log position before the segment's first entry, and seed initializes its header checksums.
+// The caller must call finish, or discard the segment.
+func (l *Log) newCleanedWriter(startPos Position, created int64, seed uint32) (*cleanedWriter, error) {
 	path := l.tempName()
 	f, err := l.fs.Create(path)
 	if err != nil {
 		return nil, err
 	}
-	s := l.segmentIn(f, path)
-	s.ix = &index{b: make([]byte, layout.IndexHeaderSize)}
-	h := layout.SegmentHeader{Before: before, Created: created, Seed: seed, Flags: layout.FlagCleaned}
-	s.begin(h)
+	s := l.segmentForFile(f, path)
+	s.index = &index{data: make([]byte, layout.IndexHeaderSize)}
+	h := layout.SegmentHeader{StartLogPos: startPos, Created: created, Seed: seed, Flags: layout.FlagCleaned}
+	s.initFromHeader(h)
 	buf := h.Encode() // grows up to writeChunk
-	return &cleanedWriter{log: l, s: s, buf: buf, pos: int64(len(buf)), at: before, rows: newLiveRows(0)}, nil
+	return &cleanedWriter{log: l, s: s, buf: buf, filePos: int64(len(buf)), logPos: startPos, batchIndex: newActiveBatchIndex(0)}, nil
 }
 
-// seedAfter returns a checksum seed for the segment that will replace s. It differs from the seed of s, so that the old
-// index files, which record the seed, are recognized as stale. l.mu is held.
-func (l *Log) seedAfter(s *segment) uint32 {
+// replacementSeed returns a checksum seed for the segment that will replace s. It differs from the seed of s, so that
+// the old index files, which record the seed, are recognized as stale. l.mu is held.
+func (l *Log) replacementSeed(s *segment) uint32 {
 	seed := l.generateSeed()
 	if seed == s.storedSeed {
 		seed++
@@ -52,11 +53,11 @@ func (l *Log) seedAfter(s *segment) uint32 {
 	return seed
 }
 
-// fits returns an error that wraps ErrTooLarge unless the segment can grow by size bytes and end at the log position p.
-// The limits come from the index file, which has 32 bits for a file position, a relative entry index or a relative
-// offset.
-func (w *cleanedWriter) fits(size int64, p Position) error {
-	before, end := &w.s.before, w.pos+size
+// checkFits returns an error that wraps ErrTooLarge unless the segment can grow by size bytes and end at the log
+// position p. The limits come from the index file, which has 32 bits for a file position, a relative entry index or a
+// relative offset.
+func (w *cleanedWriter) checkFits(size int64, p Position) error {
+	before, end := &w.s.startLogPos, w.filePos+size
 	sizeFits := end <= math.MaxUint32-2*layout.FooterSize
 	rangeFits := max(p.Index-before.Index, p.Offset-before.Offset) <= math.MaxUint32
 	if sizeFits && rangeFits {
@@ -65,11 +66,12 @@ func (w *cleanedWriter) fits(size int64, p Position) error {
 	return fmt.Errorf("%w for one segment: entries %d to %d, %d bytes", ErrTooLarge, before.Index+1, p.Index, end)
 }
 
-// add adds an entry, which must come after the last one. It sets the length of the body, and the header's checksum.
+// add appends an entry to the new segment, and indexes it. The entry must come after those added so far. add sets
+// h.BodyLen.
 func (w *cleanedWriter) add(h *layout.EntryHeader, body []byte) error {
 	h.BodyLen = uint32(len(body))
 	size := layout.EntrySize(h.BodyLen)
-	if err := w.fits(size, h.After()); err != nil {
+	if err := w.checkFits(size, h.LogPosAfter()); err != nil {
 		return err
 	}
 	if len(w.buf)+int(size) > writeChunk {
@@ -81,48 +83,55 @@ func (w *cleanedWriter) add(h *layout.EntryHeader, body []byte) error {
 	w.buf = slices.Grow(w.buf, int(size))[:start+int(size)]
 	entry := w.buf[start:]
 	h.Put(entry, w.s.seed)
+	// Copy the body, and zero the padding after it.
 	clear(entry[layout.EntryHeaderSize+copy(entry[layout.EntryHeaderSize:], body):])
 
+	// Update the sparse index, which has one point per interval. It is on the heap, and may have to grow first.
 	interval := int64(w.log.opts.IndexInterval)
-	ix := w.s.ix
-	if need := layout.IndexHeaderSize + int(ix.count.Load()+size/interval+2)*layout.PointSize; need > len(ix.b) {
-		ix.b = append(ix.b, make([]byte, max(need, 2*len(ix.b))-len(ix.b))...)
+	ix := w.s.index
+	if need := layout.IndexHeaderSize + int(ix.pointCount.Load()+size/interval+2)*layout.PointSize; need > len(ix.data) {
+		ix.data = append(ix.data, make([]byte, max(need, 2*len(ix.data))-len(ix.data))...)
 	}
-	w.s.addPoints(w.pos, h, body, interval)
+	w.s.indexEntry(w.filePos, h, body, interval)
+	// Update the index of each partition's batches.
 	if h.Kind == layout.KindBatches {
 		if t, err := batch.ParseCleaned(body); err == nil {
-			w.rows.add(w.pos, h.Term, t, body, false)
+			w.batchIndex.add(w.filePos, h.Term, t, body, false)
 		}
 	}
-	w.pos += size
-	w.at = h.After()
+	w.filePos += size
+	w.logPos = h.LogPosAfter()
 	return nil
 }
 
+// flush writes the buffered bytes, which end at the file position w.filePos, to the new segment.
 func (w *cleanedWriter) flush() error {
-	_, err := w.s.file.WriteAt(w.buf, w.pos-int64(len(w.buf)))
+	_, err := w.s.file.WriteAt(w.buf, w.filePos-int64(len(w.buf)))
 	w.buf = w.buf[:0]
 	return err
 }
 
-// finish writes the buffered entries, the footer and the index of the segment, which ends at last. The files are then
-// durable, but still have temporary names. After ErrTooLarge, nothing has changed; after other errors, the caller must
-// discard the segment.
+// finish writes the buffered entries, the footer and the index of the segment. last is the log position at which the
+// segment ends. The files are then durable, but still have temporary names. After ErrTooLarge, nothing has changed;
+// after other errors, the caller must discard the segment.
 func (w *cleanedWriter) finish(last Position) (*segment, error) {
 	s := w.s
-	if w.pos > layout.SegmentHeaderSize { // an empty segment may span any range, because its index has no points
-		if err := w.fits(0, last); err != nil {
+	// The index file stores entry indexes and offsets in 32 bits, relative to the segment's start, so last must not be
+	// too far away. That does not apply to an empty segment, which has nothing to index.
+	if w.filePos > layout.SegmentHeaderSize {
+		if err := w.checkFits(0, last); err != nil {
 			return nil, err
 		}
 	}
-	s.last, s.sealed, s.footerPos = last, true, layout.FooterAt(w.pos)
-	s.end.Store(w.pos)
-	w.buf = append(w.buf, make([]byte, s.footerPos-w.pos)...)
-	w.pos = s.footerPos
+	s.endLogPos, s.sealed, s.footerFilePos = last, true, layout.FooterAt(w.filePos)
+	s.endFilePos.Store(w.filePos)
+	// Pad with zeros up to the footer, which starts at a sector boundary.
+	w.buf = append(w.buf, make([]byte, s.footerFilePos-w.filePos)...)
+	w.filePos = s.footerFilePos
 	if err := w.flush(); err != nil {
 		return nil, err
 	}
-	if err := s.writeFooter(s.footerPos); err != nil {
+	if err := s.writeFooter(s.footerFilePos); err != nil {
 		return nil, err
 	}
 	if err := w.log.timedSync(s, s.fileSize()); err != nil {
@@ -134,25 +143,28 @@ func (w *cleanedWriter) finish(last Position) (*segment, error) {
 	if err := s.mapFile(s.fileSize()); err != nil {
 		return nil, err
 	}
-	s.partitions.sorted.Store(w.rows.sealed())
+	// Publish the in-memory index that locates each partition's batches in s.
+	s.partitionIndex.sealed.Store(w.batchIndex.sealed())
 	return s, s.closeFiles()
 }
 
 // saveIndex moves the index of s from the heap to a file with a temporary name, durably.
 func (l *Log) saveIndex(s *segment) error {
-	count := s.ix.count.Load()
-	b := s.ix.b[:layout.IndexHeaderSize+count*layout.PointSize]
+	count := s.index.pointCount.Load()
+	b := s.index.data[:layout.IndexHeaderSize+count*layout.PointSize]
 	ix, err := createIndex(l.fs, l.tempName(), int64(len(b)))
 	if err != nil {
 		return err
 	}
-	s.ix = ix
-	ix.count.Store(count)
-	s.points.Store(count) // snapshots and summaries find s before allowUnmap
+	s.index = ix
+	ix.pointCount.Store(count)
+	// Set the segment's own copy of the count now, because a backup or a background task may read it as soon as s is in
+	// the log.
+	s.indexPointCount.Store(count)
 	if _, err := ix.file.WriteAt(b, 0); err != nil {
 		return fmt.Errorf("write index: %w", err)
 	}
-	return ix.seal(s.coverage())
+	return ix.seal(s.indexHeader())
 }
 
 // ErrNotSealed reports that a range of entries does not, or no longer does, begin and end at boundaries of sealed
@@ -164,36 +176,40 @@ var ErrNotSealed = errors.New("the range does not match the boundaries of sealed
 func (l *Log) sealedRange(after, last uint64) ([]*segment, error) {
 	segments := *l.segments.Load()
 	i := searchSegments(segments, after+1)
-	for k := i; i >= 0 && segments[i].before.Index == after && k < len(segments) && segments[k].sealed; k++ {
-		if segments[k].last.Index == last {
+	// segments[i] must begin exactly after the entry "after". From there, look for a segment that ends exactly at last,
+	// and give up at the first unsealed one.
+	for k := i; i >= 0 && segments[i].startLogPos.Index == after && k < len(segments) && segments[k].sealed; k++ {
+		if segments[k].endLogPos.Index == last {
 			return segments[i : k+1], nil
 		}
 	}
 	return nil, ErrNotSealed
 }
 
-// replaceSealed replaces the adjacent sealed segments old with the cleaned segment s, and deletes their files. Readers
-// that hold an old segment can keep using it. adds is true if s may contain batches that old does not. After an error,
-// s and its files are gone. l.mu is held, and released during system calls.
-func (l *Log) replaceSealed(old []*segment, s *segment, adds bool) error {
-	l.awaitSync()
+// replaceSealed puts the rewritten segment s in the place of the adjacent sealed segments in old, and deletes their
+// files. Readers that hold an old segment can keep using it. mayAddBatches is true if s may contain batches that the
+// old segments do not. After an error, s and its files are gone. l.mu is held, and released during system calls.
+func (l *Log) replaceSealed(old []*segment, s *segment, mayAddBatches bool) error {
+	l.awaitExclusiveIO()
 	resume := func() {}
-	if l.active != nil && l.active.sealed { // old may include it, and the goroutine that commits uses it
-		resume = sync.OnceFunc(l.quiesce())
+	// If the last segment is sealed, old may include it. Appends still look at that segment, so pause them.
+	if l.active != nil && l.active.sealed {
+		resume = sync.OnceFunc(l.pauseWrites())
 	}
 	defer resume()
-	err := l.usable()
-	now, gone := l.sealedRange(s.before.Index, s.last.Index)
-	// A repaired copy of a segment has the same seed and the same entries.
-	same := func(a, b *segment) bool { return a.before == b.before && a.storedSeed == b.storedSeed }
-	if err == nil && (gone != nil || !slices.EqualFunc(now, old, same)) {
+	err := l.checkWritable()
+	// The log may have changed while s was written. Check that it still has the old segments.
+	current, rangeErr := l.sealedRange(s.startLogPos.Index, s.endLogPos.Index)
+	// Compare the checksum seeds instead of the pointers, because a repair may have swapped in an equivalent copy.
+	same := func(a, b *segment) bool { return a.startLogPos == b.startLogPos && a.storedSeed == b.storedSeed }
+	if err == nil && (rangeErr != nil || !slices.EqualFunc(current, old, same)) {
 		err = fmt.Errorf("%w any more", ErrNotSealed)
 	}
 	if err == nil {
-		// s takes the file names of the first old segment before readers can find s, so keep the old one mapped for
-		// them. If its file is missing, no reader can map it anyway.
-		if err = now[0].pin(); err == nil {
-			defer l.releaseUnlocked(now[0])
+		// s is renamed over the first old segment shortly before readers switch to s. In between, they cannot open the
+		// old file, so keep it mapped (pin). If the file is already missing, no reader can map it anyway.
+		if err = current[0].pin(); err == nil {
+			defer l.releaseUnlocked(current[0])
 		} else if DamageIn(err) != nil {
 			err = nil
 		}
@@ -201,16 +217,17 @@ func (l *Log) replaceSealed(old []*segment, s *segment, adds bool) error {
 	if err != nil {
 		return errors.Join(err, l.discard(s))
 	}
-	l.syncing = true
-	files, err := l.swap(now, s, adds, resume)
-	l.syncing = false
-	l.changed.Broadcast()
+	l.exclusiveIO = true
+	files, err := l.swapInCleaned(current, s, mayAddBatches, resume)
+	l.exclusiveIO = false
+	l.stateChanged.Broadcast()
 	if err != nil {
 		return err
 	}
+	// Deleting the old files is slow, so do it without the lock.
 	l.mu.Unlock()
 	defer l.mu.Lock()
-	if err := l.removeAside(now, files); err != nil {
+	if err := l.deleteRenamed(current, files); err != nil {
 		l.warnLeftoverFiles(err)
 	}
 	return nil
@@ -224,24 +241,25 @@ func (l *Log) releaseUnlocked(s *segment) {
 	Lease{s}.Release()
 }
 
-// moveAside gives temporary names to the files of segments that have left the log, deletes their indexes, and returns
-// the new paths. Deleting a large file is slow; renaming frees the name at once, so that syncs need not wait for the
-// deletion.
-func (l *Log) moveAside(segments []*segment) (files []string, err error) {
+// renameForDeletion gives temporary names to the files of segments that have left the log, deletes their indexes, and
+// returns the new paths. Deleting a large file is slow; renaming frees the name at once, so that syncs need not wait
+// for the deletion.
+func (l *Log) renameForDeletion(segments []*segment) (files []string, err error) {
 	for _, s := range segments {
 		s.markGone()
 		path := l.tempName()
-		e := l.fs.Rename(l.path(layout.SegmentName(s.first())), path)
+		e := l.fs.Rename(l.path(layout.SegmentName(s.firstIndex())), path)
 		if e == nil {
 			files = append(files, path)
 		}
-		err = errors.Join(err, e, l.removeIndexes(s.first()))
+		err = errors.Join(err, e, l.removeIndexes(s.firstIndex()))
 	}
 	return files, err
 }
 
-// removeAside completes the removal of segments: it releases them, and deletes the files that moveAside has renamed.
-func (l *Log) removeAside(segments []*segment, files []string) (err error) {
+// deleteRenamed completes the removal of segments: it releases them, and deletes the files that renameForDeletion has
+// renamed.
+func (l *Log) deleteRenamed(segments []*segment, files []string) (err error) {
 	for _, s := range segments {
 		err = errors.Join(err, s.releaseLogRef())
 	}
@@ -251,23 +269,27 @@ func (l *Log) removeAside(segments []*segment, files []string) (err error) {
 	return err
 }
 
-// swap gives the cleaned segment s its final name and shows it to readers instead of old. It calls resume as soon as
-// appends may continue, and returns the renamed old files, which the caller must delete. adds is true if s may contain
-// batches that old does not. l.mu is held, and released during system calls. l.syncing is set.
-func (l *Log) swap(old []*segment, s *segment, adds bool, resume func()) (files []string, err error) {
+// swapInCleaned gives the rewritten segment s its final file name, and shows it to readers instead of the segments in
+// old. It calls resume as soon as appends may continue. It returns the temporary paths of the old files, which the
+// caller must delete. mayAddBatches is true if s may contain batches that the old segments do not.
+//
+// l.mu is held, and released during system calls. The caller has set l.exclusiveIO to keep other file operations out.
+func (l *Log) swapInCleaned(old []*segment, s *segment, mayAddBatches bool, resume func()) (files []string, err error) {
 	l.mu.Unlock()
-	err = l.forgetSummaries(spanOf(s), adds)
+	// The summaries (indexes over many segments) that describe the old segments are about to become stale.
+	err = l.forgetSummaries(entryRangeOf(s), mayAddBatches)
 	l.mu.Lock()
 	if err != nil {
 		return nil, errors.Join(err, l.discard(s))
 	}
-	if err := l.nameCleaned(old, s); err != nil {
+	if err := l.renameCleanedSegment(old, s); err != nil {
 		return nil, err
 	}
 	segments := *l.segments.Load()
-	i := searchSegments(segments, s.first())
-	l.advanceCleanedEnd(new(Position(s.last)))
-	l.publish(slices.Concat(segments[:i], []*segment{s}, segments[i+len(old):]))
+	i := searchSegments(segments, s.firstIndex())
+	// Record that entries may be missing up to the end of s, before readers can see s.
+	l.advanceCleanedEnd(new(Position(s.endLogPos)))
+	l.publishSegments(slices.Concat(segments[:i], []*segment{s}, segments[i+len(old):]))
 	if slices.Contains(old, l.active) {
 		l.active = s
 	}
@@ -275,10 +297,12 @@ func (l *Log) swap(old []*segment, s *segment, adds bool, resume func()) (files 
 	resume()
 	l.mu.Unlock()
 	defer l.mu.Lock()
+	// The rename has overwritten the file of old[0], so that segment must never be mapped again.
 	old[0].markGone()
-	l.saveCleanedPartitions(s)
+	// Write the partition index of s to its file. After that, the cache of mapped segments may evict s.
+	l.replacePartitionIndex(s)
 	l.allowUnmap(s)
-	if files, err = l.moveAside(old[1:]); err != nil { // s has the name of the first one
+	if files, err = l.renameForDeletion(old[1:]); err != nil { // gives the other old files their temporary names
 		l.warnLeftoverFiles(err)
 	}
 	return files, nil
@@ -289,11 +313,13 @@ func (l *Log) warnLeftoverFiles(err error) {
 		"dir", l.dir, "err", err)
 }
 
-// nameCleaned records in the state file that the cleaned segment s will replace old, and then durably renames s to its
-// final name. After an error, s is released. If the rename found the disk full, the log is unchanged; any other error
-// fails the log. l.mu is held, and released during system calls. l.syncing is set.
-func (l *Log) nameCleaned(old []*segment, s *segment) error {
+// renameCleanedSegment durably gives the rewritten segment s its final file name. old lists the segments that s
+// replaces. After an error, s is released. If the rename found the disk full, the log is unchanged; any other error
+// fails the log. l.mu is held, and released during system calls. l.exclusiveIO is set.
+func (l *Log) renameCleanedSegment(old []*segment, s *segment) error {
 	l.mu.Unlock()
+	// Open compares the rewritten segments with a hash (fingerprint) in the state file. Save the hashes from both
+	// before and after the rename, so that a crash is safe at any time. Once the outcome is known, keep only one.
 	fingerprints, err := l.announceFingerprint(old, s)
 	if err != nil {
 		l.mu.Lock()
@@ -316,13 +342,15 @@ func (l *Log) nameCleaned(old []*segment, s *segment) error {
 	return errors.Join(l.fail(fmt.Errorf("rename %s: %w", s.path, err)), s.release())
 }
 
-// saveCleanedPartitions saves the partition index of s, which is on the heap, in a file.
-func (l *Log) saveCleanedPartitions(s *segment) {
-	x := &s.partitions
+// replacePartitionIndex moves the partition index of the newly rewritten segment s from the heap to a file. It first
+// deletes the index of the replaced segment, which has the same name. Errors are only logged, because the index can be
+// rebuilt.
+func (l *Log) replacePartitionIndex(s *segment) {
+	x := &s.partitionIndex
 	x.loading.Lock()
 	defer x.loading.Unlock()
-	if err := l.fs.Remove(s.partitionsPath()); err != nil && !errors.Is(err, fs.ErrNotExist) {
-		l.opts.Logger.Warn("could not remove an old partition index", "file", s.partitionsPath(), "err", err)
+	if err := l.fs.Remove(s.partitionIndexPath()); err != nil && !errors.Is(err, fs.ErrNotExist) {
+		l.opts.Logger.Warn("could not remove an old partition index", "file", s.partitionIndexPath(), "err", err)
 	}
-	x.sorted.Store(l.savePartitions(s, x.sorted.Load()))
+	x.sealed.Store(l.savePartitionIndex(s, x.sealed.Load()))
 }

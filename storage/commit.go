@@ -9,122 +9,135 @@ import (
 	"github.com/zue-log/zue/storage/internal/layout"
 )
 
-// maxStored is the size, in bytes, of the largest write that is copied into the memory mapping of a segment that was
-// not prefilled with zeros. Larger writes use pwrite: copying saves a system call, but each new page costs a page
+// maxMappedWrite is the size, in bytes, of the largest write that is copied into the memory mapping of a segment that
+// was not prefilled with zeros. Larger writes use pwrite: copying saves a system call, but each new page costs a page
 // fault. On a machine with slow page faults, 232 bytes take 1.1 us through the mapping and 2.2 us with pwrite, whereas
 // 1.1 KiB take 5.1 us and 3.6 us.
-const maxStored = 512
+const maxMappedWrite = 512
 
-// Under SyncAlways, once smallStreak writes in a row have had at most smallGroup bytes, the log writes zerosAhead bytes
-// of zeros after its end. Later small syncs are then faster, because they change no file metadata.
+// Under SyncAlways, once smallStreak writes in a row have had at most smallGroupBytes bytes, the log writes zerosAhead
+// bytes of zeros after its end. Later small syncs are then faster, because they change no file metadata.
 const (
-	zerosAhead  = 512 << 10
-	smallGroup  = 128 << 10
-	smallStreak = 8
+	zerosAhead      = 512 << 10
+	smallGroupBytes = 128 << 10
+	smallStreak     = 8
 )
 
-// zeroing tracks the zeros that are written ahead of small appends to make their syncs faster (see zeroAhead). Only the
-// goroutine that is committing uses it.
+// zeroing tracks the zeros that are written ahead of small appends. The first sync of a preallocated block also changes
+// the file's metadata, which is slow. Zeroing many blocks at once lets one sync pay that cost for all of them. Only the
+// goroutine that writes the appends uses it.
 type zeroing struct {
-	end    int64 // position in the active segment up to which zeros were written
-	streak int   // number of small groups since the last large one, in this segment
+	endFilePos        int64 // position in the active segment up to which zeros were written
+	smallWritesInARow int   // number of small writes since the last large one, in this segment
 }
 
-// commit writes g, makes it as durable as Options.Sync asks, and shows it to readers. If it returns an error and final
-// is false, nothing has changed. If final is true, the log has failed.
-func (l *Log) commit(g *writeGroup) (final bool, err error) {
+// writeAndIndex writes the group of appends g to the active segment or to a new one, makes it as durable as
+// Options.Sync asks, and indexes it. If it returns an error with fatal set, the caller must fail the log. After any
+// other error, nothing has changed.
+func (l *Log) writeAndIndex(g *writeGroup) (fatal bool, err error) {
 	s := l.active
-	if g.rolls() {
+	if g.startsSegment() {
 		if s, err = l.newSegment(g); err != nil {
-			return false, fmt.Errorf("start a segment at offset %d: %w", g.before.logPos.Offset, err)
+			return false, fmt.Errorf("start a segment at offset %d: %w", g.tailBefore.logPos.Offset, err)
 		}
 	}
-	if final, err := l.write(g, s); err != nil {
+	if fatal, err := l.write(g, s); err != nil {
 		switch {
-		case !final:
+		case !fatal:
+			// The disk was too full to start the new segment s.
 			err = errors.Join(err, l.discard(s))
-		case g.rolls():
+		case g.startsSegment():
 			err = errors.Join(err, s.release())
 		}
-		return final, err
+		return fatal, err
 	}
-	if err := l.indexGroup(s, g, s.end.Load()); err != nil {
-		if g.rolls() {
+	if err := l.indexGroup(s, g, s.endFilePos.Load()); err != nil {
+		if g.startsSegment() {
 			err = errors.Join(err, s.release())
 		}
 		return true, err
 	}
 	if g.hasBatchTables {
-		s.addRows(g.buf, s.end.Load())
+		// The entries name partitions, so also record where each partition's batches are.
+		s.indexPartitions(g.buf, s.endFilePos.Load())
 	}
 	if l.opts.ManualCommit && l.opts.Sync.always() {
-		l.noteReplicaSync(g.after.Index)
+		// This log is a replica. Note in the state file that the entries are synced, so that recovery does not mistake
+		// damage in them for a torn write.
+		l.noteReplicaSync(g.logPosAfter.Index)
 	}
-	s.last = g.after
-	s.end.Add(int64(len(g.buf)))
-	if g.rolls() {
+	s.endLogPos = g.logPosAfter
+	s.endFilePos.Add(int64(len(g.buf)))
+	if g.startsSegment() {
 		l.activate(s)
 	}
+	// Show the records to readers. On a replica, they stay hidden until Log.Commit is called.
 	if !l.opts.ManualCommit {
-		l.end.Store(g.after.Offset)
-		l.grown.notify()
+		l.endOffset.Store(g.logPosAfter.Offset)
+		l.readerWakeup.notify()
 	}
 	return false, nil
 }
 
-// write writes g to s, and syncs it under SyncAlways. An error with final set is fatal for the log. The only other
-// error is a full disk while g was starting the new segment s, which has then not become part of the log.
-func (l *Log) write(g *writeGroup, s *segment) (final bool, err error) {
-	// When the group formed, the group before it was not durable yet.
-	layout.StampDurableIndex(g.buf[g.last:], s.seed, l.durable.Load())
-	final = true
+// write writes the group of appends g to s, and syncs it under SyncAlways. If it returns an error with fatal set, the
+// log is unusable. The only error that is not fatal is a full disk while g was starting the new segment s.
+func (l *Log) write(g *writeGroup, s *segment) (fatal bool, err error) {
+	// Each entry header records how far the log had been synced, for use by recovery. More may have been synced since g
+	// was encoded, so update its last header.
+	layout.StampDurableIndex(g.buf[g.lastEntryPos:], s.seed, l.durableIndex.Load())
+	fatal = true
 	switch {
-	case g.rolls():
-		l.zeroing = zeroing{}
-		final, err = l.startSegment(g, s)
-	case s.w != nil && (s.filled || len(g.buf) <= maxStored):
-		err = s.store(g.buf, s.end.Load())
+	case g.startsSegment(): // g is the first write to s
+		l.zeroing = zeroing{} // zeroAhead starts over in the new file
+		fatal, err = l.startSegment(g, s)
+	case s.writeMapping != nil && (s.prefilled || len(g.buf) <= maxMappedWrite):
+		// If the write is small, or its pages are already cached (prefilled), a copy into the memory mapping is faster
+		// than a system call.
+		err = s.store(g.buf, s.endFilePos.Load())
 	default:
-		_, err = s.file.WriteAt(g.buf, s.end.Load())
+		_, err = s.file.WriteAt(g.buf, s.endFilePos.Load())
 	}
-	if err == nil && l.opts.Sync.always() && !g.rolls() {
+	if err == nil && l.opts.Sync.always() && !g.startsSegment() {
+		// zeroAhead writes zeros to the blocks after g, which makes the following syncs faster.
 		if err = l.zeroAhead(g, s); err == nil {
 			err = l.timedSync(s, int64(len(g.buf)))
 		}
 	}
 	if err != nil {
-		return final, fmt.Errorf("append at offset %d to %s: %w", g.before.logPos.Offset, s.path, err)
+		return fatal, fmt.Errorf("append at offset %d to %s: %w", g.tailBefore.logPos.Offset, s.path, err)
 	}
 	return false, nil
 }
 
-// zeroAhead speeds up a series of small syncs by writing zeros after g, which was just written to s, once the previous
-// zeros are used up. Preallocated blocks already read as zeros, but the first sync of each also changes the file's
-// metadata, which doubles the time of a small sync. Large groups get no zeros: writing each block twice would cost
-// more.
+// zeroAhead speeds up a series of small syncs. The first sync of a preallocated block also changes the file's metadata,
+// which doubles its time. So after several small writes in a row, zeroAhead overwrites the next blocks with zeros, and
+// one sync pays that cost for all of them. g is the group of appends that was just written to s.
 func (l *Log) zeroAhead(g *writeGroup, s *segment) error {
-	z, end := &l.zeroing, s.end.Load()+int64(len(g.buf))
-	if len(g.buf) > smallGroup {
-		z.streak = 0
+	z, end := &l.zeroing, s.endFilePos.Load()+int64(len(g.buf))
+	if len(g.buf) > smallGroupBytes {
+		// For large writes, writing each block twice would cost more than it saves.
+		z.smallWritesInARow = 0
 		return nil
 	}
-	z.streak = min(z.streak+1, smallStreak)
-	if z.streak < smallStreak || end <= z.end {
+	z.smallWritesInARow = min(z.smallWritesInARow+1, smallStreak)
+	if z.smallWritesInARow < smallStreak || end <= z.endFilePos {
 		return nil
 	}
-	z.end = min((end+zerosAhead)&^(zeroChunk-1), g.before.limit)
-	err := writeZeros(s.file, end, z.end-end, zeroChunk, func() error { return nil })
+	// The earlier zeros are used up. End the new ones at a chunk boundary, within the segment's space for entries.
+	z.endFilePos = min((end+zerosAhead)&^(zeroChunk-1), g.tailBefore.maxFilePos)
+	err := writeZeros(s.file, end, z.endFilePos-end, zeroChunk, func() error { return nil })
 	if IsFull(err) {
-		return nil // the file system has not reserved the blocks, but it has taken g
+		return nil // the zeros are only an optimization, and g itself has been written
 	}
 	return err
 }
 
-// startSegment writes the header of s and g, its first entries, and then renames s to its final name. It syncs under
-// every policy, so that after any crash a segment with a final name has a header and an entry. Until the rename, a full
-// disk leaves the log usable. Other errors are final, since the disk may be failing.
-func (l *Log) startSegment(g *writeGroup, s *segment) (final bool, err error) {
-	b := append(s.ownHeader().Encode(), g.buf...)
+// startSegment writes the header of the new segment s and its first entries, which are in g. It then gives s its final
+// file name. It syncs even if the log is configured not to, so that after any crash a segment with a final name has a
+// header and an entry. A full disk before the rename leaves the log usable. All other errors are fatal, since the disk
+// may be failing.
+func (l *Log) startSegment(g *writeGroup, s *segment) (fatal bool, err error) {
+	b := append(s.makeHeader().Encode(), g.buf...)
 	err = l.timed(s, int64(len(b)), func() error { return s.file.WriteSync(b, 0) })
 	named := false
 	if err == nil {
@@ -136,8 +149,8 @@ func (l *Log) startSegment(g *writeGroup, s *segment) (final bool, err error) {
 // store copies b to file position pos of the active segment, through its writable mapping. The blocks are preallocated,
 // so a full disk is no problem.
 func (s *segment) store(b []byte, pos int64) (err error) {
-	defer catchFault(s.path, &err, debug.SetPanicOnFault(true))
-	s.w.Store(b, pos)
+	defer catchMmapFault(s.path, &err, debug.SetPanicOnFault(true))
+	s.writeMapping.Store(b, pos)
 	return nil
 }
 
@@ -160,19 +173,19 @@ func (l *Log) timed(s *segment, n int64, sync func() error) error {
 // indexGroup updates the sparse index and the largest timestamp of s for g, which was written at file position pos.
 func (l *Log) indexGroup(s *segment, g *writeGroup, pos int64) (err error) {
 	interval := int64(l.opts.IndexInterval)
-	if pos+int64(len(g.buf)) < s.ix.next {
-		// The next point is due after the group.
+	if pos+int64(len(g.buf)) < s.index.nextPointPos {
+		// The index needs no new point within these bytes, so there is no need to decode the entries.
 		s.maxTime.Store(max(s.maxTime.Load(), g.maxTime))
 		return nil
 	}
-	defer catchFault(s.path, &err, debug.SetPanicOnFault(true))
+	defer catchMmapFault(s.path, &err, debug.SetPanicOnFault(true))
 	for at := 0; at < len(g.buf); {
 		h, err := layout.ParseEntryHeader(g.buf[at:], s.seed)
 		if err != nil {
 			return err // cannot happen: the header was encoded here
 		}
 		body := g.buf[at+layout.EntryHeaderSize:][:h.BodyLen]
-		s.addPoints(pos+int64(at), &h, body, interval)
+		s.indexEntry(pos+int64(at), &h, body, interval)
 		at += int(layout.EntrySize(h.BodyLen))
 	}
 	return nil
@@ -193,26 +206,26 @@ func (l *Log) Commit(index uint64) error {
 	case l.closed:
 		return ErrClosed
 	}
-	l.visible.committed = max(l.visible.committed, index)
+	l.visible.commitIndex = max(l.visible.commitIndex, index)
 	return l.showCommitted()
 }
 
 // showCommitted shows readers all written entries that are committed. l.mu is held.
 func (l *Log) showCommitted() error {
-	index := min(l.visible.committed, l.written.Index)
-	if index <= l.visible.shown {
+	index := min(l.visible.commitIndex, l.writtenLogPos.Index)
+	if index <= l.visible.lastVisibleIndex {
 		return nil
 	}
-	p := l.written
+	p := l.writtenLogPos
 	if index != p.Index {
 		var err error
 		if p, err = l.PositionAfter(index); err != nil {
 			return fmt.Errorf("show committed entries: %w", err)
 		}
 	}
-	l.visible.shown = index
-	l.end.Store(p.Offset)
-	l.grown.notify()
+	l.visible.lastVisibleIndex = index
+	l.endOffset.Store(p.Offset)
+	l.readerWakeup.notify()
 	return nil
 }
 
@@ -235,18 +248,19 @@ func (l *Log) scheduleSync() {
 // the state file. With an up-to-date durable index, recovery can tell damage from a torn write.
 const idleAfter = time.Second
 
-// scheduleDurableIndexSync schedules a task that syncs the index of the last durable entry to the state file, once that
-// index has not changed for idleAfter. l.mu is held.
+// scheduleDurableIndexSync arranges to save the index of the last synced entry in the state file, once the log has been
+// idle for idleAfter. After a crash, recovery then knows that an invalid entry up to that index is damaged, and is not
+// just an interrupted (torn) write. l.mu is held.
 func (l *Log) scheduleDurableIndexSync() {
 	if l.scheduled.durableIndex {
 		return
 	}
 	l.scheduled.durableIndex = true
-	seen := l.durable.Load()
+	seen := l.durableIndex.Load()
 	l.background(idleAfter, func() {
 		l.mu.Lock()
 		l.scheduled.durableIndex = false
-		idle := l.durable.Load() == seen
+		idle := l.durableIndex.Load() == seen
 		if !idle {
 			l.scheduleDurableIndexSync()
 		}

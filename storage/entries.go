@@ -33,10 +33,10 @@ func (e *IndexError) Error() string {
 // Unwrap returns ErrNoEntry.
 func (e *IndexError) Unwrap() error { return ErrNoEntry }
 
-// ReadEntries appends to dst the entry with index first and the entries after it in the same segment, up to index last
-// and until their bodies would exceed maxBytes together. It returns at least one entry, even if that is longer. It also
-// returns entries that are written but not yet visible to readers. The bodies point into the mapped file, must not be
-// modified, and stay valid until the lease is released. See [Log.Read] for failures of the disk.
+// ReadEntries appends the entries with the indexes [first, last] to dst. It stops early at the end of a segment, or
+// before the bodies would exceed maxBytes together, but it always returns at least one entry. It also returns entries
+// that are written but not yet visible to readers. The bodies point into the mapped file, must not be modified, and
+// stay valid until the lease is released. See [Log.Read] for failures of the disk.
 //
 // ReadEntries verifies the checksums of each header and each body every time, and that each entry follows the one
 // before it in dst. So a node that sends entries to another node notices damage before it sends them.
@@ -61,18 +61,20 @@ func (l *Log) ReadEntry(index uint64) (Entry, Lease, error) {
 	return entries[0], lease, nil
 }
 
-// readFrom calls read with the segment that holds entry first, and returns the result and a lease of the segment. With
-// an error, it returns dst and the zero Lease.
-func readFrom[T any](l *Log, dst []T, first uint64, read func(s *segment) ([]T, error)) ([]T, Lease, error) {
+// readFrom calls read with the segment that holds the entry firstIndex. It returns the result, and a lease that keeps
+// the segment mapped. With an error, it returns dst and the zero Lease.
+func readFrom[T any](l *Log, dst []T, firstIndex uint64, read func(s *segment) ([]T, error)) ([]T, Lease, error) {
 	var out []T
+	// readConsistent retries if the log is truncated meanwhile. pinAfterCleanedEnd fails for an entry in the old part
+	// of the log that the cleaner has rewritten.
 	s, err := l.readConsistent(func() (s *segment, err error) {
-		if s, err = l.pinAfterCleanedEnd(first); err == nil {
+		if s, err = l.pinAfterCleanedEnd(firstIndex); err == nil {
 			out, err = read(s)
 		}
 		return s, err
 	})
 	if err != nil {
-		return dst, Lease{}, l.entryError(first, s, err)
+		return dst, Lease{}, l.entryError(firstIndex, s, err)
 	}
 	return out, Lease{s}, nil
 }
@@ -84,10 +86,13 @@ type Header struct {
 	BodyBytes int
 }
 
-// ReadHeaders is like [Log.ReadEntries], but neither reads nor verifies batches: Body is nil for KindData, and only the
-// table for KindBatches. So a caller that must not wait for the disk can look at entries, and leave reading the batches
-// to another goroutine. maxBytes applies as if the bodies were read. The tables and the bodies of control entries are
-// verified and copied, so there is no lease. A damaged table is no error, like a damaged batch: Body is nil then.
+// ReadHeaders is like [Log.ReadEntries], but neither reads nor verifies record batches. A caller that must not wait for
+// the disk can thus look at entries, and let another goroutine read the batches. Body depends on the kind of entry:
+//   - KindData: nil.
+//   - KindBatches: only the table that lists the batches. If the table is damaged, Body is nil, without an error.
+//   - KindControl: the whole body.
+//
+// Each Body is a verified copy, so the caller has nothing to release. maxBytes counts the full size of the bodies.
 //
 // Errors: see ReadEntries.
 func (l *Log) ReadHeaders(dst []Header, first, last uint64, maxBytes int) ([]Header, error) {
@@ -98,36 +103,39 @@ func (l *Log) ReadHeaders(dst []Header, first, last uint64, maxBytes int) ([]Hea
 	return out, err
 }
 
-// Starts returns the log position at which each segment after the newest cleaned one begins, oldest first. The result
-// may be empty. Retention, [Log.TruncatePrefix] and [Log.Clean] work on whole segments, so they can move
-// [Log.CleanedEnd] only to one of these positions, or to the start of a future segment. A caller that needs data as of
-// CleanedEnd, such as the cluster's membership, therefore has to keep it only for these positions.
-func (l *Log) Starts() []Position {
+// SegmentStarts returns the log position at which each segment begins, oldest first. It omits the segments before
+// [Log.CleanedEnd], where the part of the log that the cleaner has rewritten ends. The result may be empty.
+//
+// The cleaner works on whole segments, so these are the positions to which CleanedEnd can move. Raft's log begins at
+// CleanedEnd, so replication has to remember the cluster's membership only for these positions.
+func (l *Log) SegmentStarts() []Position {
 	segments := *l.segments.Load()
 	cleanedEnd := l.cleanedEnd.Load().Index
 	starts := make([]Position, 0, len(segments))
 	for _, s := range segments {
-		if s.before.Index >= cleanedEnd {
-			starts = append(starts, s.before)
+		if s.startLogPos.Index >= cleanedEnd {
+			starts = append(starts, s.startLogPos)
 		}
 	}
 	return starts
 }
 
-// StartFrom returns the log position at which the first segment after the given entry index begins, or false if there
-// is no such segment. Like [Log.Starts], it ignores segments before [Log.CleanedEnd], but it does not visit all
-// segments.
-func (l *Log) StartFrom(index uint64) (Position, bool) {
+// NextSegmentStart returns the log position at which the first segment after the given entry index begins, or false if
+// there is no such segment. It ignores the old segments before [Log.CleanedEnd], from which entries may have been
+// removed. It uses a binary search, so it is cheaper than listing all starts with [Log.SegmentStarts].
+func (l *Log) NextSegmentStart(index uint64) (Position, bool) {
 	segments := *l.segments.Load()
 	if i := searchSegments(segments, max(index, l.cleanedEnd.Load().Index)) + 1; i < len(segments) {
-		return segments[i].before, true
+		return segments[i].startLogPos, true
 	}
 	return Position{}, false
 }
 
-// PositionAfter returns the log position after the entry with this index: its index, term and chain hash, and the next
-// offset. index may range from that of [Log.CleanedEnd] to the last written entry, even if readers cannot see it yet.
-// PositionAfter reads and verifies only the entry's header.
+// PositionAfter returns the log position after the entry with this index: the entry's index and term, the hash of the
+// log up to it, and the next offset. It reads and verifies only the entry's header.
+//
+// The lowest valid index is that of [Log.CleanedEnd], because retention or compaction may have removed earlier entries.
+// The highest is that of the last written entry, even if readers cannot see it yet.
 //
 // Errors: *IndexError if the log has no such entry; *CorruptionError; *FaultError; ErrClosed.
 func (l *Log) PositionAfter(index uint64) (Position, error) {
@@ -139,22 +147,25 @@ func (l *Log) PositionAfter(index uint64) (Position, error) {
 	if err != nil {
 		return Position{}, l.entryError(index, s, err)
 	}
-	Lease{s}.Release()
+	Lease{s}.Release() // drops the reference that kept the segment mapped during the read
 	return p, nil
 }
 
-// positionAfter is one attempt of [Log.PositionAfter]. The caller must release s if it is not nil.
+// positionAfter makes one attempt to find the log position after the entry with this index. s is the entry's segment,
+// with a reference that keeps it mapped. The caller must release s if it is not nil.
 func (l *Log) positionAfter(index uint64) (p Position, s *segment, err error) {
 	s, err = l.pinAfterCleanedEnd(index)
+	// cleanedEnd is the position after the old part of the log, in which retention or compaction has removed entries.
+	// If that is the wanted position, it does not matter that the entry was not found.
 	if cleanedEnd := l.cleanedEnd.Load(); cleanedEnd.Index == index && !errors.Is(err, ErrClosed) {
 		return *cleanedEnd, s, nil
 	}
 	if err != nil {
 		return Position{}, nil, err
 	}
-	defer catchFault(s.path, &err, debug.SetPanicOnFault(true))
-	_, h, err := s.locateIndex(index, s.end.Load())
-	return h.After(), s, err
+	defer catchMmapFault(s.path, &err, debug.SetPanicOnFault(true))
+	_, h, err := s.locateIndex(index, s.endFilePos.Load())
+	return h.LogPosAfter(), s, err
 }
 
 // FindEntry returns the index of the entry that holds the record at offset. If this entry was removed (see
@@ -172,8 +183,8 @@ func (l *Log) FindEntry(offset uint64) (index uint64, err error) {
 	return index, err
 }
 
-// errNotInSegment means that an entry index is after the last entry or not after [Log.CleanedEnd]. Exported methods
-// turn it into an *IndexError.
+// errNotInSegment means that an entry cannot be looked up by its index. It is either beyond the log's end, or in the
+// part that was deleted or rewritten (up to [Log.CleanedEnd]). Exported methods turn it into an *IndexError.
 var errNotInSegment = errors.New("no such entry")
 
 // entryError ends a failed read of the entry with this index: it releases s, which may be nil, reports any damage, and
@@ -195,23 +206,26 @@ func (l *Log) entryError(index uint64, s *segment, err error) error {
 // is first-1. If the last segment cannot be read, last is the index before that segment.
 func (l *Log) indexRange() (first, last uint64) {
 	segments := *l.segments.Load()
+	// Only the entries after the cleaned (rewritten) segments can be read by index.
 	first = l.cleanedEnd.Load().Index + 1
 	if len(segments) == 0 || segments[len(segments)-1].cleaned {
 		return first, first - 1
 	}
 	s := segments[len(segments)-1]
-	last = max(s.before.Index, first-1)
+	last = max(s.startLogPos.Index, first-1)
 	if s.pin() == nil {
 		if h, err := s.lastHeader(); err == nil {
 			last = h.Index
 		}
 		Lease{s}.Release()
+		// The errors are ignored, because the caller is already reporting another one.
 	}
 	return first, last
 }
 
-// pinAfterCleanedEnd returns the segment whose range includes the entry index, with a reference that the caller must
-// release. It returns errNotInSegment for an index up to the end of the newest cleaned segment.
+// pinAfterCleanedEnd returns the segment that holds the entry with this index, with a reference that the caller must
+// release. It returns errNotInSegment if the index is in the old part of the log, from which retention or compaction
+// may have removed entries.
 func (l *Log) pinAfterCleanedEnd(index uint64) (*segment, error) {
 	s, err := l.pinByIndex(index)
 	if !errors.Is(err, ErrClosed) && index <= l.cleanedEnd.Load().Index {
@@ -225,16 +239,17 @@ func (l *Log) pinAfterCleanedEnd(index uint64) (*segment, error) {
 // If the segment has been cleaned, the entry itself may be missing.
 func (l *Log) pinByIndex(index uint64) (*segment, error) {
 	for {
-		if l.done.Load() {
+		if l.closeCalled.Load() {
 			return nil, ErrClosed
 		}
 		s := segmentByIndex(*l.segments.Load(), index)
 		if s == nil {
 			return nil, errNotInSegment
 		}
+		// After errSegmentGone, the segment was just removed or replaced, so look it up again.
 		if err := s.pin(); err == nil {
 			return s, nil
-		} else if !errors.Is(err, errGone) {
+		} else if !errors.Is(err, errSegmentGone) {
 			return nil, err
 		}
 	}
@@ -252,16 +267,17 @@ func segmentByIndex(segments []*segment, index uint64) *segment {
 // searchSegments returns i such that segments[i] is the only segment that can hold the entry with this index, or -1 if
 // the index is before all segments.
 func searchSegments(segments []*segment, index uint64) int {
-	return sort.Search(len(segments), func(i int) bool { return segments[i].before.Index >= index }) - 1
+	return sort.Search(len(segments), func(i int) bool { return segments[i].startLogPos.Index >= index }) - 1
 }
 
-// collect implements ReadEntries and ReadHeaders within one segment. For the entries with the indexes first to last, up
-// to maxBytes of bodies, it verifies the header and appends the result of get to dst.
+// collect implements ReadEntries and ReadHeaders within one segment. It passes each entry with an index in [first,
+// last] to convert, and appends the results to dst. It stops before the bodies would exceed maxBytes, but always takes
+// the first entry. Damage is an error only in the first entry; later damage just ends the result.
 func collect[T any](
-	s *segment, dst []T, first, last uint64, maxBytes int, get func(h layout.EntryHeader, body []byte) (T, error),
+	s *segment, dst []T, first, last uint64, maxBytes int, convert func(h layout.EntryHeader, body []byte) (T, error),
 ) (out []T, err error) {
-	defer catchFault(s.path, &err, debug.SetPanicOnFault(true))
-	end := s.end.Load()
+	defer catchMmapFault(s.path, &err, debug.SetPanicOnFault(true))
+	end := s.endFilePos.Load()
 	pos, h, err := s.locateIndex(first, end)
 	if err != nil {
 		return dst, err
@@ -275,20 +291,20 @@ func collect[T any](
 		var e T
 		err = layout.ErrShortEntry
 		if next <= end {
-			e, err = get(h, s.b[pos+layout.EntryHeaderSize:][:h.BodyLen:h.BodyLen])
+			e, err = convert(h, s.data[pos+layout.EntryHeaderSize:][:h.BodyLen:h.BodyLen])
 		}
 		if err != nil && h.Index == first {
-			return dst, s.corrupt(pos, first, h.Offset, err)
+			return dst, s.corruptionAt(pos, first, h.Offset, err)
 		}
 		if err != nil {
 			return out, nil // a read that starts at this entry returns the error
 		}
 		out = append(out, e)
-		p := h.After()
+		p := h.LogPosAfter()
 		if pos = next; p.Index >= last || pos+layout.EntryHeaderSize > end {
 			return out, nil
 		}
-		if h, err = layout.ParseEntryHeader(s.b[pos:end], s.seed); err != nil || h.Follows(p) != nil {
+		if h, err = layout.ParseEntryHeader(s.data[pos:end], s.seed); err != nil || h.CheckFollows(p) != nil {
 			return out, nil
 		}
 	}
@@ -311,6 +327,7 @@ func withoutData(h layout.EntryHeader, body []byte) (Header, error) {
 	case layout.KindBatches:
 		t, err := layout.ParseTable(body, h.BodyCRC)
 		if err != nil {
+			// Like a damaged batch, a damaged table is reported only when the whole entry is read.
 			return Header{asEntry(&h, nil), len(body)}, nil
 		}
 		return Header{asEntry(&h, bytes.Clone(t)), len(body)}, nil
@@ -320,46 +337,49 @@ func withoutData(h layout.EntryHeader, body []byte) (Header, error) {
 }
 
 // headerOf finds the entry that holds the record at offset, or the next entry if cleaning has removed that one, and
-// verifies only its header. If no entry follows, the result has only the file position and the entry index after the
-// segment.
+// verifies only its header. If the segment has no such entry, only two fields of the result are set: e.filePos is where
+// the segment's entries end, and e.h.Index is the segment's last index plus 1.
 func (s *segment) headerOf(offset uint64) (e foundEntry, err error) {
-	defer catchFault(s.path, &err, debug.SetPanicOnFault(true))
-	end := s.end.Load()
-	e.pos, _, err = s.locate(offset, end)
+	defer catchMmapFault(s.path, &err, debug.SetPanicOnFault(true))
+	end := s.endFilePos.Load()
+	e.filePos, _, err = s.locate(offset, end)
 	if errors.Is(err, ErrNoRecord) {
-		e.h.Index = s.last.Index + 1
+		e.h.Index = s.endLogPos.Index + 1
 		return e, nil
 	}
 	if err != nil {
 		return e, err
 	}
-	if e.h, e.body, err = layout.SplitEntry(s.b[e.pos:end], s.seed); err == nil {
-		err = s.reaches(&e.h, offset)
+	if e.h, e.body, err = layout.SplitEntry(s.data[e.filePos:end], s.seed); err == nil {
+		err = s.checkFoundEntry(&e.h, offset)
 	}
 	if err != nil {
-		return e, s.corrupt(e.pos, e.h.Index, offset, err)
+		return e, s.corruptionAt(e.filePos, e.h.Index, offset, err)
 	}
 	return e, nil
 }
 
-// RecordKind returns the kind of the newest entry with records: KindData or KindBatches. It returns 0 if there is none.
-// It ignores segments that were damaged when the log was opened.
+// RecordKind returns the format of the newest entry with records: KindData (one batch, no partitions) or KindBatches
+// (batches of any partitions). It returns 0 if there is none. It ignores segments that were damaged at Open.
 func (l *Log) RecordKind() Kind {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	return l.tail.kind
+	return l.tail.lastRecordKind
 }
 
-// kindOfLast returns the kind of the last data entry in segments, or 0 if there is none. It skips damaged segments.
-func kindOfLast(segments []*segment) (kind Kind, err error) {
+// lastRecordKind returns the kind of the newest entry with records in segments, or 0 if there is none. It skips damaged
+// segments.
+func lastRecordKind(segments []*segment) (kind Kind, err error) {
 	for _, s := range slices.Backward(segments) {
-		if s.last.Offset == s.before.Offset {
+		if s.endLogPos.Offset == s.startLogPos.Offset {
+			// The segment has no records.
 			continue
 		}
 		if err = s.pin(); err == nil {
-			kind, err = s.kindOfLast()
+			kind, err = s.lastRecordKind()
 			Lease{s}.Release()
 		}
+		// Stop at a result, or at an error other than damage.
 		if err == nil && kind != 0 || err != nil && DamageIn(err) == nil {
 			return kind, err
 		}
@@ -367,48 +387,52 @@ func kindOfLast(segments []*segment) (kind Kind, err error) {
 	return 0, nil
 }
 
-// kindOfLast returns the kind of the segment's last data entry, or 0 if there is none. No entry may be added meanwhile.
-func (s *segment) kindOfLast() (Kind, error) {
-	if s.last.Offset == s.before.Offset {
+// lastRecordKind returns the kind of the segment's last entry with records, or 0 if there is none. No entry may be
+// added meanwhile.
+func (s *segment) lastRecordKind() (Kind, error) {
+	if s.endLogPos.Offset == s.startLogPos.Offset {
 		return 0, nil
 	}
-	if s.cleaned { // it has no control entries
+	if s.cleaned { // the log cleaner drops all metadata entries, so the very last entry has records
 		h, err := s.lastHeader()
 		return Kind(h.Kind), err
 	}
-	e, err := s.headerOf(s.last.Offset - 1)
+	e, err := s.headerOf(s.endLogPos.Offset - 1)
 	return Kind(e.h.Kind), err
 }
 
 // lastHeader returns the header of the segment's last entry, or the zero header if there is none.
 func (s *segment) lastHeader() (last layout.EntryHeader, err error) {
-	defer catchFault(s.path, &err, debug.SetPanicOnFault(true))
-	_, _, err = s.seek(s.ix.findEntry(uint32(s.end.Load()-1)), func(_ int64, h *layout.EntryHeader) bool {
+	defer catchMmapFault(s.path, &err, debug.SetPanicOnFault(true))
+	// Scan from the last indexed entry to the end, and remember the last header.
+	_, _, err = s.seek(s.index.scanPosBefore(uint32(s.endFilePos.Load()-1)), func(_ int64, h *layout.EntryHeader) bool {
 		last = *h
 		return false
 	})
 	return last, err
 }
 
-// locateIndex returns the position and the header of the entry with this index. It walks there from the last index
-// point before the entry and verifies each header. It skips damaged headers of earlier entries, because another replica
-// may need this entry before it can help to repair them. It returns errNotInSegment if the entry is not before end.
-func (s *segment) locateIndex(index uint64, end int64) (pos int64, h layout.EntryHeader, err error) {
-	rel := index - s.before.Index - 1
+// locateIndex returns the file position and the header of the entry with this index. It scans forward from the nearest
+// entry in the sparse index, and verifies each header. It returns errNotInSegment if it reaches the file position
+// endPos first.
+func (s *segment) locateIndex(index uint64, endPos int64) (pos int64, h layout.EntryHeader, err error) {
+	rel := index - s.startLogPos.Index - 1
 	if rel > math.MaxUint32 {
 		return 0, h, errNotInSegment
 	}
-	for pos = s.ix.findIndex(uint32(rel)); pos < end; {
-		if h, err = layout.ParseEntryHeader(s.b[pos:end], s.seed); err != nil {
-			if next, ok := s.skipDamage(pos, index-1); ok && next < end {
+	for pos = s.index.scanPosForIndex(uint32(rel)); pos < endPos; {
+		if h, err = layout.ParseEntryHeader(s.data[pos:endPos], s.seed); err != nil {
+			// An earlier entry is damaged. Skip it instead of failing: another replica may have to fetch the wanted
+			// entry from here before it can help to repair the damage.
+			if next, ok := s.skipDamage(pos, index-1); ok && next < endPos {
 				pos = next
 				continue
 			}
 		} else if h.Index > index {
-			err = layout.ErrBreak
+			err = layout.ErrOutOfSequence // the indexes jump over the wanted one
 		}
 		if err != nil {
-			return 0, h, s.corrupt(pos, index, h.Offset, err)
+			return 0, h, s.corruptionAt(pos, index, h.Offset, err)
 		}
 		if h.Index == index {
 			return pos, h, nil

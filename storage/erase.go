@@ -10,18 +10,19 @@ import (
 
 // These methods are for a caller that must remove records from the files by a deadline: see [Log.Clean].
 
-// Segments describes all segments, oldest first. open has the non-empty segments that are not sealed yet: those that
-// are being sealed, and the active one, which ends at the last written entry, committed or not.
+// Segments describes all segments, oldest first, in two lists. Sealed segments are complete. The open list has the
+// segments that are still being sealed, and the active one, up to its last written entry, committed or not. Empty open
+// segments are omitted.
 func (l *Log) Segments() (sealed, open []Segment) {
 	l.mu.Lock()
 	all, n := *l.segments.Load(), l.countSealed()
 	rest := all[n:]
 	for i, s := range rest {
-		last := l.written
+		last := l.writtenLogPos
 		if i+1 < len(rest) {
-			last = rest[i+1].before
+			last = rest[i+1].startLogPos
 		}
-		if last.Index > s.before.Index {
+		if last.Index > s.startLogPos.Index {
 			open = append(open, s.describe(last, l.opts.Executor.Now()))
 		}
 	}
@@ -42,30 +43,32 @@ func (l *Log) Roll() (last uint64, err error) {
 	defer allowClose()
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	if l.next.ready == nil && !l.next.preparing {
-		size := l.nextSize()
-		l.next.preparing = true
+	if l.nextSegment.ready == nil && !l.nextSegment.preparing {
+		size := l.nextSegmentBytes()
+		l.nextSegment.preparing = true
 		l.mu.Unlock()
+		// 0: no disk space has to remain free. false: do not fill the file with zeros.
 		s, err := l.preallocateSegment(size, 0, false)
 		l.mu.Lock()
-		l.next.preparing = false
+		l.nextSegment.preparing = false
 		if err != nil {
 			return 0, fmt.Errorf("start a segment: %w", err)
 		}
-		l.next.ready = s
+		l.nextSegment.ready = s
 	}
 	l.tail.rollRequested = true
 	return l.tail.logPos.Index, nil
 }
 
-// HasTruncated reports whether the file of a sealed segment still has bytes of entries that [Log.TruncateSuffix] has
-// removed. index is that of an entry in the segment. [Log.Clean] removes these bytes.
+// HasTruncatedBytes reports whether the file of a sealed segment still has bytes of entries that [Log.TruncateSuffix]
+// has removed. index is that of an entry in the segment. [Log.Clean] removes these bytes.
 //
 // Errors: *IndexError if the log has no such segment; *FaultError; ErrClosed.
-func (l *Log) HasTruncated(index uint64) (has bool, err error) {
+func (l *Log) HasTruncatedBytes(index uint64) (has bool, err error) {
 	err = l.scanSegment(index, func(s *segment) (err error) {
-		defer catchFault(s.path, &err, debug.SetPanicOnFault(true))
-		has = s.footerPos > 0 && !layout.IsZero(s.b[s.end.Load():s.footerPos])
+		defer catchMmapFault(s.path, &err, debug.SetPanicOnFault(true))
+		// Truncated entries stay between the last valid entry and the footer, where there are otherwise only zeros.
+		has = s.footerFilePos > 0 && !layout.IsZero(s.data[s.endFilePos.Load():s.footerFilePos])
 		return nil
 	})
 	return has, err
@@ -74,5 +77,5 @@ func (l *Log) HasTruncated(index uint64) (has bool, err error) {
 // HoldsRemoved reports whether snap refers to a segment that the log has since removed or replaced. The file of such a
 // segment is unlinked, but its bytes stay on the disk until the snapshot is released.
 func (l *Log) HoldsRemoved(snap *Snapshot) bool {
-	return slices.ContainsFunc(snap.files, func(f snapshotFile) bool { return f.s != nil && !l.has(f.s) })
+	return slices.ContainsFunc(snap.files, func(f snapshotFile) bool { return f.s != nil && !l.hasSegment(f.s) })
 }

@@ -20,12 +20,12 @@ const (
 // Excerpt is a range of consecutive entries of a log, including control entries, that can be written out as a
 // self-contained segment file, for example to archive it. Its methods must not be called concurrently.
 type Excerpt struct {
-	// Before is the log position before the first entry, and Last the log position after the last one.
-	Before, Last Position
+	// StartLogPos is the log position before the first entry, and EndLogPos the log position after the last one.
+	StartLogPos, EndLogPos Position
 
-	created int64 // Unix milliseconds
-	runs    []entryRun
-	bytes   int64 // of all runs
+	created int64      // creation time for the header of the segment file, in Unix milliseconds
+	runs    []entryRun // the encoded entries; each element comes from a single segment of the log
+	bytes   int64      // total length of the entries
 }
 
 // entryRun is a part of an [Excerpt]: consecutive, verified entries of one segment, as they are stored.
@@ -35,37 +35,40 @@ type entryRun struct {
 	lease   Lease  // keeps entries mapped; zero if they are on the heap
 }
 
-// Excerpt returns the committed entries with the indexes (after, last], up to maxBytes. The result has at least one
-// entry, and may end early. It keeps the entries' segments on the disk until Release. pace, if set, is called with the
-// number of bytes that were verified since its last call, and may wait.
+// Excerpt selects the committed entries with the indexes (after, last], so that they can be written out as a segment
+// file, for example to archive them. The result has at least one entry, but may end early, for example at maxBytes. It
+// keeps the entries' segments on the disk until Release. pace, if not nil, is called with the size of each chunk that
+// was read, and may sleep to limit the load.
 //
-// Errors: *IndexError if the first entry is not committed, or is before the cleaned end (see [Log.CleanedEnd]);
-// *CorruptionError if it is damaged; *FaultError; ErrBusy; ErrClosed.
+// Errors: *IndexError if the first entry is not committed, or is in a removed or rewritten segment; *CorruptionError if
+// it is damaged; *FaultError; ErrBusy; ErrClosed.
 func (l *Log) Excerpt(after, last uint64, maxBytes int, pace func(bytes int)) (*Excerpt, error) {
 	before, err := l.PositionAfter(after)
 	if err != nil {
 		return nil, err
 	}
-	e := &Excerpt{Before: before, Last: before, created: l.opts.Executor.Now().UnixMilli()}
+	e := &Excerpt{StartLogPos: before, EndLogPos: before, created: l.opts.Executor.Now().UnixMilli()}
 	for segments := 0; e.bytes < int64(maxBytes); {
-		stored, lease, err := l.ReadStored(e.Last.Index, last, min(maxBytes-int(e.bytes), excerptBuffer))
+		stored, lease, err := l.ReadStored(e.EndLogPos.Index, last, min(maxBytes-int(e.bytes), excerptBuffer))
 		if err == nil && (len(stored.Bytes) == 0 || stored.Format == FormatCleaned) {
-			err = &IndexError{Index: e.Last.Index + 1, First: l.CleanedEnd().Index + 1, Last: last}
+			err = &IndexError{Index: e.EndLogPos.Index + 1, First: l.CleanedEnd().Index + 1, Last: last}
 		}
 		if err != nil && len(e.runs) == 0 {
 			lease.Release()
 			return nil, err
 		}
+		// A different lease means that this chunk comes from another segment.
 		if len(e.runs) == 0 || e.runs[len(e.runs)-1].lease != lease {
 			segments++
 		}
 		full := len(e.runs) > 0 && e.bytes+int64(len(stored.Bytes)) > int64(maxBytes)
 		if err != nil || full || segments > maxExcerptSegments {
+			// Return the entries so far. An error is reported only for the first chunk.
 			lease.Release()
 			break
 		}
 		e.runs = append(e.runs, entryRun{stored.Bytes, stored.Seed, lease})
-		e.Last, e.bytes = stored.Upto, e.bytes+int64(len(stored.Bytes))
+		e.EndLogPos, e.bytes = stored.LastKnownLogPos, e.bytes+int64(len(stored.Bytes))
 		if pace != nil {
 			pace(len(stored.Bytes))
 		}
@@ -76,18 +79,18 @@ func (l *Log) Excerpt(after, last uint64, maxBytes int, pace func(bytes int)) (*
 // DescribeSegment reads the header and the footer of a sealed segment of size bytes. The result has no Age. The error
 // is that of f, or wraps ErrCorrupt or ErrVersion.
 func DescribeSegment(f io.ReaderAt, size int64) (Segment, error) {
-	h, footer, err := parseEnds(f, size)
+	h, footer, err := parseHeaderAndFooter(f, size)
 	return Segment{
-		Before:  h.Before,
-		Last:    footer.Last,
-		Bytes:   footer.End - layout.SegmentHeaderSize,
-		Cleaned: h.Flags&layout.FlagCleaned != 0,
+		StartLogPos: h.StartLogPos,
+		EndLogPos:   footer.EndLogPos,
+		Bytes:       footer.EndFilePos - layout.SegmentHeaderSize,
+		Cleaned:     h.Flags&layout.FlagCleaned != 0,
 	}, err
 }
 
-// parseEnds reads and decodes the header and the footer of a sealed segment file of size bytes.
-func parseEnds(f io.ReaderAt, size int64) (h layout.SegmentHeader, footer layout.Footer, err error) {
-	head, foot, err := readEnds(f, size)
+// parseHeaderAndFooter reads and decodes the header and the footer of a sealed segment file of size bytes.
+func parseHeaderAndFooter(f io.ReaderAt, size int64) (h layout.SegmentHeader, footer layout.Footer, err error) {
+	head, foot, err := readHeaderAndFooter(f, size)
 	if err != nil {
 		return h, footer, err
 	}
@@ -101,53 +104,56 @@ func parseEnds(f io.ReaderAt, size int64) (h layout.SegmentHeader, footer layout
 	return h, footer, err
 }
 
-// ExcerptOf reads the sealed segment file f, which has size bytes, and returns its entries from the log position after
-// to the end. To save reading, the caller can skip bytes of entries that it knows to be earlier. The rest is kept in
-// memory. The error is that of f, or wraps ErrVersion or ErrCorrupt. It is also ErrCorrupt if no entry follows the
-// position.
-func ExcerptOf(f io.ReaderAt, size, skip int64, after Position) (*Excerpt, error) {
-	header, footer, err := parseEnds(f, size)
+// ExcerptOf reads the entries after the log position startPos from the sealed segment file f, which has size bytes.
+// If the caller knows that the first skipBytes bytes of entries precede startPos, it can save reading them. 0 is always
+// safe.
+//
+// The error is that of f, or wraps ErrVersion or ErrCorrupt. It is also ErrCorrupt if no entry follows startPos.
+func ExcerptOf(f io.ReaderAt, size, skipBytes int64, startPos Position) (*Excerpt, error) {
+	header, footer, err := parseHeaderAndFooter(f, size)
 	if err != nil {
 		return nil, err
 	}
-	from := layout.SegmentHeaderSize + min(max(skip, 0), footer.End-layout.SegmentHeaderSize)
-	b := make([]byte, footer.End-from)
+	from := layout.SegmentHeaderSize + min(max(skipBytes, 0), footer.EndFilePos-layout.SegmentHeaderSize)
+	b := make([]byte, footer.EndFilePos-from)
 	if _, err := io.ReadFull(io.NewSectionReader(f, from, int64(len(b))), b); err != nil {
 		return nil, err
 	}
-	at, seed, entries := after, layout.NewSeed(header.Seed), b
+	// at is the log position after the last entry kept so far. seed is the initial value of the header checksums.
+	at, seed, entries := startPos, layout.NewSeed(header.Seed), b
 	for len(b) > 0 {
 		h, _, err := layout.ParseEntry(b, seed)
-		earlier := at == after && h.Index <= after.Index
+		// Drop the entries up to startPos, and check that each later one follows its predecessor.
+		earlier := at == startPos && h.Index <= startPos.Index
 		if err == nil && !earlier {
-			err, at = h.Follows(at), h.After()
+			err, at = h.CheckFollows(at), h.LogPosAfter()
 		}
 		if err == nil && layout.EntrySize(h.BodyLen) > int64(len(b)) {
 			err = layout.ErrShortEntry
 		}
 		if err != nil {
-			return nil, fmt.Errorf("entries after %d: %w: %w", after.Index, ErrCorrupt, err)
+			return nil, fmt.Errorf("entries after %d: %w: %w", startPos.Index, ErrCorrupt, err)
 		}
 		b = b[layout.EntrySize(h.BodyLen):]
 		if earlier {
 			entries = b
 		}
 	}
-	if at == after || at != footer.Last {
+	if at == startPos || at != footer.EndLogPos {
 		return nil, fmt.Errorf("entries after %d: %w: they end at %d, and the segment at %d",
-			after.Index, ErrCorrupt, at.Index, footer.Last.Index)
+			startPos.Index, ErrCorrupt, at.Index, footer.EndLogPos.Index)
 	}
 	return &Excerpt{
-		Before:  after,
-		Last:    at,
-		created: header.Created,
-		runs:    []entryRun{{entries: entries, seed: header.Seed}},
-		bytes:   int64(len(entries)),
+		StartLogPos: startPos,
+		EndLogPos:   at,
+		created:     header.Created,
+		runs:        []entryRun{{entries: entries, seed: header.Seed}},
+		bytes:       int64(len(entries)),
 	}, nil
 }
 
 // Name returns the name for the segment file that [Excerpt.Write] produces.
-func (e *Excerpt) Name() string { return layout.SegmentName(e.Before.Index + 1) }
+func (e *Excerpt) Name() string { return layout.SegmentName(e.StartLogPos.Index + 1) }
 
 // Size returns the number of bytes that [Excerpt.Write] writes.
 func (e *Excerpt) Size() int64 {
@@ -168,7 +174,8 @@ func (e *Excerpt) VisitControl(visit func(index uint64, body []byte)) error {
 // Write writes the entries to w as a sealed segment file. The error is that of w, a *FaultError or a *CorruptionError.
 func (e *Excerpt) Write(w io.Writer) error {
 	out := bufio.NewWriterSize(w, excerptBuffer)
-	// write always copies, because w may read its argument on another goroutine, which would not survive a fault.
+	// b may be memory-mapped, so a disk error shows up as a memory fault, which only this goroutine catches. bufio
+	// would hand a large b directly to w, which may read it on another goroutine. Small pieces force bufio to copy.
 	write := func(b []byte) (err error) {
 		for len(b) > 0 && err == nil {
 			n := min(len(b), max(out.Available(), 1))
@@ -177,13 +184,16 @@ func (e *Excerpt) Write(w io.Writer) error {
 		}
 		return err
 	}
-	header := layout.SegmentHeader{Before: e.Before, Created: e.created, Seed: e.runs[0].seed}
-	footer := layout.Footer{End: layout.SegmentHeaderSize + e.bytes, Last: e.Last, MaxTime: layout.NoTime}
+	header := layout.SegmentHeader{StartLogPos: e.StartLogPos, Created: e.created, Seed: e.runs[0].seed}
+	footer := layout.Footer{EndFilePos: layout.SegmentHeaderSize + e.bytes, EndLogPos: e.EndLogPos, MaxTime: layout.NoTime}
 	_ = write(header.Encode()) // out keeps its first error
 	seed := layout.NewSeed(header.Seed)
 	var head [layout.EntryHeaderSize]byte
 	var zeros [layout.FooterSize]byte
+	// Write each entry's header, body and padding. true: verify the checksums of all bodies.
 	err := e.each(true, func(h layout.EntryHeader, body []byte) error {
+		// Each segment has its own initial value (seed) for header checksums. The entries may come from several
+		// segments, so recompute the checksum with this file's seed.
 		h.Put(head[:], seed)
 		footer.MaxTime = max(footer.MaxTime, layout.MaxTime(h.Kind, body))
 		_, _ = write(head[:]), write(body)
@@ -192,7 +202,7 @@ func (e *Excerpt) Write(w io.Writer) error {
 	if err != nil {
 		return err
 	}
-	_, _ = write(zeros[:layout.FooterAt(footer.End)-footer.End]), write(footer.Encode())
+	_, _ = write(zeros[:layout.FooterAt(footer.EndFilePos)-footer.EndFilePos]), write(footer.Encode())
 	return out.Flush()
 }
 
@@ -207,13 +217,14 @@ func (e *Excerpt) each(verifyAll bool, visit func(h layout.EntryHeader, body []b
 	return nil
 }
 
-// each implements Excerpt.each for the entries of one run.
+// each calls visit for every entry of r, and stops at the first error. It verifies the bodies of control entries, and
+// all other bodies too if verifyAll is true.
 func (r *entryRun) each(verifyAll bool, visit func(h layout.EntryHeader, body []byte) error) (err error) {
 	path := ""
 	if r.lease.s != nil {
 		path = r.lease.s.path
 	}
-	defer catchFault(path, &err, debug.SetPanicOnFault(true))
+	defer catchMmapFault(path, &err, debug.SetPanicOnFault(true))
 	seed := layout.NewSeed(r.seed)
 	for b := r.entries; len(b) > 0; {
 		h, body, err := layout.SplitEntry(b, seed)

@@ -9,27 +9,31 @@ import (
 	"github.com/zue-log/zue/storage/internal/layout"
 )
 
-// Filter returns r without the batches and records that keep rejects, like [Log.Clean] but in memory. keep is called
-// only for the batches of KindBatches entries. r is not verified again, so it must come from a read in this process
-// whose lease is still held. If keep changes nothing, Filter returns r. Otherwise the result is a copy in
-// [FormatCleaned].
+// Filter returns r without the batches and records that keep rejects. It works in memory, and leaves the log unchanged.
+// keep is called only for the batches of KindBatches entries. If keep changes nothing, Filter returns r. Otherwise the
+// result is a copy in [FormatCleaned], the format that allows entries to be missing.
+//
+// Filter does not verify checksums, so r must come from a read in this process. The caller must still hold that read's
+// lease, which keeps the bytes memory-mapped.
 //
 // If keep fails, the result has the entries before the one that was being filtered. The only other error is a
 // *FaultError.
 func (r RawEntries) Filter(keep KeepFunc) (out RawEntries, err error) {
-	defer catchFault("a segment", &err, debug.SetPanicOnFault(true))
+	defer catchMmapFault("a segment", &err, debug.SetPanicOnFault(true))
 	tables, seed := tableFilter{keep: keep}, layout.NewSeed(r.Seed)
-	out = RawEntries{Format: r.Format, Seed: r.Seed, Next: r.Next}
+	out = RawEntries{Format: r.Format, Seed: r.Seed, NextOffset: r.NextOffset}
 	copied := false
 	for rest := r.Bytes; len(rest) > 0; {
 		h, body, next := splitVerified(rest)
 		changed := false
 		if h.Kind == layout.KindBatches {
 			if body, changed, err = tables.filter(&h, body); err != nil {
-				out.Next = h.Offset
+				out.NextOffset = h.Offset
 				return out, err
 			}
 		}
+		// out shares the bytes of r until the first change. Then it becomes a copy in the cleaned format, which has no
+		// control entries.
 		if changed && !copied {
 			out.Bytes, out.Format, copied = withoutControl(out.Bytes, seed), FormatCleaned, true
 		}
@@ -50,7 +54,8 @@ func splitVerified(entries []byte) (h layout.EntryHeader, body, rest []byte) {
 	return h, entries[layout.EntryHeaderSize:][:h.BodyLen], entries[layout.EntrySize(h.BodyLen):]
 }
 
-// withoutControl returns a copy of verified entries without the control entries.
+// withoutControl copies encoded log entries, leaving out the control (metadata) entries. The caller must have verified
+// their checksums. seed is the initial CRC value for the entry headers of the copy.
 func withoutControl(entries []byte, seed layout.Seed) (out []byte) {
 	for len(entries) > 0 {
 		h, body, rest := splitVerified(entries)
@@ -91,6 +96,7 @@ func (f *tableFilter) filter(h *layout.EntryHeader, body []byte) (left []byte, c
 		return nil, false, err // impossible, because the checksum is correct
 	}
 	f.rows, f.batches = f.rows[:0], f.batches[:0]
+	// The body is a table with one row for each batch, followed by the batches. A gap row stands for removed batches.
 	unchanged := len(t) // the batches before this position stay as they are
 	for row, b := range t.Batches(body) {
 		var left []byte
@@ -112,8 +118,10 @@ func (f *tableFilter) filter(h *layout.EntryHeader, body []byte) (left []byte, c
 	case !changed:
 		return body, false, nil
 	case unchanged == len(t) && len(f.batches) == 0:
+		// All batches were removed.
 		return nil, true, nil
 	}
+	// Assemble the new table, the unchanged leading batches, and what is left of the others.
 	f.body = batch.AppendTable(f.body[:0], f.rows)
 	h.BodyCRC = batch.Checksum(f.body)
 	f.body = append(append(f.body, body[len(t):unchanged]...), f.batches...)
@@ -140,6 +148,7 @@ func (f *tableFilter) addRow(row batch.Row, remains bool) {
 // validates it, and updates the length and the checksum in row.
 func (f *tableFilter) applyKeep(index uint64, row *batch.Row, body []byte) ([]byte, error) {
 	left, err := f.keep(index, *row, body)
+	// If keep returned body itself, there is nothing to validate.
 	if err != nil || left == nil || len(left) == len(body) && unsafe.SliceData(left) == unsafe.SliceData(body) {
 		return left, err
 	}

@@ -7,11 +7,11 @@ import (
 // The state file stores a fingerprint of the cleaned segments, so that Open recognizes a directory whose files were
 // copied at different moments. docs/internals/fingerprint.md has the design.
 
-// fingerprintOf returns the sum of the header hashes of the cleaned segments among segments. The sum over the whole
-// log, its fingerprint, ties the state file to the current version of those segments.
+// fingerprintOf adds up the header hashes of those segments that Clean has rewritten; other segments count as 0. The
+// state file stores this sum for the whole log, so that Open can detect files that were copied at different moments.
 func fingerprintOf(segments ...*segment) (sum uint64) {
 	for _, s := range segments {
-		sum += s.ownHeader().Fingerprint()
+		sum += s.makeHeader().Fingerprint()
 	}
 	return sum
 }
@@ -21,40 +21,46 @@ func fingerprintOf(segments ...*segment) (sum uint64) {
 func (r *recovering) checkFingerprint() error {
 	found := layout.EmptyFingerprint + fingerprintOf(r.segments...)
 	if !r.state.current.Fingerprints.Accept(found) {
-		return &CorruptionError{Path: r.state.path, Reason: layout.ErrMixed.Error()}
+		return &CorruptionError{Path: r.state.path, Reason: layout.ErrMixedCopy.Error()}
 	}
-	r.state.settleFingerprint(found) // recovery makes the names durable before the next save
+	// While the cleaner replaces a segment, the state file accepts both the old and the new fingerprint, in case of a
+	// crash. From now on, accept only the one that matches the files.
+	r.state.settleFingerprint(found) // recovery syncs the directory before this is saved
 	return nil
 }
 
-// announceFingerprint prepares the state file for replacing old with the cleaned segment s. It saves the fingerprint (a
-// hash of all cleaned segments) from both before and after the change, so that Open accepts either after a crash. The
-// caller must have set l.syncing, which excludes other changes of the cleaned segments.
+// announceFingerprint prepares the state file before the rewritten segment s replaces the segments in old. The state
+// file stores a fingerprint, a hash of all rewritten segments, which Open checks. This saves the fingerprints from both
+// before and after the change, so that Open accepts either after a crash. The caller must have set l.exclusiveIO.
 func (l *Log) announceFingerprint(old []*segment, s *segment) (layout.Fingerprints, error) {
 	l.state.mu.Lock()
 	defer l.state.mu.Unlock()
-	// A copy of the directory that has s must also have the later entries that justified removing records. The durable
-	// index lets Open check that, and the save below syncs it.
-	if durable := l.durable.Load(); durable > l.state.durableIndex {
+	// Compaction may have removed a record from s because a newer entry overwrote its key. A copy of the directory that
+	// has s, but not that entry, would have lost the key. So save how far the log is synced: Open refuses a log that
+	// ends earlier. This write needs no sync (false), because the save below syncs the file.
+	if durable := l.durableIndex.Load(); durable > l.state.durableIndex {
 		if err := l.state.saveDurableIndex(durable, false); err != nil {
 			return layout.Fingerprints{}, err
 		}
 	}
-	l.cleanedAsOf.Store(max(l.cleanedAsOf.Load(), l.durable.Load()))
+	l.cleanedAsOfIndex.Store(max(l.cleanedAsOfIndex.Load(), l.durableIndex.Load())) // the newest entry that compaction may have seen
 	next := l.state.current
 	next.Fingerprints.Next = next.Fingerprints.Present - fingerprintOf(old...) + fingerprintOf(s)
 	return next.Fingerprints, l.state.save(next)
 }
 
-// settleFingerprint makes sum the only fingerprint (hash of the cleaned segments) that later saves of the state record.
-// It writes nothing itself.
+// settleFingerprint is called after a segment was replaced with a rewritten one. The state file stores a hash of all
+// rewritten segments, the fingerprint, which Open checks. During the replacement it accepts both the old and the new
+// value, in case of a crash. From now on it accepts only sum. The change reaches the disk with the next save.
 func (sf *stateFile) settleFingerprint(sum uint64) {
 	sf.mu.Lock()
 	defer sf.mu.Unlock()
 	sf.current.Fingerprints = layout.OnlyFingerprint(sum)
 }
 
-// CleanedAsOf returns an upper bound for the indexes of the entries that may have been the reason to remove records
-// from this log's segments, for example by overwriting their keys. It is the durable index at the last rewrite of a
-// segment, or at Open. Call it after reading the segments. It is safe for concurrent use.
-func (l *Log) CleanedAsOf() uint64 { return l.cleanedAsOf.Load() }
+// CleanedAsOfIndex returns the index of the newest entry that compaction may have taken into account. For example, if a
+// record was removed because entry 100 overwrote its key, the result is at least 100. The value is the last synced
+// index when a segment was last rewritten, or at Open.
+//
+// Call it after reading the segments, so that it covers what was read. It is safe for concurrent use.
+func (l *Log) CleanedAsOfIndex() uint64 { return l.cleanedAsOfIndex.Load() }

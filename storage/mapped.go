@@ -15,9 +15,10 @@ import (
 
 // This file maps sealed segments on demand: see docs/internals/large-logs.md.
 
-// maxLeased is the number of segments that readers may keep memory-mapped, in addition to Options.MappedSegments. Linux
-// allows a process 65,530 mappings by default, a segment takes three, and the Go runtime crashes if it cannot get one.
-const maxLeased = 12288
+// maxLeasedSegments is the number of segments that readers may keep memory-mapped, in addition to
+// Options.MappedSegments. Linux allows a process 65,530 mappings by default, a segment takes three, and the Go runtime
+// crashes if it cannot get one.
+const maxLeasedSegments = 12288
 
 // maxOpening is the number of goroutines that may have files open to map them, so that readers leave descriptors for
 // appends.
@@ -36,8 +37,9 @@ type mappedSegments struct {
 	hand int        // index in ring of the next candidate for eviction
 }
 
-// enter waits until the caller may open files. It must call leave when it has closed them.
-func (m *mappedSegments) enter() (leave func()) {
+// acquireOpenSlot acquires the semaphore that limits how many goroutines have files open to map them. The caller must
+// call leave when it has closed its files.
+func (m *mappedSegments) acquireOpenSlot() (leave func()) {
 	m.opening <- struct{}{}
 	return func() { <-m.opening }
 }
@@ -45,23 +47,26 @@ func (m *mappedSegments) enter() (leave func()) {
 // mapState is the reference count that keeps a segment's files memory-mapped.
 type mapState struct {
 	// refs counts the users of the mappings. While it is 0, the mappings change under mu.
-	refs atomic.Int64
-	used atomic.Bool // it was acquired since the ring's hand has passed it
-	// points is the number of points in the index of a sealed segment.
-	points atomic.Int64
+	refs         atomic.Int64
+	recentlyUsed atomic.Bool // the segment was read recently, so the cache of mappings prefers to evict another one
+	// indexPointCount is the number of elements in a sealed segment's sparse index. It is known even while that is
+	// unmapped.
+	indexPointCount atomic.Int64
 
 	mu             sync.Mutex
-	hasLogRef      bool // one of refs is the log's
-	gone           bool // it has left the log, so its names may belong to other files
+	hasLogRef      bool // the log itself holds one of the references
+	removedFromLog bool // the segment was removed or replaced, so its paths may now name other files
 	snapshots      int  // number of snapshots that include the segment
 	hasSnapshotRef bool // one of refs keeps the removed segment readable for those snapshots
 }
 
 // indexSize returns the bytes that the header and the points take in the index of a sealed segment.
-func (s *segment) indexSize() int64 { return layout.IndexHeaderSize + s.points.Load()*layout.PointSize }
+func (s *segment) indexSize() int64 {
+	return layout.IndexHeaderSize + s.indexPointCount.Load()*layout.PointSize
+}
 
-// acquire adds a reference, and maps the segment if necessary. Errors: errGone if the segment has left the log and is
-// not mapped; ErrBusy; *FaultError if its file is missing.
+// acquire adds a reference, and maps the segment if necessary. Errors: errSegmentGone if the segment has left the log
+// and is not mapped; ErrBusy; *FaultError if its file is missing.
 func (s *segment) acquire() error {
 	if s.addRef() {
 		return nil
@@ -72,11 +77,14 @@ func (s *segment) acquire() error {
 	return s.pin()
 }
 
-// CanSpareLeases reports whether the number of memory-mapped segments is well below its limit. If it is not, a reader
-// that holds many leases for a slow client must not take more, so that other readers do not get ErrBusy.
+// CanSpareLeases reports whether the number of memory-mapped segments is well below its limit. Each read returns a
+// lease, which keeps a segment mapped. If the result is false, a reader that holds many leases for a slow client must
+// not take more, so that other readers do not get ErrBusy.
 func (l *Log) CanSpareLeases() bool {
 	kept := l.opts.MappedSegments
-	return l.mapped.count.Load() < int64(kept+min(4*kept, maxLeased/3))
+	// The log caches kept mappings, and leases may hold maxLeasedSegments more. Report false once they hold a third of
+	// that, or four times the size of the cache.
+	return l.mapped.count.Load() < int64(kept+min(4*kept, maxLeasedSegments/3))
 }
 
 // pin adds a reference to s, and maps it if necessary. Unlike acquire, it ignores the limit on mapped segments: it is
@@ -86,11 +94,12 @@ func (s *segment) pin() error {
 		return nil
 	}
 	s.mu.Lock()
-	if s.gone && s.addRef() { // markGone has just mapped it for a snapshot
+	if s.removedFromLog && s.addRef() { // s has just left the log, but was mapped first, because a snapshot still needs it
 		s.mu.Unlock()
 		return nil
 	}
 	err := s.mapAndRef()
+	// The log takes a reference of its own, so that s stays in the cache of mapped segments after the caller is done.
 	keep := err == nil && !s.hasLogRef
 	if keep {
 		s.hasLogRef = true
@@ -98,16 +107,17 @@ func (s *segment) pin() error {
 	}
 	s.mu.Unlock()
 	if keep {
-		s.log.addToRing(s)
+		s.log.addToMappedCache(s)
 	}
 	return err
 }
 
-// addRef adds a reference if the segment has one already.
+// addRef is the lock-free way to take a reference to s. It fails if s has no references, because s may then be
+// unmapped. It also marks s as recently used, which delays its eviction from the cache of mapped segments.
 func (s *segment) addRef() bool {
 	ok := addRef(&s.refs)
-	if ok && !s.used.Load() {
-		s.used.Store(true)
+	if ok && !s.recentlyUsed.Load() {
+		s.recentlyUsed.Store(true)
 	}
 	return ok
 }
@@ -124,14 +134,14 @@ func addRef(refs *atomic.Int64) bool {
 
 // mapAndRef adds a reference to a sealed segment, and maps it unless it is mapped. s.mu is held.
 func (s *segment) mapAndRef() error {
-	if s.gone {
-		return errGone
+	if s.removedFromLog {
+		return errSegmentGone
 	}
-	if s.m == nil {
+	if s.mapping == nil {
 		if err := s.mapSealed(); err != nil {
 			return errors.Join(asBusy(err), s.unmap())
 		}
-		s.used.Store(false)
+		s.recentlyUsed.Store(false) // the "recently used" bit of the cache that decides which segment to unmap
 	}
 	s.refs.Add(1)
 	return nil
@@ -139,7 +149,8 @@ func (s *segment) mapAndRef() error {
 
 // mapSealed maps a sealed segment and its index. It reads nothing, unless the index must be built again. s.mu is held.
 func (s *segment) mapSealed() error {
-	defer s.log.mapped.enter()()
+	// Hold the semaphore that limits the number of open files.
+	defer s.log.mapped.acquireOpenSlot()()
 	f, err := s.log.fs.Open(s.path, false)
 	if errors.Is(err, fs.ErrNotExist) {
 		return fmt.Errorf("%w: %w", &FaultError{Path: s.path}, err)
@@ -151,7 +162,7 @@ func (s *segment) mapSealed() error {
 	if err := s.mapFile(s.sealedSize()); err != nil {
 		return err
 	}
-	if s.ix, err = s.mapSealedIndex(); err != nil && !isResourceExhausted(err) {
+	if s.index, err = s.mapSealedIndex(); err != nil && !isResourceExhausted(err) {
 		err = s.rebuildSealedIndex(err)
 	}
 	if err != nil {
@@ -160,26 +171,29 @@ func (s *segment) mapSealed() error {
 	return s.closeFiles()
 }
 
-// mapSealedIndex maps the index of a sealed segment. It does not verify it, because searches verify the points that
-// they use.
+// mapSealedIndex maps the sparse index of a sealed segment read-only. It does not verify the index's rows (points),
+// because each search verifies those that it uses.
 func (s *segment) mapSealedIndex() (*index, error) {
 	f, size, err := openIndexFile(s.log.fs, s.indexPath(), false)
 	if err != nil {
 		return nil, err
 	}
 	if size < s.indexSize() {
-		return nil, errors.Join(fmt.Errorf("%d bytes are too few for %d points", size, s.points.Load()), f.Close())
+		return nil, errors.Join(fmt.Errorf("%d bytes are too few for %d points", size, s.indexPointCount.Load()), f.Close())
 	}
 	ix, err := mapIndex(f, s.indexPath(), size, false)
 	if err != nil {
 		return nil, err
 	}
-	if s.log.opts.ReadOnly { // Open could not replace the index of another segment, which a crash may have left
-		if h, err := ix.parse(); err != nil || h.Seed != s.storedSeed || h.Last != s.last {
+	if s.log.opts.ReadOnly {
+		// A crash may have left the index of an earlier segment with the same file name. Open normally rebuilds such
+		// an index, but cannot in a read-only log. Detect it by the segment's checksum seed and last position, which
+		// the index's header repeats.
+		if h, err := ix.parse(); err != nil || h.Seed != s.storedSeed || h.EndLogPos != s.endLogPos {
 			return nil, errors.Join(cmp.Or(err, errors.New("the index belongs to another segment")), ix.close())
 		}
 	}
-	ix.count.Store(s.points.Load())
+	ix.pointCount.Store(s.indexPointCount.Load())
 	return ix, nil
 }
 
@@ -189,23 +203,25 @@ func (s *segment) rebuildSealedIndex(reason error) error {
 	l.opts.Logger.Warn("rebuilding index", "file", s.indexPath(), "reason", reason)
 	capacity := indexCapacity(s.sealedSize(), l.opts.IndexInterval)
 	if !l.opts.ReadOnly {
-		s.ix, _ = createIndex(l.fs, s.indexPath(), capacity)
+		// After an error, the index is nil, and the heap is used below.
+		s.index, _ = createIndex(l.fs, s.indexPath(), capacity)
 	}
-	if s.ix == nil {
-		s.ix = &index{path: s.indexPath(), b: make([]byte, capacity)}
+	if s.index == nil {
+		s.index = &index{path: s.indexPath(), data: make([]byte, capacity)}
 	}
-	// Readers use s.maxTime without holding a reference, so it must not be reset. Build the index on a stand-in.
-	twin := &segment{log: l, path: s.path, b: s.b, ix: s.ix}
-	twin.begin(s.ownHeader())
+	// Building an index recomputes the segment's maxTime from scratch, but readers may use s.maxTime at any moment. So
+	// build it through twin, a temporary segment that shares the bytes and the new index of s.
+	twin := &segment{log: l, path: s.path, data: s.data, index: s.index}
+	twin.initFromHeader(s.makeHeader())
 	twin.maxTime.Store(layout.NoTime)
 	if err := l.reindex(twin, s); err != nil {
 		return err
 	}
-	s.points.Store(s.ix.count.Load())
-	if s.ix.file == nil {
+	s.indexPointCount.Store(s.index.pointCount.Load())
+	if s.index.file == nil {
 		return nil
 	}
-	return s.ix.seal(s.coverage())
+	return s.index.seal(s.indexHeader())
 }
 
 // isResourceExhausted reports whether err says that the process has no file descriptor or mapping left.
@@ -237,35 +253,37 @@ func (s *segment) release() error {
 // unmap closes all files and mappings, and frees the memory that only a mapped segment needs. s.mu is held.
 func (s *segment) unmap() error {
 	err := s.closeFiles()
-	if s.m != nil {
+	if s.mapping != nil {
 		s.log.mapped.count.Add(-1)
 	}
-	for _, m := range []vfs.Mapping{s.m, s.partitions.m} {
+	for _, m := range []vfs.Mapping{s.mapping, s.partitionIndex.mapping} {
 		if m != nil {
 			err = errors.Join(err, m.Close())
 		}
 	}
-	if s.ix != nil {
-		err = errors.Join(err, s.ix.close())
+	if s.index != nil {
+		err = errors.Join(err, s.index.close())
 	}
-	s.m, s.b, s.ix, s.partitions.m = nil, nil, nil, nil
-	s.partitions.sorted.Store(nil)
-	s.resident.current.Store(nil)
-	s.checked.words.Store(nil)
-	s.uniform.words.Store(nil)
+	s.mapping, s.data, s.index, s.partitionIndex.mapping = nil, nil, nil, nil
+	// Drop what was cached about the mapped bytes, such as which pages are loaded and which entries were verified.
+	s.partitionIndex.sealed.Store(nil)
+	s.cachedPages.current.Store(nil)
+	s.verifiedBodies.words.Store(nil)
+	s.equalSizeRanges.words.Store(nil)
 	return err
 }
 
-// allowUnmap hands s, which has been mapped since it was created or opened, to the cache of mapped segments, which may
-// evict it. s must be sealed, and its files must have their final names, so that it can be mapped again.
+// allowUnmap lets the cache of mapped segments evict s. Until this call, a new or newly opened segment stays mapped.
+// s must be sealed, and its files must have their final names, so that it can be mapped again.
 func (l *Log) allowUnmap(s *segment) {
-	s.points.Store(s.ix.count.Load())
-	l.addToRing(s)
+	// Remember the number of rows in the index, which is needed to map it again.
+	s.indexPointCount.Store(s.index.pointCount.Load())
+	l.addToMappedCache(s)
 }
 
-// addToRing adds s to the CLOCK cache of mapped segments. If the cache is full, it evicts a segment that was not used
-// recently. The log must hold a reference to s.
-func (l *Log) addToRing(s *segment) {
+// addToMappedCache adds s to the CLOCK cache of mapped segments. If the cache is full, it evicts a segment that was not
+// used recently. The log must hold a reference to s.
+func (l *Log) addToMappedCache(s *segment) {
 	m := &l.mapped
 	m.mu.Lock()
 	if len(m.ring) < l.opts.MappedSegments {
@@ -274,7 +292,7 @@ func (l *Log) addToRing(s *segment) {
 		return
 	}
 	for range m.ring {
-		if !m.ring[m.hand].used.Swap(false) {
+		if !m.ring[m.hand].recentlyUsed.Swap(false) {
 			break
 		}
 		m.hand = (m.hand + 1) % len(m.ring)
@@ -298,17 +316,18 @@ func (s *segment) releaseLogRef() error {
 	return s.release()
 }
 
-// markGone prevents s from being mapped again. Call it after s was taken out of the log and before its files are
-// deleted, and then call releaseLogRef. If a snapshot includes s, markGone first maps s to keep it readable, unless
-// half of the maxLeased mappings are in use.
+// markGone records that s has left the log, so that its files are never mapped again. Call it before deleting the
+// files, and then call releaseLogRef.
 func (s *segment) markGone() {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	m := &s.log.mapped
-	if s.snapshots > 0 && !s.gone && m.count.Load() < m.limit-maxLeased/2 {
+	// A snapshot for a backup still needs s. Map s now, because a mapping outlives the file's deletion. But leave half
+	// of the maxLeasedSegments mappings for other readers.
+	if s.snapshots > 0 && !s.removedFromLog && m.count.Load() < m.limit-maxLeasedSegments/2 {
 		s.hasSnapshotRef = s.mapAndRef() == nil // otherwise Snapshot.Read fails
 	}
-	s.gone = true
+	s.removedFromLog = true
 }
 
 // drop marks s as no longer part of the log, and releases the log's reference to it.
@@ -317,9 +336,10 @@ func (s *segment) drop() error {
 	return s.releaseLogRef()
 }
 
-// countSnapshots adds n, which may be negative, to the number of snapshots that include s. At zero, it releases the
-// reference that has kept a removed segment readable for them.
-func (s *segment) countSnapshots(n int) {
+// addSnapshotRefs adds n, which may be negative, to the number of snapshots that include s. If s is removed from the
+// log while snapshots include it, one extra reference keeps it readable (hasSnapshotRef). addSnapshotRefs releases that
+// reference when the last snapshot is gone.
+func (s *segment) addSnapshotRefs(n int) {
 	s.mu.Lock()
 	s.snapshots += n
 	release := s.hasSnapshotRef && s.snapshots == 0

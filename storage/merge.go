@@ -11,8 +11,9 @@ import (
 	"github.com/zue-log/zue/storage/internal/layout"
 )
 
-// mergeRows returns how many partition index rows ReadMerged buffers for each range: the more ranges, the fewer rows.
-func mergeRows(ranges []PartitionRange) int { return max(4, 2*maxRead/len(ranges)) }
+// rowsPerCursor returns how many batch locations (rows of the partition index) ReadMerged buffers for each partition.
+// The partitions share a budget of twice the batches that one read can return, but each gets at least 4.
+func rowsPerCursor(ranges []PartitionRange) int { return max(4, 2*maxReadBatches/len(ranges)) }
 
 // PartitionRange selects batches of a partition for [Log.ReadMerged]. The first batch has the record at Offset, and the
 // last batch starts before End.
@@ -23,8 +24,8 @@ type PartitionRange struct {
 	Empty, Failed bool
 }
 
-// has reports whether the batch at the cursor h is within the range.
-func (r *PartitionRange) has(h *mergeCursor) bool { return max(h.Offset, r.Offset) < r.End }
+// has reports whether the batch at the cursor h starts before r.End. It is always false for an empty range.
+func (r *PartitionRange) has(h *mergeCursor) bool { return max(h.BaseOffset, r.Offset) < r.End }
 
 // MergedBatch is a batch that [Log.ReadMerged] returns. Its Term is 0.
 type MergedBatch struct {
@@ -33,8 +34,9 @@ type MergedBatch struct {
 }
 
 // ReadMerged reads from several partitions at once, and returns their batches interleaved in the order in which they
-// were appended. It stops at the first batch of any of these partitions that is beyond its range, so that no batch is
-// skipped. The caller must know that the records before each End are committed.
+// were appended. Each partition has its own range of offsets. As soon as the next batch is beyond its partition's
+// range, the whole read stops, because going on would skip that batch. The caller must know that the records before
+// each range's End are committed.
 //
 // The batches come from one segment. [Log.ReadPartition] describes the limit, the lease and the errors.
 func (l *Log) ReadMerged(ranges []PartitionRange, limit Limit) ([]MergedBatch, Lease, error) {
@@ -74,7 +76,7 @@ type mergeCursor struct {
 type mergeHeap []mergeCursor
 
 func (h mergeHeap) Len() int           { return len(h) }
-func (h mergeHeap) Less(i, j int) bool { return h[i].Position < h[j].Position }
+func (h mergeHeap) Less(i, j int) bool { return h[i].FilePos < h[j].FilePos }
 func (h mergeHeap) Swap(i, j int)      { h[i], h[j] = h[j], h[i] }
 func (h *mergeHeap) Push(x any)        { *h = append(*h, x.(mergeCursor)) }
 
@@ -83,17 +85,17 @@ func (h *mergeHeap) Pop() any {
 	return nil // no caller needs the element
 }
 
-// firstCursors finds the next batch of each range. It returns the oldest segment that holds one of these batches, and a
-// cursor for each range that continues in that segment. It also sets Empty in the ranges. The caller must release the
-// segment, even after an error.
+// firstCursors finds where a read of several partitions begins. It looks up the first batch of each range, and returns
+// the oldest segment that holds one of these batches, with a cursor for each such batch in that segment. It also sets
+// Empty or Failed in the ranges. The caller must release the segment, even after an error.
 func (l *Log) firstCursors(ranges []PartitionRange) (first *segment, found mergeHeap, err error) {
 	segments := *l.segments.Load()
 	for i := range ranges {
 		r := &ranges[i]
-		s, rows, err := l.rowsFrom(segments, r.Partition, r.Offset, mergeRows(ranges))
+		s, rows, err := l.rowsFrom(segments, r.Partition, r.Offset, rowsPerCursor(ranges))
 		h := mergeCursor{rangeIndex: i}
 		if err == nil && s != nil {
-			err = h.take(s, rows, mergeRows(ranges))
+			err = h.setRows(s, rows, rowsPerCursor(ranges))
 		}
 		if err != nil {
 			Lease{first}.Release()
@@ -105,7 +107,8 @@ func (l *Log) firstCursors(ranges []PartitionRange) (first *segment, found merge
 		case s == nil:
 		case s == first:
 			found = append(found, h)
-		case first == nil || s.before.Index < first.before.Index:
+		case first == nil || s.startLogPos.Index < first.startLogPos.Index:
+			// s is the oldest segment so far. Keep it, and release the previous candidate below.
 			s, first, found = first, s, append(found[:0], h)
 		}
 		Lease{s}.Release()
@@ -113,12 +116,13 @@ func (l *Log) firstCursors(ranges []PartitionRange) (first *segment, found merge
 	return first, found, nil
 }
 
-// take points the cursor at the first of rows, which come from the partition index of s. It buffers a copy of up to n
-// further rows, so that it does not keep a long list alive.
-func (h *mergeCursor) take(s *segment, rows partitionRows, n int) (err error) {
-	defer catchFault(s.path, &err, debug.SetPanicOnFault(true))
+// setRows points the cursor at the batch that rows[0] locates. The rows come from the partition index of s, which has
+// one for each batch. setRows also copies up to n following rows of the same partition to h.rest. A subslice would keep
+// all of rows from being garbage collected.
+func (h *mergeCursor) setRows(s *segment, rows partitionRows, n int) (err error) {
+	defer catchMmapFault(s.path, &err, debug.SetPanicOnFault(true))
 	h.PartitionRow = rows.row(0)
-	end := min(1+n, rows.search(h.Partition, math.MaxUint64))
+	end := min(1+n, rows.search(h.Partition, math.MaxUint64)) // the search finds the end of the partition's rows
 	h.rest = slices.Clone(rows[layout.PartitionRowSize : end*layout.PartitionRowSize])
 	return nil
 }
@@ -127,9 +131,10 @@ func (h *mergeCursor) take(s *segment, rows partitionRows, n int) (err error) {
 // buffer is empty, it fetches up to n more rows from the partition index.
 func (l *Log) advance(s *segment, h *mergeCursor, n int) (bool, error) {
 	if len(h.rest) == 0 {
-		rows, _, err := l.findRows(s, h.Partition, h.Offset, n)
+		// The lookup returns the current batch again, followed by the rows that refill the buffer.
+		rows, _, err := l.findBatchRows(s, h.Partition, h.BaseOffset, n)
 		if err == nil && len(rows) > 0 {
-			err = h.take(s, rows, n)
+			err = h.setRows(s, rows, n)
 		}
 		if err != nil || len(h.rest) == 0 {
 			return false, err
@@ -139,15 +144,19 @@ func (l *Log) advance(s *segment, h *mergeCursor, n int) (bool, error) {
 	return true, nil
 }
 
-// merge does a k-way merge of the partitions' cursors in next, and returns their batches of s in file order, up to
-// limit.
-func (l *Log) merge(s *segment, next mergeHeap, ranges []PartitionRange, limit Limit) (out []MergedBatch, err error) {
-	defer catchFault(s.path, &err, debug.SetPanicOnFault(true))
-	end := s.end.Load()
-	pages := l.disk.loader(s.m, &s.resident, end)
+// merge returns the batches of several partitions from s in file order, up to limit. It does a k-way merge with one
+// cursor for each partition. ranges has the wanted offsets of each partition, and the merge stops at the first batch
+// beyond them. If a partition causes an error, its range is marked as Failed.
+func (l *Log) merge(
+	s *segment, cursors mergeHeap, ranges []PartitionRange, limit Limit,
+) (out []MergedBatch, err error) {
+	defer catchMmapFault(s.path, &err, debug.SetPanicOnFault(true))
+	end := s.endFilePos.Load()
+	pages := l.disk.loader(s.mapping, &s.cachedPages, end)
+	// First choose the batches, so that their pages can be loaded from the disk together. Then verify them.
 	var chosen []mergeCursor
-	for heap.Init(&next); len(next) > 0 && ranges[next[0].rangeIndex].has(&next[0]); {
-		h := &next[0]
+	for heap.Init(&cursors); len(cursors) > 0 && ranges[cursors[0].rangeIndex].has(&cursors[0]); {
+		h := &cursors[0]
 		if !limit.take(len(chosen), int(h.Length)) {
 			if len(chosen) == 0 {
 				return nil, ErrBeyondLimit
@@ -155,20 +164,20 @@ func (l *Log) merge(s *segment, next mergeHeap, ranges []PartitionRange, limit L
 			break
 		}
 		chosen = append(chosen, *h)
-		pages.want(int64(h.Position), int64(h.Length))
-		more, err := l.advance(s, h, mergeRows(ranges))
+		pages.enqueue(int64(h.FilePos), int64(h.Length))
+		more, err := l.advance(s, h, rowsPerCursor(ranges))
 		if err != nil {
-			pages.wait()
+			pages.loadQueued()
 			ranges[h.rangeIndex].Failed = true
 			return nil, err
 		}
 		if more {
-			heap.Fix(&next, 0)
+			heap.Fix(&cursors, 0)
 		} else {
-			heap.Pop(&next)
+			heap.Pop(&cursors)
 		}
 	}
-	pages.wait()
+	pages.loadQueued()
 	out = make([]MergedBatch, 0, len(chosen))
 	for _, h := range chosen {
 		body, err := s.batchAt(&h.PartitionRow, end)
@@ -179,7 +188,7 @@ func (l *Log) merge(s *segment, next mergeHeap, ranges []PartitionRange, limit L
 			ranges[h.rangeIndex].Failed = true
 			return nil, s.corruptBatch(&h.PartitionRow, err)
 		}
-		out = append(out, MergedBatch{PartitionBatch{Offset: h.Offset, Checksum: h.Checksum, Body: body}, h.rangeIndex})
+		out = append(out, MergedBatch{PartitionBatch{Offset: h.BaseOffset, Checksum: h.Checksum, Body: body}, h.rangeIndex})
 	}
 	return out, nil
 }

@@ -58,13 +58,13 @@ func (l *Log) Metrics() Metrics {
 	m := l.stats.counts
 	segments := *l.segments.Load()
 	m.FirstOffset, m.EndOffset = l.FirstOffset(), l.EndOffset()
-	m.LastIndex, m.DurableIndex, m.CommittedIndex = l.written.Index, l.durable.Load(), l.visible.committed
+	m.LastIndex, m.DurableIndex, m.CommittedIndex = l.writtenLogPos.Index, l.durableIndex.Load(), l.visible.commitIndex
 	m.Segments, m.QueuedBytes = len(segments), l.queue.bytes
 	if !l.tail.rollRequested {
-		m.UnusedBytes = max(l.tail.limit-l.tail.pos, 0)
+		m.UnusedBytes = max(l.tail.maxFilePos-l.tail.filePos, 0)
 	}
-	if l.next.ready != nil {
-		m.PreparedBytes = l.next.ready.fileSize()
+	if l.nextSegment.ready != nil {
+		m.PreparedBytes = l.nextSegment.ready.fileSize()
 	}
 	all := l.sizes()
 	m.MappedSegments, m.FileBytes, m.EntryBytes = int(l.mapped.count.Load()), all.files, all.entries
@@ -74,7 +74,7 @@ func (l *Log) Metrics() Metrics {
 	return m
 }
 
-// sizes is the total size of a log's oldest segments.
+// sizes is a running total of segment sizes, counted from the oldest segment of a log.
 type sizes struct {
 	segments       int   // number of segments counted
 	files, entries int64 // bytes of their files, and of the entries in them
@@ -85,7 +85,9 @@ type sizes struct {
 func (l *Log) sizes() sizes {
 	all := l.stats.sealed
 	for _, s := range (*l.segments.Load())[all.segments:] {
-		all = sizes{all.segments + 1, all.files + s.fileSize(), all.entries + s.end.Load() - layout.SegmentHeaderSize}
+		all = sizes{
+			all.segments + 1, all.files + s.fileSize(), all.entries + s.endFilePos.Load() - layout.SegmentHeaderSize,
+		}
 		if s.sealed {
 			l.stats.sealed = all
 		}
@@ -135,6 +137,6 @@ type RepairEvent struct {
 // stats counts events for Metrics.
 type stats struct {
 	counts                       Metrics // guarded by Log.mu
-	sealed                       sizes   // guarded by Log.mu
+	sealed                       sizes   // cached total size of the sealed segments; guarded by Log.mu
 	syncs, syncTime, corruptions atomic.Int64
 }

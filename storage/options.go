@@ -60,7 +60,7 @@ type Options struct {
 	// smaller. Readers see no difference. Default: batch.CodecNone.
 	Compression batch.Codec
 	// ManualCommit is for a replica, whose durable entries may still be truncated. Readers see only entries that Commit
-	// has declared committed. A log whose State is Shared cannot be opened without this option.
+	// has declared committed. A log whose State is Replicated cannot be opened without this option.
 	ManualCommit bool
 	// AdoptSegments lets Open create a state file for a directory that has segments but no state. It is for programs
 	// that assemble a log from segments, and know that none is missing: the log starts with the first segment, and an
@@ -119,7 +119,8 @@ func (o *Options) Validate() error {
 // withDefaults replaces zero fields with their defaults.
 func (o Options) withDefaults() Options {
 	o.SegmentBytes = cmp.Or(o.SegmentBytes, DefaultSegmentBytes)
-	o.SegmentBytes &^= layout.FooterSize - 1 // so that a footer can be the last sector of any segment file
+	// Round down to a multiple of the footer's size, one sector, so that a footer can be a segment file's last sector.
+	o.SegmentBytes &^= layout.FooterSize - 1
 	o.IndexInterval = cmp.Or(o.IndexInterval, DefaultIndexInterval)
 	o.MappedSegments = cmp.Or(o.MappedSegments, DefaultMappedSegments)
 	o.summarySizes = cmp.Or(o.summarySizes, defaultSummarySizes)

@@ -12,55 +12,55 @@ import (
 // A page fault reads up to half a megabyte around its page, and blocks a thread without Go's scheduler knowing. So a
 // reader first loads the pages that it needs, with system calls. docs/internals/large-logs.md has the design.
 const (
-	// A mapped file is divided into blocks of blockPages pages. Once readers have loaded denseReads separate ranges of
-	// a block, the next one loads the whole block, because the ranges have already cost about as much disk time as
-	// that.
-	blockPages = 256
-	denseReads = 32
-	// A reader has at most loadRanges ranges and loadPages pages in flight, so that a sync does not wait long behind
-	// them.
-	loadRanges = 64
-	loadPages  = 2 * blockPages
+	// A mapped file is divided into blocks of blockPages pages. readsBeforeFullLoad small reads cost about as much disk
+	// time as reading a whole block. So after that many reads in one block, the next reader loads all of it.
+	blockPages          = 256
+	readsBeforeFullLoad = 32
+	// A reader has at most maxRangesInFlight ranges and maxPagesInFlight pages in flight, so that a sync does not wait
+	// long behind them.
+	maxRangesInFlight = 64
+	maxPagesInFlight  = 2 * blockPages
 	// aheadBytes is the size of each read of the background read-ahead. That task keeps the disk busy, so nearly every
 	// sync has to wait behind one such read.
 	aheadBytes = 256 << 10
 	// maxLoaders is the number of readers that may wait for the disk at a time, because each blocks a thread. Readers
 	// whose pages are in memory are not limited.
 	maxLoaders = 16
-	// loadedFor is how long a loaded page counts as being in memory. If the kernel evicts it sooner, a page fault reads
-	// it again.
-	loadedFor = 10 * time.Second
+	// pageCacheTTL is how long a loaded page counts as being in memory. If the kernel evicts it sooner, a page fault
+	// reads it again.
+	pageCacheTTL = 10 * time.Second
 )
 
-// residency remembers which pages of a mapping were loaded lately, so that reads from memory need no system calls. The
-// zero value knows of none. It is safe for concurrent use.
-type residency struct {
+// pageCacheTracker remembers which pages of a mapping were loaded lately, so that reads from memory need no system
+// calls. The zero value knows of none. It is safe for concurrent use.
+type pageCacheTracker struct {
 	current atomic.Pointer[loadedPages]
 }
 
-// loadedPages is a bitmap of the pages of a mapped file that were loaded into memory, or found there, after the time
-// since.
+// loadedPages is a bitmap of the pages of a mapped file that are known to be in memory. The kernel may evict them, so
+// the bitmap is replaced with an empty one after a while.
 type loadedPages struct {
-	since  time.Time
-	blocks []loadedBlock
-	count  atomic.Int64 // of the pages
-	ahead  atomic.Bool  // the next segment was read ahead
+	since            time.Time     // when the bitmap was created
+	blocks           []loadedBlock // the bits, in groups of blockPages pages
+	count            atomic.Int64  // number of bits that are set
+	readAheadStarted atomic.Bool   // loading of the following segment has been started
 }
 
-// loadedBlock records which pages of one block of a mapped file are in memory, and how many ranges of it were
-// requested.
+// loadedBlock tracks the prefetching of one block (blockPages consecutive pages) of a mapped file.
 type loadedBlock struct {
-	pages [blockPages / 64]atomic.Uint64 // a bit for each page
-	reads atomic.Int32
+	pages [blockPages / 64]atomic.Uint64 // a bit for each page, set if the page is in memory
+	reads atomic.Int32                   // how many ranges of the block have been requested
 }
 
-// word returns the word of the bitmap that holds the bit for page.
+// word returns the 64-bit word that holds the "is loaded" bit of page. The bitmap is split into blocks of blockPages
+// bits: page/blockPages selects the block, and the remainder divided by 64 selects the word in it.
 func (p *loadedPages) word(page int) *atomic.Uint64 {
 	return &p.blocks[page/blockPages].pages[page%blockPages/64]
 }
 
 func (p *loadedPages) has(page int) bool { return p.word(page).Load()>>(page%64)&1 != 0 }
 
+// add marks the pages of r as loaded in the bitmap p, and counts those that were not marked before.
 func (p *loadedPages) add(r pageRange) {
 	for page := r.from; page < r.to; page++ {
 		if bit := uint64(1) << (page % 64); p.word(page).Or(bit)&bit == 0 {
@@ -72,7 +72,7 @@ func (p *loadedPages) add(r pageRange) {
 // diskReads limits and measures the disk reads of all readers of a log.
 type diskReads struct {
 	semaphore     chan struct{} // has a token for each reader that waits for the disk
-	ahead         atomic.Bool   // a task reads ahead
+	readingAhead  atomic.Bool   // a task reads ahead
 	clock         executor.Executor
 	bytes, waited atomic.Int64 // for Metrics
 }
@@ -81,69 +81,76 @@ func newDiskReads(clock executor.Executor) *diskReads {
 	return &diskReads{semaphore: make(chan struct{}, maxLoaders), clock: clock}
 }
 
-// loader returns a loader, which reads pages into memory, for the first end bytes of m. r tracks the loaded pages of m,
-// and is reset if it is older than loadedFor.
-func (d *diskReads) loader(m vfs.Mapping, r *residency, end int64) loader {
+// loader returns a loader that reads pages of mapping into memory, up to the file position endPos. r remembers the
+// pages that are already loaded. It forgets them after the time pageCacheTTL, because the kernel may have evicted them.
+func (d *diskReads) loader(mapping vfs.Mapping, r *pageCacheTracker, endFilePos int64) loader {
 	p, now := r.current.Load(), d.clock.Now()
-	if p == nil || now.Sub(p.since).Abs() > loadedFor {
-		p = &loadedPages{since: now, blocks: make([]loadedBlock, len(m.Bytes())/(blockPages*pageSize)+1)}
+	if p == nil || now.Sub(p.since).Abs() > pageCacheTTL {
+		p = &loadedPages{since: now, blocks: make([]loadedBlock, len(mapping.Bytes())/(blockPages*pageSize)+1)}
 		r.current.Store(p)
 	}
-	return loader{disk: d, m: m, loaded: p, end: end}
+	return loader{disk: d, mapping: mapping, loaded: p, endFilePos: endFilePos}
 }
 
-// loader brings ranges of a mapping into memory, many at a time. Its user calls want for each range, in ascending
-// order, and then wait.
+// loader reads ranges of a memory-mapped file from the disk before they are accessed, many at a time. Its user calls
+// enqueue for each range, in ascending order, and then loadQueued.
 type loader struct {
-	disk   *diskReads
-	m      vfs.Mapping
-	loaded *loadedPages
-	end    int64
+	disk       *diskReads
+	mapping    vfs.Mapping
+	loaded     *loadedPages // the pages that were read recently, and need not be read again
+	endFilePos int64        // nothing is read beyond this file position
 
-	ranges []pageRange // not an array, because most reads need no range, and would only copy it
-	pages  int         // in ranges
+	ranges []pageRange // the ranges to read; usually none, so a slice is cheaper to copy than a fixed array
+	pages  int         // the total number of pages in ranges
 }
 
 // pageRange is the pages [from, to) of a mapped file.
 type pageRange struct{ from, to int }
 
-// want queues the n bytes at file position pos for loading. If many ranges are queued, it loads them before it returns.
-func (l *loader) want(pos, n int64) {
-	last := int((l.end + pageSize - 1) / pageSize)
-	stop := int((min(pos+n, l.end) + pageSize - 1) / pageSize)
+// enqueue queues the n bytes at file position pos for loading. If many ranges are queued, it loads them before it
+// returns.
+func (l *loader) enqueue(pos, n int64) {
+	// These are page numbers, both exclusive: last is the end of the file's data, and stop the end of the request.
+	last := int((l.endFilePos + pageSize - 1) / pageSize)
+	stop := int((min(pos+n, l.endFilePos) + pageSize - 1) / pageSize)
 	for page := int(pos / pageSize); page < stop; {
 		var previous *pageRange
 		if len(l.ranges) > 0 {
 			previous = &l.ranges[len(l.ranges)-1]
 		}
+		// Skip a page that is already in memory, or already queued.
 		if l.loaded.has(page) || previous != nil && previous.from <= page && page < previous.to {
 			page++
 			continue
 		}
+		// A block is an aligned run of blockPages pages. Handle one block at a time.
 		start := page / blockPages * blockPages
 		r := pageRange{page, min(stop, start+blockPages)}
 		switch {
 		case previous != nil && previous.to == page:
+			// Merge with the adjacent previous range.
 			r.from = previous.from
 			l.pages -= previous.to - previous.from
 			l.ranges = l.ranges[:len(l.ranges)-1]
-		case l.loaded.blocks[page/blockPages].reads.Add(1) > denseReads:
+		case l.loaded.blocks[page/blockPages].reads.Add(1) > readsBeforeFullLoad:
+			// This block has had many small reads, so load all of it.
 			r = pageRange{start, min(last, start+blockPages)}
 		}
 		l.ranges = append(l.ranges, r)
 		l.pages += r.to - r.from
 		page = r.to
-		if len(l.ranges) == loadRanges || l.pages >= loadPages {
-			l.wait()
+		if len(l.ranges) == maxRangesInFlight || l.pages >= maxPagesInFlight {
+			l.loadQueued()
 		}
 	}
 }
 
-// wait loads the queued ranges into memory. It reports no I/O errors: they surface when the caller accesses the bytes.
-func (l *loader) wait() {
+// loadQueued reads the queued page ranges of a mapped file from the disk, unless they are in the page cache already. It
+// reports no I/O errors: they surface when the caller accesses the bytes.
+func (l *loader) loadQueued() {
 	missing := l.ranges[:0]
 	for _, r := range l.ranges {
-		if l.m.Resident(l.bytesOf(r)) {
+		if l.mapping.Resident(l.bytesOf(r)) {
 			l.loaded.add(r)
 		} else {
 			missing = append(missing, r)
@@ -155,12 +162,13 @@ func (l *loader) wait() {
 	}
 	began := l.disk.clock.Now()
 	l.disk.semaphore <- struct{}{}
+	// Prefetch only starts a read, and Load waits for it. Start them all first, so that the disk works in parallel.
 	for _, r := range missing {
-		l.m.Prefetch(l.bytesOf(r))
+		l.mapping.Prefetch(l.bytesOf(r))
 	}
 	for _, r := range missing {
 		pos, n := l.bytesOf(r)
-		l.m.Load(pos, n)
+		l.mapping.Load(pos, n)
 		l.loaded.add(r)
 		l.disk.bytes.Add(n)
 	}
@@ -168,54 +176,56 @@ func (l *loader) wait() {
 	l.disk.waited.Add(int64(l.disk.clock.Now().Sub(began)))
 }
 
-// bytesOf converts a range of pages to a file position and a length, limited to l.end.
+// bytesOf converts a range of pages to a file position and a length. The result ends at l.endFilePos at the latest.
 func (l *loader) bytesOf(r pageRange) (pos, n int64) {
 	pos = int64(r.from) * pageSize
-	return pos, min(int64(r.to)*pageSize, l.end) - pos
+	return pos, min(int64(r.to)*pageSize, l.endFilePos) - pos
 }
 
 // load brings the n bytes at file position pos into memory, and waits for them.
 func (l *loader) load(pos, n int64) {
-	l.want(pos, n)
-	l.wait()
+	l.enqueue(pos, n)
+	l.loadQueued()
 }
 
-// readAhead loads the segment after s in the background, if readers have lately loaded half of s. The caller has
-// acquired s.
+// readAhead loads the segment after s into memory in the background, if readers seem to be reading through s. The sign
+// is that they have recently loaded half of its pages, and at least maxPagesInFlight; s.cachedPages tracks those pages.
+// Only one such task runs at a time. The caller holds a reference to s.
 func (l *Log) readAhead(s *segment) {
-	p, segments := s.resident.current.Load(), *l.segments.Load()
-	if p == nil || p.count.Load() < max(s.end.Load()/pageSize/2, loadPages) || p.ahead.Load() {
+	p, segments := s.cachedPages.current.Load(), *l.segments.Load()
+	if p == nil || p.count.Load() < max(s.endFilePos.Load()/pageSize/2, maxPagesInFlight) || p.readAheadStarted.Load() {
 		return
 	}
-	i := sort.Search(len(segments), func(i int) bool { return segments[i].first() > s.first() })
+	i := sort.Search(len(segments), func(i int) bool { return segments[i].firstIndex() > s.firstIndex() })
 	if i >= len(segments)-1 {
 		return // the last segment was written lately, and still grows
 	}
 	// A reader must not wait for l.mu. If the task cannot start now, a later read starts it.
-	if l.disk.ahead.Load() || !l.mu.TryLock() {
+	if l.disk.readingAhead.Load() || !l.mu.TryLock() {
 		return
 	}
 	defer l.mu.Unlock()
-	if l.disk.ahead.Swap(true) {
+	if l.disk.readingAhead.Swap(true) {
 		return
 	}
-	p.ahead.Store(true)
+	p.readAheadStarted.Store(true)
 	l.background(0, func() {
-		defer l.disk.ahead.Store(false)
+		defer l.disk.readingAhead.Store(false)
 		l.loadSegment(segments[i])
 	})
 }
 
-// loadSegment reads all of s into the page cache. It does not update s.resident, so that further read-ahead starts only
-// if readers actually reach s.
+// loadSegment reads all of s into the page cache, before readers reach it. It does not mark the pages as loaded in
+// s.cachedPages. These marks trigger the read-ahead of the next segment, which should wait until readers really use s.
 func (l *Log) loadSegment(s *segment) {
 	if s.acquire() != nil {
 		return // the readers will get the error
 	}
 	defer Lease{s}.Release()
-	for pos, end := int64(0), s.end.Load(); pos < end && l.closing() == nil; pos += aheadBytes {
+	for pos, end := int64(0), s.endFilePos.Load(); pos < end && l.errIfClosed() == nil; pos += aheadBytes {
 		n := min(aheadBytes, end-pos)
-		s.m.Prefetch(pos, n)
-		s.m.Load(pos, n)
+		// Prefetch starts the disk read for exactly this range, and Load waits until it is done.
+		s.mapping.Prefetch(pos, n)
+		s.mapping.Load(pos, n)
 	}
 }

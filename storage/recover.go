@@ -31,65 +31,70 @@ func (l *Log) Recovery() Recovery { return l.recovery }
 // recovering holds the temporary state of Open while it finds the segments and recovers from a crash.
 type recovering struct {
 	*Log
-	starts       []uint64 // indexes of the segments' first entries, from the file names
-	obsolete     []uint64 // like starts, for leftover segments from before the beginning of the log
-	segments     []*segment
-	limit        uint64   // the highest index that the current segment can have: truncated entries may follow it
-	at           Position // after the last intact entry
-	durableIndex uint64   // the largest durable index seen
-	dirty        bool     // files were changed
-	source       layout.Source
+	firstIndexes    []uint64 // indexes of the segments' first entries, from the file names
+	obsolete        []uint64 // like starts, for leftover segments from before the beginning of the log
+	segments        []*segment
+	maxEntryIndex   uint64   // the highest index that the current segment can have: truncated entries may follow it
+	recoveredLogPos Position // after the last intact entry
+	durableIndex    uint64   // the highest entry index that any file so far proves to have been synced
+	filesChanged    bool     // recovery has changed files
+	// source is a buffered file reader that is reused for each segment.
+	source layout.Source
 
-	indexed      map[uint64]bool // by first entry index: the segments that have an index file
-	summaryFiles map[uint64]bool // by first entry index: the summary files that are not in use
-	used         []*summary      // the summaries that were loaded
+	hasIndexFile    map[uint64]bool // by first entry index: the segments that have an index file
+	summaryFiles    map[uint64]bool // likewise, the summaries (indexes over many segments) that are not loaded
+	loadedSummaries []*summary      // the summaries that were loaded
 }
 
-// recover opens the segments and scans those without a footer. It cuts off the end of the log if that is invalid
-// and not known to have been durable, and makes all other entries durable.
+// recover opens the log's segments, and scans the unfinished ones, which have no footer. If the log ends with invalid
+// bytes that were not known to be synced, a crash has interrupted a write, and recover cuts them off. It syncs the
+// rest.
 func (l *Log) recover() (err error) {
-	defer catchFault(l.dir, &err, debug.SetPanicOnFault(true))
+	defer catchMmapFault(l.dir, &err, debug.SetPanicOnFault(true))
 	r := &recovering{Log: l, durableIndex: l.state.durableIndex}
-	if err := r.list(); err != nil {
+	if err := r.classifyFiles(); err != nil {
 		return err
 	}
-	if err = r.begin(); err == nil {
+	if err = r.findLogStart(); err == nil {
 		err = r.openAll()
 	}
 	if err == nil {
-		err = r.checkFingerprint()
+		err = r.checkFingerprint() // do the segments match the hash in the state file?
 	}
 	if err == nil {
-		err = r.fixSealed()
+		err = r.fixSealedHeaders() // corrects flipped bits in the entry headers of finished segments
 	}
 	if err == nil {
 		err = r.finish()
 	}
 	l.segments.Store(&r.segments) // also after an error, since release closes them
-	l.summaries.update(func([]*summary) []*summary { return r.used })
+	l.summaries.update(func([]*summary) []*summary { return r.loadedSummaries })
 	if err != nil {
 		return err
 	}
-	l.origin.Store(new(Position(r.state.current.Origin)))
-	l.cleanedEnd.Store(l.origin.Load())
+	// The files are valid. Initialize the log's state in memory from them. The log runs from its origin to
+	// r.recoveredLogPos. cleanedEnd is the end of the last segment that the cleaner has rewritten.
+	l.startLogPos.Store(new(Position(r.state.current.StartLogPos)))
+	l.cleanedEnd.Store(l.startLogPos.Load())
 	for _, s := range r.segments {
 		if s.cleaned {
-			l.advanceCleanedEnd(&s.last)
+			l.advanceCleanedEnd(&s.endLogPos)
 		}
 	}
-	l.written = r.at
-	l.durable.Store(r.at.Index)
-	l.cleanedAsOf.Store(r.at.Index)
-	l.tail = tail{logPos: r.at}
-	if l.tail.kind, err = kindOfLast(r.segments); err != nil {
+	l.writtenLogPos = r.recoveredLogPos
+	l.durableIndex.Store(r.recoveredLogPos.Index)
+	l.cleanedAsOfIndex.Store(r.recoveredLogPos.Index)
+	l.tail = tail{logPos: r.recoveredLogPos}
+	if l.tail.lastRecordKind, err = lastRecordKind(r.segments); err != nil {
 		return err
 	}
-	l.setKeep((*State)(&l.state.current.User))
-	l.end.Store(r.at.Offset)
+	l.cacheStateFields((*State)(&l.state.current.User))
+	l.endOffset.Store(r.recoveredLogPos.Offset)
 	if l.opts.ManualCommit {
+		// A replica learns later what is committed. For now, that is certain only for the part that has been cleaned.
 		cleanedEnd := l.cleanedEnd.Load()
-		l.visible.committed, l.visible.shown = cleanedEnd.Index, cleanedEnd.Index
-		l.end.Store(cleanedEnd.Offset)
+		l.visible.commitIndex, l.visible.lastVisibleIndex = cleanedEnd.Index, cleanedEnd.Index
+		l.endOffset.Store(cleanedEnd.Offset)
 	}
 	n := len(r.segments)
 	if n == 0 {
@@ -100,42 +105,48 @@ func (l *Log) recover() (err error) {
 	if s.sealed || l.opts.ReadOnly {
 		return nil
 	}
-	// If the segment has reached its maximum age, the next append starts a new one at once: a log that is opened for
-	// one append at a time would never do so otherwise.
-	if !l.tooOld(s.created) {
+	// Let appends continue in s, unless it has reached its maximum age. Then the next append starts a new segment.
+	// Without this check, a program that opens the log for each single append would never roll it by age.
+	if !l.tooOld(s.createdMillis) {
 		l.tail = l.tailOf(s)
 	}
 	// In a copy of the directory, the files may have holes instead of allocated blocks.
-	if err := errors.Join(s.file.Allocate(int64(len(s.b))), s.ix.file.Allocate(int64(len(s.ix.b)))); err != nil {
+	if err := errors.Join(
+		s.file.Allocate(int64(len(s.data))), s.index.file.Allocate(int64(len(s.index.data))),
+	); err != nil {
 		return err
 	}
-	return l.mapForStores(s)
+	return l.mapForWriting(s)
 }
 
-// list finds the segments, and removes temporary files and indexes without a segment.
-func (r *recovering) list() error {
+// classifyFiles sorts the files of the data directory by type, and records them in r. Unless the log is read-only, it
+// deletes temporary files, and indexes whose segment is missing.
+func (r *recovering) classifyFiles() error {
 	names, err := r.fs.List(r.dir)
 	if err != nil {
 		return err
 	}
 	for _, name := range names {
 		if first, ext, ok := layout.ParseName(name); ok && ext == ".log" {
-			r.starts = append(r.starts, first)
+			// A segment and its index files are named after the index of the segment's first entry.
+			r.firstIndexes = append(r.firstIndexes, first)
 		}
 	}
-	r.indexed, r.summaryFiles = make(map[uint64]bool, len(r.starts)), map[uint64]bool{}
+	r.hasIndexFile, r.summaryFiles = make(map[uint64]bool, len(r.firstIndexes)), map[uint64]bool{}
 	for _, name := range names {
 		first, ext, ok := layout.ParseName(name)
-		_, hasSegment := slices.BinarySearch(r.starts, first)
+		_, hasSegment := slices.BinarySearch(r.firstIndexes, first)
 		switch {
 		case ok && ext == ".summary":
 			r.summaryFiles[first] = true
 		case ok && hasSegment && ext == ".index":
-			r.indexed[first] = true
+			r.hasIndexFile[first] = true
 		case ok && hasSegment, name == lockName, name == layout.StateName:
+			// These files are expected, and need no action.
 		case IsCutFile(name):
 			r.cutFiles = append(r.cutFiles, name)
 		case (ok || isTemp(name)) && r.opts.ReadOnly:
+			// A read-only log deletes nothing.
 		case ok, isTemp(name):
 			if err := r.fs.Remove(r.path(name)); err != nil {
 				return err
@@ -147,48 +158,52 @@ func (r *recovering) list() error {
 	return nil
 }
 
-// begin sets r.at to the log position before the log's first entry, and finishes an interrupted Reset.
-func (r *recovering) begin() error {
-	now := r.state.current
+// findLogStart sets r.recoveredLogPos to the log position at which the log begins (its origin), according to the state
+// file. It also saves the first state of a new log, and finishes an interrupted Reset.
+func (r *recovering) findLogStart() error {
+	state := r.state.current
 	switch {
-	case now.Sequence == 0:
-		if len(r.starts) > 0 {
+	case state.Sequence == 0:
+		// No state was ever saved.
+		if len(r.firstIndexes) > 0 {
 			r.opts.Logger.Warn("the state file is missing; the log starts with the first existing segment",
 				"dir", r.dir)
-			s, err := r.openSegment(r.starts[0])
+			s, err := r.openSegment(r.firstIndexes[0])
 			if err != nil {
-				return r.badHeader(r.starts[0], err)
+				return r.badHeader(r.firstIndexes[0], err)
 			}
-			now.Origin = s.before
+			state.StartLogPos = s.startLogPos
 			if err := s.release(); err != nil {
 				return err
 			}
 		}
-		if len(r.starts) == 0 {
-			now.Fingerprints = layout.OnlyFingerprint(layout.EmptyFingerprint)
+		if len(r.firstIndexes) == 0 {
+			// The log is new, so start the checksum over its rewritten segments (the fingerprint) with none.
+			state.Fingerprints = layout.OnlyFingerprint(layout.EmptyFingerprint)
 		}
 		if !r.opts.ReadOnly {
-			if err := r.state.save(now); err != nil {
+			if err := r.state.save(state); err != nil {
 				return err
 			}
 		}
-		r.state.current.Origin = now.Origin
-	case now.Reset:
-		if err := r.drop(0, len(r.starts)); err != nil {
+		r.state.current.StartLogPos = state.StartLogPos
+	case state.ResetInProgress:
+		// A crash has interrupted a Reset, which deletes all segments.
+		if err := r.dropSegments(0, len(r.firstIndexes)); err != nil {
 			return err
 		}
 		if r.opts.ReadOnly {
-			r.state.durableIndex = now.Origin.Index
+			r.state.durableIndex = state.StartLogPos.Index
 		} else if err := r.endReset(); err != nil {
 			return err
 		}
 	default:
 		// According to the state, the segments before the origin are no longer part of the log.
-		n, _ := slices.BinarySearch(r.starts, now.Origin.Index+1)
-		r.obsolete = r.starts[:n]
-		r.starts = r.starts[n:]
+		n, _ := slices.BinarySearch(r.firstIndexes, state.StartLogPos.Index+1)
+		r.obsolete = r.firstIndexes[:n]
+		r.firstIndexes = r.firstIndexes[n:]
 	}
-	r.at = r.state.current.Origin
+	r.recoveredLogPos = r.state.current.StartLogPos
 	r.durableIndex = r.state.durableIndex
 	return nil
 }
@@ -200,33 +215,35 @@ func (l *Log) endReset() error {
 		return err
 	}
 	next := l.state.current
-	if err := l.state.saveDurableIndex(next.Origin.Index, true); err != nil {
+	// The empty log is synced exactly up to its beginning, StartLogPos. true means that this write is synced too.
+	if err := l.state.saveDurableIndex(next.StartLogPos.Index, true); err != nil {
 		return err
 	}
-	next.Reset = false
+	next.ResetInProgress = false
 	return l.state.save(next)
 }
 
-// drop forgets the segments r.starts[i:k]. Unless the log is read-only, it removes their files, newest first.
-func (r *recovering) drop(i, k int) error {
+// dropSegments forgets the segments r.firstIndexes[i:k]. Unless the log is read-only, it removes their files, newest
+// first.
+func (r *recovering) dropSegments(i, k int) error {
 	for n := k - 1; n >= i && !r.opts.ReadOnly; n-- {
-		r.dirty = true
-		if err := r.removeFiles(r.starts[n]); err != nil {
+		r.filesChanged = true
+		if err := r.removeFiles(r.firstIndexes[n]); err != nil {
 			return err
 		}
 	}
-	r.starts = slices.Delete(r.starts, i, k)
+	r.firstIndexes = slices.Delete(r.firstIndexes, i, k)
 	return nil
 }
 
-// removeFiles removes the files of the segment that starts with entry first.
-func (l *Log) removeFiles(first uint64) error {
-	return errors.Join(l.fs.Remove(l.path(layout.SegmentName(first))), l.removeIndexes(first))
+// removeFiles removes the files of the segment that starts at the entry firstIndex.
+func (l *Log) removeFiles(firstIndex uint64) error {
+	return errors.Join(l.fs.Remove(l.path(layout.SegmentName(firstIndex))), l.removeIndexes(firstIndex))
 }
 
-// removeIndexes removes the indexes of the segment that starts with entry first, if it has any.
-func (l *Log) removeIndexes(first uint64) (err error) {
-	for _, name := range []string{layout.IndexName(first), layout.PartitionsName(first)} {
+// removeIndexes removes any index files of the segment that starts at the entry firstIndex.
+func (l *Log) removeIndexes(firstIndex uint64) (err error) {
+	for _, name := range []string{layout.IndexName(firstIndex), layout.PartitionsName(firstIndex)} {
 		if e := l.fs.Remove(l.path(name)); e != nil && !errors.Is(e, fs.ErrNotExist) {
 			err = errors.Join(err, e)
 		}
@@ -234,9 +251,10 @@ func (l *Log) removeIndexes(first uint64) (err error) {
 	return err
 }
 
-// openSegment opens the segment that starts with entry first.
-func (r *recovering) openSegment(first uint64) (*segment, error) {
-	path := r.path(layout.SegmentName(first))
+// openSegment opens the segment that starts at the entry firstIndex. If the header is invalid and the log is a
+// replica's, it tries to correct a single flipped bit there.
+func (r *recovering) openSegment(firstIndex uint64) (*segment, error) {
+	path := r.path(layout.SegmentName(firstIndex))
 	s, err := r.openSegmentFile(path, !r.opts.ReadOnly)
 	if !isBadHeader(err) || !r.isReplica() {
 		return s, err
@@ -262,7 +280,7 @@ func (r *recovering) badHeader(first uint64, err error) error {
 		return &CorruptionError{
 			Path:   r.path(layout.SegmentName(first)),
 			Index:  first,
-			Offset: r.at.Offset,
+			Offset: r.recoveredLogPos.Offset,
 			Reason: err.Error(),
 		}
 	}
@@ -272,44 +290,47 @@ func (r *recovering) badHeader(first uint64, err error) error {
 // openAll opens the segments in order, and checks that each continues the previous one. It scans the unsealed ones, and
 // cuts off a torn write at the end of the log.
 func (r *recovering) openAll() error {
-	for i := 0; i < len(r.starts); i++ {
+	for i := 0; i < len(r.firstIndexes); i++ {
 		if n := r.useSummary(i); n > 0 {
+			// A summary file describes the next n segments, so they need not be opened.
 			i += n - 1
 			continue
 		}
-		first := r.starts[i]
-		r.limit = math.MaxUint64
-		if i+1 < len(r.starts) {
-			r.limit = r.starts[i+1] - 1
+		first := r.firstIndexes[i]
+		// After a truncation, a file may still have entries whose indexes now belong to the next segment.
+		r.maxEntryIndex = math.MaxUint64
+		if i+1 < len(r.firstIndexes) {
+			r.maxEntryIndex = r.firstIndexes[i+1] - 1
 		}
 		s, err := r.openSegment(first)
 		if err != nil {
 			return r.badHeader(first, err)
 		}
-		if s.first() != first {
-			return errors.Join(s.corrupt(0, s.first(), s.before.Offset, errName), s.release())
+		if s.firstIndex() != first {
+			return errors.Join(s.corruptionAt(0, s.firstIndex(), s.startLogPos.Offset, errName), s.release())
 		}
-		if s.before != r.at {
-			// Entries before this segment are missing. If they were durable once, that is corruption. Otherwise the
-			// log ends before this segment.
-			if i == 0 || r.segments[i-1].sealed || s.before.Index == r.at.Index {
-				return errors.Join(s.corrupt(0, r.at.Index+1, r.at.Offset, layout.ErrBreak), s.release())
+		if s.startLogPos != r.recoveredLogPos {
+			// s does not begin where the log so far ends. A crash can cause that only by losing the last entries of an
+			// unsealed previous segment, and the log is then cut there. Anything else is corruption.
+			if i == 0 || r.segments[i-1].sealed || s.startLogPos.Index == r.recoveredLogPos.Index {
+				return errors.Join(s.corruptionAt(0, r.recoveredLogPos.Index+1, r.recoveredLogPos.Offset, layout.ErrOutOfSequence), s.release())
 			}
 			if err := s.release(); err != nil {
 				return err
 			}
-			return r.cut(i-1, layout.ErrBreak)
+			return r.truncateTornWrite(i-1, layout.ErrOutOfSequence)
 		}
 		r.segments = append(r.segments, s)
-		if err := r.restoreFooter(s, i == len(r.starts)-1); err != nil {
+		if err := r.restoreFooter(s, i == len(r.firstIndexes)-1); err != nil {
 			return err
 		}
 		if s.cleaned {
-			if err := r.dropCovered(s, i+1); err != nil {
+			// The cleaner has merged several segments into s. Delete any of them that a crash has left behind.
+			if err := r.dropMergedSegments(s, i+1); err != nil {
 				return err
 			}
 		}
-		r.at = s.last
+		r.recoveredLogPos = s.endLogPos
 		if s.sealed {
 			if err := r.openSealed(s); err != nil {
 				return err
@@ -317,76 +338,84 @@ func (r *recovering) openAll() error {
 			r.allowUnmap(s)
 			continue
 		}
-		stop, err := r.scan(s)
+		entryErr, err := r.scan(s)
 		if err != nil {
 			return err
 		}
-		if stop != nil || i == len(r.starts)-1 {
-			return r.cut(i, stop)
+		if entryErr != nil || i == len(r.firstIndexes)-1 {
+			return r.truncateTornWrite(i, entryErr)
 		}
 	}
-	if r.durableIndex > r.at.Index {
-		return &CorruptionError{Path: r.dir, Index: r.at.Index + 1, Offset: r.at.Offset,
+	if r.durableIndex > r.recoveredLogPos.Index {
+		return &CorruptionError{Path: r.dir, Index: r.recoveredLogPos.Index + 1, Offset: r.recoveredLogPos.Offset,
 			Reason: fmt.Sprintf("entries up to %d are missing, although they were durable", r.durableIndex)}
 	}
 	return nil
 }
 
-// dropCovered removes the segments in r.starts[i:] that were merged into the cleaned segment s. They are left over if
-// the process was killed during Clean.
-func (r *recovering) dropCovered(s *segment, i int) error {
+// dropMergedSegments finishes the work of a cleaner that crashed after it had merged several segments into s, but
+// before it had deleted them. r.firstIndexes[i:] has the first entry index of each later segment file.
+// dropMergedSegments deletes the files that start within s.
+func (r *recovering) dropMergedSegments(s *segment, i int) error {
 	if !s.sealed {
+		// A cleaned segment is always written with a footer. Without one, its end is unknown.
 		reason := errors.New("the footer and the index of a cleaned segment are damaged")
-		return s.corrupt(int64(len(s.b)), s.first(), s.before.Offset, reason)
+		return s.corruptionAt(int64(len(s.data)), s.firstIndex(), s.startLogPos.Offset, reason)
 	}
-	r.limit = math.MaxUint64 // no truncated entries follow
-	n, _ := slices.BinarySearch(r.starts[i:], s.last.Index+1)
-	return r.drop(i, i+n)
+	r.maxEntryIndex = math.MaxUint64 // a cleaned segment has no truncated entries at which a scan would have to stop
+	n, _ := slices.BinarySearch(r.firstIndexes[i:], s.endLogPos.Index+1)
+	return r.dropSegments(i, i+n)
 }
 
-// restoreFooter rewrites and syncs the footer of s in two cases. If the footer is damaged, it is rebuilt from the
-// index. And if s is the last segment, its footer may be only in the page cache, where losing it would bring truncated
-// entries back.
-func (r *recovering) restoreFooter(s *segment, last bool) error {
+// restoreFooter makes sure that a finished segment has a valid footer on the disk. s.sealed is false if no valid footer
+// was found. restoreFooter then tries to rebuild it from the segment's index.
+//
+// With mustRewrite, it writes even a valid footer again. The log's last segment needs that, because its footer may be
+// only in the page cache. The footer marks where a truncation has ended the log, so losing it would undo the
+// truncation.
+func (r *recovering) restoreFooter(s *segment, mustRewrite bool) error {
 	if !s.sealed {
 		if err := r.remakeFooter(s); err != nil {
 			return err
 		}
-		last = s.sealed
+		// If s is sealed now, its footer was rebuilt in memory, and must be written.
+		mustRewrite = s.sealed
 	}
-	if !s.sealed || !last || r.opts.ReadOnly {
+	if !s.sealed || !mustRewrite || r.opts.ReadOnly {
 		return nil
 	}
-	if err := s.writeFooter(s.footerPos); err != nil {
+	if err := s.writeFooter(s.footerFilePos); err != nil {
 		return err
 	}
 	return s.file.Sync()
 }
 
-// remakeFooter restores the end of s from its index if s was sealed and only its footer is damaged.
+// remakeFooter handles a segment without a valid footer. If s was sealed and only the footer is damaged, it restores
+// the footer's values in memory from the header of the index file, and marks s as sealed.
 func (r *recovering) remakeFooter(s *segment) error {
-	at := int64(len(s.b)) - layout.FooterSize
-	if at < layout.SegmentHeaderSize || layout.IsZero(s.b[at:at+layout.FooterUsed]) {
+	at := int64(len(s.data)) - layout.FooterSize
+	if at < layout.SegmentHeaderSize || layout.IsZero(s.data[at:at+layout.FooterUsed]) {
+		// No footer was ever written.
 		return nil
 	}
-	ix, cov, err := openIndex(r.fs, s.indexPath(), false)
+	ix, header, err := openIndex(r.fs, s.indexPath(), false)
 	if err != nil {
 		return nil // the segment will be scanned
 	}
-	if r.checkIndex(s, ix, cov) == nil && s.footerBehind(cov.End) == at {
+	if r.checkIndex(s, ix, header) == nil && s.footerPosAfter(header.EndFilePos) == at {
 		r.opts.Logger.Warn("segment footer is damaged; using the index instead", "file", s.path)
-		s.last, s.footerPos, s.sealed = cov.Last, at, true
-		s.end.Store(cov.End)
-		s.maxTime.Store(cov.MaxTime)
+		s.endLogPos, s.footerFilePos, s.sealed = header.EndLogPos, at, true
+		s.endFilePos.Store(header.EndFilePos)
+		s.maxTime.Store(header.MaxTime)
 	}
 	return ix.close()
 }
 
-// footerBehind returns the file position at which the footer belongs if the segment's entries end at pos. It skips any
-// entries that TruncateSuffix has left in the file after pos.
-func (s *segment) footerBehind(pos int64) int64 {
+// footerPosAfter returns the file position at which the footer belongs if the segment's entries end at pos. It skips
+// any entries that TruncateSuffix has left in the file after pos.
+func (s *segment) footerPosAfter(pos int64) int64 {
 	for {
-		h, err := layout.ParseEntryHeader(s.b[min(pos, int64(len(s.b))):], s.seed)
+		h, err := layout.ParseEntryHeader(s.data[min(pos, int64(len(s.data))):], s.seed)
 		if err != nil {
 			return layout.FooterAt(pos)
 		}
@@ -394,155 +423,175 @@ func (s *segment) footerBehind(pos int64) int64 {
 	}
 }
 
-// openSealed opens a sealed segment's index, or rebuilds it.
+// openSealed opens the index file of a sealed segment. If the file is unusable or does not match the segment, it
+// rebuilds the index. Finally, it trims any preallocated space from the segment's file.
 func (r *recovering) openSealed(s *segment) error {
-	ix, cov, err := openIndex(r.fs, s.indexPath(), !r.opts.ReadOnly)
+	ix, header, err := openIndex(r.fs, s.indexPath(), !r.opts.ReadOnly)
 	if err == nil {
-		if cov.Seed == s.storedSeed && cov.End == s.end.Load() && cov.Last == s.last {
-			s.ix = ix
-			return r.cutToSize(s)
+		if header.Seed == s.storedSeed && header.EndFilePos == s.endFilePos.Load() && header.EndLogPos == s.endLogPos {
+			s.index = ix
+			return r.trimAndClose(s)
 		}
 		err = errors.Join(errors.New("the index belongs to another segment"), ix.close())
 	}
-	last, end := s.last, s.end.Load()
-	stop, err := r.rebuild(s, err)
+	// s.endLogPos and s.endFilePos say where the entries end according to the footer. rebuildIndex overwrites both with
+	// what its scan finds, so save them. If the scan ends elsewhere, the segment is damaged.
+	last, end := s.endLogPos, s.endFilePos.Load()
+	entryErr, err := r.rebuildIndex(s, err)
 	if err != nil {
 		return err
 	}
-	if s.end.Load() != end || layout.CanEnd(r.at, last, s.cleaned) != nil {
-		return s.corrupt(s.end.Load(), r.at.Index+1, r.at.Offset, cmp.Or(stop, layout.ErrBreak))
+	if s.endFilePos.Load() != end || layout.CheckSegmentEnd(r.recoveredLogPos, last, s.cleaned) != nil {
+		return s.corruptionAt(s.endFilePos.Load(), r.recoveredLogPos.Index+1, r.recoveredLogPos.Offset, cmp.Or(entryErr, layout.ErrOutOfSequence))
 	}
-	r.at, s.last = last, last
+	r.recoveredLogPos, s.endLogPos = last, last
 	if !r.opts.ReadOnly {
-		if err := s.ix.seal(s.coverage()); err != nil {
+		if err := s.index.seal(s.indexHeader()); err != nil {
 			return err
 		}
 	}
-	return r.cutToSize(s)
+	return r.trimAndClose(s)
 }
 
-// cutToSize closes the files of the sealed segment s. Before that, it trims the unused preallocated space from the file
-// if the process was killed between a TruncateSuffix and the trimming.
-func (r *recovering) cutToSize(s *segment) error {
-	if end := s.end.Load(); s.footerPos > layout.FooterAt(end) && !r.opts.ReadOnly {
-		if foot := s.footerBehind(end); foot < s.footerPos {
-			s.footerPos = foot
+// trimAndClose closes the files of the sealed segment s, after trimming any unused space from it. TruncateSuffix writes
+// a footer at the very end of the preallocated file, and leaves the trimming for later, so a crash can leave such
+// space.
+func (r *recovering) trimAndClose(s *segment) error {
+	if end := s.endFilePos.Load(); s.footerFilePos > layout.FooterAt(end) && !r.opts.ReadOnly {
+		// Truncated entries may still follow end. foot is the first place for a footer after them.
+		if foot := s.footerPosAfter(end); foot < s.footerFilePos {
+			// Sealing again writes the footer at its proper position, and truncates and closes the file.
+			s.footerFilePos = foot
 			return r.seal(s)
 		}
 	}
 	return s.closeFiles()
 }
 
-// rebuild creates a new index for s by scanning all its entries. reason says why the old index is unusable. stop
-// describes the invalid entry at which the scan ended, and is nil if only unused space follows.
-func (r *recovering) rebuild(s *segment, reason error) (stop, err error) {
+// rebuildIndex creates a new index for s by scanning all its entries. reason says why the old index is unusable.
+// entryErr describes the invalid entry at which the scan ended, and is nil if only unused space follows.
+func (r *recovering) rebuildIndex(s *segment, reason error) (entryErr, err error) {
 	r.opts.Logger.Info("rebuilding index", "file", s.indexPath(), "reason", reason)
 	r.recovery.IndexesRebuilt++
-	capacity := indexCapacity(int64(len(s.b)), r.opts.IndexInterval)
+	capacity := indexCapacity(int64(len(s.data)), r.opts.IndexInterval)
 	if r.opts.ReadOnly {
-		s.ix = &index{path: s.indexPath(), b: make([]byte, capacity)}
+		s.index = &index{path: s.indexPath(), data: make([]byte, capacity)}
 	} else {
-		r.dirty = true
-		if s.ix, err = createIndex(r.fs, s.indexPath(), capacity); err != nil {
+		r.filesChanged = true
+		if s.index, err = createIndex(r.fs, s.indexPath(), capacity); err != nil {
 			return nil, err
 		}
-		// After a crash, the old index must not be back next to a new footer.
+		// Make the new file durable now. If s is sealed later, a crash must not bring the old index back next to it.
 		if err := r.fs.SyncDir(r.dir); err != nil {
 			return nil, err
 		}
 	}
-	r.at = s.before
+	r.recoveredLogPos = s.startLogPos
 	s.maxTime.Store(layout.NoTime)
 	return r.scanFrom(s, layout.SegmentHeaderSize)
 }
 
-// scan verifies and indexes the entries of the unsealed segment s that its index file does not cover yet. stop
+// scan verifies and indexes those entries of the unsealed segment s that its index file does not cover yet. entryErr
 // describes the invalid entry at which the scan ended, and is nil if only unused space follows.
-func (r *recovering) scan(s *segment) (stop, err error) {
-	ix, cov, err := openIndex(r.fs, s.indexPath(), !r.opts.ReadOnly)
+func (r *recovering) scan(s *segment) (entryErr, err error) {
+	ix, indexHeader, err := openIndex(r.fs, s.indexPath(), !r.opts.ReadOnly)
 	if err == nil {
-		if err = r.checkIndex(s, ix, cov); err != nil {
+		if err = r.checkIndex(s, ix, indexHeader); err != nil {
 			err = errors.Join(err, ix.close())
 		}
 	}
 	if err != nil {
-		s.partitions.live.Store(newLiveRows(len(s.b)))
-		return r.rebuild(s, err)
+		// The index file is unusable, so scan the whole segment, starting with an empty partition index.
+		s.partitionIndex.active.Store(newActiveBatchIndex(len(s.data)))
+		return r.rebuildIndex(s, err)
 	}
 	if r.opts.ReadOnly { // points are added to it in memory
-		s.ix, err = ix.inMemory()
+		s.index, err = ix.inMemory()
 	} else {
-		s.ix, err = ix, ix.rewrite()
+		// Write the index again, in case the previous process failed to sync it.
+		s.index, err = ix, ix.rewrite()
 	}
 	if err != nil {
 		return nil, err
 	}
-	r.at = cov.Last
-	s.maxTime.Store(cov.MaxTime)
-	r.collectCovered(s, cov)
-	return r.scanFrom(s, cov.End)
+	// Resume where the index file ends. indexSkippedBatches adds the batches before that to the in-memory partition
+	// index.
+	r.recoveredLogPos = indexHeader.EndLogPos
+	s.maxTime.Store(indexHeader.MaxTime)
+	r.indexSkippedBatches(s, indexHeader)
+	return r.scanFrom(s, indexHeader.EndFilePos)
 }
 
-// collectCovered rebuilds the in-memory partition index of s for the entries that recovery does not scan, because the
-// index header cov covers them. If one of them is damaged, s gets no partition index, and therefore no more appends.
-func (r *recovering) collectCovered(s *segment, cov layout.IndexHeader) {
-	s.last = cov.Last
-	s.end.Store(cov.End)
-	live := newLiveRows(len(s.b))
-	kind, err := s.kindOfLast()
+// indexSkippedBatches rebuilds the in-memory index that locates each partition's batches, for the bytes of s before
+// indexHeader.End. Recovery's main scan skips those bytes, because the segment's index file covers them. If they are
+// damaged, s gets no in-memory index, and therefore takes no more appends.
+func (r *recovering) indexSkippedBatches(s *segment, indexHeader layout.IndexHeader) {
+	s.endLogPos = indexHeader.EndLogPos
+	s.endFilePos.Store(indexHeader.EndFilePos)
+	live := newActiveBatchIndex(len(s.data))
+	kind, err := s.lastRecordKind()
+	// Only entries of KindBatches name partitions. Each of their batches becomes one row of the index.
 	if err == nil && kind == KindBatches {
-		err = s.collectRows(live, cov.End)
+		err = s.collectRows(live, indexHeader.EndFilePos)
 	}
 	if err != nil {
 		r.opts.Logger.Warn("cannot index the partitions of a segment; the next append starts a new one", "err", err)
 		return
 	}
-	s.partitions.live.Store(live)
+	s.partitionIndex.active.Store(live)
 }
 
-// checkIndex checks that an index belongs to the segment: the entries from its last point on must end where its header
-// says.
-func (r *recovering) checkIndex(s *segment, ix *index, cov layout.IndexHeader) error {
-	if cov.Seed != s.storedSeed {
+// checkIndex checks that the index file ix belongs to the segment s. The index is sparse: its rows, called points,
+// locate only some entries. So checkIndex reads the entries from the last point on, which must end where the index's
+// header says.
+func (r *recovering) checkIndex(s *segment, ix *index, header layout.IndexHeader) error {
+	if header.Seed != s.storedSeed { // each segment has its own checksum seed, which its index repeats
 		return errors.New("the index belongs to another segment")
 	}
-	if cov.Last.Index > r.limit && !s.cleaned {
+	if header.EndLogPos.Index > r.maxEntryIndex && !s.cleaned {
 		return errors.New("the index covers truncated entries")
 	}
-	if cov.End > int64(len(s.b)) ||
-		!s.cleaned && (cov.Count == 0 || int64(len(ix.b)) < indexCapacity(int64(len(s.b)), r.opts.IndexInterval)) {
+	// An index must have a point, and room for the points of a full segment. The exception is a segment that the log
+	// cleaner has rewritten.
+	if header.EndFilePos > int64(len(s.data)) ||
+		!s.cleaned && (header.PointCount == 0 ||
+			int64(len(ix.data)) < indexCapacity(int64(len(s.data)), r.opts.IndexInterval)) {
 		return errors.New("the index does not cover the segment")
 	}
-	p, pos := s.before, ix.findEntry(math.MaxUint32) // the entry of the last point
-	for pos >= layout.SegmentHeaderSize && pos < cov.End {
-		h, err := layout.ParseEntryHeader(s.b[pos:], s.seed)
+	p, pos := s.startLogPos, ix.scanPosBefore(math.MaxUint32) // the entry of the last point
+	for pos >= layout.SegmentHeaderSize && pos < header.EndFilePos {
+		h, err := layout.ParseEntryHeader(s.data[pos:], s.seed)
 		if err != nil {
 			return err
 		}
-		p, pos = h.After(), pos+layout.EntrySize(h.BodyLen)
+		p, pos = h.LogPosAfter(), pos+layout.EntrySize(h.BodyLen)
 	}
-	if pos != cov.End || layout.CanEnd(p, cov.Last, s.cleaned) != nil {
+	if pos != header.EndFilePos || layout.CheckSegmentEnd(p, header.EndLogPos, s.cleaned) != nil {
 		return errors.New("the index belongs to another segment")
 	}
 	return nil
 }
 
-// walk returns a walk through the entries of s, which follow r.at. It reads the file instead of the mapping: the first
-// access to a mapped page costs several times as much as copying it, and most pages are not needed again.
+// walk returns a scanner for the entries of s, which expects the first entry to follow the log position
+// r.recoveredLogPos. It reads the file instead of the mapping: the first access to a mapped page costs several times as
+// much as copying it, and most pages are not needed again.
 func (r *recovering) walk(s *segment) *layout.Walk {
-	r.source.Reset(s.file, int64(len(s.b)))
-	w := &layout.Walk{Source: &r.source, Seed: s.seed, Limit: int64(len(s.b)), Gaps: s.cleaned, At: r.at, Known: true}
+	r.source.Reset(s.file, int64(len(s.data)))
+	w := &layout.Walk{
+		Source: &r.source, Seed: s.seed, MaxFilePos: int64(len(s.data)), AllowGaps: s.cleaned, LogPos: r.recoveredLogPos, LogPosExact: true,
+	}
 	if s.sealed {
-		w.Limit = s.end.Load()
+		w.MaxFilePos = s.endFilePos.Load()
 	}
 	return w
 }
 
-// scanFrom verifies and indexes the entries of s from file position pos on, and advances r.at and s.end past the last
-// intact one. stop describes the invalid entry at which the scan ended, and is nil if only unused space follows.
-func (r *recovering) scanFrom(s *segment, pos int64) (stop, err error) {
+// scanFrom verifies and indexes the entries of s, starting at file position pos. It advances r.recoveredLogPos and the
+// end of s past the last intact entry. entryErr describes the invalid entry at which the scan ended, and is nil if only
+// unused space follows.
+func (r *recovering) scanFrom(s *segment, pos int64) (entryErr, err error) {
 	start, w := pos, r.walk(s)
-	for pos+layout.EntryHeaderSize <= w.Limit && w.At.Index < r.limit {
+	for pos+layout.EntryHeaderSize <= w.MaxFilePos && w.LogPos.Index < r.maxEntryIndex {
 		h, body, bad, err := r.nextEntry(s, w, pos)
 		if err != nil {
 			return nil, err
@@ -551,82 +600,90 @@ func (r *recovering) scanFrom(s *segment, pos int64) (stop, err error) {
 			return nil, fmt.Errorf("%s: %w", s.path, bad)
 		}
 		if bad != nil {
-			// An interrupted sealing leaves a footer here.
+			// Zeros are a normal end, and so is the footer that an interrupted sealing leaves here.
 			if !errors.Is(bad, layout.ErrNoEntry) && !s.footerFollows(pos) {
-				stop = bad
+				entryErr = bad
 			}
 			break
 		}
-		s.addPoints(pos, &h, body, int64(r.opts.IndexInterval))
-		if live := s.partitions.live.Load(); live != nil && h.Kind == layout.KindBatches {
+		s.indexEntry(pos, &h, body, int64(r.opts.IndexInterval))
+		// Also add the batches to the in-memory index by partition. false: do not verify their checksums here.
+		if live := s.partitionIndex.active.Load(); live != nil && h.Kind == layout.KindBatches {
 			if t, err := batch.ParseTable(body); err == nil {
 				live.add(pos, h.Term, t, body, false)
 			}
 		}
+		// Each header records how far the log had been synced when the entry was written.
 		r.durableIndex = max(r.durableIndex, h.DurableIndex)
-		w.At = h.After()
+		w.LogPos = h.LogPosAfter()
 		pos += layout.EntrySize(h.BodyLen)
 	}
-	r.at = w.At
-	s.last = r.at
-	s.end.Store(pos)
+	r.recoveredLogPos = w.LogPos
+	s.endLogPos = r.recoveredLogPos
+	s.endFilePos.Store(pos)
 	r.recovery.Scanned += pos - start
-	return stop, nil
+	return entryErr, nil
 }
 
 // footerFollows reports whether a footer follows the entries that end at pos.
 func (s *segment) footerFollows(pos int64) bool {
 	at := layout.FooterAt(pos)
-	if at > int64(len(s.b)) || !layout.IsZero(s.b[pos:at]) {
+	if at > int64(len(s.data)) || !layout.IsZero(s.data[pos:at]) {
 		return false
 	}
-	f, err := layout.ParseFooter(s.b[at:], at)
-	return err == nil && f.End == pos
+	f, err := layout.ParseFooter(s.data[at:], at)
+	return err == nil && f.EndFilePos == pos
 }
 
-// cut discards a torn write after r.at, the end of the last intact entry, which is in r.segments[i]. It saves the bytes
-// to separate files, removes the later segments, and zeroes the rest of the segment. If a later entry is known to have
-// been durable, this is damage instead: cut then changes nothing, and returns a *CorruptionError with the reason why.
-func (r *recovering) cut(i int, why error) error {
+// truncateTornWrite truncates a torn write from the end of the log. The last intact entry is in r.segments[i], and ends
+// at r.recoveredLogPos. It saves the following bytes to separate files, removes the later segments, and zeroes the rest
+// of the segment.
+//
+// If a later entry is known to have been synced, the bytes are damaged and not torn. truncateTornWrite then changes
+// nothing, and returns a *CorruptionError with the given reason.
+func (r *recovering) truncateTornWrite(i int, reason error) error {
 	s := r.segments[i]
-	pos := s.end.Load()
-	used, err := r.scanBeyond(s, pos)
+	pos := s.endFilePos.Load()
+	// Each entry header says how far the log was synced when the entry was written. scanForSyncProof searches the
+	// remaining bytes for such headers, and raises r.durableIndex to what they say.
+	invalidBytes, err := r.scanForSyncProof(s, pos)
 	if err != nil {
 		return err
 	}
-	torn := used
-	for _, first := range r.starts[i+1:] {
+	torn := invalidBytes
+	for _, first := range r.firstIndexes[i+1:] {
 		later, err := r.openSegment(first)
 		if err != nil {
 			return r.badHeader(first, err)
 		}
 		if later.sealed {
 			// A segment is sealed when it and all segments before it are durable.
-			r.durableIndex = max(r.durableIndex, later.last.Index)
+			r.durableIndex = max(r.durableIndex, later.endLogPos.Index)
 		}
-		n, err := r.scanBeyond(later, layout.SegmentHeaderSize)
+		n, err := r.scanForSyncProof(later, layout.SegmentHeaderSize)
 		if err := errors.Join(err, later.release()); err != nil {
 			return err
 		}
 		torn += n
 	}
-	// A segment gets its name when its first entry is durable, so a segment without entries is damaged.
-	if r.durableIndex > r.at.Index || pos == layout.SegmentHeaderSize {
-		return s.corrupt(pos, r.at.Index+1, r.at.Offset, cmp.Or(why, layout.ErrNoEntry))
+	// A segment file gets its final name only when its first entry is durable. So an invalid first entry is damage,
+	// too.
+	if r.durableIndex > r.recoveredLogPos.Index || pos == layout.SegmentHeaderSize {
+		return s.corruptionAt(pos, r.recoveredLogPos.Index+1, r.recoveredLogPos.Offset, cmp.Or(reason, layout.ErrNoEntry))
 	}
 	if r.opts.ReadOnly {
 		return nil // readers see nothing after the end
 	}
-	if err := r.saveCuts(i, used); err != nil {
+	if err := r.saveCuts(i, invalidBytes); err != nil {
 		return fmt.Errorf("save the invalid end of the log: %w; "+
 			"nothing was cut off: check the disk and its free space", err)
 	}
 	r.recovery.Torn += torn
-	if err := r.drop(i+1, len(r.starts)); err != nil {
+	if err := r.dropSegments(i+1, len(r.firstIndexes)); err != nil {
 		return err
 	}
-	r.dirty = r.dirty || used > 0
-	return writeZeros(s.file, pos, used, zeroChunk, r.closing)
+	r.filesChanged = r.filesChanged || invalidBytes > 0
+	return writeZeros(s.file, pos, invalidBytes, zeroChunk, r.errIfClosed)
 }
 
 // finish completes recovery. It deletes obsolete files, seals all segments but the last, and syncs the recovered
@@ -635,8 +692,8 @@ func (r *recovering) finish() error {
 	if r.opts.ReadOnly {
 		return nil
 	}
-	// Only now is the state file known to match the segments. One from another log must not make recovery delete
-	// segments.
+	// Delete the leftover segments from before the log's start, which the state file gives. This had to wait until the
+	// state file was known to match the segments: one from another log could have made us delete good data.
 	for _, first := range slices.Backward(r.obsolete) {
 		if err := r.removeFiles(first); err != nil {
 			return err
@@ -644,6 +701,7 @@ func (r *recovering) finish() error {
 	}
 	for i, s := range r.segments {
 		if s.sealed {
+			// A crash during a truncation can leave the index of the last sealed segment unsynced.
 			if i == len(r.segments)-1 || !r.segments[i+1].sealed {
 				if err := r.syncIndex(s); err != nil {
 					return err
@@ -651,12 +709,14 @@ func (r *recovering) finish() error {
 			}
 			continue
 		}
-		mustSync := r.durableIndex < s.last.Index || r.dirty
+		// Sync if some entries are not known to be durable, or if recovery has changed files.
+		mustSync := r.durableIndex < s.endLogPos.Index || r.filesChanged
 		if planted("recovery not synced") {
-			mustSync = false
+			mustSync = false // a deliberate bug, only in test builds
 		}
 		if mustSync {
-			if err := rewrite(s, r.durableIndex); err != nil {
+			// After a failed sync, the kernel may treat unwritten pages as clean, so write them again first.
+			if err := rewriteUnsynced(s, r.durableIndex); err != nil {
 				return err
 			}
 			if err := s.file.Sync(); err != nil {
@@ -679,45 +739,47 @@ func (r *recovering) finish() error {
 	return r.fs.SyncDir(r.dir)
 }
 
-// syncIndex makes the index of the last sealed segment durable. If the log was truncated there, the footer was written
-// first, and the process may have been killed before the index was durable.
+// syncIndex makes the index file of the last sealed segment durable. A truncation seals a segment by writing its footer
+// first and syncing its index afterwards, and the process may have been killed in between.
 func (r *recovering) syncIndex(s *segment) (err error) {
 	if err := s.pin(); err != nil {
 		return err
 	}
 	defer Lease{s}.Release()
-	if s.ix.file, err = r.fs.Open(s.ix.path, true); err != nil {
+	if s.index.file, err = r.fs.Open(s.index.path, true); err != nil {
 		return err
 	}
-	if err := s.ix.rewrite(); err != nil {
+	// Write the same bytes again: after a failed sync, the kernel may treat unwritten pages as clean.
+	if err := s.index.rewrite(); err != nil {
 		return err
 	}
-	if err := s.ix.file.Sync(); err != nil {
+	if err := s.index.file.Sync(); err != nil {
 		return err
 	}
 	return s.closeFiles()
 }
 
-// rewrite writes the entries of s after durableIndex again, with the same bytes. If an fdatasync failed before the
-// crash, the kernel may have marked their pages clean although they are not on disk. Only a write makes them dirty
+// rewriteUnsynced writes the entries of s after durableIndex again, with the same bytes. If an fdatasync failed before
+// the crash, the kernel may have marked their pages clean although they are not on disk. Only a write makes them dirty
 // again.
-func rewrite(s *segment, durableIndex uint64) error {
-	pos, err := s.positionAfter(durableIndex)
+func rewriteUnsynced(s *segment, durableIndex uint64) error {
+	pos, err := s.filePosAfter(durableIndex)
 	if err != nil {
 		return err
 	}
-	return s.copyTo(s.file, pos, s.end.Load())
+	return s.copyTo(s.file, pos, s.endFilePos.Load())
 }
 
-// scanBeyond looks for proof that the invalid bytes at pos were once synced. Each entry header records the last synced
-// index at the time of its write, so it searches the rest of s for headers of later entries, and raises r.durableIndex
-// to the highest such value. It returns the number of bytes from pos to the last non-zero one.
-func (r *recovering) scanBeyond(s *segment, pos int64) (used int64, err error) {
+// scanForSyncProof looks for proof that the invalid bytes at file position pos were once synced. Each entry header
+// records how far the log was synced when the entry was written. scanForSyncProof searches the rest of s for such
+// headers, and raises r.durableIndex to the highest value in them. It returns the number of bytes from pos to the last
+// non-zero one.
+func (r *recovering) scanForSyncProof(s *segment, pos int64) (used int64, err error) {
 	w := r.walk(s)
 	raise := func(_ int64, durableIndex uint64) { r.durableIndex = max(r.durableIndex, durableIndex) }
-	used = w.Beyond(pos, raise) - pos
-	if w.Unreadable != nil {
-		return 0, fmt.Errorf("%s: %w", s.path, w.Unreadable)
+	used = w.ScanLaterHeaders(pos, raise) - pos
+	if w.LastReadError != nil {
+		return 0, fmt.Errorf("%s: %w", s.path, w.LastReadError)
 	}
 	return used, nil
 }
@@ -726,14 +788,15 @@ func (r *recovering) scanBeyond(s *segment, pos int64) (used int64, err error) {
 // collector busy.
 var zeroBytes [zeroChunk]byte
 
-// writeZeros overwrites n bytes from pos on, chunk by chunk. It calls stop before each chunk, and returns its error.
-func writeZeros(f vfs.File, pos, n int64, chunk int, stop func() error) error {
+// writeZeros writes n zeros to f at pos, in writes of at most chunkSize bytes. It calls checkCanceled before each
+// write, and stops if that returns an error.
+func writeZeros(f vfs.File, pos, n int64, chunkSize int, checkCanceled func() error) error {
 	zeros := zeroBytes[:]
-	if chunk != zeroChunk {
-		zeros = make([]byte, min(n, int64(chunk)))
+	if chunkSize != zeroChunk {
+		zeros = make([]byte, min(n, int64(chunkSize)))
 	}
 	for end := pos + n; pos < end; pos += int64(len(zeros)) {
-		if err := stop(); err != nil {
+		if err := checkCanceled(); err != nil {
 			return err
 		}
 		if _, err := f.WriteAt(zeros[:min(int64(len(zeros)), end-pos)], pos); err != nil {

@@ -11,13 +11,15 @@ import (
 // A replica that cannot open its log loses its vote and all its copies, and a cluster does not survive that on a
 // majority. So Open accepts some damage in a replica's log: see "Opening a replica's log" in FORMAT.md.
 
-// isReplica reports whether other nodes may have copies of the entries, and the caller can repair damage with them.
+// isReplica reports whether the caller can repair damage with other nodes' copies of the entries. For that, it must
+// open the log for writing as a replica (ManualCommit), and the state file must say that the log is replicated
+// (State.Replicated).
 func (r *recovering) isReplica() bool {
-	return r.opts.ManualCommit && !r.opts.ReadOnly && r.state.current.User.Shared
+	return r.opts.ManualCommit && !r.opts.ReadOnly && r.state.current.User.Replicated
 }
 
-// correctBit returns the header that differs from damaged in one bit and is valid, or nil. There is at most one,
-// because two headers with a right CRC differ in at least six bits.
+// correctBit repairs a header with a single flipped bit. It flips each bit in turn, and returns the copy that passes
+// the check, or nil. At most one can pass, because two headers with a correct CRC differ in at least six bits.
 func correctBit(damaged []byte, valid func(header []byte) bool) []byte {
 	b := slices.Clone(damaged)
 	for bit := range 8 * len(b) {
@@ -52,8 +54,8 @@ func (r *recovering) fixSegmentHeader(path string) (fixed bool, err error) {
 	return true, f.WriteSync(b, 0)
 }
 
-// fixEntryHeader corrects a flipped bit in the header at pos, durably, if the entry then continues the walk w. It
-// reports whether it did.
+// fixEntryHeader tries to correct a single flipped bit in the entry header at file position pos, durably. The corrected
+// entry must follow the last one that the scanner w has read. It reports whether it has corrected a bit.
 func (r *recovering) fixEntryHeader(s *segment, f vfs.File, w *layout.Walk, pos int64) (fixed bool, err error) {
 	b := make([]byte, layout.EntryHeaderSize)
 	if _, err := f.ReadAt(b, pos); err != nil {
@@ -61,25 +63,29 @@ func (r *recovering) fixEntryHeader(s *segment, f vfs.File, w *layout.Walk, pos 
 	}
 	b = correctBit(b, func(header []byte) bool {
 		h, err := layout.ParseEntryHeader(header, s.seed)
-		return err == nil && h.Follows(w.At) == nil
+		return err == nil && h.CheckFollows(w.LogPos) == nil
 	})
 	if b == nil {
 		return false, nil
 	}
 	r.opts.Logger.Warn("correcting a flipped bit in an entry's header; check the disk", "file", s.path, "position", pos)
-	w.Source.Forget()
+	// The scanner's buffer still has the damaged header.
+	w.Source.DiscardBuffer()
 	return true, f.WriteSync(b, pos)
 }
 
-// fixSealed corrects single flipped bits in the entry headers of a replica's sealed segments after a crash. It covers
-// the entries that replication reads at startup (from State.Keep on), because replication may need those headers before
-// it knows that the entries are committed, and only committed entries can be repaired from another node.
-func (r *recovering) fixSealed() error {
+// fixSealedHeaders corrects single flipped bits in the entry headers of a replica's sealed segments after a crash.
+//
+// Damage is normally repaired with copies from another node, but only in entries that are known to be committed. At
+// startup, a replica may have to read the headers from entry State.KeepFromIndex on before it knows what is committed.
+// So fixSealedHeaders corrects the segments with these headers locally.
+func (r *recovering) fixSealedHeaders() error {
+	// After a clean shutdown, recovery has scanned nothing.
 	if !r.isReplica() || r.recovery.Scanned == 0 {
 		return nil
 	}
 	for _, s := range r.segments {
-		if !s.sealed || s.cleaned || s.last.Index < r.state.current.User.Keep {
+		if !s.sealed || s.cleaned || s.endLogPos.Index < r.state.current.User.KeepFromIndex {
 			continue
 		}
 		f, err := r.fs.Open(s.path, true)
@@ -96,15 +102,17 @@ func (r *recovering) fixSealed() error {
 // fixEntryHeaders corrects single flipped bits in the entry headers of s, whose file is f. It stops at any other
 // damage, which is left to [Log.Repair].
 func (r *recovering) fixEntryHeaders(s *segment, f vfs.File) error {
-	r.source.Reset(f, s.end.Load())
-	w := &layout.Walk{Source: &r.source, At: s.before}
-	for pos := int64(layout.SegmentHeaderSize); pos+layout.EntryHeaderSize <= s.end.Load(); {
+	r.source.Reset(f, s.endFilePos.Load())
+	w := &layout.Walk{Source: &r.source, LogPos: s.startLogPos}
+	for pos := int64(layout.SegmentHeaderSize); pos+layout.EntryHeaderSize <= s.endFilePos.Load(); {
 		b, err := w.Source.Read(pos, layout.EntryHeaderSize)
 		if err != nil {
+			// Unreadable bytes are left to Repair, too.
 			return nil
 		}
+		// Advance past a valid header. After correcting an invalid one, stay at pos and read it again.
 		if h, err := layout.ParseEntryHeader(b, s.seed); err == nil {
-			w.At, pos = h.After(), pos+layout.EntrySize(h.BodyLen)
+			w.LogPos, pos = h.LogPosAfter(), pos+layout.EntrySize(h.BodyLen)
 		} else if fixed, err := r.fixEntryHeader(s, f, w, pos); !fixed || err != nil {
 			return err
 		}
@@ -112,19 +120,22 @@ func (r *recovering) fixEntryHeaders(s *segment, f vfs.File) error {
 	return nil
 }
 
-// keepDamaged reports whether the entry at pos, which has the valid header h and a damaged body, stays in the log until
-// it is repaired. It stays if it continues the walk w, and was durable. Otherwise it may be a torn write.
+// keepDamaged decides what recovery does with the entry at pos, whose header h is valid and whose body is damaged. It
+// reports true if the entry stays in the log, to be repaired from another node. For that, the entry must follow the
+// last one that w has read, and must be known to have been synced. Otherwise it may be a torn write.
 func (r *recovering) keepDamaged(s *segment, w *layout.Walk, pos int64, h *layout.EntryHeader) (kept bool, err error) {
-	if h.Follows(w.At) != nil || layout.EntrySize(h.BodyLen) > w.Limit-pos {
+	if h.CheckFollows(w.LogPos) != nil || layout.EntrySize(h.BodyLen) > w.MaxFilePos-pos {
 		return false, nil
 	}
 	if r.durableIndex < h.Index {
+		// Each later entry header records how far the log was synced when it was written.
 		durable := false
-		w.Beyond(pos, func(_ int64, durableIndex uint64) { durable = durable || durableIndex >= h.Index })
+		w.ScanLaterHeaders(pos, func(_ int64, durableIndex uint64) { durable = durable || durableIndex >= h.Index })
 		if !durable {
 			return false, nil
 		}
-		// The header that proved durability may belong to a torn entry, which Open removes, so save the proof.
+		// That later entry may itself be torn, and Open would then remove it. So record in the state file that h was
+		// synced, or the next recovery would not know.
 		if err := r.state.saveDurableIndex(h.Index, true); err != nil {
 			return false, err
 		}
@@ -132,32 +143,34 @@ func (r *recovering) keepDamaged(s *segment, w *layout.Walk, pos int64, h *layou
 	}
 	r.opts.Logger.Warn("an entry is damaged, and needs another node's copy",
 		"file", s.path, "position", pos, "entry", h.Index)
-	// The partition index would be missing the entry's batches. Without an index, the next append starts a new segment.
-	s.partitions.live.Store(nil)
+	// The damaged batches cannot be indexed, so drop the segment's in-memory partition index. As a side effect, the
+	// next append starts a new segment.
+	s.partitionIndex.active.Store(nil)
 	return true, nil
 }
 
-// nextEntry reads and verifies the entry at file position pos during recovery. bad says why the entry is invalid,
-// whereas err aborts recovery. In an unsealed segment of a replica it tolerates two kinds of damage: it corrects a
-// flipped bit in the header, and it returns a durable entry whose body is damaged with a nil body, to be repaired
-// later.
+// nextEntry reads and verifies the entry at file position pos during recovery. entryErr says why the entry is invalid,
+// whereas err aborts recovery.
+//
+// In an unsealed segment of a replica, it tolerates two kinds of damage. It corrects a single flipped bit in the
+// header. And it accepts a synced entry with a damaged body, which is repaired later; the returned body is then nil.
 func (r *recovering) nextEntry(
 	s *segment, w *layout.Walk, pos int64,
-) (h layout.EntryHeader, body []byte, bad, err error) {
-	h, body, bad = w.EntryAt(pos)
+) (h layout.EntryHeader, body []byte, entryErr, err error) {
+	h, body, entryErr = w.EntryAt(pos)
 	switch {
-	case bad == nil, s.sealed, !r.isReplica(),
-		errors.Is(bad, layout.ErrNoEntry), errors.As(bad, new(*layout.UnreadableError)):
-		return h, body, bad, nil
+	case entryErr == nil, s.sealed, !r.isReplica(),
+		errors.Is(entryErr, layout.ErrNoEntry), errors.As(entryErr, new(*layout.UnreadableError)):
+		return h, body, entryErr, nil
 	case h.Kind == 0: // the header is invalid
 		if fixed, err := r.fixEntryHeader(s, s.file, w, pos); !fixed || err != nil {
-			return h, nil, bad, err
+			return h, nil, entryErr, err
 		}
-		h, body, bad = w.EntryAt(pos)
-		return h, body, bad, nil
+		h, body, entryErr = w.EntryAt(pos)
+		return h, body, entryErr, nil
 	}
 	if kept, err := r.keepDamaged(s, w, pos, &h); !kept {
-		return h, nil, bad, err
+		return h, nil, entryErr, err
 	}
 	return h, nil, nil, nil
 }

@@ -31,7 +31,7 @@ func replicaDisks(t *testing.T) (disks map[string]*vfs.Mem, entries []Entry) {
 	for range 5 {
 		m.append(l)
 	}
-	require.NoError(t, l.SetState(State{Shared: true}))
+	require.NoError(t, l.SetState(State{Replicated: true}))
 	ex.Advance(3 * idleAfter)
 	for index := l.CleanedEnd().Index + 1; index <= l.LastPosition().Index; index++ {
 		read, lease, err := l.ReadEntries(nil, index, index, math.MaxInt)
@@ -65,7 +65,7 @@ func TestReplicaOpensAfterAnyFlip(t *testing.T) {
 				require.NoError(t, err, what)
 				require.Equal(t, last, l.LastPosition().Index, what)
 				for _, s := range *l.segments.Load() {
-					_, err := layout.ParseSegmentHeader(s.b)
+					_, err := layout.ParseSegmentHeader(s.data)
 					require.NoError(t, err, what)
 				}
 				for index := first; how == "killed" && index <= last; index++ { // raft needs them before it can repair
@@ -101,10 +101,10 @@ func nextFlip(at, size int64) int64 {
 func TestReplicaCutsTornBody(t *testing.T) {
 	disk := vfs.NewMem()
 	l := open(t, "d", Options{FS: disk, Executor: manual(), SegmentBytes: MinSegmentBytes})
-	require.NoError(t, l.SetState(State{Shared: true}))
+	require.NoError(t, l.SetState(State{Replicated: true}))
 	appendValue(t, l, "first")
 	appendValue(t, l, "second")
-	pos := l.active.end.Load()
+	pos := l.active.endFilePos.Load()
 	appendValue(t, l, "third")
 	for at, want := range map[int64]uint64{layout.SegmentHeaderSize: 3, pos: 2} {
 		crashed := disk.Crash(nil)

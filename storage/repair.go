@@ -27,19 +27,20 @@ type IndexRange struct{ First, Last uint64 }
 // [Log.Verify]. It ignores damage in the segment's header and footer, because an open log does not need them. Appends
 // and reads may run concurrently; but if the segment is not sealed, appends wait for a moment.
 //
-// Errors: ErrClosed; *IndexError if entries of a segment before the cleaned end (see [Log.CleanedEnd]) are damaged. Its
-// Index is the segment's first one. [Log.Replace] replaces this segment.
+// Errors: ErrClosed; *IndexError if the damaged segment is in the part of the log that the cleaner has rewritten (see
+// [Log.CleanedEnd]). The caller must then replace the whole segment with [Log.Replace]. The error's Index is the
+// segment's first entry index.
 func (l *Log) Damaged(e *CorruptionError) ([]IndexRange, error) {
 	if e == nil {
 		return nil, nil
 	}
-	for !l.done.Load() {
+	for !l.closeCalled.Load() {
 		s := l.segmentOfDamage(e)
 		if s == nil {
 			return nil, nil
 		}
 		err := s.pin()
-		if errors.Is(err, errGone) {
+		if errors.Is(err, errSegmentGone) {
 			continue
 		}
 		var ranges []IndexRange
@@ -67,67 +68,74 @@ func (l *Log) segmentOfDamage(e *CorruptionError) *segment {
 	return segmentByOffset(segments, e.Offset)
 }
 
-// damagedIn implements Damaged for s. The caller holds a reference to s.
+// damagedIn scans s, and returns the index ranges of its damaged entries. e is the error that has led to the scan. The
+// caller holds a reference to s.
 func (l *Log) damagedIn(s *segment, e *CorruptionError) (ranges []IndexRange, err error) {
-	end, last := l.extent(s)
+	end, last := l.segmentEnd(s)
 	if s.path != e.Path && (e.Index > last.Index || e.Index == 0 && e.Offset >= last.Offset) {
+		// e refers to another file, and to a place after the end of s. The log no longer has that damage.
 		return nil, nil
 	}
-	lastIntact := s.before.Index // index of the last undamaged entry
-	until := func(index uint64) {
+	lastIntact := s.startLogPos.Index // index of the last undamaged entry
+	// The scan visits only intact entries, so the indexes that it skips are the damaged ones.
+	addDamagedUpTo := func(index uint64) {
 		if index > lastIntact {
 			ranges = append(ranges, IndexRange{First: lastIntact + 1, Last: index})
 		}
 	}
-	w := s.walk(end)
+	w := s.newScanner(end)
 	damaged := false
-	w.Damage = func(layout.Damage) error {
+	w.OnDamage = func(layout.Damage) error {
 		damaged = true
-		return l.closing()
+		return l.errIfClosed()
 	}
-	w.Entry = func(_ int64, h layout.EntryHeader, _ []byte) error {
-		until(h.Index - 1)
+	w.OnEntry = func(_ int64, h layout.EntryHeader, _ []byte) error {
+		addDamagedUpTo(h.Index - 1)
 		lastIntact = h.Index
-		return l.closing()
+		return l.errIfClosed()
 	}
 	if _, _, err := w.Run(layout.SegmentHeaderSize); err != nil {
 		return nil, err
 	}
+	// In the cleaned part of the log, entries may be missing on purpose, and only a whole segment can be replaced.
+	// So damage there yields no ranges, but an IndexError with the range in which single entries can be repaired.
 	if cleanedEnd := l.cleanedEnd.Load().Index; last.Index <= cleanedEnd {
 		if damaged {
 			lastIndex := max(cleanedEnd, l.LastPosition().Index)
-			return nil, &IndexError{Index: s.first(), First: cleanedEnd + 1, Last: lastIndex}
+			return nil, &IndexError{Index: s.firstIndex(), First: cleanedEnd + 1, Last: lastIndex}
 		}
 		return nil, nil
 	}
-	until(last.Index)
+	addDamagedUpTo(last.Index)
 	return ranges, nil
 }
 
-// extent returns the file position and the log position after the last entry of s.
-func (l *Log) extent(s *segment) (end int64, last Position) {
+// segmentEnd returns the file position and the log position after the last entry of s.
+func (l *Log) segmentEnd(s *segment) (end int64, last Position) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	if !s.sealed {
-		defer l.quiesce()() // so that end and last belong together
+		defer l.pauseWrites()() // so that end and last belong together
 	}
-	return s.end.Load(), s.last
+	return s.endFilePos.Load(), s.endLogPos
 }
 
 // Repair replaces damaged entries with copies from another replica. The copies have the indexes first, first+1 and so
 // on. Nothing else in the log changes.
 //
 // Without entries, Repair rebuilds the index of the segment that holds entry first, or held it before [Log.Clean].
-// While an index is unreadable or wrong, reads may fail. ([Log.Starts] and [Log.Sealed] return the log position before
-// each segment's first entry.)
+// While an index is unreadable or wrong, reads may fail. ([Log.SegmentStarts] and [Log.Sealed] return the log position
+// before each segment's first entry.)
 //
-// The other replica need not be trusted: Repair accepts only the entries that the log had before the damage. It
-// computes their offsets and chain hashes, starting from the header of entry first-1. The result must match the header
-// and the file position of the entry after them or, if they end with the segment, the known end of the segment.
-// Therefore the entries must extend to the end of a damaged range, and must belong to one segment; they may include
-// undamaged entries. The ranges that [Log.Damaged] returns meet these conditions. Repair ignores the fields Offset,
-// Span, ChainHash and DurableIndex. If an entry was compacted, so that Born differs from Checksum, Repair accepts it
-// only if the entry's header in this log is undamaged.
+// The other replica need not be trusted, because each entry header has a chain hash of the whole log up to there. For
+// example, to replace entries 5 to 7, Repair continues the hash and the offsets of the local entry 4 over the copies.
+// The result must fit the header and the file position of the local entry 8, or the segment's end if 7 is its last
+// entry. So the copies must reach the end of a damaged range, and belong to one segment. They may include undamaged
+// entries. The ranges that [Log.Damaged] returns meet these conditions.
+//
+// Repair ignores the copies' fields Offset, OffsetCount, ChainHash and DurableIndex. The chain hash covers only an
+// entry's original body. So Repair accepts a compacted entry only if the local header, which has the new checksum, is
+// intact.
 //
 // Repair writes a copy of the segment, which takes disk space, syncs it, and renames it over the old file. Other damage
 // in the segment remains, and can be repaired later. But bytes that the disk cannot read cannot be copied, so the
@@ -145,40 +153,40 @@ func (l *Log) extent(s *segment) (end int64, last Position) {
 func (l *Log) Repair(first uint64, entries []Entry) error {
 	r := repair{
 		log:          l,
-		first:        first,
-		last:         first + uint64(len(entries)) - 1,
+		firstIndex:   first,
+		lastIndex:    first + uint64(len(entries)) - 1,
 		replacements: make([]payload, len(entries)),
 	}
 	for i := range entries {
 		var err error
 		if r.replacements[i], err = payloadOf(&entries[i]); err != nil {
-			return r.failed(fmt.Errorf("%w: entry %d: %w", ErrNotProven, first+uint64(i), err))
+			return r.wrapError(fmt.Errorf("%w: entry %d: %w", ErrNotProven, first+uint64(i), err))
 		}
 	}
 	l.repairing.Lock()
 	defer l.repairing.Unlock()
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	if err := l.usable(); err != nil {
-		return r.failed(err)
+	if err := l.checkWritable(); err != nil {
+		return r.wrapError(err)
 	}
 	defer l.delayClose()()
 	for {
 		if again, err := r.try(); !again {
-			return r.failed(err)
+			return r.wrapError(err)
 		}
 	}
 }
 
-// RepairIndex rebuilds the index of the segment that the Path of a [CorruptionError] names. It does nothing if
-// the log no longer has the segment. Otherwise it is like [Log.Repair] without entries.
+// RepairIndex rebuilds the index of the segment at path, which comes from a [CorruptionError]. It does nothing if the
+// log no longer has the segment. Its errors are those of [Log.Repair].
 func (l *Log) RepairIndex(path string) error {
 	segments := *l.segments.Load()
 	i := slices.IndexFunc(segments, func(s *segment) bool { return s.path == path })
 	if i < 0 {
 		return nil
 	}
-	err := l.Repair(segments[i].first(), nil)
+	err := l.Repair(segments[i].firstIndex(), nil) // without replacement entries, Repair just rebuilds the index
 	if errors.As(err, new(*IndexError)) {
 		return nil // the segment was removed in the meantime
 	}
@@ -187,11 +195,12 @@ func (l *Log) RepairIndex(path string) error {
 
 // delayClose makes Close wait until allowClose is called. l.mu must be held during both calls.
 func (l *Log) delayClose() (allowClose func()) {
+	// Close waits for all background tasks that it cannot stop, so register a dummy one.
 	t := &task{stop: func() bool { return false }}
 	l.tasks[t] = struct{}{}
 	return func() {
 		delete(l.tasks, t)
-		l.changed.Broadcast()
+		l.stateChanged.Broadcast()
 	}
 }
 
@@ -200,7 +209,7 @@ func (l *Log) delayClose() (allowClose func()) {
 func (l *Log) holdOpen() (allowClose func(), err error) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	if err := l.usable(); err != nil {
+	if err := l.checkWritable(); err != nil {
 		return nil, err
 	}
 	allowCloseLocked := l.delayClose()
@@ -213,31 +222,33 @@ func (l *Log) holdOpen() (allowClose func(), err error) {
 
 // repair holds the arguments of one call of [Log.Repair].
 type repair struct {
-	log          *Log
-	first, last  uint64    // indexes of the entries to replace
-	replacements []payload // the intact copies; empty if only the index is rebuilt
+	log                   *Log
+	firstIndex, lastIndex uint64    // indexes of the entries to replace
+	replacements          []payload // the intact copies; empty if only the index is rebuilt
 }
 
-// failed adds to err what could not be repaired. It returns nil if err is nil.
-func (r *repair) failed(err error) error {
+// wrapError wraps err with a description of the repair that has failed. It returns nil if err is nil.
+func (r *repair) wrapError(err error) error {
 	switch {
 	case err == nil:
 		return nil
 	case len(r.replacements) == 0:
-		return fmt.Errorf("rebuild the index for entry %d: %w", r.first, err)
+		return fmt.Errorf("rebuild the index for entry %d: %w", r.firstIndex, err)
 	}
-	return fmt.Errorf("repair entries %d to %d: %w", r.first, r.last, err)
+	return fmt.Errorf("repair entries %d to %d: %w", r.firstIndex, r.lastIndex, err)
 }
 
 // repairable returns the segment to be repaired. l.mu must be held.
 func (r *repair) repairable() (*segment, error) {
-	l, index := r.log, r.first
-	if err := l.usable(); err != nil {
+	l, index := r.log, r.firstIndex
+	if err := l.checkWritable(); err != nil {
 		return nil, err
 	}
-	first, last := l.cleanedEnd.Load().Index+1, l.written.Index
+	// Entries can be replaced only after the cleaned (rewritten) part of the log, but any segment's index can be
+	// rebuilt.
+	first, last := l.cleanedEnd.Load().Index+1, l.writtenLogPos.Index
 	if len(r.replacements) == 0 {
-		first = l.origin.Load().Index + 1
+		first = l.startLogPos.Load().Index + 1
 	}
 	s := segmentByIndex(*l.segments.Load(), index)
 	if s == nil || index < first || index > last {
@@ -246,15 +257,17 @@ func (r *repair) repairable() (*segment, error) {
 	return s, nil
 }
 
-// try makes one attempt to repair the segment. If the segment was replaced in the meantime, try changes nothing and
-// sets again, so that the caller retries. l.mu must be held; try releases it while it copies a sealed segment.
-func (r *repair) try() (again bool, err error) {
+// try makes one attempt to repair a segment: it builds a corrected copy, and renames it over the original. l.mu must be
+// held, but try releases it while it copies a sealed segment. If another goroutine replaces the segment during that
+// time, try changes nothing and returns retry = true.
+func (r *repair) try() (retry bool, err error) {
 	l := r.log
 	old, err := r.repairable()
 	if err != nil {
 		return false, err
 	}
-	// The copy takes the file name of old before readers can find the copy, so old must stay mapped until then.
+	// Keep old memory-mapped until readers are switched to the copy. After the rename, they could not open its file
+	// again.
 	if err := old.pin(); err != nil {
 		return false, err
 	}
@@ -268,14 +281,15 @@ func (r *repair) try() (again bool, err error) {
 		s, err = r.build(old)
 		l.mu.Lock()
 	}
-	defer l.quiesce()()
-	now, gone := r.repairable()
-	if gone != nil || now != old {
+	defer l.pauseWrites()()
+	// Appends are now paused. Look the segment up again, to check that it is still the one that was copied.
+	current, lookupErr := r.repairable()
+	if lookupErr != nil || current != old {
 		// Ignore the error of build: the removal or replacement of old may have caused it.
 		if s != nil {
-			gone = errors.Join(gone, l.discard(s))
+			lookupErr = errors.Join(lookupErr, l.discard(s))
 		}
-		return gone == nil, gone
+		return lookupErr == nil, lookupErr
 	}
 	if !sealed {
 		s, err = r.build(old)
@@ -283,10 +297,11 @@ func (r *repair) try() (again bool, err error) {
 	if err != nil {
 		return false, err
 	}
-	if err := l.forgetSummaries(spanOf(old), addsNothing); err != nil {
+	// Delete the summaries (indexes over many segments) that cover old, so that no stale one survives a crash.
+	if err := l.forgetSummaries(entryRangeOf(old), addsNothing); err != nil {
 		return false, errors.Join(err, l.discard(s))
 	}
-	renamed, err := l.takeNames(s)
+	renamed, err := l.renameOverOriginal(s)
 	if !renamed && IsFull(err) {
 		return false, errors.Join(err, l.discard(s))
 	}
@@ -299,44 +314,46 @@ func (r *repair) try() (again bool, err error) {
 	return false, nil
 }
 
-// swap shows readers the repaired copy s, whose files have been renamed over those of old. Readers that hold old can
-// keep using it. After an error, the caller must fail the log, because only reopening can tell which version is on
-// disk. l.mu must be held, and no write or sync may be running.
+// swap makes readers use the repaired copy s instead of old. On disk, the files of s have already been renamed over
+// those of old. Readers that hold old can keep using it. After an error, the caller must fail the log, because only
+// reopening can tell which version is on disk. l.mu must be held, and no write or sync may be running.
 func (r *repair) swap(old, s *segment) error {
 	l := r.log
-	// The batches stay where they are.
-	s.partitions.live.Store(old.partitions.live.Load())
-	if err := l.exchange(old, s); err != nil {
+	// The batches have the same file positions in the copy, so the partition index remains valid.
+	s.partitionIndex.active.Store(old.partitionIndex.active.Load())
+	if err := l.swapSegment(old, s); err != nil {
 		return err
 	}
 	if s.sealed {
+		// Let the cache of mapped segments evict s, and rebuild the multi-segment indexes (summaries) later.
 		l.allowUnmap(s)
 		l.scheduleSummaries(summarizeAfter)
 	}
 	if l.active == old {
 		l.active = s // l.tail stays valid, because s has the same size
 	}
-	// Sync the new name of the index. Both indexes fit both segments, but the old one may be damaged.
+	// Make the rename of the index file durable. A crash could otherwise bring back the old index, which matches s too,
+	// but may be damaged.
 	if err := l.fs.SyncDir(l.dir); err != nil {
 		return err
 	}
 	l.stats.counts.Repaired += uint64(len(r.replacements))
-	l.opts.Logger.Info("repaired a segment", "file", s.path, "first", r.first, "entries", len(r.replacements))
+	l.opts.Logger.Info("repaired a segment", "file", s.path, "first", r.firstIndex, "entries", len(r.replacements))
 	if hook := l.opts.Events.Repaired; hook != nil {
-		hook(RepairEvent{Path: s.path, First: r.first, Entries: len(r.replacements)})
+		hook(RepairEvent{Path: s.path, First: r.firstIndex, Entries: len(r.replacements)})
 	}
 	return nil
 }
 
-// build returns a durable copy of old, under temporary names, in which the damaged entries are replaced. If only the
-// index is being repaired, the result shares the file of old. old must be sealed, or no write or sync may be running.
-// After an error, build removes the files that it has created.
+// build returns a durable copy of the old segment, under temporary names, in which the damaged entries are replaced. If
+// only the index is being repaired, both segments share the .log file. Unless the old segment is sealed, no write or
+// sync may be running. After an error, build removes the files that it has created.
 func (r *repair) build(old *segment) (*segment, error) {
 	l := r.log
 	if len(r.replacements) == 0 {
-		return l.reopen(old)
+		return l.reopenWithNewIndex(old)
 	}
-	at, err := r.prove(old)
+	at, err := r.verifyReplacements(old)
 	if err != nil {
 		return nil, err
 	}
@@ -345,11 +362,12 @@ func (r *repair) build(old *segment) (*segment, error) {
 		s = l.takePreallocated(old.fileSize())
 	}
 	if s == nil {
+		// The arguments 0 and false mean: require no spare disk space, and do not fill the file with zeros.
 		if s, err = l.preallocateSegment(old.fileSize(), 0, false); err != nil {
 			return nil, err
 		}
 	}
-	s.begin(old.ownHeader())
+	s.initFromHeader(old.makeHeader())
 	if err := r.fill(s, old, at); err != nil {
 		return nil, errors.Join(err, l.discard(s))
 	}
@@ -357,23 +375,23 @@ func (r *repair) build(old *segment) (*segment, error) {
 	return s, nil
 }
 
-// fill copies old to the empty segment s, with the replacement entries in the range that at describes. It then indexes
-// and syncs s.
-func (r *repair) fill(s, old *segment, at repairLocation) error {
+// fill copies the old segment to the empty segment s, and substitutes the replacement entries for the damaged bytes
+// [loc.fromFilePos, loc.toFilePos). It then indexes and syncs s.
+func (r *repair) fill(s, old *segment, loc repairLocation) error {
 	// The header is encoded again, since the one in the file may be damaged.
-	if _, err := s.file.WriteAt(s.ownHeader().Encode(), 0); err != nil {
+	if _, err := s.file.WriteAt(s.makeHeader().Encode(), 0); err != nil {
 		return err
 	}
-	if err := old.copyTo(s.file, layout.SegmentHeaderSize, at.from); err != nil {
+	if err := old.copyTo(s.file, layout.SegmentHeaderSize, loc.fromFilePos); err != nil {
 		return err
 	}
-	if _, err := r.encode(s, at, func(pos int64, b []byte) error {
+	if _, err := r.encode(s, loc, func(pos int64, b []byte) error {
 		_, err := s.file.WriteAt(b, pos)
 		return err
 	}); err != nil {
 		return err
 	}
-	if err := old.copyTo(s.file, at.to, old.end.Load()); err != nil {
+	if err := old.copyTo(s.file, loc.toFilePos, old.endFilePos.Load()); err != nil {
 		return err
 	}
 	if err := r.log.reindex(s, old); err != nil {
@@ -385,68 +403,71 @@ func (r *repair) fill(s, old *segment, at repairLocation) error {
 	if old.sealed {
 		return r.log.seal(s)
 	}
-	// All entries of the copy are durable. Sealing the index records this, so that Open does not check them after a
-	// crash. Otherwise Open would fail because of other damage in the segment, which only the next call of Repair
-	// removes.
-	return s.ix.seal(s.coverage())
+	// The copy may still have other damage, which a later Repair will fix. If the node crashes first, Open would scan
+	// this unfinished segment and fail at that damage. So seal the index, which tells Open that the entries are durable
+	// and need no scan.
+	return s.index.seal(s.indexHeader())
 }
 
-// reindex builds the index of s, which has the entries of old, and sets its end. Damaged entries have unknown
-// timestamps. Therefore the index points after them get the segment's largest timestamp as the upper bound of the
-// timestamps before them.
+// reindex builds the sparse index of s by scanning its entries. s is a copy of the segment old, so it ends at the same
+// entry and file position.
 func (l *Log) reindex(s, old *segment) (err error) {
-	defer catchFault(s.path, &err, debug.SetPanicOnFault(true))
-	s.last = old.last
-	s.end.Store(old.end.Load())
-	w := s.walk(s.end.Load())
-	w.Damage = func(layout.Damage) error {
+	defer catchMmapFault(s.path, &err, debug.SetPanicOnFault(true))
+	s.endLogPos = old.endLogPos
+	s.endFilePos.Store(old.endFilePos.Load())
+	w := s.newScanner(s.endFilePos.Load())
+	w.OnDamage = func(layout.Damage) error {
+		// The timestamps of damaged entries are unknown. Assume the segment's largest, so that searches by time do not
+		// skip them.
 		s.maxTime.Store(old.maxTime.Load())
 		return nil
 	}
-	w.Entry = func(pos int64, h layout.EntryHeader, body []byte) error {
-		s.addPoints(pos, &h, body, int64(l.opts.IndexInterval))
+	w.OnEntry = func(pos int64, h layout.EntryHeader, body []byte) error {
+		s.indexEntry(pos, &h, body, int64(l.opts.IndexInterval))
 		return nil
 	}
 	_, _, err = w.Run(layout.SegmentHeaderSize)
 	return err
 }
 
-// mapAgain returns a new segment, without an index, for the file of old.
+// mapAgain opens and maps the old segment's file a second time, and returns a new segment value for it, without an
+// index. The caller can change that value without affecting the readers of the old one.
 func (l *Log) mapAgain(old *segment) (*segment, error) {
 	f, err := l.fs.Open(old.path, true)
 	if err != nil {
 		return nil, err
 	}
-	s := l.segmentIn(f, old.path)
+	s := l.segmentForFile(f, old.path)
 	if err := s.mapFile(old.fileSize()); err != nil {
 		return nil, errors.Join(err, s.release())
 	}
-	s.begin(old.ownHeader())
-	s.filled, s.footerPos = old.filled, old.footerPos
+	s.initFromHeader(old.makeHeader())
+	s.prefilled, s.footerFilePos = old.prefilled, old.footerFilePos
 	return s, nil
 }
 
-// reopen returns a new segment for the file of old, with a new index that has a temporary name. After an error, it
-// removes the index.
-func (l *Log) reopen(old *segment) (*segment, error) {
+// reopenWithNewIndex repairs the indexes of the old segment. It returns a new segment value for the same .log file,
+// with a rebuilt sparse index under a temporary name. After an error, it removes that index.
+func (l *Log) reopenWithNewIndex(old *segment) (*segment, error) {
 	s, err := l.mapAgain(old)
 	if err != nil {
 		return nil, err
 	}
 	s.sealed = old.sealed
-	if err := l.fs.Remove(s.partitionsPath()); err != nil && !errors.Is(err, fs.ErrNotExist) {
+	// The partition index may be damaged too. It is rebuilt when it is next needed.
+	if err := l.fs.Remove(s.partitionIndexPath()); err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return nil, errors.Join(err, s.release())
 	}
-	if s.ix, err = createIndex(l.fs, l.tempName(), indexCapacity(old.fileSize(), l.opts.IndexInterval)); err != nil {
+	if s.index, err = createIndex(l.fs, l.tempName(), indexCapacity(old.fileSize(), l.opts.IndexInterval)); err != nil {
 		return nil, errors.Join(err, s.release())
 	}
 	if err = l.reindex(s, old); err == nil {
 		if s.sealed {
-			err = errors.Join(s.ix.seal(s.coverage()), s.closeFiles())
+			err = errors.Join(s.index.seal(s.indexHeader()), s.closeFiles())
 		} else {
 			// The entries may not be durable yet. So the index gets its header only at Close, like that of every
 			// segment that is not sealed.
-			err = l.mapForStores(s)
+			err = l.mapForWriting(s)
 		}
 	}
 	if err != nil {
@@ -455,30 +476,29 @@ func (l *Log) reopen(old *segment) (*segment, error) {
 	return s, nil
 }
 
-// repairLocation says where in a segment the replacement entries of a repair go. They follow the log position before,
-// and occupy the file positions [from, to).
+// repairLocation says where in a segment the replacement entries of a repair go: to the file positions [from, to).
+// startLogPos is the log position before the first of them.
 type repairLocation struct {
-	before   Position
-	from, to int64
+	startLogPos            Position
+	fromFilePos, toFilePos int64
 }
 
-// encode encodes the replacement entries for s, and calls use with each one and its file position, starting at at.from.
-// It stops at the first error, and returns the log position after the last entry.
-//
-// The original DurableIndex of a damaged header is unknown, so each entry gets the value that it would get if it were
-// appended now. That value is correct and at least as high, so recovery can use it in the same way.
-func (r *repair) encode(s *segment, at repairLocation, use func(pos int64, b []byte) error) (Position, error) {
+// encode encodes the replacement entries for s, and calls emit with each one and its file position, starting at
+// loc.fromFilePos. It stops at the first error, and returns the log position after the last entry.
+func (r *repair) encode(s *segment, loc repairLocation, emit func(pos int64, b []byte) error) (Position, error) {
 	var b []byte
-	p, pos := at.before, at.from
+	p, pos := loc.startLogPos, loc.fromFilePos
 	for i := range r.replacements {
 		w := &r.replacements[i]
 		if w.index != p.Index+1 || w.term < p.Term {
 			return p, notProven("entry %d of term %d cannot follow entry %d of term %d",
 				w.index, w.term, p.Index, p.Term)
 		}
-		durableIndex := min(r.log.durable.Load(), p.Index)
+		// A header records how far the log was synced. The original value is lost, so use the current one, which is at
+		// least as high and equally true.
+		durableIndex := min(r.log.durableIndex.Load(), p.Index)
 		b, p = appendEntry(b[:0], s.seed, p, durableIndex, w)
-		if err := use(pos, b); err != nil {
+		if err := emit(pos, b); err != nil {
 			return p, err
 		}
 		pos += int64(len(b))
@@ -491,67 +511,74 @@ func notProven(format string, args ...any) error {
 	return fmt.Errorf("%w: %s", ErrNotProven, fmt.Sprintf(format, args...))
 }
 
-// prove checks that the replacement entries are the ones that s had before the damage: they must fit between their
-// intact neighbours, both in size and in the hash chain. It returns where in s they go.
-func (r *repair) prove(s *segment) (at repairLocation, err error) {
-	defer catchFault(s.path, &err, debug.SetPanicOnFault(true))
-	end := s.end.Load()
-	at = repairLocation{before: s.before, from: layout.SegmentHeaderSize}
-	if r.first > s.before.Index+1 {
-		pos, h, err := s.findHeader(r.first-1, end)
+// verifyReplacements checks that the replacement entries are the ones that s had before the damage: they must fit
+// between their intact neighbours, both in size and in the hash chain. It returns where in s they go.
+func (r *repair) verifyReplacements(s *segment) (at repairLocation, err error) {
+	defer catchMmapFault(s.path, &err, debug.SetPanicOnFault(true))
+	end := s.endFilePos.Load()
+	at = repairLocation{startLogPos: s.startLogPos, fromFilePos: layout.SegmentHeaderSize}
+	// Start after the preceding entry, unless the replacements begin the segment.
+	if r.firstIndex > s.startLogPos.Index+1 {
+		pos, h, err := s.findHeader(r.firstIndex-1, end)
 		if err != nil {
 			return at, err
 		}
-		at.before, at.from = h.After(), pos+layout.EntrySize(h.BodyLen)
+		at.startLogPos, at.fromFilePos = h.LogPosAfter(), pos+layout.EntrySize(h.BodyLen)
 	}
-	at.to = at.from
+	at.toFilePos = at.fromFilePos
+	// Encode the replacements without writing them, to find where they end: at.toFilePos in the file, and p in the log.
+	// The hash chain does not cover a body that compaction has changed, so checkCompactedBody checks that against the
+	// old header.
 	p, err := r.encode(s, at, func(pos int64, b []byte) error {
-		if at.to += int64(len(b)); at.to > end {
-			return notProven("the entries extend beyond segment %s, which ends with entry %d", s.path, s.last.Index)
+		if at.toFilePos += int64(len(b)); at.toFilePos > end {
+			return notProven("the entries extend beyond segment %s, which ends with entry %d", s.path, s.endLogPos.Index)
 		}
-		return s.proveBody(pos, b)
+		return s.checkCompactedBody(pos, b)
 	})
 	switch {
 	case err != nil:
 		return at, err
-	case at.to == end && p != s.last:
-		return at, notProven("the entries end at %+v, but segment %s ends at %+v", p, s.path, s.last)
-	case at.to == end:
+	case at.toFilePos == end && p != s.endLogPos:
+		return at, notProven("the entries end at %+v, but segment %s ends at %+v", p, s.path, s.endLogPos)
+	case at.toFilePos == end:
 		return at, nil
 	}
-	next, err := layout.ParseEntryHeader(s.b[at.to:end], s.seed)
+	// The next entry's chain hash covers all earlier entries, so it confirms the replacements.
+	next, err := layout.ParseEntryHeader(s.data[at.toFilePos:end], s.seed)
 	if err == nil {
-		err = next.Follows(p)
+		err = next.CheckFollows(p)
 	}
 	if err != nil {
 		return at, fmt.Errorf("%w: the next entry in the log does not follow them: %w",
-			ErrNotProven, s.corrupt(at.to, p.Index+1, p.Offset, err))
+			ErrNotProven, s.corruptionAt(at.toFilePos, p.Index+1, p.Offset, err))
 	}
 	return at, nil
 }
 
-// proveBody checks that the encoded replacement entry b has the body that s had at file position pos. The hash chain
-// covers only the checksum with which the body was created (BornCRC). If compaction has changed the body since, only an
-// intact header at pos can confirm the current checksum.
-func (s *segment) proveBody(pos int64, b []byte) error {
+// checkCompactedBody checks the body checksum of b, another node's copy of the damaged entry at file position pos. An
+// entry header has two such checksums: of the original body (OriginalBodyCRC), and of the current one (BodyCRC). The
+// log's running hash proves only OriginalBodyCRC. So if compaction has changed the body, the local header must be
+// intact and confirm BodyCRC.
+func (s *segment) checkCompactedBody(pos int64, b []byte) error {
 	h := layout.DecodeEntryHeader(b)
-	if h.BodyCRC == h.BornCRC {
+	if h.BodyCRC == h.OriginalBodyCRC {
 		return nil
 	}
-	own, err := layout.ParseEntryHeader(s.b[pos:], s.seed)
-	if err == nil && own.BodyCRC == h.BodyCRC && own.BornCRC == h.BornCRC {
+	own, err := layout.ParseEntryHeader(s.data[pos:], s.seed)
+	if err == nil && own.BodyCRC == h.BodyCRC && own.OriginalBodyCRC == h.OriginalBodyCRC {
 		return nil
 	}
 	return notProven("entry %d was compacted, but its header in this log does not confirm the new checksum", h.Index)
 }
 
-// findHeader returns the position and the header of the entry with this index, which must be before position end. It
-// uses neither the index nor damaged headers, so it also finds entries after damage.
-func (s *segment) findHeader(index uint64, end int64) (pos int64, h layout.EntryHeader, err error) {
-	w := s.walk(end)
+// findHeader returns the file position and the header of the entry with this index. It scans s from the start to the
+// file position endPos. It does not rely on the index file, and skips damaged headers, so it also finds entries after
+// damage.
+func (s *segment) findHeader(index uint64, endPos int64) (pos int64, h layout.EntryHeader, err error) {
+	w := s.newScanner(endPos)
 	bad, reason := int64(layout.SegmentHeaderSize), layout.ErrShortEntry // the last damage, for the error
-	for pos = layout.SegmentHeaderSize; pos < end; {
-		b, err := w.Source.Read(pos, min(layout.EntryHeaderSize, end-pos))
+	for pos = layout.SegmentHeaderSize; pos < endPos; {
+		b, err := w.Source.Read(pos, min(layout.EntryHeaderSize, endPos-pos))
 		if err == nil {
 			h, err = layout.ParseEntryHeader(b, s.seed)
 		}
@@ -559,17 +586,20 @@ func (s *segment) findHeader(index uint64, end int64) (pos int64, h layout.Entry
 		case err == nil && h.Index == index:
 			return pos, h, nil
 		case err == nil && h.Index > index:
-			return 0, h, s.corrupt(bad, index, 0, reason)
-		case err == nil && h.Index > w.At.Index && layout.EntrySize(h.BodyLen) <= end-pos:
-			w.At = h.After()
+			// The scan has passed the wanted entry, so that entry lies in the damage that was skipped last.
+			return 0, h, s.corruptionAt(bad, index, 0, reason)
+		case err == nil && h.Index > w.LogPos.Index && layout.EntrySize(h.BodyLen) <= endPos-pos:
+			// This is an intact earlier entry. Step over it. w.LogPos is the log position that the scan has reached.
+			w.LogPos = h.LogPosAfter()
 			pos += layout.EntrySize(h.BodyLen)
 		default:
 			if err == nil {
-				err = layout.ErrBreak
+				err = layout.ErrOutOfSequence
 			}
 			bad, reason = pos, err
-			w.Resume(pos+layout.EntryAlign, &pos)
+			// Move pos to the next valid header.
+			w.FindNextHeader(pos+layout.EntryAlign, &pos)
 		}
 	}
-	return 0, h, s.corrupt(bad, index, 0, reason)
+	return 0, h, s.corruptionAt(bad, index, 0, reason)
 }

@@ -24,78 +24,86 @@ const (
 	// maxUnsealed is the number of unsealed segments at which appends wait for sealing. Each has two file descriptors.
 	maxUnsealed = 32
 
-	// firstSegment is the size of a log's first segment, in bytes, unless Options.SegmentBytes is less.
-	firstSegment = 1 << 20
+	// firstSegmentBytes is the size of a log's first segment, in bytes, unless Options.SegmentBytes is less.
+	firstSegmentBytes = 1 << 20
 )
 
-// nextSize returns the size of the segment after the active one: four times as large, from firstSegment to
-// Options.SegmentBytes. So a small log takes little space, and a large log has few segments. After a segment that ends
-// nearly empty, the sizes begin again. l.mu is held.
-func (l *Log) nextSize() int64 {
-	if l.tail.limit == 0 || l.tail.nearlyEmpty() {
-		return min(firstSegment, l.opts.SegmentBytes)
+// nextSegmentBytes returns the file size for the next segment: four times that of the active one, but at most
+// Options.SegmentBytes. So a small log takes little space, and a large log has few segments. If there is no active
+// segment, or it is nearly empty, the size starts again at firstSegmentBytes. l.mu is held.
+func (l *Log) nextSegmentBytes() int64 {
+	if l.tail.maxFilePos == 0 || l.tail.nearlyEmpty() {
+		return min(firstSegmentBytes, l.opts.SegmentBytes)
 	}
-	return min(max(firstSegment, 4*(l.tail.limit+2*layout.FooterSize)), l.opts.SegmentBytes)
+	// The active file's size is tail.maxFilePos plus the space that is reserved for footers.
+	return min(max(firstSegmentBytes, 4*(l.tail.maxFilePos+2*layout.FooterSize)), l.opts.SegmentBytes)
 }
 
 // nearlyEmpty reports whether less than a sixteenth of the active segment is used.
-func (t *tail) nearlyEmpty() bool { return t.pos < t.limit/16 }
+func (t *tail) nearlyEmpty() bool { return t.filePos < t.maxFilePos/16 }
 
-// newSize returns the size of the segment that starts with an entry of size bytes. It is that of the prepared file, if
-// the entry fits. l.mu is held.
-func (l *Log) newSize(size int64) int64 {
-	if l.next.ready != nil && l.next.ready.fileSize() >= layout.SizeFor(size) {
-		return l.next.ready.fileSize()
+// newSegmentBytes returns the file size for a new segment that must hold at least entryBytes. It prefers the size of
+// the preallocated file, so that this file can be used. l.mu is held.
+func (l *Log) newSegmentBytes(entryBytes int64) int64 {
+	if l.nextSegment.ready != nil && l.nextSegment.ready.fileSize() >= layout.SegmentSizeFor(entryBytes) {
+		return l.nextSegment.ready.fileSize()
 	}
-	return max(l.nextSize(), layout.SizeFor(size))
+	return max(l.nextSegmentBytes(), layout.SegmentSizeFor(entryBytes))
 }
 
 // nextSegment tracks the file that is preallocated in the background, so that rolling to a new segment is fast.
 type nextSegment struct {
-	ready     *segment     // made by preallocateSegment; nil if there is no prepared file
-	preparing bool         // a task is preparing one
-	retry     backoff      // after a failure
-	groups    int64        // groups that this process wrote to the active segment
-	temps     atomic.Int64 // number of temporary files so far
+	ready           *segment     // made by preallocateSegment; nil if there is no prepared file
+	preparing       bool         // a task is preparing one
+	retry           backoff      // delays the next attempt after a failure
+	writesSinceRoll int64        // writes to the active segment; if they are small, the next file may be filled with zeros
+	tempFileCounter atomic.Int64 // counter that gives each temporary file a unique name
 }
 
 // takePreallocated hands the preallocated next segment to the caller if its file has size bytes, and otherwise returns
 // nil. l.mu is held.
 func (l *Log) takePreallocated(size int64) *segment {
-	s := l.next.ready
+	s := l.nextSegment.ready
 	if s == nil || s.fileSize() != size {
 		return nil
 	}
-	l.next.ready = nil
+	l.nextSegment.ready = nil
 	return s
 }
 
-// newSegment returns the segment that g starts, without a header yet, and with an empty index. The files have temporary
-// names. After an error no file is left.
+// newSegment returns a new, empty segment, into which the caller will write the queued appends in g. The segment's
+// header is not written yet, and its files have temporary names. After an error no file is left.
 func (l *Log) newSegment(g *writeGroup) (s *segment, err error) {
 	l.mu.Lock()
-	s = l.takePreallocated(g.newSize)
+	s = l.takePreallocated(g.newSegmentBytes)
 	behind := len(l.unsealed()) >= maxUnsealed
 	l.mu.Unlock()
 	if behind {
+		// Sealing in the background has fallen behind. Do it now, to limit the number of open files.
 		l.sealRolled()
 	}
 	if s == nil {
-		if s, err = l.preallocateSegment(g.newSize, 0, false); err != nil {
+		// No file was prepared in the background. Create one now, requiring no spare disk space (0) and no zero fill
+		// (false).
+		if s, err = l.preallocateSegment(g.newSegmentBytes, 0, false); err != nil {
 			return nil, err
 		}
 	}
-	s.begin(layout.SegmentHeader{Before: g.before.logPos, Created: l.opts.Executor.Now().UnixMilli(), Seed: g.newSeed})
-	s.partitions.live.Store(newLiveRows(len(s.b)))
+	// The segment begins where the log ended before g. Seed is the initial CRC value for its entry headers.
+	s.initFromHeader(layout.SegmentHeader{
+		StartLogPos: g.tailBefore.logPos, Created: l.opts.Executor.Now().UnixMilli(), Seed: g.newSegmentSeed,
+	})
+	// Start an empty in-memory index of each partition's batches.
+	s.partitionIndex.active.Store(newActiveBatchIndex(len(s.data)))
 	return s, nil
 }
 
-// discard closes a segment that never joined the log, and deletes its files. If s only provides a new index for an
-// existing .log file, that file stays.
+// discard closes a segment that never joined the log, and deletes its temporary files. If the .log file has its final
+// name, it stays: it belongs to the log, and s was created only to rebuild its index.
 func (l *Log) discard(s *segment) error {
-	ix := s.ix
+	ix := s.index
 	err := s.release()
-	if s.path != l.path(layout.SegmentName(s.first())) {
+	if s.path != l.path(layout.SegmentName(s.firstIndex())) {
 		err = errors.Join(err, l.fs.Remove(s.path))
 	}
 	if ix != nil && ix.path != "" {
@@ -104,14 +112,15 @@ func (l *Log) discard(s *segment) error {
 	return err
 }
 
-// mapForStores gives the active segment a writable mapping, so that appends need no system call. It does so only under
-// SyncNever, because a sync writes each huge page as a whole. Readers have a separate, read-only mapping.
-func (l *Log) mapForStores(s *segment) error {
+// mapForWriting gives the active segment a writable mapping, so that appends need no system call. Readers have a
+// separate, read-only mapping. It does nothing unless the policy is SyncNever: a small write through a mapping makes a
+// whole huge page dirty, and each sync would have to write all of that page.
+func (l *Log) mapForWriting(s *segment) error {
 	if !l.opts.Sync.never {
 		return nil
 	}
 	var err error
-	s.w, err = s.file.Map(len(s.b), true)
+	s.writeMapping, err = s.file.Map(len(s.data), true)
 	return err
 }
 
@@ -119,11 +128,11 @@ func (l *Log) mapForStores(s *segment) error {
 // comes first, to replace any old index of that name, which would describe another segment. After an error, named says
 // whether the segment file was renamed.
 func (l *Log) assignFinalNames(s *segment) (named bool, err error) {
-	path := l.path(layout.SegmentName(s.first()))
-	if err := l.fs.Rename(s.ix.path, s.indexPath()); err != nil {
+	path := l.path(layout.SegmentName(s.firstIndex()))
+	if err := l.fs.Rename(s.index.path, s.indexPath()); err != nil {
 		return false, err
 	}
-	s.ix.path = s.indexPath()
+	s.index.path = s.indexPath()
 	if err := l.fs.Rename(s.path, path); err != nil {
 		return false, err
 	}
@@ -136,38 +145,45 @@ func (l *Log) activate(s *segment) {
 	l.mu.Lock()
 	old := l.active
 	l.active = s
-	if l.tail.start == s.before {
-		l.tail.unfilled = !s.filled
+	// l.tail describes the segment that the next append will go to, which may already be a later one. If it is s, note
+	// whether the file was filled with zeros in advance, which makes appends faster.
+	if l.tail.segmentStart == s.startLogPos {
+		l.tail.notPrefilled = !s.prefilled
 	}
-	l.publishNext(s)
+	l.publishNewSegment(s)
 	l.stats.counts.Rolls++
-	l.next.groups = 0
+	l.nextSegment.writesSinceRoll = 0
 	if old != nil && !old.sealed {
 		l.background(0, l.sealRolled)
 	}
 	l.mu.Unlock()
 	if hook := l.opts.Events.Rolled; hook != nil {
-		hook(RollEvent{Path: s.path, FirstOffset: s.before.Offset})
+		hook(RollEvent{Path: s.path, FirstOffset: s.startLogPos.Offset})
 	}
 }
 
-// prepareNext schedules the preparation of the next segment's file when a sixteenth of the active segment is used. Not
-// earlier, since a log with few records does not need it. With Options.SegmentAge, a small file is prepared after the
-// first append, and a larger one replaces it later. l.mu is held.
+// prepareNext preallocates the next segment's file in the background, so that rolling is fast. It waits until a
+// sixteenth of the active segment is used, because a log with few records does not need the file. With
+// Options.SegmentAge, a roll can come at any time, so a small file is prepared at once and replaced by a larger one
+// later. l.mu is held.
 func (l *Log) prepareNext() {
-	if l.next.preparing || l.opts.SegmentAge == 0 && l.tail.nearlyEmpty() {
+	if l.nextSegment.preparing || l.opts.SegmentAge == 0 && l.tail.nearlyEmpty() {
 		return
 	}
-	size := l.nextSize()
-	haveFile := l.next.ready != nil && (l.next.ready.fileSize() >= size || l.rollQueued())
-	if haveFile || !l.next.retry.due(l.opts.Executor) {
+	size := l.nextSegmentBytes()
+	// Keep a prepared file if it is large enough, or if queued appends are about to use it.
+	haveFile := l.nextSegment.ready != nil && (l.nextSegment.ready.fileSize() >= size || l.rollQueued())
+	if haveFile || !l.nextSegment.retry.due(l.opts.Executor) {
 		return
 	}
-	l.next.preparing = true
-	// Small writes to the page cache are faster if its pages exist. For SyncAlways, see zeroAhead.
-	fill := !l.opts.Sync.always() && l.next.groups > 0 && l.tail.pos/l.next.groups <= pageSize
+	l.nextSegment.preparing = true
+	// Prefill the file with zeros if the average write (bytes so far / number of writes) is at most a page: small
+	// writes are faster if their pages are already cached. Under SyncAlways, zeroAhead writes the zeros bit by bit
+	// instead.
+	fill := !l.opts.Sync.always() && l.nextSegment.writesSinceRoll > 0 && l.tail.filePos/l.nextSegment.writesSinceRoll <= pageSize
 	l.background(0, func() {
-		// No append needs the file yet, so it must leave disk space for the output of Clean, which frees more.
+		// No append needs the file yet, so give up unless size/4 bytes stay free. The cleaner needs room to rewrite
+		// segments, which is how disk space is freed.
 		s, err := l.preallocateSegment(size, size/4, fill)
 		if unused := l.setPreallocated(s, err); unused != nil {
 			_ = l.discard(unused) // Open removes a file that is left
@@ -175,31 +191,34 @@ func (l *Log) prepareNext() {
 	})
 }
 
-// setPreallocated records the result of preallocating the next segment in the background. If the log now has two such
-// segments, it returns the one that the caller must discard.
+// setPreallocated records the result of preallocating the next segment in the background. A smaller file may have been
+// prepared earlier. The log keeps only one of the two, and returns the other for the caller to discard.
 func (l *Log) setPreallocated(s *segment, err error) (unused *segment) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	l.next.preparing = false
+	l.nextSegment.preparing = false
 	switch {
 	case errors.Is(err, ErrClosed):
 	case err != nil:
 		// The append that needs the segment will try again, and report the error.
-		if l.next.retry.wait == 0 {
+		if l.nextSegment.retry.wait == 0 { // warn only about the first failure in a row
 			l.opts.Logger.Warn("could not prepare the next segment", "dir", l.dir, "err", err)
 		}
-		l.next.retry.failed(l.opts.Executor.Now())
-	case l.next.ready != nil && l.rollQueued():
-		unused = s // the queued group relies on the earlier file
+		l.nextSegment.retry.failed(l.opts.Executor.Now())
+	case l.nextSegment.ready != nil && l.rollQueued():
+		unused = s // queued appends are about to start a segment, and rely on the earlier file
 	default:
-		unused, l.next.ready, l.next.retry = l.next.ready, s, backoff{}
+		unused, l.nextSegment.ready, l.nextSegment.retry = l.nextSegment.ready, s, backoff{}
 	}
 	return unused
 }
 
-// rollQueued reports whether the next entry goes to a segment that does not exist yet, because the write that starts
-// the segment is still to come. l.mu is held.
-func (l *Log) rollQueued() bool { return l.active == nil || l.active.before != l.tail.start }
+// rollQueued reports whether the next entry goes to a segment that has yet to be created. l.tail.segmentStart is the
+// log position at which that entry's segment begins, and l.active.startLogPos is where the newest existing one does.
+// l.mu is held.
+func (l *Log) rollQueued() bool {
+	return l.active == nil || l.active.startLogPos != l.tail.segmentStart
+}
 
 // backoff spaces out the attempts of an operation that fails. The zero value means that the last attempt did not fail.
 type backoff struct {
@@ -209,6 +228,7 @@ type backoff struct {
 
 func (b *backoff) due(ex executor.Executor) bool { return b.wait == 0 || !ex.Now().Before(b.next) }
 
+// failed schedules the next attempt after a failure. The wait doubles each time, from a second up to a minute.
 func (b *backoff) failed(now time.Time) {
 	b.wait = min(max(2*b.wait, time.Second), time.Minute)
 	b.next = now.Add(b.wait)
@@ -216,7 +236,7 @@ func (b *backoff) failed(now time.Time) {
 
 // tempName returns a new name for a temporary file.
 func (l *Log) tempName() string {
-	return l.path(tempPrefix + strconv.FormatInt(l.next.temps.Add(1), 10) + tempSuffix)
+	return l.path(tempPrefix + strconv.FormatInt(l.nextSegment.tempFileCounter.Add(1), 10) + tempSuffix)
 }
 
 // isTemp reports whether name has the form that tempName returns.
@@ -227,28 +247,29 @@ func isTemp(name string) bool {
 	return ok && dot && err == nil
 }
 
-// preallocateSegment creates a segment file of size bytes and an empty index, both with temporary names. The caller
-// must call begin, and write the header. If fill is true, the file is filled with zeros, which brings its pages into
-// the page cache. The call fails unless spare more bytes remain free on the disk. After an error no file is left.
-func (l *Log) preallocateSegment(size, spare int64, fill bool) (*segment, error) {
+// preallocateSegment creates a segment file of the given size and an empty index, both with temporary names. The caller
+// must call initFromHeader, and write the header. If fill is true, the file is filled with zeros, which brings its
+// pages into the page cache. The call fails unless minFreeBytes remain free on the disk. After an error no file is
+// left.
+func (l *Log) preallocateSegment(size, minFreeBytes int64, fill bool) (*segment, error) {
 	path := l.tempName()
 	f, err := l.fs.Create(path)
 	if err != nil {
 		return nil, err
 	}
-	s := l.segmentIn(f, path)
-	s.filled = fill
-	if err = allocateLeaving(f, size, spare); err == nil && fill {
-		err = l.fill(f, size)
+	s := l.segmentForFile(f, path)
+	s.prefilled = fill
+	if err = allocateLeaving(f, size, minFreeBytes); err == nil && fill {
+		err = l.fillWithZeros(f, size)
 	}
 	if err == nil {
-		s.ix, err = createIndex(l.fs, l.tempName(), indexCapacity(size, l.opts.IndexInterval))
+		s.index, err = createIndex(l.fs, l.tempName(), indexCapacity(size, l.opts.IndexInterval))
 	}
 	if err == nil {
 		err = s.mapFile(size)
 	}
 	if err == nil {
-		err = l.mapForStores(s)
+		err = l.mapForWriting(s)
 	}
 	if err != nil {
 		return nil, errors.Join(err, l.discard(s))
@@ -256,31 +277,32 @@ func (l *Log) preallocateSegment(size, spare int64, fill bool) (*segment, error)
 	return s, nil
 }
 
-// allocateLeaving allocates size bytes for the empty file f, and fails unless spare more bytes are free. It allocates
-// those, too, and frees them again, because a vfs.FS does not report its free space.
-func allocateLeaving(f vfs.File, size, spare int64) error {
-	if err := f.Allocate(size + spare); err != nil || spare == 0 {
+// allocateLeaving allocates size bytes for the empty file f, but fails unless minFreeBytes remain free on the disk. A
+// vfs.FS does not report its free space, so it allocates those bytes too, and then frees them.
+func allocateLeaving(f vfs.File, size, minFreeBytes int64) error {
+	if err := f.Allocate(size + minFreeBytes); err != nil || minFreeBytes == 0 {
 		return err
 	}
 	return f.Truncate(size)
 }
 
-// fill writes zeros to the whole file of a new segment.
-func (l *Log) fill(f vfs.File, size int64) error {
+// fillWithZeros writes zeros to the whole file of a new segment.
+func (l *Log) fillWithZeros(f vfs.File, size int64) error {
 	chunk := zeroChunk
 	if l.opts.Sync.never {
+		// Appends will go through a memory mapping. Large writes let Linux use huge pages, which saves page faults.
 		chunk = hugePage
 	}
-	return writeZeros(f, 0, size, chunk, l.closing)
+	return writeZeros(f, 0, size, chunk, l.errIfClosed)
 }
 
 // sealRolled seals the segments before the active one, and applies retention.
 func (l *Log) sealRolled() {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	l.awaitSync()
+	l.awaitExclusiveIO() // waits until no segment is being synced, sealed or removed
 	l.sealBeforeActive()
-	l.retain()
+	l.applyRetention()
 }
 
 // sealBeforeActive seals the segments before the active one, oldest first. So a footer proves that all entries before
@@ -291,59 +313,61 @@ func (l *Log) sealBeforeActive() {
 		if s == l.active || l.failed != nil || l.closed {
 			continue
 		}
-		l.syncing = true
+		l.exclusiveIO = true
 		l.mu.Unlock()
 		err := l.seal(s)
 		if err == nil {
 			l.allowUnmap(s)
 		}
 		l.mu.Lock()
-		l.syncing = false
-		l.changed.Broadcast()
+		l.exclusiveIO = false
+		l.stateChanged.Broadcast()
 		if err != nil {
+			// Later appends return the error.
 			_ = l.fail(fmt.Errorf("seal %s: %w", s.path, err))
 			return
 		}
 		s.sealed = true
 		l.stats.counts.Seals++
 		l.scheduleSummaries(summarizeAfter)
-		l.markDurable(s.last.Index)
+		l.markDurable(s.endLogPos.Index)
 	}
 }
 
 // seal makes all entries of s durable, completes the index, writes the footer and truncates the file after it. Nothing
 // is appended to s afterwards.
 func (l *Log) seal(s *segment) error {
-	if err := l.timedSync(s, s.end.Load()); err != nil {
+	if err := l.timedSync(s, s.endFilePos.Load()); err != nil {
 		return err
 	}
-	if err := s.ix.seal(s.coverage()); err != nil {
+	if err := s.index.seal(s.indexHeader()); err != nil {
 		return err
 	}
-	if err := s.writeFooter(s.footer()); err != nil {
+	if err := s.writeFooter(s.footerPosition()); err != nil {
 		return err
 	}
-	if s.footerPos > 0 {
-		// The file ends with another footer, which hides truncated entries. It must stay until this footer is durable.
+	if s.footerFilePos > 0 {
+		// An earlier truncation has put a footer at the very end of the file, to mark where the valid entries end.
+		// Truncate below cuts that footer off, so the new one must be durable first.
 		if err := s.file.Sync(); err != nil {
 			return err
 		}
 	}
-	if err := s.closeStores(); err != nil {
+	if err := s.closeWriteMapping(); err != nil {
 		return err
 	}
-	if err := s.file.Truncate(s.footer() + layout.FooterSize); err != nil {
+	if err := s.file.Truncate(s.footerPosition() + layout.FooterSize); err != nil {
 		return err
 	}
 	if err := s.file.Sync(); err != nil {
 		return err
 	}
-	l.sealPartitions(s)
+	l.sealPartitionIndex(s) // save the index of each partition's batches
 	return s.closeFiles()
 }
 
 // writeFooter writes the segment's footer to position at.
 func (s *segment) writeFooter(at int64) error {
-	_, err := s.file.WriteAt(s.ownFooter().Encode(), at)
+	_, err := s.file.WriteAt(s.makeFooter().Encode(), at)
 	return err
 }

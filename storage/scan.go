@@ -17,9 +17,9 @@ import (
 // batches are consecutive, because cleaning removes some. Except for ReadBatches, they use the partition indexes, so
 // they find only batches in entries of KindBatches.
 
-// PartitionEnds reports the end offsets that partitions reach within the entry indexes (after, last]. For each
-// partition that has batches there and that wanted accepts, it calls visit with the offset after the last of these
-// batches. If the range spans several segments, visit is called once per partition and segment, with ascending offsets.
+// PartitionEnds reports the end offset that each partition reaches within the entry indexes (after, last]. It calls
+// visit for each partition that has batches there, if wanted(partition) is true. If the range spans several segments,
+// visit is called once per partition and segment, with ascending offsets.
 //
 // All these entries must be committed. PartitionEnds reads and verifies only the last batches, and the partition
 // indexes.
@@ -47,19 +47,19 @@ func (l *Log) PartitionEnds(
 // acquireNext returns the first segment that overlaps the entry indexes (after, last], and the index at which the
 // overlap ends. It returns nil if there is none. The caller must release the segment.
 func (l *Log) acquireNext(after, last uint64) (s *segment, end uint64, err error) {
-	for !l.done.Load() {
+	for !l.closeCalled.Load() {
 		segments := *l.segments.Load()
-		n := max(0, sort.Search(len(segments), func(i int) bool { return segments[i].before.Index > after })-1)
-		if n == len(segments) || segments[n].before.Index >= last {
+		n := max(0, sort.Search(len(segments), func(i int) bool { return segments[i].startLogPos.Index > after })-1)
+		if n == len(segments) || segments[n].startLogPos.Index >= last {
 			return nil, 0, nil
 		}
 		end = last
 		if n+1 < len(segments) {
-			end = min(last, segments[n+1].before.Index)
+			end = min(last, segments[n+1].startLogPos.Index)
 		}
 		if err := segments[n].pin(); err == nil {
 			return segments[n], end, nil
-		} else if !errors.Is(err, errGone) {
+		} else if !errors.Is(err, errSegmentGone) {
 			return nil, 0, err
 		}
 	}
@@ -70,11 +70,12 @@ func (l *Log) acquireNext(after, last uint64) (s *segment, end uint64, err error
 func (l *Log) partitionEnds(
 	s *segment, after, last uint64, wanted func(uint32) bool, visit func(uint32, uint64),
 ) (err error) {
-	defer catchFault(s.path, &err, debug.SetPanicOnFault(true))
+	defer catchMmapFault(s.path, &err, debug.SetPanicOnFault(true))
 	rows, err := l.allRows(s)
 	if err != nil {
 		return err
 	}
+	// Convert the entry indexes to file positions, and find each partition's last batch between them.
 	from, _, err := s.entryAfter(after)
 	if err != nil {
 		return err
@@ -84,8 +85,8 @@ func (l *Log) partitionEnds(
 		return err
 	}
 	newest := rows.newest(from, to, wanted)
-	// Read the disk in order.
-	slices.SortFunc(newest, func(a, b layout.PartitionRow) int { return cmp.Compare(a.Position, b.Position) })
+	// The index has only base offsets, so the batches must be read. Do that in file order.
+	slices.SortFunc(newest, func(a, b layout.PartitionRow) int { return cmp.Compare(a.FilePos, b.FilePos) })
 	for _, r := range newest {
 		body, err := s.batchAt(&r, to)
 		var h batch.Header
@@ -95,7 +96,7 @@ func (l *Log) partitionEnds(
 		if err != nil {
 			return s.corruptBatch(&r, err)
 		}
-		visit(r.Partition, r.Offset+uint64(h.LastOffsetDelta)+1)
+		visit(r.Partition, r.BaseOffset+uint64(h.LastOffsetDelta)+1)
 	}
 	return nil
 }
@@ -104,9 +105,10 @@ func (l *Log) partitionEnds(
 func (r partitionRows) newest(from, to int64, wanted func(partition uint32) bool) (out []layout.PartitionRow) {
 	for i := range r.count() {
 		row := r.row(i)
-		if at := int64(row.Position); at < from || at >= to {
+		if at := int64(row.FilePos); at < from || at >= to {
 			continue
 		}
+		// The rows are sorted by partition and offset, so a later row replaces the previous one of its partition.
 		if n := len(out); n > 0 && out[n-1].Partition == row.Partition {
 			out = out[:n-1]
 		}
@@ -117,19 +119,19 @@ func (r partitionRows) newest(from, to int64, wanted func(partition uint32) bool
 
 // StartForSize computes a partition's log start offset for retention by size: the greatest offset that keeps at least
 // minBytes of batches, and at least one batch. If the partition is smaller, it returns the offset of its first batch.
-// Only batches before the offset end count, and the caller must know that they are committed. If there are none, it
-// returns end.
+// Only batches before endOffset count, and the caller must know that they are committed. If there are none, it returns
+// endOffset.
 //
 // Errors: *CorruptionError, *FaultError, ErrClosed.
-func (l *Log) StartForSize(partition uint32, end uint64, minBytes int64) (start uint64, err error) {
-	start, minBytes = end, max(minBytes, 1)
+func (l *Log) StartForSize(partition uint32, endOffset uint64, minBytes int64) (start uint64, err error) {
+	start, minBytes = endOffset, max(minBytes, 1)
 	for start > 0 {
 		var rows []layout.PartitionRow
 		if rows, err = l.rowsBefore(partition, start); err != nil || len(rows) == 0 {
 			break
 		}
 		for _, r := range slices.Backward(rows) {
-			start, minBytes = r.Offset, minBytes-int64(r.Length)
+			start, minBytes = r.BaseOffset, minBytes-int64(r.Length)
 			if minBytes <= 0 {
 				return start, nil
 			}
@@ -142,11 +144,12 @@ func (l *Log) StartForSize(partition uint32, end uint64, minBytes int64) (start 
 	return start, nil
 }
 
-// PartitionBytes returns the length of a partition's batches that begin at or after offset start, and before offset
-// end. So the results for adjacent ranges add up. It reads indexes, and no batches.
+// PartitionBytes returns the total size of a partition's batches whose base offsets are in [start, end), so the results
+// for adjacent ranges add up. It reads indexes, and no batches.
 //
 // Errors: *CorruptionError, *FaultError, ErrClosed.
 func (l *Log) PartitionBytes(partition uint32, start, end uint64) (bytes int64, err error) {
+	// Go backwards, one segment at a time.
 	for end > start {
 		rows, err := l.rowsBefore(partition, end)
 		if err != nil {
@@ -157,43 +160,45 @@ func (l *Log) PartitionBytes(partition uint32, start, end uint64) (bytes int64, 
 			break
 		}
 		for _, r := range rows {
-			if r.Offset >= start {
+			if r.BaseOffset >= start {
 				bytes += int64(r.Length)
 			}
 		}
-		end = rows[0].Offset
+		end = rows[0].BaseOffset
 	}
 	return bytes, nil
 }
 
-// rowsBefore finds the newest segment with batches of the partition that start before the offset end, and returns the
-// index rows of those batches. Repeated calls walk a partition backwards, one segment at a time, until the result is
-// empty.
-func (l *Log) rowsBefore(partition uint32, end uint64) (out []layout.PartitionRow, err error) {
+// rowsBefore finds the newest segment with batches of the partition that start before endOffset, and returns the index
+// rows that locate those batches. Repeated calls go through a partition backwards, one segment at a time, until the
+// result is empty.
+func (l *Log) rowsBefore(partition uint32, endOffset uint64) (out []layout.PartitionRow, err error) {
 	s, err := l.readConsistent(func() (*segment, error) {
-		search := partitionSearch{log: l, segments: *l.segments.Load(), partition: partition, offset: end - 1, limit: 1}
+		search := partitionSearch{
+			log: l, segments: *l.segments.Load(), partition: partition, offset: endOffset - 1, maxBatches: 1,
+		}
 		err := search.run()
-		return search.best, err
+		return search.bestSegment, err
 	})
 	defer Lease{s}.Release()
 	if err != nil || s == nil {
 		return nil, err
 	}
 	err = l.eachRow(s, partition, 0, func(r layout.PartitionRow) bool {
-		if r.Offset < end {
+		if r.BaseOffset < endOffset {
 			out = append(out, r)
 		}
-		return r.Offset < end
+		return r.BaseOffset < endOffset
 	})
 	return out, err
 }
 
-// VisitRows calls visit for each batch in the segment that holds the entry with this index, with the offset of its
-// first record and its length. The batches are sorted by partition and offset. VisitRows reads the partition index
-// only.
+// VisitBatchSizes calls visit for each batch in the segment that holds the entry with this index, with the offset of
+// its first record and its length. The batches are sorted by partition and offset. VisitBatchSizes reads the partition
+// index only.
 //
 // Errors: *IndexError if the log has no such segment; *CorruptionError, *FaultError, ErrClosed.
-func (l *Log) VisitRows(index uint64, visit func(partition uint32, offset uint64, bytes int)) error {
+func (l *Log) VisitBatchSizes(index uint64, visit func(partition uint32, offset uint64, bytes int)) error {
 	return l.scanSegment(index, func(s *segment) error { return l.visitRows(s, visit) })
 }
 
@@ -213,15 +218,15 @@ func (l *Log) scanSegment(index uint64, scan func(s *segment) error) error {
 
 // visitRows calls visit for each batch that the partition index of s lists.
 func (l *Log) visitRows(s *segment, visit func(partition uint32, offset uint64, bytes int)) (err error) {
-	defer catchFault(s.path, &err, debug.SetPanicOnFault(true))
-	end := s.end.Load() // before the rows, so that there is a row for each batch before end
+	defer catchMmapFault(s.path, &err, debug.SetPanicOnFault(true))
+	end := s.endFilePos.Load() // before the rows, so that there is a row for each batch before end
 	rows, err := l.allRows(s)
 	if err != nil {
 		return err
 	}
 	for ; len(rows) > 0; rows = rows[layout.PartitionRowSize:] {
-		if r := layout.ParsePartitionRow(rows); int64(r.Position) < end {
-			visit(r.Partition, r.Offset, int(r.Length))
+		if r := layout.ParsePartitionRow(rows); int64(r.FilePos) < end {
+			visit(r.Partition, r.BaseOffset, int(r.Length))
 		}
 	}
 	return nil
@@ -252,38 +257,39 @@ func (l *Log) ReadBatches(index uint64, visit func(index uint64, r batch.Row, bo
 }
 
 // readAll calls visit for each entry of s, in order, until there is damage or visit fails. It returns the log position
-// after the last entry. The caller holds a reference to s.
+// after the last entry. source is a reusable read buffer. The caller holds a reference to s.
 func (l *Log) readAll(
 	s *segment, source *layout.Source, visit func(h layout.EntryHeader, body []byte) error,
 ) (Position, error) {
-	w, done := l.walkFile(s, s.end.Load(), source)
+	w, done := l.walkFile(s, s.endFilePos.Load(), source)
 	defer done()
-	for pos := int64(layout.SegmentHeaderSize); pos < w.Limit; {
+	for pos := int64(layout.SegmentHeaderSize); pos < w.MaxFilePos; {
 		h, body, err := w.EntryAt(pos)
 		if err != nil {
-			return w.At, s.corrupt(pos, w.At.Index+1, w.At.Offset, err)
+			return w.LogPos, s.corruptionAt(pos, w.LogPos.Index+1, w.LogPos.Offset, err)
 		}
 		if err := visit(h, body); err != nil {
-			return w.At, err
+			return w.LogPos, err
 		}
-		w.At = h.After()
+		w.LogPos = h.LogPosAfter()
 		pos += layout.EntrySize(h.BodyLen)
 	}
-	return w.At, nil
+	return w.LogPos, nil
 }
 
-// seek returns the position and the header of the first entry from pos on for which found returns true. If there is
-// none, it returns the end of the entries. It verifies the headers.
+// seek scans and verifies entry headers, starting at file position pos, until match returns true. It returns the
+// position and the header of that entry. If none matches, it returns the position after the last entry, and a zero
+// header.
 func (s *segment) seek(
-	pos int64, found func(pos int64, h *layout.EntryHeader) bool,
+	pos int64, match func(pos int64, h *layout.EntryHeader) bool,
 ) (int64, layout.EntryHeader, error) {
-	end := s.end.Load()
+	end := s.endFilePos.Load()
 	for pos < end {
-		h, err := layout.ParseEntryHeader(s.b[pos:end], s.seed)
+		h, err := layout.ParseEntryHeader(s.data[pos:end], s.seed)
 		if err != nil {
-			return 0, h, s.corrupt(pos, 0, s.before.Offset, err)
+			return 0, h, s.corruptionAt(pos, 0, s.startLogPos.Offset, err)
 		}
-		if found(pos, &h) {
+		if match(pos, &h) {
 			return pos, h, nil
 		}
 		pos += layout.EntrySize(h.BodyLen)
@@ -291,20 +297,21 @@ func (s *segment) seek(
 	return end, layout.EntryHeader{}, nil
 }
 
-// entryAfter returns the position and the header of the first entry with a higher index. If there is none, it returns
-// the end of the entries.
+// entryAfter returns the file position and the header of the first entry after the given index. If there is none, it
+// returns the position after the last entry.
 func (s *segment) entryAfter(index uint64) (int64, layout.EntryHeader, error) {
 	from := int64(layout.SegmentHeaderSize)
-	if index > s.before.Index {
-		from = s.ix.findIndex(uint32(min(index-s.before.Index-1, math.MaxUint32)))
+	if index > s.startLogPos.Index {
+		// Start at the nearest entry in the sparse index, which counts from the segment's first entry.
+		from = s.index.scanPosForIndex(uint32(min(index-s.startLogPos.Index-1, math.MaxUint32)))
 	}
 	return s.seek(from, func(_ int64, h *layout.EntryHeader) bool { return h.Index > index })
 }
 
 // allRows returns the whole partition index of s: one row for each batch, sorted by partition and offset.
 func (l *Log) allRows(s *segment) (partitionRows, error) {
-	if live := s.partitions.live.Load(); live != nil {
+	if live := s.partitionIndex.active.Load(); live != nil {
 		return live.sort(), nil
 	}
-	return l.selectRows(s, (*sortedRows).all)
+	return l.selectRows(s, (*sealedBatchIndex).all)
 }

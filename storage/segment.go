@@ -12,50 +12,52 @@ import (
 	"github.com/zue-log/zue/storage/vfs"
 )
 
-// segment is one .log file and its index. Its mappings, and all that is derived from them, are valid only for the
-// holder of a reference: see acquire. The log holds one while the segment is not sealed.
+// segment is one .log file and its indexes. A sealed (complete) segment is memory-mapped only on demand, so a goroutine
+// must hold a reference while it uses the mapped bytes: see acquire. The log itself holds a reference until the segment
+// is sealed.
 type segment struct {
-	log  *Log
-	path string
-	file vfs.File
-	m    vfs.Mapping
-	b    []byte      // the whole file, mapped for reading
-	w    vfs.Mapping // the file mapped for writing, so that small appends need no system call; may be nil
-	ix   *index
+	log          *Log
+	path         string
+	file         vfs.File
+	mapping      vfs.Mapping
+	data         []byte      // the whole file, mapped for reading
+	writeMapping vfs.Mapping // the file mapped for writing, so that small appends need no system call; may be nil
+	index        *index
 	mapState
-	suspect atomic.Bool // damage was found in it, so it is kept out of summaries
+	damageFound atomic.Bool // damage was found in it, so indexes that span many segments (summaries) leave it out
 
-	resident   residency // of m
-	partitions partitionIndex
+	cachedPages    pageCacheTracker // which pages of mapping were recently loaded from the disk
+	partitionIndex partitionIndex   // locates each partition's batches
 
-	storedSeed uint32      // the seed in its header
-	seed       layout.Seed // starts the checksums of its entries' headers
+	storedSeed uint32      // a random number from the file's header
+	seed       layout.Seed // derived from storedSeed; the initial value of each entry header's checksum
 	// cleaned says that entries, batches and records may be missing: see [Log.Clean]. Such a segment is always sealed.
-	cleaned bool
-	before  Position     // before the first entry
-	end     atomic.Int64 // position after the last readable entry
-	// checked records the long entries whose bodies have been verified, by file position divided by checkedBlock.
-	checked bitSet
-	// uniform has the number of each index point from which on all records up to the next point have the same size.
-	uniform bitSet
+	cleaned     bool
+	startLogPos Position     // log position before the first entry
+	endFilePos  atomic.Int64 // file position after the last readable entry
+	// verifiedBodies marks the large entries whose checksums need not be verified again. An entry at file position pos
+	// has bit pos/verifyOnceBytes.
+	verifiedBodies bitSet
+	// equalSizeRanges has bit i set if all records between the index points i and i+1 have the same size.
+	equalSizeRanges bitSet
 
 	// maxTime is the largest timestamp of its records, or layout.NoTime if it has no records.
-	maxTime atomic.Int64
-	created int64 // when it was created, in Unix milliseconds
-	size    int64 // of the file when it was first mapped
-	filled  bool  // this process has filled the file with zeros
-	// footerPos is the file position of the footer, or 0 if it is simply the next sector after the last entry. It is
-	// always set after a truncation: the segment then gets no more appends, and the footer goes after the truncated
+	maxTime       atomic.Int64
+	createdMillis int64 // when it was created, in Unix milliseconds
+	size          int64 // of the file when it was first mapped
+	prefilled     bool  // this process has filled the file with zeros
+	// footerFilePos is the file position of the footer, or 0 if it is simply the next sector after the last entry. It
+	// is always set after a truncation: the segment then gets no more appends, and the footer goes after the truncated
 	// entries.
-	footerPos int64
+	footerFilePos int64
 
-	// Only the committer accesses these without Log.mu.
-	last   Position // after the last entry
-	sealed bool
+	// Only the goroutine that writes appends accesses these without Log.mu.
+	endLogPos Position // after the last entry
+	sealed    bool
 }
 
-// first returns the index of the segment's first entry, which is also the name of its files.
-func (s *segment) first() uint64 { return s.before.Index + 1 }
+// firstIndex returns the index of the segment's first entry, which is also the name of its files.
+func (s *segment) firstIndex() uint64 { return s.startLogPos.Index + 1 }
 
 // openSegmentFile maps an existing segment file, and reads its header and its footer, if it has one. It does not open
 // the index.
@@ -71,22 +73,23 @@ func (l *Log) openSegmentFile(path string, writable bool) (*segment, error) {
 	if size < layout.SegmentHeaderSize || size > math.MaxUint32 {
 		return nil, errors.Join(fmt.Errorf("%s: %d bytes: %w", path, size, layout.ErrNoSegment), f.Close())
 	}
-	s := l.segmentIn(f, path)
+	s := l.segmentForFile(f, path)
 	if err := s.mapFile(size); err != nil {
 		return nil, errors.Join(err, s.release())
 	}
-	h, err := layout.ParseSegmentHeader(s.b)
+	h, err := layout.ParseSegmentHeader(s.data)
 	if err != nil {
 		return nil, errors.Join(fmt.Errorf("%s: %w", path, err), s.release())
 	}
-	s.begin(h)
+	s.initFromHeader(h)
+	// A valid footer marks the segment as sealed. A missing or damaged one is no error: recovery deals with it.
 	if at := size - layout.FooterSize; at >= layout.SegmentHeaderSize {
-		f, err := layout.ParseFooter(s.b[at:], at)
+		f, err := layout.ParseFooter(s.data[at:], at)
 		if err == nil {
-			s.end.Store(f.End)
-			s.last = f.Last
+			s.endFilePos.Store(f.EndFilePos)
+			s.endLogPos = f.EndLogPos
 			s.maxTime.Store(f.MaxTime)
-			s.footerPos, s.sealed = at, true
+			s.footerFilePos, s.sealed = at, true
 		} else if errors.Is(err, ErrVersion) {
 			return nil, errors.Join(fmt.Errorf("%s: %w", path, err), s.release())
 		}
@@ -94,8 +97,8 @@ func (l *Log) openSegmentFile(path string, writable bool) (*segment, error) {
 	return s, nil
 }
 
-// segmentIn returns a segment for a file that is not mapped yet, with one reference, which the log holds.
-func (l *Log) segmentIn(f vfs.File, path string) *segment {
+// segmentForFile returns a segment for a file that is not mapped yet, with one reference, which the log holds.
+func (l *Log) segmentForFile(f vfs.File, path string) *segment {
 	s := &segment{log: l, path: path, file: f}
 	s.hasLogRef = true
 	s.maxTime.Store(layout.NoTime)
@@ -109,7 +112,7 @@ func (s *segment) mapFile(size int64) error {
 	if err != nil {
 		return fmt.Errorf("map segment: %w", err)
 	}
-	s.m, s.b = m, m.Bytes()
+	s.mapping, s.data = m, m.Bytes()
 	s.log.mapped.count.Add(1)
 	if s.size == 0 {
 		s.size = size
@@ -117,48 +120,48 @@ func (s *segment) mapFile(size int64) error {
 	return nil
 }
 
-// begin sets the fields that the segment's header determines.
-func (s *segment) begin(h layout.SegmentHeader) {
-	s.before, s.last, s.created, s.storedSeed, s.seed = h.Before, h.Before, h.Created, h.Seed, layout.NewSeed(h.Seed)
+// initFromHeader sets the fields that the segment's header determines.
+func (s *segment) initFromHeader(h layout.SegmentHeader) {
+	s.startLogPos, s.endLogPos, s.createdMillis, s.storedSeed, s.seed = h.StartLogPos, h.StartLogPos, h.Created, h.Seed, layout.NewSeed(h.Seed)
 	s.cleaned = h.Flags&layout.FlagCleaned != 0
-	s.end.Store(layout.SegmentHeaderSize)
+	s.endFilePos.Store(layout.SegmentHeaderSize)
 }
 
-// ownHeader returns the segment's header, made from memory and not read from the file.
-func (s *segment) ownHeader() layout.SegmentHeader {
-	h := layout.SegmentHeader{Before: s.before, Created: s.created, Seed: s.storedSeed}
+// makeHeader returns the segment's header, made from memory and not read from the file.
+func (s *segment) makeHeader() layout.SegmentHeader {
+	h := layout.SegmentHeader{StartLogPos: s.startLogPos, Created: s.createdMillis, Seed: s.storedSeed}
 	if s.cleaned {
 		h.Flags = layout.FlagCleaned
 	}
 	return h
 }
 
-// ownFooter returns the segment's footer, made from memory. No entry may be added meanwhile.
-func (s *segment) ownFooter() layout.Footer {
-	return layout.Footer{End: s.end.Load(), Last: s.last, MaxTime: s.maxTime.Load()}
+// makeFooter returns the segment's footer, made from memory. No entry may be added meanwhile.
+func (s *segment) makeFooter() layout.Footer {
+	return layout.Footer{EndFilePos: s.endFilePos.Load(), EndLogPos: s.endLogPos, MaxTime: s.maxTime.Load()}
 }
 
 // indexPath returns the path of the segment's index file.
 func (s *segment) indexPath() string {
-	return filepath.Join(filepath.Dir(s.path), layout.IndexName(s.first()))
+	return filepath.Join(filepath.Dir(s.path), layout.IndexName(s.firstIndex()))
 }
 
-// closeStores unmaps the mapping for writing.
-func (s *segment) closeStores() error {
-	if s.w == nil {
+// closeWriteMapping unmaps the mapping for writing.
+func (s *segment) closeWriteMapping() error {
+	if s.writeMapping == nil {
 		return nil
 	}
-	err := s.w.Close()
-	s.w = nil
+	err := s.writeMapping.Close()
+	s.writeMapping = nil
 	return err
 }
 
-// footer returns the position of the segment's footer, or of its future footer.
-func (s *segment) footer() int64 {
-	if s.footerPos > 0 {
-		return s.footerPos
+// footerPosition returns the file position at which the segment's footer is, or will be written.
+func (s *segment) footerPosition() int64 {
+	if s.footerFilePos > 0 {
+		return s.footerFilePos
 	}
-	return layout.FooterAt(s.end.Load())
+	return layout.FooterAt(s.endFilePos.Load())
 }
 
 // fileSize returns the size of the .log file. l.mu must be held.
@@ -170,48 +173,51 @@ func (s *segment) fileSize() int64 {
 }
 
 // sealedSize returns the size that the .log file has when the segment is sealed.
-func (s *segment) sealedSize() int64 { return s.footer() + layout.FooterSize }
+func (s *segment) sealedSize() int64 { return s.footerPosition() + layout.FooterSize }
 
 // closeFiles closes the file descriptors. A sealed segment does not need them, because its mappings for reading remain.
 func (s *segment) closeFiles() error {
-	err := s.closeStores()
+	err := s.closeWriteMapping()
 	if s.file != nil {
 		err = errors.Join(err, s.file.Close())
 		s.file = nil
 	}
-	if s.ix != nil && s.ix.file != nil {
-		err = errors.Join(err, s.ix.file.Close())
-		s.ix.file = nil
+	if s.index != nil && s.index.file != nil {
+		err = errors.Join(err, s.index.file.Close())
+		s.index.file = nil
 	}
 	return err
 }
 
-// coverage returns the index header that says that the index covers the whole segment.
-func (s *segment) coverage() layout.IndexHeader {
-	return layout.IndexHeader{Seed: s.storedSeed, End: s.end.Load(), Last: s.last, MaxTime: s.maxTime.Load()}
+// indexHeader returns the header for the index file of s, which declares that all current entries are indexed.
+func (s *segment) indexHeader() layout.IndexHeader {
+	return layout.IndexHeader{Seed: s.storedSeed, EndFilePos: s.endFilePos.Load(), EndLogPos: s.endLogPos, MaxTime: s.maxTime.Load()}
 }
 
-// addPoints updates the sparse index and the largest timestamp of s for the entry at file position pos. It adds an
-// index point every interval bytes: at the start of the entry if one is due, and at records inside a long, uncompressed
-// KindData body.
-func (s *segment) addPoints(pos int64, h *layout.EntryHeader, body []byte, interval int64) {
+// indexEntry updates the sparse index and the largest timestamp of s for the entry at file position pos. The index has
+// a point about every interval bytes, which maps a record to its file position. A point normally refers to the start of
+// an entry. If the entry is one long, uncompressed batch (KindData), records inside it get points too.
+func (s *segment) indexEntry(pos int64, h *layout.EntryHeader, body []byte, interval int64) {
 	entry := layout.Point{
-		Offset: uint32(h.Offset - s.before.Offset),
-		Index:  uint32(h.Index - s.before.Index - 1),
-		Entry:  uint32(pos),
-		Before: s.maxTime.Load(),
+		RelativeOffset: uint32(h.Offset - s.startLogPos.Offset),
+		RelativeIndex:  uint32(h.Index - s.startLogPos.Index - 1),
+		EntryFilePos:   uint32(pos),
+		MaxTimeBefore:  s.maxTime.Load(),
 	}
-	s.maxTime.Store(max(entry.Before, layout.MaxTime(h.Kind, body)))
-	if h.Offset-s.before.Offset > math.MaxUint32-uint64(h.Span) {
-		return // a Log never writes such a segment; without points, readers walk from the last point
-	}
-	if pos >= s.ix.next {
-		s.ix.add(entry)
-		s.ix.next = pos + interval
-	}
-	if h.Kind != layout.KindData || pos+layout.EntryHeaderSize+int64(len(body)) < s.ix.next {
+	s.maxTime.Store(max(entry.MaxTimeBefore, layout.MaxTime(h.Kind, body)))
+	if h.Offset-s.startLogPos.Offset > math.MaxUint32-uint64(h.OffsetCount) {
+		// The relative offset does not fit into a point's 32 bits. A Log never writes such a segment, but readers can
+		// still scan it from the last point.
 		return
 	}
+	if pos >= s.index.nextPointPos {
+		s.index.add(entry)
+		s.index.nextPointPos = pos + interval
+	}
+	if h.Kind != layout.KindData || pos+layout.EntryHeaderSize+int64(len(body)) < s.index.nextPointPos {
+		return
+	}
+	// The next point is due inside this batch, so go through its records.
 	r, err := batch.NewReader(body, h.Offset)
 	if err != nil {
 		return // the batch is compressed or malformed, and readers find it by the point at its start
@@ -223,20 +229,20 @@ func (s *segment) addPoints(pos int64, h *layout.EntryHeader, body []byte, inter
 			return
 		}
 		last = offset
-		if abs := pos + layout.EntryHeaderSize + at; abs >= s.ix.next {
+		if abs := pos + layout.EntryHeaderSize + at; abs >= s.index.nextPointPos {
 			p := entry
-			p.Offset = uint32(offset - s.before.Offset)
-			p.Record = uint32(at)
-			s.ix.add(p)
-			s.ix.next = abs + interval
+			p.RelativeOffset = uint32(offset - s.startLogPos.Offset)
+			p.RecordBodyPos = uint32(at)
+			s.index.add(p)
+			s.index.nextPointPos = abs + interval
 		}
-		// The timestamp may exceed the largest one in the batch header if that is wrong. min keeps the points in order
-		// even then.
-		entry.Before = max(entry.Before, min(stamp, s.maxTime.Load()))
+		// MaxTimeBefore is the largest timestamp that precedes a point. Cap it at the maximum from the batch headers,
+		// so that the points stay in order even if a header understates its timestamps.
+		entry.MaxTimeBefore = max(entry.MaxTimeBefore, min(stamp, s.maxTime.Load()))
 	}
 }
 
-// corrupt returns the error for damage at position pos.
-func (s *segment) corrupt(pos int64, index, offset uint64, reason error) *CorruptionError {
+// corruptionAt returns the error for damage at position pos.
+func (s *segment) corruptionAt(pos int64, index, offset uint64, reason error) *CorruptionError {
 	return &CorruptionError{Path: s.path, Position: pos, Index: index, Offset: offset, Reason: reason.Error()}
 }

@@ -10,42 +10,47 @@ import (
 
 // Stored is a range of entries in their on-disk encoding, for copying to the log of another node. See [Log.ReadStored].
 type Stored struct {
-	RawEntries // without Next
-	// Through is the index after which the next call of ReadStored continues. Any entry up to Through that is not in
-	// Bytes has been removed.
-	Through uint64
-	// Upto is the last known log position up to Through, at which a copy of the log can end. It is zero if the log
-	// knows no position after the requested index.
-	Upto Position
+	RawEntries // the encoded entries, in Bytes; the field NextOffset is unused
+	// ThroughIndex is the last entry index of the range, after which the next ReadStored continues. Entries of the
+	// range that are not in Bytes were removed by cleaning or retention.
+	ThroughIndex uint64
+	// LastKnownLogPos is the last point in the range at which a copy of the log can end. That needs a full Position,
+	// with term and hash, which the log may not know for a removed entry. So it can lie before ThroughIndex, and is
+	// zero if the range has no such point.
+	LastKnownLogPos Position
 }
 
-// ReadStored returns the remaining entries with the indexes (after, last] in their on-disk encoding, for copying to
-// another log. Unlike [Log.ReadEntries], it also reads cleaned segments, in which entries may be missing. The entries
-// come from one segment, and take up at most maxBytes, except that the first one is always returned. If all entries up
-// to Stored.Through were removed, the result has none, and the lease need not be released.
+// ReadStored returns the entries with the indexes (after, last] in their on-disk encoding, for copying to another log.
+// Unlike [Log.ReadEntries], it also reads segments from which the cleaner has removed entries.
 //
-// ReadStored returns only committed entries. If there are none after index after, Through is after. Entries that
-// retention has removed count as a gap. The checksums are verified, as in [Log.ReadEntries]. ReadStored stops
-// before a damaged entry, and a call for a later index continues after it.
+// One call reads from one segment, and returns at most maxBytes, unless the first entry alone is larger.
+// Stored.ThroughIndex is the index that the call has reached: pass it as after to continue. If all entries up to there
+// were removed, the result has none, and the lease need not be released.
+//
+// ReadStored returns only committed entries. If the range has none, Stored.ThroughIndex equals the argument after. The
+// checksums are verified, as in [Log.ReadEntries]. ReadStored stops before a damaged entry, and a call for a later
+// index continues beyond it.
 //
 // Errors: *CorruptionError if the first entry is damaged; *FaultError; ErrClosed.
 func (l *Log) ReadStored(after, last uint64, maxBytes int) (Stored, Lease, error) {
 	l.mu.Lock()
-	last = min(last, l.written.Index)
+	last = min(last, l.writtenLogPos.Index)
 	if l.opts.ManualCommit {
-		last = min(last, l.visible.committed)
+		last = min(last, l.visible.commitIndex)
 	}
 	l.mu.Unlock()
 	var out Stored
 	s, err := l.readConsistent(func() (s *segment, err error) {
-		first := l.origin.Load()
+		first := l.startLogPos.Load()
 		switch {
 		case after >= last:
-			out = Stored{Through: after}
+			out = Stored{ThroughIndex: after}
 		case last < first.Index:
-			out = Stored{Through: last}
+			// Retention has removed the whole range.
+			out = Stored{ThroughIndex: last}
 		case after < first.Index:
-			out = Stored{Through: first.Index, Upto: *first}
+			// Retention has removed the start of the range. The next call continues where the log begins.
+			out = Stored{ThroughIndex: first.Index, LastKnownLogPos: *first}
 		default:
 			if s, err = l.pinByIndex(after + 1); err == nil {
 				out, err = s.readStored(after, last, maxBytes)
@@ -63,16 +68,23 @@ func (l *Log) ReadStored(after, last uint64, maxBytes int) (Stored, Lease, error
 	return out, Lease{s}, nil
 }
 
-// readStored implements [Log.ReadStored] for s, the segment whose range includes the entry index after+1.
+// readStored returns the encoded entries of s with the indexes (after, last], up to maxBytes, for copying to another
+// node. The range of s must include the index after+1. If the first entry is damaged, that is an error. A later damaged
+// entry just ends the result.
+//
+// The next read continues after the index out.ThroughIndex. It can be beyond the last returned entry, if the log
+// cleaner has removed the entries in between. out.LastKnownLogPos is the last known log position up to there.
 func (s *segment) readStored(after, last uint64, maxBytes int) (out Stored, err error) {
-	defer catchFault(s.path, &err, debug.SetPanicOnFault(true))
-	end := s.end.Load()
-	p, whole := s.before, true                            // whole: the entries after p extend to the end of the segment
-	pos := s.ix.findIndex(uint32(after - s.before.Index)) // relative to the segment's first entry
-	from, to := int64(0), int64(0)                        // the entries to return
-	through := uint64(0)                                  // if not 0, a damaged body follows this index
+	defer catchMmapFault(s.path, &err, debug.SetPanicOnFault(true))
+	end := s.endFilePos.Load()
+	// p is the log position after the last entry passed. whole becomes false if maxBytes or damage ends the scan early.
+	p, whole := s.startLogPos, true
+	pos := s.index.scanPosForIndex(uint32(after - s.startLogPos.Index)) // relative to the segment's first entry
+	from, to := int64(0), int64(0)                                      // the byte range of the entries to return
+	through := uint64(0)                                                // if not 0, a damaged body follows this index
 	for pos < end {
-		h, body, err := layout.SplitEntry(s.b[pos:end], s.seed)
+		h, body, err := layout.SplitEntry(s.data[pos:end], s.seed)
+		// While to == 0, no entry has been selected, and the damage may be in entries before the requested range.
 		if err != nil && to == 0 {
 			if next, ok := s.skipDamage(pos, after); ok {
 				pos = next
@@ -86,10 +98,10 @@ func (s *segment) readStored(after, last uint64, maxBytes int) (out Stored, err 
 			}
 		}
 		if err == nil && to > 0 {
-			err = h.Continues(p, s.cleaned)
+			err = h.CheckContinues(p, s.cleaned)
 		}
 		if err != nil && to == 0 {
-			return out, s.corrupt(pos, after+1, h.Offset, err)
+			return out, s.corruptionAt(pos, after+1, h.Offset, err)
 		}
 		next := pos + layout.EntrySize(h.BodyLen)
 		if err != nil || h.Index > last || to > 0 && next-from > int64(maxBytes) {
@@ -102,100 +114,109 @@ func (s *segment) readStored(after, last uint64, maxBytes int) (out Stored, err 
 			}
 			to = next
 		}
-		p, pos = h.After(), next
+		p, pos = h.LogPosAfter(), next
 	}
-	out = Stored{RawEntries: RawEntries{Format: layout.Version, Seed: s.storedSeed}, Through: p.Index, Upto: p}
+	out = Stored{RawEntries: RawEntries{Format: layout.Version, Seed: s.storedSeed}, ThroughIndex: p.Index, LastKnownLogPos: p}
 	if s.cleaned {
+		// Entries may be missing from this segment. Let the caller continue beyond those that are known to be removed.
 		out.Format = FormatCleaned
 		if through > 0 {
-			out.Through = through // another log may have damage in entries that this one has removed
+			// Report the entries before the damaged one as removed. They may be just those that the other node needs to
+			// repair in its own log.
+			out.ThroughIndex = through
 		} else if whole {
-			out.Through = min(last, s.last.Index)
+			out.ThroughIndex = min(last, s.endLogPos.Index)
 		}
-		if out.Through == s.last.Index {
-			out.Upto = s.last
+		if out.ThroughIndex == s.endLogPos.Index {
+			out.LastKnownLogPos = s.endLogPos
 		}
 	}
 	if to > 0 {
-		out.Bytes = s.b[from:to:to]
+		out.Bytes = s.data[from:to:to]
 	}
-	if out.Upto.Index <= after {
-		out.Upto = Position{}
+	if out.LastKnownLogPos.Index <= after {
+		out.LastKnownLogPos = Position{}
 	}
 	return out, nil
 }
 
 // skipDamage returns the file position of the next intact entry header after the damaged one at pos. ok is true only if
-// all skipped entries have an index of at most after, which means that the caller does not need them.
-func (s *segment) skipDamage(pos int64, after uint64) (next int64, ok bool) {
-	end := s.end.Load()
-	s.walk(end).Resume(pos+layout.EntryAlign, &next)
-	h, err := layout.ParseEntryHeader(s.b[next:end], s.seed)
-	return next, err == nil && h.Index <= after+1
+// no skipped entry has an index above maxSkippedIndex.
+func (s *segment) skipDamage(pos int64, maxSkippedIndex uint64) (next int64, ok bool) {
+	end := s.endFilePos.Load()
+	s.newScanner(end).FindNextHeader(pos+layout.EntryAlign, &next)
+	h, err := layout.ParseEntryHeader(s.data[next:end], s.seed)
+	return next, err == nil && h.Index <= maxSkippedIndex+1
 }
 
-// SegmentWriter builds a segment from entries of another log, to copy that log or to replace a damaged segment. The
-// result is a cleaned segment, so entries may be missing. Its methods must not be called concurrently. The caller must
-// call Finish or Discard before it closes the log.
+// SegmentWriter builds a segment from entries of another log, to copy that log or to replace a damaged segment. Like a
+// compacted segment, the result may have gaps between its entries. The methods must not be called concurrently. The
+// caller must call Finish or Discard before it closes the log.
 type SegmentWriter struct {
-	w   *cleanedWriter // nil after the end
+	w   *cleanedWriter // writes the file; nil after Finish or Discard
 	old *segment       // the segment to be replaced, or nil
 }
 
-// Extend begins a segment after the last entry of the log, to which the caller adds entries that another log has stored
-// (see [Log.ReadStored]). They belong to this log when [SegmentWriter.Finish] returns. Extend seals the log's last
-// segment; appends wait for that. With Options.ManualCommit, all entries of the log must be committed.
+// Extend starts a new segment at the end of the log, for copying entries from another log. The caller reads them there
+// with [Log.ReadStored], and adds them to the returned writer. They belong to this log when [SegmentWriter.Finish]
+// returns. Extend seals the log's last segment; appends wait for that. With Options.ManualCommit, all entries of the
+// log must be committed.
 //
 // Errors: ErrClosed, ErrReadOnly, ErrFailed, and others, after which the log is unchanged.
 func (l *Log) Extend() (*SegmentWriter, error) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	defer l.quiesce()()
-	if err := l.usable(); err != nil {
+	defer l.pauseWrites()()
+	if err := l.checkWritable(); err != nil {
 		return nil, fmt.Errorf("extend log: %w", err)
 	}
-	if l.opts.ManualCommit && l.written.Index > l.visible.committed {
-		return nil, fmt.Errorf("extend log: it has entry %d, but only entries up to %d are committed", l.written.Index,
-			l.visible.committed)
+	if l.opts.ManualCommit && l.writtenLogPos.Index > l.visible.commitIndex {
+		return nil, fmt.Errorf("extend log: it has entry %d, but only entries up to %d are committed", l.writtenLogPos.Index,
+			l.visible.commitIndex)
 	}
 	if err := l.sealAllBut(nil); err != nil {
 		return nil, l.fail(fmt.Errorf("extend log: %w", err))
 	}
-	l.tail = tail{logPos: l.written, kind: l.tail.kind}
-	l.markDurable(l.written.Index)
-	w, err := l.newCleaned(l.written, l.opts.Executor.Now().UnixMilli(), l.generateSeed())
+	// The last segment is sealed now, so the next append must start a new one.
+	l.tail = tail{logPos: l.writtenLogPos, lastRecordKind: l.tail.lastRecordKind}
+	l.markDurable(l.writtenLogPos.Index)
+	// Mark the segment as cleaned, which allows gaps: the other log may have removed some of the entries.
+	w, err := l.newCleanedWriter(l.writtenLogPos, l.opts.Executor.Now().UnixMilli(), l.generateSeed())
 	if err != nil {
 		return nil, fmt.Errorf("extend log: %w", err)
 	}
 	return &SegmentWriter{w: w}, nil
 }
 
-// Replace returns a writer for a replacement of the sealed segment that holds the entry with this index. Use it when
-// damaged entries cannot be repaired one by one: if [Log.Damaged] returns an *IndexError, or if the other replicas have
-// cleaned them. The caller adds another replica's entries from Segment.Before to Segment.Last, and calls Finish with
-// Segment.Last.
+// Replace begins to replace the whole sealed segment that holds the entry with this index. It returns a writer for the
+// new segment, and a description of the old one. The caller adds another replica's entries from Segment.StartLogPos to
+// Segment.EndLogPos, and calls Finish with Segment.EndLogPos.
+//
+// Use it when damaged entries cannot be repaired one by one, because the cleaner has rewritten them, either here
+// ([Log.Damaged] then returns an *IndexError) or on the other replicas.
 //
 // Errors: *IndexError if there is no such segment; ErrClosed, ErrReadOnly, ErrFailed, and others, after which the log
-// is unchanged. As with [Log.Clean], the segment's last entry must be committed, and not protected by [State].Keep.
+// is unchanged. The segment must be committed, and end before [State].KeepFromIndex, the first entry that replication
+// needs.
 func (l *Log) Replace(index uint64) (*SegmentWriter, Segment, error) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	err := l.usable()
+	err := l.checkWritable()
 	s := segmentByIndex(*l.segments.Load(), index)
 	if err == nil && (s == nil || !s.sealed) {
-		err = &IndexError{Index: index, First: l.cleanedEnd.Load().Index + 1, Last: l.written.Index}
+		err = &IndexError{Index: index, First: l.cleanedEnd.Load().Index + 1, Last: l.writtenLogPos.Index}
 	}
 	if err == nil {
-		_, err = l.cleanable(s.before.Index, s.last.Index)
+		_, err = l.cleanable(s.startLogPos.Index, s.endLogPos.Index)
 	}
 	var w *cleanedWriter
 	if err == nil {
-		w, err = l.newCleaned(s.before, s.created, l.seedAfter(s))
+		w, err = l.newCleanedWriter(s.startLogPos, s.createdMillis, l.replacementSeed(s))
 	}
 	if err != nil {
 		return nil, Segment{}, fmt.Errorf("replace the segment of entry %d: %w", index, err)
 	}
-	return &SegmentWriter{w, s}, s.describe(s.last, l.opts.Executor.Now()), nil
+	return &SegmentWriter{w, s}, s.describe(s.endLogPos, l.opts.Executor.Now()), nil
 }
 
 // errFinished says that a SegmentWriter is used after Finish or Discard.
@@ -206,14 +227,17 @@ func (w *SegmentWriter) Bytes() int64 {
 	if w.w == nil {
 		return 0
 	}
-	return w.w.pos
+	return w.w.filePos
 }
 
-// Add adds entries, which must come after the ones added before. It verifies their checksums and their order, and
-// leaves out control entries. The caller may reuse s.Bytes afterwards.
+// Add adds entries from another log to the new segment. They must come after the ones added before. Add verifies their
+// checksums and their order, and leaves out control (metadata) entries. The caller may reuse s.Bytes afterwards.
 //
-// After these errors, nothing was added: ErrCorrupt if an entry is damaged or out of order; ErrVersion; ErrTooLarge if
-// the segment would become too large or span too many offsets: then finish it, and extend the log again; ErrClosed.
+// After these errors, nothing was added:
+//   - ErrCorrupt: an entry is damaged or out of order.
+//   - ErrTooLarge: the segment would be too large or span too many offsets. Finish it, and call [Log.Extend] again.
+//   - ErrVersion and ErrClosed.
+//
 // After other errors, such as that of a full disk, the caller must call Discard.
 func (w *SegmentWriter) Add(s *Stored) error {
 	if err := w.add(s); err != nil {
@@ -227,30 +251,35 @@ func (w *SegmentWriter) add(s *Stored) error {
 	if w.w == nil {
 		return errFinished
 	}
-	if err := w.w.log.closing(); err != nil {
+	if err := w.w.log.errIfClosed(); err != nil {
 		return err
 	}
 	entries, err := newEntryReader(s.RawEntries)
 	if err != nil {
 		return err
 	}
-	entries.gaps, entries.hasLast, entries.last = true, true, w.w.at
+	// The entries must come after the last one that was added, but may have gaps.
+	entries.allowGaps, entries.hasLast, entries.last = true, true, w.w.logPos
 	for ok := true; ok; {
 		if _, ok, err = entries.Next(); err != nil {
 			return err
 		}
 	}
-	if s.Upto.Index > entries.last.Index {
-		if err := layout.CanEnd(entries.last, s.Upto, true); err != nil {
-			return fmt.Errorf("%w: log position %+v cannot follow %+v: %w", ErrCorrupt, s.Upto, entries.last, err)
+	// The sender may have compacted away the entries after the last one in s. Then the segment must reach further, to
+	// the log position s.LastKnownLogPos. The argument true allows that gap.
+	if s.LastKnownLogPos.Index > entries.last.Index {
+		if err := layout.CheckSegmentEnd(entries.last, s.LastKnownLogPos, true); err != nil {
+			return fmt.Errorf("%w: log position %+v cannot follow %+v: %w", ErrCorrupt, s.LastKnownLogPos, entries.last, err)
 		}
-		entries.last = s.Upto
+		entries.last = s.LastKnownLogPos
 	}
-	if len(s.Bytes) > 0 || w.w.pos > layout.SegmentHeaderSize {
-		if err := w.w.fits(int64(len(s.Bytes)), entries.last); err != nil {
+	// The size limits do not apply to a segment without entries.
+	if len(s.Bytes) > 0 || w.w.filePos > layout.SegmentHeaderSize {
+		if err := w.w.checkFits(int64(len(s.Bytes)), entries.last); err != nil {
 			return err
 		}
 	}
+	// Write the entries that have records. Metadata (control) entries are not copied.
 	for b := s.Bytes; len(b) > 0; {
 		h := layout.DecodeEntryHeader(b)
 		if h.Kind != layout.KindControl {
@@ -263,34 +292,35 @@ func (w *SegmentWriter) add(s *Stored) error {
 	return nil
 }
 
-// AddEntry is like [SegmentWriter.Add], for one entry with all its fields, such as one that package inspect has found
-// in the files of another log. The caller may reuse e.Body afterwards.
+// AddEntry verifies one decoded entry, and adds it to the new segment. The entry keeps its index, offset and checksums,
+// so it can come from the files of another log. The caller may reuse e.Body afterwards.
 func (w *SegmentWriter) AddEntry(e *Entry) error {
 	if w.w == nil {
 		return errFinished
 	}
-	if err := w.w.log.closing(); err != nil {
+	if err := w.w.log.errIfClosed(); err != nil {
 		return err
 	}
 	h := layout.EntryHeader{
-		Index:        e.Index,
-		Offset:       e.Offset,
-		Term:         e.Term,
-		ChainHash:    e.ChainHash,
-		DurableIndex: e.DurableIndex,
-		Span:         e.Span,
-		BodyCRC:      e.Checksum,
-		BornCRC:      e.Born,
-		Kind:         uint8(e.Kind),
+		Index:           e.Index,
+		Offset:          e.Offset,
+		Term:            e.Term,
+		ChainHash:       e.ChainHash,
+		DurableIndex:    e.DurableIndex,
+		OffsetCount:     e.OffsetCount,
+		BodyCRC:         e.Checksum,
+		OriginalBodyCRC: e.OriginalChecksum,
+		Kind:            uint8(e.Kind),
 	}
-	err := h.Continues(w.w.at, true)
+	err := h.CheckContinues(w.w.logPos, true) // e must come after the previous entry; true allows a gap between them
 	if err == nil {
 		err = layout.CheckBody(h.Kind, e.Body, h.BodyCRC)
 	}
 	if err != nil {
-		return fmt.Errorf("add entry %d after entry %d: %w: %w", e.Index, w.w.at.Index, ErrCorrupt, err)
+		return fmt.Errorf("add entry %d after entry %d: %w: %w", e.Index, w.w.logPos.Index, ErrCorrupt, err)
 	}
 	if h.Kind == layout.KindControl {
+		// Like compaction, the writer drops control entries.
 		return nil
 	}
 	return w.w.add(&h, e.Body)
@@ -300,16 +330,19 @@ func (w *SegmentWriter) AddEntry(e *Entry) error {
 // beyond its last entry if the following entries were removed. If the writer comes from [Log.Extend], the log then ends
 // at last, and all its entries are committed and visible to readers.
 //
-// After ErrTooLarge, the segment would span too many offsets; call Finish again with an earlier log position. After all
-// other errors, the segment was discarded. The log is unchanged, except after ErrFailed: then it must be opened again,
-// and may have the segment. ErrNotNext means that last is not possible, or that the end of the log has changed since
-// Extend. ErrNotSealed means that the segment to be replaced was removed or cleaned.
+// Errors:
+//   - ErrTooLarge: the segment would span too many offsets. Call Finish again with an earlier log position.
+//   - ErrNotNext: the segment cannot end at last, or the end of the log has changed since Extend.
+//   - ErrNotSealed: the writer was to replace a segment that has since been removed or rewritten.
+//   - ErrFailed: the log must be opened again, and may then have the segment.
+//
+// Every error but ErrTooLarge discards the segment. Every error but ErrFailed leaves the log unchanged.
 func (w *SegmentWriter) Finish(last Position) error {
 	c := w.w
 	if c == nil {
 		return errFinished
 	}
-	before := c.s.before
+	before := c.s.startLogPos
 	err := w.finish(last)
 	if !errors.Is(err, ErrTooLarge) {
 		err = errors.Join(err, w.Discard())
@@ -320,7 +353,8 @@ func (w *SegmentWriter) Finish(last Position) error {
 	return nil
 }
 
-// finish completes the segment's files, and either replaces the old segment with it or appends it to the log.
+// finish completes the new segment, which ends at the log position last. The segment then replaces w.old or, if that is
+// nil, is appended to the log.
 func (w *SegmentWriter) finish(last Position) error {
 	l, c := w.w.log, w.w
 	allowClose, err := l.holdOpen()
@@ -328,8 +362,10 @@ func (w *SegmentWriter) finish(last Position) error {
 		return err
 	}
 	defer allowClose()
-	if layout.CanEnd(c.at, last, true) != nil || last == c.s.before || w.old != nil && last != w.old.last {
-		return fmt.Errorf("%w: it cannot end at %+v after %+v", ErrNotNext, last, c.at)
+	// The segment must cover at least one index. It may end after its last entry (CheckSegmentEnd's true allows that),
+	// because compaction may have removed the final ones. A replacement must end where the old segment does.
+	if layout.CheckSegmentEnd(c.logPos, last, true) != nil || last == c.s.startLogPos || w.old != nil && last != w.old.endLogPos {
+		return fmt.Errorf("%w: it cannot end at %+v after %+v", ErrNotNext, last, c.logPos)
 	}
 	s, err := c.finish(last)
 	if err != nil {
@@ -344,45 +380,49 @@ func (w *SegmentWriter) finish(last Position) error {
 	return l.extend(s)
 }
 
-// extend appends the cleaned segment s to the log. After an error, s and its files are gone. l.mu is held, and released
-// during system calls.
+// extend appends the segment s, which was copied from another log, to this log. Its entries become committed and
+// visible to readers. After an error, s and its files are gone. l.mu is held, and released during system calls.
 func (l *Log) extend(s *segment) error {
-	defer l.quiesce()()
-	err := l.usable()
-	if err == nil && l.written != s.before {
-		err = fmt.Errorf("%w: it ends at %+v", ErrNotNext, l.written)
+	defer l.pauseWrites()()
+	err := l.checkWritable()
+	if err == nil && l.writtenLogPos != s.startLogPos {
+		err = fmt.Errorf("%w: it ends at %+v", ErrNotNext, l.writtenLogPos)
 	}
 	if err != nil {
 		return errors.Join(err, l.discard(s))
 	}
-	l.syncing = true
+	l.exclusiveIO = true
 	defer func() {
-		l.syncing = false
-		l.changed.Broadcast()
+		l.exclusiveIO = false
+		l.stateChanged.Broadcast()
 	}()
-	if err := l.nameCleaned(nil, s); err != nil {
+	// Give the file of s its final name. A copied segment may lack entries, so it counts as cleaned (compacted).
+	if err := l.renameCleanedSegment(nil, s); err != nil {
 		return err
 	}
-	l.advanceCleanedEnd(new(Position(s.last)))
-	l.publishNext(s)
-	l.active, l.written = s, s.last
-	l.tail = tail{logPos: s.last, kind: l.tail.kind}
-	if kind, err := s.kindOfLast(); err == nil && kind != 0 {
-		l.tail.kind = kind
+	l.advanceCleanedEnd(new(Position(s.endLogPos)))
+	// Make s the last segment, and let the next append continue after it.
+	l.publishNewSegment(s)
+	l.active, l.writtenLogPos = s, s.endLogPos
+	l.tail = tail{logPos: s.endLogPos, lastRecordKind: l.tail.lastRecordKind}
+	if kind, err := s.lastRecordKind(); err == nil && kind != 0 {
+		l.tail.lastRecordKind = kind
 	}
-	l.markDurable(s.last.Index)
+	// Mark its entries as durable and committed, and wake the waiting readers.
+	l.markDurable(s.endLogPos.Index)
 	if l.opts.ManualCommit {
-		l.visible.committed, l.visible.shown = max(l.visible.committed, s.last.Index), s.last.Index
+		l.visible.commitIndex, l.visible.lastVisibleIndex = max(l.visible.commitIndex, s.endLogPos.Index), s.endLogPos.Index
 	}
-	l.end.Store(s.last.Offset)
-	l.grown.notify()
-	l.saveCleanedPartitions(s)
+	l.endOffset.Store(s.endLogPos.Offset)
+	l.readerWakeup.notify()
+	// s is complete, so its partition index can go to a file, and s may be unmapped while nobody reads it.
+	l.replacePartitionIndex(s)
 	l.allowUnmap(s)
 	l.scheduleSummaries(summarizeAfter)
 	return nil
 }
 
-// Discard ends the writer and removes its files. After Finish, it does nothing.
+// Discard abandons the segment that is being written, and removes its files. After Finish, it does nothing.
 func (w *SegmentWriter) Discard() error {
 	c := w.w
 	if c == nil {
@@ -392,7 +432,9 @@ func (w *SegmentWriter) Discard() error {
 	l := c.log
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	if l.closed { // another process may have files with these names; the next Open removes the ones of the writer
+	// A closed log has unlocked its directory, so another process may now use the same file names. Leave the files for
+	// the next Open to remove.
+	if l.closed {
 		return c.s.release()
 	}
 	return l.discard(c.s)

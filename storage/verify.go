@@ -30,7 +30,7 @@ type Report struct {
 func (r *Report) AddEntry(e *Entry) {
 	r.Entries++
 	r.Bytes += layout.EntrySize(uint32(len(e.Body)))
-	r.EndOffset = max(r.EndOffset, e.Offset+uint64(e.Span))
+	r.EndOffset = max(r.EndOffset, e.Offset+uint64(e.OffsetCount))
 	for _, b := range e.Batches() {
 		if h, err := batch.ParseHeader(b); err == nil {
 			r.Records += uint64(h.Count)
@@ -56,9 +56,9 @@ func (l *Log) Verify(ctx context.Context, report func(*CorruptionError)) (Report
 // and at the end, it calls pace with the number of bytes read since the last call. pace may wait. If it returns an
 // error, VerifyPaced stops and returns this error. pace may be nil.
 //
-// start is the fraction of the segments that it checks last. For example, with 0.75 it checks the newest quarter, and
-// then continues with the oldest segment. A caller that is often interrupted can vary start, so that it does not always
-// miss the same segments.
+// start, from 0 to 1, says where in the log to begin. For example, with 0.75 it checks the newest quarter of the
+// segments, and then continues with the oldest one. A caller that is often interrupted can vary start, so that it does
+// not always miss the same segments.
 func (l *Log) VerifyPaced(
 	ctx context.Context, start float64, pace func(bytes int64) error, report func(*CorruptionError),
 ) (Report, error) {
@@ -69,17 +69,17 @@ func (l *Log) VerifyPaced(
 		first = 0
 	}
 	for _, run := range [][]*segment{segments[first:], segments[:first]} {
-		v.known = false
+		v.logPosExact = false // the run's first segment has no previous entry to be checked against
 		for _, s := range run {
 			if err := v.segment(s); err != nil {
 				return v.report, fmt.Errorf("verify: %w", err)
 			}
 		}
 	}
-	if first > 0 && l.has(segments[first]) {
+	if first > 0 && l.hasSegment(segments[first]) {
 		v.checkFollows(segments[first]) // its predecessor was read last
 	}
-	if err := v.wait(); err != nil {
+	if err := v.throttle(); err != nil {
 		return v.report, fmt.Errorf("verify: %w", err)
 	}
 	return v.report, nil
@@ -87,36 +87,38 @@ func (l *Log) VerifyPaced(
 
 // logVerify holds the state of one call of [Log.Verify], which scans the whole log for damage.
 type logVerify struct {
-	log      *Log
-	ctx      context.Context
-	pace     func(bytes int64) error // may be nil
-	paced    int64                   // report.Bytes at the last call of pace
-	onDamage func(*CorruptionError)
-	report   Report
-	at       Position // after the last entry read
-	known    bool     // at is valid: the entry before was neither removed nor damaged
-	file     layout.Source
+	log         *Log
+	ctx         context.Context
+	pace        func(bytes int64) error // may be nil
+	pacedBytes  int64                   // report.Bytes at the last call of pace
+	onDamage    func(*CorruptionError)
+	report      Report
+	logPos      Position // after the last entry read
+	logPosExact bool     // logPos is valid: the entry before was neither removed nor damaged
+	file        layout.Source
 }
 
 // segment verifies s or, if a repair or truncation has replaced s, its replacement. It skips a segment that was
 // removed.
 func (v *logVerify) segment(s *segment) error {
-	if err := v.stop(); err != nil {
+	if err := v.errIfStopped(); err != nil {
 		return err
 	}
-	// A reader may hold a segment that the log no longer has, so that it can still be acquired.
-	err := errGone
-	if v.log.has(s) {
+	// pin keeps s mapped. It also succeeds for a removed segment that a reader still holds, so ask the log first.
+	err := errSegmentGone
+	if v.log.hasSegment(s) {
 		err = s.pin()
 	}
+	// When a segment is skipped, v.logPosExact is cleared, so that the next entry is not checked against its
+	// predecessor.
 	switch damage := DamageIn(err); {
-	case errors.Is(err, errGone):
-		if s = v.log.copyOf(s); s == nil {
-			v.known = false
+	case errors.Is(err, errSegmentGone):
+		if s = v.log.replacementOf(s); s == nil {
+			v.logPosExact = false
 			return nil // it was removed
 		}
 	case damage != nil:
-		v.known = false
+		v.logPosExact = false
 		v.damage(damage)
 		return nil
 	case err != nil:
@@ -125,14 +127,15 @@ func (v *logVerify) segment(s *segment) error {
 	return errors.Join(v.walk(s), s.release())
 }
 
-// checkFollows reports a gap between the last entry read and s.
+// checkFollows records damage if s does not begin where the previously verified entry ended. It does nothing if that
+// position is unknown.
 func (v *logVerify) checkFollows(s *segment) {
-	if v.known && s.before != v.at {
-		v.damage(s.corrupt(0, v.at.Index+1, v.at.Offset, layout.Gap(v.at, s.before)))
+	if v.logPosExact && s.startLogPos != v.logPos {
+		v.damage(s.corruptionAt(0, v.logPos.Index+1, v.logPos.Offset, layout.SegmentGapError(v.logPos, s.startLogPos)))
 	}
 }
 
-// walk checks the entries of s. The caller holds a reference to s.
+// walk verifies the entries of s, and adds the results to v.report. The caller holds a reference to s.
 func (v *logVerify) walk(s *segment) error {
 	v.checkFollows(s)
 	v.report.Segments++
@@ -141,43 +144,49 @@ func (v *logVerify) walk(s *segment) error {
 		v.report.Sealed++
 	}
 	v.log.mu.Unlock()
-	v.known = false
-	end := s.end.Load()
+	v.logPosExact = false // v.logPos, the log position at which the next segment must begin, is unknown until the scan ends
+	end := s.endFilePos.Load()
 	w, done := v.log.walkFile(s, end, &v.file)
 	defer done()
-	w.Entry, w.Damage = v.entry, func(d layout.Damage) error {
-		v.damage(s.corrupt(d.From, d.Index, d.Offset, d.Err))
-		return v.stop()
+	w.OnEntry, w.OnDamage = v.entry, func(d layout.Damage) error {
+		v.damage(s.corruptionAt(d.FromFilePos, d.Index, d.Offset, d.Err))
+		return v.errIfStopped()
 	}
 	_, _, err := w.Run(layout.SegmentHeaderSize)
-	v.at, v.known = w.At, w.Known
+	v.logPos, v.logPosExact = w.LogPos, w.LogPosExact
 	if s.cleaned && err == nil {
-		if w.Known && layout.CanEnd(w.At, s.last, true) != nil {
-			v.damage(s.corrupt(end, w.At.Index, w.At.Offset, layout.ErrBreak))
+		// The log cleaner may have removed the final entries of s. So the scan may end (w.LogPos) before the end that
+		// the segment declares (s.endLogPos), but not after it. The next segment begins at the declared end.
+		if w.LogPosExact && layout.CheckSegmentEnd(w.LogPos, s.endLogPos, true) != nil {
+			v.damage(s.corruptionAt(end, w.LogPos.Index, w.LogPos.Offset, layout.ErrOutOfSequence))
 		}
-		v.at, v.known = s.last, true
+		v.logPos, v.logPosExact = s.endLogPos, true
 	}
 	return err
 }
 
-// walkFile returns a scanner for the entries of s before file position end. It reads the file through source, which is
-// much faster than faulting in mapped pages, and needs no page tables. If the path may now name another file, it uses
-// the mapping instead. The caller holds a reference to s, and must call done afterwards.
+// walkFile returns a scanner for the entries of s before file position end. If possible, it opens s.path and reads it
+// through source, which is much faster than page faults and needs no page tables. But a truncation or the cleaner may
+// have put another file at that path. In that case, or after an error, the scanner reads the memory mapping of s. The
+// caller holds a reference to s, and must call done afterwards.
 func (l *Log) walkFile(s *segment, end int64, source *layout.Source) (w *layout.Walk, done func()) {
-	w, done = s.walk(end), func() {}
-	// During and after a truncation of the log's end, the file name may belong to a shorter copy.
-	epoch := l.epoch.Load()
-	if epoch%2 != 0 || !l.has(s) {
+	w, done = s.newScanner(end), func() {}
+	// During and after a truncation of the log's end, the file name may belong to a shorter copy. The epoch is odd
+	// while a truncation is in progress.
+	epoch := l.truncationEpoch.Load()
+	if epoch%2 != 0 || !l.hasSegment(s) {
 		return w, done
 	}
 	f, err := l.fs.Open(s.path, false)
 	if err != nil {
 		return w, done
 	}
-	// Clean may have given the name to another segment, which has another seed.
+	// Check that the opened file is really s. A segment that the cleaner has rewritten has another checksum seed in its
+	// header.
 	var b [layout.SegmentHeaderSize]byte
 	_, err = f.ReadAt(b[:], 0)
-	if h, _ := layout.ParseSegmentHeader(b[:]); err == nil && h.Seed == s.storedSeed && l.epoch.Load() == epoch {
+	if h, _ := layout.ParseSegmentHeader(b[:]); err == nil && h.Seed == s.storedSeed &&
+		l.truncationEpoch.Load() == epoch {
 		source.Reset(f, end)
 		w.Source = source
 	}
@@ -188,19 +197,20 @@ func (l *Log) walkFile(s *segment, end int64, source *layout.Source) (w *layout.
 func (v *logVerify) entry(_ int64, h layout.EntryHeader, body []byte) error {
 	e := asEntry(&h, body)
 	v.report.AddEntry(&e)
-	if v.report.Bytes-v.paced < verifyStep {
+	if v.report.Bytes-v.pacedBytes < verifyStep {
 		return nil
 	}
-	if err := v.wait(); err != nil {
+	if err := v.throttle(); err != nil {
 		return err
 	}
-	return v.stop()
+	return v.errIfStopped()
 }
 
-// wait calls pace with the number of bytes read since the last call.
-func (v *logVerify) wait() error {
-	n := v.report.Bytes - v.paced
-	v.paced = v.report.Bytes
+// throttle lets the caller throttle the verification: it calls v.pace, which may sleep, with the number of bytes read
+// since the last call.
+func (v *logVerify) throttle() error {
+	n := v.report.Bytes - v.pacedBytes
+	v.pacedBytes = v.report.Bytes
 	if v.pace == nil || n == 0 {
 		return nil
 	}
@@ -216,5 +226,5 @@ func (v *logVerify) damage(e *CorruptionError) {
 	}
 }
 
-// stop returns an error if Verify must stop.
-func (v *logVerify) stop() error { return cmp.Or(v.log.closing(), v.ctx.Err()) }
+// errIfStopped returns an error if Verify must stop.
+func (v *logVerify) errIfStopped() error { return cmp.Or(v.log.errIfClosed(), v.ctx.Err()) }

@@ -21,7 +21,7 @@ func (c *Cluster) Tier() (found []Problem) {
 				"the credentials and the network", n.ID, n.Status.Bucket.Tier.ReadProblem)
 		}
 	}
-	b := c.upload()
+	b := c.leaderBucket()
 	if b == nil {
 		return found
 	}
@@ -55,30 +55,31 @@ func tierWarning(b *api.BucketStatus) string {
 		b.Location, units.Count(b.Tier.Missing, "tiered object"), b.Tier.Damage)
 }
 
-// OnlyAccessToBucket returns a warning if only the leaving nodes can access the bucket with the tiered records, so that
-// the cluster would lose the records with them. Otherwise it returns "". This can happen after a single server whose
-// bucket is a local directory has grown into a cluster.
+// OnlyAccessToBucket returns a warning if the cluster would lose its tiered records when the given nodes leave, because
+// no other node can access the bucket. Otherwise it returns "". For example, a single server used a local directory as
+// its bucket, and then grew into a cluster. The new nodes cannot see that directory.
 func (c *Cluster) OnlyAccessToBucket(leaving ...uint16) string {
-	var last uint16 // a leaving node that sees tiered records
-	othersDiffer := false
+	var last uint16 // a leaving node that can read the tiered records; 0 if there is none
+	othersLackAccess := false
 	for _, n := range c.Nodes {
 		if n.Status == nil {
 			continue
 		}
 		b, leaves := n.Status.Bucket, slices.Contains(leaving, n.ID)
-		// A leader that uploads without being refused has found its own claim in the bucket. It may still set Differs,
-		// to report that other nodes do not see the claim.
+		// The leader writes a marker object into the bucket. A follower sets Differs if it cannot find the marker.
+		// The leader also sets Differs if too few other nodes find it, although it has access itself. So the leader
+		// (Uploading) sees the bucket unless it refuses to upload there (Refused).
 		sees := b != nil && (!b.Differs || b.Uploading && !b.Refused)
 		switch {
 		case sees && !leaves:
 			return ""
 		case !leaves:
-			othersDiffer = true
+			othersLackAccess = true
 		case sees && b.Tier.Objects > 0:
 			last = n.ID
 		}
 	}
-	if last == 0 || !othersDiffer {
+	if last == 0 || !othersLackAccess {
 		return ""
 	}
 	return fmt.Sprintf("node %d sees the bucket with the only copy of the tiered records, "+

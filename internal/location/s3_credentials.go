@@ -15,8 +15,8 @@ import (
 	"golang.org/x/sync/semaphore"
 )
 
-// refusalInterval is the least time between two reloads because of refused requests. Without it, a missing permission
-// would start credential_process, or call STS, for each request.
+// refusalInterval limits how often the AWS credentials are reloaded because S3 has rejected a request. Without the
+// limit, a missing permission would make each request run the credential_process program, or call AWS's token service.
 const refusalInterval = 5 * time.Second
 
 // s3Credentials is a credentials provider that picks up rotated keys without a restart. The AWS SDK itself renews only
@@ -24,12 +24,13 @@ const refusalInterval = 5 * time.Second
 type s3Credentials struct {
 	load  func(context.Context) (aws.Config, error)
 	paths [2]string // of the credentials file and the config file
-	// Only the credentials of current are used, so that an edit cannot move a running server to another endpoint.
+	// current is the latest result of load. Only its credentials are used, so that editing the files cannot move a
+	// running server to another endpoint.
 	current atomic.Pointer[aws.Config]
 
 	reloading   *semaphore.Weighted // guards the fields below; unlike with a mutex, a request can stop waiting for it
-	contents    [2]string           // of the files at the last load
-	lastRefusal time.Time           // that has caused a reload
+	contents    [2]string           // what the two files contained at the last load
+	lastRefusal time.Time           // when rejected credentials last caused a reload although the files were unchanged
 }
 
 // newS3Credentials loads the AWS configuration, and returns it with a provider that calls load again when the
@@ -80,6 +81,7 @@ func (c *s3Credentials) reload(ctx context.Context, refused bool) {
 		return // the next request tries again
 	}
 	c.contents = contents
+	// If the old configuration fails too, take the new one, so that errors describe the current files.
 	if err == nil || !c.available(ctx) {
 		c.current.Store(&cfg)
 	}

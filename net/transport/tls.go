@@ -46,14 +46,14 @@ type TLSConn struct {
 // that TLSConn can decide when to send them and whether to block.
 type socket struct {
 	net.Conn
-	unread []byte // the caller of AcceptTLS has read these bytes
+	unread []byte // bytes that were received before TLS took over; Read returns them first
 	// While polling is set, Read does not block. drained reports that the last read did not fill its buffer.
 	polling, drained bool
 	handshaking      bool
-	throttle         *Throttle // for the handshake and for reads
+	throttle         *Throttle // limits the CPU use of the handshake and of reads
 
 	mu     sync.Mutex
-	unsent *[]byte // nil: none
+	unsent *[]byte // the encrypted bytes that Write has buffered; nil: none
 }
 
 // sealBuffers pools the buffers for encryption. A connection holds them only during a write, so idle connections need
@@ -66,8 +66,9 @@ func recycle(b *[]byte) {
 	sealBuffers.Put(b)
 }
 
-// Read supplies encrypted bytes to the tls.Conn. It releases the CPU throttle while it waits for the network. If
-// s.polling is set, it returns a timeout instead of waiting.
+// Read supplies encrypted bytes to the tls.Conn, starting with those that were read before TLS began (s.unread).
+// s.throttle limits the CPU use of TLS, so Read releases it while it waits for the network. If s.polling is set, Read
+// returns a timeout instead of waiting.
 func (s *socket) Read(b []byte) (n int, err error) {
 	switch {
 	case len(s.unread) > 0:
@@ -81,7 +82,7 @@ func (s *socket) Read(b []byte) (n int, err error) {
 		held := s.throttle.Release()
 		n, err = s.Conn.Read(b)
 		if held {
-			_ = s.throttle.Acquire() // see TLSConn.Read
+			_ = s.throttle.Acquire() // fails only if throttling has ended
 		}
 		s.drained = n < len(b)
 	}
@@ -133,6 +134,7 @@ func AcceptTLS(conn net.Conn, unread []byte, config *tls.Config, t *Throttle) (*
 	return c, c.handshake(t)
 }
 
+// handshake runs the TLS handshake. t limits how many unauthenticated connections use the CPU at once.
 func (c *TLSConn) handshake(t *Throttle) error {
 	c.socket.throttle, c.socket.handshaking = t, true
 	defer t.Release()
@@ -147,11 +149,15 @@ func (c *TLSConn) handshake(t *Throttle) error {
 // ConnectionState describes the result of the handshake.
 func (c *TLSConn) ConnectionState() tls.ConnectionState { return c.tls.ConnectionState() }
 
-// Read implements net.Conn.
+// Read implements net.Conn. Unlike tls.Conn, it returns all data that has arrived and fits in b, not just one TLS
+// record.
 func (c *TLSConn) Read(b []byte) (n int, err error) {
-	if c.socket.throttle.Acquire() == nil { // otherwise the limit has ended
+	// Until the client has authenticated, its CPU use is throttled. After that, Acquire fails and the read proceeds
+	// freely.
+	if c.socket.throttle.Acquire() == nil {
 		defer c.socket.throttle.Release()
 	}
+	// Begin with the byte that HasInput may have read ahead.
 	if n = copy(b, c.peeked); n > 0 {
 		c.peeked = c.peeked[:0]
 	} else if n, err = c.tls.Read(b); err != nil {
@@ -181,6 +187,7 @@ func HasInput(conn net.Conn) bool {
 		return socketHasInput(conn)
 	}
 	if len(c.peeked) == 0 {
+		// The TLS layer may have buffered data. Try to decrypt one byte, and keep it for the next Read.
 		c.peeked = append(c.peeked, 0)
 		c.peeked = c.peeked[:c.poll(c.peeked)]
 	}
@@ -208,8 +215,8 @@ func TryWriter(conn net.Conn) func(b []byte) (n int, err error) {
 	return socketTryWriter(conn)
 }
 
-// write encrypts buffers and passes them to send, until send stops early. It removes the bytes that were sent from
-// buffers.
+// write encrypts buffers chunk by chunk, and writes the result with send. It stops if send makes a short write. It
+// removes the plaintext that was completely sent from buffers, and returns its length.
 func (c *TLSConn) write(buffers *net.Buffers, send func([]byte) (int, error)) (n int, err error) {
 	c.writing.Lock()
 	defer c.writing.Unlock()
@@ -217,6 +224,7 @@ func (c *TLSConn) write(buffers *net.Buffers, send func([]byte) (int, error)) (n
 		if done, err := c.flush(send); !done {
 			return n, err
 		}
+		// The last encrypted chunk has now been sent. Consume its plaintext, which is the next c.ahead bytes.
 		for len(*buffers) > 0 && (c.ahead > 0 || len((*buffers)[0]) == 0) {
 			first := &(*buffers)[0]
 			skip := min(c.ahead, len(*first))
@@ -266,6 +274,7 @@ func gather(to *[]byte, buffers net.Buffers) (err error) {
 func (c *TLSConn) flush(send func([]byte) (int, error)) (done bool, err error) {
 	for {
 		if c.out == nil {
+			// Take over the bytes that the TLS layer has produced.
 			c.socket.mu.Lock()
 			c.out, c.sent, c.socket.unsent = c.socket.unsent, 0, nil
 			c.socket.mu.Unlock()
@@ -297,6 +306,7 @@ func (c *TLSConn) shrinkOut() {
 // CloseWrite tells the other side that no more bytes follow, if it can do so without blocking. Otherwise the other side
 // learns it from Close.
 func (c *TLSConn) CloseWrite() error {
+	// c.try is the socket's non-blocking write function, or nil if it has none.
 	if c.try == nil || !c.writing.TryLock() {
 		return nil
 	}

@@ -50,7 +50,8 @@ type AppendedBatch struct {
 	Duplicate bool
 }
 
-// PartitionAppendRequest appends a record to a partition. The response is an [AppendResponse] or an [Error].
+// PartitionAppendRequest appends a single record to a partition, which it identifies by its cluster-wide number. The
+// response is an [AppendResponse] or an [Error].
 type PartitionAppendRequest struct {
 	Partition uint32
 	// Key and Value are like those of an [AppendRequest].
@@ -129,7 +130,7 @@ func (c *codec) appendBatch(b *AppendBatch) {
 	c.bool(&b.Conditional, "conditional")
 	c.uint64(&b.EndOffset, "end offset")
 	c.uint32(&b.Checksum, "checksum")
-	c.bytes(&b.Body, "body", MaxBatchBody, false)
+	c.bytes(&b.Body, "body", MaxBatchBody, false) // false: not nullable
 	if !b.Conditional && b.EndOffset != 0 {
 		c.fail("end offset without a condition")
 	}

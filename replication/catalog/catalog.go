@@ -8,7 +8,7 @@
 // A [Catalog] is derived from that log alone, so nodes with the same log have the same catalog, and it needs no file.
 // Changes of metadata are control entries in the log, which replication/FORMAT.md describes. From time to time the
 // leader appends a checkpoint: a snapshot of the catalog, split into entries called parts. A catalog that starts in the
-// middle of the log is incomplete until it has loaded a whole checkpoint.
+// middle of the log is still loading until it has read a whole checkpoint.
 //
 // An entry takes effect in two steps. [Catalog.Add] validates it when it is written, and [Catalog.Commit] makes its
 // effects visible to readers when Raft has committed it. [Catalog.Truncate] undoes entries that were never committed.
@@ -35,9 +35,9 @@ const Default = "default"
 var (
 	// ErrUnknown is wrapped by errors about a topic or partition that does not exist.
 	ErrUnknown = errors.New("unknown topic or partition")
-	// ErrIncomplete is wrapped by errors about a partition that may exist, but is unknown because the catalog is still
-	// loading: see [Reader.Complete].
-	ErrIncomplete = errors.New("the node is still reading its list of topics")
+	// ErrStillLoading is wrapped by errors about a partition that may exist, but is unknown because the catalog is
+	// still loading: see [Reader.FullyLoaded].
+	ErrStillLoading = errors.New("the node is still reading its list of topics")
 	// ErrMalformed is wrapped by errors about an entry that cannot be decoded, or that contradicts the entries before
 	// it.
 	ErrMalformed = errors.New("malformed entry")
@@ -46,20 +46,21 @@ var (
 		"%w: it has no partition table, so the storage library or an older server has written it", ErrMalformed)
 )
 
-// table is one component of the catalog, such as the topics or the producers. It owns its state, the control entries
-// that change this state, and its section of a checkpoint.
+// table is one component of the cluster's metadata, such as the topics or the producers. It owns its state, the log
+// entries that change this state, and its section of a checkpoint (a metadata snapshot in the log).
 //
-// A table may read the tables before it in [Catalog.all]. Entries are added in that order, and are committed and
-// truncated in the reverse order. So add sees the earlier tables after the entry, and commit sees them before it,
-// except as producerTable.commit says. The catalog holds the lock during reset, commit and truncate.
+// A table may read the tables that precede it in [Catalog.all]. For example, the producers read the topics. The catalog
+// calls add in that order, so the topics add an entry before the producers do. It calls commit and truncate in the
+// reverse order, so the producers commit an entry before the topics do. (One exception: producerTable.commit advances
+// the transactions itself.) The catalog holds its lock during reset, commit and truncate.
 type table interface {
-	// reset empties the table, for a log that begins at from and has no entries yet.
+	// reset empties the table, for a log that begins at the given position and has no entries yet.
 	reset(from *origin)
 	// add checks an entry, and remembers its effects. It ignores entries of other tables. After an error, the catalog
 	// truncates the entry.
 	add(e *entry) error
-	// commit makes the effects of the entries up to index visible to readers. Only the last of these entries can have
-	// an effect other than appending batches: see entry.boundary.
+	// commit makes the effects of the entries up to index visible to readers. The catalog splits its commits, so that
+	// all entries of one call except the last do nothing but append batches.
 	commit(index uint64)
 	// truncate forgets the effects of the uncommitted entries from an index on.
 	truncate(index uint64)
@@ -72,26 +73,26 @@ type table interface {
 // origin describes the log position at which a catalog starts to read, and what it knows there.
 type origin struct {
 	storage.Position
-	complete     bool  // no earlier entry is missing, so the only topic is "default"
+	fullyLoaded  bool  // no earlier metadata needs to be loaded: as in a new log, the only topic is "default"
 	defaultUsage Usage // offsets and size of the partition of the topic "default"
 }
 
-// tables is the state that a [Catalog] shares with its readers.
+// tables is the cluster's metadata, with one table for each subject. A [Catalog] shares it with its readers.
 type tables struct {
 	// mu protects the committed state of all tables. The goroutine that changes the catalog needs it only to modify
 	// that state.
 	mu sync.RWMutex
 
-	log          logTable
-	clock        clockTable
+	log          logTable   // how far the log has been read and applied
+	clock        clockTable // when entries were appended, and how far nodes may clean
 	topics       topicTable
-	objects      objectTable
+	objects      objectTable // objects in tiered storage
 	transactions transactionTable
 	producers    producerTable
-	bucket       bucketTable
+	bucket       bucketTable // which leaders have written to the backup bucket
 
-	waiters waiters
-	durable watermark.State // see SetDurable
+	waiters       waiters         // readers that wait for new records
+	savedCleaning watermark.State // the cleaning progress that the node has saved on disk
 }
 
 // Catalog is the metadata that a node derives from its log: topics, partitions, producers, transactions and tiered
@@ -100,10 +101,10 @@ type tables struct {
 // A topic with one partition and a name of 24 characters takes about 85 bytes of memory, and no time while it is idle.
 type Catalog struct {
 	tables
-	all    []table
+	all    []table // the same tables, in the order in which they process an entry
 	reader Reader
-	entry  entry // reused by Add
-	cursor checkpointCursor
+	entry  entry            // reused by Add
+	cursor checkpointCursor // how much of the current metadata snapshot this leader has written
 }
 
 // New returns the catalog of an empty log, which has only the topic "default" with partition 0. [Catalog.Change]
@@ -130,8 +131,10 @@ func New(maxPartitions int, defaults Policy) *Catalog {
 	}
 	c.all = []table{&c.log, &c.clock, &c.topics, &c.objects, &c.transactions, &c.producers, &c.bucket}
 
-	c.waiters = waiters{tables: &c.tables, first: map[uint32]*Position{}}
-	c.durable = watermark.State{Progress: watermark.Progress{Purged: math.MaxUint64}}
+	c.waiters = waiters{tables: &c.tables, byPartition: map[uint32]*Position{}}
+	// c.savedCleaning is the node's saved cleaning progress. Until SetSavedCleaningState supplies it, assume that the
+	// node is not behind with removing (purging) aborted batches.
+	c.savedCleaning = watermark.State{Progress: watermark.Progress{AbortsPurgedUpTo: math.MaxUint64}}
 	c.reader = Reader{&c.tables}
 	c.Reset(storage.Position{})
 	return c
@@ -141,28 +144,33 @@ func New(maxPartitions int, defaults Policy) *Catalog {
 // method.
 func (c *Catalog) Reader() *Reader { return &c.reader }
 
-// SetDurable publishes the cleaning progress that the node has saved in its state file. Until the first call, the
-// catalog assumes that no tiered batch has been removed from the log, that it can recognize every aborted batch in the
-// log, and that no tombstone may be removed.
-func (c *Catalog) SetDurable(s watermark.State) {
+// SetSavedCleaningState tells the catalog how far this node has cleaned its log, according to the state that it has
+// saved on disk. Until the first call, the catalog assumes that:
+//   - all batches in tiered storage are also still in the local log;
+//   - it can recognize every aborted batch in the log;
+//   - no tombstone may be removed.
+func (c *Catalog) SetSavedCleaningState(s watermark.State) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	c.durable = s
+	c.savedCleaning = s
 }
 
-// Reset makes c the catalog of a log that begins after p, and has no entries yet. If records may have come before p,
-// the catalog is incomplete until a complete checkpoint was applied: see [Reader.Complete].
+// Reset empties the catalog, so that it can read a log that begins after position p. Unless p is the very beginning of
+// the cluster's log, earlier entries may have created topics. The catalog then counts as still loading until it has
+// read a whole checkpoint (a metadata snapshot): see [Reader.FullyLoaded].
 func (c *Catalog) Reset(p storage.Position) {
-	c.reset(&origin{Position: p, complete: p.Offset == 0 && p.Index <= 1})
+	c.reset(&origin{Position: p, fullyLoaded: p.Offset == 0 && p.Index <= 1})
 }
 
-// ResetWithDefault makes c the complete catalog of a log that ends at p and contains only the topic "default", whose
-// partition has the offsets and size in u. No log entry records this state, so the caller must append a checkpoint
-// before a node uses the log.
-func (c *Catalog) ResetWithDefault(p storage.Position, u Usage) {
-	c.reset(&origin{Position: p, complete: true, defaultUsage: u})
+// ResetToDefaultTopic discards all metadata, and starts again at logEnd with a single topic, named "default". usage
+// gives the offsets and size of that topic's only partition. The result exists only in memory, so the caller must
+// append a metadata snapshot (see [Catalog.CheckpointPart]) before a node starts from this log.
+func (c *Catalog) ResetToDefaultTopic(logEnd storage.Position, usage Usage) {
+	c.reset(&origin{Position: logEnd, fullyLoaded: true, defaultUsage: usage})
 }
 
+// reset clears all tables of the catalog, so that it can read the log again from the given position. It also wakes all
+// waiting readers.
 func (c *Catalog) reset(from *origin) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -173,8 +181,8 @@ func (c *Catalog) reset(from *origin) {
 	c.waiters.wakeAll()
 }
 
-// Next returns the index of the entry that Add expects.
-func (c *Catalog) Next() uint64 { return c.log.next }
+// NextIndex returns the index of the entry that Add expects.
+func (c *Catalog) NextIndex() uint64 { return c.log.nextIndex }
 
 // Add validates the next entry of the log and records its effects. offset is the global offset (counted across all
 // partitions) of the entry's first record; Add ignores e.Offset and e.Span.
@@ -184,32 +192,34 @@ func (c *Catalog) Next() uint64 { return c.log.next }
 // before it: for example, a batch must continue its partition, unless it is imported. It wraps [ErrNewerFormat] if the
 // entry has an unknown type or level. Such an entry has no effect.
 func (c *Catalog) Add(e *storage.Entry, offset uint64) error {
-	if e.Index != c.log.next {
-		return fmt.Errorf("%w %d: the next index is %d", ErrMalformed, e.Index, c.log.next)
+	if e.Index != c.log.nextIndex {
+		return fmt.Errorf("%w %d: the next index is %d", ErrMalformed, e.Index, c.log.nextIndex)
 	}
-	grown := c.log.sinceCheckpoint
+	oldSinceCheckpoint := c.log.bytesSinceCheckpoint
 	err := c.entry.decode(e, offset)
+	// Pass the entry to each table of the catalog: topics, producers, transactions and so on.
 	for i := 0; err == nil && i < len(c.all); i++ {
 		err = c.all[i].add(&c.entry)
 	}
 	if c.entry.boundary {
+		// The entry does more than append batches; it may create a topic, for example. Remember its index, so that
+		// Commit brings all tables up to this entry before it lets any of them go further.
 		c.log.boundaries.push(e.Index)
 	}
 	c.entry.release()
 	if err != nil {
-		c.log.sinceCheckpoint = grown
+		c.log.bytesSinceCheckpoint = oldSinceCheckpoint
 		c.Truncate(e.Index)
 		return fmt.Errorf("entry %d: %w", e.Index, err)
 	}
 	return nil
 }
 
-// Skip is called instead of Add if the batches of the next entry are damaged, and there is no other copy of them. It
-// advances the end offsets of their partitions, but cannot learn their producers. It reads only e.Index and e.Body,
-// which must be the entry's partition table: the list of its batches with their partitions and offsets.
+// Skip is called instead of Add if the batches of the next log entry are damaged, and no other copy exists. It advances
+// the end offsets of their partitions, but cannot learn their producers. It reads only e.Index and e.Body. The body
+// must be the entry's partition table, which lists the partition and offsets of each batch.
 //
-// The error wraps [ErrMalformed] if the entry contradicts the entries before it, or may have batches or the end of a
-// transaction.
+// The error wraps [ErrMalformed] if the entry contradicts earlier ones, or if skipping it could break a transaction.
 func (c *Catalog) Skip(e *storage.Entry) error {
 	table := batch.Table(e.Body)
 	rows := make([]batch.Row, table.Len())
@@ -220,25 +230,26 @@ func (c *Catalog) Skip(e *storage.Entry) error {
 		return fmt.Errorf("%w %d: it is damaged, and may belong to a transaction", ErrMalformed, e.Index)
 	}
 	for i := range rows {
-		if err := c.topics.addBatch(e.Index, c.topics.get(rows[i].Partition, added), &rows[i]); err != nil {
+		if err := c.topics.addBatch(e.Index, c.topics.get(rows[i].Partition, inLatest), &rows[i]); err != nil {
 			c.Truncate(e.Index)
 			return err
 		}
 	}
-	c.log.next++
+	c.log.nextIndex++
 	return nil
 }
 
-// mayConcernTransaction reports whether a damaged log entry, whose batches are listed in rows, may end a transaction or
-// contain a transactional batch that is still readable. Transaction markers are stored only in reserved (internal)
-// topics. If the entry has a single batch, that batch is the damaged one, so no consumer can read it.
+// mayConcernTransaction reports whether skipping a damaged log entry could break a transaction. That is the case if the
+// entry may end a transaction, or may contain an intact transactional batch. rows lists the entry's batches.
 func (c *Catalog) mayConcernTransaction(rows []batch.Row) bool {
 	open := len(c.transactions.epochs) > 0
+	// The markers that begin and end transactions are stored only in the server's internal topics.
 	markers := slices.ContainsFunc(rows, func(r batch.Row) bool {
-		t, _ := c.topics.topicOf(r.Partition, added)
-		return slices.Contains(c.topics.reservedTopics, t.Name)
+		t, _ := c.topics.topicOf(r.Partition, inLatest)
+		return slices.Contains(c.topics.internalTopics, t.Name)
 	})
 	if len(rows) == 1 {
+		// The only batch is the damaged one, so no consumer can read it. Only a lost commit or abort matters.
 		return open && markers
 	}
 	return open || markers
@@ -261,6 +272,7 @@ func (c *Catalog) Commit(index uint64) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	for {
+		// Tables read each other's state, so they advance together, and stop at each entry that changes metadata.
 		step := min(index, c.log.nextBoundary())
 		for _, t := range slices.Backward(c.all) {
 			t.commit(step)
@@ -269,7 +281,7 @@ func (c *Catalog) Commit(index uint64) {
 			break
 		}
 	}
-	c.waiters.wake(AnyEntry, c.log.applied)
+	c.waiters.wake(AnyEntry, c.log.appliedIndex)
 }
 
 // Rebootstrap prepares the catalog for forming a new cluster from an existing log, as a restore does. All added entries
@@ -277,18 +289,18 @@ func (c *Catalog) Commit(index uint64) {
 //   - raises the format level to at least level;
 //   - preserves the topic ids, provided that [Catalog.SetCluster] was called with the id of the former cluster;
 //   - forgets how far the former members had compacted their logs;
-//   - permits the cleaning of all entries so far, which new nodes receive as one cleaned segment;
+//   - permits the cleaner to rewrite all existing entries;
 //   - aborts the open transactions;
-//   - skips 2^32+n producer ids, where n must be random, because lost entries and other copies of the log may have
-//     issued ids too.
+//   - skips 2^32+n producer ids, because lost entries or other copies of the log may have issued ids too. n must be
+//     random.
 func (c *Catalog) Rebootstrap(n uint32, level Level) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	c.log.state.committed.level = max(c.log.state.committed.level, level, FirstLevel)
 	c.topics.retireCluster()
 	c.topics.forgetHistories()
-	c.clock.rebootstrap(c.log.next - 1)
+	c.clock.rebootstrap(c.log.nextIndex - 1)
 	c.transactions.abortAll()
 	c.producers.ids.committed.skipped += 1<<32 + uint64(n)
-	c.bucket.committed = BucketState{} // the new cluster needs a new prefix
+	c.bucket.committed = BucketState{} // the new cluster must back up to a new location
 }

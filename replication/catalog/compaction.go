@@ -6,51 +6,57 @@ import (
 	"github.com/zue-log/zue/replication/watermark"
 )
 
-// history returns the entry indexes that record when the topic's compaction was turned on and off. They are stored as
-// two hidden settings, so that checkpoints and new partitions inherit them like any other setting.
+// history returns two entry indexes from a topic's past. TurnedOnIndex is the entry that last turned compaction on.
+// FrozenTombstoneLimit is how far tombstones could be removed when compaction was last turned off. Both are stored as
+// hidden settings, so that checkpoints and new partitions inherit them like any other setting.
 func (s settings) history() (h watermark.History) {
 	for v := range s.all() {
 		switch v.Setting {
 		case compactedSince:
-			h.Since, _ = strconv.ParseUint(v.Value, 10, 64) // it was checked
+			h.TurnedOnIndex, _ = strconv.ParseUint(v.Value, 10, 64) // stored values are always valid
 		case frozenTombstones:
-			h.Frozen, _ = strconv.ParseUint(v.Value, 10, 64)
+			h.FrozenTombstoneLimit, _ = strconv.ParseUint(v.Value, 10, 64)
 		}
 	}
 	return h
 }
 
-// withHistory returns change, extended by the topic's new [watermark.History] if it turns compaction on or off. index
-// is the entry with the change, first is the topic's first partition, and old holds its settings so far. The end of an
-// import counts as turning compaction off and on again, so that delete.retention.ms begins only when consumers can
-// read the tombstones.
-func (t *topicTable) withHistory(index uint64, first uint32, old, change settings) settings {
+// withHistory extends a change of a topic's settings if it turns compaction on or off. It adds two hidden settings that
+// tell the cleaner at which entry compaction was turned on, and up to which entry tombstones may already be gone. index
+// is the log entry with the change.
+func (t *topicTable) withHistory(index uint64, firstPartition uint32, old, change settings) settings {
 	before, after := old.policy(Policy{}), old.with(change).policy(Policy{})
+	// The end of an import from Kafka counts as turning compaction off and on again. That restarts delete.retention.ms
+	// at the moment when consumers can first read the tombstones.
 	endsImport := before.Compact && before.Importing && !after.Importing
 	if before.Compact == after.Compact && !endsImport {
 		return change
 	}
-	topic := watermark.Topic{ID: first, Compact: before.Compact, History: old.history()}
-	topic.TurnOff(t.clock.state.added().limits)
+	// Compute the two values. TurnOff saves the current limit for removing tombstones in FrozenTombstoneLimit, and
+	// TurnOn sets TurnedOnIndex.
+	topic := watermark.Topic{ID: firstPartition, Compact: before.Compact, History: old.history()}
+	topic.TurnOff(t.clock.state.latest().limits) // has no effect if compaction was already off
 	if after.Compact {
 		topic.TurnOn(index)
 	}
 	values := change.table()
-	values[compactedSince] = SettingValue{Setting: compactedSince, Value: strconv.FormatUint(topic.Since, 10)}
-	values[frozenTombstones] = SettingValue{Setting: frozenTombstones, Value: strconv.FormatUint(topic.Frozen, 10)}
+	values[compactedSince] = SettingValue{Setting: compactedSince, Value: strconv.FormatUint(topic.TurnedOnIndex, 10)}
+	values[frozenTombstones] = SettingValue{Setting: frozenTombstones, Value: strconv.FormatUint(topic.FrozenTombstoneLimit, 10)}
 	return values.settings()
 }
 
-// forgetHistories clears each topic's record of when compaction was turned on and off, for a log that starts a new
-// cluster. No segments of the former members can be copied into that log, and after a salvage the record may be wrong.
+// forgetHistories clears the hidden settings that say when each topic's compaction was turned on and off. It is called
+// when a new cluster is formed from the log. These settings matter only for exchanging segments with the former
+// members, and they may be wrong if the log was rebuilt after damage.
 func (t *topicTable) forgetHistories() {
 	forget := settingTable{
 		compactedSince:   {Setting: compactedSince, Op: Unset},
 		frozenTombstones: {Setting: frozenTombstones, Op: Unset},
 	}
 	for _, listed := range t.sorted {
-		if t.policies.settings(listed.first).history() != (watermark.History{}) {
-			t.policies.alter(&alteration{listed.first, t.partitionsOf(listed.first, applied), forget.settings()})
+		// A topic is identified by its first partition. Skip the topics that have neither setting.
+		if t.policies.settings(listed.firstPartition).history() != (watermark.History{}) {
+			t.policies.alter(&alteration{listed.firstPartition, t.partitionsOf(listed.firstPartition, inCommitted), forget.settings()})
 		}
 	}
 }
@@ -59,12 +65,13 @@ func (t *topicTable) forgetHistories() {
 type Compactable struct {
 	watermark.Topic
 	Policy Policy
-	// FirstOpen is the index of the partition's first entry with a batch of an open transaction, or math.MaxUint64.
-	FirstOpen uint64
+	// FirstOpenTxnIndex is the index of the partition's first entry with a batch of an open transaction, or
+	// math.MaxUint64.
+	FirstOpenTxnIndex uint64
 }
 
 // CompactionReader is the part of a [Reader] that knows which topics are or were compacted. Its methods return
-// [ErrIncomplete] unless the catalog is complete.
+// [ErrStillLoading] unless the catalog is fully loaded.
 type CompactionReader struct{ *tables }
 
 // Partition returns what compaction needs to know about a partition. A deleted partition has the default policy, and
@@ -73,21 +80,23 @@ func (r CompactionReader) Partition(number uint32) (Compactable, error) {
 	r.mu.RLock()
 	defer r.mu.RUnlock()
 	c := Compactable{Policy: *r.topics.policies.policy(number)}
-	if !r.log.complete() {
-		return c, ErrIncomplete
+	if !r.log.fullyLoaded() {
+		return c, ErrStillLoading
 	}
-	c.ID = number
-	if r.topics.get(number, applied) != nil {
+	c.ID = number // a deleted partition has no topic, so its own number serves as the topic's id
+	if r.topics.get(number, inCommitted) != nil {
 		c.Topic = r.topicOf(number)
 	}
-	c.FirstOpen = r.transactions.open.firstOpen(number).firstIndex
+	// Find the log entry at which the partition's oldest open transaction begins.
+	c.FirstOpenTxnIndex = r.transactions.open.firstOpen(number).firstIndex
 	return c, nil
 }
 
-// topicOf returns whether the topic of an existing partition is compacted, and its history. The caller holds the lock.
+// topicOf returns whether the topic of an existing partition is compacted, and at which log entries that was turned on
+// and off. The caller holds the lock.
 func (r CompactionReader) topicOf(partition uint32) watermark.Topic {
 	t := watermark.Topic{ID: *r.topics.firstOfTopic(partition)}
-	if p := r.topics.policies.of[partition]; p != nil {
+	if p := r.topics.policies.byPartition[partition]; p != nil {
 		t.Compact, t.History = p.Compact, p.history
 	}
 	return t
@@ -97,29 +106,29 @@ func (r CompactionReader) topicOf(partition uint32) watermark.Topic {
 func (r CompactionReader) Topics() (found []watermark.Topic, err error) {
 	r.mu.RLock()
 	defer r.mu.RUnlock()
-	if !r.log.complete() {
-		return nil, ErrIncomplete
+	if !r.log.fullyLoaded() {
+		return nil, ErrStillLoading
 	}
 	for _, listed := range r.topics.sorted {
-		if r.topics.get(listed.first, applied) == nil {
+		if r.topics.get(listed.firstPartition, inCommitted) == nil {
 			continue
 		}
-		if t := r.topicOf(listed.first); t.Horizon() > 0 {
+		if t := r.topicOf(listed.firstPartition); t.MayCompactUpTo() > 0 { // 0 means that none of its records may be compacted
 			found = append(found, t)
 		}
 	}
 	return found, nil
 }
 
-// NewestSince returns the index of the last log entry that turned compaction on for an existing topic, or 0.
-func (r CompactionReader) NewestSince() (index uint64, err error) {
+// LastTurnedOnIndex returns the index of the last log entry that turned compaction on for an existing topic, or 0.
+func (r CompactionReader) LastTurnedOnIndex() (index uint64, err error) {
 	r.mu.RLock()
 	defer r.mu.RUnlock()
-	if !r.log.complete() {
-		return 0, ErrIncomplete
+	if !r.log.fullyLoaded() {
+		return 0, ErrStillLoading
 	}
 	for _, p := range r.topics.policies.distinct {
-		index = max(index, p.history.Since)
+		index = max(index, p.history.TurnedOnIndex)
 	}
 	return index, nil
 }

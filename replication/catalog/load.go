@@ -8,8 +8,9 @@ import (
 // loadPeriod is the length of the windows in which appends are counted. Rates are averaged over one to two windows.
 const loadPeriod = 5 * time.Second
 
-// load tracks recent appends to each partition, from which [Reader.Busiest] computes the throughput of topics.
-type load struct {
+// throughputMeter tracks recent appends to each partition, from which [Reader.Busiest] computes the throughput of
+// topics.
+type throughputMeter struct {
 	previousStart time.Time       // start of the previous period
 	currentStart  time.Time       // start of the current period
 	period        uint16          // number of the current period
@@ -18,7 +19,7 @@ type load struct {
 	// replayedIndex is the last entry that the log already had at the start of the node.
 	replayedIndex uint64
 
-	gaps, previousGaps []gap // of the same periods
+	gaps, previousGaps []gap // offsets that imports from Kafka have skipped in the two periods
 }
 
 // gap counts the offsets that a batch imported from Kafka has skipped. Append rates must not count them as records.
@@ -27,32 +28,34 @@ type gap struct {
 	offsets   uint64
 }
 
-// usedPartition is a partition that received appends in a measuring period, with its counters from before the first
-// one.
+// usedPartition is a partition that received appends during one period of measuring throughput.
 type usedPartition struct {
 	number uint32
-	before appended
+	before appended // its end offset and total bytes at the start of the period
 }
 
-// add notes that a partition is active in the current measuring period. It must be called before the batch is added to
-// the partition's committed counters. skipped is the number of unused offsets before the batch.
-func (l *load) add(number uint32, p *partition, skipped uint64) {
-	if skipped > 0 {
-		l.gaps = append(l.gaps, gap{number, skipped})
+// add helps to measure a partition's throughput, which is how much its record and byte counters (p.committed) grow in
+// one period of time. Call it for each batch, before the batch is counted. At the partition's first batch in a period,
+// it saves the counters as the baseline. A batch imported from Kafka may skip offsets; skippedOffsets says how many, so
+// that they do not count as records.
+func (l *throughputMeter) add(number uint32, p *partition, skippedOffsets uint64) {
+	if skippedOffsets > 0 {
+		l.gaps = append(l.gaps, gap{number, skippedOffsets})
 	}
 	if p.period != l.period {
 		p.period = l.period
-		l.active = append(l.active, usedPartition{number, p.applied})
+		l.active = append(l.active, usedPartition{number, p.committed})
 	}
 }
 
-// ExcludeFromLoad keeps the entries up to an index out of the rates, whether or not they are committed yet. A node
-// calls it at its start, because the entries that it replays are not new appends.
-func (c *Catalog) ExcludeFromLoad(index uint64) {
+// ExcludeFromRates restarts the measurement of the topics' throughput, and excludes the log entries up to index, even
+// those that are committed later. A node calls it at its start, because the entries that it replays are not new
+// appends.
+func (c *Catalog) ExcludeFromRates(index uint64) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	old := &c.topics.load
-	c.topics.load = load{
+	c.topics.load = throughputMeter{
 		period:        old.period + 1,
 		previousStart: old.previousStart,
 		currentStart:  old.currentStart,
@@ -60,8 +63,9 @@ func (c *Catalog) ExcludeFromLoad(index uint64) {
 	}
 }
 
-// AdvanceLoad begins a new period for measuring append rates if the current one is over. Call it every few seconds.
-func (c *Catalog) AdvanceLoad(now time.Time) {
+// AdvanceRatePeriod begins a new period for measuring append rates if the current one is over. Call it every few
+// seconds.
+func (c *Catalog) AdvanceRatePeriod(now time.Time) {
 	if now.Sub(c.topics.load.currentStart) < loadPeriod {
 		return
 	}
@@ -77,7 +81,7 @@ func (c *Catalog) AdvanceLoad(now time.Time) {
 // Load says how much was appended to a topic.
 type Load struct {
 	Name             string
-	Records, Bytes   uint64  // that were ever appended; Records includes the gaps of an import
+	Records, Bytes   uint64  // totals ever appended; Records also counts offsets that an import from Kafka skipped
 	RecordsPerSecond float64 // over the last 5 to 10 seconds
 	BytesPerSecond   float64
 }
@@ -93,33 +97,37 @@ func (l *Load) busier(other *Load) bool {
 // busiestAtOnce is the number of topics that Busiest looks at while it holds the lock.
 const busiestAtOnce = 1000
 
-// Busiest returns at most n topics, sorted by their bytes per second, and then by their bytes. It looks at all
-// partitions: 100,000 take a few milliseconds.
+// Busiest returns the n topics with the most appended bytes per second, busiest first. Their size breaks ties. It looks
+// at all partitions: 100,000 take a few milliseconds.
 func (r *Reader) Busiest(n int, now time.Time) []Load {
 	r.mu.RLock()
-	l := r.topics.load // the lists only grow
+	l := r.topics.load // safe to use without the lock, because its slices are only appended to
 	r.mu.RUnlock()
-	before := map[uint32]appended{} // at the start of the previous period
+	// Appends are tracked in periods, and a rate spans the previous period and the current one. baseline gets the end
+	// offset and byte count that each partition had before both. l.previous comes last, so that its older values win.
+	baseline := map[uint32]appended{}
 	for _, used := range [][]usedPartition{l.active, l.previous} {
 		for _, u := range used {
-			before[u.number] = u.before
+			baseline[u.number] = u.before
 		}
 	}
+	// An import from Kafka can skip offsets. Add them to the baseline, so that they do not count as records.
 	for _, g := range slices.Concat(l.gaps, l.previousGaps) {
-		if b, used := before[g.partition]; used {
-			before[g.partition] = appended{b.end + g.offsets, b.bytes}
+		if b, used := baseline[g.partition]; used {
+			baseline[g.partition] = appended{b.endOffset + g.offsets, b.bytes}
 		}
 	}
 	seconds := max(now.Sub(l.previousStart), time.Second).Seconds()
 	busiest := make([]Load, 0, n+1)
+	// Visit the topics in chunks, so that the lock is held only briefly, and keep the n busiest in order.
 	for last, more := "", true; more; {
 		r.mu.RLock()
 		at := r.topics.after(last)
 		end := min(at+busiestAtOnce, len(r.topics.sorted))
 		for ; at < end; at++ {
-			l, exists := r.topics.loadOf(at, before, seconds)
+			l, exists := r.topics.loadOf(at, baseline, seconds)
 			if !exists || len(busiest) == n && (n == 0 || !l.busier(&busiest[n-1])) {
-				continue
+				continue // the topic does not exist, or is not among the n busiest
 			}
 			l.Name = string(r.topics.name(at))
 			i := len(busiest)
@@ -137,26 +145,26 @@ func (r *Reader) Busiest(n int, now time.Time) []Load {
 	return busiest
 }
 
-// loadOf returns the totals and append rates of the topic s.sorted[at], without its name. before holds the counters
-// that partitions had the given number of seconds ago, and omits partitions that have been idle since.
-func (s *topicIndex) loadOf(at int, before map[uint32]appended, seconds float64) (l Load, exists bool) {
-	first := s.sorted[at].first
+// loadOf returns the totals and append rates of the topic s.sorted[at], without its name. baseline holds the counters
+// that partitions had the given number of seconds ago. It omits partitions that have been idle since.
+func (s *topicIndex) loadOf(at int, baseline map[uint32]appended, seconds float64) (l Load, exists bool) {
+	first := s.sorted[at].firstPartition
 	numbers := s.partitionLists[first]
-	if numbers == nil {
+	if numbers == nil { // a topic with one partition has no list
 		numbers = []uint32{first}
 	}
 	for _, number := range numbers {
-		p := s.get(number, applied)
+		p := s.get(number, inCommitted)
 		if p == nil {
 			continue // it is not committed yet
 		}
-		u := p.applied
-		l.Records += u.end
+		u := p.committed
+		l.Records += u.endOffset
 		l.Bytes += u.bytes
-		if b, used := before[number]; used {
-			l.RecordsPerSecond += float64(u.end-b.end) / seconds
+		if b, used := baseline[number]; used {
+			l.RecordsPerSecond += float64(u.endOffset-b.endOffset) / seconds
 			l.BytesPerSecond += float64(u.bytes-b.bytes) / seconds
 		}
 	}
-	return l, s.get(first, applied) != nil
+	return l, s.get(first, inCommitted) != nil
 }

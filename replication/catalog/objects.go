@@ -17,7 +17,7 @@ import (
 
 // The catalog lists the tiered objects in the bucket: see docs/internals/tiered-storage.md. An object is live while its
 // partition exists and the log start offset is below the object's end. After that it is dead, but a restore to an
-// earlier time may still need it. So garbage collection first stamps a dead object with the current entry index, and
+// earlier time may still need it. So garbage collection first marks a dead object with the current entry index, and
 // forgets it only later.
 
 // MaxObjects is the maximum number of tiered objects in the catalog. An object takes about 150 bytes of memory, and 45
@@ -37,9 +37,9 @@ type Object struct {
 	// Index is the index of the log entry that contained the object's last batch.
 	Index uint64
 
-	stamp    uint64 // index of the garbage collection entry that found the object expired, or 0
-	recorded uint64 // index of the entry from which this catalog has learned of the object
-	repeated bool   // that entry may belong to a checkpoint, so the object may have been recorded earlier
+	expiredAtIndex      uint64 // index of the log entry that marked the object as expired, or 0
+	recordedAtIndex     uint64 // index of the log entry in which this node first saw the object
+	maybeFromCheckpoint bool   // true if that entry may be a metadata snapshot, which only lists an older object again
 }
 
 // Objects is an immutable list of tiered objects of one partition, in offset order.
@@ -67,6 +67,7 @@ func (l Objects) Bytes() (bytes int64) {
 	return bytes
 }
 
+// Type bytes of metadata entries in the log.
 var (
 	controlObjects = defineControl(0x18) // records tiered objects
 	controlGC      = defineControl(0x19) // garbage collection of tiered objects: see CollectGarbage
@@ -78,24 +79,27 @@ type objectTable struct {
 	log    *logTable
 	topics *topicTable
 
-	byPartition map[uint32]Objects // no list is empty
-	count       int
-	recordedAt  uint64 // index of the last entry that has added an object
+	byPartition     map[uint32]Objects // no list is empty
+	count           int                // number of objects in all lists
+	lastUploadIndex uint64             // index of the last entry that has added an object
 
-	additions   effects[[]Object]
-	collections effects[garbageCollection]
+	additions   effects[[]Object]          // uncommitted new objects
+	collections effects[garbageCollection] // uncommitted garbage collections
 }
 
-// garbageCollection is a decoded log entry of [CollectGarbage]. index is the entry's own index. The entry drops the
-// tiered objects that were found expired at or before index oldest.
-type garbageCollection struct{ index, oldest uint64 }
+// garbageCollection is a decoded log entry that removes expired tiered objects from the catalog. That takes two steps,
+// because a restore may still need them. For example, the collection at index 500 marks the newly expired objects with
+// 500. A later collection with dropUpTo >= 500 removes them.
+type garbageCollection struct{ index, dropUpTo uint64 }
 
+// reset forgets all tiered objects. It keeps only the references to the other tables.
 func (t *objectTable) reset(*origin) {
 	*t = objectTable{log: t.log, topics: t.topics, byPartition: map[uint32]Objects{}}
 }
 
+// add queues a log entry that records or garbage collects tiered storage objects. It ignores other entries.
 func (t *objectTable) add(e *entry) error {
-	switch e.control {
+	switch e.controlType {
 	case controlObjects:
 		return t.addObjects(e)
 	case controlGC:
@@ -104,6 +108,7 @@ func (t *objectTable) add(e *entry) error {
 	return nil
 }
 
+// commit applies the additions and garbage collections of tiered storage objects in the log entries up to index.
 func (t *objectTable) commit(index uint64) {
 	t.additions.commit(index, func(objects *[]Object) {
 		for _, o := range *objects {
@@ -115,12 +120,14 @@ func (t *objectTable) commit(index uint64) {
 	t.collections.commit(index, t.commitGC)
 }
 
+// truncate undoes the uncommitted log entries from index on that add or garbage-collect tiered objects.
 func (t *objectTable) truncate(index uint64) {
 	t.additions.truncate(index)
 	t.collections.truncate(index)
 }
 
-// checkpoint attaches the list of all tiered objects, including uncommitted ones, to the first part of a checkpoint.
+// checkpoint adds all tiered objects, including uncommitted ones, to a snapshot of the metadata. The snapshot is
+// written in parts, and d is the next one. The objects go into extra log entries (attachments) that follow part 0.
 func (t *objectTable) checkpoint(d *checkpointDraft) {
 	if d.number > 0 {
 		return
@@ -130,7 +137,7 @@ func (t *objectTable) checkpoint(d *checkpointDraft) {
 		all = append(all, t.byPartition[partition])
 	}
 	for objects := range t.additions.all() {
-		if planted.Bug("checkpoint lacks objects in flight") {
+		if planted.Bug("checkpoint lacks objects in flight") { // a deliberate bug, only in test builds
 			break
 		}
 		all = append(all, *objects)
@@ -163,8 +170,8 @@ func (s *objectSnapshot) take(maxBytes int) (body []byte, last bool) {
 // liveObjects returns a partition's tiered objects that end after its log start offset. The caller holds the lock.
 func (t *objectTable) liveObjects(partition uint32) Objects {
 	l := t.byPartition[partition]
-	// An incomplete catalog still inserts objects in the middle of the list, so readers must not get it.
-	if l == nil || !t.log.complete() || t.topics.get(partition, applied) == nil {
+	// While the catalog is loading, it still inserts objects in the middle of the list, so readers must not get it.
+	if l == nil || !t.log.fullyLoaded() || t.topics.get(partition, inCommitted) == nil {
 		return nil
 	}
 	return slices.Clip(l.From(*t.topics.start(partition)))
@@ -173,10 +180,10 @@ func (t *objectTable) liveObjects(partition uint32) Objects {
 // hasExpired reports whether a tiered object is known to lie before the log start offset, or to belong to a deleted
 // partition. The caller holds the lock.
 func (t *objectTable) hasExpired(o *Object) bool {
-	if !t.log.complete() {
+	if !t.log.fullyLoaded() {
 		return false
 	}
-	return t.topics.get(o.Partition, applied) == nil || o.End <= *t.topics.start(o.Partition)
+	return t.topics.get(o.Partition, inCommitted) == nil || o.End <= *t.topics.start(o.Partition)
 }
 
 // hasObjects reports whether any of the partitions has unexpired records in tiered storage.
@@ -191,7 +198,7 @@ func RecordObject(o Object) *Proposal {
 		if planted.Bug("object of an old term") {
 			l.Term = o.Term
 		}
-		if o.Term != l.Term { // a later leader may have deleted it
+		if o.Term != l.Term { // a leader in between may have deleted the object, because the catalog did not list it
 			return nil, fmt.Errorf("%w: it was uploaded in term %d", ErrOrphan, o.Term)
 		}
 		return c.objects.encodeObject(&o)
@@ -201,36 +208,38 @@ func RecordObject(o Object) *Proposal {
 // encodeObject returns the body of a control entry that records a tiered object. The error wraps [ErrOrphan] if the
 // topic is gone or no longer tiered, or if the object does not continue the partition's earlier objects.
 func (t *objectTable) encodeObject(o *Object) ([]byte, error) {
-	if t.topics.get(o.Partition, added) == nil || t.topics.get(o.Partition, applied) == nil {
+	if t.topics.get(o.Partition, inLatest) == nil || t.topics.get(o.Partition, inCommitted) == nil {
 		return nil, fmt.Errorf("%w: its topic was deleted", ErrOrphan)
 	}
-	local := t.byPartition[o.Partition].End()
+	// Find the offset at which the partition's objects end, including the uncommitted ones.
+	objectsEnd := t.byPartition[o.Partition].End()
 	for objects := range t.additions.all() {
 		for _, other := range *objects {
 			if other.Partition == o.Partition {
-				local = max(local, other.End)
+				objectsEnd = max(objectsEnd, other.End)
 			}
 		}
 	}
-	topic, _ := t.topics.topicOf(o.Partition, applied)
+	topic, _ := t.topics.topicOf(o.Partition, inCommitted)
 	s := t.topics.uncommitted().settings(topic.Partitions[0])
 	switch {
 	case !s.tiering().Enabled:
 		return nil, fmt.Errorf("%w: its topic is not tiered", ErrOrphan)
 	case !o.Valid(),
-		o.First < local, // it overlaps an earlier object
-		o.First > max(local, *t.topics.start(o.Partition)), // it skips readable records
-		o.End > t.topics.get(o.Partition, added).end:
+		o.First < objectsEnd, // it overlaps an earlier object
+		o.First > max(objectsEnd, *t.topics.start(o.Partition)), // it skips readable records
+		o.End > t.topics.get(o.Partition, inLatest).latestEndOffset:
 		return nil, fmt.Errorf("%w: it has the offsets %d to %d, and the objects end at %d",
-			ErrOrphan, o.First, o.End, local)
+			ErrOrphan, o.First, o.End, objectsEnd)
 	}
 	return appendObject([]byte{controlObjects}, o), nil
 }
 
+// appendObject encodes the metadata of a tiered storage object for a log entry.
 func appendObject(dst []byte, o *Object) []byte {
 	dst = field.AppendUvarints(dst, uint64(o.Partition), o.First, o.End-o.First, o.Term, o.Serial,
 		o.GlobalEnd, o.FirstTerm, o.LastTerm,
-		uint64(o.MaxTime), uint64(o.Size), uint64(o.Blocks), o.Index, o.stamp)
+		uint64(o.MaxTime), uint64(o.Size), uint64(o.Blocks), o.Index, o.expiredAtIndex)
 	return binary.LittleEndian.AppendUint32(dst, o.Checksum)
 }
 
@@ -239,14 +248,14 @@ func (t *objectTable) addObjects(e *entry) error {
 	var objects []Object
 	d := field.NewReader(e.Body[1:])
 	for d.Len() > 0 {
-		o := Object{recorded: e.Index}
+		o := Object{recordedAtIndex: e.Index}
 		o.Partition, o.First = uint32(d.UvarintUpTo(math.MaxUint32)), d.UvarintUpTo(maxOffset)
 		o.End, o.Term, o.Serial = o.First+d.UvarintUpTo(maxOffset-o.First), d.Uvarint(), d.Uvarint()
 		o.GlobalEnd = d.UvarintUpTo(maxOffset)
 		o.FirstTerm, o.LastTerm = d.Uvarint(), d.Uvarint()
 		o.MaxTime = int64(d.Uvarint())
 		o.Size, o.Blocks = int64(d.UvarintUpTo(repository.MaxTieredBytes)), uint32(d.UvarintUpTo(math.MaxUint32))
-		o.Index, o.stamp, o.Checksum = d.UvarintUpTo(e.Index), d.UvarintUpTo(e.Index), d.Uint32()
+		o.Index, o.expiredAtIndex, o.Checksum = d.UvarintUpTo(e.Index), d.UvarintUpTo(e.Index), d.Uint32()
 		if !o.Valid() {
 			d.Fail("invalid object")
 		}
@@ -259,36 +268,43 @@ func (t *objectTable) addObjects(e *entry) error {
 	return nil
 }
 
-// record inserts a tiered object into its partition's list. It ignores duplicates, because checkpoints repeat objects.
-// Once the catalog is fully loaded, it inserts only at the end of a list.
+// record inserts a tiered storage object into its partition's list, which is sorted by offset. It ignores duplicates,
+// because each checkpoint (metadata snapshot) repeats all objects.
 func (t *objectTable) record(o Object) {
-	complete := t.log.complete()
+	// complete is false while a node that has restarted is still loading the catalog from its log.
+	complete := t.log.fullyLoaded()
 	l := t.byPartition[o.Partition]
-	at := len(l) - len(l.From(o.First))
+	at := len(l) - len(l.From(o.First)) // the first object that ends after o begins
 	if at < len(l) && !complete && l[at].TieredID == o.TieredID {
-		// An incomplete catalog ignores garbage collections, so it takes their result from the checkpoint. No reader
-		// has the list yet, so it may be modified.
-		l[at].stamp = cmp.Or(l[at].stamp, o.stamp)
+		// o is a checkpoint's repetition of l[at]. Take its expiredAtIndex, which says when garbage collection found it
+		// expired, because a loading catalog skips the entries that set this mark. No reader has the list yet, so it
+		// may be modified.
+		l[at].expiredAtIndex = cmp.Or(l[at].expiredAtIndex, o.expiredAtIndex)
 	}
+	// o does not belong at the end of the list. A complete catalog must have seen it before. A loading catalog may
+	// have missed it, and inserts it unless it overlaps l[at].
 	if at < len(l) && (complete || l[at].First < o.End) {
 		return
 	}
-	o.repeated = !complete
+	o.maybeFromCheckpoint = !complete // an earlier entry, which this catalog has not read, may have recorded it first
 	t.replace(o.Partition, slices.Insert(l, at, o))
-	t.recordedAt = o.recorded
+	t.lastUploadIndex = o.recordedAtIndex
 }
 
-// Unrecord drops the tiered objects that were first recorded after index. Use it if the later entries may never have
-// been committed, because the next leader may then have deleted these objects from the bucket. The catalog must have no
-// readers, and the log must still contain the objects' batches.
-func (c *Catalog) Unrecord(index uint64) {
+// ForgetObjectsAfter makes the catalog forget the tiered objects that the entries after index have added. It is for
+// forming a new cluster from one node's log. The old cluster may never have committed those entries. In that case its
+// next leader did not know the objects, and may have deleted them from the bucket. The catalog must have no readers,
+// and the log must still contain the objects' batches.
+func (c *Catalog) ForgetObjectsAfter(index uint64) {
 	for partition, old := range c.objects.byPartition {
-		kept := slices.DeleteFunc(old, func(o Object) bool { return o.recorded > index && !o.repeated })
+		// o.recordedAtIndex is the entry from which the catalog learned of o. If o.maybeFromCheckpoint is set, that
+		// entry may be just a metadata snapshot that lists an older object again, so o stays.
+		kept := slices.DeleteFunc(old, func(o Object) bool { return o.recordedAtIndex > index && !o.maybeFromCheckpoint })
 		c.objects.replace(partition, kept)
 	}
 }
 
-// replace replaces the objects of a partition.
+// replace sets a partition's list of tiered storage objects, and updates the total count.
 func (t *objectTable) replace(partition uint32, l Objects) {
 	t.count += len(l) - len(t.byPartition[partition])
 	t.byPartition[partition] = l
@@ -297,23 +313,27 @@ func (t *objectTable) replace(partition uint32, l Objects) {
 	}
 }
 
-// CollectGarbage proposes a log entry that removes expired tiered objects from the catalog. That takes two steps,
-// because a restore may still need them: the entry stamps newly expired objects with its own index, and drops those
-// whose stamp is at most oldest. oldest must be the index of a committed entry, or 0.
-func CollectGarbage(oldest uint64) *Proposal {
-	return &Proposal{encode: func(*Catalog, Leader) ([]byte, error) { return encodeGC(oldest), nil }}
+// CollectGarbage proposes a log entry that removes expired tiered objects from the catalog. This takes two such
+// entries, because a restore to an earlier time may still need an object. The first, say at index 100, only marks the
+// expired object with "100". A later one drops the object if its dropUpTo is at least 100. dropUpTo must be the index
+// of a committed entry, or 0.
+func CollectGarbage(dropUpTo uint64) *Proposal {
+	return &Proposal{encode: func(*Catalog, Leader) ([]byte, error) { return encodeGC(dropUpTo), nil }}
 }
 
-func encodeGC(oldest uint64) []byte { return binary.AppendUvarint([]byte{controlGC}, oldest) }
+// encodeGC returns the body of a log entry that drops the tiered objects that were found expired up to entry dropUpTo.
+func encodeGC(dropUpTo uint64) []byte { return binary.AppendUvarint([]byte{controlGC}, dropUpTo) }
 
-// addGC decodes a log entry of [CollectGarbage], and queues it until it is committed.
+// addGC decodes a log entry that garbage collects expired tiered objects, and queues it until it is committed.
+// Collection takes two steps: one such entry marks the expired objects, and a later one drops them. The body holds
+// dropUpTo: the objects that were marked by entries up to that index are dropped.
 func (t *objectTable) addGC(e *entry) error {
 	d := field.NewReader(e.Body[1:])
-	oldest := d.UvarintUpTo(e.Index - 1)
+	dropUpTo := d.UvarintUpTo(e.Index - 1)
 	if d.End() != nil {
 		return fmt.Errorf("%w: garbage collection", ErrMalformed)
 	}
-	t.collections.push(e, garbageCollection{e.Index, oldest})
+	t.collections.push(e, garbageCollection{e.Index, dropUpTo})
 	return nil
 }
 
@@ -324,10 +344,12 @@ func (t *objectTable) deadObjects(partition uint32) Objects {
 	return l[:len(l)-len(t.liveObjects(partition))]
 }
 
-// commitGC applies a garbage collection: it stamps newly expired tiered objects with s.index, and drops those whose
-// stamp is at most s.oldest. A catalog that is still loading leaves the work to the next garbage collection.
+// commitGC applies a log entry that removes expired tiered objects from the catalog. A restore may still need such an
+// object, so removal takes two steps. For example, the entry at s.index 500 only marks the newly expired objects with
+// 500. A later entry with s.dropUpTo >= 500 drops them. A catalog that is still loading leaves the work to the next
+// such entry.
 func (t *objectTable) commitGC(s *garbageCollection) {
-	if !t.log.complete() {
+	if !t.log.fullyLoaded() {
 		return
 	}
 	for partition, old := range t.byPartition {
@@ -337,10 +359,10 @@ func (t *objectTable) commitGC(s *garbageCollection) {
 		}
 		var l Objects // a copy, because readers keep the old list
 		for _, o := range dead {
-			if planted.Bug("object forgotten at once") {
+			if planted.Bug("object forgotten at once") { // a deliberate bug, only in test builds
 				continue
 			}
-			if o.stamp = cmp.Or(o.stamp, s.index); o.stamp > s.oldest {
+			if o.expiredAtIndex = cmp.Or(o.expiredAtIndex, s.index); o.expiredAtIndex > s.dropUpTo {
 				l = append(l, o)
 			}
 		}

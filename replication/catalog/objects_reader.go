@@ -13,25 +13,26 @@ import (
 // ObjectReader is the part of a [Reader] that knows the tiered objects.
 type ObjectReader struct{ *tables }
 
-var errMissingObjects = fmt.Errorf("tiered records: %w", ErrIncomplete)
+// errMissingObjects means that the node has not replayed enough of its log to know all objects in tiered storage.
+var errMissingObjects = fmt.Errorf("tiered records: %w", ErrStillLoading)
 
-// missingObjects reports whether the node may have removed tiered batches from its log whose objects the catalog does
-// not know yet, as happens while it replays the log after a restart. The caller holds the lock.
+// missingObjects reports whether some batches may have moved to tiered storage without the catalog knowing where they
+// are. That happens while the node replays its log after a restart. The caller holds the lock.
 func (s *tables) missingObjects() bool {
 	if planted.Bug("gap before objects are known") {
 		return false
 	}
-	return !s.watermarks().KnowsObjects(s.durable)
+	return !s.watermarks().KnowsTieredObjects(s.savedCleaning)
 }
 
-// Live returns a partition's tiered objects that end after its log start offset. The error wraps [ErrIncomplete] if
-// batches may have been removed from the log whose objects the catalog does not know yet.
+// Live returns a partition's tiered objects that end after its log start offset. The error wraps [ErrStillLoading]
+// while the node is replaying its log, and may not know all objects yet.
 func (r ObjectReader) Live(partition uint32) (Objects, error) {
 	r.mu.RLock()
 	defer r.mu.RUnlock()
 	if r.missingObjects() {
-		// Reserved topics are never tiered, so they stay readable.
-		if t, _ := r.topics.topicOf(partition, applied); !slices.Contains(r.topics.reservedTopics, t.Name) {
+		// The server's internal topics are never tiered, so they stay readable.
+		if t, _ := r.topics.topicOf(partition, inCommitted); !slices.Contains(r.topics.internalTopics, t.Name) {
 			return nil, errMissingObjects
 		}
 	}
@@ -56,9 +57,10 @@ func (r ObjectReader) AllLive() ([]Objects, error) {
 	return all, nil
 }
 
-// End returns the global offset (counted across all partitions) after the last record in any unexpired tiered object,
-// or 0. It fails like [ObjectReader.Live].
-func (r ObjectReader) End() (end uint64, err error) {
+// GlobalEndOffset returns the global offset (counted across all partitions) after the last record in any unexpired
+// tiered object, or 0. The error wraps [ErrStillLoading] while the node is replaying its log, and may not know all
+// objects yet.
+func (r ObjectReader) GlobalEndOffset() (end uint64, err error) {
 	r.mu.RLock()
 	defer r.mu.RUnlock()
 	if r.missingObjects() {
@@ -81,11 +83,11 @@ func (r ObjectReader) Count() int {
 }
 
 // Unknown returns those ids of tiered objects that the catalog does not list, because they were never recorded or have
-// been garbage collected. The error wraps [ErrIncomplete] unless the catalog is fully loaded and has applied index.
+// been garbage collected. The error wraps [ErrStillLoading] unless the catalog is fully loaded and has applied index.
 func (r ObjectReader) Unknown(ids []repository.TieredID, index uint64) ([]repository.TieredID, error) {
 	r.mu.RLock()
 	defer r.mu.RUnlock()
-	if !r.log.complete() || r.log.applied < index {
+	if !r.log.fullyLoaded() || r.log.appliedIndex < index {
 		return nil, errMissingObjects
 	}
 	return slices.DeleteFunc(slices.Clone(ids), func(id repository.TieredID) bool {
@@ -103,13 +105,14 @@ func (r ObjectReader) Describe(o *Object) string {
 	return fmt.Sprintf("offsets %d to %d of %s/%d", o.First, o.End-1, t.Name, slices.Index(t.Partitions, o.Partition))
 }
 
-// NeedsGarbageCollection reports whether [CollectGarbage] with the same argument would have any effect: a tiered object
-// has expired since the last collection, or was found expired at or before entry oldest.
-func (r ObjectReader) NeedsGarbageCollection(oldest uint64) bool {
+// NeedsGarbageCollection reports whether [CollectGarbage] has anything to do. An expired tiered object is removed in
+// two steps: one log entry marks it, and a later one drops it. So there is work if an expired object is not marked yet
+// (expiredAtIndex is 0), or if it was marked at an entry index up to dropUpTo, and may now be dropped.
+func (r ObjectReader) NeedsGarbageCollection(dropUpTo uint64) bool {
 	r.mu.RLock()
 	defer r.mu.RUnlock()
 	for partition := range r.objects.byPartition {
-		if slices.ContainsFunc(r.objects.deadObjects(partition), func(o Object) bool { return o.stamp <= oldest }) {
+		if slices.ContainsFunc(r.objects.deadObjects(partition), func(o Object) bool { return o.expiredAtIndex <= dropUpTo }) {
 			return true
 		}
 	}
@@ -123,7 +126,9 @@ func (r ObjectReader) ExpiredAfter(index uint64) (objects []Object) {
 	defer r.mu.RUnlock()
 	for _, partition := range slices.Sorted(maps.Keys(r.objects.byPartition)) {
 		for _, o := range r.objects.deadObjects(partition) {
-			if o.stamp == 0 || o.stamp > index {
+			// expiredAtIndex is the index of the entry in which garbage collection noticed the expiry, or 0 if it has
+			// not.
+			if o.expiredAtIndex == 0 || o.expiredAtIndex > index {
 				objects = append(objects, o)
 			}
 		}
@@ -147,19 +152,21 @@ func (r ObjectReader) Holes() (holes []Hole) {
 	return holes
 }
 
-// Stored returns a partition's policy, and the first offset that the node must keep on its disk. Earlier records are
-// below the log start offset, or are in tiered objects that the node's saved state already accounts for.
-func (r *Reader) Stored(partition uint32) (p Policy, first uint64, exists bool) {
+// PolicyAndLocalStart returns a partition's settings, and the first offset that the node must keep on its own disk.
+// Earlier records are below the log start offset, or have moved to tiered storage.
+func (r *Reader) PolicyAndLocalStart(partition uint32) (p Policy, first uint64, exists bool) {
 	r.mu.RLock()
 	defer r.mu.RUnlock()
-	if r.topics.get(partition, applied) == nil {
+	if r.topics.get(partition, inCommitted) == nil {
 		return Policy{}, 0, false
 	}
 	l := r.objects.liveObjects(partition)
-	for len(l) > 0 && !r.durable.MayDropTiered(l[len(l)-1].recorded) {
+	// The node may remove its copy of an object's records only after it has saved that permission in its state file. So
+	// leave out the newest objects, which the saved state (r.savedCleaning) does not cover yet.
+	for len(l) > 0 && !r.savedCleaning.MayDropTiered(l[len(l)-1].recordedAtIndex) {
 		l = l[:len(l)-1]
 	}
-	if planted.Bug("cleaned before tiered is saved") {
+	if planted.Bug("cleaned before tiered is saved") { // a deliberate bug, only in test builds
 		l = r.objects.liveObjects(partition)
 	}
 	return *r.topics.policies.policy(partition), max(*r.topics.start(partition), l.End()), true

@@ -10,28 +10,30 @@ type Usage struct {
 }
 
 // appended counts all records and bytes that were ever appended to a partition: see [Usage].
-type appended struct{ end, bytes uint64 }
+type appended struct{ endOffset, bytes uint64 }
 
 // partition holds the end offset and size of one partition, both committed and uncommitted. It takes 32 bytes, so that
 // it fits in one CPU cache line.
 type partition struct {
-	applied appended // for readers
-	end     uint64   // offset of the next record after all added entries
-	// bytes is the length of the added batches that are not committed yet, modulo 2^32: there can be more only while a
-	// node reads its log.
-	bytes  uint32
-	period uint16 // the last period with a batch, modulo 2^16: see load
-	exists views
+	committed       appended // the committed end offset and size, which readers see
+	latestEndOffset uint64   // offset of the next record, counting uncommitted batches
+	// uncommittedBytes is the size of the uncommitted batches, modulo 2^32. It can wrap only while a node replays its
+	// log.
+	uncommittedBytes uint32
+	// Throughput is measured in numbered periods. period is the last one in which a batch arrived, modulo 2^16.
+	period uint16
+	exists views // flags: whether the partition exists as of the committed entries, and as of all entries
 }
 
 // views is a bit set that says in which states of the catalog a partition exists: the committed state that readers see,
 // or the state that includes uncommitted log entries. Lookups take it as a filter.
 type views uint8
 
+// The states of the catalog in which a partition can exist.
 const (
-	applied views = 1 << iota // the partition exists in the committed state, which readers see
-	pending                   // it was created by an entry that is not committed yet
-	added                     // it exists after all added entries, and after the topic change in flight
+	inCommitted views = 1 << iota // the partition exists in the committed state, which readers see
+	inPending                     // it was created by an entry that is not committed yet
+	inLatest                      // it exists after all uncommitted entries, and after the leader's proposed topic change
 )
 
 // Partitions are stored in a sparse array: consecutive numbers share a page, and consecutive pages share a block.
@@ -48,8 +50,8 @@ type (
 	page struct {
 		partitions [pagePartitions]partition
 		starts     [pagePartitions]uint64
-		names      [pagePartitions]uint32 // see namePosition
-		firsts     [pagePartitions]uint32 // see firstOfTopic
+		names      [pagePartitions]uint32 // position of the topic's name in topicIndex.names
+		firsts     [pagePartitions]uint32 // number of the topic's first partition
 	}
 	block [blockPages]*page
 )
@@ -57,15 +59,15 @@ type (
 // partitions is a sparse array of all partitions, indexed by their cluster-wide numbers.
 type partitions []*block
 
-// get returns the partition with this number, or nil unless it exists in one of the states (committed or uncommitted)
-// that in selects.
-func (s partitions) get(number uint32, in views) *partition {
+// get looks up a partition in the sparse array, which consists of blocks of pages. It returns nil unless the partition
+// exists in the given view, such as the committed state or the latest one.
+func (s partitions) get(number uint32, view views) *partition {
 	at := int(number / blockPartitions)
 	if at >= len(s) || s[at] == nil {
 		return nil
 	}
 	page := s[at][number/pagePartitions%blockPages]
-	if page == nil || page.partitions[number%pagePartitions].exists&in == 0 {
+	if page == nil || page.partitions[number%pagePartitions].exists&view == 0 {
 		return nil
 	}
 	return &page.partitions[number%pagePartitions]
@@ -73,23 +75,27 @@ func (s partitions) get(number uint32, in views) *partition {
 
 // start returns a pointer to the committed log start offset of an existing partition.
 func (s partitions) start(number uint32) *uint64 {
+	// s has three levels, like a page table: the block, the page in that block, and the slot in that page.
 	return &s[number/blockPartitions][number/pagePartitions%blockPages].starts[number%pagePartitions]
 }
 
-// namePosition returns a pointer to the position in topicIndex.names of the name of an existing partition's topic.
-// The position is 0 until the topic is inserted.
+// namePosition returns a pointer to the field that says where the partition's topic name is in topicIndex.names. The
+// partition must exist. The field is 0 until the topic is inserted.
 func (s partitions) namePosition(number uint32) *uint32 {
+	// The array has three levels: a block has 256 pages, and a page has 16 partitions.
 	return &s[number/blockPartitions][number/pagePartitions%blockPages].names[number%pagePartitions]
 }
 
-// firstOfTopic returns a pointer to the number of the first partition of the same topic, which identifies that topic.
-// The partition must exist.
+// firstOfTopic returns a pointer to the field that identifies the topic of an existing partition. A topic is identified
+// by the number of its first partition.
 func (s partitions) firstOfTopic(number uint32) *uint32 {
+	// s has three levels, like a page table: the block, the page in that block, and the slot in that page.
 	return &s[number/blockPartitions][number/pagePartitions%blockPages].firsts[number%pagePartitions]
 }
 
 // visit calls f for each existing partition.
 func (s partitions) visit(f func(number uint32, p *partition)) {
+	// s is a sparse array with three levels: blocks hold pages, and pages hold partitions. Unused ones are nil.
 	for b, block := range s {
 		if block == nil {
 			continue
@@ -104,7 +110,9 @@ func (s partitions) visit(f func(number uint32, p *partition)) {
 	}
 }
 
-// create adds a partition that readers do not see yet.
+// create adds a partition with the offsets and size in u. Readers do not see it until its creation is committed.
+// s is a sparse array with three levels: it holds blocks, which hold pages, which hold partitions. create allocates the
+// block and the page if necessary.
 func (s *partitions) create(number uint32, u Usage) {
 	at := int(number / blockPartitions)
 	if at >= len(*s) {
@@ -118,26 +126,29 @@ func (s *partitions) create(number uint32, u Usage) {
 		*p = &page{}
 	}
 	at = int(number % pagePartitions)
-	(*p).partitions[at] = partition{applied: appended{u.End, u.Bytes}, end: u.End, exists: pending | added}
+	(*p).partitions[at] = partition{committed: appended{u.End, u.Bytes}, latestEndOffset: u.End, exists: inPending | inLatest}
 	(*p).starts[at], (*p).names[at] = u.Start, 0
 }
 
 // publish makes a partition visible to readers when its creation is committed.
 func (s partitions) publish(number uint32) {
-	p := s.get(number, pending)
-	p.exists = p.exists&^pending | applied
+	p := s.get(number, inPending)
+	// exists is a set of flags. Replace "created, but not committed yet" with "committed".
+	p.exists = p.exists&^inPending | inCommitted
 }
 
-// setAdded marks a known partition as existing or deleted in the uncommitted state. Readers are not affected.
-func (s partitions) setAdded(number uint32, exists bool) {
-	p := s.get(number, applied|pending)
-	p.exists &^= added
+// setInLatest sets or clears a known partition's flag inLatest, which says that it will exist once all pending changes
+// are committed. Readers are not affected, because they check the flag inCommitted.
+func (s partitions) setInLatest(number uint32, exists bool) {
+	p := s.get(number, inCommitted|inPending)
+	p.exists &^= inLatest
 	if exists {
-		p.exists |= added
+		p.exists |= inLatest
 	}
 }
 
-// remove removes a partition.
+// remove removes a partition from s, a sparse array with three levels: s points to blocks, a block points to pages, and
+// a page holds partitions. If the partition's page or block becomes empty, remove frees it.
 func (s partitions) remove(number uint32) {
 	b := s[number/blockPartitions]
 	p := &b[number/pagePartitions%blockPages]

@@ -11,15 +11,16 @@ type effect[T any] struct {
 	value T
 }
 
-// push queues a change that entry e makes, and flags e so that all tables commit it in the same step. The returned
-// pointer to the queued value is valid until the next push.
+// push queues a change of metadata until its log entry e is committed. The returned pointer to the queued value is
+// valid until the next push.
 func (l *effects[T]) push(e *entry, value T) *T {
+	// Make all parts of the catalog (topics, producers and so on) commit e before any of them commits a later entry.
 	e.boundary = true
 	l.queue.push(effect[T]{e.Index, value})
 	return &l.queue.back().value
 }
 
-// all returns the effects, oldest first.
+// all iterates over the changes of the uncommitted log entries, oldest first.
 func (l *effects[T]) all() iter.Seq[*T] {
 	return func(yield func(*T) bool) {
 		for n := l.queue.first(); n <= l.queue.last(); n++ {
@@ -47,28 +48,31 @@ func (l *effects[T]) truncate(index uint64) (removed []T) {
 	return removed
 }
 
-// versioned is a small value, with a copy for each uncommitted entry that changes it. Readers use only committed.
+// versioned is a small value that log entries change. Readers see only the field committed. Each uncommitted entry that
+// changes the value has its own copy in pending, which replaces committed when the entry is committed.
 type versioned[T any] struct {
 	committed T
 	pending   effects[T]
 }
 
-// added returns the latest value, including the changes of uncommitted entries. The caller must not modify it.
-func (v *versioned[T]) added() *T {
+// latest returns the latest value, including the changes of uncommitted entries. The caller must not modify it.
+func (v *versioned[T]) latest() *T {
 	if v.pending.queue.len() == 0 {
 		return &v.committed
 	}
 	return &v.pending.queue.back().value
 }
 
-// change returns the value after an entry that is being added, for the caller to modify.
+// change returns the version of the value that takes effect when log entry e is committed, for the caller to modify.
+// The first call for e creates that version as a copy of the latest one.
 func (v *versioned[T]) change(e *entry) *T {
 	if q := &v.pending.queue; q.len() > 0 && q.back().index == e.Index {
-		return v.added()
+		return v.latest()
 	}
-	return v.pending.push(e, *v.added())
+	return v.pending.push(e, *v.latest())
 }
 
+// commit is called when the log is committed up to index. The last value that those entries have set becomes visible.
 func (v *versioned[T]) commit(index uint64) {
 	v.pending.commit(index, func(value *T) { v.committed = *value })
 }

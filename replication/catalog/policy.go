@@ -9,31 +9,31 @@ import (
 // policies stores the settings of all topics. Topics with only defaults take no memory here, and equal settings are
 // stored once.
 type policies struct {
-	defaults Policy // of topics without settings
-	distinct map[settings]*topicPolicy
-	of       map[uint32]*topicPolicy // by partition
-	bytes    int                     // of the settings of all topics in a checkpoint
+	defaults    Policy // of topics without settings
+	distinct    map[settings]*topicPolicy
+	byPartition map[uint32]*topicPolicy // by partition
+	bytes       int                     // encoded size of the settings of all topics
 }
 
-// topicPolicy is the policy of all topics with the same settings.
+// topicPolicy holds a set of topic settings, both encoded and parsed. All topics with equal settings share one.
 type topicPolicy struct {
 	settings
 	Policy
-	history    watermark.History
-	partitions int
+	history    watermark.History // when compaction was turned on and off
+	partitions int               // reference count
 }
 
 func newPolicies(defaults Policy) policies {
 	return policies{
-		defaults: settings{}.policy(defaults),
-		distinct: map[settings]*topicPolicy{},
-		of:       map[uint32]*topicPolicy{},
+		defaults:    settings{}.policy(defaults),
+		distinct:    map[settings]*topicPolicy{},
+		byPartition: map[uint32]*topicPolicy{},
 	}
 }
 
 // settings returns the settings of a partition's topic.
 func (p *policies) settings(partition uint32) settings {
-	if t := p.of[partition]; t != nil {
+	if t := p.byPartition[partition]; t != nil {
 		return t.settings
 	}
 	return settings{}
@@ -41,20 +41,21 @@ func (p *policies) settings(partition uint32) settings {
 
 // policy returns the policy of a partition's topic. The caller must not modify it.
 func (p *policies) policy(partition uint32) *Policy {
-	if t := p.of[partition]; t != nil {
+	if t := p.byPartition[partition]; t != nil {
 		return &t.Policy
 	}
 	return &p.defaults
 }
 
-// set sets the settings of a partition's topic.
+// set assigns topic settings to a partition. Partitions with equal settings share one reference-counted copy. Empty
+// settings mean the defaults, and are not stored.
 func (p *policies) set(partition uint32, s settings) {
-	if old := p.of[partition]; old != nil {
+	if old := p.byPartition[partition]; old != nil {
 		old.partitions--
 		if old.partitions == 0 {
 			delete(p.distinct, old.settings)
 		}
-		delete(p.of, partition)
+		delete(p.byPartition, partition)
 	}
 	if s == (settings{}) {
 		return
@@ -65,33 +66,33 @@ func (p *policies) set(partition uint32, s settings) {
 		p.distinct[s] = t
 	}
 	t.partitions++
-	p.of[partition] = t
+	p.byPartition[partition] = t
 }
 
 // alteration is a change of a topic's settings. The topic is identified by its first partition, and the resulting
 // settings are assigned to the listed partitions.
 type alteration struct {
-	first      uint32
-	partitions []uint32
-	change     settings
+	firstPartition uint32
+	partitions     []uint32
+	change         settings
 }
 
 // alter applies a change to a topic's settings, and assigns the result to a.partitions.
 func (p *policies) alter(a *alteration) {
-	old := p.settings(a.first)
+	old := p.settings(a.firstPartition)
 	s := old.with(a.change)
-	p.bytes += len(s.encoded) - len(old.encoded)
+	p.bytes += len(s.encoded) - len(old.encoded) // for estimating the size of a metadata snapshot
 	for _, n := range a.partitions {
 		p.set(n, s)
 	}
 }
 
 // Policy returns the effective settings and the log start offset of a partition. It is fast enough to be called for
-// each batch. While the catalog is still loading, it may not find a partition that exists: see [Reader.Complete].
+// each batch. While the catalog is still loading, it may not find a partition that exists: see [Reader.FullyLoaded].
 func (r *Reader) Policy(partition uint32) (p Policy, start uint64, exists bool) {
 	r.mu.RLock()
 	defer r.mu.RUnlock()
-	if r.topics.get(partition, applied) == nil {
+	if r.topics.get(partition, inCommitted) == nil {
 		return Policy{}, 0, false
 	}
 	return *r.topics.policies.policy(partition), *r.topics.start(partition), true
@@ -109,8 +110,8 @@ func (r *Reader) HasSetting(partition uint32, setting Setting) bool {
 	return false
 }
 
-// Policies returns the different policies that partitions have. The first one is the default, even if no partition has
-// it.
+// Policies returns each distinct combination of effective topic settings that is in use. The first element holds the
+// defaults, even if no topic uses them.
 func (r *Reader) Policies() []Policy {
 	r.mu.RLock()
 	defer r.mu.RUnlock()
@@ -132,7 +133,8 @@ func (r *Reader) Defaults() Policy {
 	return r.topics.policies.defaults
 }
 
-// AnyPolicy reports whether one of [Reader.Policies] matches. It allocates nothing. matches must not call the catalog.
+// AnyPolicy reports whether the effective settings of any topic, or the defaults, satisfy a predicate. It allocates
+// nothing. The predicate runs under the catalog's lock, so it must not call the catalog.
 func (r *Reader) AnyPolicy(matches func(Policy) bool) bool {
 	r.mu.RLock()
 	defer r.mu.RUnlock()
@@ -151,14 +153,15 @@ func (r *Reader) Oversized(limitOf func(*Policy) int64) []uint32 {
 	r.mu.RLock()
 	defer r.mu.RUnlock()
 	var found []uint32
-	for n, t := range r.topics.policies.of {
-		if limit := limitOf(&t.Policy); limit >= 0 && r.topics.get(n, applied).applied.bytes > uint64(limit) {
+	for n, t := range r.topics.policies.byPartition {
+		if limit := limitOf(&t.Policy); limit >= 0 && r.topics.get(n, inCommitted).committed.bytes > uint64(limit) {
 			found = append(found, n)
 		}
 	}
+	// The loop above has covered only the partitions whose topics have their own settings.
 	if limit := limitOf(&r.topics.policies.defaults); limit >= 0 {
 		r.topics.visit(func(n uint32, p *partition) {
-			if p.exists&applied != 0 && p.applied.bytes > uint64(limit) && r.topics.policies.of[n] == nil {
+			if p.exists&inCommitted != 0 && p.committed.bytes > uint64(limit) && r.topics.policies.byPartition[n] == nil {
 				found = append(found, n)
 			}
 		})
@@ -171,17 +174,17 @@ func (r *Reader) Oversized(limitOf func(*Policy) int64) []uint32 {
 func (r *Reader) Settings(topic string) (values []SettingValue, exists bool) {
 	r.mu.RLock()
 	defer r.mu.RUnlock()
-	first, exists := r.topics.find(topic, applied)
+	first, exists := r.topics.find(topic, inCommitted)
 	if !exists {
 		return nil, false
 	}
 	return slices.Collect(r.topics.policies.settings(first).public()), true
 }
 
-// AppliedSettings returns the index of the last applied entry that changed the settings of an existing topic, or 0 if
-// the catalog has seen none. [Catalog.SettingsIndex] also knows entries that are not applied yet.
-func (r *Reader) AppliedSettings() uint64 {
+// AppliedSettingsIndex returns the index of the last applied entry that changed the settings of an existing topic, or 0
+// if the catalog has seen none. [Catalog.SettingsIndex] also knows entries that are not applied yet.
+func (r *Reader) AppliedSettingsIndex() uint64 {
 	r.mu.RLock()
 	defer r.mu.RUnlock()
-	return r.topics.summary.committed.alteredAt
+	return r.topics.summary.committed.settingsIndex
 }

@@ -13,7 +13,7 @@ const (
 	// MaxBatches is the number of batches that are remembered for each producer and partition.
 	MaxBatches = batch.MaxInFlight
 	// MaxProducers is the number of pairs of a producer and a partition that are remembered.
-	// docs/internals/replication.md says which pairs are forgotten.
+	// Above it, idle pairs and those of deleted partitions go first, then the oldest of the users with the most pairs.
 	MaxProducers = 100_000
 )
 
@@ -25,61 +25,66 @@ var (
 	ErrFenced = errors.New("a newer epoch of the producer has appended")
 	// ErrGap is wrapped by the error for a batch whose predecessor is missing.
 	ErrGap = errors.New("an earlier batch of the producer is missing")
-	// ErrForgotten is wrapped by the error for a batch that is older than all remembered batches of its producer. It is
-	// in the log, unless it was never appended.
-	ErrForgotten = errors.New("the batch is too old to tell whether it is a duplicate; it may be in the log")
+	// ErrSequenceTooOld is wrapped by the error for a batch that is older than all remembered batches of its producer.
+	// It is in the log, unless it was never appended.
+	ErrSequenceTooOld = errors.New("the batch is too old to tell whether it is a duplicate; it may be in the log")
 )
 
-// pair identifies an idempotent producer in one partition. Each pair has its own sequence numbers.
-type pair struct {
+// producerPartition identifies an idempotent producer in one partition. Each pair has its own sequence numbers.
+type producerPartition struct {
 	id        int64
 	partition uint32
 }
 
 // storedBatch remembers where an idempotent producer's batch is in the log, so that a retry can be recognized.
 type storedBatch struct {
-	sequence int32 // of its first record
-	count    int32
-	first    uint64 // offset of its first record in the partition
-	index    uint64 // of its entry
+	baseSequence int32 // of its first record
+	count        int32
+	baseOffset   uint64 // offset of its first record in the partition
+	index        uint64 // of its entry
 }
 
 // producer holds the latest batches of one idempotent producer in one partition.
 type producer struct {
-	pair
-	epoch   int16
-	n       uint8                   // number of batches; 0 only in the zero producer
-	batches [MaxBatches]storedBatch // the newest comes last
+	producerPartition
+	epoch      int16
+	batchCount uint8                   // number of batches; 0 only in the zero producer
+	batches    [MaxBatches]storedBatch // the newest comes last
 }
 
 // add remembers a batch, and drops the oldest one if there are too many. A new epoch drops all earlier batches.
 func (p *producer) add(epoch int16, b storedBatch) {
 	if p.epoch != epoch {
-		p.epoch, p.n = epoch, 0
+		p.epoch, p.batchCount = epoch, 0
 	}
-	if p.n == MaxBatches {
+	if p.batchCount == MaxBatches {
 		copy(p.batches[:], p.batches[1:])
-		p.n--
+		p.batchCount--
 	}
-	p.batches[p.n] = b
-	p.n++
+	p.batches[p.batchCount] = b
+	p.batchCount++
 }
 
 // last returns the newest batch.
-func (p *producer) last() *storedBatch { return &p.batches[p.n-1] }
+func (p *producer) last() *storedBatch { return &p.batches[p.batchCount-1] }
 
-// next returns the sequence number that follows the newest batch.
-func (p *producer) next() int32 { return wrap(int64(p.last().sequence) + int64(p.last().count)) }
+// nextSequence returns the sequence number that follows the newest batch.
+func (p *producer) nextSequence() int32 {
+	return wrapSequence(int64(p.last().baseSequence) + int64(p.last().count))
+}
 
 // addedProducer is a producer's batch that is not committed yet.
 type addedProducer struct {
-	pair
+	producerPartition
 	epoch int16
 	storedBatch
-	previous uint64 // number of the pair's previous batch in the queue; less than queue.first if it has none
+	// previous is the number, in the queue of uncommitted batches, of the producer's previous batch in this partition.
+	// If there is none, it is below the queue's first number.
+	previous uint64
 }
 
-var controlID = defineControl(0x10) // issues a producer id
+// controlProducerID is the type byte of the log entry that issues a producer id.
+var controlProducerID = defineControl(0x10)
 
 // producerTable is the part of the catalog that detects duplicates. It remembers the latest batches of each pair of an
 // idempotent producer and a partition.
@@ -90,53 +95,61 @@ type producerTable struct {
 	transactions *transactionTable
 	maxPairs     int // MaxProducers, except in tests
 
-	ids versioned[idSpace]
-	// all and known have the committed batches. The order of all is the same in each run of the simulator.
+	ids versioned[idSpace] // determines which producer ids the log issues
+	// all and known hold the same committed states. The slice gives them a deterministic order.
 	all   []*producer
-	known map[pair]*producer
-	// complete reports that the catalog is complete. Until then, no pair is forgotten.
-	complete bool
-	// floors has, for each partition and each user with evicted producers, a bound above all evicted ids: see floor.
-	floors  map[scope]uint64
-	evicted uint64 // see ProducerReader.Evicted
-	added   queue[addedProducer]
-	newest  map[pair]uint64 // number of each pair's newest batch in added
-	edits   effects[producerEdit]
-	cursor  producerCursor
+	known map[producerPartition]*producer
+	// fullyLoaded says that the catalog has finished loading. Until then, no producer is evicted.
+	fullyLoaded bool
+	// floors helps to tell new producers from evicted ones. For each partition and each user, it has a bound above the
+	// ids of all evicted producers. An unknown producer whose id reaches the bound must be new.
+	floors      map[evictionScope]uint64
+	evicted     uint64                       // number of states that were evicted although they were in use
+	uncommitted queue[addedProducer]         // the uncommitted batches
+	newest      map[producerPartition]uint64 // number of each pair's newest batch in that queue
+	edits       effects[producerEdit]        // other uncommitted changes
+	cursor      producerCursor               // what the current metadata snapshot has yet to write
 }
 
-// producerEdit is the effect of a control entry on the producers.
+// producerEdit is what a metadata entry changes in the state of the idempotent producers once it is committed.
 type producerEdit struct {
-	deletedPartitions map[uint32]uint32 // the partitionNameHash of each partition that the entry deletes
+	// deletedPartitions maps each deleted partition to a hash of its topic's name and its index in the topic. Its
+	// producers are kept under that hash, so that they can continue if the topic is created again.
+	deletedPartitions map[uint32]uint32
 
-	// These fields come from the checkpoint that an incomplete catalog is reading.
-	producers []producer
-	floors    []floor
-	completes bool
+	// These fields come from the metadata snapshot that the catalog is loading.
+	producers       []producer
+	floors          []evictionFloor // upper bounds for the ids of evicted producers
+	finishesLoading bool            // the entry is the snapshot's last part
 }
 
+// reset forgets all producers, before the log is read again from the given position. It keeps only the size limit and
+// the references to the other tables.
 func (t *producerTable) reset(from *origin) {
 	*t = producerTable{
 		log: t.log, topics: t.topics, clock: t.clock, transactions: t.transactions, maxPairs: t.maxPairs,
-		known: map[pair]*producer{}, complete: from.complete, floors: map[scope]uint64{}, newest: map[pair]uint64{},
+		known: map[producerPartition]*producer{}, fullyLoaded: from.fullyLoaded, floors: map[evictionScope]uint64{}, newest: map[producerPartition]uint64{},
 	}
 }
 
 // add queues the effects of a log entry on the idempotent producers until the entry is committed.
 func (t *producerTable) add(e *entry) error {
 	switch {
-	case e.control == controlID:
+	case e.controlType == controlProducerID:
+		// The entry issues a producer id.
 		return t.addID(e)
-	case e.control == controlPart:
-		*t.ids.change(e) = e.part.ids // Rebootstrap changes them
-		if e.loading && e.inSequence {
-			t.edits.push(e, producerEdit{producers: e.part.producers, floors: e.part.floors, completes: e.completes})
+	case e.controlType == controlCheckpoint:
+		// The entry is part of a metadata snapshot. Always adopt its range of producer ids, which a restore changes.
+		// Adopt its producers only if the catalog is loading, and has seen all earlier parts.
+		*t.ids.change(e) = e.part.ids
+		if e.loading && e.hasEarlierParts {
+			t.edits.push(e, producerEdit{producers: e.part.producers, floors: e.part.floors, finishesLoading: e.finishesLoading})
 		}
 	case len(e.deletedPartitions) > 0:
 		t.edits.push(e, producerEdit{deletedPartitions: e.deletedPartitions})
 	}
-	for i := range e.tracked {
-		if b := &e.tracked[i]; b.header.ProducerID >= 0 {
+	for i := range e.producerBatches {
+		if b := &e.producerBatches[i]; b.header.ProducerID >= 0 {
 			t.addBatch(&b.row, &b.header, e.Index)
 		}
 	}
@@ -145,38 +158,44 @@ func (t *producerTable) add(e *entry) error {
 
 // addBatch queues an idempotent producer's batch, from the uncommitted log entry with this index.
 func (t *producerTable) addBatch(r *batch.Row, h *batch.Header, index uint64) {
-	k := pair{h.ProducerID, r.Partition}
-	t.added.push(addedProducer{k, h.ProducerEpoch, storedBatch{h.BaseSequence, h.Count, r.Offset, index}, t.newest[k]})
-	t.newest[k] = t.added.last()
+	k := producerPartition{h.ProducerID, r.Partition}
+	// Each queued batch links to the producer's previous one in the partition, and t.newest points to the last.
+	t.uncommitted.push(addedProducer{k, h.ProducerEpoch, storedBatch{h.BaseSequence, h.Count, r.Offset, index}, t.newest[k]})
+	t.newest[k] = t.uncommitted.last()
 }
 
+// truncate undoes the effects of the uncommitted log entries from index on.
 func (t *producerTable) truncate(index uint64) {
 	t.edits.truncate(index)
 	t.ids.truncate(index)
-	for t.added.len() > 0 && t.added.back().index >= index {
-		b := t.added.back()
-		if b.previous >= t.added.first() {
-			t.newest[b.pair] = b.previous
+	for t.uncommitted.len() > 0 && t.uncommitted.back().index >= index {
+		b := t.uncommitted.back()
+		// b is being removed, so its producer's newest uncommitted batch in this partition is again the one before it.
+		// b.previous is that batch's number in the queue. A number below first() means that there is none.
+		if b.previous >= t.uncommitted.first() {
+			t.newest[b.producerPartition] = b.previous
 		} else {
-			delete(t.newest, b.pair)
+			delete(t.newest, b.producerPartition)
 		}
-		t.added.popLast()
+		t.uncommitted.popLast()
 	}
 }
 
-// commit applies the producers' batches up to index, and evicts producers if the table is full. Producers with an open
-// transaction are never evicted, so commit advances the transactions in step with the batches. That way all nodes evict
-// the same producers, however many entries they commit at once. The caller holds the lock.
+// commit updates the producers' states with their batches up to entry index, and evicts states if the table is full.
+// There is one state for each pair of a producer and a partition. The caller holds the lock.
 func (t *producerTable) commit(index uint64) {
-	for t.added.len() > 0 && t.added.front().index <= index {
-		b := t.added.front()
+	for t.uncommitted.len() > 0 && t.uncommitted.front().index <= index {
+		b := t.uncommitted.front()
+		// A producer with an open transaction is never evicted. So advance the transactions to exactly this entry. All
+		// nodes then evict the same producers, however many entries they commit at once.
 		t.transactions.commitEvents(b.index)
-		t.getOrCreate(b.pair).add(b.epoch, b.storedBatch)
-		if t.newest[b.pair] == t.added.first() {
-			delete(t.newest, b.pair)
+		t.getOrCreate(b.producerPartition).add(b.epoch, b.storedBatch)
+		if t.newest[b.producerPartition] == t.uncommitted.first() {
+			delete(t.newest, b.producerPartition) // b was the pair's last uncommitted batch
 		}
-		t.added.popFirst()
-		if t.complete && len(t.all) > t.maxPairs+t.transactions.open.ranges {
+		t.uncommitted.popFirst()
+		// Evict only after the catalog has loaded. Pairs with an open transaction (open.numOpenRanges) do not count.
+		if t.fullyLoaded && len(t.all) > t.maxPairs+t.transactions.open.numOpenRanges {
 			t.makeSpace()
 		}
 	}
@@ -184,29 +203,35 @@ func (t *producerTable) commit(index uint64) {
 	t.ids.commit(index)
 }
 
-// commitEdit applies a committed deletion of partitions, or loads producers from a part of a checkpoint.
+// commitEdit updates the idempotent producers' state for a committed metadata entry. The entry either deletes
+// partitions, or is one part of a snapshot of the metadata that is being loaded.
 func (t *producerTable) commitEdit(edit *producerEdit) {
 	if len(edit.deletedPartitions) > 0 {
 		t.markDeleted(edit.deletedPartitions)
 	}
 	for _, p := range edit.producers {
-		*t.getOrCreate(p.pair) = p
+		*t.getOrCreate(p.producerPartition) = p
 	}
 	for _, f := range edit.floors {
-		t.raiseFloor(f)
+		t.raiseFloor(f) // a floor bounds the ids of evicted producers, so that they are not mistaken for new ones
 	}
-	t.complete = t.complete || edit.completes
+	// The table is fully loaded after the snapshot's last part.
+	t.fullyLoaded = t.fullyLoaded || edit.finishesLoading
 }
 
-// producerCursor holds the producer state that the current checkpoint has yet to write.
+// producerCursor holds the producer state that remains to be written to the current checkpoint, a snapshot of the
+// metadata that is spread over several log entries.
 type producerCursor struct {
-	pairs  []pair  // nil until all topics were written
-	floors []floor // nil until all pairs were written, so that they cover the pairs that were forgotten in the meantime
+	pairs []producerPartition // the remaining producers, each with a partition; nil until all topics were written
+	// floors are upper bounds for the ids of producers whose state was evicted. They tell a new producer from a
+	// forgotten one. They stay nil until all pairs are written, so that they include evictions in the meantime.
+	floors []evictionFloor
 }
 
-// checkpoint adds as much producer state as fits to the next part of a checkpoint, once all topics have been written.
+// checkpoint adds the producers' state to a metadata snapshot, which is spread over several log entries (parts). d is
+// the next part. It gets as much as fits, and t.cursor remembers the rest. d.unfinished asks for another part.
 func (t *producerTable) checkpoint(d *checkpointDraft) {
-	d.ids = *t.ids.added()
+	d.ids = *t.ids.latest()
 	at := &t.cursor
 	if d.number == 0 {
 		*at = producerCursor{}
@@ -215,17 +240,19 @@ func (t *producerTable) checkpoint(d *checkpointDraft) {
 		return // the topics come first
 	}
 	if at.pairs == nil {
-		at.pairs = t.pairs()
+		at.pairs = t.pairs() // all (producer, partition) pairs that have state
 	}
 	for ; len(at.pairs) > 0; at.pairs = at.pairs[1:] {
 		if d.freeBytes() == 0 {
 			d.unfinished = true
 			return
 		}
-		if p := t.latest(at.pairs[0]); p.n > 0 { // otherwise it was forgotten
+		if p := t.latest(at.pairs[0]); p.batchCount > 0 { // otherwise it was evicted after the list was made
 			d.encodedProducers = appendProducer(d.encodedProducers, &p)
 		}
 	}
+	// The floors come last. They are upper bounds for the ids of evicted producers, and tell a new producer from a
+	// forgotten one. Write at least one, so that each part makes progress.
 	if at.floors == nil {
 		at.floors = t.sortedFloors()
 	}
@@ -234,86 +261,94 @@ func (t *producerTable) checkpoint(d *checkpointDraft) {
 	d.unfinished = len(at.floors) > 0
 }
 
+// checkpointBytes estimates the size of the producer state in a metadata snapshot.
 func (t *producerTable) checkpointBytes() int {
 	const pairBytes = 80
+	// t.all has an item for each pair of producer and partition. t.floors has bounds for the ids of evicted producers.
 	return pairBytes*len(t.all) + floorBytes*len(t.floors)
 }
 
 // getOrCreate returns the committed state of a producer in a partition, and creates an empty one if there is none.
-func (t *producerTable) getOrCreate(k pair) *producer {
+func (t *producerTable) getOrCreate(k producerPartition) *producer {
 	p := t.known[k]
 	if p == nil {
-		p = &producer{pair: k}
+		p = &producer{producerPartition: k}
 		t.known[k], t.all = p, append(t.all, p)
 	}
 	return p
 }
 
-// latest returns the latest batches of a producer in a partition, committed or not. If there are none, p.n is 0.
-func (t *producerTable) latest(k pair) (p producer) {
+// latest returns the latest batches of a producer in a partition, committed or not. The result may have no batches.
+func (t *producerTable) latest(k producerPartition) (p producer) {
 	if committed := t.known[k]; committed != nil {
 		p = *committed
 	}
-	var newest [MaxBatches]uint64 // their numbers
+	// The uncommitted batches are linked from newest to oldest. Collect their numbers, and then add them oldest first.
+	var newest [MaxBatches]uint64
 	n := 0
-	for number := t.newest[k]; number >= t.added.first() && n < MaxBatches; number = t.added.at(number).previous {
+	for number := t.newest[k]; number >= t.uncommitted.first() && n < MaxBatches; number = t.uncommitted.at(number).previous {
 		newest[n] = number
 		n++
 	}
 	for ; n > 0; n-- {
-		b := t.added.at(newest[n-1])
+		b := t.uncommitted.at(newest[n-1])
 		p.add(b.epoch, b.storedBatch)
 	}
-	p.pair = k
+	p.producerPartition = k
 	return p
 }
 
 // pairs returns all known combinations of a producer and a partition, committed or not.
-func (t *producerTable) pairs() []pair {
-	pairs := make([]pair, 0, len(t.known)+len(t.newest))
+func (t *producerTable) pairs() []producerPartition {
+	pairs := make([]producerPartition, 0, len(t.known)+len(t.newest))
 	for _, p := range t.all {
-		if t.newest[p.pair] == 0 {
-			pairs = append(pairs, p.pair)
+		if t.newest[p.producerPartition] == 0 { // otherwise it has uncommitted batches, and the next loop lists it
+			pairs = append(pairs, p.producerPartition)
 		}
 	}
-	for number := t.added.first(); number <= t.added.last(); number++ {
-		if k := t.added.at(number).pair; t.newest[k] == number {
+	// Uncommitted batches are numbered, and t.newest has the number of each pair's last one. List a pair only there.
+	for number := t.uncommitted.first(); number <= t.uncommitted.last(); number++ {
+		if k := t.uncommitted.at(number).producerPartition; t.newest[k] == number {
 			pairs = append(pairs, k)
 		}
 	}
 	return pairs
 }
 
-// CheckProducer checks the producer id, epoch and sequence number of an idempotent batch against all added entries,
-// committed or not, but not against batches that have only reserved their offsets.
-// If the log already has the batch, duplicate is true, first is the offset of
-// its first record in the partition, and index is the index of its entry. If duplicate is false, append the batch. If
-// the batch must be rejected, the error wraps [ErrUnknownProducer], [ErrFenced], [ErrGap] or [ErrForgotten].
+// CheckProducer checks the producer id, epoch and sequence number of an idempotent batch. It considers all entries that
+// were passed to [Catalog.Add], committed or not. There are three outcomes:
+//   - The log already has the batch: duplicate is true, and the batch's first offset and entry index are returned.
+//   - The batch is new, and should be appended: all results are zero.
+//   - The batch is rejected: the error wraps [ErrUnknownProducer], [ErrFenced], [ErrGap] or [ErrSequenceTooOld].
 //
-// Each producer has separate sequence numbers in each partition. They start at 0, also in each new epoch. A producer
-// that was forgotten may continue with any number. In a topic that was created again, a producer may continue where it
-// was.
+// Sequence numbers start at 0 in each partition and each epoch. A producer whose state was evicted may continue with
+// any number. If a topic was deleted and recreated, a producer may continue where it was.
 func (c *Catalog) CheckProducer(
 	sender Owner, partition uint32, h *batch.Header,
 ) (first, index uint64, duplicate bool, err error) {
-	p := c.producers.latest(pair{h.ProducerID, partition})
+	p := c.producers.latest(producerPartition{h.ProducerID, partition})
 	fail := func(err error, format string, args ...any) (uint64, uint64, bool, error) {
 		detail := fmt.Sprintf(format, args...)
 		return 0, 0, false, fmt.Errorf("producer %d, sequence %d: %w%s", h.ProducerID, h.BaseSequence, err, detail)
 	}
-	position, issued := c.producers.position(h.ProducerID)
-	// Kafka's clients keep a refused id: they raise the epoch, and start again.
+	position, issued := c.producers.issueOrder(h.ProducerID) // the id's position in the order of issue
+	// When their id is refused, Kafka's clients do not request a new one. They raise the epoch, and start again at 0.
 	recovers := h.ProducerEpoch > 0 && h.BaseSequence == 0
-	// Transactional batches are exempt, because several users may have permission to use one transactional id.
+	// An id belongs to the user who requested it. Transactional batches are exempt, because several users may have
+	// permission to use one transactional id.
 	foreign := ownerOfID(h.ProducerID) != sender && !h.Transactional()
+	// p holds the producer's last few batches in this partition. If it has none, the producer is new here, or was
+	// evicted.
 	switch {
-	case foreign, p.n == 0 && !issued && !recovers:
+	case foreign, p.batchCount == 0 && !issued && !recovers:
 		return fail(ErrUnknownProducer, "")
-	case p.n == 0 && h.BaseSequence != 0 &&
-		position >= c.producers.floor(p.pair) && // it cannot have been evicted
+	case p.batchCount == 0 && h.BaseSequence != 0 &&
+		position >= c.producers.floor(p.producerPartition) && // it cannot have been evicted
 		!c.producers.continuesDeleted(partition, h):
+		// The producer is really new: it was not evicted, and is not continuing in a recreated topic. It must start at
+		// 0.
 		return fail(ErrGap, ": the producer has appended nothing yet")
-	case p.n == 0:
+	case p.batchCount == 0:
 		return 0, 0, false, nil
 	case h.ProducerEpoch < p.epoch:
 		return fail(ErrFenced, " (epoch %d, not %d)", p.epoch, h.ProducerEpoch)
@@ -322,17 +357,18 @@ func (c *Catalog) CheckProducer(
 	case h.ProducerEpoch > p.epoch:
 		return 0, 0, false, nil
 	}
-	for _, b := range p.batches[:p.n] {
-		if b.sequence == h.BaseSequence && b.count == h.Count {
-			return b.first, b.index, true, nil
+	for _, b := range p.batches[:p.batchCount] {
+		if b.baseSequence == h.BaseSequence && b.count == h.Count {
+			return b.baseOffset, b.index, true, nil
 		}
 	}
-	next := p.next()
+	next := p.nextSequence()
 	if h.BaseSequence == next {
 		return 0, 0, false, nil
 	}
-	if end := wrap(int64(h.BaseSequence) + int64(h.Count)); distance(p.batches[0].sequence, end) <= 0 {
-		return fail(ErrForgotten, " (next sequence: %d)", next)
+	// If the batch ends before the oldest remembered one, nobody can tell whether it is a duplicate.
+	if end := wrapSequence(int64(h.BaseSequence) + int64(h.Count)); sequenceDistance(p.batches[0].baseSequence, end) <= 0 {
+		return fail(ErrSequenceTooOld, " (next sequence: %d)", next)
 	}
 	return fail(ErrGap, ", or the batch was sent before with other records (next sequence: %d)", next)
 }
@@ -364,21 +400,23 @@ func (r ProducerReader) In(partitions []uint32) map[uint32][]ProducerState {
 			continue
 		}
 		start := int64(-1)
-		if batches := r.transactions.open.find(p.pair); batches != nil {
-			start = int64(batches.first)
+		if batches := r.transactions.open.find(p.producerPartition); batches != nil {
+			start = int64(batches.firstOffset)
 		}
-		lastSequence := wrap(int64(p.next()) - 1)
-		states[p.partition] = append(found, ProducerState{p.id, p.epoch, lastSequence, p.last().first, start})
+		lastSequence := wrapSequence(int64(p.nextSequence()) - 1)
+		states[p.partition] = append(found, ProducerState{p.id, p.epoch, lastSequence, p.last().baseOffset, start})
 	}
 	return states
 }
 
-// wrap returns the sequence number n modulo 2^31: 0 follows the largest.
-func wrap(n int64) int32 { return int32(n & math.MaxInt32) }
+// wrapSequence returns the sequence number n modulo 2^31: 0 follows the largest.
+func wrapSequence(n int64) int32 { return int32(n & math.MaxInt32) }
 
-// distance returns the difference b-a of two sequence numbers that may have wrapped. It is negative if b comes before
-// a.
-func distance(a, b int32) int64 {
+// sequenceDistance returns the difference b-a of two sequence numbers that may have wrapped. It is negative if b comes
+// before a.
+func sequenceDistance(a, b int32) int64 {
+	// Sequences wrap at 2^31, so take the difference modulo 2^31, and treat the upper half as negative. For example,
+	// distance(MaxInt32, 0) is 1, and distance(0, MaxInt32) is -1.
 	d := (int64(b) - int64(a)) & math.MaxInt32
 	if d > math.MaxInt32/2 {
 		d -= math.MaxInt32 + 1

@@ -32,19 +32,20 @@ func (r *Reader) Watermarks() watermark.View {
 // watermarks collects the committed entry indexes that limit the removal of records. The caller holds the lock.
 func (s *tables) watermarks() watermark.View {
 	return watermark.View{
-		Limits:    s.clock.state.committed.limits,
-		Forgotten: s.transactions.forgottenUpTo.committed,
-		Recorded:  s.objects.recordedAt,
-		Applied:   s.log.applied,
-		Complete:  s.log.complete(),
+		Limits:              s.clock.state.committed.limits, // how far the leader permits cleaning
+		AbortsForgottenUpTo: s.transactions.forgottenUpTo.committed,
+		LastUploadIndex:     s.objects.lastUploadIndex,
+		AppliedIndex:        s.log.appliedIndex,
+		FullyLoaded:         s.log.fullyLoaded(),
 	}
 }
 
-// Durable returns the cleaning progress that the node has saved in its state file: see [Catalog.SetDurable].
-func (r *Reader) Durable() watermark.State {
+// SavedCleaningState returns how far this node has compacted and cleaned its log, counting only progress that it has
+// saved on disk. It is the last value passed to [Catalog.SetSavedCleaningState].
+func (r *Reader) SavedCleaningState() watermark.State {
 	r.mu.RLock()
 	defer r.mu.RUnlock()
-	return r.durable
+	return r.savedCleaning
 }
 
 // Topic is a topic's name and its partitions.
@@ -53,33 +54,34 @@ type Topic struct {
 	Partitions []uint32 // the cluster-wide number of each partition; do not modify the slice
 }
 
-// Lookup returns a topic. While the catalog is incomplete, it may not find a topic that exists: see [Reader.Complete].
+// Lookup returns a topic. While the catalog is still loading, it may not find a topic that exists: see
+// [Reader.FullyLoaded].
 func (r *Reader) Lookup(name string) (Topic, bool) {
 	r.mu.RLock()
 	defer r.mu.RUnlock()
-	first, found := r.topics.find(name, applied)
+	first, found := r.topics.find(name, inCommitted)
 	if !found {
 		return Topic{}, false
 	}
-	return Topic{name, r.topics.partitionsOf(first, applied)}, true
+	return Topic{name, r.topics.partitionsOf(first, inCommitted)}, true
 }
 
-// TopicOf is like [Reader.Lookup] for the topic of a partition.
+// TopicOf returns the committed topic to which a partition belongs, and whether there is one.
 func (r *Reader) TopicOf(partition uint32) (Topic, bool) {
 	r.mu.RLock()
 	defer r.mu.RUnlock()
-	return r.topics.topicOf(partition, applied)
+	return r.topics.topicOf(partition, inCommitted)
 }
 
-// List returns at most limit topics whose names are greater than after, sorted by name in byte order. Its cost depends
-// on limit, and hardly on the number of topics.
-func (r *Reader) List(after string, limit int) []Topic {
+// List returns one page of topics, sorted by name in byte order. The page has at most limit topics, whose names are
+// greater than afterName. Its cost depends on limit, and hardly on the number of topics.
+func (r *Reader) List(afterName string, limit int) []Topic {
 	r.mu.RLock()
 	defer r.mu.RUnlock()
 	var topics []Topic
-	for i := r.topics.after(after); i < len(r.topics.sorted) && len(topics) < limit; i++ {
-		if first := r.topics.sorted[i].first; r.topics.get(first, applied) != nil {
-			topics = append(topics, Topic{string(r.topics.name(i)), r.topics.partitionsOf(first, applied)})
+	for i := r.topics.after(afterName); i < len(r.topics.sorted) && len(topics) < limit; i++ {
+		if first := r.topics.sorted[i].firstPartition; r.topics.get(first, inCommitted) != nil {
+			topics = append(topics, Topic{string(r.topics.name(i)), r.topics.partitionsOf(first, inCommitted)})
 		}
 	}
 	return topics
@@ -98,12 +100,13 @@ func (r *Reader) TopicsVersion() uint64 {
 	r.mu.RLock()
 	defer r.mu.RUnlock()
 	s := &r.topics.summary.committed
+	// Partition numbers are never reused, so nextPartition counts all partitions that were ever created.
 	deleted := uint64(s.nextPartition) - uint64(s.partitions)
 	return uint64(s.nextPartition) + deleted
 }
 
 // Usage returns the offsets and cumulative size of a partition. The error wraps [ErrUnknown] if the partition does not
-// exist, or [ErrIncomplete] if it may exist, but the catalog is still loading.
+// exist, or [ErrStillLoading] if it may exist, but the catalog is still loading.
 func (r *Reader) Usage(partition uint32) (Usage, error) {
 	v, err := r.View(partition)
 	return v.Usage, err

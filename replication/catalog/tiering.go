@@ -22,7 +22,7 @@ const sameAsRetention = -2
 
 // value returns the value of a setting, or Kafka's default.
 func (t *settingTable) value(s Setting) string {
-	if t[s].Setting == 0 {
+	if t[s].Setting == 0 { // the topic does not set it
 		return s.KafkaDefault()
 	}
 	return t[s].Value
@@ -31,14 +31,16 @@ func (t *settingTable) value(s Setting) string {
 func (t *settingTable) isTrue(s Setting) bool { return t.value(s) == "true" }
 
 func (t *settingTable) number(s Setting) int64 {
-	n, _ := strconv.ParseInt(t.value(s), 10, 64) // it was checked
+	n, _ := strconv.ParseInt(t.value(s), 10, 64) // stored values are always valid
 	return n
 }
 
-// tiering returns the tiering of a topic with these settings.
+// tiering parses a topic's settings for tiered storage. Records are uploaded only if the topic has a local retention.
 func (s settings) tiering() Tiering {
 	t := s.table()
 	out := Tiering{Enabled: t.isTrue(RemoteStorage), DeleteOnDisable: t.isTrue(RemoteDeleteOnDisable)}
+	// As in Kafka, a local retention of -2 means "the same as the total retention". Records then stay local until they
+	// expire, so treat it like -1, which means no local limit.
 	millis, bytes := max(t.number(LocalRetentionMillis), -1), max(t.number(LocalRetentionBytes), -1)
 	if out.Enabled && !t.isTrue(RemoteCopyDisable) && max(millis, bytes) >= 0 {
 		out.Uploads, out.LocalMillis, out.LocalBytes, out.ObjectBytes = true, millis, bytes, t.number(SegmentBytes)
@@ -49,8 +51,9 @@ func (s settings) tiering() Tiering {
 // DropsObjects reports whether a partition must lose its records in the bucket, because tiering was turned off.
 func (p *Policy) DropsObjects() bool { return !p.Tiering.Enabled && p.Tiering.DeleteOnDisable }
 
-// checkTiering rejects the tiered storage settings that Kafka rejects. s holds the topic's new settings. wasTiered must
-// be true for as long as the topic has tiered objects, so that no change can interrupt their removal.
+// checkTiering rejects the tiered storage settings that Kafka rejects. s holds the topic's new settings. wasTiered says
+// that the topic has used tiered storage so far. After tiering is turned off, the caller must keep passing true until
+// all objects are deleted, so that a second change cannot withdraw the permission to delete them.
 func (s settings) checkTiering(wasTiered bool, defaults Policy) error {
 	t, p := s.table(), s.policy(defaults)
 	switch {
@@ -64,22 +67,24 @@ func (s settings) checkTiering(wasTiered bool, defaults Policy) error {
 		return settingError(fmt.Sprintf("%s=true: compacted topics stay local, so it needs %s=delete",
 			RemoteStorage, CleanupPolicy))
 	}
+	// Check each local retention limit against the total one.
 	if err := t.checkLocal(LocalRetentionBytes, RetentionBytes, p.RetentionBytes); err != nil {
 		return err
 	}
 	return t.checkLocal(LocalRetentionMillis, RetentionMillis, p.RetentionMillis)
 }
 
-// checkLocal checks a local retention setting, such as local.retention.ms, against the corresponding total retention
-// setting, whose value is limit.
-func (t *settingTable) checkLocal(local, total Setting, limit int64) error {
-	switch n := t.number(local); {
-	case n == sameAsRetention || n == limit:
+// checkLocal checks that a local retention, such as local.retention.ms, does not exceed the topic's total retention,
+// such as retention.ms. If uploads are disabled, the two must be equal. A value of -1 means no limit, and -2
+// (sameAsRetention) means the same as the total.
+func (t *settingTable) checkLocal(localSetting, totalSetting Setting, totalValue int64) error {
+	switch n := t.number(localSetting); {
+	case n == sameAsRetention || n == totalValue:
 	case t.isTrue(RemoteCopyDisable):
 		return settingError(fmt.Sprintf("%s=%d: with %s=true, it must be -2 or equal %s",
-			local, n, RemoteCopyDisable, total))
-	case limit >= 0 && (n < 0 || n > limit):
-		return settingError(fmt.Sprintf("%s=%d: must not exceed %s, which is %d", local, n, total, limit))
+			localSetting, n, RemoteCopyDisable, totalSetting))
+	case totalValue >= 0 && (n < 0 || n > totalValue):
+		return settingError(fmt.Sprintf("%s=%d: must not exceed %s, which is %d", localSetting, n, totalSetting, totalValue))
 	}
 	return nil
 }

@@ -10,48 +10,49 @@ import (
 	"github.com/zue-log/zue/storage/batch"
 )
 
+// Type bytes of metadata entries in the log.
 var (
 	controlChange = defineControl(0x11) // changes of topics
 	controlStarts = defineControl(0x14) // log start offsets of partitions
 )
 
 // topicTable is the part of the catalog with the topics, their settings, and each partition's log start offset and end
-// offset. Unlike the other tables, it takes the lock in add, because uncommitted topics share topicIndex with the ones
-// that readers see.
+// offset. Uncommitted topics are in the same topicIndex as the committed ones, which readers use concurrently. So this
+// table, unlike the others, must lock mu even to add an uncommitted entry.
 type topicTable struct {
-	mu      *sync.RWMutex
+	mu      *sync.RWMutex // the catalog's lock
 	log     *logTable
 	clock   *clockTable
 	waiters *waiters
 
 	maxPartitions  int
-	reservedTopics []string // see Catalog.SetReservedTopics
-	cluster        uint64   // see Catalog.SetCluster
+	internalTopics []string // their names
+	cluster        uint64   // the cluster's id, which topic ids contain
 
-	topicIndex           // readers do not use partition.end and partition.bytes
-	policies             policies
-	deletedSegmentMillis map[uint32]int64 // by partition: see Reader.Deleted
-	load                 load
+	topicIndex                            // readers do not use partition.latestEndOffset and partition.uncommittedBytes
+	policies             policies         // topic settings
+	deletedSegmentMillis map[uint32]int64 // segment.ms of deleted partitions, within which they must be erased
+	load                 throughputMeter  // recent throughput
 	summary              versioned[topicSummary]
 
-	batches queue[addedBatch]
-	edits   effects[topicEdit]
-	found   []*partition // reused by addBatches
+	batches queue[addedBatch]  // uncommitted batches
+	edits   effects[topicEdit] // other uncommitted changes
+	found   []*partition       // scratch space for addBatches
 
-	// Reservations of the leader for entries that are not added yet.
-	reserved map[uint32]uint64 // end offsets of partitions
-	changing bool              // a change is in flight
-	deleting []uint32          // partitions that it deletes
+	// The effects of entries that the leader has proposed, but not yet written to the log.
+	reservedEndOffsets map[uint32]uint64 // end offsets of partitions
+	changeInFlight     bool              // an entry that changes topics is in flight
+	deleting           []uint32          // partitions that it deletes
 
-	cursor topicCursor
+	cursor topicCursor // how far the current metadata snapshot has come
 }
 
 // topicSummary holds the counters and other small values that describe all topics together.
 type topicSummary struct {
 	nextPartition      uint32 // number of the next new partition
 	topics, partitions int
-	alteredAt          uint64 // index of the last entry that changed the settings of an existing topic
-	ancestors          ancestors
+	settingsIndex      uint64         // index of the last entry that changed the settings of an existing topic
+	ancestors          formerClusters // former clusters from which the log was restored
 }
 
 // addedBatch is a batch that is not committed yet.
@@ -72,6 +73,8 @@ type topicEdit struct {
 	starts           []Start // new log start offsets, capped at the end offsets
 }
 
+// reset forgets all topics, but keeps the table's configuration. If the log is read from its beginning, the table
+// starts with the topic "default" and its partition 0. Otherwise a metadata snapshot will supply the topics.
 func (t *topicTable) reset(from *origin) {
 	*t = topicTable{
 		mu:                   t.mu,
@@ -79,17 +82,17 @@ func (t *topicTable) reset(from *origin) {
 		clock:                t.clock,
 		waiters:              t.waiters,
 		maxPartitions:        t.maxPartitions,
-		reservedTopics:       t.reservedTopics,
+		internalTopics:       t.internalTopics,
 		cluster:              t.cluster,
 		topicIndex:           topicIndex{partitionLists: map[uint32][]uint32{}},
 		policies:             newPolicies(t.policies.defaults),
 		deletedSegmentMillis: map[uint32]int64{},
-		load:                 load{period: 1, previousStart: time.Now(), currentStart: time.Now()},
-		reserved:             map[uint32]uint64{},
+		load:                 throughputMeter{period: 1, previousStart: time.Now(), currentStart: time.Now()},
+		reservedEndOffsets:   map[uint32]uint64{},
 	}
 	s := &t.summary.committed
 	s.nextPartition = 1
-	if from.complete {
+	if from.fullyLoaded {
 		s.topics, s.partitions = 1, 1
 		t.create(0, from.defaultUsage)
 		t.publish(0)
@@ -99,14 +102,14 @@ func (t *topicTable) reset(from *origin) {
 
 // add validates a log entry against the topics, and queues its effects on them until the entry is committed.
 func (t *topicTable) add(e *entry) error {
-	switch e.control {
-	case 0:
+	switch e.controlType {
+	case 0: // record batches rather than metadata
 		return t.addBatches(e)
-	case controlChange:
+	case controlChange: // creates, alters or deletes topics
 		return t.addChange(e)
-	case controlStarts:
+	case controlStarts: // advances log start offsets
 		return t.addStarts(e)
-	case controlPart:
+	case controlCheckpoint: // one part of a checkpoint, which is a snapshot of the metadata
 		return t.addPart(e)
 	}
 	return nil
@@ -117,7 +120,7 @@ func (t *topicTable) addBatches(e *entry) error {
 	// Look up all partitions first, so that the CPU can overlap their cache misses.
 	t.found = t.found[:0]
 	for i := range e.rows.Len() {
-		t.found = append(t.found, t.get(e.rows.Row(i).Partition, added))
+		t.found = append(t.found, t.get(e.rows.Row(i).Partition, inLatest))
 	}
 	for i, p := range t.found {
 		row := e.rows.Row(i)
@@ -132,32 +135,36 @@ func (t *topicTable) addBatches(e *entry) error {
 // offset. p is nil if the catalog does not know the partition.
 func (t *topicTable) addBatch(index uint64, p *partition, r *batch.Row) error {
 	if p == nil {
-		if !t.log.state.added().complete {
-			return nil // the next checkpoint has the partition
+		if !t.log.state.latest().fullyLoaded {
+			return nil // the catalog is still loading, and will learn of the partition from a metadata snapshot
 		}
 		return fmt.Errorf("%w: partition %d does not exist", ErrMalformed, r.Partition)
 	}
-	if r.Offset < p.end || r.Offset > p.end && !t.mayHaveGaps(r.Partition, p) {
+	// Only an import from Kafka may skip offsets.
+	if r.Offset < p.latestEndOffset || r.Offset > p.latestEndOffset && !t.mayHaveGaps(r.Partition, p) {
 		return fmt.Errorf("%w: a batch at offset %d of partition %d, which ends at %d",
-			ErrMalformed, r.Offset, r.Partition, p.end)
+			ErrMalformed, r.Offset, r.Partition, p.latestEndOffset)
 	}
-	gap := r.Offset - p.end
+	gap := r.Offset - p.latestEndOffset
 	count := gap + uint64(r.Count)
-	p.end += count
-	p.bytes += r.Length
+	p.latestEndOffset += count
+	p.uncommittedBytes += r.Length
 	t.batches.push(addedBatch{p, index, count, gap, r.Partition, r.Length})
-	if len(t.reserved) > 0 && t.reserved[r.Partition] <= p.end {
-		delete(t.reserved, r.Partition)
+	// On the leader, t.reservedEndOffsets has the partition's end offset including proposed batches. Drop it once the
+	// log has them.
+	if len(t.reservedEndOffsets) > 0 && t.reservedEndOffsets[r.Partition] <= p.latestEndOffset {
+		delete(t.reservedEndOffsets, r.Partition)
 	}
 	return nil
 }
 
-// createPartitions creates partitions that readers do not see yet. usage is nil if they are empty.
+// createPartitions creates uncommitted partitions, counts them in s, and lists them in edit, whose commit makes them
+// visible. usage holds their offsets and sizes, or is nil if they are empty.
 func (t *topicTable) createPartitions(s *topicSummary, edit *topicEdit, numbers []uint32, usage []Usage) error {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	for i, n := range numbers {
-		if n >= s.nextPartition || t.get(n, applied|pending) != nil {
+		if n >= s.nextPartition || t.get(n, inCommitted|inPending) != nil {
 			return fmt.Errorf("%w: new partition %d; the next one is %d", ErrMalformed, n, s.nextPartition)
 		}
 		var u Usage
@@ -186,14 +193,15 @@ func (t *topicTable) insertTopics(s *topicSummary, created []Topic) {
 func (t *topicTable) commit(index uint64) {
 	for t.batches.len() > 0 && t.batches.front().index <= index {
 		b := t.batches.front()
-		if b.index > t.load.replayedIndex {
+		if b.index > t.load.replayedIndex { // entries that are replayed at startup do not count as throughput
 			t.load.add(b.number, b.partition, b.gap)
 		}
-		b.partition.applied.end += b.count
-		b.partition.applied.bytes += uint64(b.bytes)
-		b.partition.bytes -= b.bytes
-		if len(t.waiters.first) > 0 {
-			t.waiters.wake(b.number, b.partition.applied.end)
+		// Move the batch from the partition's uncommitted size (partition.uncommittedBytes) to its committed totals.
+		b.partition.committed.endOffset += b.count
+		b.partition.committed.bytes += uint64(b.bytes)
+		b.partition.uncommittedBytes -= b.bytes
+		if len(t.waiters.byPartition) > 0 { // some reader is waiting, in any partition
+			t.waiters.wake(b.number, b.partition.committed.endOffset)
 		}
 		t.batches.popFirst()
 	}
@@ -206,15 +214,16 @@ func (t *topicTable) commit(index uint64) {
 func (t *topicTable) commitEdit(edit *topicEdit) {
 	for _, n := range edit.created {
 		t.publish(n)
-		t.waiters.wake(n, math.MaxUint64)
+		t.waiters.wake(n, math.MaxUint64) // wakes all readers of the partition, at any offset
 	}
+	// Deleted topics no longer count towards the encoded size of all settings.
 	for _, first := range edit.dropped {
 		t.policies.bytes -= len(t.policies.settings(first).encoded)
 	}
 	for _, n := range edit.deleted {
 		t.remove(n)
 		delete(t.partitionLists, n)
-		t.noteDeleted(n)
+		t.noteDeleted(n) // remembers its segment.ms for the cleaner
 		t.policies.set(n, settings{})
 		t.waiters.wake(n, math.MaxUint64)
 	}
@@ -225,8 +234,8 @@ func (t *topicTable) commitEdit(edit *topicEdit) {
 		start := t.start(s.Partition)
 		*start = max(*start, s.Offset)
 	}
-	// Pruning visits all topics, so it waits until it can remove many.
-	live := t.summary.added().topics
+	// Removing deleted topics from the name index visits all topics, so wait until many have accumulated.
+	live := t.summary.latest().topics
 	if dead := len(t.sorted) - live; len(edit.deleted) > 0 && dead > 64+live/64 {
 		t.prune()
 	}
@@ -236,8 +245,8 @@ func (t *topicTable) commitEdit(edit *topicEdit) {
 func (t *topicTable) truncate(index uint64) {
 	for t.batches.len() > 0 && t.batches.back().index >= index {
 		b := t.batches.back()
-		b.partition.end -= b.count
-		b.partition.bytes -= b.bytes
+		b.partition.latestEndOffset -= b.count
+		b.partition.uncommittedBytes -= b.bytes
 		t.batches.popLast()
 	}
 	if !t.log.hasBoundaryFrom(index) {
@@ -245,21 +254,21 @@ func (t *topicTable) truncate(index uint64) {
 	}
 	for _, edit := range t.edits.truncate(index) {
 		for _, n := range edit.deleted {
-			t.setAdded(n, true)
+			t.setInLatest(n, true)
 		}
 		for _, n := range edit.created {
 			t.remove(n)
 		}
 	}
 	t.summary.truncate(index)
-	t.prune() // at once, because later entries use the numbers of the removed partitions again
+	t.prune() // clean up the name index at once, because later entries will reuse the removed partitions' numbers
 }
 
 // uncommitted holds the topic settings and log start offsets that will apply once all added entries are committed.
 type uncommitted struct {
-	policies *policies
-	altered  map[uint32]settings // by the first partitions of the topics
-	starts   map[uint32]uint64
+	policies *policies           // the committed settings
+	altered  map[uint32]settings // the new settings of altered topics, each keyed by its first partition
+	starts   map[uint32]uint64   // the new log start offsets, by partition
 }
 
 // uncommitted collects the pending changes of settings and log start offsets. It scans all uncommitted control entries,
@@ -268,7 +277,8 @@ func (t *topicTable) uncommitted() uncommitted {
 	u := uncommitted{&t.policies, map[uint32]settings{}, map[uint32]uint64{}}
 	for edit := range t.edits.all() {
 		for _, a := range edit.altered {
-			u.altered[a.first] = u.settings(a.first).with(a.change)
+			// a.firstPartition, the number of the topic's first partition, identifies the topic.
+			u.altered[a.firstPartition] = u.settings(a.firstPartition).with(a.change)
 		}
 		for _, s := range edit.starts {
 			u.starts[s.Partition] = max(u.starts[s.Partition], s.Offset)
@@ -277,7 +287,8 @@ func (t *topicTable) uncommitted() uncommitted {
 	return u
 }
 
-// settings returns the settings of the topic with this first partition, after all added entries.
+// settings returns a topic's settings, including uncommitted changes. first, the number of the topic's first partition,
+// identifies the topic.
 func (u uncommitted) settings(first uint32) settings {
 	if s, altered := u.altered[first]; altered {
 		return s
@@ -291,34 +302,37 @@ type topicCursor struct {
 	finished bool
 }
 
-// checkpoint adds as many topics as fit to the next part of a checkpoint, including their uncommitted changes.
+// checkpoint adds as many topics as fit to d, including their uncommitted changes. d is the next part of a checkpoint,
+// a snapshot of the metadata that is spread over several log entries. t.cursor remembers where the previous part ended.
 func (t *topicTable) checkpoint(d *checkpointDraft) {
-	d.nextPartition = t.summary.added().nextPartition
-	if d.number == 0 {
-		d.ancestors = t.summary.added().ancestors
+	d.nextPartition = t.summary.latest().nextPartition
+	if d.number == 0 { // the first part also lists the clusters from which this one was restored
+		d.ancestors = t.summary.latest().ancestors
 		t.cursor = topicCursor{}
 	}
 	if t.cursor.finished {
 		return
 	}
-	later := t.uncommitted()
-	var next partTopic
+	later := t.uncommitted() // the settings and log start offsets after all uncommitted entries
+	var next checkpointTopic
 	for i := t.after(t.cursor.lastName); i < len(t.sorted); i++ {
 		if d.freeBytes() == 0 {
 			d.unfinished = true
 			return
 		}
-		first := t.sorted[i].first
-		if t.get(first, added) == nil {
+		// The number of its first partition identifies the topic. Skip a deleted one, even if that is not committed
+		// yet.
+		first := t.sorted[i].firstPartition
+		if t.get(first, inLatest) == nil {
 			continue
 		}
-		next = partTopic{string(t.name(i)), later.settings(first), t.partitionsOf(first, added), next.usage[:0]}
+		next = checkpointTopic{string(t.name(i)), later.settings(first), t.partitionsOf(first, inLatest), next.usage[:0]}
 		for _, n := range next.partitions {
-			p := t.get(n, added)
+			p := t.get(n, inLatest)
 			next.usage = append(next.usage, Usage{
 				Start: max(*t.start(n), later.starts[n]),
-				End:   p.end,
-				Bytes: p.applied.bytes + uint64(p.bytes),
+				End:   p.latestEndOffset,
+				Bytes: p.committed.bytes + uint64(p.uncommittedBytes),
 			})
 		}
 		d.encodedTopics = appendTopic(d.encodedTopics, &next)
@@ -327,13 +341,18 @@ func (t *topicTable) checkpoint(d *checkpointDraft) {
 	t.cursor.finished = true
 }
 
+// checkpointBytes estimates the size of the topics in a metadata snapshot: their names, partitions and settings.
 func (t *topicTable) checkpointBytes() int {
 	const partitionBytes = 14
-	return len(t.names) + partitionBytes*t.summary.added().partitions + t.policies.bytes
+	return len(t.names) + partitionBytes*t.summary.latest().partitions + t.policies.bytes
 }
 
-// addPart adds the topics of a checkpoint. If the catalog knows a topic already, the checkpoint must agree with it.
+// addPart processes the topics in one part of a checkpoint, which is a metadata snapshot that spans several log
+// entries. If the catalog is still being built (e.loading), addPart creates the topics that it does not know yet.
+// Otherwise the checkpoint serves as a cross-check. Either way, a known topic must have the same partitions and end
+// offsets as in the checkpoint.
 func (t *topicTable) addPart(e *entry) error {
+	// edit collects the entry's effects until it is committed. s holds the values that are common to all topics.
 	edit, s := t.edits.push(e, topicEdit{}), t.summary.change(e)
 	if !e.loading && e.part.nextPartition != s.nextPartition {
 		return fmt.Errorf("%w: checkpoint with next partition %d, not %d",
@@ -341,20 +360,20 @@ func (t *topicTable) addPart(e *entry) error {
 	}
 	s.nextPartition = e.part.nextPartition
 	if e.beginsCheckpoint() {
-		s.ancestors = e.part.ancestors
+		s.ancestors = e.part.ancestors // the former clusters from which the log was restored
 	}
 	var unknown []Topic
-	at := 0 // both are sorted by name, so the next topic is often the right one
+	at := 0 // position in t.sorted; the checkpoint is sorted by name too, so a search is rarely needed
 	for i := range e.part.topics {
 		topic := &e.part.topics[i]
 		if at >= len(t.sorted) || string(t.name(at)) != topic.name {
 			at = t.search(topic.name)
 		}
-		first, found := t.findFrom(at, topic.name, added)
+		first, found := t.findFrom(at, topic.name, inLatest)
 		at++
 		if e.loading {
-			// Take the settings even of a known topic, because the catalog may have computed the topic's
-			// watermark.History before it knew the cluster's tombstone limit.
+			// Overwrite the settings even of a known topic. The catalog computes some internal compaction settings from
+			// how far the cluster permits cleaning, and may not have loaded that yet when it computed them.
 			edit.altered = append(edit.altered, alteration{topic.partitions[0], topic.partitions, topic.settings})
 		}
 		if !found && e.loading {
@@ -364,12 +383,12 @@ func (t *topicTable) addPart(e *entry) error {
 			}
 			continue
 		}
-		if !found || !slices.Equal(topic.partitions, t.partitionsOf(first, added)) {
+		if !found || !slices.Equal(topic.partitions, t.partitionsOf(first, inLatest)) {
 			return fmt.Errorf("%w: checkpoint of topic %q with partitions %d",
 				ErrMalformed, topic.name, topic.partitions)
 		}
 		for k, n := range topic.partitions {
-			if end := t.get(n, added).end; end != topic.usage[k].End {
+			if end := t.get(n, inLatest).latestEndOffset; end != topic.usage[k].End {
 				return fmt.Errorf("%w: checkpoint of partition %d with end offset %d: it ends at %d",
 					ErrMalformed, n, topic.usage[k].End, end)
 			}

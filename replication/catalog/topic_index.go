@@ -7,8 +7,8 @@ import (
 
 // topic is a topic in topicIndex. It exists if its first partition exists.
 type topic struct {
-	name  uint32 // position in topicIndex.names
-	first uint32 // number of its first partition, which identifies the topic
+	namePos        uint32 // position in topicIndex.names
+	firstPartition uint32 // number of its first partition, which identifies the topic
 }
 
 // topicIndex looks up topics by name, and partitions by number. Deleted topics may stay in it until prune is called.
@@ -23,34 +23,37 @@ type topicIndex struct {
 }
 
 // name returns the bytes of a topic's name.
-func (s *topicIndex) name(i int) []byte { return s.nameAt(s.sorted[i].name) }
+func (s *topicIndex) name(i int) []byte { return s.nameAt(s.sorted[i].namePos) }
 
 // nameAt returns the name at a position in s.names.
 func (s *topicIndex) nameAt(position uint32) []byte { return s.names[position:][:s.names[position-1]] }
 
-// addName stores the name of the topic with this first partition.
+// addName appends a length byte and a topic's name to s.names, the buffer with all names. first is the number of the
+// topic's first partition. addName records the name's position in each of the topic's partitions, committed or not. The
+// caller must insert the result into s.sorted.
 func (s *topicIndex) addName(name []byte, first uint32) topic {
-	t := topic{uint32(len(s.names)) + 1, first}
+	t := topic{uint32(len(s.names)) + 1, first} // the name begins after the length byte
 	s.names = append(append(s.names, byte(len(name))), name...)
-	s.setTopic(s.partitionsOf(first, applied|pending), t)
+	s.setTopic(s.partitionsOf(first, inCommitted|inPending), t)
 	return t
 }
 
 // setTopic records that the partitions with these numbers belong to topic t.
 func (s *topicIndex) setTopic(numbers []uint32, t topic) {
 	for _, n := range numbers {
-		*s.namePosition(n) = t.name
-		*s.firstOfTopic(n) = t.first
+		*s.namePosition(n) = t.namePos
+		*s.firstOfTopic(n) = t.firstPartition
 	}
 }
 
-// topicOf returns the topic of a partition, if both exist in the state (committed or uncommitted) that in selects.
-func (s *topicIndex) topicOf(partition uint32, in views) (t Topic, found bool) {
-	if s.get(partition, in) == nil || *s.namePosition(partition) == 0 {
+// topicOf returns the topic of a partition, if both exist in the given view (the committed state or the latest one).
+func (s *topicIndex) topicOf(partition uint32, view views) (t Topic, found bool) {
+	// The name's position is 0 while the topic is still being created.
+	if s.get(partition, view) == nil || *s.namePosition(partition) == 0 {
 		return Topic{}, false
 	}
 	name := string(s.nameAt(*s.namePosition(partition)))
-	return Topic{name, s.partitionsOf(*s.firstOfTopic(partition), in)}, true
+	return Topic{name, s.partitionsOf(*s.firstOfTopic(partition), view)}, true
 }
 
 // search returns the position of the first topic with this name, or with a greater one.
@@ -63,32 +66,33 @@ func (s *topicIndex) after(name string) int {
 	return sort.Search(len(s.sorted), func(i int) bool { return string(s.name(i)) > name })
 }
 
-// find returns the number of a topic's first partition, if the topic exists in the state (committed or uncommitted)
-// that in selects.
-func (s *topicIndex) find(name string, in views) (first uint32, found bool) {
-	return s.findFrom(s.search(name), name, in)
+// find returns the number of a topic's first partition, if the topic exists in the given view (the committed state or
+// the latest one).
+func (s *topicIndex) find(name string, view views) (first uint32, found bool) {
+	return s.findFrom(s.search(name), name, view)
 }
 
-// findFrom returns the number of a topic's first partition, like find, but without a binary search: at is the position
-// in s.sorted of the first topic with this name.
-func (s *topicIndex) findFrom(at int, name string, in views) (first uint32, found bool) {
-	for ; at < len(s.sorted) && string(s.name(at)) == name; at++ {
-		if first = s.sorted[at].first; s.get(first, in) != nil {
+// findFrom returns the number of a topic's first partition, if the topic exists in the given view (the committed state
+// or the latest one). pos is the name's first position in s.sorted. A name can occur several times, because deleted
+// topics stay in the list for a while.
+func (s *topicIndex) findFrom(pos int, name string, view views) (first uint32, found bool) {
+	for ; pos < len(s.sorted) && string(s.name(pos)) == name; pos++ {
+		if first = s.sorted[pos].firstPartition; s.get(first, view) != nil {
 			return first, true
 		}
 	}
 	return 0, false
 }
 
-// partitionsOf returns the partitions of the topic whose first partition is first, in the state (committed or
-// uncommitted) that in selects. The topic must exist in that state. The caller must not modify the result.
-func (s *topicIndex) partitionsOf(first uint32, in views) []uint32 {
+// partitionsOf returns all partitions of a topic, given its first one. The topic must exist in the given view (the
+// committed state or the latest one). The caller must not modify the result.
+func (s *topicIndex) partitionsOf(first uint32, view views) []uint32 {
 	numbers := s.partitionLists[first]
-	if numbers == nil {
+	if numbers == nil { // a topic with one partition has no list
 		return []uint32{first}
 	}
 	n := len(numbers)
-	for n > 1 && s.get(numbers[n-1], in) == nil { // the last ones may not be committed yet
+	for n > 1 && s.get(numbers[n-1], view) == nil { // the last ones may not be committed yet
 		n--
 	}
 	return numbers[:n:n]
@@ -109,11 +113,14 @@ func (s *topicIndex) firstPartitions() map[uint32]uint32 {
 func (s *topicIndex) insert(created []Topic) {
 	old := len(s.sorted)
 	s.sorted = append(s.sorted, make([]topic, len(created))...)
-	for i := len(created) - 1; i >= 0; i-- { // moves each topic once, from the end
+	// Merge the two sorted lists from the end, so that each old topic moves only once.
+	for i := len(created) - 1; i >= 0; i-- {
 		t := &created[i]
 		at := sort.Search(old, func(k int) bool { return string(s.name(k)) >= t.Name })
+		// The old topics in [at, old) sort after t. Shift them right by i+1, for t and the i new topics before it.
 		copy(s.sorted[at+i+1:], s.sorted[at:old])
 		if len(t.Partitions) > 1 {
+			// Only a topic with several partitions needs a list of them.
 			s.partitionLists[t.Partitions[0]] = slices.Clone(t.Partitions)
 		}
 		s.sorted[at+i] = s.addName([]byte(t.Name), t.Partitions[0])
@@ -121,9 +128,9 @@ func (s *topicIndex) insert(created []Topic) {
 	}
 }
 
-// grow appends partitions to a topic.
+// grow adds the partitions with these numbers to the topic whose first partition has the number first.
 func (s *topicIndex) grow(first uint32, numbers []uint32) {
-	if s.partitionLists[first] == nil {
+	if s.partitionLists[first] == nil { // a topic with a single partition has no list
 		s.partitionLists[first] = []uint32{first}
 	}
 	s.partitionLists[first] = append(s.partitionLists[first], numbers...)
@@ -133,15 +140,17 @@ func (s *topicIndex) grow(first uint32, numbers []uint32) {
 // prune removes the topics and partitions that no longer exist from the index.
 func (s *topicIndex) prune() {
 	old := *s
+	// A topic stays if its first partition exists, whether its creation is committed or still pending.
 	s.sorted, s.names = s.sorted[:0], make([]byte, 0, len(s.names))
 	for _, t := range old.sorted {
-		if s.get(t.first, applied|pending) != nil {
-			s.sorted = append(s.sorted, s.addName(old.nameAt(t.name), t.first))
+		if s.get(t.firstPartition, inCommitted|inPending) != nil {
+			s.sorted = append(s.sorted, s.addName(old.nameAt(t.namePos), t.firstPartition))
 		}
 	}
+	// Partitions are added at the end of a topic's list, so those whose creation was undone are at the end too.
 	for first, numbers := range s.partitionLists {
 		n := len(numbers)
-		for n > 0 && s.get(numbers[n-1], applied|pending) == nil {
+		for n > 0 && s.get(numbers[n-1], inCommitted|inPending) == nil {
 			n--
 		}
 		if n == 0 {

@@ -10,30 +10,32 @@ import (
 )
 
 // TopicID is Kafka's topic id, which is unique across clusters and never reused. It consists of topicIDPrefix, the
-// number of the topic's
-// first partition, and the id of the cluster that created the topic.
+// number of the topic's first partition, and the id of the cluster that created the topic.
 type TopicID [16]byte
 
-// topicIDPrefix keeps ids apart from Kafka's reserved ones, and their base64 form from beginning with '-'.
+// topicIDPrefix begins every topic id. It ensures that no id equals one that Kafka reserves, and that no id begins with
+// '-' in base64.
 const topicIDPrefix = "zue\x00"
 
-// ancestor is a former cluster from whose log this one was restored. The ids of the topics that it created still
+// formerCluster is a former cluster from whose log this one was restored. The ids of the topics that it created still
 // contain its cluster id.
-type ancestor struct {
+type formerCluster struct {
 	cluster       uint64
 	nextPartition uint32 // all partitions that it created have lower numbers
 }
 
-// ancestors lists the former clusters from whose logs this one was restored, oldest first. The slice is immutable.
-type ancestors []ancestor
+// formerClusters lists the former clusters from whose logs this one was restored, oldest first. The slice is immutable.
+type formerClusters []formerCluster
 
-// of returns the position in l of the former cluster that created a partition, or len(l) if the current cluster did.
-func (l ancestors) of(partition uint32) int {
+// creatorOf finds the cluster that created a partition. Each restore forms a new cluster, and l lists the earlier ones,
+// oldest first. Partition numbers only grow, so the creator is the first cluster whose next unused number is higher. of
+// returns its position in l, or len(l) for the current cluster.
+func (l formerClusters) creatorOf(partition uint32) int {
 	return sort.Search(len(l), func(i int) bool { return l[i].nextPartition > partition })
 }
 
 // appendTo encodes the list of former clusters for a checkpoint.
-func (l ancestors) appendTo(dst []byte) []byte {
+func (l formerClusters) appendTo(dst []byte) []byte {
 	dst = binary.AppendUvarint(dst, uint64(len(l)))
 	for _, a := range l {
 		dst = binary.AppendUvarint(binary.LittleEndian.AppendUint64(dst, a.cluster), uint64(a.nextPartition))
@@ -42,9 +44,9 @@ func (l ancestors) appendTo(dst []byte) []byte {
 }
 
 // readAncestors decodes a checkpoint's list of the former clusters from which the log was restored.
-func readAncestors(d *field.Reader) (l ancestors) {
+func readAncestors(d *field.Reader) (l formerClusters) {
 	for n := d.UvarintUpTo(math.MaxUint32); n > 0 && !d.Failed(); n-- {
-		a := ancestor{d.Uint64(), uint32(d.UvarintUpTo(math.MaxUint32))}
+		a := formerCluster{d.Uint64(), uint32(d.UvarintUpTo(math.MaxUint32))}
 		if len(l) > 0 && a.nextPartition <= l[len(l)-1].nextPartition {
 			d.Fail("ancestors are not in order")
 		}
@@ -53,18 +55,21 @@ func readAncestors(d *field.Reader) (l ancestors) {
 	return l
 }
 
-// retireCluster adds the current cluster's id, if known, to the list of former clusters, so that topics keep their ids
-// after a restore. It drops former clusters whose topics have all been deleted. The caller holds the lock.
+// retireCluster lets topics keep their ids when a restore forms a new cluster. A topic's id contains the id of the
+// cluster that created it. So retireCluster adds the current cluster's id, if known, to the list of former clusters
+// (ancestors). The caller holds the lock.
 func (t *topicTable) retireCluster() {
 	s := &t.summary.committed
 	all := slices.Clone(s.ancestors)
 	if t.cluster != 0 {
-		all = append(all, ancestor{t.cluster, s.nextPartition})
+		all = append(all, formerCluster{t.cluster, s.nextPartition})
 	}
+	// Keep only the former clusters that still have a topic. all.creatorOf finds the one that created a given
+	// partition.
 	needed := map[int]bool{}
 	for _, topic := range t.sorted {
-		if t.get(topic.first, added) != nil {
-			needed[all.of(topic.first)] = true
+		if t.get(topic.firstPartition, inLatest) != nil {
+			needed[all.creatorOf(topic.firstPartition)] = true
 		}
 	}
 	t.cluster, s.ancestors = 0, nil
@@ -92,7 +97,9 @@ func (r *Reader) TopicID(t Topic) TopicID {
 // topicID computes the id of a topic from its first partition, and from the cluster that created it.
 func (t *topicTable) topicID(first uint32) (id TopicID) {
 	cluster, older := t.cluster, t.summary.committed.ancestors
-	if i := older.of(first); i < len(older) {
+	// Each restore from a backup forms a cluster with a new id, but topic ids must not change. older lists the former
+	// clusters. If one of them has created the topic, use that cluster's id.
+	if i := older.creatorOf(first); i < len(older) {
 		cluster = older[i].cluster
 	}
 	copy(id[:], topicIDPrefix)
@@ -105,7 +112,8 @@ func (t *topicTable) topicID(first uint32) (id TopicID) {
 func (r *Reader) LookupID(id TopicID) (Topic, bool) {
 	r.mu.RLock()
 	defer r.mu.RUnlock()
-	t, found := r.topics.topicOf(binary.BigEndian.Uint32(id[4:]), applied)
+	// Bytes 4 to 7 of an id hold the number of the topic's first partition.
+	t, found := r.topics.topicOf(binary.BigEndian.Uint32(id[4:]), inCommitted)
 	if !found || r.topics.topicID(t.Partitions[0]) != id {
 		return Topic{}, false
 	}

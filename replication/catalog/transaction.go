@@ -12,9 +12,9 @@ import (
 
 // batchRange is the range of offsets and log entries that one transaction's batches span in one partition.
 type batchRange struct {
-	pair
-	first, last           uint64 // first offsets of its first and its last batch
-	firstIndex, lastIndex uint64 // of their entries
+	producerPartition                  // the producer id and the partition
+	firstOffset, lastBaseOffset uint64 // base offsets of the transaction's first and last batch
+	firstIndex, lastIndex       uint64 // indexes of the log entries with these two batches
 }
 
 // openRange locates the batches of an open transaction in one partition. When the transaction ends, the range is only
@@ -26,12 +26,12 @@ type openRange struct {
 
 // openTransaction is a transaction that has not ended.
 type openTransaction struct {
-	producer int64
-	epoch    int16
-	ranges   []*openRange          // in the order of their first batches
-	in       map[uint32]*openRange // the same, by partition
-	offset   uint64                // global offset of the entry with its first batch
-	torn     bool                  // it may have lost entries in a damaged log, so even a commit counts as an abort
+	producer          int64
+	epoch             int16
+	ranges            []*openRange          // in the order of their first batches
+	byPartition       map[uint32]*openRange // the same, by partition
+	firstGlobalOffset uint64                // global offset of the entry with its first batch
+	damaged           bool                  // it may have lost entries in a damaged log, so even a commit counts as an abort
 }
 
 // transactionEvent is something in the log that affects a transaction: a marker that begins, commits or aborts it or,
@@ -40,23 +40,25 @@ type transactionEvent struct {
 	Marker
 	index uint64
 
-	partition      uint32
-	offset, global uint64 // of the batch in its partition, and of its entry
+	partition            uint32
+	offset, globalOffset uint64 // the batch's offset in its partition, and its entry's offset counted across all partitions
 }
 
 // openSet holds the transactions that are open at one position of the log.
 type openSet struct {
 	byProducer map[int64]*openTransaction
-	// byPartition lists each partition's ranges, oldest first. The range of an ended transaction stays until the
-	// partition gets a new one, so that a commit need not update this map.
-	byPartition   map[uint32][]*openRange
-	ranges, ended int  // numbers of open and of ended ranges in byPartition
-	lossy         bool // the log is being salvaged, and has lost earlier entries
+	// byPartition lists the offset ranges of the transactions in each partition, oldest first. The range of an ended
+	// transaction stays until the partition gets a new one, so that a commit need not update this map.
+	byPartition                   map[uint32][]*openRange
+	numOpenRanges, numEndedRanges int  // numbers of open and of ended ranges in byPartition
+	logLostEntries                bool // the log is being salvaged, and has lost earlier entries
 }
 
-// maxEnded is the number of ranges of ended transactions that an openSet tolerates before it removes them all.
+// maxEnded is how many offset ranges of ended transactions may accumulate among the open ones before they are all
+// removed. Removing them lazily keeps commits cheap.
 const maxEnded = 1 << 14
 
+// newOpenSet returns an empty set of open transactions.
 func newOpenSet() openSet {
 	return openSet{byProducer: map[int64]*openTransaction{}, byPartition: map[uint32][]*openRange{}}
 }
@@ -64,14 +66,15 @@ func newOpenSet() openSet {
 // apply updates the open transactions with a batch or a marker. If the event ends a transaction, apply returns that
 // transaction's range in each partition, and whether it was aborted.
 func (s *openSet) apply(e *transactionEvent) (ended []*openRange, aborted bool) {
-	if e.Kind == 0 {
+	if e.Kind == 0 { // a batch rather than a marker
 		s.addBatch(e)
 		return nil, false
 	}
-	// A Begin finds an open transaction only if the marker that ended it was lost.
+	// Any marker ends the producer's open transaction. Even a Begin does, if damage has destroyed the marker before it.
+	// A transaction that may have lost entries counts as aborted.
 	if t := s.byProducer[e.Producer]; t != nil {
 		s.remove(t)
-		ended, aborted = t.ranges, e.Kind != Commit || t.torn
+		ended, aborted = t.ranges, e.Kind != Commit || t.damaged
 	}
 	if e.Kind == Begin {
 		s.byProducer[e.Producer] = &openTransaction{producer: e.Producer, epoch: e.Epoch}
@@ -81,17 +84,20 @@ func (s *openSet) apply(e *transactionEvent) (ended []*openRange, aborted bool) 
 
 // addBatch extends the producer's open transaction by the batch that e describes.
 func (s *openSet) addBatch(e *transactionEvent) {
-	t, k := s.byProducer[e.Producer], pair{e.Producer, e.partition}
-	if t == nil { // the catalog has not read its Begin
-		t = &openTransaction{producer: e.Producer, epoch: e.Epoch, torn: s.lossy}
+	t, k := s.byProducer[e.Producer], producerPartition{e.Producer, e.partition}
+	// The Begin marker is missing if the catalog started in the middle of the log, or if damage has destroyed it.
+	// If the log has lost entries, the transaction may lack batches, so it will count as aborted.
+	if t == nil {
+		t = &openTransaction{producer: e.Producer, epoch: e.Epoch, damaged: s.logLostEntries}
 		s.byProducer[e.Producer] = t
 	}
-	if r := t.in[e.partition]; r != nil {
-		r.last, r.lastIndex = e.offset, e.index
+	// A transaction has one range of offsets and entry indexes for each partition. Extend it, or start it.
+	if r := t.byPartition[e.partition]; r != nil {
+		r.lastBaseOffset, r.lastIndex = e.offset, e.index
 		return
 	}
 	if len(t.ranges) == 0 {
-		t.offset = e.global
+		t.firstGlobalOffset = e.globalOffset // where the transaction begins, as an offset counted across all partitions
 	}
 	s.addRange(t, batchRange{k, e.offset, e.offset, e.index, e.index})
 }
@@ -100,42 +106,43 @@ func (s *openSet) addBatch(e *transactionEvent) {
 func (s *openSet) addRange(t *openTransaction, batches batchRange) {
 	r := &openRange{batchRange: batches}
 	list := s.dropEnded(s.byPartition[batches.partition])
-	at, _ := slices.BinarySearchFunc(list, r.first, func(o *openRange, first uint64) int {
-		return cmp.Compare(o.first, first)
+	at, _ := slices.BinarySearchFunc(list, r.firstOffset, func(o *openRange, first uint64) int {
+		return cmp.Compare(o.firstOffset, first)
 	})
 	s.byPartition[r.partition] = slices.Insert(list, at, r)
-	s.ranges++
-	if t.in == nil {
-		t.in = map[uint32]*openRange{}
+	s.numOpenRanges++
+	if t.byPartition == nil {
+		t.byPartition = map[uint32]*openRange{}
 	}
-	t.ranges, t.in[r.partition] = append(t.ranges, r), r
+	t.ranges, t.byPartition[r.partition] = append(t.ranges, r), r
 }
 
 // dropEnded removes the ranges of ended transactions from one partition's list. The caller must store the result in
 // s.byPartition.
 func (s *openSet) dropEnded(list []*openRange) []*openRange {
 	open := slices.DeleteFunc(list, func(r *openRange) bool { return r.ended })
-	s.ended -= len(list) - len(open)
+	s.numEndedRanges -= len(list) - len(open)
 	return open
 }
 
-// insert adds a copy of a transaction.
+// insert adds a deep copy of an open transaction, including its offset range in each partition.
 func (s *openSet) insert(t openTransaction) {
 	ranges := t.ranges
-	t.ranges, t.in, s.byProducer[t.producer] = nil, nil, &t
+	t.ranges, t.byPartition, s.byProducer[t.producer] = nil, nil, &t
 	for _, r := range ranges {
 		s.addRange(&t, r.batchRange)
 	}
 }
 
-// remove removes a transaction that has ended. Its ranges are only flagged, until too many have accumulated.
+// remove removes a transaction that has ended. Its offset ranges, one for each partition, stay in s.byPartition and are
+// only marked as ended, which keeps commits cheap. Once more than maxEnded are marked, remove sweeps them all out.
 func (s *openSet) remove(t *openTransaction) {
 	delete(s.byProducer, t.producer)
 	for _, r := range t.ranges {
 		r.ended = true
 	}
-	s.ranges, s.ended = s.ranges-len(t.ranges), s.ended+len(t.ranges)
-	if s.ended <= maxEnded {
+	s.numOpenRanges, s.numEndedRanges = s.numOpenRanges-len(t.ranges), s.numEndedRanges+len(t.ranges)
+	if s.numEndedRanges <= maxEnded {
 		return
 	}
 	for partition, list := range s.byPartition {
@@ -148,9 +155,9 @@ func (s *openSet) remove(t *openTransaction) {
 }
 
 // find returns the range of a producer's open transaction in a partition, or nil.
-func (s *openSet) find(k pair) *openRange {
+func (s *openSet) find(k producerPartition) *openRange {
 	if t := s.byProducer[k.id]; t != nil {
-		return t.in[k.partition]
+		return t.byPartition[k.partition]
 	}
 	return nil
 }
@@ -162,19 +169,20 @@ func (s *openSet) sorted() []*openTransaction {
 	})
 }
 
-// firstOpen returns the range of a partition's oldest open transaction. If there is none, the range begins at
-// math.MaxUint64.
+// firstOpen returns the offsets and entry indexes that a partition's oldest open transaction spans. If there is none,
+// the range begins at math.MaxUint64.
 func (s *openSet) firstOpen(partition uint32) batchRange {
+	// Ended transactions are removed from the list lazily, so skip them.
 	for _, r := range s.byPartition[partition] {
 		if !r.ended {
 			return r.batchRange
 		}
 	}
-	return batchRange{first: math.MaxUint64, firstIndex: math.MaxUint64}
+	return batchRange{firstOffset: math.MaxUint64, firstIndex: math.MaxUint64}
 }
 
 var (
-	controlForget       = defineControl(0x16) // forgets aborted transactions whose batches all nodes have removed
+	controlForgetAborts = defineControl(0x16) // forgets aborted transactions whose batches all nodes have removed
 	controlTransactions = defineControl(0x17) // transactions of a checkpoint
 )
 
@@ -186,15 +194,15 @@ type transactionTable struct {
 
 	open          openSet
 	aborted       *abortedSet
-	forgottenUpTo versioned[uint64] // see watermark.View.Forgotten
-	forgotten     *abortedSet       // nil unless [Catalog.KeepForgotten] was called
+	forgottenUpTo versioned[uint64] // entry index up to which aborted transactions have been dropped
+	forgotten     *abortedSet       // the dropped ones; nil unless [Catalog.RememberAllAborts] was called
 
-	events    queue[transactionEvent] // added, and not committed
+	events    queue[transactionEvent] // uncommitted transactional batches and markers
 	epochs    map[int64]int16         // of the producers with an open transaction after all added entries
-	loadSteps effects[loadStep]
+	loadSteps effects[loadStep]       // uncommitted entries of a checkpoint (a metadata snapshot)
 
-	// An incomplete catalog collects the state in a checkpoint, and the events since its first part. Otherwise both are
-	// nil.
+	// While the catalog loads a checkpoint, these hold the transactions read from it so far, and the events to replay
+	// on top of them. Otherwise both are nil.
 	loading               *transactionState
 	eventsSinceCheckpoint []transactionEvent
 }
@@ -211,16 +219,17 @@ func (t *transactionTable) reset(*origin) {
 
 // add queues the effects of a log entry on the transactions until the entry is committed.
 func (t *transactionTable) add(e *entry) error {
-	switch e.control {
-	case controlForget:
+	switch e.controlType {
+	case controlForgetAborts:
 		return t.addForget(e)
 	case controlTransactions:
 		return t.addTransactions(e)
-	case controlPart:
-		t.loadSteps.push(e, loadStep{first: e.loading && e.beginsCheckpoint(), last: e.completes})
+	case controlCheckpoint:
+		// Note whether this part of a metadata snapshot begins or completes the loading of the catalog.
+		t.loadSteps.push(e, loadStep{first: e.loading && e.beginsCheckpoint(), last: e.finishesLoading})
 	}
-	for i := range e.tracked {
-		if err := t.addBatch(e, &e.tracked[i]); err != nil {
+	for i := range e.producerBatches {
+		if err := t.addBatch(e, &e.producerBatches[i]); err != nil {
 			return err
 		}
 	}
@@ -229,8 +238,10 @@ func (t *transactionTable) add(e *entry) error {
 
 // commit applies the queued effects of the log entries up to index to the open and aborted transactions.
 func (t *transactionTable) commit(index uint64) {
-	t.commitEvents(index)
-	t.loadSteps.commit(index, t.load)
+	t.commitEvents(index)             // transactional batches and markers
+	t.loadSteps.commit(index, t.load) // transactions from a metadata snapshot
+	// forgottenUpTo is the entry index up to which all nodes have removed aborted batches from their disks. If it
+	// advances, the catalog no longer needs to remember the aborted transactions up to there.
 	before := t.forgottenUpTo.committed
 	t.forgottenUpTo.commit(index)
 	if t.forgottenUpTo.committed > before {
@@ -238,15 +249,17 @@ func (t *transactionTable) commit(index uint64) {
 	}
 }
 
-// addBatch queues an event for a transactional batch, or for each transaction marker in a control batch.
+// addBatch notes how a newly appended batch affects transactions. It queues one event if the batch belongs to a
+// transaction, and one for each marker (begin, commit or abort) in a control batch. The events are applied when the
+// entry e is committed.
 func (t *transactionTable) addBatch(e *entry, b *trackedBatch) error {
 	if h := &b.header; h.Transactional() {
 		t.events.push(transactionEvent{
-			Marker:    Marker{Producer: h.ProducerID, Epoch: h.ProducerEpoch},
-			index:     e.Index,
-			partition: b.row.Partition,
-			offset:    b.row.Offset,
-			global:    e.offset,
+			Marker:       Marker{Producer: h.ProducerID, Epoch: h.ProducerEpoch},
+			index:        e.Index,
+			partition:    b.row.Partition,
+			offset:       b.row.Offset,
+			globalOffset: e.globalOffset,
 		})
 	}
 	if !batch.Control(b.body) {
@@ -255,7 +268,7 @@ func (t *transactionTable) addBatch(e *entry, b *trackedBatch) error {
 	markers, err := Markers(b.body)
 	for _, m := range markers {
 		t.events.push(transactionEvent{Marker: m, index: e.Index})
-		t.noteEpoch(m)
+		t.noteEpoch(m) // the epochs of open transactions are updated at once, before the commit
 	}
 	return err
 }
@@ -270,6 +283,8 @@ func (t *transactionTable) noteEpoch(m Marker) {
 	}
 }
 
+// truncate discards the uncommitted changes of the entries from index on, which raft has removed from the log. It then
+// recomputes which producers have an open transaction.
 func (t *transactionTable) truncate(index uint64) {
 	for t.events.len() > 0 && t.events.back().index >= index {
 		t.events.popLast()
@@ -308,20 +323,23 @@ func (t *transactionTable) commitEvents(index uint64) {
 	for ; t.events.len() > 0 && t.events.front().index <= index; t.events.popFirst() {
 		e := t.events.front()
 		if t.loading != nil {
+			// A metadata snapshot is still being loaded. Keep the event, to replay it on top of the snapshot.
 			t.eventsSinceCheckpoint = append(t.eventsSinceCheckpoint, *e)
 		}
+		// If e ends a transaction, apply returns the transaction's offset range in each partition.
 		for _, r := range t.apply(e) {
-			if t.waiters.first[r.partition] == nil {
-				continue
+			if t.waiters.byPartition[r.partition] == nil {
+				continue // no reader waits for this partition
 			}
-			if p := t.topics.get(r.partition, applied); p != nil {
-				t.waiters.wake(r.partition, p.applied.end)
+			if p := t.topics.get(r.partition, inCommitted); p != nil {
+				t.waiters.wake(r.partition, p.committed.endOffset)
 			}
 		}
 	}
 }
 
-// abortAll aborts the open transactions. All events must be committed.
+// abortAll aborts the open transactions, so that none survives a restore. The table must have no uncommitted batches or
+// markers.
 func (t *transactionTable) abortAll() {
 	if planted.Bug("transaction survives restore") {
 		return
@@ -339,10 +357,11 @@ type Transaction struct {
 	Starts []Start
 }
 
+// describe returns the transaction's producer, and its first offset in each partition.
 func (t *openTransaction) describe() Transaction {
 	d := Transaction{Producer: t.producer}
 	for _, r := range t.ranges {
-		d.Starts = append(d.Starts, Start{r.partition, r.first})
+		d.Starts = append(d.Starts, Start{r.partition, r.firstOffset})
 	}
 	return d
 }

@@ -10,15 +10,15 @@ import (
 	"github.com/zue-log/zue/replication/planted"
 )
 
-// MaxTransactionPartitions is the number of partitions that a transaction may have, so that it fits into one entry of a
-// checkpoint. The writer of the markers must ensure that.
+// MaxTransactionPartitions is the number of partitions that a transaction may have, so that it fits into one log entry
+// of a metadata snapshot. The transaction coordinator must enforce it.
 const MaxTransactionPartitions = 100_000
 
 // rangeBytes is the approximate size that a transaction takes in a checkpoint for each of its partitions.
 const rangeBytes = 25
 
-// transactionState is a snapshot of the open and aborted transactions, taken at the first part of a checkpoint. It is
-// stored in separate control entries that follow that part.
+// transactionState holds the open and aborted transactions for a checkpoint, a snapshot of the metadata that is spread
+// over several log entries. They are captured with the checkpoint's first entry, and written in later ones.
 type transactionState struct {
 	open    []*openTransaction
 	aborted []batchRange
@@ -26,28 +26,35 @@ type transactionState struct {
 
 func (s *transactionState) empty() bool { return len(s.open)+len(s.aborted) == 0 }
 
-// checkpoint attaches a snapshot of the open and aborted transactions to the first part of a checkpoint.
+// checkpoint adds the open and aborted transactions to a checkpoint, which is a metadata snapshot that is written to
+// the log in parts. They go into extra log entries (attachments) that accompany the first part.
 func (t *transactionTable) checkpoint(d *checkpointDraft) {
 	if d.number > 0 {
 		return
 	}
 	s := t.state()
-	if s.empty() && *t.forgottenUpTo.added() == 0 {
+	// The catalog drops aborted transactions once all nodes have removed their batches, and forgottenUpTo says up to
+	// which entry it has done so. The checkpoint must save that index even if there are no transactions.
+	if s.empty() && *t.forgottenUpTo.latest() == 0 {
 		return
 	}
+	// Each call of this function yields one more log entry, until the snapshot is used up.
 	d.attachments = append(d.attachments, func(maxBytes int) ([]byte, bool) {
-		body := s.take(*t.forgottenUpTo.added(), maxBytes)
+		body := s.take(*t.forgottenUpTo.latest(), maxBytes)
 		return body, s.empty()
 	})
 }
 
+// checkpointBytes estimates the size of the transactions in a metadata snapshot. Each has one offset range per
+// partition.
 func (t *transactionTable) checkpointBytes() int {
-	return rangeBytes * (t.open.ranges + len(t.aborted.all))
+	return rangeBytes * (t.open.numOpenRanges + len(t.aborted.all))
 }
 
-// state returns a snapshot of the open and aborted transactions that includes uncommitted entries. It may still contain
-// aborted transactions that an uncommitted entry forgets.
+// state returns the open and aborted transactions as they will be once all entries in the log are committed. There is
+// one exception: if an uncommitted entry says to forget old aborted transactions, they may still be listed.
 func (t *transactionTable) state() *transactionState {
+	// Apply the uncommitted batches and markers to a copy of the open transactions.
 	next := transactionTable{open: newOpenSet(), aborted: newAbortedSet(nil)}
 	for _, open := range t.open.byProducer {
 		next.open.insert(*open)
@@ -55,13 +62,14 @@ func (t *transactionTable) state() *transactionState {
 	for n := t.events.first(); n <= t.events.last(); n++ {
 		next.apply(t.events.at(n))
 	}
+	// A deliberate bug, only in test builds.
 	if planted.Bug("checkpoint without aborts") {
 		return &transactionState{open: next.open.sorted()}
 	}
 	return &transactionState{next.open.sorted(), append(slices.Clip(t.aborted.all), next.aborted.all...)}
 }
 
-// restore replaces the committed state.
+// restore replaces the open and aborted transactions that readers see with those in a snapshot.
 func (t *transactionTable) restore(s *transactionState) {
 	t.open, t.aborted = newOpenSet(), newAbortedSet(s.aborted)
 	for _, open := range s.open {
@@ -70,13 +78,13 @@ func (t *transactionTable) restore(s *transactionState) {
 }
 
 // take removes about maxBytes of transactions from the snapshot, and returns them as the body of a control entry.
-// forgotten is the entry index up to which the catalog has dropped aborted transactions.
-func (s *transactionState) take(forgotten uint64, maxBytes int) []byte {
+// The entry also carries forgottenUpTo, the entry index up to which the catalog has dropped aborted transactions.
+func (s *transactionState) take(forgottenUpTo uint64, maxBytes int) []byte {
 	var b []byte
 	count := uint64(0)
 	for ; len(s.open) > 0 && len(b) < maxBytes; s.open, count = s.open[1:], count+1 {
 		t := s.open[0]
-		b = field.AppendUvarints(b, uint64(t.producer), uint64(uint16(t.epoch)), t.offset, uint64(len(t.ranges)))
+		b = field.AppendUvarints(b, uint64(t.producer), uint64(uint16(t.epoch)), t.firstGlobalOffset, uint64(len(t.ranges)))
 		for _, r := range t.ranges {
 			b = r.appendTo(b)
 		}
@@ -84,18 +92,19 @@ func (s *transactionState) take(forgotten uint64, maxBytes int) []byte {
 	for ; len(s.aborted) > 0 && len(b) < maxBytes; s.aborted = s.aborted[1:] {
 		b = s.aborted[0].appendTo(binary.AppendUvarint(b, uint64(s.aborted[0].id)))
 	}
-	return append(field.AppendUvarints([]byte{controlTransactions}, forgotten, count), b...)
+	return append(field.AppendUvarints([]byte{controlTransactions}, forgottenUpTo, count), b...)
 }
 
-// appendTo appends the range without its producer.
+// appendTo encodes the offsets and entry indexes that a transaction spans in one partition. It omits the producer id.
 func (r *batchRange) appendTo(dst []byte) []byte {
 	return field.AppendUvarints(dst, uint64(r.partition),
-		r.first, r.last-r.first, r.firstIndex, r.lastIndex-r.firstIndex)
+		r.firstOffset, r.lastBaseOffset-r.firstOffset, r.firstIndex, r.lastIndex-r.firstIndex)
 }
 
+// readRange decodes the offsets and entry indexes that a transaction spans in one partition.
 func readRange(d *field.Reader, producer int64) batchRange {
-	r := batchRange{pair: pair{producer, uint32(d.UvarintUpTo(math.MaxUint32))}, first: d.UvarintUpTo(maxOffset)}
-	r.last = r.first + d.UvarintUpTo(maxOffset)
+	r := batchRange{producerPartition: producerPartition{producer, uint32(d.UvarintUpTo(math.MaxUint32))}, firstOffset: d.UvarintUpTo(maxOffset)}
+	r.lastBaseOffset = r.firstOffset + d.UvarintUpTo(maxOffset)
 	r.firstIndex = d.UvarintUpTo(maxOffset)
 	r.lastIndex = r.firstIndex + d.UvarintUpTo(maxOffset)
 	return r
@@ -105,13 +114,13 @@ func readRange(d *field.Reader, producer int64) batchRange {
 // loading.
 func (t *transactionTable) addTransactions(e *entry) error {
 	d := field.NewReader(e.Body[1:])
-	forgotten := d.UvarintUpTo(e.Index)
+	forgotten := d.UvarintUpTo(e.Index) // aborted transactions up to this entry have been dropped
 	var s transactionState
 	for n := d.Uvarint(); n > 0 && !d.Failed(); n-- {
 		open := &openTransaction{
-			producer: int64(d.UvarintUpTo(math.MaxInt64)),
-			epoch:    int16(d.UvarintUpTo(math.MaxUint16)),
-			offset:   d.Uvarint(),
+			producer:          int64(d.UvarintUpTo(math.MaxInt64)),
+			epoch:             int16(d.UvarintUpTo(math.MaxUint16)),
+			firstGlobalOffset: d.Uvarint(),
 		}
 		for k := d.Uvarint(); k > 0 && !d.Failed(); k-- {
 			open.ranges = append(open.ranges, &openRange{batchRange: readRange(&d, open.producer)})
@@ -150,7 +159,7 @@ func (t *transactionTable) load(step *loadStep) {
 	t.loading.aborted = append(t.loading.aborted, step.aborted...)
 	if step.last {
 		t.finishLoading()
-		t.forget(t.forgottenUpTo.committed)
+		t.forget(t.forgottenUpTo.committed) // some aborted transactions may have been dropped since the checkpoint began
 	}
 }
 

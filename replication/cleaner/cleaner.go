@@ -10,7 +10,7 @@
 // The package uses these terms:
 //   - A bound is the time within which some cleaning must be finished. It follows from segment.ms or
 //     max.compaction.lag.ms. Topics with similar bounds for compaction form a deadline class.
-//   - The ledger records how far each topic is compacted. It has a hold for each topic that lags behind the others.
+//   - The ledger records how far each topic is compacted. It lists each topic that lags behind the others.
 //   - An expensive topic has so many keys, or decompresses to so many bytes, that it is compacted separately in a
 //     background compaction. That compaction runs on the same goroutine, and pauses often for all other work.
 //
@@ -59,27 +59,27 @@ type Options struct {
 	// MinBound is the least value of segment.ms and max.compaction.lag.ms that has an effect. Lower ones count as
 	// MinBound.
 	MinBound time.Duration
-	// Compacted is how far Cleaner.Progress reported this log as compacted before a restart. It saves Run from
+	// CompactedUpTo is how far Cleaner.Progress reported this log as compacted before a restart. It saves Run from
 	// compacting the log from its beginning. The zero value is always safe.
-	Compacted watermark.PerTopic
-	Logger    *slog.Logger // nil discards messages
+	CompactedUpTo watermark.PerTopic
+	Logger        *slog.Logger // nil discards messages
 }
 
 // Cleaner applies retention and compaction to one node's log. Each of the methods Run, Expired and ExpiredLocally may
 // have only one call in progress at a time. The other methods may be called at any time.
 type Cleaner struct {
 	*workspace
-	sizes     sizes
-	deadlines deadlines
-	inventory inventory
+	sizes     sizes     // measures each partition's size on disk
+	deadlines deadlines // says by when records must be removed
+	inventory inventory // counts the removable bytes of each segment
 	rewriter  rewriter
 	compactor compactor
-	idle      idleState
+	idle      idleState // lets Run skip work while nothing changes
 
 	mu       sync.Mutex // protects schedule
-	schedule schedule
+	schedule schedule   // the next deadline and the requests to the leader, as of the last Run
 
-	expired, expiredLocally expiry
+	expired, expiredLocally expiry // progress of the checks for total and for local retention
 }
 
 // New returns the cleaner of a log.
@@ -94,19 +94,20 @@ func New(o Options) *Cleaner {
 	}
 	if o.Now == nil {
 		start := time.Now()
-		o.Now = func() time.Duration { return time.Since(start) + time.Millisecond }
+		o.Now = func() time.Duration { return time.Since(start) + time.Millisecond } // never 0, which means "unset"
 	}
 	w := &workspace{log: o.Log, o: o, view: view{catalog: o.Catalog}}
-	w.progress.tracker = watermark.NewTracker(o.Compacted)
+	w.progress.tracker = watermark.NewTracker(o.CompactedUpTo)
 	c := &Cleaner{workspace: w}
 	c.sizes.catalog = o.Catalog
-	c.deadlines = deadlines{workspace: w, clock: math.MinInt64, timers: map[uint64]*segmentTimers{}}
+	// The clock's initial value lets the first run recognize that it is the first.
+	c.deadlines = deadlines{workspace: w, clockMillis: math.MinInt64, timers: map[uint64]*segmentTimers{}}
 	c.inventory = inventory{
-		workspace: w,
-		sizes:     &c.sizes,
-		deadlines: &c.deadlines,
-		known:     map[span]content{},
-		stripped:  map[uint32]straddle{},
+		workspace:   w,
+		sizes:       &c.sizes,
+		deadlines:   &c.deadlines,
+		sealedStats: map[indexRange]segmentStats{},
+		stripped:    map[uint32]straddle{},
 	}
 	c.rewriter = rewriter{workspace: w, deadlines: &c.deadlines, inventory: &c.inventory}
 	c.compactor = compactor{
@@ -119,18 +120,21 @@ func New(o Options) *Cleaner {
 }
 
 // Run does the cleaning that is worthwhile or due now. It deletes the oldest segments if no reader needs them, rewrites
-// other segments if that frees enough space, and compacts topics if enough was appended to them. It also does any work
-// whose deadline is near; if that work needs the leader's help, [Cleaner.Needs] says so afterwards. Run can be called
-// at any time, and each call continues the work that is left. To meet the deadlines, call it at least six times within
-// Options.MinBound.
+// other segments if that frees enough space, and compacts topics if enough was appended to them. Run can be called at
+// any time, and each call continues the work that is left.
+//
+// Settings such as max.compaction.lag.ms give some work a deadline, and Run also does the work whose deadline is near.
+// If that takes the leader's permission, [Cleaner.Needs] says so afterwards. To meet the deadlines, call Run at least
+// six times per Options.MinBound.
 //
 // If a segment is damaged, or the disk is too full to clean it, Run continues with the others, and returns the first of
 // these errors at the end. It returns early with an error of Options.Pace, and with storage.ErrClosed and
 // storage.ErrFailed.
 func (c *Cleaner) Run() error {
 	for {
-		// If runOnce has used up its budget for segments that are due, more of them may be waiting.
-		if err := c.runOnce(); err != nil || c.rewriter.dueBytes < maxRun*c.o.SegmentBytes {
+		// runOnce rewrites about maxRewriteSegments segments at most to meet deadlines, and counts their size in
+		// dueBytes. If it has reached that limit, more segments may be due, so repeat it.
+		if err := c.runOnce(); err != nil || c.rewriter.dueBytes < maxRewriteSegments*c.o.SegmentBytes {
 			return err
 		}
 	}
@@ -149,82 +153,87 @@ func (c *Cleaner) runOnce() error {
 // tryRun does each kind of cleaning once, and returns only errors that must end Run. The first error that affects
 // only a single segment is left in c.firstErr.
 func (c *Cleaner) tryRun() error {
+	// Reset the state of the previous run, and read the current time and cleaning limits from the catalog.
 	c.rewriter.dueBytes = 0
 	c.failed, c.paceErr = map[uint64]bool{}, nil
 	c.view.refresh()
-	if !c.watermarks.Complete {
-		return nil
+	if !c.watermarks.FullyLoaded {
+		return nil // the node is still loading its metadata
 	}
-	// Tiered batches may be removed only after the entry that records their object is durable.
-	if c.watermarks.Recorded > c.log.DurableIndex() {
+	// A batch that has moved to tiered storage may be removed locally only when the log entry that records the upload
+	// is durable.
+	if c.watermarks.LastUploadIndex > c.log.DurableIndex() {
 		if err := c.log.Sync(); err != nil {
 			return err
 		}
 	}
 	c.checkDiskAndClock()
 	err := c.runUnlessIdle()
-	if errors.Is(err, catalog.ErrIncomplete) || errors.Is(err, errOvertaken) {
-		return nil // a later call continues
+	if errors.Is(err, catalog.ErrStillLoading) || errors.Is(err, errCompactionStale) {
+		return nil // the metadata is reloading, or a compaction must start over; a later call continues
 	}
 	return err
 }
 
 // run performs one full cleaning cycle: it scans the segments, removes expired and deleted records, compacts topics,
-// removes aborted batches, and publishes what it needs from the leader.
+// and removes aborted batches. Finally it publishes its next deadlines, and how far it needs the leader's permission to
+// clean.
 func (c *Cleaner) run() error {
 	defer c.inventory.updateUsage()
-	limit := c.limit()
+	maxIndex := c.cleanableIndex()
+	// Update the record of how far each topic is compacted. A repair or a new cleanup.policy may have undone progress.
 	if err := c.compactor.updateLedger(); err != nil {
 		return err
 	}
-	if err := c.prepare(limit); err != nil {
+	if err := c.prepare(maxIndex); err != nil {
 		return err
 	}
-	if err := c.rewriter.rewrite(limit); err != nil {
+	if err := c.rewriter.rewrite(maxIndex); err != nil {
 		return err
 	}
-	if err := c.compactor.compact(limit); err != nil {
+	if err := c.compactor.compact(maxIndex); err != nil {
 		return err
 	}
-	limit = c.limit() // the compaction may have taken long
-	if err := c.rewriter.purgeAborted(limit); err != nil {
+	maxIndex = c.cleanableIndex() // the compaction may have taken long
+	if err := c.rewriter.purgeAborted(maxIndex); err != nil {
 		return err
 	}
-	if err := c.rewriter.rewrite(limit); err != nil {
+	// The segments may have shrunk enough to be merged now.
+	if err := c.rewriter.rewrite(maxIndex); err != nil {
 		return err
 	}
-	return c.publishSchedule(limit)
+	return c.publishSchedule(maxIndex)
 }
 
 // reclaimSpace does all cleaning except compaction. A long compaction calls it in its pauses, so that expired, deleted
 // and aborted records do not have to wait.
 func (c *Cleaner) reclaimSpace() error {
-	limit := c.limit()
-	if err := c.prepare(limit); err != nil {
+	maxIndex := c.cleanableIndex()
+	if err := c.prepare(maxIndex); err != nil {
 		return err
 	}
-	if err := c.rewriter.rewrite(limit); err != nil {
+	if err := c.rewriter.rewrite(maxIndex); err != nil {
 		return err
 	}
-	return c.rewriter.purgeAborted(limit)
+	return c.rewriter.purgeAborted(maxIndex)
 }
 
 // checkDiskAndClock notes whether disk space is short, and reads the clock for the deadline timers.
 func (c *Cleaner) checkDiskAndClock() {
 	_, c.lowOnSpace = c.o.Free()
-	c.deadlines.tick()
+	c.deadlines.readClock()
 }
 
-// prepare scans the segments, deletes the oldest ones up to index limit if no reader needs them, and publishes what the
-// cleaner needs from the leader.
-func (c *Cleaner) prepare(limit uint64) error {
+// prepare does the quick first steps of a cleaning cycle. It scans the segments, deletes the oldest ones up to maxIndex
+// if no reader needs them, and tells the leader which further segments the cleaner needs permission to rewrite.
+func (c *Cleaner) prepare(maxIndex uint64) error {
 	if err := c.inventory.scan(); err != nil {
 		return err
 	}
-	if err := c.rewriter.removeBeginning(limit); err != nil {
+	if err := c.rewriter.removeBeginning(maxIndex); err != nil {
 		return err
 	}
-	return c.publishSchedule(limit) // the leader can act while the cleaner rewrites segments
+	return c.publishSchedule(maxIndex) // the leader can act while the cleaner rewrites segments
 }
 
 // Usage returns the size of the log's segments after the last call of Run: live bytes, which readers still need, and

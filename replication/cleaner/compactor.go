@@ -12,86 +12,101 @@ import (
 // compactor decides when to compact the log, runs each compaction, and records how far each topic is compacted.
 type compactor struct {
 	*workspace
-	deadlines *deadlines
-	inventory *inventory
-	rewriter  *rewriter
-	// reclaimSpace is called in the pauses of an ordinary compaction, and runAgain in those of a background compaction.
+	deadlines *deadlines // says by when records must be compacted
+	inventory *inventory // counts the removable bytes of each segment
+	rewriter  *rewriter  // writes segments again without those bytes
+	// A long compaction pauses now and then, and calls one of these functions so that other cleaning can go on. An
+	// ordinary compaction calls reclaimSpace, which does all cleaning except compaction. The compaction of the slow
+	// topics (background, below) calls runAgain, which does all cleaning, and so also compacts the other topics.
 	reclaimSpace, runAgain func() error
 
-	ledgerIsValid bool
-	attempted     uint64 // the limit of the last compaction; it is above ledger.shared after a failure
-	runs          int    // calls of Run since the last compaction began
-	tombstones    tombstoneSummary
+	ledgerIsValid       bool   // false if the record of each topic's progress must be rebuilt, as after a restart or a repair
+	attemptedUpTo       uint64 // the entry index that the last compaction tried to reach, even if it failed
+	runsSinceCompaction int    // calls of Run since the last compaction began
+	tombstones          tombstoneSummary
 
-	expensive  map[uint32]Reason // by topic
+	expensive  map[uint32]Reason // the topics that take so long that they are compacted separately
 	background *compaction       // the unfinished compaction of expensive topics, or nil
 }
 
-// updateLedger sets back the record of how far each topic is compacted, if a repair has brought back old records or a
-// topic has had compaction turned on. The caller must determine the next compaction's limit before this call, so that
-// the compaction cannot pass a change of settings that the ledger has missed.
+// updateLedger corrects the ledger, which records how far each topic is compacted. A topic's progress falls back when a
+// repair copies old records from another node, or when its compaction is turned on.
+//
+// The caller must choose the last entry of the next compaction before this call. Otherwise that compaction could
+// include a change of cleanup.policy that the ledger has missed.
 func (c *compactor) updateLedger() error {
 	if c.progress.beginCompaction() {
+		// A repair has replaced entries with another node's copies, which may be less cleaned. Distrust the ledger,
+		// forget which batches were already cut at the log start offset, and tell any background compaction.
 		c.ledgerIsValid = false
 		clear(c.inventory.stripped)
 		if c.background != nil {
 			c.background.repaired = true
 		}
 	}
-	if c.watermarks.Applied < c.progress.compacted().Highest() {
+	if c.watermarks.AppliedIndex < c.progress.compacted().Highest() {
 		// The catalog is still replaying the log, and may not know the topics that lag behind the others yet.
-		return catalog.ErrIncomplete
+		return catalog.ErrStillLoading
 	}
-	newestSince, err := c.catalog.Compaction().NewestSince()
+	newestSince, err := c.catalog.Compaction().LastTurnedOnIndex() // the last entry that turned compaction on for any topic
 	if err != nil {
 		return err
 	}
-	if !c.ledgerIsValid || newestSince > c.ledger.newestSince {
+	if !c.ledgerIsValid || newestSince > c.ledger.lastTurnedOnIndex {
+		// Work out where each affected topic's compaction must continue, and store that in the ledger.
 		topics, err := c.catalog.Compaction().Topics()
 		if err != nil {
 			return err
 		}
 		c.resumeTopics(topics)
 	}
-	c.ledger.newestSince = newestSince
+	c.ledger.lastTurnedOnIndex = newestSince
 	return nil
 }
 
-// resumeTopics records in the ledger where compaction must continue for each topic that has newly become compacted. If
-// the ledger is invalid, as after a restart or a repair, it rebuilds the ledger for all topics from the reported
-// progress.
+// resumeTopics adds topics to c.ledger, which records the entry index up to which each topic is compacted. Normally it
+// adds only the topics whose compaction was just turned on. After a restart or a repair, the ledger is invalid, so
+// resumeTopics rebuilds it for all topics from the progress that the cleaner last reported.
 func (c *compactor) resumeTopics(topics []watermark.Topic) {
-	progressOf := c.ledger.compacted
+	progressOf := c.ledger.compactedUpTo
 	if c.ledgerIsValid {
-		topics = slices.DeleteFunc(topics, func(t watermark.Topic) bool { return t.Since <= c.ledger.newestSince })
+		// TurnedOnIndex is the entry that turned compaction on. Skip the topics that the ledger already knows.
+		topics = slices.DeleteFunc(topics, func(t watermark.Topic) bool { return t.TurnedOnIndex <= c.ledger.lastTurnedOnIndex })
 	} else {
 		reported := c.progress.compacted()
 		progressOf = reported.Of
 		c.ledger, c.ledgerIsValid = newLedger(reported.Highest()), true
-		c.attempted = c.ledger.shared
+		// Forget earlier attempts and failures. ledger.sharedIndex is the progress of all topics that have not fallen
+		// behind.
+		c.attemptedUpTo = c.ledger.sharedIndex
 		c.deadlines.failedSince, c.deadlines.tombstonesFailed = 0, false
 	}
 	for _, t := range topics {
 		c.ledger.resume(t, progressOf(t.ID))
 	}
-	c.deadlines.covered = [allClasses + 1]coverage{}
-	clear(c.inventory.known) // other segments may have records of compacted topics now
+	// More segments may need compaction now, so forget what earlier compactions have covered, and scan all segments
+	// again.
+	c.deadlines.lastCompactions = [allClasses + 1]coverage{}
+	clear(c.inventory.sealedStats)
 }
 
-// compact compacts the log up to index limit if it is time to.
-func (c *compactor) compact(limit uint64) error {
-	segments, err := c.inventory.segments(limit)
+// compact compacts the log up to entry maxIndex if that is worthwhile or a deadline is near, and reports how far it has
+// got. Topics that take very long are left out at first, and are compacted separately at the end.
+func (c *compactor) compact(maxIndex uint64) error {
+	segments, err := c.inventory.segments(maxIndex)
 	if err != nil {
 		return err
 	}
-	ready, err := c.readyHolds()
+	// Find the topics that an earlier compaction had to skip, say for an open transaction, and that can continue now.
+	ready, err := c.resumableTopics()
 	if err != nil {
 		return err
 	}
-	if next := c.due(segments, ready); next != nil {
-		c.runs = 0
-		// Topics that have lost all their records appear in no segment, but must leave the ledger.
-		known := slices.AppendSeq(slices.Collect(maps.Keys(c.ledger.holds)), maps.Keys(c.ledger.tombstones))
+	if next := c.dueCompaction(segments, ready); next != nil {
+		c.runsSinceCompaction = 0 // counts the cleaner's runs since the last compaction
+		// A compaction discovers its topics in the segments, so it would miss a topic that has lost all its records.
+		// c.ledger would then list that topic as lagging, or as having tombstones, forever. So pass in all it lists.
+		known := slices.AppendSeq(slices.Collect(maps.Keys(c.ledger.lagging)), maps.Keys(c.ledger.tombstones))
 		if err := next.run(segments, known); err != nil {
 			return err
 		}
@@ -103,91 +118,105 @@ func (c *compactor) compact(limit uint64) error {
 	return c.compactExpensive(segments)
 }
 
-// endOf returns the index of the last entry in segments. If there are none, it returns the index after which the log
-// begins, so that the entries of deleted segments count as compacted.
-func (c *compactor) endOf(segments []segment) uint64 {
+// lastIndexOf returns the index of the last entry in segments. If there are none, it returns the index after which the
+// log begins, so that the entries of deleted segments count as compacted.
+func (c *compactor) lastIndexOf(segments []segment) uint64 {
 	if len(segments) == 0 {
 		return c.log.Origin().Index
 	}
-	return segments[len(segments)-1].Last.Index
+	return segments[len(segments)-1].EndLogPos.Index
 }
 
 // readiness lists the topics that an earlier compaction had to skip, and that can be compacted now.
 type readiness struct {
-	topics   []uint32
-	dueClass int // the highest deadlineClass of a skipped topic whose timer is due, or 0
+	topics []uint32
+	// Topics are grouped into classes by how soon they must be compacted; a higher class has more time. dueClass is the
+	// highest class in which a skipped topic can wait no longer, or 0.
+	dueClass int
 }
 
-// readyHolds finds the topics whose compaction was held back and can continue now, for example because a transaction
-// has ended. It drops the holds of topics that no longer need compaction.
-func (c *compactor) readyHolds() (r readiness, err error) {
-	for id, h := range c.ledger.holds {
+// resumableTopics finds the topics whose compaction had to wait and can continue now, for example because a transaction
+// has ended. It also forgets the waiting topics that no longer need compaction.
+func (c *compactor) resumableTopics() (r readiness, err error) {
+	// h says why the topic waits, and up to which entry index it is compacted. A topic's id is its first partition.
+	for id, h := range c.ledger.lagging {
+		// Look up the partition that caused the wait, or else the topic's first one.
 		t, err := c.catalog.Compaction().Partition(cmp.Or(h.partition, id))
 		if err != nil {
 			return r, err
 		}
-		if t.Horizon() <= h.compacted {
-			delete(c.ledger.holds, id)
+		if t.MayCompactUpTo() <= h.compactedUpTo { // the topic was deleted, or its compaction was turned off
+			delete(c.ledger.lagging, id)
 			continue
 		}
-		if c.deadlines.failedSince != 0 { // the next attempt has its own timer
+		if c.deadlines.failedSince != 0 { // the last compaction has failed, and its retry has its own timer
 			continue
 		}
+		// A topic that was skipped only because it was not urgent can continue at any time.
 		ready := h.reason == notDue
 		switch h.reason {
 		case openTransaction:
-			ready = t.FirstOpen > h.index
+			// Compaction stopped at entry h.index. Have all transactions that were open there ended?
+			ready = t.FirstOpenTxnIndex > h.index
 		case minLag:
-			ready = c.oldEnough(&t) >= h.attempted || t.Required(c.watermarks.Limits) > h.compacted
+			// The records have reached min.compaction.lag.ms, or other nodes have already compacted them.
+			ready = c.pastMinLagUpTo(&t) >= h.attemptedUpTo || t.MustCompactUpTo(c.watermarks.Limits) > h.compactedUpTo
 		}
 		if ready {
 			r.topics = append(r.topics, id)
 		}
-		if (ready || h.reason.needsRetry()) && h.timer.isDue(c.deadlines.clock) {
+		// If the topic's deadline is near, request a compaction of all topics that are at least as urgent.
+		if (ready || h.reason.needsRetry()) && h.timer.isDue(c.deadlines.clockMillis) {
 			r.dueClass = max(r.dueClass, deadlineClass(c.compactionBound(&t.Policy)))
 		}
 	}
 	return r, nil
 }
 
-// retryRuns is the number of calls of Run after which a partly failed compaction is retried, if this node lags behind
-// the index up to which the cluster removes tombstones.
+// retryRuns is how many runs of the cleaner pass before it retries a compaction that has partly failed. This applies
+// when the node has compacted less than the cluster requires, which keeps all nodes from removing more tombstones.
 const retryRuns = 30
 
-// due returns a new compaction if it is time for one, and otherwise nil.
+// dueCompaction returns a new compaction if it is time for one, and otherwise nil. ready lists the topics that earlier
+// compactions had to skip, and that can continue now.
 //
-// Like Kafka (min.cleanable.dirty.ratio), it waits until the segments that were not compacted yet are at least half as
-// large as the others. So at most two bytes are rewritten for each new one. It does not wait if disk space is short, or
-// if this node has not compacted up to the cluster's limit for tombstones, because it is new or was away: until it has
-// done so, that limit cannot rise. A compaction that removes only tombstones leaves the new records alone. It waits
-// until half of the topics with tombstones can lose most of them. No compaction waits if its timer is due.
-func (c *compactor) due(segments []segment, ready readiness) *compaction {
-	from, newest := c.attempted, c.endOf(segments)
+// Like Kafka's min.cleanable.dirty.ratio, it normally waits until the uncompacted segments are half as large as the
+// compacted ones, so that at most two bytes are rewritten for each new one. It does not wait if disk space is short, if
+// this node lags behind the cluster, or if a deadline is near.
+func (c *compactor) dueCompaction(segments []segment, ready readiness) *compaction {
+	// Count the bytes before and after entry from, where the last compaction ended, or where a ready topic was left.
+	from, newest := c.attemptedUpTo, c.lastIndexOf(segments)
 	for _, id := range ready.topics {
-		from = min(from, c.ledger.compacted(id))
+		from = min(from, c.ledger.compactedUpTo(id))
 	}
 	compacted, fresh := compactableBytes(segments, from)
-	if fresh == 0 && c.attempted == c.ledger.shared { // there are no records in compacted topics after index from
-		c.attempted = max(c.attempted, newest)
-		c.ledger.shared = c.attempted
+	// If there are no new bytes, and the last compaction reached its goal (c.attemptedUpTo), there is nothing to
+	// compact. Just record that the topics are compacted up to the newest entry.
+	if fresh == 0 && c.attemptedUpTo == c.ledger.sharedIndex {
+		c.attemptedUpTo = max(c.attemptedUpTo, newest)
+		c.ledger.sharedIndex = c.attemptedUpTo
 		for _, id := range ready.topics {
 			c.ledger.advance(id, newest)
 		}
 	}
-	behind := c.watermarks.RequiredCompaction(c.progress.compacted()) > 0
-	c.runs++
-	if fresh > 0 && (fresh >= compacted/2 || c.lowOnSpace || behind) || behind && c.runs >= retryRuns {
+	// A node that has compacted less than the others keeps the whole cluster from removing more tombstones.
+	behind := c.watermarks.MustCompactUpTo(c.progress.compacted()) > 0
+	c.runsSinceCompaction++ // even without new bytes, a node that is behind tries again every retryRuns calls
+	if fresh > 0 && (fresh >= compacted/2 || c.lowOnSpace || behind) || behind && c.runsSinceCompaction >= retryRuns {
 		return c.newCompaction(newest, allClasses)
 	}
-	// Some tombstones must stay until compaction has passed the entry that turned it on for their topic.
-	if awaited := c.tombstones.awaited; c.attempted < awaited && awaited <= newest {
+	// If a topic's compaction was turned on at entry awaited, some of its tombstones must stay until a compaction has
+	// passed that entry. So run one as soon as it can get that far.
+	if awaited := c.tombstones.lastTurnedOnIndex; c.attemptedUpTo < awaited && awaited <= newest {
 		return c.newCompaction(newest, allClasses)
 	}
+	// Compact the topics whose max.compaction.lag.ms is running out. A class groups topics by that setting.
 	if class := c.deadlines.dueClass(segments, ready.dueClass); class > 0 {
 		return c.newCompaction(newest, class)
 	}
-	worthwhile := 2*c.tombstones.mostlyRemovable >= len(c.ledger.tombstones) && !c.deadlines.tombstonesFailed
-	if c.tombstones.removable > 0 && (worthwhile || c.deadlines.tombstones.isDue(c.deadlines.clock)) {
+	// A compaction that only removes tombstones waits until half of the topics with tombstones can lose most of them.
+	worthwhile := 2*c.tombstones.mostlyRemovableTopics >= len(c.ledger.tombstones) && !c.deadlines.tombstonesFailed
+	if c.tombstones.removableTopics > 0 && (worthwhile || c.deadlines.tombstoneTimer.isDue(c.deadlines.clockMillis)) {
 		next := c.newCompaction(newest, allClasses)
 		next.onlyTombstones = true
 		return next
@@ -200,8 +229,8 @@ func (c *compactor) due(segments []segment, ready readiness) *compaction {
 func compactableBytes(segments []segment, index uint64) (upTo, after int64) {
 	for i := range segments {
 		switch s := &segments[i]; {
-		case !s.compact:
-		case s.Last.Index > index:
+		case !s.hasCompactedTopics:
+		case s.EndLogPos.Index > index:
 			after += s.Bytes
 		default:
 			upTo += s.Bytes
@@ -210,61 +239,72 @@ func compactableBytes(segments []segment, index uint64) (upTo, after int64) {
 	return upTo, after
 }
 
-// finish records how far an ordinary compaction has compacted each topic, and stops the timers that it has satisfied.
+// finish records how far the compaction done has compacted each topic, and stops the timers that held its deadlines.
+// Topics with similar deadlines (a deadlineClass) share timers. If the compaction had to skip records of a topic, their
+// deadline still applies, so the topic takes over the earliest stopped timer of its class.
 func (c *compactor) finish(done *compaction, segments []segment) {
 	stopped := c.deadlines.noteFinished(done, segments)
 	if !done.onlyTombstones {
-		c.attempted = max(c.attempted, done.limit)
-		c.ledger.shared = max(c.ledger.shared, done.reached())
+		// Record the entry index that the compaction aimed for, and the one that topics without skipped records
+		// reached.
+		c.attemptedUpTo = max(c.attemptedUpTo, done.maxIndex)
+		c.ledger.sharedIndex = max(c.ledger.sharedIndex, done.reachedIndex())
 	}
 	for id, t := range done.topics {
-		c.finishTopic(done, id, segments, stopped[deadlineClass(t.bound)])
+		c.finishTopic(done, id, segments, stopped[deadlineClass(t.allowedMillis)])
 	}
 }
 
-// finishTopic records how far a compaction has compacted one topic. If it had to skip records, the topic gets a hold in
-// the ledger. The hold inherits the deadline of stopped, the earliest timer that the compaction has stopped.
-func (c *compactor) finishTopic(done *compaction, id uint32, segments []segment, stopped timer) {
+// finishTopic records how far the finished compaction has compacted topic id, and where its tombstones remain.
+//
+// An obstacle, such as an open transaction, may have forced the compaction to skip records. The topic then lags behind
+// the others, and is listed in c.ledger.lagging. Its timer there has the deadline for compacting the skipped
+// records, which end at entry timerCoversUpTo. It inherits that deadline from stoppedTimer, the timer of their
+// segments.
+func (c *compactor) finishTopic(done *compaction, id uint32, segments []segment, stoppedTimer timer) {
 	t := done.topics[id]
-	c.ledger.noteTombstones(id, t.keptTombstones, done.searched(t, segments))
-	if t.obstacle.reason == 0 {
+	c.ledger.noteTombstones(id, t.keptTombstones, done.tombstonesSeenUpTo(t, segments))
+	if t.obstacle.reason == 0 { // no records were skipped
 		if !done.onlyTombstones {
-			c.ledger.advance(id, done.reached())
+			c.ledger.advance(id, done.reachedIndex())
 		}
-		if h := c.ledger.holds[id]; h != nil && h.reason.expensive() && h.compacted >= h.timedUpTo {
-			// Only records that arrived during a pause are left, so they get a new deadline.
-			h.timer = c.deadlines.keepRunning(timer{}, c.deadlines.clock, t.bound)
-			h.timedUpTo = h.attempted
+		if h := c.ledger.lagging[id]; h != nil && h.reason.expensive() && h.compactedUpTo >= h.timerCoversUpTo {
+			// This topic is so slow to compact that new records have arrived in the meantime. The old deadline is met,
+			// so start a new one for them, t.allowedMillis milliseconds from now.
+			h.timer = c.deadlines.updateTimer(timer{}, c.deadlines.clockMillis, t.allowedMillis)
+			h.timerCoversUpTo = h.attemptedUpTo
 		}
 		return
 	}
-	h := cmp.Or(c.ledger.holds[id], &hold{})
-	c.ledger.holds[id] = h
-	h.obstacle, h.attempted = t.obstacle, done.limit
-	h.compacted = max(t.compacted, min(t.obstacle.index-1, done.reached(), c.ledger.shared))
+	h := cmp.Or(c.ledger.lagging[id], &laggingTopic{})
+	c.ledger.lagging[id] = h
+	h.obstacle, h.attemptedUpTo = t.obstacle, done.maxIndex
+	// The topic is compacted up to the obstacle, but no further than the compaction came, or than the other topics.
+	h.compactedUpTo = max(t.compactedUpTo, min(t.obstacle.index-1, done.reachedIndex(), c.ledger.sharedIndex))
 	// Stop the timer if its records are compacted now, or if the remaining ones are too young to be compacted.
-	if h.compacted >= h.timedUpTo || h.reason == minLag {
+	if h.compactedUpTo >= h.timerCoversUpTo || h.reason == minLag {
 		h.timer = timer{}
 	}
+	// If the records were skipped only because it is too early for them, their segments still keep the deadline.
 	segmentsHaveTimers := h.reason == notDue || h.reason == minLag
 	if !h.timer.running && !segmentsHaveTimers {
-		h.timer = c.deadlines.keepRunning(stopped, c.deadlines.clock, t.bound)
-		h.timedUpTo = done.limit
+		h.timer = c.deadlines.updateTimer(stoppedTimer, c.deadlines.clockMillis, t.allowedMillis)
+		h.timerCoversUpTo = done.maxIndex
 	}
 	if h.reason.needsRetry() { // schedule the next attempt, but keep the deadline
-		h.timer.due = c.deadlines.clock + t.bound/2
+		h.timer.beginAt = c.deadlines.clockMillis + t.allowedMillis/2
 	}
 }
 
 // publish makes the index up to which each topic is compacted available through [Cleaner.Progress].
 func (c *compactor) publish() error {
 	compacted, err := c.ledger.progress(c.catalog.Compaction())
-	if err != nil || c.progress.compacted().Covers(compacted) {
-		return err
+	if err != nil || c.progress.compacted().AllAtLeast(compacted) {
+		return err // nil if no topic has advanced
 	}
-	// Compaction may have skipped records because of an entry such as a trim. If a single server lost that entry in a
-	// power failure, the published progress would be wrong, so sync first.
-	if c.catalog.Applied() > c.log.DurableIndex() {
+	// Compaction ignores records below the log start offset. If a power failure lost the entry that advanced that
+	// offset, these records would come back uncompacted. So sync the log before publishing the progress.
+	if c.catalog.AppliedIndex() > c.log.DurableIndex() {
 		if err := c.log.Sync(); err != nil {
 			return err
 		}

@@ -11,52 +11,57 @@ import (
 // ordinary compaction skips such an expensive topic. A background compaction handles it, and pauses often for the
 // cleaner's other work. docs/internals/compaction.md says why that is safe.
 
+// These limits keep one topic from monopolizing the cleaner. A topic that exceeds them is called expensive, and is left
+// to a separate background compaction.
 const (
-	// ordinaryExpansion is the compression ratio that counts as normal. Decompressed bytes beyond it are excess. A
-	// topic is expensive, and is compacted separately, when its excess in one compaction reaches Options.SegmentBytes.
-	// Once all topics together exceed excessTopics times that much, any excess makes a topic expensive.
+	// ordinaryExpansion is the compression ratio that counts as normal. If 1 MiB decompresses to 40 MiB, 8 MiB are
+	// excess. A topic is expensive when its excess in one compaction reaches Options.SegmentBytes.
 	ordinaryExpansion = 32
-	excessTopics      = 4
+	// Once the excess of all topics together is above excessTopics * SegmentBytes, any excess makes a topic expensive.
+	excessTopics = 4
 	// ordinaryRounds is how often the key table may fill up before the topics with the most keys count as expensive.
 	ordinaryRounds = 4
-	// pauseSegments is how much an ordinary compaction reads between two pauses, after decompression, in segments of
-	// full size.
+	// An ordinary compaction pauses each time it has read pauseSegments * SegmentBytes of decompressed data.
 	pauseSegments = 16
-	// pauseMemory divides Options.CompactionMemory for a compaction that runs while a background compaction is paused.
-	pauseMemory = 3
+	// A paused background compaction keeps its memory. So a compaction that runs during the pause gets only
+	// Options.CompactionMemory / pauseMemoryDivisor.
+	pauseMemoryDivisor = 3
 )
 
-// errOvertaken aborts a background compaction that a repair or a change of topic settings has invalidated.
-var errOvertaken = errors.New("the compaction must begin again")
+// errCompactionStale aborts a background compaction that a repair or a change of topic settings has invalidated.
+var errCompactionStale = errors.New("the compaction must begin again")
 
 // noteExpansion accounts for the stored and the decompressed size of a batch of topic id. If the topic's batches expand
 // too much, it marks the topic as expensive, so that it is compacted separately.
 func (c *compaction) noteExpansion(id uint32, stored, decompressed int) {
 	t, allowance := c.topics[id], c.compactor.o.SegmentBytes
 	t.examined = true
-	c.sincePause += int64(max(decompressed-stored, 0))
-	// The cap keeps one batch from using up the allowance of other topics.
-	excess := min(int64(decompressed-ordinaryExpansion*stored), allowance-t.excess)
+	c.bytesSincePause += int64(max(decompressed-stored, 0))
+	// The excess is the decompressed bytes beyond a normal compression ratio. Each topic is allowed one segment's worth
+	// of it, and all topics together excessTopics times as much. A topic is charged at most its own allowance, so that
+	// one huge batch cannot use up the shared one.
+	excess := min(int64(decompressed-ordinaryExpansion*stored), allowance-t.excessBytes)
 	if excess <= 0 {
 		return
 	}
-	t.excess += excess
-	c.excess += excess
-	if t.excess == allowance || c.excess > excessTopics*allowance {
+	t.excessBytes += excess
+	c.excessBytes += excess
+	// The topic has used up its own allowance, or all topics together have used up the shared one.
+	if t.excessBytes == allowance || c.excessBytes > excessTopics*allowance {
 		c.markExpensive(id, Expands)
 	}
 }
 
-// noteFullTable is called each time the key table has filled up. Once that has happened ordinaryRounds times, topics
-// with at least an average number of keys are marked for a separate compaction. keys counts them by topic, and all in
-// total.
-func (c *compaction) noteFullTable(keys map[uint32]int, all int) {
+// noteFullTable is called each time compaction's table of keys has filled up, which forces another pass through the
+// log. After ordinaryRounds passes, the topics with at least the average number of keys are left to a separate
+// compaction, so that they do not delay the others.
+func (c *compaction) noteFullTable(keysByTopic map[uint32]int, totalKeys int) {
 	c.fullRounds++
 	if c.fullRounds < ordinaryRounds {
 		return
 	}
-	for id, n := range keys {
-		if n*len(keys) >= all {
+	for id, n := range keysByTopic {
+		if n*len(keysByTopic) >= totalKeys {
 			c.markExpensive(id, ManyKeys)
 		}
 	}
@@ -73,20 +78,23 @@ func (c *compaction) markExpensive(id uint32, reason Reason) {
 	t.expensive = true
 	c.compactor.expensive[id] = reason
 	if !c.inBackground() {
-		t.skipped = reason
-		t.obstruct(obstacle{reason, t.compacted + 1, id})
+		// Skip the topic for the rest of this compaction, and record that it has stopped at its first uncompacted
+		// entry.
+		t.skipReason = reason
+		t.noteObstacle(obstacle{reason, t.compactedUpTo + 1, id})
 	}
 }
 
 // inBackground reports whether c is the separate, low-priority compaction of the topics that are expensive to compact.
 func (c *compaction) inBackground() bool { return c == c.compactor.background }
 
-// mustPause reports whether the compaction has kept the cleaner from its other work for long enough.
+// mustPause reports whether the compaction has read so many bytes that it must let the cleaner do its other work. The
+// low-priority background compaction pauses more often than an ordinary one.
 func (c *compaction) mustPause() bool {
 	if c.inBackground() {
-		return c.sincePause >= c.compactor.o.SegmentBytes
+		return c.bytesSincePause >= c.compactor.o.SegmentBytes
 	}
-	return c.sincePause >= pauseSegments*c.compactor.o.SegmentBytes
+	return c.bytesSincePause >= pauseSegments*c.compactor.o.SegmentBytes
 }
 
 // pause lets the cleaner do its other work if the compaction has run for long enough. During the pause, the
@@ -95,37 +103,42 @@ func (c *compaction) pause() error {
 	if !c.mustPause() {
 		return nil
 	}
-	c.sincePause = 0
-	defer c.compactor.rewriter.pin(c.limit)()
+	c.bytesSincePause = 0
+	// Forbid merging until pause returns, because the compaction relies on where its segments begin and end.
+	defer c.compactor.rewriter.pin(c.maxIndex)()
 	if !c.inBackground() {
+		// An ordinary compaction pauses only to free disk space.
 		return c.compactor.reclaimSpace()
 	}
+	// The slow background compaction of expensive topics lets a whole cleaning cycle run. It must then start over if a
+	// topic's settings have changed meanwhile, or a repair has set its progress back.
 	if err := c.compactor.runAgain(); err != nil {
 		return err
 	}
-	return c.checkOvertaken()
+	return c.checkStale()
 }
 
-// checkOvertaken returns errOvertaken if the background compaction must start over, because the settings of one of its
-// topics have changed, or because a topic's progress was set back, for example by a repair.
-func (c *compaction) checkOvertaken() error {
+// checkStale returns errCompactionStale if the background compaction must start over, because the settings of one of
+// its topics have changed, or because a topic's progress was set back, for example by a repair.
+func (c *compaction) checkStale() error {
 	for id, t := range c.topics {
 		now, err := c.compactor.catalog.Compaction().Partition(id)
 		// New settings may require keeping records that the compaction has already marked as obsolete.
 		altered := err != nil || now.Topic != t.initial.Topic || now.Policy != t.initial.Policy
-		setBack := c.repaired || c.compactor.ledger.compacted(id) < t.compacted
+		setBack := c.repaired || c.compactor.ledger.compactedUpTo(id) < t.compactedUpTo
 		if altered || setBack {
-			return errOvertaken
+			return errCompactionStale
 		}
 	}
 	return nil
 }
 
-// compactExpensive runs the background compaction of the topics that ordinary compactions have skipped as too
-// expensive. It does nothing if it is called during a pause of that compaction.
+// compactExpensive compacts the topics that ordinary compactions have skipped as too expensive. This "background"
+// compaction pauses regularly to run a whole cleaning cycle. That cycle calls compactExpensive again, and the nested
+// call does nothing.
 func (c *compactor) compactExpensive(segments []segment) error {
 	var topics []uint32
-	for id, h := range c.ledger.holds {
+	for id, h := range c.ledger.lagging {
 		if h.reason.expensive() {
 			topics = append(topics, id)
 		}
@@ -133,22 +146,26 @@ func (c *compactor) compactExpensive(segments []segment) error {
 	if len(topics) == 0 || c.background != nil {
 		return nil
 	}
-	done := c.newCompaction(c.endOf(segments), allClasses)
-	c.background = done
+	// allClasses: include the topics whatever their deadlines are.
+	work := c.newCompaction(c.lastIndexOf(segments), allClasses)
+	c.background = work
 	defer func() { c.background = nil }()
-	if err := done.run(segments, topics); err != nil {
+	if err := work.run(segments, topics); err != nil {
 		return err
 	}
-	if err := done.checkOvertaken(); err != nil {
+	// The result is void if a topic's settings have changed meanwhile, or a repair has set its progress back.
+	if err := work.checkStale(); err != nil {
 		return err
 	}
-	for id, t := range done.topics {
-		if done.failedAt != none {
-			t.obstruct(obstacle{failed, done.failedAt, id})
+	for id, t := range work.topics {
+		if work.firstFailedIndex != none {
+			// A segment could not be cleaned, so the topic counts as compacted only up to there.
+			t.noteObstacle(obstacle{failed, work.firstFailedIndex, id})
 		} else if t.examined && !t.expensive {
-			delete(c.expensive, id)
+			delete(c.expensive, id) // it was cheap this time, so ordinary compactions include it again
 		}
-		c.finishTopic(done, id, segments, timer{})
+		// Record the topic's progress. The zero timer adds no deadline for records that were skipped.
+		c.finishTopic(work, id, segments, timer{})
 	}
 	return c.publish()
 }
@@ -158,20 +175,23 @@ const maxSlowTopics = 10
 
 // SlowTopic is a topic whose records make compaction expensive or impossible.
 type SlowTopic struct {
-	Name   string
-	Reason Reason // Stuck, Expands or ManyKeys
+	Name string
+	// Reason is Stuck (a batch cannot be rewritten), Expands (the batches are too large when decompressed) or ManyKeys
+	// (far more keys than fit into memory).
+	Reason Reason
 }
 
 // slowTopics lists the topics that are expensive or impossible to compact, for [Delay.Topics]. It also forgets
 // expensive topics that no longer need compaction.
 func (c *compactor) slowTopics() (found []SlowTopic) {
+	// Forget a topic if its compaction is turned off, it is not behind the others, and no background compaction has it.
 	maps.DeleteFunc(c.expensive, func(id uint32, _ Reason) bool {
 		p, _, _ := c.catalog.Policy(id)
-		return !p.Compact && c.ledger.holds[id] == nil && (c.background == nil || c.background.topics[id] == nil)
+		return !p.Compact && c.ledger.lagging[id] == nil && (c.background == nil || c.background.topics[id] == nil)
 	})
 	reasons := maps.Clone(c.expensive)
-	for id, h := range c.ledger.holds {
-		if h.reason == Stuck {
+	for id, h := range c.ledger.lagging {
+		if h.reason == Stuck { // one of its batches cannot be rewritten
 			reasons[id] = Stuck
 		}
 	}

@@ -10,13 +10,15 @@ import (
 	"github.com/zue-log/zue/storage"
 )
 
-// retention returns a topic's age and size limits, either total (retention.ms, retention.bytes) or local
+// retention selects a topic's age and size limits, either total (retention.ms, retention.bytes) or local
 // (local.retention.ms, local.retention.bytes). A negative value means no limit.
 type retention struct {
 	millis, bytes  func(*catalog.Policy) int64
 	includesTiered bool // it also applies to records in the bucket
 }
 
+// The two kinds of retention. The total one deletes records, and is suspended while a topic is imported from Kafka. The
+// local one moves records to tiered storage, and applies only to topics that upload.
 var (
 	totalRetention = retention{
 		millis:         func(p *catalog.Policy) int64 { return unlessImporting(p, p.RetentionMillis) },
@@ -45,7 +47,7 @@ type expiry struct {
 	catalog *catalog.Reader
 	retention
 
-	settings          uint64            // index of the last change of topic settings; another change resets the maps
+	settingsIndex     uint64            // index of the last change of topic settings; another change resets the maps
 	expiredUpTo       map[int64]uint64  // by age limit: index of the last entry that was found expired
 	sizes             map[uint32]uint64 // by partition: Usage.Bytes when the size limit was last applied
 	starts            map[uint32]uint64 // by partition: new start offsets that the catalog does not have yet
@@ -56,8 +58,8 @@ type expiry struct {
 // the time, in milliseconds since 1970. Only the leader calls Expired, and proposes the result. An offset is returned
 // again until the catalog has it, so a failed proposal does no harm. Tiered records expire in whole objects.
 //
-// The result follows from the settings that the catalog has applied when Expired begins. It must not be proposed if
-// there are later ones: see catalog.MoveStarts.
+// If a topic's settings change after Expired has begun, the result is stale and must not be appended.
+// catalog.AdvanceLogStarts checks that.
 //
 // The errors are those of storage.Log.PartitionEnds and catalog.ObjectReader.Live. The next call tries again.
 func (c *Cleaner) Expired(now int64) ([]catalog.Start, error) {
@@ -69,12 +71,15 @@ func (c *Cleaner) Expired(now int64) ([]catalog.Start, error) {
 	if err != nil {
 		return nil, err
 	}
+	// Also advance past each partition's oldest tiered objects if they are too old, or if tiering was turned off.
+	// Records that were imported from Kafka also expire by their own timestamps.
 	for _, objects := range all {
 		partition := objects[0].Partition
 		p, _, _ := c.catalog.Policy(partition)
 		age := e.millis(&p)
 		for i := range objects {
 			o := &objects[i]
+			// o.Index is the entry with the object's last record. expiredUpTo[age] is the last entry older than age.
 			expired := o.Index <= e.expiredUpTo[age] || p.DropsObjects() || importedExpired(o, &p, now, age)
 			if !expired {
 				break
@@ -82,39 +87,45 @@ func (c *Cleaner) Expired(now int64) ([]catalog.Start, error) {
 			e.starts[partition] = max(e.starts[partition], o.End)
 		}
 	}
+	// Return only the offsets that are ahead of their partition's current log start offset.
 	return e.pendingStarts(func(partition uint32) (uint64, bool) {
 		_, start, exists := c.catalog.Policy(partition)
 		return start, exists
 	}), nil
 }
 
-// ExpiredLocally is like [Cleaner.Expired] for local.retention.ms and local.retention.bytes. The records before each
-// returned offset may move to tiered storage.
+// ExpiredLocally applies local.retention.ms and local.retention.bytes at the time now, in Unix milliseconds. For each
+// partition with records beyond these limits, it returns the offset before which they may move to tiered storage.
 func (c *Cleaner) ExpiredLocally(now int64) ([]catalog.Start, error) {
 	if err := c.expiredLocally.expire(now); err != nil {
 		return nil, err
 	}
+	// Leave out the partitions whose local records already begin at the computed offset, or later.
 	starts := c.expiredLocally.pendingStarts(func(partition uint32) (uint64, bool) {
-		_, first, exists := c.catalog.Stored(partition)
+		_, first, exists := c.catalog.PolicyAndLocalStart(partition)
 		return first, exists
 	})
+	// If a topic used to be compacted, other nodes may have removed tombstones while this node still has older values
+	// of their keys. Uploading these would bring the keys back, so the topic waits until this node has compacted them.
 	return slices.DeleteFunc(starts, func(s catalog.Start) bool {
 		topic, err := c.catalog.Compaction().Partition(s.Partition)
 		return err != nil || !topic.MayTier(c.progress.compacted())
 	}), nil
 }
 
-// expire applies the age and size limits at time now, and collects the resulting start offsets in e.starts.
+// expire applies retention by age and by size, and collects the resulting log start offsets in e.starts. The time is in
+// milliseconds since 1970.
 func (e *expiry) expire(now int64) error {
-	if settings := e.catalog.AppliedSettings(); e.starts == nil || e.settings != settings {
-		e.settings = settings
+	// Start over in the first call, and whenever topic settings have changed.
+	if settings := e.catalog.AppliedSettingsIndex(); e.starts == nil || e.settingsIndex != settings {
+		e.settingsIndex = settings
 		e.expiredUpTo = map[int64]uint64{}
 		e.sizes = map[uint32]uint64{}
 		e.starts = map[uint32]uint64{}
 		e.nextImportedCheck = map[uint32]int64{}
 	}
 	expired := e.expiredEntries(now)
-	for _, entries := range slices.SortedFunc(maps.Keys(expired), compareSpans) { // in a fixed order, for the simulator
+	for _, entries := range slices.SortedFunc(maps.Keys(expired), compareIndexRanges) { // in a fixed order, for the simulator
 		if err := e.expireOld(entries, expired[entries]); err != nil {
 			return err
 		}
@@ -128,11 +139,11 @@ func (e *expiry) expire(now int64) error {
 	return e.expireImported(now)
 }
 
-// pendingStarts returns the collected start offsets that are still above the current ones, which present supplies,
-// ordered by partition. It forgets the others.
-func (e *expiry) pendingStarts(present func(partition uint32) (start uint64, exists bool)) (starts []catalog.Start) {
+// pendingStarts returns the start offsets that retention has computed, but that have not taken effect yet, ordered by
+// partition. It forgets those that a partition has reached, according to currentStart.
+func (e *expiry) pendingStarts(currentStart func(partition uint32) (start uint64, exists bool)) (starts []catalog.Start) {
 	for partition, start := range e.starts {
-		if now, exists := present(partition); !exists || now >= start {
+		if current, exists := currentStart(partition); !exists || current >= start {
 			delete(e.starts, partition)
 			continue
 		}
@@ -142,42 +153,44 @@ func (e *expiry) pendingStarts(present func(partition uint32) (start uint64, exi
 	return starts
 }
 
-// expiredEntries returns the ranges of log entries that have expired since the last call, each with the retention times
-// for which it has expired. Every topic may have its own retention time, but the catalog dates the log at no more than
-// 1,000 points, so many of them share a range.
-func (e *expiry) expiredEntries(now int64) map[span][]int64 {
-	expired, old := map[span][]int64{}, map[int64]uint64{}
+// expiredEntries returns the ranges of log entries that have expired since the last check, each with the retention
+// times (in milliseconds) to which it applies. For example, entries 101 to 200 may have just become a day old, and
+// entries 901 to 950 an hour old. Ages are approximate, so similar retention times often get the same range, which the
+// caller then scans only once.
+func (e *expiry) expiredEntries(now int64) map[indexRange][]int64 {
+	expired, old := map[indexRange][]int64{}, map[int64]uint64{}
 	for _, p := range e.catalog.Policies() {
 		age := e.millis(&p)
 		if age < 0 {
-			continue
+			continue // no limit
 		}
+		// The range runs from the end of the last check to the newest entry that has reached this age.
 		old[age] = e.expiredUpTo[age]
-		if entries := (span{old[age], e.catalog.Clock().OlderThan(now, age)}); entries.last > entries.before {
+		if entries := (indexRange{old[age], e.catalog.Clock().LastIndexOlderThan(now, age)}); entries.lastIndex > entries.prevIndex {
 			expired[entries] = append(expired[entries], age)
 		}
 	}
-	e.expiredUpTo = old // without the values of deleted topics
+	e.expiredUpTo = old // drops the retention times that no topic uses any more
 	return expired
 }
 
-// expireOld moves the start offsets in e.starts past an expired range of log entries, for each partition whose
-// retention time is one of ages.
-func (e *expiry) expireOld(entries span, ages []int64) error {
+// expireOld applies retention.ms. The given range of log entries has outlived each retention time in ages. For each
+// partition with one of these times, expireOld moves the start offset in e.starts past its records in the range.
+func (e *expiry) expireOld(entries indexRange, ages []int64) error {
 	slices.Sort(ages)
 	wanted := func(partition uint32) bool {
 		p, _, exists := e.catalog.Policy(partition)
 		_, found := slices.BinarySearch(ages, e.millis(&p))
 		return exists && found
 	}
-	err := e.log.PartitionEnds(entries.before, entries.last, wanted, func(partition uint32, end uint64) {
+	err := e.log.PartitionEnds(entries.prevIndex, entries.lastIndex, wanted, func(partition uint32, end uint64) {
 		e.starts[partition] = max(e.starts[partition], end)
 	})
 	if err != nil {
 		return err
 	}
 	for _, age := range ages {
-		e.expiredUpTo[age] = entries.last
+		e.expiredUpTo[age] = entries.lastIndex
 	}
 	return nil
 }
@@ -191,7 +204,7 @@ func (e *expiry) expireOversized(partition uint32) error {
 	if err != nil || !exists || limit < 0 {
 		return nil // it was just deleted, or its settings were changed
 	}
-	// Look again only after 3 % of the limit were appended.
+	// To save work, wait until 3 % of the limit has been appended since the last check. e.sizes has u.Bytes as of then.
 	if last, ok := e.sizes[partition]; ok && u.Bytes-last <= uint64(limit/32) {
 		return nil
 	}
@@ -210,21 +223,24 @@ func (e *expiry) startForSize(partition uint32, u catalog.Usage, bytes int64) (u
 	if err != nil {
 		return 0, err
 	}
-	// Get the objects after the search, so that they include all batches that were missing from the log during it.
+	// List the tiered objects only now. If a batch moved from the log to the bucket during the search, the list has it.
 	objects, err := e.catalog.Objects().Live(partition)
-	if planted.Bug("retention ignores objects") {
+	if planted.Bug("retention ignores objects") { // a deliberate bug, only in test builds
 		objects = nil
 	}
 	if len(objects) == 0 {
 		return start, err
 	}
+	// A search for 1 byte finds the batch just before start. If there is one, and it is not tiered, then the untiered
+	// records alone fill the limit, and start is right.
 	if before, err := e.log.StartForSize(partition, start, 1); err != nil || objects.End() <= before && before < start {
-		return start, err // the local records alone reach the limit
+		return start, err
 	}
+	// Otherwise keep all records that are not tiered, and add whole objects, newest first, until the limit is reached.
 	local, err := e.log.PartitionBytes(partition, objects.End(), u.End)
 	start, bytes = min(objects.End(), u.End), bytes-local
 	for i := len(objects) - 1; i >= 0 && bytes > 0; i-- {
-		if objects[i].First < u.End { // otherwise it is newer than u
+		if objects[i].First < u.End { // skip objects whose records were appended after the caller read u
 			start, bytes = objects[i].First, bytes-objects[i].Size
 		}
 	}

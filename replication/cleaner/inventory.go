@@ -12,85 +12,95 @@ import (
 	"github.com/zue-log/zue/storage"
 )
 
-// inventory tracks how many bytes of each segment are live (still needed) and dead (removable). While it counts them,
-// it also sets the timers by which the segment must be cleaned.
+// inventory scans the log's segments, and counts how many bytes of each are still needed, and how many are removable.
+// When it finds records that must be erased or compacted, it also sets their segment's deadline for that work.
 type inventory struct {
 	*workspace
-	sizes     *sizes
-	deadlines *deadlines
+	sizes     *sizes     // the size of each partition, which the scans measure too
+	deadlines *deadlines // receives the deadlines
 
-	known map[span]content // of the sealed segments
-	open  content          // of the others
-	next  uint64           // scan continues its pass with the segment after this entry
-	// stripped caches, by partition, a batch that spans the log start offset, but has already lost the records before
-	// it.
+	sealedStats   map[indexRange]segmentStats // the latest scan result of each sealed segment
+	unsealedStats segmentStats                // the sum for the unsealed segments
+	scannedUpTo   uint64                      // the next scan continues with the segment after this entry index
+	// A partition's log start offset can fall inside a batch, which is then rewritten without its earlier records.
+	// stripped remembers, by partition, the batch for which that is done, so that later scans need not read it.
 	stripped map[uint32]straddle
 
-	live, dead atomic.Int64 // see Cleaner.Usage
+	live, dead atomic.Int64 // the totals that Cleaner.Usage reports
 }
 
-// span identifies a range of entries, such as a segment, by the indexes before its first entry and of its last one.
-type span struct{ before, last uint64 }
+// indexRange identifies a range of entries, such as a segment, by the indexes before its first entry and of its last
+// one.
+type indexRange struct{ prevIndex, lastIndex uint64 }
 
-func compareSpans(a, b span) int {
-	return cmp.Or(cmp.Compare(a.before, b.before), cmp.Compare(a.last, b.last))
+// compareIndexRanges orders ranges of log entries by their start, and then by their end.
+func compareIndexRanges(a, b indexRange) int {
+	return cmp.Or(cmp.Compare(a.prevIndex, b.prevIndex), cmp.Compare(a.lastIndex, b.lastIndex))
 }
 
-func spanOf(s *storage.Segment) span { return span{s.Before.Index, s.Last.Index} }
+func indexRangeOf(s *storage.Segment) indexRange {
+	return indexRange{s.StartLogPos.Index, s.EndLogPos.Index}
+}
 
-// rowsPerRun is the number of batches whose index rows the cleaner rescans in one call of Run. That takes about 20 ms.
+// rowsPerRun limits how much of the segments' indexes the cleaner rescans in one call of Run. An index has one row for
+// each batch, and this many rows take about 20 ms.
 const rowsPerRun = 4 << 20
 
-// minSegmentRows is the minimum that scanning a segment counts against the budget rowsPerRun, because even a segment
-// with few batches may have to be memory-mapped first.
+// minSegmentRows is the minimum cost of scanning a segment. The cleaner measures that cost in index rows, one for each
+// batch, but even a segment with few batches may have to be memory-mapped first.
 const minSegmentRows = 4 << 10
 
-// scan counts the needed and the removable bytes of segments, and sets their cleaning timers. It visits all new
-// segments, and those that must be rescanned because of a short segment.ms. It also continues an incremental pass
-// through the other segments, for rowsPerRun batches.
+// scan counts the needed and the removable bytes of segments, and sets their cleaning deadlines. It caches the counts
+// of sealed segments in v.sealedStats, and reads such a segment only in three cases:
+//   - The segment is new.
+//   - Its counts are too old for a topic with a short segment.ms.
+//   - It is next in the "pass", a slow sweep over the whole log. Each call continues the pass after entry
+//     v.scannedUpTo, for about rowsPerRun batches.
 func (v *inventory) scan() error {
 	sealed, open := v.log.Segments()
-	if v.deadlines.wake <= v.now {
-		v.deadlines.wake = 0
+	if v.deadlines.clockEntryAtMillis <= v.now {
+		v.deadlines.clockEntryAtMillis = 0 // the leader has recorded the time for which the cleaner was waiting
 	}
-	if v.sizes.counts == nil {
-		v.next = 0
+	if v.sizes.counts == nil { // the previous pass is finished, so begin a new one
+		v.scannedUpTo = 0
 		v.sizes.beginPass()
 	}
 	v.forgetTimers(sealed, open)
-	known, rows := make(map[span]content, len(sealed)), 0
+	known, rows := make(map[indexRange]segmentStats, len(sealed)), 0
 	for i := range sealed {
 		s := &sealed[i]
-		at, ok := v.known[spanOf(s)]
-		inPass := s.Last.Index > v.next && rows < rowsPerRun
-		if !ok || inPass || v.deadlines.isStale(s, &at) {
+		scanned, ok := v.sealedStats[indexRangeOf(s)]
+		inPass := s.EndLogPos.Index > v.scannedUpTo && rows < rowsPerRun
+		if !ok || inPass || v.deadlines.isStale(s, &scanned) {
 			var err error
-			if at, err = v.scanSegment(s, true, inPass); err != nil {
+			if scanned, err = v.scanSegment(s, true, inPass); err != nil {
 				return err
 			}
 		}
 		if inPass {
-			v.next = s.Last.Index
+			v.scannedUpTo = s.EndLogPos.Index
 			if ok { // new segments must be scanned anyway, so they do not count against the budget
-				rows += max(at.batches, minSegmentRows)
+				rows += max(scanned.batches, minSegmentRows)
 			}
 		}
-		known[spanOf(s)] = at
+		known[indexRangeOf(s)] = scanned
 	}
-	v.known = known
-	return v.scanUnsealed(open, len(sealed) == 0 || v.next >= sealed[len(sealed)-1].Last.Index)
+	v.sealedStats = known
+	// The pass ends if it has reached the last sealed segment.
+	return v.scanUnsealed(open, len(sealed) == 0 || v.scannedUpTo >= sealed[len(sealed)-1].EndLogPos.Index)
 }
 
-// scanUnsealed counts the bytes and sets the timers of the segments that are not sealed yet. endsPass means that the
-// current pass has seen all sealed segments, so the partition sizes that it has measured can be published.
+// scanUnsealed counts the live and the removable bytes in the unsealed segments, and sets their cleaning
+// deadlines. The cleaner also measures the partitions' sizes, in a pass over all segments that can take several runs.
+// endsPass says that only the unsealed segments are left in that pass, so the sizes can be published afterwards.
 func (v *inventory) scanUnsealed(open []storage.Segment, endsPass bool) error {
-	v.open = content{}
+	v.unsealedStats = segmentStats{}
 	for i := range open {
-		at, err := v.scanSegment(&open[i], false, endsPass)
+		scanned, err := v.scanSegment(&open[i], false, endsPass)
 		if err != nil {
 			return err
 		}
-		v.open.live, v.open.dead = v.open.live+at.live, v.open.dead+at.dead
+		v.unsealedStats.liveBytes, v.unsealedStats.removableBytes = v.unsealedStats.liveBytes+scanned.liveBytes, v.unsealedStats.removableBytes+scanned.removableBytes
 	}
 	if endsPass {
 		v.sizes.endPass()
@@ -98,12 +108,13 @@ func (v *inventory) scanUnsealed(open []storage.Segment, endsPass bool) error {
 	return nil
 }
 
-// forgetTimers drops the timers of segments that the log no longer has.
+// forgetTimers drops the cleaning deadlines of segments that the log no longer has. It also drops what earlier scans
+// have cached about partitions that are now deleted.
 func (v *inventory) forgetTimers(sealed, open []storage.Segment) {
 	starts := make([]uint64, 0, len(sealed)+len(open))
 	for _, list := range [][]storage.Segment{sealed, open} {
 		for i := range list {
-			starts = append(starts, list[i].Before.Index)
+			starts = append(starts, list[i].StartLogPos.Index)
 		}
 	}
 	maps.DeleteFunc(v.deadlines.timers, func(before uint64, _ *segmentTimers) bool {
@@ -113,237 +124,263 @@ func (v *inventory) forgetTimers(sealed, open []storage.Segment) {
 	maps.DeleteFunc(v.stripped, func(partition uint32, _ straddle) bool { return isDeleted(v.catalog, partition) })
 }
 
-// segments returns the sealed segments up to index limit.
-func (v *inventory) segments(limit uint64) ([]segment, error) {
+// segments returns the sealed segments up to maxIndex, each with its counts of needed and removable bytes. It scans the
+// segments whose counts are not cached yet.
+func (v *inventory) segments(maxIndex uint64) ([]segment, error) {
 	sealed := v.log.Sealed()
 	out := make([]segment, 0, len(sealed))
 	for i := range sealed {
 		s := &sealed[i]
-		if s.Last.Index > limit {
+		if s.EndLogPos.Index > maxIndex {
 			break
 		}
-		at, ok := v.known[spanOf(s)]
+		scanned, ok := v.sealedStats[indexRangeOf(s)]
 		if !ok {
 			var err error
-			if at, err = v.scanSegment(s, true, false); err != nil {
+			// The segment is sealed (true). This extra scan does not count towards the partitions' sizes (false).
+			if scanned, err = v.scanSegment(s, true, false); err != nil {
 				return nil, err
 			}
-			v.known[spanOf(s)] = at
+			v.sealedStats[indexRangeOf(s)] = scanned
 		}
-		out = append(out, segment{Segment: *s, content: at, failed: v.failed[s.Last.Index]})
+		out = append(out, segment{Segment: *s, segmentStats: scanned, failed: v.failed[s.EndLogPos.Index]})
 	}
 	return out, nil
 }
 
 // updateUsage sums the needed and the removable bytes of all segments, and publishes them for [Cleaner.Usage].
 func (v *inventory) updateUsage() {
-	live, dead := v.open.live, v.open.dead
+	live, dead := v.unsealedStats.liveBytes, v.unsealedStats.removableBytes
 	for _, s := range v.log.Sealed() {
-		if at, ok := v.known[spanOf(&s)]; ok {
-			live, dead = live+at.live, dead+at.dead
+		if scanned, ok := v.sealedStats[indexRangeOf(&s)]; ok {
+			live, dead = live+scanned.liveBytes, dead+scanned.removableBytes
 		} else {
-			live += s.Bytes
+			live += s.Bytes // not scanned yet, so assume that all of it is needed
 		}
 	}
 	v.live.Store(live)
 	v.dead.Store(dead)
 }
 
-// tally counts the live (needed) and dead (removable) bytes of one segment. It receives the segment's batches from the
+// segmentScan counts the live and the removable bytes of one segment. It receives the segment's batches from the
 // index, sorted by partition and offset. The index does not say where a batch ends, so each batch is classified only
 // when the next one arrives.
-type tally struct {
-	inventory  *inventory
-	segment    *storage.Segment
-	counts     map[uint32]*partitionCount // may be nil
-	noted      notedTopic                 // the last compacted topic that was added to needs
-	needs      bounds                     // time limits for the cleaning that the segment needs
-	live, dead int64                      // bytes of batches
-	batches    int
-	shortest   int64 // see content.bound
-	compact    bool
+type segmentScan struct {
+	inventory                 *inventory
+	segment                   *storage.Segment
+	counts                    map[uint32]*partitionCount // sums up the partitions' sizes; nil if this scan does not measure them
+	noted                     notedTopic                 // the last compacted topic whose time limits were added to limits
+	limits                    timeLimits                 // how soon the segment must be cleaned, according to its topics' settings
+	liveBytes, removableBytes int64                      // bytes of batches
+	batches                   int
+	minSegmentMillis          int64 // the shortest segment.ms of the segment's topics
+	compact                   bool  // the segment has batches of compacted topics
 
-	// The partition of the last batch, and the length and offset of this batch.
-	partition uint32
-	start     uint64          // first offset that the node must keep; math.MaxUint64 if the partition was deleted
-	bound     int64           // milliseconds allowed for erasing the records before start
-	counted   *partitionCount // may be nil
-	end       uint64          // of the partition, if counted is set
-	bytes     int64
-	offset    uint64
+	// These fields describe the most recent batch, which is not classified yet, and its partition.
+	partition      uint32
+	keepFromOffset uint64          // first offset that the node must keep; math.MaxUint64 if the partition was deleted
+	erasureMillis  int64           // milliseconds allowed for erasing the records before keepFromOffset
+	counted        *partitionCount // the partition's element of counts, or nil
+	endOffset      uint64          // the partition's end offset, if counted is set
+	batchBytes     int64           // the batch's length
+	batchOffset    uint64          // the batch's base offset
 
-	// ends and before hold, by partition, a batch that begins before the start offset, but may end after it. The batch
-	// is in ends if it is the partition's last one in the segment, and otherwise in before.
-	ends, before map[uint32]straddlingBatch
+	// These maps hold, by partition, a batch that begins before the start offset, but may end after it. The first map
+	// is for batches that are their partition's last in the segment, and the second one for the others.
+	straddlingLast, straddlingInner map[uint32]straddlingBatch
 }
 
-// straddle identifies a batch that may span its partition's log start offset. It holds that start offset, and the
-// offset of the last batch in a segment that begins before it.
-type straddle struct{ start, offset uint64 }
+// straddle identifies a batch that may be partly deleted. The batch begins at baseOffset (say 90), below its
+// partition's logStartOffset (say 100), and may extend beyond that.
+type straddle struct{ logStartOffset, baseOffset uint64 }
 
-// straddlingBatch is a batch that may span its partition's log start offset, with its size, and with the milliseconds
-// allowed for erasing its records before that offset.
+// straddlingBatch is a batch that begins before its partition's log start offset, and may end after it. Its first
+// records must then be erased, while the others stay.
 type straddlingBatch struct {
-	straddle
-	bytes, bound int64
+	straddle                   // the log start offset, and the batch's offset
+	bytes, erasureMillis int64 // the batch's size, and the milliseconds allowed for erasing those records
 }
 
-// add receives the next batch of the segment's index, and counts the previous batch as needed or removable.
-func (t *tally) add(partition uint32, offset uint64, bytes int) {
+// add receives the next batch of a segment's index, which is sorted by partition and offset. The index does not say
+// where a batch ends, so only now can add count the previous batch (t.batchOffset, t.batchBytes) as live or removable.
+func (t *segmentScan) add(partition uint32, offset uint64, bytes int) {
+	// t.keepFromOffset is the partition's first offset that the node must keep.
 	switch {
 	case t.batches == 0 || partition != t.partition:
 		t.finishPartition()
 		t.beginPartition(partition)
-	case offset <= t.start:
-		t.dead += t.bytes // the previous batch ends at or before the start offset
-		t.needs.removed = shorter(t.needs.removed, t.bound)
+	case offset <= t.keepFromOffset:
+		t.removableBytes += t.batchBytes                                          // the previous batch ends at or before the start offset
+		t.limits.erasureMillis = shorter(t.limits.erasureMillis, t.erasureMillis) // it must be erased within its topic's segment.ms
 	default:
-		t.live += t.bytes
-		if t.offset < t.start { // the start offset is inside the previous batch, or in a gap after it
-			t.before[partition] = straddlingBatch{straddle{t.start, t.offset}, t.bytes, t.bound}
+		t.liveBytes += t.batchBytes
+		if t.batchOffset < t.keepFromOffset {
+			// The previous batch begins before t.keepFromOffset, and this one after it. The index cannot tell how much
+			// of the previous batch is needed, so remember it for a closer look.
+			t.straddlingInner[partition] = straddlingBatch{straddle{t.keepFromOffset, t.batchOffset}, t.batchBytes, t.erasureMillis}
 		}
 	}
-	t.bytes, t.offset = int64(bytes), offset
+	t.batchBytes, t.batchOffset = int64(bytes), offset
 	t.batches++
-	if t.counted != nil && offset < t.end {
+	if t.counted != nil && offset < t.endOffset { // this scan also measures the partition's size
 		t.counted.add(offset, uint64(bytes))
 	}
 }
 
-// beginPartition looks up a partition's start offset and cleaning deadlines before its batches are counted.
-func (t *tally) beginPartition(partition uint32) {
-	p, start, exists := t.inventory.catalog.Stored(partition)
+// beginPartition is called when the scan of a segment reaches the batches of another partition. It looks up the first
+// offset that the node must keep (t.keepFromOffset), and the time allowed for erasing earlier records
+// (t.erasureMillis). If the topic is compacted, it also notes how soon the segment must be compacted.
+func (t *segmentScan) beginPartition(partition uint32) {
+	p, start, exists := t.inventory.catalog.PolicyAndLocalStart(partition)
 	if !exists {
 		if millis, deleted := t.inventory.catalog.Deleted(partition); deleted {
+			// All records of a deleted partition must go, within its former segment.ms or else the default.
 			start, p.SegmentMillis = math.MaxUint64, cmp.Or(millis, t.inventory.catalog.Defaults().SegmentMillis)
 		}
 	}
-	t.partition, t.start, t.bound = partition, start, t.inventory.bound(p.SegmentMillis)
-	if t.counted = t.counts[partition]; t.counted != nil {
+	t.partition, t.keepFromOffset, t.erasureMillis = partition, start, t.inventory.clampTimeLimit(p.SegmentMillis)
+	if t.counted = t.counts[partition]; t.counted != nil { // this scan also measures the partition's size
 		u, _ := t.inventory.catalog.Usage(partition) // it is empty after an error
-		t.end = u.End
+		t.endOffset = u.End
 	}
-	t.shortest = shorter(t.shortest, t.bound)
+	t.minSegmentMillis = shorter(t.minSegmentMillis, t.erasureMillis)
 	topic, err := t.inventory.catalog.Compaction().Partition(partition)
-	t.compact = t.compact || topic.Horizon() > t.segment.Before.Index || err != nil // an incomplete catalog cannot tell
+	// MayCompactUpTo is the entry index up to which the topic may be compacted. Note whether that reaches into this
+	// segment. An error means that the catalog is still loading; assume then that it does.
+	t.compact = t.compact || topic.MayCompactUpTo() > t.segment.StartLogPos.Index || err != nil
 	if !p.Compact {
 		return
 	}
-	now := notedTopic{p, t.inventory.ledger.compacted(topic.ID)}
-	// Consecutive partitions with the same policy and progress would add the same bounds.
-	if now != t.noted && t.segment.Last.Index > now.compacted {
+	now := notedTopic{p, t.inventory.ledger.compactedUpTo(topic.ID)}
+	// If the topic is not compacted to the end of this segment, the segment needs a deadline. The deadline depends only
+	// on the topic's settings and progress (now), so skip the work if they equal the last ones handled (t.noted).
+	if now != t.noted && t.segment.EndLogPos.Index > now.compacted {
 		t.noted = now
-		t.inventory.deadlines.addCompactionBounds(&t.needs, t.segment, &p, now.compacted)
+		t.inventory.deadlines.addCompactionBounds(&t.limits, t.segment, &p, now.compacted)
 	}
 }
 
 // notedTopic holds what determines a topic's compaction deadlines: its settings, and the entry index up to which it is
-// compacted. A scan compares it to avoid computing the same deadlines for each partition.
+// compacted. A segment scan remembers the last such value, and skips computing deadlines for a partition with the same.
 type notedTopic struct {
 	policy    catalog.Policy
 	compacted uint64
 }
 
-// finishPartition counts the current partition's last batch in the segment, or sets it aside in t.ends if it may span
-// the log start offset.
-func (t *tally) finishPartition() {
+// finishPartition is called when the scan of a segment's index has passed a partition's last batch. It counts that
+// batch as live or removable. t.batchOffset and t.batchBytes describe the batch. t.keepFromOffset is the partition's
+// first offset that must be kept, and t.erasureMillis the time allowed for erasing earlier records.
+func (t *segmentScan) finishPartition() {
 	switch {
-	case t.batches == 0:
-	case t.start == math.MaxUint64:
-		t.dead += t.bytes
-		t.needs.removed = shorter(t.needs.removed, t.bound)
-	case t.offset < t.start:
-		t.ends[t.partition] = straddlingBatch{straddle{t.start, t.offset}, t.bytes, t.bound}
+	case t.batches == 0: // no partition has begun yet
+	case t.keepFromOffset == math.MaxUint64: // the partition was deleted, so the batch must be erased within its segment.ms
+		t.removableBytes += t.batchBytes
+		t.limits.erasureMillis = shorter(t.limits.erasureMillis, t.erasureMillis)
+	case t.batchOffset < t.keepFromOffset: // the batch may end before or after the log start offset, so decide later
+		t.straddlingLast[t.partition] = straddlingBatch{straddle{t.keepFromOffset, t.batchOffset}, t.batchBytes, t.erasureMillis}
 	default:
-		t.live += t.bytes
+		t.liveBytes += t.batchBytes
 	}
 }
 
-// maxOverhead is the maximum number of bytes that an entry takes for a batch: header, table and padding.
+// maxOverhead is the maximum number of bytes that a log entry adds to each of its batches, for headers and padding.
 const maxOverhead = 100
 
-// count counts the batches of the segment, and sets its timers.
-func (t *tally) count(sealed bool) error {
+// count reads the segment's index, sums up its needed and its removable bytes, and sets the deadlines for cleaning it.
+func (t *segmentScan) count(sealed bool) error {
 	s := t.segment
-	if err := t.inventory.log.VisitRows(s.Last.Index, t.add); err != nil {
+	if err := t.inventory.log.VisitBatchSizes(s.EndLogPos.Index, t.add); err != nil {
 		return err
 	}
 	t.finishPartition()
-	for _, batches := range []map[uint32]straddlingBatch{t.ends, t.before} {
+	// These batches begin before their partition's log start offset, and may end after it. Their deleted records must
+	// be erased within b.erasureMillis, the topic's segment.ms. t.limits.erasureMillis is the shortest such time in the
+	// segment, or 0.
+	for _, batches := range []map[uint32]straddlingBatch{t.straddlingLast, t.straddlingInner} {
 		for _, partition := range slices.Sorted(maps.Keys(batches)) { // in a fixed order, for the simulator
 			b := batches[partition]
-			sooner := t.needs.removed == 0 || b.bound < t.needs.removed
-			// Only in a cleaned segment can the batch have lost its records before the start offset already.
+			sooner := t.limits.erasureMillis == 0 || b.erasureMillis < t.limits.erasureMillis
+			// Ignore the batch if an earlier cleaning has already stripped those records from it.
 			if sooner && (!s.Cleaned || !t.inventory.isStripped(partition, &b)) {
-				t.needs.removed = b.bound
+				t.limits.erasureMillis = b.erasureMillis
 			}
 		}
 	}
+	// Count each partition's last batch as needed or removable, where the index alone could not tell.
 	if err := t.inventory.countStraddling(s, t); err != nil {
 		return err
 	}
-	return t.inventory.deadlines.setTimers(s, sealed, t.needs)
+	return t.inventory.deadlines.setTimers(s, sealed, t.limits)
 }
 
-// scanSegment counts the needed and the removable bytes of a segment, and sets its cleaning timers. If inPass is set,
-// the batches also count towards the partition sizes that the current pass through the log measures.
-func (v *inventory) scanSegment(s *storage.Segment, sealed, inPass bool) (content, error) {
-	t := tally{inventory: v, segment: s, ends: map[uint32]straddlingBatch{}, before: map[uint32]straddlingBatch{}}
+// scanSegment counts the live and the removable bytes of a segment, and sets the deadlines for cleaning it.
+// inPass says that the call is part of a scan of all segments, which also adds up the size of each partition.
+func (v *inventory) scanSegment(s *storage.Segment, sealed, inPass bool) (segmentStats, error) {
+	t := segmentScan{inventory: v, segment: s, straddlingLast: map[uint32]straddlingBatch{}, straddlingInner: map[uint32]straddlingBatch{}}
 	if inPass {
 		t.counts = v.sizes.counts
 	}
 	err := t.count(sealed)
 	if gone := new(storage.IndexError); !sealed && errors.As(err, &gone) {
-		return content{}, nil // raft has truncated it
+		return segmentStats{}, nil // raft has truncated it
 	}
+	// tolerate returns a nil error if the cleaner can go on with other segments.
 	if failed, err := v.tolerate(err); failed {
 		v.deadlines.noteUnreadable(s)
-		return content{live: s.Bytes, compact: true}, err // no compaction may pass over it
+		// The segment is unreadable. Assume that all of it is needed, and that compaction must not skip it.
+		return segmentStats{liveBytes: s.Bytes, hasCompactedTopics: true}, err
 	}
-	all := t.live + t.dead
+	all := t.liveBytes + t.removableBytes
 	if all == 0 && !sealed {
-		return content{live: s.Bytes}, nil
+		return segmentStats{liveBytes: s.Bytes}, nil
 	}
 	if all == 0 {
-		return content{dead: s.Bytes}, nil
+		return segmentStats{removableBytes: s.Bytes}, nil // it has only metadata entries, which a rewrite drops
 	}
-	var control int64 // lower bound of the bytes of control entries
+	// Metadata (control) entries are removable too. They take at least the bytes that the batches and their headers
+	// (at most maxOverhead each) do not account for.
+	var control int64
 	if sealed && !s.Cleaned {
 		control = max(0, s.Bytes-all-int64(t.batches)*maxOverhead)
 	}
-	// Round the dead bytes down. Otherwise chooseRun could keep picking a segment that cleaning does not change.
-	dead := control + int64(float64(t.dead)/float64(all)*float64(s.Bytes-control))
-	result := content{live: s.Bytes - dead, dead: dead, compact: t.compact, batches: t.batches, bound: t.shortest}
-	return result, v.pace(t.batches * 24)
+	// Divide the rest of the file in the same ratio as the batches. Round the removable bytes down, because the cleaner
+	// could otherwise keep rewriting a segment that does not shrink.
+	dead := control + int64(float64(t.removableBytes)/float64(all)*float64(s.Bytes-control))
+	result := segmentStats{liveBytes: s.Bytes - dead, removableBytes: dead, hasCompactedTopics: t.compact, batches: t.batches, minSegmentMillis: t.minSegmentMillis}
+	return result, v.throttle(t.batches * 24) // throttle the scan as if it had read 24 bytes of index per batch
 }
 
-// countStraddling counts the batches in t.ends, which begin before their log start offset but may end after it. It
-// assumes that they are removable, and looks up where they end only if the segment could then be worth rewriting.
-func (v *inventory) countStraddling(s *storage.Segment, t *tally) error {
+// countStraddling adds the undecided batches of s to t.removableBytes or t.liveBytes. The segment's
+// index has only base offsets, so it does not show where a partition's last batch ends. If that batch begins at 90 and
+// the log start offset is 100, it could be either.
+//
+// Such batches first count as removable. Only if that makes the segment worth rewriting are their real ends looked up.
+func (v *inventory) countStraddling(s *storage.Segment, t *segmentScan) error {
 	var doubtful int64
-	for _, b := range t.ends {
+	for _, b := range t.straddlingLast {
 		doubtful += b.bytes
 	}
 	if doubtful == 0 {
 		return nil
 	}
-	t.dead += doubtful
-	if t.dead <= t.live/2 && !v.lowOnSpace {
+	t.removableBytes += doubtful
+	if t.removableBytes <= t.liveBytes/2 && !v.lowOnSpace {
 		return nil // it does not matter yet
 	}
-	wanted := func(partition uint32) bool { _, ok := t.ends[partition]; return ok }
-	return v.log.PartitionEnds(s.Before.Index, s.Last.Index, wanted, func(partition uint32, end uint64) {
-		if b := t.ends[partition]; end > b.start {
-			t.dead -= b.bytes
-			t.live += b.bytes
+	wanted := func(partition uint32) bool { _, ok := t.straddlingLast[partition]; return ok }
+	return v.log.PartitionEnds(s.StartLogPos.Index, s.EndLogPos.Index, wanted, func(partition uint32, end uint64) {
+		if b := t.straddlingLast[partition]; end > b.logStartOffset {
+			t.removableBytes -= b.bytes
+			t.liveBytes += b.bytes
 		}
 	})
 }
 
-// mayFreeSpace reports whether disk space is short, and compacting a sealed segment at once may free some. This keeps
-// offset commits working on a full disk. Batches must make up most of the segment, because otherwise the checkpoint
-// that must precede its cleaning could itself fill the next segment.
+// mayFreeSpace reports whether the sealed segment s should be compacted at once, because the disk is almost full and s
+// is likely to shrink. This keeps offset commits working on a full disk.
 func (v *inventory) mayFreeSpace(s *storage.Segment) bool {
-	at := v.known[spanOf(s)]
-	return v.lowOnSpace && at.compact && at.live > s.Bytes/2
+	scanned := v.sealedStats[indexRangeOf(s)]
+	// At least half of s must be live records, rather than metadata. Before each cleaning, the leader appends a
+	// snapshot of the metadata. If that snapshot filled a segment and triggered another cleaning, this would never end.
+	return v.lowOnSpace && scanned.hasCompactedTopics && scanned.liveBytes > s.Bytes/2
 }

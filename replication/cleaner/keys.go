@@ -12,7 +12,7 @@ import (
 // key takes one slot, however long it is. The table has no pointers that the garbage collector would follow.
 type keyTable struct {
 	seed     maphash.Seed
-	mask     keyID // random: see id
+	mask     keyID // a random secret that keeps producers from crafting keys with the same keyID
 	slots    []slot
 	count    int // slots in use
 	maxSlots int // the number of slots when the table has stopped growing
@@ -29,12 +29,13 @@ type slot struct {
 // keyID is a fixed-size stand-in for a record key. It is meaningful only within one [keyTable].
 type keyID [2]uint64
 
+// Sizes of compaction's hash table of record keys.
 const (
 	slotBytes = 32
 	idBytes   = 16
 	minSlots  = 1 << 10
-	// lastGrowth is the smallest factor of the table's last growth. It is large, because the old slots must fit in the
-	// limit, too.
+	// lastGrowth is the minimum factor by which the table grows in its final step. The old and the new slots must fit
+	// into the memory limit together, so a large factor leaves more of that memory for the final table.
 	lastGrowth = 8
 	// lookupGroup is the number of keys that are looked up together, so that their cache misses overlap: see prepare.
 	lookupGroup = 128
@@ -70,18 +71,21 @@ type keyedRecord struct {
 	touched   uint64 // never read; it keeps the compiler from removing the prefetch in keyTable.prepare
 }
 
-// newKeyTable returns a table that uses at most limit bytes, also while it grows, but has at least minSlots slots.
+// newKeyTable returns an empty hash table for the record keys that compaction sees. The table starts with minSlots
+// slots, and grows only as far as it fits into limit bytes.
 func newKeyTable(limit int64) *keyTable {
+	// While the table grows, its old and its new slots are both in memory. The last step grows it by a factor of at
+	// least 8 (lastGrowth), so the final slots can have 8/9 of the limit, which leaves 1/9 for the old ones.
 	maxSlots := max(int(limit/slotBytes)/(lastGrowth+1)*lastGrowth, minSlots)
 	return &keyTable{
 		seed:     maphash.MakeSeed(),
-		mask:     keyID{rand.Uint64(), rand.Uint64()},
+		mask:     keyID{rand.Uint64(), rand.Uint64()}, // a secret, so that producers cannot craft colliding keys
 		slots:    make([]slot, minSlots),
 		maxSlots: maxSlots,
 	}
 }
 
-// capacity returns the number of keys that the table can hold.
+// capacity returns the number of keys that the table can hold, at a maximum load factor of 3/4.
 func (t *keyTable) capacity() int { return t.maxSlots / 4 * 3 }
 
 // insert adds the key of r. s is the free slot that find has returned for it. insert returns the key's slot, which
@@ -99,7 +103,9 @@ func (t *keyTable) insert(partition uint32, r *keyedRecord, s *slot) *slot {
 	return s
 }
 
-// grow doubles the number of slots or, in the last growth, raises it to t.maxSlots.
+// grow doubles the hash table, or jumps straight to maxSlots once it would exceed maxSlots/lastGrowth. The old and the
+// new table must fit into the memory limit together. The jump keeps the last old table small, which leaves most of the
+// memory for the final one.
 func (t *keyTable) grow() {
 	old, n := t.slots, 2*len(t.slots)
 	if n > t.maxSlots/lastGrowth {
@@ -107,26 +113,27 @@ func (t *keyTable) grow() {
 	}
 	t.slots = make([]slot, n)
 	for _, s := range old {
-		if s.index != 0 {
+		if s.index != 0 { // the slot is in use
 			*t.find(s.partition, &keyedRecord{id: s.id, hash: t.hash(s.partition, s.id)}) = s
 		}
 	}
 }
 
+// hash returns the table's hash for a record key in a partition. id is the key's 128-bit stand-in.
 func (t *keyTable) hash(partition uint32, id keyID) uint64 {
 	return maphash.Comparable(t.seed, [3]uint64{id[0], id[1], uint64(partition)})
 }
 
 // home returns the slot at which the search for a hash begins.
 func (t *keyTable) home(hash uint64) int {
-	i, _ := bits.Mul64(hash, uint64(len(t.slots)))
+	i, _ := bits.Mul64(hash, uint64(len(t.slots))) // the high word maps the hash to [0, len) without a division
 	return int(i)
 }
 
 // prepare hashes the keys of at most lookupGroup records of a partition. It must be called before find.
 //
-// It loads the slots that find will need. Here, the loads do not depend on each other, so the processor waits for many
-// of them at the same time. It stores the results only because the compiler would remove the loads otherwise.
+// It also reads each key's slot in the hash table, only to bring it into the CPU cache. In this tight loop, the cache
+// misses overlap. The value is stored in touched so that the compiler does not remove the read.
 func (t *keyTable) prepare(partition uint32, records []keyedRecord) {
 	for i := range records {
 		records[i].hash = t.hash(partition, records[i].id)
@@ -138,6 +145,7 @@ func (t *keyTable) prepare(partition uint32, records []keyedRecord) {
 
 // find returns the slot with the key of r, or the free slot where the key belongs.
 func (t *keyTable) find(partition uint32, r *keyedRecord) *slot {
+	// Linear probing. A slot whose entry index is 0 is free.
 	for i := t.home(r.hash); ; i++ {
 		if i == len(t.slots) {
 			i = 0

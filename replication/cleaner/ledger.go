@@ -29,18 +29,18 @@ func (r Reason) String() string {
 // expensive reports whether the topic takes so long to compact that it is left to a separate background compaction.
 func (r Reason) expensive() bool { return r == Expands || r == ManyKeys }
 
-// needsRetry reports whether compaction has failed for the topic, so that only another attempt can tell if it works
-// now.
+// needsRetry reports whether a topic lags because a batch (Stuck) or a segment (failed) could not be rewritten. Only
+// another attempt to compact it can tell whether the problem is gone.
 func (r Reason) needsRetry() bool { return r == Stuck || r == failed }
 
-// ledger records the entry index up to which each topic is compacted: one shared index, and a hold for each topic that
-// lags behind. Unlike watermark.Progress, it can track any number of such topics. Its maps are keyed by
-// watermark.Topic.ID.
+// ledger records the entry index up to which each topic is compacted. Most topics share one index, and only those that
+// lag behind are listed. There may be any number of them, unlike in the report to the leader (watermark.Progress). The
+// maps are keyed by topic (watermark.Topic.ID).
 type ledger struct {
-	shared      uint64 // the index up to which the topics without a hold are compacted
-	holds       map[uint32]*hold
-	tombstones  map[uint32]tombstoneRange
-	newestSince uint64 // topics whose compaction was turned on up to this entry are accounted for
+	sharedIndex       uint64                    // the index of all topics that do not lag
+	lagging           map[uint32]*laggingTopic  // the index of each lagging topic, and why it lags
+	tombstones        map[uint32]tombstoneRange // the entries in which each topic may still have tombstones
+	lastTurnedOnIndex uint64                    // the ledger knows all topics whose compaction was turned on up to this entry
 }
 
 // obstacle says at which log entry, and why, a compaction first had to skip records of a topic. It is zero if none were
@@ -51,61 +51,66 @@ type obstacle struct {
 	partition uint32
 }
 
-// hold describes a topic whose compaction lags behind the others, for example because of an open transaction.
-type hold struct {
-	obstacle
-	compacted uint64 // entry index up to which the topic is compacted; at most ledger.shared
-	attempted uint64 // the limit of the last compaction that met the obstacle
-	// timer has the deadline for the records up to index timedUpTo, whose segments no longer have a timer for them.
-	timer     timer
-	timedUpTo uint64
+// laggingTopic describes a topic whose compaction lags behind the others, for example because of an open transaction.
+type laggingTopic struct {
+	obstacle             // the entry at which compaction first had to skip the topic's records, and why
+	compactedUpTo uint64 // entry index up to which the topic is compacted; at most that of the topics that do not lag
+	attemptedUpTo uint64 // the entry index that the last compaction tried to reach
+	// timer holds the deadline for compacting the skipped records, which end at entry timerCoversUpTo.
+	timer           timer
+	timerCoversUpTo uint64
 }
 
+// newLedger returns a record of compaction progress in which all topics are compacted up to the same entry index.
 func newLedger(shared uint64) ledger {
-	return ledger{shared: shared, holds: map[uint32]*hold{}, tombstones: map[uint32]tombstoneRange{}}
+	return ledger{sharedIndex: shared, lagging: map[uint32]*laggingTopic{}, tombstones: map[uint32]tombstoneRange{}}
 }
 
-// compacted returns the index up to which a topic is compacted.
-func (l *ledger) compacted(topic uint32) uint64 {
-	if h := l.holds[topic]; h != nil {
-		return h.compacted
+// compactedUpTo returns the entry index up to which a topic is compacted. Only topics that lag behind have their own
+// index.
+func (l *ledger) compactedUpTo(topic uint32) uint64 {
+	if h := l.lagging[topic]; h != nil {
+		return h.compactedUpTo
 	}
-	return l.shared
+	return l.sharedIndex
 }
 
-// resume adds a topic of which only reported is known, the index up to which it was last reported as compacted. Its
-// tombstones are assumed to be anywhere in the compacted entries.
-func (l *ledger) resume(t watermark.Topic, reported uint64) {
-	compacted := t.Resume(reported)
-	if compacted < l.shared {
-		l.holds[t.ID] = &hold{obstacle: obstacle{reason: notDue}, compacted: compacted}
+// resume begins to track a topic's compaction progress, as after a restart. All that is known is reportedIndex, up to
+// which the topic was last reported as compacted. So its tombstones are assumed to be anywhere in the compacted
+// entries.
+func (l *ledger) resume(t watermark.Topic, reportedIndex uint64) {
+	compacted := t.ResumeIndex(reportedIndex) // lower than reported if the topic's compaction was off at the time
+	if compacted < l.sharedIndex {            // the topic is behind the index that most topics share, so list it separately
+		l.lagging[t.ID] = &laggingTopic{obstacle: obstacle{reason: notDue}, compactedUpTo: compacted}
 	}
 	if t.Compact && compacted > 0 {
-		l.tombstones[t.ID] = tombstoneRange{oldest: 1, newest: compacted}
+		l.tombstones[t.ID] = tombstoneRange{firstIndex: 1, lastIndex: compacted}
 	}
 }
 
-// advance records that a lagging topic is now compacted up to index, and drops its hold if it has caught up.
+// advance records that a lagging topic is now compacted up to index. Once the topic has caught up with the others, it
+// is no longer tracked separately.
 func (l *ledger) advance(topic uint32, index uint64) {
-	h := l.holds[topic]
+	h := l.lagging[topic]
 	if h == nil {
 		return
 	}
-	h.compacted = max(h.compacted, index)
-	if h.compacted >= l.shared {
-		delete(l.holds, topic)
+	h.compactedUpTo = max(h.compactedUpTo, index)
+	if h.compactedUpTo >= l.sharedIndex {
+		delete(l.lagging, topic)
 	}
 }
 
-// progress returns how far each topic is compacted, in the bounded form that the node saves and reports to the leader.
+// progress returns how far each topic is compacted, in the form that the node saves and reports to the leader: one
+// entry index for most topics, and a limited number of exceptions for those that lag behind.
 func (l *ledger) progress(topics catalog.CompactionReader) (watermark.PerTopic, error) {
-	exceptions := make([]watermark.Exception, 0, len(l.holds))
-	for id, h := range l.holds {
+	exceptions := make([]watermark.Exception, 0, len(l.lagging))
+	for id, h := range l.lagging {
 		t, err := topics.Partition(id)
 		if err != nil {
 			return watermark.PerTopic{}, err
 		}
-		exceptions = append(exceptions, watermark.Exception{Topic: id, Index: t.Reportable(h.compacted)})
+		exceptions = append(exceptions, watermark.Exception{Topic: id, Index: t.IndexToReport(h.compactedUpTo)})
 	}
-	return watermark.NewPerTopic(l.shared, exceptions...), nil
+	return watermark.NewPerTopic(l.sharedIndex, exceptions...), nil
 }

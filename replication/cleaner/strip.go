@@ -16,10 +16,10 @@ import (
 var errStuck = errors.New(
 	"a batch would be too large without its first records: trim the whole batch, which the server's log names")
 
-// strip returns a batch without the records before offset start, or nil if it has no others. The result is valid until
+// strip returns a batch without the records before startOffset, or nil if it has no others. The result is valid until
 // the next call of a method of o.
-func (o *obsolete) strip(row batch.Row, body []byte, start uint64) ([]byte, error) {
-	b, _, err := o.open(row, body)
+func (o *obsolete) strip(row batch.Row, body []byte, startOffset uint64) ([]byte, error) {
+	b, _, err := o.openBatch(row, body)
 	if err != nil {
 		return nil, err
 	}
@@ -32,7 +32,7 @@ func (o *obsolete) strip(row batch.Row, body []byte, start uint64) ([]byte, erro
 		if !ok {
 			break
 		}
-		o.keep = append(o.keep, offset >= start)
+		o.keep = append(o.keep, offset >= startOffset)
 	}
 	switch {
 	case !slices.Contains(o.keep, true):
@@ -43,10 +43,11 @@ func (o *obsolete) strip(row batch.Row, body []byte, start uint64) ([]byte, erro
 	return o.filterBatch(body)
 }
 
-// isStripped reports whether the batch at b.offset spans its partition's log start offset, but has already lost the
-// records before that offset, so that nothing is left to erase.
+// isStripped reports whether the batch b of partition number has no deleted records left to erase. For example, the
+// batch covers offsets 10 (b.baseOffset) to 19, and the log start offset has moved to 15 (b.logStartOffset). The result
+// is true if the batch has already been rewritten without records 10 to 14.
 func (v *inventory) isStripped(number uint32, b *straddlingBatch) bool {
-	if v.stripped[number] == b.straddle {
+	if v.stripped[number] == b.straddle { // cached by an earlier call
 		return true
 	}
 	u, err := v.catalog.Usage(number)
@@ -54,28 +55,29 @@ func (v *inventory) isStripped(number uint32, b *straddlingBatch) bool {
 		return false
 	}
 	reader := partition.Reader{Log: v.log, Catalog: v.catalog}
-	batches, lease, err := reader.Batches(nil, number, b.start, u.End, storage.Limit{Bytes: 1})
+	batches, lease, err := reader.Batches(nil, number, b.logStartOffset, u.End, storage.Limit{Bytes: 1})
 	if err != nil || len(batches) == 0 {
-		return false // cleaning reports the error
+		return false // the segment will then be rewritten, and that reports any error
 	}
 	defer lease.Release()
-	if batches[0].Offset != b.offset || !beginsAt(&batches[0], lease, b.start) {
+	if batches[0].Offset != b.baseOffset || !beginsAt(&batches[0], lease, b.logStartOffset) {
 		return false
 	}
 	v.stripped[number] = b.straddle
 	return true
 }
 
-// beginsAt reports whether the first record of a batch has at least this offset.
-func beginsAt(b *storage.PartitionBatch, lease storage.Lease, start uint64) bool {
-	body, err := lease.Append(nil, b.Body)
+// beginsAt reports whether a batch's first record is at or after startOffset. It reports false if it cannot read the
+// batch.
+func beginsAt(b *storage.PartitionBatch, lease storage.Lease, startOffset uint64) bool {
+	body, err := lease.Append(nil, b.Body) // copies the batch out of the memory-mapped segment
 	if err != nil {
 		return false
 	}
-	records, _, err := new(obsolete).open(batch.Row{Offset: b.Offset}, body)
+	records, _, err := new(obsolete).openBatch(batch.Row{Offset: b.Offset}, body) // decompresses it if necessary
 	if err != nil {
 		return false
 	}
 	first, ok, err := records.Skip()
-	return err == nil && ok && first >= start
+	return err == nil && ok && first >= startOffset
 }

@@ -11,56 +11,60 @@ import (
 // tombstoneRange is the range of entry indexes in which a topic may have tombstones, within the part of the log that
 // compaction has read. It is zero if there are none.
 type tombstoneRange struct {
-	oldest, newest uint64
-	waitingSince   int64 // since when the oldest one has waited for all nodes to compact past it, or 0
+	firstIndex, lastIndex uint64
+	waitingSince          int64 // since when the oldest one has waited for all nodes to compact past it, or 0
 }
 
-// add extends the range to an entry.
+// add extends the range to include the log entry with this index. In an empty range, both ends are 0.
 func (r *tombstoneRange) add(index uint64) {
-	r.oldest = min(cmp.Or(r.oldest, index), index)
-	r.newest = max(r.newest, index)
+	r.firstIndex = min(cmp.Or(r.firstIndex, index), index)
+	r.lastIndex = max(r.lastIndex, index)
 }
 
-// noteTombstones updates where a topic may have tombstones after a compaction. left spans those that the compaction has
-// kept. It has seen all tombstones up to index searched, so only the part of the old range after that index remains.
-func (l *ledger) noteTombstones(topic uint32, left tombstoneRange, searched uint64) {
+// noteTombstones updates the range of log entries in which a topic may have tombstones. A compaction has just searched
+// the entries up to searchedIndex, and has left tombstones in the range kept. The new range covers kept and the
+// unsearched rest of the old range. For example, old 10..90, searchedIndex 50 and kept 30..40 give 30..90.
+func (l *ledger) noteTombstones(topic uint32, kept tombstoneRange, searchedIndex uint64) {
 	old := l.tombstones[topic]
-	if old.newest > searched {
-		left.add(max(old.oldest, searched+1))
-		left.add(old.newest)
+	if old.lastIndex > searchedIndex {
+		kept.add(max(old.firstIndex, searchedIndex+1))
+		kept.add(old.lastIndex)
 	}
-	if left.oldest == 0 {
+	if kept.firstIndex == 0 { // the range is empty
 		delete(l.tombstones, topic)
 		return
 	}
-	left.waitingSince = old.waitingSince
-	l.tombstones[topic] = left
+	kept.waitingSince = old.waitingSince
+	l.tombstones[topic] = kept
 }
 
-// removable returns the entry index up to which a topic's tombstones may be removed now.
-func (w *workspace) removable(t *catalog.Compactable) uint64 {
+// tombstonesRemovableUpTo returns the entry index up to which a topic's tombstones may be removed now. That is the
+// lower of how far this node has compacted, and what the cluster permits under the topic's delete.retention.ms.
+func (w *workspace) tombstonesRemovableUpTo(t *catalog.Compactable) uint64 {
 	compacted := w.progress.compacted()
 	permitted := w.permittedTombstones(tombstoneMillis(&t.Policy))
 	if planted.Bug("tombstone goes early") {
 		permitted = compacted
 	}
-	return t.Removable(permitted, compacted)
+	return t.TombstonesRemovableUpTo(permitted, compacted)
 }
 
 // tombstoneSummary describes the tombstones of all topics.
 type tombstoneSummary struct {
-	// removable counts the topics with tombstones that can be removed now. mostlyRemovable counts those in which that
-	// holds for at least half of the range of entries with tombstones.
-	removable, mostlyRemovable int
-	// awaited is the last entry that turned compaction on for a topic with tombstones, or 0. These tombstones stay
-	// until compaction has passed that entry.
-	awaited uint64
-	waiting bool          // a tombstone is waiting for all nodes to compact past it
-	delay   time.Duration // see Delay.Tombstones
+	// removableTopics counts the topics with tombstones that can be removed now. mostlyRemovableTopics counts those
+	// that can lose about half or more: if a topic's tombstones lie in entries 100 to 200, removal must be allowed up
+	// to entry 150.
+	removableTopics, mostlyRemovableTopics int
+	// When a log entry turns compaction on for a topic, the topic's tombstones stay until compaction has passed that
+	// entry. lastTurnedOnIndex is the index of the last such entry, or 0.
+	lastTurnedOnIndex uint64
+	waiting           bool          // a tombstone is waiting for all nodes to compact past it
+	delay             time.Duration // how long that wait has lasted, if it is overdue: see Delay.Tombstones
 }
 
-// watchTombstones summarizes the tombstones of all topics. It starts the timer for those that can be removed now. For
-// the others, it asks the leader to append the time to the log when their delete.retention.ms ends.
+// watchTombstones checks which topics have tombstones that can be removed now, and sets the deadline for removing them.
+// A tombstone can go once all nodes have compacted past it, and delete.retention.ms has passed since. The result counts
+// these topics, and says whether others still wait for a slow node.
 func (c *compactor) watchTombstones() (sum tombstoneSummary, err error) {
 	var bound, longestWait int64
 	for id, r := range c.ledger.tombstones {
@@ -72,29 +76,35 @@ func (c *compactor) watchTombstones() (sum tombstoneSummary, err error) {
 			delete(c.ledger.tombstones, id)
 			continue
 		}
-		first, removable := max(r.oldest, t.Since), c.removable(&t)
-		sum.awaited = max(sum.awaited, t.Since)
-		switch h := c.ledger.holds[id]; {
-		case removable < r.oldest:
-			c.deadlines.wakeAt(c.catalog.Clock().TombstonesAt(id, first, tombstoneMillis(&t.Policy)))
-		case h != nil && (h.reason.expensive() || h.reason.needsRetry()): // the hold's timer applies
+		// The topic's tombstones lie in the entries from r.firstIndex to r.lastIndex. Those up to entry removable can
+		// go now. None can go until all nodes have compacted past the oldest, and past t.TurnedOnIndex, which turned
+		// compaction on.
+		first, removable := max(r.firstIndex, t.TurnedOnIndex), c.tombstonesRemovableUpTo(&t)
+		sum.lastTurnedOnIndex = max(sum.lastTurnedOnIndex, t.TurnedOnIndex)
+		switch h := c.ledger.lagging[id]; {
+		case removable < r.firstIndex:
+			// None can go yet. Nodes learn the time from the log, so ask the leader to append it when the wait ends.
+			c.deadlines.requestClockEntry(c.catalog.Clock().WhenTombstonesExpire(id, first, tombstoneMillis(&t.Policy)))
+		case h != nil && (h.reason.expensive() || h.reason.needsRetry()): // slow or failed: scheduled separately
 		default:
+			// Some can go. bound becomes the shortest time that any such topic allows for the removal.
 			bound = shorter(bound, c.compactionBound(&t.Policy))
-			sum.removable++
-			if removable >= r.oldest+(r.newest-r.oldest)/2 {
-				sum.mostlyRemovable++
+			sum.removableTopics++
+			if removable >= r.firstIndex+(r.lastIndex-r.firstIndex)/2 {
+				sum.mostlyRemovableTopics++
 			}
 		}
-		if first > c.watermarks.Tombstones.Of(id) {
-			r.waitingSince = cmp.Or(r.waitingSince, c.deadlines.clock)
+		// Measure how long the topic has waited for the slowest node, so that a long delay can be reported.
+		if first > c.watermarks.TombstoneLimit.Of(id) {
+			r.waitingSince = cmp.Or(r.waitingSince, c.deadlines.clockMillis)
 			sum.waiting = true
-			longestWait = max(longestWait, c.deadlines.clock-r.waitingSince)
+			longestWait = max(longestWait, c.deadlines.clockMillis-r.waitingSince)
 		} else {
 			r.waitingSince = 0
 		}
 		c.ledger.tombstones[id] = r
 	}
-	c.deadlines.tombstones = c.deadlines.keepRunning(c.deadlines.tombstones, c.deadlines.clock, bound)
+	c.deadlines.tombstoneTimer = c.deadlines.updateTimer(c.deadlines.tombstoneTimer, c.deadlines.clockMillis, bound)
 	if longestWait > c.defaultCompactionBound() {
 		sum.delay = time.Duration(longestWait) * time.Millisecond
 	}

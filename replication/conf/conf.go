@@ -80,7 +80,8 @@ const (
 	MaxNodes = 31
 	// MinElectionTimeout is the shortest election timeout.
 	MinElectionTimeout = 50 * time.Millisecond
-	maxMillis          = 24 * 60 * 60 * 1000
+	// maxMillis is the longest timeout or heartbeat interval: one day.
+	maxMillis = 24 * 60 * 60 * 1000
 )
 
 // parser is the state of Parse.
@@ -174,6 +175,7 @@ func (p *parser) node(words []string) {
 	}
 	n.Port = uint16(port)
 	if err == nil && n.Host != "" {
+		// Once records an error if an earlier line has the same address or, below, is also marked as leader.
 		p.Once("address " + n.Address())
 	}
 	switch words[3] {

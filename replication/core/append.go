@@ -41,20 +41,21 @@ var ErrInvalidAppend = errors.New("invalid append")
 // appendKind says what an [Append] is for.
 type appendKind uint8
 
+// The kinds of appends, by what the log entry holds.
 const (
-	appendBatches  appendKind = iota // record batches: from NewAppend, or filled in by the caller to avoid a copy
-	appendProposal                   // a metadata entry of the catalog: from NewControl
-	appendChanges                    // changes of topics: from NewChanges; only one may be in flight
-	appendLevel                      // a higher format level: from NewLevel; depends on members and saved state
-	appendOwn                        // a metadata entry that the core itself writes: from newOwnEntry
+	appendBatches  appendKind = iota // record batches (NewAppend, or filled in by the caller to avoid a copy)
+	appendProposal                   // a change of the cluster's metadata that the caller proposes (NewControl)
+	appendChanges                    // changes of topics (NewChanges); only one such append may be in flight
+	appendLevel                      // a newer data format (NewLevel), if the members and the saved state allow it
+	appendInternal                   // metadata that the core writes by itself, such as a checkpoint (newInternalEntry)
 )
 
 // Append is a request to append one entry to the log, and also holds the result. [NewAppend], [NewChanges] and the
 // other constructors each return one kind of request, and the zero value is a request for record batches. The core owns
 // an Append from the call of [Core.Append] until it returns it in [Output.Appends].
 type Append struct {
-	// Data begins with Headroom(len(Batches)) bytes, which the core fills in. The batches follow in their order. The
-	// caller may reuse Data when the append has succeeded. After an error, it may still be written.
+	// Data begins with Headroom(len(Batches)) free bytes for the entry's header. The batches follow in their order. The
+	// caller may reuse Data after a success, but not after an error, because a disk write may still be reading it.
 	Data []byte
 	// Batches are appended atomically, and must be for distinct partitions. If Independent is set, each batch is
 	// instead appended, refused or recognized as a duplicate by itself, and batches may share a partition unless they
@@ -63,8 +64,8 @@ type Append struct {
 	Batches     []Batch
 	Independent bool
 	// Imported must be set exactly if the batches are for topics that are being imported from Kafka: see
-	// docs/internals/import.md. Such batches must be conditional and have no producer id. They may skip offsets, and a
-	// partition may have several. Imported cannot be combined with Independent.
+	// docs/internals/import.md. Such batches must state their expected offset, and have no producer id. They may skip
+	// offsets, and a partition may have several. Imported cannot be combined with Independent.
 	Imported bool
 	// Tag and Started are for the caller. The core does not use them.
 	Tag     any
@@ -73,7 +74,8 @@ type Append struct {
 	// Err is nil if the append succeeded. It wraps storage.ErrTooLarge if the entry would exceed storage.MaxEntryBytes.
 	// After that error, and after one of package catalog, nothing was appended, and nothing will be.
 	Err error
-	// Index is the index of the entry. catalog.ProducerReader.ID returns the id of a new producer.
+	// Index is the index of the entry. If the entry issues a producer id, catalog.ProducerReader.ID derives it from
+	// Index.
 	Index uint64
 	// Term is the term of the entry. Copies is the number of voters on which it is known to be durable.
 	Term   uint64
@@ -83,17 +85,17 @@ type Append struct {
 	// ChangeErrors has an error for each change of [NewChanges] that was refused, otherwise nil.
 	ChangeErrors []error
 
-	kind     appendKind
-	changes  []catalog.Change  // of appendChanges
-	proposal *catalog.Proposal // of appendProposal
-	level    catalog.Level     // of appendLevel
-	control  []byte            // of appendOwn: the body of the entry
+	kind         appendKind        // selects which of the next four fields is used, if any
+	topicChanges []catalog.Change  // topics to create, delete or alter
+	proposal     *catalog.Proposal // another change of the metadata
+	level        catalog.Level     // a new format level
+	control      []byte            // the body of a metadata entry that the core itself appends
 
-	size      int    // bytes of MaxInFlightBytes that it uses
-	term      uint64 // in which it was proposed to raft
-	startedAt uint64 // tick at which the core received the append
-	decideBy  uint64 // tick at which it fails if its outcome is still unknown after a loss of leadership
-	minCopies int    // least number of voters that have the entry once it is committed
+	size         int    // bytes of MaxInFlightBytes that it uses
+	term         uint64 // in which it was proposed to raft
+	startTick    uint64 // tick at which the core received the append
+	deadlineTick uint64 // tick at which it fails if its outcome is still unknown after a loss of leadership
+	minCopies    int    // least number of voters that have the entry once it is committed
 }
 
 // Batch is a record batch of an [Append], and its result.
@@ -103,23 +105,24 @@ type Batch struct {
 	Checksum  uint32 // CRC-32C of the batch
 	// Sender is the client's user. The batch's producer id must belong to it.
 	Sender catalog.Owner
-	// Conditional makes the append fail with storage.ErrNotAtEnd unless the partition ends at EndOffset.
+	// Conditional makes the append fail with storage.ErrNotAtEnd unless the partition ends at ExpectedEnd.
 	Conditional bool
-	EndOffset   uint64
-	// Gap is the number of offsets between EndOffset and an imported batch. It must be 0 in other batches.
-	Gap uint64
+	ExpectedEnd uint64
+	// SkippedOffsets is how many offsets to skip after ExpectedEnd, so that a batch imported from Kafka keeps its
+	// original offset. It must be 0 in other batches.
+	SkippedOffsets uint64
 
-	// First is the offset of the first record in the partition.
-	First uint64
+	// BaseOffset is the offset of the first record in the partition.
+	BaseOffset uint64
 	// Duplicate reports that the log already had the batch.
 	Duplicate bool
 	// Err is why the batch was refused.
 	Err error
 
-	header   batch.Header
-	control  bool
-	markers  []catalog.Marker // of a control batch
-	previous *Batch           // the batch before it in its append that has the same partition, or nil
+	header          batch.Header
+	control         bool
+	markers         []catalog.Marker // of a control batch
+	prevInPartition *Batch           // the batch before it in its append that has the same partition, or nil
 }
 
 // SharesSequence reports whether two batches are from the same producer, for the same partition. They cannot be in one
@@ -129,14 +132,15 @@ func (b *Batch) SharesSequence(other *Batch) bool {
 	return b.Partition == other.Partition && b.header.ProducerID >= 0 && b.header.ProducerID == other.header.ProducerID
 }
 
-// Count returns the number of offsets that the batch takes up. It is valid when the append is complete.
-func (b *Batch) Count() uint32 { return uint32(b.header.LastOffsetDelta) + 1 }
+// OffsetCount returns the number of offsets that the batch takes up. It is valid when the append is complete.
+func (b *Batch) OffsetCount() uint32 { return uint32(b.header.LastOffsetDelta) + 1 }
 
 // Headroom returns the number of bytes that [Append.Data] must leave free before this many batches. The core writes the
 // entry's header and table of batches there, so that it need not copy the batches.
 func Headroom(batches int) int { return EnvelopeBytes + batch.TableBytes(batches) }
 
-// NewAppend returns a request to append copies of bodies, one for each batch. It sets the batches' lengths.
+// NewAppend returns a request to append batches. bodies[i] has the encoded bytes of batches[i], whose Length it sets.
+// It copies the bodies into one buffer, and leaves room at the front (Headroom) for the core to describe the batches.
 func NewAppend(batches []Batch, bodies ...[]byte) Append {
 	size := Headroom(len(batches))
 	for i := range batches {
@@ -153,17 +157,17 @@ func NewAppend(batches []Batch, bodies ...[]byte) Append {
 // NewChanges returns a request to create, delete or alter topics. Each change succeeds or fails by itself: see
 // [Append.ChangeErrors].
 func NewChanges(changes ...catalog.Change) *Append {
-	return &Append{kind: appendChanges, changes: changes}
+	return &Append{kind: appendChanges, topicChanges: changes}
 }
 
 // NewControl returns a request to append a control entry, which holds the change of metadata that p describes. The
 // request fails with the errors of the proposal, and with [ErrNotLeader] if the proposal was made for another term.
 func NewControl(p *catalog.Proposal) *Append { return &Append{kind: appendProposal, proposal: p} }
 
-// newOwnEntry returns a request for a metadata entry that the core appends on its own initiative, such as a part of a
-// checkpoint. No caller waits for the request, so it never appears in Output.Appends.
-func (c *Core) newOwnEntry(body []byte) *Append {
-	return &Append{kind: appendOwn, control: body, startedAt: c.ticks}
+// newInternalEntry returns a request for a metadata entry that the core appends on its own initiative, such as a part
+// of a checkpoint. No caller waits for the request, so it never appears in Output.Appends.
+func (c *Core) newInternalEntry(body []byte) *Append {
+	return &Append{kind: appendInternal, control: body, startTick: c.ticks}
 }
 
 // Check returns the error with which [Core.Append] would reject the request as invalid, or nil.
@@ -174,11 +178,12 @@ func (a *Append) Check() error {
 	case a.empty():
 		return fmt.Errorf("%w: it is empty", ErrInvalidAppend)
 	case a.kind == appendProposal:
-		return a.proposal.Err
+		return a.proposal.Err // a change of metadata carries its own validation error
 	}
 	return a.parse()
 }
 
+// empty reports whether the request lacks the batches or changes that its kind calls for.
 func (a *Append) empty() bool {
 	switch a.kind {
 	case appendBatches:
@@ -186,13 +191,14 @@ func (a *Append) empty() bool {
 	case appendProposal:
 		return a.proposal == nil || a.proposal.Empty()
 	case appendChanges:
-		return len(a.changes) == 0
+		return len(a.topicChanges) == 0
 	}
 	return false
 }
 
 // parse decodes the header of each record batch in a.Data, and checks that the batches form a valid entry.
 func (a *Append) parse() (err error) {
+	// a.Data begins with free space for the entry's header. The batches follow it.
 	rest, records := a.Data[min(Headroom(len(a.Batches)), len(a.Data)):], int64(0)
 	if limit := storage.MaxEntryBytes - batch.TableBytes(len(a.Batches)); len(rest) > limit {
 		return fmt.Errorf("append of %d bytes: %w (at most %d bytes)", len(rest), storage.ErrTooLarge, limit)
@@ -202,7 +208,7 @@ func (a *Append) parse() (err error) {
 		if b.Length < 0 || b.Length > len(rest) {
 			return fmt.Errorf("batch of %d bytes in %d bytes: %w", b.Length, len(rest), batch.ErrMalformed)
 		}
-		b.previous = nil
+		b.prevInPartition = nil
 		if b.header, err = batch.ParseHeader(rest[:b.Length]); err != nil {
 			return err
 		}
@@ -215,37 +221,41 @@ func (a *Append) parse() (err error) {
 				return err
 			}
 		}
-		records += int64(b.Count())
+		records += int64(b.OffsetCount())
 		rest = rest[b.Length:]
 	}
 	if records > batch.MaxRecords {
 		return fmt.Errorf("append of %d records: %w (at most %d records)",
 			records, storage.ErrTooLarge, batch.MaxRecords)
 	}
+	// Point each batch to the previous one of the same partition, whose offsets it must continue.
 	return a.link()
 }
 
-// checkOffsets returns an error if a batch skips offsets although it is not imported from Kafka, or if an imported
-// batch breaks the rules of Append.Imported.
+// checkOffsets validates the offsets of a batch. An ordinary batch must have a record at each of its offsets. A batch
+// imported from Kafka keeps its original offsets, so it may have holes, and may skip b.SkippedOffsets offsets before
+// it. It must name the end offset that it expects (Conditional), and be part of an atomic append (not Independent).
 func (a *Append) checkOffsets(b *Batch) error {
 	switch {
-	case !a.Imported && (int64(b.header.Count) != int64(b.Count()) || b.Gap > 0):
+	case !a.Imported && (int64(b.header.Count) != int64(b.OffsetCount()) || b.SkippedOffsets > 0):
 		return fmt.Errorf("batch of %d records that takes up %d offsets: %w",
-			b.header.Count, b.Gap+uint64(b.Count()), batch.ErrMalformed)
+			b.header.Count, b.SkippedOffsets+uint64(b.OffsetCount()), batch.ErrMalformed)
 	case !a.Imported:
 		return nil
 	case a.Independent || !b.Conditional || b.control || b.header.ProducerID >= 0 || b.header.Transactional():
 		return fmt.Errorf("%w: an imported batch must be conditional, "+
 			"and cannot be independent, a control batch, or a producer's", ErrInvalidAppend)
-	case b.Gap > catalog.MaxImportOffset || b.EndOffset > catalog.MaxImportOffset-b.Gap:
+	case b.SkippedOffsets > catalog.MaxImportOffset || b.ExpectedEnd > catalog.MaxImportOffset-b.SkippedOffsets:
 		return fmt.Errorf("%w: an imported batch cannot begin after offset %d",
 			ErrInvalidAppend, uint64(catalog.MaxImportOffset))
 	}
 	return nil
 }
 
-// link points each batch to the previous batch for the same partition. It returns an error if the append may not
-// contain both of them.
+// link points each batch to the append's previous batch for the same partition, whose offsets it must continue.
+// Two batches for one partition are an error, except in two cases:
+//   - They are imported from Kafka.
+//   - Each can fail on its own (a.Independent), and they are not from the same producer.
 func (a *Append) link() error {
 	if len(a.Batches) < 2 {
 		return nil
@@ -253,8 +263,8 @@ func (a *Append) link() error {
 	last := make(map[uint32]*Batch, len(a.Batches))
 	for i := range a.Batches {
 		b := &a.Batches[i]
-		b.previous, last[b.Partition] = last[b.Partition], b
-		for other := b.previous; other != nil && !a.Imported; other = other.previous {
+		b.prevInPartition, last[b.Partition] = last[b.Partition], b
+		for other := b.prevInPartition; other != nil && !a.Imported; other = other.prevInPartition {
 			if !a.Independent || b.SharesSequence(other) {
 				return fmt.Errorf("two batches for partition %d: %w: each partition can have one",
 					b.Partition, batch.ErrMalformed)
@@ -264,24 +274,26 @@ func (a *Append) link() error {
 	return nil
 }
 
-// Append starts an append. The next [Output] or a later one contains it when it is complete.
+// Append starts to append one entry to the replicated log. When the request has succeeded or failed, [Core.Ready]
+// returns it in [Output.Appends].
 func (c *Core) Append(a *Append) {
-	defer c.guard()
-	a.startedAt, a.size = c.ticks, max(len(a.Data), EnvelopeBytes)+len(a.changes)*catalog.MaxName
+	defer c.recoverPanic()
+	// size is what the request counts against MaxInFlightBytes. For changes of topics it is an estimate.
+	a.startTick, a.size = c.ticks, max(len(a.Data), EnvelopeBytes)+len(a.topicChanges)*catalog.MaxName
 	switch {
 	case c.err != nil || c.closing:
 		a.Err = fmt.Errorf("%w: it is shutting down", ErrNotLeader)
-	case c.willLead(): // the append is queued
-	case !c.leads() || c.interim():
+	case c.willLead(): // the only voter is about to elect itself, so the append is queued below
+	case !c.leads() || c.otherIsFixedLeader():
 		a.Err, a.Leader = ErrNotLeader, c.leader.Node()
-		if c.interim() {
+		if c.otherIsFixedLeader() {
 			a.Leader = c.cfg.Preferred
 		}
 	}
 	if a.Err == nil {
 		a.Err = a.Check()
 	}
-	if a.Err == nil && c.leads() && c.inFlight() >= c.cfg.MaxInFlightBytes {
+	if a.Err == nil && c.leads() && c.inFlightBytes() >= c.cfg.MaxInFlightBytes {
 		a.Err = ErrOverloaded
 	}
 	if a.Err != nil {
@@ -296,12 +308,14 @@ func (c *Core) Append(a *Append) {
 	c.propose(a)
 }
 
-// inFlight returns the bytes of appends in flight. Appends that have failed count until the disk has written them.
-func (c *Core) inFlight() int { return max(c.appends.bytes, c.tail.bytes) }
+// inFlightBytes returns the bytes that count against Config.MaxInFlightBytes: those of the unacknowledged appends, or
+// those of the unfinished disk writes if that is more. An append that has timed out still takes memory until it is
+// written.
+func (c *Core) inFlightBytes() int { return max(c.appends.bytes, c.tail.bytes) }
 
-// leads reports whether this node is the leader.
+// leads reports whether this node is the leader. A single server (c.solo) leads without running raft.
 func (c *Core) leads() bool {
-	return c.solo != nil || c.rn != nil && c.rn.BasicStatus().RaftState == raft.StateLeader
+	return c.solo != nil || c.rawNode != nil && c.rawNode.BasicStatus().RaftState == raft.StateLeader
 }
 
 // quorum returns the number of voters on which an append must be durable before it is acknowledged. With only one voter
@@ -330,19 +344,22 @@ func (c *Core) refusalFor(space FreeSpace) error {
 		return nil
 	case c.solo == nil && !c.justElected() && len(c.inSync()) < c.quorum():
 		return ErrInsufficientISR
-	case !c.quorumHas(space):
+	case !c.quorumHasSpace(space):
 		return ErrDiskFull
 	}
+	// This is nil unless the node is a single server with a damaged log.
 	return c.readOnlyErr
 }
 
 // justElected reports whether this leader was elected so recently that healthy followers may not have stored its first
 // entry yet, and so do not count as in sync.
 func (c *Core) justElected() bool {
-	return c.role != raft.StateLeader || c.ticks-c.electedAt < c.slowStepTicks()
+	// c.role lags behind raft. If it does not say leader yet, the election was won a moment ago.
+	return c.role != raft.StateLeader || c.ticks-c.electedTick < c.slowStepTicks()
 }
 
-// propose proposes an append to raft, queues it for later, or completes it.
+// propose checks that this leader can accept an append, and proposes its entry to raft. If the obstacle is temporary,
+// as just after an election, the append is queued. Otherwise it fails, for example if too few replicas are in sync.
 func (c *Core) propose(a *Append) {
 	if c.err == nil && c.willLead() {
 		c.queue(a)
@@ -353,7 +370,8 @@ func (c *Core) propose(a *Append) {
 		return
 	}
 	if c.solo != nil {
-		// Wait until the writes behind a failed one have ended, or until the node has switched to raft.
+		// This is a single server, which runs without raft. After a failed write, it waits until the writes behind that
+		// one have ended. If a second node is being added, it waits until it has started raft.
 		if c.solo.writeError != nil || c.pendingAdd != nil {
 			c.queue(a)
 			return
@@ -363,11 +381,11 @@ func (c *Core) propose(a *Append) {
 			c.queue(a)
 			return
 		}
-		c.abortCheckpoint(a)
+		c.abortCheckpoint(a) // if a is one part of a metadata snapshot, that snapshot must start over
 		c.appends.complete(a, fmt.Errorf("%w: %d in sync, %d required", ErrInsufficientISR, n, c.quorum()))
 		return
 	}
-	if !a.Independent && !c.hasFreeSpace(a) { // for independent batches, see assignOffsets
+	if !a.Independent && !c.hasFreeSpace(a) { // batches that can fail independently are checked later, one by one
 		c.appends.complete(a, ErrDiskFull)
 		return
 	}
@@ -376,27 +394,30 @@ func (c *Core) propose(a *Append) {
 		c.appends.complete(a, c.readOnlyErr)
 		return
 	}
-	if !c.settled() {
+	if !c.catalogIsCurrent() {
 		c.queue(a)
 		return
 	}
 	data := c.encode(a)
 	if data == nil {
+		// encode has already completed, refused or queued the append.
 		return
 	}
 	if c.solo != nil {
 		c.appendSolo(a, data)
 		return
 	}
-	a.term = c.rn.BasicStatus().GetTerm()
+	a.term = c.rawNode.BasicStatus().GetTerm()
 	c.appends.proposed = append(c.appends.proposed, a) // before Propose, so that it is completed even if raft fails
-	if err := c.rn.Propose(data); err != nil {         // raft copies data
+	if err := c.rawNode.Propose(data); err != nil {    // raft copies data
 		// Leadership is being transferred, or was lost. raft has appended nothing.
 		c.appends.proposed = slices.Delete(c.appends.proposed, len(c.appends.proposed)-1, len(c.appends.proposed))
 		c.abortCheckpoint(a)
 		if a.kind == appendChanges {
-			c.processReady() // ends all reservations
-			c.forgetReserved()
+			// Undo the change of topics. abandonProposals also drops all reserved offsets, so first let the catalog
+			// see the entries for which they were reserved.
+			c.processReady()
+			c.abandonProposals()
 		}
 		c.appends.reject(a, c.leader, fmt.Errorf("%w: %w", ErrNotLeader, err))
 		return
@@ -404,9 +425,9 @@ func (c *Core) propose(a *Append) {
 	// The catalog sees the entry only with raft's next Ready. Reserve its offsets, so that no other append gets them.
 	for i := range a.Batches {
 		if b := &a.Batches[i]; !b.leftOut() {
-			count := b.Gap + uint64(b.Count())
-			if planted.Bug("gap not reserved") {
-				count -= b.Gap
+			count := b.SkippedOffsets + uint64(b.OffsetCount()) // a batch imported from Kafka may skip b.SkippedOffsets offsets
+			if planted.Bug("gap not reserved") {                // a deliberate bug, only in test builds
+				count -= b.SkippedOffsets
 			}
 			c.catalog.Reserve(b.Partition, count)
 		}
@@ -416,24 +437,25 @@ func (c *Core) propose(a *Append) {
 // queue makes an append wait until this node can propose it. The core's own metadata entries are dropped instead,
 // because they describe the current end of the log, and would be stale later.
 func (c *Core) queue(a *Append) {
-	if a.kind == appendOwn {
-		c.abortCheckpoint(a)
+	if a.kind == appendInternal {
+		c.abortCheckpoint(a) // if a is one part of a metadata snapshot, that snapshot must start over
 		c.appends.complete(a, nil)
 		return
 	}
 	c.appends.queued = append(c.appends.queued, a)
 }
 
-// encode returns the data of the entry for an append. It returns nil if the append needs no entry, or must wait.
+// encode returns the data of the raft entry for an append. It returns nil if there is nothing to propose, because the
+// append is refused, is unnecessary or must wait. The caller then has nothing more to do with the append.
 func (c *Core) encode(a *Append) []byte {
 	switch a.kind {
-	case appendOwn:
+	case appendInternal: // metadata that the core itself writes
 		return controlData(a.control)
-	case appendProposal:
+	case appendProposal: // metadata from the caller, such as new log start offsets
 		return c.encodeProposal(a)
-	case appendChanges:
+	case appendChanges: // changes of topics
 		return c.encodeChanges(a)
-	case appendLevel:
+	case appendLevel: // a higher format level, like Kafka's metadata.version
 		return c.encodeLevel(a)
 	default:
 		return c.encodeBatches(a)
@@ -443,6 +465,7 @@ func (c *Core) encode(a *Append) []byte {
 // encodeProposal returns the raft entry data for a change of metadata from NewControl, or nil if the change is refused.
 func (c *Core) encodeProposal(a *Append) []byte {
 	p := a.proposal
+	// A conditional change is checked against the catalog, which must first see all entries proposed so far.
 	if p.Conditional && !c.flushProposed(a) {
 		return nil
 	}
@@ -450,7 +473,7 @@ func (c *Core) encodeProposal(a *Append) []byte {
 		c.appends.reject(a, c.leader, ErrNotLeader)
 		return nil
 	}
-	body, err := c.catalog.Encode(p, catalog.Leader{Term: c.term, Incarnation: uint64(c.st.self)})
+	body, err := c.catalog.Encode(p, catalog.Leader{Term: c.term, Incarnation: uint64(c.state.self)})
 	if err != nil {
 		c.refuse(refusal{append: a, err: err})
 		return nil
@@ -469,15 +492,18 @@ func (c *Core) encodeBatches(a *Append) []byte {
 		if b := &a.Batches[i]; !b.leftOut() {
 			c.rows = append(c.rows, batch.Row{
 				Partition: b.Partition,
-				Count:     b.Count(),
-				Offset:    b.First,
+				Count:     b.OffsetCount(),
+				Offset:    b.BaseOffset,
 				Length:    uint32(b.Length),
 				Checksum:  b.Checksum,
 			})
 		}
 	}
+	// a.Data begins with free space for the entry's header and its table of batches. Skip the space for the rows of
+	// omitted batches, and then write the table and the header in place, so that the batches are not copied.
 	data := a.Data[Headroom(len(a.Batches))-Headroom(len(c.rows)):]
 	sum := batch.Checksum(batch.AppendTable(data[EnvelopeBytes:EnvelopeBytes], c.rows))
+	// The header has the entry's current checksum and its original one. They are equal until the entry is compacted.
 	appendEnveloped(data[:0], storage.KindBatches, sum, sum, nil)
 	return data
 }
@@ -485,11 +511,14 @@ func (c *Core) encodeBatches(a *Append) []byte {
 // controlData returns the raft entry data for a control (metadata) entry: its kind and checksums, followed by body.
 func controlData(body []byte) []byte {
 	sum := batch.Checksum(body)
+	// The header has two checksums: of the body as it is, and as it was first appended. They differ only after the log
+	// cleaner has removed a part of an entry.
 	return appendEnveloped(make([]byte, 0, EnvelopeBytes+len(body)), storage.KindControl, sum, sum, body)
 }
 
-// flushProposed processes raft's pending output, so that the catalog reflects all entries proposed so far before a is
-// validated against it. If this node turns out to have lost its leadership, flushProposed rejects a and returns false.
+// flushProposed brings the catalog (the metadata derived from the log) up to date with all entries proposed so far, so
+// that an append can be validated against it. If this node turns out to have lost its leadership, flushProposed rejects
+// the append and returns false.
 func (c *Core) flushProposed(a *Append) bool {
 	c.processReady()
 	if c.err == nil && c.leads() {
@@ -502,18 +531,22 @@ func (c *Core) flushProposed(a *Append) bool {
 // assignOffsets sets the first offset of each batch. It returns false if the append needs no entry, because the log has
 // the batches already, or because it is refused.
 func (c *Core) assignOffsets(a *Append) bool {
+	// Sequence numbers can be checked only when the catalog has seen the producer's earlier proposals.
 	if c.appends.mayAffect(a) && !c.flushProposed(a) {
 		return false
 	}
-	leftOut, index := 0, uint64(0) // index is that of the last entry with a duplicate
+	// leftOut counts the batches that stay out of the entry, because they are refused or are duplicates. duplicateIndex
+	// is the newest log entry that holds the original of a duplicate.
+	leftOut, duplicateIndex := 0, uint64(0)
 	var refused error
-	var markers []catalog.Marker // in the entry so far
-	space := c.quorumHas(SpaceForAll)
+	var markers []catalog.Marker // the transaction markers in the batches accepted so far
+	space := c.quorumHasSpace(SpaceForAll)
 	for i := range a.Batches {
 		b := &a.Batches[i]
 		b.Duplicate, b.Err = false, ErrDiskFull
-		if space || c.quorumHas(c.freeSpaceForBatch(b)) {
-			b.Err = c.assignOffset(b, markers, &index)
+		// Disks that are too full for users' topics may still have space for a batch of an internal topic.
+		if space || c.quorumHasSpace(c.freeSpaceForBatch(b)) {
+			b.Err = c.assignOffset(b, markers, &duplicateIndex)
 		}
 		if a.Imported && !errors.Is(b.Err, catalog.ErrUnknown) {
 			b.Err = cmp.Or(c.catalog.CheckImported(b.Partition), b.Err)
@@ -523,7 +556,8 @@ func (c *Core) assignOffsets(a *Append) bool {
 		} else {
 			markers = append(markers, b.markers...)
 		}
-		// An atomic append must consist either entirely of duplicates or entirely of new batches.
+		// An atomic (not Independent) append must consist either entirely of duplicates or entirely of new batches.
+		// Fail if some, but not all, of the i+1 batches so far are duplicates.
 		if b.Err == nil && !a.Independent && leftOut > 0 && leftOut <= i {
 			b.Err = fmt.Errorf("%w: only some of the batches were appended before", catalog.ErrGap)
 		}
@@ -539,9 +573,11 @@ func (c *Core) assignOffsets(a *Append) bool {
 		a.leaveOut()
 		return true
 	case refused != nil:
-		c.refuse(refusal{append: a, duplicate: index})
+		// No batch is new. The refused ones have their own errors, and the others are duplicates.
+		c.refuse(refusal{append: a, duplicateIndex: duplicateIndex})
 	default:
-		c.awaitDuplicate(a, index)
+		// All batches are duplicates, so wait until their originals are acknowledged.
+		c.awaitDuplicate(a, duplicateIndex)
 	}
 	return false
 }
@@ -551,16 +587,18 @@ func (c *Core) assignOffsets(a *Append) bool {
 func (c *Core) awaitDuplicate(a *Append, index uint64) {
 	p, err := c.tail.positionAfter(index)
 	switch {
-	case index <= c.log.CleanedEnd().Index: // it was committed, and retention has removed it
+	case index <= c.log.CleanedEnd().Index:
+		// The entry is in the part of the log that was cleaned or deleted, so err does not matter. That happens only to
+		// committed entries, so report success.
 		a.Index, a.Copies = index, c.quorum()
 		c.appends.complete(a, nil)
-	case err != nil: // the producer can try again after the repair
+	case err != nil: // the entry is unreadable: start a repair if it is damaged, and let the producer retry
 		if damaged := storage.DamageIn(err); damaged != nil {
 			c.Damaged(damaged)
 		}
 		c.appends.complete(a, fmt.Errorf("%w: find the earlier batch of the producer: %w", ErrOverloaded, err))
 	default:
-		c.await(a, &tailEntry{index: index, term: p.Term})
+		c.awaitQuorum(a, &tailEntry{index: index, term: p.Term})
 	}
 }
 
@@ -601,19 +639,22 @@ func (a *Append) hasProducer() bool {
 	return false
 }
 
-// assignOffset validates a batch against the state of its partition, producer and transaction, and sets b.First to its
-// base offset. If the log already has the batch, it sets b.Duplicate, and raises *index to the index of the entry that
-// holds it. markers are the transaction markers that precede the batch in the new entry.
-func (c *Core) assignOffset(b *Batch, markers []catalog.Marker, index *uint64) (err error) {
-	if b.First, err = c.catalog.End(b.Partition); err != nil {
+// assignOffset validates a batch against the state of its partition, producer and transaction, and sets b.BaseOffset to
+// its base offset. If the log already has the batch, it sets b.Duplicate, and raises *duplicateIndex to the index of
+// the entry that holds it. markers are the transaction markers that precede the batch in the new entry.
+func (c *Core) assignOffset(b *Batch, markers []catalog.Marker, duplicateIndex *uint64) (err error) {
+	if b.BaseOffset, err = c.catalog.EndOffset(b.Partition); err != nil {
 		return err
 	}
-	if b.control && b.previous != nil && b.previous.leftOut() { // its own condition could hold by chance
+	// b.prevInPartition is the entry's previous batch for the same partition. If that one was left out, a control batch
+	// after it must fail too. The check of b.ExpectedEnd below is not enough, because the offset could match by chance.
+	if b.control && b.prevInPartition != nil && b.prevInPartition.leftOut() {
 		return fmt.Errorf("%w: the records before the control batch were refused", storage.ErrNotAtEnd)
 	}
-	for before := b.previous; before != nil; before = before.previous {
+	// If this entry already has an accepted batch for the partition, continue after that batch.
+	for before := b.prevInPartition; before != nil; before = before.prevInPartition {
 		if !before.leftOut() {
-			b.First = before.First + uint64(before.Count())
+			b.BaseOffset = before.BaseOffset + uint64(before.OffsetCount())
 			break
 		}
 	}
@@ -626,33 +667,39 @@ func (c *Core) assignOffset(b *Batch, markers []catalog.Marker, index *uint64) (
 			return err
 		}
 		if duplicate {
-			b.First, b.Duplicate, *index = first, true, max(*index, at)
+			b.BaseOffset, b.Duplicate, *duplicateIndex = first, true, max(*duplicateIndex, at)
 			return nil
 		}
 	}
-	if b.Conditional && b.EndOffset != b.First {
-		return fmt.Errorf("%w: it ends at offset %d, not at %d", storage.ErrNotAtEnd, b.First, b.EndOffset)
+	if b.Conditional && b.ExpectedEnd != b.BaseOffset {
+		return fmt.Errorf("%w: it ends at offset %d, not at %d", storage.ErrNotAtEnd, b.BaseOffset, b.ExpectedEnd)
 	}
-	b.First += b.Gap
+	// Only batches that are imported from Kafka skip offsets.
+	b.BaseOffset += b.SkippedOffsets
 	return nil
 }
 
-// minCopies returns the minimum number of voters that will have the entry now being appended at index once it is
-// committed. A deposed leader uses this to decide whether it can still acknowledge the append.
+// minCopies returns a lower bound for the number of voters that have the entry at index on disk once it is committed.
 //
-// The bound holds whichever node commits the entry. That leader uses the current membership, or the previous one if it
-// has not applied the last change yet, and applies later changes only after it has committed the entry.
+// A leader needs this if it appends an entry, is deposed, and then learns that the entry was committed. It may
+// acknowledge the entry only if the configured quorum has it, which can be more than a majority. But the followers no
+// longer report to it, so it uses this bound.
+//
+// Whichever leader commits the entry needs a majority of the current voters, or of the previous voters if it has not
+// applied the last change of membership yet. So the result is the smaller of these two majorities.
 func (c *Core) minCopies(index uint64) int {
-	if newest := c.raft.confs[len(c.raft.confs)-1].index; c.membership.pending > c.raft.applied || index <= newest {
+	if newest := c.raft.confs[len(c.raft.confs)-1].index; c.membership.pendingConfIndex > c.raft.applied || index <= newest {
+		// A change of membership is in progress or follows the entry, so the deciding voters are unknown.
 		return 1
 	}
-	return min(len(c.conf().GetVoters()), c.membership.formerVoters)/2 + 1
+	return min(len(c.conf().GetVoters()), c.membership.formerVoterCount)/2 + 1
 }
 
-// matches returns, for each voter, the index up to which its durable log equals the leader's. The largest comes first.
-func (c *Core) matches() (matches []uint64) {
+// voterMatchIndexes returns, for each voter, the index up to which its durable log equals the leader's. The largest
+// comes first.
+func (c *Core) voterMatchIndexes() (matches []uint64) {
 	voters := c.conf().GetVoters()
-	c.rn.WithProgress(func(id uint64, _ raft.ProgressType, pr tracker.Progress) {
+	c.rawNode.WithProgress(func(id uint64, _ raft.ProgressType, pr tracker.Progress) {
 		if slices.Contains(voters, id) {
 			matches = append(matches, pr.Match)
 		}
@@ -667,6 +714,7 @@ func (c *Core) proposeQueued() {
 	c.appends.queued = nil
 	for _, a := range queued {
 		if len(c.appends.queued) > 0 {
+			// propose has queued an earlier append again, and this one must not overtake it.
 			c.appends.queued = append(c.appends.queued, a)
 		} else {
 			c.propose(a)
@@ -674,36 +722,41 @@ func (c *Core) proposeQueued() {
 	}
 }
 
-// await records the index and term of an append's entry p, which is in the leader's log, and adds the append to those
-// that wait for their acknowledgement.
-func (c *Core) await(a *Append, p *tailEntry) {
+// awaitQuorum adds an append to the list of those that wait for their acknowledgement, which is sorted by index. p is
+// the append's entry in the leader's log.
+func (c *Core) awaitQuorum(a *Append, p *tailEntry) {
 	a.Term, a.Index = p.term, p.index
 	if a.kind == appendChanges {
-		c.changes.index = p.index
+		// The next change of topics waits until this entry is applied.
+		c.topicChanges.index = p.index
 	}
 	switch {
 	case c.solo == nil:
+		// The node is part of a cluster. If it is deposed, followers stop telling it whether they have the entry. So
+		// note now how many copies a commit guarantees, to compare that with the configured quorum later.
 		a.minCopies = c.minCopies(p.index)
-	case a.Index <= c.visible: // a duplicate
+	case a.Index <= c.visibleIndex: // on a single server, a retry whose original entry is already committed
 		a.Copies = 1
 		c.appends.complete(a, nil)
 		return
 	}
 	byIndex := func(a *Append, i uint64) int { return cmp.Compare(a.Index, i) }
-	at, _ := slices.BinarySearchFunc(c.appends.pending, a.Index+1, byIndex)
-	c.appends.pending = slices.Insert(c.appends.pending, at, a)
+	at, _ := slices.BinarySearchFunc(c.appends.awaitingQuorum, a.Index+1, byIndex)
+	c.appends.awaitingQuorum = slices.Insert(c.appends.awaitingQuorum, at, a)
 }
 
-// acknowledge completes the pending appends that are visible to readers on this node, and durable on Quorum voters.
-// Visible entries are committed, and durable on this node. On the other voters, entries up to raft's Progress.Match are
-// durable, because a voter responds only when its Write is finished. A new incarnation of a voter has a new id, so it
-// does not inherit the Match of the old one.
+// acknowledge completes the pending appends whose entries are committed, durable on this node (up to c.visibleIndex),
+// and durable on a quorum of the voters.
+//
+// raft's Progress.Match says what is durable on a follower, because a follower responds only after its write has
+// finished. A follower that has lost its data returns with a new raft id, so its old Match is not counted for it.
 func (c *Core) acknowledge() {
-	if len(c.appends.pending) == 0 || c.role != raft.StateLeader {
+	if len(c.appends.awaitingQuorum) == 0 || c.role != raft.StateLeader {
 		return
 	}
-	matches := c.matches()
+	matches := c.voterMatchIndexes()
 	if quorum := c.quorum(); len(matches) >= quorum {
-		c.appends.acknowledge(min(c.visible, matches[quorum-1]), matches)
+		// matches is sorted in descending order, so a quorum has all entries up to matches[quorum-1].
+		c.appends.acknowledge(min(c.visibleIndex, matches[quorum-1]), matches)
 	}
 }

@@ -9,20 +9,21 @@ import (
 
 // appends tracks each append request through its stages, from its arrival until Core.Ready returns its result.
 type appends struct {
-	queued   []*Append // not proposed yet: followers have not responded to a new leader, or the disk is full
-	changes  []*Append // changes of topics that wait for another one; in order
-	proposed []*Append // raft has not assigned an index yet; in order
-	pending  []*Append // in the log, by index, but not acknowledged
-	inDoubt  []*Append // pending when the node lost its leadership
-	bytes    int       // total size
-	done     []*Append // complete, for Ready
+	queued         []*Append // not proposed yet: followers have not responded to a new leader, or the disk is full
+	queuedChanges  []*Append // changes of topics, which run one at a time, and wait here for their turn
+	proposed       []*Append // raft has not assigned an index yet; in order
+	awaitingQuorum []*Append // in the log, by index, but not acknowledged
+	inDoubt        []*Append // pending when the node lost its leadership
+	bytes          int       // total size
+	done           []*Append // complete, for Ready
 }
 
-// complete ends an append with the result err, and queues it for the next Output unless the core itself has made it.
+// complete ends an append with the result err, and queues it to be returned to the caller. The core's own metadata
+// entries (appendInternal) have no caller.
 func (s *appends) complete(a *Append, err error) {
 	s.bytes -= a.size
 	a.Err = err
-	if a.kind != appendOwn {
+	if a.kind != appendInternal {
 		s.done = append(s.done, a)
 	}
 }
@@ -35,24 +36,26 @@ func (s *appends) reject(a *Append, leader PeerID, err error) {
 
 // rejectQueued rejects the appends that were never proposed.
 func (s *appends) rejectQueued(leader PeerID) {
-	rejected := slices.Concat(s.changes, s.queued)
-	s.changes, s.queued = nil, nil
+	rejected := slices.Concat(s.queuedChanges, s.queued)
+	s.queuedChanges, s.queued = nil, nil
 	for _, a := range rejected {
 		s.reject(a, leader, ErrNotLeader)
 	}
 }
 
-// completeAll completes the proposed appends with err, and rejects the others.
+// completeAll fails all unfinished appends. Those that were proposed to raft may still be committed, and fail with err.
+// The others fail with ErrNotLeader, which tells the client that a retry is safe.
 func (s *appends) completeAll(leader PeerID, err error) {
-	for _, a := range slices.Concat(s.inDoubt, s.pending, s.proposed) {
+	for _, a := range slices.Concat(s.inDoubt, s.awaitingQuorum, s.proposed) {
 		s.complete(a, err)
 	}
-	s.inDoubt, s.pending, s.proposed = nil, nil, nil
+	s.inDoubt, s.awaitingQuorum, s.proposed = nil, nil, nil
 	s.rejectQueued(leader)
 }
 
-// mayAffect reports whether the validation of a may depend on an append that was proposed but is not in the catalog
-// yet, because that append may contain a batch or a transaction marker of the same producer.
+// mayAffect reports whether the new append a may depend on one in s.proposed. Those were just passed to raft, and the
+// producers' state does not include them yet. If one of them is from the same producer, or has a transaction marker,
+// it must be processed before a's sequence numbers and transaction can be checked. If in doubt, the result is true.
 func (s *appends) mayAffect(a *Append) bool {
 	return a.hasProducer() && slices.ContainsFunc(s.proposed, func(p *Append) bool {
 		if p.hasMarker() {
@@ -63,13 +66,15 @@ func (s *appends) mayAffect(a *Append) bool {
 	})
 }
 
-// takeProposed removes and returns the proposed append for which raft has created entry e, or returns nil if there is
-// none. It relies on raft appending the proposals of a term in order, and fails those of earlier terms.
+// takeProposed matches e, an entry that raft has just appended, with the request that this node has proposed for it. It
+// removes that request from s.proposed and returns it, or returns nil if there is none. Raft appends a term's proposals
+// in order, so the match is the oldest request of e's term. Requests of earlier terms can no longer get an entry, and
+// fail.
 func (s *appends) takeProposed(e *pb.Entry) *Append {
 	for len(s.proposed) > 0 {
 		a := s.proposed[0]
 		if a.term > e.GetTerm() || a.term == e.GetTerm() && (e.GetType() != pb.EntryNormal || len(e.GetData()) == 0) {
-			return nil // the entry is from another leader, or from raft itself
+			return nil // e is from an earlier leader, or is a change of membership or a new leader's empty entry
 		}
 		s.proposed = slices.Delete(s.proposed, 0, 1)
 		if a.term == e.GetTerm() {
@@ -80,11 +85,12 @@ func (s *appends) takeProposed(e *pb.Entry) *Append {
 	return nil
 }
 
-// acknowledge completes the pending appends up to index last. matches are the last indexes of the voters' logs.
-func (s *appends) acknowledge(last uint64, matches []uint64) {
+// acknowledge completes the pending appends up to and including lastIndex. matches has each voter's last durable index,
+// from which it counts the copies of each entry.
+func (s *appends) acknowledge(lastIndex uint64, matches []uint64) {
 	n := 0
-	for _, a := range s.pending {
-		if a.Index > last {
+	for _, a := range s.awaitingQuorum {
+		if a.Index > lastIndex {
 			break
 		}
 		a.Copies = 0
@@ -96,17 +102,19 @@ func (s *appends) acknowledge(last uint64, matches []uint64) {
 		s.complete(a, nil)
 		n++
 	}
-	s.pending = slices.Delete(s.pending, 0, n)
+	s.awaitingQuorum = slices.Delete(s.awaitingQuorum, 0, n)
 }
 
-// loseLeadership is called when the node is no longer the leader. Pending appends are in doubt until tick decideBy. If
-// another node leads by then, as after a transfer, the log shows whether their entries were committed.
-func (s *appends) loseLeadership(decideBy uint64, leader PeerID) {
-	for _, a := range s.pending {
-		a.decideBy = decideBy
+// loseLeadership handles the unfinished appends when this node stops leading. Those whose entries are already in the
+// log become "in doubt": the next leader may still commit them, so they wait for that until the tick deadlineTick. All
+// others fail at once.
+func (s *appends) loseLeadership(deadlineTick uint64, leader PeerID) {
+	for _, a := range s.awaitingQuorum {
+		a.deadlineTick = deadlineTick
 	}
-	inDoubt := append(s.inDoubt, s.pending...)
-	s.inDoubt, s.pending = nil, nil
+	// Set the appends in doubt aside, so that completeAll does not fail them.
+	inDoubt := append(s.inDoubt, s.awaitingQuorum...)
+	s.inDoubt, s.awaitingQuorum = nil, nil
 	s.completeAll(leader, ErrQuorumFailed)
 	s.inDoubt = inDoubt
 }
@@ -115,7 +123,7 @@ func (s *appends) loseLeadership(decideBy uint64, leader PeerID) {
 var errNotAccepted = fmt.Errorf("%w: this node could not accept it in time", ErrOverloaded)
 
 // expire fails the appends that have waited for timeout ticks. An append whose outcome is unknown after a loss of
-// leadership fails at its own deadline, decideBy.
+// leadership fails at its own deadline, deadlineTick.
 func (s *appends) expire(tick, timeout uint64) {
 	complete := func(list *[]*Append, err error, late func(*Append) bool) {
 		*list = slices.DeleteFunc(*list, func(a *Append) bool {
@@ -126,11 +134,11 @@ func (s *appends) expire(tick, timeout uint64) {
 			return true
 		})
 	}
-	old := func(a *Append) bool { return tick-a.startedAt >= timeout }
-	complete(&s.queued, errNotAccepted, old)
-	complete(&s.changes, errNotAccepted, old)
-	complete(&s.pending, ErrReplicationTimeout, old)
-	complete(&s.inDoubt, ErrQuorumFailed, func(a *Append) bool { return tick >= a.decideBy })
+	old := func(a *Append) bool { return tick-a.startTick >= timeout }
+	complete(&s.queued, errNotAccepted, old)                // not proposed yet
+	complete(&s.queuedChanges, errNotAccepted, old)         // changes of topics that wait for their turn
+	complete(&s.awaitingQuorum, ErrReplicationTimeout, old) // in the log, but not acknowledged
+	complete(&s.inDoubt, ErrQuorumFailed, func(a *Append) bool { return tick >= a.deadlineTick })
 }
 
 // resolveInDoubt completes the appends that were unacknowledged when this node lost its leadership, once the log is
@@ -139,7 +147,7 @@ func (s *appends) expire(tick, timeout uint64) {
 func (c *Core) resolveInDoubt() {
 	s := &c.appends
 	s.inDoubt = slices.DeleteFunc(s.inDoubt, func(a *Append) bool {
-		if a.Index > c.visible {
+		if a.Index > c.visibleIndex {
 			return false
 		}
 		p, err := c.log.PositionAfter(a.Index)
@@ -148,9 +156,11 @@ func (c *Core) resolveInDoubt() {
 			replaced := fmt.Errorf("%w any more: another leader has replaced the entry of this append", ErrNotLeader)
 			s.reject(a, c.leader, replaced)
 		case err == nil && a.minCopies >= c.quorum():
+			// The entry is committed, so a majority (minCopies) has it. That satisfies the configured quorum.
 			a.Copies = a.minCopies
 			s.complete(a, nil)
 		default:
+			// The entry cannot be read, or is not known to have as many copies as the configured quorum requires.
 			s.complete(a, ErrQuorumFailed)
 		}
 		return true

@@ -7,7 +7,7 @@ package core
 // and that the other nodes look for to prove that they use the same bucket.
 type claims struct {
 	current uint64 // the current claim according to the log, at the last call of Ready
-	seen    uint64 // that this node has last found in its bucket, or 0
+	seen    uint64 // the claim that this node has last found in its own bucket, or 0
 }
 
 // SawClaim tells the leader that this node has found the claim with this serial number in its own bucket. A claim is an
@@ -19,9 +19,9 @@ func (c *Core) SawClaim(serial uint64) {
 	}
 }
 
-// MajoritySawClaim reports whether this node leads, and a majority of the voters have shown that they use its bucket by
-// finding the claim object with this serial number there. The leader counts as one of them, because it has written the
-// object. serial must not be 0.
+// MajoritySawClaim reports whether this node leads, and a majority of the voters use the same bucket as it does. To
+// test that, the leader writes a numbered marker object, a claim. Each follower looks for it in its own bucket, and
+// reports the number. The leader counts towards the majority. serial is the claim's number, and must not be 0.
 func (c *Core) MajoritySawClaim(serial uint64) bool {
 	return c.majorityReports(func(r *Report) bool { return r.SeenClaim == serial })
 }

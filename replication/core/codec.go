@@ -28,9 +28,9 @@ const (
 	// maxMessageEntries limits the number of entries in a received message, and so the memory for their structs. A
 	// valid message has fewer, because raft counts at least 6 bytes for each entry.
 	maxMessageEntries = 1 << 18
-	// Data of an entry that is shorter than copyBelow is copied into the message. This costs less than one more part in
-	// a system call.
-	copyBelow = 512
+	// An entry with fewer than copyBelowBytes bytes of data is copied into the message's buffer. For so few bytes,
+	// copying is cheaper than passing one more buffer to writev.
+	copyBelowBytes = 512
 )
 
 // Class is the kind of traffic that a message belongs to. It determines the type of the frame: see net/PROTOCOL.md.
@@ -48,7 +48,8 @@ const (
 	ClassHeartbeatResponse
 )
 
-// Class returns the message's class.
+// Class returns the kind of traffic that the message belongs to, which determines its frame type on the wire. Messages
+// that fit no other class, such as votes, count as heartbeats.
 func (m *Message) Class() Class {
 	switch {
 	case m.Kind == KindEntries, m.Kind == KindStored:
@@ -67,8 +68,8 @@ func (m *Message) Class() Class {
 	return ClassHeartbeat
 }
 
-// Urgent reports whether the message is short, and must not wait for long ones. Messages of ClassReplicate are never
-// urgent, even without entries, so that they stay in order.
+// Urgent reports whether the message, such as a heartbeat or a vote, may overtake queued messages with log entries.
+// Replication messages are never urgent, even if they have no entries, because they must stay in order.
 func (m *Message) Urgent() bool { return m.Class() != ClassReplicate }
 
 // Bits of the mask in an encoded raft message that says which optional fields are present.
@@ -85,33 +86,34 @@ const (
 	hasRejectHint
 	hasContext
 	hasSnapshot
-	allHas = 1<<iota - 1
+	allFieldBits = 1<<iota - 1
 )
 
-// The layout of the flags byte that begins each entry's header in an encoded message. It has two bits each for type,
-// term and index, and one bit that is set if the entry has data, even if the data is empty.
+// In an encoded message, each raft entry begins with a byte of flags. Bits 0-1 hold the entry's type. Bits 2-3 say how
+// its term is encoded, and bits 4-5 how its index is. Bit 6 is set if the entry has data, even if the data is empty.
 const (
-	entryTypeMask = 3 // 0: no type; otherwise the type plus 1
-	entryTerm     = 2 // shift
-	entryIndex    = 4 // shift
-	entryData     = 1 << 6
-	allEntry      = 1<<7 - 1
+	entryTypeMask   = 3 // 0: no type; otherwise the type plus 1
+	entryTermShift  = 2 // shift
+	entryIndexShift = 4 // shift
+	entryData       = 1 << 6
+	allEntryBits    = 1<<7 - 1
 
 	// How the term or the index is encoded.
-	numberNone  = 0 // it is absent
-	numberNext  = 1 // the same term as the previous entry; the next index
-	numberGiven = 2 // the number follows
+	numberNone     = 0 // it is absent
+	numberImplied  = 1 // the same term as the previous entry; the next index
+	numberExplicit = 2 // the number follows
 )
 
-// Encode returns the encoded message in parts, which must be sent one after the other. The first part begins with
-// reserve bytes of value 0, for a header. Long data of entries is not copied, so neither the message nor the parts may
-// be changed until they were sent. If NeedsLoad returns true, call Load first.
+// Encode returns the encoded message as a list of buffers, which must be sent one after the other. The first buffer
+// begins with headerBytes zeros, which the caller can overwrite with a frame header. Large entries are not copied, so
+// neither the message nor the buffers may be changed until they were sent. If the bodies of some entries are still on
+// the disk (NeedsLoad), the caller must first read them into m.loaded with Load.
 //
 // The message must come from a [Core]. Encode omits fields that do not belong to its kind, and Responses of a raft
 // message, which are for the node itself.
-func (m *Message) Encode(reserve int) [][]byte {
+func (m *Message) Encode(headerBytes int) [][]byte {
 	entries := m.entries()
-	b := make([]byte, reserve, reserve+128+4*len(entries)+len(m.Raft.GetContext()))
+	b := make([]byte, headerBytes, headerBytes+128+4*len(entries)+len(m.Raft.GetContext()))
 	b = append(b, messageVersion, byte(m.Kind))
 	b = binary.LittleEndian.AppendUint16(b, uint16(m.From))
 	b = binary.LittleEndian.AppendUint16(b, uint16(m.To))
@@ -130,9 +132,9 @@ func (m *Message) Encode(reserve int) [][]byte {
 		b = appendIDs(b, m.InitialVoters)
 	case KindReport:
 		r := &m.Report
-		b = field.AppendUvarints(b, r.First, r.Commit, r.End, r.Last, uint64(r.Clock))
-		b = r.Compacted.AppendTo(b)
-		b = field.AppendUvarints(b, uint64(r.FreeSpace), r.Checkpoint, r.Wanted, uint64(r.Wake), r.Purged)
+		b = field.AppendUvarints(b, r.FirstOffset, r.CommitOffset, r.EndOffset, r.LastIndex, uint64(r.ClockMillis))
+		b = r.CompactedUpTo.AppendTo(b)
+		b = field.AppendUvarints(b, uint64(r.FreeSpace), r.DamagedSegmentEnd, r.WantsCleanUpTo, uint64(r.WakeAtMillis), r.AbortsPurgedUpTo)
 		b = append(b, byte(r.MaxLevel))
 		b = field.AppendUvarints(b, r.SeenClaim, r.Retention.Millis, r.Retention.Bytes, r.Retention.BucketKeepMillis)
 	case KindFetch, KindStateTransfer:
@@ -157,11 +159,13 @@ func appendWithLength(b, data []byte) []byte {
 // raftNumber describes how to encode one optional integer field of a raft message.
 type raftNumber struct {
 	bit   uint16 // says in the encoded mask that the field is present
-	id    bool   // it has 8 bytes; other numbers are uvarints
+	id    bool   // the field is a node's raft id, which is encoded in 8 bytes; other fields are uvarints
 	field **uint64
 }
 
 // raftNumbers returns the optional integer fields of a raft message, in the order in which they are encoded.
+// Each element has the bit that marks the field as present, whether the field is a raft id (encoded in 8 bytes rather
+// than as a uvarint), and the field's address.
 func raftNumbers(m *pb.Message) [8]raftNumber {
 	return [8]raftNumber{
 		{hasTo, true, &m.To}, {hasFrom, true, &m.From}, {hasVote, true, &m.Vote},
@@ -180,9 +184,11 @@ func bitIf(set bool, bit uint16) uint16 {
 
 // appendRaft appends the encoding of a raft message, without its entries, to b.
 func appendRaft(b []byte, m *pb.Message) []byte {
+	// The two zero bytes are for the mask of the fields that are present, which is filled in at the end.
 	b = append(b, byte(m.GetType()), 0, 0)
 	hasAt := len(b) - 2
 	has := bitIf(m.Reject != nil, hasReject) | bitIf(m.GetReject(), isReject)
+	// raftNumbers lists the optional integer fields, each with its bit in the mask. Node ids take a fixed 8 bytes.
 	for _, n := range raftNumbers(m) {
 		if *n.field == nil {
 			continue
@@ -208,46 +214,53 @@ func appendRaft(b []byte, m *pb.Message) []byte {
 }
 
 // appendEntries encodes the headers of all entries after b, and then their data, and returns the message as a list of
-// buffers. Where entries[i] is a placeholder without a body, loaded[i] supplies the body. A header omits a term or an
-// index that follows from the previous entry, so term and index must be those of the entry before the first one.
+// buffers. If the body of entries[i] was still on the disk (isPlaceholder), loaded[i] supplies it. A header omits the
+// term if it is unchanged, and the index if it is the next one. The arguments term and index belong to the entry before
+// the first one.
 func appendEntries(b []byte, entries []*pb.Entry, loaded []storage.Entry, term, index uint64) [][]byte {
 	b = binary.AppendUvarint(b, uint64(len(entries)))
+	// small counts the bytes of short entries, which are copied into b. large counts the entries that are not copied.
 	small, large := 0, 0
 	for i, e := range entries {
+		// Each header begins with a byte of flags, with two bits each for the type plus 1, the term and the index.
+		// entryTermShift and entryIndexShift are shifts. Their bits say that the value follows from the previous entry
+		// (numberImplied), or is written out (numberExplicit). The XORs below replace numberImplied with
+		// numberExplicit.
 		at := len(b)
 		b = append(b, 0)
-		first := byte(0)
+		flags := byte(0)
 		if e.Type != nil {
-			first = byte(*e.Type+1) & entryTypeMask
+			flags = byte(*e.Type+1) & entryTypeMask
 		}
 		if e.Term != nil {
-			first |= numberNext << entryTerm
+			flags |= numberImplied << entryTermShift
 			if *e.Term != term {
-				first ^= (numberNext ^ numberGiven) << entryTerm
+				flags ^= (numberImplied ^ numberExplicit) << entryTermShift
 				b = binary.AppendUvarint(b, *e.Term)
 			}
 			term = *e.Term
 		}
 		if e.Index != nil {
-			first |= numberNext << entryIndex
+			flags |= numberImplied << entryIndexShift
 			index++
 			if *e.Index != index {
-				first ^= (numberNext ^ numberGiven) << entryIndex
+				flags ^= (numberImplied ^ numberExplicit) << entryIndexShift
 				b = binary.AppendUvarint(b, *e.Index)
 			}
 			index = *e.Index
 		}
 		head, data := 0, e.Data
 		if i < len(loaded) && isPlaceholder(e) {
+			// A body from the disk lacks the prefix with its kind and checksums (the envelope). appendData adds it.
 			head, data = EnvelopeBytes, loaded[i].Body
 		}
 		if data != nil {
-			first |= entryData
+			flags |= entryData
 			b = binary.AppendUvarint(b, uint64(head+len(data)))
 		}
-		b[at] = first
+		b[at] = flags
 		small += head
-		if len(data) < copyBelow {
+		if len(data) < copyBelowBytes {
 			small += len(data)
 		} else {
 			large++
@@ -257,19 +270,23 @@ func appendEntries(b []byte, entries []*pb.Entry, loaded []storage.Entry, term, 
 }
 
 // appendData adds the data of the entries to the encoded message b, and returns the message as a list of buffers. Short
-// data is copied into b, which must have the capacity for it. Long data becomes a buffer of its own, and large is the
-// number of such entries.
-func appendData(b []byte, entries []*pb.Entry, loaded []storage.Entry, large int) [][]byte {
-	parts := make([][]byte, 0, 2*large+1)
+// data is copied into b, which must have the capacity for it. Long data becomes a buffer of its own, and largeCount is
+// the number of such entries.
+//
+// An entry that was not in memory is only a placeholder, without its data. loaded[i] then has entry i as read from
+// disk.
+func appendData(b []byte, entries []*pb.Entry, loaded []storage.Entry, largeCount int) [][]byte {
+	parts := make([][]byte, 0, 2*largeCount+1)
 	start := 0
 	for i, e := range entries {
 		data := e.Data
 		if i < len(loaded) && isPlaceholder(e) {
+			// Prefix the body with its kind, its checksum, and its checksum when it was first appended.
 			s := &loaded[i]
-			b = appendEnveloped(b, s.Kind, s.Checksum, s.Born, nil)
+			b = appendEnveloped(b, s.Kind, s.Checksum, s.OriginalChecksum, nil)
 			data = s.Body
 		}
-		if len(data) < copyBelow {
+		if len(data) < copyBelowBytes {
 			b = append(b, data...)
 			continue
 		}
@@ -288,9 +305,9 @@ func appendData(b []byte, entries []*pb.Entry, loaded []storage.Entry, large int
 // DecodeMessage decodes a message that [Message.Encode] has encoded. b must not include the bytes that Encode reserved
 // for a header. Errors wrap [ErrMessage]. [Core.Step] checks whether the message is valid in other respects.
 //
-// The message does not refer to b. The data of all its entries has one allocation, which is freed when the last of them
-// is released. (Copying takes 17 of the 21 us for 64 entries of 1 KiB. To keep b instead would save nothing, because
-// each frame would then need new memory, too.)
+// The caller may reuse b, because the data of all entries is copied into one new allocation. For 64 entries of 1 KiB,
+// the copy takes 17 us out of 21. Pointing into b would be no faster, because the caller would then need a new buffer
+// for each message.
 func DecodeMessage(b []byte) (*Message, error) {
 	if len(b) == 0 || b[0] != messageVersion {
 		return nil, fmt.Errorf("message of %d bytes: version is not %d: %w", len(b), messageVersion, ErrMessage)
@@ -349,12 +366,13 @@ func readIDs[T ~uint64](r *field.Reader) (ids []T) {
 type raftFields struct {
 	m       pb.Message
 	typ     pb.MessageType
-	numbers [8]uint64 // see raftNumbers
+	numbers [8]uint64 // the values of m's integer fields, such as To, From and Term, in the order of raftNumbers
 	reject  bool
 }
 
 // raft decodes a raft message with its entries.
 func (r *messageReader) raft() *pb.Message {
+	// The fields of a pb.Message are pointers. f holds the message and their values in one allocation.
 	f := &raftFields{typ: pb.MessageType(r.Byte())}
 	m := &f.m
 	m.Type = &f.typ
@@ -364,10 +382,12 @@ func (r *messageReader) raft() *pb.Message {
 	case f.typ >= pb.MsgStorageAppend && f.typ <= pb.MsgStorageApplyResp:
 		r.Fail("raft messages of this type never leave a node")
 	}
+	// has is a mask of the fields that are present. isReject is the value of Reject, so it requires hasReject.
 	has := r.Uint16()
-	if has&^allHas != 0 || has&(hasReject|isReject) == isReject {
+	if has&^allFieldBits != 0 || has&(hasReject|isReject) == isReject {
 		r.Fail("unknown fields in a raft message")
 	}
+	// Read each integer field that is present into f, and point the message at it. Node ids take a fixed 8 bytes.
 	for i, n := range raftNumbers(m) {
 		switch {
 		case has&n.bit == 0:
@@ -402,7 +422,9 @@ type entryFields struct {
 	length      int // of its data
 }
 
-// entries decodes the entries, which are the last field of a message; nil if there are no entries.
+// entries decodes the raft entries at the end of a message, or returns nil if there are none. All headers come first,
+// followed by all data. term and index belong to the entry before the first, because each header is encoded relative to
+// the previous entry.
 func (r *messageReader) entries(term, index uint64) []*pb.Entry {
 	n := r.Uvarint()
 	if n > uint64(r.Len()) { // each has at least one byte
@@ -443,9 +465,11 @@ func (r *messageReader) entries(term, index uint64) []*pb.Entry {
 // entry decodes the header of an entry. The data of all entries follows the last header. term and index belong to the
 // previous entry, and are updated.
 func (r *messageReader) entry(f *entryFields, term, index *uint64) {
+	// The first byte has two bits each for the type plus 1, the term and the index. A term or index is absent
+	// (numberNone), follows from the previous entry, or is written out (numberExplicit).
 	first := r.Byte()
-	typ, termMode, indexMode := first&entryTypeMask, first>>entryTerm&3, first>>entryIndex&3
-	if first&^allEntry != 0 || termMode > numberGiven || indexMode > numberGiven {
+	typ, termMode, indexMode := first&entryTypeMask, first>>entryTermShift&3, first>>entryIndexShift&3
+	if first&^allEntryBits != 0 || termMode > numberExplicit || indexMode > numberExplicit {
 		r.Fail("unknown fields in an entry")
 	}
 	if typ > 0 {
@@ -454,7 +478,7 @@ func (r *messageReader) entry(f *entryFields, term, index *uint64) {
 	}
 	if termMode != numberNone {
 		f.term, f.e.Term = *term, &f.term
-		if termMode == numberGiven {
+		if termMode == numberExplicit {
 			if f.term = r.Uvarint(); f.term == *term {
 				r.Fail("the term of an entry is redundant")
 			}
@@ -463,7 +487,7 @@ func (r *messageReader) entry(f *entryFields, term, index *uint64) {
 	}
 	if indexMode != numberNone {
 		f.index, f.e.Index = *index+1, &f.index
-		if indexMode == numberGiven {
+		if indexMode == numberExplicit {
 			if f.index = r.Uvarint(); f.index == *index+1 {
 				r.Fail("the index of an entry is redundant")
 			}
@@ -476,38 +500,42 @@ func (r *messageReader) entry(f *entryFields, term, index *uint64) {
 			r.Fail("the data of an entry is too long")
 			n = 0
 		}
+		// An empty, non-nil Data tells the caller to fill it in.
 		f.length, f.e.Data = int(n), []byte{}
 	}
 }
 
 // report decodes the status report that a follower sends to its leader.
 func (r *messageReader) report() Report {
-	s := Report{First: r.Uvarint(), Commit: r.Uvarint(), End: r.Uvarint(), Last: r.Uvarint(), Clock: int64(r.Uvarint())}
-	s.Compacted = watermark.ReadPerTopic(&r.Reader)
+	s := Report{FirstOffset: r.Uvarint(), CommitOffset: r.Uvarint(), EndOffset: r.Uvarint(), LastIndex: r.Uvarint(), ClockMillis: int64(r.Uvarint())}
+	s.CompactedUpTo = watermark.ReadPerTopic(&r.Reader)
 	if s.FreeSpace = FreeSpace(r.Byte()); s.FreeSpace > SpaceForNone {
 		r.Fail("the level of free space is more than 2")
 	}
-	s.Checkpoint = r.Uvarint()
-	s.Wanted = r.Uvarint()
-	s.Wake = int64(r.Uvarint())
-	s.Purged = r.Uvarint()
+	s.DamagedSegmentEnd = r.Uvarint()
+	s.WantsCleanUpTo = r.Uvarint()
+	s.WakeAtMillis = int64(r.Uvarint())
+	s.AbortsPurgedUpTo = r.Uvarint()
 	s.MaxLevel = catalog.Level(r.Byte())
 	s.SeenClaim = r.Uvarint()
 	s.Retention = RetentionLimits{Millis: r.Uvarint(), Bytes: r.Uvarint(), BucketKeepMillis: r.Uvarint()}
 	return s
 }
 
-// appendStored encodes the fields of a KindStored message (the response to a state transfer request) after b, and
-// returns the message as a list of buffers.
+// appendStored encodes a KindStored message after b, and returns it as a list of buffers. Such a message carries
+// entries to a node that is copying the log, and says how far the sender has cleaned them (m.Source).
 func (m *Message) appendStored(b []byte) [][]byte {
 	b = field.AppendUvarints(b, m.FirstIndex, m.LastIndex)
+	// One byte says whether entries follow (1) or the sender cannot supply them (0).
 	if m.Stored == nil {
 		return [][]byte{append(b, 0)}
 	}
 	s, from := m.Stored, &m.Source
-	b = from.Compacted.AppendTo(append(b, 1))
-	b = field.AppendUvarints(b, from.Raise, from.Decided, from.Forgotten, from.Tiered, from.CleanedAsOf, s.Through)
-	b = appendPosition(appendPosition(b, &m.Origin), &s.Upto)
+	// First come the sender's cleaning progress and the last index covered. Then come the positions at which its log
+	// begins and these entries end, their format and checksum seed, and the entries themselves, which are not copied.
+	b = from.CompactedUpTo.AppendTo(append(b, 1))
+	b = field.AppendUvarints(b, from.TombstoneLimitVersion, from.AbortsPurgedUpTo, from.AbortsForgottenUpTo, from.TieredUpTo, from.CleanedAsOf, s.ThroughIndex)
+	b = appendPosition(appendPosition(b, &m.Origin), &s.LastKnownLogPos)
 	b = append(b, s.Format)
 	b = binary.LittleEndian.AppendUint32(b, s.Seed)
 	return [][]byte{binary.AppendUvarint(b, uint64(len(s.Bytes))), s.Bytes}
@@ -521,14 +549,19 @@ func appendPosition(b []byte, p *storage.Position) []byte {
 // the description of how far the sender has cleaned its log.
 func (r *messageReader) stored(m *Message) {
 	if !r.Bool() {
+		// The sender could not supply the entries.
 		return
 	}
 	s, from := &storage.Stored{}, &m.Source
-	from.Compacted, from.Raise = watermark.ReadPerTopic(&r.Reader), r.Uvarint()
-	from.Decided, from.Forgotten, from.Tiered = r.Uvarint(), r.Uvarint(), r.Uvarint()
+	// These entry indexes tell the receiver which old values, tombstones, aborted batches and tiered batches the sender
+	// may have removed. watermark.Source describes each one.
+	from.CompactedUpTo, from.TombstoneLimitVersion = watermark.ReadPerTopic(&r.Reader), r.Uvarint()
+	from.AbortsPurgedUpTo, from.AbortsForgottenUpTo, from.TieredUpTo = r.Uvarint(), r.Uvarint(), r.Uvarint()
 	from.CleanedAsOf = r.Uvarint()
-	m.Stored, s.Through = s, r.Uvarint()
-	m.Origin, s.Upto = r.position(), r.position()
+	// Next come the last index that the response covers, where the sender's log begins, and where the copy can end.
+	m.Stored, s.ThroughIndex = s, r.Uvarint()
+	m.Origin, s.LastKnownLogPos = r.position(), r.position()
+	// The entries are in their on-disk encoding, so they come with its version and the seed of their checksums.
 	s.Format, s.Seed = r.Byte(), r.Uint32()
 	s.Bytes = r.bytesWithLength()
 }

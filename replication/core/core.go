@@ -20,9 +20,9 @@ import (
 type Core struct {
 	cfg     Config
 	log     *storage.Log
-	st      state // as it will be when all issued writes are done
+	state   state // the content of the state file, as it will be when all issued writes are done
 	raft    *raftLog
-	rn      *raft.RawNode // nil while the node is in no cluster, and if solo is set
+	rawNode *raft.RawNode // nil while the node is in no cluster, and if solo is set
 	solo    *solo         // nil unless the node leads without raft
 	err     error         // why the core has failed; nil: it has not
 	ticks   uint64
@@ -30,59 +30,59 @@ type Core struct {
 	closing bool
 
 	leadership
-	election election
-	transfer leaderTransfer
-	tail     tail
-	// visible is the index of the last entry that readers see. It does not grow while a membership is being saved.
-	// Otherwise retention could remove the entry of that membership too early.
-	visible    uint64
-	applied    uint64 // index of the last applied entry; visible follows it
-	incomplete bool   // the log has lost committed entries: see startIncomplete
-	saved      saved
+	election       election
+	leaderTransfer leaderTransfer
+	tail           tail
+	// visibleIndex is the index of the last entry that readers see. Retention can remove visible entries, so after a
+	// change of membership, visibleIndex stops until the new membership is saved in the state file.
+	visibleIndex  uint64
+	appliedIndex  uint64 // index of the last applied entry; visibleIndex follows it
+	lostCommitted bool   // the log has lost committed entries: see rejoinAfterDataLoss
+	saved         saved
 
-	knownCommit knownCommit
-	dispute     *dispute // nil: none
+	knownCommit knownCommit // the newest entry that this node knows to be committed
+	dispute     *dispute    // set while the node ignores a leader that is missing committed entries
 
 	appends           appends
 	readIndexRequests readIndexRequests
 	catalog           *catalog.Catalog
-	changes           changes
+	topicChanges      changes // the change of topics that is in flight
 	checkpoint        checkpoint
 	retention         retention
 	watermarks        watermark.Node
 	copier            *copier        // nil: no entries are being copied
-	copied            transferTarget // of the last finished state transfer
+	lastStateTransfer transferTarget // of the last finished state transfer
 	rows              []batch.Row    // reused by encode
 	readOnlyErr       error          // why a single server with a damaged log refuses appends: see skipDamage
 	bootstrap         bootstrap
 	membership        membership
-	unlisted          []NodeID    // nodes that have sent messages to this one, but are not in the list of nodes
+	unlistedSenders   []NodeID    // nodes that have sent messages to this one, but are not in the list of nodes
 	nodesChanged      bool        // Output.Nodes has changed
-	pendingAdd        *pendingAdd // nil: none
+	pendingAdd        *pendingAdd // an AddNode call that waits until this single server has started raft, or nil
 	repairs           repairs
-	claims            claims
+	claims            claims // whether this node uses the same bucket as the leader
 
 	out Output
 }
 
 // leadership describes the current leader, as of raft's last Ready.
 type leadership struct {
-	role      raft.StateType
-	leader    PeerID // 0: unknown
-	term      uint64
-	electedAt uint64 // tick at which this node became leader
-	// leaderHeard is the tick of the last message that only a leader sends.
-	leaderHeard     uint64
-	leaderlessSince uint64 // tick since which no leader is known: see requestCampaign
-	settled         bool   // this node leads, and an entry of its term is visible: see Core.settled
+	role        raft.StateType
+	leader      PeerID // 0: unknown
+	term        uint64
+	electedTick uint64 // tick at which this node became leader
+	// leaderHeardTick is the tick at which this node last received a message from a leader.
+	leaderHeardTick     uint64
+	leaderlessSinceTick uint64 // tick since which no leader is known
+	appliedOwnTerm      bool   // this node leads, and has applied an entry of its own term
 }
 
 // saved remembers what the most recent write of the state file contained, to decide when the next one is needed.
 type saved struct {
-	commit uint64 // the commit index
-	keep   uint64 // storage.State.Keep: the first entry that is needed to rebuild the catalog
-	tick   uint64 // when the write was issued
-	shared bool   // storage.State.Shared: other nodes may have entries of this log
+	commit          uint64 // the commit index
+	checkpointIndex uint64 // storage.State.KeepFromIndex: the first entry that is needed to rebuild the catalog
+	tick            uint64 // when the write was issued
+	replicated      bool   // storage.State.Replicated: other nodes may have entries of this log
 }
 
 // Output is what the caller of [Core.Ready] must do.
@@ -93,18 +93,18 @@ type Output struct {
 	Writes []*Write
 	// Repairs must be done one at a time. They may run at the same time as writes.
 	Repairs []*Repair
-	// Outcomes has the repairs that have ended, for the node's log of events.
-	Outcomes []Outcome
+	// RepairOutcomes has the repairs that have ended, for the node's log of events.
+	RepairOutcomes []RepairOutcome
 	// Truncations has the uncommitted entries that Writes remove, for the node's log of events.
 	Truncations []Truncation
-	// Diverged is set when the node begins to ignore a leader. If that node continues to lead, the core fails with this
-	// error.
+	// Diverged is set when the node begins to ignore a leader whose log contradicts committed entries. If that leader
+	// stays in office, the core fails with this error.
 	Diverged *DivergedError
 	// Replaced, unless zero, says from where the log must be compacted again, because a repair may bring back
 	// overwritten records. It must be passed to the cleaner before the Repairs begin.
-	Replaced watermark.Ceiling
-	// ClaimsChanged says that the log has a new claim of the bucket, or that a follower has reported one, so tiering
-	// may have work.
+	RecompactFrom watermark.Ceiling
+	// ClaimsChanged says that the log has recorded a new claim (the object that marks the bucket as this cluster's), or
+	// that a follower has seen one. Uploads to tiered storage may be waiting for that.
 	ClaimsChanged bool
 	// Appends and ReadIndexRequests are the completed requests, which contain their results.
 	Appends           []*Append
@@ -130,12 +130,12 @@ func New(cfg Config) (*Core, error) {
 	}
 	topics := catalog.New(cfg.MaxPartitions, cfg.Defaults)
 	topics.SetReservedTopics(cfg.ReservedTopics)
-	topics.SetDurable(st.watermarks)
+	topics.SetSavedCleaningState(st.watermarks)
 	topics.SetCluster(st.cluster)
 	c := &Core{
 		cfg:        cfg,
 		log:        cfg.Log,
-		st:         st,
+		state:      st,
 		nonce:      cfg.Rand.Uint64(),
 		catalog:    topics,
 		watermarks: watermark.NewNode(st.watermarks),
@@ -144,11 +144,11 @@ func New(cfg Config) (*Core, error) {
 		retention:  retention{clock: clock{now: cfg.Now}},
 		bootstrap:  bootstrap{contacts: map[NodeID]*contact{}, promised: map[NodeID]bool{}},
 	}
-	if c.st.self == 0 {
-		c.st.self = newPeerID(cfg.Self, cfg.Rand.Uint64())
+	if c.state.self == 0 {
+		c.state.self = newPeerID(cfg.Self, cfg.Rand.Uint64())
 	}
-	if len(c.st.list.nodes) == 0 && st.phase >= phaseActive {
-		c.st.list.nodes = []Node{{ID: cfg.Self}} // the log was made from the files of another one
+	if len(c.state.nodeList.nodes) == 0 && st.phase >= phaseActive {
+		c.state.nodeList.nodes = []Node{{ID: cfg.Self}} // the log was made from the files of another one
 	}
 	c.nodesChanged = true
 	c.recoverKnownCommit()
@@ -156,22 +156,27 @@ func New(cfg Config) (*Core, error) {
 		return nil, err
 	}
 	switch {
-	// Uncommitted entries count here, because the only voter will commit all its entries.
-	case st.alone() && c.watermarks.Outdated(watermark.View{Forgotten: topics.AddedForgotten()}):
+	// The catalog forgets aborted transactions once their batches are gone from all disks. If the state file says that
+	// this log may still have such batches, they would look committed. The only voter cannot get a correct log from
+	// anyone, so it must not start. AbortsForgottenUpTo includes uncommitted entries, because the only voter will
+	// commit them all.
+	case st.isOnlyVoter() && c.watermarks.HasForgottenAborts(watermark.View{AbortsForgottenUpTo: topics.AbortsForgottenUpTo()}):
 		return nil, fmt.Errorf("%w: %w", storage.ErrCorrupt, ErrStateOutdated)
 	case st.phase >= phaseActive:
-		if cfg.Unsynced || st.boot != "" {
+		// The node is in a cluster already. If it runs or ran without syncs, check whether a reboot has lost entries.
+		if cfg.Unsynced || st.bootID != "" {
 			c.recordBoot()
 		}
-		if c.rn == nil && len(c.tail.writes) == 0 {
+		if c.rawNode == nil && len(c.tail.pendingWrites) == 0 {
 			c.startOrFail()
 		}
-	case c.single():
+	case c.isSingleServer():
 		if err := c.bootstrapSolo(); err != nil {
 			return nil, err
 		}
 	}
-	topics.ExcludeFromLoad(c.log.Metrics().LastIndex)
+	// Replayed entries must not count as new traffic.
+	topics.ExcludeFromRates(c.log.Metrics().LastIndex)
 	return c, c.err
 }
 
@@ -192,11 +197,12 @@ func (c *Core) fail(err error) {
 func (c *Core) completeAll(err error) {
 	c.appends.completeAll(c.leader, err)
 	c.readIndexRequests.completeAll(err)
-	c.forgetReserved()
+	c.abandonProposals()
 }
 
-// guard turns a panic of raft into the core's error. raft panics when it detects an inconsistency.
-func (c *Core) guard() {
+// recoverPanic turns a panic of raft into the core's error, and must be deferred. raft panics when it detects an
+// inconsistency or cannot read an entry. In the second case, the read error is reported instead of the panic.
+func (c *Core) recoverPanic() {
 	switch e := recover(); {
 	case e == nil:
 	case c.raft != nil && c.raft.failed != nil:
@@ -208,26 +214,33 @@ func (c *Core) guard() {
 	}
 }
 
-// Ready returns the work that has come up since the last call. The caller may do it in any order, except that writes
-// must be done in order.
+// Ready returns the work that has come up since the last call: messages to send, writes to execute, and results to
+// deliver. The caller may do it in any order, except that writes must be done in order.
 func (c *Core) Ready() Output {
+	// processReady collects raft's output. That may unblock waiting topic changes and appends, so propose them, and
+	// then collect raft's output again.
 	c.processReady()
-	c.continueChanges()
-	if len(c.appends.queued) > 0 && c.leads() && c.settled() {
+	c.proposeNextTopicChange()
+	if len(c.appends.queued) > 0 && c.leads() && c.catalogIsCurrent() {
 		c.proposeQueued()
 	}
 	c.processReady()
+	// A refused append gets its error only after a majority has confirmed that this node still leads.
 	c.completeRefused()
+	// A single server (c.solo) bypasses raft, and puts all entries since the last call into one write.
 	if c.solo != nil && c.solo.write != nil {
-		c.issue(c.solo.write)
+		c.issueWrite(c.solo.write)
 		c.solo.write = nil
 	}
-	if c.solo != nil && c.pendingAdd != nil && len(c.tail.writes) == 0 {
+	// Before it can add a second node, it must finish its writes and start raft.
+	if c.solo != nil && c.pendingAdd != nil && len(c.tail.pendingWrites) == 0 {
 		c.leaveSolo()
 	}
+	// Tell the caller if the log has recorded a new ownership marker (claim) for the backup bucket.
 	c.noteCurrentClaim()
 	out := c.out
-	out.Replaced = c.watermarks.TakeReplaced()
+	// Entries copied from another node may be less compacted than ours. RecompactFrom sets the cleaner's progress back.
+	out.RecompactFrom = c.watermarks.TakeCompactionCeiling()
 	if c.nodesChanged {
 		out.Nodes, c.nodesChanged = c.knownNodes(), false
 	}
@@ -236,13 +249,14 @@ func (c *Core) Ready() Output {
 	return out
 }
 
-// Written reports that a write is finished, or has failed with err. Writes must be finished in order.
+// Written tells the core that a disk write from [Output.Writes] is durable, or has failed with err. The core then sends
+// the votes and acknowledgements that were waiting for it. Writes must be reported in order.
 func (c *Core) Written(w *Write, err error) {
 	if c.err != nil {
 		return
 	}
-	defer c.guard()
-	if order := c.tail.finished(w); order != nil {
+	defer c.recoverPanic()
+	if order := c.tail.untrackWrite(w); order != nil {
 		c.fail(order)
 		return
 	}
@@ -252,12 +266,13 @@ func (c *Core) Written(w *Write, err error) {
 		return
 	}
 	if w.state != nil && err == nil {
+		// The write has saved the state file, so the cleaning progress in it now survives a crash.
 		c.watermarks.FinishSave(w.watermarks)
-		c.catalog.SetDurable(w.watermarks)
+		c.catalog.SetSavedCleaningState(w.watermarks)
 	}
 	c.deliverResponses(w)
-	if w.then != nil {
-		w.then()
+	if w.onDurable != nil {
+		w.onDurable()
 	}
 	if w.solo && c.solo != nil {
 		c.writtenSolo(w, err)
@@ -267,126 +282,135 @@ func (c *Core) Written(w *Write, err error) {
 // Step processes a message from another node. If the message is invalid, Step ignores it, and returns an error that
 // wraps [ErrMessage].
 func (c *Core) Step(m *Message) error {
-	defer c.guard()
+	defer c.recoverPanic()
 	if err := m.check(c.cfg.Self); err != nil {
 		return err
 	}
 	if c.err != nil {
 		return nil
 	}
-	if c.st.phase < phaseActive || m.Cluster == c.st.cluster || m.Kind == KindHello {
-		c.noteSender(m.From)
+	if c.state.phase < phaseActive || m.Cluster == c.state.cluster || m.Kind == KindHello {
+		c.noteSender(m.From) // so that this node can respond even if the sender is not in its list of nodes
 	}
-	if m.Cluster != c.st.cluster && m.Kind != KindHello && m.Kind != KindWelcome && m.Kind != KindPromise {
+	// Only the messages with which nodes form a cluster (hello, welcome and promise) may have another cluster id.
+	if m.Cluster != c.state.cluster && m.Kind != KindHello && m.Kind != KindWelcome && m.Kind != KindPromise {
 		return nil // from another cluster, or from one whose bootstrap never finished
 	}
 	switch m.Kind {
 	case KindRaft:
-		if c.disputes(m.Raft) {
+		if c.ignoresAsDiverged(m.Raft) {
+			// The sender leads without entries that this node knows to be committed.
 			return nil
 		}
 		return c.stepRaft(m.Raft)
 	case KindJoin:
 		c.addLearner(m.Peer)
 	case KindCampaign:
-		if c.static() && m.From == c.cfg.Preferred && c.rn != nil && c.leaderless() {
-			_ = c.rn.Campaign()
+		// The configured fixed leader is too far behind to win, and asks this node to lead until it has caught up.
+		if c.hasFixedLeader() && m.From == c.cfg.Preferred && c.rawNode != nil && c.leaderless() {
+			_ = c.rawNode.Campaign()
 		}
-	case KindCommitted:
+	case KindCommitted: // the sender announces a committed entry
 		c.learnCommit(m)
-	case KindReport:
-		if c.rn != nil {
+	case KindReport: // a follower's status
+		if c.rawNode != nil {
 			p := c.membership.peer(m.Peer)
+			// SeenClaim says which of the leader's marker objects the follower has found in its backup bucket.
 			if p.report.SeenClaim != m.Report.SeenClaim {
 				c.out.ClaimsChanged = true
 			}
-			p.heardAt, p.report = c.ticks+1, m.Report
-			_, p.reportedAt = c.cfg.Now()
+			// lastHeardTick is the tick plus 1, because 0 means never.
+			p.lastHeardTick, p.report = c.ticks+1, m.Report
+			_, p.reportUptime = c.cfg.Now()
 		}
-	case KindFetch:
+	case KindFetch: // asks for copies of entries that are damaged on the sender; KindEntries is the response
 		c.serveFetch(m)
 	case KindEntries:
-		return c.takeEntries(m)
-	case KindStateTransfer:
+		return c.receiveRepairEntries(m)
+	case KindStateTransfer: // asks for old entries that raft can no longer send; KindStored is the response
 		c.serveStateTransfer(m)
 	case KindStored:
-		c.takeStored(m)
+		c.receiveCopy(m)
 	default:
 		c.stepBootstrap(m)
 	}
 	return nil
 }
 
-// Tick advances the core's clock by one tick, which is the interval between heartbeats.
+// Tick advances the core's clock by one tick, which is the interval between heartbeats. It handles timeouts, and does
+// the periodic work of the node's current role.
 func (c *Core) Tick() {
-	defer c.guard()
+	defer c.recoverPanic()
 	if c.err != nil {
 		return
 	}
-	// A repair, the cleaner or a background task may have failed. The next write would show that, but there may be
-	// none.
+	// A background task, such as the cleaner, may have put the log into its failed state. Check for that here, because
+	// an idle node has no write that would report it.
 	if err := c.log.Err(); err != nil && c.solo == nil { // a single server continues to serve reads
 		c.fail(err)
 		return
 	}
 	c.ticks++
-	c.tail.tick(int(c.slowStepTicks()))
+	c.tail.tick(int(c.slowStepTicks())) // sample the end offset, for measuring the followers' lag
 	c.tickReadIndexRequests()
 	c.tickRepair()
-	if c.incomplete {
+	if c.lostCommitted {
+		// The log has lost committed entries, so the node must join again as a learner.
 		c.requestJoin()
 	}
-	c.requestCampaign()
-	c.forgetLeader()
-	if c.catalog.Next() <= c.tail.last.Index {
+	c.requestCampaign() // if this node is the configured leader but cannot win, ask another to campaign
+	c.forgetLeader()    // if the leader has been silent for an election timeout
+	if c.catalog.NextIndex() <= c.tail.last.Index {
 		if err := c.loadCatalog(loadsPerTick); err != nil {
 			c.fail(err)
 			return
 		}
 	}
-	if c.solo != nil { // its appends may take as long as its disk needs
-		c.tickRetention()
-		c.tickForget()
-		c.tickCheckpoint()
-		c.saveLazily()
+	if c.solo != nil { // a single server runs without raft, and its appends never time out
+		c.tickRetention()     // record the time, and what the cleaner may remove
+		c.tickForgetAborted() // drop aborted transactions whose batches are gone
+		c.tickCheckpoint()    // append a snapshot of the metadata, if one is due
+		c.saveLazily()        // write the state file, if that is due
 		return
 	}
 	if c.copier != nil {
 		c.tickCopy()
 	}
-	if c.rn == nil {
+	if c.rawNode == nil {
 		c.tickBootstrap()
 		return
 	}
 	c.tickRaft()
 	c.processReady()
-	if c.err != nil || c.rn == nil {
+	if c.err != nil || c.rawNode == nil {
 		return
 	}
-	c.makeVisible(c.applied)
-	if c.watermarks.Outdated(c.view()) {
-		// The log may still have aborted batches that the cluster no longer lists as aborted.
-		c.startEmpty()
+	c.makeVisible(c.appliedIndex)
+	if c.watermarks.HasForgottenAborts(c.cleaningLimits()) {
+		// The log may still have aborted batches that the cluster no longer lists as aborted. Readers would take them
+		// for committed, so discard the log and join again.
+		c.discardLogAndRejoin()
 		return
 	}
-	c.continueTransfer()
+	c.renewLeaderTransfer() // of the leadership
 	c.appends.expire(c.ticks, uint64(c.cfg.TimeoutTicks))
 	c.proposeQueued()
 	switch {
 	case c.role == raft.StateLeader:
 		c.tickLeader()
 		c.tickRetention()
-		c.tickForget()
+		c.tickForgetAborted()
 		c.tickCheckpoint()
 	default:
-		c.report()
+		c.reportIfDue()
 		c.announceCommit()
 	}
-	if c.replaced() {
-		c.reincarnate()
+	if c.listedUnderOldID() {
+		// The membership lists an earlier raft id of this node, so join again with a new one.
+		c.rejoinWithNewID()
 		return
 	}
-	c.join()
+	c.join() // only if this node is not a member yet
 	c.saveLazily()
 }
 
@@ -398,15 +422,16 @@ const SlowStepTimeouts = 3
 // slowStepTicks returns how many ticks to wait for an operation that needs several syncs or round trips.
 func (c *Core) slowStepTicks() uint64 { return uint64(SlowStepTimeouts * c.cfg.ElectionTicks) }
 
-// saveLazily writes the state file if it has changes that no other write has saved. A new commit index can wait for
-// lazyTicks and an idle disk. A new checkpoint or new progress of the cleaner is saved at once, because the removal of
-// old records waits for it.
+// saveLazily writes the state file if it has changes that no other write has saved. A new commit index is not urgent:
+// it waits for commitSaveTicks and an idle disk. Two changes are saved at once, because the removal of old records
+// waits for them: the start of a newer metadata snapshot (durableCheckpointIndex), and new progress of the log cleaner
+// (watermarks).
 func (c *Core) saveLazily() {
-	if slices.ContainsFunc(c.tail.writes, func(w *Write) bool { return w.state != nil }) {
-		return // a slow disk needs several ticks for a save, so the saves would pile up in front of the appends
+	if slices.ContainsFunc(c.tail.pendingWrites, func(w *Write) bool { return w.state != nil }) {
+		return // a save is still running; on a slow disk, more of them would pile up in front of the appends
 	}
-	commit := c.st.commit > c.saved.commit && c.ticks-c.saved.tick >= lazyTicks && len(c.tail.writes) == 0
-	if c.keep() > c.saved.keep || c.watermarks.NeedsSave(c.view(), c.log.DurableIndex()) || commit {
+	commit := c.state.commit > c.saved.commit && c.ticks-c.saved.tick >= commitSaveTicks && len(c.tail.pendingWrites) == 0
+	if c.durableCheckpointIndex() > c.saved.checkpointIndex || c.watermarks.NeedsSave(c.cleaningLimits(), c.log.DurableIndex()) || commit {
 		c.saveState(nil)
 	}
 }
@@ -414,16 +439,16 @@ func (c *Core) saveLazily() {
 // Close rejects further requests, and saves the commit index. After Close, call
 // Ready once more, and finish all writes. Then the log can be closed.
 func (c *Core) Close() {
-	defer c.guard()
+	defer c.recoverPanic()
 	if c.err != nil || c.closing {
 		return
 	}
 	c.processReady()
 	c.closing = true
 	c.completeAll(ErrStopped)
-	c.rn, c.solo = nil, nil
-	if c.st.phase >= phaseActive {
-		c.st.clean = true
+	c.rawNode, c.solo = nil, nil
+	if c.state.phase >= phaseActive {
+		c.state.cleanShutdown = true
 		c.saveState(nil)
 	}
 }

@@ -19,34 +19,36 @@ const maxElectionBackoff = 4
 
 // election is what a node remembers in order to decide when it campaigns.
 type election struct {
-	lastLedTerm uint64 // the last term in which this node knew a leader, or the term in which it started
-	yieldedTerm uint64 // the last term for which this node has granted a pre-vote
-	yieldUntil  uint64 // tick until which it waits for that candidate instead of campaigning
+	lastTermWithLeader uint64 // the last term in which this node knew a leader, or the term in which it started
+	yieldedTerm        uint64 // the last term for which this node has granted a pre-vote
+	yieldUntilTick     uint64 // tick until which it waits for that candidate instead of campaigning
 }
 
 // tickRaft advances raft's clock, unless an election needs more time.
 func (c *Core) tickRaft() {
 	if c.leader != 0 {
-		c.election.lastLedTerm = c.term
+		c.election.lastTermWithLeader = c.term
 	}
 	switch {
-	case c.interim() && c.role == raft.StateFollower:
-		c.rn.TickQuiesced() // it does not campaign
-	case c.opensFirstElection():
-		_ = c.rn.Campaign()
-	case !c.awaitsElection():
-		c.rn.Tick()
+	case c.otherIsFixedLeader() && c.role == raft.StateFollower:
+		// Another node is configured as the fixed leader, so let time pass without starting an election.
+		c.rawNode.TickQuiesced() // it does not campaign
+	case c.opensFirstElection(): // the cluster is new, and this node is configured as its first leader
+		_ = c.rawNode.Campaign()
+	case !c.awaitsElection(): // no tick while, for example, this node's vote is still being written to disk
+		c.rawNode.Tick()
 	}
 }
 
-// opensFirstElection reports whether this node should campaign now, because it is the configured first leader of a new
-// cluster and has not won a pre-vote yet. It campaigns at each tick, because the other nodes can respond only after
-// their bootstrap, and it must be quicker than their election timeouts.
+// opensFirstElection reports whether this node should campaign now, because the cluster is new and this node is
+// configured as its first leader. It stays true until the node wins a pre-vote, which raises its term. The node thus
+// tries at every tick, and reaches the others as soon as they are up, before their own election timeouts expire.
 func (c *Core) opensFirstElection() bool {
-	first := origin(c.st.cluster)
-	isNew := c.st.phase == phaseActive && c.tail.last.Index == first.Index && c.rn.BasicStatus().GetTerm() == first.Term
-	if planted.Bug("first election cancelled") {
-		isNew = c.st.phase == phaseActive && c.tail.last.Index == first.Index && c.leader == 0
+	first := initialPosition(c.state.cluster) // the index and term with which the cluster's log starts
+	isNew := c.state.phase == phaseActive && c.tail.last.Index == first.Index &&
+		c.rawNode.BasicStatus().GetTerm() == first.Term
+	if planted.Bug("first election cancelled") { // a deliberate bug, only in test builds
+		isNew = c.state.phase == phaseActive && c.tail.last.Index == first.Index && c.leader == 0
 	}
 	return isNew && c.cfg.Self == c.cfg.Preferred
 }
@@ -56,18 +58,20 @@ func (c *Core) awaitsElection() bool {
 	if c.role == raft.StateLeader {
 		return false
 	}
-	if c.term < c.election.yieldedTerm && c.ticks < c.election.yieldUntil {
+	// This node has recently granted a pre-vote for yieldedTerm, and that term has not begun yet.
+	if c.term < c.election.yieldedTerm && c.ticks < c.election.yieldUntilTick {
 		return true // the candidate that got this node's pre-vote may still be saving its own vote
 	}
 	if c.leader != 0 {
 		return false
 	}
-	// The node's vote, or its request for votes, leaves only when its disk has finished.
-	if slices.ContainsFunc(c.tail.writes, func(w *Write) bool { return w.savesVote }) {
+	// The node sends its vote, or its request for votes, only after saving it. Do not count the time for that write.
+	if slices.ContainsFunc(c.tail.pendingWrites, func(w *Write) bool { return w.savesVote }) {
 		return true
 	}
-	// The second election in a row gets twice the time, and so on. That also spreads the candidates further apart.
-	elections := c.term - c.election.lastLedTerm
+	// Back off: in the n-th election since the last known leader, count only every n-th tick. That makes the timeout n
+	// times as long, and spreads the candidates further apart.
+	elections := c.term - c.election.lastTermWithLeader
 	return elections > 1 && c.ticks%min(elections, maxElectionBackoff) != 0
 }
 
@@ -78,6 +82,6 @@ func (c *Core) yieldToCandidate(m *pb.Message) {
 	grants := m.GetType() == pb.MsgPreVoteResp && !m.GetReject()
 	if grants && m.GetTerm() > c.election.yieldedTerm {
 		c.election.yieldedTerm = m.GetTerm()
-		c.election.yieldUntil = c.ticks + uint64(c.cfg.ElectionTicks)
+		c.election.yieldUntilTick = c.ticks + uint64(c.cfg.ElectionTicks)
 	}
 }

@@ -23,26 +23,30 @@ const (
 	controlNodes  = 0x04 // followed by the list of nodes
 )
 
-// EnvelopeBytes is the length of the envelope that precedes the body in the data of a raft entry. raft's entries have
-// no checksum. With the envelope, each node can detect bits that changed on the way.
+// EnvelopeBytes is the length of the header (envelope) that precedes the body in the data of a raft entry. raft's
+// entries have no checksum, so the envelope lets each node detect bits that changed on the way.
+//
+// A log entry has two checksums, because compaction can rewrite its body. Here they are equal, because raft never sends
+// rewritten entries. The byte positions are:
 //
 //	0  kind of the log entry
 //	1  CRC-32C of the body
-//	5  CRC-32C of the body as first appended; equal to the one at byte 1, because raft never sends cleaned entries
+//	5  CRC-32C of the body as first appended
 //	9  body
 const EnvelopeBytes = 9
 
 // appendEnveloped appends the data of a raft entry to dst: a header with the kind and two checksums, and then body.
-// born is the checksum that the body had when it was first appended, before any cleaning.
-func appendEnveloped(dst []byte, kind storage.Kind, checksum, born uint32, body []byte) []byte {
+// originalChecksum is the checksum that the body had when it was first appended, before any cleaning.
+func appendEnveloped(dst []byte, kind storage.Kind, checksum, originalChecksum uint32, body []byte) []byte {
 	dst = append(dst, byte(kind))
 	dst = binary.LittleEndian.AppendUint32(dst, checksum)
-	dst = binary.LittleEndian.AppendUint32(dst, born)
+	dst = binary.LittleEndian.AppendUint32(dst, originalChecksum)
 	return append(dst, body...)
 }
 
-// toStored converts an entry of raft to a log entry. The body is a slice of the same data. AppendEntries verifies the
-// checksum.
+// toStored converts a raft entry to the form in which the log stores it. raft's own entries, which are changes of
+// membership and a new leader's empty entry, become control (metadata) entries. The body of any other entry is not
+// copied, and its checksum is verified only when it is appended.
 func toStored(e *pb.Entry) (storage.Entry, error) {
 	data := e.GetData()
 	control := func(kind byte) storage.Entry {
@@ -68,9 +72,10 @@ func toStored(e *pb.Entry) (storage.Entry, error) {
 // unenvelope splits the data of a raft entry into the kind, checksums and body of a log entry. The caller sets the
 // index and term. The body is a slice of data.
 func unenvelope(data []byte) storage.Entry {
+	// OriginalChecksum is the checksum that the body had when it was first appended, before any compaction.
 	return storage.Entry{
 		Kind: storage.Kind(data[0]), Body: data[EnvelopeBytes:],
-		Checksum: binary.LittleEndian.Uint32(data[1:]), Born: binary.LittleEndian.Uint32(data[5:]),
+		Checksum: binary.LittleEndian.Uint32(data[1:]), OriginalChecksum: binary.LittleEndian.Uint32(data[5:]),
 	}
 }
 
@@ -101,11 +106,13 @@ func fromStored(s *storage.Entry) (*pb.Entry, error) {
 			return e, nil
 		}
 	}
-	e.Data = appendEnveloped(make([]byte, 0, EnvelopeBytes+len(s.Body)), s.Kind, s.Checksum, s.Born, s.Body)
+	// A raft entry has only Data, so put the kind and two checksums in front of the body. Checksum is that of the
+	// current body, and OriginalChecksum is the one that the body had before any compaction.
+	e.Data = appendEnveloped(make([]byte, 0, EnvelopeBytes+len(s.Body)), s.Kind, s.Checksum, s.OriginalChecksum, s.Body)
 	return e, nil
 }
 
-// verify verifies the checksum of an entry from another node.
+// verify checks that an entry from another node is well-formed and, if it holds records, that its checksum is correct.
 func verify(e *pb.Entry) error {
 	s, err := toStored(e)
 	if err == nil && s.Kind != storage.KindControl && storage.CheckBody(s.Kind, s.Body, s.Checksum) != nil {

@@ -13,13 +13,14 @@ import (
 	"github.com/zue-log/zue/storage"
 )
 
-// placeholderData stands for the data of entries that were not read from the log yet. raft needs only its length. So
-// the core does not read entries for lagging followers while appends wait. The array is never accessed, and takes no
+// placeholderData is dummy data for raft entries whose bodies are still on the disk. When raft builds a message for a
+// lagging follower, it needs only each entry's length, so it gets a slice of this array. Another goroutine reads the
+// real bodies later, so that appends do not wait for the disk. The array is never accessed, so it takes no physical
 // memory.
 var placeholderData [EnvelopeBytes + storage.MaxEntryBytes]byte
 
-// Placeholder returns a data entry without its body, which has bodyBytes bytes. [Message.Load] reads the body from the
-// log before the entry is sent.
+// Placeholder returns a raft entry with dummy data of the right length, for a log entry whose body of bodyBytes bytes
+// is still on the disk. [Message.Load] reads the real body before the entry is sent.
 func Placeholder(index, term uint64, bodyBytes int) *pb.Entry {
 	return &pb.Entry{
 		Index: &index,
@@ -29,7 +30,8 @@ func Placeholder(index, term uint64, bodyBytes int) *pb.Entry {
 	}
 }
 
-// isPlaceholder reports whether the entry's body has yet to be read from the log.
+// isPlaceholder reports whether the entry's body has yet to be read from the log. The data of such an entry points to a
+// shared dummy array.
 func isPlaceholder(e *pb.Entry) bool {
 	return len(e.GetData()) > 0 && &e.Data[0] == &placeholderData[0]
 }
@@ -46,38 +48,44 @@ func (m *Message) entries() []*pb.Entry {
 	return m.Entries
 }
 
-// NeedsLoad reports whether the message has entries that [Message.Load] must read from the sender's log.
+// NeedsLoad reports whether [Message.Load] must read entries from the log into the message before it is sent. The core
+// leaves that disk read to its caller, and puts placeholders (entries without their bodies) into raft's messages.
 func (m *Message) NeedsLoad() bool {
+	// m.topics is set only in a response to a node that copies the log, and only until the entries have been read.
 	return m.topics != nil || len(m.loaded) == 0 && slices.ContainsFunc(m.entries(), isPlaceholder)
 }
 
 // Bytes returns the total size of the entries that [Message.Load] has read from the log for this message.
 func (m *Message) Bytes() (n int) {
-	if m.Stored != nil {
+	if m.Stored != nil { // entries in their on-disk form
 		n = len(m.Stored.Bytes)
 	}
-	for i := range m.loaded {
+	for i := range m.loaded { // decoded entries
 		n += len(m.loaded[i].Body)
 	}
 	return n
 }
 
-// Load reads and verifies the entries of a message for which NeedsLoad returns true, and returns a message that can be
-// sent. log is the log of the sender. Long bodies stay in the mapped file, so call release exactly once, after the
-// message was sent. Load may wait for the disk, and may be called from any goroutine.
+// Load prepares a message for sending if NeedsLoad returns true. Some of its entries are then placeholders without a
+// body. Load reads and verifies the bodies from log, the sender's log, and returns the complete message. Long bodies
+// stay in the mapped file, so call release exactly once, after the message was sent. Load may wait for the disk, and
+// may be called from any goroutine.
 //
-// If Load returns an error, pass it to [Core.LoadFailed], and drop the messages that are queued behind it for the same
-// node. loaded may still have the entries before the error; otherwise loaded and release are nil.
+// If Load returns an error, pass it to [Core.LoadFailed], and drop the later messages that are queued for the same
+// node. loaded is then either a shorter message with the entries before the error, or nil, and so is release.
 func (m *Message) Load(log *storage.Log) (loaded *Message, release func(), err error) {
 	if m.topics != nil {
+		// This is the response to a node that copies the log.
 		return m.loadStored(log)
 	}
 	entries := m.entries()
+	// Read only up to the last placeholder. The entries after it already have their bodies.
 	n := len(entries)
 	for !isPlaceholder(entries[n-1]) {
 		n--
 	}
 	stored, lease, err := log.ReadEntries(nil, entries[0].GetIndex(), entries[n-1].GetIndex(), math.MaxInt)
+	// Count the entries that are unchanged. A new leader may have replaced some since the message was made.
 	got := 0
 	for got < min(n, len(stored)) && stored[got].Term == entries[got].GetTerm() {
 		got++
@@ -93,6 +101,7 @@ func (m *Message) Load(log *storage.Log) (loaded *Message, release func(), err e
 		}
 	}
 	if err == nil {
+		// Copy the short bodies out of the mapped file now, because Encode could not report a disk error.
 		err = copySmall(lease, stored[:got])
 	}
 	if err != nil {
@@ -111,14 +120,15 @@ func (m *Message) Load(log *storage.Log) (loaded *Message, release func(), err e
 	return &whole, lease.Release, err
 }
 
-// loadStored implements Load for the response to a state transfer request. It reads the requested entries, and leaves
-// out the batches of aborted transactions.
+// loadStored reads the entries that another node has requested in order to copy the log, and returns a copy of the
+// response m that contains them. It leaves out the batches of aborted transactions. Call release after sending.
 func (m *Message) loadStored(log *storage.Log) (loaded *Message, release func(), err error) {
 	whole := *m
-	whole.topics = nil
+	whole.topics = nil // marks the copy as loaded
 	view := m.topics.LogView()
 	stored, lease, err := log.ReadStored(m.FirstIndex-1, m.LastIndex, maxCopyBytes)
 	if err == nil {
+		// Always true, except in test builds that inject this bug.
 		if !planted.Bug("aborted batches copied") {
 			stored.RawEntries, err = stored.Filter(view.WithoutAborted)
 		}
@@ -126,9 +136,11 @@ func (m *Message) loadStored(log *storage.Log) (loaded *Message, release func(),
 	if err != nil {
 		return &whole, lease.Release, err // without entries: the other node asks another member
 	}
-	whole.Source.CleanedAsOf = log.CleanedAsOf()
-	// Send the entries only if the watermarks in the message are still true, now that the entries have been read.
-	if whole.Source.Confirm(m.topics.Watermarks(), m.topics.Durable(), view.Decided) {
+	whole.Source.CleanedAsOf = log.CleanedAsOfIndex()
+	// Source tells the recipient how far this node had cleaned its log, and was filled in before the read. Confirm
+	// checks that neither the cleaner nor a repair has made it untrue since. Otherwise the response goes without
+	// entries.
+	if whole.Source.ConfirmAfterRead(m.topics.Watermarks(), m.topics.SavedCleaningState(), view.LastStableIndex) {
 		whole.Stored, whole.Origin = &stored, log.Origin()
 	}
 	return &whole, lease.Release, nil
@@ -139,13 +151,13 @@ func (m *Message) loadStored(log *storage.Log) (loaded *Message, release func(),
 func copySmall(lease storage.Lease, stored []storage.Entry) (err error) {
 	size := 0
 	for i := range stored {
-		if len(stored[i].Body) < copyBelow {
+		if len(stored[i].Body) < copyBelowBytes {
 			size += len(stored[i].Body)
 		}
 	}
 	b := make([]byte, 0, size)
 	for i := range stored {
-		if body := stored[i].Body; len(body) < copyBelow {
+		if body := stored[i].Body; len(body) < copyBelowBytes {
 			at := len(b)
 			if b, err = lease.Append(b, body); err != nil {
 				return err
@@ -183,26 +195,28 @@ func (e *loadError) Error() string {
 
 func (e *loadError) Unwrap() error { return e.err }
 
-// LoadFailed reports the error that [Message.Load] returned for a message of this core.
+// LoadFailed tells the core that [Message.Load] could not read the entries of an outgoing message. The core starts a
+// repair if they are damaged, and tells raft that the message was lost, so that raft tries again.
 func (c *Core) LoadFailed(m *Message, err error) {
-	defer c.guard()
+	defer c.recoverPanic()
 	if damage := storage.DamageIn(err); m.Kind == KindStored && damage != nil {
+		// The message was for a node that copies the log outside raft, so raft need not be told.
 		c.Damaged(damage)
 		return
 	}
 	var at *loadError
-	if c.err != nil || c.rn == nil || !errors.As(err, &at) {
+	if c.err != nil || c.rawNode == nil || !errors.As(err, &at) {
 		return
 	}
 	// If the entry was replaced since, its damage does not matter.
 	if term, termErr := c.raft.Term(at.index); termErr == nil && term == at.term && at.err != errReplaced {
-		_ = c.raft.readError(at.index, at.err) // records the damage
+		_ = c.raft.readError(at.index, at.err) // notes the damage for reportDamage or, if fatal, in c.raft.failed
 	}
 	if c.raft.failed != nil {
 		c.fail(c.raft.failed)
 	}
 	c.reportDamage()
 	if m.Kind == KindRaft {
-		c.rn.ReportUnreachable(m.Raft.GetTo())
+		c.rawNode.ReportUnreachable(m.Raft.GetTo())
 	}
 }

@@ -38,7 +38,8 @@ type nodeList struct {
 }
 
 const (
-	// maxAddress bounds an address, and maxListBytes an encoded list, so that it fits into the state.
+	// maxAddress is the maximum length of a node's address. maxListBytes limits the encoded list of all nodes, so that
+	// it fits into the state file.
 	maxAddress   = 255
 	maxListBytes = 1536
 )
@@ -54,13 +55,14 @@ func (l *nodeList) get(id NodeID) (Node, bool) {
 // mayJoin reports whether a node may become a member.
 func (l *nodeList) mayJoin(id NodeID) bool {
 	if planted.Bug("removed node joins") {
-		return true
+		return true // a deliberate bug, only in test builds
 	}
 	_, listed := l.get(id)
 	return listed && !slices.Contains(l.leaving, id)
 }
 
-// with returns the list with this node added or replaced.
+// with returns a copy of the list in which node n is added or replaced. The copy's index is 0, because it is in no log
+// entry yet.
 func (l *nodeList) with(n Node) nodeList {
 	nodes := slices.DeleteFunc(slices.Clone(l.nodes), func(o Node) bool { return o.ID == n.ID })
 	at, _ := slices.BinarySearchFunc(nodes, n, compareNodes)
@@ -119,19 +121,19 @@ func listIn(e *pb.Entry) []byte {
 	return body[1:]
 }
 
-// Nodes returns the list of nodes, sorted by ID. A node that is in no cluster yet has the one of its configuration. The
-// list is never changed in place.
+// Nodes returns the cluster's nodes, sorted by ID. Until this node is in a cluster, it returns Config.Nodes. The core
+// never modifies the returned slice.
 func (c *Core) Nodes() []Node {
-	if c.st.phase < phaseActive {
+	if c.state.phase < phaseActive {
 		return c.cfg.Nodes
 	}
-	return c.st.list.nodes
+	return c.state.nodeList.nodes
 }
 
 // knownNodes returns the cluster's nodes and, without addresses, any other nodes that have sent messages to this one.
 func (c *Core) knownNodes() []Node {
 	nodes := c.Nodes()
-	for _, id := range c.unlisted {
+	for _, id := range c.unlistedSenders {
 		if at, listed := slices.BinarySearchFunc(nodes, Node{ID: id}, compareNodes); !listed {
 			nodes = slices.Insert(slices.Clone(nodes), at, Node{ID: id})
 		}
@@ -155,23 +157,24 @@ func (c *Core) otherIDs(nodes []Node) (ids []NodeID) {
 // noteSender remembers the sender of a message if it is not in the list of nodes, so that this node can respond to it.
 func (c *Core) noteSender(id NodeID) {
 	_, listed := slices.BinarySearchFunc(c.Nodes(), Node{ID: id}, compareNodes)
-	if !listed && !slices.Contains(c.unlisted, id) {
-		c.unlisted = append(c.unlisted, id)
+	if !listed && !slices.Contains(c.unlistedSenders, id) {
+		c.unlistedSenders = append(c.unlistedSenders, id)
 		c.nodesChanged = true
 	}
 }
 
-// learnList adopts l as the list of the cluster's nodes, unless it is empty or older than the current list.
-func (c *Core) learnList(l nodeList) {
-	if len(l.nodes) == 0 || l.index < c.st.list.index {
+// adoptNodeList adopts l as the list of the cluster's nodes, unless it is empty or older than the current list.
+func (c *Core) adoptNodeList(l nodeList) {
+	if len(l.nodes) == 0 || l.index < c.state.nodeList.index {
 		return
 	}
-	c.st.list, c.unlisted, c.nodesChanged = l, nil, true
+	// c.unlistedSenders has the senders of messages that the old list did not contain, so it starts over.
+	c.state.nodeList, c.unlistedSenders, c.nodesChanged = l, nil, true
 }
 
-// applyList applies a committed entry with a new list of nodes. Like a membership, the list is saved in the state file
-// before the entry becomes visible, because the cleaner may remove visible entries.
-func (c *Core) applyList(index uint64, body []byte) error {
+// applyNodeList applies a committed entry that changes the list of the cluster's nodes. The log cleaner may remove the
+// entry once it is visible to readers, so the node first saves the new list in its state file.
+func (c *Core) applyNodeList(index uint64, body []byte) error {
 	r := field.NewReader(body)
 	l := readList(&r)
 	if r.End() != nil {
@@ -179,20 +182,24 @@ func (c *Core) applyList(index uint64, body []byte) error {
 	}
 	c.raft.applied = index
 	l.index = index
-	if index <= c.st.list.index {
-		return nil // after a restart, or a snapshot with a newer list
+	if index <= c.state.nodeList.index {
+		return nil // the node already has this list or a newer one, from its state file or from a raft snapshot
 	}
-	c.learnList(l)
+	c.adoptNodeList(l)
 	c.saveMembership()
 	return nil
 }
 
-// listIsCurrent reports whether this leader has applied all changes to the list of nodes that are in its log. Until
-// then, it can neither refuse another change nor find it unnecessary, because its list may be out of date.
-func (c *Core) listIsCurrent() bool { return c.settled() && c.membership.list <= c.visible }
+// nodeListIsCurrent reports whether this leader's list of the cluster's nodes is up to date. It is when the applied
+// index (c.visibleIndex) has reached the last entry that changes the list (c.membership.nodeListIndex). Until then, the
+// leader cannot tell whether a request to add or remove a node is invalid, or already fulfilled.
+func (c *Core) nodeListIsCurrent() bool {
+	return c.catalogIsCurrent() && c.membership.nodeListIndex <= c.visibleIndex
+}
 
-// changeList proposes an entry with a new list of nodes. The error is ErrChanging if the caller must try again later.
-func (c *Core) changeList(l nodeList) error {
+// proposeNodeList proposes an entry with a new list of nodes. The error is ErrChanging if the caller must try again
+// later.
+func (c *Core) proposeNodeList(l nodeList) error {
 	if size := len(appendList(nil, &l)); size > maxListBytes {
 		return fmt.Errorf("the list of nodes would have %d bytes: at most %d are possible", size, maxListBytes)
 	}
@@ -200,15 +207,17 @@ func (c *Core) changeList(l nodeList) error {
 	if c.err != nil || !c.leads() {
 		return ErrNotLeader
 	}
-	if !c.listIsCurrent() {
+	// Only one change of the list may be in progress.
+	if !c.nodeListIsCurrent() {
 		return ErrChanging
 	}
-	a := c.newOwnEntry(appendList([]byte{controlNodes}, &l))
+	a := c.newInternalEntry(appendList([]byte{controlNodes}, &l))
 	c.propose(a)
 	c.processReady()
 	switch {
+	// The entry has an index only if raft has appended it.
 	case a.Index > 0:
-		c.membership.list = a.Index
+		c.membership.nodeListIndex = a.Index
 		return nil
 	case a.Err == nil || errors.Is(a.Err, ErrNotLeader): // leadership is being transferred
 		return ErrChanging
@@ -218,8 +227,8 @@ func (c *Core) changeList(l nodeList) error {
 
 // pendingAdd holds the arguments of an AddNode call while a single server starts raft, which it needs to add the node.
 type pendingAdd struct {
-	node Node
-	self string // this server's own address
+	node        Node
+	selfAddress string // this server's own address
 }
 
 // AddNode adds a node to the cluster's list of nodes, which allows it to join, or changes its address. Only the leader
@@ -228,7 +237,7 @@ type pendingAdd struct {
 //
 // The change may still fail after AddNode has returned. It is done when [Core.Nodes] has it.
 func (c *Core) AddNode(n Node, self string) error {
-	defer c.guard()
+	defer c.recoverPanic()
 	switch {
 	case c.err != nil || c.closing || !c.leads() && c.pendingAdd == nil && !c.willLead():
 		return ErrNotLeader
@@ -245,22 +254,26 @@ func (c *Core) AddNode(n Node, self string) error {
 		return c.addNode(n, self)
 	}
 	if n.ID != c.cfg.Self {
+		// A single server must start raft before it can add another node, so remember the request.
 		c.pendingAdd = &pendingAdd{n, self}
 		return nil // Ready calls leaveSolo
 	}
-	c.learnList(c.st.list.with(n)) // no other node needs to know
+	// A single server is changing its own address.
+	c.adoptNodeList(c.state.nodeList.with(n)) // no other node needs to know
 	c.saveState(nil)
 	return nil
 }
 
-// addNode implements AddNode on a leader that runs raft: it proposes a list of nodes that includes n.
+// addNode implements AddNode on a leader that runs raft: it proposes a list of nodes that includes n. self, unless it
+// is empty, replaces the leader's own address in that list.
 func (c *Core) addNode(n Node, self string) error {
 	c.processReady() // use the latest list
-	l := c.st.list
+	l := c.state.nodeList
 	if c.err != nil || !c.leads() {
 		return ErrNotLeader
 	}
-	if !c.listIsCurrent() || len(l.leaving) > 0 {
+	// Refuse while an earlier change of the list is not applied yet, or while a node is being removed.
+	if !c.nodeListIsCurrent() || len(l.leaving) > 0 {
 		return fmt.Errorf("add node %d: %w", n.ID, ErrChanging)
 	}
 	if self != "" {
@@ -272,10 +285,10 @@ func (c *Core) addNode(n Node, self string) error {
 		}
 	}
 	l = l.with(n)
-	if slices.Equal(l.nodes, c.st.list.nodes) {
+	if slices.Equal(l.nodes, c.state.nodeList.nodes) {
 		return nil
 	}
-	if err := c.changeList(l); err != nil {
+	if err := c.proposeNodeList(l); err != nil {
 		return fmt.Errorf("add node %d: %w", n.ID, err)
 	}
 	return nil
@@ -284,19 +297,21 @@ func (c *Core) addNode(n Node, self string) error {
 // Remove removes nodes from the cluster, all at once. Only the leader can do this. The error is ErrChanging if the
 // caller must try again. The nodes are removed when [Core.Nodes] does not have them any more.
 func (c *Core) Remove(ids ...NodeID) error {
-	defer c.guard()
+	defer c.recoverPanic()
 	c.processReady() // use the latest list
+	// c.solo is set on a single server, which runs without raft. c.pendingAdd is set while it starts raft in order to
+	// add a second node. It may not lead at that moment, but soon will, so the caller should try again.
 	switch {
 	case c.err != nil || !c.leads() && c.pendingAdd == nil:
 		return ErrNotLeader
 	case c.solo != nil && c.pendingAdd == nil:
 		return errSolo
-	case c.pendingAdd != nil || !c.listIsCurrent() || len(c.st.list.leaving) > 0:
+	case c.pendingAdd != nil || !c.nodeListIsCurrent() || len(c.state.nodeList.leaving) > 0:
 		return fmt.Errorf("remove nodes %v: %w", ids, ErrChanging)
 	case c.cfg.Static && slices.Contains(ids, c.cfg.Preferred):
 		return fmt.Errorf("remove node %d: elections are static, so only this node accepts appends", c.cfg.Preferred)
 	}
-	l := c.st.list
+	l := c.state.nodeList
 	l.leaving = slices.Compact(slices.Sorted(slices.Values(ids)))
 	for _, id := range ids {
 		if _, listed := l.get(id); !listed {
@@ -314,23 +329,24 @@ func (c *Core) Remove(ids ...NodeID) error {
 		return fmt.Errorf("remove nodes %v: too few of the remaining voters are in sync (%d of %d), "+
 			"so the cluster would stop: start or replace the others first", ids, inSync, left)
 	}
-	if err := c.changeList(l); err != nil {
+	if err := c.proposeNodeList(l); err != nil {
 		return fmt.Errorf("remove nodes %v: %w", ids, err)
 	}
 	return nil
 }
 
-// tickList lets the leader continue unfinished additions and removals of nodes, and invite the listed nodes that are
-// not raft members yet.
-func (c *Core) tickList() {
-	if g := c.pendingAdd; g != nil && !errors.Is(c.addNode(g.node, g.self), ErrChanging) {
+// tickNodeList lets the leader bring raft's membership in line with the cluster's list of nodes and their addresses. It
+// invites listed nodes that are not members yet, and removes the nodes that the list marks as leaving.
+func (c *Core) tickNodeList() {
+	// A single server runs without raft. If AddNode has made it start raft, that call is still pending, so retry it.
+	if g := c.pendingAdd; g != nil && !errors.Is(c.addNode(g.node, g.selfAddress), ErrChanging) {
 		c.pendingAdd = nil
 	}
 	c.processReady() // use the latest list
 	if c.err != nil || !c.leads() {
 		return
 	}
-	l, all := &c.st.list, members(c.conf())
+	l, all := &c.state.nodeList, members(c.conf())
 	if len(l.leaving) == 0 {
 		for _, n := range l.nodes {
 			if c.ticks%helloTicks == 0 && !slices.ContainsFunc(all, func(p PeerID) bool { return p.Node() == n.ID }) {
@@ -339,15 +355,17 @@ func (c *Core) tickList() {
 		}
 		return
 	}
-	if c.membership.pending > c.raft.applied {
-		return // one of these nodes may be joining
+	if c.membership.pendingConfIndex > c.raft.applied {
+		return // wait for the membership change in flight, which may add one of the leaving nodes
 	}
+	// Remove leaving nodes from raft's membership first, and only then from the list, because their addresses are
+	// needed for as long as they vote.
 	changes := removals(all, func(p PeerID) bool { return slices.Contains(l.leaving, p.Node()) })
 	if len(changes) > 0 {
-		_ = c.change(changes) // if it fails, the next tick tries again
+		_ = c.changeMembers(changes) // if it fails, the next tick tries again
 		return
 	}
 	isLeaving := func(n Node) bool { return slices.Contains(l.leaving, n.ID) }
 	rest := nodeList{nodes: slices.DeleteFunc(slices.Clone(l.nodes), isLeaving)}
-	_ = c.changeList(rest) // as above
+	_ = c.proposeNodeList(rest) // as above
 }

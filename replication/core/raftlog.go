@@ -29,10 +29,10 @@ const (
 // raftLog implements raft.Storage on top of the node's log. It only reads; the core's caller executes the writes.
 type raftLog struct {
 	log        *storage.Log
-	hardState  *pb.HardState   // initial state
-	confs      []confAt        // the last one is the membership at applied
-	st         *state          // the current one, for snapshots
-	watermarks *watermark.Node // for snapshots
+	hardState  *pb.HardState   // the term, vote and commit index with which raft starts
+	confs      []confAt        // the memberships, oldest first, up to the last applied entry
+	st         *state          // the node's current state, from which snapshots are built
+	watermarks *watermark.Node // how far the node has cleaned its log, which snapshots also report
 	// applied is the index of the last applied entry.
 	applied uint64
 	// recent has the newest entries that raft has appended, without gaps. recentBytes is their memory. raft commits
@@ -58,6 +58,7 @@ func (r *raftLog) addRecent(e *pb.Entry) {
 		first := r.recent[0].GetIndex()
 		switch i := e.GetIndex(); {
 		case i <= first || i > first+uint64(n):
+			// The entry replaces all cached entries, or would leave a gap after them.
 			r.clearRecent()
 		case i < first+uint64(n):
 			r.forget(r.recent[i-first:])
@@ -82,8 +83,8 @@ func (r *raftLog) forget(entries []*pb.Entry) {
 
 func (r *raftLog) clearRecent() { r.recent, r.recentBytes = nil, 0 }
 
-// recentEntries returns the recent entries from lo to hi-1, up to maxSize bytes, but at least one. It returns nil if
-// entry lo is not recent.
+// recentEntries returns the entries [lo, hi) from the in-memory cache. It stops at maxSize bytes, but returns at least
+// one entry. It returns nil if entry lo is not cached.
 func (r *raftLog) recentEntries(lo, hi, maxSize uint64) []*pb.Entry {
 	if len(r.recent) == 0 || lo < r.recent[0].GetIndex() || lo >= r.recent[0].GetIndex()+uint64(len(r.recent)) {
 		return nil
@@ -99,8 +100,8 @@ func (r *raftLog) recentEntries(lo, hi, maxSize uint64) []*pb.Entry {
 }
 
 // Entries implements raft.Storage. It may return fewer entries than maxSize allows, because it stops at the end of a
-// segment, and after maxReadEntries; raft then asks again. Data entries that are not recent are placeholders: see
-// [Message.Load].
+// segment, and after maxReadEntries; raft then asks again. Records that are not cached are not read here. Their entries
+// are placeholders of the right length, which [Message.Load] fills in before they are sent.
 func (r *raftLog) Entries(lo, hi, maxSize uint64) ([]*pb.Entry, error) {
 	if entries := r.recentEntries(lo, hi, maxSize); len(entries) > 0 {
 		return entries, nil
@@ -123,7 +124,7 @@ func (r *raftLog) Entries(lo, hi, maxSize uint64) ([]*pb.Entry, error) {
 
 // Term implements raft.Storage.
 func (r *raftLog) Term(i uint64) (uint64, error) {
-	if planted.Bug("boundary term lost") {
+	if planted.Bug("boundary term lost") { // true only in tests that inject this bug
 		if i == r.log.CleanedEnd().Index && i > 1 {
 			return 0, raft.ErrCompacted
 		}
@@ -137,9 +138,9 @@ func (r *raftLog) Term(i uint64) (uint64, error) {
 
 // readError translates the error from reading entry i of the log into the error that raft expects.
 //
-// An entry that is applied but damaged counts as compacted until it is repaired: raft sends a snapshot to a follower
-// that needs the entry, and tries again later. So does one whose segment cannot be mapped now. If the entry is not
-// applied, the error is fatal. Other nodes may have no copy, and this node can neither commit nor send it.
+// If the entry is already applied, but is damaged or temporarily unreadable, the result is raft.ErrCompacted. raft then
+// sends the follower a snapshot, and tries again later. Damage is recorded in r.damaged for a repair. If the entry is
+// not applied, the error is fatal and is recorded in r.failed, because other nodes may have no copy to repair it from.
 //
 // raft panics if it cannot continue without the entry, and at fatal errors. Then the core fails.
 func (r *raftLog) readError(i uint64, err error) error {
@@ -167,7 +168,8 @@ func (r *raftLog) readError(i uint64, err error) error {
 // LastIndex implements raft.Storage.
 func (r *raftLog) LastIndex() (uint64, error) { return r.log.LastPosition().Index, nil }
 
-// FirstIndex implements raft.Storage.
+// FirstIndex implements raft.Storage. raft's log begins after the last segment that the cleaner has rewritten, because
+// entries may be missing from such segments.
 func (r *raftLog) FirstIndex() (uint64, error) { return r.log.CleanedEnd().Index + 1, nil }
 
 // Snapshot implements raft.Storage. A snapshot contains no records. It consists of the position at which raft's log
@@ -176,15 +178,17 @@ func (r *raftLog) FirstIndex() (uint64, error) { return r.log.CleanedEnd().Index
 func (r *raftLog) Snapshot() (*pb.Snapshot, error) {
 	p := r.log.CleanedEnd()
 	if p.Index == 0 || len(r.confAt(p.Index).GetVoters()) == 0 {
-		// No entries were removed, or boundConfs has dropped the membership.
+		// The log is still complete, or the membership at that position was dropped to keep the state file small.
 		return nil, raft.ErrSnapshotTemporarilyUnavailable
 	}
+	// The data also has the format level, and says how far this node has compacted its log (MetLimitVersion) and
+	// dropped records that are in tiered storage (Tiered). parseSnapshot decodes it.
 	data, current := []byte{byte(r.st.level)}, r.watermarks.Current()
-	for _, v := range []uint64{p.Offset, p.ChainHash, r.log.FirstOffset(), current.MetRaise, current.Tiered} {
+	for _, v := range []uint64{p.Offset, p.ChainHash, r.log.FirstOffset(), current.MetLimitVersion, current.TieredUpTo} {
 		data = binary.LittleEndian.AppendUint64(data, v)
 	}
 	return &pb.Snapshot{
-		Data: appendIndexedList(data, &r.st.list),
+		Data: appendIndexedList(data, &r.st.nodeList),
 		Metadata: &pb.SnapshotMetadata{
 			Index: new(p.Index), Term: new(p.Term), ConfState: r.confAt(p.Index),
 		},
@@ -194,36 +198,43 @@ func (r *raftLog) Snapshot() (*pb.Snapshot, error) {
 // snapshot is a decoded raft snapshot. It has no records, and only describes the point at which the sender's raft log
 // begins.
 type snapshot struct {
-	storage.Position               // at which it restarts a log
-	conf             *pb.ConfState // the membership there
-	first            uint64        // offset of the first record that the sender still has
-	level            catalog.Level // this field and the later ones are from the sender's state
-	metRaise         uint64        // index of the last increase of the tombstone limit up to which it has compacted
-	tiered           uint64        // index of the last entry whose tiered records it may have dropped
-	list             nodeList      // empty if it is invalid
+	storage.Position // where the sender's raft log begins
+
+	conf        *pb.ConfState // the membership at that position
+	firstOffset uint64        // offset of the first record that the sender still has
+	level       catalog.Level // the sender's format version
+	// The leader appends entries that permit the removal of more tombstones. metRaise is the index of the last such
+	// entry that the sender's compaction has caught up with.
+	metRaise uint64
+	// The sender may have dropped the records that entries up to this index have moved to tiered storage.
+	tieredUpTo uint64
+	nodeList   nodeList // the cluster's nodes; empty if the list could not be decoded
 }
 
-// parseSnapshot decodes a raft snapshot. s.level is valid even after an error, so that the caller can recognize a
-// snapshot in a newer format.
+// parseSnapshot decodes a raft snapshot, which has no records, and only says where the sender's raft log begins. The
+// format version, s.level, is valid even after an error, so that the caller can recognize a newer format.
 func parseSnapshot(from *pb.Snapshot) (s snapshot, err error) {
 	meta, r := from.GetMetadata(), field.NewReader(from.GetData())
 	s.Index, s.Term, s.conf = meta.GetIndex(), meta.GetTerm(), meta.GetConfState()
 	s.level = catalog.Level(r.Byte())
-	s.Offset, s.ChainHash, s.first, s.metRaise, s.tiered = r.Uint64(), r.Uint64(), r.Uint64(), r.Uint64(), r.Uint64()
+	// The last two numbers say how far the sender has compacted and tiered its log.
+	s.Offset, s.ChainHash, s.firstOffset, s.metRaise, s.tieredUpTo = r.Uint64(), r.Uint64(), r.Uint64(), r.Uint64(), r.Uint64()
 	if r.Failed() {
 		return s, fmt.Errorf("snapshot of %d bytes: %w", len(from.GetData()), ErrMessage)
 	}
+	// planted.Bug is true only in tests that inject a bug.
 	if planted.Bug("chain lost at install") {
 		s.ChainHash = 0
 	}
 	if !planted.Bug("list lost at snapshot") {
-		s.list = readIndexedList(&r)
+		s.nodeList = readIndexedList(&r) // the cluster's nodes
 	}
 	return s, nil
 }
 
-// confAt returns the raft membership that is in effect at an entry index. The result is reliable only at the beginning
-// of a segment and from the last change on, because neededConfs discards the other memberships.
+// confAt returns the raft membership that is in effect at an entry index. index must be at the beginning of a segment,
+// or at or after the last change of membership. Other old memberships are discarded, because a raft snapshot always
+// describes the beginning of a segment.
 func (r *raftLog) confAt(index uint64) *pb.ConfState {
 	for _, c := range slices.Backward(r.confs) {
 		if c.index <= index {
@@ -234,17 +245,18 @@ func (r *raftLog) confAt(index uint64) *pb.ConfState {
 }
 
 // boundConfs returns the history of memberships in s, shortened as far as necessary to fit into the state file. It
-// keeps the oldest one, which snapshots contain, and the newest ones. A membership without voters stands for the
-// dropped ones.
+// drops memberships from the middle: A B C D E may become A ? D E. The stand-in "?" is a membership without voters.
 //
-// After a restart, the node does not know the dropped memberships. If the log then begins where one of them was in
-// effect, the node can send no snapshots, and new nodes cannot join until retention moves the beginning further.
+// A stays because a raft snapshot must contain the membership at the log's beginning. After a restart, the node no
+// longer knows B and C. If retention then moves the log's beginning into their period, the node can send no snapshots,
+// and new nodes cannot join until the beginning reaches D.
 func boundConfs(s state) []confAt {
 	fits := func(confs []confAt) bool {
 		s.confs = confs
 		return len(s.encode()) <= storage.MaxStateBytes-stateReserve
 	}
 	all := s.confs
+	// The shortest result has three elements: the oldest membership, the stand-in, and the newest membership.
 	if len(all) <= 3 || fits(all) {
 		return all
 	}
@@ -257,13 +269,14 @@ func boundConfs(s state) []confAt {
 // other fields can grow.
 const stateReserve = 512
 
-// neededConfs returns the memberships that a snapshot may still need: the one at each point where the log begins or may
-// begin later, and the newest. Future segments begin after the entry that changed the membership last, because that
-// entry is committed and durable. So there are at most as many memberships as segments, plus one.
+// neededConfs drops the past raft memberships that no snapshot can need. A snapshot contains the membership at the
+// beginning of the log, and the log always begins at the start of a segment. So a membership is kept if a segment
+// started while it was in effect. The newest one is kept too, because it applies to future segments.
 func neededConfs(log *storage.Log, confs []confAt) (needed []confAt) {
 	for i, c := range confs {
 		newest := i == len(confs)-1
-		if start, ok := log.StartFrom(c.index); newest || ok && start.Index < confs[i+1].index {
+		// start is the first segment boundary at or after the entry at which c took effect.
+		if start, ok := log.NextSegmentStart(c.index); newest || ok && start.Index < confs[i+1].index {
 			needed = append(needed, c)
 		}
 	}

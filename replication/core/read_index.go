@@ -19,16 +19,16 @@ type ReadIndex struct {
 	// Tag is for the caller. The core does not use it.
 	Tag any
 
-	// End is the end offset, unless Err is set. Both are valid when the request is in [Output.ReadIndexRequests].
-	End uint64
-	Err error
+	// EndOffset is the end offset, unless Err is set. Both are valid when the request is in [Output.ReadIndexRequests].
+	EndOffset uint64
+	Err       error
 
-	id          [24]byte
-	index       uint64 // the leader's commit index; 0: raft has not responded yet
-	after       uint64 // the request also waits until this entry is visible
-	startedAt   uint64 // tick at which the core received the request
-	requestedAt uint64 // tick of the last request to raft
-	term        uint64 // of that request; 0: none
+	id          [24]byte // matches raft's response to this request
+	commitIndex uint64   // the leader's commit index; 0: raft has not responded yet
+	minIndex    uint64   // the request also waits until this entry is visible
+	startTick   uint64   // tick at which the core received the request
+	requestTick uint64   // tick of the last request to raft
+	term        uint64   // of that request; 0: none
 }
 
 // maxReadIndexRequests limits the number of pending read index requests. Further ones fail with ErrOverloaded.
@@ -37,12 +37,14 @@ const maxReadIndexRequests = 10_000
 // readIndexRequests tracks each read index request from its arrival until its result is handed out.
 type readIndexRequests struct {
 	waiting  []*ReadIndex
-	refusals []*ReadIndex // completed requests that the core made before refusing an append: see Core.refuse
+	refusals []*ReadIndex // completed requests with which the core checked that it leads, before refusing an append
 	done     []*ReadIndex // other completed requests, for Ready
 	sequence uint64       // number of requests to raft
 }
 
-// complete queues a finished read index request for whoever made it: the core itself, or the core's caller.
+// complete queues a finished read index request for whoever made it. Usually that is the core's caller. But the core
+// also makes such a request before it refuses an invalid append, because a deposed leader could be judging by stale
+// metadata. That request has a *refusal as its Tag.
 func (s *readIndexRequests) complete(b *ReadIndex) {
 	if _, own := b.Tag.(*refusal); own {
 		s.refusals = append(s.refusals, b)
@@ -57,7 +59,7 @@ func (s *readIndexRequests) completeIf(selected func(*ReadIndex) bool, end uint6
 		if !selected(b) {
 			return false
 		}
-		b.End, b.Err = end, err
+		b.EndOffset, b.Err = end, err
 		s.complete(b)
 		return true
 	})
@@ -72,7 +74,7 @@ func (s *readIndexRequests) completeAll(err error) {
 func (s *readIndexRequests) setIndex(r raft.ReadState) {
 	for _, b := range s.waiting {
 		if string(b.id[:]) == string(r.RequestCtx) {
-			b.index = r.Index
+			b.commitIndex = r.Index
 		}
 	}
 }
@@ -80,13 +82,14 @@ func (s *readIndexRequests) setIndex(r raft.ReadState) {
 // completeVisible completes the requests that this node has caught up with. visible is the index of the last entry that
 // readers see, and end is the offset after its records.
 func (s *readIndexRequests) completeVisible(visible, end uint64) {
-	s.completeIf(func(b *ReadIndex) bool { return b.index > 0 && max(b.index, b.after) <= visible }, end, nil)
+	// b.commitIndex is 0 until the leader has responded.
+	s.completeIf(func(b *ReadIndex) bool { return b.commitIndex > 0 && max(b.commitIndex, b.minIndex) <= visible }, end, nil)
 }
 
 // ReadIndex starts a request for an up-to-date end offset. When it is complete, [Core.Ready] returns it in
 // [Output.ReadIndexRequests].
 func (c *Core) ReadIndex(b *ReadIndex) {
-	defer c.guard()
+	defer c.recoverPanic()
 	switch {
 	case c.err != nil || c.closing:
 		b.Err = ErrStopped
@@ -96,15 +99,15 @@ func (c *Core) ReadIndex(b *ReadIndex) {
 		b.Err = ErrNoLeader
 	}
 	if b.Err != nil || c.solo != nil { // without raft, readers see all acknowledged records
-		b.End = c.log.EndOffset()
+		b.EndOffset = c.log.EndOffset()
 		c.readIndexRequests.complete(b)
 		return
 	}
-	b.startedAt = c.ticks
+	b.startTick = c.ticks
 	// The id must be unique in the cluster, because the leader finds requests by their ids. A repeated request keeps
 	// its id, so that a slow response to the first one still counts.
 	c.readIndexRequests.sequence++
-	binary.LittleEndian.PutUint64(b.id[:], uint64(c.st.self))
+	binary.LittleEndian.PutUint64(b.id[:], uint64(c.state.self))
 	binary.LittleEndian.PutUint64(b.id[8:], c.nonce)
 	binary.LittleEndian.PutUint64(b.id[16:], c.readIndexRequests.sequence)
 	c.readIndexRequests.waiting = append(c.readIndexRequests.waiting, b)
@@ -116,17 +119,17 @@ func (c *Core) ReadIndex(b *ReadIndex) {
 // is visible to readers or never will be.
 func (c *Core) Drain(b *ReadIndex) {
 	c.processReady() // so that the tail has all proposed entries
-	b.after = c.tail.last.Index
+	b.minIndex = c.tail.last.Index
 	c.ReadIndex(b)
 }
 
 // requestReadIndex asks raft for the commit index of the current leader. The request or its response may get lost.
 func (c *Core) requestReadIndex(b *ReadIndex) {
-	if c.rn == nil || !c.mayServeReadIndex() || c.leader == 0 { // without a leader, raft would drop the request
+	if c.rawNode == nil || !c.mayServeReadIndex() || c.leader == 0 { // without a leader, raft would drop the request
 		return // the next tick asks again
 	}
-	b.requestedAt, b.term = c.ticks, c.term
-	c.rn.ReadIndex(b.id[:])
+	b.requestTick, b.term = c.ticks, c.term
+	c.rawNode.ReadIndex(b.id[:])
 }
 
 // mayServeReadIndex reports whether raft may process a ReadIndex request. A leader must have committed an entry of its
@@ -134,25 +137,29 @@ func (c *Core) requestReadIndex(b *ReadIndex) {
 // voter.
 func (c *Core) mayServeReadIndex() bool {
 	c.processReady()
-	if c.err != nil || c.rn == nil {
+	if c.err != nil || c.rawNode == nil {
 		return false
 	}
-	if planted.Bug("barrier before commit") {
+	if planted.Bug("barrier before commit") { // a deliberate bug, only in test builds
 		return true
 	}
 	if c.role != raft.StateLeader {
 		return true
 	}
-	p, err := c.tail.positionAfter(c.visible)
+	// Check that the last committed entry is from this term.
+	p, err := c.tail.positionAfter(c.visibleIndex)
 	return err == nil && p.Term == c.term
 }
 
-// refusal is an append that has failed validation, but whose error is held back until a read index request has
-// confirmed that this node still leads. It is the Tag of that request: see Core.refuse.
+// refusal is an append that has failed validation, for example because its topic does not exist. A deposed leader could
+// be wrong about that, so the error is held back until a read index request has confirmed that this node still leads.
+// The refusal is stored in that request's Tag.
 type refusal struct {
-	append    *Append
-	err       error  // nil if the append's batches or changes have their own errors
-	duplicate uint64 // if other batches of the append are duplicates: the index of the last entry with one
+	append *Append
+	err    error // nil if the append's batches or changes have their own errors
+	// Some batches of the append may be retries of batches that are already in the log. duplicateIndex is the index of
+	// the last entry with such an original, or 0. The response also waits until that entry is acknowledged.
+	duplicateIndex uint64
 }
 
 // refuse fails an append that is invalid according to the catalog, for example because its topic does not exist. The
@@ -160,14 +167,17 @@ type refusal struct {
 // still be lost. So the error is held back until this node has confirmed that it leads, and its entries are committed.
 func (c *Core) refuse(r refusal) {
 	if c.solo != nil {
+		// A single server cannot be deposed, so it responds at once.
 		c.confirmRefusal(&r)
 		return
 	}
+	// Drain waits for both conditions. When it has finished, completeRefused finds r in Tag, and delivers the error.
 	c.Drain(&ReadIndex{Tag: &r})
 }
 
-// completeRefused completes the refused appends that were waiting for a read index request to confirm this node's
-// leadership. If the request has failed, they fail with ErrNotLeader instead of their own error.
+// completeRefused delivers the errors of refused appends. A deposed leader could refuse an append because of stale
+// metadata, so each refusal first waits for a read index request, which confirms that this node still leads. If that
+// request has failed, the append gets ErrNotLeader instead of its own error.
 func (c *Core) completeRefused() {
 	for _, b := range c.readIndexRequests.refusals {
 		if r := b.Tag.(*refusal); b.Err != nil {
@@ -179,26 +189,28 @@ func (c *Core) completeRefused() {
 	c.readIndexRequests.refusals = nil
 }
 
-// confirmRefusal delivers the result of a refused append. If some of its batches are duplicates, and thus count as
-// appended, the result waits until the entry with their originals is acknowledged.
+// confirmRefusal responds to an append that the leader has not written to the log. Some of its batches may be a
+// producer's retries of batches that the log already has. These count as successful, so the response must wait until a
+// quorum has the original batches.
 func (c *Core) confirmRefusal(r *refusal) {
+	// r.duplicateIndex is the index of the last entry with an original batch, or 0 if the append has no retries.
 	switch {
-	case r.duplicate == 0:
+	case r.duplicateIndex == 0:
 		c.appends.complete(r.append, r.err)
 	case c.err != nil || !c.leads():
 		c.appends.reject(r.append, c.leader, ErrNotLeader)
 	default:
-		c.awaitDuplicate(r.append, r.duplicate)
-		c.acknowledge()
+		c.awaitDuplicate(r.append, r.duplicateIndex)
+		c.acknowledge() // a quorum may have that entry already
 	}
 }
 
 // tickReadIndexRequests fails the read index requests that have timed out, and repeats those that have had no response.
 func (c *Core) tickReadIndexRequests() {
-	late := func(b *ReadIndex) bool { return c.ticks-b.startedAt >= uint64(c.cfg.TimeoutTicks) }
+	late := func(b *ReadIndex) bool { return c.ticks-b.startTick >= uint64(c.cfg.TimeoutTicks) }
 	c.readIndexRequests.completeIf(late, 0, ErrNoLeader)
 	for _, b := range slices.Clone(c.readIndexRequests.waiting) { // raft may respond at once, and change the slice
-		if b.index == 0 && (b.term != c.term || c.ticks-b.requestedAt >= uint64(c.cfg.ElectionTicks)) {
+		if b.commitIndex == 0 && (b.term != c.term || c.ticks-b.requestTick >= uint64(c.cfg.ElectionTicks)) {
 			c.requestReadIndex(b)
 		}
 	}

@@ -19,13 +19,13 @@ import (
 // Former describes the node that last used a log, according to the log's state file. Restore and recovery use it to
 // build a new cluster from that log.
 type Former struct {
-	// Cluster is the id of the cluster, and Peer the incarnation of the node. Both are 0 if no node has used the log.
+	// Cluster is the id of the cluster, and Peer the node's raft id. Both are 0 if no node has used the log.
 	Cluster uint64
 	Peer    PeerID
-	// Next is the number of the node in the new cluster. Default: that of Peer, or 1.
-	Next NodeID
-	// Voters are the nodes whose majority decided, as far as this node knew, and Nodes are all nodes with their
-	// addresses. A backup does not have them.
+	// NewNodeID is the number of the node in the new cluster. Default: that of Peer, or 1.
+	NewNodeID NodeID
+	// Voters are the cluster's raft voters, as far as this node knew. Nodes are all nodes with their addresses. Both
+	// are empty in a backup.
 	Voters []PeerID
 	Nodes  []Node
 	// Alone reports that the node can continue without any other node.
@@ -34,60 +34,68 @@ type Former struct {
 	Backup bool
 	// Incomplete reports that the node had only a part of the log, because it was still copying or joining.
 	Incomplete bool
-	// Committed is an index up to which the entries were surely committed.
-	Committed uint64
-	// Tiered is the index of the last entry that may have caused tiered records to be dropped from the disk. A log that
-	// is cut off before it may be missing records without knowing which objects in the bucket hold them.
-	Tiered uint64
+	// CommitIndex is an index up to which the entries were surely committed.
+	CommitIndex uint64
+	// TieredUpTo matters for a restore to an earlier point. An entry records each upload to tiered storage, and the
+	// node may have dropped its local copies for the uploads up to this index. A log that is cut off before it may have
+	// neither the records nor the entry that says where they are.
+	TieredUpTo uint64
 	// Level is the highest format level that the log may have.
 	Level catalog.Level
 
-	state state
+	state state // the whole decoded state file
 }
 
-// ReadFormer decodes the state file of a stopped node or a backup, as returned by inspect.Walk. Its errors wrap
-// [ErrState] or catalog.ErrNewerFormat.
+// ReadFormer describes the node that last used a log, so that a new cluster can be built from the log. data comes from
+// the state file of a stopped node or a backup, as returned by inspect.Walk. Errors wrap [ErrState] or
+// catalog.ErrNewerFormat.
 func ReadFormer(data []byte) (Former, error) {
 	st, err := decodeAnyState(data)
 	if err != nil {
 		return Former{}, err
 	}
 	f := Former{
-		Cluster:   st.cluster,
-		Peer:      st.self,
-		Nodes:     st.list.nodes,
-		Backup:    st.phase == phaseBackup,
-		Committed: st.commit,
-		Tiered:    st.watermarks.Tiered,
-		Level:     st.level,
-		state:     st,
+		Cluster:     st.cluster,
+		Peer:        st.self,
+		Nodes:       st.nodeList.nodes,
+		Backup:      st.phase == phaseBackup,
+		CommitIndex: st.commit,
+		TieredUpTo:  st.watermarks.TieredUpTo,
+		Level:       st.level,
+		state:       st,
 	}
-	f.Incomplete = st.target.Index > 0 || st.phase == phasePromised
-	f.Alone = st.phase == phaseActive && st.alone()
-	f.Voters = peerIDs(slices.Concat(st.latest().GetVoters(), st.latest().GetVotersOutgoing()))
+	// The node was still copying the log from other nodes, or had not finished bootstrapping.
+	f.Incomplete = st.copyTarget.Index > 0 || st.phase == phasePromised
+	f.Alone = st.phase == phaseActive && st.isOnlyVoter()
+	f.Voters = peerIDs(slices.Concat(st.latestConf().GetVoters(), st.latestConf().GetVotersOutgoing()))
 	slices.Sort(f.Voters)
 	f.Voters = slices.Compact(f.Voters)
 	return f, nil
 }
 
-// CleanedBeyond reports whether the node has copied segments from which other nodes may have removed records because of
-// entries after index last. A log that ends there may have no value at all for some keys of compacted topics.
-func (f *Former) CleanedBeyond(last uint64) bool {
-	if !f.Alone {
-		last = min(last, f.Committed) // later entries may differ from the ones that the other nodes had
+// CleanedBeyond reports whether a log that ends at lastIndex may have lost keys of compacted topics. That can happen if
+// the node has copied compacted segments from other nodes: they may have removed a key's old value because of a newer
+// value that comes after lastIndex.
+func (f *Former) CleanedBeyond(lastIndex uint64) bool {
+	if !f.Alone { // the node had peers, whose logs may differ from its own after the commit index
+		lastIndex = min(lastIndex, f.CommitIndex)
 	}
-	return f.state.watermarks.CleanedAsOf > last
+	// CleanedAsOf is the last entry that can hold such a newer value.
+	return f.state.watermarks.CleanedAsOf > lastIndex
 }
 
 // Outdated reports whether the log may still have batches of aborted transactions that the catalog c no longer lists as
 // aborted, so that consumers would take them for committed.
 func (f *Former) Outdated(c *catalog.Reader) bool {
-	return f.Peer != 0 && c.Watermarks().Outdated(f.state.watermarks.Purged)
+	// Peer is 0 if no node has used the log. AbortsPurgedUpTo is the index up to which the node had removed aborted
+	// batches.
+	return f.Peer != 0 && c.Watermarks().ForgotAbortsAfter(f.state.watermarks.AbortsPurgedUpTo)
 }
 
-// Rebootstrap turns an existing log, such as a restored backup, into the log of a new cluster. The only member is the
-// former node, or node 1, with a new raft id. The log must be open with ManualCommit, and must end with a cleaned
-// segment, because raft's log begins there. topics must be the complete catalog of all entries.
+// Rebootstrap turns an existing log, such as a restored backup, into the log of a new cluster with one member. f
+// describes the node that last used the log. The member gets a new raft id, and by default that node's number, or 1.
+// The log must be open with ManualCommit. Its last segment must be marked as cleaned, because raft treats everything up
+// to there as a snapshot. topics must be the catalog (the metadata) after all entries.
 //
 // Rebootstrap appends a checkpoint of the catalog, in which producer ids skip a range, and writes a new state file. So
 // raft, producers and consumers cannot confuse the new cluster's history with that of the old one.
@@ -97,17 +105,18 @@ func Rebootstrap(
 	log *storage.Log, f *Former, topics *catalog.Catalog, rng *rand.Rand, now time.Time,
 ) (Identity, error) {
 	last := log.LastPosition()
-	if log.CleanedEnd() != last || topics.Next() != last.Index+1 || !topics.Reader().Complete() {
+	if log.CleanedEnd() != last || topics.NextIndex() != last.Index+1 || !topics.Reader().FullyLoaded() {
 		return Identity{}, fmt.Errorf("bootstrap a new cluster after entry %d: "+
 			"the log has uncleaned entries from %d on, and its catalog ends before entry %d (complete: %t)",
-			last.Index, log.CleanedEnd().Index+1, topics.Next(), topics.Reader().Complete())
+			last.Index, log.CleanedEnd().Index+1, topics.NextIndex(), topics.Reader().FullyLoaded())
 	}
 	topics.SetCluster(f.Cluster)
 	if f.Peer != 0 && !f.Alone && !f.Backup {
-		// The former cluster may never have committed the later entries, so do not rely on their tiered objects.
-		topics.Unrecord(max(f.Committed, f.Tiered))
+		// The log is from one node of several, so its last entries may never have been committed. Forget the tiered
+		// objects that those entries announce, because the old cluster may have deleted them from the bucket.
+		topics.ForgetObjectsAfter(max(f.CommitIndex, f.TieredUpTo))
 	}
-	if !planted.Bug("same producer ids") {
+	if !planted.Bug("same producer ids") { // always taken, except in tests that inject this bug
 		topics.Rebootstrap(rng.Uint32(), f.Level)
 	}
 	term, end := firstTerm(max(f.state.term, last.Term), now), last.Index
@@ -127,7 +136,7 @@ func Rebootstrap(
 		}
 		topics.Commit(end)
 	}
-	self := newPeerID(cmp.Or(f.Next, f.Peer.Node(), 1), rng.Uint64())
+	self := newPeerID(cmp.Or(f.NewNodeID, f.Peer.Node(), 1), rng.Uint64())
 	st := state{
 		phase:      phaseActive,
 		cluster:    rng.Uint64() | 1,
@@ -135,18 +144,19 @@ func Rebootstrap(
 		term:       term,
 		commit:     end,
 		applied:    end,
-		list:       nodeList{nodes: []Node{{ID: self.Node()}}},
+		nodeList:   nodeList{nodes: []Node{{ID: self.Node()}}},
 		level:      topics.Reader().Level(),
 		watermarks: watermark.BootstrapState(topics.Reader().Watermarks()),
 		confs:      []confAt{{last.Index, pb.EnsureConfState(&pb.ConfState{Voters: []uint64{uint64(self)}})}},
 	}
-	if err := log.SetState(storage.State{Data: st.encode(), Topics: true, Keep: last.Index + 1}); err != nil {
+	if err := log.SetState(storage.State{Data: st.encode(), HasTopics: true, KeepFromIndex: last.Index + 1}); err != nil {
 		return Identity{}, fmt.Errorf("bootstrap a new cluster: %w", err)
 	}
 	return Identity{Peer: self, Cluster: st.cluster, Member: true, Alone: true}, nil
 }
 
-// Constants for the first raft term of a restored cluster, which is derived from the time: see firstTerm.
+// Kafka's clients ignore a leader whose epoch (raft term) is lower than one they have seen. So a restored cluster
+// starts with a term above all earlier ones: the number of seconds since termOrigin. See firstTerm.
 const (
 	termOrigin = 1_735_689_600 // the start of 2025, in seconds since 1970
 	// maxFirstTerm leaves 2^24 elections within the 31 bits of Kafka's leader epochs. A correct clock reaches it in
@@ -155,15 +165,15 @@ const (
 	termGap      = 1000 // number of terms to skip if the clock is wrong
 )
 
-// firstTerm returns the first raft term of a cluster that is rebuilt from a log whose highest term is former.
+// firstTerm returns the first raft term of a cluster that is rebuilt from a log. formerTerm is the log's highest term.
 //
 // Kafka's clients ignore a leader whose epoch, which is the term, is lower than one they have seen. They may have seen
 // terms that the log has lost, or terms of another restore of the same backup. So the new term is the number of seconds
 // since termOrigin, because no cluster sustains one election per second. If the clock is plainly wrong, firstTerm skips
 // termGap terms instead.
-func firstTerm(former uint64, now time.Time) uint64 {
-	if seconds := now.Unix() - termOrigin; seconds > int64(former) && seconds <= maxFirstTerm {
+func firstTerm(formerTerm uint64, now time.Time) uint64 {
+	if seconds := now.Unix() - termOrigin; seconds > int64(formerTerm) && seconds <= maxFirstTerm {
 		return uint64(seconds)
 	}
-	return former + termGap
+	return formerTerm + termGap
 }

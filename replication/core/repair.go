@@ -35,34 +35,40 @@ const (
 // its caller, because it may read and write a lot. Call [Repair.Do] and then [Core.Repaired]. Steps must run one at a
 // time, but ordinary writes can continue meanwhile.
 type Repair struct {
-	damage  *storage.CorruptionError
-	first   uint64 // replace entries from this index on; 0: find the damaged entries
-	entries []storage.Entry
-	copier  *copier // if not nil, write stored with it
-	stored  *storage.Stored
-	own     bool   // first read stored from this node's log
-	after   uint64 // index before the entries to read
+	damage     *storage.CorruptionError
+	firstIndex uint64 // replace entries from this index on; 0: find the damaged entries
+	entries    []storage.Entry
 
-	found []storage.IndexRange
-	err   error
+	// The next four fields are for steps that write a whole new segment.
+	copier     *copier         // writes the segment; nil in other steps
+	stored     *storage.Stored // the entries to write
+	fromOwnLog bool            // the entries must first be read from this node's own log
+	afterIndex uint64          // if fromOwnLog is set: the index after which to read
+
+	damagedRanges []storage.IndexRange
+	err           error
 }
 
-// Do executes the step: it scans a segment for damaged entries, or writes copies of entries. [Repair.Err] returns the
-// result.
+// Do executes one step of the repair of a damaged segment, for which the core needs disk I/O. The fields of r select
+// the step. [Repair.Err] returns the result.
 func (r *Repair) Do(log *storage.Log) {
 	switch {
-	case r.own:
-		r.stored, r.err = r.copier.copyOwn(log, r.after)
+	case r.fromOwnLog:
+		// Copy this node's intact entries to a new segment.
+		r.stored, r.err = r.copier.copyOwn(log, r.afterIndex)
 		return
 	case r.copier != nil:
+		// Write another node's entries to a new segment.
 		r.err = r.copier.write(log, r.stored)
 		return
-	case r.first > 0:
-		r.err = log.Repair(r.first, r.entries)
+	case r.firstIndex > 0:
+		// Replace the damaged entries within their segment.
+		r.err = log.Repair(r.firstIndex, r.entries)
 		return
 	}
-	r.found, r.err = log.Damaged(r.damage)
-	if r.err == nil && len(r.found) == 0 {
+	// Otherwise, find out which entries are damaged.
+	r.damagedRanges, r.err = log.Damaged(r.damage)
+	if r.err == nil && len(r.damagedRanges) == 0 {
 		r.err = log.RepairIndex(r.damage.Path) // no entry is damaged, but the index may be
 	}
 }
@@ -76,8 +82,8 @@ func (r *Repair) Damage() *storage.CorruptionError { return r.damage }
 // Replaced returns the number of entries that the step replaces; 0 if it only looks for damage.
 func (r *Repair) Replaced() int { return len(r.entries) }
 
-// Outcome is how the repair of damaged entries has ended.
-type Outcome struct {
+// RepairOutcome is the result of an attempt to repair damaged log entries with copies from another node.
+type RepairOutcome struct {
 	Damage *storage.CorruptionError
 	Err    error // nil: the entries were replaced with copies
 }
@@ -93,23 +99,22 @@ type repairJob struct {
 	// entries are the copies received for the first range, and bytes is the total length of their bodies.
 	entries        []storage.Entry
 	bytes          int
-	sourceRotation        // for the first range
-	requestedAt    uint64 // tick of the last request
-	step           *Repair
-	skipped        bool  // a range could not be repaired
-	err            error // of the last step that has failed
+	sourceRotation         // chooses the member to ask for the first range
+	requestTick    uint64  // tick of the last request
+	diskStep       *Repair // the disk work in progress, or nil
+	skipped        bool    // a range could not be repaired
+	err            error   // of the last step that has failed
 
-	// The rest is for replacing segments.
-	damagedIndex uint64 // of an entry in the damaged segment
-	watermarks   watermark.Repair
+	// These fields are used only if whole segments must be replaced.
+	damagedIndex uint64           // of an entry in the damaged segment
+	watermarks   watermark.Repair // how far the copied entries were compacted
 }
 
-// postponed is damage that could not be repaired. The node ignores it for some time: until is the tick at which this
-// ends. Otherwise two nodes with the same damage would ask each other forever, because reading an entry for the other
-// node finds the damage again.
+// postponed is damage that could not be repaired, and that the node ignores for a while. Otherwise two nodes with the
+// same damage would ask each other forever, because reading an entry for the other node finds the damage again.
 type postponed struct {
-	damage *storage.CorruptionError
-	until  uint64
+	damage    *storage.CorruptionError
+	untilTick uint64 // the tick from which the repair may be tried again
 }
 
 // repairs holds the known damage in the node's log.
@@ -119,29 +124,33 @@ type repairs struct {
 	repaired  uint64     // number of entries repaired so far
 	failed    uint64     // number of repairs that were postponed so far
 	postponed []postponed
-	// checkpoint is the end of a damaged segment that can be replaced only when a checkpoint begins after it, and its
-	// entries are uploaded if the cluster has a bucket; or 0.
-	checkpoint uint64
+	// blockedSegmentEnd is the last entry index of a damaged segment that cannot be replaced yet, or 0. Another node's
+	// copy may lack entries. So the log first needs a newer metadata snapshot, and the backup, if any, needs the
+	// entries.
+	blockedSegmentEnd uint64
 	// awaitingUpload has one corruption of each segment that cannot be replaced until the backup has its entries.
 	awaitingUpload []*storage.CorruptionError
-	// writing belongs to the running step that writes a replacement, or is nil. Such a step continues if stopRaft ends
-	// its job.
-	writing *watermark.Repair
+	// writeWatermarks is set while a segment from another node is being written, and says how far that node had
+	// compacted it. It is not part of current, because the write continues even if that repair is abandoned.
+	writeWatermarks *watermark.Repair
 }
 
-// unfinished returns the compaction watermarks of the repair that can still write records to the log, or nil if there
-// is no such repair. A step that is still running takes precedence over the current job, because steps run in order.
-func (r *repairs) unfinished() *watermark.Repair {
-	if r.writing == nil && r.current != nil {
+// copyWatermarks returns how far the entries that the running repair copies from other nodes are compacted, or nil if
+// no repair is running. The copies may bring back records that this node has already compacted away.
+//
+// A disk write can outlive a repair that was abandoned. So r.writeWatermarks, the value for the write in progress,
+// comes first.
+func (r *repairs) copyWatermarks() *watermark.Repair {
+	if r.writeWatermarks == nil && r.current != nil {
 		return &r.current.watermarks
 	}
-	return r.writing
+	return r.writeWatermarks
 }
 
 // add queues a corruption that was found at this tick for repair, unless it is already known or the queue is full.
 func (r *repairs) add(e *storage.CorruptionError, tick uint64) {
 	same := func(d *storage.CorruptionError) bool { return d.Path == e.Path && d.Index == e.Index }
-	r.postponed = slices.DeleteFunc(r.postponed, func(p postponed) bool { return tick >= p.until })
+	r.postponed = slices.DeleteFunc(r.postponed, func(p postponed) bool { return tick >= p.untilTick })
 	known := r.current != nil && same(r.current.damage) || slices.ContainsFunc(r.waiting, same) ||
 		slices.ContainsFunc(r.postponed, func(p postponed) bool { return same(p.damage) })
 	if !known && len(r.waiting) < maxDamage {
@@ -158,9 +167,9 @@ func (c *Core) Damaged(e *storage.CorruptionError) {
 	}
 }
 
-// committed returns the index up to which entries are known to be committed. Damage can keep readers from seeing all
-// of them.
-func (c *Core) committed() uint64 { return max(c.visible, c.applied) }
+// committedIndex returns the index of the last entry that is known to be committed. That is normally the last entry
+// that readers see (c.visibleIndex), but damage in the log can keep that index behind the one that raft has applied.
+func (c *Core) committedIndex() uint64 { return max(c.visibleIndex, c.appliedIndex) }
 
 // startRepair starts to repair the next damage, unless a repair is in progress.
 func (c *Core) startRepair() {
@@ -169,47 +178,52 @@ func (c *Core) startRepair() {
 	}
 	c.repairs.current = &repairJob{damage: c.repairs.waiting[0]}
 	c.repairs.waiting = slices.Delete(c.repairs.waiting, 0, 1)
+	// The first step scans the segment to find out which entries are damaged.
 	c.issueRepair(&Repair{damage: c.repairs.current.damage})
 }
 
-// issueRepair adds a step of the current repair to the output.
+// issueRepair asks the core's caller to do the next piece of disk work for the repair of a damaged segment.
 func (c *Core) issueRepair(r *Repair) {
-	c.repairs.current.step = r
+	c.repairs.current.diskStep = r
 	c.out.Repairs = append(c.out.Repairs, r)
 }
 
-// Repaired reports that a step of a repair is done.
+// Repaired tells the core that r, one step of disk work in the repair of a segment, has finished. The core then starts
+// the next step. The first step (r.firstIndex == 0) scans the segment, and lists the damaged ranges of entries in
+// r.damagedRanges. Each later step overwrites one range with copies from another node.
 func (c *Core) Repaired(r *Repair) {
-	defer c.guard()
+	defer c.recoverPanic()
 	if r.copier != nil && c.err == nil {
-		c.stepCopied(r)
+		// This step belongs to the copying of whole segments from another node, which has its own handler.
+		c.copyWritten(r)
 		return
 	}
 	job := c.repairs.current
-	if c.err != nil || job == nil || job.step != r {
+	if c.err != nil || job == nil || job.diskStep != r {
 		return
 	}
-	job.step = nil
+	job.diskStep = nil
 	var cleaned *storage.IndexError
 	switch {
 	case errors.As(r.err, &cleaned):
-		c.replaceDamaged(cleaned.Index) // single entries of a cleaned segment cannot be repaired
-	case r.err != nil && r.first == 0: // the scan for damaged entries has failed
+		c.replaceDamaged(cleaned.Index) // a segment that the cleaner has rewritten can only be replaced as a whole
+	case r.err != nil && r.firstIndex == 0: // the scan for damaged entries has failed
 		job.err = r.err
 		c.postponeRepair()
 	case r.err != nil: // the copies could not be written, perhaps because they are wrong
 		job.err, job.entries, job.bytes = r.err, nil, 0
 		c.retryRepair()
-	case r.first == 0 && len(r.found) == 0:
+	case r.firstIndex == 0 && len(r.damagedRanges) == 0: // the scan has found no damage
 		c.endRepair()
-	case r.first == 0:
-		job.ranges = slices.DeleteFunc(r.found, func(r storage.IndexRange) bool { return r.Last > c.committed() })
+	case r.firstIndex == 0: // the scan has found damage
+		// Only committed entries can be repaired, because other nodes may not have the rest.
+		job.ranges = slices.DeleteFunc(r.damagedRanges, func(r storage.IndexRange) bool { return r.Last > c.committedIndex() })
 		if len(job.ranges) == 0 {
 			c.postponeRepair()
 			return
 		}
 		c.requestEntries()
-	default:
+	default: // one range is repaired
 		c.repairs.repaired += uint64(len(r.entries))
 		c.nextRange()
 	}
@@ -222,7 +236,7 @@ func (c *Core) nextRange() {
 	switch {
 	case len(job.ranges) > 0:
 		c.requestEntries()
-	case job.skipped:
+	case job.skipped: // some range could not be repaired
 		c.postponeRepair()
 	default:
 		c.finishRepair()
@@ -231,7 +245,7 @@ func (c *Core) nextRange() {
 
 // finishRepair ends the current repair, which has replaced all damaged entries.
 func (c *Core) finishRepair() {
-	c.out.Outcomes = append(c.out.Outcomes, Outcome{Damage: c.repairs.current.damage})
+	c.out.RepairOutcomes = append(c.out.RepairOutcomes, RepairOutcome{Damage: c.repairs.current.damage})
 	c.endRepair()
 }
 
@@ -241,11 +255,12 @@ func (c *Core) endRepair() {
 	c.startRepair()
 }
 
-// postponeRepair gives up the current repair until the damage is found again later.
+// postponeRepair gives up the current repair, and reports the failure. The same damage is then ignored for ten election
+// timeouts, and is repaired only if it is found again after that.
 func (c *Core) postponeRepair() {
 	job := c.repairs.current
 	c.repairs.failed++
-	c.out.Outcomes = append(c.out.Outcomes, Outcome{job.damage, cmp.Or(job.err, errNoCopy)})
+	c.out.RepairOutcomes = append(c.out.RepairOutcomes, RepairOutcome{job.damage, cmp.Or(job.err, errNoCopy)})
 	if len(c.repairs.postponed) < maxDamage {
 		until := c.ticks + uint64(10*c.cfg.ElectionTicks)
 		c.repairs.postponed = append(c.repairs.postponed, postponed{job.damage, until})
@@ -257,7 +272,7 @@ func (c *Core) postponeRepair() {
 // skips to the next range of damaged entries.
 func (c *Core) retryRepair() {
 	job := c.repairs.current
-	if exhausted := job.pass(c.repairSources()); !exhausted {
+	if exhausted := job.failOver(c.repairSources()); !exhausted {
 		c.requestEntries()
 		return
 	}
@@ -274,7 +289,7 @@ func (c *Core) requestEntries() {
 		c.postponeRepair()
 		return
 	}
-	job.requestedAt = c.ticks
+	job.requestTick = c.ticks
 	c.post(&Message{
 		Kind: KindFetch, To: job.member(from),
 		FirstIndex: job.ranges[0].First + uint64(len(job.entries)), LastIndex: job.ranges[0].Last,
@@ -284,7 +299,7 @@ func (c *Core) requestEntries() {
 // repairSources returns the members to ask for copies of damaged entries. The leader comes first, because it is most
 // likely to have all entries.
 func (c *Core) repairSources() (nodes []NodeID) {
-	if c.rn == nil {
+	if c.rawNode == nil {
 		return nil
 	}
 	if c.leader != 0 && c.leader.Node() != c.cfg.Self {
@@ -303,44 +318,48 @@ func (c *Core) repairSources() (nodes []NodeID) {
 func (c *Core) tickRepair() {
 	c.resumeHeldRepairs()
 	job := c.repairs.current
-	awaitsResponse := job != nil && job.step == nil && c.copier == nil
-	if awaitsResponse && c.ticks-job.requestedAt >= uint64(c.cfg.ElectionTicks) {
+	awaitsResponse := job != nil && job.diskStep == nil && c.copier == nil
+	if awaitsResponse && c.ticks-job.requestTick >= uint64(c.cfg.ElectionTicks) {
 		c.retryRepair()
 	}
 }
 
-// serveFetch sends another node copies of entries that are damaged in its log: as many as are committed here and fit
-// into a message, perhaps none. If this node has cleaned the entries, the response's FirstIndex instead points to the
-// newest checkpoint, from which the other node can load its catalog without the damaged entries.
+// serveFetch answers a node that asks for entries because its own copies are damaged. The response has as many of them
+// as are committed here and fit into a message, perhaps none.
 func (c *Core) serveFetch(m *Message) {
 	response := &Message{Kind: KindEntries, To: m.From, FirstIndex: m.FirstIndex, LastIndex: m.LastIndex}
-	if last := min(m.LastIndex, c.committed()); c.raft != nil && m.FirstIndex > 0 && m.FirstIndex <= last {
+	if last := min(m.LastIndex, c.committedIndex()); c.raft != nil && m.FirstIndex > 0 && m.FirstIndex <= last {
 		// After an error, the response has no entries, and the other node asks another member. This node repairs its
 		// own damage.
 		response.Entries, _ = c.raft.Entries(m.FirstIndex, last+1, maxFetchBytes)
 		c.reportDamage()
 	}
 	if begin := c.log.CleanedEnd().Index + 1; len(response.Entries) == 0 && c.raft != nil && m.FirstIndex < begin {
-		response.FirstIndex = max(begin, c.catalog.Keep())
+		// This node has cleaned the entries, so the originals are gone. Point the other node to the newest checkpoint
+		// (metadata snapshot) instead. It can load its catalog from there, without the damaged entries.
+		response.FirstIndex = max(begin, c.catalog.KeepFromIndex())
 	}
+	// If the entries must still be read from the disk, mark the response as catch-up traffic, which may be throttled.
 	response.catchUp = response.NeedsLoad()
 	c.post(response)
 }
 
-// takeEntries verifies and collects the copies of damaged entries that another member has sent. When a damaged range is
-// complete, it issues the step that writes the copies.
-func (c *Core) takeEntries(msg *Message) error {
+// receiveRepairEntries verifies and collects the copies of damaged entries that another member has sent. When a damaged
+// range is complete, it issues the step that writes the copies.
+func (c *Core) receiveRepairEntries(msg *Message) error {
 	job := c.repairs.current
-	if job == nil || job.step != nil || len(job.ranges) == 0 || c.copier != nil {
-		return nil // too late
+	if job == nil || job.diskStep != nil || len(job.ranges) == 0 || c.copier != nil {
+		return nil // no repair is waiting for entries any more
 	}
 	next := job.ranges[0].First + uint64(len(job.entries))
+	// A sender whose cleaner has already rewritten the entries sends none, and names a later index.
 	cleaned := len(msg.Entries) == 0 && msg.FirstIndex > next
 	if msg.FirstIndex != next && !cleaned || msg.LastIndex != job.ranges[0].Last {
 		return nil // a response to an earlier request
 	}
 	if cleaned {
 		planted.Rare("repair: the sender has cleaned the damaged entries")
+		// Single entries cannot be copied from there, so the whole segment must be replaced with a cleaned one.
 		c.replaceCleaned(msg.From, next, msg.FirstIndex)
 		return nil
 	}
@@ -368,7 +387,7 @@ func (c *Core) takeEntries(msg *Message) error {
 	}
 	switch {
 	case next > msg.LastIndex:
-		c.issueRepair(&Repair{damage: job.damage, first: job.ranges[0].First, entries: job.entries})
+		c.issueRepair(&Repair{damage: job.damage, firstIndex: job.ranges[0].First, entries: job.entries})
 	case job.bytes > maxRepairBytes:
 		c.fail(fmt.Errorf("entries %d to %d are damaged, which is too much to repair: %w",
 			job.ranges[0].First, job.ranges[0].Last, job.damage))
@@ -387,6 +406,6 @@ func (c *Core) reportDamage() {
 	}
 }
 
-// Copies reports whether the step writes copied entries to a new segment, for a state transfer or to replace a damaged
-// segment. Such a step may first remove uncommitted entries.
-func (r *Repair) Copies() bool { return r.copier != nil }
+// WritesSegment reports whether the step writes copied entries to a new segment, for a state transfer or to replace a
+// damaged segment. Such a step may first remove uncommitted entries.
+func (r *Repair) WritesSegment() bool { return r.copier != nil }

@@ -25,7 +25,7 @@ const (
 	phaseBlank    phase = iota // the log has no state
 	phasePromised              // has promised to be an initial voter of a new cluster, and has never voted
 	phaseActive                // is or was a member: raft runs
-	phaseJoining               // raft runs, but this incarnation was never a voter
+	phaseJoining               // raft runs, but the node has never been a voter under its current raft id
 	phaseBackup                // no node uses this log: it is a backup
 	lastPhase     = phaseBackup
 )
@@ -36,50 +36,53 @@ type state struct {
 	// level is the highest format level that the log may have. It also determines the format of the state.
 	level catalog.Level
 
-	phase         phase
+	phase         phase // how far the node has come in forming or joining its cluster
 	cluster       uint64
 	self          PeerID
 	initialVoters []PeerID
 	term          uint64
 	vote          uint64
-	// commit and applied may be out of date.
+	// The commit index and the applied index may be out of date.
 	commit, applied uint64
-	// target is set during a state transfer: see state_transfer.go.
-	target transferTarget
-	// watermarks are those of the last save. Core.watermarks has the present ones.
+	// copyTarget is set while the node copies the log from other members, and says up to where.
+	copyTarget transferTarget
+	// watermarks say how far the log was cleaned at the last save. Core.watermarks has the current values.
 	watermarks watermark.State
-	// confs has the memberships that are still needed: see neededConfs. The last one is the membership at applied.
+	// confs has the raft memberships that a snapshot may still need. The last one is in effect at the applied index.
 	confs []confAt
-	// list is the newest committed list of nodes that this node knows. It may be from an entry after applied.
-	list nodeList
-	// boot identifies the boot of the machine in which the node last ran. clean reports that the node was stopped
-	// cleanly after that. If it was not, and does not sync each append, entries may be lost after a reboot.
-	boot  string
-	clean bool
+	// nodeList is the newest committed list of nodes that this node knows. It may be from an entry after applied.
+	nodeList nodeList
+	// bootID is the machine's boot id when the node last ran, and cleanShutdown says that the node then shut down
+	// cleanly. A node that does not sync each append may have lost entries if cleanShutdown is false and the machine
+	// has rebooted since.
+	bootID        string
+	cleanShutdown bool
 }
 
-// confAt is a raft membership, with the index of the entry from which on it is in effect.
+// confAt is a raft membership, with the index of the entry at which it took effect.
 type confAt struct {
 	index uint64
 	conf  *pb.ConfState
 }
 
-// latest returns the newest membership, or nil if no membership is known.
-func (s *state) latest() *pb.ConfState {
+// latestConf returns the newest membership, or nil if no membership is known.
+func (s *state) latestConf() *pb.ConfState {
 	if len(s.confs) == 0 {
 		return nil
 	}
 	return s.confs[len(s.confs)-1].conf
 }
 
-// alone reports whether the node is the only voter, so that its log is the only copy.
-func (s *state) alone() bool { return slices.Equal(s.latest().GetVoters(), []uint64{uint64(s.self)}) }
+// isOnlyVoter reports whether the node is the only voter, so that its log is the only copy.
+func (s *state) isOnlyVoter() bool {
+	return slices.Equal(s.latestConf().GetVoters(), []uint64{uint64(s.self)})
+}
 
 const (
 	// maxBootID is the maximum length of Config.BootID, in bytes.
 	maxBootID = 64
-	// levelLimit is above all format levels. A state that begins with such a byte, as text does, is from another
-	// program.
+	// levelLimit is an upper bound for the format version, which is the first byte of the saved state. A first byte of
+	// 32 or more, as in text, means that another program has written the state.
 	levelLimit = 32
 )
 
@@ -98,6 +101,7 @@ func appendBool(b []byte, v bool) []byte {
 	return append(b, 0)
 }
 
+// encode returns the bytes to save in the node's state file. FORMAT.md describes the fields.
 func (s *state) encode() []byte {
 	b := []byte{byte(s.level), byte(s.phase)}
 	b = binary.LittleEndian.AppendUint64(b, s.cluster)
@@ -113,21 +117,23 @@ func (s *state) encode() []byte {
 		}
 		b = appendBool(b, c.conf.GetAutoLeave())
 	}
-	b = binary.AppendUvarint(b, s.target.Index)
-	if t := &s.target; t.Index > 0 {
-		b = field.AppendUvarints(b, t.Term, t.Offset, t.SourceRaise, t.LeaderMetRaise)
+	// The target of a state transfer has further fields only while a transfer is in progress.
+	b = binary.AppendUvarint(b, s.copyTarget.Index)
+	if t := &s.copyTarget; t.Index > 0 {
+		b = field.AppendUvarints(b, t.Term, t.Offset, t.SourceLimitVersion, t.LeaderMetLimitVersion)
 		b = binary.LittleEndian.AppendUint64(b, t.ChainHash)
 	}
-	b = appendIndexedList(b, &s.list)
+	b = appendIndexedList(b, &s.nodeList)
+	// The watermarks say how far the log has been compacted and cleaned.
 	w := &s.watermarks
-	b = w.Compacted.AppendTo(b)
-	b = field.AppendUvarints(b, w.UsedRaise, w.MetRaise, w.Purged, w.Tiered, w.CleanedAsOf)
-	b = appendWithLength(b, []byte(s.boot))
-	return appendBool(b, s.clean)
+	b = w.CompactedUpTo.AppendTo(b)
+	b = field.AppendUvarints(b, w.UsedLimitVersion, w.MetLimitVersion, w.AbortsPurgedUpTo, w.TieredUpTo, w.CleanedAsOf)
+	b = appendWithLength(b, []byte(s.bootID))
+	return appendBool(b, s.cleanShutdown)
 }
 
-// decodeState decodes a log's state, which is empty if the log is new. Errors wrap ErrState or catalog.ErrNewerFormat.
-// A backup is an error, too.
+// decodeState decodes the data of a node's state file, which is empty if the log is new. It returns ErrBackup for the
+// state of a backup, on which no node may run. All errors wrap ErrState or catalog.ErrNewerFormat.
 func decodeState(b []byte) (s state, err error) {
 	if s, err = decodeAnyState(b); s.phase == phaseBackup && err == nil {
 		err = ErrBackup
@@ -140,6 +146,7 @@ func decodeAnyState(b []byte) (s state, err error) {
 	if len(b) == 0 {
 		return state{level: catalog.FirstLevel}, nil
 	}
+	// The first byte is the format version.
 	s.level = catalog.Level(b[0])
 	if s.level < catalog.FirstLevel || s.level >= levelLimit {
 		return s, fmt.Errorf("%w: it begins with byte 0x%02x", ErrState, b[0])
@@ -159,19 +166,22 @@ func decodeAnyState(b []byte) (s state, err error) {
 		c.conf.AutoLeave = new(d.Bool())
 		s.confs = append(s.confs, c)
 	}
-	if s.target.Index = d.Uvarint(); s.target.Index > 0 {
-		t := &s.target
+	// The target is present only while the node copies the log from other nodes. It says where the copy ends.
+	if s.copyTarget.Index = d.Uvarint(); s.copyTarget.Index > 0 {
+		t := &s.copyTarget
 		t.Term, t.Offset = d.Uvarint(), d.Uvarint()
-		t.SourceRaise, t.LeaderMetRaise = d.Uvarint(), d.Uvarint()
+		t.SourceLimitVersion, t.LeaderMetLimitVersion = d.Uvarint(), d.Uvarint()
 		t.ChainHash = d.Uint64()
 	}
-	s.list = readIndexedList(&d)
+	s.nodeList = readIndexedList(&d)
+	// The watermarks say how far the node has cleaned its log.
 	w := &s.watermarks
-	w.Compacted = watermark.ReadPerTopic(&d)
-	w.UsedRaise, w.MetRaise, w.Purged, w.Tiered = d.Uvarint(), d.Uvarint(), d.Uvarint(), d.Uvarint()
+	w.CompactedUpTo = watermark.ReadPerTopic(&d)
+	w.UsedLimitVersion, w.MetLimitVersion, w.AbortsPurgedUpTo, w.TieredUpTo = d.Uvarint(), d.Uvarint(), d.Uvarint(), d.Uvarint()
 	w.CleanedAsOf = d.Uvarint()
-	s.boot = string(d.Bytes(d.UvarintUpTo(maxBootID)))
-	s.clean = d.Bool()
+	// Last come the machine's boot id, and whether the node has stopped cleanly.
+	s.bootID = string(d.Bytes(d.UvarintUpTo(maxBootID)))
+	s.cleanShutdown = d.Bool()
 	if s.phase == phaseBlank || s.phase > lastPhase || s.self == 0 || s.cluster == 0 {
 		d.Fail("invalid phase, node or cluster")
 	}

@@ -14,15 +14,15 @@ import (
 // entry collects the appends of several callers for one log entry. It takes encoded record batches as they are, and
 // builds one batch for each partition from individual records.
 type entry struct {
-	append    core.Append
-	parts     []part
-	lastParts map[uint32]int // position of the last part of each partition; used only if there are several parts
-	joined    []byte         // reused buffer for the data of several parts
-	batches   []core.Batch   // reused
+	append    core.Append    // the combined request
+	parts     []part         // the entry's batches
+	lastParts map[uint32]int // index in parts of each partition's last batch; used only if there are several batches
+	joined    []byte         // reused buffer in which several batches are concatenated
+	batches   []core.Batch   // reused buffer for append.Batches
 	records   int
 	bytes     int
-	waiters   []waiter
-	callers   int // number of waiters that have no more records at hand
+	waiters   []waiter // the calls that wait for the entry's result
+	callers   int      // how many of them have no more to append at once; with enough of these, the entry is closed
 }
 
 // part is one record batch of a log entry that is being assembled.
@@ -31,39 +31,38 @@ type part struct {
 	previous  int // position of the part before it with the same partition, or -1
 
 	// A batch that a caller has encoded.
-	given *core.Batch
-	body  []byte
+	preEncoded *core.Batch
+	body       []byte
 
-	// Otherwise, a batch of single records. Its buffer begins with the headroom of an append of one batch.
-	end     uint64 // at which the partition must end, or AnyEnd
-	control bool
-	batch   batch.Builder
-	buffer  []byte // reused
+	// If preEncoded is nil, the batch is built here from individual records, with the following fields.
+	expectedEnd uint64 // the append fails unless the partition ends at this offset; AnyEnd: no condition
+	control     bool   // it is a control batch, which clients do not see
+	batch       batch.Builder
+	buffer      []byte // reused memory for the batch, which begins with free space for the entry's header
 }
 
-// waiter is a caller that waits for the result of a shared log entry. part is the index of the batch at which its data
-// begins. A caller that has added individual records sets done, and first is the index of its first record in that
-// batch. A caller that has added encoded batches sets shared instead.
+// waiter is a caller that waits for the result of a log entry which it shares with other callers.
 type waiter struct {
-	part, first int
-	next        Next
-	done        Done
-	shared      *core.Append // its Tag is the callback
+	// The caller's data begins in the entry's batch number partIndex, at the record number firstRecord.
+	partIndex, firstRecord int
+	next                   Next         // when the caller will append again
+	done                   Done         // the callback, if the caller has added individual records
+	request                *core.Append // the request, if the caller has added encoded batches; its Tag is the callback
 }
 
-// entries recycles entry structs together with their buffers.
-var entries = sync.Pool{New: func() any { return &entry{lastParts: map[uint32]int{}} }}
+// entryPool recycles entry structs together with their buffers.
+var entryPool = sync.Pool{New: func() any { return &entry{lastParts: map[uint32]int{}} }}
 
 // release returns an entry to the pool, after all its callers have received their results.
 func (e *entry) release() {
 	if e.append.Err != nil || e.bytes > maxPooledBytes || cap(e.joined) > maxPooledBytes {
-		return // its data may still be written after an error, or is too large to keep
+		return // do not reuse it: after an error, a write may still be reading its buffers, and large ones waste memory
 	}
 	for i := range e.parts {
 		p := &e.parts[i]
 		*p = part{buffer: p.buffer}
 		if cap(p.buffer) > maxPooledBytes/len(e.parts) {
-			p.buffer = nil // otherwise each part would get a long buffer in time
+			p.buffer = nil // otherwise every reused batch would eventually hold on to a large buffer
 		}
 	}
 	clear(e.waiters)
@@ -76,10 +75,10 @@ func (e *entry) release() {
 		batches:   e.batches[:0],
 		waiters:   e.waiters[:0],
 	}
-	entries.Put(e)
+	entryPool.Put(e)
 }
 
-// lastPart returns the position of a partition's last batch, or -1.
+// lastPart returns the index in e.parts of the entry's last batch for a partition, or -1 if it has none.
 func (e *entry) lastPart(partition uint32) int {
 	if n := len(e.parts); n > 0 && e.parts[n-1].partition == partition {
 		return n - 1
@@ -90,10 +89,12 @@ func (e *entry) lastPart(partition uint32) int {
 	return -1
 }
 
-// addPart adds an empty batch of a partition.
+// addPart adds an empty record batch for a partition to the entry, and links it to the partition's previous batch.
 func (e *entry) addPart(partition uint32) *part {
 	n, previous := len(e.parts), e.lastPart(partition)
 	e.parts = slices.Grow(e.parts, 1)[:n+1] // perhaps with the buffer of an earlier batch
+	// e.lastParts maps each partition to its last batch. It stays empty while the entry has only one batch, so the
+	// first batch is added to it together with the second.
 	if n == 1 {
 		e.lastParts[e.parts[0].partition] = 0
 	}
@@ -108,11 +109,14 @@ func (e *entry) addPart(partition uint32) *part {
 // partFor returns the index in e.parts of the batch to which further records of a partition must be added, and starts a
 // batch if necessary. size is the expected size of a new batch, in bytes.
 func (e *entry) partFor(partition uint32, control bool, size int) int {
-	if at := e.lastPart(partition); at >= 0 && e.parts[at].given == nil && e.parts[at].control == control {
+	// Extend the partition's last batch, unless it arrived already encoded. Control records and ordinary
+	// records cannot share a batch.
+	if at := e.lastPart(partition); at >= 0 && e.parts[at].preEncoded == nil && e.parts[at].control == control {
 		return at
 	}
 	p := e.addPart(partition)
 	if p.buffer == nil {
+		// Leave room for the entry's header in front of the batch.
 		p.buffer = make([]byte, core.Headroom(1), core.Headroom(1)+size)
 	}
 	p.batch, p.control = batch.NewBuilder(p.buffer), control
@@ -124,15 +128,18 @@ func (e *entry) fits(records, bytes int) bool {
 	return e.records+records <= maxGatheredRecords && e.bytes+bytes <= maxGatheredBytes
 }
 
-// continues reports whether a conditional append, which requires the partition to end at offset end, may join this
-// entry. It may not if the records that the entry has collected for the partition end at another offset.
-func (e *entry) continues(partition uint32, end uint64) bool {
+// continues reports whether a conditional append may join this log entry. The append requires the partition to end at
+// expectedEnd, unless that is AnyEnd. Its records would extend the entry's last batch for the partition, so that batch
+// must end exactly there.
+func (e *entry) continues(partition uint32, expectedEnd uint64) bool {
 	at := e.lastPart(partition)
 	if at < 0 {
 		return true
 	}
 	p := &e.parts[at]
-	return p.given != nil || end == AnyEnd || p.end+uint64(p.batch.Count()) == end
+	// A batch that a caller has encoded is never extended, so the records would get their own batch. Any other
+	// batch begins at p.expectedEnd, the end offset that its first append has required.
+	return p.preEncoded != nil || expectedEnd == AnyEnd || p.expectedEnd+uint64(p.batch.Count()) == expectedEnd
 }
 
 // accepts reports whether the batches of a valid append can join this entry: they must fit, and none may have the same
@@ -141,9 +148,11 @@ func (e *entry) accepts(a *core.Append) bool {
 	records := 0
 	for i := range a.Batches {
 		b := &a.Batches[i]
-		records += int(b.Count())
+		records += int(b.OffsetCount())
+		// Walk back through the entry's batches of this partition. Only those that a caller has encoded can
+		// have a producer.
 		for at := e.lastPart(b.Partition); at >= 0; at = e.parts[at].previous {
-			if given := e.parts[at].given; given != nil && b.SharesSequence(given) {
+			if given := e.parts[at].preEncoded; given != nil && b.SharesSequence(given) {
 				return false
 			}
 		}
@@ -154,17 +163,19 @@ func (e *entry) accepts(a *core.Append) bool {
 // encode fills in e.append with the encoded batches, once the entry accepts no more records.
 func (e *entry) encode(codec batch.Codec, topics *catalog.Reader) {
 	e.append.Independent = true
-	if p := &e.parts[0]; len(e.parts) == 1 && p.given == nil {
+	if p := &e.parts[0]; len(e.parts) == 1 && p.preEncoded == nil {
+		// The only batch was built here, with free space for the entry's header before it, so it needs no copy.
 		data, b := p.encode(codec, topics)
 		e.batches = append(e.batches, b)
 		e.append.Data, e.append.Batches = data, e.batches
 		return
 	}
+	// Concatenate the batches after free space for the header.
 	e.joined = append(e.joined[:0], make([]byte, core.Headroom(len(e.parts)))...)
 	for i := range e.parts {
 		p := &e.parts[i]
-		if p.given != nil {
-			e.joined, e.batches = append(e.joined, p.body...), append(e.batches, *p.given)
+		if p.preEncoded != nil {
+			e.joined, e.batches = append(e.joined, p.body...), append(e.batches, *p.preEncoded)
 			continue
 		}
 		data, b := p.encode(codec, topics)
@@ -173,17 +184,19 @@ func (e *entry) encode(codec batch.Codec, topics *catalog.Reader) {
 	e.append.Data, e.append.Batches = e.joined, e.batches
 }
 
-// encode finishes and compresses a batch that was built from individual records. In data, the batch is preceded by
-// core.Headroom(1) spare bytes, so that it can become an entry without being copied.
+// encode finishes and compresses a batch that was built from individual records. data holds the batch, and b describes
+// it. data begins with core.Headroom(1) spare bytes, which is room for the header of a log entry with one batch. So the
+// batch can become an entry without being copied.
 func (p *part) encode(codec batch.Codec, topics *catalog.Reader) (data []byte, b core.Batch) {
 	data = p.batch.Body()
-	p.buffer = data[:core.Headroom(1)]
+	p.buffer = data[:core.Headroom(1)] // keep the memory for reuse
 	if policy, _, _ := topics.Policy(p.partition); policy.LogAppendTime {
 		batch.MarkAppendTime(data[core.Headroom(1):])
 	}
 	if p.control {
 		batch.MarkControl(data[core.Headroom(1):])
 	} else if codec != batch.CodecNone {
+		// If compression fails, the batch stays uncompressed.
 		if smaller, err := batch.Compress(make([]byte, core.Headroom(1)), data[core.Headroom(1):], codec); err == nil {
 			data = smaller
 		}
@@ -193,28 +206,34 @@ func (p *part) encode(codec batch.Codec, topics *catalog.Reader) (data []byte, b
 		Partition:   p.partition,
 		Length:      len(body),
 		Checksum:    batch.Checksum(body),
-		Conditional: p.end != AnyEnd,
-		EndOffset:   p.end,
+		Conditional: p.expectedEnd != AnyEnd,
+		ExpectedEnd: p.expectedEnd,
 	}
 }
 
-// streams reports whether the caller w may append more while the entry is being written. A control batch does not
-// count, because the data batches that follow it say so themselves.
-func (e *entry) streams(w waiter) bool { return w.next != NextWhenDone && !e.parts[w.part].control }
+// streams reports whether the caller w may append more records without waiting for this entry's result. It is always
+// false if w has appended a control batch, such as the start of a transaction. The data batches that follow have their
+// own waiters, and streams is asked about those separately.
+func (e *entry) streams(w waiter) bool {
+	return w.next != NextWhenDone && !e.parts[w.partIndex].control
+}
 
-// respond calls the waiter's callback with its own offsets and errors, taken from the result of the whole shared entry.
+// respond reports the result to one of the callers whose appends were combined into one log entry. whole has the result
+// of that entry, in which this caller's batches begin at w.partIndex.
 func (w *waiter) respond(whole *core.Append) {
-	batches, a := whole.Batches[w.part:], w.shared
-	if planted.Bug("offset of the shared batch") {
-		w.first = 0
+	batches, a := whole.Batches[w.partIndex:], w.request
+	if planted.Bug("offset of the shared batch") { // a deliberate bug, only in test builds
+		w.firstRecord = 0
 	}
 	if a == nil {
-		w.done(batches[0].First+uint64(w.first), whole.Leader, cmp.Or(whole.Err, batches[0].Err))
+		// The caller has added individual records, which begin at record w.firstRecord of the batch.
+		w.done(batches[0].BaseOffset+uint64(w.firstRecord), whole.Leader, cmp.Or(whole.Err, batches[0].Err))
 		return
 	}
+	// The caller has added encoded batches. Copy the results to its request, whose Tag is the callback.
 	for i := range a.Batches {
 		b := &a.Batches[i]
-		b.First, b.Duplicate, b.Err = batches[i].First, batches[i].Duplicate, batches[i].Err
+		b.BaseOffset, b.Duplicate, b.Err = batches[i].BaseOffset, batches[i].Duplicate, batches[i].Err
 	}
 	a.Err, a.Index, a.Term, a.Copies, a.Leader = whole.Err, whole.Index, whole.Term, whole.Copies, whole.Leader
 	a.Tag.(func(*core.Append))(a)

@@ -8,28 +8,33 @@ import (
 	"github.com/zue-log/zue/storage/batch"
 )
 
-// maxRuns limits the number of results of one [Reader.Merged] call that involves tiered records.
+// maxRuns limits how many batches from tiered storage one read across several partitions ([Reader.Merged]) copies. The
+// read returns each of these batches as a separate [Run].
 const maxRuns = 1000
 
 // Run is a sequence of consecutive batches of one partition in the result of [Reader.Merged].
 type Run struct {
-	Range   int                      // the position of its range in the argument of [Reader.Merged]
-	Batches []storage.PartitionBatch // may be empty
-	Next    uint64                   // the offset at which the range continues
+	RangeIndex int                      // the position of its range in the argument of [Reader.Merged]
+	Batches    []storage.PartitionBatch // may be empty
+	NextOffset uint64                   // the offset at which the range continues
 }
 
 // Merged reads ranges of several partitions, and returns their batches interleaved in the order in which they were
 // appended, like [storage.Log.ReadMerged]. It omits batches that the isolation level hides. With ReadCommitted, no
 // range may end after its partition's last stable offset.
 //
-// If the remaining records of some ranges were removed, Merged returns only an empty run for each such range. The
-// caller must release the lease even without runs. If the lease is zero, the batches are on the heap.
+// If some ranges have no records left, for example after compaction, Merged returns no batches at all. It returns one
+// empty [Run] for each such range, which tells the caller to skip it.
+//
+// The lease keeps memory-mapped batches valid. The caller must release it, even if it got no batches. If a range is in
+// tiered storage, all batches are copied to the heap, and the lease is zero.
 func (r Reader) Merged(
 	ranges []storage.PartitionRange, limit storage.Limit,
 ) (runs []Run, lease storage.Lease, err error) {
 	tiered := func(p storage.PartitionRange) bool { return !r.isLocal(p.Partition, p.Offset) }
 	if !slices.ContainsFunc(ranges, tiered) {
 		runs, lease, err = r.localMerged(ranges, limit)
+		// Check again, because records that were tiered during the read may be missing from the result.
 		if !slices.ContainsFunc(ranges, tiered) {
 			return runs, lease, err
 		}
@@ -39,17 +44,20 @@ func (r Reader) Merged(
 	return runs, storage.Lease{}, err
 }
 
-// mergeCopies implements Merged if some ranges begin in the bucket. It copies one batch after the other, until they
-// have this many bytes.
-func (r Reader) mergeCopies(ranges []storage.PartitionRange, bytes int) (runs []Run, err error) {
-	offsets, globals := make([]uint64, len(ranges)), make([]uint64, len(ranges)) // of the next batch of each range
+// mergeCopies reads ranges of several partitions, some of them tiered, and returns copies of their batches in the order
+// in which they were appended. It returns up to bytesLeft bytes, but the first batch may be larger. On an error, it
+// sets Failed in the range that caused it.
+func (r Reader) mergeCopies(ranges []storage.PartitionRange, bytesLeft int) (runs []Run, err error) {
+	// For each range, these hold where its next batch begins: as an offset of its partition, and as a global offset.
+	offsets, globals := make([]uint64, len(ranges)), make([]uint64, len(ranges))
 	for i, p := range ranges {
 		ranges[i].Failed, offsets[i] = false, p.Offset
 		if !r.isLocal(p.Partition, p.Offset) {
-			r.interleaved++
+			r.mergedPartitions++ // counts the tiered ranges, which share the memory for prefetching
 		}
 	}
-	last := 0
+	// A global offset numbers the records across all partitions, so the range with the lowest one is read next.
+	last := 0 // the range to blame for an error
 	err = r.Each(len(ranges), func(r Reader, i int) (err error) {
 		last = i
 		globals[i], _, err = r.GlobalOffset(ranges[i].Partition, ranges[i].Offset)
@@ -60,6 +68,7 @@ func (r Reader) mergeCopies(ranges []storage.PartitionRange, bytes int) (runs []
 		return nil, err
 	}
 	began := time.Now()
+	// Each iteration adds one run: consecutive batches of a single range.
 	for len(runs) < maxRuns {
 		i := slices.Index(globals, slices.Min(globals))
 		p := &ranges[i]
@@ -69,17 +78,19 @@ func (r Reader) mergeCopies(ranges []storage.PartitionRange, bytes int) (runs []
 			return nil, err
 		}
 		for _, b := range run.Batches {
-			bytes -= batch.FrameSize + len(b.Body)
+			bytesLeft -= batch.FrameSize + len(b.Body)
 		}
-		if err != nil || run.Next == offsets[i] || bytes < 0 && len(runs) > 0 {
+		// Stop after an error, if the range has nothing more, or if this run does not fit and is not the first.
+		if err != nil || run.NextOffset == offsets[i] || bytesLeft < 0 && len(runs) > 0 {
 			break
 		}
-		run.Range, offsets[i] = i, run.Next
+		run.RangeIndex, offsets[i] = i, run.NextOffset
 		runs = append(runs, run)
-		// A slow bucket must not hold back the batches that are there.
-		r.hurried = true
-		r.impatient = time.Since(began) > briefDownloadWait
-		if globals[i], _, err = r.GlobalOffset(p.Partition, run.Next); err != nil {
+		// A slow bucket must not hold back the batches that were already read. From now on, wait only briefly for a
+		// download, and after briefDownloadWait not at all.
+		r.waitBriefly = true
+		r.neverWait = time.Since(began) > briefDownloadWait
+		if globals[i], _, err = r.GlobalOffset(p.Partition, run.NextOffset); err != nil {
 			break // the next call gets the error
 		}
 	}
@@ -89,15 +100,18 @@ func (r Reader) mergeCopies(ranges []storage.PartitionRange, bytes int) (runs []
 // copyNext returns a heap copy of a partition's next batch. The run is empty if the isolation level hides that batch.
 func (r Reader) copyNext(partition uint32, offset, end uint64) (run Run, err error) {
 	var lease storage.Lease
-	run.Batches, run.Next, lease, err = r.Visible(nil, partition, offset, end, storage.Limit{Bytes: 1})
+	// A limit of one byte reads exactly one batch.
+	run.Batches, run.NextOffset, lease, err = r.Visible(nil, partition, offset, end, storage.Limit{Bytes: 1})
 	defer lease.Release()
+	// A batch with a lease points into a memory-mapped file. One without a lease is already on the heap.
 	if len(run.Batches) > 0 && lease != (storage.Lease{}) {
 		run.Batches[0].Body, err = lease.Append(nil, run.Batches[0].Body)
 	}
 	return run, err
 }
 
-// localMerged implements Merged if none of the ranges is tiered.
+// localMerged reads ranges of several partitions from the local log, and returns their batches in the order in which
+// they were appended. Consecutive batches of one partition form a [Run]. The caller must release the lease.
 func (r Reader) localMerged(
 	ranges []storage.PartitionRange, limit storage.Limit,
 ) (runs []Run, lease storage.Lease, err error) {
@@ -106,9 +120,10 @@ func (r Reader) localMerged(
 	if err != nil {
 		return nil, lease, err
 	}
+	// If all remaining records of some ranges were removed, only tell the caller to skip those ranges.
 	for i, p := range ranges {
 		if p.Empty && p.Offset < p.End {
-			runs = append(runs, Run{Range: i, Next: p.End})
+			runs = append(runs, Run{RangeIndex: i, NextOffset: p.End})
 		}
 	}
 	if len(runs) > 0 {
@@ -120,12 +135,14 @@ func (r Reader) localMerged(
 			ranges[b.Range].Failed = true
 			return nil, lease, err
 		}
-		// A client learns the offset after a run from its last batch, so hidden batches have runs of their own.
-		if n := len(runs); n == 0 || runs[n-1].Range != b.Range || hidden != (len(runs[n-1].Batches) == 0) {
-			runs = append(runs, Run{Range: b.Range})
+		// Start a new run when the partition changes, or when visible batches change to hidden ones (such as aborted
+		// ones) or back. A client continues after a run's last batch, so it needs a separate, empty run to skip hidden
+		// batches.
+		if n := len(runs); n == 0 || runs[n-1].RangeIndex != b.Range || hidden != (len(runs[n-1].Batches) == 0) {
+			runs = append(runs, Run{RangeIndex: b.Range})
 		}
 		run := &runs[len(runs)-1]
-		run.Next = Next(&b.PartitionBatch)
+		run.NextOffset = OffsetAfter(&b.PartitionBatch)
 		if !hidden {
 			run.Batches = append(run.Batches, b.PartitionBatch)
 		}

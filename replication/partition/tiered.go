@@ -15,33 +15,38 @@ import (
 // offset can advance during a read of the log, and the cleaner can then remove the batches. Each read of the log is
 // therefore followed by a call of isLocal.
 
-// objectsFrom returns the tiered objects of a partition that end after offset. If there are none, the records from
-// offset on are in the local log.
-func (r Reader) objectsFrom(partition uint32, offset uint64) (catalog.Objects, error) {
+// tieredObjectsFrom returns the tiered objects of a partition that end after offset. If there are none, the records
+// from offset on are in the local log.
+func (r Reader) tieredObjectsFrom(partition uint32, offset uint64) (catalog.Objects, error) {
 	objects, err := r.Catalog.Objects().Live(partition)
 	return objects.From(offset), err
 }
 
 // isLocal reports whether the records of a partition from offset on are in the local log, rather than tiered.
 func (r Reader) isLocal(partition uint32, offset uint64) bool {
-	objects, err := r.objectsFrom(partition, offset)
+	objects, err := r.tieredObjectsFrom(partition, offset)
 	return len(objects) == 0 && err == nil
 }
 
-// tieredBatches implements [Reader.Batches] for objects that end after offset.
+// tieredBatches appends tiered batches in the offset range [offset, end) to dst. It reads at most one block of
+// objects[0], which must be the first object that ends after offset. The other objects are only used for prefetching.
 func (r Reader) tieredBatches(
 	dst []storage.PartitionBatch, objects catalog.Objects, offset, end uint64, limit storage.Limit,
 ) ([]storage.PartitionBatch, error) {
 	if offset >= end {
 		return dst, nil
 	}
-	r.impatient = r.impatient || limit.Strict
+	// With a strict limit, start a download but do not wait for it.
+	r.neverWait = r.neverWait || limit.Strict
+	// p is a cached piece of the object: either a whole block, or a "window" of just a few batches.
 	p, err := r.partWith(&objects[0], offset, limit)
 	if err != nil {
 		return dst, err
 	}
-	all, from := p.Batches, p.search(target{offset: offset})
+	all, from := p.Batches, p.search(searchOffsets{offset: offset})
+	// A bookmark remembers where a batch is in the object, even after the cache has evicted p.
 	r.Cache.setBookmark(p, from)
+	// Take as many batches as fit the limit. The first batch may exceed it, unless it is strict.
 	to := from
 	for bytesLeft := limit.Bytes; to < len(all) && all[to].Offset < end; to++ {
 		if bytesLeft -= batch.FrameSize + len(all[to].Body); bytesLeft < 0 && to == from && limit.Strict {
@@ -57,40 +62,47 @@ func (r Reader) tieredBatches(
 		dst = append(dst, b.Framed)
 	}
 	if !r.backward {
+		// The next read will continue at the batch all[to].
 		r.Cache.setBookmark(p, to)
 	}
 	finishedBlock := to == len(all) && p.key.block != windowBlock
-	if finishedBlock && limit.Bytes > 0 && all[to-1].Reach().End < end {
-		r.Cache.readAhead(objects, p.key.block, max(r.interleaved, 1))
+	if finishedBlock && limit.Bytes > 0 && all[to-1].Summary().End < end {
+		// The reader has used up a whole block and wants more, so prefetch the next ones. If it alternates between
+		// several partitions (r.mergedPartitions of them), they share the memory for that.
+		r.Cache.readAhead(objects, p.key.block, max(r.mergedPartitions, 1))
 	}
 	return dst, nil
 }
 
-// search returns the first batch in the tiered objects that ends after offset from and satisfies matches, or nil. It
-// also applies matches to the summaries of whole objects and blocks, and downloads only those that match. So if matches
-// accepts a batch, it must accept each summary that includes the batch.
-func (r Reader) search(
-	objects catalog.Objects, from uint64, matches func(repository.Reach) bool,
+// findTieredBatch returns the first batch in the tiered objects that ends after fromOffset and satisfies predicate, or
+// nil.
+//
+// predicate gets a BatchSummary: the end offsets, last term and greatest timestamp of some batches. To avoid downloads,
+// it tests a whole object first, then each of its blocks, and only then single batches. So a predicate that accepts a
+// batch must also accept its block and its object, as "MaxTime >= t" does.
+func (r Reader) findTieredBatch(
+	objects catalog.Objects, fromOffset uint64, predicate func(repository.BatchSummary) bool,
 ) (*repository.TieredBatch, error) {
-	wanted := func(reach repository.Reach) bool { return reach.End > from && matches(reach) }
+	wanted := func(reach repository.BatchSummary) bool { return reach.End > fromOffset && predicate(reach) }
 	for i := range objects {
-		if !wanted(objects[i].Reach) {
+		if !wanted(objects[i].BatchSummary) {
 			continue
 		}
-		head, err := r.get(request{object: &objects[i], first: indexBlock})
+		// Download the object's index, which lists its blocks.
+		head, err := r.getOrDownload(downloadRequest{object: &objects[i], firstBlock: indexBlock})
 		if err != nil {
 			return nil, err
 		}
-		for k := range head.index {
-			if !wanted(head.index[k].Reach) {
+		for k := range head.blockIndex {
+			if !wanted(head.blockIndex[k].BatchSummary) {
 				continue
 			}
-			block, err := r.get(request{object: &objects[i], first: k, blocks: head.index[k : k+1]})
+			block, err := r.getOrDownload(downloadRequest{object: &objects[i], firstBlock: k, blocks: head.blockIndex[k : k+1]})
 			if err != nil {
 				return nil, err
 			}
-			for n := block.search(target{offset: from}); n < len(block.Batches); n++ {
-				if wanted(block.Batches[n].Reach()) {
+			for n := block.search(searchOffsets{offset: fromOffset}); n < len(block.Batches); n++ {
+				if wanted(block.Batches[n].Summary()) {
 					return &block.Batches[n], nil
 				}
 			}
@@ -99,9 +111,10 @@ func (r Reader) search(
 	return nil, nil
 }
 
-// Copies yields heap copies of a partition's batches from offset to end, with their global offsets, for writing a
-// tiered object. A batch is valid until the next one is yielded. An error, which may be that of ctx, ends the sequence.
-func (r Reader) Copies(
+// BatchesForTiering yields a partition's batches from offset to end, for an upload to tiered storage. It copies each
+// batch out of the memory-mapped segment, and adds its global offset, which counts the records of all partitions. A
+// batch is valid until the next one is yielded. An error, which may be that of ctx, ends the sequence.
+func (r Reader) BatchesForTiering(
 	ctx context.Context, partition uint32, offset, end uint64,
 ) iter.Seq2[*repository.TieredBatch, error] {
 	return func(yield func(*repository.TieredBatch, error) bool) {
@@ -113,13 +126,13 @@ func (r Reader) Copies(
 				next.Body, err = b.lease.Append(body, b.Body)
 			}
 			if err == nil {
-				next.Global, stored, err = r.GlobalOffset(partition, b.Offset)
+				next.GlobalOffset, stored, err = r.GlobalOffset(partition, b.Offset)
 			}
 			if err != nil {
 				yield(nil, err)
 				return
 			}
-			if stored && !yield(&next, nil) { // otherwise a trim has removed it
+			if stored && !yield(&next, nil) { // stored is false if the batch has been deleted since the scan read it
 				return
 			}
 		}

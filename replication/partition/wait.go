@@ -11,7 +11,7 @@ import (
 const (
 	// maxDownloadWait is how long a reader waits for one download. It is shorter than the 30 s after which most clients
 	// drop a silent connection, so that they still receive the error. briefDownloadWait replaces it for a reader from
-	// [Reader.Hurried].
+	// [Reader.WithBriefWait].
 	maxDownloadWait   = 20 * time.Second
 	briefDownloadWait = 2 * time.Second
 	// minDownloadWait applies while the bucket is unresponsive or failing, so that a request for many partitions ends
@@ -40,36 +40,38 @@ func (r Reader) WithWaiter(w Waiter) Reader {
 	return r
 }
 
-// Hurried returns a reader that waits only briefly for a download. It is for a caller that has other records to
+// WithBriefWait returns a reader that waits only briefly for a download. It is for a caller that has other records to
 // deliver.
-func (r Reader) Hurried() Reader {
-	r.hurried = true
+func (r Reader) WithBriefWait() Reader {
+	r.waitBriefly = true
 	return r
 }
 
-// Impatient returns a reader that never waits for the bucket. If tiered records are not cached, it starts their
+// WithoutWaiting returns a reader that never waits for the bucket. If tiered records are not cached, it starts their
 // download and returns storage.ErrBeyondLimit.
-func (r Reader) Impatient() Reader {
-	r.impatient = true
+func (r Reader) WithoutWaiting() Reader {
+	r.neverWait = true
 	return r
 }
 
-// get returns the first part of a tiered object that req asks for, from the cache or by downloading it.
-func (r Reader) get(req request) (*part, error) {
+// getOrDownload returns the first part of a tiered object that req asks for, from the cache or by downloading it.
+func (r Reader) getOrDownload(req downloadRequest) (*cacheEntry, error) {
 	if r.Cache == nil {
 		return nil, fmt.Errorf("%w: this node has none: start it with --bucket", ErrBucket)
 	}
 	if r.lookup != nil {
+		// Inside Reader.Each, a call that needs a download is postponed instead of blocking.
 		return r.lookup.get(r, req)
 	}
 	for {
-		p, ready, err := r.Cache.find(req)
+		p, ready, err := r.Cache.findOrDownload(req)
 		if err != nil {
 			return nil, err
 		}
 		if err := r.await(ready); err != nil {
 			return nil, err
 		}
+		// If p is nil, the wait was only for a free download slot, so try again.
 		if p != nil {
 			return p, p.err
 		}
@@ -82,11 +84,12 @@ func (r Reader) await(ready <-chan struct{}) error {
 	if isClosed(ready) {
 		return nil
 	}
-	if r.impatient {
+	if r.neverWait {
+		// This reader never waits for the bucket.
 		return storage.ErrBeyondLimit
 	}
 	limit := maxDownloadWait
-	if r.hurried {
+	if r.waitBriefly {
 		limit = briefDownloadWait
 	}
 	timeout := r.Cache.timeLeft(limit)
@@ -133,7 +136,7 @@ func isClosed(c <-chan struct{}) bool {
 }
 
 // timeLeft returns how long a reader should wait for a download: limit, minus the time for which the bucket has already
-// been unresponsive.
+// been unresponsive. If downloads are failing, or no time is left, it returns minDownloadWait.
 func (c *Cache) timeLeft(limit time.Duration) time.Duration {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -143,15 +146,16 @@ func (c *Cache) timeLeft(limit time.Duration) time.Duration {
 	return max(limit-time.Since(c.silentSince), minDownloadWait)
 }
 
-// Each calls do for each i from 0 to n-1, so that the downloads of all calls overlap, and returns the first error.
+// Each calls fn for each i from 0 to n-1, so that the calls download their tiered records in parallel. It returns the
+// first error.
 //
-// All calls run on the caller's goroutine, in any order. If the reader that do gets needs a download, it begins the
-// download and fails. Each ignores the result of that call, continues with other ones, and repeats the call when the
-// download has ended. So do must be repeatable, and only its last call for each i counts.
-func (r Reader) Each(n int, do func(r Reader, i int) error) error {
+// All calls run on the caller's goroutine, in any order. When a call needs a download, its Reader starts the download
+// and returns an error. That result is ignored, and the call is repeated when the download has ended. So fn must be
+// repeatable, and only its last call for each i counts.
+func (r Reader) Each(n int, fn func(r Reader, i int) error) error {
 	if r.Cache == nil || r.lookup != nil { // an outer Each repeats all calls
 		for i := range n {
-			if err := do(r, i); err != nil {
+			if err := fn(r, i); err != nil {
 				return err
 			}
 		}
@@ -167,7 +171,7 @@ func (r Reader) Each(n int, do func(r Reader, i int) error) error {
 			r.lookup, waiting = waiting[0], waiting[1:]
 			r.lookup.resume(r)
 		}
-		err := do(r, r.lookup.i)
+		err := fn(r, r.lookup.i)
 		if r.lookup.postponed {
 			waiting = append(waiting, r.lookup)
 		} else if err != nil {
@@ -177,28 +181,30 @@ func (r Reader) Each(n int, do func(r Reader, i int) error) error {
 	return nil
 }
 
-// lookupGroup is the state that the lookups of one [Reader.Each] share.
+// lookupGroup is shared by several reads (lookups) whose downloads from tiered storage [Reader.Each] runs in parallel.
 type lookupGroup struct {
-	memory int   // of the parts for which lookups wait
-	err    error // why a wait has failed; no lookup waits after that
+	memory int   // bytes of the cache that their current downloads take together
+	err    error // set if waiting for a download has failed; reads that need a download then fail with it
 }
 
-// lookup is the state of one of the n calls of [Reader.Each]. A call that needs a download is postponed, and repeated
-// when the download has ended.
+// lookup is the state of one of the reads that [Reader.Each] runs by calling its callback. A call that needs a download
+// from tiered storage is postponed, and repeated when the download has ended.
 type lookup struct {
-	group     *lookupGroup
-	i         int
+	group     *lookupGroup    // shared by all reads of this Each
+	i         int             // the callback's argument
 	postponed bool            // the current call must be repeated
 	ready     <-chan struct{} // closed when repeating is worthwhile; nil: repeat after the other lookups
-	part      *part           // the last one for which the lookup has waited
-	memory    int             // its share of group.memory
-	requested []partKey       // all parts for which it has waited
+	part      *cacheEntry     // the last download for which the lookup has waited
+	memory    int             // bytes of the cache that it counts in group.memory
+	requested []cacheKey      // all downloads for which it has waited
 }
 
 // errPostponed aborts a call in [Reader.Each] that needs a download. Each repeats the call later.
 var errPostponed = fmt.Errorf("%w: the download has not ended yet", ErrBucket)
 
-// resume waits until a postponed lookup can continue.
+// resume prepares to retry a read that [Reader.Each] has postponed because its tiered records had to be downloaded
+// first. It waits for the download (l.ready), and returns the read's memory to the budget that all reads of l.group
+// share. If the wait fails, it saves the error in l.group.err, and the other reads no longer wait.
 func (l *lookup) resume(r Reader) {
 	if l.ready != nil && l.group.err == nil {
 		l.group.err = r.await(l.ready)
@@ -209,30 +215,32 @@ func (l *lookup) resume(r Reader) {
 
 // get returns the requested part of a tiered object if it is cached. Otherwise it starts the download, if memory
 // allows, and returns errPostponed, so that [Reader.Each] repeats the lookup later.
-func (l *lookup) get(r Reader, req request) (*part, error) {
+func (l *lookup) get(r Reader, req downloadRequest) (*cacheEntry, error) {
 	key := req.key()
 	if p := r.Cache.peek(key); p != nil {
 		return p, nil
 	}
 	switch {
-	case l.postponed:
+	case l.postponed: // this attempt will be repeated anyway
 		return nil, errPostponed
-	case l.part != nil && l.part.key == key && isClosed(l.part.done): // it has failed, or was evicted already
+	case l.part != nil && l.part.key == key && isClosed(l.part.done):
+		// This lookup's last download has ended, but is not cached: it has failed, or was evicted already.
 		return l.part, l.part.err
 	case l.group.err != nil:
 		return nil, l.group.err
 	case slices.Contains(l.requested, key):
-		// The cache cannot hold all that the lookup needs, so repeating it would never end. Block instead.
+		// This lookup has downloaded the part before, and the cache has evicted it. More attempts might never end, so
+		// download it with an ordinary, blocking read.
 		r.lookup = nil
-		return r.get(req)
+		return r.getOrDownload(req)
 	}
 	_, memory := req.memory()
-	// Another download could evict parts before the lookups that wait for them have used them.
+	// Parallel lookups may fill half of the cache together. More downloads could evict parts before they are used.
 	if l.group.memory > 0 && l.group.memory+memory > r.Cache.o.Bytes/2 {
 		l.postponed = true
 		return nil, errPostponed
 	}
-	p, ready, err := r.Cache.find(req)
+	p, ready, err := r.Cache.findOrDownload(req) // starts the download; p is nil if too many are running
 	if err != nil {
 		return nil, err
 	}

@@ -112,7 +112,8 @@ func (a *archive) Open(name string, writable bool) (vfs.File, error) {
 	return archived{f, io.NewSectionReader(f, s.at, s.size)}, nil
 }
 
-// Lock implements [vfs.FS]. No process uses an archive, so there is nothing to lock.
+// Lock implements [vfs.FS]. Inside the archive, it reports that the lock file does not exist. No server runs on an
+// archive, so there is nothing to lock.
 func (a *archive) Lock(name string, shared bool) (io.Closer, error) {
 	if _, ok := a.relativeName(name); ok {
 		return nil, &fs.PathError{Op: "lock", Path: name, Err: fs.ErrNotExist}
@@ -128,14 +129,14 @@ func (a *archive) Link(oldName, newName string) error {
 	return a.FS.Link(oldName, newName)
 }
 
-// archived is a file in an archive, which can only be read. Its File is the whole archive.
+// archived is a read-only file inside a tar archive.
 type archived struct {
-	vfs.File
-	part *io.SectionReader
+	vfs.File                   // the whole archive
+	part     *io.SectionReader // this file's bytes in it
 }
 
 func (f archived) ReadAt(p []byte, off int64) (int, error) { return f.part.ReadAt(p, off) }
 func (f archived) Size() (int64, error)                    { return f.part.Size(), nil }
 
-// Map implements [vfs.File].
+// Map implements [vfs.File]. A file inside a tar archive cannot be memory-mapped.
 func (f archived) Map(int, bool) (vfs.Mapping, error) { return nil, errors.ErrUnsupported }

@@ -22,7 +22,8 @@ const copyBytes = 1 << 20
 // build writes a new log with the entries of s to the empty directory dir, and returns the identity of the new
 // single-node cluster that it belongs to.
 func (s *Source) build(ctx context.Context, dir string) (id core.Identity, err error) {
-	shared, err := s.shareSegments(ctx, dir)
+	// Link or copy the oldest segments as whole files. The remaining ones are rewritten entry by entry below.
+	shared, err := s.linkOrCopySegments(ctx, dir)
 	if err != nil {
 		return id, err
 	}
@@ -36,6 +37,7 @@ func (s *Source) build(ctx context.Context, dir string) (id core.Identity, err e
 	if err != nil {
 		return id, err
 	}
+	// Without any such segment, the new log is empty, and must be told where the old one began.
 	if shared == 0 && s.First != (storage.Position{}) {
 		err = log.Reset(s.First, storage.State{})
 	}
@@ -46,26 +48,30 @@ func (s *Source) build(ctx context.Context, dir string) (id core.Identity, err e
 		err = s.rewrite(ctx, log, s.segments[shared:])
 	}
 	if err == nil {
-		err = s.purge(ctx, log)
+		// Remove aborted batches that the metadata no longer lists as aborted.
+		err = s.removeAbortedBatches(ctx, log)
 	}
+	// The log of a program that embeds the storage library gets no cluster identity, unless it is being converted.
 	forServer := s.converting || !s.isLibraryLog()
 	if err == nil && forServer {
 		id, err = core.Rebootstrap(log, &s.Former, s.catalog, s.o.Rand, s.o.Now())
 	}
-	if err == nil && forServer && s.Carry != nil {
-		err = s.appendCarry(log)
+	if err == nil && forServer && s.ExtraRecords != nil {
+		// Append the caller's extra records, such as the newest list of users.
+		err = s.appendExtraRecords(log)
 	}
 	if err = errors.Join(err, log.Close()); err != nil {
 		return id, err
 	}
-	if s.Carry != nil {
-		err = CreateMarker(s.o.FS, filepath.Join(dir, s.Carry.Marker))
+	if s.ExtraRecords != nil {
+		// The caller's extra records come with an empty flag file in the new directory.
+		err = CreateMarker(s.o.FS, filepath.Join(dir, s.ExtraRecords.FlagFile))
 	}
 	return id, err
 }
 
-// CreateMarker creates an empty flag file, such as Carry.Marker, in the directory of a log that is being built. It does
-// not sync the directory, because [Swap] does.
+// CreateMarker creates an empty flag file, such as ExtraRecords.FlagFile, in the directory of a log that is being
+// built. It does not sync the directory, because [Swap] does.
 func CreateMarker(fsys vfs.FS, path string) error {
 	f, err := fsys.Create(path)
 	if err != nil {
@@ -74,13 +80,14 @@ func CreateMarker(fsys vfs.FS, path string) error {
 	return errors.Join(f.Sync(), f.Close())
 }
 
-// shareSegments hard-links or copies the leading segments of the old log into dir, and returns their number. Only
+// linkOrCopySegments hard-links or copies the leading segments of the old log into dir, and returns their number. Only
 // sealed, undamaged and committed segments qualify, because neither log ever changes them. The last segment is never
 // shared.
-func (s *Source) shareSegments(ctx context.Context, dir string) (n int, err error) {
+func (s *Source) linkOrCopySegments(ctx context.Context, dir string) (n int, err error) {
 	for ; n < len(s.segments); n++ {
 		seg := &s.segments[n]
-		committed := s.Alone || s.Backup || seg.last.Index <= s.Committed
+		// All entries count as committed if the log is a backup, or if its node was the cluster's only voter.
+		committed := s.Alone || s.Backup || seg.last.Index <= s.CommitIndex
 		if s.converting || !seg.sealed || seg.damaged || !committed || seg.last.Index >= s.End.Index {
 			break
 		}
@@ -131,17 +138,19 @@ func (s *Source) copyFile(ctx context.Context, from, to string) (err error) {
 // rewriter copies entries into the new log. It writes the segment format of the log cleaner, which allows gaps between
 // entries.
 type rewriter struct {
-	log       *storage.Log
-	w         *storage.SegmentWriter
-	at        storage.Position // after the last copied entry
-	bytes     int64            // the size at which a segment is full
-	addTables bool             // the entries come from the storage library, and need a partition table
+	log          *storage.Log
+	w            *storage.SegmentWriter
+	copiedEnd    storage.Position // after the last copied entry
+	segmentBytes int64            // the size at which a segment is full
+	addTables    bool             // the old entries name no partitions, so add the table of batches that a server needs
 }
 
 // add appends an entry to the current segment, and starts a new segment when that one is full.
 func (r *rewriter) add(e *storage.Entry) error {
+	// A program that embeds the storage library writes entries without partitions. A server needs a table in each entry
+	// that names the partition of each batch, so add one.
 	if r.addTables {
-		converted, err := e.WithTable(r.at.ChainHash)
+		converted, err := e.WithTable(r.copiedEnd.ChainHash)
 		if err != nil {
 			return err
 		}
@@ -149,23 +158,23 @@ func (r *rewriter) add(e *storage.Entry) error {
 	}
 	err := r.w.AddEntry(e)
 	if errors.Is(err, storage.ErrTooLarge) {
-		if err = r.next(); err == nil {
+		if err = r.rollSegment(); err == nil {
 			err = r.w.AddEntry(e)
 		}
 	}
 	if err != nil {
 		return err
 	}
-	r.at = positionAfter(e)
-	if r.w.Bytes() >= r.bytes {
-		return r.next()
+	r.copiedEnd = positionAfter(e)
+	if r.w.Bytes() >= r.segmentBytes {
+		return r.rollSegment()
 	}
 	return nil
 }
 
-// next finishes the current segment and starts a new one.
-func (r *rewriter) next() error {
-	if err := r.w.Finish(r.at); err != nil {
+// rollSegment finishes the current segment and starts a new one.
+func (r *rewriter) rollSegment() error {
+	if err := r.w.Finish(r.copiedEnd); err != nil {
 		return err
 	}
 	w, err := r.log.Extend()
@@ -175,46 +184,49 @@ func (r *rewriter) next() error {
 	return err
 }
 
-// finish completes the last segment so that the new log ends at end, which may lie after the last copied entry.
-func (r *rewriter) finish(end storage.Position) error {
-	// Adding partition tables has changed the hash chain.
-	if r.addTables && end.Index == r.at.Index {
-		end.ChainHash = r.at.ChainHash
+// finish completes the last segment of the new log. endPosition is where the log must end, which may be after the last
+// copied entry.
+func (r *rewriter) finish(endPosition storage.Position) error {
+	// With addTables, the entries were converted to the server's format, which has changed the log's running hash.
+	if r.addTables && endPosition.Index == r.copiedEnd.Index {
+		endPosition.ChainHash = r.copiedEnd.ChainHash
 	}
-	if end == r.log.LastPosition() {
+	if endPosition == r.log.LastPosition() {
+		// The log already ends there, so the segment that was just begun is not needed.
 		return r.w.Discard()
 	}
-	err := r.w.Finish(end)
-	if errors.Is(err, storage.ErrTooLarge) { // an empty segment may span more
-		if err = r.next(); err == nil {
-			err = r.w.Finish(end)
+	err := r.w.Finish(endPosition)
+	if errors.Is(err, storage.ErrTooLarge) { // the end is too far away for this segment, so try a new, empty one
+		if err = r.rollSegment(); err == nil {
+			err = r.w.Finish(endPosition)
 		}
 	}
 	return err
 }
 
-// rewrite copies the entries of the given old segments to the new log. It marks the new segments as cleaned, so that
-// Raft's log begins after them.
+// rewrite copies the entries of the given old segments to the new log, up to s.End. It marks the new segments as output
+// of the log cleaner. Raft treats such segments like a snapshot, so its log begins after them.
 func (s *Source) rewrite(ctx context.Context, log *storage.Log, segments []segment) error {
 	w, err := log.Extend()
 	if err != nil {
 		return err
 	}
 	r := &rewriter{log, w, log.LastPosition(), s.o.SegmentBytes, s.converting}
-	first, last := r.at.Index, s.End.Index
-	if planted.Bug("end not recovered") {
-		last = min(last, s.Committed)
+	first, last := r.copiedEnd.Index, s.End.Index
+	if planted.Bug("end not recovered") { // a deliberate bug, only in test builds
+		last = min(last, s.CommitIndex)
 	}
 	visit := func(item inspect.Item) error {
-		s.progress(item)
+		s.reportProgress(item)
 		if e, ok := item.(*inspect.EntryItem); ok && e.Entry.Index > last {
-			return errEnd
+			return errStopWalk
 		} else if ok && e.Entry.Index > first {
 			return errors.Join(r.add(&e.Entry), ctx.Err())
 		}
 		return ctx.Err()
 	}
-	if len(s.Damage) > 0 { // a walk through a single segment would find fewer entries after damage
+	// Read a damaged log as a whole. That finds more entries after the damage than reading each segment on its own.
+	if len(s.Damage) > 0 {
 		err = inspect.Walk(s.o.FS, s.dir, inspect.Options{}, visit)
 		segments = nil
 	}
@@ -223,11 +235,11 @@ func (s *Source) rewrite(ctx context.Context, log *storage.Log, segments []segme
 			break
 		}
 	}
-	if err == nil || errors.Is(err, errEnd) {
+	if err == nil || errors.Is(err, errStopWalk) {
 		err = r.finish(s.End)
 	}
 	if err != nil {
-		return errors.Join(fmt.Errorf("copy entries after %d: %w", r.at.Index, err), r.w.Discard())
+		return errors.Join(fmt.Errorf("copy entries after %d: %w", r.copiedEnd.Index, err), r.w.Discard())
 	}
 	return nil
 }

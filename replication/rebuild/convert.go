@@ -12,31 +12,35 @@ import (
 
 // docs/internals/conversion.md has the design of this file.
 
-// ErrNotConvertible says that a log of the storage library has entries that a server's log cannot have.
+// ErrNotConvertible means that a log, written by a program that embeds the storage library, has entries that a server
+// cannot use.
 var ErrNotConvertible = errors.New("the log has entries that a server cannot take over")
 
 // NeedsConversion reports whether log was written by a program that embeds the storage library, rather than by a
 // server. A server can use such a log only after [Convert].
 func NeedsConversion(log *storage.Log) bool {
-	if log.State().Topics {
+	if log.State().HasTopics {
 		return false
 	}
-	// A node's log always has a checkpoint or its first entry, but the library can remove all entries and keep its end
-	// offset.
+	// Only the library writes entries of KindData. If no records are left (kind 0), look whether the log once had some
+	// but now has no entries at all. It is then the library's too, because a server always keeps at least its first
+	// entry or a copy of its metadata.
 	emptied := log.RecordKind() == 0 && log.CleanedEnd() == log.LastPosition() && log.LastPosition().Offset > 0
 	return log.RecordKind() == storage.KindData || emptied
 }
 
 // Convert turns the log in dir, which was written by a program that embeds the storage library, into the log of a new
 // single-node cluster. The records keep their offsets, in partition 0 of the topic "default". The original files move
-// to old, a result of [OldPath]. Options.Until and Options.Salvage must not be set.
+// to oldDir, a result of [OldPath]. Options.Until and Options.Salvage must not be set.
 //
 // The error wraps vfs.ErrLocked if a process uses the directory, storage.ErrCorrupt if the log is damaged, or
-// [ErrNotConvertible]. After an error or a crash, call [Resume], and start again if it had nothing to finish.
-func Convert(ctx context.Context, dir, old string, o Options) error {
-	s := &Source{dir: dir, o: o.withDefaults(), last: math.MaxUint64, converting: true}
-	// The log is read under the lock of Swap, so that the library cannot append a record that the new log would miss.
-	err := Swap(s.o.FS, dir, old, func(part string) error {
+// [ErrNotConvertible]. After an error or a crash, call [Resume], which moves a completely built log into place. If
+// there is none, start over.
+func Convert(ctx context.Context, dir, oldDir string, o Options) error {
+	s := &Source{dir: dir, o: o.withDefaults(), stopIndex: math.MaxUint64, converting: true}
+	// Swap locks dir, lets the callback build the new log in the directory part, and then exchanges the two logs. Read
+	// the old log under that lock, so that the library cannot append a record that the new log would miss.
+	err := Swap(s.o.FS, dir, oldDir, func(part string) error {
 		if err := s.load(ctx); err != nil {
 			return err
 		}
@@ -58,17 +62,18 @@ func Convert(ctx context.Context, dir, old string, o Options) error {
 // isLibraryLog reports whether the log was written by a program that embeds the storage library, rather than by a
 // server. Salvaging keeps such a log in its format, because that program may still need it.
 func (s *Source) isLibraryLog() bool {
-	return s.converting || s.plainBytes > 0 || s.untouchedByNodes()
+	// libraryBatchBytes counts the batches without a partition, which only the library writes.
+	return s.converting || s.libraryBatchBytes > 0 || s.untouchedByNodes()
 }
 
 // untouchedByNodes reports whether the log has an intact state file and shows no sign of use by a server: no node
 // identity, no topics or batches, and no term after the first.
 func (s *Source) untouchedByNodes() bool {
-	return !s.noState() && s.Peer == 0 && !s.state.Topics && len(s.ends) == 0 && s.End.Term <= 1
+	return !s.stateFileLost() && s.Peer == 0 && !s.state.HasTopics && len(s.endOffsets) == 0 && s.End.Term <= 1
 }
 
-// describeLibrary resets the catalog to a single topic, "default", that holds all records. This is how a server sees a
-// log that the embedded storage library has written.
-func (s *Source) describeLibrary() {
-	s.catalog.ResetWithDefault(s.End, catalog.Usage{Start: s.First.Offset, End: s.End.Offset, Bytes: s.plainBytes})
+// useSingleTopicCatalog resets the catalog to a single topic, "default", that holds all records. This is how a server
+// sees a log that the embedded storage library has written.
+func (s *Source) useSingleTopicCatalog() {
+	s.catalog.ResetToDefaultTopic(s.End, catalog.Usage{Start: s.First.Offset, End: s.End.Offset, Bytes: s.libraryBatchBytes})
 }

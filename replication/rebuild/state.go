@@ -33,6 +33,7 @@ type lastBatch struct {
 	body      []byte
 }
 
+// visit copies the partition's last batch in e, unless a batch of a later entry has been seen already.
 func (l *lastBatch) visit(e *storage.Entry) {
 	for row, body := range e.Batches() {
 		if row.Partition == l.partition && e.Index >= l.index {
@@ -41,7 +42,8 @@ func (l *lastBatch) visit(e *storage.Entry) {
 	}
 }
 
-// applyTo returns state with the key and value of the batch's last record, or unchanged if no batch was found.
+// applyTo copies the key and value of a partition's last record into state, and returns the result. l.body is the
+// partition's last batch. If it is nil, because no batch was found, state is returned unchanged.
 func (l *lastBatch) applyTo(state State) (State, error) {
 	if l.body == nil {
 		return state, nil
@@ -68,7 +70,8 @@ func (s *Source) State(ctx context.Context, topic string) (State, error) {
 	return states[0], nil
 }
 
-// States is like [Source.State] for several topics. It reads the log at most once.
+// States returns the last record of each of several single-partition topics, as of the point at which the new log ends.
+// It reads the log at most once.
 func (s *Source) States(ctx context.Context, topics ...string) ([]State, error) {
 	states, partitions := make([]State, len(topics)), make([]uint32, len(topics))
 	endingIn := map[uint64][]int{} // positions in topics, by the index of the entry with their last record
@@ -76,7 +79,7 @@ func (s *Source) States(ctx context.Context, topics ...string) ([]State, error) 
 		if t, exists := s.catalog.Reader().Lookup(name); exists {
 			partitions[i] = t.Partitions[0]
 			states[i] = State{Exists: true, MayBeOutdated: s.mayHaveLostEnd(partitions[i])}
-			index := s.lastEntries[partitions[i]]
+			index := s.lastEntryIndexes[partitions[i]]
 			endingIn[index] = append(endingIn[index], i)
 		}
 	}
@@ -96,9 +99,11 @@ func (s *Source) States(ctx context.Context, topics ...string) ([]State, error) 
 	})
 }
 
-// walkEntries walks through at least those segments that have the entries with these indexes.
+// walkEntries calls visit for the log entries with the given indexes. It reads whole segments, so visit also gets other
+// items, and must ignore them.
 func (s *Source) walkEntries(ctx context.Context, indexes []uint64, visit func(inspect.Item) error) error {
-	if len(s.Damage) > 0 && len(indexes) > 0 { // a walk through a single segment would find fewer entries after damage
+	if len(s.Damage) > 0 && len(indexes) > 0 {
+		// Walk the whole log, because a walk through a single segment recovers fewer of the entries after damage.
 		return s.walk(ctx, visit)
 	}
 	var before uint64
@@ -125,8 +130,9 @@ func (s *Source) NewestState(ctx context.Context, topic string, contents *reposi
 	if t, exists := s.catalog.Reader().Lookup(topic); exists {
 		last.partition = t.Partitions[0]
 	} else {
-		// Finding the partition needs a pass of its own, because in a cleaned log the topic's records precede the
-		// checkpoint that has its name.
+		// The topic may have been created after the restore point. Finding its partition needs a pass of its own: once
+		// the cleaner has removed the entry that created the topic, its records can come before any entry with its
+		// name.
 		complete, err = s.visitLater(ctx, contents, func(e *storage.Entry) {
 			if e.Kind == storage.KindControl && !state.Exists {
 				last.partition, state.Exists = catalog.FirstPartitionIn(e.Body, topic)
@@ -152,6 +158,7 @@ func (s *Source) visitLater(
 		return contents.VisitLater(ctx, s.End.Index, visit)
 	}
 	if s.o.Until == (Point{}) {
+		// The log was not cut, so there are no later entries.
 		return true, nil
 	}
 	return true, s.walk(ctx, func(item inspect.Item) error {
@@ -162,22 +169,23 @@ func (s *Source) visitLater(
 	})
 }
 
-// Carry holds records to append to a rebuilt log, such as the newest list of users after a restore to an earlier time.
-// They are written before the new log is put in place, so no server can start without them, even after a crash.
-type Carry struct {
-	// Topic creates the topic, unless the log has it.
+// ExtraRecords holds records to append to a rebuilt log, such as the newest list of users after a restore to an earlier
+// time. They are written before the new log is put in place, so no server can start without them, even after a crash.
+type ExtraRecords struct {
+	// Topic describes the topic for the records. It is created unless the log already has it.
 	Topic catalog.Change
 	// Records are appended to the topic. There may be none.
 	Records []batch.Record
-	// Marker is the name of an empty file for the new directory.
-	Marker string
+	// FlagFile is the name of an empty flag file to create in the new data directory.
+	FlagFile string
 }
 
-// appendCarry appends s.Carry to the log of the new cluster. Its only member commits these entries when it starts.
-func (s *Source) appendCarry(log *storage.Log) error {
-	name := s.Carry.Topic.Name
+// appendExtraRecords appends the caller's extra records, such as the newest list of users, to the rebuilt log. It
+// creates their topic if necessary. The new cluster's only node commits these entries when it starts.
+func (s *Source) appendExtraRecords(log *storage.Log) error {
+	name := s.ExtraRecords.Topic.Name
 	if _, exists := s.catalog.Reader().Lookup(name); !exists {
-		body, refused := s.catalog.Change([]catalog.Change{s.Carry.Topic})
+		body, refused := s.catalog.Change([]catalog.Change{s.ExtraRecords.Topic})
 		if refused[0] != nil {
 			return refused[0]
 		}
@@ -185,7 +193,7 @@ func (s *Source) appendCarry(log *storage.Log) error {
 			return err
 		}
 	}
-	if len(s.Carry.Records) == 0 {
+	if len(s.ExtraRecords.Records) == 0 {
 		return nil
 	}
 	t, _ := s.catalog.Reader().Lookup(name)
@@ -193,10 +201,11 @@ func (s *Source) appendCarry(log *storage.Log) error {
 	if err != nil {
 		return err
 	}
-	body := batch.Append(nil, s.Carry.Records, s.o.Now().UnixMilli())
+	body := batch.Append(nil, s.ExtraRecords.Records, s.o.Now().UnixMilli())
+	// An entry begins with a table of contents, which has one row for each batch.
 	row := batch.Row{
 		Partition: t.Partitions[0],
-		Count:     uint32(len(s.Carry.Records)),
+		Count:     uint32(len(s.ExtraRecords.Records)),
 		Offset:    usage.End,
 		Length:    uint32(len(body)),
 		Checksum:  batch.Checksum(body),

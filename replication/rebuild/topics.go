@@ -19,7 +19,7 @@ type Topic struct {
 // Topics returns the topics at the end of the log, sorted by name. If no cluster can be built from the log, the error
 // wraps ErrDamaged or ErrIncomplete.
 func (s *Source) Topics() ([]Topic, error) {
-	if err := s.check(); err != nil {
+	if err := s.checkUsable(); err != nil {
 		return nil, err
 	}
 	var topics []Topic
@@ -37,22 +37,23 @@ func (s *Source) Topics() ([]Topic, error) {
 	return topics, nil
 }
 
-// Aborted returns the transactions that the new cluster aborts: they are open, or may have lost entries. Call it before
-// the new log is built.
+// Aborted returns the transactions that a cluster restored from this log will abort: those that may have lost records
+// to damage (torn), and those that are still open at the log's end. Call it before the new log is built.
 func (s *Source) Aborted() []catalog.Transaction {
-	return slices.Concat(s.salvage.torn, s.catalog.Reader().Transactions().Open())
+	return slices.Concat(s.salvage.tornTransactions, s.catalog.Reader().Transactions().Open())
 }
 
-// MarkerKey returns the key of the record that began a transaction of [Source.Aborted], or "" if the log has lost that
-// record.
+// MarkerKey helps to identify a transaction that the rebuilt log aborts (see [Source.Aborted]). It returns the key of
+// the control record that began the producer's transaction, or "" if the log has lost that record.
 func (s *Source) MarkerKey(producer int64) string { return s.markerKeys[producer] }
 
-// noteMarker remembers the record key of each transaction's begin marker until the transaction ends, for
-// [Source.MarkerKey].
+// noteMarker is called for each marker that begins or ends a transaction in the old log. It keeps the key of the record
+// that began each open transaction. If the rebuild aborts the transaction, [Source.MarkerKey] identifies it by that
+// key.
 func (s *Source) noteMarker(m catalog.Marker, key []byte) {
 	if m.Kind == catalog.Begin {
 		s.markerKeys[m.Producer] = string(key)
-	} else if len(s.Damage) == 0 { // otherwise it may count as aborted
+	} else if len(s.Damage) == 0 { // after damage, even an ended transaction may have to be reported as aborted
 		delete(s.markerKeys, m.Producer)
 	}
 }
@@ -60,7 +61,7 @@ func (s *Source) noteMarker(m catalog.Marker, key []byte) {
 // Objects returns the number and total size of the tiered objects that readers of the log need, and an error for each
 // one that appears in none of the given bucket listings.
 func (s *Source) Objects(listings ...repository.TieredSizes) (count int, bytes int64, absent []error) {
-	all, _ := s.catalog.Reader().Objects().AllLive() // it fails only in a node's catalog
+	all, _ := s.catalog.Reader().Objects().AllLive() // can fail only on a running node
 	for _, objects := range all {
 		count, bytes = count+len(objects), bytes+objects.Bytes()
 		for i := range objects {

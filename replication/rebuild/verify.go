@@ -23,26 +23,27 @@ var ErrNoBucket = errors.New("the tiered records cannot be verified without thei
 type Verifier struct {
 	// Bucket has the tiered objects. Default: the repository itself, if it is a continuous backup.
 	Bucket bucket.Bucket
-	// Former has the objects that are not in Bucket.
-	Former []bucket.Bucket
+	// FormerBuckets are buckets that the cluster used earlier. They are searched for objects that are not in Bucket.
+	FormerBuckets []bucket.Bucket
 	// History selects one log if diverged copies of a cluster have written to the repository: see
 	// [repository.Contents.ChooseHistory].
 	History string
 	// Transfer says how objects are read.
 	Transfer repository.Transfer
 
-	intact map[repository.Tiered]bool // so that a second pass does not download them again
+	intact map[repository.Tiered]bool // the tiered objects verified so far, which are not downloaded again
 }
 
-// Verdict is the result of a verification.
+// Verdict is the result of verifying a backup.
 type Verdict struct {
 	// Problems has an error for each object that is missing or damaged.
 	Problems []error
 	// Newest is the log that a restore to the end would get. It can be nil if there are problems.
 	Newest *Source
-	// Bytes is the size of what was verified in a repository.
+	// Bytes is the total size of the backup's objects that were verified.
 	Bytes int64
-	// Bucket is where the tiered objects were expected, or nil. InFormer counts those that only a former bucket has.
+	// Bucket is where the tiered objects were expected, or nil. InFormer counts the objects that were not there, but
+	// were found in a bucket that the cluster used earlier.
 	Bucket   bucket.Bucket
 	InFormer int
 }
@@ -50,12 +51,14 @@ type Verdict struct {
 // neededObjects is a set of tiered objects to verify. Each value describes the object's records, for error messages.
 type neededObjects map[repository.Tiered]string
 
-// addLive adds the tiered objects that hold readable records as of the last entry that s has read.
+// addLive adds to n the tiered objects that consumers can still read, at the point that the replay of log s has
+// reached.
 func (n neededObjects) addLive(s *Source) {
-	all, _ := s.catalog.Reader().Objects().AllLive() // it fails only in a node's catalog
+	all, _ := s.catalog.Reader().Objects().AllLive() // can fail only on a running node
 	for _, objects := range all {
 		for _, o := range slices.Backward(objects) {
-			// A partition gains objects only at its end, so all objects before a known one are known too.
+			// Go from the partition's newest object to its oldest. If n has o, an earlier call added the older ones
+			// too.
 			if _, known := n[o.Tiered]; known {
 				break
 			}
@@ -67,7 +70,7 @@ func (n neededObjects) addLive(s *Source) {
 // Log verifies the tiered objects of a log that [Open] has read. The error wraps [ErrNoBucket], or is one of
 // [Source.Topics] or of a bucket.
 func (v *Verifier) Log(ctx context.Context, s *Source) (*Verdict, error) {
-	if err := s.check(); err != nil {
+	if err := s.checkUsable(); err != nil {
 		return nil, err
 	}
 	verdict, needed := &Verdict{Newest: s, Bucket: v.Bucket}, neededObjects{}
@@ -83,7 +86,7 @@ func (v *Verifier) Log(ctx context.Context, s *Source) (*Verdict, error) {
 func (v *Verifier) Repository(ctx context.Context, b bucket.Bucket, base string) (*Verdict, error) {
 	seen := map[string]bool{}
 	for range maxVerifyPasses {
-		verdict, err := v.pass(ctx, b, base)
+		verdict, err := v.verifyOnce(ctx, b, base)
 		if err != nil || len(verdict.Problems) == 0 {
 			return verdict, err
 		}
@@ -99,8 +102,9 @@ func (v *Verifier) Repository(ctx context.Context, b bucket.Bucket, base string)
 		"%s was not verified, because its objects expire faster than they can be read: raise --bucket-keep", b)
 }
 
-// pass lists and verifies a repository once.
-func (v *Verifier) pass(ctx context.Context, b bucket.Bucket, base string) (*Verdict, error) {
+// verifyOnce lists and verifies the backups in b once. If base is not "", it verifies only what a restore from the base
+// backup with that name needs.
+func (v *Verifier) verifyOnce(ctx context.Context, b bucket.Bucket, base string) (*Verdict, error) {
 	c, err := repository.List(ctx, b, v.Transfer)
 	if err != nil {
 		return nil, err
@@ -109,6 +113,7 @@ func (v *Verifier) pass(ctx context.Context, b bucket.Bucket, base string) (*Ver
 		return nil, err
 	}
 	verdict := &Verdict{Bucket: v.Bucket}
+	// A cluster that uploads its own backup keeps its tiered objects in the same bucket.
 	if v.Bucket == nil && c.Owner() != 0 {
 		verdict.Bucket = b
 	}
@@ -124,7 +129,8 @@ func (v *Verifier) pass(ctx context.Context, b bucket.Bucket, base string) (*Ver
 	if err := v.checkObjects(ctx, verdict, needed); err != nil || base != "" {
 		return verdict, err
 	}
-	// The cluster's readers may need objects whose entries it has not uploaded yet.
+	// Check the remaining tiered objects too. The running cluster may need them, although the log entries that add them
+	// are not in the backup yet.
 	unrecorded := maps.Clone(c.Tiered())
 	for o := range needed {
 		delete(unrecorded, o.TieredID)
@@ -135,35 +141,39 @@ func (v *Verifier) pass(ctx context.Context, b bucket.Bucket, base string) (*Ver
 	return verdict, err
 }
 
-// readLogs replays the newest backup and each other restore window, and adds any damage to verdict. It returns the
-// tiered objects that a restore to any point in them needs.
+// readLogs replays the backups in c as a restore would, and adds any damage to verdict. It returns the tiered objects
+// that a restore to any point in them needs. If base is not "", it replays only from the base backup with that name.
 func (v *Verifier) readLogs(
 	ctx context.Context, verdict *Verdict, c *repository.Contents, base string,
 ) (neededObjects, error) {
 	needed, live := neededObjects{}, neededObjects{}
+	// First replay what a restore to the latest point would read. verdict.recordIfDamage records damage, and returns
+	// other errors.
 	newest, err := c.Plan(repository.Point{BaseBackup: base})
 	if err == nil {
 		verdict.Bytes = newest.Size()
 		verdict.Newest, err = v.readLog(ctx, newest, needed)
 	}
-	if err := verdict.note(err); err != nil {
+	if err := verdict.recordIfDamage(err); err != nil {
 		return nil, err
 	}
-	// Each backup made by zue-client is a restore window of its own, and they share most segments. Reading them one by
-	// one is therefore only worthwhile to find their tiered objects.
-	readRanges := base == "" && (verdict.Bucket != nil || verdict.Newest == nil || verdict.Newest.mayHaveObjects())
+	// Now replay the older ranges, each an unbroken stretch of the log that can be restored. Skip that for backups made
+	// by zue-client (verdict.Bucket is nil), unless they may refer to tiered objects. Each of these backups is a range
+	// of its own, and they share most segments, so the same data would be read many times.
+	readRanges := base == "" && (verdict.Bucket != nil || verdict.Newest == nil || verdict.Newest.mayHaveTieredObjects())
 	for _, r := range c.Ranges() {
 		if !readRanges || verdict.Newest != nil && r.BaseBackups[0] == newest.BaseBackup {
 			continue
 		}
 		_, err := v.readLog(ctx, c.PlanRange(r), needed)
-		if err := verdict.note(err); err != nil {
+		if err := verdict.recordIfDamage(err); err != nil {
 			return nil, err
 		}
 	}
 	if verdict.Newest == nil {
 		return needed, nil
 	}
+	// The map's values describe the objects for error messages. Point out those that the newest log does not use.
 	live.addLive(verdict.Newest)
 	for o := range needed {
 		needed[o] = cmp.Or(live[o], needed[o]+", which only a restore to an earlier point needs")
@@ -171,25 +181,27 @@ func (v *Verifier) readLogs(
 	return needed, nil
 }
 
-// readLog verifies that the backup objects in plan form a valid log. It adds to needed the tiered objects that a
-// restore to any point after the base backup requires.
-func (v *Verifier) readLog(ctx context.Context, plan *repository.Plan, needed neededObjects) (*Source, error) {
+// readLog verifies that the backup objects in plan form a valid log. It also finds the tiered objects that a restore to
+// any point after the base backup requires, and adds them to neededSet.
+func (v *Verifier) readLog(ctx context.Context, plan *repository.Plan, neededSet neededObjects) (*Source, error) {
+	// Inspect replays the log, and collects needed objects in own. They go into neededSet only if the log is valid.
 	own := neededObjects{}
-	s, err := Inspect(ctx, plan, Options{Progress: v.Transfer.Progress, needed: own})
+	s, err := Inspect(ctx, plan, Options{Progress: v.Transfer.Progress, neededObjects: own})
 	if err != nil {
 		return nil, err
 	}
-	if err := cmp.Or(s.check(), s.checkEnd()); err != nil {
+	if err := cmp.Or(s.checkUsable(), s.checkEnd()); err != nil {
 		return nil, err
 	}
-	own.addLive(s)
-	maps.Copy(needed, own)
+	own.addLive(s) // the objects that consumers can still read at the end of the log
+	maps.Copy(neededSet, own)
 	return s, nil
 }
 
-// note adds an error to the problems if it is about damage. It returns other errors.
-func (v *Verdict) note(err error) error {
-	damage := []error{repository.ErrMissing, repository.ErrChanged, ErrDamaged, ErrIncomplete}
+// recordIfDamage adds err to v.Problems, once, and returns nil if err says that the backup is damaged or incomplete.
+// Any other error, such as a network failure, is returned unchanged.
+func (v *Verdict) recordIfDamage(err error) error {
+	damage := []error{repository.ErrMissing, repository.ErrDamaged, ErrDamaged, ErrIncomplete}
 	if !slices.ContainsFunc(damage, func(kind error) bool { return errors.Is(err, kind) }) {
 		return err
 	}
@@ -212,6 +224,7 @@ func (v *Verifier) checkObjects(ctx context.Context, verdict *Verdict, needed ne
 	if err != nil {
 		return err
 	}
+	// v.intact remembers the objects that an earlier call has verified, so that they are not downloaded again.
 	if v.intact == nil {
 		v.intact = map[repository.Tiered]bool{}
 	}
@@ -219,13 +232,13 @@ func (v *Verifier) checkObjects(ctx context.Context, verdict *Verdict, needed ne
 		return cmp.Or(cmp.Compare(a.Partition, b.Partition), cmp.Compare(a.First, b.First))
 	})
 	unread = slices.DeleteFunc(unread, func(o repository.Tiered) bool { return v.intact[o] })
-	anyBucket := repository.Either(append([]bucket.Bucket{verdict.Bucket}, v.Former...)...)
+	anyBucket := repository.WithFallbacks(append([]bucket.Bucket{verdict.Bucket}, v.FormerBuckets...)...)
 	damage, err := repository.CheckTiered(ctx, anyBucket, unread, v.Transfer)
 	if err != nil {
 		return err
 	}
 	for i, o := range unread {
-		if _, found := listed[o.TieredID]; found { // only the listing shows bytes after the end
+		if _, found := listed[o.TieredID]; found { // only the listed size reveals an object that is too long
 			damage[i] = cmp.Or(listed.Check(&o), damage[i])
 		}
 		v.intact[o] = damage[i] == nil
@@ -233,8 +246,9 @@ func (v *Verifier) checkObjects(ctx context.Context, verdict *Verdict, needed ne
 			verdict.Problems = append(verdict.Problems, fmt.Errorf("%s: %w", needed[o], damage[i]))
 		}
 	}
+	// Count the objects that exist only in a bucket that the cluster used earlier (v.FormerBuckets).
 	for o := range needed {
-		if _, found := listed[o.TieredID]; !found && v.intact[o] && len(v.Former) > 0 {
+		if _, found := listed[o.TieredID]; !found && v.intact[o] && len(v.FormerBuckets) > 0 {
 			verdict.InFormer++
 		}
 	}

@@ -24,10 +24,10 @@ type Follower struct {
 	topic string
 	apply func(*storage.Record) error
 
-	partition atomic.Uint32 // 0 until the topic is known
-	reading   sync.Mutex
-	next      uint64     // offset of the next record to apply; reading guards it
-	writing   sync.Mutex // held by Write
+	partition  atomic.Uint32 // 0 until the topic is known
+	reading    sync.Mutex
+	nextOffset uint64     // offset of the next record to apply; reading guards it
+	writing    sync.Mutex // held by Write
 }
 
 // NewFollower returns a follower of a topic, which need not exist, and must never be deleted. apply gets the records in
@@ -36,9 +36,10 @@ func NewFollower(node Replica, topic string, apply func(*storage.Record) error) 
 	return &Follower{node: node, topic: topic, apply: apply}
 }
 
-// Version returns the version of the state in the node's log: 0 without the topic, or else its end offset plus 1. Once
-// the topic exists, Version does not allocate. The error wraps [catalog.ErrIncomplete] or [catalog.ErrUnknown] while
-// the node copies the log.
+// Version returns a number that grows with each committed change to the topic, so that callers can tell whether their
+// state is stale. It is 0 if the topic does not exist, and otherwise the topic's end offset plus 1. Once the topic
+// exists, Version does not allocate. The error wraps [catalog.ErrStillLoading] or [catalog.ErrUnknown] while the node
+// is copying the log from other nodes.
 func (f *Follower) Version() (uint64, error) {
 	topics := f.node.Catalog()
 	number := f.partition.Load()
@@ -59,11 +60,13 @@ func (f *Follower) Version() (uint64, error) {
 func (f *Follower) CatchUp(ctx context.Context) (version uint64, err error) {
 	f.reading.Lock()
 	defer f.reading.Unlock()
+	// The version is the topic's end offset plus 1, or 0 if the topic does not exist.
 	version, err = f.Version()
 	if err != nil || version == 0 {
 		return 0, err
 	}
-	for r, err := range f.node.Partitions().Records(ctx, f.partition.Load(), f.next, version-1, partition.Unreserved) {
+	// Read from f.nextOffset to the end offset. Unreserved means that the read has no memory limit.
+	for r, err := range f.node.Partitions().Records(ctx, f.partition.Load(), f.nextOffset, version-1, partition.Unreserved) {
 		if damage := storage.DamageIn(err); damage != nil {
 			f.node.Damaged(damage)
 		}
@@ -71,17 +74,18 @@ func (f *Follower) CatchUp(ctx context.Context) (version uint64, err error) {
 			err = f.apply(r)
 		}
 		if err != nil {
-			return 0, fmt.Errorf("read %s from offset %d: %w", f.topic, f.next, err)
+			return 0, fmt.Errorf("read %s from offset %d: %w", f.topic, f.nextOffset, err)
 		}
-		f.next = r.Offset + 1
+		f.nextOffset = r.Offset + 1
 	}
-	f.next = max(f.next, version-1)
+	f.nextOffset = max(f.nextOffset, version-1)
 	return version, nil
 }
 
-// Write changes the state with a compare-and-swap, on the leader. When the node has all committed records, Write calls
-// decide, which must call CatchUp, and return the version that it has seen and the records to append. Write appends
-// them atomically, and creates the topic if necessary.
+// Write changes the state that is stored in f's topic, with a compare-and-swap. Every node follows that topic, but
+// Write succeeds only on the leader. It waits until the node has all committed records, and then calls decide. decide
+// must call CatchUp to apply them, and return the state's version and the records to append. Write appends these
+// atomically, and creates the topic if necessary.
 //
 // It fails with [storage.ErrNotAtEnd] if another leader has changed the state since that version. Other errors come
 // from decide or from the node.
@@ -102,13 +106,15 @@ func (f *Follower) Write(
 		return err
 	}
 	body := batch.Append(nil, records, time.Now().UnixMilli())
+	// A version is the topic's end offset plus 1, or 0 if there was no topic.
 	end := max(version, 1) - 1
-	to := core.Batch{Partition: number, Checksum: batch.Checksum(body), Conditional: true, EndOffset: end}
+	to := core.Batch{Partition: number, Checksum: batch.Checksum(body), Conditional: true, ExpectedEnd: end}
 	a := core.NewAppend([]core.Batch{to}, body)
 	return f.node.Append(ctx, &a)
 }
 
-// Creation returns the change that creates a topic for state: it is compacted, and has one partition.
+// Creation returns the request to create a topic that stores a state machine. The topic is compacted, and has one
+// partition.
 func Creation(topic string) catalog.Change {
 	compact := []catalog.SettingValue{{Setting: catalog.CleanupPolicy, Value: "compact"}}
 	return catalog.Change{Op: catalog.Create, Name: topic, Partitions: 1, Settings: compact}
@@ -125,7 +131,7 @@ func createTopic(ctx context.Context, node Replica, name string) (uint32, error)
 	}
 	t, exists := node.Catalog().Lookup(name)
 	if !exists {
-		return 0, fmt.Errorf("create the topic %s: %w", name, cmp.Or(err, catalog.ErrIncomplete))
+		return 0, fmt.Errorf("create the topic %s: %w", name, cmp.Or(err, catalog.ErrStillLoading))
 	}
 	return t.Partitions[0], nil
 }

@@ -51,8 +51,8 @@ type Change struct {
 	// Batches go into the same entry, which the node accepts as a whole or not at all. They must be for distinct
 	// partitions of other topics, and the change must have either Records or Control.
 	Batches []*Batch
-	// Followed says that the caller is about to append batches, so the entry should wait briefly to include them.
-	Followed bool
+	// MoreFollows says that the caller is about to append batches, so the entry should wait briefly to include them.
+	MoreFollows bool
 	// Responses are called when the records and all earlier ones are committed, or with the reason why that is not
 	// known. They must return quickly, and call neither the machine nor the node.
 	Responses []func(error)
@@ -64,9 +64,9 @@ type Batch struct {
 	Partition uint32
 	Body      []byte // from the attributes on
 	Checksum  uint32
-	// First is the offset of the batch's first record. If the change succeeds, it is set before the Responses are
+	// BaseOffset is the offset of the batch's first record. If the change succeeds, it is set before the Responses are
 	// called.
-	First uint64
+	BaseOffset uint64
 }
 
 // Put adds a record. A nil value deletes the key.
@@ -74,30 +74,34 @@ func (c *Change) Put(key, value []byte, headers ...batch.RecordHeader) {
 	c.Records = append(c.Records, storage.Record{Key: key, Value: value, Headers: headers})
 }
 
-// Entry builds the request that atomically appends the change's records and its Batches for other topics. partition is
-// the state machine's partition, and the append fails unless it ends at offset end. now is in Unix milliseconds. The
-// caller must pass the completed append to [Change.Complete].
-func (c *Change) Entry(partition uint32, end uint64, now int64) *core.Append {
+// BuildAppend builds the request that atomically appends the change's records and its Batches for other topics.
+// partition is the state machine's partition, and the append fails unless its end offset is expectedEnd. now is in Unix
+// milliseconds. The caller must pass the completed append to [Change.Complete].
+func (c *Change) BuildAppend(partition uint32, expectedEnd uint64, now int64) *core.Append {
+	// The change must not have both Records and Control, so only one of the two calls encodes a batch.
 	own := batch.Append(batch.Append(nil, c.Records, now), c.Control, now)
 	if len(c.Control) > 0 {
 		batch.MarkControl(own)
 	}
-	rows := []core.Batch{{Partition: partition, Checksum: batch.Checksum(own), Conditional: true, EndOffset: end}}
+	rows := []core.Batch{
+		{Partition: partition, Checksum: batch.Checksum(own), Conditional: true, ExpectedEnd: expectedEnd},
+	}
 	bodies := [][]byte{own}
 	for _, b := range c.Batches {
 		rows, bodies = append(rows, core.Batch{Partition: b.Partition, Checksum: b.Checksum}), append(bodies, b.Body)
 	}
 	a := core.NewAppend(rows, bodies...)
-	if planted.Bug("batches without their change") {
+	if planted.Bug("batches without their change") { // a deliberate bug, only in test builds: the append is not atomic
 		a.Independent = true
 	}
 	return &a
 }
 
-// Complete sets the offsets of the change's batches, and returns the error of its append.
+// Complete takes the finished append that [Change.BuildAppend] has built, copies the assigned offsets to c.Batches, and
+// returns the append's error. The append's batch 0 has the state machine's own records, and c.Batches follow it.
 func (c *Change) Complete(a *core.Append) error {
 	for i, b := range c.Batches {
-		b.First = a.Batches[1+i].First
+		b.BaseOffset = a.Batches[1+i].BaseOffset
 	}
 	return cmp.Or(a.Err, a.Batches[0].Err)
 }
@@ -116,8 +120,8 @@ type Node interface {
 	Drain(done func(error))
 	// Read passes all records of the topic to apply, and then its end offset to done. A missing topic is empty.
 	Read(apply func(*storage.Record) error, done func(end uint64, err error))
-	// Append appends the records of a change, unless the term has ended or the topic has another end. Appends keep
-	// their order.
+	// Append appends the records of a change, in the order of the calls. It fails if the term is over, or if the
+	// topic's end offset differs from the given one.
 	Append(term, end uint64, c Change, done func(error))
 }
 
@@ -125,9 +129,9 @@ type Node interface {
 // starts no goroutines, and its methods may be called concurrently. They return [core.ErrNotLeader] unless
 // [Leader.Load] has loaded a machine that is still valid.
 type Leader[M Machine] struct {
-	node       Node
-	newMachine func() M
-	inFlight   atomic.Int64 // number of appends without an outcome
+	node            Node
+	newMachine      func() M
+	appendsInFlight atomic.Int64 // number of appends without an outcome
 
 	mu      sync.Mutex
 	current *instance[M]  // use loaded to get it
@@ -137,11 +141,11 @@ type Leader[M Machine] struct {
 // instance is a state machine that was loaded from its topic. It is valid until its term ends or one of its appends
 // fails.
 type instance[M Machine] struct {
-	machine M
-	term    uint64
-	end     uint64   // of the topic, after all changes
-	last    *outcome // of the last append
-	dropped atomic.Bool
+	machine    M
+	term       uint64
+	endOffset  uint64        // the topic's end offset, including the appends in flight
+	lastAppend *appendFuture // the result of the newest append, which may still be pending
+	dropped    atomic.Bool   // the machine is no longer valid, and must be loaded again
 }
 
 // NewLeader returns a Leader whose state machine is not loaded yet. newMachine must return an empty machine for each
@@ -150,7 +154,8 @@ func NewLeader[M Machine](node Node, newMachine func() M) *Leader[M] {
 	return &Leader[M]{node: node, newMachine: newMachine}
 }
 
-// loaded returns the machine, or nil. It closes a machine that is out of date. The caller holds l.mu.
+// loaded returns the current state machine, or nil if none is loaded. If the machine's term has ended or one of its
+// appends has failed, loaded closes it and returns nil. The caller holds l.mu.
 func (l *Leader[M]) loaded() *instance[M] {
 	if i := l.current; i != nil && !l.valid(i) {
 		i.dropped.Store(true)
@@ -162,7 +167,7 @@ func (l *Leader[M]) loaded() *instance[M] {
 
 // valid reports whether a machine's term still lasts, and none of its appends has failed.
 func (l *Leader[M]) valid(i *instance[M]) bool {
-	if planted.Bug("machine of an old term") {
+	if planted.Bug("machine of an old term") { // a deliberate bug, only in test builds
 		return !i.dropped.Load()
 	}
 	return !i.dropped.Load() && l.node.Term() == i.term
@@ -183,7 +188,7 @@ func (l *Leader[M]) Load(done func(error)) {
 		done(core.ErrNotLeader)
 		return
 	}
-	if l.inFlight.Load() > 0 {
+	if l.appendsInFlight.Load() > 0 {
 		done(errInFlight)
 		return
 	}
@@ -191,23 +196,27 @@ func (l *Leader[M]) Load(done func(error)) {
 	if len(l.loading) > 1 {
 		return // the load has begun
 	}
+	// A deliberate bug, only in test builds.
 	if planted.Bug("load without barrier") {
-		l.read(term, nil)
+		l.replayTopic(term, nil)
 		return
 	}
-	l.node.Drain(func(err error) { l.read(term, err) })
+	// Read the topic only when all proposed entries are committed, including those of appends that have timed out.
+	l.node.Drain(func(err error) { l.replayTopic(term, err) })
 }
 
-// read replays the topic into a new state machine, or fails the load if drainErr, the result of Node.Drain, is not nil.
-// If the term ends in the meantime, the machine may be missing records, but is then never considered valid.
-func (l *Leader[M]) read(term uint64, drainErr error) {
+// replayTopic replays the topic into a new state machine. drainErr is the result of waiting for earlier appends to
+// commit; if it is not nil, the load fails. If the term ends during the replay, the machine may be missing records.
+// That is harmless, because a machine is used only in its own term.
+func (l *Leader[M]) replayTopic(term uint64, drainErr error) {
 	if drainErr != nil {
 		l.finishLoad(nil, drainErr)
 		return
 	}
 	m := l.newMachine()
 	l.node.Read(m.Apply, func(end uint64, err error) {
-		l.finishLoad(&instance[M]{machine: m, term: term, end: end, last: &outcome{known: true}}, err)
+		// The new machine has no append to wait for, so lastAppend starts out as finished.
+		l.finishLoad(&instance[M]{machine: m, term: term, endOffset: end, lastAppend: &appendFuture{known: true}}, err)
 	})
 }
 
@@ -217,6 +226,7 @@ func (l *Leader[M]) finishLoad(i *instance[M], err error) {
 	defer l.mu.Unlock()
 	if err == nil {
 		l.current = i
+		// Let the machine handle its timeouts before the first request.
 		l.submit(i, i.machine.Tick(l.node.Now()))
 	}
 	for _, done := range l.loading {
@@ -242,26 +252,29 @@ func (l *Leader[M]) Peek(look func(m M, now time.Time) error) error {
 func (l *Leader[M]) Read(look func(m M, now time.Time), done func(error)) error {
 	return l.Peek(func(m M, now time.Time) error {
 		look(m, now)
+		// An empty change writes nothing, but waits for earlier changes and for a confirmation of the leadership.
 		l.submit(l.current, Change{Responses: []func(error){done}})
 		return nil
 	})
 }
 
-// Write calls decide with the machine, and applies and appends its change. If Write returns an error, it has not called
-// decide.
+// Write changes the state machine. The callback decide inspects the machine and returns a change, which Write applies
+// in memory and starts to append to the topic. If Write returns an error, it has not called decide.
 func (l *Leader[M]) Write(decide func(m M, now time.Time) Change) error { return l.write(decide, nil) }
 
-// Force is like Write, but also works on a full disk, so that transactions can still end. The change must contain only
-// Control records, and such changes must be rare.
+// Force applies and appends the change that decide returns, like [Leader.Write], but even if the disk is full, so that
+// transactions can still end. The change must contain only Control records. Such changes must be rare, because they
+// use up the disk's last free space.
 func (l *Leader[M]) Force(decide func(m M, now time.Time) Change) error {
 	return l.write(decide, core.ErrDiskFull)
 }
 
-// write calls decide with the state machine, and submits its change. If the node is known to refuse appends, write
-// returns that error without calling decide, unless the error matches ignored.
-func (l *Leader[M]) write(decide func(m M, now time.Time) Change, ignored error) error {
+// write applies and appends the change that decide returns. If the node is known to refuse appends, write returns that
+// error without calling decide. ignoredErr, unless it is nil, is a refusal that does not stop the write, such as
+// core.ErrDiskFull.
+func (l *Leader[M]) write(decide func(m M, now time.Time) Change, ignoredErr error) error {
 	return l.Peek(func(m M, now time.Time) error {
-		if err := l.node.Refusal(); err != nil && !errors.Is(err, ignored) {
+		if err := l.node.Refusal(); err != nil && !errors.Is(err, ignoredErr) {
 			return err
 		}
 		l.submit(l.current, decide(m, now))
@@ -273,28 +286,31 @@ func (l *Leader[M]) write(decide func(m M, now time.Time) Change, ignored error)
 // outcome is known. The caller holds l.mu.
 func (l *Leader[M]) submit(i *instance[M], c Change) {
 	if len(c.Records)+len(c.Control) == 0 {
-		l.confirm(i, c.Responses)
+		// Nothing to append. Respond once earlier changes are committed, and a majority confirms that this node leads.
+		l.confirmRead(i, c.Responses)
 		return
 	}
-	o := &outcome{waiting: c.Responses}
-	i.last = o
-	l.inFlight.Add(1)
+	o := &appendFuture{waiting: c.Responses}
+	i.lastAppend = o
+	l.appendsInFlight.Add(1)
 	done := func(err error) {
-		// If an earlier append has timed out, this one can still succeed, but a dropped machine returns only errors.
+		// An earlier append may have timed out, which invalidates (drops) the machine. Then report an error even if
+		// this append has succeeded.
 		if i.dropped.Load() {
 			err = errDropped
 		}
 		if err != nil {
+			// The machine has applied records that may not be in the log, so it must be loaded again.
 			i.dropped.Store(true)
 		}
-		l.inFlight.Add(-1)
+		l.appendsInFlight.Add(-1)
 		o.set(err)
 	}
-	end := i.end
+	end := i.endOffset
 	for _, records := range [][]storage.Record{c.Records, c.Control} {
 		for k := range records {
-			records[k].Offset = i.end
-			i.end++
+			records[k].Offset = i.endOffset
+			i.endOffset++
 			if err := i.machine.Apply(&records[k]); err != nil {
 				done(err)
 				return
@@ -304,15 +320,17 @@ func (l *Leader[M]) submit(i *instance[M], c Change) {
 	l.node.Append(i.term, end, c, done)
 }
 
-// confirm completes an operation that has written nothing. It calls responses when the machine's earlier changes are
-// committed, and a majority has confirmed that this node still leads.
-func (l *Leader[M]) confirm(i *instance[M], responses []func(error)) {
+// confirmRead completes a read-only operation on state machine i. The operation may have seen uncommitted changes, or
+// the stale state of a deposed leader. So confirmRead calls responses only when the machine's earlier changes are
+// committed, and a majority has confirmed that this node still leads. (planted.Bug is true only in tests that inject a
+// bug.)
+func (l *Leader[M]) confirmRead(i *instance[M], responses []func(error)) {
 	if len(responses) == 0 {
 		return
 	}
-	last := i.last
+	last := i.lastAppend // the result of the machine's newest append, which may still be pending
 	if planted.Bug("read before commit") {
-		last = &outcome{known: true}
+		last = &appendFuture{known: true}
 	}
 	confirmed := func(err error) {
 		if !l.valid(i) {
@@ -329,9 +347,9 @@ func (l *Leader[M]) confirm(i *instance[M], responses []func(error)) {
 	l.node.ReadIndex(confirmed)
 }
 
-// outcome is a future for the result of an append. It has its own lock, so that the node can deliver the result without
-// waiting for the state machine's lock.
-type outcome struct {
+// appendFuture is a future for the result of an append. It has its own lock, so that the node can deliver the result
+// without waiting for the state machine's lock.
+type appendFuture struct {
 	mu      sync.Mutex
 	known   bool
 	err     error
@@ -339,7 +357,7 @@ type outcome struct {
 }
 
 // set stores the result, and calls the functions that are waiting for it.
-func (o *outcome) set(err error) {
+func (o *appendFuture) set(err error) {
 	o.mu.Lock()
 	defer o.mu.Unlock()
 	for _, respond := range o.waiting {
@@ -349,7 +367,7 @@ func (o *outcome) set(err error) {
 }
 
 // await calls respond with the result of the append, at once if it is already known.
-func (o *outcome) await(respond func(error)) {
+func (o *appendFuture) await(respond func(error)) {
 	o.mu.Lock()
 	defer o.mu.Unlock()
 	if o.known {

@@ -15,15 +15,15 @@ var ErrDifferentBuckets = errors.New("the nodes see different buckets: this node
 
 // follower schedules the checks with which a follower verifies that it sees the same bucket as the leader.
 type follower struct {
-	claim     repository.Claim // the claim that the last check looked for
+	claim     repository.Claim // the leader's ownership marker, which the last check looked for
 	nextCheck time.Duration
 	pause     time.Duration // between the last check and nextCheck
 }
 
-// follow checks that this follower sees the same bucket as the leader, by looking for the leader's claim (ownership
-// marker), and tells the leader the result. It checks each new claim, and then periodically, because a network share
-// can be unmounted at any time.
-func (u *Uploader) follow(ctx context.Context) {
+// checkBucketAsFollower checks that this follower sees the same bucket as the leader, by looking for the leader's claim
+// (ownership marker), and tells the leader the result. It checks each new claim, and then periodically, because a
+// network share can be unmounted at any time.
+func (u *Uploader) checkBucketAsFollower(ctx context.Context) {
 	f, s := &u.follower, u.bucketState()
 	if s.Current != f.claim {
 		*f = follower{claim: s.Current}
@@ -37,39 +37,40 @@ func (u *Uploader) follow(ctx context.Context) {
 		u.o.Node.SawClaim(ctx, s.Current.Serial)
 		f.pause = longest
 	} else {
+		// Serial 0 means "not found". Check again soon, with exponential backoff.
 		u.o.Node.SawClaim(ctx, 0)
 		f.pause = min(max(2*f.pause, u.o.Interval/retriesPerInterval), longest)
 	}
 	f.nextCheck = u.o.Now() + f.pause
-	if errors.Is(err, ErrDifferentBuckets) && !u.isCurrent(ctx, s.Current) {
+	if errors.Is(err, ErrDifferentBuckets) && !u.isCurrentClaim(ctx, s.Current) {
 		return // the leader may have deleted the claim, because a later one has replaced it
 	}
-	u.report(ctx, following, err)
+	u.recordResult(ctx, following, err)
 }
 
-// findClaim reports whether this node's bucket contains the leader's current claim (ownership marker) and the newest
-// tiered object named in s.
+// findClaim lets a follower check that it uses the same bucket as the leader. It reports whether its bucket has the two
+// objects that the leader has named in s: the leader's claim (ownership marker), and the newest tiered object.
 func (u *Uploader) findClaim(ctx context.Context, s catalog.BucketState) (bool, error) {
 	found, err := repository.Exists(ctx, u.o.Bucket, s.Current.Key(u.cluster()))
 	switch {
 	case err != nil:
 		return false, err
 	case !found && s.Conflict != catalog.NoConflict:
-		// The other history has deleted the claim. The leader reports that conflict.
+		// A diverged copy of the cluster has deleted the claim. The leader reports that conflict.
 		return false, nil
 	case !found:
 		return false, ErrDifferentBuckets
 	case s.NewestObject == repository.TieredID{}:
 		return true, nil
 	}
-	// A missing object is no error, because it may have expired since. If the leader still waits for it, the leader
-	// reports that.
+	// A missing object is no error, because it may have expired since. If the leader still needs this node to confirm
+	// the object, the leader reports the problem.
 	return repository.Exists(ctx, u.o.Bucket, s.NewestObject.Key())
 }
 
-// isCurrent catches up with the leader, and then reports whether this node is still a follower and claim is still the
-// cluster's current claim on the bucket.
-func (u *Uploader) isCurrent(ctx context.Context, claim repository.Claim) bool {
+// isCurrentClaim catches up with the leader, and then reports whether claim is still the cluster's current ownership
+// marker in the bucket. It returns false if this node has become the leader, which Node.Term shows by a nonzero result.
+func (u *Uploader) isCurrentClaim(ctx context.Context, claim repository.Claim) bool {
 	_, err := u.o.Node.ReadIndex(ctx)
 	return err == nil && u.o.Node.Term() == 0 && u.bucketState().Current == claim
 }

@@ -17,42 +17,45 @@ const (
 	// headIntervals is the time between updates of the head object, which records how far the backup reaches, while the
 	// log is growing. It is a multiple of Config.Interval.
 	headIntervals = 20
-	// refusalIntervals is the retry delay after an error that needs an operator, as a multiple of Config.Interval.
-	refusalIntervals = 4
+	// slowRetryIntervals is the retry delay after an error that needs an operator, as a multiple of Config.Interval.
+	slowRetryIntervals = 4
 	// retriesPerInterval is how often per Config.Interval an upload is retried after an ordinary error.
 	retriesPerInterval = 15
-	// verifyShare is the number of bytes whose verification counts as one sent byte for rate limiting.
-	verifyShare = 4
+	// verifyCostDivisor is the number of bytes whose verification counts as one sent byte for rate limiting.
+	verifyCostDivisor = 4
 )
 
 // shipper is the state of [Uploader.Ship], which archives new log entries in the bucket. Times are values of
 // Options.Now.
 type shipper struct {
-	retryAt             time.Duration    // no attempt before this time
-	failed              bool             // the last attempt has failed
-	appended            uint64           // the log's Metrics.Bytes at progress.shippedAt
-	archivedSegmentTime time.Duration    // when the last successful upload of entries began
-	pacedUntil          time.Duration    // after this time, the current upload ignores the rate limit
-	head                storage.Position // the position in the last head object written in this term
-	headTime            time.Duration    // when that head object was written
-	lastArchivedSegment string           // the key of the last upload; empty if there is none, or it is gone
+	retryAt        time.Duration    // no attempt before this time
+	failed         bool             // the last attempt has failed
+	appendedBytes  uint64           // the log's count of appended bytes at the last upload
+	lastUploadAt   time.Duration    // when the last successful upload of entries began
+	throttledUntil time.Duration    // after this time, the current upload ignores the rate limit
+	headPosition   storage.Position // how far the backup reaches, as this leader last wrote in the "head" object
+	headWrittenAt  time.Duration    // when that head object was written
+	lastSegmentKey string           // the key of the last upload; empty if there is none, or it is gone
 }
 
 // Ship uploads newly committed entries to the bucket as archived segments, if an upload is due. With flush, which is
 // for shutdown, it uploads all committed entries and records the backup's new end at once.
 func (u *Uploader) Ship(ctx context.Context, flush bool) {
 	term := u.o.Node.Term()
-	if p := u.load(); p.term != term {
-		// Flush what the old term has committed: if the cluster has lost its majority, no successor will upload it.
-		if p.resumed && !u.shipper.failed {
+	if p := u.loadProgress(); p.term != term {
+		// The term has changed. If this node was uploading as the leader (p.ownsBucket), upload the remaining committed
+		// entries now. The cluster may have lost its majority, and then no successor would do it.
+		if p.ownsBucket && !u.shipper.failed {
 			u.tryShip(ctx, true)
 		}
 		u.beginTerm(term)
 	}
 	switch {
 	case term == 0:
-		u.update(func(p *progress) { p.shippedAt = u.o.Now() })
+		// A follower uploads nothing, so it is never behind.
+		u.updateProgress(func(p *progress) { p.caughtUpAt = u.o.Now() })
 	case flush && !u.shipper.failed, u.o.Now() >= u.shipper.retryAt:
+		// After a failure, wait until retryAt, even for a flush.
 		u.tryShip(ctx, flush)
 	}
 }
@@ -62,35 +65,41 @@ func (u *Uploader) beginTerm(term uint64) {
 	u.shipper = shipper{}
 	u.mu.Lock()
 	defer u.mu.Unlock()
+	// writerID is a new random id for this leader's ownership markers in the bucket. Only two counters survive the
+	// reset: that of the gaps in the backup, and that of the failures.
 	u.progress = progress{
-		tenure:    tenure{term: term, writer: u.o.Random()},
-		shippedAt: u.o.Now(),
-		gaps:      u.progress.gaps,
+		leaderIdentity: leaderIdentity{term: term, writerID: u.o.Random()},
+		caughtUpAt:     u.o.Now(),
+		lastGapID:      u.progress.lastGapID,
 	}
 	u.status, u.failures = Status{Failures: u.status.Failures}, [kindsOfWork]error{}
 }
 
-// tryShip claims or rechecks the bucket if necessary, uploads the entries that are due, and schedules a retry if that
-// fails.
+// tryShip makes one attempt to upload the log entries that are due, or all committed ones if flush is set. It schedules
+// a retry if that fails.
 func (u *Uploader) tryShip(ctx context.Context, flush bool) {
 	var err error
-	p := u.load()
+	p := u.loadProgress()
 	switch {
-	case !p.resumed:
+	case !p.ownsBucket:
+		// After an election or a suspension, take ownership of the bucket first, and then catch up at once.
 		flush = true
-		err = u.resume(ctx)
-	case u.o.Now()-p.checkedAt >= checkIntervals*u.o.Interval:
-		err = cmp.Or(u.checkClaims(ctx, p.tenure), u.checkLastArchivedSegment(ctx))
+		err = u.acquireBucket(ctx)
+	case u.o.Now()-p.ownerCheckedAt >= checkIntervals*u.o.Interval:
+		// Verify periodically that the bucket still has our markers of ownership (claims), and our last upload.
+		err = cmp.Or(u.checkClaims(ctx, p.leaderIdentity), u.checkLastArchivedSegment(ctx))
 	}
 	if err == nil {
 		err = u.ship(ctx, flush || u.shipper.failed)
 	}
-	u.report(ctx, shipping, err)
+	u.recordResult(ctx, shipping, err)
 	u.shipper.failed = err != nil
 	switch {
-	case isRefusal(err) && !p.resumed:
-		// A newly found refusal gets the short delay below, because resume must still save it in the log.
-		u.shipper.retryAt = u.o.Now() + refusalIntervals*u.o.Interval
+	case isBucketUnusable(err) && !p.ownsBucket:
+		// The bucket must not be used until an operator intervenes, so retry rarely. If the periodic check has found
+		// the problem (p.ownsBucket), the next case retries soon instead, so that u.acquireBucket records the problem
+		// in the log.
+		u.shipper.retryAt = u.o.Now() + slowRetryIntervals*u.o.Interval
 	case err != nil:
 		u.shipper.retryAt = u.o.Now() + u.o.Interval/retriesPerInterval
 	}
@@ -99,57 +108,64 @@ func (u *Uploader) tryShip(ctx context.Context, flush bool) {
 // ship uploads the committed entries if they are due, or if flush is set. From time to time it also updates the head
 // object, which records how far the backup reaches.
 func (u *Uploader) ship(ctx context.Context, flush bool) error {
-	s, p := &u.shipper, u.load()
-	now, appended, end := u.o.Now(), u.o.Log.Metrics().Bytes, u.committed()
-	pause := u.o.Interval * 2 / 3 // the rest is for the upload, or for an election
-	caughtUp := p.next.Index >= end
-	due := flush || now-p.shippedAt >= pause || appended-s.appended >= uint64(u.o.ArchivedSegmentBytes)
+	s, p := &u.shipper, u.loadProgress()
+	now, appended, end := u.o.Now(), u.o.Log.Metrics().Bytes, u.committedIndex()
+	// An entry should be in the bucket within Interval. Wait for only 2/3 of that, to leave time for the upload or an
+	// election. Upload sooner if enough bytes for a full object have been appended.
+	pause := u.o.Interval * 2 / 3
+	caughtUp := p.uploadedEnd.Index >= end
+	due := flush || now-p.caughtUpAt >= pause || appended-s.appendedBytes >= uint64(u.o.ArchivedSegmentBytes)
 	if !caughtUp && !due {
 		return nil
 	}
 	if !caughtUp {
-		s.pacedUntil = p.shippedAt + u.o.Interval*3/4
+		// Limit the upload's rate only during the first 3/4 of the interval, so that it can still finish in time.
+		s.throttledUntil = p.caughtUpAt + u.o.Interval*3/4
 		if flush {
-			s.pacedUntil = now
+			s.throttledUntil = now
 		}
 		if err := u.shipUpTo(ctx, end); err != nil {
 			return err
 		}
-		s.archivedSegmentTime = now
+		s.lastUploadAt = now
 	}
-	s.appended = appended
-	u.update(func(p *progress) { p.shippedAt = now })
-	p = u.load()
+	s.appendedBytes = appended
+	u.updateProgress(func(p *progress) { p.caughtUpAt = now })
+	p = u.loadProgress()
 	headDue := flush ||
-		s.head.Index == 0 || // the first head of this term
-		now-s.archivedSegmentTime >= 2*pause || // the log has become idle
-		now-s.headTime >= headIntervals*u.o.Interval
-	if p.confirmed == s.head || !headDue {
+		s.headPosition.Index == 0 || // the first head of this term
+		now-s.lastUploadAt >= 2*pause || // the log has become idle
+		now-s.headWrittenAt >= headIntervals*u.o.Interval
+		// p.restorableEnd is how far the backup reaches now, and s.headPosition is what the head object says.
+	if p.restorableEnd == s.headPosition || !headDue {
 		return nil
 	}
-	if err := u.checkCurrentClaim(ctx, p.tenure); err != nil {
+	// Before writing, check that the bucket still has this leader's ownership marker.
+	if err := u.checkCurrentClaim(ctx, p.leaderIdentity); err != nil {
 		return err
 	}
-	if err := repository.WriteHead(ctx, u.o.Bucket, p.cluster, p.confirmed); err != nil {
+	if err := repository.WriteHead(ctx, u.o.Bucket, p.cluster, p.restorableEnd); err != nil {
 		return err
 	}
-	s.head, s.headTime = p.confirmed, now
+	s.headPosition, s.headWrittenAt = p.restorableEnd, now
 	return nil
 }
 
-// shipUpTo archives the log's entries up to index end. If some were cleaned before they reached the bucket, it skips
-// ahead to the last committed entry, and a new base backup covers the gap.
-func (u *Uploader) shipUpTo(ctx context.Context, end uint64) error {
-	if err := u.sync(); err != nil {
+// shipUpTo uploads the log's entries up to endIndex. If the log cleaner has removed some before they reached the
+// bucket, it skips ahead to the last committed entry, and a new base backup covers the gap.
+func (u *Uploader) shipUpTo(ctx context.Context, endIndex uint64) error {
+	// Sync the log first, so that a power failure cannot leave the bucket with entries that the log has lost.
+	if err := u.syncLog(); err != nil {
 		return err
 	}
 	parallel := u.o.Parallel
-	// After a failure, probe with one archived segment, because each is read from disk before its request can fail.
+	// If the last attempt failed, the bucket may still be down. Try a single object first, instead of reading many
+	// from the disk for nothing. Once that succeeds, the loop returns to full parallelism.
 	if u.shipper.failed {
 		parallel = 1
 	}
-	for ; u.load().next.Index < end; parallel = u.o.Parallel {
-		err := u.shipRound(ctx, end, parallel)
+	for ; u.loadProgress().uploadedEnd.Index < endIndex; parallel = u.o.Parallel {
+		err := u.shipRound(ctx, endIndex, parallel)
 		if errors.Is(err, storage.ErrNoEntry) {
 			err = u.skipCleaned(ctx)
 		}
@@ -160,73 +176,79 @@ func (u *Uploader) shipUpTo(ctx context.Context, end uint64) error {
 	return nil
 }
 
-// checkLastArchivedSegment requests a full listing of the bucket if the most recently uploaded segment has disappeared.
-// It may simply have expired. But if the bucket was replaced by a recent copy, or the segment was written to an
-// unmounted share's mount point, later segments cannot be restored without a new base backup.
+// checkLastArchivedSegment checks that the most recently uploaded segment is still in the bucket. It can vanish if, for
+// example, an operator switches to a copy of the bucket that was made before the upload, or the segment was written
+// while a network share was unmounted. Later segments then cannot be restored without a new base backup. But the
+// segment may also just have expired, so this function only requests a full listing, which finds out.
 func (u *Uploader) checkLastArchivedSegment(ctx context.Context) error {
 	s := &u.shipper
-	if s.lastArchivedSegment == "" {
+	if s.lastSegmentKey == "" {
 		return nil
 	}
-	found, err := repository.Exists(ctx, u.o.Bucket, s.lastArchivedSegment)
+	found, err := repository.Exists(ctx, u.o.Bucket, s.lastSegmentKey)
 	if err == nil && !found {
-		s.lastArchivedSegment = ""
-		u.update(func(p *progress) { p.listingRequests++ })
+		s.lastSegmentKey = ""
+		u.updateProgress(func(p *progress) { p.listingRequests++ })
 	}
 	return err
 }
 
-// skipCleaned moves the upload past entries that the cleaner has already removed from the log. The bucket may have them
-// after all, because the upload may have resumed from an outdated head object. Otherwise the upload continues after the
-// last committed entry, and a new base backup is requested.
+// skipCleaned moves the upload past entries that the log cleaner has already removed. It first checks whether the
+// bucket has them after all, because this leader may have started from an outdated position. If not, the upload
+// continues after the last committed entry, and a new base backup is requested to cover the gap.
 func (u *Uploader) skipCleaned(ctx context.Context) error {
-	p := u.load()
+	p := u.loadProgress()
 	if u.o.Node.Term() != p.term {
 		return core.ErrNotLeader
 	}
 	archived, continues, err := u.findEndByListing(ctx, p.term)
-	if isRefusal(err) {
-		u.suspend(p.term)
+	if isBucketUnusable(err) {
+		u.suspend(p.term) // this cluster must not use the bucket until an operator intervenes
 	}
 	if err != nil {
 		return err
 	}
-	if continues && archived.Index > p.next.Index {
-		u.advance(archived)
+	if continues && archived.Index > p.uploadedEnd.Index {
+		// The bucket has more than this leader thought, and the local log continues from there.
+		u.markUploaded(archived)
 		return nil
 	}
-	next, err := u.o.Log.PositionAfter(u.committed())
+	next, err := u.o.Log.PositionAfter(u.committedIndex())
 	if err != nil {
 		return err
 	}
 	u.o.Logger.Warn("the log was cleaned before it was uploaded, so the bucket needs a new base backup",
-		"bucket", u.o.Bucket.String(), "from_offset", p.next.Offset, "to_offset", next.Offset)
-	u.update(func(p *progress) {
-		p.next = next
+		"bucket", u.o.Bucket.String(), "from_offset", p.uploadedEnd.Offset, "to_offset", next.Offset)
+	u.updateProgress(func(p *progress) {
+		p.uploadedEnd = next
 		p.beginGap()
 	})
 	return nil
 }
 
-// shipRound cuts the next entries, up to index end, into at most count archived segments and uploads them in parallel.
-func (u *Uploader) shipRound(ctx context.Context, end uint64, count int) error {
-	p := u.load()
-	if err := u.checkCurrentClaim(ctx, p.tenure); err != nil {
+// shipRound uploads the next log entries, up to endIndex. It splits them into at most maxSegments objects (archived
+// segments), which it uploads in parallel.
+func (u *Uploader) shipRound(ctx context.Context, endIndex uint64, maxSegments int) error {
+	p := u.loadProgress()
+	// Check that the bucket still has this cluster's ownership marker (claim), and the object that was uploaded last.
+	if err := u.checkCurrentClaim(ctx, p.leaderIdentity); err != nil {
 		return err
 	}
 	if err := u.checkLastArchivedSegment(ctx); err != nil {
 		return err
 	}
-	// A burst would delay appends, so the upload is rate limited, but only while it can still meet Config.Interval.
+	// A burst of uploads would delay appends, so limit the rate. After throttledUntil, go at full speed, because the
+	// backup would otherwise lag by more than Config.Interval.
 	pace := func(bytes int) {
-		if u.o.Now() < u.shipper.pacedUntil {
+		if u.o.Now() < u.shipper.throttledUntil {
 			u.o.Pace(ctx, bytes)
 		}
 	}
 	var uploads []repository.Upload
-	for after := p.next.Index; after < end && len(uploads) < count; {
-		entries, err := u.o.Log.Excerpt(after, end, u.o.ArchivedSegmentBytes,
-			func(bytes int) { pace(bytes / verifyShare) })
+	for after := p.uploadedEnd.Index; after < endIndex && len(uploads) < maxSegments; {
+		// Excerpt reads and verifies the entries. Only a fraction of these bytes counts against the rate limit.
+		entries, err := u.o.Log.Excerpt(after, endIndex, u.o.ArchivedSegmentBytes,
+			func(bytes int) { pace(bytes / verifyCostDivisor) })
 		if err != nil && len(uploads) > 0 {
 			break // the next round gets the error
 		}
@@ -234,39 +256,44 @@ func (u *Uploader) shipRound(ctx context.Context, end uint64, count int) error {
 			return err
 		}
 		defer entries.Release()
-		segment := repository.ArchivedSegment{Cluster: p.cluster, Confirmed: p.confirmed.Index}
+		segment := repository.ArchivedSegment{Cluster: p.cluster, RestorableIndex: p.restorableEnd.Index}
+		// Two facts go into the object's key, so that a restore can find its target without downloads.
+		// CoversUntilMillis is the last time that the leader recorded in these entries. DeletesTopic says that they
+		// delete a topic ("" matches any).
 		err = entries.VisitControl(func(_ uint64, body []byte) {
 			if clock, ok := catalog.ParseClockEntry(body); ok {
-				segment.Passed = max(clock.Earliest, 0)
+				segment.CoversUntilMillis = max(clock.Earliest, 0)
 			}
-			segment.Deletes = segment.Deletes || catalog.Deletes(body, "")
+			segment.DeletesTopic = segment.DeletesTopic || catalog.Deletes(body, "")
 		})
 		if err != nil {
 			return err
 		}
 		uploads = append(uploads, repository.Upload{ArchivedSegment: segment, Entries: entries})
-		after = entries.Last.Index
+		after = entries.EndLogPos.Index
 	}
-	stored, err := repository.WriteArchivedSegments(ctx, u.o.Bucket, uploads, u.transfer(count, pace))
+	stored, err := repository.WriteArchivedSegments(ctx, u.o.Bucket, uploads, u.transferOptions(maxSegments, pace))
+	// A deliberate bug, only in test builds.
 	if planted.Bug("failed piece counts") {
 		stored = len(uploads)
 	}
 	for _, segment := range uploads[:stored] {
-		u.stored.Add(segment.Entries.Size())
+		u.storedBytes.Add(segment.Entries.Size())
 	}
 	if stored > 0 {
-		u.shipper.lastArchivedSegment = uploads[stored-1].Key()
-		u.advance(uploads[stored-1].Entries.Last)
+		u.shipper.lastSegmentKey = uploads[stored-1].Key()
+		u.markUploaded(uploads[stored-1].Entries.EndLogPos)
 	}
 	return err
 }
 
-// advance records that the bucket has the entries up to a position.
-func (u *Uploader) advance(to storage.Position) {
-	u.update(func(p *progress) {
-		p.next = to
-		if p.gap == 0 && to.Index > p.confirmed.Index {
-			p.confirmed = to
+// markUploaded records that the log has been uploaded up to the given position. The restorable position,
+// p.restorableEnd, advances too, unless earlier entries are missing from the backup.
+func (u *Uploader) markUploaded(to storage.Position) {
+	u.updateProgress(func(p *progress) {
+		p.uploadedEnd = to
+		if p.openGapID == 0 && to.Index > p.restorableEnd.Index {
+			p.restorableEnd = to
 		}
 	})
 }

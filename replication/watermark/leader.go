@@ -5,10 +5,11 @@ import "github.com/zue-log/zue/replication/planted"
 // Member is what the leader knows about another voter or learner when it decides how far the nodes may clean their
 // logs.
 type Member struct {
-	Match     uint64   // index of the last entry that it has
-	Compacted PerTopic // from its last report; zero if there was none
-	// Away says that the cluster no longer keeps entries for the member, which will therefore need a state transfer.
-	Away bool
+	MatchIndex    uint64   // index of the last entry that it has
+	CompactedUpTo PerTopic // entry index up to which it has reported each topic as compacted; zero without a report
+	// LeftBehind says that the cluster no longer keeps entries for the member, which will therefore need a state
+	// transfer.
+	LeftBehind bool
 	// Reachable says that the leader has heard from it recently.
 	Reachable bool
 }
@@ -16,68 +17,85 @@ type Member struct {
 // Plan computes how far the leader can permit all nodes to rewrite segments and remove tombstones. Call Include for
 // each other member of the cluster, and then Grant for the result.
 type Plan struct {
-	old   Limits
-	grant Grant
+	old   Limits // what the nodes are permitted now
+	grant Grant  // the planned limits, which each member can lower
 }
 
-// NewPlan begins to compute the cluster's next cleaning limits from the old ones. cleanable is the highest entry index
-// that the catalog's checkpoints allow to be cleaned, and own is the leader's own compaction progress, from
-// [Node.Report].
+// NewPlan begins the leader's computation of how far all nodes may clean their logs. The plan starts with what the
+// leader alone could allow, and [Plan.Include] then lowers it for each other member.
+//   - old holds the limits that apply now.
+//   - cleanable is the entry index up to which no entry is needed to rebuild the cluster's metadata.
+//   - own says how far the leader has compacted each topic, according to [Node.Report].
 func NewPlan(old Limits, cleanable uint64, own PerTopic) Plan {
-	return Plan{old, Grant{Clean: cleanable, Tombstones: own}}
+	return Plan{old, Grant{CleanableUpTo: cleanable, TombstoneLimit: own}}
 }
 
-// WaitsFor reports whether a member whose log ends at index match is missing entries that the other nodes may clean, or
-// want to. Only such a member can become [Member.Away]. The old limit counts too, because the planned one falls on a
-// quiet log when no cleaner is waiting any more.
-func (p *Plan) WaitsFor(match uint64) bool { return match < max(p.grant.Clean, p.old.Clean) }
+// WaitsFor reports whether a lagging member, whose log ends at matchIndex, holds up the cleaning of the log. Nodes do
+// not normally rewrite entries that a member has yet to replicate. So if they want to clean up to entry 900, they wait
+// for a member at 700. Only for such a member may the leader decide to stop waiting ([Member.LeftBehind]).
+//
+// WaitsFor uses the higher of the planned cleaning limit (grant) and the current one (old), because in an idle log the
+// planned one can be lower.
+func (p *Plan) WaitsFor(matchIndex uint64) bool {
+	return matchIndex < max(p.grant.CleanableUpTo, p.old.CleanableUpTo)
+}
 
-// Include lowers the planned limits, so that no node cleans entries that m is still missing, or removes tombstones that
-// m has not compacted past. A member that is away and unreachable is ignored.
+// Include lowers the planned cleaning limits for member m. No node may rewrite entries that m has yet to replicate, or
+// remove a tombstone while m may still have an older value of its key. If m.LeftBehind is set, the cluster has stopped
+// keeping entries for m, so m must copy the cleaned log from the others when it returns.
 func (p *Plan) Include(m Member) {
-	if !m.Away {
-		p.grant.Clean = min(p.grant.Clean, m.Match)
+	if !m.LeftBehind {
+		p.grant.CleanableUpTo = min(p.grant.CleanableUpTo, m.MatchIndex)
 	}
-	if !m.Away || m.Reachable { // a raise would make a member that has come back begin its state transfer again
-		p.grant.Tombstones = p.grant.Tombstones.Min(m.Compacted)
+	// A member that is away but reachable is copying the log. It limits the removal of tombstones too, because
+	// otherwise it would have to restart its copy.
+	if !m.LeftBehind || m.Reachable {
+		p.grant.TombstoneLimit = p.grant.TombstoneLimit.Min(m.CompactedUpTo)
 	} else {
 		planted.Rare("leader: ignores a member that is away")
 	}
 }
 
-// Constraints holds what affects the cluster's next cleaning limits, apart from the progress of the members.
+// Constraints holds what the leader must consider, besides the members' progress, when it decides up to which entry the
+// nodes may clean (rewrite) their logs.
 type Constraints struct {
-	// AwaitedByRepairs is the index up to which repairs of damaged segments need permission to rewrite, or 0. It is
-	// granted even if a member is missing these entries.
-	AwaitedByRepairs uint64
-	// Uploaded is the index after which the continuous backup still needs the entries, or math.MaxUint64 if cleaning
-	// does not wait for it.
-	Uploaded uint64
-	// HasCompactedTopics must be true for the tombstone limit to rise. Without compacted topics, a higher limit would
-	// remove nothing, and only force state transfers to begin with an empty log.
+	// RepairsNeedUpTo is the last index of a damaged segment that a node wants to replace, or 0. Replacing counts as
+	// cleaning, so the leader permits cleaning up to there, even if a lagging member still needs these entries.
+	RepairsNeedUpTo uint64
+	// BackedUpIndex is the index after which the continuous backup still needs the entries, or math.MaxUint64 if
+	// cleaning does not wait for it.
+	BackedUpIndex uint64
+	// HasCompactedTopics must be true before the leader permits the removal of more tombstones. Without compacted
+	// topics, that permission would free nothing, but would force a node that is far behind to copy the whole log
+	// again.
 	HasCompactedTopics bool
 }
 
-// Grant returns the cleaning limits that the leader should append to the log, after all members were included.
+// Grant returns the cleaning limits that the leader should append to the log. First call [Plan.Include] for each
+// member, which lowers p.grant to what is safe for that member.
 func (p *Plan) Grant(c Constraints) Grant {
 	g := p.grant
-	g.Clean = min(max(g.Clean, c.AwaitedByRepairs), c.Uploaded)
-	// A member that is below the old limit in one topic must be able to catch up, so a raise in another topic waits for
-	// it.
-	raises := g.Tombstones != p.old.Tombstones && g.Tombstones.Covers(p.old.Tombstones)
+	// Raise the limit if a repair waits to replace a segment, even though a lagging member still needs those entries.
+	// But never go beyond what the backup has uploaded.
+	g.CleanableUpTo = min(max(g.CleanableUpTo, c.RepairsNeedUpTo), c.BackedUpIndex)
+	// The limit for removing tombstones rises only if all members have compacted every topic up to the old limit.
+	// Otherwise a slow member might never catch up.
+	raises := g.TombstoneLimit != p.old.TombstoneLimit && g.TombstoneLimit.AllAtLeast(p.old.TombstoneLimit)
 	if !raises || !c.HasCompactedTopics {
-		g.Tombstones = PerTopic{}
+		g.TombstoneLimit = PerTopic{} // leaves the limit unchanged
 	}
 	return g
 }
 
-// Forgettable returns the entry index up to which all nodes have removed their aborted batches, so that the catalog may
-// forget these transactions. own is the leader's report. others must include members that have been down for long,
-// because they would otherwise have to discard their logs.
-func Forgettable(own Progress, others []Progress) uint64 {
-	index := own.Purged
+// AbortsPurgedByAll returns the entry index up to which all nodes have removed the batches of aborted transactions, so
+// that the cluster no longer needs to remember these transactions.
+//
+// The arguments are the progress reports of the leader and of all other members, even those that have long been down.
+// A member that was left out could no longer recognize its aborted batches, and would have to discard its log.
+func AbortsPurgedByAll(own Progress, others []Progress) uint64 {
+	index := own.AbortsPurgedUpTo
 	for _, p := range others {
-		index = min(index, p.Purged)
+		index = min(index, p.AbortsPurgedUpTo)
 	}
 	return index
 }

@@ -2,52 +2,62 @@ package watermark
 
 import "github.com/zue-log/zue/replication/planted"
 
-// State records how far a node's own files have been cleaned. The node saves it in its state file. A raise is a log
-// entry that increases the index up to which tombstones may be removed, and is identified by its own index.
+// State records how far a node's own files have been cleaned. The node saves it on disk.
+//
+// From time to time, the leader raises the limit up to which all nodes may remove tombstones. For example, entry 900
+// may say "tombstones up to entry 500 may go". The index of that entry, here 900, is the limit's version.
 type State struct {
-	// Progress may understate the real progress. The saved Purged is also a promise that the log will never again
-	// accept an aborted batch up to that index.
+	// Progress says how far the log is compacted and free of aborted batches. It may understate both. Once
+	// AbortsPurgedUpTo is saved, the log never again accepts an aborted batch up to that index.
 	Progress
-	// UsedRaise is the newest raise with whose limit the files may have lost tombstones, on this node or on the source
-	// of a state transfer.
-	UsedRaise uint64
-	// MetRaise is the newest raise up to whose limit the log has been compacted. Unlike Compacted, it survives a
-	// repair, and a state transfer inherits it.
-	MetRaise uint64
-	// Tiered is the index of the last entry that records tiered objects whose batches may have been removed from the
-	// files.
-	Tiered uint64
-	// CleanedAsOf is the highest [Source.CleanedAsOf] of the entries that the node has copied from others. Until the
-	// log reaches this index, it may have neither the old nor the new value of a compacted key.
+	// UsedLimitVersion is the newest version under which tombstones may have been removed from the files, either by
+	// this node or by a node from which it copied its log.
+	UsedLimitVersion uint64
+	// MetLimitVersion is the newest version that compaction has caught up with: 900 once the log is compacted up to
+	// 500. Unlike CompactedUpTo, it does not fall when a damaged segment is repaired. A node that copies the whole log
+	// inherits it.
+	MetLimitVersion uint64
+	// TieredUpTo is an entry index. If an entry up to there has announced an upload to tiered storage, the uploaded
+	// batches may be gone from the files.
+	TieredUpTo uint64
+	// CleanedAsOf matters for segments copied from another node. That node may have removed a key's old value because
+	// of a new value in a later entry. Until this log reaches the entry CleanedAsOf, it may have neither value.
 	CleanedAsOf uint64
 
-	setbacks uint64 // grows when Compacted falls or the log is emptied; the state file does not have it
+	progressSetbacks uint64 // counts how often CompactedUpTo has fallen or the log was emptied; it is not saved
 }
 
-// BootstrapState returns the cleaning state for the first node of a cluster that is formed from an existing log. That
-// log must have no batches of aborted transactions that the catalog has forgotten. The node compacts the whole log
-// again, because earlier compactions ignored trimmed records, and the new log may end before the trim.
+// BootstrapState returns the cleaning state for the first node of a cluster that is formed from an existing log, as in
+// a restore. The log must have no aborted batches up to v.AbortsForgottenUpTo, because their transactions are no longer
+// known.
+//
+// The compaction progress is zero, so the node compacts the whole log again. Earlier compactions ignored records below
+// the log start offsets, and a restore to an earlier time can make these records readable again.
 func BootstrapState(v View) State {
-	return State{Progress: Progress{Purged: v.Forgotten}, Tiered: v.Recorded}
+	// The log may lack the local copies of all batches whose upload to tiered storage it has recorded.
+	return State{Progress: Progress{AbortsPurgedUpTo: v.AbortsForgottenUpTo}, TieredUpTo: v.LastUploadIndex}
 }
 
 // ForBackup returns the part of the state that a backup must include: how far aborted and tiered batches have been
 // removed from the files.
 func (s State) ForBackup() State {
-	return State{Progress: Progress{Purged: s.Purged}, Tiered: s.Tiered}
+	return State{Progress: Progress{AbortsPurgedUpTo: s.AbortsPurgedUpTo}, TieredUpTo: s.TieredUpTo}
 }
 
-// MayDropTiered reports whether a node with this saved state may remove its local copy of the batches in a tiered
-// object. index is the log entry that has recorded the object.
-func (s State) MayDropTiered(index uint64) bool { return index <= s.Tiered }
+// MayDropTiered reports whether the node may remove its local copy of batches that were uploaded to tiered storage.
+// index is the log entry that has recorded the upload. The node's saved state permits this up to the entry
+// s.TieredUpTo.
+func (s State) MayDropTiered(index uint64) bool { return index <= s.TieredUpTo }
 
-// Node tracks how far one node's log has been cleaned, both in memory and as saved on disk, and decides whether the
-// node may exchange cleaned segments with others. Its methods take the current [View] of the node's catalog.
+// Node tracks how far one node has got with removing obsolete records from its log. From that, it decides whether the
+// node can copy segments to or from another node without bringing deleted records back.
 type Node struct {
-	current  State   // what the next save writes
-	saving   State   // the last result of BeginSave
-	durable  State   // what the node would start with after a crash
-	replaced Ceiling // how far entries from other nodes are compacted, until TakeReplaced is called
+	current State // the progress in memory, which the next save writes to disk
+	saving  State // what the latest save is writing, or has written
+	durable State // what the node would start with after a crash
+	// Entries that were copied from another node may be less compacted than this node's own. pendingCeiling says how
+	// far they are compacted. It is kept until the cleaner is told, which must then compact again from there.
+	pendingCeiling Ceiling
 }
 
 // NewNode returns a Node that starts from the cleaning state in the node's state file.
@@ -59,97 +69,113 @@ func (n *Node) Current() State { return n.current }
 // Durable returns the state that survives a crash.
 func (n *Node) Durable() State { return n.durable }
 
-// Report returns the cleaning progress to report to the leader. It holds both now and after a crash.
+// Report tells the leader how far this node has compacted its log and removed aborted batches. The report must stay
+// true after a crash, so it claims no more than the node has saved.
 func (n *Node) Report() Progress {
-	return Progress{Compacted: n.current.Compacted.Min(n.durable.Compacted), Purged: n.durable.Purged}
+	return Progress{CompactedUpTo: n.current.CompactedUpTo.Min(n.durable.CompactedUpTo), AbortsPurgedUpTo: n.durable.AbortsPurgedUpTo}
 }
 
-// NoteProgress records the progress p of the node's cleaner. repair is the running repair of a damaged segment, or nil,
-// and transferring is true while the node copies the log from others. Both can still add records that the cleaner has
-// not seen, so they limit how much of p counts.
+// NoteProgress records p, the cleaner's report of how far it has compacted the log and removed aborted batches.
+//
+// Entries copied from other nodes can bring back records that the cleaner has removed, so p does not count in full
+// while the node receives any. That happens during the repair of a damaged segment (repair is not nil), and while the
+// node copies the whole log (transferring is true).
 func (n *Node) NoteProgress(v View, p Progress, repair *Repair, transferring bool) {
-	p.Compacted = n.replaced.limit(p.Compacted) // the tracker does not know yet
+	// Cap the progress at that of the nodes from which entries were copied, in case the cleaner has not been told yet.
+	p.CompactedUpTo = n.pendingCeiling.clamp(p.CompactedUpTo)
 	if repair != nil {
-		planted.Rare("cleaner: reports its progress during a repair")
-		p.Compacted = repair.admitted.limit(p.Compacted)
+		planted.Rare("cleaner: reports its progress during a repair") // marks a case that the simulator must reach
+		p.CompactedUpTo = repair.compactionCeiling.clamp(p.CompactedUpTo)
 	}
-	// After a state transfer, the cleaner begins at 0. Without this rule, all topics would wait until it has finished
-	// the slowest one.
-	n.noteMetRaise(v)
-	if n.current.MetRaise == v.LastRaise {
-		p.Compacted = p.Compacted.Max(v.Tombstones)
+	// After the log was copied, the cleaner counts from 0 again, and all topics would wait for the slowest one. But the
+	// node may know better: if it has met the current tombstone limit, the log is already compacted up to there.
+	n.noteMetLimit(v)
+	if n.current.MetLimitVersion == v.TombstoneLimitVersion {
+		p.CompactedUpTo = p.CompactedUpTo.Max(v.TombstoneLimit)
 	}
-	n.setCompacted(p.Compacted)
+	n.setCompacted(p.CompactedUpTo)
 
-	receiving := n.replaced.set || repair != nil || transferring
-	if !receiving && !n.Outdated(v) { // the cleaner of an outdated log cannot recognize all aborted batches
-		n.current.Purged = max(n.current.Purged, p.Purged)
+	receiving := n.pendingCeiling.isSet || repair != nil || transferring
+	// Claim no further removal of aborted batches while copies can bring some back, or if the metadata no longer lists
+	// all aborted batches of this log.
+	if !receiving && !n.HasForgottenAborts(v) {
+		n.current.AbortsPurgedUpTo = max(n.current.AbortsPurgedUpTo, p.AbortsPurgedUpTo)
 	}
 }
 
-// TakeReplaced returns how far the entries accepted from other nodes since the last call are compacted, so that the
-// cleaner can lower its progress. The caller must pass the result to [Tracker.Replaced] before it writes these entries,
-// and before the next [Node.NoteProgress].
-func (n *Node) TakeReplaced() Ceiling {
-	c := n.replaced
-	n.replaced = Ceiling{}
+// TakeCompactionCeiling returns the point to which the cleaner's compaction progress must be set back, and clears it.
+// For example, this node has compacted up to entry 900, and copies entries from a node that has reached only 500. It
+// must then compact again from 500. The caller must pass the result to the cleaner, with [Tracker.NoteEntriesReplaced],
+// before it writes the copied entries and before the next [Node.NoteProgress].
+func (n *Node) TakeCompactionCeiling() Ceiling {
+	c := n.pendingCeiling
+	n.pendingCeiling = Ceiling{}
 	return c
 }
 
-// setCompacted sets the node's compaction progress. It counts each decrease, which invalidates reads that are in
-// progress for other nodes: see [Source.Confirm].
+// setCompacted sets how far each topic is compacted. A decrease means that removed records may come back into the log.
+// Entries that are just being read for another node may then be less compacted than this node has promised. So
+// progressSetbacks counts the decreases, and [Source.ConfirmAfterRead] rejects a read during which the count has
+// changed.
 func (n *Node) setCompacted(c PerTopic) {
-	if !c.Covers(n.current.Compacted) {
-		n.current.setbacks++
+	if !c.AllAtLeast(n.current.CompactedUpTo) {
+		n.current.progressSetbacks++
 	}
-	n.current.Compacted = c
+	n.current.CompactedUpTo = c
 }
 
-// lowerCompacted caps the node's compaction progress, because the log receives entries that are compacted only this
-// far.
-func (n *Node) lowerCompacted(to PerTopic) {
-	n.setCompacted(n.current.Compacted.Min(to))
-	n.replaced = n.replaced.with(to)
+// lowerCompacted caps the node's compaction progress at limit, because the log receives entries from a node that has
+// compacted only that far. It also keeps the cap in n.pendingCeiling, to be passed on to the cleaner.
+func (n *Node) lowerCompacted(limit PerTopic) {
+	n.setCompacted(n.current.CompactedUpTo.Min(limit))
+	n.pendingCeiling = n.pendingCeiling.loweredTo(limit)
 }
 
-// Behind reports whether the log may have a record whose tombstone is gone on another node, as far as this node knows.
-func (n *Node) Behind(v View) bool {
-	return n.current.MetRaise < v.LastRaise && !n.meetsNewRaise(v)
+// BehindTombstoneLimit reports whether the node has yet to compact up to the cluster's latest limit for removing
+// tombstones. If so, it may still have an old value of a key whose tombstone other nodes have already removed.
+func (n *Node) BehindTombstoneLimit(v View) bool {
+	return n.current.MetLimitVersion < v.TombstoneLimitVersion && !n.meetsNewLimit(v)
 }
 
-// meetsNewRaise reports whether the log is compacted up to the cluster's latest limit for removing tombstones, but
-// State.MetRaise does not record that yet.
-func (n *Node) meetsNewRaise(v View) bool {
-	return n.current.MetRaise < v.LastRaise && n.current.Compacted.Covers(v.Tombstones)
+// meetsNewLimit reports whether this node has compacted up to the cluster's latest limit for removing tombstones, but
+// has not recorded that in MetLimitVersion yet.
+func (n *Node) meetsNewLimit(v View) bool {
+	return n.current.MetLimitVersion < v.TombstoneLimitVersion && n.current.CompactedUpTo.AllAtLeast(v.TombstoneLimit)
 }
 
-// noteMetRaise updates State.MetRaise if the log is compacted up to the cluster's latest limit for removing tombstones.
-func (n *Node) noteMetRaise(v View) {
-	if n.meetsNewRaise(v) {
-		n.current.MetRaise = v.LastRaise
+// noteMetLimit records the version of the cluster's limit for removing tombstones, if this node has compacted up to
+// that limit.
+func (n *Node) noteMetLimit(v View) {
+	if n.meetsNewLimit(v) {
+		n.current.MetLimitVersion = v.TombstoneLimitVersion
 	}
 }
 
-// Outdated reports whether the log may have batches of aborted transactions that the catalog has already forgotten.
-// They would look committed, so the node must not continue with this log.
-func (n *Node) Outdated(v View) bool { return v.Outdated(n.current.Purged) }
+// HasForgottenAborts reports whether the log may have batches of aborted transactions that the catalog has already
+// forgotten. They would look committed, so the node must not continue with this log.
+func (n *Node) HasForgottenAborts(v View) bool {
+	return v.ForgotAbortsAfter(n.current.AbortsPurgedUpTo)
+}
 
 // NeedsSave reports whether the node should write its state file, because its cleaning state has changed in a way that
 // the cleaner or the leader is waiting for. The log's entries are durable up to durableIndex.
 func (n *Node) NeedsSave(v View, durableIndex uint64) bool {
+	// n.saving is what the most recent save has written. Either the cleaner has made progress since, or the cluster's
+	// cleaning limits in v would change the state.
 	return n.current.Progress != n.saving.Progress || n.stateToSave(v, durableIndex) != n.current
 }
 
-// stateToSave returns the current state, updated with the latest tombstone limit and the tiered objects that v knows.
-// The log's entries are durable up to durableIndex.
+// stateToSave returns the cleaning state to write to disk next. v has the leader's latest permissions to remove
+// records. The cleaner may use a permission only after this node has saved it, so the result includes them. The log is
+// synced up to durableIndex.
 func (n *Node) stateToSave(v View, durableIndex uint64) State {
 	s := n.current
-	if n.meetsNewRaise(v) {
-		s.MetRaise = v.LastRaise
+	if n.meetsNewLimit(v) {
+		s.MetLimitVersion = v.TombstoneLimitVersion // this node has compacted up to the tombstone limit
 	}
-	s.UsedRaise = max(s.UsedRaise, v.LastRaise)
-	// The entry that records an object must survive a crash before the object's batches are removed.
-	s.Tiered = max(s.Tiered, min(v.Recorded, durableIndex))
+	s.UsedLimitVersion = max(s.UsedLimitVersion, v.TombstoneLimitVersion) // this node may start to remove tombstones up to that limit
+	// Batches in tiered storage may be removed locally, but only once the entry that announces their upload is synced.
+	s.TieredUpTo = max(s.TieredUpTo, min(v.LastUploadIndex, durableIndex))
 	return s
 }
 
@@ -161,14 +187,19 @@ func (n *Node) BeginSave(v View, durableIndex uint64) State {
 	return n.saving
 }
 
-// BeginReset returns the state to save when the node empties its log, which then continues after index after. Otherwise
-// it is like [Node.BeginSave].
-func (n *Node) BeginReset(v View, durableIndex, after uint64) State {
+// BeginReset is called when the node discards its log in order to copy it from other nodes. It adjusts the node's
+// cleaning progress to the new, empty log, and returns the state to save. The new log will begin after baseIndex, and
+// the old one is synced up to durableIndex. Pass the result to [Node.FinishSave] when it is on disk.
+func (n *Node) BeginReset(v View, durableIndex, baseIndex uint64) State {
 	n.current = n.stateToSave(v, durableIndex)
-	n.lowerCompacted(NewPerTopic(after))
-	n.current.setbacks++
-	n.current.MetRaise = 0
-	n.current.Purged = max(n.current.Purged, after)
+	// The entries that will be copied may not be compacted.
+	n.lowerCompacted(NewPerTopic(baseIndex))
+	// If old entries are being read for another node right now, the changed counter marks them as invalid.
+	n.current.progressSetbacks++
+	// The node can no longer claim to have compacted as far as the leader has required.
+	n.current.MetLimitVersion = 0
+	// Up to baseIndex, the new log has no batches at all, and so no aborted ones.
+	n.current.AbortsPurgedUpTo = max(n.current.AbortsPurgedUpTo, baseIndex)
 	n.saving = n.current
 	return n.saving
 }
@@ -178,24 +209,27 @@ func (n *Node) FinishSave(s State) { n.durable = s }
 
 // Rejoin resets the index up to which the log is promised to be free of aborted batches. Call it when the node rejoins
 // the cluster under a new Raft identity, and is about to receive all entries again.
-func (n *Node) Rejoin() { n.current.Purged = 0 }
+func (n *Node) Rejoin() { n.current.AbortsPurgedUpTo = 0 }
 
-// ResumeAlone is called when a cluster's only voter starts with a log that ends at index last. No other node can
-// replace entries that it has lost, so its cleaning progress is capped at last. The catalog may treat the returned
-// state as saved, because the next start would compute it again. ok is false if the lost entries have recorded tiered
-// objects whose batches the node may already have removed.
-func (n *Node) ResumeAlone(last uint64) (durable State, ok bool) {
+// ResumeAsOnlyVoter caps the cleaning progress at the end of the log, lastIndex, when a cluster's only voter starts. A
+// crash may have lost later entries, and no other node can supply them. The caller may treat the returned state as
+// saved, because the next start would compute the same one.
+//
+// It returns false if lost entries had announced uploads to tiered storage. The node may have removed its own copies of
+// the uploaded batches, and would no longer know where to find them.
+func (n *Node) ResumeAsOnlyVoter(lastIndex uint64) (durable State, ok bool) {
 	s := &n.current
-	if last < s.Tiered {
+	if lastIndex < s.TieredUpTo {
 		return State{}, false
 	}
-	if s.Compacted.Highest() > last {
-		n.lowerCompacted(NewPerTopic(last))
+	if s.CompactedUpTo.Highest() > lastIndex {
+		n.lowerCompacted(NewPerTopic(lastIndex))
 	}
-	s.UsedRaise = min(s.UsedRaise, last)
-	s.MetRaise = min(s.MetRaise, last)
-	s.Purged = min(s.Purged, last)
+	// These fields are entry indexes too, so they must not point beyond the log.
+	s.UsedLimitVersion = min(s.UsedLimitVersion, lastIndex)
+	s.MetLimitVersion = min(s.MetLimitVersion, lastIndex)
+	s.AbortsPurgedUpTo = min(s.AbortsPurgedUpTo, lastIndex)
 	durable = n.durable
-	durable.Purged = s.Purged
+	durable.AbortsPurgedUpTo = s.AbortsPurgedUpTo
 	return durable, true
 }

@@ -16,39 +16,45 @@ import (
 //   - A redrive takes only failed jobs, and each dead letter once.
 //   - Each job that a group has given up is in its list of failed jobs.
 
-// reservation says until when a share group must not deliver a record, because of a durable lock (a receipt) or a retry
-// delay. It replaces the record's earlier reservations.
+// reservation is a period in which a share group must not deliver a record, because an HTTP worker holds a durable lock
+// on it, or because it waits for a retry. It replaces the record's earlier reservations.
 type reservation struct {
-	job    job
-	holder string        // of the receipt that is granted or given back; "": the job is released or redriven
+	job job
+	// holder is the worker whose lock is granted or returned. It is "" if the record was released or requeued.
+	holder string
 	until  time.Duration // 0: the job is free
 	number int           // the order in which coordinators have made the reservations
 	term   uint64        // of the leader that has made it
 }
 
-// reserve notes in v that j must not be delivered before until. The model enforces that once v is committed.
-func (n *node) reserve(v *shareDecision, j job, holder string, until time.Duration) {
+// reserve notes that the share group record j must not be delivered before the time until. Either the worker named
+// holder has a durable lock on j or, if holder is "", j waits for a retry. A time of 0 frees the record. The note is
+// attached to the coordinator's decision, and the simulator enforces it once that decision is committed.
+func (n *node) reserve(decision *shareDecision, j job, holder string, until time.Duration) {
 	n.lastReservation++
-	v.reservations = append(v.reservations, reservation{j, holder, until, n.lastReservation, n.machineTerm})
+	decision.reservations = append(decision.reservations,
+		reservation{j, holder, until, n.lastReservation, n.machineTerm})
 }
 
-// reservationUpTo returns the last committed durable lock or retry delay of j whose sequence number is at most number.
-func (w *world) reservationUpTo(j job, number int) reservation {
+// reservationUpTo returns the newest committed lock or retry delay of the share group record j, ignoring those with a
+// sequence number above maxNumber. It returns the zero value if there is none.
+func (w *world) reservationUpTo(j job, maxNumber int) reservation {
 	for _, r := range slices.Backward(w.jobs[j].reservations) {
-		if r.number <= number {
+		if r.number <= maxNumber {
 			return r
 		}
 	}
 	return reservation{}
 }
 
-// hasReceipt reports whether, according to the committed log, holder has a durable lock on j. It ignores releases of
-// unused locks, because a request also releases locks that never reached the log. It also ignores terms after term: a
-// deposed leader cannot know about them, and its own change can no longer be committed.
-func (w *world) hasReceipt(j job, holder string, term uint64) bool {
+// hasReceipt reports whether the committed log says that holder, an HTTP worker, has locked the share group record j.
+// It ignores changes after leaderTerm, because a deposed leader cannot know about them.
+func (w *world) hasReceipt(j job, holder string, leaderTerm uint64) bool {
 	for _, r := range slices.Backward(w.jobs[j].reservations) {
+		// The newest change decides, unless it gives back an unused lock. That lock may never have been in the log, so
+		// giving it back says nothing about who holds the record.
 		givenBack := r.holder != "" && r.until == 0
-		if !givenBack && r.term <= term {
+		if !givenBack && r.term <= leaderTerm {
 			return r.holder == holder
 		}
 	}
@@ -63,17 +69,18 @@ func (f *shareRequest) leastDelay() time.Duration {
 	return shareSettings[f.group].Backoff.First
 }
 
-// checkUnreserved checks that j was neither durably locked nor in a retry delay when the request f acquired it. All
-// earlier changes are committed by now.
+// checkUnreserved checks that the share group record j was neither durably locked nor waiting for a retry when the
+// request acquired it. It runs at delivery, when all earlier locks and delays have been committed.
 func (n *node) checkUnreserved(f *shareRequest, j job) {
+	// r is the newest lock or retry delay of j from before the request f acquired j.
 	r := n.reservationUpTo(j, f.lastReservation)
-	if f.lockedAt >= r.until || !n.coveredByModel() {
+	if f.lockedAt >= r.until || !n.modelIsCurrent() {
 		return
 	}
 	if r.holder != "" {
-		n.violated("node %d delivers %v, for which %s has a receipt", n.id, j, r.holder)
+		n.failRun("node %d delivers %v, for which %s has a receipt", n.id, j, r.holder)
 	}
-	n.violated("node %d delivers %v %v before the end of its delay", n.id, j, r.until-f.lockedAt)
+	n.failRun("node %d delivers %v %v before the end of its delay", n.id, j, r.until-f.lockedAt)
 }
 
 // redrivenJob is a failed share group record that was made available again, with its delivery attempts until then.
@@ -89,7 +96,7 @@ func (n *node) redrive() {
 		return
 	}
 	n.later(time.Second, n.redrive)
-	rng, sources := n.stream("redrives"), n.sources()
+	rng, sources := n.random("redrives"), n.sharePartitions()
 	if len(sources) == 0 || n.leadingTerm() == 0 {
 		return
 	}
@@ -100,8 +107,8 @@ func (n *node) redrive() {
 	})
 }
 
-// addRetries applies the durable locks, retry delays and redeliveries of a committed decision to the model. It checks
-// that only failed records are made available again.
+// addRetries updates the model after a share group coordinator's decision v is committed. It adds the locks and retry
+// delays (reservations), and checks that each record that v makes available again (redrives) had failed.
 func (w *world) addRetries(v *shareDecision) {
 	for _, r := range v.reservations {
 		s := w.jobs[r.job]
@@ -110,13 +117,16 @@ func (w *world) addRetries(v *shareDecision) {
 	}
 	for _, r := range v.redriven {
 		s := w.jobs[r.job]
+		// A record has failed if a worker rejected it, or if it reached the delivery limit. In a group with a
+		// dead-letter topic, it counts as failed only once its dead letter is written.
 		failed := s.outcome == share.Reject || s.outcome == 0 && w.exhausted(r.job)
 		if shareSettings[r.group].DeadLetters.Topic != "" {
 			failed = s.output == deadLetter
 		}
 		if !failed {
-			w.violated("%v is redriven without a new failure: %+v", r.job, s)
+			w.failRun("%v is redriven without a new failure: %+v", r.job, s)
 		}
+		// The record starts afresh, with no outcome and a new delivery count.
 		w.jobs[r.job] = jobState{reservations: s.reservations, redrivenAt: w.eventCount, earlierAttempts: r.attempts}
 		w.stats.Redrives++
 	}

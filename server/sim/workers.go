@@ -22,15 +22,16 @@ const (
 	// activeShareGroups is the number of share groups that have workers at one time.
 	activeShareGroups = 2
 	workersPerGroup   = 2
-	// poisonInterval selects poison records: during the fault phase, all workers release offsets that are multiples of
-	// it.
+	// poisonInterval simulates records that no worker can process. While faults are injected, workers always release a
+	// record whose offset is a multiple of this number.
 	poisonInterval = 40
 	// outputTopic gets the results and the dead letters. The share groups read all other topics of the clients.
 	outputTopic = "outputs"
 )
 
-// shareSettings has the settings of each share group, by number. The workers move to the second pair of groups if the
-// loss of the cluster may have damaged the state of the first pair.
+// shareSettings has the settings of the four simulated share groups, by group number. The workers begin in groups 0
+// and 1. Rebuilding a lost cluster may damage the state of these groups. The workers then switch to groups 2 and 3,
+// which have the same settings.
 var shareSettings = slices.Repeat([]share.Settings{
 	{
 		Lock:          2 * time.Second,
@@ -45,7 +46,7 @@ var shareSettings = slices.Repeat([]share.Settings{
 
 func shareGroupName(number int) string { return "q" + strconv.Itoa(number) }
 
-// settingValues returns the settings of a share group as an operator gives them.
+// settingValues converts a share group's settings to the config names and values that an operator would set.
 func settingValues(s share.Settings) map[string]*string {
 	values := map[string]*string{
 		"share.auto.offset.reset":          new("earliest"),
@@ -78,8 +79,8 @@ type shareGroup struct {
 type worker struct {
 	*client
 	group  *shareGroup
-	holder share.Holder // with receipts, the server chooses a name for each response
-	held   []heldJob
+	holder share.Holder // owns the worker's record locks; with receipts, the server names a new owner for each fetch
+	held   []heldJob    // the records that it has fetched, and still has to acknowledge
 }
 
 // heldJob is a share group record that was delivered to a worker, with the acknowledgement that the worker has chosen.
@@ -111,11 +112,12 @@ func (g *shareGroup) start(w *world) {
 	}
 	auditor := w.addWaitingClient()
 	auditor.afterRequest = func() { w.after(300*time.Millisecond, func() { auditor.audit(g) }) }
+	// done calls afterRequest, which schedules the first audit.
 	auditor.done()
 }
 
-// sources returns the partitions that the share groups read.
-func (n *node) sources() (sources []broker.PartitionRef) {
+// sharePartitions returns the partitions that the share groups read.
+func (n *node) sharePartitions() (sources []broker.PartitionRef) {
 	for _, t := range listTopics(n.core.Catalog()) {
 		if t.Name == offsetsTopic || t.Name == outputTopic {
 			continue
@@ -129,19 +131,22 @@ func (n *node) sources() (sources []broker.PartitionRef) {
 
 // addWaitingClient adds a client that counts as busy, so that the run cannot end until its waiting flag is cleared.
 func (w *world) addWaitingClient() *client {
-	c := &client{world: w, rng: w.stream("workers"), id: len(w.clients), waiting: true}
+	c := &client{world: w, rng: w.random("workers"), id: len(w.clients), waiting: true}
 	w.clients = append(w.clients, c)
 	return c
 }
 
-// fetchAfterPause schedules a share fetch for each group as the first event after a paused leader wakes up, to test
-// that a deposed leader delivers no stale records. After any append by that leader, the fetch would fail even without a
-// read index. The fetched records are never acknowledged.
+// fetchAfterPause tests that a deposed leader delivers no stale share group records. It schedules a fetch for each
+// group at the moment when the paused node wakes up.
+//
+// The fetch must be the node's first request. If an append failed first, the fetch would fail for that reason, and we
+// would not learn whether a fetch confirms the leadership.
 func (n *node) fetchAfterPause() {
 	for _, g := range n.shareGroups {
 		r := &shareRequest{group: g.number}
 		n.serveAfter(n.pausedUntil-n.now, r, func(caller *broker.Caller) {
 			r.began = n.eventCount
+			// shareFetch checks the response itself. The records are never acknowledged.
 			_, _ = n.shareFetch(caller, r, share.Holder{Name: fmt.Sprint("w", n.eventCount)}, 5)
 		})
 	}
@@ -155,9 +160,10 @@ func (c *client) findLeader() {
 	}
 }
 
-// audit waits until the clients stop and the group has no backlog, and then checks all its records.
+// audit makes one attempt at the final check that the share group g has lost no record. That requires that the clients
+// have stopped, no transaction is open, and the group has no backlog. Until then, c.done schedules another attempt.
 func (c *client) audit(g *shareGroup) {
-	if g.drained || c.gone {
+	if g.drained || c.clusterLost {
 		c.waiting = false
 		return
 	}
@@ -177,27 +183,29 @@ func (c *client) audit(g *shareGroup) {
 // auditQueues checks that the share group has lost no record, and marks it as drained. It does nothing if the group
 // still has a backlog or a request fails.
 func (n *node) auditQueues(caller *broker.Caller, g *shareGroup) {
+	// A queue is the group's state in one partition. Each must reach the last stable offset that its partition has now.
 	var queues []coordinator.Queue
 	ends := map[uint32]uint64{} // before the request
-	for _, p := range n.sources() {
+	for _, p := range n.sharePartitions() {
 		queues = append(queues, coordinator.Queue{Partition: p})
 		view, _ := n.core.Catalog().View(p.Number()) // empty after an error
-		ends[p.Number()] = view.Stable
+		ends[p.Number()] = view.LastStableOffset
 	}
 	name, redrives := shareGroupName(g.number), n.stats.Redrives
 	err := n.coordinator.Queues(caller, name, queues)
 	busy := func(q coordinator.Queue) bool { return !q.Exists || q.Backlog > 0 }
-	if err != nil || len(queues) == 0 || len(queues) != len(n.sources()) || slices.ContainsFunc(queues, busy) {
+	if err != nil || len(queues) == 0 || len(queues) != len(n.sharePartitions()) || slices.ContainsFunc(queues, busy) {
 		return
 	}
 	failed, err := broker.Call(caller, api.ListFailedJobs, api.JobQuery{Group: name})
-	if err != nil || n.stats.Redrives != redrives || !n.coveredByModel() {
+	// If failed records were requeued (redriven) in the meantime, the group has a backlog again.
+	if err != nil || n.stats.Redrives != redrives || !n.modelIsCurrent() {
 		return
 	}
 	g.drained = true
 	for _, q := range queues {
 		if end := ends[q.Partition.Number()]; q.End < end {
-			n.violated("share group %d stops at offset %d of partition %d, which ends at %d",
+			n.failRun("share group %d stops at offset %d of partition %d, which ends at %d",
 				g.number, q.End, q.Partition.Number(), end)
 		}
 		var listed []api.JobRange
@@ -212,6 +220,7 @@ func (n *node) auditQueues(caller *broker.Caller, g *shareGroup) {
 
 // restart makes the worker forget its records and continue under a new name, like a restarted process.
 func (k *worker) restart() {
+	// Receipts selects the HTTP API instead of Kafka's protocol.
 	k.holder, k.held = share.Holder{Name: fmt.Sprint("w", k.id, ".", k.eventCount), Receipts: k.rng.IntN(2) == 0}, nil
 	k.next()
 }
@@ -219,14 +228,16 @@ func (k *worker) restart() {
 // next performs the worker's next action. Usually it fetches, but sometimes it dies or hangs.
 func (k *worker) next() {
 	switch {
-	case k.gone || k.group.drained:
+	case k.clusterLost || k.group.drained:
 		k.waiting = false
-	case k.faultsOver && k.holder.Receipts && len(k.held) == 0: // a member drains all topics at once
+	// To finish sooner, restart until the worker uses Kafka's protocol, which fetches from all topics at once. The HTTP
+	// API (Receipts) reads only one.
+	case k.faultsOver && k.holder.Receipts && len(k.held) == 0:
 		k.restart()
-	case k.rng.chance(40): // it dies
+	case k.rng.faultOneIn(40): // it dies
 		k.endSession()
 		k.after(k.rng.between(0, time.Second), k.restart)
-	case k.rng.chance(40): // it hangs
+	case k.rng.faultOneIn(40): // it hangs
 		k.after(k.rng.between(0, 3*shareSettings[k.group.number].Lock/2), k.fetch)
 	default:
 		k.fetch()
@@ -237,6 +248,7 @@ func (k *worker) next() {
 // ended.
 func (k *worker) endSession() {
 	n, h := k.node(), k.holder
+	// An HTTP worker (h.Receipts) has no session on the coordinator.
 	if !h.Receipts && k.rng.IntN(3) == 0 {
 		n.later(k.rng.between(0, k.plan.delay), func() {
 			n.serve(nil, func(*broker.Caller) { n.coordinator.EndShareSession(shareGroupName(k.group.number), h) })
@@ -252,15 +264,15 @@ func (k *worker) retry() {
 	k.after(k.rng.between(0, 300*time.Millisecond), k.next)
 }
 
-// fetch acknowledges the records that the worker holds, and asks for more. With receipts, a request does only one of
-// the two.
+// fetch sends a share group worker's next request. With Kafka's protocol, one request acknowledges the held records and
+// fetches more. With the HTTP API (holder.Receipts), a request does only one of the two.
 func (k *worker) fetch() {
 	holder := k.holder
 	r := &shareRequest{
-		group:    k.group.number,
-		receipts: holder.Receipts,
-		acks:     k.decide(),
-		results:  holder.Receipts && k.rng.IntN(3) > 0,
+		group:   k.group.number,
+		viaHTTP: holder.Receipts,
+		acks:    k.decide(),
+		results: holder.Receipts && k.rng.IntN(3) > 0,
 	}
 	if holder.Receipts && k.rng.IntN(3) == 0 {
 		r.delay = new(k.rng.between(0, 3*time.Second))
@@ -285,7 +297,7 @@ func (k *worker) fetch() {
 			default:
 				held, err = n.receive(caller, r, maxRecords)
 			}
-			k.note("%d: answers %v of share group %d: %d jobs, %v", n.id, holder, r.group, len(held), err)
+			k.tracef("%d: answers %v of share group %d: %d jobs, %v", n.id, holder, r.group, len(held), err)
 			if err != nil {
 				respond(k.retry)
 				return
@@ -310,14 +322,15 @@ func (n *node) shareFetch(
 		MaxRecords: maxRecords,
 		MaxBytes:   1 << 20,
 	}
-	if rng := n.stream("short fetches"); rng.chance(5) {
+	if rng := n.random("short fetches"); rng.faultOneIn(5) {
 		f.MaxBytes = 1 + rng.IntN(500)
 	}
-	sources := n.sources()
-	for _, i := range n.stream("order of fetches").Perm(len(sources)) {
+	sources := n.sharePartitions()
+	for _, i := range n.random("order of fetches").Perm(len(sources)) {
 		f.Partitions = append(f.Partitions, coordinator.SharePartition{Ref: sources[i]})
 	}
 	err = n.coordinator.ShareFetch(caller, &f)
+	// Keep only the acknowledgements that have succeeded. The coordinator reports errors by partition.
 	confirmed := slices.Clone(r.acks)
 	for _, acks := range f.Acks {
 		confirmed = slices.DeleteFunc(confirmed, func(a heldJob) bool {
@@ -325,6 +338,7 @@ func (n *node) shareFetch(
 		})
 	}
 	n.checkAcknowledged(r, confirmed)
+	// The member now holds the records whose locks it has renewed, and the newly delivered ones.
 	held = renewed(confirmed)
 	for _, p := range f.Partitions {
 		for _, j := range n.deliver(r, p.Ref.Number(), p.Locked, p.Batches) {
@@ -351,7 +365,7 @@ func ackRanges(jobs []heldJob) (all []coordinator.ShareAcks) {
 	return all
 }
 
-// renewed returns the jobs that a worker still holds after these acknowledgements.
+// renewed returns the share group records whose acknowledgement renews their lock, so that the worker still holds them.
 func renewed(acks []heldJob) []heldJob {
 	return slices.DeleteFunc(slices.Clone(acks), func(a heldJob) bool { return a.outcome != share.Renew })
 }
@@ -360,7 +374,7 @@ func renewed(acks []heldJob) []heldJob {
 // records.
 func (n *node) receive(caller *broker.Caller, r *shareRequest, maxRecords int) (held []heldJob, err error) {
 	topic := catalog.Default // it has the most records
-	if rng, sources := n.stream("order of fetches"), n.sources(); len(sources) > 0 && rng.IntN(2) == 0 {
+	if rng, sources := n.random("order of fetches"), n.sharePartitions(); len(sources) > 0 && rng.IntN(2) == 0 {
 		topic = sources[rng.IntN(len(sources))].Topic()
 	}
 	got, err := n.coordinator.Receive(caller, coordinator.Receive{
@@ -392,9 +406,10 @@ func (n *node) acknowledgeReceipts(caller *broker.Caller, r *shareRequest) (held
 	if len(results) > 0 {
 		outputs, _ := n.catalog.Reader().Lookup(outputTopic) // it is created before the workers start
 		body := batch.Append(nil, results, n.clock().UnixMilli())
-		partition := pick(n.stream("results"), outputs.Partitions...)
+		partition := pick(n.random("results"), outputs.Partitions...)
 		request.Appends = []coordinator.Batch{{Partition: partition, Body: body, Checksum: batch.Checksum(body)}}
 	}
+	// These deliberate bugs are enabled only to test that the simulator detects them.
 	if planted.Bug("delay ignored") {
 		request.Delay = nil
 	}
@@ -403,13 +418,15 @@ func (n *node) acknowledgeReceipts(caller *broker.Caller, r *shareRequest) (held
 	}
 	response, err := n.coordinator.Acknowledge(caller, request)
 	if err != nil || len(response.Invalid) > 0 {
+		// If any lock was no longer valid, nothing was acknowledged, and the worker drops its records.
 		return nil, err
 	}
 	n.checkAcknowledged(r, r.acks)
 	return renewed(r.acks), nil
 }
 
-// decide returns the acknowledgements for the worker's records. It leaves out a few, whose locks then expire.
+// decide chooses a random acknowledgement, usually Accept, for each record that the worker holds. The result is sorted
+// by partition and offset. It leaves out a few records, whose locks then expire.
 func (k *worker) decide() (acks []heldJob) {
 	slices.SortFunc(k.held, func(a, b heldJob) int {
 		return cmp.Or(cmp.Compare(a.job.partition, b.job.partition), cmp.Compare(a.job.offset, b.job.offset))
@@ -417,15 +434,17 @@ func (k *worker) decide() (acks []heldJob) {
 	k.held = slices.CompactFunc(k.held, func(a, b heldJob) bool { return a.job == b.job })
 	for _, a := range k.held {
 		switch {
-		case k.rng.chance(60):
+		case k.rng.faultOneIn(60):
 			continue
-		case a.job.offset%poisonInterval == 0 && !k.faultsOver || k.rng.chance(15):
+		// Some offsets are poison records: all workers release them, so that they reach the delivery limit.
+		case a.job.offset%poisonInterval == 0 && !k.faultsOver || k.rng.faultOneIn(15):
 			a.outcome = share.Release
-		case k.rng.chance(20):
+		case k.rng.faultOneIn(20):
 			a.outcome = share.Reject
-		case k.rng.chance(10):
+		case k.rng.faultOneIn(10):
 			a.outcome = share.Renew
-		case k.holder.Receipts && k.rng.chance(30):
+		case k.holder.Receipts && k.rng.faultOneIn(30):
+			// Only HTTP workers, which use receipts, postpone. That is a release whose delivery does not count.
 			a.outcome = share.Postpone
 		default:
 			a.outcome = share.Accept

@@ -48,6 +48,7 @@ an earlier point, so that nothing that was revoked becomes valid again. After an
 				return valueError{err}
 			}
 			// The log may contain credentials, so other accounts must not be able to read the new files.
+			// The first call only serves to read the current mask.
 			previousMask := syscall.Umask(0o077)
 			syscall.Umask(previousMask | 0o007)
 			return r.restore(ctx, dirs[0], dirs[1], point, core.NodeID(node))
@@ -73,7 +74,7 @@ func parsePoint(until, topic string) (rebuild.Point, error) {
 		return rebuild.Point{}, errors.New("--until and --before-deletion-of exclude each other: leave one out")
 	}
 	if offset, err := strconv.ParseUint(until, 10, 64); err == nil && offset > 0 {
-		return rebuild.Point{Before: offset}, nil
+		return rebuild.Point{BeforeGlobalOffset: offset}, nil
 	}
 	at, err := time.Parse(time.RFC3339, until)
 	if err != nil || at.UnixMilli() <= 0 {
@@ -83,9 +84,11 @@ func parsePoint(until, topic string) (rebuild.Point, error) {
 	return rebuild.Point{Time: at}, nil
 }
 
-// restore implements "zue-server restore": it builds the data directory dir from the backup at from, up to point, and
-// reports what may be missing. node is the value of --node-id.
-func (r *rebuilder) restore(ctx context.Context, from, dir string, point rebuild.Point, node core.NodeID) error {
+// restore implements "zue-server restore": it builds the data directory dir from the backup at source, up to the given
+// point, and reports what may be missing. node is the value of --node-id.
+func (r *rebuilder) restore(ctx context.Context, source, dir string, point rebuild.Point, node core.NodeID) error {
+	// If an interrupted run had already built the new log, only finish that run. If it had not (ErrInterrupted), start
+	// again.
 	resumed, err := r.resume(dir)
 	if resumed || err != nil && !errors.Is(err, rebuild.ErrInterrupted) {
 		return err
@@ -94,17 +97,17 @@ func (r *rebuilder) restore(ctx context.Context, from, dir string, point rebuild
 		return err
 	}
 	restore := r.restoreFiles
-	if isRepository(from) {
+	if isRepository(source) {
 		restore = r.restoreRepository
 	}
-	src, id, err := restore(ctx, from, dir, point, node)
+	src, id, err := restore(ctx, source, dir, point, node)
 	if err != nil {
 		return err
 	}
-	for _, p := range src.Expired {
+	for _, p := range src.ExpiredPartitions {
 		fmt.Fprintf(r.out, "Some records that %s had at this point have expired since, and may be missing.\n", p)
 	}
-	for _, topic := range src.Doubtful {
+	for _, topic := range src.MaybeIncompleteTopics {
 		fmt.Fprintf(r.out, "The topic %q has gaps, and may be incomplete. "+
 			"The missing records were aborted or compacted, or were removed after the topic was deleted.\n", topic)
 	}
@@ -130,9 +133,9 @@ func (r *rebuilder) restore(ctx context.Context, from, dir string, point rebuild
 
 // restoreFiles builds the data directory dir from a tar archive or another data directory, up to point.
 func (r *rebuilder) restoreFiles(
-	ctx context.Context, from, dir string, point rebuild.Point, node core.NodeID,
+	ctx context.Context, source, dir string, point rebuild.Point, node core.NodeID,
 ) (*rebuild.Source, core.Identity, error) {
-	src, err := r.open(ctx, from, rebuild.Options{Copy: true, Until: point})
+	src, err := r.open(ctx, source, rebuild.Options{Copy: true, Until: point})
 	if err != nil {
 		return nil, core.Identity{}, err
 	}
@@ -147,7 +150,8 @@ func (r *rebuilder) restoreFiles(
 	if err := r.restoreUsers(ctx, src, nil); err != nil {
 		return nil, core.Identity{}, err
 	}
-	src.Next = node
+	// Next is the node's id in the new cluster.
+	src.NewNodeID = node
 	id, err := r.build(src, func() (core.Identity, error) { return src.Install(ctx, dir) })
 	return src, id, err
 }
@@ -166,7 +170,9 @@ type untilReport struct {
 
 // reportTime prints how precisely the restored log ends at the requested time, and adds the same to r.result.
 func (r *rebuilder) reportTime(src *rebuild.Source, until time.Time) {
-	undecided := src.Undecided.End - src.Undecided.First
+	// Undecided is the range of offsets that may have been appended just before or just after the requested time.
+	// ClockTime is the server time at which the restored log ends, or zero if the log records none.
+	undecided := src.MaybeBeforeTarget.End - src.MaybeBeforeTarget.First
 	report := &untilReport{Exact: !src.ClockTime.IsZero() && undecided == 0}
 	r.result.Until = report
 	if src.ClockTime.IsZero() {
@@ -185,10 +191,10 @@ func (r *rebuilder) reportTime(src *rebuild.Source, until time.Time) {
 			src.ClockTime.Format(millisecondLayout), until.Sub(src.ClockTime))
 	}
 	if undecided > 0 {
-		report.Undecided = &[2]uint64{src.Undecided.First, src.Undecided.End - 1}
+		report.Undecided = &[2]uint64{src.MaybeBeforeTarget.First, src.MaybeBeforeTarget.End - 1}
 		fmt.Fprintf(r.out, "It does not include global offsets %d to %d, "+
 			"which were appended shortly before or after that time. To include them, restore with --until %d.\n",
-			src.Undecided.First, src.Undecided.End-1, src.Undecided.End)
+			src.MaybeBeforeTarget.First, src.MaybeBeforeTarget.End-1, src.MaybeBeforeTarget.End)
 	}
 }
 

@@ -22,6 +22,7 @@ const (
 	restoredUsers = "restored"
 )
 
+// noUsersAdvice is printed if a rebuilt log requires authentication but has no users.
 const noUsersAdvice = "The new cluster has no users, but clients must still authenticate. Add the first user with: " +
 	"zue-client user add <name> --key-file <data_dir>/" + server.AdminKeyFile
 
@@ -32,10 +33,10 @@ type usersReport struct {
 }
 
 // requireAuthentication makes the cluster that is built from src refuse unauthenticated clients, even if it has no
-// users. Besides a marker file, the new log gets the internal users topic, which has the same effect on nodes that join
-// later and on backups of the new cluster.
+// users. It sets src.Carry, the additions to the new log: a marker file for this node, and the internal users topic,
+// which passes the requirement on to new nodes and to backups.
 func requireAuthentication(src *rebuild.Source) {
-	src.Carry = &rebuild.Carry{Topic: statelog.Creation(wire.UsersTopic), Marker: server.AuthRequiredFile}
+	src.ExtraRecords = &rebuild.ExtraRecords{Topic: statelog.Creation(wire.UsersTopic), FlagFile: server.AuthRequiredFile}
 }
 
 // parseUsers decodes the table of users from a record of the internal users topic. Without a record, the table is
@@ -50,6 +51,7 @@ func parseUsers(state rebuild.State) (*auth.Table, error) {
 // restoreUsers gives the new cluster the users that --users selects, and prints how the users have changed since the
 // restored point. contents is the listing of the backup repository, or nil for a tar archive or a data directory.
 func (r *rebuilder) restoreUsers(ctx context.Context, src *rebuild.Source, contents *repository.Contents) error {
+	// The last record of the users topic holds all users. Read it at the restored point, and at the end of the backup.
 	restored, err := src.State(ctx, wire.UsersTopic)
 	if err != nil {
 		return err
@@ -62,7 +64,8 @@ func (r *rebuilder) restoreUsers(ctx context.Context, src *rebuild.Source, conte
 		r.warn("a part of the backup after the restored point is missing or damaged, " +
 			"and may have had later changes of users")
 	}
-	if !newest.Exists && src.Carry == nil {
+	// src.Carry is already set if the old data directory required authentication.
+	if !newest.Exists && src.ExtraRecords == nil {
 		return nil
 	}
 	requireAuthentication(src)
@@ -77,7 +80,8 @@ func (r *rebuilder) restoreUsers(ctx context.Context, src *rebuild.Source, conte
 	kept := restored
 	if r.users == newestUsers && !bytes.Equal(newest.Value, restored.Value) {
 		kept = newest
-		src.Carry.Records = []batch.Record{{Key: newest.Key, Value: newest.Value}}
+		// Append the newest users to the new log, where they supersede the restored ones.
+		src.ExtraRecords.Records = []batch.Record{{Key: newest.Key, Value: newest.Value}}
 	}
 	r.reportUsers(after.ChangesSince(before))
 	if kept.Value == nil {
@@ -106,18 +110,21 @@ func (r *rebuilder) reportUsers(changes []string) {
 }
 
 // salvageUsers reports whether damage to the log may have destroyed the latest changes to users. If so, it prints which
-// users remain.
+// users remain. If the old cluster had users, it also makes the new one require authentication.
 func (r *rebuilder) salvageUsers(ctx context.Context, src *rebuild.Source) (lost bool, err error) {
 	state, err := src.State(ctx, wire.UsersTopic)
 	if err != nil {
 		return false, err
 	}
+	// state is what remains of the internal topic that stores the users. If that topic is not found, the damage may
+	// have destroyed only its name, so findUnnamedUsers looks for it among the topics without names.
 	if state.Exists {
 		requireAuthentication(src)
 	} else if err := r.findUnnamedUsers(ctx, src); err != nil {
 		return false, err
 	}
-	topicLost := !state.Exists && src.Carry != nil && len(src.Damage) > 0
+	// src.Carry is set if the old cluster required authentication, so a missing users topic was probably destroyed.
+	topicLost := !state.Exists && src.ExtraRecords != nil && len(src.Damage) > 0
 	if !state.MayBeOutdated && !topicLost {
 		return false, nil
 	}
@@ -142,13 +149,13 @@ func (r *rebuilder) salvageUsers(ctx context.Context, src *rebuild.Source) (lost
 // topic. If so, it warns, and makes the new cluster require authentication. It does not reinstate those users, because
 // any client could have appended such a record to a topic of its own.
 func (r *rebuilder) findUnnamedUsers(ctx context.Context, src *rebuild.Source) error {
-	states, err := src.States(ctx, src.Unnamed...)
+	states, err := src.States(ctx, src.PlaceholderTopics...)
 	for i, state := range states {
 		if _, invalid := auth.Parse(state.Value); invalid == nil {
 			requireAuthentication(src)
 			r.warn(fmt.Sprintf(
 				"topic %s has the hashes of the former users' passwords and tokens: delete it before you add users",
-				src.Unnamed[i]))
+				src.PlaceholderTopics[i]))
 		}
 	}
 	return err

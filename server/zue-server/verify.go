@@ -50,7 +50,7 @@ To check only one base backup and what follows it, append base/ and its name.`,
 				if err != nil {
 					return err
 				}
-				v.Former = append(v.Former, b)
+				v.FormerBuckets = append(v.FormerBuckets, b)
 			}
 			return r.verify(ctx, v, dirs[0])
 		})
@@ -62,7 +62,8 @@ To check only one base backup and what follows it, append base/ and its name.`,
 	return cmd
 }
 
-// openLocation opens a bucket or a directory for reading. argument names the source of the location, for errors.
+// openLocation opens the bucket or directory called name for reading. argument is the flag or command-line argument
+// that name comes from, for error messages.
 func openLocation(ctx context.Context, argument, name string) (bucket.Bucket, error) {
 	if !location.IsURL(name) {
 		name = program.FromCaller(name)
@@ -74,7 +75,8 @@ func openLocation(ctx context.Context, argument, name string) (bucket.Bucket, er
 	return b, nil
 }
 
-// backupContents is what "zue-server verify --json" prints for an undamaged backup.
+// backupContents is what "zue-server verify --json" prints for an undamaged backup. InFormer counts the tiered objects
+// for which the cluster still needs its previous bucket.
 type backupContents struct {
 	Cluster     string        `json:"cluster"` // 16 hexadecimal digits, because some JSON readers round 64-bit numbers
 	FirstOffset uint64        `json:"first_offset"`
@@ -121,7 +123,7 @@ func (r *rebuilder) verify(ctx context.Context, v *rebuild.Verifier, path string
 		fmt.Fprintf(r.out, "Problem: %v.\n", p)
 	}
 	r.report = map[string][]string{"problems": problems}
-	if r.result.Tiered != nil && len(v.Former) == 0 {
+	if r.result.Tiered != nil && len(v.FormerBuckets) == 0 {
 		fmt.Fprintln(r.out,
 			"If the cluster still copies tiered objects from a former bucket, name that bucket with --former-bucket.")
 	}
@@ -135,6 +137,7 @@ func (r *rebuilder) verifyFiles(ctx context.Context, v *rebuild.Verifier, path s
 		return nil, err
 	}
 	defer src.Close() // only read, so the error does not matter
+	// Records in tiered storage are checked too. Without --bucket, use the bucket that the data directory names.
 	objects, bytes, _ := src.Objects()
 	if objects > 0 && v.Bucket == nil && r.bucket != "" {
 		if v.Bucket, err = location.Open(ctx, r.bucket, false); err != nil {
@@ -169,8 +172,8 @@ func (r *rebuilder) reportVerified(path string, verdict *rebuild.Verdict) error 
 		Cluster: fmt.Sprintf("%016x", src.Cluster), FirstOffset: src.First.Offset, EndOffset: src.End.Offset,
 		Bytes: cmp.Or(verdict.Bytes, r.size), Tiered: r.result.Tiered, InFormer: verdict.InFormer,
 	}
-	if !src.Newest.IsZero() {
-		c.Newest = &src.Newest
+	if !src.MaxTimestamp.IsZero() {
+		c.Newest = &src.MaxTimestamp
 	}
 	if c.InFormer > 0 {
 		fmt.Fprintf(r.out, "The former bucket is still needed for %s. Do not delete it.\n",

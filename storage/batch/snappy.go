@@ -25,7 +25,8 @@ func appendSnappy(dst, src []byte) []byte {
 	return dst[:start+len(block)]
 }
 
-// eachSnappyBlock calls visit for each block of src, until it returns an error.
+// eachSnappyBlock calls visit for each snappy block of src, and stops at the first error. src is either a single block,
+// or in the Java client's "xerial" format: a header, and then blocks that each follow their 4-byte length.
 func eachSnappyBlock(src []byte, visit func(block []byte) error) error {
 	if !bytes.HasPrefix(src, []byte(xerialMagic)) {
 		return visit(src)
@@ -43,8 +44,8 @@ func eachSnappyBlock(src []byte, visit func(block []byte) error) error {
 	return nil
 }
 
-// snappyRatio is the maximum number of bytes that one compressed byte can stand for, rounded up: a copy of 64 bytes
-// takes 3.
+// snappyRatio is an upper bound on snappy's compression ratio. At best, an instruction of 3 bytes copies 64 bytes of
+// earlier output, and 64/3 rounds up to 22.
 const snappyRatio = 22
 
 // snappySize returns the total decompressed size that the snappy blocks in src declare. It fails above limit bytes.

@@ -36,6 +36,7 @@ func (f Flaw) String() string {
 // on demand. A nil diagnosis reports nothing.
 type diagnosis func() []Flaw
 
+// flaws runs the analysis, if there is one, and returns the fields that are wrong.
 func (c diagnosis) flaws() []Flaw {
 	if c == nil {
 		return nil
@@ -43,18 +44,18 @@ func (c diagnosis) flaws() []Flaw {
 	return c()
 }
 
-// structure is an encoded header or footer that is being examined for damage. Its first field is a checksum of the
+// headerOrFooter is an encoded header or footer that is being examined for damage. Its first field is a checksum of the
 // others.
-type structure struct {
-	name   string
-	fields []layout.Field
-	pos    int64
-	b      []byte
-	sum    func(b []byte) uint32
+type headerOrFooter struct {
+	name   string                // for messages
+	fields []layout.Field        // the name, position and size of each field
+	pos    int64                 // where it begins in the file
+	b      []byte                // its bytes
+	sum    func(b []byte) uint32 // computes the checksum
 }
 
-// show formats the value of field f in b.
-func show(f layout.Field, b []byte) string {
+// formatField formats the value of field f, a little-endian integer in the encoded header b.
+func formatField(f layout.Field, b []byte) string {
 	var v [8]byte
 	copy(v[:], b[f.At:][:f.Size])
 	n := binary.LittleEndian.Uint64(v[:])
@@ -64,27 +65,28 @@ func show(f layout.Field, b []byte) string {
 	return fmt.Sprint(n)
 }
 
-// flaw reports that field f of this header or footer is wrong, and should have the value want.
-func (s *structure) flaw(f layout.Field, want string) Flaw {
-	return Flaw{s.name + " " + f.Name, s.pos + int64(f.At), show(f, s.b), want}
+// flaw describes field f of this header or footer as wrong, with its actual value and the given expected one.
+func (s *headerOrFooter) flaw(f layout.Field, want string) Flaw {
+	return Flaw{s.name + " " + f.Name, s.pos + int64(f.At), formatField(f, s.b), want}
 }
 
-// differs encodes the struct want, and returns a Flaw for each field of s that differs from it, except the checksum.
-func (s *structure) differs(want any) (flaws []Flaw) {
+// differs compares the encoded header or footer s with a struct of expected values. It returns a Flaw for each field
+// that differs, except the first one, which is the checksum.
+func (s *headerOrFooter) differs(want any) (flaws []Flaw) {
 	b := make([]byte, len(s.b))
 	_, _ = binary.Encode(b, binary.LittleEndian, want) // cannot fail: b has the right length
 	for _, f := range s.fields[1:] {
 		if !bytes.Equal(b[f.At:][:f.Size], s.b[f.At:][:f.Size]) {
-			flaws = append(flaws, s.flaw(f, show(f, b)))
+			flaws = append(flaws, s.flaw(f, formatField(f, b)))
 		}
 	}
 	return flaws
 }
 
-// checksum verifies the checksum of s. On a mismatch, it searches for a single-byte change that would fix it. If there
-// is one, it reports that byte and sets explained. (Each candidate matches by chance with a probability of about
-// 2^-32.) Otherwise it reports the computed and the stored checksum.
-func (s *structure) checksum() (flaws []Flaw, explained bool) {
+// checksum verifies the checksum in the first 4 bytes of the header or footer s. On a mismatch, it searches for a
+// single-byte change that would fix it. If there is one, it reports that byte and returns true. (Each candidate matches
+// by chance with a probability of about 2^-32.) Otherwise it reports the computed and the stored checksum.
+func (s *headerOrFooter) checksum() (flaws []Flaw, explained bool) {
 	le := binary.LittleEndian
 	want := s.sum(s.b[4:])
 	if le.Uint32(s.b) == want {
@@ -99,12 +101,13 @@ func (s *structure) checksum() (flaws []Flaw, explained bool) {
 			}
 			for _, f := range s.fields {
 				if i >= f.At && i < f.At+f.Size {
-					flaw := s.flaw(f, show(f, fixed))
+					flaw := s.flaw(f, formatField(f, fixed))
 					flaw.Position = s.pos + int64(i)
 					return []Flaw{flaw}, true
 				}
 			}
 		}
+		// The 256th increment restores the byte.
 		fixed[i]++
 	}
 	computed, stored := fmt.Sprintf("0x%08x", want), fmt.Sprintf("0x%08x", le.Uint32(s.b))
@@ -121,7 +124,8 @@ func headerDiagnosis(name string, pos int64, b []byte, want any) diagnosis {
 		case layout.IsZero(b):
 			return []Flaw{{Field: name, Position: pos, Found: "zeros"}}
 		}
-		s := structure{name: name, fields: layout.Fields(want), pos: pos, b: b, sum: batch.Checksum}
+		s := headerOrFooter{name: name, fields: layout.Fields(want), pos: pos, b: b, sum: batch.Checksum}
+		// If a single wrong byte explains the bad checksum, report just that byte. Otherwise compare the fields too.
 		flaws, explained := s.checksum()
 		if explained {
 			return flaws
@@ -130,37 +134,39 @@ func headerDiagnosis(name string, pos int64, b []byte, want any) diagnosis {
 	}
 }
 
-// segmentDiagnosis returns a function that lists the wrong fields of the segment header b. If known is true, the
-// segment is expected to start at the log position at.
-func segmentDiagnosis(b []byte, at storage.Position, known bool) diagnosis {
+// segmentDiagnosis returns a function that lists the wrong fields of the damaged segment header b. If startKnown is
+// true, wantStart is the log position at which the segment should start.
+func segmentDiagnosis(b []byte, wantStart storage.Position, startKnown bool) diagnosis {
 	want, _ := layout.ParseSegmentHeader(b) // errors do not matter here
 	want.Magic, want.Version = layout.SegmentMagic, layout.Version
-	if known {
-		want.Before = at
+	if startKnown {
+		want.StartLogPos = wantStart
 	}
 	return headerDiagnosis("segment header", 0, b, want)
 }
 
-// footerDiagnosis returns a function that lists the wrong fields of the segment footer b, at file position pos. If
-// known is true, last is the log position after the segment's last entry.
-func footerDiagnosis(b []byte, pos int64, last storage.Position, known bool) diagnosis {
+// footerDiagnosis returns a function that lists the wrong fields of the damaged segment footer b, at file position pos.
+// If endKnown is true, wantEnd is the log position after the segment's last entry.
+func footerDiagnosis(b []byte, pos int64, wantEnd storage.Position, endKnown bool) diagnosis {
 	want, _ := layout.ParseFooter(b, pos) // errors do not matter here
 	want.Magic, want.Version = layout.FooterMagic, layout.Version
-	if known {
-		want.Last = last
+	if endKnown {
+		want.EndLogPos = wantEnd
 	}
 	return headerDiagnosis("footer", pos, b, want)
 }
 
-// entryDiagnosis returns a function that lists the wrong fields of the entry at file position pos, which the segment
-// scan w has just rejected with the error bad.
-func entryDiagnosis(w *layout.Walk, pos int64, bad error) diagnosis {
-	at, known := w.At, w.Known && !w.Gaps
+// entryDiagnosis returns a function that lists the wrong fields of the entry at file position pos. The segment scan w
+// has just rejected that entry with scanErr.
+func entryDiagnosis(w *layout.Walk, pos int64, scanErr error) diagnosis {
+	// The entry's index and offset can be predicted only if the scan knows where it is, and the cleaner has removed no
+	// entries.
+	at, known := w.LogPos, w.LogPosExact && !w.AllowGaps
 	return func() []Flaw {
-		if unreadable, ok := errors.AsType[*layout.UnreadableError](bad); ok {
+		if unreadable, ok := errors.AsType[*layout.UnreadableError](scanErr); ok {
 			return []Flaw{{Field: "block", Position: unreadable.From, Found: "unreadable: " + unreadable.Err.Error()}}
 		}
-		b, err := w.Source.Read(pos, min(layout.EntryHeaderSize, w.Limit-pos))
+		b, err := w.Source.Read(pos, min(layout.EntryHeaderSize, w.MaxFilePos-pos))
 		if err != nil {
 			return nil
 		}
@@ -175,67 +181,73 @@ func entryDiagnosis(w *layout.Walk, pos int64, bad error) diagnosis {
 		if layout.IsZero(b) {
 			return []Flaw{{"entry header", pos, "64 zeros", next}}
 		}
-		s := structure{
+		s := headerOrFooter{
 			name:   "entry",
 			fields: layout.Fields(layout.EntryHeader{}),
 			pos:    pos,
 			b:      bytes.Clone(b),
 			sum:    w.Seed.Checksum,
 		}
+		// Test the header's checksum first. If no single changed byte explains a mismatch, test the header's fields. If
+		// the header has no flaw at all, the damage is in the body.
 		flaws, explained := s.checksum()
 		if !explained {
-			flaws = append(flaws, s.entryFields(at, known, w.Limit-pos)...)
+			flaws = append(flaws, s.entryFields(at, known, w.MaxFilePos-pos)...)
 		}
 		if flaws == nil {
-			return bodyFlaws(w.Source, pos, layout.DecodeEntryHeader(s.b), bad)
+			return bodyFlaws(w.Source, pos, layout.DecodeEntryHeader(s.b), scanErr)
 		}
 		return flaws
 	}
 }
 
-// entryFields returns a Flaw for each impossible value in an entry header. The entry must come after the log position
-// at, and directly after it if known is true. available is the number of bytes left for the entry in the segment.
-func (s *structure) entryFields(at storage.Position, known bool, available int64) []Flaw {
+// entryFields returns a Flaw for each impossible value in the entry header s. The entry must come after the log
+// position prevEnd, and directly after it if isAdjacent is true. bytesLeft is the space that the segment has for the
+// entry.
+func (s *headerOrFooter) entryFields(prevEnd storage.Position, isAdjacent bool, bytesLeft int64) []Flaw {
 	h := layout.DecodeEntryHeader(s.b)
 	want := h
 	want.Zeros = [3]byte{}
-	if known {
-		want.Index, want.Offset, want.ChainHash = at.Index+1, at.Offset, h.Link(at.ChainHash)
+	if isAdjacent {
+		want.Index, want.Offset, want.ChainHash = prevEnd.Index+1, prevEnd.Offset, h.ComputeChainHash(prevEnd.ChainHash)
 	}
 	flaws := s.differs(want)
 	bad := func(name, want string, args ...any) {
 		i := slices.IndexFunc(s.fields, func(f layout.Field) bool { return f.Name == name })
 		flaws = append(flaws, s.flaw(s.fields[i], fmt.Sprintf(want, args...)))
 	}
-	if known && h.Term < at.Term {
-		bad("term", "at least %d", at.Term)
+	if isAdjacent && h.Term < prevEnd.Term {
+		bad("term", "at least %d", prevEnd.Term)
 	}
-	if !known && h.Index <= at.Index {
-		bad("index", "more than %d", at.Index)
+	if !isAdjacent && h.Index <= prevEnd.Index {
+		bad("index", "more than %d", prevEnd.Index)
 	}
+	// A header records how far the log was synced when the entry was written, which cannot include the entry itself.
 	if h.DurableIndex >= h.Index {
 		bad("durable index", "less than the index, %d", h.Index)
 	}
-	if most := min(layout.MaxEntryBytes, available-layout.EntryHeaderSize); int64(h.BodyLen) > most {
+	if most := min(layout.MaxEntryBytes, bytesLeft-layout.EntryHeaderSize); int64(h.BodyLen) > most {
 		bad("body length", "at most %d", most)
 	}
+	// Span is the number of offsets in the entry. A control entry holds metadata instead of records.
 	switch {
 	case h.Kind < layout.KindData || h.Kind > layout.KindBatches:
 		bad("kind", "1, 2 or 3")
-	case h.Kind == layout.KindControl && h.Span != 0:
+	case h.Kind == layout.KindControl && h.OffsetCount != 0:
 		bad("span", "0 for a control entry")
-	case h.Kind != layout.KindControl && h.Span == 0:
+	case h.Kind != layout.KindControl && h.OffsetCount == 0:
 		bad("span", "at least 1 for a data entry")
 	}
 	slices.SortFunc(flaws, func(a, b Flaw) int { return cmp.Compare(a.Position, b.Position) })
 	return flaws
 }
 
-// bodyFlaws locates the damage in the body of the entry at file position pos, whose header h is valid. bad is the error
-// with which the entry was rejected.
-func bodyFlaws(src *layout.Source, pos int64, h layout.EntryHeader, bad error) []Flaw {
-	if errors.Is(bad, batch.ErrMalformed) || errors.Is(bad, batch.ErrUnsupported) || errors.Is(bad, batch.ErrTooLarge) {
-		return []Flaw{{"entry body", pos + layout.EntryHeaderSize, bad.Error(), "a record batch"}}
+// bodyFlaws locates the damage in the body of the entry at file position pos, whose header h is valid. scanErr is the
+// error with which the entry was rejected.
+func bodyFlaws(src *layout.Source, pos int64, h layout.EntryHeader, scanErr error) []Flaw {
+	if errors.Is(scanErr, batch.ErrMalformed) || errors.Is(scanErr, batch.ErrUnsupported) ||
+		errors.Is(scanErr, batch.ErrTooLarge) {
+		return []Flaw{{"entry body", pos + layout.EntryHeaderSize, scanErr.Error(), "a record batch"}}
 	}
 	size := layout.EntrySize(h.BodyLen)
 	b, err := src.Read(pos, size)
@@ -251,6 +263,7 @@ func bodyFlaws(src *layout.Source, pos int64, h layout.EntryHeader, bad error) [
 	if h.Kind != layout.KindBatches {
 		return checksumFlaws("entry body", start, body, h.BodyCRC)
 	}
+	// The body begins with a table that lists its batches. h.BodyCRC covers only that table.
 	t, err := batch.ParseCleaned(body)
 	if err != nil {
 		return []Flaw{{"entry table", start, err.Error(), "a table of the batches"}}
@@ -268,19 +281,20 @@ func bodyFlaws(src *layout.Source, pos int64, h layout.EntryHeader, bad error) [
 	return flaws
 }
 
-// checksumFlaws returns nil if b, which starts at file position start, has the checksum want. Otherwise it reports the
-// mismatch and, if it can find one, the likely cause: a single changed byte or a zeroed sector.
-func checksumFlaws(name string, start int64, b []byte, want uint32) []Flaw {
+// checksumFlaws returns nil if the checksum of b is wantCRC. Otherwise it reports the mismatch and, if it can find one,
+// the likely cause: a single changed byte or a zeroed sector. filePos is where b begins in its file.
+func checksumFlaws(name string, filePos int64, b []byte, wantCRC uint32) []Flaw {
 	sum := batch.Checksum(b)
-	if sum == want {
+	if sum == wantCRC {
 		return nil
 	}
-	flaws := []Flaw{{name + " checksum", start, fmt.Sprintf("0x%08x", sum), fmt.Sprintf("0x%08x", want)}}
-	if i, by, ok := changedByte(b, sum^want); ok {
-		return append(flaws, Flaw{name, start + int64(i), fmt.Sprintf("0x%02x", b[i]), fmt.Sprintf("0x%02x", b[i]^by)})
+	flaws := []Flaw{{name + " checksum", filePos, fmt.Sprintf("0x%08x", sum), fmt.Sprintf("0x%08x", wantCRC)}}
+	if i, by, ok := changedByte(b, sum^wantCRC); ok {
+		return append(flaws, Flaw{name, filePos + int64(i), fmt.Sprintf("0x%02x", b[i]), fmt.Sprintf("0x%02x", b[i]^by)})
 	}
-	for at := layout.FooterAt(start); at+layout.FooterSize <= start+int64(len(b)); at += layout.FooterSize {
-		if layout.IsZero(b[at-start:][:layout.FooterSize]) {
+	// Check each whole disk sector in b. A segment footer is one aligned sector, so its size and rounding are reused.
+	for at := layout.FooterAt(filePos); at+layout.FooterSize <= filePos+int64(len(b)); at += layout.FooterSize {
+		if layout.IsZero(b[at-filePos:][:layout.FooterSize]) {
 			const found = "512 zeros, a whole sector: a write probably did not reach the disk"
 			return append(flaws, Flaw{Field: name, Position: at, Found: found})
 		}
@@ -288,34 +302,37 @@ func checksumFlaws(name string, start int64, b []byte, want uint32) []Flaw {
 	return flaws
 }
 
-// maxSearched is the maximum length of data in which a CRC mismatch is attributed to one changed byte, unless only a
-// single bit differs. In longer data, such a match occurs by chance too often.
-const maxSearched = 64 << 10
+// After a CRC mismatch, the diagnosis searches for one byte whose change would explain it. maxSearchedBytes is the
+// longest data for which it does so, because longer data too often has such a byte by chance. The search for a single
+// flipped bit has no such limit.
+const maxSearchedBytes = 64 << 10
 
-// changedByte searches for a single corrupted byte that explains a CRC mismatch. difference is the XOR of the computed
-// and the stored CRC of b. If ok is true, b[at] ^= by repairs b. A single flipped bit is unambiguous and is always
-// accepted. Any other change is accepted only if it is the sole candidate and b has at most maxSearched bytes.
-func changedByte(b []byte, difference uint32) (at int, by byte, ok bool) {
+// changedByte searches for a single corrupted byte that explains a CRC mismatch. crcXOR is the XOR of the computed and
+// the stored CRC of b. If ok is true, b[at] ^= mask repairs b. A single flipped bit is unambiguous and is always
+// accepted. Any other change is accepted only if it is the sole candidate and b has at most maxSearchedBytes bytes.
+func changedByte(b []byte, crcXOR uint32) (at int, mask byte, ok bool) {
 	undo := undoTable()
 	found := 0
 	for i := len(b) - 1; i >= 0; i-- {
-		// difference is now the one that a change to b[i] causes if b ends there.
-		k := undo[difference>>24]
-		if castagnoli[k] == difference {
-			at, by = i, k
-			if k&(k-1) == 0 {
-				return at, by, true
+		// XORing the last byte with k changes a CRC by castagnoli[k]. Each iteration runs the CRC backwards by one
+		// byte, so that b[i] counts as the last one.
+		k := undo[crcXOR>>24]
+		if castagnoli[k] == crcXOR {
+			at, mask = i, k
+			if k&(k-1) == 0 { // a single bit
+				return at, mask, true
 			}
 			found++
 		}
-		difference = (difference^castagnoli[k])<<8 | uint32(k)
+		crcXOR = (crcXOR^castagnoli[k])<<8 | uint32(k)
 	}
-	return at, by, found == 1 && len(b) <= maxSearched
+	return at, mask, found == 1 && len(b) <= maxSearchedBytes
 }
 
 var castagnoli = crc32.MakeTable(crc32.Castagnoli)
 
-// undoTable returns a table for running CRC-32C backwards. It maps the high byte of each CRC table value to its index.
+// undoTable returns a table for running CRC-32C backwards. Each step of the CRC XORs in one of the 256 values in
+// castagnoli. Their high bytes all differ, so undo[crc>>24] is the index of the value that the last step used.
 func undoTable() (undo [256]byte) {
 	for i, v := range castagnoli {
 		undo[v>>24] = byte(i)
@@ -328,6 +345,9 @@ func recoverSeed(b []byte, sum uint32) layout.Seed {
 	undo := undoTable()
 	state := ^sum
 	for i := len(b) - 1; i >= 0; i-- {
+		// A forward step is state = castagnoli[k] ^ state>>8, where k = byte(state) ^ b[i]. The result's top byte comes
+		// from castagnoli[k] alone, and differs for each k, so it reveals k. XORing castagnoli[k] away then gives the
+		// upper three bytes of the old state, and k^b[i] is its lowest byte.
 		k := undo[state>>24]
 		state = (state^castagnoli[k])<<8 | uint32(k^b[i])
 	}

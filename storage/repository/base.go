@@ -30,7 +30,10 @@ const (
 )
 
 var (
-	baseName   = regexp.MustCompile(`^(\d{6,15})-(\d{8}T\d{6}\.\d{3}Z)$`)
+	// baseName matches the name of a base backup, and captures its number and time: 000042-20270115T080000.000Z.
+	baseName = regexp.MustCompile(`^(\d{6,15})-(\d{8}T\d{6}\.\d{3}Z)$`)
+	// segmentKey matches the key of an uploaded segment: segments/<base backup>/<file name>-<id of the contents>. It
+	// captures the base backup's name and the file name.
 	segmentKey = regexp.MustCompile(`^` + segmentDir + `/([^/]+)/(\d{20}\.log)-[0-9a-f]{16}$`)
 )
 
@@ -44,7 +47,7 @@ type BaseBackup struct {
 	// manifest is damaged.
 	Cluster Cluster
 	End     storage.Position
-	// Err says why the backup cannot be restored, as far as a listing shows. It wraps ErrMissing or ErrChanged.
+	// Err says why the backup cannot be restored, as far as a listing shows. It wraps ErrMissing or ErrDamaged.
 	Err error
 
 	number   int64
@@ -55,13 +58,13 @@ type BaseBackup struct {
 // it is complete. FORMAT.md describes the fields.
 type manifest struct {
 	document
-	Cluster   Cluster       `json:"cluster"`
-	Origin    Cluster       `json:"origin,omitzero"`
-	End       jsonPosition  `json:"end"`
-	Confirmed uint64        `json:"confirmed"`
-	Files     []file        `json:"files"`
-	Open      activeSegment `json:"open,omitzero"`
-	State     []byte        `json:"state"`
+	Cluster         Cluster       `json:"cluster"`         // the uploading cluster; 0 for "zue-client backup"
+	Origin          Cluster       `json:"origin,omitzero"` // the cluster that zue-client has backed up
+	End             jsonPosition  `json:"end"`             // after the last entry
+	RestorableIndex uint64        `json:"confirmed"`       // the bucket could already restore up to this entry without this backup
+	Files           []file        `json:"files"`           // the objects that hold the segments
+	ActiveSegment   activeSegment `json:"open,omitzero"`   // how many of the last Files are pieces of the active segment
+	State           []byte        `json:"state"`           // the contents of the log's state file
 }
 
 // file refers to an object in the bucket that holds a log segment.
@@ -70,14 +73,15 @@ type file struct {
 	Size int64  `json:"size"`
 }
 
-// name returns the name of the segment in a data directory.
+// name returns the segment's file name in a data directory. For the key
+// "segments/<backup>/00000000000000000001.log-<id>", that is "00000000000000000001.log".
 func (f file) name() string { return segmentKey.FindStringSubmatch(f.Key)[2] }
 
 // activeSegment describes how a base backup stores the segment that was still receiving appends, so that the next
 // backup can upload only the new entries. It is zero if the cleaner has rewritten the last segment.
 type activeSegment struct {
-	Parts int   `json:"parts"` // it consists of the last Parts files
-	Bytes int64 `json:"bytes"` // of its entries
+	Parts int   `json:"parts"` // how many of the manifest's last files make up the segment
+	Bytes int64 `json:"bytes"` // the total size of the segment's entries
 }
 
 // Key returns the key of the manifest.
@@ -95,13 +99,15 @@ func (b *BaseBackup) Size() (bytes int64) {
 // or if the manifest is damaged.
 func (b *BaseBackup) Origin() Cluster { return b.manifest.Origin }
 
-// readable reports whether the manifest was read and is intact.
-func (b *BaseBackup) readable() bool { return b.manifest.Version != 0 }
+// hasManifest reports whether the backup's manifest, its list of files, was read and is intact. Otherwise b.manifest is
+// zero.
+func (b *BaseBackup) hasManifest() bool { return b.manifest.Version != 0 }
 
 // SplitLocation splits a location of the form <repository>/base/<name> into the repository and the name of the base
 // backup. Any other location is returned unchanged, with an empty name.
 func SplitLocation(location string) (repository, name string) {
 	dir, name := path.Split(location)
+	// The leading "/" lets the relative path "base/<name>" match too. It is removed again below.
 	repository, found := strings.CutSuffix("/"+dir, "/"+baseDir+"/")
 	if !found || !baseName.MatchString(name) {
 		return location, ""
@@ -125,9 +131,9 @@ func parseBaseKey(key string) (*BaseBackup, bool) {
 	return &BaseBackup{Name: name, Time: at, number: number}, err == nil
 }
 
-// senderOf returns the base backup that first uploaded the segment with this key, without reading its manifest. It
-// returns false if the key is not a segment's.
-func senderOf(key string) (*BaseBackup, bool) {
+// uploadingBackupOf returns the base backup that first uploaded the segment with this key, without reading its
+// manifest. It returns false if the key is not a segment's.
+func uploadingBackupOf(key string) (*BaseBackup, bool) {
 	match := segmentKey.FindStringSubmatch(key)
 	if match == nil {
 		return nil, false
@@ -135,13 +141,14 @@ func senderOf(key string) (*BaseBackup, bool) {
 	return parseBaseKey(baseDir + "/" + match[1])
 }
 
-// read reads the manifest. It records damage in b.Err.
-func (b *BaseBackup) read(ctx context.Context, from bucket.Bucket) error {
+// readManifest downloads the backup's manifest, its list of files, into b. If the manifest is missing or damaged, it
+// sets b.Err and returns nil.
+func (b *BaseBackup) readManifest(ctx context.Context, from bucket.Bucket) error {
 	var m manifest
 	err := getJSON(ctx, from, b.Key(), &m)
 	invalid := func(f file) bool { return !segmentKey.MatchString(f.Key) || !fs.ValidPath(f.Key) || !validSize(f.Size) }
-	if err == nil && (slices.ContainsFunc(m.Files, invalid) || m.Open.Parts < 0 || m.Open.Parts > len(m.Files)) {
-		err = changed(b.Key(), "its list of files is invalid")
+	if err == nil && (slices.ContainsFunc(m.Files, invalid) || m.ActiveSegment.Parts < 0 || m.ActiveSegment.Parts > len(m.Files)) {
+		err = damagedError(b.Key(), "its list of files is invalid")
 	}
 	if isDamage(err) {
 		b.Err = err
@@ -159,20 +166,21 @@ type Source struct {
 	ReadAt func(file int, p []byte, offset int64) error
 }
 
-// sourceFile is a file of a Source.
+// sourceFile is an io.ReaderAt for one file of the log snapshot that is being backed up.
 type sourceFile struct {
-	source   *Source
-	position int
+	source    *Source
+	fileIndex int // the file's index in source.Files
 }
 
-// ReadAt implements io.ReaderAt, within the file.
+// ReadAt implements io.ReaderAt. The range must lie within the file.
 func (f sourceFile) ReadAt(p []byte, offset int64) (int, error) {
-	if err := f.source.ReadAt(f.position, p, offset); err != nil {
+	if err := f.source.ReadAt(f.fileIndex, p, offset); err != nil {
 		return 0, err
 	}
 	return len(p), nil
 }
 
+// open returns a reader for s.Files[i].
 func (s *Source) open(i int) *io.SectionReader {
 	return io.NewSectionReader(sourceFile{s, i}, 0, s.Files[i].Size)
 }
@@ -197,8 +205,8 @@ func (s *Source) Check() error {
 	return nil
 }
 
-// Copy writes a file to w, by its position in Files. If the file is a damaged segment, the error is a
-// [*storage.CorruptionError].
+// Copy writes the file s.Files[i] to w. It verifies a segment while copying it, and returns a
+// [*storage.CorruptionError] for a damaged one.
 func (s *Source) Copy(w io.Writer, i int) error {
 	if f := s.Files[i]; isSegment(f.Name) {
 		return inspect.CheckSegment(f.Name, f.Size, io.TeeReader(s.open(i), smallWrites{w}))
@@ -207,7 +215,8 @@ func (s *Source) Copy(w io.Writer, i int) error {
 	return err
 }
 
-// smallWrites writes at most copyBytes at a time.
+// smallWrites splits each write into chunks of at most copyBytes, because large writes to a file can be much slower on
+// Linux.
 type smallWrites struct{ to io.Writer }
 
 // Write implements io.Writer.
@@ -225,20 +234,22 @@ func isSegment(name string) bool { return strings.HasSuffix(name, ".log") }
 // BaseBackupOptions configure [Contents.WriteBaseBackup].
 type BaseBackupOptions struct {
 	Transfer
-	// Cluster is the uploading cluster, or 0 for zue-client. Time dates the backup, and must not be before the
-	// snapshot.
+	// Cluster is the cluster that uploads its own backup, or 0 if the tool zue-client makes the backup.
 	Cluster Cluster
-	Time    time.Time
+	// Time is the date of the backup. It must not be earlier than the snapshot of the log that is being backed up.
+	Time time.Time
 	// Origin is the cluster whose log zue-client backs up, if Cluster is 0.
 	Origin Cluster
-	// Confirmed is an index up to which the repository could restore before the snapshot, or 0.
-	Confirmed uint64
+	// RestorableIndex is an entry index up to which the earlier backups could be restored when the snapshot was taken,
+	// or 0. If they later end before that index, objects have been lost.
+	RestorableIndex uint64
 	// IfChanged skips the backup if the newest base backup has the same files.
 	IfChanged bool
 	// Sending, if set, is called with the number of bytes to send, before the first one.
 	Sending func(bytes int64)
-	// Confirm, if set, is called before the manifest is written. Its error prevents that.
-	Confirm func() error
+	// Confirm, if set, is called before the manifest is written, which completes the backup. An error aborts the
+	// backup.
+	BeforeManifest func() error
 }
 
 // WriteBaseBackup uploads a snapshot as a new base backup, and adds it to c. It uploads and verifies only the segments
@@ -252,24 +263,25 @@ func (c *Contents) WriteBaseBackup(
 	if err := errors.Join(c.CheckOwner(o.Cluster), source.Check()); err != nil {
 		return nil, 0, err
 	}
-	// Otherwise the backups of an empty new cluster would push out those of the cluster that it has replaced.
-	if newest := c.newest(); newest != nil && newest.manifest.Origin != o.Origin {
+	// Refuse to mix the backups of two clusters. If an empty new cluster took over the bucket, its backups would make
+	// the old cluster's backups expire.
+	if newest := c.newestBaseBackup(); newest != nil && newest.manifest.Origin != o.Origin {
 		return nil, 0, fmt.Errorf("%w: it has backups of cluster %s, and this server belongs to cluster %s; choose another directory or prefix",
 			ErrForeign, newest.manifest.Origin, o.Origin)
 	}
 	at := o.Time.UTC().Truncate(time.Millisecond)
 	base = &BaseBackup{
-		Name:    fmt.Sprintf("%06d-%s", c.lastNumber+1, at.Format(timeFormat)),
+		Name:    fmt.Sprintf("%06d-%s", c.lastBackupNumber+1, at.Format(timeFormat)),
 		Time:    at,
 		Cluster: o.Cluster,
-		number:  c.lastNumber + 1,
+		number:  c.lastBackupNumber + 1,
 	}
 	w := baseWriter{contents: c, source: &source, base: base, reusable: c.reusable()}
-	base.manifest = manifest{document: document{version}, Cluster: o.Cluster, Origin: o.Origin, Confirmed: o.Confirmed}
+	base.manifest = manifest{document: document{version}, Cluster: o.Cluster, Origin: o.Origin, RestorableIndex: o.RestorableIndex}
 	if err := w.plan(); err != nil {
 		return nil, 0, err
 	}
-	if newest := c.newest(); o.IfChanged && newest != nil && slices.Equal(newest.manifest.Files, base.manifest.Files) {
+	if newest := c.newestBaseBackup(); o.IfChanged && newest != nil && slices.Equal(newest.manifest.Files, base.manifest.Files) {
 		return newest, 0, nil
 	}
 	for _, f := range w.missing {
@@ -281,8 +293,8 @@ func (c *Contents) WriteBaseBackup(
 	err = o.each(ctx, len(w.missing), func(ctx context.Context, i int) error {
 		return o.put(ctx, c.bucket, w.missing[i].Key, w.missing[i].Size, w.missing[i].write)
 	})
-	if err == nil && o.Confirm != nil {
-		err = o.Confirm()
+	if err == nil && o.BeforeManifest != nil {
+		err = o.BeforeManifest() // the caller's last chance to abort, because writing the manifest completes the backup
 	}
 	if err == nil {
 		err = putJSON(ctx, c.bucket, base.Key(), base.manifest)
@@ -293,21 +305,21 @@ func (c *Contents) WriteBaseBackup(
 	for _, f := range w.missing {
 		c.segments[f.Key] = bucket.Object{Key: f.Key, Size: f.Size + trailerBytes, Modified: at}
 	}
-	c.BaseBackups, c.lastNumber = append(c.BaseBackups, base), base.number
+	c.BaseBackups, c.lastBackupNumber = append(c.BaseBackups, base), base.number
 	return base, sent, nil
 }
 
-// reusable returns the uploaded segments that a new base backup may refer to, by the last element of their keys. Only
-// those of the newest base backup and of later, interrupted ones qualify, because a deletion could be under way for any
-// other.
+// reusable returns the segments in the bucket that a new base backup need not upload again. The map's keys are the
+// object names without their directories. Only undamaged segments of the newest base backup, and of later interrupted
+// ones, qualify. Any other segment may be about to be deleted.
 func (c *Contents) reusable() map[string]file {
 	found := map[string]file{}
-	for _, key := range c.interrupted() {
-		if !c.markers[key] {
+	for _, key := range c.interruptedBackupKeys() {
+		if !c.damagedKeys[key] { // not marked as damaged
 			found[path.Base(key)] = file{key, c.segments[key].Size - trailerBytes}
 		}
 	}
-	if newest := c.newest(); newest != nil {
+	if newest := c.newestBaseBackup(); newest != nil {
 		for _, f := range newest.manifest.Files {
 			if c.check(f) == nil {
 				found[path.Base(f.Key)] = f
@@ -319,11 +331,11 @@ func (c *Contents) reusable() map[string]file {
 
 // baseWriter builds the manifest of a new base backup, and works out which segments must be uploaded.
 type baseWriter struct {
-	contents *Contents
-	source   *Source
-	base     *BaseBackup
-	reusable map[string]file
-	missing  []missingFile
+	contents *Contents       // what the bucket has now
+	source   *Source         // the files of the log
+	base     *BaseBackup     // the new backup
+	reusable map[string]file // segments that earlier backups have uploaded, by name
+	missing  []missingFile   // segments to upload
 }
 
 // missingFile is a segment that the repository does not have yet, with a function that writes its contents.
@@ -353,7 +365,7 @@ func (w *baseWriter) plan() error {
 	for _, i := range segments[:len(segments)-1] {
 		w.addWhole(i)
 	}
-	return w.addLast(segments[len(segments)-1])
+	return w.addLast(segments[len(segments)-1]) // of this one, only the newly appended end may need an upload
 }
 
 // addWhole adds file i of the snapshot to the backup as a single object.
@@ -363,6 +375,7 @@ func (w *baseWriter) addWhole(i int) {
 }
 
 // add adds a segment to the manifest, and queues it for upload unless the repository already has it.
+// The object's name includes the file's id, to tell different contents with the same file name apart.
 func (w *baseWriter) add(name string, id uint64, size int64, write func(io.Writer) error) {
 	name = fmt.Sprintf("%s-%016x", name, id)
 	f, found := w.reusable[name]
@@ -381,7 +394,8 @@ func (w *baseWriter) addLast(i int) error {
 	if err != nil {
 		return fmt.Errorf("%s: %w", f.Name, err)
 	}
-	w.base.End, m.End = segment.Last, jsonPosition(segment.Last)
+	w.base.End, m.End = segment.EndLogPos, jsonPosition(segment.EndLogPos)
+	// parts are the previous backup's objects that can be reused, and rest has the entries that were appended since.
 	parts, rest, err := w.split(i, segment)
 	if err != nil {
 		return err
@@ -395,31 +409,39 @@ func (w *baseWriter) addLast(i int) error {
 		w.add(rest.Name(), f.ID, rest.Size(), rest.Write)
 	}
 	if !segment.Cleaned {
-		m.Open = activeSegment{Parts: len(m.Files) - before, Bytes: segment.Bytes}
+		// Record how the segment is stored, so that the next backup can add to it.
+		m.ActiveSegment = activeSegment{Parts: len(m.Files) - before, Bytes: segment.Bytes}
 	}
 	return nil
 }
 
-// split divides the snapshot's last segment into parts, the objects that the previous base backup already has, and
-// rest, the entries appended since. parts is nil if the segment must be uploaded whole, and rest is nil if there is
-// nothing to add to parts.
+// split lets a base backup upload only the new end of the log's last segment, which is file i of the snapshot. It
+// returns:
+//   - parts: the objects of the previous base backup that hold the segment's beginning. If nil, the whole segment must
+//     be uploaded.
+//   - rest: the entries that were appended since, or nil if there are none.
 func (w *baseWriter) split(i int, segment storage.Segment) (parts []file, rest *storage.Excerpt, err error) {
-	newest, f := w.contents.newest(), w.source.Files[i]
-	if newest == nil || newest.Err != nil || newest.manifest.Open.Parts == 0 || segment.Cleaned {
+	newest, f := w.contents.newestBaseBackup(), w.source.Files[i]
+	// Nothing can be reused without an intact previous backup, or if the cleaner has rewritten the segment.
+	if newest == nil || newest.Err != nil || newest.manifest.ActiveSegment.Parts == 0 || segment.Cleaned {
 		return nil, nil, nil
 	}
 	m := &newest.manifest
-	parts = m.Files[len(m.Files)-m.Open.Parts:]
+	// m.ActiveSegment describes the previous backup's last segment: its size, and how many of the last files make it
+	// up.
+	parts = m.Files[len(m.Files)-m.ActiveSegment.Parts:]
 	switch {
 	case parts[0].name() != f.Name:
+		// The log has moved on to another segment.
 		return nil, nil, nil
-	case segment.Last == newest.End:
+	case segment.EndLogPos == newest.End: // nothing was appended
 		return parts, nil, nil
-	case len(parts) >= maxParts || segment.Bytes-m.Open.Bytes > maxPartBytes:
+	case len(parts) >= maxParts || segment.Bytes-m.ActiveSegment.Bytes > maxPartBytes:
 		return nil, nil, nil
 	}
-	rest, err = storage.ExcerptOf(w.source.open(i), f.Size, m.Open.Bytes, newest.End)
-	if errors.Is(err, storage.ErrCorrupt) { // it is another log, or damage that the copy of the whole segment reports
+	rest, err = storage.ExcerptOf(w.source.open(i), f.Size, m.ActiveSegment.Bytes, newest.End)
+	// The entries do not continue the previous backup. If the reason is damage, uploading the whole segment reports it.
+	if errors.Is(err, storage.ErrCorrupt) {
 		return nil, nil, nil
 	}
 	return parts, rest, err

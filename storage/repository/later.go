@@ -13,23 +13,27 @@ import (
 	"github.com/zue-log/zue/storage/vfs"
 )
 
-// VisitLater visits the undamaged entries after index in the newest base backup and the archived segments that follow
-// it. Unlike a restore, it continues past gaps and damage, and then also reads older base backups, so entries may come
-// in any order and more than once. complete is false if entries may be missing for a reason other than log cleaning.
+// VisitLater calls visit for the undamaged entries after the given index, so that a restore can see what happened after
+// its target. It reads the newest base backup and the archived segments that follow it. If those have gaps or damage,
+// it also reads older base backups, so entries may come in any order and more than once. It returns false if entries
+// may be missing for a reason other than log cleaning.
 func (c *Contents) VisitLater(
 	ctx context.Context, index uint64, visit func(*storage.Entry),
 ) (complete bool, err error) {
-	newest := c.head.Index
+	// newest becomes the highest entry index that any object mentions. A complete visit must get that far.
+	newest := c.headPosition.Index
 	for _, p := range c.archived {
 		newest = max(newest, p.Last.Index)
 	}
 	intact := map[string]bool{} // for each key that was read
 	for i, base := range slices.Backward(c.BaseBackups) {
 		newest = max(newest, base.End.Index)
-		if !base.readable() {
+		if !base.hasManifest() {
 			continue
 		}
-		_, end := c.archived.follow(base.End)
+		_, end := c.archived.contiguousAfter(base.End) // how far archived segments continue this backup without a gap
+		// A backup taken by hand with zue-client has Cluster 0. No archived segments continue it, so it can be up to
+		// date only if it is the last one.
 		complete = end.Index >= newest && (base.Cluster != 0 || i == len(c.BaseBackups)-1)
 		for _, f := range c.filesAfter(base, index) {
 			if _, read := intact[f.Key]; !read {
@@ -51,7 +55,9 @@ func (c *Contents) VisitLater(
 func (c *Contents) filesAfter(base *BaseBackup, index uint64) (files []planFile) {
 	if base.End.Index > index {
 		for _, f := range base.manifest.Files {
-			if f.name() <= layout.SegmentName(index+1) { // so all earlier segments end before
+			// Segments are named after their first entry. If this one begins early enough, the earlier ones are not
+			// needed.
+			if f.name() <= layout.SegmentName(index+1) {
 				files = nil
 			}
 			files = append(files, planFile{name: f.name(), file: f})
@@ -59,20 +65,20 @@ func (c *Contents) filesAfter(base *BaseBackup, index uint64) (files []planFile)
 	}
 	for _, p := range c.archived {
 		if p.Last.Index > max(index, base.End.Index) {
-			files = append(files, planFile{name: layout.SegmentName(p.Before + 1), file: file{p.Key(), p.Size}})
+			files = append(files, planFile{name: layout.SegmentName(p.PreviousIndex + 1), file: file{p.Key(), p.Size}})
 		}
 	}
 	return files
 }
 
-// visitFile visits the entries after an index in one object. If the object is damaged, it relies on the checksum of
-// each entry.
+// visitFile downloads a segment, and calls visit for its entries after the given index. A missing or damaged object is
+// no error: visitFile still visits the entries whose own checksums are valid, and returns false.
 func (c *Contents) visitFile(
 	ctx context.Context, f planFile, index uint64, visit func(*storage.Entry),
 ) (intact bool, err error) {
 	var data []byte
 	damage := Transfer{}.get(ctx, c.bucket, f.Key, f.Size, func(r io.Reader) (err error) {
-		data, err = io.ReadAll(r) // f.Size may be far too large
+		data, err = io.ReadAll(r) // do not preallocate f.Size, which may be wrong
 		return err
 	})
 	if damage != nil && !isDamage(damage) {
@@ -88,14 +94,14 @@ func (c *Contents) visitFile(
 	return cmp.Or(damage, err) == nil, nil
 }
 
-// loadedSegment is a file system with one segment, which is in memory.
+// loadedSegment presents one downloaded segment as a file system, so that package inspect can read it.
 type loadedSegment struct {
-	*View
-	name string
-	data []byte
+	*View // empty; it only supplies the other methods of vfs.FS
+	name  string
+	data  []byte
 }
 
-// Open implements [vfs.FS].
+// Open implements [vfs.FS]. It serves the segment s.name from memory, and all other files from the underlying view.
 func (s loadedSegment) Open(name string, writable bool) (vfs.File, error) {
 	if name != s.name {
 		return s.View.Open(name, writable)

@@ -23,13 +23,15 @@ var errClientBackups = fmt.Errorf("%w: it has backups that zue-client has made; 
 // backup can be restored.
 type head struct {
 	document
-	Confirmed jsonPosition `json:"confirmed"`
+	RestorableEnd jsonPosition `json:"confirmed"`
 }
 
+// headKey returns the key of the object with which cluster c reserves a repository and records how far its backup
+// reaches.
 func headKey(c Cluster) string { return headDir + "/" + c.String() }
 
 // WriteHead writes the head object, which reserves the repository for cluster c and records that it can be restored up
-// to confirmed. That position may be zero.
+// to the given position. That position may be zero.
 func WriteHead(ctx context.Context, b bucket.Bucket, c Cluster, confirmed storage.Position) error {
 	return putJSON(ctx, b, headKey(c), head{document{version}, jsonPosition(confirmed)})
 }
@@ -48,20 +50,22 @@ func headOwners(objects []bucket.Object) (clusters []Cluster) {
 // ownership determines which cluster owns a repository: the one that wrote the newest base backup or, if there is none,
 // the only one that has reserved it with a head object.
 type ownership struct {
-	newest *BaseBackup // with a readable manifest; may be nil
-	heads  []Cluster
+	newestBaseBackup *BaseBackup // with a readable manifest; may be nil
+	reservedBy       []Cluster
 }
 
 // check returns an error unless the repository belongs to c, or to no cluster.
 func (o ownership) check(c Cluster) error {
-	owners := o.heads
-	if o.newest != nil {
-		owners = []Cluster{o.newest.Cluster}
+	// The owner is the cluster that wrote the newest base backup. If there is none yet, look at o.reservedBy, the
+	// clusters that have reserved the repository: none but c may have done so.
+	owners := o.reservedBy
+	if o.newestBaseBackup != nil {
+		owners = []Cluster{o.newestBaseBackup.Cluster}
 	}
 	for _, owner := range owners {
 		switch {
 		case owner == c:
-		case owner == 0:
+		case owner == 0: // backups made by zue-client have no cluster id
 			return errClientBackups
 		default:
 			return fmt.Errorf("%w: it belongs to cluster %s; choose another prefix, or restore that cluster with \"zue-server restore\"",
@@ -77,15 +81,16 @@ func readOwnership(ctx context.Context, b bucket.Bucket) (o ownership, err error
 	if err != nil {
 		return o, err
 	}
-	o.heads = headOwners(heads)
+	o.reservedBy = headOwners(heads)
 	manifests, err := b.List(ctx, baseDir, "")
 	for _, m := range slices.Backward(manifests) {
 		base, ok := parseBaseKey(m.Key)
 		if !ok {
 			continue
 		}
-		if err := base.read(ctx, b); err != nil || base.Err == nil {
-			return ownership{base, o.heads}, err
+		// Use the newest base backup whose manifest is intact.
+		if err := base.readManifest(ctx, b); err != nil || base.Err == nil {
+			return ownership{base, o.reservedBy}, err
 		}
 	}
 	return o, err
@@ -98,11 +103,12 @@ func CheckOwner(ctx context.Context, b bucket.Bucket, c Cluster) error {
 	if err != nil {
 		return err
 	}
-	if o.newest != nil && o.newest.Cluster == 0 {
+	// o.newestBaseBackup is the newest base backup. It names no cluster if a user made it with zue-client.
+	if o.newestBaseBackup != nil && o.newestBaseBackup.Cluster == 0 {
 		return errClientBackups
 	}
-	if o.newest == nil && slices.Contains(o.heads, c) {
-		return nil // Acquire decides between several heads
+	if o.newestBaseBackup == nil && slices.Contains(o.reservedBy, c) {
+		return nil // c has reserved the repository; if other clusters have too, Acquire decides between them
 	}
 	return o.check(c)
 }
@@ -111,7 +117,8 @@ func CheckOwner(ctx context.Context, b bucket.Bucket, c Cluster) error {
 // The others get an error that wraps [ErrForeign].
 func Acquire(ctx context.Context, b bucket.Bucket, c Cluster) error {
 	o, err := readOwnership(ctx, b)
-	if err == nil && o.check(c) == nil && !slices.Contains(o.heads, c) {
+	// Reserve the repository by writing a head object, and read again to see whether another cluster did the same.
+	if err == nil && o.check(c) == nil && !slices.Contains(o.reservedBy, c) {
 		if err = WriteHead(ctx, b, c, storage.Position{}); err == nil {
 			o, err = readOwnership(ctx, b)
 		}
@@ -120,7 +127,8 @@ func Acquire(ctx context.Context, b bucket.Bucket, c Cluster) error {
 		return err
 	}
 	refusal := o.check(c)
-	if refusal != nil && slices.Contains(o.heads, c) {
+	if refusal != nil && slices.Contains(o.reservedBy, c) {
+		// Withdraw the reservation.
 		return cmp.Or(b.Delete(ctx, []string{headKey(c)}), refusal)
 	}
 	return refusal

@@ -13,7 +13,8 @@ import (
 // A listing does not show changed bytes, so the leader scrubs the repository: it reads each object from time to time.
 // It leaves a marker for each damaged one, so that later leaders know of the damage without reading the object.
 
-// DamageMarkers has the keys of the objects in which a scrub has found damage.
+// DamageMarkers is the set of keys of the objects in which the leader's background check (scrub) has found a wrong
+// checksum.
 type DamageMarkers map[string]bool
 
 // ListDamageMarkers returns the keys of the objects that a scrub has marked as damaged.
@@ -36,10 +37,10 @@ func SetDamageMarker(ctx context.Context, b bucket.Bucket, key string, damaged b
 	return b.Delete(ctx, []string{marker})
 }
 
-// Check returns an error that wraps [ErrChanged] if the object with this key is marked as damaged.
+// Check returns an error that wraps [ErrDamaged] if the object with this key is marked as damaged.
 func (m DamageMarkers) Check(key string) error {
 	if m[key] {
-		return changed(key, "the scrub has found a wrong checksum")
+		return damagedError(key, "the scrub has found a wrong checksum")
 	}
 	return nil
 }
@@ -47,7 +48,7 @@ func (m DamageMarkers) Check(key string) error {
 // AvoidDamaged makes c treat the marked objects as damaged, so that [Contents.Problems] reports them and a new base
 // backup does not reuse them.
 func (c *Contents) AvoidDamaged(markers DamageMarkers) {
-	c.markers = markers
+	c.damagedKeys = markers
 	c.checkBaseBackups()
 	for i := range c.archived {
 		p := &c.archived[i]
@@ -76,7 +77,7 @@ func (c *Contents) DataObjects() (objects []bucket.Object) {
 func IsDamaged(ctx context.Context, b bucket.Bucket, o bucket.Object, t Transfer) (bool, error) {
 	err := t.get(ctx, b, o.Key, max(o.Size-trailerBytes, 0), discard)
 	if isDamage(err) {
-		return errors.Is(err, ErrChanged), nil
+		return errors.Is(err, ErrDamaged), nil
 	}
 	return false, err
 }

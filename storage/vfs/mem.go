@@ -52,8 +52,8 @@ const sectorSize = 512
 // cannot grow while it is mapped. The methods of a Mem and of its files may be called concurrently.
 type Mem struct {
 	mu     sync.Mutex
-	names  tree
-	synced tree
+	names  tree           // the files and directories as programs see them
+	synced tree           // the same, with only the changes that are durable
 	ops    []nameOp       // changes of names since the last SyncDir, oldest first
 	locked map[string]int // number of shared locks; -1: an exclusive lock
 	inUse  int            // number of open files and mapped regions
@@ -75,10 +75,10 @@ type nameOp struct {
 // inode holds the contents of an in-memory file, both as readers see them and as they would survive a crash.
 type inode struct {
 	mu     sync.Mutex
-	data   []byte
-	synced []byte
-	// stuck holds the sectors that a failed Sync marked as clean although they are not durable. It maps each sector's
-	// number to its contents at that time.
+	data   []byte // what readers see
+	synced []byte // what is durable
+	// stuck holds the sectors that a failed Sync has marked as clean without making them durable. Later syncs skip such
+	// a sector until it is written again. The key is the sector's number, and the value its contents at the failure.
 	stuck map[int]string
 	maps  int // number of open mappings
 }
@@ -150,6 +150,7 @@ func (n *inode) crash(rng *rand.Rand) []byte {
 // apply performs the create, link, rename or removal on the directory tree names.
 func (op nameOp) apply(names tree) {
 	if op.dir {
+		// Rename or remove the directory and every path below it.
 		for _, name := range slices.Collect(maps.Keys(names)) {
 			if rest, in := strings.CutPrefix(name, op.oldName); in && (rest == "" || rest[0] == filepath.Separator) {
 				n := names[name]
@@ -164,6 +165,7 @@ func (op nameOp) apply(names tree) {
 	if op.oldName != "" {
 		delete(names, op.oldName)
 	}
+	// A simulated crash may have lost the parent directory.
 	if _, exists := names[filepath.Dir(op.newName)]; exists && op.file != nil {
 		names[op.newName] = op.file
 	}
@@ -202,11 +204,12 @@ func (m *Mem) check(op Op, name string) error {
 	if err := m.begin(op, name); err != nil {
 		return err
 	}
-	m.mu.Unlock()
+	m.mu.Unlock() // begin has locked it
 	return nil
 }
 
-// MkdirAll implements [FS].
+// MkdirAll implements [FS]. It stores each directory as a name with a nil inode. The name also goes into m.synced at
+// once, so it survives a simulated crash.
 func (m *Mem) MkdirAll(dir string) error {
 	m.mu.Lock()
 	defer m.mu.Unlock()
@@ -245,7 +248,7 @@ func (m *Mem) Create(name string) (File, error) {
 	if err := m.begin(OpCreate, name); err != nil {
 		return nil, err
 	}
-	defer m.mu.Unlock()
+	defer m.mu.Unlock() // begin has locked it
 	name = filepath.Clean(name)
 	if _, exists := m.names[name]; exists {
 		return nil, &fs.PathError{Op: "create", Path: name, Err: fs.ErrExist}
@@ -279,7 +282,7 @@ func (m *Mem) Link(oldName, newName string) error {
 	if err := m.begin(OpLink, newName); err != nil {
 		return err
 	}
-	defer m.mu.Unlock()
+	defer m.mu.Unlock() // begin has locked it
 	oldName, newName = filepath.Clean(oldName), filepath.Clean(newName)
 	n := m.names[oldName]
 	if n == nil || !m.isDir(filepath.Dir(newName)) {
@@ -297,10 +300,12 @@ func (m *Mem) Rename(oldName, newName string) error {
 	if err := m.begin(OpRename, oldName); err != nil {
 		return err
 	}
-	defer m.mu.Unlock()
+	defer m.mu.Unlock() // begin has locked it
 	oldName, newName = filepath.Clean(oldName), filepath.Clean(newName)
 	n, exists := m.names[oldName]
 	_, taken := m.names[newName]
+	// A nil inode is a directory. The simulation renames one only within its parent, and only if its contents are
+	// synced.
 	switch {
 	case !exists:
 		return &fs.PathError{Op: "rename", Path: oldName, Err: fs.ErrNotExist}
@@ -329,6 +334,7 @@ func (m *Mem) Remove(name string) error {
 	if !exists {
 		return &fs.PathError{Op: "remove", Path: name, Err: fs.ErrNotExist}
 	}
+	// A nil inode is a directory, which must be empty.
 	for other := range m.names {
 		if n == nil && filepath.Dir(other) == name && other != name {
 			return &fs.PathError{Op: "remove", Path: name, Err: syscall.ENOTEMPTY}
@@ -338,7 +344,8 @@ func (m *Mem) Remove(name string) error {
 	return nil
 }
 
-// SyncDir implements [FS].
+// SyncDir implements [FS]. It moves the pending changes in dir to the tree that survives a crash. It fails if dir
+// itself has an unsynced rename, which the simulation does not support.
 func (m *Mem) SyncDir(dir string) error {
 	if err := m.begin(OpSyncDir, dir); err != nil {
 		return err
@@ -365,6 +372,7 @@ func (m *Mem) Lock(name string, shared bool) (io.Closer, error) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	name = filepath.Clean(name)
+	// m.locked holds the number of shared locks, or -1 for an exclusive lock.
 	if n := m.locked[name]; n < 0 || n > 0 && !shared {
 		return nil, fmt.Errorf("%s: %w", name, ErrLocked)
 	}
@@ -397,11 +405,13 @@ func (m *Mem) UnlockAll() {
 	clear(m.locked)
 }
 
+// memLock is a held file lock of the in-memory file system.
 type memLock struct {
 	fs   *Mem
 	name string
 }
 
+// Close releases an exclusive lock, or one holder's part of a shared lock.
 func (l memLock) Close() error {
 	l.fs.mu.Lock()
 	defer l.fs.mu.Unlock()
@@ -413,6 +423,7 @@ func (l memLock) Close() error {
 	return nil
 }
 
+// memFile is an open file of the in-memory file system.
 type memFile struct {
 	fs       *Mem
 	inode    *inode
@@ -422,7 +433,8 @@ type memFile struct {
 
 var errReadOnly = errors.New("file is open read-only")
 
-// change calls do with the inode locked, unless a fault is injected for op or the file is read-only.
+// change runs the given modification with the file's inode locked. It fails instead if a test injects a fault for op,
+// or the file is read-only.
 func (f *memFile) change(op Op, do func(n *inode) error) error {
 	if err := f.fs.check(op, f.name); err != nil {
 		return err
@@ -462,6 +474,7 @@ func (f *memFile) WriteAt(p []byte, off int64) (int, error) {
 		return 0, &fs.PathError{Op: string(OpWrite), Path: f.name, Err: errReadOnly}
 	}
 	if err != nil {
+		// An injected fault simulates a partial write.
 		p = p[:len(p)/2]
 	}
 	f.inode.mu.Lock()
@@ -469,12 +482,13 @@ func (f *memFile) WriteAt(p []byte, off int64) (int, error) {
 	return len(p), errors.Join(err, f.inode.write(p, int(off)))
 }
 
-// write writes p at position at. n.mu must be held.
+// write copies p to the given position in the file, which grows if necessary. n.mu must be held.
 func (n *inode) write(p []byte, at int) error {
 	if err := n.grow(at + len(p)); err != nil {
 		return err
 	}
 	copy(n.data[at:], p)
+	// Sectors that a failed sync has marked as clean are dirty again, so the next sync includes them.
 	for i := at / sectorSize; i <= (at+len(p)-1)/sectorSize; i++ {
 		delete(n.stuck, i)
 	}
@@ -505,6 +519,7 @@ func (f *memFile) Allocate(size int64) error {
 
 func (f *memFile) Sync() error { return f.sync((*inode).sync) }
 
+// WriteSync implements [File]. It makes only the written sectors durable, so a crash can still lose other writes.
 func (f *memFile) WriteSync(p []byte, off int64) error {
 	if _, err := f.WriteAt(p, off); err != nil {
 		return err
@@ -512,12 +527,13 @@ func (f *memFile) WriteSync(p []byte, off int64) error {
 	return f.sync(func(n *inode) {
 		// The length and the written sectors are now durable.
 		n.synced = append(n.synced, make([]byte, max(0, len(n.data)-len(n.synced)))...)
+		// Widen the written range to whole sectors: round its start down and its end up.
 		from, to := int(off)&^(sectorSize-1), min((int(off)+len(p)+sectorSize-1)&^(sectorSize-1), len(n.data))
 		copy(n.synced[from:to], n.data[from:to])
 	})
 }
 
-// sync calls makeDurable with n.mu held, unless the injected fault makes the sync fail.
+// sync calls makeDurable with the inode locked. If a test injects a fault, it simulates a failed fsync instead.
 func (f *memFile) sync(makeDurable func(n *inode)) error {
 	fault := f.fs.check(OpSync, f.name)
 	f.inode.mu.Lock()
@@ -544,6 +560,7 @@ func (n *inode) sync() {
 		if at < len(n.data) && string(n.data[at:min(at+sectorSize, len(n.data))]) != was {
 			delete(n.stuck, i) // written again, through a mapping
 		} else if at < len(n.data) {
+			// The disk keeps the sector's previous contents, or zeros if it had none.
 			clear(n.synced[at:min(at+sectorSize, len(n.data))])
 			if at < len(before) {
 				copy(n.synced[at:min(at+sectorSize, len(n.data))], before[at:])
@@ -580,11 +597,13 @@ func (f *memFile) Map(length int, writable bool) (Mapping, error) {
 	return &memMapping{f.fs, f.inode, f.inode.data[:length:length]}, nil
 }
 
+// Close only lowers the file system's count of resources in use.
 func (f *memFile) Close() error {
 	f.fs.use(-1)
 	return nil
 }
 
+// memMapping simulates a memory mapping by sharing the bytes of an in-memory file.
 type memMapping struct {
 	fs    *Mem
 	inode *inode

@@ -16,7 +16,7 @@ func Listen(t testing.TB) net.Listener {
 	return listenConsecutive(t, 1)[0]
 }
 
-// FreePorts returns n consecutive free ports, which stay free like the port of [Listen].
+// FreePorts returns n consecutive free ports. No other test takes them until this one ends.
 func FreePorts(t testing.TB, n int) (ports []int) {
 	t.Helper()
 	for _, l := range listenConsecutive(t, n) {
@@ -26,13 +26,14 @@ func FreePorts(t testing.TB, n int) (ports []int) {
 	return ports
 }
 
-// used are the ports that this process has listened on so far.
+// used records the ports that this process has given to tests, so that it gives out no port twice.
 var (
 	usedMu sync.Mutex
 	used   = map[int]bool{}
 )
 
-// listenConsecutive listens on n consecutive ports.
+// listenConsecutive listens on n consecutive ports that this process has not used before. It tries random first ports
+// from 10,000 to 29,999, which is below Linux's default range of ephemeral ports.
 func listenConsecutive(t testing.TB, n int) []net.Listener {
 	t.Helper()
 	usedMu.Lock()

@@ -44,16 +44,16 @@ func run(ctx context.Context, args []string, stdout, stderr io.Writer) int {
 // config has the values of the command line.
 type config struct {
 	path     string
-	records  bool
-	full     bool
-	check    bool
-	json     bool
-	index    bool
-	state    bool
+	records  bool   // print the records, with long keys and values truncated
+	full     bool   // print the records in full
+	check    bool   // check all records, and print a summary and all damage
+	json     bool   // print one JSON object per line
+	index    bool   // print the index files instead of the entries
+	state    bool   // print the state file instead of the entries
 	from, to uint64 // the first and the last offset to print
 }
 
-// entries reports whether entries are printed.
+// entries reports whether zuedump lists the log's entries, which it does unless a flag selects another output.
 func (c *config) entries() bool { return !c.check && !c.index && !c.state }
 
 // inRange reports whether offset lies between --from and --to, inclusive.
@@ -105,6 +105,7 @@ func command() *cobra.Command {
 	return cmd
 }
 
+// validate rejects flags that contradict each other. It also makes --full imply --records.
 func (c *config) validate() error {
 	c.records = c.records || c.full
 	var errs []error

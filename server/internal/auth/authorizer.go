@@ -49,6 +49,7 @@ func (id *Identity) hasToken() bool { return id.Token != api.TokenHash{} }
 // noAuth returns the most specific error for an anonymous client of a server that requires authentication.
 func (id *Identity) noAuth() error {
 	if id.Unchecked {
+		// The client sent a certificate before this node knew any users. Only a new handshake can check it.
 		return ErrReconnect
 	}
 	if id.CertificateErr != nil {
@@ -69,14 +70,18 @@ func (id *Identity) Author() Identity {
 // client that claims this name. Mechanism 0 selects the user's first credential. The error is an [errcode.Error].
 func (s *Store) Claim(ctx context.Context, name string, m scram.Mechanism) (Identity, error) {
 	if strings.HasPrefix(name, "@") {
+		// Names that begin with @ stand for admin keys. An unknown one gets a decoy credential that no password
+		// matches.
 		if key := s.keys.secrets.Load().keys[name]; key != nil {
 			return Identity{Name: name, Credential: *key().Credential(m), Exists: true}, nil
 		}
 		return noUsers.claim(name, m), nil
 	}
-	// Clients do not retry after "no users", so the node must be sure that it has not missed the first one.
+	// Clients do not retry after the error "no users" below. So a node that has seen no users first catches up with the
+	// leader, in case the first user was just added.
 	if s.mayHaveUsers() && !s.AuthRequired() {
-		if _, err := s.Table(ctx, CatchUpWait); err != nil { // a joining node refuses without the longer wait
+		// Try a short wait first, so that a node that is still joining fails here, before the longer noUsersWait.
+		if _, err := s.Table(ctx, CatchUpWait); err != nil {
 			return Identity{}, err
 		}
 		if err := s.catchUp(ctx, noUsersWait); err != nil {
@@ -104,8 +109,8 @@ func (s *Store) Certify(ctx context.Context, c *x509.Certificate) (Identity, err
 	byWhole := t.users[whole] != nil
 	byCommon := t.users[common] != nil && plainName.MatchString(common) // so that it cannot pose as another subject
 	switch {
-	// Otherwise, deleting its user would give the certificate the permissions of the other one.
 	case byWhole && byCommon:
+		// If we chose one user, deleting that user would give the certificate the permissions of the other.
 		return Identity{}, errcode.New(errcode.Unauthenticated,
 			"the certificate matches two users, %.200q and %s: delete one of them", whole, common)
 	case byWhole:
@@ -140,6 +145,7 @@ func deny(err error) Authorizer { return Authorizer{Err: err, user: Observer.use
 
 // Authorize returns the current permissions of an identity. It allocates only if the users have changed.
 func (s *Store) Authorize(ctx context.Context, id *Identity) Authorizer {
+	// An empty name is an anonymous client. A key is an admin key: the file admin.key or a cluster secret.
 	switch {
 	case id.Name == "" && s.authRequired.Load():
 		return deny(id.noAuth())
@@ -151,6 +157,7 @@ func (s *Store) Authorize(ctx context.Context, id *Identity) Authorizer {
 	case err != nil:
 		return deny(err)
 	case !s.authRequired.Load() && !id.isKey():
+		// The cluster has no users, so everyone may do everything.
 		return All
 	case id.Name == "":
 		return deny(id.noAuth())
@@ -166,6 +173,7 @@ func (t *Table) permissions(id *Identity) Authorizer {
 	}
 	if u := t.users[id.Name]; u != nil {
 		c := u.Credential(id.Credential.Mechanism)
+		// A client that has authenticated with a certificate does not depend on the password.
 		if id.Certified || c != nil && bytes.Equal(c.StoredKey, id.Credential.StoredKey) {
 			return Authorizer{user: u, table: t}
 		}
@@ -183,6 +191,7 @@ func includes(g api.Grant, wanted api.Permission) bool {
 		return g.Permission == api.PermissionRead || g.Permission == api.PermissionWrite ||
 			g.Permission == api.PermissionDelete || g.Permission == api.PermissionAlter
 	case wanted == api.PermissionDescribeConfigs:
+		// Each of Zue's own grants, as opposed to a Kafka ACL, also allows reading the settings.
 		return g.Permission == api.PermissionAlterConfigs || !g.ACL
 	}
 	return false
@@ -259,13 +268,14 @@ func verb(permission api.Permission) string {
 	return permission.String()
 }
 
-// remedy returns a suffix for an error message that says how to obtain a topic permission which only a Kafka ACL can
-// grant on its own. For other permissions, it returns "".
+// remedy returns advice to append to an authorization error, for permissions that Zue's own grants cannot name, such
+// as alter-configs. A user needs either a broader grant or a Kafka ACL for them. For other permissions, it returns "".
 func remedy(permission api.Permission) string {
 	switch {
 	case permission == api.PermissionDescribeConfigs:
 		return ": grant describe, or add an ACL for describe-configs"
 	case permission > api.PermissionAdmin:
+		// The permissions that exist only in ACLs are numbered after PermissionAdmin.
 		return ": grant admin, or add an ACL for " + permission.String()
 	}
 	return ""
@@ -273,18 +283,20 @@ func remedy(permission api.Permission) string {
 
 // MayUseGroup reports whether the client has a permission on a consumer group.
 //
-// Zue's own grants are broader than Kafka ACLs in two ways. Read implies delete. And a grant on any topic also applies
-// to every group on which no user has been explicitly granted read or admin.
+// Zue's own grants are broader than Kafka ACLs in two ways:
+//   - Read implies delete.
+//   - A grant on any topic also applies to all unrestricted groups. A group becomes restricted once any user is
+//     explicitly granted read or admin on it.
 func (r Authorizer) MayUseGroup(permission api.Permission, group string) bool {
 	if r.Administrator() {
 		return true
 	}
 	name := api.GroupPrefix + group
-	free := !slices.ContainsFunc(r.table.reserved, func(pattern string) bool { return Matches(pattern, name) })
+	unrestricted := !slices.ContainsFunc(r.table.restrictedGroups, func(pattern string) bool { return Matches(pattern, name) })
 	return r.has(func(g api.Grant) bool {
 		readImpliesDelete := !g.ACL && g.Permission == api.PermissionRead && permission == api.PermissionDelete
 		included := includes(g, permission) || readImpliesDelete
-		return included && (onGroups(g) && Matches(g.Pattern, name) || !g.ACL && onTopics(g) && free)
+		return included && (onGroups(g) && Matches(g.Pattern, name) || !g.ACL && onTopics(g) && unrestricted)
 	})
 }
 
@@ -365,6 +377,7 @@ func (r Authorizer) CheckChange(m UserChange, id *Identity) error {
 	case r.Err != nil:
 		return r.Err
 	case id.Name == "":
+		// An anonymous client gets this far only if the cluster has no users.
 		return errcode.New(errcode.Unauthenticated,
 			"there are no users yet: add the first one on a server's machine, with --key-file <data_dir>/%s",
 			AdminKeyFile)
@@ -379,6 +392,7 @@ func (r Authorizer) CheckChange(m UserChange, id *Identity) error {
 	case m.Op == UserCreateToken || m.Op == UserRevokeToken:
 		return r.CheckAdministrator()
 	case m.Op == UserSetCredentials || m.Op == UserDeleteCredential || m.Grant.ACL:
+		// These changes come from Kafka's admin API, so they need the same permission as in Kafka.
 		return r.CheckCluster(api.PermissionAlter)
 	}
 	return r.CheckAdministrator()

@@ -27,7 +27,7 @@ func (c *Caller) AppendAndWait(batches []Batch) error {
 		if c.Leads() {
 			outcome, err = c.appendLocally(batches)
 		} else {
-			outcome, _, err = attempt(c, forwardAppend, batches)
+			outcome, _, err = callOnce(c, forwardAppend, batches)
 		}
 		return err
 	})
@@ -41,6 +41,7 @@ func (c *Caller) AppendAndWait(batches []Batch) error {
 		return errcode.New(errcode.IO, "the leader returned results for %d of %s",
 			len(outcome.Offsets), units.Count(len(batches), "batch"))
 	}
+	// Each offset is the batch's base offset after a success, and the partition's end offset after NotAtEnd.
 	for i, offset := range outcome.Offsets {
 		batches[i].First, batches[i].End = offset, offset
 	}
@@ -97,7 +98,8 @@ func (c *Caller) appendForwarded(batches forwardedBatches) (appendOutcome, error
 // that the caller can retry.
 func (c *Caller) appendLocally(batches []Batch) (outcome appendOutcome, err error) {
 	done := make(chan struct{})
-	// A single batch may share its entry with other appends.
+	// Independent lets a single batch share its log entry with other appends. Last and Alone tell the node that this
+	// client sends nothing else until it has the result.
 	a := Append{
 		Batches:     slices.Clone(batches),
 		Independent: len(batches) == 1,
@@ -108,6 +110,8 @@ func (c *Caller) appendLocally(batches []Batch) (outcome appendOutcome, err erro
 	c.Append(&a)
 	<-done
 	err = cmp.Or(a.Err, a.Batches[0].Err)
+	// NotAtEnd means that a conditional append has expected the wrong end offset. The outcome then lists the actual end
+	// offsets, instead of the batches' first offsets.
 	outcome.NotAtEnd = errors.Is(err, errcode.NotAtEnd)
 	if err != nil && !outcome.NotAtEnd {
 		return outcome, err
@@ -146,6 +150,7 @@ func (f forwardedBatches) AppendBinary(dst []byte) ([]byte, error) {
 
 // UnmarshalBinary implements encoding.BinaryUnmarshaler. The batches point into the frame.
 func (f *forwardedBatches) UnmarshalBinary(frame []byte) error {
+	// Skip the frame's header and its type byte.
 	m, err := wire.Parse[wire.BatchAppendRequest](frame[min(wire.HeaderSize+1, len(frame)):])
 	*f = BatchesOf(nil, m)
 	return err

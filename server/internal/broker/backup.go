@@ -52,8 +52,9 @@ func (c *Caller) StartBackup() (*Backup, error) {
 		return nil, errcode.New(errcode.DiskFull,
 			"the disk of this node is almost full: back up another node, or free some space")
 	}
+	// A restore needs metadata that lists all aborted and tiered batches of the log. This node's may be incomplete.
 	if !b.catalog.CoversLog() {
-		return nil, b.Error(catalog.ErrIncomplete)
+		return nil, b.Error(catalog.ErrStillLoading)
 	}
 	if b.backups.Add(1) > MaxBackups {
 		b.backups.Add(-1)
@@ -65,7 +66,10 @@ func (c *Caller) StartBackup() (*Backup, error) {
 	if errors.Is(err, core.ErrState) { // the node is still copying the log
 		err = errcode.New(errcode.Overloaded, "%w", err)
 	}
-	if err == nil && snap.LastIndex() < b.catalog.Durable().CleanedAsOf {
+	// A node that is catching up copies compacted segments from another node. These may lack a key's old value, because
+	// a later entry, at most at the index CleanedAsOf, has the new value. A snapshot that ends before that entry would
+	// have neither value.
+	if err == nil && snap.LastIndex() < b.catalog.SavedCleaningState().CleanedAsOf {
 		snap.Release()
 		err = errcode.New(errcode.ChangeRefused, "this node is still catching up, so its compacted topics "+
 			"may be missing keys: retry later, or back up another node")
@@ -121,8 +125,8 @@ func (b *Backup) Close() {
 
 // BackupChunk is a byte range of one file of a backup, ready to be sent to the client. It is valid until Release.
 type BackupChunk struct {
-	// File, if not nil, is positioned at the start of the range. Otherwise the range consists of Mapped followed by
-	// Rest. Mapped is memory-mapped, and must be read only through AppendMapped.
+	// If File is not nil, read the range from File's current position. Otherwise the range is Mapped followed by Rest.
+	// Mapped is memory-mapped, so read it only through AppendMapped, which survives a disk error.
 	File         *os.File
 	Mapped, Rest []byte
 
@@ -150,8 +154,10 @@ func (c *Caller) ReadBackup(b *Backup, file int, offset, length int64) (BackupCh
 	if err != nil {
 		return BackupChunk{}, errcode.New(errcode.InvalidRequest, "%w", err)
 	}
+	// Suspend the backup's idle timeout until the chunk is released.
 	b.lastReadAt.Store(math.MaxInt64)
 	p := BackupChunk{Mapped: mapped, Rest: rest, backup: b, lease: lease}
+	// Prefer sending straight from the file. If that is not possible, the chunk's mapped bytes are sent.
 	if f := b.open(file); f != nil {
 		if _, err := f.Seek(offset, io.SeekStart); err == nil {
 			p.File = f

@@ -66,23 +66,23 @@ type Options struct {
 // Broker serves the log of a node. Its methods may be called concurrently.
 type Broker struct {
 	Options
-	catalog    *catalog.Reader
-	partitions partition.Reader // with ReadUncommitted
-	names      topicNames
+	catalog    *catalog.Reader       // the metadata of topics, producers and transactions
+	partitions partition.Reader      // reads partitions with ReadUncommitted
+	names      topicNames            // caches the topic name of each partition
 	deadlines  *deadlines            // of long polls
-	operations map[string]*Operation // see Handle
+	operations map[string]*Operation // the handlers of administrative operations, by name
 
 	// damageCount is the number of damaged ranges that the last scrub found in segment files. It is at least 1 if a
 	// read has found damage since.
 	damageCount atomic.Int64
-	backups     atomic.Int64
-	snapshots   sync.Map // has the *storage.Snapshot of each backup as a key
-	sentRecords atomic.Uint64
-	refusals    refusals
-	imports     atomic.Pointer[importCount]
-	outages     outages
-	deleting    sync.RWMutex   // see KeepTopics
-	tasks       sync.WaitGroup // the scrub, logOutages, and the watches of backups
+	backups     atomic.Int64                // number of backups in progress
+	snapshots   sync.Map                    // has the *storage.Snapshot of each backup as a key
+	sentRecords atomic.Uint64               // number of records sent to clients
+	refusals    refusals                    // counts the batches that were refused for their contents
+	imports     atomic.Pointer[importCount] // caches the number of topics that are being imported
+	outages     outages                     // counts the appends that failed through the server's fault
+	deleting    sync.RWMutex                // locked to delete topics; KeepTopics read-locks it to prevent that
+	tasks       sync.WaitGroup              // the goroutines that scrub the log, report outages and watch backups
 }
 
 // New returns a broker, and starts its goroutines. The caller must call Wait.
@@ -128,9 +128,9 @@ type Caller struct {
 	origin   *Origin          // nil, unless another node has forwarded the request
 	defaults *settingDefaults // nil until the request needs them
 	caughtUp bool             // this node has caught up with the leader during the request
-	repaired bool             // the request has waited for a repair, and does not wait again
+	repaired bool             // the request has waited once for damage in the log to be repaired, and will not again
 
-	downloads downloads
+	downloads downloads // the state of the request's reads from tiered storage
 }
 
 // Access creates the [Caller] for the next request of a connection. [Broker.As] implements it. Protocols receive this
@@ -141,7 +141,7 @@ type Access func(id *auth.Identity, m *limit.Meter) Caller
 // see the server's status ([auth.Observer]). As does not allocate.
 func (b *Broker) As(id *auth.Identity, m *limit.Meter) Caller {
 	c := Caller{Authorizer: auth.Observer, Meter: m, broker: b, id: id}
-	c.refresh()
+	c.refreshPermissions()
 	return c
 }
 
@@ -151,8 +151,8 @@ func (b *Broker) System() Caller {
 	return Caller{Authorizer: auth.All, Meter: b.Limits.NewMeter("@server"), broker: b}
 }
 
-// refresh reloads the caller's permissions, which may have changed while the request was waiting.
-func (c *Caller) refresh() {
+// refreshPermissions reloads the caller's permissions, which may have changed while the request was waiting.
+func (c *Caller) refreshPermissions() {
 	if c.id != nil {
 		c.Authorizer = c.broker.Users.Authorize(c.broker.Limits.Stopping, c.id)
 	}
@@ -176,10 +176,10 @@ func (c *Caller) ReadReplica(rack string) uint16 { return uint16(c.broker.Cluste
 // CheckMember returns an error if this node was removed from its cluster.
 func (c *Caller) CheckMember() error { return c.broker.Cluster.CheckMember() }
 
-// checkObserver returns an error unless the caller may see the server's status, as every authenticated user may. Until
-// the node knows of any users, all clients may, even if their permissions cannot be determined, because operators need
-// the status of a node that cannot catch up.
-func (c *Caller) checkObserver() error {
+// checkMaySeeStatus returns an error unless the caller may see the server's status. Every authenticated user may.
+func (c *Caller) checkMaySeeStatus() error {
+	// c.Err is also set if the node is too far behind to determine permissions. Operators need the status of such a
+	// node, so the error counts only once the node knows that the cluster has users.
 	if c.Err != nil && c.broker.Users.AuthRequired() {
 		return c.Err
 	}
@@ -190,9 +190,10 @@ func (c *Caller) checkObserver() error {
 // and users that were acknowledged before the call. It returns the global (log-wide) offset after those records. With a
 // timeout of 0, it waits until the node itself gives up.
 func (c *Caller) ReadIndex(timeout time.Duration) (end uint64, err error) {
-	if err := c.checkObserver(); err != nil {
+	if err := c.checkMaySeeStatus(); err != nil {
 		return 0, err
 	}
+	// Send the responses to earlier requests before blocking.
 	if err := c.Meter.BeforeWait(); err != nil {
 		return 0, err
 	}
@@ -204,7 +205,7 @@ func (c *Caller) ReadIndex(timeout time.Duration) (end uint64, err error) {
 	}
 	end, err = c.broker.readIndex(ctx)
 	c.caughtUp = err == nil
-	c.refresh()
+	c.refreshPermissions()
 	return end, err
 }
 
@@ -222,6 +223,7 @@ func (c *Caller) CatchUp() bool {
 // not wait.
 func (c *Caller) CheckConnected() error {
 	st := c.broker.Cluster.Observation()
+	// At is when the cached Raft status was read, and Led is when the node last had a leader.
 	if !c.Alone() && st.At.Sub(st.Led) > leaderlessAfter {
 		return errNotCurrent
 	}
@@ -238,7 +240,8 @@ func (c *Caller) AwaitCurrent() error {
 		_, err := c.ReadIndex(leaderlessAfter)
 		return err
 	})
-	if err != nil && c.checkObserver() == nil {
+	// Keep an authentication error, and report any other failure as stale data.
+	if err != nil && c.checkMaySeeStatus() == nil {
 		return errNotCurrent
 	}
 	return err
@@ -257,6 +260,7 @@ const leaderPoll = 20 * time.Millisecond
 // notice an election. Retrying is safe because this error means that nothing was changed.
 func (c *Caller) AwaitLeader(do func() error) error {
 	taken, clock := c.Meter.Taken(), c.broker.Scheduler
+	// Before each retry, Keep releases the memory that the failed attempt has reserved.
 	for began := clock.Now(); ; c.Meter.Keep(taken) {
 		err := do()
 		if !errors.Is(err, errcode.NotLeader) {
@@ -329,8 +333,8 @@ var errorMappings = []errorMapping{
 	{catalog.ErrNoTransaction, errcode.NotEnoughReplicas},
 	{catalog.ErrInTransaction, errcode.TransactionState},
 	{catalog.ErrGap, errcode.SequenceGap},
-	{catalog.ErrForgotten, errcode.DuplicateForgotten},
-	{catalog.ErrIncomplete, errcode.Overloaded},
+	{catalog.ErrSequenceTooOld, errcode.DuplicateForgotten},
+	{catalog.ErrStillLoading, errcode.Overloaded},
 	{catalog.ErrOtherID, errcode.UnknownTopicID},
 	{catalog.ErrUnknown, errcode.UnknownTopic},
 	{catalog.ErrExists, errcode.TopicExists},
@@ -367,6 +371,7 @@ func (b *Broker) clientError(err error, leader core.NodeID) error {
 	}
 	switch notLeader := errors.Is(err, core.ErrNotLeader); {
 	case b.Cluster.Alone() && (notLeader || errors.Is(err, core.ErrStopped)):
+		// A single server has no other leader to redirect to. It has either failed, or is shutting down.
 		if failed := b.Node.Err(); failed != nil && !errors.Is(failed, replication.ErrStopped) {
 			err = failed
 		} else if notLeader {
@@ -378,6 +383,7 @@ func (b *Broker) clientError(err error, leader core.NodeID) error {
 		return b.Cluster.NotLeader(cmp.Or(leader, b.Cluster.Leader()))
 	}
 	kind := errcode.IO
+	// A Kind is itself an error, so err may already wrap one.
 	errors.As(err, &kind)
 	if i := slices.IndexFunc(errorMappings, func(k errorMapping) bool { return errors.Is(err, k.err) }); i >= 0 {
 		kind = errorMappings[i].kind

@@ -18,8 +18,9 @@ const NoEpoch = -1
 // firstTerm is the Raft term of a new cluster's first leader. It maps to leader epoch 0, Kafka's first epoch.
 const firstTerm = 2
 
-// epochOf converts a Raft term to a Kafka leader epoch. Term 0 means unknown. Term 1 maps to epoch 0 like firstTerm;
-// only direct users of the storage library append records in it.
+// epochOf converts a Raft term to a Kafka leader epoch. A new cluster's first leader has term 2 (firstTerm), so term 2
+// is epoch 0, term 3 is epoch 1, and so on. Term 0 means unknown. Term 1 is epoch 0 too. It has records only if an
+// application wrote the log directly with the storage library.
 func epochOf(term uint64) int32 {
 	if term == 0 {
 		return NoEpoch
@@ -65,11 +66,12 @@ func (c *Caller) EndOfEpoch(p PartitionRef, epoch int32) (int64, error) {
 	case epoch == current:
 		return int64(bounds.End), nil
 	}
+	// Convert the epoch to its Raft term. A negative epoch becomes term 0, which precedes all records.
 	var end, term uint64
 	if epoch >= 0 {
 		term = uint64(epoch) + firstTerm
 	}
-	err = c.scan(func() (err error) {
+	err = c.runSlowRead(func() (err error) {
 		end, err = c.uncommitted().EndOfTerm(p.number, term)
 		return err
 	})

@@ -50,8 +50,9 @@ type FetchOptions struct {
 	// WaitAtGap makes the fetch wait briefly, instead of responding at once, if all remaining records of a partition
 	// are removed or hidden.
 	WaitAtGap bool
-	// TrimTail treats the offsets that compaction has removed from the end of a partition's last batch as a gap after
-	// that batch. Otherwise, a client that continues after the batch's last record gets the same batch again.
+	// TrimTail is for a partition whose last batch has lost its last records to compaction. Suppose the batch covers
+	// offsets 10 to 19, but its last record is 15. A client that continues at 16 would get the same batch again. With
+	// TrimTail, offsets 16 to 19 count as a gap after the batch.
 	TrimTail bool
 	// InOrder merges the committed batches of all partitions in the order in which they were appended, so a partition
 	// can appear in the response several times. The fetch waits only for the first batch. InOrder cannot be combined
@@ -109,9 +110,10 @@ type Fetch struct {
 	caller   Caller
 	next     []catalog.Position // for each partition, the offset for which the fetch waits
 	prepared *Prepared          // prefetched batches, to which the result may refer
-	prepaid  bool               // the request has already reserved basicMemory for the result
+	prepaid  bool               // the request has already reserved the first 64 KiB (basicMemory) of the result
 }
 
+// fetches recycles *Fetch values between requests.
 var fetches = sync.Pool{New: func() any { return new(Fetch) }}
 
 // NewFetch returns an empty fetch with capacity for n partitions. The caller must release it.
@@ -120,7 +122,8 @@ func (c *Caller) NewFetch(n int, o FetchOptions) *Fetch {
 	o.MaxBytes = max(o.MaxBytes, 1)
 	o.MinBytes, o.Wait = min(o.MinBytes, o.MaxBytes), min(o.Wait, maxWait)
 	f.caller, f.options = *c, o
-	// The bucket must not hold back the partitions with local records.
+	// If the response lists all partitions, wait only briefly for tiered storage, so that a slow download does not
+	// delay the partitions whose records are local.
 	f.caller.downloads.hurried = o.AllPartitions
 	if cap(f.Partitions) < n || cap(f.Partitions) > 2*n { // a waiting fetch reserves memory only for n
 		f.Partitions, f.next = make([]FetchPartition, 0, n), make([]catalog.Position, 0, n)
@@ -131,6 +134,7 @@ func (c *Caller) NewFetch(n int, o FetchOptions) *Fetch {
 // Read fills the response with the records that are available now, without waiting for new ones.
 func (f *Fetch) Read() error {
 	m := f.caller.Meter
+	// Reserve memory for the state of each partition, minus what the request has reserved already.
 	if err := m.Take(max(len(f.Partitions)*waitingMemory+f.responseMemory()-m.Taken(), 0)); err != nil {
 		return err
 	}
@@ -139,14 +143,14 @@ func (f *Fetch) Read() error {
 	if !slices.ContainsFunc(f.Response, beyondEnd) {
 		return nil
 	}
-	// Another node may have committed more than this one knows. If the client got OutOfRange, it would reset its
-	// offset.
+	// The client is ahead of this node, perhaps because this node lags. OutOfRange would make the client reset its
+	// offset, so catch up with the leader and read again. If catching up fails, report that error instead.
 	f.dropResult()
-	_, stale := f.caller.ReadIndex(0)
+	_, catchUpErr := f.caller.ReadIndex(0)
 	f.read()
 	for i := range f.Response {
-		if stale != nil && beyondEnd(f.Response[i]) && !f.caller.Alone() {
-			f.Response[i].Err = stale
+		if catchUpErr != nil && beyondEnd(f.Response[i]) && !f.caller.Alone() {
+			f.Response[i].Err = catchUpErr
 		}
 	}
 	return nil
@@ -198,10 +202,12 @@ func (f *Fetch) responseMemory() int {
 	if f.options.AllPartitions || f.options.InOrder {
 		return len(f.Partitions) * fetchedPartitionMemory
 	}
+	// The response omits partitions without records, so memory is reserved as each partition is added.
 	return 0
 }
 
-// waitingMemory returns the bytes that the fetch keeps while it waits.
+// waitingMemory returns the memory, in bytes, that the fetch holds during a long poll: a fixed amount for each
+// partition, plus each topic's name. Consecutive partitions of a topic share the name.
 func (f *Fetch) waitingMemory() (n int) {
 	topic := ""
 	for i := range f.Partitions {
@@ -223,26 +229,33 @@ func (f *Fetch) waitTime() time.Duration {
 	return f.options.Wait
 }
 
-// await waits until there are enough records, or the time is up. It ends early if the client has gone, or other
-// requests need the memory.
+// await is the long poll of a fetch. It rereads the partitions whenever records arrive, until there are enough or the
+// time is up. It ends early if the client disconnects, or other requests need the memory.
 func (f *Fetch) await() error {
 	m, keep := f.caller.Meter, f.waitingMemory()
 	ctx, cancel := f.caller.broker.deadlines.after(f.waitTime()), context.CancelFunc(nil)
+	// Release all memory that the wait does not need.
 	m.Keep(keep)
+	// Watching for a disconnect costs a timer, so do it only if the fetch holds shared memory or may wait long.
 	if m.Account.Charged() || f.options.Wait > shortWait {
 		ctx, cancel = m.Watch(ctx)
 		defer cancel()
 	}
 	for closed := false; !f.enough() && ctx.Err() == nil && !closed; {
+		// If there are some records but too few, let more accumulate before reading again.
 		gather := f.recordBytes > 0
 		f.dropResult()
 		m.Keep(keep)
+		// Skip the wait if this fetch keeps other requests from getting memory.
 		if m.Account.InTheWay() && cancel != nil {
 			cancel()
 		}
+		// Until Resume, the memory budget may call cancel to reclaim this fetch's memory.
 		m.Account.AwaitClient(cancel)
 		closed = errors.Is(f.awaitRecords(ctx, gather), storage.ErrClosed)
 		m.Account.Resume(0)
+		// Let other connections run first, if this one has used up its processor time. Skip that if the wait has ended
+		// without records, or if the fetch holds shared memory.
 		idle := ctx.Err() != nil && !gather // it will read no records
 		if !idle && !m.Account.Charged() {  // otherwise other requests may be waiting for its memory
 			m.TakeTimeSlice()
@@ -250,7 +263,7 @@ func (f *Fetch) await() error {
 		if err := m.Take(f.responseMemory()); err != nil {
 			return err
 		}
-		f.caller.refresh()
+		f.caller.refreshPermissions()
 		f.read() // the response has all other errors
 	}
 	return nil
@@ -264,7 +277,9 @@ func (f *Fetch) awaitRecords(ctx context.Context, gather bool) error {
 			return err
 		}
 	}
-	if f.Partitions[0].Ref.wholeLog() && !f.next[0].Stable {
+	// A fetch of the whole log (all partitions together) can simply wait for the log to grow, unless it has stopped at
+	// an open transaction (Stable). All other fetches wait on the catalog, which tracks end offsets and transactions.
+	if f.Partitions[0].Ref.wholeLog() && !f.next[0].ReadCommitted {
 		return f.caller.broker.Log.WaitFor(ctx, f.next[0].Offset)
 	}
 	return f.caller.broker.catalog.Wait(ctx, f.next...)
@@ -273,11 +288,17 @@ func (f *Fetch) awaitRecords(ctx context.Context, gather bool) error {
 // reserveForResponse reserves the memory that the response occupies while a slow client reads it. If it has to wait for
 // that memory, it drops the records and reads them again afterwards.
 func (f *Fetch) reserveForResponse() error {
+	// Reserve the connection's output buffer, and the memory that the records need (f.memory) beyond what is already
+	// reserved for them.
 	const buffer = limit.FlushBytes + limit.MaxCopy
 	if f.caller.Meter.TryTake(min(f.size, buffer) + max(f.memory-f.reserved, 0)) {
 		return nil
 	}
-	// A result exceeds its memory by one read at most. If that is from the bucket, its batches are on the heap.
+	// Memory is short. Drop the records, and wait for enough memory to read them again:
+	//   - the output buffer;
+	//   - basicMemory for a small result, and as much again because the last read can exceed the reservation;
+	//   - the size of the batches from tiered storage (heap), which are not memory-mapped. This part is cut to what
+	//     the request may still reserve.
 	const least = buffer + 2*basicMemory
 	heap := min(f.heap, f.memory-f.reserved)
 	f.dropResult()

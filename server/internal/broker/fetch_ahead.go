@@ -42,17 +42,21 @@ func (f *Fetch) Following() *Prepared {
 // hasBacklog reports whether a partition has more readable records than the fetch has returned.
 func hasBacklog(p Fetched) bool { return p.Err == nil && !p.Diverged && p.Next < p.Until }
 
-// Read prefetches the batches, unless the server is short of memory.
+// Read prefetches the batches that the client will probably ask for next, unless the server is short of memory.
 func (a *Prepared) Read() {
 	f := a.fetch
+	// Reserve memory for the state of each partition. f.read reserves the memory for the batches.
 	memory := len(f.Partitions) * (waitingMemory + fetchedPartitionMemory)
 	if !f.caller.Meter.Account.TryTakeSpare(int64(memory)) {
 		return
 	}
 	f.next = f.next[:len(f.Partitions)]
 	f.read()
+	// f.memory is what the result needs, and f.reserved is what it has got. Add the reservation above to both, so that
+	// it is released with the result.
 	f.reserved, f.memory = f.reserved+memory, f.memory+memory
 	if f.reserved < f.memory {
+		// The read could not reserve all the memory that its batches need.
 		f.dropResult()
 		return
 	}
@@ -64,16 +68,16 @@ func (a *Prepared) Read() {
 	}
 }
 
-// Release releases the batches and their memory. It does nothing if a is nil.
+// Release releases the prefetched batches and their memory. It does nothing on a nil receiver.
 func (a *Prepared) Release() {
 	if a != nil {
 		a.fetch.Release()
 	}
 }
 
-// Use lets Read take prefetched batches from a, which may be nil, instead of reading the log. Read still checks
-// permissions, epochs and offsets. The fetch takes ownership of a, and releases it.
-func (f *Fetch) Use(a *Prepared) { f.prepared = a }
+// Use lets Read take its batches from prefetched, which may be nil, instead of reading the log. Read still checks
+// permissions, epochs and offsets. The fetch takes ownership of prefetched, and releases it.
+func (f *Fetch) Use(prefetched *Prepared) { f.prepared = prefetched }
 
 // takePrepared fills p, which has no batches yet, with prefetched batches if they begin at the requested offset and fit
 // into the response. It reports whether it did.
@@ -86,6 +90,6 @@ func (f *Fetch) takePrepared(p *Fetched) bool {
 		return false
 	}
 	p.Batches, p.Next, p.records = slices.Clip(q.Batches), q.Next, q.records
-	f.count(p, q.Bytes)
+	f.addRecordBytes(p, q.Bytes)
 	return true
 }

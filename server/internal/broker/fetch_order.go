@@ -13,31 +13,37 @@ import (
 // user's slow requests ([limit.MaxScans]). A merge has to search each partition that has records.
 const maxCheapMerge = 100
 
-// readInOrder fills the response with batches in the order of the log. "Fetches in order" in net/PROTOCOL.md says why
-// no batch is missed.
+// readInOrder fills the response with the batches of all requested partitions, merged in the order in which they were
+// appended. If any partition has an error, the response has only the errors. "Fetches in order" in net/PROTOCOL.md
+// explains why no batch is missed.
 func (f *Fetch) readInOrder() {
 	all := f.readBounds()
 	var ranges []storage.PartitionRange
-	var ranged []*Fetched // the partition of each range
+	var partitions []*Fetched // the partition of each range
 	for i := range all {
 		p := &all[i]
 		if p.Err != nil {
 			f.addToResponse(*p)
 			continue
 		}
-		// A partition that has got records since readBounds may end the merge. So may one that was just deleted.
+		// Leave out partitions without unread records, judging by their current end offset. Suppose that a record has
+		// arrived since readBounds. The merge must see it and stop there, or it could send later records of other
+		// partitions first. A partition that was just deleted (err) stays in too, so that the merge notices the
+		// deletion.
 		if u, err := f.caller.broker.catalog.Usage(p.Ref.number); err != nil || u.End > p.Offset {
 			ranges = append(ranges, storage.PartitionRange{Partition: p.Ref.number, Offset: p.Offset, End: p.Until})
-			ranged = append(ranged, p)
+			partitions = append(partitions, p)
 		}
 	}
 	if len(f.Response) == 0 && len(ranges) > 0 {
-		f.readRuns(ranges, ranged)
+		f.readMerged(ranges, partitions)
 	}
+	// A fetch with records or errors responds without waiting. An otherwise empty response lists the first partition.
 	f.final = len(f.Response) > 0
 	if !f.final && len(all) > 0 {
 		first := all[0]
-		// Otherwise the client would skip the records that a transaction holds back.
+		// After an empty response, the client continues at Until. But there may be unsent records before Until, which
+		// wait behind an open transaction. Keep the client at its offset, so that it does not skip them.
 		first.Until = min(first.Until, first.Offset)
 		f.Response = append(f.Response, first)
 	}
@@ -52,28 +58,30 @@ func (f *Fetch) readBounds() []Fetched {
 		p := &all[i]
 		p.FetchPartition, p.Position, p.Next = &f.Partitions[i], i, f.Partitions[i].Offset
 		bounds, err := topics.bounds(&p.Ref)
-		p.Start, p.Stable, p.End, p.Until = bounds.Start, bounds.Stable, bounds.End, bounds.Stable
+		p.Start, p.Stable, p.End, p.Until = bounds.Start, bounds.LastStableOffset, bounds.End, bounds.LastStableOffset
 		if err == nil && (p.Offset < p.Start || p.Offset > p.End) {
 			err = &storage.OffsetError{Offset: p.Offset, First: p.Start, End: p.End}
 		}
-		p.Err, f.next[i] = f.caller.broker.Error(err), f.awaited(p)
+		// f.next records the position at which new records will wake up a long poll.
+		p.Err, f.next[i] = f.caller.broker.Error(err), f.wakePosition(p)
 	}
 	return all
 }
 
-// readRuns adds the next batches of several partitions to the response, in the order in which they were appended.
-// ranged[i] is the partition whose offsets ranges[i] selects.
-func (f *Fetch) readRuns(ranges []storage.PartitionRange, ranged []*Fetched) {
+// readMerged adds the next batches of several partitions to the response, in the order in which they were appended.
+// ranges[i] has the offsets to read from partitions[i].
+func (f *Fetch) readMerged(ranges []storage.PartitionRange, partitions []*Fetched) {
 	b := f.caller.broker
 	runs, onHeap, err := f.merge(ranges)
 	if err != nil {
-		p := ranged[max(0, slices.IndexFunc(ranges, func(r storage.PartitionRange) bool { return r.Failed }))]
+		// Report the error on the partition that caused it, or else on the first one.
+		p := partitions[max(0, slices.IndexFunc(ranges, func(r storage.PartitionRange) bool { return r.Failed }))]
 		p.Err = b.Error(err)
 		f.addToResponse(*p)
 		return
 	}
 	// If retention has removed records in the meantime, the client must learn of it.
-	for _, p := range ranged {
+	for _, p := range partitions {
 		if u, err := b.catalog.Usage(p.Ref.number); err == nil && u.Start > p.Offset {
 			p.Start, p.Err = u.Start, b.Error(&storage.OffsetError{Offset: p.Offset, First: u.Start, End: u.End})
 			f.addToResponse(*p)
@@ -82,9 +90,11 @@ func (f *Fetch) readRuns(ranges []storage.PartitionRange, ranged []*Fetched) {
 	if len(f.Response) > 0 {
 		return
 	}
+	// Each run consists of consecutive batches from one partition.
 	for _, run := range runs {
-		p := *ranged[run.Range]
-		p.Batches, p.Next = run.Batches, run.Next
+		p := *partitions[run.RangeIndex]
+		p.Batches, p.Next = run.Batches, run.NextOffset
+		// Batches from tiered storage are on the heap instead of memory-mapped, so they count as the fetch's memory.
 		if onHeap && !f.full {
 			f.countHeap(p.Batches)
 		}
@@ -98,13 +108,15 @@ func (f *Fetch) merge(ranges []storage.PartitionRange) (runs []partition.Run, on
 	read := func() error {
 		var lease storage.Lease
 		runs, lease, err = f.caller.committed().Merged(ranges, storage.Limit{Bytes: f.options.MaxBytes})
-		f.hold(lease)
+		// The lease keeps a segment mapped. Batches from tiered storage have none.
+		f.holdLease(lease)
 		onHeap = lease == storage.Lease{}
 		return err
 	}
+	// A large merge counts as one of the user's slow requests. Both branches retry once after repairing corrupt data.
 	if len(ranges) > maxCheapMerge {
-		err = f.caller.scan(read)
-	} else if f.caller.retry(read()) {
+		err = f.caller.runSlowRead(read)
+	} else if f.caller.shouldRetryAfterRepair(read()) {
 		err = read()
 	}
 	return runs, onHeap, err
@@ -117,7 +129,7 @@ func (f *Fetch) addToResponse(p Fetched) {
 	}
 	header, bytes := headerSize(&p), 0
 	if len(p.Batches) == 0 && p.Next > p.Offset {
-		header += batch.FrameSize + batch.HeaderSize // an empty batch stands for the hidden ones
+		header += batch.FrameSize + batch.HeaderSize // an empty batch moves the client past removed or aborted records
 	}
 	for _, b := range p.Batches {
 		bytes += batch.FrameSize + len(b.Body)

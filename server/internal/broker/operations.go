@@ -45,6 +45,7 @@ func Handle[A, R any](b *Broker, op api.Op[A, R], handler func(*Caller, A) (R, e
 	}
 	row.Schema = sync.OnceValue(func() *argument.Schema { return argument.SchemaOf(row.Argument) })
 	row.fromClient = func(c *Caller, encoded []byte) (any, error) {
+		// Decoding needs temporary memory. Reserve it here, and release it with Keep below.
 		taken := c.Meter.Taken()
 		if err := c.Meter.Take(argument.Memory(encoded)); err != nil {
 			return nil, err
@@ -85,6 +86,7 @@ func (c *Caller) Operation(name string) (*Operation, error) {
 // Invoke validates and decodes a client's JSON argument, runs the operation like [Call], and returns the result as
 // JSON. It charges the memory for decoding to the caller.
 func (op *Operation) Invoke(c *Caller, encoded []byte) ([]byte, error) {
+	// A node that was removed from the cluster, or cannot check permissions, serves only operations about itself.
 	if !op.AboutNode {
 		if err := cmp.Or(c.CheckMember(), c.Err); err != nil {
 			return nil, err
@@ -98,8 +100,9 @@ func (op *Operation) Invoke(c *Caller, encoded []byte) ([]byte, error) {
 	if err != nil || !op.OnLeader || c.Leads() {
 		return encoded, err
 	}
-	// The handler has reserved memory only on the leader, so reserve it here too. Do not wait, because the result would
-	// occupy unreserved memory meanwhile, and do not fail a change that has already been applied.
+	// This follower has forwarded the operation, so only the leader has reserved memory for the result. Reserve it here
+	// too, without waiting, because the result is already in memory. If that fails, refuse a read. A change has already
+	// been applied, so its result is returned anyway.
 	if !c.Meter.TryTake(limit.GrowthFactor*len(encoded)) && !op.Changes() {
 		return nil, limit.ErrExhausted
 	}
@@ -110,25 +113,25 @@ func (op *Operation) Invoke(c *Caller, encoded []byte) ([]byte, error) {
 // like [Caller.AwaitLeader], and never repeats an attempt that may have been applied.
 func Call[A, R any](c *Caller, op api.Op[A, R], a A) (result R, err error) {
 	if op.AboutNode {
-		result, _, err = attempt(c, op, a)
+		result, _, err = callOnce(c, op, a)
 		return result, err
 	}
 	var forwarded bool
 	err = c.AwaitLeader(func() (err error) {
-		result, forwarded, err = attempt(c, op, a)
+		result, forwarded, err = callOnce(c, op, a)
 		return err
 	})
 	if err == nil && forwarded && api.Spec(op).Changes() {
-		// The client's next request to this node should see the change, which is committed even if the read index
-		// request fails.
+		// Catch up with the leader, so that the client's next request to this node sees the change. Ignore a failure,
+		// because the change is committed anyway.
 		_, _ = c.ReadIndex(leaderlessAfter)
 	}
 	return result, err
 }
 
-// attempt runs an operation once, on the leader if the operation requires it. Unlike [Call], it does not retry during
+// callOnce runs an operation once, on the leader if the operation requires it. Unlike [Call], it does not retry during
 // an election. If forwarded is true, the operation was sent to another node, and this node may not see its effects yet.
-func attempt[A, R any](c *Caller, op api.Op[A, R], a A) (result R, forwarded bool, err error) {
+func callOnce[A, R any](c *Caller, op api.Op[A, R], a A) (result R, forwarded bool, err error) {
 	b := c.broker
 	if op.OnLeader {
 		err = cmp.Or(c.Err, c.CheckLeader())
@@ -137,6 +140,7 @@ func attempt[A, R any](c *Caller, op api.Op[A, R], a A) (result R, forwarded boo
 	case err == nil:
 		result, err = b.operations[op.Name].handler.(func(*Caller, A) (R, error))(c, a)
 	case errcode.Of(err).Leader != "":
+		// The error names another node as the leader.
 		forwarded = true
 		err = c.forward(b.Limits.Aborted, b.Cluster.Leader(), op.Name, a, &result)
 	}

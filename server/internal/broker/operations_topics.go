@@ -19,9 +19,10 @@ func (b *Broker) handleTopicChanges() {
 	Handle(b, commitTopics, (*Caller).commitTopics)
 }
 
+// addTopic creates a topic. It drops settings with a null value, because a new topic has the defaults anyway.
 func addTopic(c *Caller, in api.NewTopic) (api.None, error) {
-	own := slices.DeleteFunc(settingChanges(in.Settings), func(s SettingChange) bool { return s.Op == UnsetSetting })
-	change := Change{Op: api.CreateTopic, Name: in.Name, Partitions: in.Partitions, Settings: own}
+	overrides := slices.DeleteFunc(settingChanges(in.Settings), func(s SettingChange) bool { return s.Op == UnsetSetting })
+	change := Change{Op: api.CreateTopic, Name: in.Name, Partitions: in.Partitions, Settings: overrides}
 	return api.None{}, c.changeTopic(change, false)
 }
 
@@ -52,12 +53,14 @@ func updateTopic(c *Caller, in api.TopicUpdate) (done api.None, err error) {
 	if len(in.Settings) > 0 {
 		changes = append(changes, Change{Op: api.AlterTopic, Name: t.Name, Settings: settingChanges(in.Settings)})
 	}
+	// The argument true makes this a dry run.
 	for _, change := range changes {
 		if err := c.changeTopic(change, true); err != nil {
 			return done, err
 		}
 	}
 	for i, change := range changes {
+		// If only the second change fails, use an error kind that does not promise that nothing was changed.
 		if err := c.changeTopic(change, false); err != nil && i > 0 {
 			return done, errcode.New(errcode.QuorumFailed,
 				"the partitions were added, but the change of the settings has failed: %w", err)
@@ -92,7 +95,7 @@ func changeTopics(c *Caller, in api.TopicChanges) (out api.RefusedChanges, err e
 			return out, err
 		}
 	}
-	if err := c.ChangeTopics(changes, false); err != nil {
+	if err := c.ChangeTopics(changes, false); err != nil { // false: not a dry run
 		return out, err
 	}
 	out.Refused = []api.RefusedChange{}
@@ -150,7 +153,7 @@ func changeOf(in *api.TopicChange) Change {
 // trimPartition deletes a partition's records before an offset, like Kafka's DeleteRecords.
 func trimPartition(c *Caller, in api.Trim) (api.Trimmed, error) {
 	t := Trim{Partition: Named(in.Topic, in.Partition), Before: in.Before}
-	// On a new leader, the name could still mean a deleted topic.
+	// Wait until all committed topic changes are applied. On a new leader, the name could still mean a deleted topic.
 	if _, err := c.ReadIndex(leaderlessAfter); err != nil {
 		return api.Trimmed{}, err
 	}
@@ -158,6 +161,7 @@ func trimPartition(c *Caller, in api.Trim) (api.Trimmed, error) {
 	if err != nil {
 		return api.Trimmed{}, err
 	}
+	// The client may send the partition's cluster-wide number, which differs if the topic was recreated.
 	if in.Number != nil && *in.Number != number {
 		return api.Trimmed{}, errcode.New(errcode.UnknownTopic,
 			"topic %q was deleted and created again: look it up again", in.Topic)

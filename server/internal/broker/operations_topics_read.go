@@ -22,12 +22,11 @@ const (
 	topicsBytes = 2 << 20
 	// maxFoundTopics is the maximum number of topics in the response to a request without names.
 	maxFoundTopics = 1000
-	// Approximate memory, in bytes, for a topic in a list, for a topic in a response, for each of its partitions, and
-	// for all of its settings.
-	foundMemory     = 320
-	topicMemory     = 100
-	partitionMemory = 80
-	settingsMemory  = 3000
+	// Approximate memory, in bytes.
+	foundMemory     = 320  // a topic in a list
+	topicMemory     = 100  // a topic in a response
+	partitionMemory = 80   // each of its partitions
+	settingsMemory  = 3000 // all of its settings
 	// usageMemory is the approximate memory, in bytes, for a partition's offsets and sizes in a response, both as JSON
 	// and in the frame.
 	usageMemory = 200
@@ -52,8 +51,9 @@ func newRates(c *Caller) rates {
 	for i := range loads {
 		r.busy[loads[i].Name] = &loads[i]
 	}
-	// If the list is full of active topics, the rates of the others are unknown. A full list can be one short, because
-	// Busiest omits the internal topic that stores the users.
+	// r.others is the rate of any topic that is not in the list. It is zero, unless the list is full and even its last
+	// topic is active. Then it is unknown (nil). A full list can be one short, because Busiest omits the internal topic
+	// that stores the users.
 	if len(loads) >= ratedTopics-1 && loads[len(loads)-1].BytesPerSecond > 0 {
 		r.others = nil
 	}
@@ -65,6 +65,7 @@ func (r rates) usage(c *Caller, topic string) api.TopicUsage {
 	u := api.TopicUsage{Name: topic}
 	u.Records, u.Bytes = c.Stored(topic)
 	_, u.Importing = c.ImportSource(topic)
+	// Only the busiest topics have their own rates. r.others applies to each of the rest, and is nil if unknown.
 	if l := cmp.Or(r.busy[topic], r.others); l != nil {
 		u.RecordsPerSecond, u.BytesPerSecond = &l.RecordsPerSecond, &l.BytesPerSecond
 	}
@@ -97,11 +98,14 @@ func listTopics(c *Caller, q api.TopicQuery) (list api.TopicList, err error) {
 	if err := c.CheckCatalog(); err != nil {
 		return list, err
 	}
+	// Visiting all topics needs one of the user's slots for slow requests.
 	leave, err := c.Meter.EnterScan()
 	if err != nil {
 		return list, err
 	}
 	defer leave()
+	// Only the topics up to the end of the page are wanted. To bound the memory, collect topics in a buffer of fixed
+	// capacity, and sort and truncate it whenever it fills up.
 	wanted := min(q.Skip+q.Limit, c.TopicCount())
 	capacity := min(2*wanted+ratedTopics, c.TopicCount()+1) // when it is full, only the wanted topics stay
 	if err := c.Meter.Take(capacity*sortedMemory + q.Limit*shownMemory); err != nil {
@@ -128,16 +132,19 @@ func listTopics(c *Caller, q api.TopicQuery) (list api.TopicList, err error) {
 	return list, nil
 }
 
+// describeTopic returns a topic's size, append rates, partitions and settings, and the caller's permissions on it.
 func describeTopic(c *Caller, in api.TopicName) (out api.TopicDetails, err error) {
 	t, err := c.FindTopic(in.Topic)
 	if err != nil {
 		return out, err
 	}
-	leave, err := c.Meter.EnterScan() // the rates visit all topics
+	// Computing the append rates visits all topics, so take one of the user's slots for slow requests.
+	leave, err := c.Meter.EnterScan()
 	if err != nil {
 		return out, err
 	}
 	defer leave()
+	// Reserve memory for sorting the busiest topics by rate, and for the partitions in the response.
 	if err := c.Meter.Take(min(c.TopicCount(), ratedTopics)*sortedMemory + len(t.Partitions)*shownMemory); err != nil {
 		return out, err
 	}
@@ -158,7 +165,7 @@ func describeTopic(c *Caller, in api.TopicName) (out api.TopicDetails, err error
 			Partition:        i,
 			LogStartOffset:   b.Start,
 			End:              b.End,
-			LastStableOffset: b.Stable,
+			LastStableOffset: b.LastStableOffset,
 			Bytes:            c.Size(number, b),
 			Tiered:           c.TieredSize(number),
 		})
@@ -168,6 +175,7 @@ func describeTopic(c *Caller, in api.TopicName) (out api.TopicDetails, err error
 	}
 	all, err := c.Settings(t.Name)
 	for _, s := range all {
+		// Omit the settings that have no effect in Zue, unless the topic sets them.
 		if s.Effective || s.Overridden {
 			out.Settings = append(out.Settings, api.SettingDetails{
 				Name:       s.Name,
@@ -182,31 +190,33 @@ func describeTopic(c *Caller, in api.TopicName) (out api.TopicDetails, err error
 
 // lookUpTopics describes the topics in m.Names. Without names, it returns the page of topics after m.After that the
 // caller may describe.
-func lookUpTopics(c *Caller, m api.TopicLookup) (a api.FoundTopics, err error) {
+func lookUpTopics(c *Caller, m api.TopicLookup) (out api.FoundTopics, err error) {
 	if err := c.CheckCatalog(); err != nil {
-		return a, err
+		return out, err
 	}
 	names := m.Names
 	if len(names) > 0 && m.After != "" {
-		return a, errcode.New(errcode.Contradiction, "both names and after select topics: omit one of them")
+		return out, errcode.New(errcode.Contradiction, "both names and after select topics: omit one of them")
 	}
 	if len(names) == 0 {
+		// Visiting all topics needs one of the user's slots for slow requests.
 		leave, err := c.Meter.EnterScan()
 		if err != nil {
-			return a, err
+			return out, err
 		}
 		defer leave()
 		if err := c.Meter.Take(min(c.TopicCount(), maxFoundTopics) * foundMemory); err != nil {
-			return a, err
+			return out, err
 		}
 		for t := range c.Topics(m.After) {
 			names = append(names, t.Name)
 			if len(names) == maxFoundTopics {
-				a.More = true
+				out.More = true
 				break
 			}
 		}
 	}
+	// Estimate the memory for the response, and end the page early if it would be too large.
 	size := 0
 	for i, name := range names {
 		t, _ := c.Topic(name) // lookUpTopic returns the error
@@ -215,25 +225,26 @@ func lookUpTopics(c *Caller, m api.TopicLookup) (a api.FoundTopics, err error) {
 			size += settingsMemory + len(t.Partitions)*usageMemory
 		}
 		if i > 0 && size > topicsBytes {
-			names, a.More = names[:i], true
+			names, out.More = names[:i], true
 			break
 		}
 	}
 	if err := c.Meter.Take(size); err != nil {
-		return a, err
+		return out, err
 	}
-	a.Topics = []api.Topic{}
+	out.Topics = []api.Topic{}
 	for _, name := range names {
 		t, err := lookUpTopic(c, name, m.Usage)
 		if errors.Is(err, errcode.UnknownTopic) {
+			// An unknown topic appears in the response without partitions.
 			t, err = api.Topic{Name: name}, nil
 		}
 		if err != nil {
-			return a, err
+			return out, err
 		}
-		a.Topics = append(a.Topics, t)
+		out.Topics = append(out.Topics, t)
 	}
-	return a, nil
+	return out, nil
 }
 
 // lookUpTopic returns the partitions of a topic. If usage is set, it includes their offsets and sizes, and the topic's
@@ -256,8 +267,8 @@ func lookUpTopic(c *Caller, name string, usage bool) (out api.Topic, err error) 
 		out.Partitions[i] = api.TopicPartition{
 			Number:           number,
 			LogStartOffset:   bounds.Start,
-			LastStableOffset: bounds.Stable,
-			Withheld:         bounds.End - bounds.Stable,
+			LastStableOffset: bounds.LastStableOffset,
+			Withheld:         bounds.End - bounds.LastStableOffset,
 			Bytes:            c.Size(number, bounds),
 			TieredBytes:      c.TieredSize(number),
 		}
@@ -270,6 +281,7 @@ func lookUpTopic(c *Caller, name string, usage bool) (out api.Topic, err error) 
 	}
 	all, err := c.Settings(name)
 	for _, s := range all {
+		// Omit the settings that have no effect in Zue, unless the topic sets them.
 		if s.Effective || s.Overridden {
 			out.Settings = append(out.Settings, s.Setting)
 		}

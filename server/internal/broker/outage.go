@@ -30,16 +30,18 @@ const (
 	// stuckAfter is how long a node may wait for its disk before the disk counts as stuck. It equals the default
 	// timeout of appends.
 	stuckAfter = 5 * time.Second
-	// failureLasts is how long an outage is reported after a failed append that the node's state does not explain.
+	// failureLasts applies when an append fails although the node's state shows no problem. An outage is then reported
+	// for this long.
 	failureLasts = 10 * time.Second
-	// stateLag is how long failed appends are still attributed to a problem, such as a full disk, after the node's
-	// state last showed it.
+	// stateLag applies when a problem, such as a full disk, has just disappeared from the node's state. Appends that
+	// fail within this time are still blamed on that problem.
 	stateLag = time.Second
 )
 
 // outageReason is a server-side cause of failing appends.
 type outageReason int
 
+// The server-side causes of failing appends. numReasons is their count.
 const (
 	diskFull outageReason = iota
 	diskStuck
@@ -72,7 +74,7 @@ type outages struct {
 		failures uint64
 		last     *errcode.Error // the last failure
 		failedAt time.Time
-		shownAt  time.Time // when obstacles last returned this reason
+		shownAt  time.Time // when the node's status last showed this problem, even if no append failed
 	}
 }
 
@@ -89,6 +91,7 @@ func (b *Broker) reasonOf(f *errcode.Error) (r outageReason, ok bool) {
 	case errcode.NotLeader, errcode.QuorumFailed:
 		return noLeader, true
 	case errcode.NotEnoughReplicas:
+		// A batch without an open transaction gets this kind too, only so that the client retries.
 		return notInSync, !errors.Is(f, catalog.ErrNoTransaction)
 	case errcode.Timeout:
 		return timedOut, true
@@ -106,6 +109,8 @@ func (b *Broker) noteFailure(f *errcode.Error) {
 	}
 	b.outages.mu.Lock()
 	defer b.outages.mu.Unlock()
+	// NotLeader is normally just a redirect. It counts as a failure only if the node has recently been without a
+	// leader. o.shownAt is when that was last the case.
 	switch o := &b.outages.byReason[r]; {
 	case r != noLeader:
 		o.failures, o.last, o.failedAt = o.failures+1, f, time.Now()
@@ -130,9 +135,11 @@ func (b *Broker) obstacles() (found [numReasons]string) {
 		return found
 	}
 	st := b.Cluster.Observation()
-	if b.Node.Err() == nil && time.Since(st.At)+time.Duration(st.Writing)*b.Cluster.Tick() > stuckAfter {
+	// The cached status ages while the node is blocked. Writing is how many ticks its oldest write had already waited.
+	if b.Node.Err() == nil && time.Since(st.At)+time.Duration(st.OldestWriteTicks)*b.Cluster.Tick() > stuckAfter {
 		found[diskStuck] = fmt.Sprintf("the node has waited for more than %v", stuckAfter)
 	}
+	// Led is when the node last had a leader, and Refusal is the error that an append would get now.
 	switch {
 	case st.At.Sub(st.Led) > leaderlessAfter:
 		found[noLeader] = "no leader is known, or it cannot be reached"
@@ -145,7 +152,7 @@ func (b *Broker) obstacles() (found [numReasons]string) {
 	case st.Refusal != nil && !errors.Is(st.Refusal, core.ErrNotLeader):
 		found[ioError] = st.Refusal.Error()
 	}
-	if found[diskFull] != "" && st.Full {
+	if found[diskFull] != "" && st.DiskFull {
 		found[diskFull] += ", so consumer groups cannot commit offsets or change their members either"
 	}
 	if refused, ago := b.Limits.Reached.Connections.Load(); refused > 0 && ago < failureLasts {
@@ -165,9 +172,11 @@ func (b *Broker) refusalStatus() []api.RefusalStatus {
 		all[r] = api.RefusalStatus{Reason: reasons[r].label, Count: o.failures}
 		switch {
 		case cause != "":
+			// The node's state shows the problem now.
 			o.shownAt = time.Now()
 			all[r].Problem = fmt.Sprintf("appends are refused (%s): %s", cause, reasons[r].remedy)
 		case time.Since(o.failedAt) < failureLasts && o.failedAt.Sub(o.shownAt) > stateLag:
+			// An append has failed recently, although the node's state showed no such problem at the time.
 			message := strings.TrimSuffix(o.last.Message, ": "+diskFullAdvice)
 			all[r].Problem = fmt.Sprintf("appends have just failed (%s): %s", message, reasons[r].remedy)
 		}
@@ -202,10 +211,12 @@ type Episode struct {
 	// Began is the message that is logged while the problem exists, and Ended the one when it is resolved.
 	Began, Ended string
 
-	first, last, logged time.Time // zero while there is no problem
+	// When the problem was first seen, last seen, and last logged. All are zero while there is no problem.
+	first, last, logged time.Time
 }
 
-// Log logs a line if one is due. It must be called regularly, with the current problem or "".
+// Log warns when a problem begins, repeats the warning every episodeRepeat, and logs the end once the problem has been
+// gone for episodeQuiet. It must be called regularly, with the current problem or "".
 func (e *Episode) Log(logger *slog.Logger, problem string, attrs ...any) {
 	now := time.Now()
 	if problem == "" {

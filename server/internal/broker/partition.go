@@ -85,8 +85,10 @@ func (p *PartitionRef) topicKey() PartitionRef {
 func (r *resolver) resolve(p *PartitionRef) (uint32, error) {
 	c := r.caller
 	if !p.named && !p.byID {
+		// The client has given the number itself.
 		return p.number, c.checkNumber(r.permission, p.number)
 	}
+	// Look up and authorize the topic only if it differs from that of the previous partition.
 	if key := p.topicKey(); key != r.key {
 		t, err := c.topicOf(r.permission, p)
 		if err != nil {
@@ -101,8 +103,9 @@ func (r *resolver) resolve(p *PartitionRef) (uint32, error) {
 	case p.index >= 0 && int(p.index) < len(r.topic.Partitions):
 		p.number, p.numbered = r.topic.Partitions[p.index], true
 		return p.number, nil
-	case !c.broker.catalog.Complete():
-		return 0, c.broker.Error(catalog.ErrIncomplete)
+	case !c.broker.catalog.FullyLoaded():
+		// This node is still loading its metadata, so the partition may exist.
+		return 0, c.broker.Error(catalog.ErrStillLoading)
 	}
 	return 0, errcode.New(errcode.UnknownTopic, "%v: partition %d of %q", errcode.UnknownTopic, p.index, p.topic)
 }
@@ -129,13 +132,16 @@ func (c *Caller) topicOf(permission api.Permission, p *PartitionRef) (t Topic, e
 // checkNumber checks that a partition exists, and that the caller has a permission on its topic.
 func (c *Caller) checkNumber(permission api.Permission, number uint32) error {
 	b := c.broker
+	// Only administrators may read all partitions at once (WholeLog). CheckAdministrator also returns c.Err, the
+	// client's authentication error.
 	if c.Err != nil || number == wire.WholeLog {
 		return c.CheckAdministrator()
 	}
 	if _, err := b.catalog.Usage(number); err != nil {
 		return b.Error(err)
 	}
-	if c.Administrator() { // has all permissions on other topics, so their names do not matter
+	// An administrator may use every topic that is not reserved, so only the names of reserved topics need a lookup.
+	if c.Administrator() {
 		if name, reserved := b.names.reserved(b.catalog, number); reserved {
 			return c.CheckTopic(permission, name)
 		}
@@ -163,7 +169,7 @@ func (c *Caller) ResolveOnLeader(permission api.Permission, p *PartitionRef) (ui
 		return 0, err
 	}
 	c.caughtUp = true
-	c.refresh()
+	c.refreshPermissions()
 	return c.Resolve(permission, p)
 }
 
@@ -171,7 +177,7 @@ func (c *Caller) ResolveOnLeader(permission api.Permission, p *PartitionRef) (ui
 func mayExist(err error) bool {
 	return errors.Is(err, errcode.UnknownTopic) ||
 		errors.Is(err, errcode.UnknownTopicID) ||
-		errors.Is(err, catalog.ErrIncomplete)
+		errors.Is(err, catalog.ErrStillLoading)
 }
 
 // Bounds is the readable range of a partition: its log start offset, last stable offset and end offset.
@@ -207,14 +213,14 @@ func (r *resolver) bounds(p *PartitionRef) (Bounds, error) {
 // logBounds returns the readable range of the whole log in global offsets, which count the records of all partitions.
 // The range begins after the last record that was moved to tiered storage.
 func (b *Broker) logBounds() Bounds {
-	tiered, _ := b.catalog.Objects().End() // a read gets the error
+	tiered, _ := b.catalog.Objects().GlobalEndOffset() // a read gets the error
 	u := catalog.Usage{Start: max(b.Log.FirstOffset(), tiered), End: b.Log.EndOffset()}
-	return Bounds{Usage: u, Stable: max(u.Start, min(u.End, b.catalog.LogView().FirstOpen))}
+	return Bounds{Usage: u, LastStableOffset: max(u.Start, min(u.End, b.catalog.LogView().FirstOpenGlobalOffset))}
 }
 
 // LastStableOffset returns the last stable offset of the whole log, counted across all partitions. Fetches of the whole
 // log stop there. It requires no permission.
-func (c *Caller) LastStableOffset() uint64 { return c.broker.logBounds().Stable }
+func (c *Caller) LastStableOffset() uint64 { return c.broker.logBounds().LastStableOffset }
 
 // PartitionName returns the topic of a partition and its index there, if it exists and the caller may describe it.
 func (c *Caller) PartitionName(number uint32) (topic string, index int32, ok bool) {
@@ -229,7 +235,7 @@ func (c *Caller) Stored(topic string) (records, bytes uint64) {
 	t, _ := c.broker.catalog.Lookup(topic)
 	for _, number := range t.Partitions {
 		u, _ := c.broker.catalog.View(number) // it is empty if the topic was just deleted
-		records, bytes = records+u.Stable-u.Start, bytes+c.Size(number, u)
+		records, bytes = records+u.LastStableOffset-u.Start, bytes+c.Size(number, u)
 	}
 	return records, bytes
 }
@@ -292,15 +298,18 @@ func (r *reservedNames) add(t catalog.Topic) {
 func (n *topicNames) reserved(topics *catalog.Reader, number uint32) (name string, reserved bool) {
 	known := n.internal.Load()
 	if known == nil || number > known.highest {
-		complete := topics.Complete() // otherwise, partitions with lower numbers may still be missing
+		// The cache lists the reserved partitions with numbers up to known.highest. It does not cover this one, so
+		// rebuild it.
+		complete := topics.FullyLoaded() // false while the node is still copying the log; the result is then not cached
 		known = &reservedNames{map[uint32]string{}, number}
 		offsets, _ := topics.Lookup(wire.OffsetsTopic) // the only internal topic without the prefix
 		known.add(offsets)
+		// List returns the next topic in name order, so this visits the topics whose names have the reserved prefix.
 		for next := topics.List(wire.ReservedPrefix, 1); len(next) > 0 && wire.ReservedTopic(next[0].Name); {
 			known.add(next[0])
 			next = topics.List(next[0].Name, 1)
 		}
-		if complete && topics.Complete() {
+		if complete && topics.FullyLoaded() {
 			n.internal.Store(known)
 		}
 	}

@@ -32,11 +32,12 @@ const (
 type Cursor struct {
 	// Global is the position as a global offset, which counts the records of all partitions in the shared log.
 	Global uint64
-	// Sum adds up the offsets of the non-compacted partitions at the position. If a resumed read computes a larger sum,
-	// unread records may have been deleted.
+	// Sum adds up the next offsets to read in the non-compacted partitions. It reveals that unread records may have
+	// been deleted. For example, a client stops at the offsets 5 and 7, so Sum is 12. Retention then moves the first
+	// partition's start to 8. The resumed read begins at 8 and 7, and finds that the sum has grown to 15.
 	Sum    uint64
-	Check  uint32 // identifies the cluster and the partitions
-	Summed uint32 // identifies the partitions in Sum
+	Check  uint32 // checksum of the cluster id and the partitions, to reject a cursor from another reader
+	Summed uint32 // checksum of the topics that Sum covers, which change with cleanup.policy
 }
 
 // Reader reads the committed records of several partitions in the order in which they were appended, forwards or
@@ -44,17 +45,18 @@ type Cursor struct {
 // needs no closing, but the [Caller] that created it must stay valid.
 type Reader struct {
 	caller    *Caller
-	partition int           // or AllPartitions
-	topics    []readerTopic // sorted by name
-	positions []readPosition
+	partition int            // the index of the partition to read in each topic, or AllPartitions
+	topics    []readerTopic  // sorted by name
+	positions []readPosition // the current offset in each partition
 	cursor    Cursor
-	sum       uint64 // see Cursor.Sum
+	sum       uint64 // the sum of those offsets, without compacted topics; cursors use it to detect deletions
 	// pinned is set once the client expects every record after the cursor, so that deleting unread records must cause
 	// an error. lost holds that error, if a seek has detected it.
 	pinned bool
 	lost   error
 }
 
+// readerTopic is one of the topics that a [Reader] reads.
 type readerTopic struct {
 	Topic
 	compacted bool // when the reader was created
@@ -77,10 +79,13 @@ func (c *Caller) NewReader(topics []string, partition int) (*Reader, error) {
 		return nil, err
 	}
 	cluster := c.broker.Cluster.ID()
-	if cluster == 0 || !c.broker.catalog.Complete() {
+	if cluster == 0 || !c.broker.catalog.FullyLoaded() {
 		return nil, errBehind
 	}
 	r := &Reader{caller: c, partition: partition}
+	// Each cursor carries the checksums of two byte strings. identity names the cluster and the partitions, so that a
+	// cursor from another reader is rejected. summed names the non-compacted topics. The cursor adds up its offsets in
+	// these topics, and a sum that has grown when the read resumes reveals deleted records.
 	identity := binary.BigEndian.AppendUint64(binary.BigEndian.AppendUint64(nil, cluster), uint64(partition))
 	var summed []byte
 	for _, name := range slices.Compact(slices.Sorted(slices.Values(topics))) {
@@ -127,9 +132,10 @@ func (r *Reader) Memory() (n int) {
 	return n + len(r.positions)*readPositionMemory
 }
 
-// addPositions starts tracking the selected partitions of r.topics[topic], beginning with the partition index from.
-func (r *Reader) addPositions(topic, from int) error {
-	for index := from; index < len(r.topics[topic].Partitions); index++ {
+// addPositions starts tracking the partitions of r.topics[topic] whose index is firstIndex or higher. If the reader
+// was created for one partition index, it skips all others.
+func (r *Reader) addPositions(topic, firstIndex int) error {
+	for index := firstIndex; index < len(r.topics[topic].Partitions); index++ {
 		if r.partition == AllPartitions || r.partition == index {
 			r.positions = append(r.positions, readPosition{topic: int32(topic), index: int32(index)})
 		}
@@ -147,6 +153,7 @@ func (r *Reader) addNewPartitions() (added bool, err error) {
 	before := len(r.positions)
 	for i, old := range r.topics {
 		t, err := r.caller.Topic(old.Name)
+		// Partition numbers are never reused, so a different number means that the topic was deleted and recreated.
 		if errors.Is(err, errcode.UnknownTopic) || err == nil && t.Partitions[0] != old.Partitions[0] {
 			return false, errcode.New(errcode.UnknownTopic, "topic %q was deleted", old.Name)
 		}
@@ -173,8 +180,8 @@ func (r *Reader) Remaining() (before, after uint64) {
 	for i := range r.positions {
 		p := &r.positions[i]
 		b, _ := r.caller.broker.catalog.View(r.ref(p).number) // it is empty if the topic was just deleted
-		offset := min(max(p.offset, b.Start), b.Stable)
-		before, after = before+offset-b.Start, after+b.Stable-offset
+		offset := min(max(p.offset, b.Start), b.LastStableOffset)
+		before, after = before+offset-b.Start, after+b.LastStableOffset-offset
 	}
 	return before, after
 }
@@ -184,10 +191,11 @@ func (r *Reader) Remaining() (before, after uint64) {
 // tiered storage or the repair of corrupt data.
 func (r *Reader) eachPosition(do func(p *readPosition, number uint32, b Bounds) error) error {
 	c := r.caller
-	return c.scan(func() error {
+	return c.runSlowRead(func() error {
 		began, topics := time.Now(), resolver{caller: c, permission: api.PermissionRead}
 		c.downloads.waited = 0
 		return c.EachPartition(len(r.positions), func(i int) error {
+			// The time spent waiting for tiered storage does not count towards the timeout.
 			if time.Since(began)-c.downloads.waited > c.broker.Limits.Timeouts.Frame {
 				return errcode.New(errcode.SearchTooLong, "the search in %s has taken too long: retry, or read fewer",
 					units.Count(len(r.positions), "partition"))
@@ -202,7 +210,9 @@ func (r *Reader) eachPosition(do func(p *readPosition, number uint32, b Bounds) 
 	})
 }
 
-// move sets the reader's offset in one partition, and keeps the sum of the offsets up to date.
+// move sets the reader's offset in one partition, and updates r.sum, the sum of the offsets in non-compacted
+// partitions. The client's cursor stores that sum. If the sum is higher when the client resumes, retention may have
+// deleted records that it has not read.
 func (r *Reader) move(p *readPosition, to uint64) {
 	if !r.topics[p.topic].compacted {
 		r.sum += to - p.offset
@@ -229,7 +239,7 @@ func (r *Reader) SeekStart() error { return r.seek(0) }
 
 // SeekEnd moves the reader after the last record, or else before the first one of an open transaction.
 func (r *Reader) SeekEnd() error {
-	return r.seekFirst(func(_ *readPosition, b Bounds) (uint64, error) { return b.Stable, nil })
+	return r.seekFirst(func(_ *readPosition, b Bounds) (uint64, error) { return b.LastStableOffset, nil })
 }
 
 // SeekTime moves the reader before the first record with a timestamp of at least ms, but not past the first record of
@@ -237,13 +247,14 @@ func (r *Reader) SeekEnd() error {
 func (r *Reader) SeekTime(ms int64) error {
 	return r.seekFirst(func(p *readPosition, b Bounds) (uint64, error) {
 		offset, _, err := r.caller.search(new(r.ref(p)), ms)
-		return min(offset, b.Stable), searchError(err, ms, offset)
+		return min(offset, b.LastStableOffset), searchError(err, ms, offset)
 	})
 }
 
 // seekFirst calls choose to pick an offset in each partition, and moves the reader before whichever of those records
 // was appended first.
 func (r *Reader) seekFirst(choose func(*readPosition, Bounds) (uint64, error)) error {
+	// Find the lowest global (log-wide) offset among the chosen records. If there are none, seek to the end of the log.
 	first := r.caller.broker.appliedEnd()
 	err := r.eachPosition(func(p *readPosition, number uint32, b Bounds) error {
 		offset, err := choose(p, b)
@@ -265,7 +276,7 @@ func (r *Reader) seekFirst(choose func(*readPosition, Bounds) (uint64, error)) e
 // appliedEnd returns the global (log-wide) offset up to which records are reflected in the partitions' end offsets. The
 // log itself can be further ahead, because the metadata is derived from it.
 func (b *Broker) appliedEnd() uint64 {
-	if position, err := b.Log.PositionAfter(b.catalog.Applied()); err == nil {
+	if position, err := b.Log.PositionAfter(b.catalog.AppliedIndex()); err == nil {
 		return min(position.Offset, b.Log.EndOffset())
 	}
 	return b.Log.EndOffset()
@@ -277,6 +288,9 @@ func (r *Reader) SeekOffset(offset uint64) error {
 		return errcode.New(errcode.OutOfRange, "offset %d: name one of the %s, which have their own offsets",
 			offset, units.Count(len(r.positions), "partition"))
 	}
+	// The client has named an exact offset, so pinned makes later reads fail if unread records get deleted.
+	// The cursor, with which the client resumes, gets the lowest global (log-wide) offset of the new positions. It also
+	// gets the sum of the partitions' offsets, by which a resumed read detects deletions.
 	r.pinned, r.cursor.Global = true, math.MaxUint64
 	return r.eachPosition(func(p *readPosition, number uint32, b Bounds) error {
 		if offset > b.End && !r.caller.caughtUp {
@@ -296,6 +310,8 @@ func (r *Reader) SeekOffset(offset uint64) error {
 
 // SeekCursor resumes reading at a cursor, which must come from a reader of the same partitions.
 func (r *Reader) SeekCursor(c Cursor) error {
+	// Check identifies the cluster and the partitions. If it differs, or the cursor is beyond the log's end, either
+	// this node lags or the cursor is invalid.
 	ahead := c.Global > r.caller.broker.Log.EndOffset()
 	if c.Check != r.cursor.Check || ahead {
 		if !r.caller.caughtUp {
@@ -307,6 +323,9 @@ func (r *Reader) SeekCursor(c Cursor) error {
 	if err := r.seek(c.Global); err != nil {
 		return err
 	}
+	// pinned makes the read fail if unread records are deleted from now on. Some may have been deleted already. Then
+	// seek has ended at higher offsets than the client had reached, and their sum exceeds c.Sum. The two sums are
+	// comparable only if they cover the same topics, which Summed identifies.
 	r.pinned = true
 	if c.Summed != r.cursor.Summed { // cleanup.policy has changed
 		return nil
@@ -315,19 +334,22 @@ func (r *Reader) SeekCursor(c Cursor) error {
 	return r.checkRemoved(c.Sum)
 }
 
-// checkRemoved sets r.lost if unread records were deleted after the client received its cursor. Such a deletion pushes
-// the partitions' offsets forwards, so their sum exceeds cursorSum, the sum that the cursor has recorded.
+// checkRemoved sets r.lost if unread records were deleted after the client received its cursor. cursorSum is the sum of
+// the partitions' read offsets at that time, and r.sum is the sum now. For example, the client stopped at the offsets 5
+// and 7, and retention then moved the first partition's start to 8. The sum has grown from 12 to 15.
 func (r *Reader) checkRemoved(cursorSum uint64) error {
 	if r.sum <= cursorSum {
 		return nil
 	}
+	// Note whether some partition is now read from its log start offset, as it would be after such a deletion.
 	removalReachesCursor := slices.ContainsFunc(r.positions, r.atRaisedStart)
-	// The cursor may be from a node that has already cleaned aborted records away, and so has not counted them.
+	// A larger sum can also be harmless. If the node that issued the cursor had already removed an aborted batch, its
+	// offset lay before that batch, while ours lies after it. So move back over aborted batches, and compare again.
 	if err := r.eachPosition(r.backOverAborted); err != nil {
 		return err
 	}
-	// If the sum is too small now, the cursor has counted the aborted records, so they do not explain why the sum was
-	// too large.
+	// If that has lowered r.sum too far, the cursor did count the aborted batches. They then do not explain the
+	// difference, but a deletion may.
 	unexplained := r.sum < cursorSum && removalReachesCursor
 	if r.sum > cursorSum || unexplained {
 		r.lost = errRemoved
@@ -335,8 +357,8 @@ func (r *Reader) checkRemoved(cursorSum uint64) error {
 	return nil
 }
 
-// atRaisedStart reports whether retention or a trim has removed all of a partition's records before the cursor. Only
-// then can it have removed unread records, too.
+// atRaisedStart reports whether a partition's log start offset has advanced up to the reader's offset. Only then can
+// retention or a trim have deleted unread records. Compacted topics never count, because their readers expect gaps.
 func (r *Reader) atRaisedStart(p readPosition) bool {
 	if r.topics[p.topic].compacted {
 		return false
@@ -349,20 +371,22 @@ var errRemoved = errcode.New(errcode.OutOfRange,
 	"retention or a trim has removed records that were not read yet: begin again at the start")
 
 // Forward calls visit for the next records after the cursor, as many as one fetch returns. If there are none, it blocks
-// for at most wait. moved reports that the reader has advanced, or that the caller should call again at once. The error
-// may be a write error of the connection.
-func (r *Reader) Forward(wait time.Duration, visit Visit) (moved bool, err error) {
+// until timeout. The result moved is true if the reader has advanced, or if the caller should call again at once. The
+// error may be a write error of the connection.
+func (r *Reader) Forward(timeout time.Duration, visit Visit) (moved bool, err error) {
 	if r.lost != nil {
+		// The seek has found that unread records were deleted.
 		return false, r.lost
 	}
 	c := r.caller
-	c.refresh()
+	c.refreshPermissions()
+	// On return, release the memory that this call has reserved.
 	defer c.Meter.Keep(c.Meter.Taken())
 	// Reserve the memory now, because the fetch would do so only after allocating its partitions.
 	if err := c.Meter.Take(len(r.positions) * (waitingMemory + fetchedPartitionMemory)); err != nil {
 		return false, err
 	}
-	f := c.NewFetch(len(r.positions), FetchOptions{MaxBytes: longResponse, MinBytes: 1, Wait: wait, InOrder: true})
+	f := c.NewFetch(len(r.positions), FetchOptions{MaxBytes: longResponse, MinBytes: 1, Wait: timeout, InOrder: true})
 	defer f.Release()
 	for i := range r.positions {
 		f.Partitions = append(f.Partitions, FetchPartition{Ref: r.ref(&r.positions[i]), Offset: r.positions[i].offset})
@@ -386,34 +410,38 @@ func (r *Reader) Forward(wait time.Duration, visit Visit) (moved bool, err error
 	for i := 0; i < len(f.Response) && more && err == nil; i++ {
 		p := &r.positions[f.Response[i].Position]
 		before := p.offset
-		more, err = r.visitRun(p, &f.Response[i], visit)
+		more, err = r.visitFetched(p, &f.Response[i], visit)
 		moved = moved || p.offset != before
 	}
 	return moved || !more, c.broker.Error(err)
 }
 
-// visitRun calls visit for the records that a fetch has returned for one partition, and advances the reader past them.
-func (r *Reader) visitRun(p *readPosition, run *Fetched, visit Visit) (more bool, err error) {
-	removed := errors.Is(run.Err, errcode.OutOfRange) && p.offset < run.Start
+// visitFetched calls visit for the records that a fetch has returned for one partition, and advances the reader past
+// them.
+func (r *Reader) visitFetched(p *readPosition, fetched *Fetched, visit Visit) (more bool, err error) {
+	removed := errors.Is(fetched.Err, errcode.OutOfRange) && p.offset < fetched.Start
 	switch {
 	case removed && r.pinned && !r.topics[p.topic].compacted:
+		// Unread records were deleted, and the client expects every record after its cursor.
 		return false, errRemoved
 	case removed:
-		r.advance(p, run.Start, 0)
+		// Skip to the log start offset. The global offset 0 leaves the cursor where it is.
+		r.advance(p, fetched.Start, 0)
 		return true, nil
-	case run.Err != nil:
-		return false, run.Err
+	case fetched.Err != nil:
+		return false, fetched.Err
 	}
-	for i := range run.Batches {
-		if more, err := r.visitBatch(p, &run.Batches[i], visit); !more {
+	for i := range fetched.Batches {
+		if more, err := r.visitBatch(p, &fetched.Batches[i], visit); !more {
 			return false, err
 		}
 	}
-	if run.Next <= p.offset {
+	if fetched.Next <= p.offset {
 		return true, nil
 	}
-	// The last records of the run are hidden or were removed, so the cursor has yet to pass them.
-	global, stored, err := r.globalOffset(r.caller.committed(), run.Ref.number, run.Next-1)
+	// The fetch has skipped aborted or removed records after its last batch. Move the cursor past them too, if the last
+	// of them is still stored and so has a global (log-wide) offset.
+	global, stored, err := r.globalOffset(r.caller.committed(), fetched.Ref.number, fetched.Next-1)
 	if err != nil {
 		return false, err
 	}
@@ -421,15 +449,15 @@ func (r *Reader) visitRun(p *readPosition, run *Fetched, visit Visit) (more bool
 	if stored {
 		after = global + 1
 	}
-	r.advance(p, run.Next, after)
+	r.advance(p, fetched.Next, after)
 	return true, nil
 }
 
-// advance moves one partition to offset, and the cursor to the log-wide offset global. The cursor never moves
-// backwards.
-func (r *Reader) advance(p *readPosition, offset, global uint64) {
+// advance moves the reader to an offset in one partition, and its cursor to globalOffset, which counts the records of
+// all partitions. The cursor never moves backwards.
+func (r *Reader) advance(p *readPosition, offset, globalOffset uint64) {
 	r.move(p, offset)
-	r.cursor.Global, r.cursor.Sum = max(r.cursor.Global, global), max(r.cursor.Sum, r.sum)
+	r.cursor.Global, r.cursor.Sum = max(r.cursor.Global, globalOffset), max(r.cursor.Sum, r.sum)
 }
 
 // visitBatch calls visit for each unread record of a batch, and advances the reader past it.
@@ -451,9 +479,12 @@ func (r *Reader) visitBatch(p *readPosition, b *storage.PartitionBatch, visit Vi
 		if rec.Offset < p.offset {
 			continue
 		}
+		// The client's cursor is a global offset, which counts the records of all partitions. If this node was lagging
+		// when the client resumed, the reader starts before the cursor, at records that the client has already read.
 		global := first + rec.Offset - b.Offset
-		unread := global >= r.cursor.Global // otherwise this node was behind the cursor at the seek
+		unread := global >= r.cursor.Global
 		r.advance(p, rec.Offset+1, global+1)
+		// From now on, the client expects every record. With pinned, it gets an error if unread records are deleted.
 		r.pinned = true
 		if unread && !visit(ref.topic, int(ref.index), rec) {
 			return false, nil
@@ -466,7 +497,7 @@ func (r *Reader) visitBatch(p *readPosition, b *storage.PartitionBatch, visit Vi
 func (r *Reader) globalOffset(
 	committed partition.Reader, number uint32, offset uint64,
 ) (global uint64, stored bool, err error) {
-	if global, stored, err = committed.GlobalOffset(number, offset); r.caller.retry(err) {
+	if global, stored, err = committed.GlobalOffset(number, offset); r.caller.shouldRetryAfterRepair(err) {
 		return committed.GlobalOffset(number, offset)
 	}
 	return global, stored, err

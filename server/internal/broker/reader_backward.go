@@ -27,13 +27,14 @@ type lastRecord struct {
 // compareGlobal orders records by their position in the whole log.
 func compareGlobal(a, b lastRecord) int { return cmp.Compare(a.global, b.global) }
 
-// Backward visits the records before the cursor, the newest first. It ends at the start, or after a batch if the
-// deadline has passed.
+// Backward visits the records before the cursor, the newest first, across all of the reader's partitions. It stops when
+// no older record is left. It also stops between two batches if the deadline has passed.
 func (r *Reader) Backward(deadline time.Time, visit Visit) error {
 	c := r.caller
 	if err := c.Meter.Take(len(r.positions) * lastRecordMemory); err != nil {
 		return err
 	}
+	// Find each partition's last record before the cursor.
 	lastOf := map[*readPosition]lastRecord{}
 	err := r.eachPosition(func(p *readPosition, _ uint32, _ Bounds) error {
 		last, found, err := r.findLast(p)
@@ -42,12 +43,14 @@ func (r *Reader) Backward(deadline time.Time, visit Visit) error {
 		}
 		return err
 	})
+	// Merge the partitions. lasts has each partition's newest unvisited record, in the order of their appends. Each
+	// iteration takes the newest of these, visits its batch, and inserts the record that precedes that batch.
 	lasts := slices.SortedFunc(maps.Values(lastOf), compareGlobal)
 	for more := true; err == nil && more && len(lasts) > 0; more = more && time.Now().Before(deadline) {
 		c.Meter.Yield()
 		last, found := lasts[len(lasts)-1], false
 		lasts = lasts[:len(lasts)-1]
-		if more, err = r.visitBackward(last, visit); c.retry(err) {
+		if more, err = r.visitBackward(last, visit); c.shouldRetryAfterRepair(err) {
 			more, err = r.visitBackward(last, visit)
 		}
 		if err == nil {
@@ -58,6 +61,7 @@ func (r *Reader) Backward(deadline time.Time, visit Visit) error {
 			lasts = slices.Insert(lasts, at, last)
 		}
 	}
+	// With this sum of the partitions' offsets, a later read from the cursor can detect that records were deleted.
 	r.cursor.Sum = r.sum
 	return c.broker.Error(err)
 }
@@ -65,8 +69,8 @@ func (r *Reader) Backward(deadline time.Time, visit Visit) error {
 // backward returns a read_committed partition reader for reading backwards.
 func (r *Reader) backward() partition.Reader { return r.caller.committed().Backward(len(r.positions)) }
 
-// findLast returns the last record of a partition before the cursor. Without such a record, it moves the partition to
-// its start.
+// findLast returns the last record of partition p that precedes the cursor, the reader's position in the whole log. If
+// there is none, it moves p to its log start offset.
 func (r *Reader) findLast(p *readPosition) (last lastRecord, found bool, err error) {
 	b, number := r.caller.broker, r.ref(p).number
 	for {
@@ -74,7 +78,8 @@ func (r *Reader) findLast(p *readPosition) (last lastRecord, found bool, err err
 		if err != nil {
 			return last, false, err
 		}
-		end, err := r.backward().OffsetAt(number, r.cursor.Global, bounds.Start, min(p.offset, bounds.Stable))
+		// end is the offset after the partition's last stored record that precedes the cursor.
+		end, err := r.backward().OffsetAt(number, r.cursor.Global, bounds.Start, min(p.offset, bounds.LastStableOffset))
 		if err != nil {
 			return last, false, err
 		}
@@ -82,6 +87,7 @@ func (r *Reader) findLast(p *readPosition) (last lastRecord, found bool, err err
 			r.move(p, end)
 			return last, false, nil
 		}
+		// Look up the record's offset in the whole log. If the record is no longer stored, search again.
 		global, stored, err := r.globalOffset(r.backward(), number, end-1)
 		if stored || err != nil { // otherwise the cleaner has just removed it
 			return lastRecord{p, end - 1, global}, stored, err
@@ -89,23 +95,24 @@ func (r *Reader) findLast(p *readPosition) (last lastRecord, found bool, err err
 	}
 }
 
-// visitBackward visits the records of the batch that contains last, from last down to the batch's first record or the
-// log start offset.
-func (r *Reader) visitBackward(last lastRecord, visit Visit) (more bool, err error) {
-	c, ref := r.caller, r.ref(last.position)
-	b, hidden, lease, err := r.batchAt(ref.number, last.offset)
+// visitBackward calls visit for the records of one batch, newest first, and moves the cursor along. It begins with the
+// record at start, and ends at the batch's first record or the log start offset. It skips an aborted batch.
+func (r *Reader) visitBackward(start lastRecord, visit Visit) (more bool, err error) {
+	c, ref := r.caller, r.ref(start.position)
+	b, hidden, lease, err := r.batchAt(ref.number, start.offset)
 	defer lease.Release()
-	usage, unknown := c.broker.catalog.Usage(ref.number)
-	if err = cmp.Or(err, unknown); err != nil || b == nil || last.offset < usage.Start { // it was just removed
+	usage, usageErr := c.broker.catalog.Usage(ref.number)
+	if err = cmp.Or(err, usageErr); err != nil || b == nil || start.offset < usage.Start { // it was just removed
 		return true, err
 	}
 	moveTo := func(offset uint64) {
-		r.move(last.position, offset)
-		r.cursor.Global = last.global - (last.offset - offset)
+		r.move(start.position, offset)
+		// Within a batch, the global (log-wide) offsets are consecutive like the partition's offsets.
+		r.cursor.Global = start.global - (start.offset - offset)
 	}
 	from, more := max(b.Offset, usage.Start), true
 	if !hidden {
-		more, err = r.eachBackward(b, from, last.offset, func(rec *batch.Record) bool {
+		more, err = r.eachBackward(b, from, start.offset, func(rec *batch.Record) bool {
 			moveTo(rec.Offset)
 			c.broker.sentRecords.Add(1)
 			return visit(ref.topic, int(ref.index), rec)
@@ -125,6 +132,7 @@ func (r *Reader) batchAt(
 	batches, _, lease, err := r.backward().Visible(nil, number, offset, offset+1, storage.Limit{})
 	hidden = len(batches) == 0 && err == nil
 	if hidden {
+		// Read again, this time including aborted batches.
 		lease.Release()
 		batches, lease, err = r.backward().Batches(nil, number, offset, offset+1, storage.Limit{})
 	}
@@ -137,11 +145,13 @@ func (r *Reader) batchAt(
 // backOverAborted moves the reader's offset in a partition back over any aborted batches directly before it.
 func (r *Reader) backOverAborted(p *readPosition, number uint32, bounds Bounds) error {
 	for p.offset > bounds.Start {
+		// hidden means that read_committed consumers do not see the batch.
 		b, hidden, lease, err := r.batchAt(number, p.offset-1)
 		lease.Release()
 		if !hidden {
 			return err
 		}
+		// Move to just after the last stored record that precedes this batch.
 		offset, err := r.caller.committed().OffsetAt(number, r.cursor.Global, bounds.Start, b.Offset)
 		if err != nil {
 			return err
@@ -151,11 +161,12 @@ func (r *Reader) backOverAborted(p *readPosition, number uint32, bounds Bounds) 
 	return nil
 }
 
-// eachBackward calls do with the records of a batch from the offset last down to first, as long as it returns true.
+// eachBackward calls do for the records of a batch, from lastOffset down to firstOffset, until do returns false.
 func (r *Reader) eachBackward(
-	b *storage.PartitionBatch, first, last uint64, do func(*batch.Record) bool,
+	b *storage.PartitionBatch, firstOffset, lastOffset uint64, do func(*batch.Record) bool,
 ) (more bool, err error) {
 	m := r.caller.Meter
+	// On return, release the memory that this call has reserved.
 	defer m.Keep(m.Taken())
 	defer m.FreeBatch()
 	records, err := r.open(b)
@@ -166,6 +177,7 @@ func (r *Reader) eachBackward(
 	if err := m.Take(count * positionMemory); err != nil {
 		return false, err
 	}
+	// Records can only be decoded forwards, so first collect their byte positions, and then visit those in reverse.
 	positions := make([]int32, 0, count)
 	for {
 		at := records.Position()
@@ -173,10 +185,10 @@ func (r *Reader) eachBackward(
 		if err != nil {
 			return false, err
 		}
-		if !ok || offset > last {
+		if !ok || offset > lastOffset {
 			break
 		}
-		if offset >= first {
+		if offset >= firstOffset {
 			positions = append(positions, int32(at))
 		}
 	}

@@ -66,8 +66,8 @@ type Cluster struct {
 	ctx      context.Context // ends with Close
 	cancel   context.CancelFunc
 	tasks    sync.WaitGroup // the monitor, and the responses to forwarded requests
-	forwards forwards
-	witness  witness
+	forwards forwards       // the requests in progress that were forwarded to or from other nodes
+	witness  witness        // detects in handshakes that a data directory was emptied or rolled back
 	// bootstrapHold is why the node must not take part in the first start of a cluster; nil: it may.
 	bootstrapHold atomic.Pointer[string]
 
@@ -80,22 +80,24 @@ type Cluster struct {
 	mu        sync.Mutex
 	id        uint64               // 0: the node is in no cluster yet
 	nodes     []core.Node          // with an address, sorted by ID; never changed in place
-	downSince map[uint16]time.Time // when links first found a link down
-	last      Observation
+	downSince map[uint16]time.Time // by node: since when the link to it is known to be down
+	last      Observation          // the cached status of the local Raft node
 }
 
 // New returns a cluster that connects to no node until SetNodes is called. The caller must close it.
 func New(o Options) (_ *Cluster, err error) {
 	c := &Cluster{o: o, started: make(chan struct{}), downSince: map[uint16]time.Time{}}
 	c.racks.Store(new(map[string]core.NodeID))
+	// The node is alone if its log says so, or if it is new and about to form a cluster by itself.
 	c.alone.Store(o.Identity.Alone || !o.Identity.Member && !o.Join && len(o.Conf.Nodes) == 1)
 	if o.Identity.Member {
 		c.id = o.Identity.Cluster
 	}
+	// The witness holds the history that nodes compare in handshakes, to detect an emptied or rolled-back disk.
 	c.witness = witness{seen: ReadSeen(o.Dir), listIndex: o.Identity.ListIndex(), superseded: make(chan error, 1)}
 	c.peers, err = transport.New(transport.Options{
 		Self: uint16(o.Self), Logger: o.Logger, Dial: o.Keys.DialNode, Secrets: o.Keys.Secrets,
-		Admit: c.admit, FillHello: c.testify, CheckHello: c.judge, Receive: c.receive, Unreachable: c.unreachable,
+		Admit: c.admit, FillHello: c.fillHello, CheckHello: c.checkHello, Receive: c.receive, Unreachable: c.unreachable,
 	})
 	if err != nil {
 		return nil, fmt.Errorf("connect to other nodes: %w", err)
@@ -108,6 +110,7 @@ func New(o Options) (_ *Cluster, err error) {
 // itself calls may be used.
 func (c *Cluster) Start(node *replication.Node) {
 	c.node = node
+	// Start the clock that measures how long the node has been without a leader.
 	c.last.At, c.last.Led = time.Now(), time.Now() // nothing reads them yet
 	close(c.started)
 	c.tasks.Go(c.monitor)
@@ -183,8 +186,8 @@ func (c *Cluster) Leader() core.NodeID {
 	return 0
 }
 
-// SetNodes updates the member list and the connections. The Raft node calls it with every node that it exchanges
-// messages with. Those that are not in the member list have no address.
+// SetNodes updates the member list and the connections. The Raft node passes every node that it exchanges messages
+// with. A node without an address is not a member, so SetNodes leaves it out, unless it is this node.
 func (c *Cluster) SetNodes(nodes []core.Node) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -209,7 +212,8 @@ func (c *Cluster) observe(st *core.Status) {
 	}
 }
 
-// connect tells the transport about the other nodes. The caller holds c.mu.
+// connect gives the transport the cluster id and the addresses of the other nodes, so that it connects to them. A
+// node's address in cluster.conf is added if it differs from the one in the member list. The caller holds c.mu.
 func (c *Cluster) connect() {
 	view := transport.Cluster{ID: c.id, Announcement: c.lookup(c.o.Self), Peers: map[uint16][]string{}}
 	for _, n := range c.nodes {

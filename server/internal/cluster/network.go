@@ -39,7 +39,9 @@ func (c *Cluster) admit(conn net.Conn) error {
 // receive dispatches a frame from another node: a forwarded request, its response, or a replication message. It
 // implements transport.Options.Receive.
 func (c *Cluster) receive(from uint16, f wire.Frame) error {
-	if err := c.o.Trust(); err != nil { // the connection may be older than the first user
+	// Once a cluster has users, nodes trust each other only with a strong cluster secret. Check that for each frame,
+	// because the first user may have been added after this connection was accepted.
+	if err := c.o.Trust(); err != nil {
 		return err
 	}
 	if f.Type == wire.TypeForward || f.Type == wire.TypeForwardResponse {
@@ -62,7 +64,7 @@ func (c *Cluster) unreachable(to uint16) {
 	select {
 	case <-c.started:
 		_ = c.node.Unreachable(c.ctx, core.NodeID(to)) // it fails only if the node has stopped
-	default:
+	default: // the Raft node has not started yet
 	}
 }
 
@@ -74,8 +76,9 @@ var frameTypes = [...]wire.Type{
 	core.ClassHeartbeatResponse: wire.TypeHeartbeatResponse,
 }
 
-// Send implements replication.Transport. It drops messages if the transport's queue is full; the transport then reports
-// the node as unreachable.
+// Send queues Raft messages for other nodes, and implements replication.Transport. done, if not nil, is called once
+// for each message, even for a dropped one. Messages are dropped if the transport's queue is full; the transport then
+// reports the node as unreachable.
 func (c *Cluster) Send(messages []*core.Message, done func()) {
 	for _, m := range messages {
 		if !c.send(m, done) && done != nil {
@@ -84,7 +87,8 @@ func (c *Cluster) Send(messages []*core.Message, done func()) {
 	}
 }
 
-// send sends one message, and reports whether it will call done.
+// send queues one Raft message for another node. If it returns true, the transport will call done. Otherwise the
+// message was dropped.
 func (c *Cluster) send(m *core.Message, done func()) bool {
 	frame := m.Encode(wire.PeerHeaderSize)
 	if err := wire.SealPeerFrame(frameTypes[m.Class()], frame); err != nil {

@@ -82,9 +82,10 @@ type witness struct {
 	unsaved bool       // the last attempt to save seen has failed; guarded by saving
 
 	mu        sync.Mutex
-	seen      Seen // its map is never changed in place
-	listIndex uint64
+	seen      Seen   // since when the node has known its cluster and each peer; its map is never changed in place
+	listIndex uint64 // the Raft log index of the newest membership list that the node knows
 
+	// If the node's log conflicts with its cluster's history, the error is sent to superseded, and the node stops.
 	refuseOnce sync.Once
 	superseded chan error // buffered; receives at most one error
 }
@@ -116,11 +117,13 @@ func (c *Cluster) changeSeen(change func(*Seen) bool) {
 	w.unsaved = err != nil
 }
 
-// rememberPeers records the node's cluster, and the addresses at which it is connected to other nodes.
+// rememberPeers records on disk since when this node has been in its cluster, and since when it has known each peer
+// at its current address. Handshakes use these times to detect a node that has lost its data directory.
 func (c *Cluster) rememberPeers(st *core.Status) {
 	if st.Role == core.RoleWaiting || st.Cluster == 0 {
 		return
 	}
+	// Handshakes also compare the log index of the member list, which is kept only in memory.
 	c.witness.mu.Lock()
 	c.witness.listIndex = st.ListIndex
 	c.witness.mu.Unlock()
@@ -136,7 +139,8 @@ func (c *Cluster) rememberPeers(st *core.Status) {
 			if link.Urgent.Connected && peer.Address != link.Address {
 				peer = SeenPeer{Address: link.Address, Since: now}
 			}
-			// The list of a removed node no longer changes, so its addresses may belong to other servers by now.
+			// Keep only current members to which this node has ever been connected. A removed node keeps none, because
+			// its member list no longer changes, so the addresses may belong to other servers by now.
 			if peer.Since != 0 && st.Role != core.RoleRemoved && c.knows(core.NodeID(link.Node)) {
 				peers[link.Node] = peer
 			}

@@ -48,19 +48,19 @@ type Conn struct {
 	// authentication methods change it.
 	Identity auth.Identity
 
-	server    *Server
-	socket    net.Conn                  // as it was accepted
-	stream    net.Conn                  // the socket, or TLS over it
-	try       func([]byte) (int, error) // writes without blocking; may be nil
-	hangUp    func()                    // HangUp, allocated once
-	start     []byte                    // the first bytes, until the protocol has read them
-	pooled    *[]byte                   // owns Out; nil while the connection is idle
-	long      []uncopied                // large slices to send between the bytes of Out
-	stopBy    atomic.Int64              // set by stop: the Unix time, in ns, at which the connection must end
-	responses responseQueue
+	server      *Server
+	socket      net.Conn                  // as it was accepted
+	stream      net.Conn                  // the socket, or TLS over it
+	try         func([]byte) (int, error) // writes without blocking; may be nil
+	hangUp      func()                    // HangUp, allocated once
+	start       []byte                    // the first bytes, until the protocol has read them
+	pooled      *[]byte                   // the buffer from the pool that backs Out; nil while the connection is idle
+	largeSlices []uncopied                // large slices to send between the bytes of Out
+	stopBy      atomic.Int64              // set by stop: the Unix time, in ns, at which the connection must end
+	responses   responseQueue
 
-	external bool
-	extra    bool // see Extra
+	external bool // the client has come through the external listener
+	extra    bool // accepted beyond the connection limit, in case it is another node or asks for metrics
 
 	// authCtx is nil unless the connection still has to authenticate. It ends when the time for that is up.
 	authCtx                 context.Context
@@ -68,6 +68,7 @@ type Conn struct {
 	scram                   *scramAuth
 }
 
+// newConn wraps an accepted socket. Until the client authenticates, its memory is charged to its network address.
 func newConn(s *Server, socket net.Conn) *Conn {
 	c := &Conn{
 		server: s,
@@ -89,6 +90,7 @@ func (c *Conn) run() {
 	p, err := c.detectProtocol()
 	switch {
 	case c.extra && (err != nil || !p.Unlimited):
+		// The server is at its connection limit, and this protocol is not exempt from it.
 		c.refuseConnection(p)
 		c.Close()
 	case errors.Is(err, errcode.TLSRequired):
@@ -96,7 +98,7 @@ func (c *Conn) run() {
 		c.Out = p.Refusal(err)
 		c.Linger()
 		c.Close()
-	case err != nil && !c.Stopped(err): // the protocol may have a last word for the clients of a stopping server
+	case err != nil && !c.Stopped(err): // during a shutdown, Serve still runs, so that it can tell the client
 		c.Lost(err)
 		c.Close()
 	default:
@@ -108,6 +110,7 @@ func (c *Conn) run() {
 // protocol that the client speaks. Even on error it returns the most likely protocol, in which to report the error.
 func (c *Conn) detectProtocol() (*Protocol, error) {
 	protocols := c.server.Protocols
+	// The last protocol is the fallback for connections that no other one recognizes.
 	last := &protocols[len(protocols)-1]
 	config, required := c.server.Keys.Accepting()
 	err := c.readStart()
@@ -122,6 +125,7 @@ func (c *Conn) detectProtocol() (*Protocol, error) {
 	if required && !c.Encrypted() {
 		err = errPlain
 	} else if c.authCtx != nil && !c.server.Users.AuthRequired() {
+		// The server has no users, so lift the limits for unauthenticated connections.
 		c.Admit()
 	}
 	if i := slices.IndexFunc(protocols[:len(protocols)-1], func(p Protocol) bool { return p.Starts(c.start) }); i >= 0 {
@@ -143,17 +147,19 @@ func (c *Conn) readStart() error {
 	if err := c.peek(4); err != nil {
 		return err
 	}
-	// A frame of Zue and a request of Kafka begin with a length, and a byte that tells them apart.
+	// Kafka's requests begin with a big-endian length, and Zue's frames with a little-endian one. If the four bytes
+	// can be either kind of length, read the fifth byte, which tells the protocols apart.
 	if c.start[0] == 0 || binary.LittleEndian.Uint32(c.start) <= wire.MaxLargeFrame {
 		return c.peek(5)
 	}
 	return nil
 }
 
-// peek reads until c.start has n bytes.
+// peek reads until c.start holds at least the first n bytes of the connection. A later Read returns them again.
 func (c *Conn) peek(n int) error {
 	for len(c.start) < n {
 		c.start = slices.Grow(c.start, n)
+		// Ask for at least five bytes, which is what detecting the protocol usually needs.
 		read, err := c.receive(c.start[len(c.start):max(n, 5)])
 		c.start = c.start[:len(c.start)+read]
 		if err != nil && len(c.start) < n {
@@ -163,13 +169,14 @@ func (c *Conn) peek(n int) error {
 	return nil
 }
 
-// startsTLS reports whether the client's first bytes begin a TLS handshake. If the fourth byte is 0, they could also
-// begin a frame of Zue's protocol with the length 0x..0316. In that case, bytes 5 to 8 must be the type and the length
-// of a ClientHello.
+// startsTLS reports whether the client's first bytes begin a TLS handshake.
 func (c *Conn) startsTLS() bool {
+	// A TLS handshake record begins with 0x16 0x03, a minor version, and a two-byte length.
 	if c.start[0] != 0x16 || c.start[1] != 0x03 || c.peek(9) != nil {
 		return false
 	}
+	// If the fourth byte is 0, the bytes could also be the little-endian length of a frame in Zue's protocol. In that
+	// case, require a ClientHello header too: the type 1, and a three-byte length that is 4 less than the record's.
 	return c.start[3] != 0 || binary.BigEndian.Uint32(c.start[5:]) == 1<<24+uint32(c.start[4])-4
 }
 
@@ -183,6 +190,8 @@ func (c *Conn) handshake(config *tls.Config) error {
 	}
 	c.stream, c.try, c.start = secure, transport.TryWriter(secure), nil
 	if !c.server.Users.AuthRequired() {
+		// There are no users to match the certificate against. Note that, so that the client is told to reconnect if
+		// users are added later.
 		c.Identity.Unchecked = auth.UserCertificate(secure) != nil
 		c.Admit()
 		return nil
@@ -216,7 +225,8 @@ func (c *Conn) RefuseExtra() error {
 		units.Count(limits.Plan.Connections, "connection"))
 }
 
-// Read implements io.Reader. While the server stops, it fails when the client pauses: see [Conn.Stopped].
+// Read implements io.Reader. It first returns c.start, the bytes that were already read to detect the protocol. During
+// the server's shutdown, Read fails once the client pauses: see [Conn.Stopped].
 func (c *Conn) Read(b []byte) (int, error) {
 	if len(c.start) == 0 {
 		return c.receive(b)
@@ -230,7 +240,8 @@ func (c *Conn) Read(b []byte) (int, error) {
 // to send, or drainTime has passed.
 func (c *Conn) receive(b []byte) (int, error) {
 	for {
-		// The deadline of stop may have been replaced, or have passed while requests were being served.
+		// During a shutdown, set the short read deadline again. The one that Conn.stop has set may have been replaced,
+		// or may have passed while requests were being served.
 		if stopBy := c.stopBy.Load(); stopBy != 0 {
 			if time.Now().UnixNano() > stopBy {
 				return 0, os.ErrDeadlineExceeded
@@ -239,14 +250,16 @@ func (c *Conn) receive(b []byte) (int, error) {
 				return 0, err
 			}
 		}
+		// Until Resume, the memory budget may close the connection if the client stalls while others need its memory.
 		c.Meter.Account.AwaitClient(c.hangUp)
 		n, err := c.stream.Read(b)
 		c.Meter.Account.Resume(n)
 		if n > 0 || !c.Stopped(err) {
 			return n, err
 		}
-		// The client may send more requests once it has its responses. On a busy machine, the deadline can pass before
-		// requests that arrived in time are read.
+		// The read has timed out during a shutdown. Try again if responses were still outstanding (awaitWindow waits
+		// for them), because the client may then send more requests. Also try again if input has arrived but was not
+		// read yet.
 		if !c.awaitWindow(0) && !c.HasInput() {
 			return 0, err
 		}
@@ -313,7 +326,8 @@ func (c *Conn) Lost(err error) {
 	}
 }
 
-// Linger writes the last responses, closes the sending half of the connection, and gives the client time to read them.
+// Linger prepares a graceful close: it writes the last responses, closes the sending half of the connection, and then
+// discards input for a short time. Closing with unread input would reset the connection, and could lose the responses.
 func (c *Conn) Linger() {
 	half, ok := c.stream.(interface{ CloseWrite() error })
 	if c.Flush() != nil || !ok || half.CloseWrite() != nil {
@@ -339,7 +353,8 @@ func (c *Conn) Close() {
 	c.leave()
 }
 
-// CloseAfterPanic closes the connection if its goroutine panics: see [limit.Limits.Survive]. It must be deferred.
+// CloseAfterPanic must be deferred. It recovers from a panic in the connection's goroutine, logs it, and closes the
+// connection. If the panic may have left shared state inconsistent, [limit.Limits.Survive] ends the process instead.
 func (c *Conn) CloseAfterPanic() {
 	if value := recover(); value != nil {
 		c.server.Limits.Survive(value, c.server.Logger, c.socket.RemoteAddr().String())
@@ -355,10 +370,11 @@ func (c *Conn) leave() {
 	c.server.forget(c)
 }
 
-// Detach hands the connection over to the protocol between nodes. The caller must read from in, and close stream. From
-// then on, the connection has no deadline, does not count as a client, and stays open at Shutdown. The limits for
-// unauthenticated connections still apply until [Server.Admit].
-func (c *Conn) Detach() (stream net.Conn, in io.Reader) {
+// Detach hands the connection over to the protocol between nodes. The caller must close stream, and must read from
+// input, which begins with the bytes that were read to detect the protocol. From then on, the connection has no
+// deadline, does not count as a client, and stays open at Shutdown. The limits for unauthenticated connections still
+// apply until [Server.Admit].
+func (c *Conn) Detach() (stream net.Conn, input io.Reader) {
 	c.leave()
 	_ = c.stream.SetDeadline(time.Time{}) // if it fails, so does the next read
 	return c.stream, io.MultiReader(bytes.NewReader(c.start), c.stream)

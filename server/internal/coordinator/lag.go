@@ -55,7 +55,7 @@ type PartitionLag struct {
 	end uint64 // the offset up to which Lag counts
 }
 
-// groupOffset is the offset of a group in a partition.
+// groupOffset is a group's committed offset and lag in one partition. For a share group, it is the start offset.
 type groupOffset struct {
 	api.GroupOffset
 	queue *QueueState // contains GroupOffset.Queue; nil unless the group is a share group
@@ -79,9 +79,10 @@ type progress struct {
 
 var errProgressUnknown = errcode.New(errcode.NotCoordinator, "the leader has changed while it measured the lag: retry")
 
-// confirmedProgress returns a group's offsets and lags. Unlike progressOf, it fails if the state machine was missing or
-// replaced during the call, because the group would then wrongly appear to have no lag.
+// confirmedProgress returns a group's offsets and lags. It fails if the coordinator's state was not loaded, or was
+// reloaded during the call, for example at a change of leader. The group would then wrongly appear to have no lag.
 func (c *Coordinator) confirmedProgress(caller *broker.Caller, d *groups.Description) (progress, error) {
+	// peek returns nil if no state is loaded. A reload creates a new machine, so compare the pointers before and after.
 	identify := func(m *txn.Machine, _ time.Time) *txn.Machine { return m }
 	machine := peek(c, identify)
 	g := c.progressOf(caller, d)
@@ -108,9 +109,10 @@ func (c *Coordinator) progressOf(caller *broker.Caller, d *groups.Description) (
 		}
 		if err == nil && o.Next >= 0 {
 			next := uint64(o.Next)
+			// Lag counts up to the last stable offset, and excludes the records below the log start offset.
 			g.offsets = append(g.offsets, groupOffset{GroupOffset: api.GroupOffset{
 				Topic: p.Topic, Partition: p.Index, Offset: next, Metadata: o.Metadata,
-				End: b.Stable, Lag: b.Stable - min(max(next, b.Start), b.Stable),
+				End: b.LastStableOffset, Lag: b.LastStableOffset - min(max(next, b.Start), b.LastStableOffset),
 			}})
 		}
 	}
@@ -127,9 +129,13 @@ func totalLag(offsets []groupOffset) (lag uint64) {
 // Lags returns the largest consumer lags in descending order, or nothing if this node is not the leader. It serves the
 // server's own status and metrics, so it checks no permissions.
 func (c *Coordinator) Lags() []Lag {
+	// withoutGaps sets a partition's lag to 0 if it consists only of removed or aborted records.
 	lags := c.withoutGaps(c.topicLags())
+	// For share groups (Queue is set), also measure the age of the oldest unfinished record. measureAges reads only a
+	// limited number of bytes, and may not reach all partitions. So list the most lagging partition of each group and
+	// topic first, then the second of each, and so on.
 	var queues []*QueueState
-	for rank := range maxPartitionLags { // so that each pair gets an age before any pair gets a second one
+	for rank := range maxPartitionLags {
 		for _, l := range lags {
 			if rank < len(l.Partitions) && l.Partitions[rank].Queue != nil {
 				queues = append(queues, l.Partitions[rank].Queue)
@@ -156,6 +162,7 @@ func (c *Coordinator) withoutGaps(lags []Lag) []Lag {
 				End:       p.end,
 				Committed: true,
 			}
+			// Share groups, for which Queue is set, keep their lag.
 			if p.Queue == nil && r.isGap(unread) {
 				l.Lag -= p.Lag
 				p.Lag = 0
@@ -188,6 +195,7 @@ func (c *Coordinator) topicLags() (lags []Lag) {
 				sum.Lag += p.Lag
 			}
 			lags = append(lags, sum)
+			// Discard the smaller half now and then, to bound the memory.
 			if len(lags) == 2*maxLags {
 				lags = largest(lags)
 			}
@@ -264,6 +272,7 @@ func (c *Coordinator) recordLags() {
 		sample := lagsAt{c.now(), c.largestLags()}
 		h := &c.history
 		h.mu.Lock()
+		// Drop the oldest sample if the history is full.
 		h.samples = append(slices.Delete(h.samples, 0, max(len(h.samples)+1-maxSamples, 0)), sample)
 		h.mu.Unlock()
 	}
@@ -286,7 +295,7 @@ func (c *Coordinator) largestLags() (lags []hashedLag) {
 	return slices.Clone(lags[:min(len(lags), maxSampled)])
 }
 
-// of returns the samples of a group, the oldest first.
+// of returns the recorded lags of a group, the oldest first. The history stores hashes instead of the groups' names.
 func (h *lagHistory) of(group string) []api.LagSample {
 	h.mu.Lock()
 	defer h.mu.Unlock()

@@ -38,7 +38,8 @@ func (o *Offset) name() string { return fmt.Sprint(o.Partition.Topic(), "/", o.P
 // resolve looks up the partition of each offset. It sets Err if the partition does not exist, or if the caller does not
 // have the permission on its topic. It returns an error if this node cannot serve the request at all.
 func (c *Coordinator) resolve(caller *broker.Caller, permission api.Permission, offsets []Offset) error {
-	if err := c.runner.Load(c.limits.Stopping); err != nil { // otherwise a name could still mean a deleted topic
+	// Load the coordinator's state first. Until then, a name could still resolve to a topic that has been deleted.
+	if err := c.runner.Load(c.limits.Stopping); err != nil {
 		return c.groupError(err)
 	}
 	for i := range offsets {
@@ -61,9 +62,9 @@ func isNodeError(err error) bool {
 // topic, and charges the offsets' memory to the caller. Only Sender and Retention need to be set in r. Unless Commit
 // returns an error, it reports the result for each offset in its Err field.
 //
-// A commit by a non-member is written to the server's log, because that is how tools reset a group. However, consumers
-// with manually assigned partitions send such commits all the time. So if repeated is true, which means that the
-// connection's previous commit was for the same group, only a commit that rewinds an offset is logged.
+// Tools reset a group by committing as a non-member, and Commit logs such a reset for operators. But consumers with
+// manually assigned partitions also commit as non-members, all the time. So the caller sets repeated if the
+// connection's previous commit was for the same group. A repeated commit is logged only if it rewinds an offset.
 func (c *Coordinator) Commit(
 	caller *broker.Caller, group string, r groups.CommitRequest, offsets []Offset, repeated bool,
 ) error {
@@ -113,10 +114,11 @@ func (c *Coordinator) logOffsets(
 	}
 }
 
-// commit is the common part of plain and transactional offset commits. It checks permissions, copies the valid offsets
-// into r, commits the change that decide returns, and sets Err for each offset that failed.
+// commit is the common part of plain and transactional offset commits. It checks permissions, and copies the valid
+// offsets into r. It then calls makeChange, and commits the records that it returns. It sets Err for each offset that
+// has failed, even if they all fail for the same reason.
 func (c *Coordinator) commit(caller *broker.Caller, group string, r *groups.CommitRequest, offsets []Offset,
-	decide func(*txn.Machine, time.Time) (statelog.Change, error)) error {
+	makeChange func(*txn.Machine, time.Time) (statelog.Change, error)) error {
 	if err := caller.CheckGroup(api.PermissionRead, group); err != nil {
 		return err
 	}
@@ -134,13 +136,14 @@ func (c *Coordinator) commit(caller *broker.Caller, group string, r *groups.Comm
 		p := o.partition()
 		r.Offsets[p] = o.Offset
 		if _, known := r.TopicIDs[p.Topic]; !known {
+			// The lookup fails only if the topic was just deleted.
 			t, _ := c.node.Catalog().Lookup(p.Topic)
 			r.TopicIDs[p.Topic] = caller.TopicID(broker.Topic(t))
 		}
 	}
 	refused := c.reserveCommitMemory(caller, group, r)
 	if refused == nil {
-		refused = c.write(caller, api.PermissionRead, group, decide)
+		refused = c.write(caller, api.PermissionRead, group, makeChange)
 	}
 	for i := range offsets {
 		offsets[i].Err = cmp.Or(offsets[i].Err, refused, offsets[i].Check())
@@ -178,11 +181,13 @@ func (c *Coordinator) Fetch(caller *broker.Caller, group string, sender *groups.
 	})
 }
 
-// FetchAll returns all committed offsets of a group in the topics that the caller may describe, sorted by topic and
-// partition. refused is an error for this group, as from [Coordinator.Fetch]. failed is a resource-limit error.
+// FetchAll serves an OffsetFetch for all topics that the caller may describe, and sorts the offsets by topic and
+// partition. The first error concerns only this group, such as a missing permission. The second error means that the
+// whole request has hit a resource limit.
 func (c *Coordinator) FetchAll(
 	caller *broker.Caller, group string, sender *groups.Sender,
 ) (offsets []Offset, refused, failed error) {
+	// This request is slow and its response is large, so take one of the user's slots for slow requests, and memory.
 	leave, err := caller.Meter.EnterScan()
 	if err != nil {
 		return nil, nil, err
@@ -208,6 +213,8 @@ func (c *Coordinator) FetchAll(
 	}
 	for _, p := range slices.SortedFunc(maps.Keys(all), comparePartitions) {
 		ref := broker.Named(p.Topic, p.Index)
+		// A partition's number is unique in the cluster. If it has changed, the topic was deleted and created again,
+		// and the offset belongs to the old topic.
 		if number, err := caller.Resolve(api.PermissionDescribe, &ref); err == nil && number == p.Number {
 			offsets = append(offsets, Offset{Partition: ref, Offset: all[p], Unstable: unstable[p]})
 		}
@@ -222,10 +229,11 @@ func comparePartitions(a, b groups.Partition) int {
 var errForbiddenOffsets = errcode.New(errcode.GroupForbidden,
 	"the group has offsets in a topic that the user may not read")
 
-// Delete deletes an empty group and its offsets. It requires delete permission on the group. For a group that is not
-// reserved, a grant on any topic can imply that permission. So unless an explicit ACL allows the deletion, the caller
-// also needs read permission on each topic in which the group has offsets.
+// Delete deletes an empty group and its offsets. It requires delete permission on the group. A user can have that
+// permission implicitly, through a permission on any one topic. So unless an ACL on the group allows the deletion, the
+// caller also needs read permission on each topic in which the group has offsets.
 func (c *Coordinator) Delete(caller *broker.Caller, group string) error {
+	// Wait for one of the user's slots for slow requests.
 	leave, err := caller.Meter.EnterScan()
 	if err != nil {
 		return c.groupError(err)
@@ -258,6 +266,7 @@ func (c *Coordinator) Delete(caller *broker.Caller, group string) error {
 	if slices.ContainsFunc(partitions, func(p groups.Partition) bool { return forbidden(p.Number) }) {
 		return errForbiddenOffsets
 	}
+	// A large group takes several log entries to delete.
 	for more := true; more; {
 		deleteSome := func(m *txn.Machine, now time.Time) (change statelog.Change, err error) {
 			if shares {
@@ -271,6 +280,8 @@ func (c *Coordinator) Delete(caller *broker.Caller, group string) error {
 			if state := m.Summary(group).State; state != groups.Empty && state != groups.Dead {
 				return change, errcode.GroupNotEmpty
 			}
+			// Delete returns the partitions that did not fit into this entry. false: remove the group with its last
+			// offset.
 			change, partitions = m.Delete(now, group, partitions, false)
 			more = len(partitions) > 0
 			return change, nil
@@ -305,6 +316,7 @@ func (c *Coordinator) DeleteOffsets(caller *broker.Caller, group string, offsets
 	}
 	slices.SortFunc(partitions, comparePartitions)
 	partitions = slices.Compact(partitions)
+	// Each round deletes as many offsets as fit into one log entry.
 	for {
 		var subscribed map[string]bool
 		deleteSome := func(m *txn.Machine, now time.Time) (change statelog.Change, err error) {
@@ -315,6 +327,7 @@ func (c *Coordinator) DeleteOffsets(caller *broker.Caller, group string, offsets
 				return change, err
 			}
 			partitions = slices.DeleteFunc(partitions, func(p groups.Partition) bool { return subscribed[p.Topic] })
+			// true keeps the group, even if this deletes its last offset.
 			change, partitions = m.Delete(now, group, partitions, true)
 			return change, nil
 		}
@@ -340,10 +353,13 @@ func (c *Coordinator) Expire() {
 	c.expireIDs()
 	for _, d := range c.list() {
 		if d.Kind == groups.Share {
+			// Delete the share group's state for partitions that no longer exist.
 			c.forgetQueues(d.Name)
 		}
+		// Each round deletes as many offsets as fit into one log entry.
 		for peek(c, func(m *txn.Machine, now time.Time) bool { return len(m.Expired(now, d.Name, c.deleted)) > 0 }) {
 			err := c.runner.Write(c.limits.Stopping, func(m *txn.Machine, now time.Time) (statelog.Change, error) {
+				// false: if the group has no members, delete it together with its last offset.
 				change, _ := m.Delete(now, d.Name, m.Expired(now, d.Name, c.deleted), false)
 				return change, nil
 			})

@@ -38,6 +38,7 @@ func (c *Coordinator) listGroups(caller *broker.Caller, q api.GroupQuery) (list 
 	if err := caller.Meter.Take(q.Limit * jsonItemMemory); err != nil {
 		return list, err
 	}
+	// Wait for one of the user's slots for slow requests.
 	leave, err := caller.Meter.EnterScan()
 	if err != nil {
 		return list, err
@@ -47,6 +48,7 @@ func (c *Coordinator) listGroups(caller *broker.Caller, q api.GroupQuery) (list 
 	if err != nil {
 		return list, err
 	}
+	// Computing a group's lag copies its offsets. Only one caller at a time may do that for all groups.
 	c.measuring.Lock()
 	defer c.measuring.Unlock()
 	found, search := []api.GroupSummary{}, strings.ToLower(q.Search)
@@ -109,6 +111,7 @@ func topicsOf(offsets []groupOffset) (topics []string) {
 // describeGroup returns a group's members, offsets and lag history. If there are too many offsets for one response, it
 // keeps those with the largest lag.
 func (c *Coordinator) describeGroup(caller *broker.Caller, s api.GroupSelection) (g api.Group, err error) {
+	// Wait for one of the user's slots for slow requests.
 	leave, err := caller.Meter.EnterScan()
 	if err != nil {
 		return g, err
@@ -132,6 +135,7 @@ func (c *Coordinator) describeGroup(caller *broker.Caller, s api.GroupSelection)
 		Offsets:   []api.GroupOffset{},
 		Truncated: truncated || len(offsets) > api.MaxGroupOffsets,
 	}
+	// The history has the lag of all topics together, so it is shown only to a caller that may describe them all.
 	if g.Hidden == 0 {
 		g.History = c.history.of(s.Group)
 	}
@@ -139,6 +143,7 @@ func (c *Coordinator) describeGroup(caller *broker.Caller, s api.GroupSelection)
 	var queues []*QueueState
 	memory := len(g.Members) * jsonItemMemory
 	for _, o := range offsets[:min(len(offsets), api.MaxGroupOffsets)] {
+		// The offsets' metadata is returned only to a request for a single topic.
 		if s.Topic == "" {
 			o.Metadata = ""
 		}
@@ -151,6 +156,8 @@ func (c *Coordinator) describeGroup(caller *broker.Caller, s api.GroupSelection)
 	if !caller.Meter.TryTake(memory) { // waiting would hold g in memory that is not accounted for
 		return api.Group{}, limit.ErrExhausted
 	}
+	// For a share group, fill in the age of each partition's oldest unfinished record. This updates the response,
+	// because g.Offsets and queues point to the same values.
 	c.measureAges(queues)
 	slices.SortFunc(g.Offsets, func(a, b api.GroupOffset) int {
 		return cmp.Or(cmp.Compare(a.Topic, b.Topic), cmp.Compare(a.Partition, b.Partition))
@@ -171,6 +178,7 @@ func (c *Coordinator) inspect(caller *broker.Caller, name string) (d groups.Desc
 	case d.State == groups.Dead:
 		return d, g, explainRefusal(name, errcode.UnknownGroup)
 	}
+	// Reserve the memory for a copy of the group's offsets.
 	count := c.measure(func(m *txn.Machine) int { return m.Size(name).Offsets })
 	each := limit.GrowthFactor * offsetMemory
 	if d.Kind == groups.Share {
@@ -192,6 +200,7 @@ func membersOf(caller *broker.Caller, d *groups.Description) (_ []api.GroupMembe
 	members, assigned := []api.GroupMember{}, 0
 	shown := d.Members[:min(len(d.Members), api.MaxGroupMembers)]
 	for _, m := range shown {
+		// Only one of the next three blocks finds partitions: for a KIP-848 group, a share group, or a classic group.
 		all := []api.Assignment{}
 		if c := m.Consumer; c != nil {
 			remaining := max(api.MaxGroupOffsets-assigned, 0)
@@ -207,6 +216,7 @@ func membersOf(caller *broker.Caller, d *groups.Description) (_ []api.GroupMembe
 		}
 		d.Assigned(&m, func(topic []byte, partition int32) {
 			assigned++
+			// A classic assignment comes from a client, so its topic names may be invalid.
 			if assigned > api.MaxGroupOffsets || broker.CheckName(string(topic)) != nil {
 				return
 			}
@@ -258,6 +268,7 @@ func shareAssignment(caller *broker.Caller, m *share.Member, assigned *int) []ap
 }
 
 // subscriptionOf returns the subscription of a member, with at most maxTopics names. It returns nil in a classic group.
+// Topics that the caller may not describe are omitted, and Hidden is then set.
 func subscriptionOf(caller *broker.Caller, m *groups.Member, maxTopics int) (_ *api.Subscription, truncated bool) {
 	s := &api.Subscription{Topics: []string{}}
 	var names []string

@@ -37,8 +37,8 @@ type ShareFetch struct {
 	Reset *share.Reset
 	// Decompressed makes batches count for MaxBytes with their length after decompression.
 	Decompressed bool
-	// Existing makes the request fail unless the group exists and already has delivery state for the topic. Like
-	// Holder.Receipts, it may be set only if Partitions lists all partitions of a single topic.
+	// If Existing is true, the request fails unless the group has read the topic before. Both Existing and
+	// Holder.Receipts require that Partitions lists all partitions of a single topic.
 	Existing bool
 
 	// Settings and Unfinished are results: the group's settings, and the counts of its locked and delayed records.
@@ -86,6 +86,7 @@ func (c *Coordinator) ShareFetch(caller *broker.Caller, request *ShareFetch) err
 		f.acks = &share.AckRequest{Group: f.Group}
 	}
 	err := f.run()
+	// run clears f.acks once the acknowledgements are committed.
 	if f.acks != nil {
 		for i := range f.Acks {
 			f.Acks[i].Err = cmp.Or(f.Acks[i].Err, err)
@@ -108,7 +109,7 @@ func (f *shareFetch) run() error {
 		if err := cmp.Or(f.caller.CheckGroup(api.PermissionRead, f.Group), f.resolve()); err != nil {
 			return err
 		}
-		a, err := f.step()
+		a, err := f.ackAndAcquire()
 		if err != nil {
 			return err
 		}
@@ -117,12 +118,14 @@ func (f *shareFetch) run() error {
 		}
 		f.Settings = a.Settings
 		f.Unfinished = a.Unfinished
-		// If the group or its delivery state is deleted while the request waits, the request must not recreate it,
-		// because it might then deliver all jobs a second time.
+		// An operator may delete the group, or its delivery state, while an HTTP worker (Holder.Receipts) waits here.
+		// If the next iteration recreated it, all jobs might be delivered again. So require that what exists now still
+		// exists then: the group (f.Existing), and its delivery state for the topic (f.continues).
 		f.Existing = f.Holder.Receipts && a.Exists
 		f.continues = f.continues || f.Existing && len(a.Missing) < len(f.bounds)
 		delivered := f.deliver(&a)
-		// Start all missing queues now. If a later request did that, it would skip the records that arrive in between.
+		// Set the start offsets of all partitions that the group has never read. If a later request did that, it would
+		// skip the records that arrive in between.
 		for missing := range slices.Chunk(a.Missing, share.MaxQueues) {
 			if err = f.startQueues(missing, &a.Settings); err != nil {
 				break
@@ -130,14 +133,14 @@ func (f *shareFetch) run() error {
 		}
 		switch {
 		case delivered:
-			return nil // the next request finds the error again
+			return nil // send the records even if startQueues has failed; the next request will get that error
 		case err != nil:
 			return err
 		case len(a.Missing) > 0 || a.Incomplete:
 			continue
 		}
-		// Locked offsets without a record were a gap, and records may follow it. A very long gap takes several
-		// requests.
+		// If offsets were locked but none had a record, they were a gap, as compaction leaves it. Records may follow,
+		// so try again without waiting. A very long gap takes several requests.
 		skipped := len(a.Deliveries) > 0 && c.now().Sub(deadline) < c.limits.Timeouts.Fetch
 		if !skipped && !f.await(&a, deadline.Sub(c.now())) {
 			return nil
@@ -180,6 +183,7 @@ func (f *shareFetch) prepareAcks() {
 // end offsets. It sets Err for the other partitions.
 func (f *shareFetch) resolve() error {
 	f.readable, f.bounds = f.readable[:0], f.bounds[:0]
+	// A request that only acknowledges reads no partitions.
 	if f.MaxRecords <= 0 || f.MaxBytes <= 0 {
 		return nil
 	}
@@ -199,20 +203,23 @@ func (f *shareFetch) resolve() error {
 		b, deleted := f.caller.Bounds(p.Ref)
 		if p.Err = cmp.Or(err, deleted); p.Err == nil {
 			f.readable = append(f.readable, p)
-			f.bounds = append(f.bounds, share.Partition{Number: number, Start: b.Start, Stable: b.Stable, End: b.End})
+			f.bounds = append(f.bounds, share.Partition{Number: number, Start: b.Start, Stable: b.LastStableOffset, End: b.End})
 		}
 	}
 	return nil
 }
 
-// step applies the acknowledgements and acquires offsets in one change. If it has done either, it waits until the
-// change is committed and this node is confirmed to be the leader still.
-func (f *shareFetch) step() (a share.Acquisition, err error) {
+// ackAndAcquire applies a share fetch's acknowledgements, and locks further offsets for it, in one log entry. If it has
+// done either, it waits until the entry is committed and this node has confirmed that it is still the leader.
+func (f *shareFetch) ackAndAcquire() (a share.Acquisition, err error) {
 	c := f.coordinator
 	var committed chan error
 	if f.acks != nil && len(f.acks.DeadLetters) > 0 {
+		// Block topic deletions until the dead letters are appended.
 		defer c.broker.KeepTopics()()
 	}
+	// Begin runs the callback with the state machine locked, and starts to append the change that it returns.
+	// planted.Bug is true only in test builds that inject a deliberate bug.
 	err = c.runner.Begin(c.limits.Aborted, func(m *txn.Machine, now time.Time) (change statelog.Change) {
 		if f.acks != nil {
 			change = c.acknowledgeIn(m, now, f.acks)
@@ -236,9 +243,11 @@ func (f *shareFetch) step() (a share.Acquisition, err error) {
 		err = c.scheduler.Await(context.Background(), committed)
 	}
 	if err != nil {
+		// Unlock the offsets, because they will not be delivered.
 		f.settle(a.Deliveries)
 		return a, c.broker.Error(err)
 	}
+	// Report the results of the acknowledgements, and clear them so that the next round does not repeat them.
 	for i := 0; f.acks != nil && i < len(f.Acks); i++ {
 		f.Acks[i].Err = f.acks.Acks[i].Err
 	}
@@ -257,9 +266,12 @@ func (f *shareFetch) deliver(a *share.Acquisition) bool {
 	}
 	records := 0
 	for i := range a.Deliveries {
+		// d has the offsets that this fetch has locked in one partition. r.read sets d.Found to those that have a
+		// record, and d.Examined to the offset at which it stopped.
 		d := &a.Deliveries[i]
 		p := f.readable[d.Position]
 		p.Batches, p.Err = r.read(p.Ref, d, f.bounds[d.Position].Until(&a.Settings))
+		// This deliberate bug exists only in test builds.
 		if planted.Bug("unread offsets dropped") {
 			d.Examined = max(d.Examined, d.Locked[len(d.Locked)-1].End)
 		}
@@ -270,12 +282,14 @@ func (f *shareFetch) deliver(a *share.Acquisition) bool {
 			p.Err = nil // deliver what was read; the next request runs into the error again
 		}
 	}
+	// Give back the locked offsets that have no record, or did not fit into the response.
 	f.settle(a.Deliveries)
 	f.caller.CountSent(records)
 	return records > 0
 }
 
-// settle gives back the acquired offsets that will not be delivered, because they have no record or were not read.
+// settle runs after a share fetch has locked offsets and read their records. It gives back the locked offsets that the
+// fetch will not deliver, because they have no record or were not read.
 func (f *shareFetch) settle(deliveries []share.Delivery) {
 	if !slices.ContainsFunc(deliveries, func(d share.Delivery) bool { return !d.Complete() }) {
 		return
@@ -288,22 +302,23 @@ func (f *shareFetch) settle(deliveries []share.Delivery) {
 	})
 }
 
-// await waits up to wait for records to be appended or released, and reports whether the fetch should try again. It
-// returns false at once if a partition has an error.
-func (f *shareFetch) await(a *share.Acquisition, wait time.Duration) bool {
+// await waits for at most maxWait until records are appended or released, and reports whether the share fetch should
+// try again. It returns false at once if a partition has an error.
+func (f *shareFetch) await(a *share.Acquisition, maxWait time.Duration) bool {
 	hasError := func(p SharePartition) bool { return p.Err != nil }
+	// a.Freed is a context that is canceled when records are released. It is nil if there is nothing to wait for.
 	if a.Freed == nil || len(f.bounds) == 0 || slices.ContainsFunc(f.Partitions, hasError) {
 		return false
 	}
 	positions := make([]catalog.Position, len(f.bounds))
 	for i := range f.bounds {
 		positions[i] = catalog.Position{
-			Partition: f.bounds[i].Number,
-			Offset:    f.bounds[i].Until(&a.Settings),
-			Stable:    a.Settings.Committed,
+			Partition:     f.bounds[i].Number,
+			Offset:        f.bounds[i].Until(&a.Settings),
+			ReadCommitted: a.Settings.Committed,
 		}
 	}
-	return f.caller.Await(a.Freed, wait, positions)
+	return f.caller.Await(a.Freed, maxWait, positions)
 }
 
 // queueSearch is a partition in which a share group's start offset must be looked up by timestamp, because
@@ -350,13 +365,16 @@ func (f *shareFetch) startQueues(missing []int, settings *share.Settings) error 
 				return c.broker.Error(err)
 			}
 		}
+		// The default is "latest".
 		offset := bounds.Until(settings)
 		switch {
 		case p.Ref.Index() >= width:
-			offset = 0 // all records of an added partition are jobs, so those before its log start offset have expired
+			// The partition was added after the group began to read the topic, so the group must not skip any record.
+			offset = 0 // records below the log start offset are then reported as expired
 		case reset.Earliest:
 			offset = bounds.Start
 		case reset.Age != nil && p.Err == nil:
+			// "by_duration" needs a search by timestamp. All searches run together after the loop.
 			start := share.Position{Partition: bounds.Number, Width: f.partitionCount(topic)}
 			searches = append(searches, queueSearch{p, start})
 			continue
@@ -382,21 +400,24 @@ func (f *shareFetch) startQueues(missing []int, settings *share.Settings) error 
 	return cmp.Or(c.broker.Error(err), refused)
 }
 
-// partitionCount returns the partition count to record for a topic that the group begins to read. Partitions beyond
-// that count are treated as added later, and are read from offset 0. For an HTTP worker, it is the count at the start
-// of the request, because the request does not initialize partitions that were added since.
+// partitionCount returns the partition count that a share group saves when it first reads a topic. If it saves 4 and
+// later finds a fifth partition, it knows that this one is new, and reads it from offset 0.
 func (f *shareFetch) partitionCount(topic broker.Topic) int32 {
 	if f.Holder.Receipts {
+		// The request comes from an HTTP worker. It sets start offsets only in the partitions that existed when it
+		// began, so a partition that was added since must count as new.
 		return int32(len(f.Partitions))
 	}
 	return int32(len(topic.Partitions))
 }
 
-// acknowledgeIn applies acknowledgements to the locked state machine m. It discards dead letters whose topic was
-// deleted after they were built, because a rejected append would force a reload of the state machine. If r has dead
-// letters or appends, the caller must block topic deletions with [broker.Broker.KeepTopics].
+// acknowledgeIn applies acknowledgements to the locked state machine m. The dead letters in r were built earlier, and
+// their topic may have been deleted since. acknowledgeIn discards such dead letters: their append would fail, and the
+// coordinator would then have to reload m from the log. If r has dead letters or appends, the caller must block topic
+// deletions with [broker.Broker.KeepTopics].
 func (c *Coordinator) acknowledgeIn(m *txn.Machine, now time.Time, r *share.AckRequest) statelog.Change {
 	r.DeadLetters = c.deliverable(m, r.Group, r.DeadLetters)
+	// The observer is the simulator's hook. It is called before and after the change.
 	applied := c.options.Observer.Acknowledging(r)
 	defer applied()
 	return m.Shares.Acknowledge(now, r)
@@ -408,7 +429,7 @@ func (c *Coordinator) EndShareSession(group string, h share.Holder) {
 	if c.limits.Stopping.Err() != nil {
 		return
 	}
-	_ = c.runner.Peek(func(m *txn.Machine, _ time.Time) error { // without a machine, the locks run out
+	_ = c.runner.Peek(func(m *txn.Machine, _ time.Time) error { // if this fails, the locks time out instead
 		m.Shares.EndSession(group, h)
 		c.options.Observer.SessionEnded(h)
 		return nil

@@ -48,8 +48,8 @@ func (c *Coordinator) handleQueues() {
 type Receive struct {
 	Group, Topic string
 	MaxRecords   int
-	// Reset, if not nil, overrides the group's share.auto.offset.reset. Existing makes the request fail unless the
-	// group already has delivery state for the topic.
+	// Reset, if not nil, overrides the group's share.auto.offset.reset. If Existing is true, the request fails unless
+	// the group has read the topic before.
 	Reset    *share.Reset
 	Existing bool
 	// Wait is how long the request waits for a record. A follower does not send it to the leader, but waits itself.
@@ -83,6 +83,8 @@ type ReceivedPartition struct {
 func (p *ReceivedPartition) Records(caller *broker.Caller, visit func(rec *batch.Record, deliveries int)) error {
 	defer caller.Meter.FreeBatch()
 	var rec batch.Record
+	// The batches may also contain records that were not acquired. locked lists the acquired offset ranges in order, so
+	// walk through both together, and skip the records outside these ranges.
 	for rest, locked := p.Batches, p.Locked; len(rest) > 0; {
 		b, after, err := batch.ParseFrame(rest)
 		if err != nil {
@@ -109,12 +111,15 @@ func (p *ReceivedPartition) Records(caller *broker.Caller, visit func(rec *batch
 // Receive locks and returns records for an HTTP worker, and creates the share group if necessary. It works on any node,
 // and requires read permission on the group and on the topic.
 func (c *Coordinator) Receive(caller *broker.Caller, r Receive) (Received, error) {
+	// On the leader, the first call does all the waiting. A follower waits here, and asks the leader again when it sees
+	// an append, or after receivePoll.
 	for deadline := c.now().Add(r.Wait); ; r.Wait = deadline.Sub(c.now()) {
 		led, ends := caller.Leads(), c.endsOf(r.Topic)
 		got, err := broker.Call(caller, receiveJobs, r)
 		if err != nil || len(got.Partitions) > 0 || led || deadline.Sub(c.now()) <= 0 {
 			return got, err
 		}
+		// Do not recreate the group if it is deleted during the wait.
 		r.Existing = true
 		poll, cancel := context.WithTimeout(context.Background(), receivePoll)
 		again := caller.Await(poll, deadline.Sub(c.now()), ends)
@@ -128,6 +133,7 @@ func (c *Coordinator) Receive(caller *broker.Caller, r Receive) (Received, error
 // endsOf returns the end offsets of a topic's partitions, so that a follower can wait for new records. On the leader,
 // it returns nil.
 func (c *Coordinator) endsOf(topic string) (ends []catalog.Position) {
+	// Term is 0 unless this node is the leader.
 	if c.node.Term() != 0 {
 		return nil
 	}
@@ -149,6 +155,7 @@ func (c *Coordinator) receive(caller *broker.Caller, r Receive) (got Received, e
 	if err = cmp.Or(err, caller.Meter.Take(len(t.Partitions)*sharePartitionMemory)); err != nil {
 		return got, err
 	}
+	// With r.Existing, the group must have read the topic before.
 	gone, err := tryPeek(c, func(m *txn.Machine, _ time.Time) bool {
 		return r.Existing && !m.Shares.Reads(r.Group, t.Partitions)
 	})
@@ -169,6 +176,7 @@ func (c *Coordinator) receive(caller *broker.Caller, r Receive) (got Received, e
 		Existing:     r.Existing,
 		Decompressed: true,
 	}
+	// A deliberate bug, enabled only to test the simulator.
 	if planted.Bug("receipts not durable") {
 		f.Holder.Receipts = false
 	}
@@ -176,6 +184,7 @@ func (c *Coordinator) receive(caller *broker.Caller, r Receive) (got Received, e
 		f.Partitions = append(f.Partitions, SharePartition{Ref: t.Partition((first + i) % len(t.Partitions))})
 	}
 	err = c.ShareFetch(caller, &f)
+	// The fetch would have created a missing group, so the name must belong to a group of another type.
 	if errors.Is(err, errcode.UnknownGroup) && !f.Existing {
 		return got, errcode.New(errcode.InvalidGroup,
 			"group %.250q is not a share group: delete it, or use another name", r.Group)
@@ -194,7 +203,7 @@ func (c *Coordinator) receive(caller *broker.Caller, r Receive) (got Received, e
 		}
 	}
 	if len(got.Partitions) > 0 {
-		return got, nil // the next request finds the error again
+		return got, nil // deliver the locked records; if a partition has failed, the next request reports that
 	}
 	got.Unfinished = f.Unfinished
 	return got, err
@@ -227,17 +236,20 @@ type ReceiptOutcome struct {
 	Outcome share.Outcome
 }
 
-// Acknowledged is the result of an [Acknowledgement].
+// Acknowledged is the result of an [Acknowledgement], with which an HTTP worker acknowledges records of a share group
+// and can append batches in the same step.
 type Acknowledged struct {
-	// Invalid holds the indexes of the outcomes whose locks have ended. If it is not empty, nothing was applied.
+	// Invalid has the positions, in the request, of the records whose locks have ended. If there are any, nothing was
+	// applied.
 	Invalid []int
-	// Offsets has the first offset of each batch. Lock is the duration of the renewed locks.
+	// Offsets has the first offset of each appended batch. Lock is the duration of the renewed locks.
 	Offsets []uint64
 	Lock    time.Duration
 }
 
-// Acknowledge applies an HTTP worker's acknowledgements and appends atomically. It requires read permission on the
-// group and on the topics of the acknowledged records, and write permission on the topics of the appends.
+// Acknowledge applies an HTTP worker's acknowledgements, and atomically appends any new records that the worker sends
+// with them. It requires read permission on the group and on the topics of the acknowledged records, and write
+// permission on the topics of the new records.
 func (c *Coordinator) Acknowledge(caller *broker.Caller, a Acknowledgement) (Acknowledged, error) {
 	if err := a.check(); err != nil {
 		return Acknowledged{}, err
@@ -288,6 +300,7 @@ func (c *Coordinator) acknowledge(caller *broker.Caller, a Acknowledgement) (res
 	}
 	c.prepareDeadLetters(r, share.MaxBatchBytes-a.appendBytes())
 	if len(r.Appends)+len(r.DeadLetters) > 0 {
+		// Block topic deletions until the batches are appended.
 		defer c.broker.KeepTopics()()
 	}
 	var refused error
@@ -308,7 +321,7 @@ func (c *Coordinator) acknowledge(caller *broker.Caller, a Acknowledgement) (res
 		}
 	}
 	for _, b := range r.Appends {
-		result.Offsets = append(result.Offsets, b.First)
+		result.Offsets = append(result.Offsets, b.BaseOffset)
 	}
 	return result, nil
 }

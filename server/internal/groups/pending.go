@@ -27,6 +27,7 @@ func (m *Machine) Prepare(
 	case h.kind == Share:
 		err = errcode.UnknownGroup
 	case r.Generation < 0 && (state == Empty || state == Dead || r.ID == "" && r.Instance == nil):
+	// A sender without a generation is accepted if the group has no members, or if it does not claim to be one.
 	case state == Dead:
 		err = errcode.UnknownGroup
 	case h.kind == Consumer:
@@ -42,6 +43,7 @@ func (m *Machine) Prepare(
 	}
 	for p := range r.Offsets {
 		record := r.record(group, p, now, m.clock.latest(now))
+		// Store position after the other fields in the record's header.
 		header := kbin.AppendInt64(record.Headers[0].Value, int64(position))
 		pending = append(pending, PendingOffset{record.Key, record.Value, header})
 	}
@@ -58,9 +60,12 @@ func (m *Machine) CommitPending(now time.Time, pending []PendingOffset) (records
 		key.Int16() // offsetKind
 		group := key.String()
 		stored := m.stored(group)[partitionName{unique.Make(key.UnsafeString()), key.Int32()}]
+		// Skip the pending offset o if it was sent before the stored one (position). Also skip it if its topic was
+		// deleted and recreated since, which gives the partition a higher cluster-wide id (number).
 		if o, _ := parseOffset(p.Value, p.Header, 0); o.position < stored.position || o.number < stored.number {
 			continue
 		}
+		// A group without members needs a metadata record once it has offsets.
 		m.scheduleSave(now, group)
 		headers := []batch.RecordHeader{{Key: headerKey, Value: p.Header}}
 		records = append(records, batch.Record{Key: p.Key, Value: p.Value, Headers: headers})

@@ -20,8 +20,8 @@ import (
 const (
 	// The first two bytes of a key in __consumer_offsets: Kafka's OffsetCommitKey and GroupMetadataKey.
 	offsetKind, groupKind = 1, 2
-	// The versions that Zue writes of Kafka's OffsetCommitValue, without and with an expiry time, and
-	// GroupMetadataValue.
+	// The versions of Kafka's record values that Zue writes: OffsetCommitValue 4, or 1 if the offset has its own expiry
+	// time, and GroupMetadataValue 3.
 	offsetVersion, expiringOffsetVersion, groupVersion = 4, 1, 3
 	// unknownTime is the timestamp that is stored when the cluster's time is not known. It lies in the future, so
 	// nothing expires early. The next check for expired offsets replaces it with the current time.
@@ -56,9 +56,9 @@ func groupKey(group string) []byte {
 	return (&kmsg.GroupMetadataKey{Version: groupKind, Group: group}).AppendTo(nil)
 }
 
-// record returns the __consumer_offsets record for the request's offset in partition p. at is the commit time according
-// to a majority of the nodes, in Unix milliseconds, from which retention counts.
-func (r *CommitRequest) record(group string, p Partition, now time.Time, at int64) batch.Record {
+// record returns the __consumer_offsets record for the request's offset in partition p. Retention counts from atMillis,
+// the Unix time of the commit according to a majority of the nodes.
+func (r *CommitRequest) record(group string, p Partition, now time.Time, atMillis int64) batch.Record {
 	o := r.Offsets[p]
 	v := kmsg.OffsetCommitValue{
 		Version:         offsetVersion,
@@ -71,21 +71,25 @@ func (r *CommitRequest) record(group string, p Partition, now time.Time, at int6
 	if r.Retention != nil {
 		v.Version, v.ExpireTimestamp = expiringOffsetVersion, v.CommitTimestamp+*r.Retention
 	}
+	// The key and the value have Kafka's format, so Zue's own fields go into a header.
 	header := kbin.AppendUint32(make([]byte, 0, 14+len(r.Owner)), p.Number)
-	header = kbin.AppendString(kbin.AppendInt64(header, at), r.Owner)
+	header = kbin.AppendString(kbin.AppendInt64(header, atMillis), r.Owner)
 	return batch.Record{
 		Key: OffsetKey(group, p), Value: v.AppendTo(make([]byte, 0, 48+len(o.Metadata))),
 		Headers: []batch.RecordHeader{{Key: headerKey, Value: header}},
 	}
 }
 
-// parseOffset decodes an offset commit record. position is the record's own offset in __consumer_offsets. ok is false
-// for a tombstone or a malformed record.
+// parseOffset decodes an offset commit record from its value, in Kafka's format, and the header with Zue's own fields.
+// position is the record's offset in __consumer_offsets, by which commits are ordered. ok is false for a tombstone or a
+// malformed record.
 func parseOffset(value, header []byte, position uint64) (o storedOffset, ok bool) {
 	var v kmsg.OffsetCommitValue
 	h := kbin.Reader{Src: header}
+	// The header has the cluster-wide partition number, the commit's time, and whose memory quota the offset uses.
 	o.number, o.at, o.owner = h.Uint32(), h.Int64(), unique.Make(h.UnsafeString())
 	o.position = position
+	// A transaction's offset is ordered by when the client sent it. That earlier position follows in the header.
 	if len(h.Src) > 0 { // the offset was committed by a transaction
 		o.position = uint64(h.Int64())
 	}
@@ -94,13 +98,15 @@ func parseOffset(value, header []byte, position uint64) (o storedOffset, ok bool
 	}
 	o.Offset, o.retention = Offset{v.Offset, v.LeaderEpoch, v.Metadata}, defaultRetention
 	if v.Version == expiringOffsetVersion {
+		// This version has an expiry time, but no leader epoch.
 		o.Epoch, o.retention = -1, v.ExpireTimestamp-v.CommitTimestamp
 	}
 	return o, true
 }
 
-// Apply applies a record of __consumer_offsets, and implements [statelog.Machine]. Records of groups and members matter
-// only while the log is loaded, because afterwards the state machine changes that state before it writes the records.
+// Apply applies a record of __consumer_offsets, and implements [statelog.Machine]. It always applies offsets and
+// settings, but applies groups and members only while the log is being loaded. After the load, the state machine
+// changes a group in memory first and writes the record afterwards, so the record has nothing new.
 func (m *Machine) Apply(r *batch.Record) error {
 	if len(r.Key) > 0 && r.Key[0] == share.KeyPrefix {
 		return m.Shares.Apply(r)
@@ -123,12 +129,14 @@ func (m *Machine) Apply(r *batch.Record) error {
 	case kind == settingsKind:
 		m.applySettings(group, r.Value)
 	case m.unrestored == nil:
+	// The load is finished, so the remaining kinds of records are ignored.
 	case kind == profileKind || kind == partitionsKind || kind == subscriptionKind:
 		m.loadConsumers(group, savedKey{kind, string(key.Src)}, r.Value)
 	case kind != groupKind:
 	case r.Value == nil:
 		delete(m.unrestored, group)
 	default:
+		// The first tick rebuilds the group from its latest record.
 		m.unrestored[group] = savedGroup{bytes.Clone(r.Value), bytes.Clone(header)}
 	}
 	return nil
@@ -142,8 +150,10 @@ type savedGroup struct{ value, header []byte }
 func (g *group) phase() State {
 	switch {
 	case g.consumers != nil:
+		// A KIP-848 group is always saved as Stable.
 		return Stable
 	case len(g.members) == 0 || g.forming != nil:
+		// g.forming is set during the first rebalance of a group that was empty.
 		return Empty
 	case g.state == Stable:
 		return Stable
@@ -151,9 +161,10 @@ func (g *group) phase() State {
 	return Joining
 }
 
-// save writes the group's metadata record, or a tombstone if there are neither members nor offsets to save. The record
-// precedes all offset commits of its generation in the log. So a new leader that has such a commit never restores an
-// earlier generation, whose members could rewind the offsets.
+// save writes the group's metadata record, or a tombstone if there are neither members nor offsets to save.
+//
+// In the log, the record of generation 5 precedes all offset commits of generation 5. So a new leader that has such a
+// commit never restores generation 4, whose members could rewind the offsets.
 func (g *group) save() {
 	m := g.machine
 	g.saved, g.chargedAtSave = g.phase(), g.chargedBytes
@@ -162,6 +173,7 @@ func (g *group) save() {
 	case g.saved != Empty:
 		s = g.encodeMembers()
 	case offsets != nil:
+		// The group has offsets but no members. Note since when, because that decides when the offsets expire.
 		offsets.groupMeta, offsets.emptySince = g.groupMeta.kept(), m.clock.latest(m.now)
 		s = g.encode(nil, offsets.emptySince)
 	default:
@@ -171,15 +183,18 @@ func (g *group) save() {
 	m.change.Put(groupKey(g.name), s.value, batch.RecordHeader{Key: headerKey, Value: s.header})
 }
 
-// classicBytes returns the length of the strings, protocols and assignments in a classic group.
+// classicBytes returns the length of the strings, protocols and assignments in a classic group. It derives the length
+// from the group's memory charge, which is a fixed amount per member plus twice that length.
 func (g *group) classicBytes() int64 {
 	return (g.chargedBytes - int64(len(g.members)+len(g.expected))*memberMemory) / 2
 }
 
 // encodeMembers encodes the metadata record of a non-empty group. Only a classic group lists its members there, and it
-// omits them if the record would exceed maxSaved.
+// omits them if the record would exceed maxSaved bytes. The record also has a field for the time at which the group
+// became empty, which is set to unknownTime.
 func (g *group) encodeMembers() savedGroup {
 	if g.classicBytes() <= maxSaved {
+		// Omit the members that still wait for their first generation.
 		s := g.encode(slices.DeleteFunc(g.sorted(), func(m *member) bool { return !m.admitted }), unknownTime)
 		if len(s.value)+len(s.header) <= maxSaved {
 			return s
@@ -200,6 +215,8 @@ func (g *group) encode(members []*member, emptySince int64) savedGroup {
 	if len(members) > 0 {
 		v.Protocol, v.Leader = &g.protocol, &g.leader
 	}
+	// The header holds what Kafka's format has no fields for: emptySince, the group type, whether a rebalance is in
+	// progress, and each member's quota owner and protocols.
 	header := kbin.AppendBool(append(kbin.AppendInt64(nil, emptySince), byte(g.kind)), g.saved == Joining)
 	for _, m := range members {
 		v.Members = append(v.Members, kmsg.GroupMetadataValueMember{
@@ -215,6 +232,7 @@ func (g *group) encode(members []*member, emptySince int64) savedGroup {
 		header = kbin.AppendArrayLen(kbin.AppendString(header, m.Owner), len(m.Protocols))
 		for _, p := range m.Protocols {
 			header = kbin.AppendString(header, p.Name)
+			// The metadata of the group's chosen protocol is in Subscription already.
 			if p.Name != g.protocol {
 				header = kbin.AppendBytes(header, p.Metadata)
 			}
@@ -235,6 +253,7 @@ type decodedGroup struct {
 // decode decodes a group metadata record. A malformed record yields a group without members, so its clients rejoin.
 func (s savedGroup) decode() decodedGroup {
 	var v kmsg.GroupMetadataValue
+	// The record's value has Kafka's fields. h reads Zue's additional fields from the record's header.
 	malformed, h := decodedGroup{emptySince: unknownTime}, kbin.Reader{Src: s.header}
 	if v.ReadFrom(s.value) != nil {
 		return malformed
@@ -254,6 +273,7 @@ func (s savedGroup) decode() decodedGroup {
 			Rebalance: time.Duration(o.RebalanceTimeoutMillis) * time.Millisecond,
 		}}
 		for range min(h.ArrayLen(), maxProtocols) {
+			// The metadata of the group's chosen protocol is in Kafka's value. That of the others is in Zue's header.
 			name, metadata := h.String(), o.Subscription
 			if name != d.protocol {
 				metadata = h.Bytes()
@@ -271,6 +291,7 @@ func (s savedGroup) decode() decodedGroup {
 // restoreAll rebuilds all classic and KIP-848 groups from the records that were buffered while the log was loaded.
 func (m *Machine) restoreAll() {
 	for name, saved := range m.unrestoredConsumers {
+		// A KIP-848 group needs only the epoch from its metadata record, and must not be restored again below.
 		if m.restoreConsumers(name, m.unrestored[name].decode().generation, saved) {
 			delete(m.unrestored, name)
 		}
@@ -287,6 +308,7 @@ func (m *Machine) restore(name string, saved savedGroup) {
 	s, offsets := saved.decode(), m.offsets[name]
 	if offsets != nil {
 		offsets.groupMeta, offsets.emptySince = s.groupMeta.kept(), s.emptySince
+		// An empty group exists through its committed offsets alone.
 		if len(s.members) == 0 {
 			return
 		}
@@ -297,12 +319,14 @@ func (m *Machine) restore(name string, saved savedGroup) {
 		g.saved, g.nextTickAt = "", m.now // the next tick deletes the record
 		return
 	}
+	// The next rebalance skips generation numbers, because the previous coordinator may not have saved its latest ones.
 	g.state, g.skip, g.protocol, g.leader = Stable, lostGenerations, s.protocol, s.leader
 	for _, o := range s.members {
 		o.charge = memoryCharge{o.Owner, g.memory(o.id, s.protocolType, &o.Profile)}
 		o.admitted, o.restored = true, true
 		g.forceCharge(o.charge)
 		g.insert(o)
+		// Assignments count twice against the memory quota, because saving the group copies them. The leader pays.
 		g.assignments.bytes += 2 * int64(len(o.assignment))
 		if o.id == s.leader {
 			g.assignments.owner = o.Owner
@@ -311,9 +335,11 @@ func (m *Machine) restore(name string, saved savedGroup) {
 	g.forceCharge(g.assignments)
 	if s.rebalancing {
 		g.rebalance()
-		// No member has this id, so the whole delay passes. Without memory for it, new members cause another rebalance.
+		// Members that were joining for the first time are not in the record. Give them returnDelay to come back, by
+		// waiting for a made-up member id. If there is no memory for that, they merely cause another rebalance.
 		g.expect(newID(&Profile{}), g.assignments.owner, returnDelay)
 	}
+	// Mark the group as saved, so that it is written again only after a change.
 	g.saved, g.chargedAtSave = g.phase(), g.chargedBytes
 }
 

@@ -23,12 +23,13 @@ import (
 //     itself (KIP-392).
 //   - Incremental fetch sessions are implemented in fetchsession.go.
 //   - With read_committed, the response has no aborted batches, and so lists no aborted transactions.
-//   - If a partition's last records are aborted or removed, a transaction marker moves the client past them: see
-//     gap.go.
+//   - If a partition's last records are aborted or removed, the response has a made-up transaction marker in their
+//     place, so that the client's position still reaches the end. See gap.go.
 func init() {
 	topic, topicID := text.until(12), fixed(16).since(13)
 	register(requestType{
 		key: kmsg.Fetch, min: 4, max: 18, handle: fetch, streaming: true,
+		// The wire format, used to estimate a request's memory before decoding it.
 		layout: []field{
 			fixed(4).until(14), fixed(13), fixed(8).since(7),
 			structs(topic, topicID, structs(fixed(16), fixed(8).since(5), fixed(4).since(9), fixed(4).since(12))),
@@ -77,13 +78,14 @@ func fetch(s *session, request kmsg.Request) error {
 		MinBytes:      int(r.MinBytes),
 		Wait:          time.Duration(r.MaxWaitMillis) * time.Millisecond,
 		AllPartitions: true, CheckEpochs: true, Uncommitted: r.IsolationLevel == 0, TrimTail: true,
-		// Some older clients advance by only one offset for each marker that they get at a gap (see gap.go). Delaying
-		// the response keeps them from spinning.
+		// A fetch that finds only removed or aborted records gets a transaction marker, which moves the client past
+		// them. Some older clients advance by only one offset per marker, so delay the response, or they would spin.
 		WaitAtGap: !hidesMarkers(r),
 	})
 	for i := range partitions {
 		f.Partitions = append(f.Partitions, partitions[i].FetchPartition)
 	}
+	// Hand over any batches that were read ahead after the previous Fetch.
 	f.Use(s.prefetched)
 	s.prefetched = nil
 	s.longPoll = longPoll{f, r.Version, r.IsolationLevel != 0, inSession, hidesMarkers(r), replica}
@@ -91,6 +93,7 @@ func fetch(s *session, request kmsg.Request) error {
 		return err
 	}
 	if f.Waits() {
+		// A long wait follows, so let run move to a new goroutine with a small stack.
 		s.streaming = false
 		return nil
 	}
@@ -128,8 +131,10 @@ const fetchByID = 13
 // response.
 func (s *session) finishLongPoll() error {
 	e := fetchEncoder{longPoll: s.longPoll, caller: &s.caller}
+	// Clear the pending Fetch. streaming notes that the client's next request will probably follow at once.
 	s.longPoll, s.streaming = longPoll{}, true
 	defer e.Release()
+	// A "not leader" error is reported for each partition. Any other error closes the connection.
 	noLeader := e.Finish()
 	if noLeader != nil && !errors.Is(noLeader, errcode.NotLeader) {
 		return noLeader
@@ -139,6 +144,7 @@ func (s *session) finishLongPoll() error {
 	for i := range fetched {
 		p := &fetched[i]
 		p.Err = cmp.Or(noLeader, p.Err)
+		// A client that is redirected to another replica gets no records.
 		if e.replica >= 0 {
 			p.Batches, p.Bytes, p.Next = nil, 0, p.Offset
 		}
@@ -148,11 +154,13 @@ func (s *session) finishLongPoll() error {
 	}
 	if e.inSession {
 		if e.replica < 0 {
+			// Predict the client's next Fetch, so that its batches can be read ahead.
 			s.prefetched = e.Following()
 		}
 		fetched = s.fetchSession.incrementalResponse(&s.caller, fetched, e.replica >= 0)
 		e.session = s.fetchSession.id
 	}
+	// Send the encoded fields, and insert each partition's batches at its position in ends.
 	ends := e.encode(s.correlation, fetched)
 	s.TakeBuffer()
 	from := 0
@@ -295,6 +303,8 @@ func (e *fetchEncoder) topic(ref *broker.PartitionRef) {
 
 // partition appends the fields of a partition's response that precede its stored batches.
 func (e *fetchEncoder) partition(p *broker.Fetched) {
+	// aborted is the length of the list of aborted transactions: -1 for null, or 0. The list never has elements,
+	// because the server filters out aborted batches itself.
 	errorCode, start, end, aborted := code(p.Err), int64(p.Start), int64(p.End), -1
 	if errorCode == kerr.RequestTimedOut.Code {
 		errorCode = kerr.KafkaStorageError.Code // Java's consumer would throw an exception
@@ -314,6 +324,7 @@ func (e *fetchEncoder) partition(p *broker.Fetched) {
 	case p.Err != nil:
 		start, end = -1, -1
 	case p.OnlyGap():
+		// All records in the fetched range were removed or aborted. A synthetic batch moves the consumer past them.
 		gap = e.gapBatches(p)
 	}
 	if e.readCommitted && p.Err == nil {
@@ -357,6 +368,7 @@ func (e *fetchEncoder) leaderEndpoint() []byte {
 		return nil
 	}
 	n := e.cluster.find(e.cluster.leader)
+	// An array with one element: node id, host, port, rack, and 0 tagged fields.
 	b := kbin.AppendCompactString(kbin.AppendInt32(kbin.AppendCompactArrayLen(nil, 1), n.NodeID), n.Host)
 	return append(kbin.AppendCompactNullableString(kbin.AppendInt32(b, n.Port), n.Rack), 0)
 }

@@ -15,6 +15,7 @@ import (
 func init() {
 	register(requestType{
 		key: kmsg.DeleteTopics, min: 0, max: 6, handle: reply(deleteTopics),
+		// The wire format, used to estimate a request's memory before decoding it.
 		layout: []field{values(text).until(5), structs(text, fixed(16)).since(6), fixed(4)},
 	})
 }
@@ -26,12 +27,14 @@ type deletedTopic struct {
 	id    broker.TopicID
 }
 
+// deleteTopics handles DeleteTopics, which names each topic either by name or by id.
 func deleteTopics(s *session, r *kmsg.DeleteTopicsRequest, resp *kmsg.DeleteTopicsResponse) error {
 	var all []deletedTopic
 	for _, name := range r.TopicNames {
 		all = append(all, deletedTopic{name: name, named: true})
 	}
 	for _, in := range r.Topics {
+		// A valid element has either a name or an id, but not both.
 		if hasID := in.TopicID != [16]byte{}; hasID != (in.Topic != nil) {
 			all = append(all, deletedTopic{orEmpty(in.Topic), in.Topic != nil, in.TopicID})
 			continue
@@ -40,9 +43,10 @@ func deleteTopics(s *session, r *kmsg.DeleteTopicsRequest, resp *kmsg.DeleteTopi
 		out.ErrorCode, out.ErrorMessage = codeAndText(errNameOrID)
 		resp.Topics = append(resp.Topics, out)
 	}
+	// Wait briefly until this node has the leader's latest topic changes.
 	s.catchUp()
 	changes, responses := s.deletions(all)
-	_ = s.caller.ChangeTopics(changes, false) // errors are stored in each change
+	_ = s.caller.ChangeTopics(changes, false) // false: not a dry run. Errors are stored in each change.
 	for i := range changes {
 		responses[i].ErrorCode, responses[i].ErrorMessage = changeError(changes[i].Err)
 	}
@@ -69,6 +73,7 @@ func (s *session) deletions(all []deletedTopic) (changes []broker.Change, respon
 		case in.named:
 			t, c.Err = s.topicToChange(in.name)
 			out.TopicID = s.caller.TopicID(t)
+			// The request must not also give this topic by id. repeated has a key for every requested name and id.
 			if _, alsoByID := repeated[deletedTopic{id: out.TopicID}]; alsoByID {
 				c.Err = errRepeated
 			}
@@ -77,7 +82,7 @@ func (s *session) deletions(all []deletedTopic) (changes []broker.Change, respon
 				break
 			}
 			if twice, alsoByName := repeated[deletedTopic{name: t.Name, named: true}]; alsoByName && !twice {
-				continue // the name gets the error
+				continue // the request also gives this topic by name, and the case above reports that error
 			}
 			c.Name, out.Topic = t.Name, &t.Name
 		}

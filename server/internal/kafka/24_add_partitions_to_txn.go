@@ -12,14 +12,16 @@ import (
 // AddPartitionsToTxn adds all its partitions to a transaction, or none. Required permission: write on the transactional
 // id, and on each topic.
 //
-//   - Later versions are only for Kafka's brokers.
+//   - Versions 4 and later are not supported, because only Kafka's brokers send them.
 func init() {
 	register(requestType{
 		key: kmsg.AddPartitionsToTxn, min: 0, max: 3, handle: reply(addPartitionsToTxn), streaming: true,
+		// The wire format, used to estimate a request's memory before decoding it.
 		layout: []field{text, fixed(10), structs(text, values(fixed(4)))},
 	})
 }
 
+// addPartitionsToTxn handles AddPartitionsToTxn, which adds either all of its partitions or none.
 func addPartitionsToTxn(s *session, r *kmsg.AddPartitionsToTxnRequest, resp *kmsg.AddPartitionsToTxnResponse) error {
 	var partitions []broker.PartitionRef
 	for _, t := range r.Topics {
@@ -32,6 +34,8 @@ func addPartitionsToTxn(s *session, r *kmsg.AddPartitionsToTxnRequest, resp *kms
 	for _, t := range r.Topics {
 		topic := kmsg.AddPartitionsToTxnResponseTopic{Topic: t.Topic}
 		for _, index := range t.Partitions {
+			// If any partition was refused, refused has an element for each. The valid ones get
+			// OPERATION_NOT_ATTEMPTED.
 			if len(refused) > 0 {
 				err, refused = cmp.Or(refused[0], error(kerr.OperationNotAttempted)), refused[1:]
 			}

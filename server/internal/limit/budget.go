@@ -17,8 +17,8 @@ const Allowance = 8 << 10
 // A connection's account is overdue if it holds memory for longer than these times. While other requests are waiting
 // for memory, the budget evicts overdue accounts: it interrupts their requests, so that they release their memory.
 const (
-	// clientPatience is how long a client whose request holds memory may send and read nothing. The client earns this
-	// time back by transferring bytes: transferring as many as its account holds earns transferTime.
+	// clientPatience is how long a client may keep the server waiting while its request holds memory. Sending or
+	// reading earns that time back: if the request holds 100 MiB, each MiB earns 1/100 of transferTime.
 	clientPatience = time.Second
 	transferTime   = 10 * time.Second
 	// waitPatience is how long a request that holds memory may wait for more before it can be evicted.
@@ -51,15 +51,15 @@ type Budget struct {
 
 	maxPerAccount int64 // in bytes
 
-	mu        sync.Mutex
-	shares    shares
-	holders   map[*Account]struct{}
-	waiters   []*Account // the oldest first
-	overdraft *Account   // the account that may exceed the budget, or nil
-	lastOwner string     // the owner that was last given the overdraft
-	revoked   bool       // the account with the overdraft was evicted
-	returned  time.Time  // when an account last returned the overdraft without being evicted
-	evicting  bool       // a timer will call evictOverdue
+	mu                  sync.Mutex
+	shares              shares
+	holders             map[*Account]struct{}
+	waiters             []*Account // the oldest first
+	overdraft           *Account   // the account that may exceed the budget, or nil
+	lastOwner           string     // the owner that was last given the overdraft
+	overdraftEvicted    bool       // the account with the overdraft was evicted
+	overdraftReturnedAt time.Time  // when an account last returned the overdraft without being evicted
+	evicting            bool       // a timer will call evictOverdue
 }
 
 // NewBudget returns a budget of size bytes, in which one account can hold at most maxPerAccount bytes. One account at a
@@ -85,24 +85,25 @@ func (b *Budget) Usage() (taken, size int64) {
 // concurrently.
 type Account struct {
 	budget   *Budget
-	used     int64
-	patience time.Duration // the remainder of clientPatience
+	used     int64         // bytes reserved
+	patience time.Duration // how much longer the client may send and read nothing while it holds memory
 
 	// The budget's mutex guards these. Other goroutines change charged and overdrawn only while the account waits.
-	owner     string
-	charged   int64         // bytes within the budget
-	overdrawn int64         // bytes beyond it
-	wanted    int64         // additional bytes that the account is asking for
-	woken     chan struct{} // closed when the account is no longer a waiter
-	due       time.Time     // when the account becomes eligible for eviction
-	interrupt func()        // called at an eviction: see AwaitClient and OnEviction; may be nil
-	evicted   bool
+	owner       string        // the user or client address that the memory counts against
+	charged     int64         // bytes within the budget
+	overdrawn   int64         // bytes beyond it
+	wanted      int64         // additional bytes that the account is asking for
+	woken       chan struct{} // closed when the account is no longer a waiter
+	evictableAt time.Time     // when the account becomes eligible for eviction
+	interrupt   func()        // called at an eviction: see AwaitClient and OnEviction; may be nil
+	evicted     bool
 }
 
 // Open returns an empty account. owner is the user or client address whose share of the budget it uses.
 func (b *Budget) Open(owner string) *Account { return &Account{budget: b, owner: owner} }
 
-// SetOwner changes the owner of the account and its memory.
+// SetOwner makes the account's memory count towards the share of another user or client address, for example after the
+// client has authenticated.
 func (a *Account) SetOwner(owner string) {
 	b := a.budget
 	b.mu.Lock()
@@ -121,6 +122,8 @@ func (a *Account) Charged() bool { return a.granted() > 0 }
 
 // TryTake reserves n bytes if that is possible without waiting, and reports whether it did.
 func (a *Account) TryTake(n int64) bool {
+	// Each account may use Allowance bytes on top of what it has from the shared budget. Beyond that, it must ask for
+	// more.
 	if a.used+n > a.granted()+Allowance {
 		b := a.budget
 		b.mu.Lock()
@@ -157,6 +160,7 @@ func (a *Account) Take(ctx context.Context, n int64) error {
 	if err := a.Err(); err != nil {
 		return err
 	}
+	// TryTake has stored the missing bytes in a.wanted. If the grant has not grown after the wait, the wait has failed.
 	before := a.granted()
 	a.wait(ctx)
 	if a.granted() == before {
@@ -166,22 +170,28 @@ func (a *Account) Take(ctx context.Context, n int64) error {
 	return nil
 }
 
-// wait blocks until the budget grants a.wanted more bytes, the account is evicted, or ctx ends.
+// wait blocks until the budget grants a.wanted more bytes of memory, or ctx ends. It also returns if the account is
+// evicted, that is, told to release the memory that it already holds.
 func (a *Account) wait(ctx context.Context) {
 	b, woken := a.budget, make(chan struct{})
 	b.mu.Lock()
 	defer b.mu.Unlock()
+	// A request may work for workPatience while it holds memory, and can then be evicted (at a.evictableAt). Waiting
+	// has its own limit, waitPatience. So save the working time that is left, and restore it at the end.
 	workLeft := workPatience
 	if a.Charged() {
-		workLeft = time.Until(a.due)
+		workLeft = time.Until(a.evictableAt)
 	}
-	a.woken, a.due = woken, time.Now().Add(waitPatience)
+	a.woken, a.evictableAt = woken, time.Now().Add(waitPatience)
 	b.waiters = append(b.waiters, a)
-	if b.charge(a) { // nothing has changed for the others, of which there can be thousands
+	// Try to grant the memory at once. Do not retry the other waiters: there can be thousands, and no memory was freed.
+	if b.charge(a) {
 		b.wake(a)
 	}
+	// One waiter at a time may exceed the budget, so that waiters cannot deadlock.
 	b.lendOverdraft()
 	if a.woken != nil {
+		// b.wake has not cleared a.woken, so the account has not got the memory, and really has to wait.
 		b.Delayed.Add()
 		b.evictOverdue()
 		b.mu.Unlock()
@@ -192,10 +202,10 @@ func (a *Account) wait(ctx context.Context) {
 		b.mu.Lock()
 		b.wake(a)
 	}
-	a.due = time.Now().Add(workLeft)
+	a.evictableAt = time.Now().Add(workLeft)
 }
 
-// GiveBack returns n bytes that the account has taken.
+// GiveBack releases n bytes that the account has reserved, and passes the free memory on to waiting requests.
 func (a *Account) GiveBack(n int64) {
 	a.used -= n
 	if n == 0 || !a.Charged() {
@@ -204,24 +214,27 @@ func (a *Account) GiveBack(n int64) {
 	b := a.budget
 	b.mu.Lock()
 	defer b.mu.Unlock()
+	// keep is what the account still needs from the shared budget: nothing, if its free Allowance covers the rest.
 	keep := min(a.used, a.granted())
 	if a.used <= Allowance {
 		keep, a.evicted = 0, false
 		delete(b.holders, a)
 	}
-	// A busy connection may always keep the beginning of its next request. That must not keep the overdraft from
-	// others.
+	// Split keep into bytes within the budget (charged) and beyond it (overdrawn). Only one account at a time may be
+	// overdrawn. A busy connection always holds the start of its next request, so it could keep that right forever.
+	// Therefore, move a small excess, up to 1/64 of the budget, into the budget if there is room.
 	charged := min(keep, a.charged)
 	if keep-charged <= min(b.shares.size-b.shares.taken, b.shares.size/64) {
 		charged = keep
 	}
 	b.shares.add(a.owner, charged-a.charged)
 	a.charged, a.overdrawn = charged, keep-charged
+	// If the account is back within the budget, another one may now exceed it.
 	if b.overdraft == a && a.overdrawn == 0 {
-		if !b.revoked {
-			b.returned = time.Now()
+		if !b.overdraftEvicted {
+			b.overdraftReturnedAt = time.Now()
 		}
-		b.overdraft, b.revoked = nil, false
+		b.overdraft, b.overdraftEvicted = nil, false
 	}
 	b.dispatch()
 }
@@ -243,8 +256,9 @@ func (a *Account) Err() error {
 	return nil
 }
 
-// InTheWay reports whether other requests are waiting for memory while this account is the one that may exceed the
-// budget. If so, its request must skip optional waits, such as a long poll.
+// InTheWay reports whether this account is blocking requests that wait for memory. Only one account at a time may
+// exceed the budget, so the waiters depend on that account finishing. Its request must then skip optional waits, such
+// as a long poll.
 func (a *Account) InTheWay() bool {
 	if !a.Charged() {
 		return false
@@ -275,30 +289,35 @@ func (a *Account) OnEviction(interrupt func()) {
 // calls interrupt, which must end the wait and must not block.
 func (a *Account) AwaitClient(interrupt func()) {
 	if !a.Charged() {
+		// The account holds no shared memory, so there is nothing to reclaim.
 		return
 	}
 	a.budget.mu.Lock()
 	defer a.budget.mu.Unlock()
-	a.due, a.interrupt, a.evicted = time.Now().Add(a.patience), interrupt, false
+	a.evictableAt, a.interrupt, a.evicted = time.Now().Add(a.patience), interrupt, false
 }
 
-// Resume ends the wait that [Account.AwaitClient] began. transferred is the number of bytes that the client has sent or
-// read meanwhile, which earns it time for its next wait.
-func (a *Account) Resume(transferred int) {
+// Resume ends a wait for the client, which [Account.AwaitClient] began. transferredBytes is how much the client has
+// sent or read meanwhile.
+func (a *Account) Resume(transferredBytes int) {
 	if !a.Charged() {
 		return
 	}
 	a.budget.mu.Lock()
 	defer a.budget.mu.Unlock()
 	now := time.Now()
-	earned := time.Duration(min(int64(transferred), a.granted())) * transferTime / time.Duration(a.granted())
-	a.patience = min(clientPatience, max(a.due.Sub(now), 0)+earned)
-	a.due, a.interrupt, a.evicted = now.Add(workPatience), nil, false
+	// patience is how long the client may stall before its memory can be reclaimed. It keeps what this wait has left
+	// over, and earns more by transferring bytes. If the account holds 100 MiB, 1 MiB earns 1/100 of transferTime.
+	earned := time.Duration(min(int64(transferredBytes), a.granted())) * transferTime / time.Duration(a.granted())
+	a.patience = min(clientPatience, max(a.evictableAt.Sub(now), 0)+earned)
+	// The server is working on the request again, which has its own time limit.
+	a.evictableAt, a.interrupt, a.evicted = now.Add(workPatience), nil, false
 }
 
-// charge tries to grant a.wanted more bytes to an account, and reports whether it did. The owner's share must be left
-// with space for a second request of the same size, so that large requests do not crowd out small ones. The account
-// that may exceed the budget, b.overdraft, always succeeds. The caller holds b.mu.
+// charge tries to grant a.wanted more bytes to an account, and reports whether it did. Each owner, such as a user, may
+// hold only a share of the budget. The bytes must fit into that share with room to spare for a second request of the
+// same size, so that large requests do not crowd out small ones. One account at a time, b.overdraft, may exceed the
+// budget, and always succeeds. The caller holds b.mu.
 func (b *Budget) charge(a *Account) bool {
 	first := !a.Charged()
 	switch {
@@ -311,8 +330,10 @@ func (b *Budget) charge(a *Account) bool {
 		return false
 	}
 	if first {
+		// These are the account's first bytes from the budget. They can be reclaimed once the server has worked on the
+		// request for workPatience, or the client has stalled for clientPatience.
 		b.holders[a] = struct{}{}
-		a.due, a.patience = time.Now().Add(workPatience), clientPatience
+		a.evictableAt, a.patience = time.Now().Add(workPatience), clientPatience
 	}
 	return true
 }
@@ -325,6 +346,7 @@ func (b *Budget) dispatch() {
 			b.wake(a)
 		}
 	}
+	// Let one of the remaining waiters exceed the budget, so that old requests do not starve.
 	b.lendOverdraft()
 }
 
@@ -351,9 +373,9 @@ func (b *Budget) wake(a *Account) {
 	b.waiters = slices.Delete(b.waiters, i, i+1)
 }
 
-// evictOverdue frees memory for waiting requests by interrupting accounts that have held theirs past their deadline. It
-// evicts only the account that may exceed the budget and, until half of the budget is free, accounts of the owner that
-// holds the most. It repeats every evictInterval while there are waiters. The caller holds b.mu.
+// evictOverdue frees memory for waiting requests. Each connection has an account of the memory that it holds, and may
+// keep that memory until a deadline. Evicting an overdue account interrupts its request, which must then release the
+// memory. evictOverdue repeats every evictInterval while there are waiters. The caller holds b.mu.
 func (b *Budget) evictOverdue() {
 	if b.evicting || len(b.waiters) == 0 {
 		return
@@ -365,21 +387,24 @@ func (b *Budget) evictOverdue() {
 		b.evicting = false
 		b.evictOverdue()
 	})
-	now, largest := time.Now(), ""
+	// Find the owner (user or address) that holds the most memory.
+	now, largestOwner := time.Now(), ""
 	for owner, n := range b.shares.byOwner {
-		if n > b.shares.byOwner[largest] {
-			largest = owner
+		if n > b.shares.byOwner[largestOwner] {
+			largestOwner = owner
 		}
 	}
-	// If an owner's requests wait only for each other, and their queue moves, evicting them would only make clients
-	// send them again.
-	otherOwner := func(w *Account) bool { return w.owner != largest }
-	spareWaiters := now.Sub(b.returned) < waitPatience && !slices.ContainsFunc(b.waiters, otherOwner)
+	// A request can hold some memory while it waits for more (its woken is not nil). Spare such requests if all waiters
+	// belong to that owner, and their queue has recently moved. Evicting them would only make the client resend them.
+	otherOwner := func(w *Account) bool { return w.owner != largestOwner }
+	spareWaiters := now.Sub(b.overdraftReturnedAt) < waitPatience && !slices.ContainsFunc(b.waiters, otherOwner)
+	// There are two kinds of candidates. One is b.overdraft, the only account that may exceed the budget. The others
+	// are the largest owner's accounts, but only until half of the budget is free.
 	excess := b.shares.taken - b.shares.size/2
 	for a := range b.holders {
 		spared := spareWaiters && a.woken != nil
-		candidate := a == b.overdraft || a.owner == largest && excess > 0
-		if now.Before(a.due) || spared || !candidate {
+		candidate := a == b.overdraft || a.owner == largestOwner && excess > 0
+		if now.Before(a.evictableAt) || spared || !candidate {
 			continue
 		}
 		excess -= a.charged
@@ -387,7 +412,7 @@ func (b *Budget) evictOverdue() {
 			continue
 		}
 		a.evicted = true
-		b.revoked = b.revoked || a == b.overdraft
+		b.overdraftEvicted = b.overdraftEvicted || a == b.overdraft
 		b.Evicted.Add()
 		b.wake(a)
 		if a.interrupt != nil {

@@ -13,24 +13,30 @@ const (
 	MaxPooled = 1<<20 + 1<<18
 	// maxLarge is the size, in bytes, of the largest buffer that is kept for reuse by [FindBuffer].
 	maxLarge = 20 << 20
-	// Buffers of up to 1<<unpooledBits bytes are cheap to allocate. Above, each doubling of the size has 1<<stepBits
-	// pools.
+	// Buffers of up to 1<<unpooledBits bytes (4 KiB) are cheap to allocate, and are not pooled. Above that, each
+	// doubling of the size has 1<<stepBits pools: for 5, 6, 7 and 8 KiB, then for 10, 12, 14 and 16 KiB, and so on.
 	unpooledBits = 12
 	stepBits     = 2
 )
 
 var (
+	// buffers has a pool for each size class: four for each doubling from 4 KiB to 1 MiB (1<<20), and one for
+	// MaxPooled.
 	buffers [(20-unpooledBits)<<stepBits + 1]sync.Pool
 	large   sync.Pool // buffers of more than MaxPooled bytes
 )
 
-// poolFor returns the pool for a buffer of n bytes, or nil, and the size of that buffer.
+// poolFor rounds n up to a size class, and returns the pool for that class and its buffer size. Each doubling has four
+// classes, for example 5, 6, 7 and 8 KiB. If n is too small or too large for a pool, it returns nil and n.
 func poolFor(n int) (pool *sync.Pool, size int) {
 	if n <= 1<<unpooledBits || n > MaxPooled {
 		return nil, n
 	}
+	// Take n = 5000. The highest set bit of n-1 is top = 12, so n lies between 4 and 8 KiB, where the classes are 1 KiB
+	// apart. n-1 contains steps = 4 whole KiB (steps is always 4 to 7), so n is rounded up to 5 KiB.
 	top := bits.Len(uint(n-1)) - 1
 	steps := (n - 1) >> (top - stepBits)
+	// The index is 4*(top-12) + (steps-4): four pools for each smaller doubling, plus the class within this one.
 	return &buffers[(top-unpooledBits)<<stepBits+steps-1<<stepBits], (steps + 1) << (top - stepBits)
 }
 
@@ -51,7 +57,8 @@ func GetBuffer(n int) []byte {
 	return make([]byte, 0, size)
 }
 
-// PutBuffer returns b to its pool. Nothing may use its bytes afterwards.
+// PutBuffer returns b to the pool for its capacity. Buffers above MaxPooled share one pool, and a buffer that fits no
+// pool is dropped. Nothing may use its bytes afterwards.
 func PutBuffer(b []byte) {
 	if pool, size := poolFor(cap(b)); pool != nil && size == cap(b) {
 		pool.Put(new(b))

@@ -18,12 +18,12 @@ var errPatternTooLong = errcode.New(errcode.InvalidPattern,
 // concurrently.
 type Pattern struct {
 	compiled *regexp.Regexp
-	cost     int64 // the most steps for a byte of a name
-	steps    int64 // that are left
+	cost     int64 // the matching steps that one byte of input takes in the worst case
+	steps    int64 // the remaining budget of steps, for all matches together
 }
 
-// NewPattern compiles an expression in the syntax of RE2. steps bounds the work of all its matches: 250 million take at
-// most about 1 s. The error is of kind InvalidPattern.
+// NewPattern compiles a regular expression in RE2 syntax. steps is the work budget that all matches with this pattern
+// share; 250 million steps take at most about 1 s. The error is of kind InvalidPattern.
 func NewPattern(expression string, steps int64) (*Pattern, error) {
 	if len(expression) > maxPattern {
 		return nil, errPatternTooLong
@@ -50,6 +50,8 @@ func NewPattern(expression string, steps int64) (*Pattern, error) {
 // maxUnicodeClasses bounds the classes such as \pL, each of which has hundreds of ranges.
 const maxUnicodeClasses = 8
 
+// ignoresCase finds a flag such as (?i) in a client's regular expression. beyondASCII finds a non-ASCII character, or
+// an escape such as \x{100} that can stand for one.
 var ignoresCase, beyondASCII = regexp.MustCompile(`\(\?[a-zA-Z]*i`), regexp.MustCompile(`[^[:ascii:]]|\\x\{`)
 
 // slowToParse reports whether a regular expression may be expensive to parse: it has many Unicode classes, or it
@@ -61,6 +63,7 @@ func slowToParse(expression string) bool {
 
 // expandedSize estimates the size of a regular expression with its counted repetitions, such as a{100}, written out.
 func expandedSize(r *syntax.Regexp) int {
+	// A character class stores each range as two runes.
 	size := max(len(r.Rune)/2, 1)
 	for _, sub := range r.Sub {
 		size += expandedSize(sub)

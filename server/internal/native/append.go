@@ -8,20 +8,21 @@ import (
 	"github.com/zue-log/zue/server/internal/conn"
 )
 
-// maxIdleRun limits how many single-record appends a session collects before submitting them, while it has reserved no
-// memory for an input buffer.
+// maxIdleRun is how many single-record appends a connection collects before it submits them, while it still uses its
+// small initial input buffer. The limit is low because such a connection has reserved no memory.
 const maxIdleRun = 64
 
 // pendingAppend is an append in flight, with what is needed to encode its response.
 type pendingAppend struct {
-	slot      conn.Slot
+	slot      conn.Slot // its place in the connection's queue of responses
 	append    broker.Append
-	singles   int // number of single-record requests; 0 for a batch request
-	saidHello bool
-	external  bool            // see [conn.Conn.External]
-	batches   [1]broker.Batch // for append, if it has only one
+	singles   int             // number of single-record requests; 0 for a batch request
+	saidHello bool            // the client has sent a hello request, so it understands the newer error format
+	external  bool            // the client uses the external listener, so errors must name external addresses
+	batches   [1]broker.Batch // backs append.Batches, so that a single batch needs no allocation
 }
 
+// pendingAppends recycles *pendingAppend values. Each is set up once to send its response when its append is done.
 var pendingAppends = sync.Pool{New: func() any {
 	p := new(pendingAppend)
 	p.append.Done = p.slot.Complete
@@ -39,6 +40,7 @@ func (s *session) deferResponse(size int) (p *pendingAppend, alone bool) {
 // AppendTo appends the encoded response to out, and recycles p. It implements [conn.Response].
 func (p *pendingAppend) AppendTo(out []byte) []byte {
 	a := &p.append
+	// p stands either for one batch request, or for p.singles single-record requests that each need a response.
 	switch {
 	case a.Err != nil:
 		e := refusal(a.Err, p.external)
@@ -83,27 +85,31 @@ func (s *session) handlePartitionAppend(m wire.PartitionAppendRequest) error {
 // addRecord buffers a record, so that consecutive single-record requests can be appended together. It first submits the
 // buffered records if the new one does not fit with them. size is the size of the record's request in bytes.
 func (s *session) addRecord(partition uint32, key, value []byte, size int) error {
+	// A connection that has reserved no memory for its input (inputBytes is 0) may buffer only a few records.
 	if !s.records.Fits(partition, size) || s.inputBytes == 0 && s.records.Len() == maxIdleRun {
-		s.submitRecords(false)
+		s.submitRecords(false) // false: more input follows
 	}
-	if err := s.Flush(); err != nil { // a slow client must not make the session wait while it has the buffer of a run
+	// Send pending responses first. The write can block on a slow client, and should not hold a buffer of records then.
+	if err := s.Flush(); err != nil {
 		return err
 	}
 	return s.caller.AddRecord(&s.records, partition, key, value, size)
 }
 
-// submitRecords starts appending the buffered single records, if any. last reports that no further request has arrived.
-func (s *session) submitRecords(last bool) {
+// submitRecords starts appending the buffered single records, if any. noMoreInput says that the client has sent no
+// further request, which helps the node to decide how long to wait for more records.
+func (s *session) submitRecords(noMoreInput bool) {
 	if s.records.Len() == 0 {
 		return
 	}
 	p, alone := s.deferResponse(s.records.Bytes())
-	p.singles, p.append.Last, p.append.Alone = s.records.Len(), last, alone
+	p.singles, p.append.Last, p.append.Alone = s.records.Len(), noMoreInput, alone
 	s.caller.AppendRun(&s.records, &p.append)
 }
 
 // handleBatchAppend starts appending the batches of a request atomically.
 func (s *session) handleBatchAppend(m wire.BatchAppendRequest) error {
+	// Earlier single-record requests may still be buffered, and must be appended first. false: more input follows.
 	s.submitRecords(false)
 	size := 0
 	for i := range m.Batches {
@@ -117,6 +123,7 @@ func (s *session) handleBatchAppend(m wire.BatchAppendRequest) error {
 
 // handleImport starts appending the batches of an import request atomically. They keep the offsets of their source.
 func (s *session) handleImport(m wire.ImportRequest) error {
+	// Keep the order: first submit the records of earlier requests, then take a place in the queue of responses.
 	s.submitRecords(false)
 	p, _ := s.deferResponse(m.Size() + len(m.Batches)*broker.AppendOverhead)
 	p.append.Imported, p.append.Batches = true, make([]broker.Batch, len(m.Batches))

@@ -180,7 +180,8 @@ func (r *read) seek(backward bool) error {
 }
 
 // appendCursor appends c, the token with which a client continues a read, to dst as 32 characters of base64url.
-// docs/internals/http.md describes the fields.
+// The fields are the position in the whole log (Global), a sum of partition offsets that reveals deleted records (Sum),
+// and ids for the partitions that are read (Check) and summed (Summed). See docs/internals/http.md.
 func appendCursor(dst []byte, c broker.Cursor) []byte {
 	var b [24]byte
 	binary.BigEndian.PutUint64(b[0:], c.Global)
@@ -195,6 +196,8 @@ func appendCursor(dst []byte, c broker.Cursor) []byte {
 func parseCursor(text string) broker.Cursor {
 	var b [24]byte
 	_, _ = base64.RawURLEncoding.Decode(b[:], []byte(text))
+	// The fields are the position in the log, and three values that detect deleted records or a cursor from another
+	// read.
 	return broker.Cursor{
 		Global: binary.BigEndian.Uint64(b[0:]), Sum: binary.BigEndian.Uint64(b[8:]),
 		Check: binary.BigEndian.Uint32(b[16:]), Summed: binary.BigEndian.Uint32(b[20:]),
@@ -206,6 +209,7 @@ func parseCursor(text string) broker.Cursor {
 func (r *read) page(backward bool) (err error) {
 	w, began := &r.out, r.reader.Cursor()
 	w.header.Set("Content-Type", jsonType)
+	// The JSON is opened with the first record, so that an earlier error can still become an error response.
 	visit := r.visitor(func(dst []byte) []byte {
 		if r.found == 1 {
 			return append(dst, `{"records":[`...)
@@ -249,13 +253,15 @@ func (r *read) fill(visit broker.Visit) (remaining uint64, err error) {
 			wait = max(maxWait-time.Since(began), 0)
 		}
 		moved, err := r.forward(wait, visit)
-		waits := r.found == 0 && time.Since(began) < maxWait && !r.ended(moved)
+		keepWaiting := r.found == 0 && time.Since(began) < maxWait && !r.ended(moved)
 		switch {
-		case err != nil, r.full(), moved && !waits && time.Now().After(deadline):
+		case err != nil, r.full(), moved && !keepWaiting && time.Now().After(deadline):
+			// The read has failed, the page is full, or the time for one page is over. More records may follow.
 			_, remaining = r.reader.Remaining()
 			return remaining, err
-		case !moved && !waits:
-			// An open transaction may hold back further records, but asking again at once would not help.
+		case !moved && !keepWaiting:
+			// Nothing more can be read now. Report 0 even if an open transaction holds back records, because asking
+			// again at once would not help the client.
 			return 0, nil
 		}
 	}
@@ -271,20 +277,23 @@ func parseWait(text string) time.Duration {
 	return min(d, time.Minute)
 }
 
+// errManyWaiting refuses a long poll or a stream if there is no memory left for reads that wait for records.
 var errManyWaiting = errcode.New(errcode.Overloaded,
 	"this client has too many waiting reads, or they have too many partitions: close some, or raise --max-memory")
 
-// forward passes the next records to visit, waiting for them for up to wait (at most pollTime), and reports whether the
-// reader advanced. Waiting releases the request's memory reservation, so the memory that the read keeps is counted
-// against the limit for fetch sessions instead.
-func (r *read) forward(wait time.Duration, visit broker.Visit) (moved bool, err error) {
-	if wait > 0 && !r.Meter.HoldSession(max(r.headMemory+r.reader.Memory()-freeWhileWaiting, 0)) {
+// forward passes the next records to visit, and reports whether the reader advanced. If there are none, it blocks for
+// at most maxWait or pollTime, whichever is shorter.
+func (r *read) forward(maxWait time.Duration, visit broker.Visit) (moved bool, err error) {
+	// While a request waits, it has no memory reserved, but its headers and its reader still occupy some. The first
+	// freeWhileWaiting bytes are not counted. Charge the rest to the quota for fetch sessions.
+	if maxWait > 0 && !r.Meter.HoldSession(max(r.headMemory+r.reader.Memory()-freeWhileWaiting, 0)) {
 		return false, errManyWaiting
 	}
 	if r.scanned > 0 {
+		// Let other connections run during a long read.
 		r.Meter.TakeTimeSlice()
 	}
-	return r.reader.Forward(min(wait, pollTime), visit)
+	return r.reader.Forward(min(maxWait, pollTime), visit)
 }
 
 // ended reports whether the client has disconnected or the server is stopping. To save a system call, it checks the
@@ -298,8 +307,11 @@ func (r *read) ended(moved bool) bool {
 func (r *read) follow() error {
 	w := &r.out
 	w.beginStream()
+	// Each record becomes an event "id: <cursor>\ndata: <JSON>\n\n". A client that reconnects resumes at its last id.
 	appendID := func(dst []byte) []byte { return append(appendCursor(append(dst, "id: "...), r.reader.Cursor()), '\n') }
 	visit := r.visitor(func(dst []byte) []byte { return append(appendID(dst), "data: "...) }, "\n\n")
+	// Do the first read before the response begins. It waits 1 ns rather than 0, because only a read that may wait is
+	// checked against the memory limit for waiting reads.
 	if _, err := r.forward(time.Nanosecond, visit); err != nil && r.found == 0 && !errors.Is(err, errcode.NotLeader) {
 		return err
 	}
@@ -355,14 +367,16 @@ func (r *read) visitor(prefix func([]byte) []byte, suffix string) broker.Visit {
 		}
 		r.found++
 		rec := recordtext.Record{Record: *stored, Topic: topic, Partition: partition}
+		// The parameter "cut" asks for a preview with truncated keys and values.
 		if r.Cut.set {
 			rec.Record = cut(stored, int(r.Cut.value))
 		}
 		values := r.Values
-		if len(rec.Value) < len(stored.Value) { // the first digits of a number would pass for another number
+		if len(rec.Value) < len(stored.Value) { // show it as text: 12345 cut to 12 must not look like a JSON number
 			values = recordtext.TextValues
 		}
 		out := recordtext.AppendMembers(append(prefix(w.buffer()), '{'), &rec, values, spill)
+		// A truncated record also reports its original size.
 		if whole := sizeOf(stored); sizeOf(&rec.Record) < whole || len(rec.Headers) < len(stored.Headers) {
 			out = strconv.AppendInt(append(out, `,"size":`...), int64(whole), 10)
 		}

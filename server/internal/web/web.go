@@ -108,10 +108,10 @@ type Server struct {
 	o           Options
 	routes      *http.ServeMux        // outside of /v1
 	apiRoutes   func() *http.ServeMux // under /v1
-	working     *limit.Quota          // see maxWorking
-	running     *limit.Semaphore      // see maxRunning
-	polls       chan struct{}         // has a token for each request to another node
-	history     history
+	working     *limit.Quota          // limits the status and metrics requests in progress, including queued ones
+	running     *limit.Semaphore      // limits how many of them run at once for one client and path
+	polls       chan struct{}         // limits the concurrent requests to other nodes
+	history     history               // the last hour of append statistics, for the console's charts
 	stopHistory func()
 }
 
@@ -138,9 +138,11 @@ func (s *Server) Protocol() conn.Protocol {
 	return conn.Protocol{
 		Starts: func(start []byte) bool { return slices.Contains(methods, string(start[:4])) },
 		Serve:  s.serve,
+		// Refusal is sent to a plaintext client if the server requires TLS.
 		Refusal: func(err error) []byte {
 			return fmt.Appendf(nil, "HTTP/1.0 400 Bad Request\r\n\r\n%v: use https\n", err)
 		},
+		// Accept HTTP even at the connection limit, so that metrics remain available.
 		Unlimited: true,
 	}
 }
@@ -199,6 +201,7 @@ func (s *Server) dispatch(x *session) {
 		routes = s.apiRoutes()
 	}
 	routes.ServeHTTP(&x.out, r)
+	// If no route matched, replace the router's plain-text error with one in the API's format.
 	switch {
 	case r.Pattern != "":
 	case x.out.status == http.StatusNotFound:
@@ -279,6 +282,7 @@ func (s *Server) runThrottled(x *session, do func() error) error {
 		return errcode.New(errcode.Overloaded, "the server is handling too many HTTP requests: retry")
 	}
 	defer s.working.Add(client, -1)
+	// Enter fails only if its context ends.
 	leave, _ := s.running.Enter(context.Background(), client+" "+x.request.Pattern)
 	defer leave()
 	return do()

@@ -13,8 +13,9 @@ const (
 	fingerprintsSize = 16
 )
 
-// ErrMixed says that the state file was written for other versions of the cleaned segments than those in the directory.
-var ErrMixed = errors.New("the state file and the segments are from different moments, " +
+// ErrMixedCopy says that the state file was written for other versions of the cleaned segments than those in the
+// directory.
+var ErrMixedCopy = errors.New("the state file and the segments are from different moments, " +
 	"as in a copy of a directory that was in use, or segments are missing or damaged; " +
 	"if the original still exists, stop its server, and copy it again")
 
@@ -24,16 +25,19 @@ var ErrMixed = errors.New("the state file and the segments are from different mo
 // docs/internals/fingerprint.md.
 type Fingerprints struct{ Present, Next uint64 }
 
-// OnlyFingerprint returns Fingerprints that accept only cleaned segments whose hashes add up to sum.
+// OnlyFingerprint returns Fingerprints that accept only one value, sum. A fingerprint is a hash over all segments that
+// the cleaner has rewritten. The state file has room for two, so that it can accept both the old and the new value
+// while a segment is being replaced. At all other times, the two are equal.
 func OnlyFingerprint(sum uint64) Fingerprints { return Fingerprints{sum, sum} }
 
-// Accept reports whether sum, the fingerprint of the cleaned segments on disk, is one that the state file expects.
+// Accept reports whether sum, the hash of the rewritten segments on disk, is one that the state file expects. The zero
+// Fingerprints accept any value.
 func (f Fingerprints) Accept(sum uint64) bool {
 	return f == Fingerprints{} || sum == f.Present || sum == f.Next
 }
 
-// Fingerprint returns the hash of the header of a cleaned segment, and 0 for any other segment. The state file stores
-// the sum of these hashes: see [Fingerprints].
+// Fingerprint returns the hash of the header if the cleaner has rewritten the segment, and otherwise 0. The state file
+// stores the sum of these hashes, so that Open can detect a directory whose files were copied at different moments.
 func (h SegmentHeader) Fingerprint() uint64 {
 	if h.Flags&FlagCleaned == 0 {
 		return 0

@@ -12,8 +12,9 @@ import (
 	"github.com/zue-log/zue/storage/vfs"
 )
 
-// Positions and sizes in the state file, in bytes. Each part has its own page, so that a write to one cannot damage
-// another.
+// Positions and sizes in the state file, in bytes. The file has two copies of the state, the durable index (how far the
+// log is synced), and a hint (a few numbers that the caller saves without a sync). Each copy has its own page, so that
+// a write to one part cannot damage another.
 const (
 	stateHeaderSize  = 72
 	StateSlot        = 4096 // distance between the two copies of the state
@@ -31,51 +32,52 @@ var stateMagic, durableIndexMagic = magic("ZUESTAT\n"), magic("ZUEMARK\n")
 // User is the part of the state file that the log's caller sets; storage.State documents the fields. It is an alias of
 // an unnamed struct, so that it is assignable to and from storage.State.
 type User = struct {
-	Data   []byte
-	Shared bool
-	Topics bool
-	Keep   uint64
+	Data          []byte
+	Replicated    bool
+	HasTopics     bool
+	KeepFromIndex uint64
 }
 
 // State is the metadata that a log stores in its state file.
 type State struct {
-	Sequence uint64   // incremented by each change; 0: never written
-	Origin   Position // the log position before the first entry of the log
-	Reset    bool     // a reset is in progress, so all segment files must be deleted
-	User     User     // what the log's user stores
+	Sequence        uint64   // incremented by each change; 0: never written
+	StartLogPos     Position // the log position before the first entry of the log
+	ResetInProgress bool     // a reset is in progress, so all segment files must be deleted
+	User            User     // the fields that the log's caller sets, such as Raft's term and vote
 
+	// Fingerprints are hashes of the segments that the cleaner has rewritten. With them, Open detects a state file and
+	// segments that were copied at different moments.
 	Fingerprints Fingerprints
 }
 
 // stateHeader is the fixed-size beginning of each of the two copies of the [State] in the state file.
 type stateHeader struct {
 	Preamble
-	Sequence uint64
-	Origin   Position
-	Flags    uint32
-	Length   uint32 // of the fingerprints and the user's data, which follow the header
-	Keep     uint64
+	Sequence      uint64   // incremented by each change, so the newer copy has the higher value
+	StartLogPos   Position // where the log begins
+	Flags         uint32   // flagReset and so on
+	Length        uint32   // bytes that follow the header: State.Fingerprints and User.Data
+	KeepFromIndex uint64   // index of the first entry that the log's user needs to rebuild its metadata
 }
 
-// Bits of stateHeader.Flags. The first three store State.Reset, User.Shared and User.Topics; flagFingerprints says that
-// State.Fingerprints follow the header.
+// Bits of the Flags field in the header of the log's state file.
 const (
-	flagReset        = 1
-	flagShared       = 2
-	flagTopics       = 4
-	flagFingerprints = 8
+	flagReset        = 1 // State.ResetInProgress: the log is being emptied, so all segment files must be deleted
+	flagShared       = 2 // User.Replicated: the log is replicated to other nodes
+	flagTopics       = 4 // User.HasTopics: the log has a server's topics
+	flagFingerprints = 8 // State.Fingerprints, which are hashes of the cleaned segments, follow the header
 )
 
 // Encode returns the on-disk form of s, of which the state file has two copies.
 func (s *State) Encode() []byte {
-	h := stateHeader{Sequence: s.Sequence, Origin: s.Origin, Keep: s.User.Keep}
-	if s.Reset {
+	h := stateHeader{Sequence: s.Sequence, StartLogPos: s.StartLogPos, KeepFromIndex: s.User.KeepFromIndex}
+	if s.ResetInProgress {
 		h.Flags |= flagReset
 	}
-	if s.User.Shared {
+	if s.User.Replicated {
 		h.Flags |= flagShared
 	}
-	if s.User.Topics {
+	if s.User.HasTopics {
 		h.Flags |= flagTopics
 	}
 	b := make([]byte, stateHeaderSize, stateHeaderSize+fingerprintsSize+len(s.User.Data))
@@ -105,7 +107,7 @@ var (
 	errDurableIndex = errors.New("durable index is not valid")
 )
 
-// parseState decodes one copy of the state. If it was never written, its sequence is 0.
+// parseState decodes one of the two copies in the state file. If that copy was never written, its Sequence is 0.
 func parseState(b []byte) (State, error) {
 	var h stateHeader
 	if IsZero(b) {
@@ -121,9 +123,10 @@ func parseState(b []byte) (State, error) {
 	if h.Flags&^(flagReset|flagShared|flagTopics|flagFingerprints) != 0 {
 		return State{}, fmt.Errorf("%w: state flags %#x", ErrVersion, h.Flags)
 	}
-	s := State{Sequence: h.Sequence, Origin: h.Origin, Reset: h.Flags&flagReset != 0}
+	s := State{Sequence: h.Sequence, StartLogPos: h.StartLogPos, ResetInProgress: h.Flags&flagReset != 0}
 	data := b[stateHeaderSize:]
 	if h.Flags&flagFingerprints != 0 {
+		// The data begins with two hashes of the rewritten segments. Open accepts segments that match either one.
 		if len(data) < fingerprintsSize || IsZero(data[:fingerprintsSize]) {
 			return State{}, errStateSlot
 		}
@@ -134,10 +137,10 @@ func parseState(b []byte) (State, error) {
 		return State{}, errStateSlot
 	}
 	s.User = User{
-		Data:   append([]byte(nil), data...),
-		Shared: h.Flags&flagShared != 0,
-		Topics: h.Flags&flagTopics != 0,
-		Keep:   h.Keep,
+		Data:          append([]byte(nil), data...),
+		Replicated:    h.Flags&flagShared != 0,
+		HasTopics:     h.Flags&flagTopics != 0,
+		KeepFromIndex: h.KeepFromIndex,
 	}
 	return s, nil
 }
@@ -192,18 +195,19 @@ func parseHint(b []byte) (hint [HintWords]uint64) {
 	return hint
 }
 
-// StateFile is the content of a state file.
+// StateFile is the content of a log's state file. The file stores the state twice, so that one copy survives a crash.
 type StateFile struct {
 	State                    // the newer valid copy
-	Copies          [2]error // why a copy is invalid; nil if it is valid
+	CopyErrs        [2]error // why a copy is invalid; nil if it is valid
 	DurableIndex    uint64   // entries up to this index have been synced; 0: unknown
 	DurableIndexErr error    // why DurableIndex is invalid
 
-	Hint [HintWords]uint64 // zero: unknown
+	Hint [HintWords]uint64 // numbers that the log's user saves without a sync, such as its commit index; zero: unknown
 }
 
 // ReadState reads the state file at path. If the file does not exist, it returns the zero StateFile. It returns an
-// error if the file cannot be opened. I/O errors are in Copies and DurableIndexErr.
+// error if the file cannot be opened. Read errors are instead reported in the result, separately for each part of the
+// file: in CopyErrs for the two copies of the state, and in DurableIndexErr for the index of the last synced entry.
 func ReadState(fsys vfs.FS, path string) (StateFile, error) {
 	f, err := fsys.Open(path, false)
 	if errors.Is(err, fs.ErrNotExist) {
@@ -212,24 +216,27 @@ func ReadState(fsys vfs.FS, path string) (StateFile, error) {
 	if err != nil {
 		return StateFile{}, err
 	}
-	s, _ := ParseState(f) // I/O errors are in Copies and DurableIndexErr, too
+	s, _ := ParseState(f) // I/O errors are in CopyErrs and DurableIndexErr, too
 	return s, f.Close()
 }
 
-// ParseState is like ReadState, for an open file. It returns I/O errors, too.
+// ParseState reads an open state file, and picks the newer valid one of its two copies of the state. It reports invalid
+// parts in the result's CopyErrs and DurableIndexErr, and returns an error only for failed reads.
 func ParseState(f io.ReaderAt) (s StateFile, err error) {
 	read := func(pos, n int64) []byte {
 		b, e := ReadUpTo(f, pos, n)
 		err = errors.Join(err, e)
 		return b
 	}
-	for i := range s.Copies {
+	for i := range s.CopyErrs {
 		var now State
-		now, s.Copies[i] = parseState(read(int64(i)*StateSlot, StateSlot))
-		if s.Copies[i] == nil && now.Sequence >= s.Sequence {
+		now, s.CopyErrs[i] = parseState(read(int64(i)*StateSlot, StateSlot))
+		if s.CopyErrs[i] == nil && now.Sequence >= s.Sequence {
 			s.State = now
 		}
 	}
+	// Two values are stored outside the copies: the entry index up to which the log is known to be synced, and a hint,
+	// which is a few numbers that the log's caller saves without a sync.
 	s.DurableIndex, s.DurableIndexErr = parseDurableIndex(read(DurableIndexAt, DurableIndexSize))
 	s.Hint = parseHint(read(HintAt, hintSize))
 	return s, err
@@ -240,6 +247,7 @@ func ParseState(f io.ReaderAt) (s StateFile, err error) {
 func ReadUpTo(f io.ReaderAt, pos, n int64) ([]byte, error) {
 	b := make([]byte, n)
 	if _, err := f.ReadAt(b, pos); err != nil && !errors.Is(err, io.EOF) {
+		// All zeros would look like a part that was never written. Make the bytes parse as damaged instead.
 		clear(b)
 		b[0] = 1
 		return b, err

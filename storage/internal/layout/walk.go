@@ -2,63 +2,69 @@ package layout
 
 import "errors"
 
-// Walk scans and verifies the entries of one segment. After damage, it searches for the next valid header and continues
-// there.
+// Walk scans and verifies the entries of one segment file. After damage, it searches for the next valid entry header
+// and continues there. Set the fields, and call [Walk.Run].
 type Walk struct {
-	Source *Source
-	Seed   Seed
-	Limit  int64 // entries end at this position at the latest
-	Gaps   bool  // entries may be missing, because the segment is a cleaned one
-	// At is the log position that the walk has reached. After damage Known is false, and the next entry has a higher
-	// index than At, but not necessarily the next one. Entry and Damage see the values from before the entry or the
-	// damage.
-	At    Position
-	Known bool
+	Source     *Source // reads the file
+	Seed       Seed    // the initial CRC value for the entry headers, which differs for each segment
+	MaxFilePos int64   // the scan stops here at the latest
+	AllowGaps  bool    // entries may be missing, because the log cleaner has rewritten the segment
 
-	// Run calls Entry for each valid entry, and Damage for each damaged range. If one returns an error, Run ends.
-	Entry  func(pos int64, h EntryHeader, body []byte) error
-	Damage func(d Damage) error
-	// Check is an optional further check of valid entries.
-	Check func(h EntryHeader, body []byte) error
-	// MayEnd decides whether the log may end at pos, where there is no valid entry for the reason why. If MayEnd is
-	// nil, the entries must extend to Limit.
-	MayEnd func(pos int64, why error) (bool, error)
+	// LogPos has the index, term and end offset of the last entry passed. During a callback, that is the previous
+	// entry.
+	LogPos Position
+	// LogPosExact is true if the next entry must continue from LogPos. Skipping damaged bytes clears it until the next
+	// valid entry, because those bytes may have held any number of entries.
+	LogPosExact bool
 
-	// Unreadable is the last range that Beyond skipped because it could not be read, or nil.
-	Unreadable *UnreadableError
+	// Run calls OnEntry for each valid entry, and OnDamage for each damaged range. An error from either ends the scan.
+	OnEntry  func(filePos int64, h EntryHeader, body []byte) error
+	OnDamage func(d Damage) error
+	// Check, if set, can reject an entry whose checksums are correct. The entry then counts as damaged.
+	ExtraCheck func(h EntryHeader, body []byte) error
+	// IsEndOfLog is called where no valid entry is found. It returns true if the log just ends there, for example in
+	// preallocated zeros, and false if the bytes are damaged. If it is nil, they always count as damaged.
+	IsEndOfLog func(filePos int64, entryErr error) (bool, error)
+
+	// LastReadError is the last I/O error that a search for entry headers has skipped, or nil.
+	LastReadError *UnreadableError
 }
 
 // Damage is a range of damaged bytes.
 type Damage struct {
-	From, To int64  // positions of the first byte, and after the last byte
-	Index    uint64 // the entry that should be here; 0: unknown
-	Offset   uint64 // its first offset, if Index is not 0
-	Err      error  // the reason
+	FromFilePos, ToFilePos int64  // positions of the first byte, and after the last byte
+	Index                  uint64 // the entry that should be here; 0: unknown
+	Offset                 uint64 // its first offset, if Index is not 0
+	Err                    error  // the reason
 }
 
-// Run visits the entries and the damage from pos on. It returns the position where the entries end, which is Limit, or
-// a position that MayEnd accepted. why is then the reason that was passed to MayEnd.
-func (w *Walk) Run(pos int64) (stop int64, why error, err error) {
-	for tries := 0; pos < w.Limit; tries++ {
+// Run scans the segment from file position pos, and calls w.OnEntry for each valid entry and w.OnDamage for each
+// damaged range. It returns the position where the entries end. That is w.MaxFilePos, or the position of an invalid
+// entry that w.IsEndOfLog has accepted as the end of the log. endReason then says why that entry is invalid.
+func (w *Walk) Run(pos int64) (stop int64, endReason error, err error) {
+	// Another process may be appending, so an invalid entry is read up to three times before it counts as damaged.
+	// Source.DiscardBuffer drops the buffered bytes for that. tries counts the failed reads at pos, and -1 restarts the
+	// count.
+	for tries := 0; pos < w.MaxFilePos; tries++ {
 		h, body, bad := w.EntryAt(pos)
 		switch {
 		case bad == nil:
-			if err := w.Entry(pos, h, body); err != nil {
+			if err := w.OnEntry(pos, h, body); err != nil {
 				return pos, nil, err
 			}
-			w.At, w.Known = h.After(), true
+			w.LogPos, w.LogPosExact = h.LogPosAfter(), true
 			pos += EntrySize(h.BodyLen)
 			tries = -1
 		case tries == 0:
-			// Another process may have appended since the bytes were read. Read them again.
-			w.Source.Forget()
-		case tries == 1 && w.MayEnd != nil:
-			end, err := w.MayEnd(pos, bad)
+			// The entry may have been written just after the read.
+			w.Source.DiscardBuffer()
+		case tries == 1 && w.IsEndOfLog != nil:
+			end, err := w.IsEndOfLog(pos, bad)
 			if end || err != nil {
 				return pos, bad, err
 			}
-			// MayEnd has found that the entry was durable, so it may have been written after the last read.
-			w.Source.Forget()
+			// The log cannot end here, because the entry is known to be synced. That too may have happened just now.
+			w.Source.DiscardBuffer()
 		default:
 			if pos, err = w.damage(pos, h, bad); err != nil {
 				return pos, nil, err
@@ -71,7 +77,7 @@ func (w *Walk) Run(pos int64) (stop int64, why error, err error) {
 
 // EntryAt reads and checks the entry at pos. It returns the header even with an error, if the header itself is valid.
 func (w *Walk) EntryAt(pos int64) (h EntryHeader, body []byte, err error) {
-	b, err := w.Source.Read(pos, min(EntryHeaderSize, w.Limit-pos))
+	b, err := w.Source.Read(pos, min(EntryHeaderSize, w.MaxFilePos-pos))
 	if err != nil {
 		return h, nil, err
 	}
@@ -82,7 +88,7 @@ func (w *Walk) EntryAt(pos int64) (h EntryHeader, body []byte, err error) {
 		return h, nil, err
 	}
 	size := EntrySize(h.BodyLen)
-	if size > w.Limit-pos {
+	if size > w.MaxFilePos-pos {
 		return h, nil, ErrShortEntry
 	}
 	if b, err = w.Source.Read(pos, size); err != nil {
@@ -99,103 +105,112 @@ func (w *Walk) EntryAt(pos int64) (h EntryHeader, body []byte, err error) {
 	if err := w.follows(&h); err != nil {
 		return h, nil, err
 	}
-	if w.Check != nil {
-		err = w.Check(h, body)
+	if w.ExtraCheck != nil {
+		err = w.ExtraCheck(h, body)
 	}
 	return h, body, err
 }
 
-// follows checks that h is the next entry, or a later one if Known is false.
+// follows returns ErrOutOfSequence unless h can be the next entry of the scan. After damage, the exact position is
+// unknown, so any later entry is accepted.
 func (w *Walk) follows(h *EntryHeader) error {
-	if w.Known {
-		return h.Continues(w.At, w.Gaps)
+	if w.LogPosExact {
+		return h.CheckContinues(w.LogPos, w.AllowGaps)
 	}
-	if h.Index <= w.At.Index {
-		return ErrBreak
+	if h.Index <= w.LogPos.Index {
+		return ErrOutOfSequence
 	}
 	return nil
 }
 
-// damage visits the damaged range that starts at pos. h is the header there, or zero if it is invalid. It returns the
-// position where the walk continues.
+// damage determines how far the damage at file position pos extends, and reports it to w.OnDamage. h is the entry
+// header at pos, or zero if that is invalid. It returns the position where the scan continues.
 func (w *Walk) damage(pos int64, h EntryHeader, bad error) (next int64, err error) {
-	d := Damage{From: pos, Err: bad}
-	if w.Known {
-		d.Index, d.Offset = w.At.Index+1, w.At.Offset
+	d := Damage{FromFilePos: pos, Err: bad}
+	// Name the damaged entry. w.LogPos is the log position before it, unless earlier damage has made that unknown.
+	if w.LogPosExact {
+		d.Index, d.Offset = w.LogPos.Index+1, w.LogPos.Offset
 	} else if h.Kind != 0 {
 		d.Index, d.Offset = h.Index, h.Offset
 	}
-	at, known := w.At, false
+	at, known := w.LogPos, false
 	size := EntrySize(h.BodyLen)
-	fits := h.Kind != 0 && size <= w.Limit-pos
-	strange := errors.Is(bad, ErrBreak) // a valid entry, but not the next one
+	fits := h.Kind != 0 && size <= w.MaxFilePos-pos
+	outOfOrder := errors.Is(bad, ErrOutOfSequence) // a valid entry, but not the next one
 	switch {
-	case fits && (w.follows(&h) == nil || strange && h.Index > w.At.Index):
-		// The header is valid and continues the log, so the log position after the entry is known. Or the entry itself
-		// belongs elsewhere, but the next ones may follow it.
-		at, known = h.After(), true
+	case fits && (w.follows(&h) == nil || outOfOrder && h.Index > w.LogPos.Index):
+		// The header is valid, and either only the body is damaged, or the index jumps ahead. Skip just this entry, and
+		// expect the next one to follow it.
+		at, known = h.LogPosAfter(), true
 		next = pos + size
-		d.To = next
-	case fits && strange:
-		d.To = w.Resume(pos+size, &next)
+		d.ToFilePos = next
+	case fits && outOfOrder:
+		// The entry is intact, but has an old index. Search for the next header after it.
+		d.ToFilePos = w.FindNextHeader(pos+size, &next)
 	default:
-		d.To = w.Resume(pos+EntryAlign, &next)
+		// The length cannot be trusted, so search from the next possible position of a header.
+		d.ToFilePos = w.FindNextHeader(pos+EntryAlign, &next)
 	}
-	err = w.Damage(d)
-	w.At, w.Known = at, known
+	err = w.OnDamage(d)
+	w.LogPos, w.LogPosExact = at, known
 	return next, err
 }
 
-// Resume finds where the walk can continue after damage. Starting at file position from, it searches for the header of
-// an entry later than w.At, and sets *next to its position, or to Limit if there is none. It returns the end of the
-// damaged range: normally *next, but the position after the last non-zero byte if no header was found and MayEnd is
-// set.
-func (w *Walk) Resume(from int64, next *int64) (to int64) {
-	*next = w.Limit
-	used := w.scan(from, func(at int64, h *EntryHeader) bool {
-		if EntrySize(h.BodyLen) > w.Limit-at {
-			return true
+// FindNextHeader finds where the scan can continue after damage. Starting at fromPos, it searches the file for the
+// header of an entry later than w.LogPos. It sets *next to that header's position, or to w.MaxFilePos if there is none.
+// It returns the end of the damaged range, which is normally *next.
+func (w *Walk) FindNextHeader(fromPos int64, next *int64) (to int64) {
+	*next = w.MaxFilePos
+	// scan visits each valid header until the callback returns false. used is the position after the last non-zero
+	// byte.
+	used := w.scan(fromPos, func(at int64, h *EntryHeader) bool {
+		if EntrySize(h.BodyLen) > w.MaxFilePos-at {
+			return true // the entry would extend past the limit, so keep searching
 		}
 		*next = at
 		return false
 	})
-	if *next == w.Limit && w.MayEnd != nil {
-		return min(used, w.Limit)
+	if *next == w.MaxFilePos && w.IsEndOfLog != nil {
+		// No entry follows, and the log may end here. The trailing zeros are then unused space, not damage.
+		return min(used, w.MaxFilePos)
 	}
 	return *next
 }
 
-// Beyond searches the rest of the file, from pos on, for valid headers of entries later than w.At. It calls visit with
-// the file position and the DurableIndex of each, which can prove that invalid bytes before it were once synced. It
-// returns the position after the last non-zero byte.
-func (w *Walk) Beyond(pos int64, visit func(at int64, durableIndex uint64)) (used int64) {
+// ScanLaterHeaders helps to tell damage from a torn write when a walk has stopped at invalid bytes at pos. It searches
+// the rest of the file for valid headers of later entries. Each header records up to which index the log was synced
+// when it was written. ScanLaterHeaders calls visit with the header's file position and that index. If the index covers
+// the invalid entry, that entry was not torn. ScanLaterHeaders returns the file position after the last non-zero byte.
+func (w *Walk) ScanLaterHeaders(pos int64, visit func(at int64, durableIndex uint64)) (used int64) {
 	return w.scan(pos, func(at int64, h *EntryHeader) bool {
 		visit(at, h.DurableIndex)
 		return true
 	})
 }
 
-// scan calls visit for each valid header of an entry after At, from pos on, until visit returns false. It returns the
-// position after the last byte that it has read and that is not zero, or that cannot be read.
+// scan searches the file from pos on for valid headers of entries later than w.LogPos, and calls visit for each until
+// visit returns false. It skips unreadable blocks. It returns the position after the last non-zero byte that it has
+// seen; unreadable bytes count as non-zero.
 func (w *Walk) scan(pos int64, visit func(at int64, h *EntryHeader) bool) (used int64) {
-	pos = (pos + EntryAlign - 1) &^ (EntryAlign - 1)
+	pos = (pos + EntryAlign - 1) &^ (EntryAlign - 1) // round up: entries start at multiples of EntryAlign
 	used = pos
-	for pos < w.Limit {
-		b, err := w.Source.Read(pos, min(walkChunk, w.Limit-pos))
+	for pos < w.MaxFilePos {
+		b, err := w.Source.Read(pos, min(walkChunk, w.MaxFilePos-pos))
 		bad, _ := errors.AsType[*UnreadableError](err)
 		if bad != nil && bad.From > pos {
-			b, _ = w.Source.Read(pos, bad.From-pos) // returns no bytes after an error
+			b, _ = w.Source.Read(pos, bad.From-pos) // read only up to the unreadable block; b is empty if that fails too
 		}
 		if n := lastNonZero(b); n > 0 {
 			used = pos + n
+			// Skip the trailing zeros, except for one header's length, because a header may end with zeros.
 			if !w.scanBytes(pos, b[:min(int64(len(b)), n+EntryHeaderSize)], visit) {
 				return used
 			}
 		}
 		switch {
 		case bad != nil:
-			w.Unreadable = bad
-			used = min(bad.To, w.Limit)
+			w.LastReadError = bad
+			used = min(bad.To, w.MaxFilePos)
 			pos = (bad.To + EntryAlign - 1) &^ (EntryAlign - 1)
 		case len(b) < walkChunk:
 			return used
@@ -207,14 +222,15 @@ func (w *Walk) scan(pos int64, visit func(at int64, h *EntryHeader) bool) (used 
 	return used
 }
 
-// scanBytes calls visit for each valid header of an entry later than w.At in b, which starts at file position pos. It
-// stops and returns false as soon as visit does.
+// scanBytes searches b, which starts at file position pos, for entry headers, by trying each aligned position. It calls
+// visit for each valid header whose index is beyond w.LogPos, the walk's current position in the log. If visit returns
+// false, scanBytes stops and returns false.
 func (w *Walk) scanBytes(pos int64, b []byte, visit func(at int64, h *EntryHeader) bool) bool {
 	for ; len(b) >= EntryHeaderSize; b, pos = b[EntryAlign:], pos+EntryAlign {
 		if !mayBeEntryHeader(b) {
 			continue
 		}
-		if h, err := ParseEntryHeader(b, w.Seed); err == nil && h.Index > w.At.Index && !visit(pos, &h) {
+		if h, err := ParseEntryHeader(b, w.Seed); err == nil && h.Index > w.LogPos.Index && !visit(pos, &h) {
 			return false
 		}
 	}
