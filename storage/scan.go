@@ -193,13 +193,13 @@ func (l *Log) rowsBefore(partition uint32, endOffset uint64) (out []layout.Parti
 	return out, err
 }
 
-// VisitBatchSizes calls visit for each batch in the segment that holds the entry with this index, with the offset of
-// its first record and its length. The batches are sorted by partition and offset. VisitBatchSizes reads the partition
-// index only.
+// VisitBatchSizes lists the record batches of one segment, without reading their records. entryIndex selects the
+// segment: it is the Raft index of any log entry in it. The callback receives each batch's partition, base offset and
+// size in bytes, ordered by partition and then by offset.
 //
-// Errors: *IndexError if the log has no such segment; *CorruptionError, *FaultError, ErrClosed.
-func (l *Log) VisitBatchSizes(index uint64, visit func(partition uint32, offset uint64, bytes int)) error {
-	return l.scanSegment(index, func(s *segment) error { return l.visitRows(s, visit) })
+// Errors: *IndexError if no segment contains entryIndex; *CorruptionError, *FaultError, ErrClosed.
+func (l *Log) VisitBatchSizes(entryIndex uint64, visit func(partition uint32, offset uint64, bytes int)) error {
+	return l.scanSegment(entryIndex, func(s *segment) error { return l.visitRows(s, visit) })
 }
 
 // scanSegment calls scan with the segment that holds the entry with this index.

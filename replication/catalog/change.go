@@ -257,17 +257,20 @@ func (t *topicTable) setAllInLatest(numbers []uint32, exist bool) {
 	}
 }
 
-// addChange validates a control entry that creates, deletes, grows or reconfigures topics, and queues its effects until
-// the entry is committed.
+// addChange validates and applies e, a newly appended log entry that creates, deletes, grows or reconfigures topics.
+//
+// The table has two views. The latest view (inLatest) includes uncommitted entries, and addChange updates it
+// immediately, so that the next entry is validated against it. Readers see only the committed view. For that view,
+// addChange queues an edit, which is applied when e is committed.
 func (t *topicTable) addChange(e *entry) error {
 	// Partitions are numbered across all topics. next is the number for the first partition that e creates.
 	next, changes, err := parseChanges(e.Body)
 	if err != nil {
 		return err
 	}
-	// From here on, the entry takes the place of the leader's record of its proposed change.
+	// A leader keeps a note of the topic change that it has proposed. The change is now in the log, so drop the note.
 	t.forgetChange()
-	// edit collects what the commit of e must do, and s holds the counters of topics and partitions after e.
+	// Queue an empty edit, which the loop below fills in. s holds the counters of topics and partitions after e.
 	edit, s := t.edits.push(e, topicEdit{}), t.summary.change(e)
 	// next may skip numbers only while the catalog is loading: it began in the middle of the log, and missed entries.
 	if next < s.nextPartition || next > s.nextPartition && !e.loading {
@@ -277,14 +280,15 @@ func (t *topicTable) addChange(e *entry) error {
 	earlier := sync.OnceValue(t.uncommitted) // the settings after earlier uncommitted entries
 	for i := range changes {
 		ch := &changes[i]
-		// Number the new partitions. A topic is identified by the number of its first partition, called first below.
+		// Number the new partitions, if any.
 		numbers := make([]uint32, ch.Partitions)
 		for k := range numbers {
 			numbers[k] = next
 			next++
 		}
 		s.nextPartition = next
-		first, found := t.find(ch.Name, inLatest)
+		// A topic's id in this table is the number of its first partition.
+		topicID, found := t.find(ch.Name, inLatest)
 		if found == (ch.Op == Create) { // it creates an existing topic, or changes a missing one
 			if !found && e.loading {
 				continue // the catalog will learn of the topic from the next metadata snapshot
@@ -292,14 +296,14 @@ func (t *topicTable) addChange(e *entry) error {
 			return fmt.Errorf("%w: operation %d of topic %q", ErrMalformed, ch.Op, ch.Name)
 		}
 		if ch.Op == Delete {
-			t.addDeletion(e, edit, Topic{ch.Name, t.partitionsOf(first, inLatest)})
+			t.addDeletion(e, edit, Topic{ch.Name, t.partitionsOf(topicID, inLatest)})
 			continue
 		}
 		if ch.Op == Alter {
 			s.settingsIndex = e.Index
 			// If the change turns compaction on or off, also record at which entry that happened.
-			change := t.withHistory(e.Index, first, earlier().settings(first), ch.settings)
-			edit.altered = append(edit.altered, alteration{first, t.partitionsOf(first, inLatest), change})
+			change := t.withHistory(e.Index, topicID, earlier().settings(topicID), ch.settings)
+			edit.altered = append(edit.altered, alteration{topicID, t.partitionsOf(topicID, inLatest), change})
 			continue
 		}
 		// The remaining operations, Create and Grow, both add partitions.
@@ -307,16 +311,16 @@ func (t *topicTable) addChange(e *entry) error {
 			return err
 		}
 		if ch.Op == Create {
-			first = numbers[0]
+			topicID = numbers[0]
 			created = append(created, Topic{ch.Name, numbers})
 		} else {
 			t.mu.Lock()
-			t.grow(first, numbers)
+			t.grow(topicID, numbers)
 			t.mu.Unlock()
 		}
 		// The new partitions get the topic's settings.
 		if ch.Op == Grow || ch.settings != (settings{}) {
-			edit.altered = append(edit.altered, alteration{first, numbers, ch.settings})
+			edit.altered = append(edit.altered, alteration{topicID, numbers, ch.settings})
 		}
 	}
 	t.insertTopics(s, created)

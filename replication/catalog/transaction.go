@@ -195,7 +195,7 @@ type transactionTable struct {
 	open          openSet
 	aborted       *abortedSet
 	forgottenUpTo versioned[uint64] // entry index up to which aborted transactions have been dropped
-	forgotten     *abortedSet       // the dropped ones; nil unless [Catalog.RememberAllAborts] was called
+	abortArchive  *abortedSet       // the dropped ones; nil unless [Catalog.RememberAllAborts] was called
 
 	events    queue[transactionEvent] // uncommitted transactional batches and markers
 	epochs    map[int64]int16         // of the producers with an open transaction after all added entries

@@ -61,8 +61,8 @@ func (t *transactionTable) forget(index uint64) {
 	for _, r := range t.aborted.all {
 		if r.lastIndex > index {
 			left.add(r)
-		} else if t.forgotten != nil { // Catalog.RememberAllAborts has asked for the dropped ranges
-			t.forgotten.add(r)
+		} else if t.abortArchive != nil { // Catalog.RememberAllAborts has asked for the dropped ranges
+			t.abortArchive.add(r)
 		}
 	}
 	t.aborted = left
@@ -72,13 +72,15 @@ func (t *transactionTable) forget(index uint64) {
 // because their batches are gone from all disks. It includes instructions that are not committed yet.
 func (c *Catalog) AbortsForgottenUpTo() uint64 { return *c.transactions.forgottenUpTo.latest() }
 
-// RememberAllAborts makes the catalog remember all aborted transactions from now on. Normally, a log entry tells it to
-// forget one when all nodes have removed its batches. Use RememberAllAborts to replay a copy of the log that still has
-// those batches. [Catalog.ForgottenOutcomes] can then tell that they were aborted.
-func (c *Catalog) RememberAllAborts() { c.transactions.forgotten = newAbortedSet(nil) }
+// RememberAllAborts turns on an archive of aborted transactions, by creating an empty one (nil means off).
+//
+// The catalog forgets an aborted transaction when a log entry says that all nodes have removed its batches. But an
+// older copy of the log may still have them. Call RememberAllAborts before replaying such a copy: the catalog then
+// moves the transaction to the archive, where [Catalog.ForgottenOutcomes] finds it.
+func (c *Catalog) RememberAllAborts() { c.transactions.abortArchive = newAbortedSet(nil) }
 
 // ForgottenOutcomes returns the aborted transactions that the catalog has forgotten since [Catalog.RememberAllAborts].
-func (c *Catalog) ForgottenOutcomes() Outcomes { return Outcomes{&c.mu, c.transactions.forgotten} }
+func (c *Catalog) ForgottenOutcomes() Outcomes { return Outcomes{&c.mu, c.transactions.abortArchive} }
 
 // AbortedRanges returns the number of aborted offset ranges that the catalog tracks: one per transaction and partition.
 func (r TransactionReader) AbortedRanges() int {

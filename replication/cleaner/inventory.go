@@ -168,7 +168,7 @@ func (v *inventory) updateUsage() {
 type segmentScan struct {
 	inventory                 *inventory
 	segment                   *storage.Segment
-	counts                    map[uint32]*partitionCount // sums up the partitions' sizes; nil if this scan does not measure them
+	counts                    map[uint32]*partitionSizer // sums up the partitions' sizes; nil if this scan does not measure them
 	noted                     notedTopic                 // the last compacted topic whose time limits were added to limits
 	limits                    timeLimits                 // how soon the segment must be cleaned, according to its topics' settings
 	liveBytes, removableBytes int64                      // bytes of batches
@@ -180,7 +180,7 @@ type segmentScan struct {
 	partition      uint32
 	keepFromOffset uint64          // first offset that the node must keep; math.MaxUint64 if the partition was deleted
 	erasureMillis  int64           // milliseconds allowed for erasing the records before keepFromOffset
-	counted        *partitionCount // the partition's element of counts, or nil
+	counted        *partitionSizer // the partition's element of counts, or nil
 	endOffset      uint64          // the partition's end offset, if counted is set
 	batchBytes     int64           // the batch's length
 	batchOffset    uint64          // the batch's base offset

@@ -12,7 +12,7 @@ import (
 // sizes measures how many bytes each partition has on disk, during the cleaner's passes through all segments.
 type sizes struct {
 	catalog  *catalog.Reader
-	counts   map[uint32]*partitionCount      // of the unfinished pass; nil between two passes
+	counts   map[uint32]*partitionSizer      // of the unfinished pass; nil between two passes
 	measured atomic.Pointer[map[uint32]size] // by partition, from the last pass
 }
 
@@ -24,26 +24,28 @@ type size struct {
 	live uint64 // the measured bytes of the batches from Start on
 }
 
-// partitionCount sums the bytes of a partition from its log start offset on. It receives the batches in offset order.
-type partitionCount struct {
+// partitionSizer measures a partition's size in bytes, by adding up its batches in offset order. Records before the log
+// start offset do not count.
+type partitionSizer struct {
+	// size holds the log start offset and the running total.
 	size
-	// The log start offset may lie inside a batch. Where that batch ends is known only when the next one arrives. Until
-	// then, these fields hold its base offset and its length. bytes is 0 if no such batch is waiting.
-	offset, bytes uint64
+	// A batch that begins before the log start offset may reach beyond it, and then counts in part. Only the next batch
+	// shows where it ends, so its base offset and length wait here. pendingBytes is 0 if no batch is waiting.
+	pendingOffset, pendingBytes uint64
 }
 
 // add adds the partition's next batch, given its first offset and its size, to p.live. Records before the log start
 // offset (p.Start) do not count. If that is 15, a batch with offsets 10 to 19 counts half. Only the next call shows
 // where a batch ends, so the last call must pass the partition's end offset, and 0 bytes.
-func (p *partitionCount) add(offset, bytes uint64) {
+func (p *partitionSizer) add(offset, bytes uint64) {
 	if offset < p.Start {
-		p.offset, p.bytes = offset, bytes // this batch may reach beyond p.Start, so remember it
+		p.pendingOffset, p.pendingBytes = offset, bytes // this batch may reach beyond p.Start, so remember it
 		return
 	}
 	p.live += bytes
-	if p.bytes > 0 {
-		p.live += prorate(p.bytes, offset-p.Start, offset-p.offset)
-		p.bytes = 0
+	if p.pendingBytes > 0 {
+		p.live += prorate(p.pendingBytes, offset-p.Start, offset-p.pendingOffset)
+		p.pendingBytes = 0
 	}
 }
 
@@ -57,11 +59,11 @@ func prorate(bytes, part, whole uint64) uint64 {
 
 // beginPass starts a new measurement of the partitions that may have shrunk through retention, compaction or tiering.
 func (s *sizes) beginPass() {
-	s.counts = map[uint32]*partitionCount{}
+	s.counts = map[uint32]*partitionSizer{}
 	for _, partition := range s.catalog.ShrinkingPartitions() {
 		if u, err := s.catalog.Usage(partition); err == nil {
 			u = localUsage(s.catalog, partition, u)
-			s.counts[partition] = &partitionCount{size: size{Usage: u}}
+			s.counts[partition] = &partitionSizer{size: size{Usage: u}}
 		}
 	}
 }

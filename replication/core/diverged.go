@@ -138,13 +138,16 @@ func (c *Core) ignoresAsDiverged(m *pb.Message) bool {
 	return true
 }
 
-// contradictedIndex compares a leader's message with this node's log. It returns the index of a committed entry that
-// the leader evidently does not have, or 0 if the message shows no conflict.
+// contradictedIndex detects a leader whose log has diverged from this node's. Raft guarantees that a leader has every
+// committed entry. If the leader's message m proves otherwise, contradictedIndex returns the index of a committed entry
+// at which the two logs disagree. If not, it returns 0.
 func (c *Core) contradictedIndex(m *pb.Message) uint64 {
-	// c.knownCommit is the newest entry that this node knows to be committed, with the leader that said so and that
-	// leader's term (learnedInTerm). A leader reuses raft's field Vote to send a hash of its log up to m.Index, or 0.
+	// c.knownCommit holds the highest commit index that this node has heard of, which leader announced it, and in which
+	// term. Check whether m comes from that same term and leader.
 	sameTerm := m.GetTerm() == c.knownCommit.learnedInTerm && c.knownCommit.leader != 0
 	sameLeader := PeerID(m.GetFrom()) == c.knownCommit.leader
+	// m.Vote is not a vote here. Zue's leaders use this spare field to send a hash of their log up to m.Index. 0 means
+	// that m has no hash to check.
 	onlyNewEntries := m.GetType() == pb.MsgApp && m.GetVote() == 0 && m.GetIndex() >= c.knownCommit.index
 	if sameTerm && sameLeader && onlyNewEntries {
 		return 0 // the usual case: the same leader appends after the committed entries, so there is nothing to compare
@@ -156,20 +159,23 @@ func (c *Core) contradictedIndex(m *pb.Message) uint64 {
 	if sameTerm && !sameLeader {
 		return committed.Index // Raft allows one leader per term, so the sender belongs to a diverged cluster
 	}
+	// First check the position in the leader's log that m refers to: the entry before m's entries, or the end of m's
+	// snapshot.
 	theirs := storage.Position{Index: m.GetIndex(), Term: m.GetLogTerm(), ChainHash: m.GetVote()}
 	if m.GetType() == pb.MsgSnap {
 		s, err := parseSnapshot(m.GetSnapshot())
 		if err != nil {
-			return 0 // stepRaft handles it
+			return 0 // a malformed snapshot proves nothing; stepRaft deals with it
 		}
 		if s.Index >= committed.Index && s.Offset < committed.Offset {
-			return committed.Index // the leader has more entries, but fewer records
+			return committed.Index // a log with all our committed entries cannot end at a lower record offset
 		}
 		theirs = s.Position
 	}
 	if c.contradicts(theirs, committed) {
 		return min(theirs.Index, committed.Index)
 	}
+	// Then check those entries of m that this node has already committed. Their terms and contents must match.
 	for _, e := range m.GetEntries() {
 		if e.GetIndex() > committed.Index {
 			break

@@ -288,7 +288,7 @@ func (c *Core) writeReceived() {
 	switch {
 	case m.From == c.cfg.Self:
 		// A repair reuses this node's own intact entries. nil tells the write to read them from the local log.
-		c.issueCopy(nil)
+		c.queueCopyWrite(nil)
 	case !c.isUsable(m):
 		c.askNextMember() // try another member
 	case !c.watermarks.Durable().MayDropTiered(m.Source.TieredUpTo):
@@ -310,22 +310,25 @@ func (c *Core) writeReceived() {
 	case t.Index > 0 || c.admitRepairCopy(m):
 		// A state transfer can write now. In a repair, admitRepairCopy first checks that the entries bring no deleted
 		// key back.
-		c.issueCopy(m.Stored)
+		c.queueCopyWrite(m.Stored)
 		c.advanceCopy(m.Stored.ThroughIndex)
 	}
 }
 
-// issueCopy asks the core's caller to write s, entries that another member has sent, to the segment that is being
-// built. If s is nil, the entries are read from this node's own log instead. The request is a Repair value even if the
-// node is only catching up.
-func (c *Core) issueCopy(s *storage.Stored) {
+// queueCopyWrite queues the next disk write for a segment that this node is building from copied entries, either to
+// catch up or to replace a damaged segment. s holds the entries, as received from another node. If s is nil, the write
+// takes them from this node's own log.
+func (c *Core) queueCopyWrite(s *storage.Stored) {
 	p := c.copier
+	// The type Repair describes the write in both cases, even if nothing is damaged.
 	p.diskStep = &Repair{copier: p, afterIndex: p.receivedUpTo, fromOwnLog: s == nil, stored: s}
 	if p.job != nil {
-		// The copy replaces a damaged segment, and its sender may have compacted less than this node. While the write
-		// runs, this node must not claim more compaction progress than the sender.
+		// p.job is set only when replacing a damaged segment. The sender may have compacted less than this node, so the
+		// copy may bring old records back. During the write, cap the compaction progress (watermarks) that this node
+		// reports at the sender's.
 		c.repairs.writeWatermarks = &p.job.watermarks
 	}
+	// Core does not write to the disk itself. Its caller performs the writes that are listed in c.out.
 	c.out.Repairs = append(c.out.Repairs, p.diskStep)
 }
 

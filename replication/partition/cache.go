@@ -51,8 +51,9 @@ type CacheOptions struct {
 	Logger *slog.Logger
 }
 
-// Cache downloads the indexes and blocks of tiered objects, and evicts the least recently used. It may be used
-// concurrently.
+// Cache keeps data from tiered storage in memory. It downloads objects from the bucket in parts: a part is a block of
+// record batches, a shorter range of batches, or an object's index of blocks. When the cache is full, it evicts the
+// least recently used parts. It is safe for concurrent use.
 type Cache struct {
 	o         CacheOptions
 	ctx       context.Context
@@ -61,17 +62,22 @@ type Cache struct {
 
 	mu           sync.Mutex
 	parts        map[cacheKey]*cacheEntry
-	lru          list.List                     // the downloaded parts, most recently used first
-	usedBytes    int                           // memory of all parts
-	loadingBytes int                           // memory of the parts that are still being downloaded
-	requests     int                           // in flight
-	slotFreed    chan struct{}                 // closed when a request ends
-	streams      map[cacheKey]sequentialReader // the sequential readers, by the block that they read next
-	silentSince  time.Time                     // since when requests have been in flight without a success
-	objects      map[repository.TieredID]*cachedObject
-	bookmarks    list.List // the cached batch headers, most recently used first
-	failedAt     time.Time // when status.Err was set
-	status       CacheStatus
+	lru          list.List     // the downloaded parts, most recently used first
+	usedBytes    int           // memory of all parts
+	loadingBytes int           // memory of the parts that are still being downloaded
+	requests     int           // the number of requests to the bucket that are in flight
+	slotFreed    chan struct{} // closed when a request ends, so that a waiting one can start
+	// streams tracks sequential readers, to decide how far to prefetch. The key is the block that a reader needs next.
+	streams map[cacheKey]sequentialReader
+	// silentSince is when the current wait for a response from the bucket began. It detects an unresponsive bucket.
+	silentSince time.Time
+	// objects lists what is cached of each object.
+	objects map[repository.TieredID]*cachedObject
+	// bookmarks holds the headers of the batches at which readers have stopped, most recently used first. They let a
+	// reader resume with a small download after its block has been evicted.
+	bookmarks list.List
+	failedAt  time.Time // when status.Err was set
+	status    CacheStatus
 }
 
 // CacheStatus describes the downloads of tiered records since the cache was created.
@@ -348,9 +354,10 @@ func (c *Cache) finishDownload(failed []*cacheEntry, err error) {
 	c.status.Err = err
 }
 
-// readAhead prefetches from tiered storage when a reader has finished block k of objects[0]. objects are consecutive
-// objects of one partition. The reader's memory for prefetching is divided by partitions, the number that it consumes.
-func (c *Cache) readAhead(objects catalog.Objects, k, partitions int) {
+// readAhead prefetches the next blocks from tiered storage for a consumer that has just read block number finishedBlock
+// of objects[0]. The objects are consecutive, and belong to one partition. numPartitions says how many partitions the
+// consumer is reading. Each of them gets an equal share of the memory for prefetching.
+func (c *Cache) readAhead(objects catalog.Objects, finishedBlock, numPartitions int) {
 	// head is the cached index of the object, which lists its blocks.
 	head := c.peek(cacheKey{object: objects[0].TieredID, block: indexBlock})
 	c.mu.Lock()
@@ -359,9 +366,9 @@ func (c *Cache) readAhead(objects catalog.Objects, k, partitions int) {
 		return
 	}
 	// trackSequentialRead returns how far to prefetch for this reader. Prefetching may use at most half of the cache.
-	budgetBytes := min(c.trackSequentialRead(objects, head.blockIndex, k), c.o.Bytes/2/partitions)
+	budgetBytes := min(c.trackSequentialRead(objects, head.blockIndex, finishedBlock), c.o.Bytes/2/numPartitions)
 	requestBytes := budgetBytes / requestsAhead
-	budgetBytes = c.prefetchBlocks(&objects[0], head.blockIndex, k+1, budgetBytes, requestBytes)
+	budgetBytes = c.prefetchBlocks(&objects[0], head.blockIndex, finishedBlock+1, budgetBytes, requestBytes)
 	// Spend the remaining budget on the next objects. Their blocks can be requested only once their index is cached.
 	for i := 1; i < len(objects) && budgetBytes > 0; i++ {
 		r := downloadRequest{object: &objects[i], firstBlock: indexBlock}

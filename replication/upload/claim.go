@@ -39,11 +39,13 @@ var (
 	// Uploads stop until an operator resolves the conflict with [Uploader.Claim].
 	ErrConflict = errors.New("conflict")
 
-	// errContested means that a copy of this cluster is trying to use the same bucket.
-	errContested = fmt.Errorf("%w: two servers use this prefix, because a copy of a data directory was started with the same --bucket; nothing is deleted: "+
+	// errBucketAlsoClaimed is the milder conflict: a copy of this cluster has put its ownership marker next to ours,
+	// but has uploaded no data. The backup is still ours, so this cluster can keep the bucket prefix.
+	errBucketAlsoClaimed = fmt.Errorf("%w: two servers use this prefix, because a copy of a data directory was started with the same --bucket; nothing is deleted: "+
 		`stop the other server or give it a new prefix, and then run "zue-client cluster claim-bucket" on this one`, ErrConflict)
-	// errSuperseded means that a diverged copy of this cluster has already uploaded to the bucket.
-	errSuperseded = fmt.Errorf("%w: two servers use this prefix, or this disk was rolled back: the bucket has another history of this cluster, "+
+	// errBucketTakenOver is the worse conflict: a copy of this cluster has replaced our ownership marker, or has
+	// uploaded its own log. The backup now belongs to that copy, so this cluster needs a new bucket prefix.
+	errBucketTakenOver = fmt.Errorf("%w: two servers use this prefix, or this disk was rolled back: the bucket has another history of this cluster, "+
 		"with records and changes of users that this server may not have; nothing is deleted: "+
 		`to keep the bucket's history, stop this server, and use the other one or "zue-server restore"; to keep this server's history, `+
 		`restart it with a new prefix in --bucket and this one in --former-bucket, and run "zue-client cluster claim-bucket"`, ErrConflict)
@@ -55,8 +57,8 @@ var (
 	// conflictErrors maps each catalog.Conflict to the error that reports it.
 	conflictErrors = []error{
 		catalog.NoConflict: nil,
-		catalog.Contested:  errContested,
-		catalog.Superseded: errSuperseded,
+		catalog.Contested:  errBucketAlsoClaimed,
+		catalog.Superseded: errBucketTakenOver,
 	}
 )
 
@@ -90,10 +92,10 @@ func (l *claimListing) err() error {
 	switch {
 	case len(l.foreign) > 0 && l.hasCurrent:
 		// A copy of this cluster has put its claim next to ours.
-		return errContested
+		return errBucketAlsoClaimed
 	case len(l.foreign) > 0:
 		// A copy of this cluster has claimed the bucket, and our claim is not there.
-		return errSuperseded
+		return errBucketTakenOver
 	case l.currentMissing:
 		return ErrWrongBucket
 	}

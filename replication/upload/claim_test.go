@@ -112,8 +112,8 @@ func TestClone(t *testing.T) {
 			clone := original.clone()
 			advance(original)
 			clone.trimAll() // the original still needs these objects
-			clone.requireRefusal(errSuperseded)
-			original.requireRefusal(errContested)
+			clone.requireRefusal(errBucketTakenOver)
+			original.requireRefusal(errBucketAlsoClaimed)
 
 			require.ErrorIs(t, clone.Claim(t.Context(), true), ErrConflict)
 			clone.moveToNewPrefix()
@@ -134,8 +134,8 @@ func TestCloneStartsFirst(t *testing.T) {
 	before := original.bucket.data()
 	original.appendRecord()
 	original.Ship(t.Context(), true)
-	original.requireRefusal(errSuperseded)
-	clone.requireRefusal(errContested)
+	original.requireRefusal(errBucketTakenOver)
+	clone.requireRefusal(errBucketAlsoClaimed)
 	require.Equal(t, before, original.bucket.data())
 }
 
@@ -150,12 +150,12 @@ func TestClonesStartTogether(t *testing.T) {
 		}
 		return nil
 	}
-	a.requireRefusal(errContested)
-	b.requireRefusal(errContested)
+	a.requireRefusal(errBucketAlsoClaimed)
+	b.requireRefusal(errBucketAlsoClaimed)
 
 	require.NoError(t, b.Claim(t.Context(), false))
 	b.tierRecord()
-	require.ErrorIs(t, a.Claim(t.Context(), true), errSuperseded, "only one of them can keep the prefix")
+	require.ErrorIs(t, a.Claim(t.Context(), true), errBucketTakenOver, "only one of them can keep the prefix")
 }
 
 func TestConflictOutlastsItsEvidence(t *testing.T) {
@@ -220,7 +220,7 @@ func TestRollbackAfterCleaning(t *testing.T) {
 		_, err := rolledBack.log.PositionAfter(s.committedIndex())
 		require.ErrorIs(t, err, storage.ErrNoEntry)
 		require.Greater(t, rolledBack.committedIndex(), s.committedIndex())
-		require.ErrorIs(t, rolledBack.Claim(t.Context(), true), errSuperseded)
+		require.ErrorIs(t, rolledBack.Claim(t.Context(), true), errBucketTakenOver)
 	}
 }
 
@@ -233,7 +233,7 @@ func TestCloneWithMemory(t *testing.T) {
 	s.appendRecord()
 	s.Tier(t.Context())
 	require.EqualValues(t, 1, s.tieredEnd())
-	s.requireRefusal(errSuperseded)
+	s.requireRefusal(errBucketTakenOver)
 }
 
 // A disk that is copied during claim-bucket knows the claim that then becomes current. That claim tells the original
@@ -241,7 +241,7 @@ func TestCloneWithMemory(t *testing.T) {
 func TestCloneDuringClaim(t *testing.T) {
 	original := startTiered(t)
 	require.NoError(t, repository.WriteClaim(t.Context(), original.bucket, original.cluster(), repository.Claim{Writer: 1, Serial: 1}))
-	original.requireRefusal(errContested)
+	original.requireRefusal(errBucketAlsoClaimed)
 	var clone *server
 	original.bucket.before = func(request string) error {
 		if strings.HasPrefix(request, "put writer/") {
@@ -252,8 +252,8 @@ func TestCloneDuringClaim(t *testing.T) {
 	}
 	require.NoError(t, original.Claim(t.Context(), false))
 	original.tierRecord()
-	clone.requireRefusal(errSuperseded)
-	original.requireRefusal(errContested)
+	clone.requireRefusal(errBucketTakenOver)
+	original.requireRefusal(errBucketAlsoClaimed)
 }
 
 func TestFailingClaimDoesNotGrowTheLog(t *testing.T) {

@@ -55,12 +55,12 @@ func (u *Uploader) examineBucket(ctx context.Context) (*bucketFindings, error) {
 		return nil, err
 	}
 	// Find where the backup ends, and whether our log continues it. Either the claims or that end may show that a
-	// diverged copy of the cluster has uploaded here (errSuperseded). Report that in e.superseded, not as an error.
+	// diverged copy of the cluster uploaded here (errBucketTakenOver). Report that in e.superseded, not as an error.
 	err = e.claims.err()
-	if !errors.Is(err, errSuperseded) {
+	if !errors.Is(err, errBucketTakenOver) {
 		e.backupEnd, e.logHasBackupEnd, err = u.findBackupEnd(ctx, e.leaderIdentity)
 	}
-	if err != nil && !errors.Is(err, errSuperseded) {
+	if err != nil && !errors.Is(err, errBucketTakenOver) {
 		return nil, err
 	}
 	e.superseded = err != nil || e.rivalHasUploaded()
@@ -227,7 +227,7 @@ func (u *Uploader) Claim(ctx context.Context, acceptLoss bool) error {
 	// continues it, or the bucket has our current claim.
 	unrecognized := e.backupEnd.Index > 0 && !e.logHasBackupEnd && !e.claims.hasCurrent
 	if e.superseded || unrecognized && e.state.Conflict == catalog.Superseded {
-		return errSuperseded
+		return errBucketTakenOver
 	}
 	if !acceptLoss && !e.claims.hasCurrent {
 		if err := u.checkNothingLost(ctx); err != nil {
@@ -287,7 +287,7 @@ func (u *Uploader) canContinueFrom(ctx context.Context, term uint64, end storage
 }
 
 // logHasPosition reports whether the local log still contains p, a position that was read from the backup. It returns
-// false if that entry has been cleaned, and errSuperseded if p comes from a diverged log. The caller must have
+// false if that entry has been cleaned, and errBucketTakenOver if p comes from a diverged log. The caller must have
 // confirmed its leadership after reading p.
 func (u *Uploader) logHasPosition(p storage.Position) (bool, error) {
 	s := u.bucketState()
@@ -296,7 +296,7 @@ func (u *Uploader) logHasPosition(p storage.Position) (bool, error) {
 	// the entry.
 	outlastsTerm := p.Term <= s.Term && s.NextTermIndex > 0 && p.Index >= s.NextTermIndex
 	if outlastsTerm || p.Index > u.committedIndex() {
-		return false, errSuperseded
+		return false, errBucketTakenOver
 	}
 	own, err := u.o.Log.PositionAfter(p.Index)
 	switch {
@@ -305,7 +305,7 @@ func (u *Uploader) logHasPosition(p storage.Position) (bool, error) {
 	case err != nil:
 		return false, err
 	case own != p:
-		return false, errSuperseded
+		return false, errBucketTakenOver
 	}
 	return true, nil
 }

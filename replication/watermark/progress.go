@@ -80,9 +80,10 @@ func (t *Tracker) FinishCompaction(done PerTopic) {
 // Purge is a pass of the cleaner that removes aborted batches.
 type Purge struct {
 	Index uint64 // the entry index that the pass has reached
-	// replacements is how often entries had been replaced with copies from other nodes when the pass began. If that
-	// happens again, the pass does not count, because the copies may bring aborted batches back.
-	replacements uint64
+	// The Tracker counts each time that this node replaces log entries with copies from another node.
+	// replacementsAtStart is the value of that counter when the pass began. If the counter has grown since, the pass's
+	// progress is discarded, because the copies may have brought aborted batches back.
+	replacementsAtStart uint64
 }
 
 // BeginPurge starts a pass that removes aborted batches, continuing at [Progress.AbortsPurgedUpTo].
@@ -92,7 +93,7 @@ func (t *Tracker) BeginPurge() Purge { return Purge{t.progress.AbortsPurgedUpTo,
 // entries from another node since p began, the copies may have brought such batches back. AdvancePurge then records
 // nothing, and returns false.
 func (t *Tracker) AdvancePurge(p Purge) bool {
-	if p.replacements != t.replacements {
+	if p.replacementsAtStart != t.replacements {
 		return false
 	}
 	t.progress.AbortsPurgedUpTo = p.Index

@@ -86,9 +86,12 @@ func (s *Source) ConfirmAfterRead(v View, durable State, filteredIndex uint64) b
 	return true
 }
 
-// StaysFreeOfAborts reports whether this node can copy the sender's entries, which end at lastIndex, without getting
-// back aborted batches that it has already removed. For example, if this node has removed them up to entry 90, and the
-// sender only up to entry 70, the copied entries must end at 70 or earlier.
+// StaysFreeOfAborts reports whether this node can copy log entries up to lastIndex from another node, the sender,
+// without undoing its own removal of aborted transactions.
+//
+// Each node removes aborted batches from its log at its own pace. Suppose that this node has got to entry 90, and the
+// sender only to entry 70. The sender's entries 71 to 90 could bring aborted batches back, so the result is true only
+// if lastIndex <= 70. If the sender has got at least as far as this node, the result is always true.
 func (n *Node) StaysFreeOfAborts(sender Source, lastIndex uint64) bool {
 	return sender.AbortsPurgedUpTo >= min(n.current.AbortsPurgedUpTo, lastIndex)
 }

@@ -180,8 +180,9 @@ func (n *node) updateRole() {
 // propose takes the queued appends that have lingered long enough, and proposes them to the replication core.
 func (n *node) propose() { gather.Propose(n.core, n.appends.Take(n.clock()), n.plan.codec) }
 
-// scheduleRound schedules the next proposal of the queued appends. Appends normally linger for up to a millisecond to
-// share a log entry. The simulated clients are too slow for that, so in some runs the node lingers much longer.
+// scheduleRound sets a timer that proposes the queued appends to Raft. A real node waits up to a millisecond, so that
+// several appends can share one log entry. Simulated clients rarely send that close together, so runs with
+// plan.sharedEntries wait much longer.
 func (n *node) scheduleRound() {
 	if n.roundScheduled {
 		return
@@ -198,7 +199,9 @@ func (n *node) scheduleRound() {
 	}
 	n.later(delay, func() {
 		n.roundScheduled = false
-		// Count the entry as shared if it has three requests, because one may be the simulator's own invalid batch.
+		// For the statistics, count the entries that at least two real appends share. OpenEntryCalls is the number of
+		// appends in the next entry. One of them may be fake: the simulator injects a batch from an unknown producer
+		// (addInvalidBatch), to test that refusing it does not harm the others. Hence more than 2.
 		if n.appends.OpenEntryCalls() > 2 {
 			n.stats.Shared++
 		}

@@ -334,8 +334,9 @@ func (c *consumer) split(r *ConsumerRequest) (kept, surplus []holding) {
 	return kept, surplus
 }
 
-// step moves the member towards its target assignment, as Kafka's CurrentAssignmentBuilder does. The member gets new
-// partitions and a new epoch only after it has given up all revoked partitions.
+// step moves a group member towards its target assignment, as Kafka's CurrentAssignmentBuilder does (KIP-848). r is the
+// member's heartbeat, and r.Owned lists the partitions that it is reading. The member gets new partitions and a new
+// epoch only after it has stopped reading all revoked partitions.
 func (c *consumer) step(r *ConsumerRequest) {
 	if planted.Bug("revocation not awaited") { // true only in test builds that inject this bug
 		r.Owned = []assignor.Partition{}
@@ -343,20 +344,23 @@ func (c *consumer) step(r *ConsumerRequest) {
 	if !c.canStep(r) {
 		return
 	}
-	// unsaved says that the member must be written to the log. That is always so for a member that uses the classic
-	// protocol: its JoinGroup has no epoch, so a new coordinator can learn the epoch only from the log.
-	unsaved := c.epoch == JoinEpoch || c.classic != nil
-	// Note the newly assigned partitions that this heartbeat lists as owned for the first time.
+	// mustSave says whether to write the member's epoch and partitions to the log. A joining member is always saved. So
+	// is a member that uses the classic protocol: its JoinGroup request has no epoch, so after a failover, the new
+	// coordinator can learn the epoch only from the log.
+	mustSave := c.epoch == JoinEpoch || c.classic != nil
+	// A newly assigned partition is only "offered" until the member confirms it by listing it in r.Owned.
 	for i, h := range c.assigned {
 		if r.acknowledges(h) {
-			c.assigned[i].offered, unsaved = false, true
+			c.assigned[i].offered, mustSave = false, true
 		}
 	}
+	// Once the member has stopped reading the revoked partitions, revoke or assign the next ones. The call returns true
+	// if the member's partitions have changed.
 	if !stillReads(r.Owned, c.revoking) {
-		unsaved = c.move(r) || unsaved
+		mustSave = c.move(r) || mustSave
 	}
-	if unsaved {
-		// Refund the memory of the partitions that were given up. This cannot fail.
+	if mustSave {
+		// Update the member's use of the memory quota. Giving up partitions only lowers it, so this cannot fail.
 		c.group.tryCharge(&c.charge, c.owner, c.memory(&c.consumerProfile, c.target))
 		c.savePartitions()
 	}

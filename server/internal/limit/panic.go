@@ -23,9 +23,11 @@ var sharedCode = []string{
 }
 
 const (
+	// module is the prefix of the names of Zue's functions in stack traces.
 	module = "github.com/zue-log/zue/"
-	// forwardedRoot is the function that handles a request forwarded by another node. Survive stops inspecting a
-	// panic's stack there, because the function's callers have not modified any shared state.
+	// forwardedRoot names the handler for requests that another node has forwarded. After a panic in a request,
+	// [Limits.Survive] ends the process if any function on the stack could have left shared state half updated. It
+	// ignores the callers of this handler, because they only deliver the request.
 	forwardedRoot = module + "server/internal/broker.(*Broker).ServeForwarded"
 )
 

@@ -155,6 +155,8 @@ func (s *session) snapshot(wire.SnapshotRequest) (err error) {
 	return nil
 }
 
+// endBackup closes the snapshot of the log's files that this connection's client was downloading as a backup. It does
+// nothing if there is none.
 func (s *session) endBackup() {
 	if s.backup != nil {
 		s.backup.Close()
