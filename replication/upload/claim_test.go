@@ -306,3 +306,18 @@ func TestClaimsStayFew(t *testing.T) {
 	require.Len(t, s.bucket.keys("writer/"), 1)
 	require.LessOrEqual(t, len(s.bucketState().Announced), rememberedWriters+1)
 }
+
+// A backup that ends in a later term than the current claim counts as a clone's. So the last upload of a deposed leader
+// must not include entries of its successor, which may fail before it has claimed the bucket.
+func TestDeposedLeaderUploadsOnlyItsOwnTerm(t *testing.T) {
+	s := startTiered(t)
+	s.appendRecord()
+	endOfTerm, deposed := s.log.LastPosition(), s.Uploader
+	s.restart()
+	s.appendRecord()
+	require.Greater(t, s.log.LastPosition().Term, endOfTerm.Term)
+
+	s.follows, deposed.o.Log = true, s.log
+	deposed.Ship(t.Context(), false)
+	require.Equal(t, endOfTerm, restorableEndOf(s.contents()))
+}

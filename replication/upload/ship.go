@@ -110,6 +110,11 @@ func (u *Uploader) tryShip(ctx context.Context, flush bool) {
 func (u *Uploader) ship(ctx context.Context, flush bool) error {
 	s, p := &u.shipper, u.loadProgress()
 	now, appended, end := u.o.Now(), u.o.Log.Metrics().Bytes, u.committedIndex()
+	// A deposed leader leaves the entries of later terms to its successor, which first claims the bucket. Otherwise
+	// rivalHasUploaded could mistake them for the upload of a cloned cluster.
+	if nextTermIndex := u.bucketState().NextTermIndex; nextTermIndex > 0 {
+		end = min(end, nextTermIndex-1)
+	}
 	// An entry should be in the bucket within Interval. Wait for only 2/3 of that, to leave time for the upload or an
 	// election. Upload sooner if enough bytes for a full object have been appended.
 	pause := u.o.Interval * 2 / 3
