@@ -90,7 +90,8 @@ func (u *Uploader) maintain(ctx context.Context, p progress) error {
 	listingDue := m.listing == nil ||
 		m.listingRequests != p.listingRequests ||
 		u.o.Now()-m.listedAt >= u.listingInterval()
-		// A gap (entries missing from the backup) cannot wait for the next regular listing.
+
+	// A gap (entries missing from the backup) cannot wait for the next regular listing.
 	if !listingDue && p.openGapID == 0 {
 		// Between listings, a base backup (a full copy of the log) is made only if the last one is not too recent, and
 		// more was appended since than the whole log now holds. That bounds how much a restore has to download.

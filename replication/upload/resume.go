@@ -182,13 +182,9 @@ func (u *Uploader) takeOver(ctx context.Context, e *bucketFindings) error {
 	// must not upload. Ignore the error, because a bucket that refuses deletions must still get the backup. The clone
 	// then notices our new claim instead, and that the uploaded log differs from its own.
 	_ = repository.DeleteClaims(ctx, u.o.Bucket, e.cluster, earlier)
-	next := e.backupEnd
-	if !e.logHasBackupEnd {
-		// The backup does not connect to this log. Skip to the log's end; beginGap below requests a new base backup.
-		next, err = u.o.Log.PositionAfter(u.committedIndex())
-		if err != nil {
-			return err
-		}
+	next, err := u.resumePosition(e)
+	if err != nil {
+		return err
 	}
 	u.updateProgress(func(p *progress) {
 		p.leaderIdentity = e.leaderIdentity
@@ -201,6 +197,20 @@ func (u *Uploader) takeOver(ctx context.Context, e *bucketFindings) error {
 		}
 	})
 	return nil
+}
+
+// resumePosition returns the log position at which archiving continues, given what the leader has found in the bucket.
+func (u *Uploader) resumePosition(found *bucketFindings) (storage.Position, error) {
+	if found.logHasBackupEnd {
+		return found.backupEnd, nil
+	}
+	// If this leader was already archiving to the same bucket before a pause, it continues where it stopped. A base
+	// backup may have completed since the bucket was examined, and skipping ahead would leave a gap after it.
+	if stoppedAt := u.loadProgress().uploadedEnd; stoppedAt.Index > 0 && found.claims.hasCurrent {
+		return stoppedAt, nil
+	}
+	// No backup connects to this log, so a new base backup must cover everything that is committed so far.
+	return u.o.Log.PositionAfter(u.committedIndex())
 }
 
 // Claim implements "cluster claim-bucket", with which an operator declares that this cluster is the bucket's rightful

@@ -141,7 +141,8 @@ func (u *Uploader) ship(ctx context.Context, flush bool) error {
 		s.headPosition.Index == 0 || // the first head of this term
 		now-s.lastUploadAt >= 2*pause || // the log has become idle
 		now-s.headWrittenAt >= headIntervals*u.o.Interval
-		// p.restorableEnd is how far the backup reaches now, and s.headPosition is what the head object says.
+
+	// p.restorableEnd is how far the backup reaches now, and s.headPosition is what the head object says.
 	if p.restorableEnd == s.headPosition || !headDue {
 		return nil
 	}

@@ -3,6 +3,7 @@ package upload
 import (
 	"errors"
 	"maps"
+	"strings"
 	"testing"
 	"time"
 
@@ -123,4 +124,35 @@ func TestRestoreToTimeSkipsLaterArchive(t *testing.T) {
 	plan, err := s.contents().Plan(point)
 	require.NoError(t, err)
 	require.Equal(t, ends[0], plan.End)
+}
+
+// The bucket is briefly unmounted during the first base backup, so the leader examines it again, and finds no backup.
+// The base backup then completes before the leader resumes archiving. The leader must not skip the entries that follow
+// it, because it has reported that the backup has begun. (Found by the simulator, seed 1235809641.)
+func TestBaseBackupThatCompletesDuringSuspensionLeavesNoGap(t *testing.T) {
+	s := newServer(t)
+	s.Ship(t.Context(), true)
+	s.appendRecord()
+	beforeSuspension := s.loadProgress()
+	_, err := s.listBucket(t.Context(), beforeSuspension)
+	require.NoError(t, err)
+
+	mount := s.bucket.unmount()
+	s.Ship(t.Context(), true)
+	require.ErrorIs(t, s.Status().Err, ErrWrongBucket)
+	mount()
+	s.bucket.before = func(request string) error {
+		if strings.HasPrefix(request, "put writer/") { // the leader has examined the bucket, and renews its claim
+			s.bucket.before = nil
+			require.NoError(t, s.writeBaseBackup(t.Context(), beforeSuspension, false))
+			s.appendRecord()
+		}
+		return nil
+	}
+	s.settle()
+
+	require.NoError(t, s.Status().Err)
+	ranges := s.contents().Ranges()
+	require.Len(t, ranges, 1)
+	require.Equal(t, s.log.LastPosition(), ranges[0].End)
 }
