@@ -193,17 +193,25 @@ func (c *Cluster) prepareNextStop(ctx context.Context, nodes []*node) (int, erro
 // waitStoppable waits until the cluster can continue without n, according to "zue-client cluster can-stop".
 func (c *Cluster) waitStoppable(ctx context.Context, n *node) error {
 	return c.wait(ctx, fmt.Sprintf("%v cannot be stopped", n), func() (string, error) {
-		out, err := c.runOnAny(ctx, n, "cluster can-stop", fmt.Sprint(n.ID), "--json")
-		var response struct {
-			CanStop bool     `json:"can_stop"`
-			Reasons []string `json:"reasons"`
-		}
-		if json.Unmarshal([]byte(out), &response) != nil { // the command has failed without a result
-			return "", err
-		}
-		if response.CanStop {
-			return "", nil
-		}
-		return strings.Join(response.Reasons, "; "), nil
+		return reasonsNotToStop(c.runOnAny(ctx, n, "cluster can-stop", fmt.Sprint(n.ID), "--json"))
 	})
+}
+
+// reasonsNotToStop interprets the output and the error of "zue-client cluster can-stop --json". It returns "" and nil
+// only if the output says explicitly that the node can be stopped.
+func reasonsNotToStop(output string, commandErr error) (string, error) {
+	var response struct {
+		CanStop bool     `json:"can_stop"`
+		Reasons []string `json:"reasons"`
+	}
+	err := json.Unmarshal([]byte(output), &response)
+	switch {
+	case err == nil && response.CanStop:
+		return "", nil
+	case err == nil && len(response.Reasons) > 0:
+		return strings.Join(response.Reasons, "; "), nil
+	case commandErr != nil:
+		return "", commandErr
+	}
+	return "", fmt.Errorf(`unexpected output of "zue-client cluster can-stop": %q`, output)
 }
