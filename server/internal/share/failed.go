@@ -60,7 +60,9 @@ func (q *queue) fail(first, end uint64, state State) {
 	}
 	longest := q
 	for _, other := range q.group.queues {
-		if other.parked.listed > longest.parked.listed {
+		// The partition number breaks ties, so that the choice does not depend on the order of the map.
+		winsTie := other.parked.listed == longest.parked.listed && longest != q && other.partition < longest.partition
+		if other.parked.listed > longest.parked.listed || winsTie {
 			longest = other
 		}
 	}
