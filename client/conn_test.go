@@ -208,3 +208,9 @@ func TestRequestLargerThanTheWindow(t *testing.T) {
 	close(stop)
 	wg.Wait()
 }
+
+func TestOlderServerIsRefused(t *testing.T) {
+	hello := wire.HelloResponse{Version: wire.ProtocolVersion - 1}.AppendTo(nil)
+	_, err := parseHello(hello[wire.HeaderSize+1:])
+	require.ErrorContains(t, err, "upgrade the server")
+}

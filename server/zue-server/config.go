@@ -451,6 +451,7 @@ func (c *config) readTLS(check checker, flags *pflag.FlagSet) {
 	o.CertFile = program.FromCaller(o.CertFile)
 	o.KeyFile = program.FromCaller(o.KeyFile)
 	o.CAFile = program.FromCaller(o.CAFile)
+	o.ClientCAFile = program.FromCaller(o.ClientCAFile)
 	o.Optional = c.tlsMode == "optional"
 }
 

@@ -27,7 +27,7 @@ dismiss-cut deletes that file, which ends the warning. The server can keep runni
 				return program.Usagef(`%s: must be a file cut-<offset>-<hash>.saved, as "zue-client doctor" names it`,
 					path)
 			}
-			if err := os.Remove(path); err != nil {
+			if err := os.Remove(program.FromCaller(path)); err != nil {
 				return err
 			}
 			_, err := fmt.Fprintln(cmd.OutOrStdout(), "deleted", path)

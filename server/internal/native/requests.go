@@ -92,7 +92,7 @@ func (s *session) hello(m wire.HelloRequest) error {
 	}
 	s.Debug("hello", "name", m.Client, "version", m.Version)
 	s.saidHello = true
-	s.Out = wire.HelloResponse{Version: min(m.Version, wire.ProtocolVersion), Server: s.software}.AppendTo(s.Out)
+	s.Out = wire.HelloResponse{Version: wire.ProtocolVersion, Server: s.software}.AppendTo(s.Out)
 	return nil
 }
 
