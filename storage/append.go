@@ -5,7 +5,6 @@ import (
 	"encoding/binary"
 	"errors"
 	"fmt"
-	"math"
 	"runtime"
 	"slices"
 	"sync"
@@ -98,14 +97,14 @@ const (
 // the log is unchanged. After ErrFailed, which wraps the cause, the records may or may not be in the log; only opening
 // it again can tell. Any other error means that a new segment could not be created, and that nothing was appended.
 func (l *Log) Append(records ...Record) (first uint64, err error) {
-	w, pooled, err := l.encode(records)
+	entry, pooled, err := l.encode(records)
 	if err != nil {
 		return 0, err
 	}
 	if pooled != nil {
 		defer compressionBuffers.Put(pooled)
 	}
-	return l.appendNow([]payload{w})
+	return l.appendNow([]payload{entry})
 }
 
 // appendNow appends one entry for each payload, and waits until they are as durable as Options.Sync requires. It
@@ -153,14 +152,14 @@ type Pending struct {
 // are as durable as Options.Sync asks. Records become durable in the order of their offsets. If 16 MiB are waiting to
 // be written, AppendAsync blocks until the queue has space. The caller may reuse the records' slices afterwards.
 func (l *Log) AppendAsync(records ...Record) Pending {
-	w, pooled, err := l.encode(records)
+	entry, pooled, err := l.encode(records)
 	if err != nil {
 		return Pending{err: err}
 	}
 	if pooled != nil {
 		defer compressionBuffers.Put(pooled)
 	}
-	return l.submit([]payload{w})
+	return l.submit([]payload{entry})
 }
 
 // AppendBatch appends an encoded record batch as one entry, without changing it. body is a Kafka record batch from its
@@ -198,7 +197,9 @@ func (l *Log) AppendControl(body []byte) Pending {
 		return Pending{err: tooLarge(len(body), MaxEntryBytes)}
 	}
 	sum := batch.Checksum(body)
-	return l.submit([]payload{{kind: KindControl, bodyBytes: len(body), body: body, checksum: sum, originalChecksum: sum}})
+	return l.submit([]payload{{
+		kind: KindControl, bodyBytes: len(body), body: body, checksum: sum, originalChecksum: sum,
+	}})
 }
 
 // AppendEntries appends entries that already have an index and a term, as a replica does. Each index must be the next
@@ -240,7 +241,7 @@ func payloadsOf(dst []payload, entries []Entry) ([]payload, error) {
 	dst = slices.Grow(dst, len(entries))
 	var size int64
 	for i := range entries {
-		w, err := payloadOf(&entries[i])
+		converted, err := payloadOf(&entries[i])
 		if err != nil {
 			return nil, fmt.Errorf("append entry %d: %w", entries[i].Index, err)
 		}
@@ -248,11 +249,11 @@ func payloadsOf(dst []payload, entries []Entry) ([]payload, error) {
 			return nil, fmt.Errorf("append entry %d of term %d after entry %d of term %d: %w", entries[i].Index,
 				entries[i].Term, entries[i-1].Index, entries[i-1].Term, ErrNotNext)
 		}
-		if size += layout.EntrySize(uint32(w.bodyBytes)); size > MaxSegmentBytes {
+		if size += layout.EntrySize(uint32(converted.bodyBytes)); size > MaxSegmentBytes {
 			return nil, fmt.Errorf("append %d entries: %w (at most %d bytes together)",
 				len(entries), ErrTooLarge, MaxSegmentBytes)
 		}
-		dst = append(dst, w)
+		dst = append(dst, converted)
 	}
 	return dst, nil
 }
@@ -280,7 +281,7 @@ func payloadOf(e *Entry) (payload, error) {
 	case KindControl:
 		err = verifyChecksum(e.Body, e.Checksum)
 	case KindData:
-		err = w.addBatch(e.Body, e.Checksum, false) // false: the batch must not skip offsets
+		err = w.addBatch(e.Body, e.Checksum, noGaps)
 	case KindBatches:
 		err = w.addBatches(e.Body, e.Checksum)
 	default:
@@ -307,11 +308,11 @@ func (w *payload) addBatch(body []byte, checksum uint32, allowGaps bool) error {
 	if err != nil {
 		return err
 	}
-	span := uint32(h.LastOffsetDelta) + 1
-	if uint32(h.Count) != span && !allowGaps {
-		return fmt.Errorf("%w: %d records for %d offsets", batch.ErrUnsupported, h.Count, span)
+	offsetCount := uint32(h.LastOffsetDelta) + 1
+	if uint32(h.Count) != offsetCount && !allowGaps {
+		return fmt.Errorf("%w: %d records for %d offsets", batch.ErrUnsupported, h.Count, offsetCount)
 	}
-	w.offsetCount += span
+	w.offsetCount += offsetCount
 	w.maxTime = max(w.maxTime, h.MaxTimestamp)
 	return nil
 }
@@ -320,21 +321,21 @@ func (w *payload) addBatch(body []byte, checksum uint32, allowGaps bool) error {
 // timestamp. The body is a table that lists the batches, followed by the batches themselves. A batch may have offsets
 // without a record, as those imported from Kafka do.
 func (w *payload) addBatches(body []byte, tableChecksum uint32) error {
-	t, err := batch.ParseTable(body)
+	table, err := batch.ParseTable(body)
 	if err == nil {
-		err = verifyChecksum(t, tableChecksum)
+		err = verifyChecksum(table, tableChecksum)
 	}
 	if err != nil {
 		return fmt.Errorf("table: %w", err)
 	}
-	for r, b := range t.Batches(body) {
-		before := w.offsetCount
-		err := w.addBatch(b, r.Checksum, true) // true allows offsets without a record
-		if err == nil && w.offsetCount-before != r.Count {
-			err = fmt.Errorf("%w: %d records, but %d offsets in the table", batch.ErrMalformed, w.offsetCount-before, r.Count)
+	for row, batchBody := range table.Batches(body) {
+		countBefore := w.offsetCount
+		err := w.addBatch(batchBody, row.Checksum, gapsAllowed)
+		if added := w.offsetCount - countBefore; err == nil && added != row.Count {
+			err = fmt.Errorf("%w: %d records, but %d offsets in the table", batch.ErrMalformed, added, row.Count)
 		}
 		if err != nil {
-			return fmt.Errorf("batch of partition %d at offset %d: %w", r.Partition, r.Offset, err)
+			return fmt.Errorf("batch of partition %d at offset %d: %w", row.Partition, row.Offset, err)
 		}
 	}
 	return nil
@@ -436,25 +437,29 @@ func CheckRecords(records []Record, now int64) (size int, err error) {
 // encode checks the size of the records, and turns them into the payload of one entry. If compression is on, the
 // payload uses the buffer pooledBuf, which the caller must return to compressionBuffers. Otherwise pooledBuf is nil,
 // and the records are encoded later, directly into the write buffer.
-func (l *Log) encode(records []Record) (w payload, pooledBuf *[]byte, err error) {
+func (l *Log) encode(records []Record) (entry payload, pooledBuf *[]byte, err error) {
 	if len(records) == 0 {
-		return w, nil, errors.New("append: no records")
+		return entry, nil, errors.New("append: no records")
 	}
-	w = payload{kind: KindData, offsetCount: uint32(len(records)), records: records, now: l.opts.Executor.Now().UnixMilli()}
-	if w.bodyBytes, err = CheckRecords(records, w.now); err != nil {
-		return w, nil, err
+	entry = payload{kind: KindData, offsetCount: uint32(len(records)), records: records}
+	entry.now = l.opts.Executor.Now().UnixMilli()
+	if entry.bodyBytes, err = CheckRecords(records, entry.now); err != nil {
+		return entry, nil, err
 	}
 	if l.opts.Compression == batch.CodecNone {
-		return w, nil, nil
+		return entry, nil, nil
 	}
 	pooledBuf = compressionBuffers.Get().(*[]byte)
-	*pooledBuf, err = batch.AppendCompressed((*pooledBuf)[:0], records, w.now, l.opts.Compression)
+	*pooledBuf, err = batch.AppendCompressed((*pooledBuf)[:0], records, entry.now, l.opts.Compression)
 	if err != nil {
-		return w, nil, fmt.Errorf("append: %w", err)
+		return entry, nil, fmt.Errorf("append: %w", err)
 	}
-	w.body, w.bodyBytes, w.checksum, w.records = *pooledBuf, len(*pooledBuf), batch.Checksum(*pooledBuf), nil
-	w.originalChecksum, w.maxTime = w.checksum, layout.MaxTime(layout.KindData, *pooledBuf)
-	return w, pooledBuf, nil
+	entry.records = nil
+	entry.body, entry.bodyBytes = *pooledBuf, len(*pooledBuf)
+	entry.checksum = batch.Checksum(entry.body)
+	entry.originalChecksum = entry.checksum
+	entry.maxTime = layout.MaxTime(layout.KindData, entry.body)
+	return entry, pooledBuf, nil
 }
 
 // enqueue assigns entry indexes and offsets to payloads, and encodes them into a write group: queued entries that share
@@ -462,53 +467,50 @@ func (l *Log) encode(records []Record) (w payload, pooledBuf *[]byte, err error)
 // and term; the caller has checked that the others follow. l.mu is held, and released while the queue is full.
 func (l *Log) enqueue(payloads []payload) (*writeGroup, uint64, error) {
 	var size int64
-	var span uint64 // number of offsets that the payloads take
+	var offsetCount uint64 // number of offsets that the payloads take
 	for i := range payloads {
 		size += layout.EntrySize(uint32(payloads[i].bodyBytes))
-		span += uint64(payloads[i].offsetCount)
+		offsetCount += uint64(payloads[i].offsetCount)
 	}
 	if err := l.awaitQueueSpace(size); err != nil {
 		return nil, 0, err
 	}
-	w, p := &payloads[0], l.tail.logPos
-	// A replicated entry brings its own index and term. Index 0 means that the log chooses both.
-	if w.index != 0 && (w.index != p.Index+1 || w.term < p.Term) {
+	logEnd := l.tail.logPos
+	if first := &payloads[0]; !first.isReplicated() {
+		first.term = max(logEnd.Term, standaloneTerm)
+	} else if !first.follows(logEnd) {
 		return nil, 0, fmt.Errorf("append entry %d of term %d after entry %d of term %d: %w",
-			w.index, w.term, p.Index, p.Term, ErrNotNext)
-	}
-	if w.index == 0 {
-		w.term = max(p.Term, standaloneTerm)
+			first.index, first.term, logEnd.Index, logEnd.Term, ErrNotNext)
 	}
 	if err := l.checkKinds(payloads); err != nil {
 		return nil, 0, err
 	}
-	if p.Index > maxIndex-uint64(len(payloads)) || p.Offset > maxIndex-span {
-		return nil, 0, fmt.Errorf("append at offset %d: the log has no more offsets", p.Offset)
+	if logEnd.Index > maxIndex-uint64(len(payloads)) || logEnd.Offset > maxIndex-offsetCount {
+		return nil, 0, fmt.Errorf("append at offset %d: the log has no more offsets", logEnd.Offset)
 	}
-	g := l.groupForAppend(size, span)
-	g.reserve(int(size))
+	group := l.groupForAppend(size, offsetCount)
+	group.reserve(int(size))
 	for i := range payloads {
-		g.add(&payloads[i], &l.tail, l.durableIndex.Load())
+		group.add(&payloads[i], &l.tail, l.durableIndex.Load())
 	}
-	g.appendCalls++
+	group.appendCalls++
 	l.tail.filePos += size
 	l.queue.bytes += int(size)
-	return g, p.Offset, nil
+	return group, logEnd.Offset, nil
 }
 
 // checkKinds keeps a program that uses this package directly from appending to a server's log, in which every record
 // must belong to a partition. It returns ErrTopics for such an append. l.mu is held.
 func (l *Log) checkKinds(payloads []payload) error {
-	last := l.tail.lastRecordKind
+	lastRecordKind := l.tail.lastRecordKind
 	for i := range payloads {
-		w := &payloads[i]
-		// Refuse records without a partition (KindData) after records with partitions (KindBatches). In a log with
-		// topics, also refuse all entries that do not come from replication, which have index 0.
-		if w.kind == KindData && last == KindBatches || w.index == 0 && l.hasTopics.Load() {
+		entry := &payloads[i]
+		unpartitionedAfterPartitioned := entry.kind == KindData && lastRecordKind == KindBatches
+		if unpartitionedAfterPartitioned || !entry.isReplicated() && l.hasTopics.Load() {
 			return fmt.Errorf("append at offset %d: %w", l.tail.logPos.Offset, ErrTopics)
 		}
-		if w.kind != KindControl {
-			last = w.kind
+		if entry.kind != KindControl {
+			lastRecordKind = entry.kind
 		}
 	}
 	return nil
@@ -532,37 +534,38 @@ func (g *writeGroup) reserve(n int) {
 	g.buf = append((*b)[:0], g.buf...)
 }
 
-// recycle saves the buffer of a finished group commit for reuse. A small buffer becomes the log's one spare
-// (l.queue.spare), and a large one goes into a pool. l.mu is held.
-func (l *Log) recycle(g *writeGroup) {
+// recycle saves the write buffer of a finished group commit for reuse, as the queue's one spare or else in the pool of
+// large buffers. l.mu is held.
+func (q *queue) recycle(g *writeGroup) {
+	fitsAsSpare := cap(g.buf) <= maxSpareBufferBytes
+	hasWaiters := g.done != nil
 	switch {
-	case cap(g.buf) <= maxSpareBufferBytes && g.done == nil:
-		// Only the appending goroutine knows g. That goroutine will store g itself as the spare, so g keeps its buffer.
-		return
-	case cap(g.buf) <= maxSpareBufferBytes && l.queue.spare == nil:
-		l.queue.spare = &writeGroup{buf: g.buf} // other goroutines still need g for its result, so take only the buffer
+	case fitsAsSpare && !hasWaiters:
+		return // the appending goroutine will make g itself the spare, with its buffer
+	case fitsAsSpare && q.spare == nil:
+		q.spare = &writeGroup{buf: g.buf} // the waiters still need g for its result, so take only the buffer
 	case cap(g.buf) > largeGroupBytes && cap(g.buf) <= maxQueuedBytes:
 		largeBuffers.Put(new(g.buf))
 	}
 	g.buf = nil
 }
 
-// add encodes the entry w into g, a group of entries that share one write. It advances t, the place of the log's next
-// entry, past w. durable is the index up to which the log is synced, which each entry header records.
-func (g *writeGroup) add(w *payload, t *tail, durable uint64) {
+// add encodes an entry into g, a group of entries that share one write. It advances logEnd, the place of the log's next
+// entry, past this one. durable is the index up to which the log is synced, which each entry header records.
+func (g *writeGroup) add(entry *payload, logEnd *tail, durable uint64) {
 	g.lastEntryPos = len(g.buf)
-	g.buf, g.logPosAfter = appendEntry(g.buf, t.seed, t.logPos, durable, w)
-	if w.kind != KindControl {
-		if w.records != nil {
+	g.buf, g.logPosAfter = appendEntry(g.buf, logEnd.seed, logEnd.logPos, durable, entry)
+	if entry.kind != KindControl {
+		if entry.records != nil {
 			// The records were only just encoded, so their largest timestamp was not known earlier.
-			w.maxTime = layout.MaxTime(uint8(w.kind), g.buf[g.lastEntryPos+layout.EntryHeaderSize:])
+			entry.maxTime = layout.MaxTime(uint8(entry.kind), g.buf[g.lastEntryPos+layout.EntryHeaderSize:])
 		}
-		g.maxTime = max(g.maxTime, w.maxTime)
-		t.lastRecordKind = w.kind
-		g.hasBatchTables = g.hasBatchTables || w.kind == KindBatches
+		g.maxTime = max(g.maxTime, entry.maxTime)
+		logEnd.lastRecordKind = entry.kind
+		g.hasBatchTables = g.hasBatchTables || entry.kind == KindBatches
 	}
 	g.entries++
-	t.logPos = g.logPosAfter
+	logEnd.logPos = g.logPosAfter
 }
 
 // awaitQueueSpace blocks until appends are not paused and size more bytes fit into the write queue. l.mu is held, and
@@ -586,44 +589,45 @@ func (l *Log) awaitQueueSpace(size int64) error {
 	}
 }
 
-// groupForAppend returns the write group (the entries that share one write and sync) to which an append is added. size
-// is the append's length in bytes, and span its number of offsets. The result is the last queued group if the append
-// fits there. Otherwise it is a new group, which starts a new segment if necessary. l.mu is held.
-func (l *Log) groupForAppend(size int64, span uint64) *writeGroup {
-	// The index stores offsets relative to the segment's first, in 32 bits.
-	fits := l.tail.filePos+size <= l.tail.maxFilePos &&
-		l.tail.logPos.Offset-l.tail.segmentStart.Offset <= math.MaxUint32-span &&
-		!l.rollsEarly(size)
-	if n := len(l.queue.groups); n > 0 && fits && len(l.queue.groups[n-1].buf)+int(size) <= maxGroupBytes {
-		return l.queue.groups[n-1]
-	}
-	before := l.tail
-	var newSize int64
-	var newSeedValue uint32
-	if !fits {
-		// Point l.tail, the place of the next entry, at a new segment. Its file is created when the group is written.
-		// Its size and the seed of its checksums are chosen now, because the entries are encoded before that. It counts
-		// as notPrefilled unless l.nextSegment has a file of this size ready that is already filled with zeros.
-		newSize = l.newSegmentBytes(size)
-		newSeedValue = l.generateSeed()
-		l.tail = tail{
-			logPos:         before.logPos,
-			lastRecordKind: before.lastRecordKind,
-			filePos:        layout.SegmentHeaderSize,
-			maxFilePos:     layout.EntryLimit(newSize),
-			seed:           layout.NewSeed(newSeedValue),
-			segmentStart:   before.logPos,
-			createdMillis:  l.opts.Executor.Now().UnixMilli(),
-			notPrefilled:   l.nextSegment.ready == nil || !l.nextSegment.ready.prefilled || l.nextSegment.ready.fileSize() != newSize,
+// groupForAppend returns the group commit that an append joins: the last queued one if the append fits there, or else a
+// new one, which starts a new segment if necessary. l.mu is held.
+func (l *Log) groupForAppend(appendBytes int64, offsetCount uint64) *writeGroup {
+	sameSegment := l.tail.hasSpaceFor(appendBytes, offsetCount) && !l.rollsEarly(appendBytes)
+	if n := len(l.queue.groups); n > 0 && sameSegment {
+		if last := l.queue.groups[n-1]; len(last.buf)+int(appendBytes) <= maxGroupBytes {
+			return last
 		}
 	}
-	g := l.queue.spare
-	l.queue.spare = nil
+	g := l.queue.addGroup(l.tail)
+	if sameSegment {
+		return g
+	}
+	// The new segment's file is created when the group is written. But the entries are encoded before that, so choose
+	// its size and its checksum seed now, and direct the next entry to it.
+	g.newSegmentBytes = l.newSegmentBytes(appendBytes)
+	g.newSegmentSeed = l.generateSeed()
+	l.tail = tail{
+		logPos:         g.tailBefore.logPos,
+		lastRecordKind: g.tailBefore.lastRecordKind,
+		filePos:        layout.SegmentHeaderSize,
+		maxFilePos:     layout.EntryLimit(g.newSegmentBytes),
+		seed:           layout.NewSeed(g.newSegmentSeed),
+		segmentStart:   g.tailBefore.logPos,
+		createdMillis:  l.opts.Executor.Now().UnixMilli(),
+		notPrefilled:   !l.nextSegment.hasPrefilledFile(g.newSegmentBytes),
+	}
+	return g
+}
+
+// addGroup queues an empty group commit, whose entries will follow logEnd. It reuses the spare group, if there is one.
+func (q *queue) addGroup(logEnd tail) *writeGroup {
+	g := q.spare
+	q.spare = nil
 	if g == nil {
 		g = new(writeGroup)
 	}
-	*g = writeGroup{buf: g.buf[:0], tailBefore: before, maxTime: layout.NoTime, newSegmentBytes: newSize, newSegmentSeed: newSeedValue}
-	l.queue.groups = append(l.queue.groups, g)
+	*g = writeGroup{buf: g.buf[:0], tailBefore: logEnd, maxTime: layout.NoTime}
+	q.groups = append(q.groups, g)
 	return g
 }
 
@@ -699,8 +703,9 @@ func (l *Log) commitUntil(shouldStop func() bool) {
 // woken often append again at once. It yields the processor until a yield brings no new append, or a second group of
 // appends is queued. l.mu is held, and released while waiting.
 func (l *Log) awaitMoreAppends() {
-	for n := 0; len(l.queue.groups) > 0 && l.queue.groups[0].appendCalls > n && len(l.queue.groups) == 1; {
-		n = l.queue.groups[0].appendCalls
+	appendsSeen := 0
+	for len(l.queue.groups) == 1 && l.queue.groups[0].appendCalls > appendsSeen {
+		appendsSeen = l.queue.groups[0].appendCalls
 		l.mu.Unlock()
 		runtime.Gosched()
 		l.mu.Lock()
@@ -729,28 +734,28 @@ func (l *Log) pauseWrites() (resume func()) {
 // commitOldestGroup writes the oldest queued group of appends to disk, and wakes the callers that wait for it. l.mu is
 // held, and released during system calls. l.queue.state is committerRunning.
 func (l *Log) commitOldestGroup() {
-	g := l.queue.groups[0]
+	group := l.queue.groups[0]
 	l.queue.groups = slices.Delete(l.queue.groups, 0, 1) // reuses the array
 	if l.failed == nil {
 		l.mu.Unlock()
-		fatal, err := l.writeAndIndex(g)
+		fatal, err := l.writeAndIndex(group)
 		l.mu.Lock()
 		if err != nil && fatal {
 			err = l.fail(err)
 		}
-		g.err = err
+		group.err = err
 	} else {
-		g.err = l.failed
+		group.err = l.failed
 	}
-	l.queue.bytes -= len(g.buf)
-	if g.err != nil {
-		l.failGroup(g)
+	l.queue.bytes -= len(group.buf)
+	if group.err != nil {
+		l.failGroup(group)
 	} else {
-		l.completeGroup(g)
+		l.completeGroup(group)
 	}
-	l.recycle(g)
-	if g.done != nil {
-		close(g.done)
+	l.queue.recycle(group)
+	if group.done != nil {
+		close(group.done)
 	}
 }
 

@@ -19,7 +19,7 @@ func (e *Entry) Batches() iter.Seq2[batch.Row, []byte] {
 	return func(yield func(batch.Row, []byte) bool) {
 		switch e.Kind {
 		case KindData:
-			yield(batch.Row{Count: e.OffsetCount, Offset: e.Offset, Length: uint32(len(e.Body)), Checksum: e.Checksum}, e.Body)
+			yield(e.singleBatchRow(), e.Body)
 		case KindBatches:
 			// Parsing cannot fail once the entry's checksum has been verified.
 			if t, err := batch.ParseCleaned(e.Body); err == nil {
@@ -27,6 +27,11 @@ func (e *Entry) Batches() iter.Seq2[batch.Row, []byte] {
 			}
 		}
 	}
+}
+
+// singleBatchRow describes the only batch of a KindData entry, which has no table of batches to take the row from.
+func (e *Entry) singleBatchRow() batch.Row {
+	return batch.Row{Count: e.OffsetCount, Offset: e.Offset, Length: uint32(len(e.Body)), Checksum: e.Checksum}
 }
 
 // Records returns a reader of the entry's records; a control entry has none. The records point into the entry's body,
@@ -85,8 +90,7 @@ func (r *RecordReader) Next(rec *Record) (bool, error) {
 		if ok || err != nil {
 			return ok, err
 		}
-		// This batch is finished. Open the next one; the minimum offset of 0 skips none.
-		if ok, err = r.nextBatch(0); !ok || err != nil {
+		if ok, err = r.nextBatch(anyOffset); !ok || err != nil {
 			return false, err
 		}
 	}
@@ -102,7 +106,9 @@ func (r *RecordReader) start(kind Kind, baseOffset uint64, body []byte, fromOffs
 	if r.table, err = batch.ParseCleaned(body); err != nil {
 		return err
 	}
-	r.batch, r.rest, r.nextBatchOffset = batch.Reader{}, body[len(r.table):], baseOffset
+	r.batch = batch.Reader{}
+	r.rest = body[len(r.table):]
+	r.nextBatchOffset = baseOffset
 	_, err = r.nextBatch(fromOffset)
 	return err
 }
@@ -114,11 +120,14 @@ func (r *RecordReader) hasMoreBatches() bool { return r.nextBatchNum < r.table.L
 // returns false if no batch is left.
 func (r *RecordReader) nextBatch(fromOffset uint64) (bool, error) {
 	for r.hasMoreBatches() {
-		row, first := r.table.Row(r.nextBatchNum), r.nextBatchOffset
+		row := r.table.Row(r.nextBatchNum)
+		baseOffset := r.nextBatchOffset
 		body := r.rest[:row.Length:row.Length]
-		r.nextBatchNum, r.rest, r.nextBatchOffset = r.nextBatchNum+1, r.rest[row.Length:], first+uint64(row.Count)
+		r.nextBatchNum++
+		r.rest = r.rest[row.Length:]
+		r.nextBatchOffset += uint64(row.Count)
 		if r.nextBatchOffset > fromOffset && !row.IsGap() {
-			return true, r.open(body, first)
+			return true, r.open(body, baseOffset)
 		}
 	}
 	return false, nil
@@ -144,12 +153,12 @@ func batchWith(h *layout.EntryHeader, body []byte, offset uint64) (b []byte, fir
 		return body, h.Offset, nil // the body is a single batch
 	}
 	// The body begins with a table that has one row for each batch. A "gap" row stands for removed records.
-	t, err := batch.ParseCleaned(body)
+	table, err := batch.ParseCleaned(body)
 	if err != nil {
 		return nil, 0, err
 	}
 	first = h.Offset
-	for row, b := range t.Batches(body) {
+	for row, b := range table.Batches(body) {
 		if offset-first < uint64(row.Count) {
 			if row.IsGap() {
 				break

@@ -29,7 +29,8 @@ func (l *Log) Sealed() []Segment { return l.describeSealed(l.sealedSegments()) }
 
 // describeSealed returns the public description of each of the segments, which must be sealed.
 func (l *Log) describeSealed(segments []*segment) []Segment {
-	sealed, now := slices.Grow([]Segment(nil), len(segments)), l.opts.Executor.Now()
+	now := l.opts.Executor.Now()
+	sealed := slices.Grow([]Segment(nil), len(segments))
 	for _, s := range segments {
 		sealed = append(sealed, s.describe(s.endLogPos, now))
 	}
@@ -38,16 +39,24 @@ func (l *Log) describeSealed(segments []*segment) []Segment {
 
 // SealedFrom returns the first sealed segment whose last entry index is at least index, and whether one exists.
 // Unlike [Log.Sealed], it does not visit all segments.
-func (l *Log) SealedFrom(index uint64) (Segment, bool) { return l.sealedNear(index, 0) }
+func (l *Log) SealedFrom(index uint64) (Segment, bool) {
+	sealed := l.sealedSegments()
+	return l.describeSealedAt(sealed, countEndingBefore(sealed, index))
+}
 
 // SealedBefore returns the last sealed segment whose last entry index is less than index, and whether one exists.
-func (l *Log) SealedBefore(index uint64) (Segment, bool) { return l.sealedNear(index, -1) }
+func (l *Log) SealedBefore(index uint64) (Segment, bool) {
+	sealed := l.sealedSegments()
+	return l.describeSealedAt(sealed, countEndingBefore(sealed, index)-1)
+}
 
-// sealedNear finds the first sealed segment whose last entry index is at least index, and returns that segment (step 0)
-// or the one before it (step -1).
-func (l *Log) sealedNear(index uint64, step int) (Segment, bool) {
-	segments := l.sealedSegments()
-	i := step + sort.Search(len(segments), func(i int) bool { return segments[i].endLogPos.Index >= index })
+// countEndingBefore returns the number of sealed segments whose entries all precede the given entry index.
+func countEndingBefore(sealed []*segment, index uint64) int {
+	return sort.Search(len(sealed), func(i int) bool { return sealed[i].endLogPos.Index >= index })
+}
+
+// describeSealedAt returns the public description of the sealed segments[i], or false if i is out of range.
+func (l *Log) describeSealedAt(segments []*segment, i int) (Segment, bool) {
 	if i < 0 || i >= len(segments) {
 		return Segment{}, false
 	}
@@ -130,30 +139,30 @@ func (l *Log) clean(after, last uint64, keep KeepFunc) error {
 	l.mu.Unlock()
 
 	newest := old[len(old)-1]
-	w, err := l.newCleanedWriter(old[0].startLogPos, newest.createdMillis, seed)
+	writer, err := l.newCleanedWriter(old[0].startLogPos, newest.createdMillis, seed)
 	if err != nil {
 		return err
 	}
-	c := cleaning{cleanedWriter: w, tableFilter: tableFilter{keep: keep}}
+	c := cleaning{cleanedWriter: writer, tableFilter: tableFilter{keep: keep}}
 	defer func() { l.releaseInBackground(c.pinned) }()
 	// Before copying, check that one segment can span all these indexes and offsets.
-	if err = w.checkFits(0, newest.endLogPos); err == nil {
+	if err = writer.checkFits(0, newest.endLogPos); err == nil {
 		err = c.copyAll(old)
 	}
 	// A newer record may be the reason why an old one was removed, so it must be durable before the old one is gone.
 	if err == nil && l.Metrics().CommittedIndex > l.DurableIndex() {
 		err = l.Sync()
 	}
-	var s *segment
+	var rewritten *segment
 	if err == nil {
-		s, err = w.finish(newest.endLogPos)
+		rewritten, err = writer.finish(newest.endLogPos)
 	}
 	if err != nil {
-		return errors.Join(err, l.discard(w.s))
+		return errors.Join(err, l.discard(writer.segment))
 	}
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	return l.replaceSealed(old, s, addsNothing)
+	return l.replaceSealed(old, rewritten, addsNothing)
 }
 
 // releaseInBackground releases a reference to each segment in the background. Releasing the last reference to a removed
@@ -210,13 +219,13 @@ type cleaning struct {
 // copyAll copies the old segments to the new one, without the batches and records that the KeepFunc rejects.
 func (c *cleaning) copyAll(old []*segment) error {
 	for _, s := range old {
-		at, err := c.copy(s)
+		readUpTo, err := c.copy(s)
 		if err != nil {
 			return err
 		}
 		// Check that the entries that were read are consistent with the segment's recorded end.
-		if err := layout.CheckSegmentEnd(at, s.endLogPos, s.cleaned); err != nil {
-			return s.corruptionAt(s.endFilePos.Load(), at.Index+1, at.Offset, err)
+		if err := layout.CheckSegmentEnd(readUpTo, s.endLogPos, s.cleaned); err != nil {
+			return s.corruptionAt(s.endFilePos.Load(), readUpTo.Index+1, readUpTo.Offset, err)
 		}
 	}
 	return nil

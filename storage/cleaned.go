@@ -19,7 +19,7 @@ const writeChunk = 1 << 20
 // after compaction. The files have temporary names until the segment is added to the log.
 type cleanedWriter struct {
 	log        *Log
-	s          *segment          // the new segment; not memory-mapped yet, and its index is on the heap
+	segment    *segment          // the new segment; not memory-mapped yet, and its index is on the heap
 	buf        []byte            // the last bytes before pos, which are not written yet
 	filePos    int64             // file position of the next entry
 	logPos     Position          // log position after the last entry
@@ -40,7 +40,9 @@ func (l *Log) newCleanedWriter(startPos Position, created int64, seed uint32) (*
 	h := layout.SegmentHeader{StartLogPos: startPos, Created: created, Seed: seed, Flags: layout.FlagCleaned}
 	s.initFromHeader(h)
 	buf := h.Encode() // grows up to writeChunk
-	return &cleanedWriter{log: l, s: s, buf: buf, filePos: int64(len(buf)), logPos: startPos, batchIndex: newActiveBatchIndex(0)}, nil
+	return &cleanedWriter{
+		log: l, segment: s, buf: buf, filePos: int64(len(buf)), logPos: startPos, batchIndex: newActiveBatchIndex(0),
+	}, nil
 }
 
 // replacementSeed returns a checksum seed for the segment that will replace s. It differs from the seed of s, so that
@@ -53,17 +55,22 @@ func (l *Log) replacementSeed(s *segment) uint32 {
 	return seed
 }
 
+// hasEntries reports whether any entry has been added to the new segment.
+func (w *cleanedWriter) hasEntries() bool { return w.filePos > layout.SegmentHeaderSize }
+
 // checkFits returns an error that wraps ErrTooLarge unless the segment can grow by size bytes and end at the log
-// position p. The limits come from the index file, which has 32 bits for a file position, a relative entry index or a
-// relative offset.
-func (w *cleanedWriter) checkFits(size int64, p Position) error {
-	before, end := &w.s.startLogPos, w.filePos+size
-	sizeFits := end <= math.MaxUint32-2*layout.FooterSize
-	rangeFits := max(p.Index-before.Index, p.Offset-before.Offset) <= math.MaxUint32
+// position newEnd. The limits come from the index file, which has 32 bits for a file position, a relative entry index
+// or a relative offset.
+func (w *cleanedWriter) checkFits(size int64, newEnd Position) error {
+	start := &w.segment.startLogPos
+	fileBytes := w.filePos + size
+	sizeFits := fileBytes <= math.MaxUint32-2*layout.FooterSize
+	rangeFits := max(newEnd.Index-start.Index, newEnd.Offset-start.Offset) <= math.MaxUint32
 	if sizeFits && rangeFits {
 		return nil
 	}
-	return fmt.Errorf("%w for one segment: entries %d to %d, %d bytes", ErrTooLarge, before.Index+1, p.Index, end)
+	return fmt.Errorf("%w for one segment: entries %d to %d, %d bytes",
+		ErrTooLarge, start.Index+1, newEnd.Index, fileBytes)
 }
 
 // add appends an entry to the new segment, and indexes it. The entry must come after those added so far. add sets
@@ -82,21 +89,18 @@ func (w *cleanedWriter) add(h *layout.EntryHeader, body []byte) error {
 	start := len(w.buf)
 	w.buf = slices.Grow(w.buf, int(size))[:start+int(size)]
 	entry := w.buf[start:]
-	h.Put(entry, w.s.seed)
-	// Copy the body, and zero the padding after it.
-	clear(entry[layout.EntryHeaderSize+copy(entry[layout.EntryHeaderSize:], body):])
+	h.Put(entry, w.segment.seed)
+	copy(entry[layout.EntryHeaderSize:], body)
+	clear(entry[layout.EntryHeaderSize+len(body):]) // the padding
 
-	// Update the sparse index, which has one point per interval. It is on the heap, and may have to grow first.
+	// Update the sparse index, which has one point for each interval of bytes.
 	interval := int64(w.log.opts.IndexInterval)
-	ix := w.s.index
-	if need := layout.IndexHeaderSize + int(ix.pointCount.Load()+size/interval+2)*layout.PointSize; need > len(ix.data) {
-		ix.data = append(ix.data, make([]byte, max(need, 2*len(ix.data))-len(ix.data))...)
-	}
-	w.s.indexEntry(w.filePos, h, body, interval)
+	w.segment.index.growOnHeap(size/interval + 2)
+	w.segment.indexEntry(w.filePos, h, body, interval)
 	// Update the index of each partition's batches.
 	if h.Kind == layout.KindBatches {
 		if t, err := batch.ParseCleaned(body); err == nil {
-			w.batchIndex.add(w.filePos, h.Term, t, body, false)
+			w.batchIndex.add(w.filePos, h.Term, t, body, trustBatches)
 		}
 	}
 	w.filePos += size
@@ -106,7 +110,7 @@ func (w *cleanedWriter) add(h *layout.EntryHeader, body []byte) error {
 
 // flush writes the buffered bytes, which end at the file position w.filePos, to the new segment.
 func (w *cleanedWriter) flush() error {
-	_, err := w.s.file.WriteAt(w.buf, w.filePos-int64(len(w.buf)))
+	_, err := w.segment.file.WriteAt(w.buf, w.filePos-int64(len(w.buf)))
 	w.buf = w.buf[:0]
 	return err
 }
@@ -115,15 +119,17 @@ func (w *cleanedWriter) flush() error {
 // segment ends. The files are then durable, but still have temporary names. After ErrTooLarge, nothing has changed;
 // after other errors, the caller must discard the segment.
 func (w *cleanedWriter) finish(last Position) (*segment, error) {
-	s := w.s
+	s := w.segment
 	// The index file stores entry indexes and offsets in 32 bits, relative to the segment's start, so last must not be
 	// too far away. That does not apply to an empty segment, which has nothing to index.
-	if w.filePos > layout.SegmentHeaderSize {
+	if w.hasEntries() {
 		if err := w.checkFits(0, last); err != nil {
 			return nil, err
 		}
 	}
-	s.endLogPos, s.sealed, s.footerFilePos = last, true, layout.FooterAt(w.filePos)
+	s.sealed = true
+	s.endLogPos = last
+	s.footerFilePos = layout.FooterAt(w.filePos)
 	s.endFilePos.Store(w.filePos)
 	// Pad with zeros up to the footer, which starts at a sector boundary.
 	w.buf = append(w.buf, make([]byte, s.footerFilePos-w.filePos)...)
@@ -176,9 +182,10 @@ var ErrNotSealed = errors.New("the range does not match the boundaries of sealed
 func (l *Log) sealedRange(after, last uint64) ([]*segment, error) {
 	segments := *l.segments.Load()
 	i := searchSegments(segments, after+1)
-	// segments[i] must begin exactly after the entry "after". From there, look for a segment that ends exactly at last,
-	// and give up at the first unsealed one.
-	for k := i; i >= 0 && segments[i].startLogPos.Index == after && k < len(segments) && segments[k].sealed; k++ {
+	if i < 0 || segments[i].startLogPos.Index != after {
+		return nil, ErrNotSealed
+	}
+	for k := i; k < len(segments) && segments[k].sealed; k++ {
 		if segments[k].endLogPos.Index == last {
 			return segments[i : k+1], nil
 		}
@@ -186,10 +193,11 @@ func (l *Log) sealedRange(after, last uint64) ([]*segment, error) {
 	return nil, ErrNotSealed
 }
 
-// replaceSealed puts the rewritten segment s in the place of the adjacent sealed segments in old, and deletes their
-// files. Readers that hold an old segment can keep using it. mayAddBatches is true if s may contain batches that the
-// old segments do not. After an error, s and its files are gone. l.mu is held, and released during system calls.
-func (l *Log) replaceSealed(old []*segment, s *segment, mayAddBatches bool) error {
+// replaceSealed puts a rewritten segment in the place of the adjacent sealed segments in old, and deletes their
+// files. Readers that hold an old segment can keep using it. mayAddBatches is true if the new segment may contain
+// batches that the old segments do not. After an error, the new segment and its files are gone. l.mu is held, and
+// released during system calls.
+func (l *Log) replaceSealed(old []*segment, rewritten *segment, mayAddBatches bool) error {
 	l.awaitExclusiveIO()
 	resume := func() {}
 	// If the last segment is sealed, old may include it. Appends still look at that segment, so pause them.
@@ -198,16 +206,15 @@ func (l *Log) replaceSealed(old []*segment, s *segment, mayAddBatches bool) erro
 	}
 	defer resume()
 	err := l.checkWritable()
-	// The log may have changed while s was written. Check that it still has the old segments.
-	current, rangeErr := l.sealedRange(s.startLogPos.Index, s.endLogPos.Index)
-	// Compare the checksum seeds instead of the pointers, because a repair may have swapped in an equivalent copy.
-	same := func(a, b *segment) bool { return a.startLogPos == b.startLogPos && a.storedSeed == b.storedSeed }
-	if err == nil && (rangeErr != nil || !slices.EqualFunc(current, old, same)) {
+	// The log may have changed while the new segment was written. Check that it still has the old segments.
+	current, rangeErr := l.sealedRange(rewritten.startLogPos.Index, rewritten.endLogPos.Index)
+	if err == nil && (rangeErr != nil || !slices.EqualFunc(current, old, sameOrRepairedCopy)) {
 		err = fmt.Errorf("%w any more", ErrNotSealed)
 	}
 	if err == nil {
-		// s is renamed over the first old segment shortly before readers switch to s. In between, they cannot open the
-		// old file, so keep it mapped (pin). If the file is already missing, no reader can map it anyway.
+		// The new file is renamed over the first old segment shortly before readers switch to it. In between, they
+		// cannot open the old file, so keep it mapped (pin). If the file is already missing, no reader can map it
+		// anyway.
 		if err = current[0].pin(); err == nil {
 			defer l.releaseUnlocked(current[0])
 		} else if DamageIn(err) != nil {
@@ -215,12 +222,11 @@ func (l *Log) replaceSealed(old []*segment, s *segment, mayAddBatches bool) erro
 		}
 	}
 	if err != nil {
-		return errors.Join(err, l.discard(s))
+		return errors.Join(err, l.discard(rewritten))
 	}
 	l.exclusiveIO = true
-	files, err := l.swapInCleaned(current, s, mayAddBatches, resume)
-	l.exclusiveIO = false
-	l.stateChanged.Broadcast()
+	files, err := l.swapInCleaned(current, rewritten, mayAddBatches, resume)
+	l.endExclusiveIO()
 	if err != nil {
 		return err
 	}
@@ -328,9 +334,9 @@ func (l *Log) renameCleanedSegment(old []*segment, s *segment) error {
 	named, err := l.assignFinalNames(s)
 	unchanged := !named && IsFull(err)
 	if err == nil {
-		l.state.settleFingerprint(fingerprints.Next)
+		l.state.acceptOnlyFingerprint(fingerprints.Next)
 	} else if unchanged {
-		l.state.settleFingerprint(fingerprints.Present)
+		l.state.acceptOnlyFingerprint(fingerprints.Present)
 	}
 	l.mu.Lock()
 	switch {
@@ -346,11 +352,11 @@ func (l *Log) renameCleanedSegment(old []*segment, s *segment) error {
 // deletes the index of the replaced segment, which has the same name. Errors are only logged, because the index can be
 // rebuilt.
 func (l *Log) replacePartitionIndex(s *segment) {
-	x := &s.partitionIndex
-	x.loading.Lock()
-	defer x.loading.Unlock()
+	indexState := &s.partitionIndex
+	indexState.loading.Lock()
+	defer indexState.loading.Unlock()
 	if err := l.fs.Remove(s.partitionIndexPath()); err != nil && !errors.Is(err, fs.ErrNotExist) {
 		l.opts.Logger.Warn("could not remove an old partition index", "file", s.partitionIndexPath(), "err", err)
 	}
-	x.sealed.Store(l.savePartitionIndex(s, x.sealed.Load()))
+	indexState.sealed.Store(l.savePartitionIndex(s, indexState.sealed.Load()))
 }

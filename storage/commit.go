@@ -91,8 +91,7 @@ func (l *Log) write(g *writeGroup, s *segment) (fatal bool, err error) {
 		l.zeroing = zeroing{} // zeroAhead starts over in the new file
 		fatal, err = l.startSegment(g, s)
 	case s.writeMapping != nil && (s.prefilled || len(g.buf) <= maxMappedWrite):
-		// If the write is small, or its pages are already cached (prefilled), a copy into the memory mapping is faster
-		// than a system call.
+		// A copy into the memory mapping is faster than a system call, unless it causes many page faults.
 		err = s.store(g.buf, s.endFilePos.Load())
 	default:
 		_, err = s.file.WriteAt(g.buf, s.endFilePos.Load())
@@ -113,19 +112,21 @@ func (l *Log) write(g *writeGroup, s *segment) (fatal bool, err error) {
 // which doubles its time. So after several small writes in a row, zeroAhead overwrites the next blocks with zeros, and
 // one sync pays that cost for all of them. g is the group of appends that was just written to s.
 func (l *Log) zeroAhead(g *writeGroup, s *segment) error {
-	z, end := &l.zeroing, s.endFilePos.Load()+int64(len(g.buf))
+	zeros := &l.zeroing
+	end := s.endFilePos.Load() + int64(len(g.buf))
 	if len(g.buf) > smallGroupBytes {
 		// For large writes, writing each block twice would cost more than it saves.
-		z.smallWritesInARow = 0
+		zeros.smallWritesInARow = 0
 		return nil
 	}
-	z.smallWritesInARow = min(z.smallWritesInARow+1, smallStreak)
-	if z.smallWritesInARow < smallStreak || end <= z.endFilePos {
+	zeros.smallWritesInARow = min(zeros.smallWritesInARow+1, smallStreak)
+	if zeros.smallWritesInARow < smallStreak || end <= zeros.endFilePos {
 		return nil
 	}
 	// The earlier zeros are used up. End the new ones at a chunk boundary, within the segment's space for entries.
-	z.endFilePos = min((end+zerosAhead)&^(zeroChunk-1), g.tailBefore.maxFilePos)
-	err := writeZeros(s.file, end, z.endFilePos-end, zeroChunk, func() error { return nil })
+	zeros.endFilePos = min((end+zerosAhead)&^(zeroChunk-1), g.tailBefore.maxFilePos)
+	neverCanceled := func() error { return nil }
+	err := writeZeros(s.file, end, zeros.endFilePos-end, zeroChunk, neverCanceled)
 	if IsFull(err) {
 		return nil // the zeros are only an optimization, and g itself has been written
 	}
@@ -139,11 +140,11 @@ func (l *Log) zeroAhead(g *writeGroup, s *segment) error {
 func (l *Log) startSegment(g *writeGroup, s *segment) (fatal bool, err error) {
 	b := append(s.makeHeader().Encode(), g.buf...)
 	err = l.timed(s, int64(len(b)), func() error { return s.file.WriteSync(b, 0) })
-	named := false
+	renamed := false
 	if err == nil {
-		named, err = l.assignFinalNames(s)
+		renamed, err = l.assignFinalNames(s)
 	}
-	return named || !IsFull(err), err
+	return renamed || !IsFull(err), err
 }
 
 // store copies b to file position pos of the active segment, through its writable mapping. The blocks are preallocated,
@@ -216,15 +217,15 @@ func (l *Log) showCommitted() error {
 	if index <= l.visible.lastVisibleIndex {
 		return nil
 	}
-	p := l.writtenLogPos
-	if index != p.Index {
+	visibleEnd := l.writtenLogPos
+	if index != visibleEnd.Index {
 		var err error
-		if p, err = l.PositionAfter(index); err != nil {
+		if visibleEnd, err = l.PositionAfter(index); err != nil {
 			return fmt.Errorf("show committed entries: %w", err)
 		}
 	}
 	l.visible.lastVisibleIndex = index
-	l.endOffset.Store(p.Offset)
+	l.endOffset.Store(visibleEnd.Offset)
 	l.readerWakeup.notify()
 	return nil
 }
@@ -256,11 +257,11 @@ func (l *Log) scheduleDurableIndexSync() {
 		return
 	}
 	l.scheduled.durableIndex = true
-	seen := l.durableIndex.Load()
+	indexWhenScheduled := l.durableIndex.Load()
 	l.background(idleAfter, func() {
 		l.mu.Lock()
 		l.scheduled.durableIndex = false
-		idle := l.durableIndex.Load() == seen
+		idle := l.durableIndex.Load() == indexWhenScheduled
 		if !idle {
 			l.scheduleDurableIndexSync()
 		}

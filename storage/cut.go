@@ -33,7 +33,7 @@ func IsCutFile(name string) bool { return cutName.MatchString(name) }
 // may delete them at any time.
 func (l *Log) CutFiles() (paths []string) {
 	for _, name := range l.cutFiles {
-		f, err := l.fs.Open(l.path(name), false)
+		f, err := l.fs.Open(l.path(name), readOnly)
 		if err == nil {
 			_ = f.Close() // nothing was written
 		}
@@ -100,7 +100,7 @@ func (r *recovering) saveCut(s *segment, pos int64, logPos Position) error {
 func (r *recovering) endOfData(s *segment, pos int64) int64 {
 	lastEntryEnd := pos
 	// ScanLaterHeaders calls the function for each valid entry header that it finds in the rest of the file.
-	nonZeroEnd := r.walk(s).ScanLaterHeaders(pos, func(at int64, _ uint64) {
+	nonZeroEnd := r.newFileScanner(s).ScanLaterHeaders(pos, func(at int64, _ uint64) {
 		h, _ := layout.ParseEntryHeader(s.data[at:], s.seed) // ScanLaterHeaders has verified the header
 		lastEntryEnd = max(lastEntryEnd, at+layout.EntrySize(h.BodyLen))
 	})
@@ -148,6 +148,6 @@ func (l *Log) noteReplicaSync(index uint64) {
 	}
 	defer l.state.mu.Unlock()
 	if l.state.current.User.Replicated && l.state.durableIndex < index {
-		_ = l.state.saveDurableIndex(index, false) // if it fails, recovery recognizes less damage
+		_ = l.state.saveDurableIndex(index, withoutSync) // if it fails, recovery recognizes less damage
 	}
 }

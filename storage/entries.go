@@ -176,7 +176,7 @@ func (l *Log) positionAfter(index uint64) (p Position, s *segment, err error) {
 func (l *Log) FindEntry(offset uint64) (index uint64, err error) {
 	lease, err := l.readAt(offset, func(s *segment) (err error) {
 		e, err := s.headerOf(offset)
-		index = e.h.Index
+		index = e.header.Index
 		return err
 	})
 	lease.Release()
@@ -287,11 +287,12 @@ func collect[T any](
 		if h.Index > first && total > maxBytes {
 			return out, nil
 		}
-		next := pos + layout.EntrySize(h.BodyLen)
-		var e T
-		err = layout.ErrShortEntry
-		if next <= end {
-			e, err = convert(h, s.data[pos+layout.EntryHeaderSize:][:h.BodyLen:h.BodyLen])
+		nextPos := pos + layout.EntrySize(h.BodyLen)
+		var converted T
+		if nextPos <= end {
+			converted, err = convert(h, s.data[pos+layout.EntryHeaderSize:][:h.BodyLen:h.BodyLen])
+		} else {
+			err = layout.ErrShortEntry
 		}
 		if err != nil && h.Index == first {
 			return dst, s.corruptionAt(pos, first, h.Offset, err)
@@ -299,12 +300,13 @@ func collect[T any](
 		if err != nil {
 			return out, nil // a read that starts at this entry returns the error
 		}
-		out = append(out, e)
-		p := h.LogPosAfter()
-		if pos = next; p.Index >= last || pos+layout.EntryHeaderSize > end {
+		out = append(out, converted)
+		pos = nextPos
+		previous := h.LogPosAfter()
+		if previous.Index >= last || pos+layout.EntryHeaderSize > end {
 			return out, nil
 		}
-		if h, err = layout.ParseEntryHeader(s.data[pos:end], s.seed); err != nil || h.CheckFollows(p) != nil {
+		if h, err = layout.ParseEntryHeader(s.data[pos:end], s.seed); err != nil || h.CheckFollows(previous) != nil {
 			return out, nil
 		}
 	}
@@ -338,23 +340,23 @@ func withoutData(h layout.EntryHeader, body []byte) (Header, error) {
 
 // headerOf finds the entry that holds the record at offset, or the next entry if cleaning has removed that one, and
 // verifies only its header. If the segment has no such entry, only two fields of the result are set: e.filePos is where
-// the segment's entries end, and e.h.Index is the segment's last index plus 1.
+// the segment's entries end, and e.header.Index is the segment's last index plus 1.
 func (s *segment) headerOf(offset uint64) (e foundEntry, err error) {
 	defer catchMmapFault(s.path, &err, debug.SetPanicOnFault(true))
 	end := s.endFilePos.Load()
 	e.filePos, _, err = s.locate(offset, end)
 	if errors.Is(err, ErrNoRecord) {
-		e.h.Index = s.endLogPos.Index + 1
+		e.header.Index = s.endLogPos.Index + 1
 		return e, nil
 	}
 	if err != nil {
 		return e, err
 	}
-	if e.h, e.body, err = layout.SplitEntry(s.data[e.filePos:end], s.seed); err == nil {
-		err = s.checkFoundEntry(&e.h, offset)
+	if e.header, e.body, err = layout.SplitEntry(s.data[e.filePos:end], s.seed); err == nil {
+		err = s.checkFoundEntry(&e.header, offset)
 	}
 	if err != nil {
-		return e, s.corruptionAt(e.filePos, e.h.Index, offset, err)
+		return e, s.corruptionAt(e.filePos, e.header.Index, offset, err)
 	}
 	return e, nil
 }
@@ -379,8 +381,10 @@ func lastRecordKind(segments []*segment) (kind Kind, err error) {
 			kind, err = s.lastRecordKind()
 			Lease{s}.Release()
 		}
-		// Stop at a result, or at an error other than damage.
-		if err == nil && kind != 0 || err != nil && DamageIn(err) == nil {
+		if DamageIn(err) != nil {
+			continue
+		}
+		if err != nil || kind != 0 {
 			return kind, err
 		}
 	}
@@ -398,7 +402,7 @@ func (s *segment) lastRecordKind() (Kind, error) {
 		return Kind(h.Kind), err
 	}
 	e, err := s.headerOf(s.endLogPos.Offset - 1)
-	return Kind(e.h.Kind), err
+	return Kind(e.header.Kind), err
 }
 
 // lastHeader returns the header of the segment's last entry, or the zero header if there is none.
@@ -416,11 +420,11 @@ func (s *segment) lastHeader() (last layout.EntryHeader, err error) {
 // entry in the sparse index, and verifies each header. It returns errNotInSegment if it reaches the file position
 // endPos first.
 func (s *segment) locateIndex(index uint64, endPos int64) (pos int64, h layout.EntryHeader, err error) {
-	rel := index - s.startLogPos.Index - 1
-	if rel > math.MaxUint32 {
+	relativeIndex := index - s.startLogPos.Index - 1
+	if relativeIndex > math.MaxUint32 {
 		return 0, h, errNotInSegment
 	}
-	for pos = s.index.scanPosForIndex(uint32(rel)); pos < endPos; {
+	for pos = s.index.scanPosForIndex(uint32(relativeIndex)); pos < endPos; {
 		if h, err = layout.ParseEntryHeader(s.data[pos:endPos], s.seed); err != nil {
 			// An earlier entry is damaged. Skip it instead of failing: another replica may have to fetch the wanted
 			// entry from here before it can help to repair the damage.

@@ -92,8 +92,7 @@ func (e *Entry) WithTable(previousChain uint64) (Entry, error) {
 	if len(e.Body) > MaxBatchBytes {
 		return Entry{}, tooLarge(len(e.Body), MaxBatchBytes)
 	}
-	row := batch.Row{Count: e.OffsetCount, Offset: e.Offset, Length: uint32(len(e.Body)), Checksum: e.Checksum}
-	table := batch.AppendTable(make([]byte, 0, batch.TableBytes(1)+len(e.Body)), []batch.Row{row})
+	table := batch.AppendTable(make([]byte, 0, batch.TableBytes(1)+len(e.Body)), []batch.Row{e.singleBatchRow()})
 	sum := batch.Checksum(table)
 	h := layout.EntryHeader{
 		Index:           e.Index,
@@ -135,33 +134,48 @@ type payload struct {
 	maxTime int64 // the largest timestamp in body
 }
 
-// appendEntry encodes w as the entry that follows the log position p, and appends it to dst. s is the checksum seed of
-// the segment, and durableIndex the index of the last synced entry. It also returns the log position after the new
-// entry.
-func appendEntry(dst []byte, s layout.Seed, p Position, durableIndex uint64, w *payload) ([]byte, Position) {
+// isReplicated reports whether the entry comes from replication, and so already has its index and term.
+func (w *payload) isReplicated() bool { return w.index != 0 }
+
+// follows reports whether Raft allows this replicated entry to be the next one after the log position p.
+func (w *payload) follows(p Position) bool { return w.index == p.Index+1 && w.term >= p.Term }
+
+// These values tell a check of consecutive entries or records whether some may be missing, as after compaction.
+const (
+	gapsAllowed = true
+	noGaps      = false
+)
+
+// appendEntry encodes content as the entry that follows the log position previous, and appends it to dst. seed is the
+// checksum seed of the segment, and durableIndex the index of the last synced entry. It also returns the log position
+// after the new entry.
+func appendEntry(
+	dst []byte, seed layout.Seed, previous Position, durableIndex uint64, content *payload,
+) ([]byte, Position) {
 	start := len(dst)
 	var header [layout.EntryHeaderSize]byte
 	dst = append(dst, header[:]...)
 	h := layout.EntryHeader{
-		Index:        p.Index + 1,
-		Offset:       p.Offset,
-		Term:         w.term,
+		Index:        previous.Index + 1,
+		Offset:       previous.Offset,
+		Term:         content.term,
 		DurableIndex: durableIndex,
-		OffsetCount:  w.offsetCount,
-		Kind:         uint8(w.kind),
+		OffsetCount:  content.offsetCount,
+		Kind:         uint8(content.kind),
 	}
-	// w holds either new records, which are encoded here, or a body that is already encoded and has its checksums.
-	if w.records != nil {
-		dst = batch.Append(dst, w.records, w.now)
+	// content holds either new records, which are encoded here, or a body that is already encoded and has its
+	// checksums.
+	if content.records != nil {
+		dst = batch.Append(dst, content.records, content.now)
 		h.BodyCRC = batch.Checksum(dst[start+layout.EntryHeaderSize:])
 		h.OriginalBodyCRC = h.BodyCRC
 	} else {
-		dst = append(dst, w.body...)
-		h.BodyCRC, h.OriginalBodyCRC = w.checksum, w.originalChecksum
+		dst = append(dst, content.body...)
+		h.BodyCRC, h.OriginalBodyCRC = content.checksum, content.originalChecksum
 	}
 	h.BodyLen = uint32(len(dst) - start - layout.EntryHeaderSize)
-	h.ChainHash = h.ComputeChainHash(p.ChainHash) // a hash of this entry and all earlier ones
-	h.Put(dst[start:], s)
+	h.ChainHash = h.ComputeChainHash(previous.ChainHash) // a hash of this entry and all earlier ones
+	h.Put(dst[start:], seed)
 	var padding [layout.EntryAlign]byte
 	dst = append(dst, padding[:layout.EntrySize(h.BodyLen)-int64(len(dst)-start)]...)
 	return dst, h.LogPosAfter()
@@ -169,6 +183,8 @@ func appendEntry(dst []byte, s layout.Seed, p Position, durableIndex uint64, w *
 
 // asEntry returns the Entry for a header and a body.
 func asEntry(h *layout.EntryHeader, body []byte) Entry {
-	return Entry{Index: h.Index, Term: h.Term, Offset: h.Offset, OffsetCount: h.OffsetCount, Kind: Kind(h.Kind), Body: body,
-		Checksum: h.BodyCRC, OriginalChecksum: h.OriginalBodyCRC, ChainHash: h.ChainHash, DurableIndex: h.DurableIndex}
+	return Entry{
+		Index: h.Index, Term: h.Term, Offset: h.Offset, OffsetCount: h.OffsetCount, Kind: Kind(h.Kind), Body: body,
+		Checksum: h.BodyCRC, OriginalChecksum: h.OriginalBodyCRC, ChainHash: h.ChainHash, DurableIndex: h.DurableIndex,
+	}
 }

@@ -15,19 +15,20 @@ import (
 // segments are omitted.
 func (l *Log) Segments() (sealed, open []Segment) {
 	l.mu.Lock()
-	all, n := *l.segments.Load(), l.countSealed()
-	rest := all[n:]
-	for i, s := range rest {
+	all := *l.segments.Load()
+	sealedCount := l.countSealed()
+	unsealed := all[sealedCount:]
+	for i, s := range unsealed {
 		last := l.writtenLogPos
-		if i+1 < len(rest) {
-			last = rest[i+1].startLogPos
+		if i+1 < len(unsealed) {
+			last = unsealed[i+1].startLogPos
 		}
 		if last.Index > s.startLogPos.Index {
 			open = append(open, s.describe(last, l.opts.Executor.Now()))
 		}
 	}
 	l.mu.Unlock()
-	return l.describeSealed(all[:n]), open
+	return l.describeSealed(all[:sealedCount]), open
 }
 
 // Roll makes the next append start a new segment, so that the active one is sealed. It returns the index of the last
@@ -47,8 +48,7 @@ func (l *Log) Roll() (last uint64, err error) {
 		size := l.nextSegmentBytes()
 		l.nextSegment.preparing = true
 		l.mu.Unlock()
-		// 0: no disk space has to remain free. false: do not fill the file with zeros.
-		s, err := l.preallocateSegment(size, 0, false)
+		s, err := l.preallocateSegment(preallocation{fileBytes: size})
 		l.mu.Lock()
 		l.nextSegment.preparing = false
 		if err != nil {
@@ -77,5 +77,7 @@ func (l *Log) HasTruncatedBytes(index uint64) (has bool, err error) {
 // HoldsRemoved reports whether snap refers to a segment that the log has since removed or replaced. The file of such a
 // segment is unlinked, but its bytes stay on the disk until the snapshot is released.
 func (l *Log) HoldsRemoved(snap *Snapshot) bool {
-	return slices.ContainsFunc(snap.files, func(f snapshotFile) bool { return f.s != nil && !l.hasSegment(f.s) })
+	return slices.ContainsFunc(snap.files, func(f snapshotFile) bool {
+		return !f.isStateFile() && !l.hasSegment(f.segment)
+	})
 }

@@ -68,7 +68,8 @@ func (l *Log) Excerpt(after, last uint64, maxBytes int, pace func(bytes int)) (*
 			break
 		}
 		e.runs = append(e.runs, entryRun{stored.Bytes, stored.Seed, lease})
-		e.EndLogPos, e.bytes = stored.LastKnownLogPos, e.bytes+int64(len(stored.Bytes))
+		e.EndLogPos = stored.LastKnownLogPos
+		e.bytes += int64(len(stored.Bytes))
 		if pace != nil {
 			pace(len(stored.Bytes))
 		}
@@ -115,37 +116,39 @@ func ExcerptOf(f io.ReaderAt, size, skipBytes int64, startPos Position) (*Excerp
 		return nil, err
 	}
 	from := layout.SegmentHeaderSize + min(max(skipBytes, 0), footer.EndFilePos-layout.SegmentHeaderSize)
-	b := make([]byte, footer.EndFilePos-from)
-	if _, err := io.ReadFull(io.NewSectionReader(f, from, int64(len(b))), b); err != nil {
+	unread := make([]byte, footer.EndFilePos-from)
+	if _, err := io.ReadFull(io.NewSectionReader(f, from, int64(len(unread))), unread); err != nil {
 		return nil, err
 	}
-	// at is the log position after the last entry kept so far. seed is the initial value of the header checksums.
-	at, seed, entries := startPos, layout.NewSeed(header.Seed), b
-	for len(b) > 0 {
-		h, _, err := layout.ParseEntry(b, seed)
+	seed := layout.NewSeed(header.Seed)
+	entries := unread
+	keptEnd := startPos
+	for len(unread) > 0 {
+		h, _, err := layout.ParseEntry(unread, seed)
 		// Drop the entries up to startPos, and check that each later one follows its predecessor.
-		earlier := at == startPos && h.Index <= startPos.Index
-		if err == nil && !earlier {
-			err, at = h.CheckFollows(at), h.LogPosAfter()
+		beforeStart := keptEnd == startPos && h.Index <= startPos.Index
+		if err == nil && !beforeStart {
+			err = h.CheckFollows(keptEnd)
+			keptEnd = h.LogPosAfter()
 		}
-		if err == nil && layout.EntrySize(h.BodyLen) > int64(len(b)) {
+		if err == nil && layout.EntrySize(h.BodyLen) > int64(len(unread)) {
 			err = layout.ErrShortEntry
 		}
 		if err != nil {
 			return nil, fmt.Errorf("entries after %d: %w: %w", startPos.Index, ErrCorrupt, err)
 		}
-		b = b[layout.EntrySize(h.BodyLen):]
-		if earlier {
-			entries = b
+		unread = unread[layout.EntrySize(h.BodyLen):]
+		if beforeStart {
+			entries = unread
 		}
 	}
-	if at == startPos || at != footer.EndLogPos {
+	if keptEnd == startPos || keptEnd != footer.EndLogPos {
 		return nil, fmt.Errorf("entries after %d: %w: they end at %d, and the segment at %d",
-			startPos.Index, ErrCorrupt, at.Index, footer.EndLogPos.Index)
+			startPos.Index, ErrCorrupt, keptEnd.Index, footer.EndLogPos.Index)
 	}
 	return &Excerpt{
 		StartLogPos: startPos,
-		EndLogPos:   at,
+		EndLogPos:   keptEnd,
 		created:     header.Created,
 		runs:        []entryRun{{entries: entries, seed: header.Seed}},
 		bytes:       int64(len(entries)),
@@ -163,7 +166,7 @@ func (e *Excerpt) Size() int64 {
 // VisitControl calls visit for each control entry. body is valid during the call. The error is a *FaultError or a
 // *CorruptionError.
 func (e *Excerpt) VisitControl(visit func(index uint64, body []byte)) error {
-	return e.each(false, func(h layout.EntryHeader, body []byte) error {
+	return e.each(trustBatches, func(h layout.EntryHeader, body []byte) error {
 		if h.Kind == layout.KindControl {
 			visit(h.Index, body)
 		}
@@ -173,37 +176,45 @@ func (e *Excerpt) VisitControl(visit func(index uint64, body []byte)) error {
 
 // Write writes the entries to w as a sealed segment file. The error is that of w, a *FaultError or a *CorruptionError.
 func (e *Excerpt) Write(w io.Writer) error {
-	out := bufio.NewWriterSize(w, excerptBuffer)
-	// b may be memory-mapped, so a disk error shows up as a memory fault, which only this goroutine catches. bufio
-	// would hand a large b directly to w, which may read it on another goroutine. Small pieces force bufio to copy.
-	write := func(b []byte) (err error) {
-		for len(b) > 0 && err == nil {
-			n := min(len(b), max(out.Available(), 1))
-			_, err = out.Write(b[:n])
-			b = b[n:]
-		}
-		return err
-	}
+	out := copyingWriter{bufio.NewWriterSize(w, excerptBuffer)}
 	header := layout.SegmentHeader{StartLogPos: e.StartLogPos, Created: e.created, Seed: e.runs[0].seed}
-	footer := layout.Footer{EndFilePos: layout.SegmentHeaderSize + e.bytes, EndLogPos: e.EndLogPos, MaxTime: layout.NoTime}
-	_ = write(header.Encode()) // out keeps its first error
+	footer := layout.Footer{
+		EndFilePos: layout.SegmentHeaderSize + e.bytes, EndLogPos: e.EndLogPos, MaxTime: layout.NoTime,
+	}
+	_ = out.write(header.Encode()) // out keeps its first error
 	seed := layout.NewSeed(header.Seed)
 	var head [layout.EntryHeaderSize]byte
 	var zeros [layout.FooterSize]byte
-	// Write each entry's header, body and padding. true: verify the checksums of all bodies.
-	err := e.each(true, func(h layout.EntryHeader, body []byte) error {
+	err := e.each(verifyBatches, func(h layout.EntryHeader, body []byte) error {
 		// Each segment has its own initial value (seed) for header checksums. The entries may come from several
 		// segments, so recompute the checksum with this file's seed.
 		h.Put(head[:], seed)
 		footer.MaxTime = max(footer.MaxTime, layout.MaxTime(h.Kind, body))
-		_, _ = write(head[:]), write(body)
-		return write(zeros[:layout.EntrySize(h.BodyLen)-layout.EntryHeaderSize-int64(len(body))])
+		_ = out.write(head[:])
+		_ = out.write(body)
+		paddingBytes := layout.EntrySize(h.BodyLen) - layout.EntryHeaderSize - int64(len(body))
+		return out.write(zeros[:paddingBytes])
 	})
 	if err != nil {
 		return err
 	}
-	_, _ = write(zeros[:layout.FooterAt(footer.EndFilePos)-footer.EndFilePos]), write(footer.Encode())
-	return out.Flush()
+	_ = out.write(zeros[:layout.FooterAt(footer.EndFilePos)-footer.EndFilePos])
+	_ = out.write(footer.Encode())
+	return out.buffer.Flush()
+}
+
+// copyingWriter is a buffered writer for memory-mapped bytes. It always copies them, because the underlying writer
+// might read them on another goroutine, where nothing catches the memory fault that a disk error causes.
+type copyingWriter struct{ buffer *bufio.Writer }
+
+// write writes b in pieces that fit into the buffer, because bufio would pass a larger one on without copying it.
+func (w copyingWriter) write(b []byte) (err error) {
+	for len(b) > 0 && err == nil {
+		n := min(len(b), max(w.buffer.Available(), 1))
+		_, err = w.buffer.Write(b[:n])
+		b = b[n:]
+	}
+	return err
 }
 
 // each calls visit for every entry, and stops at the first error. Because a mapped file can be damaged at any time, it

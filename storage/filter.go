@@ -20,7 +20,8 @@ import (
 // *FaultError.
 func (r RawEntries) Filter(keep KeepFunc) (out RawEntries, err error) {
 	defer catchMmapFault("a segment", &err, debug.SetPanicOnFault(true))
-	tables, seed := tableFilter{keep: keep}, layout.NewSeed(r.Seed)
+	tables := tableFilter{keep: keep}
+	seed := layout.NewSeed(r.Seed)
 	out = RawEntries{Format: r.Format, Seed: r.Seed, NextOffset: r.NextOffset}
 	copied := false
 	for rest := r.Bytes; len(rest) > 0; {
@@ -35,7 +36,9 @@ func (r RawEntries) Filter(keep KeepFunc) (out RawEntries, err error) {
 		// out shares the bytes of r until the first change. Then it becomes a copy in the cleaned format, which has no
 		// control entries.
 		if changed && !copied {
-			out.Bytes, out.Format, copied = withoutControl(out.Bytes, seed), FormatCleaned, true
+			out.Bytes = withoutControl(out.Bytes, seed)
+			out.Format = FormatCleaned
+			copied = true
 		}
 		if copied {
 			out.Bytes = appendRemaining(out.Bytes, &h, body, seed)
@@ -59,7 +62,8 @@ func splitVerified(entries []byte) (h layout.EntryHeader, body, rest []byte) {
 func withoutControl(entries []byte, seed layout.Seed) (out []byte) {
 	for len(entries) > 0 {
 		h, body, rest := splitVerified(entries)
-		out, entries = appendRemaining(out, &h, body, seed), rest
+		out = appendRemaining(out, &h, body, seed)
+		entries = rest
 	}
 	return out
 }
@@ -91,40 +95,40 @@ type tableFilter struct {
 // filter returns the body of an entry without the batches and records that f.keep rejects, or nil if no batch is left.
 // It updates the body checksum in h. The result is valid until the next call.
 func (f *tableFilter) filter(h *layout.EntryHeader, body []byte) (left []byte, changed bool, err error) {
-	t, err := batch.ParseCleaned(body)
+	table, err := batch.ParseCleaned(body)
 	if err != nil {
 		return nil, false, err // impossible, because the checksum is correct
 	}
 	f.rows, f.batches = f.rows[:0], f.batches[:0]
 	// The body is a table with one row for each batch, followed by the batches. A gap row stands for removed batches.
-	unchanged := len(t) // the batches before this position stay as they are
-	for row, b := range t.Batches(body) {
+	unchangedEnd := len(table) // the batches before this position stay as they are
+	for row, b := range table.Batches(body) {
 		var left []byte
 		if !row.IsGap() {
-			was := row
+			original := row
 			if left, err = f.applyKeep(h.Index, &row, b); err != nil {
 				return nil, false, err
 			}
-			changed = changed || left == nil || row != was
+			changed = changed || left == nil || row != original
 		}
 		f.addRow(row, left != nil)
 		if changed {
 			f.batches = append(f.batches, left...)
 		} else {
-			unchanged += len(left)
+			unchangedEnd += len(left)
 		}
 	}
 	switch {
 	case !changed:
 		return body, false, nil
-	case unchanged == len(t) && len(f.batches) == 0:
+	case unchangedEnd == len(table) && len(f.batches) == 0:
 		// All batches were removed.
 		return nil, true, nil
 	}
 	// Assemble the new table, the unchanged leading batches, and what is left of the others.
 	f.body = batch.AppendTable(f.body[:0], f.rows)
 	h.BodyCRC = batch.Checksum(f.body)
-	f.body = append(append(f.body, body[len(t):unchanged]...), f.batches...)
+	f.body = append(append(f.body, body[len(table):unchangedEnd]...), f.batches...)
 	if len(f.body) > MaxEntryBytes {
 		return nil, false, tooLarge(len(f.body), MaxEntryBytes)
 	}
@@ -148,8 +152,8 @@ func (f *tableFilter) addRow(row batch.Row, remains bool) {
 // validates it, and updates the length and the checksum in row.
 func (f *tableFilter) applyKeep(index uint64, row *batch.Row, body []byte) ([]byte, error) {
 	left, err := f.keep(index, *row, body)
-	// If keep returned body itself, there is nothing to validate.
-	if err != nil || left == nil || len(left) == len(body) && unsafe.SliceData(left) == unsafe.SliceData(body) {
+	isBodyItself := len(left) == len(body) && unsafe.SliceData(left) == unsafe.SliceData(body)
+	if err != nil || left == nil || isBodyItself {
 		return left, err
 	}
 	h, err := batch.ParseHeader(left)

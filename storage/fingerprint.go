@@ -25,7 +25,7 @@ func (r *recovering) checkFingerprint() error {
 	}
 	// While the cleaner replaces a segment, the state file accepts both the old and the new fingerprint, in case of a
 	// crash. From now on, accept only the one that matches the files.
-	r.state.settleFingerprint(found) // recovery syncs the directory before this is saved
+	r.state.acceptOnlyFingerprint(found) // recovery syncs the directory before this is saved
 	return nil
 }
 
@@ -37,22 +37,22 @@ func (l *Log) announceFingerprint(old []*segment, s *segment) (layout.Fingerprin
 	defer l.state.mu.Unlock()
 	// Compaction may have removed a record from s because a newer entry overwrote its key. A copy of the directory that
 	// has s, but not that entry, would have lost the key. So save how far the log is synced: Open refuses a log that
-	// ends earlier. This write needs no sync (false), because the save below syncs the file.
+	// ends earlier. The save below syncs the file.
 	if durable := l.durableIndex.Load(); durable > l.state.durableIndex {
-		if err := l.state.saveDurableIndex(durable, false); err != nil {
+		if err := l.state.saveDurableIndex(durable, withoutSync); err != nil {
 			return layout.Fingerprints{}, err
 		}
 	}
-	l.cleanedAsOfIndex.Store(max(l.cleanedAsOfIndex.Load(), l.durableIndex.Load())) // the newest entry that compaction may have seen
+	l.cleanedAsOfIndex.Store(max(l.cleanedAsOfIndex.Load(), l.durableIndex.Load()))
 	next := l.state.current
 	next.Fingerprints.Next = next.Fingerprints.Present - fingerprintOf(old...) + fingerprintOf(s)
 	return next.Fingerprints, l.state.save(next)
 }
 
-// settleFingerprint is called after a segment was replaced with a rewritten one. The state file stores a hash of all
-// rewritten segments, the fingerprint, which Open checks. During the replacement it accepts both the old and the new
-// value, in case of a crash. From now on it accepts only sum. The change reaches the disk with the next save.
-func (sf *stateFile) settleFingerprint(sum uint64) {
+// acceptOnlyFingerprint is called after a segment was replaced with a rewritten one. The state file stores a hash of
+// all rewritten segments, the fingerprint, which Open checks. During the replacement it accepts both the old and the
+// new value, in case of a crash. From now on it accepts only sum. The change reaches the disk with the next save.
+func (sf *stateFile) acceptOnlyFingerprint(sum uint64) {
 	sf.mu.Lock()
 	defer sf.mu.Unlock()
 	sf.current.Fingerprints = layout.OnlyFingerprint(sum)

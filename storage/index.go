@@ -53,7 +53,7 @@ func createIndex(fsys vfs.FS, path string, capacity int64) (*index, error) {
 	if err := f.Allocate(capacity); err != nil {
 		return nil, errors.Join(fmt.Errorf("create index: %w", err), f.Close(), fsys.Remove(path))
 	}
-	ix, err := mapIndex(f, path, capacity, true)
+	ix, err := mapIndex(f, path, capacity, readWrite)
 	if err != nil {
 		return nil, errors.Join(err, fsys.Remove(path))
 	}
@@ -112,10 +112,10 @@ func (ix *index) parse() (_ layout.IndexHeader, err error) {
 
 // seal completes the index file: it writes the header, which makes the next Open trust the file, and syncs. No points
 // may be added afterwards.
-func (ix *index) seal(c layout.IndexHeader) (err error) {
+func (ix *index) seal(header layout.IndexHeader) (err error) {
 	defer catchMmapFault(ix.path, &err, debug.SetPanicOnFault(true))
-	c.PointCount = uint32(ix.pointCount.Load())
-	c.Put(ix.data)
+	header.PointCount = uint32(ix.pointCount.Load())
+	header.Put(ix.data)
 	return ix.file.Sync()
 }
 
@@ -147,6 +147,15 @@ func (ix *index) add(p layout.Point) {
 	ix.pointCount.Store(n + 1)
 }
 
+// growOnHeap makes space for extraPoints more points in a sparse index that is on the heap, and has no readers yet.
+func (ix *index) growOnHeap(extraPoints int64) {
+	needBytes := layout.IndexHeaderSize + int(ix.pointCount.Load()+extraPoints)*layout.PointSize
+	if needBytes > len(ix.data) {
+		newBytes := max(needBytes, 2*len(ix.data))
+		ix.data = append(ix.data, make([]byte, newBytes-len(ix.data))...)
+	}
+}
+
 // capacity returns the number of points that fit into the index file.
 func (ix *index) capacity() int { return (len(ix.data) - layout.IndexHeaderSize) / layout.PointSize }
 
@@ -171,11 +180,11 @@ func (ix *index) pointBefore(n int) layout.Point {
 }
 
 // pointForOffset returns the point of the sparse index from which to scan for a record: the last one at or before
-// offset, which is relative to the segment's first offset. n counts the points up to and including p. If there is no
-// such point, n is 0, and p refers to the segment's first entry.
-func (ix *index) pointForOffset(offset uint32) (n int, p layout.Point) {
-	n = ix.search(layout.PointOffsetField, offset)
-	return n, ix.pointBefore(n)
+// offset, which is relative to the segment's first offset. nextPoint counts the points up to and including p. If there
+// is no such point, nextPoint is 0, and p refers to the segment's first entry.
+func (ix *index) pointForOffset(offset uint32) (nextPoint int, p layout.Point) {
+	nextPoint = ix.search(layout.PointOffsetField, offset)
+	return nextPoint, ix.pointBefore(nextPoint)
 }
 
 // guessBytesPerOffset guesses the record size between two adjacent points of a segment's sparse index, so that a reader
@@ -222,9 +231,9 @@ func (ix *index) scanPosBefore(pos uint32) int64 {
 func (ix *index) pointForTime(minTimestamp int64) layout.Point {
 	count := int(ix.pointCount.Load())
 	isAfterTarget := func(i int) bool { return ix.point(i).MaxTimeBefore >= minTimestamp }
-	// The binary search ignores checksums, so confirmSearch corrects its result n if points are damaged. pointBefore
-	// returns point n-1.
-	return ix.pointBefore(ix.confirmSearch(sort.Search(count, isAfterTarget), count, isAfterTarget))
+	olderPoints := sort.Search(count, isAfterTarget)
+	olderPoints = ix.confirmSearch(olderPoints, count, isAfterTarget)
+	return ix.pointBefore(olderPoints)
 }
 
 // field returns one 32-bit field of the i-th point (row) of a segment's sparse index. The argument field is the field's
@@ -233,53 +242,54 @@ func (ix *index) field(i, field int) uint32 {
 	return binary.LittleEndian.Uint32(ix.data[layout.IndexHeaderSize+i*layout.PointSize+field:])
 }
 
-// search finds the last undamaged row (point) of the index whose given field is at most v. It returns that row's number
-// plus 1, or 0 if there is none. field selects one of the ascending columns, such as layout.PointOffsetField.
-func (ix *index) search(field int, v uint32) int {
+// search returns the number of points of the sparse index up to the last undamaged one whose field is at most limit.
+// For example, for points at the offsets 0, 40 and 80, layout.PointOffsetField and the limit 50 give 2.
+func (ix *index) search(field int, limit uint32) int {
 	count := int(ix.pointCount.Load())
-	// interpolate searches quickly, ignoring checksums. confirmSearch then checks the two rows around the result, and
-	// searches again if one is damaged.
-	return ix.confirmSearch(ix.interpolate(count, field, v), count, func(i int) bool { return ix.field(i, field) > v })
+	unverified := ix.interpolate(count, field, limit)
+	exceedsLimit := func(i int) bool { return ix.field(i, field) > limit }
+	return ix.confirmSearch(unverified, count, exceedsLimit)
 }
 
-// confirmSearch double-checks a binary search of the index, which for speed has not verified the checksums of the
-// points (the index's rows). The search has placed its target between the points n-1 and n, out of count. If both are
-// undamaged, confirmSearch returns n. Otherwise it searches backwards from the end, skipping damaged points, and
-// returns the corrected n.
-func (ix *index) confirmSearch(n, count int, isAfterTarget func(i int) bool) int {
-	if (n == 0 || ix.isPointIntact(n-1)) && (n == count || ix.isPointIntact(n)) {
+// confirmSearch corrects the result n of a binary search of the sparse index, which for speed has verified no
+// checksums. The search has placed its target between the points n-1 and n. If either is damaged, a linear search
+// that skips damaged points decides instead.
+func (ix *index) confirmSearch(n, pointCount int, isAfterTarget func(i int) bool) int {
+	if (n == 0 || ix.isPointIntact(n-1)) && (n == pointCount || ix.isPointIntact(n)) {
 		return n
 	}
-	for n = count; n > 0 && (isAfterTarget(n-1) || !ix.isPointIntact(n-1)); {
-		n--
+	for i := pointCount - 1; i >= 0; i-- {
+		if !isAfterTarget(i) && ix.isPointIntact(i) {
+			return i + 1
+		}
 	}
-	return n
+	return 0
 }
 
-// interpolate returns how many of the first n index points have a field value of at most v, without verifying them. The
-// values usually ascend evenly, so it uses interpolation search, which avoids most cache misses of a binary search.
-func (ix *index) interpolate(n, field int, v uint32) int {
+// interpolate returns how many of the first n index points have a field value of at most limit, without verifying them.
+// The values usually ascend evenly, so it uses interpolation search, which avoids most cache misses of a binary search.
+func (ix *index) interpolate(n, field int, limit uint32) int {
 	if n == 0 {
 		return 0
 	}
-	at := func(i int) uint32 { return ix.field(i, field) }
-	first, last := at(0), at(n-1)
-	if first > v {
+	valueAt := func(i int) uint32 { return ix.field(i, field) }
+	first, last := valueAt(0), valueAt(n-1)
+	if first > limit {
 		return 0
 	}
-	if last <= v {
+	if last <= limit {
 		return n
 	}
-	// Move lo and hi in growing steps, until at(lo) <= v < at(hi).
-	lo := int(uint64(v-first) * uint64(n-1) / uint64(last-first))
+	// Move lo and hi in growing steps, until valueAt(lo) <= limit < valueAt(hi).
+	lo := int(uint64(limit-first) * uint64(n-1) / uint64(last-first))
 	hi := lo + 1
-	for step := 1; lo > 0 && at(lo) > v; step *= 2 {
+	for step := 1; lo > 0 && valueAt(lo) > limit; step *= 2 {
 		lo, hi = max(lo-step, 0), lo
 	}
-	for step := 1; hi < n-1 && at(hi) <= v; step *= 2 {
+	for step := 1; hi < n-1 && valueAt(hi) <= limit; step *= 2 {
 		lo, hi = hi, min(hi+step, n-1)
 	}
-	return lo + 1 + sort.Search(hi-lo-1, func(i int) bool { return at(lo+1+i) > v })
+	return lo + 1 + sort.Search(hi-lo-1, func(i int) bool { return valueAt(lo+1+i) > limit })
 }
 
 func (ix *index) close() error {

@@ -44,8 +44,8 @@ type Iterator struct {
 	nextOffset uint64
 
 	truncationEpoch uint64   // Log.truncationEpoch when the fields below were set; a truncation changes it
-	s               *segment // the segment that is being read
-	nextFilePos     int64    // file position in s of the next entry
+	segment         *segment // the segment that is being read
+	nextFilePos     int64    // file position of the next entry
 	logPos          Position // after the current entry
 	// returnedLogPos is the log position after the entry of the record that Next returned last, if hasReturned is true.
 	returnedLogPos Position
@@ -72,13 +72,26 @@ func (l *Log) Iterate(from uint64) (*Iterator, error) {
 // Next moves to the next record and reports whether there is one. At the end of the log it returns false and Err
 // returns nil; a later call may return true. After an error or Close, Next always returns false.
 func (it *Iterator) Next() bool {
-	// Use a record that is already decoded, unless the log was truncated in the meantime.
-	if it.current+1 < it.buffered && it.log.truncationEpoch.Load() == it.truncationEpoch {
+	if it.hasBufferedRecord() && !it.logWasTruncated() {
 		it.current++
 		return true
 	}
 	return it.advance()
 }
+
+// hasBufferedRecord reports whether the record after the current one is already decoded.
+func (it *Iterator) hasBufferedRecord() bool { return it.current+1 < it.buffered }
+
+// clearBuffer drops the decoded records.
+func (it *Iterator) clearBuffer() { it.current, it.buffered = 0, 0 }
+
+// logWasTruncated reports whether the log's end has been truncated since the iterator last validated its position.
+func (it *Iterator) logWasTruncated() bool {
+	return it.log.truncationEpoch.Load() != it.truncationEpoch
+}
+
+// atLogEnd reports whether the log has no visible record that is still to be decoded.
+func (it *Iterator) atLogEnd() bool { return it.nextOffset >= it.log.endOffset.Load() }
 
 // Record returns the current record, after Next has returned true. The slices of the record point into the mapped file,
 // like those of [Log.Read], or into a buffer of the iterator if the batch is compressed. The record and its slices must
@@ -108,12 +121,11 @@ func (it *Iterator) Wait(ctx context.Context) error {
 	if it.err != nil {
 		return it.err
 	}
-	if it.current+1 < it.buffered {
-		return nil // a decoded record is already buffered
+	if it.hasBufferedRecord() {
+		return nil
 	}
-	// Wait until the log has a new record, is closed, or is truncated.
 	err := l.readerWakeup.wait(ctx, func() bool {
-		return l.endOffset.Load() > it.nextOffset || l.closeCalled.Load() || l.truncationEpoch.Load() != it.truncationEpoch
+		return !it.atLogEnd() || l.closeCalled.Load() || it.logWasTruncated()
 	})
 	if err == nil && l.closeCalled.Load() {
 		err = ErrClosed
@@ -128,13 +140,14 @@ func (it *Iterator) Close() {
 		it.err = errIteratorClosed
 	}
 	it.nextOffset = it.Offset()
-	it.current, it.buffered, it.records = 0, 0, RecordReader{}
+	it.clearBuffer()
+	it.records = RecordReader{}
 }
 
 // releaseSegment releases the segment that the iterator is reading.
 func (it *Iterator) releaseSegment() {
-	Lease{it.s}.Release()
-	it.s, it.inEntry = nil, false
+	Lease{it.segment}.Release()
+	it.segment, it.inEntry = nil, false
 }
 
 // advance is the slow path of Next: it refills the buffer of decoded records, and reports whether there is a record. It
@@ -151,15 +164,14 @@ func (it *Iterator) advance() bool {
 		}
 		// Remember the entry, to check after a truncation that it is still in the log.
 		it.returnedLogPos, it.hasReturned = it.logPos, true
-		it.current, it.buffered = 0, 0
+		it.clearBuffer()
 	}
 	for {
-		// Each truncation changes truncationEpoch. it.truncationEpoch is the value that the iterator has last seen.
 		var err error
-		if it.log.truncationEpoch.Load() == it.truncationEpoch {
+		if !it.logWasTruncated() {
 			err = it.fill()
 		}
-		if it.log.truncationEpoch.Load() != it.truncationEpoch {
+		if it.logWasTruncated() {
 			// The truncation may have happened while fill was reading, so its result cannot be used.
 			if err = it.resumeAfterTruncation(); err == nil {
 				continue
@@ -168,7 +180,7 @@ func (it *Iterator) advance() bool {
 		if err != nil {
 			it.log.reportDamage(err)
 			it.err = fmt.Errorf("iterate from offset %d: %w", it.nextOffset, err)
-			it.current, it.buffered = 0, 0
+			it.clearBuffer()
 			it.releaseSegment()
 			return false
 		}
@@ -184,27 +196,27 @@ func (it *Iterator) fill() error {
 			return ErrClosed
 		}
 		// Read the end offset first. The list of segments, which enterSegment reads later, then covers that offset.
-		if !it.inEntry && it.nextOffset >= it.log.endOffset.Load() {
+		if !it.inEntry && it.atLogEnd() {
 			return nil
 		}
-		// ended means that the iterator has no segment yet, or has finished it.
-		ended, err := it.s == nil, error(nil)
-		if !ended {
-			if ended, err = it.read(); err != nil && it.switchToReplacement() {
-				// The read failed, but a repair or compaction has replaced the segment. Try the new one.
+		if it.segment != nil {
+			segmentEnded, err := it.read()
+			// A failed read may succeed if a repair or compaction has replaced the segment in the meantime.
+			if err != nil && !it.switchToReplacement() {
+				return err
+			}
+			if !segmentEnded {
 				continue
 			}
-			if ended && it.s.cleaned { // skip any offsets that the cleaner has removed from the segment's end
-				it.logPos, it.nextOffset = it.s.endLogPos, max(it.nextOffset, it.s.endLogPos.Offset)
+			if it.segment.cleaned { // skip any offsets that the cleaner has removed from the segment's end
+				it.logPos = it.segment.endLogPos
+				it.nextOffset = max(it.nextOffset, it.logPos.Offset)
 			}
-			if ended && it.nextOffset >= it.log.endOffset.Load() {
+			if it.atLogEnd() {
 				return nil
 			}
 		}
-		if ended && err == nil {
-			err = it.enterSegment()
-		}
-		if err != nil {
+		if err := it.enterSegment(); err != nil {
 			return err
 		}
 	}
@@ -218,42 +230,42 @@ func (it *Iterator) switchToReplacement() bool {
 		return false // the checksums of this entry were right, so a copy of it has the same records
 	}
 	// A repaired copy has its entries at the same file positions, so the iterator can continue where it is.
-	s := it.log.replacementOf(it.s)
-	if s == nil {
-		// There is no repaired copy. If compaction has replaced the segment, set it.s to nil, so that the next read
-		// looks up its offset anew.
-		if now := segmentByOffset(*it.log.segments.Load(), it.nextOffset); now == nil || now == it.s || !now.cleaned {
-			return false
-		}
+	if repaired := it.log.replacementOf(it.segment); repaired != nil {
+		it.releaseSegment()
+		it.segment = repaired
+		return true
 	}
-	it.releaseSegment()
-	it.s = s
-	return true
+	current := segmentByOffset(*it.log.segments.Load(), it.nextOffset)
+	compacted := current != nil && current != it.segment && current.cleaned
+	if compacted {
+		it.releaseSegment() // the next read looks up its offset anew
+	}
+	return compacted
 }
 
 // read decodes records into it.buffer, from the current entry or else from the next entry of the segment that has
 // records. ended is true if the segment has no more entries.
 func (it *Iterator) read() (ended bool, err error) {
-	defer catchMmapFault(it.s.path, &err, debug.SetPanicOnFault(true))
+	defer catchMmapFault(it.segment.path, &err, debug.SetPanicOnFault(true))
 	for {
 		if it.inEntry {
 			if err := it.decode(); err != nil || it.buffered > 0 {
 				return false, err
 			}
 		}
-		end := it.s.endFilePos.Load()
+		end := it.segment.endFilePos.Load()
 		if it.nextFilePos >= end {
 			return true, nil
 		}
-		h, body, err := layout.ParseEntry(it.s.data[it.nextFilePos:end], it.s.seed)
+		h, body, err := layout.ParseEntry(it.segment.data[it.nextFilePos:end], it.segment.seed)
 		if err == nil {
-			err = h.CheckContinues(it.logPos, it.s.cleaned)
+			err = h.CheckContinues(it.logPos, it.segment.cleaned)
 		}
 		if err == nil {
 			err = it.beginEntry(&h, body)
 		}
 		if err != nil {
-			return false, it.s.corruptionAt(it.nextFilePos, it.logPos.Index+1, it.logPos.Offset, err)
+			return false, it.segment.corruptionAt(it.nextFilePos, it.logPos.Index+1, it.logPos.Offset, err)
 		}
 	}
 }
@@ -291,7 +303,7 @@ func (it *Iterator) decode() error {
 			if it.buffered > 0 {
 				return nil // return these records first; the next call returns the error
 			}
-			return it.s.corruptionAt(it.nextFilePos, it.logPos.Index, it.nextOffset, err)
+			return it.segment.corruptionAt(it.nextFilePos, it.logPos.Index, it.nextOffset, err)
 		}
 		if !ok {
 			it.inEntry = false
@@ -313,21 +325,21 @@ func (it *Iterator) enterSegment() error {
 	if err != nil {
 		return err
 	}
-	old := it.s
-	defer Lease{old}.Release()
-	it.s, it.inEntry = s, false
+	previous := it.segment
+	defer Lease{previous}.Release()
+	it.segment, it.inEntry = s, false
 	switch {
-	case s == old:
+	case s == previous:
 		// The segment has ended, although it should contain the record.
 		return s.corruptionAt(it.nextFilePos, it.logPos.Index+1, it.logPos.Offset, layout.ErrShortEntry)
-	case old == nil || s.cleaned:
+	case previous == nil || s.cleaned:
 		// This is the iterator's first segment, or the cleaner may have removed entries from it. Search for the record.
 		return it.seek()
 	case s.startLogPos.Offset == it.logPos.Offset && s.startLogPos.Index >= it.logPos.Index:
 		// s continues where the old segment ended. Any segments between the two have no records.
 		it.logPos, it.nextFilePos = s.startLogPos, layout.SegmentHeaderSize
-	case s.startLogPos != old.startLogPos:
-		// s does not follow old. That is valid only if s is a repaired copy of old, where the iterator keeps its
+	case s.startLogPos != previous.startLogPos:
+		// s does not follow previous. That is valid only if s is its repaired copy, where the iterator keeps its
 		// position.
 		return s.corruptionAt(0, s.startLogPos.Index+1, s.startLogPos.Offset, layout.ErrOutOfSequence)
 	}
@@ -337,7 +349,7 @@ func (it *Iterator) enterSegment() error {
 // seek moves to the record at offset it.nextOffset. If cleaning has removed that record, seek moves to the next one, or
 // to the end of the segment.
 func (it *Iterator) seek() (err error) {
-	s := it.s
+	s := it.segment
 	defer catchMmapFault(s.path, &err, debug.SetPanicOnFault(true))
 	e, err := s.entryWith(it.nextOffset, s.endFilePos.Load())
 	it.nextFilePos = e.filePos
@@ -351,11 +363,11 @@ func (it *Iterator) seek() (err error) {
 	}
 	// The sparse index may have located a nearby record inside the batch, at byte e.recordBodyPos. Skip the records
 	// before it.
-	if err = it.beginEntry(&e.h, e.body); err == nil && e.recordBodyPos > 0 {
+	if err = it.beginEntry(&e.header, e.body); err == nil && e.recordBodyPos > 0 {
 		err = it.records.batch.Seek(e.recordBodyPos)
 	}
 	if err != nil {
-		return s.corruptionAt(e.filePos, e.h.Index, it.nextOffset, err)
+		return s.corruptionAt(e.filePos, e.header.Index, it.nextOffset, err)
 	}
 	return nil
 }
@@ -366,7 +378,7 @@ func (it *Iterator) seek() (err error) {
 func (it *Iterator) resumeAfterTruncation() error {
 	l := it.log
 	it.releaseSegment()
-	it.current, it.buffered = 0, 0
+	it.clearBuffer()
 	// Remember which truncation was checked. readConsistent repeats the check if another one runs concurrently.
 	_, err := l.readConsistent(func() (*segment, error) {
 		it.truncationEpoch = l.truncationEpoch.Load()
@@ -379,19 +391,18 @@ func (it *Iterator) resumeAfterTruncation() error {
 // returned was truncated. If the iterator has returned none yet, its starting offset must still be in the log.
 func (it *Iterator) checkNotTruncated() error {
 	l := it.log
-	if first, end := l.FirstOffset(), l.endOffset.Load(); !it.hasReturned && (it.nextOffset < first ||
-		it.nextOffset > end) {
-		return &OffsetError{Offset: it.nextOffset, First: first, End: end}
-	}
 	if !it.hasReturned {
+		if first, end := l.FirstOffset(), l.endOffset.Load(); it.nextOffset < first || it.nextOffset > end {
+			return &OffsetError{Offset: it.nextOffset, First: first, End: end}
+		}
 		return nil
 	}
-	p, err := l.PositionAfter(it.returnedLogPos.Index)
+	current, err := l.PositionAfter(it.returnedLogPos.Index)
 	var missing *IndexError
 	switch {
 	case errors.As(err, &missing) && it.returnedLogPos.Index < missing.First:
 		return nil // also removed from the start of the log; fill will find out whether it.nextOffset is still there
-	case missing != nil || err == nil && p != it.returnedLogPos:
+	case missing != nil || err == nil && current != it.returnedLogPos:
 		// The last returned entry is gone, or another entry now has its index.
 		return ErrTruncated
 	}

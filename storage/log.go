@@ -30,6 +30,12 @@ const (
 	tempSuffix = ".tmp"
 )
 
+// These values say whether a file is opened or memory-mapped for writing too.
+const (
+	readOnly  = false
+	readWrite = true
+)
+
 // Log is an append-only log in a directory. Its methods may be called concurrently. Appends never block readers.
 type Log struct {
 	dir          string
@@ -60,12 +66,15 @@ type Log struct {
 	nextSegment   nextSegment // the preallocated file for the next segment
 	failed        error       // if set, the log accepts no writes until it is opened again
 	closed        bool
-	tasks         map[*task]struct{}                // background work that is waiting or running
-	exclusiveIO   bool                              // a sync, sealing or removal is in progress
-	scheduled     struct{ sync, durableIndex bool } // which of the delayed syncs are pending
-	hasTopics     atomic.Bool                       // State.HasTopics, readable without the state's mutex
-	keepFromIndex atomic.Uint64                     // retention removes no entry from here on (State.KeepFromIndex); 0 means no limit
-	active        *segment                          // receives the appends; only the goroutine that writes them changes it, under mu
+	active        *segment // receives the appends; only the goroutine that writes them changes it, under mu
+
+	tasks       map[*task]struct{}                // background work that is waiting or running
+	exclusiveIO bool                              // a sync, sealing or removal is in progress
+	scheduled   struct{ sync, durableIndex bool } // which of the delayed syncs are pending
+
+	// These copies of fields of the State can be read without a lock.
+	hasTopics     atomic.Bool
+	keepFromIndex atomic.Uint64 // retention removes no entry from here on; 0 means no limit
 }
 
 // view is the part of a Log's state that readers use without a lock. They may read all records before endOffset.
@@ -96,7 +105,7 @@ type queue struct {
 // visible says which entries readers may see, in a log with Options.ManualCommit.
 type visible struct {
 	commitIndex      uint64 // the largest index that Commit was given
-	lastVisibleIndex uint64 // the last entry that readers see; below commitIndex while entries are unwritten or unreadable
+	lastVisibleIndex uint64 // the last entry that readers see; it lags while entries are unwritten or unreadable
 }
 
 // tail describes where the next appended entry will go: after all queued entries, whether they are written yet or not.
@@ -137,7 +146,8 @@ func Open(dir string, opts Options) (*Log, error) {
 	l.segments.Store(new([]*segment))
 	l.summaries.current.Store(&summarySet{})
 	// Limit how many segments are memory-mapped, and how many goroutines open segment files at once.
-	l.mapped.limit, l.mapped.opening = int64(opts.MappedSegments)+maxLeasedSegments, make(chan struct{}, maxOpening)
+	l.mapped.limit = int64(opts.MappedSegments) + maxLeasedSegments
+	l.mapped.opening = make(chan struct{}, maxOpening)
 	if err := l.open(); err != nil {
 		l.closed = true // no task may start
 		l.reportDamage(err)
@@ -347,8 +357,7 @@ func (l *Log) syncLocked() error {
 		err = errors.Join(err, l.timedSync(s, s.endFilePos.Load()))
 	}
 	l.mu.Lock()
-	l.exclusiveIO = false
-	l.stateChanged.Broadcast()
+	l.endExclusiveIO()
 	if err != nil {
 		return l.fail(fmt.Errorf("sync: %w", err))
 	}
@@ -368,6 +377,12 @@ func (l *Log) awaitExclusiveIO() {
 	}
 }
 
+// endExclusiveIO ends a sync, sealing or removal of segments, and wakes those that wait to run next. l.mu is held.
+func (l *Log) endExclusiveIO() {
+	l.exclusiveIO = false
+	l.stateChanged.Broadcast()
+}
+
 // trySaveDurableIndex writes the index of the last synced entry to the state file, unless that file is busy. The write
 // is not synced, but survives a crash of the process, so that the next Open can tell damage from a torn write. l.mu is
 // held.
@@ -377,7 +392,7 @@ func (l *Log) trySaveDurableIndex() {
 	}
 	defer l.state.mu.Unlock()
 	if durable := l.durableIndex.Load(); l.state.durableIndex < durable {
-		_ = l.state.saveDurableIndex(durable, false) // if it fails, recovery recognizes less damage
+		_ = l.state.saveDurableIndex(durable, withoutSync) // if it fails, recovery recognizes less damage
 	}
 }
 
@@ -455,12 +470,12 @@ func (l *Log) Close() error {
 func (l *Log) saveCleanShutdown() error {
 	for _, s := range l.unsealed() {
 		var err error
-		switch {
-		case s == l.active && s.footerFilePos == 0:
-			// The segment will take appends again after the next Open, so only its index is completed. (footerFilePos
-			// is nonzero after a truncation, which ends a segment's appends.)
+		wasTruncated := s.footerFilePos != 0
+		if s == l.active && !wasTruncated {
+			// The segment will take appends again after the next Open, so only its index is completed.
 			err = s.index.seal(s.indexHeader())
-		default: // the segment takes no more appends, but the shutdown has stopped the task that would seal it
+		} else {
+			// The segment takes no more appends, but the shutdown has stopped the task that would seal it.
 			err = l.seal(s)
 		}
 		if err != nil {
@@ -478,7 +493,7 @@ func (l *Log) syncDurableIndex() error {
 	if l.state.durableIndex == durable && l.state.durableIndexSynced {
 		return nil
 	}
-	return l.state.saveDurableIndex(durable, true)
+	return l.state.saveDurableIndex(durable, withSync)
 }
 
 // release closes all files of the log. The caller ensures that no append or background task is running.

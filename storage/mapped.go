@@ -81,10 +81,10 @@ func (s *segment) acquire() error {
 // lease, which keeps a segment mapped. If the result is false, a reader that holds many leases for a slow client must
 // not take more, so that other readers do not get ErrBusy.
 func (l *Log) CanSpareLeases() bool {
-	kept := l.opts.MappedSegments
-	// The log caches kept mappings, and leases may hold maxLeasedSegments more. Report false once they hold a third of
-	// that, or four times the size of the cache.
-	return l.mapped.count.Load() < int64(kept+min(4*kept, maxLeasedSegments/3))
+	cacheSize := l.opts.MappedSegments
+	// Beyond the log's own cache of mappings, such readers get only a part of what all leases may hold.
+	slowReadersShare := min(4*cacheSize, maxLeasedSegments/3)
+	return l.mapped.count.Load() < int64(cacheSize+slowReadersShare)
 }
 
 // pin adds a reference to s, and maps it if necessary. Unlike acquire, it ignores the limit on mapped segments: it is
@@ -94,19 +94,20 @@ func (s *segment) pin() error {
 		return nil
 	}
 	s.mu.Lock()
-	if s.removedFromLog && s.addRef() { // s has just left the log, but was mapped first, because a snapshot still needs it
+	// s may have just left the log, and have been mapped first because a snapshot still needs it.
+	if s.removedFromLog && s.addRef() {
 		s.mu.Unlock()
 		return nil
 	}
 	err := s.mapAndRef()
 	// The log takes a reference of its own, so that s stays in the cache of mapped segments after the caller is done.
-	keep := err == nil && !s.hasLogRef
-	if keep {
+	needsLogRef := err == nil && !s.hasLogRef
+	if needsLogRef {
 		s.hasLogRef = true
 		s.refs.Add(1)
 	}
 	s.mu.Unlock()
-	if keep {
+	if needsLogRef {
 		s.log.addToMappedCache(s)
 	}
 	return err
@@ -151,7 +152,7 @@ func (s *segment) mapAndRef() error {
 func (s *segment) mapSealed() error {
 	// Hold the semaphore that limits the number of open files.
 	defer s.log.mapped.acquireOpenSlot()()
-	f, err := s.log.fs.Open(s.path, false)
+	f, err := s.log.fs.Open(s.path, readOnly)
 	if errors.Is(err, fs.ErrNotExist) {
 		return fmt.Errorf("%w: %w", &FaultError{Path: s.path}, err)
 	}
@@ -174,14 +175,15 @@ func (s *segment) mapSealed() error {
 // mapSealedIndex maps the sparse index of a sealed segment read-only. It does not verify the index's rows (points),
 // because each search verifies those that it uses.
 func (s *segment) mapSealedIndex() (*index, error) {
-	f, size, err := openIndexFile(s.log.fs, s.indexPath(), false)
+	f, size, err := openIndexFile(s.log.fs, s.indexPath(), readOnly)
 	if err != nil {
 		return nil, err
 	}
 	if size < s.indexSize() {
-		return nil, errors.Join(fmt.Errorf("%d bytes are too few for %d points", size, s.indexPointCount.Load()), f.Close())
+		tooShort := fmt.Errorf("%d bytes are too few for %d points", size, s.indexPointCount.Load())
+		return nil, errors.Join(tooShort, f.Close())
 	}
-	ix, err := mapIndex(f, s.indexPath(), size, false)
+	ix, err := mapIndex(f, s.indexPath(), size, readOnly)
 	if err != nil {
 		return nil, err
 	}
@@ -284,33 +286,33 @@ func (l *Log) allowUnmap(s *segment) {
 // addToMappedCache adds s to the CLOCK cache of mapped segments. If the cache is full, it evicts a segment that was not
 // used recently. The log must hold a reference to s.
 func (l *Log) addToMappedCache(s *segment) {
-	m := &l.mapped
-	m.mu.Lock()
-	if len(m.ring) < l.opts.MappedSegments {
-		m.ring = append(m.ring, s)
-		m.mu.Unlock()
+	cache := &l.mapped
+	cache.mu.Lock()
+	if len(cache.ring) < l.opts.MappedSegments {
+		cache.ring = append(cache.ring, s)
+		cache.mu.Unlock()
 		return
 	}
-	for range m.ring {
-		if !m.ring[m.hand].recentlyUsed.Swap(false) {
+	for range cache.ring {
+		if !cache.ring[cache.hand].recentlyUsed.Swap(false) {
 			break
 		}
-		m.hand = (m.hand + 1) % len(m.ring)
+		cache.hand = (cache.hand + 1) % len(cache.ring)
 	}
-	old := m.ring[m.hand]
-	m.ring[m.hand] = s
-	m.hand = (m.hand + 1) % len(m.ring)
-	m.mu.Unlock()
-	_ = old.releaseLogRef() // the log has synced the file's bytes
+	evicted := cache.ring[cache.hand]
+	cache.ring[cache.hand] = s
+	cache.hand = (cache.hand + 1) % len(cache.ring)
+	cache.mu.Unlock()
+	_ = evicted.releaseLogRef() // the log has synced the file's bytes
 }
 
 // releaseLogRef releases the reference with which the log itself keeps s mapped, if it holds one.
 func (s *segment) releaseLogRef() error {
 	s.mu.Lock()
-	kept := s.hasLogRef
+	hadRef := s.hasLogRef
 	s.hasLogRef = false
 	s.mu.Unlock()
-	if !kept {
+	if !hadRef {
 		return nil
 	}
 	return s.release()
@@ -321,10 +323,10 @@ func (s *segment) releaseLogRef() error {
 func (s *segment) markGone() {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	m := &s.log.mapped
-	// A snapshot for a backup still needs s. Map s now, because a mapping outlives the file's deletion. But leave half
-	// of the maxLeasedSegments mappings for other readers.
-	if s.snapshots > 0 && !s.removedFromLog && m.count.Load() < m.limit-maxLeasedSegments/2 {
+	// If a backup's snapshot still needs s, map s now, because a mapping outlives the file's deletion. Snapshots get
+	// only half of the mappings that readers may hold.
+	mappingLimit := s.log.mapped.limit - maxLeasedSegments/2
+	if s.snapshots > 0 && !s.removedFromLog && s.log.mapped.count.Load() < mappingLimit {
 		s.hasSnapshotRef = s.mapAndRef() == nil // otherwise Snapshot.Read fails
 	}
 	s.removedFromLog = true
@@ -343,7 +345,9 @@ func (s *segment) addSnapshotRefs(n int) {
 	s.mu.Lock()
 	s.snapshots += n
 	release := s.hasSnapshotRef && s.snapshots == 0
-	s.hasSnapshotRef = s.hasSnapshotRef && !release
+	if release {
+		s.hasSnapshotRef = false
+	}
 	s.mu.Unlock()
 	if release {
 		Lease{s}.Release()

@@ -88,59 +88,63 @@ func (h *mergeHeap) Pop() any {
 // firstCursors finds where a read of several partitions begins. It looks up the first batch of each range, and returns
 // the oldest segment that holds one of these batches, with a cursor for each such batch in that segment. It also sets
 // Empty or Failed in the ranges. The caller must release the segment, even after an error.
-func (l *Log) firstCursors(ranges []PartitionRange) (first *segment, found mergeHeap, err error) {
+func (l *Log) firstCursors(ranges []PartitionRange) (oldest *segment, cursors mergeHeap, err error) {
 	segments := *l.segments.Load()
 	for i := range ranges {
 		r := &ranges[i]
 		s, rows, err := l.rowsFrom(segments, r.Partition, r.Offset, rowsPerCursor(ranges))
-		h := mergeCursor{rangeIndex: i}
+		cursor := mergeCursor{rangeIndex: i}
 		if err == nil && s != nil {
-			err = h.setRows(s, rows, rowsPerCursor(ranges))
+			err = cursor.setRows(s, rows, rowsPerCursor(ranges))
 		}
 		if err != nil {
-			Lease{first}.Release()
+			Lease{oldest}.Release()
 			r.Failed = true
 			return s, nil, err
 		}
-		r.Empty = s == nil || !r.has(&h)
+		r.Empty = s == nil || !r.has(&cursor)
 		switch {
 		case s == nil:
-		case s == first:
-			found = append(found, h)
-		case first == nil || s.startLogPos.Index < first.startLogPos.Index:
-			// s is the oldest segment so far. Keep it, and release the previous candidate below.
-			s, first, found = first, s, append(found[:0], h)
+		case s == oldest:
+			cursors = append(cursors, cursor)
+			Lease{s}.Release()
+		case oldest == nil || s.startLogPos.Index < oldest.startLogPos.Index:
+			Lease{oldest}.Release()
+			oldest = s
+			cursors = append(cursors[:0], cursor)
+		default:
+			Lease{s}.Release()
 		}
-		Lease{s}.Release()
 	}
-	return first, found, nil
+	return oldest, cursors, nil
 }
 
-// setRows points the cursor at the batch that rows[0] locates. The rows come from the partition index of s, which has
-// one for each batch. setRows also copies up to n following rows of the same partition to h.rest. A subslice would keep
-// all of rows from being garbage collected.
-func (h *mergeCursor) setRows(s *segment, rows partitionRows, n int) (err error) {
+// setRows points the cursor at the batch that rows[0] locates in s, and buffers the locations of up to maxBuffered
+// following batches of the same partition.
+func (h *mergeCursor) setRows(s *segment, rows partitionRows, maxBuffered int) (err error) {
 	defer catchMmapFault(s.path, &err, debug.SetPanicOnFault(true))
 	h.PartitionRow = rows.row(0)
-	end := min(1+n, rows.search(h.Partition, math.MaxUint64)) // the search finds the end of the partition's rows
-	h.rest = slices.Clone(rows[layout.PartitionRowSize : end*layout.PartitionRowSize])
+	partitionEnd := rows.search(h.Partition, math.MaxUint64)
+	// Copy, because a subslice would keep all of rows from being garbage collected.
+	h.rest = slices.Clone(rows.take(min(1+maxBuffered, partitionEnd)).skip(1))
 	return nil
 }
 
-// advance moves the cursor h to its partition's next batch in s, and reports whether there is one. When the cursor's
-// buffer is empty, it fetches up to n more rows from the partition index.
-func (l *Log) advance(s *segment, h *mergeCursor, n int) (bool, error) {
-	if len(h.rest) == 0 {
+// advanceCursor moves the cursor to its partition's next batch in s, and reports whether there is one. When the
+// cursor's buffer is empty, it fetches up to maxRows more rows from the partition index.
+func (l *Log) advanceCursor(s *segment, cursor *mergeCursor, maxRows int) (bool, error) {
+	if len(cursor.rest) == 0 {
 		// The lookup returns the current batch again, followed by the rows that refill the buffer.
-		rows, _, err := l.findBatchRows(s, h.Partition, h.BaseOffset, n)
+		rows, _, err := l.findBatchRows(s, cursor.Partition, cursor.BaseOffset, maxRows)
 		if err == nil && len(rows) > 0 {
-			err = h.setRows(s, rows, n)
+			err = cursor.setRows(s, rows, maxRows)
 		}
-		if err != nil || len(h.rest) == 0 {
+		if err != nil || len(cursor.rest) == 0 {
 			return false, err
 		}
 	}
-	h.PartitionRow, h.rest = h.rest.row(0), h.rest[layout.PartitionRowSize:]
+	cursor.PartitionRow = cursor.rest.row(0)
+	cursor.rest = cursor.rest.skip(1)
 	return true, nil
 }
 
@@ -155,20 +159,24 @@ func (l *Log) merge(
 	pages := l.disk.loader(s.mapping, &s.cachedPages, end)
 	// First choose the batches, so that their pages can be loaded from the disk together. Then verify them.
 	var chosen []mergeCursor
-	for heap.Init(&cursors); len(cursors) > 0 && ranges[cursors[0].rangeIndex].has(&cursors[0]); {
-		h := &cursors[0]
-		if !limit.take(len(chosen), int(h.Length)) {
+	heap.Init(&cursors)
+	for len(cursors) > 0 {
+		cursor := &cursors[0]
+		if !ranges[cursor.rangeIndex].has(cursor) {
+			break
+		}
+		if !limit.take(len(chosen), int(cursor.Length)) {
 			if len(chosen) == 0 {
 				return nil, ErrBeyondLimit
 			}
 			break
 		}
-		chosen = append(chosen, *h)
-		pages.enqueue(int64(h.FilePos), int64(h.Length))
-		more, err := l.advance(s, h, rowsPerCursor(ranges))
+		chosen = append(chosen, *cursor)
+		pages.enqueue(int64(cursor.FilePos), int64(cursor.Length))
+		more, err := l.advanceCursor(s, cursor, rowsPerCursor(ranges))
 		if err != nil {
 			pages.loadQueued()
-			ranges[h.rangeIndex].Failed = true
+			ranges[cursor.rangeIndex].Failed = true
 			return nil, err
 		}
 		if more {
@@ -179,16 +187,17 @@ func (l *Log) merge(
 	}
 	pages.loadQueued()
 	out = make([]MergedBatch, 0, len(chosen))
-	for _, h := range chosen {
-		body, err := s.batchAt(&h.PartitionRow, end)
+	for _, cursor := range chosen {
+		body, err := s.batchAt(&cursor.PartitionRow, end)
 		if err != nil && len(out) > 0 {
 			break // a read that starts at this batch returns the error
 		}
 		if err != nil {
-			ranges[h.rangeIndex].Failed = true
-			return nil, s.corruptBatch(&h.PartitionRow, err)
+			ranges[cursor.rangeIndex].Failed = true
+			return nil, s.corruptBatch(&cursor.PartitionRow, err)
 		}
-		out = append(out, MergedBatch{PartitionBatch{Offset: h.BaseOffset, Checksum: h.Checksum, Body: body}, h.rangeIndex})
+		b := PartitionBatch{Offset: cursor.BaseOffset, Checksum: cursor.Checksum, Body: body}
+		out = append(out, MergedBatch{PartitionBatch: b, Range: cursor.rangeIndex})
 	}
 	return out, nil
 }

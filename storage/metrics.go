@@ -58,8 +58,11 @@ func (l *Log) Metrics() Metrics {
 	m := l.stats.counts
 	segments := *l.segments.Load()
 	m.FirstOffset, m.EndOffset = l.FirstOffset(), l.EndOffset()
-	m.LastIndex, m.DurableIndex, m.CommittedIndex = l.writtenLogPos.Index, l.durableIndex.Load(), l.visible.commitIndex
-	m.Segments, m.QueuedBytes = len(segments), l.queue.bytes
+	m.LastIndex = l.writtenLogPos.Index
+	m.DurableIndex = l.durableIndex.Load()
+	m.CommittedIndex = l.visible.commitIndex
+	m.Segments = len(segments)
+	m.QueuedBytes = l.queue.bytes
 	if !l.tail.rollRequested {
 		m.UnusedBytes = max(l.tail.maxFilePos-l.tail.filePos, 0)
 	}
@@ -67,10 +70,12 @@ func (l *Log) Metrics() Metrics {
 		m.PreparedBytes = l.nextSegment.ready.fileSize()
 	}
 	all := l.sizes()
-	m.MappedSegments, m.FileBytes, m.EntryBytes = int(l.mapped.count.Load()), all.files, all.entries
+	m.MappedSegments = int(l.mapped.count.Load())
+	m.FileBytes, m.EntryBytes = all.files, all.entries
 	m.Syncs, m.SyncTime = uint64(l.stats.syncs.Load()), time.Duration(l.stats.syncTime.Load())
 	m.LoadedBytes, m.LoadTime = uint64(l.disk.bytes.Load()), time.Duration(l.disk.waited.Load())
-	m.Corruptions, m.Failed = uint64(l.stats.corruptions.Load()), l.failed
+	m.Corruptions = uint64(l.stats.corruptions.Load())
+	m.Failed = l.failed
 	return m
 }
 
@@ -85,9 +90,9 @@ type sizes struct {
 func (l *Log) sizes() sizes {
 	all := l.stats.sealed
 	for _, s := range (*l.segments.Load())[all.segments:] {
-		all = sizes{
-			all.segments + 1, all.files + s.fileSize(), all.entries + s.endFilePos.Load() - layout.SegmentHeaderSize,
-		}
+		all.segments++
+		all.files += s.fileSize()
+		all.entries += s.endFilePos.Load() - layout.SegmentHeaderSize
 		if s.sealed {
 			l.stats.sealed = all
 		}

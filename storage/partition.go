@@ -16,6 +16,9 @@ type PartitionBatch = batch.Framed
 // maxReadBatches is the maximum number of batches that ReadPartition returns.
 const maxReadBatches = 1000
 
+// anyOffset is a minimum offset for a search that excludes nothing.
+const anyOffset = 0
+
 // Limit bounds the size of a read, like max_bytes in a Kafka fetch.
 type Limit struct {
 	// Bytes is the maximum total length of the batches, including [batch.FrameSize] for each. The first batch may
@@ -92,29 +95,29 @@ func (l *Log) Locate(partition uint32, offset uint64) (first, global uint64, fou
 // computed from the table that lists the batches of the entry.
 func (s *segment) globalOffset(rows partitionRows) (inPartition, global uint64, err error) {
 	defer catchMmapFault(s.path, &err, debug.SetPanicOnFault(true))
-	r := rows.row(0)
-	pos, h, err := s.entryAt(r.FilePos)
+	target := rows.row(0)
+	pos, h, err := s.entryAt(target.FilePos)
 	if err != nil {
 		return 0, 0, err
 	}
-	from, to := pos+layout.EntryHeaderSize, pos+layout.EntryHeaderSize+int64(h.BodyLen)
-	if to > s.endFilePos.Load() {
-		return 0, 0, s.corruptBatch(&r, layout.ErrShortEntry)
+	bodyStart, bodyEnd := pos+layout.EntryHeaderSize, pos+layout.EntryHeaderSize+int64(h.BodyLen)
+	if bodyEnd > s.endFilePos.Load() {
+		return 0, 0, s.corruptBatch(&target, layout.ErrShortEntry)
 	}
-	table, err := batch.ParseCleaned(s.data[from:to])
+	table, err := batch.ParseCleaned(s.data[bodyStart:bodyEnd])
 	if err != nil || batch.Checksum(table) != h.BodyCRC {
-		return 0, 0, s.corruptBatch(&r, layout.ErrBodyCRC)
+		return 0, 0, s.corruptBatch(&target, layout.ErrBodyCRC)
 	}
 	// The entry's header has the global offset of its first batch. Add the batches that precede ours.
 	global = h.Offset
 	for i := range table.Len() {
 		row := table.Row(i)
-		if row.Partition == r.Partition && row.Offset == r.BaseOffset {
-			return r.BaseOffset, global, nil
+		if row.Partition == target.Partition && row.Offset == target.BaseOffset {
+			return target.BaseOffset, global, nil
 		}
 		global += uint64(row.Count)
 	}
-	return 0, 0, s.corruptBatch(&r, layout.ErrBodyCRC)
+	return 0, 0, s.corruptBatch(&target, layout.ErrBodyCRC)
 }
 
 // partitionRead has the arguments of ReadPartition.
@@ -127,8 +130,8 @@ type partitionRead struct {
 
 // readPartition implements ReadPartition. It returns the segment that it has read last, which the caller must release.
 func (l *Log) readPartition(r *partitionRead) (s *segment, out []PartitionBatch, err error) {
-	limit := min(1+max(r.limit.Bytes, 0)/batch.HeaderSize, maxReadBatches) // no batch is shorter than its header
-	s, rows, err := l.rowsFrom(*l.segments.Load(), r.partition, r.offset, limit)
+	maxBatches := min(1+max(r.limit.Bytes, 0)/batch.HeaderSize, maxReadBatches) // no batch is shorter than its header
+	s, rows, err := l.rowsFrom(*l.segments.Load(), r.partition, r.offset, maxBatches)
 	if err != nil || s == nil {
 		return s, r.dst, err
 	}
@@ -143,13 +146,13 @@ func (l *Log) readPartition(r *partitionRead) (s *segment, out []PartitionBatch,
 func (l *Log) rowsFrom(
 	segments []*segment, partition uint32, offset uint64, limit int,
 ) (s *segment, rows partitionRows, err error) {
-	// Find the last batch that starts at or before offset. search.bestSegment is its segment, and search.nextSegmentNum
-	// is the position of the following segment.
+	// Find the last batch that starts at or before offset.
 	search := partitionSearch{log: l, segments: segments, partition: partition, offset: offset, maxBatches: limit}
 	if err := search.run(); err != nil {
 		return search.bestSegment, nil, err
 	}
-	s, rows, next := search.bestSegment, search.rows, search.nextSegmentNum
+	s, rows = search.bestSegment, search.rows
+	next := search.nextSegmentNum
 	for {
 		if len(rows) > 0 {
 			// Skip the first row if its batch ends before offset.
@@ -159,11 +162,12 @@ func (l *Log) rowsFrom(
 		}
 		// This segment has no batch of the partition at or after offset. Try the next one that may have some.
 		Lease{s}.Release()
-		if next, err = l.nextSegmentWith(segments, next, partition, layout.NoTime); err != nil ||
-			next == len(segments) {
+		next, err = l.nextSegmentWith(segments, next, partition, layout.NoTime)
+		if err != nil || next == len(segments) {
 			return nil, nil, err
 		}
-		s, next = segments[next], next+1
+		s = segments[next]
+		next++
 		if err := s.acquire(); err != nil {
 			return nil, nil, err
 		}
@@ -178,23 +182,23 @@ func (l *Log) rowsFrom(
 // further batch in s.
 func (s *segment) skipBatchBefore(rows partitionRows, offset uint64, disk *diskReads) (_ partitionRows, err error) {
 	defer catchMmapFault(s.path, &err, debug.SetPanicOnFault(true))
-	r := rows.row(0)
-	if r.BaseOffset >= offset {
+	first := rows.row(0)
+	if first.BaseOffset >= offset {
 		return rows, nil
 	}
 	end := s.endFilePos.Load()
 	// Load the header's page explicitly, to avoid a slow page fault.
 	pages := disk.loader(s.mapping, &s.cachedPages, end)
-	pages.load(int64(r.FilePos), batch.HeaderSize)
-	if batchReachesDelta(s.data[min(int64(r.FilePos), end):end], offset-r.BaseOffset) {
+	pages.load(int64(first.FilePos), batch.HeaderSize)
+	if batchReachesDelta(s.data[min(int64(first.FilePos), end):end], offset-first.BaseOffset) {
 		return rows, nil
 	}
 	// Verify the batch before skipping it, so that a damaged header cannot hide records.
-	pages.load(int64(r.FilePos), int64(r.Length))
-	if _, err := s.batchAt(&r, end); err != nil {
-		return nil, s.corruptBatch(&r, err)
+	pages.load(int64(first.FilePos), int64(first.Length))
+	if _, err := s.batchAt(&first, end); err != nil {
+		return nil, s.corruptBatch(&first, err)
 	}
-	return rows[layout.PartitionRowSize:].startingNear(r.Partition, 0), nil
+	return rows.skip(1).ifStartsWith(first.Partition), nil
 }
 
 // partitionSearch finds the segment in which a read of a partition begins: the last one that has a batch of the
@@ -206,119 +210,137 @@ type partitionSearch struct {
 	offset     uint64
 	maxBatches int // the most batches that the caller will read
 
-	// The result of the search.
-	bestSegment    *segment      // the segment, or nil if there is none; the caller must release it, even after an error
-	rows           partitionRows // the locations of the partition's batches in best, from the batch that was found on
-	nextSegmentNum int           // segments[next] follows best; 0 if best is nil
+	// The result of the search. The caller must release bestSegment, even after an error.
+	bestSegment    *segment      // nil if there is none
+	rows           partitionRows // locates the batch that was found, and the following ones in bestSegment
+	nextSegmentNum int           // segments[nextSegmentNum] follows bestSegment; 0 if that is nil
 }
 
+// found reports whether the search has a result.
+func (p *partitionSearch) found() bool { return p.bestSegment != nil }
+
 // run finds the segment in which a read of p.partition at p.offset begins, and stores it in p.bestSegment. That is the
-// last segment in which the partition starts at or before the offset. To avoid opening every segment, run uses
-// summaries: indexes over many segments, which list each partition's first offset in each of them.
+// last segment in which the partition starts at or before the offset.
 func (p *partitionSearch) run() error {
 	if p.log.closeCalled.Load() {
 		return ErrClosed
 	}
-	// Most readers follow the end of the log, so try the newest segment first.
-	end := len(p.segments) - 1
-	if end < 0 {
+	if len(p.segments) == 0 {
 		return nil
 	}
-	// Skip the newest segment if its in-memory index shows that the partition starts there after the offset.
-	if live := p.segments[end].partitionIndex.active.Load(); live == nil || !live.startsAfter(p.partition, p.offset) {
-		if _, err := p.trySegment(end); err != nil || p.bestSegment != nil {
+	// Most readers follow the end of the log, so try the newest segment first, unless its index rules it out.
+	newest := len(p.segments) - 1
+	activeIndex := p.segments[newest].partitionIndex.active.Load()
+	if activeIndex == nil || !activeIndex.startsAfter(p.partition, p.offset) {
+		if _, err := p.trySegment(newest); err != nil || p.found() {
 			return err
 		}
 	}
-	d := p.log.summaries.current.Load()
-	// The loop repeats only if a summary names a segment from which the batches have since been removed.
-	// p.segments[end:] have been searched.
-	for offset := p.offset; end > 0; {
-		b, err := p.log.boundsFromSummaries(d, p.partition, offset)
+	return p.searchBefore(newest)
+}
+
+// searchBefore searches p.segments[:end] for the last segment in which the partition starts at or before p.offset. To
+// avoid opening every segment, it gets a candidate from the summaries: indexes that list each partition's first offset
+// in each of many segments.
+func (p *partitionSearch) searchBefore(end int) error {
+	summaries := p.log.summaries.current.Load()
+	offset := p.offset
+	for end > 0 {
+		bounds, err := p.log.boundsFromSummaries(summaries, p.partition, offset)
 		if err != nil {
 			return err
 		}
-		// According to the summaries, the answer is b.lowerSegment. But they do not cover all segments (d.unsummarized
-		// lists the rest). An uncovered segment between b.lowerSegment and entry b.upperEntryIndex would be a later
-		// match, so try those first.
-		from, entries := -1, entryRange{0, b.upperEntryIndex}
-		if b.lowerSegment != nil {
-			from, entries.afterIndex = searchSegments(p.segments, b.lowerSegment.firstIndex()), b.lowerSegment.endLogPos.Index
-		}
-		if err := p.searchUnsummarized(d.unsummarized, entries, end); err != nil || p.bestSegment != nil || from < 0 {
+		// A segment between the bounds that no summary covers would be a later match, so try those first.
+		err = p.searchUnsummarized(summaries.unsummarized, bounds.entriesBetween(), end)
+		if err != nil || p.found() || bounds.lowerSegment == nil {
 			return err
 		}
-		if _, err := p.trySegment(from); err != nil || p.bestSegment != nil || b.lowerOffset == 0 {
+		candidate := searchSegments(p.segments, bounds.lowerSegment.firstIndex())
+		if candidate < 0 {
+			return nil // retention has removed it, and all older segments
+		}
+		if _, err := p.trySegment(candidate); err != nil || p.found() || bounds.lowerOffset == 0 {
 			return err
 		}
-		// b.lowerSegment no longer has the batches. They began at offset b.lowerOffset, so look for the segment before
-		// that offset.
-		offset, end = b.lowerOffset-1, from
+		// The summary is outdated: the candidate no longer has the batches. Look for those that preceded them.
+		offset = bounds.lowerOffset - 1
+		end = candidate
 	}
 	return nil
 }
 
-// searchUnsummarized looks for the segment with the wanted offset of a partition, and stores it in p.bestSegment. Most
-// segments are covered by summaries (indexes over many segments), with which the caller has narrowed the search to the
-// entries in candidateSpan, and to p.segments[:end]. gaps lists the ranges of entries that no summary covers.
-// searchUnsummarized does a binary search through the segments of each gap within those bounds, newest gap first.
-func (p *partitionSearch) searchUnsummarized(gaps []entryRange, candidateSpan entryRange, end int) error {
-	for _, gap := range slices.Backward(gaps) {
-		if !gap.overlaps(candidateSpan) || gap.afterIndex >= p.segments[end].startLogPos.Index {
+// searchUnsummarized looks for the wanted offset of a partition in the parts of the log that no summary (an index over
+// many segments) covers, newest part first. It considers only p.segments[:end], and only parts that overlap candidates.
+func (p *partitionSearch) searchUnsummarized(unsummarized []entryRange, candidates entryRange, end int) error {
+	segments := p.segments[:end]
+	for _, part := range slices.Backward(unsummarized) {
+		alreadySearched := part.afterIndex >= p.segments[end].startLogPos.Index
+		if alreadySearched || !part.overlaps(candidates) {
 			continue
 		}
-		segments := p.segments[:end]
-		lo := max(searchSegments(segments, gap.afterIndex+1), 0)
-		hi := searchSegments(segments, gap.lastIndex) + 1
-		if err := p.bisect(lo, hi); err != nil || p.bestSegment != nil {
+		firstSegment := max(searchSegments(segments, part.afterIndex+1), 0)
+		lastSegment := searchSegments(segments, part.lastIndex)
+		if err := p.bisect(firstSegment, lastSegment+1); err != nil || p.found() {
 			return err
 		}
 	}
 	return nil
 }
 
+// partitionStart says where a partition's first batch in a segment lies, relative to the offset that is searched for.
+type partitionStart int
+
+// These are the results of comparing a partition's first batch in a segment with the offset that is searched for.
+const (
+	partitionAbsent partitionStart = iota // the segment has no batch of the partition
+	startsAtOrBeforeOffset
+	startsAfterOffset
+)
+
 // bisect does a binary search of p.segments[lo:hi] for the last segment in which the partition starts at or before
-// p.offset, and stores it in p.bestSegment. A segment without batches of the partition does not show which half to
-// choose, so bisect steps back from the middle to one that has some.
-func (p *partitionSearch) bisect(lo, hi int) (err error) {
+// p.offset, and stores it in p.bestSegment.
+func (p *partitionSearch) bisect(lo, hi int) error {
 	for lo < hi {
-		middle, found := (lo+hi)/2, false
-		at := middle + 1
-		for at > lo && !found {
-			at--
-			// trySegment reports whether the segment has batches of the partition. If one starts at or before the
-			// offset, it also makes the segment p.bestSegment, and sets p.nextSegmentNum to at+1.
-			if found, err = p.trySegment(at); err != nil {
-				return err
-			}
+		middle := (lo + hi) / 2
+		probe := middle
+		start, err := p.trySegment(probe)
+		// A segment without the partition does not show which half to choose, so step back to one that has it.
+		for err == nil && start == partitionAbsent && probe > lo {
+			probe--
+			start, err = p.trySegment(probe)
 		}
-		if found && p.nextSegmentNum != at+1 {
-			// The segment did not become p.bestSegment, so its batches all start after the offset.
-			hi = at
-		} else {
+		switch {
+		case err != nil:
+			return err
+		case start == startsAfterOffset:
+			hi = probe
+		default:
 			lo = middle + 1
 		}
 	}
 	return nil
 }
 
-// trySegment is one step of the search for the segment in which a read from p.offset begins. It reports whether
-// p.segments[i] has batches of the partition. If one of them starts at or before p.offset, the segment becomes the best
-// match so far.
-func (p *partitionSearch) trySegment(i int) (found bool, err error) {
+// trySegment reports where the partition starts in p.segments[i]. If that is at or before p.offset, a read could begin
+// there, so the segment becomes the search's best match so far.
+func (p *partitionSearch) trySegment(i int) (partitionStart, error) {
 	s := p.segments[i]
 	if err := s.acquire(); err != nil {
-		return false, err
+		return partitionAbsent, err
 	}
-	// Each row locates one batch. first is the base offset of the batch in the first row.
-	rows, first, err := p.log.findBatchRows(s, p.partition, p.offset, p.maxBatches)
-	if err == nil && len(rows) > 0 && first <= p.offset {
-		// Swap, so that the previous best segment is released below.
-		s, p.bestSegment = p.bestSegment, s
-		p.rows, p.nextSegmentNum = rows, i+1
+	rows, baseOffset, err := p.log.findBatchRows(s, p.partition, p.offset, p.maxBatches)
+	if err != nil || len(rows) == 0 {
+		Lease{s}.Release()
+		return partitionAbsent, err
 	}
-	Lease{s}.Release()
-	return len(rows) > 0, err
+	if baseOffset > p.offset {
+		Lease{s}.Release()
+		return startsAfterOffset, nil
+	}
+	Lease{p.bestSegment}.Release()
+	p.bestSegment, p.rows = s, rows
+	p.nextSegmentNum = i + 1
+	return startsAtOrBeforeOffset, nil
 }
 
 // readRows appends a partition's batches from s to read.dst, up to the end offset and the size limit of the read. rows
@@ -331,29 +353,29 @@ func (s *segment) readRows(rows partitionRows, read *partitionRead, disk *diskRe
 	}
 	// First choose the batches, so that their pages can be loaded from the disk together. Then verify them.
 	pages := disk.loader(s.mapping, &s.cachedPages, end)
-	n := 0
-	for limit := read.limit; read.wants(rows, n); n++ {
-		r := rows.row(n)
-		if !limit.take(n, int(r.Length)) {
+	batchCount := 0
+	for limit := read.limit; read.wants(rows, batchCount); batchCount++ {
+		row := rows.row(batchCount)
+		if !limit.take(batchCount, int(row.Length)) {
 			break
 		}
-		pages.enqueue(int64(r.FilePos), int64(r.Length))
+		pages.enqueue(int64(row.FilePos), int64(row.Length))
 	}
-	if n == 0 && read.wants(rows, 0) {
+	if batchCount == 0 && read.wants(rows, 0) {
 		return read.dst, ErrBeyondLimit
 	}
 	pages.loadQueued()
-	out = slices.Grow(read.dst, n)
-	for i := range n {
-		r := rows.row(i)
-		body, err := s.batchAt(&r, end)
+	out = slices.Grow(read.dst, batchCount)
+	for i := range batchCount {
+		row := rows.row(i)
+		body, err := s.batchAt(&row, end)
 		if err != nil && i > 0 {
 			break // a read that starts at this batch returns the error
 		}
 		if err != nil {
-			return read.dst, s.corruptBatch(&r, err)
+			return read.dst, s.corruptBatch(&row, err)
 		}
-		out = append(out, PartitionBatch{Offset: r.BaseOffset, Checksum: r.Checksum, Body: body})
+		out = append(out, PartitionBatch{Offset: row.BaseOffset, Checksum: row.Checksum, Body: body})
 	}
 	setTerms(out[len(read.dst):], rows, s.terms())
 	return out, nil
@@ -440,25 +462,27 @@ func (l *Log) eachSegment(
 // begins with the last batch that starts at or before offset, or else with the first one.
 func (l *Log) eachRow(s *segment, partition uint32, offset uint64, visit func(layout.PartitionRow) bool) (err error) {
 	defer catchMmapFault(s.path, &err, debug.SetPanicOnFault(true))
-	// A lookup may return only some of the rows, so repeat it until it brings no new row. Rows with an offset below
-	// nextOffset have already been visited.
-	for nextOffset, more := uint64(0), true; more; {
-		rows, _, err := l.findBatchRows(s, partition, max(nextOffset, offset), maxReadBatches)
+	// A lookup may return only some of the rows, so repeat it until it brings no new row.
+	var firstUnvisitedOffset uint64
+	for foundNew := true; foundNew; {
+		rows, _, err := l.findBatchRows(s, partition, max(firstUnvisitedOffset, offset), maxReadBatches)
 		if err != nil {
 			return err
 		}
-		more = false
-		for ; len(rows) > 0; rows = rows[layout.PartitionRowSize:] {
-			r := layout.ParsePartitionRow(rows)
-			if r.Partition != partition {
+		foundNew = false
+		for i := range rows.count() {
+			row := rows.row(i)
+			if row.Partition != partition {
 				break // the active segment may have newer rows that are not sorted yet
 			}
-			if r.BaseOffset >= nextOffset && !visit(r) {
+			if row.BaseOffset < firstUnvisitedOffset {
+				continue
+			}
+			if !visit(row) {
 				return nil
 			}
-			if r.BaseOffset >= nextOffset {
-				nextOffset, more = r.BaseOffset+1, true
-			}
+			firstUnvisitedOffset = row.BaseOffset + 1
+			foundNew = true
 		}
 	}
 	return nil

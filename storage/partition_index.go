@@ -38,6 +38,20 @@ func (r partitionRows) row(i int) layout.PartitionRow {
 	return layout.ParsePartitionRow(r[i*layout.PartitionRowSize:])
 }
 
+// take returns the first n rows.
+func (r partitionRows) take(n int) partitionRows { return r[:n*layout.PartitionRowSize] }
+
+// skip returns r without its first n rows.
+func (r partitionRows) skip(n int) partitionRows { return r[n*layout.PartitionRowSize:] }
+
+// ifStartsWith returns r if its first row locates a batch of the partition, and nil otherwise.
+func (r partitionRows) ifStartsWith(partition uint32) partitionRows {
+	if r.count() == 0 || r.row(0).Partition != partition {
+		return nil
+	}
+	return r
+}
+
 // find returns the index rows with which a read of the partition at offset begins. The first row is that of the last
 // batch that starts at or before offset, or else of the partition's first batch. Rows of other partitions may follow.
 // If the partition has no rows, the result is empty.
@@ -56,17 +70,15 @@ func (r partitionRows) after(i int, partition uint32, offset uint64) bool {
 	return p > partition || p == partition && o > offset
 }
 
-// startingNear turns the result of a binary search into the rows with which a read of the partition begins. Row n is
-// the first that sorts after the wanted offset, so the batch of row n-1 may contain that offset. The result starts at
-// row n-1 if it belongs to the partition, or else at row n. It is empty if neither does.
-func (r partitionRows) startingNear(partition uint32, n int) partitionRows {
-	if n > 0 && r.row(n-1).Partition == partition {
-		n--
+// startingNear turns the result of a binary search into the rows with which a read of the partition begins. Row
+// firstAfter is the first that sorts after the wanted offset, so the batch of row firstAfter-1 may contain that offset.
+// The result starts at row firstAfter-1 if it belongs to the partition, or else at row firstAfter. It is empty if
+// neither does.
+func (r partitionRows) startingNear(partition uint32, firstAfter int) partitionRows {
+	if firstAfter > 0 && r.row(firstAfter-1).Partition == partition {
+		return r.skip(firstAfter - 1)
 	}
-	if n == r.count() || r.row(n).Partition != partition {
-		return nil
-	}
-	return r[n*layout.PartitionRowSize:]
+	return r.skip(firstAfter).ifStartsWith(partition)
 }
 
 // sealedBatchIndex is the complete partition index of a segment that receives no more appends: one row for each batch.
@@ -85,7 +97,7 @@ type sealedBatchIndex struct {
 // blocks returns the number of checksummed blocks into which the rows are divided. It is 0 if the rows are on the heap.
 func (x *sealedBatchIndex) blocks() int { return len(x.fences) / layout.FenceSize }
 
-// fence returns the summary of block i of the index: the partition and offset of its first row, and its checksum.
+// fence returns the directory record for block i of the index: the key of the block's first row, and its checksum.
 func (x *sealedBatchIndex) fence(i int) layout.Fence {
 	return layout.ParseFence(x.fences[i*layout.FenceSize:])
 }
@@ -122,38 +134,48 @@ func (x *sealedBatchIndex) find(partition uint32, offset uint64, limit int, disk
 		// The rows are on the heap, and need no verification.
 		return x.rows.find(partition, offset), nil
 	}
-	// The rows fill the file from the position start to its end. load(i) reads their i-th block from the disk.
-	size := int64(len(x.mapping.Bytes()))
-	pages, start := disk.loader(x.mapping, &x.cachedPages, size), size-int64(len(x.rows))
-	load := func(i int) {
-		pages.load(start+int64(i)*layout.BlockRows*layout.PartitionRowSize, int64(len(x.block(i))))
+	pages := disk.loader(x.mapping, &x.cachedPages, int64(len(x.mapping.Bytes())))
+	firstAfter := x.searchUnverified(&pages, partition, offset)
+	// The batch of the row before firstAfter may contain the offset, so verify the blocks from that row on.
+	verifiedEnd := 0
+	for block := max(firstAfter-1, 0) / layout.BlockRows; block < x.blocks(); block++ {
+		x.loadBlock(&pages, block)
+		if !x.valid(block) {
+			return nil, layout.ErrBadPartitionIndex
+		}
+		verifiedEnd = min((block+1)*layout.BlockRows, x.rows.count())
+		partitionEnded := verifiedEnd > firstAfter && x.rows.row(verifiedEnd-1).Partition != partition
+		if partitionEnded || verifiedEnd > firstAfter+limit {
+			break
+		}
 	}
-	// Choose a block by the fences, which precede the rows in the file and hold the first key of each block.
-	pages.load(0, start)
+	// Damage may have misled the search, so confirm its result with the verified rows.
+	tooHigh := firstAfter > 0 && x.rows.after(firstAfter-1, partition, offset)
+	tooLow := firstAfter < verifiedEnd && !x.rows.after(firstAfter, partition, offset)
+	if tooHigh || tooLow {
+		return nil, layout.ErrBadPartitionIndex
+	}
+	return x.rows.take(verifiedEnd).startingNear(partition, firstAfter), nil
+}
+
+// searchUnverified returns the number of the first row of the index file that sorts after (partition, offset), without
+// verifying checksums. It loads only one block of rows, which it chooses by the fences: the first keys of the blocks.
+func (x *sealedBatchIndex) searchUnverified(pages *loader, partition uint32, offset uint64) int {
+	pages.load(0, x.rowsFilePos()) // the fences precede the rows
 	block := sort.Search(x.blocks()-1, func(i int) bool {
 		next := x.fence(i + 1)
 		return next.Partition > partition || next.Partition == partition && next.Offset > offset
 	})
-	load(block)
-	// Row n is the first that sorts after the offset, so row n-1 may contain it. Verify the blocks from there on, until
-	// there are enough rows or the partition ends. end is the row after the last verified one.
-	n, end := block*layout.BlockRows+x.block(block).search(partition, offset), 0
-	for i := max(n-1, 0) / layout.BlockRows; i < x.blocks(); i++ {
-		load(i)
-		if !x.valid(i) {
-			return nil, layout.ErrBadPartitionIndex
-		}
-		end = min((i+1)*layout.BlockRows, x.rows.count())
-		if end > n+limit || end > n && x.rows.row(end-1).Partition != partition {
-			break
-		}
-	}
-	// The binary search used unverified bytes, so damage may have misled it. Confirm its result: the offset must lie
-	// between the rows n-1 and n, which are verified now.
-	if n > 0 && x.rows.after(n-1, partition, offset) || n < end && !x.rows.after(n, partition, offset) {
-		return nil, layout.ErrBadPartitionIndex
-	}
-	return x.rows[:end*layout.PartitionRowSize].startingNear(partition, n), nil
+	x.loadBlock(pages, block)
+	return block*layout.BlockRows + x.block(block).search(partition, offset)
+}
+
+// rowsFilePos returns the position of the rows in the index file, which ends with them.
+func (x *sealedBatchIndex) rowsFilePos() int64 { return int64(len(x.mapping.Bytes()) - len(x.rows)) }
+
+// loadBlock reads block i of the index file's rows from the disk into the page cache.
+func (x *sealedBatchIndex) loadBlock(pages *loader, i int) {
+	pages.load(x.rowsFilePos()+int64(i)*layout.BlockRows*layout.PartitionRowSize, int64(len(x.block(i))))
 }
 
 const (
@@ -179,8 +201,8 @@ type activeBatchIndex struct {
 	mu          sync.RWMutex
 	chunks      [][]linkedBatchRow // the rows, in log order
 	count       uint32             // number of rows
-	oldest      []uint32           // each bucket's oldest row, counting rows from 1; 0 if the bucket is empty
-	newest      []uint32           // likewise, each bucket's newest row
+	oldest      []rowLink          // each bucket's oldest row
+	newest      []rowLink          // each bucket's newest row
 	sorted      partitionRows      // the copy that is sorted by partition and offset
 	sortedCount uint32             // number of rows when that copy was made
 
@@ -192,8 +214,14 @@ type activeBatchIndex struct {
 // is a linked list from the newest row to the oldest.
 type linkedBatchRow struct {
 	layout.PartitionRow
-	older uint32 // the next row in the list, counting rows from 1; 0 ends the list
+	older rowLink // the next row in the list
 }
+
+// rowLink points to a row of the active segment's batch index. It counts rows from 1, so that its zero value is noRow.
+type rowLink = uint32
+
+// noRow ends a linked list of index rows, like a nil pointer.
+const noRow rowLink = 0
 
 // newActiveBatchIndex returns an empty in-memory index that locates each partition's batches in a segment that is being
 // written.
@@ -215,13 +243,22 @@ func (x *activeBatchIndex) bucketOf(partition uint32) int {
 
 func (x *activeBatchIndex) row(i uint32) *linkedBatchRow { return &x.chunks[i/rowChunk][i%rowChunk] }
 
+// rowAt returns the row to which link points. Links count rows from 1, because 0 stands for none.
+func (x *activeBatchIndex) rowAt(link rowLink) *linkedBatchRow { return x.row(link - 1) }
+
+// These values say whether a function that goes through record batches must verify their checksums.
+const (
+	verifyBatches = true
+	trustBatches  = false
+)
+
 // unknownTime is the timestamp that the partition index records for a batch that was damaged when it was indexed. It is
 // the greatest possible value, so that searches by time do not skip the batch.
 const unknownTime = math.MaxInt64
 
-// add indexes the batches of the entry at file position pos. t is the batch table at the start of body. If verify is
-// true, add checks each batch's checksum, and records unknownTime as the timestamp of a damaged one.
-func (x *activeBatchIndex) add(pos int64, term uint64, t batch.Table, body []byte, verify bool) {
+// add indexes the batches of the entry at file position pos. table is the batch table at the start of body. If verify
+// is true, add checks each batch's checksum, and records unknownTime as the timestamp of a damaged one.
+func (x *activeBatchIndex) add(pos int64, term uint64, table batch.Table, body []byte, verify bool) {
 	// Record where each Raft term begins, so that readers can tell the term of a batch.
 	if terms := *x.termStarts.Load(); len(terms) == 0 || terms[len(terms)-1].Term != term {
 		x.termStarts.Store(new(append(terms, layout.TermStart{FilePos: uint32(pos), Term: term})))
@@ -229,41 +266,43 @@ func (x *activeBatchIndex) add(pos int64, term uint64, t batch.Table, body []byt
 	x.mu.Lock()
 	defer x.mu.Unlock()
 	if x.newest == nil {
-		x.oldest, x.newest = make([]uint32, x.buckets), make([]uint32, x.buckets)
+		x.oldest, x.newest = make([]rowLink, x.buckets), make([]rowLink, x.buckets)
 	}
-	at := uint32(pos) + layout.EntryHeaderSize + uint32(len(t))
-	for r, b := range t.Batches(body) {
-		if r.IsGap() {
+	batchPos := uint32(pos) + layout.EntryHeaderSize + uint32(len(table))
+	for row, b := range table.Batches(body) {
+		if row.IsGap() {
 			continue
 		}
 		maxTime := int64(unknownTime)
-		if len(b) >= batch.HeaderSize && (!verify || batch.Checksum(b) == r.Checksum) {
+		if len(b) >= batch.HeaderSize && (!verify || batch.Checksum(b) == row.Checksum) {
 			maxTime = batch.MaxTimestamp(b)
 		}
-		if x.count%rowChunk == 0 {
-			x.chunks = append(x.chunks, make([]linkedBatchRow, rowChunk))
-		}
-		// Link the new row into the partition's hash bucket. Links are row numbers plus 1, so that 0 means none.
-		hash := x.bucketOf(r.Partition)
-		newest := &x.newest[hash]
-		if *newest == 0 {
-			x.oldest[hash] = x.count + 1
-		}
-		*x.row(x.count) = linkedBatchRow{
-			PartitionRow: layout.PartitionRow{
-				Partition:  r.Partition,
-				Length:     r.Length,
-				BaseOffset: r.Offset,
-				FilePos:    at,
-				Checksum:   r.Checksum,
-				MaxTime:    maxTime,
-			},
-			older: *newest,
-		}
-		x.count++
-		*newest = x.count
-		at += r.Length
+		x.insert(layout.PartitionRow{
+			Partition:  row.Partition,
+			Length:     row.Length,
+			BaseOffset: row.Offset,
+			FilePos:    batchPos,
+			Checksum:   row.Checksum,
+			MaxTime:    maxTime,
+		})
+		batchPos += row.Length
 	}
+}
+
+// insert stores the location of a batch as the newest row in the linked list of its partition's hash bucket. x.mu is
+// held.
+func (x *activeBatchIndex) insert(row layout.PartitionRow) {
+	if x.count%rowChunk == 0 {
+		x.chunks = append(x.chunks, make([]linkedBatchRow, rowChunk))
+	}
+	x.count++
+	link := x.count // links count rows from 1
+	bucket := x.bucketOf(row.Partition)
+	if x.newest[bucket] == noRow {
+		x.oldest[bucket] = link
+	}
+	*x.rowAt(link) = linkedBatchRow{PartitionRow: row, older: x.newest[bucket]}
+	x.newest[bucket] = link
 }
 
 // find returns the locations (rows) of the batches that a read of a partition at offset needs. The first row is the
@@ -283,13 +322,13 @@ func (x *activeBatchIndex) find(partition uint32, offset uint64, limit int) part
 func (x *activeBatchIndex) startsAfter(partition uint32, offset uint64) bool {
 	x.mu.RLock()
 	defer x.mu.RUnlock()
-	if x.count == 0 || x.oldest[x.bucketOf(partition)] == 0 {
+	bucket := x.bucketOf(partition)
+	if x.count == 0 || x.oldest[bucket] == noRow {
 		return false
 	}
-	// Look at the oldest row in the partition's hash bucket, whose number is stored plus 1. If that row belongs to
-	// another partition, the answer is unknown.
-	r := x.row(x.oldest[x.bucketOf(partition)] - 1)
-	return r.Partition == partition && r.BaseOffset > offset
+	// Partitions share hash buckets. If the bucket's oldest batch belongs to another one, the answer is unknown.
+	oldest := x.rowAt(x.oldest[bucket])
+	return oldest.Partition == partition && oldest.BaseOffset > offset
 }
 
 // walk looks up a partition's batches in the active segment's index, which has one row for each batch. The oldest
@@ -306,43 +345,47 @@ func (x *activeBatchIndex) walk(partition uint32, offset uint64, limit int) (row
 	}
 	// Try the sorted rows first. If the partition has another sorted row after the match, no newer row can match
 	// better.
-	older := x.sorted.find(partition, offset)
-	if older.count() > 1 && older.row(1).Partition == partition {
-		return older, true
+	sortedMatch := x.sorted.find(partition, offset)
+	if sortedMatch.count() > 1 && sortedMatch.row(1).Partition == partition {
+		return sortedMatch, true
 	}
-	maxSteps := maxRowWalk
-	if limit == 1 {
-		// Give up sooner for a single batch, because all rows that are passed on the way are wasted work.
-		maxSteps = min(lookupWalk+int(x.count)/lookupWalk, maxRowWalk)
-	}
-	// Follow the partition's hash bucket from the newest row back to the offset, or to the sorted rows. Links are row
-	// numbers plus 1, so that 0 means none.
-	var few [32]uint32
-	found, reachedOffset := few[:0], false
-	at := x.newest[x.bucketOf(partition)]
-	for steps := 0; at > x.sortedCount && steps < maxSteps && !reachedOffset; steps++ {
-		r := x.row(at - 1)
-		if r.Partition == partition {
-			found = append(found, at-1)
-			reachedOffset = r.BaseOffset <= offset
+	// Follow the partition's hash bucket from the newest row back to the offset.
+	newestFirst := make([]rowLink, 0, 32)
+	stepsLeft := x.maxWalkSteps(limit)
+	for link := x.newest[x.bucketOf(partition)]; link != noRow; stepsLeft-- {
+		if link <= x.sortedCount {
+			// The remaining rows are all in the sorted copy, so the result begins with the match there, if any.
+			rows = slices.Clip(sortedMatch.take(min(sortedMatch.count(), 1)))
+			break
 		}
-		at = r.older
-	}
-	if at > 0 && !reachedOffset {
-		// The walk has not reached offset. If it ran out of steps, give up. Otherwise it has arrived at the sorted
-		// rows, and the result begins with the match among them, if there is one.
-		if at > x.sortedCount {
+		if stepsLeft == 0 {
 			return nil, false
 		}
-		rows = slices.Clip(older[:min(len(older), layout.PartitionRowSize)])
+		row := x.rowAt(link)
+		if row.Partition == partition {
+			newestFirst = append(newestFirst, link)
+			if row.BaseOffset <= offset {
+				break
+			}
+		}
+		link = row.older
 	}
-	// The rows were found newest first. Return the oldest limit+1 of them, in ascending order.
-	found = found[max(len(found)-1-limit, 0):]
-	rows = slices.Grow(rows, len(found)*layout.PartitionRowSize)
-	for _, i := range slices.Backward(found) {
-		rows = x.row(i).AppendTo(rows)
+	// Return the oldest limit+1 of these rows, in ascending order.
+	newestFirst = newestFirst[max(len(newestFirst)-(limit+1), 0):]
+	rows = slices.Grow(rows, len(newestFirst)*layout.PartitionRowSize)
+	for _, link := range slices.Backward(newestFirst) {
+		rows = x.rowAt(link).AppendTo(rows)
 	}
 	return rows, true
+}
+
+// maxWalkSteps returns how many steps a lookup may take through the index's linked lists before it should sort the
+// index instead. A lookup of a single batch gives up sooner, because it has no use for the rows that it passes.
+func (x *activeBatchIndex) maxWalkSteps(wantedBatches int) int {
+	if wantedBatches == 1 {
+		return min(lookupWalk+int(x.count)/lookupWalk, maxRowWalk)
+	}
+	return maxRowWalk
 }
 
 // sort returns all rows of the index, sorted by partition and offset, and caches the result. It sorts without holding
@@ -351,21 +394,21 @@ func (x *activeBatchIndex) sort() partitionRows {
 	x.sorting.Lock()
 	defer x.sorting.Unlock()
 	x.mu.RLock()
-	// Take the rows that exist now. If the cached result has as many rows (sortedCount), it is still valid.
-	now := activeBatchIndex{chunks: x.chunks, count: x.count}
-	sorted, n := x.sorted, x.sortedCount
+	snapshot := activeBatchIndex{chunks: x.chunks, count: x.count}
+	sorted := x.sorted
+	upToDate := x.sortedCount == x.count
 	x.mu.RUnlock()
-	if n == now.count {
+	if upToDate {
 		return sorted
 	}
-	sorted = make(partitionRows, 0, int(now.count)*layout.PartitionRowSize)
+	sorted = make(partitionRows, 0, int(snapshot.count)*layout.PartitionRowSize)
 	// Each partition's rows are already in offset order. The low 32 bits of k are the row's number.
-	for _, k := range orderByPartition(now.count, func(i uint32) uint32 { return now.row(i).Partition }) {
-		sorted = now.row(uint32(k)).AppendTo(sorted)
+	for _, k := range orderByPartition(snapshot.count, func(i uint32) uint32 { return snapshot.row(i).Partition }) {
+		sorted = snapshot.row(uint32(k)).AppendTo(sorted)
 	}
 	x.mu.Lock()
 	defer x.mu.Unlock()
-	x.sorted, x.sortedCount = sorted, now.count
+	x.sorted, x.sortedCount = sorted, snapshot.count
 	return sorted
 }
 
@@ -444,38 +487,40 @@ func (l *Log) findBatchRows(
 
 // selectRows runs query on the partition index of s, which receives no more appends. An error of query means that the
 // index is damaged or unreadable, so selectRows then rebuilds the index and runs query again.
-func (l *Log) selectRows(s *segment, query func(*sealedBatchIndex) (partitionRows, error)) (rows partitionRows, err error) {
-	x := s.partitionIndex.sealed.Load()
-	if x == nil {
-		if x, err = l.loadPartitionIndex(s); err != nil {
+func (l *Log) selectRows(
+	s *segment, query func(*sealedBatchIndex) (partitionRows, error),
+) (rows partitionRows, err error) {
+	batchIndex := s.partitionIndex.sealed.Load()
+	if batchIndex == nil {
+		if batchIndex, err = l.loadPartitionIndex(s); err != nil {
 			return nil, err
 		}
 	}
 	func() {
 		defer catchMmapFault(s.path, &err, debug.SetPanicOnFault(true))
-		rows, err = query(x)
+		rows, err = query(batchIndex)
 	}()
 	if err == nil {
 		return rows, nil
 	}
-	if x, err = l.repairPartitionIndex(s, err); err != nil {
+	if batchIndex, err = l.repairPartitionIndex(s, err); err != nil {
 		return nil, err
 	}
-	return query(x)
+	return query(batchIndex)
 }
 
 // loadPartitionIndex loads the partition index of s from its file or, if the file is unusable, rebuilds it from the
 // entries. s must no longer receive appends.
 func (l *Log) loadPartitionIndex(s *segment) (sorted *sealedBatchIndex, err error) {
-	x := &s.partitionIndex
-	x.loading.Lock()
-	defer x.loading.Unlock()
-	if sorted := x.sealed.Load(); sorted != nil {
+	indexState := &s.partitionIndex
+	indexState.loading.Lock()
+	defer indexState.loading.Unlock()
+	if sorted := indexState.sealed.Load(); sorted != nil {
 		return sorted, nil // in the meantime, another reader has loaded them
 	}
 	defer func() {
 		if err == nil {
-			x.sealed.Store(sorted)
+			indexState.sealed.Store(sorted)
 		}
 	}()
 	if sorted, err = l.openPartitionIndex(s); err == nil || isResourceExhausted(err) {
@@ -495,20 +540,20 @@ func (l *Log) loadPartitionIndex(s *segment) (sorted *sealedBatchIndex, err erro
 // repairPartitionIndex rebuilds the damaged partition index of s on the heap, and writes a new file. The old mapping
 // stays until s is unmapped, because other readers may be using it.
 func (l *Log) repairPartitionIndex(s *segment, damage error) (*sealedBatchIndex, error) {
-	x := &s.partitionIndex
-	x.loading.Lock()
-	defer x.loading.Unlock()
-	if x.sealed.Load().mapping != nil { // nil means that another reader has already rebuilt the index
-		rows, err := l.buildPartitionIndex(s, damage)
+	indexState := &s.partitionIndex
+	indexState.loading.Lock()
+	defer indexState.loading.Unlock()
+	if indexState.sealed.Load().mapping != nil { // nil means that another reader has already rebuilt the index
+		rebuilt, err := l.buildPartitionIndex(s, damage)
 		if err != nil {
 			return nil, err
 		}
-		x.sealed.Store(rows)
-		if l.maySave(s, rows) {
-			_ = l.writePartitionIndex(s, rows) // if this fails, the index is rebuilt the next time s is mapped
+		indexState.sealed.Store(rebuilt)
+		if l.maySave(s, rebuilt) {
+			_ = l.writePartitionIndex(s, rebuilt) // if this fails, the index is rebuilt the next time s is mapped
 		}
 	}
-	return x.sealed.Load(), nil
+	return indexState.sealed.Load(), nil
 }
 
 // buildPartitionIndex rebuilds the partition index of s by reading its entries. reason says why the index file is
@@ -545,7 +590,7 @@ func (l *Log) openPartitionIndex(s *segment) (*sealedBatchIndex, error) {
 func (l *Log) mapWhole(path string) (vfs.Mapping, error) {
 	// Take a semaphore that limits how many files are open for mapping.
 	defer l.mapped.acquireOpenSlot()()
-	f, err := l.fs.Open(path, false)
+	f, err := l.fs.Open(path, readOnly)
 	if err != nil {
 		return nil, err
 	}
@@ -557,14 +602,14 @@ func (l *Log) mapWhole(path string) (vfs.Mapping, error) {
 	if size == 0 || size > math.MaxUint32 {
 		return nil, fmt.Errorf("%s cannot have %d bytes", path, size)
 	}
-	return f.Map(int(size), false)
+	return f.Map(int(size), readOnly)
 }
 
 // parsePartitionIndex decodes the mapped partition index x.mapping into x, and checks that it belongs to this version
 // of s.
 func (s *segment) parsePartitionIndex(x *sealedBatchIndex) (err error) {
 	defer catchMmapFault(s.path, &err, debug.SetPanicOnFault(true))
-	h, p, err := layout.ParsePartitions(x.mapping.Bytes())
+	h, contents, err := layout.ParsePartitions(x.mapping.Bytes())
 	if err != nil {
 		return err
 	}
@@ -572,7 +617,9 @@ func (s *segment) parsePartitionIndex(x *sealedBatchIndex) (err error) {
 	if h.Seed != s.storedSeed || h.EndLogPos != s.endLogPos || h.Count == 0 || h.Terms == 0 {
 		return errors.New("it belongs to an older version of the segment")
 	}
-	x.rows, x.terms, x.fences = p.Rows, p.Terms, p.Fences // a fence has the first key and checksum of a block of rows
+	x.rows = contents.Rows
+	x.terms = contents.Terms
+	x.fences = contents.Fences // a fence has the first key and checksum of a block of rows
 	return nil
 }
 
@@ -590,7 +637,8 @@ func (l *Log) savePartitionIndex(s *segment, rows *sealedBatchIndex) *sealedBatc
 			return mapped
 		}
 	}
-	l.opts.Logger.Warn("could not save a partition index; it stays in memory", "file", s.partitionIndexPath(), "err", err)
+	l.opts.Logger.Warn("could not save a partition index; it stays in memory",
+		"file", s.partitionIndexPath(), "err", err)
 	return rows
 }
 
@@ -627,23 +675,22 @@ func (l *Log) writePartitionIndex(s *segment, x *sealedBatchIndex) error {
 // header or batch table is an error, but a damaged batch is not.
 func (s *segment) collectRows(dst *activeBatchIndex, endPos int64) (err error) {
 	defer catchMmapFault(s.path, &err, debug.SetPanicOnFault(true))
-	p := s.startLogPos
+	previous := s.startLogPos
 	for pos := int64(layout.SegmentHeaderSize); pos < endPos; {
 		h, body, err := layout.SplitEntry(s.data[pos:endPos], s.seed)
 		if err == nil {
-			err = h.CheckContinues(p, s.cleaned)
+			err = h.CheckContinues(previous, s.cleaned)
 		}
 		if err == nil && h.Kind == layout.KindBatches {
 			var t batch.Table
 			if t, err = layout.ParseTable(body, h.BodyCRC); err == nil {
-				// true makes add verify each batch. A damaged one is still indexed, but without its timestamp.
-				dst.add(pos, h.Term, t, body, true)
+				dst.add(pos, h.Term, t, body, verifyBatches)
 			}
 		}
 		if err != nil {
-			return s.corruptionAt(pos, p.Index+1, p.Offset, fmt.Errorf("index the partitions: %w", err))
+			return s.corruptionAt(pos, previous.Index+1, previous.Offset, fmt.Errorf("index the partitions: %w", err))
 		}
-		p = h.LogPosAfter()
+		previous = h.LogPosAfter()
 		pos += layout.EntrySize(h.BodyLen)
 	}
 	return nil
@@ -652,15 +699,15 @@ func (s *segment) collectRows(dst *activeBatchIndex, endPos int64) (err error) {
 // sealPartitionIndex is called when s gets no more entries. It replaces the growing in-memory index of the segment's
 // batches (active) with one that is sorted by partition and saved to a file (sealed).
 func (l *Log) sealPartitionIndex(s *segment) {
-	x := &s.partitionIndex
-	x.loading.Lock()
-	defer x.loading.Unlock()
-	live := x.active.Load()
-	if live == nil {
+	indexState := &s.partitionIndex
+	indexState.loading.Lock()
+	defer indexState.loading.Unlock()
+	active := indexState.active.Load()
+	if active == nil {
 		return // there is no index in memory; the first reader will load one
 	}
-	x.sealed.Store(l.savePartitionIndex(s, live.sealed()))
-	x.active.Store(nil)
+	indexState.sealed.Store(l.savePartitionIndex(s, active.sealed()))
+	indexState.active.Store(nil)
 }
 
 // indexPartitions updates the partition index of s for the encoded entries in buf, which were written at file position
@@ -673,7 +720,7 @@ func (s *segment) indexPartitions(buf []byte, pos int64) {
 			body := buf[layout.EntryHeaderSize:][:h.BodyLen]
 			// The body begins with a table of its batches. The append has validated it, so parsing cannot fail.
 			if t, err := batch.ParseTable(body); err == nil {
-				live.add(pos, h.Term, t, body, false) // false: do not verify the batches' checksums
+				live.add(pos, h.Term, t, body, trustBatches)
 			}
 		}
 		size := layout.EntrySize(h.BodyLen)

@@ -37,24 +37,27 @@ type summaryDraft struct {
 // postingLimit, and before more than maxNewPostings would have to be read from the segments themselves. The result is
 // nil if the first segment is damaged.
 func (l *Log) planSummary(segments []*segment, old []*summary, postingLimit int) (*summaryDraft, error) {
-	d, countBySegment := &summaryDraft{summary: &summary{}}, map[*segment]int{}
+	draft := &summaryDraft{summary: &summary{}}
 	// Reuse the postings of the old summaries, which is cheaper than reading each segment's partition index.
-	for _, o := range old {
-		if o.overlaps(entryRangeOf(segments...)) && !o.unusable.Load() {
-			if err := l.countPostings(o, countBySegment); err != nil {
-				return nil, err
-			}
-			d.sources, d.batchCount = append(d.sources, o), d.batchCount+o.batchCount
+	countBySegment := map[*segment]int{}
+	for _, source := range old {
+		if !source.overlaps(entryRangeOf(segments...)) || source.unusable.Load() {
+			continue
 		}
+		if err := l.countPostings(source, countBySegment); err != nil {
+			return nil, err
+		}
+		draft.sources = append(draft.sources, source)
+		draft.batchCount += source.batchCount
 	}
-	var postings []layout.Posting
+	var newPostings []layout.Posting
 	for i, s := range segments {
-		var own []layout.Posting
-		count, ok := countBySegment[s]
+		var segmentPostings []layout.Posting
+		count, inOldSummary := countBySegment[s]
 		err := l.errIfClosed()
-		if !ok && err == nil { // no old summary covers s, so read its postings
-			own, err = l.postingsOf(s, &d.batchCount)
-			count = len(own)
+		if !inOldSummary && err == nil {
+			segmentPostings, err = l.postingsOf(s, &draft.batchCount)
+			count = len(segmentPostings)
 		}
 		if DamageIn(err) != nil {
 			s.damageFound.Store(true) // its readers report the damage
@@ -63,44 +66,45 @@ func (l *Log) planSummary(segments []*segment, old []*summary, postingLimit int)
 		if err != nil {
 			return nil, err
 		}
-		if i > 0 && (d.postingCount+count > postingLimit || len(postings)+len(own) > maxNewPostings) {
+		full := draft.postingCount+count > postingLimit || len(newPostings)+len(segmentPostings) > maxNewPostings
+		if full && i > 0 {
 			break
 		}
-		for _, posting := range own {
+		for _, posting := range segmentPostings {
 			posting.SegmentNum = uint32(i)
-			postings = append(postings, posting)
+			newPostings = append(newPostings, posting)
 		}
-		d.segments, d.postingCount = append(d.segments, s), d.postingCount+count
+		draft.segments = append(draft.segments, s)
+		draft.postingCount += count
 	}
-	if len(d.segments) == 0 {
+	if len(draft.segments) == 0 {
 		return nil, nil
 	}
-	d.initFromSegments()
-	// The newly read postings will be merged with the old summaries. The filter is a bitmap of the partitions in them.
-	d.sources = append(d.sources, summaryFromPostings(d.segments, postings))
-	return d, l.setFilter(d)
+	draft.initFromSegments()
+	draft.sources = append(draft.sources, summaryFromPostings(draft.segments, newPostings))
+	return draft, l.buildPartitionBitmap(draft)
 }
 
-// countPostings stores in countBySegment how many partitions have batches in each segment that x covers. x is an index
-// over many segments, with one row (posting) for each partition in each segment.
-func (l *Log) countPostings(x *summary, countBySegment map[*segment]int) (err error) {
-	var r postingReader
-	if !r.open(x, l.disk) {
+// countPostings stores in countBySegment how many partitions have batches in each segment that source covers. source is
+// an index over many segments, with one row (posting) for each partition in each segment.
+func (l *Log) countPostings(source *summary, countBySegment map[*segment]int) (err error) {
+	var reader postingReader
+	if !reader.open(source, l.disk) {
 		return errSegmentGone
 	}
-	defer l.closePostings(&r, &err)
+	defer l.closePostings(&reader, &err)
 	defer catchMmapFault(l.dir, &err, debug.SetPanicOnFault(true))
-	if x.mapping != nil {
+	if source.mapping != nil {
 		// The postings are in a file, after headBytes of other data. Bring them all into memory at once.
-		r.load(x.headBytes, len(x.postings))
+		reader.load(source.headBytes, len(source.postings))
 	}
-	counts := make([]int, len(x.segments))
-	for i := range x.numPostings() {
-		if s, ok := r.posting(i); ok {
+	counts := make([]int, len(source.segments))
+	for i := range source.numPostings() {
+		if s, ok := reader.posting(i); ok {
 			counts[s.SegmentNum]++
 		}
 	}
-	for i, s := range x.segments {
+	for i, s := range source.segments {
 		countBySegment[s] = counts[i]
 	}
 	return nil
@@ -124,7 +128,8 @@ func (l *Log) postingsOf(s *segment, count *int) (postings []layout.Posting, err
 		if n := len(postings); n > 0 && postings[n-1].Partition == r.Partition {
 			postings[n-1].MaxTime = max(postings[n-1].MaxTime, r.MaxTime)
 		} else {
-			postings = append(postings, layout.Posting{Partition: r.Partition, FirstOffset: r.BaseOffset, MaxTime: r.MaxTime})
+			posting := layout.Posting{Partition: r.Partition, FirstOffset: r.BaseOffset, MaxTime: r.MaxTime}
+			postings = append(postings, posting)
 		}
 	}
 	return postings, nil
@@ -142,25 +147,33 @@ func summaryFromPostings(segments []*segment, postings []layout.Posting) *summar
 	return x
 }
 
-// setFilter builds d.partitionBitmap for a new summary (an index over many segments). Like a Bloom filter, this bitmap
-// lets a search tell quickly that a partition has no batches in these segments.
-func (l *Log) setFilter(d *summaryDraft) error {
+// buildPartitionBitmap builds draft.partitionBitmap for a new summary (an index over many segments). Like a Bloom
+// filter, this bitmap lets a search tell quickly that a partition has no batches in these segments.
+func (l *Log) buildPartitionBitmap(draft *summaryDraft) error {
 	var partitions []uint32
-	var highest uint32
-	// The callback runs once for each partition, in ascending order.
-	err := l.mergePostings(d, func(postings []layout.Posting) error {
-		highest = postings[0].Partition
-		partitions = append(partitions, highest)
+	err := l.mergePostings(draft, func(ofOnePartition []layout.Posting) error {
+		partitions = append(partitions, ofOnePartition[0].Partition)
 		return nil
 	})
-	// Partition p sets bit p, modulo the bitmap's size. With more than highest/64 words, no two partitions share a bit.
-	// That is wasteful if the numbers are sparse, so cap it at one word per partition, or 64 words if that is more.
-	// 1<<Len32 then takes the next higher power of two.
-	d.partitionBitmap = make([]uint64, 1<<bits.Len32(min(highest/64, max(uint32(len(partitions)), 64))))
-	for _, p := range partitions {
-		d.partitionBitmap[int(p/64)&(len(d.partitionBitmap)-1)] |= 1 << (p % 64)
-	}
+	draft.partitionBitmap = newPartitionBitmap(partitions)
 	return err
+}
+
+// newPartitionBitmap returns a bitmap in which each of the ascending partition numbers has set one bit: partition p
+// sets bit p, modulo the bitmap's size.
+func newPartitionBitmap(partitions []uint32) []uint64 {
+	var highestWord uint32
+	if n := len(partitions); n > 0 {
+		highestWord = partitions[n-1] / 64
+	}
+	// A separate bit for each number is wasteful if the numbers are sparse, so allow about one word per partition.
+	wordBudget := max(uint32(len(partitions)), 64)
+	words := 1 << bits.Len32(min(highestWord, wordBudget)) // the next higher power of two
+	bitmap := make([]uint64, words)
+	for _, p := range partitions {
+		bitmap[int(p/64)%words] |= 1 << (p % 64)
+	}
+	return bitmap
 }
 
 // postingCursor reads one input of a k-way merge of summaries. A summary is an index over many segments. Its rows,
@@ -168,9 +181,9 @@ func (l *Log) setFilter(d *summaryDraft) error {
 // that the merged summary will not cover.
 type postingCursor struct {
 	postingReader
-	newSegmentNums []int          // maps a segment's number in the input to its number in the merged summary, or to -1 to skip it
+	newSegmentNums []int          // each input segment's number in the merged summary, or -1 to skip the segment
 	next           int            // number of the posting after current
-	current        layout.Posting // its segment number is already translated through numbers
+	current        layout.Posting // already has its new segment number
 	valid          bool           // current is set
 }
 
@@ -189,36 +202,29 @@ func (c *postingCursor) advance() {
 	}
 }
 
-// mergePostings produces the contents of the new summary d by a k-way merge of its sources. A summary has one posting
-// for each partition in each segment. mergePostings calls visit with the postings of each partition, in ascending
-// order. It stops if visit fails, and returns errSegmentGone if a source is damaged.
-func (l *Log) mergePostings(d *summaryDraft, visit func([]layout.Posting) error) (err error) {
+// mergePostings produces the contents of the new summary draft by a k-way merge of its sources. A summary has one
+// posting for each partition in each segment. mergePostings calls visit with the postings of each partition, in
+// ascending order. It stops if visit fails, and returns errSegmentGone if a source is damaged.
+func (l *Log) mergePostings(draft *summaryDraft, visit func([]layout.Posting) error) (err error) {
 	var cursors []*postingCursor
 	var fault error // of any source
 	defer func() {
-		for _, c := range cursors {
+		for _, cursor := range cursors {
 			// A failed read of mapped memory does not say which source it hit, so it disables all of them.
 			damage := fault
-			l.closePostings(&c.postingReader, &damage)
+			l.closePostings(&cursor.postingReader, &damage)
 			err = cmp.Or(damage, err)
 		}
 	}()
 	defer catchMmapFault(l.dir, &fault, debug.SetPanicOnFault(true))
-	for _, x := range d.sources {
-		c := &postingCursor{}
-		if !c.open(x, l.disk) {
+	for _, source := range draft.sources {
+		cursor := &postingCursor{}
+		if !cursor.open(source, l.disk) {
 			return errSegmentGone
 		}
-		cursors = append(cursors, c)
-		// Map the source's segment numbers to those of d. -1 means that d does not cover the segment.
-		for _, s := range x.segments {
-			n := searchSegments(d.segments, s.firstIndex())
-			if n < 0 || d.segments[n] != s {
-				n = -1
-			}
-			c.newSegmentNums = append(c.newSegmentNums, n)
-		}
-		c.advance()
+		cursors = append(cursors, cursor)
+		cursor.newSegmentNums = positionsIn(draft.segments, source.segments)
+		cursor.advance()
 	}
 	var postings []layout.Posting
 	for {
@@ -229,6 +235,18 @@ func (l *Log) mergePostings(d *summaryDraft, visit func([]layout.Posting) error)
 			return err
 		}
 	}
+}
+
+// positionsIn returns the position in list of each of the wanted segments, or -1 for one that is not in list.
+func positionsIn(list, wanted []*segment) (positions []int) {
+	for _, s := range wanted {
+		n := searchSegments(list, s.firstIndex())
+		if n < 0 || list[n] != s {
+			n = -1
+		}
+		positions = append(positions, n)
+	}
+	return positions
 }
 
 // nextPartition is one step of a k-way merge of postings, or (partition, segment) pairs. It takes all postings of the
@@ -265,50 +283,52 @@ func appendPostings(dst []byte, postings []layout.Posting) []byte {
 	return dst
 }
 
-// writeSummary writes d, an index of the partitions in many segments, to a new file, and maps that file. It includes
-// each segment's header and footer fields, so that Open need not read the segments. After an error there is no file.
-func (l *Log) writeSummary(d *summaryDraft, path string) error {
-	s := layout.Summary{StartLogPos: d.segments[0].startLogPos, Filter: d.partitionBitmap}
-	for _, g := range d.segments {
-		s.Segments = append(s.Segments, layout.SummarySegment{
-			EndLogPos:       g.endLogPos,
-			Created:         g.createdMillis,
-			MaxTime:         g.maxTime.Load(),
-			EndFilePos:      uint32(g.endFilePos.Load()),
-			FooterFilePos:   uint32(g.footerPosition()),
-			IndexPointCount: uint32(g.indexPointCount.Load()),
-			Seed:            g.storedSeed,
-			Flags:           g.makeHeader().Flags,
+// writeSummary writes draft, an index of the partitions in many segments, to a new file, and maps that file. It
+// includes each segment's header and footer fields, so that Open need not read the segments. After an error there is no
+// file.
+func (l *Log) writeSummary(draft *summaryDraft, path string) error {
+	contents := layout.Summary{StartLogPos: draft.segments[0].startLogPos, Filter: draft.partitionBitmap}
+	for _, seg := range draft.segments {
+		contents.Segments = append(contents.Segments, layout.SummarySegment{
+			EndLogPos:       seg.endLogPos,
+			Created:         seg.createdMillis,
+			MaxTime:         seg.maxTime.Load(),
+			EndFilePos:      uint32(seg.endFilePos.Load()),
+			FooterFilePos:   uint32(seg.footerPosition()),
+			IndexPointCount: uint32(seg.indexPointCount.Load()),
+			Seed:            seg.storedSeed,
+			Flags:           seg.makeHeader().Flags,
 		})
 	}
 	f, err := l.fs.Create(path)
 	if err != nil {
 		return err
 	}
-	head := s.EncodeHead(d.postingCount)
+	head := contents.EncodeHead(draft.postingCount)
 	if _, err = f.WriteAt(head, 0); err == nil {
-		err = l.writePostings(d, f, int64(len(head)))
+		err = l.writePostings(draft, f, int64(len(head)))
 	}
 	if err = errors.Join(err, f.Close()); err == nil {
-		d.mapping, err = l.mapWhole(path)
+		draft.mapping, err = l.mapWhole(path)
 	}
 	if err != nil {
 		return errors.Join(err, l.fs.Remove(path))
 	}
-	d.headBytes, d.postings = len(head), d.mapping.Bytes()[len(head):]
+	draft.headBytes, draft.postings = len(head), draft.mapping.Bytes()[len(head):]
 	return nil
 }
 
-// writePostings writes the body of d, an index over many segments, to f at file position pos. The body consists of
+// writePostings writes the body of draft, an index over many segments, to f at file position pos. The body consists of
 // postings. Each posting describes the batches of one partition in one segment.
-func (l *Log) writePostings(d *summaryDraft, f vfs.File, pos int64) error {
+func (l *Log) writePostings(draft *summaryDraft, f vfs.File, pos int64) error {
 	var buf []byte
 	flush := func() error {
 		_, err := f.WriteAt(buf, pos)
-		buf, pos = buf[:0], pos+int64(len(buf))
+		pos += int64(len(buf))
+		buf = buf[:0]
 		return err
 	}
-	err := l.mergePostings(d, func(postings []layout.Posting) error {
+	err := l.mergePostings(draft, func(postings []layout.Posting) error {
 		if buf = appendPostings(buf, postings); len(buf) < postingBuffer {
 			return nil
 		}

@@ -81,15 +81,17 @@ func newDiskReads(clock executor.Executor) *diskReads {
 	return &diskReads{semaphore: make(chan struct{}, maxLoaders), clock: clock}
 }
 
-// loader returns a loader that reads pages of mapping into memory, up to the file position endPos. r remembers the
+// loader returns a loader that reads pages of mapping into memory, up to endFilePos. tracker remembers the
 // pages that are already loaded. It forgets them after the time pageCacheTTL, because the kernel may have evicted them.
-func (d *diskReads) loader(mapping vfs.Mapping, r *pageCacheTracker, endFilePos int64) loader {
-	p, now := r.current.Load(), d.clock.Now()
-	if p == nil || now.Sub(p.since).Abs() > pageCacheTTL {
-		p = &loadedPages{since: now, blocks: make([]loadedBlock, len(mapping.Bytes())/(blockPages*pageSize)+1)}
-		r.current.Store(p)
+func (d *diskReads) loader(mapping vfs.Mapping, tracker *pageCacheTracker, endFilePos int64) loader {
+	recent := tracker.current.Load()
+	now := d.clock.Now()
+	if recent == nil || now.Sub(recent.since).Abs() > pageCacheTTL {
+		blockCount := len(mapping.Bytes())/(blockPages*pageSize) + 1
+		recent = &loadedPages{since: now, blocks: make([]loadedBlock, blockCount)}
+		tracker.current.Store(recent)
 	}
-	return loader{disk: d, mapping: mapping, loaded: p, endFilePos: endFilePos}
+	return loader{disk: d, mapping: mapping, loaded: recent, endFilePos: endFilePos}
 }
 
 // loader reads ranges of a memory-mapped file from the disk before they are accessed, many at a time. Its user calls
@@ -107,38 +109,41 @@ type loader struct {
 // pageRange is the pages [from, to) of a mapped file.
 type pageRange struct{ from, to int }
 
+func (r pageRange) contains(page int) bool { return r.from <= page && page < r.to }
+
+// pagesFor returns the number of pages that a file's first n bytes occupy.
+func pagesFor(n int64) int { return int((n + pageSize - 1) / pageSize) }
+
 // enqueue queues the n bytes at file position pos for loading. If many ranges are queued, it loads them before it
 // returns.
 func (l *loader) enqueue(pos, n int64) {
-	// These are page numbers, both exclusive: last is the end of the file's data, and stop the end of the request.
-	last := int((l.endFilePos + pageSize - 1) / pageSize)
-	stop := int((min(pos+n, l.endFilePos) + pageSize - 1) / pageSize)
-	for page := int(pos / pageSize); page < stop; {
+	endPage := pagesFor(min(pos+n, l.endFilePos))
+	for page := int(pos / pageSize); page < endPage; {
 		var previous *pageRange
 		if len(l.ranges) > 0 {
 			previous = &l.ranges[len(l.ranges)-1]
 		}
-		// Skip a page that is already in memory, or already queued.
-		if l.loaded.has(page) || previous != nil && previous.from <= page && page < previous.to {
+		alreadyQueued := previous != nil && previous.contains(page)
+		if l.loaded.has(page) || alreadyQueued {
 			page++
 			continue
 		}
 		// A block is an aligned run of blockPages pages. Handle one block at a time.
-		start := page / blockPages * blockPages
-		r := pageRange{page, min(stop, start+blockPages)}
+		blockStart := page / blockPages * blockPages
+		toLoad := pageRange{page, min(endPage, blockStart+blockPages)}
 		switch {
 		case previous != nil && previous.to == page:
 			// Merge with the adjacent previous range.
-			r.from = previous.from
+			toLoad.from = previous.from
 			l.pages -= previous.to - previous.from
 			l.ranges = l.ranges[:len(l.ranges)-1]
 		case l.loaded.blocks[page/blockPages].reads.Add(1) > readsBeforeFullLoad:
 			// This block has had many small reads, so load all of it.
-			r = pageRange{start, min(last, start+blockPages)}
+			toLoad = pageRange{blockStart, min(pagesFor(l.endFilePos), blockStart+blockPages)}
 		}
-		l.ranges = append(l.ranges, r)
-		l.pages += r.to - r.from
-		page = r.to
+		l.ranges = append(l.ranges, toLoad)
+		l.pages += toLoad.to - toLoad.from
+		page = toLoad.to
 		if len(l.ranges) == maxRangesInFlight || l.pages >= maxPagesInFlight {
 			l.loadQueued()
 		}
@@ -188,16 +193,17 @@ func (l *loader) load(pos, n int64) {
 	l.loadQueued()
 }
 
-// readAhead loads the segment after s into memory in the background, if readers seem to be reading through s. The sign
-// is that they have recently loaded half of its pages, and at least maxPagesInFlight; s.cachedPages tracks those pages.
-// Only one such task runs at a time. The caller holds a reference to s.
+// readAhead loads the segment after s into memory in the background, if readers seem to be reading through s because
+// they have recently loaded half of its pages. Only one such task runs at a time. The caller holds a reference to s.
 func (l *Log) readAhead(s *segment) {
-	p, segments := s.cachedPages.current.Load(), *l.segments.Load()
-	if p == nil || p.count.Load() < max(s.endFilePos.Load()/pageSize/2, maxPagesInFlight) || p.readAheadStarted.Load() {
+	loaded := s.cachedPages.current.Load()
+	segments := *l.segments.Load()
+	thresholdPages := max(s.endFilePos.Load()/pageSize/2, maxPagesInFlight)
+	if loaded == nil || loaded.count.Load() < thresholdPages || loaded.readAheadStarted.Load() {
 		return
 	}
-	i := sort.Search(len(segments), func(i int) bool { return segments[i].firstIndex() > s.firstIndex() })
-	if i >= len(segments)-1 {
+	next := sort.Search(len(segments), func(next int) bool { return segments[next].firstIndex() > s.firstIndex() })
+	if next >= len(segments)-1 {
 		return // the last segment was written lately, and still grows
 	}
 	// A reader must not wait for l.mu. If the task cannot start now, a later read starts it.
@@ -208,10 +214,10 @@ func (l *Log) readAhead(s *segment) {
 	if l.disk.readingAhead.Swap(true) {
 		return
 	}
-	p.readAheadStarted.Store(true)
+	loaded.readAheadStarted.Store(true)
 	l.background(0, func() {
 		defer l.disk.readingAhead.Store(false)
-		l.loadSegment(segments[i])
+		l.loadSegment(segments[next])
 	})
 }
 

@@ -114,23 +114,26 @@ func (s *segment) raw(offset, endOffset uint64, maxBytes int, disk *diskReads) (
 		return RawEntries{NextOffset: endOffset}, nil
 	}
 	// The first entry is always returned. Add the following ones while they are within the limits.
-	stop := pos + layout.EntrySize(h.BodyLen)
-	for stop+layout.EntryHeaderSize <= endPos {
-		bodyLen, first, span := layout.PeekEntryHeader(s.data[stop:])
-		if first >= endOffset || uint64(span) > endOffset-first ||
-			stop+layout.EntrySize(bodyLen)-pos > int64(maxBytes) {
+	resultEnd := pos + layout.EntrySize(h.BodyLen)
+	for resultEnd+layout.EntryHeaderSize <= endPos {
+		bodyLen, firstOffset, offsetCount := layout.PeekEntryHeader(s.data[resultEnd:])
+		beyondEndOffset := firstOffset >= endOffset || uint64(offsetCount) > endOffset-firstOffset
+		bytesWithEntry := resultEnd + layout.EntrySize(bodyLen) - pos
+		if beyondEndOffset || bytesWithEntry > int64(maxBytes) {
 			break
 		}
-		next, _, err := layout.ParseEntry(s.data[stop:endPos], s.seed)
+		next, _, err := layout.ParseEntry(s.data[resultEnd:endPos], s.seed)
 		if err != nil || next.CheckContinues(h.LogPosAfter(), s.cleaned) != nil {
 			break // a read that starts at this entry returns the error
 		}
-		h, stop = next, stop+layout.EntrySize(next.BodyLen)
+		h = next
+		resultEnd += layout.EntrySize(next.BodyLen)
 	}
-	raw = RawEntries{Bytes: s.data[pos:stop:stop], Format: layout.Version, Seed: s.storedSeed, NextOffset: h.LogPosAfter().Offset}
+	raw = RawEntries{Bytes: s.data[pos:resultEnd:resultEnd], Format: layout.Version, Seed: s.storedSeed}
+	raw.NextOffset = h.LogPosAfter().Offset
 	if s.cleaned {
 		raw.Format = FormatCleaned
-		if stop == endPos {
+		if resultEnd == endPos {
 			// No entry is left in the segment, so skip any removed offsets at its end.
 			raw.NextOffset = min(s.endLogPos.Offset, endOffset)
 		}
@@ -159,7 +162,7 @@ func (l *Log) WaitFor(ctx context.Context, offset uint64) error {
 // verifies the checksums of the header and the body, and that the entry follows the one before it. Entries of a cleaned
 // segment need only have ascending offsets.
 type entryReader struct {
-	b         []byte
+	unread    []byte
 	seed      layout.Seed
 	allowGaps bool     // entries may be missing, because they come from a cleaned segment
 	last      Position // after the previous entry
@@ -172,28 +175,28 @@ func newEntryReader(raw RawEntries) (*entryReader, error) {
 		return nil, fmt.Errorf("%w: the entries have format %d, but this library reads format %d",
 			ErrVersion, raw.Format, layout.Version)
 	}
-	return &entryReader{b: raw.Bytes, seed: layout.NewSeed(raw.Seed), allowGaps: raw.Format == FormatCleaned}, nil
+	return &entryReader{unread: raw.Bytes, seed: layout.NewSeed(raw.Seed), allowGaps: raw.Format == FormatCleaned}, nil
 }
 
 // Next returns the next entry, or false after the last one. The entry's body points into the bytes that the reader was
 // given. An error wraps ErrCorrupt, and all later calls return it, too.
 func (r *entryReader) Next() (Entry, bool, error) {
-	if len(r.b) == 0 {
+	if len(r.unread) == 0 {
 		return Entry{}, false, nil
 	}
-	h, body, err := layout.ParseEntry(r.b, r.seed)
+	h, body, err := layout.ParseEntry(r.unread, r.seed)
 	if err == nil && r.hasLast {
 		// The entry must follow the previous one. With r.allowGaps, removed entries may be missing between them.
 		err = h.CheckContinues(r.last, r.allowGaps)
 	}
-	if err == nil && layout.EntrySize(h.BodyLen) > int64(len(r.b)) {
+	if err == nil && layout.EntrySize(h.BodyLen) > int64(len(r.unread)) {
 		err = layout.ErrShortEntry
 	}
 	if err != nil {
 		return Entry{}, false, fmt.Errorf("entry after index %d, offset %d: %w: %w",
 			r.last.Index, r.last.Offset, ErrCorrupt, err)
 	}
-	r.b = r.b[layout.EntrySize(h.BodyLen):]
+	r.unread = r.unread[layout.EntrySize(h.BodyLen):]
 	r.last, r.hasLast = h.LogPosAfter(), true
 	return asEntry(&h, body), true, nil
 }

@@ -194,9 +194,7 @@ func segmentByOffset(segments []*segment, offset uint64) *segment {
 func (l *Log) replacementOf(s *segment) *segment {
 	for {
 		current := segmentByIndex(*l.segments.Load(), s.firstIndex())
-		// The cleaner moves entries to other file positions. Its output is recognized by a new checksum seed.
-		if current == nil || current == s || current.startLogPos != s.startLogPos || current.storedSeed != s.storedSeed ||
-			l.closeCalled.Load() {
+		if current == nil || current == s || !sameOrRepairedCopy(current, s) || l.closeCalled.Load() {
 			return nil
 		}
 		if err := current.pin(); err == nil {
@@ -205,6 +203,12 @@ func (l *Log) replacementOf(s *segment) *segment {
 			return nil
 		}
 	}
+}
+
+// sameOrRepairedCopy reports whether two segments have their common entries at the same file positions. A repair or a
+// truncation keeps a segment's checksum seed, whereas the log cleaner, which moves entries, chooses a new one.
+func sameOrRepairedCopy(a, b *segment) bool {
+	return a.startLogPos == b.startLogPos && a.storedSeed == b.storedSeed
 }
 
 // copyRecord makes rec's slices point to copies at the end of dst.
@@ -239,24 +243,24 @@ func (s *segment) read(offset uint64, z *decompressionCache, rec *Record) (err e
 		return err
 	}
 	err = e.read(offset, z, rec)
-	switch {
-	case err == nil:
+	if err == nil {
 		return nil
-	case (s.cleaned || Kind(e.h.Kind) == KindBatches) && errors.Is(err, ErrNoRecord):
-		// Batches imported from Kafka, which may have unused offsets, are in KindBatches entries.
-		return ErrNoRecord // the checksum of the entry is right
 	}
 	if errors.Is(err, ErrNoRecord) {
+		mayBeImported := Kind(e.header.Kind) == KindBatches
+		if s.cleaned || mayBeImported {
+			return ErrNoRecord
+		}
 		err = errors.New("the entry does not have the record")
 	}
-	return s.corruptionAt(e.filePos, e.h.Index, offset, err)
+	return s.corruptionAt(e.filePos, e.header.Index, offset, err)
 }
 
 // foundEntry is the entry that a search for an offset has found in a segment.
 type foundEntry struct {
 	filePos       int64 // file position of the entry
 	recordBodyPos int   // position in body from which to scan for the record; 0 stands for the first record
-	h             layout.EntryHeader
+	header        layout.EntryHeader
 	body          []byte
 }
 
@@ -266,11 +270,11 @@ func (s *segment) entryWith(offset uint64, endPos int64) (e foundEntry, err erro
 	if e.filePos, e.recordBodyPos, err = s.locate(offset, endPos); err != nil {
 		return e, err
 	}
-	if e.h, e.body, err = s.entry(e.filePos, endPos); err == nil {
-		err = s.checkFoundEntry(&e.h, offset)
+	if e.header, e.body, err = s.verifiedEntryAt(e.filePos, endPos); err == nil {
+		err = s.checkFoundEntry(&e.header, offset)
 	}
 	if err != nil {
-		return e, s.corruptionAt(e.filePos, e.h.Index, offset, err)
+		return e, s.corruptionAt(e.filePos, e.header.Index, offset, err)
 	}
 	return e, nil
 }
@@ -278,11 +282,11 @@ func (s *segment) entryWith(offset uint64, endPos int64) (e foundEntry, err erro
 // read decodes the entry's record at offset into rec, or returns ErrNoRecord. It picks the batch that contains offset,
 // decompresses it through the cache z if necessary, and scans it from the byte position e.recordBodyPos.
 func (e *foundEntry) read(offset uint64, z *decompressionCache, rec *Record) error {
-	body, first, err := batchWith(&e.h, e.body, offset)
+	body, first, err := batchWith(&e.header, e.body, offset)
 	if err != nil {
 		return err
 	}
-	r, err := z.reader(batchIDOf(&e.h, first), first, body, nil)
+	r, err := z.reader(batchIDOf(&e.header, first), first, body, nil)
 	if err != nil {
 		return err
 	}
@@ -312,52 +316,52 @@ func findRecord(r *batch.Reader, position int, offset uint64, rec *Record) error
 // For speed, locate skips from entry to entry without verifying their headers. The caller must therefore verify the
 // resulting entry, and check its offsets.
 func (s *segment) locate(offset uint64, endPos int64) (pos int64, recordPos int, err error) {
-	at := uint32(offset - s.startLogPos.Offset)
-	// p is the last point (element) of the index at or before offset. Its number is n-1.
-	n, p := s.index.pointForOffset(at)
-	pos = int64(p.EntryFilePos)
-	// Try to compute the position, because scanning costs a cache miss at each step. If the next point is 4,000 bytes
-	// and 40 offsets after p, guess that each offset takes 100 bytes.
-	if size := s.index.guessBytesPerOffset(n, &p); size > 0 {
-		ahead := int64(at-p.RelativeOffset) * int64(size)
-		// The guess is right if the records between the points are known to have one size, and point n is undamaged.
-		if s.equalSizeRanges.has(n-1) && s.index.isPointIntact(n) {
-			return pos, int(recordPosInBatch(&p)) + int(ahead), nil
+	relativeOffset := uint32(offset - s.startLogPos.Offset)
+	nextPoint, point := s.index.pointForOffset(relativeOffset)
+	pos = int64(point.EntryFilePos)
+	// Try to compute the position, because scanning costs a cache miss at each step. If the index points around the
+	// record are 4,000 bytes and 40 offsets apart, guess that each offset takes 100 bytes.
+	if bytesPerOffset := s.index.guessBytesPerOffset(nextPoint, &point); bytesPerOffset > 0 {
+		bytesAhead := int64(relativeOffset-point.RelativeOffset) * int64(bytesPerOffset)
+		// The guess is right if the records between the points are known to have one size.
+		if s.equalSizeRanges.has(nextPoint-1) && s.index.isPointIntact(nextPoint) {
+			return pos, int(recordPosInBatch(&point)) + int(bytesAhead), nil
 		}
 		// It is also right if the wanted entry starts there, as with equally long entries of one record each.
-		if s.isEntry(pos+ahead, offset, endPos) {
-			return pos + ahead, 0, nil
+		if s.isEntry(pos+bytesAhead, offset, endPos) {
+			return pos + bytesAhead, 0, nil
 		}
 	}
 	if s.cleaned {
-		return s.locateNext(offset, &p, n > 0, endPos)
+		isRealPoint := nextPoint > 0
+		return s.locateNext(offset, &point, isRealPoint, endPos)
 	}
 	for pos+layout.EntryHeaderSize <= endPos {
-		bodyLen, first, span := layout.PeekEntryHeader(s.data[pos:])
-		if offset < first {
-			return 0, 0, s.corruptionAt(pos, 0, offset, layout.ErrOutOfSequence)
+		bodyLen, firstOffset, offsetCount := layout.PeekEntryHeader(s.data[pos:])
+		if offset < firstOffset {
+			return 0, 0, s.corruptionAt(pos, unknownIndex, offset, layout.ErrOutOfSequence)
 		}
-		if offset-first < uint64(span) {
-			if pos == int64(p.EntryFilePos) {
-				recordPos = int(p.RecordBodyPos)
+		if offset-firstOffset < uint64(offsetCount) {
+			if pos == int64(point.EntryFilePos) {
+				recordPos = int(point.RecordBodyPos)
 			}
 			return pos, recordPos, nil
 		}
 		pos += layout.EntrySize(bodyLen)
 	}
-	return 0, 0, s.corruptionAt(pos, 0, offset, layout.ErrShortEntry)
+	return 0, 0, s.corruptionAt(pos, unknownIndex, offset, layout.ErrShortEntry)
 }
 
 // locateNext finds the entry that contains offset or, if the cleaner has removed that entry, the next one. It returns
 // the entry's file position, and the position in its body from which to scan for the record.
 //
-// The search runs from p, an element of the sparse index at or before offset, to the file position endPos. If the index
-// has no such element, p points to the segment's first entry, and isRealPoint is false. Each entry header is verified,
-// so that a damaged entry is not mistaken for a removed one.
+// The search runs from point, an element of the sparse index at or before offset, to the file position endPos. If the
+// index has no such element, point refers to the segment's first entry, and isRealPoint is false. Each entry header is
+// verified, so that a damaged entry is not mistaken for a removed one.
 func (s *segment) locateNext(
-	offset uint64, p *layout.Point, isRealPoint bool, endPos int64,
+	offset uint64, point *layout.Point, isRealPoint bool, endPos int64,
 ) (pos int64, recordPos int, err error) {
-	start := int64(p.EntryFilePos)
+	start := int64(point.EntryFilePos)
 	for pos = start; pos < endPos; {
 		h, err := layout.ParseEntryHeader(s.data[pos:endPos], s.seed)
 		if err == nil && isRealPoint && pos == start && h.Offset > offset {
@@ -365,12 +369,12 @@ func (s *segment) locateNext(
 			err = layout.ErrOutOfSequence
 		}
 		if err != nil {
-			return 0, 0, s.corruptionAt(pos, 0, offset, err)
+			return 0, 0, s.corruptionAt(pos, unknownIndex, offset, err)
 		}
 		if h.LogPosAfter().Offset > offset {
 			if pos == start && h.Offset <= offset {
 				// The index points to a record within this entry, so the records before that one can be skipped.
-				recordPos = int(p.RecordBodyPos)
+				recordPos = int(point.RecordBodyPos)
 			}
 			return pos, recordPos, nil
 		}
@@ -405,10 +409,10 @@ func (s *segment) isEntry(pos int64, offset uint64, end int64) bool {
 // one bit for each block of this size, because at most one such entry can start in a block.
 const verifyOnceBytes = 4096
 
-// entry returns the header and the body of the entry at file position pos, after verifying their checksums. A long
-// body, of at least verifyOnceBytes bytes, is verified only the first time. At most one long entry can start in each
-// block of that size, so s.verifiedBodies remembers the entry by the number of its block.
-func (s *segment) entry(pos, end int64) (h layout.EntryHeader, body []byte, err error) {
+// verifiedEntryAt returns the header and the body of the entry at file position pos, after verifying their checksums. A
+// long body, of at least verifyOnceBytes bytes, is verified only the first time. At most one long entry can start in
+// each block of that size, so s.verifiedBodies remembers the entry by the number of its block.
+func (s *segment) verifiedEntryAt(pos, end int64) (h layout.EntryHeader, body []byte, err error) {
 	if h, body, err = layout.SplitEntry(s.data[pos:end], s.seed); err != nil {
 		return h, nil, err
 	}
@@ -438,32 +442,37 @@ func (s *segment) noteUniformRecords(pos int64, h *layout.EntryHeader, body []by
 	if err != nil {
 		return
 	}
-	// Visit each interval that begins in the entry. It runs from p, which is point n-1, to point n. guessBytesPerOffset
-	// guesses the size of its records, and hasEqualSizes checks the guess.
-	for n, p := s.index.pointForOffset(uint32(h.Offset - s.startLogPos.Offset)); int64(p.EntryFilePos) <= pos; n++ {
-		if size := s.index.guessBytesPerOffset(n, &p); size > 0 && int64(p.EntryFilePos) == pos && s.hasEqualSizes(r, n, &p, size) {
-			s.equalSizeRanges.add(n-1, s.index.capacity())
+	// Each interval runs from the point start to the point with the number nextPoint.
+	nextPoint, start := s.index.pointForOffset(uint32(h.Offset - s.startLogPos.Offset))
+	for ; int64(start.EntryFilePos) <= pos; nextPoint++ {
+		guessedBytes := s.index.guessBytesPerOffset(nextPoint, &start)
+		startsInEntry := int64(start.EntryFilePos) == pos
+		if guessedBytes > 0 && startsInEntry && s.hasEqualSizes(r, nextPoint, &start, guessedBytes) {
+			s.equalSizeRanges.add(nextPoint-1, s.index.capacity())
 		}
-		if int64(n) >= s.index.pointCount.Load() {
+		if int64(nextPoint) >= s.index.pointCount.Load() {
 			return
 		}
-		p = s.index.point(n)
+		start = s.index.point(nextPoint)
 	}
 }
 
 // hasEqualSizes reports whether all records between two adjacent points of the sparse index have the given size and
-// consecutive offsets. The points are p, which is number n-1, and number n. r reads the batch that contains p.
-func (s *segment) hasEqualSizes(r batch.Reader, n int, p *layout.Point, size uint32) bool {
-	q := s.index.point(n)
-	if !s.index.isPointIntact(n-1) || !s.index.isPointIntact(n) || q.EntryFilePos != p.EntryFilePos || r.Seek(int(recordPosInBatch(p))) != nil {
+// consecutive offsets. The points are start, and the one with the number nextPoint. r reads the batch of start.
+func (s *segment) hasEqualSizes(r batch.Reader, nextPoint int, start *layout.Point, recordBytes uint32) bool {
+	end := s.index.point(nextPoint)
+	bothIntact := s.index.isPointIntact(nextPoint-1) && s.index.isPointIntact(nextPoint)
+	sameEntry := end.EntryFilePos == start.EntryFilePos
+	startPos := recordPosInBatch(start)
+	if !bothIntact || !sameEntry || r.Seek(int(startPos)) != nil {
 		return false
 	}
-	for i := range q.RelativeOffset - p.RelativeOffset {
-		if r.Position() != int(recordPosInBatch(p)+i*size) {
+	for i := range end.RelativeOffset - start.RelativeOffset {
+		if r.Position() != int(startPos+i*recordBytes) {
 			return false
 		}
 		offset, ok, err := r.Skip()
-		if !ok || err != nil || offset != s.startLogPos.Offset+uint64(p.RelativeOffset+i) {
+		if !ok || err != nil || offset != s.startLogPos.Offset+uint64(start.RelativeOffset+i) {
 			return false
 		}
 	}
@@ -535,8 +544,8 @@ func (z *decompressionCache) reader(
 			return batch.Reader{}, fmt.Errorf("%w: %w", errMemoryRefused, err)
 		}
 	}
-	if p := z.last.Load(); p != nil {
-		if last := p.Value(); last != nil && last.id == id {
+	if weakRef := z.last.Load(); weakRef != nil {
+		if last := weakRef.Value(); last != nil && last.id == id {
 			return batch.NewReader(last.body, baseOffset)
 		}
 	}

@@ -78,7 +78,7 @@ func (l *Log) findBatch(partition uint32, offset uint64) (*segment, verifiedBatc
 		}
 	}
 	search := partitionSearch{log: l, segments: segments, partition: partition, offset: offset, maxBatches: 1}
-	if err := search.run(); err != nil || search.bestSegment == nil {
+	if err := search.run(); err != nil || !search.found() {
 		return search.bestSegment, verifiedBatch{}, cmp.Or(err, ErrNoRecord)
 	}
 	b, err := search.bestSegment.verifyBatch(search.rows)
@@ -103,7 +103,8 @@ func (s *segment) verifyBatch(rows partitionRows) (b verifiedBatch, err error) {
 	}
 	if len(body) >= verifyOnceBytes {
 		h, _ := batch.ParseHeader(body) // readRecord reports a malformed batch
-		b.endOffset, b.index = b.row.BaseOffset+uint64(h.LastOffsetDelta)+1, newRecordIndex(body)
+		b.endOffset = b.row.BaseOffset + uint64(h.LastOffsetDelta) + 1
+		b.index = newRecordIndex(body)
 	}
 	return b, nil
 }
@@ -212,7 +213,9 @@ func (c *batchCache) put(b verifiedBatch, offset uint64, now time.Time) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if c.batches == nil || c.expired(now) || c.bytes >= maxIndexedBytes {
-		c.batches, c.bytes, c.since = map[cacheKey][]verifiedBatch{}, 0, now
+		c.batches = map[cacheKey][]verifiedBatch{}
+		c.bytes = 0
+		c.since = now
 	}
 	// The cache has one sorted list of batches for each partition and each range of offsetsPerCacheKey offsets.
 	key := cacheKey{uint64(b.row.Partition), offset / offsetsPerCacheKey}

@@ -32,7 +32,7 @@ func (l *Log) Recovery() Recovery { return l.recovery }
 type recovering struct {
 	*Log
 	firstIndexes    []uint64 // indexes of the segments' first entries, from the file names
-	obsolete        []uint64 // like starts, for leftover segments from before the beginning of the log
+	obsolete        []uint64 // likewise, for leftover segments from before the beginning of the log
 	segments        []*segment
 	maxEntryIndex   uint64   // the highest index that the current segment can have: truncated entries may follow it
 	recoveredLogPos Position // after the last intact entry
@@ -72,8 +72,16 @@ func (l *Log) recover() (err error) {
 	if err != nil {
 		return err
 	}
-	// The files are valid. Initialize the log's state in memory from them. The log runs from its origin to
-	// r.recoveredLogPos. cleanedEnd is the end of the last segment that the cleaner has rewritten.
+	if err := r.initPositions(); err != nil {
+		return err
+	}
+	return r.resumeLastSegment()
+}
+
+// initPositions sets the log's state in memory from the recovered files: where the log begins and ends, and how much of
+// it readers may see.
+func (r *recovering) initPositions() (err error) {
+	l := r.Log
 	l.startLogPos.Store(new(Position(r.state.current.StartLogPos)))
 	l.cleanedEnd.Store(l.startLogPos.Load())
 	for _, s := range r.segments {
@@ -96,6 +104,12 @@ func (l *Log) recover() (err error) {
 		l.visible.commitIndex, l.visible.lastVisibleIndex = cleanedEnd.Index, cleanedEnd.Index
 		l.endOffset.Store(cleanedEnd.Offset)
 	}
+	return nil
+}
+
+// resumeLastSegment makes the last recovered segment the active one and, if it is unsealed, prepares it for appends.
+func (r *recovering) resumeLastSegment() error {
+	l := r.Log
 	n := len(r.segments)
 	if n == 0 {
 		return nil
@@ -163,30 +177,10 @@ func (r *recovering) classifyFiles() error {
 func (r *recovering) findLogStart() error {
 	state := r.state.current
 	switch {
-	case state.Sequence == 0:
-		// No state was ever saved.
-		if len(r.firstIndexes) > 0 {
-			r.opts.Logger.Warn("the state file is missing; the log starts with the first existing segment",
-				"dir", r.dir)
-			s, err := r.openSegment(r.firstIndexes[0])
-			if err != nil {
-				return r.badHeader(r.firstIndexes[0], err)
-			}
-			state.StartLogPos = s.startLogPos
-			if err := s.release(); err != nil {
-				return err
-			}
+	case !r.state.wasSaved():
+		if err := r.createFirstState(); err != nil {
+			return err
 		}
-		if len(r.firstIndexes) == 0 {
-			// The log is new, so start the checksum over its rewritten segments (the fingerprint) with none.
-			state.Fingerprints = layout.OnlyFingerprint(layout.EmptyFingerprint)
-		}
-		if !r.opts.ReadOnly {
-			if err := r.state.save(state); err != nil {
-				return err
-			}
-		}
-		r.state.current.StartLogPos = state.StartLogPos
 	case state.ResetInProgress:
 		// A crash has interrupted a Reset, which deletes all segments.
 		if err := r.dropSegments(0, len(r.firstIndexes)); err != nil {
@@ -208,6 +202,33 @@ func (r *recovering) findLogStart() error {
 	return nil
 }
 
+// createFirstState initializes a state file that was never saved. Either the log is new, or its state file was lost,
+// and it now begins with its oldest segment.
+func (r *recovering) createFirstState() error {
+	state := r.state.current
+	if len(r.firstIndexes) == 0 {
+		// The fingerprint is a hash of the segments that the log cleaner has rewritten, and a new log has none.
+		state.Fingerprints = layout.OnlyFingerprint(layout.EmptyFingerprint)
+	} else {
+		r.opts.Logger.Warn("the state file is missing; the log starts with the first existing segment", "dir", r.dir)
+		oldest, err := r.openSegment(r.firstIndexes[0])
+		if err != nil {
+			return r.badHeader(r.firstIndexes[0], err)
+		}
+		state.StartLogPos = oldest.startLogPos
+		if err := oldest.release(); err != nil {
+			return err
+		}
+	}
+	if !r.opts.ReadOnly {
+		if err := r.state.save(state); err != nil {
+			return err
+		}
+	}
+	r.state.current.StartLogPos = state.StartLogPos
+	return nil
+}
+
 // endReset completes a [Log.Reset] whose segments have been deleted: it syncs the directory, and clears the state
 // file's flag for a reset in progress.
 func (l *Log) endReset() error {
@@ -215,24 +236,24 @@ func (l *Log) endReset() error {
 		return err
 	}
 	next := l.state.current
-	// The empty log is synced exactly up to its beginning, StartLogPos. true means that this write is synced too.
-	if err := l.state.saveDurableIndex(next.StartLogPos.Index, true); err != nil {
+	// The empty log is synced exactly up to its beginning.
+	if err := l.state.saveDurableIndex(next.StartLogPos.Index, withSync); err != nil {
 		return err
 	}
 	next.ResetInProgress = false
 	return l.state.save(next)
 }
 
-// dropSegments forgets the segments r.firstIndexes[i:k]. Unless the log is read-only, it removes their files, newest
-// first.
-func (r *recovering) dropSegments(i, k int) error {
-	for n := k - 1; n >= i && !r.opts.ReadOnly; n-- {
+// dropSegments forgets the segments r.firstIndexes[from:to]. Unless the log is read-only, it removes their files,
+// newest first.
+func (r *recovering) dropSegments(from, to int) error {
+	for n := to - 1; n >= from && !r.opts.ReadOnly; n-- {
 		r.filesChanged = true
 		if err := r.removeFiles(r.firstIndexes[n]); err != nil {
 			return err
 		}
 	}
-	r.firstIndexes = slices.Delete(r.firstIndexes, i, k)
+	r.firstIndexes = slices.Delete(r.firstIndexes, from, to)
 	return nil
 }
 
@@ -262,7 +283,7 @@ func (r *recovering) openSegment(firstIndex uint64) (*segment, error) {
 	if fixed, failed := r.fixSegmentHeader(path); !fixed || failed != nil {
 		return nil, cmp.Or(failed, err)
 	}
-	return r.openSegmentFile(path, true)
+	return r.openSegmentFile(path, readWrite)
 }
 
 // isBadHeader reports whether err says that a segment's header is invalid.
@@ -287,6 +308,14 @@ func (r *recovering) badHeader(first uint64, err error) error {
 	return err
 }
 
+// nextEntryCorrupt returns the error for damage at file position pos of s, where recovery expected the next entry.
+func (r *recovering) nextEntryCorrupt(s *segment, pos int64, reason error) error {
+	return s.corruptionAt(pos, r.recoveredLogPos.Index+1, r.recoveredLogPos.Offset, reason)
+}
+
+// isLastFile reports whether segment i is the newest one in the directory.
+func (r *recovering) isLastFile(i int) bool { return i == len(r.firstIndexes)-1 }
+
 // openAll opens the segments in order, and checks that each continues the previous one. It scans the unsealed ones, and
 // cuts off a torn write at the end of the log.
 func (r *recovering) openAll() error {
@@ -299,7 +328,7 @@ func (r *recovering) openAll() error {
 		first := r.firstIndexes[i]
 		// After a truncation, a file may still have entries whose indexes now belong to the next segment.
 		r.maxEntryIndex = math.MaxUint64
-		if i+1 < len(r.firstIndexes) {
+		if !r.isLastFile(i) {
 			r.maxEntryIndex = r.firstIndexes[i+1] - 1
 		}
 		s, err := r.openSegment(first)
@@ -310,18 +339,10 @@ func (r *recovering) openAll() error {
 			return errors.Join(s.corruptionAt(0, s.firstIndex(), s.startLogPos.Offset, errName), s.release())
 		}
 		if s.startLogPos != r.recoveredLogPos {
-			// s does not begin where the log so far ends. A crash can cause that only by losing the last entries of an
-			// unsealed previous segment, and the log is then cut there. Anything else is corruption.
-			if i == 0 || r.segments[i-1].sealed || s.startLogPos.Index == r.recoveredLogPos.Index {
-				return errors.Join(s.corruptionAt(0, r.recoveredLogPos.Index+1, r.recoveredLogPos.Offset, layout.ErrOutOfSequence), s.release())
-			}
-			if err := s.release(); err != nil {
-				return err
-			}
-			return r.truncateTornWrite(i-1, layout.ErrOutOfSequence)
+			return r.truncateAtGap(s, i)
 		}
 		r.segments = append(r.segments, s)
-		if err := r.restoreFooter(s, i == len(r.firstIndexes)-1); err != nil {
+		if err := r.restoreFooter(s, r.isLastFile(i)); err != nil {
 			return err
 		}
 		if s.cleaned {
@@ -342,7 +363,7 @@ func (r *recovering) openAll() error {
 		if err != nil {
 			return err
 		}
-		if entryErr != nil || i == len(r.firstIndexes)-1 {
+		if entryErr != nil || r.isLastFile(i) {
 			return r.truncateTornWrite(i, entryErr)
 		}
 	}
@@ -351,6 +372,20 @@ func (r *recovering) openAll() error {
 			Reason: fmt.Sprintf("entries up to %d are missing, although they were durable", r.durableIndex)}
 	}
 	return nil
+}
+
+// truncateAtGap handles s, segment number i, which does not begin where the previous segment ends. If a crash can have
+// lost the last entries of that segment, the log is truncated there. Anything else is corruption. It releases s.
+func (r *recovering) truncateAtGap(s *segment, i int) error {
+	previousUnsealed := i > 0 && !r.segments[i-1].sealed
+	entriesMissing := s.startLogPos.Index != r.recoveredLogPos.Index
+	if !previousUnsealed || !entriesMissing {
+		return errors.Join(r.nextEntryCorrupt(s, 0, layout.ErrOutOfSequence), s.release())
+	}
+	if err := s.release(); err != nil {
+		return err
+	}
+	return r.truncateTornWrite(i-1, layout.ErrOutOfSequence)
 }
 
 // dropMergedSegments finishes the work of a cleaner that crashed after it had merged several segments into s, but
@@ -363,132 +398,8 @@ func (r *recovering) dropMergedSegments(s *segment, i int) error {
 		return s.corruptionAt(int64(len(s.data)), s.firstIndex(), s.startLogPos.Offset, reason)
 	}
 	r.maxEntryIndex = math.MaxUint64 // a cleaned segment has no truncated entries at which a scan would have to stop
-	n, _ := slices.BinarySearch(r.firstIndexes[i:], s.endLogPos.Index+1)
-	return r.dropSegments(i, i+n)
-}
-
-// restoreFooter makes sure that a finished segment has a valid footer on the disk. s.sealed is false if no valid footer
-// was found. restoreFooter then tries to rebuild it from the segment's index.
-//
-// With mustRewrite, it writes even a valid footer again. The log's last segment needs that, because its footer may be
-// only in the page cache. The footer marks where a truncation has ended the log, so losing it would undo the
-// truncation.
-func (r *recovering) restoreFooter(s *segment, mustRewrite bool) error {
-	if !s.sealed {
-		if err := r.remakeFooter(s); err != nil {
-			return err
-		}
-		// If s is sealed now, its footer was rebuilt in memory, and must be written.
-		mustRewrite = s.sealed
-	}
-	if !s.sealed || !mustRewrite || r.opts.ReadOnly {
-		return nil
-	}
-	if err := s.writeFooter(s.footerFilePos); err != nil {
-		return err
-	}
-	return s.file.Sync()
-}
-
-// remakeFooter handles a segment without a valid footer. If s was sealed and only the footer is damaged, it restores
-// the footer's values in memory from the header of the index file, and marks s as sealed.
-func (r *recovering) remakeFooter(s *segment) error {
-	at := int64(len(s.data)) - layout.FooterSize
-	if at < layout.SegmentHeaderSize || layout.IsZero(s.data[at:at+layout.FooterUsed]) {
-		// No footer was ever written.
-		return nil
-	}
-	ix, header, err := openIndex(r.fs, s.indexPath(), false)
-	if err != nil {
-		return nil // the segment will be scanned
-	}
-	if r.checkIndex(s, ix, header) == nil && s.footerPosAfter(header.EndFilePos) == at {
-		r.opts.Logger.Warn("segment footer is damaged; using the index instead", "file", s.path)
-		s.endLogPos, s.footerFilePos, s.sealed = header.EndLogPos, at, true
-		s.endFilePos.Store(header.EndFilePos)
-		s.maxTime.Store(header.MaxTime)
-	}
-	return ix.close()
-}
-
-// footerPosAfter returns the file position at which the footer belongs if the segment's entries end at pos. It skips
-// any entries that TruncateSuffix has left in the file after pos.
-func (s *segment) footerPosAfter(pos int64) int64 {
-	for {
-		h, err := layout.ParseEntryHeader(s.data[min(pos, int64(len(s.data))):], s.seed)
-		if err != nil {
-			return layout.FooterAt(pos)
-		}
-		pos += layout.EntrySize(h.BodyLen)
-	}
-}
-
-// openSealed opens the index file of a sealed segment. If the file is unusable or does not match the segment, it
-// rebuilds the index. Finally, it trims any preallocated space from the segment's file.
-func (r *recovering) openSealed(s *segment) error {
-	ix, header, err := openIndex(r.fs, s.indexPath(), !r.opts.ReadOnly)
-	if err == nil {
-		if header.Seed == s.storedSeed && header.EndFilePos == s.endFilePos.Load() && header.EndLogPos == s.endLogPos {
-			s.index = ix
-			return r.trimAndClose(s)
-		}
-		err = errors.Join(errors.New("the index belongs to another segment"), ix.close())
-	}
-	// s.endLogPos and s.endFilePos say where the entries end according to the footer. rebuildIndex overwrites both with
-	// what its scan finds, so save them. If the scan ends elsewhere, the segment is damaged.
-	last, end := s.endLogPos, s.endFilePos.Load()
-	entryErr, err := r.rebuildIndex(s, err)
-	if err != nil {
-		return err
-	}
-	if s.endFilePos.Load() != end || layout.CheckSegmentEnd(r.recoveredLogPos, last, s.cleaned) != nil {
-		return s.corruptionAt(s.endFilePos.Load(), r.recoveredLogPos.Index+1, r.recoveredLogPos.Offset, cmp.Or(entryErr, layout.ErrOutOfSequence))
-	}
-	r.recoveredLogPos, s.endLogPos = last, last
-	if !r.opts.ReadOnly {
-		if err := s.index.seal(s.indexHeader()); err != nil {
-			return err
-		}
-	}
-	return r.trimAndClose(s)
-}
-
-// trimAndClose closes the files of the sealed segment s, after trimming any unused space from it. TruncateSuffix writes
-// a footer at the very end of the preallocated file, and leaves the trimming for later, so a crash can leave such
-// space.
-func (r *recovering) trimAndClose(s *segment) error {
-	if end := s.endFilePos.Load(); s.footerFilePos > layout.FooterAt(end) && !r.opts.ReadOnly {
-		// Truncated entries may still follow end. foot is the first place for a footer after them.
-		if foot := s.footerPosAfter(end); foot < s.footerFilePos {
-			// Sealing again writes the footer at its proper position, and truncates and closes the file.
-			s.footerFilePos = foot
-			return r.seal(s)
-		}
-	}
-	return s.closeFiles()
-}
-
-// rebuildIndex creates a new index for s by scanning all its entries. reason says why the old index is unusable.
-// entryErr describes the invalid entry at which the scan ended, and is nil if only unused space follows.
-func (r *recovering) rebuildIndex(s *segment, reason error) (entryErr, err error) {
-	r.opts.Logger.Info("rebuilding index", "file", s.indexPath(), "reason", reason)
-	r.recovery.IndexesRebuilt++
-	capacity := indexCapacity(int64(len(s.data)), r.opts.IndexInterval)
-	if r.opts.ReadOnly {
-		s.index = &index{path: s.indexPath(), data: make([]byte, capacity)}
-	} else {
-		r.filesChanged = true
-		if s.index, err = createIndex(r.fs, s.indexPath(), capacity); err != nil {
-			return nil, err
-		}
-		// Make the new file durable now. If s is sealed later, a crash must not bring the old index back next to it.
-		if err := r.fs.SyncDir(r.dir); err != nil {
-			return nil, err
-		}
-	}
-	r.recoveredLogPos = s.startLogPos
-	s.maxTime.Store(layout.NoTime)
-	return r.scanFrom(s, layout.SegmentHeaderSize)
+	mergedCount, _ := slices.BinarySearch(r.firstIndexes[i:], s.endLogPos.Index+1)
+	return r.dropSegments(i, i+mergedCount)
 }
 
 // scan verifies and indexes those entries of the unsealed segment s that its index file does not cover yet. entryErr
@@ -509,7 +420,8 @@ func (r *recovering) scan(s *segment) (entryErr, err error) {
 		s.index, err = ix.inMemory()
 	} else {
 		// Write the index again, in case the previous process failed to sync it.
-		s.index, err = ix, ix.rewrite()
+		s.index = ix
+		err = ix.rewrite()
 	}
 	if err != nil {
 		return nil, err
@@ -522,63 +434,14 @@ func (r *recovering) scan(s *segment) (entryErr, err error) {
 	return r.scanFrom(s, indexHeader.EndFilePos)
 }
 
-// indexSkippedBatches rebuilds the in-memory index that locates each partition's batches, for the bytes of s before
-// indexHeader.End. Recovery's main scan skips those bytes, because the segment's index file covers them. If they are
-// damaged, s gets no in-memory index, and therefore takes no more appends.
-func (r *recovering) indexSkippedBatches(s *segment, indexHeader layout.IndexHeader) {
-	s.endLogPos = indexHeader.EndLogPos
-	s.endFilePos.Store(indexHeader.EndFilePos)
-	live := newActiveBatchIndex(len(s.data))
-	kind, err := s.lastRecordKind()
-	// Only entries of KindBatches name partitions. Each of their batches becomes one row of the index.
-	if err == nil && kind == KindBatches {
-		err = s.collectRows(live, indexHeader.EndFilePos)
-	}
-	if err != nil {
-		r.opts.Logger.Warn("cannot index the partitions of a segment; the next append starts a new one", "err", err)
-		return
-	}
-	s.partitionIndex.active.Store(live)
-}
-
-// checkIndex checks that the index file ix belongs to the segment s. The index is sparse: its rows, called points,
-// locate only some entries. So checkIndex reads the entries from the last point on, which must end where the index's
-// header says.
-func (r *recovering) checkIndex(s *segment, ix *index, header layout.IndexHeader) error {
-	if header.Seed != s.storedSeed { // each segment has its own checksum seed, which its index repeats
-		return errors.New("the index belongs to another segment")
-	}
-	if header.EndLogPos.Index > r.maxEntryIndex && !s.cleaned {
-		return errors.New("the index covers truncated entries")
-	}
-	// An index must have a point, and room for the points of a full segment. The exception is a segment that the log
-	// cleaner has rewritten.
-	if header.EndFilePos > int64(len(s.data)) ||
-		!s.cleaned && (header.PointCount == 0 ||
-			int64(len(ix.data)) < indexCapacity(int64(len(s.data)), r.opts.IndexInterval)) {
-		return errors.New("the index does not cover the segment")
-	}
-	p, pos := s.startLogPos, ix.scanPosBefore(math.MaxUint32) // the entry of the last point
-	for pos >= layout.SegmentHeaderSize && pos < header.EndFilePos {
-		h, err := layout.ParseEntryHeader(s.data[pos:], s.seed)
-		if err != nil {
-			return err
-		}
-		p, pos = h.LogPosAfter(), pos+layout.EntrySize(h.BodyLen)
-	}
-	if pos != header.EndFilePos || layout.CheckSegmentEnd(p, header.EndLogPos, s.cleaned) != nil {
-		return errors.New("the index belongs to another segment")
-	}
-	return nil
-}
-
-// walk returns a scanner for the entries of s, which expects the first entry to follow the log position
+// newFileScanner returns a scanner for the entries of s, which expects the first entry to follow the log position
 // r.recoveredLogPos. It reads the file instead of the mapping: the first access to a mapped page costs several times as
 // much as copying it, and most pages are not needed again.
-func (r *recovering) walk(s *segment) *layout.Walk {
+func (r *recovering) newFileScanner(s *segment) *layout.Walk {
 	r.source.Reset(s.file, int64(len(s.data)))
 	w := &layout.Walk{
-		Source: &r.source, Seed: s.seed, MaxFilePos: int64(len(s.data)), AllowGaps: s.cleaned, LogPos: r.recoveredLogPos, LogPosExact: true,
+		Source: &r.source, Seed: s.seed, MaxFilePos: int64(len(s.data)), AllowGaps: s.cleaned,
+		LogPos: r.recoveredLogPos, LogPosExact: true,
 	}
 	if s.sealed {
 		w.MaxFilePos = s.endFilePos.Load()
@@ -590,35 +453,35 @@ func (r *recovering) walk(s *segment) *layout.Walk {
 // end of s past the last intact entry. entryErr describes the invalid entry at which the scan ended, and is nil if only
 // unused space follows.
 func (r *recovering) scanFrom(s *segment, pos int64) (entryErr, err error) {
-	start, w := pos, r.walk(s)
-	for pos+layout.EntryHeaderSize <= w.MaxFilePos && w.LogPos.Index < r.maxEntryIndex {
-		h, body, bad, err := r.nextEntry(s, w, pos)
+	start := pos
+	scanner := r.newFileScanner(s)
+	for pos+layout.EntryHeaderSize <= scanner.MaxFilePos && scanner.LogPos.Index < r.maxEntryIndex {
+		h, body, invalid, err := r.nextEntry(s, scanner, pos)
 		if err != nil {
 			return nil, err
 		}
-		if _, unreadable := errors.AsType[*layout.UnreadableError](bad); unreadable {
-			return nil, fmt.Errorf("%s: %w", s.path, bad)
+		if _, unreadable := errors.AsType[*layout.UnreadableError](invalid); unreadable {
+			return nil, fmt.Errorf("%s: %w", s.path, invalid)
 		}
-		if bad != nil {
+		if invalid != nil {
 			// Zeros are a normal end, and so is the footer that an interrupted sealing leaves here.
-			if !errors.Is(bad, layout.ErrNoEntry) && !s.footerFollows(pos) {
-				entryErr = bad
+			if !errors.Is(invalid, layout.ErrNoEntry) && !s.footerFollows(pos) {
+				entryErr = invalid
 			}
 			break
 		}
 		s.indexEntry(pos, &h, body, int64(r.opts.IndexInterval))
-		// Also add the batches to the in-memory index by partition. false: do not verify their checksums here.
 		if live := s.partitionIndex.active.Load(); live != nil && h.Kind == layout.KindBatches {
 			if t, err := batch.ParseTable(body); err == nil {
-				live.add(pos, h.Term, t, body, false)
+				live.add(pos, h.Term, t, body, trustBatches)
 			}
 		}
 		// Each header records how far the log had been synced when the entry was written.
 		r.durableIndex = max(r.durableIndex, h.DurableIndex)
-		w.LogPos = h.LogPosAfter()
+		scanner.LogPos = h.LogPosAfter()
 		pos += layout.EntrySize(h.BodyLen)
 	}
-	r.recoveredLogPos = w.LogPos
+	r.recoveredLogPos = scanner.LogPos
 	s.endLogPos = r.recoveredLogPos
 	s.endFilePos.Store(pos)
 	r.recovery.Scanned += pos - start
@@ -644,32 +507,18 @@ func (s *segment) footerFollows(pos int64) bool {
 func (r *recovering) truncateTornWrite(i int, reason error) error {
 	s := r.segments[i]
 	pos := s.endFilePos.Load()
-	// Each entry header says how far the log was synced when the entry was written. scanForSyncProof searches the
-	// remaining bytes for such headers, and raises r.durableIndex to what they say.
+	// Later entry headers may prove that more of the log was synced. These scans raise r.durableIndex accordingly.
 	invalidBytes, err := r.scanForSyncProof(s, pos)
 	if err != nil {
 		return err
 	}
-	torn := invalidBytes
-	for _, first := range r.firstIndexes[i+1:] {
-		later, err := r.openSegment(first)
-		if err != nil {
-			return r.badHeader(first, err)
-		}
-		if later.sealed {
-			// A segment is sealed when it and all segments before it are durable.
-			r.durableIndex = max(r.durableIndex, later.endLogPos.Index)
-		}
-		n, err := r.scanForSyncProof(later, layout.SegmentHeaderSize)
-		if err := errors.Join(err, later.release()); err != nil {
-			return err
-		}
-		torn += n
+	laterBytes, err := r.scanSegmentsForSyncProof(r.firstIndexes[i+1:])
+	if err != nil {
+		return err
 	}
-	// A segment file gets its final name only when its first entry is durable. So an invalid first entry is damage,
-	// too.
-	if r.durableIndex > r.recoveredLogPos.Index || pos == layout.SegmentHeaderSize {
-		return s.corruptionAt(pos, r.recoveredLogPos.Index+1, r.recoveredLogPos.Offset, cmp.Or(reason, layout.ErrNoEntry))
+	isFirstEntry := pos == layout.SegmentHeaderSize // always synced before the segment file gets its name
+	if r.durableIndex > r.recoveredLogPos.Index || isFirstEntry {
+		return r.nextEntryCorrupt(s, pos, cmp.Or(reason, layout.ErrNoEntry))
 	}
 	if r.opts.ReadOnly {
 		return nil // readers see nothing after the end
@@ -678,12 +527,33 @@ func (r *recovering) truncateTornWrite(i int, reason error) error {
 		return fmt.Errorf("save the invalid end of the log: %w; "+
 			"nothing was cut off: check the disk and its free space", err)
 	}
-	r.recovery.Torn += torn
+	r.recovery.Torn += invalidBytes + laterBytes
 	if err := r.dropSegments(i+1, len(r.firstIndexes)); err != nil {
 		return err
 	}
 	r.filesChanged = r.filesChanged || invalidBytes > 0
 	return writeZeros(s.file, pos, invalidBytes, zeroChunk, r.errIfClosed)
+}
+
+// scanSegmentsForSyncProof searches the segments that follow an invalid entry for proof that this entry was synced, and
+// so is damaged rather than torn. It raises r.durableIndex to what they prove, and returns the size of their data.
+func (r *recovering) scanSegmentsForSyncProof(firstIndexes []uint64) (usedBytes int64, err error) {
+	for _, first := range firstIndexes {
+		s, err := r.openSegment(first)
+		if err != nil {
+			return 0, r.badHeader(first, err)
+		}
+		if s.sealed {
+			// A segment is sealed when it and all segments before it are durable.
+			r.durableIndex = max(r.durableIndex, s.endLogPos.Index)
+		}
+		n, err := r.scanForSyncProof(s, layout.SegmentHeaderSize)
+		if err := errors.Join(err, s.release()); err != nil {
+			return 0, err
+		}
+		usedBytes += n
+	}
+	return usedBytes, nil
 }
 
 // finish completes recovery. It deletes obsolete files, seals all segments but the last, and syncs the recovered
@@ -709,19 +579,8 @@ func (r *recovering) finish() error {
 			}
 			continue
 		}
-		// Sync if some entries are not known to be durable, or if recovery has changed files.
-		mustSync := r.durableIndex < s.endLogPos.Index || r.filesChanged
-		if planted("recovery not synced") {
-			mustSync = false // a deliberate bug, only in test builds
-		}
-		if mustSync {
-			// After a failed sync, the kernel may treat unwritten pages as clean, so write them again first.
-			if err := rewriteUnsynced(s, r.durableIndex); err != nil {
-				return err
-			}
-			if err := s.file.Sync(); err != nil {
-				return err
-			}
+		if err := r.syncEntries(s); err != nil {
+			return err
 		}
 		if i < len(r.segments)-1 {
 			if err := r.seal(s); err != nil {
@@ -739,24 +598,20 @@ func (r *recovering) finish() error {
 	return r.fs.SyncDir(r.dir)
 }
 
-// syncIndex makes the index file of the last sealed segment durable. A truncation seals a segment by writing its footer
-// first and syncing its index afterwards, and the process may have been killed in between.
-func (r *recovering) syncIndex(s *segment) (err error) {
-	if err := s.pin(); err != nil {
+// syncEntries makes the recovered entries of the unsealed segment s durable, unless they are known to be durable and
+// recovery has changed no file.
+func (r *recovering) syncEntries(s *segment) error {
+	if planted("recovery not synced") {
+		return nil // a deliberate bug, only in test builds
+	}
+	if r.durableIndex >= s.endLogPos.Index && !r.filesChanged {
+		return nil
+	}
+	// After a failed sync, the kernel may treat unwritten pages as clean, so write them again first.
+	if err := rewriteUnsynced(s, r.durableIndex); err != nil {
 		return err
 	}
-	defer Lease{s}.Release()
-	if s.index.file, err = r.fs.Open(s.index.path, true); err != nil {
-		return err
-	}
-	// Write the same bytes again: after a failed sync, the kernel may treat unwritten pages as clean.
-	if err := s.index.rewrite(); err != nil {
-		return err
-	}
-	if err := s.index.file.Sync(); err != nil {
-		return err
-	}
-	return s.closeFiles()
+	return s.file.Sync()
 }
 
 // rewriteUnsynced writes the entries of s after durableIndex again, with the same bytes. If an fdatasync failed before
@@ -775,7 +630,7 @@ func rewriteUnsynced(s *segment, durableIndex uint64) error {
 // headers, and raises r.durableIndex to the highest value in them. It returns the number of bytes from pos to the last
 // non-zero one.
 func (r *recovering) scanForSyncProof(s *segment, pos int64) (used int64, err error) {
-	w := r.walk(s)
+	w := r.newFileScanner(s)
 	raise := func(_ int64, durableIndex uint64) { r.durableIndex = max(r.durableIndex, durableIndex) }
 	used = w.ScanLaterHeaders(pos, raise) - pos
 	if w.LastReadError != nil {

@@ -34,7 +34,7 @@ func correctBit(damaged []byte, valid func(header []byte) bool) []byte {
 
 // fixSegmentHeader corrects a flipped bit in the header of a segment's file, durably. It reports whether it did.
 func (r *recovering) fixSegmentHeader(path string) (fixed bool, err error) {
-	f, err := r.fs.Open(path, true)
+	f, err := r.fs.Open(path, readWrite)
 	if err != nil {
 		return false, err
 	}
@@ -80,15 +80,15 @@ func (r *recovering) fixEntryHeader(s *segment, f vfs.File, w *layout.Walk, pos 
 // startup, a replica may have to read the headers from entry State.KeepFromIndex on before it knows what is committed.
 // So fixSealedHeaders corrects the segments with these headers locally.
 func (r *recovering) fixSealedHeaders() error {
-	// After a clean shutdown, recovery has scanned nothing.
-	if !r.isReplica() || r.recovery.Scanned == 0 {
+	wasCleanShutdown := r.recovery.Scanned == 0
+	if !r.isReplica() || wasCleanShutdown {
 		return nil
 	}
 	for _, s := range r.segments {
 		if !s.sealed || s.cleaned || s.endLogPos.Index < r.state.current.User.KeepFromIndex {
 			continue
 		}
-		f, err := r.fs.Open(s.path, true)
+		f, err := r.fs.Open(s.path, readWrite)
 		if err != nil {
 			return err
 		}
@@ -103,17 +103,18 @@ func (r *recovering) fixSealedHeaders() error {
 // damage, which is left to [Log.Repair].
 func (r *recovering) fixEntryHeaders(s *segment, f vfs.File) error {
 	r.source.Reset(f, s.endFilePos.Load())
-	w := &layout.Walk{Source: &r.source, LogPos: s.startLogPos}
+	scanner := &layout.Walk{Source: &r.source, LogPos: s.startLogPos}
 	for pos := int64(layout.SegmentHeaderSize); pos+layout.EntryHeaderSize <= s.endFilePos.Load(); {
-		b, err := w.Source.Read(pos, layout.EntryHeaderSize)
+		b, err := scanner.Source.Read(pos, layout.EntryHeaderSize)
 		if err != nil {
 			// Unreadable bytes are left to Repair, too.
 			return nil
 		}
 		// Advance past a valid header. After correcting an invalid one, stay at pos and read it again.
 		if h, err := layout.ParseEntryHeader(b, s.seed); err == nil {
-			w.LogPos, pos = h.LogPosAfter(), pos+layout.EntrySize(h.BodyLen)
-		} else if fixed, err := r.fixEntryHeader(s, f, w, pos); !fixed || err != nil {
+			scanner.LogPos = h.LogPosAfter()
+			pos += layout.EntrySize(h.BodyLen)
+		} else if fixed, err := r.fixEntryHeader(s, f, scanner, pos); !fixed || err != nil {
 			return err
 		}
 	}
@@ -122,21 +123,25 @@ func (r *recovering) fixEntryHeaders(s *segment, f vfs.File) error {
 
 // keepDamaged decides what recovery does with the entry at pos, whose header h is valid and whose body is damaged. It
 // reports true if the entry stays in the log, to be repaired from another node. For that, the entry must follow the
-// last one that w has read, and must be known to have been synced. Otherwise it may be a torn write.
-func (r *recovering) keepDamaged(s *segment, w *layout.Walk, pos int64, h *layout.EntryHeader) (kept bool, err error) {
-	if h.CheckFollows(w.LogPos) != nil || layout.EntrySize(h.BodyLen) > w.MaxFilePos-pos {
+// last one that scanner has read, and must be known to have been synced. Otherwise it may be a torn write.
+func (r *recovering) keepDamaged(
+	s *segment, scanner *layout.Walk, pos int64, h *layout.EntryHeader,
+) (kept bool, err error) {
+	if h.CheckFollows(scanner.LogPos) != nil || layout.EntrySize(h.BodyLen) > scanner.MaxFilePos-pos {
 		return false, nil
 	}
 	if r.durableIndex < h.Index {
 		// Each later entry header records how far the log was synced when it was written.
 		durable := false
-		w.ScanLaterHeaders(pos, func(_ int64, durableIndex uint64) { durable = durable || durableIndex >= h.Index })
+		scanner.ScanLaterHeaders(pos, func(_ int64, durableIndex uint64) {
+			durable = durable || durableIndex >= h.Index
+		})
 		if !durable {
 			return false, nil
 		}
 		// That later entry may itself be torn, and Open would then remove it. So record in the state file that h was
 		// synced, or the next recovery would not know.
-		if err := r.state.saveDurableIndex(h.Index, true); err != nil {
+		if err := r.state.saveDurableIndex(h.Index, withSync); err != nil {
 			return false, err
 		}
 		r.durableIndex = h.Index
@@ -155,21 +160,23 @@ func (r *recovering) keepDamaged(s *segment, w *layout.Walk, pos int64, h *layou
 // In an unsealed segment of a replica, it tolerates two kinds of damage. It corrects a single flipped bit in the
 // header. And it accepts a synced entry with a damaged body, which is repaired later; the returned body is then nil.
 func (r *recovering) nextEntry(
-	s *segment, w *layout.Walk, pos int64,
+	s *segment, scanner *layout.Walk, pos int64,
 ) (h layout.EntryHeader, body []byte, entryErr, err error) {
-	h, body, entryErr = w.EntryAt(pos)
-	switch {
-	case entryErr == nil, s.sealed, !r.isReplica(),
-		errors.Is(entryErr, layout.ErrNoEntry), errors.As(entryErr, new(*layout.UnreadableError)):
-		return h, body, entryErr, nil
-	case h.Kind == 0: // the header is invalid
-		if fixed, err := r.fixEntryHeader(s, s.file, w, pos); !fixed || err != nil {
-			return h, nil, entryErr, err
-		}
-		h, body, entryErr = w.EntryAt(pos)
+	h, body, entryErr = scanner.EntryAt(pos)
+	if entryErr == nil || s.sealed || !r.isReplica() {
 		return h, body, entryErr, nil
 	}
-	if kept, err := r.keepDamaged(s, w, pos, &h); !kept {
+	if errors.Is(entryErr, layout.ErrNoEntry) || errors.As(entryErr, new(*layout.UnreadableError)) {
+		return h, body, entryErr, nil // there are no bytes to correct
+	}
+	if headerInvalid := h.Kind == 0; headerInvalid {
+		if fixed, err := r.fixEntryHeader(s, s.file, scanner, pos); !fixed || err != nil {
+			return h, nil, entryErr, err
+		}
+		h, body, entryErr = scanner.EntryAt(pos)
+		return h, body, entryErr, nil
+	}
+	if kept, err := r.keepDamaged(s, scanner, pos, &h); !kept {
 		return h, nil, entryErr, err
 	}
 	return h, nil, nil, nil

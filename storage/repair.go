@@ -62,19 +62,19 @@ func (l *Log) segmentOfDamage(e *CorruptionError) *segment {
 	if i := slices.IndexFunc(segments, func(s *segment) bool { return s.path == e.Path }); i >= 0 {
 		return segments[i]
 	}
-	if e.Index > 0 {
+	if e.Index != unknownIndex {
 		return segmentByIndex(segments, e.Index)
 	}
 	return segmentByOffset(segments, e.Offset)
 }
 
-// damagedIn scans s, and returns the index ranges of its damaged entries. e is the error that has led to the scan. The
-// caller holds a reference to s.
-func (l *Log) damagedIn(s *segment, e *CorruptionError) (ranges []IndexRange, err error) {
+// damagedIn scans s, and returns the index ranges of its damaged entries. reported is the error that has led to the
+// scan. The caller holds a reference to s.
+func (l *Log) damagedIn(s *segment, reported *CorruptionError) (ranges []IndexRange, err error) {
 	end, last := l.segmentEnd(s)
-	if s.path != e.Path && (e.Index > last.Index || e.Index == 0 && e.Offset >= last.Offset) {
-		// e refers to another file, and to a place after the end of s. The log no longer has that damage.
-		return nil, nil
+	afterSegment := reported.Index > last.Index || reported.Index == unknownIndex && reported.Offset >= last.Offset
+	if s.path != reported.Path && afterSegment {
+		return nil, nil // the log no longer has the damaged part
 	}
 	lastIntact := s.startLogPos.Index // index of the last undamaged entry
 	// The scan visits only intact entries, so the indexes that it skips are the damaged ones.
@@ -83,18 +83,18 @@ func (l *Log) damagedIn(s *segment, e *CorruptionError) (ranges []IndexRange, er
 			ranges = append(ranges, IndexRange{First: lastIntact + 1, Last: index})
 		}
 	}
-	w := s.newScanner(end)
+	scanner := s.newScanner(end)
 	damaged := false
-	w.OnDamage = func(layout.Damage) error {
+	scanner.OnDamage = func(layout.Damage) error {
 		damaged = true
 		return l.errIfClosed()
 	}
-	w.OnEntry = func(_ int64, h layout.EntryHeader, _ []byte) error {
+	scanner.OnEntry = func(_ int64, h layout.EntryHeader, _ []byte) error {
 		addDamagedUpTo(h.Index - 1)
 		lastIntact = h.Index
 		return l.errIfClosed()
 	}
-	if _, _, err := w.Run(layout.SegmentHeaderSize); err != nil {
+	if _, _, err := scanner.Run(layout.SegmentHeaderSize); err != nil {
 		return nil, err
 	}
 	// In the cleaned part of the log, entries may be missing on purpose, and only a whole segment can be replaced.
@@ -227,12 +227,15 @@ type repair struct {
 	replacements          []payload // the intact copies; empty if only the index is rebuilt
 }
 
+// indexOnly reports whether the repair only rebuilds a segment's index, and replaces no entries.
+func (r *repair) indexOnly() bool { return len(r.replacements) == 0 }
+
 // wrapError wraps err with a description of the repair that has failed. It returns nil if err is nil.
 func (r *repair) wrapError(err error) error {
 	switch {
 	case err == nil:
 		return nil
-	case len(r.replacements) == 0:
+	case r.indexOnly():
 		return fmt.Errorf("rebuild the index for entry %d: %w", r.firstIndex, err)
 	}
 	return fmt.Errorf("repair entries %d to %d: %w", r.firstIndex, r.lastIndex, err)
@@ -240,14 +243,15 @@ func (r *repair) wrapError(err error) error {
 
 // repairable returns the segment to be repaired. l.mu must be held.
 func (r *repair) repairable() (*segment, error) {
-	l, index := r.log, r.firstIndex
+	l := r.log
+	index := r.firstIndex
 	if err := l.checkWritable(); err != nil {
 		return nil, err
 	}
 	// Entries can be replaced only after the cleaned (rewritten) part of the log, but any segment's index can be
 	// rebuilt.
 	first, last := l.cleanedEnd.Load().Index+1, l.writtenLogPos.Index
-	if len(r.replacements) == 0 {
+	if r.indexOnly() {
 		first = l.startLogPos.Load().Index + 1
 	}
 	s := segmentByIndex(*l.segments.Load(), index)
@@ -273,12 +277,12 @@ func (r *repair) try() (retry bool, err error) {
 	}
 	unpin := sync.OnceValue(old.release)
 	defer unpin()
-	var s *segment
+	var repaired *segment
 	sealed := old.sealed
 	if sealed {
 		// A sealed segment does not change, so appends need not wait.
 		l.mu.Unlock()
-		s, err = r.build(old)
+		repaired, err = r.build(old)
 		l.mu.Lock()
 	}
 	defer l.pauseWrites()()
@@ -286,61 +290,72 @@ func (r *repair) try() (retry bool, err error) {
 	current, lookupErr := r.repairable()
 	if lookupErr != nil || current != old {
 		// Ignore the error of build: the removal or replacement of old may have caused it.
-		if s != nil {
-			lookupErr = errors.Join(lookupErr, l.discard(s))
+		if repaired != nil {
+			lookupErr = errors.Join(lookupErr, l.discard(repaired))
 		}
 		return lookupErr == nil, lookupErr
 	}
 	if !sealed {
-		s, err = r.build(old)
+		repaired, err = r.build(old)
 	}
 	if err != nil {
 		return false, err
 	}
-	// Delete the summaries (indexes over many segments) that cover old, so that no stale one survives a crash.
-	if err := l.forgetSummaries(entryRangeOf(old), addsNothing); err != nil {
-		return false, errors.Join(err, l.discard(s))
+	if err := r.replaceFiles(old, repaired); err != nil {
+		return false, err
 	}
-	renamed, err := l.renameOverOriginal(s)
-	if !renamed && IsFull(err) {
-		return false, errors.Join(err, l.discard(s))
-	}
-	if err != nil {
-		return false, l.fail(errors.Join(err, s.release()))
-	}
-	if err := errors.Join(r.swap(old, s), unpin()); err != nil {
+	if err := errors.Join(r.swap(old, repaired), unpin()); err != nil {
 		return false, l.fail(err)
 	}
 	return false, nil
 }
 
-// swap makes readers use the repaired copy s instead of old. On disk, the files of s have already been renamed over
-// those of old. Readers that hold old can keep using it. After an error, the caller must fail the log, because only
-// reopening can tell which version is on disk. l.mu must be held, and no write or sync may be running.
-func (r *repair) swap(old, s *segment) error {
+// replaceFiles renames the files of a repaired segment over those of the old one. After an error, the repaired segment
+// is released, and the log has failed unless the old files are known to be untouched. l.mu must be held.
+func (r *repair) replaceFiles(old, repaired *segment) error {
+	l := r.log
+	// Delete the summaries (indexes over many segments) that cover old, so that no stale one survives a crash.
+	if err := l.forgetSummaries(entryRangeOf(old), addsNothing); err != nil {
+		return errors.Join(err, l.discard(repaired))
+	}
+	renamed, err := l.renameOverOriginal(repaired)
+	if !renamed && IsFull(err) {
+		return errors.Join(err, l.discard(repaired))
+	}
+	if err != nil {
+		return l.fail(errors.Join(err, repaired.release()))
+	}
+	return nil
+}
+
+// swap makes readers use the repaired copy instead of old. On disk, the files of the copy have already been renamed
+// over those of old. Readers that hold old can keep using it. After an error, the caller must fail the log, because
+// only reopening can tell which version is on disk. l.mu must be held, and no write or sync may be running.
+func (r *repair) swap(old, repaired *segment) error {
 	l := r.log
 	// The batches have the same file positions in the copy, so the partition index remains valid.
-	s.partitionIndex.active.Store(old.partitionIndex.active.Load())
-	if err := l.swapSegment(old, s); err != nil {
+	repaired.partitionIndex.active.Store(old.partitionIndex.active.Load())
+	if err := l.swapSegment(old, repaired); err != nil {
 		return err
 	}
-	if s.sealed {
-		// Let the cache of mapped segments evict s, and rebuild the multi-segment indexes (summaries) later.
-		l.allowUnmap(s)
+	if repaired.sealed {
+		// Let the cache of mapped segments evict the copy, and rebuild the multi-segment indexes (summaries) later.
+		l.allowUnmap(repaired)
 		l.scheduleSummaries(summarizeAfter)
 	}
 	if l.active == old {
-		l.active = s // l.tail stays valid, because s has the same size
+		l.active = repaired // l.tail stays valid, because the copy has the same size
 	}
-	// Make the rename of the index file durable. A crash could otherwise bring back the old index, which matches s too,
-	// but may be damaged.
+	// Make the rename of the index file durable. A crash could otherwise bring back the old index, which matches the
+	// copy too, but may be damaged.
 	if err := l.fs.SyncDir(l.dir); err != nil {
 		return err
 	}
 	l.stats.counts.Repaired += uint64(len(r.replacements))
-	l.opts.Logger.Info("repaired a segment", "file", s.path, "first", r.firstIndex, "entries", len(r.replacements))
+	l.opts.Logger.Info("repaired a segment",
+		"file", repaired.path, "first", r.firstIndex, "entries", len(r.replacements))
 	if hook := l.opts.Events.Repaired; hook != nil {
-		hook(RepairEvent{Path: s.path, First: r.firstIndex, Entries: len(r.replacements)})
+		hook(RepairEvent{Path: repaired.path, First: r.firstIndex, Entries: len(r.replacements)})
 	}
 	return nil
 }
@@ -350,29 +365,28 @@ func (r *repair) swap(old, s *segment) error {
 // sync may be running. After an error, build removes the files that it has created.
 func (r *repair) build(old *segment) (*segment, error) {
 	l := r.log
-	if len(r.replacements) == 0 {
+	if r.indexOnly() {
 		return l.reopenWithNewIndex(old)
 	}
-	at, err := r.verifyReplacements(old)
+	location, err := r.verifyReplacements(old)
 	if err != nil {
 		return nil, err
 	}
-	var s *segment
+	var repaired *segment
 	if !old.sealed {
-		s = l.takePreallocated(old.fileSize())
+		repaired = l.takePreallocated(old.fileSize())
 	}
-	if s == nil {
-		// The arguments 0 and false mean: require no spare disk space, and do not fill the file with zeros.
-		if s, err = l.preallocateSegment(old.fileSize(), 0, false); err != nil {
+	if repaired == nil {
+		if repaired, err = l.preallocateSegment(preallocation{fileBytes: old.fileSize()}); err != nil {
 			return nil, err
 		}
 	}
-	s.initFromHeader(old.makeHeader())
-	if err := r.fill(s, old, at); err != nil {
-		return nil, errors.Join(err, l.discard(s))
+	repaired.initFromHeader(old.makeHeader())
+	if err := r.fill(repaired, old, location); err != nil {
+		return nil, errors.Join(err, l.discard(repaired))
 	}
-	s.sealed = old.sealed
-	return s, nil
+	repaired.sealed = old.sealed
+	return repaired, nil
 }
 
 // fill copies the old segment to the empty segment s, and substitutes the replacement entries for the damaged bytes
@@ -415,25 +429,25 @@ func (l *Log) reindex(s, old *segment) (err error) {
 	defer catchMmapFault(s.path, &err, debug.SetPanicOnFault(true))
 	s.endLogPos = old.endLogPos
 	s.endFilePos.Store(old.endFilePos.Load())
-	w := s.newScanner(s.endFilePos.Load())
-	w.OnDamage = func(layout.Damage) error {
+	scanner := s.newScanner(s.endFilePos.Load())
+	scanner.OnDamage = func(layout.Damage) error {
 		// The timestamps of damaged entries are unknown. Assume the segment's largest, so that searches by time do not
 		// skip them.
 		s.maxTime.Store(old.maxTime.Load())
 		return nil
 	}
-	w.OnEntry = func(pos int64, h layout.EntryHeader, body []byte) error {
+	scanner.OnEntry = func(pos int64, h layout.EntryHeader, body []byte) error {
 		s.indexEntry(pos, &h, body, int64(l.opts.IndexInterval))
 		return nil
 	}
-	_, _, err = w.Run(layout.SegmentHeaderSize)
+	_, _, err = scanner.Run(layout.SegmentHeaderSize)
 	return err
 }
 
 // mapAgain opens and maps the old segment's file a second time, and returns a new segment value for it, without an
 // index. The caller can change that value without affecting the readers of the old one.
 func (l *Log) mapAgain(old *segment) (*segment, error) {
-	f, err := l.fs.Open(old.path, true)
+	f, err := l.fs.Open(old.path, readWrite)
 	if err != nil {
 		return nil, err
 	}
@@ -487,23 +501,23 @@ type repairLocation struct {
 // loc.fromFilePos. It stops at the first error, and returns the log position after the last entry.
 func (r *repair) encode(s *segment, loc repairLocation, emit func(pos int64, b []byte) error) (Position, error) {
 	var b []byte
-	p, pos := loc.startLogPos, loc.fromFilePos
+	logPos, pos := loc.startLogPos, loc.fromFilePos
 	for i := range r.replacements {
-		w := &r.replacements[i]
-		if w.index != p.Index+1 || w.term < p.Term {
-			return p, notProven("entry %d of term %d cannot follow entry %d of term %d",
-				w.index, w.term, p.Index, p.Term)
+		entry := &r.replacements[i]
+		if !entry.follows(logPos) {
+			return logPos, notProven("entry %d of term %d cannot follow entry %d of term %d",
+				entry.index, entry.term, logPos.Index, logPos.Term)
 		}
 		// A header records how far the log was synced. The original value is lost, so use the current one, which is at
 		// least as high and equally true.
-		durableIndex := min(r.log.durableIndex.Load(), p.Index)
-		b, p = appendEntry(b[:0], s.seed, p, durableIndex, w)
+		durableIndex := min(r.log.durableIndex.Load(), logPos.Index)
+		b, logPos = appendEntry(b[:0], s.seed, logPos, durableIndex, entry)
 		if err := emit(pos, b); err != nil {
-			return p, err
+			return logPos, err
 		}
 		pos += int64(len(b))
 	}
-	return p, nil
+	return logPos, nil
 }
 
 // notProven returns an error that wraps ErrNotProven, and says why a repair has rejected the replacement entries.
@@ -513,59 +527,59 @@ func notProven(format string, args ...any) error {
 
 // verifyReplacements checks that the replacement entries are the ones that s had before the damage: they must fit
 // between their intact neighbours, both in size and in the hash chain. It returns where in s they go.
-func (r *repair) verifyReplacements(s *segment) (at repairLocation, err error) {
+func (r *repair) verifyReplacements(s *segment) (loc repairLocation, err error) {
 	defer catchMmapFault(s.path, &err, debug.SetPanicOnFault(true))
 	end := s.endFilePos.Load()
-	at = repairLocation{startLogPos: s.startLogPos, fromFilePos: layout.SegmentHeaderSize}
+	loc = repairLocation{startLogPos: s.startLogPos, fromFilePos: layout.SegmentHeaderSize}
 	// Start after the preceding entry, unless the replacements begin the segment.
 	if r.firstIndex > s.startLogPos.Index+1 {
 		pos, h, err := s.findHeader(r.firstIndex-1, end)
 		if err != nil {
-			return at, err
+			return loc, err
 		}
-		at.startLogPos, at.fromFilePos = h.LogPosAfter(), pos+layout.EntrySize(h.BodyLen)
+		loc.startLogPos, loc.fromFilePos = h.LogPosAfter(), pos+layout.EntrySize(h.BodyLen)
 	}
-	at.toFilePos = at.fromFilePos
-	// Encode the replacements without writing them, to find where they end: at.toFilePos in the file, and p in the log.
-	// The hash chain does not cover a body that compaction has changed, so checkCompactedBody checks that against the
-	// old header.
-	p, err := r.encode(s, at, func(pos int64, b []byte) error {
-		if at.toFilePos += int64(len(b)); at.toFilePos > end {
-			return notProven("the entries extend beyond segment %s, which ends with entry %d", s.path, s.endLogPos.Index)
+	loc.toFilePos = loc.fromFilePos
+	// Encode the replacements without writing them, to find where they end in the file and in the log.
+	endLogPos, err := r.encode(s, loc, func(pos int64, b []byte) error {
+		loc.toFilePos += int64(len(b))
+		if loc.toFilePos > end {
+			return notProven("the entries extend beyond segment %s, which ends with entry %d",
+				s.path, s.endLogPos.Index)
 		}
 		return s.checkCompactedBody(pos, b)
 	})
 	switch {
 	case err != nil:
-		return at, err
-	case at.toFilePos == end && p != s.endLogPos:
-		return at, notProven("the entries end at %+v, but segment %s ends at %+v", p, s.path, s.endLogPos)
-	case at.toFilePos == end:
-		return at, nil
+		return loc, err
+	case loc.toFilePos == end && endLogPos != s.endLogPos:
+		return loc, notProven("the entries end at %+v, but segment %s ends at %+v", endLogPos, s.path, s.endLogPos)
+	case loc.toFilePos == end:
+		return loc, nil
 	}
 	// The next entry's chain hash covers all earlier entries, so it confirms the replacements.
-	next, err := layout.ParseEntryHeader(s.data[at.toFilePos:end], s.seed)
+	next, err := layout.ParseEntryHeader(s.data[loc.toFilePos:end], s.seed)
 	if err == nil {
-		err = next.CheckFollows(p)
+		err = next.CheckFollows(endLogPos)
 	}
 	if err != nil {
-		return at, fmt.Errorf("%w: the next entry in the log does not follow them: %w",
-			ErrNotProven, s.corruptionAt(at.toFilePos, p.Index+1, p.Offset, err))
+		return loc, fmt.Errorf("%w: the next entry in the log does not follow them: %w",
+			ErrNotProven, s.corruptionAt(loc.toFilePos, endLogPos.Index+1, endLogPos.Offset, err))
 	}
-	return at, nil
+	return loc, nil
 }
 
-// checkCompactedBody checks the body checksum of b, another node's copy of the damaged entry at file position pos. An
-// entry header has two such checksums: of the original body (OriginalBodyCRC), and of the current one (BodyCRC). The
-// log's running hash proves only OriginalBodyCRC. So if compaction has changed the body, the local header must be
-// intact and confirm BodyCRC.
-func (s *segment) checkCompactedBody(pos int64, b []byte) error {
-	h := layout.DecodeEntryHeader(b)
+// checkCompactedBody checks the body checksum of replacement, another node's copy of the damaged entry at file position
+// pos. An entry header has two such checksums: of the original body (OriginalBodyCRC), and of the current one
+// (BodyCRC). The log's running hash proves only OriginalBodyCRC. So if compaction has changed the body, the local
+// header must be intact and confirm BodyCRC.
+func (s *segment) checkCompactedBody(pos int64, replacement []byte) error {
+	h := layout.DecodeEntryHeader(replacement)
 	if h.BodyCRC == h.OriginalBodyCRC {
 		return nil
 	}
-	own, err := layout.ParseEntryHeader(s.data[pos:], s.seed)
-	if err == nil && own.BodyCRC == h.BodyCRC && own.OriginalBodyCRC == h.OriginalBodyCRC {
+	local, err := layout.ParseEntryHeader(s.data[pos:], s.seed)
+	if err == nil && local.BodyCRC == h.BodyCRC && local.OriginalBodyCRC == h.OriginalBodyCRC {
 		return nil
 	}
 	return notProven("entry %d was compacted, but its header in this log does not confirm the new checksum", h.Index)
@@ -575,10 +589,10 @@ func (s *segment) checkCompactedBody(pos int64, b []byte) error {
 // file position endPos. It does not rely on the index file, and skips damaged headers, so it also finds entries after
 // damage.
 func (s *segment) findHeader(index uint64, endPos int64) (pos int64, h layout.EntryHeader, err error) {
-	w := s.newScanner(endPos)
-	bad, reason := int64(layout.SegmentHeaderSize), layout.ErrShortEntry // the last damage, for the error
+	scanner := s.newScanner(endPos)
+	damagePos, reason := int64(layout.SegmentHeaderSize), layout.ErrShortEntry // the last damage, for the error
 	for pos = layout.SegmentHeaderSize; pos < endPos; {
-		b, err := w.Source.Read(pos, min(layout.EntryHeaderSize, endPos-pos))
+		b, err := scanner.Source.Read(pos, min(layout.EntryHeaderSize, endPos-pos))
 		if err == nil {
 			h, err = layout.ParseEntryHeader(b, s.seed)
 		}
@@ -587,19 +601,20 @@ func (s *segment) findHeader(index uint64, endPos int64) (pos int64, h layout.En
 			return pos, h, nil
 		case err == nil && h.Index > index:
 			// The scan has passed the wanted entry, so that entry lies in the damage that was skipped last.
-			return 0, h, s.corruptionAt(bad, index, 0, reason)
-		case err == nil && h.Index > w.LogPos.Index && layout.EntrySize(h.BodyLen) <= endPos-pos:
-			// This is an intact earlier entry. Step over it. w.LogPos is the log position that the scan has reached.
-			w.LogPos = h.LogPosAfter()
+			return 0, h, s.corruptionAt(damagePos, index, 0, reason)
+		case err == nil && h.Index > scanner.LogPos.Index && layout.EntrySize(h.BodyLen) <= endPos-pos:
+			// This is an intact earlier entry. Step over it. scanner.LogPos is the log position that the scan has
+			// reached.
+			scanner.LogPos = h.LogPosAfter()
 			pos += layout.EntrySize(h.BodyLen)
 		default:
 			if err == nil {
 				err = layout.ErrOutOfSequence
 			}
-			bad, reason = pos, err
+			damagePos, reason = pos, err
 			// Move pos to the next valid header.
-			w.FindNextHeader(pos+layout.EntryAlign, &pos)
+			scanner.FindNextHeader(pos+layout.EntryAlign, &pos)
 		}
 	}
-	return 0, h, s.corruptionAt(bad, index, 0, reason)
+	return 0, h, s.corruptionAt(damagePos, index, 0, reason)
 }

@@ -3,6 +3,7 @@ package storage
 import (
 	"errors"
 	"fmt"
+	"math"
 	"strconv"
 	"strings"
 	"sync/atomic"
@@ -42,6 +43,13 @@ func (l *Log) nextSegmentBytes() int64 {
 // nearlyEmpty reports whether less than a sixteenth of the active segment is used.
 func (t *tail) nearlyEmpty() bool { return t.filePos < t.maxFilePos/16 }
 
+// hasSpaceFor reports whether an append fits into the active segment's file, and into its index, which stores offsets
+// in 32 bits, relative to the segment's first one.
+func (t *tail) hasSpaceFor(appendBytes int64, offsetCount uint64) bool {
+	offsetsUsed := t.logPos.Offset - t.segmentStart.Offset
+	return t.filePos+appendBytes <= t.maxFilePos && offsetsUsed <= math.MaxUint32-offsetCount
+}
+
 // newSegmentBytes returns the file size for a new segment that must hold at least entryBytes. It prefers the size of
 // the preallocated file, so that this file can be used. l.mu is held.
 func (l *Log) newSegmentBytes(entryBytes int64) int64 {
@@ -56,8 +64,13 @@ type nextSegment struct {
 	ready           *segment     // made by preallocateSegment; nil if there is no prepared file
 	preparing       bool         // a task is preparing one
 	retry           backoff      // delays the next attempt after a failure
-	writesSinceRoll int64        // writes to the active segment; if they are small, the next file may be filled with zeros
+	writesSinceRoll int64        // writes to the active segment; if they are small, the next file may be zero-filled
 	tempFileCounter atomic.Int64 // counter that gives each temporary file a unique name
+}
+
+// hasPrefilledFile reports whether a file of exactly this size is ready for the next segment, and is filled with zeros.
+func (n *nextSegment) hasPrefilledFile(fileBytes int64) bool {
+	return n.ready != nil && n.ready.prefilled && n.ready.fileSize() == fileBytes
 }
 
 // takePreallocated hands the preallocated next segment to the caller if its file has size bytes, and otherwise returns
@@ -83,9 +96,8 @@ func (l *Log) newSegment(g *writeGroup) (s *segment, err error) {
 		l.sealRolled()
 	}
 	if s == nil {
-		// No file was prepared in the background. Create one now, requiring no spare disk space (0) and no zero fill
-		// (false).
-		if s, err = l.preallocateSegment(g.newSegmentBytes, 0, false); err != nil {
+		// No file was prepared in the background.
+		if s, err = l.preallocateSegment(preallocation{fileBytes: g.newSegmentBytes}); err != nil {
 			return nil, err
 		}
 	}
@@ -120,7 +132,7 @@ func (l *Log) mapForWriting(s *segment) error {
 		return nil
 	}
 	var err error
-	s.writeMapping, err = s.file.Map(len(s.data), true)
+	s.writeMapping, err = s.file.Map(len(s.data), readWrite)
 	return err
 }
 
@@ -177,14 +189,14 @@ func (l *Log) prepareNext() {
 		return
 	}
 	l.nextSegment.preparing = true
-	// Prefill the file with zeros if the average write (bytes so far / number of writes) is at most a page: small
-	// writes are faster if their pages are already cached. Under SyncAlways, zeroAhead writes the zeros bit by bit
-	// instead.
-	fill := !l.opts.Sync.always() && l.nextSegment.writesSinceRoll > 0 && l.tail.filePos/l.nextSegment.writesSinceRoll <= pageSize
+	// Small writes are faster if zeros have brought their pages into the cache. Under SyncAlways, the appends write
+	// those zeros bit by bit instead.
+	writes := l.nextSegment.writesSinceRoll
+	writesAreSmall := writes > 0 && l.tail.filePos/writes <= pageSize
+	prefill := writesAreSmall && !l.opts.Sync.always()
 	l.background(0, func() {
-		// No append needs the file yet, so give up unless size/4 bytes stay free. The cleaner needs room to rewrite
-		// segments, which is how disk space is freed.
-		s, err := l.preallocateSegment(size, size/4, fill)
+		// No append needs the file yet, so leave free space for the cleaner, which frees more by rewriting segments.
+		s, err := l.preallocateSegment(preallocation{fileBytes: size, minFreeBytes: size / 4, prefill: prefill})
 		if unused := l.setPreallocated(s, err); unused != nil {
 			_ = l.discard(unused) // Open removes a file that is left
 		}
@@ -208,7 +220,9 @@ func (l *Log) setPreallocated(s *segment, err error) (unused *segment) {
 	case l.nextSegment.ready != nil && l.rollQueued():
 		unused = s // queued appends are about to start a segment, and rely on the earlier file
 	default:
-		unused, l.nextSegment.ready, l.nextSegment.retry = l.nextSegment.ready, s, backoff{}
+		unused = l.nextSegment.ready
+		l.nextSegment.ready = s
+		l.nextSegment.retry = backoff{}
 	}
 	return unused
 }
@@ -241,25 +255,31 @@ func (l *Log) tempName() string {
 
 // isTemp reports whether name has the form that tempName returns.
 func isTemp(name string) bool {
-	n, ok := strings.CutPrefix(name, tempPrefix)
-	n, dot := strings.CutSuffix(n, tempSuffix)
-	_, err := strconv.ParseUint(n, 10, 64)
-	return ok && dot && err == nil
+	number, hasPrefix := strings.CutPrefix(name, tempPrefix)
+	number, hasSuffix := strings.CutSuffix(number, tempSuffix)
+	_, err := strconv.ParseUint(number, 10, 64)
+	return hasPrefix && hasSuffix && err == nil
 }
 
-// preallocateSegment creates a segment file of the given size and an empty index, both with temporary names. The caller
-// must call initFromHeader, and write the header. If fill is true, the file is filled with zeros, which brings its
-// pages into the page cache. The call fails unless minFreeBytes remain free on the disk. After an error no file is
-// left.
-func (l *Log) preallocateSegment(size, minFreeBytes int64, fill bool) (*segment, error) {
+// preallocation says how to create the file of a new segment.
+type preallocation struct {
+	fileBytes    int64
+	minFreeBytes int64 // fail unless this much disk space remains free
+	prefill      bool  // fill the file with zeros, which brings its pages into the page cache
+}
+
+// preallocateSegment creates a segment file and an empty index, both with temporary names. The caller must call
+// initFromHeader, and write the header. After an error no file is left.
+func (l *Log) preallocateSegment(want preallocation) (*segment, error) {
+	size := want.fileBytes
 	path := l.tempName()
 	f, err := l.fs.Create(path)
 	if err != nil {
 		return nil, err
 	}
 	s := l.segmentForFile(f, path)
-	s.prefilled = fill
-	if err = allocateLeaving(f, size, minFreeBytes); err == nil && fill {
+	s.prefilled = want.prefill
+	if err = allocateLeaving(f, size, want.minFreeBytes); err == nil && want.prefill {
 		err = l.fillWithZeros(f, size)
 	}
 	if err == nil {
@@ -320,8 +340,7 @@ func (l *Log) sealBeforeActive() {
 			l.allowUnmap(s)
 		}
 		l.mu.Lock()
-		l.exclusiveIO = false
-		l.stateChanged.Broadcast()
+		l.endExclusiveIO()
 		if err != nil {
 			// Later appends return the error.
 			_ = l.fail(fmt.Errorf("seal %s: %w", s.path, err))

@@ -124,15 +124,17 @@ func (r partitionRows) newest(from, to int64, wanted func(partition uint32) bool
 //
 // Errors: *CorruptionError, *FaultError, ErrClosed.
 func (l *Log) StartForSize(partition uint32, endOffset uint64, minBytes int64) (start uint64, err error) {
-	start, minBytes = endOffset, max(minBytes, 1)
+	start = endOffset
+	missingBytes := max(minBytes, 1)
 	for start > 0 {
 		var rows []layout.PartitionRow
 		if rows, err = l.rowsBefore(partition, start); err != nil || len(rows) == 0 {
 			break
 		}
 		for _, r := range slices.Backward(rows) {
-			start, minBytes = r.BaseOffset, minBytes-int64(r.Length)
-			if minBytes <= 0 {
+			start = r.BaseOffset
+			missingBytes -= int64(r.Length)
+			if missingBytes <= 0 {
 				return start, nil
 			}
 		}
@@ -184,7 +186,7 @@ func (l *Log) rowsBefore(partition uint32, endOffset uint64) (out []layout.Parti
 	if err != nil || s == nil {
 		return nil, err
 	}
-	err = l.eachRow(s, partition, 0, func(r layout.PartitionRow) bool {
+	err = l.eachRow(s, partition, anyOffset, func(r layout.PartitionRow) bool {
 		if r.BaseOffset < endOffset {
 			out = append(out, r)
 		}
@@ -224,8 +226,8 @@ func (l *Log) visitRows(s *segment, visit func(partition uint32, offset uint64, 
 	if err != nil {
 		return err
 	}
-	for ; len(rows) > 0; rows = rows[layout.PartitionRowSize:] {
-		if r := layout.ParsePartitionRow(rows); int64(r.FilePos) < end {
+	for i := range rows.count() {
+		if r := rows.row(i); int64(r.FilePos) < end {
 			visit(r.Partition, r.BaseOffset, int(r.Length))
 		}
 	}
@@ -261,20 +263,20 @@ func (l *Log) ReadBatches(index uint64, visit func(index uint64, r batch.Row, bo
 func (l *Log) readAll(
 	s *segment, source *layout.Source, visit func(h layout.EntryHeader, body []byte) error,
 ) (Position, error) {
-	w, done := l.walkFile(s, s.endFilePos.Load(), source)
+	scanner, done := l.walkFile(s, s.endFilePos.Load(), source)
 	defer done()
-	for pos := int64(layout.SegmentHeaderSize); pos < w.MaxFilePos; {
-		h, body, err := w.EntryAt(pos)
+	for pos := int64(layout.SegmentHeaderSize); pos < scanner.MaxFilePos; {
+		h, body, err := scanner.EntryAt(pos)
 		if err != nil {
-			return w.LogPos, s.corruptionAt(pos, w.LogPos.Index+1, w.LogPos.Offset, err)
+			return scanner.LogPos, s.corruptionAt(pos, scanner.LogPos.Index+1, scanner.LogPos.Offset, err)
 		}
 		if err := visit(h, body); err != nil {
-			return w.LogPos, err
+			return scanner.LogPos, err
 		}
-		w.LogPos = h.LogPosAfter()
+		scanner.LogPos = h.LogPosAfter()
 		pos += layout.EntrySize(h.BodyLen)
 	}
-	return w.LogPos, nil
+	return scanner.LogPos, nil
 }
 
 // seek scans and verifies entry headers, starting at file position pos, until match returns true. It returns the
@@ -287,7 +289,7 @@ func (s *segment) seek(
 	for pos < end {
 		h, err := layout.ParseEntryHeader(s.data[pos:end], s.seed)
 		if err != nil {
-			return 0, h, s.corruptionAt(pos, 0, s.startLogPos.Offset, err)
+			return 0, h, s.corruptionAt(pos, unknownIndex, s.startLogPos.Offset, err)
 		}
 		if match(pos, &h) {
 			return pos, h, nil

@@ -108,7 +108,7 @@ func (l *Log) segmentForFile(f vfs.File, path string) *segment {
 
 // mapFile maps the first size bytes of the file for reading.
 func (s *segment) mapFile(size int64) error {
-	m, err := s.file.Map(int(size), false)
+	m, err := s.file.Map(int(size), readOnly)
 	if err != nil {
 		return fmt.Errorf("map segment: %w", err)
 	}
@@ -122,7 +122,9 @@ func (s *segment) mapFile(size int64) error {
 
 // initFromHeader sets the fields that the segment's header determines.
 func (s *segment) initFromHeader(h layout.SegmentHeader) {
-	s.startLogPos, s.endLogPos, s.createdMillis, s.storedSeed, s.seed = h.StartLogPos, h.StartLogPos, h.Created, h.Seed, layout.NewSeed(h.Seed)
+	s.startLogPos, s.endLogPos = h.StartLogPos, h.StartLogPos
+	s.createdMillis = h.Created
+	s.storedSeed, s.seed = h.Seed, layout.NewSeed(h.Seed)
 	s.cleaned = h.Flags&layout.FlagCleaned != 0
 	s.endFilePos.Store(layout.SegmentHeaderSize)
 }
@@ -191,7 +193,9 @@ func (s *segment) closeFiles() error {
 
 // indexHeader returns the header for the index file of s, which declares that all current entries are indexed.
 func (s *segment) indexHeader() layout.IndexHeader {
-	return layout.IndexHeader{Seed: s.storedSeed, EndFilePos: s.endFilePos.Load(), EndLogPos: s.endLogPos, MaxTime: s.maxTime.Load()}
+	return layout.IndexHeader{
+		Seed: s.storedSeed, EndFilePos: s.endFilePos.Load(), EndLogPos: s.endLogPos, MaxTime: s.maxTime.Load(),
+	}
 }
 
 // indexEntry updates the sparse index and the largest timestamp of s for the entry at file position pos. The index has
@@ -214,33 +218,42 @@ func (s *segment) indexEntry(pos int64, h *layout.EntryHeader, body []byte, inte
 		s.index.add(entry)
 		s.index.nextPointPos = pos + interval
 	}
-	if h.Kind != layout.KindData || pos+layout.EntryHeaderSize+int64(len(body)) < s.index.nextPointPos {
-		return
+	pointDueInBody := pos+layout.EntryHeaderSize+int64(len(body)) >= s.index.nextPointPos
+	if h.Kind == layout.KindData && pointDueInBody {
+		indexRecords(s, entry, h.Offset, body, interval)
 	}
-	// The next point is due inside this batch, so go through its records.
-	r, err := batch.NewReader(body, h.Offset)
+}
+
+// indexRecords adds a point to the sparse index of s about every interval bytes within one long batch, so that readers
+// need not scan the batch from its start. entry is the point for the start of the batch's log entry.
+func indexRecords(s *segment, entry layout.Point, baseOffset uint64, body []byte, interval int64) {
+	records, err := batch.NewReader(body, baseOffset)
 	if err != nil {
 		return // the batch is compressed or malformed, and readers find it by the point at its start
 	}
-	for last := h.Offset; ; {
-		at := int64(r.Position())
-		offset, stamp, ok, err := r.SkipTime()
-		if err != nil || !ok || offset < last {
+	bodyFilePos := int64(entry.EntryFilePos) + layout.EntryHeaderSize
+	point := entry
+	for previousOffset := baseOffset; ; {
+		posInBody := int64(records.Position())
+		offset, timestamp, ok, err := records.SkipTime()
+		if err != nil || !ok || offset < previousOffset {
 			return
 		}
-		last = offset
-		if abs := pos + layout.EntryHeaderSize + at; abs >= s.index.nextPointPos {
-			p := entry
-			p.RelativeOffset = uint32(offset - s.startLogPos.Offset)
-			p.RecordBodyPos = uint32(at)
-			s.index.add(p)
-			s.index.nextPointPos = abs + interval
+		previousOffset = offset
+		if filePos := bodyFilePos + posInBody; filePos >= s.index.nextPointPos {
+			point.RelativeOffset = uint32(offset - s.startLogPos.Offset)
+			point.RecordBodyPos = uint32(posInBody)
+			s.index.add(point)
+			s.index.nextPointPos = filePos + interval
 		}
-		// MaxTimeBefore is the largest timestamp that precedes a point. Cap it at the maximum from the batch headers,
-		// so that the points stay in order even if a header understates its timestamps.
-		entry.MaxTimeBefore = max(entry.MaxTimeBefore, min(stamp, s.maxTime.Load()))
+		// Cap the timestamp at the maximum from the batch headers, so that the points stay in order even if a header
+		// understates its timestamps.
+		point.MaxTimeBefore = max(point.MaxTimeBefore, min(timestamp, s.maxTime.Load()))
 	}
 }
+
+// unknownIndex is the entry index in a CorruptionError if the damaged entry cannot be identified.
+const unknownIndex = 0
 
 // corruptionAt returns the error for damage at position pos.
 func (s *segment) corruptionAt(pos int64, index, offset uint64, reason error) *CorruptionError {

@@ -54,6 +54,9 @@ type stateFile struct {
 	durableIndexSynced            bool
 }
 
+// wasSaved reports whether a state has ever been saved to the file. Each save increments the sequence number.
+func (sf *stateFile) wasSaved() bool { return sf.current.Sequence > 0 }
+
 // openState opens the state file, or creates it. Log.release must close it, even after an error.
 func (l *Log) openState() (err error) {
 	sf := &stateFile{path: l.path(layout.StateName)}
@@ -91,7 +94,7 @@ func (l *Log) openState() (err error) {
 // Suppose that segment 5 has arrived, but 1 to 4 have not. A new state would say that the log starts at segment 5, so
 // the next Open would delete 1 to 4.
 func (l *Log) refuseLostState() error {
-	if l.state.current.Sequence > 0 || l.opts.ReadOnly || l.opts.AdoptSegments {
+	if l.state.wasSaved() || l.opts.ReadOnly || l.opts.AdoptSegments {
 		return nil
 	}
 	names, err := l.fs.List(l.dir)
@@ -124,9 +127,10 @@ func (sf *stateFile) read(repair bool) error {
 	if s.CopyErrs[0] != nil && s.CopyErrs[1] != nil {
 		return &CorruptionError{Path: sf.path, Reason: "both copies of the state are damaged"}
 	}
-	// The file also says up to which entry the log is synced (the durable index). That value is often written without
-	// a sync, so the disk may hold a higher one than was just read. maxDurableIndex therefore assumes the worst.
-	sf.current, sf.durableIndex, sf.maxDurableIndex = s.State, s.DurableIndex, math.MaxUint64
+	sf.current = s.State
+	sf.durableIndex = s.DurableIndex
+	// The durable index is often written without a sync, so the disk may hold a higher one than was just read.
+	sf.maxDurableIndex = math.MaxUint64
 	sf.recoveredHint = s.Hint
 	if !repair {
 		return nil
@@ -135,7 +139,7 @@ func (sf *stateFile) read(repair bool) error {
 	if err := sf.file.Allocate(layout.StateFileSize); err != nil {
 		return fmt.Errorf("allocate state: %w", err)
 	}
-	if sf.current.Sequence > 0 {
+	if sf.wasSaved() {
 		return sf.write(sf.current)
 	}
 	return nil
@@ -162,12 +166,19 @@ func (sf *stateFile) write(next layout.State) error {
 	return nil
 }
 
+// These values say whether saveDurableIndex syncs the state file after writing to it.
+const (
+	withSync    = true
+	withoutSync = false
+)
+
 // saveDurableIndex records in the file that all entries up to durableIndex are synced. If durably is false, the value
 // survives a crash of the process, but perhaps not one of the machine. After an error, the file may have the old value
 // or the new one.
 func (sf *stateFile) saveDurableIndex(durableIndex uint64, durably bool) error {
 	// Until a sync, a crash can leave any of the written values in the file, so track the highest.
-	sf.maxDurableIndex, sf.durableIndexSynced = max(sf.maxDurableIndex, durableIndex), false
+	sf.maxDurableIndex = max(sf.maxDurableIndex, durableIndex)
+	sf.durableIndexSynced = false
 	if _, err := sf.file.WriteAt(layout.EncodeDurableIndex(durableIndex), layout.DurableIndexAt); err != nil {
 		return fmt.Errorf("write durable index: %w", err)
 	}

@@ -69,75 +69,95 @@ func (l *Log) ReadStored(after, last uint64, maxBytes int) (Stored, Lease, error
 }
 
 // readStored returns the encoded entries of s with the indexes (after, last], up to maxBytes, for copying to another
-// node. The range of s must include the index after+1. If the first entry is damaged, that is an error. A later damaged
-// entry just ends the result.
-//
-// The next read continues after the index out.ThroughIndex. It can be beyond the last returned entry, if the log
-// cleaner has removed the entries in between. out.LastKnownLogPos is the last known log position up to there.
+// node. The range of s must include the index after+1. The next read continues after out.ThroughIndex.
 func (s *segment) readStored(after, last uint64, maxBytes int) (out Stored, err error) {
 	defer catchMmapFault(s.path, &err, debug.SetPanicOnFault(true))
-	end := s.endFilePos.Load()
-	// p is the log position after the last entry passed. whole becomes false if maxBytes or damage ends the scan early.
-	p, whole := s.startLogPos, true
-	pos := s.index.scanPosForIndex(uint32(after - s.startLogPos.Index)) // relative to the segment's first entry
-	from, to := int64(0), int64(0)                                      // the byte range of the entries to return
-	through := uint64(0)                                                // if not 0, a damaged body follows this index
-	for pos < end {
-		h, body, err := layout.SplitEntry(s.data[pos:end], s.seed)
-		// While to == 0, no entry has been selected, and the damage may be in entries before the requested range.
-		if err != nil && to == 0 {
-			if next, ok := s.skipDamage(pos, after); ok {
-				pos = next
-				continue
-			}
-		}
-		if err == nil && h.Index > after && h.Index <= last {
-			if err = layout.CheckBody(h.Kind, body, h.BodyCRC); err != nil && s.cleaned && h.Index-1 > after {
-				through = h.Index - 1
-				break
-			}
-		}
-		if err == nil && to > 0 {
-			err = h.CheckContinues(p, s.cleaned)
-		}
-		if err != nil && to == 0 {
-			return out, s.corruptionAt(pos, after+1, h.Offset, err)
-		}
-		next := pos + layout.EntrySize(h.BodyLen)
-		if err != nil || h.Index > last || to > 0 && next-from > int64(maxBytes) {
-			whole = err == nil && h.Index > last
-			break
-		}
-		if h.Index > after {
-			if to == 0 {
-				from = pos
-			}
-			to = next
-		}
-		p, pos = h.LogPosAfter(), next
+	selected, err := selectStored(s, after, last, maxBytes)
+	if err != nil {
+		return out, err
 	}
-	out = Stored{RawEntries: RawEntries{Format: layout.Version, Seed: s.storedSeed}, ThroughIndex: p.Index, LastKnownLogPos: p}
+	out = Stored{
+		RawEntries:      RawEntries{Format: layout.Version, Seed: s.storedSeed},
+		ThroughIndex:    selected.logPos.Index,
+		LastKnownLogPos: selected.logPos,
+	}
+	if !selected.isEmpty() {
+		out.Bytes = s.data[selected.fromFilePos:selected.toFilePos:selected.toFilePos]
+	}
 	if s.cleaned {
 		// Entries may be missing from this segment. Let the caller continue beyond those that are known to be removed.
 		out.Format = FormatCleaned
-		if through > 0 {
-			// Report the entries before the damaged one as removed. They may be just those that the other node needs to
-			// repair in its own log.
-			out.ThroughIndex = through
-		} else if whole {
+		if selected.damagedIndex != 0 {
+			// The removed entries before the damaged one may be just those that the other node needs to repair.
+			out.ThroughIndex = selected.damagedIndex - 1
+		} else if selected.complete {
 			out.ThroughIndex = min(last, s.endLogPos.Index)
 		}
 		if out.ThroughIndex == s.endLogPos.Index {
 			out.LastKnownLogPos = s.endLogPos
 		}
 	}
-	if to > 0 {
-		out.Bytes = s.data[from:to:to]
-	}
 	if out.LastKnownLogPos.Index <= after {
-		out.LastKnownLogPos = Position{}
+		out.LastKnownLogPos = Position{} // it precedes the requested range
 	}
 	return out, nil
+}
+
+// storedSelection is the part of a segment file that a scan has selected for copying to another node.
+type storedSelection struct {
+	fromFilePos, toFilePos int64
+	logPos                 Position // after the last entry that the scan has passed, selected or not
+	complete               bool     // neither the size limit nor damage has ended the scan early
+	damagedIndex           uint64   // in a cleaned segment, the entry whose damaged body has ended the scan, or 0
+}
+
+func (sel *storedSelection) isEmpty() bool { return sel.toFilePos == 0 }
+
+// selectStored finds and verifies the entries of s with the indexes (after, last], up to maxBytes. If the first of them
+// is damaged, that is an error. Later damage just ends the selection. The caller must catch faults of the mapped file.
+func selectStored(s *segment, after, last uint64, maxBytes int) (storedSelection, error) {
+	selected := storedSelection{logPos: s.startLogPos}
+	end := s.endFilePos.Load()
+	for pos := s.index.scanPosForIndex(uint32(after - s.startLogPos.Index)); pos < end; {
+		h, body, err := layout.SplitEntry(s.data[pos:end], s.seed)
+		if err != nil && selected.isEmpty() {
+			// The damage does not matter if it precedes the requested entries.
+			if nextPos, ok := s.skipDamage(pos, after); ok {
+				pos = nextPos
+				continue
+			}
+		}
+		requested := err == nil && after < h.Index && h.Index <= last
+		if requested {
+			err = layout.CheckBody(h.Kind, body, h.BodyCRC)
+			if err != nil && s.cleaned && h.Index > after+1 {
+				// Even if nothing is selected, the caller learns that the cleaner has removed the entries before h.
+				selected.damagedIndex = h.Index
+				return selected, nil
+			}
+		}
+		if selected.isEmpty() {
+			if err != nil {
+				return selected, s.corruptionAt(pos, after+1, h.Offset, err)
+			}
+			selected.fromFilePos = pos
+		} else if err != nil || h.CheckContinues(selected.logPos, s.cleaned) != nil {
+			return selected, nil
+		}
+		if h.Index > last {
+			break
+		}
+		pos += layout.EntrySize(h.BodyLen)
+		if !selected.isEmpty() && pos-selected.fromFilePos > int64(maxBytes) {
+			return selected, nil
+		}
+		if requested {
+			selected.toFilePos = pos
+		}
+		selected.logPos = h.LogPosAfter()
+	}
+	selected.complete = true
+	return selected, nil
 }
 
 // skipDamage returns the file position of the next intact entry header after the damaged one at pos. ok is true only if
@@ -153,8 +173,8 @@ func (s *segment) skipDamage(pos int64, maxSkippedIndex uint64) (next int64, ok 
 // compacted segment, the result may have gaps between its entries. The methods must not be called concurrently. The
 // caller must call Finish or Discard before it closes the log.
 type SegmentWriter struct {
-	w   *cleanedWriter // writes the file; nil after Finish or Discard
-	old *segment       // the segment to be replaced, or nil
+	output   *cleanedWriter // writes the file; nil after Finish or Discard
+	replaced *segment       // the segment to be replaced, or nil
 }
 
 // Extend starts a new segment at the end of the log, for copying entries from another log. The caller reads them there
@@ -171,8 +191,8 @@ func (l *Log) Extend() (*SegmentWriter, error) {
 		return nil, fmt.Errorf("extend log: %w", err)
 	}
 	if l.opts.ManualCommit && l.writtenLogPos.Index > l.visible.commitIndex {
-		return nil, fmt.Errorf("extend log: it has entry %d, but only entries up to %d are committed", l.writtenLogPos.Index,
-			l.visible.commitIndex)
+		return nil, fmt.Errorf("extend log: it has entry %d, but only entries up to %d are committed",
+			l.writtenLogPos.Index, l.visible.commitIndex)
 	}
 	if err := l.sealAllBut(nil); err != nil {
 		return nil, l.fail(fmt.Errorf("extend log: %w", err))
@@ -185,7 +205,7 @@ func (l *Log) Extend() (*SegmentWriter, error) {
 	if err != nil {
 		return nil, fmt.Errorf("extend log: %w", err)
 	}
-	return &SegmentWriter{w: w}, nil
+	return &SegmentWriter{output: w}, nil
 }
 
 // Replace begins to replace the whole sealed segment that holds the entry with this index. It returns a writer for the
@@ -224,10 +244,10 @@ var errFinished = errors.New("the segment was finished or discarded")
 
 // Bytes returns the size of the segment so far.
 func (w *SegmentWriter) Bytes() int64 {
-	if w.w == nil {
+	if w.output == nil {
 		return 0
 	}
-	return w.w.filePos
+	return w.output.filePos
 }
 
 // Add adds entries from another log to the new segment. They must come after the ones added before. Add verifies their
@@ -248,57 +268,66 @@ func (w *SegmentWriter) Add(s *Stored) error {
 
 // add implements [SegmentWriter.Add]. It verifies all entries before it writes any, so that invalid input adds nothing.
 func (w *SegmentWriter) add(s *Stored) error {
-	if w.w == nil {
+	if w.output == nil {
 		return errFinished
 	}
-	if err := w.w.log.errIfClosed(); err != nil {
+	if err := w.output.log.errIfClosed(); err != nil {
 		return err
 	}
-	entries, err := newEntryReader(s.RawEntries)
+	endLogPos, err := s.verifyAfter(w.output.logPos)
 	if err != nil {
 		return err
 	}
-	// The entries must come after the last one that was added, but may have gaps.
-	entries.allowGaps, entries.hasLast, entries.last = true, true, w.w.logPos
-	for ok := true; ok; {
-		if _, ok, err = entries.Next(); err != nil {
-			return err
-		}
-	}
-	// The sender may have compacted away the entries after the last one in s. Then the segment must reach further, to
-	// the log position s.LastKnownLogPos. The argument true allows that gap.
-	if s.LastKnownLogPos.Index > entries.last.Index {
-		if err := layout.CheckSegmentEnd(entries.last, s.LastKnownLogPos, true); err != nil {
-			return fmt.Errorf("%w: log position %+v cannot follow %+v: %w", ErrCorrupt, s.LastKnownLogPos, entries.last, err)
-		}
-		entries.last = s.LastKnownLogPos
-	}
 	// The size limits do not apply to a segment without entries.
-	if len(s.Bytes) > 0 || w.w.filePos > layout.SegmentHeaderSize {
-		if err := w.w.checkFits(int64(len(s.Bytes)), entries.last); err != nil {
+	if len(s.Bytes) > 0 || w.output.hasEntries() {
+		if err := w.output.checkFits(int64(len(s.Bytes)), endLogPos); err != nil {
 			return err
 		}
 	}
-	// Write the entries that have records. Metadata (control) entries are not copied.
-	for b := s.Bytes; len(b) > 0; {
-		h := layout.DecodeEntryHeader(b)
-		if h.Kind != layout.KindControl {
-			if err := w.w.add(&h, b[layout.EntryHeaderSize:][:h.BodyLen]); err != nil {
+	for unwritten := s.Bytes; len(unwritten) > 0; {
+		h, body, rest := splitVerified(unwritten)
+		if h.Kind != layout.KindControl { // only entries with records are copied
+			if err := w.output.add(&h, body); err != nil {
 				return err
 			}
 		}
-		b = b[layout.EntrySize(h.BodyLen):]
+		unwritten = rest
 	}
 	return nil
+}
+
+// verifyAfter verifies the checksums and the order of entries from another log, which must come after the log position
+// previous, but may have gaps. It returns the log position that they reach.
+func (s *Stored) verifyAfter(previous Position) (Position, error) {
+	entries, err := newEntryReader(s.RawEntries)
+	if err != nil {
+		return Position{}, err
+	}
+	entries.allowGaps = true
+	entries.last, entries.hasLast = previous, true
+	for more := true; more; {
+		if _, more, err = entries.Next(); err != nil {
+			return Position{}, err
+		}
+	}
+	if s.LastKnownLogPos.Index <= entries.last.Index {
+		return entries.last, nil
+	}
+	// The range reaches beyond its last entry, because the sender has compacted away the following ones.
+	if err := layout.CheckSegmentEnd(entries.last, s.LastKnownLogPos, gapsAllowed); err != nil {
+		return Position{}, fmt.Errorf("%w: log position %+v cannot follow %+v: %w",
+			ErrCorrupt, s.LastKnownLogPos, entries.last, err)
+	}
+	return s.LastKnownLogPos, nil
 }
 
 // AddEntry verifies one decoded entry, and adds it to the new segment. The entry keeps its index, offset and checksums,
 // so it can come from the files of another log. The caller may reuse e.Body afterwards.
 func (w *SegmentWriter) AddEntry(e *Entry) error {
-	if w.w == nil {
+	if w.output == nil {
 		return errFinished
 	}
-	if err := w.w.log.errIfClosed(); err != nil {
+	if err := w.output.log.errIfClosed(); err != nil {
 		return err
 	}
 	h := layout.EntryHeader{
@@ -312,18 +341,18 @@ func (w *SegmentWriter) AddEntry(e *Entry) error {
 		OriginalBodyCRC: e.OriginalChecksum,
 		Kind:            uint8(e.Kind),
 	}
-	err := h.CheckContinues(w.w.logPos, true) // e must come after the previous entry; true allows a gap between them
+	err := h.CheckContinues(w.output.logPos, gapsAllowed)
 	if err == nil {
 		err = layout.CheckBody(h.Kind, e.Body, h.BodyCRC)
 	}
 	if err != nil {
-		return fmt.Errorf("add entry %d after entry %d: %w: %w", e.Index, w.w.logPos.Index, ErrCorrupt, err)
+		return fmt.Errorf("add entry %d after entry %d: %w: %w", e.Index, w.output.logPos.Index, ErrCorrupt, err)
 	}
 	if h.Kind == layout.KindControl {
 		// Like compaction, the writer drops control entries.
 		return nil
 	}
-	return w.w.add(&h, e.Body)
+	return w.output.add(&h, e.Body)
 }
 
 // Finish makes the segment durable and adds it to the log. last is the log position at which the segment ends, which is
@@ -338,11 +367,11 @@ func (w *SegmentWriter) AddEntry(e *Entry) error {
 //
 // Every error but ErrTooLarge discards the segment. Every error but ErrFailed leaves the log unchanged.
 func (w *SegmentWriter) Finish(last Position) error {
-	c := w.w
-	if c == nil {
+	writer := w.output
+	if writer == nil {
 		return errFinished
 	}
-	before := c.s.startLogPos
+	before := writer.segment.startLogPos
 	err := w.finish(last)
 	if !errors.Is(err, ErrTooLarge) {
 		err = errors.Join(err, w.Discard())
@@ -353,29 +382,31 @@ func (w *SegmentWriter) Finish(last Position) error {
 	return nil
 }
 
-// finish completes the new segment, which ends at the log position last. The segment then replaces w.old or, if that is
-// nil, is appended to the log.
+// finish completes the new segment, which ends at the log position last. The segment then takes the place of w.replaced
+// or, if that is nil, is appended to the log.
 func (w *SegmentWriter) finish(last Position) error {
-	l, c := w.w.log, w.w
+	writer := w.output
+	l := writer.log
 	allowClose, err := l.holdOpen()
 	if err != nil {
 		return err
 	}
 	defer allowClose()
-	// The segment must cover at least one index. It may end after its last entry (CheckSegmentEnd's true allows that),
-	// because compaction may have removed the final ones. A replacement must end where the old segment does.
-	if layout.CheckSegmentEnd(c.logPos, last, true) != nil || last == c.s.startLogPos || w.old != nil && last != w.old.endLogPos {
-		return fmt.Errorf("%w: it cannot end at %+v after %+v", ErrNotNext, last, c.logPos)
+	coversNoIndex := last == writer.segment.startLogPos
+	differsFromReplaced := w.replaced != nil && last != w.replaced.endLogPos
+	// The segment may end after its last entry, because compaction may have removed the final ones.
+	if layout.CheckSegmentEnd(writer.logPos, last, gapsAllowed) != nil || coversNoIndex || differsFromReplaced {
+		return fmt.Errorf("%w: it cannot end at %+v after %+v", ErrNotNext, last, writer.logPos)
 	}
-	s, err := c.finish(last)
+	s, err := writer.finish(last)
 	if err != nil {
 		return err
 	}
-	w.w = nil // from here on, the log removes the files after an error
+	w.output = nil // from here on, the log removes the files after an error
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	if w.old != nil {
-		return l.replaceSealed([]*segment{w.old}, s, addsBatches)
+	if w.replaced != nil {
+		return l.replaceSealed([]*segment{w.replaced}, s, addsBatches)
 	}
 	return l.extend(s)
 }
@@ -392,10 +423,7 @@ func (l *Log) extend(s *segment) error {
 		return errors.Join(err, l.discard(s))
 	}
 	l.exclusiveIO = true
-	defer func() {
-		l.exclusiveIO = false
-		l.stateChanged.Broadcast()
-	}()
+	defer l.endExclusiveIO()
 	// Give the file of s its final name. A copied segment may lack entries, so it counts as cleaned (compacted).
 	if err := l.renameCleanedSegment(nil, s); err != nil {
 		return err
@@ -403,7 +431,8 @@ func (l *Log) extend(s *segment) error {
 	l.advanceCleanedEnd(new(Position(s.endLogPos)))
 	// Make s the last segment, and let the next append continue after it.
 	l.publishNewSegment(s)
-	l.active, l.writtenLogPos = s, s.endLogPos
+	l.active = s
+	l.writtenLogPos = s.endLogPos
 	l.tail = tail{logPos: s.endLogPos, lastRecordKind: l.tail.lastRecordKind}
 	if kind, err := s.lastRecordKind(); err == nil && kind != 0 {
 		l.tail.lastRecordKind = kind
@@ -411,7 +440,8 @@ func (l *Log) extend(s *segment) error {
 	// Mark its entries as durable and committed, and wake the waiting readers.
 	l.markDurable(s.endLogPos.Index)
 	if l.opts.ManualCommit {
-		l.visible.commitIndex, l.visible.lastVisibleIndex = max(l.visible.commitIndex, s.endLogPos.Index), s.endLogPos.Index
+		l.visible.commitIndex = max(l.visible.commitIndex, s.endLogPos.Index)
+		l.visible.lastVisibleIndex = s.endLogPos.Index
 	}
 	l.endOffset.Store(s.endLogPos.Offset)
 	l.readerWakeup.notify()
@@ -424,18 +454,18 @@ func (l *Log) extend(s *segment) error {
 
 // Discard abandons the segment that is being written, and removes its files. After Finish, it does nothing.
 func (w *SegmentWriter) Discard() error {
-	c := w.w
-	if c == nil {
+	writer := w.output
+	if writer == nil {
 		return nil
 	}
-	w.w = nil
-	l := c.log
+	w.output = nil
+	l := writer.log
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	// A closed log has unlocked its directory, so another process may now use the same file names. Leave the files for
 	// the next Open to remove.
 	if l.closed {
-		return c.s.release()
+		return writer.segment.release()
 	}
-	return l.discard(c.s)
+	return l.discard(writer.segment)
 }

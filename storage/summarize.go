@@ -37,25 +37,25 @@ var defaultSummarySizes = summarySizes{maxSegments: 4096, minForFile: 64}
 // scheduleSummaries schedules a background update of the summaries, which list the segments of each partition. If an
 // update is already running, another one follows. l.mu is held.
 func (l *Log) scheduleSummaries(after time.Duration) {
-	s := &l.summaries
-	s.updateRequested = true
-	if s.scheduled || l.opts.ReadOnly || l.failed != nil {
+	state := &l.summaries
+	state.updateRequested = true
+	if state.scheduled || l.opts.ReadOnly || l.failed != nil {
 		return
 	}
-	s.scheduled = true
+	state.scheduled = true
 	l.background(after, func() {
 		l.mu.Lock()
-		s.updateRequested = false
+		state.updateRequested = false
 		l.mu.Unlock()
 		err := l.summarize()
 		l.mu.Lock()
 		defer l.mu.Unlock()
-		s.scheduled = false
+		state.scheduled = false
 		switch {
 		case err != nil && l.checkWritable() == nil:
 			l.opts.Logger.Warn("could not summarize segments; trying again in a minute", "dir", l.dir, "err", err)
 			l.scheduleSummaries(time.Minute)
-		case s.updateRequested:
+		case state.updateRequested:
 			l.scheduleSummaries(summarizeAfter)
 		}
 	})
@@ -99,18 +99,18 @@ func (l *Log) summarize() error {
 		all := l.summaries.current.Load().all
 		// Limit the (partition, segment) pairs in one summary. In a huge log the limit grows, to bound the number of
 		// summaries.
-		limit := 0
-		for _, x := range all {
-			limit += x.numPostings()
+		totalPostings := 0
+		for _, next := range all {
+			totalPostings += next.numPostings()
 		}
-		limit = max(maxPostings, limit/fullSummaries)
+		limit := max(maxPostings, totalPostings/fullSummaries)
 		segments := l.chooseSummary(l.sealedSegments(), all, limit)
 		if len(segments) == 0 {
 			return nil
 		}
-		x, err := l.planSummary(segments, all, limit)
-		if err == nil && x != nil {
-			err = l.addSummary(x)
+		next, err := l.planSummary(segments, all, limit)
+		if err == nil && next != nil {
+			err = l.addSummary(next)
 		}
 		if errors.Is(err, errSegmentGone) {
 			return nil // whoever removed or replaced the segment has scheduled another call
@@ -134,14 +134,13 @@ func (l *Log) withExclusiveIO(do func() error) error {
 	l.mu.Unlock()
 	err := do()
 	l.mu.Lock()
-	l.exclusiveIO = false
-	l.stateChanged.Broadcast()
+	l.endExclusiveIO()
 	return err
 }
 
 // dropObsoleteSummaries cleans up the summaries, which are indexes over many segments:
-//   - If a summary must be rebuilt (outdated), its file is deleted, but readers go on using it.
-//   - If readers must not use it (unusable), or all its segments have been removed, it is dropped completely.
+//   - If a summary must be rebuilt, its file is deleted, but readers go on using it.
+//   - If it is unusable, or all its segments have been removed, it is dropped completely.
 //
 // No other file operation may run. The caller must either have set l.exclusiveIO, or hold l.mu while it is clear.
 func (l *Log) dropObsoleteSummaries() error {
@@ -254,30 +253,37 @@ func (x *summary) indexIn(segments []*segment) int {
 // merging, or none. limit is the maximum number of (partition, segment) pairs in a summary.
 func (l *Log) chooseSummary(sealed []*segment, all []*summary, limit int) (merge []*segment) {
 	maxSegments := l.opts.summarySizes.maxSegments
-	// A summary is full at maxSegments segments, or at limit pairs. weight is the larger of the two fractions,
-	// multiplied by limit*maxSegments to avoid division. So a full summary weighs limit*maxSegments.
-	weight := func(x *summary) int { return max(len(x.segments)*limit, x.numPostings()*maxSegments) }
 	var previous *summary
-	next := 0 // the position after the segments of previous
-	for _, x := range all {
-		i := x.indexIn(sealed)
-		if i < 0 || x.needsRebuild.Load() {
+	previousEnd := 0 // the position in sealed after the segments of previous
+	for _, current := range all {
+		start := current.indexIn(sealed)
+		if start < 0 || current.needsRebuild.Load() {
 			continue
 		}
-		if uncovered := firstSummarizable(sealed[next:i], all, maxSegments); len(uncovered) > 0 {
+		if uncovered := firstSummarizable(sealed[previousEnd:start], all, maxSegments); len(uncovered) > 0 {
 			return uncovered
 		}
-		// Merge only if the older summary is less than twice as large, and the result fits. As in an LSM tree, each
-		// pair is then copied about once for each doubling.
-		if previous != nil && next == i && weight(previous) < 2*weight(x) && weight(previous)+weight(x) <= limit*maxSegments {
-			merge = sealed[i-len(previous.segments) : i+len(x.segments)]
+		end := start + len(current.segments)
+		adjacent := previous != nil && previousEnd == start
+		if adjacent && worthMerging(previous, current, maxSegments, limit) {
+			merge = sealed[start-len(previous.segments) : end]
 		}
-		previous, next = x, i+len(x.segments)
+		previous, previousEnd = current, end
 	}
-	if uncovered := firstSummarizable(sealed[next:], all, maxSegments); len(uncovered) > 0 {
+	if uncovered := firstSummarizable(sealed[previousEnd:], all, maxSegments); len(uncovered) > 0 {
 		return uncovered
 	}
 	return merge
+}
+
+// worthMerging reports whether to merge two adjacent summaries, which are indexes over many segments: the result must
+// be within the limits, and the older one less than twice as full as the newer one. As in an LSM tree, each index row
+// (posting) is then copied about once for each doubling.
+func worthMerging(older, newer *summary, segmentLimit, postingLimit int) bool {
+	// Fullness is the larger of segments/segmentLimit and postings/postingLimit, multiplied by full to avoid division.
+	full := postingLimit * segmentLimit
+	fullness := func(x *summary) int { return max(len(x.segments)*postingLimit, x.numPostings()*segmentLimit) }
+	return fullness(older) < 2*fullness(newer) && fullness(older)+fullness(newer) <= full
 }
 
 // firstSummarizable returns the first run of at most n undamaged segments, for a new summary (an index over adjacent
@@ -303,25 +309,27 @@ func firstSummarizable(segments []*segment, all []*summary, n int) []*segment {
 // initFromSegments initializes the entry range and the largest timestamp of x from its segments, and sets its reference
 // count to 1.
 func (x *summary) initFromSegments() {
-	x.entryRange, x.maxTime = entryRangeOf(x.segments...), layout.NoTime
+	x.entryRange = entryRangeOf(x.segments...)
+	x.maxTime = layout.NoTime
 	for _, s := range x.segments {
 		x.maxTime = max(x.maxTime, s.maxTime.Load())
 	}
 	x.refs.Store(1)
 }
 
-// addSummary builds the summary (an index over adjacent segments) that d plans, and replaces the summaries that it
+// addSummary builds the summary (an index over adjacent segments) that draft plans, and replaces the summaries that it
 // overlaps. A large summary goes to a file, and a small one stays on the heap. It returns errSegmentGone if one of the
 // segments has left the log, or if a summary from which it is merged is damaged.
-func (l *Log) addSummary(d *summaryDraft) (err error) {
-	x, temp := d.summary, ""
-	if len(x.segments) >= l.opts.summarySizes.minForFile || x.batchCount >= minBatchesForFile {
-		temp = l.tempName()
-		err = l.writeSummary(d, temp)
+func (l *Log) addSummary(draft *summaryDraft) (err error) {
+	built := draft.summary
+	var tempPath string // empty unless a temporary file exists
+	if len(built.segments) >= l.opts.summarySizes.minForFile || built.batchCount >= minBatchesForFile {
+		tempPath = l.tempName()
+		err = l.writeSummary(draft, tempPath)
 	} else {
 		// Collect the summary's rows (postings) in memory.
-		err = l.mergePostings(d, func(postings []layout.Posting) error {
-			x.postings = appendPostings(x.postings, postings)
+		err = l.mergePostings(draft, func(postings []layout.Posting) error {
+			built.postings = appendPostings(built.postings, postings)
 			return nil
 		})
 	}
@@ -331,34 +339,35 @@ func (l *Log) addSummary(d *summaryDraft) (err error) {
 	added := false
 	// Install the summary while no other file operation runs.
 	err = l.withExclusiveIO(func() error {
-		if x.indexIn(*l.segments.Load()) < 0 {
+		if built.indexIn(*l.segments.Load()) < 0 {
 			return errSegmentGone
 		}
-		if err := l.replaceSummaries(x, func(o *summary) bool { return o.overlaps(x.entryRange) }); err != nil {
+		overlapsBuilt := func(other *summary) bool { return other.overlaps(built.entryRange) }
+		if err := l.replaceSummaries(built, overlapsBuilt); err != nil {
 			return err
 		}
 		added = true
 		// Open does not read the segments that a summary file covers, so it would miss damage in them. If damage was
 		// found in the meantime, mark the summary for rebuilding, and keep no file.
-		if slices.ContainsFunc(x.segments, func(s *segment) bool { return s.damageFound.Load() }) {
-			x.needsRebuild.Store(true)
+		if slices.ContainsFunc(built.segments, func(s *segment) bool { return s.damageFound.Load() }) {
+			built.needsRebuild.Store(true)
 		}
-		if temp == "" || x.needsRebuild.Load() {
+		if tempPath == "" || built.needsRebuild.Load() {
 			return nil
 		}
-		x.file = l.path(layout.SummaryName(x.afterIndex + 1))
-		if err := l.fs.Rename(temp, x.file); err != nil {
-			x.needsRebuild.Store(true)
+		built.file = l.path(layout.SummaryName(built.afterIndex + 1))
+		if err := l.fs.Rename(tempPath, built.file); err != nil {
+			built.needsRebuild.Store(true)
 			return err
 		}
-		temp = ""
+		tempPath = ""
 		return nil
 	})
 	if !added {
-		x.release()
+		built.release()
 	}
-	if temp != "" {
-		err = errors.Join(err, l.fs.Remove(temp))
+	if tempPath != "" {
+		err = errors.Join(err, l.fs.Remove(tempPath))
 	}
 	return err
 }
@@ -372,22 +381,22 @@ func (r *recovering) useSummary(i int) int {
 	}
 	// The file does not store its number of batches. Assume minBatchesForFile, the number from which a summary is
 	// always saved to a file, so that this one is saved again after a rebuild.
-	x := &summary{file: r.path(layout.SummaryName(r.firstIndexes[i])), batchCount: minBatchesForFile}
+	loaded := &summary{file: r.path(layout.SummaryName(r.firstIndexes[i])), batchCount: minBatchesForFile}
 	var err error
-	if x.mapping, err = r.mapWhole(x.file); err != nil {
+	if loaded.mapping, err = r.mapWhole(loaded.file); err != nil {
 		return 0
 	}
-	if err := r.parseSummary(x, r.firstIndexes[i:]); err != nil {
-		r.opts.Logger.Info("not using a summary", "file", x.file, "reason", err)
-		_ = x.mapping.Close() // only read
+	if err := r.parseSummary(loaded, r.firstIndexes[i:]); err != nil {
+		r.opts.Logger.Info("not using a summary", "file", loaded.file, "reason", err)
+		_ = loaded.mapping.Close() // only read
 		return 0
 	}
-	x.initFromSegments()
+	loaded.initFromSegments()
 	delete(r.summaryFiles, r.firstIndexes[i])
-	r.loadedSummaries = append(r.loadedSummaries, x)
-	r.segments = append(r.segments, x.segments...)
-	r.recoveredLogPos = x.segments[len(x.segments)-1].endLogPos
-	return len(x.segments)
+	r.loadedSummaries = append(r.loadedSummaries, loaded)
+	r.segments = append(r.segments, loaded.segments...)
+	r.recoveredLogPos = loaded.segments[len(loaded.segments)-1].endLogPos
+	return len(loaded.segments)
 }
 
 // parseSummary decodes the file of the summary x, an index over many adjacent segments. The file has copies of their
@@ -401,28 +410,38 @@ func (r *recovering) parseSummary(x *summary, firstIndexes []uint64) (err error)
 	if err != nil {
 		return err
 	}
-	at, n := file.StartLogPos, len(file.Segments)
-	if at != r.recoveredLogPos || n > len(firstIndexes) ||
-		n < len(firstIndexes) && firstIndexes[n] != file.Segments[n-1].EndLogPos.Index+1 {
+	n := len(file.Segments)
+	missesNextFile := n < len(firstIndexes) && firstIndexes[n] != file.Segments[n-1].EndLogPos.Index+1
+	if file.StartLogPos != r.recoveredLogPos || n > len(firstIndexes) || missesNextFile {
 		return errors.New("it does not fit between its neighbours")
 	}
-	for i, g := range file.Segments {
-		if firstIndexes[i] != at.Index+1 || !r.hasIndexFile[firstIndexes[i]] {
-			return fmt.Errorf("the segment after entry %d, or its index, is missing from the directory", at.Index)
+	start := file.StartLogPos
+	for i, saved := range file.Segments {
+		if firstIndexes[i] != start.Index+1 || !r.hasIndexFile[firstIndexes[i]] {
+			return fmt.Errorf("the segment after entry %d, or its index, is missing from the directory", start.Index)
 		}
-		s := &segment{
-			log: r.Log, path: r.path(layout.SegmentName(firstIndexes[i])), sealed: true, footerFilePos: int64(g.FooterFilePos),
-		}
-		s.initFromHeader(layout.SegmentHeader{StartLogPos: at, Created: g.Created, Seed: g.Seed, Flags: g.Flags})
-		s.endLogPos, at = g.EndLogPos, g.EndLogPos
-		s.endFilePos.Store(int64(g.EndFilePos))
-		s.maxTime.Store(g.MaxTime)
-		s.indexPointCount.Store(int64(g.IndexPointCount))
-		x.segments = append(x.segments, s)
+		x.segments = append(x.segments, r.segmentFromSummary(start, saved))
+		start = saved.EndLogPos
 	}
-	// The postings, at the end of the file, say which segment has which partition. The filter rules partitions out.
-	x.partitionBitmap, x.postings, x.headBytes = file.Filter, file.Postings, len(x.mapping.Bytes())-len(file.Postings)
+	x.partitionBitmap = file.Filter
+	x.postings = file.Postings
+	x.headBytes = len(x.mapping.Bytes()) - len(file.Postings)
 	return nil
+}
+
+// segmentFromSummary returns the sealed segment that begins at start, without opening its file. saved is the copy of
+// its header and footer fields that a summary (an index over many segments) keeps.
+func (r *recovering) segmentFromSummary(start Position, saved layout.SummarySegment) *segment {
+	s := &segment{log: r.Log, path: r.path(layout.SegmentName(start.Index + 1)), sealed: true}
+	s.initFromHeader(layout.SegmentHeader{
+		StartLogPos: start, Created: saved.Created, Seed: saved.Seed, Flags: saved.Flags,
+	})
+	s.footerFilePos = int64(saved.FooterFilePos)
+	s.endLogPos = saved.EndLogPos
+	s.endFilePos.Store(int64(saved.EndFilePos))
+	s.maxTime.Store(saved.MaxTime)
+	s.indexPointCount.Store(int64(saved.IndexPointCount))
+	return s
 }
 
 // removeUnusedSummaries deletes the summary files that Open found stale or damaged. The caller must sync the directory.

@@ -74,18 +74,20 @@ type summaries struct {
 func (s *summaries) update(change func(all []*summary) []*summary) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	d, at := &summarySet{all: change(s.current.Load().all)}, uint64(0)
-	for _, x := range d.all {
+	set := &summarySet{all: change(s.current.Load().all)}
+	var coveredUpTo uint64
+	for _, x := range set.all {
 		if x.unusable.Load() {
 			continue
 		}
-		if x.afterIndex > at {
-			d.unsummarized = append(d.unsummarized, entryRange{at, x.afterIndex})
+		if x.afterIndex > coveredUpTo {
+			set.unsummarized = append(set.unsummarized, entryRange{coveredUpTo, x.afterIndex})
 		}
-		d.usable, at = append(d.usable, x), x.lastIndex
+		set.usable = append(set.usable, x)
+		coveredUpTo = x.lastIndex
 	}
-	d.unsummarized = append(d.unsummarized, entryRange{at, math.MaxUint64})
-	s.current.Store(d)
+	set.unsummarized = append(set.unsummarized, entryRange{coveredUpTo, math.MaxUint64})
+	s.current.Store(set)
 }
 
 // disable stops readers from using x, an index over many segments, so that they search these segments one by one. It
@@ -101,7 +103,8 @@ func (s *summaries) disable(x *summary) {
 // negatives.
 func (x *summary) mayHave(partition uint32) bool {
 	// Test the partition's bit, modulo the bitmap's size, which is a power of two.
-	return x.partitionBitmap[int(partition/64)&(len(x.partitionBitmap)-1)]>>(partition%64)&1 != 0
+	word := x.partitionBitmap[int(partition/64)&(len(x.partitionBitmap)-1)]
+	return word&(1<<(partition%64)) != 0
 }
 
 // numPostings returns the number of postings, or (partition, segment) pairs, in x.
@@ -137,25 +140,24 @@ func (l *Log) closePostings(r *postingReader, err *error) {
 	if *err == nil && r.err == nil {
 		return
 	}
-	l.opts.Logger.Warn("a summary is damaged; rebuilding it", "first_entry", r.afterIndex+1, "err", errors.Join(*err, r.err))
+	l.opts.Logger.Warn("a summary is damaged; rebuilding it",
+		"first_entry", r.afterIndex+1, "err", errors.Join(*err, r.err))
 	l.summaries.disable(r.summary)
 	l.requestSummaries(0)
 	*err = errSegmentGone
 }
 
-// encoded returns the bytes of a summary (an index over many segments), starting at its element i. If the summary is a
-// mapped file, it first loads that element from the disk, unless r.cachedPages says that its pages are in memory. That
-// check is cheap, because a binary search calls encoded at each step.
-func (r *postingReader) encoded(i int) []byte {
-	b := r.postings[i*layout.PostingSize:]
+// loadPosting brings row i of a summary, an index over many segments, from its mapped file into memory. A binary search
+// calls it at each step, so it first checks cheaply whether the row's pages were loaded recently.
+func (r *postingReader) loadPosting(i int) {
 	if r.mapping == nil {
-		return b
+		return // the summary is on the heap
 	}
-	pos, loaded := r.headBytes+i*layout.PostingSize, r.cachedPages.current.Load()
-	if loaded == nil || !loaded.has(pos/pageSize) || !loaded.has((pos+layout.PostingSize-1)/pageSize) {
+	pos := r.headBytes + i*layout.PostingSize
+	firstPage, lastPage := pos/pageSize, (pos+layout.PostingSize-1)/pageSize
+	if loaded := r.cachedPages.current.Load(); loaded == nil || !loaded.has(firstPage) || !loaded.has(lastPage) {
 		r.load(pos, layout.PostingSize)
 	}
-	return b
 }
 
 // load brings n bytes of the memory-mapped summary file into memory, starting at pos, and waits for the disk. It skips
@@ -171,7 +173,8 @@ func (r *postingReader) posting(i int) (s layout.Posting, ok bool) {
 	if i < 0 || i >= r.numPostings() {
 		return s, false
 	}
-	b := r.encoded(i)
+	r.loadPosting(i)
+	b := r.postings[i*layout.PostingSize:]
 	s = layout.ParsePosting(b)
 	if !layout.ValidPosting(b) || int(s.SegmentNum) >= len(r.segments) {
 		r.err = layout.ErrBadSummary
@@ -182,25 +185,26 @@ func (r *postingReader) posting(i int) (s layout.Posting, ok bool) {
 // search does a binary search of a summary, an index over many segments. Each of its rows, called postings, has the
 // first offset of one partition in one segment. They are sorted by partition, and then by segment, and so by offset.
 //
-// search returns the number of the partition's first posting that reaches both segment and offset; pass 0 to ignore one
-// of the two. If there is none, it returns the first posting of a later partition. It checks no checksums, so the
-// caller must verify that posting and the one before it.
-func (r *postingReader) search(partition, segment uint32, offset uint64) int {
+// search returns the number of the partition's first posting that reaches both minSegment and minOffset, or else of the
+// first posting of a later partition. It checks no checksums, so the caller must verify that posting and the one
+// before.
+func (r *postingReader) search(partition, minSegment uint32, minOffset uint64) int {
 	lo, hi := 0, r.numPostings()
-	for page := false; lo < hi; {
-		// r.encoded(i) makes sure that posting i has been read from the disk. Once the range is no longer than a page,
-		// read all of it, and use r.postings directly from then on.
-		if !page && (hi-lo)*layout.PostingSize <= pageSize {
-			page = true // the remaining postings are on the pages of the first and the last one
-			r.encoded(lo)
-			r.encoded(hi - 1)
+	rangeLoaded := false
+	for lo < hi {
+		if !rangeLoaded && (hi-lo)*layout.PostingSize <= pageSize {
+			// All remaining postings are on the pages of the first and the last one.
+			r.loadPosting(lo)
+			r.loadPosting(hi - 1)
+			rangeLoaded = true
 		}
 		i := int(uint(lo+hi) / 2)
-		b := r.postings[i*layout.PostingSize:]
-		if !page {
-			b = r.encoded(i)
+		if !rangeLoaded {
+			r.loadPosting(i)
 		}
-		if p, s, o := layout.ParsePostingKey(b); p > partition || p == partition && s >= segment && o >= offset {
+		keyPartition, keySegment, keyOffset := layout.ParsePostingKey(r.postings[i*layout.PostingSize:])
+		reachesMinimum := keySegment >= minSegment && keyOffset >= minOffset
+		if keyPartition > partition || keyPartition == partition && reachesMinimum {
 			hi = i
 		} else {
 			lo = i + 1
@@ -221,57 +225,72 @@ type segmentBounds struct {
 	upperEntryIndex uint64
 }
 
+// entriesBetween returns the range of log entries after the lower bound's segment, up to the upper bound.
+func (b *segmentBounds) entriesBetween() entryRange {
+	between := entryRange{lastIndex: b.upperEntryIndex}
+	if b.lowerSegment != nil {
+		between.afterIndex = b.lowerSegment.endLogPos.Index
+	}
+	return between
+}
+
 // narrowBounds tightens the bounds b of a search for a partition's offset. It uses the summary x, which lists the
 // partition's first offset in each of many segments. foundLower reports a segment in which the partition starts at or
 // before the offset, and foundUpper one in which it starts after the offset.
-func (l *Log) narrowBounds(b *segmentBounds, x *summary, partition uint32, offset uint64) (foundLower, foundUpper bool, err error) {
+func (l *Log) narrowBounds(
+	b *segmentBounds, x *summary, partition uint32, offset uint64,
+) (foundLower, foundUpper bool, err error) {
 	var r postingReader
 	if !r.open(x, l.disk) {
 		return false, false, errSegmentGone
 	}
 	defer l.closePostings(&r, &err)
 	defer catchMmapFault(l.dir, &err, debug.SetPanicOnFault(true))
-	// The rows of x, called postings, are sorted by partition and offset. Find the first one beyond the offset, in any
-	// segment (0). It gives the upper bound, and the one before it the lower bound. min prevents an overflow.
-	n := r.search(partition, 0, min(offset, math.MaxUint64-1)+1)
-	if s, ok := r.posting(n - 1); ok && s.Partition == partition {
-		b.lowerSegment, b.lowerOffset, foundLower = x.segments[s.SegmentNum], s.FirstOffset, true
+	// The rows of x, called postings, are sorted by partition and offset. The two around the offset give the bounds.
+	const anySegment = 0
+	nextOffset := min(offset, math.MaxUint64-1) + 1 // without overflow
+	firstBeyond := r.search(partition, anySegment, nextOffset)
+	if lower, ok := r.posting(firstBeyond - 1); ok && lower.Partition == partition {
+		b.lowerSegment, b.lowerOffset = x.segments[lower.SegmentNum], lower.FirstOffset
+		foundLower = true
 	}
-	if s, ok := r.posting(n); ok && s.Partition == partition {
-		b.upperEntryIndex, foundUpper = x.segments[s.SegmentNum].startLogPos.Index, true
+	if upper, ok := r.posting(firstBeyond); ok && upper.Partition == partition {
+		b.upperEntryIndex = x.segments[upper.SegmentNum].startLogPos.Index
+		foundUpper = true
 	}
 	return foundLower, foundUpper, nil
 }
 
 // boundsFromSummaries returns a lower and an upper bound for the part of the log that can hold an offset of a
-// partition. It does a binary search of the summaries in d. Each summary covers many adjacent segments, and lists the
+// partition. It does a binary search of the summaries in set. Each summary covers many adjacent segments, and lists the
 // partition's first offset in each. A segment is a lower bound if that first offset is at most offset, and an upper
 // bound otherwise.
-func (l *Log) boundsFromSummaries(d *summarySet, partition uint32, offset uint64) (b segmentBounds, err error) {
-	b.upperEntryIndex = math.MaxUint64
-	for lo, hi := 0, len(d.usable); lo < hi; {
-		middle, foundLower, foundUpper := (lo+hi)/2, false, false
+func (l *Log) boundsFromSummaries(set *summarySet, partition uint32, offset uint64) (bounds segmentBounds, err error) {
+	bounds.upperEntryIndex = math.MaxUint64
+	for lo, hi := 0, len(set.usable); lo < hi; {
+		middle := (lo + hi) / 2
+		var foundLower, foundUpper bool
 		// A summary without the partition does not show which half to choose, so step back to one that has it.
-		at := middle + 1
-		for at > lo && !foundLower && !foundUpper {
-			at--
-			if !d.usable[at].mayHave(partition) {
+		probe := middle + 1
+		for probe > lo && !foundLower && !foundUpper {
+			probe--
+			if !set.usable[probe].mayHave(partition) {
 				continue
 			}
-			if foundLower, foundUpper, err = l.narrowBounds(&b, d.usable[at], partition, offset); err != nil {
-				return b, err
+			if foundLower, foundUpper, err = l.narrowBounds(&bounds, set.usable[probe], partition, offset); err != nil {
+				return bounds, err
 			}
 		}
 		switch {
-		case foundLower && (foundUpper || b.lowerOffset == offset): // no other summary can have a closer lower bound
-			return b, nil
+		case foundLower && (foundUpper || bounds.lowerOffset == offset):
+			return bounds, nil // no other summary can have a closer lower bound
 		case foundUpper: // this summary has only later offsets
-			hi = at
+			hi = probe
 		default: // up to middle, there are only earlier offsets, or none
 			lo = middle + 1
 		}
 	}
-	return b, nil
+	return bounds, nil
 }
 
 // skipOlderSegments lets a search by time skip segments. It finds the first segment after entry afterIndex in which the
@@ -279,26 +298,31 @@ func (l *Log) boundsFromSummaries(d *summarySet, partition uint32, offset uint64
 // skip, which is x.lastIndex if there is no such segment.
 //
 // x is an index over many segments. It has one row, called a posting, for each partition in each segment.
-func (l *Log) skipOlderSegments(x *summary, afterIndex uint64, partition uint32, minTimestamp int64) (index uint64, err error) {
-	var r postingReader
-	if !r.open(x, l.disk) {
+func (l *Log) skipOlderSegments(
+	x *summary, afterIndex uint64, partition uint32, minTimestamp int64,
+) (skipTo uint64, err error) {
+	if x.maxTime < minTimestamp || !x.mayHave(partition) {
+		return x.lastIndex, nil
+	}
+	var reader postingReader
+	if !reader.open(x, l.disk) {
 		return 0, errSegmentGone
 	}
-	defer l.closePostings(&r, &err)
+	defer l.closePostings(&reader, &err)
 	defer catchMmapFault(l.dir, &err, debug.SetPanicOnFault(true))
-	// Find the partition's first posting from the segment with entry afterIndex+1 on. The 0 means "at any offset".
-	n := r.search(partition, uint32(searchSegments(x.segments, afterIndex+1)), 0)
+	firstSegment := searchSegments(x.segments, afterIndex+1)
+	n := reader.search(partition, uint32(firstSegment), anyOffset)
 	// The binary search checks no checksums, so damage could make it skip too far. Reading the previous posting detects
 	// that.
-	r.posting(n - 1)
+	reader.posting(n - 1)
 	for ; ; n++ {
-		s, ok := r.posting(n)
+		posting, ok := reader.posting(n)
 		// MaxTimeFromHere is the partition's largest timestamp in this segment and all later ones of x.
-		if !ok || s.Partition != partition || s.MaxTimeFromHere < minTimestamp {
+		if !ok || posting.Partition != partition || posting.MaxTimeFromHere < minTimestamp {
 			return x.lastIndex, nil
 		}
-		if s.MaxTime >= minTimestamp {
-			return max(afterIndex, x.segments[s.SegmentNum].startLogPos.Index), nil
+		if posting.MaxTime >= minTimestamp {
+			return max(afterIndex, x.segments[posting.SegmentNum].startLogPos.Index), nil
 		}
 	}
 }
@@ -309,19 +333,18 @@ func (l *Log) skipOlderSegments(x *summary, afterIndex uint64, partition uint32,
 func (l *Log) nextSegmentWith(segments []*segment, i int, partition uint32, minTimestamp int64) (_ int, err error) {
 	usable := l.summaries.current.Load().usable
 	for ; i < len(segments); i++ {
-		// skipTo is the last entry that is known not to match. A summary x covers the entries (x.afterIndex,
-		// x.lastIndex]. Drop the summaries that end by skipTo, and then let each adjoining one move skipTo forward.
-		skipTo := segments[i].startLogPos.Index
-		usable = usable[sort.Search(len(usable), func(k int) bool { return usable[k].lastIndex > skipTo }):]
-		for ; len(usable) > 0 && usable[0].afterIndex <= skipTo; usable = usable[1:] {
-			x := usable[0]
-			if x.maxTime < minTimestamp || !x.mayHave(partition) {
-				skipTo = x.lastIndex // no segment of x matches
-			} else if skipTo, err = l.skipOlderSegments(x, skipTo, partition, minTimestamp); err != nil {
+		skipTo := segments[i].startLogPos.Index // the last entry that is known not to match
+		passed := sort.Search(len(usable), func(k int) bool { return usable[k].lastIndex > skipTo })
+		usable = usable[passed:]
+		// As long as a summary covers the entry after skipTo, let it move skipTo forward.
+		for len(usable) > 0 && usable[0].afterIndex <= skipTo {
+			if skipTo, err = l.skipOlderSegments(usable[0], skipTo, partition, minTimestamp); err != nil {
 				return 0, err
-			} else if skipTo < x.lastIndex {
-				break // skipOlderSegments has stopped before a segment that may match
 			}
+			if skipTo < usable[0].lastIndex {
+				break // the next segment may match
+			}
+			usable = usable[1:]
 		}
 		if skipTo > segments[i].startLogPos.Index {
 			i += searchSegments(segments[i:], skipTo+1)

@@ -85,7 +85,8 @@ func (l *Log) FindTimeInPartition(
 		start := max(search.nextSegmentNum-1, 0)
 		return nil, l.eachSegment(search.segments, start, partition, ms, func(s *segment) (bool, error) {
 			err := l.eachRow(s, partition, fromOffset, func(r layout.PartitionRow) bool {
-				offset, found = r.BaseOffset, s.maxTimeOf(&r) >= ms
+				offset = r.BaseOffset
+				found = s.maxTimeOf(&r) >= ms
 				return !found
 			})
 			return found, err
@@ -119,7 +120,7 @@ func (s *segment) offsetForTime(ms int64, endOffset uint64, z decompressor) (off
 	p := s.index.pointForTime(ms)
 	pos, recordPos := int64(p.EntryFilePos), int(p.RecordBodyPos)
 	for pos+layout.EntryHeaderSize <= limit {
-		h, body, err := s.entry(pos, limit)
+		h, body, err := s.verifiedEntryAt(pos, limit)
 		if err == nil && h.Offset >= endOffset {
 			break
 		}
@@ -136,7 +137,8 @@ func (s *segment) offsetForTime(ms int64, endOffset uint64, z decompressor) (off
 		if found {
 			return offset, true, nil
 		}
-		pos, recordPos = pos+layout.EntrySize(h.BodyLen), 0
+		pos += layout.EntrySize(h.BodyLen)
+		recordPos = 0 // later entries are searched from their first record
 	}
 	return 0, false, nil
 }
@@ -147,14 +149,14 @@ func firstSince(
 	ms int64, h *layout.EntryHeader, body []byte, recordPos int, z decompressor,
 ) (offset uint64, found bool, err error) {
 	e := asEntry(h, body)
-	first := h.Offset
+	baseOffset := h.Offset
 	for row, b := range e.Batches() {
 		if !row.IsGap() {
-			if offset, found, err = firstInBatch(ms, h, first, b, recordPos, z); found || err != nil {
+			if offset, found, err = firstInBatch(ms, h, baseOffset, b, recordPos, z); found || err != nil {
 				return offset, found, err
 			}
 		}
-		first += uint64(row.Count)
+		baseOffset += uint64(row.Count)
 	}
 	return 0, false, nil
 }
@@ -164,21 +166,21 @@ func firstSince(
 func firstInBatch(
 	ms int64, h *layout.EntryHeader, baseOffset uint64, body []byte, recordPos int, z decompressor,
 ) (offset uint64, found bool, err error) {
-	b, err := batch.ParseHeader(body)
-	if err != nil || b.MaxTimestamp < ms {
+	batchHeader, err := batch.ParseHeader(body)
+	if err != nil || batchHeader.MaxTimestamp < ms {
 		return 0, false, err
 	}
-	r, err := z.cache.reader(batchIDOf(h, baseOffset), baseOffset, body, z.reserve)
+	records, err := z.cache.reader(batchIDOf(h, baseOffset), baseOffset, body, z.reserve)
 	if err == nil && recordPos > 0 {
-		err = r.Seek(recordPos)
+		err = records.Seek(recordPos)
 	}
 	for err == nil {
-		var stamp int64
+		var timestamp int64
 		var ok bool
-		if offset, stamp, ok, err = r.SkipTime(); !ok || err != nil {
+		if offset, timestamp, ok, err = records.SkipTime(); !ok || err != nil {
 			break
 		}
-		if stamp >= ms {
+		if timestamp >= ms {
 			return offset, true, nil
 		}
 	}

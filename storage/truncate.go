@@ -35,11 +35,11 @@ func (l *Log) TruncateSuffix(lastIndex uint64) error {
 	case lastIndex < l.visible.commitIndex:
 		return fmt.Errorf("truncate after entry %d: %w up to %d", lastIndex, ErrCommitted, l.visible.commitIndex)
 	}
-	p, err := l.PositionAfter(lastIndex)
+	newEnd, err := l.PositionAfter(lastIndex)
 	if err != nil {
 		return fmt.Errorf("truncate after entry %d: %w", lastIndex, err)
 	}
-	if fatal, err := l.truncateAfter(p); err != nil {
+	if fatal, err := l.truncateAfter(newEnd); err != nil {
 		err = fmt.Errorf("truncate after entry %d: %w", lastIndex, err)
 		if fatal {
 			err = l.fail(err)
@@ -49,55 +49,52 @@ func (l *Log) TruncateSuffix(lastIndex uint64) error {
 	return nil
 }
 
-// truncateAfter makes p the end of the log. No entry is overwritten, since readers may still use the mapped bytes. If
-// it returns an error with fatal set, the caller must fail the log; after any other error, nothing has changed. l.mu is
-// held all the time, and nothing else runs.
-func (l *Log) truncateAfter(p Position) (fatal bool, err error) {
+// truncateAfter makes newEnd the end of the log. No entry is overwritten, since readers may still use the mapped bytes.
+// If it returns an error with fatal set, the caller must fail the log; after any other error, nothing has changed. l.mu
+// is held all the time, and nothing else runs.
+func (l *Log) truncateAfter(newEnd Position) (fatal bool, err error) {
 	segments := *l.segments.Load()
-	// The first n segments stay, because they begin before p.
-	n := len(segments)
-	for n > 0 && segments[n-1].startLogPos.Index >= p.Index {
-		n--
-	}
-	// Delete the summaries (indexes over many segments) that cover entries after p. Other batches will take their
+	keepCount := searchSegments(segments, newEnd.Index) + 1 // the number of segments that begin before the new end
+	// Delete the summaries (indexes over many segments) that cover entries after newEnd. Other batches will take their
 	// place.
-	if err := l.forgetSummaries(entryRange{p.Index, math.MaxUint64}, addsBatches); err != nil {
+	if err := l.forgetSummaries(entryRange{newEnd.Index, math.MaxUint64}, addsBatches); err != nil {
 		return false, err
 	}
-	// If p is inside a segment, prepare a shortened view of that segment.
-	var short *segment
-	if n > 0 && segments[n-1].endLogPos != p {
-		if err := segments[n-1].pin(); err != nil {
+	// If newEnd is inside a segment, prepare a shortened view of that segment.
+	var shortened *segment
+	if keepCount > 0 && segments[keepCount-1].endLogPos != newEnd {
+		if err := segments[keepCount-1].pin(); err != nil {
 			return false, err
 		}
-		defer Lease{segments[n-1]}.Release()
-		if short, err = l.shorten(segments[n-1], p); err != nil {
+		defer Lease{segments[keepCount-1]}.Release()
+		if shortened, err = l.shorten(segments[keepCount-1], newEnd); err != nil {
 			return false, err
 		}
 	}
-	// Stop claiming that the entries after p are synced, or recovery would report them as lost.
-	if err := l.lowerDurableIndex(p.Index); err != nil {
-		Lease{short}.Release()
+	// Stop claiming that the entries after newEnd are synced, or recovery would report them as lost.
+	if err := l.lowerDurableIndex(newEnd.Index); err != nil {
+		Lease{shortened}.Release()
 		return true, err
 	}
 	// A replica (ManualCommit) shows readers only committed entries, so the end that they see does not move.
 	if !l.opts.ManualCommit {
-		l.endOffset.Store(p.Offset)
+		l.endOffset.Store(newEnd.Offset)
 	}
 	l.beginTruncation() // makes concurrent readers retry
 	defer l.endTruncation()
-	l.writtenLogPos = p
-	l.active, l.tail = nil, tail{logPos: p}
-	// Remove the later segments newest first, so that a crash leaves a log without holes that ends at p or later.
-	for k := len(segments); k > n; k-- {
+	l.writtenLogPos = newEnd
+	l.active = nil
+	l.tail = tail{logPos: newEnd}
+	// Remove the later segments newest first, so that a crash leaves a log without holes that ends at newEnd or later.
+	for k := len(segments); k > keepCount; k-- {
 		l.publishSegments(segments[:k-1])
 		if err := l.dropSegment(segments[k-1]); err != nil {
-			Lease{short}.Release()
+			Lease{shortened}.Release()
 			return true, err
 		}
 	}
-	if short != nil {
-		if err := l.replaceShortened(segments[n-1], short); err != nil {
+	if shortened != nil {
+		if err := l.replaceShortened(segments[keepCount-1], shortened); err != nil {
 			return true, err
 		}
 	}
@@ -105,17 +102,17 @@ func (l *Log) truncateAfter(p Position) (fatal bool, err error) {
 	if l.tail.lastRecordKind, err = lastRecordKind(*l.segments.Load()); err != nil {
 		return true, err
 	}
-	if n > 0 {
-		l.active = (*l.segments.Load())[n-1]
+	if keepCount > 0 {
+		l.active = (*l.segments.Load())[keepCount-1]
 		l.tail = l.tailOf(l.active)
 	}
 	return false, nil
 }
 
 // shorten prepares a truncation. It returns a new segment value that shares the old segment's files, but ends at the
-// log position p. It writes nothing.
-func (l *Log) shorten(old *segment, p Position) (s *segment, err error) {
-	end, err := old.filePosAfter(p.Index)
+// log position newEnd. It writes nothing.
+func (l *Log) shorten(old *segment, newEnd Position) (s *segment, err error) {
+	end, err := old.filePosAfter(newEnd.Index)
 	if err != nil {
 		return nil, err
 	}
@@ -123,14 +120,14 @@ func (l *Log) shorten(old *segment, p Position) (s *segment, err error) {
 		return nil, err
 	}
 	// The footer goes after the truncated entries, which stay in the file for readers that still use them.
-	s.endLogPos, s.footerFilePos = p, old.footerPosition()
+	s.endLogPos, s.footerFilePos = newEnd, old.footerPosition()
 	if planted("stale partition index") { // a deliberate bug, only in test builds
 		s.partitionIndex.active.Store(old.partitionIndex.active.Load())
 	}
 	s.endFilePos.Store(end)
-	f, err := l.fs.Open(old.index.path, true)
+	f, err := l.fs.Open(old.index.path, readWrite)
 	if err == nil {
-		s.index, err = mapIndex(f, old.index.path, int64(len(old.index.data)), true)
+		s.index, err = mapIndex(f, old.index.path, int64(len(old.index.data)), readWrite)
 	}
 	if err == nil {
 		err = s.trimIndexAndMaxTime(old)
@@ -207,9 +204,9 @@ func (l *Log) dropSegment(s *segment) error {
 // tailOf returns where the next entry goes if s is the last segment: at the end of s or, if s cannot take appends, into
 // a new segment. l.tail.lastRecordKind must be up to date.
 func (l *Log) tailOf(s *segment) tail {
-	// s takes no appends if it is sealed, was truncated, or has no partition index in memory. A tail without a limit
-	// makes the next append start a segment.
-	if s.sealed || s.footerFilePos > 0 || s.partitionIndex.active.Load() == nil {
+	wasTruncated := s.footerFilePos > 0
+	if s.sealed || wasTruncated || s.partitionIndex.active.Load() == nil {
+		// This tail has no space for entries, so the next append starts a segment.
 		return tail{logPos: s.endLogPos, lastRecordKind: l.tail.lastRecordKind}
 	}
 	return tail{
@@ -235,7 +232,7 @@ func (l *Log) lowerDurableIndex(index uint64) error {
 	if l.state.maxDurableIndex <= index { // the highest value that the file could have after a crash
 		return nil
 	}
-	return l.state.saveDurableIndex(l.durableIndex.Load(), true) // true: sync the file
+	return l.state.saveDurableIndex(l.durableIndex.Load(), withSync)
 }
 
 // swapSegment makes readers see s instead of old.
@@ -295,7 +292,9 @@ func (s *segment) ReadAt(b []byte, pos int64) (n int, err error) {
 func (s *segment) newScanner(end int64) *layout.Walk {
 	var src layout.Source
 	src.Reset(io.NewSectionReader(s, 0, end), end)
-	return &layout.Walk{Source: &src, Seed: s.seed, MaxFilePos: end, AllowGaps: s.cleaned, LogPos: s.startLogPos, LogPosExact: true}
+	return &layout.Walk{
+		Source: &src, Seed: s.seed, MaxFilePos: end, AllowGaps: s.cleaned, LogPos: s.startLogPos, LogPosExact: true,
+	}
 }
 
 // filePosAfter returns the file position after the entry with this index. An index before the segment gives the
@@ -342,9 +341,11 @@ func (l *Log) Reset(p Position, state State) error {
 	if err := l.forgetSummaries(entryRange{0, math.MaxUint64}, addsBatches); err != nil {
 		return l.fail(fmt.Errorf("reset to entry %d: %w", p.Index, err))
 	}
-	// Saving this state is the commit point. After a crash, its Reset flag makes Open delete the remaining segments.
+	// Saving this state is the commit point.
 	reset := func(s *layout.State) {
-		s.StartLogPos, s.ResetInProgress, s.User = p, true, state.clone()
+		s.ResetInProgress = true // after a crash, Open deletes the remaining segments
+		s.StartLogPos = p
+		s.User = state.clone()
 		s.Fingerprints = layout.OnlyFingerprint(layout.EmptyFingerprint)
 	}
 	if err := l.saveState(reset); err != nil {
@@ -361,7 +362,9 @@ func (l *Log) Reset(p Position, state State) error {
 	l.startLogPos.Store(&p)
 	l.cleanedEnd.Store(&p)
 	l.durableIndex.Store(p.Index)
-	l.writtenLogPos, l.tail, l.active = p, tail{logPos: p}, nil
+	l.writtenLogPos = p
+	l.tail = tail{logPos: p}
+	l.active = nil
 	l.cacheStateFields(&state)
 	if l.opts.ManualCommit {
 		l.visible.commitIndex, l.visible.lastVisibleIndex = p.Index, p.Index
@@ -400,18 +403,22 @@ func (l *Log) TruncatePrefix(index uint64) error {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	l.awaitExclusiveIO()
-	if open := l.unsealed(); len(open) > 1 && open[1].startLogPos.Index < index && l.checkWritable() == nil {
+	unsealed := l.unsealed()
+	wouldRemoveUnsealed := len(unsealed) > 1 && unsealed[1].startLogPos.Index < index
+	if wouldRemoveUnsealed && l.checkWritable() == nil {
 		l.sealBeforeActive() // only sealed segments can go
 	}
 	if err := l.checkWritable(); err != nil {
 		return err
 	}
-	segments, k := *l.segments.Load(), 0
-	for k < len(segments) && l.removable(segments[k]) && segments[k].endLogPos.Index < index &&
-		!l.neededByReplication(segments[k]) {
-		k++
+	dropCount := 0
+	for _, s := range *l.segments.Load() {
+		if !l.removable(s) || s.endLogPos.Index >= index || l.neededByReplication(s) {
+			break
+		}
+		dropCount++
 	}
-	if err := l.dropOldestSegments(k); err != nil {
+	if err := l.dropOldestSegments(dropCount); err != nil {
 		return fmt.Errorf("truncate before entry %d: %w", index, err)
 	}
 	return nil
@@ -451,20 +458,20 @@ func (l *Log) applyRetention() {
 		return
 	}
 	segments := *l.segments.Load()
-	total := l.sizes().files
-	oldest := l.opts.Executor.Now().Add(-l.opts.RetentionAge).UnixMilli()
-	k := 0
-	for k < len(segments) && l.removable(segments[k]) {
-		s := segments[k]
-		large := l.opts.RetentionBytes > 0 && total > l.opts.RetentionBytes
-		old := l.opts.RetentionAge > 0 && s.newestTimestamp() < oldest
-		if !large && !old {
+	totalBytes := l.sizes().files
+	cutoffMillis := l.opts.Executor.Now().Add(-l.opts.RetentionAge).UnixMilli()
+	dropCount := 0
+	for dropCount < len(segments) && l.removable(segments[dropCount]) {
+		s := segments[dropCount]
+		overSizeLimit := l.opts.RetentionBytes > 0 && totalBytes > l.opts.RetentionBytes
+		expired := l.opts.RetentionAge > 0 && s.newestTimestamp() < cutoffMillis
+		if !overSizeLimit && !expired {
 			break
 		}
-		total -= s.fileSize()
-		k++
+		totalBytes -= s.fileSize()
+		dropCount++
 	}
-	if err := l.dropOldestSegments(k); err != nil {
+	if err := l.dropOldestSegments(dropCount); err != nil {
 		l.opts.Logger.Warn("could not remove old segments", "dir", l.dir, "err", err)
 	}
 }
@@ -493,15 +500,16 @@ func (l *Log) scheduleRetention() {
 	})
 }
 
-// dropOldestSegments removes the k oldest segments; at least one must stay. l.mu is held, and released during system
-// calls. No sync is in progress.
-func (l *Log) dropOldestSegments(k int) error {
-	if k == 0 {
+// dropOldestSegments removes the given number of oldest segments; at least one must stay. l.mu is held, and released
+// during system calls. No sync is in progress.
+func (l *Log) dropOldestSegments(count int) error {
+	if count == 0 {
 		return nil
 	}
 	defer l.delayClose()()
 	segments := *l.segments.Load()
-	gone, origin := segments[:k], segments[k].startLogPos
+	gone := segments[:count]
+	origin := segments[count].startLogPos
 	l.exclusiveIO = true
 	l.mu.Unlock()
 	// Save the log's new beginning first. After a crash, recovery then knows that the earlier files were meant to go.
@@ -511,26 +519,22 @@ func (l *Log) dropOldestSegments(k int) error {
 		s.Fingerprints = layout.OnlyFingerprint(s.Fingerprints.Present - fingerprintOf(gone...))
 	})
 	l.mu.Lock()
-	var files []string
-	if err == nil {
-		l.startLogPos.Store(&origin)
-		l.advanceCleanedEnd(&origin)
-		l.publishSegments(slices.Clone((*l.segments.Load())[k:]))
-		l.scheduleSummaries(summarizeAfter)
-		l.stats.counts.RemovedSegments += uint64(k)
-		l.mu.Unlock()
-		// Only rename the files for now. Deleting is slow, and syncs must not wait for it.
-		files, err = l.renameForDeletion(gone)
-		l.mu.Lock()
-	} else {
+	if err != nil {
 		// It is unknown where the log begins when it is opened again, so nothing may be appended until then.
-		err, gone = l.fail(err), nil
-	}
-	l.exclusiveIO = false
-	l.stateChanged.Broadcast()
-	if gone == nil {
+		err = l.fail(err)
+		l.endExclusiveIO()
 		return err
 	}
+	l.startLogPos.Store(&origin)
+	l.advanceCleanedEnd(&origin)
+	l.publishSegments(slices.Clone((*l.segments.Load())[count:]))
+	l.scheduleSummaries(summarizeAfter)
+	l.stats.counts.RemovedSegments += uint64(count)
+	l.mu.Unlock()
+	// Only rename the files for now. Deleting is slow, and syncs must not wait for it.
+	files, err := l.renameForDeletion(gone)
+	l.mu.Lock()
+	l.endExclusiveIO()
 	l.mu.Unlock()
 	defer l.mu.Lock()
 	err = errors.Join(err, l.deleteRenamed(gone, files))

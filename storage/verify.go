@@ -144,21 +144,22 @@ func (v *logVerify) walk(s *segment) error {
 		v.report.Sealed++
 	}
 	v.log.mu.Unlock()
-	v.logPosExact = false // v.logPos, the log position at which the next segment must begin, is unknown until the scan ends
+	v.logPosExact = false // where the next segment must begin is unknown until the scan ends
 	end := s.endFilePos.Load()
-	w, done := v.log.walkFile(s, end, &v.file)
+	scanner, done := v.log.walkFile(s, end, &v.file)
 	defer done()
-	w.OnEntry, w.OnDamage = v.entry, func(d layout.Damage) error {
+	scanner.OnEntry = v.entry
+	scanner.OnDamage = func(d layout.Damage) error {
 		v.damage(s.corruptionAt(d.FromFilePos, d.Index, d.Offset, d.Err))
 		return v.errIfStopped()
 	}
-	_, _, err := w.Run(layout.SegmentHeaderSize)
-	v.logPos, v.logPosExact = w.LogPos, w.LogPosExact
+	_, _, err := scanner.Run(layout.SegmentHeaderSize)
+	v.logPos, v.logPosExact = scanner.LogPos, scanner.LogPosExact
 	if s.cleaned && err == nil {
-		// The log cleaner may have removed the final entries of s. So the scan may end (w.LogPos) before the end that
-		// the segment declares (s.endLogPos), but not after it. The next segment begins at the declared end.
-		if w.LogPosExact && layout.CheckSegmentEnd(w.LogPos, s.endLogPos, true) != nil {
-			v.damage(s.corruptionAt(end, w.LogPos.Index, w.LogPos.Offset, layout.ErrOutOfSequence))
+		// The log cleaner may have removed the final entries of s. So the scan may stop before the end that the segment
+		// declares, but not after it. The next segment begins at the declared end.
+		if scanner.LogPosExact && layout.CheckSegmentEnd(scanner.LogPos, s.endLogPos, gapsAllowed) != nil {
+			v.damage(s.corruptionAt(end, scanner.LogPos.Index, scanner.LogPos.Offset, layout.ErrOutOfSequence))
 		}
 		v.logPos, v.logPosExact = s.endLogPos, true
 	}
@@ -169,28 +170,26 @@ func (v *logVerify) walk(s *segment) error {
 // through source, which is much faster than page faults and needs no page tables. But a truncation or the cleaner may
 // have put another file at that path. In that case, or after an error, the scanner reads the memory mapping of s. The
 // caller holds a reference to s, and must call done afterwards.
-func (l *Log) walkFile(s *segment, end int64, source *layout.Source) (w *layout.Walk, done func()) {
-	w, done = s.newScanner(end), func() {}
-	// During and after a truncation of the log's end, the file name may belong to a shorter copy. The epoch is odd
-	// while a truncation is in progress.
-	epoch := l.truncationEpoch.Load()
-	if epoch%2 != 0 || !l.hasSegment(s) {
-		return w, done
+func (l *Log) walkFile(s *segment, end int64, source *layout.Source) (scanner *layout.Walk, done func()) {
+	scanner = s.newScanner(end)
+	done = func() {}
+	epoch := l.truncationEpoch.Load() // incremented at the start and at the end of each truncation
+	if truncating := epoch%2 != 0; truncating || !l.hasSegment(s) {
+		return scanner, done
 	}
-	f, err := l.fs.Open(s.path, false)
+	f, err := l.fs.Open(s.path, readOnly)
 	if err != nil {
-		return w, done
+		return scanner, done
 	}
-	// Check that the opened file is really s. A segment that the cleaner has rewritten has another checksum seed in its
-	// header.
 	var b [layout.SegmentHeaderSize]byte
 	_, err = f.ReadAt(b[:], 0)
-	if h, _ := layout.ParseSegmentHeader(b[:]); err == nil && h.Seed == s.storedSeed &&
-		l.truncationEpoch.Load() == epoch {
+	header, _ := layout.ParseSegmentHeader(b[:])
+	sameFile := err == nil && header.Seed == s.storedSeed // the cleaner gives a rewritten segment a new checksum seed
+	if sameFile && l.truncationEpoch.Load() == epoch {
 		source.Reset(f, end)
-		w.Source = source
+		scanner.Source = source
 	}
-	return w, func() { _ = f.Close() } // only read, so the error does not matter
+	return scanner, func() { _ = f.Close() } // only read, so the error does not matter
 }
 
 // entry counts an intact entry. After every verifyStep bytes, it lets the caller throttle or cancel the verification.

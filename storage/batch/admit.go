@@ -50,30 +50,23 @@ func (f *Framed) Admit(rules Rules) (maxTimestamp int64, err error) {
 	if err != nil {
 		return 0, err
 	}
-	// h becomes the corrected header. A producer must not claim LogAppendTime where the server sets the time.
-	h, c := sent, checker{Rules: rules}
-	c.prestamped = sent.Attributes&attrLogAppendTime != 0 && rules.AppendTime != 0
-	if rules.Lenient {
-		h.Attributes &= attrCodecMask | attrTransactional | attrControl
-		if h.ProducerID < 0 && !h.withoutProducer() {
-			h.ProducerID, h.ProducerEpoch, h.BaseSequence = -1, -1, -1
-		}
-	}
-	if rules.Imported {
-		h.Attributes, h.ProducerID, h.ProducerEpoch, h.BaseSequence = h.Attributes&^attrTransactional, -1, -1, -1
-	}
+	c := checker{Rules: rules}
+	sentAsLogAppendTime := sent.Attributes&attrLogAppendTime != 0
+	c.producerSetAppendTime = sentAsLogAppendTime && rules.AppendTime != 0
+	h := rules.normalizeHeader(sent)
 	if err := c.checkBody(f.Body, h); err != nil {
 		return 0, err
 	}
 	switch {
 	case h.Count == 0:
 		h.MaxTimestamp = noTimestamp
-	case rules.Imported && sent.Attributes&attrLogAppendTime != 0:
+	case rules.Imported && sentAsLogAppendTime: // keep the time that the original broker has set
 		h.Attributes |= attrLogAppendTime
 	case rules.AppendTime != 0:
-		h.Attributes, h.MaxTimestamp = h.Attributes|attrLogAppendTime, rules.AppendTime
+		h.Attributes |= attrLogAppendTime
+		h.MaxTimestamp = rules.AppendTime
 	default:
-		h.MaxTimestamp = c.latest
+		h.MaxTimestamp = c.maxTimestamp
 	}
 	if h != sent {
 		// Overwrite the header in place.
@@ -81,6 +74,23 @@ func (f *Framed) Admit(rules Rules) (maxTimestamp int64, err error) {
 		f.Checksum = Checksum(f.Body)
 	}
 	return h.MaxTimestamp, nil
+}
+
+// normalizeHeader clears the fields of a produced batch's header that must not be stored. Lenient rules drop the stray
+// attributes and producer fields that Kafka's brokers tolerate. A batch that is imported from another log loses its
+// producer and its transactional flag.
+func (r *Rules) normalizeHeader(h Header) Header {
+	if r.Lenient {
+		h.Attributes &= attrCodecMask | attrTransactional | attrControl
+		if h.ProducerID < 0 && !h.withoutProducer() {
+			h.ProducerID, h.ProducerEpoch, h.BaseSequence = -1, -1, -1
+		}
+	}
+	if r.Imported {
+		h.Attributes &^= attrTransactional
+		h.ProducerID, h.ProducerEpoch, h.BaseSequence = -1, -1, -1
+	}
+	return h
 }
 
 // MarkAppendTime sets the timestamp type of an encoded batch to LogAppendTime, which gives all its records the batch's
@@ -101,9 +111,9 @@ type RecordsError struct {
 	Records []RefusedRecord // the first invalid records, up to Rules.MaxListed
 	Count   int             // the total number of invalid records
 
-	earliest, latest int64         // the allowed timestamps
-	prestamped       bool          // the producer has set LogAppendTime itself
-	example          RefusedRecord // the record that the error's text describes
+	earliest, latest      int64         // the allowed timestamps
+	producerSetAppendTime bool          // the producer has set LogAppendTime itself
+	example               RefusedRecord // the record that the error's text describes
 }
 
 // RefusedRecord identifies a record that was rejected because it has no key or because its timestamp is not allowed.
@@ -117,7 +127,9 @@ type RefusedRecord struct {
 // timestamp takes precedence over a missing key.
 func (c *checker) refuse(r RefusedRecord) {
 	if c.refused == nil {
-		c.refused = &RecordsError{earliest: c.Earliest, latest: c.Latest, prestamped: c.prestamped, example: r}
+		c.refused = &RecordsError{
+			earliest: c.Earliest, latest: c.Latest, producerSetAppendTime: c.producerSetAppendTime, example: r,
+		}
 	}
 	e := c.refused
 	if e.example.NoKey && !r.NoKey {
@@ -134,7 +146,7 @@ func (e *RecordsError) Reason(r RefusedRecord) error {
 	switch {
 	case r.NoKey:
 		return ErrNoKey
-	case e.prestamped:
+	case e.producerSetAppendTime:
 		return fmt.Errorf("%w: the batch has the type LogAppendTime, which only the server may set", ErrTimestamp)
 	case r.Timestamp < e.earliest:
 		return fmt.Errorf("%w %d: message.timestamp.before.max.ms allows none before %d",

@@ -23,6 +23,18 @@ import (
 // HeaderSize is the length in bytes of a record batch's header from the attributes field up to the first record.
 const HeaderSize = 40
 
+// Byte positions of the header fields of a Kafka record batch, counted from its attributes field.
+const (
+	flagsPos           = 1 // the low byte of the attributes, which has the codec and the flags
+	lastOffsetDeltaPos = 2
+	baseTimestampPos   = 6
+	maxTimestampPos    = 14
+	producerIDPos      = 22
+	producerEpochPos   = 30
+	baseSequencePos    = 32
+	recordCountPos     = 36
+)
+
 // MaxRecords is the maximum number of records in a batch.
 const MaxRecords = math.MaxInt32
 
@@ -81,9 +93,9 @@ const (
 	attrControl       = 0x20
 )
 
-// minRecord is the length in bytes of the smallest record: one byte each for the length, the attributes, two deltas, a
-// null key, a null value, and the number of headers.
-const minRecord = 7
+// minRecordBytes is the length in bytes of the smallest record: one byte each for the length, the attributes, two
+// deltas, a null key, a null value, and the number of headers.
+const minRecordBytes = 7
 
 // Header holds the header fields of a Kafka record batch, from the attributes on. Kafka's documentation describes them.
 type Header struct {
@@ -108,12 +120,13 @@ func Size(records []Record, now int64) int {
 	if len(records) == 0 {
 		return 0
 	}
-	n, base := HeaderSize, records[0].time(now)
+	total := HeaderSize
+	baseTimestamp := records[0].time(now)
 	for i := range records {
-		k := recordSize(&records[i], records[i].time(now)-base, i)
-		n += varintSize(int64(k)) + k
+		length := recordSize(&records[i], records[i].time(now)-baseTimestamp, i)
+		total += varintSize(int64(length)) + length
 	}
-	return n
+	return total
 }
 
 // time returns the record's timestamp, or now if it is 0.
@@ -143,16 +156,16 @@ func Empty() []byte {
 	})
 }
 
-// IsEmpty reports whether the record count of an encoded batch, at byte 36, is 0. body must have at least HeaderSize
-// bytes.
-func IsEmpty(body []byte) bool { return binary.BigEndian.Uint32(body[36:]) == 0 }
+// IsEmpty reports whether an encoded batch has no records. body must have at least HeaderSize bytes.
+func IsEmpty(body []byte) bool { return binary.BigEndian.Uint32(body[recordCountPos:]) == 0 }
 
 // Builder encodes a batch whose records are added in several steps.
 type Builder struct {
-	buf        []byte
-	start      int   // position of the batch in buf
-	count      int   // number of records
-	base, last int64 // the first timestamp, and the largest
+	buf   []byte
+	start int // position of the batch in buf
+	count int // number of records
+
+	baseTimestamp, maxTimestamp int64
 }
 
 // NewBuilder returns a Builder that appends a batch to dst.
@@ -163,18 +176,19 @@ func (b *Builder) Add(records []Record, now int64) {
 	if len(records) == 0 {
 		return
 	}
-	dst, count, base, last := b.buf, b.count, b.base, b.last
+	dst, count := b.buf, b.count
+	baseTimestamp, maxTimestamp := b.baseTimestamp, b.maxTimestamp
 	if count == 0 {
-		base = records[0].time(now)
-		last = base
+		baseTimestamp = records[0].time(now)
+		maxTimestamp = baseTimestamp
 		// Leave space for the header, which Body fills in.
 		dst = append(dst, make([]byte, HeaderSize)...)
 	}
 	for i := range records {
 		r := &records[i]
-		t := r.time(now)
-		last = max(last, t)
-		delta := t - base
+		timestamp := r.time(now)
+		maxTimestamp = max(maxTimestamp, timestamp)
+		delta := timestamp - baseTimestamp
 		dst = binary.AppendVarint(dst, int64(recordSize(r, delta, count)))
 		dst = append(dst, 0) // attributes: none are defined
 		dst = binary.AppendVarint(dst, delta)
@@ -189,7 +203,8 @@ func (b *Builder) Add(records []Record, now int64) {
 		}
 		count++
 	}
-	b.buf, b.count, b.base, b.last = dst, count, base, last
+	b.buf, b.count = dst, count
+	b.baseTimestamp, b.maxTimestamp = baseTimestamp, maxTimestamp
 }
 
 // Count returns the number of records that were added.
@@ -205,8 +220,8 @@ func (b *Builder) Body() []byte {
 		// This overwrites the space that Add has left for the header.
 		appendHeader(b.buf[:b.start], Header{
 			LastOffsetDelta: int32(b.count - 1),
-			BaseTimestamp:   b.base,
-			MaxTimestamp:    b.last,
+			BaseTimestamp:   b.baseTimestamp,
+			MaxTimestamp:    b.maxTimestamp,
 			ProducerID:      -1,
 			ProducerEpoch:   -1,
 			BaseSequence:    -1,
@@ -236,13 +251,13 @@ func ParseHeader(body []byte) (Header, error) {
 	be := binary.BigEndian
 	h := Header{
 		Attributes:      int16(be.Uint16(body)),
-		LastOffsetDelta: int32(be.Uint32(body[2:])),
-		BaseTimestamp:   int64(be.Uint64(body[6:])),
-		MaxTimestamp:    int64(be.Uint64(body[14:])),
-		ProducerID:      int64(be.Uint64(body[22:])),
-		ProducerEpoch:   int16(be.Uint16(body[30:])),
-		BaseSequence:    int32(be.Uint32(body[32:])),
-		Count:           int32(be.Uint32(body[36:])),
+		LastOffsetDelta: int32(be.Uint32(body[lastOffsetDeltaPos:])),
+		BaseTimestamp:   int64(be.Uint64(body[baseTimestampPos:])),
+		MaxTimestamp:    int64(be.Uint64(body[maxTimestampPos:])),
+		ProducerID:      int64(be.Uint64(body[producerIDPos:])),
+		ProducerEpoch:   int16(be.Uint16(body[producerEpochPos:])),
+		BaseSequence:    int32(be.Uint32(body[baseSequencePos:])),
+		Count:           int32(be.Uint32(body[recordCountPos:])),
 	}
 	// A compacted batch may have fewer records than offsets.
 	if h.Count < 0 || h.LastOffsetDelta < 0 || int64(h.Count) > int64(h.LastOffsetDelta)+1 {
@@ -257,35 +272,35 @@ func ParseHeader(body []byte) (Header, error) {
 
 // ProducerID returns the producer id of an encoded batch, or a negative number if it has none. body must have at least
 // HeaderSize bytes.
-func ProducerID(body []byte) int64 { return int64(binary.BigEndian.Uint64(body[22:])) }
+func ProducerID(body []byte) int64 { return int64(binary.BigEndian.Uint64(body[producerIDPos:])) }
 
 // MaxTimestamp returns the maximum timestamp field of an encoded batch. body must have at least HeaderSize bytes.
-func MaxTimestamp(body []byte) int64 { return int64(binary.BigEndian.Uint64(body[14:])) }
+func MaxTimestamp(body []byte) int64 { return int64(binary.BigEndian.Uint64(body[maxTimestampPos:])) }
 
 // CodecOf returns the compression codec of an encoded batch. body must have at least HeaderSize bytes.
-func CodecOf(body []byte) Codec { return Codec(body[1] & attrCodecMask) }
+func CodecOf(body []byte) Codec { return Codec(body[flagsPos] & attrCodecMask) }
 
 // Transactional reports whether an encoded batch has the transactional flag. It is safe to call on malformed input.
 func Transactional(body []byte) bool {
-	return len(body) >= HeaderSize && body[1]&attrTransactional != 0
+	return len(body) >= HeaderSize && body[flagsPos]&attrTransactional != 0
 }
 
 // Control reports whether an encoded batch is a control batch, whose records are internal to the server and not meant
 // for clients. body must have at least HeaderSize bytes.
-func Control(body []byte) bool { return body[1]&attrControl != 0 }
+func Control(body []byte) bool { return body[flagsPos]&attrControl != 0 }
 
 // MarkControl sets the control flag of an encoded batch. The caller must recompute the checksum. body must have at
 // least HeaderSize bytes.
-func MarkControl(body []byte) { body[1] |= attrControl }
+func MarkControl(body []byte) { body[flagsPos] |= attrControl }
 
 // MarkTransactional sets the transactional flag of an encoded batch. The caller must recompute the checksum. body must
 // have at least HeaderSize bytes.
-func MarkTransactional(body []byte) { body[1] |= attrTransactional }
+func MarkTransactional(body []byte) { body[flagsPos] |= attrTransactional }
 
 // SetLastOffsetDelta sets the last offset of a batch, relative to its first one. No record of the batch may have a
 // later offset.
 func SetLastOffsetDelta(body []byte, delta int32) {
-	binary.BigEndian.PutUint32(body[2:], uint32(delta))
+	binary.BigEndian.PutUint32(body[lastOffsetDeltaPos:], uint32(delta))
 }
 
 // recordSize returns the length of a record without its length prefix.
@@ -324,8 +339,8 @@ func SetProducer(body []byte, id int64, epoch int16, sequence int32) error {
 			id, epoch, sequence, len(body), ErrMalformed)
 	}
 	be := binary.BigEndian
-	be.PutUint64(body[22:], uint64(id))
-	be.PutUint16(body[30:], uint16(epoch))
-	be.PutUint32(body[32:], uint32(sequence))
+	be.PutUint64(body[producerIDPos:], uint64(id))
+	be.PutUint16(body[producerEpochPos:], uint16(epoch))
+	be.PutUint32(body[baseSequencePos:], uint32(sequence))
 	return nil
 }

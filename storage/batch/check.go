@@ -31,11 +31,11 @@ func Check(body []byte, limit int) (Header, error) {
 // checker holds the rules for validating one batch, and what has been found so far.
 type checker struct {
 	Rules
-	latest  int64         // the maximum of the records' timestamps
-	refused *RecordsError // lists the records that break the rules; nil if there are none
-	// prestamped says that the producer has set the batch's LogAppendTime flag in a topic where that is the server's
-	// job. All its records are then refused.
-	prestamped bool
+	maxTimestamp int64         // the maximum of the records' timestamps
+	refused      *RecordsError // lists the records that break the rules; nil if there are none
+	// producerSetAppendTime is true if the batch arrived with the LogAppendTime flag, in a topic where setting it is
+	// the server's job. All its records are then refused.
+	producerSetAppendTime bool
 }
 
 // checkBody validates an encoded batch and its parsed header h, decompressing the records if necessary.
@@ -47,29 +47,29 @@ func (c *checker) checkBody(body []byte, h Header) (err error) {
 	if err := h.check(c.MaxBytes, c.Imported); err != nil {
 		return err
 	}
-	section := body[HeaderSize:]
+	records := body[HeaderSize:]
 	if codec := h.Codec(); codec != CodecNone {
 		s := getScratch()
 		defer s.put()
-		if section, err = decompress(s.b[:0], section, codec, c.MaxBytes); err != nil {
+		if records, err = decompress(s.b[:0], records, codec, c.MaxBytes); err != nil {
 			return err
 		}
-		s.b = section
+		s.b = records
 	}
-	if len(section) > c.MaxBytes {
+	if len(records) > c.MaxBytes {
 		return tooLarge(h.Codec(), c.MaxBytes)
 	}
-	if int(h.Count) > len(section)/minRecord {
-		return fmt.Errorf("%w: %d records in %d bytes", ErrMalformed, h.Count, len(section))
+	if int(h.Count) > len(records)/minRecordBytes {
+		return fmt.Errorf("%w: %d records in %d bytes", ErrMalformed, h.Count, len(records))
 	}
-	switch err := c.checkRecords(section, h); {
+	switch err := c.checkRecords(records, h); {
 	case err != nil:
 		return err
 	case c.refused != nil:
 		return c.refused
-	case c.latest != h.MaxTimestamp && !c.Lenient:
+	case c.maxTimestamp != h.MaxTimestamp && !c.Lenient:
 		return fmt.Errorf("%w: maximum timestamp %d, but the records' maximum is %d",
-			ErrMalformed, h.MaxTimestamp, c.latest)
+			ErrMalformed, h.MaxTimestamp, c.maxTimestamp)
 	}
 	return nil
 }
@@ -77,15 +77,15 @@ func (c *checker) checkBody(body []byte, h Header) (err error) {
 // check validates a batch header before the records are decompressed. limit is their maximum size in bytes. Only a
 // batch that is imported from another log may have gaps in its offsets, or be empty.
 func (h Header) check(limit int, imported bool) error {
-	dense := h.Count-1 == h.LastOffsetDelta
+	contiguous := h.Count-1 == h.LastOffsetDelta
 	// An imported batch without records must occupy exactly one offset.
-	sparse := h.Count > 0 || h.LastOffsetDelta == 0
+	gapsAllowed := imported && (h.Count > 0 || h.LastOffsetDelta == 0)
 	switch {
 	case h.Attributes&^attrCodecMask != 0:
 		return fmt.Errorf("%w: attributes %#x", ErrUnsupported, uint16(h.Attributes))
-	case !dense && !(imported && sparse):
+	case !contiguous && !gapsAllowed:
 		return fmt.Errorf("%w: %d records with a last offset delta of %d", ErrMalformed, h.Count, h.LastOffsetDelta)
-	case int(h.Count) > limit/minRecord:
+	case int(h.Count) > limit/minRecordBytes:
 		return fmt.Errorf("%w: %d records in at most %d bytes", ErrTooLarge, h.Count, limit)
 	}
 	if !h.withoutProducer() && (h.ProducerID < 0 || h.ProducerEpoch < 0 || h.BaseSequence < 0) {
@@ -103,48 +103,55 @@ func (h Header) withoutProducer() bool {
 		(h.BaseSequence == -1 || h.BaseSequence == 0)
 }
 
-// checkRecords checks the decompressed records against the header and the rules, and stores their largest timestamp in
-// c.latest. A missing key or a forbidden timestamp is not returned as an error, but collected in c.refused.
-func (c *checker) checkRecords(section []byte, h Header) error {
-	at, latest, longest := 0, int64(math.MinInt64), math.MaxInt
+// allowsTimestamp reports whether a record's timestamp is within the topic's limits, or absent.
+func (r *Rules) allowsTimestamp(timestamp int64) bool {
+	return r.Earliest <= timestamp && timestamp <= r.Latest || timestamp == noTimestamp
+}
+
+// checkRecords checks the decompressed records against the header and the rules, and sets c.maxTimestamp. A missing key
+// or a forbidden timestamp is not returned as an error, but collected in c.refused.
+func (c *checker) checkRecords(records []byte, h Header) error {
+	maxRecordBytes := math.MaxInt
 	if h.Codec() != CodecNone {
-		longest = c.MaxCompressedRecord
+		maxRecordBytes = c.MaxCompressedRecord
 	}
-	next := int64(0) // the least offset delta of the next record
+	at := 0
+	minOffsetDelta := int64(0)
+	maxTimestamp := int64(math.MinInt64)
 	for i := range int64(h.Count) {
-		r := checkSimple(section, at)
+		r := fastCheckRecord(records, at)
 		if r.end < 0 {
 			// The fast path cannot handle this record.
 			var err error
-			if r, err = checkRecord(section, at, c.Lenient); err != nil {
+			if r, err = checkRecord(records, at, c.Lenient); err != nil {
 				return fmt.Errorf("%w: record %d, at byte %d of the records", err, i, at)
 			}
 		}
-		stamp := h.BaseTimestamp + r.timestampDelta
+		timestamp := h.BaseTimestamp + r.timestampDelta
 		switch {
-		case r.offsetDelta < next || r.offsetDelta > int64(h.LastOffsetDelta):
+		case r.offsetDelta < minOffsetDelta || r.offsetDelta > int64(h.LastOffsetDelta):
 			return fmt.Errorf("%w: record %d has the offset delta %d", ErrMalformed, i, r.offsetDelta)
-		case stamp < h.BaseTimestamp != (r.timestampDelta < 0): // the addition overflowed
+		case (timestamp < h.BaseTimestamp) != (r.timestampDelta < 0): // the addition overflowed
 			return fmt.Errorf(
 				"%w: %w %d: too far from %d, the first timestamp of its batch; append the records separately",
-				ErrMalformed, ErrTimestamp, stamp, h.BaseTimestamp)
-		case r.end-at > longest && recordLength(section, at) > longest:
+				ErrMalformed, ErrTimestamp, timestamp, h.BaseTimestamp)
+		case r.end-at > maxRecordBytes && recordLength(records, at) > maxRecordBytes:
 			return fmt.Errorf(
 				"%w: record %d has %d bytes after decompression, but max.decompressed.message.bytes is %d",
-				ErrTooLarge, i, recordLength(section, at), longest)
+				ErrTooLarge, i, recordLength(records, at), maxRecordBytes)
 		case c.KeyRequired && !r.hasKey:
 			c.refuse(RefusedRecord{Index: int32(i), NoKey: true})
-		// If the producer has marked the batch as LogAppendTime itself (c.prestamped), every record is refused.
-		case (stamp < c.Earliest || stamp > c.Latest) && stamp != noTimestamp, c.prestamped:
-			c.refuse(RefusedRecord{Index: int32(i), Timestamp: stamp})
+		case !c.allowsTimestamp(timestamp) || c.producerSetAppendTime:
+			c.refuse(RefusedRecord{Index: int32(i), Timestamp: timestamp})
 		}
-		latest = max(latest, stamp)
-		at, next = r.end, r.offsetDelta+1
+		maxTimestamp = max(maxTimestamp, timestamp)
+		minOffsetDelta = r.offsetDelta + 1
+		at = r.end
 	}
-	if at != len(section) {
-		return fmt.Errorf("%w: %d bytes after the last record", ErrMalformed, len(section)-at)
+	if at != len(records) {
+		return fmt.Errorf("%w: %d bytes after the last record", ErrMalformed, len(records)-at)
 	}
-	c.latest = latest
+	c.maxTimestamp = maxTimestamp
 	return nil
 }
 
@@ -161,14 +168,17 @@ type checkedRecord struct {
 	hasKey                      bool
 }
 
-// checkSimple is the fast path for validating the record at b[at:]. It handles the common case of a record with short
-// varints, a non-null value and no headers. For other records, the result's end is -1, and checkRecord must be used.
-func checkSimple(b []byte, at int) checkedRecord {
-	timestampDelta, offsetDelta, key, keyLength, end := parseHead(b, at)
-	if end < 0 || keyLength < -1 || keyLength > end-key || simpleValue(b[:end], key+max(keyLength, 0)) < 0 {
+// fastCheckRecord is the fast path for validating the record at b[at:]. It handles the common case of a record with
+// short varints, a non-null value and no headers. For other records, the result's end is -1, and checkRecord must be
+// used.
+func fastCheckRecord(b []byte, at int) checkedRecord {
+	timestampDelta, offsetDelta, keyPos, keyLength, end := fastParseHead(b, at)
+	validKey := end >= 0 && keyLength >= nullLength && keyLength <= end-keyPos
+	keyEnd := keyPos + max(keyLength, 0)
+	if !validKey || fastValuePos(b[:end], keyEnd) < 0 {
 		end = -1
 	}
-	return checkedRecord{timestampDelta, offsetDelta, end, keyLength >= 0}
+	return checkedRecord{timestampDelta: timestampDelta, offsetDelta: offsetDelta, end: end, hasKey: keyLength >= 0}
 }
 
 // checkRecord validates the encoding and size of the record at b[at:]. If lenient is true, it ignores the record's
@@ -185,21 +195,21 @@ func checkRecord(b []byte, at int, lenient bool) (r checkedRecord, err error) {
 	}
 	r.timestampDelta, at = varint(b, at+1)
 	r.offsetDelta, at = varint32(b, at)
-	// checkField skips a field with a length prefix. Its last argument is the smallest valid length: -1 allows null.
 	// After an error, at is negative and stays so, which lets one test cover several calls.
-	keyLength, at := checkField(b, at, -1)
-	valueLength, at := checkField(b, at, -1)
-	count, at := varint32(b, at)
+	const nullable, notNull = nullLength, 0 // the smallest valid length of a field
+	keyLength, at := checkField(b, at, nullable)
+	valueLength, at := checkField(b, at, nullable)
+	headerCount, at := varint32(b, at)
 	// Each record header takes at least two bytes.
-	if at < 0 || count < 0 || count > int64(r.end-at)/2 {
+	if at < 0 || headerCount < 0 || headerCount > int64(r.end-at)/2 {
 		return r, ErrMalformed
 	}
-	if count > MaxHeaders {
-		return r, fmt.Errorf("%w: %d headers, but at most %d are allowed", ErrTooLarge, count, MaxHeaders)
+	if headerCount > MaxHeaders {
+		return r, fmt.Errorf("%w: %d headers, but at most %d are allowed", ErrTooLarge, headerCount, MaxHeaders)
 	}
-	for range count {
-		_, at = checkField(b, at, 0)
-		_, at = checkField(b, at, -1)
+	for range headerCount {
+		_, at = checkField(b, at, notNull)  // the header's key
+		_, at = checkField(b, at, nullable) // its value
 	}
 	if at != r.end {
 		return r, ErrMalformed

@@ -76,8 +76,7 @@ func Compress(dst, body []byte, codec Codec) ([]byte, error) {
 	if len(out)-start-HeaderSize >= len(plain) {
 		return append(out[:start+HeaderSize], plain...), nil
 	}
-	// The codec is in the second byte of the batch's attributes.
-	out[start+1] |= byte(codec)
+	out[start+flagsPos] |= byte(codec)
 	return out, nil
 }
 
@@ -104,7 +103,7 @@ func Decompress(dst, body []byte, limit int) ([]byte, error) {
 		return dst, err
 	}
 	// Clear the codec in the copy's attributes.
-	out[start+1] &^= attrCodecMask
+	out[start+flagsPos] &^= attrCodecMask
 	return out, nil
 }
 
@@ -125,7 +124,7 @@ func DecompressedSize(body []byte, limit int) int {
 		size = int64(n)
 	case CodecLZ4:
 		if f, blocks, err := parseLZ4(src); err == nil {
-			size, _ = f.bound(blocks)
+			size, _ = f.maxDecompressedSize(blocks)
 		}
 	default:
 		_, size, _ = zstdSize(src)

@@ -59,10 +59,10 @@ func appendLZ4(dst, src []byte) ([]byte, error) {
 
 // lz4Frame has the fields of a frame's header.
 type lz4Frame struct {
-	blockMax   int   // maximum size of a decompressed block
-	blockSum   bool  // each block is followed by a checksum
-	contentSum bool  // the frame ends with a checksum of its content
-	size       int64 // of the content; -1 if unknown
+	blockMax    int   // maximum size of a decompressed block
+	blockSum    bool  // each block is followed by a checksum
+	contentSum  bool  // the frame ends with a checksum of its content
+	contentSize int64 // of the content; -1 if unknown
 }
 
 // parseLZ4 decodes the header of an LZ4 frame, and returns the bytes after it.
@@ -72,18 +72,21 @@ func parseLZ4(src []byte) (f lz4Frame, rest []byte, err error) {
 		return f, nil, badData(CodecLZ4, io.ErrUnexpectedEOF)
 	}
 	// The size codes 4 to 7 stand for maximum block sizes of 64 KiB, 256 KiB, 1 MiB and 4 MiB.
-	flags, size := src[4], src[5]>>4
+	sizeCode := src[5] >> 4
+	flags := src[4]
 	// Kafka's clients cannot read frames with reserved bits, a dictionary, other block sizes, or blocks that refer to
 	// earlier ones.
-	if le.Uint32(src) != lz4Magic || flags&0xc3 != lz4Version || flags&lz4Independent == 0 ||
-		size < 4 || size > 7 || src[5]&0x0f != 0 {
+	const optionalFlags = lz4BlockSum | lz4ContentSize | lz4ContentSum
+	validFlags := flags&^optionalFlags == lz4Version|lz4Independent
+	validBlockSize := 4 <= sizeCode && sizeCode <= 7 && src[5]&0x0f == 0
+	if le.Uint32(src) != lz4Magic || !validFlags || !validBlockSize {
 		return f, nil, badData(CodecLZ4, "not a frame of independent blocks")
 	}
 	f = lz4Frame{
-		blockMax:   1 << (8 + 2*size),
-		blockSum:   flags&lz4BlockSum != 0,
-		contentSum: flags&lz4ContentSum != 0,
-		size:       -1,
+		blockMax:    1 << (8 + 2*sizeCode),
+		blockSum:    flags&lz4BlockSum != 0,
+		contentSum:  flags&lz4ContentSum != 0,
+		contentSize: -1,
 	}
 	// The magic number and the flags take 6 bytes. An optional content size and a one-byte checksum follow.
 	end := 6
@@ -92,7 +95,7 @@ func parseLZ4(src []byte) (f lz4Frame, rest []byte, err error) {
 		if len(src) <= end {
 			return f, nil, badData(CodecLZ4, io.ErrUnexpectedEOF)
 		}
-		if f.size = int64(le.Uint64(src[6:])); f.size < 0 {
+		if f.contentSize = int64(le.Uint64(src[6:])); f.contentSize < 0 {
 			return f, nil, badData(CodecLZ4, "claims more bytes than it can contain")
 		}
 	}
@@ -102,9 +105,9 @@ func parseLZ4(src []byte) (f lz4Frame, rest []byte, err error) {
 	return f, src[end+1:], nil
 }
 
-// next returns the first LZ4 block of b, and the bytes after it. stored is true if the block is not compressed. An
+// nextBlock returns the first LZ4 block of b, and the bytes after it. stored is true if the block is not compressed. An
 // empty block marks the end of the blocks.
-func (f *lz4Frame) next(b []byte) (block []byte, stored bool, rest []byte, err error) {
+func (f *lz4Frame) nextBlock(b []byte) (block []byte, stored bool, rest []byte, err error) {
 	le := binary.LittleEndian
 	if len(b) < 4 {
 		return nil, false, nil, badData(CodecLZ4, io.ErrUnexpectedEOF)
@@ -113,7 +116,8 @@ func (f *lz4Frame) next(b []byte) (block []byte, stored bool, rest []byte, err e
 	if head == 0 {
 		return nil, false, b[4:], nil
 	}
-	n, stored := int64(head&^lz4Stored), head&lz4Stored != 0
+	n := int64(head &^ lz4Stored)
+	stored = head&lz4Stored != 0
 	end := 4 + n
 	if f.blockSum {
 		end += 4
@@ -125,19 +129,23 @@ func (f *lz4Frame) next(b []byte) (block []byte, stored bool, rest []byte, err e
 	return block, stored, b[end:], nil
 }
 
-// bound returns an upper bound on the decompressed size of the LZ4 blocks in b. It fails if anything other than the
-// content checksum follows them.
-func (f *lz4Frame) bound(b []byte) (int64, error) {
+// maxDecompressedSize returns an upper bound on the decompressed size of the LZ4 blocks in b. It fails if anything
+// other than the content checksum follows them.
+func (f *lz4Frame) maxDecompressedSize(b []byte) (int64, error) {
 	total := int64(0)
 	for {
-		block, stored, rest, err := f.next(b)
+		block, stored, rest, err := f.nextBlock(b)
 		if err != nil {
 			return 0, err
 		}
 		b = rest
 		switch {
-		case len(block) == 0:
-			if want := 4; f.contentSum && len(b) != want || !f.contentSum && len(b) != 0 {
+		case len(block) == 0: // the end of the blocks
+			checksumBytes := 0
+			if f.contentSum {
+				checksumBytes = 4
+			}
+			if len(b) != checksumBytes {
 				return 0, badData(CodecLZ4, "frame is too long or too short")
 			}
 			return total, nil
@@ -156,24 +164,24 @@ func readLZ4(dst, src []byte, limit int) ([]byte, error) {
 	if err != nil {
 		return nil, err
 	}
-	maxSize, err := f.bound(b)
+	maxSize, err := f.maxDecompressedSize(b)
 	if err != nil {
 		return nil, err
 	}
-	if f.size > maxSize {
+	if f.contentSize > maxSize {
 		return nil, badData(CodecLZ4, "claims more bytes than it can contain")
 	}
-	if f.size >= 0 {
-		maxSize = f.size
+	if f.contentSize >= 0 {
+		maxSize = f.contentSize
 	}
-	if f.size > int64(limit) {
+	if f.contentSize > int64(limit) {
 		return nil, tooLarge(CodecLZ4, limit)
 	}
 	start := len(dst)
 	end := start + int(min(maxSize, int64(limit)))
 	dst = slices.Grow(dst, end-start)
 	for {
-		block, stored, rest, err := f.next(b)
+		block, stored, rest, err := f.nextBlock(b)
 		if err != nil {
 			return nil, err
 		}
@@ -196,7 +204,7 @@ func readLZ4(dst, src []byte, limit int) ([]byte, error) {
 		}
 		dst = dst[:len(dst)+n]
 	}
-	if f.size >= 0 && int64(len(dst)-start) != f.size {
+	if f.contentSize >= 0 && int64(len(dst)-start) != f.contentSize {
 		return nil, badData(CodecLZ4, "size does not match")
 	}
 	if f.contentSum && le.Uint32(b) != xxh32(dst[start:]) {

@@ -126,22 +126,22 @@ func compareWays(t *testing.T, body []byte, first uint64) {
 		ok, err := fast.Next(&a)
 		slowOK, slowErr := slow.nextSlow(&b)
 		if ok != slowOK || (err == nil) != (slowErr == nil) || err != nil && err.Error() != slowErr.Error() {
-			t.Fatalf("at %d: %v %v, %v %v", r.at, ok, err, slowOK, slowErr)
+			t.Fatalf("at %d: %v %v, %v %v", r.pos, ok, err, slowOK, slowErr)
 		}
 		offset, timestamp, skipOK, skipErr := skip.SkipTime()
 		offset2, timestamp2, skipOK2, skipErr2 := slowSkip.skipSlow()
-		if offset != offset2 || timestamp != timestamp2 || skipOK != skipOK2 || (skipErr == nil) != (skipErr2 == nil) || skip.at != slowSkip.at {
-			t.Fatalf("at %d: %d %d %v %v, %d %d %v %v", r.at, offset, timestamp, skipOK, skipErr, offset2, timestamp2,
+		if offset != offset2 || timestamp != timestamp2 || skipOK != skipOK2 || (skipErr == nil) != (skipErr2 == nil) || skip.pos != slowSkip.pos {
+			t.Fatalf("at %d: %d %d %v %v, %d %d %v %v", r.pos, offset, timestamp, skipOK, skipErr, offset2, timestamp2,
 				skipOK2, skipErr2)
 		}
 		if !ok {
 			return
 		}
-		if !reflect.DeepEqual(a, b) || fast.at != slow.at || fast.left != slow.left {
-			t.Fatalf("at %d: %v, %v", r.at, a, b)
+		if !reflect.DeepEqual(a, b) || fast.pos != slow.pos || fast.recordsLeft != slow.recordsLeft {
+			t.Fatalf("at %d: %v, %v", r.pos, a, b)
 		}
-		if !skipOK || offset != a.Offset || timestamp != a.Timestamp || skip.at != fast.at || skip.left != fast.left {
-			t.Fatalf("at %d: %v, skipped to %d %d %v %v", r.at, a, offset, timestamp, skipOK, skipErr)
+		if !skipOK || offset != a.Offset || timestamp != a.Timestamp || skip.pos != fast.pos || skip.recordsLeft != fast.recordsLeft {
+			t.Fatalf("at %d: %v, skipped to %d %d %v %v", r.pos, a, offset, timestamp, skipOK, skipErr)
 		}
 		if cap(a.Key) != len(a.Key) || cap(a.Value) != len(a.Value) {
 			t.Fatal("a field's capacity reaches beyond it")

@@ -9,32 +9,31 @@ import (
 // nil, and rec.Value is nil for a null value and empty for all others.
 func (r *Reader) NextKey(rec *Record) (bool, error) {
 	if r.done() {
-		return false, r.end()
+		return false, r.checkNoTrailingBytes()
 	}
-	// parseHead is the fast path. It returns the timestamp delta (stamp), the offset delta, the key's position (at) and
-	// length (key), and the record's end, which is -1 if it cannot handle the record.
-	stamp, delta, at, key, end := parseHead(r.body, r.at)
-	if end >= 0 && key >= 0 && key < end-at {
-		rec.Key, at = r.body[at:at+key:at+key], at+key
-	} else { // slow path
-		b, start := r.frame()
+	timestampDelta, offsetDelta, at, keyLength, end := fastParseHead(r.body, r.pos)
+	if fastPathOK := end >= 0 && keyLength >= 0 && keyLength < end-at; fastPathOK {
+		rec.Key = r.body[at : at+keyLength : at+keyLength]
+		at += keyLength
+	} else {
+		b, start := r.recordBounds()
 		end = len(b)
-		stamp, at = varint(b, start+1) // skips the attributes: none are defined
-		delta, at = varint(b, at)
+		timestampDelta, at = varint(b, start+1) // skips the attributes: none are defined
+		offsetDelta, at = varint(b, at)
 		rec.Key, at = field(b, at)
 	}
-	// Read the value's length, which is -1 for null. at is negative if any field so far was malformed.
-	length, at := varint(r.body[:end], at)
-	if at < 0 || length < -1 || length > int64(end-at) || uint64(delta) > uint64(r.header.LastOffsetDelta) {
+	valueLength, at := varint(r.body[:end], at)
+	// The position is negative if any field so far was malformed.
+	if at < 0 || valueLength < nullLength || valueLength > int64(end-at) || !r.validOffsetDelta(offsetDelta) {
 		return false, r.malformed()
 	}
 	rec.Value = nil
-	if length >= 0 {
-		rec.Value = r.body[at:at:at]
+	if valueLength != nullLength {
+		rec.Value = r.body[at:at:at] // empty, but not nil
 	}
 	rec.Headers = nil
-	rec.Timestamp = r.base + stamp&r.mask // the mask drops the delta for LogAppendTime
-	rec.Offset = r.first + uint64(delta)
+	rec.Timestamp = r.timestamp(timestampDelta)
+	rec.Offset = r.baseOffset + uint64(offsetDelta)
 	r.advance(end)
 	return true, nil
 }
@@ -52,31 +51,31 @@ func Retain(dst, body []byte, keep []bool) ([]byte, error) {
 		return dst, err
 	}
 	out := append(dst, body[:HeaderSize]...)
-	count, latest := 0, int64(math.MinInt64)
+	count := 0
+	maxTimestamp := int64(math.MinInt64)
 	from := HeaderSize // start of the records that are kept, but not copied yet
-	for _, k := range keep {
+	for _, keepRecord := range keep {
 		at := r.Position()
-		_, stamp, ok, err := r.SkipTime()
+		_, timestamp, ok, err := r.SkipTime()
 		if err != nil || !ok {
 			return dst, r.malformed()
 		}
-		if k {
-			latest = max(latest, stamp)
+		if keepRecord {
+			maxTimestamp = max(maxTimestamp, timestamp)
 			count++
 			continue
 		}
 		out = append(out, body[from:at]...)
 		from = r.Position()
 	}
-	if r.left != 0 || r.at != len(body) {
+	if r.recordsLeft != 0 || r.pos != len(body) {
 		return dst, r.malformed()
 	}
 	out = append(out, body[from:]...)
-	// Update the header's maximum timestamp, at byte 14, and its record count, at byte 36.
-	h := out[len(dst):]
+	header := out[len(dst):]
 	if count > 0 {
-		binary.BigEndian.PutUint64(h[14:], uint64(latest))
+		binary.BigEndian.PutUint64(header[maxTimestampPos:], uint64(maxTimestamp))
 	}
-	binary.BigEndian.PutUint32(h[36:], uint32(count))
+	binary.BigEndian.PutUint32(header[recordCountPos:], uint32(count))
 	return out, nil
 }

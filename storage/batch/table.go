@@ -69,17 +69,20 @@ func parseTable(body []byte, allowGaps bool) (Table, error) {
 	if len(body) < TableBytes(1) {
 		return nil, fmt.Errorf("%w: %d bytes are too few for a table", ErrMalformed, len(body))
 	}
-	n := int(binary.LittleEndian.Uint32(body))
-	if n == 0 || n > (len(body)-4)/rowBytes {
-		return nil, fmt.Errorf("%w: a table of %d rows in %d bytes", ErrMalformed, n, len(body))
+	rowCount := int(binary.LittleEndian.Uint32(body))
+	if rowCount == 0 || rowCount > (len(body)-4)/rowBytes {
+		return nil, fmt.Errorf("%w: a table of %d rows in %d bytes", ErrMalformed, rowCount, len(body))
 	}
-	t := Table(body[:TableBytes(n):TableBytes(n)])
-	size, span, afterGap := int64(len(t)), uint64(0), false
-	for i := range n {
+	t := Table(body[:TableBytes(rowCount):TableBytes(rowCount)])
+	size := int64(len(t))
+	offsetCount := uint64(0)
+	afterGap := false
+	for i := range rowCount {
 		r := t.Row(i)
 		// A placeholder has only a count of offsets, and must not follow another one.
 		if allowGaps && !afterGap && r.Count > 0 && r == (Row{Partition: GapPartition, Count: r.Count}) {
-			span, afterGap = span+uint64(r.Count), true
+			offsetCount += uint64(r.Count)
+			afterGap = true
 			continue
 		}
 		afterGap = false
@@ -88,12 +91,12 @@ func parseTable(body []byte, allowGaps bool) (Table, error) {
 				ErrMalformed, i, r.Length, r.Count, r.Offset)
 		}
 		size += int64(r.Length)
-		span += uint64(r.Count)
+		offsetCount += uint64(r.Count)
 	}
-	// The table and its batches must fill the body exactly, and there must be at least one real batch.
-	if size != int64(len(body)) || span > MaxRecords || size == int64(len(t)) {
+	onlyGaps := size == int64(len(t))
+	if size != int64(len(body)) || offsetCount > MaxRecords || onlyGaps {
 		return nil, fmt.Errorf("%w: a table of %d bytes with %d offsets, for a body of %d bytes",
-			ErrMalformed, size, span, len(body))
+			ErrMalformed, size, offsetCount, len(body))
 	}
 	return t, nil
 }

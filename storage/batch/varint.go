@@ -56,11 +56,14 @@ func varintSize(v int64) int {
 	return (bits.Len64(u|1)*9 + 64) >> 6
 }
 
+// nullLength is the length with which Kafka's record format encodes a null key or value.
+const nullLength = -1
+
 // field reads the length-prefixed bytes at b[at:], which are nil for a null field. It also returns the position after
 // them, or -1 on an error.
 func field(b []byte, at int) ([]byte, int) {
 	n, at := varint(b, at)
-	if at < 0 || n > int64(len(b)-at) || n < -1 {
+	if at < 0 || n > int64(len(b)-at) || n < nullLength {
 		return nil, -1
 	}
 	if n < 0 {

@@ -47,11 +47,11 @@ func (c diagnosis) flaws() []Flaw {
 // headerOrFooter is an encoded header or footer that is being examined for damage. Its first field is a checksum of the
 // others.
 type headerOrFooter struct {
-	name   string                // for messages
-	fields []layout.Field        // the name, position and size of each field
-	pos    int64                 // where it begins in the file
-	b      []byte                // its bytes
-	sum    func(b []byte) uint32 // computes the checksum
+	name       string                   // for messages
+	fields     []layout.Field           // the name, position and size of each field
+	pos        int64                    // where it begins in the file
+	data       []byte                   // its bytes
+	computeCRC func(data []byte) uint32 // computes the checksum
 }
 
 // formatField formats the value of field f, a little-endian integer in the encoded header b.
@@ -67,51 +67,61 @@ func formatField(f layout.Field, b []byte) string {
 
 // flaw describes field f of this header or footer as wrong, with its actual value and the given expected one.
 func (s *headerOrFooter) flaw(f layout.Field, want string) Flaw {
-	return Flaw{s.name + " " + f.Name, s.pos + int64(f.At), formatField(f, s.b), want}
+	return Flaw{s.name + " " + f.Name, s.pos + int64(f.At), formatField(f, s.data), want}
 }
 
-// differs compares the encoded header or footer s with a struct of expected values. It returns a Flaw for each field
+// diffFields compares the encoded header or footer s with a struct of expected values. It returns a Flaw for each field
 // that differs, except the first one, which is the checksum.
-func (s *headerOrFooter) differs(want any) (flaws []Flaw) {
-	b := make([]byte, len(s.b))
+func (s *headerOrFooter) diffFields(want any) (flaws []Flaw) {
+	b := make([]byte, len(s.data))
 	_, _ = binary.Encode(b, binary.LittleEndian, want) // cannot fail: b has the right length
 	for _, f := range s.fields[1:] {
-		if !bytes.Equal(b[f.At:][:f.Size], s.b[f.At:][:f.Size]) {
+		if !bytes.Equal(b[f.At:][:f.Size], s.data[f.At:][:f.Size]) {
 			flaws = append(flaws, s.flaw(f, formatField(f, b)))
 		}
 	}
 	return flaws
 }
 
-// checksum verifies the checksum in the first 4 bytes of the header or footer s. On a mismatch, it searches for a
-// single-byte change that would fix it. If there is one, it reports that byte and returns true. (Each candidate matches
-// by chance with a probability of about 2^-32.) Otherwise it reports the computed and the stored checksum.
-func (s *headerOrFooter) checksum() (flaws []Flaw, explained bool) {
-	le := binary.LittleEndian
-	want := s.sum(s.b[4:])
-	if le.Uint32(s.b) == want {
+// verifyChecksum verifies the checksum in the first 4 bytes of the header or footer s. If a single wrong byte explains
+// a mismatch, it reports that byte, and explained is true. Otherwise it reports the computed and the stored checksum.
+func (s *headerOrFooter) verifyChecksum() (flaws []Flaw, explained bool) {
+	computed, stored := s.computeCRC(s.data[4:]), binary.LittleEndian.Uint32(s.data)
+	if computed == stored {
 		return nil, false
 	}
-	fixed := bytes.Clone(s.b)
+	if flaw, ok := s.findWrongByte(); ok {
+		return []Flaw{flaw}, true
+	}
+	return []Flaw{checksumMismatch(s.name, s.pos, computed, stored)}, false
+}
+
+// findWrongByte tries every single-byte change to a damaged header or footer, until the checksum in its first 4 bytes
+// matches. A change matches by chance with a probability of only about 2^-32.
+func (s *headerOrFooter) findWrongByte() (Flaw, bool) {
+	fixed := bytes.Clone(s.data)
 	for i := range fixed {
 		for range 255 {
 			fixed[i]++
-			if le.Uint32(fixed) != s.sum(fixed[4:]) {
+			if binary.LittleEndian.Uint32(fixed) != s.computeCRC(fixed[4:]) {
 				continue
 			}
 			for _, f := range s.fields {
 				if i >= f.At && i < f.At+f.Size {
 					flaw := s.flaw(f, formatField(f, fixed))
 					flaw.Position = s.pos + int64(i)
-					return []Flaw{flaw}, true
+					return flaw, true
 				}
 			}
 		}
-		// The 256th increment restores the byte.
-		fixed[i]++
+		fixed[i] = s.data[i]
 	}
-	computed, stored := fmt.Sprintf("0x%08x", want), fmt.Sprintf("0x%08x", le.Uint32(s.b))
-	return []Flaw{{s.name + " checksum", s.pos, computed, stored}}, false
+	return Flaw{}, false
+}
+
+// checksumMismatch describes a wrong checksum of the named part of a file, which begins at filePos.
+func checksumMismatch(name string, filePos int64, computed, stored uint32) Flaw {
+	return Flaw{name + " checksum", filePos, fmt.Sprintf("0x%08x", computed), fmt.Sprintf("0x%08x", stored)}
 }
 
 // headerDiagnosis returns a function that lists the wrong fields of b, a damaged segment header or footer at file
@@ -120,17 +130,17 @@ func headerDiagnosis(name string, pos int64, b []byte, want any) diagnosis {
 	return func() []Flaw {
 		switch {
 		case len(b) < binary.Size(want):
-			return []Flaw{{name, pos, fmt.Sprintf("%d bytes, then the file ends", len(b)), ""}}
+			return []Flaw{{Field: name, Position: pos, Found: fmt.Sprintf("%d bytes, then the file ends", len(b))}}
 		case layout.IsZero(b):
 			return []Flaw{{Field: name, Position: pos, Found: "zeros"}}
 		}
-		s := headerOrFooter{name: name, fields: layout.Fields(want), pos: pos, b: b, sum: batch.Checksum}
+		s := headerOrFooter{name: name, fields: layout.Fields(want), pos: pos, data: b, computeCRC: batch.Checksum}
 		// If a single wrong byte explains the bad checksum, report just that byte. Otherwise compare the fields too.
-		flaws, explained := s.checksum()
+		flaws, explained := s.verifyChecksum()
 		if explained {
 			return flaws
 		}
-		return append(flaws, s.differs(want)...)
+		return append(flaws, s.diffFields(want)...)
 	}
 }
 
@@ -161,7 +171,8 @@ func footerDiagnosis(b []byte, pos int64, wantEnd storage.Position, endKnown boo
 func entryDiagnosis(w *layout.Walk, pos int64, scanErr error) diagnosis {
 	// The entry's index and offset can be predicted only if the scan knows where it is, and the cleaner has removed no
 	// entries.
-	at, known := w.LogPos, w.LogPosExact && !w.AllowGaps
+	predictable := w.LogPosExact && !w.AllowGaps
+	prevEnd := w.LogPos
 	return func() []Flaw {
 		if unreadable, ok := errors.AsType[*layout.UnreadableError](scanErr); ok {
 			return []Flaw{{Field: "block", Position: unreadable.From, Found: "unreadable: " + unreadable.Err.Error()}}
@@ -174,69 +185,71 @@ func entryDiagnosis(w *layout.Walk, pos int64, scanErr error) diagnosis {
 			found := fmt.Sprintf("%d bytes, then the file or its entries end", len(b))
 			return []Flaw{{"entry header", pos, found, "64 bytes"}}
 		}
-		next := "an entry"
-		if known {
-			next = fmt.Sprintf("entry %d, offset %d", at.Index+1, at.Offset)
+		expected := "an entry"
+		if predictable {
+			expected = fmt.Sprintf("entry %d, offset %d", prevEnd.Index+1, prevEnd.Offset)
 		}
 		if layout.IsZero(b) {
-			return []Flaw{{"entry header", pos, "64 zeros", next}}
+			return []Flaw{{"entry header", pos, "64 zeros", expected}}
 		}
-		s := headerOrFooter{
-			name:   "entry",
-			fields: layout.Fields(layout.EntryHeader{}),
-			pos:    pos,
-			b:      bytes.Clone(b),
-			sum:    w.Seed.Checksum,
+		header := headerOrFooter{
+			name:       "entry",
+			fields:     layout.Fields(layout.EntryHeader{}),
+			pos:        pos,
+			data:       bytes.Clone(b),
+			computeCRC: w.Seed.Checksum,
 		}
 		// Test the header's checksum first. If no single changed byte explains a mismatch, test the header's fields. If
 		// the header has no flaw at all, the damage is in the body.
-		flaws, explained := s.checksum()
+		flaws, explained := header.verifyChecksum()
 		if !explained {
-			flaws = append(flaws, s.entryFields(at, known, w.MaxFilePos-pos)...)
+			flaws = append(flaws, header.invalidEntryFields(prevEnd, predictable, w.MaxFilePos-pos)...)
 		}
 		if flaws == nil {
-			return bodyFlaws(w.Source, pos, layout.DecodeEntryHeader(s.b), scanErr)
+			return bodyFlaws(w.Source, pos, layout.DecodeEntryHeader(header.data), scanErr)
 		}
 		return flaws
 	}
 }
 
-// entryFields returns a Flaw for each impossible value in the entry header s. The entry must come after the log
+// invalidEntryFields returns a Flaw for each impossible value in the entry header s. The entry must come after the log
 // position prevEnd, and directly after it if isAdjacent is true. bytesLeft is the space that the segment has for the
 // entry.
-func (s *headerOrFooter) entryFields(prevEnd storage.Position, isAdjacent bool, bytesLeft int64) []Flaw {
-	h := layout.DecodeEntryHeader(s.b)
+func (s *headerOrFooter) invalidEntryFields(prevEnd storage.Position, isAdjacent bool, bytesLeft int64) []Flaw {
+	h := layout.DecodeEntryHeader(s.data)
 	want := h
 	want.Zeros = [3]byte{}
 	if isAdjacent {
-		want.Index, want.Offset, want.ChainHash = prevEnd.Index+1, prevEnd.Offset, h.ComputeChainHash(prevEnd.ChainHash)
+		want.Index = prevEnd.Index + 1
+		want.Offset = prevEnd.Offset
+		want.ChainHash = h.ComputeChainHash(prevEnd.ChainHash)
 	}
-	flaws := s.differs(want)
-	bad := func(name, want string, args ...any) {
+	flaws := s.diffFields(want)
+	addFlaw := func(name, want string, args ...any) {
 		i := slices.IndexFunc(s.fields, func(f layout.Field) bool { return f.Name == name })
 		flaws = append(flaws, s.flaw(s.fields[i], fmt.Sprintf(want, args...)))
 	}
 	if isAdjacent && h.Term < prevEnd.Term {
-		bad("term", "at least %d", prevEnd.Term)
+		addFlaw("term", "at least %d", prevEnd.Term)
 	}
 	if !isAdjacent && h.Index <= prevEnd.Index {
-		bad("index", "more than %d", prevEnd.Index)
+		addFlaw("index", "more than %d", prevEnd.Index)
 	}
 	// A header records how far the log was synced when the entry was written, which cannot include the entry itself.
 	if h.DurableIndex >= h.Index {
-		bad("durable index", "less than the index, %d", h.Index)
+		addFlaw("durable index", "less than the index, %d", h.Index)
 	}
 	if most := min(layout.MaxEntryBytes, bytesLeft-layout.EntryHeaderSize); int64(h.BodyLen) > most {
-		bad("body length", "at most %d", most)
+		addFlaw("body length", "at most %d", most)
 	}
-	// Span is the number of offsets in the entry. A control entry holds metadata instead of records.
+	// The file format calls OffsetCount "span". A control entry holds metadata, so it takes no offsets.
 	switch {
 	case h.Kind < layout.KindData || h.Kind > layout.KindBatches:
-		bad("kind", "1, 2 or 3")
+		addFlaw("kind", "1, 2 or 3")
 	case h.Kind == layout.KindControl && h.OffsetCount != 0:
-		bad("span", "0 for a control entry")
+		addFlaw("span", "0 for a control entry")
 	case h.Kind != layout.KindControl && h.OffsetCount == 0:
-		bad("span", "at least 1 for a data entry")
+		addFlaw("span", "at least 1 for a data entry")
 	}
 	slices.SortFunc(flaws, func(a, b Flaw) int { return cmp.Compare(a.Position, b.Position) })
 	return flaws
@@ -263,20 +276,25 @@ func bodyFlaws(src *layout.Source, pos int64, h layout.EntryHeader, scanErr erro
 	if h.Kind != layout.KindBatches {
 		return checksumFlaws("entry body", start, body, h.BodyCRC)
 	}
-	// The body begins with a table that lists its batches. h.BodyCRC covers only that table.
-	t, err := batch.ParseCleaned(body)
+	return batchFlaws(start, body, h.BodyCRC)
+}
+
+// batchFlaws locates the damage in an entry's body that consists of a table of contents and several record batches.
+// tableCRC covers only the table, which has the checksum of each batch. filePos is where body begins in its file.
+func batchFlaws(filePos int64, body []byte, tableCRC uint32) []Flaw {
+	table, err := batch.ParseCleaned(body)
 	if err != nil {
-		return []Flaw{{"entry table", start, err.Error(), "a table of the batches"}}
+		return []Flaw{{"entry table", filePos, err.Error(), "a table of the batches"}}
 	}
-	flaws := checksumFlaws("entry table", start, t, h.BodyCRC)
+	flaws := checksumFlaws("entry table", filePos, table, tableCRC)
 	if flaws != nil {
-		return flaws // the other checksums are in the table
+		return flaws // the batches' checksums cannot be trusted
 	}
-	start += int64(len(t))
-	for r, b := range t.Batches(body) {
-		name := fmt.Sprintf("batch of partition %d", r.Partition)
-		flaws = append(flaws, checksumFlaws(name, start, b, r.Checksum)...)
-		start += int64(len(b))
+	filePos += int64(len(table))
+	for row, data := range table.Batches(body) {
+		name := fmt.Sprintf("batch of partition %d", row.Partition)
+		flaws = append(flaws, checksumFlaws(name, filePos, data, row.Checksum)...)
+		filePos += int64(len(data))
 	}
 	return flaws
 }
@@ -288,13 +306,15 @@ func checksumFlaws(name string, filePos int64, b []byte, wantCRC uint32) []Flaw 
 	if sum == wantCRC {
 		return nil
 	}
-	flaws := []Flaw{{name + " checksum", filePos, fmt.Sprintf("0x%08x", sum), fmt.Sprintf("0x%08x", wantCRC)}}
-	if i, by, ok := changedByte(b, sum^wantCRC); ok {
-		return append(flaws, Flaw{name, filePos + int64(i), fmt.Sprintf("0x%02x", b[i]), fmt.Sprintf("0x%02x", b[i]^by)})
+	flaws := []Flaw{checksumMismatch(name, filePos, sum, wantCRC)}
+	if i, flippedBits, ok := changedByte(b, sum^wantCRC); ok {
+		found, want := fmt.Sprintf("0x%02x", b[i]), fmt.Sprintf("0x%02x", b[i]^flippedBits)
+		return append(flaws, Flaw{name, filePos + int64(i), found, want})
 	}
-	// Check each whole disk sector in b. A segment footer is one aligned sector, so its size and rounding are reused.
-	for at := layout.FooterAt(filePos); at+layout.FooterSize <= filePos+int64(len(b)); at += layout.FooterSize {
-		if layout.IsZero(b[at-filePos:][:layout.FooterSize]) {
+	const sectorSize = 512
+	firstWholeSector := (filePos + sectorSize - 1) / sectorSize * sectorSize
+	for at := firstWholeSector; at+sectorSize <= filePos+int64(len(b)); at += sectorSize {
+		if layout.IsZero(b[at-filePos:][:sectorSize]) {
 			const found = "512 zeros, a whole sector: a write probably did not reach the disk"
 			return append(flaws, Flaw{Field: name, Position: at, Found: found})
 		}
@@ -312,7 +332,7 @@ const maxSearchedBytes = 64 << 10
 // accepted. Any other change is accepted only if it is the sole candidate and b has at most maxSearchedBytes bytes.
 func changedByte(b []byte, crcXOR uint32) (at int, mask byte, ok bool) {
 	undo := undoTable()
-	found := 0
+	candidates := 0
 	for i := len(b) - 1; i >= 0; i-- {
 		// XORing the last byte with k changes a CRC by castagnoli[k]. Each iteration runs the CRC backwards by one
 		// byte, so that b[i] counts as the last one.
@@ -322,11 +342,11 @@ func changedByte(b []byte, crcXOR uint32) (at int, mask byte, ok bool) {
 			if k&(k-1) == 0 { // a single bit
 				return at, mask, true
 			}
-			found++
+			candidates++
 		}
 		crcXOR = (crcXOR^castagnoli[k])<<8 | uint32(k)
 	}
-	return at, mask, found == 1 && len(b) <= maxSearchedBytes
+	return at, mask, candidates == 1 && len(b) <= maxSearchedBytes
 }
 
 var castagnoli = crc32.MakeTable(crc32.Castagnoli)

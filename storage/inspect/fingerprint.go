@@ -11,13 +11,14 @@ var ErrMixed = layout.ErrMixedCopy
 // hash (fingerprint) of the segments that the cleaner has rewritten. If the segments that were read have another hash,
 // the visitor gets [ErrMixed]. Nothing is reported if the files were changing in the meantime.
 func (d *dirWalk) checkFingerprint() error {
-	if d.vanished || d.state.fingerprints.Accept(layout.EmptyFingerprint+d.fingerprint) {
+	found := layout.EmptyFingerprint + d.fingerprint
+	if d.segmentVanished || d.state.fingerprints.Accept(found) {
 		return nil
 	}
 	// A running server saves the state file before it replaces a segment. So a new version of that file explains the
 	// mismatch.
-	now, err := readState(d.fs, d.state.Path)
-	if err != nil || now.Sequence != d.state.Sequence {
+	latest, err := readState(d.fs, d.state.Path)
+	if err != nil || latest.Sequence != d.state.Sequence {
 		return err
 	}
 	return d.visitor(&DamageItem{Path: d.state.Path, Err: ErrMixed})

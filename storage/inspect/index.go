@@ -34,24 +34,25 @@ func (d *dirWalk) openIndex(s *walkedSegment) *indexCheck {
 			base.Index = first - 1
 		}
 	}
-	x := &indexCheck{unverifiable: s.headerErr != nil, cleaned: s.cleaned()}
+	index := &indexCheck{unverifiable: s.headerErr != nil, cleaned: s.cleaned()}
 	for range 3 {
-		x.item = IndexItem{Path: filepath.Join(filepath.Dir(s.path), layout.IndexName(base.Index+1)), base: base}
-		x.read(d.fs, s.size)
-		if x.item.Health != IndexWrong {
+		index.item = IndexItem{Path: filepath.Join(filepath.Dir(s.path), layout.IndexName(base.Index+1)), base: base}
+		index.read(d.fs, s.size)
+		if index.item.Health != IndexWrong {
 			break
 		}
 	}
-	if x.item.Health == IndexGood && s.headerErr == nil && x.header.Seed != s.header.Seed {
+	if index.item.Health == IndexGood && s.headerErr == nil && index.header.Seed != s.header.Seed {
 		// The index belongs to another version of the segment: a crash has interrupted the cleaner between renaming the
 		// two files. That counts as unfinished, not as damage.
-		x.item.Health = IndexOpen
+		index.item.Health = IndexOpen
 	}
-	if x.item.Health == IndexGood && s.sealed && (x.header.EndFilePos != s.footer.EndFilePos || x.header.EndLogPos != s.footer.EndLogPos) {
-		x.markWrong("it ends at position %d (offset %d), but the segment at %d (offset %d)",
-			x.header.EndFilePos, x.header.EndLogPos.Offset, s.footer.EndFilePos, s.footer.EndLogPos.Offset)
+	endsWithSegment := index.header.EndFilePos == s.footer.EndFilePos && index.header.EndLogPos == s.footer.EndLogPos
+	if index.item.Health == IndexGood && s.sealed && !endsWithSegment {
+		index.markWrong("it ends at position %d (offset %d), but the segment at %d (offset %d)",
+			index.header.EndFilePos, index.header.EndLogPos.Offset, s.footer.EndFilePos, s.footer.EndLogPos.Offset)
 	}
-	return x
+	return index
 }
 
 // markWrong marks the index file as invalid for the given reason, unless a problem has already been recorded.
@@ -81,7 +82,8 @@ func (x *indexCheck) read(fsys vfs.FS, segmentSize int64) {
 	// more points than a segment of this size can have.
 	b, _ := layout.ReadUpTo(f, 0, min(x.size, layout.IndexHeaderSize)) // ParseIndex rejects missing bytes
 	if _, err := binary.Decode(b, binary.LittleEndian, &x.header); err == nil {
-		count := min(int64(x.header.PointCount), segmentSize/storage.MinIndexInterval+2)
+		maxPoints := segmentSize/storage.MinIndexInterval + 2
+		count := min(int64(x.header.PointCount), maxPoints)
 		b, _ = layout.ReadUpTo(f, 0, min(x.size, layout.IndexHeaderSize+count*layout.PointSize))
 	}
 	x.header, err = layout.ParseIndex(b)
@@ -93,7 +95,9 @@ func (x *indexCheck) read(fsys vfs.FS, segmentSize int64) {
 		x.markWrong("%w", err)
 		return
 	}
-	x.item.Count, x.item.End, x.item.Last, x.item.b = int(x.header.PointCount), x.header.EndFilePos, x.header.EndLogPos, b
+	x.item.Count = int(x.header.PointCount)
+	x.item.End, x.item.Last = x.header.EndFilePos, x.header.EndLogPos
+	x.item.data = b
 }
 
 // checkEntry checks the segment's sparse index against the log entry e. The index consists of points, each of which
@@ -104,58 +108,74 @@ func (x *indexCheck) checkEntry(e *EntryItem, maxTime int64) {
 		return
 	}
 	for ; x.nextPoint < x.item.Count; x.nextPoint++ {
-		p := x.item.point(x.nextPoint)
-		switch {
-		case p.EntryFilePos > e.Position:
-			x.checkEnd(e) // if the indexed part of the segment ends in e, it must end exactly with e
-			return
-		case p.EntryFilePos < e.Position:
+		point := x.item.point(x.nextPoint)
+		if point.EntryFilePos > e.Position {
+			break
+		}
+		if point.EntryFilePos < e.Position {
 			// In a damaged segment, the point may refer to an entry that was lost.
 			if !x.segmentDamaged {
-				x.markWrong("point %d refers to position %d, where no entry starts", x.nextPoint, p.EntryFilePos)
+				x.markWrong("point %d refers to position %d, where no entry starts", x.nextPoint, point.EntryFilePos)
 			}
-		case p.Index != e.Entry.Index, // p has e's position, but names another entry
-			p.Offset < e.Entry.Offset,                             // its offset is before e
-			p.MaxTimeBefore < maxTime && !x.segmentDamaged,        // its bound on all earlier timestamps is too low
-			p.Offset-e.Entry.Offset > uint64(e.Entry.OffsetCount), // its offset is after e
-			p.RecordBodyPos == 0 && p.Offset != e.Entry.Offset,    // it locates e's first record, but has another offset
-			int(p.RecordBodyPos) >= max(len(e.Entry.Body), 1):     // the record's byte position is outside e's body
+			continue
+		}
+		timeTooLow := point.MaxTimeBefore < maxTime && !x.segmentDamaged
+		if timeTooLow || !point.liesWithin(&e.Entry) {
 			x.markWrong("point %d does not match the entry at position %d", x.nextPoint, e.Position)
 		}
 	}
 	x.checkEnd(e)
 }
 
-// checkEnd compares the log entry e with the index file's header, which says where the indexed entries end: as a file
-// position (End), and as a log position (Last). It marks the index as wrong if e extends beyond End, or if e stops at
-// End but does not match Last. In a cleaned segment (x.cleaned), Last may also be later than e.
+// liesWithin reports whether p, an element of a segment's sparse index, can refer to a record of the log entry e.
+func (p IndexPoint) liesWithin(e *storage.Entry) bool {
+	if p.Index != e.Index {
+		return false
+	}
+	if isFirstRecord := p.RecordBodyPos == 0; isFirstRecord {
+		return p.Offset == e.Offset
+	}
+	offsetInEntry := p.Offset >= e.Offset && p.Offset-e.Offset <= uint64(e.OffsetCount)
+	return offsetInEntry && int(p.RecordBodyPos) < len(e.Body)
+}
+
+// checkEnd verifies the index file's header, which says where the indexed part of the segment ends. If the log entry e
+// reaches that far, it must end exactly there, both in the file and in the log. Otherwise the index is marked as wrong.
 func (x *indexCheck) checkEnd(e *EntryItem) {
-	stop := e.Position + e.Size
-	last := storage.Position{
+	endFilePos := e.Position + e.Size
+	if endFilePos < x.header.EndFilePos {
+		return
+	}
+	endLogPos := storage.Position{
 		Index:     e.Entry.Index,
 		Term:      e.Entry.Term,
 		Offset:    e.Entry.Offset + uint64(e.Entry.OffsetCount),
 		ChainHash: e.Entry.ChainHash,
 	}
-	if stop > x.header.EndFilePos || stop == x.header.EndFilePos && layout.CheckSegmentEnd(last, x.header.EndLogPos, x.cleaned) != nil {
-		x.markWrong("it ends at position %d (offset %d), but no entry ends there", x.header.EndFilePos, x.header.EndLogPos.Offset)
+	if endFilePos != x.header.EndFilePos || layout.CheckSegmentEnd(endLogPos, x.header.EndLogPos, x.cleaned) != nil {
+		x.markWrong("it ends at position %d (offset %d), but no entry ends there",
+			x.header.EndFilePos, x.header.EndLogPos.Offset)
 	}
 }
 
 // finishIndex reports the index file of segment s to the visitor. It also reports damage if the index is invalid and a
 // crash cannot explain that. entriesEnd is the file position after the segment's last entry.
 func (d *dirWalk) finishIndex(s *walkedSegment, entriesEnd int64) error {
-	x := d.index
-	if x.header.EndFilePos > entriesEnd && !x.segmentDamaged {
-		x.markWrong("it ends at position %d, after the segment's last entry", x.header.EndFilePos)
+	index := d.index
+	if index.header.EndFilePos > entriesEnd && !index.segmentDamaged {
+		index.markWrong("it ends at position %d, after the segment's last entry", index.header.EndFilePos)
 	}
-	if err := d.visitor(&x.item); err != nil {
+	if err := d.visitor(&index.item); err != nil {
 		return err
 	}
 	// A crash can leave an invalid index until both s and the next segment are sealed, so report damage only after
 	// that. If a single file is inspected, it is enough that s is sealed.
-	if next := d.nextSegment(); x.item.Health != IndexWrong || !s.sealed || !d.singleFile && (next == nil || !next.sealed) {
+	next := d.nextSegment()
+	nextSealed := next != nil && next.sealed
+	mustBeValid := s.sealed && (nextSealed || d.singleFile)
+	if index.item.Health != IndexWrong || !mustBeValid {
 		return nil
 	}
-	return d.visitor(&DamageItem{Path: x.item.Path, To: x.size, Err: fmt.Errorf("the index is wrong: %w", x.item.Err)})
+	reason := fmt.Errorf("the index is wrong: %w", index.item.Err)
+	return d.visitor(&DamageItem{Path: index.item.Path, To: index.size, Err: reason})
 }

@@ -39,6 +39,16 @@ type StateItem struct {
 	fingerprints layout.Fingerprints
 }
 
+// hasValidCopy reports whether at least one of the state file's two redundant copies was written and is intact.
+// Versions are numbered from 1.
+func (s *StateItem) hasValidCopy() bool { return s.Sequence > 0 }
+
+// isDamaged reports whether any part of the state file is invalid: one of its two copies of the state, or its record of
+// how far the log was synced.
+func (s *StateItem) isDamaged() bool {
+	return s.Copies[0] != nil || s.Copies[1] != nil || s.DurableIndexErr != nil
+}
+
 // SegmentItem describes a segment file. The items that a walk reports after it, up to the next SegmentItem, belong to
 // this segment.
 type SegmentItem struct {
@@ -81,7 +91,7 @@ type DamageItem struct {
 	// segment.
 	DurableIndex DurableIndex
 	// Entry is set if the range is exactly one entry in which only the batches are damaged, while its header and its
-	// table of batches are valid and no batch has been removed. It has Index, Span, Kind and a copy of Body.
+	// table of batches are valid and no batch has been removed. It has Index, OffsetCount, Kind and a copy of Body.
 	Entry *storage.Entry
 
 	diagnosis diagnosis // works out on demand which fields are wrong
@@ -186,7 +196,7 @@ type IndexItem struct {
 	Last   storage.Position // the log position at End
 
 	base storage.Position // where the segment starts; the index records are relative to it
-	b    []byte           // the contents of the file
+	data []byte           // the contents of the file
 }
 
 // IndexPoint is one element of a segment's sparse index. It maps a record's offset to its location in the segment.
@@ -212,7 +222,7 @@ func (x *IndexItem) Points() iter.Seq[IndexPoint] {
 
 // point decodes the i-th element of the index file, and converts its relative offset and entry index to absolute ones.
 func (x *IndexItem) point(i int) IndexPoint {
-	p := layout.ParsePoint(x.b[layout.IndexHeaderSize+i*layout.PointSize:])
+	p := layout.ParsePoint(x.data[layout.IndexHeaderSize+i*layout.PointSize:])
 	return IndexPoint{
 		Offset:        x.base.Offset + uint64(p.RelativeOffset),
 		Index:         x.base.Index + 1 + uint64(p.RelativeIndex),

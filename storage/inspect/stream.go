@@ -61,13 +61,15 @@ func (c *segmentCheck) skip(n int64) {
 
 // checkSegment verifies the header, entries and footer of the segment, which must have the given file name and size.
 func (c *segmentCheck) checkSegment(name string, size int64) error {
-	h, err := layout.ParseSegmentHeader(c.peek(layout.SegmentHeaderSize))
-	c.seed, c.cleaned, c.logPosition = layout.NewSeed(h.Seed), h.Flags&layout.FlagCleaned != 0, h.StartLogPos
+	header, err := layout.ParseSegmentHeader(c.peek(layout.SegmentHeaderSize))
+	c.seed = layout.NewSeed(header.Seed)
+	c.cleaned = header.Flags&layout.FlagCleaned != 0
+	c.logPosition = header.StartLogPos
 	if err != nil {
 		return err
 	}
-	if layout.SegmentName(h.StartLogPos.Index+1) != name {
-		return fmt.Errorf("the segment follows entry %d, which its name does not say", h.StartLogPos.Index)
+	if layout.SegmentName(header.StartLogPos.Index+1) != name {
+		return fmt.Errorf("the segment follows entry %d, which its name does not say", header.StartLogPos.Index)
 	}
 	c.skip(layout.SegmentHeaderSize)
 	// Everything before the last tailBytes is certainly entries.
@@ -83,15 +85,17 @@ func (c *segmentCheck) checkSegment(name string, size int64) error {
 	case len(tail) < layout.FooterSize:
 		return errors.New("there is no footer")
 	}
-	f, err := layout.ParseFooter(tail[len(tail)-layout.FooterSize:], size-layout.FooterSize)
+	footer, err := layout.ParseFooter(tail[len(tail)-layout.FooterSize:], size-layout.FooterSize)
 	if err != nil {
 		return err
 	}
-	if err := c.checkEntries(f.EndFilePos); err != nil {
+	if err := c.checkEntries(footer.EndFilePos); err != nil {
 		return err
 	}
-	if c.filePos != f.EndFilePos || layout.CheckSegmentEnd(c.logPosition, f.EndLogPos, c.cleaned) != nil || c.maxTime != f.MaxTime {
-		return errFooterLast
+	endsMatch := c.filePos == footer.EndFilePos &&
+		layout.CheckSegmentEnd(c.logPosition, footer.EndLogPos, c.cleaned) == nil
+	if !endsMatch || c.maxTime != footer.MaxTime {
+		return errFooterMismatch
 	}
 	return nil
 }
@@ -111,7 +115,8 @@ func (c *segmentCheck) checkEntries(endPos int64) error {
 		if err := h.CheckContinues(c.logPosition, c.cleaned); err != nil {
 			return err
 		}
-		c.logPosition, c.maxTime = h.LogPosAfter(), max(c.maxTime, layout.MaxTime(h.Kind, body))
+		c.logPosition = h.LogPosAfter()
+		c.maxTime = max(c.maxTime, layout.MaxTime(h.Kind, body))
 		c.skip(layout.EntrySize(h.BodyLen))
 	}
 	return nil

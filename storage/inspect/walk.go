@@ -97,7 +97,7 @@ func WalkSegment(fsys vfs.FS, path string, o Options, visit func(Item) error) er
 		return err
 	}
 	// The file was deleted after its header was read.
-	if d.vanished {
+	if d.segmentVanished {
 		return fmt.Errorf("walk %s: %w", path, fs.ErrNotExist)
 	}
 	return nil
@@ -109,30 +109,38 @@ type dirWalk struct {
 	dir        string
 	opts       Options
 	visitor    func(Item) error
-	singleFile bool // walks a single file
+	singleFile bool // only one segment file is inspected, without the rest of its directory
 
-	state       StateItem
-	fingerprint uint64 // a hash of the rewritten segments so far, to compare with the state file
+	state       StateItem // the log's state file
 	segments    []walkedSegment
-	current     int // position in segments of the current segment
+	current     int // index in segments
+	segmentScan     // of the current segment
+	logProgress
 
-	// logPosition is the log position that the walk has reached. If positionKnown is false, it is only a lower bound.
-	logPosition   storage.Position
-	positionKnown bool
-	durable       DurableIndex // the highest entry index that the files read so far prove to have been synced
+	durable         DurableIndex // the highest entry index that the files read so far prove to have been synced
+	segmentVanished bool         // a segment was deleted after it was listed
+	fingerprint     uint64       // a hash of the cleaned segments so far, to compare with the state file
 	// cleanedEndIndex is the last entry index of the newest segment that the cleaner has rewritten. Later files that
 	// begin at or before it are obsolete.
 	cleanedEndIndex uint64
+}
 
-	logMayEndHere bool // the log may end at the current position
-	inDamage      bool // the bytes after the current position are damaged, which has been reported
-	pastLogEnd    bool // the log ended before the current segment
-	vanished      bool // the segment was removed after it was listed
-	source        layout.Source
-	walk          *layout.Walk // through the current segment
-	item          EntryItem    // reused for each entry
-	index         *indexCheck  // of the current segment
-	maxTime       int64        // largest timestamp in the current segment so far
+// logProgress says where the segments inspected so far have ended, and thus what to expect of the next segment.
+type logProgress struct {
+	logPosition   storage.Position // where the next segment must start
+	positionKnown bool             // if false, as after damage, logPosition is only a lower bound
+	logMayEndHere bool             // the last segment was not sealed, so no further one needs to follow
+	inDamage      bool             // the last segment ended in damage, which has been reported
+	pastLogEnd    bool             // the log has ended, so the remaining segments do not belong to it
+}
+
+// segmentScan holds the state for reading and verifying the entries of one segment file.
+type segmentScan struct {
+	source  layout.Source // buffers the file
+	scanner *layout.Walk  // decodes the entries
+	item    EntryItem     // reused for each entry
+	index   *indexCheck   // compares the segment's index file with the entries
+	maxTime int64         // the largest record timestamp so far
 }
 
 // walkedSegment holds what the inspection of a data directory learns about a segment file from its header and footer.
@@ -180,8 +188,7 @@ func (d *dirWalk) readState() error {
 		if d.state, err = readState(d.fs, filepath.Join(d.dir, layout.StateName)); err != nil {
 			return err
 		}
-		// Copies has one error for each of the file's two copies of the state. Stop if nothing is damaged.
-		if d.state.Copies == [2]error{} && d.state.DurableIndexErr == nil {
+		if !d.state.isDamaged() {
 			break
 		}
 	}
@@ -292,14 +299,16 @@ func (s *walkedSegment) firstIndex() (uint64, bool) {
 	return first, ok
 }
 
-// isObsolete reports whether a segment file is left over, and no longer belongs to the log. That is the case if the
-// whole log was being reset, if the segment precedes the log's start, or if the cleaner has merged it into an earlier
-// segment. A walk through a single file cannot tell, and returns false.
+// isObsolete reports whether a segment file is left over, and no longer belongs to the log. While the whole log is
+// being reset, all segments are obsolete.
 func (d *dirWalk) isObsolete(s *walkedSegment) bool {
-	first, _ := s.firstIndex()
-	// Sequence is 0 if the state file was never written. The log's start (Origin) is then unknown.
-	return !d.singleFile &&
-		(d.state.Reset || d.state.Sequence > 0 && first <= d.state.Origin.Index || first <= d.cleanedEndIndex)
+	if d.singleFile {
+		return false // only the other files could tell
+	}
+	firstIndex, _ := s.firstIndex()
+	beforeLogStart := d.state.hasValidCopy() && firstIndex <= d.state.Origin.Index
+	mergedByCleaner := firstIndex <= d.cleanedEndIndex
+	return d.state.Reset || beforeLogStart || mergedByCleaner
 }
 
 // visitState reports the state file to the visitor, and takes the log's start position from it. It reports damage if
@@ -308,19 +317,17 @@ func (d *dirWalk) visitState() error {
 	if err := d.visitor(&d.state); err != nil {
 		return err
 	}
-	// Sequence is 0 if no state could be read. Copies holds the error of each copy.
-	d.positionKnown = d.state.Sequence > 0
-	d.logPosition = d.state.Origin
-	if d.state.Copies[0] == nil || d.state.Copies[1] == nil {
+	d.logPosition, d.positionKnown = d.state.Origin, d.state.hasValidCopy()
+	copyErrs := d.state.Copies
+	if copyErrs[0] == nil || copyErrs[1] == nil {
 		return nil
 	}
 	d.positionKnown = false
-	bad := d.state.Copies[0]
-	if !errors.Is(bad, storage.ErrVersion) {
-		bad = errors.New("both copies of the state are damaged")
+	reason := copyErrs[0]
+	if !errors.Is(reason, storage.ErrVersion) {
+		reason = errors.New("both copies of the state are damaged")
 	}
-	// The two copies take up the file up to position DurableIndexAt.
-	return d.visitor(&DamageItem{Path: d.state.Path, To: layout.DurableIndexAt, Err: bad})
+	return d.visitor(&DamageItem{Path: d.state.Path, To: 2 * layout.StateSlot, Err: reason})
 }
 
 // visitSegment opens the current segment, and reports it to the visitor, followed by its contents if it is part of the
@@ -339,20 +346,22 @@ func (d *dirWalk) visitSegment() error {
 	if err != nil {
 		return fmt.Errorf("walk %s: %w", s.path, err)
 	}
-	// Skip s if a running server has meanwhile moved the log's start past it.
-	if passed, err := d.removedDuringWalk(s); passed || err != nil {
+	if removed, err := d.removedDuringWalk(s); removed || err != nil {
 		return err
 	}
 	item := SegmentItem{
 		Path: s.path, Size: s.size, Sealed: s.sealed, Cleaned: s.cleaned(), Err: s.headerErr, Obsolete: d.isObsolete(s),
 	}
 	if s.headerErr == nil {
-		item.Before, item.Created = s.header.StartLogPos, time.UnixMilli(s.header.Created).UTC()
+		item.Before = s.header.StartLogPos
+		item.Created = time.UnixMilli(s.header.Created).UTC()
 	}
 	// Two kinds of file are not part of the log: obsolete leftovers, and files after the log's end.
 	if !item.Obsolete {
 		// If the previous segment was unfinished and this one does not continue it, the log has ended there.
-		d.pastLogEnd = d.pastLogEnd || d.logMayEndHere && !d.continues(s)
+		if d.logMayEndHere && !d.continues(s) {
+			d.pastLogEnd = true
+		}
 		item.AfterLogEnd = d.pastLogEnd
 	}
 	if err := d.visitor(&item); err != nil || item.Obsolete || item.AfterLogEnd {
@@ -365,7 +374,8 @@ func (d *dirWalk) visitSegment() error {
 // skipDeletedSegment handles a segment that was deleted after the directory was listed. It rereads the log's start
 // position, which has advanced if the earlier segments were deleted too.
 func (d *dirWalk) skipDeletedSegment() error {
-	d.vanished, d.positionKnown = true, false
+	d.segmentVanished = true
+	d.positionKnown = false
 	if d.singleFile {
 		return nil
 	}
@@ -375,29 +385,27 @@ func (d *dirWalk) skipDeletedSegment() error {
 // rereadLogStart rereads the log's start position from the state file, and moves the walk there unless it is already
 // past.
 func (d *dirWalk) rereadLogStart() error {
-	now, err := readState(d.fs, d.state.Path)
-	// Sequence is 0 if the state was never written. Origin is the log's start, and d.logPosition is the walk's
-	// position.
-	if err == nil && now.Sequence > 0 && now.Origin.Index >= d.logPosition.Index {
-		d.state.Origin = now.Origin
-		d.logPosition, d.positionKnown = now.Origin, true
+	latest, err := readState(d.fs, d.state.Path)
+	if err == nil && latest.hasValidCopy() && latest.Origin.Index >= d.logPosition.Index {
+		d.state.Origin = latest.Origin
+		d.logPosition, d.positionKnown = latest.Origin, true
 	}
 	return err
 }
 
-// removedDuringWalk reports whether a running server has dropped segment s from the log during the walk. A gap before s
-// may mean that the server is deleting old segments. In that case, it rereads the log's start (Origin) from the state
-// file, and checks whether s now lies before it (isObsolete). As a side effect, the walk may move forward to the new
-// start.
+// removedDuringWalk reports whether a running server has dropped segment s from the log during the inspection. A gap
+// before s may mean that the server is deleting old segments. In that case, the walk catches up with the log's current
+// start, and checks whether s lies before it.
 func (d *dirWalk) removedDuringWalk(s *walkedSegment) (bool, error) {
-	if d.singleFile || d.isObsolete(s) || d.continues(s) || s.headerErr != nil {
+	followsGap := s.headerErr == nil && !d.continues(s)
+	if !followsGap || d.singleFile || d.isObsolete(s) {
 		return false, nil
 	}
-	was := d.state.Origin
+	oldLogStart := d.state.Origin
 	if err := d.rereadLogStart(); err != nil {
 		return false, fmt.Errorf("walk %s: %w", s.path, err)
 	}
-	return d.state.Origin != was && d.isObsolete(s), nil
+	return d.state.Origin != oldLogStart && d.isObsolete(s), nil
 }
 
 // continues reports whether segment s has a valid header, and starts at the log position that the walk has reached. If
@@ -410,18 +418,46 @@ func (d *dirWalk) continues(s *walkedSegment) bool {
 // the entries, the space after them, the footer, and finally the index file.
 func (d *dirWalk) walkEntries(s *walkedSegment, f vfs.File) error {
 	d.source.Reset(f, s.size)
-	// w scans the entries, and calls d.visitEntry or d.visitDamage for each. Gaps allows for entries that the cleaner
-	// has removed.
-	w := &layout.Walk{Source: &d.source, MaxFilePos: s.size, AllowGaps: s.cleaned(), OnEntry: d.visitEntry, OnDamage: d.visitDamage}
-	d.walk = w
-	if s.sealed {
-		w.MaxFilePos = s.footer.EndFilePos
-	}
+	scanner := d.newScanner(s)
+	d.scanner = scanner
 	if s.sealed && s.cleaned() {
 		// This segment is the cleaner's output, so it replaces any later files that begin within its range.
 		defer func() { d.cleanedEndIndex = s.footer.EndLogPos.Index }()
 	}
-	w.ExtraCheck = func(h layout.EntryHeader, body []byte) error {
+	readable, err := d.checkHeader(s, scanner)
+	if err != nil || !readable {
+		return err
+	}
+	d.index = d.openIndex(s)
+	d.maxTime = layout.NoTime
+	tail := &tailWalk{dir: d, segment: s, scanner: scanner}
+	if !s.sealed {
+		// Without a footer, an invalid entry may be the end of the log rather than damage.
+		scanner.IsEndOfLog = tail.mayEnd
+	}
+	entriesEnd, endReason, err := scanner.Run(layout.SegmentHeaderSize)
+	if err != nil {
+		return err
+	}
+	if err := tail.finish(entriesEnd, endReason); err != nil {
+		return err
+	}
+	return d.finishIndex(s, entriesEnd)
+}
+
+// newScanner returns a scanner that verifies the entries of segment s, and reports each entry or damaged range to d.
+func (d *dirWalk) newScanner(s *walkedSegment) *layout.Walk {
+	scanner := &layout.Walk{
+		Source:     &d.source,
+		MaxFilePos: s.size,
+		AllowGaps:  s.cleaned(),
+		OnEntry:    d.visitEntry,
+		OnDamage:   d.visitDamage,
+	}
+	if s.sealed {
+		scanner.MaxFilePos = s.footer.EndFilePos
+	}
+	scanner.ExtraCheck = func(h layout.EntryHeader, body []byte) error {
 		if !s.sealed && d.truncated(h.Index) {
 			return errTruncated
 		}
@@ -430,25 +466,7 @@ func (d *dirWalk) walkEntries(s *walkedSegment, f vfs.File) error {
 		}
 		return nil
 	}
-	ok, err := d.checkHeader(s, w)
-	if err != nil || !ok {
-		return err
-	}
-	d.index = d.openIndex(s)
-	d.maxTime = layout.NoTime
-	t := &tailWalk{d: d, s: s, w: w} // examines what follows the last valid entry
-	if !s.sealed {
-		// Without a footer, an invalid entry may be the end of the log rather than damage.
-		w.IsEndOfLog = t.mayEnd
-	}
-	stop, why, err := w.Run(layout.SegmentHeaderSize)
-	if err == nil {
-		err = t.finish(stop, why)
-	}
-	if err != nil {
-		return err
-	}
-	return d.finishIndex(s, stop)
+	return scanner
 }
 
 // truncated reports whether the entry with this index, in the current segment, was truncated: the next segment starts
@@ -462,78 +480,96 @@ func (d *dirWalk) truncated(index uint64) bool {
 	return ok && index >= first
 }
 
-// checkHeader checks the header of segment s, reports any damage or gap to the visitor, and returns whether the entries
-// can be read. It also prepares w, the scanner for these entries. w needs their starting log position, and the seed
-// (initial CRC value) of their checksums. If d.positionKnown is set, d.logPosition is the log position at which s
-// should start.
-func (d *dirWalk) checkHeader(s *walkedSegment, w *layout.Walk) (bool, error) {
-	damage := DamageItem{Path: s.path, To: min(layout.SegmentHeaderSize, s.size), Err: s.headerErr,
-		diagnosis: segmentDiagnosis(s.headerBytes, d.logPosition, d.positionKnown)}
-	if d.positionKnown {
-		damage.Index, damage.Offset = d.logPosition.Index+1, d.logPosition.Offset
-	}
+// checkHeader prepares scanner with the checksum seed and the start position from the header of segment s. It tells the
+// visitor if the header is damaged, contradicts the file name, or does not continue the previous segment.
+func (d *dirWalk) checkHeader(s *walkedSegment, scanner *layout.Walk) (entriesReadable bool, err error) {
 	if s.headerErr != nil {
-		// The header, which stores the seed, is damaged. Try to derive the seed from the entries. If that fails, they
-		// cannot be verified: the whole segment counts as damaged, and the walk loses track of its log position.
-		w.LogPos, w.LogPosExact = d.logPosition, d.positionKnown
-		ok := !errors.Is(s.headerErr, storage.ErrVersion) && s.size <= math.MaxUint32 && findSeed(w, s)
-		if !ok {
-			damage.To = s.size
-			d.positionKnown, d.logMayEndHere, d.inDamage = false, false, true
-			if s.sealed {
-				// The footer still says where the next segment must start.
-				d.logPosition, d.positionKnown, d.inDamage = s.footer.EndLogPos, true, false
-			}
-		}
-		return ok, d.visitor(&damage)
+		return d.visitDamagedHeader(s, scanner)
 	}
-	w.Seed, w.LogPos, w.LogPosExact = layout.NewSeed(s.header.Seed), s.header.StartLogPos, true
-	if first, ok := s.firstIndex(); ok && !d.singleFile && first != s.header.StartLogPos.Index+1 {
-		damage.Err = errors.New("the file name does not match the index of the segment's first entry")
+	start := s.header.StartLogPos
+	scanner.Seed = layout.NewSeed(s.header.Seed)
+	scanner.LogPos, scanner.LogPosExact = start, true
+	if d.singleFile {
+		return true, nil
+	}
+	if indexInName, ok := s.firstIndex(); ok && indexInName != start.Index+1 {
+		damage := d.headerDamage(s, errors.New("the file name does not match the index of the segment's first entry"))
 		damage.diagnosis = func() []Flaw {
-			// 16 is the byte position of that field in the header.
-			return []Flaw{{"segment header index before", 16, fmt.Sprint(s.header.StartLogPos.Index), fmt.Sprint(first - 1)}}
+			const fieldPos = 16
+			found, want := fmt.Sprint(start.Index), fmt.Sprint(indexInName-1)
+			return []Flaw{{"segment header index before", fieldPos, found, want}}
 		}
-		if err := d.visitor(&damage); err != nil {
+		if err := d.visitor(damage); err != nil {
 			return false, err
 		}
 	}
-	if !d.singleFile && d.positionKnown && s.header.StartLogPos != d.logPosition {
-		g := GapItem{Path: s.path, Want: d.logPosition, Found: s.header.StartLogPos}
-		return true, d.visitor(&g)
+	if !d.continues(s) {
+		return true, d.visitor(&GapItem{Path: s.path, Want: d.logPosition, Found: start})
 	}
 	return true, nil
 }
 
-// findSeed recovers w.Seed, the initial CRC value of a segment's entry headers, when the segment header that stores it
-// is damaged. It computes the seed from the first entry's checksum, and reports whether something confirms the result:
-// the damaged header still has the same seed, or the entry fits the previous segment, the footer or the next entry.
-func findSeed(w *layout.Walk, s *walkedSegment) bool {
-	b, err := w.Source.Read(layout.SegmentHeaderSize, layout.EntryHeaderSize)
+// visitDamagedHeader reports the invalid header of segment s to the visitor. The header holds the seed of the entries'
+// checksums, so the entries are readable only if that seed can be recovered. Otherwise the whole file counts as
+// damaged.
+func (d *dirWalk) visitDamagedHeader(s *walkedSegment, scanner *layout.Walk) (entriesReadable bool, err error) {
+	damage := d.headerDamage(s, s.headerErr)
+	damage.diagnosis = segmentDiagnosis(s.headerBytes, d.logPosition, d.positionKnown)
+	scanner.LogPos, scanner.LogPosExact = d.logPosition, d.positionKnown
+	knownFormat := !errors.Is(s.headerErr, storage.ErrVersion) && s.size <= math.MaxUint32
+	if knownFormat && findSeed(scanner, s) {
+		return true, d.visitor(damage)
+	}
+	damage.To = s.size
+	// Now only the footer of a sealed segment can say where the next segment must start.
+	if s.sealed {
+		d.logPosition = s.footer.EndLogPos
+	}
+	d.positionKnown = s.sealed
+	d.inDamage = !s.sealed
+	d.logMayEndHere = false
+	return false, d.visitor(damage)
+}
+
+// headerDamage returns a damage report for the header of segment s. It names the entry with which s should begin, if
+// that is known.
+func (d *dirWalk) headerDamage(s *walkedSegment, reason error) *DamageItem {
+	damage := &DamageItem{Path: s.path, To: min(layout.SegmentHeaderSize, s.size), Err: reason}
+	if d.positionKnown {
+		damage.Index, damage.Offset = d.logPosition.Index+1, d.logPosition.Offset
+	}
+	return damage
+}
+
+// findSeed recovers scanner.Seed, the initial CRC value of a segment's entry headers, when the segment header that
+// stores it is damaged. It runs the first entry's CRC backwards. That yields some seed even for a damaged entry, so
+// findSeed returns true only if other evidence agrees.
+func findSeed(scanner *layout.Walk, s *walkedSegment) bool {
+	const firstEntryPos = layout.SegmentHeaderSize
+	b, err := scanner.Source.Read(firstEntryPos, layout.EntryHeaderSize)
 	if err != nil || len(b) < layout.EntryHeaderSize || layout.IsZero(b) {
 		return false
 	}
 	// An entry header's first 4 bytes are the CRC of its other bytes.
-	derived := recoverSeed(b[4:], layout.DecodeEntryHeader(b).CRC)
-	stored := derived
-	if len(s.headerBytes) == layout.SegmentHeaderSize {
-		stored = layout.NewSeed(s.header.Seed)
-	}
-	first := layout.Walk{Source: w.Source, MaxFilePos: w.MaxFilePos, Seed: derived}
-	h, _, err := first.EntryAt(layout.SegmentHeaderSize)
+	seed := recoverSeed(b[4:], layout.DecodeEntryHeader(b).CRC)
+	trial := layout.Walk{Source: scanner.Source, MaxFilePos: scanner.MaxFilePos, Seed: seed}
+	first, _, err := trial.EntryAt(firstEntryPos)
 	if err != nil {
 		return false
 	}
-	w.Seed = derived
-	if derived == stored || w.LogPosExact && h.CheckFollows(w.LogPos) == nil || s.sealed && h.LogPosAfter() == s.footer.EndLogPos {
+	scanner.Seed = seed
+	fitsHeader := len(s.headerBytes) != layout.SegmentHeaderSize || seed == layout.NewSeed(s.header.Seed)
+	fitsPreviousSegment := scanner.LogPosExact && first.CheckFollows(scanner.LogPos) == nil
+	fitsFooter := s.sealed && first.LogPosAfter() == s.footer.EndLogPos
+	if fitsHeader || fitsPreviousSegment || fitsFooter {
 		return true
 	}
-	b, err = w.Source.Read(layout.SegmentHeaderSize+layout.EntrySize(h.BodyLen), layout.EntryHeaderSize)
+	b, err = scanner.Source.Read(firstEntryPos+layout.EntrySize(first.BodyLen), layout.EntryHeaderSize)
 	if err != nil {
 		return false
 	}
-	next, err := layout.ParseEntryHeader(b, derived)
-	return err == nil && next.CheckFollows(h.LogPosAfter()) == nil
+	second, err := layout.ParseEntryHeader(b, seed)
+	return err == nil && second.CheckFollows(first.LogPosAfter()) == nil
 }
 
 // visitEntry checks the valid entry at file position pos against the index file, and reports it to the visitor.
@@ -545,7 +581,7 @@ func (d *dirWalk) visitEntry(pos int64, h layout.EntryHeader, body []byte) error
 		Path:        path,
 		Position:    pos,
 		Size:        layout.EntrySize(h.BodyLen),
-		AfterDamage: !d.walk.LogPosExact, // nothing proves that this entry follows the previous one, as after damage
+		AfterDamage: !d.scanner.LogPosExact, // nothing proves that this entry follows the previous one, as after damage
 		Entry: storage.Entry{
 			Index:            h.Index,
 			Term:             h.Term,
@@ -576,11 +612,10 @@ func (d *dirWalk) visitDamage(bad layout.Damage) error {
 		Offset:    bad.Offset,
 		Err:       bad.Err,
 		Entry:     d.damagedEntry(&bad),
-		diagnosis: entryDiagnosis(d.walk, bad.FromFilePos, bad.Err),
+		diagnosis: entryDiagnosis(d.scanner, bad.FromFilePos, bad.Err),
 	}
-	// d.durable says up to which entry the log is known to have been synced. If that includes the damaged entry, attach
-	// it as proof that this is not a torn write.
-	if d.durable.Index > d.walk.LogPos.Index {
+	// If the damaged entry is known to have been synced, attach the evidence, which rules out a torn write.
+	if d.durable.Index > d.scanner.LogPos.Index {
 		item.DurableIndex = d.durable
 	}
 	return d.visitor(&item)
@@ -589,18 +624,21 @@ func (d *dirWalk) visitDamage(bad layout.Damage) error {
 // damagedEntry returns a copy of the entry in a damaged range, if the range is exactly one entry whose header and table
 // of batches are intact, so that only its batches are damaged. Otherwise it returns nil.
 func (d *dirWalk) damagedEntry(bad *layout.Damage) *storage.Entry {
-	b, err := d.walk.Source.Read(bad.FromFilePos, min(bad.ToFilePos-bad.FromFilePos, layout.EntrySize(storage.MaxEntryBytes)))
+	size := bad.ToFilePos - bad.FromFilePos
+	b, err := d.scanner.Source.Read(bad.FromFilePos, min(size, layout.EntrySize(storage.MaxEntryBytes)))
 	if err != nil {
 		return nil
 	}
-	h, body, err := layout.SplitEntry(b, d.walk.Seed)
-	if err != nil || h.Kind != layout.KindBatches || layout.EntrySize(h.BodyLen) != bad.ToFilePos-bad.FromFilePos {
+	h, body, err := layout.SplitEntry(b, d.scanner.Seed)
+	if err != nil || h.Kind != layout.KindBatches || layout.EntrySize(h.BodyLen) != size {
 		return nil
 	}
 	if t, err := batch.ParseTable(body); err != nil || batch.Checksum(t) != h.BodyCRC {
 		return nil
 	}
-	return &storage.Entry{Index: h.Index, OffsetCount: h.OffsetCount, Kind: storage.KindBatches, Body: slices.Clone(body)}
+	return &storage.Entry{
+		Index: h.Index, OffsetCount: h.OffsetCount, Kind: storage.KindBatches, Body: slices.Clone(body),
+	}
 }
 
 // checkRecords checks that all records of a data entry can be decoded, and that their offsets match the entry's header.
@@ -631,8 +669,8 @@ func (d *dirWalk) checkLogEnd() error {
 	if d.durable.Source == SourceState {
 		// The evidence of the sync comes from the state file. A running server may have truncated the log since, and
 		// lowered the synced index in that file. So read it again.
-		now, err := readState(d.fs, d.state.Path)
-		if err != nil || now.DurableIndex <= d.logPosition.Index || now.Origin != d.state.Origin {
+		latest, err := readState(d.fs, d.state.Path)
+		if err != nil || latest.DurableIndex <= d.logPosition.Index || latest.Origin != d.state.Origin {
 			return err
 		}
 	}

@@ -474,7 +474,7 @@ func TestWalkFooter(t *testing.T) {
 	memWrite(t, disk, path, whole, 0)
 	w = walk(t, disk, "log")
 	require.Len(t, w.damage, 2, "the footer, and the index that does not end like it")
-	require.ErrorIs(t, w.damage[0].Err, errFooterLast)
+	require.ErrorIs(t, w.damage[0].Err, errFooterMismatch)
 	require.Equal(t, "footer last chain hash", w.flaws[0][0].Field)
 	require.Len(t, w.entries, 25)
 }

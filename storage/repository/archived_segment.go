@@ -51,14 +51,16 @@ func (p *ArchivedSegment) Key() string {
 
 // parseArchivedSegment decodes the key of an object in a bucket's listing. An archived segment is a backup of
 // consecutive log entries, and its key holds its whole description. ok is false for any other object.
-func parseArchivedSegment(o bucket.Object) (p ArchivedSegment, ok bool) {
-	_, err := fmt.Sscanf(o.Key, archivedSegmentFormat, (*uint64)(&p.Cluster),
-		&p.Last.Index, &p.Last.Term, &p.Last.Offset, &p.Last.ChainHash,
-		&p.PreviousIndex, &p.Size, &p.RestorableIndex, &p.CoversUntilMillis, &p.DeletesTopic)
-	p.Modified = o.Modified
-	p.Err = checkSize(o, p.Size)
+func parseArchivedSegment(o bucket.Object) (segment ArchivedSegment, ok bool) {
+	_, err := fmt.Sscanf(o.Key, archivedSegmentFormat, (*uint64)(&segment.Cluster),
+		&segment.Last.Index, &segment.Last.Term, &segment.Last.Offset, &segment.Last.ChainHash,
+		&segment.PreviousIndex, &segment.Size, &segment.RestorableIndex,
+		&segment.CoversUntilMillis, &segment.DeletesTopic)
+	segment.Modified = o.Modified
+	segment.Err = checkSize(o, segment.Size)
 	// Sscanf is lenient, so encode the key again, and compare.
-	return p, err == nil && p.Key() == o.Key && p.PreviousIndex < p.Last.Index && validSize(p.Size)
+	validKey := err == nil && segment.Key() == o.Key
+	return segment, validKey && segment.PreviousIndex < segment.Last.Index && validSize(segment.Size)
 }
 
 // validSize reports whether a segment can have this many bytes.
@@ -81,20 +83,22 @@ type Upload struct {
 
 // Key returns the key under which [WriteArchivedSegments] stores the segment.
 func (u Upload) Key() string {
-	u.PreviousIndex, u.Last, u.Size = u.Entries.StartLogPos.Index, u.Entries.EndLogPos, u.Entries.Size()
+	u.PreviousIndex = u.Entries.StartLogPos.Index
+	u.Last = u.Entries.EndLogPos
+	u.Size = u.Entries.Size()
 	return u.ArchivedSegment.Key()
 }
 
 // WriteArchivedSegments uploads consecutive archived segments. It tries all of them, and returns how many precede the
 // first failure, and that failure's error.
 func WriteArchivedSegments(ctx context.Context, b bucket.Bucket, uploads []Upload, t Transfer) (stored int, err error) {
-	errs, done := make([]error, len(uploads)), make([]bool, len(uploads))
-	err = t.each(ctx, len(uploads), func(ctx context.Context, i int) error {
+	errs := make([]error, len(uploads))
+	done := make([]bool, len(uploads)) // also false for an upload that never began, because ctx had ended
+	err = t.forEach(ctx, len(uploads), func(ctx context.Context, i int) error {
 		entries := uploads[i].Entries
 		errs[i] = t.put(ctx, b, uploads[i].Key(), entries.Size(), entries.Write)
-		// Return no error, because that would cancel the other uploads.
 		done[i] = errs[i] == nil
-		return nil
+		return nil // an error would cancel the other uploads
 	})
 	if failed := slices.Index(done, false); failed >= 0 {
 		return failed, cmp.Or(errs[failed], err)
@@ -112,20 +116,22 @@ func (all archivedSegments) sort() {
 // contiguousAfter returns the undamaged archived segments that continue the log after start, as far as they have no
 // gap. It also returns the position at which they end, which is start if there are none.
 func (all archivedSegments) contiguousAfter(start storage.Position) (run []*ArchivedSegment, end storage.Position) {
-	for end = start; ; {
+	end = start
+	for {
 		// Segments may overlap. Of those that connect, take the one that reaches furthest.
 		var longest *ArchivedSegment
 		for ; len(all) > 0 && all[0].PreviousIndex <= end.Index; all = all[1:] {
-			p := &all[0]
-			extends := p.Err == nil && p.Last.Index > end.Index
-			if extends && (longest == nil || p.Last.Index > longest.Last.Index) {
-				longest = p
+			segment := &all[0]
+			extends := segment.Err == nil && segment.Last.Index > end.Index
+			if extends && (longest == nil || segment.Last.Index > longest.Last.Index) {
+				longest = segment
 			}
 		}
 		if longest == nil {
 			return run, end
 		}
-		run, end = append(run, longest), longest.Last
+		run = append(run, longest)
+		end = longest.Last
 	}
 }
 

@@ -58,13 +58,29 @@ type BaseBackup struct {
 // it is complete. FORMAT.md describes the fields.
 type manifest struct {
 	document
-	Cluster         Cluster       `json:"cluster"`         // the uploading cluster; 0 for "zue-client backup"
-	Origin          Cluster       `json:"origin,omitzero"` // the cluster that zue-client has backed up
-	End             jsonPosition  `json:"end"`             // after the last entry
-	RestorableIndex uint64        `json:"confirmed"`       // the bucket could already restore up to this entry without this backup
-	Files           []file        `json:"files"`           // the objects that hold the segments
-	ActiveSegment   activeSegment `json:"open,omitzero"`   // how many of the last Files are pieces of the active segment
-	State           []byte        `json:"state"`           // the contents of the log's state file
+	// Cluster is the cluster that has uploaded its own backup. For a manual backup with "zue-client backup" it is 0,
+	// and Origin is the cluster that was backed up.
+	Cluster Cluster `json:"cluster"`
+	Origin  Cluster `json:"origin,omitzero"`
+
+	End jsonPosition `json:"end"` // after the last entry
+	// RestorableIndex is the entry up to which the earlier backups could be restored when this one was taken.
+	RestorableIndex uint64 `json:"confirmed"`
+
+	Files         []file        `json:"files"`         // the objects that hold the segments
+	ActiveSegment activeSegment `json:"open,omitzero"` // how many of the last Files make up the active segment
+	State         []byte        `json:"state"`         // the contents of the log's state file
+}
+
+// hasValidFiles reports whether a downloaded manifest lists only possible keys and sizes, and has at least as many
+// files as it claims for the log's active segment.
+func (m *manifest) hasValidFiles() bool {
+	for _, f := range m.Files {
+		if !segmentKey.MatchString(f.Key) || !fs.ValidPath(f.Key) || !validSize(f.Size) {
+			return false
+		}
+	}
+	return 0 <= m.ActiveSegment.Parts && m.ActiveSegment.Parts <= len(m.Files)
 }
 
 // file refers to an object in the bucket that holds a log segment.
@@ -102,6 +118,10 @@ func (b *BaseBackup) Origin() Cluster { return b.manifest.Origin }
 // hasManifest reports whether the backup's manifest, its list of files, was read and is intact. Otherwise b.manifest is
 // zero.
 func (b *BaseBackup) hasManifest() bool { return b.manifest.Version != 0 }
+
+// isManual reports whether a user has made the backup with "zue-client backup", rather than a cluster uploading its
+// own. The backup's manifest must have been read.
+func (b *BaseBackup) isManual() bool { return b.Cluster == 0 }
 
 // SplitLocation splits a location of the form <repository>/base/<name> into the repository and the name of the base
 // backup. Any other location is returned unchanged, with an empty name.
@@ -146,15 +166,16 @@ func uploadingBackupOf(key string) (*BaseBackup, bool) {
 func (b *BaseBackup) readManifest(ctx context.Context, from bucket.Bucket) error {
 	var m manifest
 	err := getJSON(ctx, from, b.Key(), &m)
-	invalid := func(f file) bool { return !segmentKey.MatchString(f.Key) || !fs.ValidPath(f.Key) || !validSize(f.Size) }
-	if err == nil && (slices.ContainsFunc(m.Files, invalid) || m.ActiveSegment.Parts < 0 || m.ActiveSegment.Parts > len(m.Files)) {
+	if err == nil && !m.hasValidFiles() {
 		err = damagedError(b.Key(), "its list of files is invalid")
 	}
 	if isDamage(err) {
 		b.Err = err
 		return nil
 	}
-	b.manifest, b.Cluster, b.End = m, m.Cluster, storage.Position(m.End)
+	b.manifest = m
+	b.Cluster = m.Cluster
+	b.End = storage.Position(m.End)
 	return err
 }
 
@@ -191,7 +212,8 @@ func (s *Source) Check() error {
 	for _, f := range s.Files {
 		_, ext, ok := layout.ParseName(f.Name)
 		isState := f.Name == layout.StateName && f.Size <= layout.StateFileSize
-		if !isState && (!ok || ext != ".log" && ext != ".index") || !validSize(f.Size) {
+		isSegmentOrIndex := ok && (ext == ".log" || ext == ".index")
+		if !(isState || isSegmentOrIndex) || !validSize(f.Size) {
 			return fmt.Errorf("a file of the backup has the name %q, and %d bytes", f.Name, f.Size)
 		}
 		if seen[f.Name] {
@@ -247,8 +269,7 @@ type BaseBackupOptions struct {
 	IfChanged bool
 	// Sending, if set, is called with the number of bytes to send, before the first one.
 	Sending func(bytes int64)
-	// Confirm, if set, is called before the manifest is written, which completes the backup. An error aborts the
-	// backup.
+	// BeforeManifest, if set, is called just before the write that completes the backup. An error aborts the backup.
 	BeforeManifest func() error
 }
 
@@ -265,63 +286,59 @@ func (c *Contents) WriteBaseBackup(
 	}
 	// Refuse to mix the backups of two clusters. If an empty new cluster took over the bucket, its backups would make
 	// the old cluster's backups expire.
-	if newest := c.newestBaseBackup(); newest != nil && newest.manifest.Origin != o.Origin {
-		return nil, 0, fmt.Errorf("%w: it has backups of cluster %s, and this server belongs to cluster %s; choose another directory or prefix",
-			ErrForeign, newest.manifest.Origin, o.Origin)
+	previous := c.newestBaseBackup()
+	if previous != nil && previous.Origin() != o.Origin {
+		return nil, 0, fmt.Errorf(
+			"%w: it has backups of cluster %s, and this server belongs to cluster %s; "+
+				"choose another directory or prefix",
+			ErrForeign, previous.Origin(), o.Origin)
 	}
-	at := o.Time.UTC().Truncate(time.Millisecond)
-	base = &BaseBackup{
-		Name:    fmt.Sprintf("%06d-%s", c.lastBackupNumber+1, at.Format(timeFormat)),
-		Time:    at,
-		Cluster: o.Cluster,
-		number:  c.lastBackupNumber + 1,
-	}
-	w := baseWriter{contents: c, source: &source, base: base, reusable: c.reusable()}
-	base.manifest = manifest{document: document{version}, Cluster: o.Cluster, Origin: o.Origin, RestorableIndex: o.RestorableIndex}
+	base = newBaseBackup(c.lastBackupNumber+1, o)
+	w := baseWriter{contents: c, source: &source, base: base, reusable: c.reusableSegments()}
 	if err := w.plan(); err != nil {
 		return nil, 0, err
 	}
-	if newest := c.newestBaseBackup(); o.IfChanged && newest != nil && slices.Equal(newest.manifest.Files, base.manifest.Files) {
-		return newest, 0, nil
+	if o.IfChanged && previous != nil && slices.Equal(previous.manifest.Files, base.manifest.Files) {
+		return previous, 0, nil
 	}
-	for _, f := range w.missing {
-		sent += f.Size
-	}
-	if o.Sending != nil {
-		o.Sending(sent)
-	}
-	err = o.each(ctx, len(w.missing), func(ctx context.Context, i int) error {
-		return o.put(ctx, c.bucket, w.missing[i].Key, w.missing[i].Size, w.missing[i].write)
-	})
-	if err == nil && o.BeforeManifest != nil {
-		err = o.BeforeManifest() // the caller's last chance to abort, because writing the manifest completes the backup
-	}
-	if err == nil {
-		err = putJSON(ctx, c.bucket, base.Key(), base.manifest)
-	}
-	if err != nil {
+	if sent, err = w.upload(ctx, o); err != nil {
 		return nil, 0, err
 	}
-	for _, f := range w.missing {
-		c.segments[f.Key] = bucket.Object{Key: f.Key, Size: f.Size + trailerBytes, Modified: at}
+	for _, f := range w.toUpload {
+		c.segments[f.Key] = bucket.Object{Key: f.Key, Size: f.Size + trailerBytes, Modified: base.Time}
 	}
-	c.BaseBackups, c.lastBackupNumber = append(c.BaseBackups, base), base.number
+	c.BaseBackups = append(c.BaseBackups, base)
+	c.lastBackupNumber = base.number
 	return base, sent, nil
 }
 
-// reusable returns the segments in the bucket that a new base backup need not upload again. The map's keys are the
-// object names without their directories. Only undamaged segments of the newest base backup, and of later interrupted
-// ones, qualify. Any other segment may be about to be deleted.
-func (c *Contents) reusable() map[string]file {
+// newBaseBackup returns a backup that has no files yet, named after its sequence number and its time.
+func newBaseBackup(number int64, o BaseBackupOptions) *BaseBackup {
+	takenAt := o.Time.UTC().Truncate(time.Millisecond)
+	return &BaseBackup{
+		Name:    fmt.Sprintf("%06d-%s", number, takenAt.Format(timeFormat)),
+		Time:    takenAt,
+		Cluster: o.Cluster,
+		number:  number,
+		manifest: manifest{
+			document: document{version}, Cluster: o.Cluster, Origin: o.Origin, RestorableIndex: o.RestorableIndex,
+		},
+	}
+}
+
+// reusableSegments returns the segments in the bucket that a new base backup need not upload again. The map's keys are
+// the object names without their directories. Only undamaged segments of the newest base backup, and of later
+// interrupted ones, qualify. Any other segment may be about to be deleted.
+func (c *Contents) reusableSegments() map[string]file {
 	found := map[string]file{}
 	for _, key := range c.interruptedBackupKeys() {
-		if !c.damagedKeys[key] { // not marked as damaged
+		if !c.damagedKeys[key] {
 			found[path.Base(key)] = file{key, c.segments[key].Size - trailerBytes}
 		}
 	}
 	if newest := c.newestBaseBackup(); newest != nil {
 		for _, f := range newest.manifest.Files {
-			if c.check(f) == nil {
+			if c.checkFile(f) == nil {
 				found[path.Base(f.Key)] = f
 			}
 		}
@@ -335,7 +352,7 @@ type baseWriter struct {
 	source   *Source         // the files of the log
 	base     *BaseBackup     // the new backup
 	reusable map[string]file // segments that earlier backups have uploaded, by name
-	missing  []missingFile   // segments to upload
+	toUpload []missingFile   // segments to upload
 }
 
 // missingFile is a segment that the repository does not have yet, with a function that writes its contents.
@@ -344,7 +361,7 @@ type missingFile struct {
 	write func(io.Writer) error
 }
 
-// plan fills in the manifest, and collects the segments to upload in w.missing. Index files are left out, because the
+// plan fills in the manifest, and collects the segments to upload in w.toUpload. Index files are left out, because the
 // log rebuilds them.
 func (w *baseWriter) plan() error {
 	var segments []int
@@ -368,6 +385,30 @@ func (w *baseWriter) plan() error {
 	return w.addLast(segments[len(segments)-1]) // of this one, only the newly appended end may need an upload
 }
 
+// upload writes the segments that the bucket is missing, and then the manifest, which completes the backup. It returns
+// the total size of those segments.
+func (w *baseWriter) upload(ctx context.Context, o BaseBackupOptions) (sentBytes int64, err error) {
+	for _, f := range w.toUpload {
+		sentBytes += f.Size
+	}
+	if o.Sending != nil {
+		o.Sending(sentBytes)
+	}
+	err = o.Transfer.forEach(ctx, len(w.toUpload), func(ctx context.Context, i int) error {
+		f := w.toUpload[i]
+		return o.Transfer.put(ctx, w.contents.bucket, f.Key, f.Size, f.write)
+	})
+	if err != nil {
+		return 0, err
+	}
+	if o.BeforeManifest != nil {
+		if err := o.BeforeManifest(); err != nil {
+			return 0, err
+		}
+	}
+	return sentBytes, putJSON(ctx, w.contents.bucket, w.base.Key(), w.base.manifest)
+}
+
 // addWhole adds file i of the snapshot to the backup as a single object.
 func (w *baseWriter) addWhole(i int) {
 	f := w.source.Files[i]
@@ -381,7 +422,7 @@ func (w *baseWriter) add(name string, id uint64, size int64, write func(io.Write
 	f, found := w.reusable[name]
 	if !found || f.Size != size {
 		f = file{path.Join(segmentDir, w.base.Name, name), size}
-		w.missing = append(w.missing, missingFile{f, write})
+		w.toUpload = append(w.toUpload, missingFile{f, write})
 	}
 	w.base.manifest.Files = append(w.base.manifest.Files, f)
 }
@@ -389,60 +430,62 @@ func (w *baseWriter) add(name string, id uint64, size int64, write func(io.Write
 // addLast adds the snapshot's last segment, which is file i. If the previous base backup has the beginning of that
 // segment, only the new entries are uploaded.
 func (w *baseWriter) addLast(i int) error {
-	f, m := w.source.Files[i], &w.base.manifest
+	f := w.source.Files[i]
+	m := &w.base.manifest
 	segment, err := storage.DescribeSegment(w.source.open(i), f.Size)
 	if err != nil {
 		return fmt.Errorf("%s: %w", f.Name, err)
 	}
 	w.base.End, m.End = segment.EndLogPos, jsonPosition(segment.EndLogPos)
-	// parts are the previous backup's objects that can be reused, and rest has the entries that were appended since.
-	parts, rest, err := w.split(i, segment)
+	increment, err := w.findIncrement(i, segment)
 	if err != nil {
 		return err
 	}
-	before := len(m.Files)
-	m.Files = append(m.Files, parts...)
-	switch {
-	case parts == nil:
+	firstPart := len(m.Files)
+	if increment == nil {
 		w.addWhole(i)
-	case rest != nil:
-		w.add(rest.Name(), f.ID, rest.Size(), rest.Write)
+	} else {
+		m.Files = append(m.Files, increment.uploadedParts...)
+		if entries := increment.newEntries; entries != nil {
+			w.add(entries.Name(), f.ID, entries.Size(), entries.Write)
+		}
 	}
 	if !segment.Cleaned {
 		// Record how the segment is stored, so that the next backup can add to it.
-		m.ActiveSegment = activeSegment{Parts: len(m.Files) - before, Bytes: segment.Bytes}
+		m.ActiveSegment = activeSegment{Parts: len(m.Files) - firstPart, Bytes: segment.Bytes}
 	}
 	return nil
 }
 
-// split lets a base backup upload only the new end of the log's last segment, which is file i of the snapshot. It
-// returns:
-//   - parts: the objects of the previous base backup that hold the segment's beginning. If nil, the whole segment must
-//     be uploaded.
-//   - rest: the entries that were appended since, or nil if there are none.
-func (w *baseWriter) split(i int, segment storage.Segment) (parts []file, rest *storage.Excerpt, err error) {
-	newest, f := w.contents.newestBaseBackup(), w.source.Files[i]
+// segmentIncrement divides the log's active segment into what the previous backup has uploaded, and what is new.
+type segmentIncrement struct {
+	uploadedParts []file           // the objects that hold the segment's beginning
+	newEntries    *storage.Excerpt // nil if nothing was appended since
+}
+
+// findIncrement works out what was appended to the log's last segment, file i of the snapshot, since the previous base
+// backup. It returns nil if the whole segment must be uploaded instead.
+func (w *baseWriter) findIncrement(i int, segment storage.Segment) (*segmentIncrement, error) {
+	previous := w.contents.newestBaseBackup()
 	// Nothing can be reused without an intact previous backup, or if the cleaner has rewritten the segment.
-	if newest == nil || newest.Err != nil || newest.manifest.ActiveSegment.Parts == 0 || segment.Cleaned {
-		return nil, nil, nil
+	if previous == nil || previous.Err != nil || previous.manifest.ActiveSegment.Parts == 0 || segment.Cleaned {
+		return nil, nil
 	}
-	m := &newest.manifest
-	// m.ActiveSegment describes the previous backup's last segment: its size, and how many of the last files make it
-	// up.
-	parts = m.Files[len(m.Files)-m.ActiveSegment.Parts:]
+	f := w.source.Files[i]
+	uploaded := previous.manifest.ActiveSegment
+	parts := previous.manifest.Files[len(previous.manifest.Files)-uploaded.Parts:]
 	switch {
-	case parts[0].name() != f.Name:
-		// The log has moved on to another segment.
-		return nil, nil, nil
-	case segment.EndLogPos == newest.End: // nothing was appended
-		return parts, nil, nil
-	case len(parts) >= maxParts || segment.Bytes-m.ActiveSegment.Bytes > maxPartBytes:
-		return nil, nil, nil
+	case parts[0].name() != f.Name: // the log has rolled to another segment
+		return nil, nil
+	case segment.EndLogPos == previous.End: // nothing was appended
+		return &segmentIncrement{uploadedParts: parts}, nil
+	case len(parts) >= maxParts || segment.Bytes-uploaded.Bytes > maxPartBytes:
+		return nil, nil
 	}
-	rest, err = storage.ExcerptOf(w.source.open(i), f.Size, m.ActiveSegment.Bytes, newest.End)
-	// The entries do not continue the previous backup. If the reason is damage, uploading the whole segment reports it.
+	entries, err := storage.ExcerptOf(w.source.open(i), f.Size, uploaded.Bytes, previous.End)
 	if errors.Is(err, storage.ErrCorrupt) {
-		return nil, nil, nil
+		// The entries do not continue the previous backup. If the reason is damage, the full upload reports it.
+		return nil, nil
 	}
-	return parts, rest, err
+	return &segmentIncrement{uploadedParts: parts, newEntries: entries}, err
 }

@@ -38,18 +38,20 @@ type Contents struct {
 	// BaseBackups are sorted from oldest to newest.
 	BaseBackups []*BaseBackup
 
-	bucket bucket.Bucket
-	// A head is a small object with which a cluster reserves the repository, and records how far its backup reaches.
-	reservedBy       []Cluster                // the clusters that have a head
-	headPosition     storage.Position         // how far the backup reaches, according to the owning cluster's head
-	headErr          error                    // why headPosition is unknown
-	archived         archivedSegments         // the owning cluster's uploads of entries that follow a base backup
+	bucket           bucket.Bucket
 	segments         map[string]bucket.Object // the files of the base backups, by key
-	tiered           TieredSizes              // the objects of tiered storage
-	damagedKeys      DamageMarkers            // the keys of objects that are known to be damaged
 	lastBackupNumber int64                    // the highest number of any base backup, including interrupted ones
-	foreignHeadKeys  []string                 // keys of the heads of other clusters
-	tempObjects      []bucket.Object          // unfinished files, and leftover test objects of CheckAccess
+	archived         archivedSegments         // the entries that were uploaded after base backups
+	tiered           TieredSizes              // the objects of tiered storage
+	damagedKeys      DamageMarkers            // the objects that are known to be damaged
+	tempObjects      []bucket.Object          // unfinished uploads, and leftover test objects of CheckAccess
+
+	// A head is a small object with which a cluster reserves the repository, and records how far its backup reaches.
+	// Several clusters may have written one, but only one of them owns the repository.
+	reservedBy      []Cluster        // the clusters that have a head
+	headPosition    storage.Position // from the owning cluster's head
+	headErr         error            // why headPosition is unknown
+	foreignHeadKeys []string         // the heads of the other clusters, which Prune deletes
 }
 
 // List lists a repository and reads its manifests, ignoring unknown keys. Damage does not make it fail, but is reported
@@ -63,35 +65,14 @@ func List(ctx context.Context, b bucket.Bucket, t Transfer) (*Contents, error) {
 	return c, err
 }
 
-// listOnce lists all objects of a backup repository. It also reads the manifests of the base backups, and the head
-// objects, which record how far each cluster's backup reaches.
+// listOnce lists all objects of a backup repository, and reads those that hold its metadata.
+//
+// A backup may be running meanwhile. An object refers only to objects that were written before it, so the referring
+// ones are listed first. Otherwise a new manifest, for example, could name segments that seem to be missing.
 func listOnce(ctx context.Context, b bucket.Bucket, t Transfer) (*Contents, error) {
 	c := &Contents{bucket: b, segments: map[string]bucket.Object{}}
-	heads, err := c.list(ctx, headDir)
-	if err != nil {
+	if err := c.readMetadata(ctx, t); err != nil {
 		return nil, err
-	}
-	c.reservedBy = headOwners(heads)
-	// A backup may be running. An object refers only to objects that were written before it, so nothing looks missing
-	// if the referring ones are listed first: heads, manifests, archived segments, and then base backups' segments.
-	confirmed, damage := map[Cluster]jsonPosition{}, map[Cluster]error{}
-	for _, cluster := range c.reservedBy {
-		var h head
-		err := getJSON(ctx, b, headKey(cluster), &h)
-		if err != nil && !isDamage(err) {
-			return nil, err
-		}
-		confirmed[cluster], damage[cluster] = h.RestorableEnd, err
-	}
-	if err := c.readBaseBackups(ctx, t); err != nil {
-		return nil, err
-	}
-	// Only one head counts: that of the cluster that currently uploads to the repository.
-	if owner := c.Owner(); owner != 0 {
-		c.headPosition, c.headErr = storage.Position(confirmed[owner]), damage[owner]
-		if !slices.Contains(c.reservedBy, owner) {
-			c.headErr = missingError(headKey(owner))
-		}
 	}
 	if err := cmp.Or(c.listArchivedSegments(ctx), c.listSegments(ctx)); err != nil {
 		return nil, err
@@ -104,6 +85,43 @@ func listOnce(ctx context.Context, b bucket.Bucket, t Transfer) (*Contents, erro
 	// The result is not needed: as a side effect, list notes leftover temporary objects in c.tempObjects.
 	_, err = c.list(ctx, checkDir)
 	return c, err
+}
+
+// readMetadata reads the head objects, with which clusters reserve the repository and record how far their backup
+// reaches, and then the manifests of the base backups. The manifests show which cluster owns the repository, and only
+// that cluster's head counts.
+func (c *Contents) readMetadata(ctx context.Context, t Transfer) error {
+	heads, err := c.list(ctx, headDir)
+	if err != nil {
+		return err
+	}
+	c.reservedBy = reservingClusters(heads)
+	positions := map[Cluster]storage.Position{}
+	damage := map[Cluster]error{}
+	for _, cluster := range c.reservedBy {
+		var h head
+		err := getJSON(ctx, c.bucket, headKey(cluster), &h)
+		if err != nil && !isDamage(err) {
+			return err
+		}
+		positions[cluster], damage[cluster] = storage.Position(h.RestorableEnd), err
+	}
+	if err := c.readBaseBackups(ctx, t); err != nil {
+		return err
+	}
+	bucketOwner := c.Owner()
+	if bucketOwner != 0 {
+		c.headPosition, c.headErr = positions[bucketOwner], damage[bucketOwner]
+		if !slices.Contains(c.reservedBy, bucketOwner) {
+			c.headErr = missingError(headKey(bucketOwner))
+		}
+	}
+	for _, cluster := range c.reservedBy {
+		if cluster != bucketOwner {
+			c.foreignHeadKeys = append(c.foreignHeadKeys, headKey(cluster))
+		}
+	}
+	return nil
 }
 
 // list returns the objects in a directory of the repository. Temporary objects go to c.tempObjects instead.
@@ -126,10 +144,11 @@ func (c *Contents) readBaseBackups(ctx context.Context, t Transfer) error {
 	}
 	for _, m := range manifests {
 		if base, ok := parseBaseKey(m.Key); ok {
-			c.BaseBackups, c.lastBackupNumber = append(c.BaseBackups, base), max(c.lastBackupNumber, base.number)
+			c.BaseBackups = append(c.BaseBackups, base)
+			c.lastBackupNumber = max(c.lastBackupNumber, base.number)
 		}
 	}
-	err = t.each(ctx, len(c.BaseBackups), func(ctx context.Context, i int) error {
+	err = t.forEach(ctx, len(c.BaseBackups), func(ctx context.Context, i int) error {
 		return c.BaseBackups[i].readManifest(ctx, c.bucket)
 	})
 	// Sort by the backups' serial numbers. Two leaders can use the same number, and their clocks may disagree, so the
@@ -142,18 +161,11 @@ func (c *Contents) readBaseBackups(ctx context.Context, t Transfer) error {
 
 // listArchivedSegments fills c.archived with the segments of the cluster that owns the repository.
 func (c *Contents) listArchivedSegments(ctx context.Context) error {
-	owner := c.Owner()
-	// A cluster reserves the repository by writing a "head" object. If several clusters tried, only one became the
-	// owner. Collect the heads of the others in c.foreignHeadKeys, which Prune deletes.
-	for _, cluster := range c.reservedBy {
-		if cluster != owner {
-			c.foreignHeadKeys = append(c.foreignHeadKeys, headKey(cluster))
-		}
-	}
+	bucketOwner := c.Owner()
 	objects, err := c.list(ctx, logDir)
 	for _, o := range objects {
-		if p, ok := parseArchivedSegment(o); ok && p.Cluster == owner {
-			c.archived = append(c.archived, p)
+		if segment, ok := parseArchivedSegment(o); ok && segment.Cluster == bucketOwner {
+			c.archived = append(c.archived, segment)
 		}
 	}
 	c.archived.sort()
@@ -165,8 +177,9 @@ func (c *Contents) listSegments(ctx context.Context) error {
 	objects, err := c.list(ctx, segmentDir)
 	for _, o := range objects {
 		// The key names the backup that uploaded the segment. Its number counts as used, even if it was interrupted.
-		if sender, ok := uploadingBackupOf(o.Key); ok {
-			c.segments[o.Key], c.lastBackupNumber = o, max(c.lastBackupNumber, sender.number)
+		if backup, ok := uploadingBackupOf(o.Key); ok {
+			c.segments[o.Key] = o
+			c.lastBackupNumber = max(c.lastBackupNumber, backup.number)
 		}
 	}
 	c.checkBaseBackups()
@@ -178,14 +191,14 @@ func (c *Contents) checkBaseBackups() {
 	for _, base := range c.BaseBackups {
 		for _, f := range base.manifest.Files {
 			if base.Err == nil {
-				base.Err = c.check(f)
+				base.Err = c.checkFile(f)
 			}
 		}
 	}
 }
 
-// check returns an error if f is not in the listing, has the wrong size, or is marked as damaged.
-func (c *Contents) check(f file) error {
+// checkFile returns an error if f is not in the listing, has the wrong size, or is marked as damaged.
+func (c *Contents) checkFile(f file) error {
 	o, found := c.segments[f.Key]
 	if !found {
 		return missingError(f.Key)
@@ -215,6 +228,10 @@ func (c *Contents) Owner() Cluster {
 	return 0
 }
 
+// isContinuousBackup reports whether a cluster uploads to the repository. Otherwise any backups in it are manual ones,
+// each of which stands alone.
+func (c *Contents) isContinuousBackup() bool { return c.Owner() != 0 }
+
 // CheckOwner returns an error that wraps [ErrForeign] unless the repository is unused, or belongs to the given cluster.
 func (c *Contents) CheckOwner(cluster Cluster) error {
 	return ownership{c.newestBaseBackup(), c.reservedBy}.check(cluster)
@@ -225,8 +242,8 @@ func (c *Contents) CheckOwner(cluster Cluster) error {
 func (c *Contents) interruptedBackupKeys() []string {
 	newest := c.newestBaseBackup()
 	return slices.DeleteFunc(slices.Sorted(maps.Keys(c.segments)), func(key string) bool {
-		sender, _ := uploadingBackupOf(key) // the base backup that uploaded the segment
-		return newest != nil && sender.number <= newest.number
+		backup, _ := uploadingBackupOf(key)
+		return newest != nil && backup.number <= newest.number
 	})
 }
 
@@ -250,7 +267,7 @@ func (c *Contents) Size() int64 {
 	return bytes
 }
 
-// Range is a restore window: a stretch of the log's history to any point of which the backup can be restored.
+// Range is a restore window: a stretch of the log to any point of which the backup can be restored.
 type Range struct {
 	// BaseBackups is never empty. The window begins with the first one.
 	BaseBackups []*BaseBackup
@@ -266,14 +283,15 @@ func (c *Contents) Ranges() (ranges []Range) {
 		if base.Err != nil {
 			continue
 		}
-		// Begin a new range if the previous one does not reach this backup. A backup taken by hand with zue-client has
-		// Cluster 0, and always gets its own range, because no archived segments continue it.
-		if n := len(ranges); n == 0 || base.Cluster == 0 || base.End.Index > ranges[n-1].End.Index {
-			run, end := c.archived.contiguousAfter(base.End)
-			ranges = append(ranges, Range{End: end})
-			if len(run) > 0 {
-				ranges[n].Until = run[len(run)-1].Modified
+		// A manual backup always gets its own range, because no archived segments continue it.
+		inLastRange := len(ranges) > 0 && base.End.Index <= ranges[len(ranges)-1].End.Index
+		if !inLastRange || base.isManual() {
+			segments, end := c.archived.contiguousAfter(base.End)
+			next := Range{End: end}
+			if len(segments) > 0 {
+				next.Until = segments[len(segments)-1].Modified
 			}
+			ranges = append(ranges, next)
 		}
 		r := &ranges[len(ranges)-1]
 		r.BaseBackups = append(r.BaseBackups, base)
@@ -290,23 +308,7 @@ func (c *Contents) Problems() (problems []error) {
 	if c.headErr != nil {
 		problems = append(problems, c.headErr)
 	}
-	var reached uint64
-	for i, base := range c.BaseBackups {
-		// Base backups share files, so several can have the same error.
-		sameError := func(p error) bool { return p.Error() == base.Err.Error() }
-		if base.Err != nil && !slices.ContainsFunc(problems, sameError) {
-			problems = append(problems, base.Err)
-		}
-		// Follow the archived segments that continue the log after this backup, and check that they do not break off
-		// early. Skip that if those of an earlier backup have already reached this one.
-		if base.hasManifest() && (i == 0 || base.End.Index > reached) {
-			_, end := c.archived.contiguousAfter(base.End)
-			if err := c.checkForLoss(i, end); err != nil {
-				problems = append(problems, err)
-			}
-			reached = end.Index
-		}
-	}
+	problems = c.appendBaseBackupProblems(problems)
 	// The head object records how far the backup could once be restored. If that is not 0, a base backup has existed.
 	if len(c.BaseBackups) == 0 && c.headPosition.Index > 0 {
 		problems = append(problems, fmt.Errorf("%w: all base backups are gone", ErrMissing))
@@ -315,6 +317,29 @@ func (c *Contents) Problems() (problems []error) {
 		if c.archived[i].Err != nil {
 			problems = append(problems, c.archived[i].Err)
 		}
+	}
+	return problems
+}
+
+// appendBaseBackupProblems appends an error for each damaged base backup, and for each gap that a lost archived segment
+// has left after a base backup.
+func (c *Contents) appendBaseBackupProblems(problems []error) []error {
+	var checkedUpToIndex uint64
+	for i, base := range c.BaseBackups {
+		// Base backups share files, so several can have the same error.
+		sameError := func(p error) bool { return p.Error() == base.Err.Error() }
+		if base.Err != nil && !slices.ContainsFunc(problems, sameError) {
+			problems = append(problems, base.Err)
+		}
+		alreadyChecked := i > 0 && base.End.Index <= checkedUpToIndex
+		if alreadyChecked || !base.hasManifest() {
+			continue
+		}
+		_, restorableEnd := c.archived.contiguousAfter(base.End)
+		if err := c.checkForLoss(i, restorableEnd); err != nil {
+			problems = append(problems, err)
+		}
+		checkedUpToIndex = restorableEnd.Index
 	}
 	return problems
 }
@@ -336,16 +361,19 @@ func (c *Contents) nextBaseBackup(i int, end storage.Position) *BaseBackup {
 // to which entry the backup was restorable when they were written (RestorableIndex). For example, if a restore
 // now ends at entry 100, but an object records 120, a segment was lost. A damaged next segment is a loss too.
 func (c *Contents) checkForLoss(i int, restorableEnd storage.Position) error {
-	next := c.nextBaseBackup(i, restorableEnd)
-	// Ignore an index at or after the end of the next base backup: it was restorable from there, despite the gap.
-	beyond := func(confirmed uint64) bool {
-		return confirmed > restorableEnd.Index && (next == nil || confirmed < next.End.Index)
+	nextBackup := c.nextBaseBackup(i, restorableEnd)
+	inGap := func(index uint64) bool {
+		return index > restorableEnd.Index && (nextBackup == nil || index < nextBackup.End.Index)
 	}
-	lost := beyond(c.headPosition.Index) || next != nil && next.manifest.RestorableIndex > restorableEnd.Index
-	for k := range c.archived {
-		p := &c.archived[k]
-		lost = lost || beyond(p.RestorableIndex) ||
-			p.Err != nil && p.PreviousIndex <= restorableEnd.Index && p.Last.Index > restorableEnd.Index
+	lost := inGap(c.headPosition.Index)
+	if nextBackup != nil && nextBackup.manifest.RestorableIndex > restorableEnd.Index {
+		lost = true
+	}
+	for _, segment := range c.archived {
+		hasNextEntry := segment.PreviousIndex <= restorableEnd.Index && restorableEnd.Index < segment.Last.Index
+		if inGap(segment.RestorableIndex) || hasNextEntry && segment.Err != nil {
+			lost = true
+		}
 	}
 	if lost {
 		return &GapError{restorableEnd}
@@ -381,6 +409,29 @@ func (c *Contents) Prune(ctx context.Context, firstKept int, now time.Time) erro
 		return err
 	}
 	c.BaseBackups = slices.Clone(c.BaseBackups[firstKept:])
+	keys := c.unneededSegmentKeys()
+	for _, key := range keys {
+		delete(c.segments, key)
+	}
+	keys = append(keys, c.foreignHeadKeys...) // left by other clusters that have tried to reserve the repository
+	c.archived = slices.DeleteFunc(c.archived, func(segment ArchivedSegment) bool {
+		inOldestBackup := segment.Last.Index <= c.BaseBackups[0].End.Index
+		if inOldestBackup {
+			keys = append(keys, segment.Key())
+		}
+		return inOldestBackup
+	})
+	for _, o := range c.tempObjects {
+		if now.Sub(o.Modified) >= StrayAge {
+			keys = append(keys, o.Key)
+		}
+	}
+	c.foreignHeadKeys, c.tempObjects = nil, nil
+	return deleteKeys(ctx, c.bucket, keys)
+}
+
+// unneededSegmentKeys returns the sorted keys of the uploaded segments that none of c.BaseBackups needs.
+func (c *Contents) unneededSegmentKeys() []string {
 	unneeded := maps.Clone(c.segments)
 	for _, base := range c.BaseBackups {
 		for _, f := range base.manifest.Files {
@@ -391,32 +442,14 @@ func (c *Contents) Prune(ctx context.Context, firstKept int, now time.Time) erro
 	for _, key := range c.interruptedBackupKeys() {
 		delete(unneeded, key)
 	}
-	// If a backup's manifest is damaged or missing, the loop above has not protected its segments. So if a cluster
-	// uploads here, also keep every segment that was uploaded by a backup newer than the oldest remaining one.
-	if c.Owner() != 0 {
+	if c.isContinuousBackup() {
+		// A damaged or missing manifest cannot protect its segments, so keep all uploads after the oldest backup.
 		maps.DeleteFunc(unneeded, func(key string, _ bucket.Object) bool {
-			sender, _ := uploadingBackupOf(key)
-			return sender.number > c.BaseBackups[0].number
+			backup, _ := uploadingBackupOf(key)
+			return backup.number > c.BaseBackups[0].number
 		})
 	}
-	// c.foreignHeadKeys has the objects with which other clusters have tried to reserve the repository.
-	keys := append(slices.Sorted(maps.Keys(unneeded)), c.foreignHeadKeys...)
-	maps.DeleteFunc(c.segments, func(key string, _ bucket.Object) bool { return unneeded[key].Key != "" })
-	// No restore needs the archived segments whose entries are all in the oldest remaining base backup.
-	c.archived = slices.DeleteFunc(c.archived, func(p ArchivedSegment) bool {
-		old := p.Last.Index <= c.BaseBackups[0].End.Index
-		if old {
-			keys = append(keys, p.Key())
-		}
-		return old
-	})
-	for _, o := range c.tempObjects {
-		if now.Sub(o.Modified) >= StrayAge {
-			keys = append(keys, o.Key)
-		}
-	}
-	c.foreignHeadKeys, c.tempObjects = nil, nil
-	return deleteKeys(ctx, c.bucket, keys)
+	return slices.Sorted(maps.Keys(unneeded))
 }
 
 // errEmpty returns the error for a repository without a base backup.

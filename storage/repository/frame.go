@@ -36,19 +36,34 @@ func (f *TieredHeader) GlobalEnd() uint64 { return f.GlobalOffset + uint64(f.off
 // BatchBytes returns the length of the batch without f, the header that precedes it in a tiered object.
 func (f *TieredHeader) BatchBytes() int { return f.Bytes - tieredHeaderBytes }
 
-// next returns the header for b, the batch that follows the one with header f in a tiered object. For the first
-// batch, f is zero.
+// next returns the header for b, the batch that follows f's batch in a tiered object. For the first batch, f is zero.
 func (f *TieredHeader) next(b *TieredBatch) TieredHeader {
 	return TieredHeader{
-		Offset: b.Offset, GlobalOffset: b.GlobalOffset, PreviousEndOffset: f.End(), PreviousGlobalEnd: f.GlobalEnd(),
-		BytePos: f.BytePos + f.Bytes, Bytes: tieredHeaderBytes + len(b.Body), PreviousBytes: f.Bytes,
-		term: b.Term, offsetCount: uint32(b.Summary().End - b.Offset), checksum: b.Checksum,
+		Offset:       b.Offset,
+		GlobalOffset: b.GlobalOffset,
+		BytePos:      f.BytePos + f.Bytes,
+		Bytes:        tieredHeaderBytes + len(b.Body),
+		term:         b.Term,
+		offsetCount:  uint32(b.Summary().End - b.Offset),
+		checksum:     b.Checksum,
+
+		PreviousEndOffset: f.End(),
+		PreviousGlobalEnd: f.GlobalEnd(),
+		PreviousBytes:     f.Bytes,
 	}
+}
+
+// follows reports whether the offsets and length that f records for the preceding batch match that batch's own header.
+func (f *TieredHeader) follows(previous *TieredHeader) bool {
+	return f.PreviousEndOffset == previous.End() &&
+		f.PreviousGlobalEnd == previous.GlobalEnd() &&
+		f.PreviousBytes == previous.Bytes
 }
 
 // appendTo encodes the header of a tiered batch, followed by the header's own CRC, and appends it to dst.
 func (f *TieredHeader) appendTo(dst []byte) []byte {
-	start, le := len(dst), binary.LittleEndian
+	le := binary.LittleEndian
+	start := len(dst)
 	for _, field := range []uint64{f.Offset, f.GlobalOffset, f.term, f.PreviousEndOffset, f.PreviousGlobalEnd} {
 		dst = le.AppendUint64(dst, field)
 	}
@@ -80,7 +95,8 @@ func (e *Extent) Header(i int) TieredHeader { return e.decodeHeader(int(e.header
 
 // decodeHeader decodes the batch header at e.data[at:], without verifying it.
 func (e *Extent) decodeHeader(at int) TieredHeader {
-	b, le := e.data[at:], binary.LittleEndian
+	le := binary.LittleEndian
+	b := e.data[at:]
 	return TieredHeader{
 		Offset:            le.Uint64(b),
 		GlobalOffset:      le.Uint64(b[8:]),
@@ -97,12 +113,12 @@ func (e *Extent) decodeHeader(at int) TieredHeader {
 
 // verifyHeader decodes the batch header at e.data[at:], and reports whether it has the right checksum and plausible
 // values.
-func (e *Extent) verifyHeader(at int) (f TieredHeader, valid bool) {
+func (e *Extent) verifyHeader(at int) (header TieredHeader, valid bool) {
 	const checked = tieredHeaderBytes - crc32.Size
-	f = e.decodeHeader(at)
+	header = e.decodeHeader(at)
 	intact := crc32.Checksum(e.data[at:at+checked], castagnoli) == binary.LittleEndian.Uint32(e.data[at+checked:])
-	ordered := f.PreviousEndOffset <= f.Offset && f.Offset <= math.MaxInt64
-	return f, intact && ordered && f.Bytes > tieredHeaderBytes
+	ordered := header.PreviousEndOffset <= header.Offset && header.Offset <= math.MaxInt64
+	return header, intact && ordered && header.Bytes > tieredHeaderBytes
 }
 
 // parse decodes the downloaded bytes e.data[at:] into e.Batches. The last batch may be cut off, and then only its
@@ -110,43 +126,46 @@ func (e *Extent) verifyHeader(at int) (f TieredHeader, valid bool) {
 func (e *Extent) parse(at int) (valid bool) {
 	var previous TieredHeader
 	for at+tieredHeaderBytes <= len(e.data) {
-		f, valid := e.verifyHeader(at)
-		// Each header also describes the batch before it.
-		linked := f.PreviousEndOffset == previous.End() &&
-			f.PreviousGlobalEnd == previous.GlobalEnd() &&
-			f.PreviousBytes == previous.Bytes
-		if !valid || len(e.headerPositions) > 0 && !linked {
+		header, valid := e.verifyHeader(at)
+		hasPrevious := len(e.headerPositions) > 0
+		if !valid || hasPrevious && !header.follows(&previous) {
 			return false
 		}
 		e.headerPositions = append(e.headerPositions, int32(at))
-		end := at + f.Bytes
+		end := at + header.Bytes
 		if end > len(e.data) {
 			break
 		}
 		body := e.data[at+tieredHeaderBytes : end : end]
-		b := TieredBatch{batch.Framed{Offset: f.Offset, Term: f.term, Checksum: f.checksum, Body: body}, f.GlobalOffset}
-		if _, err := batch.ParseHeader(b.Body); err != nil || b.Summary().End != f.End() {
+		b := TieredBatch{
+			Framed:       batch.Framed{Offset: header.Offset, Term: header.term, Checksum: header.checksum, Body: body},
+			GlobalOffset: header.GlobalOffset,
+		}
+		if _, err := batch.ParseHeader(b.Body); err != nil || b.Summary().End != header.End() {
 			return false
 		}
 		e.Batches = append(e.Batches, b)
-		previous, at = f, end
+		previous = header
+		at = end
 	}
 	return len(e.Batches) > 0
 }
 
-// ReadAround downloads a few batches of a tiered object instead of a whole block. It reads the batch header f, known
-// from an earlier read, with bytesBefore and bytesAfter on its two sides. It returns the complete batches in that
-// range, of which there must be at least one. For example, if bytesAfter is f.Bytes, the result has the batch of f and
-// the next header. Errors: [ErrMissing], [ErrDamaged].
+// ReadAround downloads a few batches of a tiered object, near a batch header that is known from an earlier read. It
+// reads that header with bytesBefore and bytesAfter on its two sides, and returns the complete batches in this range,
+// of which there must be at least one. For example, if bytesAfter is known.Bytes, the result has the known header's
+// batch and the next header. Errors: [ErrMissing], [ErrDamaged].
 func (o *Tiered) ReadAround(
-	ctx context.Context, b bucket.Bucket, f TieredHeader, bytesBefore, bytesAfter int,
+	ctx context.Context, b bucket.Bucket, known TieredHeader, bytesBefore, bytesAfter int,
 ) (Extent, error) {
-	e := Extent{bytePos: max(f.BytePos-bytesBefore, 0)}
-	end := min(f.BytePos+tieredHeaderBytes+bytesAfter, int(o.Size-o.IndexBytes()))
-	err := o.readRange(ctx, b, int64(e.bytePos), []int{end - e.bytePos}, func(_ int, data []byte) error {
+	batchesEnd := int(o.Size - o.IndexBytes())
+	start := max(known.BytePos-bytesBefore, 0)
+	end := min(known.BytePos+tieredHeaderBytes+bytesAfter, batchesEnd)
+	e := Extent{bytePos: start}
+	err := o.readRange(ctx, b, int64(start), []int{end - start}, func(_ int, data []byte) error {
 		e.data = data
-		if !e.parseAround(f) {
-			return damagedError(o.Key(), fmt.Sprintf("a batch near offset %d is wrong", f.Offset))
+		if !e.parseAround(known) {
+			return damagedError(o.Key(), fmt.Sprintf("a batch near offset %d is wrong", known.Offset))
 		}
 		return nil
 	})
@@ -158,13 +177,13 @@ func (o *Tiered) ReadAround(
 // from known to the first complete batch, and decodes from there.
 func (e *Extent) parseAround(known TieredHeader) (valid bool) {
 	at := known.BytePos - e.bytePos
-	f, valid := e.verifyHeader(at)
-	if f != known {
+	header, valid := e.verifyHeader(at)
+	if header != known {
 		return false
 	}
-	for valid && f.PreviousBytes > 0 && f.PreviousBytes <= at {
-		at -= f.PreviousBytes
-		f, valid = e.verifyHeader(at)
+	for valid && header.PreviousBytes > 0 && header.PreviousBytes <= at {
+		at -= header.PreviousBytes
+		header, valid = e.verifyHeader(at)
 	}
 	if !e.parse(at) {
 		return false

@@ -2,7 +2,6 @@ package repository
 
 import (
 	"bytes"
-	"cmp"
 	"context"
 	"io"
 	"slices"
@@ -20,28 +19,27 @@ import (
 func (c *Contents) VisitLater(
 	ctx context.Context, index uint64, visit func(*storage.Entry),
 ) (complete bool, err error) {
-	// newest becomes the highest entry index that any object mentions. A complete visit must get that far.
-	newest := c.headPosition.Index
-	for _, p := range c.archived {
-		newest = max(newest, p.Last.Index)
+	newestIndex := c.headPosition.Index // the highest that any object mentions; a complete visit must get that far
+	for _, segment := range c.archived {
+		newestIndex = max(newestIndex, segment.Last.Index)
 	}
-	intact := map[string]bool{} // for each key that was read
+	intactByKey := map[string]bool{}
 	for i, base := range slices.Backward(c.BaseBackups) {
-		newest = max(newest, base.End.Index)
+		newestIndex = max(newestIndex, base.End.Index)
 		if !base.hasManifest() {
 			continue
 		}
-		_, end := c.archived.contiguousAfter(base.End) // how far archived segments continue this backup without a gap
-		// A backup taken by hand with zue-client has Cluster 0. No archived segments continue it, so it can be up to
-		// date only if it is the last one.
-		complete = end.Index >= newest && (base.Cluster != 0 || i == len(c.BaseBackups)-1)
+		_, restorableEnd := c.archived.contiguousAfter(base.End)
+		// No archived segments continue a manual backup, so any later backup makes it outdated.
+		outdated := base.isManual() && i < len(c.BaseBackups)-1
+		complete = restorableEnd.Index >= newestIndex && !outdated
 		for _, f := range c.filesAfter(base, index) {
-			if _, read := intact[f.Key]; !read {
-				if intact[f.Key], err = c.visitFile(ctx, f, index, visit); err != nil {
+			if _, visited := intactByKey[f.Key]; !visited {
+				if intactByKey[f.Key], err = c.visitFile(ctx, f, index, visit); err != nil {
 					return false, err
 				}
 			}
-			complete = complete && intact[f.Key]
+			complete = complete && intactByKey[f.Key]
 		}
 		if complete || base.End.Index <= index {
 			break
@@ -63,9 +61,9 @@ func (c *Contents) filesAfter(base *BaseBackup, index uint64) (files []planFile)
 			files = append(files, planFile{name: f.name(), file: f})
 		}
 	}
-	for _, p := range c.archived {
-		if p.Last.Index > max(index, base.End.Index) {
-			files = append(files, planFile{name: layout.SegmentName(p.PreviousIndex + 1), file: file{p.Key(), p.Size}})
+	for _, segment := range c.archived {
+		if segment.Last.Index > max(index, base.End.Index) {
+			files = append(files, segment.asFile())
 		}
 	}
 	return files
@@ -84,14 +82,14 @@ func (c *Contents) visitFile(
 	if damage != nil && !isDamage(damage) {
 		return false, damage
 	}
-	fsys := loadedSegment{&View{}, f.name, data}
+	fsys := loadedSegment{View: &View{}, name: f.name, data: data}
 	err = inspect.WalkSegment(fsys, f.name, inspect.Options{}, func(item inspect.Item) error {
 		if e, ok := item.(*inspect.EntryItem); ok && e.Entry.Index > index {
 			visit(&e.Entry)
 		}
 		return nil
 	})
-	return cmp.Or(damage, err) == nil, nil
+	return damage == nil && err == nil, nil
 }
 
 // loadedSegment presents one downloaded segment as a file system, so that package inspect can read it.

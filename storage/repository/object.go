@@ -70,8 +70,8 @@ type Transfer struct {
 	Progress func(bytes int)
 }
 
-// each calls do for the numbers from 0 to n-1. After the first error, it cancels the other calls.
-func (t Transfer) each(ctx context.Context, n int, do func(ctx context.Context, i int) error) error {
+// forEach calls do for the numbers from 0 to n-1. After the first error, it cancels the other calls.
+func (t Transfer) forEach(ctx context.Context, n int, do func(ctx context.Context, i int) error) error {
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
 	var running sync.WaitGroup
@@ -216,7 +216,8 @@ func getJSON(ctx context.Context, b bucket.Bucket, key string, v interface{ form
 	if err != nil {
 		return err
 	}
-	end, sum := max(len(data)-trailerBytes, 0), Transfer{}.newChecksum(key)
+	end := max(len(data)-trailerBytes, 0)
+	sum := Transfer{}.newChecksum(key)
 	sum.Write(data[:end])
 	if !bytes.Equal(data[end:], sum.trailer()) {
 		return damagedError(key, "its checksum is wrong")

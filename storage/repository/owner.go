@@ -32,12 +32,12 @@ func headKey(c Cluster) string { return headDir + "/" + c.String() }
 
 // WriteHead writes the head object, which reserves the repository for cluster c and records that it can be restored up
 // to the given position. That position may be zero.
-func WriteHead(ctx context.Context, b bucket.Bucket, c Cluster, confirmed storage.Position) error {
-	return putJSON(ctx, b, headKey(c), head{document{version}, jsonPosition(confirmed)})
+func WriteHead(ctx context.Context, b bucket.Bucket, c Cluster, restorableEnd storage.Position) error {
+	return putJSON(ctx, b, headKey(c), head{document{version}, jsonPosition(restorableEnd)})
 }
 
-// headOwners returns the cluster ids in a listing of head objects, with which clusters reserve a repository.
-func headOwners(objects []bucket.Object) (clusters []Cluster) {
+// reservingClusters returns the cluster ids in a listing of head objects, with which clusters reserve a repository.
+func reservingClusters(objects []bucket.Object) (clusters []Cluster) {
 	for _, o := range objects {
 		var c Cluster
 		if c.UnmarshalText([]byte(path.Base(o.Key))) == nil && o.Key == headKey(c) {
@@ -54,10 +54,9 @@ type ownership struct {
 	reservedBy       []Cluster
 }
 
-// check returns an error unless the repository belongs to c, or to no cluster.
+// check returns an error if the repository belongs to a cluster other than c. It belongs to the cluster that wrote the
+// newest base backup. Before the first backup, any other cluster's reservation is a conflict.
 func (o ownership) check(c Cluster) error {
-	// The owner is the cluster that wrote the newest base backup. If there is none yet, look at o.reservedBy, the
-	// clusters that have reserved the repository: none but c may have done so.
 	owners := o.reservedBy
 	if o.newestBaseBackup != nil {
 		owners = []Cluster{o.newestBaseBackup.Cluster}
@@ -68,7 +67,8 @@ func (o ownership) check(c Cluster) error {
 		case owner == 0: // backups made by zue-client have no cluster id
 			return errClientBackups
 		default:
-			return fmt.Errorf("%w: it belongs to cluster %s; choose another prefix, or restore that cluster with \"zue-server restore\"",
+			return fmt.Errorf("%w: it belongs to cluster %s; "+
+				"choose another prefix, or restore that cluster with \"zue-server restore\"",
 				ErrForeign, owner)
 		}
 	}
@@ -81,7 +81,7 @@ func readOwnership(ctx context.Context, b bucket.Bucket) (o ownership, err error
 	if err != nil {
 		return o, err
 	}
-	o.reservedBy = headOwners(heads)
+	o.reservedBy = reservingClusters(heads)
 	manifests, err := b.List(ctx, baseDir, "")
 	for _, m := range slices.Backward(manifests) {
 		base, ok := parseBaseKey(m.Key)
@@ -103,8 +103,7 @@ func CheckOwner(ctx context.Context, b bucket.Bucket, c Cluster) error {
 	if err != nil {
 		return err
 	}
-	// o.newestBaseBackup is the newest base backup. It names no cluster if a user made it with zue-client.
-	if o.newestBaseBackup != nil && o.newestBaseBackup.Cluster == 0 {
+	if o.newestBaseBackup != nil && o.newestBaseBackup.isManual() {
 		return errClientBackups
 	}
 	if o.newestBaseBackup == nil && slices.Contains(o.reservedBy, c) {
@@ -117,14 +116,17 @@ func CheckOwner(ctx context.Context, b bucket.Bucket, c Cluster) error {
 // The others get an error that wraps [ErrForeign].
 func Acquire(ctx context.Context, b bucket.Bucket, c Cluster) error {
 	o, err := readOwnership(ctx, b)
-	// Reserve the repository by writing a head object, and read again to see whether another cluster did the same.
-	if err == nil && o.check(c) == nil && !slices.Contains(o.reservedBy, c) {
-		if err = WriteHead(ctx, b, c, storage.Position{}); err == nil {
-			o, err = readOwnership(ctx, b)
-		}
-	}
 	if err != nil {
 		return err
+	}
+	if o.check(c) == nil && !slices.Contains(o.reservedBy, c) {
+		// Reserve the repository by writing a head object, and read again to see whether another cluster did the same.
+		if err := WriteHead(ctx, b, c, storage.Position{}); err != nil {
+			return err
+		}
+		if o, err = readOwnership(ctx, b); err != nil {
+			return err
+		}
 	}
 	refusal := o.check(c)
 	if refusal != nil && slices.Contains(o.reservedBy, c) {
@@ -138,7 +140,7 @@ func Acquire(ctx context.Context, b bucket.Bucket, c Cluster) error {
 // point of an unmounted share.
 func IsAcquired(ctx context.Context, b bucket.Bucket) (bool, error) {
 	heads, err := b.List(ctx, headDir, "")
-	return len(headOwners(heads)) > 0, err
+	return len(reservingClusters(heads)) > 0, err
 }
 
 // CheckAccess verifies that the bucket is usable by writing, reading and deleting a temporary object.

@@ -46,12 +46,12 @@ func (p *Point) isAfterBackup(base *BaseBackup) bool {
 	return p.Time.IsZero() || !base.Time.After(p.Time)
 }
 
-// isCoveredBy reports whether a restore to the target p needs nothing after this archived segment. The target is an
-// offset, an entry index or a time. For a time, it uses segment.CoversUntilMillis: all later entries were appended
-// after that moment.
+// isCoveredBy reports whether a restore to the target p needs nothing after this archived segment.
 func (p *Point) isCoveredBy(segment *ArchivedSegment) bool {
-	return p.GlobalOffset > 0 && segment.Last.Offset >= p.GlobalOffset || p.Index > 0 && segment.Last.Index >= p.Index ||
-		!p.Time.IsZero() && segment.CoversUntilMillis > p.Time.UnixMilli()
+	reachesOffset := p.GlobalOffset > 0 && segment.Last.Offset >= p.GlobalOffset
+	reachesIndex := p.Index > 0 && segment.Last.Index >= p.Index
+	reachesTime := !p.Time.IsZero() && segment.CoversUntilMillis > p.Time.UnixMilli()
+	return reachesOffset || reachesIndex || reachesTime
 }
 
 // Plan lists the objects that a restore must download: one base backup, and the archived segments that lead from it to
@@ -72,52 +72,36 @@ type Plan struct {
 	bucket bucket.Bucket
 }
 
-// Plan chooses the objects for a restore to the target p: a base backup, which is a full copy of the log, and the
-// archived segments that continue it. It avoids a damaged base backup if an earlier one and the archived segments can
-// replace it. The error wraps [ErrEmpty], [ErrDamaged] or [ErrMissing]; it may be a [*GapError].
-func (c *Contents) Plan(p Point) (*Plan, error) {
-	if len(c.BaseBackups) == 0 {
-		return nil, c.errEmpty()
+// Plan chooses the objects for a restore to target: a base backup, which is a full copy of the log, and the archived
+// segments that continue it. It avoids a damaged base backup if an earlier one and the archived segments can replace
+// it. The error wraps [ErrEmpty], [ErrDamaged] or [ErrMissing]; it may be a [*GapError].
+func (c *Contents) Plan(target Point) (*Plan, error) {
+	preferred, err := c.preferredBaseBackup(target)
+	if err != nil {
+		return nil, err
 	}
-	// Start from the newest base backup that precedes the target.
-	wanted := len(c.BaseBackups) - 1
-	for wanted > 0 && !p.isAfterBackup(c.BaseBackups[wanted]) {
-		wanted--
+	if !target.isAfterBackup(c.BaseBackups[preferred]) {
+		return c.planInside(c.BaseBackups[preferred])
 	}
-	if p.BaseBackup != "" {
-		wanted = slices.IndexFunc(c.BaseBackups, func(b *BaseBackup) bool { return b.Name == p.BaseBackup })
-		if wanted < 0 {
-			return nil, fmt.Errorf("%w %s in %s", ErrEmpty, p.BaseBackup, c.bucket)
+	mayUseOtherBackup := target.BaseBackup == ""
+	chosen := preferred
+	if mayUseOtherBackup && c.isContinuousBackup() {
+		for chosen > 0 && c.BaseBackups[chosen].Err != nil {
+			chosen--
 		}
 	}
-	if !p.isAfterBackup(c.BaseBackups[wanted]) {
-		// The target lies within this base backup, so no archived segments are needed.
-		return c.planInside(c.BaseBackups[wanted])
+	plan := c.longestPlanFrom(c.BaseBackups[chosen])
+	if plan.BaseBackup.Err != nil || plan.End.Index < c.BaseBackups[preferred].End.Index {
+		return nil, c.BaseBackups[preferred].Err // nothing can replace the damaged backup
 	}
-	// If that backup is damaged, fall back to an earlier one. The archived segments must then bridge the difference.
-	// That needs a cluster that uploads here (Owner), and a caller that has not asked for a specific backup.
-	used := wanted
-	for used > 0 && c.BaseBackups[used].Err != nil && c.Owner() != 0 && p.BaseBackup == "" {
-		used--
-	}
-	plan := &Plan{BaseBackup: c.BaseBackups[used], bucket: c.bucket}
-	plan.ArchivedSegments, plan.End = c.archived.contiguousAfter(plan.BaseBackup.End)
-	if plan.BaseBackup.Err != nil || plan.End.Index < c.BaseBackups[wanted].End.Index {
-		return nil, c.BaseBackups[wanted].Err
-	}
-	// Stop at the first archived segment that reaches the target.
-	if last := slices.IndexFunc(plan.ArchivedSegments, p.isCoveredBy); last >= 0 {
-		plan.ArchivedSegments, plan.End = plan.ArchivedSegments[:last+1], plan.ArchivedSegments[last].Last
-		return plan, nil
-	}
-	if p.GlobalOffset > 0 && p.GlobalOffset <= plan.End.Offset {
+	if reached := plan.trimTo(target); reached {
 		return plan, nil
 	}
 	// The segments may end before the target. Unless objects were lost, try the next base backup, which may contain it.
-	if err := c.checkForLoss(used, plan.End); err != nil {
+	if err := c.checkForLoss(chosen, plan.End); err != nil {
 		return nil, err
 	}
-	if next := c.nextBaseBackup(wanted, plan.End); next != nil && p.BaseBackup == "" {
+	if next := c.nextBaseBackup(preferred, plan.End); next != nil && mayUseOtherBackup {
 		return c.planInside(next)
 	}
 	// If more archived segments exist beyond a gap, tell the caller how far they go.
@@ -129,12 +113,47 @@ func (c *Contents) Plan(p Point) (*Plan, error) {
 	return plan, nil
 }
 
+// preferredBaseBackup returns the index in c.BaseBackups of the best start for a restore, ignoring damage. That is the
+// backup that target names, or else the newest one before target, or else the oldest one.
+func (c *Contents) preferredBaseBackup(target Point) (int, error) {
+	if len(c.BaseBackups) == 0 {
+		return 0, c.errEmpty()
+	}
+	if target.BaseBackup != "" {
+		i := slices.IndexFunc(c.BaseBackups, func(b *BaseBackup) bool { return b.Name == target.BaseBackup })
+		if i < 0 {
+			return 0, fmt.Errorf("%w %s in %s", ErrEmpty, target.BaseBackup, c.bucket)
+		}
+		return i, nil
+	}
+	i := len(c.BaseBackups) - 1
+	for i > 0 && !target.isAfterBackup(c.BaseBackups[i]) {
+		i--
+	}
+	return i, nil
+}
+
+// trimTo drops the archived segments that a restore to target does not need. It reports whether the plan is known to
+// reach target.
+func (p *Plan) trimTo(target Point) (reached bool) {
+	last := slices.IndexFunc(p.ArchivedSegments, target.isCoveredBy)
+	if last < 0 {
+		// The base backup alone may still reach a target offset.
+		return target.GlobalOffset > 0 && target.GlobalOffset <= p.End.Offset
+	}
+	p.ArchivedSegments = p.ArchivedSegments[:last+1]
+	p.End = p.ArchivedSegments[last].Last
+	return true
+}
+
 // PlanRange returns a plan that covers a whole restore window, from its first base backup to its end. r must come from
 // [Contents.Ranges].
-func (c *Contents) PlanRange(r Range) *Plan {
-	plan := &Plan{BaseBackup: r.BaseBackups[0], bucket: c.bucket}
-	plan.ArchivedSegments, plan.End = c.archived.contiguousAfter(plan.BaseBackup.End)
-	return plan
+func (c *Contents) PlanRange(r Range) *Plan { return c.longestPlanFrom(r.BaseBackups[0]) }
+
+// longestPlanFrom returns a plan to restore a base backup, and all archived segments that follow it without a gap.
+func (c *Contents) longestPlanFrom(base *BaseBackup) *Plan {
+	segments, end := c.archived.contiguousAfter(base.End)
+	return &Plan{BaseBackup: base, ArchivedSegments: segments, End: end, bucket: c.bucket}
 }
 
 // planInside returns the plan for a restore whose target lies within the given base backup, so that no archived
@@ -153,12 +172,12 @@ func (c *Contents) FindDeletion(ctx context.Context, matches func(body []byte) b
 	newestFirst := slices.SortedFunc(slices.Values(c.archived), func(a, b ArchivedSegment) int {
 		return cmp.Compare(b.Last.Index, a.Last.Index)
 	})
-	for _, p := range newestFirst {
-		if !p.DeletesTopic || p.Last.Index <= index {
+	for _, segment := range newestFirst {
+		if !segment.DeletesTopic || segment.Last.Index <= index {
 			continue
 		}
 		// Download the segment. The zero Position selects all its entries.
-		entries, err := p.downloadEntriesAfter(ctx, c.bucket, storage.Position{}, Transfer{})
+		entries, err := segment.downloadEntriesAfter(ctx, c.bucket, storage.Position{}, Transfer{})
 		if err != nil {
 			return 0, err
 		}
@@ -193,20 +212,26 @@ type planFile struct {
 	previousEnd storage.Position
 }
 
+// asFile describes the archived segment as a segment file of a restored log, named after its first entry.
+func (p *ArchivedSegment) asFile() planFile {
+	return planFile{name: layout.SegmentName(p.PreviousIndex + 1), file: file{p.Key(), p.Size}}
+}
+
 // files returns the segment files of the restored log, in order: those of the base backup, and then one for each
-// object with later entries (archived segment).
+// archived segment.
 func (p *Plan) files() (files []planFile) {
 	for _, f := range p.BaseBackup.manifest.Files {
 		files = append(files, planFile{name: f.name(), file: f})
 	}
-	at := p.BaseBackup.End
+	previousEnd := p.BaseBackup.End
 	for _, segment := range p.ArchivedSegments {
-		f := planFile{name: layout.SegmentName(at.Index + 1), file: file{segment.Key(), segment.Size}}
-		if segment.PreviousIndex < at.Index {
+		f := planFile{name: layout.SegmentName(previousEnd.Index + 1), file: file{segment.Key(), segment.Size}}
+		if segment.PreviousIndex < previousEnd.Index {
 			// The object begins before the previous file ends, so its first entries must be skipped.
-			f.overlap, f.previousEnd = segment, at
+			f.overlap, f.previousEnd = segment, previousEnd
 		}
-		files, at = append(files, f), segment.Last
+		files = append(files, f)
+		previousEnd = segment.Last
 	}
 	return files
 }
@@ -222,17 +247,23 @@ func (p *Plan) copy(ctx context.Context, w io.Writer, f *planFile, t Transfer) e
 		return entries.Write(w)
 	}
 	return t.get(ctx, p.bucket, f.Key, f.Size, func(r io.Reader) error {
-		buffer := make([]byte, min(f.Size, copyBytes))
-		for {
-			n, err := io.ReadFull(r, buffer) // few large writes, although the network delivers small parts
-			if _, failed := w.Write(buffer[:n]); failed != nil || err == io.EOF {
-				return failed
-			}
-			if err != nil && (err != io.ErrUnexpectedEOF || n == 0) {
-				return err
-			}
-		}
+		return copyInChunks(w, r, min(f.Size, copyBytes))
 	})
+}
+
+// copyInChunks is like io.Copy, but collects chunkBytes before each write, because the network delivers small parts.
+func copyInChunks(w io.Writer, r io.Reader, chunkBytes int64) error {
+	buffer := make([]byte, chunkBytes)
+	for {
+		n, readErr := io.ReadFull(r, buffer)
+		if _, err := w.Write(buffer[:n]); err != nil || readErr == io.EOF {
+			return err
+		}
+		partialChunk := readErr == io.ErrUnexpectedEOF && n > 0
+		if readErr != nil && !partialChunk {
+			return readErr
+		}
+	}
 }
 
 // Fetch writes the files of the log durably to an empty directory. It verifies the checksums of the objects, but not
@@ -249,7 +280,7 @@ func (p *Plan) Fetch(ctx context.Context, fsys vfs.FS, dir string, t Transfer) e
 		return cmp.Or(err, f.Close())
 	}
 	files := p.files()
-	err := t.each(ctx, len(files), func(ctx context.Context, i int) error {
+	err := t.forEach(ctx, len(files), func(ctx context.Context, i int) error {
 		return create(files[i].name, func(w io.Writer) error { return p.copy(ctx, w, &files[i], t) })
 	})
 	if err != nil {
@@ -266,9 +297,9 @@ func (p *Plan) Fetch(ctx context.Context, fsys vfs.FS, dir string, t Transfer) e
 // after them. It verifies their checksums and entries. It returns the problems that c already knew of, plus an error
 // for each further damaged object. It marks those objects in c, so that a restore avoids them.
 func (c *Contents) Verify(ctx context.Context, t Transfer) (problems []error, err error) {
-	files := c.undamaged()
+	files := c.undamagedFiles()
 	starts := make([]storage.Position, len(files))
-	found, err := t.findDamage(ctx, len(files), func(ctx context.Context, i int) error {
+	damage, err := t.findDamage(ctx, len(files), func(ctx context.Context, i int) error {
 		f := &files[i]
 		return t.get(ctx, c.bucket, f.Key, f.Size, func(r io.Reader) error {
 			segment := bufio.NewReader(r)
@@ -280,21 +311,16 @@ func (c *Contents) Verify(ctx context.Context, t Transfer) (problems []error, er
 		return nil, err
 	}
 	problems = c.Problems()
-	damage, startOf := map[string]error{}, map[string]storage.Position{}
-	for i, err := range found {
+	damageByKey := map[string]error{}
+	startOf := map[string]storage.Position{}
+	for i, err := range damage {
 		startOf[files[i].Key] = starts[i]
 		if err != nil {
-			problems, damage[files[i].Key] = append(problems, err), err
+			problems = append(problems, err)
+			damageByKey[files[i].Key] = err
 		}
 	}
-	for _, base := range c.BaseBackups {
-		for _, f := range base.manifest.Files {
-			base.Err = cmp.Or(base.Err, damage[f.Key])
-		}
-	}
-	for i := range c.archived {
-		c.archived[i].Err = cmp.Or(c.archived[i].Err, damage[c.archived[i].Key()])
-	}
+	c.markDamaged(damageByKey)
 	// An intact segment may still come from a diverged copy of the cluster (a fork). So check that each archived
 	// segment starts where the previous one ends.
 	forks, err := c.findForks(ctx, startOf)
@@ -302,6 +328,18 @@ func (c *Contents) Verify(ctx context.Context, t Transfer) (problems []error, er
 		return nil, err
 	}
 	return append(problems, forks...), nil
+}
+
+// markDamaged sets Err in each base backup and archived segment that has a damaged object, unless Err is already set.
+func (c *Contents) markDamaged(damageByKey map[string]error) {
+	for _, base := range c.BaseBackups {
+		for _, f := range base.manifest.Files {
+			base.Err = cmp.Or(base.Err, damageByKey[f.Key])
+		}
+	}
+	for i := range c.archived {
+		c.archived[i].Err = cmp.Or(c.archived[i].Err, damageByKey[c.archived[i].Key()])
+	}
 }
 
 // peekStart returns the log position before a segment's first entry, without consuming any input. After an error it
@@ -325,46 +363,63 @@ func (c *Contents) findForks(ctx context.Context, startOf map[string]storage.Pos
 		if base.Err != nil {
 			continue
 		}
-		run, _ := c.archived.contiguousAfter(base.End)
-		for at := base.End; len(run) > 0 && !checked[at]; at, run = run[0].Last, run[1:] {
-			checked[at] = true
-			p := run[0]
-			continues := startOf[p.Key()] == at
-			if p.PreviousIndex < at.Index {
-				// The segment overlaps the previous object, so download it to compare the hash in its middle.
-				_, err := p.downloadEntriesAfter(ctx, c.bucket, at, Transfer{})
-				if isDamage(err) { // the object was intact a moment ago, so it has just expired and been deleted
-					return append(forks, err), nil
-				}
-				if err != nil && !errors.Is(err, storage.ErrCorrupt) {
-					return nil, err
-				}
-				continues = err == nil // ErrCorrupt means that it has another hash there
-			}
-			if !continues {
-				p.Err = damagedError(p.Key(), "it does not continue the log; if two copies of a data directory have used this prefix, choose another one, with this one in --former-bucket if topics are tiered")
-				forks = append(forks, p.Err)
+		segments, _ := c.archived.contiguousAfter(base.End)
+		previousEnd := base.End
+		for _, segment := range segments {
+			if checked[previousEnd] {
 				break
 			}
+			checked[previousEnd] = true
+			continues, err := c.continuesLog(ctx, segment, startOf[segment.Key()], previousEnd)
+			if isDamage(err) { // the object was intact a moment ago, so it has just expired and been deleted
+				return append(forks, err), nil
+			}
+			if err != nil {
+				return nil, err
+			}
+			if !continues {
+				segment.Err = damagedError(segment.Key(), "it does not continue the log; "+
+					"if two copies of a data directory have used this prefix, choose another one, "+
+					"with this one in --former-bucket if topics are tiered")
+				forks = append(forks, segment.Err)
+				break
+			}
+			previousEnd = segment.Last
 		}
 	}
 	return forks, nil
 }
 
-// undamaged returns the segments of base backups, and the archived segments, for which the listing shows no damage.
-func (c *Contents) undamaged() (files []planFile) {
+// continuesLog reports whether an archived segment continues the log that ends at logEnd. A position includes a hash of
+// all earlier entries, so the segment must either start at logEnd or pass through it.
+func (c *Contents) continuesLog(
+	ctx context.Context, segment *ArchivedSegment, segmentStart, logEnd storage.Position,
+) (bool, error) {
+	if overlaps := segment.PreviousIndex < logEnd.Index; !overlaps {
+		return segmentStart == logEnd, nil
+	}
+	_, err := segment.downloadEntriesAfter(ctx, c.bucket, logEnd, Transfer{})
+	if errors.Is(err, storage.ErrCorrupt) && !isDamage(err) {
+		return false, nil // the object is intact, but has another hash at logEnd
+	}
+	return err == nil, err
+}
+
+// undamagedFiles returns the segments of base backups, and the archived segments, for which the listing shows no
+// damage.
+func (c *Contents) undamagedFiles() (files []planFile) {
 	seen := map[string]bool{}
 	for _, base := range c.BaseBackups {
 		for _, f := range base.manifest.Files {
-			if !seen[f.Key] && c.check(f) == nil {
+			if !seen[f.Key] && c.checkFile(f) == nil {
 				files = append(files, planFile{name: f.name(), file: f})
 			}
 			seen[f.Key] = true
 		}
 	}
-	for _, p := range c.archived {
-		if p.Err == nil {
-			files = append(files, planFile{name: layout.SegmentName(p.PreviousIndex + 1), file: file{p.Key(), p.Size}})
+	for _, segment := range c.archived {
+		if segment.Err == nil {
+			files = append(files, segment.asFile())
 		}
 	}
 	return files

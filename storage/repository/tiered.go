@@ -61,14 +61,14 @@ func parseTieredKey(key string) (id TieredID, ok bool) {
 	return id, err == nil && id.Key() == key
 }
 
-// BatchSummary summarizes consecutive batches of a partition, so that a search can skip them.
+// BatchSummary holds the upper bounds of consecutive batches of a partition, so that a search can skip them.
 type BatchSummary struct {
 	End, GlobalEnd uint64 // the offset after the last batch, in its partition and across all partitions
 	LastTerm       uint64 // the raft term of the last batch
 	MaxTime        int64  // the greatest timestamp
 }
 
-// followedBy returns the summary of r's batches followed by next's batches. It ends where next ends, and has the
+// followedBy returns the upper bounds of r's batches followed by next's batches. They end where next ends, and have the
 // greater of the two timestamps. A zero r stands for no batches.
 func (r BatchSummary) followedBy(next BatchSummary) BatchSummary {
 	if r.End > 0 {
@@ -120,7 +120,12 @@ type TieredBatch struct {
 func (b *TieredBatch) Summary() BatchSummary {
 	h, _ := batch.ParseHeader(b.Body)
 	count := uint64(h.LastOffsetDelta) + 1
-	return BatchSummary{End: b.Offset + count, GlobalEnd: b.GlobalOffset + count, LastTerm: b.Term, MaxTime: h.MaxTimestamp}
+	return BatchSummary{
+		End:       b.Offset + count,
+		GlobalEnd: b.GlobalOffset + count,
+		LastTerm:  b.Term,
+		MaxTime:   h.MaxTimestamp,
+	}
 }
 
 // TieredSource supplies the batches for a new tiered object.
@@ -198,13 +203,13 @@ func (s *TieredSource) encode(w io.Writer) (Tiered, error) {
 		if _, err := w.Write(frame); err != nil {
 			return o, err
 		}
-		// Add the batch to the summaries (end offsets, term, greatest timestamp) of its block and of the whole object.
-		k, reach := &blocks[len(blocks)-1], b.Summary()
-		k.BatchSummary = k.followedBy(reach)
-		k.Bytes += len(frame)
-		k.Batches++
-		k.checksum = crc32.Update(k.checksum, castagnoli, frame)
-		o.BatchSummary = o.followedBy(reach)
+		bounds := b.Summary()
+		block := &blocks[len(blocks)-1]
+		block.BatchSummary = block.followedBy(bounds)
+		block.Bytes += len(frame)
+		block.Batches++
+		block.checksum = crc32.Update(block.checksum, castagnoli, frame)
+		o.BatchSummary = o.followedBy(bounds)
 		o.Size += int64(len(frame))
 	}
 	if len(blocks) == 0 {
@@ -225,14 +230,14 @@ func (s *TieredSource) encode(w io.Writer) (Tiered, error) {
 // format version.
 func encodeIndex(blocks []Block) (index []byte) {
 	le := binary.LittleEndian
-	for _, k := range blocks {
-		index = le.AppendUint64(index, k.End)
-		index = le.AppendUint64(index, k.GlobalEnd)
-		index = le.AppendUint64(index, k.LastTerm)
-		index = le.AppendUint64(index, uint64(k.MaxTime))
-		index = le.AppendUint32(index, uint32(k.Bytes))
-		index = le.AppendUint32(index, uint32(k.Batches))
-		index = le.AppendUint32(index, k.checksum)
+	for _, block := range blocks {
+		index = le.AppendUint64(index, block.End)
+		index = le.AppendUint64(index, block.GlobalEnd)
+		index = le.AppendUint64(index, block.LastTerm)
+		index = le.AppendUint64(index, uint64(block.MaxTime))
+		index = le.AppendUint32(index, uint32(block.Bytes))
+		index = le.AppendUint32(index, uint32(block.Batches))
+		index = le.AppendUint32(index, block.checksum)
 	}
 	return append(le.AppendUint32(index, uint32(len(blocks))), version)
 }
@@ -286,25 +291,31 @@ func (o *Tiered) parseIndex(index []byte) []Block {
 	if crc32.Checksum(index, castagnoli) != o.Checksum || index[len(index)-1] != version {
 		return nil
 	}
-	blocks, le := make([]Block, o.Blocks), binary.LittleEndian
+	le := binary.LittleEndian
+	blocks := make([]Block, o.Blocks)
 	var all BatchSummary // the end offsets, last term and greatest timestamp of the blocks so far
 	var position int64
 	for i := range blocks {
 		row := index[i*blockRowBytes:]
-		k := Block{
-			BatchSummary: BatchSummary{le.Uint64(row), le.Uint64(row[8:]), le.Uint64(row[16:]), int64(le.Uint64(row[24:]))},
-			Bytes:        int(le.Uint32(row[32:])),
-			Batches:      int(le.Uint32(row[36:])),
-			checksum:     le.Uint32(row[40:]),
-			bytePos:      position,
+		block := Block{
+			BatchSummary: BatchSummary{
+				End:       le.Uint64(row),
+				GlobalEnd: le.Uint64(row[8:]),
+				LastTerm:  le.Uint64(row[16:]),
+				MaxTime:   int64(le.Uint64(row[24:])),
+			},
+			Bytes:    int(le.Uint32(row[32:])),
+			Batches:  int(le.Uint32(row[36:])),
+			checksum: le.Uint32(row[40:]),
+			bytePos:  position,
 		}
 		// Each block must advance the offset, and have at least one batch, but no more than fit into its bytes.
-		if k.End <= all.End || k.Batches < 1 || k.Batches > k.Bytes/tieredHeaderBytes {
+		if block.End <= all.End || block.Batches < 1 || block.Batches > block.Bytes/tieredHeaderBytes {
 			return nil
 		}
-		blocks[i] = k
-		all = all.followedBy(k.BatchSummary)
-		position += int64(k.Bytes)
+		blocks[i] = block
+		all = all.followedBy(block.BatchSummary)
+		position += int64(block.Bytes)
 	}
 	if all != o.BatchSummary || position != o.Size-o.IndexBytes() {
 		return nil

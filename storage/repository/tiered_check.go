@@ -53,7 +53,7 @@ func (t Transfer) findDamage(
 	ctx context.Context, n int, check func(ctx context.Context, i int) error,
 ) (damage []error, err error) {
 	damage = make([]error, n)
-	return damage, t.each(ctx, n, func(ctx context.Context, i int) error {
+	return damage, t.forEach(ctx, n, func(ctx context.Context, i int) error {
 		damage[i] = check(ctx, i)
 		if isDamage(damage[i]) {
 			return nil

@@ -89,13 +89,16 @@ func (f *viewFile) load() error {
 // ReadAt implements io.ReaderAt. The first large read downloads the whole file. Until then, a small read, such as of a
 // segment's header or footer, downloads only its own bytes.
 func (f *viewFile) ReadAt(p []byte, offset int64) (int, error) {
-	switch {
-	case f.view.err != nil:
+	if f.view.err != nil {
 		return 0, f.view.err
-	case f.data == nil && len(p) <= layout.FooterSize:
-		return f.peek(p, offset)
-	case f.data == nil && f.load() != nil:
-		return 0, f.view.err
+	}
+	if f.data == nil {
+		if len(p) <= layout.FooterSize {
+			return f.peek(p, offset)
+		}
+		if err := f.load(); err != nil {
+			return 0, err
+		}
 	}
 	return f.data.ReadAt(p, offset)
 }

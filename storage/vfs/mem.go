@@ -51,14 +51,17 @@ const sectorSize = 512
 // A directory can be renamed only if its changes are durable, and changed again only when the rename is durable. A file
 // cannot grow while it is mapped. The methods of a Mem and of its files may be called concurrently.
 type Mem struct {
-	mu     sync.Mutex
-	names  tree           // the files and directories as programs see them
-	synced tree           // the same, with only the changes that are durable
-	ops    []nameOp       // changes of names since the last SyncDir, oldest first
-	locked map[string]int // number of shared locks; -1: an exclusive lock
-	inUse  int            // number of open files and mapped regions
-	fault  func(op Op, name string) error
+	mu          sync.Mutex
+	names       tree           // the files and directories as programs see them
+	synced      tree           // the same, with only the changes that are durable
+	unsyncedOps []nameOp       // changes of names since the last SyncDir, oldest first
+	locked      map[string]int // for each file, the number of shared locks, or exclusiveLock
+	inUse       int            // number of open files and mapped regions
+	fault       func(op Op, name string) error
 }
+
+// exclusiveLock takes the place of a file's count of shared locks while the file is locked exclusively.
+const exclusiveLock = -1
 
 // tree maps the path of each file to its inode, and the path of each directory to nil.
 type tree map[string]*inode
@@ -77,10 +80,10 @@ type inode struct {
 	mu     sync.Mutex
 	data   []byte // what readers see
 	synced []byte // what is durable
-	// stuck holds the sectors that a failed Sync has marked as clean without making them durable. Later syncs skip such
-	// a sector until it is written again. The key is the sector's number, and the value its contents at the failure.
-	stuck map[int]string
-	maps  int // number of open mappings
+	// unflushedSectors are those that a failed Sync has marked as clean without making them durable. Later syncs skip
+	// them until they are written again. The key is the sector's number, and the value its contents at the failure.
+	unflushedSectors map[int]string
+	maps             int // number of open mappings
 }
 
 // NewMem returns an empty file system.
@@ -101,27 +104,42 @@ func (m *Mem) Inject(fault func(op Op, name string) error) {
 func (m *Mem) Crash(rng *rand.Rand) *Mem {
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	after, names := NewMem(), maps.Clone(m.synced)
-	if rng != nil {
-		// A journaling file system loses only the latest changes; others may lose any.
-		kept, any := rng.IntN(len(m.ops)+1), rng.IntN(2) == 0
-		for i, op := range m.ops {
-			if any && rng.IntN(2) == 0 || !any && i < kept {
-				op.apply(names)
-			}
-		}
-	}
-	files := map[*inode]*inode{nil: nil} // a file may have several names
+	after := NewMem()
+	names := m.survivingNames(rng)
+	// Hard links must still share an inode afterwards. A directory's inode is nil, and stays so.
+	newInodes := map[*inode]*inode{nil: nil}
 	// Sort the names, so that the same rng always gives the same result.
 	for _, name := range slices.Sorted(maps.Keys(names)) {
-		was := names[name]
-		if _, known := files[was]; !known {
-			data := was.crash(rng)
-			files[was] = &inode{data: data, synced: slices.Clone(data)}
+		old := names[name]
+		if _, known := newInodes[old]; !known {
+			data := old.crash(rng)
+			newInodes[old] = &inode{data: data, synced: slices.Clone(data)}
 		}
-		after.names[name], after.synced[name] = files[was], files[was]
+		after.names[name], after.synced[name] = newInodes[old], newInodes[old]
 	}
 	return after
+}
+
+// survivingNames returns the directory tree after a simulated power failure. rng decides which unsynced creations,
+// links, renames and removals survive. If rng is nil, none do. m.mu must be held.
+func (m *Mem) survivingNames(rng *rand.Rand) tree {
+	names := maps.Clone(m.synced)
+	if rng == nil {
+		return names
+	}
+	// A journaling file system loses only the latest changes; others may lose any.
+	journaledOps := rng.IntN(len(m.unsyncedOps) + 1)
+	hasJournal := rng.IntN(2) != 0
+	for i, op := range m.unsyncedOps {
+		survives := i < journaledOps
+		if !hasJournal {
+			survives = rng.IntN(2) == 0
+		}
+		if survives {
+			op.apply(names)
+		}
+	}
+	return names
 }
 
 // crash returns the file's contents after a simulated power failure. rng decides whether each unsynced sector and an
@@ -150,16 +168,7 @@ func (n *inode) crash(rng *rand.Rand) []byte {
 // apply performs the create, link, rename or removal on the directory tree names.
 func (op nameOp) apply(names tree) {
 	if op.dir {
-		// Rename or remove the directory and every path below it.
-		for _, name := range slices.Collect(maps.Keys(names)) {
-			if rest, in := strings.CutPrefix(name, op.oldName); in && (rest == "" || rest[0] == filepath.Separator) {
-				n := names[name]
-				delete(names, name)
-				if op.newName != "" {
-					names[op.newName+rest] = n
-				}
-			}
-		}
+		names.moveDir(op.oldName, op.newName)
 		return
 	}
 	if op.oldName != "" {
@@ -171,6 +180,20 @@ func (op nameOp) apply(names tree) {
 	}
 }
 
+// moveDir renames a directory and every path below it. If newDir is empty, it removes them instead.
+func (t tree) moveDir(oldDir, newDir string) {
+	for _, name := range slices.Collect(maps.Keys(t)) {
+		if name != oldDir && !strings.HasPrefix(name, oldDir+string(filepath.Separator)) {
+			continue
+		}
+		file := t[name]
+		delete(t, name)
+		if newDir != "" {
+			t[newDir+name[len(oldDir):]] = file
+		}
+	}
+}
+
 // parent returns the directory whose sync makes op durable. For a rename, that is the directory of the new name.
 func (op nameOp) parent() string {
 	if op.newName != "" {
@@ -179,14 +202,14 @@ func (op nameOp) parent() string {
 	return filepath.Dir(op.oldName)
 }
 
-// do applies a directory operation, and records it as not yet synced. m.mu must be held.
-func (m *Mem) do(op nameOp) {
+// applyUnsynced applies a directory operation, and records it as not yet synced. m.mu must be held.
+func (m *Mem) applyUnsynced(op nameOp) {
 	op.apply(m.names)
-	m.ops = append(m.ops, op)
+	m.unsyncedOps = append(m.unsyncedOps, op)
 }
 
-// begin starts an operation by calling the fault injection hook. On success, it returns with m.mu locked.
-func (m *Mem) begin(op Op, name string) error {
+// injectFaultOrLock starts an operation by calling the fault injection hook. On success, it returns with m.mu locked.
+func (m *Mem) injectFaultOrLock(op Op, name string) error {
 	m.mu.Lock()
 	fault := m.fault
 	if fault != nil {
@@ -199,12 +222,12 @@ func (m *Mem) begin(op Op, name string) error {
 	return nil
 }
 
-// check returns the error, if any, that the fault injection hook chooses for an operation.
-func (m *Mem) check(op Op, name string) error {
-	if err := m.begin(op, name); err != nil {
+// injectFault returns the error, if any, that the fault injection hook chooses for an operation.
+func (m *Mem) injectFault(op Op, name string) error {
+	if err := m.injectFaultOrLock(op, name); err != nil {
 		return err
 	}
-	m.mu.Unlock() // begin has locked it
+	m.mu.Unlock()
 	return nil
 }
 
@@ -245,10 +268,10 @@ func (m *Mem) List(dir string) ([]string, error) {
 
 // Create implements [FS].
 func (m *Mem) Create(name string) (File, error) {
-	if err := m.begin(OpCreate, name); err != nil {
+	if err := m.injectFaultOrLock(OpCreate, name); err != nil {
 		return nil, err
 	}
-	defer m.mu.Unlock() // begin has locked it
+	defer m.mu.Unlock()
 	name = filepath.Clean(name)
 	if _, exists := m.names[name]; exists {
 		return nil, &fs.PathError{Op: "create", Path: name, Err: fs.ErrExist}
@@ -257,14 +280,14 @@ func (m *Mem) Create(name string) (File, error) {
 		return nil, &fs.PathError{Op: "create", Path: name, Err: fs.ErrNotExist}
 	}
 	n := &inode{}
-	m.do(nameOp{newName: name, file: n})
+	m.applyUnsynced(nameOp{newName: name, file: n})
 	m.inUse++
 	return &memFile{fs: m, inode: n, name: name, writable: true}, nil
 }
 
 // Open implements [FS].
 func (m *Mem) Open(name string, writable bool) (File, error) {
-	if err := m.begin(OpOpen, name); err != nil {
+	if err := m.injectFaultOrLock(OpOpen, name); err != nil {
 		return nil, err
 	}
 	defer m.mu.Unlock()
@@ -279,10 +302,10 @@ func (m *Mem) Open(name string, writable bool) (File, error) {
 
 // Link implements [FS].
 func (m *Mem) Link(oldName, newName string) error {
-	if err := m.begin(OpLink, newName); err != nil {
+	if err := m.injectFaultOrLock(OpLink, newName); err != nil {
 		return err
 	}
-	defer m.mu.Unlock() // begin has locked it
+	defer m.mu.Unlock()
 	oldName, newName = filepath.Clean(oldName), filepath.Clean(newName)
 	n := m.names[oldName]
 	if n == nil || !m.isDir(filepath.Dir(newName)) {
@@ -291,79 +314,78 @@ func (m *Mem) Link(oldName, newName string) error {
 	if _, exists := m.names[newName]; exists {
 		return &fs.PathError{Op: "link", Path: newName, Err: fs.ErrExist}
 	}
-	m.do(nameOp{newName: newName, file: n})
+	m.applyUnsynced(nameOp{newName: newName, file: n})
 	return nil
 }
 
 // Rename implements [FS].
 func (m *Mem) Rename(oldName, newName string) error {
-	if err := m.begin(OpRename, oldName); err != nil {
+	if err := m.injectFaultOrLock(OpRename, oldName); err != nil {
 		return err
 	}
-	defer m.mu.Unlock() // begin has locked it
+	defer m.mu.Unlock()
 	oldName, newName = filepath.Clean(oldName), filepath.Clean(newName)
 	n, exists := m.names[oldName]
 	_, taken := m.names[newName]
-	// A nil inode is a directory. The simulation renames one only within its parent, and only if its contents are
-	// synced.
+	isDir := m.isDir(oldName)
+	// The simulation renames a directory only within its parent, and only if its contents are synced.
 	switch {
 	case !exists:
 		return &fs.PathError{Op: "rename", Path: oldName, Err: fs.ErrNotExist}
 	case !m.isDir(filepath.Dir(newName)):
 		return &fs.PathError{Op: "rename", Path: newName, Err: fs.ErrNotExist}
-	case n == nil && filepath.Dir(oldName) != filepath.Dir(newName):
+	case isDir && filepath.Dir(oldName) != filepath.Dir(newName):
 		return &fs.PathError{Op: "rename", Path: oldName, Err: errors.New("cannot move a directory to another one")}
-	case n == nil && taken, m.isDir(newName):
+	case isDir && taken, m.isDir(newName):
 		return &fs.PathError{Op: "rename", Path: newName, Err: fs.ErrExist}
-	case n == nil && slices.ContainsFunc(m.ops, func(op nameOp) bool { return op.parent() == oldName }):
+	case isDir && slices.ContainsFunc(m.unsyncedOps, func(op nameOp) bool { return op.parent() == oldName }):
 		err := errors.New("the directory has changes that are not durable")
 		return &fs.PathError{Op: "rename", Path: oldName, Err: err}
 	}
-	m.do(nameOp{oldName: oldName, newName: newName, file: n, dir: n == nil})
+	m.applyUnsynced(nameOp{oldName: oldName, newName: newName, file: n, dir: isDir})
 	return nil
 }
 
 // Remove implements [FS].
 func (m *Mem) Remove(name string) error {
-	if err := m.begin(OpRemove, name); err != nil {
+	if err := m.injectFaultOrLock(OpRemove, name); err != nil {
 		return err
 	}
 	defer m.mu.Unlock()
 	name = filepath.Clean(name)
-	n, exists := m.names[name]
-	if !exists {
+	if _, exists := m.names[name]; !exists {
 		return &fs.PathError{Op: "remove", Path: name, Err: fs.ErrNotExist}
 	}
-	// A nil inode is a directory, which must be empty.
+	isDir := m.isDir(name)
 	for other := range m.names {
-		if n == nil && filepath.Dir(other) == name && other != name {
+		if isDir && filepath.Dir(other) == name && other != name {
 			return &fs.PathError{Op: "remove", Path: name, Err: syscall.ENOTEMPTY}
 		}
 	}
-	m.do(nameOp{oldName: name, dir: n == nil})
+	m.applyUnsynced(nameOp{oldName: name, dir: isDir})
 	return nil
 }
 
 // SyncDir implements [FS]. It moves the pending changes in dir to the tree that survives a crash. It fails if dir
 // itself has an unsynced rename, which the simulation does not support.
 func (m *Mem) SyncDir(dir string) error {
-	if err := m.begin(OpSyncDir, dir); err != nil {
+	if err := m.injectFaultOrLock(OpSyncDir, dir); err != nil {
 		return err
 	}
 	defer m.mu.Unlock()
 	dir = filepath.Clean(dir)
-	if slices.ContainsFunc(m.ops, func(op nameOp) bool { return op.dir && op.newName == dir }) {
+	if slices.ContainsFunc(m.unsyncedOps, func(op nameOp) bool { return op.dir && op.newName == dir }) {
 		return &fs.PathError{Op: "sync", Path: dir, Err: errors.New("the rename of the directory is not durable")}
 	}
-	rest := m.ops[:0]
-	for _, op := range m.ops {
+	rest := m.unsyncedOps[:0]
+	for _, op := range m.unsyncedOps {
 		if op.parent() == dir {
 			op.apply(m.synced)
 		} else {
 			rest = append(rest, op)
 		}
 	}
-	m.ops = rest
+	m.unsyncedOps = rest
 	return nil
 }
 
@@ -372,14 +394,13 @@ func (m *Mem) Lock(name string, shared bool) (io.Closer, error) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	name = filepath.Clean(name)
-	// m.locked holds the number of shared locks, or -1 for an exclusive lock.
-	if n := m.locked[name]; n < 0 || n > 0 && !shared {
+	if holders := m.locked[name]; holders == exclusiveLock || holders > 0 && !shared {
 		return nil, fmt.Errorf("%s: %w", name, ErrLocked)
 	}
 	if shared {
 		m.locked[name]++
 	} else {
-		m.locked[name] = -1
+		m.locked[name] = exclusiveLock
 	}
 	return memLock{m, name}, nil
 }
@@ -391,8 +412,8 @@ func (m *Mem) InUse() int {
 	return m.inUse
 }
 
-// use adds n to the count of open files and mappings.
-func (m *Mem) use(n int) {
+// addInUse adds n to the count of open files and mappings.
+func (m *Mem) addInUse(n int) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	m.inUse += n
@@ -436,7 +457,7 @@ var errReadOnly = errors.New("file is open read-only")
 // change runs the given modification with the file's inode locked. It fails instead if a test injects a fault for op,
 // or the file is read-only.
 func (f *memFile) change(op Op, do func(n *inode) error) error {
-	if err := f.fs.check(op, f.name); err != nil {
+	if err := f.fs.injectFault(op, f.name); err != nil {
 		return err
 	}
 	if !f.writable {
@@ -460,7 +481,7 @@ func (n *inode) grow(size int) error {
 }
 
 func (f *memFile) ReadAt(p []byte, off int64) (int, error) {
-	if err := f.fs.check(OpRead, f.name); err != nil {
+	if err := f.fs.injectFault(OpRead, f.name); err != nil {
 		return 0, err
 	}
 	f.inode.mu.Lock()
@@ -469,7 +490,7 @@ func (f *memFile) ReadAt(p []byte, off int64) (int, error) {
 }
 
 func (f *memFile) WriteAt(p []byte, off int64) (int, error) {
-	err := f.fs.check(OpWrite, f.name)
+	err := f.fs.injectFault(OpWrite, f.name)
 	if err == nil && !f.writable {
 		return 0, &fs.PathError{Op: string(OpWrite), Path: f.name, Err: errReadOnly}
 	}
@@ -490,7 +511,7 @@ func (n *inode) write(p []byte, at int) error {
 	copy(n.data[at:], p)
 	// Sectors that a failed sync has marked as clean are dirty again, so the next sync includes them.
 	for i := at / sectorSize; i <= (at+len(p)-1)/sectorSize; i++ {
-		delete(n.stuck, i)
+		delete(n.unflushedSectors, i)
 	}
 	return nil
 }
@@ -528,14 +549,15 @@ func (f *memFile) WriteSync(p []byte, off int64) error {
 		// The length and the written sectors are now durable.
 		n.synced = append(n.synced, make([]byte, max(0, len(n.data)-len(n.synced)))...)
 		// Widen the written range to whole sectors: round its start down and its end up.
-		from, to := int(off)&^(sectorSize-1), min((int(off)+len(p)+sectorSize-1)&^(sectorSize-1), len(n.data))
+		from := int(off) &^ (sectorSize - 1)
+		to := min((int(off)+len(p)+sectorSize-1)&^(sectorSize-1), len(n.data))
 		copy(n.synced[from:to], n.data[from:to])
 	})
 }
 
 // sync calls makeDurable with the inode locked. If a test injects a fault, it simulates a failed fsync instead.
 func (f *memFile) sync(makeDurable func(n *inode)) error {
-	fault := f.fs.check(OpSync, f.name)
+	fault := f.fs.injectFault(OpSync, f.name)
 	f.inode.mu.Lock()
 	defer f.inode.mu.Unlock()
 	if fault != nil {
@@ -549,22 +571,26 @@ func (f *memFile) sync(makeDurable func(n *inode)) error {
 // sync makes the file durable, except for sectors that an earlier failed sync marked as clean and that have not been
 // written since. n.mu must be held.
 func (n *inode) sync() {
-	if len(n.stuck) == 0 {
+	if len(n.unflushedSectors) == 0 {
 		n.synced = append(n.synced[:0], n.data...)
 		return
 	}
 	before := n.synced
 	n.synced = slices.Clone(n.data)
-	for i, was := range n.stuck {
-		at := i * sectorSize
-		if at < len(n.data) && string(n.data[at:min(at+sectorSize, len(n.data))]) != was {
-			delete(n.stuck, i) // written again, through a mapping
-		} else if at < len(n.data) {
-			// The disk keeps the sector's previous contents, or zeros if it had none.
-			clear(n.synced[at:min(at+sectorSize, len(n.data))])
-			if at < len(before) {
-				copy(n.synced[at:min(at+sectorSize, len(n.data))], before[at:])
-			}
+	for sector, contentsAtFailure := range n.unflushedSectors {
+		start := sector * sectorSize
+		if start >= len(n.data) {
+			continue
+		}
+		end := min(start+sectorSize, len(n.data))
+		if string(n.data[start:end]) != contentsAtFailure {
+			delete(n.unflushedSectors, sector) // written again, through a mapping
+			continue
+		}
+		// The disk keeps the sector's previous contents, or zeros if it had none.
+		clear(n.synced[start:end])
+		if start < len(before) {
+			copy(n.synced[start:end], before[start:])
 		}
 	}
 }
@@ -572,19 +598,19 @@ func (n *inode) sync() {
 // failSync simulates a failed fsync on Linux: it marks all dirty sectors as clean without making them durable, so that
 // later syncs skip them. n.mu must be held.
 func (n *inode) failSync() {
-	if n.stuck == nil {
-		n.stuck = map[int]string{}
+	if n.unflushedSectors == nil {
+		n.unflushedSectors = map[int]string{}
 	}
 	for at := 0; at < len(n.data); at += sectorSize {
 		end := min(at+sectorSize, len(n.data))
 		if end > len(n.synced) || !bytes.Equal(n.data[at:end], n.synced[at:end]) {
-			n.stuck[at/sectorSize] = string(n.data[at:end])
+			n.unflushedSectors[at/sectorSize] = string(n.data[at:end])
 		}
 	}
 }
 
 func (f *memFile) Map(length int, writable bool) (Mapping, error) {
-	if err := f.fs.check(OpMap, f.name); err != nil {
+	if err := f.fs.injectFault(OpMap, f.name); err != nil {
 		return nil, err
 	}
 	f.inode.mu.Lock()
@@ -593,13 +619,13 @@ func (f *memFile) Map(length int, writable bool) (Mapping, error) {
 		return nil, &fs.PathError{Op: "map", Path: f.name, Err: fs.ErrInvalid}
 	}
 	f.inode.maps++
-	f.fs.use(1)
+	f.fs.addInUse(1)
 	return &memMapping{f.fs, f.inode, f.inode.data[:length:length]}, nil
 }
 
 // Close only lowers the file system's count of resources in use.
 func (f *memFile) Close() error {
-	f.fs.use(-1)
+	f.fs.addInUse(-1)
 	return nil
 }
 
@@ -627,6 +653,6 @@ func (m *memMapping) Close() error {
 	defer m.inode.mu.Unlock()
 	m.inode.maps--
 	m.bytes = nil
-	m.fs.use(-1)
+	m.fs.addInUse(-1)
 	return nil
 }

@@ -46,11 +46,13 @@ func allocate(f *os.File, currentSize, size int64) error {
 func resident(b []byte) bool {
 	// mincore returns one byte for each page, whose lowest bit is set if the page is in memory.
 	var status [256]byte
-	size := os.Getpagesize()
-	for chunk := range slices.Chunk(b, len(status)*size) {
+	notInMemory := func(pageStatus byte) bool { return pageStatus&1 == 0 }
+	pageSize := os.Getpagesize()
+	for chunk := range slices.Chunk(b, len(status)*pageSize) {
 		_, _, errno := unix.Syscall(unix.SYS_MINCORE,
 			uintptr(unsafe.Pointer(&chunk[0])), uintptr(len(chunk)), uintptr(unsafe.Pointer(&status)))
-		if errno != 0 || slices.ContainsFunc(status[:(len(chunk)+size-1)/size], func(s byte) bool { return s&1 == 0 }) {
+		pages := (len(chunk) + pageSize - 1) / pageSize
+		if errno != 0 || slices.ContainsFunc(status[:pages], notInMemory) {
 			return false
 		}
 	}

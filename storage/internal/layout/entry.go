@@ -97,7 +97,8 @@ func (h *EntryHeader) LogPosAfter() Position {
 
 // CheckFollows returns ErrOutOfSequence unless h is the next entry after p.
 func (h *EntryHeader) CheckFollows(p Position) error {
-	if h.Index != p.Index+1 || h.Offset != p.Offset || h.Term < p.Term || h.ChainHash != h.ComputeChainHash(p.ChainHash) {
+	isNext := h.Index == p.Index+1 && h.Offset == p.Offset && h.Term >= p.Term
+	if !isNext || h.ChainHash != h.ComputeChainHash(p.ChainHash) {
 		return ErrOutOfSequence
 	}
 	return nil
@@ -119,8 +120,10 @@ func (h *EntryHeader) CheckContinues(p Position, gaps bool) error {
 // last entry. It returns ErrOutOfSequence if they differ. With allowGaps, the declared end may also be later, because
 // compaction may have removed the segment's final entries.
 func CheckSegmentEnd(afterLastEntry, declared Position, allowGaps bool) error {
-	if afterLastEntry == declared || allowGaps && afterLastEntry.Index < declared.Index &&
-		afterLastEntry.Offset <= declared.Offset && afterLastEntry.Term <= declared.Term {
+	declaredIsLater := declared.Index > afterLastEntry.Index &&
+		declared.Offset >= afterLastEntry.Offset &&
+		declared.Term >= afterLastEntry.Term
+	if declared == afterLastEntry || allowGaps && declaredIsLater {
 		return nil
 	}
 	return ErrOutOfSequence
@@ -165,12 +168,12 @@ func StampDurableIndex(b []byte, s Seed, durableIndex uint64) {
 
 // PeekEntryHeader decodes only the fields that are needed to skip over the entry at the start of b. It does not verify
 // the checksum.
-func PeekEntryHeader(b []byte) (bodyLen uint32, offset uint64, span uint32) {
+func PeekEntryHeader(b []byte) (bodyLen uint32, offset uint64, offsetCount uint32) {
 	var h EntryHeader
 	bodyLen = le.Uint32(b[unsafe.Offsetof(h.BodyLen):])
 	offset = le.Uint64(b[unsafe.Offsetof(h.Offset):])
-	span = le.Uint32(b[unsafe.Offsetof(h.OffsetCount):])
-	return bodyLen, offset, span
+	offsetCount = le.Uint32(b[unsafe.Offsetof(h.OffsetCount):])
+	return bodyLen, offset, offsetCount
 }
 
 // DecodeEntryHeader decodes the header at the start of b without checking it.
@@ -214,8 +217,9 @@ func ParseEntryHeader(b []byte, s Seed) (EntryHeader, error) {
 		return EntryHeader{}, fmt.Errorf("%w: reserved bytes", errHeaderField)
 	case h.BodyLen > MaxEntryBytes:
 		return EntryHeader{}, fmt.Errorf("%w: body length %d", errHeaderField, h.BodyLen)
-	case (h.OffsetCount == 0) != (h.Kind == KindControl):
-		return EntryHeader{}, fmt.Errorf("%w: entry of kind %d that spans %d offsets", errHeaderField, h.Kind, h.OffsetCount)
+	case (h.OffsetCount == 0) != (h.Kind == KindControl): // control entries, and only those, take no offsets
+		return EntryHeader{}, fmt.Errorf("%w: entry of kind %d that spans %d offsets",
+			errHeaderField, h.Kind, h.OffsetCount)
 	case h.Index == 0 || h.DurableIndex >= h.Index:
 		return EntryHeader{}, fmt.Errorf("%w: index %d, durable index %d", errHeaderField, h.Index, h.DurableIndex)
 	}

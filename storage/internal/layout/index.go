@@ -55,8 +55,8 @@ var (
 	errIndexOrder  = errors.New("index points are out of order")
 )
 
-// Put encodes the header at the start of the index file b. b must already contain the h.Count index points that follow
-// the header, because the header's checksum covers them too.
+// Put encodes the header at the start of the index file b. b must already contain the h.PointCount index points that
+// follow the header, because the header's checksum covers them too.
 func (h IndexHeader) Put(b []byte) {
 	encode(b[:IndexHeaderSize+int(h.PointCount)*PointSize], &h, &h.Preamble, indexMagic)
 }
@@ -69,7 +69,8 @@ func ParseIndex(b []byte) (h IndexHeader, err error) {
 		return h, ErrIndexOpen
 	}
 	_, err = binary.Decode(b, le, &h)
-	if err != nil || int64(h.PointCount) > int64(len(b)-IndexHeaderSize)/PointSize || h.EndFilePos < SegmentHeaderSize {
+	maxPoints := int64(len(b)-IndexHeaderSize) / PointSize
+	if err != nil || int64(h.PointCount) > maxPoints || h.EndFilePos < SegmentHeaderSize {
 		return h, errIndexHeader
 	}
 	end := IndexHeaderSize + int(h.PointCount)*PointSize
@@ -82,7 +83,8 @@ func ParseIndex(b []byte) (h IndexHeader, err error) {
 			return h, errIndexPoint
 		}
 		p := ParsePoint(b[at:])
-		descends := p.RelativeOffset < last.RelativeOffset || p.RelativeIndex < last.RelativeIndex || p.EntryFilePos < last.EntryFilePos || p.MaxTimeBefore < last.MaxTimeBefore
+		descends := p.RelativeOffset < last.RelativeOffset || p.RelativeIndex < last.RelativeIndex ||
+			p.EntryFilePos < last.EntryFilePos || p.MaxTimeBefore < last.MaxTimeBefore
 		if descends || int64(p.EntryFilePos) >= h.EndFilePos {
 			return h, errIndexOrder
 		}

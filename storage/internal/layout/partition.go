@@ -78,7 +78,9 @@ func (h PartitionsHeader) Encode(terms []TermStart, rows []byte) []byte {
 	for len(rows) > 0 {
 		block := rows[:min(len(rows), BlockRows*PartitionRowSize)]
 		first := ParsePartitionRow(block)
-		b = le.AppendUint64(le.AppendUint32(le.AppendUint32(b, first.Partition), batch.Checksum(block)), first.BaseOffset)
+		b = le.AppendUint32(b, first.Partition)
+		b = le.AppendUint32(b, batch.Checksum(block))
+		b = le.AppendUint64(b, first.BaseOffset)
 		rows = rows[len(block):]
 	}
 	return b
@@ -91,15 +93,16 @@ func ParsePartitions(b []byte) (h PartitionsHeader, p Partitions, err error) {
 	}
 	// The file has the header, the start of each Raft term, the fences, and a row for each batch. There is a fence for
 	// each block of BlockRows rows, with its first key and checksum. Compute where the last two sections begin.
-	fences := PartitionsHeaderSize + int64(h.Terms)*TermStartSize
-	rows := fences + (int64(h.Count)+BlockRows-1)/BlockRows*FenceSize
-	if rows+int64(h.Count)*PartitionRowSize != int64(len(b)) {
+	fencesPos := PartitionsHeaderSize + int64(h.Terms)*TermStartSize
+	blockCount := (int64(h.Count) + BlockRows - 1) / BlockRows
+	rowsPos := fencesPos + blockCount*FenceSize
+	if rowsPos+int64(h.Count)*PartitionRowSize != int64(len(b)) {
 		return h, p, ErrBadPartitionIndex
 	}
-	if err := h.check(b[:fences], partitionsMagic, "partition index", ErrBadPartitionIndex); err != nil {
+	if err := h.check(b[:fencesPos], partitionsMagic, "partition index", ErrBadPartitionIndex); err != nil {
 		return h, p, err
 	}
-	p = Partitions{Terms: make([]TermStart, h.Terms), Fences: b[fences:rows], Rows: b[rows:]}
+	p = Partitions{Terms: make([]TermStart, h.Terms), Fences: b[fencesPos:rowsPos], Rows: b[rowsPos:]}
 	_, err = binary.Decode(b[PartitionsHeaderSize:], le, p.Terms)
 	return h, p, err
 }

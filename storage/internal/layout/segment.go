@@ -105,7 +105,8 @@ func ParseFooter(b []byte, filePos int64) (f Footer, err error) {
 		return f, errFooter
 	}
 	err = f.check(b[:FooterUsed], FooterMagic, "footer", errFooter)
-	if err == nil && (f.EndFilePos < SegmentHeaderSize || filePos%FooterSize != 0 || f.EndFilePos > filePos) {
+	validPositions := filePos%FooterSize == 0 && SegmentHeaderSize <= f.EndFilePos && f.EndFilePos <= filePos
+	if err == nil && !validPositions {
 		err = errFooter
 	}
 	return f, err

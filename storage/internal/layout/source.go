@@ -31,11 +31,11 @@ func (e *UnreadableError) Unwrap() error { return e.Err }
 // Source is a buffered reader of a segment file, for a [Walk]. After an I/O error, it determines which block is
 // unreadable.
 type Source struct {
-	file      io.ReaderAt
-	readAhead int64 // the least number of bytes that one read of the file asks for
-	start     int64
-	buf       []byte           // the bytes of the file from start on
-	bad       *UnreadableError // the bytes after buf, if they cannot be read
+	file       io.ReaderAt
+	readAhead  int64 // the least number of bytes that one read of the file asks for
+	start      int64
+	buf        []byte           // the bytes of the file from start on
+	unreadable *UnreadableError // the bytes after buf, if they cannot be read
 }
 
 // Reset makes s read another file. It keeps the buffer. size is the number of bytes that the caller expects to need. It
@@ -56,23 +56,23 @@ func (s *Source) Read(pos, n int64) ([]byte, error) {
 	if int64(len(b)) >= n {
 		return b[:n:n], nil
 	}
-	if s.bad != nil {
-		return nil, s.bad
+	if s.unreadable != nil {
+		return nil, s.unreadable
 	}
 	return b, nil
 }
 
 // DiscardBuffer discards the buffer, so that the next Read sees the current contents of the file.
-func (s *Source) DiscardBuffer() { s.start, s.buf, s.bad = 0, s.buf[:0], nil }
+func (s *Source) DiscardBuffer() { s.start, s.buf, s.unreadable = 0, s.buf[:0], nil }
 
 // fill refills the buffer with at least n bytes from file position pos. It stops early at the end of the file, or at
-// the first unreadable block, which it records in s.bad.
+// the first unreadable block, which it records in s.unreadable.
 func (s *Source) fill(pos, n int64) {
 	size := max(n, s.readAhead)
 	if int64(cap(s.buf)) < size {
 		s.buf = make([]byte, size)
 	}
-	s.start, s.bad = pos, nil
+	s.start, s.unreadable = pos, nil
 	s.buf = s.buf[:size]
 	k, err := s.file.ReadAt(s.buf, pos)
 	if err != nil && !errors.Is(err, io.EOF) {
@@ -83,7 +83,8 @@ func (s *Source) fill(pos, n int64) {
 }
 
 // fillBlocks is called when a read into s.buf has failed after k bytes. It retries the rest one disk block at a time,
-// and stops at the first unreadable block, which it records in s.bad. It returns the number of bytes in the buffer.
+// and stops at the first unreadable block, which it records in s.unreadable. It returns the number of bytes in the
+// buffer.
 func (s *Source) fillBlocks(k int) int {
 	for k < len(s.buf) {
 		at := s.start + int64(k)
@@ -94,7 +95,7 @@ func (s *Source) fillBlocks(k int) int {
 			break
 		}
 		if err != nil {
-			s.bad = &UnreadableError{From: at + int64(n), To: end, Err: err}
+			s.unreadable = &UnreadableError{From: at + int64(n), To: end, Err: err}
 			break
 		}
 	}

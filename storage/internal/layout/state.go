@@ -12,19 +12,23 @@ import (
 	"github.com/zue-log/zue/storage/vfs"
 )
 
-// Positions and sizes in the state file, in bytes. The file has two copies of the state, the durable index (how far the
-// log is synced), and a hint (a few numbers that the caller saves without a sync). Each copy has its own page, so that
-// a write to one part cannot damage another.
+// Positions and sizes in the state file, which holds a log's metadata, in bytes.
 const (
-	stateHeaderSize  = 72
-	StateSlot        = 4096 // distance between the two copies of the state
+	// The file begins with two copies of the state. Each has its own page, so that writing one cannot damage the other.
+	StateSlot       = 4096
+	stateHeaderSize = 72
+	MaxStateBytes   = StateSlot - stateHeaderSize - fingerprintsSize // what remains for the caller's data
+
+	// The third page begins with the index up to which the log is synced.
 	DurableIndexAt   = 2 * StateSlot
 	DurableIndexSize = 24
-	HintAt           = DurableIndexAt + 64 // shares the page of the durable index, because both may be lost
-	HintWords        = 5
-	hintSize         = 8 + 8*HintWords
-	StateFileSize    = DurableIndexAt + 512
-	MaxStateBytes    = StateSlot - stateHeaderSize - fingerprintsSize
+
+	// The hint, a few numbers that the caller saves without a sync, shares that page, because both may be lost.
+	HintAt    = DurableIndexAt + 64
+	HintWords = 5
+	hintSize  = 8 + 8*HintWords // a checksum, and the numbers
+
+	StateFileSize = DurableIndexAt + 512
 )
 
 var stateMagic, durableIndexMagic = magic("ZUESTAT\n"), magic("ZUEMARK\n")
@@ -63,7 +67,7 @@ type stateHeader struct {
 // Bits of the Flags field in the header of the log's state file.
 const (
 	flagReset        = 1 // State.ResetInProgress: the log is being emptied, so all segment files must be deleted
-	flagShared       = 2 // User.Replicated: the log is replicated to other nodes
+	flagReplicated   = 2 // User.Replicated: the log is replicated to other nodes
 	flagTopics       = 4 // User.HasTopics: the log has a server's topics
 	flagFingerprints = 8 // State.Fingerprints, which are hashes of the cleaned segments, follow the header
 )
@@ -75,7 +79,7 @@ func (s *State) Encode() []byte {
 		h.Flags |= flagReset
 	}
 	if s.User.Replicated {
-		h.Flags |= flagShared
+		h.Flags |= flagReplicated
 	}
 	if s.User.HasTopics {
 		h.Flags |= flagTopics
@@ -120,7 +124,7 @@ func parseState(b []byte) (State, error) {
 	if err := h.check(b, stateMagic, "state", errStateSlot); err != nil {
 		return State{}, err
 	}
-	if h.Flags&^(flagReset|flagShared|flagTopics|flagFingerprints) != 0 {
+	if h.Flags&^(flagReset|flagReplicated|flagTopics|flagFingerprints) != 0 {
 		return State{}, fmt.Errorf("%w: state flags %#x", ErrVersion, h.Flags)
 	}
 	s := State{Sequence: h.Sequence, StartLogPos: h.StartLogPos, ResetInProgress: h.Flags&flagReset != 0}
@@ -138,7 +142,7 @@ func parseState(b []byte) (State, error) {
 	}
 	s.User = User{
 		Data:          append([]byte(nil), data...),
-		Replicated:    h.Flags&flagShared != 0,
+		Replicated:    h.Flags&flagReplicated != 0,
 		HasTopics:     h.Flags&flagTopics != 0,
 		KeepFromIndex: h.KeepFromIndex,
 	}
@@ -154,23 +158,24 @@ type durableIndexRecord struct {
 
 // EncodeDurableIndex encodes, for the state file, that all entries up to durableIndex have been synced.
 func EncodeDurableIndex(durableIndex uint64) []byte {
-	b, m := make([]byte, DurableIndexSize), durableIndexRecord{DurableIndex: durableIndex}
-	encode(b, &m, &m.Preamble, durableIndexMagic)
+	b := make([]byte, DurableIndexSize)
+	record := durableIndexRecord{DurableIndex: durableIndex}
+	encode(b, &record, &record.Preamble, durableIndexMagic)
 	return b
 }
 
 // parseDurableIndex decodes the index up to which entries are known to have been synced, or returns 0 if it was never
 // written.
 func parseDurableIndex(b []byte) (uint64, error) {
-	var m durableIndexRecord
+	var record durableIndexRecord
 	if IsZero(b) {
 		return 0, nil
 	}
-	_, err := binary.Decode(b, le, &m)
-	if err != nil || m.check(b[:DurableIndexSize], durableIndexMagic, "durable index", errDurableIndex) != nil {
+	_, err := binary.Decode(b, le, &record)
+	if err != nil || record.check(b[:DurableIndexSize], durableIndexMagic, "durable index", errDurableIndex) != nil {
 		return 0, errDurableIndex
 	}
-	return m.DurableIndex, nil
+	return record.DurableIndex, nil
 }
 
 // EncodeHint encodes a hint, a few numbers that the log's caller saves in the state file without a sync, preceded by
@@ -229,10 +234,10 @@ func ParseState(f io.ReaderAt) (s StateFile, err error) {
 		return b
 	}
 	for i := range s.CopyErrs {
-		var now State
-		now, s.CopyErrs[i] = parseState(read(int64(i)*StateSlot, StateSlot))
-		if s.CopyErrs[i] == nil && now.Sequence >= s.Sequence {
-			s.State = now
+		var candidate State
+		candidate, s.CopyErrs[i] = parseState(read(int64(i)*StateSlot, StateSlot))
+		if s.CopyErrs[i] == nil && candidate.Sequence >= s.Sequence {
+			s.State = candidate
 		}
 	}
 	// Two values are stored outside the copies: the entry index up to which the log is known to be synced, and a hint,

@@ -4,6 +4,7 @@ import (
 	"encoding/binary"
 	"errors"
 	"fmt"
+	"math/bits"
 
 	"github.com/zue-log/zue/storage/batch"
 )
@@ -91,37 +92,44 @@ func (s *Summary) EncodeHead(postings int) []byte {
 func ParseSummary(b []byte, load func(bytes int64)) (s Summary, err error) {
 	var h SummaryHeader
 	load(SummaryHeaderSize)
-	// FilterWords, the length of the bitmap of partitions, must be a power of two.
-	if _, err := binary.Decode(b, le, &h); err != nil || h.Segments == 0 || h.FilterWords == 0 || h.FilterWords&(h.FilterWords-1) != 0 {
+	_, err = binary.Decode(b, le, &h)
+	filterIsPowerOfTwo := bits.OnesCount32(h.FilterWords) == 1
+	if err != nil || h.Segments == 0 || !filterIsPowerOfTwo {
 		return s, ErrBadSummary
 	}
-	filter := SummaryHeaderSize + int64(h.Segments)*SummarySegmentSize
-	postings := filter + int64(h.FilterWords)*8
-	if postings+int64(h.Postings)*PostingSize != int64(len(b)) {
+	filterPos := SummaryHeaderSize + int64(h.Segments)*SummarySegmentSize
+	postingsPos := filterPos + int64(h.FilterWords)*8
+	if postingsPos+int64(h.Postings)*PostingSize != int64(len(b)) {
 		return s, ErrBadSummary
 	}
-	load(postings)
-	if err := h.check(b[:postings], summaryMagic, "summary", ErrBadSummary); err != nil {
+	load(postingsPos)
+	if err := h.check(b[:postingsPos], summaryMagic, "summary", ErrBadSummary); err != nil {
 		return s, err
 	}
 	s = Summary{
 		StartLogPos: h.StartLogPos,
 		Segments:    make([]SummarySegment, h.Segments),
 		Filter:      make([]uint64, h.FilterWords),
-		Postings:    b[postings:],
+		Postings:    b[postingsPos:],
 	}
 	_, _ = binary.Decode(b[SummaryHeaderSize:], le, s.Segments) // b is long enough
-	_, _ = binary.Decode(b[filter:], le, s.Filter)
-	// The segments must be in log order, and each one's entries must end between its header and its footer.
-	last := s.StartLogPos.Index
+	_, _ = binary.Decode(b[filterPos:], le, s.Filter)
+	return s, s.checkSegments()
+}
+
+// checkSegments verifies that the segments listed in a summary file are in log order, and that each one's entries end
+// between its header and its footer.
+func (s *Summary) checkSegments() error {
+	previousEndIndex := s.StartLogPos.Index
 	for i := range s.Segments {
-		x := &s.Segments[i]
-		if x.EndLogPos.Index <= last || x.EndFilePos < SegmentHeaderSize || x.FooterFilePos < x.EndFilePos {
-			return s, ErrBadSummary
+		segment := &s.Segments[i]
+		validEnd := SegmentHeaderSize <= segment.EndFilePos && segment.EndFilePos <= segment.FooterFilePos
+		if segment.EndLogPos.Index <= previousEndIndex || !validEnd {
+			return ErrBadSummary
 		}
-		last = x.EndLogPos.Index
+		previousEndIndex = segment.EndLogPos.Index
 	}
-	return s, nil
+	return nil
 }
 
 // AppendTo appends the encoded posting to dst.
@@ -142,8 +150,13 @@ func (s *Posting) AppendTo(dst []byte) []byte {
 // segment has batches of a partition. Its first 4 bytes are a checksum, which ParsePosting does not verify.
 func ParsePosting(b []byte) Posting {
 	b = b[:PostingSize]
-	return Posting{Partition: le.Uint32(b[4:]), SegmentNum: le.Uint32(b[8:]), FirstOffset: le.Uint64(b[12:]),
-		MaxTime: int64(le.Uint64(b[20:])), MaxTimeFromHere: int64(le.Uint64(b[28:]))}
+	return Posting{
+		Partition:       le.Uint32(b[4:]),
+		SegmentNum:      le.Uint32(b[8:]),
+		FirstOffset:     le.Uint64(b[12:]),
+		MaxTime:         int64(le.Uint64(b[20:])),
+		MaxTimeFromHere: int64(le.Uint64(b[28:])),
+	}
 }
 
 // ParsePostingKey decodes the search key of the posting at the start of b, after its 4-byte checksum. A posting is an

@@ -20,7 +20,7 @@ type Walk struct {
 	// Run calls OnEntry for each valid entry, and OnDamage for each damaged range. An error from either ends the scan.
 	OnEntry  func(filePos int64, h EntryHeader, body []byte) error
 	OnDamage func(d Damage) error
-	// Check, if set, can reject an entry whose checksums are correct. The entry then counts as damaged.
+	// ExtraCheck, if set, can reject an entry whose checksums are correct. The entry then counts as damaged.
 	ExtraCheck func(h EntryHeader, body []byte) error
 	// IsEndOfLog is called where no valid entry is found. It returns true if the log just ends there, for example in
 	// preallocated zeros, and false if the bytes are damaged. If it is nil, they always count as damaged.
@@ -43,33 +43,32 @@ type Damage struct {
 // entry that w.IsEndOfLog has accepted as the end of the log. endReason then says why that entry is invalid.
 func (w *Walk) Run(pos int64) (stop int64, endReason error, err error) {
 	// Another process may be appending, so an invalid entry is read up to three times before it counts as damaged.
-	// Source.DiscardBuffer drops the buffered bytes for that. tries counts the failed reads at pos, and -1 restarts the
-	// count.
-	for tries := 0; pos < w.MaxFilePos; tries++ {
-		h, body, bad := w.EntryAt(pos)
+	attempts := 0
+	for pos < w.MaxFilePos {
+		h, body, entryErr := w.EntryAt(pos)
+		attempts++
 		switch {
-		case bad == nil:
+		case entryErr == nil:
 			if err := w.OnEntry(pos, h, body); err != nil {
 				return pos, nil, err
 			}
 			w.LogPos, w.LogPosExact = h.LogPosAfter(), true
 			pos += EntrySize(h.BodyLen)
-			tries = -1
-		case tries == 0:
+			attempts = 0
+		case attempts == 1:
 			// The entry may have been written just after the read.
 			w.Source.DiscardBuffer()
-		case tries == 1 && w.IsEndOfLog != nil:
-			end, err := w.IsEndOfLog(pos, bad)
-			if end || err != nil {
-				return pos, bad, err
+		case attempts == 2 && w.IsEndOfLog != nil:
+			if isEnd, err := w.IsEndOfLog(pos, entryErr); isEnd || err != nil {
+				return pos, entryErr, err
 			}
 			// The log cannot end here, because the entry is known to be synced. That too may have happened just now.
 			w.Source.DiscardBuffer()
 		default:
-			if pos, err = w.damage(pos, h, bad); err != nil {
+			if pos, err = w.skipDamage(pos, h, entryErr); err != nil {
 				return pos, nil, err
 			}
-			tries = -1
+			attempts = 0
 		}
 	}
 	return pos, nil, nil
@@ -102,7 +101,7 @@ func (w *Walk) EntryAt(pos int64) (h EntryHeader, body []byte, err error) {
 	if err := CheckBody(h.Kind, body, h.BodyCRC); err != nil {
 		return h, nil, err
 	}
-	if err := w.follows(&h); err != nil {
+	if err := w.checkSequence(&h); err != nil {
 		return h, nil, err
 	}
 	if w.ExtraCheck != nil {
@@ -111,9 +110,9 @@ func (w *Walk) EntryAt(pos int64) (h EntryHeader, body []byte, err error) {
 	return h, body, err
 }
 
-// follows returns ErrOutOfSequence unless h can be the next entry of the scan. After damage, the exact position is
-// unknown, so any later entry is accepted.
-func (w *Walk) follows(h *EntryHeader) error {
+// checkSequence returns ErrOutOfSequence unless h can be the next entry of the scan. After damage, the exact position
+// is unknown, so any later entry is accepted.
+func (w *Walk) checkSequence(h *EntryHeader) error {
 	if w.LogPosExact {
 		return h.CheckContinues(w.LogPos, w.AllowGaps)
 	}
@@ -123,103 +122,103 @@ func (w *Walk) follows(h *EntryHeader) error {
 	return nil
 }
 
-// damage determines how far the damage at file position pos extends, and reports it to w.OnDamage. h is the entry
+// skipDamage determines how far the damage at file position pos extends, and reports it to w.OnDamage. h is the entry
 // header at pos, or zero if that is invalid. It returns the position where the scan continues.
-func (w *Walk) damage(pos int64, h EntryHeader, bad error) (next int64, err error) {
-	d := Damage{FromFilePos: pos, Err: bad}
-	// Name the damaged entry. w.LogPos is the log position before it, unless earlier damage has made that unknown.
+func (w *Walk) skipDamage(pos int64, h EntryHeader, entryErr error) (next int64, err error) {
+	d := Damage{FromFilePos: pos, Err: entryErr}
+	headerValid := h.Kind != 0
 	if w.LogPosExact {
 		d.Index, d.Offset = w.LogPos.Index+1, w.LogPos.Offset
-	} else if h.Kind != 0 {
+	} else if headerValid {
 		d.Index, d.Offset = h.Index, h.Offset
 	}
-	at, known := w.LogPos, false
-	size := EntrySize(h.BodyLen)
-	fits := h.Kind != 0 && size <= w.MaxFilePos-pos
-	outOfOrder := errors.Is(bad, ErrOutOfSequence) // a valid entry, but not the next one
+	entryEnd := pos + EntrySize(h.BodyLen)
+	lengthValid := headerValid && entryEnd <= w.MaxFilePos
+	outOfSequence := errors.Is(entryErr, ErrOutOfSequence)
+	jumpsAhead := outOfSequence && h.Index > w.LogPos.Index
+	onlyBodyDamaged := lengthValid && w.checkSequence(&h) == nil
+	logPos, exact := w.LogPos, false
 	switch {
-	case fits && (w.follows(&h) == nil || outOfOrder && h.Index > w.LogPos.Index):
-		// The header is valid, and either only the body is damaged, or the index jumps ahead. Skip just this entry, and
-		// expect the next one to follow it.
-		at, known = h.LogPosAfter(), true
-		next = pos + size
-		d.ToFilePos = next
-	case fits && outOfOrder:
+	case onlyBodyDamaged, lengthValid && jumpsAhead:
+		// Skip just this entry, and expect the next one to follow it.
+		logPos, exact = h.LogPosAfter(), true
+		d.ToFilePos, next = entryEnd, entryEnd
+	case lengthValid && outOfSequence:
 		// The entry is intact, but has an old index. Search for the next header after it.
-		d.ToFilePos = w.FindNextHeader(pos+size, &next)
+		d.ToFilePos = w.FindNextHeader(entryEnd, &next)
 	default:
 		// The length cannot be trusted, so search from the next possible position of a header.
 		d.ToFilePos = w.FindNextHeader(pos+EntryAlign, &next)
 	}
 	err = w.OnDamage(d)
-	w.LogPos, w.LogPosExact = at, known
+	w.LogPos, w.LogPosExact = logPos, exact
 	return next, err
 }
 
 // FindNextHeader finds where the scan can continue after damage. Starting at fromPos, it searches the file for the
 // header of an entry later than w.LogPos. It sets *next to that header's position, or to w.MaxFilePos if there is none.
 // It returns the end of the damaged range, which is normally *next.
-func (w *Walk) FindNextHeader(fromPos int64, next *int64) (to int64) {
+func (w *Walk) FindNextHeader(fromPos int64, next *int64) (damageEnd int64) {
 	*next = w.MaxFilePos
-	// scan visits each valid header until the callback returns false. used is the position after the last non-zero
-	// byte.
-	used := w.scan(fromPos, func(at int64, h *EntryHeader) bool {
+	nonZeroEnd := w.searchHeaders(fromPos, func(at int64, h *EntryHeader) (keepSearching bool) {
 		if EntrySize(h.BodyLen) > w.MaxFilePos-at {
-			return true // the entry would extend past the limit, so keep searching
+			return true // the entry would extend past the limit
 		}
 		*next = at
 		return false
 	})
 	if *next == w.MaxFilePos && w.IsEndOfLog != nil {
 		// No entry follows, and the log may end here. The trailing zeros are then unused space, not damage.
-		return min(used, w.MaxFilePos)
+		return min(nonZeroEnd, w.MaxFilePos)
 	}
 	return *next
 }
 
-// ScanLaterHeaders helps to tell damage from a torn write when a walk has stopped at invalid bytes at pos. It searches
-// the rest of the file for valid headers of later entries. Each header records up to which index the log was synced
-// when it was written. ScanLaterHeaders calls visit with the header's file position and that index. If the index covers
-// the invalid entry, that entry was not torn. ScanLaterHeaders returns the file position after the last non-zero byte.
-func (w *Walk) ScanLaterHeaders(pos int64, visit func(at int64, durableIndex uint64)) (used int64) {
-	return w.scan(pos, func(at int64, h *EntryHeader) bool {
+// ScanLaterHeaders searches the file from pos on for valid headers of later entries, to tell damage at pos from a torn
+// write. Each header records up to which index the log had been synced, and a synced entry cannot be torn. visit gets
+// each header's file position and that index. The result is the file position after the last non-zero byte.
+func (w *Walk) ScanLaterHeaders(pos int64, visit func(at int64, durableIndex uint64)) (nonZeroEnd int64) {
+	return w.searchHeaders(pos, func(at int64, h *EntryHeader) bool {
 		visit(at, h.DurableIndex)
 		return true
 	})
 }
 
-// scan searches the file from pos on for valid headers of entries later than w.LogPos, and calls visit for each until
-// visit returns false. It skips unreadable blocks. It returns the position after the last non-zero byte that it has
-// seen; unreadable bytes count as non-zero.
-func (w *Walk) scan(pos int64, visit func(at int64, h *EntryHeader) bool) (used int64) {
-	pos = (pos + EntryAlign - 1) &^ (EntryAlign - 1) // round up: entries start at multiples of EntryAlign
-	used = pos
+// alignUp rounds pos up to the next file position at which an entry can start.
+func alignUp(pos int64) int64 { return (pos + EntryAlign - 1) &^ (EntryAlign - 1) }
+
+// searchHeaders searches the file from pos on for valid headers of entries later than w.LogPos, and calls visit for
+// each until visit returns false. It skips unreadable blocks. It returns the position after the last non-zero byte that
+// it has seen; unreadable bytes count as non-zero.
+func (w *Walk) searchHeaders(pos int64, visit func(at int64, h *EntryHeader) bool) (nonZeroEnd int64) {
+	pos = alignUp(pos)
+	nonZeroEnd = pos
 	for pos < w.MaxFilePos {
 		b, err := w.Source.Read(pos, min(walkChunk, w.MaxFilePos-pos))
-		bad, _ := errors.AsType[*UnreadableError](err)
-		if bad != nil && bad.From > pos {
-			b, _ = w.Source.Read(pos, bad.From-pos) // read only up to the unreadable block; b is empty if that fails too
+		unreadable, _ := errors.AsType[*UnreadableError](err)
+		if unreadable != nil && unreadable.From > pos {
+			b, _ = w.Source.Read(pos, unreadable.From-pos) // b is empty if this shorter read fails too
 		}
 		if n := lastNonZero(b); n > 0 {
-			used = pos + n
+			nonZeroEnd = pos + n
 			// Skip the trailing zeros, except for one header's length, because a header may end with zeros.
 			if !w.scanBytes(pos, b[:min(int64(len(b)), n+EntryHeaderSize)], visit) {
-				return used
+				return nonZeroEnd
 			}
 		}
 		switch {
-		case bad != nil:
-			w.LastReadError = bad
-			used = min(bad.To, w.MaxFilePos)
-			pos = (bad.To + EntryAlign - 1) &^ (EntryAlign - 1)
+		case unreadable != nil:
+			w.LastReadError = unreadable
+			nonZeroEnd = min(unreadable.To, w.MaxFilePos)
+			pos = alignUp(unreadable.To)
 		case len(b) < walkChunk:
-			return used
+			return nonZeroEnd
 		default:
 			// Overlap the chunks, because a header may cross their border.
 			pos += walkChunk - EntryHeaderSize + EntryAlign
 		}
 	}
-	return used
+	return nonZeroEnd
 }
 
 // scanBytes searches b, which starts at file position pos, for entry headers, by trying each aligned position. It calls
