@@ -136,9 +136,9 @@ func (n *Node) enqueue(term uint64, a *core.Append, done func(*core.Append)) boo
 	return due
 }
 
-// propose passes the entries that are ready in the append queue to the core for replication. streams reports whether
-// one of their callers may append more without waiting for the result.
-func (n *Node) propose(c *core.Core) (streams bool) {
+// propose passes the entries that are ready in the append queue to the core for replication. pipelining reports whether
+// one of their producers may append more without waiting for the result.
+func (n *Node) propose(c *core.Core) (pipelining bool) {
 	n.mu.Lock()
 	if n.stopped {
 		// Do not wait for more records, so that the core rejects the waiting appends now.
@@ -176,7 +176,8 @@ func (n *Node) reportAppended(a *core.Append, now time.Time) {
 	records, bytes := 0, 0
 	for i := range a.Batches {
 		if b := &a.Batches[i]; b.Err == nil {
-			records, bytes = records+int(b.OffsetCount()), bytes+b.Length
+			records += int(b.OffsetCount())
+			bytes += b.Length
 		}
 	}
 	if records > 0 {

@@ -26,6 +26,12 @@ const (
 	tierInterval = time.Second
 )
 
+// Values for the flush argument of uploadEntries.
+const (
+	uploadWhenDue = false
+	uploadNow     = true
+)
+
 // Backup configures the bucket that holds the continuous backup and the tiered records. See
 // docs/internals/continuous-backup.md and docs/internals/tiered-storage.md.
 type Backup = upload.Config
@@ -63,18 +69,22 @@ func (n *Node) startBackup(ctx context.Context) {
 		ArchivedSegmentBytes: int(archivedBytes),
 		Now:                  func() time.Duration { return time.Since(start) },
 		Tier: upload.TierOptions{
-			ExpiredLocally: n.cleaner.ExpiredLocally, MinWait: n.opts.MinBound, Pace: n.newUploadPace(),
-			DiskBytes: func() int64 { _, size := n.opts.Free(); return size },
+			ExpiredLocally: n.cleaner.ExpiredLocally,
+			MinWait:        n.opts.MinBound,
+			Pace:           n.newUploadPace(),
+			DiskBytes:      func() int64 { _, size := n.opts.Free(); return size },
 		},
-		Pace: n.newUploadPace(), Random: random,
+		Pace:   n.newUploadPace(),
+		Random: random,
 	})
 	n.tieringWake = make(chan struct{}, 1)
 	n.uploadLock = make(chan struct{}, 1)
 	n.cache = partition.NewCache(partition.CacheOptions{
 		Bucket: repository.WithFallbacks(n.opts.Backup.Buckets()...),
-		Bytes:  n.opts.MemoryBytes / 2, Logger: n.opts.Logger,
+		Bytes:  n.opts.MemoryBytes / 2,
+		Logger: n.opts.Logger,
 	})
-	n.repeat(ctx, n.uploader.Period(), nil, func() { n.uploadEntries(ctx, false) })
+	n.repeat(ctx, n.uploader.Period(), nil, func() { n.uploadEntries(ctx, uploadWhenDue) })
 	n.repeat(ctx, n.uploader.Period(), nil, func() { n.uploader.Maintain(ctx) })
 	n.repeat(ctx, n.uploader.Period(), nil, func() { n.uploader.Scrub(ctx) })
 	n.repeat(ctx, min(tierInterval, n.opts.CleanInterval), n.tieringWake, func() {
@@ -99,10 +109,7 @@ func random() uint64 {
 func (n *Node) newUploadPace() func(ctx context.Context, bytes int) {
 	pace := limiter{rate: n.opts.CatchUpRate, interval: uploadPause}
 	return func(ctx context.Context, bytes int) {
-		// The limit depends on how much clients append, so copy the node's counter of appended bytes.
-		pace.appendedBytes.Store(n.limiter.appendedBytes.Load())
-		pace.spend(bytes)
-		_ = pace.wait(ctx) // the request ends with ctx, too
+		_ = pace.throttle(ctx, bytes, n.limiter.appendedBytes.Load()) // fails only if ctx ends, as does the upload
 	}
 }
 
@@ -138,7 +145,7 @@ func (n *Node) uploadEntries(ctx context.Context, flush bool) {
 // after an error, which it logs, and when ctx ends.
 func (n *Node) FlushBackup(ctx context.Context) {
 	if n.uploader != nil && ctx.Err() == nil {
-		n.uploadEntries(ctx, true)
+		n.uploadEntries(ctx, uploadNow)
 	}
 }
 

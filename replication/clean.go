@@ -39,10 +39,11 @@ const (
 // repeatCleaning calls do, a task that removes old records, every CleanInterval until ctx ends, and more often while
 // the disk is full. It logs each error unless the previous call returned the same one.
 func (n *Node) repeatCleaning(ctx context.Context, do func() error) {
-	ticks, whileFull := time.NewTicker(n.opts.CleanInterval), time.NewTicker(fullDiskInterval)
+	ticks := time.NewTicker(n.opts.CleanInterval)
+	whileFull := time.NewTicker(fullDiskInterval)
 	defer ticks.Stop()
 	defer whileFull.Stop()
-	known := "" // the last problem that was logged
+	lastProblem := "" // the last problem that was logged
 	for {
 		select {
 		case <-ticks.C:
@@ -59,10 +60,10 @@ func (n *Node) repeatCleaning(ctx context.Context, do func() error) {
 		if err != nil && ctx.Err() == nil && !errors.Is(err, storage.ErrClosed) && !errors.Is(err, ErrStopped) {
 			problem = err.Error()
 		}
-		if problem != known && problem != "" {
+		if problem != lastProblem && problem != "" {
 			n.opts.Logger.Warn("cannot remove old records", "node", n.opts.Core.Self, "err", err)
 		}
-		known = problem
+		lastProblem = problem
 	}
 }
 
@@ -81,8 +82,12 @@ func (n *Node) reportCleaned(ctx context.Context) (core.Expiry, error) {
 		needs := n.cleaner.Needs()
 		space := n.checkDisk()
 		return c.ReportCleaning(core.CleanerReport{
-			Progress:     n.cleaner.Progress(),
-			CleanerNeeds: core.CleanerNeeds{FreeSpace: space, WantsCleanUpTo: needs.CleanUpToIndex, WakeAtMillis: needs.ClockEntryAtMillis},
+			Progress: n.cleaner.Progress(),
+			CleanerNeeds: core.CleanerNeeds{
+				FreeSpace:      space,
+				WantsCleanUpTo: needs.CleanUpToIndex,
+				WakeAtMillis:   needs.ClockEntryAtMillis,
+			},
 		}), nil
 	})
 }
@@ -97,25 +102,25 @@ func (n *Node) Delay() Delay { return n.cleaner.Delay() }
 // expire enforces retention. It reports the cleaner's progress to the core and, if this node leads, advances the log
 // start offsets past the records that have expired.
 func (n *Node) expire(ctx context.Context) error {
-	e, err := n.reportCleaned(ctx)
+	expiry, err := n.reportCleaned(ctx)
 	if err != nil {
 		return err
 	}
-	if e.NowMillis == 0 {
+	if expiry.NowMillis == 0 {
 		// This node does not lead, or does not know the cluster's time.
 		return nil
 	}
 	// Nodes may have been started with different default retentions. The leader's default is "disputed" unless a
 	// majority would delete at least as much. Warn about that.
-	n.noteDisputes(e)
-	starts, err := n.cleaner.Expired(e.NowMillis)
+	n.noteDisputes(expiry)
+	starts, err := n.cleaner.Expired(expiry.NowMillis)
 	if err != nil {
 		return err
 	}
 	// Append the new log start offsets, except for partitions that use a disputed default.
-	for part := range slices.Chunk(e.Permitted(n.catalog, starts), catalog.MaxStarts) {
+	for part := range slices.Chunk(expiry.Permitted(n.catalog, starts), catalog.MaxStarts) {
 		// If it fails, the next call finds the same records again.
-		_ = n.Append(ctx, core.NewControl(catalog.AdvanceLogStarts(e.SettingsVersion, part...)))
+		_ = n.Append(ctx, core.NewControl(catalog.AdvanceLogStarts(expiry.SettingsVersion, part...)))
 	}
 	return nil
 }
@@ -167,21 +172,25 @@ func (n *Node) freeSpace() (space core.FreeSpace, segmentBytes int64) {
 	case free >= reserve/2:
 		return core.SpaceForReserved, segment
 	}
-	// The disk is full, perhaps because of other programs, but the log's preallocated files may still have space: the
-	// rest of the active segment (UnusedBytes), and the file for the next segment (PreparedBytes).
+	// The disk is full, perhaps because of other programs, but the log's preallocated files may still have space.
 	m := n.log.Metrics()
-	allocated := m.UnusedBytes
-	// The prepared file counts only if the disk has no room for another one. If it has room, using the file would make
-	// the log allocate the next one, and take the space that the cleaner needs.
-	if free < m.PreparedBytes {
-		allocated += m.PreparedBytes
-	}
 	segment = min(segment, m.FileBytes) // the first segments are smaller
 	// A quarter of a segment is kept for the entries that remove old records.
-	if allocated > segment/4 {
+	if preallocatedBytes(m, free) > segment/4 {
 		return core.SpaceForReserved, segment
 	}
 	return core.SpaceForNone, segment
+}
+
+// preallocatedBytes returns how much the log can append without taking any of the disk's free space.
+func preallocatedBytes(log storage.Metrics, freeBytes int64) int64 {
+	restOfActiveSegment := log.UnusedBytes
+	nextSegmentFile := log.PreparedBytes
+	if freeBytes >= nextSegmentFile {
+		// That file does not count, because using it would make the log preallocate another one from the free space.
+		return restOfActiveSegment
+	}
+	return restOfActiveSegment + nextSegmentFile
 }
 
 // entryBytes returns an upper bound for the bytes that the entries of a write take in the log.
@@ -190,7 +199,8 @@ func entryBytes(w *core.Write) int64 { return int64(w.Bytes() + len(w.Entries())
 // needsFreeSpace reports whether the free disk space must be checked before a write, because the write may not fit into
 // the active segment. It is always false on a single server, which survives a failed write.
 func (n *Node) needsFreeSpace(w *core.Write) bool {
-	return !w.MayFail() && entryBytes(w) > n.log.Metrics().UnusedBytes
+	failureIsFatal := !w.MayFail()
+	return failureIsFatal && entryBytes(w) > n.log.Metrics().UnusedBytes
 }
 
 // hasUserRecords reports whether a write contains records of a user's topic, as opposed to a reserved (internal)
@@ -206,29 +216,28 @@ func (n *Node) hasUserRecords(w *core.Write) bool {
 	return false
 }
 
-// freeBytesToAwait decides whether the write w, which starts a new segment, must wait for the cleaner to free disk
-// space. It returns the number of free bytes to wait for, or 0 to write at once. free is the current free space.
-// reserve is the space that the node tries to keep free; the cleaner needs half of it in order to rewrite segments.
-//
-// A write with users' records waits rather than use the cleaner's half. That is safe, because the leader stops
-// accepting such records when the disks are full. Other entries keep arriving, and some of them tell the cleaner what
-// it may remove, so they wait only if their write would otherwise fail.
+// freeBytesToAwait returns how much disk space must be free before the write w may start a new segment, or 0 to write
+// at once. reserve is the space that the node tries to keep free, of which the cleaner needs half to rewrite segments.
 func (n *Node) freeBytesToAwait(w *core.Write, free, reserve int64) int64 {
-	// prepared is the size of the file that is preallocated for the new segment, or 0. The write uses that file, and
-	// the log then preallocates another one. left estimates the free space after both steps.
-	prepared, bytes, segment := n.log.Metrics().PreparedBytes, entryBytes(w), n.opts.Core.SegmentBytes
-	left := free + prepared - segment - bytes
+	// The write uses the file that is preallocated for the new segment, if any. The log then preallocates another one.
+	preallocated := n.log.Metrics().PreparedBytes
+	writeBytes := entryBytes(w)
+	segmentBytes := n.opts.Core.SegmentBytes
+	freeAfterWrite := free + preallocated - segmentBytes - writeBytes
+	needsNewFile := writeBytes > preallocated
 	switch {
-	case left >= reserve/2:
+	case freeAfterWrite >= reserve/2:
 		return 0
-	case bytes <= prepared && free < prepared:
-		// The write fits into the preallocated file, and there is no room for another one, so it uses no free space.
+	case !needsNewFile && free < preallocated:
+		// There is no room to preallocate another file, so the write uses no free space.
 		return 0
 	case n.hasUserRecords(w):
+		// Users' records can safely wait, because the leader stops accepting more when the disks are full.
 		return reserve
-	case bytes > prepared:
-		// The write has no users' records, but needs a new file. Wait only until that file fits.
-		return min(reserve, segment+segment/4+bytes) // the quarter is for its indexes, and for the cleaner
+	case needsNewFile:
+		// Other entries keep arriving, and may tell the cleaner what to remove, so they wait only until the file fits.
+		margin := segmentBytes / 4 // for its indexes, and for the cleaner
+		return min(reserve, segmentBytes+margin+writeBytes)
 	}
 	return 0
 }
@@ -252,7 +261,8 @@ func (n *Node) awaitFreeSpace(ctx context.Context, w *core.Write) {
 	ticks := time.NewTicker(n.opts.Tick)
 	defer ticks.Stop()
 	// Wait for two runs, because the one in progress may have begun before the node applied the earlier entries.
-	for enough := n.cleanerRuns.Load() + 2; n.cleanerRuns.Load() < enough && free < wanted; free, _ = n.Reserve() {
+	giveUpAtRun := n.cleanerRuns.Load() + 2
+	for n.cleanerRuns.Load() < giveUpAtRun && free < wanted {
 		select {
 		case <-ticks.C:
 		case <-n.stop:
@@ -260,6 +270,7 @@ func (n *Node) awaitFreeSpace(ctx context.Context, w *core.Write) {
 		case <-ctx.Done():
 			return
 		}
+		free, _ = n.Reserve()
 	}
 }
 
@@ -311,17 +322,17 @@ func (n *Node) newCleaner(ctx context.Context) *cleaner.Cleaner {
 		now = func() time.Duration { _, uptime := clocks(); return uptime + time.Millisecond }
 	}
 	return cleaner.New(cleaner.Options{
-		Now: now, MinBound: n.opts.MinBound,
-		Log: n.log, Catalog: n.catalog, CompactedUpTo: n.core.Watermarks().Current().CompactedUpTo,
-		SegmentBytes: n.opts.Core.SegmentBytes, Logger: n.opts.Logger,
-		CompactionMemory: int64(n.opts.MemoryBytes) / 8 * 3, ReservedTopics: n.opts.Core.ReservedTopics,
-		Free:    n.freeForCleaner,
-		Damaged: n.Damaged, // until damage is repaired, it keeps all nodes from removing tombstones
-		Pace: func(bytes int) error {
-			// Tell the throttle how much the clients have appended, so that it knows whether they are active.
-			pace.appendedBytes.Store(n.limiter.appendedBytes.Load())
-			pace.spend(bytes)
-			return pace.wait(ctx)
-		},
+		Now:              now,
+		MinBound:         n.opts.MinBound,
+		Log:              n.log,
+		Catalog:          n.catalog,
+		CompactedUpTo:    n.core.Watermarks().Current().CompactedUpTo,
+		SegmentBytes:     n.opts.Core.SegmentBytes,
+		Logger:           n.opts.Logger,
+		CompactionMemory: int64(n.opts.MemoryBytes) / 8 * 3,
+		ReservedTopics:   n.opts.Core.ReservedTopics,
+		Free:             n.freeForCleaner,
+		Damaged:          n.Damaged, // until damage is repaired, it keeps all nodes from removing tombstones
+		Pace:             func(bytes int) error { return pace.throttle(ctx, bytes, n.limiter.appendedBytes.Load()) },
 	})
 }

@@ -57,6 +57,13 @@ func (f *feed) put(m *core.Message) bool {
 	}
 }
 
+// dropQueued makes the feed discard the messages that now wait for the follower, by changing the count that they were
+// queued with. It is called when an earlier message was lost, because raft then sends all their entries again.
+func (f *feed) dropQueued() { f.lossCount.Add(1) }
+
+// hasBacklog reports whether messages to the follower are still waiting in f, which may be nil.
+func (f *feed) hasBacklog() bool { return f != nil && f.queued.Load() > 0 }
+
 // run sends messages until the queue is closed. It drops them after ctx has ended.
 func (f *feed) run(ctx context.Context) {
 	for next := range f.queue {
@@ -77,14 +84,16 @@ func (f *feed) send(ctx context.Context, m *core.Message) {
 	}
 	// Wait for the rate limit of lagging followers, and for space in the transport. Do so before reading the entries,
 	// so that they are sent soon after their checksums were verified.
-	if m.CatchUp() && n.limiter.wait(ctx) != nil || !f.waitForTransport(ctx) {
+	if m.CatchUp() && n.limiter.wait(ctx) != nil {
+		return
+	}
+	if !f.waitForTransport(ctx) {
 		return
 	}
 	loaded, release, err := m.Load(n.log)
 	if err != nil {
-		// Changing f.lossCount makes the feed drop the messages that are queued behind this one. Entries that were read
-		// before the error are still sent.
-		f.lossCount.Add(1)
+		// Entries that were read before the error are still sent, but the messages behind this one are useless.
+		f.dropQueued()
 		_ = n.submit(ctx, func(c *core.Core) { c.LoadFailed(m, err) }) // fails only if the node has stopped
 	}
 	if loaded == nil {

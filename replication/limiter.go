@@ -42,6 +42,14 @@ func (l *limiter) spend(n int) {
 	l.budgetBytes -= int64(n)
 }
 
+// throttle charges doneBytes of background work, and blocks until the rate limit permits more, or ctx ends. The limit
+// depends on how busy the clients are, so the caller also passes the total that they have appended to the log.
+func (l *limiter) throttle(ctx context.Context, doneBytes int, totalAppendedBytes int64) error {
+	l.appendedBytes.Store(totalAppendedBytes)
+	l.spend(doneBytes)
+	return l.wait(ctx)
+}
+
 // wait blocks until the rate limit permits more bytes. If ctx ends first, it returns the context's error.
 func (l *limiter) wait(ctx context.Context) error {
 	for {
@@ -62,20 +70,9 @@ func (l *limiter) wait(ctx context.Context) error {
 func (l *limiter) pause(now time.Time) time.Duration {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	since, interval := now.Sub(l.updated), cmp.Or(l.interval, limiterInterval)
-	if since >= interval {
-		appended := l.appendedBytes.Load()
-		if appended > l.countedBytes {
-			l.lastAppend = now
-		}
-		if since > idleAfter { // the limiter was not in use, so grant only one interval's budget for that time
-			l.countedBytes, since = appended, interval
-		}
-		// Grant the configured rate, or a multiple of the newly appended bytes if that is more, so followers catch up.
-		more := max(int64(float64(l.rate)*since.Seconds()), (appended-l.countedBytes)*catchUpFactor)
-		// Debt carries over, but unused budget does not, because a saved-up burst would slow down appends.
-		l.budgetBytes = min(l.budgetBytes+more, more)
-		l.countedBytes, l.updated, since = appended, now, 0
+	interval := cmp.Or(l.interval, limiterInterval)
+	if now.Sub(l.updated) >= interval {
+		l.refill(now, interval)
 	}
 	// While clients append nothing, there is no limit.
 	if now.Sub(l.lastAppend) > idleAfter {
@@ -85,5 +82,26 @@ func (l *limiter) pause(now time.Time) time.Duration {
 	if l.budgetBytes > 0 {
 		return 0
 	}
-	return interval - since
+	return interval - now.Sub(l.updated)
+}
+
+// refill grants background work, such as a follower's catch-up, its budget for the time since the last refill. The
+// caller holds l.mu.
+func (l *limiter) refill(now time.Time, interval time.Duration) {
+	elapsed := now.Sub(l.updated)
+	totalAppended := l.appendedBytes.Load()
+	newlyAppended := totalAppended - l.countedBytes
+	if newlyAppended > 0 {
+		l.lastAppend = now
+	}
+	if elapsed > idleAfter { // the limiter was not in use, so grant only one interval's budget for that time
+		elapsed = interval
+		newlyAppended = 0
+	}
+	// Grant more than the configured rate if that is needed to outpace the appends.
+	grantBytes := max(int64(float64(l.rate)*elapsed.Seconds()), newlyAppended*catchUpFactor)
+	// Debt carries over, but unused budget does not, because a saved-up burst would slow down appends.
+	l.budgetBytes = min(l.budgetBytes+grantBytes, grantBytes)
+	l.countedBytes = totalAppended
+	l.updated = now
 }

@@ -104,21 +104,17 @@ const maxInputs = 1024
 // this other node is missing. The core itself runs on the goroutine of whichever caller has new input (see runCore), or
 // else on the goroutine of the run method.
 type Node struct {
-	opts     Options
-	log      *storage.Log
-	catalog  *catalog.Reader
-	inputs   chan func(*core.Core) // calls that wait for their turn on the core
-	wake     chan struct{}         // has a token when run must check for work
-	repairs  chan *core.Repair     // steps for the goroutine that repairs the log
-	repaired chan *core.Repair     // the steps that it has finished
-	// repairSteps has the unfinished steps, of which only the first is in the channels. coreLock protects it. It stays
-	// short, because each repair and each state transfer waits for its own step.
-	repairSteps []*core.Repair
-	limiter     limiter // throttles what is sent to lagging followers
-	cleaner     *cleaner.Cleaner
-	uploader    *upload.Uploader // nil without a bucket
-	cache       *partition.Cache // nil without a bucket
-	uploadLock  chan struct{}    // has a token during a call of uploader.Ship
+	opts       Options
+	log        *storage.Log
+	catalog    *catalog.Reader
+	inputs     chan func(*core.Core) // calls that wait for their turn on the core
+	wake       chan struct{}         // has a token when run must check for work
+	repairs    repairQueue
+	limiter    limiter // throttles what is sent to lagging followers
+	cleaner    *cleaner.Cleaner
+	uploader   *upload.Uploader // nil without a bucket
+	cache      *partition.Cache // nil without a bucket
+	uploadLock chan struct{}    // has a token during a call of uploader.Ship
 
 	tieringWake chan struct{} // has a token when uploads to tiered storage should run at once; nil without a bucket
 
@@ -157,9 +153,8 @@ type Node struct {
 	diskCheckAtBytes int64 // value of limiter.appendedBytes at which checkDisk is due
 }
 
-// Start starts a node. Its log must stay open until Stop has returned. Start returns an error for invalid options, and
-// the errors of [core.New].
-func Start(o Options) (*Node, error) {
+// setDefaults fills in the options that are not set.
+func (o *Options) setDefaults() {
 	if o.Logger == nil {
 		o.Logger = slog.New(slog.DiscardHandler)
 	}
@@ -176,6 +171,12 @@ func Start(o Options) (*Node, error) {
 	if o.NodesChanged == nil {
 		o.NodesChanged = func([]core.Node) {}
 	}
+}
+
+// Start starts a node. Its log must stay open until Stop has returned. Start returns an error for invalid options, and
+// the errors of [core.New].
+func Start(o Options) (*Node, error) {
+	o.setDefaults()
 	if o.Tick <= 0 || o.Transport == nil || o.CatchUpRate < 0 {
 		return nil, errors.New(
 			"replication: Tick must be positive, CatchUpRate must not be negative, and Transport is required")
@@ -184,8 +185,8 @@ func Start(o Options) (*Node, error) {
 		return nil, fmt.Errorf("replication: MemoryBytes %d: must be at least %d", o.MemoryBytes, MinMemoryBytes)
 	}
 	var n *Node
-	// A negative BackupRetention tells the core that there is no bucket.
-	o.Core.BackupRetention = -time.Second
+	const noBucket = -time.Second
+	o.Core.BackupRetention = noBucket
 	if o.Backup.Bucket != nil {
 		o.Core.BackupRetention = cmp.Or(o.Backup.BackupRetention, upload.DefaultKeep)
 		// Keep the cleaner away from entries that the backup has not uploaded yet.
@@ -209,9 +210,11 @@ func Start(o Options) (*Node, error) {
 			done:   make(chan writeResult, maxWrites+maxWritesInProgress+1),
 		},
 		delayedCommits: delayed{messages: map[core.NodeID]*core.Message{}, timer: time.NewTimer(0)},
-		repairs:        make(chan *core.Repair, 1), repaired: make(chan *core.Repair, 1),
-		stop: make(chan struct{}), ended: make(chan struct{}),
-		feeds: map[core.NodeID]*feed{}, limiter: limiter{rate: o.CatchUpRate},
+		repairs:        repairQueue{toRun: make(chan *core.Repair, 1), finished: make(chan *core.Repair, 1)},
+		stop:           make(chan struct{}),
+		ended:          make(chan struct{}),
+		feeds:          map[core.NodeID]*feed{},
+		limiter:        limiter{rate: o.CatchUpRate},
 	}
 	n.refusals.Store(new(refusals))
 	n.queue.Unsynced = o.Core.Unsynced
@@ -223,10 +226,10 @@ func Start(o Options) (*Node, error) {
 	n.startBackup(ctx)
 	n.tasks.Go(func() { n.run(endTasks) })
 	n.tasks.Go(func() { n.repeatCleaning(ctx, func() error { return n.clean(ctx) }) })
-	// Retention has its own goroutine, so that it does not wait for the cleaner.
-	n.tasks.Go(func() { n.repeatCleaning(ctx, func() error { return n.expire(ctx) }) }) // cleaning can take hours
+	// Retention has its own goroutine, because a run of the cleaner can take hours.
+	n.tasks.Go(func() { n.repeatCleaning(ctx, func() error { return n.expire(ctx) }) })
 	n.tasks.Go(func() { n.write(ctx) })
-	n.tasks.Go(n.runRepairs)
+	n.tasks.Go(func() { n.repairs.run(n.log) })
 	go func() {
 		n.tasks.Wait()
 		close(n.ended)
@@ -255,7 +258,7 @@ func (n *Node) Stop() {
 // themselves. When the node has stopped, it calls endTasks to cancel the background tasks.
 func (n *Node) run(endTasks func()) {
 	defer n.writer.close()
-	defer close(n.repairs)
+	defer close(n.repairs.toRun)
 	defer func() {
 		endTasks()
 		for _, f := range n.feeds {
@@ -267,7 +270,8 @@ func (n *Node) run(endTasks func()) {
 	defer n.delayedCommits.timer.Stop()
 	defer n.queueTimer.Stop()
 	stop := n.stop
-	for event := func() {}; ; event = func() {} {
+	for {
+		event := func() {}       // what to do once the core is locked
 		var more <-chan struct{} // nil blocks
 		if n.hasWork() {
 			more = closedChan
@@ -275,7 +279,7 @@ func (n *Node) run(endTasks func()) {
 		select {
 		case <-more:
 		case <-n.wake:
-		case r := <-n.repaired:
+		case r := <-n.repairs.finished:
 			event = func() { n.finishRepair(n.core, r) }
 		case <-n.delayedCommits.timer.C: // followers must now get the commit index, even without new entries
 			event = n.sendDelayed
@@ -380,14 +384,14 @@ func (n *Node) runCoreOnce() core.Output {
 		n.checkDisk()
 	}
 	n.takeInputs(c)
-	streams := n.propose(c) // true if a caller may append more without waiting for its result
-	out := n.handleOutput(c, streams)
+	producersPipelining := n.propose(c)
+	out := n.handleOutput(c, producersPipelining)
 	err := c.Err()
 	if err != nil {
 		n.opts.Logger.Error("the node has failed", "node", n.opts.Core.Self, "err", err)
 	}
-	// Stop after a failure, or when a requested shutdown has finished its last write.
-	if err != nil || n.closing && n.writer.unfinished == 0 {
+	shutdownComplete := n.closing && n.writer.unfinished == 0
+	if err != nil || shutdownComplete {
 		n.stopped = true
 		n.leaderTerm.Store(0)
 		n.rejectRemaining(c, cmp.Or(err, ErrStopped))
@@ -410,35 +414,41 @@ func (n *Node) takeInputs(c *core.Core) {
 	}
 }
 
-// handleOutput sends the core's messages, and starts its writes and repairs. streams is true if some producer will
-// append more records without waiting for the result of the current ones.
-//
-// A single server writes to the disk directly in this function, which saves two goroutine switches for each write. It
-// can afford to block, because it sends no heartbeats.
-func (n *Node) handleOutput(c *core.Core, streams bool) core.Output {
-	out := c.Ready()
-	n.logConflicts(&out)
-	// Write directly on a single server (Solo), if no earlier write is unfinished. But do not block on an fsync while a
-	// producer streams, because its next records could be accepted during that time.
-	for n.queue.Solo && (n.queue.Unsynced || !streams) && n.writer.unfinished == 0 && len(out.Writes) > 0 {
+// writeInline executes the log writes in out on the caller's goroutine, which saves two goroutine switches for each. It
+// returns out together with the output that the finished writes have caused. It does nothing while the writer's
+// goroutine has earlier writes to finish.
+func (n *Node) writeInline(c *core.Core, out core.Output) core.Output {
+	for n.writer.unfinished == 0 && len(out.Writes) > 0 {
 		for _, w := range out.Writes {
 			if c.Err() == nil {
 				n.limiter.appendedBytes.Add(int64(w.Bytes()))
 				c.Written(w, w.Do(n.log))
 			}
 		}
-		// The finished writes cause more output. Merge it with the output that has not been handled yet.
 		next := c.Ready()
 		next.Appends = append(out.Appends, next.Appends...)
 		next.ReadIndexRequests = append(out.ReadIndexRequests, next.ReadIndexRequests...)
 		next.Repairs = append(out.Repairs, next.Repairs...)
 		next.RepairOutcomes = append(out.RepairOutcomes, next.RepairOutcomes...)
-		next.RecompactFrom = cmp.Or(out.RecompactFrom, next.RecompactFrom) // a solo node sets it at most once, when it starts
+		next.RecompactFrom = cmp.Or(out.RecompactFrom, next.RecompactFrom) // a single server sets it at most once
 		next.Messages = append(out.Messages, next.Messages...)
 		if next.Nodes == nil {
 			next.Nodes = out.Nodes
 		}
 		out = next
+	}
+	return out
+}
+
+// handleOutput sends the core's messages, and starts its writes and repairs. producersPipelining is true if some
+// producer will append more records without waiting for the result of the current ones.
+func (n *Node) handleOutput(c *core.Core, producersPipelining bool) core.Output {
+	out := c.Ready()
+	n.logConflicts(&out)
+	// A single server sends no heartbeats, so it can afford to block on the disk here.
+	syncWouldStallProducers := producersPipelining && !n.queue.Unsynced
+	if n.queue.Solo && !syncWouldStallProducers {
+		out = n.writeInline(c, out)
 	}
 	n.updateSolo(c.Solo())
 	if out.Nodes != nil {
@@ -447,7 +457,7 @@ func (n *Node) handleOutput(c *core.Core, streams bool) core.Output {
 	}
 	n.send(c, out.Messages)
 	for _, w := range out.Writes {
-		n.limiter.appendedBytes.Add(int64(w.Bytes())) // the rate limit for catching up followers depends on the append rate
+		n.limiter.appendedBytes.Add(int64(w.Bytes())) // the rate limit for catching up depends on the append rate
 	}
 	n.writer.submit(out.Writes)
 	n.startRepairs(&out)
@@ -510,27 +520,6 @@ func (n *Node) updateFeeds(nodes []core.Node) {
 	}
 }
 
-// runRepairs executes the steps that repair damaged segments, one at a time, until the node stops.
-func (n *Node) runRepairs() {
-	for r := range n.repairs {
-		r.Do(n.log)
-		n.repaired <- r // does not block
-	}
-}
-
-// finishRepair reports a finished step of a repair to the core, and starts the next one.
-func (n *Node) finishRepair(c *core.Core, r *core.Repair) {
-	c.Repaired(r)
-	// Only errors in writing a new segment are logged here. Others are logged when the whole repair has ended.
-	if err := r.Err(); err != nil && r.WritesSegment() {
-		n.opts.Logger.Warn("cannot write entries of another node", "err", err)
-	}
-	n.repairSteps = slices.Delete(n.repairSteps, 0, 1)
-	if len(n.repairSteps) > 0 {
-		n.repairs <- n.repairSteps[0]
-	}
-}
-
 // logConflicts logs where a leader's entries differ from those of this node.
 func (n *Node) logConflicts(out *core.Output) {
 	for _, t := range out.Truncations {
@@ -542,56 +531,6 @@ func (n *Node) logConflicts(out *core.Output) {
 			"which may have the only copy of acknowledged records, and start all other nodes", "err", out.Diverged)
 	}
 }
-
-// startRepairs queues the disk work that the core has requested for repairing damaged segments, and logs the repairs
-// that have ended.
-func (n *Node) startRepairs(out *core.Output) {
-	// Copies from other nodes may bring back overwritten records, so tell the cleaner what it must compact again.
-	n.cleaner.NoteEntriesReplaced(out.RecompactFrom)
-	for _, r := range out.Repairs {
-		n.repairSteps = append(n.repairSteps, r)
-		// Steps run one at a time. If one is running already, finishRepair starts the next.
-		if len(n.repairSteps) == 1 {
-			n.repairs <- r
-		}
-	}
-	for _, o := range out.RepairOutcomes {
-		if o.Err != nil {
-			n.opts.Logger.Warn("cannot repair damage", "damage", o.Damage, "err", o.Err)
-		} else {
-			n.opts.Logger.Info("repaired damage with copies from another node", "damage", o.Damage)
-		}
-	}
-}
-
-// Damaged reports damage in the node's log, which the node repairs: see [core.Core.Damaged]. It does not block. If
-// the input queue is full, it ignores the damage, which will be found again.
-func (n *Node) Damaged(e *storage.CorruptionError) {
-	// Count the report while it is queued, so that Node.Damage shows it before the core has seen it.
-	n.damageCount.Add(1)
-	select {
-	case n.inputs <- func(c *core.Core) {
-		c.Damaged(e)
-		n.updateDamage(c)
-		n.damageCount.Add(-1)
-	}:
-		n.wakeMainLoop()
-	default:
-		n.damageCount.Add(-1)
-	}
-}
-
-// updateDamage brings the count that [Node.Damage] returns up to date with the number of repairs pending in the core.
-func (n *Node) updateDamage(c *core.Core) {
-	known := int64(c.Damage())
-	// Add the difference instead of storing the count, because n.damageCount also counts reports that are still queued.
-	n.damageCount.Add(known - n.knownDamage)
-	n.knownDamage = known
-}
-
-// Damage returns the number of corruptions in the log that are known and being repaired. It is cheap, and does not
-// block.
-func (n *Node) Damage() int { return int(n.damageCount.Load()) }
 
 // rejectRemaining records why the node has stopped, and rejects requests that arrived before that.
 func (n *Node) rejectRemaining(c *core.Core, reason error) {
@@ -703,8 +642,7 @@ func (n *Node) Step(ctx context.Context, m *core.Message) error {
 func (n *Node) Unreachable(ctx context.Context, id core.NodeID) error {
 	return n.submit(ctx, func(c *core.Core) {
 		if f := n.feeds[id]; f != nil {
-			// This drops the messages that are still queued for that node.
-			f.lossCount.Add(1)
+			f.dropQueued()
 		}
 		c.Unreachable(id)
 	})

@@ -522,7 +522,7 @@ func TestSeveralRepairSteps(t *testing.T) {
 	release()
 	require.Eventually(t, func() bool {
 		defer n.holdCore()()
-		return len(n.repairSteps) == 0
+		return len(n.repairs.steps) == 0
 	}, time.Minute, time.Millisecond)
 	n.Stop()
 }

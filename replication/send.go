@@ -19,37 +19,41 @@ type delayed struct {
 	timer    *time.Timer // fires when they must be sent
 }
 
+// hold postpones a message that carries only the commit index, in place of any earlier one to the same follower.
+func (d *delayed) hold(m *core.Message) {
+	if len(d.messages) == 0 {
+		d.timer.Reset(commitDelay)
+	}
+	d.messages[m.To] = m
+}
+
 // send passes the core's messages to the transport. A message whose entries must first be read from the disk goes
 // through the recipient's feed (a queue with its own goroutine), as do later messages with entries, so that they stay
 // in order. If the feed is full, the message is dropped.
 func (n *Node) send(c *core.Core, messages []*core.Message) {
 	sendNow := messages[:0]
 	for _, m := range messages {
-		app := m.Kind == core.KindRaft && m.Raft.GetType() == raftpb.MsgApp
+		isAppend := m.Kind == core.KindRaft && m.Raft.GetType() == raftpb.MsgApp
 		switch {
-		case app && len(m.Raft.GetEntries()) == 0:
+		case isAppend && len(m.Raft.GetEntries()) == 0:
 			// The message only carries the commit index. Hold it back, in case entries follow soon.
-			if len(n.delayedCommits.messages) == 0 {
-				n.delayedCommits.timer.Reset(commitDelay)
-			}
-			n.delayedCommits.messages[m.To] = m
+			n.delayedCommits.hold(m)
 			continue
-		case app:
+		case isAppend:
 			// This message carries the commit index too, so a held-back one is no longer needed.
 			delete(n.delayedCommits.messages, m.To)
 		}
 		// Urgent messages, such as heartbeats and votes, may overtake those in the feed.
-		if f := n.feeds[m.To]; !m.Urgent() && (m.NeedsLoad() || f != nil && f.queued.Load() > 0) {
-			if f == nil { // the node was removed
-				continue
-			}
-			if !f.put(m) {
-				f.lossCount.Add(1)
-				c.Unreachable(m.To)
-			}
-			continue
+		f := n.feeds[m.To]
+		viaFeed := !m.Urgent() && (m.NeedsLoad() || f.hasBacklog())
+		switch {
+		case !viaFeed:
+			sendNow = append(sendNow, m)
+		case f == nil: // the node was removed
+		case !f.put(m):
+			f.dropQueued()
+			c.Unreachable(m.To)
 		}
-		sendNow = append(sendNow, m)
 	}
 	if len(sendNow) > 0 {
 		n.opts.Transport.Send(sendNow, nil)
@@ -62,7 +66,7 @@ func (n *Node) sendDelayed() {
 	for id, m := range n.delayedCommits.messages {
 		// If earlier messages to the follower are still queued, queue this one behind them. Otherwise, or if the
 		// queue is full, send it directly.
-		if f := n.feeds[id]; f == nil || f.queued.Load() == 0 || !f.put(m) {
+		if f := n.feeds[id]; !f.hasBacklog() || !f.put(m) {
 			messages = append(messages, m)
 		}
 	}

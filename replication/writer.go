@@ -58,68 +58,96 @@ func (w *writer) close() {
 
 // write is the goroutine that executes the core's log writes. It begins each write as early as possible, so that writes
 // that arrive together share a sync. After each write it runs the core itself, unless more writes are waiting.
-//
-// After a failed write it begins no more, except on a single server, whose core rejects the appends of the failed write
-// and continues.
 func (n *Node) write(ctx context.Context) {
-	w := &n.writer
-	defer close(w.done)
-	var failed error
-	try := func(write *core.Write, do func(*storage.Log) error) error {
-		if failed != nil {
-			return failed
-		}
-		err := do(w.log)
-		if !write.MayFail() {
-			failed = err
-		}
-		return err
-	}
-	var begun []*core.Write // begun but not finished, oldest first
-	var next *core.Write    // received, but not begun yet
-	writes := w.writes      // nil once the channel is closed
-	for writes != nil || next != nil || len(begun) > 0 {
-		if next != nil && len(begun) == 0 && failed == nil && n.needsFreeSpace(next) {
-			n.awaitFreeSpace(ctx, next)
-		}
-		if next != nil && len(begun) == 0 && len(writes) == 0 { // this is the only write, so begin and finish it in one call
-			w.done <- writeResult{next, try(next, next.Do)}
-			next = nil
-			n.runCore()
-			continue
-		}
-		// Begin the next write, unless it must wait until the earlier ones have finished.
-		if next != nil && (len(begun) == 0 || !next.Exclusive() && !n.needsFreeSpace(next)) {
-			_ = try(next, next.Begin) // Finish returns the error again
-			begun, next = append(begun, next), nil
-		}
-		// Wait until another write arrives, or the oldest one can be finished.
-		if next == nil && len(begun) > 0 && len(begun) < maxWritesInProgress {
-			select {
-			case write, ok := <-writes:
-				next = write
-				if !ok {
-					writes = nil
-				}
+	done := n.writer.done
+	defer close(done)
+	p := writePipeline{log: n.writer.log, incoming: n.writer.writes}
+	for p.incoming != nil || p.next != nil || len(p.inProgress) > 0 {
+		if next := p.next; next != nil {
+			idle := len(p.inProgress) == 0
+			if idle && p.fatalErr == nil && n.needsFreeSpace(next) {
+				n.awaitFreeSpace(ctx, next)
+			}
+			if idle && len(p.incoming) == 0 {
+				// This is the only write, so begin and finish it in one call.
+				done <- writeResult{next, p.try(next, next.Do)}
+				p.next = nil
+				n.runCore()
 				continue
-			case <-finishable(begun[0], failed):
 			}
-		} else if next == nil && len(begun) == 0 {
-			if next = <-writes; next == nil {
-				return // closed
+			mustWaitForEarlier := !idle && (next.Exclusive() || n.needsFreeSpace(next))
+			if !mustWaitForEarlier {
+				p.beginNext()
 			}
+		}
+		if mustFinish := p.receiveNext(); !mustFinish {
 			continue
 		}
-		// Finish the oldest write, and report its result to the core.
-		first := begun[0]
-		begun = slices.Delete(begun, 0, 1)
-		w.done <- writeResult{first, try(first, first.Finish)}
-		if len(begun) == 0 && len(writes) == 0 {
+		done <- p.finishOldest()
+		if len(p.inProgress) == 0 && len(p.incoming) == 0 {
 			n.runCore()
 		} else {
 			n.wakeMainLoop()
 		}
 	}
+}
+
+// writePipeline is the state of the goroutine that writes to the log. Each write is received, begun and finished in
+// order. Several can be in progress at once, so that they share a sync.
+type writePipeline struct {
+	log        *storage.Log
+	incoming   <-chan *core.Write // nil once the channel is closed
+	next       *core.Write        // received, but not begun yet; may be nil
+	inProgress []*core.Write      // begun but not finished, oldest first
+	fatalErr   error              // of a write after whose failure nothing more may be written
+}
+
+// try runs one step of a log write, unless an earlier write has failed fatally. Every failure is fatal, except on a
+// single server, which rejects the appends of the failed write and continues.
+func (p *writePipeline) try(write *core.Write, step func(*storage.Log) error) error {
+	if p.fatalErr != nil {
+		return p.fatalErr
+	}
+	err := step(p.log)
+	if !write.MayFail() {
+		p.fatalErr = err
+	}
+	return err
+}
+
+// beginNext starts the log write that was received last.
+func (p *writePipeline) beginNext() {
+	_ = p.try(p.next, p.next.Begin) // Finish returns the error again
+	p.inProgress = append(p.inProgress, p.next)
+	p.next = nil
+}
+
+// finishOldest waits for the oldest log write in progress, and returns its result.
+func (p *writePipeline) finishOldest() writeResult {
+	oldest := p.inProgress[0]
+	p.inProgress = slices.Delete(p.inProgress, 0, 1)
+	return writeResult{oldest, p.try(oldest, oldest.Finish)}
+}
+
+// receiveNext waits for another log write, and stores it in p.next. It returns true instead if the caller must first
+// finish the oldest write in progress, because that write is ready or the pipeline is full.
+func (p *writePipeline) receiveNext() (mustFinish bool) {
+	if p.next != nil || len(p.inProgress) >= maxWritesInProgress {
+		return true
+	}
+	if len(p.inProgress) == 0 {
+		p.next = <-p.incoming
+	} else {
+		select {
+		case p.next = <-p.incoming:
+		case <-finishable(p.inProgress[0], p.fatalErr):
+			return true
+		}
+	}
+	if p.next == nil { // the channel was closed
+		p.incoming = nil
+	}
+	return false
 }
 
 // finishable returns a channel that is closed when a write can be finished without waiting. If an earlier write has

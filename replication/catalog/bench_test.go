@@ -233,7 +233,7 @@ func BenchmarkBusiest(b *testing.B) {
 	c := withTopics(b, 100_000)
 	b.ReportAllocs()
 	for b.Loop() {
-		c.Reader().Busiest(10, c.topics.load.previousStart)
+		c.Reader().Busiest(10, c.topics.throughput.previousStart)
 	}
 }
 

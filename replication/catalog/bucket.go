@@ -100,21 +100,24 @@ func (t *bucketTable) add(e *entry) error {
 	if e.beginsCheckpoint() {
 		*t.change(e) = e.part.bucket
 	}
-	// The metadata names the term of the last leader that wrote to the bucket. If e is from a later term, noteTerm
-	// records where that leader's term ended, in NextTermIndex. Do that at a checkpoint too, because a node that starts
-	// reading the log there has not seen the term change.
+	// Check at a checkpoint too, because a node that starts reading the log there has not seen the term change.
 	if e.beginsTerm || e.beginsCheckpoint() {
-		t.change(e).noteTerm(e)
+		t.change(e).noteEndOfTerm(e)
 	}
-	if e.controlType != controlBucket {
-		return nil
+	if e.controlType == controlBucket {
+		return t.addReplacement(e)
 	}
+	return nil
+}
+
+// addReplacement decodes a log entry that replaces the metadata about the backup bucket once it is committed.
+func (t *bucketTable) addReplacement(e *entry) error {
 	d := field.NewReader(e.Body[1:])
 	s := readBucketState(&d)
 	if d.End() != nil {
 		return fmt.Errorf("%w: bucket state", ErrMalformed)
 	}
-	// s may have been encoded before the end of that term was known. It must not erase the recorded end.
+	// The catalog may have found the end of s.Term in the log after s was encoded. Do not lose that index.
 	if old := t.latest(); s.Term == old.Term {
 		s.NextTermIndex = old.NextTermIndex
 	}
@@ -128,9 +131,9 @@ func (t *bucketTable) checkpoint(d *checkpointDraft) { d.bucket = *t.latest() }
 // checkpointBytes returns 0, because the bucket state is too small to matter for the size of a metadata snapshot.
 func (t *bucketTable) checkpointBytes() int { return 0 }
 
-// noteTerm records where the raft term s.Term ends in the log: if e is the first entry of a later term, it saves the
-// index of e. s.Term is the term of the last leader that has marked the backup bucket as its own.
-func (s *BucketState) noteTerm(e *entry) {
+// noteEndOfTerm records where the term of the last leader that wrote to the backup bucket has ended: if e is the first
+// entry of a later term, it saves the index of e.
+func (s *BucketState) noteEndOfTerm(e *entry) {
 	if s.Used() && s.NextTermIndex == 0 && e.Term > s.Term {
 		s.NextTermIndex = e.Index
 	}

@@ -159,7 +159,8 @@ func (c *Catalog) SetSavedCleaningState(s watermark.State) {
 // the cluster's log, earlier entries may have created topics. The catalog then counts as still loading until it has
 // read a whole checkpoint (a metadata snapshot): see [Reader.FullyLoaded].
 func (c *Catalog) Reset(p storage.Position) {
-	c.reset(&origin{Position: p, fullyLoaded: p.Offset == 0 && p.Index <= 1})
+	atBeginning := p.Offset == 0 && p.Index <= 1
+	c.reset(&origin{Position: p, fullyLoaded: atBeginning})
 }
 
 // ResetToDefaultTopic discards all metadata, and starts again at logEnd with a single topic, named "default". usage
@@ -201,10 +202,10 @@ func (c *Catalog) Add(e *storage.Entry, offset uint64) error {
 	for i := 0; err == nil && i < len(c.all); i++ {
 		err = c.all[i].add(&c.entry)
 	}
-	if c.entry.boundary {
+	if c.entry.changesMetadata {
 		// The entry does more than append batches; it may create a topic, for example. Remember its index, so that
 		// Commit brings all tables up to this entry before it lets any of them go further.
-		c.log.boundaries.push(e.Index)
+		c.log.metadataChanges.push(e.Index)
 	}
 	c.entry.release()
 	if err != nil {
@@ -242,17 +243,17 @@ func (c *Catalog) Skip(e *storage.Entry) error {
 // mayConcernTransaction reports whether skipping a damaged log entry could break a transaction. That is the case if the
 // entry may end a transaction, or may contain an intact transactional batch. rows lists the entry's batches.
 func (c *Catalog) mayConcernTransaction(rows []batch.Row) bool {
-	open := len(c.transactions.epochs) > 0
+	anyOpen := len(c.transactions.openEpochs) > 0
 	// The markers that begin and end transactions are stored only in the server's internal topics.
-	markers := slices.ContainsFunc(rows, func(r batch.Row) bool {
-		t, _ := c.topics.topicOf(r.Partition, inLatest)
-		return slices.Contains(c.topics.internalTopics, t.Name)
+	mayHaveMarkers := slices.ContainsFunc(rows, func(r batch.Row) bool {
+		topic, _ := c.topics.topicOf(r.Partition, inLatest)
+		return c.topics.isInternal(topic.Name)
 	})
 	if len(rows) == 1 {
 		// The only batch is the damaged one, so no consumer can read it. Only a lost commit or abort matters.
-		return open && markers
+		return anyOpen && mayHaveMarkers
 	}
-	return open || markers
+	return anyOpen || mayHaveMarkers
 }
 
 // Truncate undoes the entries from index on, which were added but never committed. It also releases the offsets that
@@ -273,7 +274,7 @@ func (c *Catalog) Commit(index uint64) {
 	defer c.mu.Unlock()
 	for {
 		// Tables read each other's state, so they advance together, and stop at each entry that changes metadata.
-		step := min(index, c.log.nextBoundary())
+		step := min(index, c.log.nextMetadataChange())
 		for _, t := range slices.Backward(c.all) {
 			t.commit(step)
 		}
@@ -291,16 +292,15 @@ func (c *Catalog) Commit(index uint64) {
 //   - forgets how far the former members had compacted their logs;
 //   - permits the cleaner to rewrite all existing entries;
 //   - aborts the open transactions;
-//   - skips 2^32+n producer ids, because lost entries or other copies of the log may have issued ids too. n must be
-//     random.
-func (c *Catalog) Rebootstrap(n uint32, level Level) {
+//   - skips 2^32+random producer ids, because lost entries or other copies of the log may have issued ids too.
+func (c *Catalog) Rebootstrap(random uint32, level Level) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	c.log.state.committed.level = max(c.log.state.committed.level, level, FirstLevel)
 	c.topics.retireCluster()
-	c.topics.forgetHistories()
+	c.topics.forgetCompactionToggles()
 	c.clock.rebootstrap(c.log.nextIndex - 1)
 	c.transactions.abortAll()
-	c.producers.ids.committed.skipped += 1<<32 + uint64(n)
+	c.producers.ids.committed.skipped += 1<<32 + uint64(random)
 	c.bucket.committed = BucketState{} // the new cluster must back up to a new location
 }

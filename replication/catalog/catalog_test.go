@@ -115,7 +115,7 @@ func TestSeveralChanges(t *testing.T) {
 // The log runs out of numbers before the last one, which means the whole log in net/PROTOCOL.md.
 func TestLastPartition(t *testing.T) {
 	c := New(20, DefaultPolicy)
-	c.topics.summary.committed.nextPartition = math.MaxUint32 - 1
+	c.topics.counters.committed.nextPartition = math.MaxUint32 - 1
 	change(t, c, changeOf(Create, "a", 1, nil))
 	require.Equal(t, []Topic{{"a", []uint32{math.MaxUint32 - 1}}}, c.Reader().List("", 1))
 	_, errs := c.Change([]Change{changeOf(Create, "b", 1, nil)})
@@ -234,7 +234,7 @@ func TestBusiest(t *testing.T) {
 	e := appendTo(t, c, 1, 2, 2, 2, 3)
 	c.Commit(e.Index)
 	start := time.Now().Add(time.Hour)
-	c.topics.load.previousStart, c.topics.load.currentStart = start, start
+	c.topics.throughput.previousStart, c.topics.throughput.currentStart = start, start
 	size := uint64(len(e.Body)-batch.TableBytes(5)) / 5
 	rate := func(records int, seconds float64) (float64, float64) {
 		return float64(records) / seconds, float64(records) * float64(size) / seconds

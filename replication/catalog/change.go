@@ -94,9 +94,10 @@ func CheckName(name string) error {
 //
 // Do not call Change again until the returned entry is committed, or was abandoned with [Catalog.ForgetReserved].
 func (c *Catalog) Change(changes []Change) (body []byte, errs []error) {
-	body, deleting, errs := c.encodeChanges(changes, inLatest, c.topics.summary.latest())
-	c.topics.setAllInLatest(deleting, false) // partitions that will be deleted accept no more appends
-	c.topics.changeInFlight, c.topics.deleting = body != nil, deleting
+	body, deleting, errs := c.encodeChanges(changes, inLatest, c.topics.counters.latest())
+	c.topics.markAllDeleted(deleting) // so that these partitions accept no more appends
+	c.topics.deleting = deleting
+	c.topics.changeInFlight = body != nil
 	return body, errs
 }
 
@@ -105,134 +106,183 @@ func (c *Catalog) Change(changes []Change) (body []byte, errs []error) {
 func (r *Reader) Check(changes []Change) []error {
 	r.mu.RLock()
 	defer r.mu.RUnlock()
-	_, _, errs := r.encodeChanges(changes, inCommitted, &r.topics.summary.committed)
+	_, _, errs := r.encodeChanges(changes, inCommitted, &r.topics.counters.committed)
 	return errs
 }
 
 // encodeChanges validates topic changes, and returns the body of a log entry with the valid ones. It also returns the
 // partitions that they delete, and nil or an error for each change.
 //
-// view selects whether to validate against the committed topics or the latest ones. state holds the partition counters
+// view selects whether to validate against the committed topics or the latest ones. before holds the partition counters
 // of the same view.
 func (s *tables) encodeChanges(
-	changes []Change, view views, state *topicSummary,
+	changes []Change, view views, before *topicCounters,
 ) (body []byte, deleting []uint32, errs []error) {
 	errs = make([]error, len(changes))
-	order := make([]int, len(changes)) // sorted by name, as in the entry
-	for i := range order {
-		order[i] = i
-	}
-	slices.SortStableFunc(order, func(a, b int) int { return cmp.Compare(changes[a].Name, changes[b].Name) })
-	partitions, nextPartition := state.partitions, uint64(state.nextPartition)
-	var last *Change // the last valid one
-	for _, i := range order {
+	counters := *before
+	lastAcceptedName := ""
+	for _, i := range indexesByName(changes) {
 		ch := &changes[i]
-		// first identifies an existing topic by its first partition. growth is the number of partitions added, and is
-		// negative for a deletion.
-		first, growth, err := s.checkChange(ch, view, partitions, nextPartition)
-		var old, change settings
-		if err == nil && ch.Op != Create {
-			old = s.topics.policies.settings(first)
-		}
-		if err == nil && ch.Import {
-			err = old.checkImport(ch)
-		}
-		if err == nil && ch.Op != Delete && ch.Op != Grow {
-			hasObjects := ch.Op != Create && s.objects.hasObjects(s.topics.partitionsOf(first, view))
-			change, err = old.resolve(ch, hasObjects, s.topics.policies.defaults)
-		}
-		if err == nil && last != nil && last.Name == ch.Name {
-			err = fmt.Errorf("%w: %q: only one change of a topic is possible at a time", ErrInvalid, ch.Name)
-			if ch.Op == Create {
-				err = fmt.Errorf("%w: %q", ErrExists, ch.Name)
-			}
-		}
-		if err == nil && len(body) > storage.MaxEntryBytes-maxChangeBytes {
-			err = fmt.Errorf("change of topic %q: %w for one entry with the other changes; send it again",
+		plan, err := s.planChange(ch, view, &counters)
+		switch {
+		case err != nil:
+			errs[i] = err
+		case ch.Name == lastAcceptedName && ch.Op == Create:
+			errs[i] = fmt.Errorf("%w: %q", ErrExists, ch.Name)
+		case ch.Name == lastAcceptedName:
+			errs[i] = fmt.Errorf("%w: %q: only one change of a topic is possible at a time", ErrInvalid, ch.Name)
+		case len(body) > storage.MaxEntryBytes-maxChangeBytes:
+			errs[i] = fmt.Errorf("change of topic %q: %w for one entry with the other changes; send it again",
 				ch.Name, storage.ErrTooLarge)
 		}
-		if err != nil {
-			errs[i] = err
+		if errs[i] != nil {
 			continue
 		}
-		last = ch
-		partitions, nextPartition = partitions+growth, nextPartition+uint64(max(growth, 0))
-		op := min(ch.Op, Alter) // turns Replace into Alter: resolve has reduced it to settings to set and to remove
-		switch op {
-		case Create:
-			change = old.with(change) // a new topic has no settings to remove
-		case Delete:
-			deleting = append(deleting, s.topics.partitionsOf(first, view)...)
+		lastAcceptedName = ch.Name
+		if plan.changesNothing() {
+			continue
 		}
-		if op == Grow && growth == 0 || op == Alter && old.with(change) == old {
-			continue // valid, but without effect
-		}
+		counters.partitions += plan.newPartitions - len(plan.deletedPartitions)
+		counters.nextPartition += uint32(plan.newPartitions)
+		deleting = append(deleting, plan.deletedPartitions...)
 		if body == nil {
 			// The entry begins with its type, and the cluster-wide number of the first partition that it creates.
-			body = binary.LittleEndian.AppendUint32([]byte{controlChange}, state.nextPartition)
+			body = binary.LittleEndian.AppendUint32([]byte{controlChange}, before.nextPartition)
 		}
-		body = appendChange(body, op, ch.Name, max(growth, 0), change)
+		body = appendChange(body, plan.op, ch.Name, plan.newPartitions, plan.settingsChange)
 	}
 	return body, deleting, errs
 }
 
-// checkChange validates the name, id and partition count in one topic change. It returns the topic's first partition,
-// if the topic exists, and how many partitions the change adds (negative for a deletion). totalPartitions counts the
-// partitions of all topics. nextPartition is the cluster-wide number that the next new partition will get.
-func (s *tables) checkChange(ch *Change, view views, totalPartitions int, nextPartition uint64) (first uint32, growth int, err error) {
+// indexesByName returns the indexes of changes in the order of their topic names, which is the order in a log entry.
+func indexesByName(changes []Change) []int {
+	order := make([]int, len(changes))
+	for i := range order {
+		order[i] = i
+	}
+	slices.SortStableFunc(order, func(a, b int) int { return cmp.Compare(changes[a].Name, changes[b].Name) })
+	return order
+}
+
+// changePlan describes what a valid request to create, delete, grow or reconfigure a topic will do.
+type changePlan struct {
+	op                Op // never Replace, which the log stores as an Alter
+	newPartitions     int
+	deletedPartitions []uint32
+	oldSettings       settings
+	settingsChange    settings // the settings to set and to remove
+}
+
+// changesNothing reports whether the topic already has the requested number of partitions, or the requested settings.
+func (p *changePlan) changesNothing() bool {
+	if p.op == Alter {
+		return p.oldSettings.with(p.settingsChange) == p.oldSettings
+	}
+	return p.op == Grow && p.newPartitions == 0
+}
+
+// planChange validates a request to change one topic, and works out its effect on the topic's partitions and settings.
+// view selects whether to validate against the committed topics or the latest ones.
+func (s *tables) planChange(ch *Change, view views, counters *topicCounters) (changePlan, error) {
+	partitions, err := s.topicToChange(ch, view)
+	if err != nil {
+		return changePlan{}, err
+	}
+	plan := changePlan{op: ch.Op}
+	switch ch.Op {
+	case Create, Grow:
+		if err := s.topics.checkPartitionCount(ch, len(partitions), counters); err != nil {
+			return changePlan{}, err
+		}
+		plan.newPartitions = int(ch.Partitions) - len(partitions)
+	case Delete:
+		plan.deletedPartitions = partitions
+	case Replace:
+		plan.op = Alter // the log stores only which settings to set and to remove
+	}
+	if ch.Op != Create {
+		plan.oldSettings = s.topics.policies.settings(partitions[0])
+	}
+	if ch.Import {
+		if err := plan.oldSettings.checkImport(ch); err != nil {
+			return changePlan{}, err
+		}
+	}
+	if ch.Op == Delete || ch.Op == Grow {
+		return plan, nil // these operations ignore ch.Settings
+	}
+	hasTieredRecords := s.objects.hasObjects(partitions)
+	plan.settingsChange, err = plan.oldSettings.resolve(ch, hasTieredRecords, s.topics.policies.defaults)
+	if err != nil {
+		return changePlan{}, err
+	}
+	if ch.Op == Create {
+		plan.settingsChange = settings{}.with(plan.settingsChange) // a new topic has no settings to remove
+	}
+	return plan, nil
+}
+
+// topicToChange validates the name, id and operation of a topic change, and returns the topic's current partitions.
+// For a Create, the topic must not exist, and the result is nil.
+func (s *tables) topicToChange(ch *Change, view views) (partitions []uint32, err error) {
 	if err := CheckName(ch.Name); err != nil {
-		return 0, 0, err
+		return nil, err
 	}
 	// Some characters need format level 2. A format level is like Kafka's metadata.version.
 	if strings.ContainsAny(ch.Name, level2Characters) {
 		if err := s.log.state.committed.level.Require(2, "this name"); err != nil {
-			return 0, 0, fmt.Errorf("%w: %q: %w", ErrInvalid, ch.Name, err)
+			return nil, fmt.Errorf("%w: %q: %w", ErrInvalid, ch.Name, err)
 		}
 	}
-	first, found := s.topics.find(ch.Name, view)
-	old := 0
-	if found {
-		old = len(s.topics.partitionsOf(first, view))
-	}
-	growth = int(ch.Partitions) - old
+	firstPartition, found := s.topics.find(ch.Name, view)
 	switch {
 	case ch.Op < Create || ch.Op > Replace:
-		return 0, 0, fmt.Errorf("%w: %q: unknown operation %d", ErrInvalid, ch.Name, ch.Op)
+		return nil, fmt.Errorf("%w: %q: unknown operation %d", ErrInvalid, ch.Name, ch.Op)
 	case ch.Op == Create && found:
-		return 0, 0, fmt.Errorf("%w: %q", ErrExists, ch.Name)
-	case ch.Op != Create && ch.ID != (TopicID{}) && (!found || ch.ID != s.topics.topicID(first)):
-		return 0, 0, fmt.Errorf("%w: %q with this id", ErrOtherID, ch.Name)
-	case ch.Op != Create && !found:
-		return 0, 0, fmt.Errorf("%w: %q", ErrUnknown, ch.Name)
+		return nil, fmt.Errorf("%w: %q", ErrExists, ch.Name)
+	case ch.Op == Create:
+		return nil, nil
+	case ch.ID != (TopicID{}) && (!found || ch.ID != s.topics.topicID(firstPartition)):
+		return nil, fmt.Errorf("%w: %q with this id", ErrOtherID, ch.Name)
+	case !found:
+		return nil, fmt.Errorf("%w: %q", ErrUnknown, ch.Name)
 	case ch.Op == Delete && ch.Name == Default:
-		return 0, 0, fmt.Errorf("%w: %q cannot be deleted", ErrInvalid, ch.Name)
-	case ch.Op == Delete:
-		return first, -old, nil
-	case ch.Op == Alter || ch.Op == Replace:
-		return first, 0, nil
+		return nil, fmt.Errorf("%w: %q cannot be deleted", ErrInvalid, ch.Name)
+	}
+	return s.topics.partitionsOf(firstPartition, view), nil
+}
+
+// checkPartitionCount checks that a topic can grow from oldCount to ch.Partitions partitions, within the limits for one
+// topic and for the whole cluster.
+func (t *topicTable) checkPartitionCount(ch *Change, oldCount int, cluster *topicCounters) error {
+	growth := int(ch.Partitions) - oldCount
+	switch {
 	case ch.Partitions == 0 || ch.Partitions > MaxPartitions:
-		return 0, 0, fmt.Errorf("%w: %q with a partition count of %d: 1 to %d are allowed",
+		return fmt.Errorf("%w: %q with a partition count of %d: 1 to %d are allowed",
 			ErrCount, ch.Name, ch.Partitions, MaxPartitions)
 	case growth < 0:
-		return 0, 0, fmt.Errorf("%w: %q with a partition count of %d: it has %d, and cannot shrink",
-			ErrCount, ch.Name, ch.Partitions, old)
-	case totalPartitions+growth-s.topics.sparePartitions(ch.Name) > s.topics.maxPartitions:
-		return 0, 0, fmt.Errorf("%w: %q with a partition count of %d: all topics have %d, and at most %d are allowed",
-			ErrPartitions, ch.Name, ch.Partitions, totalPartitions, s.topics.maxPartitions)
-	case nextPartition+uint64(growth) > math.MaxUint32:
-		return 0, 0, fmt.Errorf("%w: %q with a partition count of %d: the log has run out of partition numbers",
+		return fmt.Errorf("%w: %q with a partition count of %d: it has %d, and cannot shrink",
+			ErrCount, ch.Name, ch.Partitions, oldCount)
+	case cluster.partitions+growth-t.sparePartitions(ch.Name) > t.maxPartitions:
+		return fmt.Errorf("%w: %q with a partition count of %d: all topics have %d, and at most %d are allowed",
+			ErrPartitions, ch.Name, ch.Partitions, cluster.partitions, t.maxPartitions)
+	case uint64(cluster.nextPartition)+uint64(growth) > math.MaxUint32:
+		return fmt.Errorf("%w: %q with a partition count of %d: the log has run out of partition numbers",
 			ErrInvalid, ch.Name, ch.Partitions)
 	}
-	return first, growth, nil
+	return nil
 }
 
 // SetReservedTopics names the server's internal topics. They may exceed the cluster's partition limit by one partition
 // each, so that they can be created even if users have reached the limit. It must be called before all other methods.
 func (c *Catalog) SetReservedTopics(topics []string) { c.topics.internalTopics = topics }
 
+// isInternal reports whether the server keeps its own state, such as committed offsets, in the topic with this name.
+func (t *topicTable) isInternal(name string) bool { return slices.Contains(t.internalTopics, name) }
+
 // sparePartitions returns by how much a topic may exceed the cluster's partition limit: 0 unless the topic is internal.
 func (t *topicTable) sparePartitions(name string) int {
-	if slices.Contains(t.internalTopics, name) {
+	if t.isInternal(name) {
 		return len(t.internalTopics)
 	}
 	return 0
@@ -241,97 +291,91 @@ func (t *topicTable) sparePartitions(name string) int {
 // forgetChange discards the topic change that the leader has proposed but not yet added to the log. Partitions that the
 // change would have deleted accept appends again.
 func (t *topicTable) forgetChange() {
-	t.setAllInLatest(t.deleting, true)
+	if len(t.deleting) > 0 {
+		t.mu.Lock()
+		t.unmarkDeleted(t.deleting)
+		t.mu.Unlock()
+	}
 	t.changeInFlight, t.deleting = false, nil
 }
 
-// setAllInLatest marks partitions as existing or deleted in the uncommitted state. Readers are not affected.
-func (t *topicTable) setAllInLatest(numbers []uint32, exist bool) {
+// markAllDeleted removes partitions from the latest state, which includes uncommitted changes. Readers still see the
+// partitions until their deletion is committed.
+func (t *topicTable) markAllDeleted(numbers []uint32) {
 	if len(numbers) == 0 {
 		return
 	}
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	for _, n := range numbers {
-		t.setInLatest(n, exist)
+		t.get(n, inAnyView).exists &^= inLatest
 	}
 }
 
 // addChange validates and applies e, a newly appended log entry that creates, deletes, grows or reconfigures topics.
-//
-// The table has two views. The latest view (inLatest) includes uncommitted entries, and addChange updates it
-// immediately, so that the next entry is validated against it. Readers see only the committed view. For that view,
-// addChange queues an edit, which is applied when e is committed.
+// Later entries are validated against the result at once, but readers see it only when e is committed.
 func (t *topicTable) addChange(e *entry) error {
-	// Partitions are numbered across all topics. next is the number for the first partition that e creates.
-	next, changes, err := parseChanges(e.Body)
+	firstNew, changes, err := parseChanges(e.Body)
 	if err != nil {
 		return err
 	}
-	// A leader keeps a note of the topic change that it has proposed. The change is now in the log, so drop the note.
-	t.forgetChange()
-	// Queue an empty edit, which the loop below fills in. s holds the counters of topics and partitions after e.
-	edit, s := t.edits.push(e, topicEdit{}), t.summary.change(e)
-	// next may skip numbers only while the catalog is loading: it began in the middle of the log, and missed entries.
-	if next < s.nextPartition || next > s.nextPartition && !e.loading {
-		return fmt.Errorf("%w: new partition %d; the next one is %d", ErrMalformed, next, s.nextPartition)
+	t.forgetChange() // if this node has proposed e, that proposal is no longer in flight
+	onCommit := t.edits.push(e, topicEdit{})
+	counters := t.counters.change(e)
+	// Partitions are numbered consecutively across all topics. Only a catalog that is still loading can see a gap,
+	// because it began in the middle of the log.
+	if firstNew < counters.nextPartition || firstNew > counters.nextPartition && !e.catalogLoading {
+		return fmt.Errorf("%w: new partition %d; the next one is %d", ErrMalformed, firstNew, counters.nextPartition)
 	}
+	counters.nextPartition = firstNew
+
 	var created []Topic
-	earlier := sync.OnceValue(t.uncommitted) // the settings after earlier uncommitted entries
+	pending := sync.OnceValue(t.uncommitted) // the settings after earlier uncommitted entries
 	for i := range changes {
 		ch := &changes[i]
-		// Number the new partitions, if any.
-		numbers := make([]uint32, ch.Partitions)
-		for k := range numbers {
-			numbers[k] = next
-			next++
+		newPartitions := counters.takePartitionNumbers(ch.Partitions)
+		firstPartition, exists := t.find(ch.Name, inLatest)
+		mustExist := ch.Op != Create
+		if mustExist && !exists && e.catalogLoading {
+			continue // the catalog will learn of the topic from the next metadata snapshot
 		}
-		s.nextPartition = next
-		// A topic's id in this table is the number of its first partition.
-		topicID, found := t.find(ch.Name, inLatest)
-		if found == (ch.Op == Create) { // it creates an existing topic, or changes a missing one
-			if !found && e.loading {
-				continue // the catalog will learn of the topic from the next metadata snapshot
-			}
+		if exists != mustExist {
 			return fmt.Errorf("%w: operation %d of topic %q", ErrMalformed, ch.Op, ch.Name)
 		}
-		if ch.Op == Delete {
-			t.addDeletion(e, edit, Topic{ch.Name, t.partitionsOf(topicID, inLatest)})
-			continue
-		}
-		if ch.Op == Alter {
-			s.settingsIndex = e.Index
-			// If the change turns compaction on or off, also record at which entry that happened.
-			change := t.withHistory(e.Index, topicID, earlier().settings(topicID), ch.settings)
-			edit.altered = append(edit.altered, alteration{topicID, t.partitionsOf(topicID, inLatest), change})
-			continue
-		}
-		// The remaining operations, Create and Grow, both add partitions.
-		if err := t.createPartitions(s, edit, numbers, nil); err != nil {
-			return err
-		}
-		if ch.Op == Create {
-			topicID = numbers[0]
-			created = append(created, Topic{ch.Name, numbers})
-		} else {
+		switch ch.Op {
+		case Create:
+			if err := t.createEmptyPartitions(counters, onCommit, newPartitions); err != nil {
+				return err
+			}
+			created = append(created, Topic{ch.Name, newPartitions})
+			if ch.settings != (settings{}) {
+				onCommit.assignSettings(newPartitions[0], newPartitions, ch.settings)
+			}
+		case Grow:
+			if err := t.createEmptyPartitions(counters, onCommit, newPartitions); err != nil {
+				return err
+			}
 			t.mu.Lock()
-			t.grow(topicID, numbers)
+			t.grow(firstPartition, newPartitions)
 			t.mu.Unlock()
-		}
-		// The new partitions get the topic's settings.
-		if ch.Op == Grow || ch.settings != (settings{}) {
-			edit.altered = append(edit.altered, alteration{topicID, numbers, ch.settings})
+			onCommit.assignSettings(firstPartition, newPartitions, ch.settings)
+		case Alter:
+			counters.settingsIndex = e.Index
+			change := t.withCompactionToggles(e.Index, firstPartition, pending().settings(firstPartition), ch.settings)
+			onCommit.assignSettings(firstPartition, t.partitionsOf(firstPartition, inLatest), change)
+		case Delete:
+			t.addDeletion(e, onCommit, Topic{ch.Name, t.partitionsOf(firstPartition, inLatest)})
 		}
 	}
-	t.insertTopics(s, created)
+	t.insertTopics(counters, created)
 	return nil
 }
 
 // addDeletion records in edit that log entry e deletes a topic. Readers still see the topic until e is committed.
 func (t *topicTable) addDeletion(e *entry, edit *topicEdit, topic Topic) {
-	t.setAllInLatest(topic.Partitions, false)
+	t.markAllDeleted(topic.Partitions)
 	edit.deleted = append(edit.deleted, topic.Partitions...)
-	edit.dropped = append(edit.dropped, topic.Partitions[0]) // the first partition identifies the topic
+	edit.deletedTopics = append(edit.deletedTopics, topic.Partitions[0]) // the first partition identifies the topic
 	// Tell the producer table. It keeps the sequence numbers under a hash of the name, in case the topic is recreated.
 	if e.deletedPartitions == nil {
 		e.deletedPartitions = map[uint32]uint32{}
@@ -339,9 +383,9 @@ func (t *topicTable) addDeletion(e *entry, edit *topicEdit, topic Topic) {
 	for i, n := range topic.Partitions {
 		e.deletedPartitions[n] = partitionNameHash(topic.Name, i)
 	}
-	s := t.summary.change(e)
-	s.topics--
-	s.partitions -= len(topic.Partitions)
+	counters := t.counters.change(e)
+	counters.topics--
+	counters.partitions -= len(topic.Partitions)
 }
 
 // maxChangeBytes is an upper bound for the encoded size of one topic change: a name, and a value for each setting.
@@ -395,16 +439,18 @@ func (ch *loggedChange) valid() bool {
 func parseChanges(body []byte) (first uint32, changes []loggedChange, err error) {
 	d := field.NewReader(body[1:])
 	first = d.Uint32()
-	total, last := uint64(first), ""
+	nextPartition := uint64(first)
+	previousName := ""
 	for d.Len() > 0 {
 		ch := loggedChange{Op(d.Byte()), readName(&d, d.Byte()), uint32(d.Uint16()), readSettings(&d)}
-		if !ch.valid() || ch.Name <= last {
+		if !ch.valid() || ch.Name <= previousName {
 			d.Fail("invalid change")
 		}
-		total, last = total+uint64(ch.Partitions), ch.Name
+		nextPartition += uint64(ch.Partitions)
+		previousName = ch.Name
 		changes = append(changes, ch)
 	}
-	if d.Failed() || len(changes) == 0 || total > math.MaxUint32 {
+	if d.Failed() || len(changes) == 0 || nextPartition > math.MaxUint32 {
 		return 0, nil, fmt.Errorf("%w: changes of topics", ErrMalformed)
 	}
 	return first, changes, nil

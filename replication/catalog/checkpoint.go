@@ -12,18 +12,18 @@ import (
 // checkpointPart is one decoded log entry of a checkpoint. A checkpoint is a snapshot of the catalog, which the leader
 // splits into parts so that it can append them between other entries.
 type checkpointPart struct {
-	level         Level  // like Kafka's metadata.version
-	number        uint64 // 0 for the first part
-	last          bool
-	nextPartition uint32         // the cluster-wide number that the next new partition will get
-	ids           idSpace        // determines the producer ids that the log issues
-	ancestors     formerClusters // former clusters from which the log was restored; only in part 0
-	clock         clockState     // the leader's time and the cleaning limits; only in part 0
-	timeline      timeline       // when entries were appended; only in part 0
-	bucket        BucketState    // who writes to the backup bucket; only in part 0
-	topics        []checkpointTopic
-	floors        []evictionFloor // upper bounds for the ids of evicted producers
-	producers     []producer
+	level          Level  // like Kafka's metadata.version
+	number         uint64 // 0 for the first part
+	last           bool
+	nextPartition  uint32         // the cluster-wide number that the next new partition will get
+	producerIDs    idSpace        // determines the producer ids that the log issues
+	formerClusters formerClusters // former clusters from which the log was restored; only in part 0
+	clock          clockState     // the leader's time and the cleaning limits; only in part 0
+	timeline       timeline       // when entries were appended; only in part 0
+	bucket         BucketState    // who writes to the backup bucket; only in part 0
+	topics         []checkpointTopic
+	evictionFloors []evictionFloor // upper bounds for the ids of evicted producers
+	producers      []producer
 }
 
 // checkpointTopic is a topic as a checkpoint of the catalog stores it.
@@ -34,10 +34,15 @@ type checkpointTopic struct {
 	usage      []Usage // offsets and size of each partition
 }
 
-// hasAncestors reports whether this part of a metadata snapshot lists the former clusters from which the log was
-// restored. Only the first part of a restored log's snapshot does. Every restore skips some producer ids, so a non-zero
-// p.ids.skipped serves as the flag.
-func (p *checkpointPart) hasAncestors() bool { return p.number == 0 && p.ids.skipped > 0 }
+// isFirstPart reports whether p is the log entry with which a metadata snapshot begins.
+func (p *checkpointPart) isFirstPart() bool { return p.number == 0 }
+
+// hasFormerClusters reports whether this part of a metadata snapshot lists the clusters from which the log was
+// restored.
+func (p *checkpointPart) hasFormerClusters() bool {
+	wasRestored := p.producerIDs.skipped > 0 // every restore skips some producer ids
+	return p.isFirstPart() && wasRestored
+}
 
 // appendHeader encodes the fields of a checkpoint part that precede its topics.
 func (p *checkpointPart) appendHeader(dst []byte) []byte {
@@ -47,13 +52,13 @@ func (p *checkpointPart) appendHeader(dst []byte) []byte {
 		flags |= 1
 	}
 	dst = append(dst, controlCheckpoint, flags)
-	dst = field.AppendUvarints(dst, p.number, uint64(p.nextPartition), p.ids.origin, p.ids.skipped)
-	if p.number == 0 {
+	dst = field.AppendUvarints(dst, p.number, uint64(p.nextPartition), p.producerIDs.randomBase, p.producerIDs.skipped)
+	if p.isFirstPart() {
 		dst = appendClock(dst, &p.clock, p.timeline)
 		dst = p.bucket.appendTo(dst)
 	}
-	if p.hasAncestors() {
-		dst = p.ancestors.appendTo(dst)
+	if p.hasFormerClusters() {
+		dst = p.formerClusters.appendTo(dst)
 	}
 	return dst
 }
@@ -69,8 +74,8 @@ func appendTopic(dst []byte, t *checkpointTopic) []byte {
 	return dst
 }
 
-// appendFloors encodes floors for a checkpoint (a metadata snapshot). A floor says for one partition or user (its
-// scope): "producers with ids issued before this one may have been evicted from memory, so they may not be new".
+// appendFloors encodes eviction floors for a metadata snapshot. Each floor is an upper bound for the ids of the
+// producers whose state was evicted from memory, either in one partition or for one user.
 func appendFloors(dst []byte, floors []evictionFloor) []byte {
 	dst = binary.AppendUvarint(dst, uint64(len(floors)))
 	for _, f := range floors {
@@ -103,65 +108,74 @@ func parsePart(body []byte) (*checkpointPart, error) {
 		number:        d.UvarintUpTo(math.MaxUint32),
 		nextPartition: uint32(d.UvarintUpTo(math.MaxUint32)),
 	}
-	// These two numbers determine which producer ids the log issues.
-	p.ids = idSpace{origin: d.UvarintUpTo(numSerials - 1), skipped: d.UvarintUpTo(math.MaxInt64)}
-	if p.number == 0 {
+	p.producerIDs = idSpace{randomBase: d.UvarintUpTo(numSerials - 1), skipped: d.UvarintUpTo(math.MaxInt64)}
+	if p.isFirstPart() {
 		p.clock, p.timeline = readClock(&d)
 		p.bucket = readBucketState(&d)
 	}
-	if p.hasAncestors() {
-		p.ancestors = readAncestors(&d) // the earlier clusters from which the log was restored
+	if p.hasFormerClusters() {
+		p.formerClusters = readFormerClusters(&d)
 	}
-	// The topics are sorted by name, and an empty name ends the list.
-	last := ""
-	for length := d.Byte(); length > 0 && !d.Failed(); length = d.Byte() {
-		t := checkpointTopic{name: readName(&d, length), settings: readSettings(&d)}
-		n := int(d.UvarintUpTo(MaxPartitions))
+	p.topics = readTopics(&d)
+	for n := d.UvarintUpTo(math.MaxUint32); n > 0 && !d.Failed(); n-- {
+		scope := evictionScope(d.Uvarint())
+		p.evictionFloors = append(p.evictionFloors, evictionFloor{scope, d.UvarintUpTo(numSerials)})
+	}
+	p.producers = readProducers(&d)
+	if d.Failed() {
+		return nil, fmt.Errorf("%w: part of a checkpoint", ErrMalformed)
+	}
+	return p, nil
+}
+
+// readTopics decodes the topics in a metadata snapshot. They are sorted by name, and an empty name ends the list.
+func readTopics(d *field.Reader) (topics []checkpointTopic) {
+	previousName := ""
+	for nameLength := d.Byte(); nameLength > 0 && !d.Failed(); nameLength = d.Byte() {
+		t := checkpointTopic{name: readName(d, nameLength), settings: readSettings(d)}
+		count := int(d.UvarintUpTo(MaxPartitions))
 		// Each partition takes at least one byte, so the check against d.Len bounds the allocations below.
-		if n == 0 || n > d.Len() || t.name <= last || t.settings.unsets() {
+		if count == 0 || count > d.Len() || t.name <= previousName || t.settings.unsets() {
 			d.Fail("invalid topic")
 			break
 		}
-		last = t.name
-		t.partitions, t.usage = make([]uint32, n), make([]Usage, n)
-		for i := range n {
+		previousName = t.name
+		t.partitions, t.usage = make([]uint32, count), make([]Usage, count)
+		for i := range count {
 			t.partitions[i] = uint32(d.UvarintUpTo(math.MaxUint32))
 			t.usage[i] = Usage{d.UvarintUpTo(maxOffset), d.UvarintUpTo(maxOffset), d.UvarintUpTo(maxOffset)}
 			if t.usage[i].Start > t.usage[i].End {
 				d.Fail("a partition starts after its end")
 			}
 		}
-		p.topics = append(p.topics, t)
+		topics = append(topics, t)
 	}
-	// The upper bounds for the ids of evicted producers follow.
-	for n := d.UvarintUpTo(math.MaxUint32); n > 0 && !d.Failed(); n-- {
-		p.floors = append(p.floors, evictionFloor{evictionScope(d.Uvarint()), d.UvarintUpTo(numSerials)})
-	}
-	// The producers fill the rest of the entry.
+	return topics
+}
+
+// readProducers decodes the idempotent producers' latest batches, which fill the rest of a metadata snapshot's entry.
+func readProducers(d *field.Reader) (producers []producer) {
 	for d.Len() > 0 {
-		q := producer{
+		p := producer{
 			producerPartition: producerPartition{int64(d.Uvarint()), uint32(d.UvarintUpTo(math.MaxUint32))},
 			epoch:             int16(d.UvarintUpTo(math.MaxUint16)),
 			batchCount:        d.Byte(),
 		}
-		if q.batchCount == 0 || q.batchCount > MaxBatches {
+		if p.batchCount == 0 || p.batchCount > MaxBatches {
 			d.Fail("invalid number of batches")
 			break
 		}
-		for i := range q.batchCount {
-			q.batches[i] = storedBatch{
+		for i := range p.batchCount {
+			p.batches[i] = storedBatch{
 				baseSequence: int32(d.UvarintUpTo(math.MaxUint32)),
 				count:        int32(d.UvarintUpTo(math.MaxInt32)),
 				baseOffset:   d.UvarintUpTo(maxOffset),
 				index:        d.Uvarint(),
 			}
 		}
-		p.producers = append(p.producers, q)
+		producers = append(producers, p)
 	}
-	if d.Failed() {
-		return nil, fmt.Errorf("%w: part of a checkpoint", ErrMalformed)
-	}
-	return p, nil
+	return producers
 }
 
 // checkpointDraft is one part of a metadata snapshot, while it is being built. A snapshot is split into parts, each of
@@ -171,8 +185,8 @@ type checkpointDraft struct {
 	checkpointPart                  // the contents, except for topics and producers, which are kept in encoded form
 	encodedTopics, encodedProducers []byte
 
-	maxBytes   int  // the size at which the part is full
-	unfinished bool // a table needs another part
+	maxBytes         int  // the size at which the part is full
+	needsAnotherPart bool // a table needs another part
 	// attachments generate extra log entries that follow part 0, for tables that have their own entry format.
 	attachments []attachment
 }
@@ -184,6 +198,13 @@ type attachment func(maxBytes int) (body []byte, last bool)
 // freeBytes returns how many more bytes fit into this log entry of a metadata snapshot.
 func (d *checkpointDraft) freeBytes() int {
 	return max(d.maxBytes-len(d.encodedTopics)-len(d.encodedProducers), 0)
+}
+
+// encode returns the body of the log entry for this part of a metadata snapshot.
+func (d *checkpointDraft) encode() []byte {
+	endOfTopics := []byte{0} // an empty name
+	floors := appendFloors(nil, d.evictionFloors)
+	return slices.Concat(d.appendHeader(nil), d.encodedTopics, endOfTopics, floors, d.encodedProducers)
 }
 
 // checkpointCursor records how much of the current checkpoint this leader has written.
@@ -202,31 +223,28 @@ func (c *Catalog) CheckpointPart(first bool, maxBytes int) (body []byte, last bo
 	if len(c.topics.reservedEndOffsets) > 0 || c.topics.changeInFlight {
 		return nil, false
 	}
-	at := &c.cursor
+	cursor := &c.cursor
 	if first {
-		*at = checkpointCursor{}
+		*cursor = checkpointCursor{}
 	}
-	// Transactions and tiered objects have their own entries, which come between the first part and the second. Each
-	// attachment is a function that returns the next such entry.
-	if len(at.attachments) > 0 {
-		body, finished := at.attachments[0](maxBytes)
+	// Transactions and tiered objects have their own entries, which come between the first part and the second.
+	if len(cursor.attachments) > 0 {
+		encodeNext := cursor.attachments[0]
+		body, finished := encodeNext(maxBytes)
 		if finished {
-			at.attachments = slices.Delete(at.attachments, 0, 1)
+			cursor.attachments = slices.Delete(cursor.attachments, 0, 1)
 		}
 		return body, false
 	}
-	// Each table of the catalog adds as much of its remaining state to d as fits.
-	d := checkpointDraft{checkpointPart: checkpointPart{number: at.parts}, maxBytes: maxBytes}
+	// Each table of the catalog adds as much of its remaining state as fits.
+	draft := checkpointDraft{checkpointPart: checkpointPart{number: cursor.parts}, maxBytes: maxBytes}
 	for _, t := range c.all {
-		t.checkpoint(&d)
+		t.checkpoint(&draft)
 	}
-	at.parts++
-	at.attachments = d.attachments
-	d.last = !d.unfinished && len(d.attachments) == 0
-	// The zero byte ends the list of topics. The floors are upper bounds for the ids of evicted producers.
-	body = slices.Concat(d.appendHeader(nil), d.encodedTopics, []byte{0}, appendFloors(nil, d.floors),
-		d.encodedProducers)
-	return body, d.last
+	cursor.parts++
+	cursor.attachments = draft.attachments
+	draft.last = !draft.needsAnotherPart && len(draft.attachments) == 0
+	return draft.encode(), draft.last
 }
 
 // CheckpointBytes returns the approximate length of a checkpoint in bytes.

@@ -96,8 +96,9 @@ func (t *clockTable) addClockEntry(e *entry) error {
 	s.limits.Apply(e.Index, clock.Grant)
 	// The timeline maps entry indexes to times. It also records up to which index tombstones were removable at each
 	// time, because a tombstone's delete.retention.ms begins only when that index passes it.
-	index, tombstones := e.Index, s.limits.TombstoneLimit
-	t.edits.push(e, func(l *timeline) { l.add(index, clock.Latest, tombstones) })
+	index := e.Index
+	tombstoneLimit := s.limits.TombstoneLimit
+	t.edits.push(e, func(l *timeline) { l.add(index, clock.Latest, tombstoneLimit) })
 	return nil
 }
 
@@ -116,10 +117,10 @@ func (t *clockTable) truncate(index uint64) {
 	t.state.truncate(index)
 }
 
-// checkpoint adds to the metadata snapshot d when entries were appended, and how far the nodes may clean their logs. It
-// includes uncommitted changes. A snapshot has several numbered parts, and all of this goes into part 0.
+// checkpoint saves, in the first part of a metadata snapshot, when entries were appended and how far the nodes may
+// clean their logs. It includes uncommitted changes.
 func (t *clockTable) checkpoint(d *checkpointDraft) {
-	if d.number > 0 {
+	if !d.isFirstPart() {
 		return
 	}
 	d.clock = *t.state.latest()
@@ -138,24 +139,25 @@ func (t *clockTable) rebootstrap(lastIndex uint64) {
 	t.timeline.forgetTombstones()
 }
 
-// appendClock encodes, for a snapshot of the metadata, the time and the cleaning limits that the leader last announced
-// (s), and the history of such announcements (points). It omits s.latest and s.limits.TombstoneLimit, because the
-// decoder finds both in the newest point.
+// appendClock encodes, for a metadata snapshot, the leader's announcements of the time and of how far nodes may clean
+// their logs. s is the last announcement, and points samples all of them. The newest point already contains s.latest
+// and s.limits.TombstoneLimit, so they are not repeated.
 func appendClock(dst []byte, s *clockState, points timeline) []byte {
-	dst = field.AppendUvarints(dst, uint64(s.latest-s.earliest), s.limits.CleanableUpTo, s.limits.TombstoneLimitVersion)
+	uncertaintyMillis := uint64(s.latest - s.earliest)
+	dst = field.AppendUvarints(dst, uncertaintyMillis, s.limits.CleanableUpTo, s.limits.TombstoneLimitVersion)
 	return points.appendTo(dst)
 }
 
-// readClock decodes what appendClock has written to a checkpoint of the metadata. s has the leader's last announcement:
-// the time, as a range from earliest to latest, and how far the nodes may clean their logs. points is the history of
-// such announcements, which maps entry indexes to times.
+// readClock decodes, from a metadata snapshot, the leader's announcements of the time and of how far nodes may clean
+// their logs. s is the last announcement, and points samples all of them.
 func readClock(d *field.Reader) (s clockState, points timeline) {
 	uncertainty := int64(d.UvarintUpTo(math.MaxInt64))
 	s.limits = watermark.Limits{CleanableUpTo: d.Uvarint(), TombstoneLimitVersion: d.Uvarint()}
 	// The latest time and the limit for removing tombstones are stored only in the timeline's newest point.
 	if points = readTimeline(d); len(points) > 0 {
 		newest := points[len(points)-1]
-		s.latest, s.limits.TombstoneLimit = newest.unixMillis, newest.tombstoneLimit
+		s.latest = newest.unixMillis
+		s.limits.TombstoneLimit = newest.tombstoneLimit
 	}
 	s.earliest = s.latest - uncertainty
 	return s, points
@@ -205,13 +207,12 @@ func (r ClockReader) WhenEntryReachesAge(index uint64, ageMillis int64) int64 {
 // ageMillis is the topic's delete.retention.ms. That wait begins when all nodes have compacted the topic up to index,
 // so until then the result is math.MaxInt64.
 func (r ClockReader) WhenTombstonesExpire(topic uint32, index uint64, ageMillis int64) int64 {
-	// Find the first recorded time at which all nodes had compacted that far, and add ageMillis.
-	return r.timeAfter(ageMillis, func(p *timePoint) bool { return p.tombstoneLimit.Of(topic) >= index })
+	compactedByAllNodes := func(p *timePoint) bool { return p.tombstoneLimit.Of(topic) >= index }
+	return r.timeAfter(ageMillis, compactedByAllNodes)
 }
 
-// timeAfter returns when a point in the log will be ageMillis old. Each point is a time that a leader has recorded in
-// the log. timeAfter takes the first point that matches, and returns math.MaxInt64 if none does. The search is binary,
-// so all points after a matching one must match too.
+// timeAfter searches the times that leaders have recorded in the log for the first one that matches, and returns that
+// time plus ageMillis, or math.MaxInt64 if none matches. The search is binary, so all later times must match too.
 func (r ClockReader) timeAfter(ageMillis int64, matches func(*timePoint) bool) int64 {
 	r.mu.RLock()
 	defer r.mu.RUnlock()
@@ -220,7 +221,8 @@ func (r ClockReader) timeAfter(ageMillis int64, matches func(*timePoint) bool) i
 	for _, p := range points[first:] {
 		// Skip a time that is later than that of the newest clock entry: it came from a wrong clock.
 		if p.unixMillis <= r.clock.state.committed.latest {
-			return p.unixMillis + min(ageMillis, math.MaxInt64-max(p.unixMillis, 0)) // capped, so that the sum cannot overflow
+			maxWithoutOverflow := math.MaxInt64 - max(p.unixMillis, 0)
+			return p.unixMillis + min(ageMillis, maxWithoutOverflow)
 		}
 	}
 	return math.MaxInt64

@@ -50,7 +50,7 @@ func (p *checkpointPart) encode() []byte {
 	for i := range p.topics {
 		body = appendTopic(body, &p.topics[i])
 	}
-	body = appendFloors(append(body, 0), p.floors)
+	body = appendFloors(append(body, 0), p.evictionFloors)
 	for i := range p.producers {
 		body = appendProducer(body, &p.producers[i])
 	}
@@ -70,14 +70,14 @@ func goldenTransactions() *transactionState {
 // TestGolden pins the bytes that FORMAT.md describes.
 func TestGolden(t *testing.T) {
 	changes := reencode(7, goldenChanges)
-	first := checkpointPart{level: 1, nextPartition: 12, ids: idSpace{3, 1 << 42}, clock: goldenClock,
-		ancestors: formerClusters{{0x1122334455667789, 9}},
-		timeline:  timeline{{20, 1_800_000_000_000, 0, watermark.PerTopic{}}, {180, 1_800_000_005_000, 5000, goldenTombstones}}, topics: []checkpointTopic{
+	first := checkpointPart{level: 1, nextPartition: 12, producerIDs: idSpace{3, 1 << 42}, clock: goldenClock,
+		formerClusters: formerClusters{{0x1122334455667789, 9}},
+		timeline:       timeline{{20, 1_800_000_000_000, 0, watermark.PerTopic{}}, {180, 1_800_000_005_000, 5000, goldenTombstones}}, topics: []checkpointTopic{
 			{Default, settings{}, []uint32{0}, []Usage{{400, 1000, 70000}}},
 			{"orders", settingsOf(set(RetentionMillis, "3600000")), []uint32{7, 8, 9, 10},
 				[]Usage{{0, 300, 40000}, {}, {1, 1, 100}, {}}},
 		}}
-	last := checkpointPart{level: 1, number: 1, last: true, nextPartition: 12, ids: idSpace{3, 1 << 42}, floors: []evictionFloor{{7, 5}}, producers: []producer{
+	last := checkpointPart{level: 1, number: 1, last: true, nextPartition: 12, producerIDs: idSpace{3, 1 << 42}, evictionFloors: []evictionFloor{{7, 5}}, producers: []producer{
 		{
 			producerPartition: producerPartition{3, 7},
 			epoch:             1,
@@ -187,7 +187,7 @@ func fuzzed(t testing.TB) (whole, part *Catalog) {
 
 // addedState returns the versioned values of all tables after the added entries.
 func addedState(c *Catalog) []any {
-	return []any{*c.log.state.latest(), *c.topics.summary.latest(), *c.clock.state.latest(), *c.transactions.forgottenUpTo.latest(),
+	return []any{*c.log.state.latest(), *c.topics.counters.latest(), *c.clock.state.latest(), *c.transactions.forgottenUpTo.latest(),
 		*c.producers.ids.latest(), *c.bucket.latest(), c.BytesSinceCheckpoint()}
 }
 

@@ -6,10 +6,10 @@ import (
 	"github.com/zue-log/zue/replication/watermark"
 )
 
-// history returns two entry indexes from a topic's past. TurnedOnIndex is the entry that last turned compaction on.
-// FrozenTombstoneLimit is how far tombstones could be removed when compaction was last turned off. Both are stored as
-// hidden settings, so that checkpoints and new partitions inherit them like any other setting.
-func (s settings) history() (h watermark.History) {
+// compactionToggles returns where in the log a topic's compaction was last turned on, and how far tombstones could be
+// removed when it was last turned off. Both entry indexes are stored as hidden settings, so that metadata snapshots and
+// new partitions inherit them like any other setting.
+func (s settings) compactionToggles() (h watermark.History) {
 	for v := range s.all() {
 		switch v.Setting {
 		case compactedSince:
@@ -21,10 +21,10 @@ func (s settings) history() (h watermark.History) {
 	return h
 }
 
-// withHistory extends a change of a topic's settings if it turns compaction on or off. It adds two hidden settings that
-// tell the cleaner at which entry compaction was turned on, and up to which entry tombstones may already be gone. index
-// is the log entry with the change.
-func (t *topicTable) withHistory(index uint64, firstPartition uint32, old, change settings) settings {
+// withCompactionToggles extends a change of a topic's settings if it turns compaction on or off. It adds two hidden
+// settings that tell the cleaner at which entry compaction was turned on, and up to which entry tombstones may already
+// be gone. index is the log entry with the change.
+func (t *topicTable) withCompactionToggles(index uint64, firstPartition uint32, old, change settings) settings {
 	before, after := old.policy(Policy{}), old.with(change).policy(Policy{})
 	// The end of an import from Kafka counts as turning compaction off and on again. That restarts delete.retention.ms
 	// at the moment when consumers can first read the tombstones.
@@ -32,31 +32,29 @@ func (t *topicTable) withHistory(index uint64, firstPartition uint32, old, chang
 	if before.Compact == after.Compact && !endsImport {
 		return change
 	}
-	// Compute the two values. TurnOff saves the current limit for removing tombstones in FrozenTombstoneLimit, and
-	// TurnOn sets TurnedOnIndex.
-	topic := watermark.Topic{ID: firstPartition, Compact: before.Compact, History: old.history()}
-	topic.TurnOff(t.clock.state.latest().limits) // has no effect if compaction was already off
+	topic := watermark.Topic{ID: firstPartition, Compact: before.Compact, History: old.compactionToggles()}
+	topic.TurnOff(t.clock.state.latest().limits) // sets FrozenTombstoneLimit, if compaction was on
 	if after.Compact {
 		topic.TurnOn(index)
 	}
 	values := change.table()
-	values[compactedSince] = SettingValue{Setting: compactedSince, Value: strconv.FormatUint(topic.TurnedOnIndex, 10)}
-	values[frozenTombstones] = SettingValue{Setting: frozenTombstones, Value: strconv.FormatUint(topic.FrozenTombstoneLimit, 10)}
+	values[compactedSince] = compactedSince.withNumber(topic.TurnedOnIndex)
+	values[frozenTombstones] = frozenTombstones.withNumber(topic.FrozenTombstoneLimit)
 	return values.settings()
 }
 
-// forgetHistories clears the hidden settings that say when each topic's compaction was turned on and off. It is called
-// when a new cluster is formed from the log. These settings matter only for exchanging segments with the former
+// forgetCompactionToggles clears the hidden settings that say when each topic's compaction was turned on and off. It is
+// called when a new cluster is formed from the log. These settings matter only for exchanging segments with the former
 // members, and they may be wrong if the log was rebuilt after damage.
-func (t *topicTable) forgetHistories() {
+func (t *topicTable) forgetCompactionToggles() {
 	forget := settingTable{
 		compactedSince:   {Setting: compactedSince, Op: Unset},
 		frozenTombstones: {Setting: frozenTombstones, Op: Unset},
 	}
-	for _, listed := range t.sorted {
-		// A topic is identified by its first partition. Skip the topics that have neither setting.
-		if t.policies.settings(listed.firstPartition).history() != (watermark.History{}) {
-			t.policies.alter(&alteration{listed.firstPartition, t.partitionsOf(listed.firstPartition, inCommitted), forget.settings()})
+	for _, topic := range t.sorted {
+		first := topic.firstPartition
+		if t.policies.settings(first).compactionToggles() != (watermark.History{}) {
+			t.policies.alter(&alteration{first, t.partitionsOf(first, inCommitted), forget.settings()})
 		}
 	}
 }
@@ -87,7 +85,6 @@ func (r CompactionReader) Partition(number uint32) (Compactable, error) {
 	if r.topics.get(number, inCommitted) != nil {
 		c.Topic = r.topicOf(number)
 	}
-	// Find the log entry at which the partition's oldest open transaction begins.
 	c.FirstOpenTxnIndex = r.transactions.open.firstOpen(number).firstIndex
 	return c, nil
 }
@@ -97,7 +94,7 @@ func (r CompactionReader) Partition(number uint32) (Compactable, error) {
 func (r CompactionReader) topicOf(partition uint32) watermark.Topic {
 	t := watermark.Topic{ID: *r.topics.firstOfTopic(partition)}
 	if p := r.topics.policies.byPartition[partition]; p != nil {
-		t.Compact, t.History = p.Compact, p.history
+		t.Compact, t.History = p.Compact, p.toggles
 	}
 	return t
 }
@@ -113,8 +110,9 @@ func (r CompactionReader) Topics() (found []watermark.Topic, err error) {
 		if r.topics.get(listed.firstPartition, inCommitted) == nil {
 			continue
 		}
-		if t := r.topicOf(listed.firstPartition); t.MayCompactUpTo() > 0 { // 0 means that none of its records may be compacted
-			found = append(found, t)
+		topic := r.topicOf(listed.firstPartition)
+		if mayCompactAnything := topic.MayCompactUpTo() > 0; mayCompactAnything {
+			found = append(found, topic)
 		}
 	}
 	return found, nil
@@ -128,7 +126,7 @@ func (r CompactionReader) LastTurnedOnIndex() (index uint64, err error) {
 		return 0, ErrStillLoading
 	}
 	for _, p := range r.topics.policies.distinct {
-		index = max(index, p.history.TurnedOnIndex)
+		index = max(index, p.toggles.TurnedOnIndex)
 	}
 	return index, nil
 }

@@ -6,9 +6,9 @@ package catalog
 // maxRememberedDeletions limits the number of deleted partitions whose segment.ms the catalog remembers.
 const maxRememberedDeletions = 100_000
 
-// noteDeleted remembers the segment.ms of a partition that is being deleted, if it is below the default, because the
-// cleaner must erase the partition's records within that time. The caller holds the lock.
-func (t *topicTable) noteDeleted(partition uint32) {
+// rememberSegmentMillis remembers the segment.ms of a partition that is being deleted, if it is below the default,
+// because the cleaner must erase the partition's records within that time. The caller holds the lock.
+func (t *topicTable) rememberSegmentMillis(partition uint32) {
 	policy := t.policies.byPartition[partition]
 	if policy == nil || policy.SegmentMillis >= t.policies.defaults.SegmentMillis {
 		return
@@ -26,7 +26,7 @@ func (r *Reader) Deleted(partition uint32) (segmentMillis int64, deleted bool) {
 	r.mu.RLock()
 	defer r.mu.RUnlock()
 	// Partition numbers are issued in order, and are never reused.
-	wasCreated := r.log.fullyLoaded() && partition < r.topics.summary.committed.nextPartition
+	wasCreated := r.log.fullyLoaded() && partition < r.topics.counters.committed.nextPartition
 	return r.topics.deletedSegmentMillis[partition], wasCreated && r.topics.get(partition, inCommitted) == nil
 }
 
@@ -36,8 +36,12 @@ func (r *Reader) ShrinkingPartitions() (found []uint32) {
 	r.mu.RLock()
 	defer r.mu.RUnlock()
 	r.topics.visit(func(n uint32, p *partition) {
-		compact, start := r.topics.policies.policy(n).Compact, *r.topics.start(n)
-		if p.exists&inCommitted != 0 && start < p.committed.endOffset && (start > 0 || compact || r.objects.byPartition[n] != nil) {
+		logStart := *r.topics.logStartOffset(n)
+		if !p.existsIn(inCommitted) || logStart >= p.committed.endOffset {
+			return
+		}
+		tiered := r.objects.byPartition[n] != nil
+		if logStart > 0 || r.topics.policies.policy(n).Compact || tiered {
 			found = append(found, n)
 		}
 	})

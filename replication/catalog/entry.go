@@ -39,17 +39,17 @@ type entry struct {
 	producerBatches []trackedBatch  // the batches that affect producers or transactions
 
 	// The log table sets these fields for the later tables.
-	beginsTerm      bool
-	loading         bool // the catalog was still loading before this entry, so it takes its state from checkpoints
-	hasEarlierParts bool // it is a part of a checkpoint whose earlier parts the catalog has seen
-	finishesLoading bool // it is the part with which the catalog finishes loading
+	beginsTerm         bool
+	catalogLoading     bool // the catalog was still loading before this entry, so it takes its state from checkpoints
+	sawAllEarlierParts bool // it is a part of a checkpoint whose earlier parts the catalog has seen
+	finishesLoading    bool // it is the part with which the catalog finishes loading
 
 	// The topic table sets this one.
 	deletedPartitions map[uint32]uint32 // the partitionNameHash of each partition that the entry deletes
 
-	// boundary says that a table has recorded an effect other than a batch. All tables commit such an entry before any
-	// of them commits a later one, so the result does not depend on how many entries a node commits at once.
-	boundary bool
+	// changesMetadata says that the entry has an effect other than appending batches. All tables commit such an entry
+	// before any of them commits a later one, so the result does not depend on how many entries a node commits at once.
+	changesMetadata bool
 }
 
 // trackedBatch is a batch that affects producer or transaction state: it has a producer id or transaction markers.
@@ -62,7 +62,8 @@ type trackedBatch struct {
 // decode fills in e, which must be empty, from a stored log entry whose first record has the given global offset.
 // It returns the errors that [Catalog.Add] describes.
 func (e *entry) decode(from *storage.Entry, offset uint64) error {
-	e.Index, e.Term, e.Body, e.globalOffset = from.Index, from.Term, from.Body, offset
+	e.Index, e.Term, e.Body = from.Index, from.Term, from.Body
+	e.globalOffset = offset
 	switch from.Kind {
 	case storage.KindBatches:
 		return e.decodeBatches()
@@ -125,7 +126,7 @@ func (e *entry) track(row batch.Row, body []byte) error {
 }
 
 // beginsCheckpoint reports whether the entry is the first part of a checkpoint.
-func (e *entry) beginsCheckpoint() bool { return e.part != nil && e.part.number == 0 }
+func (e *entry) beginsCheckpoint() bool { return e.part != nil && e.part.isFirstPart() }
 
 // release empties the entry, so that it keeps no reference to its body.
 func (e *entry) release() {

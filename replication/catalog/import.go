@@ -4,7 +4,6 @@ import (
 	"errors"
 	"fmt"
 	"slices"
-	"strconv"
 
 	"github.com/zue-log/zue/replication/planted"
 )
@@ -27,24 +26,24 @@ var (
 // import from Kafka. Finishing an import twice is allowed.
 func (s settings) checkImport(ch *Change) error {
 	t := s.table()
-	// Two hidden settings mark the beginning and the end of an import. Setting is 0 if one is absent.
-	imported, finished := t[importSource].Setting != 0, t[importEnd].Setting != 0
-	// Create begins an import, Alter finishes it, and Delete aborts it.
-	if ch.Op == Create || ch.Op == Alter && imported || ch.Op == Delete && imported && !finished {
+	begun, finished := t.has(importSource), t.has(importEnd)
+	switch {
+	case ch.Op == Create, // begins the import
+		ch.Op == Alter && begun,               // finishes it
+		ch.Op == Delete && begun && !finished: // aborts it
 		return nil
 	}
 	return fmt.Errorf("%q: %w", ch.Name, ErrNotImporting)
 }
 
-// setImport records in a topic's new settings t that an import from Kafka begins or ends. It uses two settings that
-// clients cannot see. Creating the topic begins the import, and sets importSource. A later change with ch.Import
-// finishes it, and sets importEnd to the end offset of the whole log. old holds the settings before the change.
+// setImport adds a hidden setting to t if the topic change ch begins or finishes an import from Kafka. Creating the
+// topic begins the import, and a later change finishes it. old holds the topic's settings before the change.
 func (t *settingTable) setImport(ch *Change, old *settingTable) (err error) {
 	switch {
 	case ch.Import && ch.Op == Create:
 		t[importSource], err = SettingValue{Setting: importSource, Value: ch.Source}.Normalize()
-	case ch.Import && old[importEnd].Setting == 0: // importEnd is not set yet; a repeated request must not move it
-		t[importEnd], err = SettingValue{Setting: importEnd, Value: strconv.FormatUint(ch.LogEnd, 10)}.Normalize()
+	case ch.Import && !old.has(importEnd): // a repeated request must not move the end
+		t[importEnd], err = importEnd.withNumber(ch.LogEnd).Normalize()
 	}
 	return err
 }
@@ -53,7 +52,7 @@ func (t *settingTable) setImport(ch *Change, old *settingTable) (err error) {
 // [ErrChanging] while a change of topic settings is uncommitted, and [ErrNotImporting] if the topic has no running
 // import.
 func (c *Catalog) CheckImported(partition uint32) error {
-	changing := c.SettingsIndex() != c.topics.summary.committed.settingsIndex
+	changing := c.SettingsIndex() != c.topics.counters.committed.settingsIndex
 	if planted.Bug("import during change") {
 		changing = false
 	}
@@ -70,7 +69,7 @@ func (c *Catalog) CheckImported(partition uint32) error {
 // imported from Kafka. It is also true until the partition's creation is committed, because its settings are not known
 // before then.
 func (t *topicTable) mayHaveGaps(number uint32, p *partition) bool {
-	return p.exists&inCommitted == 0 || t.policies.policy(number).Importing
+	return !p.existsIn(inCommitted) || t.policies.policy(number).Importing
 }
 
 // ImportSource returns the source from which a topic is or was imported, or "".

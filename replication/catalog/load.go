@@ -34,10 +34,9 @@ type usedPartition struct {
 	before appended // its end offset and total bytes at the start of the period
 }
 
-// add helps to measure a partition's throughput, which is how much its record and byte counters (p.committed) grow in
-// one period of time. Call it for each batch, before the batch is counted. At the partition's first batch in a period,
-// it saves the counters as the baseline. A batch imported from Kafka may skip offsets; skippedOffsets says how many, so
-// that they do not count as records.
+// add prepares for measuring a partition's throughput. At the partition's first batch in each period, it saves the end
+// offset and byte count as a baseline, so it must be called before the batch is counted. skippedOffsets is the gap
+// before a batch that is imported from Kafka, which must not count as records.
 func (l *throughputMeter) add(number uint32, p *partition, skippedOffsets uint64) {
 	if skippedOffsets > 0 {
 		l.gaps = append(l.gaps, gap{number, skippedOffsets})
@@ -54,8 +53,8 @@ func (l *throughputMeter) add(number uint32, p *partition, skippedOffsets uint64
 func (c *Catalog) ExcludeFromRates(index uint64) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	old := &c.topics.load
-	c.topics.load = throughputMeter{
+	old := &c.topics.throughput
+	c.topics.throughput = throughputMeter{
 		period:        old.period + 1,
 		previousStart: old.previousStart,
 		currentStart:  old.currentStart,
@@ -66,16 +65,35 @@ func (c *Catalog) ExcludeFromRates(index uint64) {
 // AdvanceRatePeriod begins a new period for measuring append rates if the current one is over. Call it every few
 // seconds.
 func (c *Catalog) AdvanceRatePeriod(now time.Time) {
-	if now.Sub(c.topics.load.currentStart) < loadPeriod {
+	if now.Sub(c.topics.throughput.currentStart) < loadPeriod {
 		return
 	}
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	l := &c.topics.load
+	l := &c.topics.throughput
 	l.period++
 	l.previous, l.active = l.active, nil
 	l.previousGaps, l.gaps = l.gaps, nil
 	l.previousStart, l.currentStart = l.currentStart, now
+}
+
+// baselines returns the end offset and byte count that each recently active partition had when the previous period of
+// measurement began. The growth since then is the partition's throughput.
+func (l *throughputMeter) baselines() map[uint32]appended {
+	baseline := map[uint32]appended{}
+	// The previous period comes last, so that its older values win.
+	for _, period := range [][]usedPartition{l.active, l.previous} {
+		for _, p := range period {
+			baseline[p.number] = p.before
+		}
+	}
+	// An import from Kafka can skip offsets. Add them to the baseline, so that they do not count as records.
+	for _, g := range slices.Concat(l.gaps, l.previousGaps) {
+		if b, used := baseline[g.partition]; used {
+			baseline[g.partition] = appended{b.endOffset + g.offsets, b.bytes}
+		}
+	}
+	return baseline
 }
 
 // Load says how much was appended to a topic.
@@ -94,6 +112,15 @@ func (l *Load) busier(other *Load) bool {
 	return l.Bytes > other.Bytes
 }
 
+// rankIn returns the index at which l belongs in a list of topics that is sorted with the busiest first.
+func (l *Load) rankIn(busiest []Load) int {
+	rank := len(busiest)
+	for rank > 0 && l.busier(&busiest[rank-1]) {
+		rank--
+	}
+	return rank
+}
+
 // busiestAtOnce is the number of topics that Busiest looks at while it holds the lock.
 const busiestAtOnce = 1000
 
@@ -101,44 +128,28 @@ const busiestAtOnce = 1000
 // at all partitions: 100,000 take a few milliseconds.
 func (r *Reader) Busiest(n int, now time.Time) []Load {
 	r.mu.RLock()
-	l := r.topics.load // safe to use without the lock, because its slices are only appended to
+	meter := r.topics.throughput // safe to use without the lock, because its slices are only appended to
 	r.mu.RUnlock()
-	// Appends are tracked in periods, and a rate spans the previous period and the current one. baseline gets the end
-	// offset and byte count that each partition had before both. l.previous comes last, so that its older values win.
-	baseline := map[uint32]appended{}
-	for _, used := range [][]usedPartition{l.active, l.previous} {
-		for _, u := range used {
-			baseline[u.number] = u.before
-		}
-	}
-	// An import from Kafka can skip offsets. Add them to the baseline, so that they do not count as records.
-	for _, g := range slices.Concat(l.gaps, l.previousGaps) {
-		if b, used := baseline[g.partition]; used {
-			baseline[g.partition] = appended{b.endOffset + g.offsets, b.bytes}
-		}
-	}
-	seconds := max(now.Sub(l.previousStart), time.Second).Seconds()
+	baseline := meter.baselines()
+	seconds := max(now.Sub(meter.previousStart), time.Second).Seconds()
 	busiest := make([]Load, 0, n+1)
-	// Visit the topics in chunks, so that the lock is held only briefly, and keep the n busiest in order.
-	for last, more := "", true; more; {
+	// Visit the topics in chunks, so that the lock is held only briefly.
+	lastName := ""
+	for more := true; more; {
 		r.mu.RLock()
-		at := r.topics.after(last)
-		end := min(at+busiestAtOnce, len(r.topics.sorted))
-		for ; at < end; at++ {
-			l, exists := r.topics.loadOf(at, baseline, seconds)
-			if !exists || len(busiest) == n && (n == 0 || !l.busier(&busiest[n-1])) {
-				continue // the topic does not exist, or is not among the n busiest
+		start := r.topics.after(lastName)
+		end := min(start+busiestAtOnce, len(r.topics.sorted))
+		for i := start; i < end; i++ {
+			load, exists := r.topics.loadOf(i, baseline, seconds)
+			if rank := load.rankIn(busiest); exists && rank < n {
+				load.Name = string(r.topics.name(i))
+				busiest = slices.Insert(busiest, rank, load)
+				busiest = busiest[:min(n, len(busiest))]
 			}
-			l.Name = string(r.topics.name(at))
-			i := len(busiest)
-			for i > 0 && l.busier(&busiest[i-1]) {
-				i--
-			}
-			busiest = slices.Insert(busiest, i, l)
-			busiest = busiest[:min(n, len(busiest))]
 		}
-		if more = end < len(r.topics.sorted); more {
-			last = string(r.topics.name(end - 1))
+		more = end < len(r.topics.sorted)
+		if more {
+			lastName = string(r.topics.name(end - 1))
 		}
 		r.mu.RUnlock()
 	}

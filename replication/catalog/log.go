@@ -19,10 +19,10 @@ type logTable struct {
 	nextIndex            uint64 // index of the next entry
 	appliedIndex         uint64 // index of the last committed one
 	bytesSinceCheckpoint int64  // bytes of the entries after the newest complete checkpoint
-	// boundaries has the indexes of the uncommitted entries that do more than append batches, such as creating a topic.
-	// All parts of the catalog must commit such an entry before any part commits a later one.
-	boundaries queue[uint64]
-	state      versioned[logState] // the term, level and checkpoint: as committed, and after each uncommitted change
+	// metadataChanges has the indexes of the uncommitted entries that do more than append batches, such as creating
+	// a topic. All parts of the catalog must commit such an entry before any part commits a later one.
+	metadataChanges queue[uint64]
+	state           versioned[logState] // the term, level and checkpoint, both committed and uncommitted
 }
 
 // logState describes the log after one entry: its Raft term, its format level, and the progress of checkpoints. A
@@ -55,7 +55,7 @@ func (t *logTable) add(e *entry) error {
 	before := t.state.latest()
 	// The catalog's other tables receive e next. Tell them whether the catalog is still being loaded from a checkpoint,
 	// and whether e is the first entry of its term.
-	e.loading = !before.fullyLoaded
+	e.catalogLoading = !before.fullyLoaded
 	e.beginsTerm = e.Term > before.term
 	if e.beginsTerm {
 		t.state.change(e).term = e.Term
@@ -86,13 +86,12 @@ func (t *logTable) addPart(e *entry) {
 		s.firstPartIndex = 0 // ignore the rest of this checkpoint
 	}
 	s.parts++
-	// hasEarlierParts: all earlier parts have arrived. finishesLoading: the catalog was still loading, and this part
-	// ends that.
-	e.hasEarlierParts = s.firstPartIndex != 0
-	if e.hasEarlierParts && e.part.last {
-		e.finishesLoading = e.loading
+	e.sawAllEarlierParts = s.firstPartIndex != 0
+	if e.sawAllEarlierParts && e.part.last {
+		e.finishesLoading = e.catalogLoading
 		s.fullyLoaded = true
-		s.keepFromIndex, s.firstPartIndex = s.firstPartIndex, 0 // the log must keep the entries from the first part on
+		s.keepFromIndex = s.firstPartIndex
+		s.firstPartIndex = 0 // no checkpoint is in progress
 		t.bytesSinceCheckpoint = 0
 	}
 }
@@ -101,14 +100,12 @@ func (t *logTable) addPart(e *entry) {
 // waiting readers.
 func (t *logTable) commit(index uint64) {
 	t.appliedIndex = max(t.appliedIndex, min(index, t.nextIndex-1))
-	// t.boundaries has the indexes of the uncommitted entries that do more than append batches. Drop those now
-	// committed.
-	for t.boundaries.len() > 0 && *t.boundaries.front() <= index {
-		t.boundaries.popFirst()
+	for t.metadataChanges.len() > 0 && *t.metadataChanges.front() <= index {
+		t.metadataChanges.popFirst()
 	}
-	wasComplete := t.fullyLoaded()
+	wasLoading := !t.fullyLoaded()
 	t.state.commit(index)
-	if t.fullyLoaded() && !wasComplete {
+	if wasLoading && t.fullyLoaded() {
 		t.waiters.wakeAll() // some may wait for partitions that do not exist
 	}
 }
@@ -116,9 +113,8 @@ func (t *logTable) commit(index uint64) {
 // truncate forgets the uncommitted entries from index on, and removes them from the list of pending metadata changes.
 func (t *logTable) truncate(index uint64) {
 	t.nextIndex = min(t.nextIndex, index)
-	// A boundary is an uncommitted entry that does more than append batches.
-	for t.hasBoundaryFrom(index) {
-		t.boundaries.popLast()
+	for t.hasMetadataChangeFrom(index) {
+		t.metadataChanges.popLast()
 	}
 	t.state.truncate(index)
 }
@@ -132,19 +128,18 @@ func (t *logTable) checkpointBytes() int { return 0 }
 // fullyLoaded reports whether the committed catalog is fully loaded: see [Reader.FullyLoaded].
 func (t *logTable) fullyLoaded() bool { return t.state.committed.fullyLoaded }
 
-// nextBoundary returns the index of the first uncommitted entry that does more than append batches, for example one
-// that creates a topic, or math.MaxUint64. The catalog's tables (topics, producers and so on) read each other. So all
-// of them must commit such an entry before any of them commits a later one.
-func (t *logTable) nextBoundary() uint64 {
-	if t.boundaries.len() == 0 {
+// nextMetadataChange returns the index of the first uncommitted entry that does more than append batches, for example
+// one that creates a topic. It returns math.MaxUint64 if there is none.
+func (t *logTable) nextMetadataChange() uint64 {
+	if t.metadataChanges.len() == 0 {
 		return math.MaxUint64
 	}
-	return *t.boundaries.front()
+	return *t.metadataChanges.front()
 }
 
-// hasBoundaryFrom reports whether an uncommitted entry at or after index has an effect other than appending batches.
-func (t *logTable) hasBoundaryFrom(index uint64) bool {
-	return t.boundaries.len() > 0 && *t.boundaries.back() >= index
+// hasMetadataChangeFrom reports whether an uncommitted entry at or after index does more than append batches.
+func (t *logTable) hasMetadataChangeFrom(index uint64) bool {
+	return t.metadataChanges.len() > 0 && *t.metadataChanges.back() >= index
 }
 
 // KeepFromIndex returns the index of the first entry that the log must keep so that the catalog can be rebuilt: the

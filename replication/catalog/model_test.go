@@ -177,7 +177,7 @@ type history struct {
 
 const (
 	testPartitions = 30
-	testOrigin     = 1000 // of producer ids
+	testIDBase     = 1000 // of producer ids
 )
 
 // testPolicy differs from the default.
@@ -223,7 +223,7 @@ func (h *history) newBatch(partition uint32) (body []byte, header batch.Header) 
 	count := 1 + h.rng.IntN(3)
 	body = batch.Append(nil, make([]batch.Record, count), 1)
 	if h.rng.IntN(3) > 0 {
-		id, epoch := Owner(h.rng.IntN(3)).id(testOrigin+h.rng.Uint64N(2)), int16(h.rng.IntN(2)*h.rng.IntN(2))
+		id, epoch := Owner(h.rng.IntN(3)).id(testIDBase+h.rng.Uint64N(2)), int16(h.rng.IntN(2)*h.rng.IntN(2))
 		sequence := int32(0)
 		if p := h.c.producers.latest(producerPartition{id, partition}); p.batchCount > 0 && p.epoch >= epoch {
 			epoch, sequence = p.epoch, wrapSequence(int64(p.last().baseSequence)+int64(p.last().count))
@@ -233,7 +233,7 @@ func (h *history) newBatch(partition uint32) (body []byte, header batch.Header) 
 	header, err := batch.ParseHeader(body)
 	require.NoError(h, err)
 	if header.ProducerID >= 0 {
-		_, _, duplicate, err := h.c.CheckProducer(ownerOfID(header.ProducerID), partition, &header)
+		_, _, duplicate, err := h.c.CheckProducer(userOfID(header.ProducerID), partition, &header)
 		require.NoError(h, err)
 		require.False(h, duplicate)
 	}
@@ -454,7 +454,7 @@ func (h *history) compare(c *Catalog, committed uint64) {
 		require.Equal(h, exists, err == nil)
 		require.Equal(h, want.End, offset)
 	}
-	require.Equal(h, end.next, c.topics.summary.latest().nextPartition)
+	require.Equal(h, end.next, c.topics.counters.latest().nextPartition)
 }
 
 // compareSettings compares the settings and starts of a topic.
@@ -495,7 +495,7 @@ func (h *history) compareProducers(c *Catalog) {
 		if p.batchCount == 0 {
 			require.Greater(h, len(m.producers), h.limit)
 			position, _ := c.producers.issueOrder(k.id)
-			require.Less(h, position, c.producers.floor(k))
+			require.Less(h, position, c.producers.neverEvictedFrom(k))
 			h.stats["forgotten"]++
 			continue
 		}
@@ -559,7 +559,7 @@ func TestHistory(t *testing.T) {
 		h := &history{T: t, rng: rng, limit: 3 + rng.IntN(40), stats: stats}
 		h.c = h.newCatalog()
 		h.append(storage.KindControl, []byte{1}, 0, func(*model) {}) // stands for the initial voters, or changes the membership
-		h.append(storage.KindControl, h.c.producers.encodeID(testOrigin), 0, func(*model) {})
+		h.append(storage.KindControl, h.c.producers.encodeID(testIDBase), 0, func(*model) {})
 		h.committed = 2
 		h.c.Commit(2)
 		for range 100 {
@@ -584,7 +584,7 @@ func TestHistory(t *testing.T) {
 			h.compare(h.c, h.committed)
 		}
 		h.compareProducers(h.c)
-		require.LessOrEqual(t, len(h.c.producers.all), h.limit)
+		require.LessOrEqual(t, len(h.c.producers.states), h.limit)
 		require.Equal(t, h.model(h.last()).keep, h.c.KeepFromIndex())
 		if t.Failed() {
 			t.Fatalf("seed %d", seed)

@@ -42,6 +42,9 @@ type Object struct {
 	maybeFromCheckpoint bool   // true if that entry may be a metadata snapshot, which only lists an older object again
 }
 
+// markedExpired reports whether garbage collection has noticed that consumers can no longer read this tiered object.
+func (o *Object) markedExpired() bool { return o.expiredAtIndex != 0 }
+
 // Objects is an immutable list of tiered objects of one partition, in offset order.
 type Objects []Object
 
@@ -90,7 +93,10 @@ type objectTable struct {
 // garbageCollection is a decoded log entry that removes expired tiered objects from the catalog. That takes two steps,
 // because a restore may still need them. For example, the collection at index 500 marks the newly expired objects with
 // 500. A later collection with dropUpTo >= 500 removes them.
-type garbageCollection struct{ index, dropUpTo uint64 }
+type garbageCollection struct {
+	index    uint64 // of this entry
+	dropUpTo uint64 // the objects that entries up to this index have marked are removed
+}
 
 // reset forgets all tiered objects. It keeps only the references to the other tables.
 func (t *objectTable) reset(*origin) {
@@ -126,10 +132,10 @@ func (t *objectTable) truncate(index uint64) {
 	t.collections.truncate(index)
 }
 
-// checkpoint adds all tiered objects, including uncommitted ones, to a snapshot of the metadata. The snapshot is
-// written in parts, and d is the next one. The objects go into extra log entries (attachments) that follow part 0.
+// checkpoint adds all tiered objects, including uncommitted ones, to a snapshot of the metadata. They go into extra log
+// entries that follow the snapshot's first part.
 func (t *objectTable) checkpoint(d *checkpointDraft) {
-	if d.number > 0 {
+	if !d.isFirstPart() {
 		return
 	}
 	var all objectSnapshot
@@ -157,10 +163,14 @@ type objectSnapshot [][]Object
 func (s *objectSnapshot) take(maxBytes int) (body []byte, last bool) {
 	body = []byte{controlObjects}
 	lists := *s
-	for len(lists) > 0 && (len(body) == 1 || len(body) < maxBytes) {
+	for len(lists) > 0 {
 		body = appendObject(body, &lists[0][0])
-		if lists[0] = lists[0][1:]; len(lists[0]) == 0 {
+		lists[0] = lists[0][1:]
+		if len(lists[0]) == 0 {
 			lists = lists[1:]
+		}
+		if len(body) >= maxBytes {
+			break
 		}
 	}
 	*s = lists
@@ -174,7 +184,7 @@ func (t *objectTable) liveObjects(partition uint32) Objects {
 	if l == nil || !t.log.fullyLoaded() || t.topics.get(partition, inCommitted) == nil {
 		return nil
 	}
-	return slices.Clip(l.From(*t.topics.start(partition)))
+	return slices.Clip(l.From(*t.topics.logStartOffset(partition)))
 }
 
 // hasExpired reports whether a tiered object is known to lie before the log start offset, or to belong to a deleted
@@ -183,7 +193,7 @@ func (t *objectTable) hasExpired(o *Object) bool {
 	if !t.log.fullyLoaded() {
 		return false
 	}
-	return t.topics.get(o.Partition, inCommitted) == nil || o.End <= *t.topics.start(o.Partition)
+	return t.topics.get(o.Partition, inCommitted) == nil || o.End <= *t.topics.logStartOffset(o.Partition)
 }
 
 // hasObjects reports whether any of the partitions has unexpired records in tiered storage.
@@ -205,21 +215,26 @@ func RecordObject(o Object) *Proposal {
 	}}
 }
 
+// latestEndOffset returns the offset at which a partition's tiered objects end, including the uncommitted ones.
+func (t *objectTable) latestEndOffset(partition uint32) uint64 {
+	end := t.byPartition[partition].End()
+	for objects := range t.additions.all() {
+		for _, o := range *objects {
+			if o.Partition == partition {
+				end = max(end, o.End)
+			}
+		}
+	}
+	return end
+}
+
 // encodeObject returns the body of a control entry that records a tiered object. The error wraps [ErrOrphan] if the
 // topic is gone or no longer tiered, or if the object does not continue the partition's earlier objects.
 func (t *objectTable) encodeObject(o *Object) ([]byte, error) {
 	if t.topics.get(o.Partition, inLatest) == nil || t.topics.get(o.Partition, inCommitted) == nil {
 		return nil, fmt.Errorf("%w: its topic was deleted", ErrOrphan)
 	}
-	// Find the offset at which the partition's objects end, including the uncommitted ones.
-	objectsEnd := t.byPartition[o.Partition].End()
-	for objects := range t.additions.all() {
-		for _, other := range *objects {
-			if other.Partition == o.Partition {
-				objectsEnd = max(objectsEnd, other.End)
-			}
-		}
-	}
+	objectsEnd := t.latestEndOffset(o.Partition)
 	topic, _ := t.topics.topicOf(o.Partition, inCommitted)
 	s := t.topics.uncommitted().settings(topic.Partitions[0])
 	switch {
@@ -227,7 +242,7 @@ func (t *objectTable) encodeObject(o *Object) ([]byte, error) {
 		return nil, fmt.Errorf("%w: its topic is not tiered", ErrOrphan)
 	case !o.Valid(),
 		o.First < objectsEnd, // it overlaps an earlier object
-		o.First > max(objectsEnd, *t.topics.start(o.Partition)), // it skips readable records
+		o.First > max(objectsEnd, *t.topics.logStartOffset(o.Partition)), // it skips readable records
 		o.End > t.topics.get(o.Partition, inLatest).latestEndOffset:
 		return nil, fmt.Errorf("%w: it has the offsets %d to %d, and the objects end at %d",
 			ErrOrphan, o.First, o.End, objectsEnd)
@@ -243,19 +258,30 @@ func appendObject(dst []byte, o *Object) []byte {
 	return binary.LittleEndian.AppendUint32(dst, o.Checksum)
 }
 
+// readObject decodes the metadata of a tiered storage object from the log entry with this index.
+func readObject(d *field.Reader, entryIndex uint64) Object {
+	o := Object{recordedAtIndex: entryIndex}
+	o.Partition = uint32(d.UvarintUpTo(math.MaxUint32))
+	o.First = d.UvarintUpTo(maxOffset)
+	o.End = o.First + d.UvarintUpTo(maxOffset-o.First)
+	o.Term, o.Serial = d.Uvarint(), d.Uvarint()
+	o.GlobalEnd = d.UvarintUpTo(maxOffset)
+	o.FirstTerm, o.LastTerm = d.Uvarint(), d.Uvarint()
+	o.MaxTime = int64(d.Uvarint())
+	o.Size = int64(d.UvarintUpTo(repository.MaxTieredBytes))
+	o.Blocks = uint32(d.UvarintUpTo(math.MaxUint32))
+	o.Index = d.UvarintUpTo(entryIndex)
+	o.expiredAtIndex = d.UvarintUpTo(entryIndex)
+	o.Checksum = d.Uint32()
+	return o
+}
+
 // addObjects decodes a control entry that records tiered objects, and queues them until the entry is committed.
 func (t *objectTable) addObjects(e *entry) error {
 	var objects []Object
 	d := field.NewReader(e.Body[1:])
 	for d.Len() > 0 {
-		o := Object{recordedAtIndex: e.Index}
-		o.Partition, o.First = uint32(d.UvarintUpTo(math.MaxUint32)), d.UvarintUpTo(maxOffset)
-		o.End, o.Term, o.Serial = o.First+d.UvarintUpTo(maxOffset-o.First), d.Uvarint(), d.Uvarint()
-		o.GlobalEnd = d.UvarintUpTo(maxOffset)
-		o.FirstTerm, o.LastTerm = d.Uvarint(), d.Uvarint()
-		o.MaxTime = int64(d.Uvarint())
-		o.Size, o.Blocks = int64(d.UvarintUpTo(repository.MaxTieredBytes)), uint32(d.UvarintUpTo(math.MaxUint32))
-		o.Index, o.expiredAtIndex, o.Checksum = d.UvarintUpTo(e.Index), d.UvarintUpTo(e.Index), d.Uint32()
+		o := readObject(&d, e.Index)
 		if !o.Valid() {
 			d.Fail("invalid object")
 		}
@@ -271,23 +297,25 @@ func (t *objectTable) addObjects(e *entry) error {
 // record inserts a tiered storage object into its partition's list, which is sorted by offset. It ignores duplicates,
 // because each checkpoint (metadata snapshot) repeats all objects.
 func (t *objectTable) record(o Object) {
-	// complete is false while a node that has restarted is still loading the catalog from its log.
-	complete := t.log.fullyLoaded()
-	l := t.byPartition[o.Partition]
-	at := len(l) - len(l.From(o.First)) // the first object that ends after o begins
-	if at < len(l) && !complete && l[at].TieredID == o.TieredID {
-		// o is a checkpoint's repetition of l[at]. Take its expiredAtIndex, which says when garbage collection found it
-		// expired, because a loading catalog skips the entries that set this mark. No reader has the list yet, so it
-		// may be modified.
-		l[at].expiredAtIndex = cmp.Or(l[at].expiredAtIndex, o.expiredAtIndex)
+	loading := !t.log.fullyLoaded() // the catalog began in the middle of the log, so it may have missed objects
+	list := t.byPartition[o.Partition]
+	later := list.From(o.First)
+	if len(later) > 0 {
+		if !loading {
+			return // new objects always belong at the end, so o is a duplicate
+		}
+		next := &later[0]
+		if next.TieredID == o.TieredID {
+			// A loading catalog skips garbage collection, so it learns of the object's expiry only from the duplicate.
+			// No reader has the list yet, so it may be modified.
+			next.expiredAtIndex = cmp.Or(next.expiredAtIndex, o.expiredAtIndex)
+		}
+		if overlaps := next.First < o.End; overlaps {
+			return
+		}
 	}
-	// o does not belong at the end of the list. A complete catalog must have seen it before. A loading catalog may
-	// have missed it, and inserts it unless it overlaps l[at].
-	if at < len(l) && (complete || l[at].First < o.End) {
-		return
-	}
-	o.maybeFromCheckpoint = !complete // an earlier entry, which this catalog has not read, may have recorded it first
-	t.replace(o.Partition, slices.Insert(l, at, o))
+	o.maybeFromCheckpoint = loading
+	t.replace(o.Partition, slices.Insert(list, len(list)-len(later), o))
 	t.lastUploadIndex = o.recordedAtIndex
 }
 
@@ -296,11 +324,10 @@ func (t *objectTable) record(o Object) {
 // next leader did not know the objects, and may have deleted them from the bucket. The catalog must have no readers,
 // and the log must still contain the objects' batches.
 func (c *Catalog) ForgetObjectsAfter(index uint64) {
-	for partition, old := range c.objects.byPartition {
-		// o.recordedAtIndex is the entry from which the catalog learned of o. If o.maybeFromCheckpoint is set, that
-		// entry may be just a metadata snapshot that lists an older object again, so o stays.
-		kept := slices.DeleteFunc(old, func(o Object) bool { return o.recordedAtIndex > index && !o.maybeFromCheckpoint })
-		c.objects.replace(partition, kept)
+	// A checkpoint lists old objects again, so an object that may come from one is not necessarily new.
+	isNew := func(o Object) bool { return o.recordedAtIndex > index && !o.maybeFromCheckpoint }
+	for partition, objects := range c.objects.byPartition {
+		c.objects.replace(partition, slices.DeleteFunc(objects, isNew))
 	}
 }
 
@@ -325,8 +352,6 @@ func CollectGarbage(dropUpTo uint64) *Proposal {
 func encodeGC(dropUpTo uint64) []byte { return binary.AppendUvarint([]byte{controlGC}, dropUpTo) }
 
 // addGC decodes a log entry that garbage collects expired tiered objects, and queues it until it is committed.
-// Collection takes two steps: one such entry marks the expired objects, and a later one drops them. The body holds
-// dropUpTo: the objects that were marked by entries up to that index are dropped.
 func (t *objectTable) addGC(e *entry) error {
 	d := field.NewReader(e.Body[1:])
 	dropUpTo := d.UvarintUpTo(e.Index - 1)
@@ -345,27 +370,30 @@ func (t *objectTable) deadObjects(partition uint32) Objects {
 }
 
 // commitGC applies a log entry that removes expired tiered objects from the catalog. A restore may still need such an
-// object, so removal takes two steps. For example, the entry at s.index 500 only marks the newly expired objects with
-// 500. A later entry with s.dropUpTo >= 500 drops them. A catalog that is still loading leaves the work to the next
-// such entry.
-func (t *objectTable) commitGC(s *garbageCollection) {
+// object, so removal takes two steps. For example, the entry at index 500 only marks the newly expired objects with
+// 500. A later entry with dropUpTo >= 500 drops them.
+func (t *objectTable) commitGC(gc *garbageCollection) {
 	if !t.log.fullyLoaded() {
-		return
+		return // leave the work to the next garbage collection
 	}
 	for partition, old := range t.byPartition {
 		dead := t.deadObjects(partition)
 		if len(dead) == 0 {
 			continue
 		}
-		var l Objects // a copy, because readers keep the old list
+		var kept Objects // a copy, because readers keep the old list
 		for _, o := range dead {
 			if planted.Bug("object forgotten at once") { // a deliberate bug, only in test builds
 				continue
 			}
-			if o.expiredAtIndex = cmp.Or(o.expiredAtIndex, s.index); o.expiredAtIndex > s.dropUpTo {
-				l = append(l, o)
+			if !o.markedExpired() {
+				o.expiredAtIndex = gc.index
+			}
+			if o.expiredAtIndex > gc.dropUpTo {
+				kept = append(kept, o)
 			}
 		}
-		t.replace(partition, append(l, old[len(dead):]...))
+		live := old[len(dead):]
+		t.replace(partition, append(kept, live...))
 	}
 }

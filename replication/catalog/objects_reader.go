@@ -32,7 +32,7 @@ func (r ObjectReader) Live(partition uint32) (Objects, error) {
 	defer r.mu.RUnlock()
 	if r.missingObjects() {
 		// The server's internal topics are never tiered, so they stay readable.
-		if t, _ := r.topics.topicOf(partition, inCommitted); !slices.Contains(r.topics.internalTopics, t.Name) {
+		if topic, _ := r.topics.topicOf(partition, inCommitted); !r.topics.isInternal(topic.Name) {
 			return nil, errMissingObjects
 		}
 	}
@@ -106,13 +106,13 @@ func (r ObjectReader) Describe(o *Object) string {
 }
 
 // NeedsGarbageCollection reports whether [CollectGarbage] has anything to do. An expired tiered object is removed in
-// two steps: one log entry marks it, and a later one drops it. So there is work if an expired object is not marked yet
-// (expiredAtIndex is 0), or if it was marked at an entry index up to dropUpTo, and may now be dropped.
+// two steps: one log entry marks it, and a later one drops it, if it was marked at an entry index up to dropUpTo.
 func (r ObjectReader) NeedsGarbageCollection(dropUpTo uint64) bool {
 	r.mu.RLock()
 	defer r.mu.RUnlock()
+	needsMarkOrDrop := func(o Object) bool { return !o.markedExpired() || o.expiredAtIndex <= dropUpTo }
 	for partition := range r.objects.byPartition {
-		if slices.ContainsFunc(r.objects.deadObjects(partition), func(o Object) bool { return o.expiredAtIndex <= dropUpTo }) {
+		if slices.ContainsFunc(r.objects.deadObjects(partition), needsMarkOrDrop) {
 			return true
 		}
 	}
@@ -126,9 +126,7 @@ func (r ObjectReader) ExpiredAfter(index uint64) (objects []Object) {
 	defer r.mu.RUnlock()
 	for _, partition := range slices.Sorted(maps.Keys(r.objects.byPartition)) {
 		for _, o := range r.objects.deadObjects(partition) {
-			// expiredAtIndex is the index of the entry in which garbage collection noticed the expiry, or 0 if it has
-			// not.
-			if o.expiredAtIndex == 0 || o.expiredAtIndex > index {
+			if !o.markedExpired() || o.expiredAtIndex > index {
 				objects = append(objects, o)
 			}
 		}
@@ -144,7 +142,7 @@ func (r ObjectReader) Holes() (holes []Hole) {
 	for _, n := range slices.Sorted(maps.Keys(r.objects.byPartition)) {
 		live := r.objects.liveObjects(n)
 		for i, o := range live {
-			if end := max(*r.topics.start(n), live[:i].End()); end < o.First {
+			if end := max(*r.topics.logStartOffset(n), live[:i].End()); end < o.First {
 				holes = append(holes, Hole{n, end, o.First})
 			}
 		}
@@ -169,5 +167,5 @@ func (r *Reader) PolicyAndLocalStart(partition uint32) (p Policy, first uint64, 
 	if planted.Bug("cleaned before tiered is saved") { // a deliberate bug, only in test builds
 		l = r.objects.liveObjects(partition)
 	}
-	return *r.topics.policies.policy(partition), max(*r.topics.start(partition), l.End()), true
+	return *r.topics.policies.policy(partition), max(*r.topics.logStartOffset(partition), l.End()), true
 }

@@ -25,6 +25,9 @@ type partition struct {
 	exists views // flags: whether the partition exists as of the committed entries, and as of all entries
 }
 
+// existsIn reports whether the partition exists in the given state of the catalog, such as the committed one.
+func (p *partition) existsIn(view views) bool { return p.exists&view != 0 }
+
 // views is a bit set that says in which states of the catalog a partition exists: the committed state that readers see,
 // or the state that includes uncommitted log entries. Lookups take it as a filter.
 type views uint8
@@ -33,7 +36,9 @@ type views uint8
 const (
 	inCommitted views = 1 << iota // the partition exists in the committed state, which readers see
 	inPending                     // it was created by an entry that is not committed yet
-	inLatest                      // it exists after all uncommitted entries, and after the leader's proposed topic change
+	inLatest                      // it exists after all uncommitted entries and the leader's proposed change
+
+	inAnyView = inCommitted | inPending // it has been created, and no deletion is committed
 )
 
 // Partitions are stored in a sparse array: consecutive numbers share a page, and consecutive pages share a block.
@@ -48,10 +53,10 @@ type (
 	// page holds partitions with consecutive numbers. Their committed log start offsets are in a separate array,
 	// because appends do not use them.
 	page struct {
-		partitions [pagePartitions]partition
-		starts     [pagePartitions]uint64
-		names      [pagePartitions]uint32 // position of the topic's name in topicIndex.names
-		firsts     [pagePartitions]uint32 // number of the topic's first partition
+		partitions      [pagePartitions]partition
+		starts          [pagePartitions]uint64
+		namePositions   [pagePartitions]uint32 // position of the topic's name in topicIndex.names
+		firstPartitions [pagePartitions]uint32 // number of the topic's first partition
 	}
 	block [blockPages]*page
 )
@@ -73,24 +78,26 @@ func (s partitions) get(number uint32, view views) *partition {
 	return &page.partitions[number%pagePartitions]
 }
 
-// start returns a pointer to the committed log start offset of an existing partition.
-func (s partitions) start(number uint32) *uint64 {
-	// s has three levels, like a page table: the block, the page in that block, and the slot in that page.
-	return &s[number/blockPartitions][number/pagePartitions%blockPages].starts[number%pagePartitions]
+// pageOf returns the page of the sparse array that holds an existing partition. Pages are grouped into blocks.
+func (s partitions) pageOf(number uint32) *page {
+	return s[number/blockPartitions][number/pagePartitions%blockPages]
+}
+
+// logStartOffset returns a pointer to the committed log start offset of an existing partition.
+func (s partitions) logStartOffset(number uint32) *uint64 {
+	return &s.pageOf(number).starts[number%pagePartitions]
 }
 
 // namePosition returns a pointer to the field that says where the partition's topic name is in topicIndex.names. The
 // partition must exist. The field is 0 until the topic is inserted.
 func (s partitions) namePosition(number uint32) *uint32 {
-	// The array has three levels: a block has 256 pages, and a page has 16 partitions.
-	return &s[number/blockPartitions][number/pagePartitions%blockPages].names[number%pagePartitions]
+	return &s.pageOf(number).namePositions[number%pagePartitions]
 }
 
 // firstOfTopic returns a pointer to the field that identifies the topic of an existing partition. A topic is identified
 // by the number of its first partition.
 func (s partitions) firstOfTopic(number uint32) *uint32 {
-	// s has three levels, like a page table: the block, the page in that block, and the slot in that page.
-	return &s[number/blockPartitions][number/pagePartitions%blockPages].firsts[number%pagePartitions]
+	return &s.pageOf(number).firstPartitions[number%pagePartitions]
 }
 
 // visit calls f for each existing partition.
@@ -111,23 +118,33 @@ func (s partitions) visit(f func(number uint32, p *partition)) {
 }
 
 // create adds a partition with the offsets and size in u. Readers do not see it until its creation is committed.
-// s is a sparse array with three levels: it holds blocks, which hold pages, which hold partitions. create allocates the
-// block and the page if necessary.
 func (s *partitions) create(number uint32, u Usage) {
-	at := int(number / blockPartitions)
-	if at >= len(*s) {
-		*s = append(*s, make([]*block, at+1-len(*s))...)
+	page := s.ensurePage(number)
+	slot := number % pagePartitions
+	page.partitions[slot] = partition{
+		committed:       appended{u.End, u.Bytes},
+		latestEndOffset: u.End,
+		exists:          inPending | inLatest,
 	}
-	if (*s)[at] == nil {
-		(*s)[at] = &block{}
+	page.starts[slot] = u.Start
+	page.namePositions[slot] = 0 // it has no topic yet
+}
+
+// ensurePage returns the page of the sparse array in which a partition belongs. It allocates the page, and the block of
+// pages around it, if necessary.
+func (s *partitions) ensurePage(number uint32) *page {
+	blockIndex, pageIndex := int(number/blockPartitions), number/pagePartitions%blockPages
+	if blockIndex >= len(*s) {
+		*s = append(*s, make([]*block, blockIndex+1-len(*s))...)
 	}
-	p := &(*s)[at][number/pagePartitions%blockPages]
-	if *p == nil {
-		*p = &page{}
+	if (*s)[blockIndex] == nil {
+		(*s)[blockIndex] = &block{}
 	}
-	at = int(number % pagePartitions)
-	(*p).partitions[at] = partition{committed: appended{u.End, u.Bytes}, latestEndOffset: u.End, exists: inPending | inLatest}
-	(*p).starts[at], (*p).names[at] = u.Start, 0
+	pages := (*s)[blockIndex]
+	if pages[pageIndex] == nil {
+		pages[pageIndex] = &page{}
+	}
+	return pages[pageIndex]
 }
 
 // publish makes a partition visible to readers when its creation is committed.
@@ -137,26 +154,24 @@ func (s partitions) publish(number uint32) {
 	p.exists = p.exists&^inPending | inCommitted
 }
 
-// setInLatest sets or clears a known partition's flag inLatest, which says that it will exist once all pending changes
-// are committed. Readers are not affected, because they check the flag inCommitted.
-func (s partitions) setInLatest(number uint32, exists bool) {
-	p := s.get(number, inCommitted|inPending)
-	p.exists &^= inLatest
-	if exists {
-		p.exists |= inLatest
+// unmarkDeleted undoes an uncommitted deletion of partitions, so that they exist in the latest state again.
+func (s partitions) unmarkDeleted(numbers []uint32) {
+	for _, n := range numbers {
+		s.get(n, inAnyView).exists |= inLatest
 	}
 }
 
 // remove removes a partition from s, a sparse array with three levels: s points to blocks, a block points to pages, and
 // a page holds partitions. If the partition's page or block becomes empty, remove frees it.
 func (s partitions) remove(number uint32) {
-	b := s[number/blockPartitions]
-	p := &b[number/pagePartitions%blockPages]
-	(*p).partitions[number%pagePartitions].exists = 0
-	if !slices.ContainsFunc((*p).partitions[:], func(p partition) bool { return p.exists != 0 }) {
-		*p = nil
-		if *b == (block{}) {
-			s[number/blockPartitions] = nil
-		}
+	page := s.pageOf(number)
+	page.partitions[number%pagePartitions].exists = 0
+	if slices.ContainsFunc(page.partitions[:], func(p partition) bool { return p.exists != 0 }) {
+		return
+	}
+	blockIndex, pageIndex := number/blockPartitions, number/pagePartitions%blockPages
+	s[blockIndex][pageIndex] = nil
+	if *s[blockIndex] == (block{}) {
+		s[blockIndex] = nil
 	}
 }

@@ -15,7 +15,7 @@ type effect[T any] struct {
 // valid until the next push.
 func (l *effects[T]) push(e *entry, value T) *T {
 	// Make all parts of the catalog (topics, producers and so on) commit e before any of them commits a later entry.
-	e.boundary = true
+	e.changesMetadata = true
 	l.queue.push(effect[T]{e.Index, value})
 	return &l.queue.back().value
 }

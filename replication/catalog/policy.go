@@ -9,17 +9,17 @@ import (
 // policies stores the settings of all topics. Topics with only defaults take no memory here, and equal settings are
 // stored once.
 type policies struct {
-	defaults    Policy // of topics without settings
-	distinct    map[settings]*topicPolicy
-	byPartition map[uint32]*topicPolicy // by partition
-	bytes       int                     // encoded size of the settings of all topics
+	defaults     Policy // of topics without settings
+	distinct     map[settings]*topicPolicy
+	byPartition  map[uint32]*topicPolicy // by partition
+	encodedBytes int                     // encoded size of the settings of all topics
 }
 
 // topicPolicy holds a set of topic settings, both encoded and parsed. All topics with equal settings share one.
 type topicPolicy struct {
 	settings
 	Policy
-	history    watermark.History // when compaction was turned on and off
+	toggles    watermark.History // when compaction was turned on and off
 	partitions int               // reference count
 }
 
@@ -62,7 +62,7 @@ func (p *policies) set(partition uint32, s settings) {
 	}
 	t := p.distinct[s]
 	if t == nil {
-		t = &topicPolicy{settings: s, Policy: s.policy(p.defaults), history: s.history()}
+		t = &topicPolicy{settings: s, Policy: s.policy(p.defaults), toggles: s.compactionToggles()}
 		p.distinct[s] = t
 	}
 	t.partitions++
@@ -81,7 +81,7 @@ type alteration struct {
 func (p *policies) alter(a *alteration) {
 	old := p.settings(a.firstPartition)
 	s := old.with(a.change)
-	p.bytes += len(s.encoded) - len(old.encoded) // for estimating the size of a metadata snapshot
+	p.encodedBytes += len(s.encoded) - len(old.encoded) // for estimating the size of a metadata snapshot
 	for _, n := range a.partitions {
 		p.set(n, s)
 	}
@@ -95,7 +95,7 @@ func (r *Reader) Policy(partition uint32) (p Policy, start uint64, exists bool) 
 	if r.topics.get(partition, inCommitted) == nil {
 		return Policy{}, 0, false
 	}
-	return *r.topics.policies.policy(partition), *r.topics.start(partition), true
+	return *r.topics.policies.policy(partition), *r.topics.logStartOffset(partition), true
 }
 
 // HasSetting reports whether a partition's topic has its own value for a setting, instead of the default.
@@ -161,7 +161,8 @@ func (r *Reader) Oversized(limitOf func(*Policy) int64) []uint32 {
 	// The loop above has covered only the partitions whose topics have their own settings.
 	if limit := limitOf(&r.topics.policies.defaults); limit >= 0 {
 		r.topics.visit(func(n uint32, p *partition) {
-			if p.exists&inCommitted != 0 && p.committed.bytes > uint64(limit) && r.topics.policies.byPartition[n] == nil {
+			oversized := p.existsIn(inCommitted) && p.committed.bytes > uint64(limit)
+			if oversized && r.topics.policies.byPartition[n] == nil {
 				found = append(found, n)
 			}
 		})
@@ -186,5 +187,5 @@ func (r *Reader) Settings(topic string) (values []SettingValue, exists bool) {
 func (r *Reader) AppliedSettingsIndex() uint64 {
 	r.mu.RLock()
 	defer r.mu.RUnlock()
-	return r.topics.summary.committed.settingsIndex
+	return r.topics.counters.committed.settingsIndex
 }

@@ -65,6 +65,9 @@ func (p *producer) add(epoch int16, b storedBatch) {
 	p.batchCount++
 }
 
+// recentBatches returns the batches that are remembered for detecting duplicates, oldest first.
+func (p *producer) recentBatches() []storedBatch { return p.batches[:p.batchCount] }
+
 // last returns the newest batch.
 func (p *producer) last() *storedBatch { return &p.batches[p.batchCount-1] }
 
@@ -73,8 +76,8 @@ func (p *producer) nextSequence() int32 {
 	return wrapSequence(int64(p.last().baseSequence) + int64(p.last().count))
 }
 
-// addedProducer is a producer's batch that is not committed yet.
-type addedProducer struct {
+// queuedProducerBatch is a producer's batch that is not committed yet.
+type queuedProducerBatch struct {
 	producerPartition
 	epoch int16
 	storedBatch
@@ -96,19 +99,19 @@ type producerTable struct {
 	maxPairs     int // MaxProducers, except in tests
 
 	ids versioned[idSpace] // determines which producer ids the log issues
-	// all and known hold the same committed states. The slice gives them a deterministic order.
-	all   []*producer
-	known map[producerPartition]*producer
+	// states and byPair hold the same committed states. The slice gives them a deterministic order.
+	states []*producer
+	byPair map[producerPartition]*producer
 	// fullyLoaded says that the catalog has finished loading. Until then, no producer is evicted.
 	fullyLoaded bool
-	// floors helps to tell new producers from evicted ones. For each partition and each user, it has a bound above the
+	// evictionFloors tells new producers from evicted ones. For each partition and each user, it has a bound above the
 	// ids of all evicted producers. An unknown producer whose id reaches the bound must be new.
-	floors      map[evictionScope]uint64
-	evicted     uint64                       // number of states that were evicted although they were in use
-	uncommitted queue[addedProducer]         // the uncommitted batches
-	newest      map[producerPartition]uint64 // number of each pair's newest batch in that queue
-	edits       effects[producerEdit]        // other uncommitted changes
-	cursor      producerCursor               // what the current metadata snapshot has yet to write
+	evictionFloors map[evictionScope]uint64
+	evicted        uint64                       // number of states that were evicted although they were in use
+	uncommitted    queue[queuedProducerBatch]   // the uncommitted batches
+	newestQueued   map[producerPartition]uint64 // number of each pair's newest batch in that queue
+	edits          effects[producerEdit]        // other uncommitted changes
+	cursor         producerCursor               // what the current metadata snapshot has yet to write
 }
 
 // producerEdit is what a metadata entry changes in the state of the idempotent producers once it is committed.
@@ -128,7 +131,10 @@ type producerEdit struct {
 func (t *producerTable) reset(from *origin) {
 	*t = producerTable{
 		log: t.log, topics: t.topics, clock: t.clock, transactions: t.transactions, maxPairs: t.maxPairs,
-		known: map[producerPartition]*producer{}, fullyLoaded: from.fullyLoaded, floors: map[evictionScope]uint64{}, newest: map[producerPartition]uint64{},
+		fullyLoaded:    from.fullyLoaded,
+		byPair:         map[producerPartition]*producer{},
+		evictionFloors: map[evictionScope]uint64{},
+		newestQueued:   map[producerPartition]uint64{},
 	}
 }
 
@@ -141,9 +147,13 @@ func (t *producerTable) add(e *entry) error {
 	case e.controlType == controlCheckpoint:
 		// The entry is part of a metadata snapshot. Always adopt its range of producer ids, which a restore changes.
 		// Adopt its producers only if the catalog is loading, and has seen all earlier parts.
-		*t.ids.change(e) = e.part.ids
-		if e.loading && e.hasEarlierParts {
-			t.edits.push(e, producerEdit{producers: e.part.producers, floors: e.part.floors, finishesLoading: e.finishesLoading})
+		*t.ids.change(e) = e.part.producerIDs
+		if e.catalogLoading && e.sawAllEarlierParts {
+			t.edits.push(e, producerEdit{
+				producers:       e.part.producers,
+				floors:          e.part.evictionFloors,
+				finishesLoading: e.finishesLoading,
+			})
 		}
 	case len(e.deletedPartitions) > 0:
 		t.edits.push(e, producerEdit{deletedPartitions: e.deletedPartitions})
@@ -158,10 +168,14 @@ func (t *producerTable) add(e *entry) error {
 
 // addBatch queues an idempotent producer's batch, from the uncommitted log entry with this index.
 func (t *producerTable) addBatch(r *batch.Row, h *batch.Header, index uint64) {
-	k := producerPartition{h.ProducerID, r.Partition}
-	// Each queued batch links to the producer's previous one in the partition, and t.newest points to the last.
-	t.uncommitted.push(addedProducer{k, h.ProducerEpoch, storedBatch{h.BaseSequence, h.Count, r.Offset, index}, t.newest[k]})
-	t.newest[k] = t.uncommitted.last()
+	pair := producerPartition{h.ProducerID, r.Partition}
+	t.uncommitted.push(queuedProducerBatch{
+		producerPartition: pair,
+		epoch:             h.ProducerEpoch,
+		storedBatch:       storedBatch{h.BaseSequence, h.Count, r.Offset, index},
+		previous:          t.newestQueued[pair], // the pair's queued batches form a linked list
+	})
+	t.newestQueued[pair] = t.uncommitted.last()
 }
 
 // truncate undoes the effects of the uncommitted log entries from index on.
@@ -170,12 +184,11 @@ func (t *producerTable) truncate(index uint64) {
 	t.ids.truncate(index)
 	for t.uncommitted.len() > 0 && t.uncommitted.back().index >= index {
 		b := t.uncommitted.back()
-		// b is being removed, so its producer's newest uncommitted batch in this partition is again the one before it.
-		// b.previous is that batch's number in the queue. A number below first() means that there is none.
-		if b.previous >= t.uncommitted.first() {
-			t.newest[b.producerPartition] = b.previous
+		// The producer's previous batch in this partition becomes its newest one again, if it is still queued.
+		if t.uncommitted.wasPopped(b.previous) {
+			delete(t.newestQueued, b.producerPartition)
 		} else {
-			delete(t.newest, b.producerPartition)
+			t.newestQueued[b.producerPartition] = b.previous
 		}
 		t.uncommitted.popLast()
 	}
@@ -190,17 +203,23 @@ func (t *producerTable) commit(index uint64) {
 		// nodes then evict the same producers, however many entries they commit at once.
 		t.transactions.commitEvents(b.index)
 		t.getOrCreate(b.producerPartition).add(b.epoch, b.storedBatch)
-		if t.newest[b.producerPartition] == t.uncommitted.first() {
-			delete(t.newest, b.producerPartition) // b was the pair's last uncommitted batch
+		if t.newestQueued[b.producerPartition] == t.uncommitted.first() {
+			delete(t.newestQueued, b.producerPartition) // b was the pair's last uncommitted batch
 		}
 		t.uncommitted.popFirst()
-		// Evict only after the catalog has loaded. Pairs with an open transaction (open.numOpenRanges) do not count.
-		if t.fullyLoaded && len(t.all) > t.maxPairs+t.transactions.open.numOpenRanges {
+		if t.fullyLoaded && t.overLimit() {
 			t.makeSpace()
 		}
 	}
 	t.edits.commit(index, t.commitEdit)
 	t.ids.commit(index)
+}
+
+// overLimit reports whether the table remembers too many pairs of a producer and a partition. Pairs with an open
+// transaction do not count, because they cannot be evicted.
+func (t *producerTable) overLimit() bool {
+	pairsInTransactions := t.transactions.open.numOpenRanges
+	return len(t.states) > t.maxPairs+pairsInTransactions
 }
 
 // commitEdit updates the idempotent producers' state for a committed metadata entry. The entry either deletes
@@ -229,69 +248,74 @@ type producerCursor struct {
 }
 
 // checkpoint adds the producers' state to a metadata snapshot, which is spread over several log entries (parts). d is
-// the next part. It gets as much as fits, and t.cursor remembers the rest. d.unfinished asks for another part.
+// the next part. It gets as much as fits, and t.cursor remembers the rest.
 func (t *producerTable) checkpoint(d *checkpointDraft) {
-	d.ids = *t.ids.latest()
-	at := &t.cursor
-	if d.number == 0 {
-		*at = producerCursor{}
+	d.producerIDs = *t.ids.latest()
+	remaining := &t.cursor
+	if d.isFirstPart() {
+		*remaining = producerCursor{}
 	}
-	if d.unfinished {
-		return // the topics come first
+	if d.needsAnotherPart {
+		return // the topics, which come first, have filled this part
 	}
-	if at.pairs == nil {
-		at.pairs = t.pairs() // all (producer, partition) pairs that have state
+	if remaining.pairs == nil {
+		remaining.pairs = t.pairs() // all (producer, partition) pairs that have state
 	}
-	for ; len(at.pairs) > 0; at.pairs = at.pairs[1:] {
+	for ; len(remaining.pairs) > 0; remaining.pairs = remaining.pairs[1:] {
 		if d.freeBytes() == 0 {
-			d.unfinished = true
+			d.needsAnotherPart = true
 			return
 		}
-		if p := t.latest(at.pairs[0]); p.batchCount > 0 { // otherwise it was evicted after the list was made
+		if p := t.latest(remaining.pairs[0]); p.batchCount > 0 { // otherwise it was evicted after the list was made
 			d.encodedProducers = appendProducer(d.encodedProducers, &p)
 		}
 	}
-	// The floors come last. They are upper bounds for the ids of evicted producers, and tell a new producer from a
-	// forgotten one. Write at least one, so that each part makes progress.
-	if at.floors == nil {
-		at.floors = t.sortedFloors()
+	t.checkpointEvictions(d)
+}
+
+// checkpointEvictions adds the eviction floors, which are upper bounds for the ids of evicted producers, to the next
+// part of a metadata snapshot. It adds as many as fit, but at least one, so that each part makes progress.
+func (t *producerTable) checkpointEvictions(d *checkpointDraft) {
+	remaining := &t.cursor
+	if remaining.floors == nil {
+		remaining.floors = t.sortedFloors()
 	}
-	n := min(len(at.floors), 1+d.freeBytes()/floorBytes)
-	d.floors, at.floors = at.floors[:n], at.floors[n:]
-	d.unfinished = len(at.floors) > 0
+	n := min(len(remaining.floors), 1+d.freeBytes()/floorBytes)
+	d.evictionFloors, remaining.floors = remaining.floors[:n], remaining.floors[n:]
+	d.needsAnotherPart = len(remaining.floors) > 0
 }
 
 // checkpointBytes estimates the size of the producer state in a metadata snapshot.
 func (t *producerTable) checkpointBytes() int {
 	const pairBytes = 80
-	// t.all has an item for each pair of producer and partition. t.floors has bounds for the ids of evicted producers.
-	return pairBytes*len(t.all) + floorBytes*len(t.floors)
+	return pairBytes*len(t.states) + floorBytes*len(t.evictionFloors)
 }
 
 // getOrCreate returns the committed state of a producer in a partition, and creates an empty one if there is none.
 func (t *producerTable) getOrCreate(k producerPartition) *producer {
-	p := t.known[k]
+	p := t.byPair[k]
 	if p == nil {
 		p = &producer{producerPartition: k}
-		t.known[k], t.all = p, append(t.all, p)
+		t.byPair[k] = p
+		t.states = append(t.states, p)
 	}
 	return p
 }
 
 // latest returns the latest batches of a producer in a partition, committed or not. The result may have no batches.
 func (t *producerTable) latest(k producerPartition) (p producer) {
-	if committed := t.known[k]; committed != nil {
+	if committed := t.byPair[k]; committed != nil {
 		p = *committed
 	}
-	// The uncommitted batches are linked from newest to oldest. Collect their numbers, and then add them oldest first.
-	var newest [MaxBatches]uint64
+	// The uncommitted batches are linked from newest to oldest, but must be added oldest first.
+	var newestFirst [MaxBatches]*queuedProducerBatch
 	n := 0
-	for number := t.newest[k]; number >= t.uncommitted.first() && n < MaxBatches; number = t.uncommitted.at(number).previous {
-		newest[n] = number
-		n++
+	for number := t.newestQueued[k]; !t.uncommitted.wasPopped(number) && n < MaxBatches; n++ {
+		newestFirst[n] = t.uncommitted.at(number)
+		number = newestFirst[n].previous
 	}
 	for ; n > 0; n-- {
-		b := t.uncommitted.at(newest[n-1])
+		b := newestFirst[n-1]
 		p.add(b.epoch, b.storedBatch)
 	}
 	p.producerPartition = k
@@ -300,15 +324,15 @@ func (t *producerTable) latest(k producerPartition) (p producer) {
 
 // pairs returns all known combinations of a producer and a partition, committed or not.
 func (t *producerTable) pairs() []producerPartition {
-	pairs := make([]producerPartition, 0, len(t.known)+len(t.newest))
-	for _, p := range t.all {
-		if t.newest[p.producerPartition] == 0 { // otherwise it has uncommitted batches, and the next loop lists it
+	pairs := make([]producerPartition, 0, len(t.byPair)+len(t.newestQueued))
+	for _, p := range t.states {
+		if t.newestQueued[p.producerPartition] == 0 { // otherwise the next loop lists it
 			pairs = append(pairs, p.producerPartition)
 		}
 	}
-	// Uncommitted batches are numbered, and t.newest has the number of each pair's last one. List a pair only there.
+	// A pair can have several uncommitted batches. List it only once, at its newest one.
 	for number := t.uncommitted.first(); number <= t.uncommitted.last(); number++ {
-		if k := t.uncommitted.at(number).producerPartition; t.newest[k] == number {
+		if k := t.uncommitted.at(number).producerPartition; t.newestQueued[k] == number {
 			pairs = append(pairs, k)
 		}
 	}
@@ -326,51 +350,68 @@ func (t *producerTable) pairs() []producerPartition {
 func (c *Catalog) CheckProducer(
 	sender Owner, partition uint32, h *batch.Header,
 ) (first, index uint64, duplicate bool, err error) {
-	p := c.producers.latest(producerPartition{h.ProducerID, partition})
-	fail := func(err error, format string, args ...any) (uint64, uint64, bool, error) {
-		detail := fmt.Sprintf(format, args...)
-		return 0, 0, false, fmt.Errorf("producer %d, sequence %d: %w%s", h.ProducerID, h.BaseSequence, err, detail)
-	}
-	position, issued := c.producers.issueOrder(h.ProducerID) // the id's position in the order of issue
-	// When their id is refused, Kafka's clients do not request a new one. They raise the epoch, and start again at 0.
-	recovers := h.ProducerEpoch > 0 && h.BaseSequence == 0
 	// An id belongs to the user who requested it. Transactional batches are exempt, because several users may have
 	// permission to use one transactional id.
-	foreign := ownerOfID(h.ProducerID) != sender && !h.Transactional()
-	// p holds the producer's last few batches in this partition. If it has none, the producer is new here, or was
-	// evicted.
-	switch {
-	case foreign, p.batchCount == 0 && !issued && !recovers:
-		return fail(ErrUnknownProducer, "")
-	case p.batchCount == 0 && h.BaseSequence != 0 &&
-		position >= c.producers.floor(p.producerPartition) && // it cannot have been evicted
-		!c.producers.continuesDeleted(partition, h):
-		// The producer is really new: it was not evicted, and is not continuing in a recreated topic. It must start at
-		// 0.
-		return fail(ErrGap, ": the producer has appended nothing yet")
-	case p.batchCount == 0:
-		return 0, 0, false, nil
-	case h.ProducerEpoch < p.epoch:
-		return fail(ErrFenced, " (epoch %d, not %d)", p.epoch, h.ProducerEpoch)
-	case h.ProducerEpoch > p.epoch && h.BaseSequence != 0:
-		return fail(ErrGap, ": epoch %d starts with sequence 0", h.ProducerEpoch)
-	case h.ProducerEpoch > p.epoch:
-		return 0, 0, false, nil
+	if userOfID(h.ProducerID) != sender && !h.Transactional() {
+		return 0, 0, false, sequenceError(h, ErrUnknownProducer, "")
 	}
-	for _, b := range p.batches[:p.batchCount] {
-		if b.baseSequence == h.BaseSequence && b.count == h.Count {
-			return b.baseOffset, b.index, true, nil
+	state := c.producers.latest(producerPartition{h.ProducerID, partition})
+	if state.batchCount == 0 {
+		return 0, 0, false, c.producers.checkWithoutState(partition, h)
+	}
+	if h.ProducerEpoch == state.epoch {
+		for _, b := range state.recentBatches() {
+			if b.baseSequence == h.BaseSequence && b.count == h.Count {
+				return b.baseOffset, b.index, true, nil
+			}
 		}
 	}
+	return 0, 0, false, state.checkNextBatch(h)
+}
+
+// checkWithoutState checks a batch from an idempotent producer of which no batch is remembered in this partition. A new
+// producer must start at sequence 0, but one whose state was evicted, or whose topic was recreated, may continue.
+func (t *producerTable) checkWithoutState(partition uint32, h *batch.Header) error {
+	issueOrder, issued := t.issueOrder(h.ProducerID)
+	// When their id is refused, Kafka's clients do not request a new one. They raise the epoch, and start again at 0.
+	restarts := h.ProducerEpoch > 0 && h.BaseSequence == 0
+	if !issued && !restarts {
+		return sequenceError(h, ErrUnknownProducer, "")
+	}
+	if h.BaseSequence == 0 {
+		return nil
+	}
+	maybeEvicted := issueOrder < t.neverEvictedFrom(producerPartition{h.ProducerID, partition})
+	if maybeEvicted || t.continuesInRecreatedTopic(partition, h) {
+		return nil
+	}
+	return sequenceError(h, ErrGap, ": the producer has appended nothing yet")
+}
+
+// checkNextBatch checks that a batch continues the producer's sequence numbers, or begins a newer epoch at sequence 0.
+// The caller has found no duplicate among the remembered batches.
+func (p *producer) checkNextBatch(h *batch.Header) error {
 	next := p.nextSequence()
-	if h.BaseSequence == next {
-		return 0, 0, false, nil
+	switch {
+	case h.ProducerEpoch < p.epoch:
+		return sequenceError(h, ErrFenced, " (epoch %d, not %d)", p.epoch, h.ProducerEpoch)
+	case h.ProducerEpoch > p.epoch && h.BaseSequence != 0:
+		return sequenceError(h, ErrGap, ": epoch %d starts with sequence 0", h.ProducerEpoch)
+	case h.ProducerEpoch > p.epoch, h.BaseSequence == next:
+		return nil
 	}
 	// If the batch ends before the oldest remembered one, nobody can tell whether it is a duplicate.
-	if end := wrapSequence(int64(h.BaseSequence) + int64(h.Count)); sequenceDistance(p.batches[0].baseSequence, end) <= 0 {
-		return fail(ErrSequenceTooOld, " (next sequence: %d)", next)
+	end := wrapSequence(int64(h.BaseSequence) + int64(h.Count))
+	if sequenceDistance(p.batches[0].baseSequence, end) <= 0 {
+		return sequenceError(h, ErrSequenceTooOld, " (next sequence: %d)", next)
 	}
-	return fail(ErrGap, ", or the batch was sent before with other records (next sequence: %d)", next)
+	return sequenceError(h, ErrGap, ", or the batch was sent before with other records (next sequence: %d)", next)
+}
+
+// sequenceError wraps err with the producer id and sequence number of a rejected batch, and appends optional details.
+func sequenceError(h *batch.Header, err error, detailFormat string, args ...any) error {
+	detail := fmt.Sprintf(detailFormat, args...)
+	return fmt.Errorf("producer %d, sequence %d: %w%s", h.ProducerID, h.BaseSequence, err, detail)
 }
 
 // ProducerReader is the part of a [Reader] that knows the idempotent producers.
@@ -394,7 +435,7 @@ func (r ProducerReader) In(partitions []uint32) map[uint32][]ProducerState {
 	}
 	r.mu.RLock()
 	defer r.mu.RUnlock()
-	for _, p := range r.producers.all {
+	for _, p := range r.producers.states {
 		found, wanted := states[p.partition]
 		if !wanted || p.deleted() {
 			continue

@@ -12,12 +12,15 @@ const idleAge = 24 * time.Hour
 
 // evictionScope names a group of idempotent producers. When the catalog evicts producers' state to save memory, it
 // keeps only an upper bound of their ids for each group. A group is either the producers of one partition (the value is
-// the partition's number), or those of one user (the value is firstOwnerScope plus the user's [Owner]).
+// the partition's number), or those of one user (the value is firstUserScope plus the user's [Owner]).
 type evictionScope uint64
 
-// firstOwnerScope is added to the hash of a user's name to form a map key that cannot collide with a partition number.
+// firstUserScope is added to the hash of a user's name to form a map key that cannot collide with a partition number.
 // That lets one map track evicted producers both by user and by partition.
-const firstOwnerScope evictionScope = 1 << 32
+const firstUserScope evictionScope = 1 << 32
+
+// isPartition reports whether s groups the evicted producers of a partition, rather than those of a user.
+func (s evictionScope) isPartition() bool { return s < firstUserScope }
 
 // evictionFloor helps to tell a new producer from one whose state was evicted to save memory. Producer ids are numbered
 // in the order of issue, and all evicted producers are below the floor. So an unknown producer at or above it is new,
@@ -27,31 +30,30 @@ type evictionFloor struct {
 	issueOrder uint64        // the floor itself, as a number in the order of issue
 }
 
-// scopes returns two keys into the map that tracks evictions of producer state: one for the user who owns producer
-// k.id, and one for k.partition. Users' keys start at firstOwnerScope, above all partition numbers, so that none
-// collide.
-func (k producerPartition) scopes() (owner, partition evictionScope) {
-	return firstOwnerScope + evictionScope(ownerOfID(k.id)), evictionScope(k.partition)
+// scopes returns the two keys under which an eviction of this producer's state is recorded: one for the producer's
+// user, and one for the partition.
+func (k producerPartition) scopes() (user, partition evictionScope) {
+	return firstUserScope + evictionScope(userOfID(k.id)), evictionScope(k.partition)
 }
 
-// floor helps to tell a new producer from one whose state was evicted. Think of the producer ids as numbered in the
-// order of their issue. Evicting number 70 raises two floors above 70: that of the producer's user, and that of its
-// partition. floor returns the lower of k's two floors. If k's number is at least that high, k has never been evicted.
-func (t *producerTable) floor(k producerPartition) uint64 {
-	owner, partition := k.scopes()
-	return min(t.floors[owner], t.floors[partition])
+// neverEvictedFrom helps to tell a new producer from one whose state was evicted. With producer ids numbered in the
+// order of their issue, it returns the number from which no producer of k's user was ever evicted from k's partition.
+func (t *producerTable) neverEvictedFrom(k producerPartition) uint64 {
+	// Evicting number 70 raises both floors above 70, so the lower one is still above every such eviction.
+	user, partition := k.scopes()
+	return min(t.evictionFloors[user], t.evictionFloors[partition])
 }
 
 // raiseFloor raises the bound on evicted producer ids for one partition or user to at least f.issueOrder.
 func (t *producerTable) raiseFloor(f evictionFloor) {
-	t.floors[f.scope] = max(t.floors[f.scope], f.issueOrder)
+	t.evictionFloors[f.scope] = max(t.evictionFloors[f.scope], f.issueOrder)
 }
 
-// sortedFloors returns t.floors as a sorted slice, which is never nil. A floor is a bound above the ids of all
+// sortedFloors returns the eviction floors as a sorted slice, which is never nil. A floor is above the ids of all
 // producers whose state was evicted in one scope, that is, in one partition or for one user.
 func (t *producerTable) sortedFloors() []evictionFloor {
-	floors := make([]evictionFloor, 0, len(t.floors))
-	for s, position := range t.floors {
+	floors := make([]evictionFloor, 0, len(t.evictionFloors))
+	for s, position := range t.evictionFloors {
 		floors = append(floors, evictionFloor{s, position})
 	}
 	slices.SortFunc(floors, func(a, b evictionFloor) int { return cmp.Compare(a.scope, b.scope) })
@@ -70,63 +72,64 @@ func (r ProducerReader) Evicted() uint64 {
 // makeSpace evicts producers from the full table: first idle ones and those of deleted partitions, then active ones.
 // It frees at least a tenth of the table, so that it rarely runs. The caller holds the lock.
 func (t *producerTable) makeSpace() {
-	// A producer is idle if its last batch is in the log entry with this index, or an earlier one.
-	idleUpTo := t.clock.timeline.olderThan(t.clock.state.committed.earliest, idleAge.Milliseconds()).index
-	t.forget(func(p *producer) bool {
-		return p.last().index <= idleUpTo || p.deleted() || t.topics.get(p.partition, inCommitted) == nil
+	now := t.clock.state.committed.earliest // from the log, so that all nodes evict the same producers
+	idleUpToIndex := t.clock.timeline.olderThan(now, idleAge.Milliseconds()).index
+	t.evictIf(func(p *producer) bool {
+		idle := p.last().index <= idleUpToIndex
+		return idle || p.deleted() || t.topics.get(p.partition, inCommitted) == nil
 	})
-	active := len(t.all)
+	active := len(t.states)
 	t.evict(t.maxPairs * 9 / 10)
-	t.evicted += uint64(active - len(t.all))
-	// t.floors has an upper bound for the evicted producer ids of each partition and of each user. Keys below
-	// firstOwnerScope are partitions. Drop those that were deleted.
-	for s := range t.floors {
-		if s < firstOwnerScope && t.topics.get(uint32(s), inCommitted) == nil {
-			delete(t.floors, s)
+	t.evicted += uint64(active - len(t.states))
+	// Deleted partitions need no record of their evictions.
+	for scope := range t.evictionFloors {
+		if scope.isPartition() && t.topics.get(uint32(scope), inCommitted) == nil {
+			delete(t.evictionFloors, scope)
 		}
 	}
 }
 
-// ownerTopic groups the producers of one user in one topic, so that eviction can treat users and topics fairly.
-type ownerTopic struct {
-	owner Owner
+// userTopic groups the producers of one user in one topic, so that eviction can treat users and topics fairly.
+type userTopic struct {
+	user  Owner
 	topic uint32 // its first partition
 }
 
 // evict shrinks the table to maxStates producer states. It takes them from the users who have the most, and drops the
 // least recently used ones first. Producers with an open transaction always stay.
 func (t *producerTable) evict(maxStates int) {
-	slices.SortFunc(t.all, func(a, b *producer) int {
+	slices.SortFunc(t.states, func(a, b *producer) int {
 		return cmp.Or(cmp.Compare(a.last().index, b.last().index), cmp.Compare(a.partition, b.partition))
 	})
 	// Count the states by user, and by user and topic. A topic is identified by its first partition.
 	topics := t.topics.firstPartitions()
-	groupOf := func(p *producer) ownerTopic {
+	groupOf := func(p *producer) userTopic {
 		if first, hasSeveral := topics[p.partition]; hasSeveral {
-			return ownerTopic{ownerOfID(p.id), first}
+			return userTopic{userOfID(p.id), first}
 		}
-		return ownerTopic{ownerOfID(p.id), p.partition}
+		return userTopic{userOfID(p.id), p.partition}
 	}
-	byOwner, byGroup := map[Owner]int{}, map[ownerTopic]int{}
-	for _, p := range t.all {
-		s := groupOf(p)
-		byOwner[s.owner]++
-		byGroup[s]++
+	byUser, byUserAndTopic := map[Owner]int{}, map[userTopic]int{}
+	for _, p := range t.states {
+		group := groupOf(p)
+		byUser[group.user]++
+		byUserAndTopic[group]++
 	}
-	quota := fairQuota(byOwner, maxStates) // the highest limit per user that keeps the total within maxStates
-	// Reduce each user to the quota, in two passes. The first evicts only from topics in which the user has more than
-	// quota/2 states. If that is not enough, the second evicts from any topic.
-	for _, spared := range []int{quota / 2, 0} {
-		t.forget(func(p *producer) bool {
-			s := groupOf(p)
-			if byOwner[s.owner] <= quota || byGroup[s] <= spared {
+	userQuota := fairQuota(byUser, maxStates)
+	reduceUsersToQuota := func(keepPerTopic int) {
+		t.evictIf(func(p *producer) bool {
+			group := groupOf(p)
+			if byUser[group.user] <= userQuota || byUserAndTopic[group] <= keepPerTopic {
 				return false
 			}
-			byOwner[s.owner]--
-			byGroup[s]--
+			byUser[group.user]--
+			byUserAndTopic[group]--
 			return true
 		})
 	}
+	// Evict from each user's largest topics first, and from the others only if that is not enough.
+	reduceUsersToQuota(userQuota / 2)
+	reduceUsersToQuota(0)
 }
 
 // fairQuota returns the largest number of producer states that each user may keep, so that all users together keep at
@@ -142,24 +145,28 @@ func fairQuota(counts map[Owner]int, total int) int {
 	})
 }
 
-// forget evicts the producer states for which selected returns true. It visits them in the order of t.all, and skips
-// those with an open transaction.
-func (t *producerTable) forget(selected func(*producer) bool) {
-	t.all = slices.DeleteFunc(t.all, func(p *producer) bool {
+// evictIf evicts the producer states for which selected returns true. It visits them in the order of t.states, and
+// skips those with an open transaction.
+func (t *producerTable) evictIf(selected func(*producer) bool) {
+	t.states = slices.DeleteFunc(t.states, func(p *producer) bool {
 		if t.transactions.open.find(p.producerPartition) != nil || !selected(p) {
 			return false
 		}
-		delete(t.known, p.producerPartition)
-		// An evicted producer may come back with any sequence number, but a new one must start at 0. To tell them
-		// apart, each user and each partition has a floor: only ids issued before it can have been evicted. Raise both
-		// floors past this id. position is the id's place in the order of issue.
-		if position, issued := t.issueOrder(p.id); issued && !p.deleted() {
-			owner, partition := p.scopes()
-			t.raiseFloor(evictionFloor{owner, position + 1})
-			t.raiseFloor(evictionFloor{partition, position + 1})
-		}
+		delete(t.byPair, p.producerPartition)
+		t.recordEviction(p.producerPartition)
 		return true
 	})
+}
+
+// recordEviction ensures that an evicted producer is not mistaken for a new one, which would have to start at sequence
+// number 0. Each user and each partition has a floor that is above all evicted producer ids, in the order of their
+// issue. recordEviction raises both floors past this producer's id.
+func (t *producerTable) recordEviction(k producerPartition) {
+	if issueOrder, issued := t.issueOrder(k.id); issued && !k.deleted() {
+		user, partition := k.scopes()
+		t.raiseFloor(evictionFloor{user, issueOrder + 1})
+		t.raiseFloor(evictionFloor{partition, issueOrder + 1})
+	}
 }
 
 // floorBytes is the maximum size, in a checkpoint, of one bound on evicted producer ids: see [evictionFloor].

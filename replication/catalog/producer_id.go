@@ -1,7 +1,6 @@
 package catalog
 
 import (
-	"cmp"
 	"encoding/binary"
 	"fmt"
 	"math"
@@ -10,12 +9,12 @@ import (
 	"github.com/zue-log/zue/storage/batch"
 )
 
-// A producer id combines a 23-bit hash of its user's name (the owner) with a 40-bit serial number: it is
-// (owner*numSerials + serial number) * scramble, modulo 2^63. The hash lets the leader refuse another user's id. The
+// A producer id combines a 23-bit hash of its user's name with a 40-bit serial number: it is
+// (hash*numSerials + serial number) * scramble, modulo 2^63. The hash lets the leader refuse another user's id. The
 // multiplication ensures that adding 1 to a valid id does not give another one. See docs/internals/replication.md.
 const (
-	numOwners  = 1 << 23
-	numSerials = 1 << 40
+	numUserHashes = 1 << 23
+	numSerials    = 1 << 40
 	// Multiplying by unscramble undoes scramble, because their product is 1 modulo 2^64.
 	scramble   = 0x9e3779b97f4a7c15
 	unscramble = 0xf1de83e19937733d
@@ -27,22 +26,22 @@ type Owner uint32
 
 // OwnerOf returns the hash of a user's name that is embedded in the user's producer ids. Two names collide with a
 // probability of 2^-23.
-func OwnerOf(user string) Owner { return Owner(batch.Checksum([]byte(user)) % numOwners) }
+func OwnerOf(user string) Owner { return Owner(batch.Checksum([]byte(user)) % numUserHashes) }
 
 // Bind ties a newly issued producer id, from [ProducerReader.ID], to user o. The result has the same serial number, and
 // embeds the hash of the user's name.
 func (o Owner) Bind(id int64) int64 { return o.id(serialOfID(id)) }
 
-// id returns a producer id for user o. It puts o into the upper 23 bits and serial into the lower 40 (numSerials is
-// 2^40). It then multiplies by the constant scramble, which mixes the bits in a way that ownerOfID can undo. The mask
-// clears the sign bit.
+// id packs the hash of a user's name and a serial number into a non-negative producer id. It scrambles the bits
+// reversibly, so that adding 1 to a valid id does not give another one.
 func (o Owner) id(serial uint64) int64 {
-	return int64((uint64(o)*numSerials + serial%numSerials) * scramble & math.MaxInt64)
+	packed := uint64(o)*numSerials + serial%numSerials
+	return int64(packed * scramble & math.MaxInt64)
 }
 
-// ownerOfID extracts the hash of the user's name from a producer id. An id is the number hash*numSerials + serial,
+// userOfID extracts the hash of the user's name from a producer id. An id is the number hash*numSerials + serial,
 // scrambled by a multiplication. Multiplying by the modular inverse, unscramble, restores that number.
-func ownerOfID(id int64) Owner { return Owner(uint64(id) * unscramble / numSerials % numOwners) }
+func userOfID(id int64) Owner { return Owner(uint64(id) * unscramble / numSerials % numUserHashes) }
 
 // serialOfID extracts the serial number from a producer id. An id is the number userHash*numSerials + serial, scrambled
 // by a multiplication. Multiplying by the modular inverse, unscramble, restores that number.
@@ -50,10 +49,10 @@ func serialOfID(id int64) uint64 { return uint64(id) * unscramble % numSerials }
 
 // idSpace determines which producer ids a log issues. Each id is issued by one log entry, and has the serial number
 //
-//	origin + skipped + index of that entry
+//	randomBase + skipped + index of that entry
 type idSpace struct {
-	origin  uint64 // random, so that two logs issue different ids; 0 until the first id
-	skipped uint64 // grows with each restore, so that ids issued by lost entries are not issued again
+	randomBase uint64 // random, so that two logs issue different ids; 0 until the first id
+	skipped    uint64 // grows with each restore, so that ids issued by lost entries are not issued again
 }
 
 // IssueProducerID proposes an entry that issues a producer id. [ProducerReader.ID] computes the id from the index of
@@ -66,24 +65,26 @@ func IssueProducerID() *Proposal {
 	}}
 }
 
-// encodeID returns the body of a log entry that issues a producer id. The id is not stored: each node computes it from
-// the entry's index and the origin, a random non-zero number that makes different logs issue different ids. So the body
-// holds only the origin. For the log's first id, the origin is made from the random number seed. A leader must pass the
-// same seed in every call.
+// encodeID returns the body of a log entry that issues a producer id. Each node computes the id from the entry's index
+// and the log's random base, so the body holds only the base. A leader must pass the same random seed in every call.
 func (t *producerTable) encodeID(seed uint64) []byte {
-	return binary.AppendUvarint([]byte{controlProducerID}, cmp.Or(t.ids.latest().origin, seed%numSerials, 1))
+	base := t.ids.latest().randomBase
+	if base == 0 { // the log's first id chooses the base
+		base = max(seed%numSerials, 1)
+	}
+	return binary.AppendUvarint([]byte{controlProducerID}, base)
 }
 
 // addID processes a log entry that issues a producer id. The id follows from the entry's index, so there is nothing to
-// store except the origin: the random number at which the log's ids begin.
+// store except the random base at which the log's ids begin.
 func (t *producerTable) addID(e *entry) error {
 	d := field.NewReader(e.Body[1:])
-	origin := d.UvarintUpTo(numSerials - 1)
+	base := d.UvarintUpTo(numSerials - 1)
 	if d.End() != nil {
 		return fmt.Errorf("%w: producer id", ErrMalformed)
 	}
-	if origin != t.ids.latest().origin {
-		t.ids.change(e).origin = origin
+	if base != t.ids.latest().randomBase {
+		t.ids.change(e).randomBase = base
 	}
 	return nil
 }
@@ -94,19 +95,20 @@ func (r ProducerReader) ID(index uint64) int64 {
 	r.mu.RLock()
 	defer r.mu.RUnlock()
 	ids := r.producers.ids.committed
-	// The serial number is the entry's index, plus a random start (origin), plus the numbers that restores have
-	// skipped.
-	return Owner(0).id(ids.origin + ids.skipped + index)
+	const noUser Owner = 0
+	serial := ids.randomBase + ids.skipped + index
+	return noUser.id(serial)
 }
 
 // issueOrder returns where a producer id comes in the order of issue, and whether this log can have issued it already.
 func (t *producerTable) issueOrder(id int64) (position uint64, issued bool) {
 	ids := t.ids.latest()
-	// Each id contains a serial number: origin + skipped + the index of the entry that issued it, modulo numSerials.
-	// origin is a random base, or 0 if no id was issued yet. skipped counts the ids that restores have left out.
-	// Subtracting origin leaves skipped + index, and the id can exist only if that index is already in the log.
-	position = (serialOfID(id) - ids.origin) % numSerials
-	return position, ids.origin != 0 && position < ids.skipped+t.log.nextIndex
+	// An id's serial number is the log's random base, plus the ids that restores have skipped, plus the index of the
+	// entry that issued it.
+	position = (serialOfID(id) - ids.randomBase) % numSerials
+	nextPosition := ids.skipped + t.log.nextIndex
+	anyIssued := ids.randomBase != 0 // the first id sets the base
+	return position, anyIssued && position < nextPosition
 }
 
 // BootstrapID returns a number that changes only when a new cluster is formed from the log, as in a restore.

@@ -29,28 +29,32 @@ func (k producerPartition) deleted() bool { return k.id < 0 }
 // the topic is created again. The new partitions will have different numbers, so the state is stored under a hash of
 // the topic's name and the partition's index instead. nameHashes maps each deleted partition's number to that hash.
 func (t *producerTable) markDeleted(nameHashes map[uint32]uint32) {
-	for _, p := range t.all {
+	for _, p := range t.states {
 		if nameHash, gone := nameHashes[p.partition]; gone && !p.deleted() {
-			delete(t.known, p.producerPartition)
+			delete(t.byPair, p.producerPartition)
 			p.producerPartition = deletedPair(p.id, nameHash)
-			t.known[p.producerPartition] = p
+			t.byPair[p.producerPartition] = p
 		}
 	}
-	// If a topic of the same name was deleted before, the loop may have replaced its state in t.known. Drop that state.
-	t.all = slices.DeleteFunc(t.all, func(p *producer) bool { return p.deleted() && t.known[p.producerPartition] != p })
+	// If a topic of the same name was deleted before, the loop may have replaced its state in the map.
+	replaced := func(p *producer) bool { return p.deleted() && t.byPair[p.producerPartition] != p }
+	t.states = slices.DeleteFunc(t.states, replaced)
 }
 
-// continuesDeleted reports whether a batch follows or repeats one of the last batches that its producer sent to the
-// same partition before the topic was deleted and created again.
-func (t *producerTable) continuesDeleted(partition uint32, h *batch.Header) bool {
+// continuesInRecreatedTopic reports whether a batch follows or repeats one of the last batches that its producer sent
+// to the same partition before the topic was deleted and created again.
+func (t *producerTable) continuesInRecreatedTopic(partition uint32, h *batch.Header) bool {
 	topic, found := t.topics.topicOf(partition, inLatest)
 	if !found {
 		return false
 	}
-	p := t.known[deletedPair(h.ProducerID, partitionNameHash(topic.Name, slices.Index(topic.Partitions, partition)))]
+	nameHash := partitionNameHash(topic.Name, slices.Index(topic.Partitions, partition))
+	p := t.byPair[deletedPair(h.ProducerID, nameHash)]
 	if p == nil || p.epoch != h.ProducerEpoch {
 		return false
 	}
-	repeats := slices.ContainsFunc(p.batches[:p.batchCount], func(b storedBatch) bool { return b.baseSequence == h.BaseSequence })
+	repeats := slices.ContainsFunc(p.recentBatches(), func(b storedBatch) bool {
+		return b.baseSequence == h.BaseSequence
+	})
 	return repeats || h.BaseSequence == p.nextSequence()
 }

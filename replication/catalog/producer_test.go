@@ -53,7 +53,7 @@ func (p *producerLog) has(partition uint32, first uint64, h *batch.Header) uint6
 // check requires a result of CheckProducer in words, for a batch from the owner of its id.
 func (p *producerLog) check(want string, partition uint32, h *batch.Header) {
 	p.Helper()
-	first, index, duplicate, err := p.CheckProducer(ownerOfID(h.ProducerID), partition, h)
+	first, index, duplicate, err := p.CheckProducer(userOfID(h.ProducerID), partition, h)
 	got := "new"
 	if err != nil {
 		got = strings.TrimPrefix(err.Error(), fmt.Sprintf("producer %d, sequence %d: ", h.ProducerID, h.BaseSequence))
@@ -211,7 +211,7 @@ func TestFloodsSpareOtherProducers(t *testing.T) {
 				for i := range flood.width {
 					p.Commit(p.has(flood.first+i, 0, header(id, 1, 0, 1)))
 				}
-				require.LessOrEqual(t, len(p.producers.known), p.producers.maxPairs)
+				require.LessOrEqual(t, len(p.producers.byPair), p.producers.maxPairs)
 			}
 			require.Positive(t, p.Reader().Producers().Evicted())
 			for _, p := range []*producerLog{p, p.reloaded()} {
@@ -266,9 +266,9 @@ func TestUnusedProducersAreForgottenFirst(t *testing.T) {
 		for range 100 {
 			p.Commit(p.has(0, 0, header(p.issue(0), 0, 0, 1)))
 		}
-		require.Len(t, p.producers.known, 100)
+		require.Len(t, p.producers.byPair, 100)
 		require.Zero(t, p.Reader().Producers().Evicted())
-		require.Equal(t, idle, p.producers.floors[inA] > 0)
+		require.Equal(t, idle, p.producers.evictionFloors[inA] > 0)
 	}
 }
 

@@ -18,6 +18,9 @@ func (q *queue[T]) len() int { return len(q.items) - q.head }
 func (q *queue[T]) first() uint64 { return q.popped + 1 }
 func (q *queue[T]) last() uint64  { return q.popped + uint64(q.len()) }
 
+// wasPopped reports whether this item number comes before the first one that is still queued. That is also true of 0.
+func (q *queue[T]) wasPopped(number uint64) bool { return number < q.first() }
+
 // at returns the item with this number.
 func (q *queue[T]) at(number uint64) *T { return &q.items[q.head+int(number-q.first())] }
 

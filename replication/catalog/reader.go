@@ -91,7 +91,7 @@ func (r *Reader) List(afterName string, limit int) []Topic {
 func (r *Reader) Counts() (topics, partitions int) {
 	r.mu.RLock()
 	defer r.mu.RUnlock()
-	s := &r.topics.summary.committed
+	s := &r.topics.counters.committed
 	return s.topics, s.partitions
 }
 
@@ -99,7 +99,7 @@ func (r *Reader) Counts() (topics, partitions int) {
 func (r *Reader) TopicsVersion() uint64 {
 	r.mu.RLock()
 	defer r.mu.RUnlock()
-	s := &r.topics.summary.committed
+	s := &r.topics.counters.committed
 	// Partition numbers are never reused, so nextPartition counts all partitions that were ever created.
 	deleted := uint64(s.nextPartition) - uint64(s.partitions)
 	return uint64(s.nextPartition) + deleted

@@ -21,7 +21,7 @@ func (c *Catalog) SettingsIndex() uint64 {
 	if c.topics.changeInFlight {
 		return c.log.nextIndex
 	}
-	return c.topics.summary.latest().settingsIndex
+	return c.topics.counters.latest().settingsIndex
 }
 
 // Reserve reserves the next count offsets of a partition for a batch that the leader is about to append, and returns

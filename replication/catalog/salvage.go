@@ -14,19 +14,17 @@ import (
 // Salvager builds the catalog of a damaged log from the entries that remain. The lost entries may have created
 // partitions and appended records, so it skips enough partition numbers and offsets that none is used twice.
 type Salvager struct {
-	c                *Catalog
-	loadedBeforeLoss bool   // c knew all topics at the moment of the first loss
-	hasLostEntries   bool   // entries were lost
-	lostRecords      uint64 // number of records that were lost so far
+	catalog        *Catalog
+	knewAllTopics  bool   // the catalog knew all topics at the moment of the first loss
+	hasLostEntries bool   // entries were lost
+	lostRecords    uint64 // number of records that were lost so far
 	// lostAtLastBatch says, by partition, how many records had been lost when its latest batch was read.
 	lostAtLastBatch map[uint32]uint64
 	// unknownPartitions are partitions with batches whose topics are unknown.
 	unknownPartitions map[uint32]*Usage
-	holes             []Hole // ranges of offsets whose records are lost
-	// damagedTxns lists the transactions that may have lost entries. withMarkers has the partitions with transaction
-	// markers.
-	damagedTxns []*openTransaction
-	withMarkers map[uint32]bool
+	holes             []Hole             // ranges of offsets whose records are lost
+	damagedTxns       []*openTransaction // transactions that may have lost entries
+	markerPartitions  map[uint32]bool    // partitions that hold transaction markers
 }
 
 // Hole is a range of offsets of a partition whose records are lost.
@@ -39,10 +37,10 @@ type Hole struct {
 // to the catalog c, whose entries so far must all be committed. The caller must not use c until Finish.
 func NewSalvager(c *Catalog) *Salvager {
 	return &Salvager{
-		c:                 c,
+		catalog:           c,
 		lostAtLastBatch:   map[uint32]uint64{},
 		unknownPartitions: map[uint32]*Usage{},
-		withMarkers:       map[uint32]bool{},
+		markerPartitions:  map[uint32]bool{},
 	}
 }
 
@@ -50,13 +48,13 @@ func NewSalvager(c *Catalog) *Salvager {
 // records in all.
 func (s *Salvager) NoteLostRecords(records uint64) {
 	if !s.hasLostEntries {
-		// At the first loss, remember whether the catalog (the metadata) had been fully loaded.
-		s.hasLostEntries, s.loadedBeforeLoss = true, s.c.log.fullyLoaded()
+		s.hasLostEntries = true
+		s.knewAllTopics = s.catalog.log.fullyLoaded()
 		// Mark the catalog as still loading, because it then tolerates changes of topics that it does not know.
-		s.c.log.state.committed.fullyLoaded = false
+		s.catalog.log.state.committed.fullyLoaded = false
 	}
 	s.lostRecords += records
-	t := &s.c.transactions
+	t := &s.catalog.transactions
 	// The loss has interrupted a metadata snapshot, so use the transactions that were read from it so far.
 	if t.loading != nil {
 		t.finishLoading()
@@ -70,30 +68,47 @@ func (s *Salvager) NoteLostRecords(records uint64) {
 // If exactly one entry was lost, and its list of batches is intact, pass it as lostEntry to narrow down the affected
 // transactions. With nil, all open transactions are marked.
 func (s *Salvager) MarkOpenTxnsDamaged(lostEntry *storage.Entry) {
-	open := &s.c.transactions.open
-	all, producers := lostEntry == nil, map[int64]bool{}
+	open := &s.catalog.transactions.open
+	suspectAll := true
+	var suspects map[int64]bool
 	if lostEntry != nil {
-		for row, body := range lostEntry.Batches() {
-			// A batch of transaction markers can concern any transaction.
-			all = all || batch.Control(body) || s.withMarkers[row.Partition]
-			producers[batch.ProducerID(body)] = true
-			// The batch's producer id may be damaged, so suspect each transaction that is open in the partition.
-			for _, r := range open.byPartition[row.Partition] {
-				producers[r.id] = producers[r.id] || !r.ended
+		suspects, suspectAll = s.affectedProducers(lostEntry)
+	}
+	if suspectAll {
+		open.logLostEntries = true // transactions that appear later without a begin marker are suspect too
+	}
+	for _, txn := range open.sorted() {
+		txn.damaged = txn.damaged || suspectAll || suspects[txn.producer]
+		s.noteIfDamaged(txn)
+	}
+}
+
+// affectedProducers returns the ids of the producers that may have had a batch in a damaged log entry. affectsAll is
+// true if the entry may have held transaction markers, which can concern any producer.
+func (s *Salvager) affectedProducers(damaged *storage.Entry) (ids map[int64]bool, affectsAll bool) {
+	ids = map[int64]bool{}
+	for row, body := range damaged.Batches() {
+		affectsAll = affectsAll || batch.Control(body) || s.markerPartitions[row.Partition]
+		ids[batch.ProducerID(body)] = true
+		// The batch's producer id may be damaged, so suspect each transaction that is open in the partition.
+		for _, txn := range s.catalog.transactions.open.byPartition[row.Partition] {
+			if !txn.ended {
+				ids[txn.id] = true
 			}
 		}
 	}
-	open.logLostEntries = open.logLostEntries || all // transactions that appear later without a begin marker are suspect too
-	for _, t := range open.sorted() {
-		t.damaged = t.damaged || all || producers[t.producer]
-		s.noteIfDamaged(t)
-	}
+	return ids, affectsAll
+}
+
+// lostSinceLastBatch returns how many records, of any partition, were lost after this partition's last surviving batch.
+func (s *Salvager) lostSinceLastBatch(partition uint32) uint64 {
+	return s.lostRecords - s.lostAtLastBatch[partition]
 }
 
 // CopyTransactionsFrom replaces the open and aborted transactions that were inferred from a damaged log with the true
 // ones. The argument is a fully loaded catalog of the same entries.
 func (s *Salvager) CopyTransactionsFrom(exact *Catalog) {
-	s.c.transactions.restore(exact.transactions.state())
+	s.catalog.transactions.restore(exact.transactions.state())
 	s.damagedTxns = nil // no transaction has to be aborted on suspicion any more
 }
 
@@ -110,7 +125,7 @@ func (s *Salvager) noteIfDamaged(t *openTransaction) {
 func (s *Salvager) DamagedTransactions() (torn []Transaction) {
 	for _, t := range s.damagedTxns {
 		// A transaction has ended if it is no longer its producer's open one.
-		if s.c.transactions.open.byProducer[t.producer] != t {
+		if s.catalog.transactions.open.byProducer[t.producer] != t {
 			torn = append(torn, t.describe())
 		}
 	}
@@ -119,12 +134,12 @@ func (s *Salvager) DamagedTransactions() (torn []Transaction) {
 
 // Add adds the next surviving entry of the damaged log. It ignores an entry that contradicts the ones before it.
 func (s *Salvager) Add(e *storage.Entry) {
-	c := s.c
+	c := s.catalog
 	c.log.nextIndex = e.Index
 	// Remember which partitions hold transaction markers, because damage there can affect any transaction.
 	for row, body := range e.Batches() {
 		if !row.IsGap() && batch.Control(body) {
-			s.withMarkers[row.Partition] = true
+			s.markerPartitions[row.Partition] = true
 		}
 	}
 	switch {
@@ -150,11 +165,10 @@ func (s *Salvager) Add(e *storage.Entry) {
 // addBatch updates the catalog with a batch of a damaged log, in which earlier entries may be lost. Unlike
 // [Catalog.Add], it accepts unknown partitions. If offsets are missing before the batch, it records them as a hole.
 func (s *Salvager) addBatch(e *storage.Entry, r *batch.Row, body []byte) {
-	c := s.c
+	c := s.catalog
 	end := r.Offset + uint64(r.Count)
-	// An import from Kafka may skip offsets on purpose. s.lostRecords counts all records lost so far. If it has not
-	// grown since the partition's previous batch, a gap in an importing partition is not a loss.
-	importedGap := s.lostAtLastBatch[r.Partition] == s.lostRecords && c.topics.policies.policy(r.Partition).Importing
+	// An import from Kafka may skip offsets on purpose.
+	importedGap := s.lostSinceLastBatch(r.Partition) == 0 && c.topics.policies.policy(r.Partition).Importing
 	s.lostAtLastBatch[r.Partition] = s.lostRecords
 	// Update the producers and transactions, and note the batch's transaction if it may have lost entries.
 	if len(body) >= batch.HeaderSize && s.track(e, r, body) {
@@ -175,7 +189,8 @@ func (s *Salvager) addBatch(e *storage.Entry, r *batch.Row, body []byte) {
 		u = &Usage{Start: r.Offset}
 		s.unknownPartitions[r.Partition] = u
 	}
-	u.End, u.Bytes = max(u.End, end), u.Bytes+uint64(r.Length)
+	u.End = max(u.End, end)
+	u.Bytes += uint64(r.Length)
 }
 
 // track updates the state of producers and transactions with a batch. It returns false if the batch affects neither, or
@@ -185,7 +200,7 @@ func (s *Salvager) track(from *storage.Entry, r *batch.Row, body []byte) bool {
 	if !isTracked(body) || e.track(*r, body) != nil {
 		return false
 	}
-	return errors.Join(s.c.transactions.add(e), s.c.producers.add(e)) == nil
+	return errors.Join(s.catalog.transactions.add(e), s.catalog.producers.add(e)) == nil
 }
 
 // Finish completes the catalog (the metadata) after a damaged log has been read. nextIndex is the index of the next
@@ -193,49 +208,23 @@ func (s *Salvager) track(from *storage.Entry, r *batch.Row, body []byte) bool {
 // partition is lost, the partition gets a new topic with a name such as "recovered-17". Finish returns these names, and
 // the ranges of offsets that it has found to be lost.
 func (s *Salvager) Finish(nextIndex uint64, endOffsets map[uint32]uint64) (unnamed []string, holes []Hole) {
-	c := s.c
+	c := s.catalog
 	if !s.hasLostEntries {
-		s.NoteLostRecords(0) // sets s.loadedBeforeLoss, which says whether all topics were known before any loss
+		s.NoteLostRecords(0) // initializes s.knewAllTopics
 	}
 	// Each change of the catalog must belong to an entry, so make one up.
 	last := &entry{Index: nextIndex - 1}
-	summary := c.topics.summary.change(last)
-	for n, end := range endOffsets {
-		summary.nextPartition = max(summary.nextPartition, n+1)
-		// A partition has batches but no topic. If all topics were known, it was deleted. Otherwise, recover it.
-		if !s.loadedBeforeLoss && s.unknownPartitions[n] == nil && c.topics.get(n, inLatest) == nil {
-			s.unknownPartitions[n] = &Usage{End: end}
-		}
-	}
-	s.adoptObjects(summary) // also keep the unknown partitions' records in tiered storage
-	// The topic "default" must always exist, with partition 0.
-	if _, found := c.topics.find(Default, inLatest); !found && s.unknownPartitions[0] == nil {
-		s.unknownPartitions[0] = &Usage{}
-	}
-	summary.nextPartition += MaxPartitions // skip the partition numbers that lost entries may have used
-	// Any record lost since a partition's last batch may have belonged to it. Skip that many offsets, so none is
-	// reused.
+	counters := c.topics.counters.change(last)
+	s.findUnknownPartitions(counters, endOffsets)
+
+	// Skip the partition numbers and the offsets that lost entries may have used, so that none is used twice.
+	counters.nextPartition += MaxPartitions
 	c.topics.visit(func(n uint32, p *partition) {
-		p.latestEndOffset += s.lostRecords - s.lostAtLastBatch[n]
+		p.latestEndOffset += s.lostSinceLastBatch(n)
 		p.committed.endOffset = p.latestEndOffset
 	})
-	// Create one topic for each unknown partition.
-	edit := c.topics.edits.push(last, topicEdit{})
-	var created []Topic
-	for _, n := range slices.Sorted(maps.Keys(s.unknownPartitions)) {
-		name := Default
-		if n > 0 {
-			name = fmt.Sprintf("recovered-%d", n)
-			unnamed = append(unnamed, name)
-		}
-		u := *s.unknownPartitions[n]
-		u.End += s.lostRecords - s.lostAtLastBatch[n]
-		if err := c.topics.createPartitions(summary, edit, []uint32{n}, []Usage{u}); err == nil {
-			created = append(created, Topic{name, []uint32{n}})
-		}
-	}
-	slices.SortFunc(created, func(a, b Topic) int { return cmp.Compare(a.Name, b.Name) })
-	c.topics.insertTopics(summary, created)
+	unnamed = s.createRecoveredTopics(last, counters)
+
 	// Mark the catalog as fully loaded, and commit the new topics.
 	c.log.state.change(last).fullyLoaded = true
 	c.producers.edits.push(last, producerEdit{finishesLoading: true})
@@ -244,32 +233,79 @@ func (s *Salvager) Finish(nextIndex uint64, endOffsets map[uint32]uint64) (unnam
 	return unnamed, s.holes
 }
 
-// adoptObjects rescues records in tiered storage after damage has destroyed the log entry that created their topic. The
-// catalog then has objects of a partition that belongs to no topic. adoptObjects enters each such partition in
-// s.unknownPartitions, with a log start offset at its first object that has not expired.
-func (s *Salvager) adoptObjects(summary *topicSummary) {
-	c := s.c
-	for _, n := range slices.Sorted(maps.Keys(c.objects.byPartition)) {
-		l, u := c.objects.byPartition[n], s.unknownPartitions[n]
-		// l[first:] are the objects after the last expired one.
-		first := len(l)
-		for first > 0 && l[first-1].expiredAtIndex == 0 {
-			first--
+// findUnknownPartitions completes the list of partitions that need a new topic, because the log entry that created them
+// is lost. endOffsets has the end offset of each partition that still has batches.
+func (s *Salvager) findUnknownPartitions(counters *topicCounters, endOffsets map[uint32]uint64) {
+	for n, end := range endOffsets {
+		counters.nextPartition = max(counters.nextPartition, n+1)
+		if s.lostItsTopic(n) && s.unknownPartitions[n] == nil {
+			s.unknownPartitions[n] = &Usage{End: end}
 		}
-		// A partition also has no topic if it was deleted. That is the case if the catalog knew all topics before the
-		// damage (s.loadedBeforeLoss), and no batch of the partition has turned up since (u is nil).
-		deleted := s.loadedBeforeLoss && u == nil
-		if c.topics.get(n, inLatest) != nil || first == len(l) || deleted {
-			continue
-		}
-		if u == nil {
-			u = &Usage{}
-		}
-		// Report the local records before the new log start offset as lost.
-		if _, hasBatches := s.lostAtLastBatch[n]; hasBatches && u.Start < l[first].First {
-			s.holes = append(s.holes, Hole{n, u.Start, l[first].First})
-		}
-		u.Start, u.End = l[first].First, max(u.End, l.End())
-		s.unknownPartitions[n], summary.nextPartition = u, max(summary.nextPartition, n+1)
 	}
+	for _, n := range slices.Sorted(maps.Keys(s.catalog.objects.byPartition)) {
+		if s.lostItsTopic(n) {
+			s.rescueTieredRecords(counters, n)
+		}
+	}
+	// The topic "default" must always exist, with partition 0.
+	if _, found := s.catalog.topics.find(Default, inLatest); !found && s.unknownPartitions[0] == nil {
+		s.unknownPartitions[0] = &Usage{}
+	}
+}
+
+// lostItsTopic reports whether a partition has no topic because of damage to the log, and not because it was deleted.
+func (s *Salvager) lostItsTopic(partition uint32) bool {
+	hasTopic := s.catalog.topics.get(partition, inLatest) != nil
+	// It counts as deleted if all topics were known before the damage, and none of its batches has turned up since.
+	deleted := s.knewAllTopics && s.unknownPartitions[partition] == nil
+	return !hasTopic && !deleted
+}
+
+// rescueTieredRecords keeps a partition's records in tiered storage after damage has destroyed the log entry that
+// created its topic. It lists the partition among those that get a new topic, with a log start offset at its first
+// unexpired object.
+func (s *Salvager) rescueTieredRecords(counters *topicCounters, partition uint32) {
+	objects := s.catalog.objects.byPartition[partition]
+	firstLive := len(objects)
+	for firstLive > 0 && !objects[firstLive-1].markedExpired() {
+		firstLive--
+	}
+	if firstLive == len(objects) {
+		return
+	}
+	logStart := objects[firstLive].First
+	offsets := s.unknownPartitions[partition]
+	if offsets == nil {
+		offsets = &Usage{}
+		s.unknownPartitions[partition] = offsets
+	}
+	// Report the local records before the new log start offset as lost.
+	if _, hasBatches := s.lostAtLastBatch[partition]; hasBatches && offsets.Start < logStart {
+		s.holes = append(s.holes, Hole{partition, offsets.Start, logStart})
+	}
+	offsets.Start, offsets.End = logStart, max(offsets.End, objects.End())
+	counters.nextPartition = max(counters.nextPartition, partition+1)
+}
+
+// createRecoveredTopics creates one topic for each partition whose own topic was lost to damage, and returns the names
+// that it has made up. The topics become visible when log entry e is committed.
+func (s *Salvager) createRecoveredTopics(e *entry, counters *topicCounters) (names []string) {
+	topics := &s.catalog.topics
+	onCommit := topics.edits.push(e, topicEdit{})
+	var created []Topic
+	for _, n := range slices.Sorted(maps.Keys(s.unknownPartitions)) {
+		name := Default // partition 0 always belongs to this topic
+		if n > 0 {
+			name = fmt.Sprintf("recovered-%d", n)
+			names = append(names, name)
+		}
+		usage := *s.unknownPartitions[n]
+		usage.End += s.lostSinceLastBatch(n) // skip the offsets that lost records may have had
+		if err := topics.createPartitions(counters, onCommit, []uint32{n}, []Usage{usage}); err == nil {
+			created = append(created, Topic{name, []uint32{n}})
+		}
+	}
+	slices.SortFunc(created, func(a, b Topic) int { return cmp.Compare(a.Name, b.Name) })
+	topics.insertTopics(counters, created)
+	return names
 }

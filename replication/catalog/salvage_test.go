@@ -96,7 +96,7 @@ func TestSalvageUsesNoOffsetTwice(t *testing.T) {
 	unnamed, holes := s.Finish(o.c.NextIndex(), map[uint32]uint64{1: 3, 2: 1})
 	require.Empty(t, unnamed)
 	require.Equal(t, []Hole{{1, 1, 2}}, holes)
-	require.Equal(t, []string{"a 1-3", "b 0-1", "default 0-1"}, offsets(t, s.c))
+	require.Equal(t, []string{"a 1-3", "b 0-1", "default 0-1"}, offsets(t, s.catalog))
 }
 
 func TestSalvageKeepsRecordsOfLostTopic(t *testing.T) {
@@ -112,9 +112,9 @@ func TestSalvageKeepsRecordsOfLostTopic(t *testing.T) {
 	s := o.without(false, creation, first, last)
 	unnamed, _ := s.Finish(o.c.NextIndex(), map[uint32]uint64{9: 3, 10: 1})
 	require.Equal(t, []string{"recovered-9", "recovered-10"}, unnamed)
-	require.Equal(t, []string{"b 0-2", "default 0-2", "recovered-10 0-2", "recovered-9 1-4"}, offsets(t, s.c))
-	change(t, s.c, changeOf(Create, "c", 1, nil))
-	c, _ := s.c.Reader().Lookup("c")
+	require.Equal(t, []string{"b 0-2", "default 0-2", "recovered-10 0-2", "recovered-9 1-4"}, offsets(t, s.catalog))
+	change(t, s.catalog, changeOf(Create, "c", 1, nil))
+	c, _ := s.catalog.Reader().Lookup("c")
 	require.EqualValues(t, 12+MaxPartitions, c.Partitions[0], "a lost entry may have created partitions")
 }
 
@@ -129,7 +129,7 @@ func TestSalvageDoesNotReviveDeletedTopic(t *testing.T) {
 	ends := map[uint32]uint64{1: 1}
 	for _, s := range []*Salvager{o.without(false), o.without(false, last)} {
 		s.Finish(o.c.NextIndex(), ends)
-		require.Equal(t, []string{"default 0-1"}, offsets(t, s.c))
+		require.Equal(t, []string{"default 0-1"}, offsets(t, s.catalog))
 	}
 
 	incomplete := New(20, DefaultPolicy)
@@ -148,8 +148,8 @@ func TestSalvageKeepsTieredRecordsOfLostTopic(t *testing.T) {
 	s := o.without(false, lost...)
 	_, holes := s.Finish(o.c.NextIndex(), map[uint32]uint64{1: 3})
 	require.Empty(t, holes)
-	require.Equal(t, []string{"default 0-2", "recovered-1 0-3"}, offsets(t, s.c))
-	require.Len(t, liveIDs(t, s.c), 2)
+	require.Equal(t, []string{"default 0-2", "recovered-1 0-3"}, offsets(t, s.catalog))
+	require.Len(t, liveIDs(t, s.catalog), 2)
 }
 
 // A transaction that may have lost a batch counts as aborted, even if its commit has survived. The operator is told
@@ -185,7 +185,7 @@ func TestSalvageAbortsTornTransactions(t *testing.T) {
 		require.Equal(t, test.torn, torn, name)
 		test.salvager.Finish(o.c.NextIndex(), nil)
 		for producer := int64(1); producer <= 3; producer++ {
-			aborted, err := test.salvager.c.Reader().LogView().Aborted(uint32(producer), 0,
+			aborted, err := test.salvager.catalog.Reader().LogView().Aborted(uint32(producer), 0,
 				transactionalBatch(producer))
 			require.NoError(t, err)
 			require.Equal(t, slices.Contains(torn, producer), aborted, name)

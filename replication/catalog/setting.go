@@ -40,13 +40,17 @@ const (
 // NumSettings is the number of topic settings that clients can see. They are numbered from 1.
 const NumSettings = 37
 
-// Hidden settings, which clients can neither see nor set. They store the state of a topic's import from Kafka, and its
-// [watermark.History].
+// Hidden settings, which clients can neither see nor set. They store the state of a topic's import from Kafka, and when
+// its compaction was turned on and off.
 const (
-	importSource     Setting = NumSettings + 1 + iota // where the topic is or was imported from
-	importEnd                                         // the offset, counted across all partitions, at which the import was finished
-	compactedSince                                    // the log entry that last turned compaction on
-	frozenTombstones                                  // the entry up to which tombstones could be removed when compaction was turned off
+	// importSource says where the topic is or was imported from.
+	importSource Setting = NumSettings + 1 + iota
+	// importEnd is the offset, counted across all partitions, at which the import was finished.
+	importEnd
+	// compactedSince is the index of the log entry that last turned compaction on.
+	compactedSince
+	// frozenTombstones is the entry index up to which tombstones could be removed when compaction was turned off.
+	frozenTombstones
 
 	lastSetting = frozenTombstones
 )
@@ -79,13 +83,14 @@ type settingInfo struct {
 // forever is math.MaxInt64 as text, which Kafka uses as the default of settings without a limit.
 const forever = "9223372036854775807"
 
-func int32Setting(name, initial string, least, most int64) settingInfo {
-	return settingInfo{name: name, kind: Int32, kafkaDefault: initial, min: least, max: most}
+// int32Setting describes a topic setting of Kafka's type INT.
+func int32Setting(name, kafkaDefault string, minimum, maximum int64) settingInfo {
+	return settingInfo{name: name, kind: Int32, kafkaDefault: kafkaDefault, min: minimum, max: maximum}
 }
 
-// int64Setting describes an int64 topic setting whose default in Kafka is initial, and whose minimum is least.
-func int64Setting(name, initial string, least int64) settingInfo {
-	return settingInfo{name: name, kind: Int64, kafkaDefault: initial, min: least, max: math.MaxInt64}
+// int64Setting describes a topic setting of Kafka's type LONG.
+func int64Setting(name, kafkaDefault string, minimum int64) settingInfo {
+	return settingInfo{name: name, kind: Int64, kafkaDefault: kafkaDefault, min: minimum, max: math.MaxInt64}
 }
 
 func booleanSetting(name string) settingInfo {
@@ -103,7 +108,8 @@ var settingInfos = [lastSetting + 1]settingInfo{
 	MinCompactionLagMillis: int64Setting("min.compaction.lag.ms", "0", 0),
 	MaxMessageBytes:        int32Setting("max.message.bytes", "1048588", 0, math.MaxInt32),
 	TimestampType: {
-		name: "message.timestamp.type", kind: Word, kafkaDefault: "CreateTime", words: []string{"CreateTime", logAppendTime},
+		name: "message.timestamp.type", kind: Word, kafkaDefault: "CreateTime",
+		words: []string{"CreateTime", logAppendTime},
 	},
 	TimestampBeforeMillis:       int64Setting("message.timestamp.before.max.ms", forever, 0),
 	TimestampAfterMillis:        int64Setting("message.timestamp.after.max.ms", "3600000", 0),
@@ -167,6 +173,11 @@ func FindSetting(name string) (Setting, error) {
 // valid reports whether the setting exists.
 func (s Setting) valid() bool { return s >= 1 && s <= lastSetting }
 
+// withNumber returns a change that sets the setting to n.
+func (s Setting) withNumber(n uint64) SettingValue {
+	return SettingValue{Setting: s, Value: strconv.FormatUint(n, 10)}
+}
+
 // String returns the name of the setting.
 func (s Setting) String() string {
 	if !s.valid() {
@@ -187,9 +198,14 @@ func (s Setting) Allowed() string { return settingInfos[s].allowed() }
 // InPolicy reports whether the setting is parsed into a [Policy], which decides what records a topic accepts and how
 // long it keeps them. The catalog only stores the other settings.
 func (s Setting) InPolicy() bool {
-	// The ranges select all settings that have a named constant in this file, except MinInSyncReplicas and hidden ones.
-	return s >= 1 && s <= RemoteStorage && s != MinInSyncReplicas || s == SegmentBytes || s == SegmentMillis ||
-		s >= LocalRetentionMillis && s <= RemoteDeleteOnDisable
+	switch s {
+	case RetentionMillis, RetentionBytes, SegmentBytes, SegmentMillis,
+		CleanupPolicy, DeleteRetentionMillis, MinCompactionLagMillis, MaxCompactionLagMillis,
+		MaxMessageBytes, MaxDecompressedMessageBytes, TimestampType, TimestampBeforeMillis, TimestampAfterMillis,
+		RemoteStorage, LocalRetentionMillis, LocalRetentionBytes, RemoteCopyDisable, RemoteDeleteOnDisable:
+		return true
+	}
+	return false
 }
 
 // settingError is an error about a setting. It wraps [ErrSetting].
@@ -259,15 +275,18 @@ var (
 	anyWord     = regexp.MustCompile(`^[!-~]+$`)                            // printable ASCII without spaces
 )
 
-// parseList returns the normal form of a comma-separated value, and whether the value is valid.
+// parseList returns the normal form of a comma-separated value, and whether the value is valid. The elements are either
+// words, as in "compact,delete", or replicas, as in "0:1,0:2". A value that is too long passes, so that the caller can
+// reject it with a more specific error.
 func (info *settingInfo) parseList(value string) (normal string, ok bool) {
+	holdsReplicas := info.words == nil
 	var list []string
 	for element := range strings.SplitSeq(value, ",") {
 		element = trim(element)
 		switch {
 		case len(list) > MaxValue:
-			return value, true // stop early: the caller rejects the value as too long
-		case info.words == nil: // a list of replicas, such as "0:1,0:2", which is checked below
+			return value, true
+		case holdsReplicas:
 			list = append(list, element)
 		case value != "" && !slices.Contains(info.words, element):
 			return "", false
@@ -276,9 +295,10 @@ func (info *settingInfo) parseList(value string) (normal string, ok bool) {
 		}
 	}
 	normal = strings.Join(list, ",")
-	// Words were checked in the loop. A list of replicas must match the pattern, unless it is too long, which the
-	// caller reports.
-	return normal, info.words != nil || len(normal) > MaxValue || replicaList.MatchString(normal)
+	if holdsReplicas && len(normal) <= MaxValue {
+		return normal, replicaList.MatchString(normal)
+	}
+	return normal, true
 }
 
 // allowed describes the values of the setting.

@@ -81,13 +81,13 @@ func TestLargestSettings(t *testing.T) {
 	c := New(20, DefaultPolicy)
 	change(t, c, changeOf(Create, name, 2, all))
 	change(t, c, changeOf(Grow, name, 3, nil))
-	require.Equal(t, len(settingsOf(all...).encoded), c.topics.policies.bytes)
+	require.Equal(t, len(settingsOf(all...).encoded), c.topics.policies.encodedBytes)
 	body, _ := c.CheckpointPart(true, 1<<20)
 	p, err := parsePart(body)
 	require.NoError(t, err)
 	require.Equal(t, all, slices.Collect(p.topics[1].settings.all()))
 	change(t, c, changeOf(Delete, name, 0, nil))
-	require.Zero(t, c.topics.policies.bytes)
+	require.Zero(t, c.topics.policies.encodedBytes)
 }
 
 func TestAlter(t *testing.T) {

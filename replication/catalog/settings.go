@@ -51,6 +51,9 @@ func (s settings) public() iter.Seq[SettingValue] {
 // settingTable holds decoded topic settings, indexed by [Setting]. The elements for missing settings are zero.
 type settingTable [lastSetting + 1]SettingValue
 
+// has reports whether the table contains a value or a removal for the setting.
+func (t *settingTable) has(s Setting) bool { return t[s].Setting != 0 }
+
 // table decodes the settings into an array that is indexed by [Setting]. The elements for unset settings are zero.
 func (s settings) table() (t settingTable) {
 	for v := range s.all() {
@@ -84,21 +87,11 @@ func (s settings) resolve(ch *Change, hasObjects bool, defaults Policy) (setting
 	var change settingTable
 	old := s.table()
 	for _, v := range ch.Settings {
-		v, err := v.Normalize()
-		if v.Setting > NumSettings { // clients must not change the hidden settings
-			err = settingError(fmt.Sprintf("unknown operation %d or setting %d", v.Op, v.Setting))
-		}
-		if err == nil && (v.Op == Append || v.Op == Subtract) {
-			list := defaults.Default(v.Setting)
-			if old[v.Setting].Setting != 0 { // the topic has its own value
-				list = old[v.Setting].Value
-			}
-			v, err = v.edit(list)
-		}
+		v, err := old.resolveValue(v, defaults)
 		if err != nil {
 			return settings{}, err
 		}
-		if change[v.Setting].Setting != 0 {
+		if change.has(v.Setting) {
 			return settings{}, settingError(fmt.Sprintf("%s occurs twice", v.Setting))
 		}
 		change[v.Setting] = v
@@ -109,13 +102,30 @@ func (s settings) resolve(ch *Change, hasObjects bool, defaults Policy) (setting
 	}
 	// Replace removes every setting that the request does not mention.
 	for v := range s.public() {
-		if ch.Op == Replace && change[v.Setting].Setting == 0 {
+		if ch.Op == Replace && !change.has(v.Setting) {
 			change[v.Setting] = SettingValue{Setting: v.Setting, Op: Unset}
 		}
 	}
 	result := s.with(change.settings())
 	wasTiered := hasObjects || s.tiering().Enabled
 	return change.settings(), cmp.Or(result.checkLags(), result.checkTiering(wasTiered, defaults))
+}
+
+// resolveValue validates a client's change of one setting, for a topic whose current settings are t. It turns an Append
+// or a Subtract into a Set of the resulting list.
+func (t *settingTable) resolveValue(v SettingValue, defaults Policy) (SettingValue, error) {
+	if v.Setting > NumSettings { // clients must not change the hidden settings
+		return v, settingError(fmt.Sprintf("unknown operation %d or setting %d", v.Op, v.Setting))
+	}
+	v, err := v.Normalize()
+	if err != nil || v.Op == Set || v.Op == Unset {
+		return v, err
+	}
+	oldList := defaults.Default(v.Setting)
+	if t.has(v.Setting) {
+		oldList = t[v.Setting].Value
+	}
+	return v.edit(oldList)
 }
 
 // checkLags refuses a max.compaction.lag.ms below min.compaction.lag.ms, as Kafka does. If the topic sets no maximum,
@@ -170,7 +180,8 @@ func readSettings(d *field.Reader) settings {
 			d.Fail("invalid setting")
 			break
 		}
-		t[v.Setting], last = v, v.Setting
+		t[v.Setting] = v
+		last = v.Setting
 	}
 	return t.settings()
 }

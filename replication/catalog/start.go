@@ -99,24 +99,21 @@ func AdvanceLogStarts(settingsVersion uint64, starts ...Start) *Proposal {
 			len(starts), storage.ErrTooLarge, MaxStarts)
 		return &Proposal{Err: err}
 	}
+	fromClient := settingsVersion == 0
 	return &Proposal{Conditional: true, encode: func(c *Catalog, _ Leader) ([]byte, error) {
-		if err := c.checkStarts(settingsVersion, starts); err != nil {
-			return nil, err
+		if fromClient {
+			if err := c.checkStarts(starts); err != nil {
+				return nil, err
+			}
+		} else if settingsVersion != c.SettingsIndex()+1 {
+			return nil, ErrSettingsChanged
 		}
 		return EncodeStarts(starts), nil
 	}}
 }
 
-// checkStarts validates new log start offsets. If settingsVersion is 0, they come from a client, and must not exceed
-// the end offsets. Otherwise retention has computed them, and the topic settings must not have changed since. The
-// version is the index of the last log entry that changed settings, plus 1.
-func (c *Catalog) checkStarts(settingsVersion uint64, starts []Start) error {
-	if settingsVersion > 0 {
-		if settingsVersion != c.SettingsIndex()+1 {
-			return ErrSettingsChanged
-		}
-		return nil
-	}
+// checkStarts checks that each new log start offset is for an existing partition, and does not exceed its end offset.
+func (c *Catalog) checkStarts(starts []Start) error {
 	for _, s := range starts {
 		end, err := c.EndOffset(s.Partition)
 		if err != nil {

@@ -22,7 +22,7 @@ const sameAsRetention = -2
 
 // value returns the value of a setting, or Kafka's default.
 func (t *settingTable) value(s Setting) string {
-	if t[s].Setting == 0 { // the topic does not set it
+	if !t.has(s) {
 		return s.KafkaDefault()
 	}
 	return t[s].Value
@@ -42,8 +42,11 @@ func (s settings) tiering() Tiering {
 	// As in Kafka, a local retention of -2 means "the same as the total retention". Records then stay local until they
 	// expire, so treat it like -1, which means no local limit.
 	millis, bytes := max(t.number(LocalRetentionMillis), -1), max(t.number(LocalRetentionBytes), -1)
-	if out.Enabled && !t.isTrue(RemoteCopyDisable) && max(millis, bytes) >= 0 {
-		out.Uploads, out.LocalMillis, out.LocalBytes, out.ObjectBytes = true, millis, bytes, t.number(SegmentBytes)
+	hasLocalLimit := millis >= 0 || bytes >= 0
+	out.Uploads = out.Enabled && !t.isTrue(RemoteCopyDisable) && hasLocalLimit
+	if out.Uploads {
+		out.LocalMillis, out.LocalBytes = millis, bytes
+		out.ObjectBytes = t.number(SegmentBytes)
 	}
 	return out
 }
@@ -55,11 +58,12 @@ func (p *Policy) DropsObjects() bool { return !p.Tiering.Enabled && p.Tiering.De
 // that the topic has used tiered storage so far. After tiering is turned off, the caller must keep passing true until
 // all objects are deleted, so that a second change cannot withdraw the permission to delete them.
 func (s settings) checkTiering(wasTiered bool, defaults Policy) error {
-	t, p := s.table(), s.policy(defaults)
+	p := s.policy(defaults)
 	switch {
 	case !p.Tiering.Enabled && wasTiered && !p.Tiering.DeleteOnDisable:
 		return settingError(fmt.Sprintf(
-			"%s=false deletes the records in the bucket, so it needs %s=true; to keep them and upload no others, set %s=true",
+			"%s=false deletes the records in the bucket, so it needs %s=true; "+
+				"to keep them and upload no others, set %s=true",
 			RemoteStorage, RemoteDeleteOnDisable, RemoteCopyDisable))
 	case !p.Tiering.Enabled:
 		return nil
@@ -68,6 +72,7 @@ func (s settings) checkTiering(wasTiered bool, defaults Policy) error {
 			RemoteStorage, CleanupPolicy))
 	}
 	// Check each local retention limit against the total one.
+	t := s.table()
 	if err := t.checkLocal(LocalRetentionBytes, RetentionBytes, p.RetentionBytes); err != nil {
 		return err
 	}
@@ -84,7 +89,8 @@ func (t *settingTable) checkLocal(localSetting, totalSetting Setting, totalValue
 		return settingError(fmt.Sprintf("%s=%d: with %s=true, it must be -2 or equal %s",
 			localSetting, n, RemoteCopyDisable, totalSetting))
 	case totalValue >= 0 && (n < 0 || n > totalValue):
-		return settingError(fmt.Sprintf("%s=%d: must not exceed %s, which is %d", localSetting, n, totalSetting, totalValue))
+		return settingError(fmt.Sprintf("%s=%d: must not exceed %s, which is %d",
+			localSetting, n, totalSetting, totalValue))
 	}
 	return nil
 }

@@ -23,10 +23,19 @@ const (
 type timePoint struct {
 	index      uint64
 	unixMillis int64 // in milliseconds since 1970
-	// monotonicMillis is like time, but limits the effect of a wrong clock. From one point to the next, it never falls,
-	// and grows by at most maxStepMillis.
+	// monotonicMillis is like unixMillis, but limits the effect of a wrong clock. From one point to the next, it never
+	// falls, and grows by at most maxStepMillis.
 	monotonicMillis uint64
 	tombstoneLimit  watermark.PerTopic // how far all nodes had then compacted each topic; a restore resets it to 0
+}
+
+// millisUntil returns the time from p to a later reading of the clock, for estimating ages even if the clock has
+// jumped. The result is at most maxStepMillis, and is 0 if the clock has gone backwards or the time is unknown.
+func (p *timePoint) millisUntil(unixMillis int64) uint64 {
+	if unixMillis <= p.unixMillis || unixMillis == UnknownTime {
+		return 0
+	}
+	return min(uint64(unixMillis)-uint64(p.unixMillis), maxStepMillis)
 }
 
 // timeline maps entry indexes to the times at which they were appended. It has a point for each [ClockEntry], in log
@@ -35,16 +44,11 @@ type timeline []timePoint
 
 // add records that the log entry with this index was appended by the given time, together with the cluster's limit for
 // removing tombstones at that time. If the timeline becomes too long, add thins it out.
-func (l *timeline) add(index uint64, time int64, tombstones watermark.PerTopic) {
-	p := timePoint{index: index, unixMillis: time, tombstoneLimit: tombstones}
+func (l *timeline) add(index uint64, unixMillis int64, tombstoneLimit watermark.PerTopic) {
+	p := timePoint{index: index, unixMillis: unixMillis, tombstoneLimit: tombstoneLimit}
 	if n := len(*l); n > 0 {
 		last := &(*l)[n-1]
-		// To choose the points to drop, thin needs their ages, even if the clock has jumped. So p.monotonicMillis
-		// follows the clock, but never runs backwards, and advances by at most maxStepMillis per point.
-		p.monotonicMillis = last.monotonicMillis
-		if time > last.unixMillis && time != UnknownTime {
-			p.monotonicMillis += min(uint64(time)-uint64(last.unixMillis), maxStepMillis)
-		}
+		p.monotonicMillis = last.monotonicMillis + last.millisUntil(unixMillis)
 	}
 	*l = append(*l, p)
 	if len(*l) <= maxPoints {
@@ -60,18 +64,20 @@ func (l *timeline) add(index uint64, time int64, tombstones watermark.PerTopic) 
 // neighbours are at most 1/precision of their age apart. With a precision of 32, that is one hour for points that are
 // 32 hours old. The oldest and the newest point always stay.
 func (l *timeline) thin(precision uint64) {
-	newest := (*l)[len(*l)-1]
-	kept := (*l)[:2]
-	for _, p := range (*l)[2 : len(*l)-1] {
-		before, last := &kept[len(kept)-2], &kept[len(kept)-1]
-		// monotonicMillis is a point's time without the jumps of a wrong clock.
-		if p.monotonicMillis-before.monotonicMillis > (newest.monotonicMillis-before.monotonicMillis)/precision {
-			kept = append(kept, p)
+	points := *l
+	newest := points[len(points)-1]
+	kept := points[:2]
+	for _, next := range points[2 : len(points)-1] {
+		previous, candidate := &kept[len(kept)-2], &kept[len(kept)-1]
+		gapIfDropped := next.monotonicMillis - previous.monotonicMillis
+		age := newest.monotonicMillis - previous.monotonicMillis
+		if gapIfDropped > age/precision {
+			kept = append(kept, next)
 			continue
 		}
-		// p replaces the previous point. It takes the later of their times, so that no entry looks older than it did.
-		p.unixMillis = max(p.unixMillis, last.unixMillis)
-		*last = p
+		// Drop the candidate. Its successor takes the later of their times, so that no entry looks older than it did.
+		next.unixMillis = max(next.unixMillis, candidate.unixMillis)
+		*candidate = next
 	}
 	*l = append(kept, newest)
 }
@@ -102,7 +108,8 @@ func (l timeline) appendTo(dst []byte) []byte {
 	last := timePoint{}
 	for _, p := range l {
 		dst = field.AppendUvarints(dst, p.index-last.index, p.monotonicMillis-last.monotonicMillis)
-		dst = binary.AppendVarint(dst, p.unixMillis-last.unixMillis) // an overflow is harmless, because the decoder's sum undoes it
+		// An overflow is harmless, because the decoder's sum undoes it.
+		dst = binary.AppendVarint(dst, p.unixMillis-last.unixMillis)
 		// A flag byte says whether a new limit for removing tombstones follows.
 		if p.tombstoneLimit == last.tombstoneLimit {
 			dst = append(dst, 0)
@@ -117,7 +124,8 @@ func (l timeline) appendTo(dst []byte) []byte {
 // readTimeline decodes the times at which log entries were appended. Each point is stored as its difference from the
 // previous one.
 func readTimeline(d *field.Reader) timeline {
-	l, p := timeline{}, timePoint{}
+	l := timeline{}
+	var p timePoint
 	for n := d.UvarintUpTo(maxPoints); n > 0 && !d.Failed(); n-- {
 		last := p.index
 		p.index += d.UvarintUpTo(maxOffset)
@@ -138,9 +146,8 @@ func readTimeline(d *field.Reader) timeline {
 	return l
 }
 
-// forgetTombstones restarts delete.retention.ms for all tombstones. That period begins when all nodes have compacted
-// past a tombstone. The timeline tells when that was, because each of its points has a time, and how far the nodes had
-// compacted by then. With that history erased, the period begins again at the next point.
+// forgetTombstones restarts delete.retention.ms for all tombstones. That period is counted from the first point in time
+// whose tombstoneLimit covers the tombstone, so clearing all limits makes it begin at a future point.
 func (l *timeline) forgetTombstones() {
 	for i := range *l {
 		(*l)[i].tombstoneLimit = watermark.PerTopic{}

@@ -2,7 +2,6 @@ package catalog
 
 import (
 	"fmt"
-	"math"
 	"slices"
 	"sync"
 	"time"
@@ -32,8 +31,8 @@ type topicTable struct {
 	topicIndex                            // readers do not use partition.latestEndOffset and partition.uncommittedBytes
 	policies             policies         // topic settings
 	deletedSegmentMillis map[uint32]int64 // segment.ms of deleted partitions, within which they must be erased
-	load                 throughputMeter  // recent throughput
-	summary              versioned[topicSummary]
+	throughput           throughputMeter  // recent throughput
+	counters             versioned[topicCounters]
 
 	batches queue[addedBatch]  // uncommitted batches
 	edits   effects[topicEdit] // other uncommitted changes
@@ -47,12 +46,22 @@ type topicTable struct {
 	cursor topicCursor // how far the current metadata snapshot has come
 }
 
-// topicSummary holds the counters and other small values that describe all topics together.
-type topicSummary struct {
+// topicCounters holds the counters and other small values that describe all topics together.
+type topicCounters struct {
 	nextPartition      uint32 // number of the next new partition
 	topics, partitions int
 	settingsIndex      uint64         // index of the last entry that changed the settings of an existing topic
-	ancestors          formerClusters // former clusters from which the log was restored
+	formerClusters     formerClusters // former clusters from which the log was restored
+}
+
+// takePartitionNumbers allocates the next count cluster-wide partition numbers.
+func (c *topicCounters) takePartitionNumbers(count uint32) []uint32 {
+	numbers := make([]uint32, count)
+	for i := range numbers {
+		numbers[i] = c.nextPartition
+		c.nextPartition++
+	}
+	return numbers
 }
 
 // addedBatch is a batch that is not committed yet.
@@ -68,9 +77,15 @@ type addedBatch struct {
 // topicEdit is the effect of a control entry on the topics.
 type topicEdit struct {
 	created, deleted []uint32 // partitions
-	dropped          []uint32 // first partitions of the deleted topics
+	deletedTopics    []uint32 // first partitions of the deleted topics
 	altered          []alteration
 	starts           []Start // new log start offsets, capped at the end offsets
+}
+
+// assignSettings makes the edit apply a change to a topic's settings, and give the result to the listed partitions.
+// firstPartition identifies the topic.
+func (e *topicEdit) assignSettings(firstPartition uint32, partitions []uint32, change settings) {
+	e.altered = append(e.altered, alteration{firstPartition, partitions, change})
 }
 
 // reset forgets all topics, but keeps the table's configuration. If the log is read from its beginning, the table
@@ -87,10 +102,10 @@ func (t *topicTable) reset(from *origin) {
 		topicIndex:           topicIndex{partitionLists: map[uint32][]uint32{}},
 		policies:             newPolicies(t.policies.defaults),
 		deletedSegmentMillis: map[uint32]int64{},
-		load:                 throughputMeter{period: 1, previousStart: time.Now(), currentStart: time.Now()},
+		throughput:           throughputMeter{period: 1, previousStart: time.Now(), currentStart: time.Now()},
 		reservedEndOffsets:   map[uint32]uint64{},
 	}
-	s := &t.summary.committed
+	s := &t.counters.committed
 	s.nextPartition = 1
 	if from.fullyLoaded {
 		s.topics, s.partitions = 1, 1
@@ -149,22 +164,26 @@ func (t *topicTable) addBatch(index uint64, p *partition, r *batch.Row) error {
 	count := gap + uint64(r.Count)
 	p.latestEndOffset += count
 	p.uncommittedBytes += r.Length
-	t.batches.push(addedBatch{p, index, count, gap, r.Partition, r.Length})
-	// On the leader, t.reservedEndOffsets has the partition's end offset including proposed batches. Drop it once the
-	// log has them.
+	t.batches.push(addedBatch{partition: p, number: r.Partition, index: index, count: count, gap: gap, bytes: r.Length})
+	// The leader reserves offsets for the batches that it proposes. End the reservation once the log has them all.
 	if len(t.reservedEndOffsets) > 0 && t.reservedEndOffsets[r.Partition] <= p.latestEndOffset {
 		delete(t.reservedEndOffsets, r.Partition)
 	}
 	return nil
 }
 
+// createEmptyPartitions creates partitions without records. They become visible when edit is committed.
+func (t *topicTable) createEmptyPartitions(counters *topicCounters, edit *topicEdit, numbers []uint32) error {
+	return t.createPartitions(counters, edit, numbers, nil)
+}
+
 // createPartitions creates uncommitted partitions, counts them in s, and lists them in edit, whose commit makes them
 // visible. usage holds their offsets and sizes, or is nil if they are empty.
-func (t *topicTable) createPartitions(s *topicSummary, edit *topicEdit, numbers []uint32, usage []Usage) error {
+func (t *topicTable) createPartitions(s *topicCounters, edit *topicEdit, numbers []uint32, usage []Usage) error {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	for i, n := range numbers {
-		if n >= s.nextPartition || t.get(n, inCommitted|inPending) != nil {
+		if n >= s.nextPartition || t.get(n, inAnyView) != nil {
 			return fmt.Errorf("%w: new partition %d; the next one is %d", ErrMalformed, n, s.nextPartition)
 		}
 		var u Usage
@@ -179,7 +198,7 @@ func (t *topicTable) createPartitions(s *topicSummary, edit *topicEdit, numbers 
 }
 
 // insertTopics adds new topics to the index by name. Their partitions must already have been created.
-func (t *topicTable) insertTopics(s *topicSummary, created []Topic) {
+func (t *topicTable) insertTopics(s *topicCounters, created []Topic) {
 	if len(created) == 0 {
 		return
 	}
@@ -193,10 +212,9 @@ func (t *topicTable) insertTopics(s *topicSummary, created []Topic) {
 func (t *topicTable) commit(index uint64) {
 	for t.batches.len() > 0 && t.batches.front().index <= index {
 		b := t.batches.front()
-		if b.index > t.load.replayedIndex { // entries that are replayed at startup do not count as throughput
-			t.load.add(b.number, b.partition, b.gap)
+		if b.index > t.throughput.replayedIndex { // entries that are replayed at startup do not count as throughput
+			t.throughput.add(b.number, b.partition, b.gap)
 		}
-		// Move the batch from the partition's uncommitted size (partition.uncommittedBytes) to its committed totals.
 		b.partition.committed.endOffset += b.count
 		b.partition.committed.bytes += uint64(b.bytes)
 		b.partition.uncommittedBytes -= b.bytes
@@ -206,7 +224,7 @@ func (t *topicTable) commit(index uint64) {
 		t.batches.popFirst()
 	}
 	t.edits.commit(index, t.commitEdit)
-	t.summary.commit(index)
+	t.counters.commit(index)
 }
 
 // commitEdit makes the effects of one control entry visible: created and deleted partitions, new settings, and new log
@@ -214,28 +232,28 @@ func (t *topicTable) commit(index uint64) {
 func (t *topicTable) commitEdit(edit *topicEdit) {
 	for _, n := range edit.created {
 		t.publish(n)
-		t.waiters.wake(n, math.MaxUint64) // wakes all readers of the partition, at any offset
+		t.waiters.wakePartition(n)
 	}
 	// Deleted topics no longer count towards the encoded size of all settings.
-	for _, first := range edit.dropped {
-		t.policies.bytes -= len(t.policies.settings(first).encoded)
+	for _, first := range edit.deletedTopics {
+		t.policies.encodedBytes -= len(t.policies.settings(first).encoded)
 	}
 	for _, n := range edit.deleted {
 		t.remove(n)
 		delete(t.partitionLists, n)
-		t.noteDeleted(n) // remembers its segment.ms for the cleaner
+		t.rememberSegmentMillis(n)
 		t.policies.set(n, settings{})
-		t.waiters.wake(n, math.MaxUint64)
+		t.waiters.wakePartition(n)
 	}
 	for i := range edit.altered {
 		t.policies.alter(&edit.altered[i])
 	}
 	for _, s := range edit.starts {
-		start := t.start(s.Partition)
+		start := t.logStartOffset(s.Partition)
 		*start = max(*start, s.Offset)
 	}
 	// Removing deleted topics from the name index visits all topics, so wait until many have accumulated.
-	live := t.summary.latest().topics
+	live := t.counters.latest().topics
 	if dead := len(t.sorted) - live; len(edit.deleted) > 0 && dead > 64+live/64 {
 		t.prune()
 	}
@@ -249,18 +267,16 @@ func (t *topicTable) truncate(index uint64) {
 		b.partition.uncommittedBytes -= b.bytes
 		t.batches.popLast()
 	}
-	if !t.log.hasBoundaryFrom(index) {
+	if !t.log.hasMetadataChangeFrom(index) {
 		return // there were only batches
 	}
 	for _, edit := range t.edits.truncate(index) {
-		for _, n := range edit.deleted {
-			t.setInLatest(n, true)
-		}
+		t.unmarkDeleted(edit.deleted)
 		for _, n := range edit.created {
 			t.remove(n)
 		}
 	}
-	t.summary.truncate(index)
+	t.counters.truncate(index)
 	t.prune() // clean up the name index at once, because later entries will reuse the removed partitions' numbers
 }
 
@@ -277,7 +293,6 @@ func (t *topicTable) uncommitted() uncommitted {
 	u := uncommitted{&t.policies, map[uint32]settings{}, map[uint32]uint64{}}
 	for edit := range t.edits.all() {
 		for _, a := range edit.altered {
-			// a.firstPartition, the number of the topic's first partition, identifies the topic.
 			u.altered[a.firstPartition] = u.settings(a.firstPartition).with(a.change)
 		}
 		for _, s := range edit.starts {
@@ -296,6 +311,16 @@ func (u uncommitted) settings(first uint32) settings {
 	return u.policies.settings(first)
 }
 
+// latestUsage returns the offsets and size that a partition will have once all added log entries are committed.
+func (t *topicTable) latestUsage(number uint32, pending uncommitted) Usage {
+	p := t.get(number, inLatest)
+	return Usage{
+		Start: max(*t.logStartOffset(number), pending.starts[number]),
+		End:   p.latestEndOffset,
+		Bytes: p.committed.bytes + uint64(p.uncommittedBytes),
+	}
+}
+
 // topicCursor records how far the current checkpoint has come in writing the topics, in the order of their names.
 type topicCursor struct {
 	lastName string
@@ -305,38 +330,34 @@ type topicCursor struct {
 // checkpoint adds as many topics as fit to d, including their uncommitted changes. d is the next part of a checkpoint,
 // a snapshot of the metadata that is spread over several log entries. t.cursor remembers where the previous part ended.
 func (t *topicTable) checkpoint(d *checkpointDraft) {
-	d.nextPartition = t.summary.latest().nextPartition
-	if d.number == 0 { // the first part also lists the clusters from which this one was restored
-		d.ancestors = t.summary.latest().ancestors
+	d.nextPartition = t.counters.latest().nextPartition
+	if d.isFirstPart() {
+		d.formerClusters = t.counters.latest().formerClusters
 		t.cursor = topicCursor{}
 	}
 	if t.cursor.finished {
 		return
 	}
-	later := t.uncommitted() // the settings and log start offsets after all uncommitted entries
-	var next checkpointTopic
+	pending := t.uncommitted()
+	var topic checkpointTopic
 	for i := t.after(t.cursor.lastName); i < len(t.sorted); i++ {
 		if d.freeBytes() == 0 {
-			d.unfinished = true
+			d.needsAnotherPart = true
 			return
 		}
-		// The number of its first partition identifies the topic. Skip a deleted one, even if that is not committed
-		// yet.
-		first := t.sorted[i].firstPartition
-		if t.get(first, inLatest) == nil {
-			continue
+		firstPartition := t.sorted[i].firstPartition
+		if t.get(firstPartition, inLatest) == nil {
+			continue // the topic is deleted
 		}
-		next = checkpointTopic{string(t.name(i)), later.settings(first), t.partitionsOf(first, inLatest), next.usage[:0]}
-		for _, n := range next.partitions {
-			p := t.get(n, inLatest)
-			next.usage = append(next.usage, Usage{
-				Start: max(*t.start(n), later.starts[n]),
-				End:   p.latestEndOffset,
-				Bytes: p.committed.bytes + uint64(p.uncommittedBytes),
-			})
+		topic.name = string(t.name(i))
+		topic.settings = pending.settings(firstPartition)
+		topic.partitions = t.partitionsOf(firstPartition, inLatest)
+		topic.usage = topic.usage[:0]
+		for _, n := range topic.partitions {
+			topic.usage = append(topic.usage, t.latestUsage(n, pending))
 		}
-		d.encodedTopics = appendTopic(d.encodedTopics, &next)
-		t.cursor.lastName = next.name
+		d.encodedTopics = appendTopic(d.encodedTopics, &topic)
+		t.cursor.lastName = topic.name
 	}
 	t.cursor.finished = true
 }
@@ -344,56 +365,62 @@ func (t *topicTable) checkpoint(d *checkpointDraft) {
 // checkpointBytes estimates the size of the topics in a metadata snapshot: their names, partitions and settings.
 func (t *topicTable) checkpointBytes() int {
 	const partitionBytes = 14
-	return len(t.names) + partitionBytes*t.summary.latest().partitions + t.policies.bytes
+	return len(t.names) + partitionBytes*t.counters.latest().partitions + t.policies.encodedBytes
 }
 
 // addPart processes the topics in one part of a checkpoint, which is a metadata snapshot that spans several log
-// entries. If the catalog is still being built (e.loading), addPart creates the topics that it does not know yet.
-// Otherwise the checkpoint serves as a cross-check. Either way, a known topic must have the same partitions and end
-// offsets as in the checkpoint.
+// entries. A catalog that is still loading creates the topics that it does not know yet. All other topics must match
+// what the catalog already has.
 func (t *topicTable) addPart(e *entry) error {
-	// edit collects the entry's effects until it is committed. s holds the values that are common to all topics.
-	edit, s := t.edits.push(e, topicEdit{}), t.summary.change(e)
-	if !e.loading && e.part.nextPartition != s.nextPartition {
+	onCommit := t.edits.push(e, topicEdit{})
+	counters := t.counters.change(e)
+	if !e.catalogLoading && e.part.nextPartition != counters.nextPartition {
 		return fmt.Errorf("%w: checkpoint with next partition %d, not %d",
-			ErrMalformed, e.part.nextPartition, s.nextPartition)
+			ErrMalformed, e.part.nextPartition, counters.nextPartition)
 	}
-	s.nextPartition = e.part.nextPartition
+	counters.nextPartition = e.part.nextPartition
 	if e.beginsCheckpoint() {
-		s.ancestors = e.part.ancestors // the former clusters from which the log was restored
+		counters.formerClusters = e.part.formerClusters
 	}
-	var unknown []Topic
-	at := 0 // position in t.sorted; the checkpoint is sorted by name too, so a search is rarely needed
+	var created []Topic
+	pos := 0 // in t.sorted; the checkpoint is sorted by name too, so a search is rarely needed
 	for i := range e.part.topics {
 		topic := &e.part.topics[i]
-		if at >= len(t.sorted) || string(t.name(at)) != topic.name {
-			at = t.search(topic.name)
+		if pos >= len(t.sorted) || string(t.name(pos)) != topic.name {
+			pos = t.search(topic.name)
 		}
-		first, found := t.findFrom(at, topic.name, inLatest)
-		at++
-		if e.loading {
-			// Overwrite the settings even of a known topic. The catalog computes some internal compaction settings from
-			// how far the cluster permits cleaning, and may not have loaded that yet when it computed them.
-			edit.altered = append(edit.altered, alteration{topic.partitions[0], topic.partitions, topic.settings})
+		firstPartition, found := t.findFrom(pos, topic.name, inLatest)
+		pos++
+		if e.catalogLoading {
+			// Do this even for a known topic, whose hidden settings may have been computed from incomplete metadata.
+			onCommit.assignSettings(topic.partitions[0], topic.partitions, topic.settings)
 		}
-		if !found && e.loading {
-			unknown = append(unknown, Topic{topic.name, topic.partitions})
-			if err := t.createPartitions(s, edit, topic.partitions, topic.usage); err != nil {
-				return err
-			}
-			continue
-		}
-		if !found || !slices.Equal(topic.partitions, t.partitionsOf(first, inLatest)) {
-			return fmt.Errorf("%w: checkpoint of topic %q with partitions %d",
+		var err error
+		switch {
+		case !found && e.catalogLoading:
+			created = append(created, Topic{topic.name, topic.partitions})
+			err = t.createPartitions(counters, onCommit, topic.partitions, topic.usage)
+		case !found || !slices.Equal(topic.partitions, t.partitionsOf(firstPartition, inLatest)):
+			err = fmt.Errorf("%w: checkpoint of topic %q with partitions %d",
 				ErrMalformed, topic.name, topic.partitions)
+		default:
+			err = t.checkEndOffsets(topic)
 		}
-		for k, n := range topic.partitions {
-			if end := t.get(n, inLatest).latestEndOffset; end != topic.usage[k].End {
-				return fmt.Errorf("%w: checkpoint of partition %d with end offset %d: it ends at %d",
-					ErrMalformed, n, topic.usage[k].End, end)
-			}
+		if err != nil {
+			return err
 		}
 	}
-	t.insertTopics(s, unknown)
+	t.insertTopics(counters, created)
+	return nil
+}
+
+// checkEndOffsets checks that a topic's partitions have the same end offsets in a metadata snapshot as in the catalog.
+func (t *topicTable) checkEndOffsets(topic *checkpointTopic) error {
+	for i, n := range topic.partitions {
+		if end := t.get(n, inLatest).latestEndOffset; end != topic.usage[i].End {
+			return fmt.Errorf("%w: checkpoint of partition %d with end offset %d: it ends at %d",
+				ErrMalformed, n, topic.usage[i].End, end)
+		}
+	}
 	return nil
 }

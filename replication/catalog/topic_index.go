@@ -26,15 +26,18 @@ type topicIndex struct {
 func (s *topicIndex) name(i int) []byte { return s.nameAt(s.sorted[i].namePos) }
 
 // nameAt returns the name at a position in s.names.
-func (s *topicIndex) nameAt(position uint32) []byte { return s.names[position:][:s.names[position-1]] }
+func (s *topicIndex) nameAt(position uint32) []byte {
+	length := s.names[position-1]
+	return s.names[position:][:length]
+}
 
-// addName appends a length byte and a topic's name to s.names, the buffer with all names. first is the number of the
-// topic's first partition. addName records the name's position in each of the topic's partitions, committed or not. The
-// caller must insert the result into s.sorted.
-func (s *topicIndex) addName(name []byte, first uint32) topic {
-	t := topic{uint32(len(s.names)) + 1, first} // the name begins after the length byte
-	s.names = append(append(s.names, byte(len(name))), name...)
-	s.setTopic(s.partitionsOf(first, inCommitted|inPending), t)
+// addName appends a topic's name to the buffer with all names, and makes the topic's partitions point to it. The caller
+// must insert the result into s.sorted.
+func (s *topicIndex) addName(name []byte, firstPartition uint32) topic {
+	s.names = append(s.names, byte(len(name)))
+	t := topic{namePos: uint32(len(s.names)), firstPartition: firstPartition}
+	s.names = append(s.names, name...)
+	s.setTopic(s.partitionsOf(firstPartition, inAnyView), t)
 	return t
 }
 
@@ -141,16 +144,17 @@ func (s *topicIndex) grow(first uint32, numbers []uint32) {
 func (s *topicIndex) prune() {
 	old := *s
 	// A topic stays if its first partition exists, whether its creation is committed or still pending.
-	s.sorted, s.names = s.sorted[:0], make([]byte, 0, len(s.names))
+	s.sorted = s.sorted[:0]
+	s.names = make([]byte, 0, len(s.names))
 	for _, t := range old.sorted {
-		if s.get(t.firstPartition, inCommitted|inPending) != nil {
+		if s.get(t.firstPartition, inAnyView) != nil {
 			s.sorted = append(s.sorted, s.addName(old.nameAt(t.namePos), t.firstPartition))
 		}
 	}
 	// Partitions are added at the end of a topic's list, so those whose creation was undone are at the end too.
 	for first, numbers := range s.partitionLists {
 		n := len(numbers)
-		for n > 0 && s.get(numbers[n-1], inCommitted|inPending) == nil {
+		for n > 0 && s.get(numbers[n-1], inAnyView) == nil {
 			n--
 		}
 		if n == 0 {

@@ -27,9 +27,9 @@ type formerCluster struct {
 // formerClusters lists the former clusters from whose logs this one was restored, oldest first. The slice is immutable.
 type formerClusters []formerCluster
 
-// creatorOf finds the cluster that created a partition. Each restore forms a new cluster, and l lists the earlier ones,
-// oldest first. Partition numbers only grow, so the creator is the first cluster whose next unused number is higher. of
-// returns its position in l, or len(l) for the current cluster.
+// creatorOf returns the position in l of the cluster that created a partition, or len(l) for the current cluster. Each
+// restore forms a new cluster, and l lists the earlier ones, oldest first. Partition numbers only grow, so the creator
+// is the first cluster whose next unused number is higher.
 func (l formerClusters) creatorOf(partition uint32) int {
 	return sort.Search(len(l), func(i int) bool { return l[i].nextPartition > partition })
 }
@@ -43,8 +43,8 @@ func (l formerClusters) appendTo(dst []byte) []byte {
 	return dst
 }
 
-// readAncestors decodes a checkpoint's list of the former clusters from which the log was restored.
-func readAncestors(d *field.Reader) (l formerClusters) {
+// readFormerClusters decodes a checkpoint's list of the former clusters from which the log was restored.
+func readFormerClusters(d *field.Reader) (l formerClusters) {
 	for n := d.UvarintUpTo(math.MaxUint32); n > 0 && !d.Failed(); n-- {
 		a := formerCluster{d.Uint64(), uint32(d.UvarintUpTo(math.MaxUint32))}
 		if len(l) > 0 && a.nextPartition <= l[len(l)-1].nextPartition {
@@ -56,26 +56,26 @@ func readAncestors(d *field.Reader) (l formerClusters) {
 }
 
 // retireCluster lets topics keep their ids when a restore forms a new cluster. A topic's id contains the id of the
-// cluster that created it. So retireCluster adds the current cluster's id, if known, to the list of former clusters
-// (ancestors). The caller holds the lock.
+// cluster that created it. So retireCluster adds the current cluster's id, if known, to the list of former clusters.
+// The caller holds the lock.
 func (t *topicTable) retireCluster() {
-	s := &t.summary.committed
-	all := slices.Clone(s.ancestors)
+	s := &t.counters.committed
+	all := slices.Clone(s.formerClusters)
 	if t.cluster != 0 {
 		all = append(all, formerCluster{t.cluster, s.nextPartition})
 	}
-	// Keep only the former clusters that still have a topic. all.creatorOf finds the one that created a given
-	// partition.
+	// Keep only the former clusters that still have a topic.
 	needed := map[int]bool{}
 	for _, topic := range t.sorted {
 		if t.get(topic.firstPartition, inLatest) != nil {
 			needed[all.creatorOf(topic.firstPartition)] = true
 		}
 	}
-	t.cluster, s.ancestors = 0, nil
+	t.cluster = 0
+	s.formerClusters = nil
 	for i, a := range all {
 		if needed[i] {
-			s.ancestors = append(s.ancestors, a)
+			s.formerClusters = append(s.formerClusters, a)
 		}
 	}
 }
@@ -96,11 +96,11 @@ func (r *Reader) TopicID(t Topic) TopicID {
 
 // topicID computes the id of a topic from its first partition, and from the cluster that created it.
 func (t *topicTable) topicID(first uint32) (id TopicID) {
-	cluster, older := t.cluster, t.summary.committed.ancestors
-	// Each restore from a backup forms a cluster with a new id, but topic ids must not change. older lists the former
-	// clusters. If one of them has created the topic, use that cluster's id.
-	if i := older.creatorOf(first); i < len(older) {
-		cluster = older[i].cluster
+	cluster := t.cluster
+	// Each restore from a backup forms a cluster with a new id, but topic ids must not change.
+	former := t.counters.committed.formerClusters
+	if i := former.creatorOf(first); i < len(former) {
+		cluster = former[i].cluster
 	}
 	copy(id[:], topicIDPrefix)
 	binary.BigEndian.PutUint32(id[4:], first)

@@ -59,7 +59,7 @@ func TestTopicIDs(t *testing.T) {
 			require.False(t, found)
 		}
 	}
-	require.Len(t, first.restored(9).restored(11).restored(13).topics.summary.committed.ancestors, 2,
+	require.Len(t, first.restored(9).restored(11).restored(13).topics.counters.committed.formerClusters, 2,
 		"the others have no topics")
 }
 
@@ -95,7 +95,7 @@ func TestProducerContinuesInRecreatedTopic(t *testing.T) {
 			c.check(notStarted, b.Partitions[0], header(id, 0, next, 1))
 			c.check(notStarted, inA+1, header(id, 0, next, 1))
 		}
-		require.Len(t, p.producers.all, 1)
+		require.Len(t, p.producers.states, 1)
 		index := p.has(b.Partitions[1], 0, header(id, 0, next, 1))
 		p.Commit(index)
 		p.check(fmt.Sprint("duplicate of offset 0 in entry ", index), b.Partitions[1], header(id, 0, next, 1))

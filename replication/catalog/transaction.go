@@ -31,18 +31,23 @@ type openTransaction struct {
 	ranges            []*openRange          // in the order of their first batches
 	byPartition       map[uint32]*openRange // the same, by partition
 	firstGlobalOffset uint64                // global offset of the entry with its first batch
-	damaged           bool                  // it may have lost entries in a damaged log, so even a commit counts as an abort
+	damaged           bool                  // it may have lost entries, so even a commit counts as an abort
 }
 
 // transactionEvent is something in the log that affects a transaction: a marker that begins, commits or aborts it or,
 // if Kind is 0, one of its batches.
 type transactionEvent struct {
 	Marker
-	index uint64
+	index uint64 // of the log entry
 
-	partition            uint32
-	offset, globalOffset uint64 // the batch's offset in its partition, and its entry's offset counted across all partitions
+	// These fields are set only for a batch.
+	partition    uint32
+	offset       uint64 // the batch's offset in its partition
+	globalOffset uint64 // its entry's offset, counted across all partitions
 }
+
+// isBatch reports whether the event is a batch of records, rather than a marker that begins or ends a transaction.
+func (e *transactionEvent) isBatch() bool { return e.Kind == 0 }
 
 // openSet holds the transactions that are open at one position of the log.
 type openSet struct {
@@ -66,7 +71,7 @@ func newOpenSet() openSet {
 // apply updates the open transactions with a batch or a marker. If the event ends a transaction, apply returns that
 // transaction's range in each partition, and whether it was aborted.
 func (s *openSet) apply(e *transactionEvent) (ended []*openRange, aborted bool) {
-	if e.Kind == 0 { // a batch rather than a marker
+	if e.isBatch() {
 		s.addBatch(e)
 		return nil, false
 	}
@@ -74,7 +79,8 @@ func (s *openSet) apply(e *transactionEvent) (ended []*openRange, aborted bool) 
 	// A transaction that may have lost entries counts as aborted.
 	if t := s.byProducer[e.Producer]; t != nil {
 		s.remove(t)
-		ended, aborted = t.ranges, e.Kind != Commit || t.damaged
+		ended = t.ranges
+		aborted = e.Kind != Commit || t.damaged
 	}
 	if e.Kind == Begin {
 		s.byProducer[e.Producer] = &openTransaction{producer: e.Producer, epoch: e.Epoch}
@@ -84,7 +90,7 @@ func (s *openSet) apply(e *transactionEvent) (ended []*openRange, aborted bool) 
 
 // addBatch extends the producer's open transaction by the batch that e describes.
 func (s *openSet) addBatch(e *transactionEvent) {
-	t, k := s.byProducer[e.Producer], producerPartition{e.Producer, e.partition}
+	t := s.byProducer[e.Producer]
 	// The Begin marker is missing if the catalog started in the middle of the log, or if damage has destroyed it.
 	// If the log has lost entries, the transaction may lack batches, so it will count as aborted.
 	if t == nil {
@@ -99,7 +105,11 @@ func (s *openSet) addBatch(e *transactionEvent) {
 	if len(t.ranges) == 0 {
 		t.firstGlobalOffset = e.globalOffset // where the transaction begins, as an offset counted across all partitions
 	}
-	s.addRange(t, batchRange{k, e.offset, e.offset, e.index, e.index})
+	s.addRange(t, batchRange{
+		producerPartition: producerPartition{e.Producer, e.partition},
+		firstOffset:       e.offset, lastBaseOffset: e.offset,
+		firstIndex: e.index, lastIndex: e.index,
+	})
 }
 
 // addRange records the batches of open transaction t in a partition to which it had not written before.
@@ -114,7 +124,8 @@ func (s *openSet) addRange(t *openTransaction, batches batchRange) {
 	if t.byPartition == nil {
 		t.byPartition = map[uint32]*openRange{}
 	}
-	t.ranges, t.byPartition[r.partition] = append(t.ranges, r), r
+	t.ranges = append(t.ranges, r)
+	t.byPartition[r.partition] = r
 }
 
 // dropEnded removes the ranges of ended transactions from one partition's list. The caller must store the result in
@@ -128,7 +139,8 @@ func (s *openSet) dropEnded(list []*openRange) []*openRange {
 // insert adds a deep copy of an open transaction, including its offset range in each partition.
 func (s *openSet) insert(t openTransaction) {
 	ranges := t.ranges
-	t.ranges, t.byPartition, s.byProducer[t.producer] = nil, nil, &t
+	t.ranges, t.byPartition = nil, nil // addRange rebuilds both
+	s.byProducer[t.producer] = &t
 	for _, r := range ranges {
 		s.addRange(&t, r.batchRange)
 	}
@@ -141,7 +153,8 @@ func (s *openSet) remove(t *openTransaction) {
 	for _, r := range t.ranges {
 		r.ended = true
 	}
-	s.numOpenRanges, s.numEndedRanges = s.numOpenRanges-len(t.ranges), s.numEndedRanges+len(t.ranges)
+	s.numOpenRanges -= len(t.ranges)
+	s.numEndedRanges += len(t.ranges)
 	if s.numEndedRanges <= maxEnded {
 		return
 	}
@@ -197,9 +210,9 @@ type transactionTable struct {
 	forgottenUpTo versioned[uint64] // entry index up to which aborted transactions have been dropped
 	abortArchive  *abortedSet       // the dropped ones; nil unless [Catalog.RememberAllAborts] was called
 
-	events    queue[transactionEvent] // uncommitted transactional batches and markers
-	epochs    map[int64]int16         // of the producers with an open transaction after all added entries
-	loadSteps effects[loadStep]       // uncommitted entries of a checkpoint (a metadata snapshot)
+	events     queue[transactionEvent] // uncommitted transactional batches and markers
+	openEpochs map[int64]int16         // of the producers with an open transaction after all added entries
+	loadSteps  effects[loadStep]       // uncommitted entries of a checkpoint (a metadata snapshot)
 
 	// While the catalog loads a checkpoint, these hold the transactions read from it so far, and the events to replay
 	// on top of them. Otherwise both are nil.
@@ -209,11 +222,11 @@ type transactionTable struct {
 
 func (t *transactionTable) reset(*origin) {
 	*t = transactionTable{
-		topics:  t.topics,
-		waiters: t.waiters,
-		open:    newOpenSet(),
-		aborted: newAbortedSet(nil),
-		epochs:  map[int64]int16{},
+		topics:     t.topics,
+		waiters:    t.waiters,
+		open:       newOpenSet(),
+		aborted:    newAbortedSet(nil),
+		openEpochs: map[int64]int16{},
 	}
 }
 
@@ -226,7 +239,7 @@ func (t *transactionTable) add(e *entry) error {
 		return t.addTransactions(e)
 	case controlCheckpoint:
 		// Note whether this part of a metadata snapshot begins or completes the loading of the catalog.
-		t.loadSteps.push(e, loadStep{first: e.loading && e.beginsCheckpoint(), last: e.finishesLoading})
+		t.loadSteps.push(e, loadStep{first: e.catalogLoading && e.beginsCheckpoint(), last: e.finishesLoading})
 	}
 	for i := range e.producerBatches {
 		if err := t.addBatch(e, &e.producerBatches[i]); err != nil {
@@ -268,18 +281,18 @@ func (t *transactionTable) addBatch(e *entry, b *trackedBatch) error {
 	markers, err := Markers(b.body)
 	for _, m := range markers {
 		t.events.push(transactionEvent{Marker: m, index: e.Index})
-		t.noteEpoch(m) // the epochs of open transactions are updated at once, before the commit
+		t.noteEpoch(m) // takes effect at once, before the commit
 	}
 	return err
 }
 
-// noteEpoch updates t.epochs, the epochs of the producers with an open transaction, for a transaction marker.
+// noteEpoch updates the epochs of the producers with an open transaction for a transaction marker.
 func (t *transactionTable) noteEpoch(m Marker) {
 	switch m.Kind {
 	case Begin:
-		t.epochs[m.Producer] = m.Epoch
+		t.openEpochs[m.Producer] = m.Epoch
 	case Commit, Abort:
-		delete(t.epochs, m.Producer)
+		delete(t.openEpochs, m.Producer)
 	}
 }
 
@@ -296,9 +309,9 @@ func (t *transactionTable) truncate(index uint64) {
 
 // rebuildEpochs recomputes which producers have an open transaction in which epoch, including uncommitted markers.
 func (t *transactionTable) rebuildEpochs() {
-	clear(t.epochs)
+	clear(t.openEpochs)
 	for producer, open := range t.open.byProducer {
-		t.epochs[producer] = open.epoch
+		t.openEpochs[producer] = open.epoch
 	}
 	for n := t.events.first(); n <= t.events.last(); n++ {
 		t.noteEpoch(t.events.at(n).Marker)
@@ -326,8 +339,8 @@ func (t *transactionTable) commitEvents(index uint64) {
 			// A metadata snapshot is still being loaded. Keep the event, to replay it on top of the snapshot.
 			t.eventsSinceCheckpoint = append(t.eventsSinceCheckpoint, *e)
 		}
-		// If e ends a transaction, apply returns the transaction's offset range in each partition.
-		for _, r := range t.apply(e) {
+		endedRanges := t.apply(e) // one for each partition, if e ends a transaction
+		for _, r := range endedRanges {
 			if t.waiters.byPartition[r.partition] == nil {
 				continue // no reader waits for this partition
 			}
@@ -347,7 +360,7 @@ func (t *transactionTable) abortAll() {
 	for _, open := range t.open.sorted() {
 		t.apply(&transactionEvent{Marker: Marker{Kind: Abort, Producer: open.producer}})
 	}
-	clear(t.epochs)
+	clear(t.openEpochs)
 }
 
 // Transaction describes a transaction.

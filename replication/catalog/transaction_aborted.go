@@ -13,24 +13,24 @@ import (
 // which it wrote. A range takes up to 150 bytes of memory, and about 25 in a checkpoint.
 const MaxAborted = 200_000
 
-// maxAbortedPerOwner keeps one user from filling the catalog's list of aborted transactions, which has one element per
+// maxAbortedPerUser keeps one user from filling the catalog's list of aborted transactions, which has one element per
 // transaction and partition. A user with this many elements can begin no more transactions. Transactions that are
 // already open can still take the user beyond the limit.
-const maxAbortedPerOwner = MaxAborted / 4 * 3
+const maxAbortedPerUser = MaxAborted / 4 * 3
 
 // abortedSet holds the offset ranges of aborted transactions. It only grows. Once the cleaner has removed the batches
 // of some ranges, the catalog switches to a new set without them. A reader that still reads an old file keeps the old
 // set, and so still recognizes the aborted batches in that file.
 type abortedSet struct {
-	all     []batchRange                  // in the order of the aborts
-	byPair  map[producerPartition][]int32 // for each producer and partition: positions in all, in the order of offsets
-	byOwner map[Owner]int                 // number of ranges of each user
-	excess  int                           // ranges beyond maxAbortedPerOwner, summed over all users
+	all         []batchRange                  // in the order of the aborts
+	byPair      map[producerPartition][]int32 // for each producer and partition: positions in all, by offset
+	countByUser map[Owner]int                 // number of ranges of each user
+	excess      int                           // ranges beyond maxAbortedPerUser, summed over all users
 }
 
 // newAbortedSet indexes the offset ranges of aborted transactions by producer and partition, and counts them by user.
 func newAbortedSet(ranges []batchRange) *abortedSet {
-	s := &abortedSet{byPair: map[producerPartition][]int32{}, byOwner: map[Owner]int{}}
+	s := &abortedSet{byPair: map[producerPartition][]int32{}, countByUser: map[Owner]int{}}
 	for _, r := range ranges {
 		s.add(r)
 	}
@@ -42,8 +42,8 @@ func newAbortedSet(ranges []batchRange) *abortedSet {
 func (s *abortedSet) add(r batchRange) {
 	s.byPair[r.producerPartition] = append(s.byPair[r.producerPartition], int32(len(s.all)))
 	s.all = append(s.all, r)
-	s.byOwner[ownerOfID(r.id)]++
-	if s.byOwner[ownerOfID(r.id)] > maxAbortedPerOwner {
+	s.countByUser[userOfID(r.id)]++
+	if s.countByUser[userOfID(r.id)] > maxAbortedPerUser {
 		s.excess++
 	}
 }
@@ -72,7 +72,7 @@ func (t *transactionTable) forget(index uint64) {
 // because their batches are gone from all disks. It includes instructions that are not committed yet.
 func (c *Catalog) AbortsForgottenUpTo() uint64 { return *c.transactions.forgottenUpTo.latest() }
 
-// RememberAllAborts turns on an archive of aborted transactions, by creating an empty one (nil means off).
+// RememberAllAborts turns on an archive of aborted transactions.
 //
 // The catalog forgets an aborted transaction when a log entry says that all nodes have removed its batches. But an
 // older copy of the log may still have them. Call RememberAllAborts before replaying such a copy: the catalog then
@@ -95,11 +95,12 @@ func (r TransactionReader) AbortedRanges() int {
 func (r TransactionReader) MayBegin(producer int64) bool {
 	r.mu.RLock()
 	defer r.mu.RUnlock()
-	s := r.transactions.aborted
+	aborted := r.transactions.aborted
+	// Transactions that were already open can push a user over its limit. That excess must not block other users.
+	free := MaxAborted - (len(aborted.all) - aborted.excess)
+	usedByUser := aborted.countByUser[userOfID(producer)]
 	// For example, if the others leave 100 ranges, the user must stop at 75, which is three times the 25 still free.
-	// Transactions that were already open can push a user over its limit. Such ranges (s.excess) count as free, so
-	// that they do not block other users.
-	return s.byOwner[ownerOfID(producer)] < 3*(MaxAborted-len(s.all)+s.excess)
+	return usedByUser < 3*free
 }
 
 // EncodeForgetAborts returns the body of a log entry that tells all nodes to forget aborted transactions whose batches

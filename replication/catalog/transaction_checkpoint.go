@@ -29,7 +29,7 @@ func (s *transactionState) empty() bool { return len(s.open)+len(s.aborted) == 0
 // checkpoint adds the open and aborted transactions to a checkpoint, which is a metadata snapshot that is written to
 // the log in parts. They go into extra log entries (attachments) that accompany the first part.
 func (t *transactionTable) checkpoint(d *checkpointDraft) {
-	if d.number > 0 {
+	if !d.isFirstPart() {
 		return
 	}
 	s := t.state()
@@ -80,19 +80,28 @@ func (t *transactionTable) restore(s *transactionState) {
 // take removes about maxBytes of transactions from the snapshot, and returns them as the body of a control entry.
 // The entry also carries forgottenUpTo, the entry index up to which the catalog has dropped aborted transactions.
 func (s *transactionState) take(forgottenUpTo uint64, maxBytes int) []byte {
-	var b []byte
-	count := uint64(0)
-	for ; len(s.open) > 0 && len(b) < maxBytes; s.open, count = s.open[1:], count+1 {
-		t := s.open[0]
-		b = field.AppendUvarints(b, uint64(t.producer), uint64(uint16(t.epoch)), t.firstGlobalOffset, uint64(len(t.ranges)))
-		for _, r := range t.ranges {
-			b = r.appendTo(b)
-		}
+	var encoded []byte
+	var openCount uint64
+	for ; len(s.open) > 0 && len(encoded) < maxBytes; s.open = s.open[1:] {
+		encoded = s.open[0].appendTo(encoded)
+		openCount++
 	}
-	for ; len(s.aborted) > 0 && len(b) < maxBytes; s.aborted = s.aborted[1:] {
-		b = s.aborted[0].appendTo(binary.AppendUvarint(b, uint64(s.aborted[0].id)))
+	for ; len(s.aborted) > 0 && len(encoded) < maxBytes; s.aborted = s.aborted[1:] {
+		encoded = binary.AppendUvarint(encoded, uint64(s.aborted[0].id))
+		encoded = s.aborted[0].appendTo(encoded)
 	}
-	return append(field.AppendUvarints([]byte{controlTransactions}, forgottenUpTo, count), b...)
+	header := field.AppendUvarints([]byte{controlTransactions}, forgottenUpTo, openCount)
+	return append(header, encoded...)
+}
+
+// appendTo encodes an open transaction, with its offset range in each partition, for a metadata snapshot.
+func (t *openTransaction) appendTo(dst []byte) []byte {
+	dst = field.AppendUvarints(dst, uint64(t.producer), uint64(uint16(t.epoch)), t.firstGlobalOffset)
+	dst = binary.AppendUvarint(dst, uint64(len(t.ranges)))
+	for _, r := range t.ranges {
+		dst = r.appendTo(dst)
+	}
+	return dst
 }
 
 // appendTo encodes the offsets and entry indexes that a transaction spans in one partition. It omits the producer id.
@@ -103,7 +112,8 @@ func (r *batchRange) appendTo(dst []byte) []byte {
 
 // readRange decodes the offsets and entry indexes that a transaction spans in one partition.
 func readRange(d *field.Reader, producer int64) batchRange {
-	r := batchRange{producerPartition: producerPartition{producer, uint32(d.UvarintUpTo(math.MaxUint32))}, firstOffset: d.UvarintUpTo(maxOffset)}
+	r := batchRange{producerPartition: producerPartition{producer, uint32(d.UvarintUpTo(math.MaxUint32))}}
+	r.firstOffset = d.UvarintUpTo(maxOffset)
 	r.lastBaseOffset = r.firstOffset + d.UvarintUpTo(maxOffset)
 	r.firstIndex = d.UvarintUpTo(maxOffset)
 	r.lastIndex = r.firstIndex + d.UvarintUpTo(maxOffset)
@@ -159,7 +169,8 @@ func (t *transactionTable) load(step *loadStep) {
 	t.loading.aborted = append(t.loading.aborted, step.aborted...)
 	if step.last {
 		t.finishLoading()
-		t.forget(t.forgottenUpTo.committed) // some aborted transactions may have been dropped since the checkpoint began
+		// Some aborted transactions may have been dropped since the checkpoint began.
+		t.forget(t.forgottenUpTo.committed)
 	}
 }
 

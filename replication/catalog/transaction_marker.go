@@ -80,7 +80,7 @@ var (
 // and any other batch must not have one. markers are the transaction markers that will precede the batch in the log,
 // but have not been added to the catalog yet.
 func (c *Catalog) CheckTransaction(h *batch.Header, markers []Marker) error {
-	epoch, open := c.transactions.epochs[h.ProducerID]
+	epoch, open := c.transactions.openEpochs[h.ProducerID]
 	for _, m := range markers {
 		if m.Producer == h.ProducerID {
 			epoch, open = m.Epoch, m.Kind == Begin

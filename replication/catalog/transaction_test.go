@@ -73,7 +73,7 @@ func TestCheckpointBetweenTransactions(t *testing.T) {
 			for range steps {
 				producer := rng.Int64N(4)
 				b := placed{1 + rng.Uint32N(3), transactionalBatch(producer)}
-				if _, open := led.transactions.epochs[producer]; !open {
+				if _, open := led.transactions.openEpochs[producer]; !open {
 					b = placed{0, markerBatch(Marker{Begin, producer, 0})}
 				} else if rng.IntN(3) == 0 {
 					b = placed{0, markerBatch(Marker{Commit + MarkerKind(rng.IntN(2)), producer, 0})}
@@ -105,7 +105,7 @@ func TestCheckpointBetweenTransactions(t *testing.T) {
 			require.Equal(t, led.transactions.open.firstOpen(n).firstOffset,
 				late.transactions.open.firstOpen(n).firstOffset, seed)
 		}
-		require.Equal(t, led.transactions.epochs, late.transactions.epochs, seed)
+		require.Equal(t, led.transactions.openEpochs, late.transactions.openEpochs, seed)
 		require.True(t, slices.Equal(led.transactions.aborted.all, late.transactions.aborted.all), seed)
 	}
 }

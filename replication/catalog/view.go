@@ -1,7 +1,6 @@
 package catalog
 
 import (
-	"cmp"
 	"fmt"
 	"math"
 	"sync"
@@ -17,6 +16,9 @@ type Outcomes struct {
 	aborted *abortedSet   // nil if the catalog does not know all aborted transactions
 }
 
+// known reports whether o can tell for every batch in the log whether its transaction was aborted.
+func (o Outcomes) known() bool { return o.aborted != nil }
+
 // outcomes returns the current set of aborted transactions, or the zero value if the log may contain aborted batches
 // that the catalog cannot recognize. The caller holds the lock.
 func (s *tables) outcomes() Outcomes {
@@ -31,7 +33,7 @@ func (s *tables) outcomes() Outcomes {
 func (r *Reader) CoversLog() bool {
 	r.mu.RLock()
 	defer r.mu.RUnlock()
-	return r.outcomes().aborted != nil && !r.missingObjects()
+	return r.outcomes().known() && !r.missingObjects()
 }
 
 // Aborted reports whether the batch that begins at an offset of a partition belongs to an aborted transaction. The
@@ -40,7 +42,7 @@ func (o Outcomes) Aborted(partition uint32, offset uint64, body []byte) (bool, e
 	if !batch.Transactional(body) {
 		return false, nil
 	}
-	if o.aborted == nil {
+	if !o.known() {
 		return false, fmt.Errorf("outcome of a transaction: %w", ErrStillLoading)
 	}
 	o.mu.RLock()
@@ -60,15 +62,16 @@ func (o Outcomes) WithoutAborted(_ uint64, row batch.Row, body []byte) ([]byte, 
 // NextAbortedIndex returns the index of the first log entry after index that may contain an aborted batch, or 0 if none
 // is known. It scans all aborted transactions.
 func (o Outcomes) NextAbortedIndex(index uint64) (first uint64) {
-	if o.aborted == nil {
+	if !o.known() {
 		return 0
 	}
 	o.mu.RLock()
 	ranges := o.aborted.all
 	o.mu.RUnlock()
 	for _, r := range ranges {
-		if from := max(r.firstIndex, index+1); from <= r.lastIndex {
-			first = min(cmp.Or(first, from), from)
+		candidate := max(r.firstIndex, index+1)
+		if candidate <= r.lastIndex && (first == 0 || candidate < first) {
+			first = candidate
 		}
 	}
 	return first
@@ -91,12 +94,13 @@ func (r *Reader) View(partition uint32) (View, error) {
 	p := r.topics.get(partition, inCommitted)
 	switch {
 	case p != nil:
-		u := Usage{*r.topics.start(partition), p.committed.endOffset, p.committed.bytes}
+		u := Usage{*r.topics.logStartOffset(partition), p.committed.endOffset, p.committed.bytes}
 		if planted.Bug("open records visible") {
 			return View{u, u.End, r.outcomes()}, nil
 		}
 		// The last stable offset is where the oldest open transaction begins, clamped to the partition's offsets.
-		return View{u, max(u.Start, min(u.End, r.transactions.open.firstOpen(partition).firstOffset)), r.outcomes()}, nil
+		lastStable := max(u.Start, min(u.End, r.transactions.open.firstOpen(partition).firstOffset))
+		return View{u, lastStable, r.outcomes()}, nil
 	case !r.log.fullyLoaded():
 		return View{}, ErrStillLoading
 	}
@@ -107,7 +111,7 @@ func (r *Reader) View(partition uint32) (View, error) {
 type LogView struct {
 	// LastStableIndex is the entry index up to which every transactional batch is known to be committed or aborted.
 	LastStableIndex uint64
-	// FirstOpenTxnIndex is the offset, counted across all partitions, of the first entry with a batch of an open
+	// FirstOpenGlobalOffset is the offset, counted across all partitions, of the first entry with a batch of an open
 	// transaction. It is math.MaxUint64 if there is none.
 	FirstOpenGlobalOffset uint64
 	// Outcomes tells which batches are aborted. The answer is final for the entries up to LastStableIndex.
@@ -119,13 +123,14 @@ type LogView struct {
 func (r *Reader) LogView() LogView {
 	r.mu.RLock()
 	defer r.mu.RUnlock()
-	v := LogView{r.log.appliedIndex, math.MaxUint64, r.outcomes()}
-	if v.aborted == nil {
+	v := LogView{LastStableIndex: r.log.appliedIndex, FirstOpenGlobalOffset: math.MaxUint64, Outcomes: r.outcomes()}
+	if !v.Outcomes.known() {
 		v.LastStableIndex = 0 // the catalog does not know all aborted transactions, so no outcome is certain
 	}
 	for _, t := range r.transactions.open.byProducer {
 		if len(t.ranges) > 0 {
-			v.LastStableIndex, v.FirstOpenGlobalOffset = min(v.LastStableIndex, t.ranges[0].firstIndex-1), min(v.FirstOpenGlobalOffset, t.firstGlobalOffset)
+			v.LastStableIndex = min(v.LastStableIndex, t.ranges[0].firstIndex-1)
+			v.FirstOpenGlobalOffset = min(v.FirstOpenGlobalOffset, t.firstGlobalOffset)
 		}
 	}
 	return v

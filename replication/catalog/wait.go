@@ -65,7 +65,8 @@ func (l *waiters) join(positions []Position, changed chan<- struct{}) int {
 		if l.reached(w) {
 			return i
 		}
-		w.changed, w.next = changed, l.byPartition[w.Partition]
+		w.changed = changed
+		w.next = l.byPartition[w.Partition]
 		if w.next != nil {
 			w.next.previous = w
 		}
@@ -83,7 +84,6 @@ func (l *waiters) reached(w *Position) bool {
 	if p == nil {
 		return l.log.fullyLoaded() // while the catalog is loading, the partition may still appear
 	}
-	// blockedByOpenTxn is true if an open transaction blocks a read_committed reader.
 	return p.committed.endOffset > w.Offset && !l.blockedByOpenTxn(w)
 }
 
@@ -132,9 +132,12 @@ func (l *waiters) wake(partition uint32, endOffset uint64) {
 	}
 }
 
+// wakePartition wakes all readers that wait for a partition, at any offset.
+func (l *waiters) wakePartition(partition uint32) { l.wake(partition, math.MaxUint64) }
+
 // wakeAll wakes all waiters.
 func (l *waiters) wakeAll() {
 	for partition := range l.byPartition {
-		l.wake(partition, math.MaxUint64)
+		l.wakePartition(partition)
 	}
 }

@@ -16,30 +16,30 @@ import (
 // shrinks only when their batches are removed, so the cleaner then stops waiting for its timer.
 const urgentAbortedRanges = catalog.MaxAborted / 4
 
-// purgeAborted removes the batches of aborted transactions from the sealed segments up to maxIndex, oldest first.
+// purgeAborted removes the batches of aborted transactions from the sealed segments up to maxIndex, oldest first. It
+// stops at the last stable entry, because later transactions may still be open.
 func (r *rewriter) purgeAborted(maxIndex uint64) error {
-	p, view := r.progress.snapshot().BeginPurge(), r.catalog.LogView()
-	// p.Index is the progress: no aborted batch remains up to that entry. Each iteration rewrites the segment with the
-	// next aborted batch. The loop stops at entry view.LastStableIndex, because later transactions may still be open.
-	for p.Index < view.LastStableIndex {
-		next := view.NextAbortedIndex(p.Index)
-		if next == 0 || next > view.LastStableIndex {
+	purged := r.progress.snapshot().BeginPurge() // no aborted batch remains up to entry purged.Index
+	view := r.catalog.LogView()
+	for purged.Index < view.LastStableIndex {
+		nextAborted := view.NextAbortedIndex(purged.Index)
+		if nextAborted == 0 || nextAborted > view.LastStableIndex {
 			return nil
 		}
-		// If retention has already deleted the entry next, just advance to the beginning of the log.
-		p.Index = r.log.Origin().Index
-		if next > p.Index {
-			s, sealed := r.log.SealedFrom(next)
+		if logStart := r.log.Origin().Index; nextAborted <= logStart {
+			purged.Index = logStart // retention has already deleted the entry
+		} else {
+			s, sealed := r.log.SealedFrom(nextAborted)
 			if !sealed || s.EndLogPos.Index > min(maxIndex, view.LastStableIndex) {
 				return nil
 			}
-			if failed, err := r.tolerate(r.purgeSegment(s, view.Outcomes)); failed {
-				return err // nil if the cleaner can go on with its other work
+			if err := r.purgeSegment(s, view.Outcomes); err != nil {
+				return r.logUnlessFatal(err)
 			}
-			p.Index = s.EndLogPos.Index
+			purged.Index = s.EndLogPos.Index
 		}
-		p.Index = min(p.Index, view.LastStableIndex)
-		if r.progress.advancePurge(p) {
+		purged.Index = min(purged.Index, view.LastStableIndex)
+		if r.progress.advancePurge(purged) {
 			r.deadlines.abortedTimer = timer{} // after progress, the wait for the remaining batches starts over
 		}
 	}
@@ -73,7 +73,7 @@ func (d *deadlines) abortedDue() uint64 {
 		return 0
 	}
 	// They may wait for the shortest segment.ms of all topics, unless there are too many or the disk is almost full.
-	d.abortedTimer = d.updateTimer(d.abortedTimer, d.clockMillis, d.shortestErasureBound())
+	d.abortedTimer = d.updateTimer(d.abortedTimer, d.clockMillis, d.shortestErasureTimeLimit())
 	if d.abortedTimer.isDue(d.clockMillis) ||
 		d.catalog.Transactions().AbortedRanges() >= urgentAbortedRanges ||
 		d.lowOnSpace {

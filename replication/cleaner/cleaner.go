@@ -8,8 +8,8 @@
 // it: when enough space would be freed, or when a deadline approaches.
 //
 // The package uses these terms:
-//   - A bound is the time within which some cleaning must be finished. It follows from segment.ms or
-//     max.compaction.lag.ms. Topics with similar bounds for compaction form a deadline class.
+//   - A time limit is the time within which some cleaning must be finished. It follows from segment.ms or
+//     max.compaction.lag.ms. Topics with similar time limits for compaction form a deadline class.
 //   - The ledger records how far each topic is compacted. It lists each topic that lags behind the others.
 //   - An expensive topic has so many keys, or decompresses to so many bytes, that it is compacted separately in a
 //     background compaction. That compaction runs on the same goroutine, and pauses often for all other work.
@@ -96,7 +96,7 @@ func New(o Options) *Cleaner {
 		start := time.Now()
 		o.Now = func() time.Duration { return time.Since(start) + time.Millisecond } // never 0, which means "unset"
 	}
-	w := &workspace{log: o.Log, o: o, view: view{catalog: o.Catalog}}
+	w := &workspace{log: o.Log, opts: o, view: view{catalog: o.Catalog}}
 	w.progress.tracker = watermark.NewTracker(o.CompactedUpTo)
 	c := &Cleaner{workspace: w}
 	c.sizes.catalog = o.Catalog
@@ -132,9 +132,8 @@ func New(o Options) *Cleaner {
 // storage.ErrFailed.
 func (c *Cleaner) Run() error {
 	for {
-		// runOnce rewrites about maxRewriteSegments segments at most to meet deadlines, and counts their size in
-		// dueBytes. If it has reached that limit, more segments may be due, so repeat it.
-		if err := c.runOnce(); err != nil || c.rewriter.dueBytes < maxRewriteSegments*c.o.SegmentBytes {
+		// If runOnce has rewritten as much as it may to meet deadlines, more segments may be due, so repeat it.
+		if err := c.runOnce(); err != nil || !c.rewriter.budgetUsedUp() {
 			return err
 		}
 	}
@@ -155,7 +154,8 @@ func (c *Cleaner) runOnce() error {
 func (c *Cleaner) tryRun() error {
 	// Reset the state of the previous run, and read the current time and cleaning limits from the catalog.
 	c.rewriter.dueBytes = 0
-	c.failed, c.paceErr = map[uint64]bool{}, nil
+	c.failedSegments = map[uint64]bool{}
+	c.paceErr = nil
 	c.view.refresh()
 	if !c.watermarks.FullyLoaded {
 		return nil // the node is still loading its metadata
@@ -220,7 +220,7 @@ func (c *Cleaner) reclaimSpace() error {
 
 // checkDiskAndClock notes whether disk space is short, and reads the clock for the deadline timers.
 func (c *Cleaner) checkDiskAndClock() {
-	_, c.lowOnSpace = c.o.Free()
+	_, c.lowOnSpace = c.opts.Free()
 	c.deadlines.readClock()
 }
 
@@ -230,7 +230,7 @@ func (c *Cleaner) prepare(maxIndex uint64) error {
 	if err := c.inventory.scan(); err != nil {
 		return err
 	}
-	if err := c.rewriter.removeBeginning(maxIndex); err != nil {
+	if err := c.rewriter.deleteOldestSegments(maxIndex); err != nil {
 		return err
 	}
 	return c.publishSchedule(maxIndex) // the leader can act while the cleaner rewrites segments

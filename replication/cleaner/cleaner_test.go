@@ -127,7 +127,7 @@ func TestDamage(t *testing.T) {
 
 	c := New(Options{Log: n.log, Catalog: n.catalog.Reader(), SegmentBytes: storage.MinSegmentBytes})
 	var reported error
-	c.o.Damaged = func(e *storage.CorruptionError) { reported = e }
+	c.opts.Damaged = func(e *storage.CorruptionError) { reported = e }
 	require.ErrorIs(t, c.Run(), storage.ErrCorrupt)
 	require.ErrorIs(t, reported, storage.ErrCorrupt)
 	require.Equal(t, s.StartLogPos.Index, c.Progress().CompactedUpTo.Of(1))
@@ -274,7 +274,7 @@ func TestStopAtEachStep(t *testing.T) {
 		d.allow(0)
 		calls := 0
 		d.c.unpaced = 1 << 20
-		d.c.o.Pace = func(int) error {
+		d.c.opts.Pace = func(int) error {
 			d.c.unpaced = 1 << 20 // so that each step calls Pace
 			calls++
 			if calls == stopAt {
@@ -291,7 +291,7 @@ func TestStopAtEachStep(t *testing.T) {
 		live, dead := d.c.Usage()
 		require.GreaterOrEqual(t, live+dead, d.sealedBytes(), "segments that were just rewritten count, too")
 
-		d.c.o.Pace = nil
+		d.c.opts.Pace = nil
 		require.NoError(t, d.c.Run())
 		require.Equal(t, map[string]int{"0": 1, "1": 1, "2": 1, "3": 1}, d.keys(p))
 		require.False(t, d.has(secret))

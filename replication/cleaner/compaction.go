@@ -34,23 +34,30 @@ type compaction struct {
 	now              int64  // the cluster's time when it began, in milliseconds since 1970
 	settingsIndex    uint64 // index of the last change of topic settings before it began
 
-	topics           map[uint32]*topicWork
+	topics           map[uint32]*topicCompaction
 	processed        processedKeys // if the keys do not all fit into memory, the log is read repeatedly; these are done
 	firstFailedIndex uint64        // the first entry of the oldest segment that could not be cleaned, or none
+	repaired         bool          // a repair has replaced entries since the compaction began
 
-	// A long compaction pauses for other cleaning, and leaves very slow topics to a separate run. These fields decide.
+	// The effort so far decides when to pause for other cleaning, and when to leave slow topics to a separate run.
 	bytesSincePause int64 // bytes read since the last pause, after decompression
 	excessBytes     int64 // decompressed bytes beyond a normal compression ratio
 	fullRounds      int   // how often the key table has been full
-	repaired        bool  // a repair has replaced entries since the compaction began
 }
 
-// topicWork holds the state of one topic during one compaction.
-type topicWork struct {
+// hasFailedSegment reports whether the compaction has skipped a segment that it could not clean.
+func (c *compaction) hasFailedSegment() bool { return c.firstFailedIndex != none }
+
+// capBeforeFailure lowers an entry index to just before the oldest segment that the compaction could not clean. If no
+// segment has failed, it returns index.
+func (c *compaction) capBeforeFailure(index uint64) uint64 { return min(index, c.firstFailedIndex-1) }
+
+// topicCompaction holds the state of one topic during one compaction.
+type topicCompaction struct {
 	initial       catalog.Compactable // the topic's state when the compaction first saw it
 	compactedUpTo uint64              // entry index up to which the topic was already compacted
 	allowedMillis int64               // milliseconds allowed for compacting the topic
-	skipReason    Reason              // why the topic takes no part, or 0
+	skipReason    Reason              // why the topic takes no part, or notSkipped
 	obstacle      obstacle            // where and why records of the topic first had to be skipped
 
 	// knownTombstones spans the entries that may have tombstones, according to earlier compactions. keptTombstones
@@ -64,23 +71,30 @@ type topicWork struct {
 }
 
 // noteObstacle records where and why the compaction had to skip records of the topic. It keeps the earliest such
-// obstacle.
-func (t *topicWork) noteObstacle(o obstacle) {
-	old := t.obstacle
-	if old.reason == 0 || o.index < old.index {
+// obstacle, because the topic is compacted only up to there.
+func (t *topicCompaction) noteObstacle(o obstacle) {
+	skippedAsExpensive := o.reason.expensive() || t.obstacle.reason.expensive()
+	if t.obstacle.reason == notSkipped || o.index < t.obstacle.index {
 		t.obstacle = o
 	}
-	// One reason wins even if it is not the earliest: that the whole topic was skipped as too expensive (t.skipReason).
-	// A separate background compaction takes over the topics with that reason.
-	if o.reason.expensive() || old.reason.expensive() {
+	// "Too expensive" overrides any other reason, because it tells the background compaction to take the topic over.
+	if skippedAsExpensive {
 		t.obstacle.reason = t.skipReason
 	}
 }
 
+// leaveToBackground records that the topic was skipped as too expensive, from its first uncompacted entry on. A
+// separate background compaction takes over such topics.
+func (t *topicCompaction) leaveToBackground(partition uint32) {
+	t.noteObstacle(obstacle{reason: t.skipReason, index: t.compactedUpTo + 1, partition: partition})
+}
+
 // hasRemovableTombstones reports whether a segment may contain tombstones of the topic that can be removed now.
-func (t *topicWork) hasRemovableTombstones(s *storage.Segment) bool {
+func (t *topicCompaction) hasRemovableTombstones(s *storage.Segment) bool {
 	// Three ranges of entries must overlap: those with tombstones, those whose tombstones may go, and the segment.
-	return max(t.knownTombstones.firstIndex, s.StartLogPos.Index+1) <= min(t.knownTombstones.lastIndex, t.tombstoneLimit, s.EndLogPos.Index)
+	first := max(t.knownTombstones.firstIndex, s.StartLogPos.Index+1)
+	last := min(t.knownTombstones.lastIndex, t.tombstoneLimit, s.EndLogPos.Index)
+	return first <= last
 }
 
 // newCompaction prepares a compaction of the entries up to maxIndex. Topics are grouped into classes by the time
@@ -92,17 +106,15 @@ func (c *compactor) newCompaction(maxIndex uint64, maxClass int) *compaction {
 		maxDeadlineClass: maxClass,
 		now:              c.now,
 		settingsIndex:    c.deadlines.settingsIndex,
-		topics:           map[uint32]*topicWork{},
+		topics:           map[uint32]*topicCompaction{},
 		processed:        processedKeys{segmentPrevIndex: none, doneUpTo: none, segmentLastIndex: none},
 		firstFailedIndex: none,
 	}
 }
 
-// run compacts the log. segments must list all segments up to c.maxIndex, oldest first. If the keys do not fit into
-// memory, run makes several passes, called rounds.
-//
-// Topics that are slow to compact ("expensive") have a separate background compaction, which pauses to let ordinary
-// ones run. It handles only the given topics. An ordinary compaction also handles other compacted topics that it finds.
+// run compacts the given topics and, unless c is the background compaction of slow topics, all other compacted topics
+// that it finds. segments must list all segments up to c.maxIndex, oldest first. If the keys do not fit into memory,
+// run reads the segments in several rounds.
 func (c *compaction) run(segments []segment, topics []uint32) error {
 	for _, id := range topics {
 		p, err := c.compactor.catalog.Compaction().Partition(id)
@@ -111,18 +123,23 @@ func (c *compaction) run(segments []segment, topics []uint32) error {
 		}
 		c.addTopic(&p)
 	}
-	memory := c.compactor.o.CompactionMemory
+	memory := c.compactor.opts.CompactionMemory
 	if c.compactor.background != nil && !c.inBackground() {
 		// The paused background compaction still holds its own key table.
 		memory /= pauseMemoryDivisor
 	}
 	for {
-		r := round{compaction: c, table: newKeyTable(memory), partitionsInTable: map[uint32]bool{}, topicKeys: map[uint32]int{}}
+		r := round{
+			compaction:        c,
+			table:             newKeyTable(memory),
+			partitionsInTable: map[uint32]bool{},
+			topicKeys:         map[uint32]int{},
+		}
 		if err := r.run(segments); err != nil || !r.tableFull {
 			return err
 		}
-		c.processed = r.nextProcessed               // the key table was full; the next round skips the keys that are done
-		c.noteFullTable(r.topicKeys, r.table.count) // may mark the topics with the most keys as expensive
+		c.processed = r.nextProcessed // the next round skips the keys that are done
+		c.noteFullTable(r.topicKeys, r.table.count)
 	}
 }
 
@@ -130,21 +147,19 @@ func (c *compaction) run(segments []segment, topics []uint32) error {
 // topic.
 func (c *compaction) addTopic(p *catalog.Compactable) {
 	w := c.compactor.workspace
-	t := &topicWork{
+	t := &topicCompaction{
 		initial:         *p,
 		compactedUpTo:   w.ledger.compactedUpTo(p.ID),
-		allowedMillis:   w.compactionBound(&p.Policy),
+		allowedMillis:   w.compactionTimeLimit(&p.Policy),
 		knownTombstones: w.ledger.tombstones[p.ID],
 	}
 	// A tombstone may go only if it is old enough, and an earlier compaction has removed the older values of its key.
 	t.tombstoneLimit = min(w.tombstonesRemovableUpTo(p), t.compactedUpTo, c.maxIndex)
 	switch {
 	case deadlineClass(t.allowedMillis) > c.maxDeadlineClass:
-		// This compaction is for more urgent topics. t.allowedMillis is the time within which this one must be
-		// compacted.
-		t.skipReason = notDue
+		t.skipReason = notDue // this compaction is only for topics with shorter deadlines
 	case !c.inBackground():
-		// A topic that is known to take very long is left to the background compaction. For others, the reason is 0.
+		// Skip the topic if it is known to take very long. A separate background compaction handles those.
 		t.skipReason = c.compactor.expensive[p.ID]
 	}
 	c.topics[p.ID] = t
@@ -154,27 +169,25 @@ func (c *compaction) addTopic(p *catalog.Compactable) {
 // If they must wait, for example for an open transaction or for min.compaction.lag.ms, it records the reason for their
 // topic.
 func (c *compaction) mayCompactEntry(p *catalog.Compactable, partition uint32, index uint64) bool {
-	// Refuse if this run only removes tombstones, or if the topic's compaction was turned off and must stop at
-	// MayCompactUpTo.
-	if c.onlyTombstones || index > p.MayCompactUpTo() {
+	if c.onlyTombstones || index > p.MayCompactUpTo() { // the latter only if the topic's compaction was turned off
 		return false
 	}
-	t := c.topics[p.ID]
-	reason := t.skipReason                    // 0 unless the whole topic is left out of this compaction
-	undecided := index >= p.FirstOpenTxnIndex // at or after the start of the partition's oldest open transaction
-	if planted.Bug("open record kills") {     // true only in tests that inject this bug
-		undecided = false
+	topic := c.topics[p.ID]
+	afterOpenTxn := index >= p.FirstOpenTxnIndex
+	if planted.Bug("open record kills") { // true only in tests that inject this bug
+		afterOpenTxn = false
 	}
+	reason := topic.skipReason
 	switch {
-	case undecided:
+	case afterOpenTxn:
 		reason = openTransaction
 	case index > c.compactor.pastMinLagUpTo(p):
 		reason = minLag
+	case reason == notSkipped:
+		return true
 	}
-	if reason != 0 {
-		t.noteObstacle(obstacle{reason, index, partition})
-	}
-	return reason == 0
+	topic.noteObstacle(obstacle{reason, index, partition})
+	return false
 }
 
 // reachedIndex returns the entry index up to which a finished compaction has succeeded: its limit, or the entry before
@@ -184,23 +197,23 @@ func (c *compaction) reachedIndex() uint64 {
 	if c.onlyTombstones {
 		return 0
 	}
-	// If no segment has failed, failedAt is higher than any index.
-	return min(c.maxIndex, c.firstFailedIndex-1)
+	return c.capBeforeFailure(c.maxIndex)
 }
 
 // tombstonesSeenUpTo returns the entry index up to which a finished compaction has seen all of a topic's tombstones. It
 // returns 0 if the compaction did not look for them, because it skipped the topic, or because none could be removed
 // yet.
-func (c *compaction) tombstonesSeenUpTo(t *topicWork, segments []segment) uint64 {
-	if t.skipReason != 0 || t.tombstoneLimit < t.knownTombstones.firstIndex {
+func (c *compaction) tombstonesSeenUpTo(t *topicCompaction, segments []segment) uint64 {
+	removableUpTo := t.tombstoneLimit
+	if t.skipReason != notSkipped || removableUpTo < t.knownTombstones.firstIndex {
 		return 0
 	}
-	// Tombstones may be removed up to entry t.tombstoneLimit. Segments are read whole, so the search went on to the end
-	// of the segment with that entry. It counts only up to c.firstFailedIndex, where the first segment that failed
-	// begins.
-	i := sort.Search(len(segments), func(i int) bool { return segments[i].EndLogPos.Index >= t.tombstoneLimit })
-	if i == len(segments) || segments[i].StartLogPos.Index >= t.tombstoneLimit { // the log begins later
-		return t.tombstoneLimit
+	// The compaction has looked for the removable tombstones. It reads whole segments, so it has also seen the rest of
+	// the segment with entry removableUpTo.
+	i := sort.Search(len(segments), func(i int) bool { return segments[i].EndLogPos.Index >= removableUpTo })
+	found := i < len(segments) && segments[i].StartLogPos.Index < removableUpTo
+	if !found { // the segment was deleted
+		return removableUpTo
 	}
-	return min(segments[i].EndLogPos.Index, c.firstFailedIndex-1)
+	return c.capBeforeFailure(segments[i].EndLogPos.Index)
 }

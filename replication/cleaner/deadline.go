@@ -12,6 +12,9 @@ import (
 // Timers make the cleaner erase records within a bounded time, even if that frees little space: see
 // docs/internals/deletion-deadlines.md. Their times are milliseconds on the clock of Options.Now.
 
+// never is a time that no clock reaches.
+const never = math.MaxInt64
+
 // timer says when the cleaner should begin some work, and when it must have finished, in milliseconds
 // on the clock of Options.Now.
 type timer struct {
@@ -27,17 +30,17 @@ func earliest(a, b timer) timer {
 	case !b.running:
 		return a
 	}
-	return timer{true, min(a.beginAt, b.beginAt), min(a.deadline, b.deadline)}
+	return timer{running: true, beginAt: min(a.beginAt, b.beginAt), deadline: min(a.deadline, b.deadline)}
 }
 
 func (t timer) isDue(now int64) bool { return t.running && t.beginAt <= now }
 
 // segmentTimers holds the deadlines by which one segment must be rewritten or compacted.
 type segmentTimers struct {
-	lastScannedAt  int64            // when the cleaner last scanned the segment
-	inspected      storage.Position // where the segment ended when it was last checked for truncated entries
-	erasureBlocked bool             // deleted records remain, because their batch would be too large if compressed again
-	truncated      bool             // the file still has bytes of entries that Raft has truncated
+	lastScannedAt       int64            // when the cleaner last scanned the segment
+	truncationCheckedAt storage.Position // where the segment ended when it was last checked for truncated entries
+	erasureBlocked      bool             // deleted records remain: their batch would be too large if recompressed
+	hasTruncatedBytes   bool             // the file still has bytes of entries that Raft has truncated
 
 	erasure timer // for erasing records that readers no longer see
 	// askPermission says when to prepare the segment for compaction: to roll it, and to ask the leader for permission
@@ -60,46 +63,55 @@ func (t *segmentTimers) earliestCleaning() timer {
 // timeLimits holds the time allowed, in milliseconds, for each kind of cleaning that a segment needs. 0 means that this
 // kind is not needed.
 type timeLimits struct {
-	// erasureMillis is the time for erasing deleted records from the file. permissionMillis is the time for sealing the
-	// segment and getting the leader's permission to compact it.
-	erasureMillis, permissionMillis int64
-	compactionMillis                map[int]int64 // the time for compacting it, for each group of topics with similar deadlines
+	erasureMillis    int64         // for erasing deleted records from the file
+	permissionMillis int64         // for rolling the segment, and getting the leader's permission to compact it
+	compactionMillis map[int]int64 // for compacting it, by deadlineClass: a group of topics with similar limits
 }
 
-// shorter returns the lower of two time limits. A bound of 0 means that there is no limit yet.
-func shorter(bound, other int64) int64 { return min(cmp.Or(bound, other), other) }
+// shorter returns the lower of two time limits. If current is 0, there is no limit yet, and the result is other.
+func shorter(current, other int64) int64 { return min(cmp.Or(current, other), other) }
 
 const (
-	// maxBound caps the time allowed for cleaning, in milliseconds. It is over a century, and keeps sums from
+	// maxTimeLimit caps the time allowed for cleaning, in milliseconds. It is over a century, and keeps sums from
 	// overflowing.
-	maxBound = 1 << 42
+	maxTimeLimit = 1 << 42
 	// Topics with similar time limits form a class, whose number is the bit length of the limit in milliseconds. A
-	// compaction covers the topics up to a given class. allClasses is the class of maxBound, so it covers all topics.
+	// compaction covers the topics up to a given class. allClasses is the class of maxTimeLimit, so it covers all
+	// topics.
 	allClasses = 43
 )
 
 // deadlineClass groups topics by the time allowed for compacting them, in milliseconds. Times in the same class differ
 // by less than a factor of two, and lower classes are more urgent.
-func deadlineClass(bound int64) int { return bits.Len64(uint64(bound)) }
+func deadlineClass(allowedMillis int64) int { return bits.Len64(uint64(allowedMillis)) }
 
 // deadlines holds the timers that make the cleaner erase and compact records in time. Only Run uses it.
 type deadlines struct {
 	*workspace
-	clockMillis     int64                     // the current time in milliseconds; it changes only in readClock
-	prevClockMillis int64                     // the previous value of clock; math.MinInt64 during the first run
-	timers          map[uint64]*segmentTimers // by segment; the key is the index before its first entry
-	// tombstoneTimer runs while the log has tombstones that may be removed. fullCompaction starts when a compaction
-	// skips some topics or segments. When it is due, the cleaner compacts all topics.
-	tombstoneTimer, fullCompaction timer
-	tombstonesFailed               bool  // the last compaction of all topics could not clean every segment
-	abortedTimer                   timer // runs while aborted batches wait to be removed; its deadline is unused
-	failedSince                    int64 // the time of the first in a series of failed compactions, or 0
-	// lastCompactions says when the last compaction ran, and how far it got. It has one element for each class, which
-	// is a group of topics with similar deadlines. It is cleared when topic settings change.
-	lastCompactions    [allClasses + 1]coverage
-	settingsIndex      uint64 // index of the last change of topic settings
-	clockEntryAtMillis int64  // when the leader should next append the time to the log, so that records are seen to age; or 0
+	clockMillis     int64 // the current time; it changes only in readClock
+	prevClockMillis int64 // its previous value; math.MinInt64 during the first run
+
+	timers         map[uint64]*segmentTimers // by segment; the key is the index before its first entry
+	tombstoneTimer timer                     // runs while the log has tombstones that may be removed
+	abortedTimer   timer                     // runs while aborted batches wait to be removed; its deadline is unused
+	fullCompaction timer                     // for compacting everything, after topics or segments were skipped
+
+	tombstonesFailed bool  // the last compaction of all topics could not clean every segment
+	failedSince      int64 // the time of the first in a series of failed compactions, or 0
+
+	// Topics with similar deadlines form a class, and are compacted together. lastCompactions says when each class was
+	// last compacted, and how far. It is cleared when topic settings change.
+	lastCompactions [allClasses + 1]coverage
+	settingsIndex   uint64 // index of the last change of topic settings
+
+	// The cleaner measures the age of records by entries in which the leader has recorded the time.
+	// clockEntryAtMillis says when it needs the next one, or is 0.
+	clockEntryAtMillis int64
 }
+
+// lastCompactionFailed reports whether a compaction could not clean a segment, and no compaction of all topics has
+// succeeded since.
+func (d *deadlines) lastCompactionFailed() bool { return d.failedSince != 0 }
 
 // coverage records how far a finished compaction went, and when.
 type coverage struct {
@@ -109,11 +121,12 @@ type coverage struct {
 
 // readClock reads the clock for the cleaner's deadline timers.
 func (d *deadlines) readClock() {
-	d.prevClockMillis, d.clockMillis = d.clockMillis, d.o.Now().Milliseconds()
+	d.prevClockMillis, d.clockMillis = d.clockMillis, d.opts.Now().Milliseconds()
 	// d.lastCompactions records past compactions for groups of topics with similar deadlines. New settings can move a
 	// topic to another group, so they invalidate it.
 	if settings := d.catalog.AppliedSettingsIndex(); settings != d.settingsIndex {
-		d.settingsIndex, d.lastCompactions = settings, [allClasses + 1]coverage{}
+		d.settingsIndex = settings
+		clear(d.lastCompactions[:])
 	}
 }
 
@@ -121,36 +134,47 @@ func (d *deadlines) readClock() {
 // time.
 func (d *deadlines) isFirstRun() bool { return d.prevClockMillis == math.MinInt64 }
 
-// addCompactionBounds works out how soon segment s must be compacted for the sake of one topic, and lowers the time
-// limits in b accordingly. The topic has the settings p, and is compacted up to compactedIndex. Only those records
-// count that no compaction has seen yet, and that are older than min.compaction.lag.ms.
-func (d *deadlines) addCompactionBounds(b *timeLimits, s *storage.Segment, p *catalog.Policy, compactedIndex uint64) {
-	bound := d.compactionBound(p)
-	class := deadlineClass(bound) // topics with similar time limits are compacted together
-	// Find the entries of s that need compaction: those in (seen, last]. d.lastCompactions[class] says up to which
-	// entry the class's previous compaction went, and when it ran.
-	seen, last := d.lastCompactions[class].maxIndex, s.EndLogPos.Index
-	lag := p.MinCompactionLagMillis
-	if lag > 0 {
-		// Lower seen to what was old enough when the previous compaction ran, and last to what is old enough now.
-		seen, last = min(seen, d.catalog.Clock().LastIndexOlderThan(d.lastCompactions[class].startMillis, lag)), min(last, d.olderThan(lag))
+// addCompactionLimits shortens the time limits of segment s if it may have records of a topic that wait for compaction.
+// The topic has the settings p, and is compacted up to entry compactedUpTo.
+func (d *deadlines) addCompactionLimits(
+	limits *timeLimits, s *storage.Segment, p *catalog.Policy, compactedUpTo uint64,
+) {
+	allowedMillis := d.compactionTimeLimit(p)
+	class := deadlineClass(allowedMillis) // topics with similar time limits are compacted together
+	minLagMillis := p.MinCompactionLagMillis
+	// The waiting entries are those in (doneUpTo, oldEnoughUpTo].
+	doneUpTo := max(d.coveredUpTo(d.lastCompactions[class], minLagMillis), compactedUpTo, s.StartLogPos.Index)
+	oldEnoughUpTo := s.EndLogPos.Index
+	if minLagMillis > 0 {
+		oldEnoughUpTo = min(oldEnoughUpTo, d.olderThan(minLagMillis))
+		d.wakeWhenOldEnough(s, max(doneUpTo, oldEnoughUpTo), minLagMillis)
 	}
-	seen = max(seen, compactedIndex, s.StartLogPos.Index)
-	// Some records may still be too young. The cleaner learns the time only from the log, so ask the leader to append
-	// the time once they are old enough.
-	if lag > 0 && d.hasRecordsAfter(s, max(seen, last)) {
-		d.requestClockEntry(d.catalog.Clock().WhenEntryReachesAge(max(seen, last)+1, lag))
-	}
-	if last <= seen {
+	if oldEnoughUpTo <= doneUpTo {
 		return
 	}
-	if b.compactionMillis == nil {
-		b.compactionMillis = map[int]int64{}
+	if limits.compactionMillis == nil {
+		limits.compactionMillis = map[int]int64{}
 	}
-	b.compactionMillis[class] = shorter(b.compactionMillis[class], bound)
-	// b.permissionMillis is the time limit for rolling the segment and getting permission to compact it: segment.ms, as
-	// in Kafka.
-	b.permissionMillis = shorter(b.permissionMillis, d.clampTimeLimit(p.SegmentMillis))
+	limits.compactionMillis[class] = shorter(limits.compactionMillis[class], allowedMillis)
+	// Within segment.ms, the segment must be rolled, and the leader must permit compacting it.
+	limits.permissionMillis = shorter(limits.permissionMillis, d.clampTimeLimit(p.SegmentMillis))
+}
+
+// coveredUpTo returns the entry index up to which a past compaction has handled the topics with this
+// min.compaction.lag.ms. It had to leave out the entries that were too young when it began.
+func (d *deadlines) coveredUpTo(past coverage, minLagMillis int64) uint64 {
+	if minLagMillis <= 0 {
+		return past.maxIndex
+	}
+	return min(past.maxIndex, d.catalog.Clock().LastIndexOlderThan(past.startMillis, minLagMillis))
+}
+
+// wakeWhenOldEnough makes the cleaner notice when the records of s after entry index begin to reach an age. The cleaner
+// learns the time only from the log, so it asks the leader to append the time at that moment.
+func (d *deadlines) wakeWhenOldEnough(s *storage.Segment, index uint64, ageMillis int64) {
+	if d.hasRecordsAfter(s, index) {
+		d.requestClockEntry(d.catalog.Clock().WhenEntryReachesAge(index+1, ageMillis))
+	}
 }
 
 // hasRecordsAfter reports whether a segment may have records after the entry with this index. After an error, it
@@ -169,26 +193,27 @@ func (d *deadlines) hasRecordsAfter(s *storage.Segment, index uint64) bool {
 
 // requestClockEntry asks the leader to append the current time to the log at unixMillis. The cleaner measures the age
 // of records only by such entries, so without them no time would pass in an idle log. The earliest request wins. Past
-// times and math.MaxInt64 (never) are ignored.
+// times are ignored.
 func (d *deadlines) requestClockEntry(unixMillis int64) {
-	if unixMillis > d.now && unixMillis < math.MaxInt64 {
+	if unixMillis > d.now && unixMillis != never {
 		d.clockEntryAtMillis = shorter(d.clockEntryAtMillis, unixMillis)
 	}
 }
 
 // timersOf returns the deadlines for cleaning a segment, and creates an empty set if the segment is new.
 func (d *deadlines) timersOf(s *storage.Segment) *segmentTimers {
-	t := d.timers[s.StartLogPos.Index]
-	if t == nil {
-		// When a scan finds work, its deadline counts from the scan before, because the work may have been due since
-		// then. A new segment has no such scan, so use the cleaner's previous run or the segment's creation, whichever
-		// is later. d.clockMillis is the current time, and maxBound only prevents an overflow.
-		t = &segmentTimers{lastScannedAt: max(d.prevClockMillis, d.clockMillis-maxBound)}
-		if s.Age >= 0 { // otherwise the clock was wrong
-			t.lastScannedAt = max(t.lastScannedAt, d.clockMillis-s.Age.Milliseconds())
-		}
-		d.timers[s.StartLogPos.Index] = t
+	if t := d.timers[s.StartLogPos.Index]; t != nil {
+		return t
 	}
+	// Deadlines count from a segment's previous scan. A new segment has had none, so use the cleaner's previous run or
+	// the segment's creation, whichever is later.
+	previousRun := max(d.prevClockMillis, d.clockMillis-maxTimeLimit) // clamped to prevent an overflow
+	t := &segmentTimers{lastScannedAt: previousRun}
+	if s.Age >= 0 { // otherwise the clock was wrong
+		createdAt := d.clockMillis - s.Age.Milliseconds()
+		t.lastScannedAt = max(previousRun, createdAt)
+	}
+	d.timers[s.StartLogPos.Index] = t
 	return t
 }
 
@@ -197,45 +222,45 @@ func (d *deadlines) timersOf(s *storage.Segment) *segmentTimers {
 func (d *deadlines) noteUnreadable(s *storage.Segment) {
 	t := d.timersOf(s)
 	// The segment's topics are unknown, so allow the shortest time of any topic, counted from the last scan.
-	t.erasure = d.updateTimer(t.erasure, t.lastScannedAt, d.shortestErasureBound())
+	t.erasure = d.updateTimer(t.erasure, t.lastScannedAt, d.shortestErasureTimeLimit())
 }
 
-// scansPerBound is how many times, at least, the cleaner scans a segment within the shortest segment.ms of its topics.
-const scansPerBound = 8
+// scansPerTimeLimit is how many times, at least, the cleaner scans a segment within the shortest segment.ms of its
+// topics.
+const scansPerTimeLimit = 8
 
 // isStale reports whether a segment must be scanned again now. Deleted records must be erased within their topic's
 // segment.ms, so the cleaner looks for them several times within the shortest segment.ms that the last scan has found.
 func (d *deadlines) isStale(s *storage.Segment, lastScan *segmentStats) bool {
-	return lastScan.minSegmentMillis > 0 && d.clockMillis-d.timersOf(s).lastScannedAt >= lastScan.minSegmentMillis/scansPerBound
+	scanInterval := lastScan.minSegmentMillis / scansPerTimeLimit
+	return lastScan.minSegmentMillis > 0 && d.clockMillis-d.timersOf(s).lastScannedAt >= scanInterval
 }
 
-// setTimers updates the deadlines of segment s after the cleaner has scanned it. A segment can need three kinds of
-// work: erasing deleted records, getting sealed and approved for compaction, and compaction itself.
-// b has the time allowed for each kind, or 0 if it is not needed. A new deadline counts from the previous scan, because
-// the need may have arisen right after that scan.
-func (d *deadlines) setTimers(s *storage.Segment, sealed bool, b timeLimits) error {
+// setTimers updates the deadlines of segment s after a scan has found out which cleaning it needs, and within which
+// time limits. A new deadline counts from the previous scan, because the need may have arisen right after that scan.
+func (d *deadlines) setTimers(s *storage.Segment, sealed bool, limits timeLimits) error {
 	t := d.timersOf(s)
 	// Check once whether the file still has bytes of entries that Raft has truncated. They must be erased too.
-	if sealed && !s.Cleaned && t.inspected != s.EndLogPos {
+	if sealed && !s.Cleaned && t.truncationCheckedAt != s.EndLogPos {
 		var err error
-		if t.truncated, err = d.log.HasTruncatedBytes(s.EndLogPos.Index); err != nil {
+		if t.hasTruncatedBytes, err = d.log.HasTruncatedBytes(s.EndLogPos.Index); err != nil {
 			return err
 		}
-		t.inspected = s.EndLogPos
+		t.truncationCheckedAt = s.EndLogPos
 	}
-	if t.truncated && !s.Cleaned { // entries that Raft has truncated may have records of any topic
-		b.erasureMillis = shorter(b.erasureMillis, d.shortestErasureBound())
+	if t.hasTruncatedBytes && !s.Cleaned { // these entries may have records of any topic
+		limits.erasureMillis = shorter(limits.erasureMillis, d.shortestErasureTimeLimit())
 	}
-	t.erasure = d.updateTimer(t.erasure, t.lastScannedAt, b.erasureMillis)
-	t.askPermission = d.updateTimer(t.askPermission, t.lastScannedAt, b.permissionMillis)
+	t.erasure = d.updateTimer(t.erasure, t.lastScannedAt, limits.erasureMillis)
+	t.askPermission = d.updateTimer(t.askPermission, t.lastScannedAt, limits.permissionMillis)
 	// Compaction has one timer for each class, which is a group of topics with similar deadlines.
 	old := t.compaction
 	t.compaction = nil
-	for class, bound := range b.compactionMillis {
+	for class, allowedMillis := range limits.compactionMillis {
 		if t.compaction == nil {
 			t.compaction = map[int]timer{}
 		}
-		t.compaction[class] = d.updateTimer(old[class], t.lastScannedAt, bound)
+		t.compaction[class] = d.updateTimer(old[class], t.lastScannedAt, allowedMillis)
 	}
 	t.lastScannedAt = d.clockMillis
 	return nil
@@ -252,7 +277,25 @@ func (d *deadlines) updateTimer(t timer, startTime, allowedMillis int64) timer {
 	if d.isFirstRun() {
 		startTime = max(startTime, d.clockMillis-allowedMillis/2)
 	}
-	return earliest(t, timer{true, startTime + allowedMillis/2, startTime + allowedMillis})
+	return earliest(t, timer{running: true, beginAt: startTime + allowedMillis/2, deadline: startTime + allowedMillis})
+}
+
+// scheduleSkippedRecords sets the deadline for compacting the records of a topic that a compaction has just skipped.
+// Unless the topic has a deadline already, that is allowedMillis from now, or that of oldTimer if it is earlier.
+func (d *deadlines) scheduleSkippedRecords(topic *laggingTopic, oldTimer timer, allowedMillis int64) {
+	tooYoung := topic.reason == minLag
+	if topic.timedWorkIsDone() || tooYoung {
+		topic.timer = timer{}
+	}
+	// If it was merely too early for the records, the timers of their segments keep the deadline.
+	tooEarly := tooYoung || topic.reason == notDue
+	if !topic.timer.running && !tooEarly {
+		topic.timer = d.updateTimer(oldTimer, d.clockMillis, allowedMillis)
+		topic.timerCoversUpTo = topic.attemptedUpTo
+	}
+	if topic.reason.needsRetry() { // schedule the next attempt, but keep the deadline
+		topic.timer.beginAt = d.clockMillis + allowedMillis/2
+	}
 }
 
 // mergeTimers combines the cleaning deadlines of segments that were rewritten as one. The deadline for erasing deleted
@@ -266,8 +309,9 @@ func (d *deadlines) mergeTimers(old []segment, recordsRemain bool) {
 		}
 		delete(d.timers, old[i].StartLogPos.Index)
 		if recordsRemain && t.erasure.running {
-			// Keep the deadline, but set no time for the next attempt (MaxInt64). The segment's next scan does that.
-			merged.erasure = earliest(merged.erasure, timer{true, math.MaxInt64, t.erasure.deadline})
+			// Keep the deadline. The segment's next scan sets the time for another attempt.
+			retry := timer{running: true, beginAt: never, deadline: t.erasure.deadline}
+			merged.erasure = earliest(merged.erasure, retry)
 		}
 		for class, running := range t.compaction {
 			merged.compaction[class] = earliest(merged.compaction[class], running)
@@ -276,94 +320,110 @@ func (d *deadlines) mergeTimers(old []segment, recordsRemain bool) {
 	d.timers[old[0].StartLogPos.Index] = merged
 }
 
-// selectiveSegments is a size, in full segments. When one topic is due for compaction, and the segments with compacted
-// topics are no larger than this in total, the cleaner compacts all topics together. Otherwise it saves work by leaving
-// out the topics with longer deadlines.
-const selectiveSegments = 16
+// compactAllUpToSegments is a size, in full segments. When one topic is due for compaction, and the segments with
+// compacted topics are no larger than this in total, the cleaner compacts all topics together. Otherwise it saves work
+// by leaving out the topics with longer deadlines.
+const compactAllUpToSegments = 16
 
 // dueClass decides which topics must be compacted now to meet their deadlines. Each topic has a class number, which
 // grows with the time allowed for compacting it. A result of n means "compact all topics of class n or lower", and 0
-// means that nothing is due. The argument due is a lower bound for the result.
-func (d *deadlines) dueClass(segments []segment, due int) int {
+// means that nothing is due. The result is at least minClass.
+func (d *deadlines) dueClass(segments []segment, minClass int) int {
 	if d.fullCompaction.isDue(d.clockMillis) {
 		return allClasses
 	}
-	// Find the highest class that waits for compaction (highest), and the highest one that cannot wait any longer
-	// (due).
-	highest, size := due, int64(0)
+	highestWaiting, highestDue := minClass, minClass
+	var compactableBytes int64
 	for i := range segments {
 		s := &segments[i]
 		if s.hasCompactedTopics {
-			size += s.Bytes
+			compactableBytes += s.Bytes
 		}
 		if t := d.timers[s.StartLogPos.Index]; t != nil {
-			for class, running := range t.compaction {
-				highest = max(highest, class)
-				if running.isDue(d.clockMillis) {
-					due = max(due, class)
+			for class, classTimer := range t.compaction {
+				highestWaiting = max(highestWaiting, class)
+				if classTimer.isDue(d.clockMillis) {
+					highestDue = max(highestDue, class)
 				}
 			}
 		}
 	}
-	// Include all topics if that costs little more. That is so if there is little data, or if no other topic has work
-	// left: no higher class waits, no topic has fallen behind the rest, and the last compaction did not fail.
-	noOthers := due == highest && len(d.ledger.lagging) == 0 && d.failedSince == 0
-	if due > 0 && (noOthers || size <= selectiveSegments*d.o.SegmentBytes) {
+	// Include all topics if that costs little more.
+	othersHaveNoWork := highestDue == highestWaiting && len(d.ledger.lagging) == 0 && !d.lastCompactionFailed()
+	littleData := compactableBytes <= compactAllUpToSegments*d.opts.SegmentBytes
+	if highestDue > 0 && (othersHaveNoWork || littleData) {
 		return allClasses
 	}
-	return due
+	return highestDue
 }
 
-// noteFinished stops the timers that were waiting for these segments to be compacted. If the compaction has skipped
-// topics or segments, it schedules another one (d.fullCompaction).
-//
-// Topics are grouped into classes by how soon they must be compacted, and each segment has one timer per class. The
-// compaction has handled the classes from 0 to done.maxDeadlineClass. The result has the earliest stopped timer of each
-// class.
-func (d *deadlines) noteFinished(done *compaction, segments []segment) (stopped [allClasses + 1]timer) {
+// classTimers has one timer for each deadlineClass, which is a group of topics with similar deadlines for compaction.
+type classTimers [allClasses + 1]timer
+
+// noteFinished stops the timers that were waiting for a compaction of these segments, and schedules another compaction
+// if this one has skipped something. It returns the earliest stopped timer for each class of topics with similar
+// deadlines.
+func (d *deadlines) noteFinished(done *compaction, segments []segment) classTimers {
 	if done.maxDeadlineClass == allClasses {
 		// All topics took part, so the removable tombstones are gone, unless a segment could not be cleaned.
-		d.tombstonesFailed = done.firstFailedIndex != none
+		d.tombstonesFailed = done.hasFailedSegment()
 		if d.tombstonesFailed {
-			d.tombstoneTimer.beginAt = math.MaxInt64 // the deadline stays, and watchTombstones sets the next attempt
+			d.tombstoneTimer.beginAt = never // the deadline stays, and watchTombstones sets the next attempt
 		} else {
 			d.tombstoneTimer = timer{}
 		}
 	}
 	if done.onlyTombstones {
-		return stopped
+		return classTimers{}
 	}
 	if done.settingsIndex == d.settingsIndex { // otherwise topics may have changed their classes during the compaction
 		for class := range done.maxDeadlineClass + 1 {
 			d.lastCompactions[class] = coverage{done.maxIndex, done.now}
 		}
 	}
-	// unfinished is the timer for another compaction, should one be needed. After a failure, that compaction inherits
-	// the earliest deadline of all the timers stopped here, which first collects.
-	unfinished := d.updateTimer(d.fullCompaction, d.clockMillis, d.defaultCompactionBound())
-	first := unfinished
+	stopped := d.stopCompactionTimers(segments, done.maxDeadlineClass)
+	d.scheduleFollowUp(done, stopped[:])
+	return stopped
+}
+
+// stopCompactionTimers stops the timers of segments that have been compacted. A segment has one timer for each class of
+// topics with similar deadlines, and only those up to maxClass stop. The result has the earliest one of each class.
+func (d *deadlines) stopCompactionTimers(segments []segment, maxClass int) (stopped classTimers) {
 	for i := range segments {
-		if t := d.timers[segments[i].StartLogPos.Index]; t != nil {
-			for class, running := range t.compaction {
-				if class <= done.maxDeadlineClass {
-					stopped[class], first = earliest(stopped[class], running), earliest(first, running)
-					delete(t.compaction, class)
-				}
+		t := d.timers[segments[i].StartLogPos.Index]
+		if t == nil {
+			continue
+		}
+		for class, classTimer := range t.compaction {
+			if class <= maxClass {
+				stopped[class] = earliest(stopped[class], classTimer)
+				delete(t.compaction, class)
 			}
 		}
 	}
-	switch {
-	case done.firstFailedIndex != none:
-		// A segment could not be cleaned. Back off by waiting as long as the failures have lasted, but at least half of
-		// Options.MinBound. The deadline stays.
-		d.failedSince = cmp.Or(d.failedSince, d.clockMillis)
-		d.fullCompaction = timer{true, d.clockMillis + max(d.clockMillis-d.failedSince, d.clampTimeLimit(0)/2), first.deadline}
-	case done.maxDeadlineClass < allClasses:
-		// The skipped topics must follow eventually. The node can report only a few lagging topics separately, and any
-		// more would delay the removal of tombstones in all topics.
-		d.fullCompaction = unfinished
-	default:
-		d.fullCompaction, d.failedSince = timer{}, 0
-	}
 	return stopped
+}
+
+// scheduleFollowUp schedules a compaction of all topics if the one that is done has skipped segments or topics, and
+// otherwise cancels it. oldTimers hold the deadlines that the finished compaction was meant to meet.
+func (d *deadlines) scheduleFollowUp(done *compaction, oldTimers []timer) {
+	next := d.updateTimer(d.fullCompaction, d.clockMillis, d.defaultCompactionTimeLimit())
+	switch {
+	case done.hasFailedSegment():
+		// The old deadlines still apply. Back off by waiting as long as the failures have lasted.
+		for _, t := range oldTimers {
+			next = earliest(next, t)
+		}
+		d.failedSince = cmp.Or(d.failedSince, d.clockMillis)
+		minBackoff := d.clampTimeLimit(0) / 2 // half of the shortest possible time limit
+		next.beginAt = d.clockMillis + max(d.clockMillis-d.failedSince, minBackoff)
+		d.fullCompaction = next
+	case done.maxDeadlineClass < allClasses:
+		// Less urgent topics were skipped, and must follow eventually. The node can report only a few lagging topics to
+		// the leader separately, and any more would delay the removal of tombstones in all topics.
+		d.fullCompaction = next
+	default:
+		d.fullCompaction = timer{}
+		d.failedSince = 0
+	}
 }

@@ -205,7 +205,7 @@ func TestDeadlineSparesOtherTopics(t *testing.T) {
 	d.put(large, "0", "OTHER")
 	d.put(large, "0", "newer")
 	d.overwrite("INTACT", "BROKEN")
-	d.c.o.Damaged = func(*storage.CorruptionError) { t.Error("the cleaner has read the large topic") }
+	d.c.opts.Damaged = func(*storage.CorruptionError) { t.Error("the cleaner has read the large topic") }
 	for range 3 {
 		d.put(p, "alice", secret)
 		d.put(p, "alice", "")

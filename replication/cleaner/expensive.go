@@ -34,12 +34,13 @@ var errCompactionStale = errors.New("the compaction must begin again")
 // noteExpansion accounts for the stored and the decompressed size of a batch of topic id. If the topic's batches expand
 // too much, it marks the topic as expensive, so that it is compacted separately.
 func (c *compaction) noteExpansion(id uint32, stored, decompressed int) {
-	t, allowance := c.topics[id], c.compactor.o.SegmentBytes
+	t := c.topics[id]
 	t.examined = true
 	c.bytesSincePause += int64(max(decompressed-stored, 0))
 	// The excess is the decompressed bytes beyond a normal compression ratio. Each topic is allowed one segment's worth
 	// of it, and all topics together excessTopics times as much. A topic is charged at most its own allowance, so that
 	// one huge batch cannot use up the shared one.
+	allowance := c.compactor.opts.SegmentBytes
 	excess := min(int64(decompressed-ordinaryExpansion*stored), allowance-t.excessBytes)
 	if excess <= 0 {
 		return
@@ -72,16 +73,14 @@ func (c *compaction) noteFullTable(keysByTopic map[uint32]int, totalKeys int) {
 func (c *compaction) markExpensive(id uint32, reason Reason) {
 	t := c.topics[id]
 	topic, _ := c.compactor.catalog.TopicOf(id)
-	if t.expensive || slices.Contains(c.compactor.o.ReservedTopics, topic.Name) {
+	if t.expensive || slices.Contains(c.compactor.opts.ReservedTopics, topic.Name) {
 		return
 	}
 	t.expensive = true
 	c.compactor.expensive[id] = reason
 	if !c.inBackground() {
-		// Skip the topic for the rest of this compaction, and record that it has stopped at its first uncompacted
-		// entry.
-		t.skipReason = reason
-		t.noteObstacle(obstacle{reason, t.compactedUpTo + 1, id})
+		t.skipReason = reason // for the rest of this compaction
+		t.leaveToBackground(id)
 	}
 }
 
@@ -92,9 +91,9 @@ func (c *compaction) inBackground() bool { return c == c.compactor.background }
 // low-priority background compaction pauses more often than an ordinary one.
 func (c *compaction) mustPause() bool {
 	if c.inBackground() {
-		return c.bytesSincePause >= c.compactor.o.SegmentBytes
+		return c.bytesSincePause >= c.compactor.opts.SegmentBytes
 	}
-	return c.bytesSincePause >= pauseSegments*c.compactor.o.SegmentBytes
+	return c.bytesSincePause >= pauseSegments*c.compactor.opts.SegmentBytes
 }
 
 // pause lets the cleaner do its other work if the compaction has run for long enough. During the pause, the
@@ -105,7 +104,8 @@ func (c *compaction) pause() error {
 	}
 	c.bytesSincePause = 0
 	// Forbid merging until pause returns, because the compaction relies on where its segments begin and end.
-	defer c.compactor.rewriter.pin(c.maxIndex)()
+	unpin := c.compactor.rewriter.pin(c.maxIndex)
+	defer unpin()
 	if !c.inBackground() {
 		// An ordinary compaction pauses only to free disk space.
 		return c.compactor.reclaimSpace()
@@ -138,8 +138,8 @@ func (c *compaction) checkStale() error {
 // call does nothing.
 func (c *compactor) compactExpensive(segments []segment) error {
 	var topics []uint32
-	for id, h := range c.ledger.lagging {
-		if h.reason.expensive() {
+	for id, lagging := range c.ledger.lagging {
+		if lagging.reason.expensive() {
 			topics = append(topics, id)
 		}
 	}
@@ -158,9 +158,9 @@ func (c *compactor) compactExpensive(segments []segment) error {
 		return err
 	}
 	for id, t := range work.topics {
-		if work.firstFailedIndex != none {
-			// A segment could not be cleaned, so the topic counts as compacted only up to there.
-			t.noteObstacle(obstacle{failed, work.firstFailedIndex, id})
+		if work.hasFailedSegment() {
+			// The topic counts as compacted only up to that segment.
+			t.noteObstacle(obstacle{segmentFailed, work.firstFailedIndex, id})
 		} else if t.examined && !t.expensive {
 			delete(c.expensive, id) // it was cheap this time, so ordinary compactions include it again
 		}
@@ -184,14 +184,15 @@ type SlowTopic struct {
 // slowTopics lists the topics that are expensive or impossible to compact, for [Delay.Topics]. It also forgets
 // expensive topics that no longer need compaction.
 func (c *compactor) slowTopics() (found []SlowTopic) {
-	// Forget a topic if its compaction is turned off, it is not behind the others, and no background compaction has it.
 	maps.DeleteFunc(c.expensive, func(id uint32, _ Reason) bool {
-		p, _, _ := c.catalog.Policy(id)
-		return !p.Compact && c.ledger.lagging[id] == nil && (c.background == nil || c.background.topics[id] == nil)
+		policy, _, _ := c.catalog.Policy(id)
+		beingCompacted := c.background != nil && c.background.topics[id] != nil
+		needsCompaction := policy.Compact || c.ledger.lagging[id] != nil || beingCompacted
+		return !needsCompaction
 	})
 	reasons := maps.Clone(c.expensive)
-	for id, h := range c.ledger.lagging {
-		if h.reason == Stuck { // one of its batches cannot be rewritten
+	for id, lagging := range c.ledger.lagging {
+		if lagging.reason == Stuck { // one of its batches cannot be rewritten
 			reasons[id] = Stuck
 		}
 	}

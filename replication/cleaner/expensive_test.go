@@ -123,7 +123,7 @@ func TestNoTieringBeforeFrozenLimit(t *testing.T) {
 func TestHundredThousandTopics(t *testing.T) {
 	const topics, lagging = 100_000, 1000
 	d := newTimed(t)
-	d.c.o.SegmentBytes = storage.DefaultSegmentBytes
+	d.c.opts.SegmentBytes = storage.DefaultSegmentBytes
 	changes := make([]catalog.Change, topics)
 	for i := range changes {
 		changes[i] = catalog.Change{
@@ -170,7 +170,7 @@ func TestExpensiveTopicBecomesCompacted(t *testing.T) {
 	}
 	d.fill(other, 1500, 10) // Pace is called once per MiB
 	d.allow(0)
-	d.c.o.Pace = func(int) error {
+	d.c.opts.Pace = func(int) error {
 		d.change(catalog.Alter, "t", 0, compact)
 		return nil
 	}

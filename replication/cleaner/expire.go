@@ -49,8 +49,8 @@ type expiry struct {
 
 	settingsIndex     uint64            // index of the last change of topic settings; another change resets the maps
 	expiredUpTo       map[int64]uint64  // by age limit: index of the last entry that was found expired
-	sizes             map[uint32]uint64 // by partition: Usage.Bytes when the size limit was last applied
-	starts            map[uint32]uint64 // by partition: new start offsets that the catalog does not have yet
+	bytesAtLastCheck  map[uint32]uint64 // by partition: Usage.Bytes when the size limit was last applied
+	newStarts         map[uint32]uint64 // by partition: new start offsets that the catalog does not have yet
 	nextImportedCheck map[uint32]int64  // by partition: the time at which expireImported checks again
 }
 
@@ -71,27 +71,31 @@ func (c *Cleaner) Expired(now int64) ([]catalog.Start, error) {
 	if err != nil {
 		return nil, err
 	}
-	// Also advance past each partition's oldest tiered objects if they are too old, or if tiering was turned off.
-	// Records that were imported from Kafka also expire by their own timestamps.
 	for _, objects := range all {
-		partition := objects[0].Partition
-		p, _, _ := c.catalog.Policy(partition)
-		age := e.millis(&p)
-		for i := range objects {
-			o := &objects[i]
-			// o.Index is the entry with the object's last record. expiredUpTo[age] is the last entry older than age.
-			expired := o.Index <= e.expiredUpTo[age] || p.DropsObjects() || importedExpired(o, &p, now, age)
-			if !expired {
-				break
-			}
-			e.starts[partition] = max(e.starts[partition], o.End)
-		}
+		e.expireTiered(objects, now)
 	}
 	// Return only the offsets that are ahead of their partition's current log start offset.
 	return e.pendingStarts(func(partition uint32) (uint64, bool) {
 		_, start, exists := c.catalog.Policy(partition)
 		return start, exists
 	}), nil
+}
+
+// expireTiered moves a partition's new log start offset past its oldest objects in tiered storage, if they have
+// outlived retention.ms or tiering was turned off. Records imported from Kafka also expire by their own timestamps.
+func (e *expiry) expireTiered(objects []catalog.Object, now int64) {
+	partition := objects[0].Partition
+	policy, _, _ := e.catalog.Policy(partition)
+	retentionMillis := e.millis(&policy)
+	lastExpiredIndex := e.expiredUpTo[retentionMillis]
+	for i := range objects {
+		o := &objects[i]
+		tooOld := o.Index <= lastExpiredIndex // o.Index is the log entry with the object's last record
+		if !tooOld && !policy.DropsObjects() && !importedExpired(o, &policy, now, retentionMillis) {
+			return
+		}
+		e.newStarts[partition] = max(e.newStarts[partition], o.End)
+	}
 }
 
 // ExpiredLocally applies local.retention.ms and local.retention.bytes at the time now, in Unix milliseconds. For each
@@ -113,19 +117,20 @@ func (c *Cleaner) ExpiredLocally(now int64) ([]catalog.Start, error) {
 	}), nil
 }
 
-// expire applies retention by age and by size, and collects the resulting log start offsets in e.starts. The time is in
-// milliseconds since 1970.
+// expire applies retention by age and by size, and collects the resulting log start offsets in e.newStarts. The time is
+// in milliseconds since 1970.
 func (e *expiry) expire(now int64) error {
 	// Start over in the first call, and whenever topic settings have changed.
-	if settings := e.catalog.AppliedSettingsIndex(); e.starts == nil || e.settingsIndex != settings {
+	if settings := e.catalog.AppliedSettingsIndex(); e.newStarts == nil || e.settingsIndex != settings {
 		e.settingsIndex = settings
 		e.expiredUpTo = map[int64]uint64{}
-		e.sizes = map[uint32]uint64{}
-		e.starts = map[uint32]uint64{}
+		e.bytesAtLastCheck = map[uint32]uint64{}
+		e.newStarts = map[uint32]uint64{}
 		e.nextImportedCheck = map[uint32]int64{}
 	}
 	expired := e.expiredEntries(now)
-	for _, entries := range slices.SortedFunc(maps.Keys(expired), compareIndexRanges) { // in a fixed order, for the simulator
+	// The simulator needs a fixed order.
+	for _, entries := range slices.SortedFunc(maps.Keys(expired), compareIndexRanges) {
 		if err := e.expireOld(entries, expired[entries]); err != nil {
 			return err
 		}
@@ -135,16 +140,17 @@ func (e *expiry) expire(now int64) error {
 			return err
 		}
 	}
-	maps.DeleteFunc(e.sizes, func(partition uint32, _ uint64) bool { return isDeleted(e.catalog, partition) })
+	maps.DeleteFunc(e.bytesAtLastCheck, func(number uint32, _ uint64) bool { return isDeleted(e.catalog, number) })
 	return e.expireImported(now)
 }
 
 // pendingStarts returns the start offsets that retention has computed, but that have not taken effect yet, ordered by
 // partition. It forgets those that a partition has reached, according to currentStart.
-func (e *expiry) pendingStarts(currentStart func(partition uint32) (start uint64, exists bool)) (starts []catalog.Start) {
-	for partition, start := range e.starts {
+func (e *expiry) pendingStarts(currentStart func(partition uint32) (start uint64, exists bool)) []catalog.Start {
+	var starts []catalog.Start
+	for partition, start := range e.newStarts {
 		if current, exists := currentStart(partition); !exists || current >= start {
-			delete(e.starts, partition)
+			delete(e.newStarts, partition)
 			continue
 		}
 		starts = append(starts, catalog.Start{Partition: partition, Offset: start})
@@ -158,24 +164,26 @@ func (e *expiry) pendingStarts(currentStart func(partition uint32) (start uint64
 // entries 901 to 950 an hour old. Ages are approximate, so similar retention times often get the same range, which the
 // caller then scans only once.
 func (e *expiry) expiredEntries(now int64) map[indexRange][]int64 {
-	expired, old := map[indexRange][]int64{}, map[int64]uint64{}
+	expired := map[indexRange][]int64{}
+	stillUsed := map[int64]uint64{}
 	for _, p := range e.catalog.Policies() {
 		age := e.millis(&p)
 		if age < 0 {
 			continue // no limit
 		}
-		// The range runs from the end of the last check to the newest entry that has reached this age.
-		old[age] = e.expiredUpTo[age]
-		if entries := (indexRange{old[age], e.catalog.Clock().LastIndexOlderThan(now, age)}); entries.lastIndex > entries.prevIndex {
+		checkedUpTo := e.expiredUpTo[age]
+		stillUsed[age] = checkedUpTo
+		if lastExpired := e.catalog.Clock().LastIndexOlderThan(now, age); lastExpired > checkedUpTo {
+			entries := indexRange{prevIndex: checkedUpTo, lastIndex: lastExpired}
 			expired[entries] = append(expired[entries], age)
 		}
 	}
-	e.expiredUpTo = old // drops the retention times that no topic uses any more
+	e.expiredUpTo = stillUsed // drops the retention times that no topic uses any more
 	return expired
 }
 
 // expireOld applies retention.ms. The given range of log entries has outlived each retention time in ages. For each
-// partition with one of these times, expireOld moves the start offset in e.starts past its records in the range.
+// partition with one of these times, expireOld moves the start offset in e.newStarts past its records in the range.
 func (e *expiry) expireOld(entries indexRange, ages []int64) error {
 	slices.Sort(ages)
 	wanted := func(partition uint32) bool {
@@ -184,7 +192,7 @@ func (e *expiry) expireOld(entries indexRange, ages []int64) error {
 		return exists && found
 	}
 	err := e.log.PartitionEnds(entries.prevIndex, entries.lastIndex, wanted, func(partition uint32, end uint64) {
-		e.starts[partition] = max(e.starts[partition], end)
+		e.newStarts[partition] = max(e.newStarts[partition], end)
 	})
 	if err != nil {
 		return err
@@ -196,7 +204,7 @@ func (e *expiry) expireOld(entries indexRange, ages []int64) error {
 }
 
 // expireOversized computes the new start offset of a partition that may exceed its size limit, and stores it in
-// e.starts.
+// e.newStarts.
 func (e *expiry) expireOversized(partition uint32) error {
 	p, _, exists := e.catalog.Policy(partition)
 	u, err := e.catalog.Usage(partition)
@@ -204,16 +212,17 @@ func (e *expiry) expireOversized(partition uint32) error {
 	if err != nil || !exists || limit < 0 {
 		return nil // it was just deleted, or its settings were changed
 	}
-	// To save work, wait until 3 % of the limit has been appended since the last check. e.sizes has u.Bytes as of then.
-	if last, ok := e.sizes[partition]; ok && u.Bytes-last <= uint64(limit/32) {
+	// To save work, wait until 3 % of the limit has been appended since the last check.
+	if last, ok := e.bytesAtLastCheck[partition]; ok && u.Bytes-last <= uint64(limit/32) {
 		return nil
 	}
 	start, err := e.startForSize(partition, u, limit)
-	if err == nil {
-		e.starts[partition] = max(e.starts[partition], start)
-		e.sizes[partition] = u.Bytes
+	if err != nil {
+		return err
 	}
-	return err
+	e.newStarts[partition] = max(e.newStarts[partition], start)
+	e.bytesAtLastCheck[partition] = u.Bytes
+	return nil
 }
 
 // startForSize returns the start offset at which a partition retains about this many bytes of its newest records.
@@ -231,17 +240,20 @@ func (e *expiry) startForSize(partition uint32, u catalog.Usage, bytes int64) (u
 	if len(objects) == 0 {
 		return start, err
 	}
-	// A search for 1 byte finds the batch just before start. If there is one, and it is not tiered, then the untiered
-	// records alone fill the limit, and start is right.
-	if before, err := e.log.StartForSize(partition, start, 1); err != nil || objects.End() <= before && before < start {
+	// If even the batch before start is not tiered, the untiered records alone fill the limit, and start is right.
+	previousBatch, err := e.log.StartForSize(partition, start, 1) // going back by 1 byte finds that batch
+	untieredFillLimit := objects.End() <= previousBatch && previousBatch < start
+	if err != nil || untieredFillLimit {
 		return start, err
 	}
 	// Otherwise keep all records that are not tiered, and add whole objects, newest first, until the limit is reached.
-	local, err := e.log.PartitionBytes(partition, objects.End(), u.End)
-	start, bytes = min(objects.End(), u.End), bytes-local
-	for i := len(objects) - 1; i >= 0 && bytes > 0; i-- {
+	untieredBytes, err := e.log.PartitionBytes(partition, objects.End(), u.End)
+	start = min(objects.End(), u.End)
+	remaining := bytes - untieredBytes
+	for i := len(objects) - 1; i >= 0 && remaining > 0; i-- {
 		if objects[i].First < u.End { // skip objects whose records were appended after the caller read u
-			start, bytes = objects[i].First, bytes-objects[i].Size
+			start = objects[i].First
+			remaining -= objects[i].Size
 		}
 	}
 	return start, err

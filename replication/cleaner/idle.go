@@ -18,21 +18,22 @@ const manySegments = rowsPerRun / minSegmentRows
 // runInputs holds everything that determines what a run of the cleaner does, except for the time and the contents of
 // old segments. If two runs have equal inputs, the log is idle.
 type runInputs struct {
-	lastIndex, committedIndex, sealedIndex, appliedIndex, keepFromIndex uint64 // rebuilding the metadata needs the entries from keepFromIndex on
+	lastIndex, committedIndex, sealedIndex, appliedIndex uint64
 
-	repaired   uint64            // grows with each repair of damage
-	segments   int               // number of segments in the log
-	bytes      int64             // size of all entries
-	progress   watermark.Tracker // how far the node has cleaned its log
-	durable    watermark.State   // how much of that progress it has saved on disk
-	lowOnSpace bool
+	keepFromIndex uint64            // the first entry that is needed to rebuild the metadata
+	repaired      uint64            // grows with each repair of damage
+	segments      int               // number of segments in the log
+	bytes         int64             // size of all entries
+	progress      watermark.Tracker // how far the node has cleaned its log
+	durable       watermark.State   // how much of that progress it has saved on disk
+	lowOnSpace    bool
 }
 
 // idleState remembers the cleaner's last full run, so that later runs can be skipped while nothing changes.
 type idleState struct {
-	inputs runInputs         // the state of the log and of the metadata when that run began
-	until  int64             // the time at which the next full run is necessary, even if that state stays the same
-	open   []storage.Segment // the segments that were not sealed when that run ended
+	inputs   runInputs         // the state of the log and of the metadata when that run began
+	until    int64             // the time at which the next full run is necessary, even if that state stays the same
+	unsealed []storage.Segment // the segments that were not sealed when that run ended
 }
 
 // inputs captures the state of the log and the catalog, so that the cleaner can tell whether anything has changed.
@@ -62,26 +63,26 @@ func (c *Cleaner) runUnlessIdle() error {
 		c.idle = idleState{}
 		return c.run()
 	}
-	now := c.inputs()
-	same := now == c.idle.inputs
-	if same && c.deadlines.clockMillis < c.idle.until {
-		if changed, err := c.inventory.continuePass(c.idle.open); !changed || err != nil {
+	inputs := c.inputs()
+	unchanged := inputs == c.idle.inputs
+	if unchanged && c.deadlines.clockMillis < c.idle.until {
+		if foundChange, err := c.inventory.continuePass(c.idle.unsealed); !foundChange || err != nil {
 			return err
 		}
 	}
-	c.idle = idleState{inputs: now}
+	c.idle = idleState{inputs: inputs}
 	err := c.run()
 	// One run can create work for the next, so the cleaner rests only after two runs in a row have seen the same state.
-	if same && err == nil && !c.hasWork() {
+	if unchanged && err == nil && !c.hasWork() {
 		c.idle.until = c.nextWork()
-		_, c.idle.open = c.log.Segments()
+		_, c.idle.unsealed = c.log.Segments()
 	}
 	return err
 }
 
 // hasWork reports whether the cleaner's last run has left unfinished work, so that the next run must not be skipped.
 func (c *Cleaner) hasWork() bool {
-	behind := c.watermarks.MustCompactUpTo(c.progress.compacted()) > 0
+	behind := c.compactionIsBehindCluster()
 	return c.firstErr != nil ||
 		len(c.ledger.lagging) > 0 || // the compaction of a topic had to wait
 		c.rewriter.dueBytes > 0 || // segments were rewritten for a deadline, and more may follow
@@ -93,9 +94,10 @@ func (c *Cleaner) hasWork() bool {
 // nextWork returns until when the cleaner can rest if the log stays idle, in milliseconds on the clock of Options.Now.
 // That is the earliest time at which a timer is due, or a segment must be scanned again.
 func (c *Cleaner) nextWork() int64 {
-	// Three timers concern the whole log: for removing tombstones, compacting everything, and removing aborted batches.
-	first := earliest(timer{running: true, beginAt: math.MaxInt64}, earliest(c.deadlines.tombstoneTimer, c.deadlines.fullCompaction))
-	first = earliest(first, c.deadlines.abortedTimer)
+	first := timer{running: true, beginAt: never}
+	for _, t := range []timer{c.deadlines.tombstoneTimer, c.deadlines.fullCompaction, c.deadlines.abortedTimer} {
+		first = earliest(first, t)
+	}
 	// Each segment has timers for cleaning it, and for getting the leader's permission to compact it.
 	for _, t := range c.deadlines.timers {
 		first = earliest(first, earliest(t.earliestCleaning(), t.askPermission))
@@ -103,7 +105,7 @@ func (c *Cleaner) nextWork() int64 {
 	// Each segment must be scanned several times within the shortest segment.ms of its topics.
 	for entries, scanned := range c.inventory.sealedStats {
 		if t := c.deadlines.timers[entries.prevIndex]; t != nil && scanned.minSegmentMillis > 0 {
-			first.beginAt = min(first.beginAt, t.lastScannedAt+scanned.minSegmentMillis/scansPerBound)
+			first.beginAt = min(first.beginAt, t.lastScannedAt+scanned.minSegmentMillis/scansPerTimeLimit)
 		}
 	}
 	return first.beginAt
@@ -112,31 +114,38 @@ func (c *Cleaner) nextWork() int64 {
 // continuePass rescans the next few segments of an idle log. Successive calls make a pass through all segments. It
 // stops and reports true at a segment whose contents or deadlines have changed, because that segment may need cleaning.
 func (v *inventory) continuePass(unsealed []storage.Segment) (changed bool, err error) {
-	if v.sizes.counts == nil { // the previous pass is finished, so begin a new one
-		v.scannedUpTo = 0
-		v.sizes.beginPass()
-	}
-	wake := v.deadlines.clockEntryAtMillis // when the cleaner next needs the leader to record the time
-	for rows := 0; rows < rowsPerRun; {
+	v.beginPassIfNeeded()
+	for rows := 0; rows < rowsPerRun; { // the work is counted in index rows, one for each batch
 		s, ok := v.log.SealedFrom(v.scannedUpTo + 1)
-		if !ok { // no sealed segment is left, so the pass ends with the unsealed ones
-			err := v.scanUnsealed(unsealed, true) // true: publish the partition sizes that the pass has measured
+		if !ok { // no sealed segment is left
+			err := v.finishPass(unsealed)
 			return v.firstErr != nil, err
 		}
-		// Scanning a segment updates its cleaning deadlines (timers). Remember the old ones, to detect a change.
-		t := v.deadlines.timersOf(&s)
-		pending, release := t.earliestCleaning(), t.askPermission
-		scanned, err := v.scanSegment(&s, true, true) // s is sealed, and counts towards the partition sizes
+		oldTimers := v.deadlines.snapshotTimers(&s)
+		oldStats := v.sealedStats[indexRangeOf(&s)]
+		stats, err := v.scanSegment(&s, scanMode{sealed: true, measureSizes: true})
 		if err != nil {
 			return false, err
 		}
-		old := v.sealedStats[indexRangeOf(&s)]
-		v.sealedStats[indexRangeOf(&s)], v.scannedUpTo = scanned, s.EndLogPos.Index
-		timersChanged := t.earliestCleaning() != pending || t.askPermission != release || v.deadlines.clockEntryAtMillis != wake
-		if scanned != old || timersChanged || v.firstErr != nil {
+		v.sealedStats[indexRangeOf(&s)] = stats
+		v.scannedUpTo = s.EndLogPos.Index
+		if stats != oldStats || v.deadlines.snapshotTimers(&s) != oldTimers || v.firstErr != nil {
 			return true, nil
 		}
-		rows += max(scanned.batches, minSegmentRows) // the work is counted in index rows, one for each batch
+		rows += max(stats.batches, minSegmentRows)
 	}
-	return false, v.scanUnsealed(unsealed, false)
+	return false, v.scanUnsealed(unsealed, scanMode{measureSizes: false})
+}
+
+// timerSnapshot holds the times that the scan of a segment can change. Comparing two shows whether it has found work.
+type timerSnapshot struct {
+	cleaning           timer // when to rewrite the segment
+	askPermission      timer // when to ask the leader for permission to compact it
+	clockEntryAtMillis int64 // when the leader should append the current time to the log
+}
+
+// snapshotTimers returns the times at which the cleaner plans to act on segment s, for comparing them after a scan.
+func (d *deadlines) snapshotTimers(s *storage.Segment) timerSnapshot {
+	t := d.timersOf(s)
+	return timerSnapshot{t.earliestCleaning(), t.askPermission, d.clockEntryAtMillis}
 }

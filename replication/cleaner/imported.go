@@ -52,7 +52,7 @@ func importedExpired(o *catalog.Object, p *catalog.Policy, now, retentionMillis 
 }
 
 // expireImported applies time-based retention to the local records that were imported from Kafka, going by their
-// timestamps. It stores each partition's new log start offset in e.starts.
+// timestamps. It stores each partition's new log start offset in e.newStarts.
 func (e *expiry) expireImported(now int64) error {
 	if planted.Bug("timestamps ignored") { // true only in tests that inject this bug
 		return nil
@@ -76,11 +76,11 @@ func (e *expiry) expireImported(now int64) error {
 		if err != nil {
 			return err
 		}
-		e.starts[number] = max(e.starts[number], start)
+		e.newStarts[number] = max(e.newStarts[number], start)
 		// Check again after about 3% of the retention time.
 		e.nextImportedCheck[number] = now + min(age/32, maxImportedCheckInterval)
 		if !importedRemain && !p.Importing { // no imported record is left, and none will come
-			e.nextImportedCheck[number] = math.MaxInt64
+			e.nextImportedCheck[number] = never
 		}
 	}
 	return nil
@@ -92,28 +92,28 @@ func (e *expiry) expireImported(now int64) error {
 func (e *expiry) startForImported(
 	number uint32, u catalog.Usage, p *catalog.Policy, cutoffMillis int64,
 ) (start uint64, importedRemain bool, err error) {
-	reader, end := partition.Reader{Log: e.log, Catalog: e.catalog}, u.End
+	importEnd := u.End
 	if !p.Importing {
-		// The import has finished, so ordinary batches may follow. Translate its end in the log to an offset in this
-		// partition.
-		if end, err = reader.OffsetAt(number, p.ImportEnd, u.Start, u.End); err != nil {
+		// Ordinary batches may follow the finished import. Translate its end in the log to an offset in this partition.
+		reader := partition.Reader{Log: e.log, Catalog: e.catalog}
+		if importEnd, err = reader.OffsetAt(number, p.ImportEnd, u.Start, u.End); err != nil {
 			return 0, false, err
 		}
 	}
 	if planted.Bug("import end ignored") { // a deliberate bug, only in test builds
-		end = u.End
+		importEnd = u.End
 	}
-	young, found, err := e.log.FindTimeInPartition(number, u.Start, cutoffMillis)
+	firstUnexpired, found, err := e.log.FindTimeInPartition(number, u.Start, cutoffMillis)
 	if err != nil {
 		return 0, false, err
 	}
-	start = end
+	start = importEnd
 	if found {
-		start = min(young, end)
+		start = min(firstUnexpired, importEnd)
 	}
 	// A batch without a timestamp expires only together with a later batch that has one.
 	start, err = e.endOfTimestamped(number, u.Start, start)
-	return start, start < end, err
+	return start, start < importEnd, err
 }
 
 // endOfTimestamped finds a partition's last batch with a timestamp among the offsets [low, high), and returns the
@@ -138,7 +138,8 @@ func (e *expiry) endOfTimestamped(number uint32, low, high uint64) (uint64, erro
 // hasTimestamped reports whether a partition has a batch with a timestamp among the offsets [from, end). If it runs
 // into a damaged batch, it reports false.
 func (e *expiry) hasTimestamped(number uint32, from, end uint64) (bool, error) {
-	at, found, err := e.log.FindTimeInPartition(number, from, 0)
+	const anyTimestamp = 0 // a batch without one has a negative value
+	at, found, err := e.log.FindTimeInPartition(number, from, anyTimestamp)
 	if err != nil || !found || at >= end {
 		return false, err
 	}

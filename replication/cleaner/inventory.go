@@ -50,60 +50,77 @@ const rowsPerRun = 4 << 20
 // batch, but even a segment with few batches may have to be memory-mapped first.
 const minSegmentRows = 4 << 10
 
-// scan counts the needed and the removable bytes of segments, and sets their cleaning deadlines. It caches the counts
-// of sealed segments in v.sealedStats, and reads such a segment only in three cases:
-//   - The segment is new.
-//   - Its counts are too old for a topic with a short segment.ms.
-//   - It is next in the "pass", a slow sweep over the whole log. Each call continues the pass after entry
-//     v.scannedUpTo, for about rowsPerRun batches.
+// scan counts the needed and the removable bytes of segments, and sets their cleaning deadlines. Reading all sealed
+// segments each time would be too slow, so their counts are cached. Each call refreshes the missing and the stale ones,
+// and the next few in a round-robin pass through the log.
 func (v *inventory) scan() error {
-	sealed, open := v.log.Segments()
+	sealed, unsealed := v.log.Segments()
 	if v.deadlines.clockEntryAtMillis <= v.now {
 		v.deadlines.clockEntryAtMillis = 0 // the leader has recorded the time for which the cleaner was waiting
 	}
-	if v.sizes.counts == nil { // the previous pass is finished, so begin a new one
-		v.scannedUpTo = 0
-		v.sizes.beginPass()
-	}
-	v.forgetTimers(sealed, open)
-	known, rows := make(map[indexRange]segmentStats, len(sealed)), 0
+	v.beginPassIfNeeded()
+	v.forgetTimers(sealed, unsealed)
+	newCache := make(map[indexRange]segmentStats, len(sealed))
+	budget := rowsPerRun // in index rows, one for each batch
 	for i := range sealed {
 		s := &sealed[i]
-		scanned, ok := v.sealedStats[indexRangeOf(s)]
-		inPass := s.EndLogPos.Index > v.scannedUpTo && rows < rowsPerRun
-		if !ok || inPass || v.deadlines.isStale(s, &scanned) {
+		stats, cached := v.sealedStats[indexRangeOf(s)]
+		nextInPass := s.EndLogPos.Index > v.scannedUpTo && budget > 0
+		if !cached || nextInPass || v.deadlines.isStale(s, &stats) {
 			var err error
-			if scanned, err = v.scanSegment(s, true, inPass); err != nil {
+			if stats, err = v.scanSegment(s, scanMode{sealed: true, measureSizes: nextInPass}); err != nil {
 				return err
 			}
 		}
-		if inPass {
+		if nextInPass {
 			v.scannedUpTo = s.EndLogPos.Index
-			if ok { // new segments must be scanned anyway, so they do not count against the budget
-				rows += max(scanned.batches, minSegmentRows)
+			if cached { // new segments must be scanned anyway, so they do not count
+				budget -= max(stats.batches, minSegmentRows)
 			}
 		}
-		known[indexRangeOf(s)] = scanned
+		newCache[indexRangeOf(s)] = stats
 	}
-	v.sealedStats = known
-	// The pass ends if it has reached the last sealed segment.
-	return v.scanUnsealed(open, len(sealed) == 0 || v.scannedUpTo >= sealed[len(sealed)-1].EndLogPos.Index)
+	v.sealedStats = newCache
+	if len(sealed) == 0 || v.scannedUpTo >= sealed[len(sealed)-1].EndLogPos.Index {
+		return v.finishPass(unsealed)
+	}
+	return v.scanUnsealed(unsealed, scanMode{measureSizes: false})
 }
 
-// scanUnsealed counts the live and the removable bytes in the unsealed segments, and sets their cleaning
-// deadlines. The cleaner also measures the partitions' sizes, in a pass over all segments that can take several runs.
-// endsPass says that only the unsealed segments are left in that pass, so the sizes can be published afterwards.
-func (v *inventory) scanUnsealed(open []storage.Segment, endsPass bool) error {
+// scanMode holds the options for scanning one segment.
+type scanMode struct {
+	sealed       bool // the segment is complete
+	measureSizes bool // add its batches to their partitions' sizes, which is done once in each pass through the log
+}
+
+// beginPassIfNeeded begins a new pass through all segments, oldest first, if the previous one is finished. A pass
+// measures the size of each partition, and can take several runs of the cleaner.
+func (v *inventory) beginPassIfNeeded() {
+	if finished := v.sizes.counts == nil; finished {
+		v.scannedUpTo = 0
+		v.sizes.beginPass()
+	}
+}
+
+// finishPass ends a pass through all segments with the unsealed ones, and publishes the measured partition sizes.
+func (v *inventory) finishPass(unsealed []storage.Segment) error {
+	if err := v.scanUnsealed(unsealed, scanMode{measureSizes: true}); err != nil {
+		return err
+	}
+	v.sizes.endPass()
+	return nil
+}
+
+// scanUnsealed counts the live and the removable bytes in the unsealed segments, and sets their cleaning deadlines.
+func (v *inventory) scanUnsealed(unsealed []storage.Segment, mode scanMode) error {
 	v.unsealedStats = segmentStats{}
-	for i := range open {
-		scanned, err := v.scanSegment(&open[i], false, endsPass)
+	for i := range unsealed {
+		stats, err := v.scanSegment(&unsealed[i], mode)
 		if err != nil {
 			return err
 		}
-		v.unsealedStats.liveBytes, v.unsealedStats.removableBytes = v.unsealedStats.liveBytes+scanned.liveBytes, v.unsealedStats.removableBytes+scanned.removableBytes
-	}
-	if endsPass {
-		v.sizes.endPass()
+		v.unsealedStats.liveBytes += stats.liveBytes
+		v.unsealedStats.removableBytes += stats.removableBytes
 	}
 	return nil
 }
@@ -137,13 +154,12 @@ func (v *inventory) segments(maxIndex uint64) ([]segment, error) {
 		scanned, ok := v.sealedStats[indexRangeOf(s)]
 		if !ok {
 			var err error
-			// The segment is sealed (true). This extra scan does not count towards the partitions' sizes (false).
-			if scanned, err = v.scanSegment(s, true, false); err != nil {
+			if scanned, err = v.scanSegment(s, scanMode{sealed: true}); err != nil {
 				return nil, err
 			}
 			v.sealedStats[indexRangeOf(s)] = scanned
 		}
-		out = append(out, segment{Segment: *s, segmentStats: scanned, failed: v.failed[s.EndLogPos.Index]})
+		out = append(out, segment{Segment: *s, segmentStats: scanned, failed: v.failedSegments[s.EndLogPos.Index]})
 	}
 	return out, nil
 }
@@ -166,29 +182,35 @@ func (v *inventory) updateUsage() {
 // index, sorted by partition and offset. The index does not say where a batch ends, so each batch is classified only
 // when the next one arrives.
 type segmentScan struct {
-	inventory                 *inventory
-	segment                   *storage.Segment
-	counts                    map[uint32]*partitionSizer // sums up the partitions' sizes; nil if this scan does not measure them
-	noted                     notedTopic                 // the last compacted topic whose time limits were added to limits
-	limits                    timeLimits                 // how soon the segment must be cleaned, according to its topics' settings
-	liveBytes, removableBytes int64                      // bytes of batches
-	batches                   int
-	minSegmentMillis          int64 // the shortest segment.ms of the segment's topics
-	compact                   bool  // the segment has batches of compacted topics
+	inventory *inventory
+	segment   *storage.Segment
+	sizers    map[uint32]*partitionSizer // sum up the partitions' sizes; nil if this scan does not measure them
 
-	// These fields describe the most recent batch, which is not classified yet, and its partition.
-	partition      uint32
-	keepFromOffset uint64          // first offset that the node must keep; math.MaxUint64 if the partition was deleted
-	erasureMillis  int64           // milliseconds allowed for erasing the records before keepFromOffset
-	counted        *partitionSizer // the partition's element of counts, or nil
-	endOffset      uint64          // the partition's end offset, if counted is set
-	batchBytes     int64           // the batch's length
-	batchOffset    uint64          // the batch's base offset
+	totals segmentStats // the result so far, in bytes of batches only
+	limits timeLimits   // how soon the segment must be cleaned, according to its topics' settings
+
+	partition scannedPartition // whose batches are arriving
+	lastTopic deadlineInputs   // the last compacted topic that was added to limits
+	// The most recent batch, which is not classified yet.
+	pendingOffset uint64
+	pendingBytes  int64
 
 	// These maps hold, by partition, a batch that begins before the start offset, but may end after it. The first map
 	// is for batches that are their partition's last in the segment, and the second one for the others.
 	straddlingLast, straddlingInner map[uint32]straddlingBatch
 }
+
+// scannedPartition holds what the scan of a segment must know about a partition to tell which batches are removable.
+type scannedPartition struct {
+	number         uint32
+	keepFromOffset uint64          // first offset that the node must keep; keepNothing if the partition was deleted
+	erasureMillis  int64           // the time allowed for erasing earlier records
+	sizer          *partitionSizer // nil if the scan does not measure the partition's size
+	endOffset      uint64          // set only together with sizer
+}
+
+// keepNothing serves as the start offset of a deleted partition, so that all its records count as removable.
+const keepNothing = math.MaxUint64
 
 // straddle identifies a batch that may be partly deleted. The batch begins at baseOffset (say 90), below its
 // partition's logStartOffset (say 100), and may extend beyond that.
@@ -202,84 +224,109 @@ type straddlingBatch struct {
 }
 
 // add receives the next batch of a segment's index, which is sorted by partition and offset. The index does not say
-// where a batch ends, so only now can add count the previous batch (t.batchOffset, t.batchBytes) as live or removable.
+// where a batch ends, so each batch stays pending until the next one shows whether it is live or removable.
 func (t *segmentScan) add(partition uint32, offset uint64, bytes int) {
-	// t.keepFromOffset is the partition's first offset that the node must keep.
 	switch {
-	case t.batches == 0 || partition != t.partition:
+	case t.totals.batches == 0 || partition != t.partition.number:
 		t.finishPartition()
 		t.beginPartition(partition)
-	case offset <= t.keepFromOffset:
-		t.removableBytes += t.batchBytes                                          // the previous batch ends at or before the start offset
-		t.limits.erasureMillis = shorter(t.limits.erasureMillis, t.erasureMillis) // it must be erased within its topic's segment.ms
+	case offset <= t.partition.keepFromOffset: // the pending batch lies wholly before the start offset
+		t.countPendingAsRemovable()
 	default:
-		t.liveBytes += t.batchBytes
-		if t.batchOffset < t.keepFromOffset {
-			// The previous batch begins before t.keepFromOffset, and this one after it. The index cannot tell how much
-			// of the previous batch is needed, so remember it for a closer look.
-			t.straddlingInner[partition] = straddlingBatch{straddle{t.keepFromOffset, t.batchOffset}, t.batchBytes, t.erasureMillis}
+		t.totals.liveBytes += t.pendingBytes
+		if t.pendingOffset < t.partition.keepFromOffset { // its first records may have to be erased; check later
+			t.straddlingInner[partition] = t.pendingAsStraddling()
 		}
 	}
-	t.batchBytes, t.batchOffset = int64(bytes), offset
-	t.batches++
-	if t.counted != nil && offset < t.endOffset { // this scan also measures the partition's size
-		t.counted.add(offset, uint64(bytes))
+	t.pendingOffset, t.pendingBytes = offset, int64(bytes)
+	t.totals.batches++
+	if sizer := t.partition.sizer; sizer != nil && offset < t.partition.endOffset {
+		sizer.add(offset, uint64(bytes))
 	}
 }
 
-// beginPartition is called when the scan of a segment reaches the batches of another partition. It looks up the first
-// offset that the node must keep (t.keepFromOffset), and the time allowed for erasing earlier records
-// (t.erasureMillis). If the topic is compacted, it also notes how soon the segment must be compacted.
-func (t *segmentScan) beginPartition(partition uint32) {
-	p, start, exists := t.inventory.catalog.PolicyAndLocalStart(partition)
+// countPendingAsRemovable counts the last batch that the scan has received as removable. The segment must then be
+// rewritten within the time that the batch's topic allows for erasing deleted records.
+func (t *segmentScan) countPendingAsRemovable() {
+	t.totals.removableBytes += t.pendingBytes
+	t.limits.erasureMillis = shorter(t.limits.erasureMillis, t.partition.erasureMillis)
+}
+
+// pendingAsStraddling describes the last batch that the scan has received, for a later check. The batch begins before
+// the log start offset and may end after it, so perhaps only a part of it must be erased.
+func (t *segmentScan) pendingAsStraddling() straddlingBatch {
+	return straddlingBatch{
+		straddle:      straddle{logStartOffset: t.partition.keepFromOffset, baseOffset: t.pendingOffset},
+		bytes:         t.pendingBytes,
+		erasureMillis: t.partition.erasureMillis,
+	}
+}
+
+// beginPartition is called when the scan of a segment reaches the batches of another partition. It looks up which of
+// the partition's records the node must keep, and how soon it must erase the others: within segment.ms.
+func (t *segmentScan) beginPartition(number uint32) {
+	topics := t.inventory.catalog
+	policy, start, exists := topics.PolicyAndLocalStart(number)
 	if !exists {
-		if millis, deleted := t.inventory.catalog.Deleted(partition); deleted {
-			// All records of a deleted partition must go, within its former segment.ms or else the default.
-			start, p.SegmentMillis = math.MaxUint64, cmp.Or(millis, t.inventory.catalog.Defaults().SegmentMillis)
+		if formerSegmentMillis, deleted := topics.Deleted(number); deleted {
+			start = keepNothing
+			policy.SegmentMillis = cmp.Or(formerSegmentMillis, topics.Defaults().SegmentMillis)
 		}
 	}
-	t.partition, t.keepFromOffset, t.erasureMillis = partition, start, t.inventory.clampTimeLimit(p.SegmentMillis)
-	if t.counted = t.counts[partition]; t.counted != nil { // this scan also measures the partition's size
-		u, _ := t.inventory.catalog.Usage(partition) // it is empty after an error
-		t.endOffset = u.End
+	t.partition = scannedPartition{
+		number:         number,
+		keepFromOffset: start,
+		erasureMillis:  t.inventory.clampTimeLimit(policy.SegmentMillis),
+		sizer:          t.sizers[number],
 	}
-	t.minSegmentMillis = shorter(t.minSegmentMillis, t.erasureMillis)
+	if t.partition.sizer != nil { // this scan also measures the partition's size
+		usage, _ := topics.Usage(number) // it is empty after an error
+		t.partition.endOffset = usage.End
+	}
+	t.totals.minSegmentMillis = shorter(t.totals.minSegmentMillis, t.partition.erasureMillis)
+	t.noteCompaction(number, &policy)
+}
+
+// noteCompaction records whether the scanned segment must be compacted for the sake of a partition, and how soon.
+func (t *segmentScan) noteCompaction(partition uint32, policy *catalog.Policy) {
 	topic, err := t.inventory.catalog.Compaction().Partition(partition)
-	// MayCompactUpTo is the entry index up to which the topic may be compacted. Note whether that reaches into this
-	// segment. An error means that the catalog is still loading; assume then that it does.
-	t.compact = t.compact || topic.MayCompactUpTo() > t.segment.StartLogPos.Index || err != nil
-	if !p.Compact {
+	unknown := err != nil // the catalog is still loading
+	if unknown || topic.MayCompactUpTo() > t.segment.StartLogPos.Index {
+		t.totals.hasCompactedTopics = true
+	}
+	if !policy.Compact {
 		return
 	}
-	now := notedTopic{p, t.inventory.ledger.compactedUpTo(topic.ID)}
-	// If the topic is not compacted to the end of this segment, the segment needs a deadline. The deadline depends only
-	// on the topic's settings and progress (now), so skip the work if they equal the last ones handled (t.noted).
-	if now != t.noted && t.segment.EndLogPos.Index > now.compacted {
-		t.noted = now
-		t.inventory.deadlines.addCompactionBounds(&t.limits, t.segment, &p, now.compacted)
+	compactedUpTo := t.inventory.ledger.compactedUpTo(topic.ID)
+	if compactedUpTo >= t.segment.EndLogPos.Index {
+		return
+	}
+	// The same settings and progress give the same time limits, so compute them only when these change.
+	if current := (deadlineInputs{*policy, compactedUpTo}); current != t.lastTopic {
+		t.lastTopic = current
+		t.inventory.deadlines.addCompactionLimits(&t.limits, t.segment, policy, compactedUpTo)
 	}
 }
 
-// notedTopic holds what determines a topic's compaction deadlines: its settings, and the entry index up to which it is
-// compacted. A segment scan remembers the last such value, and skips computing deadlines for a partition with the same.
-type notedTopic struct {
+// deadlineInputs holds what determines a topic's compaction deadlines: its settings, and the entry index up to which it
+// is compacted. A segment scan remembers the last such value, and skips computing deadlines for a partition with the
+// same.
+type deadlineInputs struct {
 	policy    catalog.Policy
 	compacted uint64
 }
 
-// finishPartition is called when the scan of a segment's index has passed a partition's last batch. It counts that
-// batch as live or removable. t.batchOffset and t.batchBytes describe the batch. t.keepFromOffset is the partition's
-// first offset that must be kept, and t.erasureMillis the time allowed for erasing earlier records.
+// finishPartition counts a partition's last batch in the scanned segment as live or removable. That batch is still
+// pending, because the index has only base offsets, and no later batch has shown where it ends.
 func (t *segmentScan) finishPartition() {
 	switch {
-	case t.batches == 0: // no partition has begun yet
-	case t.keepFromOffset == math.MaxUint64: // the partition was deleted, so the batch must be erased within its segment.ms
-		t.removableBytes += t.batchBytes
-		t.limits.erasureMillis = shorter(t.limits.erasureMillis, t.erasureMillis)
-	case t.batchOffset < t.keepFromOffset: // the batch may end before or after the log start offset, so decide later
-		t.straddlingLast[t.partition] = straddlingBatch{straddle{t.keepFromOffset, t.batchOffset}, t.batchBytes, t.erasureMillis}
+	case t.totals.batches == 0: // no partition has begun yet
+	case t.partition.keepFromOffset == keepNothing: // the partition was deleted
+		t.countPendingAsRemovable()
+	case t.pendingOffset < t.partition.keepFromOffset: // it may end before or after the start offset; decide later
+		t.straddlingLast[t.partition.number] = t.pendingAsStraddling()
 	default:
-		t.liveBytes += t.batchBytes
+		t.totals.liveBytes += t.pendingBytes
 	}
 }
 
@@ -288,92 +335,107 @@ const maxOverhead = 100
 
 // count reads the segment's index, sums up its needed and its removable bytes, and sets the deadlines for cleaning it.
 func (t *segmentScan) count(sealed bool) error {
-	s := t.segment
-	if err := t.inventory.log.VisitBatchSizes(s.EndLogPos.Index, t.add); err != nil {
+	if err := t.inventory.log.VisitBatchSizes(t.segment.EndLogPos.Index, t.add); err != nil {
 		return err
 	}
 	t.finishPartition()
-	// These batches begin before their partition's log start offset, and may end after it. Their deleted records must
-	// be erased within b.erasureMillis, the topic's segment.ms. t.limits.erasureMillis is the shortest such time in the
-	// segment, or 0.
-	for _, batches := range []map[uint32]straddlingBatch{t.straddlingLast, t.straddlingInner} {
-		for _, partition := range slices.Sorted(maps.Keys(batches)) { // in a fixed order, for the simulator
-			b := batches[partition]
-			sooner := t.limits.erasureMillis == 0 || b.erasureMillis < t.limits.erasureMillis
-			// Ignore the batch if an earlier cleaning has already stripped those records from it.
-			if sooner && (!s.Cleaned || !t.inventory.isStripped(partition, &b)) {
-				t.limits.erasureMillis = b.erasureMillis
-			}
-		}
-	}
-	// Count each partition's last batch as needed or removable, where the index alone could not tell.
-	if err := t.inventory.countStraddling(s, t); err != nil {
+	// Batches that may straddle their partition's log start offset need a closer look than the index allows.
+	t.requireErasure(t.straddlingLast)
+	t.requireErasure(t.straddlingInner)
+	if err := t.countStraddling(); err != nil {
 		return err
 	}
-	return t.inventory.deadlines.setTimers(s, sealed, t.limits)
+	return t.inventory.deadlines.setTimers(t.segment, sealed, t.limits)
+}
+
+// requireErasure shortens the time limit for rewriting the segment, so that the records that these batches have before
+// the log start offset are erased in time. It ignores a batch from which an earlier cleaning has stripped them.
+func (t *segmentScan) requireErasure(batches map[uint32]straddlingBatch) {
+	for _, partition := range slices.Sorted(maps.Keys(batches)) { // in a fixed order, for the simulator
+		b := batches[partition]
+		if t.limits.erasureMillis != 0 && t.limits.erasureMillis <= b.erasureMillis {
+			continue // the limit is short enough already
+		}
+		if alreadyErased := t.segment.Cleaned && t.inventory.isStripped(partition, &b); !alreadyErased {
+			t.limits.erasureMillis = b.erasureMillis
+		}
+	}
 }
 
 // scanSegment counts the live and the removable bytes of a segment, and sets the deadlines for cleaning it.
-// inPass says that the call is part of a scan of all segments, which also adds up the size of each partition.
-func (v *inventory) scanSegment(s *storage.Segment, sealed, inPass bool) (segmentStats, error) {
-	t := segmentScan{inventory: v, segment: s, straddlingLast: map[uint32]straddlingBatch{}, straddlingInner: map[uint32]straddlingBatch{}}
-	if inPass {
-		t.counts = v.sizes.counts
+func (v *inventory) scanSegment(s *storage.Segment, mode scanMode) (segmentStats, error) {
+	scan := segmentScan{
+		inventory:       v,
+		segment:         s,
+		straddlingLast:  map[uint32]straddlingBatch{},
+		straddlingInner: map[uint32]straddlingBatch{},
 	}
-	err := t.count(sealed)
-	if gone := new(storage.IndexError); !sealed && errors.As(err, &gone) {
+	if mode.measureSizes {
+		scan.sizers = v.sizes.counts
+	}
+	err := scan.count(mode.sealed)
+	if gone := new(storage.IndexError); !mode.sealed && errors.As(err, &gone) {
 		return segmentStats{}, nil // raft has truncated it
 	}
-	// tolerate returns a nil error if the cleaner can go on with other segments.
-	if failed, err := v.tolerate(err); failed {
+	if err != nil {
+		fatal := v.logUnlessFatal(err)
 		v.deadlines.noteUnreadable(s)
-		// The segment is unreadable. Assume that all of it is needed, and that compaction must not skip it.
-		return segmentStats{liveBytes: s.Bytes, hasCompactedTopics: true}, err
+		// Assume that all of the segment is needed, and that compaction must not skip it.
+		return segmentStats{liveBytes: s.Bytes, hasCompactedTopics: true}, fatal
 	}
-	all := t.liveBytes + t.removableBytes
-	if all == 0 && !sealed {
+	onlyMetadata := scan.totals.liveBytes+scan.totals.removableBytes == 0
+	if onlyMetadata && mode.sealed {
+		return segmentStats{removableBytes: s.Bytes}, nil // a rewrite drops metadata entries
+	}
+	if onlyMetadata {
 		return segmentStats{liveBytes: s.Bytes}, nil
 	}
-	if all == 0 {
-		return segmentStats{removableBytes: s.Bytes}, nil // it has only metadata entries, which a rewrite drops
-	}
-	// Metadata (control) entries are removable too. They take at least the bytes that the batches and their headers
-	// (at most maxOverhead each) do not account for.
-	var control int64
+	const indexBytesPerBatch = 24
+	return scaleToFile(scan.totals, s, mode.sealed), v.throttle(scan.totals.batches * indexBytesPerBatch)
+}
+
+// scaleToFile turns the live and removable bytes of a segment's batches into estimates for its whole file, which also
+// has headers and metadata entries.
+func scaleToFile(stats segmentStats, s *storage.Segment, sealed bool) segmentStats {
+	batchBytes := stats.liveBytes + stats.removableBytes
+	// A rewrite drops the metadata. It takes at least the bytes that the batches and their headers cannot account for.
+	var metadataBytes int64
 	if sealed && !s.Cleaned {
-		control = max(0, s.Bytes-all-int64(t.batches)*maxOverhead)
+		metadataBytes = max(0, s.Bytes-batchBytes-int64(stats.batches)*maxOverhead)
 	}
 	// Divide the rest of the file in the same ratio as the batches. Round the removable bytes down, because the cleaner
 	// could otherwise keep rewriting a segment that does not shrink.
-	dead := control + int64(float64(t.removableBytes)/float64(all)*float64(s.Bytes-control))
-	result := segmentStats{liveBytes: s.Bytes - dead, removableBytes: dead, hasCompactedTopics: t.compact, batches: t.batches, minSegmentMillis: t.minSegmentMillis}
-	return result, v.throttle(t.batches * 24) // throttle the scan as if it had read 24 bytes of index per batch
+	removableShare := float64(stats.removableBytes) / float64(batchBytes)
+	stats.removableBytes = metadataBytes + int64(removableShare*float64(s.Bytes-metadataBytes))
+	stats.liveBytes = s.Bytes - stats.removableBytes
+	return stats
 }
 
-// countStraddling adds the undecided batches of s to t.removableBytes or t.liveBytes. The segment's
-// index has only base offsets, so it does not show where a partition's last batch ends. If that batch begins at 90 and
-// the log start offset is 100, it could be either.
+// countStraddling counts the batches as live or removable that the segment's index has left undecided. The index has
+// only base offsets, so if a partition's last batch begins at 90 and the log start offset is 100, it could be either.
 //
 // Such batches first count as removable. Only if that makes the segment worth rewriting are their real ends looked up.
-func (v *inventory) countStraddling(s *storage.Segment, t *segmentScan) error {
-	var doubtful int64
+func (t *segmentScan) countStraddling() error {
+	var undecidedBytes int64
 	for _, b := range t.straddlingLast {
-		doubtful += b.bytes
+		undecidedBytes += b.bytes
 	}
-	if doubtful == 0 {
+	if undecidedBytes == 0 {
 		return nil
 	}
-	t.removableBytes += doubtful
-	if t.removableBytes <= t.liveBytes/2 && !v.lowOnSpace {
-		return nil // it does not matter yet
+	t.totals.removableBytes += undecidedBytes
+	worthRewriting := t.totals.removableBytes > t.totals.liveBytes/2 || t.inventory.lowOnSpace
+	if !worthRewriting {
+		return nil
 	}
-	wanted := func(partition uint32) bool { _, ok := t.straddlingLast[partition]; return ok }
-	return v.log.PartitionEnds(s.StartLogPos.Index, s.EndLogPos.Index, wanted, func(partition uint32, end uint64) {
-		if b := t.straddlingLast[partition]; end > b.logStartOffset {
-			t.removableBytes -= b.bytes
-			t.liveBytes += b.bytes
+	isUndecided := func(partition uint32) bool { _, ok := t.straddlingLast[partition]; return ok }
+	recount := func(partition uint32, endOffset uint64) {
+		if b := t.straddlingLast[partition]; endOffset > b.logStartOffset {
+			t.totals.removableBytes -= b.bytes
+			t.totals.liveBytes += b.bytes
 		}
-	})
+	}
+	return t.inventory.log.PartitionEnds(t.segment.StartLogPos.Index, t.segment.EndLogPos.Index, isUndecided, recount)
 }
 
 // mayFreeSpace reports whether the sealed segment s should be compacted at once, because the disk is almost full and s

@@ -26,6 +26,8 @@ type slot struct {
 	record    uint32 // its number in the segment
 }
 
+func (s *slot) isFree() bool { return s.index == 0 }
+
 // keyID is a fixed-size stand-in for a record key. It is meaningful only within one [keyTable].
 type keyID [2]uint64
 
@@ -107,13 +109,14 @@ func (t *keyTable) insert(partition uint32, r *keyedRecord, s *slot) *slot {
 // new table must fit into the memory limit together. The jump keeps the last old table small, which leaves most of the
 // memory for the final one.
 func (t *keyTable) grow() {
-	old, n := t.slots, 2*len(t.slots)
+	old := t.slots
+	n := 2 * len(old)
 	if n > t.maxSlots/lastGrowth {
 		n = t.maxSlots
 	}
 	t.slots = make([]slot, n)
 	for _, s := range old {
-		if s.index != 0 { // the slot is in use
+		if !s.isFree() {
 			*t.find(s.partition, &keyedRecord{id: s.id, hash: t.hash(s.partition, s.id)}) = s
 		}
 	}
@@ -145,13 +148,13 @@ func (t *keyTable) prepare(partition uint32, records []keyedRecord) {
 
 // find returns the slot with the key of r, or the free slot where the key belongs.
 func (t *keyTable) find(partition uint32, r *keyedRecord) *slot {
-	// Linear probing. A slot whose entry index is 0 is free.
+	// Linear probing.
 	for i := t.home(r.hash); ; i++ {
 		if i == len(t.slots) {
 			i = 0
 		}
 		s := &t.slots[i]
-		if s.index == 0 || s.id == r.id && s.partition == partition {
+		if s.isFree() || s.id == r.id && s.partition == partition {
 			return s
 		}
 	}

@@ -1,6 +1,10 @@
 package cleaner
 
 import (
+	"cmp"
+	"maps"
+	"slices"
+
 	"github.com/zue-log/zue/replication/catalog"
 	"github.com/zue-log/zue/replication/watermark"
 )
@@ -11,10 +15,11 @@ type Reason uint8
 
 // The reasons why a topic's compaction can lag. Only the exported ones are reported in a [Delay].
 const (
-	notDue          Reason = 1 + iota // no compaction has included the topic yet
-	openTransaction                   // one of its partitions has an open transaction
-	minLag                            // its records are younger than min.compaction.lag.ms
-	failed                            // a segment could not be cleaned
+	notSkipped      Reason = iota // the topic does not lag
+	notDue                        // no compaction has included the topic yet
+	openTransaction               // one of its partitions has an open transaction
+	minLag                        // its records are younger than min.compaction.lag.ms
+	segmentFailed                 // a segment could not be cleaned
 
 	Stuck    // one of its batches cannot be rewritten
 	Expands  // its batches expand too much when they are decompressed
@@ -29,18 +34,19 @@ func (r Reason) String() string {
 // expensive reports whether the topic takes so long to compact that it is left to a separate background compaction.
 func (r Reason) expensive() bool { return r == Expands || r == ManyKeys }
 
-// needsRetry reports whether a topic lags because a batch (Stuck) or a segment (failed) could not be rewritten. Only
+// needsRetry reports whether a topic lags because a batch or a segment could not be rewritten. Only
 // another attempt to compact it can tell whether the problem is gone.
-func (r Reason) needsRetry() bool { return r == Stuck || r == failed }
+func (r Reason) needsRetry() bool { return r == Stuck || r == segmentFailed }
 
 // ledger records the entry index up to which each topic is compacted. Most topics share one index, and only those that
 // lag behind are listed. There may be any number of them, unlike in the report to the leader (watermark.Progress). The
 // maps are keyed by topic (watermark.Topic.ID).
 type ledger struct {
-	sharedIndex       uint64                    // the index of all topics that do not lag
-	lagging           map[uint32]*laggingTopic  // the index of each lagging topic, and why it lags
-	tombstones        map[uint32]tombstoneRange // the entries in which each topic may still have tombstones
-	lastTurnedOnIndex uint64                    // the ledger knows all topics whose compaction was turned on up to this entry
+	sharedIndex uint64                    // the index of all topics that do not lag
+	lagging     map[uint32]*laggingTopic  // the index of each lagging topic, and why it lags
+	tombstones  map[uint32]tombstoneRange // the entries in which each topic may still have tombstones
+	// The ledger knows all topics whose compaction was turned on up to this entry.
+	lastTurnedOnIndex uint64
 }
 
 // obstacle says at which log entry, and why, a compaction first had to skip records of a topic. It is zero if none were
@@ -61,6 +67,9 @@ type laggingTopic struct {
 	timerCoversUpTo uint64
 }
 
+// timedWorkIsDone reports whether the records for which the topic's timer was started have been compacted.
+func (t *laggingTopic) timedWorkIsDone() bool { return t.compactedUpTo >= t.timerCoversUpTo }
+
 // newLedger returns a record of compaction progress in which all topics are compacted up to the same entry index.
 func newLedger(shared uint64) ledger {
 	return ledger{sharedIndex: shared, lagging: map[uint32]*laggingTopic{}, tombstones: map[uint32]tombstoneRange{}}
@@ -69,10 +78,39 @@ func newLedger(shared uint64) ledger {
 // compactedUpTo returns the entry index up to which a topic is compacted. Only topics that lag behind have their own
 // index.
 func (l *ledger) compactedUpTo(topic uint32) uint64 {
-	if h := l.lagging[topic]; h != nil {
-		return h.compactedUpTo
+	if lagging := l.lagging[topic]; lagging != nil {
+		return lagging.compactedUpTo
 	}
 	return l.sharedIndex
+}
+
+// unfinishedTopics returns the topics whose compaction lags, or that may have tombstones. A topic can occur twice.
+func (l *ledger) unfinishedTopics() []uint32 {
+	return slices.AppendSeq(slices.Collect(maps.Keys(l.lagging)), maps.Keys(l.tombstones))
+}
+
+// addNewlyCompacted begins to track the progress of those topics whose compaction was turned on since the ledger's last
+// update.
+func (l *ledger) addNewlyCompacted(topics []watermark.Topic) {
+	for _, t := range topics {
+		if t.TurnedOnIndex > l.lastTurnedOnIndex {
+			l.resume(t, l.compactedUpTo(t.ID))
+		}
+	}
+}
+
+// markLagging records that a finished compaction has left topic id behind the other topics, because it met an obstacle
+// such as an open transaction. It returns the topic's record.
+func (l *ledger) markLagging(id uint32, done *compaction) *laggingTopic {
+	topic := done.topics[id]
+	lagging := cmp.Or(l.lagging[id], &laggingTopic{})
+	l.lagging[id] = lagging
+	lagging.obstacle = topic.obstacle
+	lagging.attemptedUpTo = done.maxIndex
+	// The topic is compacted up to the obstacle, but no further than the compaction came, or than the other topics.
+	reached := min(topic.obstacle.index-1, done.reachedIndex(), l.sharedIndex)
+	lagging.compactedUpTo = max(topic.compactedUpTo, reached)
+	return lagging
 }
 
 // resume begins to track a topic's compaction progress, as after a restart. All that is known is reportedIndex, up to
@@ -80,7 +118,7 @@ func (l *ledger) compactedUpTo(topic uint32) uint64 {
 // entries.
 func (l *ledger) resume(t watermark.Topic, reportedIndex uint64) {
 	compacted := t.ResumeIndex(reportedIndex) // lower than reported if the topic's compaction was off at the time
-	if compacted < l.sharedIndex {            // the topic is behind the index that most topics share, so list it separately
+	if compacted < l.sharedIndex {            // the topic is behind the others
 		l.lagging[t.ID] = &laggingTopic{obstacle: obstacle{reason: notDue}, compactedUpTo: compacted}
 	}
 	if t.Compact && compacted > 0 {
@@ -91,12 +129,12 @@ func (l *ledger) resume(t watermark.Topic, reportedIndex uint64) {
 // advance records that a lagging topic is now compacted up to index. Once the topic has caught up with the others, it
 // is no longer tracked separately.
 func (l *ledger) advance(topic uint32, index uint64) {
-	h := l.lagging[topic]
-	if h == nil {
+	lagging := l.lagging[topic]
+	if lagging == nil {
 		return
 	}
-	h.compactedUpTo = max(h.compactedUpTo, index)
-	if h.compactedUpTo >= l.sharedIndex {
+	lagging.compactedUpTo = max(lagging.compactedUpTo, index)
+	if lagging.compactedUpTo >= l.sharedIndex {
 		delete(l.lagging, topic)
 	}
 }
@@ -105,12 +143,12 @@ func (l *ledger) advance(topic uint32, index uint64) {
 // entry index for most topics, and a limited number of exceptions for those that lag behind.
 func (l *ledger) progress(topics catalog.CompactionReader) (watermark.PerTopic, error) {
 	exceptions := make([]watermark.Exception, 0, len(l.lagging))
-	for id, h := range l.lagging {
+	for id, lagging := range l.lagging {
 		t, err := topics.Partition(id)
 		if err != nil {
 			return watermark.PerTopic{}, err
 		}
-		exceptions = append(exceptions, watermark.Exception{Topic: id, Index: t.IndexToReport(h.compactedUpTo)})
+		exceptions = append(exceptions, watermark.Exception{Topic: id, Index: t.IndexToReport(lagging.compactedUpTo)})
 	}
 	return watermark.NewPerTopic(l.sharedIndex, exceptions...), nil
 }

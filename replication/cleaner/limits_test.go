@@ -221,7 +221,7 @@ func TestEntryCannotGrow(t *testing.T) {
 			n.now++
 			n.fill(0, 50, 1)
 			n.allow(c.Progress().CompactedUpTo.Of(1))
-			c.o.Free = func() (int64, bool) { return 1 << 30, true } // so that little is worth a compaction
+			c.opts.Free = func() (int64, bool) { return 1 << 30, true } // so that little is worth a compaction
 			require.NoError(t, c.Run())
 		}
 	}
@@ -278,7 +278,7 @@ func TestManyRetentions(t *testing.T) {
 	}
 	_, err = c.Expired(n.now)
 	require.NoError(t, err)
-	require.Zero(t, len(c.expired.expiredUpTo)+len(c.expired.sizes)+len(c.expired.starts), "state of deleted topics")
+	require.Zero(t, len(c.expired.expiredUpTo)+len(c.expired.bytesAtLastCheck)+len(c.expired.newStarts), "state of deleted topics")
 	require.NoError(t, n.log.Close())
 }
 

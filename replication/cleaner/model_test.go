@@ -205,8 +205,8 @@ func (m *model) checkCompacted(partition uint32, all, got []appended) {
 // tombstone.
 func (m *model) checkFinishes() {
 	d := &timed{node: m.node, c: m.cleaner, disk: m.disk, ex: m.node.o.Executor.(*executor.Manual)}
-	d.c.o.Pace = nil
-	d.c.o.Now = func() time.Duration { return time.Duration(d.ex.Now().UnixNano()) }
+	d.c.opts.Pace = nil
+	d.c.opts.Now = func() time.Duration { return time.Duration(d.ex.Now().UnixNano()) }
 	d.addClockEntry(0, 0)
 	require.NoError(m.t, d.pass(6*day))
 	d.rests()

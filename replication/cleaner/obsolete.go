@@ -9,9 +9,9 @@ import (
 	"github.com/zue-log/zue/storage/batch"
 )
 
-// obsolete records which records of one segment compaction will remove. It lists the batches that compaction has read,
-// in log order, and has one bit for each of their records.
-type obsolete struct {
+// obsoleteRecords says which records of one segment compaction will remove. It lists the batches that compaction has
+// read, in log order, and has one bit for each of their records.
+type obsoleteRecords struct {
 	batches     []examinedBatch
 	bits        []uint64        // for each record of the batches, whether it is obsolete
 	records     uint32          // number of records of the batches
@@ -27,12 +27,12 @@ type obsolete struct {
 // examinedBatch identifies a batch that compaction has read, so that it can be found again when the segment is
 // rewritten.
 type examinedBatch struct {
-	index     uint64 // of its entry
-	offset    uint64 // of its first record, in the partition
-	partition uint32
-	checksum  uint32
-	first     uint32 // number of its first record in the segment
-	rewritten bool   // an earlier rewrite of the segment has dealt with it
+	index       uint64 // of its entry
+	offset      uint64 // of its first record, in the partition
+	partition   uint32
+	checksum    uint32
+	firstRecord uint32 // number of its first record in the segment
+	rewritten   bool   // an earlier rewrite of the segment has dealt with it
 }
 
 // entryHeadroom says by how many bytes a log entry may grow before it exceeds the maximum size. Compaction can enlarge
@@ -45,7 +45,7 @@ type entryHeadroom struct {
 var errChanged = errors.New("the segment was replaced while it was compacted")
 
 // reset forgets which records of a segment compaction will remove, but keeps the memory for the next segment.
-func (o *obsolete) reset() {
+func (o *obsoleteRecords) reset() {
 	o.batches, o.bits, o.headroom = o.batches[:0], o.bits[:0], o.headroom[:0]
 	o.records, o.numObsolete, o.nextBatch = 0, 0, 0
 }
@@ -53,7 +53,7 @@ func (o *obsolete) reset() {
 // subtractHeadroom tracks how many bytes each log entry may grow by when it is rewritten, without exceeding the size
 // limit. An entry's headroom starts at that limit. Each call subtracts one batch of the given size from the entry with
 // this index. The caller must pass every batch of the segment, in order.
-func (o *obsolete) subtractHeadroom(index uint64, size int) {
+func (o *obsoleteRecords) subtractHeadroom(index uint64, size int) {
 	if n := len(o.headroom); n == 0 || o.headroom[n-1].index != index {
 		o.headroom = append(o.headroom, entryHeadroom{index, storage.MaxBatchBytes})
 	}
@@ -63,7 +63,7 @@ func (o *obsolete) subtractHeadroom(index uint64, size int) {
 
 // reserveHeadroom reserves n more bytes in the log entry with this index, for a batch that became longer when the
 // cleaner compressed it again. It returns false if the entry would become too large.
-func (o *obsolete) reserveHeadroom(index uint64, n int) bool {
+func (o *obsoleteRecords) reserveHeadroom(index uint64, n int) bool {
 	if n <= 0 {
 		return true
 	}
@@ -77,16 +77,17 @@ func (o *obsolete) reserveHeadroom(index uint64, n int) bool {
 	return true
 }
 
-// add registers a batch that compaction has read from the entry with this index. Each of its records gets a zero bit in
-// o.bits, which compaction sets if the record is to be removed. add returns the number of the first record's bit.
-func (o *obsolete) add(index uint64, row batch.Row, records int32) (first uint32) {
+// registerBatch registers a batch that compaction has read from the entry with this index. Each of its records gets a
+// zero bit in o.bits, which compaction sets if the record is to be removed. It returns the number of the first record's
+// bit.
+func (o *obsoleteRecords) registerBatch(index uint64, row batch.Row, records int32) (first uint32) {
 	first = o.records
 	o.batches = append(o.batches, examinedBatch{
-		index:     index,
-		offset:    row.Offset,
-		partition: row.Partition,
-		checksum:  row.Checksum,
-		first:     first,
+		index:       index,
+		offset:      row.Offset,
+		partition:   row.Partition,
+		checksum:    row.Checksum,
+		firstRecord: first,
 	})
 	o.records += uint32(records)
 	for len(o.bits)*64 < int(o.records) {
@@ -96,7 +97,7 @@ func (o *obsolete) add(index uint64, row batch.Row, records int32) (first uint32
 }
 
 // markObsolete flags the record with this number in the segment for removal.
-func (o *obsolete) markObsolete(record uint32) {
+func (o *obsoleteRecords) markObsolete(record uint32) {
 	if !o.isObsolete(record) {
 		o.bits[record/64] |= 1 << (record % 64)
 		o.numObsolete++
@@ -104,13 +105,14 @@ func (o *obsolete) markObsolete(record uint32) {
 }
 
 // isObsolete reports whether the record with this number in the segment is marked for removal.
-func (o *obsolete) isObsolete(record uint32) bool { return o.bits[record/64]>>(record%64)&1 != 0 }
+func (o *obsoleteRecords) isObsolete(record uint32) bool {
+	return o.bits[record/64]>>(record%64)&1 != 0
+}
 
-// selectRecords decides which records of a batch survive compaction. Compaction first reads a segment and marks its
-// obsolete records in o. Then it rewrites the segment, and calls selectRecords for each batch that still exists, in
-// order. index and row identify the batch. Afterwards, o.keep[i] is true if the batch's i-th record stays. If the batch
-// was not read in the first step, or is already rewritten, o.keep is empty and the result is nil.
-func (o *obsolete) selectRecords(index uint64, row batch.Row) (*examinedBatch, error) {
+// selectRecords looks up which records of a batch survive compaction, and sets o.keep[i] if the i-th one does. It is
+// called for each batch in order while the segment is rewritten, after a first read has marked the obsolete records.
+// If that read skipped the batch, or the batch is already rewritten, o.keep is empty and the result is nil.
+func (o *obsoleteRecords) selectRecords(index uint64, row batch.Row) (*examinedBatch, error) {
 	o.keep = o.keep[:0]
 	for o.nextBatch < len(o.batches) && o.batches[o.nextBatch].index < index {
 		o.nextBatch++
@@ -127,9 +129,9 @@ func (o *obsolete) selectRecords(index uint64, row batch.Row) (*examinedBatch, e
 		// Records are numbered across the segment, so this batch's records end where those of the next batch begin.
 		end := o.records
 		if o.nextBatch < len(o.batches) {
-			end = o.batches[o.nextBatch].first
+			end = o.batches[o.nextBatch].firstRecord
 		}
-		for record := e.first; record < end; record++ {
+		for record := e.firstRecord; record < end; record++ {
 			o.keep = append(o.keep, !o.isObsolete(record))
 		}
 		return e, nil
@@ -138,8 +140,8 @@ func (o *obsolete) selectRecords(index uint64, row batch.Row) (*examinedBatch, e
 }
 
 // openBatch returns a reader for the records of a batch, and the batch's uncompressed length. The reader is valid until
-// the next call of open or filterBatch.
-func (o *obsolete) openBatch(row batch.Row, body []byte) (batch.Reader, int, error) {
+// the next call of openBatch or filterBatch.
+func (o *obsoleteRecords) openBatch(row batch.Row, body []byte) (batch.Reader, int, error) {
 	b, err := batch.NewReader(body, row.Offset)
 	if !errors.Is(err, batch.ErrCompressed) {
 		return b, len(body), err
@@ -152,9 +154,9 @@ func (o *obsolete) openBatch(row batch.Row, body []byte) (batch.Reader, int, err
 }
 
 // filterBatch returns the batch with only the records for which o.keep is true, compressed with the same codec. The
-// result can be longer than body, because the producer may compress better. It is valid until the next call of open or
-// filterBatch.
-func (o *obsolete) filterBatch(body []byte) ([]byte, error) {
+// result can be longer than body, because the producer may compress better. It is valid until the next call of
+// openBatch or filterBatch.
+func (o *obsoleteRecords) filterBatch(body []byte) ([]byte, error) {
 	h, err := batch.ParseHeader(body)
 	if err != nil {
 		return nil, err
@@ -162,7 +164,8 @@ func (o *obsolete) filterBatch(body []byte) ([]byte, error) {
 	if o.decompressed, err = batch.Decompress(o.decompressed[:0], body, storage.MaxDecompressedBytes); err != nil {
 		return nil, err
 	}
-	if o.decompressed, err = batch.Retain(o.decompressed[:0], o.decompressed, o.keep); err != nil || h.Codec() == batch.CodecNone {
+	o.decompressed, err = batch.Retain(o.decompressed[:0], o.decompressed, o.keep)
+	if err != nil || h.Codec() == batch.CodecNone {
 		return o.decompressed, err
 	}
 	o.recompressed, err = batch.Compress(o.recompressed[:0], o.decompressed, h.Codec())

@@ -9,12 +9,12 @@ import (
 // segment is a sealed segment, with what the log cleaner needs to know to plan its rewrite.
 type segment struct {
 	storage.Segment
-	// content estimates how many bytes a rewrite would keep, and how many it would free. The two numbers include the
-	// entries' headers, so they add up to the size of the segment.
+	// segmentStats estimates how many bytes a rewrite would keep, and how many it would free. The two numbers include
+	// the entries' headers, so they add up to the size of the segment.
 	segmentStats
-	failed bool // cleaning it has failed in the cleaner's current run
-	due    bool // a deadline requires erasing its removed records now
-	pinned bool // a paused compaction forbids merging it, or any segment before it
+	failed       bool // cleaning it has failed in the cleaner's current run
+	due          bool // a deadline requires erasing its removed records now
+	mustNotMerge bool // a paused compaction forbids merging it, or any segment before it
 }
 
 // segmentStats is the result of scanning a segment.
@@ -46,8 +46,13 @@ func chooseSegments(segments []segment, maxBytes int64, lowOnSpace bool) (from, 
 			}
 		}
 	}
-	// Otherwise merge small segments, but only if the result is at least twice as large as the largest of them. Each
-	// merge then doubles the size of a record's segment, so no record is copied more than about 10 times.
+	return chooseSmallSegments(segments, maxBytes)
+}
+
+// chooseSmallSegments picks adjacent segments[from:to] to merge into one of at most maxBytes, or an empty range. The
+// result must be at least twice as large as the largest of them. Each merge then doubles the size of a record's
+// segment, so no record is copied more than about 10 times.
+func chooseSmallSegments(segments []segment, maxBytes int64) (from, to int) {
 	for i := range segments {
 		end := mergeableEnd(segments, i, maxBytes, func(*segment) bool { return true })
 		var live, largest int64
@@ -68,19 +73,20 @@ func chooseSegments(segments []segment, maxBytes int64, lowOnSpace bool) (from, 
 // mergeableEnd returns the end of the longest range segments[from:to] whose segments all satisfy the predicate, and can
 // be merged into one segment of at most maxBytes.
 func mergeableEnd(segments []segment, from int, maxBytes int64, wanted func(*segment) bool) (to int) {
-	var live, all int64 // the bytes that the merge would write, and those that it would read
-	first := segments[from].StartLogPos
+	var outputBytes, inputBytes int64
+	start := segments[from].StartLogPos
 	for to = from; to < len(segments); to++ {
 		s := &segments[to]
-		live += s.liveBytes
-		all += s.Bytes
+		outputBytes += s.liveBytes
+		inputBytes += s.Bytes
 		// The offsets and the indexes within one segment must each span at most 32 bits.
-		if s.failed || !wanted(s) || max(s.EndLogPos.Offset-first.Offset, s.EndLogPos.Index-first.Index) > math.MaxUint32 {
+		span := max(s.EndLogPos.Offset-start.Offset, s.EndLogPos.Index-start.Index)
+		if s.failed || !wanted(s) || span > math.MaxUint32 {
 			break
 		}
-		// The first segment is always allowed. Add no more if a paused compaction forbids merging (pinned), or if the
-		// output or the input would become too large.
-		if to > from && (segments[from].pinned || live > maxBytes || all > maxRewriteSegments*maxBytes) {
+		// A single segment may be rewritten even if it is too large, or must not be merged.
+		tooLarge := outputBytes > maxBytes || inputBytes > maxRewriteSegments*maxBytes
+		if to > from && (segments[from].mustNotMerge || tooLarge) {
 			break
 		}
 	}

@@ -21,6 +21,10 @@ type rewriter struct {
 	noMergeUpTo uint64 // a paused compaction relies on the segments up to this entry index, so they must not be merged
 }
 
+// budgetUsedUp reports whether this cleaning cycle has rewritten as many bytes as it may to meet deadlines. The budget
+// keeps a backlog of such rewrites from delaying retention and compaction.
+func (r *rewriter) budgetUsedUp() bool { return r.dueBytes >= maxRewriteSegments*r.opts.SegmentBytes }
+
 // rewrite rewrites and merges the segments up to maxIndex, leaving out unneeded records, until no further rewrite is
 // worthwhile or required by a deadline.
 func (r *rewriter) rewrite(maxIndex uint64) error {
@@ -32,25 +36,24 @@ func (r *rewriter) rewrite(maxIndex uint64) error {
 		r.markDue(segments) // sets due in those that must be rewritten now to meet a deadline
 		// A paused compaction relies on the segment boundaries up to entry r.noMergeUpTo, so these must not be merged.
 		for i := range segments {
-			segments[i].pinned = segments[i].EndLogPos.Index <= r.noMergeUpTo
+			segments[i].mustNotMerge = segments[i].EndLogPos.Index <= r.noMergeUpTo
 		}
-		free, _ := r.o.Free()
+		free, _ := r.opts.Free()
 		// The old segments stay until the new one is complete, so it may take only half of the free space.
-		from, to := chooseSegments(segments, min(r.o.SegmentBytes, free/2), r.lowOnSpace)
+		from, to := chooseSegments(segments, min(r.opts.SegmentBytes, free/2), r.lowOnSpace)
 		if from == to {
 			return nil
 		}
-		// If an error concerns only these segments, failed is true and err is nil, and the loop goes on with others.
-		failed, err := r.tolerate(r.rewriteRun(segments[from:to]))
-		if err != nil {
-			return err
+		err = r.rewriteAsOne(segments[from:to])
+		if fatal := r.logUnlessFatal(err); fatal != nil {
+			return fatal
 		}
 		for _, s := range segments[from:to] {
-			if failed {
-				r.failed[s.EndLogPos.Index] = true
+			if err != nil {
+				r.failedSegments[s.EndLogPos.Index] = true // so that it is not chosen again
 			} else if s.due {
 				// Each cleaning cycle may rewrite only so many bytes for deadlines. Count a minimum for a tiny segment.
-				r.dueBytes += max(s.Bytes, r.o.SegmentBytes/maxRewriteSegments)
+				r.dueBytes += max(s.Bytes, r.opts.SegmentBytes/maxRewriteSegments)
 			}
 		}
 	}
@@ -71,22 +74,24 @@ func (r *rewriter) markDue(segments []segment) {
 	if planted.Bug("deadline ignored") { // a deliberate bug, only in test builds
 		return
 	}
-	if r.dueBytes >= maxRewriteSegments*r.o.SegmentBytes { // this cycle has rewritten enough; let other work run first
+	if r.budgetUsedUp() { // let other work run first
 		return
 	}
-	// The segments with the lowest rank are selected. math.MaxInt64 means that a segment is not due.
+	// The segments with the lowest rank are selected.
+	const notEligible = math.MaxInt64
+	firstChoice := r.dueBytes == 0
 	rank := func(s *segment) int64 {
-		switch t := r.deadlines.timers[s.StartLogPos.Index]; {
-		case t == nil || !t.erasure.isDue(r.deadlines.clockMillis) || s.failed:
-			return math.MaxInt64
-		case r.dueBytes == 0: // the first choice in this cycle
-			return t.erasure.beginAt
-		default:
-			// The time from beginAt to deadline is half of segment.ms. Similar times get the same rank.
-			return int64(deadlineClass(max(t.erasure.deadline-t.erasure.beginAt, 0)))
+		t := r.deadlines.timers[s.StartLogPos.Index]
+		if t == nil || !t.erasure.isDue(r.deadlines.clockMillis) || s.failed {
+			return notEligible
 		}
+		if firstChoice {
+			return t.erasure.beginAt
+		}
+		halfOfSegmentMillis := max(t.erasure.deadline-t.erasure.beginAt, 0)
+		return int64(deadlineClass(halfOfSegmentMillis)) // a logarithm, so similar times get the same rank
 	}
-	lowest := int64(math.MaxInt64 - 1)
+	lowest := int64(notEligible - 1)
 	for i := range segments {
 		lowest = min(lowest, rank(&segments[i]))
 	}
@@ -95,9 +100,9 @@ func (r *rewriter) markDue(segments []segment) {
 	}
 }
 
-// removeBeginning deletes the oldest segments up to maxIndex. It stops at the first one that has bytes that readers
-// need.
-func (r *rewriter) removeBeginning(maxIndex uint64) error {
+// deleteOldestSegments deletes the oldest segments up to maxIndex. It stops at the first one that has bytes that
+// readers need.
+func (r *rewriter) deleteOldestSegments(maxIndex uint64) error {
 	segments, err := r.inventory.segments(maxIndex)
 	if err != nil {
 		return err
@@ -112,10 +117,12 @@ func (r *rewriter) removeBeginning(maxIndex uint64) error {
 	return r.log.TruncatePrefix(segments[n-1].EndLogPos.Index + 1)
 }
 
-// rewriteRun replaces adjacent segments with one that has no records before the log start offsets of their partitions.
-func (r *rewriter) rewriteRun(old []segment) error {
-	var o obsolete // used only for its buffers
-	mayGrow, stuck := true, false
+// rewriteAsOne replaces adjacent segments with one that has no records before the log start offsets of their
+// partitions.
+func (r *rewriter) rewriteAsOne(old []segment) error {
+	var o obsoleteRecords // used only for its buffers
+	mayGrow := true
+	deletedRecordsRemain := false
 	// r.rewriteRange drops whole batches. This filter handles a batch that has the log start offset in its middle.
 	strip := func(_ uint64, row batch.Row, body []byte) ([]byte, error) {
 		_, start, exists := r.catalog.Policy(row.Partition)
@@ -124,13 +131,13 @@ func (r *rewriter) rewriteRun(old []segment) error {
 		}
 		out, err := o.strip(row, body, start)
 		if len(out) > len(body) && !mayGrow {
-			r.o.Logger.Warn(
-				"cannot remove the first records of a batch: compressed again, it would be too large; trim the whole batch",
+			r.opts.Logger.Warn("cannot remove the first records of a batch: compressed again, it would be too large; "+
+				"trim the whole batch",
 				"partition", row.Partition, "offset", row.Offset, "end", row.Offset+uint64(row.Count))
-			stuck = true
+			deletedRecordsRemain = true
 			return body, nil
 		}
-		return out, cmp.Or(err, r.throttle(len(o.decompressed)/decompressedPerPacedByte))
+		return out, cmp.Or(err, r.throttleDecompression(len(o.decompressed)))
 	}
 	after, last := old[0].StartLogPos.Index, old[len(old)-1].EndLogPos.Index
 	err := r.rewriteRange(after, last, strip)
@@ -140,7 +147,7 @@ func (r *rewriter) rewriteRun(old []segment) error {
 		err = r.rewriteRange(after, last, strip)
 	}
 	if err == nil {
-		r.deadlines.mergeTimers(old, stuck)
+		r.deadlines.mergeTimers(old, deletedRecordsRemain)
 	}
 	return err
 }

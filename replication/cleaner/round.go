@@ -22,20 +22,23 @@ type processedKeys struct {
 	resumeOffsets map[uint32]uint64
 }
 
-// firstUnprocessed is for a compaction that takes several passes, because its keys do not fit into memory. It returns
-// the partition's first offset, in the entry with this index, that no earlier pass has handled.
-//
-// Compaction takes the segments from newest to oldest, but reads each one forwards. The last pass stopped in the
-// segment with the entries (a.segmentPrevIndex, a.segmentLastIndex], after finishing entry a.doneUpTo.
-func (a *processedKeys) firstUnprocessed(index uint64, partition uint32) uint64 {
+// firstUnprocessed returns a partition's first offset, in the entry with this index, that the earlier rounds of a
+// compaction have not handled. A round ends when its keys fill the memory, and p says where the last one ended. It
+// takes the segments from newest to oldest, but reads each one forwards.
+func (p *processedKeys) firstUnprocessed(index uint64, partition uint32) uint64 {
+	inNewerSegment := index > p.segmentLastIndex
+	earlierInSameSegment := p.segmentPrevIndex < index && index <= p.doneUpTo
 	switch {
-	case index > a.segmentPrevIndex && index <= a.doneUpTo || index > a.segmentLastIndex:
+	case inNewerSegment || earlierInSameSegment:
 		return none // the whole entry was handled, and this value is above all offsets
-	case index == a.doneUpTo+1: // the previous pass ran out of memory in this entry
-		return a.resumeOffsets[partition]
+	case p.stoppedIn(index):
+		return p.resumeOffsets[partition]
 	}
-	return 0 // none of the entry was handled
+	return 0 // nothing in the entry was handled
 }
+
+// stoppedIn reports whether the previous round of a compaction ran out of memory in the entry with this index.
+func (p *processedKeys) stoppedIn(index uint64) bool { return index == p.doneUpTo+1 }
 
 // round is one pass of a compaction through the segments, with as many keys as fit into memory.
 type round struct {
@@ -50,10 +53,9 @@ type round struct {
 	nextProcessed processedKeys     // where the next round continues, if tableFull is true
 
 	segment storage.Segment // the one that is being compacted
-	// partitionsToRead has a key for each partition that must be read in the segment. The value says whether it has
-	// uncompacted records there.
-	partitionsToRead map[uint32]bool
-	obsolete              // the records to remove from the segment
+	// partitionsToRead has the partitions that must be read in the segment.
+	partitionsToRead map[uint32]chosenPartition
+	obsoleteRecords       // the records to remove from the segment
 	postponed        bool // the compaction had to pause, so some obsolete records are still in the segment
 
 	keys []keyedRecord // the group of records that is being looked up
@@ -61,12 +63,8 @@ type round struct {
 
 // run compacts the segments, newest first. If a segment cannot be cleaned, it notes the failure and continues.
 func (r *round) run(segments []segment) error {
-	// This deliberate bug is active only in tests, which check that the simulator detects it.
-	if planted.Bug("uncommitted value kills") {
-		if starts := r.compactor.log.SegmentStarts(); len(starts) > 0 && starts[len(starts)-1].Index >= r.maxIndex {
-			r.segment = storage.Segment{StartLogPos: starts[len(starts)-1], EndLogPos: r.compactor.log.LastPosition()}
-			_, _ = r.choosePartitions(), r.read()
-		}
+	if planted.Bug("uncommitted value kills") { // a deliberate bug, only in test builds
+		r.readActiveSegment()
 	}
 	for _, s := range slices.Backward(segments) {
 		if err := r.pause(); err != nil {
@@ -76,15 +74,25 @@ func (r *round) run(segments []segment) error {
 		if !s.hasCompactedTopics || r.segmentIsGone() {
 			continue
 		}
-		failed, err := r.compactor.tolerate(r.compact()) // err is set only if the cleaner cannot continue
-		if err != nil {
-			return err
-		}
-		if failed {
+		if err := r.compact(); err != nil {
+			if fatal := r.compactor.logUnlessFatal(err); fatal != nil {
+				return fatal
+			}
 			r.firstFailedIndex = min(r.firstFailedIndex, s.StartLogPos.Index+1)
 		}
 	}
 	return nil
+}
+
+// readActiveSegment is a deliberate bug, with which tests check the simulator. It lets the compaction see the keys of
+// the active segment, so that uncommitted records supersede committed ones.
+func (r *round) readActiveSegment() {
+	starts := r.compactor.log.SegmentStarts()
+	if len(starts) > 0 && starts[len(starts)-1].Index >= r.maxIndex {
+		r.segment = storage.Segment{StartLogPos: starts[len(starts)-1], EndLogPos: r.compactor.log.LastPosition()}
+		_ = r.choosePartitions()
+		_ = r.findObsolete()
+	}
 }
 
 // segmentIsGone reports whether the current segment was deleted while the compaction was paused.
@@ -97,14 +105,14 @@ func (r *round) compact() error {
 	if err := r.choosePartitions(); err != nil || len(r.partitionsToRead) == 0 {
 		return err
 	}
-	if err := r.read(); err != nil {
+	if err := r.findObsolete(); err != nil {
 		return err
 	}
-	// read has marked r.numObsolete records for removal, and r.retain drops them during the rewrite. If a background
-	// compaction is due for a pause halfway through, retain keeps the rest and sets r.postponed. After the pause, the
-	// loop rewrites the segment again from its beginning.
+	// One rewrite is normally enough. But if the compaction must pause for other work halfway through, r.retain
+	// postpones the remaining batches, and the segment is rewritten again after the pause.
 	for r.numObsolete > 0 && !r.segmentIsGone() {
-		r.nextBatch, r.postponed = 0, false
+		r.nextBatch = 0
+		r.postponed = false
 		err := r.compactor.rewriter.rewriteRange(r.segment.StartLogPos.Index, r.segment.EndLogPos.Index, r.retain)
 		if err != nil || !r.postponed {
 			return err
@@ -116,43 +124,50 @@ func (r *round) compact() error {
 	return nil
 }
 
-// choosePartitions decides which partitions compaction must read in the current segment: those with uncompacted
-// records (hasNew), with old records that newer ones may replace (r.partitionsInTable), or with tombstones that can be
-// removed.
+// choosePartitions decides which partitions compaction must read in the current segment.
 func (r *round) choosePartitions() error {
-	s, shared := &r.segment, r.compactor.ledger.sharedIndex
-	// List the segment's partitions, each with the last entry that may hold one of its batches. shared is the entry
-	// index up to which most topics are already compacted.
-	ends, err := r.partitionEnds(shared)
+	ends, err := r.partitionEnds(r.compactor.ledger.sharedIndex)
 	if err != nil {
 		return err
 	}
-	r.partitionsToRead = map[uint32]bool{}
+	r.partitionsToRead = map[uint32]chosenPartition{}
 	for _, end := range ends {
 		p, err := r.compactor.catalog.Compaction().Partition(end.partition)
 		if err != nil {
 			return err
 		}
-		// An ordinary compaction adds each topic that needs compacting (MayCompactUpTo > 0) when it first sees it. Very
-		// slow topics get a separate compaction in the background, which adds no others.
-		if r.topics[p.ID] == nil && p.MayCompactUpTo() > 0 && !r.inBackground() {
+		// A compaction adds each topic when it first sees it. Only the background one, for slow topics, adds none.
+		needsCompaction := p.MayCompactUpTo() > 0
+		if r.topics[p.ID] == nil && needsCompaction && !r.inBackground() {
 			r.addTopic(&p)
 		}
-		t := r.topics[p.ID]
-		if t == nil {
-			continue
-		}
-		// mayCompactEntry is false if the uncompacted records must wait, for example for an open transaction.
-		hasNew := end.index > t.compactedUpTo && r.mayCompactEntry(&p, end.partition, max(s.StartLogPos.Index, t.compactedUpTo)+1)
-		switch {
-		case t.skipReason.expensive() && t.hasRemovableTombstones(s):
-			// The topic takes too long for this compaction. Mark it as lagging, so that the background one handles it.
-			t.noteObstacle(obstacle{t.skipReason, t.compactedUpTo + 1, end.partition})
-		case t.skipReason == 0 && (hasNew || r.partitionsInTable[end.partition] || t.hasRemovableTombstones(s)):
-			r.partitionsToRead[end.partition] = hasNew
+		if r.topics[p.ID] != nil {
+			r.chooseIfNeeded(&p, end)
 		}
 	}
 	return nil
+}
+
+// chosenPartition describes a partition that compaction must read in a segment.
+type chosenPartition struct {
+	hasUncompacted bool // if false, it is read only to remove superseded records and expired tombstones
+}
+
+// chooseIfNeeded makes compaction read a partition in the current segment if it has uncompacted records there, old
+// records that newer ones may supersede, or tombstones that can be removed. end says where its batches end.
+func (r *round) chooseIfNeeded(p *catalog.Compactable, end partitionEnd) {
+	topic := r.topics[p.ID]
+	firstUncompacted := max(r.segment.StartLogPos.Index, topic.compactedUpTo) + 1
+	// Uncompacted records do not count if they must wait, for example for an open transaction.
+	hasUncompacted := end.index > topic.compactedUpTo && r.mayCompactEntry(p, end.partition, firstUncompacted)
+	hasNewerKeys := r.partitionsInTable[end.partition]
+	hasTombstones := topic.hasRemovableTombstones(&r.segment)
+	switch {
+	case topic.skipReason.expensive() && hasTombstones:
+		topic.leaveToBackground(end.partition) // it would take too long for this compaction
+	case topic.skipReason == notSkipped && (hasUncompacted || hasNewerKeys || hasTombstones):
+		r.partitionsToRead[end.partition] = chosenPartition{hasUncompacted}
+	}
 }
 
 // partitionEnd is a partition in a segment, with an upper bound for the entry index of its last batch there.
@@ -169,7 +184,8 @@ type partitionEnd struct {
 // after 60 then gets 60, which shows that it has nothing new. Otherwise an idle topic would be compacted again whenever
 // its segment is merged with newer ones.
 func (r *round) partitionEnds(compactedIndex uint64) (ends []partitionEnd, err error) {
-	s, log := &r.segment, r.compactor.log
+	s := &r.segment
+	log := r.compactor.log
 	if compactedIndex <= s.StartLogPos.Index || compactedIndex > s.EndLogPos.Index {
 		compactedIndex = s.EndLogPos.Index
 	}
@@ -190,14 +206,14 @@ func (r *round) partitionEnds(compactedIndex uint64) (ends []partitionEnd, err e
 	return ends, err
 }
 
-// read reads the current segment, and marks the records that compaction will remove from the chosen partitions.
-func (r *round) read() error {
+// findObsolete reads the current segment, and marks the records that compaction will remove from the chosen partitions.
+func (r *round) findObsolete() error {
 	r.reset()
 	return r.compactor.log.ReadBatches(r.segment.EndLogPos.Index, func(index uint64, row batch.Row, body []byte) error {
 		r.bytesSincePause += int64(len(body))
 		r.subtractHeadroom(index, len(body)) // tracks how much the entry may grow when it is rewritten
 		if _, chosen := r.partitionsToRead[row.Partition]; chosen {
-			if err := r.consider(index, row, body); err != nil {
+			if err := r.examineIfEligible(index, row, body); err != nil {
 				return err
 			}
 		}
@@ -212,24 +228,21 @@ func (r *round) read() error {
 // records, it skips batches that are so highly compressed that they have more records than bytes.
 const maxRecords = 1 << 26
 
-// consider looks for obsolete records in a batch, unless the batch must not be compacted now. It consults the catalog
-// for each batch, so that a change of settings takes effect at once.
-func (r *round) consider(index uint64, row batch.Row, body []byte) error {
+// examineIfEligible looks for obsolete records in a batch, unless the batch must not be compacted now. It consults the
+// catalog for each batch, so that a change of settings takes effect at once.
+func (r *round) examineIfEligible(index uint64, row batch.Row, body []byte) error {
 	p, err := r.compactor.catalog.Compaction().Partition(row.Partition)
 	if err != nil || index > p.MayCompactUpTo() { // there is no limit unless the topic's compaction is turned off
 		return err
 	}
-	// fate says whether readers still need the batch. Ignore it if they do not (for example, it is aborted), or if this
-	// compaction leaves out its whole topic.
-	fate, err := r.compactor.classifyBatch(row, body)
-	t := r.topics[p.ID]
-	if err != nil || fate == unneeded || t.skipReason != 0 {
+	fate, err := r.compactor.classifyBatch(row, body) // do readers still need it?
+	topic := r.topics[p.ID]
+	if err != nil || fate == unneeded || topic.skipReason != notSkipped {
 		return err
 	}
-	// mayCompactEntry makes records wait, for example for min.compaction.lag.ms. Ask it only about records that were
-	// never compacted. An older record must go if this compaction has seen a later one with its key, even if the lag
-	// has been raised since.
-	if index > t.compactedUpTo && !r.mayCompactEntry(&p, row.Partition, index) {
+	// Only records that were never compacted can be made to wait. An older one must go if this compaction has seen a
+	// later record with its key, even if min.compaction.lag.ms has grown since.
+	if index > topic.compactedUpTo && !r.mayCompactEntry(&p, row.Partition, index) {
 		return nil
 	}
 	// Two deliberate bugs, only in test builds.
@@ -239,23 +252,28 @@ func (r *round) consider(index uint64, row batch.Row, body []byte) error {
 	if planted.Bug("uncommitted value kills") {
 		fate = needed
 	}
-	// The first two cases skip the batch. noteObstacle records that the topic is not compacted from here on, and why.
-	switch {
-	case fate == undecided: // after a restart, the catalog may not have reached the end of the transaction yet
-		t.noteObstacle(obstacle{openTransaction, index, row.Partition})
-	case r.records > maxRecords && int(row.Count) > len(body) && isCompressed(body):
-		// Compaction needs one bit of memory for each record of the segment, and is over its limit already. Skip a
-		// batch that is so compressed that it has more records than bytes.
-		if t.obstacle.reason != Stuck {
-			r.compactor.o.Logger.Warn("cannot compact a batch: its segment has too many records",
+	if fate == undecided { // after a restart, the catalog may not have reached the end of the transaction yet
+		topic.skipBatch(openTransaction, index, row.Partition)
+		return nil
+	}
+	// Each record of the segment takes one bit of memory. Beyond the limit, skip extremely compressed batches.
+	moreRecordsThanBytes := int(row.Count) > len(body)
+	if r.records > maxRecords && moreRecordsThanBytes && isCompressed(body) {
+		if topic.obstacle.reason != Stuck {
+			r.compactor.opts.Logger.Warn("cannot compact a batch: its segment has too many records",
 				"partition", row.Partition, "offset", row.Offset)
 		}
-		t.noteObstacle(obstacle{Stuck, index, row.Partition})
-	default:
-		return r.examine(index, row, &p, body)
+		topic.skipBatch(Stuck, index, row.Partition)
+		return nil
 	}
-	t.keptTombstones.add(index) // the batch was skipped, so assume that it has tombstones
-	return nil
+	return r.examine(index, row, &p, body)
+}
+
+// skipBatch records that compaction has left a batch in the entry with this index unread. So the topic is not compacted
+// from there on, and may have tombstones there.
+func (t *topicCompaction) skipBatch(reason Reason, index uint64, partition uint32) {
+	t.noteObstacle(obstacle{reason, index, partition})
+	t.keptTombstones.include(index)
 }
 
 func isCompressed(body []byte) bool {
@@ -263,39 +281,41 @@ func isCompressed(body []byte) bool {
 	return err == nil && h.Codec() != batch.CodecNone
 }
 
-// decompressedPerPacedByte is the number of decompressed bytes that count as one byte of disk I/O for throttling.
-const decompressedPerPacedByte = 64
+// throttleDecompression charges n decompressed bytes to the cleaner's rate limit, at a fraction of the cost of I/O.
+func (w *workspace) throttleDecompression(n int) error {
+	const decompressedBytesPerDiskByte = 64
+	return w.throttle(n / decompressedBytesPerDiskByte)
+}
 
 // examine looks up the keys of one batch in the compaction's hash table, and marks superseded records and expired
 // tombstones for removal. index is the batch's log entry, and p describes its partition and topic.
 func (r *round) examine(index uint64, row batch.Row, p *catalog.Compactable, body []byte) error {
-	b, size, err := r.openBatch(row, body)
+	records, decompressedBytes, err := r.openBatch(row, body)
 	if err != nil {
 		return err
 	}
-	t, keysBefore := r.topics[p.ID], r.table.count
+	topic := r.topics[p.ID]
+	keysBefore := r.table.count
 	// Tombstones must have been removable when the compaction began, and must still be under the current settings.
-	removable := index <= t.tombstoneLimit && index <= r.compactor.tombstonesRemovableUpTo(p)
-	// r.add gives each record a bit for the mark, and returns the first bit's number. The keys are read a few at a
-	// time.
-	err = r.eachGroup(&b, row.Partition, r.add(index, row, b.Header().Count), func() {
-		r.lookUp(index, row.Partition)
-		r.markTombstones(t, index, removable)
+	tombstonesExpired := index <= topic.tombstoneLimit && index <= r.compactor.tombstonesRemovableUpTo(p)
+	firstRecordNumber := r.registerBatch(index, row, records.Header().Count)
+	err = r.forEachKeyGroup(&records, row.Partition, firstRecordNumber, func() {
+		r.markSuperseded(index, row.Partition)
+		r.markTombstones(topic, index, tombstonesExpired)
 	})
-	if r.table.count > keysBefore {
-		// Remember which partitions and topics take space in the table.
+	if newKeys := r.table.count - keysBefore; newKeys > 0 {
 		r.partitionsInTable[row.Partition] = true
-		r.topicKeys[p.ID] += r.table.count - keysBefore
+		r.topicKeys[p.ID] += newKeys
 	}
 	// Account for the cost of decompression, both to detect expensive topics and to throttle the cleaner.
-	r.noteExpansion(p.ID, len(body), size)
-	return cmp.Or(err, r.compactor.throttle(max(size-len(body), 0)/decompressedPerPacedByte))
+	r.noteExpansion(p.ID, len(body), decompressedBytes)
+	return cmp.Or(err, r.compactor.throttleDecompression(max(decompressedBytes-len(body), 0)))
 }
 
-// eachGroup reads the keys of a batch into r.keys, lookupGroup at a time, and calls visit to look each group up in the
-// compaction's hash table. Grouping lets r.table.prepare load the keys' slots into the CPU cache in parallel.
+// forEachKeyGroup reads the keys of a batch into r.keys, lookupGroup at a time, and calls visit to look each group up
+// in the compaction's hash table. Grouping lets r.table.prepare load the keys' slots into the CPU cache in parallel.
 // recordNumber is the number of the batch's first record, counted across the segment.
-func (r *round) eachGroup(b *batch.Reader, partition, recordNumber uint32, visit func()) (err error) {
+func (r *round) forEachKeyGroup(b *batch.Reader, partition, recordNumber uint32, visit func()) (err error) {
 	var rec batch.Record
 	for ok := true; ok; {
 		r.keys = r.keys[:0]
@@ -322,62 +342,70 @@ func (r *round) eachGroup(b *batch.Reader, partition, recordNumber uint32, visit
 	return nil
 }
 
-// lookUp finds the records in r.keys that a newer record with the same key has made obsolete, and marks them. The
-// records are from the given partition and entry index. Compaction visits the newest segment first, but reads each
+// markSuperseded finds the records in r.keys that a newer record with the same key has made obsolete, and marks them.
+// The records are from the given partition and entry index. Compaction visits the newest segment first, but reads each
 // segment forwards. r.table holds the newest record seen so far for each key, and takes new keys until it is full.
-func (r *round) lookUp(index uint64, partition uint32) {
-	// Only records from this offset on add their keys to the table. If the partition has no uncompacted records in this
-	// segment (the map's value is false), none do.
-	from := uint64(none)
-	if r.partitionsToRead[partition] {
-		from = r.processed.firstUnprocessed(index, partition)
+func (r *round) markSuperseded(index uint64, partition uint32) {
+	// Records add their keys to the table only if no earlier compaction or round has handled them.
+	firstNewOffset := uint64(none)
+	if r.partitionsToRead[partition].hasUncompacted {
+		firstNewOffset = r.processed.firstUnprocessed(index, partition)
 	}
 	for i := range r.keys {
-		k := &r.keys[i]
-		s := r.table.find(partition, k)
+		current := &r.keys[i]
+		newest := r.table.find(partition, current)
 		switch {
-		case s.index > r.segment.EndLogPos.Index: // a newer segment has the key
-			r.markObsolete(k.record)
+		case newest.index > r.segment.EndLogPos.Index: // a newer segment has the key
+			r.markObsolete(current.record)
 			continue
-		case s.index != 0: // an earlier record of this segment has the key
-			r.markObsolete(s.record)
-		case k.offset < from || r.tableFull: // the key was handled before, or must wait for the next round
+		case !newest.isFree(): // an earlier record of this segment has the key
+			r.markObsolete(newest.record)
+		case current.offset < firstNewOffset || r.tableFull: // handled before, or left to the next round
 			continue
 		default:
-			if s = r.insert(index, partition, k, s); s == nil {
+			if newest = r.insert(index, partition, current, newest); newest == nil { // the table is full
 				continue
 			}
 		}
-		s.index, s.record = index, k.record
+		newest.index, newest.record = index, current.record
 	}
 }
 
-// insert adds the key of record k, from the log entry at index, to compaction's hash table. s is the free slot that the
-// lookup has found. insert returns the key's slot, or nil if the table is full. A later round (a pass with an empty
-// table) must then handle the remaining keys, so insert notes where that round begins.
-func (r *round) insert(index uint64, partition uint32, k *keyedRecord, s *slot) *slot {
-	// A round normally begins at the start of an entry. But an entry with more keys than the table can hold would then
-	// never be finished. So for the round's first entry, r.firstIndex, r.resumeOffsets tracks each partition's next
-	// offset.
-	if r.firstIndex == 0 {
-		r.firstIndex, r.resumeOffsets = index, map[uint32]uint64{}
-		if index == r.processed.doneUpTo+1 { // the previous round stopped in this entry
+// insert adds the key of a record, from the log entry at index, to compaction's hash table. It returns the key's slot,
+// or nil if the table is full. Another round, with an empty table, must then handle the remaining keys.
+func (r *round) insert(index uint64, partition uint32, record *keyedRecord, free *slot) *slot {
+	// The next round normally repeats the entry in which the table filled up. An entry with more keys than the table
+	// holds would then never be finished, so within a round's first entry, the progress is tracked by offset.
+	if isFirstKey := r.firstIndex == 0; isFirstKey {
+		r.firstIndex = index
+		r.resumeOffsets = map[uint32]uint64{}
+		if r.processed.stoppedIn(index) { // continue from the previous round's offsets
 			maps.Copy(r.resumeOffsets, r.processed.resumeOffsets)
 		}
 	}
-	if s = r.table.insert(partition, k, s); s != nil {
-		if index == r.firstIndex {
-			r.resumeOffsets[partition] = k.offset + 1
-		}
-		return s
+	inserted := r.table.insert(partition, record, free)
+	if inserted == nil {
+		r.stopAddingKeys(index)
+		return nil
 	}
-	r.tableFull = true
-	// Of this segment's entries, those before the current one are finished.
-	r.nextProcessed = processedKeys{segmentPrevIndex: r.segment.StartLogPos.Index, doneUpTo: index - 1, segmentLastIndex: r.segment.EndLogPos.Index}
 	if index == r.firstIndex {
+		r.resumeOffsets[partition] = record.offset + 1
+	}
+	return inserted
+}
+
+// stopAddingKeys records that compaction's hash table has filled up in the entry with this index, so that the next
+// round continues there with an empty table.
+func (r *round) stopAddingKeys(index uint64) {
+	r.tableFull = true
+	r.nextProcessed = processedKeys{
+		segmentPrevIndex: r.segment.StartLogPos.Index,
+		segmentLastIndex: r.segment.EndLogPos.Index,
+		doneUpTo:         index - 1,
+	}
+	if index == r.firstIndex { // this entry alone has filled the table, so continue in its middle
 		r.nextProcessed.resumeOffsets = r.resumeOffsets
 	}
-	return nil
 }
 
 // retain returns the batch without its obsolete records, or nil if all of them are obsolete. It must be called for each
@@ -386,8 +414,7 @@ func (r *round) retain(index uint64, row batch.Row, body []byte) ([]byte, error)
 	if _, chosen := r.partitionsToRead[row.Partition]; !chosen {
 		return body, nil
 	}
-	// This sets r.keep, which says for each record whether it stays. e is the compaction's note about the batch.
-	e, err := r.selectRecords(index, row)
+	examined, err := r.selectRecords(index, row) // sets r.keep, which says for each record whether it stays
 	switch {
 	case err != nil:
 		return nil, err
@@ -399,33 +426,28 @@ func (r *round) retain(index uint64, row batch.Row, body []byte) ([]byte, error)
 		r.postponed = true // compressing is slow, so leave the batch for another rewrite after the pause
 		return body, nil
 	}
-	e.rewritten = true
-	out, err := r.filterBatch(body)
-	// Count the decompressed batch, r.decompressed, towards the next pause and, at a discount, towards the limit on
-	// disk I/O.
+	examined.rewritten = true
+	filtered, err := r.filterBatch(body)
 	r.bytesSincePause += int64(len(r.decompressed))
-	if err == nil {
-		err = r.compactor.throttle(len(r.decompressed) / decompressedPerPacedByte)
+	if err != nil {
+		return filtered, err
 	}
-	if err != nil || r.reserveHeadroom(index, len(out)-len(body)) {
-		return out, err
+	if err := r.compactor.throttleDecompression(len(r.decompressed)); err != nil {
+		return filtered, err
 	}
-	// Even with fewer records, a batch can grow when it is compressed again. r.reserveHeadroom has found no room for
-	// that in the log entry, so the batch stays as it is. keepWhole makes sure that the tombstones for its keys stay
-	// too.
-	return body, r.keepWhole(index, row, body, e.first)
+	// Even with fewer records, a batch can grow when it is compressed again.
+	if fitsIntoEntry := r.reserveHeadroom(index, len(filtered)-len(body)); !fitsIntoEntry {
+		return body, r.keepWhole(index, row, body, examined.firstRecord)
+	}
+	return filtered, nil
 }
 
-// keepWhole handles a batch that must keep its superseded records, because it would be too large when compressed again.
-// Later tombstones for these keys must then stay too, or the old values would reappear.
-//
-// For example, the batch in entry 10 keeps k=1, although entry 20 deletes k. keepWhole then records an "obstacle" at
-// entry 20: the topic counts as compacted only up to 19, so the tombstone stays. It does not go back to entry 10,
-// because the cluster may already rely on that progress. firstRecord is the number of the batch's first record within
-// the segment.
+// keepWhole handles a batch that must keep its obsolete records, because it would be too large when compressed again.
+// Later tombstones for these keys must then stay too, or the old values would reappear. firstRecord is the number of
+// the batch's first record within the segment.
 func (r *round) keepWhole(index uint64, row batch.Row, body []byte, firstRecord uint32) error {
-	r.compactor.o.Logger.Warn(
-		"cannot compact a batch: compressed again, it would be too large; later tombstones of its topic stay until it is gone",
+	r.compactor.opts.Logger.Warn("cannot compact a batch: compressed again, it would be too large; "+
+		"later tombstones of its topic stay until it is gone",
 		"partition", row.Partition, "offset", row.Offset)
 	p, err := r.compactor.catalog.Compaction().Partition(row.Partition)
 	if err != nil || p.MayCompactUpTo() == 0 { // 0 means that the topic no longer needs compaction
@@ -435,26 +457,33 @@ func (r *round) keepWhole(index uint64, row batch.Row, body []byte, firstRecord 
 	if err != nil {
 		return err
 	}
-	t := r.topics[p.ID]
-	return r.eachGroup(&b, row.Partition, firstRecord, func() {
+	topic := r.topics[p.ID]
+	return r.forEachKeyGroup(&b, row.Partition, firstRecord, func() {
 		for i := range r.keys {
-			k := &r.keys[i]
-			s := r.table.find(row.Partition, k)
-			if s.index > index || s.index == index && s.record > k.record { // the key has a newer record
-				t.noteObstacle(obstacle{Stuck, s.index, row.Partition})
-			} else if r.isObsolete(k.record) {
-				// The record was marked for removal, so it is an expired tombstone, and it has to stay too. An obstacle
-				// after this compaction's last entry (r.maxIndex) reports the problem without holding back progress.
-				t.keptTombstones.add(index)
-				t.noteObstacle(obstacle{Stuck, r.maxIndex + 1, row.Partition})
-			}
+			r.noteStuckRecord(topic, index, row.Partition, &r.keys[i])
 		}
 	})
 }
 
+// noteStuckRecord limits how far a topic counts as compacted, if an obsolete record has to stay in the entry at index.
+//
+// For example, entry 10 keeps k=1, although entry 20 deletes k. The topic then counts as compacted only up to 19, so
+// that the tombstone stays. It does not go back to entry 10, because the cluster may already rely on that progress.
+func (r *round) noteStuckRecord(topic *topicCompaction, index uint64, partition uint32, kept *keyedRecord) {
+	newest := r.table.find(partition, kept)
+	superseded := newest.index > index || newest.index == index && newest.record > kept.record
+	if superseded {
+		topic.noteObstacle(obstacle{Stuck, newest.index, partition})
+	} else if isExpiredTombstone := r.isObsolete(kept.record); isExpiredTombstone {
+		// An obstacle beyond the compaction's last entry reports the problem without holding back progress.
+		topic.keptTombstones.include(index)
+		topic.noteObstacle(obstacle{Stuck, r.maxIndex + 1, partition})
+	}
+}
+
 // markTombstones marks the tombstones in r.keys as obsolete if they are removable. Otherwise it records that the entry
 // with this index still has tombstones of the topic.
-func (r *round) markTombstones(t *topicWork, index uint64, removable bool) {
+func (r *round) markTombstones(t *topicCompaction, index uint64, removable bool) {
 	for i := range r.keys {
 		k := &r.keys[i]
 		switch {
@@ -462,7 +491,7 @@ func (r *round) markTombstones(t *topicWork, index uint64, removable bool) {
 		case removable:
 			r.markObsolete(k.record)
 		default:
-			t.keptTombstones.add(index)
+			t.keptTombstones.include(index)
 		}
 	}
 }

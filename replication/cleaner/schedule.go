@@ -15,7 +15,7 @@ type Needs struct {
 	ClockEntryAtMillis int64
 }
 
-// schedule is the summary of the cleaner's deadlines that Run publishes for [Cleaner.Needs] and [Cleaner.Delay].
+// schedule holds what Run publishes about the cleaner's deadlines for [Cleaner.Needs] and [Cleaner.Delay].
 type schedule struct {
 	Needs
 	earliestTimer timer         // the timer with the earliest deadline
@@ -29,58 +29,27 @@ type schedule struct {
 var errSegmentSkipped = errors.New("compaction has skipped a segment that it could not clean: see the server's log")
 
 // publishSchedule publishes the cleaner's earliest deadline for [Cleaner.Delay], and its requests to the leader for
-// [Cleaner.Needs]. So far, the log may be cleaned only up to maxIndex. If a later segment must be cleaned soon, the
-// cleaner asks for permission, and rolls that segment if it is the active one.
+// [Cleaner.Needs]. So far, the log may be cleaned only up to maxIndex.
 func (c *Cleaner) publishSchedule(maxIndex uint64) (err error) {
 	if c.compactor.tombstones, err = c.compactor.watchTombstones(); err != nil {
 		return err
 	}
 	next := schedule{
-		Needs: Needs{ClockEntryAtMillis: c.deadlines.clockEntryAtMillis}, earliestTimer: earliest(c.deadlines.tombstoneTimer, c.deadlines.fullCompaction),
-		tombstoneWait: c.compactor.tombstones.delay, topics: c.compactor.slowTopics(),
+		Needs:         Needs{ClockEntryAtMillis: c.deadlines.clockEntryAtMillis},
+		earliestTimer: earliest(c.deadlines.tombstoneTimer, c.deadlines.fullCompaction),
+		tombstoneWait: c.compactor.tombstones.delay,
+		topics:        c.compactor.slowTopics(),
 	}
-	for _, h := range c.ledger.lagging { // the topics in which compaction has skipped records
-		next.earliestTimer = earliest(next.earliestTimer, h.timer)
-		if h.reason == failed {
+	for _, topic := range c.ledger.lagging { // the topics in which compaction has skipped records
+		next.earliestTimer = earliest(next.earliestTimer, topic.timer)
+		if topic.reason == segmentFailed {
 			next.obstacle = errSegmentSkipped
 		}
 	}
-	// Segments up to this entry must become cleanable even if their own timers are not due.
-	required := max(
-		c.watermarks.MustCompactUpTo(c.progress.compacted()), // to catch up with the other nodes
-		c.compactor.tombstones.lastTurnedOnIndex,             // to pass the entry that turned compaction on
-		c.deadlines.abortedDue(),                             // to remove aborted batches
-	)
-	sealed, open := c.log.Segments()
-	all := append(sealed, open...)
-	for i := range all {
-		s, t := &all[i], c.deadlines.timers[all[i].StartLogPos.Index]
-		if t == nil {
-			continue
-		}
-		next.earliestTimer = earliest(next.earliestTimer, t.earliestCleaning())
-		if t.erasureBlocked && t.erasure.running {
-			// Deleted records cannot be erased, because their batch would be too large if it were compressed again.
-			next.obstacle = errStuck
-		}
-		isOpen := i >= len(sealed)
-		// A segment is due if it is time to clean it or to ask for permission, or if it may free space.
-		isDue := earliest(t.earliestCleaning(), t.askPermission).isDue(c.deadlines.clockMillis) || !isOpen && c.inventory.mayFreeSpace(s)
-		alreadyCleanable := !isOpen && s.EndLogPos.Index <= maxIndex
-		canWait := !isDue && s.StartLogPos.Index >= required
-		if alreadyCleanable || canWait {
-			continue
-		}
-		last := s.EndLogPos.Index
-		if isOpen && i == len(all)-1 {
-			last, err = c.log.Roll()
-			if _, err := c.tolerate(err); err != nil {
-				return err
-			}
-		}
-		next.CleanUpToIndex = max(next.CleanUpToIndex, last)
+	if err := c.scheduleSegments(&next, maxIndex); err != nil {
+		return err
 	}
-	if c.deadlines.failedSince != 0 || c.deadlines.tombstonesFailed {
+	if c.deadlines.lastCompactionFailed() || c.deadlines.tombstonesFailed {
 		next.obstacle = errSegmentSkipped
 	}
 	c.mu.Lock()
@@ -88,6 +57,54 @@ func (c *Cleaner) publishSchedule(maxIndex uint64) (err error) {
 	next.obstacle = cmp.Or(c.firstErr, next.obstacle)
 	c.schedule = next
 	return nil
+}
+
+// scheduleSegments adds the deadlines of all segments to next. If a segment beyond permittedIndex must be cleaned soon,
+// it also adds a request for the leader's permission, and rolls the segment if it is the active one.
+func (c *Cleaner) scheduleSegments(next *schedule, permittedIndex uint64) error {
+	urgentUpTo := c.urgentUpTo()
+	sealed, unsealed := c.log.Segments()
+	all := append(sealed, unsealed...)
+	for i := range all {
+		s := &all[i]
+		timers := c.deadlines.timers[s.StartLogPos.Index]
+		if timers == nil {
+			continue
+		}
+		next.earliestTimer = earliest(next.earliestTimer, timers.earliestCleaning())
+		if timers.erasureBlocked && timers.erasure.running {
+			next.obstacle = errStuck
+		}
+		isSealed := i < len(sealed)
+		if isSealed && s.EndLogPos.Index <= permittedIndex {
+			continue
+		}
+		timerIsDue := earliest(timers.earliestCleaning(), timers.askPermission).isDue(c.deadlines.clockMillis)
+		relievesFullDisk := isSealed && c.inventory.mayFreeSpace(s)
+		mustCleanSoon := timerIsDue || relievesFullDisk || s.StartLogPos.Index < urgentUpTo
+		if !mustCleanSoon {
+			continue
+		}
+		lastIndex := s.EndLogPos.Index
+		if isActive := !isSealed && i == len(all)-1; isActive {
+			var err error
+			lastIndex, err = c.log.Roll()
+			if fatal := c.logUnlessFatal(err); fatal != nil {
+				return fatal
+			}
+		}
+		next.CleanUpToIndex = max(next.CleanUpToIndex, lastIndex)
+	}
+	return nil
+}
+
+// urgentUpTo returns the entry index up to which segments must be cleaned even if their own deadlines are far away.
+func (c *Cleaner) urgentUpTo() uint64 {
+	return max(
+		c.watermarks.MustCompactUpTo(c.progress.compacted()), // to catch up with the other nodes
+		c.compactor.tombstones.lastTurnedOnIndex,             // tombstones wait for the entry that turned compaction on
+		c.deadlines.abortedDue(),                             // to remove aborted batches
+	)
 }
 
 // Needs returns what the cleaner needs from the leader.
@@ -113,20 +130,15 @@ type Delay struct {
 
 // Delay reports whether the cleaner has missed a deadline for erasing or compacting records, and why.
 func (c *Cleaner) Delay() Delay {
-	now := c.o.Now().Milliseconds()
+	now := c.opts.Now().Milliseconds()
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	s := &c.schedule
-	// Even if no deadline is missed, report how long tombstones have waited for other nodes, and which topics are hard
-	// to compact.
-	if !s.earliestTimer.running || now <= s.earliestTimer.deadline {
-		return Delay{Tombstones: s.tombstoneWait, Topics: s.topics}
+	delay := Delay{Tombstones: s.tombstoneWait, Topics: s.topics} // reported even if no deadline is missed
+	if s.earliestTimer.running && now > s.earliestTimer.deadline {
+		delay.Overdue = time.Duration(now-s.earliestTimer.deadline) * time.Millisecond
+		delay.Waiting = s.CleanUpToIndex > 0 // for the leader's permission to rewrite segments
+		delay.Err = s.obstacle
 	}
-	return Delay{
-		Tombstones: s.tombstoneWait,
-		Topics:     s.topics,
-		Overdue:    time.Duration(now-s.earliestTimer.deadline) * time.Millisecond,
-		Waiting:    s.CleanUpToIndex > 0, // for the leader's permission to rewrite segments
-		Err:        s.obstacle,
-	}
+	return delay
 }

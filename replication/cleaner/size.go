@@ -84,36 +84,35 @@ func (s *sizes) endPass() {
 
 // localUsage returns u with Start advanced to the partition's local log start offset, which excludes tiered records.
 func localUsage(topics *catalog.Reader, partition uint32, u catalog.Usage) catalog.Usage {
-	objects, _ := topics.Objects().Live(partition) // fails only while the catalog loads; all records then count as local
+	// This fails only while the catalog loads. All records then count as local.
+	objects, _ := topics.Objects().Live(partition)
 	u.Start = min(max(u.Start, objects.End()), u.End)
 	return u
 }
 
 // Size estimates how many bytes of readable batches a partition has on this node's disk. u holds its current offsets,
-// and the bytes that were ever appended. The result is exact if no record was ever removed.
-//
-// Otherwise Size scales the cleaner's last measurement. For example, if offsets 0 to 100 took 1,000 bytes, and the
-// partition now starts at 40, the result is 600. Scaling would be wrong if the offsets have large gaps, so the size of
-// such a partition shrinks only with the next measurement.
+// and the bytes that were ever appended. The result is exact if no record was ever removed. Otherwise it is the
+// cleaner's last measurement, adjusted for the appends and the retention since then.
 func (c *Cleaner) Size(partition uint32, u catalog.Usage) uint64 {
 	u = localUsage(c.catalog, partition, u)
-	// Given the size of the batches from an offset on, this estimates how much of it lies after u.Start.
-	remaining := func(offset, bytes uint64) uint64 {
-		// More offsets than bytes means that the offsets have large gaps.
-		if sparse := u.End > u.Bytes; sparse && u.Start < u.End {
-			return bytes
-		}
-		return prorate(bytes, u.End-u.Start, u.End-offset)
+	var measured size
+	found := false
+	if sizes := c.sizes.measured.Load(); sizes != nil {
+		measured, found = (*sizes)[partition]
 	}
-	average := remaining(0, u.Bytes)
-	sizes := c.sizes.measured.Load()
-	if sizes == nil {
-		return average
+	if newerThanUsage := measured.Start > u.Start || measured.Bytes > u.Bytes; !found || newerThanUsage {
+		return retainedBytes(u, 0, u.Bytes) // estimate from all that was appended since offset 0
 	}
-	s, measured := (*sizes)[partition]
-	if !measured || s.Start > u.Start || s.Bytes > u.Bytes { // there is no measurement, or it is newer than u
-		return average
+	appendedSince := u.Bytes - measured.Bytes
+	return min(retainedBytes(u, measured.Start, measured.live+appendedSince), u.Bytes)
+}
+
+// retainedBytes estimates a partition's size after its start offset has moved from oldStart to u.Start. For example, if
+// offsets 0 to 100 took 1,000 bytes, and the partition now starts at 40, the result is 600.
+func retainedBytes(u catalog.Usage, oldStart, oldBytes uint64) uint64 {
+	hasLargeGaps := u.End > u.Bytes // more offsets than bytes were ever appended
+	if hasLargeGaps && u.Start < u.End {
+		return oldBytes // scaling by offsets would be wrong
 	}
-	bytes := remaining(s.Start, s.live+u.Bytes-s.Bytes) // the measured size, plus what was appended since
-	return min(bytes, u.Bytes)
+	return prorate(oldBytes, u.End-u.Start, u.End-oldStart)
 }

@@ -18,7 +18,7 @@ var errStuck = errors.New(
 
 // strip returns a batch without the records before startOffset, or nil if it has no others. The result is valid until
 // the next call of a method of o.
-func (o *obsolete) strip(row batch.Row, body []byte, startOffset uint64) ([]byte, error) {
+func (o *obsoleteRecords) strip(row batch.Row, body []byte, startOffset uint64) ([]byte, error) {
 	b, _, err := o.openBatch(row, body)
 	if err != nil {
 		return nil, err
@@ -74,7 +74,7 @@ func beginsAt(b *storage.PartitionBatch, lease storage.Lease, startOffset uint64
 	if err != nil {
 		return false
 	}
-	records, _, err := new(obsolete).openBatch(batch.Row{Offset: b.Offset}, body) // decompresses it if necessary
+	records, _, err := new(obsoleteRecords).openBatch(batch.Row{Offset: b.Offset}, body) // decompresses it if necessary
 	if err != nil {
 		return false
 	}

@@ -15,11 +15,14 @@ type tombstoneRange struct {
 	waitingSince          int64 // since when the oldest one has waited for all nodes to compact past it, or 0
 }
 
-// add extends the range to include the log entry with this index. In an empty range, both ends are 0.
-func (r *tombstoneRange) add(index uint64) {
+// include extends the range to include the log entry with this index. In an empty range, both ends are 0.
+func (r *tombstoneRange) include(index uint64) {
 	r.firstIndex = min(cmp.Or(r.firstIndex, index), index)
 	r.lastIndex = max(r.lastIndex, index)
 }
+
+// middleIndex returns the entry index halfway through the range.
+func (r *tombstoneRange) middleIndex() uint64 { return r.firstIndex + (r.lastIndex-r.firstIndex)/2 }
 
 // noteTombstones updates the range of log entries in which a topic may have tombstones. A compaction has just searched
 // the entries up to searchedIndex, and has left tombstones in the range kept. The new range covers kept and the
@@ -27,8 +30,8 @@ func (r *tombstoneRange) add(index uint64) {
 func (l *ledger) noteTombstones(topic uint32, kept tombstoneRange, searchedIndex uint64) {
 	old := l.tombstones[topic]
 	if old.lastIndex > searchedIndex {
-		kept.add(max(old.firstIndex, searchedIndex+1))
-		kept.add(old.lastIndex)
+		kept.include(max(old.firstIndex, searchedIndex+1))
+		kept.include(old.lastIndex)
 	}
 	if kept.firstIndex == 0 { // the range is empty
 		delete(l.tombstones, topic)
@@ -49,8 +52,8 @@ func (w *workspace) tombstonesRemovableUpTo(t *catalog.Compactable) uint64 {
 	return t.TombstonesRemovableUpTo(permitted, compacted)
 }
 
-// tombstoneSummary describes the tombstones of all topics.
-type tombstoneSummary struct {
+// tombstoneStatus describes the tombstones of all topics.
+type tombstoneStatus struct {
 	// removableTopics counts the topics with tombstones that can be removed now. mostlyRemovableTopics counts those
 	// that can lose about half or more: if a topic's tombstones lie in entries 100 to 200, removal must be allowed up
 	// to entry 150.
@@ -65,48 +68,51 @@ type tombstoneSummary struct {
 // watchTombstones checks which topics have tombstones that can be removed now, and sets the deadline for removing them.
 // A tombstone can go once all nodes have compacted past it, and delete.retention.ms has passed since. The result counts
 // these topics, and says whether others still wait for a slow node.
-func (c *compactor) watchTombstones() (sum tombstoneSummary, err error) {
-	var bound, longestWait int64
-	for id, r := range c.ledger.tombstones {
-		t, err := c.catalog.Compaction().Partition(id)
+func (c *compactor) watchTombstones() (status tombstoneStatus, err error) {
+	now := c.deadlines.clockMillis
+	var allowedMillis, longestWaitMillis int64
+	for id, tombstones := range c.ledger.tombstones {
+		topic, err := c.catalog.Compaction().Partition(id)
 		if err != nil {
-			return sum, err
+			return status, err
 		}
-		if !t.Compact {
+		if !topic.Compact {
 			delete(c.ledger.tombstones, id)
 			continue
 		}
-		// The topic's tombstones lie in the entries from r.firstIndex to r.lastIndex. Those up to entry removable can
-		// go now. None can go until all nodes have compacted past the oldest, and past t.TurnedOnIndex, which turned
-		// compaction on.
-		first, removable := max(r.firstIndex, t.TurnedOnIndex), c.tombstonesRemovableUpTo(&t)
-		sum.lastTurnedOnIndex = max(sum.lastTurnedOnIndex, t.TurnedOnIndex)
-		switch h := c.ledger.lagging[id]; {
-		case removable < r.firstIndex:
+		status.lastTurnedOnIndex = max(status.lastTurnedOnIndex, topic.TurnedOnIndex)
+		// All nodes must compact past the oldest tombstone, and past the entry that turned compaction on.
+		awaitedIndex := max(tombstones.firstIndex, topic.TurnedOnIndex)
+		if removableUpTo := c.tombstonesRemovableUpTo(&topic); removableUpTo < tombstones.firstIndex {
 			// None can go yet. Nodes learn the time from the log, so ask the leader to append it when the wait ends.
-			c.deadlines.requestClockEntry(c.catalog.Clock().WhenTombstonesExpire(id, first, tombstoneMillis(&t.Policy)))
-		case h != nil && (h.reason.expensive() || h.reason.needsRetry()): // slow or failed: scheduled separately
-		default:
-			// Some can go. bound becomes the shortest time that any such topic allows for the removal.
-			bound = shorter(bound, c.compactionBound(&t.Policy))
-			sum.removableTopics++
-			if removable >= r.firstIndex+(r.lastIndex-r.firstIndex)/2 {
-				sum.mostlyRemovableTopics++
+			expiresAt := c.catalog.Clock().WhenTombstonesExpire(id, awaitedIndex, tombstoneMillis(&topic.Policy))
+			c.deadlines.requestClockEntry(expiresAt)
+		} else if !c.ledger.isScheduledSeparately(id) {
+			allowedMillis = shorter(allowedMillis, c.compactionTimeLimit(&topic.Policy))
+			status.removableTopics++
+			if removableUpTo >= tombstones.middleIndex() {
+				status.mostlyRemovableTopics++
 			}
 		}
-		// Measure how long the topic has waited for the slowest node, so that a long delay can be reported.
-		if first > c.watermarks.TombstoneLimit.Of(id) {
-			r.waitingSince = cmp.Or(r.waitingSince, c.deadlines.clockMillis)
-			sum.waiting = true
-			longestWait = max(longestWait, c.deadlines.clockMillis-r.waitingSince)
+		if compactedByAllNodes := c.watermarks.TombstoneLimit.Of(id); compactedByAllNodes < awaitedIndex {
+			tombstones.waitingSince = cmp.Or(tombstones.waitingSince, now)
+			status.waiting = true
+			longestWaitMillis = max(longestWaitMillis, now-tombstones.waitingSince)
 		} else {
-			r.waitingSince = 0
+			tombstones.waitingSince = 0
 		}
-		c.ledger.tombstones[id] = r
+		c.ledger.tombstones[id] = tombstones
 	}
-	c.deadlines.tombstoneTimer = c.deadlines.updateTimer(c.deadlines.tombstoneTimer, c.deadlines.clockMillis, bound)
-	if longestWait > c.defaultCompactionBound() {
-		sum.delay = time.Duration(longestWait) * time.Millisecond
+	c.deadlines.tombstoneTimer = c.deadlines.updateTimer(c.deadlines.tombstoneTimer, now, allowedMillis)
+	if longestWaitMillis > c.defaultCompactionTimeLimit() {
+		status.delay = time.Duration(longestWaitMillis) * time.Millisecond
 	}
-	return sum, nil
+	return status, nil
+}
+
+// isScheduledSeparately reports whether a topic has its own schedule for compaction, because it is very slow to compact
+// or the last attempt has failed.
+func (l *ledger) isScheduledSeparately(topic uint32) bool {
+	lagging := l.lagging[topic]
+	return lagging != nil && (lagging.reason.expensive() || lagging.reason.needsRetry())
 }

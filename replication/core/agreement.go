@@ -50,7 +50,7 @@ func (c *Core) majorityReports(matches func(*Report) bool) bool {
 		}
 		return len(voters) == 0 || count > len(voters)/2
 	}
-	return c.solo != nil || majorityOf(c.conf().GetVoters()) && majorityOf(c.conf().GetVotersOutgoing())
+	return c.singleServer != nil || majorityOf(c.conf().GetVoters()) && majorityOf(c.conf().GetVotersOutgoing())
 }
 
 // majorityAgrees reports whether this leader may apply the retention limit that the function selects. It may if a

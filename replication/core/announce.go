@@ -15,10 +15,10 @@ import (
 // would use the old voters, and could block elections. The announcement is sent once per election timeout, and only
 // while there is no leader.
 func (c *Core) announceCommit() {
-	if !c.leaderless() || c.ticks%uint64(c.cfg.ElectionTicks) != 0 || len(c.raft.confs) == 0 {
+	if !c.leaderless() || c.ticks%uint64(c.cfg.ElectionTicks) != 0 || len(c.raftLog.confs) == 0 {
 		return
 	}
-	lastChange := c.raft.confs[len(c.raft.confs)-1].index
+	lastChange := c.raftLog.confs[len(c.raftLog.confs)-1].index
 	// If the cleaner has already processed that entry, announce the last cleaned entry instead. It is committed too.
 	committed, err := c.log.PositionAfter(max(lastChange, c.log.CleanedEnd().Index))
 	if err != nil {
@@ -37,7 +37,8 @@ func (c *Core) announceCommit() {
 // new commit index and restarts raft.
 func (c *Core) learnCommit(m *Message) {
 	c.processReady() // use the latest term and commit index
-	if c.err != nil || c.rawNode == nil || !c.leaderless() || m.Committed.Index <= max(c.state.commit, c.appliedIndex) {
+	alreadyKnown := m.Committed.Index <= max(c.state.commit, c.appliedIndex)
+	if c.err != nil || c.rawNode == nil || !c.leaderless() || alreadyKnown {
 		return
 	}
 	if len(c.tail.pendingWrites) > 0 {
@@ -48,11 +49,11 @@ func (c *Core) learnCommit(m *Message) {
 	}
 	// Adopt the sender's term. Otherwise this node might follow a leader of an older term, which may lack the entry.
 	if m.Term > c.state.term {
-		c.state.term, c.state.vote = m.Term, 0
+		c.state.term, c.state.vote = m.Term, raft.None
 	}
 	planted.Rare("election: learns a commit without a leader")
 	c.state.commit = m.Committed.Index
 	c.completeAll(ErrQuorumFailed)
-	c.role, c.rawNode, c.leader = raft.StateFollower, nil, 0
+	c.resetToFollower()
 	c.saveState(c.startOrFail)
 }

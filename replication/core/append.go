@@ -27,7 +27,8 @@ var (
 	ErrOverloaded = errors.New("too many appends are in flight; nothing was appended")
 
 	// ErrQuorumFailed reports that this node lost its leadership before the append was acknowledged.
-	ErrQuorumFailed = errors.New("leadership was lost before the append was acknowledged; the records may be in the log")
+	ErrQuorumFailed = errors.New(
+		"leadership was lost before the append was acknowledged; the records may be in the log")
 	// ErrReplicationTimeout reports that the append was not acknowledged in time.
 	ErrReplicationTimeout = errors.New("the append did not reach a quorum in time; the records may be in the log")
 	// ErrStopped reports that the core has failed or was closed.
@@ -199,7 +200,8 @@ func (a *Append) empty() bool {
 // parse decodes the header of each record batch in a.Data, and checks that the batches form a valid entry.
 func (a *Append) parse() (err error) {
 	// a.Data begins with free space for the entry's header. The batches follow it.
-	rest, records := a.Data[min(Headroom(len(a.Batches)), len(a.Data)):], int64(0)
+	rest := a.Data[min(Headroom(len(a.Batches)), len(a.Data)):]
+	var records int64
 	if limit := storage.MaxEntryBytes - batch.TableBytes(len(a.Batches)); len(rest) > limit {
 		return fmt.Errorf("append of %d bytes: %w (at most %d bytes)", len(rest), storage.ErrTooLarge, limit)
 	}
@@ -212,7 +214,8 @@ func (a *Append) parse() (err error) {
 		if b.header, err = batch.ParseHeader(rest[:b.Length]); err != nil {
 			return err
 		}
-		b.control, b.markers = batch.Control(rest), nil
+		b.control = batch.Control(rest)
+		b.markers = nil
 		if err := a.checkOffsets(b); err != nil {
 			return err
 		}
@@ -233,16 +236,17 @@ func (a *Append) parse() (err error) {
 }
 
 // checkOffsets validates the offsets of a batch. An ordinary batch must have a record at each of its offsets. A batch
-// imported from Kafka keeps its original offsets, so it may have holes, and may skip b.SkippedOffsets offsets before
-// it. It must name the end offset that it expects (Conditional), and be part of an atomic append (not Independent).
+// imported from Kafka keeps its original offsets, so it may have gaps within it and before it.
 func (a *Append) checkOffsets(b *Batch) error {
+	hasGaps := int64(b.header.Count) != int64(b.OffsetCount()) || b.SkippedOffsets > 0
+	hasProducer := b.header.ProducerID >= 0 || b.header.Transactional()
 	switch {
-	case !a.Imported && (int64(b.header.Count) != int64(b.OffsetCount()) || b.SkippedOffsets > 0):
+	case !a.Imported && hasGaps:
 		return fmt.Errorf("batch of %d records that takes up %d offsets: %w",
 			b.header.Count, b.SkippedOffsets+uint64(b.OffsetCount()), batch.ErrMalformed)
 	case !a.Imported:
 		return nil
-	case a.Independent || !b.Conditional || b.control || b.header.ProducerID >= 0 || b.header.Transactional():
+	case a.Independent || !b.Conditional || b.control || hasProducer:
 		return fmt.Errorf("%w: an imported batch must be conditional, "+
 			"and cannot be independent, a control batch, or a producer's", ErrInvalidAppend)
 	case b.SkippedOffsets > catalog.MaxImportOffset || b.ExpectedEnd > catalog.MaxImportOffset-b.SkippedOffsets:
@@ -263,7 +267,8 @@ func (a *Append) link() error {
 	last := make(map[uint32]*Batch, len(a.Batches))
 	for i := range a.Batches {
 		b := &a.Batches[i]
-		b.prevInPartition, last[b.Partition] = last[b.Partition], b
+		b.prevInPartition = last[b.Partition]
+		last[b.Partition] = b
 		for other := b.prevInPartition; other != nil && !a.Imported; other = other.prevInPartition {
 			if !a.Independent || b.SharesSequence(other) {
 				return fmt.Errorf("two batches for partition %d: %w: each partition can have one",
@@ -278,8 +283,9 @@ func (a *Append) link() error {
 // returns it in [Output.Appends].
 func (c *Core) Append(a *Append) {
 	defer c.recoverPanic()
+	a.startTick = c.ticks
 	// size is what the request counts against MaxInFlightBytes. For changes of topics it is an estimate.
-	a.startTick, a.size = c.ticks, max(len(a.Data), EnvelopeBytes)+len(a.topicChanges)*catalog.MaxName
+	a.size = max(len(a.Data), EnvelopeBytes) + len(a.topicChanges)*catalog.MaxName
 	switch {
 	case c.err != nil || c.closing:
 		a.Err = fmt.Errorf("%w: it is shutting down", ErrNotLeader)
@@ -313,9 +319,9 @@ func (c *Core) Append(a *Append) {
 // written.
 func (c *Core) inFlightBytes() int { return max(c.appends.bytes, c.tail.bytes) }
 
-// leads reports whether this node is the leader. A single server (c.solo) leads without running raft.
+// leads reports whether this node is the leader. A single server leads without running raft.
 func (c *Core) leads() bool {
-	return c.solo != nil || c.rawNode != nil && c.rawNode.BasicStatus().RaftState == raft.StateLeader
+	return c.singleServer != nil || c.rawNode != nil && c.rawNode.BasicStatus().RaftState == raft.StateLeader
 }
 
 // quorum returns the number of voters on which an append must be durable before it is acknowledged. With only one voter
@@ -342,7 +348,7 @@ func (c *Core) refusalFor(space FreeSpace) error {
 	switch {
 	case c.err != nil || !c.leads():
 		return nil
-	case c.solo == nil && !c.justElected() && len(c.inSync()) < c.quorum():
+	case c.singleServer == nil && !c.justElected() && len(c.inSync()) < c.quorum():
 		return ErrInsufficientISR
 	case !c.quorumHasSpace(space):
 		return ErrDiskFull
@@ -369,10 +375,10 @@ func (c *Core) propose(a *Append) {
 		c.appends.reject(a, c.leader, ErrNotLeader)
 		return
 	}
-	if c.solo != nil {
+	if c.singleServer != nil {
 		// This is a single server, which runs without raft. After a failed write, it waits until the writes behind that
 		// one have ended. If a second node is being added, it waits until it has started raft.
-		if c.solo.writeError != nil || c.pendingAdd != nil {
+		if c.singleServer.writeError != nil || c.pendingAdd != nil {
 			c.queue(a)
 			return
 		}
@@ -399,14 +405,18 @@ func (c *Core) propose(a *Append) {
 		return
 	}
 	data := c.encode(a)
-	if data == nil {
-		// encode has already completed, refused or queued the append.
-		return
+	switch {
+	case data == nil: // encode has already completed, refused or queued the append
+	case c.singleServer != nil:
+		c.appendWithoutRaft(a, data)
+	default:
+		c.proposeToRaft(a, data)
 	}
-	if c.solo != nil {
-		c.appendSolo(a, data)
-		return
-	}
+}
+
+// proposeToRaft passes the encoded entry of an append to raft, and reserves the offsets of its batches in the catalog
+// (the cluster's metadata). If raft drops the proposal, the append fails with ErrNotLeader.
+func (c *Core) proposeToRaft(a *Append, data []byte) {
 	a.term = c.rawNode.BasicStatus().GetTerm()
 	c.appends.proposed = append(c.appends.proposed, a) // before Propose, so that it is completed even if raft fails
 	if err := c.rawNode.Propose(data); err != nil {    // raft copies data
@@ -425,8 +435,8 @@ func (c *Core) propose(a *Append) {
 	// The catalog sees the entry only with raft's next Ready. Reserve its offsets, so that no other append gets them.
 	for i := range a.Batches {
 		if b := &a.Batches[i]; !b.leftOut() {
-			count := b.SkippedOffsets + uint64(b.OffsetCount()) // a batch imported from Kafka may skip b.SkippedOffsets offsets
-			if planted.Bug("gap not reserved") {                // a deliberate bug, only in test builds
+			count := b.SkippedOffsets + uint64(b.OffsetCount())
+			if planted.Bug("gap not reserved") { // a deliberate bug, only in test builds
 				count -= b.SkippedOffsets
 			}
 			c.catalog.Reserve(b.Partition, count)
@@ -464,16 +474,16 @@ func (c *Core) encode(a *Append) []byte {
 
 // encodeProposal returns the raft entry data for a change of metadata from NewControl, or nil if the change is refused.
 func (c *Core) encodeProposal(a *Append) []byte {
-	p := a.proposal
+	proposal := a.proposal
 	// A conditional change is checked against the catalog, which must first see all entries proposed so far.
-	if p.Conditional && !c.flushProposed(a) {
+	if proposal.Conditional && !c.syncCatalogOrReject(a) {
 		return nil
 	}
-	if p.Term != nil && *p.Term != c.term {
+	if proposal.Term != nil && *proposal.Term != c.term {
 		c.appends.reject(a, c.leader, ErrNotLeader)
 		return nil
 	}
-	body, err := c.catalog.Encode(p, catalog.Leader{Term: c.term, Incarnation: uint64(c.state.self)})
+	body, err := c.catalog.Encode(proposal, catalog.Leader{Term: c.term, Incarnation: uint64(c.state.self)})
 	if err != nil {
 		c.refuse(refusal{append: a, err: err})
 		return nil
@@ -499,27 +509,26 @@ func (c *Core) encodeBatches(a *Append) []byte {
 			})
 		}
 	}
-	// a.Data begins with free space for the entry's header and its table of batches. Skip the space for the rows of
-	// omitted batches, and then write the table and the header in place, so that the batches are not copied.
-	data := a.Data[Headroom(len(a.Batches))-Headroom(len(c.rows)):]
-	sum := batch.Checksum(batch.AppendTable(data[EnvelopeBytes:EnvelopeBytes], c.rows))
-	// The header has the entry's current checksum and its original one. They are equal until the entry is compacted.
-	appendEnveloped(data[:0], storage.KindBatches, sum, sum, nil)
+	// a.Data begins with free space for the entry's header and its table of batches. Write both there, so that the
+	// batches are not copied. The table is shorter than planned if batches were left out.
+	unusedBytes := Headroom(len(a.Batches)) - Headroom(len(c.rows))
+	data := a.Data[unusedBytes:]
+	table := batch.AppendTable(data[EnvelopeBytes:EnvelopeBytes], c.rows)
+	appendNewEnvelope(data[:0], storage.KindBatches, batch.Checksum(table))
 	return data
 }
 
 // controlData returns the raft entry data for a control (metadata) entry: its kind and checksums, followed by body.
 func controlData(body []byte) []byte {
-	sum := batch.Checksum(body)
-	// The header has two checksums: of the body as it is, and as it was first appended. They differ only after the log
-	// cleaner has removed a part of an entry.
-	return appendEnveloped(make([]byte, 0, EnvelopeBytes+len(body)), storage.KindControl, sum, sum, body)
+	data := make([]byte, 0, EnvelopeBytes+len(body))
+	data = appendNewEnvelope(data, storage.KindControl, batch.Checksum(body))
+	return append(data, body...)
 }
 
-// flushProposed brings the catalog (the metadata derived from the log) up to date with all entries proposed so far, so
-// that an append can be validated against it. If this node turns out to have lost its leadership, flushProposed rejects
-// the append and returns false.
-func (c *Core) flushProposed(a *Append) bool {
+// syncCatalogOrReject brings the catalog (the metadata derived from the log) up to date with all entries proposed so
+// far, so that an append can be validated against it. If this node turns out to have lost its leadership,
+// syncCatalogOrReject rejects the append and returns false.
+func (c *Core) syncCatalogOrReject(a *Append) bool {
 	c.processReady()
 	if c.err == nil && c.leads() {
 		return true
@@ -532,20 +541,22 @@ func (c *Core) flushProposed(a *Append) bool {
 // the batches already, or because it is refused.
 func (c *Core) assignOffsets(a *Append) bool {
 	// Sequence numbers can be checked only when the catalog has seen the producer's earlier proposals.
-	if c.appends.mayAffect(a) && !c.flushProposed(a) {
+	if c.appends.mayAffect(a) && !c.syncCatalogOrReject(a) {
 		return false
 	}
-	// leftOut counts the batches that stay out of the entry, because they are refused or are duplicates. duplicateIndex
-	// is the newest log entry that holds the original of a duplicate.
-	leftOut, duplicateIndex := 0, uint64(0)
-	var refused error
-	var markers []catalog.Marker // the transaction markers in the batches accepted so far
-	space := c.quorumHasSpace(SpaceForAll)
+	var (
+		leftOut        int              // number of batches that are refused or are duplicates
+		duplicateIndex uint64           // the newest log entry that holds the original of a duplicate
+		refused        error            // of the first refused batch
+		markers        []catalog.Marker // the transaction markers in the batches accepted so far
+	)
+	everythingFits := c.quorumHasSpace(SpaceForAll)
 	for i := range a.Batches {
 		b := &a.Batches[i]
-		b.Duplicate, b.Err = false, ErrDiskFull
+		b.Duplicate = false
+		b.Err = ErrDiskFull
 		// Disks that are too full for users' topics may still have space for a batch of an internal topic.
-		if space || c.quorumHasSpace(c.freeSpaceForBatch(b)) {
+		if everythingFits || c.quorumHasSpace(c.freeSpaceForBatch(b)) {
 			b.Err = c.assignOffset(b, markers, &duplicateIndex)
 		}
 		if a.Imported && !errors.Is(b.Err, catalog.ErrUnknown) {
@@ -556,12 +567,17 @@ func (c *Core) assignOffsets(a *Append) bool {
 		} else {
 			markers = append(markers, b.markers...)
 		}
-		// An atomic (not Independent) append must consist either entirely of duplicates or entirely of new batches.
-		// Fail if some, but not all, of the i+1 batches so far are duplicates.
-		if b.Err == nil && !a.Independent && leftOut > 0 && leftOut <= i {
-			b.Err = fmt.Errorf("%w: only some of the batches were appended before", catalog.ErrGap)
+		refused = cmp.Or(refused, b.Err)
+		if a.Independent {
+			continue
 		}
-		if refused = cmp.Or(refused, b.Err); refused != nil && !a.Independent {
+		// An atomic append must consist either entirely of duplicates or entirely of new batches.
+		accepted := i + 1 - leftOut
+		if b.Err == nil && leftOut > 0 && accepted > 0 {
+			b.Err = fmt.Errorf("%w: only some of the batches were appended before", catalog.ErrGap)
+			refused = b.Err
+		}
+		if refused != nil {
 			c.refuse(refusal{append: a, err: refused})
 			return false
 		}
@@ -646,8 +662,8 @@ func (c *Core) assignOffset(b *Batch, markers []catalog.Marker, duplicateIndex *
 	if b.BaseOffset, err = c.catalog.EndOffset(b.Partition); err != nil {
 		return err
 	}
-	// b.prevInPartition is the entry's previous batch for the same partition. If that one was left out, a control batch
-	// after it must fail too. The check of b.ExpectedEnd below is not enough, because the offset could match by chance.
+	// A control batch must fail together with the records before it. The check of b.ExpectedEnd below is not enough,
+	// because the offset could match by chance.
 	if b.control && b.prevInPartition != nil && b.prevInPartition.leftOut() {
 		return fmt.Errorf("%w: the records before the control batch were refused", storage.ErrNotAtEnd)
 	}
@@ -662,12 +678,14 @@ func (c *Core) assignOffset(b *Batch, markers []catalog.Marker, duplicateIndex *
 		if err := c.catalog.CheckTransaction(&b.header, markers); err != nil {
 			return err
 		}
-		first, at, duplicate, err := c.catalog.CheckProducer(b.Sender, b.Partition, &b.header)
+		originalOffset, originalIndex, duplicate, err := c.catalog.CheckProducer(b.Sender, b.Partition, &b.header)
 		if err != nil {
 			return err
 		}
 		if duplicate {
-			b.BaseOffset, b.Duplicate, *duplicateIndex = first, true, max(*duplicateIndex, at)
+			b.Duplicate = true
+			b.BaseOffset = originalOffset
+			*duplicateIndex = max(*duplicateIndex, originalIndex)
 			return nil
 		}
 	}
@@ -680,19 +698,17 @@ func (c *Core) assignOffset(b *Batch, markers []catalog.Marker, duplicateIndex *
 }
 
 // minCopies returns a lower bound for the number of voters that have the entry at index on disk once it is committed.
-//
-// A leader needs this if it appends an entry, is deposed, and then learns that the entry was committed. It may
-// acknowledge the entry only if the configured quorum has it, which can be more than a majority. But the followers no
-// longer report to it, so it uses this bound.
-//
-// Whichever leader commits the entry needs a majority of the current voters, or of the previous voters if it has not
-// applied the last change of membership yet. So the result is the smaller of these two majorities.
+// A deposed leader needs it to tell whether its last appends have reached the configured quorum, because the followers
+// no longer report to it.
 func (c *Core) minCopies(index uint64) int {
-	if newest := c.raft.confs[len(c.raft.confs)-1].index; c.membership.pendingConfIndex > c.raft.applied || index <= newest {
-		// A change of membership is in progress or follows the entry, so the deciding voters are unknown.
-		return 1
+	lastConfChange := c.raftLog.confs[len(c.raftLog.confs)-1].index
+	if c.confChangePending() || index <= lastConfChange {
+		return 1 // the membership changes, so it is unknown which voters commit the entry
 	}
-	return min(len(c.conf().GetVoters()), c.membership.formerVoterCount)/2 + 1
+	// A commit needs a majority of the current voters, or of the former ones if the committing leader has not applied
+	// the last change of membership yet.
+	voters := min(len(c.conf().GetVoters()), c.membership.formerVoterCount)
+	return voters/2 + 1
 }
 
 // voterMatchIndexes returns, for each voter, the index up to which its durable log equals the leader's. The largest
@@ -731,7 +747,7 @@ func (c *Core) awaitQuorum(a *Append, p *tailEntry) {
 		c.topicChanges.index = p.index
 	}
 	switch {
-	case c.solo == nil:
+	case c.singleServer == nil:
 		// The node is part of a cluster. If it is deposed, followers stop telling it whether they have the entry. So
 		// note now how many copies a commit guarantees, to compare that with the configured quorum later.
 		a.minCopies = c.minCopies(p.index)

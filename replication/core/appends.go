@@ -73,8 +73,10 @@ func (s *appends) mayAffect(a *Append) bool {
 func (s *appends) takeProposed(e *pb.Entry) *Append {
 	for len(s.proposed) > 0 {
 		a := s.proposed[0]
-		if a.term > e.GetTerm() || a.term == e.GetTerm() && (e.GetType() != pb.EntryNormal || len(e.GetData()) == 0) {
-			return nil // e is from an earlier leader, or is a change of membership or a new leader's empty entry
+		fromEarlierLeader := e.GetTerm() < a.term
+		madeByRaft := e.GetType() != pb.EntryNormal || len(e.GetData()) == 0 // a membership change or a leader's no-op
+		if fromEarlierLeader || e.GetTerm() == a.term && madeByRaft {
+			return nil
 		}
 		s.proposed = slices.Delete(s.proposed, 0, 1)
 		if a.term == e.GetTerm() {
@@ -103,6 +105,20 @@ func (s *appends) acknowledge(lastIndex uint64, matches []uint64) {
 		n++
 	}
 	s.awaitingQuorum = slices.Delete(s.awaitingQuorum, 0, n)
+}
+
+// completeUnreplicated completes a single server's pending appends up to and including lastIndex, with the result of
+// their disk write.
+func (s *appends) completeUnreplicated(lastIndex uint64, writeErr error) {
+	pending := s.awaitingQuorum
+	n := 0
+	for ; n < len(pending) && pending[n].Index <= lastIndex; n++ {
+		if writeErr == nil {
+			pending[n].Copies = 1
+		}
+		s.complete(pending[n], writeErr)
+	}
+	s.awaitingQuorum = slices.Delete(pending, 0, n)
 }
 
 // loseLeadership handles the unfinished appends when this node stops leading. Those whose entries are already in the

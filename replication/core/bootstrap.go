@@ -25,7 +25,7 @@ import (
 // contact records, during the bootstrap of a cluster, another node's raft id and when it was last heard from.
 type contact struct {
 	peer          PeerID
-	lastHeardTick uint64 // tick
+	lastHeardTick uint64
 }
 
 // bootstrap is what a node knows about the other nodes while they form a new cluster.
@@ -48,12 +48,11 @@ func initialPosition(cluster uint64) storage.Position {
 // tickBootstrap lets a node that is in no cluster yet greet the other nodes. When all have responded, the node with the
 // lowest number begins to bootstrap the cluster.
 func (c *Core) tickBootstrap() {
-	if c.state.phase >= phaseActive || len(c.tail.pendingWrites) > 0 || c.ticks%helloTicks != 0 {
+	if c.state.inCluster() || len(c.tail.pendingWrites) > 0 || c.ticks%helloTicks != 0 {
 		return
 	}
 	for _, n := range c.others() {
-		// The response repeats the nonce. Mixing in the tick lets this node tell how old a response is.
-		c.sendHello(n, KindHello, c.nonce^c.ticks)
+		c.sendHello(n, KindHello, c.helloNonce())
 	}
 	if c.coordinatesBootstrap() && len(c.missingNodes()) == 0 && c.mayBootstrap() {
 		c.requestPromises()
@@ -80,11 +79,15 @@ func (c *Core) sendHello(n NodeID, kind Kind, nonce uint64) {
 	})
 }
 
-// respondsToRecentHello reports whether m is the response to one of this node's last few KindHello messages, whose
-// nonce encodes the tick at which they were sent. An older response may come from a cluster that no longer exists.
+// helloNonce returns the nonce for a KindHello message. The response repeats it, so mixing in the current tick lets
+// this node tell how old a response is.
+func (c *Core) helloNonce() uint64 { return c.nonce ^ c.ticks }
+
+// respondsToRecentHello reports whether m is the response to one of this node's last few KindHello messages. An older
+// response may come from a cluster that no longer exists.
 func (c *Core) respondsToRecentHello(m *Message) bool {
-	// The hello's nonce was c.nonce XOR the tick, so another XOR yields that tick.
-	return m.Kind == KindWelcome && c.ticks-(m.Nonce^c.nonce) <= 5*helloTicks
+	sentTick := m.Nonce ^ c.nonce // the hello's nonce was c.nonce XOR the tick
+	return m.Kind == KindWelcome && c.ticks-sentTick <= 5*helloTicks
 }
 
 // missingNodes returns the configured nodes that the bootstrap is waiting for, because they have not been heard from
@@ -107,8 +110,7 @@ func (c *Core) requestPromises() {
 		initialVoters = append(initialVoters, c.bootstrap.contacts[n].peer)
 	}
 	if c.state.phase != phasePromised || !slices.Equal(c.state.initialVoters, initialVoters) {
-		// The low bit is set because cluster id 0 means no cluster.
-		c.promise(c.cfg.Rand.Uint64()|1, initialVoters, nil)
+		c.promise(newClusterID(c.cfg.Rand), initialVoters, nil)
 		c.bootstrap.promised = map[NodeID]bool{}
 		return // the next call asks the others
 	}
@@ -123,7 +125,9 @@ func (c *Core) requestPromises() {
 // promise saves that this node agrees to form the given cluster with these voters. It calls onSaved, which may be nil,
 // when the promise is durable.
 func (c *Core) promise(cluster uint64, initialVoters []PeerID, onSaved func()) {
-	c.state.phase, c.state.cluster, c.state.initialVoters = phasePromised, cluster, initialVoters
+	c.state.phase = phasePromised
+	c.state.cluster = cluster
+	c.state.initialVoters = initialVoters
 	c.catalog.SetCluster(cluster)
 	c.saveState(onSaved)
 }
@@ -143,14 +147,17 @@ func (c *Core) bootstrapIfPromised() {
 func (c *Core) becomeInitialVoter() {
 	var voters []uint64
 	c.state.nodeList = nodeList{}
+	configured := nodeList{nodes: c.cfg.Nodes}
 	for _, p := range c.state.initialVoters {
 		voters = append(voters, uint64(p))
-		n, _ := (&nodeList{nodes: c.cfg.Nodes}).get(p.Node())
+		n, _ := configured.get(p.Node())
 		c.state.nodeList = c.state.nodeList.with(Node{p.Node(), n.Address})
 	}
 	// A new log begins after entry 1, which stands for the initial membership and counts as committed in term 1.
 	position := initialPosition(c.state.cluster)
-	c.state.phase, c.state.term, c.state.commit, c.state.applied = phaseActive, 1, position.Index, position.Index
+	c.state.phase = phaseActive
+	c.state.term = position.Term
+	c.state.commit, c.state.applied = position.Index, position.Index
 	c.state.confs = []confAt{{position.Index, pb.EnsureConfState(&pb.ConfState{Voters: voters})}}
 	c.nodesChanged = true
 	if c.cfg.Unsynced {
@@ -171,14 +178,9 @@ func (c *Core) becomeInitialVoter() {
 // itself with KindHello, and gets a KindWelcome in return. The node with the lowest number then asks the others to
 // promise to be initial voters (KindPromise). Each saves its promise, and responds with KindPromised.
 func (c *Core) stepBootstrap(m *Message) {
-	if c.state.phase >= phaseActive {
-		// This node is in a cluster already. It says so once that is durable.
-		if m.Kind == KindHello && (len(c.tail.pendingWrites) == 0 || c.rawNode != nil) {
-			c.sendHello(m.From, KindWelcome, m.Nonce)
-		}
-		if m.Kind == KindHello && m.Cluster == c.state.cluster && c.leaderless() {
-			// A leader invites this node, which was removed and then added again.
-			c.post(&Message{Kind: KindJoin, To: m.From})
+	if c.state.inCluster() {
+		if m.Kind == KindHello {
+			c.answerHelloAsMember(m)
 		}
 		return
 	}
@@ -209,6 +211,18 @@ func (c *Core) stepBootstrap(m *Message) {
 			c.bootstrap.promised[m.From] = true
 			c.bootstrapIfPromised()
 		}
+	}
+}
+
+// answerHelloAsMember responds to another node's introduction when this node is in a cluster already.
+func (c *Core) answerHelloAsMember(hello *Message) {
+	membershipIsDurable := len(c.tail.pendingWrites) == 0 || c.rawNode != nil
+	if membershipIsDurable {
+		c.sendHello(hello.From, KindWelcome, hello.Nonce)
+	}
+	if hello.Cluster == c.state.cluster && c.leaderless() {
+		// The hello is a leader's invitation to this node, which was removed and then added again.
+		c.post(&Message{Kind: KindJoin, To: hello.From})
 	}
 }
 
@@ -251,11 +265,11 @@ func (c *Core) joinCluster(m *Message) {
 	c.rejoinWithNewID()
 }
 
-// bootstrapSolo creates a cluster of one node in two steps: it saves the node's raft id, and then appends the entry
-// that makes this id the only voter. If the node crashes in between, the next attempt uses the same id.
-func (c *Core) bootstrapSolo() error {
-	// Refuse a log to which another program has written metadata entries.
-	if err := c.checkForeignMetadata(c.log.CleanedEnd().Index+1, 0); err != nil {
+// bootstrapSingleServer creates a cluster of one node in two steps: it saves the node's raft id, and then appends the
+// entry that makes this id the only voter. If the node crashes in between, the next attempt uses the same id.
+func (c *Core) bootstrapSingleServer() error {
+	const noTrustedTerm = 0
+	if err := c.checkForeignMetadata(c.log.CleanedEnd().Index+1, noTrustedTerm); err != nil {
 		return err
 	}
 	if c.state.phase < phasePromised && c.log.LastPosition().Index > 0 {
@@ -263,12 +277,12 @@ func (c *Core) bootstrapSolo() error {
 		return fmt.Errorf("%w: %w", storage.ErrCorrupt, ErrStateLost)
 	}
 	c.makeVisible(c.log.LastPosition().Index)
-	if c.state.phase == phasePromised && slices.Equal(c.state.initialVoters, []PeerID{c.state.self}) {
-		// An earlier attempt has saved the id (phasePromised), so only the second step is left.
+	voters := []PeerID{c.state.self}
+	savedByEarlierAttempt := c.state.phase == phasePromised && slices.Equal(c.state.initialVoters, voters)
+	if savedByEarlierAttempt {
 		c.appendFirstVoter()
 	} else {
-		// Draw a cluster id, which must not be 0, and save it together with the raft id.
-		c.promise(c.cfg.Rand.Uint64()|1, []PeerID{c.state.self}, c.appendFirstVoter)
+		c.promise(newClusterID(c.cfg.Rand), voters, c.appendFirstVoter) // saves the ids, and then appends
 	}
 	return nil
 }

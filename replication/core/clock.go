@@ -31,12 +31,13 @@ func (c *clock) read() int64 {
 	unix, uptime := c.now()
 	// steady is what the wall clock would show without a jump: the last result plus the monotonic time since.
 	steady := c.unix + uptime - c.uptime
-	step := steady > minValidTime && unix > steady+maxClockJump
+	jumped := steady > minValidTime && unix > steady+maxClockJump
 	switch {
-	case !step: // no jump, or the clock was corrected
+	case !jumped:
 		c.jumpedAt = 0
 	case c.jumpedAt == 0: // a new jump: start to ignore it
-		c.jumpedAt, unix = uptime, steady
+		c.jumpedAt = uptime
+		unix = steady
 	case uptime < c.jumpedAt+jumpProbation: // keep ignoring it; afterwards, the new time is accepted
 		unix = steady
 	}
@@ -54,23 +55,18 @@ func (c *Core) Clocks() (low, high int64, ok bool) {
 	if planted.Bug("one wrong clock") {
 		return own, own, own > 0
 	}
-	if c.solo == nil && c.raft == nil { // the node has no membership, for example after it has given up its log
-		return 0, 0, false
+	if c.singleServer == nil && c.raftLog == nil {
+		return 0, 0, false // the node has no membership, for example after it has given up its log
 	}
 	voters := c.conf().GetVoters()
 	var known []int64
 	for _, id := range voters {
-		p := PeerID(id)
-		t := own
-		if p != c.state.self {
-			t = 0
-			if m := c.membership.peer(p); c.heardRecently(p) && m.report.ClockMillis > 0 {
-				// Take the follower's last reported time, and add the time that has passed since the report.
-				t = m.report.ClockMillis + (c.retention.clock.uptime - m.reportUptime).Milliseconds()
-			}
+		millis := own
+		if p := PeerID(id); p != c.state.self {
+			millis = c.followerClockMillis(p)
 		}
-		if t > 0 {
-			known = append(known, t)
+		if millis > 0 {
+			known = append(known, millis)
 		}
 	}
 	majority := len(voters)/2 + 1
@@ -80,4 +76,15 @@ func (c *Core) Clocks() (low, high int64, ok bool) {
 	slices.Sort(known)
 	// A majority of the clocks show at least low, and a majority show at most high. With 3 of 3, both are the median.
 	return known[len(known)-majority], known[majority-1], true
+}
+
+// followerClockMillis estimates what a follower's clock shows now, from the time in its last report and the age of that
+// report. It returns 0 if the follower is silent, or does not know the time.
+func (c *Core) followerClockMillis(id PeerID) int64 {
+	follower := c.membership.peer(id)
+	if !c.heardRecently(id) || follower.report.ClockMillis <= 0 {
+		return 0
+	}
+	reportAge := c.retention.clock.uptime - follower.reportUptime
+	return follower.report.ClockMillis + reportAge.Milliseconds()
 }

@@ -93,8 +93,8 @@ const (
 // its term is encoded, and bits 4-5 how its index is. Bit 6 is set if the entry has data, even if the data is empty.
 const (
 	entryTypeMask   = 3 // 0: no type; otherwise the type plus 1
-	entryTermShift  = 2 // shift
-	entryIndexShift = 4 // shift
+	entryTermShift  = 2
+	entryIndexShift = 4
 	entryData       = 1 << 6
 	allEntryBits    = 1<<7 - 1
 
@@ -131,12 +131,7 @@ func (m *Message) Encode(headerBytes int) [][]byte {
 	case KindPromise, KindPromised:
 		b = appendIDs(b, m.InitialVoters)
 	case KindReport:
-		r := &m.Report
-		b = field.AppendUvarints(b, r.FirstOffset, r.CommitOffset, r.EndOffset, r.LastIndex, uint64(r.ClockMillis))
-		b = r.CompactedUpTo.AppendTo(b)
-		b = field.AppendUvarints(b, uint64(r.FreeSpace), r.DamagedSegmentEnd, r.WantsCleanUpTo, uint64(r.WakeAtMillis), r.AbortsPurgedUpTo)
-		b = append(b, byte(r.MaxLevel))
-		b = field.AppendUvarints(b, r.SeenClaim, r.Retention.Millis, r.Retention.Bytes, r.Retention.BucketKeepMillis)
+		b = appendReport(b, &m.Report)
 	case KindFetch, KindStateTransfer:
 		b = field.AppendUvarints(b, m.FirstIndex, m.LastIndex)
 	case KindCommitted:
@@ -151,6 +146,16 @@ func (m *Message) Encode(headerBytes int) [][]byte {
 	return [][]byte{b}
 }
 
+// appendReport appends the encoding of a follower's status report to b.
+func appendReport(b []byte, r *Report) []byte {
+	b = field.AppendUvarints(b, r.FirstOffset, r.CommitOffset, r.EndOffset, r.LastIndex, uint64(r.ClockMillis))
+	b = r.CompactedUpTo.AppendTo(b)
+	b = field.AppendUvarints(b,
+		uint64(r.FreeSpace), r.DamagedSegmentEnd, r.WantsCleanUpTo, uint64(r.WakeAtMillis), r.AbortsPurgedUpTo)
+	b = append(b, byte(r.MaxLevel))
+	return field.AppendUvarints(b, r.SeenClaim, r.Retention.Millis, r.Retention.Bytes, r.Retention.BucketKeepMillis)
+}
+
 // appendWithLength appends the length of data as a uvarint, and then data.
 func appendWithLength(b, data []byte) []byte {
 	return append(binary.AppendUvarint(b, uint64(len(data))), data...)
@@ -158,19 +163,22 @@ func appendWithLength(b, data []byte) []byte {
 
 // raftNumber describes how to encode one optional integer field of a raft message.
 type raftNumber struct {
-	bit   uint16 // says in the encoded mask that the field is present
-	id    bool   // the field is a node's raft id, which is encoded in 8 bytes; other fields are uvarints
-	field **uint64
+	bit      uint16 // says in the encoded mask that the field is present
+	isNodeID bool   // the field is a node's raft id, which is encoded in 8 bytes; other fields are uvarints
+	field    **uint64
 }
 
 // raftNumbers returns the optional integer fields of a raft message, in the order in which they are encoded.
-// Each element has the bit that marks the field as present, whether the field is a raft id (encoded in 8 bytes rather
-// than as a uvarint), and the field's address.
 func raftNumbers(m *pb.Message) [8]raftNumber {
 	return [8]raftNumber{
-		{hasTo, true, &m.To}, {hasFrom, true, &m.From}, {hasVote, true, &m.Vote},
-		{hasTerm, false, &m.Term}, {hasLogTerm, false, &m.LogTerm}, {hasIndex, false, &m.Index},
-		{hasCommit, false, &m.Commit}, {hasRejectHint, false, &m.RejectHint},
+		{bit: hasTo, field: &m.To, isNodeID: true},
+		{bit: hasFrom, field: &m.From, isNodeID: true},
+		{bit: hasVote, field: &m.Vote, isNodeID: true},
+		{bit: hasTerm, field: &m.Term},
+		{bit: hasLogTerm, field: &m.LogTerm},
+		{bit: hasIndex, field: &m.Index},
+		{bit: hasCommit, field: &m.Commit},
+		{bit: hasRejectHint, field: &m.RejectHint},
 	}
 }
 
@@ -186,87 +194,83 @@ func bitIf(set bool, bit uint16) uint16 {
 func appendRaft(b []byte, m *pb.Message) []byte {
 	// The two zero bytes are for the mask of the fields that are present, which is filled in at the end.
 	b = append(b, byte(m.GetType()), 0, 0)
-	hasAt := len(b) - 2
-	has := bitIf(m.Reject != nil, hasReject) | bitIf(m.GetReject(), isReject)
+	maskAt := len(b) - 2
+	presentFields := bitIf(m.Reject != nil, hasReject) | bitIf(m.GetReject(), isReject)
 	// raftNumbers lists the optional integer fields, each with its bit in the mask. Node ids take a fixed 8 bytes.
 	for _, n := range raftNumbers(m) {
 		if *n.field == nil {
 			continue
 		}
-		has |= n.bit
-		if n.id {
+		presentFields |= n.bit
+		if n.isNodeID {
 			b = binary.LittleEndian.AppendUint64(b, **n.field)
 		} else {
 			b = binary.AppendUvarint(b, **n.field)
 		}
 	}
 	if m.Context != nil {
-		has |= hasContext
+		presentFields |= hasContext
 		b = appendWithLength(b, m.Context)
 	}
 	if m.Snapshot != nil {
-		has |= hasSnapshot
+		presentFields |= hasSnapshot
 		data, _ := proto.Marshal(m.Snapshot) // cannot fail: it has no strings, and no required fields
 		b = appendWithLength(b, data)
 	}
-	binary.LittleEndian.PutUint16(b[hasAt:], has)
+	binary.LittleEndian.PutUint16(b[maskAt:], presentFields)
 	return b
 }
 
 // appendEntries encodes the headers of all entries after b, and then their data, and returns the message as a list of
-// buffers. If the body of entries[i] was still on the disk (isPlaceholder), loaded[i] supplies it. A header omits the
-// term if it is unchanged, and the index if it is the next one. The arguments term and index belong to the entry before
-// the first one.
-func appendEntries(b []byte, entries []*pb.Entry, loaded []storage.Entry, term, index uint64) [][]byte {
+// buffers. A header is a byte of flags, followed by the term and the index unless they follow from the previous entry,
+// and the length of the data. If entries[i] is a placeholder without a body, loaded[i] has the body from the disk.
+func appendEntries(b []byte, entries []*pb.Entry, loaded []storage.Entry, prevTerm, prevIndex uint64) [][]byte {
 	b = binary.AppendUvarint(b, uint64(len(entries)))
-	// small counts the bytes of short entries, which are copied into b. large counts the entries that are not copied.
-	small, large := 0, 0
+	var bytesToCopy, largeEntries int // large entries become buffers of their own, and the rest is copied into b
 	for i, e := range entries {
-		// Each header begins with a byte of flags, with two bits each for the type plus 1, the term and the index.
-		// entryTermShift and entryIndexShift are shifts. Their bits say that the value follows from the previous entry
-		// (numberImplied), or is written out (numberExplicit). The XORs below replace numberImplied with
-		// numberExplicit.
-		at := len(b)
+		flagsAt := len(b)
 		b = append(b, 0)
-		flags := byte(0)
+		var flags, mode byte
 		if e.Type != nil {
-			flags = byte(*e.Type+1) & entryTypeMask
+			flags = byte(*e.Type+1) & entryTypeMask // plus 1, because 0 means no type
 		}
 		if e.Term != nil {
-			flags |= numberImplied << entryTermShift
-			if *e.Term != term {
-				flags ^= (numberImplied ^ numberExplicit) << entryTermShift
-				b = binary.AppendUvarint(b, *e.Term)
-			}
-			term = *e.Term
+			b, mode = appendUnlessImplied(b, *e.Term, prevTerm)
+			flags |= mode << entryTermShift
+			prevTerm = *e.Term
 		}
 		if e.Index != nil {
-			flags |= numberImplied << entryIndexShift
-			index++
-			if *e.Index != index {
-				flags ^= (numberImplied ^ numberExplicit) << entryIndexShift
-				b = binary.AppendUvarint(b, *e.Index)
-			}
-			index = *e.Index
+			b, mode = appendUnlessImplied(b, *e.Index, prevIndex+1)
+			flags |= mode << entryIndexShift
+			prevIndex = *e.Index
 		}
-		head, data := 0, e.Data
+		prefixBytes, data := 0, e.Data
 		if i < len(loaded) && isPlaceholder(e) {
-			// A body from the disk lacks the prefix with its kind and checksums (the envelope). appendData adds it.
-			head, data = EnvelopeBytes, loaded[i].Body
+			// appendData will put the entry's kind and checksums in front of the body.
+			prefixBytes, data = EnvelopeBytes, loaded[i].Body
 		}
 		if data != nil {
 			flags |= entryData
-			b = binary.AppendUvarint(b, uint64(head+len(data)))
+			b = binary.AppendUvarint(b, uint64(prefixBytes+len(data)))
 		}
-		b[at] = flags
-		small += head
+		b[flagsAt] = flags
+		bytesToCopy += prefixBytes
 		if len(data) < copyBelowBytes {
-			small += len(data)
+			bytesToCopy += len(data)
 		} else {
-			large++
+			largeEntries++
 		}
 	}
-	return appendData(slices.Grow(b, small), entries, loaded, large)
+	return appendData(slices.Grow(b, bytesToCopy), entries, loaded, largeEntries)
+}
+
+// appendUnlessImplied appends an entry's term or index to b, unless it equals the value that the decoder infers from
+// the previous entry. mode tells the decoder which is the case.
+func appendUnlessImplied(b []byte, value, implied uint64) (_ []byte, mode byte) {
+	if value == implied {
+		return b, numberImplied
+	}
+	return binary.AppendUvarint(b, value), numberExplicit
 }
 
 // appendData adds the data of the entries to the encoded message b, and returns the message as a list of buffers. Short
@@ -382,23 +386,26 @@ func (r *messageReader) raft() *pb.Message {
 	case f.typ >= pb.MsgStorageAppend && f.typ <= pb.MsgStorageApplyResp:
 		r.Fail("raft messages of this type never leave a node")
 	}
-	// has is a mask of the fields that are present. isReject is the value of Reject, so it requires hasReject.
 	has := r.Uint16()
-	if has&^allFieldBits != 0 || has&(hasReject|isReject) == isReject {
+	rejectValueWithoutField := has&isReject != 0 && has&hasReject == 0
+	if has&^allFieldBits != 0 || rejectValueWithoutField {
 		r.Fail("unknown fields in a raft message")
 	}
 	// Read each integer field that is present into f, and point the message at it. Node ids take a fixed 8 bytes.
 	for i, n := range raftNumbers(m) {
-		switch {
-		case has&n.bit == 0:
-		case n.id:
-			f.numbers[i], *n.field = r.Uint64(), &f.numbers[i]
-		default:
-			f.numbers[i], *n.field = r.Uvarint(), &f.numbers[i]
+		if has&n.bit == 0 {
+			continue
 		}
+		if n.isNodeID {
+			f.numbers[i] = r.Uint64()
+		} else {
+			f.numbers[i] = r.Uvarint()
+		}
+		*n.field = &f.numbers[i]
 	}
 	if has&hasReject != 0 {
-		f.reject, m.Reject = has&isReject != 0, &f.reject
+		f.reject = has&isReject != 0
+		m.Reject = &f.reject
 	}
 	if has&hasContext != 0 {
 		m.Context = r.bytesWithLength()
@@ -462,52 +469,55 @@ func (r *messageReader) entries(term, index uint64) []*pb.Entry {
 	return entries
 }
 
-// entry decodes the header of an entry. The data of all entries follows the last header. term and index belong to the
-// previous entry, and are updated.
-func (r *messageReader) entry(f *entryFields, term, index *uint64) {
-	// The first byte has two bits each for the type plus 1, the term and the index. A term or index is absent
-	// (numberNone), follows from the previous entry, or is written out (numberExplicit).
-	first := r.Byte()
-	typ, termMode, indexMode := first&entryTypeMask, first>>entryTermShift&3, first>>entryIndexShift&3
-	if first&^allEntryBits != 0 || termMode > numberExplicit || indexMode > numberExplicit {
+// entry decodes the header of a raft entry into f. Its term and index are encoded relative to prevTerm and prevIndex,
+// which it updates. The data of all entries follows the last header.
+func (r *messageReader) entry(f *entryFields, prevTerm, prevIndex *uint64) {
+	flags := r.Byte()
+	// Two bits each say whether the number is absent, follows from the previous entry, or is written out.
+	termMode := flags >> entryTermShift & 0b11
+	indexMode := flags >> entryIndexShift & 0b11
+	if flags&^allEntryBits != 0 || termMode > numberExplicit || indexMode > numberExplicit {
 		r.Fail("unknown fields in an entry")
 	}
-	if typ > 0 {
-		f.typ = pb.EntryType(typ - 1)
+	if typePlusOne := flags & entryTypeMask; typePlusOne > 0 {
+		f.typ = pb.EntryType(typePlusOne - 1)
 		f.e.Type = &f.typ
 	}
 	if termMode != numberNone {
-		f.term, f.e.Term = *term, &f.term
+		f.term = *prevTerm
 		if termMode == numberExplicit {
-			if f.term = r.Uvarint(); f.term == *term {
+			if f.term = r.Uvarint(); f.term == *prevTerm {
 				r.Fail("the term of an entry is redundant")
 			}
 		}
-		*term = f.term
+		f.e.Term = &f.term
+		*prevTerm = f.term
 	}
 	if indexMode != numberNone {
-		f.index, f.e.Index = *index+1, &f.index
+		f.index = *prevIndex + 1
 		if indexMode == numberExplicit {
-			if f.index = r.Uvarint(); f.index == *index+1 {
+			if f.index = r.Uvarint(); f.index == *prevIndex+1 {
 				r.Fail("the index of an entry is redundant")
 			}
 		}
-		*index = f.index
+		f.e.Index = &f.index
+		*prevIndex = f.index
 	}
-	if first&entryData != 0 {
+	if flags&entryData != 0 {
 		n := r.Uvarint()
 		if n > math.MaxInt32 {
 			r.Fail("the data of an entry is too long")
 			n = 0
 		}
-		// An empty, non-nil Data tells the caller to fill it in.
-		f.length, f.e.Data = int(n), []byte{}
+		f.length = int(n)
+		f.e.Data = []byte{} // not nil, which tells the caller to fill it in
 	}
 }
 
 // report decodes the status report that a follower sends to its leader.
 func (r *messageReader) report() Report {
-	s := Report{FirstOffset: r.Uvarint(), CommitOffset: r.Uvarint(), EndOffset: r.Uvarint(), LastIndex: r.Uvarint(), ClockMillis: int64(r.Uvarint())}
+	s := Report{FirstOffset: r.Uvarint(), CommitOffset: r.Uvarint(), EndOffset: r.Uvarint(), LastIndex: r.Uvarint()}
+	s.ClockMillis = int64(r.Uvarint())
 	s.CompactedUpTo = watermark.ReadPerTopic(&r.Reader)
 	if s.FreeSpace = FreeSpace(r.Byte()); s.FreeSpace > SpaceForNone {
 		r.Fail("the level of free space is more than 2")
@@ -526,19 +536,28 @@ func (r *messageReader) report() Report {
 // entries to a node that is copying the log, and says how far the sender has cleaned them (m.Source).
 func (m *Message) appendStored(b []byte) [][]byte {
 	b = field.AppendUvarints(b, m.FirstIndex, m.LastIndex)
-	// One byte says whether entries follow (1) or the sender cannot supply them (0).
-	if m.Stored == nil {
-		return [][]byte{append(b, 0)}
+	hasEntries := m.Stored != nil
+	b = appendBool(b, hasEntries)
+	if !hasEntries {
+		return [][]byte{b}
 	}
-	s, from := m.Stored, &m.Source
-	// First come the sender's cleaning progress and the last index covered. Then come the positions at which its log
-	// begins and these entries end, their format and checksum seed, and the entries themselves, which are not copied.
-	b = from.CompactedUpTo.AppendTo(append(b, 1))
-	b = field.AppendUvarints(b, from.TombstoneLimitVersion, from.AbortsPurgedUpTo, from.AbortsForgottenUpTo, from.TieredUpTo, from.CleanedAsOf, s.ThroughIndex)
-	b = appendPosition(appendPosition(b, &m.Origin), &s.LastKnownLogPos)
-	b = append(b, s.Format)
-	b = binary.LittleEndian.AppendUint32(b, s.Seed)
-	return [][]byte{binary.AppendUvarint(b, uint64(len(s.Bytes))), s.Bytes}
+	b = appendCleaningProgress(b, &m.Source)
+	b = binary.AppendUvarint(b, m.Stored.ThroughIndex)
+	b = appendPosition(b, &m.Origin)
+	b = appendPosition(b, &m.Stored.LastKnownLogPos)
+	// The entries stay in their on-disk encoding, so they come with its version and the seed of their checksums.
+	b = append(b, m.Stored.Format)
+	b = binary.LittleEndian.AppendUint32(b, m.Stored.Seed)
+	b = binary.AppendUvarint(b, uint64(len(m.Stored.Bytes)))
+	return [][]byte{b, m.Stored.Bytes}
+}
+
+// appendCleaningProgress encodes the entry indexes that tell a recipient of entries which old values, tombstones,
+// aborted batches and tiered batches the sender may have removed.
+func appendCleaningProgress(b []byte, s *watermark.Source) []byte {
+	b = s.CompactedUpTo.AppendTo(b)
+	return field.AppendUvarints(b,
+		s.TombstoneLimitVersion, s.AbortsPurgedUpTo, s.AbortsForgottenUpTo, s.TieredUpTo, s.CleanedAsOf)
 }
 
 func appendPosition(b []byte, p *storage.Position) []byte {
@@ -548,22 +567,24 @@ func appendPosition(b []byte, p *storage.Position) []byte {
 // stored decodes the entries of a KindStored message (the response to a state transfer request) into m, together with
 // the description of how far the sender has cleaned its log.
 func (r *messageReader) stored(m *Message) {
-	if !r.Bool() {
-		// The sender could not supply the entries.
+	if hasEntries := r.Bool(); !hasEntries {
 		return
 	}
-	s, from := &storage.Stored{}, &m.Source
-	// These entry indexes tell the receiver which old values, tombstones, aborted batches and tiered batches the sender
-	// may have removed. watermark.Source describes each one.
-	from.CompactedUpTo, from.TombstoneLimitVersion = watermark.ReadPerTopic(&r.Reader), r.Uvarint()
-	from.AbortsPurgedUpTo, from.AbortsForgottenUpTo, from.TieredUpTo = r.Uvarint(), r.Uvarint(), r.Uvarint()
-	from.CleanedAsOf = r.Uvarint()
-	// Next come the last index that the response covers, where the sender's log begins, and where the copy can end.
-	m.Stored, s.ThroughIndex = s, r.Uvarint()
-	m.Origin, s.LastKnownLogPos = r.position(), r.position()
+	m.Source = watermark.Source{
+		CompactedUpTo:         watermark.ReadPerTopic(&r.Reader),
+		TombstoneLimitVersion: r.Uvarint(),
+		AbortsPurgedUpTo:      r.Uvarint(),
+		AbortsForgottenUpTo:   r.Uvarint(),
+		TieredUpTo:            r.Uvarint(),
+		CleanedAsOf:           r.Uvarint(),
+	}
+	m.Stored = &storage.Stored{ThroughIndex: r.Uvarint()}
+	m.Origin = r.position()
+	m.Stored.LastKnownLogPos = r.position()
 	// The entries are in their on-disk encoding, so they come with its version and the seed of their checksums.
-	s.Format, s.Seed = r.Byte(), r.Uint32()
-	s.Bytes = r.bytesWithLength()
+	m.Stored.Format = r.Byte()
+	m.Stored.Seed = r.Uint32()
+	m.Stored.Bytes = r.bytesWithLength()
 }
 
 func (r *messageReader) position() storage.Position {

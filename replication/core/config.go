@@ -129,6 +129,9 @@ func (c Config) withDefaults() Config {
 	return c
 }
 
+// hasBackup reports whether the log is continuously backed up.
+func (c *Config) hasBackup() bool { return c.BackedUpIndex != nil }
+
 // Validate returns all errors of the configuration, joined.
 func (c *Config) Validate() error {
 	var errs []error

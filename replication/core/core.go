@@ -18,16 +18,16 @@ import (
 // requests, and carries out the writes and sends that [Core.Ready] returns. Its methods must not be called
 // concurrently.
 type Core struct {
-	cfg     Config
-	log     *storage.Log
-	state   state // the content of the state file, as it will be when all issued writes are done
-	raft    *raftLog
-	rawNode *raft.RawNode // nil while the node is in no cluster, and if solo is set
-	solo    *solo         // nil unless the node leads without raft
-	err     error         // why the core has failed; nil: it has not
-	ticks   uint64
-	nonce   uint64 // distinguishes this run of the node from earlier ones
-	closing bool
+	cfg          Config
+	log          *storage.Log
+	state        state // the content of the state file, as it will be when all issued writes are done
+	raftLog      *raftLog
+	rawNode      *raft.RawNode // nil while the node is in no cluster, and on a single server
+	singleServer *singleServer // nil unless the node leads without raft
+	err          error         // why the core has failed; nil: it has not
+	ticks        uint64
+	nonce        uint64 // distinguishes this run of the node from earlier ones
+	closing      bool
 
 	leadership
 	election       election
@@ -43,24 +43,31 @@ type Core struct {
 	knownCommit knownCommit // the newest entry that this node knows to be committed
 	dispute     *dispute    // set while the node ignores a leader that is missing committed entries
 
+	// Requests in progress.
 	appends           appends
 	readIndexRequests readIndexRequests
-	catalog           *catalog.Catalog
-	topicChanges      changes // the change of topics that is in flight
-	checkpoint        checkpoint
-	retention         retention
-	watermarks        watermark.Node
+	topicChanges      changes
+	rows              []batch.Row // a buffer for encoding appends
+
+	// The cluster's metadata, and the removal of old records.
+	catalog    *catalog.Catalog
+	checkpoint checkpoint // snapshots of the catalog in the log
+	retention  retention
+	watermarks watermark.Node // how far this node has cleaned its log
+	claims     claims         // whether this node uses the same bucket as the leader
+
+	// Copying entries from other members, to repair damage or to catch up.
+	repairs           repairs
 	copier            *copier        // nil: no entries are being copied
 	lastStateTransfer transferTarget // of the last finished state transfer
-	rows              []batch.Row    // reused by encode
 	readOnlyErr       error          // why a single server with a damaged log refuses appends: see skipDamage
-	bootstrap         bootstrap
-	membership        membership
-	unlistedSenders   []NodeID    // nodes that have sent messages to this one, but are not in the list of nodes
-	nodesChanged      bool        // Output.Nodes has changed
-	pendingAdd        *pendingAdd // an AddNode call that waits until this single server has started raft, or nil
-	repairs           repairs
-	claims            claims // whether this node uses the same bucket as the leader
+
+	// The cluster's nodes.
+	bootstrap       bootstrap
+	membership      membership
+	unlistedSenders []NodeID    // nodes that have sent messages to this one, but are not in the list of nodes
+	nodesChanged    bool        // Output.Nodes has changed
+	pendingAdd      *pendingAdd // an AddNode call that waits until this single server has started raft, or nil
 
 	out Output
 }
@@ -100,7 +107,7 @@ type Output struct {
 	// Diverged is set when the node begins to ignore a leader whose log contradicts committed entries. If that leader
 	// stays in office, the core fails with this error.
 	Diverged *DivergedError
-	// Replaced, unless zero, says from where the log must be compacted again, because a repair may bring back
+	// RecompactFrom, unless zero, says from where the log must be compacted again, because a repair may bring back
 	// overwritten records. It must be passed to the cleaner before the Repairs begin.
 	RecompactFrom watermark.Ceiling
 	// ClaimsChanged says that the log has recorded a new claim (the object that marks the bucket as this cluster's), or
@@ -147,7 +154,7 @@ func New(cfg Config) (*Core, error) {
 	if c.state.self == 0 {
 		c.state.self = newPeerID(cfg.Self, cfg.Rand.Uint64())
 	}
-	if len(c.state.nodeList.nodes) == 0 && st.phase >= phaseActive {
+	if len(c.state.nodeList.nodes) == 0 && st.inCluster() {
 		c.state.nodeList.nodes = []Node{{ID: cfg.Self}} // the log was made from the files of another one
 	}
 	c.nodesChanged = true
@@ -156,14 +163,10 @@ func New(cfg Config) (*Core, error) {
 		return nil, err
 	}
 	switch {
-	// The catalog forgets aborted transactions once their batches are gone from all disks. If the state file says that
-	// this log may still have such batches, they would look committed. The only voter cannot get a correct log from
-	// anyone, so it must not start. AbortsForgottenUpTo includes uncommitted entries, because the only voter will
-	// commit them all.
-	case st.isOnlyVoter() && c.watermarks.HasForgottenAborts(watermark.View{AbortsForgottenUpTo: topics.AbortsForgottenUpTo()}):
+	case st.isOnlyVoter() && c.mayHaveUntrackedAborts(): // and no other node can supply a correct log
 		return nil, fmt.Errorf("%w: %w", storage.ErrCorrupt, ErrStateOutdated)
-	case st.phase >= phaseActive:
-		// The node is in a cluster already. If it runs or ran without syncs, check whether a reboot has lost entries.
+	case st.inCluster():
+		// If the node runs or ran without syncs, check whether a reboot has lost entries.
 		if cfg.Unsynced || st.bootID != "" {
 			c.recordBoot()
 		}
@@ -171,13 +174,21 @@ func New(cfg Config) (*Core, error) {
 			c.startOrFail()
 		}
 	case c.isSingleServer():
-		if err := c.bootstrapSolo(); err != nil {
+		if err := c.bootstrapSingleServer(); err != nil {
 			return nil, err
 		}
 	}
 	// Replayed entries must not count as new traffic.
 	topics.ExcludeFromRates(c.log.Metrics().LastIndex)
 	return c, c.err
+}
+
+// mayHaveUntrackedAborts reports whether the only voter's log may still have batches of aborted transactions that the
+// catalog no longer lists as aborted. Consumers would take such batches for committed.
+func (c *Core) mayHaveUntrackedAborts() bool {
+	// This includes what uncommitted entries drop from the list, because the only voter will commit them all.
+	forgottenUpTo := c.catalog.AbortsForgottenUpTo()
+	return c.watermarks.HasForgottenAborts(watermark.View{AbortsForgottenUpTo: forgottenUpTo})
 }
 
 // Err returns why the core has failed, or nil. The core fails if the log fails, if raft needs an entry that is damaged,
@@ -205,10 +216,10 @@ func (c *Core) completeAll(err error) {
 func (c *Core) recoverPanic() {
 	switch e := recover(); {
 	case e == nil:
-	case c.raft != nil && c.raft.failed != nil:
-		c.fail(c.raft.failed)
-	case c.raft != nil && c.raft.damaged != nil: // raft needs the damaged entry
-		c.fail(c.raft.damaged)
+	case c.raftLog != nil && c.raftLog.failed != nil:
+		c.fail(c.raftLog.failed)
+	case c.raftLog != nil && c.raftLog.damaged != nil: // raft needs the damaged entry
+		c.fail(c.raftLog.damaged)
 	default:
 		c.fail(fmt.Errorf("raft: %v\n%s", e, debug.Stack()))
 	}
@@ -227,25 +238,31 @@ func (c *Core) Ready() Output {
 	c.processReady()
 	// A refused append gets its error only after a majority has confirmed that this node still leads.
 	c.completeRefused()
-	// A single server (c.solo) bypasses raft, and puts all entries since the last call into one write.
-	if c.solo != nil && c.solo.write != nil {
-		c.issueWrite(c.solo.write)
-		c.solo.write = nil
+	// A single server bypasses raft, and puts all entries since the last call into one write.
+	if c.singleServer != nil && c.singleServer.write != nil {
+		c.issueWrite(c.singleServer.write)
+		c.singleServer.write = nil
 	}
 	// Before it can add a second node, it must finish its writes and start raft.
-	if c.solo != nil && c.pendingAdd != nil && len(c.tail.pendingWrites) == 0 {
-		c.leaveSolo()
+	if c.singleServer != nil && c.pendingAdd != nil && len(c.tail.pendingWrites) == 0 {
+		c.switchToRaft()
 	}
-	// Tell the caller if the log has recorded a new ownership marker (claim) for the backup bucket.
-	c.noteCurrentClaim()
+	return c.takeOutput()
+}
+
+// takeOutput returns all work and results that have accumulated for the core's caller, and clears them.
+func (c *Core) takeOutput() Output {
+	c.noteCurrentClaim() // sets c.out.ClaimsChanged
 	out := c.out
+	c.out = Output{}
 	// Entries copied from another node may be less compacted than ours. RecompactFrom sets the cleaner's progress back.
 	out.RecompactFrom = c.watermarks.TakeCompactionCeiling()
 	if c.nodesChanged {
-		out.Nodes, c.nodesChanged = c.knownNodes(), false
+		out.Nodes = c.knownNodes()
+		c.nodesChanged = false
 	}
-	out.Appends, out.ReadIndexRequests = c.appends.done, c.readIndexRequests.done
-	c.out, c.appends.done, c.readIndexRequests.done = Output{}, nil, nil
+	out.Appends, c.appends.done = c.appends.done, nil
+	out.ReadIndexRequests, c.readIndexRequests.done = c.readIndexRequests.done, nil
 	return out
 }
 
@@ -256,12 +273,12 @@ func (c *Core) Written(w *Write, err error) {
 		return
 	}
 	defer c.recoverPanic()
-	if order := c.tail.untrackWrite(w); order != nil {
-		c.fail(order)
+	if orderErr := c.tail.untrackWrite(w); orderErr != nil {
+		c.fail(orderErr)
 		return
 	}
 	// A single server survives a rejected write, for example on a full disk, unless the log itself has failed.
-	if err != nil && (!w.solo || errors.Is(err, storage.ErrFailed)) {
+	if err != nil && (!w.MayFail() || errors.Is(err, storage.ErrFailed)) {
 		c.fail(err)
 		return
 	}
@@ -274,8 +291,8 @@ func (c *Core) Written(w *Write, err error) {
 	if w.onDurable != nil {
 		w.onDurable()
 	}
-	if w.solo && c.solo != nil {
-		c.writtenSolo(w, err)
+	if w.onSingleServer && c.singleServer != nil {
+		c.completeSingleServerWrite(w, err)
 	}
 }
 
@@ -289,11 +306,11 @@ func (c *Core) Step(m *Message) error {
 	if c.err != nil {
 		return nil
 	}
-	if c.state.phase < phaseActive || m.Cluster == c.state.cluster || m.Kind == KindHello {
+	if !c.state.inCluster() || m.Cluster == c.state.cluster || m.Kind == KindHello {
 		c.noteSender(m.From) // so that this node can respond even if the sender is not in its list of nodes
 	}
-	// Only the messages with which nodes form a cluster (hello, welcome and promise) may have another cluster id.
-	if m.Cluster != c.state.cluster && m.Kind != KindHello && m.Kind != KindWelcome && m.Kind != KindPromise {
+	formsCluster := m.Kind == KindHello || m.Kind == KindWelcome || m.Kind == KindPromise
+	if m.Cluster != c.state.cluster && !formsCluster {
 		return nil // from another cluster, or from one whose bootstrap never finished
 	}
 	switch m.Kind {
@@ -312,17 +329,8 @@ func (c *Core) Step(m *Message) error {
 		}
 	case KindCommitted: // the sender announces a committed entry
 		c.learnCommit(m)
-	case KindReport: // a follower's status
-		if c.rawNode != nil {
-			p := c.membership.peer(m.Peer)
-			// SeenClaim says which of the leader's marker objects the follower has found in its backup bucket.
-			if p.report.SeenClaim != m.Report.SeenClaim {
-				c.out.ClaimsChanged = true
-			}
-			// lastHeardTick is the tick plus 1, because 0 means never.
-			p.lastHeardTick, p.report = c.ticks+1, m.Report
-			_, p.reportUptime = c.cfg.Now()
-		}
+	case KindReport:
+		c.receiveReport(m)
 	case KindFetch: // asks for copies of entries that are damaged on the sender; KindEntries is the response
 		c.serveFetch(m)
 	case KindEntries:
@@ -337,6 +345,21 @@ func (c *Core) Step(m *Message) error {
 	return nil
 }
 
+// receiveReport records a follower's status report, and when it has arrived.
+func (c *Core) receiveReport(m *Message) {
+	if c.rawNode == nil {
+		return
+	}
+	follower := c.membership.peer(m.Peer)
+	// SeenClaim says which of the leader's marker objects the follower has found in its backup bucket.
+	if follower.report.SeenClaim != m.Report.SeenClaim {
+		c.out.ClaimsChanged = true
+	}
+	follower.noteHeard(c.ticks)
+	follower.report = m.Report
+	_, follower.reportUptime = c.cfg.Now()
+}
+
 // Tick advances the core's clock by one tick, which is the interval between heartbeats. It handles timeouts, and does
 // the periodic work of the node's current role.
 func (c *Core) Tick() {
@@ -346,7 +369,7 @@ func (c *Core) Tick() {
 	}
 	// A background task, such as the cleaner, may have put the log into its failed state. Check for that here, because
 	// an idle node has no write that would report it.
-	if err := c.log.Err(); err != nil && c.solo == nil { // a single server continues to serve reads
+	if err := c.log.Err(); err != nil && c.singleServer == nil { // a single server continues to serve reads
 		c.fail(err)
 		return
 	}
@@ -366,7 +389,7 @@ func (c *Core) Tick() {
 			return
 		}
 	}
-	if c.solo != nil { // a single server runs without raft, and its appends never time out
+	if c.singleServer != nil { // a single server runs without raft, and its appends never time out
 		c.tickRetention()     // record the time, and what the cleaner may remove
 		c.tickForgetAborted() // drop aborted transactions whose batches are gone
 		c.tickCheckpoint()    // append a snapshot of the metadata, if one is due
@@ -380,6 +403,11 @@ func (c *Core) Tick() {
 		c.tickBootstrap()
 		return
 	}
+	c.tickMember()
+}
+
+// tickMember does the periodic work of a node on which raft runs, as a leader or as a follower.
+func (c *Core) tickMember() {
 	c.tickRaft()
 	c.processReady()
 	if c.err != nil || c.rawNode == nil {
@@ -392,7 +420,7 @@ func (c *Core) Tick() {
 		c.discardLogAndRejoin()
 		return
 	}
-	c.renewLeaderTransfer() // of the leadership
+	c.renewLeaderTransfer()
 	c.appends.expire(c.ticks, uint64(c.cfg.TimeoutTicks))
 	c.proposeQueued()
 	switch {
@@ -422,16 +450,17 @@ const SlowStepTimeouts = 3
 // slowStepTicks returns how many ticks to wait for an operation that needs several syncs or round trips.
 func (c *Core) slowStepTicks() uint64 { return uint64(SlowStepTimeouts * c.cfg.ElectionTicks) }
 
-// saveLazily writes the state file if it has changes that no other write has saved. A new commit index is not urgent:
-// it waits for commitSaveTicks and an idle disk. Two changes are saved at once, because the removal of old records
-// waits for them: the start of a newer metadata snapshot (durableCheckpointIndex), and new progress of the log cleaner
-// (watermarks).
+// saveLazily writes the state file if it has changes that no other write has saved. A new commit index is not urgent,
+// so it waits for commitSaveTicks and an idle disk. A new checkpoint of the metadata and new progress of the log
+// cleaner are saved at once, because the removal of old records waits for them.
 func (c *Core) saveLazily() {
 	if slices.ContainsFunc(c.tail.pendingWrites, func(w *Write) bool { return w.state != nil }) {
 		return // a save is still running; on a slow disk, more of them would pile up in front of the appends
 	}
-	commit := c.state.commit > c.saved.commit && c.ticks-c.saved.tick >= commitSaveTicks && len(c.tail.pendingWrites) == 0
-	if c.durableCheckpointIndex() > c.saved.checkpointIndex || c.watermarks.NeedsSave(c.cleaningLimits(), c.log.DurableIndex()) || commit {
+	commitDue := c.state.commit > c.saved.commit && c.ticks-c.saved.tick >= commitSaveTicks
+	diskIdle := len(c.tail.pendingWrites) == 0
+	newCheckpoint := c.durableCheckpointIndex() > c.saved.checkpointIndex
+	if newCheckpoint || c.watermarks.NeedsSave(c.cleaningLimits(), c.log.DurableIndex()) || commitDue && diskIdle {
 		c.saveState(nil)
 	}
 }
@@ -446,8 +475,8 @@ func (c *Core) Close() {
 	c.processReady()
 	c.closing = true
 	c.completeAll(ErrStopped)
-	c.rawNode, c.solo = nil, nil
-	if c.state.phase >= phaseActive {
+	c.rawNode, c.singleServer = nil, nil
+	if c.state.inCluster() {
 		c.state.cleanShutdown = true
 		c.saveState(nil)
 	}

@@ -48,7 +48,7 @@ type knownCommit struct {
 // dispute records that the node ignores a leader whose log contradicts committed entries, and since when.
 type dispute struct {
 	DivergedError
-	sinceTick uint64 // tick
+	sinceTick uint64
 }
 
 // disputeTimeouts is the number of election timeouts for which a node ignores a leader that is missing committed
@@ -104,13 +104,21 @@ func (c *Core) addHashChain(m *pb.Message) {
 	}
 }
 
+// chainHashIn returns the hash of the leader's log up to m.Index, or 0 if m has none. Leaders send it in the field
+// Vote, which raft does not use in heartbeats and appends.
+func chainHashIn(m *pb.Message) uint64 { return m.GetVote() }
+
+// sentByLeader reports whether m is of a type with which a leader replicates its log.
+func sentByLeader(m *pb.Message) bool {
+	return m.GetType() == pb.MsgApp || m.GetType() == pb.MsgSnap || m.GetType() == pb.MsgHeartbeat
+}
+
 // ignoresAsDiverged reports whether a raft message must be ignored, because its sender's log contradicts entries that
 // this node knows to be committed. If the sender continues to lead nevertheless, the core fails with a *DivergedError.
 func (c *Core) ignoresAsDiverged(m *pb.Message) bool {
 	sender := PeerID(m.GetFrom())
-	fromLeader := m.GetType() == pb.MsgApp || m.GetType() == pb.MsgSnap || m.GetType() == pb.MsgHeartbeat
 	// A leader of an old term may rightly lack entries that were committed later, so only a current leader counts.
-	current := fromLeader && m.GetTerm() >= max(c.state.term, c.knownCommit.learnedInTerm)
+	current := sentByLeader(m) && m.GetTerm() >= max(c.state.term, c.knownCommit.learnedInTerm)
 	if d := c.dispute; d != nil && d.Leader == sender {
 		// The sender is already being ignored.
 		if current && c.ticks-d.sinceTick >= uint64(disputeTimeouts*c.cfg.ElectionTicks) {
@@ -142,13 +150,10 @@ func (c *Core) ignoresAsDiverged(m *pb.Message) bool {
 // committed entry. If the leader's message m proves otherwise, contradictedIndex returns the index of a committed entry
 // at which the two logs disagree. If not, it returns 0.
 func (c *Core) contradictedIndex(m *pb.Message) uint64 {
-	// c.knownCommit holds the highest commit index that this node has heard of, which leader announced it, and in which
-	// term. Check whether m comes from that same term and leader.
+	// Compare the sender with the leader from which this node last learned of a commit.
 	sameTerm := m.GetTerm() == c.knownCommit.learnedInTerm && c.knownCommit.leader != 0
 	sameLeader := PeerID(m.GetFrom()) == c.knownCommit.leader
-	// m.Vote is not a vote here. Zue's leaders use this spare field to send a hash of their log up to m.Index. 0 means
-	// that m has no hash to check.
-	onlyNewEntries := m.GetType() == pb.MsgApp && m.GetVote() == 0 && m.GetIndex() >= c.knownCommit.index
+	onlyNewEntries := m.GetType() == pb.MsgApp && chainHashIn(m) == 0 && m.GetIndex() >= c.knownCommit.index
 	if sameTerm && sameLeader && onlyNewEntries {
 		return 0 // the usual case: the same leader appends after the committed entries, so there is nothing to compare
 	}
@@ -159,9 +164,15 @@ func (c *Core) contradictedIndex(m *pb.Message) uint64 {
 	if sameTerm && !sameLeader {
 		return committed.Index // Raft allows one leader per term, so the sender belongs to a diverged cluster
 	}
+	return c.findMismatch(m, committed)
+}
+
+// findMismatch compares a leader's message with this node's log, which is committed up to the given position. It
+// returns the index of a committed entry at which the two logs disagree, or 0 if the message shows no difference.
+func (c *Core) findMismatch(m *pb.Message, committed storage.Position) uint64 {
 	// First check the position in the leader's log that m refers to: the entry before m's entries, or the end of m's
 	// snapshot.
-	theirs := storage.Position{Index: m.GetIndex(), Term: m.GetLogTerm(), ChainHash: m.GetVote()}
+	theirs := storage.Position{Index: m.GetIndex(), Term: m.GetLogTerm(), ChainHash: chainHashIn(m)}
 	if m.GetType() == pb.MsgSnap {
 		s, err := parseSnapshot(m.GetSnapshot())
 		if err != nil {

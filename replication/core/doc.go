@@ -18,7 +18,7 @@
 //     is a copy of the catalog in the log, after which older control entries may be removed.
 //   - An incarnation is a node's identity in raft. A node that may have lost data takes a new one, and rejoins as a
 //     learner.
-//   - A solo node is a single server. It leads without raft until another node is added.
+//   - A single server leads without raft until another node is added.
 //   - A clock entry is a control entry in which the leader records the time, and how far the nodes may clean their
 //     logs.
 //   - A state transfer copies the log to a node that needs entries which the others have already cleaned. A repair

@@ -44,6 +44,12 @@ func appendEnveloped(dst []byte, kind storage.Kind, checksum, originalChecksum u
 	return append(dst, body...)
 }
 
+// appendNewEnvelope appends the header of a new raft entry to dst. A header has both the body's current checksum and
+// its original one, which are equal until the entry is compacted.
+func appendNewEnvelope(dst []byte, kind storage.Kind, checksum uint32) []byte {
+	return appendEnveloped(dst, kind, checksum, checksum, nil)
+}
+
 // toStored converts a raft entry to the form in which the log stores it. raft's own entries, which are changes of
 // membership and a new leader's empty entry, become control (metadata) entries. The body of any other entry is not
 // copied, and its checksum is verified only when it is appended.
@@ -79,8 +85,8 @@ func unenvelope(data []byte) storage.Entry {
 	}
 }
 
-// controlIn returns the body of a raft entry if it is one of Zue's control (metadata) entries, and otherwise nil.
-func controlIn(e *pb.Entry) []byte {
+// controlBodyIn returns the body of a raft entry if it is one of Zue's control (metadata) entries, and otherwise nil.
+func controlBodyIn(e *pb.Entry) []byte {
 	data := e.GetData()
 	if e.GetType() != pb.EntryNormal || len(data) <= EnvelopeBytes || storage.Kind(data[0]) != storage.KindControl {
 		return nil

@@ -2,9 +2,13 @@ package core
 
 import (
 	"fmt"
+	"math/rand/v2"
 
 	"github.com/zue-log/zue/replication/planted"
 )
+
+// newClusterID draws a random cluster id. The low bit is set, because 0 means no cluster.
+func newClusterID(rng *rand.Rand) uint64 { return rng.Uint64() | 1 }
 
 // NodeID is the number of a node in cluster.conf, from 1 to [MaxNodeID].
 type NodeID uint16

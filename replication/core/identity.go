@@ -32,7 +32,7 @@ func ReadIdentity(state []byte) (Identity, error) {
 		return Identity{}, err
 	}
 	return Identity{
-		Peer: st.self, Cluster: st.cluster, Member: st.phase >= phaseActive,
+		Peer: st.self, Cluster: st.cluster, Member: st.inCluster(),
 		Alone: st.phase == phaseActive && st.isOnlyVoter(), Nodes: st.nodeList.nodes, list: st.nodeList,
 	}, nil
 }
@@ -74,7 +74,7 @@ func BackupState(data []byte) ([]byte, error) {
 	if err != nil {
 		return nil, err
 	}
-	if st.phase < phaseActive || st.copyTarget.Index > 0 {
+	if !st.inCluster() || st.inStateTransfer() {
 		return nil, fmt.Errorf("%w: the node is still copying the log; make the backup from another node", ErrState)
 	}
 	backup := state{

@@ -51,16 +51,16 @@ func (c *Core) checkNewLevel(l catalog.Level) error {
 		return fmt.Errorf("the cluster has level %d, and the level never falls", now)
 	}
 	for _, p := range members(c.conf()) {
-		known := catalog.MaxLevel
+		maxSupported := catalog.MaxLevel
 		if p != c.state.self {
-			known = c.membership.peer(p).report.MaxLevel
+			maxSupported = c.membership.peer(p).report.MaxLevel
 		}
-		if known == 0 || !c.heardRecently(p) {
+		if maxSupported == 0 || !c.heardRecently(p) {
 			return fmt.Errorf("node %d has not reported its highest level recently: start or remove it, and try again",
 				p.Node())
 		}
-		if known < l {
-			return fmt.Errorf("node %d knows only levels up to %d: upgrade it first", p.Node(), known)
+		if maxSupported < l {
+			return fmt.Errorf("node %d knows only levels up to %d: upgrade it first", p.Node(), maxSupported)
 		}
 	}
 	return nil
@@ -79,7 +79,7 @@ func (c *Core) knowsLevel(p PeerID) bool {
 // It returns the write to which the caller must add the entry. That is w if the level stays the same. Otherwise w is
 // issued together with the state file, and the result is a new write that waits for it.
 func (c *Core) saveBeforeLevelChange(w *Write, e *pb.Entry) (*Write, error) {
-	l := catalog.LevelIn(controlIn(e))
+	l := catalog.LevelIn(controlBodyIn(e))
 	if l <= c.state.level {
 		return w, nil
 	}

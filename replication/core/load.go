@@ -9,6 +9,7 @@ import (
 	pb "go.etcd.io/raft/v3/raftpb"
 	"google.golang.org/protobuf/reflect/protoreflect"
 
+	"github.com/zue-log/zue/replication/catalog"
 	"github.com/zue-log/zue/replication/planted"
 	"github.com/zue-log/zue/storage"
 )
@@ -51,9 +52,16 @@ func (m *Message) entries() []*pb.Entry {
 // NeedsLoad reports whether [Message.Load] must read entries from the log into the message before it is sent. The core
 // leaves that disk read to its caller, and puts placeholders (entries without their bodies) into raft's messages.
 func (m *Message) NeedsLoad() bool {
-	// m.topics is set only in a response to a node that copies the log, and only until the entries have been read.
-	return m.topics != nil || len(m.loaded) == 0 && slices.ContainsFunc(m.entries(), isPlaceholder)
+	return m.needsStoredEntries() || len(m.loaded) == 0 && slices.ContainsFunc(m.entries(), isPlaceholder)
 }
+
+// loadStoredLater marks a response to a node that copies the log, so that [Message.Load] reads its entries from the
+// disk on another goroutine. Load needs the metadata in topics to leave out the batches of aborted transactions.
+func (m *Message) loadStoredLater(topics *catalog.Reader) { m.topics = topics }
+
+// needsStoredEntries reports whether m responds to a node that copies the log, and its entries have yet to be read from
+// the disk. Only such a message holds the topics' metadata, which the read needs.
+func (m *Message) needsStoredEntries() bool { return m.topics != nil }
 
 // Bytes returns the total size of the entries that [Message.Load] has read from the log for this message.
 func (m *Message) Bytes() (n int) {
@@ -74,57 +82,63 @@ func (m *Message) Bytes() (n int) {
 // If Load returns an error, pass it to [Core.LoadFailed], and drop the later messages that are queued for the same
 // node. loaded is then either a shorter message with the entries before the error, or nil, and so is release.
 func (m *Message) Load(log *storage.Log) (loaded *Message, release func(), err error) {
-	if m.topics != nil {
-		// This is the response to a node that copies the log.
+	if m.needsStoredEntries() {
 		return m.loadStored(log)
 	}
 	entries := m.entries()
 	// Read only up to the last placeholder. The entries after it already have their bodies.
-	n := len(entries)
-	for !isPlaceholder(entries[n-1]) {
-		n--
+	needed := len(entries)
+	for !isPlaceholder(entries[needed-1]) {
+		needed--
 	}
-	stored, lease, err := log.ReadEntries(nil, entries[0].GetIndex(), entries[n-1].GetIndex(), math.MaxInt)
+	stored, lease, err := log.ReadEntries(nil, entries[0].GetIndex(), entries[needed-1].GetIndex(), math.MaxInt)
 	// Count the entries that are unchanged. A new leader may have replaced some since the message was made.
-	got := 0
-	for got < min(n, len(stored)) && stored[got].Term == entries[got].GetTerm() {
-		got++
+	unchanged := 0
+	for unchanged < min(needed, len(stored)) && stored[unchanged].Term == entries[unchanged].GetTerm() {
+		unchanged++
 	}
-	if err == nil && got < n {
+	if err == nil && unchanged < needed {
 		err = errReplaced
-		if got == len(stored) { // ReadEntries has stopped early: read the next entry to find out why
-			var next storage.Lease
-			if _, next, err = log.ReadEntries(nil, entries[got].GetIndex(), entries[got].GetIndex(), 0); err == nil {
-				next.Release()
-				err = errReplaced // another entry has taken the index since
-			}
+		if unchanged == len(stored) {
+			err = whyUnreadable(log, entries[unchanged].GetIndex())
 		}
 	}
 	if err == nil {
 		// Copy the short bodies out of the mapped file now, because Encode could not report a disk error.
-		err = copySmall(lease, stored[:got])
+		err = copySmall(lease, stored[:unchanged])
 	}
 	if err != nil {
-		at := entries[min(got, n-1)]
+		at := entries[min(unchanged, needed-1)]
 		err = &loadError{index: at.GetIndex(), term: at.GetTerm(), err: err}
 	}
-	if got == 0 && m.Kind == KindRaft {
+	if unchanged == 0 && m.Kind == KindRaft {
 		lease.Release()
 		return nil, nil, err
 	}
-	whole := *m
-	if got < n {
-		whole.truncate(got)
+	result := *m
+	if unchanged < needed {
+		result.truncate(unchanged)
 	}
-	whole.loaded = stored[:got]
-	return &whole, lease.Release, err
+	result.loaded = stored[:unchanged]
+	return &result, lease.Release, err
+}
+
+// whyUnreadable finds out why a read of the log has stopped early, before the entry at index, by reading that entry
+// alone. If that succeeds, a new leader's entry has taken the index in the meantime.
+func whyUnreadable(log *storage.Log, index uint64) error {
+	_, lease, err := log.ReadEntries(nil, index, index, 0)
+	if err != nil {
+		return err
+	}
+	lease.Release()
+	return errReplaced
 }
 
 // loadStored reads the entries that another node has requested in order to copy the log, and returns a copy of the
 // response m that contains them. It leaves out the batches of aborted transactions. Call release after sending.
 func (m *Message) loadStored(log *storage.Log) (loaded *Message, release func(), err error) {
-	whole := *m
-	whole.topics = nil // marks the copy as loaded
+	result := *m
+	result.topics = nil // marks the copy as loaded
 	view := m.topics.LogView()
 	stored, lease, err := log.ReadStored(m.FirstIndex-1, m.LastIndex, maxCopyBytes)
 	if err == nil {
@@ -134,16 +148,15 @@ func (m *Message) loadStored(log *storage.Log) (loaded *Message, release func(),
 		}
 	}
 	if err != nil {
-		return &whole, lease.Release, err // without entries: the other node asks another member
+		return &result, lease.Release, err // without entries: the other node asks another member
 	}
-	whole.Source.CleanedAsOf = log.CleanedAsOfIndex()
-	// Source tells the recipient how far this node had cleaned its log, and was filled in before the read. Confirm
-	// checks that neither the cleaner nor a repair has made it untrue since. Otherwise the response goes without
-	// entries.
-	if whole.Source.ConfirmAfterRead(m.topics.Watermarks(), m.topics.SavedCleaningState(), view.LastStableIndex) {
-		whole.Stored, whole.Origin = &stored, log.Origin()
+	result.Source.CleanedAsOf = log.CleanedAsOfIndex()
+	// Source tells the recipient how far this node had cleaned its log before the read. Send the entries only if
+	// neither the cleaner nor a repair has made that untrue since.
+	if result.Source.ConfirmAfterRead(m.topics.Watermarks(), m.topics.SavedCleaningState(), view.LastStableIndex) {
+		result.Stored, result.Origin = &stored, log.Origin()
 	}
-	return &whole, lease.Release, nil
+	return &result, lease.Release, nil
 }
 
 // copySmall copies the short entry bodies out of the memory-mapped segment. Message.Encode would otherwise read them
@@ -204,16 +217,17 @@ func (c *Core) LoadFailed(m *Message, err error) {
 		c.Damaged(damage)
 		return
 	}
-	var at *loadError
-	if c.err != nil || c.rawNode == nil || !errors.As(err, &at) {
+	var failure *loadError
+	if c.err != nil || c.rawNode == nil || !errors.As(err, &failure) {
 		return
 	}
-	// If the entry was replaced since, its damage does not matter.
-	if term, termErr := c.raft.Term(at.index); termErr == nil && term == at.term && at.err != errReplaced {
-		_ = c.raft.readError(at.index, at.err) // notes the damage for reportDamage or, if fatal, in c.raft.failed
+	term, termErr := c.raftLog.Term(failure.index)
+	stillInLog := termErr == nil && term == failure.term && failure.err != errReplaced
+	if stillInLog {
+		_ = c.raftLog.readError(failure.index, failure.err) // records the damage or a fatal error
 	}
-	if c.raft.failed != nil {
-		c.fail(c.raft.failed)
+	if c.raftLog.failed != nil {
+		c.fail(c.raftLog.failed)
 	}
 	c.reportDamage()
 	if m.Kind == KindRaft {

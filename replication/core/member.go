@@ -35,6 +35,15 @@ type peer struct {
 	progressTick uint64
 }
 
+// noteHeard records that a message from the node has arrived at this tick. It adds 1, because 0 means never.
+func (p *peer) noteHeard(tick uint64) { p.lastHeardTick = tick + 1 }
+
+// wasHeard reports whether the node has sent a message in this term. p may be nil.
+func (p *peer) wasHeard() bool { return p != nil && p.lastHeardTick > 0 }
+
+// lastMessageTick returns the tick at which the node's last message arrived. It is valid only if wasHeard is true.
+func (p *peer) lastMessageTick() uint64 { return p.lastHeardTick - 1 }
+
 // progress says how far a follower has replicated the log. The leader watches it to detect a follower that is stuck.
 type progress struct{ match, last uint64 } // raft's Progress.Match, and the last index that it has reported
 
@@ -48,13 +57,16 @@ func (m *membership) peer(id PeerID) *peer {
 	return p
 }
 
-// conf returns raft's voters and learners as of the last applied entry. A single server (c.solo) does not run raft, so
-// it takes them from its saved state.
+// confChangePending reports whether the log may have a change of membership that is not applied yet.
+func (c *Core) confChangePending() bool { return c.raftLog.applied < c.membership.pendingConfIndex }
+
+// conf returns raft's voters and learners as of the last applied entry. A single server does not run raft, so it takes
+// them from its saved state.
 func (c *Core) conf() *pb.ConfState {
-	if c.solo != nil {
+	if c.singleServer != nil {
 		return c.state.latestConf()
 	}
-	return c.raft.confAt(c.raft.applied)
+	return c.raftLog.confAt(c.raftLog.applied)
 }
 
 // stepRaft validates a raft message from another node, and passes it to raft. It intercepts the messages which show
@@ -63,17 +75,8 @@ func (c *Core) stepRaft(m *pb.Message) error {
 	if m.GetTo() != uint64(c.state.self) {
 		return nil // addressed to a raft id that this node no longer uses
 	}
-	switch m.GetType() {
-	case pb.MsgApp, pb.MsgSnap, pb.MsgHeartbeat:
-		c.leaderHeardTick = c.ticks
-		if c.copier != nil && c.rawNode == nil {
-			c.leader = PeerID(m.GetFrom()) // raft is stopped during the copy, but reports must reach the leader
-		}
-		if c.lostCommitted {
-			// This node had lost committed entries, and asked to join with a new raft id. The message shows that a
-			// leader has accepted that id, and will send all entries again.
-			c.resetLog()
-		}
+	if sentByLeader(m) {
+		c.noteLeaderContact(PeerID(m.GetFrom()))
 	}
 	if c.rawNode == nil {
 		return nil
@@ -81,47 +84,64 @@ func (c *Core) stepRaft(m *pb.Message) error {
 	switch m.GetType() {
 	case pb.MsgProp, pb.MsgHup, pb.MsgBeat, pb.MsgUnreachable, pb.MsgSnapStatus, pb.MsgCheckQuorum, pb.MsgForgetLeader:
 		return fmt.Errorf("%s of another node: %w", m.GetType(), ErrMessage)
-	}
-	for _, e := range m.GetEntries() {
-		if m.GetType() != pb.MsgApp {
-			break // other messages use entries only to carry the id of a ReadIndex request
+	case pb.MsgApp:
+		for _, e := range m.GetEntries() {
+			if err := verify(e); err != nil {
+				return fmt.Errorf("%w: %w", ErrMessage, err)
+			}
 		}
-		if err := verify(e); err != nil {
-			return fmt.Errorf("%w: %w", ErrMessage, err)
-		}
-	}
-	if m.GetType() == pb.MsgSnap {
-		s, invalid := parseSnapshot(m.GetSnapshot()) // if raft accepts an invalid snapshot, c.write fails later
+	case pb.MsgSnap:
+		s, parseErr := parseSnapshot(m.GetSnapshot()) // if raft accepts an invalid snapshot, c.write fails later
 		if err := s.level.Check(); err != nil {
 			c.fail(fmt.Errorf("the leader's log has %w", err))
 			return nil
 		}
 		c.processReady()
-		if c.rawNode != nil && invalid == nil && c.needsStateTransfer(&s, m.GetTerm()) {
+		if c.rawNode != nil && parseErr == nil && c.needsStateTransfer(&s, m.GetTerm()) {
 			c.startStateTransfer(&s)
 			return nil
 		}
-	}
-	if m.GetType() == pb.MsgReadIndex && !c.mayServeReadIndex() {
-		return nil // the request will be repeated
-	}
-	if m.GetType() == pb.MsgHeartbeat && m.GetTerm() >= c.rawNode.BasicStatus().GetTerm() {
-		c.processReady()
-		// A leader never sends a commit index beyond the entries that this node has acknowledged.
-		lostEntries := m.GetCommit() > c.tail.last.Index
-		if planted.Bug("loss not noticed") {
-			lostEntries = false
+	case pb.MsgReadIndex:
+		if !c.mayServeReadIndex() {
+			return nil // the request will be repeated
 		}
-		if lostEntries {
+	case pb.MsgHeartbeat:
+		if c.revealsLostEntries(m) {
 			c.rejoinWithNewID()
 			return nil
 		}
 	}
 	if c.rawNode.BasicStatus().RaftState == raft.StateLeader {
-		c.membership.peer(PeerID(m.GetFrom())).lastHeardTick = c.ticks + 1 // plus 1, because 0 means never
+		c.membership.peer(PeerID(m.GetFrom())).noteHeard(c.ticks)
 	}
 	_ = c.rawNode.Step(m) // fails if the sender is no member any more
 	return nil
+}
+
+// noteLeaderContact records that a leader has sent this node a message, even if raft is not running here.
+func (c *Core) noteLeaderContact(leader PeerID) {
+	c.leaderHeardTick = c.ticks
+	if c.copier != nil && c.rawNode == nil {
+		c.leader = leader // raft is stopped while the node copies the log, but status reports must reach the leader
+	}
+	if c.lostCommitted {
+		// This node had lost committed entries, and asked to join with a new raft id. The message shows that a leader
+		// has accepted that id, and will send all entries again.
+		c.resetLog()
+	}
+}
+
+// revealsLostEntries reports whether a heartbeat proves that this node has lost entries. A leader never sends a commit
+// index beyond the entries that the node has acknowledged, so the log must reach at least that far.
+func (c *Core) revealsLostEntries(heartbeat *pb.Message) bool {
+	if heartbeat.GetTerm() < c.rawNode.BasicStatus().GetTerm() {
+		return false
+	}
+	c.processReady() // use the latest end of the log
+	if planted.Bug("loss not noticed") {
+		return false
+	}
+	return heartbeat.GetCommit() > c.tail.last.Index
 }
 
 // commitSaveTicks is the number of ticks after which a new commit index is written to the state file, unless another
@@ -135,18 +155,21 @@ const commitSaveTicks = 50
 func (c *Core) requestCampaign() {
 	// The node asks even as a learner, because it may have missed its promotion, after which the others no longer
 	// campaign.
-	if !c.cfg.Static || c.cfg.Self != c.cfg.Preferred || c.state.phase < phaseActive {
+	if !c.cfg.Static || c.cfg.Self != c.cfg.Preferred || !c.state.inCluster() {
 		return
 	}
 	mayStillWin := c.role == raft.StateCandidate || len(c.tail.pendingWrites) > 0
 	if mayStillWin || !c.leaderless() || c.leaderlessSinceTick == 0 {
 		c.leaderlessSinceTick = c.ticks
 	}
-	patience := c.slowStepTicks()
-	if waited := c.ticks - c.leaderlessSinceTick; waited >= patience && waited%patience == 0 {
-		if others := c.others(); len(others) > 0 {
-			c.post(&Message{Kind: KindCampaign, To: others[int(waited/patience)%len(others)]})
-		}
+	intervalTicks := c.slowStepTicks()
+	waitedTicks := c.ticks - c.leaderlessSinceTick
+	if waitedTicks == 0 || waitedTicks%intervalTicks != 0 {
+		return
+	}
+	if others := c.others(); len(others) > 0 {
+		attempt := int(waitedTicks / intervalTicks)
+		c.post(&Message{Kind: KindCampaign, To: others[attempt%len(others)]})
 	}
 }
 
@@ -159,7 +182,7 @@ func (c *Core) leaderless() bool {
 // longer redirected there. It is for learners and for nodes on which raft is stopped. Voters do not need it, because
 // raft clears their leader when they campaign.
 func (c *Core) forgetLeader() {
-	if c.leader == 0 || c.solo != nil || !c.leaderless() {
+	if c.leader == 0 || c.singleServer != nil || !c.leaderless() {
 		return
 	}
 	if c.rawNode == nil {
@@ -192,7 +215,8 @@ func (c *Core) listedUnderOldID() bool {
 
 // join asks the leader to add this node as a learner, if the node is new to the cluster and has not been added yet.
 func (c *Core) join() {
-	conf, self := c.conf(), uint64(c.state.self)
+	conf := c.conf()
+	self := uint64(c.state.self)
 	joining := c.state.phase == phaseJoining && !slices.Contains(conf.GetVoters(), self)
 	// Being listed as a learner does not prove that the leader has added this node, because receiving a snapshot has
 	// the same effect. So a learner asks again if no leader contacts it.
@@ -239,8 +263,7 @@ func (c *Core) addLearner(p PeerID) {
 	changes := []*pb.ConfChangeSingle{{Type: pb.ConfChangeAddLearnerNode.Enum(), NodeId: new(uint64(p))}}
 	sameNode := func(l PeerID) bool { return l.Node() == p.Node() }
 	changes = append(changes, removals(peerIDs(conf.GetLearners()), sameNode)...)
-	// The request counts as a sign of life. lastHeardTick is the tick plus 1, because 0 means never.
-	c.membership.peer(p).lastHeardTick = c.ticks + 1
+	c.membership.peer(p).noteHeard(c.ticks)
 	_ = c.changeMembers(changes) // the node repeats its request
 }
 
@@ -261,10 +284,12 @@ func removals(peers []PeerID, selected func(PeerID) bool) (changes []*pb.ConfCha
 func (c *Core) dropStaleLearner() {
 	voters := c.conf().GetVoters()
 	for _, id := range c.conf().GetLearners() {
-		silent := c.ticks + 1 - max(c.membership.peer(PeerID(id)).lastHeardTick, c.electedTick)
-		if silent > uint64(10*c.cfg.ElectionTicks) && slices.ContainsFunc(voters, func(v uint64) bool {
-			return PeerID(v).Node() == PeerID(id).Node() && c.heardRecently(PeerID(v))
-		}) {
+		learner := PeerID(id)
+		silentTicks := c.ticks + 1 - max(c.membership.peer(learner).lastHeardTick, c.electedTick)
+		activeOnSameNode := func(voter uint64) bool {
+			return PeerID(voter).Node() == learner.Node() && c.heardRecently(PeerID(voter))
+		}
+		if silentTicks > uint64(10*c.cfg.ElectionTicks) && slices.ContainsFunc(voters, activeOnSameNode) {
 			remove := &pb.ConfChangeSingle{Type: pb.ConfChangeRemoveNode.Enum(), NodeId: new(id)}
 			_ = c.changeMembers([]*pb.ConfChangeSingle{remove}) // the next tick tries again
 			return
@@ -281,8 +306,9 @@ var ErrChanging = errors.New("another change of the membership or of the leader 
 func (c *Core) changeMembers(changes []*pb.ConfChangeSingle) error {
 	c.processReady()
 	// In a joint configuration, the only valid change is to leave it. Otherwise there is nothing to leave.
-	joint, leave := len(c.conf().GetVotersOutgoing()) > 0, len(changes) == 0
-	if c.err != nil || c.role != raft.StateLeader || c.membership.pendingConfIndex > c.raft.applied || joint != leave {
+	isJoint := len(c.conf().GetVotersOutgoing()) > 0
+	leavesJoint := len(changes) == 0
+	if c.err != nil || c.role != raft.StateLeader || c.confChangePending() || isJoint != leavesJoint {
 		return ErrChanging
 	}
 	if err := c.rawNode.ProposeConfChange(&pb.ConfChangeV2{Changes: changes}); err != nil {
@@ -344,10 +370,6 @@ func (c *Core) caughtUp(p PeerID, match uint64) bool {
 // promotable selects which of the caught-up learners the leader should make voters now. It keeps the number of voters
 // odd, because four voters tolerate no more failures than three. So a cluster of three waits until it can promote two
 // learners at once.
-//
-// The cluster must keep its majority even if the new voters fail at once. To grow from 5 to 7, for example, 4 of the 5
-// current voters must be in sync. If there are too few voters for that, as from 1 to 3, all must be in sync. Until
-// then, the learners wait.
 func (c *Core) promotable(learners []PeerID) []PeerID {
 	voters := c.conf().GetVoters()
 	replaces := func(p PeerID) bool {
@@ -360,23 +382,27 @@ func (c *Core) promotable(learners []PeerID) []PeerID {
 	if i := slices.IndexFunc(learners, replaces); i >= 0 {
 		return learners[i : i+1]
 	}
-	add := 1 + len(voters)%2
+	count := 1 + len(voters)%2
 	if planted.Bug("second voter alone") {
-		add = 1
+		count = 1
 	}
 	if c.cfg.Quorum > len(voters) {
 		// The configured quorum needs more voters, even if their number becomes even.
-		add = 1
+		count = 1
 	}
 	isPreferred := func(p PeerID) bool { return p.Node() == c.cfg.Preferred }
 	if i := slices.IndexFunc(learners, isPreferred); i >= 0 && c.cfg.Static {
 		// The configured fixed leader does not wait for a second learner either.
-		learners, add = learners[i:], 1
+		learners = learners[i:]
+		count = 1
 	}
-	if len(learners) < add || len(c.inSync()) < min((len(voters)+add)/2+1, len(voters)) {
+	// The cluster must keep its majority even if the new voters fail at once. To grow from 5 to 7, for example, 4 of
+	// the 5 current voters must be in sync. If there are too few voters for that, as from 1 to 3, all must be in sync.
+	newMajority := (len(voters)+count)/2 + 1
+	if len(learners) < count || len(c.inSync()) < min(newMajority, len(voters)) {
 		return nil
 	}
-	return learners[:add]
+	return learners[:count]
 }
 
 // promote turns learners that have caught up into voters, as far as that is safe now. The same change of membership
@@ -411,9 +437,8 @@ func (c *Core) heardRecently(p PeerID) bool {
 	if p == c.state.self {
 		return true
 	}
-	known := c.membership.peers[p]
-	// lastHeardTick is the tick of the last message plus 1, and 0 if there was none.
-	return known != nil && known.lastHeardTick > 0 && c.ticks+1-known.lastHeardTick <= 2*uint64(c.cfg.ReportTicks)
+	peer := c.membership.peers[p]
+	return peer.wasHeard() && c.ticks-peer.lastMessageTick() <= 2*uint64(c.cfg.ReportTicks)
 }
 
 // inSync returns the in-sync replicas: this leader, and the voters that have responded recently and lag by at most
@@ -422,7 +447,7 @@ func (c *Core) inSync() (peers []PeerID) {
 	if !c.leads() {
 		return nil
 	}
-	if c.solo != nil {
+	if c.singleServer != nil {
 		return []PeerID{c.state.self}
 	}
 	voters := c.conf().GetVoters()

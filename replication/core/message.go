@@ -100,13 +100,15 @@ type senderOnly struct {
 
 // Report is the status that a follower periodically sends to the leader.
 type Report struct {
-	FirstOffset, CommitOffset, EndOffset uint64 // offsets: the log's first record, the end of its committed records, and its end
-	LastIndex                            uint64 // index of the last entry
-	ClockMillis                          int64  // in Unix milliseconds; 0: the node does not know the time
+	FirstOffset  uint64 // of the log's first record
+	CommitOffset uint64 // after its last committed record
+	EndOffset    uint64 // after its last record
+	LastIndex    uint64 // index of the last entry
+	ClockMillis  int64  // in Unix milliseconds; 0: the node does not know the time
 	// CleanerReport says how far the follower's log cleaner has come, and how full its disk is.
 	CleanerReport
-	// Checkpoint, unless 0, is the last index of a damaged segment that the follower wants to replace with a compacted
-	// copy. Such a copy lacks the metadata entries. So the follower asks the leader to append a snapshot of the
+	// DamagedSegmentEnd, unless 0, is the last index of a damaged segment that the follower wants to replace with a
+	// compacted copy. Such a copy has no metadata entries. So the follower asks the leader to append a snapshot of the
 	// metadata after that index, and to permit cleaning up to it.
 	DamagedSegmentEnd uint64
 	MaxLevel          catalog.Level // the highest format level that the follower supports

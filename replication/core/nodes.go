@@ -99,7 +99,8 @@ func readList(r *field.Reader) (l nodeList) {
 		if leaving {
 			l.leaving = append(l.leaving, id)
 		}
-		l.nodes, last = append(l.nodes, Node{id, address}), id
+		l.nodes = append(l.nodes, Node{id, address})
+		last = id
 	}
 	return l
 }
@@ -112,9 +113,9 @@ func readIndexedList(r *field.Reader) nodeList {
 	return l
 }
 
-// listIn returns the encoded list of nodes if the raft entry contains one, and otherwise nil.
-func listIn(e *pb.Entry) []byte {
-	body := controlIn(e)
+// nodeListIn returns the encoded list of nodes if the raft entry contains one, and otherwise nil.
+func nodeListIn(e *pb.Entry) []byte {
+	body := controlBodyIn(e)
 	if len(body) == 0 || body[0] != controlNodes {
 		return nil
 	}
@@ -124,7 +125,7 @@ func listIn(e *pb.Entry) []byte {
 // Nodes returns the cluster's nodes, sorted by ID. Until this node is in a cluster, it returns Config.Nodes. The core
 // never modifies the returned slice.
 func (c *Core) Nodes() []Node {
-	if c.state.phase < phaseActive {
+	if !c.state.inCluster() {
 		return c.cfg.Nodes
 	}
 	return c.state.nodeList.nodes
@@ -168,8 +169,9 @@ func (c *Core) adoptNodeList(l nodeList) {
 	if len(l.nodes) == 0 || l.index < c.state.nodeList.index {
 		return
 	}
-	// c.unlistedSenders has the senders of messages that the old list did not contain, so it starts over.
-	c.state.nodeList, c.unlistedSenders, c.nodesChanged = l, nil, true
+	c.state.nodeList = l
+	c.unlistedSenders = nil // they were unlisted according to the old list
+	c.nodesChanged = true
 }
 
 // applyNodeList applies a committed entry that changes the list of the cluster's nodes. The log cleaner may remove the
@@ -180,7 +182,7 @@ func (c *Core) applyNodeList(index uint64, body []byte) error {
 	if r.End() != nil {
 		return fmt.Errorf("list of nodes in entry %d: %w", index, ErrEntry)
 	}
-	c.raft.applied = index
+	c.raftLog.applied = index
 	l.index = index
 	if index <= c.state.nodeList.index {
 		return nil // the node already has this list or a newer one, from its state file or from a raft snapshot
@@ -190,9 +192,8 @@ func (c *Core) applyNodeList(index uint64, body []byte) error {
 	return nil
 }
 
-// nodeListIsCurrent reports whether this leader's list of the cluster's nodes is up to date. It is when the applied
-// index (c.visibleIndex) has reached the last entry that changes the list (c.membership.nodeListIndex). Until then, the
-// leader cannot tell whether a request to add or remove a node is invalid, or already fulfilled.
+// nodeListIsCurrent reports whether this leader has applied the last change to the list of the cluster's nodes. Until
+// then, it cannot tell whether a request to add or remove a node is invalid, or already fulfilled.
 func (c *Core) nodeListIsCurrent() bool {
 	return c.catalogIsCurrent() && c.membership.nodeListIndex <= c.visibleIndex
 }
@@ -250,13 +251,13 @@ func (c *Core) AddNode(n Node, self string) error {
 	case !c.leads() || c.pendingAdd != nil:
 		return fmt.Errorf("add node %d: %w", n.ID, ErrChanging)
 	}
-	if c.solo == nil {
+	if c.singleServer == nil {
 		return c.addNode(n, self)
 	}
 	if n.ID != c.cfg.Self {
 		// A single server must start raft before it can add another node, so remember the request.
 		c.pendingAdd = &pendingAdd{n, self}
-		return nil // Ready calls leaveSolo
+		return nil // Ready calls switchToRaft
 	}
 	// A single server is changing its own address.
 	c.adoptNodeList(c.state.nodeList.with(n)) // no other node needs to know
@@ -268,27 +269,27 @@ func (c *Core) AddNode(n Node, self string) error {
 // is empty, replaces the leader's own address in that list.
 func (c *Core) addNode(n Node, self string) error {
 	c.processReady() // use the latest list
-	l := c.state.nodeList
+	list := c.state.nodeList
 	if c.err != nil || !c.leads() {
 		return ErrNotLeader
 	}
 	// Refuse while an earlier change of the list is not applied yet, or while a node is being removed.
-	if !c.nodeListIsCurrent() || len(l.leaving) > 0 {
+	if !c.nodeListIsCurrent() || len(list.leaving) > 0 {
 		return fmt.Errorf("add node %d: %w", n.ID, ErrChanging)
 	}
 	if self != "" {
-		l = l.with(Node{c.cfg.Self, self})
+		list = list.with(Node{c.cfg.Self, self})
 	}
-	for _, o := range l.nodes {
+	for _, o := range list.nodes {
 		if o.ID != n.ID && o.Address == n.Address && n.Address != "" {
 			return fmt.Errorf("add node %d: %s is the address of node %d", n.ID, n.Address, o.ID)
 		}
 	}
-	l = l.with(n)
-	if slices.Equal(l.nodes, c.state.nodeList.nodes) {
+	list = list.with(n)
+	if slices.Equal(list.nodes, c.state.nodeList.nodes) {
 		return nil
 	}
-	if err := c.proposeNodeList(l); err != nil {
+	if err := c.proposeNodeList(list); err != nil {
 		return fmt.Errorf("add node %d: %w", n.ID, err)
 	}
 	return nil
@@ -299,37 +300,37 @@ func (c *Core) addNode(n Node, self string) error {
 func (c *Core) Remove(ids ...NodeID) error {
 	defer c.recoverPanic()
 	c.processReady() // use the latest list
-	// c.solo is set on a single server, which runs without raft. c.pendingAdd is set while it starts raft in order to
-	// add a second node. It may not lead at that moment, but soon will, so the caller should try again.
+	// A single server that is adding a second node may not lead while it starts raft, but soon will.
+	addingSecondNode := c.pendingAdd != nil
 	switch {
-	case c.err != nil || !c.leads() && c.pendingAdd == nil:
+	case c.err != nil || !c.leads() && !addingSecondNode:
 		return ErrNotLeader
-	case c.solo != nil && c.pendingAdd == nil:
-		return errSolo
-	case c.pendingAdd != nil || !c.nodeListIsCurrent() || len(c.state.nodeList.leaving) > 0:
+	case c.singleServer != nil && !addingSecondNode:
+		return errSingleServer
+	case addingSecondNode || !c.nodeListIsCurrent() || len(c.state.nodeList.leaving) > 0:
 		return fmt.Errorf("remove nodes %v: %w", ids, ErrChanging)
 	case c.cfg.Static && slices.Contains(ids, c.cfg.Preferred):
 		return fmt.Errorf("remove node %d: elections are static, so only this node accepts appends", c.cfg.Preferred)
 	}
-	l := c.state.nodeList
-	l.leaving = slices.Compact(slices.Sorted(slices.Values(ids)))
+	list := c.state.nodeList
+	list.leaving = slices.Compact(slices.Sorted(slices.Values(ids)))
 	for _, id := range ids {
-		if _, listed := l.get(id); !listed {
+		if _, listed := list.get(id); !listed {
 			return fmt.Errorf("remove node %d: it is not in the cluster", id)
 		}
 	}
 	leaves := func(p PeerID) bool { return slices.Contains(ids, p.Node()) }
-	left := len(slices.DeleteFunc(peerIDs(c.conf().GetVoters()), leaves))
+	remaining := len(slices.DeleteFunc(peerIDs(c.conf().GetVoters()), leaves))
 	inSync := len(slices.DeleteFunc(c.inSync(), leaves))
 	switch {
-	case left < max(c.cfg.Quorum, 1):
+	case remaining < max(c.cfg.Quorum, 1):
 		return fmt.Errorf("remove nodes %v: the number of voters would fall to %d, but the configured quorum is %d",
-			ids, left, max(c.cfg.Quorum, 1))
-	case inSync < left/2+1:
+			ids, remaining, max(c.cfg.Quorum, 1))
+	case inSync < remaining/2+1:
 		return fmt.Errorf("remove nodes %v: too few of the remaining voters are in sync (%d of %d), "+
-			"so the cluster would stop: start or replace the others first", ids, inSync, left)
+			"so the cluster would stop: start or replace the others first", ids, inSync, remaining)
 	}
-	if err := c.proposeNodeList(l); err != nil {
+	if err := c.proposeNodeList(list); err != nil {
 		return fmt.Errorf("remove nodes %v: %w", ids, err)
 	}
 	return nil
@@ -339,28 +340,36 @@ func (c *Core) Remove(ids ...NodeID) error {
 // invites listed nodes that are not members yet, and removes the nodes that the list marks as leaving.
 func (c *Core) tickNodeList() {
 	// A single server runs without raft. If AddNode has made it start raft, that call is still pending, so retry it.
-	if g := c.pendingAdd; g != nil && !errors.Is(c.addNode(g.node, g.selfAddress), ErrChanging) {
-		c.pendingAdd = nil
+	if add := c.pendingAdd; add != nil {
+		if err := c.addNode(add.node, add.selfAddress); !errors.Is(err, ErrChanging) {
+			c.pendingAdd = nil
+		}
 	}
 	c.processReady() // use the latest list
 	if c.err != nil || !c.leads() {
 		return
 	}
-	l, all := &c.state.nodeList, members(c.conf())
-	if len(l.leaving) == 0 {
-		for _, n := range l.nodes {
-			if c.ticks%helloTicks == 0 && !slices.ContainsFunc(all, func(p PeerID) bool { return p.Node() == n.ID }) {
-				c.sendHello(n.ID, KindHello, c.nonce^c.ticks)
-			}
-		}
+	if len(c.state.nodeList.leaving) > 0 {
+		c.removeLeavingNodes()
 		return
 	}
-	if c.membership.pendingConfIndex > c.raft.applied {
-		return // wait for the membership change in flight, which may add one of the leaving nodes
+	raftMembers := members(c.conf())
+	for _, n := range c.state.nodeList.nodes {
+		isMember := slices.ContainsFunc(raftMembers, func(p PeerID) bool { return p.Node() == n.ID })
+		if !isMember && c.ticks%helloTicks == 0 {
+			c.sendHello(n.ID, KindHello, c.helloNonce())
+		}
 	}
-	// Remove leaving nodes from raft's membership first, and only then from the list, because their addresses are
-	// needed for as long as they vote.
-	changes := removals(all, func(p PeerID) bool { return slices.Contains(l.leaving, p.Node()) })
+}
+
+// removeLeavingNodes takes the next step in removing nodes from the cluster. They leave raft's membership first, and
+// only then the list of nodes, because their addresses are needed for as long as they vote.
+func (c *Core) removeLeavingNodes() {
+	if c.confChangePending() {
+		return // that change may add one of the leaving nodes
+	}
+	l := &c.state.nodeList
+	changes := removals(members(c.conf()), func(p PeerID) bool { return slices.Contains(l.leaving, p.Node()) })
 	if len(changes) > 0 {
 		_ = c.changeMembers(changes) // if it fails, the next tick tries again
 		return

@@ -18,12 +18,12 @@ func (c *Core) tickForgetAborted() {
 		return
 	}
 	var others []watermark.Progress
-	replicated := c.solo == nil
+	replicated := c.singleServer == nil
 	if planted.Bug("range forgotten early") {
 		replicated = false
 	}
 	if replicated {
-		if c.membership.pendingConfIndex > c.raft.applied {
+		if c.confChangePending() {
 			return // a new member may be getting entries
 		}
 		for _, p := range members(c.conf()) {
@@ -32,7 +32,8 @@ func (c *Core) tickForgetAborted() {
 			}
 		}
 	}
-	if body := c.catalog.EncodeForgetAborts(watermark.AbortsPurgedByAll(c.watermarks.Report(), others)); body != nil {
+	purgedUpTo := watermark.AbortsPurgedByAll(c.watermarks.Report(), others)
+	if body := c.catalog.EncodeForgetAborts(purgedUpTo); body != nil {
 		c.propose(c.newInternalEntry(body))
 	}
 }
@@ -59,6 +60,11 @@ func (c *Core) stopRaft() {
 	c.completeAll(ErrQuorumFailed)
 	c.dropCopier()
 	// Keep only the counters, and the record of a repair's write that is still running.
-	c.repairs = repairs{repaired: c.repairs.repaired, failed: c.repairs.failed, writeWatermarks: c.repairs.writeWatermarks}
-	c.role, c.rawNode, c.raft = raft.StateFollower, nil, nil
+	c.repairs = repairs{
+		repaired:        c.repairs.repaired,
+		failed:          c.repairs.failed,
+		writeWatermarks: c.repairs.writeWatermarks,
+	}
+	c.role = raft.StateFollower
+	c.rawNode, c.raftLog = nil, nil
 }

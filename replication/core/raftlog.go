@@ -31,7 +31,7 @@ type raftLog struct {
 	log        *storage.Log
 	hardState  *pb.HardState   // the term, vote and commit index with which raft starts
 	confs      []confAt        // the memberships, oldest first, up to the last applied entry
-	st         *state          // the node's current state, from which snapshots are built
+	state      *state          // the node's current state, from which snapshots are built
 	watermarks *watermark.Node // how far the node has cleaned its log, which snapshots also report
 	// applied is the index of the last applied entry.
 	applied uint64
@@ -90,9 +90,12 @@ func (r *raftLog) recentEntries(lo, hi, maxSize uint64) []*pb.Entry {
 		return nil
 	}
 	from := lo - r.recent[0].GetIndex()
+	limit := min(uint64(len(r.recent)), from+hi-lo)
+	size := uint64(len(r.recent[from].GetData()))
 	to := from + 1
-	for size := uint64(len(r.recent[from].GetData())); to < min(uint64(len(r.recent)), from+hi-lo); to++ {
-		if size += uint64(len(r.recent[to].GetData())); size > maxSize {
+	for ; to < limit; to++ {
+		size += uint64(len(r.recent[to].GetData()))
+		if size > maxSize {
 			break
 		}
 	}
@@ -176,21 +179,23 @@ func (r *raftLog) FirstIndex() (uint64, error) { return r.log.CleanedEnd().Index
 // begins, which is after the last cleaned segment, the membership at that position, and the current list of nodes. If
 // there are records before that position, the recipient copies them separately: see state_transfer.go.
 func (r *raftLog) Snapshot() (*pb.Snapshot, error) {
-	p := r.log.CleanedEnd()
-	if p.Index == 0 || len(r.confAt(p.Index).GetVoters()) == 0 {
+	start := r.log.CleanedEnd()
+	if start.Index == 0 || len(r.confAt(start.Index).GetVoters()) == 0 {
 		// The log is still complete, or the membership at that position was dropped to keep the state file small.
 		return nil, raft.ErrSnapshotTemporarilyUnavailable
 	}
-	// The data also has the format level, and says how far this node has compacted its log (MetLimitVersion) and
-	// dropped records that are in tiered storage (Tiered). parseSnapshot decodes it.
-	data, current := []byte{byte(r.st.level)}, r.watermarks.Current()
-	for _, v := range []uint64{p.Offset, p.ChainHash, r.log.FirstOffset(), current.MetLimitVersion, current.TieredUpTo} {
-		data = binary.LittleEndian.AppendUint64(data, v)
-	}
+	data := []byte{byte(r.state.level)} // the format version
+	data = binary.LittleEndian.AppendUint64(data, start.Offset)
+	data = binary.LittleEndian.AppendUint64(data, start.ChainHash)
+	data = binary.LittleEndian.AppendUint64(data, r.log.FirstOffset())
+	// Also say how far this node has compacted its log, and dropped records that are in tiered storage.
+	cleaned := r.watermarks.Current()
+	data = binary.LittleEndian.AppendUint64(data, cleaned.MetLimitVersion)
+	data = binary.LittleEndian.AppendUint64(data, cleaned.TieredUpTo)
 	return &pb.Snapshot{
-		Data: appendIndexedList(data, &r.st.nodeList),
+		Data: appendIndexedList(data, &r.state.nodeList),
 		Metadata: &pb.SnapshotMetadata{
-			Index: new(p.Index), Term: new(p.Term), ConfState: r.confAt(p.Index),
+			Index: new(start.Index), Term: new(start.Term), ConfState: r.confAt(start.Index),
 		},
 	}, nil
 }
@@ -203,9 +208,9 @@ type snapshot struct {
 	conf        *pb.ConfState // the membership at that position
 	firstOffset uint64        // offset of the first record that the sender still has
 	level       catalog.Level // the sender's format version
-	// The leader appends entries that permit the removal of more tombstones. metRaise is the index of the last such
-	// entry that the sender's compaction has caught up with.
-	metRaise uint64
+	// The leader appends entries that raise the limit for removing tombstones. This is the index of the last such entry
+	// that the sender's compaction has caught up with.
+	metLimitVersion uint64
 	// The sender may have dropped the records that entries up to this index have moved to tiered storage.
 	tieredUpTo uint64
 	nodeList   nodeList // the cluster's nodes; empty if the list could not be decoded
@@ -214,11 +219,16 @@ type snapshot struct {
 // parseSnapshot decodes a raft snapshot, which has no records, and only says where the sender's raft log begins. The
 // format version, s.level, is valid even after an error, so that the caller can recognize a newer format.
 func parseSnapshot(from *pb.Snapshot) (s snapshot, err error) {
-	meta, r := from.GetMetadata(), field.NewReader(from.GetData())
-	s.Index, s.Term, s.conf = meta.GetIndex(), meta.GetTerm(), meta.GetConfState()
+	meta := from.GetMetadata()
+	s.Index, s.Term = meta.GetIndex(), meta.GetTerm()
+	s.conf = meta.GetConfState()
+	r := field.NewReader(from.GetData())
 	s.level = catalog.Level(r.Byte())
-	// The last two numbers say how far the sender has compacted and tiered its log.
-	s.Offset, s.ChainHash, s.firstOffset, s.metRaise, s.tieredUpTo = r.Uint64(), r.Uint64(), r.Uint64(), r.Uint64(), r.Uint64()
+	s.Offset = r.Uint64()
+	s.ChainHash = r.Uint64()
+	s.firstOffset = r.Uint64()
+	s.metLimitVersion = r.Uint64()
+	s.tieredUpTo = r.Uint64()
 	if r.Failed() {
 		return s, fmt.Errorf("snapshot of %d bytes: %w", len(from.GetData()), ErrMessage)
 	}
@@ -244,7 +254,7 @@ func (r *raftLog) confAt(index uint64) *pb.ConfState {
 	return pb.EnsureConfState(nil)
 }
 
-// boundConfs returns the history of memberships in s, shortened as far as necessary to fit into the state file. It
+// boundConfs returns the list of past memberships in s, shortened as far as necessary to fit into the state file. It
 // drops memberships from the middle: A B C D E may become A ? D E. The stand-in "?" is a membership without voters.
 //
 // A stays because a raft snapshot must contain the membership at the log's beginning. After a restart, the node no
@@ -260,12 +270,13 @@ func boundConfs(s state) []confAt {
 	if len(all) <= 3 || fits(all) {
 		return all
 	}
-	head, rest := []confAt{all[0], {index: all[1].index, conf: pb.EnsureConfState(nil)}}, all[2:]
+	standIn := confAt{index: all[1].index, conf: pb.EnsureConfState(nil)}
+	head, rest := []confAt{all[0], standIn}, all[2:]
 	dropped := sort.Search(len(rest)-1, func(n int) bool { return fits(slices.Concat(head, rest[n:])) })
 	return slices.Concat(head, rest[dropped:])
 }
 
-// stateReserve is the number of bytes in the state file that the history of memberships must leave free, so that the
+// stateReserve is the number of bytes in the state file that the list of past memberships must leave free, so that the
 // other fields can grow.
 const stateReserve = 512
 
@@ -275,8 +286,8 @@ const stateReserve = 512
 func neededConfs(log *storage.Log, confs []confAt) (needed []confAt) {
 	for i, c := range confs {
 		newest := i == len(confs)-1
-		// start is the first segment boundary at or after the entry at which c took effect.
-		if start, ok := log.NextSegmentStart(c.index); newest || ok && start.Index < confs[i+1].index {
+		nextStart, ok := log.NextSegmentStart(c.index)
+		if newest || ok && nextStart.Index < confs[i+1].index {
 			needed = append(needed, c)
 		}
 	}

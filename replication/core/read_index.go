@@ -31,6 +31,9 @@ type ReadIndex struct {
 	term        uint64   // of that request; 0: none
 }
 
+// answered reports whether the leader has responded to the request with its commit index.
+func (r *ReadIndex) answered() bool { return r.commitIndex > 0 }
+
 // maxReadIndexRequests limits the number of pending read index requests. Further ones fail with ErrOverloaded.
 const maxReadIndexRequests = 10_000
 
@@ -45,22 +48,22 @@ type readIndexRequests struct {
 // complete queues a finished read index request for whoever made it. Usually that is the core's caller. But the core
 // also makes such a request before it refuses an invalid append, because a deposed leader could be judging by stale
 // metadata. That request has a *refusal as its Tag.
-func (s *readIndexRequests) complete(b *ReadIndex) {
-	if _, own := b.Tag.(*refusal); own {
-		s.refusals = append(s.refusals, b)
+func (s *readIndexRequests) complete(req *ReadIndex) {
+	if _, own := req.Tag.(*refusal); own {
+		s.refusals = append(s.refusals, req)
 		return
 	}
-	s.done = append(s.done, b)
+	s.done = append(s.done, req)
 }
 
 // completeIf completes the waiting requests for which selected returns true, with this end offset or this error.
 func (s *readIndexRequests) completeIf(selected func(*ReadIndex) bool, end uint64, err error) {
-	s.waiting = slices.DeleteFunc(s.waiting, func(b *ReadIndex) bool {
-		if !selected(b) {
+	s.waiting = slices.DeleteFunc(s.waiting, func(req *ReadIndex) bool {
+		if !selected(req) {
 			return false
 		}
-		b.EndOffset, b.Err = end, err
-		s.complete(b)
+		req.EndOffset, req.Err = end, err
+		s.complete(req)
 		return true
 	})
 }
@@ -72,9 +75,9 @@ func (s *readIndexRequests) completeAll(err error) {
 
 // setIndex records the commit index that raft has returned for one of the waiting requests.
 func (s *readIndexRequests) setIndex(r raft.ReadState) {
-	for _, b := range s.waiting {
-		if string(b.id[:]) == string(r.RequestCtx) {
-			b.commitIndex = r.Index
+	for _, req := range s.waiting {
+		if string(req.id[:]) == string(r.RequestCtx) {
+			req.commitIndex = r.Index
 		}
 	}
 }
@@ -82,54 +85,55 @@ func (s *readIndexRequests) setIndex(r raft.ReadState) {
 // completeVisible completes the requests that this node has caught up with. visible is the index of the last entry that
 // readers see, and end is the offset after its records.
 func (s *readIndexRequests) completeVisible(visible, end uint64) {
-	// b.commitIndex is 0 until the leader has responded.
-	s.completeIf(func(b *ReadIndex) bool { return b.commitIndex > 0 && max(b.commitIndex, b.minIndex) <= visible }, end, nil)
+	caughtUp := func(req *ReadIndex) bool { return req.answered() && max(req.commitIndex, req.minIndex) <= visible }
+	s.completeIf(caughtUp, end, nil)
 }
 
 // ReadIndex starts a request for an up-to-date end offset. When it is complete, [Core.Ready] returns it in
 // [Output.ReadIndexRequests].
-func (c *Core) ReadIndex(b *ReadIndex) {
+func (c *Core) ReadIndex(req *ReadIndex) {
 	defer c.recoverPanic()
 	switch {
 	case c.err != nil || c.closing:
-		b.Err = ErrStopped
+		req.Err = ErrStopped
 	case len(c.readIndexRequests.waiting) >= maxReadIndexRequests:
-		b.Err = ErrOverloaded
+		req.Err = ErrOverloaded
 	case c.BasicStatus().Role == RoleRemoved:
-		b.Err = ErrNoLeader
+		req.Err = ErrNoLeader
 	}
-	if b.Err != nil || c.solo != nil { // without raft, readers see all acknowledged records
-		b.EndOffset = c.log.EndOffset()
-		c.readIndexRequests.complete(b)
+	if req.Err != nil || c.singleServer != nil { // without raft, readers see all acknowledged records
+		req.EndOffset = c.log.EndOffset()
+		c.readIndexRequests.complete(req)
 		return
 	}
-	b.startTick = c.ticks
+	req.startTick = c.ticks
 	// The id must be unique in the cluster, because the leader finds requests by their ids. A repeated request keeps
 	// its id, so that a slow response to the first one still counts.
 	c.readIndexRequests.sequence++
-	binary.LittleEndian.PutUint64(b.id[:], uint64(c.state.self))
-	binary.LittleEndian.PutUint64(b.id[8:], c.nonce)
-	binary.LittleEndian.PutUint64(b.id[16:], c.readIndexRequests.sequence)
-	c.readIndexRequests.waiting = append(c.readIndexRequests.waiting, b)
-	c.requestReadIndex(b)
+	binary.LittleEndian.PutUint64(req.id[:], uint64(c.state.self))
+	binary.LittleEndian.PutUint64(req.id[8:], c.nonce)
+	binary.LittleEndian.PutUint64(req.id[16:], c.readIndexRequests.sequence)
+	c.readIndexRequests.waiting = append(c.readIndexRequests.waiting, req)
+	c.requestReadIndex(req)
 }
 
 // Drain is like [Core.ReadIndex], but also waits until all entries that this leader has proposed are committed. If the
 // node then still leads in the same term, each append that failed before the call, for example with a timeout, either
 // is visible to readers or never will be.
-func (c *Core) Drain(b *ReadIndex) {
+func (c *Core) Drain(req *ReadIndex) {
 	c.processReady() // so that the tail has all proposed entries
-	b.minIndex = c.tail.last.Index
-	c.ReadIndex(b)
+	req.minIndex = c.tail.last.Index
+	c.ReadIndex(req)
 }
 
 // requestReadIndex asks raft for the commit index of the current leader. The request or its response may get lost.
-func (c *Core) requestReadIndex(b *ReadIndex) {
+func (c *Core) requestReadIndex(req *ReadIndex) {
 	if c.rawNode == nil || !c.mayServeReadIndex() || c.leader == 0 { // without a leader, raft would drop the request
 		return // the next tick asks again
 	}
-	b.requestTick, b.term = c.ticks, c.term
-	c.rawNode.ReadIndex(b.id[:])
+	req.requestTick = c.ticks
+	req.term = c.term
+	c.rawNode.ReadIndex(req.id[:])
 }
 
 // mayServeReadIndex reports whether raft may process a ReadIndex request. A leader must have committed an entry of its
@@ -166,7 +170,7 @@ type refusal struct {
 // catalog could be wrong: a deposed leader does not know what its successor has appended, and uncommitted entries may
 // still be lost. So the error is held back until this node has confirmed that it leads, and its entries are committed.
 func (c *Core) refuse(r refusal) {
-	if c.solo != nil {
+	if c.singleServer != nil {
 		// A single server cannot be deposed, so it responds at once.
 		c.confirmRefusal(&r)
 		return
@@ -179,8 +183,9 @@ func (c *Core) refuse(r refusal) {
 // metadata, so each refusal first waits for a read index request, which confirms that this node still leads. If that
 // request has failed, the append gets ErrNotLeader instead of its own error.
 func (c *Core) completeRefused() {
-	for _, b := range c.readIndexRequests.refusals {
-		if r := b.Tag.(*refusal); b.Err != nil {
+	for _, req := range c.readIndexRequests.refusals {
+		r := req.Tag.(*refusal)
+		if req.Err != nil {
 			c.appends.reject(r.append, c.leader, ErrNotLeader)
 		} else {
 			c.confirmRefusal(r)
@@ -193,9 +198,9 @@ func (c *Core) completeRefused() {
 // producer's retries of batches that the log already has. These count as successful, so the response must wait until a
 // quorum has the original batches.
 func (c *Core) confirmRefusal(r *refusal) {
-	// r.duplicateIndex is the index of the last entry with an original batch, or 0 if the append has no retries.
+	hasRetries := r.duplicateIndex != 0
 	switch {
-	case r.duplicateIndex == 0:
+	case !hasRetries:
 		c.appends.complete(r.append, r.err)
 	case c.err != nil || !c.leads():
 		c.appends.reject(r.append, c.leader, ErrNotLeader)
@@ -207,11 +212,12 @@ func (c *Core) confirmRefusal(r *refusal) {
 
 // tickReadIndexRequests fails the read index requests that have timed out, and repeats those that have had no response.
 func (c *Core) tickReadIndexRequests() {
-	late := func(b *ReadIndex) bool { return c.ticks-b.startTick >= uint64(c.cfg.TimeoutTicks) }
+	late := func(req *ReadIndex) bool { return c.ticks-req.startTick >= uint64(c.cfg.TimeoutTicks) }
 	c.readIndexRequests.completeIf(late, 0, ErrNoLeader)
-	for _, b := range slices.Clone(c.readIndexRequests.waiting) { // raft may respond at once, and change the slice
-		if b.commitIndex == 0 && (b.term != c.term || c.ticks-b.requestTick >= uint64(c.cfg.ElectionTicks)) {
-			c.requestReadIndex(b)
+	for _, req := range slices.Clone(c.readIndexRequests.waiting) { // raft may respond at once, and change the slice
+		mayBeLost := req.term != c.term || c.ticks-req.requestTick >= uint64(c.cfg.ElectionTicks)
+		if !req.answered() && mayBeLost {
+			c.requestReadIndex(req)
 		}
 	}
 }

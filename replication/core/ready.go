@@ -41,8 +41,8 @@ func (c *Core) processReady() {
 		}
 		c.askForVotes(votes)
 	}
-	if c.err == nil && c.raft != nil && c.raft.failed != nil {
-		c.fail(c.raft.failed)
+	if c.err == nil && c.raftLog != nil && c.raftLog.failed != nil {
+		c.fail(c.raftLog.failed)
 	}
 	c.reportDamage()
 	if c.err == nil && c.rawNode != nil {
@@ -90,9 +90,9 @@ func (c *Core) updateLeadership() {
 		c.electedTick = c.ticks
 		c.leaderTransfer = leaderTransfer{}
 		// Any entry of an earlier leader may be a change of membership, so allow no new one until all are applied.
-		// This leader has not appended a list of nodes yet.
-		c.membership.pendingConfIndex, c.membership.nodeListIndex = c.tail.last.Index, 0
-		clear(c.membership.peers) // what they reported in an earlier term is out of date
+		c.membership.pendingConfIndex = c.tail.last.Index
+		c.membership.nodeListIndex = 0 // this leader has not appended a list of nodes yet
+		clear(c.membership.peers)      // what they reported in an earlier term is out of date
 	} else if !c.willLead() {
 		c.appends.rejectQueued(c.leader)
 	}
@@ -101,9 +101,9 @@ func (c *Core) updateLeadership() {
 // write turns raft's request to store entries, a snapshot or its hard state (a MsgStorageAppend) into Writes, which the
 // core's caller carries out on disk. (planted.Bug is true only in tests that inject the named bug.)
 func (c *Core) write(m *pb.Message) {
-	w := &Write{}
 	mustSave := false
-	if m.GetTerm() != 0 || m.GetVote() != 0 || m.GetCommit() != 0 {
+	hasHardState := m.GetTerm() != 0 || m.GetVote() != 0 || m.GetCommit() != 0
+	if hasHardState {
 		// A new term or vote must be durable before raft responds. A new commit index can be saved later.
 		mustSave = m.GetTerm() != c.state.term || m.GetVote() != c.state.vote
 		c.state.term, c.state.vote = m.GetTerm(), m.GetVote()
@@ -115,28 +115,13 @@ func (c *Core) write(m *pb.Message) {
 			c.fail(err)
 			return
 		}
-		// A snapshot gets a write of its own, which empties the log and restarts it at the snapshot's position.
 		c.restore(&s)
-		w.resetTo = &s.Position
-		w.onDurable = func() { c.visibleIndex = max(c.visibleIndex, s.Index) } // runs when the write has finished
-		c.issueWithState(w, s.Index)
-		w, mustSave = &Write{}, false
+		mustSave = false // the snapshot's write saves the term and the vote too
 	}
-	for _, e := range m.GetEntries() {
-		// Before an entry changes the membership, the list of nodes or the format level, the state file may have to be
-		// saved. In that case, saveBeforeConfChange or saveBeforeLevelChange submits w, and returns a new write for the
-		// entry.
-		if e.GetType() != pb.EntryNormal || listIn(e) != nil {
-			w = c.saveBeforeConfChange(w, e.GetIndex())
-		}
-		var err error
-		if w, err = c.saveBeforeLevelChange(w, e); err == nil {
-			err = c.appendEntry(w, e)
-		}
-		if err != nil {
-			c.fail(err)
-			return
-		}
+	w, err := c.prepareWrite(m.GetEntries())
+	if err != nil {
+		c.fail(err)
+		return
 	}
 	if planted.Bug("vote not saved") {
 		mustSave = false
@@ -146,9 +131,10 @@ func (c *Core) write(m *pb.Message) {
 		c.attachState(w, c.state.commit)
 	}
 	w.responses = m.GetResponses()
-	// Even if w stores nothing, its responses must wait for earlier unfinished writes (c.tail.pendingWrites).
-	if len(w.entries) == 0 && w.state == nil && (len(w.responses) == 0 || len(c.tail.pendingWrites) == 0) {
-		c.deliverResponses(w) // there is nothing to wait for
+	storesNothing := len(w.entries) == 0 && w.state == nil
+	responsesAwaitEarlierWrites := len(w.responses) > 0 && len(c.tail.pendingWrites) > 0
+	if storesNothing && !responsesAwaitEarlierWrites {
+		c.deliverResponses(w)
 		return
 	}
 	c.issueWrite(w)
@@ -158,6 +144,26 @@ func (c *Core) write(m *pb.Message) {
 	}
 }
 
+// prepareWrite returns a disk write for raft's new entries, which the caller must issue.
+//
+// The state file may have to be saved before an entry that changes the membership, the list of nodes or the format
+// level. The entries before such an entry are then issued with that save, and the result has only the rest.
+func (c *Core) prepareWrite(entries []*pb.Entry) (w *Write, err error) {
+	w = &Write{}
+	for _, e := range entries {
+		if e.GetType() != pb.EntryNormal || nodeListIn(e) != nil {
+			w = c.saveBeforeConfChange(w, e.GetIndex())
+		}
+		if w, err = c.saveBeforeLevelChange(w, e); err != nil {
+			return nil, err
+		}
+		if err := c.appendEntry(w, e); err != nil {
+			return nil, err
+		}
+	}
+	return w, nil
+}
+
 // saveBeforeConfChange makes sure that the commit index is saved before the entry at index, a change of the membership
 // or of the list of nodes, is written. It returns the write to which the entry must be added. That is w, or a new write
 // if w was used for the save. Either one waits for all earlier writes.
@@ -165,13 +171,12 @@ func (c *Core) write(m *pb.Message) {
 // Suppose that the voters change from A to B, and then to C. raft applies only committed changes. If the node restarted
 // with both changes in its log, but with an older commit index, it would use A. A majority of A could then elect it
 // without any voter of C.
-//
-// The save also marks the log as replicated to other nodes (c.saved.replicated), so it is needed if that mark is
-// missing.
 func (c *Core) saveBeforeConfChange(w *Write, index uint64) *Write {
 	commit := min(c.state.commit, index-1)
 	c.membership.lastConfIndex = index
-	if commit <= c.saved.commit && len(w.entries) == 0 && c.saved.replicated {
+	// The state file must also say that other nodes may have entries of this log.
+	alreadySaved := commit <= c.saved.commit && c.saved.replicated
+	if alreadySaved && len(w.entries) == 0 {
 		w.waitsForEarlier = true // the write that saves the commit may still be in flight
 		return w
 	}
@@ -179,17 +184,20 @@ func (c *Core) saveBeforeConfChange(w *Write, index uint64) *Write {
 	return &Write{waitsForEarlier: true}
 }
 
-// restore resets the core's in-memory state to a raft snapshot. The caller issues the write that resets the log on
-// disk.
+// restore resets the node to a raft snapshot. It replaces the in-memory state, and issues a write that empties the log
+// and restarts it at the snapshot's position.
 func (c *Core) restore(s *snapshot) {
 	c.tail.reset(s.Position)
-	c.raft.clearRecent()
-	// The snapshot's membership becomes the only known one. The number of voters before it (formerVoterCount) is
-	// unknown. It serves only to estimate how many copies a committed entry has at least, so 1 is a safe value.
-	c.raft.confs, c.raft.applied, c.membership.formerVoterCount = []confAt{{s.Index, s.conf}}, s.Index, 1
+	c.raftLog.clearRecent()
+	c.raftLog.applied = s.Index
+	c.raftLog.confs = []confAt{{s.Index, s.conf}}
+	c.membership.formerVoterCount = 1 // the previous membership is unknown, so assume the safe minimum
 	c.state.commit = max(c.state.commit, s.Index)
-	// Empty the catalog (the metadata), and adopt the snapshot's list of nodes and format version.
 	c.learnSnapshot(s)
+	c.issueWithState(&Write{
+		resetTo:   &s.Position,
+		onDurable: func() { c.visibleIndex = max(c.visibleIndex, s.Index) },
+	}, s.Index)
 }
 
 // learnSnapshot empties the catalog, and adopts what a raft snapshot says: whether this node is a voter, the list of
@@ -215,47 +223,47 @@ func (c *Core) updatePhase(cs *pb.ConfState) {
 // appendEntry adds the raft entry e to w, the next disk write. If the log already has an entry at that index, a new
 // leader is overwriting it, and w first truncates the log there. c.tail is the log's end, including unfinished writes.
 func (c *Core) appendEntry(w *Write, e *pb.Entry) error {
-	s, err := toStored(e)
+	stored, err := toStored(e)
 	if err != nil {
 		return err
 	}
-	if s.Index <= c.tail.last.Index {
+	if stored.Index <= c.tail.last.Index {
 		end := c.tail.last.Offset
-		if err := c.tail.truncate(s.Index); err != nil {
+		if err := c.tail.truncate(stored.Index); err != nil {
 			return err
 		}
 		c.out.Truncations = append(c.out.Truncations, Truncation{From: c.tail.last.Offset, End: end})
 		w.truncate = true
-		c.membership.pendingConfIndex = min(c.membership.pendingConfIndex, s.Index-1)
+		c.membership.pendingConfIndex = min(c.membership.pendingConfIndex, stored.Index-1)
 	}
-	p, err := c.tail.put(w, s)
+	added, err := c.tail.put(w, stored)
 	if err != nil {
 		return err
 	}
 	if e.GetType() != pb.EntryNormal {
 		// This is a change of membership. No other one may be proposed until it is applied.
-		c.membership.pendingConfIndex = s.Index
+		c.membership.pendingConfIndex = stored.Index
 		if planted.Bug("membership at append") {
 			if err := c.applyConf(e); err != nil {
 				return err
 			}
 		}
 	}
-	c.raft.addRecent(e)
+	c.raftLog.addRecent(e)
 	if a := c.appends.takeProposed(e); a != nil {
 		// The entry is this node's own proposal, which now has an index, and waits to be committed.
-		c.awaitQuorum(a, &p)
+		c.awaitQuorum(a, &added)
 	}
 	return nil
 }
 
 // attachState makes w also write the node's state file (term, vote, membership and so on), with this commit index.
 func (c *Core) attachState(w *Write, commit uint64) {
-	if c.raft != nil {
+	if c.raftLog != nil {
 		// Save only the past memberships that a snapshot may still need.
-		c.state.applied = c.raft.applied
-		c.raft.confs = neededConfs(c.log, c.raft.confs)
-		c.state.confs = c.raft.confs
+		c.state.applied = c.raftLog.applied
+		c.raftLog.confs = neededConfs(c.log, c.raftLog.confs)
+		c.state.confs = c.raftLog.confs
 	}
 	// Save how far the log has been compacted and cleaned (the watermarks). A reset empties the log, and changes that.
 	if w.resetTo != nil {
@@ -266,34 +274,45 @@ func (c *Core) attachState(w *Write, commit uint64) {
 	c.state.watermarks = w.watermarks
 	// Never save a lower format level (like Kafka's metadata.version) than the log itself declares.
 	c.state.level = max(c.state.level, c.catalog.Reader().Level())
-	st := c.state
-	st.commit, st.applied = commit, min(st.applied, commit)
-	st.confs = boundConfs(st) // drop past memberships that do not fit into the file
-	// Shared and Topics make the storage layer refuse appends that bypass replication. Keep makes it retain the entries
-	// from which a restart rebuilds the metadata.
-	w.state, w.cleanShutdown = &storage.State{Data: st.encode(), Replicated: c.logIsReplicated(), HasTopics: true, KeepFromIndex: c.durableCheckpointIndex()}, st.cleanShutdown
-	c.saved.commit, c.saved.checkpointIndex, c.saved.tick, c.saved.replicated = commit, w.state.KeepFromIndex, c.ticks, w.state.Replicated
+	toSave := c.state
+	toSave.commit, toSave.applied = commit, min(toSave.applied, commit)
+	toSave.confs = boundConfs(toSave) // drop past memberships that do not fit into the file
+	w.cleanShutdown = toSave.cleanShutdown
+	w.state = &storage.State{
+		Data: toSave.encode(),
+		// These two flags make the storage layer refuse appends that bypass replication.
+		Replicated: c.logIsReplicated(),
+		HasTopics:  true,
+		// A restart rebuilds the metadata from here.
+		KeepFromIndex: c.durableCheckpointIndex(),
+	}
+	c.saved = saved{
+		commit:          commit,
+		checkpointIndex: w.state.KeepFromIndex,
+		tick:            c.ticks,
+		replicated:      w.state.Replicated,
+	}
 }
 
 // logIsReplicated reports whether other nodes may have entries of this log, or may soon receive some. The result is
 // saved in the state file, because such a log must not be appended to without raft.
 func (c *Core) logIsReplicated() bool {
-	if c.state.phase < phaseActive {
+	if !c.state.inCluster() {
 		return false // the node is not a member yet, so it has never sent an entry
 	}
 	if !c.onlyMember() {
 		return true
 	}
 	// This node is the only member, but an entry that is not applied yet may add another.
-	if c.raft == nil && c.solo == nil {
+	if c.raftLog == nil && c.singleServer == nil {
 		return c.saved.replicated // raft is not running, so the node cannot tell: keep the saved answer
 	}
-	return c.raft != nil && c.membership.lastConfIndex > c.raft.applied
+	return c.raftLog != nil && c.membership.lastConfIndex > c.raftLog.applied
 }
 
 // issueWrite hands a log write to the core's caller through the next Output, and tracks it until it has finished.
 func (c *Core) issueWrite(w *Write) {
-	w.solo = c.solo != nil
+	w.onSingleServer = c.singleServer != nil
 	c.tail.trackWrite(w, c.ticks)
 	c.out.Writes = append(c.out.Writes, w)
 }
@@ -334,7 +353,7 @@ func (c *Core) apply(m *pb.Message) {
 	c.noteCommit(entries[len(entries)-1])
 	for _, e := range entries {
 		var err error
-		if list := listIn(e); list != nil { // a new list of the nodes and their addresses
+		if list := nodeListIn(e); list != nil { // a new list of the nodes and their addresses
 			err = c.applyNodeList(e.GetIndex(), list)
 		} else if e.GetType() != pb.EntryNormal {
 			if planted.Bug("membership at append") {
@@ -347,8 +366,8 @@ func (c *Core) apply(m *pb.Message) {
 			return
 		}
 	}
-	c.raft.applied = entries[len(entries)-1].GetIndex()
-	c.appliedIndex = c.raft.applied
+	c.raftLog.applied = entries[len(entries)-1].GetIndex()
+	c.appliedIndex = c.raftLog.applied
 	c.makeVisible(c.appliedIndex)
 	if planted.Bug("serve above commit") {
 		c.makeVisible(min(c.tail.last.Index, c.log.LastPosition().Index))
@@ -393,8 +412,8 @@ func (c *Core) applyConf(e *pb.Entry) error {
 	}
 	c.membership.formerVoterCount = len(c.conf().GetVoters())
 	cs := c.rawNode.ApplyConfChange(cc)
-	c.raft.confs = append(c.raft.confs, confAt{e.GetIndex(), cs})
-	c.raft.applied = e.GetIndex()
+	c.raftLog.confs = append(c.raftLog.confs, confAt{e.GetIndex(), cs})
+	c.raftLog.applied = e.GetIndex()
 	c.updatePhase(cs)
 	c.saveMembership()
 	return nil

@@ -65,7 +65,7 @@ func ReadFormer(data []byte) (Former, error) {
 		state:       st,
 	}
 	// The node was still copying the log from other nodes, or had not finished bootstrapping.
-	f.Incomplete = st.copyTarget.Index > 0 || st.phase == phasePromised
+	f.Incomplete = st.inStateTransfer() || st.phase == phasePromised
 	f.Alone = st.phase == phaseActive && st.isOnlyVoter()
 	f.Voters = peerIDs(slices.Concat(st.latestConf().GetVoters(), st.latestConf().GetVotersOutgoing()))
 	slices.Sort(f.Voters)
@@ -87,9 +87,8 @@ func (f *Former) CleanedBeyond(lastIndex uint64) bool {
 // Outdated reports whether the log may still have batches of aborted transactions that the catalog c no longer lists as
 // aborted, so that consumers would take them for committed.
 func (f *Former) Outdated(c *catalog.Reader) bool {
-	// Peer is 0 if no node has used the log. AbortsPurgedUpTo is the index up to which the node had removed aborted
-	// batches.
-	return f.Peer != 0 && c.Watermarks().ForgotAbortsAfter(f.state.watermarks.AbortsPurgedUpTo)
+	usedByNode := f.Peer != 0
+	return usedByNode && c.Watermarks().ForgotAbortsAfter(f.state.watermarks.AbortsPurgedUpTo)
 }
 
 // Rebootstrap turns an existing log, such as a restored backup, into the log of a new cluster with one member. f
@@ -119,27 +118,15 @@ func Rebootstrap(
 	if !planted.Bug("same producer ids") { // always taken, except in tests that inject this bug
 		topics.Rebootstrap(rng.Uint32(), f.Level)
 	}
-	term, end := firstTerm(max(f.state.term, last.Term), now), last.Index
-	for first, done := true, false; !done; first = false {
-		var body []byte
-		if body, done = topics.CheckpointPart(first, maxPartBytes); body == nil {
-			return Identity{}, fmt.Errorf("bootstrap a new cluster after entry %d: the catalog has changes in flight",
-				last.Index)
-		}
-		end++
-		e := storage.NewEntry(end, term, storage.KindControl, body)
-		if err := topics.Add(&e, last.Offset); err != nil {
-			return Identity{}, fmt.Errorf("checkpoint the catalog: %w", err)
-		}
-		if err := log.WriteEntries(e); err != nil {
-			return Identity{}, fmt.Errorf("checkpoint the catalog: %w", err)
-		}
-		topics.Commit(end)
+	term := firstTerm(max(f.state.term, last.Term), now)
+	end, err := writeCheckpoint(log, topics, last, term)
+	if err != nil {
+		return Identity{}, err
 	}
 	self := newPeerID(cmp.Or(f.NewNodeID, f.Peer.Node(), 1), rng.Uint64())
 	st := state{
 		phase:      phaseActive,
-		cluster:    rng.Uint64() | 1,
+		cluster:    newClusterID(rng),
 		self:       self,
 		term:       term,
 		commit:     end,
@@ -149,16 +136,41 @@ func Rebootstrap(
 		watermarks: watermark.BootstrapState(topics.Reader().Watermarks()),
 		confs:      []confAt{{last.Index, pb.EnsureConfState(&pb.ConfState{Voters: []uint64{uint64(self)}})}},
 	}
-	if err := log.SetState(storage.State{Data: st.encode(), HasTopics: true, KeepFromIndex: last.Index + 1}); err != nil {
+	stateFile := storage.State{Data: st.encode(), HasTopics: true, KeepFromIndex: last.Index + 1}
+	if err := log.SetState(stateFile); err != nil {
 		return Identity{}, fmt.Errorf("bootstrap a new cluster: %w", err)
 	}
 	return Identity{Peer: self, Cluster: st.cluster, Member: true, Alone: true}, nil
 }
 
+// writeCheckpoint appends a snapshot of the metadata directly to a log that ends at logEnd, without raft. The snapshot
+// may take several entries. It returns the index of the last one.
+func writeCheckpoint(log *storage.Log, topics *catalog.Catalog, logEnd storage.Position, term uint64) (uint64, error) {
+	firstIndex := logEnd.Index + 1
+	for index := firstIndex; ; index++ {
+		body, isLastPart := topics.CheckpointPart(index == firstIndex, maxPartBytes)
+		if body == nil {
+			return 0, fmt.Errorf("bootstrap a new cluster after entry %d: the catalog has changes in flight",
+				logEnd.Index)
+		}
+		e := storage.NewEntry(index, term, storage.KindControl, body)
+		if err := topics.Add(&e, logEnd.Offset); err != nil {
+			return 0, fmt.Errorf("checkpoint the catalog: %w", err)
+		}
+		if err := log.WriteEntries(e); err != nil {
+			return 0, fmt.Errorf("checkpoint the catalog: %w", err)
+		}
+		topics.Commit(index)
+		if isLastPart {
+			return index, nil
+		}
+	}
+}
+
 // Kafka's clients ignore a leader whose epoch (raft term) is lower than one they have seen. So a restored cluster
-// starts with a term above all earlier ones: the number of seconds since termOrigin. See firstTerm.
+// starts with a term above all earlier ones: the number of seconds since termZeroUnix. See firstTerm.
 const (
-	termOrigin = 1_735_689_600 // the start of 2025, in seconds since 1970
+	termZeroUnix = 1_735_689_600 // the start of 2025, in seconds since 1970
 	// maxFirstTerm leaves 2^24 elections within the 31 bits of Kafka's leader epochs. A correct clock reaches it in
 	// 2092.
 	maxFirstTerm = math.MaxInt32 - 1<<24
@@ -169,10 +181,10 @@ const (
 //
 // Kafka's clients ignore a leader whose epoch, which is the term, is lower than one they have seen. They may have seen
 // terms that the log has lost, or terms of another restore of the same backup. So the new term is the number of seconds
-// since termOrigin, because no cluster sustains one election per second. If the clock is plainly wrong, firstTerm skips
-// termGap terms instead.
+// since termZeroUnix, because no cluster sustains one election per second. If the clock is plainly wrong, firstTerm
+// skips termGap terms instead.
 func firstTerm(formerTerm uint64, now time.Time) uint64 {
-	if seconds := now.Unix() - termOrigin; seconds > int64(formerTerm) && seconds <= maxFirstTerm {
+	if seconds := now.Unix() - termZeroUnix; seconds > int64(formerTerm) && seconds <= maxFirstTerm {
 		return uint64(seconds)
 	}
 	return formerTerm + termGap

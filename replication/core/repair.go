@@ -31,45 +31,44 @@ const (
 	maxFetchBytes = 1 << 20
 )
 
-// Repair is one step of the disk work for repairing a damaged segment or for a state transfer. The core leaves it to
-// its caller, because it may read and write a lot. Call [Repair.Do] and then [Core.Repaired]. Steps must run one at a
-// time, but ordinary writes can continue meanwhile.
+// Repair is one step of the disk work for repairing a damaged segment, or for copying the log to catch up. The core
+// leaves it to its caller, because it may read and write a lot. Call [Repair.Do] and then [Core.Repaired]. Steps must
+// run one at a time, but ordinary writes can continue meanwhile.
 type Repair struct {
-	damage     *storage.CorruptionError
-	firstIndex uint64 // replace entries from this index on; 0: find the damaged entries
+	damage *storage.CorruptionError
+	err    error
+
+	// The result of a step that scans a segment for damage.
+	damagedRanges []storage.IndexRange
+
+	// For a step that overwrites damaged entries within their segment.
+	firstIndex uint64
 	entries    []storage.Entry
 
-	// The next four fields are for steps that write a whole new segment.
-	copier     *copier         // writes the segment; nil in other steps
+	// For a step that writes entries to a new segment.
+	copier     *copier
 	stored     *storage.Stored // the entries to write
 	fromOwnLog bool            // the entries must first be read from this node's own log
 	afterIndex uint64          // if fromOwnLog is set: the index after which to read
-
-	damagedRanges []storage.IndexRange
-	err           error
 }
 
-// Do executes one step of the repair of a damaged segment, for which the core needs disk I/O. The fields of r select
-// the step. [Repair.Err] returns the result.
+// isScan reports whether the step only looks for a segment's damaged entries, and has no copies to write.
+func (r *Repair) isScan() bool { return !r.WritesSegment() && r.firstIndex == 0 }
+
+// Do executes the disk I/O of one step of a repair. [Repair.Err] returns the result.
 func (r *Repair) Do(log *storage.Log) {
 	switch {
-	case r.fromOwnLog:
-		// Copy this node's intact entries to a new segment.
+	case r.isScan():
+		r.damagedRanges, r.err = log.Damaged(r.damage)
+		if r.err == nil && len(r.damagedRanges) == 0 {
+			r.err = log.RepairIndex(r.damage.Path) // no entry is damaged, but the index may be
+		}
+	case r.fromOwnLog: // copy this node's intact entries to a new segment
 		r.stored, r.err = r.copier.copyOwn(log, r.afterIndex)
-		return
-	case r.copier != nil:
-		// Write another node's entries to a new segment.
+	case r.WritesSegment(): // write another node's entries to a new segment
 		r.err = r.copier.write(log, r.stored)
-		return
-	case r.firstIndex > 0:
-		// Replace the damaged entries within their segment.
+	default: // overwrite the damaged entries within their segment
 		r.err = log.Repair(r.firstIndex, r.entries)
-		return
-	}
-	// Otherwise, find out which entries are damaged.
-	r.damagedRanges, r.err = log.Damaged(r.damage)
-	if r.err == nil && len(r.damagedRanges) == 0 {
-		r.err = log.RepairIndex(r.damage.Path) // no entry is damaged, but the index may be
 	}
 }
 
@@ -110,6 +109,33 @@ type repairJob struct {
 	watermarks   watermark.Repair // how far the copied entries were compacted
 }
 
+// nextIndex returns the index of the first damaged entry of which the repair has no copy yet.
+func (j *repairJob) nextIndex() uint64 { return j.ranges[0].First + uint64(len(j.entries)) }
+
+// dropCopies forgets the entries that the repair has received from other members.
+func (j *repairJob) dropCopies() { j.entries, j.bytes = nil, 0 }
+
+// addCopies verifies and collects the copies of damaged entries that another member has sent. They must continue the
+// copies received so far, and stay within the requested range.
+func (j *repairJob) addCopies(response *Message) error {
+	for _, e := range response.Entries {
+		stored, err := toStored(e)
+		if err != nil {
+			return err
+		}
+		if err := verify(e); err != nil {
+			return err
+		}
+		if next := j.nextIndex(); stored.Index != next || next > response.LastIndex {
+			return fmt.Errorf("entry %d instead of %d for a repair", stored.Index, next)
+		}
+		j.entries = append(j.entries, stored)
+		j.bytes += len(stored.Body)
+		j.noteProgress(stored.Index)
+	}
+	return nil
+}
+
 // postponed is damage that could not be repaired, and that the node ignores for a while. Otherwise two nodes with the
 // same damage would ask each other forever, because reading an entry for the other node finds the damage again.
 type postponed struct {
@@ -137,14 +163,14 @@ type repairs struct {
 
 // copyWatermarks returns how far the entries that the running repair copies from other nodes are compacted, or nil if
 // no repair is running. The copies may bring back records that this node has already compacted away.
-//
-// A disk write can outlive a repair that was abandoned. So r.writeWatermarks, the value for the write in progress,
-// comes first.
 func (r *repairs) copyWatermarks() *watermark.Repair {
-	if r.writeWatermarks == nil && r.current != nil {
+	switch {
+	case r.writeWatermarks != nil: // a disk write is in progress, even if its repair was abandoned
+		return r.writeWatermarks
+	case r.current != nil:
 		return &r.current.watermarks
 	}
-	return r.writeWatermarks
+	return nil
 }
 
 // add queues a corruption that was found at this tick for repair, unless it is already known or the queue is full.
@@ -188,51 +214,64 @@ func (c *Core) issueRepair(r *Repair) {
 	c.out.Repairs = append(c.out.Repairs, r)
 }
 
-// Repaired tells the core that r, one step of disk work in the repair of a segment, has finished. The core then starts
-// the next step. The first step (r.firstIndex == 0) scans the segment, and lists the damaged ranges of entries in
-// r.damagedRanges. Each later step overwrites one range with copies from another node.
-func (c *Core) Repaired(r *Repair) {
+// Repaired tells the core that one step of disk work in the repair of a segment has finished. The core then starts
+// the next step. The first step scans the segment for damaged ranges of entries. Each later step overwrites one range
+// with copies from another node.
+func (c *Core) Repaired(step *Repair) {
 	defer c.recoverPanic()
-	if r.copier != nil && c.err == nil {
-		// This step belongs to the copying of whole segments from another node, which has its own handler.
-		c.copyWritten(r)
+	if step.WritesSegment() && c.err == nil {
+		c.copyWritten(step)
 		return
 	}
 	job := c.repairs.current
-	if c.err != nil || job == nil || job.diskStep != r {
+	if c.err != nil || job == nil || job.diskStep != step {
 		return
 	}
 	job.diskStep = nil
 	var cleaned *storage.IndexError
 	switch {
-	case errors.As(r.err, &cleaned):
+	case errors.As(step.err, &cleaned):
 		c.replaceDamaged(cleaned.Index) // a segment that the cleaner has rewritten can only be replaced as a whole
-	case r.err != nil && r.firstIndex == 0: // the scan for damaged entries has failed
-		job.err = r.err
-		c.postponeRepair()
-	case r.err != nil: // the copies could not be written, perhaps because they are wrong
-		job.err, job.entries, job.bytes = r.err, nil, 0
+	case step.isScan():
+		c.scanFinished(step)
+	case step.err != nil: // the copies could not be written, perhaps because they are wrong
+		job.err = step.err
+		job.dropCopies()
 		c.retryRepair()
-	case r.firstIndex == 0 && len(r.damagedRanges) == 0: // the scan has found no damage
-		c.endRepair()
-	case r.firstIndex == 0: // the scan has found damage
-		// Only committed entries can be repaired, because other nodes may not have the rest.
-		job.ranges = slices.DeleteFunc(r.damagedRanges, func(r storage.IndexRange) bool { return r.Last > c.committedIndex() })
-		if len(job.ranges) == 0 {
-			c.postponeRepair()
-			return
-		}
-		c.requestEntries()
 	default: // one range is repaired
-		c.repairs.repaired += uint64(len(r.entries))
+		c.repairs.repaired += uint64(len(step.entries))
 		c.nextRange()
 	}
+}
+
+// scanFinished asks another member for copies of the damaged entries that the scan of a segment has found.
+func (c *Core) scanFinished(scan *Repair) {
+	job := c.repairs.current
+	if scan.err != nil {
+		job.err = scan.err
+		c.postponeRepair()
+		return
+	}
+	if len(scan.damagedRanges) == 0 {
+		c.endRepair()
+		return
+	}
+	// Only committed entries can be repaired, because other nodes may not have the rest.
+	uncommitted := func(r storage.IndexRange) bool { return r.Last > c.committedIndex() }
+	job.ranges = slices.DeleteFunc(scan.damagedRanges, uncommitted)
+	if len(job.ranges) == 0 {
+		c.postponeRepair()
+		return
+	}
+	c.requestEntries()
 }
 
 // nextRange moves the current repair on to the next range of damaged entries, or ends the repair if there is none.
 func (c *Core) nextRange() {
 	job := c.repairs.current
-	job.ranges, job.entries, job.bytes, job.sourceRotation = job.ranges[1:], nil, 0, sourceRotation{}
+	job.ranges = job.ranges[1:]
+	job.dropCopies()
+	job.sourceRotation = sourceRotation{}
 	switch {
 	case len(job.ranges) > 0:
 		c.requestEntries()
@@ -291,8 +330,8 @@ func (c *Core) requestEntries() {
 	}
 	job.requestTick = c.ticks
 	c.post(&Message{
-		Kind: KindFetch, To: job.member(from),
-		FirstIndex: job.ranges[0].First + uint64(len(job.entries)), LastIndex: job.ranges[0].Last,
+		Kind: KindFetch, To: job.nextSource(from),
+		FirstIndex: job.nextIndex(), LastIndex: job.ranges[0].Last,
 	})
 }
 
@@ -328,16 +367,18 @@ func (c *Core) tickRepair() {
 // as are committed here and fit into a message, perhaps none.
 func (c *Core) serveFetch(m *Message) {
 	response := &Message{Kind: KindEntries, To: m.From, FirstIndex: m.FirstIndex, LastIndex: m.LastIndex}
-	if last := min(m.LastIndex, c.committedIndex()); c.raft != nil && m.FirstIndex > 0 && m.FirstIndex <= last {
+	last := min(m.LastIndex, c.committedIndex())
+	if c.raftLog != nil && m.FirstIndex > 0 && m.FirstIndex <= last {
 		// After an error, the response has no entries, and the other node asks another member. This node repairs its
 		// own damage.
-		response.Entries, _ = c.raft.Entries(m.FirstIndex, last+1, maxFetchBytes)
+		response.Entries, _ = c.raftLog.Entries(m.FirstIndex, last+1, maxFetchBytes)
 		c.reportDamage()
 	}
-	if begin := c.log.CleanedEnd().Index + 1; len(response.Entries) == 0 && c.raft != nil && m.FirstIndex < begin {
+	firstUncleaned := c.log.CleanedEnd().Index + 1
+	if len(response.Entries) == 0 && c.raftLog != nil && m.FirstIndex < firstUncleaned {
 		// This node has cleaned the entries, so the originals are gone. Point the other node to the newest checkpoint
 		// (metadata snapshot) instead. It can load its catalog from there, without the damaged entries.
-		response.FirstIndex = max(begin, c.catalog.KeepFromIndex())
+		response.FirstIndex = max(firstUncleaned, c.catalog.KeepFromIndex())
 	}
 	// If the entries must still be read from the disk, mark the response as catch-up traffic, which may be throttled.
 	response.catchUp = response.NeedsLoad()
@@ -351,7 +392,7 @@ func (c *Core) receiveRepairEntries(msg *Message) error {
 	if job == nil || job.diskStep != nil || len(job.ranges) == 0 || c.copier != nil {
 		return nil // no repair is waiting for entries any more
 	}
-	next := job.ranges[0].First + uint64(len(job.entries))
+	next := job.nextIndex()
 	// A sender whose cleaner has already rewritten the entries sends none, and names a later index.
 	cleaned := len(msg.Entries) == 0 && msg.FirstIndex > next
 	if msg.FirstIndex != next && !cleaned || msg.LastIndex != job.ranges[0].Last {
@@ -367,26 +408,13 @@ func (c *Core) receiveRepairEntries(msg *Message) error {
 		c.retryRepair()
 		return nil
 	}
-	for _, e := range msg.Entries {
-		s, err := toStored(e)
-		if err == nil {
-			err = verify(e)
-		}
-		if err == nil && (s.Index != next || next > msg.LastIndex) {
-			err = fmt.Errorf("entry %d instead of %d for a repair", s.Index, next)
-		}
-		if err != nil {
-			job.entries, job.bytes = nil, 0
-			c.retryRepair()
-			return fmt.Errorf("%w: %w", ErrMessage, err)
-		}
-		job.entries = append(job.entries, s)
-		job.bytes += len(s.Body)
-		job.received(next)
-		next++
+	if err := job.addCopies(msg); err != nil {
+		job.dropCopies()
+		c.retryRepair()
+		return fmt.Errorf("%w: %w", ErrMessage, err)
 	}
 	switch {
-	case next > msg.LastIndex:
+	case job.nextIndex() > msg.LastIndex:
 		c.issueRepair(&Repair{damage: job.damage, firstIndex: job.ranges[0].First, entries: job.entries})
 	case job.bytes > maxRepairBytes:
 		c.fail(fmt.Errorf("entries %d to %d are damaged, which is too much to repair: %w",
@@ -399,9 +427,9 @@ func (c *Core) receiveRepairEntries(msg *Message) error {
 
 // reportDamage starts the repair of damage that raft has found.
 func (c *Core) reportDamage() {
-	if c.raft != nil && c.raft.damaged != nil {
-		e := c.raft.damaged
-		c.raft.damaged = nil
+	if c.raftLog != nil && c.raftLog.damaged != nil {
+		e := c.raftLog.damaged
+		c.raftLog.damaged = nil
 		c.Damaged(e)
 	}
 }

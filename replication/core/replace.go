@@ -20,51 +20,58 @@ func (c *Core) replaceDamaged(index uint64) {
 	c.replaceSegment(index)
 }
 
-// replaceCleaned continues the repair of the damaged entry at index. This node has asked member for a copy, but member
-// has already compacted that part of its log. So this node must replace its whole segment with a compacted one.
+// replaceCleaned continues the repair of the damaged entry at index, after member has responded that it has already
+// compacted that part of its log. This node must then replace its whole segment with a compacted one.
 //
-// A compacted segment lacks entries. The replacement must therefore wait while the backup still needs the segment, or
-// until a checkpoint (a snapshot of the metadata) follows it. Meanwhile, the node asks another member for the entry.
-// member's newest checkpoint begins at checkpointIndex or later.
-func (c *Core) replaceCleaned(member NodeID, index, checkpointIndex uint64) {
-	s, sealed := c.log.SealedFrom(index)
-	// The replay of the metadata (the catalog) may be stuck at the damage. Find a position at which it can resume:
-	// after the damaged segment, or just before member's checkpoint if that comes first.
-	after, err := c.log.PositionAfter(checkpointIndex - 1)
-	if sealed && s.EndLogPos.Index < checkpointIndex {
-		after, err = s.EndLogPos, nil
+// A compacted segment is missing entries. So the replacement must wait until the backup has the original, and until a
+// checkpoint (a snapshot of the metadata) follows it. Meanwhile, the node asks another member for the entry.
+func (c *Core) replaceCleaned(member NodeID, index, memberCheckpointIndex uint64) {
+	segment, sealed := c.log.SealedFrom(index)
+	segmentEnd := segment.EndLogPos.Index
+
+	// The replay of the metadata may be stuck at the damage. Skip to the end of the segment or to member's checkpoint,
+	// whichever comes first.
+	resumeAt, err := c.log.PositionAfter(memberCheckpointIndex - 1)
+	if sealed && segmentEnd < memberCheckpointIndex {
+		c.skipCatalogTo(segment.EndLogPos)
+	} else if err == nil {
+		c.skipCatalogTo(resumeAt)
 	}
-	if err == nil && c.catalog.NextIndex() <= after.Index && after.Index <= c.committedIndex() {
-		// Skip to that position. The checkpoint will supply the metadata that is skipped.
-		c.resetCatalog(after)
-	}
-	// Waiting for the backup is pointless if the damage itself blocks it. Keep is where this node's checkpoint begins.
-	waitsForUpload := c.neededByBackup(s.EndLogPos.Index) && !c.damageBlocksUpload()
-	if sealed && s.EndLogPos.Index < c.catalog.KeepFromIndex() && !waitsForUpload {
+
+	waitsForUpload := c.neededByBackup(segmentEnd) && !c.damageBlocksUpload()
+	checkpointFollows := sealed && segmentEnd < c.catalog.KeepFromIndex()
+	if checkpointFollows && !waitsForUpload {
 		c.replaceDamaged(index)
 		return
 	}
 	planted.Rare("repair: the segment may not be replaced yet") // marks a case that the simulator must reach
-	last := s.EndLogPos.Index
-	if !sealed { // the damage is in the active segment, and only a sealed one can be replaced
-		last, _ = c.log.Roll() // after an error, the next attempt comes here again
+	if !sealed {
+		// The active segment cannot be replaced, so seal it. After an error, the next attempt comes here again.
+		segmentEnd, _ = c.log.Roll()
 	}
 	// The leader learns of this index, and appends a checkpoint after it.
-	c.repairs.blockedSegmentEnd = max(c.repairs.blockedSegmentEnd, last)
-	if c.neededByBackup(last) {
+	c.repairs.blockedSegmentEnd = max(c.repairs.blockedSegmentEnd, segmentEnd)
+	if c.neededByBackup(segmentEnd) {
 		planted.Rare("repair: waits for the upload")
 		c.awaitUpload(member)
 	}
 	c.retryRepair()
 }
 
+// skipCatalogTo makes the replay of the metadata jump forward to a committed position, in order to get past damaged
+// entries. A later snapshot of the metadata in the log supplies what was skipped.
+func (c *Core) skipCatalogTo(position storage.Position) {
+	if c.catalog.NextIndex() <= position.Index && position.Index <= c.committedIndex() {
+		c.resetCatalog(position)
+	}
+}
+
 // neededByBackup reports whether the continuous backup may still need the entries up to index. If so, their segment
 // must not be replaced in a repair, because a replacement may have gaps, and cannot be uploaded. This applies to
 // followers too, because each of them may be the next leader.
 func (c *Core) neededByBackup(index uint64) bool {
-	// cfg.BackedUpIndex is nil without a backup. With one, the leader permits cleaning only up to the last uploaded
-	// entry, so entries after that limit may still await their upload.
-	return c.cfg.BackedUpIndex != nil && index > c.cleaningLimits().CleanableUpTo
+	// The leader permits cleaning only up to the last uploaded entry, so later entries may still await their upload.
+	return c.cfg.hasBackup() && index > c.cleaningLimits().CleanableUpTo
 }
 
 // damageBlocksUpload detects a deadlock between a repair and the continuous backup. A repair normally waits until the
@@ -88,16 +95,16 @@ func (c *Core) damageBlocksUpload() bool {
 // entries. Only the leader uploads. If this node leads, the damage may block the very upload that it waits for, so it
 // hands the leadership to member, the node that it has asked for intact copies.
 func (c *Core) awaitUpload(member NodeID) {
-	r := &c.repairs
-	damage := r.current.damage
-	if !slices.ContainsFunc(r.awaitingUpload, func(d *storage.CorruptionError) bool { return d.Path == damage.Path }) {
-		r.awaitingUpload = append(r.awaitingUpload, damage)
+	damage := c.repairs.current.damage
+	sameSegment := func(other *storage.CorruptionError) bool { return other.Path == damage.Path }
+	if !slices.ContainsFunc(c.repairs.awaitingUpload, sameSegment) {
+		c.repairs.awaitingUpload = append(c.repairs.awaitingUpload, damage)
 	}
-	// The member has cleaned more of its log than this node, so it will not hand the leadership back for the same
-	// reason.
-	if c.rawNode == nil || !c.leads() || c.hasFixedLeader() || c.rawNode.BasicStatus().LeadTransferee != 0 {
+	mayHandOver := c.rawNode != nil && c.leads() && !c.hasFixedLeader()
+	if !mayHandOver || c.rawNode.BasicStatus().LeadTransferee != 0 {
 		return
 	}
+	// The leadership will not bounce back for the same reason, because member has cleaned more of its log.
 	for _, p := range c.inSync() {
 		if p.Node() == member {
 			c.startLeaderTransfer(p)
@@ -137,13 +144,14 @@ var errMerged = errors.New("the cleaner has merged the segment with another one"
 // other members. That is usually the damaged segment. If the repair has to begin earlier in the log, replaceSegment
 // goes on segment by segment until it has replaced the damaged one.
 func (c *Core) replaceSegment(index uint64) {
-	job, members := c.repairs.current, c.repairSources()
+	job := c.repairs.current
+	members := c.repairSources()
 	if job.damagedIndex <= c.log.Origin().Index {
 		// Retention has removed the damage, and SealedFrom would find a healthy segment.
 		c.endRepair()
 		return
 	}
-	s, ok := c.log.SealedFrom(index)
+	segment, ok := c.log.SealedFrom(index)
 	if !ok || len(members) == 0 {
 		c.postponeRepair()
 		return
@@ -153,10 +161,15 @@ func (c *Core) replaceSegment(index uint64) {
 		members = slices.Insert(members, 0, c.cfg.Self)
 	}
 	c.copier = &copier{
-		receivedUpTo: s.StartLogPos.Index, finishedUpTo: s.StartLogPos.Index, end: s.EndLogPos, segmentBytes: math.MaxInt64, members: members, job: job,
-		open: func(log *storage.Log, after uint64) (*storage.SegmentWriter, error) {
-			w, now, err := log.Replace(after + 1)
-			if err == nil && (now.StartLogPos != s.StartLogPos || now.EndLogPos != s.EndLogPos) {
+		receivedUpTo: segment.StartLogPos.Index,
+		finishedUpTo: segment.StartLogPos.Index,
+		end:          segment.EndLogPos,
+		segmentBytes: math.MaxInt64, // the replacement is a single segment
+		members:      members,
+		repair:       job,
+		open: func(log *storage.Log, afterIndex uint64) (*storage.SegmentWriter, error) {
+			w, found, err := log.Replace(afterIndex + 1)
+			if err == nil && (found.StartLogPos != segment.StartLogPos || found.EndLogPos != segment.EndLogPos) {
 				// The cleaner has merged the segment with another one in the meantime.
 				w.Discard()
 				return nil, errMerged
@@ -164,8 +177,8 @@ func (c *Core) replaceSegment(index uint64) {
 			return w, err
 		},
 		onComplete: func() {
-			if s.EndLogPos.Index < job.damagedIndex {
-				c.replaceSegment(s.EndLogPos.Index + 1)
+			if segment.EndLogPos.Index < job.damagedIndex {
+				c.replaceSegment(segment.EndLogPos.Index + 1)
 				return
 			}
 			c.repairs.repaired++
@@ -180,11 +193,11 @@ func (c *Core) replaceSegment(index uint64) {
 // saveBeforeCopy pauses the copying of entries from other nodes while it saves the state file. Afterwards it calls
 // onSaved, unless the copying was abandoned in the meantime.
 func (c *Core) saveBeforeCopy(onSaved func()) {
-	p := c.copier
-	p.savingState = true
+	copier := c.copier
+	copier.savingState = true
 	c.saveState(func() {
-		p.savingState = false
-		if c.copier == p {
+		copier.savingState = false
+		if c.copier == copier {
 			onSaved()
 		}
 	})
@@ -194,8 +207,8 @@ func (c *Core) saveBeforeCopy(onSaved func()) {
 // damaged segment. The two nodes may have compacted differently, so mixing their entries could bring deleted keys back.
 // If admitRepairCopy returns false, it has arranged the repair's next step.
 func (c *Core) admitRepairCopy(m *Message) bool {
-	p := c.copier
-	admission := c.watermarks.Admit(c.cleaningLimits(), &c.repairs.current.watermarks, m.Source, p.receivedUpTo)
+	job := c.repairs.current
+	admission := c.watermarks.Admit(c.cleaningLimits(), &job.watermarks, m.Source, c.copier.receivedUpTo)
 	switch admission {
 	case watermark.GiveUp:
 		// The limit for removing tombstones has changed in the middle of the repair. Try again later.
@@ -206,10 +219,8 @@ func (c *Core) admitRepairCopy(m *Message) bool {
 		c.dropCopier()
 		c.replaceSegment(0)
 	case watermark.SaveFirst:
-		// The entries may be less compacted than this node's state file says. Save the lower progress first, and then
-		// process m again.
-		p.queuedResponse = m
-		c.saveBeforeCopy(c.writeReceived)
+		// The entries may be less compacted than this node's state file says, so save the lower progress first.
+		c.saveStateAndRetry(m)
 	}
 	return admission == watermark.Write
 }
@@ -222,14 +233,14 @@ func (p *copier) copyOwn(log *storage.Log, afterIndex uint64) (*storage.Stored, 
 	if err := p.ensureSegmentOpen(log); err != nil {
 		return nil, err
 	}
-	s, lease, err := log.ReadStored(afterIndex, p.end.Index, maxCopyBytes)
-	if err == nil && len(s.Bytes) > 0 {
+	stored, lease, err := log.ReadStored(afterIndex, p.end.Index, maxCopyBytes)
+	if err == nil && len(stored.Bytes) > 0 {
 		// Copy the bytes out of the memory-mapped file.
-		s.Bytes, err = lease.Append(nil, s.Bytes) // the disk may fail to read them again
+		stored.Bytes, err = lease.Append(nil, stored.Bytes) // the disk may fail to read them again
 	}
 	lease.Release()
-	if err != nil || s.ThroughIndex <= afterIndex {
+	if err != nil || stored.ThroughIndex <= afterIndex {
 		return nil, nil // another member must send them
 	}
-	return &s, p.write(log, &s)
+	return &stored, p.write(log, &stored)
 }

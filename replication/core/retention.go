@@ -25,12 +25,12 @@ var ErrDiskFull = errors.New("the disks of too many nodes are almost full; nothi
 // retention holds what the core needs to coordinate the removal of old records. The leader does that with clock
 // entries, which tell all nodes the time and how far they may clean their logs.
 type retention struct {
-	clock            clock
-	CleanerNeeds            // what this node's own cleaner needs from the leader
-	clockEntryTick   uint64 // tick of this leader's last clock entry
-	clockEntryOffset uint64 // end offset of the log at that time
-	lastCheckTick    uint64 // tick at which the leader last decided whether to append a clock entry
-	grantedIndex     uint64 // the index up to which members had asked to clean at that time
+	clock                clock
+	CleanerNeeds                // what this node's own cleaner needs from the leader
+	clockEntryTick       uint64 // tick of this leader's last clock entry
+	clockEntryOffset     uint64 // end offset of the log at that time
+	lastCheckTick        uint64 // tick at which the leader last decided whether to append a clock entry
+	requestedAtLastCheck uint64 // the index up to which members had asked to clean at that time
 }
 
 // CleanerReport is the report of a node's log cleaner: how far it has come, and what it needs from the leader to
@@ -91,33 +91,29 @@ type Expiry struct {
 	BackupsDisputed  bool
 }
 
-// ReportCleaning takes a report r from the node's log cleaner: how far it has got, and how far it wants to clean next.
-// On the leader, the result tells the caller to enforce retention: as of which time, and with which restrictions. On
-// other nodes, the result is zero.
+// ReportCleaning takes a report from the node's log cleaner: how far it has got, and how far it wants to clean next.
+// On the leader, the result tells the caller how to enforce retention. On other nodes, the result is zero.
 //
 // A repair can replace compacted entries with uncompacted copies. So the cleaner must know of all repairs
 // ([Output.RecompactFrom]) before it makes the report.
-func (c *Core) ReportCleaning(r CleanerReport) (e Expiry) {
+func (c *Core) ReportCleaning(r CleanerReport) Expiry {
 	// A running repair or state transfer can still add uncompacted records, which limits how much progress counts.
-	c.watermarks.NoteProgress(c.cleaningLimits(), r.Progress, c.repairs.copyWatermarks(), c.state.copyTarget.Index > 0)
-	wants := r.WantsCleanUpTo > c.retention.WantsCleanUpTo
+	c.watermarks.NoteProgress(c.cleaningLimits(), r.Progress, c.repairs.copyWatermarks(), c.state.inStateTransfer())
+	wantsToCleanFurther := r.WantsCleanUpTo > c.retention.WantsCleanUpTo
 	c.retention.CleanerNeeds = r.CleanerNeeds
-	if wants && c.err == nil {
-		// The cleaner needs permission to clean further, so ask the leader at once.
-		c.reportNow()
+	if wantsToCleanFurther && c.err == nil {
+		c.reportNow() // asks the leader for permission
 	}
-	if c.err == nil && c.leads() && c.catalogIsCurrent() {
-		// Use the lower bound of the time, so that no record expires early. It is 0 if the time is unknown.
-		e.NowMillis, _, _ = c.Clocks()
-		// catalog.AdvanceLogStarts refuses to expire records if the topics' settings have changed.
-		// Add 1, because AdvanceLogStarts takes 0 to mean a manual trim.
-		e.SettingsVersion = c.catalog.Reader().AppliedSettingsIndex() + 1
-		// The leader must not delete records or backups by its own configuration unless a majority of the voters
-		// agrees.
-		e.DisputedDefaults = c.disputedDefaults()
-		e.BackupsDisputed = !c.MayPruneBucket()
+	if c.err != nil || !c.leads() || !c.catalogIsCurrent() {
+		return Expiry{}
 	}
-	return e
+	earliestNow, _, _ := c.Clocks() // the lower bound, so that no record expires early
+	return Expiry{
+		NowMillis:        earliestNow,
+		SettingsVersion:  c.catalog.Reader().AppliedSettingsIndex() + 1, // never 0, which means a manual trim
+		DisputedDefaults: c.disputedDefaults(),
+		BackupsDisputed:  !c.MayPruneBucket(),
+	}
 }
 
 // SetFreeSpace tells the core how full the node's disk is. A follower reports a change to the leader at once, because
@@ -178,7 +174,7 @@ func (c *Core) freeSpaceForBatch(b *Batch) FreeSpace {
 // quorumHasSpace reports whether a quorum of the voters have at least this level of free disk space. A lower FreeSpace
 // value means an emptier disk.
 func (c *Core) quorumHasSpace(space FreeSpace) bool {
-	if c.solo != nil {
+	if c.singleServer != nil {
 		return c.retention.FreeSpace <= space
 	}
 	n := 0
@@ -206,53 +202,60 @@ func (c *Core) isInternalPartition(partition uint32) bool {
 // tickRetention lets a leader append a clock entry, which tells all nodes what time it is and what they may remove. An
 // idle log gets only the clock entries that a cleaner needs.
 func (c *Core) tickRetention() {
-	r := &c.retention
-	// wanted is the entry index up to which members ask to clean, and r.grantedIndex its value at the last check.
-	wanted := c.grantableCleanIndex()
-	last := r.lastCheckTick
-	// Wait RetentionTicks after the last check. But if records have arrived since the last clock entry, count from that
-	// entry, so that the first records after a pause are dated at once.
-	if c.tail.last.Offset != r.clockEntryOffset {
-		last = r.clockEntryTick
-	}
-	// A member that must clean further to meet a deadline does not have to wait for RetentionTicks.
-	if c.ticks-last < uint64(c.cfg.RetentionTicks) && wanted <= r.grantedIndex || !c.catalogIsCurrent() {
+	requestedIndex := c.grantableCleanIndex()
+	if !c.retentionCheckIsDue(requestedIndex) || !c.catalogIsCurrent() {
 		return
 	}
-	// now and high are a lower and an upper bound for the time, from the clocks of a majority.
-	now, high, ok := c.Clocks()
-	old := c.cleaningLimits().Limits
-	oldNow, oldHigh := c.catalog.Reader().Clock().Time()
-	// Without the time, there is normally no entry. But a member may need permission to replace a damaged segment. If
-	// the backup already has that segment (BackedUpIndex), give the permission in an entry that repeats the previous
-	// time.
-	if !ok && c.repairCleanIndex() > old.CleanableUpTo && c.cfg.BackedUpIndex() >= c.repairCleanIndex() {
-		now, high, ok = oldNow, catalog.UnknownTime, true // a repair must not wait until the clocks are set
+	earliest, latest, timeKnown := c.Clocks() // bounds for the current time
+	limits := c.cleaningLimits().Limits
+	recordedEarliest, recordedLatest := c.catalog.Reader().Clock().Time()
+	if !timeKnown {
+		if !c.repairAwaitsPermission(limits) {
+			return
+		}
+		// A repair must not wait until the clocks are set, so permit it in an entry that repeats the previous time.
+		earliest, latest = recordedEarliest, catalog.UnknownTime
 	}
-	if !ok {
-		return
+	grant := c.nextGrant(limits)
+	c.retention.lastCheckTick = c.ticks
+	c.retention.requestedAtLastCheck = requestedIndex
+	needsTime := recordedLatest == catalog.UnknownTime || c.needsClockEntry(recordedEarliest, earliest)
+	if c.hasUndatedRecords() || limits.RaisedBy(grant) || needsTime {
+		c.retention.clockEntryTick = c.ticks
+		c.retention.clockEntryOffset = c.tail.last.Offset
+		c.propose(c.newInternalEntry(catalog.ClockEntry{Earliest: earliest, Latest: latest, Grant: grant}.Encode()))
 	}
-	grant := c.nextGrant(old)
-	r.lastCheckTick, r.grantedIndex = c.ticks, wanted
-	needsTime := oldHigh == catalog.UnknownTime || c.needsClockEntry(oldNow, now)
-	if c.tail.last.Offset == r.clockEntryOffset && !old.RaisedBy(grant) && !needsTime {
-		return // there are no new records to date, no new limits, and no node waits for the time
-	}
-	r.clockEntryTick, r.clockEntryOffset = c.ticks, c.tail.last.Offset
-	c.propose(c.newInternalEntry(catalog.ClockEntry{Earliest: now, Latest: high, Grant: grant}.Encode()))
 }
 
-// repairCleanIndex returns the entry index up to which members need permission to rewrite their logs for a repair, or
-// 0. A member repairs a damaged segment by replacing it, which needs the same permission from the leader as compaction.
-// The leader normally waits until all members have the entries, but for a repair it does not wait for one that is down.
+// hasUndatedRecords reports whether records were appended since this leader last recorded the time in the log.
+func (c *Core) hasUndatedRecords() bool { return c.tail.last.Offset != c.retention.clockEntryOffset }
+
+// retentionCheckIsDue reports whether the leader should consider a new clock entry, which tells the nodes the time and
+// how far they may clean their logs. It does so every RetentionTicks, and at once if a member asks to clean further.
+func (c *Core) retentionCheckIsDue(requestedCleanIndex uint64) bool {
+	sinceTick := c.retention.lastCheckTick
+	if c.hasUndatedRecords() {
+		sinceTick = c.retention.clockEntryTick // so that the first records after a pause are dated at once
+	}
+	return c.ticks-sinceTick >= uint64(c.cfg.RetentionTicks) || requestedCleanIndex > c.retention.requestedAtLastCheck
+}
+
+// repairAwaitsPermission reports whether a member needs only the leader's permission to replace a damaged segment: the
+// backup has the segment already, but the current limits do not allow rewriting it.
+func (c *Core) repairAwaitsPermission(limits watermark.Limits) bool {
+	segmentEnd := c.repairCleanIndex()
+	return segmentEnd > limits.CleanableUpTo && c.cfg.BackedUpIndex() >= segmentEnd
+}
+
+// repairCleanIndex returns the entry index up to which members need the leader's permission to replace their damaged
+// segments, or 0. They need it only if there is a backup, which must get the original entries first.
 func (c *Core) repairCleanIndex() uint64 {
-	last := c.damagedSegmentEnd()
-	// Without a backup (BackedUpIndex is nil), repairs need no permission. And entries from the newest snapshot of the
-	// metadata on (Keep) must never be cleaned.
-	if c.cfg.BackedUpIndex == nil || last >= c.catalog.KeepFromIndex() {
+	segmentEnd := c.damagedSegmentEnd()
+	neededToRebuildMetadata := segmentEnd >= c.catalog.KeepFromIndex() // so it must not be replaced yet
+	if !c.cfg.hasBackup() || neededToRebuildMetadata {
 		return 0
 	}
-	return last
+	return segmentEnd
 }
 
 // cleaningIsUrgent reports whether cleaning is too urgent to wait for the backup, because a disk is full or the list of
@@ -282,9 +285,10 @@ func (c *Core) requestedCleanIndex() (index uint64) {
 }
 
 // grantableCleanIndex returns the highest index up to which a member has asked to clean its log. The result stays below
-// catalog.Keep, where the newest snapshot of the metadata begins, because a restart needs the entries from there on.
+// the newest checkpoint (a snapshot of the metadata), because a restart needs the entries from there on.
 func (c *Core) grantableCleanIndex() uint64 {
-	return min(c.requestedCleanIndex(), max(c.catalog.KeepFromIndex(), 1)-1)
+	lastBeforeCheckpoint := max(c.catalog.KeepFromIndex(), 1) - 1
+	return min(c.requestedCleanIndex(), lastBeforeCheckpoint)
 }
 
 // needsClockEntry reports whether the leader must append an entry with the current time. The nodes' log cleaners learn
@@ -306,19 +310,19 @@ func (c *Core) needsClockEntry(lastRecorded, now int64) bool {
 func (c *Core) nextGrant(old watermark.Limits) watermark.Grant {
 	// Start with what this leader alone could permit: cleaning up to a segment before the newest metadata snapshot, or
 	// further if a member has asked for that. Then lower the limits for each member that is behind.
-	plan := watermark.NewPlan(old, max(c.cleanableIndex(), c.grantableCleanIndex()), c.watermarks.Report().CompactedUpTo)
-	if c.solo == nil { // not a single server
+	upperBound := max(c.cleanableIndex(), c.grantableCleanIndex())
+	plan := watermark.NewPlan(old, upperBound, c.watermarks.Report().CompactedUpTo)
+	if c.singleServer == nil {
 		c.rawNode.WithProgress(func(id uint64, _ raft.ProgressType, pr tracker.Progress) {
 			p := PeerID(id)
 			if p == c.state.self {
 				return
 			}
-			// A member is "away" if it has been stuck for so long that the others stop keeping entries for it.
-			away := plan.WaitsFor(pr.Match) && c.shouldStopWaitingFor(p, pr.Match)
+			stuckTooLong := plan.WaitsFor(pr.Match) && c.shouldStopWaitingFor(p, pr.Match)
 			plan.Include(watermark.Member{
 				MatchIndex:    pr.Match,
 				CompactedUpTo: c.membership.peer(p).report.CompactedUpTo,
-				LeftBehind:    away,
+				LeftBehind:    stuckTooLong,
 				Reachable:     c.heardRecently(p),
 			})
 		})
@@ -328,7 +332,7 @@ func (c *Core) nextGrant(old watermark.Limits) watermark.Grant {
 		BackedUpIndex:      math.MaxUint64,
 		HasCompactedTopics: c.catalog.Reader().AnyPolicy(func(p catalog.Policy) bool { return p.Compact }),
 	}
-	if c.cfg.BackedUpIndex != nil && !c.cleaningIsUrgent() {
+	if c.cfg.hasBackup() && !c.cleaningIsUrgent() {
 		// Keep the entries that the backup has not uploaded, unless cleaning is urgent, as on a full disk.
 		constraints.BackedUpIndex = c.cfg.BackedUpIndex()
 	}
@@ -344,20 +348,23 @@ func (c *Core) shouldStopWaitingFor(id PeerID, match uint64) bool {
 	if at := (progress{match, p.report.LastIndex}); at != p.progress {
 		p.progress, p.progressTick = at, c.ticks
 	}
-	return c.retention.FreeSpace != SpaceForAll || c.ticks-max(p.progressTick, c.electedTick) >= uint64(c.cfg.AwayTicks)
+	stuckTicks := c.ticks - max(p.progressTick, c.electedTick)
+	return c.retention.FreeSpace != SpaceForAll || stuckTicks >= uint64(c.cfg.AwayTicks)
 }
 
 // cleanableIndex returns the index up to which every node could clean its log, or 0. The newest checkpoint (a snapshot
 // of the metadata in the log) must stay, and with it the whole segment in which it begins. Segment boundaries differ
 // between nodes, so on another node that segment may begin up to SegmentBytes earlier. cleanableIndex therefore walks
-// back from the checkpoint (catalog.Keep), one segment at a time, until it has passed that many bytes.
+// back from the checkpoint, one segment at a time, until it has passed that many bytes.
 func (c *Core) cleanableIndex() uint64 {
-	s, ok := c.log.SealedBefore(c.catalog.KeepFromIndex())
-	for size := s.Bytes; ok; size += s.Bytes {
-		if size >= c.cfg.SegmentBytes {
-			return s.StartLogPos.Index
+	var passedBytes int64
+	segment, ok := c.log.SealedBefore(c.catalog.KeepFromIndex())
+	for ok {
+		passedBytes += segment.Bytes
+		if passedBytes >= c.cfg.SegmentBytes {
+			return segment.StartLogPos.Index
 		}
-		s, ok = c.log.SealedBefore(s.StartLogPos.Index + 1)
+		segment, ok = c.log.SealedBefore(segment.StartLogPos.Index + 1)
 	}
 	return 0
 }
@@ -379,17 +386,22 @@ func (c *Core) reportNow() {
 		// The node is copying the log. Report the last entry received, even if its segment is not finished.
 		last = c.copier.receivedUpTo // so that the leader sees progress within a segment
 	}
-	// How far this node has compacted its log, and what its log cleaner needs from the leader.
-	cleaned := CleanerReport{c.watermarks.Report(), c.retention.CleanerNeeds}
+	cleaner := CleanerReport{Progress: c.watermarks.Report(), CleanerNeeds: c.retention.CleanerNeeds}
 	if len(c.repairs.awaitingUpload) > 0 {
-		// This node wants to replace a damaged segment that ends at the index c.repairs.blockedSegmentEnd. That counts
-		// as cleaning, which the leader must permit. A leader with a bucket infers the request from
-		// Report.DamagedSegmentEnd, but a leader without one does not, so put it into WantsCleanUpTo too.
-		cleaned.WantsCleanUpTo = max(cleaned.WantsCleanUpTo, c.repairs.blockedSegmentEnd)
+		// Replacing a damaged segment counts as cleaning, so ask for permission. Only a leader with a backup would
+		// infer the request from DamagedSegmentEnd.
+		cleaner.WantsCleanUpTo = max(cleaner.WantsCleanUpTo, c.repairs.blockedSegmentEnd)
 	}
 	c.post(&Message{Kind: KindReport, To: c.leader.Node(), Report: Report{
-		FirstOffset: c.log.FirstOffset(), CommitOffset: c.log.EndOffset(), EndOffset: c.tail.last.Offset, LastIndex: last,
-		ClockMillis: c.retention.clock.read(), CleanerReport: cleaned, DamagedSegmentEnd: c.repairs.blockedSegmentEnd, MaxLevel: catalog.MaxLevel,
-		SeenClaim: c.claims.seen, Retention: c.cfg.retentionLimits(),
+		FirstOffset:       c.log.FirstOffset(),
+		CommitOffset:      c.log.EndOffset(),
+		EndOffset:         c.tail.last.Offset,
+		LastIndex:         last,
+		ClockMillis:       c.retention.clock.read(),
+		CleanerReport:     cleaner,
+		DamagedSegmentEnd: c.repairs.blockedSegmentEnd,
+		MaxLevel:          catalog.MaxLevel,
+		SeenClaim:         c.claims.seen,
+		Retention:         c.cfg.retentionLimits(),
 	}})
 }

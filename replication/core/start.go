@@ -29,12 +29,14 @@ var (
 //
 // For the next such check, recordBoot saves the current boot id, or "" if this run syncs each append.
 func (c *Core) recordBoot() {
-	lost := c.state.bootID != "" && !c.state.cleanShutdown && c.state.bootID != c.cfg.BootID && !c.state.isOnlyVoter()
-	c.state.cleanShutdown, c.state.bootID = false, ""
+	crashedWithoutSyncs := c.state.bootID != "" && !c.state.cleanShutdown
+	rebooted := c.state.bootID != c.cfg.BootID
+	c.state.cleanShutdown = false
+	c.state.bootID = ""
 	if c.cfg.Unsynced {
 		c.state.bootID = c.cfg.BootID
 	}
-	if lost {
+	if crashedWithoutSyncs && rebooted && !c.state.isOnlyVoter() {
 		c.rejoinWithNewID()
 		return
 	}
@@ -55,7 +57,7 @@ func (c *Core) startOrFail() {
 
 // start starts raft, or leads without raft if this is the only node.
 func (c *Core) start() error {
-	if c.state.copyTarget.Index > 0 {
+	if c.state.inStateTransfer() {
 		// The node is copying the log from other members. raft starts when that is finished.
 		c.tail.reset(c.log.LastPosition())
 		c.continueStateTransfer()
@@ -66,20 +68,11 @@ func (c *Core) start() error {
 	}
 	first, last := c.log.CleanedEnd(), c.log.LastPosition()
 	if c.state.isOnlyVoter() {
-		// No other node can resend entries that the only voter has lost, so adapt the saved state to the log.
-		// ResumeAsOnlyVoter caps the saved cleaning progress at the log's last entry.
-		durable, ok := c.watermarks.ResumeAsOnlyVoter(last.Index)
-		if !ok {
-			return fmt.Errorf("%w: the log ends after entry %d, and has lost later entries that name tiered records: "+
-				"restore it from the bucket", ErrState, last.Index)
-		}
-		if err := c.adoptLogTerm(last.Term); err != nil {
+		if err := c.adaptStateToLog(last); err != nil {
 			return err
 		}
-		c.state.nodeList.index = min(c.state.nodeList.index, last.Index) // the entry with the list of nodes may be lost too
-		c.catalog.SetSavedCleaningState(durable)
 		if c.isSingleServer() {
-			c.leadSolo(last)
+			c.leadAsSingleServer(last)
 			return nil
 		}
 	}
@@ -87,20 +80,43 @@ func (c *Core) start() error {
 		// Committed entries were lost, so the node must join again.
 		return c.rejoinAfterDataLoss(last.Index)
 	}
+	return c.startRaft(first, last)
+}
+
+// adaptStateToLog makes the saved state of a cluster's only voter agree with its log, which ends at last. The log may
+// have lost its newest entries, and no other node can resend them.
+func (c *Core) adaptStateToLog(last storage.Position) error {
+	cleaningProgress, ok := c.watermarks.ResumeAsOnlyVoter(last.Index)
+	if !ok {
+		return fmt.Errorf("%w: the log ends after entry %d, and has lost later entries that name tiered records: "+
+			"restore it from the bucket", ErrState, last.Index)
+	}
+	if err := c.adoptLogTerm(last.Term); err != nil {
+		return err
+	}
+	// The entry with the list of nodes may be lost too.
+	c.state.nodeList.index = min(c.state.nodeList.index, last.Index)
+	c.catalog.SetSavedCleaningState(cleaningProgress)
+	return nil
+}
+
+// startRaft starts raft as a follower, from the saved state and the entries between the log positions first and last.
+func (c *Core) startRaft(first, last storage.Position) error {
 	// Retention may have removed entries beyond the saved commit index.
 	commit := min(max(c.state.commit, first.Index), last.Index)
 	applied := min(max(c.state.applied, first.Index), commit)
-	c.raft = &raftLog{
-		log: c.log, applied: applied, maxRecent: c.cfg.RecentBytes, st: &c.state, watermarks: &c.watermarks,
+	c.raftLog = &raftLog{
+		log: c.log, applied: applied, maxRecent: c.cfg.RecentBytes, state: &c.state, watermarks: &c.watermarks,
 		confs: slices.DeleteFunc(slices.Clone(c.state.confs), func(conf confAt) bool {
 			return conf.index > applied
 		}),
 		hardState: &pb.HardState{Term: new(c.state.term), Vote: new(c.state.vote), Commit: new(commit)},
 	}
-	c.tail.last, c.saved.commit = last, commit
+	c.tail.last = last
+	c.saved.commit = commit
 	rn, err := raft.NewRawNode(&raft.Config{
 		ID: uint64(c.state.self), ElectionTick: c.cfg.ElectionTicks, HeartbeatTick: 1,
-		Storage: c.raft, Applied: applied, AsyncStorageWrites: true,
+		Storage: c.raftLog, Applied: applied, AsyncStorageWrites: true,
 		MaxSizePerMsg: maxMessageBytes, MaxCommittedSizePerReady: 16 << 20,
 		MaxInflightMsgs: 128, MaxInflightBytes: uint64(max(c.cfg.MaxInFlightBytes/2, maxMessageBytes)),
 		PreVote: true, CheckQuorum: true, DisableProposalForwarding: true, StepDownOnRemoval: true,
@@ -111,10 +127,12 @@ func (c *Core) start() error {
 	}
 	// The number of voters before the last change of membership is unknown, so assume the safe minimum.
 	c.membership.formerVoterCount = 1
-	if n := len(c.raft.confs); n > 0 && c.raft.confs[n-1].index == initialPosition(0).Index {
+	if n := len(c.raftLog.confs); n > 0 && c.raftLog.confs[n-1].index == initialPosition(0).Index {
 		c.membership.formerVoterCount = len(c.conf().GetVoters()) // it is the first membership
 	}
-	c.rawNode, c.role, c.leader, c.term = rn, raft.StateFollower, 0, c.state.term
+	c.resetToFollower()
+	c.rawNode = rn
+	c.term = c.state.term
 	c.election = election{lastTermWithLeader: c.term}
 	if c.saved.replicated {
 		// The log has been replicated, so any unapplied entry may change the membership. Assume that the last one does.
@@ -126,6 +144,13 @@ func (c *Core) start() error {
 		return c.rawNode.Campaign() // the only voter
 	}
 	return nil
+}
+
+// resetToFollower discards the running raft instance, if any, and makes this node a follower without a known leader.
+func (c *Core) resetToFollower() {
+	c.rawNode = nil
+	c.role = raft.StateFollower
+	c.leader = 0
 }
 
 // rejoinAfterDataLoss makes a node whose log has lost committed entries rejoin the cluster. The node takes a new raft
@@ -144,10 +169,13 @@ func (c *Core) rejoinAfterDataLoss(lastIndex uint64) error {
 
 // resetLog empties a log that has lost committed entries, and starts raft. The leader sends all entries again.
 func (c *Core) resetLog() {
-	c.lostCommitted, c.lastStateTransfer = false, transferTarget{}
+	c.lostCommitted = false
+	c.lastStateTransfer = transferTarget{}
 	// The resent entries will contain aborted batches again, so forget how far this node had removed them.
 	c.watermarks.Rejoin()
-	c.state.commit, c.state.applied, c.state.confs, c.visibleIndex, c.appliedIndex = 0, 0, nil, 0, 0
+	c.state.confs = nil
+	c.state.commit, c.state.applied = 0, 0
+	c.visibleIndex, c.appliedIndex = 0, 0
 	c.resetCatalog(storage.Position{})
 	// Empty the log on disk and save the state with commit index 0. Start raft when that write is done.
 	c.issueWithState(&Write{resetTo: &storage.Position{}, onDurable: c.startOrFail}, 0)
@@ -157,7 +185,7 @@ func (c *Core) resetLog() {
 // acknowledged before. The log stays, and raft replaces the entries that differ from the leader's.
 func (c *Core) rejoinWithNewID() {
 	c.completeAll(ErrQuorumFailed)
-	c.role, c.rawNode, c.leader = raft.StateFollower, nil, 0
+	c.resetToFollower()
 	c.newIncarnation()
 	c.saveState(c.startOrFail)
 }
@@ -165,5 +193,6 @@ func (c *Core) rejoinWithNewID() {
 // newIncarnation gives the node a new random raft id, with which it must join the cluster again.
 func (c *Core) newIncarnation() {
 	c.state.self = newPeerID(c.cfg.Self, c.cfg.Rand.Uint64())
-	c.state.phase, c.state.vote = phaseJoining, 0
+	c.state.phase = phaseJoining
+	c.state.vote = raft.None
 }

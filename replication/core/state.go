@@ -73,6 +73,13 @@ func (s *state) latestConf() *pb.ConfState {
 	return s.confs[len(s.confs)-1].conf
 }
 
+// inCluster reports whether the node belongs to a cluster or is joining one, rather than still trying to form one.
+func (s *state) inCluster() bool { return s.phase >= phaseActive }
+
+// inStateTransfer reports whether the node is copying the log from other members, because it is too far behind for
+// raft.
+func (s *state) inStateTransfer() bool { return s.copyTarget.Index != 0 }
+
 // isOnlyVoter reports whether the node is the only voter, so that its log is the only copy.
 func (s *state) isOnlyVoter() bool {
 	return slices.Equal(s.latestConf().GetVoters(), []uint64{uint64(s.self)})
@@ -117,9 +124,9 @@ func (s *state) encode() []byte {
 		}
 		b = appendBool(b, c.conf.GetAutoLeave())
 	}
-	// The target of a state transfer has further fields only while a transfer is in progress.
 	b = binary.AppendUvarint(b, s.copyTarget.Index)
-	if t := &s.copyTarget; t.Index > 0 {
+	if s.inStateTransfer() {
+		t := &s.copyTarget
 		b = field.AppendUvarints(b, t.Term, t.Offset, t.SourceLimitVersion, t.LeaderMetLimitVersion)
 		b = binary.LittleEndian.AppendUint64(b, t.ChainHash)
 	}
@@ -166,8 +173,8 @@ func decodeAnyState(b []byte) (s state, err error) {
 		c.conf.AutoLeave = new(d.Bool())
 		s.confs = append(s.confs, c)
 	}
-	// The target is present only while the node copies the log from other nodes. It says where the copy ends.
-	if s.copyTarget.Index = d.Uvarint(); s.copyTarget.Index > 0 {
+	s.copyTarget.Index = d.Uvarint()
+	if s.inStateTransfer() {
 		t := &s.copyTarget
 		t.Term, t.Offset = d.Uvarint(), d.Uvarint()
 		t.SourceLimitVersion, t.LeaderMetLimitVersion = d.Uvarint(), d.Uvarint()
@@ -177,7 +184,9 @@ func decodeAnyState(b []byte) (s state, err error) {
 	// The watermarks say how far the node has cleaned its log.
 	w := &s.watermarks
 	w.CompactedUpTo = watermark.ReadPerTopic(&d)
-	w.UsedLimitVersion, w.MetLimitVersion, w.AbortsPurgedUpTo, w.TieredUpTo = d.Uvarint(), d.Uvarint(), d.Uvarint(), d.Uvarint()
+	w.UsedLimitVersion, w.MetLimitVersion = d.Uvarint(), d.Uvarint()
+	w.AbortsPurgedUpTo = d.Uvarint()
+	w.TieredUpTo = d.Uvarint()
 	w.CleanedAsOf = d.Uvarint()
 	// Last come the machine's boot id, and whether the node has stopped cleanly.
 	s.bootID = string(d.Bytes(d.UvarintUpTo(maxBootID)))

@@ -238,7 +238,8 @@ func TestSnapshotData(t *testing.T) {
 	s, err := parseSnapshot(&pb.Snapshot{Data: data})
 	require.NoError(t, err)
 	require.Equal(t, snapshot{
-		Position: storage.Position{Offset: 10, ChainHash: 20}, firstOffset: 5, level: 1, metRaise: 30, tieredUpTo: 40,
+		Position: storage.Position{Offset: 10, ChainHash: 20}, firstOffset: 5, level: 1,
+		metLimitVersion: 30, tieredUpTo: 40,
 	}, s)
 	_, err = parseSnapshot(&pb.Snapshot{Data: data[:40]})
 	require.ErrorIs(t, err, ErrMessage)

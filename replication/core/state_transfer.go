@@ -37,28 +37,34 @@ type transferTarget struct {
 }
 
 // copier fetches a range of entries from other members and writes them as new segments, either to catch up (a state
-// transfer) or to replace a damaged segment. The core does not write them itself, but hands each disk write, called a
-// step, to another goroutine. While a step runs, only that goroutine may use writer.
+// transfer) or to replace a damaged segment (a repair).
 type copier struct {
-	receivedUpTo uint64           // entries up to this index were received
-	end          storage.Position // end of the range
-	segmentBytes int64            // bytes at which a segment is finished
-	// open begins a new segment after the given index.
-	open   func(*storage.Log, uint64) (*storage.SegmentWriter, error)
-	writer *storage.SegmentWriter // nil: the next response begins a segment
-	// finishedUpTo is the index up to which entries are in finished segments.
-	finishedUpTo uint64
-	writtenEnd   storage.Position // the position after the last entry that was written
+	end        storage.Position // end of the range
+	repair     *repairJob       // the repair whose segment is being replaced; nil in a state transfer
+	onComplete func()           // called when the log has the whole range
 
-	job     *repairJob // the repair whose segment is being replaced; nil in a state transfer
-	members []NodeID   // the nodes to ask in turn; this node's own id means reading the local log
+	// Fetching the entries.
+	members []NodeID // the nodes to ask in turn; this node's own id means reading the local log
 	sourceRotation
 	requestTick    uint64   // tick of the last request
-	diskStep       *Repair  // the disk write in progress, or nil
-	savingState    bool     // the next step waits until the state is saved
-	queuedResponse *Message // a response that waits for the running step to end
-	onComplete     func()   // called when the log has the whole range
+	receivedUpTo   uint64   // entries up to this index were received
+	queuedResponse *Message // a response that waits until the disk is idle
+	diskStep       *Repair  // the write of entries that is in progress, or nil
+	savingState    bool     // a write of the state file is in progress
+
+	// Writing the segments. Another goroutine executes diskStep, and meanwhile only that goroutine may use writer.
+	open         func(log *storage.Log, afterIndex uint64) (*storage.SegmentWriter, error)
+	writer       *storage.SegmentWriter // of the unfinished segment; nil: the next response begins a segment
+	segmentBytes int64                  // size at which a segment is finished
+	finishedUpTo uint64                 // entries up to this index are in finished segments
+	writtenEnd   storage.Position       // the position after the last entry that was written
 }
+
+// replacesDamagedSegment reports whether the entries are copied for a repair, rather than to catch up with the cluster.
+func (p *copier) replacesDamagedSegment() bool { return p.repair != nil }
+
+// waitsForDisk reports whether copying is paused until a write of entries or of the state file has ended.
+func (p *copier) waitsForDisk() bool { return p.diskStep != nil || p.savingState }
 
 // sourceRotation chooses which member to ask for copies of entries. It moves to the next member after each failure,
 // because an entry that is damaged on one member may be intact on another.
@@ -68,12 +74,12 @@ type sourceRotation struct {
 	furthest uint64 // highest index that a member has sent
 }
 
-// member returns the member to which the next request for entries must go.
-func (t *sourceRotation) member(members []NodeID) NodeID { return members[t.turn%len(members)] }
+// nextSource returns the member to which the next request for entries must go.
+func (t *sourceRotation) nextSource(members []NodeID) NodeID { return members[t.turn%len(members)] }
 
-// received records that a member has sent the entries up to index. If that is progress, it resets the count of
+// noteProgress records that a member has sent the entries up to index. If that is progress, it resets the count of
 // failures.
-func (t *sourceRotation) received(index uint64) {
+func (t *sourceRotation) noteProgress(index uint64) {
 	if index > t.furthest {
 		t.furthest, t.failures = index, 0
 	}
@@ -91,23 +97,24 @@ func (t *sourceRotation) failOver(members []NodeID) (exhausted bool) {
 func (t *sourceRotation) exhausted(members []NodeID) bool { return t.failures >= 2*len(members) }
 
 // needsStateTransfer reports whether this node must copy records from other members before it can use a raft snapshot.
-// A snapshot contains no records. It only names a log position, before which the sender has the offsets
-// [s.firstOffset, s.Offset). term is the sender's term.
-func (c *Core) needsStateTransfer(s *snapshot, term uint64) bool {
-	if s.firstOffset == s.Offset || term < c.term || s.Index <= c.appliedIndex {
-		return false // there is nothing to copy, or raft will ignore the snapshot as stale
+// A snapshot contains no records. It only names a log position, so the node needs the records before that position.
+func (c *Core) needsStateTransfer(snap *snapshot, senderTerm uint64) bool {
+	noEarlierRecords := snap.firstOffset == snap.Offset
+	stale := senderTerm < c.term || snap.Index <= c.appliedIndex // raft will ignore the snapshot
+	if noEarlierRecords || stale {
+		return false
 	}
-	own, err := c.tail.positionAfter(s.Index)
-	return err != nil || own.Term != s.Term // a log that has the snapshot's last entry needs no copy
+	own, err := c.tail.positionAfter(snap.Index)
+	return err != nil || own.Term != snap.Term // a log that has the snapshot's last entry needs no copy
 }
 
 // startStateTransfer stops raft, and begins to copy the entries before the leader's snapshot from other members.
 func (c *Core) startStateTransfer(s *snapshot) {
 	c.stopRaft()
 	c.state.commit, c.state.applied = c.appliedIndex, c.appliedIndex
-	// Copy up to the snapshot's position. A "raise" is a version of the cluster's limit for removing tombstones. The
-	// node tracks it, because mixing entries that were cleaned under different versions could bring deleted keys back.
-	c.state.copyTarget = transferTarget{s.Position, watermark.Transfer{LeaderMetLimitVersion: s.metRaise}}
+	// Copy up to the snapshot's position. Also note which version of the limit for removing tombstones the leader has
+	// reached, because mixing entries that were compacted under different versions could bring deleted keys back.
+	c.state.copyTarget = transferTarget{s.Position, watermark.Transfer{LeaderMetLimitVersion: s.metLimitVersion}}
 	if c.lastStateTransfer.Index == c.appliedIndex {
 		// The node has just finished a copy, but the leader's snapshot has moved on meanwhile. This copy continues that
 		// one, so it keeps its version.
@@ -134,7 +141,11 @@ func (c *Core) continueStateTransfer() {
 		return
 	}
 	c.copier = &copier{
-		receivedUpTo: from, finishedUpTo: from, end: c.state.copyTarget.Position, segmentBytes: c.cfg.SegmentBytes, members: c.others(),
+		receivedUpTo: from,
+		finishedUpTo: from,
+		end:          c.state.copyTarget.Position,
+		segmentBytes: c.cfg.SegmentBytes,
+		members:      c.others(),
 		open: func(log *storage.Log, after uint64) (*storage.SegmentWriter, error) {
 			if err := log.TruncateSuffix(after); err != nil {
 				return nil, err
@@ -149,10 +160,12 @@ func (c *Core) continueStateTransfer() {
 // endStateTransfer is called when a node that was too far behind has copied the log from other nodes, up to the
 // position of the leader's snapshot (the target). It saves the target as committed and applied, and then restarts raft.
 func (c *Core) endStateTransfer() {
+	target := c.state.copyTarget
 	// The copied log lacks the tombstones that the senders had removed, so record how far they were allowed to do that.
-	c.watermarks.FinishTransfer(c.state.copyTarget.Transfer)
-	c.lastStateTransfer = c.state.copyTarget // a later transfer may continue from here
-	c.state.commit, c.state.applied, c.state.copyTarget = c.state.copyTarget.Index, c.state.copyTarget.Index, transferTarget{}
+	c.watermarks.FinishTransfer(target.Transfer)
+	c.lastStateTransfer = target // a later transfer may continue from here
+	c.state.commit, c.state.applied = target.Index, target.Index
+	c.state.copyTarget = transferTarget{}
 	c.saveState(c.startOrFail)
 }
 
@@ -167,34 +180,35 @@ func (c *Core) dropCopier() {
 // requestCopy asks a member for the next entries that this node is copying, either to catch up or to replace a damaged
 // segment. The members take turns as the source, and this node can be one of them.
 func (c *Core) requestCopy() {
-	p := c.copier
-	p.requestTick = c.ticks
-	if to := p.member(p.members); to != c.cfg.Self {
-		c.post(&Message{Kind: KindStateTransfer, To: to, FirstIndex: p.receivedUpTo + 1, LastIndex: p.end.Index})
+	copier := c.copier
+	copier.requestTick = c.ticks
+	if to := copier.nextSource(copier.members); to != c.cfg.Self {
+		c.post(&Message{
+			Kind: KindStateTransfer, To: to,
+			FirstIndex: copier.receivedUpTo + 1, LastIndex: copier.end.Index,
+		})
 		return
 	}
 	// It is this node's turn. For an empty "response" from this node, writeReceived reads the entries from the local
 	// log.
-	p.queuedResponse = &Message{From: c.cfg.Self}
+	copier.queuedResponse = &Message{From: c.cfg.Self}
 	c.writeReceived()
 }
 
 // tickCopy runs at each tick while the node copies entries from other members, either to catch up (a state transfer)
 // or to repair a segment. If a request has timed out, it asks the next member.
 func (c *Core) tickCopy() {
-	p := c.copier
-	// The timeout applies only while the copy is not waiting for this node's own disk (p.diskStep, p.savingState).
-	if p.diskStep == nil && !p.savingState && c.ticks-p.requestTick >= uint64(c.cfg.ElectionTicks) {
+	copier := c.copier
+	if !copier.waitsForDisk() && c.ticks-copier.requestTick >= uint64(c.cfg.ElectionTicks) {
 		// A deliberate bug, only in test builds: pretend that the copy is complete.
 		if planted.Bug("unfinished copy") {
-			p.queuedResponse = &Message{Stored: &storage.Stored{ThroughIndex: p.end.Index}}
-			p.queuedResponse.Source.TombstoneLimitVersion = c.state.copyTarget.SourceLimitVersion
+			copier.queuedResponse = &Message{Stored: &storage.Stored{ThroughIndex: copier.end.Index}}
+			copier.queuedResponse.Source.TombstoneLimitVersion = c.state.copyTarget.SourceLimitVersion
 			c.writeReceived()
 			return
 		}
-		// When each member has failed twice, postpone a repair (which has no target). A state transfer must keep
-		// trying, because the node is useless without it.
-		if exhausted := p.failOver(p.members); exhausted && c.state.copyTarget.Index == 0 {
+		// A repair can be postponed, but a state transfer must keep trying, because the node is useless without it.
+		if allMembersFailed := copier.failOver(copier.members); allMembersFailed && !c.state.inStateTransfer() {
 			planted.Rare("repair: no member sends the segment")
 			c.dropCopier()
 			c.postponeRepair()
@@ -220,16 +234,16 @@ func (c *Core) askNextMember() {
 }
 
 // serveStateTransfer responds to a node that is copying the log, and asks for entries of cleaned segments. The response
-// is empty if this node does not have them. It is also empty if this node is behind with cleaning (Offer returns
-// false), because its entries could then bring back deleted keys or aborted records.
+// is empty if this node does not have them. It is also empty if this node is behind with cleaning, because its entries
+// could then bring back deleted keys or aborted records.
 func (c *Core) serveStateTransfer(m *Message) {
 	response := &Message{Kind: KindStored, To: m.From, FirstIndex: m.FirstIndex, LastIndex: m.LastIndex}
-	has := c.raft != nil && m.FirstIndex <= min(c.visibleIndex, m.LastIndex)
-	if source, ok := c.watermarks.PrepareToSend(c.cleaningLimits()); ok && has {
-		// Source tells the recipient how far this node has cleaned. The entries are not read yet: a non-nil topics
-		// makes Message.Load read them later, on another goroutine. catchUp lets the message be throttled.
-		response.Source = source
-		response.topics, response.catchUp = c.catalog.Reader(), true
+	hasEntries := c.raftLog != nil && m.FirstIndex <= min(c.visibleIndex, m.LastIndex)
+	cleaningProgress, cleanEnough := c.watermarks.PrepareToSend(c.cleaningLimits())
+	if hasEntries && cleanEnough {
+		response.Source = cleaningProgress
+		response.catchUp = true // may be throttled
+		response.loadStoredLater(c.catalog.Reader())
 	}
 	c.post(response)
 }
@@ -237,171 +251,182 @@ func (c *Core) serveStateTransfer(m *Message) {
 // receiveCopy handles a member's response with entries that this node has requested, in order to catch up or to replace
 // a damaged segment. It ignores duplicates, and responses to earlier requests.
 func (c *Core) receiveCopy(m *Message) {
-	p := c.copier
-	if p == nil || p.queuedResponse != nil || m.FirstIndex != p.receivedUpTo+1 || m.LastIndex != p.end.Index {
-		return // too late
+	copier := c.copier
+	if copier == nil || copier.queuedResponse != nil {
+		return // no response is expected
+	}
+	if m.FirstIndex != copier.receivedUpTo+1 || m.LastIndex != copier.end.Index {
+		return // a response to an earlier request
 	}
 	// Accept usable entries from any member. Pass on an unusable response only if it is from the member that was asked
 	// last, because it makes writeReceived ask the next member.
-	if c.isUsable(m) || m.From == p.member(p.members) {
-		p.queuedResponse = m
+	if c.isUsable(m) || m.From == copier.nextSource(copier.members) {
+		copier.queuedResponse = m
 		c.writeReceived()
 	}
 }
 
 // isUsable reports whether this node can use m, a member's response to its request for a range of the log. m must have
-// the next entries. The node must also be able to add them to its log safely, or else to start the copy over with them.
+// new entries, which must not bring back aborted batches or deleted keys.
 func (c *Core) isUsable(m *Message) bool {
-	p := c.copier
-	// The response must have new entries, and must not bring back aborted batches that this node has reported as gone.
-	if m.Stored == nil || m.Stored.ThroughIndex <= p.receivedUpTo || !c.watermarks.StaysFreeOfAborts(m.Source, m.Stored.ThroughIndex) {
+	hasNewEntries := m.Stored != nil && m.Stored.ThroughIndex > c.copier.receivedUpTo
+	if !hasNewEntries || !c.watermarks.StaysFreeOfAborts(m.Source, m.Stored.ThroughIndex) {
 		return false
 	}
-	if t := &c.state.copyTarget; t.Index > 0 {
-		// The node is catching up to the leader's snapshot, t. It avoids two kinds of senders, until it has tried all
-		// members in vain (exhausted):
-		//   - A sender whose limit for removing tombstones is outdated (!Prefers) forces the copy to start over. But
-		//     refusing it forever could deadlock. The sender needs a leader to learn the new limit, and the election
-		//     may need this node's vote.
-		//   - A sender whose log begins after t (m.Origin) lacks the requested entries. But waiting may not help,
-		//     because the leader may send the same snapshot again and again.
-		return t.Prefers(m.Source) && m.Origin.Index <= t.Index || p.exhausted(p.members)
+	if c.state.inStateTransfer() {
+		return c.acceptsTransferSource(m)
 	}
 	// This is a repair. Both nodes must know the same limit for removing tombstones, or deleted keys could reappear.
 	return c.watermarks.MayRepairFrom(c.cleaningLimits(), m.Source)
 }
 
-// writeReceived handles the next response while this node copies entries from another member. The node does that either
-// to catch up (a state transfer, t.Index > 0) or to replace a damaged segment (a repair). Normally, writeReceived
-// starts to write the entries, and requests the following ones. It does nothing while an earlier write or a save of the
-// state file is in progress.
+// acceptsTransferSource reports whether a node that is catching up should copy the log from the sender of m. A sender
+// that would force the copy to start over is accepted only after all members have been tried.
+func (c *Core) acceptsTransferSource(m *Message) bool {
+	target := &c.state.copyTarget
+	knowsTombstoneLimit := target.Prefers(m.Source)
+	logBeginsByTarget := m.Origin.Index <= target.Index
+	if knowsTombstoneLimit && logBeginsByTarget {
+		return true
+	}
+	// Waiting for a better sender could take forever. Senders learn a new tombstone limit only from a leader, whose
+	// election may need this node's vote. And the leader may name the same outdated target again and again.
+	return c.copier.exhausted(c.copier.members)
+}
+
+// writeReceived handles the queued response while this node copies entries from other members, to catch up or to
+// replace a damaged segment. Normally, it starts to write the entries, and requests the following ones.
 func (c *Core) writeReceived() {
-	p, t := c.copier, &c.state.copyTarget
-	m := p.queuedResponse
-	if m == nil || p.diskStep != nil || p.savingState {
+	m := c.copier.queuedResponse
+	if m == nil || c.copier.waitsForDisk() {
 		return
 	}
-	p.queuedResponse = nil
+	c.copier.queuedResponse = nil
 	if planted.Bug("tiered not copied") { // a deliberate bug, only in test builds
 		m.Source.TieredUpTo = 0
 	}
 	switch {
-	case m.From == c.cfg.Self:
-		// A repair reuses this node's own intact entries. nil tells the write to read them from the local log.
-		c.queueCopyWrite(nil)
+	case m.From == c.cfg.Self: // a repair reuses this node's own intact entries
+		c.queueCopyWrite(&Repair{fromOwnLog: true})
 	case !c.isUsable(m):
-		c.askNextMember() // try another member
+		c.askNextMember()
 	case !c.watermarks.Durable().MayDropTiered(m.Source.TieredUpTo):
-		// The sender has dropped records that are in tiered storage. Note that in the state file, so that readers never
-		// take them for deleted. Then handle m again.
+		// The sender has dropped records that are in tiered storage. Save that fact first, so that readers never take
+		// them for deleted.
 		planted.Rare("recipient: saves the Tiered of the sender")
 		c.watermarks.InheritTiered(m.Source.TieredUpTo)
-		p.queuedResponse = m
-		c.saveBeforeCopy(c.writeReceived)
+		c.saveStateAndRetry(m)
 	case m.Source.CleanedAsOf > c.watermarks.Durable().CleanedAsOf:
 		// The sender's compaction may have removed a key's old value, while the new value has not arrived here yet.
-		// Note that in the state file, so that no cluster is recovered from this log too early. Then handle m again.
+		// Save that fact first, so that no cluster is recovered from this log too early.
 		c.watermarks.InheritCleanedAsOf(m.Source.CleanedAsOf)
-		p.queuedResponse = m
-		c.saveBeforeCopy(c.writeReceived)
-	case t.Index > 0 && (!c.watermarks.MayContinueTransfer(t.Transfer, m.Source) || m.Origin.Index > p.receivedUpTo):
-		// The sender's log does not fit what this node has so far: it was cleaned with other limits, or begins later.
+		c.saveStateAndRetry(m)
+	case c.state.inStateTransfer() && !c.continuesCopiedLog(m):
 		c.restartStateTransfer(m)
-	case t.Index > 0 || c.admitRepairCopy(m):
-		// A state transfer can write now. In a repair, admitRepairCopy first checks that the entries bring no deleted
-		// key back.
-		c.queueCopyWrite(m.Stored)
+	case c.state.inStateTransfer() || c.admitRepairCopy(m):
+		c.queueCopyWrite(&Repair{stored: m.Stored})
 		c.advanceCopy(m.Stored.ThroughIndex)
 	}
 }
 
-// queueCopyWrite queues the next disk write for a segment that this node is building from copied entries, either to
-// catch up or to replace a damaged segment. s holds the entries, as received from another node. If s is nil, the write
-// takes them from this node's own log.
-func (c *Core) queueCopyWrite(s *storage.Stored) {
-	p := c.copier
-	// The type Repair describes the write in both cases, even if nothing is damaged.
-	p.diskStep = &Repair{copier: p, afterIndex: p.receivedUpTo, fromOwnLog: s == nil, stored: s}
-	if p.job != nil {
-		// p.job is set only when replacing a damaged segment. The sender may have compacted less than this node, so the
-		// copy may bring old records back. During the write, cap the compaction progress (watermarks) that this node
-		// reports at the sender's.
-		c.repairs.writeWatermarks = &p.job.watermarks
+// continuesCopiedLog reports whether the entries in m can follow those that this node has copied from other members so
+// far. They cannot if the sender has compacted with other limits, or if its log begins so late that there is a gap.
+func (c *Core) continuesCopiedLog(m *Message) bool {
+	leavesGap := m.Origin.Index > c.copier.receivedUpTo
+	return c.watermarks.MayContinueTransfer(c.state.copyTarget.Transfer, m.Source) && !leavesGap
+}
+
+// saveStateAndRetry holds back a response with copied entries until the state file is saved, and then handles it again.
+func (c *Core) saveStateAndRetry(response *Message) {
+	c.copier.queuedResponse = response
+	c.saveBeforeCopy(c.writeReceived)
+}
+
+// queueCopyWrite asks the core's caller to execute step, the next disk write for a segment that this node is building
+// from copied entries.
+func (c *Core) queueCopyWrite(step *Repair) {
+	step.copier = c.copier
+	step.afterIndex = c.copier.receivedUpTo
+	c.copier.diskStep = step
+	if c.copier.replacesDamagedSegment() {
+		// The sender may have compacted less than this node, so the write may bring old records back. Until it ends,
+		// this node must not report more compaction progress than the sender.
+		c.repairs.writeWatermarks = &c.copier.repair.watermarks
 	}
-	// Core does not write to the disk itself. Its caller performs the writes that are listed in c.out.
-	c.out.Repairs = append(c.out.Repairs, p.diskStep)
+	c.out.Repairs = append(c.out.Repairs, step)
 }
 
 // advanceCopy is called while the node copies a range of the log from other members. It records that the entries up to
 // lastIndex have arrived, and requests the following ones unless the range is complete.
 func (c *Core) advanceCopy(lastIndex uint64) {
-	p := c.copier
-	p.receivedUpTo = lastIndex
-	p.received(lastIndex) // resets the count of failed requests
-	if lastIndex < p.end.Index {
+	copier := c.copier
+	copier.receivedUpTo = lastIndex
+	copier.noteProgress(lastIndex) // resets the count of failed requests
+	if lastIndex < copier.end.Index {
 		c.requestCopy()
 	}
 }
 
-// restartStateTransfer starts the copying of the log over. It is called when the sender of from has cleaned its entries
-// in a way that does not fit those copied so far. It empties the log, and continues at from.Origin, where the sender's
-// log begins.
-func (c *Core) restartStateTransfer(from *Message) {
+// restartStateTransfer starts the copying of the log over, because the sender of m has cleaned its entries in a way
+// that does not fit those copied so far. It empties the log, and continues where the sender's log begins.
+func (c *Core) restartStateTransfer(m *Message) {
 	c.dropCopier()
-	t := &c.state.copyTarget
-	if from.Origin.Index > t.Index {
-		// The copy was to end at t.Index, but all entries up to there have expired since. Rejoin the cluster, so that
-		// the leader sends a new snapshot with a later end.
+	senderLogStart := &m.Origin
+	if senderLogStart.Index > c.state.copyTarget.Index {
+		// All entries that were to be copied have expired. Rejoin the cluster, so that the leader sends a new snapshot
+		// with a later target.
 		c.state.copyTarget = transferTarget{}
 		if err := c.rejoinAfterDataLoss(min(c.state.commit, c.log.LastPosition().Index)); err != nil {
 			c.fail(err)
 		}
 		return
 	}
-	c.watermarks.RestartTransfer(&t.Transfer, from.Source)
-	c.state.commit, c.state.applied = from.Origin.Index, from.Origin.Index
+	c.watermarks.RestartTransfer(&c.state.copyTarget.Transfer, m.Source)
+	c.state.commit, c.state.applied = senderLogStart.Index, senderLogStart.Index
 	c.visibleIndex, c.appliedIndex = 0, 0
-	c.issueWithState(&Write{resetTo: &from.Origin, onDurable: c.startOrFail}, from.Origin.Index)
+	c.issueWithState(&Write{resetTo: senderLogStart, onDurable: c.startOrFail}, c.state.commit)
 }
 
-// copyWritten is called when the disk write r has ended. The write has put copied entries into a new segment, either to
-// catch up with the cluster or to repair a damaged segment. copyWritten continues, retries or finishes the copying.
-func (c *Core) copyWritten(r *Repair) {
-	p := r.copier
-	p.diskStep = nil
-	if p.job != nil {
-		// The write belongs to a repair. Its entries may be less compacted, so lower the node's compaction progress.
+// copyWritten continues, retries or finishes the copying of entries from other members, after one disk write of such
+// entries has ended.
+func (c *Core) copyWritten(step *Repair) {
+	copier := step.copier
+	copier.diskStep = nil
+	if copier.replacesDamagedSegment() {
+		// The new entries may be less compacted than the old ones, so lower the node's compaction progress.
 		c.repairs.writeWatermarks = nil
-		c.watermarks.NoteRepairWritten(c.cleaningLimits(), &p.job.watermarks)
-		p.job.err = cmp.Or(r.err, p.job.err)
+		c.watermarks.NoteRepairWritten(c.cleaningLimits(), &copier.repair.watermarks)
+		copier.repair.err = cmp.Or(step.err, copier.repair.err)
 	}
-	if p != c.copier {
+	if copier != c.copier {
 		planted.Rare("recipient: a write ends after its repair or transfer was abandoned")
-		p.discard()
+		copier.discard()
 		return
 	}
 	switch {
-	case errors.Is(r.err, storage.ErrFailed):
-		c.fail(r.err)
-	case errors.Is(r.err, errMerged):
+	case errors.Is(step.err, storage.ErrFailed):
+		c.fail(step.err)
+	case errors.Is(step.err, errMerged):
 		// The cleaner has merged the damaged segment with another one, so replace the merged segment.
-		p.job.err = nil
+		copier.repair.err = nil
 		c.dropCopier()
-		c.replaceSegment(p.end.Index)
-	case r.err != nil:
+		c.replaceSegment(copier.end.Index)
+	case step.err != nil:
 		planted.Rare("recipient: begins a segment again after an error")
-		// Go back to the end of the last finished segment.
-		p.receivedUpTo, p.queuedResponse, p.requestTick = p.finishedUpTo, nil, c.ticks // tickCopy asks another member
-	case r.stored == nil:
+		// Go back to the end of the last finished segment. After a timeout, tickCopy asks another member.
+		copier.receivedUpTo = copier.finishedUpTo
+		copier.queuedResponse = nil
+		copier.requestTick = c.ticks
+	case step.stored == nil:
 		// This node's own log has no intact copy of the next entry.
 		c.askNextMember()
-	case r.stored.ThroughIndex >= p.end.Index:
+	case step.stored.ThroughIndex >= copier.end.Index:
 		// The whole range is copied.
 		c.copier = nil
-		p.onComplete()
-	case r.fromOwnLog:
+		copier.onComplete()
+	case step.fromOwnLog:
 		// These entries came from this node's own log. Request the following ones.
-		c.advanceCopy(r.stored.ThroughIndex)
+		c.advanceCopy(step.stored.ThroughIndex)
 	default:
 		// The following entries were requested during the write. Write them if they have arrived.
 		c.writeReceived()
@@ -425,35 +450,43 @@ func (p *copier) write(log *storage.Log, s *storage.Stored) (err error) {
 	if err := p.ensureSegmentOpen(log); err != nil {
 		return err
 	}
-	// A segment can end only where the full log position, with its term and hash, is known. s covers the indexes up to
-	// s.ThroughIndex, but the sender's cleaner may have removed that entry. So the segment can end at
-	// s.LastKnownLogPos, the last position that the sender knows (zero if none), or at p.end, the end of the whole
-	// range.
-	end := s.LastKnownLogPos
+	// A segment can end only at a position whose term and hash are known. The sender may have cleaned the last entries
+	// away, so it names the last such position, which is zero if there is none.
+	possibleEnd := s.LastKnownLogPos
 	if s.ThroughIndex >= p.end.Index {
-		end = p.end
+		possibleEnd = p.end
 	}
 	err = p.writer.Add(s)
-	if errors.Is(err, storage.ErrTooLarge) && p.writtenEnd.Index > p.finishedUpTo {
-		// The entries do not fit. Finish the segment at p.writtenEnd, where the earlier calls have left it, and write
-		// the entries to the next one.
-		if err = p.writer.Finish(p.writtenEnd); err == nil {
-			p.finishedUpTo, p.writer = p.writtenEnd.Index, nil
+	hasEarlierEntries := p.writtenEnd.Index > p.finishedUpTo
+	if errors.Is(err, storage.ErrTooLarge) && hasEarlierEntries {
+		// The new entries do not fit, so they go into the next segment.
+		if err = p.finishSegment(p.writtenEnd); err == nil {
 			return p.write(log, s)
 		}
 	}
 	if s.LastKnownLogPos.Index > 0 {
 		p.writtenEnd = s.LastKnownLogPos
 	}
-	if err == nil && (end == p.end || end.Index > 0 && p.writer.Bytes() >= p.segmentBytes) {
-		if err = p.writer.Finish(end); err == nil {
-			p.finishedUpTo, p.writer = end.Index, nil
+	if err == nil {
+		rangeComplete := possibleEnd == p.end
+		if rangeComplete || possibleEnd.Index > 0 && p.writer.Bytes() >= p.segmentBytes {
+			err = p.finishSegment(possibleEnd)
 		}
 	}
 	if err != nil {
 		p.discard()
 		return fmt.Errorf("copy entries %d to %d: %w", p.finishedUpTo+1, s.ThroughIndex, err)
 	}
+	return nil
+}
+
+// finishSegment completes the segment that is being written, so that the entries after end begin a new one.
+func (p *copier) finishSegment(end storage.Position) error {
+	if err := p.writer.Finish(end); err != nil {
+		return err
+	}
+	p.finishedUpTo = end.Index
+	p.writer = nil
 	return nil
 }
 

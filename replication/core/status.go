@@ -95,12 +95,12 @@ type BasicStatus struct {
 func (c *Core) BasicStatus() BasicStatus {
 	s := BasicStatus{Self: c.state.self, Role: RoleWaiting, Leader: c.leader}
 	switch {
-	case c.lostCommitted, c.state.copyTarget.Index > 0:
-		// The node has lost committed entries, or is copying the log from other nodes.
+	case c.lostCommitted, c.state.inStateTransfer():
 		s.Role = RoleJoining
-	case c.solo != nil:
-		// A single server leads without raft.
-		s.Role, s.Term, s.Voters = RoleLeader, c.term, 1
+	case c.singleServer != nil:
+		s.Role = RoleLeader
+		s.Term = c.term
+		s.Voters = 1
 	}
 	if c.rawNode == nil {
 		// raft has not started yet. The only voter of a cluster is about to lead all the same.
@@ -111,7 +111,8 @@ func (c *Core) BasicStatus() BasicStatus {
 	}
 	conf := c.conf()
 	voters := conf.GetVoters()
-	s.Term, s.Voters = c.term, len(voters)
+	s.Term = c.term
+	s.Voters = len(voters)
 	switch {
 	case c.role == raft.StateLeader:
 		s.Role = RoleLeader
@@ -148,11 +149,12 @@ func (c *Core) Status() Status {
 	basic := c.BasicStatus()
 	s := Status{
 		Self: basic.Self, Role: basic.Role, Cluster: c.state.cluster, Term: basic.Term, Leader: basic.Leader,
-		LastIndex: c.tail.last.Index, CommitIndex: c.visibleIndex, EndOffset: c.tail.last.Offset, ListIndex: c.state.nodeList.index,
-		Damage: c.Damage(), Repaired: c.repairs.repaired, FailedRepairs: c.repairs.failed,
+		LastIndex: c.tail.last.Index, CommitIndex: c.visibleIndex, EndOffset: c.tail.last.Offset,
+		ListIndex: c.state.nodeList.index,
+		Damage:    c.Damage(), Repaired: c.repairs.repaired, FailedRepairs: c.repairs.failed,
 		DiskFull: c.retention.FreeSpace == SpaceForNone || c.leads() && !c.quorumHasSpace(SpaceForReserved),
 	}
-	s.Refusal = c.refusalFor(SpaceForAll) // why an append to a user's topic would fail now
+	s.Refusal = c.RefusalOfRecords()
 	if c.leads() && c.otherIsFixedLeader() {
 		s.Refusal = ErrNotLeader
 	}
@@ -160,10 +162,10 @@ func (c *Core) Status() Status {
 		s.OldestWriteTicks = c.ticks - c.tail.pendingWrites[0].issuedTick // age of the oldest unfinished disk write
 	}
 	if c.rawNode == nil {
-		// raft is not running, for example on a single server (solo), or before the node is in a cluster.
-		s.Alone = c.solo != nil && c.pendingAdd == nil
+		// raft is not running, for example on a single server, or before the node is in a cluster.
+		s.Alone = c.singleServer != nil && c.pendingAdd == nil
 		switch {
-		case c.state.phase < phaseActive:
+		case !c.state.inCluster():
 			s.Missing = c.missingNodes()
 		case c.state.isOnlyVoter():
 			s.Voters, s.Quorum = []PeerID{c.state.self}, 1
@@ -177,7 +179,7 @@ func (c *Core) Status() Status {
 	s.Quorum = c.quorum()
 	// Adding or removing a node changes both raft's membership and the list of node addresses. It is finished when both
 	// changes are applied and saved.
-	membersChange := c.membership.pendingConfIndex > c.raft.applied || len(s.Outgoing) > 0
+	membersChange := c.confChangePending() || len(s.Outgoing) > 0
 	listChanges := c.membership.nodeListIndex > c.visibleIndex || len(c.state.nodeList.leaving) > 0
 	s.MembershipChanging = membersChange || listChanges || c.membership.savesInFlight > 0
 	s.Alone = len(c.state.nodeList.nodes) == 1 && c.onlyMember()
@@ -199,10 +201,11 @@ func (c *Core) Status() Status {
 func (c *Core) replica(p PeerID, match uint64) Replica {
 	// If the member has sent nothing yet, count its silence from this leader's election.
 	r := Replica{Peer: p, SilentTicks: c.ticks - c.electedTick}
-	if known := c.membership.peers[p]; known != nil && known.lastHeardTick > 0 {
-		// lastHeardTick is the tick of the last message plus 1, and 0 if there was none.
-		r.SilentTicks = c.ticks + 1 - known.lastHeardTick
-		r.FirstOffset, r.CommitOffset, r.EndOffset = known.report.FirstOffset, known.report.CommitOffset, known.report.EndOffset
+	if peer := c.membership.peers[p]; peer.wasHeard() {
+		r.SilentTicks = c.ticks - peer.lastMessageTick()
+		r.FirstOffset = peer.report.FirstOffset
+		r.CommitOffset = peer.report.CommitOffset
+		r.EndOffset = peer.report.EndOffset
 	}
 	r.Lag, r.LagKnown = c.lag(match)
 	r.InSync = c.caughtUp(p, match)

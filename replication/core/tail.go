@@ -14,13 +14,15 @@ import (
 
 // tail is the end of the log as raft sees it: the log on disk, followed by the entries in unfinished writes.
 type tail struct {
-	log              *storage.Log
-	last             storage.Position // the end
-	entries          []tailEntry      // in unfinished writes, in order of index
-	pendingWrites    []*Write         // unfinished, in order
-	bytes            int              // total size of those writes
-	recentEndOffsets []uint64         // the end offset at each recent tick, oldest first; tells which records are too new to count as lag
-	catalog          *catalog.Catalog // the cluster's metadata, which is told about each new entry
+	log           *storage.Log
+	last          storage.Position // the end
+	entries       []tailEntry      // in unfinished writes, in order of index
+	pendingWrites []*Write         // unfinished, in order
+	bytes         int              // total size of those writes
+	catalog       *catalog.Catalog // the cluster's metadata, which is told about each new entry
+	// recentEndOffsets has the end offset at each recent tick, oldest first. It tells which records are too new to
+	// count towards a follower's lag.
+	recentEndOffsets []uint64
 }
 
 // tailEntry describes an entry that is still being written: its position in the log, and the write that contains it.
@@ -33,24 +35,27 @@ type tailEntry struct {
 
 // put adds a new entry to the pending write w, advances the in-memory end of the log, and passes the entry to the
 // catalog.
-func (t *tail) put(w *Write, s storage.Entry) (tailEntry, error) {
-	p := tailEntry{index: s.Index, term: s.Term, firstOffset: t.last.Offset, endOffset: t.last.Offset, write: w}
-	if s.Kind == storage.KindBatches {
-		table, err := batch.ParseTable(s.Body)
+func (t *tail) put(w *Write, entry storage.Entry) (tailEntry, error) {
+	added := tailEntry{
+		index: entry.Index, term: entry.Term, write: w,
+		firstOffset: t.last.Offset, endOffset: t.last.Offset,
+	}
+	if entry.Kind == storage.KindBatches {
+		table, err := batch.ParseTable(entry.Body)
 		if err != nil {
-			return p, fmt.Errorf("entry %d: %w", s.Index, err)
+			return added, fmt.Errorf("entry %d: %w", entry.Index, err)
 		}
-		p.endOffset += uint64(table.Span())
+		added.endOffset += uint64(table.Span())
 	}
-	if t.catalog.NextIndex() == s.Index { // otherwise loadCatalog adds the entry later
-		if err := t.catalog.Add(&s, p.firstOffset); err != nil {
-			return p, fmt.Errorf("entry %d: %w", s.Index, err)
+	if t.catalog.NextIndex() == entry.Index { // otherwise loadCatalog adds the entry later
+		if err := t.catalog.Add(&entry, added.firstOffset); err != nil {
+			return added, fmt.Errorf("entry %d: %w", entry.Index, err)
 		}
 	}
-	w.entries = append(w.entries, s)
-	t.entries = append(t.entries, p)
-	t.last = storage.Position{Index: s.Index, Term: s.Term, Offset: p.endOffset}
-	return p, nil
+	w.entries = append(w.entries, entry)
+	t.entries = append(t.entries, added)
+	t.last = storage.Position{Index: entry.Index, Term: entry.Term, Offset: added.endOffset}
+	return added, nil
 }
 
 // truncate removes the entries at index and later from the in-memory view of the log, and undoes their changes to the
@@ -61,7 +66,8 @@ func (t *tail) truncate(index uint64) error {
 		return err
 	}
 	at, _ := t.find(index)
-	t.entries, t.last = slices.Delete(t.entries, at, len(t.entries)), before
+	t.entries = slices.Delete(t.entries, at, len(t.entries))
+	t.last = before
 	if !planted.Bug("no catalog rollback") { // always, unless a test injects this bug
 		t.catalog.Truncate(index)
 	}

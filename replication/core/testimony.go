@@ -32,7 +32,7 @@ const (
 // node's data directory was emptied or rolled back. It only returns a verdict. Before acting on it, the caller must
 // know that the other node is authentic, and really meant to contact this one. See docs/internals/bootstrap.md.
 func (c *Core) Judge(testimony Testimony) Verdict {
-	if testimony.Cluster == 0 || c.state.phase < phaseActive {
+	if testimony.Cluster == 0 || !c.state.inCluster() {
 		return VerdictNone
 	}
 	if testimony.Cluster != c.state.cluster {
@@ -45,24 +45,26 @@ func (c *Core) Judge(testimony Testimony) Verdict {
 	}
 	// A cluster's only voter commits every change to the list of nodes itself. So if the other node knows a newer list,
 	// this node's log was rolled back. That is certain only when this node has applied its whole log.
+	commitsAlone := c.state.isOnlyVoter() && len(c.state.latestConf().GetVotersOutgoing()) == 0
+	otherKnowsNewerList := testimony.ListIndex > c.state.nodeList.index
 	switch {
-	case !c.state.isOnlyVoter() || len(c.state.latestConf().GetVotersOutgoing()) > 0 ||
-		testimony.ListIndex <= c.state.nodeList.index:
+	case !commitsAlone || !otherKnowsNewerList:
 		return VerdictNone
-	case c.solo != nil || c.leads() && c.nodeListIsCurrent():
+	case c.singleServer != nil || c.leads() && c.nodeListIsCurrent():
 		return VerdictRolledBack
 	}
 	return VerdictUndecided
 }
 
 // clusterIsDeliberate reports whether an operator has shown that this cluster is meant to exist, and was not created by
-// accident when a node started with an empty directory. Two things show that: the cluster was restored from another log
-// (it then has no initial voters), or its list of nodes has been changed (the list then has a log index).
+// accident when a node started with an empty directory.
 func (c *Core) clusterIsDeliberate() bool {
 	if planted.Bug("empty directory proves a new cluster") {
 		return true
 	}
-	return len(c.state.initialVoters) == 0 || c.state.nodeList.index > 0
+	restored := len(c.state.initialVoters) == 0 // only a cluster that began empty has initial voters
+	nodesWereChanged := c.state.nodeList.index > 0
+	return restored || nodesWereChanged
 }
 
 // mayBootstrap reports whether this node may take part in the first start of a cluster now.

@@ -53,21 +53,22 @@ func (c *Core) Catalog() *catalog.Reader { return c.catalog.Reader() }
 func (c *Core) AdvanceLoad(now time.Time) { c.catalog.AdvanceRatePeriod(now) }
 
 // startCatalog rebuilds the catalog (topics, producers and transactions) at startup by replaying the log. The replay
-// begins at the newest snapshot of the catalog in the log, which is at index state.Keep. Without a usable snapshot, it
-// begins after CleanedEnd, from where on compaction and retention have removed nothing.
+// begins at the newest checkpoint, which is a snapshot of the catalog in the log. Without a usable one, it begins after
+// the last cleaned segment, from where on no entry is missing.
 func (c *Core) startCatalog() error {
-	first, last, state := c.log.CleanedEnd(), c.log.LastPosition(), c.log.State()
+	from, last := c.log.CleanedEnd(), c.log.LastPosition()
+	stateFile := c.log.State()
 	// Also remember whether the state file says that other nodes may have entries of this log.
-	c.saved.replicated = state.Replicated
-	if t := c.state.copyTarget; t.Index > 0 {
-		// The node is copying the log from other members up to t, so there is nothing to replay yet.
-		c.resetCatalog(t.Position)
+	c.saved.replicated = stateFile.Replicated
+	if c.state.inStateTransfer() {
+		// The node is still copying the log from other members, so there is nothing to replay yet.
+		c.resetCatalog(c.state.copyTarget.Position)
 		return nil
 	}
-	from := first
-	if first.Index+1 < state.KeepFromIndex && state.KeepFromIndex <= last.Index+1 {
-		if p, err := c.log.PositionAfter(state.KeepFromIndex - 1); err == nil {
-			from = p
+	checkpointIndex := stateFile.KeepFromIndex
+	if from.Index+1 < checkpointIndex && checkpointIndex <= last.Index+1 {
+		if beforeCheckpoint, err := c.log.PositionAfter(checkpointIndex - 1); err == nil {
+			from = beforeCheckpoint
 		}
 	}
 	c.resetCatalog(from)
@@ -87,7 +88,7 @@ func (c *Core) loadCatalog(maxReads int) error {
 	if slices.ContainsFunc(c.tail.pendingWrites, (*Write).Truncates) {
 		return nil // the log still has entries that these writes remove; the next tick tries again
 	}
-	if c.state.copyTarget.Index > 0 {
+	if c.state.inStateTransfer() {
 		return nil // the node is copying the log from other nodes, and its own later entries will be removed
 	}
 	written := c.log.LastPosition().Index
@@ -100,27 +101,40 @@ func (c *Core) loadCatalog(maxReads int) error {
 		committed = written // on a single server, every entry in the log is committed
 	}
 	for ; maxReads > 0 && c.readOnlyErr == nil && c.catalog.NextIndex() <= written; maxReads-- {
-		entries, lease, err := c.log.ReadEntries(nil, c.catalog.NextIndex(), written, loadBytes)
-		for i := range entries {
-			if e := &entries[i]; err == nil {
-				err = c.catalog.Add(e, e.Offset)
-			}
-		}
-		lease.Release()
-		// A damaged entry is repaired from another node if there is one, and is otherwise skipped.
-		if damage := storage.DamageIn(err); damage != nil && !c.isSingleServer() && !c.onlyMember() {
+		err := c.replayChunk(written)
+		switch damage := storage.DamageIn(err); {
+		case damage != nil && (c.isSingleServer() || c.onlyMember()): // there is no other node to repair it from
+			c.skipDamage()
+		case damage != nil:
 			if c.catalog.NextIndex() <= c.committedIndex() { // otherwise it cannot be repaired yet
 				c.Damaged(damage)
 			}
 			return nil // the next tick tries again
-		} else if damage != nil {
-			c.skipDamage()
-		} else if err != nil {
+		case err != nil:
 			return fmt.Errorf("load the catalog: %w", err)
 		}
 		c.catalog.Commit(committed) // commit as we go, because uncommitted entries take memory
 	}
-	for _, w := range c.tail.pendingWrites { // also add the entries that are still being written
+	if err := c.replayPendingWrites(); err != nil {
+		return err
+	}
+	c.catalog.Commit(c.visibleIndex)
+	return nil
+}
+
+// replayChunk reads about loadBytes of entries that the catalog has not seen yet, up to lastIndex, and adds them to it.
+func (c *Core) replayChunk(lastIndex uint64) error {
+	entries, lease, err := c.log.ReadEntries(nil, c.catalog.NextIndex(), lastIndex, loadBytes)
+	for i := 0; i < len(entries) && err == nil; i++ {
+		err = c.catalog.Add(&entries[i], entries[i].Offset)
+	}
+	lease.Release()
+	return err
+}
+
+// replayPendingWrites adds the entries that are still being written to the catalog, if it has seen all earlier ones.
+func (c *Core) replayPendingWrites() error {
+	for _, w := range c.tail.pendingWrites {
 		for i := range w.entries {
 			if e := &w.entries[i]; e.Index == c.catalog.NextIndex() {
 				at, _ := c.tail.find(e.Index)
@@ -130,7 +144,6 @@ func (c *Core) loadCatalog(maxReads int) error {
 			}
 		}
 	}
-	c.catalog.Commit(c.visibleIndex)
 	return nil
 }
 
@@ -166,13 +179,14 @@ func (c *Core) catalogIsCurrent() bool {
 	if c.catalog.NextIndex() <= c.tail.last.Index {
 		return false // loadCatalog has not caught up yet
 	}
-	if c.solo == nil && (c.role != raft.StateLeader || c.term != c.rawNode.BasicStatus().GetTerm()) {
+	if c.singleServer == nil && (c.role != raft.StateLeader || c.term != c.rawNode.BasicStatus().GetTerm()) {
 		return false // processReady has not recorded this node as the leader of the current term
 	}
 	if !c.leadership.appliedOwnTerm {
 		// Earlier leaders' entries are applied once an entry of this term is committed. The result is cached.
 		p, err := c.tail.positionAfter(c.visibleIndex)
-		c.leadership.appliedOwnTerm = c.catalog.Reader().FullyLoaded() && (c.solo != nil || err == nil && p.Term == c.term)
+		committedOwnEntry := err == nil && p.Term == c.term
+		c.leadership.appliedOwnTerm = c.catalog.Reader().FullyLoaded() && (c.singleServer != nil || committedOwnEntry)
 	}
 	return c.leadership.appliedOwnTerm
 }
@@ -185,7 +199,7 @@ func (c *Core) encodeChanges(a *Append) []byte {
 		c.appends.queuedChanges = append(c.appends.queuedChanges, a)
 		return nil
 	}
-	if !c.flushProposed(a) { // proposed batches may be for a partition that is about to be deleted
+	if !c.syncCatalogOrReject(a) { // proposed batches may be for a partition that is about to be deleted
 		return nil
 	}
 	for i := range a.topicChanges {
@@ -220,24 +234,27 @@ func (c *Core) proposeNextTopicChange() {
 func (c *Core) abandonProposals() {
 	c.catalog.ForgetReserved()
 	c.topicChanges.inFlight, c.topicChanges.index = false, 0
-	// Clearing appliedOwnTerm makes the next append check again that the metadata is up to date.
-	c.checkpoint.running, c.leadership.appliedOwnTerm = false, false
+	c.checkpoint.running = false
+	c.leadership.appliedOwnTerm = false // so that the next append checks again that the metadata is up to date
+}
+
+// checkpointIsDue reports whether the leader should begin a new checkpoint, which is a snapshot of the metadata in the
+// log. A restart replays the log from the newest checkpoint on, so the entries from there on must stay as they are. A
+// new checkpoint is due if there are many such entries, or if a node wants to repair or clean them.
+func (c *Core) checkpointIsDue() bool {
+	intervalBytes := max(int64(c.cfg.CheckpointBytes), checkpointFactor*int64(c.catalog.CheckpointBytes()))
+	if c.catalog.BytesSinceCheckpoint() >= intervalBytes || c.repairNeedsCheckpoint() {
+		return true
+	}
+	cleanUpTo := c.requestedCleanIndex()
+	return cleanUpTo > 0 && cleanUpTo >= c.catalog.LatestKeepFromIndex()
 }
 
 // tickCheckpoint lets the leader append a checkpoint, which is a snapshot of the catalog (the cluster's metadata). It
-// appends one part per tick. A restart replays the log from the newest checkpoint on, so the entries from there on must
-// stay as they are. A new checkpoint therefore starts in three cases:
-//   - The log has grown enough since the newest one.
-//   - A node must replace a damaged segment that has some of these entries.
-//   - A node wants to compact or remove some of these entries.
+// appends one part per tick, so that other appends do not wait long.
 func (c *Core) tickCheckpoint() {
-	s := &c.checkpoint
-	size, grown := int64(c.catalog.CheckpointBytes()), c.catalog.BytesSinceCheckpoint()
-	// Some node wants to clean up to index wanted. LatestKeepFromIndex is the index at which the newest checkpoint
-	// begins.
-	wanted := c.requestedCleanIndex()
-	grownEnough := grown >= max(int64(c.cfg.CheckpointBytes), checkpointFactor*size)
-	due := s.running || grownEnough || c.repairNeedsCheckpoint() || wanted > 0 && wanted >= c.catalog.LatestKeepFromIndex()
+	checkpoint := &c.checkpoint
+	due := checkpoint.running || c.checkpointIsDue()
 	if !due || !c.catalogIsCurrent() {
 		return
 	}
@@ -245,13 +262,14 @@ func (c *Core) tickCheckpoint() {
 	if !c.leads() {
 		return
 	}
-	body, last := c.catalog.CheckpointPart(!s.running, maxPartBytes)
+	isFirstPart := !checkpoint.running
+	body, isLastPart := c.catalog.CheckpointPart(isFirstPart, maxPartBytes)
 	if body == nil {
 		return
 	}
-	s.running = !last
+	checkpoint.running = !isLastPart
 	if planted.Bug("stale checkpoint") { // a deliberate bug, only in test builds: append each part one tick late
-		body, s.stale = s.stale, body
+		body, checkpoint.stale = checkpoint.stale, body
 		if body == nil {
 			return
 		}
@@ -260,8 +278,8 @@ func (c *Core) tickCheckpoint() {
 }
 
 // repairNeedsCheckpoint reports whether a member's repair is waiting for the leader to append a new checkpoint (a
-// snapshot of the metadata). The entries from the newest checkpoint on (catalog.Keep) are needed to rebuild the
-// metadata, so a damaged segment can be replaced only if it ends before them.
+// snapshot of the metadata). The entries from the newest checkpoint on are needed to rebuild the metadata, so a damaged
+// segment can be replaced only if it ends before them.
 func (c *Core) repairNeedsCheckpoint() bool {
 	segmentEnd := c.damagedSegmentEnd()
 	allVisible := c.visibleIndex == c.tail.last.Index // otherwise a newer checkpoint may be in flight
@@ -281,16 +299,16 @@ func (c *Core) abortCheckpoint(a *Append) {
 // crash. That is where the newest durable checkpoint (a snapshot of the metadata) begins. It also updates its record of
 // that index.
 func (c *Core) durableCheckpointIndex() uint64 {
-	s := &c.checkpoint
-	// A checkpoint reaches s.durableStart in two steps. First it is committed, and waits in s.pendingStart. It is
-	// durable once the log is synced up to s.pendingEnd, the commit index of that moment. s.pendingStart ==
-	// s.durableStart means that no checkpoint is waiting.
-	if s.pendingStart == s.durableStart || c.closing {
-		s.pendingStart, s.pendingEnd = c.catalog.KeepFromIndex(), c.visibleIndex
+	checkpoint := &c.checkpoint
+	// A committed checkpoint stays pending until the log is synced up to its end. Only one is pending at a time.
+	nonePending := checkpoint.pendingStart == checkpoint.durableStart
+	if nonePending || c.closing {
+		checkpoint.pendingStart = c.catalog.KeepFromIndex()
+		checkpoint.pendingEnd = c.visibleIndex
 	}
 	// When closing, the checkpoint counts as durable, because a clean stop syncs the log before it saves the state.
-	if s.durableStart == 0 || c.closing || s.pendingEnd <= c.log.DurableIndex() {
-		s.durableStart = s.pendingStart
+	if checkpoint.durableStart == 0 || c.closing || checkpoint.pendingEnd <= c.log.DurableIndex() {
+		checkpoint.durableStart = checkpoint.pendingStart
 	}
-	return s.durableStart
+	return checkpoint.durableStart
 }

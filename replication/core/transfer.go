@@ -11,7 +11,7 @@ import (
 // leaderTransfer is what a leader remembers in order to hand its leadership over.
 type leaderTransfer struct {
 	to        PeerID // 0: no transfer is in progress
-	startTick uint64 // tick
+	startTick uint64
 
 	// A follower had the entry sampledIndex on its disk at the tick sampleTick. If the leader's own disk takes
 	// much longer to write that entry, the leader hands over.
@@ -39,8 +39,8 @@ func (c *Core) Transfer(n NodeID) (NodeID, error) {
 	if c.err != nil || !c.leads() {
 		return 0, ErrNotLeader
 	}
-	if c.solo != nil {
-		return 0, errSolo
+	if c.singleServer != nil {
+		return 0, errSingleServer
 	}
 	to := PeerID(0)
 	if n == 0 {
@@ -76,18 +76,18 @@ func (c *Core) startLeaderTransfer(to PeerID) {
 // election timeout, and accepts appends again. A successor that is still saving its vote would miss these appends, so
 // it would depose this leader and then lose the election. The transfer is therefore renewed for a few more timeouts.
 func (c *Core) renewLeaderTransfer() {
-	t := &c.leaderTransfer
-	if t.to == 0 || c.rawNode.BasicStatus().LeadTransferee != 0 {
+	transfer := &c.leaderTransfer
+	if transfer.to == 0 || c.rawNode.BasicStatus().LeadTransferee != 0 {
 		return
 	}
-	// lastHeardTick is the tick of the last message plus 1.
-	hasResponded := c.membership.peer(t.to).lastHeardTick > t.startTick+1
-	inTime := c.ticks-t.startTick < c.slowStepTicks()
-	if hasResponded && inTime && slices.Contains(c.inSync(), t.to) {
-		c.rawNode.TransferLeader(uint64(t.to))
+	successor := c.membership.peer(transfer.to)
+	hasResponded := successor.wasHeard() && successor.lastMessageTick() > transfer.startTick
+	inTime := c.ticks-transfer.startTick < c.slowStepTicks()
+	if hasResponded && inTime && slices.Contains(c.inSync(), transfer.to) {
+		c.rawNode.TransferLeader(uint64(transfer.to))
 		return
 	}
-	t.to = 0
+	transfer.to = 0
 }
 
 // transferIfStalled transfers leadership if another node would do better, because this node's disk is stuck, or because
@@ -120,11 +120,11 @@ func (c *Core) diskLags() bool {
 			furthest = max(furthest, pr.Match)
 		}
 	})
-	t := &c.leaderTransfer
-	if own >= t.sampledIndex {
+	transfer := &c.leaderTransfer
+	if own >= transfer.sampledIndex {
 		// The leader has reached the previous sample, so take a new one and restart the timer.
-		t.sampledIndex = furthest
-		t.sampleTick = c.ticks
+		transfer.sampledIndex = furthest
+		transfer.sampleTick = c.ticks
 	}
-	return c.ticks-t.sampleTick >= uint64(maxDiskLagTimeouts*c.cfg.ElectionTicks)
+	return c.ticks-transfer.sampleTick >= uint64(maxDiskLagTimeouts*c.cfg.ElectionTicks)
 }

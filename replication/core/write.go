@@ -26,13 +26,13 @@ type Write struct {
 	cleanShutdown   bool            // the state records a clean stop
 	watermarks      watermark.State // the cleaning progress that the state records
 
-	solo      bool          // the node leads without raft: see MayFail
-	responses []*pb.Message // raft's responses, which the core delivers when the write is durable
-	onDurable func()        // called when the write is durable; may be nil
+	onSingleServer bool          // the node leads without raft: see MayFail
+	responses      []*pb.Message // raft's responses, which the core delivers when the write is durable
+	onDurable      func()        // called when the write is durable; may be nil
 
 	pending    storage.Pending
-	issuedTick uint64 // tick
-	size       int    // see Bytes
+	issuedTick uint64
+	size       int // see Bytes
 }
 
 // Exclusive reports whether the write must wait for all earlier writes, because it removes entries or depends on them.
@@ -91,7 +91,7 @@ func (w *Write) Do(log *storage.Log) error {
 
 // MayFail reports whether the core can continue if the write fails. Only a single server can continue, because it runs
 // without raft. Later writes must then be tried, too.
-func (w *Write) MayFail() bool { return w.solo }
+func (w *Write) MayFail() bool { return w.onSingleServer }
 
 // removeEntries removes the entries that the write replaces.
 func (w *Write) removeEntries(log *storage.Log) error {

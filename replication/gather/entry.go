@@ -14,15 +14,15 @@ import (
 // entry collects the appends of several callers for one log entry. It takes encoded record batches as they are, and
 // builds one batch for each partition from individual records.
 type entry struct {
-	append    core.Append    // the combined request
-	parts     []part         // the entry's batches
-	lastParts map[uint32]int // index in parts of each partition's last batch; used only if there are several batches
-	joined    []byte         // reused buffer in which several batches are concatenated
-	batches   []core.Batch   // reused buffer for append.Batches
-	records   int
-	bytes     int
-	waiters   []waiter // the calls that wait for the entry's result
-	callers   int      // how many of them have no more to append at once; with enough of these, the entry is closed
+	append          core.Append    // the combined request
+	parts           []part         // the entry's batches
+	lastParts       map[uint32]int // index in parts of each partition's last batch; empty if there is only one batch
+	joined          []byte         // reused buffer in which several batches are concatenated
+	batches         []core.Batch   // reused buffer for append.Batches
+	records         int
+	bytes           int
+	waiters         []waiter // the calls that wait for the entry's result
+	finishedCallers int      // how many of them have no further records at hand
 }
 
 // part is one record batch of a log entry that is being assembled.
@@ -91,7 +91,8 @@ func (e *entry) lastPart(partition uint32) int {
 
 // addPart adds an empty record batch for a partition to the entry, and links it to the partition's previous batch.
 func (e *entry) addPart(partition uint32) *part {
-	n, previous := len(e.parts), e.lastPart(partition)
+	n := len(e.parts)
+	previous := e.lastPart(partition)
 	e.parts = slices.Grow(e.parts, 1)[:n+1] // perhaps with the buffer of an earlier batch
 	// e.lastParts maps each partition to its last batch. It stays empty while the entry has only one batch, so the
 	// first batch is added to it together with the second.
@@ -136,10 +137,13 @@ func (e *entry) continues(partition uint32, expectedEnd uint64) bool {
 	if at < 0 {
 		return true
 	}
-	p := &e.parts[at]
-	// A batch that a caller has encoded is never extended, so the records would get their own batch. Any other
-	// batch begins at p.expectedEnd, the end offset that its first append has required.
-	return p.preEncoded != nil || expectedEnd == AnyEnd || p.expectedEnd+uint64(p.batch.Count()) == expectedEnd
+	last := &e.parts[at]
+	getsOwnBatch := last.preEncoded != nil // a batch that a caller has encoded is never extended
+	if getsOwnBatch || expectedEnd == AnyEnd {
+		return true
+	}
+	baseOffset := last.expectedEnd // the batch begins where its first append expects the partition to end
+	return baseOffset+uint64(last.batch.Count()) == expectedEnd
 }
 
 // accepts reports whether the batches of a valid append can join this entry: they must fit, and none may have the same
@@ -162,7 +166,7 @@ func (e *entry) accepts(a *core.Append) bool {
 
 // encode fills in e.append with the encoded batches, once the entry accepts no more records.
 func (e *entry) encode(codec batch.Codec, topics *catalog.Reader) {
-	e.append.Independent = true
+	e.append.Independent = true // each batch succeeds or fails by itself
 	if p := &e.parts[0]; len(e.parts) == 1 && p.preEncoded == nil {
 		// The only batch was built here, with free space for the entry's header before it, so it needs no copy.
 		data, b := p.encode(codec, topics)
@@ -175,33 +179,35 @@ func (e *entry) encode(codec batch.Codec, topics *catalog.Reader) {
 	for i := range e.parts {
 		p := &e.parts[i]
 		if p.preEncoded != nil {
-			e.joined, e.batches = append(e.joined, p.body...), append(e.batches, *p.preEncoded)
+			e.joined = append(e.joined, p.body...)
+			e.batches = append(e.batches, *p.preEncoded)
 			continue
 		}
 		data, b := p.encode(codec, topics)
-		e.joined, e.batches = append(e.joined, data[core.Headroom(1):]...), append(e.batches, b)
+		e.joined = append(e.joined, data[core.Headroom(1):]...) // without the batch's own space for a header
+		e.batches = append(e.batches, b)
 	}
 	e.append.Data, e.append.Batches = e.joined, e.batches
 }
 
 // encode finishes and compresses a batch that was built from individual records. data holds the batch, and b describes
-// it. data begins with core.Headroom(1) spare bytes, which is room for the header of a log entry with one batch. So the
-// batch can become an entry without being copied.
+// it. data begins with free space for the header of a log entry, so that it can become an entry without being copied.
 func (p *part) encode(codec batch.Codec, topics *catalog.Reader) (data []byte, b core.Batch) {
+	headerBytes := core.Headroom(1) // for an entry with one batch
 	data = p.batch.Body()
-	p.buffer = data[:core.Headroom(1)] // keep the memory for reuse
+	p.buffer = data[:headerBytes] // keep the memory for reuse
 	if policy, _, _ := topics.Policy(p.partition); policy.LogAppendTime {
-		batch.MarkAppendTime(data[core.Headroom(1):])
+		batch.MarkAppendTime(data[headerBytes:])
 	}
 	if p.control {
-		batch.MarkControl(data[core.Headroom(1):])
+		batch.MarkControl(data[headerBytes:])
 	} else if codec != batch.CodecNone {
 		// If compression fails, the batch stays uncompressed.
-		if smaller, err := batch.Compress(make([]byte, core.Headroom(1)), data[core.Headroom(1):], codec); err == nil {
+		if smaller, err := batch.Compress(make([]byte, headerBytes), data[headerBytes:], codec); err == nil {
 			data = smaller
 		}
 	}
-	body := data[core.Headroom(1):]
+	body := data[headerBytes:]
 	return data, core.Batch{
 		Partition:   p.partition,
 		Length:      len(body),
@@ -211,17 +217,17 @@ func (p *part) encode(codec batch.Codec, topics *catalog.Reader) (data []byte, b
 	}
 }
 
-// streams reports whether the caller w may append more records without waiting for this entry's result. It is always
-// false if w has appended a control batch, such as the start of a transaction. The data batches that follow have their
-// own waiters, and streams is asked about those separately.
-func (e *entry) streams(w waiter) bool {
+// isPipelining reports whether the caller w may append more records without waiting for this entry's result. A control
+// batch, such as the start of a transaction, does not count: the data batches that follow it speak for themselves.
+func (e *entry) isPipelining(w waiter) bool {
 	return w.next != NextWhenDone && !e.parts[w.partIndex].control
 }
 
 // respond reports the result to one of the callers whose appends were combined into one log entry. whole has the result
 // of that entry, in which this caller's batches begin at w.partIndex.
 func (w *waiter) respond(whole *core.Append) {
-	batches, a := whole.Batches[w.partIndex:], w.request
+	batches := whole.Batches[w.partIndex:]
+	a := w.request
 	if planted.Bug("offset of the shared batch") { // a deliberate bug, only in test builds
 		w.firstRecord = 0
 	}

@@ -106,8 +106,8 @@ type Queue struct {
 	openedAt time.Time      // when open got its first record
 
 	pendingEntries   atomic.Int64 // number of sealed entries that have no result yet
-	inFlight         int          // like pendingEntries, but without the ready-made entries that callers passed to AddEntry
-	expectedCallers  int          // number of callers that will probably append again at once; open waits briefly for them
+	inFlight         int          // how many of those the queue has assembled itself, unlike those from AddEntry
+	expectedCallers  int          // callers that will probably append again at once; open waits briefly for them
 	expectedSince    time.Time    // when expectedCallers was last increased
 	recentEntryBytes int          // size of recent entries, at most maxGatheredBytes, to allocate the next one
 }
@@ -189,7 +189,7 @@ func Propose(c *core.Core, appends []*core.Append, codec batch.Codec) (streams b
 		if e, ok := a.Tag.(*entry); ok {
 			// The entry combines the appends of several callers (e.waiters).
 			e.encode(codec, c.Catalog())
-			streams = streams || slices.ContainsFunc(e.waiters, e.streams)
+			streams = streams || slices.ContainsFunc(e.waiters, e.isPipelining)
 		} else {
 			// The append has an entry to itself, and is already encoded. If it is large, assume that more will follow.
 			streams = streams || len(a.Data) >= largeEntryBytes
@@ -239,53 +239,59 @@ func Respond(a *core.Append) {
 // next says when the caller will append again.
 //
 // The queue holds an entry open briefly while it expects more callers, so that they can share the entry.
-// q.expectedCallers counts them. This caller has now arrived, so the count drops by one, unless the caller will come
-// back at once.
 func (q *Queue) joinOpenEntry(next Next, now time.Time) *entry {
-	q.expectedCallers = max(q.expectedCallers-1, 0)
+	q.expectedCallers = max(q.expectedCallers-1, 0) // this one has arrived
 	if q.open == nil {
 		q.open, q.openedAt = entryPool.Get().(*entry), now
 	}
 	if next == NextAtOnce {
-		q.expectedCallers++
+		q.expectedCallers++ // expect it back
 		q.expectedSince = now
 	} else {
-		q.open.callers++ // counts the entry's callers that are not about to append again
+		q.open.finishedCallers++
 	}
 	return q.open
 }
 
 // add copies a caller's records into the log entry that is being filled, and registers w to receive the result.
-// Ordinary records and control records go into separate batches; the bool argument of addTo selects the control batch.
+// Ordinary records and control records go into separate batches.
 func (q *Queue) add(r *Records, w waiter, now time.Time) {
 	e := q.joinOpenEntry(w.next, now)
 	if len(r.Ordinary) > 0 || len(r.Control) == 0 {
-		w.partIndex, w.firstRecord = q.addTo(r.Partition, r.ExpectedEnd, false, r.Ordinary, now)
+		to := destination{partition: r.Partition, expectedEnd: r.ExpectedEnd}
+		w.partIndex, w.firstRecord = q.addTo(to, r.Ordinary, now)
 	}
 	// The control batch succeeds or fails together with the ordinary records, so w needs only its result.
 	if len(r.Control) > 0 {
-		w.partIndex, w.firstRecord = q.addTo(r.Partition, r.ExpectedEnd+uint64(len(r.Ordinary)), true, r.Control, now)
+		to := destination{partition: r.Partition, expectedEnd: r.ExpectedEnd + uint64(len(r.Ordinary)), control: true}
+		w.partIndex, w.firstRecord = q.addTo(to, r.Control, now)
 	}
 	e.waiters = append(e.waiters, w)
 }
 
+// destination says where records are to be appended.
+type destination struct {
+	partition   uint32
+	expectedEnd uint64 // the append fails unless the partition ends at this offset; AnyEnd: no condition
+	control     bool   // they go into a control batch, which clients do not see
+}
+
 // addTo copies records into their partition's batch in the entry that is being filled. It returns the index of the
 // batch in the entry, and the index of the first new record in the batch.
-func (q *Queue) addTo(
-	partition uint32, expectedEnd uint64, control bool, records []storage.Record, now time.Time,
-) (part, first int) {
-	e, size := q.open, minPartBytes
+func (q *Queue) addTo(to destination, records []storage.Record, now time.Time) (part, first int) {
+	e := q.open
+	bufferBytes := minPartBytes
 	if len(e.parts) == 0 {
 		// Allocate the entry's first batch as large as those of recent entries.
-		size = max(q.recentEntryBytes, size)
+		bufferBytes = max(q.recentEntryBytes, bufferBytes)
 	}
-	part = e.partFor(partition, control, size)
+	part = e.partFor(to.partition, to.control, bufferBytes)
 	b := &e.parts[part].batch
 	first = b.Count()
 	if first == 0 {
 		// A conditional append succeeds only if the partition ends at expectedEnd. The batch takes over the condition
 		// of its first records.
-		e.parts[part].expectedEnd = expectedEnd
+		e.parts[part].expectedEnd = to.expectedEnd
 	}
 	before := b.Size()
 	b.Add(records, now.UnixMilli())
@@ -312,7 +318,8 @@ func (q *Queue) Share(a *core.Append, next Next, done func(*core.Append), now ti
 	for i := range a.Batches {
 		b := &a.Batches[i]
 		p := e.addPart(b.Partition)
-		p.preEncoded, p.body, rest = b, rest[:b.Length], rest[b.Length:]
+		p.preEncoded = b
+		p.body, rest = rest[:b.Length], rest[b.Length:]
 		e.records += int(b.OffsetCount())
 		e.bytes += b.Length
 	}
@@ -325,20 +332,28 @@ func (q *Queue) openEntryIsDue(now time.Time) bool {
 	if q.open == nil {
 		return false
 	}
-	// q.expectedCallers counts the callers that will probably append soon, for example because they have just got a
-	// result. The entry waits for all of them, but only for maxCallerWait after the last one was counted. A single
-	// server stops at enoughSoloCallers callers. A node that does not sync stops at a quarter: one has arrived for
-	// every three expected.
-	callers := q.open.callers
-	enough := q.expectedCallers == 0 || q.Solo && callers >= enoughSoloCallers || q.Unsynced && q.expectedCallers <= 3*callers
-	if q.inFlight == 0 && (enough || now.Sub(q.expectedSince) >= maxCallerWait) {
+	enoughCallers := q.hasEnoughCallers()
+	if q.inFlight == 0 && (enoughCallers || now.Sub(q.expectedSince) >= maxCallerWait) {
 		return true
 	}
-	// A large entry need not wait until the previous one is complete.
-	if (enough || q.Solo) && q.open.bytes >= largeEntryBytes {
+	// A large entry need not wait until the previous one is complete. On a single server, it does not wait at all.
+	if (enoughCallers || q.Solo) && q.open.bytes >= largeEntryBytes {
 		return true
 	}
 	return now.Sub(q.openedAt) >= maxLinger
+}
+
+// hasEnoughCallers reports whether the entry that is being filled can stop waiting for the callers that will probably
+// append soon, for example because they have just got a result. Normally it waits for all of them.
+func (q *Queue) hasEnoughCallers() bool {
+	arrived, missing := q.open.finishedCallers, q.expectedCallers
+	switch {
+	case q.Solo && arrived >= enoughSoloCallers:
+		return true // a single server's disk can write these while the other callers receive their results
+	case q.Unsynced && missing <= 3*arrived:
+		return true // if writes do not wait for the disk, a quarter is enough
+	}
+	return missing == 0
 }
 
 // Delay returns the time until the entry that is being filled must be proposed, if no append arrives or completes
@@ -364,11 +379,11 @@ func (q *Queue) Seal() {
 	}
 	q.open = nil
 	q.inFlight++
-	// Remember the size for allocating the next entry. The estimate rises at once, but falls by at most an eighth.
-	q.recentEntryBytes = max(min(e.parts[0].batch.Size(), maxGatheredBytes), q.recentEntryBytes-q.recentEntryBytes/8) // entries of a stream differ in size
-	// Tag leads back to e when the result arrives. Until then, e counts in pendingEntries (all entries without a
-	// result) and in inFlight (only those that the queue has assembled).
-	e.append.Tag, e.append.Started = e, q.openedAt
+	// Remember the size for allocating the next entry. Sizes vary, so the estimate falls by at most an eighth.
+	decayed := q.recentEntryBytes - q.recentEntryBytes/8
+	q.recentEntryBytes = max(min(e.parts[0].batch.Size(), maxGatheredBytes), decayed)
+	e.append.Tag = e // leads back to e when the result arrives
+	e.append.Started = q.openedAt
 	q.pendingEntries.Add(1)
 	q.sealed = append(q.sealed, &e.append)
 }

@@ -50,14 +50,14 @@ func TestDue(t *testing.T) {
 	now := time.Unix(1e6, 0)
 	for _, solo := range []bool{true, false} {
 		q := Queue{
-			open:            &entry{callers: enoughSoloCallers - 1},
+			open:            &entry{finishedCallers: enoughSoloCallers - 1},
 			Solo:            solo,
 			expectedCallers: 1,
 			openedAt:        now,
 			expectedSince:   now,
 		}
 		require.False(t, q.openEntryIsDue(now))
-		q.open.callers++
+		q.open.finishedCallers++
 		require.Equal(t, solo, q.openEntryIsDue(now))
 	}
 }

@@ -38,14 +38,24 @@ type bookmark struct {
 	lruElement *list.Element // in Cache.bookmarks
 }
 
-// searchOffsets is a search key within a tiered object. A search can go by offset in the partition, by global offset (a
-// record's number across all partitions), or by both. It finds the first batch that ends after the given offsets. A
-// field that the search does not use is 0.
+// searchOffsets identifies a record to look for in a tiered object: by its offset in the partition, by its global
+// offset across all partitions, or by both. An unused field is 0. A search finds the first batch that ends after both.
 type searchOffsets struct{ offset, globalOffset uint64 }
 
 // isBefore reports whether t lies before the given end offsets of a batch or a block.
 func (t searchOffsets) isBefore(end, globalEnd uint64) bool {
 	return t.offset < end && t.globalOffset < globalEnd
+}
+
+// inOrBeforeBatch reports whether the wanted record is in the batch with this header, or before it.
+func (t searchOffsets) inOrBeforeBatch(header repository.TieredHeader) bool {
+	return t.isBefore(header.End(), header.GlobalEnd())
+}
+
+// inEarlierBatch reports whether the wanted record belongs to a batch before the one with this header. Each header
+// records where the previous batch ends.
+func (t searchOffsets) inEarlierBatch(header repository.TieredHeader) bool {
+	return t.isBefore(header.PreviousEndOffset, header.PreviousGlobalEnd)
 }
 
 // object returns the entry for an object, and creates it if necessary. The caller holds c.mu.
@@ -64,12 +74,11 @@ func (c *Cache) dropIfEmpty(o *cachedObject) {
 	}
 }
 
-// search finds a batch in o.bookmarks, the cached batch headers of a tiered object. It returns the index of the first
-// batch that ends after t, or len(o.bookmarks) if there is none. t can give an offset in the partition, a global offset
-// (counted across all partitions), or both. An unused one is 0, and matches every batch.
-func (o *cachedObject) search(t searchOffsets) int {
+// search returns the index of the first cached batch header (bookmark) whose batch ends after the target offset, or
+// len(o.bookmarks) if there is none.
+func (o *cachedObject) search(target searchOffsets) int {
 	return sort.Search(len(o.bookmarks), func(i int) bool {
-		return t.isBefore(o.bookmarks[i].End(), o.bookmarks[i].GlobalEnd())
+		return target.inOrBeforeBatch(o.bookmarks[i].TieredHeader)
 	})
 }
 
@@ -79,19 +88,19 @@ func (c *Cache) setBookmark(p *cacheEntry, i int) {
 	if i >= p.HeaderCount() {
 		return
 	}
-	f := p.Header(i)
+	header := p.Header(i)
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	o := c.object(p.key.object)
-	n := o.search(searchOffsets{offset: f.Offset})
-	if n < len(o.bookmarks) && o.bookmarks[n].BytePos == f.BytePos {
+	n := o.search(searchOffsets{offset: header.Offset})
+	if n < len(o.bookmarks) && o.bookmarks[n].BytePos == header.BytePos {
 		c.bookmarks.MoveToFront(o.bookmarks[n].lruElement)
 		return
 	}
-	b := &bookmark{TieredHeader: f, object: o}
+	b := &bookmark{TieredHeader: header, object: o}
 	b.lruElement = c.bookmarks.PushFront(b)
 	o.bookmarks = slices.Insert(o.bookmarks, n, b)
-	if c.bookmarks.Len()*bookmarkMemory > c.o.Bytes/bookmarkShare {
+	if c.bookmarks.Len()*bookmarkMemory > c.opts.Bytes/bookmarkShare {
 		c.evictBookmark()
 	}
 	// Evict blocks until the cache is within its limit again. A single block is allowed to exceed the limit.
@@ -112,24 +121,24 @@ func (c *Cache) evictBookmark() {
 	c.dropIfEmpty(o)
 }
 
-// bookmarkAt looks for a bookmark: the cached header of a batch in a tiered object. t gives an offset in the partition,
-// a global offset (counted across all partitions), or both. The wanted batch is the first one that ends after them.
-// c may be nil.
-func (c *Cache) bookmarkAt(object *catalog.Object, t searchOffsets) (f repository.TieredHeader, found bool) {
+// bookmarkAt returns the header of the first batch in a tiered object that ends after the target offset, if that header
+// is cached as a bookmark. c may be nil.
+func (c *Cache) bookmarkAt(
+	object *catalog.Object, target searchOffsets,
+) (header repository.TieredHeader, found bool) {
 	if c == nil {
-		return f, false
+		return header, false
 	}
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	o := c.objects[object.TieredID]
 	if o == nil {
-		return f, false
+		return header, false
 	}
-	n := o.search(t)
-	// Only some batches have bookmarks, so bookmark n may lie beyond the wanted batch. Its header says where the
-	// previous batch ends. If that is also after t, the wanted batch is an earlier one, and has no bookmark.
-	if n == len(o.bookmarks) || t.isBefore(o.bookmarks[n].PreviousEndOffset, o.bookmarks[n].PreviousGlobalEnd) {
-		return f, false
+	n := o.search(target)
+	// Only some batches have bookmarks, so the one found may lie beyond the wanted batch.
+	if n == len(o.bookmarks) || target.inEarlierBatch(o.bookmarks[n].TieredHeader) {
+		return header, false
 	}
 	c.bookmarks.MoveToFront(o.bookmarks[n].lruElement)
 	return o.bookmarks[n].TieredHeader, true
@@ -137,15 +146,15 @@ func (c *Cache) bookmarkAt(object *catalog.Object, t searchOffsets) (f repositor
 
 // bookmarkAfter returns the cached header of the tiered batch that follows lastOffset. found is false if that header is
 // not cached, or if lastOffset is not the last offset of a batch.
-func (c *Cache) bookmarkAfter(object *catalog.Object, lastOffset uint64) (f repository.TieredHeader, found bool) {
-	f, found = c.bookmarkAt(object, searchOffsets{offset: lastOffset + 1})
-	return f, found && f.PreviousEndOffset == lastOffset+1
+func (c *Cache) bookmarkAfter(object *catalog.Object, lastOffset uint64) (header repository.TieredHeader, found bool) {
+	header, found = c.bookmarkAt(object, searchOffsets{offset: lastOffset + 1})
+	return header, found && header.PreviousEndOffset == lastOffset+1
 }
 
-// loadedPart returns the cached range of a tiered object that contains the first batch ending after the offsets in t.
+// loadedPart returns the cached range of a tiered object that contains the first batch ending after the target offset.
 // On a cache miss, it returns nil and how many bytes of the object are cached, from which the caller sizes its
 // download.
-func (c *Cache) loadedPart(object *catalog.Object, t searchOffsets) (p *cacheEntry, cachedBytes int) {
+func (c *Cache) loadedPart(object *catalog.Object, target searchOffsets) (p *cacheEntry, cachedBytes int) {
 	if c == nil {
 		return nil, 0
 	}
@@ -156,28 +165,20 @@ func (c *Cache) loadedPart(object *catalog.Object, t searchOffsets) (p *cacheEnt
 		return nil, 0
 	}
 	for _, p := range slices.Backward(o.parts) {
-		if p.has(t) {
+		if p.has(target) {
 			return c.touch(p.key), 0
 		}
 	}
 	return nil, o.bytes
 }
 
-// has reports whether p, a downloaded range of a tiered object, contains the batch that a search for t wants. That is
-// the object's first batch that ends after t.
-func (p *cacheEntry) has(t searchOffsets) bool {
+// has reports whether p, a downloaded range of a tiered object, contains the batch at which a read from target begins.
+func (p *cacheEntry) has(target searchOffsets) bool {
 	first, last := p.Header(0), p.Header(len(p.Batches)-1)
-	// The batch before p must not end after t, and the last batch of p must. Each end is given twice, because t may
-	// hold an offset in the partition, an offset across all partitions (global), or both.
-	return !t.isBefore(first.PreviousEndOffset, first.PreviousGlobalEnd) && t.isBefore(last.End(), last.GlobalEnd())
+	return !target.inEarlierBatch(first) && target.inOrBeforeBatch(last)
 }
 
-// search returns the index of the wanted batch in p, a downloaded part of a tiered object. t gives an offset in the
-// partition, a global offset (counted across all partitions), or both. The wanted batch is the first one that ends
-// after them. p must contain it.
-func (p *cacheEntry) search(t searchOffsets) int {
-	return sort.Search(len(p.Batches), func(i int) bool {
-		f := p.Header(i)
-		return t.isBefore(f.End(), f.GlobalEnd())
-	})
+// search returns the index of the first batch in p that ends after the target offset. p must contain that batch.
+func (p *cacheEntry) search(target searchOffsets) int {
+	return sort.Search(len(p.Batches), func(i int) bool { return target.inOrBeforeBatch(p.Header(i)) })
 }

@@ -33,9 +33,9 @@ const (
 	streamIdleTimeout = 10 * time.Second
 
 	// The approximate overhead in bytes of a cache entry (cacheEntryMemory), and of each block or batch that it lists
-	// (rowMemory).
+	// (listItemMemory).
 	cacheEntryMemory = 512
-	rowMemory        = 64
+	listItemMemory   = 64
 )
 
 // ErrBucket is wrapped by the error of a read of tiered records. A later read may succeed.
@@ -55,7 +55,7 @@ type CacheOptions struct {
 // record batches, a shorter range of batches, or an object's index of blocks. When the cache is full, it evicts the
 // least recently used parts. It is safe for concurrent use.
 type Cache struct {
-	o         CacheOptions
+	opts      CacheOptions
 	ctx       context.Context
 	cancel    context.CancelFunc
 	downloads sync.WaitGroup
@@ -116,6 +116,13 @@ type cacheEntry struct {
 	err error
 }
 
+// downloaded reports whether the entry's download has succeeded, which puts it into the LRU list. The caller holds
+// Cache.mu.
+func (p *cacheEntry) downloaded() bool { return p.lruElement != nil }
+
+// holdsBatches reports whether the entry holds record batches, rather than the index of a tiered object.
+func (p *cacheEntry) holdsBatches() bool { return p.key.block != indexBlock }
+
 // sequentialReader tracks a sequential reader of tiered blocks, in order to size its read-ahead.
 type sequentialReader struct {
 	bytes      int       // how much it has read
@@ -131,36 +138,52 @@ type downloadRequest struct {
 	window     window             // set for windowBlock
 }
 
+// indexRequest returns the request to download a tiered object's index, which lists its blocks.
+func indexRequest(object *catalog.Object) downloadRequest {
+	return downloadRequest{object: object, firstBlock: indexBlock}
+}
+
+// blockRequest returns the request to download one block of a tiered object. index lists all blocks of the object.
+func blockRequest(object *catalog.Object, index []repository.Block, block int) downloadRequest {
+	return downloadRequest{object: object, firstBlock: block, blocks: index[block : block+1]}
+}
+
 // key returns the cache key of the first piece of the tiered object that r downloads.
 func (r *downloadRequest) key() cacheKey {
 	return cacheKey{r.object.TieredID, r.firstBlock, r.window.batchBytePos}
 }
 
 // memory estimates the memory for r, a download from a tiered object: for each cache entry that r creates, and in
-// total. An entry costs its data, a fixed overhead (cacheEntryMemory), and rowMemory for each block or batch that it
-// lists.
-func (r *downloadRequest) memory() (each []int, all int) {
+// total. An entry costs its data, a fixed overhead (cacheEntryMemory), and listItemMemory for each block or batch
+// that it lists.
+func (r *downloadRequest) memory() (entryBytes []int, totalBytes int) {
 	if r.firstBlock == indexBlock { // r downloads the object's index of blocks
-		all = cacheEntryMemory + int(r.object.Blocks)*rowMemory
-		return []int{all}, all
+		totalBytes = cacheEntryMemory + int(r.object.Blocks)*listItemMemory
+		return []int{totalBytes}, totalBytes
 	}
 	if r.firstBlock == windowBlock {
 		// r downloads a byte range with an unknown number of batches. Assume the worst case, tiny batches, for which
-		// rowMemory adds 50 %.
-		all = cacheEntryMemory + (r.window.bytesBefore+r.window.bytesAfter)*3/2
-		return []int{all}, all
+		// listItemMemory adds 50 %.
+		totalBytes = cacheEntryMemory + (r.window.bytesBefore+r.window.bytesAfter)*3/2
+		return []int{totalBytes}, totalBytes
 	}
 	for _, k := range r.blocks {
-		n := cacheEntryMemory + k.Bytes + k.Batches*rowMemory
-		each, all = append(each, n), all+n
+		n := cacheEntryMemory + k.Bytes + k.Batches*listItemMemory
+		entryBytes = append(entryBytes, n)
+		totalBytes += n
 	}
-	return each, all
+	return entryBytes, totalBytes
 }
 
 // NewCache returns an empty cache. The caller must close it.
 func NewCache(o CacheOptions) *Cache {
-	c := &Cache{o: o, parts: map[cacheKey]*cacheEntry{}, slotFreed: make(chan struct{}), streams: map[cacheKey]sequentialReader{}}
-	c.objects = map[repository.TieredID]*cachedObject{}
+	c := &Cache{
+		opts:      o,
+		parts:     map[cacheKey]*cacheEntry{},
+		slotFreed: make(chan struct{}),
+		streams:   map[cacheKey]sequentialReader{},
+		objects:   map[repository.TieredID]*cachedObject{},
+	}
 	c.ctx, c.cancel = context.WithCancel(context.Background())
 	return c
 }
@@ -188,8 +211,7 @@ func (c *Cache) Status() CacheStatus {
 func (c *Cache) peek(key cacheKey) *cacheEntry {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	// An entry gets its element in the LRU list only when it is downloaded.
-	if p := c.touch(key); p != nil && p.lruElement != nil {
+	if p := c.touch(key); p != nil && p.downloaded() {
 		return p
 	}
 	return nil
@@ -207,7 +229,9 @@ func (c *Cache) findOrDownload(r downloadRequest) (p *cacheEntry, ready <-chan s
 	if c.ctx.Err() != nil {
 		return nil, nil, storage.ErrClosed
 	}
-	if _, memory := r.memory(); c.requests > 0 && (c.requests >= maxRequests || c.loadingBytes+memory > c.o.Bytes) {
+	_, memory := r.memory()
+	overLimit := c.requests >= maxRequests || c.loadingBytes+memory > c.opts.Bytes
+	if overLimit && c.requests > 0 { // a single download may always run
 		return nil, c.slotFreed, nil
 	}
 	p = c.startDownload(r)
@@ -224,7 +248,7 @@ func affectsOneObject(err error) bool {
 // The caller holds c.mu.
 func (c *Cache) touch(key cacheKey) *cacheEntry {
 	p := c.parts[key]
-	if p != nil && p.lruElement != nil {
+	if p != nil && p.downloaded() {
 		c.lru.MoveToFront(p.lruElement)
 	}
 	return p
@@ -232,11 +256,11 @@ func (c *Cache) touch(key cacheKey) *cacheEntry {
 
 // evictFor evicts the least recently used parts until the given number of additional bytes fits. The caller holds c.mu.
 func (c *Cache) evictFor(bytes int) {
-	for c.usedBytes+c.bookmarks.Len()*bookmarkMemory+bytes > c.o.Bytes && c.lru.Len() > 0 {
+	for c.usedBytes+c.bookmarks.Len()*bookmarkMemory+bytes > c.opts.Bytes && c.lru.Len() > 0 {
 		old := c.lru.Remove(c.lru.Back()).(*cacheEntry)
 		delete(c.parts, old.key)
 		c.usedBytes -= old.memory
-		if old.key.block != indexBlock {
+		if old.holdsBatches() {
 			o := c.objects[old.key.object]
 			o.parts = slices.DeleteFunc(o.parts, func(p *cacheEntry) bool { return p == old })
 			o.bytes -= old.Bytes()
@@ -248,22 +272,22 @@ func (c *Cache) evictFor(bytes int) {
 // startDownload starts to download the pieces of a tiered object that r asks for, such as several blocks. It creates a
 // cache entry for each piece, and returns the first one. The caller holds c.mu.
 func (c *Cache) startDownload(r downloadRequest) *cacheEntry {
-	each, all := r.memory() // the bytes that each piece needs, and their sum
-	c.evictFor(all)
+	entryBytes, totalBytes := r.memory()
+	c.evictFor(totalBytes)
 	if c.requests == 0 {
 		// The bucket was idle, so only now begin to measure for how long it has not responded.
 		c.silentSince = time.Now()
 	}
-	parts := make([]*cacheEntry, len(each))
-	for i, memory := range each {
+	parts := make([]*cacheEntry, len(entryBytes))
+	for i, memory := range entryBytes {
 		key := cacheKey{r.object.TieredID, r.firstBlock + i, r.window.batchBytePos}
 		parts[i] = &cacheEntry{key: key, memory: memory, done: make(chan struct{})}
 		c.parts[parts[i].key] = parts[i]
 	}
-	c.usedBytes += all
-	c.loadingBytes += all
+	c.usedBytes += totalBytes
+	c.loadingBytes += totalBytes
 	c.requests++
-	if c.o.Serial {
+	if c.opts.Serial {
 		// A simulation downloads on the caller's goroutine, and download takes the lock itself.
 		c.mu.Unlock()
 		defer c.mu.Lock()
@@ -280,18 +304,19 @@ func (c *Cache) download(r downloadRequest, parts []*cacheEntry) {
 	var err error
 	switch r.firstBlock {
 	case indexBlock: // the tiered object's index of blocks
-		if parts[0].blockIndex, err = r.object.ReadIndex(c.ctx, c.o.Bucket); err == nil {
+		if parts[0].blockIndex, err = r.object.ReadIndex(c.ctx, c.opts.Bucket); err == nil {
 			c.markDownloaded(parts[0], int(r.object.IndexBytes()))
 			parts = nil
 		}
 	case windowBlock: // a byte range around one batch
-		parts[0].Extent, err = r.object.ReadAround(c.ctx, c.o.Bucket, r.window.knownHeader, r.window.bytesBefore, r.window.bytesAfter)
+		w := r.window
+		parts[0].Extent, err = r.object.ReadAround(c.ctx, c.opts.Bucket, w.knownHeader, w.bytesBefore, w.bytesAfter)
 		if err == nil {
 			c.markDownloaded(parts[0], parts[0].Bytes())
 			parts = nil
 		}
 	default: // consecutive blocks, with one cache entry each
-		err = r.object.ReadBlocks(c.ctx, c.o.Bucket, r.blocks, func(e repository.Extent) {
+		err = r.object.ReadBlocks(c.ctx, c.opts.Bucket, r.blocks, func(e repository.Extent) {
 			parts[0].Extent = e
 			c.markDownloaded(parts[0], e.Bytes())
 			parts = parts[1:]
@@ -301,7 +326,7 @@ func (c *Cache) download(r downloadRequest, parts []*cacheEntry) {
 		err = fmt.Errorf("%w: %w", ErrBucket, err)
 	}
 	// Delay the error, because clients retry immediately.
-	if err != nil && !c.o.Serial {
+	if err != nil && !c.opts.Serial {
 		select {
 		case <-time.After(errorPause):
 		case <-c.ctx.Done():
@@ -318,7 +343,7 @@ func (c *Cache) markDownloaded(p *cacheEntry, bytes int) {
 	p.lruElement = c.lru.PushFront(p)
 	c.silentSince = time.Now() // the bucket has responded, so restart the clock that detects an unresponsive one
 	c.status.Err = nil
-	if p.key.block != indexBlock { // p holds batches, not the object's index
+	if p.holdsBatches() {
 		o := c.object(p.key.object)
 		o.parts = append(o.parts, p)
 		o.bytes += bytes
@@ -342,7 +367,7 @@ func (c *Cache) finishDownload(failed []*cacheEntry, err error) {
 	}
 	if err != nil && c.ctx.Err() == nil {
 		if c.status.Err == nil {
-			c.o.Logger.Warn("cannot read tiered records", "bucket", c.o.Bucket.String(), "err", err)
+			c.opts.Logger.Warn("cannot read tiered records", "bucket", c.opts.Bucket.String(), "err", err)
 		}
 		c.status.Failures++
 		c.failedAt = time.Now()
@@ -358,22 +383,21 @@ func (c *Cache) finishDownload(failed []*cacheEntry, err error) {
 // of objects[0]. The objects are consecutive, and belong to one partition. numPartitions says how many partitions the
 // consumer is reading. Each of them gets an equal share of the memory for prefetching.
 func (c *Cache) readAhead(objects catalog.Objects, finishedBlock, numPartitions int) {
-	// head is the cached index of the object, which lists its blocks.
-	head := c.peek(cacheKey{object: objects[0].TieredID, block: indexBlock})
+	index := c.peek(cacheKey{object: objects[0].TieredID, block: indexBlock})
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if head == nil || c.o.Serial || c.ctx.Err() != nil {
+	if index == nil || c.opts.Serial || c.ctx.Err() != nil {
 		return
 	}
-	// trackSequentialRead returns how far to prefetch for this reader. Prefetching may use at most half of the cache.
-	budgetBytes := min(c.trackSequentialRead(objects, head.blockIndex, finishedBlock), c.o.Bytes/2/numPartitions)
+	wantedBytes := c.trackSequentialRead(objects, index.blockIndex, finishedBlock)
+	budgetBytes := min(wantedBytes, c.opts.Bytes/2/numPartitions) // prefetching may use half of the cache
 	requestBytes := budgetBytes / requestsAhead
-	budgetBytes = c.prefetchBlocks(&objects[0], head.blockIndex, finishedBlock+1, budgetBytes, requestBytes)
+	budgetBytes = c.prefetchBlocks(&objects[0], index.blockIndex, finishedBlock+1, budgetBytes, requestBytes)
 	// Spend the remaining budget on the next objects. Their blocks can be requested only once their index is cached.
 	for i := 1; i < len(objects) && budgetBytes > 0; i++ {
-		r := downloadRequest{object: &objects[i], firstBlock: indexBlock}
+		r := indexRequest(&objects[i])
 		p := c.touch(r.key())
-		if p != nil && p.lruElement != nil { // the index has been downloaded
+		if p != nil && p.downloaded() {
 			budgetBytes = c.prefetchBlocks(r.object, p.blockIndex, 0, budgetBytes, requestBytes)
 		} else if p != nil || c.startPrefetch(r) {
 			// The index is on its way. Reserve budget for the object's blocks, which a later call requests.
@@ -384,52 +408,62 @@ func (c *Cache) readAhead(objects catalog.Objects, finishedBlock, numPartitions 
 	}
 }
 
-// trackSequentialRead records that a sequential reader has finished block k of objects[0], and returns how many bytes
-// to prefetch for it. The caller holds c.mu.
-func (c *Cache) trackSequentialRead(objects catalog.Objects, index []repository.Block, k int) int {
-	now, key := time.Now(), cacheKey{object: objects[0].TieredID, block: k}
-	// Readers have no ids, so c.streams stores each reader's byte count under the block that it will read next. Move
-	// this reader's count from block k to the following block. Also forget idle readers.
-	bytes := c.streams[key].bytes + index[k].Bytes
-	maps.DeleteFunc(c.streams, func(at cacheKey, s sequentialReader) bool {
-		return at == key || now.Sub(s.lastReadAt) > streamIdleTimeout
+// trackSequentialRead records that a sequential reader has finished a block of the tiered object objects[0], and
+// returns how many bytes to prefetch for it. The caller holds c.mu.
+//
+// Readers have no ids, so c.streams stores each reader under the key of the block that it will read next.
+func (c *Cache) trackSequentialRead(objects catalog.Objects, blocks []repository.Block, finishedBlock int) int {
+	now := time.Now()
+	finishedKey := cacheKey{object: objects[0].TieredID, block: finishedBlock}
+	bytesRead := c.streams[finishedKey].bytes + blocks[finishedBlock].Bytes
+	delete(c.streams, finishedKey)
+	maps.DeleteFunc(c.streams, func(_ cacheKey, reader sequentialReader) bool {
+		return now.Sub(reader.lastReadAt) > streamIdleTimeout
 	})
+
+	var nextKey cacheKey
 	switch {
-	case k+1 < len(index):
-		key.block++
+	case finishedBlock+1 < len(blocks):
+		nextKey = cacheKey{object: objects[0].TieredID, block: finishedBlock + 1}
 	case len(objects) > 1:
-		key = cacheKey{object: objects[1].TieredID}
+		nextKey = cacheKey{object: objects[1].TieredID, block: 0}
 	default:
 		return 0
 	}
-	bytes = min(max(bytes, c.streams[key].bytes), c.o.Bytes) // a reader may read a block twice
-	c.streams[key] = sequentialReader{bytes, now}
+	// A reader that has read the same block twice is stored under nextKey already.
+	bytesRead = min(max(bytesRead, c.streams[nextKey].bytes), c.opts.Bytes)
+	c.streams[nextKey] = sequentialReader{bytes: bytesRead, lastReadAt: now}
 	// Prefetch twice what the reader has read so far. All readers share half of the cache.
-	return min(max(2*bytes, minPrefetchBytes), c.o.Bytes/2/len(c.streams))
+	return min(max(2*bytesRead, minPrefetchBytes), c.opts.Bytes/2/len(c.streams))
 }
 
-// prefetchBlocks prefetches the uncached blocks of the tiered object o, starting with block k, in requests of about
-// requestBytes each. It stops when it has covered budgetBytes. It returns the remaining budget if it has reached the
-// end of the object, and otherwise 0. The caller holds c.mu.
-func (c *Cache) prefetchBlocks(o *catalog.Object, index []repository.Block, k, budgetBytes, requestBytes int) int {
-	for first, bytes := k, 0; k < len(index); k++ {
-		// A cached block takes its own bytes, plus rowMemory of bookkeeping for each batch.
-		if budgetBytes -= index[k].Bytes + index[k].Batches*rowMemory; budgetBytes < 0 {
+// prefetchBlocks prefetches the uncached blocks of a tiered object from firstBlock on, as far as budgetBytes reaches.
+// It combines adjacent blocks into requests of about requestBytes. It returns the remaining budget if it has reached
+// the end of the object, and otherwise 0. The caller holds c.mu.
+func (c *Cache) prefetchBlocks(
+	object *catalog.Object, blocks []repository.Block, firstBlock, budgetBytes, requestBytes int,
+) int {
+	request := downloadRequest{object: object, firstBlock: firstBlock}
+	collectedBytes := 0
+	for i := firstBlock; i < len(blocks); i++ {
+		budgetBytes -= blocks[i].Bytes + blocks[i].Batches*listItemMemory // data and bookkeeping
+		if budgetBytes < 0 {
 			return 0 // the blocks collected so far do not fill a request, so leave them to a later call
 		}
-		// Collect uncached blocks in index[first:end]. Request them at a cached block, when they fill a request, or at
-		// the end of the object.
-		end, present := k, c.touch(cacheKey{object: o.TieredID, block: k}) != nil
-		if !present {
-			end, bytes = k+1, bytes+index[k].Bytes
+		cached := c.touch(cacheKey{object: object.TieredID, block: i}) != nil
+		if !cached {
+			request.blocks = blocks[request.firstBlock : i+1]
+			collectedBytes += blocks[i].Bytes
 		}
-		if !present && bytes < requestBytes && end < len(index) {
+		requestComplete := cached || collectedBytes >= requestBytes || i == len(blocks)-1
+		if !requestComplete {
 			continue
 		}
-		if first < end && !c.startPrefetch(downloadRequest{object: o, firstBlock: first, blocks: index[first:end]}) {
+		if len(request.blocks) > 0 && !c.startPrefetch(request) {
 			return 0
 		}
-		first, bytes = k+1, 0
+		request = downloadRequest{object: object, firstBlock: i + 1}
+		collectedBytes = 0
 	}
 	return budgetBytes
 }
@@ -437,7 +471,7 @@ func (c *Cache) prefetchBlocks(o *catalog.Object, index []repository.Block, k, b
 // startPrefetch starts a download for read-ahead, unless it would take requests or memory that waiting readers need. It
 // reports whether it did. The caller holds c.mu.
 func (c *Cache) startPrefetch(r downloadRequest) bool {
-	if _, memory := r.memory(); c.requests >= maxRequestsAhead || c.loadingBytes+memory > c.o.Bytes/2 {
+	if _, memory := r.memory(); c.requests >= maxRequestsAhead || c.loadingBytes+memory > c.opts.Bytes/2 {
 		return false
 	}
 	c.startDownload(r)

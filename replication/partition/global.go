@@ -32,22 +32,24 @@ func (r Reader) GlobalOffset(partition uint32, offset uint64) (global uint64, st
 // result is that of the next batch.
 func (r Reader) tieredGlobalOffset(o *catalog.Object, offset uint64) (global uint64, stored bool, err error) {
 	// A reader that moves backwards asks about a batch's last offset long before it needs the batch, so try to avoid a
-	// download. The object's metadata says where its last batch ends. For any other batch, the next batch's header says
-	// so, and that header may be cached.
-	if r.backward && offset == o.End-1 {
-		return o.GlobalEnd - 1, true, nil
-	}
+	// download.
 	if r.backward {
+		if offset == o.End-1 { // the object's last record
+			return o.GlobalEnd - 1, true, nil
+		}
+		// The next batch's header, which may be cached, says where this batch ends.
 		if next, found := r.Cache.bookmarkAfter(o, offset); found {
 			return next.PreviousGlobalEnd - 1, true, nil
 		}
 	}
-	f, err := r.tieredBatchHeader(o, searchOffsets{offset: offset})
+	header, err := r.tieredBatchHeader(o, searchOffsets{offset: offset})
 	if err != nil {
 		return 0, false, err
 	}
-	// f is the header of the batch. Add the record's distance from the batch's start, or 0 if it lies before the batch.
-	return f.GlobalOffset + max(offset, f.Offset) - f.Offset, f.Offset <= offset, nil
+	if offset < header.Offset {
+		return header.GlobalOffset, false, nil
+	}
+	return header.GlobalOffset + (offset - header.Offset), true, nil
 }
 
 // localGlobalOffset converts a partition's offset to a global offset, the record's number across all partitions. It
@@ -56,12 +58,14 @@ func (r Reader) tieredGlobalOffset(o *catalog.Object, offset uint64) (global uin
 func (r Reader) localGlobalOffset(partition uint32, offset uint64) (global uint64, stored bool, err error) {
 	// Read the end first. Otherwise a batch could be appended after the search, and the returned end would skip it.
 	end := r.Log.EndOffset()
-	first, global, found, err := r.Log.Locate(partition, offset)
-	if !found || global >= end {
+	batchOffset, batchGlobalOffset, found, err := r.Log.Locate(partition, offset)
+	if !found || batchGlobalOffset >= end {
 		return end, false, err
 	}
-	// The batch begins at first in the partition, and at global in the log. Add the record's place within the batch.
-	return global + max(offset, first) - first, first <= offset, nil
+	if offset < batchOffset {
+		return batchGlobalOffset, false, nil
+	}
+	return batchGlobalOffset + (offset - batchOffset), true, nil
 }
 
 // OffsetAt finds where to start reading a partition in order to get its records from globalOffset on. A global offset
@@ -77,27 +81,38 @@ func (r Reader) OffsetAt(partition uint32, globalOffset, startOffset, endOffset 
 		return 0, err
 	}
 	// Old records are in tiered objects. Find the first object that has a record at or after globalOffset.
-	if i := sort.Search(len(objects), func(i int) bool {
-		return objects[i].GlobalEnd > globalOffset
-	}); i < len(objects) {
-		// Get the header of the object's first batch that ends after both startOffset and globalOffset.
-		header, err := r.tieredBatchHeader(&objects[i], searchOffsets{startOffset, globalOffset})
-		if err != nil {
-			return 0, err
-		}
-		// Start where the previous batch ends. That batch is in this object, or is the last one of the object before.
-		offset := max(header.PreviousEndOffset, objects[:i].End())
-		if header.GlobalOffset < globalOffset {
-			// globalOffset is inside this batch, where both kinds of offset advance in step.
-			offset = header.Offset + globalOffset - header.GlobalOffset
-		}
-		return min(max(offset, startOffset), endOffset), nil
+	i := sort.Search(len(objects), func(i int) bool { return objects[i].GlobalEnd > globalOffset })
+	if i == len(objects) {
+		localStartOffset := min(max(startOffset, objects.End()), endOffset)
+		return r.localOffsetAt(partition, globalOffset, localStartOffset, endOffset)
 	}
-	// The result is in the local log, and usually near the end. Step back by 1, 2, 4 and so on, but never past the
-	// middle of [low, high), so that this turns into a binary search.
-	low, high := min(max(startOffset, objects.End()), endOffset), endOffset
+	header, err := r.tieredBatchHeader(&objects[i], searchOffsets{offset: startOffset, globalOffset: globalOffset})
+	if err != nil {
+		return 0, err
+	}
+	// Start where the previous batch ends. That batch is in this object, or is the last one of the object before.
+	offset := max(header.PreviousEndOffset, objects[:i].End())
+	if header.GlobalOffset < globalOffset {
+		// globalOffset is inside this batch, where both kinds of offset advance in step.
+		offset = header.Offset + globalOffset - header.GlobalOffset
+	}
+	return min(max(offset, startOffset), endOffset), nil
+}
+
+// probeNearEnd returns the next offset to test in a search of [low, high) whose result is probably near the end. The
+// caller doubles step each time, so the probes go back by 1, 2, 4 and so on. They never pass the middle of the range,
+// so this turns into a binary search.
+func probeNearEnd(low, high, step uint64) uint64 {
+	return high - min(step, (high-low+1)/2)
+}
+
+// localOffsetAt returns a partition's first offset in [startOffset, endOffset) whose global offset, counted across all
+// partitions, is at least globalOffset. It returns endOffset if there is none.
+func (r Reader) localOffsetAt(partition uint32, globalOffset, startOffset, endOffset uint64) (uint64, error) {
+	// This is a binary search that begins near the end, where the result usually is.
+	low, high := startOffset, endOffset
 	for step := uint64(1); low < high; step = min(2*step, endOffset) {
-		probe := high - min(step, (high-low+1)/2)
+		probe := probeNearEnd(low, high, step)
 		probeGlobalOffset, _, err := r.GlobalOffset(partition, probe)
 		switch {
 		case err != nil:

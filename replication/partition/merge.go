@@ -19,6 +19,14 @@ type Run struct {
 	NextOffset uint64                   // the offset at which the range continues
 }
 
+// canExtend reports whether a batch of the given range can join this run of consecutive batches. Hidden batches, such
+// as aborted ones, cannot share a run with visible ones: a client continues after the last batch that it gets, so it
+// needs a separate, empty run to skip them.
+func (run *Run) canExtend(rangeIndex int, batchHidden bool) bool {
+	runHidden := len(run.Batches) == 0
+	return run.RangeIndex == rangeIndex && runHidden == batchHidden
+}
+
 // Merged reads ranges of several partitions, and returns their batches interleaved in the order in which they were
 // appended, like [storage.Log.ReadMerged]. It omits batches that the isolation level hides. With ReadCommitted, no
 // range may end after its partition's last stable offset.
@@ -48,29 +56,23 @@ func (r Reader) Merged(
 // in which they were appended. It returns up to bytesLeft bytes, but the first batch may be larger. On an error, it
 // sets Failed in the range that caused it.
 func (r Reader) mergeCopies(ranges []storage.PartitionRange, bytesLeft int) (runs []Run, err error) {
-	// For each range, these hold where its next batch begins: as an offset of its partition, and as a global offset.
-	offsets, globals := make([]uint64, len(ranges)), make([]uint64, len(ranges))
+	offsets := make([]uint64, len(ranges)) // where each range continues
 	for i, p := range ranges {
-		ranges[i].Failed, offsets[i] = false, p.Offset
+		ranges[i].Failed = false
+		offsets[i] = p.Offset
 		if !r.isLocal(p.Partition, p.Offset) {
 			r.mergedPartitions++ // counts the tiered ranges, which share the memory for prefetching
 		}
 	}
 	// A global offset numbers the records across all partitions, so the range with the lowest one is read next.
-	last := 0 // the range to blame for an error
-	err = r.Each(len(ranges), func(r Reader, i int) (err error) {
-		last = i
-		globals[i], _, err = r.GlobalOffset(ranges[i].Partition, ranges[i].Offset)
-		return err
-	})
+	globalOffsets, err := r.globalStartOffsets(ranges)
 	if err != nil {
-		ranges[last].Failed = true
 		return nil, err
 	}
 	began := time.Now()
 	// Each iteration adds one run: consecutive batches of a single range.
 	for len(runs) < maxRuns {
-		i := slices.Index(globals, slices.Min(globals))
+		i := slices.Index(globalOffsets, slices.Min(globalOffsets))
 		p := &ranges[i]
 		run, err := r.copyNext(p.Partition, offsets[i], p.End)
 		p.Failed = err != nil && len(runs) == 0 // with runs to return, the next call gets the error
@@ -80,21 +82,40 @@ func (r Reader) mergeCopies(ranges []storage.PartitionRange, bytesLeft int) (run
 		for _, b := range run.Batches {
 			bytesLeft -= batch.FrameSize + len(b.Body)
 		}
-		// Stop after an error, if the range has nothing more, or if this run does not fit and is not the first.
-		if err != nil || run.NextOffset == offsets[i] || bytesLeft < 0 && len(runs) > 0 {
+		exhausted := run.NextOffset == offsets[i]
+		overLimit := bytesLeft < 0 && len(runs) > 0
+		if err != nil || exhausted || overLimit {
 			break
 		}
-		run.RangeIndex, offsets[i] = i, run.NextOffset
+		offsets[i] = run.NextOffset
+		run.RangeIndex = i
 		runs = append(runs, run)
 		// A slow bucket must not hold back the batches that were already read. From now on, wait only briefly for a
 		// download, and after briefDownloadWait not at all.
 		r.waitBriefly = true
 		r.neverWait = time.Since(began) > briefDownloadWait
-		if globals[i], _, err = r.GlobalOffset(p.Partition, run.NextOffset); err != nil {
+		if globalOffsets[i], _, err = r.GlobalOffset(p.Partition, run.NextOffset); err != nil {
 			break // the next call gets the error
 		}
 	}
 	return runs, nil
+}
+
+// globalStartOffsets returns where each range begins in the log that all partitions share. Any downloads from tiered
+// storage run in parallel. On an error, it sets Failed in the range that caused it.
+func (r Reader) globalStartOffsets(ranges []storage.PartitionRange) ([]uint64, error) {
+	globalOffsets := make([]uint64, len(ranges))
+	lastTried := 0
+	err := r.Each(len(ranges), func(r Reader, i int) (err error) {
+		lastTried = i
+		globalOffsets[i], _, err = r.GlobalOffset(ranges[i].Partition, ranges[i].Offset)
+		return err
+	})
+	if err != nil {
+		ranges[lastTried].Failed = true
+		return nil, err
+	}
+	return globalOffsets, nil
 }
 
 // copyNext returns a heap copy of a partition's next batch. The run is empty if the isolation level hides that batch.
@@ -135,10 +156,7 @@ func (r Reader) localMerged(
 			ranges[b.Range].Failed = true
 			return nil, lease, err
 		}
-		// Start a new run when the partition changes, or when visible batches change to hidden ones (such as aborted
-		// ones) or back. A client continues after a run's last batch, so it needs a separate, empty run to skip hidden
-		// batches.
-		if n := len(runs); n == 0 || runs[n-1].RangeIndex != b.Range || hidden != (len(runs[n-1].Batches) == 0) {
+		if len(runs) == 0 || !runs[len(runs)-1].canExtend(b.Range, hidden) {
 			runs = append(runs, Run{RangeIndex: b.Range})
 		}
 		run := &runs[len(runs)-1]

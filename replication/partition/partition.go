@@ -41,9 +41,9 @@ type Reader struct {
 	waiter           Waiter  // waits for downloads on behalf of a client; may be nil
 	lookup           *lookup // set while Each runs several reads whose downloads overlap
 	mergedPartitions int     // how many partitions are being read together in log order, or 0
-	// neverWait: never wait for a download. waitBriefly: wait only briefly. backward: download the batches before the
-	// requested one, instead of those after it.
-	neverWait, waitBriefly, backward bool
+	neverWait        bool    // start a download, but do not wait for it
+	waitBriefly      bool    // give up on a download early
+	backward         bool    // download the batches before the requested one, instead of those after it
 }
 
 // Reserve is a callback with which a read asks its caller for memory. The read calls it before it decompresses a batch,
@@ -129,18 +129,18 @@ func (r Reader) findRecord(
 			return rec, b, lease, err
 		}
 	}
-	batches, lease, err := r.Batches(nil, partition, offset, end, storage.Limit{})
-	if len(batches) > 0 && lease == (storage.Lease{}) && len(batches[0].Body) > unreservedBytes &&
-		batch.DecompressedSize(batches[0].Body, storage.MaxDecompressedBytes) == 0 {
-		// The batch is tiered (it has no lease), large and uncompressed. The returned record keeps all of it on the
-		// heap, so that memory must be reserved. Drop the batch while waiting for the memory, and read it again
-		// afterwards.
+	var oneBatch storage.Limit
+	batches, lease, err := r.Batches(nil, partition, offset, end, oneBatch)
+	onHeap := lease == storage.Lease{}
+	if len(batches) > 0 && onHeap && isLargeAndUncompressed(batches[0].Body) {
+		// The returned record keeps the whole batch in memory, so that memory must be reserved. Drop the batch while
+		// waiting for the memory, and read it again afterwards.
 		bytes := len(batches[0].Body)
 		batches = nil
 		if err = reserve(bytes); err == nil {
-			batches, lease, err = r.Batches(nil, partition, offset, end, storage.Limit{})
+			batches, lease, err = r.Batches(nil, partition, offset, end, oneBatch)
 		}
-		reserve = Unreserved
+		reserve = Unreserved // a second call would replace the reservation
 	}
 	if err != nil || len(batches) == 0 {
 		return rec, b, lease, cmp.Or(err, storage.ErrNoRecord)
@@ -153,6 +153,12 @@ func (r Reader) findRecord(
 		return rec, b, lease, cmp.Or(err, storage.ErrNoRecord)
 	}
 	return rec, batches[0], lease, nil
+}
+
+// isLargeAndUncompressed reports whether a batch is large enough to count against a reader's memory budget, and needs
+// no buffer for decompression.
+func isLargeAndUncompressed(body []byte) bool {
+	return len(body) > unreservedBytes && batch.DecompressedSize(body, storage.MaxDecompressedBytes) == 0
 }
 
 // open reserves the memory to decompress b, and returns a reader of its records.
@@ -239,14 +245,14 @@ const NoTime = -1
 // such record.
 func (r Reader) OffsetForTime(
 	ctx context.Context, partition uint32, ms int64, reserve Reserve,
-) (offset uint64, at int64, err error) {
-	u, err := r.Catalog.Usage(partition)
+) (offset uint64, timestamp int64, err error) {
+	offsets, err := r.Catalog.Usage(partition)
 	if err != nil {
 		return 0, NoTime, err
 	}
-	search := timeSearch{r, ctx, partition, u.End, reserve}
-	offset, at, _, err = search.first(u.Start, ms)
-	return offset, at, err
+	search := timeSearch{r, ctx, partition, offsets.End, reserve}
+	offset, timestamp, _, err = search.first(offsets.Start, ms)
+	return offset, timestamp, err
 }
 
 // LatestRecord returns the offset and the timestamp of a partition's first record with the greatest timestamp, or else
@@ -254,38 +260,45 @@ func (r Reader) OffsetForTime(
 // most about 200. An error may be that of ctx.
 func (r Reader) LatestRecord(
 	ctx context.Context, partition uint32, reserve Reserve,
-) (offset uint64, at int64, err error) {
-	u, err := r.Catalog.Usage(partition)
-	if err != nil || u.Start == u.End {
-		return u.End, NoTime, err
+) (offset uint64, timestamp int64, err error) {
+	offsets, err := r.Catalog.Usage(partition)
+	if err != nil || offsets.Start == offsets.End {
+		return offsets.End, NoTime, err
 	}
-	search := timeSearch{r, ctx, partition, u.End, reserve}
+	search := timeSearch{r, ctx, partition, offsets.End, reserve}
 	// The last record's timestamp is a good first guess.
-	_, last, _, err := search.first(u.End-1, 0)
+	_, last, _, err := search.first(offsets.End-1, 0)
 	if err != nil {
 		return 0, NoTime, err
 	}
-	offset, at, found, err := search.first(u.Start, max(last, 0))
+	offset, timestamp, found, err := search.first(offsets.Start, max(last, 0))
 	if !found {
 		return offset, NoTime, err
 	}
-	// Look for a record that is at least step milliseconds newer. Double step until there is none, and then halve it.
-	for step, growing := int64(1), true; step > 0 && at < math.MaxInt64; {
-		step = min(step, math.MaxInt64-at)
-		next, ms, found, err := search.first(offset+1, at+step)
+	return search.newestFrom(offset, timestamp)
+}
+
+// newestFrom returns the first record with the partition's greatest timestamp, given the best candidate so far. It
+// looks for a record that is at least step milliseconds newer. It doubles step until there is none, and then halves it.
+func (s *timeSearch) newestFrom(offset uint64, timestamp int64) (uint64, int64, error) {
+	growing := true
+	for step := int64(1); step > 0 && timestamp < math.MaxInt64; {
+		step = min(step, math.MaxInt64-timestamp)
+		newerOffset, newerTimestamp, found, err := s.first(offset+1, timestamp+step)
 		if err != nil {
 			return 0, NoTime, err
 		}
 		if !found {
-			step, growing = step/2, false
+			growing = false
+			step /= 2
 			continue
 		}
-		offset, at = next, ms
+		offset, timestamp = newerOffset, newerTimestamp
 		if growing && step <= math.MaxInt64/2 {
 			step *= 2
 		}
 	}
-	return offset, at, nil
+	return offset, timestamp, nil
 }
 
 // timeSearch searches the records of a partition before offset end by their timestamps.
@@ -299,7 +312,7 @@ type timeSearch struct {
 
 // first returns the offset and timestamp of the first record, at or after fromOffset, with a timestamp of at least ms.
 // If there is none, it returns s.end and NoTime.
-func (s *timeSearch) first(fromOffset uint64, ms int64) (offset uint64, at int64, found bool, err error) {
+func (s *timeSearch) first(fromOffset uint64, ms int64) (offset uint64, timestamp int64, found bool, err error) {
 	for fromOffset < s.end {
 		var until uint64
 		if fromOffset, until, err = s.nextRange(fromOffset, ms); err != nil {
@@ -309,8 +322,9 @@ func (s *timeSearch) first(fromOffset uint64, ms int64) (offset uint64, at int64
 			if err != nil {
 				return fromOffset, NoTime, false, err
 			}
-			if offset, at, found, err := findTime(b.PartitionBatch, fromOffset, ms, s.reserve); found || err != nil {
-				return offset, at, found, err
+			offset, timestamp, found, err := findTime(b.PartitionBatch, fromOffset, ms, s.reserve)
+			if found || err != nil {
+				return offset, timestamp, found, err
 			}
 			fromOffset = OffsetAfter(b.PartitionBatch)
 		}
@@ -333,16 +347,17 @@ func (s *timeSearch) nextRange(fromOffset uint64, ms int64) (first, until uint64
 		}
 		return first, until, err
 	}
-	// h is the first batch in tiered storage that has such a timestamp.
-	h, failed := s.findTieredBatch(objects, fromOffset, func(r repository.BatchSummary) bool { return r.MaxTime >= ms })
-	if err = cmp.Or(err, failed); err != nil {
+	hasTimestamp := func(batches repository.BatchSummary) bool { return batches.MaxTime >= ms }
+	match, searchErr := s.findTieredBatch(objects, fromOffset, hasTimestamp)
+	if err = cmp.Or(err, searchErr); err != nil {
 		return fromOffset, 0, err
 	}
-	if h == nil {
+	if match == nil {
 		// No tiered batch matches, so continue in the local log.
-		return min(objects.End(), s.end), min(objects.End(), s.end), nil
+		localStart := min(objects.End(), s.end)
+		return localStart, localStart, nil
 	}
-	first = min(max(h.Offset, fromOffset), s.end)
+	first = min(max(match.Offset, fromOffset), s.end)
 	return first, min(first+1, s.end), nil
 }
 
@@ -364,7 +379,7 @@ func (s *timeSearch) nextLocalRange(fromOffset uint64, ms int64) (first, until u
 // least ms.
 func findTime(
 	b *storage.PartitionBatch, fromOffset uint64, ms int64, reserve Reserve,
-) (offset uint64, at int64, ok bool, err error) {
+) (offset uint64, timestamp int64, ok bool, err error) {
 	if h, err := batch.ParseHeader(b.Body); err != nil || h.MaxTimestamp < ms {
 		return 0, NoTime, false, err
 	}
@@ -373,9 +388,9 @@ func findTime(
 		return 0, NoTime, false, err
 	}
 	for {
-		offset, at, ok, err = records.SkipTime()
-		if !ok || at >= ms && offset >= fromOffset {
-			return offset, at, ok, err
+		offset, timestamp, ok, err = records.SkipTime()
+		if !ok || timestamp >= ms && offset >= fromOffset {
+			return offset, timestamp, ok, err
 		}
 	}
 }

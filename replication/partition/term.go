@@ -40,39 +40,39 @@ func (r Reader) firstBatch(partition uint32, offset, end uint64) (b storage.Part
 // EndOfTerm returns the offset at which a term (Kafka's leader epoch) ends in a partition: that of the first batch from
 // a later term, or else the end offset. The result is at least the log start offset. If records were removed between
 // two terms, their offsets count towards the earlier term. A consumer that read them thus sees no false truncation.
-//
-// It searches backwards from the end, where most readers are, and reads about 2*log2(n) batches for a distance of n.
 func (r Reader) EndOfTerm(partition uint32, term uint64) (offset uint64, err error) {
-	u, err := r.Catalog.Usage(partition)
+	offsets, err := r.Catalog.Usage(partition)
 	if err != nil {
 		return 0, err
 	}
 	// Search the tiered objects first, and then the local log.
-	objects, err := r.tieredObjectsFrom(partition, u.Start)
-	h, failed := r.findTieredBatch(objects, u.Start, func(r repository.BatchSummary) bool { return r.LastTerm > term })
-	if err = cmp.Or(err, failed); err != nil {
+	objects, err := r.tieredObjectsFrom(partition, offsets.Start)
+	hasLaterTerm := func(batches repository.BatchSummary) bool { return batches.LastTerm > term }
+	match, searchErr := r.findTieredBatch(objects, offsets.Start, hasLaterTerm)
+	if err = cmp.Or(err, searchErr); err != nil {
 		return 0, err
 	}
-	if h != nil {
-		return max(h.Offset, u.Start), nil
+	if match != nil {
+		return max(match.Offset, offsets.Start), nil
 	}
-	// Invariant: the batches below low have at most the given term. The first batch at or above high has a later term,
-	// and the variable offset holds its start.
-	low, high, offset := max(u.Start, objects.End()), u.End, u.End
-	for step := uint64(1); low < high; step = min(2*step, u.End) {
-		// Step back by 1, 2, 4 and so on, but never past the middle. From there on, this is a binary search.
-		probe := high - min(step, (high-low+1)/2)
-		b, found, err := r.firstBatch(partition, probe, u.End)
+	// This binary search begins near the end, where most readers are. No batch below low has a later term, and all
+	// batches from high on have one.
+	low, high := max(offsets.Start, objects.End()), offsets.End
+	laterTermStart := offsets.End
+	for step := uint64(1); low < high; step = min(2*step, offsets.End) {
+		probe := probeNearEnd(low, high, step)
+		b, found, err := r.firstBatch(partition, probe, offsets.End)
 		switch {
 		case err != nil:
 			return 0, err
 		case !found:
 			high = probe
 		case b.Term > term:
-			high, offset = min(probe, b.Offset), max(b.Offset, u.Start)
+			high = min(probe, b.Offset)
+			laterTermStart = max(b.Offset, offsets.Start)
 		default:
 			low = max(probe, b.Offset) + 1
 		}
 	}
-	return offset, nil
+	return laterTermStart, nil
 }

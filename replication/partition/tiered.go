@@ -38,40 +38,52 @@ func (r Reader) tieredBatches(
 	}
 	// With a strict limit, start a download but do not wait for it.
 	r.neverWait = r.neverWait || limit.Strict
-	// p is a cached piece of the object: either a whole block, or a "window" of just a few batches.
-	p, err := r.partWith(&objects[0], offset, limit)
+	// A part is either a whole block of the object, or a "window" of just a few batches.
+	part, err := r.partWith(&objects[0], offset, limit)
 	if err != nil {
 		return dst, err
 	}
-	all, from := p.Batches, p.search(searchOffsets{offset: offset})
-	// A bookmark remembers where a batch is in the object, even after the cache has evicted p.
-	r.Cache.setBookmark(p, from)
-	// Take as many batches as fit the limit. The first batch may exceed it, unless it is strict.
-	to := from
-	for bytesLeft := limit.Bytes; to < len(all) && all[to].Offset < end; to++ {
-		if bytesLeft -= batch.FrameSize + len(all[to].Body); bytesLeft < 0 && to == from && limit.Strict {
-			return dst, storage.ErrBeyondLimit
-		} else if bytesLeft < 0 && to > from {
-			break
-		}
+	all := part.Batches
+	from := part.search(searchOffsets{offset: offset})
+	// A bookmark remembers where a batch is in the object, even after the cache has evicted the part.
+	r.Cache.setBookmark(part, from)
+	count, err := countWithinLimit(all[from:], end, limit)
+	if err != nil {
+		return dst, err
 	}
+	to := from + count
 	for _, b := range all[from:to] {
-		if to-from < len(all) { // otherwise a few bytes would keep the whole block in memory
+		if count < len(all) { // copy, so that a few batches do not keep the whole block in memory
 			b.Body = bytes.Clone(b.Body)
 		}
 		dst = append(dst, b.Framed)
 	}
 	if !r.backward {
 		// The next read will continue at the batch all[to].
-		r.Cache.setBookmark(p, to)
+		r.Cache.setBookmark(part, to)
 	}
-	finishedBlock := to == len(all) && p.key.block != windowBlock
+	finishedBlock := to == len(all) && part.key.block != windowBlock
 	if finishedBlock && limit.Bytes > 0 && all[to-1].Summary().End < end {
-		// The reader has used up a whole block and wants more, so prefetch the next ones. If it alternates between
-		// several partitions (r.mergedPartitions of them), they share the memory for that.
-		r.Cache.readAhead(objects, p.key.block, max(r.mergedPartitions, 1))
+		// The reader wants more, so prefetch the next blocks.
+		r.Cache.readAhead(objects, part.key.block, max(r.mergedPartitions, 1))
 	}
 	return dst, nil
+}
+
+// countWithinLimit returns how many of the leading batches begin before endOffset and fit into limit. As in a Kafka
+// fetch, the first batch may exceed the limit, unless the limit is strict.
+func countWithinLimit(batches []repository.TieredBatch, endOffset uint64, limit storage.Limit) (count int, err error) {
+	bytesLeft := limit.Bytes
+	for ; count < len(batches) && batches[count].Offset < endOffset; count++ {
+		bytesLeft -= batch.FrameSize + len(batches[count].Body)
+		if bytesLeft < 0 && count > 0 {
+			break
+		}
+		if bytesLeft < 0 && limit.Strict {
+			return 0, storage.ErrBeyondLimit
+		}
+	}
+	return count, nil
 }
 
 // findTieredBatch returns the first batch in the tiered objects that ends after fromOffset and satisfies predicate, or
@@ -88,16 +100,15 @@ func (r Reader) findTieredBatch(
 		if !wanted(objects[i].BatchSummary) {
 			continue
 		}
-		// Download the object's index, which lists its blocks.
-		head, err := r.getOrDownload(downloadRequest{object: &objects[i], firstBlock: indexBlock})
+		index, err := r.getOrDownload(indexRequest(&objects[i]))
 		if err != nil {
 			return nil, err
 		}
-		for k := range head.blockIndex {
-			if !wanted(head.blockIndex[k].BatchSummary) {
+		for k := range index.blockIndex {
+			if !wanted(index.blockIndex[k].BatchSummary) {
 				continue
 			}
-			block, err := r.getOrDownload(downloadRequest{object: &objects[i], firstBlock: k, blocks: head.blockIndex[k : k+1]})
+			block, err := r.getOrDownload(blockRequest(&objects[i], index.blockIndex, k))
 			if err != nil {
 				return nil, err
 			}
@@ -120,10 +131,11 @@ func (r Reader) BatchesForTiering(
 	return func(yield func(*repository.TieredBatch, error) bool) {
 		var next repository.TieredBatch
 		for b, err := range r.scan(ctx, partition, offset, end) {
-			body, stored := next.Body[:0], true
+			var stored bool
 			if err == nil {
+				buffer := next.Body[:0]
 				next.Framed = *b.PartitionBatch
-				next.Body, err = b.lease.Append(body, b.Body)
+				next.Body, err = b.lease.Append(buffer, b.Body)
 			}
 			if err == nil {
 				next.GlobalOffset, stored, err = r.GlobalOffset(partition, b.Offset)

@@ -48,7 +48,8 @@ func (r Reader) Visible(dst []storage.PartitionBatch, partition uint32, offset, 
 		return dst, end, lease, err
 	}
 	// Filter the new batches in place.
-	batches, next = all[:len(dst)], OffsetAfter(&all[len(all)-1])
+	batches = all[:len(dst)]
+	next = OffsetAfter(&all[len(all)-1])
 	for _, b := range all[len(dst):] {
 		hidden, err := r.hides(view.Outcomes, partition, b.Offset, b.Body)
 		if err != nil {

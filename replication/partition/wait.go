@@ -85,7 +85,6 @@ func (r Reader) await(ready <-chan struct{}) error {
 		return nil
 	}
 	if r.neverWait {
-		// This reader never waits for the bucket.
 		return storage.ErrBeyondLimit
 	}
 	limit := maxDownloadWait
@@ -153,7 +152,8 @@ func (c *Cache) timeLeft(limit time.Duration) time.Duration {
 // and returns an error. That result is ignored, and the call is repeated when the download has ended. So fn must be
 // repeatable, and only its last call for each i counts.
 func (r Reader) Each(n int, fn func(r Reader, i int) error) error {
-	if r.Cache == nil || r.lookup != nil { // an outer Each repeats all calls
+	nested := r.lookup != nil // then the outer Each repeats all calls
+	if r.Cache == nil || nested {
 		for i := range n {
 			if err := fn(r, i); err != nil {
 				return err
@@ -165,9 +165,11 @@ func (r Reader) Each(n int, fn func(r Reader, i int) error) error {
 	var waiting []*lookup
 	for next := 0; next < n || len(waiting) > 0; {
 		if next < n && len(waiting) < maxRequests {
+			// Begin a new call. Through r.lookup, it reports whether it needs a download.
 			r.lookup = &lookup{group: group, i: next}
 			next++
 		} else {
+			// Wait for the download of the oldest postponed call, and repeat that call.
 			r.lookup, waiting = waiting[0], waiting[1:]
 			r.lookup.resume(r)
 		}
@@ -202,15 +204,16 @@ type lookup struct {
 // errPostponed aborts a call in [Reader.Each] that needs a download. Each repeats the call later.
 var errPostponed = fmt.Errorf("%w: the download has not ended yet", ErrBucket)
 
-// resume prepares to retry a read that [Reader.Each] has postponed because its tiered records had to be downloaded
-// first. It waits for the download (l.ready), and returns the read's memory to the budget that all reads of l.group
-// share. If the wait fails, it saves the error in l.group.err, and the other reads no longer wait.
+// resume waits for the download from tiered storage for which a read was postponed, so that the read can be retried.
+// If the wait fails, the other reads of the group no longer wait.
 func (l *lookup) resume(r Reader) {
 	if l.ready != nil && l.group.err == nil {
 		l.group.err = r.await(l.ready)
 	}
 	l.group.memory -= l.memory
-	l.postponed, l.ready, l.memory = false, nil, 0
+	l.memory = 0
+	l.postponed = false
+	l.ready = nil
 }
 
 // get returns the requested part of a tiered object if it is cached. Otherwise it starts the download, if memory
@@ -236,7 +239,7 @@ func (l *lookup) get(r Reader, req downloadRequest) (*cacheEntry, error) {
 	}
 	_, memory := req.memory()
 	// Parallel lookups may fill half of the cache together. More downloads could evict parts before they are used.
-	if l.group.memory > 0 && l.group.memory+memory > r.Cache.o.Bytes/2 {
+	if l.group.memory > 0 && l.group.memory+memory > r.Cache.opts.Bytes/2 {
 		l.postponed = true
 		return nil, errPostponed
 	}
@@ -245,10 +248,12 @@ func (l *lookup) get(r Reader, req downloadRequest) (*cacheEntry, error) {
 		return nil, err
 	}
 	if p != nil {
-		l.part, l.memory = p, memory
+		l.part = p
+		l.memory = memory
 		l.requested = append(l.requested, key)
 		l.group.memory += memory
 	}
-	l.postponed, l.ready = true, ready
+	l.postponed = true
+	l.ready = ready
 	return nil, errPostponed
 }

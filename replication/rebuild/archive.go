@@ -51,7 +51,8 @@ func openArchive(fsys vfs.FS, path string) (*archive, error) {
 
 // list reads the tar headers, and records the byte range of each regular file in a.files.
 func (a *archive) list(f *io.SectionReader) error {
-	r, dir := tar.NewReader(f), ""
+	r := tar.NewReader(f)
+	var dir string // of the files so far
 	for {
 		h, err := r.Next()
 		if err == io.EOF {
@@ -75,7 +76,8 @@ func (a *archive) list(f *io.SectionReader) error {
 		if err != nil {
 			return err
 		}
-		dir, a.files[name] = in, span{at, h.Size}
+		dir = in
+		a.files[name] = span{at, h.Size}
 	}
 }
 

@@ -22,52 +22,58 @@ const copyBytes = 1 << 20
 // build writes a new log with the entries of s to the empty directory dir, and returns the identity of the new
 // single-node cluster that it belongs to.
 func (s *Source) build(ctx context.Context, dir string) (id core.Identity, err error) {
-	// Link or copy the oldest segments as whole files. The remaining ones are rewritten entry by entry below.
-	shared, err := s.linkOrCopySegments(ctx, dir)
+	// Link or copy the oldest segments as whole files. fillNewLog rewrites the remaining ones entry by entry.
+	reusedSegments, err := s.linkOrCopySegments(ctx, dir)
 	if err != nil {
 		return id, err
 	}
 	log, err := storage.Open(dir, storage.Options{
 		ManualCommit:  true,
 		AdoptSegments: true,
-		SegmentBytes:  s.o.SegmentBytes,
-		FS:            s.o.FS,
-		Executor:      s.o.Executor,
+		SegmentBytes:  s.opts.SegmentBytes,
+		FS:            s.opts.FS,
+		Executor:      s.opts.Executor,
 	})
 	if err != nil {
 		return id, err
 	}
-	// Without any such segment, the new log is empty, and must be told where the old one began.
-	if shared == 0 && s.First != (storage.Position{}) {
-		err = log.Reset(s.First, storage.State{})
-	}
-	if err == nil {
-		err = log.Commit(log.LastPosition().Index)
-	}
-	if err == nil {
-		err = s.rewrite(ctx, log, s.segments[shared:])
-	}
-	if err == nil {
-		// Remove aborted batches that the metadata no longer lists as aborted.
-		err = s.removeAbortedBatches(ctx, log)
-	}
-	// The log of a program that embeds the storage library gets no cluster identity, unless it is being converted.
-	forServer := s.converting || !s.isLibraryLog()
-	if err == nil && forServer {
-		id, err = core.Rebootstrap(log, &s.Former, s.catalog, s.o.Rand, s.o.Now())
-	}
-	if err == nil && forServer && s.ExtraRecords != nil {
-		// Append the caller's extra records, such as the newest list of users.
-		err = s.appendExtraRecords(log)
-	}
+	id, err = s.fillNewLog(ctx, log, reusedSegments)
 	if err = errors.Join(err, log.Close()); err != nil {
 		return id, err
 	}
 	if s.ExtraRecords != nil {
 		// The caller's extra records come with an empty flag file in the new directory.
-		err = CreateMarker(s.o.FS, filepath.Join(dir, s.ExtraRecords.FlagFile))
+		err = CreateMarker(s.opts.FS, filepath.Join(dir, s.ExtraRecords.FlagFile))
 	}
 	return id, err
+}
+
+// fillNewLog completes a new log that so far has only the first reusedSegments segments of the old one. It copies the
+// remaining entries, and makes the log that of a new single-node cluster, whose identity it returns.
+func (s *Source) fillNewLog(ctx context.Context, log *storage.Log, reusedSegments int) (id core.Identity, err error) {
+	// An empty log must be told where the old one began.
+	if reusedSegments == 0 && s.First != (storage.Position{}) {
+		if err := log.Reset(s.First, storage.State{}); err != nil {
+			return id, err
+		}
+	}
+	if err := log.Commit(log.LastPosition().Index); err != nil {
+		return id, err
+	}
+	if err := s.rewrite(ctx, log, s.segments[reusedSegments:]); err != nil {
+		return id, err
+	}
+	if err := s.removeAbortedBatches(ctx, log); err != nil {
+		return id, err
+	}
+	if !s.converting && s.isLibraryLog() {
+		return id, nil // the log stays with a program that embeds the storage library, so it needs no cluster
+	}
+	id, err = core.Rebootstrap(log, &s.Former, s.catalog, s.opts.Rand, s.opts.Now())
+	if err != nil || s.ExtraRecords == nil {
+		return id, err
+	}
+	return id, s.appendExtraRecords(log)
 }
 
 // CreateMarker creates an empty flag file, such as ExtraRecords.FlagFile, in the directory of a log that is being
@@ -88,11 +94,13 @@ func (s *Source) linkOrCopySegments(ctx context.Context, dir string) (n int, err
 		seg := &s.segments[n]
 		// All entries count as committed if the log is a backup, or if its node was the cluster's only voter.
 		committed := s.Alone || s.Backup || seg.last.Index <= s.CommitIndex
-		if s.converting || !seg.sealed || seg.damaged || !committed || seg.last.Index >= s.End.Index {
+		immutable := seg.sealed && !seg.damaged && committed
+		isLast := seg.last.Index >= s.End.Index
+		if !immutable || isLast || s.converting { // a conversion changes the format of every entry
 			break
 		}
 		to := filepath.Join(dir, filepath.Base(seg.path))
-		if s.o.Copy || s.o.FS.Link(seg.path, to) != nil {
+		if s.opts.Copy || s.opts.FS.Link(seg.path, to) != nil {
 			if err := s.copyFile(ctx, seg.path, to); err != nil {
 				return n, err
 			}
@@ -105,17 +113,17 @@ func (s *Source) linkOrCopySegments(ctx context.Context, dir string) (n int, err
 			}
 		}
 	}
-	return n, s.o.FS.SyncDir(dir)
+	return n, s.opts.FS.SyncDir(dir)
 }
 
 // copyFile copies a file and syncs the copy. The caller must sync the directory.
 func (s *Source) copyFile(ctx context.Context, from, to string) (err error) {
-	src, err := s.o.FS.Open(from, false)
+	src, err := s.opts.FS.Open(from, false)
 	if err != nil {
 		return err
 	}
 	defer src.Close() // only read, so the error does not matter
-	dst, err := s.o.FS.Create(to)
+	dst, err := s.opts.FS.Create(to)
 	if err != nil {
 		return err
 	}
@@ -130,7 +138,7 @@ func (s *Source) copyFile(ctx context.Context, from, to string) (err error) {
 			return dst.Sync()
 		}
 		at += n
-		s.o.Progress(int(n))
+		s.opts.Progress(int(n))
 	}
 	return ctx.Err()
 }
@@ -211,28 +219,35 @@ func (s *Source) rewrite(ctx context.Context, log *storage.Log, segments []segme
 	if err != nil {
 		return err
 	}
-	r := &rewriter{log, w, log.LastPosition(), s.o.SegmentBytes, s.converting}
-	first, last := r.copiedEnd.Index, s.End.Index
+	r := &rewriter{
+		log:          log,
+		w:            w,
+		copiedEnd:    log.LastPosition(),
+		segmentBytes: s.opts.SegmentBytes,
+		addTables:    s.converting,
+	}
+	alreadyCopiedIndex := r.copiedEnd.Index
+	lastIndex := s.End.Index
 	if planted.Bug("end not recovered") { // a deliberate bug, only in test builds
-		last = min(last, s.CommitIndex)
+		lastIndex = min(lastIndex, s.CommitIndex)
 	}
 	visit := func(item inspect.Item) error {
 		s.reportProgress(item)
-		if e, ok := item.(*inspect.EntryItem); ok && e.Entry.Index > last {
+		if e, ok := item.(*inspect.EntryItem); ok && e.Entry.Index > lastIndex {
 			return errStopWalk
-		} else if ok && e.Entry.Index > first {
+		} else if ok && e.Entry.Index > alreadyCopiedIndex {
 			return errors.Join(r.add(&e.Entry), ctx.Err())
 		}
 		return ctx.Err()
 	}
 	// Read a damaged log as a whole. That finds more entries after the damage than reading each segment on its own.
 	if len(s.Damage) > 0 {
-		err = inspect.Walk(s.o.FS, s.dir, inspect.Options{}, visit)
-		segments = nil
-	}
-	for _, seg := range segments {
-		if err = inspect.WalkSegment(s.o.FS, seg.path, inspect.Options{}, visit); err != nil {
-			break
+		err = inspect.Walk(s.opts.FS, s.dir, inspect.Options{}, visit)
+	} else {
+		for _, seg := range segments {
+			if err = inspect.WalkSegment(s.opts.FS, seg.path, inspect.Options{}, visit); err != nil {
+				break
+			}
 		}
 	}
 	if err == nil || errors.Is(err, errStopWalk) {

@@ -22,10 +22,10 @@ func NeedsConversion(log *storage.Log) bool {
 	if log.State().HasTopics {
 		return false
 	}
-	// Only the library writes entries of KindData. If no records are left (kind 0), look whether the log once had some
-	// but now has no entries at all. It is then the library's too, because a server always keeps at least its first
-	// entry or a copy of its metadata.
-	emptied := log.RecordKind() == 0 && log.CleanedEnd() == log.LastPosition() && log.LastPosition().Offset > 0
+	// Only the library writes entries of KindData. And only the library removes all entries of a log, because a server
+	// always keeps at least its first entry or a copy of its metadata.
+	const noRecords = 0
+	emptied := log.RecordKind() == noRecords && log.CleanedEnd() == log.LastPosition() && log.LastPosition().Offset > 0
 	return log.RecordKind() == storage.KindData || emptied
 }
 
@@ -37,20 +37,20 @@ func NeedsConversion(log *storage.Log) bool {
 // [ErrNotConvertible]. After an error or a crash, call [Resume], which moves a completely built log into place. If
 // there is none, start over.
 func Convert(ctx context.Context, dir, oldDir string, o Options) error {
-	s := &Source{dir: dir, o: o.withDefaults(), stopIndex: math.MaxUint64, converting: true}
-	// Swap locks dir, lets the callback build the new log in the directory part, and then exchanges the two logs. Read
-	// the old log under that lock, so that the library cannot append a record that the new log would miss.
-	err := Swap(s.o.FS, dir, oldDir, func(part string) error {
+	s := &Source{dir: dir, opts: o.withDefaults(), stopIndex: math.MaxUint64, converting: true}
+	// Read the old log inside the callback, while Swap has locked dir, so that the library cannot append a record that
+	// the new log would miss.
+	err := Swap(s.opts.FS, dir, oldDir, func(buildDir string) error {
 		if err := s.load(ctx); err != nil {
 			return err
 		}
-		if s.Peer != 0 {
+		if s.Peer != noNodeIdentity {
 			return fmt.Errorf("%w: node %d has used it", ErrNotConvertible, s.Peer.Node())
 		}
 		if len(s.Damage) > 0 {
 			return s.Damage[0]
 		}
-		_, err := s.build(ctx, part)
+		_, err := s.build(ctx, buildDir)
 		return err
 	})
 	if err != nil {
@@ -69,11 +69,13 @@ func (s *Source) isLibraryLog() bool {
 // untouchedByNodes reports whether the log has an intact state file and shows no sign of use by a server: no node
 // identity, no topics or batches, and no term after the first.
 func (s *Source) untouchedByNodes() bool {
-	return !s.stateFileLost() && s.Peer == 0 && !s.state.HasTopics && len(s.endOffsets) == 0 && s.End.Term <= 1
+	hasServerData := s.state.HasTopics || len(s.endOffsets) > 0
+	return !s.stateFileLost() && s.Peer == noNodeIdentity && !hasServerData && s.End.Term <= 1
 }
 
 // useSingleTopicCatalog resets the catalog to a single topic, "default", that holds all records. This is how a server
 // sees a log that the embedded storage library has written.
 func (s *Source) useSingleTopicCatalog() {
-	s.catalog.ResetToDefaultTopic(s.End, catalog.Usage{Start: s.First.Offset, End: s.End.Offset, Bytes: s.libraryBatchBytes})
+	allRecords := catalog.Usage{Start: s.First.Offset, End: s.End.Offset, Bytes: s.libraryBatchBytes}
+	s.catalog.ResetToDefaultTopic(s.End, allRecords)
 }

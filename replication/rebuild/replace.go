@@ -22,7 +22,7 @@ func (s *Source) Replace(ctx context.Context, dir, oldDir string) (core.Identity
 // closes s, and leaves its files unchanged. After a crash, call [Resume]; if that finds nothing to finish, start over.
 func (s *Source) Install(ctx context.Context, dir string) (core.Identity, error) {
 	defer s.Close()
-	return s.swap(ctx, dir, "")
+	return s.swap(ctx, dir, noOldLog)
 }
 
 // swap checks that the source is usable, builds a new log from it, and puts that log into dir. The log that is now in
@@ -31,8 +31,8 @@ func (s *Source) swap(ctx context.Context, dir, oldDir string) (id core.Identity
 	if err := s.checkUsable(); err != nil {
 		return id, err
 	}
-	err = Swap(s.o.FS, dir, oldDir, func(part string) error {
-		id, err = s.build(ctx, part)
+	err = Swap(s.opts.FS, dir, oldDir, func(buildDir string) error {
+		id, err = s.build(ctx, buildDir)
 		return err
 	})
 	if err != nil {

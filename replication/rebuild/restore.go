@@ -36,7 +36,8 @@ func PlanFor(ctx context.Context, c *repository.Contents, base string, target Po
 	}
 	plan, err := c.Plan(point)
 	if err == nil && point.Index == 0 { // only the base backup can contain the deletion
-		plan.ArchivedSegments, plan.End = nil, plan.BaseBackup.End
+		plan.ArchivedSegments = nil
+		plan.End = plan.BaseBackup.End
 	}
 	return plan, err
 }
@@ -66,10 +67,9 @@ func Restore(
 	o = o.withDefaults()
 	// The download is temporary, so the new log may hard-link its files.
 	o.Copy = false
-	// Swap passes an empty temporary directory, part, and then moves the finished log into dir. "" means that dir has
-	// no old log to set aside.
-	err = Swap(o.FS, dir, "", func(part string) error {
-		download := filepath.Join(part, downloadDir)
+	// Swap passes an empty temporary directory, and then moves the finished log from there into dir.
+	err = Swap(o.FS, dir, noOldLog, func(buildDir string) error {
+		download := filepath.Join(buildDir, downloadDir)
 		if err := o.FS.MkdirAll(download); err != nil {
 			return err
 		}
@@ -87,7 +87,7 @@ func Restore(
 		if err := onOpen(s); err != nil {
 			return err
 		}
-		if id, err = s.build(ctx, part); err != nil {
+		if id, err = s.build(ctx, buildDir); err != nil {
 			return fmt.Errorf("build a new log in %s: %w", dir, err)
 		}
 		return errors.Join(removeFiles(o.FS, download), removeEmpty(o.FS, download))
@@ -98,7 +98,7 @@ func Restore(
 // checkEnd verifies that a full restore has read the log exactly up to the position that the backup's listing promised.
 // A point-in-time restore ends earlier on purpose, and is not checked.
 func (s *Source) checkEnd() error {
-	if s.o.Until == (Point{}) && s.End != s.plan.End {
+	if s.opts.Until.isEndOfLog() && s.End != s.plan.End {
 		return fmt.Errorf("%w: it ends after entry %d instead of %d", ErrIncomplete, s.End.Index, s.plan.End.Index)
 	}
 	return nil
@@ -115,15 +115,16 @@ func (s *Source) baseBackupEndIndex() uint64 {
 
 // beginArchivedSegments is called when a restore has replayed the base backup, and reaches the first entry after it.
 func (s *Source) beginArchivedSegments() {
+	s.inArchivedSegments = true
 	// Check whether the base backup may have aborted batches that its catalog (the metadata) no longer lists as
 	// aborted. Consumers would take them for committed.
-	s.inArchivedSegments, s.baseHasUnlistedAborts = true, s.Outdated(s.catalog.Reader())
+	s.baseHasUnlistedAborts = s.Outdated(s.catalog.Reader())
 	// From here on, the catalog must remember all aborted transactions. The running nodes removed their batches and
 	// then forgot them, but the backup still contains those batches.
 	s.catalog.RememberAllAborts()
-	if s.o.neededObjects != nil {
+	if s.opts.neededObjects != nil {
 		// The backup is being verified, so collect the tiered objects that a restore to this point needs.
-		s.o.neededObjects.addLive(s)
+		s.opts.neededObjects.addLive(s)
 	}
 }
 

@@ -3,7 +3,6 @@ package rebuild
 import (
 	"errors"
 	"fmt"
-	"math"
 	"slices"
 
 	"github.com/zue-log/zue/replication/catalog"
@@ -50,19 +49,35 @@ type Range struct{ First, End uint64 }
 type salvage struct {
 	bestEffortCatalog *catalog.Catalog
 	salvager          *catalog.Salvager // builds bestEffortCatalog
-	inDamage          bool              // damaged bytes follow the last intact entry that was read
-	damagedBytes      int64             // the number of these bytes
-	durableIndex      uint64            // entries up to this index are known to have been synced
+	knowsOutcomes     bool              // bestEffortCatalog knows which transactions were aborted
 
-	damagedEntry     *storage.Entry        // the last damaged entry, if only its batches are damaged; otherwise nil
-	tornTransactions []catalog.Transaction // transactions that may have lost entries
-	knowsOutcomes    bool                  // bestEffortCatalog has taken the list of aborted transactions from the exact catalog
+	// The damage that the scan is passing through:
+	inDamage     bool           // damaged bytes follow the last intact entry that was read
+	damagedBytes int64          // the number of these bytes
+	durableIndex uint64         // entries up to this index are known to have been synced
+	damagedEntry *storage.Entry // the last damaged entry, if only its batches are damaged; otherwise nil
 
-	lostMetadata bool // a lost entry may have changed the metadata
-	// lastLostIndex maps a partition to the index of the last lost entry that is known to have had one of its batches.
-	// lastUnknownLostIndex is the index of the last lost entry whose partitions are unknown.
-	lastLostIndex        map[uint32]uint64
-	lastUnknownLostIndex uint64
+	// What has been lost so far:
+	lostMetadata         bool                  // a lost entry may have changed the metadata
+	tornTransactions     []catalog.Transaction // transactions that may have lost entries
+	lastLostIndex        map[uint32]uint64     // by partition: the last lost entry with one of its batches
+	lastUnknownLostIndex uint64                // the last lost entry whose partitions are unknown
+}
+
+// lostTailEntries returns an upper bound for the number of entries that damage has destroyed at the end of the log,
+// after the last intact one. It returns 0 if the end is intact.
+func (s *salvage) lostTailEntries(lastIntactIndex uint64) uint64 {
+	if !s.inDamage {
+		return 0
+	}
+	var fitInDamage, knownSynced uint64
+	if s.damagedBytes > 0 {
+		fitInDamage = uint64(s.damagedBytes)/minEntryBytes + 1
+	}
+	if s.durableIndex > lastIntactIndex {
+		knownSynced = min(s.durableIndex-lastIntactIndex, maxLostEntries)
+	}
+	return max(fitInDamage, knownSynced)
 }
 
 // Bounds for estimating how many entries and records the damaged end of a log can have held. The salvaged log skips
@@ -81,15 +96,14 @@ func (s *Source) PartitionName(partition uint32) string {
 	return fmt.Sprintf("a deleted topic, partition number %d in the log", partition)
 }
 
-// startSalvage starts a second, empty catalog (the cluster's metadata) at log position p. This catalog
-// tolerates lost entries. It is used if damage makes it impossible to build the exact catalog.
-func (s *Source) startSalvage(p storage.Position) {
-	s.salvage.bestEffortCatalog = newCatalog()
-	s.salvage.bestEffortCatalog.Reset(p)
-	// So far, it is unknown which earlier transactions were aborted (knowsOutcomes), and no metadata entry is lost
-	// (lostMetadata).
-	s.salvage.salvager, s.salvage.knowsOutcomes = catalog.NewSalvager(s.salvage.bestEffortCatalog), false
-	s.salvage.lostMetadata = false
+// restartCatalog begins an empty reconstruction of the cluster's metadata at log position p. The reconstruction
+// tolerates lost entries, and is used if damage makes it impossible to build the exact metadata.
+func (s *salvage) restartCatalog(p storage.Position) {
+	s.bestEffortCatalog = newCatalog()
+	s.bestEffortCatalog.Reset(p)
+	s.salvager = catalog.NewSalvager(s.bestEffortCatalog)
+	s.knowsOutcomes = false
+	s.lostMetadata = false
 }
 
 // endDamage is called whenever the scan of the log reaches intact data. If it has just skipped damaged bytes, endDamage
@@ -99,17 +113,20 @@ func (s *Source) endDamage(lastIndex, nextOffset uint64) {
 	if !s.salvage.inDamage {
 		return
 	}
-	s.salvage.inDamage, s.salvage.damagedBytes = false, 0
-	if !s.o.Salvage || lastIndex == s.End.Index {
+	s.salvage.inDamage = false
+	s.salvage.damagedBytes = 0
+	lostEntries := lastIndex - s.End.Index
+	if !s.opts.Salvage || lostEntries == 0 {
 		return
 	}
-	if nextOffset > s.End.Offset {
+	lostRecords := nextOffset > s.End.Offset
+	if lostRecords {
 		s.Lost = append(s.Lost, Range{s.End.Offset, nextOffset})
 	}
-	// An entry holds either records or a change of metadata (a control entry). So metadata may have been lost, unless
-	// exactly one entry is missing and it had records.
-	onlyRecords := lastIndex == s.End.Index+1 && nextOffset > s.End.Offset
-	s.salvage.lostMetadata = s.salvage.lostMetadata || !onlyRecords
+	// An entry holds either records or a change of metadata, so a single lost entry with records had no metadata.
+	if lostEntries > 1 || !lostRecords {
+		s.salvage.lostMetadata = true
+	}
 	s.noteLostEntries(lastIndex, nextOffset-s.End.Offset)
 }
 
@@ -122,9 +139,11 @@ func (s *Source) noteLostEntries(lastIndex, recordCount uint64) {
 		s.salvage.knowsOutcomes = true
 	}
 	s.salvage.salvager.NoteLostRecords(recordCount)
-	// Tear marks the transactions that may have lost records. If a single entry is lost and its list of batches is
+	// Mark the transactions that may have lost records. If all lost records are in one entry whose list of batches is
 	// still readable, the affected partitions are known. Otherwise any partition may be affected.
-	if e := s.salvage.damagedEntry; e != nil && e.Index == lastIndex && uint64(e.OffsetCount) == recordCount {
+	e := s.salvage.damagedEntry
+	partitionsKnown := e != nil && e.Index == lastIndex && uint64(e.OffsetCount) == recordCount
+	if partitionsKnown {
 		s.salvage.salvager.MarkOpenTxnsDamaged(e)
 		for row := range e.Batches() {
 			s.salvage.lastLostIndex[row.Partition] = lastIndex
@@ -133,9 +152,9 @@ func (s *Source) noteLostEntries(lastIndex, recordCount uint64) {
 		s.salvage.salvager.MarkOpenTxnsDamaged(nil)
 		s.salvage.lastUnknownLostIndex = lastIndex
 	}
-	// Offset 1 is a dummy. With 0, the catalog would take this for the start of an empty log. Any other value makes it
-	// count as incomplete until it has read the next snapshot of the metadata.
-	s.catalog.Reset(storage.Position{Index: lastIndex, Offset: 1})
+	// A catalog that starts in the middle of the log counts as incomplete until it reads a snapshot of the metadata.
+	const anyNonzeroOffset = 1
+	s.catalog.Reset(storage.Position{Index: lastIndex, Offset: anyNonzeroOffset})
 }
 
 // salvageEntry applies an intact entry of a damaged log to both versions of the metadata: the exact s.catalog, and the
@@ -161,14 +180,9 @@ func (s *Source) salvageEntry(seg *segment, e *storage.Entry) error {
 // finishSalvage runs after a damaged log has been read. It decides where the new log ends and which metadata it gets,
 // and fills in s.Losses.
 func (s *Source) finishSalvage() {
-	if s.salvage.inDamage && (s.salvage.damagedBytes > 0 || s.salvage.durableIndex > s.End.Index) {
+	if entries := s.salvage.lostTailEntries(s.End.Index); entries > 0 {
 		// The end of the log is lost. Skip as many indexes and offsets as it can have held, so that none is used twice.
-		end := s.End.Offset
-		entries := uint64(s.salvage.damagedBytes)/minEntryBytes + 1
-		if s.salvage.durableIndex > s.End.Index {
-			entries = max(entries, min(s.salvage.durableIndex-s.End.Index, maxLostEntries))
-		}
-		s.LostTailOffset = &end
+		s.LostTailOffset = new(s.End.Offset)
 		s.salvage.lostMetadata = true
 		s.End.Index += entries
 		s.End.Offset += entries * maxEntryRecords
@@ -185,7 +199,9 @@ func (s *Source) finishSalvage() {
 	if !s.catalog.Reader().FullyLoaded() {
 		// Damage has destroyed the exact metadata, so use the best-effort reconstruction. Report what it may lack:
 		// which transactions were aborted (Outcomes), changes of topics (Changes), and tiered objects (Objects).
-		s.catalog, s.PlaceholderTopics, s.salvage.tornTransactions = s.salvage.bestEffortCatalog, unnamed, s.salvage.salvager.DamagedTransactions()
+		s.catalog = s.salvage.bestEffortCatalog
+		s.PlaceholderTopics = unnamed
+		s.salvage.tornTransactions = s.salvage.salvager.DamagedTransactions()
 		s.UnknownOutcomes = s.Transactional && !s.salvage.knowsOutcomes
 		s.UnknownChanges = s.salvage.lostMetadata || len(unnamed) > 0
 		s.UnknownObjects = s.UnknownObjects || s.UnknownChanges && s.mayHaveTieredObjects()
@@ -200,19 +216,19 @@ func (s *Source) finishSalvage() {
 // holesAfterObjects returns, for each tiered partition, the offsets between its last known tiered object and its first
 // local batch. Damage may have destroyed the entries that recorded the objects with these offsets.
 func (s *Source) holesAfterObjects() (holes []catalog.Hole) {
-	for _, t := range s.catalog.Reader().List("", math.MaxInt) {
-		for _, n := range t.Partitions {
-			policy, start, _ := s.catalog.Reader().Policy(n)
-			objects, _ := s.catalog.Reader().Objects().Live(n) // fails only in a running node's catalog
-			local, hasBatches := s.firstOffsets[n]
+	for _, t := range allTopics(s.catalog) {
+		for _, partition := range t.Partitions {
+			policy, start, _ := s.catalog.Reader().Policy(partition)
+			objects, _ := s.catalog.Reader().Objects().Live(partition) // fails only in a running node's catalog
+			localStart, hasBatches := s.firstOffsets[partition]
 			// Without local batches, the hole extends to the partition's end offset. But if the end of the log is lost,
 			// that offset is useless: the salvage has raised it far enough that no lost offset is used again.
 			if !hasBatches && s.LostTailOffset == nil {
-				usage, _ := s.catalog.Reader().Usage(n) // the partition exists
-				local = usage.End
+				usage, _ := s.catalog.Reader().Usage(partition) // the partition exists
+				localStart = usage.End
 			}
-			if first := max(start, objects.End()); policy.Tiering.Enabled && first < local {
-				holes = append(holes, catalog.Hole{Partition: n, First: first, End: local})
+			if first := max(start, objects.End()); policy.Tiering.Enabled && first < localStart {
+				holes = append(holes, catalog.Hole{Partition: partition, First: first, End: localStart})
 			}
 		}
 	}
@@ -223,7 +239,8 @@ func (s *Source) holesAfterObjects() (holes []catalog.Hole) {
 func (s *Source) mayHaveLostEnd(partition uint32) bool {
 	usage, _ := s.catalog.Reader().Usage(partition)
 	// Was an entry lost that comes after the partition's last intact batch, and that may have had one of its batches?
-	lostLaterEntry := max(s.salvage.lastUnknownLostIndex, s.salvage.lastLostIndex[partition]) > s.lastEntryIndexes[partition]
+	lastLostIndex := max(s.salvage.lastUnknownLostIndex, s.salvage.lastLostIndex[partition])
+	lostLaterEntry := lastLostIndex > s.lastEntryIndexes[partition]
 	// Even then, nothing is lost if the metadata says that the partition ends with that intact batch.
 	return lostLaterEntry && usage.End > s.endOffsets[partition]
 }

@@ -33,6 +33,9 @@ var (
 	ErrDamaged = errors.New("the log is damaged")
 )
 
+// noNodeIdentity is the value of Source.Peer if the log's state file names no node, or is lost.
+const noNodeIdentity = 0
+
 // Options configure how a log is read and built.
 type Options struct {
 	// Until is the point at which the new log ends. Default: the end of the old one.
@@ -54,7 +57,7 @@ type Options struct {
 	// Executor runs the background tasks of the new log, for simulations. Default: as in storage.Options.
 	Executor executor.Executor
 
-	// needed, if not nil, collects the tiered objects that a restore to any point after the base backup would need.
+	// neededObjects, if not nil, collects the tiered objects that a restore to any point after the base backup needs.
 	neededObjects neededObjects
 }
 
@@ -102,29 +105,23 @@ type Source struct {
 	// ExtraRecords holds extra records for the new log. The caller may set it before the log is built.
 	ExtraRecords *ExtraRecords
 
-	dir       string
-	o         Options
-	lock      io.Closer // nil if there is no lock file
-	state     inspect.StateItem
-	segments  []segment
-	catalog   *catalog.Catalog
-	salvage   salvage
-	stopIndex uint64 // index at which to end
-	// For each partition, endOffsets has the offset after its last batch, gaplessFrom the offset from which no batch is
-	// missing, and untrimmedFrom the offset from which no batch has lost records (unless the partition is compacted).
-	endOffsets, gaplessFrom, untrimmedFrom map[uint32]uint64
-	// firstOffsets has the offset of the first batch of each partition, and lastEntryIndexes the index of the entry
-	// with its last batch.
-	firstOffsets, lastEntryIndexes map[uint32]uint64
-	markerKeys                     map[int64]string // by producer: the key of the record that began its open transaction
+	dir        string
+	opts       Options
+	lock       io.Closer // nil if there is no lock file
+	state      inspect.StateItem
+	segments   []segment
+	catalog    *catalog.Catalog
+	salvage    salvage
+	stopIndex  uint64           // index at which to end
+	markerKeys map[int64]string // by producer: the key of the record that began its open transaction
+	partitionCoverage
 
 	converting        bool   // the log was written with the storage library, and is being converted for a server
 	libraryBatchBytes uint64 // length of the batches that the storage library has appended
 
-	plan *repository.Plan // the backup from which the files come, or nil
-	// inArchivedSegments is true once the replay has passed the end of the base backup. baseHasUnlistedAborts says that
-	// the base backup may contain aborted batches that its metadata no longer lists as aborted.
-	inArchivedSegments, baseHasUnlistedAborts bool
+	plan                  *repository.Plan // the backup from which the files come, or nil
+	inArchivedSegments    bool             // the replay has passed the end of the base backup
+	baseHasUnlistedAborts bool             // the base backup may have aborted batches that its metadata has forgotten
 }
 
 // segment describes one segment file of the log from which a new one is being built.
@@ -146,28 +143,29 @@ func Open(ctx context.Context, dir string, o Options) (*Source, error) { return 
 // open reads and verifies the old log in dir, which is a directory or a tar archive. plan describes the backup from
 // which the files come, or is nil.
 func open(ctx context.Context, dir string, plan *repository.Plan, o Options) (*Source, error) {
-	s := &Source{dir: filepath.Clean(dir), o: o.withDefaults(), stopIndex: math.MaxUint64, plan: plan}
-	_, err := s.o.FS.List(s.dir)
+	s := &Source{dir: filepath.Clean(dir), opts: o.withDefaults(), stopIndex: math.MaxUint64, plan: plan}
+	_, err := s.opts.FS.List(s.dir)
 	if errors.Is(err, syscall.ENOTDIR) {
-		s.o.FS, err = openArchive(s.o.FS, s.dir)
+		s.opts.FS, err = openArchive(s.opts.FS, s.dir)
 	}
 	if err != nil {
 		return nil, err
 	}
-	// Take a shared lock, if there is a lock file. Then refuse a directory that an earlier rebuild left half replaced.
-	if s.lock, err = s.o.FS.Lock(filepath.Join(s.dir, lockFile), true); err != nil && !errors.Is(err, fs.ErrNotExist) {
+	s.lock, err = s.opts.FS.Lock(filepath.Join(s.dir, lockFile), sharedLock)
+	if err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return nil, err
 	}
-	if err := checkFinished(s.o.FS, s.dir); err != nil {
+	// Refuse a directory that an earlier rebuild left half replaced.
+	if err := checkFinished(s.opts.FS, s.dir); err != nil {
 		return nil, errors.Join(err, s.Close())
 	}
 	err = s.load(ctx)
 	// A node that was still catching up may have lost a key's old value to compaction, and not have the new one yet.
 	s.CatchingUp = s.CleanedBeyond(s.End.Index)
-	if err == nil && s.o.Until != (Point{}) {
+	if err == nil && !s.opts.Until.isEndOfLog() {
 		err = s.cutAtTarget(ctx) // end the log at the target of the point-in-time recovery
 	}
-	if err == nil && s.o.Salvage && len(s.Damage) > 0 {
+	if err == nil && s.opts.Salvage && len(s.Damage) > 0 {
 		s.finishSalvage()
 	}
 	if err != nil {
@@ -205,11 +203,13 @@ func newCatalog() *catalog.Catalog { return catalog.New(math.MaxInt, catalog.Def
 // out about the segments, the metadata and the damage.
 func (s *Source) load(ctx context.Context) error {
 	s.catalog = newCatalog()
-	s.segments, s.Damage, s.MaxTimestamp = nil, nil, time.Time{}
-	s.endOffsets, s.gaplessFrom, s.untrimmedFrom = map[uint32]uint64{}, map[uint32]uint64{}, map[uint32]uint64{}
-	s.firstOffsets, s.lastEntryIndexes = map[uint32]uint64{}, map[uint32]uint64{}
+	s.segments = nil
+	s.Damage = nil
+	s.MaxTimestamp = time.Time{}
+	s.partitionCoverage = newPartitionCoverage()
 	s.salvage.lastLostIndex = map[uint32]uint64{}
-	s.markerKeys, s.inArchivedSegments = map[int64]string{}, false
+	s.markerKeys = map[int64]string{}
+	s.inArchivedSegments = false
 	s.libraryBatchBytes = 0
 	if err := s.walk(ctx, s.visit); err != nil {
 		return err
@@ -229,9 +229,9 @@ func (s *Source) load(ctx context.Context) error {
 // checkState returns an error if the log's state file is lost or older than its segments. A server would refuse such a
 // log even if each file is intact.
 func (s *Source) checkState() error {
+	serverLostIdentity := s.Peer == noNodeIdentity && !s.isLibraryLog()
 	switch {
-	case len(s.segments) > 0 && (s.state.Missing || s.Peer == 0 && !s.isLibraryLog()):
-		// The file is gone, or it has no node identity although a server has written the log.
+	case len(s.segments) > 0 && (s.state.Missing || serverLostIdentity):
 		return core.ErrStateLost
 	case s.Alone && s.hasUnlistedAborts():
 		// The log's metadata says that all nodes have removed certain aborted batches. This is the only node, yet its
@@ -243,7 +243,7 @@ func (s *Source) checkState() error {
 
 // walk calls visit for each item of the old log, until it returns errStopWalk.
 func (s *Source) walk(ctx context.Context, visit func(inspect.Item) error) error {
-	err := inspect.Walk(s.o.FS, s.dir, inspect.Options{}, func(item inspect.Item) error {
+	err := inspect.Walk(s.opts.FS, s.dir, inspect.Options{}, func(item inspect.Item) error {
 		return cmp.Or(visit(item), ctx.Err())
 	})
 	if errors.Is(err, errStopWalk) {
@@ -267,7 +267,6 @@ func (s *Source) visit(item inspect.Item) (err error) {
 	case *inspect.SegmentItem:
 		switch {
 		case item.Obsolete || item.AfterLogEnd:
-			// The segment is obsolete, or lies after the end of the log.
 			return nil
 		case s.End.Index >= s.stopIndex:
 			return errStopWalk
@@ -303,28 +302,38 @@ func (s *Source) visit(item inspect.Item) (err error) {
 			s.segments[current].last, s.End = item.Next, item.Next
 		}
 	case *inspect.DamageItem:
-		if errors.Is(item.Err, inspect.ErrMixed) { // the files were copied at different times, but are intact
-			s.InconsistentFiles = true
-			s.Damage = append(s.Damage, item.Corruption())
-		} else if !strings.HasSuffix(item.Path, ".index") { // a damaged index file is simply rebuilt
-			// The length is used to estimate how many entries are lost, so it counts only bytes that held entries.
-			bytes := item.To - item.From
-			if item.Index == 0 && !s.salvage.inDamage {
-				bytes = 0 // a footer
-			}
-			s.salvage.damagedEntry = item.Entry
-			s.noteDamage(item.Corruption(), bytes, item.DurableIndex.Index)
-		}
+		s.visitDamage(item)
 	case *inspect.GapItem:
-		s.noteDamage(item.Corruption(), 0, item.DurableIndex.Index)
+		const damagedBytes = 0 // the entries are missing altogether
+		s.noteDamage(item.Corruption(), damagedBytes, item.DurableIndex.Index)
 	}
 	return nil
+}
+
+// visitDamage records damage that the walk through the old log has found.
+func (s *Source) visitDamage(item *inspect.DamageItem) {
+	if errors.Is(item.Err, inspect.ErrMixed) { // the files were copied at different times, but are intact
+		s.InconsistentFiles = true
+		s.Damage = append(s.Damage, item.Corruption())
+		return
+	}
+	if strings.HasSuffix(item.Path, ".index") {
+		return // a damaged index file is simply rebuilt
+	}
+	// The length is used to estimate how many entries are lost, so it counts only bytes that held entries.
+	entryBytes := item.To - item.From
+	isSegmentFooter := item.Index == 0 && !s.salvage.inDamage
+	if isSegmentFooter {
+		entryBytes = 0
+	}
+	s.salvage.damagedEntry = item.Entry
+	s.noteDamage(item.Corruption(), entryBytes, item.DurableIndex.Index)
 }
 
 // reportProgress passes the size of item to the Options.Progress callback, if the item is a log entry.
 func (s *Source) reportProgress(item inspect.Item) {
 	if e, ok := item.(*inspect.EntryItem); ok {
-		s.o.Progress(int(e.Size))
+		s.opts.Progress(int(e.Size))
 	}
 }
 
@@ -336,8 +345,8 @@ func (s *Source) begin(p storage.Position) {
 
 // stateFileLost reports whether the state file is missing, or both copies of the state in it are damaged.
 func (s *Source) stateFileLost() bool {
-	// Copies holds the error of each copy.
-	return s.state.Missing || s.state.Copies[0] != nil && s.state.Copies[1] != nil
+	copyErrs := s.state.Copies
+	return s.state.Missing || copyErrs[0] != nil && copyErrs[1] != nil
 }
 
 // startCatalog discards the metadata that has been replayed so far, and restarts the replay at log position p. It is
@@ -345,8 +354,8 @@ func (s *Source) stateFileLost() bool {
 // entries, and a replay cannot skip any.
 func (s *Source) startCatalog(p storage.Position) {
 	s.catalog.Reset(p)
-	if s.o.Salvage {
-		s.startSalvage(p)
+	if s.opts.Salvage {
+		s.salvage.restartCatalog(p)
 	}
 }
 
@@ -387,17 +396,23 @@ func (s *Source) addEntry(seg *segment, e *storage.Entry) error {
 			_ = catalog.VisitMarkers(body, s.noteMarker) // the catalog reports the error
 		}
 	}
+	return s.applyToCatalog(seg, e)
+}
+
+// applyToCatalog replays an intact entry of the old log, to reconstruct the cluster's metadata. A log from a program
+// that embeds the storage library has no metadata, so its entries are only measured and checked.
+func (s *Source) applyToCatalog(seg *segment, e *storage.Entry) error {
+	sawLibraryEntries := s.libraryBatchBytes > 0
 	switch {
-	case e.Kind == storage.KindData:
-		// Only a program that embeds the storage library writes such entries. Its log has no metadata.
+	case e.Kind == storage.KindData: // only the library writes this kind
 		s.libraryBatchBytes += uint64(len(e.Body))
 		return nil
-	case s.converting, s.libraryBatchBytes > 0 && e.Kind == storage.KindBatches:
-		// To convert such a log, all entries must be KindData. Nor may any log mix KindData with a server's batches.
+	case s.converting, sawLibraryEntries && e.Kind == storage.KindBatches:
+		// To convert a library's log, all entries must be KindData. Nor may any log mix them with a server's batches.
 		return fmt.Errorf("%w: entry %d is of kind %q", ErrNotConvertible, e.Index, e.Kind)
-	case s.libraryBatchBytes > 0:
+	case sawLibraryEntries:
 		return nil // the program that embeds the library has control entries of its own
-	case s.o.Salvage:
+	case s.opts.Salvage:
 		return s.salvageEntry(seg, e)
 	}
 	// The metadata cannot be replayed where entries are missing.
@@ -411,37 +426,42 @@ func (s *Source) addEntry(seg *segment, e *storage.Entry) error {
 		return fmt.Errorf("list of topics: %w", err)
 	}
 	s.catalog.Commit(e.Index)
-	// If a backup is being verified and this entry has added a tiered object, that object must be checked too.
-	if s.inArchivedSegments && s.o.neededObjects != nil && s.catalog.Reader().Watermarks().LastUploadIndex == e.Index {
-		s.o.neededObjects.addLive(s)
+	verifyingBackup := s.inArchivedSegments && s.opts.neededObjects != nil
+	if verifyingBackup && s.catalog.Reader().Watermarks().LastUploadIndex == e.Index {
+		s.opts.neededObjects.addLive(s) // e has added a tiered object, which must be verified too
 	}
 	return nil
 }
 
 // positionAfter returns the log position that follows e.
 func positionAfter(e *storage.Entry) storage.Position {
-	return storage.Position{Index: e.Index, Term: e.Term, Offset: e.Offset + uint64(e.OffsetCount), ChainHash: e.ChainHash}
+	return storage.Position{
+		Index:     e.Index,
+		Term:      e.Term,
+		Offset:    e.Offset + uint64(e.OffsetCount),
+		ChainHash: e.ChainHash,
+	}
 }
 
 // checkUsable returns the reason why a new cluster cannot be built from this log, or nil.
 func (s *Source) checkUsable() error {
-	salvaged := s.o.Salvage && len(s.Damage) > 0
+	salvaged := s.opts.Salvage && len(s.Damage) > 0
 	switch {
 	case len(s.Damage) > 0 && !salvaged:
 		return fmt.Errorf("%s: %w: %w", s.dir, ErrDamaged, s.Damage[0])
-	case s.Peer == 0 && !salvaged:
+	case s.Peer == noNodeIdentity && !salvaged:
 		return fmt.Errorf("%s: %w: no server has used it", s.dir, ErrIncomplete)
 	case s.Incomplete:
 		return fmt.Errorf("%s: %w: its node was still copying it from another node", s.dir, ErrIncomplete)
-	case s.CatchingUp && !s.o.Salvage:
+	case s.CatchingUp && !s.opts.Salvage:
 		return fmt.Errorf("%s: %w: its node was still catching up, so compacted topics may be missing keys; "+
 			"use a backup, or another node's log", s.dir, ErrIncomplete)
 	case s.hasUnlistedAborts() && !s.InconsistentFiles: // with inconsistent files, the state file proves nothing
 		return fmt.Errorf("%s: %w: its node has missed the removal of aborted transactions; use another node's log",
 			s.dir, ErrIncomplete)
 	case s.End.Index < s.TieredUpTo && !salvaged:
-		return fmt.Errorf("%s: %w: records that it had at this point have moved to the bucket since; use an older backup, or another node's log",
-			s.dir, ErrIncomplete)
+		return fmt.Errorf("%s: %w: records that it had at this point have moved to the bucket since; "+
+			"use an older backup, or another node's log", s.dir, ErrIncomplete)
 	case s.End == s.First:
 		return fmt.Errorf("%s: %w: it has no entries", s.dir, ErrIncomplete)
 	}

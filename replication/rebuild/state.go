@@ -73,22 +73,24 @@ func (s *Source) State(ctx context.Context, topic string) (State, error) {
 // States returns the last record of each of several single-partition topics, as of the point at which the new log ends.
 // It reads the log at most once.
 func (s *Source) States(ctx context.Context, topics ...string) ([]State, error) {
-	states, partitions := make([]State, len(topics)), make([]uint32, len(topics))
-	endingIn := map[uint64][]int{} // positions in topics, by the index of the entry with their last record
+	states := make([]State, len(topics))
+	partitions := make([]uint32, len(topics))
+	topicsEndingIn := map[uint64][]int{} // entry index -> each i for which the entry has the last record of topics[i]
 	for i, name := range topics {
 		if t, exists := s.catalog.Reader().Lookup(name); exists {
 			partitions[i] = t.Partitions[0]
 			states[i] = State{Exists: true, MayBeOutdated: s.mayHaveLostEnd(partitions[i])}
 			index := s.lastEntryIndexes[partitions[i]]
-			endingIn[index] = append(endingIn[index], i)
+			topicsEndingIn[index] = append(topicsEndingIn[index], i)
 		}
 	}
-	return states, s.walkEntries(ctx, slices.Collect(maps.Keys(endingIn)), func(item inspect.Item) (err error) {
+	entryIndexes := slices.Collect(maps.Keys(topicsEndingIn))
+	return states, s.walkEntries(ctx, entryIndexes, func(item inspect.Item) (err error) {
 		e, ok := item.(*inspect.EntryItem)
 		if !ok {
 			return ctx.Err()
 		}
-		for _, i := range endingIn[e.Entry.Index] {
+		for _, i := range topicsEndingIn[e.Entry.Index] {
 			last := lastBatch{partition: partitions[i]}
 			last.visit(&e.Entry)
 			if states[i], err = last.applyTo(states[i]); err != nil {
@@ -106,14 +108,15 @@ func (s *Source) walkEntries(ctx context.Context, indexes []uint64, visit func(i
 		// Walk the whole log, because a walk through a single segment recovers fewer of the entries after damage.
 		return s.walk(ctx, visit)
 	}
-	var before uint64
+	var previousEnd uint64
 	for _, seg := range s.segments {
-		if slices.ContainsFunc(indexes, func(index uint64) bool { return before < index && index <= seg.last.Index }) {
-			if err := inspect.WalkSegment(s.o.FS, seg.path, inspect.Options{}, visit); err != nil {
+		inSegment := func(index uint64) bool { return previousEnd < index && index <= seg.last.Index }
+		if slices.ContainsFunc(indexes, inSegment) {
+			if err := inspect.WalkSegment(s.opts.FS, seg.path, inspect.Options{}, visit); err != nil {
 				return err
 			}
 		}
-		before = seg.last.Index
+		previousEnd = seg.last.Index
 	}
 	return nil
 }
@@ -157,7 +160,7 @@ func (s *Source) visitLater(
 	if contents != nil {
 		return contents.VisitLater(ctx, s.End.Index, visit)
 	}
-	if s.o.Until == (Point{}) {
+	if s.opts.Until.isEndOfLog() {
 		// The log was not cut, so there are no later entries.
 		return true, nil
 	}
@@ -201,7 +204,7 @@ func (s *Source) appendExtraRecords(log *storage.Log) error {
 	if err != nil {
 		return err
 	}
-	body := batch.Append(nil, s.ExtraRecords.Records, s.o.Now().UnixMilli())
+	body := batch.Append(nil, s.ExtraRecords.Records, s.opts.Now().UnixMilli())
 	// An entry begins with a table of contents, which has one row for each batch.
 	row := batch.Row{
 		Partition: t.Partitions[0],

@@ -29,6 +29,15 @@ const (
 	movingDir     = "new.moving" // the new log moves to the data directory
 )
 
+// noOldLog is passed to [Swap] as oldDir if the data directory has no log to set aside.
+const noOldLog = ""
+
+// The modes of vfs.FS.Lock.
+const (
+	sharedLock    = true
+	exclusiveLock = false
+)
+
 // logFile matches the names of the files of a log: see storage/FORMAT.md.
 var logFile = regexp.MustCompile(`^(state|\d{20}\.\w+|segment-\d+\.tmp)$`)
 
@@ -57,17 +66,19 @@ func Swap(fsys vfs.FS, dir, oldDir string, build func(dir string) error) error {
 	if err := fsys.MkdirAll(dir); err != nil {
 		return err
 	}
-	lock, err := fsys.Lock(filepath.Join(dir, lockFile), false)
+	lock, err := fsys.Lock(filepath.Join(dir, lockFile), exclusiveLock)
 	if err != nil {
 		return err
 	}
 	defer lock.Close() // it has no data
 	// The new log is built in a subdirectory, which is then renamed. After a crash, the name tells Resume what is left
-	// to do: with waitingPrefix, the old log must still move out; with movingDir, the new files only have to move in.
-	next := waitingPrefix + filepath.Base(oldDir)
-	if oldDir == "" {
-		next, err = movingDir, CheckVacant(fsys, dir)
+	// to do.
+	var builtDir string
+	if oldDir == noOldLog {
+		builtDir = movingDir // the new files only have to move in
+		err = CheckVacant(fsys, dir)
 	} else {
+		builtDir = waitingPrefix + filepath.Base(oldDir) // the old log must move out first
 		err = checkFinished(fsys, dir)
 	}
 	if err != nil {
@@ -76,10 +87,10 @@ func Swap(fsys vfs.FS, dir, oldDir string, build func(dir string) error) error {
 	if err := prepare(fsys, filepath.Join(dir, buildingDir), build); err != nil {
 		return err
 	}
-	if err := fsys.Rename(filepath.Join(dir, buildingDir), filepath.Join(dir, next)); err != nil {
+	if err := fsys.Rename(filepath.Join(dir, buildingDir), filepath.Join(dir, builtDir)); err != nil {
 		return err
 	}
-	return finish(fsys, dir, next)
+	return finish(fsys, dir, builtDir)
 }
 
 // prepare creates or empties buildDir, and calls build to write a new log there. If that fails, the empty directory
@@ -111,10 +122,11 @@ func Resume(fsys vfs.FS, dir string) (finished bool, err error) {
 	if errors.Is(err, fs.ErrNotExist) {
 		return false, nil
 	}
-	if err != nil || findBuiltLogDir(names) == "" && !slices.Contains(names, buildingDir) {
+	interrupted := findBuiltLogDir(names) != "" || slices.Contains(names, buildingDir)
+	if err != nil || !interrupted {
 		return false, err
 	}
-	lock, err := fsys.Lock(filepath.Join(dir, lockFile), false)
+	lock, err := fsys.Lock(filepath.Join(dir, lockFile), exclusiveLock)
 	if err != nil {
 		return false, err
 	}
@@ -123,7 +135,7 @@ func Resume(fsys vfs.FS, dir string) (finished bool, err error) {
 	if names, err = fsys.List(dir); err != nil {
 		return false, err
 	}
-	part := filepath.Join(dir, buildingDir)
+	buildDir := filepath.Join(dir, buildingDir)
 	switch complete := findBuiltLogDir(names); {
 	case complete != "":
 		return true, finish(fsys, dir, complete)
@@ -131,12 +143,12 @@ func Resume(fsys vfs.FS, dir string) (finished bool, err error) {
 		return false, nil
 	case !slices.ContainsFunc(names, logFile.MatchString):
 		return false, fmt.Errorf("%s: %w: run it again, or delete %s to start with an empty log",
-			dir, ErrInterrupted, part)
+			dir, ErrInterrupted, buildDir)
 	}
-	if err := removeFiles(fsys, part); err != nil {
+	if err := removeFiles(fsys, buildDir); err != nil {
 		return false, err
 	}
-	return false, removeEmpty(fsys, part)
+	return false, removeEmpty(fsys, buildDir)
 }
 
 // findBuiltLogDir searches the listing of a data directory for a subdirectory in which [Swap] has left a fully built

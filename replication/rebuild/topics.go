@@ -16,6 +16,9 @@ type Topic struct {
 	Records    uint64 // offsets between the log start and end offsets, including compacted ones
 }
 
+// allTopics returns every topic in the cluster metadata c, sorted by name.
+func allTopics(c *catalog.Catalog) []catalog.Topic { return c.Reader().List("", math.MaxInt) }
+
 // Topics returns the topics at the end of the log, sorted by name. If no cluster can be built from the log, the error
 // wraps ErrDamaged or ErrIncomplete.
 func (s *Source) Topics() ([]Topic, error) {
@@ -23,7 +26,7 @@ func (s *Source) Topics() ([]Topic, error) {
 		return nil, err
 	}
 	var topics []Topic
-	for _, t := range s.catalog.Reader().List("", math.MaxInt) {
+	for _, t := range allTopics(s.catalog) {
 		topic := Topic{Name: t.Name, Partitions: len(t.Partitions)}
 		for _, n := range t.Partitions {
 			u, err := s.catalog.Reader().Usage(n)
@@ -63,7 +66,8 @@ func (s *Source) noteMarker(m catalog.Marker, key []byte) {
 func (s *Source) Objects(listings ...repository.TieredSizes) (count int, bytes int64, absent []error) {
 	all, _ := s.catalog.Reader().Objects().AllLive() // can fail only on a running node
 	for _, objects := range all {
-		count, bytes = count+len(objects), bytes+objects.Bytes()
+		count += len(objects)
+		bytes += objects.Bytes()
 		for i := range objects {
 			var err error
 			for _, listed := range listings {
@@ -81,7 +85,7 @@ func (s *Source) Objects(listings ...repository.TieredSizes) (count int, bytes i
 
 // Importing returns the topics whose import is not finished in the new log.
 func (s *Source) Importing() (names []string) {
-	for _, t := range s.catalog.Reader().List("", math.MaxInt) {
+	for _, t := range allTopics(s.catalog) {
 		if _, importing := s.catalog.Reader().ImportSource(t.Name); importing {
 			names = append(names, t.Name)
 		}

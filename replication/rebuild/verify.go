@@ -67,13 +67,24 @@ func (n neededObjects) addLive(s *Source) {
 	}
 }
 
+// labelUnusedBy extends the descriptions of the tiered objects that the newest log in a backup no longer uses. An error
+// about such an object then tells the operator that the latest state is not affected.
+func (n neededObjects) labelUnusedBy(newest *Source) {
+	used := neededObjects{}
+	used.addLive(newest)
+	for object, description := range n {
+		n[object] = cmp.Or(used[object], description+", which only a restore to an earlier point needs")
+	}
+}
+
 // Log verifies the tiered objects of a log that [Open] has read. The error wraps [ErrNoBucket], or is one of
 // [Source.Topics] or of a bucket.
 func (v *Verifier) Log(ctx context.Context, s *Source) (*Verdict, error) {
 	if err := s.checkUsable(); err != nil {
 		return nil, err
 	}
-	verdict, needed := &Verdict{Newest: s, Bucket: v.Bucket}, neededObjects{}
+	verdict := &Verdict{Newest: s, Bucket: v.Bucket}
+	needed := neededObjects{}
 	needed.addLive(s)
 	return verdict, v.checkObjects(ctx, verdict, needed)
 }
@@ -114,10 +125,12 @@ func (v *Verifier) verifyOnce(ctx context.Context, b bucket.Bucket, base string)
 	}
 	verdict := &Verdict{Bucket: v.Bucket}
 	// A cluster that uploads its own backup keeps its tiered objects in the same bucket.
-	if v.Bucket == nil && c.Owner() != 0 {
+	uploadedByCluster := c.Owner() != 0
+	if v.Bucket == nil && uploadedByCluster {
 		verdict.Bucket = b
 	}
-	if base == "" {
+	verifyAll := base == ""
+	if verifyAll {
 		if verdict.Problems, err = c.Verify(ctx, v.Transfer); err != nil {
 			return nil, err
 		}
@@ -126,7 +139,7 @@ func (v *Verifier) verifyOnce(ctx context.Context, b bucket.Bucket, base string)
 	if err != nil {
 		return nil, err
 	}
-	if err := v.checkObjects(ctx, verdict, needed); err != nil || base != "" {
+	if err := v.checkObjects(ctx, verdict, needed); err != nil || !verifyAll {
 		return verdict, err
 	}
 	// Check the remaining tiered objects too. The running cluster may need them, although the log entries that add them
@@ -146,9 +159,8 @@ func (v *Verifier) verifyOnce(ctx context.Context, b bucket.Bucket, base string)
 func (v *Verifier) readLogs(
 	ctx context.Context, verdict *Verdict, c *repository.Contents, base string,
 ) (neededObjects, error) {
-	needed, live := neededObjects{}, neededObjects{}
-	// First replay what a restore to the latest point would read. verdict.recordIfDamage records damage, and returns
-	// other errors.
+	needed := neededObjects{}
+	// First replay what a restore to the latest point would read.
 	newest, err := c.Plan(repository.Point{BaseBackup: base})
 	if err == nil {
 		verdict.Bytes = newest.Size()
@@ -157,26 +169,23 @@ func (v *Verifier) readLogs(
 	if err := verdict.recordIfDamage(err); err != nil {
 		return nil, err
 	}
-	// Now replay the older ranges, each an unbroken stretch of the log that can be restored. Skip that for backups made
-	// by zue-client (verdict.Bucket is nil), unless they may refer to tiered objects. Each of these backups is a range
-	// of its own, and they share most segments, so the same data would be read many times.
-	readRanges := base == "" && (verdict.Bucket != nil || verdict.Newest == nil || verdict.Newest.mayHaveTieredObjects())
+	// Now replay the older ranges, each an unbroken stretch of the log that can be restored. That can read the same
+	// segments many times, so do it only if there may be tiered objects to find.
+	replayOlder := base == "" && verdict.mayUseTieredStorage()
 	for _, r := range c.Ranges() {
-		if !readRanges || verdict.Newest != nil && r.BaseBackups[0] == newest.BaseBackup {
-			continue
+		if !replayOlder {
+			break
+		}
+		if verdict.Newest != nil && r.BaseBackups[0] == newest.BaseBackup {
+			continue // replayed above
 		}
 		_, err := v.readLog(ctx, c.PlanRange(r), needed)
 		if err := verdict.recordIfDamage(err); err != nil {
 			return nil, err
 		}
 	}
-	if verdict.Newest == nil {
-		return needed, nil
-	}
-	// The map's values describe the objects for error messages. Point out those that the newest log does not use.
-	live.addLive(verdict.Newest)
-	for o := range needed {
-		needed[o] = cmp.Or(live[o], needed[o]+", which only a restore to an earlier point needs")
+	if verdict.Newest != nil {
+		needed.labelUnusedBy(verdict.Newest)
 	}
 	return needed, nil
 }
@@ -184,18 +193,24 @@ func (v *Verifier) readLogs(
 // readLog verifies that the backup objects in plan form a valid log. It also finds the tiered objects that a restore to
 // any point after the base backup requires, and adds them to neededSet.
 func (v *Verifier) readLog(ctx context.Context, plan *repository.Plan, neededSet neededObjects) (*Source, error) {
-	// Inspect replays the log, and collects needed objects in own. They go into neededSet only if the log is valid.
-	own := neededObjects{}
-	s, err := Inspect(ctx, plan, Options{Progress: v.Transfer.Progress, neededObjects: own})
+	// The objects that the replay collects count only if the log turns out to be valid.
+	collected := neededObjects{}
+	s, err := Inspect(ctx, plan, Options{Progress: v.Transfer.Progress, neededObjects: collected})
 	if err != nil {
 		return nil, err
 	}
 	if err := cmp.Or(s.checkUsable(), s.checkEnd()); err != nil {
 		return nil, err
 	}
-	own.addLive(s) // the objects that consumers can still read at the end of the log
-	maps.Copy(neededSet, own)
+	collected.addLive(s) // the objects that consumers can still read at the end of the log
+	maps.Copy(neededSet, collected)
 	return s, nil
+}
+
+// mayUseTieredStorage reports whether the backup that is being verified may refer to tiered objects. It is false only
+// if no bucket for them is known, and the newest log is readable and shows no sign of them.
+func (v *Verdict) mayUseTieredStorage() bool {
+	return v.Bucket != nil || v.Newest == nil || v.Newest.mayHaveTieredObjects()
 }
 
 // recordIfDamage adds err to v.Problems, once, and returns nil if err says that the backup is damaged or incomplete.

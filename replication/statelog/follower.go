@@ -55,18 +55,22 @@ func (f *Follower) Version() (uint64, error) {
 	return u.End + 1, err
 }
 
+// endOffsetAt returns a topic's end offset at a [Follower.Version]. A version is the end offset plus 1, or 0 if the
+// topic does not exist, which counts as empty.
+func endOffsetAt(version uint64) uint64 { return max(version, 1) - 1 }
+
 // CatchUp applies the topic's new committed records from the local log, and returns the resulting [Follower.Version].
 // It reports damaged entries to the node for repair.
 func (f *Follower) CatchUp(ctx context.Context) (version uint64, err error) {
 	f.reading.Lock()
 	defer f.reading.Unlock()
-	// The version is the topic's end offset plus 1, or 0 if the topic does not exist.
 	version, err = f.Version()
-	if err != nil || version == 0 {
+	if err != nil || version == 0 { // 0: the topic does not exist
 		return 0, err
 	}
-	// Read from f.nextOffset to the end offset. Unreserved means that the read has no memory limit.
-	for r, err := range f.node.Partitions().Records(ctx, f.partition.Load(), f.nextOffset, version-1, partition.Unreserved) {
+	end := endOffsetAt(version)
+	// Unreserved means that the read has no memory limit.
+	for r, err := range f.node.Partitions().Records(ctx, f.partition.Load(), f.nextOffset, end, partition.Unreserved) {
 		if damage := storage.DamageIn(err); damage != nil {
 			f.node.Damaged(damage)
 		}
@@ -78,7 +82,7 @@ func (f *Follower) CatchUp(ctx context.Context) (version uint64, err error) {
 		}
 		f.nextOffset = r.Offset + 1
 	}
-	f.nextOffset = max(f.nextOffset, version-1)
+	f.nextOffset = max(f.nextOffset, end)
 	return version, nil
 }
 
@@ -106,8 +110,7 @@ func (f *Follower) Write(
 		return err
 	}
 	body := batch.Append(nil, records, time.Now().UnixMilli())
-	// A version is the topic's end offset plus 1, or 0 if there was no topic.
-	end := max(version, 1) - 1
+	end := endOffsetAt(version)
 	to := core.Batch{Partition: number, Checksum: batch.Checksum(body), Conditional: true, ExpectedEnd: end}
 	a := core.NewAppend([]core.Batch{to}, body)
 	return f.node.Append(ctx, &a)

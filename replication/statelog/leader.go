@@ -88,7 +88,8 @@ func (c *Change) BuildAppend(partition uint32, expectedEnd uint64, now int64) *c
 	}
 	bodies := [][]byte{own}
 	for _, b := range c.Batches {
-		rows, bodies = append(rows, core.Batch{Partition: b.Partition, Checksum: b.Checksum}), append(bodies, b.Body)
+		rows = append(rows, core.Batch{Partition: b.Partition, Checksum: b.Checksum})
+		bodies = append(bodies, b.Body)
 	}
 	a := core.NewAppend(rows, bodies...)
 	if planted.Bug("batches without their change") { // a deliberate bug, only in test builds: the append is not atomic
@@ -198,21 +199,22 @@ func (l *Leader[M]) Load(done func(error)) {
 	}
 	// A deliberate bug, only in test builds.
 	if planted.Bug("load without barrier") {
-		l.replayTopic(term, nil)
+		l.replayTopic(term)
 		return
 	}
 	// Read the topic only when all proposed entries are committed, including those of appends that have timed out.
-	l.node.Drain(func(err error) { l.replayTopic(term, err) })
+	l.node.Drain(func(err error) {
+		if err != nil {
+			l.finishLoad(nil, err)
+			return
+		}
+		l.replayTopic(term)
+	})
 }
 
-// replayTopic replays the topic into a new state machine. drainErr is the result of waiting for earlier appends to
-// commit; if it is not nil, the load fails. If the term ends during the replay, the machine may be missing records.
-// That is harmless, because a machine is used only in its own term.
-func (l *Leader[M]) replayTopic(term uint64, drainErr error) {
-	if drainErr != nil {
-		l.finishLoad(nil, drainErr)
-		return
-	}
+// replayTopic replays the topic into a new state machine. If the term ends during the replay, the machine may be
+// missing records. That is harmless, because a machine is used only in its own term.
+func (l *Leader[M]) replayTopic(term uint64) {
 	m := l.newMachine()
 	l.node.Read(m.Apply, func(end uint64, err error) {
 		// The new machine has no append to wait for, so lastAppend starts out as finished.
@@ -260,21 +262,33 @@ func (l *Leader[M]) Read(look func(m M, now time.Time), done func(error)) error 
 
 // Write changes the state machine. The callback decide inspects the machine and returns a change, which Write applies
 // in memory and starts to append to the topic. If Write returns an error, it has not called decide.
-func (l *Leader[M]) Write(decide func(m M, now time.Time) Change) error { return l.write(decide, nil) }
+func (l *Leader[M]) Write(decide func(m M, now time.Time) Change) error {
+	return l.write(decide, failIfDiskFull)
+}
 
 // Force applies and appends the change that decide returns, like [Leader.Write], but even if the disk is full, so that
 // transactions can still end. The change must contain only Control records. Such changes must be rare, because they
 // use up the disk's last free space.
 func (l *Leader[M]) Force(decide func(m M, now time.Time) Change) error {
-	return l.write(decide, core.ErrDiskFull)
+	return l.write(decide, evenIfDiskFull)
 }
 
+// writeMode says whether a change to a state machine is attempted while the disk is full.
+type writeMode uint8
+
+// Most changes fail on a full disk. A few, such as the end of a transaction, may use its last free space.
+const (
+	failIfDiskFull writeMode = iota
+	evenIfDiskFull
+)
+
 // write applies and appends the change that decide returns. If the node is known to refuse appends, write returns that
-// error without calling decide. ignoredErr, unless it is nil, is a refusal that does not stop the write, such as
-// core.ErrDiskFull.
-func (l *Leader[M]) write(decide func(m M, now time.Time) Change, ignoredErr error) error {
+// error without calling decide.
+func (l *Leader[M]) write(decide func(m M, now time.Time) Change, mode writeMode) error {
 	return l.Peek(func(m M, now time.Time) error {
-		if err := l.node.Refusal(); err != nil && !errors.Is(err, ignoredErr) {
+		err := l.node.Refusal()
+		exempt := mode == evenIfDiskFull && errors.Is(err, core.ErrDiskFull)
+		if err != nil && !exempt {
 			return err
 		}
 		l.submit(l.current, decide(m, now))
@@ -290,8 +304,8 @@ func (l *Leader[M]) submit(i *instance[M], c Change) {
 		l.confirmRead(i, c.Responses)
 		return
 	}
-	o := &appendFuture{waiting: c.Responses}
-	i.lastAppend = o
+	future := &appendFuture{waiting: c.Responses}
+	i.lastAppend = future
 	l.appendsInFlight.Add(1)
 	done := func(err error) {
 		// An earlier append may have timed out, which invalidates (drops) the machine. Then report an error even if
@@ -304,32 +318,39 @@ func (l *Leader[M]) submit(i *instance[M], c Change) {
 			i.dropped.Store(true)
 		}
 		l.appendsInFlight.Add(-1)
-		o.set(err)
+		future.set(err)
 	}
-	end := i.endOffset
+	expectedEnd := i.endOffset
+	if err := i.apply(&c); err != nil {
+		done(err)
+		return
+	}
+	l.node.Append(i.term, expectedEnd, c, done)
+}
+
+// apply gives the records of a change the offsets that they will have in the topic, and applies them to the machine.
+func (i *instance[M]) apply(c *Change) error {
 	for _, records := range [][]storage.Record{c.Records, c.Control} {
 		for k := range records {
 			records[k].Offset = i.endOffset
 			i.endOffset++
 			if err := i.machine.Apply(&records[k]); err != nil {
-				done(err)
-				return
+				return err
 			}
 		}
 	}
-	l.node.Append(i.term, end, c, done)
+	return nil
 }
 
 // confirmRead completes a read-only operation on state machine i. The operation may have seen uncommitted changes, or
 // the stale state of a deposed leader. So confirmRead calls responses only when the machine's earlier changes are
-// committed, and a majority has confirmed that this node still leads. (planted.Bug is true only in tests that inject a
-// bug.)
+// committed, and a majority has confirmed that this node still leads.
 func (l *Leader[M]) confirmRead(i *instance[M], responses []func(error)) {
 	if len(responses) == 0 {
 		return
 	}
-	last := i.lastAppend // the result of the machine's newest append, which may still be pending
-	if planted.Bug("read before commit") {
+	last := i.lastAppend                   // the result of the machine's newest append, which may still be pending
+	if planted.Bug("read before commit") { // a deliberate bug, only in test builds
 		last = &appendFuture{known: true}
 	}
 	confirmed := func(err error) {
@@ -337,7 +358,7 @@ func (l *Leader[M]) confirmRead(i *instance[M], responses []func(error)) {
 			err = errDropped
 		}
 		for _, respond := range responses {
-			last.await(func(failed error) { respond(cmp.Or(err, failed)) })
+			last.await(func(appendErr error) { respond(cmp.Or(err, appendErr)) })
 		}
 	}
 	if planted.Bug("read without barrier") {

@@ -69,7 +69,7 @@ func (r *Runner[M]) Wait() { r.node.tasks.Wait() }
 func (r *Runner[M]) tick() {
 	for r.node.Sleep(r.node.ctx, TickInterval) == nil {
 		// Call the machine's Tick, and append the change that it returns. After an error, the next tick tries again.
-		_ = r.admit(M.Tick, nil)
+		_ = r.admit(M.Tick, failIfDiskFull)
 	}
 }
 
@@ -111,25 +111,22 @@ func (r *Runner[M]) Read(ctx context.Context, look func(m M, now time.Time) erro
 // Write calls decide with the state machine, and applies and appends the change that decide returns. It waits until
 // that change and all earlier ones are committed.
 func (r *Runner[M]) Write(ctx context.Context, decide func(m M, now time.Time) (Change, error)) error {
-	return r.write(ctx, nil, decide)
+	return r.write(ctx, failIfDiskFull, decide)
 }
 
 // Force applies and commits the change that decide returns, like [Runner.Write], but even if the disk is full, so that
 // transactions can still end. The change must contain only Control records. Such changes must be rare, because they
 // use up the disk's last free space.
 func (r *Runner[M]) Force(ctx context.Context, decide func(m M, now time.Time) (Change, error)) error {
-	return r.write(ctx, core.ErrDiskFull, decide)
+	return r.write(ctx, evenIfDiskFull, decide)
 }
 
-// write applies the change that decide returns, and waits until it is committed. It fails early if the node is refusing
-// appends, unless the reason is ignoredErr, such as core.ErrDiskFull.
-func (r *Runner[M]) write(
-	ctx context.Context, ignoredErr error, decide func(m M, now time.Time) (Change, error),
-) error {
-	var refused error
+// write applies the change that decide returns, and waits until it is committed.
+func (r *Runner[M]) write(ctx context.Context, mode writeMode, decide func(m M, now time.Time) (Change, error)) error {
+	var decideErr error
 	done := make(result, 1)
-	err := r.begin(ctx, ignoredErr, func(m M, now time.Time) (c Change) {
-		c, refused = decide(m, now)
+	err := r.begin(ctx, mode, func(m M, now time.Time) (c Change) {
+		c, decideErr = decide(m, now)
 		c.Responses = append(c.Responses, done.set)
 		return c
 	})
@@ -137,31 +134,30 @@ func (r *Runner[M]) write(
 		return err
 	}
 	// Even decide's own error waits for the commit, because it may be based on uncommitted state.
-	return cmp.Or(r.node.Await(ctx, done), refused)
+	return cmp.Or(r.node.Await(ctx, done), decideErr)
 }
 
 // Begin calls decide with the state machine, applies the returned change in memory, and starts to append it to the log.
 // Unlike [Runner.Write], it does not wait for the commit. If it returns an error, it has not called decide.
 func (r *Runner[M]) Begin(ctx context.Context, decide func(m M, now time.Time) Change) error {
-	return r.begin(ctx, nil, decide)
+	return r.begin(ctx, failIfDiskFull, decide)
 }
 
 // begin loads the state machine, creates its topic if necessary, and submits decide's change without waiting for the
-// commit. It fails if the node is refusing appends, unless the reason is ignoredErr, such as core.ErrDiskFull.
-func (r *Runner[M]) begin(ctx context.Context, ignoredErr error, decide func(m M, now time.Time) Change) error {
+// commit.
+func (r *Runner[M]) begin(ctx context.Context, mode writeMode, decide func(m M, now time.Time) Change) error {
 	if err := r.Load(ctx); err != nil {
 		return err
 	}
 	if _, err := createTopic(ctx, r.node.Replica, r.node.topic); err != nil {
 		return err
 	}
-	return r.admit(decide, ignoredErr)
+	return r.admit(decide, mode)
 }
 
 // admit applies backpressure: it waits until fewer than maxInFlightBytes bytes are being appended. It then calls
-// decide, and appends the change that decide returns. It fails if the node is refusing appends. A caller can exempt one
-// reason for that by passing it as ignoredErr, for example core.ErrDiskFull.
-func (r *Runner[M]) admit(decide func(m M, now time.Time) Change, ignoredErr error) error {
+// decide, and appends the change that decide returns.
+func (r *Runner[M]) admit(decide func(m M, now time.Time) Change, mode writeMode) error {
 	// In the simulator, other tasks may run here.
 	r.node.Yield()
 	r.admitting.Lock()
@@ -169,7 +165,7 @@ func (r *Runner[M]) admit(decide func(m M, now time.Time) Change, ignoredErr err
 	for r.node.inFlightBytes.Load() >= maxInFlightBytes {
 		<-r.node.freed // each append ends, at the latest with the node's timeout
 	}
-	return r.leader.write(decide, ignoredErr)
+	return r.leader.write(decide, mode)
 }
 
 // result passes one error from a callback to a waiting goroutine. It must have a buffer of 1, so that set never blocks.
@@ -186,7 +182,7 @@ type topicNode struct {
 	logger        *slog.Logger
 	tasks         sync.WaitGroup
 	inFlightBytes atomic.Int64  // bytes in unfinished appends
-	freed         chan struct{} // gets a token when an append ends, to wake a writer that waits for inFlightBytes to fall
+	freed         chan struct{} // gets a token when inFlightBytes falls, to wake a waiting writer
 }
 
 // ReadIndex implements [Node]. It calls done, from a new task, when this node has all records committed so far.
@@ -208,8 +204,7 @@ func (n *topicNode) Read(apply func(*storage.Record) error, done func(end uint64
 		if err != nil {
 			n.logger.Warn("cannot load the state in a topic", "topic", n.topic, "err", err)
 		}
-		// The version is the end offset plus 1, or 0 if the topic does not exist.
-		done(max(version, 1)-1, err)
+		done(endOffsetAt(version), err)
 	})
 }
 
@@ -221,7 +216,8 @@ func (n *topicNode) Append(term, end uint64, c Change, done func(error)) {
 		done(core.ErrNotLeader)
 		return
 	}
-	size, next := int64(batch.Size(c.Records, 0)+batch.Size(c.Control, 0)), gather.NextWhenDone
+	size := int64(batch.Size(c.Records, 0) + batch.Size(c.Control, 0))
+	next := gather.NextWhenDone
 	if c.MoreFollows {
 		// The caller is about to append more, so let the log entry wait briefly for that.
 		next = gather.NextAtOnce

@@ -33,22 +33,28 @@ const (
 var (
 	// ErrWrongBucket means that the bucket does not contain the claim (ownership marker) that the cluster wrote last,
 	// for example because a network share is not mounted. Uploads resume by themselves when the claim is back.
-	ErrWrongBucket = errors.New("it is not the bucket that this cluster has used, or the nodes see different buckets: check that it is mounted, " +
-		`and the same on all nodes; to move to it, name the old one in --former-bucket; if the old one is lost, run "zue-client cluster claim-bucket"`)
+	ErrWrongBucket = errors.New("it is not the bucket that this cluster has used, " +
+		"or the nodes see different buckets: check that it is mounted, and the same on all nodes; " +
+		"to move to it, name the old one in --former-bucket; " +
+		`if the old one is lost, run "zue-client cluster claim-bucket"`)
 	// ErrConflict means that a diverged copy of this cluster, such as a cloned data directory, uses the same bucket.
 	// Uploads stop until an operator resolves the conflict with [Uploader.Claim].
 	ErrConflict = errors.New("conflict")
 
 	// errBucketAlsoClaimed is the milder conflict: a copy of this cluster has put its ownership marker next to ours,
 	// but has uploaded no data. The backup is still ours, so this cluster can keep the bucket prefix.
-	errBucketAlsoClaimed = fmt.Errorf("%w: two servers use this prefix, because a copy of a data directory was started with the same --bucket; nothing is deleted: "+
-		`stop the other server or give it a new prefix, and then run "zue-client cluster claim-bucket" on this one`, ErrConflict)
+	errBucketAlsoClaimed = fmt.Errorf("%w: two servers use this prefix, "+
+		"because a copy of a data directory was started with the same --bucket; nothing is deleted: "+
+		`stop the other server or give it a new prefix, and then run "zue-client cluster claim-bucket" on this one`,
+		ErrConflict)
 	// errBucketTakenOver is the worse conflict: a copy of this cluster has replaced our ownership marker, or has
 	// uploaded its own log. The backup now belongs to that copy, so this cluster needs a new bucket prefix.
-	errBucketTakenOver = fmt.Errorf("%w: two servers use this prefix, or this disk was rolled back: the bucket has another history of this cluster, "+
+	errBucketTakenOver = fmt.Errorf("%w: two servers use this prefix, or this disk was rolled back: "+
+		"the bucket has another history of this cluster, "+
 		"with records and changes of users that this server may not have; nothing is deleted: "+
-		`to keep the bucket's history, stop this server, and use the other one or "zue-server restore"; to keep this server's history, `+
-		`restart it with a new prefix in --bucket and this one in --former-bucket, and run "zue-client cluster claim-bucket"`, ErrConflict)
+		`to keep the bucket's history, stop this server, and use the other one or "zue-server restore"; `+
+		"to keep this server's history, restart it with a new prefix in --bucket and this one in --former-bucket, "+
+		`and run "zue-client cluster claim-bucket"`, ErrConflict)
 	// errUnresolved means that the log has recorded a conflict, and the bucket now has no claims at all. Only the
 	// operator knows whether it is a new prefix or an unmounted share.
 	errUnresolved = fmt.Errorf("%w: two servers have used the previous prefix, and this one is empty: "+
@@ -86,6 +92,11 @@ type claimListing struct {
 // unmounted network share, to which nothing must be written.
 func (l *claimListing) empty() bool { return len(l.ours)+len(l.foreign) == 0 }
 
+// hasOwnClaimAfter reports whether the bucket has an ownership marker of this cluster that is newer than claim.
+func (l *claimListing) hasOwnClaimAfter(claim repository.Claim) bool {
+	return slices.ContainsFunc(l.ours, func(c repository.Claim) bool { return c.Serial > claim.Serial })
+}
+
 // err returns the reason why the claims (ownership markers) in the bucket forbid using it. It returns nil if the bucket
 // is ours or still unused.
 func (l *claimListing) err() error {
@@ -103,45 +114,45 @@ func (l *claimListing) err() error {
 }
 
 // bucketState returns what the log records about the ownership of the bucket.
-func (u *Uploader) bucketState() catalog.BucketState { return u.o.Node.Catalog().BucketState() }
+func (u *Uploader) bucketState() catalog.BucketState { return u.opts.Node.Catalog().BucketState() }
 
 // listClaims lists the claims (ownership markers) in the bucket and compares them with the log. If they indicate a
 // conflict or a wrong bucket, it confirms that this node is still the leader, because a legitimate successor's claims
 // would look the same.
-func (u *Uploader) listClaims(ctx context.Context, t leaderIdentity) (claimListing, error) {
+func (u *Uploader) listClaims(ctx context.Context, leader leaderIdentity) (claimListing, error) {
 	before := u.bucketState()
-	claims, err := repository.ListClaims(ctx, u.o.Bucket, t.cluster)
+	claims, err := repository.ListClaims(ctx, u.opts.Bucket, leader.cluster)
 	if err != nil {
 		return claimListing{}, err
 	}
 	after := u.bucketState() // another goroutine may have renewed the claim during the request
-	var l claimListing
+	var listing claimListing
 	for _, claim := range claims {
 		if !after.Knows(claim) {
-			l.foreign = append(l.foreign, claim)
+			listing.foreign = append(listing.foreign, claim)
 			continue
 		}
-		l.ours = append(l.ours, claim)
+		listing.ours = append(listing.ours, claim)
 		// Accept any claim that was the current one at some time during the request.
 		if before.Current.Serial <= claim.Serial && claim.Serial <= after.Current.Serial {
-			l.hasCurrent = true
+			listing.hasCurrent = true
 		}
 	}
-	l.currentMissing = before.Used() && !l.hasCurrent
+	listing.currentMissing = before.Used() && !listing.hasCurrent
 	if planted.Bug("unknown claim ignored") { // a deliberate bug, only in test builds
-		l.foreign = nil
+		listing.foreign = nil
 	}
-	if l.err() != nil {
-		return l, u.confirmLeadership(ctx, t.term)
+	if listing.err() != nil {
+		return listing, u.confirmLeadership(ctx, leader.term)
 	}
-	return l, nil
+	return listing, nil
 }
 
-// checkClaims verifies that this is the right bucket, and that no clone of the cluster writes to it. To do so, it lists
-// the claims: the marker objects that each leader writes to its bucket. If the check fails, it returns an error and
-// suspends all work in the leader's term t, until [Uploader.Ship] has examined the bucket again.
-func (u *Uploader) checkClaims(ctx context.Context, t leaderIdentity) error {
-	l, err := u.listClaims(ctx, t)
+// checkBucketOwnership verifies that this is the right bucket, and that no clone of the cluster writes to it. To do so,
+// it lists the claims: the marker objects that each leader writes to its bucket. If the check fails, it returns an
+// error and suspends all work on the bucket, until [Uploader.Ship] has examined it again.
+func (u *Uploader) checkBucketOwnership(ctx context.Context, leader leaderIdentity) error {
+	listing, err := u.listClaims(ctx, leader)
 	if err != nil {
 		return err
 	}
@@ -150,23 +161,23 @@ func (u *Uploader) checkClaims(ctx context.Context, t leaderIdentity) error {
 	}
 	// A clean listing is not enough. While the caller was working, the log may have recorded a conflict with a clone,
 	// and an operator may then have deleted the clone's claims. So check the log too.
-	if err := cmp.Or(l.err(), conflictErrors[u.bucketState().Conflict]); err != nil {
-		u.suspend(t.term)
+	if err := cmp.Or(listing.err(), conflictErrors[u.bucketState().Conflict]); err != nil {
+		u.suspend(leader.term)
 		return err
 	}
-	u.updateInTerm(t.term, func(p *progress) { p.ownerCheckedAt = u.o.Now() })
+	u.updateInTerm(leader.term, func(p *progress) { p.ownerCheckedAt = u.opts.Now() })
 	return nil
 }
 
-// checkCurrentClaim verifies that our own claim (ownership marker) is still in the bucket, which is cheaper than
+// checkBucketStillClaimed verifies that our own claim (ownership marker) is still in the bucket, which is cheaper than
 // listing all claims. It detects a wrong bucket and a takeover by a copy of the cluster, but not a copy that has only
 // added its claim next to ours.
-func (u *Uploader) checkCurrentClaim(ctx context.Context, t leaderIdentity) error {
-	found, err := repository.Exists(ctx, u.o.Bucket, u.bucketState().Current.Key(t.cluster))
+func (u *Uploader) checkBucketStillClaimed(ctx context.Context, leader leaderIdentity) error {
+	found, err := repository.Exists(ctx, u.opts.Bucket, u.bucketState().Current.Key(leader.cluster))
 	if found || err != nil {
 		return err
 	}
-	return u.checkClaims(ctx, t)
+	return u.checkBucketOwnership(ctx, leader)
 }
 
 // suspend pauses all uploads and deletions, unless the given Raft term is already over. They continue when
@@ -175,58 +186,58 @@ func (u *Uploader) suspend(term uint64) {
 	u.updateInTerm(term, func(p *progress) { p.ownsBucket = false })
 }
 
-// commitBucketState durably commits s, the record of who owns the bucket, to the Raft log. s must be a modified copy of
-// the latest such record. commitBucketState increments its version. It fails unless this node still leads in the term
-// t.term.
-func (u *Uploader) commitBucketState(ctx context.Context, t leaderIdentity, s *catalog.BucketState) error {
-	s.Version++
-	if err := u.o.Node.Append(ctx, core.NewControl(catalog.SetBucketState(*s, t.term))); err != nil {
+// commitBucketState durably commits a new version of the record of who owns the bucket to the Raft log. state must be a
+// modified copy of the latest version. It fails if the leader's term is over.
+func (u *Uploader) commitBucketState(ctx context.Context, leader leaderIdentity, state *catalog.BucketState) error {
+	state.Version++
+	if err := u.opts.Node.Append(ctx, core.NewControl(catalog.SetBucketState(*state, leader.term))); err != nil {
 		return fmt.Errorf("append the claim of the bucket to the log: %w", err)
 	}
 	return u.syncLog()
 }
 
-// pruneAnnouncedClaims keeps s.Announced from growing forever. Each leader that uploads (a writer) puts marker objects,
-// called claims, into the bucket. s.Announced has each writer's last claim, so that the cluster can tell its own claims
-// from a stranger's. A writer stays in the list if it is recent, still has a claim in the bucket (l), or made the
-// current one.
-func pruneAnnouncedClaims(s *catalog.BucketState, l claimListing) {
+// pruneAnnouncedClaims keeps state.Announced from growing forever. Each leader marks the bucket with objects called
+// claims, and that list has each leader's last one, so that the cluster can tell its own claims from a stranger's. A
+// leader stays in the list if it is recent, still has a claim in the bucket, or made the current one.
+func pruneAnnouncedClaims(state *catalog.BucketState, listing claimListing) {
 	var kept []repository.Claim
-	for i, last := range s.Announced {
-		recent := len(s.Announced)-i <= rememberedWriters
-		listed := slices.ContainsFunc(l.ours, func(c repository.Claim) bool { return c.Writer == last.Writer })
-		if recent || listed || last.Writer == s.Current.Writer {
+	for i, last := range state.Announced {
+		recent := len(state.Announced)-i <= rememberedWriters
+		listed := slices.ContainsFunc(listing.ours, func(c repository.Claim) bool { return c.Writer == last.Writer })
+		if recent || listed || last.Writer == state.Current.Writer {
 			kept = append(kept, last)
 		}
 	}
-	s.Announced = kept
+	state.Announced = kept
 }
 
-// writeClaim writes a new claim, an object that marks the bucket as this leader's. First it announces the claim: it
-// adds it to s.Announced, and commits s to the log. In the opposite order, a crash could leave a claim that the log
-// does not know, which would look like that of a second writer.
-func (u *Uploader) writeClaim(ctx context.Context, t leaderIdentity, s *catalog.BucketState) (repository.Claim, error) {
+// writeClaim writes a new claim, an object that marks the bucket as this leader's. It announces the claim in the Raft
+// log first. In the opposite order, a crash could leave a claim that the log does not know, which would look like that
+// of a second writer.
+func (u *Uploader) writeClaim(
+	ctx context.Context, leader leaderIdentity, state *catalog.BucketState,
+) (claim repository.Claim, err error) {
 	// A claim's serial is the version of the state that announces it.
-	claim := repository.Claim{Writer: t.writerID, Serial: s.Version}
-	// If an earlier attempt announced this claim but failed to upload it, retry only the upload. Otherwise a bucket
-	// that rejects uploads would make the log grow with each attempt.
-	if slices.Contains(s.Announced, claim) {
-		if err := u.syncLog(); err != nil {
-			return claim, err
-		}
-		return claim, repository.WriteClaim(ctx, u.o.Bucket, t.cluster, claim)
+	claim = repository.Claim{Writer: leader.writerID, Serial: state.Version}
+	if slices.Contains(state.Announced, claim) {
+		// An earlier attempt announced the claim, but failed to upload it. Reuse it, or else a bucket that rejects
+		// uploads would make the log grow with each attempt.
+		err = u.syncLog()
+	} else {
+		claim.Serial = state.Version + 1 // the version that is about to be committed
+		state.Announced = replaceWritersClaim(state.Announced, claim)
+		err = u.commitBucketState(ctx, leader, state)
 	}
-	// commitBucketState will increment s.Version, so increment the serial to match. The new claim replaces this
-	// writer's earlier ones in s.Announced.
-	claim.Serial++
-	others := slices.DeleteFunc(slices.Clone(s.Announced), func(c repository.Claim) bool {
-		return c.Writer == t.writerID
-	})
-	s.Announced = append(others, claim)
-	if err := u.commitBucketState(ctx, t, s); err != nil {
+	if err != nil {
 		return claim, err
 	}
-	return claim, repository.WriteClaim(ctx, u.o.Bucket, t.cluster, claim)
+	return claim, repository.WriteClaim(ctx, u.opts.Bucket, leader.cluster, claim)
+}
+
+// replaceWritersClaim returns a copy of claims that ends with newest, and has no other claim of the same writer.
+func replaceWritersClaim(claims []repository.Claim, newest repository.Claim) []repository.Claim {
+	sameWriter := func(c repository.Claim) bool { return c.Writer == newest.Writer }
+	return append(slices.DeleteFunc(slices.Clone(claims), sameWriter), newest)
 }
 
 // claimRenewal holds the arguments of renewClaim, which replaces the cluster's ownership marker in the bucket.
@@ -239,64 +250,65 @@ type claimRenewal struct {
 // renewClaim replaces the cluster's claim, the object that marks the bucket as ours. It writes a new claim, and checks
 // that the bucket has no claims of others. Then it commits the new claim to the Raft log, which clears any recorded
 // conflict. It returns our earlier claims that are still in the bucket.
-func (u *Uploader) renewClaim(ctx context.Context, t leaderIdentity, r claimRenewal) (earlier []repository.Claim, err error) {
-	s := r.state
-	claim, err := u.writeClaim(ctx, t, &s)
+func (u *Uploader) renewClaim(
+	ctx context.Context, leader leaderIdentity, renewal claimRenewal,
+) (earlier []repository.Claim, err error) {
+	state := renewal.state
+	claim, err := u.writeClaim(ctx, leader, &state)
 	if err != nil {
 		return nil, err
 	}
-	l, err := u.listClaims(ctx, t)
+	listing, err := u.listClaims(ctx, leader)
 	if err != nil {
 		return nil, err
 	}
-	position := slices.Index(l.ours, claim)
+	position := slices.Index(listing.ours, claim)
 	// The new claim must be listed. So must the previous one, unless the cluster is adopting this bucket.
-	l.currentMissing = position < 0 || l.currentMissing && !r.newBucket
-	if err := l.err(); err != nil {
-		u.suspend(t.term)
+	newClaimMissing := position < 0
+	previousClaimLost := listing.currentMissing && !renewal.newBucket
+	listing.currentMissing = newClaimMissing || previousClaimLost
+	if err := listing.err(); err != nil {
+		u.suspend(leader.term)
 		return nil, err
 	}
-	s = catalog.BucketState{
-		Version:      s.Version,
-		Announced:    s.Announced,
+	state = catalog.BucketState{
+		Version:      state.Version,
+		Announced:    state.Announced,
 		Current:      claim,
-		Term:         t.term,
-		NewestObject: r.newestObject,
+		Term:         leader.term,
+		NewestObject: renewal.newestObject,
 	}
-	if err := u.commitBucketState(ctx, t, &s); err != nil {
+	if err := u.commitBucketState(ctx, leader, &state); err != nil {
 		return nil, err
 	}
-	return l.ours[:position], nil
+	return listing.ours[:position], nil
 }
 
-// saveConflict is called when a clone of this cluster turns out to write to the same bucket. It records that conflict
-// in the log, and returns the error for the most severe conflict so far.
-//
-// Each leader writes empty marker objects, called claims, to the bucket, and detects a clone by a claim that it does
-// not recognize. So saveConflict also writes a new claim, to make the clone notice the conflict too. t has this
-// leader's term and the id in its claims, and l lists the claims in the bucket.
-func (u *Uploader) saveConflict(ctx context.Context, t leaderIdentity, l claimListing, found catalog.Conflict) error {
-	s := u.bucketState()
-	saved := s.Conflict
-	s.Conflict = max(saved, found)
-	// Write a new claim, unless the bucket already has one that we wrote for this same conflict. If the conflict has
-	// got worse, write another: a clone that was made while an operator ran claim-bucket may recognize all our earlier
-	// claims. An empty bucket gets no claim, because it may be a network share that is not mounted.
-	unchanged := saved != catalog.NoConflict && saved == s.Conflict
-	afterCurrent := func(c repository.Claim) bool { return c.Serial > s.Current.Serial }
-	alreadyClaimed := unchanged && slices.ContainsFunc(l.ours, afterCurrent)
+// saveConflict records in the log that a clone of this cluster writes to the same bucket, and returns the error for the
+// most severe such conflict so far. It also warns the clone, by writing a claim (an ownership marker in the bucket)
+// that the clone does not recognize.
+func (u *Uploader) saveConflict(
+	ctx context.Context, leader leaderIdentity, claims claimListing, found catalog.Conflict,
+) error {
+	state := u.bucketState()
+	worsened := found > state.Conflict
+	// One warning is enough, unless the conflict gets worse: a newer clone may recognize all our earlier claims.
+	alreadyWarned := state.Conflict != catalog.NoConflict && !worsened && claims.hasOwnClaimAfter(state.Current)
+	mayBeUnmounted := claims.empty() // nothing must be written to the mount point of a network share
+	state.Conflict = max(state.Conflict, found)
+
 	var err error
 	switch {
-	case !l.empty() && !alreadyClaimed:
-		pruneAnnouncedClaims(&s, l) // drops old leaders from s, to bound its size
-		t.writerID = u.o.Random()   // a clone of this running machine would have our old id too
-		_, err = u.writeClaim(ctx, t, &s)
-	case s.Conflict != saved:
-		err = u.commitBucketState(ctx, t, &s)
+	case !alreadyWarned && !mayBeUnmounted:
+		pruneAnnouncedClaims(&state, claims)
+		leader.writerID = u.opts.Random()          // a clone of this running machine would have our old id too
+		_, err = u.writeClaim(ctx, leader, &state) // also commits state
+	case worsened:
+		err = u.commitBucketState(ctx, leader, &state)
 	}
 	// Once the conflict is in the log, it is reported even if the claim could not be written.
 	if err != nil && u.bucketState().Conflict == catalog.NoConflict {
 		return err
 	}
-	return conflictErrors[s.Conflict]
+	return conflictErrors[state.Conflict]
 }

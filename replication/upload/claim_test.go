@@ -186,7 +186,7 @@ func TestConflictDuringMaintenance(t *testing.T) {
 		withoutClone := maps.Clone(s.bucket.objects)
 		clone.settle()
 		for range 3 { // Ship checks the claims from time to time, and then commits the conflict
-			s.clock.elapsed += checkIntervals * s.o.Interval
+			s.clock.elapsed += checkIntervals * s.opts.Interval
 			s.Ship(t.Context(), false)
 		}
 		require.Equal(t, catalog.Contested, s.bucketState().Conflict)
@@ -194,7 +194,7 @@ func TestConflictDuringMaintenance(t *testing.T) {
 		atConflict = s.bucket.data()
 		return nil
 	}
-	s.clock.elapsed += 2 * s.o.BackupRetention // so that a base backup is due
+	s.clock.elapsed += 2 * s.opts.BackupRetention // so that a base backup is due
 	s.settle()
 	require.NotNil(t, atConflict)
 	require.Equal(t, slices.Sorted(maps.Keys(atConflict)), slices.Sorted(maps.Keys(s.bucket.data())))
@@ -317,7 +317,7 @@ func TestDeposedLeaderUploadsOnlyItsOwnTerm(t *testing.T) {
 	s.appendRecord()
 	require.Greater(t, s.log.LastPosition().Term, endOfTerm.Term)
 
-	s.follows, deposed.o.Log = true, s.log
+	s.follows, deposed.opts.Log = true, s.log
 	deposed.Ship(t.Context(), false)
 	require.Equal(t, endOfTerm, restorableEndOf(s.contents()))
 }

@@ -22,22 +22,21 @@ import (
 // restore needs, and notes the needed ones that are missing. It runs once after each periodic listing of the bucket,
 // and again when a missing object has reappeared or is no longer needed.
 func (u *Uploader) reconcileObjects(ctx context.Context, p progress) error {
-	t := &u.tierer
-	// p.listingCount counts the listings, so an equal count means that there is no new one.
-	if t.reconciledListing == p.listingCount && !u.missingHasChanged(ctx) {
+	tiering := &u.tierer
+	hasNewListing := tiering.reconciledListing != p.listingCount
+	if !hasNewListing && !u.missingHasChanged(ctx) {
 		return nil
 	}
-	// old are the objects that were uploaded before the earliest time to which the backup must stay restorable.
-	listed, old, err := repository.ListTieredBefore(ctx, u.o.Bucket, p.window.earliestTime)
+	// Only objects that were uploaded before the backup's restore window may be deleted.
+	listed, oldEnough, err := repository.ListTieredBefore(ctx, u.opts.Bucket, p.window.earliestTime)
 	if err != nil {
 		return err
 	}
-	t.damagedKeys, err = repository.ListDamageMarkers(ctx, u.o.Bucket)
+	tiering.damagedKeys, err = repository.ListDamageMarkers(ctx, u.opts.Bucket)
 	if err != nil {
 		return err
 	}
-	// Before deleting anything, make sure that this cluster still owns the bucket.
-	if err := u.checkClaims(ctx, p.leaderIdentity); err != nil {
+	if err := u.checkBucketOwnership(ctx, p.leaderIdentity); err != nil {
 		return err
 	}
 	if err := u.findAbsent(listed); err != nil {
@@ -45,63 +44,63 @@ func (u *Uploader) reconcileObjects(ctx context.Context, p progress) error {
 	}
 	u.findAbsentForRestores(listed, p.oldestBackupEndIndex)
 	if planted.Bug("unknown object deleted at once") { // a deliberate bug, only in test builds
-		old = slices.SortedFunc(maps.Keys(listed), repository.TieredID.Compare)
+		oldEnough = slices.SortedFunc(maps.Keys(listed), repository.TieredID.Compare)
 	}
-	if err := u.collectGarbage(ctx, p, listed, old); err != nil {
+	if err := u.collectGarbage(ctx, p, listed, oldEnough); err != nil {
 		return err
 	}
-	t.reconciledListing = p.listingCount
+	tiering.reconciledListing = p.listingCount
 	return nil
 }
 
 // collectGarbage deletes the tiered objects that neither readers nor restores need. First it commits a log entry that
-// removes them from the catalog (the cluster's metadata). Then it deletes each of the candidates that is not in the
-// catalog.
+// removes them from the catalog, the cluster's metadata. Then it deletes each candidate that is not in the catalog.
 //
-// The candidates are the objects that are older than the backup's retention, Config.BackupRetention. The entry never
-// removes a younger object, because it only removes objects from before a base backup of at least that age. listed has
-// the sizes of the objects in the bucket.
+// The candidates are the objects in the bucket that are older than the backup's retention. The entry never removes a
+// younger one.
 func (u *Uploader) collectGarbage(
 	ctx context.Context, p progress, listed repository.TieredSizes, candidates []repository.TieredID,
 ) error {
-	t, topics := &u.tierer, u.o.Node.Catalog()
+	tiering := &u.tierer
+	metadata := u.opts.Node.Catalog()
+	earliestRestorableIndex := p.window.earliestIndex
 	// Spare the objects that may still be added to the catalog: a later leader's, and our own pending uploads.
 	candidates = slices.DeleteFunc(candidates, func(id repository.TieredID) bool {
-		return id.Term > t.term || t.pending.has(id)
+		return id.Term > tiering.term || tiering.pending.has(id)
 	})
-	// Append no entry if there is nothing to do: the catalog lists every candidate, and needs all objects that it
-	// lists. p.window.earliestIndex is the earliest entry index to which a restore can go back.
-	unknown, err := topics.Objects().Unknown(candidates, 0)
+	// Append no entry if there is nothing to delete.
+	const anyIndex = 0 // it does not matter how much of the log the catalog has applied
+	orphans, err := metadata.Objects().Unknown(candidates, anyIndex)
 	if err != nil {
 		return err
 	}
-	if len(unknown) == 0 && !topics.Objects().NeedsGarbageCollection(p.window.earliestIndex) {
+	if len(orphans) == 0 && !metadata.Objects().NeedsGarbageCollection(earliestRestorableIndex) {
 		return nil
 	}
-	// The entry is also a barrier. An earlier request to add a candidate to the catalog may still be in flight, but it
-	// cannot take effect after this entry. A candidate that the catalog then does not list is safe to delete.
-	entry := core.NewControl(catalog.CollectGarbage(p.window.earliestIndex))
-	if err := u.o.Node.Append(ctx, entry); err != nil {
+	entry := core.NewControl(catalog.CollectGarbage(earliestRestorableIndex))
+	if err := u.opts.Node.Append(ctx, entry); err != nil {
 		return err
 	}
-	unknown, err = topics.Objects().Unknown(candidates, entry.Index)
+	// An earlier request to add a candidate to the catalog cannot take effect after this entry. So the candidates that
+	// the catalog does not list now are safe to delete.
+	orphans, err = metadata.Objects().Unknown(candidates, entry.Index)
 	if err != nil {
 		return err
 	}
-	return u.deleteObjects(ctx, p.leaderIdentity, listed, unknown)
+	return u.deleteObjects(ctx, p.leaderIdentity, listed, orphans)
 }
 
 // deleteObjects deletes tiered objects after verifying that this cluster is still the bucket's only writer.
 func (u *Uploader) deleteObjects(
-	ctx context.Context, t leaderIdentity, listed repository.TieredSizes, ids []repository.TieredID,
+	ctx context.Context, leader leaderIdentity, listed repository.TieredSizes, ids []repository.TieredID,
 ) error {
 	if len(ids) == 0 {
 		return nil
 	}
-	if err := u.checkClaims(ctx, t); err != nil {
+	if err := u.checkBucketOwnership(ctx, leader); err != nil {
 		return err
 	}
-	if err := repository.DeleteTiered(ctx, u.o.Bucket, ids); err != nil {
+	if err := repository.DeleteTiered(ctx, u.opts.Bucket, ids); err != nil {
 		return err
 	}
 	for _, id := range ids {
@@ -114,17 +113,18 @@ func (u *Uploader) deleteObjects(
 // --former-bucket names a bucket that the cluster used earlier, it queues them to be copied from there. Otherwise it
 // reports them as missing.
 func (u *Uploader) findAbsent(listed repository.TieredSizes) error {
-	t := &u.tierer
-	all, err := u.o.Node.Catalog().Objects().AllLive()
+	tiering := &u.tierer
+	all, err := u.opts.Node.Catalog().Objects().AllLive()
 	if err != nil {
 		return err
 	}
-	t.listed, t.toCopy, t.missing = true, nil, nil
+	tiering.listed = true
+	tiering.toCopy, tiering.missing = nil, nil
 	for _, objects := range all {
 		for _, o := range objects {
-			err := cmp.Or(listed.Check(&o.Tiered), t.damagedKeys.Check(o.Key()))
-			if err != nil && len(u.o.FormerBuckets) > 0 {
-				t.toCopy = append(t.toCopy, o)
+			err := cmp.Or(listed.Check(&o.Tiered), tiering.damagedKeys.Check(o.Key()))
+			if err != nil && len(u.opts.FormerBuckets) > 0 {
+				tiering.toCopy = append(tiering.toCopy, o)
 			} else if err != nil {
 				u.noteMissing(&o, err)
 			}
@@ -133,16 +133,17 @@ func (u *Uploader) findAbsent(listed repository.TieredSizes) error {
 	return nil
 }
 
-// findAbsentForRestores finds tiered objects that have expired, but that a restore to an earlier time still needs. If
-// listed, the contents of the current bucket, lacks one, it is queued to be copied from a former bucket of the cluster.
-//
-// oldestBackupEnd is the entry index at which the oldest base backup ends. If it is 0, there is no backup, so nothing
-// is queued.
+// findAbsentForRestores completes the backup after a move to a new bucket. A restore to an earlier time needs tiered
+// objects that have expired since. Those that are not listed in the new bucket are queued to be copied from a former
+// one. oldestBackupEnd is the entry index at which the oldest base backup ends.
 func (u *Uploader) findAbsentForRestores(listed repository.TieredSizes, oldestBackupEnd uint64) {
-	if len(u.o.FormerBuckets) == 0 {
+	if len(u.opts.FormerBuckets) == 0 {
 		return
 	}
-	for _, o := range u.o.Node.Catalog().Objects().ExpiredAfter(cmp.Or(oldestBackupEnd, math.MaxUint64)) {
+	if oldestBackupEnd == 0 {
+		oldestBackupEnd = math.MaxUint64 // without a backup, no expired object is needed
+	}
+	for _, o := range u.opts.Node.Catalog().Objects().ExpiredAfter(oldestBackupEnd) {
 		if listed.Check(&o.Tiered) != nil {
 			u.tierer.toCopy = append(u.tierer.toCopy, o)
 		}
@@ -158,25 +159,25 @@ type missingObject struct {
 // isLive reports whether a tiered object still has readable records: its partition exists, and the object ends after
 // the log start offset.
 func (u *Uploader) isLive(o *catalog.Object) bool {
-	_, start, exists := u.o.Node.Catalog().Policy(o.Partition)
+	_, start, exists := u.opts.Node.Catalog().Policy(o.Partition)
 	return exists && start < o.End
 }
 
 // missingHasChanged reports whether the warning about missing tiered objects may be out of date, so that the bucket
 // should be listed again early. It tests only the first missing object. That may have expired, or have reappeared, for
-// example because the operator has mounted its bucket. It tests at most once in checkIntervals*Interval.
+// example because the operator has mounted its bucket.
 func (u *Uploader) missingHasChanged(ctx context.Context) bool {
-	t := &u.tierer
-	if len(t.missing) == 0 || u.o.Now()-t.missingCheckedAt < checkIntervals*u.o.Interval {
+	tiering := &u.tierer
+	if len(tiering.missing) == 0 || u.opts.Now()-tiering.missingCheckedAt < u.opts.recheckInterval() {
 		return false
 	}
-	t.missingCheckedAt = u.o.Now()
-	first := &t.missing[0]
+	tiering.missingCheckedAt = u.opts.Now()
+	first := &tiering.missing[0]
 	if !u.isLive(&first.Object) {
 		return true
 	}
 	// An error can be ignored, because a later call checks again.
-	found, _ := repository.Exists(ctx, repository.WithFallbacks(u.o.Buckets()...), first.Key())
+	found, _ := repository.Exists(ctx, repository.WithFallbacks(u.opts.Buckets()...), first.Key())
 	// A damaged object has existed all along, so finding it is no change.
 	return found && errors.Is(first.err, repository.ErrMissing)
 }
@@ -187,9 +188,9 @@ func (u *Uploader) noteMissing(o *catalog.Object, err error) {
 	if !u.isLive(o) {
 		return
 	}
-	err = fmt.Errorf("%s: %w", u.o.Node.Catalog().Objects().Describe(o), err)
+	err = fmt.Errorf("%s: %w", u.opts.Node.Catalog().Objects().Describe(o), err)
 	if len(u.tierer.missing) == 0 {
-		u.o.Logger.Error("tiered records are missing from the bucket", "bucket", u.o.Bucket.String(), "err", err)
+		u.opts.Logger.Error("tiered records are missing from the bucket", "bucket", u.opts.Bucket.String(), "err", err)
 	}
 	u.tierer.missing = append(u.tierer.missing, missingObject{*o, err})
 }
@@ -197,49 +198,49 @@ func (u *Uploader) noteMissing(o *catalog.Object, err error) {
 // copyFromFormerBuckets copies up to Options.Parallel tiered objects from the cluster's former buckets to the current
 // one, and reports whether there is more to do.
 func (u *Uploader) copyFromFormerBuckets(ctx context.Context) (bool, error) {
-	t := &u.tierer
-	if len(t.toCopy) == 0 {
+	tiering := &u.tierer
+	if len(tiering.toCopy) == 0 {
 		return false, nil
 	}
 	// The operator will delete the former bucket afterwards, so first make sure that the other nodes can read the new
 	// one. A majority must have found the leader's claim there, which is the object that marks the bucket as ours.
-	if !t.bucketShared {
+	if !tiering.bucketShared {
 		return u.majoritySeesClaim(ctx)
 	}
-	if err := u.checkCurrentClaim(ctx, t.leaderIdentity); err != nil {
+	if err := u.checkBucketStillClaimed(ctx, tiering.leaderIdentity); err != nil {
 		return false, err
 	}
-	next := t.toCopy[:min(len(t.toCopy), u.o.Parallel)]
+	next := tiering.toCopy[:min(len(tiering.toCopy), u.opts.Parallel)]
 	errs := u.runParallel(len(next), func(i int) error { return u.copyObject(ctx, &next[i].Tiered) })
 	// Check the claim again: if the bucket is a network share, it may have been unmounted during the copying.
-	if err := u.checkCurrentClaim(ctx, t.leaderIdentity); err != nil {
+	if err := u.checkBucketStillClaimed(ctx, tiering.leaderIdentity); err != nil {
 		return false, err
 	}
-	t.toCopy = t.toCopy[len(next):]
+	tiering.toCopy = tiering.toCopy[len(next):]
 	var failed error
 	for i, err := range errs {
 		if errors.Is(err, repository.ErrMissing) || errors.Is(err, repository.ErrDamaged) {
 			u.noteMissing(&next[i], err)
 		} else if err != nil {
 			// The error may be temporary, so queue the object again.
-			t.toCopy, failed = append(t.toCopy, next[i]), err
+			tiering.toCopy = append(tiering.toCopy, next[i])
+			failed = err
 		}
 	}
-	return len(t.toCopy) > 0, failed
+	return len(tiering.toCopy) > 0, failed
 }
 
 // copyObject copies a tiered object to the current bucket from one that the cluster used earlier, for example before a
 // restore.
 func (u *Uploader) copyObject(ctx context.Context, o *repository.Tiered) error {
-	pace := func(bytes int) { u.o.Tier.Pace(ctx, bytes) }
-	former := repository.WithFallbacks(u.o.FormerBuckets...)
-	if err := repository.CopyTiered(ctx, former, u.o.Bucket, o, u.transferOptions(1, pace)); err != nil {
+	pace := func(bytes int) { u.opts.Tier.Pace(ctx, bytes) }
+	former := repository.WithFallbacks(u.opts.FormerBuckets...)
+	if err := repository.CopyTiered(ctx, former, u.opts.Bucket, o, u.transferOptions(1, pace)); err != nil {
 		return err
 	}
 	if u.tierer.damagedKeys[o.Key()] {
-		// The bucket already had this object, marked as damaged. Remove the mark. u.storedBytes already includes the
-		// size.
-		return repository.SetDamageMarker(ctx, u.o.Bucket, o.Key(), false)
+		// The copy has replaced a damaged object, whose size is counted already. Clear the object's damage marker.
+		return repository.SetDamageMarker(ctx, u.opts.Bucket, o.Key(), false)
 	}
 	u.storedBytes.Add(o.Size)
 	return nil

@@ -76,7 +76,7 @@ func TestMissingManifestKeepsItsObjects(t *testing.T) {
 
 func TestManyObjectsMustBeFull(t *testing.T) {
 	s := startTiered(t)
-	s.o.Tier.ManyObjects, s.o.Tier.ObjectBytes = 2, 10_000
+	s.opts.Tier.ManyObjects, s.opts.Tier.ObjectBytes = 2, 10_000
 	s.tierRecord()
 	for range 25 {
 		s.appendRecord()
@@ -123,7 +123,7 @@ func TestShorterKeepThanTheMajorityDeletesNothing(t *testing.T) {
 
 func TestDisputedKeepDoesNotShortenTheHold(t *testing.T) {
 	s := startTiered(t)
-	s.o.BackupRetention = 30 * time.Minute
+	s.opts.BackupRetention = 30 * time.Minute
 	s.SetMajorityKeepsLonger(true)
 	s.bucket.fail("put ")
 	s.appendRecord()
@@ -135,7 +135,7 @@ func TestDisputedKeepDoesNotShortenTheHold(t *testing.T) {
 
 func TestLongBacklogFillsSeveralObjects(t *testing.T) {
 	s := newServer(t)
-	s.o.Tier.ObjectBytes = 2000
+	s.opts.Tier.ObjectBytes = 2000
 	for range 5 {
 		s.appendRecord()
 	}

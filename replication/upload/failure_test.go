@@ -32,7 +32,7 @@ func (s *server) fork() *server {
 	c.clock = new(*s.clock)
 	c.bucket = &memBucket{clock: c.clock, objects: maps.Clone(s.bucket.objects)}
 	c.restart()
-	c.o.ScrubInterval = -1 // the scrub's requests depend on the random names of objects
+	c.opts.ScrubInterval = -1 // the scrub's requests depend on the random names of objects
 	return &c
 }
 

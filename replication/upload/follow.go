@@ -10,7 +10,8 @@ import (
 )
 
 // ErrDifferentBuckets says that a follower's bucket does not have what the leader has written to its own.
-var ErrDifferentBuckets = errors.New("the nodes see different buckets: this node's bucket does not have what the leader has written; " +
+var ErrDifferentBuckets = errors.New("the nodes see different buckets: " +
+	"this node's bucket does not have what the leader has written; " +
 	"check that it is mounted, and that all nodes share the same storage and --bucket")
 
 // follower schedules the checks with which a follower verifies that it sees the same bucket as the leader.
@@ -24,53 +25,54 @@ type follower struct {
 // (ownership marker), and tells the leader the result. It checks each new claim, and then periodically, because a
 // network share can be unmounted at any time.
 func (u *Uploader) checkBucketAsFollower(ctx context.Context) {
-	f, s := &u.follower, u.bucketState()
-	if s.Current != f.claim {
-		*f = follower{claim: s.Current}
+	f := &u.follower
+	state := u.bucketState()
+	if state.Current != f.claim {
+		*f = follower{claim: state.Current}
 	}
-	if !s.Used() || u.o.Now() < f.nextCheck {
+	if !state.Used() || u.opts.Now() < f.nextCheck {
 		return
 	}
-	seen, err := u.findClaim(ctx, s)
-	longest := checkIntervals * u.o.Interval
+	seen, err := u.findClaim(ctx, state)
 	if seen {
-		u.o.Node.SawClaim(ctx, s.Current.Serial)
-		f.pause = longest
+		u.opts.Node.SawClaim(ctx, state.Current.Serial)
+		f.pause = u.opts.recheckInterval()
 	} else {
-		// Serial 0 means "not found". Check again soon, with exponential backoff.
-		u.o.Node.SawClaim(ctx, 0)
-		f.pause = min(max(2*f.pause, u.o.Interval/retriesPerInterval), longest)
+		const noClaim = 0
+		u.opts.Node.SawClaim(ctx, noClaim)
+		// Check again soon, with exponential backoff.
+		f.pause = min(max(2*f.pause, u.opts.retryDelay()), u.opts.recheckInterval())
 	}
-	f.nextCheck = u.o.Now() + f.pause
-	if errors.Is(err, ErrDifferentBuckets) && !u.isCurrentClaim(ctx, s.Current) {
+	f.nextCheck = u.opts.Now() + f.pause
+	if errors.Is(err, ErrDifferentBuckets) && !u.isCurrentClaim(ctx, state.Current) {
 		return // the leader may have deleted the claim, because a later one has replaced it
 	}
 	u.recordResult(ctx, following, err)
 }
 
 // findClaim lets a follower check that it uses the same bucket as the leader. It reports whether its bucket has the two
-// objects that the leader has named in s: the leader's claim (ownership marker), and the newest tiered object.
-func (u *Uploader) findClaim(ctx context.Context, s catalog.BucketState) (bool, error) {
-	found, err := repository.Exists(ctx, u.o.Bucket, s.Current.Key(u.cluster()))
+// objects that the leader has named in the log: the leader's claim (ownership marker), and the newest tiered object.
+func (u *Uploader) findClaim(ctx context.Context, state catalog.BucketState) (bool, error) {
+	found, err := repository.Exists(ctx, u.opts.Bucket, state.Current.Key(u.cluster()))
 	switch {
 	case err != nil:
 		return false, err
-	case !found && s.Conflict != catalog.NoConflict:
+	case !found && state.Conflict != catalog.NoConflict:
 		// A diverged copy of the cluster has deleted the claim. The leader reports that conflict.
 		return false, nil
 	case !found:
 		return false, ErrDifferentBuckets
-	case s.NewestObject == repository.TieredID{}:
+	case state.NewestObject == repository.TieredID{}:
 		return true, nil
 	}
 	// A missing object is no error, because it may have expired since. If the leader still needs this node to confirm
 	// the object, the leader reports the problem.
-	return repository.Exists(ctx, u.o.Bucket, s.NewestObject.Key())
+	return repository.Exists(ctx, u.opts.Bucket, state.NewestObject.Key())
 }
 
 // isCurrentClaim catches up with the leader, and then reports whether claim is still the cluster's current ownership
-// marker in the bucket. It returns false if this node has become the leader, which Node.Term shows by a nonzero result.
+// marker in the bucket. It returns false if this node has become the leader.
 func (u *Uploader) isCurrentClaim(ctx context.Context, claim repository.Claim) bool {
-	_, err := u.o.Node.ReadIndex(ctx)
-	return err == nil && u.o.Node.Term() == 0 && u.bucketState().Current == claim
+	_, err := u.opts.Node.ReadIndex(ctx)
+	return err == nil && u.opts.Node.Term() == notLeading && u.bucketState().Current == claim
 }

@@ -14,10 +14,10 @@ import (
 )
 
 const (
-	// The leader regularly lists all objects in the bucket: listingsPerKeep times within the period for which backups
-	// are kept (Config.BackupRetention), and at least every maxListingInterval.
-	listingsPerKeep    = 8
-	maxListingInterval = 6 * time.Hour
+	// The leader regularly lists all objects in the bucket: listingsPerRetention times within the period for which
+	// backups are kept (Config.BackupRetention), and at least every maxListingInterval.
+	listingsPerRetention = 8
+	maxListingInterval   = 6 * time.Hour
 	// A new base backup (a full copy of the log) is due when the last one is listingsPerBaseBackup listing intervals
 	// old. That is 18 hours at most, so one is made within a day.
 	listingsPerBaseBackup = 3
@@ -49,23 +49,48 @@ type maintainer struct {
 	backoff         time.Duration // the delay before the last retry
 }
 
+// logOutgrewBaseBackup reports whether more was appended since the last base backup than the whole log now holds. A new
+// full copy is then cheaper to restore than all the appended entries.
+func (m *maintainer) logOutgrewBaseBackup(log storage.Metrics) bool {
+	return log.Bytes-m.appendedBytes > uint64(log.EntryBytes)
+}
+
+// regularListingInterval returns how often the bucket must be listed to delete expired backups in time.
+func regularListingInterval(backupRetention time.Duration) time.Duration {
+	return min(backupRetention/listingsPerRetention, maxListingInterval)
+}
+
+// baseBackupMode says whether a new base backup is written even if it would have the same files as the previous one.
+type baseBackupMode int
+
+const (
+	evenIfUnchanged baseBackupMode = iota
+	onlyIfChanged
+)
+
 // Maintain lists the bucket, deletes expired backups and makes a new base backup, each when it is due. It does nothing
 // on a follower, and backs off after errors.
 func (u *Uploader) Maintain(ctx context.Context) {
-	m, p := &u.maintainer, u.loadProgress()
+	m := &u.maintainer
+	p := u.loadProgress()
 	// Wait until the task that uploads the log has verified, in this term, that the bucket belongs to this cluster.
-	if !p.ownsBucket || p.term != u.o.Node.Term() {
+	if !p.ownsBucket || p.term != u.opts.Node.Term() {
 		m.listing = nil
 		return
 	}
 	if m.term != p.term {
-		*m = maintainer{term: p.term, electedAt: u.o.Now(), baseBackupAt: u.o.Now(), appendedBytes: u.o.Log.Metrics().Bytes}
+		*m = maintainer{
+			term:          p.term,
+			electedAt:     u.opts.Now(),
+			baseBackupAt:  u.opts.Now(),
+			appendedBytes: u.opts.Log.Metrics().Bytes,
+		}
 	}
-	if u.o.Now() < m.retryAt {
+	if u.opts.Now() < m.retryAt {
 		return
 	}
 	err := u.maintain(ctx, p)
-	if errors.Is(err, errNoTime) && u.o.Now()-m.electedAt < clockWait {
+	if errors.Is(err, errNoTime) && u.opts.Now()-m.electedAt < clockWait {
 		// The followers have not reported their clocks to the new leader yet. Retry without reporting an error.
 		m.listing = nil
 		return
@@ -75,69 +100,71 @@ func (u *Uploader) Maintain(ctx context.Context) {
 		m.backoff = 0
 		return
 	}
-	m.backoff = min(max(2*m.backoff, u.o.Interval/retriesPerInterval), slowRetryIntervals*u.o.Interval)
-	// Dropping the listing makes the retry list the bucket again.
-	m.listing, m.retryAt = nil, u.o.Now()+m.backoff
+	m.backoff = min(max(2*m.backoff, u.opts.retryDelay()), slowRetryIntervals*u.opts.Interval)
+	m.retryAt = u.opts.Now() + m.backoff
+	m.listing = nil // makes the retry list the bucket again
 }
 
 // maintain lists the bucket, deletes expired backups and makes a new base backup, each if it is due. The caller,
 // [Uploader.Maintain], retries after an error.
 func (u *Uploader) maintain(ctx context.Context, p progress) error {
-	m, log := &u.maintainer, u.o.Log.Metrics()
-	// pause is the regular time between two listings: a fraction of the time for which backups are kept.
-	pause := min(u.backupRetention()/listingsPerKeep, maxListingInterval)
-	// A listing is due if there is none yet, if one was requested, or if the last one is too old.
-	listingDue := m.listing == nil ||
-		m.listingRequests != p.listingRequests ||
-		u.o.Now()-m.listedAt >= u.listingInterval()
+	m := &u.maintainer
+	logMetrics := u.opts.Log.Metrics()
+	regularInterval := regularListingInterval(u.backupRetention())
 
-	// A gap (entries missing from the backup) cannot wait for the next regular listing.
-	if !listingDue && p.openGapID == 0 {
-		// Between listings, a base backup (a full copy of the log) is made only if the last one is not too recent, and
-		// more was appended since than the whole log now holds. That bounds how much a restore has to download.
-		if u.o.Now()-m.baseBackupAt < pause/baseBackupsPerListing || log.Bytes-m.appendedBytes <= uint64(log.EntryBytes) {
-			return nil
-		}
-		return u.writeBaseBackup(ctx, p, false) // false: even if the newest base backup has the same files
+	listingRequested := m.listingRequests != p.listingRequests
+	listingDue := m.listing == nil || listingRequested || u.opts.Now()-m.listedAt >= u.listingInterval()
+	if listingDue || p.backupHasGap() {
+		return u.listAndRotateBackups(ctx, p, regularInterval)
 	}
+	// Between listings, only heavy appending justifies another base backup (a full copy of the log).
+	tooSoon := u.opts.Now()-m.baseBackupAt < regularInterval/baseBackupsPerListing
+	if tooSoon || !m.logOutgrewBaseBackup(logMetrics) {
+		return nil
+	}
+	return u.writeBaseBackup(ctx, p, evenIfUnchanged)
+}
+
+// listAndRotateBackups lists the bucket, deletes the expired backups, and makes a new base backup if one is due.
+func (u *Uploader) listAndRotateBackups(ctx context.Context, p progress, listingInterval time.Duration) error {
 	// Use the lower bound of the nodes' clocks, so that one fast clock cannot expire backups early.
-	low, _ := u.o.Node.Clocks(ctx)
-	if low == 0 {
+	nowMillis, _ := u.opts.Node.Clocks(ctx)
+	if nowMillis == 0 {
 		return errNoTime
 	}
+	now := time.UnixMilli(nowMillis)
 	storedBefore := u.storedBytes.Load()
-	markers, err := u.listBucket(ctx, p)
+	damagedKeys, err := u.listBucket(ctx, p)
 	if err != nil {
 		return err
 	}
-	m.listingRequests = p.listingRequests
-	now, c := time.UnixMilli(low), m.listing
+	u.maintainer.listingRequests = p.listingRequests
+	listing := u.maintainer.listing
+
 	// The error is returned only at the end, so that a bucket that refuses deletions still gets base backups.
 	window, pruneErr := u.prune(ctx, now)
-	// u.storedBytes counts the bytes in the bucket. Reset it to the listed size, plus what was uploaded in the
-	// meantime.
-	u.storedBytes.Add(c.Size() - storedBefore)
-	u.publishListing(c)
-	// Pass the listing on to the scrub (the background check for damage) and to garbage collection.
-	list := &scrubList{objects: c.DataObjects(), damagedKeys: markers, time: now}
+	// Set the counter to the listed size, without losing what was uploaded in the meantime.
+	u.storedBytes.Add(listing.Size() - storedBefore)
+	u.publishListing(listing)
+	// Pass the listing on to the tasks that collect garbage and check for damage.
+	toScrub := &scrubList{objects: listing.DataObjects(), damagedKeys: damagedKeys, time: now}
 	u.updateInTerm(p.term, func(p *progress) {
 		p.listingCount++
 		p.window = window
-		p.oldestBackupEndIndex = oldestBackupEndIndex(c)
-		p.scrubList = list
+		p.oldestBackupEndIndex = oldestBackupEndIndex(listing)
+		p.scrubList = toScrub
 	})
-	return cmp.Or(u.writeBaseIfDue(ctx, now, pause), pruneErr)
+	return cmp.Or(u.writeBaseIfDue(ctx, now, listingInterval), pruneErr)
 }
 
 // listingInterval returns the time between two listings of the whole bucket. It is at most ScrubInterval, because the
 // scrub (the background check for damaged objects) learns of new objects from the listings.
 func (u *Uploader) listingInterval() time.Duration {
-	// List several times within the retention period of backups.
-	pause := min(u.backupRetention()/listingsPerKeep, maxListingInterval)
-	if u.o.ScrubInterval > 0 {
-		return min(pause, u.o.ScrubInterval)
+	interval := regularListingInterval(u.backupRetention())
+	if u.opts.ScrubInterval > 0 {
+		return min(interval, u.opts.ScrubInterval)
 	}
-	return pause
+	return interval
 }
 
 // prune deletes expired backups, and returns the period that must stay restorable. It keeps the newest intact base
@@ -147,29 +174,34 @@ func (u *Uploader) listingInterval() time.Duration {
 //   - There is no such base backup. Objects that look unneeded may then belong to one whose manifest is missing.
 //   - No majority of the voters is configured with this Config.BackupRetention or a shorter one.
 func (u *Uploader) prune(ctx context.Context, now time.Time) (restoreWindow, error) {
-	c, since := u.maintainer.listing, now.Add(-u.o.BackupRetention)
-	first := oldestNeededBackup(c, since, now)
-	if first < 0 || !u.o.Node.MayPruneBucket(ctx) {
+	listing := u.maintainer.listing
+	windowStart := now.Add(-u.opts.BackupRetention)
+	oldestNeeded := oldestNeededBackup(listing, windowStart, now)
+	if oldestNeeded < 0 || !u.opts.Node.MayPruneBucket(ctx) {
 		return restoreWindow{}, nil
 	}
-	err := c.Prune(ctx, first, now)
-	return restoreWindow{earliestTime: since, earliestIndex: oldestBackupEndIndex(c)}, err
+	err := listing.Prune(ctx, oldestNeeded, now)
+	return restoreWindow{earliestTime: windowStart, earliestIndex: oldestBackupEndIndex(listing)}, err
 }
 
 // writeBaseIfDue makes a base backup (a full copy of the log) if the continuous upload has missed entries, or if the
-// newest base backup is absent, interrupted, damaged or too old. The bucket is listed once per pause, and a base backup
-// is too old after listingsPerBaseBackup such pauses.
-func (u *Uploader) writeBaseIfDue(ctx context.Context, now time.Time, pause time.Duration) error {
-	c, p := u.maintainer.listing, u.loadProgress()
-	switch {
-	case p.term != u.maintainer.term:
+// newest base backup is absent, interrupted, damaged or too old. listingInterval is the usual time between two calls.
+func (u *Uploader) writeBaseIfDue(ctx context.Context, now time.Time, listingInterval time.Duration) error {
+	listing := u.maintainer.listing
+	p := u.loadProgress()
+	if p.term != u.maintainer.term {
 		return core.ErrNotLeader
-	case p.openGapID != 0, len(c.BaseBackups) == 0, c.Interrupted(), c.BaseBackups[len(c.BaseBackups)-1].Err != nil:
-		return u.writeBaseBackup(ctx, p, false)
-	case now.Sub(c.BaseBackups[len(c.BaseBackups)-1].Time).Abs() >= listingsPerBaseBackup*pause:
-		// The absolute value also covers a backup that a wrong clock has dated in the future.
-		// The argument true skips the backup if the log's files have not changed.
-		return u.writeBaseBackup(ctx, p, true)
+	}
+	if p.backupHasGap() || len(listing.BaseBackups) == 0 || listing.Interrupted() {
+		return u.writeBaseBackup(ctx, p, evenIfUnchanged)
+	}
+	newest := listing.BaseBackups[len(listing.BaseBackups)-1]
+	if newest.Err != nil {
+		return u.writeBaseBackup(ctx, p, evenIfUnchanged)
+	}
+	age := now.Sub(newest.Time).Abs() // a wrong clock may have dated the backup in the future
+	if age >= listingsPerBaseBackup*listingInterval {
+		return u.writeBaseBackup(ctx, p, onlyIfChanged)
 	}
 	return nil
 }
@@ -177,17 +209,16 @@ func (u *Uploader) writeBaseIfDue(ctx context.Context, now time.Time, pause time
 // listBucket lists the whole bucket into u.maintainer.listing, and verifies that the backup there belongs to this log.
 // It requests a new base backup if objects have been lost, and returns the keys that the scrub has marked as damaged.
 func (u *Uploader) listBucket(ctx context.Context, p progress) (repository.DamageMarkers, error) {
-	c, err := repository.List(ctx, u.o.Bucket, repository.Transfer{Parallel: u.parallelism(u.o.Parallel)})
+	listing, err := repository.List(ctx, u.opts.Bucket, repository.Transfer{Parallel: u.parallelism(u.opts.Parallel)})
 	if err != nil {
 		return nil, err
 	}
-	markers, err := repository.ListDamageMarkers(ctx, u.o.Bucket)
+	markers, err := repository.ListDamageMarkers(ctx, u.opts.Bucket)
 	if err != nil {
 		return nil, err
 	}
-	c.AvoidDamaged(markers)
-	// Check by the ownership markers that this leader is still the bucket's writer.
-	if err := u.checkClaims(ctx, p.leaderIdentity); err != nil {
+	listing.AvoidDamaged(markers)
+	if err := u.checkBucketOwnership(ctx, p.leaderIdentity); err != nil {
 		return nil, err
 	}
 	// The caller deletes listed objects that no backup uses. If this node has been deposed, those could belong to the
@@ -197,8 +228,8 @@ func (u *Uploader) listBucket(ctx context.Context, p progress) (repository.Damag
 			return nil, err
 		}
 	}
-	end := restorableEndOf(c)
-	err = c.CheckOwner(p.cluster)
+	end := restorableEndOf(listing)
+	err = listing.CheckOwner(p.cluster)
 	if err == nil {
 		// Only the error matters. It says whether the backup comes from a diverged copy of this log.
 		_, err = u.logHasPosition(end)
@@ -210,17 +241,20 @@ func (u *Uploader) listBucket(ctx context.Context, p progress) (repository.Damag
 	if err != nil {
 		return nil, err
 	}
-	// Plan a restore of the latest state. If it does not reach what was uploaded, objects have been lost. p.openGapID
-	// is nonzero if that is already known.
-	if _, err := c.Plan(repository.Point{}); p.openGapID == 0 && (err != nil || end.Index < p.restorableEnd.Index) {
-		u.o.Logger.Error("the bucket has lost objects, so it needs a new base backup",
-			"bucket", u.o.Bucket.String(), "err", errors.Join(c.Problems()...))
+	// If a restore of the latest state would not reach what was uploaded, objects have been lost.
+	var latest repository.Point
+	_, planErr := listing.Plan(latest)
+	lostObjects := planErr != nil || end.Index < p.restorableEnd.Index
+	if lostObjects && !p.backupHasGap() {
+		u.opts.Logger.Error("the bucket has lost objects, so it needs a new base backup",
+			"bucket", u.opts.Bucket.String(), "err", errors.Join(listing.Problems()...))
 		u.updateInTerm(p.term, (*progress).beginGap)
 	}
-	u.maintainer.listing, u.maintainer.listedAt = c, u.o.Now()
+	u.maintainer.listing = listing
+	u.maintainer.listedAt = u.opts.Now()
 	// Rewrite the head object, which records how far the backup reaches, if it is lost or damaged.
-	if !c.HasHead() {
-		return markers, repository.WriteHead(ctx, u.o.Bucket, p.cluster, p.restorableEnd)
+	if !listing.HasHead() {
+		return markers, repository.WriteHead(ctx, u.opts.Bucket, p.cluster, p.restorableEnd)
 	}
 	return markers, nil
 }
@@ -240,9 +274,10 @@ func (u *Uploader) updateInTerm(term uint64, change func(p *progress)) {
 func oldestNeededBackup(c *repository.Contents, windowStart, now time.Time) int {
 	first := -1
 	for i, base := range c.BaseBackups {
-		if base.Time.After(windowStart) && !base.Time.After(now) {
-			// Stop at the first backup inside the window. The list is in order of creation, so a later backup can look
-			// older only because of a wrong clock. A date after now also comes from a wrong clock, and is skipped.
+		// A backup that a wrong clock has dated in the future does not count as inside the window.
+		insideWindow := base.Time.After(windowStart) && !base.Time.After(now)
+		if insideWindow {
+			// The list is in order of creation, so the remaining backups are newer, whatever their dates say.
 			break
 		}
 		if base.Err == nil && !base.Time.After(windowStart) {
@@ -259,8 +294,8 @@ func oldestNeededBackup(c *repository.Contents, windowStart, now time.Time) int 
 // there is none.
 func oldestBackupEndIndex(c *repository.Contents) (index uint64) {
 	for _, base := range c.BaseBackups {
-		if end := base.End.Index; end > 0 {
-			index = min(cmp.Or(index, end), end)
+		if end := base.End.Index; end > 0 && (index == 0 || end < index) {
+			index = end
 		}
 	}
 	return index
@@ -283,33 +318,30 @@ func (u *Uploader) publishListing(c *repository.Contents) {
 	u.status = st
 }
 
-// writeBaseBackup uploads a snapshot of the whole log as a new base backup. With ifChanged, it writes nothing if the
-// newest base backup has the same files.
-//
-// A restore replays the uploaded entries on top of a base backup. If some entries were never uploaded (p.openGapID !=
-// 0), the replay stops at that gap. The new base backup lets a restore start after the gap.
-func (u *Uploader) writeBaseBackup(ctx context.Context, p progress, ifChanged bool) error {
-	m, node := &u.maintainer, u.o.Node
+// writeBaseBackup uploads a snapshot of the whole log as a new base backup, from which a restore can start.
+func (u *Uploader) writeBaseBackup(ctx context.Context, p progress, mode baseBackupMode) error {
+	m := &u.maintainer
+	node := u.opts.Node
 	// Records that have moved to tiered storage are not in the snapshot. A restore finds them through the catalog (the
 	// metadata), so the catalog must know all of them first.
 	if !node.Catalog().CoversLog() {
 		return catalog.ErrStillLoading
 	}
-	// Make sure that this cluster still owns the bucket.
-	if err := u.checkClaims(ctx, p.leaderIdentity); err != nil {
+	if err := u.checkBucketOwnership(ctx, p.leaderIdentity); err != nil {
 		return err
 	}
-	began, appended := u.o.Now(), u.o.Log.Metrics().Bytes
-	snap, err := u.o.Log.Snapshot(core.BackupState)
+	began := u.opts.Now()
+	appended := u.opts.Log.Metrics().Bytes
+	snap, err := u.opts.Log.Snapshot(core.BackupState)
 	if err != nil {
 		return err
 	}
 	u.setSnapshot(snap)
 	defer snap.Release()
 	defer u.setSnapshot(nil)
-	// The backup must not be dated earlier than the snapshot, so use high, an upper bound of the current time.
-	_, high := node.Clocks(ctx)
-	if high == 0 {
+	// The backup must not be dated earlier than the snapshot, so use the upper bound of the nodes' clocks.
+	_, nowMillis := node.Clocks(ctx)
+	if nowMillis == 0 {
 		return errNoTime
 	}
 	if err := u.syncLog(); err != nil {
@@ -322,33 +354,27 @@ func (u *Uploader) writeBaseBackup(ctx context.Context, p progress, ifChanged bo
 		return snap.ReadAt(file, to, offset)
 	}}
 	base, sent, err := m.listing.WriteBaseBackup(ctx, source, repository.BaseBackupOptions{
-		Transfer:        u.transferOptions(u.o.Parallel/2, func(bytes int) { u.o.Pace(ctx, bytes) }),
+		Transfer:        u.transferOptions(u.opts.Parallel/2, func(bytes int) { u.opts.Pace(ctx, bytes) }),
 		Cluster:         p.cluster,
-		Time:            time.UnixMilli(high),
+		Time:            time.UnixMilli(nowMillis),
 		RestorableIndex: p.restorableEnd.Index,
-		IfChanged:       ifChanged,
-		BeforeManifest:  func() error { return cmp.Or(u.checkClaims(ctx, p.leaderIdentity), u.confirmLeadership(ctx, p.term)) },
+		IfChanged:       mode == onlyIfChanged,
+		BeforeManifest: func() error {
+			return cmp.Or(u.checkBucketOwnership(ctx, p.leaderIdentity), u.confirmLeadership(ctx, p.term))
+		},
 	})
 	if err != nil {
 		return err
 	}
-	m.baseBackupAt, m.appendedBytes = began, appended
+	m.baseBackupAt = began
+	m.appendedBytes = appended
 	u.storedBytes.Add(sent)
-	if sent > 0 || !ifChanged {
-		u.o.Logger.Info("uploaded a base backup", "bucket", u.o.Bucket.String(), "name", base.Name,
+	if sent > 0 || mode == evenIfUnchanged {
+		u.opts.Logger.Info("uploaded a base backup", "bucket", u.opts.Bucket.String(), "name", base.Name,
 			"end_offset", base.End.Offset, "bytes", base.Size(), "new_bytes", sent)
 	}
-	u.updateInTerm(p.term, func(now *progress) {
-		// Each gap has its own number. A gap that began during this upload may lie after the snapshot, so it stays.
-		if now.openGapID == 0 || now.openGapID != p.openGapID {
-			return
-		}
-		// A restore now reaches the end of this backup, or of the entries uploaded after it.
-		now.openGapID, now.restorableEnd = 0, base.End
-		if now.uploadedEnd.Index > base.End.Index {
-			now.restorableEnd = now.uploadedEnd
-		}
-	})
+	// If the backup was missing entries before the snapshot, a restore can now start after that gap.
+	u.updateInTerm(p.term, func(current *progress) { current.closeGap(p.openGapID, base.End) })
 	u.mu.Lock()
 	defer u.mu.Unlock()
 	u.status.NewestBaseBackup = base.Time
@@ -362,9 +388,9 @@ func (u *Uploader) writeBaseBackup(ctx context.Context, p progress, ifChanged bo
 // leader, or the disk is almost full and the snapshot keeps deleted files from being freed.
 func (u *Uploader) checkMayReadSnapshot(term uint64, snap *storage.Snapshot) error {
 	switch {
-	case u.o.Node.Term() != term:
+	case u.opts.Node.Term() != term:
 		return core.ErrNotLeader
-	case u.o.Node.DiskTight() && u.o.Log.HoldsRemoved(snap):
+	case u.opts.Node.DiskTight() && u.opts.Log.HoldsRemoved(snap):
 		return errDiskAlmostFull
 	}
 	return nil

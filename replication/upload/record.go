@@ -20,7 +20,8 @@ const minMajorityWait = 3 * time.Second
 
 // ErrUnconfirmed means that tiering is paused because too few followers have confirmed that they can see the leader's
 // uploads in their own buckets.
-var ErrUnconfirmed = errors.New("no majority of the nodes sees what the leader has uploaded, so no records leave the disks: " +
+var ErrUnconfirmed = errors.New("no majority of the nodes sees what the leader has uploaded, " +
+	"so no records leave the disks: " +
 	"the nodes see different buckets, or cannot read the bucket")
 
 // pendingObjects holds tiered objects that are uploaded, but not yet recorded in the Raft log. Once an object is
@@ -40,15 +41,15 @@ func (r *pendingObjects) has(id repository.TieredID) bool {
 // delete their local copies. First, a majority of the voters must confirm that they see the newest of these objects in
 // the bucket. Until they have, commitPendingObjects returns false.
 func (u *Uploader) commitPendingObjects(ctx context.Context) (bool, error) {
-	t := &u.tierer
-	objects := t.pending.objects
+	tiering := &u.tierer
+	objects := tiering.pending.objects
 	if err := u.askFollowersToConfirm(ctx, objects[len(objects)-1].TieredID); err != nil {
 		return false, err
 	}
 	seen, err := u.majoritySeesClaim(ctx)
-	if err != nil && u.o.Now()-t.pending.checkedAt >= checkIntervals*u.o.Interval {
-		// The confirmations are overdue. Perhaps an object has vanished; if so, checkPendingObjects has them all
-		// uploaded again.
+	overdue := err != nil
+	if overdue && u.opts.Now()-tiering.pending.checkedAt >= u.opts.recheckInterval() {
+		// Perhaps an object has vanished. If so, checkPendingObjects has them all uploaded again.
 		return false, cmp.Or(u.checkPendingObjects(ctx), err)
 	}
 	if !seen {
@@ -59,11 +60,10 @@ func (u *Uploader) commitPendingObjects(ctx context.Context) (bool, error) {
 	if err := u.checkPendingObjects(ctx); err != nil {
 		return false, err
 	}
-	// Check that the bucket still belongs to this cluster alone.
-	if err := u.checkClaims(ctx, t.leaderIdentity); err != nil {
+	if err := u.checkBucketOwnership(ctx, tiering.leaderIdentity); err != nil {
 		return false, err
 	}
-	t.pending = pendingObjects{}
+	tiering.pending = pendingObjects{}
 	errs := u.runParallel(len(objects), func(i int) error { return u.commitObject(ctx, objects[i]) })
 	return true, cmp.Or(errs...)
 }
@@ -72,23 +72,24 @@ func (u *Uploader) commitPendingObjects(ctx context.Context) (bool, error) {
 // deletes its local copy of the records. The request travels in a new claim: a marker of ownership that the leader
 // writes to the bucket and records in the log. It does nothing if the current claim already names the object.
 func (u *Uploader) askFollowersToConfirm(ctx context.Context, newest repository.TieredID) error {
-	t, s := &u.tierer, u.bucketState()
-	if s.Conflict != catalog.NoConflict { // renewing the claim would clear the conflict
-		return conflictErrors[s.Conflict]
+	tiering := &u.tierer
+	state := u.bucketState()
+	if state.Conflict != catalog.NoConflict { // renewing the claim would clear the conflict
+		return conflictErrors[state.Conflict]
 	}
-	if s.NewestObject == newest {
+	if state.NewestObject == newest {
 		return nil
 	}
 	// Look for other writers first. A clone of this running machine would write the very same claim, so the two could
 	// not be told apart afterwards.
-	if err := u.checkClaims(ctx, t.leaderIdentity); err != nil {
+	if err := u.checkBucketOwnership(ctx, tiering.leaderIdentity); err != nil {
 		return err
 	}
-	earlier, err := u.renewClaim(ctx, t.leaderIdentity, claimRenewal{state: s, newestObject: newest})
+	earlier, err := u.renewClaim(ctx, tiering.leaderIdentity, claimRenewal{state: state, newestObject: newest})
 	if len(earlier) > maxOldClaims {
 		// Delete the outdated claims, except the last one, which concurrent checks may still look for.
 		// An error is harmless, because the next renewal tries again.
-		_ = repository.DeleteClaims(ctx, u.o.Bucket, t.cluster, earlier[:len(earlier)-1])
+		_ = repository.DeleteClaims(ctx, u.opts.Bucket, tiering.cluster, earlier[:len(earlier)-1])
 	}
 	return err
 }
@@ -96,18 +97,19 @@ func (u *Uploader) askFollowersToConfirm(ctx context.Context, newest repository.
 // majoritySeesClaim reports whether a majority of the voters has found the leader's current claim (ownership marker),
 // which proves that they share its bucket. It does not wait, but returns ErrUnconfirmed once the reports are overdue.
 func (u *Uploader) majoritySeesClaim(ctx context.Context) (bool, error) {
-	t, claim := &u.tierer, u.bucketState().Current
+	tiering := &u.tierer
+	claim := u.bucketState().Current
 	if planted.Bug("only the leader sees the bucket") { // a deliberate bug, only in test builds
 		return true, nil
 	}
-	if u.o.Node.MajoritySawClaim(ctx, claim.Serial) {
-		t.bucketShared = true
+	if u.opts.Node.MajoritySawClaim(ctx, claim.Serial) {
+		tiering.bucketShared = true
 		return true, nil
 	}
-	if t.awaitedClaim != claim {
-		t.awaitedClaim, t.awaitedSince = claim, u.o.Now()
+	if tiering.awaitedClaim != claim {
+		tiering.awaitedClaim, tiering.awaitedSince = claim, u.opts.Now()
 	}
-	if u.o.Now()-t.awaitedSince > max(u.o.Interval, minMajorityWait) {
+	if u.opts.Now()-tiering.awaitedSince > max(u.opts.Interval, minMajorityWait) {
 		return false, ErrUnconfirmed
 	}
 	return false, nil
@@ -116,21 +118,21 @@ func (u *Uploader) majoritySeesClaim(ctx context.Context) (bool, error) {
 // checkPendingObjects verifies that the bucket still has the pending tiered objects: those that are uploaded, but not
 // yet recorded in the log. If one is missing, it forgets them all, so that their batches are uploaded again.
 func (u *Uploader) checkPendingObjects(ctx context.Context) error {
-	t := &u.tierer
-	t.pending.checkedAt = u.o.Now()
+	tiering := &u.tierer
+	tiering.pending.checkedAt = u.opts.Now()
 	if planted.Bug("failed object counts") { // a deliberate bug, only in test builds
 		return nil
 	}
-	err := errors.Join(u.runParallel(len(t.pending.objects), func(i int) error {
-		key := t.pending.objects[i].Key()
-		found, err := repository.Exists(ctx, u.o.Bucket, key)
+	err := errors.Join(u.runParallel(len(tiering.pending.objects), func(i int) error {
+		key := tiering.pending.objects[i].Key()
+		found, err := repository.Exists(ctx, u.opts.Bucket, key)
 		if err == nil && !found {
 			return fmt.Errorf("%w after its upload: %s", repository.ErrMissing, key)
 		}
 		return err
 	})...)
 	if errors.Is(err, repository.ErrMissing) {
-		t.pending = pendingObjects{}
+		tiering.pending = pendingObjects{}
 	}
 	return err
 }
@@ -138,25 +140,16 @@ func (u *Uploader) checkPendingObjects(ctx context.Context) error {
 // commitObject appends the log entry that adds an uploaded tiered object to the catalog. It then subtracts the object
 // from its partition's backlog, which describes the batches that still wait for their upload.
 func (u *Uploader) commitObject(ctx context.Context, o catalog.Object) error {
-	err := u.o.Node.Append(ctx, core.NewControl(catalog.RecordObject(o)))
+	err := u.opts.Node.Append(ctx, core.NewControl(catalog.RecordObject(o)))
 	if errors.Is(err, catalog.ErrOrphan) {
 		return nil // the object is no longer needed, for example because its topic was deleted
 	}
 	if err != nil {
 		return err
 	}
-	b := u.tierer.backlogs[o.Partition]
-	if b == nil {
-		return nil // its records have expired while the object waited
-	}
-	b.startOffset = o.End
-	b.bytes = max(b.bytes-o.Size, 0)
-	b.waitingSince = u.o.Now()
-	// b.bytes is an estimate, which may include aborted batches or omit the object's overhead. Trust it only if this
-	// object had the full size (b.fullObjectBytes), and enough is left for another. Otherwise empty the backlog, so
-	// that it is measured again.
-	if o.Size < b.fullObjectBytes || b.bytes < b.fullObjectBytes {
-		b.endOffset, b.bytes, b.due = o.End, 0, false
+	// The backlog is gone if its records have expired while the object waited.
+	if waiting := u.tierer.backlogs[o.Partition]; waiting != nil {
+		waiting.subtract(&o, u.opts.Now())
 	}
 	return nil
 }

@@ -35,36 +35,37 @@ type bucketFindings struct {
 
 // examineBucket reads the bucket to find out who writes to it and where its backup ends. It changes nothing.
 func (u *Uploader) examineBucket(ctx context.Context) (*bucketFindings, error) {
-	e := &bucketFindings{leaderIdentity: u.loadProgress().leaderIdentity} // this leader's term, and its id as the bucket's writer
-	if err := u.confirmLeadership(ctx, e.term); err != nil {
+	findings := &bucketFindings{leaderIdentity: u.loadProgress().leaderIdentity}
+	if err := u.confirmLeadership(ctx, findings.term); err != nil {
 		return nil, err
 	}
-	e.cluster = u.cluster()
-	if e.cluster == 0 || !u.o.Node.Catalog().FullyLoaded() {
+	findings.cluster = u.cluster()
+	if findings.cluster == 0 || !u.opts.Node.Catalog().FullyLoaded() {
 		return nil, core.ErrNotLeader // the node has not saved its state or loaded its catalog yet
 	}
-	e.state = u.bucketState()
-	err := repository.CheckOwner(ctx, u.o.Bucket, e.cluster)
+	findings.state = u.bucketState()
+	err := repository.CheckOwner(ctx, u.opts.Bucket, findings.cluster)
 	if err != nil {
 		return nil, err
 	}
 	// Each leader marks the bucket with an object called a claim. A claim that our log does not know reveals another
 	// writer.
-	e.claims, err = u.listClaims(ctx, e.leaderIdentity)
+	findings.claims, err = u.listClaims(ctx, findings.leaderIdentity)
 	if err != nil {
 		return nil, err
 	}
-	// Find where the backup ends, and whether our log continues it. Either the claims or that end may show that a
-	// diverged copy of the cluster uploaded here (errBucketTakenOver). Report that in e.superseded, not as an error.
-	err = e.claims.err()
-	if !errors.Is(err, errBucketTakenOver) {
-		e.backupEnd, e.logHasBackupEnd, err = u.findBackupEnd(ctx, e.leaderIdentity)
+	// A diverged copy of the cluster may have taken the bucket over. That is a finding, not an error.
+	if errors.Is(findings.claims.err(), errBucketTakenOver) {
+		findings.superseded = true
+		return findings, nil
 	}
-	if err != nil && !errors.Is(err, errBucketTakenOver) {
+	findings.backupEnd, findings.logHasBackupEnd, err = u.findBackupEnd(ctx, findings.leaderIdentity)
+	backupDiverged := errors.Is(err, errBucketTakenOver)
+	if err != nil && !backupDiverged {
 		return nil, err
 	}
-	e.superseded = err != nil || e.rivalHasUploaded()
-	return e, nil
+	findings.superseded = backupDiverged || findings.rivalHasUploaded()
+	return findings, nil
 }
 
 // rivalHasUploaded reports whether a diverged copy of this cluster, such as one on a cloned disk, has uploaded to the
@@ -81,9 +82,22 @@ func (e *bucketFindings) rivalHasUploaded() bool {
 	return sameWriter || laterTerm
 }
 
+// backupMayBeRivals reports whether the backup in the bucket may come from a clone of this cluster.
+func (e *bucketFindings) backupMayBeRivals() bool {
+	if e.superseded { // the bucket shows that a clone has uploaded to it
+		return true
+	}
+	// The traces of a clone can vanish, for example if someone deletes its ownership markers (claims). So once the log
+	// has recorded a takeover, a backup counts as ours only with proof.
+	wasTakenOver := e.state.Conflict == catalog.Superseded
+	hasBackup := e.backupEnd.Index > 0
+	provablyOurs := e.logHasBackupEnd || e.claims.hasCurrent
+	return wasTakenOver && hasBackup && !provablyOurs
+}
+
 // cluster returns the id of the node's cluster, or 0 if the node has not saved one.
 func (u *Uploader) cluster() repository.Cluster {
-	id, _ := core.ReadIdentity(u.o.Log.State().Data) // the core has decoded or written this state
+	id, _ := core.ReadIdentity(u.opts.Log.State().Data) // the core has decoded or written this state
 	return repository.Cluster(id.Cluster)
 }
 
@@ -92,42 +106,42 @@ func (u *Uploader) cluster() repository.Cluster {
 // with those in the log, and then writes its own. If a copy of the cluster, such as a cloned disk, uses the bucket too,
 // it records that conflict in the log instead. The error says why the leader must not use the bucket.
 func (u *Uploader) acquireBucket(ctx context.Context) error {
-	e, err := u.examineBucket(ctx)
+	findings, err := u.examineBucket(ctx)
 	if err != nil {
 		return err
 	}
 	// A conflict that the log has recorded earlier lasts until an operator resolves it.
-	saved := conflictErrors[e.state.Conflict]
+	earlierConflict := conflictErrors[findings.state.Conflict]
 	if planted.Bug("conflict forgotten") { // a deliberate bug, only in test builds
-		saved = nil
+		earlierConflict = nil
 	}
 	switch {
-	case e.superseded:
+	case findings.superseded:
 		// A copy of the cluster has taken the bucket over.
-		return u.saveConflict(ctx, e.leaderIdentity, e.claims, catalog.Superseded)
-	case saved != nil && e.claims.empty():
+		return u.saveConflict(ctx, findings.leaderIdentity, findings.claims, catalog.Superseded)
+	case earlierConflict != nil && findings.claims.empty():
 		// The bucket is empty after a conflict. Only an operator knows whether it is a new one, or just not mounted.
 		return errUnresolved
-	case saved != nil || len(e.claims.foreign) > 0:
+	case earlierConflict != nil || len(findings.claims.foreign) > 0:
 		// The earlier conflict persists, or the bucket has a claim that this cluster has not written.
-		return u.saveConflict(ctx, e.leaderIdentity, e.claims, catalog.Contested)
-	case !e.claims.hasCurrent:
+		return u.saveConflict(ctx, findings.leaderIdentity, findings.claims, catalog.Contested)
+	case !findings.claims.hasCurrent:
 		// The cluster's latest claim is not there, so this is either a new bucket or the wrong one.
-		if err := u.checkNewBucket(ctx, e); err != nil {
+		if err := u.checkNewBucket(ctx, findings); err != nil {
 			return err
 		}
 	}
-	return u.takeOver(ctx, e)
+	return u.takeOver(ctx, findings)
 }
 
 // checkNewBucket decides whether the leader may adopt a bucket that does not contain the cluster's claim (ownership
 // marker). It may if the log has never used a bucket. It also may if the operator is moving the cluster, so that the
 // claim is in one of the previous buckets, Config.FormerBuckets. Otherwise the error is ErrWrongBucket.
-func (u *Uploader) checkNewBucket(ctx context.Context, e *bucketFindings) error {
+func (u *Uploader) checkNewBucket(ctx context.Context, findings *bucketFindings) error {
 	if planted.Bug("empty bucket adopted") { // a deliberate bug, only in test builds
 		return nil
 	}
-	if !e.state.Used() {
+	if !findings.state.Used() {
 		// The log records no claim, so it is new or restored. A restored log may refer to tiered objects. If none of
 		// them can be found, this is the wrong bucket.
 		lost, all, err := u.findLost(ctx)
@@ -136,8 +150,8 @@ func (u *Uploader) checkNewBucket(ctx context.Context, e *bucketFindings) error 
 		}
 		return err
 	}
-	for _, former := range u.o.FormerBuckets { // the operator moves the cluster to a new prefix
-		found, err := repository.Exists(ctx, former, e.state.Current.Key(e.cluster))
+	for _, former := range u.opts.FormerBuckets { // the operator moves the cluster to a new prefix
+		found, err := repository.Exists(ctx, former, findings.state.Current.Key(findings.cluster))
 		if found || err != nil {
 			return err
 		}
@@ -148,13 +162,13 @@ func (u *Uploader) checkNewBucket(ctx context.Context, e *bucketFindings) error 
 // findLost returns the tiered objects that readers need but that no configured bucket has, and the total number of
 // objects that readers need.
 func (u *Uploader) findLost(ctx context.Context) (lost catalog.Objects, all int, err error) {
-	live, err := u.o.Node.Catalog().Objects().AllLive()
+	live, err := u.opts.Node.Catalog().Objects().AllLive()
 	if err != nil {
 		return nil, 0, err
 	}
 	lost = slices.Concat(live...)
 	all = len(lost)
-	for _, b := range u.o.Buckets() {
+	for _, b := range u.opts.Buckets() {
 		if len(lost) == 0 {
 			break
 		}
@@ -169,31 +183,34 @@ func (u *Uploader) findLost(ctx context.Context) (lost catalog.Objects, all int,
 
 // takeOver makes this leader the writer of the bucket: it replaces earlier claims (ownership markers) with its own, and
 // sets the log position at which the upload continues.
-func (u *Uploader) takeOver(ctx context.Context, e *bucketFindings) error {
-	if err := repository.Acquire(ctx, u.o.Bucket, e.cluster); err != nil {
+func (u *Uploader) takeOver(ctx context.Context, findings *bucketFindings) error {
+	if err := repository.Acquire(ctx, u.opts.Bucket, findings.cluster); err != nil {
 		return err
 	}
-	pruneAnnouncedClaims(&e.state, e.claims)
-	earlier, err := u.renewClaim(ctx, e.leaderIdentity, claimRenewal{state: e.state, newBucket: !e.claims.hasCurrent})
+	pruneAnnouncedClaims(&findings.state, findings.claims)
+	renewal := claimRenewal{state: findings.state, newBucket: !findings.claims.hasCurrent}
+	earlier, err := u.renewClaim(ctx, findings.leaderIdentity, renewal)
 	if err != nil {
 		return err
 	}
 	// Delete our earlier claims. If a clone of this cluster starts later, it finds its claim gone, and knows that it
 	// must not upload. Ignore the error, because a bucket that refuses deletions must still get the backup. The clone
 	// then notices our new claim instead, and that the uploaded log differs from its own.
-	_ = repository.DeleteClaims(ctx, u.o.Bucket, e.cluster, earlier)
-	next, err := u.resumePosition(e)
+	_ = repository.DeleteClaims(ctx, u.opts.Bucket, findings.cluster, earlier)
+	next, err := u.resumePosition(findings)
 	if err != nil {
 		return err
 	}
 	u.updateProgress(func(p *progress) {
-		p.leaderIdentity = e.leaderIdentity
+		p.leaderIdentity = findings.leaderIdentity
 		p.ownsBucket = true
-		p.ownerCheckedAt = u.o.Now()
+		p.ownerCheckedAt = u.opts.Now()
 		p.listingRequests++ // the bucket may have changed while the work was suspended
-		p.uploadedEnd, p.restorableEnd, p.openGapID = next, e.backupEnd, 0
-		if !e.logHasBackupEnd {
-			p.beginGap()
+		p.uploadedEnd = next
+		p.restorableEnd = findings.backupEnd
+		p.openGapID = noGap
+		if !findings.logHasBackupEnd {
+			p.beginGap() // the upload does not connect to an existing backup, so a new base backup is needed
 		}
 	})
 	return nil
@@ -206,11 +223,14 @@ func (u *Uploader) resumePosition(found *bucketFindings) (storage.Position, erro
 	}
 	// If this leader was already archiving to the same bucket before a pause, it continues where it stopped. A base
 	// backup may have completed since the bucket was examined, and skipping ahead would leave a gap after it.
-	if stoppedAt := u.loadProgress().uploadedEnd; stoppedAt.Index > 0 && found.claims.hasCurrent {
+	stoppedAt := u.loadProgress().uploadedEnd
+	wasArchiving := stoppedAt.Index > 0
+	sameBucket := found.claims.hasCurrent
+	if wasArchiving && sameBucket {
 		return stoppedAt, nil
 	}
 	// No backup connects to this log, so a new base backup must cover everything that is committed so far.
-	return u.o.Log.PositionAfter(u.committedIndex())
+	return u.opts.Log.PositionAfter(u.committedIndex())
 }
 
 // Claim implements "cluster claim-bucket", with which an operator declares that this cluster is the bucket's rightful
@@ -220,34 +240,30 @@ func (u *Uploader) resumePosition(found *bucketFindings) (storage.Position, erro
 // The error wraps [ErrConflict] if a diverged copy of the cluster may have uploaded to the bucket, [ErrLosesRecords] if
 // tiered objects are missing from all buckets and acceptLoss is false, and core.ErrNotLeader on a follower.
 func (u *Uploader) Claim(ctx context.Context, acceptLoss bool) error {
-	term := u.o.Node.Term()
-	if term == 0 {
+	term := u.opts.Node.Term()
+	if term == notLeading {
 		return core.ErrNotLeader
 	}
 	if u.loadProgress().term != term {
 		u.beginTerm(term)
 	}
-	e, err := u.examineBucket(ctx)
+	findings, err := u.examineBucket(ctx)
 	if err != nil {
 		return err
 	}
-	// Suppose that a clone of this cluster has uploaded to the bucket. e.superseded says that the bucket shows this
-	// now, and e.state.Conflict that it did earlier. The traces can vanish, for example if someone deletes the clone's
-	// claims. So after such a conflict, an existing backup is accepted only with proof that it is ours: our log
-	// continues it, or the bucket has our current claim.
-	unrecognized := e.backupEnd.Index > 0 && !e.logHasBackupEnd && !e.claims.hasCurrent
-	if e.superseded || unrecognized && e.state.Conflict == catalog.Superseded {
+	if findings.backupMayBeRivals() {
 		return errBucketTakenOver
 	}
-	if !acceptLoss && !e.claims.hasCurrent {
+	newBucket := !findings.claims.hasCurrent
+	if newBucket && !acceptLoss {
 		if err := u.checkNothingLost(ctx); err != nil {
 			return err
 		}
 	}
-	if err := repository.DeleteClaims(ctx, u.o.Bucket, e.cluster, e.claims.foreign); err != nil {
+	if err := repository.DeleteClaims(ctx, u.opts.Bucket, findings.cluster, findings.claims.foreign); err != nil {
 		return err
 	}
-	if err := u.takeOver(ctx, e); err != nil {
+	if err := u.takeOver(ctx, findings); err != nil {
 		return err
 	}
 	// Restart the upload of log entries, and clear its last error.
@@ -262,25 +278,28 @@ func (u *Uploader) checkNothingLost(ctx context.Context) error {
 	if err != nil || len(lost) == 0 {
 		return err
 	}
-	return fmt.Errorf("%w: objects are missing from the bucket (%d of %d), such as %s; mount it, name the old one in --former-bucket, or add --accept-loss",
-		ErrLosesRecords, len(lost), all, u.o.Node.Catalog().Objects().Describe(&lost[0]))
+	return fmt.Errorf("%w: objects are missing from the bucket (%d of %d), such as %s; "+
+		"mount it, name the old one in --former-bucket, or add --accept-loss",
+		ErrLosesRecords, len(lost), all, u.opts.Node.Catalog().Objects().Describe(&lost[0]))
 }
 
 // findBackupEnd returns the log position up to which the backup can be restored, or zero if there is none, and whether
 // this node can continue archiving its log from there.
-func (u *Uploader) findBackupEnd(ctx context.Context, t leaderIdentity) (end storage.Position, continues bool, err error) {
-	end, err = repository.FindRestorableEnd(ctx, u.o.Bucket, t.cluster)
+func (u *Uploader) findBackupEnd(
+	ctx context.Context, leader leaderIdentity,
+) (end storage.Position, continues bool, err error) {
+	end, err = repository.FindRestorableEnd(ctx, u.opts.Bucket, leader.cluster)
 	if err != nil {
 		return end, false, err
 	}
-	continues, err = u.canContinueFrom(ctx, t.term, end)
+	continues, err = u.canContinueFrom(ctx, leader.term, end)
 	if continues || err != nil {
 		return end, continues, err
 	}
 	// FindRestorableEnd is a quick lookup that starts from a small object in which leaders note how far the backup
 	// reaches. The note is stale if an earlier leader stopped between finishing a base backup and updating it. So
 	// before giving up, list the whole bucket.
-	return u.findEndByListing(ctx, t.term)
+	return u.findEndByListing(ctx, leader.term)
 }
 
 // canContinueFrom reports whether this leader can continue archiving its log from end, the last position in the backup.
@@ -300,15 +319,10 @@ func (u *Uploader) canContinueFrom(ctx context.Context, term uint64, end storage
 // false if that entry has been cleaned, and errBucketTakenOver if p comes from a diverged log. The caller must have
 // confirmed its leadership after reading p.
 func (u *Uploader) logHasPosition(p storage.Position) (bool, error) {
-	s := u.bucketState()
-	// s records where one term, s.Term, has ended in this log. Say term 5 ended before entry 100 (s.NextTermIndex).
-	// Then an entry 120 of term 5 or lower must be from another log. This test works even if the cleaner has removed
-	// the entry.
-	outlastsTerm := p.Term <= s.Term && s.NextTermIndex > 0 && p.Index >= s.NextTermIndex
-	if outlastsTerm || p.Index > u.committedIndex() {
+	if outlastsItsTerm(p, u.bucketState()) || p.Index > u.committedIndex() {
 		return false, errBucketTakenOver
 	}
-	own, err := u.o.Log.PositionAfter(p.Index)
+	own, err := u.opts.Log.PositionAfter(p.Index)
 	switch {
 	case errors.Is(err, storage.ErrNoEntry):
 		return false, nil
@@ -320,22 +334,30 @@ func (u *Uploader) logHasPosition(p storage.Position) (bool, error) {
 	return true, nil
 }
 
+// outlastsItsTerm reports whether p must come from a diverged log, because its Raft term ended earlier in ours. For
+// example, if our term 5 ended before entry 100, we never had an entry 120 of term 5 or lower. state records where one
+// term has ended, so the test works even if the cleaner has removed the entries.
+func outlastsItsTerm(p storage.Position, state catalog.BucketState) bool {
+	termHasEnded := state.NextTermIndex > 0
+	return termHasEnded && p.Term <= state.Term && p.Index >= state.NextTermIndex
+}
+
 // findEndByListing lists the whole bucket to find the log position from which archiving can continue. If the local log
 // no longer has the position at which the backup ends, it returns that position (zero without a backup) and false.
 func (u *Uploader) findEndByListing(
 	ctx context.Context, term uint64,
 ) (end storage.Position, continues bool, err error) {
-	c, err := repository.List(ctx, u.o.Bucket, repository.Transfer{Parallel: u.parallelism(u.o.Parallel)})
+	listing, err := repository.List(ctx, u.opts.Bucket, repository.Transfer{Parallel: u.parallelism(u.opts.Parallel)})
 	if err != nil {
 		return end, false, err
 	}
-	end = restorableEndOf(c)
+	end = restorableEndOf(listing)
 	if continues, err = u.canContinueFrom(ctx, term, end); !continues {
 		return end, false, err
 	}
 	// The backup can have holes. Say the uploaded log ends at entry 100, and a full copy was taken at entry 150. No
 	// point between them can be restored. If the local log still has entry 100, continue there to fill the hole.
-	for _, r := range c.Ranges() {
+	for _, r := range listing.Ranges() {
 		if has, _ := u.logHasPosition(r.End); has {
 			return r.End, true, nil
 		}

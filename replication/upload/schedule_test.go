@@ -21,7 +21,7 @@ func seconds(times ...time.Duration) *[]time.Duration {
 // startArchiving returns a server that has just taken over its bucket, and tiers no further records.
 func startArchiving(t *testing.T) *server {
 	s := startTiered(t).fork()
-	s.o.Tier.ManyObjects = 1
+	s.opts.Tier.ManyObjects = 1
 	s.runInSteps(time.Second, time.Second)
 	return s
 }
@@ -114,8 +114,8 @@ func TestBaseAfterTheLogHasTurnedOver(t *testing.T) {
 func TestTransfersArePaced(t *testing.T) {
 	s := newServer(t)
 	paced := func(work func(context.Context)) (sum int) {
-		s.o.Pace = func(_ context.Context, bytes int) { sum += bytes }
-		s.o.Tier.Pace = s.o.Pace
+		s.opts.Pace = func(_ context.Context, bytes int) { sum += bytes }
+		s.opts.Tier.Pace = s.opts.Pace
 		work(t.Context())
 		return sum
 	}
@@ -141,7 +141,7 @@ func TestTransfersArePaced(t *testing.T) {
 	require.EqualValues(t, scrubbed, s.Status().ScrubbedBytes)
 
 	s.moveToNewPrefix()
-	s.o.Tier.ManyObjects = 1
+	s.opts.Tier.ManyObjects = 1
 	ship(t.Context())
 	s.Maintain(t.Context())
 	tier(t.Context()) // waits for the majority

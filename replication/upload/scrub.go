@@ -37,19 +37,20 @@ type scrubber struct {
 // Scrub verifies the checksum of the next object in the bucket that is due, and writes a damage marker if it is wrong.
 // Each object is due once per Config.ScrubInterval.
 func (u *Uploader) Scrub(ctx context.Context) {
-	s, p := &u.scrubber, u.loadProgress()
+	s := &u.scrubber
+	p := u.loadProgress()
 	// Only a leader that has verified its ownership of the bucket scrubs. Each term starts afresh.
 	if s.term != p.term || !p.ownsBucket {
 		*s = scrubber{term: p.term}
 	}
-	if !p.ownsBucket || p.term != u.o.Node.Term() || u.o.Now() < s.nextReadAt {
+	if !p.ownsBucket || p.term != u.opts.Node.Term() || u.opts.Now() < s.nextReadAt {
 		return
 	}
 	if len(s.due) == 0 && p.scrubList != nil {
 		// The queue is empty, so refill it from the latest listing of the bucket. Each listing is used only once.
-		u.updateProgress(func(now *progress) {
-			if now.scrubList == p.scrubList {
-				now.scrubList = nil
+		u.updateProgress(func(current *progress) {
+			if current.scrubList == p.scrubList {
+				current.scrubList = nil
 			}
 		})
 		u.planScrub(p.scrubList)
@@ -62,7 +63,8 @@ func (u *Uploader) Scrub(ctx context.Context) {
 	}
 	o := s.due[0]
 	s.due = s.due[1:]
-	s.nextReadAt = u.o.Now() + time.Duration(float64(o.Size)/scrubRate*float64(time.Second))
+	secondsAtRateLimit := float64(o.Size) / scrubRate
+	s.nextReadAt = u.opts.Now() + time.Duration(secondsAtRateLimit*float64(time.Second))
 	err := u.scrubObject(ctx, p.leaderIdentity, o)
 	// A success must not clear the reported error while another object is still unreadable.
 	if err != nil || len(s.failed) == 0 {
@@ -70,7 +72,7 @@ func (u *Uploader) Scrub(ctx context.Context) {
 	}
 	if err != nil {
 		s.failed[o.Key] = true // retry it after the next listing, so that it does not hold back the other objects
-		s.nextReadAt = u.o.Now() + u.o.Interval
+		s.nextReadAt = u.opts.Now() + u.opts.Interval
 	}
 	if len(s.due) == 0 && s.markersChanged { // request a listing, because changed damage markers take effect only then
 		s.markersChanged = false
@@ -79,22 +81,23 @@ func (u *Uploader) Scrub(ctx context.Context) {
 }
 
 // planScrub chooses which objects to check for damage, given a new listing of the bucket. Each object has its turn once
-// per ScrubInterval. planScrub queues those whose turn has come since the previous listing (s.dueUpTo), and those that
-// were unreadable or damaged last time.
+// per ScrubInterval. planScrub queues those whose turn has come since the previous listing, and those that were
+// unreadable or damaged last time.
 func (u *Uploader) planScrub(list *scrubList) {
 	s := &u.scrubber
 	if s.dueUpTo.IsZero() { // the previous leader's last listing was at most one interval ago
 		s.dueUpTo = list.time.Add(-u.listingInterval())
 	}
-	// list.damagedKeys has the keys that are marked as damaged. Those left in unlisted belong to deleted objects.
-	unlisted := maps.Clone(list.damagedKeys)
+	damagedAndDeleted := maps.Clone(list.damagedKeys)
 	for _, o := range list.objects {
-		delete(unlisted, o.Key)
-		if list.damagedKeys[o.Key] || s.failed[o.Key] || scrubDueBetween(o.Key, s.dueUpTo, list.time, u.o.ScrubInterval) {
+		delete(damagedAndDeleted, o.Key)
+		suspect := list.damagedKeys[o.Key] || s.failed[o.Key]
+		if suspect || scrubDueBetween(o.Key, s.dueUpTo, list.time, u.opts.ScrubInterval) {
 			s.due = append(s.due, o)
 		}
 	}
-	for _, key := range slices.Sorted(maps.Keys(unlisted)) { // to delete their markers
+	// Checking an object that no longer exists removes its leftover damage marker from the bucket.
+	for _, key := range slices.Sorted(maps.Keys(damagedAndDeleted)) {
 		s.due = append(s.due, bucket.Object{Key: key})
 	}
 	s.damagedKeys = list.damagedKeys
@@ -117,23 +120,23 @@ func scrubDueBetween(key string, from, to time.Time, period time.Duration) bool 
 
 // scrubObject downloads an object and verifies its checksum. If the object is damaged, it writes a marker to the bucket
 // that says so. If it is intact, it deletes any such marker.
-func (u *Uploader) scrubObject(ctx context.Context, t leaderIdentity, o bucket.Object) error {
-	damaged, err := repository.IsDamaged(ctx, u.o.Bucket, o, repository.Transfer{Progress: func(bytes int) {
+func (u *Uploader) scrubObject(ctx context.Context, leader leaderIdentity, o bucket.Object) error {
+	damaged, err := repository.IsDamaged(ctx, u.opts.Bucket, o, repository.Transfer{Progress: func(bytes int) {
 		u.scrubbedBytes.Add(int64(bytes))
-		u.o.Pace(ctx, bytes)
+		u.opts.Pace(ctx, bytes)
 	}})
 	if err != nil || damaged == u.scrubber.damagedKeys[o.Key] {
 		return err
 	}
 	// The marker must change. Before writing, make sure that the bucket still belongs to this cluster alone.
-	if err := u.checkClaims(ctx, t); err != nil {
+	if err := u.checkBucketOwnership(ctx, leader); err != nil {
 		return err
 	}
 	if damaged {
-		u.o.Logger.Error("the scrub has found a damaged object in the bucket",
-			"bucket", u.o.Bucket.String(), "key", o.Key)
+		u.opts.Logger.Error("the scrub has found a damaged object in the bucket",
+			"bucket", u.opts.Bucket.String(), "key", o.Key)
 	}
-	if err := repository.SetDamageMarker(ctx, u.o.Bucket, o.Key, damaged); err != nil {
+	if err := repository.SetDamageMarker(ctx, u.opts.Bucket, o.Key, damaged); err != nil {
 		return err
 	}
 	u.scrubber.markersChanged = true

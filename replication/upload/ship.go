@@ -38,23 +38,33 @@ type shipper struct {
 	lastSegmentKey string           // the key of the last upload; empty if there is none, or it is gone
 }
 
+// headDue reports whether it is time to rewrite the head, the object that records how far the backup reaches. While the
+// log keeps growing, that is done only now and then, to save requests.
+func (s *shipper) headDue(now time.Duration, config Config) bool {
+	firstInTerm := s.headPosition.Index == 0
+	logIsIdle := now-s.lastUploadAt >= 2*config.uploadDelay()
+	stale := now-s.headWrittenAt >= headIntervals*config.Interval
+	return firstInTerm || logIsIdle || stale
+}
+
 // Ship uploads newly committed entries to the bucket as archived segments, if an upload is due. With flush, which is
 // for shutdown, it uploads all committed entries and records the backup's new end at once.
 func (u *Uploader) Ship(ctx context.Context, flush bool) {
-	term := u.o.Node.Term()
+	term := u.opts.Node.Term()
 	if p := u.loadProgress(); p.term != term {
-		// The term has changed. If this node was uploading as the leader (p.ownsBucket), upload the remaining committed
-		// entries now. The cluster may have lost its majority, and then no successor would do it.
+		// If this node was uploading as the leader of the previous term, upload the remaining committed entries now.
+		// The cluster may have lost its majority, and then no successor would do it.
 		if p.ownsBucket && !u.shipper.failed {
-			u.tryShip(ctx, true)
+			const flushAll = true
+			u.tryShip(ctx, flushAll)
 		}
 		u.beginTerm(term)
 	}
 	switch {
-	case term == 0:
+	case term == notLeading:
 		// A follower uploads nothing, so it is never behind.
-		u.updateProgress(func(p *progress) { p.caughtUpAt = u.o.Now() })
-	case flush && !u.shipper.failed, u.o.Now() >= u.shipper.retryAt:
+		u.updateProgress(func(p *progress) { p.caughtUpAt = u.opts.Now() })
+	case flush && !u.shipper.failed, u.opts.Now() >= u.shipper.retryAt:
 		// After a failure, wait until retryAt, even for a flush.
 		u.tryShip(ctx, flush)
 	}
@@ -65,14 +75,13 @@ func (u *Uploader) beginTerm(term uint64) {
 	u.shipper = shipper{}
 	u.mu.Lock()
 	defer u.mu.Unlock()
-	// writerID is a new random id for this leader's ownership markers in the bucket. Only two counters survive the
-	// reset: that of the gaps in the backup, and that of the failures.
 	u.progress = progress{
-		leaderIdentity: leaderIdentity{term: term, writerID: u.o.Random()},
-		caughtUpAt:     u.o.Now(),
-		lastGapID:      u.progress.lastGapID,
+		leaderIdentity: leaderIdentity{term: term, writerID: u.opts.Random()},
+		caughtUpAt:     u.opts.Now(),
+		lastGapID:      u.progress.lastGapID, // kept, so that each gap in the backup has a unique id
 	}
-	u.status, u.failures = Status{Failures: u.status.Failures}, [kindsOfWork]error{}
+	u.status = Status{Failures: u.status.Failures}
+	u.failures = [kindsOfWork]error{}
 }
 
 // tryShip makes one attempt to upload the log entries that are due, or all committed ones if flush is set. It schedules
@@ -80,14 +89,14 @@ func (u *Uploader) beginTerm(term uint64) {
 func (u *Uploader) tryShip(ctx context.Context, flush bool) {
 	var err error
 	p := u.loadProgress()
+	acquiring := !p.ownsBucket
 	switch {
-	case !p.ownsBucket:
+	case acquiring:
 		// After an election or a suspension, take ownership of the bucket first, and then catch up at once.
 		flush = true
 		err = u.acquireBucket(ctx)
-	case u.o.Now()-p.ownerCheckedAt >= checkIntervals*u.o.Interval:
-		// Verify periodically that the bucket still has our markers of ownership (claims), and our last upload.
-		err = cmp.Or(u.checkClaims(ctx, p.leaderIdentity), u.checkLastArchivedSegment(ctx))
+	case u.opts.Now()-p.ownerCheckedAt >= u.opts.recheckInterval():
+		err = cmp.Or(u.checkBucketOwnership(ctx, p.leaderIdentity), u.checkLastArchivedSegment(ctx))
 	}
 	if err == nil {
 		err = u.ship(ctx, flush || u.shipper.failed)
@@ -95,65 +104,61 @@ func (u *Uploader) tryShip(ctx context.Context, flush bool) {
 	u.recordResult(ctx, shipping, err)
 	u.shipper.failed = err != nil
 	switch {
-	case isBucketUnusable(err) && !p.ownsBucket:
-		// The bucket must not be used until an operator intervenes, so retry rarely. If the periodic check has found
-		// the problem (p.ownsBucket), the next case retries soon instead, so that u.acquireBucket records the problem
-		// in the log.
-		u.shipper.retryAt = u.o.Now() + slowRetryIntervals*u.o.Interval
+	case acquiring && isBucketUnusable(err):
+		// Only an operator can fix this, so retry rarely.
+		u.shipper.retryAt = u.opts.Now() + slowRetryIntervals*u.opts.Interval
 	case err != nil:
-		u.shipper.retryAt = u.o.Now() + u.o.Interval/retriesPerInterval
+		// Retry soon. If the bucket has only just become unusable, the retry records any conflict in the log.
+		u.shipper.retryAt = u.opts.Now() + u.opts.retryDelay()
 	}
 }
 
 // ship uploads the committed entries if they are due, or if flush is set. From time to time it also updates the head
 // object, which records how far the backup reaches.
 func (u *Uploader) ship(ctx context.Context, flush bool) error {
-	s, p := &u.shipper, u.loadProgress()
-	now, appended, end := u.o.Now(), u.o.Log.Metrics().Bytes, u.committedIndex()
-	// A deposed leader leaves the entries of later terms to its successor, which first claims the bucket. Otherwise
-	// rivalHasUploaded could mistake them for the upload of a cloned cluster.
+	s := &u.shipper
+	p := u.loadProgress()
+	now := u.opts.Now()
+	appended := u.opts.Log.Metrics().Bytes
+	endIndex := u.committedIndex()
+	// A deposed leader leaves the entries of later terms to its successor, which could otherwise mistake them for the
+	// upload of a cloned cluster.
 	if nextTermIndex := u.bucketState().NextTermIndex; nextTermIndex > 0 {
-		end = min(end, nextTermIndex-1)
+		endIndex = min(endIndex, nextTermIndex-1)
 	}
-	// An entry should be in the bucket within Interval. Wait for only 2/3 of that, to leave time for the upload or an
-	// election. Upload sooner if enough bytes for a full object have been appended.
-	pause := u.o.Interval * 2 / 3
-	caughtUp := p.uploadedEnd.Index >= end
-	due := flush || now-p.caughtUpAt >= pause || appended-s.appendedBytes >= uint64(u.o.ArchivedSegmentBytes)
-	if !caughtUp && !due {
-		return nil
-	}
-	if !caughtUp {
+	if p.uploadedEnd.Index < endIndex {
+		waitedEnough := now-p.caughtUpAt >= u.opts.uploadDelay()
+		fillsObject := appended-s.appendedBytes >= uint64(u.opts.ArchivedSegmentBytes)
+		if !flush && !waitedEnough && !fillsObject {
+			return nil
+		}
 		// Limit the upload's rate only during the first 3/4 of the interval, so that it can still finish in time.
-		s.throttledUntil = p.caughtUpAt + u.o.Interval*3/4
+		s.throttledUntil = p.caughtUpAt + u.opts.Interval*3/4
 		if flush {
 			s.throttledUntil = now
 		}
-		if err := u.shipUpTo(ctx, end); err != nil {
+		if err := u.shipUpTo(ctx, endIndex); err != nil {
 			return err
 		}
 		s.lastUploadAt = now
 	}
 	s.appendedBytes = appended
 	u.updateProgress(func(p *progress) { p.caughtUpAt = now })
-	p = u.loadProgress()
-	headDue := flush ||
-		s.headPosition.Index == 0 || // the first head of this term
-		now-s.lastUploadAt >= 2*pause || // the log has become idle
-		now-s.headWrittenAt >= headIntervals*u.o.Interval
 
-	// p.restorableEnd is how far the backup reaches now, and s.headPosition is what the head object says.
-	if p.restorableEnd == s.headPosition || !headDue {
+	p = u.loadProgress()
+	headIsCurrent := s.headPosition == p.restorableEnd
+	headDue := flush || s.headDue(now, u.opts.Config)
+	if headIsCurrent || !headDue {
 		return nil
 	}
-	// Before writing, check that the bucket still has this leader's ownership marker.
-	if err := u.checkCurrentClaim(ctx, p.leaderIdentity); err != nil {
+	if err := u.checkBucketStillClaimed(ctx, p.leaderIdentity); err != nil {
 		return err
 	}
-	if err := repository.WriteHead(ctx, u.o.Bucket, p.cluster, p.restorableEnd); err != nil {
+	if err := repository.WriteHead(ctx, u.opts.Bucket, p.cluster, p.restorableEnd); err != nil {
 		return err
 	}
-	s.headPosition, s.headWrittenAt = p.restorableEnd, now
+	s.headPosition = p.restorableEnd
+	s.headWrittenAt = now
 	return nil
 }
 
@@ -164,13 +169,13 @@ func (u *Uploader) shipUpTo(ctx context.Context, endIndex uint64) error {
 	if err := u.syncLog(); err != nil {
 		return err
 	}
-	parallel := u.o.Parallel
+	parallel := u.opts.Parallel
 	// If the last attempt failed, the bucket may still be down. Try a single object first, instead of reading many
-	// from the disk for nothing. Once that succeeds, the loop returns to full parallelism.
+	// from the disk for nothing.
 	if u.shipper.failed {
 		parallel = 1
 	}
-	for ; u.loadProgress().uploadedEnd.Index < endIndex; parallel = u.o.Parallel {
+	for u.loadProgress().uploadedEnd.Index < endIndex {
 		err := u.shipRound(ctx, endIndex, parallel)
 		if errors.Is(err, storage.ErrNoEntry) {
 			err = u.skipCleaned(ctx)
@@ -178,6 +183,7 @@ func (u *Uploader) shipUpTo(ctx context.Context, endIndex uint64) error {
 		if err != nil {
 			return err
 		}
+		parallel = u.opts.Parallel
 	}
 	return nil
 }
@@ -191,7 +197,7 @@ func (u *Uploader) checkLastArchivedSegment(ctx context.Context) error {
 	if s.lastSegmentKey == "" {
 		return nil
 	}
-	found, err := repository.Exists(ctx, u.o.Bucket, s.lastSegmentKey)
+	found, err := repository.Exists(ctx, u.opts.Bucket, s.lastSegmentKey)
 	if err == nil && !found {
 		s.lastSegmentKey = ""
 		u.updateProgress(func(p *progress) { p.listingRequests++ })
@@ -204,7 +210,7 @@ func (u *Uploader) checkLastArchivedSegment(ctx context.Context) error {
 // continues after the last committed entry, and a new base backup is requested to cover the gap.
 func (u *Uploader) skipCleaned(ctx context.Context) error {
 	p := u.loadProgress()
-	if u.o.Node.Term() != p.term {
+	if u.opts.Node.Term() != p.term {
 		return core.ErrNotLeader
 	}
 	archived, continues, err := u.findEndByListing(ctx, p.term)
@@ -219,12 +225,12 @@ func (u *Uploader) skipCleaned(ctx context.Context) error {
 		u.markUploaded(archived)
 		return nil
 	}
-	next, err := u.o.Log.PositionAfter(u.committedIndex())
+	next, err := u.opts.Log.PositionAfter(u.committedIndex())
 	if err != nil {
 		return err
 	}
-	u.o.Logger.Warn("the log was cleaned before it was uploaded, so the bucket needs a new base backup",
-		"bucket", u.o.Bucket.String(), "from_offset", p.uploadedEnd.Offset, "to_offset", next.Offset)
+	u.opts.Logger.Warn("the log was cleaned before it was uploaded, so the bucket needs a new base backup",
+		"bucket", u.opts.Bucket.String(), "from_offset", p.uploadedEnd.Offset, "to_offset", next.Offset)
 	u.updateProgress(func(p *progress) {
 		p.uploadedEnd = next
 		p.beginGap()
@@ -236,8 +242,7 @@ func (u *Uploader) skipCleaned(ctx context.Context) error {
 // segments), which it uploads in parallel.
 func (u *Uploader) shipRound(ctx context.Context, endIndex uint64, maxSegments int) error {
 	p := u.loadProgress()
-	// Check that the bucket still has this cluster's ownership marker (claim), and the object that was uploaded last.
-	if err := u.checkCurrentClaim(ctx, p.leaderIdentity); err != nil {
+	if err := u.checkBucketStillClaimed(ctx, p.leaderIdentity); err != nil {
 		return err
 	}
 	if err := u.checkLastArchivedSegment(ctx); err != nil {
@@ -246,14 +251,14 @@ func (u *Uploader) shipRound(ctx context.Context, endIndex uint64, maxSegments i
 	// A burst of uploads would delay appends, so limit the rate. After throttledUntil, go at full speed, because the
 	// backup would otherwise lag by more than Config.Interval.
 	pace := func(bytes int) {
-		if u.o.Now() < u.shipper.throttledUntil {
-			u.o.Pace(ctx, bytes)
+		if u.opts.Now() < u.shipper.throttledUntil {
+			u.opts.Pace(ctx, bytes)
 		}
 	}
 	var uploads []repository.Upload
 	for after := p.uploadedEnd.Index; after < endIndex && len(uploads) < maxSegments; {
 		// Excerpt reads and verifies the entries. Only a fraction of these bytes counts against the rate limit.
-		entries, err := u.o.Log.Excerpt(after, endIndex, u.o.ArchivedSegmentBytes,
+		entries, err := u.opts.Log.Excerpt(after, endIndex, u.opts.ArchivedSegmentBytes,
 			func(bytes int) { pace(bytes / verifyCostDivisor) })
 		if err != nil && len(uploads) > 0 {
 			break // the next round gets the error
@@ -263,22 +268,13 @@ func (u *Uploader) shipRound(ctx context.Context, endIndex uint64, maxSegments i
 		}
 		defer entries.Release()
 		segment := repository.ArchivedSegment{Cluster: p.cluster, RestorableIndex: p.restorableEnd.Index}
-		// Two facts go into the object's key, so that a restore can find its target without downloads.
-		// CoversUntilMillis is the last time that the leader recorded in these entries. DeletesTopic says that they
-		// delete a topic ("" matches any).
-		err = entries.VisitControl(func(_ uint64, body []byte) {
-			if clock, ok := catalog.ParseClockEntry(body); ok {
-				segment.CoversUntilMillis = max(clock.Earliest, 0)
-			}
-			segment.DeletesTopic = segment.DeletesTopic || catalog.Deletes(body, "")
-		})
-		if err != nil {
+		if err := addRestoreHints(&segment, entries); err != nil {
 			return err
 		}
 		uploads = append(uploads, repository.Upload{ArchivedSegment: segment, Entries: entries})
 		after = entries.EndLogPos.Index
 	}
-	stored, err := repository.WriteArchivedSegments(ctx, u.o.Bucket, uploads, u.transferOptions(maxSegments, pace))
+	stored, err := repository.WriteArchivedSegments(ctx, u.opts.Bucket, uploads, u.transferOptions(maxSegments, pace))
 	// A deliberate bug, only in test builds.
 	if planted.Bug("failed piece counts") {
 		stored = len(uploads)
@@ -293,12 +289,24 @@ func (u *Uploader) shipRound(ctx context.Context, endIndex uint64, maxSegments i
 	return err
 }
 
-// markUploaded records that the log has been uploaded up to the given position. The restorable position,
-// p.restorableEnd, advances too, unless earlier entries are missing from the backup.
+// addRestoreHints notes in segment the last time that the leader recorded in its entries, and whether they delete a
+// topic. Both go into the object's key, so that a point-in-time restore can find its target without downloads.
+func addRestoreHints(segment *repository.ArchivedSegment, entries *storage.Excerpt) error {
+	const anyTopic = ""
+	return entries.VisitControl(func(_ uint64, body []byte) {
+		if clock, ok := catalog.ParseClockEntry(body); ok {
+			segment.CoversUntilMillis = max(clock.Earliest, 0)
+		}
+		segment.DeletesTopic = segment.DeletesTopic || catalog.Deletes(body, anyTopic)
+	})
+}
+
+// markUploaded records that the log has been uploaded up to the given position. A restore can then reach it, unless
+// earlier entries are missing from the backup.
 func (u *Uploader) markUploaded(to storage.Position) {
 	u.updateProgress(func(p *progress) {
 		p.uploadedEnd = to
-		if p.openGapID == 0 && to.Index > p.restorableEnd.Index {
+		if !p.backupHasGap() && to.Index > p.restorableEnd.Index {
 			p.restorableEnd = to
 		}
 	})

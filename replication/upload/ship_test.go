@@ -58,7 +58,7 @@ func TestBucketReplacedByRecentCopy(t *testing.T) {
 	for _, idle := range []bool{false, true} {
 		s := startTiered(t)
 		recent := maps.Clone(s.bucket.objects)
-		s.o.Tier.ManyObjects = 1 // so that no further records are tiered
+		s.opts.Tier.ManyObjects = 1 // so that no further records are tiered
 		s.appendRecord()
 		s.settle()
 		s.bucket.objects = recent
@@ -144,7 +144,7 @@ func TestBaseBackupThatCompletesDuringSuspensionLeavesNoGap(t *testing.T) {
 	s.bucket.before = func(request string) error {
 		if strings.HasPrefix(request, "put writer/") { // the leader has examined the bucket, and renews its claim
 			s.bucket.before = nil
-			require.NoError(t, s.writeBaseBackup(t.Context(), beforeSuspension, false))
+			require.NoError(t, s.writeBaseBackup(t.Context(), beforeSuspension, evenIfUnchanged))
 			s.appendRecord()
 		}
 		return nil

@@ -79,24 +79,26 @@ type TierStatus struct {
 // tierer is the state with which [Uploader.Tier] moves old records to the bucket during one term. Times are values of
 // Options.Now.
 type tierer struct {
-	leaderIdentity                        // the leader's term, and its id as the bucket's writer
-	pending           pendingObjects      // uploaded objects that are not recorded in the log yet
-	backlogs          map[uint32]*backlog // the records that wait to be uploaded, by partition
-	uploadCount       uint64              // number of uploads that have begun
-	reconciledListing uint64              // number of the last bucket listing that was compared with the catalog
-	listed            bool                // there has been such a comparison
-	toCopy            []catalog.Object    // objects to copy from a bucket that the cluster used earlier
-	missing           []missingObject     // objects that no bucket has
+	leaderIdentity
+	retryAt [kindsOfWork]time.Duration // when each kind of work may be tried again after a failure
 
-	retryAt          [kindsOfWork]time.Duration // when each kind of work may be tried again after a failure
-	damagedKeys      repository.DamageMarkers   // the objects known to be damaged, as of the last comparison
-	missingCheckedAt time.Duration              // when the leader last looked whether a missing object is back
+	// Records wait in a backlog, are uploaded as an object, and are then pending until the log records that object.
+	backlogs    map[uint32]*backlog // by partition
+	uploadCount uint64              // number of uploads that have begun
+	pending     pendingObjects
 
-	// To prove that the nodes use the same bucket, the leader writes a marker object (awaitedClaim) to it, and waits
-	// (from awaitedSince on) until a majority has seen that object. Then bucketShared becomes true.
-	bucketShared bool
-	awaitedClaim repository.Claim
+	// The leader regularly lists the bucket, and compares it with the objects that should be there.
+	listed            bool                     // there has been such a comparison
+	reconciledListing uint64                   // sequence number of the last listing that was compared
+	damagedKeys       repository.DamageMarkers // objects known to be damaged
+	toCopy            []catalog.Object         // objects to copy from a bucket that the cluster used earlier
+	missing           []missingObject          // objects that no bucket has
+	missingCheckedAt  time.Duration            // when the leader last looked whether a missing object is back
+
+	// To prove that the nodes use the same bucket, the leader writes a marker object, and waits for them to see it.
+	awaitedClaim repository.Claim // the marker
 	awaitedSince time.Duration
+	bucketShared bool // a majority has seen such a marker
 }
 
 // backlog describes the batches of a partition that have outlived their local retention and are waiting to be tiered.
@@ -111,39 +113,55 @@ type backlog struct {
 	lastUploadNumber       uint64        // sequence number of this partition's last upload; the lowest is served first
 }
 
+// subtract removes an uploaded object's records from the front of a partition's backlog for tiered storage.
+func (b *backlog) subtract(uploaded *catalog.Object, now time.Duration) {
+	b.startOffset = uploaded.End
+	b.bytes = max(b.bytes-uploaded.Size, 0)
+	b.waitingSince = now
+	anotherObjectIsFull := uploaded.Size >= b.fullObjectBytes && b.bytes >= b.fullObjectBytes
+	if !anotherObjectIsFull {
+		// b.bytes is only an estimate, which may include aborted batches. Empty the backlog to have it measured again.
+		b.endOffset = b.startOffset
+		b.bytes = 0
+		b.due = false
+	}
+}
+
 // Tier does one step of tiered storage, and reports whether it should be called again immediately. The leader uploads
 // and deletes objects, while a follower only checks that it sees the leader's bucket. Call Tier periodically, and when
 // the bucket's recorded ownership changes (core.Output.ClaimsChanged).
 func (u *Uploader) Tier(ctx context.Context) (more bool) {
-	t, p := &u.tierer, u.loadProgress()
-	// Node.Term is 0 on a follower.
-	if u.o.Node.Term() == 0 {
+	tiering := &u.tierer
+	p := u.loadProgress()
+	if u.opts.Node.Term() == notLeading {
 		u.checkBucketAsFollower(ctx)
 		return false
 	}
 	u.follower = follower{}
 	// Wait until this leader has taken ownership of the bucket in its current term.
-	if !p.ownsBucket || p.term != u.o.Node.Term() {
+	if !p.ownsBucket || p.term != u.opts.Node.Term() {
 		return false
 	}
-	if t.term != p.term {
+	if tiering.term != p.term {
 		// Drop the earlier term's state.
-		*t = tierer{leaderIdentity: p.leaderIdentity}
+		*tiering = tierer{leaderIdentity: p.leaderIdentity}
 	}
 	// Each kind of work has its own retry delay, so that a failing one does not hold back the others.
 	attempt := func(work int, do func(context.Context) (bool, error)) {
-		if u.o.Now() < t.retryAt[work] || !u.loadProgress().ownsBucket {
+		if u.opts.Now() < tiering.retryAt[work] || !u.loadProgress().ownsBucket {
 			return
 		}
 		again, err := do(ctx)
 		u.recordResult(ctx, work, err)
 		if err != nil {
-			t.retryAt[work] = u.o.Now() + u.o.Interval/retriesPerInterval
+			tiering.retryAt[work] = u.opts.Now() + u.opts.retryDelay()
 		}
 		if err != nil && work == collectingGarbage { // each attempt lists all objects
-			t.retryAt[work] = u.o.Now() + u.o.Interval
+			tiering.retryAt[work] = u.opts.Now() + u.opts.Interval
 		}
-		more = more || again && err == nil
+		if again && err == nil {
+			more = true
+		}
 	}
 	// Delete unneeded objects, upload old records, and copy missing objects from buckets that the cluster used earlier.
 	attempt(collectingGarbage, func(ctx context.Context) (bool, error) { return false, u.reconcileObjects(ctx, p) })
@@ -155,67 +173,71 @@ func (u *Uploader) Tier(ctx context.Context) (more bool) {
 
 // publishTierStatus makes the current tiering backlog and the missing objects visible to [Uploader.Status].
 func (u *Uploader) publishTierStatus() {
-	t := &u.tierer
-	st := TierStatus{Listed: t.listed, ObjectsToCopy: len(t.toCopy), Missing: len(t.missing)}
-	if len(t.missing) > 0 {
-		st.Damage = t.missing[0].err
+	tiering := &u.tierer
+	st := TierStatus{Listed: tiering.listed, ObjectsToCopy: len(tiering.toCopy), Missing: len(tiering.missing)}
+	if len(tiering.missing) > 0 {
+		st.Damage = tiering.missing[0].err
 	}
-	var oldest *time.Duration
-	for _, b := range t.backlogs {
+	var earliestDueSince *time.Duration
+	for _, b := range tiering.backlogs {
 		st.BacklogBytes += b.bytes
-		if b.due && (oldest == nil || b.dueSince < *oldest) {
-			oldest = new(b.dueSince)
+		if b.due && (earliestDueSince == nil || b.dueSince < *earliestDueSince) {
+			earliestDueSince = new(b.dueSince)
 		}
 	}
-	// oldest says since when the longest-waiting upload has been due. The update is dropped if the term has ended.
-	u.updateInTerm(t.term, func(p *progress) { p.tier, p.tierDueSince = st, oldest })
+	u.updateInTerm(tiering.term, func(p *progress) {
+		p.tier = st
+		p.tierDueSince = earliestDueSince
+	})
 }
 
 // moveRecords moves old records to tiered storage. It uploads one object for each of several partitions that are due.
 // Once a majority of the nodes has found the uploads in the bucket, it records the objects in the Raft log. It reports
 // whether it has recorded any.
 func (u *Uploader) moveRecords(ctx context.Context) (bool, error) {
-	t, topics := &u.tierer, u.o.Node.Catalog()
-	if !topics.AnyPolicy(func(p catalog.Policy) bool { return p.Tiering.Uploads }) {
-		t.backlogs, t.pending = nil, pendingObjects{}
+	tiering := &u.tierer
+	if !u.opts.Node.Catalog().AnyPolicy(func(p catalog.Policy) bool { return p.Tiering.Uploads }) {
+		tiering.backlogs, tiering.pending = nil, pendingObjects{}
 		return false, nil
 	}
-	now, _ := u.o.Node.Clocks(ctx)
+	now, _ := u.opts.Node.Clocks(ctx)
 	if now == 0 { // retention cannot be evaluated without the clocks of a majority
 		return false, nil
 	}
 	due, err := u.findDue(now)
-	// t.pending holds the uploads that are not recorded yet. New uploads wait until it is empty.
-	if len(due) > 0 && len(t.pending.objects) == 0 {
+	// New uploads wait until the earlier ones are recorded.
+	if len(due) > 0 && len(tiering.pending.objects) == 0 {
 		err = cmp.Or(u.uploadDueObjects(ctx, due), err)
 	}
-	if len(t.pending.objects) == 0 {
+	if len(tiering.pending.objects) == 0 {
 		return false, err
 	}
 	recorded, recordErr := u.commitPendingObjects(ctx)
 	return recorded, cmp.Or(recordErr, err)
 }
 
-// uploadDueObjects uploads one tiered object for each of the first Options.Parallel elements of due. Each element
-// describes a partition's records that wait for upload. The objects are collected in u.tierer.pending, and a later step
-// records them in the log.
+// uploadDueObjects uploads one tiered object for each partition whose backlog is due, up to Options.Parallel of them.
+// The objects are then pending, until a later step records them in the log.
 func (u *Uploader) uploadDueObjects(ctx context.Context, due []*backlog) error {
-	t := &u.tierer
-	if u.o.Node.Catalog().Objects().Count() >= catalog.MaxObjects {
+	tiering := &u.tierer
+	if u.opts.Node.Catalog().Objects().Count() >= catalog.MaxObjects {
 		return errManyObjects
 	}
-	// Make sure that the bucket still has this leader's ownership marker.
-	if err := u.checkCurrentClaim(ctx, t.leaderIdentity); err != nil {
+	if err := u.checkBucketStillClaimed(ctx, tiering.leaderIdentity); err != nil {
 		return err
 	}
-	due = due[:min(len(due), u.o.Parallel)]
+	due = due[:min(len(due), u.opts.Parallel)]
 	ids := make([]repository.TieredID, len(due))
 	for i, b := range due {
 		// Number the uploads, so that the partition that has waited longest goes first next time.
-		t.uploadCount++
-		b.lastUploadNumber = t.uploadCount
-		// The serial is random, so that a copy of this server cannot overwrite the object.
-		ids[i] = repository.TieredID{Partition: b.partition, First: b.startOffset, Term: t.term, Serial: u.o.Random() >> 32}
+		tiering.uploadCount++
+		b.lastUploadNumber = tiering.uploadCount
+		ids[i] = repository.TieredID{
+			Partition: b.partition,
+			First:     b.startOffset,
+			Term:      tiering.term,
+			Serial:    u.opts.Random() >> 32, // random, so that a copy of this server cannot overwrite the object
+		}
 	}
 	u.publishTierStatus() // an upload can take long
 	objects := make([]*catalog.Object, len(due))
@@ -225,7 +247,7 @@ func (u *Uploader) uploadDueObjects(ctx context.Context, due []*backlog) error {
 	})
 	for _, o := range objects {
 		if o != nil {
-			t.pending.objects = append(t.pending.objects, *o)
+			tiering.pending.objects = append(tiering.pending.objects, *o)
 		}
 	}
 	return cmp.Or(errs...)
@@ -236,7 +258,7 @@ func (u *Uploader) runParallel(n int, do func(i int) error) []error {
 	var calls sync.WaitGroup
 	errs := make([]error, n)
 	for i := range n {
-		if u.o.Serial {
+		if u.opts.Serial {
 			errs[i] = do(i)
 		} else {
 			calls.Go(func() { errs[i] = do(i) })
@@ -249,32 +271,32 @@ func (u *Uploader) runParallel(n int, do func(i int) error) []error {
 // findDue updates each partition's tiering backlog, and returns those that are due for an upload, least recently served
 // first. The result is usable even with an error, which may affect only some partitions.
 func (u *Uploader) findDue(now int64) (due []*backlog, err error) {
-	t := &u.tierer
+	tiering := &u.tierer
 	// For each tiered partition, get the offset before which records have outlived their local retention.
-	leaving, err := u.o.Tier.ExpiredLocally(now)
+	expired, err := u.opts.Tier.ExpiredLocally(now)
 	if err != nil {
 		return nil, err
 	}
 	// Each partition keeps up to one object's worth of records waiting on disk. Shrink the objects so that together
 	// these records take about 1/backlogDiskDivisor of the disk at most.
-	size := int64(u.o.Tier.ObjectBytes)
-	if disk := u.o.Tier.DiskBytes(); disk > 0 && len(leaving) > 0 {
-		size = min(size, max(disk/backlogDiskDivisor/int64(len(leaving)), minObjectBytes))
+	maxObjectBytes := int64(u.opts.Tier.ObjectBytes)
+	if disk := u.opts.Tier.DiskBytes(); disk > 0 && len(expired) > 0 {
+		maxObjectBytes = min(maxObjectBytes, max(disk/backlogDiskDivisor/int64(len(expired)), minObjectBytes))
 	}
-	backlogs := make(map[uint32]*backlog, len(leaving))
-	for _, s := range leaving {
-		b := cmp.Or(t.backlogs[s.Partition], &backlog{partition: s.Partition, waitingSince: u.o.Now()})
-		failed := u.updateBacklog(b, s.Offset, size)
-		if errors.Is(failed, catalog.ErrUnknown) { // the topic was deleted
+	backlogs := make(map[uint32]*backlog, len(expired))
+	for _, s := range expired {
+		b := cmp.Or(tiering.backlogs[s.Partition], &backlog{partition: s.Partition, waitingSince: u.opts.Now()})
+		partitionErr := u.updateBacklog(b, s.Offset, maxObjectBytes)
+		if errors.Is(partitionErr, catalog.ErrUnknown) { // the topic was deleted
 			continue
 		}
 		backlogs[s.Partition] = b
-		err = cmp.Or(err, failed)
-		if b.due && failed == nil {
+		err = cmp.Or(err, partitionErr)
+		if b.due && partitionErr == nil {
 			due = append(due, b)
 		}
 	}
-	t.backlogs = backlogs
+	tiering.backlogs = backlogs
 	slices.SortStableFunc(due, func(a, b *backlog) int { return cmp.Compare(a.lastUploadNumber, b.lastUploadNumber) })
 	return due, err
 }
@@ -283,34 +305,38 @@ func (u *Uploader) findDue(now int64) (due []*backlog, err error) {
 // endOffset. It marks b as due if b fills an object, or has waited for segment.ms. maxObjectBytes is the approximate
 // size limit of an object.
 func (u *Uploader) updateBacklog(b *backlog, endOffset uint64, maxObjectBytes int64) error {
-	topics, log := u.o.Node.Catalog(), u.o.Log
+	topics := u.opts.Node.Catalog()
 	policy, _, _ := topics.Policy(b.partition)
-	view, err := topics.View(b.partition)
-	objects, unknown := topics.Objects().Live(b.partition)
-	if err = cmp.Or(err, unknown); err != nil {
+	view, viewErr := topics.View(b.partition)
+	objects, objectsErr := topics.Objects().Live(b.partition)
+	if err := cmp.Or(viewErr, objectsErr); err != nil {
 		return err
 	}
 	// Count again if the beginning of the backlog has moved, for example because retention has removed records.
 	if from := max(view.Start, objects.End()); b.startOffset != from {
-		b.startOffset, b.endOffset, b.bytes = from, from, 0
+		b.startOffset, b.endOffset = from, from
+		b.bytes = 0
 	}
 	// Open transactions may still be aborted, so tiering stops at the last stable offset.
 	if endOffset = min(endOffset, view.LastStableOffset); endOffset > b.endOffset {
-		bytes, err := log.PartitionBytes(b.partition, b.endOffset, endOffset)
+		bytes, err := u.opts.Log.PartitionBytes(b.partition, b.endOffset, endOffset)
 		if err != nil {
 			return err
 		}
-		b.endOffset, b.bytes = endOffset, b.bytes+bytes
+		b.endOffset = endOffset
+		b.bytes += bytes
 	}
 	b.fullObjectBytes = min(maxObjectBytes, policy.Tiering.ObjectBytes)
-	waited := (u.o.Now() - b.waitingSince).Milliseconds() >= max(policy.SegmentMillis, u.o.Tier.MinWait.Milliseconds())
+	waitMillis := max(policy.SegmentMillis, u.opts.Tier.MinWait.Milliseconds())
+	waited := (u.opts.Now() - b.waitingSince).Milliseconds() >= waitMillis
 	// With many objects, upload only full-sized ones, so that small ones do not use up catalog.MaxObjects.
-	if topics.Objects().Count() >= u.o.Tier.ManyObjects {
-		b.fullObjectBytes, waited = maxObjectBytes, false
+	if topics.Objects().Count() >= u.opts.Tier.ManyObjects {
+		b.fullObjectBytes = maxObjectBytes
+		waited = false
 	}
 	full := b.bytes >= b.fullObjectBytes
 	if !b.due {
-		b.dueSince = u.o.Now()
+		b.dueSince = u.opts.Now()
 	}
 	b.due = policy.Tiering.Uploads && b.startOffset < b.endOffset && (full || waited)
 	return nil
@@ -322,12 +348,14 @@ func (u *Uploader) uploadObject(ctx context.Context, id repository.TieredID, b *
 	source := repository.TieredSource{
 		TieredID:   id,
 		Batches:    u.batchesToTier(ctx, id.Term, b),
-		BlockBytes: u.o.Tier.BlockBytes,
+		BlockBytes: u.opts.Tier.BlockBytes,
 	}
-	// No rate limiter is needed here, because u.batchesToTier limits the rate.
-	tiered, err := repository.WriteTiered(ctx, u.o.Bucket, source, u.transferOptions(1, func(int) {}))
+	unthrottled := func(int) {} // batchesToTier limits the rate
+	tiered, err := repository.WriteTiered(ctx, u.opts.Bucket, source, u.transferOptions(1, unthrottled))
 	if errors.Is(err, repository.ErrNoBatch) { // all are aborted
-		b.bytes, b.waitingSince, b.due = 0, u.o.Now(), false
+		b.bytes = 0
+		b.waitingSince = u.opts.Now()
+		b.due = false
 		return nil, nil
 	}
 	if errors.Is(err, catalog.ErrUnknown) { // its topic was deleted
@@ -343,12 +371,12 @@ func (u *Uploader) uploadObject(ctx context.Context, id repository.TieredID, b *
 	if err != nil {
 		// A failed upload may still have been stored. If this deletion fails too, garbage collection removes the
 		// object.
-		_ = repository.DeleteTiered(ctx, u.o.Bucket, []repository.TieredID{id})
+		_ = repository.DeleteTiered(ctx, u.opts.Bucket, []repository.TieredID{id})
 		return nil, err
 	}
 	u.storedBytes.Add(o.Size)
 	// Note the index of the log entry that holds the object's last record.
-	o.Index, err = u.o.Log.FindEntry(o.GlobalEnd - 1)
+	o.Index, err = u.opts.Log.FindEntry(o.GlobalEnd - 1)
 	if err != nil {
 		return nil, err
 	}
@@ -357,16 +385,18 @@ func (u *Uploader) uploadObject(ctx context.Context, id repository.TieredID, b *
 
 // batchesToTier yields the batches for a partition's next tiered object, until they fill it. It leaves out aborted
 // transactions, and fails if this node is no longer the leader of the given term.
-func (u *Uploader) batchesToTier(ctx context.Context, term uint64, b *backlog) iter.Seq2[*repository.TieredBatch, error] {
-	reader := u.o.Node.Partitions().With(partition.ReadCommitted)
+func (u *Uploader) batchesToTier(
+	ctx context.Context, term uint64, b *backlog,
+) iter.Seq2[*repository.TieredBatch, error] {
+	reader := u.opts.Node.Partitions().With(partition.ReadCommitted)
 	if planted.Bug("aborted batches tiered") {
 		reader = reader.With(partition.ReadUncommitted)
 	}
 	return func(yield func(*repository.TieredBatch, error) bool) {
 		bytesLeft := b.fullObjectBytes
-		paced := !u.o.Node.DiskTight() // an almost full disk needs the space as soon as possible
+		paced := !u.opts.Node.DiskTight() // an almost full disk needs the space as soon as possible
 		for next, err := range reader.BatchesForTiering(ctx, b.partition, b.startOffset, b.endOffset) {
-			if err == nil && u.o.Node.Term() != term {
+			if err == nil && u.opts.Node.Term() != term {
 				err = core.ErrNotLeader
 			}
 			if !yield(next, err) || err != nil {
@@ -374,7 +404,7 @@ func (u *Uploader) batchesToTier(ctx context.Context, term uint64, b *backlog) i
 			}
 			if paced {
 				// The upload runs this iterator twice, so each run counts half of the bytes against the rate limit.
-				u.o.Tier.Pace(ctx, len(next.Body)/2)
+				u.opts.Tier.Pace(ctx, len(next.Body)/2)
 			}
 			if bytesLeft -= int64(len(next.Body)); bytesLeft <= 0 {
 				return

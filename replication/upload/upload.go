@@ -66,6 +66,19 @@ func (c Config) Buckets() []bucket.Bucket {
 	return append([]bucket.Bucket{c.Bucket}, c.FormerBuckets...)
 }
 
+// uploadDelay returns how long new entries wait before they are uploaded. They must be in the bucket within Interval,
+// so a third of that is left for the upload itself, or for an election.
+func (c Config) uploadDelay() time.Duration { return c.Interval * 2 / 3 }
+
+// retryDelay returns how long to wait after an ordinary error of the bucket.
+func (c Config) retryDelay() time.Duration { return c.Interval / retriesPerInterval }
+
+// recheckInterval returns the time between periodic checks of the bucket, such as whether it is still this cluster's.
+func (c Config) recheckInterval() time.Duration { return checkIntervals * c.Interval }
+
+// notLeading is what Node.Term returns on a node that is not the leader.
+const notLeading = 0
+
 // Node has the methods of replication.Node that an uploader needs.
 type Node interface {
 	// Term returns the current term if the node is the leader, and otherwise 0.
@@ -119,7 +132,7 @@ type Options struct {
 // Uploader backs up a node's log to a bucket and tiers its records, while the node is the leader. Its methods may be
 // called concurrently, but only one call each of Ship, Maintain, Tier and Scrub may run at a time.
 type Uploader struct {
-	o Options
+	opts Options
 
 	mu       sync.Mutex
 	progress progress           // how much of the log has been uploaded in this term
@@ -143,39 +156,45 @@ type Uploader struct {
 // Uploader.mu. Times are values of Options.Now.
 type progress struct {
 	leaderIdentity
-	// ownsBucket is true once the leader has taken ownership of the bucket and knows where to continue. ownerCheckedAt
-	// is when it last verified that ownership.
-	ownsBucket     bool
-	ownerCheckedAt time.Duration
-	// uploadedEnd is where the next upload begins. Every entry that was committed at the time caughtUpAt lies before
-	// it.
-	uploadedEnd storage.Position
-	caughtUpAt  time.Duration
-	// restorableEnd is the position up to which the bucket can be restored.
-	restorableEnd storage.Position
-	// openGapID is nonzero while the backup has skipped some entries. What is uploaded after them cannot be restored
-	// until there is a new base backup (a full copy). Gaps are numbered 1, 2, 3 and so on. Entries committed since the
-	// time gapSince may be affected.
-	openGapID uint64
-	gapSince  time.Duration
-	lastGapID uint64 // the last value of openGapID
-	// listingCount counts the successful listings of the whole bucket. The last one has set the next three fields.
-	// Increment listingRequests to ask for a listing ahead of schedule.
-	listingCount, listingRequests uint64
-	window                        restoreWindow // how far back the backup must stay restorable
-	scrubList                     *scrubList    // the objects to check for damage; nil once that task has taken them
-	oldestBackupEndIndex          uint64        // the index at which the oldest base backup ends, or 0
-	// tier is the status of tiered storage, with Lag and Err left empty. Lag is the time since tierDueSince, if that is
-	// set.
-	tier         TierStatus
-	tierDueSince *time.Duration
+	ownsBucket     bool          // the leader has taken ownership of the bucket, and knows where to continue
+	ownerCheckedAt time.Duration // when it last verified that ownership
+
+	uploadedEnd   storage.Position // where the next upload begins
+	caughtUpAt    time.Duration    // everything that was committed at this time lies before uploadedEnd
+	restorableEnd storage.Position // how far a restore reaches
+
+	// If the upload has skipped entries, the backup has a gap. Later uploads cannot be restored until there is a new
+	// base backup (a full copy of the log).
+	openGapID uint64        // the current gap, or noGap
+	lastGapID uint64        // gaps are numbered 1, 2, 3 and so on
+	gapSince  time.Duration // entries committed since then may not be restorable
+
+	listingRequests uint64 // incremented to ask for a listing of the bucket ahead of schedule
+	listingResult
+
+	tier         TierStatus     // without Lag and Err
+	tierDueSince *time.Duration // since when an upload to tiered storage has been due, or nil
+}
+
+// listingResult is what the last listing of the whole bucket has found, for the tasks that delete and verify objects.
+type listingResult struct {
+	listingCount         uint64        // number of successful listings in this term
+	window               restoreWindow // how far back the backup must stay restorable
+	scrubList            *scrubList    // the objects to check for damage; nil once that task has taken them
+	oldestBackupEndIndex uint64        // the index at which the oldest base backup ends, or 0
 }
 
 // restoreWindow says how far back the backup must stay restorable. The zero value means that nothing may be deleted.
 type restoreWindow struct {
-	earliestTime  time.Time // the earliest time that must be restorable: now minus the backup's retention, Config.BackupRetention
+	earliestTime  time.Time // now minus Config.BackupRetention
 	earliestIndex uint64    // the lowest entry index at which a restored log can end
 }
+
+// noGap is the value of progress.openGapID while no entries are missing from the backup.
+const noGap = 0
+
+// backupHasGap reports whether entries are missing from the backup, so that it needs a new full copy of the log.
+func (p *progress) backupHasGap() bool { return p.openGapID != noGap }
 
 // beginGap records that entries are missing from the backup. A restore cannot replay past this gap, so later uploads
 // are useless until there is a new base backup (a full copy of the log).
@@ -183,18 +202,30 @@ func (p *progress) beginGap() {
 	if planted.Bug("gap without base") {
 		return // a deliberate bug, only in test builds
 	}
-	if p.openGapID == 0 {
-		// No earlier gap is open, so the backup is complete up to the time of the last upload.
+	if !p.backupHasGap() {
+		// The backup is complete up to the time of the last upload.
 		p.gapSince = p.caughtUpAt
 	}
 	// Number the gaps, so that a base backup can tell whether another gap began while it was being uploaded.
-	// p.lastGapID counts all gaps, and p.openGapID is the number of the open one, or 0.
 	p.lastGapID++
 	p.openGapID = p.lastGapID
 }
 
-// The kinds of work whose failures the uploader tracks separately. They index Uploader.failures, and Status depends on
-// their order.
+// closeGap records that a new base backup, a full copy of the log up to backupEnd, makes up for entries that were never
+// uploaded. gapID is the gap that was open when the copy began. A newer gap may lie after backupEnd, so it stays open.
+func (p *progress) closeGap(gapID uint64, backupEnd storage.Position) {
+	if !p.backupHasGap() || p.openGapID != gapID {
+		return
+	}
+	p.openGapID = noGap
+	// A restore now reaches the end of the base backup, or of the entries uploaded after it.
+	p.restorableEnd = backupEnd
+	if p.uploadedEnd.Index > backupEnd.Index {
+		p.restorableEnd = p.uploadedEnd
+	}
+}
+
+// The kinds of work whose failures the uploader tracks separately. They index Uploader.failures.
 const (
 	shipping          = iota // archiving new entries
 	maintaining              // making and deleting base backups
@@ -208,10 +239,12 @@ const (
 
 // New returns an uploader.
 func New(o Options) *Uploader {
-	o.Interval, o.BackupRetention = cmp.Or(o.Interval, DefaultInterval), cmp.Or(o.BackupRetention, DefaultKeep)
+	o.Interval = cmp.Or(o.Interval, DefaultInterval)
+	o.BackupRetention = cmp.Or(o.BackupRetention, DefaultKeep)
 	o.ScrubInterval = cmp.Or(o.ScrubInterval, DefaultScrubInterval)
 	o.Tier.ManyObjects = cmp.Or(o.Tier.ManyObjects, defaultManyObjects)
-	o.Parallel, o.ArchivedSegmentBytes = max(o.Parallel, 1), cmp.Or(o.ArchivedSegmentBytes, MaxArchivedSegmentBytes)
+	o.Parallel = max(o.Parallel, 1)
+	o.ArchivedSegmentBytes = cmp.Or(o.ArchivedSegmentBytes, MaxArchivedSegmentBytes)
 	if o.Pace == nil {
 		o.Pace = func(context.Context, int) {}
 	}
@@ -223,13 +256,13 @@ func New(o Options) *Uploader {
 	}
 	o.Tier.ObjectBytes = cmp.Or(o.Tier.ObjectBytes, defaultObjectBytes)
 	o.Tier.BlockBytes = cmp.Or(o.Tier.BlockBytes, defaultBlockBytes)
-	return &Uploader{o: o, progress: progress{caughtUpAt: o.Now()}}
+	return &Uploader{opts: o, progress: progress{caughtUpAt: o.Now()}}
 }
 
 // Period returns how often the owner should call Ship and Maintain: 30 times per Config.Interval, so that they notice
 // due work promptly, but with 1 to 250 ms between calls.
 func (u *Uploader) Period() time.Duration {
-	return min(max(u.o.Interval/30, time.Millisecond), 250*time.Millisecond)
+	return min(max(u.opts.Interval/30, time.Millisecond), 250*time.Millisecond)
 }
 
 // Status describes the state of continuous backup and tiering on one node.
@@ -279,69 +312,71 @@ func (s *Status) BucketsDiffer() bool {
 // Status reports the progress and the errors of the backup and of tiered storage. It does not wait for the bucket.
 func (u *Uploader) Status() Status {
 	u.mu.Lock()
-	p, st, snapshot := u.progress, u.status, u.snapshot
-	// u.failures has the last error of each task. The backup's tasks come before the index "following", which is a
-	// follower's check of the bucket. The tasks of tiered storage start at the index "moving".
-	err := cmp.Or(u.failures[:following]...)
-	followerErr := u.failures[following]
-	p.tier.Err = cmp.Or(u.failures[moving:]...)
+	p := u.progress
+	st := u.status
+	snapshot := u.snapshot
+	failures := u.failures
 	u.mu.Unlock()
-	st.SentBytes, st.ScrubbedBytes, st.StoredBytes = u.sentBytes.Load(), u.scrubbedBytes.Load(), u.storedBytes.Load()
-	// Node.Term is 0 on a follower.
-	if u.o.Node.Term() == 0 {
-		return Status{SentBytes: st.SentBytes, ScrubbedBytes: st.ScrubbedBytes, Failures: st.Failures, FollowerErr: followerErr}
+
+	st.SentBytes = u.sentBytes.Load()
+	st.ScrubbedBytes = u.scrubbedBytes.Load()
+	st.StoredBytes = u.storedBytes.Load()
+	if u.opts.Node.Term() == notLeading {
+		return Status{
+			SentBytes:     st.SentBytes,
+			ScrubbedBytes: st.ScrubbedBytes,
+			Failures:      st.Failures,
+			FollowerErr:   failures[following],
+		}
 	}
-	// The log may record that a second writer uses the bucket. Report that rather than a temporary error, such as an
-	// outage. A refusal is an error that already calls for an operator, so it stays.
+	err := cmp.Or(failures[shipping], failures[maintaining], failures[scrubbing])
+	// If the log records that a second writer uses the bucket, report that rather than a temporary error.
 	if !isBucketUnusable(err) {
 		err = cmp.Or(conflictErrors[u.bucketState().Conflict], err)
 	}
 	st.Leading = true
 	st.RestorableEnd = p.restorableEnd
-	st.NeedsBaseBackup = p.openGapID != 0
+	st.NeedsBaseBackup = p.backupHasGap()
 	st.Err = err
 	st.NeedsOperator = isBucketUnusable(err)
 	st.Tier = p.tier
+	st.Tier.Err = cmp.Or(failures[moving], failures[collectingGarbage], failures[copying])
 	if p.tierDueSince != nil {
-		st.Tier.Lag = u.o.Now() - *p.tierDueSince
+		st.Tier.Lag = u.opts.Now() - *p.tierDueSince
 	}
 	switch {
-	case p.openGapID != 0:
+	case p.backupHasGap():
 		// Entries are missing from the backup, so nothing that was uploaded since can be restored.
-		st.Lag = u.o.Now() - p.gapSince
+		st.Lag = u.opts.Now() - p.gapSince
 	case !p.ownsBucket || p.uploadedEnd.Index < u.committedIndex():
-		// Uploads have not begun in this term, or committed entries are waiting. The backup was last complete at
-		// caughtUpAt.
-		st.Lag = u.o.Now() - p.caughtUpAt
+		// Uploads have not begun in this term, or committed entries are waiting.
+		st.Lag = u.opts.Now() - p.caughtUpAt
 	}
-	// Report whether a late upload blocks the log cleaner, and whether a running base backup keeps deleted files on
-	// disk.
-	st.BlocksCleaner = u.o.Now()-p.caughtUpAt > u.o.Interval && u.BackedUpIndex() != math.MaxUint64
-	st.HoldsRemoved = snapshot != nil && u.o.Log.HoldsRemoved(snapshot)
+	uploadIsLate := u.opts.Now()-p.caughtUpAt > u.opts.Interval
+	st.BlocksCleaner = uploadIsLate && u.BackedUpIndex() != noCleanerLimit
+	st.HoldsRemoved = snapshot != nil && u.opts.Log.HoldsRemoved(snapshot)
 	return st
 }
 
 // SetMajorityKeepsLonger tells the uploader whether a majority of the nodes is configured to keep backups for longer
-// than this node is (Config.BackupRetention). It may be called at any time.
+// than this node is. It may be called at any time.
 //
-// [Uploader.BackedUpIndex] needs this stored answer: the replication core calls that method, which therefore cannot
-// call back to ask the core. The answer can be stale, so code that deletes backups asks the core through
-// Node.MayPruneBucket.
-func (u *Uploader) SetMajorityKeepsLonger(disputed bool) { u.majorityKeepsLonger.Store(disputed) }
+// The answer is cached for [Uploader.BackedUpIndex], which runs inside the replication core and so cannot query it. It
+// may be stale, and must not be used to decide which backups to delete.
+func (u *Uploader) SetMajorityKeepsLonger(longer bool) { u.majorityKeepsLonger.Store(longer) }
 
-// backupRetention returns how long backups are kept, for the purpose of scheduling. Normally that is
-// Config.BackupRetention.
-//
-// majorityKeepsLonger means that a majority of the nodes is configured to keep backups longer. This node's value is
-// then probably a mistake, so the result is at least DefaultKeep. Too short a value would do harm in two ways. The node
-// would make frequent base backups that nothing deletes. And the log cleaner, which waits at most this long for a late
-// upload, would give up early.
+// backupRetention returns the retention of backups that the uploader assumes when it schedules its work.
 func (u *Uploader) backupRetention() time.Duration {
 	if u.majorityKeepsLonger.Load() {
-		return max(u.o.BackupRetention, DefaultKeep)
+		// This node's setting is probably too short by mistake. Following it would make frequent base backups that
+		// nothing deletes, and the log cleaner would give up too early on waiting for a late upload.
+		return max(u.opts.BackupRetention, DefaultKeep)
 	}
-	return u.o.BackupRetention
+	return u.opts.BackupRetention
 }
+
+// noCleanerLimit is the result of [Uploader.BackedUpIndex] that lets the log cleaner run without waiting for uploads.
+const noCleanerLimit = math.MaxUint64
 
 // BackedUpIndex keeps the log cleaner from removing entries that are not backed up yet. It returns the index of the
 // last uploaded entry, beyond which no node may clean. It implements [core.Config.BackedUpIndex].
@@ -350,11 +385,14 @@ func (u *Uploader) backupRetention() time.Duration {
 // long overdue, or if it is late or failing while the disk is almost full.
 func (u *Uploader) BackedUpIndex() uint64 {
 	u.mu.Lock()
-	p, failing := u.progress, u.failures[shipping] != nil
+	p := u.progress
+	failing := u.failures[shipping] != nil
 	u.mu.Unlock()
-	late := u.o.Now() - p.caughtUpAt - u.o.Interval
-	if late > min(maxCleanerDelay, u.backupRetention()) || (late > 0 || failing) && u.o.Node.DiskTight() {
-		return math.MaxUint64
+	overdueBy := u.opts.Now() - p.caughtUpAt - u.opts.Interval
+	longOverdue := overdueBy > min(maxCleanerDelay, u.backupRetention())
+	lateOrFailing := overdueBy > 0 || failing
+	if longOverdue || lateOrFailing && u.opts.Node.DiskTight() {
+		return noCleanerLimit
 	}
 	return p.uploadedEnd.Index
 }
@@ -373,7 +411,7 @@ func (u *Uploader) updateProgress(change func(p *progress)) {
 
 // committedIndex returns the index of the last committed entry that the log has.
 func (u *Uploader) committedIndex() uint64 {
-	m := u.o.Log.Metrics()
+	m := u.opts.Log.Metrics()
 	if planted.Bug("uncommitted upload") { // a deliberate bug, only in test builds
 		return m.LastIndex
 	}
@@ -382,19 +420,19 @@ func (u *Uploader) committedIndex() uint64 {
 
 // syncLog makes the committed entries durable, so that a power failure cannot leave the bucket ahead of the log.
 func (u *Uploader) syncLog() error {
-	if !u.o.Unsynced { // the node syncs each append anyway
+	if !u.opts.Unsynced { // the node syncs each append anyway
 		return nil
 	}
-	return u.o.Log.Sync()
+	return u.opts.Log.Sync()
 }
 
 // confirmLeadership uses a Raft read index to verify that the node was the leader of term at some time during the call.
 // Its log then contains all entries that were committed before the call.
 func (u *Uploader) confirmLeadership(ctx context.Context, term uint64) error {
-	if _, err := u.o.Node.ReadIndex(ctx); err != nil {
+	if _, err := u.opts.Node.ReadIndex(ctx); err != nil {
 		return fmt.Errorf("%w: %w", core.ErrNotLeader, err)
 	}
-	if u.o.Node.Term() != term {
+	if u.opts.Node.Term() != term {
 		return core.ErrNotLeader
 	}
 	return nil
@@ -402,7 +440,7 @@ func (u *Uploader) confirmLeadership(ctx context.Context, term uint64) error {
 
 // parallelism returns how many requests may be in flight: count, or 1 in a simulation.
 func (u *Uploader) parallelism(count int) int {
-	if u.o.Serial {
+	if u.opts.Serial {
 		return 1
 	}
 	return count
@@ -436,7 +474,7 @@ func (u *Uploader) recordResult(ctx context.Context, work int, err error) {
 		return // the leader must not use this bucket; only the shipping task reports that, for all tasks
 	}
 	if damage := storage.DamageIn(err); damage != nil {
-		u.o.Node.Damaged(damage)
+		u.opts.Node.Damaged(damage)
 	}
 	u.mu.Lock()
 	earlier := u.failures[work]
@@ -455,10 +493,11 @@ func (u *Uploader) recordResult(ctx context.Context, work int, err error) {
 		copying:           "copy tiered objects to",
 	}[work]
 	needsOperator := isBucketUnusable(err) || errors.Is(err, ErrDifferentBuckets) || errors.Is(err, ErrUnconfirmed)
+	startedFailing := err != nil && earlier == nil
 	switch {
-	case err != nil && earlier == nil, needsOperator && err.Error() != earlier.Error():
-		u.o.Logger.Warn("cannot "+what+" the bucket", "bucket", u.o.Bucket.String(), "err", err)
+	case startedFailing, needsOperator && err.Error() != earlier.Error():
+		u.opts.Logger.Warn("cannot "+what+" the bucket", "bucket", u.opts.Bucket.String(), "err", err)
 	case err == nil && earlier != nil:
-		u.o.Logger.Info("can "+what+" the bucket again", "bucket", u.o.Bucket.String())
+		u.opts.Logger.Info("can "+what+" the bucket again", "bucket", u.opts.Bucket.String())
 	}
 }

@@ -33,11 +33,9 @@ func NewPlan(old Limits, cleanable uint64, own PerTopic) Plan {
 // WaitsFor reports whether a lagging member, whose log ends at matchIndex, holds up the cleaning of the log. Nodes do
 // not normally rewrite entries that a member has yet to replicate. So if they want to clean up to entry 900, they wait
 // for a member at 700. Only for such a member may the leader decide to stop waiting ([Member.LeftBehind]).
-//
-// WaitsFor uses the higher of the planned cleaning limit (grant) and the current one (old), because in an idle log the
-// planned one can be lower.
 func (p *Plan) WaitsFor(matchIndex uint64) bool {
-	return matchIndex < max(p.grant.CleanableUpTo, p.old.CleanableUpTo)
+	planned, current := p.grant.CleanableUpTo, p.old.CleanableUpTo
+	return matchIndex < max(planned, current) // in an idle log, the planned limit can be the lower one
 }
 
 // Include lowers the planned cleaning limits for member m. No node may rewrite entries that m has yet to replicate, or
@@ -47,8 +45,8 @@ func (p *Plan) Include(m Member) {
 	if !m.LeftBehind {
 		p.grant.CleanableUpTo = min(p.grant.CleanableUpTo, m.MatchIndex)
 	}
-	// A member that is away but reachable is copying the log. It limits the removal of tombstones too, because
-	// otherwise it would have to restart its copy.
+	// A member that was left behind but is reachable is copying the log. It limits the removal of tombstones too,
+	// because otherwise it would have to restart its copy.
 	if !m.LeftBehind || m.Reachable {
 		p.grant.TombstoneLimit = p.grant.TombstoneLimit.Min(m.CompactedUpTo)
 	} else {
@@ -80,8 +78,8 @@ func (p *Plan) Grant(c Constraints) Grant {
 	g.CleanableUpTo = min(max(g.CleanableUpTo, c.RepairsNeedUpTo), c.BackedUpIndex)
 	// The limit for removing tombstones rises only if all members have compacted every topic up to the old limit.
 	// Otherwise a slow member might never catch up.
-	raises := g.TombstoneLimit != p.old.TombstoneLimit && g.TombstoneLimit.AllAtLeast(p.old.TombstoneLimit)
-	if !raises || !c.HasCompactedTopics {
+	increases := g.TombstoneLimit != p.old.TombstoneLimit && g.TombstoneLimit.AllAtLeast(p.old.TombstoneLimit)
+	if !increases || !c.HasCompactedTopics {
 		g.TombstoneLimit = PerTopic{} // leaves the limit unchanged
 	}
 	return g

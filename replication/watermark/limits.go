@@ -7,9 +7,9 @@
 // all indexes of log entries. docs/internals/watermarks.md explains each one with an example.
 //
 // The most important watermark is the tombstone limit: the index up to which all members have compacted a topic, so
-// that its tombstones up to there may be removed. A raise is a log entry that increases this limit, and its index is
-// the limit's version. A node has met a version when it has compacted up to that limit, and has used it when it may
-// have removed tombstones under it.
+// that its tombstones up to there may be removed. The limit's version is the index of the log entry that last increased
+// it. A node has met a version when it has compacted up to that limit, and has used it when it may have removed
+// tombstones under it.
 //
 // The cleaner records its progress in a [Tracker]. A [Node] saves this progress and reports it. The leader derives a
 // [Grant] from the reports with a [Plan], and appends it to the log, from which each node's catalog computes the
@@ -52,10 +52,13 @@ func (l *Limits) Apply(index uint64, g Grant) {
 
 // Bootstrap resets the cleaning limits when a new cluster is formed from a log that ends at lastIndex, as in a restore.
 // All existing entries may be rewritten. No tombstone may be removed until the new members have compacted their logs.
-// TombstoneLimitVersion, the entry that last allowed more tombstones to be removed, is set to the new cluster's first
-// entry. A 0 there would claim that no tombstone was ever removed, but the old cluster may have removed some.
 func (l *Limits) Bootstrap(lastIndex uint64) {
-	*l = Limits{CleanableUpTo: lastIndex, TombstoneLimitVersion: lastIndex + 1}
+	*l = Limits{
+		CleanableUpTo: lastIndex,
+		// The version is an entry index, here that of the new cluster's first entry. A 0 would claim that no tombstone
+		// was ever removed, but the old cluster may have removed some.
+		TombstoneLimitVersion: lastIndex + 1,
+	}
 }
 
 // RaisedBy reports whether the leader's new permission g goes beyond the current limits l: it lets nodes rewrite more
@@ -108,8 +111,8 @@ type View struct {
 // node has compacted according to its state on disk. [Topic.TombstonesRemovableUpTo] adds the conditions of single
 // topics.
 func (v View) PermittedTombstones(durable State, agedLimit PerTopic) PerTopic {
-	// The cluster's limit has risen, but the node's state file does not say so yet. If the node removed tombstones now
-	// and crashed, it would not know afterwards that they are missing.
+	// The leader has raised the limit, but the node's state file does not say so yet. If the node removed tombstones
+	// now and crashed, it would not know afterwards that they are missing.
 	if durable.UsedLimitVersion < v.TombstoneLimitVersion {
 		planted.Rare("cleaner: keeps tombstones until the raise is saved")
 		return PerTopic{}

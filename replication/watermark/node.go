@@ -72,7 +72,10 @@ func (n *Node) Durable() State { return n.durable }
 // Report tells the leader how far this node has compacted its log and removed aborted batches. The report must stay
 // true after a crash, so it claims no more than the node has saved.
 func (n *Node) Report() Progress {
-	return Progress{CompactedUpTo: n.current.CompactedUpTo.Min(n.durable.CompactedUpTo), AbortsPurgedUpTo: n.durable.AbortsPurgedUpTo}
+	return Progress{
+		CompactedUpTo:    n.current.CompactedUpTo.Min(n.durable.CompactedUpTo),
+		AbortsPurgedUpTo: n.durable.AbortsPurgedUpTo,
+	}
 }
 
 // NoteProgress records p, the cleaner's report of how far it has compacted the log and removed aborted batches.
@@ -81,26 +84,30 @@ func (n *Node) Report() Progress {
 // while the node receives any. That happens during the repair of a damaged segment (repair is not nil), and while the
 // node copies the whole log (transferring is true).
 func (n *Node) NoteProgress(v View, p Progress, repair *Repair, transferring bool) {
-	// Cap the progress at that of the nodes from which entries were copied, in case the cleaner has not been told yet.
-	p.CompactedUpTo = n.pendingCeiling.clamp(p.CompactedUpTo)
-	if repair != nil {
-		planted.Rare("cleaner: reports its progress during a repair") // marks a case that the simulator must reach
-		p.CompactedUpTo = repair.compactionCeiling.clamp(p.CompactedUpTo)
-	}
-	// After the log was copied, the cleaner counts from 0 again, and all topics would wait for the slowest one. But the
-	// node may know better: if it has met the current tombstone limit, the log is already compacted up to there.
-	n.noteMetLimit(v)
-	if n.current.MetLimitVersion == v.TombstoneLimitVersion {
-		p.CompactedUpTo = p.CompactedUpTo.Max(v.TombstoneLimit)
-	}
-	n.setCompacted(p.CompactedUpTo)
-
-	receiving := n.pendingCeiling.isSet || repair != nil || transferring
-	// Claim no further removal of aborted batches while copies can bring some back, or if the metadata no longer lists
-	// all aborted batches of this log.
-	if !receiving && !n.HasForgottenAborts(v) {
+	n.noteCompacted(v, p.CompactedUpTo, repair)
+	receivingCopies := n.pendingCeiling.isSet || repair != nil || transferring
+	// The cleaner may also have missed aborted batches if the metadata no longer lists their transactions.
+	if !receivingCopies && !n.HasForgottenAborts(v) {
 		n.current.AbortsPurgedUpTo = max(n.current.AbortsPurgedUpTo, p.AbortsPurgedUpTo)
 	}
+}
+
+// noteCompacted records how far the cleaner says it has compacted each topic, with two corrections for what the cleaner
+// may not know. repair is the running repair of a damaged segment, or nil.
+func (n *Node) noteCompacted(v View, compacted PerTopic, repair *Repair) {
+	// Too high: entries that were copied from other nodes are compacted only as far as those nodes had got.
+	compacted = n.pendingCeiling.clamp(compacted)
+	if repair != nil {
+		planted.Rare("cleaner: reports its progress during a repair") // marks a case that the simulator must reach
+		compacted = repair.compactionCeiling.clamp(compacted)
+	}
+	// Too low: after the whole log was copied, the cleaner counts from 0 again, and all topics would wait for the
+	// slowest. But the log may be known to be compacted up to the cluster's limit for removing tombstones.
+	n.noteMetLimit(v)
+	if compactedUpToLimit := n.current.MetLimitVersion == v.TombstoneLimitVersion; compactedUpToLimit {
+		compacted = compacted.Max(v.TombstoneLimit)
+	}
+	n.setCompacted(compacted)
 }
 
 // TakeCompactionCeiling returns the point to which the cleaner's compaction progress must be set back, and clears it.
@@ -113,10 +120,8 @@ func (n *Node) TakeCompactionCeiling() Ceiling {
 	return c
 }
 
-// setCompacted sets how far each topic is compacted. A decrease means that removed records may come back into the log.
-// Entries that are just being read for another node may then be less compacted than this node has promised. So
-// progressSetbacks counts the decreases, and [Source.ConfirmAfterRead] rejects a read during which the count has
-// changed.
+// setCompacted sets how far each topic is compacted, and counts each decrease. A decrease means that removed records
+// may come back into the log, so [Source.ConfirmAfterRead] refuses to send entries that were read during one.
 func (n *Node) setCompacted(c PerTopic) {
 	if !c.AllAtLeast(n.current.CompactedUpTo) {
 		n.current.progressSetbacks++
@@ -160,9 +165,9 @@ func (n *Node) HasForgottenAborts(v View) bool {
 // NeedsSave reports whether the node should write its state file, because its cleaning state has changed in a way that
 // the cleaner or the leader is waiting for. The log's entries are durable up to durableIndex.
 func (n *Node) NeedsSave(v View, durableIndex uint64) bool {
-	// n.saving is what the most recent save has written. Either the cleaner has made progress since, or the cluster's
-	// cleaning limits in v would change the state.
-	return n.current.Progress != n.saving.Progress || n.stateToSave(v, durableIndex) != n.current
+	progressChanged := n.current.Progress != n.saving.Progress       // since the most recent save
+	limitsChangeState := n.stateToSave(v, durableIndex) != n.current // v has the cluster's latest cleaning limits
+	return progressChanged || limitsChangeState
 }
 
 // stateToSave returns the cleaning state to write to disk next. v has the leader's latest permissions to remove
@@ -173,7 +178,8 @@ func (n *Node) stateToSave(v View, durableIndex uint64) State {
 	if n.meetsNewLimit(v) {
 		s.MetLimitVersion = v.TombstoneLimitVersion // this node has compacted up to the tombstone limit
 	}
-	s.UsedLimitVersion = max(s.UsedLimitVersion, v.TombstoneLimitVersion) // this node may start to remove tombstones up to that limit
+	// Once this is saved, the node may start to remove tombstones up to that limit.
+	s.UsedLimitVersion = max(s.UsedLimitVersion, v.TombstoneLimitVersion)
 	// Batches in tiered storage may be removed locally, but only once the entry that announces their upload is synced.
 	s.TieredUpTo = max(s.TieredUpTo, min(v.LastUploadIndex, durableIndex))
 	return s

@@ -67,7 +67,8 @@ func (p PerTopic) exceptionAt(i int) Exception {
 
 // Of returns the entry index that p holds for a topic: its own one, or else the one that all other topics share.
 func (p PerTopic) Of(topic uint32) uint64 {
-	if i, found := sort.Find(p.NumExceptions(), func(i int) int { return cmp.Compare(topic, p.exceptionAt(i).Topic) }); found {
+	i, found := sort.Find(p.NumExceptions(), func(i int) int { return cmp.Compare(topic, p.exceptionAt(i).Topic) })
+	if found {
 		return p.exceptionAt(i).Index
 	}
 	return p.sharedIndex
@@ -147,7 +148,8 @@ func ReadPerTopic(d *field.Reader) PerTopic {
 	for i := range list {
 		// A topic's own index is stored as its distance below the shared index.
 		list[i] = Exception{Topic: uint32(d.UvarintUpTo(math.MaxUint32)), Index: shared - d.UvarintUpTo(shared)}
-		if list[i].Index == shared || i > 0 && list[i].Topic <= list[i-1].Topic {
+		unsorted := i > 0 && list[i].Topic <= list[i-1].Topic
+		if list[i].Index == shared || unsorted {
 			d.Fail("invalid exception of a watermark")
 		}
 	}

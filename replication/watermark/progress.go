@@ -19,7 +19,7 @@ type Ceiling struct {
 
 // NewCeiling returns the cap on a node's compaction progress after it has copied entries that are compacted only this
 // far.
-func NewCeiling(compacted PerTopic) Ceiling { return Ceiling{true, compacted} }
+func NewCeiling(compacted PerTopic) Ceiling { return Ceiling{isSet: true, compactedUpTo: compacted} }
 
 // clamp caps each topic's compaction progress in p at the ceiling, if one is set. A node has a ceiling after it has
 // copied entries from another node, which may have compacted less.
@@ -87,7 +87,9 @@ type Purge struct {
 }
 
 // BeginPurge starts a pass that removes aborted batches, continuing at [Progress.AbortsPurgedUpTo].
-func (t *Tracker) BeginPurge() Purge { return Purge{t.progress.AbortsPurgedUpTo, t.replacements} }
+func (t *Tracker) BeginPurge() Purge {
+	return Purge{Index: t.progress.AbortsPurgedUpTo, replacementsAtStart: t.replacements}
+}
 
 // AdvancePurge records that the cleaner has removed all aborted batches up to entry p.Index. If a repair has copied
 // entries from another node since p began, the copies may have brought such batches back. AdvancePurge then records

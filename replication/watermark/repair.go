@@ -18,13 +18,17 @@ type Repair struct {
 
 // MayKeepOwnEntries reports whether the repair of a segment may reuse this node's undamaged entries. Usually it may.
 // But a node whose compaction lags far behind can still have a value whose tombstone the other nodes have removed.
-// Mixing its entries with theirs would bring the deleted key back. Such a node replaces its log from the start, and
-// r.fullRepairVersion is then nonzero.
-func (r *Repair) MayKeepOwnEntries() bool { return r.fullRepairVersion == 0 }
+// Mixing its entries with theirs would bring the deleted key back, so such a node replaces its log from the start.
+func (r *Repair) MayKeepOwnEntries() bool { return !r.replacesFromStart() }
+
+// replacesFromStart reports whether the repair replaces all segments up to the damaged one, and not just that one.
+func (r *Repair) replacesFromStart() bool { return r.fullRepairVersion != 0 }
 
 // MayRepairFrom reports whether this node may repair its log with compacted entries from the sender. The danger is that
-// one node has removed a tombstone while the other still has the key's old value: the key would reappear. So both must
-// agree on how far tombstones may be removed, and this node must have saved that limit on disk.
+// one node has removed a tombstone while the other still has the key's old value: the key would reappear.
+//
+// Each time the leader raises the limit up to which tombstones may be removed, the limit gets a new version. Both nodes
+// must be at the same version, and this node must have saved it on disk.
 func (n *Node) MayRepairFrom(v View, sender Source) bool {
 	// planted.Rare only records test coverage.
 	if !n.knowsUsedLimit(v) {
@@ -69,22 +73,26 @@ const (
 // sender has compacted both away, but this node still has entry 10. If it replaced only the segment with entry 50, the
 // key would be back. So it must replace all segments from the start of its log.
 func (n *Node) Admit(v View, r *Repair, sender Source, prevIndex uint64) Admission {
-	// If the tombstone limit has risen since the repair began to replace the log from its start, more tombstones may be
-	// gone, and the danger is back.
-	if r.fullRepairVersion > 0 && r.fullRepairVersion != sender.TombstoneLimitVersion {
-		planted.Rare("repair: gives up after another raise")
-		return GiveUp
-	}
-	// This node may still have old values whose tombstones are missing from the sender's entries.
-	if r.fullRepairVersion == 0 && n.BehindTombstoneLimit(v) && prevIndex < v.TombstoneLimit.Highest() {
+	if r.replacesFromStart() {
+		// If the leader has since raised the limit for removing tombstones, more may be gone, and the danger is back.
+		if r.fullRepairVersion != sender.TombstoneLimitVersion {
+			planted.Rare("repair: gives up after another raise")
+			return GiveUp
+		}
+	} else if n.BehindTombstoneLimit(v) && prevIndex < v.TombstoneLimit.Highest() {
+		// This node may still have old values whose tombstones are missing from the sender's entries.
 		planted.Rare("repair: a node that is behind replaces all earlier segments")
 		*r = Repair{fullRepairVersion: sender.TombstoneLimitVersion}
 		return ReplaceFromStart
 	}
-	// If the sender has compacted less than this node, its entries bring old values back. The node must then lower its
-	// saved compaction progress before it writes them, though not below prevIndex. r.compactionCeiling is the cap so
-	// far.
-	ceiling := r.compactionCeiling.loweredTo(sender.CompactedUpTo.Max(NewPerTopic(prevIndex)))
+	return n.lowerProgressBeforeWrite(v, r, sender, prevIndex)
+}
+
+// lowerProgressBeforeWrite caps this node's compaction progress at that of the sender, whose entries after prevIndex
+// may bring old values back. If the cap is new to repair r, the node must save it before it writes the entries.
+func (n *Node) lowerProgressBeforeWrite(v View, r *Repair, sender Source, prevIndex uint64) Admission {
+	stillCompacted := sender.CompactedUpTo.Max(NewPerTopic(prevIndex)) // entries up to prevIndex are not affected
+	ceiling := r.compactionCeiling.loweredTo(stillCompacted)
 	if ceiling == r.compactionCeiling {
 		return Write
 	}

@@ -33,7 +33,8 @@ type Source struct {
 // description of how far they are cleaned, to be sent with them. It returns false if the node must not send the
 // entries, because they could bring back deleted or aborted records.
 func (n *Node) PrepareToSend(v View) (Source, bool) {
-	// While it replays its log, the node cannot tell up to where its files have lost tombstones.
+	// After a restart, the node cannot tell which tombstones it may have removed, until it has replayed the entry that
+	// raised the limit for removing them.
 	if !n.knowsUsedLimit(v) {
 		planted.Rare("sender: has not replayed the raise that it has used")
 		return Source{}, false
@@ -63,12 +64,12 @@ func (n *Node) knowsUsedLimit(v View) bool {
 	return v.FullyLoaded && v.AppliedIndex >= n.current.UsedLimitVersion
 }
 
-// ConfirmAfterRead is the last of three steps in sending cleaned entries to another node. First [Node.PrepareToSend]
-// returns s, which tells the recipient how far the log is cleaned. Then the caller reads the entries, while cleaning
-// goes on. Finally ConfirmAfterRead brings s up to date, and reports whether the entries are still safe to send.
+// ConfirmAfterRead reports whether entries that this node has just read for another node are still safe to send, given
+// that cleaning went on during the read. It also updates s, the description from [Node.PrepareToSend] of how far they
+// are cleaned.
 //
 // v holds the cluster's cleaning limits, and durable the node's saved cleaning state, both taken after the read. The
-// caller has filtered out aborted batches up to filteredIndex. (planted.Rare only marks a case that tests must reach.)
+// caller has filtered out aborted batches up to filteredIndex.
 func (s *Source) ConfirmAfterRead(v View, durable State, filteredIndex uint64) bool {
 	s.AbortsPurgedUpTo = max(s.AbortsPurgedUpTo, filteredIndex)
 	s.TieredUpTo = durable.TieredUpTo
@@ -128,8 +129,8 @@ type Transfer struct {
 }
 
 // Prefers reports whether a lagging node should go on copying the log from this sender, or try other senders first.
-// The cluster's limit for removing tombstones rises over time. The sender should know at least the version of that
-// limit under which the entries copied so far were compacted.
+// Each time the leader raises the limit for removing tombstones, the limit gets a new version. A sender is preferred
+// unless its version is older than that of the entries copied so far.
 func (t Transfer) Prefers(sender Source) bool {
 	if sender.TombstoneLimitVersion < t.SourceLimitVersion {
 		planted.Rare("transfer: the sender knows only an earlier raise")
@@ -139,16 +140,14 @@ func (t Transfer) Prefers(sender Source) bool {
 }
 
 // MayContinueTransfer reports whether a node that is copying the log may add a sender's entries to those that it has so
-// far. If not, call [Node.RestartTransfer]. There are two conditions:
-//   - This log may still have aborted batches after entry AbortsPurgedUpTo. The sender must still know that they were
-//     aborted, so it must not have forgotten aborted transactions beyond that entry.
-//   - The old and the new entries must have been cleaned under the same version of the limit for removing
-//     tombstones. Otherwise a deleted key could reappear.
+// far, without bringing back aborted records or deleted keys. If not, call [Node.RestartTransfer].
 func (n *Node) MayContinueTransfer(t Transfer, sender Source) bool {
+	// The sender must still remember the transactions of all aborted batches that this log may have.
 	if sender.AbortsForgottenUpTo > n.current.AbortsPurgedUpTo {
 		planted.Rare("transfer: the sender has forgotten more aborted ranges")
 		return false
 	}
+	// The new and the old entries must have been cleaned under the same limit for removing tombstones.
 	return sender.TombstoneLimitVersion == t.SourceLimitVersion
 }
 
@@ -156,7 +155,8 @@ func (n *Node) MayContinueTransfer(t Transfer, sender Source) bool {
 // limits than those copied so far. Mixing them could bring deleted records back, so the node starts over with the
 // sender's limits. The caller must then empty the log, with [Node.BeginReset].
 func (n *Node) RestartTransfer(t *Transfer, sender Source) {
-	if t.SourceLimitVersion > 0 && t.SourceLimitVersion != sender.TombstoneLimitVersion {
+	tombstoneLimitChanged := t.SourceLimitVersion > 0 && t.SourceLimitVersion != sender.TombstoneLimitVersion
+	if tombstoneLimitChanged {
 		planted.Rare("transfer: begins again with another raise") // marks a branch that the simulator must reach
 	}
 	t.SourceLimitVersion = sender.TombstoneLimitVersion
@@ -165,20 +165,20 @@ func (n *Node) RestartTransfer(t *Transfer, sender Source) {
 	n.current.AbortsPurgedUpTo = max(n.current.AbortsPurgedUpTo, sender.AbortsForgottenUpTo)
 }
 
-// FinishTransfer updates the cleaning state of a lagging node that has finished copying the log from other nodes (the
-// senders), up to the leader's Raft snapshot. The caller must save the state before it uses the log.
+// FinishTransfer updates the cleaning state of a lagging node that has finished copying the log from other nodes, up to
+// the leader's Raft snapshot. The caller must save the state before it uses the log.
 //
-// The cluster has a limit up to which tombstones may be removed, and each increase makes a new version of it.
-// t.SourceLimitVersion is the version under which the senders had cleaned the copied entries. t.LeaderMetLimitVersion
-// is the version up to which the leader had compacted its log.
+// Each time the leader raises the limit for removing tombstones, the limit gets a new version. The node inherits its
+// versions from the nodes that have cleaned its entries.
 func (n *Node) FinishTransfer(t Transfer) {
-	if t.LeaderMetLimitVersion < t.SourceLimitVersion {
+	sendersVersion, leaderVersion := t.SourceLimitVersion, t.LeaderMetLimitVersion
+	if leaderVersion < sendersVersion {
 		// This only marks a case that the simulator must reach.
 		planted.Rare("transfer: ends with a raise that the leader had not met")
 	}
-	// This log now lacks the tombstones that the senders had removed.
-	n.current.UsedLimitVersion = max(n.current.UsedLimitVersion, t.SourceLimitVersion)
+	// This log is now missing the tombstones that the senders had removed.
+	n.current.UsedLimitVersion = max(n.current.UsedLimitVersion, sendersVersion)
 	// The log's older entries come from the senders and its later ones from the leader, so it is compacted only up to
 	// the lower of their limits.
-	n.current.MetLimitVersion = min(t.SourceLimitVersion, t.LeaderMetLimitVersion)
+	n.current.MetLimitVersion = min(sendersVersion, leaderVersion)
 }

@@ -6,13 +6,13 @@ import (
 	"github.com/zue-log/zue/replication/planted"
 )
 
-// History records where in the log a topic's compaction was turned on and off. It is zero if that never happened.
+// History records where in the log a topic's compaction was turned on and off, or is zero if it never was.
 type History struct {
 	// TurnedOnIndex is the index of the last entry that turned compaction on. Compactions up to a lower index may have
 	// skipped the topic.
 	TurnedOnIndex uint64
-	// FrozenTombstoneLimit is the topic's limit for tombstones when compaction was last turned off. Tombstones up to
-	// there may be gone on some nodes, so the other nodes must still compact the topic that far.
+	// FrozenTombstoneLimit is how far the topic's tombstones could be removed when compaction was last turned off.
+	// They may be gone on some nodes, so the other nodes must still compact the topic that far.
 	FrozenTombstoneLimit uint64
 }
 
@@ -30,25 +30,24 @@ func (t *Topic) TurnOn(index uint64) {
 	t.TurnedOnIndex = index
 }
 
-// TurnOff records that the topic's compaction is turned off. It stores in t.FrozenTombstoneLimit the entry index up to
-// which some nodes may already have removed tombstones. All nodes must still compact that far, or deleted keys could
-// reappear.
+// TurnOff records that the topic's compaction is turned off, and up to which entry some nodes may already have removed
+// its tombstones. All nodes must still compact that far, or deleted keys could reappear.
 func (t *Topic) TurnOff(l Limits) {
 	t.FrozenTombstoneLimit = t.MustCompactUpTo(l)
 	t.Compact = false
 }
 
 // MustCompactUpTo returns the entry index up to which a node must compact the topic. Other nodes may have removed
-// tombstones up to there, so this node must not keep the values that they deleted. l.TombstoneLimit is the current
-// limit for removing tombstones. t.FrozenTombstoneLimit is the limit from when compaction was last turned off, and
-// still applies.
+// tombstones up to there, so this node must not keep the values that they deleted. That includes tombstones that were
+// removed before the topic's compaction was last turned off.
 func (t Topic) MustCompactUpTo(l Limits) uint64 {
-	return max(t.FrozenTombstoneLimit, t.effectiveIndex(l.TombstoneLimit))
+	currentLimit := t.effectiveIndex(l.TombstoneLimit) // 0 while compaction is off
+	return max(t.FrozenTombstoneLimit, currentLimit)
 }
 
 // MayCompactUpTo returns the entry index up to which the topic may be compacted: unlimited while compaction is on, and
-// 0 if it was never on. After compaction was turned off, it is t.FrozenTombstoneLimit. Some nodes may have removed
-// tombstones up to there, so the others must still remove the values that those tombstones deleted.
+// 0 if it was never on. After it was turned off, the result is how far some nodes may have removed tombstones by then,
+// because the others must still remove the values that those tombstones deleted.
 func (t Topic) MayCompactUpTo() uint64 {
 	if t.Compact {
 		return math.MaxUint64
@@ -75,27 +74,27 @@ func (t Topic) effectiveIndex(p PerTopic) uint64 {
 	return 0
 }
 
-// ResumeIndex returns the entry index after which the cleaner must continue to compact the topic. compacted is the
-// progress that it has reported, which also advances while the topic's compaction is off.
+// ResumeIndex returns the entry index after which the cleaner must continue to compact the topic. The progress that it
+// has reported can be too high, because it also advances while the topic's compaction is off.
 //
-// Suppose that the topic was compacted up to entry 100 (t.FrozenTombstoneLimit) when compaction was turned off, and
-// that entry 500 (t.TurnedOnIndex) turned it on again. A reported 600 is real, but a reported 300 means only 100.
-func (t Topic) ResumeIndex(compacted uint64) uint64 {
+// Suppose that the topic was compacted up to entry 100 when compaction was turned off, and that entry 500 turned it on
+// again. A reported 600 is real, but a reported 300 means only 100. Below 100, the cleaner starts over.
+func (t Topic) ResumeIndex(reported uint64) uint64 {
 	switch {
-	case compacted >= t.TurnedOnIndex: // the cleaner has passed the entry that last turned compaction on
-		return compacted
-	case compacted >= t.FrozenTombstoneLimit: // while compaction was off, the topic was compacted only up to t.FrozenTombstoneLimit
+	case reported >= t.TurnedOnIndex:
+		return reported
+	case reported >= t.FrozenTombstoneLimit:
 		return t.FrozenTombstoneLimit
 	}
 	planted.Rare("cleaner: is below Frozen after compaction was turned on again")
-	return 0 // start over
+	return 0
 }
 
 // IndexToReport returns the compaction progress to report to the leader for a topic that is compacted up to doneIndex.
 //
-// The leader uses the reports to decide which tombstones may be removed. Suppose that compaction stopped at entry 100
-// (t.FrozenTombstoneLimit), and entry 500 (t.TurnedOnIndex) turned it on again. No further tombstone is removed until
-// the reports reach 500. So all values from 100 to 499 mean the same for this topic, and are reported as 499.
+// The leader uses the reports to decide which tombstones may be removed. Suppose that compaction was turned off when it
+// had reached entry 100, and entry 500 turned it on again. No further tombstone is removed until the reports reach 500.
+// So all values from 100 to 499 mean the same for this topic, and are reported as 499.
 func (t Topic) IndexToReport(doneIndex uint64) uint64 {
 	if t.FrozenTombstoneLimit <= doneIndex && doneIndex < t.TurnedOnIndex {
 		return t.TurnedOnIndex - 1
@@ -104,6 +103,8 @@ func (t Topic) IndexToReport(doneIndex uint64) uint64 {
 }
 
 // MayTier reports whether the leader has compacted a formerly compacted topic far enough to upload it to tiered
-// storage. Other nodes may have removed tombstones up to entry t.FrozenTombstoneLimit. If the leader uploaded older
+// storage. Other nodes may have removed tombstones before compaction was turned off. If the leader uploaded older
 // values of these keys, the keys would reappear on those nodes.
-func (t Topic) MayTier(compacted PerTopic) bool { return compacted.Of(t.ID) >= t.FrozenTombstoneLimit }
+func (t Topic) MayTier(compacted PerTopic) bool {
+	return compacted.Of(t.ID) >= t.FrozenTombstoneLimit
+}
