@@ -20,7 +20,7 @@ const (
 	// (core.Config.AwayTicks), in runs that test long absences. It is short because these runs mostly wait.
 	shortAwayTicks = 30
 	// scenarioTimeout is how long a scripted fault waits for the state that it needs before it continues anyway.
-	scenarioTimeout = 2 * minBound
+	scenarioTimeout = 2 * minCleaningDelay
 )
 
 // drawAbsences returns how many times a follower is disconnected for a long time at the end of the run. Only one run in
@@ -120,8 +120,8 @@ func (w *world) checkAbsences() {
 		return
 	}
 	a.others = slices.DeleteFunc(slices.Clone(w.nodes), func(n *node) bool { return n == a.absentee })
-	// The id len(w.clients) is taken by the client that probe starts.
-	a.writer = &client{world: w, rng: a.rng, id: len(w.clients) + 1, producer: -1}
+	// The id len(w.clients) belongs to the client that tests whether the cluster has recovered.
+	a.writer = &client{world: w, rng: a.rng, id: len(w.clients) + 1, producerID: noProducerID}
 	a.writer.afterRequest = func() { a.writer.waiting = false }
 	for range w.plan.absences {
 		a.fallBehind()
@@ -160,8 +160,8 @@ func (a *absences) extraRepairTime() time.Duration {
 // until the other nodes have compacted it.
 func (a *absences) fallBehind() {
 	a.absentee.stalled.cleaner = true
-	a.created++
-	a.topic = fmt.Sprintf("topic-%d", a.created)
+	a.topicsCreated++
+	a.topic = fmt.Sprintf("topic-%d", a.topicsCreated)
 	a.change(catalog.Change{Op: catalog.Create, Name: a.topic, Partitions: 1, Settings: []catalog.SettingValue{
 		{Setting: catalog.CleanupPolicy, Value: "compact"},
 		{Setting: catalog.DeleteRetentionMillis, Value: "0"},
@@ -189,8 +189,8 @@ func (a *absences) fallBehind() {
 func (a *absences) stayAway() {
 	a.tracef("%d: is away", a.absentee.id)
 	for _, n := range a.others {
-		a.blocked[[2]core.NodeID{n.id, a.absentee.id}] = true
-		a.blocked[[2]core.NodeID{a.absentee.id, n.id}] = true
+		a.blocked[link{from: n.id, to: a.absentee.id}] = true
+		a.blocked[link{from: a.absentee.id, to: n.id}] = true
 	}
 	// Sometimes stall the leader's cleaner. Raft can then still send the missed entries, so the follower keeps its
 	// uncompacted records. Otherwise the follower will need a fresh copy of the log (a state transfer).
@@ -228,23 +228,30 @@ func (a *absences) stayAway() {
 // repairsWhileBehind reports whether the absent follower is stalled in a repair while its compaction is behind, so that
 // it may still have records whose tombstones the other nodes have removed.
 func (a *absences) repairsWhileBehind() bool {
-	x := a.absentee
-	return x.core != nil && x.core.CompactionLags() && len(x.stalled.waitingSteps) > 0
+	return a.absentee.core != nil && a.absentee.core.CompactionLags() && a.absentee.hasStalledRepair()
 }
 
-// comeBack reconnects the absent follower, and makes its recovery hard. It corrupts some logs, which the nodes then
-// repair by fetching intact copies from each other. It stalls and interrupts the follower's repairs, or its download of
-// a fresh copy of the log, while the nodes continue to compact.
+// comeBack reconnects the absent follower, and makes its recovery hard: it delays the follower's catching up, corrupts
+// some logs, and then interrupts the repair of the follower's log.
 func (a *absences) comeBack() {
-	x := a.absentee
-	a.tracef("%d: is back", x.id)
+	a.tracef("%d: is back", a.absentee.id)
 	clear(a.blocked)
-	// waitingSteps holds the steps of a repair that the simulator has stalled.
-	if len(x.stalled.waitingSteps) == 0 && a.rng.IntN(2) == 0 {
+	if !a.absentee.hasStalledRepair() && a.rng.IntN(2) == 0 {
 		a.repairWhileLagging()
 	}
-	if !x.stalled.repairs {
-		x.stallRepairsAfter(a.rng.IntN(4))
+	a.cleanDuringStalledRepair()
+	a.damageLogs()
+	a.interrupt()
+	a.absentee.stalled.cleaner = a.rng.IntN(2) == 0
+	a.runUntil(a.now + a.rng.between(0, 2*time.Second))
+}
+
+// cleanDuringStalledRepair makes compaction race with the returning follower's log repair or state transfer. It stalls
+// that work for a few seconds, during which the log cleaners change the segments that it is copying.
+func (a *absences) cleanDuringStalledRepair() {
+	follower := a.absentee
+	if !follower.stalled.repairs {
+		follower.stallRepairsAfter(a.rng.IntN(4))
 	}
 	a.runUntil(a.now + a.rng.between(0, 2*time.Second))
 	for _, n := range a.others {
@@ -253,64 +260,64 @@ func (a *absences) comeBack() {
 	if a.rng.IntN(2) == 0 {
 		a.runUntil(a.now + 3*time.Second) // the leader removes its tombstones too
 	}
-	if len(x.stalled.waitingSteps) > 0 && a.rng.IntN(2) == 0 {
-		x.stalled.cleaner = false // it may merge the segment that the repair is about to replace
+	if follower.hasStalledRepair() && a.rng.IntN(2) == 0 {
+		follower.stalled.cleaner = false // it may merge the segment that the repair is about to replace
 		a.runUntil(a.now + time.Second)
 	}
-	x.resumeRepairs()
+	follower.resumeRepairs()
+}
+
+// damageLogs corrupts the log of the returning follower, and those of about half of the other nodes.
+func (a *absences) damageLogs() {
 	if a.rng.IntN(4) == 0 {
 		// Corrupt entries whose tombstones no node may remove yet.
 		a.damageAndRestart(a.catalog.Reader().Watermarks().TombstoneLimit.Highest())
 	} else {
-		a.damage(x)
+		a.damage(a.absentee)
 	}
 	for _, n := range a.others {
 		if a.rng.IntN(2) == 0 {
 			a.damage(n)
 		}
 	}
-	a.interrupt()
-	x.stalled.cleaner = a.rng.IntN(2) == 0
-	a.runUntil(a.now + a.rng.between(0, 2*time.Second))
 }
 
 // repairWhileLagging tests a repair by a follower that has been away. The other nodes may have removed tombstones in
 // the meantime. The follower gets a damaged log, and is cut off from Raft traffic (lagging) for up to a second. So it
 // finds the damage before it learns of that removal.
 func (a *absences) repairWhileLagging() {
-	x := a.absentee
-	x.resumeRepairs()
-	x.lagging = true
-	if x.core != nil && a.rng.IntN(3) > 0 {
-		// Corrupt entries after the last compaction limit (Clean) that the follower knows. It believes that no node has
-		// compacted them yet.
-		a.damageAndRestart(x.core.Catalog().Watermarks().CleanableUpTo)
+	follower := a.absentee
+	follower.resumeRepairs()
+	follower.lagging = true
+	if follower.core != nil && a.rng.IntN(3) > 0 {
+		// Corrupt entries that, as far as the follower knows, no node has been allowed to compact yet.
+		a.damageAndRestart(follower.core.Catalog().Watermarks().CleanableUpTo)
 	} else {
-		a.damage(x)
+		a.damage(follower)
 	}
 	a.runUntil(a.now + a.rng.between(0, time.Second))
-	x.lagging = false
+	follower.lagging = false
 }
 
 // interrupt randomly disturbs the returning follower's repair or state transfer: it stalls the follower, stalls the
 // nodes that send it entries, or cuts its power.
 func (a *absences) interrupt() {
-	x := a.absentee
+	follower := a.absentee
 	if a.others[1].lagging {
-		a.others[0].stallReads(x, 2*time.Second) // so that the absentee asks the lagging node
+		a.others[0].stallReads(follower, 2*time.Second) // so that the absentee asks the lagging node
 	}
 	switch a.rng.IntN(7) {
 	// Stall the repair after a few steps. It resumes after the follower's next disconnection.
 	case 0, 1, 2:
-		x.stallRepairsAfter(2 + a.rng.IntN(3))
+		follower.stallRepairsAfter(2 + a.rng.IntN(3))
 	case 3, 4:
 		for _, n := range a.others {
-			n.stallReads(x, a.rng.between(0, scenarioTimeout))
+			n.stallReads(follower, a.rng.between(0, scenarioTimeout))
 		}
 	case 5:
 		a.runUntil(a.now + a.rng.between(0, 3*tick))
-		if x.core != nil {
-			x.crash()
+		if follower.core != nil {
+			follower.crash()
 		}
 	}
 }
@@ -330,17 +337,17 @@ func (a *absences) damage(n *node) {
 // damageAndRestart corrupts the absent follower's log after the given entry index, and restarts the follower. If the
 // damaged entries hold topic metadata, the follower's catalog is older than its files until the damage is repaired.
 func (a *absences) damageAndRestart(afterIndex uint64) {
-	x := a.absentee
-	if x.core == nil || x.core.Status().CommitIndex <= afterIndex {
+	follower := a.absentee
+	if follower.core == nil || follower.core.Status().CommitIndex <= afterIndex {
 		return
 	}
-	if _, err := x.log.Roll(); err != nil { // only damage in a sealed segment can be told from a torn write
+	if _, err := follower.log.Roll(); err != nil { // only damage in a sealed segment can be told from a torn write
 		return
 	}
-	a.damaged = x.damageEntriesAfter(afterIndex, a.damaged)
-	x.kill()
-	x.boot()
-	a.damage(x)
+	a.damaged = follower.damageEntriesAfter(afterIndex, a.damaged)
+	follower.kill()
+	follower.boot()
+	a.damage(follower)
 }
 
 // write appends the given number of batches to the scenario's current topic, one request at a time.
@@ -351,7 +358,7 @@ func (a *absences) write(batches int) {
 	}
 	for range batches {
 		r := &request{}
-		a.writer.add(r, a.modelOf(topic.Partitions[0]))
+		a.writer.addRandomBatch(r, a.modelOf(topic.Partitions[0]))
 		a.askLeader(func() { a.writer.tryAppend(r, r.recordFailure, a.writer.done) })
 	}
 }
@@ -380,29 +387,26 @@ func (a *absences) askLeader(send func()) {
 // twice in an election.
 func (w *world) checkOldImage() {
 	forgotten := func() bool { return w.catalog.Reader().Transactions().AbortedRanges() == 0 }
-	// plan.bound is 0 if segment.ms is a day. An idle cluster then keeps its aborted batches.
-	if forgotten() || w.plan.bound == 0 {
+	if forgotten() || !w.plan.cleansWhenIdle() {
 		return
 	}
-	x := w.spareFollower(w.random("old images"))
-	if x == nil || x.corrupted {
+	follower := w.spareFollower(w.random("old images"))
+	if follower == nil || follower.corrupted {
 		return
 	}
 	// Stop the follower's cleaner, so that it keeps the aborted batches, and let it receive all entries that the leader
-	// will clean. If the image lacked some, the follower would get a copy of the cleaned log, without those batches.
-	x.stalled.cleaner = true
+	// will clean. If the image missed some, the follower would get a copy of the cleaned log, without those batches.
+	follower.stalled.cleaner = true
 	w.runUntil(w.now + scenarioTimeout)
-	// Crash(nil) returns a copy of the synced data, and leaves the disk unchanged.
-	image := x.disk.Crash(nil)
-	x.stalled.cleaner = false
+	image := follower.copySyncedData()
+	follower.stalled.cleaner = false
 	if w.runUntilTrue(scenarioTimeout, func() bool { return forgotten() && w.converged() }) {
-		w.tracef("%d: gets an old image of its disk", x.id)
-		x.kill()
-		x.diskLost()
-		x.disk = image
-		// Tell the check of crash recovery that any entry may be present or missing.
-		x.truncatedFrom = 1
+		w.tracef("%d: gets an old image of its disk", follower.id)
+		follower.kill()
+		follower.diskLost()
+		follower.disk = image
+		follower.allowAnyEntriesAtBoot()
 	}
 	w.awaitRepairs(repairTimeout, func() {})
-	x.checkTopics()
+	follower.checkTopics()
 }

@@ -77,7 +77,7 @@ func (n *node) backup() error {
 	if _, err := src.Topics(); err != nil {
 		return err
 	}
-	if p, known := n.positions[src.End.Index]; src.End.Index > n.lastCommitted || known && p != src.End {
+	if p, known := n.committedPositions[src.End.Index]; src.End.Index > n.lastCommitted || known && p != src.End {
 		return fmt.Errorf("it ends at %+v, but only entries up to %d are committed, and the log position there is %+v",
 			src.End, n.lastCommitted, p)
 	}

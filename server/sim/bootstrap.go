@@ -29,8 +29,7 @@ type soloSnapshot struct {
 // simulate a restart from an outdated snapshot.
 func (n *node) snapshotIfSolo() {
 	if s := n.core.Status(); n.core.Solo() && s.Role == core.RoleLeader && !n.corrupted && !n.diskFailed {
-		// Crash(nil) returns a copy of the synced data, and leaves the disk unchanged.
-		n.soloSnapshot = &soloSnapshot{disk: n.disk.Crash(nil), cluster: s.Cluster}
+		n.soloSnapshot = &soloSnapshot{disk: n.copySyncedData(), cluster: s.Cluster}
 	}
 }
 
@@ -110,8 +109,9 @@ func (n *node) runSingleServer(disk *vfs.Mem, check func(singleServer)) {
 		ElectionTicks: electionTicks,
 		ReportTicks:   reportTicks,
 		TimeoutTicks:  timeoutTicks,
-		Log:           log, Rand: rand.New(rand.NewPCG(n.random("mistaken starts").Uint64(), 2)),
-		Now: func() (unix, uptime time.Duration) { return epoch + n.now, n.now + 1 },
+		Log:           log,
+		Rand:          rand.New(rand.NewPCG(n.random("mistaken starts").Uint64(), 2)),
+		Now:           func() (unix, uptime time.Duration) { return epoch + n.now, n.now + 1 },
 	})
 	must(err)
 	server.finishWrites()

@@ -5,7 +5,6 @@ import (
 	"context"
 	"errors"
 	"maps"
-	"math"
 	"path"
 	"slices"
 	"strings"
@@ -20,19 +19,23 @@ import (
 
 // bucketPlan holds a run's randomly drawn backup settings and object store faults. A frequency of 0 means never.
 type bucketPlan struct {
-	interval, keep                 time.Duration // the upload interval, and how far back a restore can go
-	parallel, archivedSegmentBytes int           // see upload.Options
-	errors, slow, deaths           int           // one in n requests fails, takes seconds, or kills its sender
-	outages                        time.Duration // mean time between outages
+	uploadInterval                   time.Duration // between two uploads
+	backupRetention                  time.Duration // how far back a restore can go
+	parallel, archivedSegmentBytes   int           // see upload.Options
+	errorOneIn, slowOneIn, killOneIn int           // one in n requests fails, takes seconds, or kills its sender
+	outages                          time.Duration // mean time between outages
 	tierPlan
 	mistakePlan
 }
+
+// removeFaults makes the simulated object store fast and reliable.
+func (p *bucketPlan) removeFaults() { p.errorOneIn, p.slowOneIn, p.killOneIn, p.outages = 0, 0, 0, 0 }
 
 // bucketService simulates the object store that holds a run's backups and tiered records, and checks its contents.
 type bucketService struct {
 	*world
 	bucketPlan
-	*prefix   // of the present cluster
+	*prefix   // the location that the current cluster writes to
 	downUntil time.Duration
 }
 
@@ -41,16 +44,27 @@ type prefix struct {
 	objects   store
 	changedAt time.Duration            // when an object was last stored or deleted
 	modified  map[string]time.Duration // when each object was stored
-	// firstConfirmed and confirmed are the first and the highest index that a leader has reported as restorable.
-	firstConfirmed, confirmed uint64
+	// uploaded keeps a copy of each tiered object that this cluster has stored, even after its deletion.
+	uploaded store
+	// If this cluster was restored from a lost one, inherited has the tiered objects that the lost cluster had stored.
+	inherited     store
+	formerBuckets []bucket.Bucket // lets the nodes read the inherited objects, like --former-bucket
+
+	ownedByRival bool   // another cluster owns the prefix
+	damaged      bool   // an object was deleted or changed on purpose
+	corruptKey   string // the key of the damaged object, if only the scrub can notice the change
+
+	backupModel
+	mistakeState
+}
+
+// backupModel is the simulator's record of which log entries a cluster's backup must be able to restore.
+type backupModel struct {
+	// firstConfirmed and lastConfirmed are the first and the highest index that a leader has reported as restorable.
+	firstConfirmed, lastConfirmed uint64
 	// windowStart is the entry index from which restores must be possible: the end of the newest base backup that is
 	// older than the backup's retention period.
 	windowStart uint64
-	// uploaded keeps a copy of each tiered object that this cluster has stored, even after its deletion.
-	// The other two fields are for a cluster that was restored from a lost one. inherited holds the objects that the
-	// lost cluster had stored, and former lets the nodes read them, like --former-bucket.
-	uploaded, inherited store
-	former              []bucket.Bucket
 	// restorable has each range of entries that the bucket could restore at some time, as a map from the first index
 	// to the last. The ranges may overlap.
 	restorable map[uint64]uint64
@@ -58,12 +72,8 @@ type prefix struct {
 	baseBackupTimes map[uint64]time.Time
 	// Retention and compaction normally wait until entries are uploaded, but not if the upload is overdue or the disk
 	// is short of space. gapAllowed is set once that may have happened, because the backup may then miss entries.
-	gapAllowed   bool
-	gap          bool   // a gap between restore windows has been found
-	ownedByRival bool   // another cluster owns the prefix
-	damaged      bool   // an object was deleted or changed on purpose
-	corruptKey   string // the key of the damaged object, if only the scrub can notice the change
-	mistakeState
+	gapAllowed bool
+	gapFound   bool // a gap between restore windows has been found
 }
 
 // put stores an object, and records the simulated time of the change.
@@ -75,19 +85,19 @@ func (p *prefix) put(key string, data []byte, now time.Duration) {
 // down reports whether the object store is having an outage.
 func (b *bucketService) down() bool { return b.now < b.downUntil && !b.faultsOver }
 
-// drawBucketPlan chooses the run's backup settings and object store faults at random. For errors, slow and deaths, a
-// value n means that one in n requests fails, takes seconds, or kills its sender. 0 means never.
+// drawBucketPlan chooses the run's backup settings and object store faults at random. A frequency of 0 means never.
 func (w *world) drawBucketPlan() bucketPlan {
 	r := w.random("plan of the bucket")
 	return bucketPlan{
-		interval: pick(r, 1500*time.Millisecond, 3*time.Second),
-		keep:     pick(r, 4*time.Second, 8*time.Second, 16*time.Second),
-		parallel: pick(r, 1, 4), archivedSegmentBytes: pick(r, 3000, 20_000, 1<<20),
-		errors:      pick(r, 0, 15, 50, 200),
-		slow:        pick(r, 0, 0, 50, 300),
-		deaths:      pick(r, 0, 0, 50, 300),
-		outages:     pick(r, 0, 15*time.Second),
-		mistakePlan: w.drawMistakePlan(),
+		uploadInterval:       pick(r, 1500*time.Millisecond, 3*time.Second),
+		backupRetention:      pick(r, 4*time.Second, 8*time.Second, 16*time.Second),
+		parallel:             pick(r, 1, 4),
+		archivedSegmentBytes: pick(r, 3000, 20_000, 1<<20),
+		errorOneIn:           pick(r, 0, 15, 50, 200),
+		slowOneIn:            pick(r, 0, 0, 50, 300),
+		killOneIn:            pick(r, 0, 0, 50, 300),
+		outages:              pick(r, 0, 15*time.Second),
+		mistakePlan:          w.drawMistakePlan(),
 	}
 }
 
@@ -126,11 +136,10 @@ func (w *world) newPrefix() {
 	b.stopTasks(nil)
 	old := b.prefix
 	b.prefix = &prefix{
-		objects:         store{},
-		modified:        map[string]time.Duration{},
-		uploaded:        store{},
-		restorable:      map[uint64]uint64{},
-		baseBackupTimes: map[uint64]time.Time{},
+		objects:     store{},
+		modified:    map[string]time.Duration{},
+		uploaded:    store{},
+		backupModel: backupModel{restorable: map[uint64]uint64{}, baseBackupTimes: map[uint64]time.Time{}},
 	}
 	b.fewestVoters = map[uint64]int{}
 	for _, n := range w.nodes {
@@ -140,7 +149,8 @@ func (w *world) newPrefix() {
 		// The new cluster may be built from a lagging node's log, which can refer to tiered objects that have since
 		// been deleted. The checks cannot handle lost records, so give the new cluster every object that the old one
 		// ever uploaded.
-		b.inherited, b.former = old.uploaded, []bucket.Bucket{old.uploaded}
+		b.inherited = old.uploaded
+		b.formerBuckets = []bucket.Bucket{old.uploaded}
 	}
 	rng := w.random("intruders")
 	if rng.faultOneIn(3) {
@@ -148,16 +158,15 @@ func (w *world) newPrefix() {
 	}
 }
 
-// checkObject checks an object that a node is uploading. A segment must be undamaged and end with a committed entry.
-// The entries are hash-chained, so comparing the last one also verifies the earlier ones.
+// checkObject checks that a node may upload the given object to the bucket, and that a log segment is intact.
 func (b *bucketService) checkObject(key string, data []byte) {
 	// Only segments need decoding. "head" and "writer" hold ownership markers, "damaged" holds reports of corrupt
-	// objects, and "base" holds the manifests of full backups.
+	// objects, and "base" holds the manifests of base backups.
 	switch dir, _, _ := strings.Cut(key, "/"); {
 	case dir == "head":
 		return
 	case b.ownedByRival:
-		b.failRun("%s is sent to a prefix that another cluster has claimed", key)
+		b.failRun("%s is sent to a prefix that another cluster has reserved", key)
 	case isTiered(key), dir == "writer", dir == "damaged":
 		return
 	case dir == "base":
@@ -167,6 +176,12 @@ func (b *bucketService) checkObject(key string, data []byte) {
 	case dir == "log":
 		b.stats.ArchivedSegments++
 	}
+	b.checkUploadedSegment(key, data)
+}
+
+// checkUploadedSegment checks that a log segment on its way to the bucket is undamaged, and ends with a committed
+// entry. The entries are hash-chained, so comparing the last one also verifies the earlier ones.
+func (b *bucketService) checkUploadedSegment(key string, data []byte) {
 	// Each object ends with a checksum of 8 hexadecimal digits and a newline.
 	const checksumBytes = 9
 	size := int64(len(data) - checksumBytes)
@@ -177,10 +192,10 @@ func (b *bucketService) checkObject(key string, data []byte) {
 	if err != nil {
 		b.failRun("%s is sent with damage: %v", key, err)
 	}
-	// The last entry must match the committed entry with its index. An index beyond the last known commit is wrong too,
-	// unless the simulator has not yet seen all entries that the uploading node has applied.
-	p, known := b.positions[s.EndLogPos.Index]
-	if known && p != s.EndLogPos || s.EndLogPos.Index > b.lastCommitted && b.runningTask().node.modelIsCurrent() {
+	committed, known := b.committedPositions[s.EndLogPos.Index]
+	diverges := known && committed != s.EndLogPos
+	// b.lastCommitted is reliable only if the simulator has seen all entries that the uploading node has applied.
+	if diverges || s.EndLogPos.Index > b.lastCommitted && b.runningTask().node.modelIsCurrent() {
 		b.failRun("%s ends at %+v, which is not committed", key, s.EndLogPos)
 	}
 }
@@ -193,28 +208,29 @@ func segmentName(first uint64) string {
 // checkUploadStatus checks the status that the node's backup uploader reports. If the node is the newest leader, it
 // also records up to which entry the backup is said to be restorable.
 func (n *node) checkUploadStatus() {
-	b, s := n.bucket, n.uploader.Status()
-	if errors.Is(s.Err, upload.ErrConflict) && !b.everCloned {
-		n.failRun("node %d: %v", n.id, s.Err)
+	b := n.bucket
+	status := n.uploader.Status()
+	if errors.Is(status.Err, upload.ErrConflict) && !b.everCloned {
+		n.failRun("node %d: %v", n.id, status.Err)
 	}
-	if !s.Leading {
+	if !status.Leading {
 		return
 	}
 	term := n.core.BasicStatus().Term
-	deposed := n.leaders[term+1] != 0 || term < n.positions[n.lastCommitted].Term
+	deposed := n.leaders[term+1] != 0 || term < n.committedPositions[n.lastCommitted].Term
 	if deposed {
 		return
 	}
 	// Do not count the backup as started while this leader knows of no base (full) backup. The previous leader's first
 	// one may still be on its way to the bucket.
-	if b.firstConfirmed == 0 && !s.NeedsBaseBackup {
-		b.firstConfirmed = s.RestorableEnd.Index
+	if b.firstConfirmed == 0 && !status.NeedsBaseBackup {
+		b.firstConfirmed = status.RestorableEnd.Index
 	}
-	b.confirmed = max(b.confirmed, s.RestorableEnd.Index)
+	b.lastConfirmed = max(b.lastConfirmed, status.RestorableEnd.Index)
 	m := n.log.Metrics()
-	behind := s.RestorableEnd.Index > 0 && s.RestorableEnd.Index < min(m.CommittedIndex, m.LastIndex)
-	if s.Lag == 0 && behind && !b.damaged {
-		n.failRun("node %d reports no lag, but has committed entry %d: %+v", n.id, m.CommittedIndex, s)
+	behind := status.RestorableEnd.Index > 0 && status.RestorableEnd.Index < min(m.CommittedIndex, m.LastIndex)
+	if status.Lag == 0 && behind && !b.damaged {
+		n.failRun("node %d reports no lag, but has committed entry %d: %+v", n.id, m.CommittedIndex, status)
 	}
 }
 
@@ -237,45 +253,48 @@ func restorableEnd(c *repository.Contents) (uint64, error) {
 	return plan.End.Index, nil
 }
 
-// checkContents checks the backup in the bucket, and returns the bucket's listing. Leaders have reported the log as
-// backed up through entry b.confirmed, so a restore must reach that entry. The backup may have a gap only if a node was
-// allowed to remove entries before their upload, for example because its disk was almost full.
+// checkContents checks that the bucket has everything that readers and restores need, and returns its listing. In
+// particular, a restore must reach the last entry that a leader has reported as backed up.
 func (b *bucketService) checkContents() *repository.Contents {
-	// Check that the tiered objects with readable records exist. MaxUint64 leaves out those that only restores need.
-	b.checkTieredKept(math.MaxUint64)
+	b.checkLiveObjectsKept()
 	c := b.listContents(b.objects)
 	// A bucket that the simulator has damaged on purpose need not be restorable.
 	if b.damaged {
 		return c
 	}
-	if end, err := restorableEnd(c); end < b.confirmed || err != nil && len(c.BaseBackups) > 0 {
-		b.failRun("entry %d was confirmed, but a restore reaches entry %d: %v", b.confirmed, end, err)
+	if end, err := restorableEnd(c); end < b.lastConfirmed || err != nil && len(c.BaseBackups) > 0 {
+		b.failRun("entry %d was confirmed, but a restore reaches entry %d: %v", b.lastConfirmed, end, err)
 	}
-	// ranges are the stretches of the log that can be restored. The backup's retention period begins at the entry
-	// windowStart. No entry or tiered object that a restore within that period needs may have been deleted.
+	// Nothing that a restore within the backup's retention period needs may have been deleted.
 	ranges := c.Ranges()
 	b.checkWindow(ranges)
 	if len(ranges) > 0 {
 		b.checkTieredKept(max(b.windowStart, ranges[0].BaseBackups[0].End.Index))
 	}
-	if b.confirmed == 0 || b.gap {
-		return c
+	b.checkBackupGap(ranges)
+	return c
+}
+
+// checkBackupGap checks that the restorable ranges of the backup leave out no entries. A gap is allowed only if a node
+// was entitled to remove entries before their upload, for example because its disk was almost full.
+func (b *bucketService) checkBackupGap(ranges []repository.Range) {
+	if b.lastConfirmed == 0 || b.gapFound {
+		return
 	}
-	// Look for a gap, but ignore three places where one is legitimate:
-	//   - Before firstConfirmed, the first entry reported as backed up. Until then, each leader may begin the backup
+	// Ignore three places where a gap is harmless:
+	//   - Before the first entry that a leader has confirmed as backed up. Until then, each leader may begin the backup
 	//     at the end of its own log.
-	//   - After confirmed. A base (full) backup may be ahead of the uploaded segments.
-	//   - Before windowStart. A delayed upload can bring back an expired base backup, without the segments after it.
+	//   - After the last confirmed entry. A base backup may be ahead of the archived segments.
+	//   - Before the restore window. A delayed upload can bring back an expired base backup without its segments.
 	first := max(b.firstConfirmed, ranges[0].BaseBackups[0].End.Index, b.windowStart)
-	if first < b.confirmed && !covers(ranges, first, b.confirmed) {
+	if first < b.lastConfirmed && !covers(ranges, first, b.lastConfirmed) {
 		if !b.gapAllowed {
-			b.failRun("the bucket has a gap between the entries %d and %d, although no hold has expired",
-				first, b.confirmed)
+			b.failRun("the backup has a gap between entries %d and %d, although cleaning had to wait for the upload",
+				first, b.lastConfirmed)
 		}
-		b.gap = true
+		b.gapFound = true
 		b.stats.BucketGaps++
 	}
-	return c
 }
 
 // checkWindow checks that each entry that was once restorable still is, unless it has aged out of the backup's
@@ -293,14 +312,14 @@ func (b *bucketService) checkWindow(ranges []repository.Range) {
 	}
 	// Restores must be possible from the newest base backup that is older than the retention period.
 	for index, at := range b.baseBackupTimes {
-		if !at.After(wallTime(b.now - b.keep)) {
+		if !at.After(wallTime(b.now - b.backupRetention)) {
 			b.windowStart = max(b.windowStart, index)
 		}
 	}
 	for _, first := range slices.Sorted(maps.Keys(b.restorable)) {
 		from, last := max(first, b.windowStart), b.restorable[first]
 		if from <= last && !covers(ranges, from, last) {
-			b.failRun("entries %d to %d are inside the window, but no longer restorable", from, last)
+			b.failRun("entries %d to %d are inside the restore window, but no longer restorable", from, last)
 		}
 	}
 }
@@ -349,9 +368,9 @@ func (b *bucketService) caughtUp(c *repository.Contents, s upload.Status) bool {
 	return end == b.lastCommitted && s.Lag == 0 && s.Err == nil && !b.claimPending
 }
 
-// knowsTime reports whether a majority of the voters has a plausible clock, one that is not years behind. Otherwise the
-// leader takes no base backup, and reports that.
-func (w *world) knowsTime() bool {
+// majorityKnowsTime reports whether a majority of the voters has a plausible clock, one that is not years behind.
+// Otherwise the leader takes no base backup, and reports that.
+func (w *world) majorityKnowsTime() bool {
 	unset := slices.DeleteFunc(w.running(), func(n *node) bool { return n.clockError > -3*year })
 	_, leader, _ := w.leader()
 	return 2*len(unset) < len(leader.Voters)
@@ -361,24 +380,24 @@ func (w *world) knowsTime() bool {
 // within the upload interval. In half of the runs, it finally damages an object, which the cluster must recover from.
 func (w *world) checkUploaded() {
 	b := w.bucket
-	// If too many clocks are years behind, the leader takes no full backup, so there is nothing to check.
-	if b == nil || !w.knowsTime() {
+	// If too many clocks are years behind, the leader takes no base backup, so there is nothing to check.
+	if b == nil || !w.majorityKnowsTime() {
 		return
 	}
 	b.await("the upload has not caught up", b.caughtUp)
 	// Append one more record, and wait for its acknowledgement.
 	w.probe()
-	for deadline := w.now + time.Minute; !w.probed && w.now < deadline; {
+	for deadline := w.now + time.Minute; !w.probeSucceeded && w.now < deadline; {
 		w.runUntil(w.now + 10*time.Millisecond)
 	}
 	acknowledged := w.lastAcked.Index
-	w.runUntil(w.now + b.interval)
+	w.runUntil(w.now + b.uploadInterval)
 	if end, err := restorableEnd(b.checkContents()); end < acknowledged {
 		w.failRun("entry %d was acknowledged %v ago, but a restore reaches entry %d: %v",
-			acknowledged, b.interval, end, err)
+			acknowledged, b.uploadInterval, end, err)
 	}
 	if w.random("damaged objects").IntN(2) == 0 {
-		key := b.damage(b.objects, false)
+		key := b.damage(b.objects, recoverableDamage)
 		// An object in "writer/" marks the cluster as the bucket's writer. Only the operator can replace it.
 		b.claimPending = strings.HasPrefix(key, "writer/")
 		b.damaged = true
@@ -389,8 +408,8 @@ func (w *world) checkUploaded() {
 // base backup from which the whole log can be restored.
 func (w *world) checkIdleBucket() {
 	b := w.bucket
-	// A leader takes no base (full) backup unless a majority of the voters has a plausible clock (knowsTime).
-	if b == nil || !w.knowsTime() {
+	// If too many clocks are years behind, the leader takes no base backup, so there is nothing to check.
+	if b == nil || !w.majorityKnowsTime() {
 		return
 	}
 	// Each await runs the simulation until its condition holds, or else fails the run with the given message.
@@ -406,10 +425,9 @@ func (w *world) checkIdleBucket() {
 		w.stats.HealedBuckets++
 	}
 	if w.clocksAreRight() {
-		const failure = "the bucket of an idle cluster has not come to rest"
+		const failure = "the bucket of an idle cluster has not stopped changing"
 		b.await(failure, func(c *repository.Contents, s upload.Status) bool {
-			// Nothing has changed for half of the backup's retention (b.keep), and the upload has caught up.
-			atRest := b.now-b.changedAt > b.keep/2 && b.caughtUp(c, s)
+			atRest := b.now-b.changedAt > b.backupRetention/2 && b.caughtUp(c, s)
 			return atRest && s.Damage == nil && len(c.Problems()) == 0 && b.hasNoGarbage(c) && b.tierAtRest(c, s.Tier)
 		})
 		w.stats.IdleBuckets++
@@ -423,7 +441,7 @@ func (w *world) clocksAreRight() bool {
 }
 
 // hasNoGarbage reports whether the bucket contains only what an idle cluster needs: tiered objects, the cluster's
-// ownership markers in "head/" and "writer/", one full backup's manifest, and the segments that the manifest names.
+// ownership markers in "head/" and "writer/", one base backup's manifest, and the segments that the manifest names.
 func (b *bucketService) hasNoGarbage(c *repository.Contents) bool {
 	manifest := c.BaseBackups[0].Key()
 	return !slices.ContainsFunc(b.objects.keys(), func(key string) bool {
@@ -436,31 +454,40 @@ func (b *bucketService) hasNoGarbage(c *repository.Contents) bool {
 	})
 }
 
-// damage deletes a random object, truncates it, or flips one of its bits, and returns its key. Set inCopy if the store
-// is a throwaway copy of the bucket. In the real bucket, the damage must be something that the leader can fix, so
-// tiered objects, which have no other copy, are spared.
-func (b *bucketService) damage(objects store, inCopy bool) (key string) {
+// damageKind limits how the simulator may damage an object in a bucket.
+type damageKind int
+
+const (
+	recoverableDamage damageKind = iota // only what the leader can notice and fix
+	anyDamage                           // for a throwaway copy of the bucket
+)
+
+// damage deletes a random object, truncates it, or flips one of its bits, and returns its key.
+func (b *bucketService) damage(objects store, kind damageKind) (key string) {
 	rng := b.random("damaged objects")
 	key = pick(rng, slices.DeleteFunc(objects.keys(), func(key string) bool {
-		return isTiered(key) && !inCopy || strings.HasPrefix(key, "damaged/")
+		// Spare the reports of damage. A tiered object has no other copy, so the cluster could not recover it.
+		return strings.HasPrefix(key, "damaged/") || isTiered(key) && kind == recoverableDamage
 	})...)
-	data, how := bytes.Clone(objects[key]), pick(rng, "delete", "delete", "cut", "flip")
-	at := rng.IntN(len(data))
-	// In the real bucket, flip a bit only if the leader will notice, and otherwise truncate the object. The leader
-	// reads "head/" and "base/" objects whenever it lists the bucket. It reads segments only in its periodic integrity
-	// scan, which needs correct clocks. corruptKey records the object that this scan must find.
-	switch readByListing := strings.HasPrefix(key, "head/") || strings.HasPrefix(key, "base/"); {
+	data := bytes.Clone(objects[key])
+	how := pick(rng, "delete", "delete", "truncate", "flip")
+	position := rng.IntN(len(data))
+	// The leader reads heads and manifests whenever it lists the bucket. It reads segments only in the scrub, its
+	// periodic integrity scan, which needs correct clocks.
+	readByListing := strings.HasPrefix(key, "head/") || strings.HasPrefix(key, "base/")
+	flipIsNoticed := readByListing || b.clocksAreRight()
+	switch {
 	case how == "delete":
 		delete(objects, key)
-	case how == "flip" && (inCopy || readByListing || b.clocksAreRight()):
-		if !inCopy && !readByListing && !strings.HasPrefix(key, "writer/") {
-			b.corruptKey = key
+	case how == "flip" && (kind == anyDamage || flipIsNoticed):
+		if kind == recoverableDamage && !readByListing && !strings.HasPrefix(key, "writer/") {
+			b.corruptKey = key // the scrub must find it
 		}
-		data[at] ^= 1 << rng.IntN(8)
+		data[position] ^= 1 << rng.IntN(8)
 		objects[key] = data
 	default:
-		objects[key] = data[:at]
+		objects[key] = data[:position]
 	}
-	b.tracef("damage of %s: %s at byte %d", key, how, at)
+	b.tracef("damage of %s: %s at byte %d", key, how, position)
 	return key
 }

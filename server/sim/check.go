@@ -12,24 +12,25 @@ import (
 	"github.com/zue-log/zue/storage"
 )
 
-// checker is the model of the cluster: the simulator's own record of what has been committed and acknowledged. The
+// model is the simulator's own record of what has been committed and acknowledged. The
 // nodes' logs and responses are compared with it.
-type checker struct {
-	// positions has the log position after each committed entry, by entry index, and records has the committed records,
-	// by global offset. Both are extended when the first node reports an entry as committed.
-	positions     map[uint64]storage.Position
-	records       []*record
-	lastCommitted uint64
-	leaders       map[uint64]core.PeerID // by term
+type model struct {
+	// The next three fields are updated when the first node reports an entry as committed.
+	committedPositions map[uint64]storage.Position // the log position after each entry, by entry index
+	records            []*record                   // by global offset
+	lastCommitted      uint64                      // an entry index
+
+	leaders map[uint64]core.PeerID // by term
 	// lastAcked is the log position after the last acknowledged entry.
-	lastAcked storage.Position
-	probed    bool                     // a test append has succeeded, which shows that the cluster has recovered
-	sent      map[string]time.Duration // when clients have sent each record, by name
-	// unread has the indexes of acknowledged entries that the model could not read, because the node's log was corrupt.
-	unread map[uint64]bool
-	// entries has copies of the committed entries, but only in a run that is going to destroy the cluster. The model is
-	// then rebuilt from those that survive.
-	entries []storage.Entry
+	lastAcked      storage.Position
+	probeSucceeded bool                     // a test append has succeeded, which shows that the cluster has recovered
+	sentAt         map[string]time.Duration // when clients have sent each record, by name
+	// unreadableEntries has the indexes of acknowledged entries that the model could not read, because the node's log
+	// was corrupt.
+	unreadableEntries map[uint64]bool
+	// entryCopies has copies of the committed entries, but only in a run that is going to destroy the cluster. The
+	// model is then rebuilt from those that survive.
+	entryCopies []storage.Entry
 	// groupOffsets has each classic consumer group's highest committed offset that a client has seen.
 	groupOffsets [classicGroupCount]uint64
 	// jobs has the records of share groups that are done.
@@ -39,74 +40,86 @@ type checker struct {
 	transactions
 }
 
-func newChecker() checker {
-	return checker{
-		positions:    map[uint64]storage.Position{},
-		leaders:      map[uint64]core.PeerID{},
-		unread:       map[uint64]bool{},
-		sent:         map[string]time.Duration{},
-		topics:       newTopics(),
-		transactions: newTransactions(), jobs: map[job]jobState{},
+func newModel() model {
+	return model{
+		committedPositions: map[uint64]storage.Position{},
+		leaders:            map[uint64]core.PeerID{},
+		unreadableEntries:  map[uint64]bool{},
+		sentAt:             map[string]time.Duration{},
+		topics:             newTopics(),
+		transactions:       newTransactions(),
+		jobs:               map[job]jobState{},
 	}
 }
 
 // durableState tracks which log entries a node has synced, and must therefore still have after a crash.
 type durableState struct {
-	hashes       map[uint64]uint64 // chain hashes of the durable entries, by index
-	lastDurable  uint64            // index of the last durable entry
-	formerHashes map[uint64]uint64 // the same for entries that were durable until the disk was lost or damaged
-	lostAt       time.Duration     // when the disk was last lost
+	durableHashes map[uint64]uint64 // chain hashes of the durable entries, by index
+	lastDurable   uint64            // index of the last durable entry
+	formerHashes  map[uint64]uint64 // the same for entries that were durable until the disk was lost or damaged
+	diskLostAt    time.Duration     // when the disk was last lost
 	// formerCleanedEnd is the highest value that cleanedEnd had on a lost disk.
 	formerCleanedEnd uint64
-	// startedTerms has the term of each entry whose write has started, by index. Such an entry may or may not survive a
-	// crash.
-	startedTerms map[uint64]uint64
-	// truncatedFrom is the first index of an unfinished truncation, or 0 if there is none.
-	truncatedFrom uint64
-	damagedUpTo   uint64 // highest index of a durable entry that is damaged
-	corrupted     bool   // a bit on this disk was flipped, so entries may be missing
-	flippedIn     uint64 // pid of the process during which the bit was flipped
-	lastChecked   uint64 // index of the last committed entry that was checked
+	// inFlightTerms has the term of each entry whose write has started, by index. Such an entry may or may not survive
+	// a crash.
+	inFlightTerms map[uint64]uint64
+	// truncating says that a truncation may be unfinished, so that its entries may be back after a crash.
+	truncating   bool
+	damagedUpTo  uint64 // highest index of a durable entry that is damaged
+	corrupted    bool   // a bit on this disk was flipped, so entries may be missing
+	pidAtBitFlip uint64 // pid of the process during which the bit was flipped
+	lastChecked  uint64 // index of the last committed entry that was checked
 	// cleanedEnd is the last index that the log cleaner has rewritten. Entries up to it may legitimately be missing.
 	cleanedEnd uint64
 }
 
 func newDurableState() durableState {
 	return durableState{
-		hashes:       map[uint64]uint64{},
-		formerHashes: map[uint64]uint64{},
-		startedTerms: map[uint64]uint64{},
+		durableHashes: map[uint64]uint64{},
+		formerHashes:  map[uint64]uint64{},
+		inFlightTerms: map[uint64]uint64{},
 	}
+}
+
+// allowAnyEntriesAtBoot relaxes the check of crash recovery after the simulator has replaced a node's log or disk. As
+// after an interrupted truncation, the log may have entries that the simulator does not expect.
+func (d *durableState) allowAnyEntriesAtBoot() { d.truncating = true }
+
+// clearUnfinishedWrites records that the node has no write or truncation in progress that a crash could interrupt.
+func (d *durableState) clearUnfinishedWrites() {
+	d.truncating = false
+	d.inFlightTerms = map[uint64]uint64{}
 }
 
 // writeStarted updates the model before a disk write starts: the entries that w adds or truncates may or may not be
 // there after a crash. It checks that a truncation leaves a committed entry on a majority.
 func (n *node) writeStarted(w *core.Write) {
 	if p := w.Reset(); p != nil {
-		// The write empties the log, which is like a truncation from entry 1.
+		// The write empties the log.
 		n.stats.Resets++
 		n.lastChecked = 0
-		n.hashes, n.lastDurable = map[uint64]uint64{}, 0
-		n.truncatedFrom = 1
+		n.durableHashes = map[uint64]uint64{}
+		n.lastDurable = 0
+		n.truncating = true
 		return
 	}
 	for _, e := range w.Entries() {
-		n.startedTerms[e.Index] = e.Term
+		n.inFlightTerms[e.Index] = e.Term
 	}
 	first, _ := w.IndexRange()
 	if w.Truncates() {
 		n.stats.Truncations++
-		// n.positions has the committed entries, and n.hashes this node's durable ones. The node may truncate its copy
-		// of a committed entry only if the commit did not depend on that copy: a majority must have the entry without
-		// it.
-		if p, ok := n.positions[first]; ok && n.hashes[first] == p.ChainHash && n.durableCopies(p)-1 < n.majority() {
+		// The node may truncate its copy of a committed entry only if a majority has the entry without that copy.
+		p, committed := n.committedPositions[first]
+		dropsCommitted := committed && n.durableHashes[first] == p.ChainHash
+		if dropsCommitted && n.durableCopies(p)-1 < n.majority() {
 			n.failRun("node %d truncates committed entry %d, which only %d other nodes have",
 				n.id, first, n.durableCopies(p)-1)
 		}
 		// If the write fails, some of the entries may still be there.
-		n.truncatedFrom = first
+		n.truncating = true
 		for i := first; i <= n.lastDurable; i++ {
-			delete(n.hashes, i)
+			delete(n.durableHashes, i)
 		}
 		n.lastDurable = min(n.lastDurable, first-1)
 	}
@@ -115,18 +128,17 @@ func (n *node) writeStarted(w *core.Write) {
 // writeDurable updates the simulator's record of the node's disk after the write w has been synced.
 func (n *node) writeDurable(w *core.Write) {
 	if w.Truncates() {
-		// startedTerms lists the entries that may or may not be on the disk after a crash. The truncated entries are
-		// now gone for certain, so rebuild the list from the writes that are still in flight.
-		n.truncatedFrom, n.startedTerms = 0, map[uint64]uint64{}
-		for _, w := range n.writes[:n.started] {
-			for _, e := range w.Entries() {
-				n.startedTerms[e.Index] = e.Term
+		// The truncated entries are now gone for certain. Only the writes that are still in flight remain in doubt.
+		n.clearUnfinishedWrites()
+		for _, inFlight := range n.writes[:n.startedWrites] {
+			for _, e := range inFlight.Entries() {
+				n.inFlightTerms[e.Index] = e.Term
 			}
 		}
 	}
 	if p := w.Reset(); p != nil {
 		// The write has emptied the log, which now begins at p.
-		n.hashes = map[uint64]uint64{p.Index: p.ChainHash}
+		n.durableHashes = map[uint64]uint64{p.Index: p.ChainHash}
 		n.lastDurable = p.Index
 	}
 	if first, last := w.IndexRange(); first > 0 {
@@ -147,7 +159,7 @@ func (n *node) markDurable(first, last uint64) {
 			}
 			n.failRun("node %d: read durable entry %d: %v", n.id, i, err)
 		}
-		n.hashes[i] = p.ChainHash
+		n.durableHashes[i] = p.ChainHash
 	}
 	n.lastDurable = last
 }
@@ -160,28 +172,28 @@ func (n *node) checkRecovery() {
 	n.cleanedEnd = first.Index
 	if n.lastDurable > n.cleanedEnd && !n.corrupted {
 		p, err := n.log.PositionAfter(n.lastDurable)
-		if err != nil || p.ChainHash != n.hashes[n.lastDurable] {
+		if err != nil || p.ChainHash != n.durableHashes[n.lastDurable] {
 			n.failRun("node %d has lost durable entry %d: its log has %+v to %+v, %v",
 				n.id, n.lastDurable, first, last, err)
 		}
 	}
 	n.checkTruncatedBytesSaved()
 	// An entry after the last synced one must come from the latest write that was started at its index. That does not
-	// hold if the crash has interrupted a truncation (truncatedFrom > 0).
-	if n.truncatedFrom == 0 && !n.corrupted {
+	// hold if the crash has interrupted a truncation.
+	if !n.truncating && !n.corrupted {
 		for i := max(n.lastDurable, first.Index) + 1; i <= last.Index; i++ {
-			if p, err := n.log.PositionAfter(i); err == nil && p.Term != n.startedTerms[i] {
+			if p, err := n.log.PositionAfter(i); err == nil && p.Term != n.inFlightTerms[i] {
 				n.failRun("node %d has entry %d of term %d, which was truncated or never written", n.id, i, p.Term)
 			}
 		}
 	}
-	n.truncatedFrom, n.startedTerms = 0, map[uint64]uint64{}
+	n.clearUnfinishedWrites()
 	if n.corrupted {
 		// Storage may have mistaken damage for an interrupted write, and truncated the log (see storage/FORMAT.md).
 		// Remember which entries were durable before that.
-		maps.Copy(n.formerHashes, n.hashes)
+		maps.Copy(n.formerHashes, n.durableHashes)
 	}
-	n.hashes = map[uint64]uint64{first.Index: first.ChainHash}
+	n.durableHashes = map[uint64]uint64{first.Index: first.ChainHash}
 	n.lastDurable = first.Index
 	n.markDurable(first.Index+1, last.Index)
 }
@@ -191,12 +203,12 @@ func (n *node) checkRecovery() {
 func (n *node) checkTruncatedBytesSaved() {
 	// Suspend the injection of disk faults.
 	n.disk.Inject(nil)
-	defer n.disk.Inject(n.inject)
+	defer n.disk.Inject(n.injectDiskFault)
 	// A crash while a segment is being closed can leave a partial footer, which recovery drops without saving it. The
 	// footer is shorter than this many bytes.
 	const footerReach = 1024
 	if torn := n.log.Recovery().Torn; torn > footerReach && len(n.log.CutFiles()) == 0 {
-		n.failRun("node %d has cut %d bytes from its log without saving them", n.id, torn)
+		n.failRun("node %d has truncated %d bytes from its log without saving them", n.id, torn)
 	}
 	for _, path := range n.log.CutFiles() {
 		if err := errors.Join(n.disk.Remove(path), n.disk.SyncDir(dir)); err != nil {
@@ -208,28 +220,30 @@ func (n *node) checkTruncatedBytesSaved() {
 // runTransferStep runs one step of a state transfer, in which the node receives a copy of another node's log, and
 // updates the model of its disk. The step may remove uncommitted entries.
 func (n *node) runTransferStep(r *core.Repair) {
-	n.stats.Copied++
-	// A crash during the step may lose any uncommitted entry. To allow that, tell the model that a truncation from
-	// index 1 is in progress, and that only committed entries are durable.
-	n.truncatedFrom = 1
+	n.stats.StateTransferSteps++
+	// Like a truncation, the step may remove any uncommitted entry, so only committed ones must survive a crash.
+	n.truncating = true
 	n.lastDurable = min(n.lastDurable, n.core.Status().CommitIndex)
 	r.Do(n.log)
 	first, last := n.log.CleanedEnd(), n.log.LastPosition()
 	n.cleanedEnd = first.Index
 	if r.Err() == nil && last.Index <= first.Index {
-		// The step has succeeded, and the whole log is in segments that retention or compaction has cleaned. A crash
-		// can lose nothing now, so the model has no truncation and no writes (startedTerms) in progress.
-		n.truncatedFrom, n.startedTerms, n.lastDurable = 0, map[uint64]uint64{}, last.Index
+		// The whole log is now in cleaned segments, of which a crash can lose nothing.
+		n.clearUnfinishedWrites()
+		n.lastDurable = last.Index
 	}
 }
 
 // diskLost resets the simulator's record of what the node has synced, after the node has lost its disk. The lost
 // entries may already have counted towards a quorum, so n.formerHashes and n.formerCleanedEnd remember them.
 func (n *node) diskLost() {
-	maps.Copy(n.formerHashes, n.hashes)
+	maps.Copy(n.formerHashes, n.durableHashes)
 	n.formerCleanedEnd = max(n.formerCleanedEnd, n.cleanedEnd)
-	n.hashes, n.lastDurable, n.cleanedEnd, n.corrupted, n.lostAt = map[uint64]uint64{}, 0, 0, false, n.now
-	n.startedTerms, n.truncatedFrom = map[uint64]uint64{}, 0
+	n.durableHashes = map[uint64]uint64{}
+	n.lastDurable, n.cleanedEnd = 0, 0
+	n.corrupted = false
+	n.diskLostAt = n.now
+	n.clearUnfinishedWrites()
 }
 
 // durableCopies returns how many nodes have synced the entry identified by p's index and hash. A node still counts
@@ -237,7 +251,7 @@ func (n *node) diskLost() {
 func (w *world) durableCopies(p storage.Position) (count int) {
 	for _, n := range w.nodes {
 		if p.Index <= max(n.cleanedEnd, n.formerCleanedEnd) ||
-			n.hashes[p.Index] == p.ChainHash ||
+			n.durableHashes[p.Index] == p.ChainHash ||
 			n.formerHashes[p.Index] == p.ChainHash ||
 			n.damagedUpTo >= p.Index {
 			count++
@@ -280,7 +294,7 @@ func (w *world) canLoseDisks(lost ...*node) bool {
 // node's copy for the majority. The simulator must not corrupt such an entry, because crash recovery can mistake the
 // corruption for a torn write and drop the entry: see docs/promises.md.
 func (n *node) mayCompleteQuorum() bool {
-	others := n.durableCopies(storage.Position{Index: n.lastDurable, ChainHash: n.hashes[n.lastDurable]}) - 1
+	others := n.durableCopies(storage.Position{Index: n.lastDurable, ChainHash: n.durableHashes[n.lastDurable]}) - 1
 	return n.lastDurable > n.lastCommitted && others <= len(n.nodes)/2
 }
 
@@ -290,18 +304,26 @@ func replaces(voters []core.PeerID, learner core.PeerID) bool {
 	return slices.ContainsFunc(voters, func(v core.PeerID) bool { return v.Node() == learner.Node() })
 }
 
+// votersBelievedIntact counts the voters that, as far as the leader may know, still have their disks. That includes a
+// node that has lost its disk so recently that the news may not have arrived.
+func (w *world) votersBelievedIntact(leader *core.Status) (count int) {
+	// The longest message delay, two status reports, and a margin.
+	const maxNewsDelay = 3*time.Second + 2*reportTicks*tick + time.Second
+	for _, voter := range leader.Voters {
+		n := w.nodes[voter.Node()-1]
+		// A node takes a new Raft identity when it starts on an empty disk.
+		hasNewIdentity := n.core != nil && n.core.Status().Self != voter
+		if !hasNewIdentity || w.now-n.diskLostAt < maxNewsDelay {
+			count++
+		}
+	}
+	return count
+}
+
 // nextVoters returns each set of voters that the leader may move to next by promoting learners, following the rules of
 // package core.
 func (w *world) nextVoters(leader *core.Status) (next [][]core.PeerID) {
-	// Count the voters that the leader may believe to be intact. They include a node that has lost its disk recently,
-	// because the news can take this long to arrive: the longest message delay, two status reports, and a margin.
-	const longest = 3*time.Second + 2*reportTicks*tick + time.Second
-	believed := 0
-	for _, p := range leader.Voters {
-		if n := w.nodes[p.Node()-1]; n.core == nil || n.core.Status().Self == p || w.now-n.lostAt < longest {
-			believed++
-		}
-	}
+	intact := w.votersBelievedIntact(leader)
 	size := len(leader.Voters)
 	// Ignore learners that only replace a voter on the same node.
 	learners := slices.DeleteFunc(slices.Clone(leader.Learners), func(p core.PeerID) bool {
@@ -309,14 +331,16 @@ func (w *world) nextVoters(leader *core.Status) (next [][]core.PeerID) {
 	})
 	// The leader promotes learners in pairs, to keep the number of voters odd. It promotes a single one only if the
 	// number is even, the quorum needs more voters, or the leader is fixed.
+	promotesSingly := size%2 == 0 || w.plan.quorum > size || w.plan.fixedLeader
 	// The intact voters must be a majority of the new set, or else be all of the old set. For example, growing from 5
 	// to 7 voters needs 4 intact ones, and growing from 1 to 3 needs 1.
+	canGrowBy := func(added int) bool { return intact >= min((size+added)/2+1, size) }
 	for i, p := range learners {
-		if (size%2 == 0 || w.plan.quorum > size || w.plan.static) && believed >= min((size+1)/2+1, size) {
+		if promotesSingly && canGrowBy(1) {
 			next = append(next, append(slices.Clone(leader.Voters), p))
 		}
 		for _, q := range learners[i+1:] {
-			if believed >= min((size+2)/2+1, size) {
+			if canGrowBy(2) {
 				next = append(next, append(slices.Clone(leader.Voters), p, q))
 			}
 		}
@@ -326,15 +350,15 @@ func (w *world) nextVoters(leader *core.Status) (next [][]core.PeerID) {
 
 // healthy reports whether a node has all committed entries and no damaged ones.
 func (n *node) healthy() bool {
-	last := n.positions[n.lastCommitted]
-	return (last.Index <= n.cleanedEnd || n.hashes[last.Index] == last.ChainHash) && (!n.corrupted || n.checkRepaired())
+	last := n.committedPositions[n.lastCommitted]
+	hasAllEntries := last.Index <= n.cleanedEnd || n.durableHashes[last.Index] == last.ChainHash
+	return hasAllEntries && (!n.corrupted || n.checkRepaired())
 }
 
 // checkRepaired reports whether the node has recovered from an injected bit flip: it has restarted, its log is intact,
 // and it has all acknowledged entries. If so, checkRepaired clears n.corrupted.
 func (n *node) checkRepaired() bool {
-	// flippedIn is the process that was running when the bit was flipped.
-	if n.pid == n.flippedIn {
+	if n.pid == n.pidAtBitFlip {
 		return false // the index in memory may hide the damage until the node restarts
 	}
 	if n.logIsIntact() && n.log.LastPosition().Index >= n.lastAcked.Index {
@@ -349,8 +373,8 @@ func (n *node) logIsIntact() bool {
 	return err == nil && len(report.Damage) == 0
 }
 
-// checkNode checks Raft's safety properties after each event on a node: a term has one leader, the commit index never
-// goes back, and all nodes commit the same entries. It adds newly committed entries to the simulator's model.
+// checkNode checks Raft's safety properties after each event on a node: a term has one leader, the membership is valid,
+// and all nodes commit the same entries.
 func (n *node) checkNode() {
 	s := n.core.Status()
 	if s.Role == core.RoleLeader {
@@ -363,18 +387,23 @@ func (n *node) checkNode() {
 		}
 	}
 	n.checkMembers(&s)
-	// Compare the entries that were committed since the last check. Skip those up to CleanedEnd, because the log
-	// cleaner may have removed them.
+	n.checkNewCommits(&s)
+}
+
+// checkNewCommits compares the entries that the node has committed since the last check with the simulator's model, and
+// adds those that no other node has committed yet. It also checks that the commit index has not gone back.
+func (n *node) checkNewCommits(status *core.Status) {
+	// Skip the entries up to CleanedEnd, because the log cleaner may have removed them.
 	if n.lastChecked == 0 {
 		n.lastChecked = n.log.CleanedEnd().Index
 	}
-	if s.CommitIndex < n.lastChecked && s.CommitIndex != 0 && n.lastChecked > n.log.CleanedEnd().Index {
-		n.failRun("node %d: the committed index went back from %d to %d", n.id, n.lastChecked, s.CommitIndex)
+	if status.CommitIndex < n.lastChecked && status.CommitIndex != 0 && n.lastChecked > n.log.CleanedEnd().Index {
+		n.failRun("node %d: the commit index went back from %d to %d", n.id, n.lastChecked, status.CommitIndex)
 	}
-	checked := s.CommitIndex
-	for i := max(n.lastChecked, n.log.CleanedEnd().Index) + 1; i <= s.CommitIndex; i++ {
+	checked := status.CommitIndex
+	for i := max(n.lastChecked, n.log.CleanedEnd().Index) + 1; i <= status.CommitIndex; i++ {
 		p, err := n.log.PositionAfter(i)
-		if _, known := n.positions[i]; err != nil && known && n.corrupted {
+		if _, known := n.committedPositions[i]; err != nil && known && n.corrupted {
 			// Compare this corrupt entry after its repair. Continue with the later entries now, because the cleaner may
 			// have removed them by then.
 			checked = min(checked, i-1)
@@ -386,7 +415,7 @@ func (n *node) checkNode() {
 			}
 			n.failRun("node %d: read committed entry %d: %v", n.id, i, err)
 		}
-		if known, ok := n.positions[i]; ok {
+		if known, ok := n.committedPositions[i]; ok {
 			if known != p {
 				n.failRun("node %d has committed %+v, another node has committed %+v", n.id, p, known)
 			}
@@ -400,7 +429,7 @@ func (n *node) checkNode() {
 // checkMembers checks that each Raft member is in the leader's list of nodes, and that the number of voters is odd
 // unless the run's configuration can force an even number.
 func (n *node) checkMembers(s *core.Status) {
-	staysOdd := n.plan.initialVoters%2 == 1 && n.plan.removals == 0 && n.plan.quorum == 0 && !n.plan.static
+	staysOdd := n.plan.initialVoters%2 == 1 && n.plan.removals == 0 && n.plan.quorum == 0 && !n.plan.fixedLeader
 	if staysOdd && len(s.Voters) > 0 && len(s.Voters)%2 == 0 {
 		n.failRun("node %d has %d voters", n.id, len(s.Voters))
 	}
@@ -417,7 +446,8 @@ func (n *node) checkMembers(s *core.Status) {
 // majority returns the minimum number of nodes that must have a committed entry. The membership changes over time, so
 // it uses the smallest set of voters under which the entry may have been committed.
 func (w *world) majority() int {
-	voters, known := len(w.nodes), false // some of them may have been removed
+	voters := len(w.nodes) // some of them may have been removed
+	known := false
 	for _, n := range w.running() {
 		s := n.core.Status()
 		for _, members := range [][]core.PeerID{s.Voters, s.Outgoing} { // the entry may be older than the change
@@ -429,7 +459,7 @@ func (w *world) majority() int {
 	if !known { // all nodes are down or stopping, and the cluster may not have grown yet
 		voters = min(voters, w.plan.initialVoters)
 	}
-	if w.stats.Removals > 0 || w.stats.Recovered > 0 {
+	if w.stats.Removals > 0 || w.stats.Rebootstraps > 0 {
 		// One change affects up to two voters, and a leader that has not applied it still uses the old membership.
 		voters -= 2
 	}
@@ -439,9 +469,9 @@ func (w *world) majority() int {
 // addCommitted adds entry i, which ends at log position p, to the simulator's model when the first node commits it. It
 // checks that a majority has synced the entry. It returns false if this node's copy is too corrupt to read.
 func (n *node) addCommitted(i uint64, p storage.Position) bool {
-	if on := n.durableCopies(p); on < n.majority() {
+	if copies := n.durableCopies(p); copies < n.majority() {
 		n.failRun("node %d has committed entry %d, which is durable on only %d nodes; its voters are %v, before %v",
-			n.id, i, on, n.core.Status().Voters, n.core.Status().Outgoing)
+			n.id, i, copies, n.core.Status().Voters, n.core.Status().Outgoing)
 	}
 	entries, lease, err := n.log.ReadEntries(nil, i, i, 1<<30)
 	if err != nil {
@@ -451,7 +481,7 @@ func (n *node) addCommitted(i uint64, p storage.Position) bool {
 		n.failRun("node %d: read committed entry %d: %v", n.id, i, err)
 	}
 	defer lease.Release()
-	n.positions[i] = p
+	n.committedPositions[i] = p
 	n.lastCommitted = max(n.lastCommitted, i)
 	// AbortsForgottenUpTo advances if the entry drops the metadata of aborted transactions.
 	forgotten := n.catalog.Reader().Watermarks().AbortsForgottenUpTo
@@ -461,11 +491,11 @@ func (n *node) addCommitted(i uint64, p storage.Position) bool {
 	if index := n.catalog.Reader().Watermarks().AbortsForgottenUpTo; index > forgotten {
 		n.checkForgotten(index)
 	}
-	if n.now < n.plan.disaster {
+	if n.now < n.plan.disasterAt {
 		// The run will destroy the cluster later, and then rebuild the model from these copies.
 		e := entries[0]
 		e.Body = bytes.Clone(e.Body)
-		n.entries = append(n.entries, e)
+		n.entryCopies = append(n.entryCopies, e)
 	}
 	return true
 }
@@ -475,7 +505,7 @@ func (n *node) addCommitted(i uint64, p storage.Position) bool {
 func (n *node) checkAppend(a *core.Append) {
 	if a.Err != nil {
 		if maybeApplied(a.Err) {
-			n.stats.Maybe++
+			n.stats.MaybeApplied++
 		} else {
 			n.stats.Rejected++
 		}
@@ -493,24 +523,24 @@ func (n *node) checkAppend(a *core.Append) {
 		results = append(results, []any{b.Partition, b.Checksum, b.BaseOffset, b.Duplicate, b.Err})
 	}
 	n.tracef("%d: acknowledges entry %d: %v", n.id, a.Index, results)
-	p, ok := n.positions[a.Index]
+	p, ok := n.committedPositions[a.Index]
 	if !ok && n.corrupted {
-		n.unread[a.Index] = true
+		n.unreadableEntries[a.Index] = true
 		return // this node cannot read the entry
 	}
 	if !ok {
 		n.failRun("node %d acknowledges entry %d, which is not committed", n.id, a.Index)
 	}
-	if on, need := n.durableCopies(p), max(n.plan.quorum, n.majority()); on < need || a.Copies < need {
+	if copies, need := n.durableCopies(p), max(n.plan.quorum, n.majority()); copies < need || a.Copies < need {
 		n.failRun("node %d acknowledges entry %d, which is durable on only %d nodes; the core counts %d copies",
-			n.id, a.Index, on, a.Copies)
+			n.id, a.Index, copies, a.Copies)
 	}
 	if p.Index > n.lastAcked.Index {
 		n.lastAcked = p
 	}
 }
 
-// checkEnd compares every node's records and topics with the model, and checks that the clients' history is
+// checkEnd compares every node's records and topics with the model, and checks that the clients' operations are
 // linearizable. The nodes must have converged.
 func (w *world) checkEnd() {
 	for _, n := range w.nodes {
@@ -542,5 +572,5 @@ func (w *world) checkEnd() {
 		}
 		n.checkTopics()
 	}
-	w.checkHistory()
+	w.checkLinearizability()
 }

@@ -18,20 +18,23 @@ import (
 // client is a simulated client of the cluster. It sends one request at a time, and checks the responses.
 type client struct {
 	*world
-	rng       *stream // of its workload
-	id        int
-	sent      int    // number of values so far
-	target    int    // index of the node that it talks to
-	waiting   bool   // waiting for a response
-	requestID uint64 // number of the current request, to ignore late responses to earlier ones
+	rng        *stream // of its workload
+	id         int
+	valuesSent int    // number of values so far
+	target     int    // index of the node that it talks to
+	waiting    bool   // waiting for a response
+	requestID  uint64 // number of the current request, to ignore late responses to earlier ones
 
-	producer  int64 // producer id; -1: none yet
-	sequences map[*partition]int32
+	producerID int64 // or noProducerID
+	sequences  map[*partition]int32
 	// clusterLost says that the client belongs to a cluster that does not exist any more.
 	clusterLost bool
 	// afterRequest, if set, is called after a request instead of nextRequest.
 	afterRequest func()
 }
+
+// noProducerID is the producer id of a client that must request one before its next idempotent append.
+const noProducerID = -1
 
 // clientTimeout is how long a client waits for a response before it tries the next node.
 const clientTimeout = 4 * time.Second
@@ -45,7 +48,7 @@ func (c *client) nextRequest() {
 	c.waiting = true
 	switch k := c.rng.IntN(20); {
 	case k < 7:
-		c.append(false) // an ordinary append
+		c.append(ordinaryAppend)
 	case k < 13:
 		c.appendIdempotent()
 	case k < 14 && c.rng.IntN(5) == 0:
@@ -53,7 +56,7 @@ func (c *client) nextRequest() {
 	case k < 14:
 		c.changeTopics()
 	case k < 15:
-		c.append(true) // an append that requires a particular end offset
+		c.append(conditionalAppend)
 	case k < 18:
 		c.read()
 	default:
@@ -83,7 +86,8 @@ func (c *client) ask(atNode func(n *node, respond func(func())), timedOut func()
 		return
 	}
 	c.requestID++
-	id, n := c.requestID, c.node()
+	id := c.requestID
+	n := c.node()
 	c.after(clientTimeout, func() {
 		if c.requestID == id {
 			c.requestID++
@@ -95,7 +99,7 @@ func (c *client) ask(atNode func(n *node, respond func(func())), timedOut func()
 	if rng.faultOneIn(c.plan.loss) {
 		return
 	}
-	c.after(rng.between(0, c.plan.delay), func() {
+	c.after(rng.between(0, c.plan.networkDelay), func() {
 		if n.core == nil || c.clusterLost {
 			return
 		}
@@ -104,7 +108,7 @@ func (c *client) ask(atNode func(n *node, respond func(func())), timedOut func()
 				if rng.faultOneIn(c.plan.loss) {
 					return
 				}
-				c.after(rng.between(0, c.plan.delay), func() {
+				c.after(rng.between(0, c.plan.networkDelay), func() {
 					if c.requestID == id {
 						c.requestID++ // cancels the timeout
 						f()
@@ -152,29 +156,28 @@ type requestBatch struct {
 	requiredEnd uint64
 	endBefore   uint64 // the partition's end offset when the request was sent
 	op          *history.Operation
-	// wasDropping says that a client had asked to delete the topic before this batch was last sent. The check of the
-	// response cannot use partition.dropping, which turns false again if a restored cluster reuses the partition's
-	// number.
-	wasDropping bool
+	// deleteWasRequested says that a client had asked to delete the topic before this batch was last sent. It is a
+	// copy, because the partition's own flag is cleared if a restored cluster reuses the partition's number.
+	deleteWasRequested bool
 }
 
 // mayBeUnknown reports whether "unknown partition" is a legitimate response to the batch, because its topic may have
 // been deleted before or during the last attempt.
-func (b requestBatch) mayBeUnknown() bool { return b.wasDropping || b.partition.dropping }
+func (b requestBatch) mayBeUnknown() bool { return b.deleteWasRequested || b.partition.deleteRequested }
 
-// add adds a batch of random new records for p to r, and notes the call in the history for the linearizability check.
-func (c *client) add(r *request, p *partition) {
+// addRandomBatch adds a batch of random new records for p to r, and records the call for the linearizability check.
+func (c *client) addRandomBatch(r *request, p *partition) {
 	records := make([]batch.Record, 1+c.rng.IntN(4))
 	b := requestBatch{partition: p}
 	for i := range records {
-		c.sent++
+		c.valuesSent++
 		// The value doubles as the unique name by which the checks recognize the record. Some are padded with zeros.
-		value := fmt.Sprintf("%d.%d", c.id, c.sent)
+		value := fmt.Sprintf("%d.%d", c.id, c.valuesSent)
 		if c.rng.IntN(c.plan.large) == 0 {
 			value += fmt.Sprintf(":%0*d", c.rng.IntN(6000), 0)
 		}
 		b.values = append(b.values, value)
-		c.world.sent[value] = c.now
+		c.world.sentAt[value] = c.now
 		records[i].Value = []byte(value)
 		if r.keyed || c.rng.IntN(8) > 0 {
 			records[i].Key = fmt.Appendf(nil, "key %d", c.rng.IntN(1+c.rng.IntN(40))) // some are common, some rare
@@ -203,24 +206,34 @@ func (c *client) addSome(r *request) {
 	for range 1 + c.rng.IntN(8)/6 {
 		p := c.someWritable()
 		if !slices.ContainsFunc(r.batches, func(b requestBatch) bool { return b.partition == p }) {
-			c.add(r, p)
+			c.addRandomBatch(r, p)
 		}
 	}
 }
 
-// append produces new batches, without retries. If conditional is set, each batch requires its partition to have a
-// particular end offset, which is sometimes deliberately stale.
-func (c *client) append(conditional bool) {
+// appendKind says whether a simulated client's append has a precondition.
+type appendKind int
+
+const (
+	ordinaryAppend    appendKind = iota
+	conditionalAppend            // each batch requires its partition to have a particular end offset
+)
+
+// append produces new batches, without retries. The end offset that a conditional append requires is sometimes
+// deliberately stale.
+func (c *client) append(kind appendKind) {
+	conditional := kind == conditionalAppend
 	r := &request{independent: !conditional && c.rng.IntN(4) == 0}
 	c.addSome(r)
 	for i := range r.batches {
 		b := &r.batches[i]
-		b.conditional, b.endBefore = conditional, b.partition.end()
+		b.conditional = conditional
+		b.endBefore = b.partition.end()
 		b.requiredEnd = b.endBefore - min(b.endBefore, c.rng.Uint64N(2))
 	}
 	if r.independent && c.rng.IntN(2) == 0 {
 		// Add a batch for a partition that never exists. Its failure must not affect the other batches.
-		c.add(r, &partition{number: math.MaxUint32, dropping: true})
+		c.addRandomBatch(r, &partition{number: math.MaxUint32, removalReasons: removalReasons{deleteRequested: true}})
 	}
 	r.singleRecords = !conditional && len(r.batches) == 1 && c.rng.IntN(2) == 0
 	c.tryAppend(r, r.recordFailure, c.done)
@@ -232,53 +245,64 @@ func (c *client) tryAppend(r *request, onError func(error), afterError func()) {
 	c.stats.Appends++
 	for i := range r.batches {
 		b := &r.batches[i]
-		b.wasDropping = b.partition.dropping
+		b.deleteWasRequested = b.partition.deleteRequested
 	}
-	// The first callback runs on the node that receives the request. The function that it passes to respond runs on the
-	// client when the response arrives. The second callback runs after a timeout.
-	c.ask(func(n *node, respond func(func())) {
-		batches, bodies := make([]core.Batch, len(r.batches)), make([][]byte, len(r.batches))
-		for i, b := range r.batches {
-			batches[i] = core.Batch{
-				Partition:   b.partition.number,
-				Checksum:    batch.Checksum(b.body),
-				Conditional: b.conditional,
-				ExpectedEnd: b.requiredEnd,
-			}
-			bodies[i] = b.body
-		}
-		a := core.NewAppend(batches, bodies...)
-		a.Independent = r.independent
-		completed := func(a *core.Append) {
-			respond(func() {
-				if a.Err != nil {
-					c.followLeader(a)
-					c.checkRefusal(r.batches, a.Err)
-					onError(a.Err)
-					afterError()
-					return
-				}
-				for i := range a.Batches {
-					c.checkBatchResult(r, i, a)
-				}
-				c.done()
-			})
-		}
-		// This hint tells the node's batching when to expect the client's next request. Any value must be safe.
-		next := pick(c.rng, gather.NextUnknown, gather.NextWhenDone, gather.NextAtOnce)
-		if !r.singleRecords {
-			n.appendShared(&a, next, completed)
+	failed := func(err error) {
+		onError(err)
+		afterError()
+	}
+	onResponse := func(a *core.Append) {
+		if a.Err != nil {
+			c.followLeader(a)
+			c.checkRefusal(r.batches, a.Err)
+			failed(a.Err)
 			return
 		}
-		// Pass plain records instead of an encoded batch, so that the node builds the batch itself.
-		records := gather.Records{Partition: batches[0].Partition, ExpectedEnd: gather.AnyEnd, Ordinary: r.batches[0].records}
-		n.appendRecordsAt(gather.AnyTerm, records, next, func(first uint64, leader core.NodeID, err error) {
-			a.Batches[0].BaseOffset, a.Leader, a.Err, a.Index = first, leader, err, n.respondingIndex
-			completed(&a)
+		for i := range a.Batches {
+			c.checkBatchResult(r, i, a)
+		}
+		c.done()
+	}
+	atNode := func(n *node, respond func(func())) {
+		// This hint tells the node's batching when to expect the client's next request. Any value must be safe.
+		next := pick(c.rng, gather.NextUnknown, gather.NextWhenDone, gather.NextAtOnce)
+		n.serveProduce(r, next, func(a *core.Append) {
+			respond(func() { onResponse(a) })
 		})
-	}, func() {
-		onError(errNoResponse)
-		afterError()
+	}
+	c.ask(atNode, func() { failed(errNoResponse) })
+}
+
+// serveProduce queues the batches of the produce request r on the node, and calls completed with the outcome. next says
+// when the client will append again.
+func (n *node) serveProduce(r *request, next gather.Next, completed func(*core.Append)) {
+	batches, bodies := make([]core.Batch, len(r.batches)), make([][]byte, len(r.batches))
+	for i, b := range r.batches {
+		batches[i] = core.Batch{
+			Partition:   b.partition.number,
+			Checksum:    batch.Checksum(b.body),
+			Conditional: b.conditional,
+			ExpectedEnd: b.requiredEnd,
+		}
+		bodies[i] = b.body
+	}
+	a := core.NewAppend(batches, bodies...)
+	a.Independent = r.independent
+	if !r.singleRecords {
+		n.appendShared(&a, next, completed)
+		return
+	}
+	// Pass plain records instead of an encoded batch, so that the node builds the batch itself.
+	records := gather.Records{
+		Partition:   batches[0].Partition,
+		ExpectedEnd: gather.AnyEnd,
+		Ordinary:    r.batches[0].records,
+	}
+	n.appendRecordsAt(gather.AnyTerm, records, next, func(baseOffset uint64, leader core.NodeID, err error) {
+		a.Batches[0].BaseOffset = baseOffset
+		a.Leader, a.Err = leader, err
+		a.Index = n.respondingIndex
+		completed(&a)
 	})
 }
 
@@ -316,16 +340,17 @@ func (c *client) followLeader(a *core.Append) {
 }
 
 // checkBatchResult checks the result of batch i of the produce request r against the model. a is the completed append.
-// It also updates the producer's sequence number and the history for the linearizability check.
+// It also updates the producer's sequence number, and records the result for the linearizability check.
 func (c *client) checkBatchResult(r *request, i int, a *core.Append) {
-	b, first := &r.batches[i], a.Batches[i].BaseOffset
+	b := &r.batches[i]
+	baseOffset := a.Batches[i].BaseOffset
 	if err := a.Batches[i].Err; err != nil {
 		c.checkRefusal(r.batches[i:i+1], err)
 		// An idempotent batch is not definitely rejected, because an earlier attempt may have succeeded.
 		b.op.Rejected = !r.idempotent
 		// The next sequence number is now unknown, so ask for a new producer id.
 		if r.idempotent && errors.Is(err, core.ErrDiskFull) {
-			c.producer = -1
+			c.producerID = noProducerID
 		}
 		return
 	}
@@ -336,41 +361,46 @@ func (c *client) checkBatchResult(r *request, i int, a *core.Append) {
 		c.sequences[b.partition] += int32(len(b.values))
 	}
 	// The model does not have the records yet if the node's copy of the entry was corrupt.
-	unread := c.unread[a.Index]
+	unread := c.unreadableEntries[a.Index]
 	for i, v := range b.values {
 		at, ok := b.partition.offsets[v]
-		if ok && at != first+uint64(i) || !ok && !unread {
+		if ok && at != baseOffset+uint64(i) || !ok && !unread {
 			c.failRun("client %d got offset %d in partition %d for %q, which is at %d (%t)",
-				c.id, first+uint64(i), b.partition.number, v, at, ok)
+				c.id, baseOffset+uint64(i), b.partition.number, v, at, ok)
 		}
 	}
-	if b.conditional && first != b.requiredEnd {
-		c.failRun("client %d appended at offset %d, but required offset %d", c.id, first, b.requiredEnd)
+	if b.conditional && baseOffset != b.requiredEnd {
+		c.failRun("client %d appended at offset %d, but required offset %d", c.id, baseOffset, b.requiredEnd)
 	}
-	b.op.Returned, b.op.Offset = c.now, first
+	b.op.Returned, b.op.Offset = c.now, baseOffset
+}
+
+// requestProducerID gets a new producer id for the client, and checks that the id was never issued before.
+func (c *client) requestProducerID() {
+	c.ask(func(n *node, respond func(func())) {
+		n.append(core.NewControl(catalog.IssueProducerID()), func(a *core.Append) {
+			id := n.core.Catalog().Producers().ID(a.Index)
+			respond(func() {
+				if a.Err == nil {
+					c.producerID, c.sequences = id, map[*partition]int32{}
+					if c.producers[id] {
+						c.failRun("client %d got producer id %d, which was issued before", c.id, id)
+					}
+					c.producers[id] = true
+				} else {
+					c.followLeader(a)
+				}
+				c.done()
+			})
+		})
+	}, c.done)
 }
 
 // appendIdempotent appends new batches as an idempotent producer, with retries. If the client has no producer id yet,
-// it only requests one, and checks that the id was never issued before.
+// it only requests one.
 func (c *client) appendIdempotent() {
-	if c.producer < 0 {
-		c.ask(func(n *node, respond func(func())) {
-			n.append(core.NewControl(catalog.IssueProducerID()), func(a *core.Append) {
-				id := n.core.Catalog().Producers().ID(a.Index)
-				respond(func() {
-					if a.Err == nil {
-						c.producer, c.sequences = id, map[*partition]int32{}
-						if c.producers[id] {
-							c.failRun("client %d got producer id %d, which was given before", c.id, id)
-						}
-						c.producers[id] = true
-					} else {
-						c.followLeader(a)
-					}
-					c.done()
-				})
-			})
-		}, c.done)
+	if c.producerID < 0 {
+		c.requestProducerID()
 		return
 	}
 	r := &request{idempotent: true, independent: c.rng.IntN(2) == 0 || c.plan.sharedEntries}
@@ -383,7 +413,7 @@ func (c *client) addNext(r *request) {
 	n := len(r.batches)
 	c.addSome(r)
 	for _, b := range r.batches[n:] {
-		if err := batch.SetProducer(b.body, c.producer, 0, c.sequences[b.partition]); err != nil {
+		if err := batch.SetProducer(b.body, c.producerID, 0, c.sequences[b.partition]); err != nil {
 			c.failRun("%v", err)
 		}
 	}
@@ -394,7 +424,7 @@ func (c *client) retry(r *request) {
 	again := true
 	c.tryAppend(r, func(err error) { again = !errors.Is(err, catalog.ErrUnknown) }, func() {
 		if !again { // a topic was deleted; an earlier attempt may have succeeded, so the sequence numbers are unknown
-			c.producer = -1
+			c.producerID = noProducerID
 			c.done()
 			return
 		}
@@ -420,7 +450,8 @@ func (c *client) read() {
 			if err != nil && !n.corrupted && !n.isTolerable(err) {
 				c.failRun("node %d: read offset %d of partition %d: %v", n.id, offset, p.number, err)
 			}
-			if known = err == nil; known {
+			known = err == nil
+			if known {
 				n.checkRead(p, offset, next, found)
 			}
 		}
@@ -434,7 +465,7 @@ func (c *client) read() {
 	}, c.done)
 }
 
-// readIndex performs a linearizable read of a random partition's end offset, and adds the result to the history.
+// readIndex reads a random partition's up-to-date end offset, and records the result for the linearizability check.
 func (c *client) readIndex() {
 	p := c.somePartition()
 	op := c.recordCall(p, history.ReadIndex, nil)
@@ -454,20 +485,21 @@ func (c *client) readIndex() {
 }
 
 // probe tests whether the cluster has recovered from the faults. It starts a client that retries an append until it
-// succeeds, and then sets w.probed.
+// succeeds.
 func (w *world) probe() {
-	c := &client{world: w, rng: w.random("probes"), id: len(w.clients), producer: -1}
-	// Record values are numbered by c.sent and must be unique, so a second probe starts above all numbers used so far.
-	if w.probed {
-		c.sent, w.probed = len(w.sent), false
+	c := &client{world: w, rng: w.random("probes"), id: len(w.clients), producerID: noProducerID}
+	// Record values must be unique, so a second probe numbers its values above all numbers used so far.
+	if w.probeSucceeded {
+		c.valuesSent = len(w.sentAt)
+		w.probeSucceeded = false
 	}
 	var try func()
 	try = func() {
 		r := &request{}
-		c.add(r, c.modelOf(0))
+		c.addRandomBatch(r, c.modelOf(0))
 		c.tryAppend(r, r.recordFailure, func() { c.after(100*time.Millisecond, try) })
 	}
-	c.afterRequest = func() { w.probed = true }
+	c.afterRequest = func() { w.probeSucceeded = true }
 	w.after(0, try)
 }
 

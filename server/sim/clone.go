@@ -77,9 +77,15 @@ func (c singleServer) finishWrites() {
 // must report the conflict, and may write nothing except claims, the small objects with which a writer announces
 // itself.
 func (b *bucketService) checkClone(c singleServer) {
-	ctx, rng := context.Background(), b.random("clones")
+	ctx := context.Background()
+	rng := b.random("clones")
 	u := upload.New(upload.Options{
-		Config: upload.Config{Bucket: b.objects, Interval: b.interval, BackupRetention: b.keep, FormerBuckets: b.former},
+		Config: upload.Config{
+			Bucket:          b.objects,
+			Interval:        b.uploadInterval,
+			BackupRetention: b.backupRetention,
+			FormerBuckets:   b.formerBuckets,
+		},
 		Log:    c.log,
 		Node:   c,
 		Now:    func() time.Duration { return b.now },
@@ -90,16 +96,17 @@ func (b *bucketService) checkClone(c singleServer) {
 	})
 	before := maps.Clone(b.objects)
 	// Run the backup upload, the bucket's maintenance, and tiered storage once each.
-	u.Ship(ctx, true)
+	const flush = true
+	u.Ship(ctx, flush)
 	u.Maintain(ctx)
 	u.Tier(ctx)
 	for _, key := range append(before.keys(), b.objects.keys()...) {
 		newClaim := before[key] == nil && strings.HasPrefix(key, "writer/")
 		if !newClaim && !bytes.Equal(before[key], b.objects[key]) {
-			b.failRun("a copy changes %s, although two servers use the prefix", key)
+			b.failRun("a clone changes %s, although two servers use the prefix", key)
 		}
 	}
 	if err := u.Status().Err; !errors.Is(err, upload.ErrConflict) {
-		b.failRun("a copy does not say that two servers use the prefix: %v", err)
+		b.failRun("a clone does not report that two servers use the prefix: %v", err)
 	}
 }

@@ -43,7 +43,7 @@ func (w *world) freezeLeader(rng *stream) {
 		}
 		w.tracef("%d: frozen until %v", n.id, n.pausedUntil)
 		for _, from := range w.nodes {
-			w.blocked[[2]core.NodeID{from.id, n.id}] = true
+			w.blocked[link{from: from.id, to: n.id}] = true
 		}
 		w.after(n.pausedUntil-w.now, func() { clear(w.blocked) })
 	}
@@ -69,7 +69,8 @@ func (c *client) consume() {
 		// serves stale offsets. A waiting join would fail, and would make those offset fetches fail too, so send none.
 		return
 	}
-	group, member := c.someGroup(), groups.Sender{Instance: new("i")}
+	group := c.someGroup()
+	member := groups.Sender{Instance: new("i")}
 	join := func(n *node, caller *broker.Caller) error {
 		p := groups.Profile{
 			Instance:  member.Instance,
@@ -108,6 +109,9 @@ func (n *node) committedOffset(caller *broker.Caller, group int) (uint64, error)
 	return uint64(offsets[0].Next), cmp.Or(err, offsets[0].Err)
 }
 
+// routineCommit tells the coordinator that an offset commit comes from a consumer, and is not a reset by a tool.
+const routineCommit = true
+
 // commitOffsets commits a random number of increasing offsets, each after the response to the previous commit.
 func (c *client) commitOffsets(group int, member groups.Sender) {
 	// The simulator's event counter is a convenient source of increasing offsets.
@@ -115,12 +119,12 @@ func (c *client) commitOffsets(group int, member groups.Sender) {
 	c.askCoordinator(func(n *node, caller *broker.Caller) error {
 		offsets := defaultOffset(offset)
 		offsets[0].Metadata = strings.Repeat("m", c.rng.IntN(2000)) // it fills segments
-		// true marks a consumer's routine commit, as opposed to an offset reset by a tool.
-		err := n.coordinator.Commit(caller, strconv.Itoa(group), groups.CommitRequest{Sender: member}, offsets, true)
+		request := groups.CommitRequest{Sender: member}
+		err := n.coordinator.Commit(caller, strconv.Itoa(group), request, offsets, routineCommit)
 		return cmp.Or(err, offsets[0].Err)
 	}, func() {
 		c.tracef("client %d: commits offset %d of group %d", c.id, offset, group)
-		c.stats.Commits++
+		c.stats.OffsetCommits++
 		c.groupOffsets[group] = max(c.groupOffsets[group], offset)
 		if c.rng.IntN(6) > 0 {
 			c.commitOffsets(group, member)
@@ -138,7 +142,7 @@ func (c *client) fetchOffset() {
 		offset, err = n.committedOffset(caller, group)
 		return err
 	}, func() {
-		c.stats.Fetches++
+		c.stats.OffsetFetches++
 		if offset < before {
 			c.failRun("the offset of group %d went back from %d to %d on node %d", group, before, offset, c.node().id)
 		}

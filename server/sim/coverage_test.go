@@ -34,33 +34,34 @@ func requireCoverage(t *testing.T, profile string, counters ...string) {
 }
 
 func TestClassicGroups(t *testing.T) {
-	requireCoverage(t, "classic-groups", "Commits", "CleanedReloads")
+	requireCoverage(t, "classic-groups", "OffsetCommits", "CleanedReloads")
 }
 
 func TestConsumerProtocol(t *testing.T) {
-	requireCoverage(t, "consumer-groups", "Moves", "Fenced", "StableHeartbeats", "CleanedReloads")
+	requireCoverage(t, "consumer-groups", "MovedPartitions", "FencedMembers", "StableHeartbeats", "CleanedReloads")
 }
 
 func TestShareGroups(t *testing.T) {
 	requireCoverage(t, "share-groups",
-		"Acceptances", "Rejections", "Renewals", "Results", "DeadLetters", "Exhausted", "Gaps", "GivenBack", "SkippedAborts",
-		"RefusedAcks", "LockedReloads", "CleanedReloads", "Recovered", "Delays", "Redrives", "RestoredReceipts")
+		"Acceptances", "Rejections", "Renewals", "Results", "DeadLetters", "Exhausted", "Gaps", "ReleasedUnread",
+		"SkippedAborts", "RefusedAcks", "LockedReloads", "CleanedReloads", "Rebootstraps",
+		"Delays", "Redrives", "RestoredReceipts")
 }
 
 func TestTransactions(t *testing.T) {
 	requireCoverage(t, "transactions",
-		"TxnOffsets", "TxnAborts", "FullTimeouts", "RestoredAborts", "LateBatches", "SharedMarkers", "Forgets",
-		"UnpurgedCopies")
+		"TxnOffsets", "TxnAborts", "FullDiskTimeouts", "RestoredAborts", "LateBatches", "SharedMarkers",
+		"ForgottenAborts", "UnpurgedTransfers")
 }
 
 // TestBucket runs the continuous backup and tiering together with groups, transactions and queues.
 func TestBucket(t *testing.T) {
 	requireCoverage(t, "bucket",
-		"LateRequests", "UploaderDeaths", "WonClaims", "Pruned", "TimeRestores", "OffsetRestores",
+		"LateRequests", "UploaderDeaths", "RivalSuccesses", "DeletedObjects", "TimeRestores", "OffsetRestores",
 		"RefusedCopies", "HealedBuckets", "IdleBuckets", "BucketRecoveries",
-		"Objects", "Downloads", "RefusedReads", "Lookups", "TieredRestores")
+		"TieredObjects", "Downloads", "RefusedReads", "Lookups", "TieredRestores")
 	requireCoverage(t, "bucket-restore", "PurgedRestores")
 	requireCoverage(t, "bucket-outages", "BucketGaps")
 	requireCoverage(t, "bucket-mounts", "Unmounts")
-	requireCoverage(t, "bucket-clones", "Clones", "StrayObjects", "ResolvedRefusals", "ScrubbedBuckets")
+	requireCoverage(t, "bucket-clones", "Clones", "StrayObjects", "ReclaimedBuckets", "ScrubbedBuckets")
 }

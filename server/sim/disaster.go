@@ -11,6 +11,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/zue-log/zue/replication/core"
 	"github.com/zue-log/zue/replication/history"
 	"github.com/zue-log/zue/replication/rebuild"
 	"github.com/zue-log/zue/storage"
@@ -28,27 +29,26 @@ const (
 // disaster crashes all nodes, and bootstraps a new cluster from the backup or from one node's log. All other disks are
 // lost.
 func (w *world) disaster() {
-	if w.plan.disaster == 0 {
+	if w.plan.disasterAt == 0 {
 		// The disaster was triggered ahead of schedule, and happens only once.
 		return
 	}
-	w.plan.disaster = 0
+	w.plan.disasterAt = 0
 	for _, n := range w.nodes {
-		// The new cluster must keep the tiered objects registered up to the entry index oldCommit: by default, all.
-		n.oldCommit = math.MaxUint64
+		n.keepTieredUpTo = math.MaxUint64 // by default, the new cluster must keep all tiered objects
 		n.keepDown = true
 		if n.core != nil {
 			n.crash()
 		}
 	}
 	if n := w.restoreCluster(); n != nil {
-		w.restart(n)
+		w.startNewCluster(n)
 		return
 	}
 	rng := w.random("disaster")
 	for _, i := range rng.Perm(len(w.nodes)) {
 		if n := w.nodes[i]; !n.corrupted && n.rebuild() {
-			w.restart(n)
+			w.startNewCluster(n)
 			return
 		}
 	}
@@ -59,8 +59,7 @@ func (w *world) disaster() {
 }
 
 // rebuild turns the node's log into the log of a new cluster, either in place like "zue-server recover", or like
-// "zue-server restore", possibly to an earlier point. The power may fail meanwhile. If the log is incomplete, rebuild
-// changes nothing and returns false.
+// "zue-server restore", possibly to an earlier point. If the log is incomplete, it changes nothing and returns false.
 func (n *node) rebuild() bool {
 	n.fault = diskFault{}
 	n.disk.Inject(nil)
@@ -72,11 +71,11 @@ func (n *node) rebuild() bool {
 	}
 	o.Now = func() time.Time { return time.Unix(0, 0).Add(epoch + n.now + n.clockError) }
 	o.Executor = executor.NewManual(time.Unix(1, 0).Add(n.now))
-	from := dir
+	sourceDir := dir
 	// Copy selects a restore. Favour it if there is a risky point to restore to, just before a transaction's commit.
 	o.Copy = rng.IntN(2) == 0 || n.riskyRestoreOffset() > 0 && rng.IntN(2) == 0
 	if o.Copy {
-		from = oldDir
+		sourceDir = oldDir
 		n.rename(dir, oldDir)
 		// Restore to an earlier offset only if the node has all committed entries, as a real backup does. A lagging
 		// node might not know how far its segments have been compacted.
@@ -84,10 +83,17 @@ func (n *node) rebuild() bool {
 			o.Until.BeforeGlobalOffset = cmp.Or(n.riskyRestoreOffset(), 1+rng.Uint64N(uint64(len(n.records)+1)))
 		}
 	}
+	return n.rebuildWithRetries(sourceDir, o)
+}
+
+// rebuildWithRetries builds a new cluster's log from the log in sourceDir, and tries again after each injected power
+// failure. If the source log is incomplete, it puts that log back and returns false.
+func (n *node) rebuildWithRetries(sourceDir string, o rebuild.Options) bool {
+	rng := n.random("disaster")
 	for {
-		powerFailed, err := n.tryRebuild(from, o)
+		powerFailed, err := n.tryRebuild(sourceDir, o)
 		n.tracef("%d: new cluster from %s, until %d, power failure %t: %v",
-			n.id, from, o.Until.BeforeGlobalOffset, powerFailed, err)
+			n.id, sourceDir, o.Until.BeforeGlobalOffset, powerFailed, err)
 		switch {
 		case powerFailed:
 			n.disk = n.disk.Crash(rng.Rand)
@@ -116,35 +122,36 @@ func (n *node) rebuild() bool {
 }
 
 // tryRebuild makes one attempt to build a new cluster's log from the log in sourceDir. In half of the attempts, it
-// schedules a power failure, and powerFailed reports whether that has struck. It also sets n.oldTail and n.oldCommit,
-// against which the new log is checked later.
+// schedules a power failure, and powerFailed reports whether that has struck. It also notes what the old log contained,
+// so that the new log can be checked later.
 func (n *node) tryRebuild(sourceDir string, o rebuild.Options) (powerFailed bool, err error) {
 	src, err := rebuild.Open(context.Background(), sourceDir, o)
 	if err != nil {
 		return false, err
 	}
-	// Doubtful topics were deleted after the restore point and may be missing records, so they cannot be checked.
+	// These topics were deleted after the restore point and may be missing records, so they cannot be checked.
 	if len(src.MaybeIncompleteTopics) > 0 {
 		return false, rebuild.ErrIncomplete
 	}
 	// Save the uncommitted entries now. A power failure can remove them from the old log after they were copied.
-	n.oldTail = n.readUncommitted(sourceDir)
-	// The new cluster must keep the tiered objects that were registered up to the entry n.oldCommit. If the node was
-	// the only voter, all its entries count as committed, so keep the default, which covers them all.
+	n.uncommittedTail = n.readUncommitted(sourceDir)
+	// The new cluster must keep the tiered objects that committed entries have registered. If the node was the only
+	// voter, all its entries count as committed, so keep the default, which covers them all.
 	if !src.Alone {
-		n.oldCommit = max(src.CommitIndex, src.TieredUpTo)
+		n.keepTieredUpTo = max(src.CommitIndex, src.TieredUpTo)
 	}
 	rng := n.random("disaster")
 	if rng.IntN(2) == 0 {
 		n.fault.opsUntilFailure = 1 + rng.IntN(100)
 	}
-	n.disk.Inject(n.inject)
+	n.disk.Inject(n.injectDiskFault)
 	if o.Copy {
 		_, err = src.Install(context.Background(), dir)
 	} else {
 		_, err = src.Replace(context.Background(), dir, replacedDir)
 	}
-	powerFailed, n.fault = n.fault.powerOff, diskFault{}
+	powerFailed = n.fault.powerOff
+	n.fault = diskFault{}
 	n.disk.Inject(nil)
 	return powerFailed, err
 }
@@ -165,58 +172,85 @@ func (n *node) rename(from, to string) {
 	}
 }
 
-// restart starts a new cluster from the recovered or restored log of n. The other nodes join with empty disks, the
-// model forgets all records that are not in that log, and all clients are replaced.
-func (w *world) restart(n *node) {
+// startNewCluster starts a new cluster from the recovered or restored log of n. The other nodes join with empty disks,
+// the model forgets all records that are not in that log, and all clients are replaced.
+func (w *world) startNewCluster(n *node) {
 	log, err := storage.Open(dir, storage.Options{FS: n.disk, ReadOnly: true, ManualCommit: true})
 	if err != nil {
 		w.failRun("node %d: open the new log: %v", n.id, err)
 	}
-	end, rebuilt := log.CleanedEnd(), w.catalogOfNewLog(log)
+	end := log.CleanedEnd()
+	rebuilt := w.catalogOfNewLog(log)
 	if err := log.Close(); err != nil {
 		w.failRun("node %d: %v", n.id, err)
 	}
-	old := w.checker
+	old := w.model
 	entries := n.oldEntries(end.Index)
-	w.stats.Recovered++
+	w.stats.Rebootstraps++
 	w.correctClocks()
 	w.newPrefix()
 	w.stats.LostEntries += max(0, int(old.lastCommitted)-int(end.Index))
-	// Build a new model by replaying the surviving entries.
-	w.checker = newChecker()
-	w.sent, w.created, w.topics.dropping, w.decisions = old.sent, old.created, old.topics.dropping, old.decisions
-	for _, p := range old.partitions {
-		// Accept any log start offset during the replay, because retention was checked the first time.
-		w.modelOf(p.number).trimmed = math.MaxUint64
-	}
-	for i := range entries {
-		if err := w.addEntry(&entries[i]); err != nil {
-			w.failRun("node %d: entry %d of the old log: %v", n.id, entries[i].Index, err)
-		}
-	}
+	w.replayModel(&old, entries, n.id)
 	if uint64(len(w.records)) != end.Offset {
 		w.failRun("node %d: the new log begins at offset %d, after %d records", n.id, end.Offset, len(w.records))
 	}
-	w.dropLostObjects(rebuilt, n.oldCommit)
-	w.lastCommitted, w.positions[end.Index] = end.Index, end
+	w.dropLostObjects(rebuilt, n.keepTieredUpTo)
+	w.lastCommitted = end.Index
+	w.committedPositions[end.Index] = end
 	w.fenceAll(end.Index)
-	// An entry that is now lost, such as a trim or a topic's deletion, may already have made the node remove records.
-	// The replay has not seen that entry, so the new model would report those records as missing. Therefore, copy the
-	// log start offset (expired) and the requested trims and deletions (trimmed, dropping) from the old model.
-	for i, p := range old.partitions {
-		now := w.partitions[i]
-		_, now.expired, _ = old.topics.catalog.Reader().Policy(p.number)
-		now.trimmed = p.trimmed
-		now.dropping = p.dropping || !slices.Contains(w.live, now) // the new log may end before the topic's creation
-		// The node may have received segments that other nodes had compacted under settings that are now lost.
-		now.compacted, now.deleteRetention = now.compacted || p.compacted, min(now.deleteRetention, p.deleteRetention)
-		now.finishedAt = cmp.Or(p.finishedAt, now.finishedAt)
-		// Such segments may also reflect a deletion of the topic that the node has never received.
-		if p.deleted > n.lastDurable {
-			now.expired = now.end()
+	w.inheritRemovals(&old, n)
+	w.recordSurvivorsAsAppends()
+	// Suppose that compaction has removed a share group's old state record, and the newer one is now lost. The group's
+	// state is then gone, so the workers switch to groups that were not used before.
+	if n.lastDurable < old.lastCommitted {
+		w.firstShareGroup = activeShareGroups
+	}
+	w.replaceNodesAndClients(n)
+}
+
+// replayModel builds a new model of the cluster from the entries that have survived a disaster on the given node. It
+// keeps the old model's record of what the clients have requested.
+func (w *world) replayModel(old *model, entries []storage.Entry, survivor core.NodeID) {
+	w.model = newModel()
+	w.sentAt = old.sentAt
+	w.topicsCreated = old.topicsCreated
+	w.deleteRequested = old.deleteRequested
+	w.txnDecisions = old.txnDecisions
+	for _, p := range old.partitions {
+		// Accept any log start offset during the replay, because retention was checked the first time.
+		w.modelOf(p.number).trimOffset = math.MaxUint64
+	}
+	for i := range entries {
+		if err := w.addEntry(&entries[i]); err != nil {
+			w.failRun("node %d: entry %d of the old log: %v", survivor, entries[i].Index, err)
 		}
 	}
-	// Begin each partition's linearizability history with one append of all surviving records.
+}
+
+// inheritRemovals tells the model of a cluster that was rebuilt from the survivor's log which records may be missing.
+// An entry that is now lost, such as a trim or a topic's deletion, may already have made the survivor remove records.
+// Only the old model has seen that entry.
+func (w *world) inheritRemovals(old *model, survivor *node) {
+	for i, before := range old.partitions {
+		p := w.partitions[i]
+		_, p.formerLogStart, _ = old.topics.catalog.Reader().Policy(before.number)
+		p.trimOffset = before.trimOffset
+		// The new log may end before the topic's creation, which is like a deletion.
+		p.deleteRequested = before.deleteRequested || !slices.Contains(w.livePartitions, p)
+		// The survivor may have received segments that other nodes had compacted under settings that are now lost.
+		p.compacted = p.compacted || before.compacted
+		p.deleteRetention = min(p.deleteRetention, before.deleteRetention)
+		p.importFinishedAt = cmp.Or(before.importFinishedAt, p.importFinishedAt)
+		// Such segments may also reflect a deletion of the topic that the survivor has never received.
+		if before.deletionIndex > survivor.lastDurable {
+			p.formerLogStart = p.end()
+		}
+	}
+}
+
+// recordSurvivorsAsAppends gives the linearizability check its initial state after a disaster: for each partition, one
+// append of all surviving records by a fictitious client.
+func (w *world) recordSurvivorsAsAppends() {
 	for _, p := range w.partitions {
 		if len(p.records) > 0 {
 			names := make([]string, len(p.records))
@@ -232,54 +266,58 @@ func (w *world) restart(n *node) {
 			}}
 		}
 	}
-	// Suppose that compaction has removed a share group's old state record, and the newer one is now lost. The group's
-	// state is then gone, so the workers switch to groups that were not used before.
-	if n.lastDurable < old.lastCommitted {
-		w.firstShareGroup = activeShareGroups
-	}
+}
+
+// replaceNodesAndClients boots a new cluster in which the survivor is the only voter, and the other nodes wait to join
+// with empty disks. It stops the clients of the lost cluster, and starts new ones.
+func (w *world) replaceNodesAndClients(survivor *node) {
 	for _, c := range w.clients {
-		c.clusterLost, c.waiting = true, false
+		c.clusterLost = true
+		c.waiting = false
 		c.requestID++
 	}
-	w.plan.initialVoters, w.plan.quorum, w.plan.static = 1, 0, false
-	for _, x := range w.nodes {
-		x.durableState, x.keepDown, x.joins = newDurableState(), false, true
-		// Tell the check of crash recovery that any entry may be present or missing.
-		x.truncatedFrom = 1
-		if x != n {
-			x.disk = vfs.NewMem()
+	w.plan.initialVoters = 1
+	w.plan.quorum = 0 // a majority
+	w.plan.fixedLeader = false
+	for _, n := range w.nodes {
+		n.durableState = newDurableState()
+		n.allowAnyEntriesAtBoot()
+		n.keepDown = false
+		n.waitsToJoin = true
+		if n != survivor {
+			n.disk = vfs.NewMem()
 		}
-		w.after(w.random("boots").between(0, 2*time.Second), x.boot)
+		w.after(w.random("boots").between(0, 2*time.Second), n.boot)
 	}
 	w.startClients()
 	w.restartTransactors()
 }
 
 // readUncommitted returns those entries of the log in logDir that the simulator has not seen committed.
-func (n *node) readUncommitted(logDir string) (own []storage.Entry) {
+func (n *node) readUncommitted(logDir string) (uncommitted []storage.Entry) {
 	err := inspect.Walk(n.disk, logDir, inspect.Options{}, func(item inspect.Item) error {
-		// n.positions has the hash of each committed entry.
-		if e, ok := item.(*inspect.EntryItem); ok && n.positions[e.Entry.Index].ChainHash != e.Entry.ChainHash {
+		e, ok := item.(*inspect.EntryItem)
+		if ok && n.committedPositions[e.Entry.Index].ChainHash != e.Entry.ChainHash {
 			entry := e.Entry
 			entry.Body = bytes.Clone(entry.Body)
-			own = append(own, entry)
+			uncommitted = append(uncommitted, entry)
 		}
 		return nil
 	})
 	if err != nil {
 		n.failRun("node %d: %v", n.id, err)
 	}
-	return own
+	return uncommitted
 }
 
 // oldEntries returns the entries up to lastIndex that the node had before the cluster was lost. The committed ones come
-// from the simulator's own copy, because the node may have compacted them. The node's uncommitted entries (n.oldTail)
-// follow.
+// from the simulator's own copy, because the node may have compacted them. The node's uncommitted entries follow.
 func (n *node) oldEntries(lastIndex uint64) []storage.Entry {
-	own := slices.DeleteFunc(slices.Clone(n.oldTail), func(e storage.Entry) bool { return e.Index > lastIndex })
-	if len(own) > 0 {
-		lastIndex = own[0].Index - 1
+	afterLast := func(e storage.Entry) bool { return e.Index > lastIndex }
+	uncommitted := slices.DeleteFunc(slices.Clone(n.uncommittedTail), afterLast)
+	if len(uncommitted) > 0 {
+		lastIndex = uncommitted[0].Index - 1
 	}
-	committed := slices.DeleteFunc(slices.Clone(n.entries), func(e storage.Entry) bool { return e.Index > lastIndex })
-	return append(committed, own...)
+	committed := slices.DeleteFunc(slices.Clone(n.entryCopies), afterLast)
+	return append(committed, uncommitted...)
 }

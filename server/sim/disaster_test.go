@@ -14,6 +14,6 @@ func TestDisaster(t *testing.T) {
 		require.Less(t, seed, uint64(500), "only %d disasters have ended in a recovery", recovered)
 		r, err := Run(Options{Seed: seed, Profile: "disaster", Duration: 30 * time.Second})
 		require.NoError(t, err)
-		recovered += r.Stats.Recovered
+		recovered += r.Stats.Rebootstraps
 	}
 }

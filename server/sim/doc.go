@@ -30,7 +30,7 @@
 // heartbeats, changes of settings, or offset resets by an administrator.
 //
 // Some seeds import topics from another system: imports.go has the source data and the importers. These runs do not
-// check that the history of an imported partition is linearizable.
+// check that the operations on an imported partition are linearizable.
 //
 // Some seeds have a continuous backup: uploader.go runs the real uploader in tasks, store.go has the bucket and its
 // faults, bucket.go checks the bucket's contents, and restore.go compares restored logs with the model. These runs do

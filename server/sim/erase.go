@@ -7,49 +7,55 @@ import (
 )
 
 const (
-	// minBound is the smallest effective value of segment.ms and max.compaction.lag.ms in the simulator.
-	minBound = 6 * time.Second
+	// minCleaningDelay is the smallest effective value of segment.ms and max.compaction.lag.ms in the simulator.
+	minCleaningDelay = 6 * time.Second
 	// eraseSlack is added to the deadline by which deleted records must be gone from the disks. It allows for
-	// min.compaction.lag.ms, and for cleaners that pause for up to a third of minBound.
+	// min.compaction.lag.ms, and for cleaners that pause for up to a third of minCleaningDelay.
 	eraseSlack = 10 * time.Second
 	// idlePeriod is how long a log must get no entries to count as idle.
-	idlePeriod = 2 * minBound
+	idlePeriod = 2 * minCleaningDelay
 )
 
 // checkErased checks that records that are now deleted, expired, tiered or overwritten disappear from every node's
 // files within segment.ms or max.compaction.lag.ms. The cluster must then drop its metadata about aborted transactions,
 // and stop appending entries. It is called after the cluster has recovered from all faults.
 func (w *world) checkErased() {
-	// plan.bound is the run's default for both settings. 0 stands for a day, which is too long to wait.
-	if w.plan.bound == 0 || w.removalMayStall() {
+	if !w.plan.cleansWhenIdle() || w.removalMayStall() {
 		return
 	}
 	dead := map[*record]bool{}
 	for _, r := range w.records {
 		policy, start, exists := w.catalog.Reader().Policy(r.partition.number)
-		overwritten := policy.Compact && r.key != "" && r.partition.latest[r.key] > r.offset
+		overwritten := policy.Compact && r.key != "" && r.partition.latestByKey[r.key] > r.offset
 		if !exists || r.offset < max(start, w.localLogStart(r.partition)) || overwritten {
 			dead[r] = true
 		}
 	}
 	// Topics may override both settings with up to 8 seconds.
-	w.runUntil(w.now + max(w.plan.bound, 8*time.Second) + eraseSlack)
+	w.runUntil(w.now + max(w.plan.maxCleaningDelay, 8*time.Second) + eraseSlack)
 	for _, n := range w.running() {
 		n.checkGone(dead)
 	}
 	w.stats.Erased += len(dead)
-	// Wait until no entry has been committed for idlePeriod, all nodes agree, and no aborted transaction is listed.
+	w.awaitIdleLog()
+}
+
+// awaitIdleLog checks that a cluster without requests finishes its background work. It waits until no entry has been
+// committed for idlePeriod, all nodes agree, and the metadata lists no aborted transactions.
+func (w *world) awaitIdleLog() {
 	const timeout = 2 * time.Minute
-	deadline, last, since := w.now+timeout, w.lastCommitted, w.now
-	for w.now < since+idlePeriod || !w.converged() || w.nodes[0].core.Catalog().Transactions().AbortedRanges() > 0 {
+	deadline := w.now + timeout
+	lastIndex, idleSince := w.lastCommitted, w.now
+	listsAborts := func() bool { return w.nodes[0].core.Catalog().Transactions().AbortedRanges() > 0 }
+	for w.now < idleSince+idlePeriod || !w.converged() || listsAborts() {
 		w.runUntil(w.now + time.Second)
-		if w.lastCommitted != last {
-			last, since = w.lastCommitted, w.now
+		if w.lastCommitted != lastIndex {
+			lastIndex, idleSince = w.lastCommitted, w.now
 		}
 		if w.now > deadline {
 			w.traceNodes()
-			w.failRun("the log still gets entries, or has aborted ranges, %v after the last request; its last entry is from %v",
-				timeout, since)
+			w.failRun("the log still gets entries, or has aborted ranges, %v after the last request; "+
+				"its last entry is from %v", timeout, idleSince)
 		}
 	}
 }

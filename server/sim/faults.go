@@ -18,41 +18,43 @@ type Stats struct {
 	FailoverTime time.Duration // total duration of the Failovers
 
 	// Messages between nodes.
-	Messages, Lost, Doubled, Delayed int
-	Loaded, FailedLoads              int // messages whose entries had to be read from the log
+	Messages, LostMessages, DuplicatedMessages, DelayedMessages int
+
+	Loaded, FailedLoads int // messages whose entries had to be read from the log
 
 	// Injected faults.
-	Crashes, Kills, Stops, Pauses, DiskErrors, FullDisks      int
-	Stalls, Wipes, BitFlips, Partitions, Transfers, Blackouts int
-	Absences                                                  int // long disconnections of a follower
+	Crashes, Kills, Stops, Pauses, DiskErrors, FullDisks            int
+	Stalls, Wipes, BitFlips, Partitions, LeaderTransfers, Blackouts int
+	Absences                                                        int // long disconnections of a follower
 
-	FailedBoots int
-	Rebuilds    int // damaged logs that were replaced with an empty one
-	Repaired    int // damaged entries that were replaced
-	Healed      int // runs in which several nodes were damaged at once
-	Unconfirmed int // histories whose linearizability check timed out
+	FailedBoots        int
+	DiscardedLogs      int // damaged logs that were replaced with an empty one
+	RepairedEntries    int // damaged entries that were replaced
+	Healed             int // runs in which several nodes were damaged at once
+	InconclusiveChecks int // partitions whose linearizability check timed out
 
 	Elections, Removals, Truncations, Resets                    int
-	Appends, Acknowledged, Maybe, Rejected                      int // Maybe: failed, but perhaps applied
+	Appends, Acknowledged, MaybeApplied, Rejected               int
 	Duplicates, Reads, ReadIndexRequests, Records, TopicChanges int
-	Shared                                                      int // appends with the batches of several requests
 
-	Expired         int // records that a log start offset has passed
-	Missing         int // records that a reader legitimately did not find, as after compaction
-	Copied          int // steps of state transfers
-	Erased          int // deleted records that all nodes have removed from their disks in time
-	Added, Replaced int // nodes
-	Recovered       int // new clusters after a disaster
-	LostEntries     int // committed entries that disasters have destroyed
-	Backups         int // snapshots of a node's log that were verified
+	SharedEntries int // entries with the batches of several requests
 
-	// Consumer groups. Moves, Fenced and StableHeartbeats concern the consumer protocol (KIP-848).
-	Commits, Fetches int // successful offset commits and offset fetches
-	Reloads          int // times that a coordinator has loaded its state from the log
-	CleanedReloads   int // Reloads after a compaction
-	Moves            int // partitions that have changed their owner
-	Fenced           int // members
-	StableHeartbeats int // heartbeats in a group whose assignment must not change
+	Expired                   int // records that a log start offset has passed
+	Missing                   int // records that a reader legitimately did not find, as after compaction
+	StateTransferSteps        int
+	Erased                    int // deleted records that all nodes have removed from their disks in time
+	AddedNodes, ReplacedNodes int
+	Rebootstraps              int // new clusters after a disaster
+	LostEntries               int // committed entries that disasters have destroyed
+	Backups                   int // snapshots of a node's log that were verified
+
+	// Consumer groups. The last three counters concern the consumer protocol (KIP-848).
+	OffsetCommits, OffsetFetches int // successful offset commits and offset fetches
+	Reloads                      int // times that a coordinator has loaded its state from the log
+	CleanedReloads               int // Reloads after a compaction
+	MovedPartitions              int // partitions that have passed to another member
+	FencedMembers                int
+	StableHeartbeats             int // heartbeats in a group whose assignment must not change
 
 	// Share groups. The counters count records, unless their comments say otherwise.
 	Deliveries, Acceptances, Rejections, Renewals int
@@ -61,7 +63,7 @@ type Stats struct {
 	Results, DeadLetters                          int
 	Exhausted                                     int // have reached the delivery limit
 	Gaps                                          int // locked offsets without a record
-	GivenBack                                     int // locked offsets that were released unread
+	ReleasedUnread                                int // locked offsets that were released unread
 	SkippedAborts                                 int // aborted, and never delivered
 	RefusedAcks                                   int // partitions whose acknowledgements were refused
 	LockedReloads                                 int // Reloads in which existing locks had to be kept
@@ -70,41 +72,42 @@ type Stats struct {
 	TxnCommits, TxnAborts, TxnTimeouts int // transactions, by how they ended
 	TxnOffsets                         int // commits that include a consumer offset
 	TxnRefusals                        int // rejected requests, mostly of fenced producers
-	FullTimeouts                       int // TxnTimeouts on full disks
+	FullDiskTimeouts                   int // TxnTimeouts on full disks
 	RestoredAborts                     int // transactions that were open when a new cluster began
 	LateBatches                        int // batches that the coordinator admitted, but the core then refused
 	SharedMarkers                      int // batches in the entry that begins their transaction
 	CommittedReads                     int // reads with read_committed
-	Forgets                            int // entries that drop the metadata of aborted transactions
-	UnpurgedCopies                     int // state transfer responses that span aborted or open batches
+	ForgottenAborts                    int // entries that drop the metadata of aborted transactions
+	UnpurgedTransfers                  int // state transfer responses that span aborted or open batches
 	Outdated                           int // nodes that started empty after missing the removal of aborted batches
 
 	// Continuous backup.
 	BucketRequests, BucketErrors, BucketOutages int
 	LateRequests                                int // requests that took effect after they had returned an error
 	UploaderDeaths                              int // processes that were killed during a request
-	Claims, WonClaims                           int // attempts of a rival cluster to take the bucket
-	ArchivedSegments, BaseBackups, Pruned       int // objects uploaded, and objects deleted
-	ExpiredHolds                                int // clusters whose cleaner stopped waiting for the upload
+	RivalAttempts, RivalSuccesses               int // attempts of a rival cluster to take the bucket
+	ArchivedSegments, BaseBackups               int // uploaded
+	DeletedObjects                              int
+	UploadWaitTimeouts                          int // clusters whose cleaner stopped waiting for the upload
 	BucketGaps                                  int // clusters whose backup had a gap
 
 	// Restores counts the restores that were compared with the model, including the four kinds that follow it.
 	Restores, TimeRestores, OffsetRestores, DeletionRestores int
 
-	PurgedRestores                        int // restores whose archived segments include one of the Forgets
+	PurgedRestores                        int // restores that replay one of the ForgottenAborts
 	RefusedRestores                       int // restores to a point outside the restore windows
 	DamagedCopies, RefusedCopies          int // restores from a damaged copy of the bucket, and those that failed
 	HealedBuckets, IdleBuckets            int // buckets that recovered from damage, and that stopped changing
 	BucketRecoveries, InterruptedRestores int // restores after a disaster, and power failures during them
 	ScrubbedBuckets                       int // buckets in which the scrub has found a changed byte
 	Unmounts, Clones, StrayObjects        int // operator mistakes
-	ResolvedRefusals                      int // successful runs of "cluster claim-bucket"
+	ReclaimedBuckets                      int // successful runs of "cluster claim-bucket"
 
 	// Tiered storage.
-	Objects, Downloads int // tiered objects that the log has recorded, and reads from them
-	RefusedReads       int // reads that failed because the bucket was down, or the node's catalog was behind
-	Lookups            int // offset lookups and reads in tiered partitions
-	TieredRestores     int // Restores of a log with tiered objects
+	TieredObjects, Downloads int // tiered objects that the log has recorded, and reads from them
+	RefusedReads             int // reads that failed because the bucket was down, or the node's catalog was behind
+	Lookups                  int // offset lookups and reads in tiered partitions
+	TieredRestores           int // Restores of a log with tiered objects
 
 	ImportedBatches int
 	FinishedImports int // partitions
@@ -125,8 +128,7 @@ func (w *world) scheduleFaults() {
 			n.crash()
 			return
 		}
-		// Cut the power in the middle of one of the next 40 disk operations.
-		n.fault.opsUntilFailure, n.fault.once = 1+rng.IntN(40), false
+		n.fault.cutPowerWithin(40, rng)
 	})
 	w.everyRandomNode("kills", p.kills, func(n *node, rng *stream) {
 		if rng.IntN(3) == 0 {
@@ -141,7 +143,7 @@ func (w *world) scheduleFaults() {
 		w.tracef("%d: paused until %v", n.id, n.pausedUntil)
 	})
 	w.everyRandomNode("disk errors", p.diskErrors, func(n *node, rng *stream) {
-		n.fault.opsUntilFailure, n.fault.once = 1+rng.IntN(40), true
+		n.fault.failOnceWithin(40, rng)
 	})
 	w.everyRandomNode("full disks", p.fullDisks, func(n *node, rng *stream) {
 		n.fault.full = true
@@ -155,22 +157,12 @@ func (w *world) scheduleFaults() {
 	w.every("bit flips", p.bitFlips, func(rng *stream) { rng.node().flipIfSpare() })
 	w.everyRandomNode("transfers", p.transfers, func(n *node, rng *stream) {
 		if to, err := n.core.Transfer(core.NodeID(rng.IntN(len(w.nodes) + 1))); err == nil {
-			w.stats.Transfers++
+			w.stats.LeaderTransfers++
 			w.tracef("%d: transfers leadership to %d", n.id, to)
 		}
 		n.handleReady()
 	})
-	w.every("wrong clocks", p.wrongClocks, func(rng *stream) {
-		wrong := len(w.nodes) / 2 // less than a majority
-		if p.removals > 0 {
-			wrong = min(wrong, 1)
-		}
-		// Skip clusters that grow or were restored, where these nodes could be a majority of the voters.
-		if id := rng.IntN(len(w.nodes)); id < wrong && p.initialVoters == p.nodes && w.stats.Recovered == 0 {
-			w.nodes[id].clockError = time.Duration(rng.Int64N(int64(20*year))) - 10*year
-			w.tracef("%d: its clock is wrong by %v", id+1, w.nodes[id].clockError)
-		}
-	})
+	w.every("wrong clocks", p.wrongClocks, func(rng *stream) { w.setWrongClock(rng, &p) })
 	w.every("removals", p.removals, w.removeNodes)
 	w.every("replacements", p.replaced, w.replaceNode)
 	w.grow()
@@ -184,10 +176,25 @@ func (w *world) scheduleFaults() {
 	})
 }
 
+// setWrongClock may move a random node's wall clock by up to ten years. Only the nodes with the lowest ids are
+// eligible, so that a majority always has the right time.
+func (w *world) setWrongClock(rng *stream, p *plan) {
+	eligible := len(w.nodes) / 2
+	if p.removals > 0 {
+		eligible = min(eligible, 1)
+	}
+	// In a cluster that grows or was restored, the eligible nodes could be a majority of the voters.
+	startedComplete := p.initialVoters == p.nodes && w.stats.Rebootstraps == 0
+	if i := rng.IntN(len(w.nodes)); i < eligible && startedComplete {
+		w.nodes[i].clockError = time.Duration(rng.Int64N(int64(20*year))) - 10*year
+		w.tracef("%d: its clock is wrong by %v", i+1, w.nodes[i].clockError)
+	}
+}
+
 // flipIfSpare flips a random bit on the node's disk, but only if the cluster could survive the loss of that disk.
 func (n *node) flipIfSpare() {
 	if n.canLoseDisks(n) && !n.mayCompleteQuorum() {
-		n.flip()
+		n.flipRandomBit()
 	}
 }
 
@@ -233,15 +240,16 @@ func (w *world) removeNodes(rng *stream) {
 // replaceNode simulates replacing a random follower's machine: the node keeps its id, but gets an empty disk and a new
 // address. It does nothing unless the cluster can do without the old disk.
 func (w *world) replaceNode(rng *stream) {
-	x := rng.node()
+	replaced := rng.node()
 	leader, _, ok := w.leader()
-	if !ok || leader == x || w.now < leader.pausedUntil || !w.canLoseDisks(x) || !listed(leader, x.id) {
+	leaderCanAct := ok && leader != replaced && w.now >= leader.pausedUntil
+	if !leaderCanAct || !w.canLoseDisks(replaced) || !listed(leader, replaced.id) {
 		return
 	}
-	x.address = fmt.Sprintf("node%d:%d", x.id, w.eventCount)
-	x.wipe()
-	w.stats.Replaced++
-	w.add(leader, x)
+	replaced.address = fmt.Sprintf("node%d:%d", replaced.id, w.eventCount)
+	replaced.wipe()
+	w.stats.ReplacedNodes++
+	w.addNode(leader, replaced)
 }
 
 // listed reports whether n's list of the cluster's nodes includes id.
@@ -249,14 +257,14 @@ func listed(n *node, id core.NodeID) bool {
 	return slices.ContainsFunc(n.core.Nodes(), func(o core.Node) bool { return o.ID == id })
 }
 
-// add asks the leader to add the node x to the cluster or, if x is a member, to update its address.
-func (w *world) add(leader, x *node) {
+// addNode asks the leader to add the node x to the cluster or, if x is a member, to update its address.
+func (w *world) addNode(leader, x *node) {
 	// If the leader is still a single server, save its disk for a later test of a rollback.
 	leader.snapshotIfSolo()
 	err := leader.core.AddNode(core.Node{ID: x.id, Address: x.address}, leader.address)
 	w.tracef("%d: adds %d at %s: %v", leader.id, x.id, x.address, err)
 	if err == nil {
-		w.stats.Added++
+		w.stats.AddedNodes++
 	}
 	leader.handleReady()
 }
@@ -270,17 +278,19 @@ func (w *world) grow() {
 		return
 	}
 	rng := w.random("growth")
-	for _, x := range w.nodes {
-		at := slices.IndexFunc(leader.core.Nodes(), func(o core.Node) bool { return o.ID == x.id })
-		// Skip nodes that are listed with their current address. While faults are injected, also skip two in three of
-		// the others.
-		if at >= 0 && leader.core.Nodes()[at].Address == x.address || !w.faultsOver && rng.IntN(3) > 0 {
+	for _, candidate := range w.nodes {
+		at := slices.IndexFunc(leader.core.Nodes(), func(o core.Node) bool { return o.ID == candidate.id })
+		isMember := at >= 0
+		if isMember && leader.core.Nodes()[at].Address == candidate.address {
 			continue
 		}
-		if at < 0 && rng.IntN(2) == 0 {
-			x.wipe()
+		if !w.faultsOver && rng.IntN(3) > 0 {
+			continue // grow slowly while faults are injected
 		}
-		w.add(leader, x)
+		if !isMember && rng.IntN(2) == 0 {
+			candidate.wipe()
+		}
+		w.addNode(leader, candidate)
 		return
 	}
 }
@@ -293,7 +303,7 @@ func (w *world) transferTo(id core.NodeID) {
 			continue
 		}
 		if to, err := n.core.Transfer(id); err == nil {
-			w.stats.Transfers++
+			w.stats.LeaderTransfers++
 			w.tracef("%d: transfers leadership to %d", n.id, to)
 			n.handleReady()
 		}
@@ -323,7 +333,7 @@ func (w *world) partition(rng *stream) {
 	for a := range len(w.nodes) {
 		for b := range len(w.nodes) {
 			if x, y := side>>a&1, side>>b&1; x != y && (!oneWay || x == 1) {
-				w.blocked[[2]core.NodeID{core.NodeID(a + 1), core.NodeID(b + 1)}] = true
+				w.blocked[link{from: core.NodeID(a + 1), to: core.NodeID(b + 1)}] = true
 			}
 		}
 	}

@@ -20,7 +20,9 @@ func (w *world) damageAll() {
 	}
 	limits := w.nodes[0].core.Catalog().Watermarks() // how far the cluster allows compaction; all nodes agree
 	// A node whose compaction is behind is no source for repairs, because it may still have deleted keys.
-	sources := slices.DeleteFunc(slices.Clone(w.nodes), func(n *node) bool { return n == lost || n.core.CompactionLags() })
+	sources := slices.DeleteFunc(slices.Clone(w.nodes), func(n *node) bool {
+		return n == lost || n.core.CompactionLags()
+	})
 	if len(sources) < 2 {
 		return // an entry may have no good copy that a node may use
 	}
@@ -47,16 +49,20 @@ func (w *world) damageAll() {
 	}
 	w.awaitRepairs(repairTimeout, func() {
 		for _, n := range sources {
+			if n.core == nil {
+				continue
+			}
 			// A repair must not set a node's compaction back. Falling behind is legitimate only if the cluster has
-			// since allowed more tombstones to be removed, which changes TombstoneLimitVersion.
-			if n.core != nil && n.core.Catalog().Watermarks().TombstoneLimitVersion == limits.TombstoneLimitVersion && n.core.CompactionLags() {
+			// since allowed more tombstones to be removed.
+			sameLimits := n.core.Catalog().Watermarks().TombstoneLimitVersion == limits.TombstoneLimitVersion
+			if sameLimits && n.core.CompactionLags() {
 				w.failRun("node %d has fallen behind: it has %+v, and the limits are %+v",
 					n.id, n.core.Watermarks(), limits)
 			}
 		}
 	})
 	if w.stats.Wipes > wipes {
-		w.failRun("a node has given up its log, although each damaged entry has a good copy")
+		w.failRun("a node has discarded its log, although each damaged entry has an intact copy")
 	}
 	w.stats.Healed++
 	for _, n := range w.nodes {
@@ -96,13 +102,14 @@ func (n *node) damageEntriesAfter(afterIndex uint64, damagedRanges []storage.Ind
 		// Never choose the first or the last entry, because both neighbours are needed below.
 		i := 1 + rng.IntN(len(entries)-2)
 		e := &entries[i]
-		r, at := storage.IndexRange{First: e.Entry.Index, Last: e.Entry.Index}, e.Position+rng.Int64N(e.Size)
+		affected := storage.IndexRange{First: e.Entry.Index, Last: e.Entry.Index}
+		position := e.Position + rng.Int64N(e.Size)
 		// A corrupt header hides the entry's index. Compaction leaves gaps in the indexes, so all indexes between the
 		// two neighbours count as damaged.
-		if at < e.Position+entryHeaderBytes {
-			r = storage.IndexRange{First: entries[i-1].Entry.Index + 1, Last: entries[i+1].Entry.Index - 1}
+		if position < e.Position+entryHeaderBytes {
+			affected = storage.IndexRange{First: entries[i-1].Entry.Index + 1, Last: entries[i+1].Entry.Index - 1}
 		}
-		overlaps := func(o storage.IndexRange) bool { return o.First <= r.Last && r.First <= o.Last }
+		overlaps := func(o storage.IndexRange) bool { return o.First <= affected.Last && affected.First <= o.Last }
 		if slices.ContainsFunc(damagedRanges, overlaps) {
 			continue
 		}
@@ -110,8 +117,8 @@ func (n *node) damageEntriesAfter(afterIndex uint64, damagedRanges []storage.Ind
 		if err != nil {
 			n.failRun("node %d: %v", n.id, err)
 		}
-		n.flipAt(f, e.Path, at)
-		damagedRanges = append(damagedRanges, r)
+		n.flipAt(f, e.Path, position)
+		damagedRanges = append(damagedRanges, affected)
 	}
 	return damagedRanges
 }

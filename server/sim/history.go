@@ -6,14 +6,14 @@ import (
 	"github.com/zue-log/zue/replication/history"
 )
 
-// recordCall adds an operation to p's history for the linearizability check. The caller fills in the response.
+// recordCall records the start of an operation on p for the linearizability check. The caller fills in the response.
 func (c *client) recordCall(p *partition, kind history.Kind, values []string) *history.Operation {
 	op := &history.Operation{Client: c.id, Kind: kind, Values: values, Called: c.now}
 	p.operations = append(p.operations, op)
 	return op
 }
 
-// recordFailure notes in the linearizability history whether the failed request was definitely rejected or may have
+// recordFailure notes for the linearizability check whether the failed request was definitely rejected or may have
 // been applied.
 func (r *request) recordFailure(err error) {
 	for _, b := range r.batches {
@@ -21,8 +21,8 @@ func (r *request) recordFailure(err error) {
 	}
 }
 
-// checkHistory checks that the operations of all clients on each partition are linearizable.
-func (w *world) checkHistory() {
+// checkLinearizability checks that the operations of all clients on each partition are linearizable.
+func (w *world) checkLinearizability() {
 	for _, p := range w.partitions {
 		if p.imported { // package history does not support gaps between offsets
 			continue
@@ -32,7 +32,7 @@ func (w *world) checkHistory() {
 			w.failRun("partition %d: %v", p.number, err)
 		}
 		if !confirmed {
-			w.stats.Unconfirmed++
+			w.stats.InconclusiveChecks++
 		}
 	}
 }

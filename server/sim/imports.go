@@ -52,21 +52,23 @@ func (s importSource) from(i int, offset uint64) []sourceBatch {
 // names of the records begin with prefix.
 func (w *world) drawBatches(prefix string) (batches []sourceBatch) {
 	rng := w.random("imported records")
-	// The first oldBatches batches are older than any retention. One partition in six has no timestamps.
-	count, oldBatches, stamped := 1+rng.IntN(40), rng.IntN(30), rng.IntN(6) > 0
+	count := 1 + rng.IntN(40)
+	oldBatches := rng.IntN(30) // this many batches at the beginning are older than any retention
+	hasTimestamps := rng.IntN(6) > 0
 	for end := uint64(0); len(batches) < count; {
 		offset := end + pick(rng, 0, 0, 0, 0, 0, 1, 2, rng.Uint64N(100))
 		if rng.IntN(30) == 0 || end == 0 && rng.IntN(3) == 0 {
 			// Test gaps that do not fit into 32 bits.
 			offset += 1e12
 		}
-		records, keep := make([]batch.Record, 1+rng.IntN(5)), []bool{}
+		records := make([]batch.Record, 1+rng.IntN(5))
+		keep := []bool{}
 		for i := range records {
 			age := pick(rng, ancient, rng.between(0, 20*time.Second), -rng.between(0, 20*time.Second))
 			if len(batches) < oldBatches {
 				age = ancient
 			}
-			records[i] = w.drawRecord(fmt.Sprint(prefix, offset+uint64(i)), age, stamped)
+			records[i] = w.drawRecord(fmt.Sprint(prefix, offset+uint64(i)), age, hasTimestamps)
 			keep = append(keep, rng.IntN(4) > 0)
 		}
 		// Drop about a quarter of the records, as compaction would.
@@ -98,7 +100,7 @@ func (w *world) drawRecord(name string, age time.Duration, hasTimestamp bool) ba
 	if rng.IntN(5) > 0 { // otherwise it is a tombstone
 		r.Value = make([]byte, pick(rng, 1, 1, 1, rng.IntN(3000)))
 	}
-	w.sent[name] = w.now
+	w.sentAt[name] = w.now
 	return r
 }
 
@@ -190,18 +192,18 @@ func (m importer) begin() {
 // nextRequests chooses the requests that the importer pipelines next for topic t. Usually these are one or two appends.
 // Sometimes it adds a request that finishes the import or deletes the topic. One time in twelve, it only advances a log
 // start offset.
-func (m importer) nextRequests(from *catalog.Reader, t catalog.Topic) (requests []*core.Append) {
+func (m importer) nextRequests(metadata *catalog.Reader, t catalog.Topic) (requests []*core.Append) {
 	ends := make([]uint64, len(t.Partitions))
 	for i, number := range t.Partitions {
 		// The error can be ignored, because the leader refuses an append with a wrong end offset.
-		u, _ := from.Usage(number)
+		u, _ := metadata.Usage(number)
 		ends[i] = u.End
 	}
 	i := m.rng.IntN(len(ends))
 	if m.rng.IntN(12) == 0 {
 		p := m.modelOf(t.Partitions[i])
 		offset := min(p.someOffset(m.rng.IntN(len(p.records)/2+1)), ends[i])
-		p.trimmed = max(p.trimmed, offset)
+		p.trimOffset = max(p.trimOffset, offset)
 		start := catalog.Start{Partition: p.number, Offset: offset}
 		return []*core.Append{core.NewControl(catalog.AdvanceLogStarts(0, start))}
 	}
@@ -217,7 +219,7 @@ func (m importer) nextRequests(from *catalog.Reader, t catalog.Topic) (requests 
 	change := catalog.Change{Op: catalog.Alter, Name: t.Name, Import: true}
 	if m.rng.IntN(6) == 0 {
 		change.Op = catalog.Delete
-		m.willDrop(t)
+		m.noteDeleteRequest(t)
 	}
 	return slices.Insert(requests, m.rng.IntN(len(requests)+1), core.NewChanges(change))
 }
@@ -238,7 +240,8 @@ func (m importer) nextAppend(t catalog.Topic, ends []uint64) *core.Append {
 				ExpectedEnd:    ends[i],
 				SkippedOffsets: b.offset - ends[i],
 			})
-			bodies, ends[i] = append(bodies, b.body), b.end
+			bodies = append(bodies, b.body)
+			ends[i] = b.end
 		}
 	}
 	a := core.NewAppend(batches, bodies...)
@@ -302,22 +305,23 @@ func (m importer) checkOutcomes(n *node, requests []*core.Append) {
 	}
 }
 
-// addImport updates the import status of p, the model of partition i of topic t, from the committed metadata.
-func (w *world) addImport(p *partition, t catalog.Topic, i int) {
+// updateImportStatus updates the import status of p, the model of partition i of topic t, from the committed metadata.
+func (w *world) updateImportStatus(p *partition, t catalog.Topic, i int) {
 	// name is "" for a topic that was not created by an import. It stays set after the import has finished.
 	name, importing := w.catalog.Reader().ImportSource(t.Name)
 	if p.importing && !importing {
 		w.stats.FinishedImports++
 	}
 	if name != "" && !importing {
-		p.finishedAt = cmp.Or(p.finishedAt, w.now)
+		p.importFinishedAt = cmp.Or(p.importFinishedAt, w.now)
 	}
-	// p.source holds the batches of the external system that p has yet to receive.
-	p.imported, p.importing, p.source = name != "", importing, w.importSources[name].from(i, p.end())
+	p.imported = name != ""
+	p.importing = importing
+	p.leftToImport = w.importSources[name].from(i, p.end())
 }
 
 // checkNextBatch returns an error unless a newly committed batch is the one that partition p should get next. While p
-// is being imported from an external system, that is the first batch in p.source, which checkNextBatch then removes.
+// is being imported from an external system, that is the first batch left to import, which then counts as imported.
 // Otherwise, it is any ordinary batch at p's end offset.
 func (w *world) checkNextBatch(p *partition, offset uint64, body []byte, records []*record) error {
 	// Only an import writes empty batches.
@@ -329,10 +333,10 @@ func (w *world) checkNextBatch(p *partition, offset uint64, body []byte, records
 		return fmt.Errorf("partition %d ends at %d, and the next batch starts at %d", p.number, p.end(), offset)
 	case !p.importing:
 		return nil
-	case len(p.source) == 0 || p.source[0].offset != offset || !bytes.Equal(p.source[0].body, body):
+	case len(p.leftToImport) == 0 || p.leftToImport[0].offset != offset || !bytes.Equal(p.leftToImport[0].body, body):
 		return fmt.Errorf("the batch at offset %d of partition %d is not the next one of its source", offset, p.number)
 	}
-	p.source = p.source[1:]
+	p.leftToImport = p.leftToImport[1:]
 	w.stats.ImportedBatches++
 	return nil
 }
@@ -342,7 +346,7 @@ func (w *world) checkNextBatch(p *partition, offset uint64, body []byte, records
 // all elements as imported.
 func (p *partition) withHoles(records []*record, row batch.Row) (all []*record) {
 	for offset := row.Offset; offset < row.Offset+uint64(row.Count); offset++ {
-		r := &record{partition: p, offset: offset, hole: true, millis: -1}
+		r := &record{partition: p, offset: offset, hole: true, timestamp: -1}
 		if len(records) > 0 && records[0].offset == offset {
 			r, records = records[0], records[1:]
 		}
@@ -355,7 +359,7 @@ func (p *partition) withHoles(records []*record, row batch.Row) (all []*record) 
 // readImported picks a random partition that was created by an import, reads it from this node, and compares the
 // records with the simulator's model.
 func (n *node) readImported() {
-	imported := slices.DeleteFunc(slices.Clone(n.live), func(p *partition) bool { return !p.imported })
+	imported := slices.DeleteFunc(slices.Clone(n.livePartitions), func(p *partition) bool { return !p.imported })
 	if len(imported) == 0 || !n.modelIsCurrent() || n.corrupted || n.fault.powerOff {
 		return
 	}
@@ -371,9 +375,9 @@ func (n *node) readImported() {
 // age returns the greatest age that retention may assume for r: the time since it was sent or, for an imported record,
 // the age of its timestamp if that is greater.
 func (w *world) age(r *record) time.Duration {
-	age := w.now - w.sent[r.name]
-	if r.imported && r.millis >= 0 {
-		age = max(age, wallTime(w.now).Sub(time.UnixMilli(r.millis)))
+	age := w.now - w.sentAt[r.name]
+	if r.imported && r.timestamp >= 0 {
+		age = max(age, wallTime(w.now).Sub(time.UnixMilli(r.timestamp)))
 	}
 	return age
 }
@@ -383,7 +387,7 @@ func (w *world) age(r *record) time.Duration {
 func (w *world) checkImportsExpire() {
 	const timeout = time.Minute
 	deadline := w.now + timeout
-	for _, p := range slices.Clone(w.live) {
+	for _, p := range slices.Clone(w.livePartitions) {
 		for p.imported && !p.importing && !w.removalMayStall() && w.hasOverdueRecords(p) {
 			if w.now > deadline {
 				w.traceNodes()
@@ -404,15 +408,15 @@ func (w *world) hasOverdueRecords(p *partition) bool {
 	if policy.RetentionMillis < 0 || len(kept) == 0 || w.mayBeRemoved(kept[0]) {
 		return false
 	}
-	// The first unit spans the log entries from firstIndex to index. The entry at the log start offset belongs to it
-	// even if all its records are before that offset, because their timestamps still decide when the batch expires.
+	// The entry at the log start offset belongs to the first unit even if all its records are before that offset,
+	// because their timestamps still decide when the batch expires.
 	firstIndex := p.between(start, p.end())[0].index
-	index := kept[0].index
-	if objects, _ := w.catalog.Reader().Objects().Live(p.number); len(objects) > 0 { // never fails for the model
-		index = objects[0].Index
+	lastIndex := kept[0].index
+	if objects := w.tieredObjectsOf(p); len(objects) > 0 {
+		lastIndex = max(lastIndex, objects[0].Index)
 	}
-	// The unit is overdue unless one of its records is younger than an hour. A hole is an offset without a record.
 	return !slices.ContainsFunc(p.records, func(r *record) bool {
-		return r.index >= firstIndex && r.index <= max(index, kept[0].index) && !r.hole && w.age(r) < ancient
+		inFirstUnit := firstIndex <= r.index && r.index <= lastIndex
+		return inFirstUnit && !r.hole && w.age(r) < ancient
 	})
 }

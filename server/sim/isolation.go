@@ -15,13 +15,13 @@ import (
 
 // readCommitted checks a read_committed read of a random partition, or of the whole log, from a random offset.
 func (n *node) readCommitted(rng *stream) {
-	if !n.modelIsCurrent() || len(n.live) == 0 {
+	if !n.modelIsCurrent() || len(n.livePartitions) == 0 {
 		return
 	}
-	p := n.live[rng.IntN(len(n.live))]
+	p := n.livePartitions[rng.IntN(len(n.livePartitions))]
 	var err error
 	if rng.IntN(8) == 0 {
-		err = n.checkEntries(rng.Uint64N(n.log.EndOffset() + 1))
+		err = n.checkWholeLogRead(rng.Uint64N(n.log.EndOffset() + 1))
 	} else if u, unknown := n.core.Catalog().Usage(p.number); unknown == nil {
 		err = n.checkVisible(p, u, max(u.Start, rng.Uint64N(u.End+1)))
 	}
@@ -32,8 +32,8 @@ func (n *node) readCommitted(rng *stream) {
 
 // checkCommitted checks read_committed reads of the whole log and of every partition, on a node that has recovered.
 func (n *node) checkCommitted() {
-	err := n.checkEntries(0)
-	for _, p := range n.live {
+	err := n.checkWholeLogRead(0)
+	for _, p := range n.livePartitions {
 		u, _ := n.core.Catalog().Usage(p.number) // checkTopics has checked it
 		err = errors.Join(err, n.checkVisible(p, u, u.Start))
 	}
@@ -54,7 +54,8 @@ func (n *node) addVisible(s recordSet, p *partition, offset uint64, body []byte)
 	applied := n.core.Catalog().AppliedIndex()
 	for _, got := range records {
 		r := p.at(got.offset)
-		if got.name != r.name && !n.corrupted || r.control || r.aborted() || r.openAt(applied) {
+		wrongRecord := got.name != r.name && !n.corrupted
+		if wrongRecord || r.control || r.aborted() || r.openAt(applied) {
 			n.failRun("a reader of committed records on node %d, at entry %d, gets %v", n.id, applied, r)
 		}
 		s[r] = true
@@ -69,7 +70,7 @@ func (n *node) checkSeen(s recordSet, inRange []*record) {
 	n.stats.CommittedReads++
 	for _, r := range inRange {
 		if !s[r] && !r.control && !n.mayBeRemoved(r) {
-			n.failRun("a reader of committed records on node %d lacks %v", n.id, r)
+			n.failRun("a reader of committed records on node %d is missing %v", n.id, r)
 		}
 	}
 }
@@ -77,12 +78,13 @@ func (n *node) checkSeen(s recordSet, inRange []*record) {
 // checkVisible reads p with read_committed from startOffset to u.End. It checks that the read returns exactly the
 // committed records, and stops at the last stable offset. It returns read errors to the caller.
 func (n *node) checkVisible(p *partition, u catalog.Usage, startOffset uint64) error {
-	s, offset := recordSet{}, startOffset
+	seen := recordSet{}
+	offset := startOffset
 	for {
 		reader := n.reader().With(readpath.ReadCommitted)
 		batches, next, lease, err := reader.Visible(nil, p.number, offset, u.End, storage.Limit{Bytes: 8000})
 		for _, b := range batches {
-			err = errors.Join(err, n.addVisible(s, p, b.Offset, b.Body))
+			err = errors.Join(err, n.addVisible(seen, p, b.Offset, b.Body))
 			if batch.IsEmpty(b.Body) && !n.corrupted {
 				n.failRun("a reader on node %d gets the empty batch at offset %d of partition %d",
 					n.id, b.Offset, p.number)
@@ -97,9 +99,10 @@ func (n *node) checkVisible(p *partition, u catalog.Usage, startOffset uint64) e
 		}
 		offset = next
 	}
-	n.checkSeen(s, p.between(startOffset, offset))
+	n.checkSeen(seen, p.between(startOffset, offset))
 	// The expected last stable offset is that of the first record whose transaction is still open on this node.
-	stable, applied := u.End, n.core.Catalog().AppliedIndex()
+	stable := u.End
+	applied := n.core.Catalog().AppliedIndex()
 	if i := slices.IndexFunc(p.between(0, u.End), func(r *record) bool { return r.openAt(applied) }); i >= 0 {
 		stable = p.records[i].offset
 	}
@@ -110,12 +113,15 @@ func (n *node) checkVisible(p *partition, u catalog.Usage, startOffset uint64) e
 	return nil
 }
 
-// checkEntries reads the whole log, with all partitions interleaved, using read_committed. startOffset is a global
+// checkWholeLogRead reads the whole log, with all partitions interleaved, using read_committed. startOffset is a global
 // offset, which counts the records of all partitions. The read must return exactly the committed records, and may stop
 // early only at an open transaction.
-func (n *node) checkEntries(startOffset uint64) error {
+func (n *node) checkWholeLogRead(startOffset uint64) error {
 	startOffset = max(startOffset, n.log.FirstOffset())
-	s, offset, end, view := recordSet{}, startOffset, n.log.EndOffset(), n.core.Catalog().LogView()
+	seen := recordSet{}
+	offset := startOffset
+	end := n.log.EndOffset()
+	view := n.core.Catalog().LogView()
 	if startOffset >= end || end > uint64(len(n.records)) {
 		return nil
 	}
@@ -123,7 +129,7 @@ func (n *node) checkEntries(startOffset uint64) error {
 		batches, next, lease, err := n.reader().LogBatches(view, offset, end, 20_000)
 		more = next > offset
 		for _, b := range batches {
-			err = errors.Join(err, n.addVisible(s, n.world.modelOf(b.Partition), b.Offset, b.Body))
+			err = errors.Join(err, n.addVisible(seen, n.world.modelOf(b.Partition), b.Offset, b.Body))
 			if r := n.records[b.GlobalOffset]; r.offset != b.Offset {
 				n.failRun("a reader of the whole log on node %d gets offset %d at global offset %d, instead of %d",
 					n.id, b.Offset, b.GlobalOffset, r.offset)
@@ -131,29 +137,33 @@ func (n *node) checkEntries(startOffset uint64) error {
 		}
 		lease.Release()
 		// This kind of read cannot reach records in tiered storage, so start again after them.
-		if end, _ := n.core.Catalog().Objects().GlobalEndOffset(); errors.Is(err, storage.ErrOutOfRange) && startOffset < end {
-			return n.checkEntries(end)
+		tieredEnd, _ := n.core.Catalog().Objects().GlobalEndOffset()
+		if errors.Is(err, storage.ErrOutOfRange) && startOffset < tieredEnd {
+			return n.checkWholeLogRead(tieredEnd)
 		}
 		if err != nil {
 			return err
 		}
 		offset = next
 	}
-	n.checkSeen(s, n.records[startOffset:offset])
+	n.checkSeen(seen, n.records[startOffset:offset])
 	// LastStableIndex is the index up to which the node knows each transaction's outcome. At 0, the read may stop
 	// anywhere.
-	if offset == end || view.LastStableIndex == 0 {
-		return nil
+	if offset != end && view.LastStableIndex != 0 {
+		n.checkBlockedByTransaction(n.records[offset].index)
 	}
-	// The read has stopped early, at the entry with this index. If the node has applied that entry, a transaction must
-	// be open at or before it.
-	index, applied := n.records[offset].index, n.core.Catalog().AppliedIndex()
+	return nil
+}
+
+// checkBlockedByTransaction checks that a read_committed read of the whole log had a reason to stop at the entry with
+// the given index. If the node has applied that entry, a transaction must be open at or before it.
+func (n *node) checkBlockedByTransaction(index uint64) {
+	applied := n.core.Catalog().AppliedIndex()
 	blocksReader := func(r *record) bool { return r.index <= index && r.openAt(applied) }
 	if index <= applied && !slices.ContainsFunc(n.records, blocksReader) {
 		n.failRun("a reader of the whole log on node %d stops at entry %d, but no transaction is open there",
 			n.id, index)
 	}
-	return nil
 }
 
 // findUncommitted searches the node's files for a record of an aborted or open transaction, in the entries with indexes
@@ -187,12 +197,13 @@ func (n *node) checkPurged() {
 	}
 }
 
-// afterWrite runs after the disk write w. A node claims to have removed all aborted batches up to an entry index, its
-// AbortsPurgedUpTo watermark. afterWrite verifies that claim if w has raised the watermark, or has written entries that
-// it covers. oldPurged is the watermark before the write.
-func (n *node) afterWrite(w *core.Write, oldPurged uint64) {
+// checkPurgedAfterWrite checks that the disk write w has left no aborted batch in the part of the log that the node
+// reports as purged of them. Before the write, that part ended at the entry index oldPurged.
+func (n *node) checkPurgedAfterWrite(w *core.Write, oldPurged uint64) {
 	raised := n.core.Watermarks().Durable().AbortsPurgedUpTo > oldPurged
-	if first, _ := w.IndexRange(); raised || first > 0 && first <= oldPurged {
+	first, _ := w.IndexRange()
+	writesPurgedPart := first > 0 && first <= oldPurged
+	if raised || writesPurgedPart {
 		n.checkPurged()
 	}
 	// If the watermark has advanced, sometimes corrupt the log. The repair then fetches entries from nodes that still
@@ -206,11 +217,11 @@ func (n *node) afterWrite(w *core.Write, oldPurged uint64) {
 // checkForgotten is called when the cluster drops its metadata about the transactions that were aborted up to index. It
 // checks that no voter still has their batches, which readers could no longer recognize as aborted.
 func (n *node) checkForgotten(index uint64) {
-	n.stats.Forgets++
+	n.stats.ForgottenAborts++
 	voters := n.core.Status().Voters
 	for _, x := range n.running() {
 		if r := x.findUncommitted(1, index); r != nil && slices.Contains(voters, x.core.Status().Self) {
-			n.failRun("the ranges up to entry %d are forgotten, but node %d has %v", index, x.id, r)
+			n.failRun("the aborted ranges up to entry %d are forgotten, but node %d has %v", index, x.id, r)
 		}
 	}
 }

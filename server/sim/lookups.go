@@ -24,8 +24,8 @@ func (n *node) tieredSpans() (spans []partitionSpan) {
 	if !n.modelIsCurrent() || n.fault.powerOff {
 		return nil
 	}
-	for _, p := range n.live {
-		if u, err := n.core.Catalog().Usage(p.number); err == nil && u.Start < min(u.End, p.tiered) {
+	for _, p := range n.livePartitions {
+		if u, err := n.core.Catalog().Usage(p.number); err == nil && u.Start < min(u.End, p.tieredEnd) {
 			spans = append(spans, partitionSpan{p, u})
 		}
 	}
@@ -40,24 +40,24 @@ func (n *node) checkTieredGaps() {
 	if !n.hasTiering() || !n.modelIsCurrent() || n.corrupted || n.fault.powerOff {
 		return
 	}
-	if n.started > 0 && n.writes[0].Reset() != nil {
+	if n.startedWrites > 0 && n.writes[0].Reset() != nil {
 		// The log is being emptied. The node's metadata does not reflect that until the write completes.
 		return
 	}
 	topics := n.core.Catalog()
 	for _, o := range slices.Backward(n.recordedObjects) {
-		// o.index is the entry that registers the object. unsaved: the node has not noted the object on disk. unknown:
-		// it has not applied that entry. Stop at the newest object that is saved and known, because older ones are too.
-		r, unsaved, unknown := o.first, o.index > topics.SavedCleaningState().TieredUpTo, o.index > topics.AppliedIndex()
+		r := o.first
+		unsaved := o.registeredIndex > topics.SavedCleaningState().TieredUpTo
+		unknown := o.registeredIndex > topics.AppliedIndex()
 		if !unsaved && !unknown {
-			return
+			return // the node has saved and applied all older objects too
 		}
-		if unsaved && r.global < n.log.EndOffset() && !n.mayBeRemoved(r) {
-			_, lease, err := n.log.Read(r.global)
+		if unsaved && r.globalOffset < n.log.EndOffset() && !n.mayBeRemoved(r) {
+			_, lease, err := n.log.Read(r.globalOffset)
 			lease.Release()
 			if errors.Is(err, storage.ErrNoRecord) || errors.Is(err, storage.ErrOutOfRange) {
-				n.failRun("node %d has saved entry %d as tiered, but lacks %v, whose object is in entry %d",
-					n.id, topics.SavedCleaningState().TieredUpTo, r, o.index)
+				n.failRun("node %d has saved entry %d as tiered, but is missing %v, whose object is in entry %d",
+					n.id, topics.SavedCleaningState().TieredUpTo, r, o.registeredIndex)
 			}
 		}
 		u, err := topics.Usage(r.partition.number)
@@ -81,7 +81,8 @@ func (n *node) checkBatch(s partitionSpan, r *record) error {
 
 // checkLookups picks a random record of a tiered partition, and checks one way of finding it, such as by timestamp.
 func (n *node) checkLookups() {
-	spans, rng := n.tieredSpans(), n.random("lookups")
+	spans := n.tieredSpans()
+	rng := n.random("lookups")
 	if len(spans) == 0 || n.corrupted {
 		return
 	}
@@ -107,7 +108,8 @@ func (n *node) checkSkipped(search string, skipped []*record, matches func(*reco
 // checkFirst verifies the offset that a lookup in partition s has returned, such as a search by timestamp. It must be
 // the offset of the first remaining record that satisfies the predicate, or the end offset if there is none.
 func (n *node) checkFirst(search string, s partitionSpan, offset uint64, matches func(*record) bool) error {
-	if offset < s.Start || offset > s.End || offset < s.End && (s.at(offset) == nil || !matches(s.at(offset))) {
+	inRange := s.Start <= offset && offset <= s.End
+	if !inRange || offset < s.End && (s.at(offset) == nil || !matches(s.at(offset))) {
 		return fmt.Errorf("%s returns offset %d of %+v", search, offset, s.Usage)
 	}
 	return n.checkSkipped(search, s.between(s.Start, offset), matches)
@@ -121,10 +123,10 @@ func (n *node) checkGlobal(s partitionSpan, r *record) error {
 		return err
 	}
 	// If r has been removed, the lookup may return a later offset.
-	if stored && global != r.global || !stored && (global < r.global || !n.mayBeRemoved(r)) {
-		return fmt.Errorf("GlobalOffset returns %d (stored: %t), not %d", global, stored, r.global)
+	if stored && global != r.globalOffset || !stored && (global < r.globalOffset || !n.mayBeRemoved(r)) {
+		return fmt.Errorf("GlobalOffset returns %d (stored: %t), not %d", global, stored, r.globalOffset)
 	}
-	offset, err := n.reader().OffsetAt(s.number, r.global, s.Start, s.End)
+	offset, err := n.reader().OffsetAt(s.number, r.globalOffset, s.Start, s.End)
 	if err != nil {
 		return err
 	}
@@ -138,12 +140,12 @@ func (n *node) checkGlobal(s partitionSpan, r *record) error {
 // checkTime checks the lookup of an offset by r's timestamp, as in Kafka's ListOffsets.
 func (n *node) checkTime(s partitionSpan, r *record) error {
 	// A record without a timestamp has -1.
-	millis := max(r.millis, 0)
+	millis := max(r.timestamp, 0)
 	offset, _, err := n.reader().OffsetForTime(context.Background(), s.number, millis, readpath.Unreserved)
 	if err != nil {
 		return err
 	}
-	return n.checkFirst("OffsetForTime", s, offset, func(o *record) bool { return o.millis >= millis })
+	return n.checkFirst("OffsetForTime", s, offset, func(o *record) bool { return o.timestamp >= millis })
 }
 
 // checkTerm checks the lookup of the offset at which r's Raft term ends, as in Kafka's OffsetForLeaderEpoch.
@@ -178,15 +180,15 @@ func (n *node) checkMerged(s partitionSpan, r *record) error {
 		n.checkRead(p, at.Offset, run.NextOffset, found)
 		at.Offset = run.NextOffset
 		for _, got := range found {
-			if p.at(got.offset).global < last {
+			if p.at(got.offset).globalOffset < last {
 				return fmt.Errorf("the merge returns %v after global offset %d", p.at(got.offset), last)
 			}
-			last = p.at(got.offset).global
+			last = p.at(got.offset).globalOffset
 		}
 	}
 	for _, at := range ranges {
 		rest := n.world.modelOf(at.Partition).between(at.Offset, at.End)
-		if err := n.checkSkipped("Merged", rest, func(o *record) bool { return o.global < last }); err != nil {
+		if err := n.checkSkipped("Merged", rest, func(o *record) bool { return o.globalOffset < last }); err != nil {
 			return err
 		}
 	}

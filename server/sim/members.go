@@ -39,11 +39,11 @@ var sessionTimeouts = [...]time.Duration{stableGroup: 45 * time.Second, 8 * time
 
 // memberGroup is the simulator's view of a consumer group that uses the consumer protocol (KIP-848).
 type memberGroup struct {
-	number  int
-	name    string
-	members []*member
-	takers  map[assignor.Partition]*member // the last member that has taken each partition
-	ended   bool                           // the final check (every partition has an owner) has passed, so members stop
+	number       int
+	name         string
+	members      []*member
+	lastAssignee map[assignor.Partition]*member // the last member that has taken each partition
+	ended        bool                           // the final check has passed, so the members stop
 	// stable says that all members have settled on their assignments since the last join. It is used only for the one
 	// group whose members never leave (stableGroup).
 	stable bool
@@ -55,7 +55,7 @@ type member struct {
 	group         *memberGroup
 	request       groups.ConsumerRequest // has only its ids and its epoch
 	sendAllFields bool                   // the next heartbeat has all fields
-	pattern       bool                   // it subscribes to the topics of all clients
+	usesPattern   bool                   // it subscribes to the topics of all clients
 
 	owned    []assignor.Partition
 	reported bool // owned has been sent to the coordinator
@@ -67,6 +67,9 @@ type member struct {
 	liveUntil time.Duration
 }
 
+// mayHaveExpired reports whether the coordinator is entitled to have removed the member because of a timeout.
+func (m *member) mayHaveExpired() bool { return m.now > m.liveUntil }
+
 // startMembers configures the KIP-848 consumer groups and starts their members, if the run has such groups.
 func (w *world) startMembers() {
 	if w.plan.groups != consumerGroups {
@@ -77,7 +80,7 @@ func (w *world) startMembers() {
 		if planted.Bug("session too short") {
 			session = session * 2 / 3
 		}
-		g := &memberGroup{number: number, name: fmt.Sprint("c", number), takers: map[assignor.Partition]*member{}}
+		g := &memberGroup{number: number, name: fmt.Sprint("c", number), lastAssignee: map[assignor.Partition]*member{}}
 		topic := catalog.Change{Op: catalog.Create, Name: fixedTopic, Partitions: 7}
 		settings := map[string]*string{"consumer.session.timeout.ms": millis(session)}
 		w.setUpGroup(topic, g.name, settings, func() { g.start(w) })
@@ -96,7 +99,8 @@ func (g *memberGroup) start(w *world) {
 		if i == 0 {
 			m.request.Instance = new("static")
 		}
-		w.clients, g.members = append(w.clients, m.client), append(g.members, m)
+		w.clients = append(w.clients, m.client)
+		g.members = append(g.members, m)
 		w.after(m.rng.between(0, time.Second), m.next)
 	}
 }
@@ -107,20 +111,22 @@ func (m *member) next() {
 	// One group keeps its members and subscriptions, to check that its partitions stay put. Only the others may change.
 	changes := m.group.number != stableGroup
 	switch {
-	case m.clusterLost || m.group.ended || m.stopClients && m.hasAllOwners():
-		m.waiting, m.group.ended = false, true
+	case m.clusterLost || m.group.ended || m.stopClients && m.groupFullyAssigned():
+		m.waiting = false
+		m.group.ended = true
 		m.dropAll()
-	// After liveUntil, the session may have expired. The member then rejoins, or commits like a zombie.
-	case m.request.Epoch > 0 && m.now > m.liveUntil && (len(m.owned) == 0 || m.rng.IntN(3) == 0):
+	// A member whose session may have expired either rejoins, or commits like a zombie.
+	case m.request.Epoch > 0 && m.mayHaveExpired() && (len(m.owned) == 0 || m.rng.IntN(3) == 0):
 		m.rejoin()
-	case len(m.owned) > 0 && (m.now > m.liveUntil || m.rng.IntN(4) == 0):
+	case len(m.owned) > 0 && (m.mayHaveExpired() || m.rng.IntN(4) == 0):
 		m.commit()
 	case changes && m.rng.faultOneIn(60):
 		m.after(m.rng.between(0, 2*sessionTimeouts[m.group.number]), m.next) // it hangs
 	case changes && m.rng.faultOneIn(40):
 		m.leave()
 	case changes && m.rng.faultOneIn(30):
-		m.pattern, m.sendAllFields = !m.pattern, true
+		m.usesPattern = !m.usesPattern
+		m.sendAllFields = true
 		m.heartbeat()
 	default:
 		m.heartbeat()
@@ -139,71 +145,85 @@ func (m *member) retry() {
 
 // dropAll makes the member give up all its partitions, including those of assignments that it has not applied yet. The
 // checks then allow the member to be fenced, and the group to rebalance.
-func (m *member) dropAll() { m.owned, m.pending, m.liveUntil, m.group.stable = nil, nil, 0, false }
+func (m *member) dropAll() {
+	m.owned, m.pending = nil, nil
+	m.liveUntil = 0
+	m.group.stable = false
+}
 
 // rejoin gives up all partitions, and joins again with the same id.
 func (m *member) rejoin() {
 	m.tracef("member %s of group %d: joins again", m.request.Member, m.group.number)
 	m.dropAll()
-	m.request.Epoch, m.sendAllFields = 0, true
+	m.request.Epoch = 0
+	m.sendAllFields = true
 	m.scheduleNext()
 }
 
 // leave makes the consumer leave its group, and then rejoin under a new member id. The leave request may be lost.
 func (m *member) leave() {
-	h := m.request
-	h.Epoch = groups.LeaveEpoch
-	if h.Instance != nil && m.rng.IntN(3) > 0 {
-		h.Epoch = groups.StaticLeaveEpoch
+	request := m.request
+	request.Epoch = groups.LeaveEpoch
+	if request.Instance != nil && m.rng.IntN(3) > 0 {
+		request.Epoch = groups.StaticLeaveEpoch
 	}
 	m.dropAll()
 	m.request.Member = fmt.Sprint("m", m.eventCount)
 	m.ask(func(n *node, respond func(func())) {
 		n.serve(nil, func(caller *broker.Caller) {
 			// If the request fails, the old member's session times out instead.
-			_, _ = n.coordinator.ConsumerHeartbeat(caller, m.group.name, &h)
+			_, _ = n.coordinator.ConsumerHeartbeat(caller, m.group.name, &request)
 			respond(m.rejoin)
 		})
 	}, m.rejoin)
 }
 
-// heartbeat sends a ConsumerGroupHeartbeat request and handles the response.
-func (m *member) heartbeat() {
-	// id is the request id that ask will assign below.
-	h, sent, id := m.request, m.now, m.requestID+1
+// nextHeartbeat builds the member's next ConsumerGroupHeartbeat request, and marks its partitions as reported. Like a
+// real client, it usually leaves out the fields that have not changed.
+func (m *member) nextHeartbeat() groups.ConsumerRequest {
+	request := m.request
 	if m.sendAllFields {
-		h.Assignor = new([]string{"uniform", "uniform", "range"}[m.group.number])
-		h.Rebalance = &sessionTimeouts[m.group.number]
-		h.Topics, h.Pattern = []string{fixedTopic}, new("")
+		request.Assignor = new([]string{"uniform", "uniform", "range"}[m.group.number])
+		request.Rebalance = &sessionTimeouts[m.group.number]
+		request.Topics, request.Pattern = []string{fixedTopic}, new("")
 	}
-	if m.sendAllFields && m.pattern {
-		h.Topics, h.Pattern = []string{}, new(fixedTopic+"|topic-.*")
+	if m.sendAllFields && m.usesPattern {
+		request.Topics, request.Pattern = []string{}, new(fixedTopic+"|topic-.*")
 	}
 	// This deliberate bug is enabled only to test that the simulator detects it.
 	if planted.Bug("new leader rebalances") {
 		if m.sendAllFields && m.group.stable {
-			h.Assignor = new("range")
+			request.Assignor = new("range")
 		}
 	}
 	if m.sendAllFields || !m.reported {
-		h.Owned, m.reported = append([]assignor.Partition{}, m.owned...), true
+		request.Owned = append([]assignor.Partition{}, m.owned...)
+		m.reported = true
 	}
+	return request
+}
+
+// heartbeat sends a ConsumerGroupHeartbeat request and handles the response.
+func (m *member) heartbeat() {
+	request := m.nextHeartbeat()
+	sentAt := m.now
+	id := m.requestID + 1 // the id that the request gets below
 	m.ask(func(n *node, respond func(func())) {
 		n.serve(nil, func(caller *broker.Caller) {
 			// Gone tells the coordinator that the client has given up and closed its connection. Report that only for
 			// heartbeats with owned partitions, because the coordinator must handle other late heartbeats correctly
 			// without it.
-			caller.Meter.Gone = func() bool { return h.Owned != nil && m.requestID != id }
-			a, err := n.coordinator.ConsumerHeartbeat(caller, m.group.name, &h)
-			current := n.leadsLatestTerm()
+			caller.Meter.Gone = func() bool { return request.Owned != nil && m.requestID != id }
+			response, err := n.coordinator.ConsumerHeartbeat(caller, m.group.name, &request)
+			fromLatestLeader := n.leadsLatestTerm()
 			respond(func() {
 				m.tracef("member %s of group %d: epoch %d, %d partitions: %v",
-					h.Member, m.group.number, a.Epoch, len(a.Assignment), err)
+					request.Member, m.group.number, response.Epoch, len(response.Assignment), err)
 				if err != nil {
 					m.refused(err)
 					return
 				}
-				m.accept(a, sent, current)
+				m.accept(response, sentAt, fromLatestLeader)
 			})
 		})
 	}, m.retry)
@@ -220,49 +240,50 @@ func (n *node) leadsLatestTerm() bool {
 	return true
 }
 
-// refused handles an error response by retrying or rejoining. The member's session cannot expire before m.liveUntil, so
-// the run fails if the member is fenced earlier.
+// refused handles an error response by retrying or rejoining. It fails the run if the member is fenced before its
+// session can have expired.
 func (m *member) refused(err error) {
 	switch {
 	case transient(err) || errors.Is(err, errcode.InstanceInUse): // a static member waits for its predecessor
 		m.retry()
-	case m.now <= m.liveUntil:
+	case !m.mayHaveExpired():
 		m.failRun("the live member %s of group %d is fenced: %v", m.request.Member, m.group.number, err)
 	default:
-		m.stats.Fenced++
+		m.stats.FencedMembers++
 		m.rejoin()
 	}
 }
 
 // accept handles a successful heartbeat response: it adopts the member epoch, queues any new assignment, and schedules
 // the next request. It fails the run if partitions move in a group that has settled.
-func (m *member) accept(a groups.ConsumerResponse, sentAt time.Duration, fromLatestLeader bool) {
+func (m *member) accept(response groups.ConsumerResponse, sentAt time.Duration, fromLatestLeader bool) {
 	// last is the newest assignment that the member has received, whether or not it has applied it.
 	last := m.owned
 	if len(m.pending) > 0 {
 		last = m.pending[len(m.pending)-1]
 	}
-	changed := a.Assignment != nil && !slices.Equal(a.Assignment, last)
+	changed := response.Assignment != nil && !slices.Equal(response.Assignment, last)
 	if changed && m.group.stable && m.group.allLive() {
 		m.failRun("the partitions of member %s of the stable group change from %v to %v",
-			m.request.Member, last, a.Assignment)
+			m.request.Member, last, response.Assignment)
 	}
-	m.idle = !changed && len(m.pending) == 0 && m.reported && m.now <= m.liveUntil
+	m.idle = !changed && len(m.pending) == 0 && m.reported && !m.mayHaveExpired()
 	// The coordinator must not expire the member before m.liveUntil. Extend that time only if the coordinator has
 	// certainly restarted the member's timeouts: after a join, or after a heartbeat to the latest leader that left the
 	// member nothing to apply or report.
 	if m.request.Epoch == 0 || m.idle && fromLatestLeader {
 		m.liveUntil = sentAt + sessionTimeouts[m.group.number]
 	}
-	m.request.Epoch, m.sendAllFields = a.Epoch, false
+	m.request.Epoch = response.Epoch
+	m.sendAllFields = false
 	if changed {
-		m.pending = append(m.pending, a.Assignment)
+		m.pending = append(m.pending, response.Assignment)
 		m.applyLater()
 	}
 	// The group with fixed members has settled once all of them are idle in the same epoch.
-	if g := m.group; m.group.number == stableGroup && !g.stable && g.allLive() && m.hasAllOwners() {
+	if g := m.group; m.group.number == stableGroup && !g.stable && g.allLive() && m.groupFullyAssigned() {
 		g.stable = !slices.ContainsFunc(g.members, func(o *member) bool {
-			return o.request.Epoch != a.Epoch || !o.idle
+			return o.request.Epoch != response.Epoch || !o.idle
 		})
 	}
 	if m.group.stable {
@@ -279,22 +300,22 @@ func (m *member) applyLater() {
 		delay = m.rng.between(0, 5*time.Second)
 	}
 	m.after(delay, func() {
-		// After liveUntil, the coordinator may have expired a member, so it no longer owns any partitions.
-		if len(m.pending) == 0 || m.now > m.liveUntil || m.clusterLost {
+		if len(m.pending) == 0 || m.mayHaveExpired() || m.clusterLost {
 			return
 		}
-		m.owned, m.pending, m.reported = m.pending[0], m.pending[1:], false
+		m.owned = m.pending[0]
+		m.pending = m.pending[1:]
+		m.reported = false
 		for _, p := range m.owned {
-			// o is the member that has last taken p.
-			o := m.group.takers[p]
-			if o != nil && o != m && o.now <= o.liveUntil && slices.Contains(o.owned, p) {
+			previous := m.group.lastAssignee[p]
+			if previous != nil && previous != m && !previous.mayHaveExpired() && slices.Contains(previous.owned, p) {
 				m.failRun("partition %v has two owners in group %d: %s and %s",
-					p, m.group.number, o.request.Member, m.request.Member)
+					p, m.group.number, previous.request.Member, m.request.Member)
 			}
-			if o != nil && o != m {
-				m.stats.Moves++
+			if previous != nil && previous != m {
+				m.stats.MovedPartitions++
 			}
-			m.group.takers[p] = m
+			m.group.lastAssignee[p] = m
 		}
 	})
 }
@@ -302,12 +323,14 @@ func (m *member) applyLater() {
 // commit commits an offset in one of the member's partitions, even if its session may have expired. The commit must
 // fail if another member has taken the partition.
 func (m *member) commit() {
-	sender, p := groups.Sender{ID: m.request.Member, Generation: m.request.Epoch}, pick(m.rng, m.owned...)
-	taken := m.group.takers[p] != m
+	sender := groups.Sender{ID: m.request.Member, Generation: m.request.Epoch}
+	p := pick(m.rng, m.owned...)
+	taken := m.group.lastAssignee[p] != m
 	m.ask(func(n *node, respond func(func())) {
 		n.serve(nil, func(caller *broker.Caller) {
 			offsets := []coordinator.Offset{{Partition: broker.Identified(p.Topic, p.Index)}}
-			err := n.coordinator.Commit(caller, m.group.name, groups.CommitRequest{Sender: sender}, offsets, true)
+			request := groups.CommitRequest{Sender: sender}
+			err := n.coordinator.Commit(caller, m.group.name, request, offsets, routineCommit)
 			err = cmp.Or(err, offsets[0].Err)
 			if err == nil && taken && !m.clusterLost {
 				m.failRun("member %s of group %d commits an offset of partition %v, which another one has taken",
@@ -316,7 +339,7 @@ func (m *member) commit() {
 			respond(func() {
 				switch {
 				// Carry on after a success. Do the same if the topic is gone, but the session cannot have expired.
-				case err == nil || errors.Is(err, errcode.UnknownTopicID) && m.now <= m.liveUntil:
+				case err == nil || errors.Is(err, errcode.UnknownTopicID) && !m.mayHaveExpired():
 					m.scheduleNext()
 				case slices.Contains(m.owned, p):
 					m.refused(err)
@@ -330,12 +353,12 @@ func (m *member) commit() {
 
 // allLive reports whether no member of the group can have timed out.
 func (g *memberGroup) allLive() bool {
-	return !slices.ContainsFunc(g.members, func(m *member) bool { return m.now > m.liveUntil })
+	return !slices.ContainsFunc(g.members, (*member).mayHaveExpired)
 }
 
-// hasAllOwners reports whether m's group is fully assigned: no member's session can have expired, each member owns a
-// partition, and each subscribed partition has an owner.
-func (m *member) hasAllOwners() bool {
+// groupFullyAssigned reports whether m's group is fully assigned: no member's session can have expired, each member
+// owns a partition, and each subscribed partition has an owner.
+func (m *member) groupFullyAssigned() bool {
 	g := m.group
 	ownsNothing := func(o *member) bool { return len(o.owned) == 0 }
 	if m.node().core == nil || !g.allLive() || slices.ContainsFunc(g.members, ownsNothing) {
@@ -344,7 +367,7 @@ func (m *member) hasAllOwners() bool {
 	// counts has the number of unowned partitions, by topic id.
 	counts := map[[16]byte]int{}
 	for _, t := range listTopics(m.catalog.Reader()) {
-		usesPattern := func(o *member) bool { return o.pattern }
+		usesPattern := func(o *member) bool { return o.usesPattern }
 		if t.Name == fixedTopic || strings.HasPrefix(t.Name, "topic-") && slices.ContainsFunc(g.members, usesPattern) {
 			// Ask a node for the topic id. It depends on the cluster id, which the model does not know.
 			counts[m.node().core.Catalog().TopicID(t)] = len(t.Partitions)

@@ -28,9 +28,9 @@ type mistakeState struct {
 	// cloned is set while a clone of the cluster has announced itself as a second writer of the bucket, until the
 	// operator resolves the conflict. everCloned stays set afterwards.
 	cloned, everCloned bool
-	// frozenAt is when the clone appeared, or 0. From then on, the leader must not delete objects or complete full
-	// backups.
-	frozenAt time.Duration
+	// cloneAppearedAt is when the clone appeared, or 0. From then on, the leader must not delete objects or complete
+	// base backups.
+	cloneAppearedAt time.Duration
 	// claimPending makes the operator run "cluster claim-bucket" until it succeeds.
 	claimPending bool
 	// fewestVoters has the least number of voters that the leader of each term has had while it tiered records.
@@ -42,6 +42,9 @@ type mount struct {
 	local       store         // the directory that the node sees in place of the bucket; nil: it sees the bucket
 	unmountedAt time.Duration // when it has last seen the bucket
 }
+
+// mounted reports whether the node sees the real bucket, rather than the local directory under its mount point.
+func (m mount) mounted() bool { return m.local == nil }
 
 // strayKeys is the key prefix of the fake tiered objects that the simulator puts into the bucket to test garbage
 // collection. 4294967295 (MaxUint32) is a partition number that never exists.
@@ -58,7 +61,8 @@ func (w *world) drawMistakePlan() mistakePlan {
 func (b *bucketService) scheduleMistakes() {
 	// For a while, most nodes see an empty directory instead of the bucket. At least one still sees the real bucket.
 	b.every("other buckets", b.otherBuckets, func(rng *stream) {
-		spared, duration := rng.node(), rng.between(0, 15*time.Second)
+		spared := rng.node()
+		duration := rng.between(0, 15*time.Second)
 		if leader, _, ok := b.leader(); ok && rng.faultOneIn(2) {
 			spared = leader
 		}
@@ -87,7 +91,7 @@ func (b *bucketService) scheduleMistakes() {
 // unmount makes the node see an empty directory instead of the bucket for a while. It does nothing until the cluster
 // has marked the real bucket as its own, because the empty directory would simply become the bucket.
 func (n *node) unmount(duration time.Duration) {
-	if n.mount.local != nil || !n.bucket.claimed() {
+	if !n.mount.mounted() || !n.bucket.claimed() {
 		return
 	}
 	n.tracef("%d: does not see the bucket for %v", n.id, duration)
@@ -115,38 +119,44 @@ func (b *bucketService) cloneCluster(rng *stream) {
 	if !ok || !b.claimed() || leader.corrupted {
 		return
 	}
-	// Claims have rising serial numbers. A clone that is made now gives its first claim the number version+1.
-	prefix, cluster, version := b.prefix, b.clusterID(), b.catalog.Reader().BucketState().Version
+	prefix, cluster := b.prefix, b.clusterID()
+	// Claims have rising serial numbers, and a clone that is made now would use the next one.
+	cloneSerial := b.catalog.Reader().BucketState().Version + 1
 	start := func() {
 		// The in-memory store never fails.
 		_ = repository.WriteClaim(context.Background(), b.objects, cluster, repository.Claim{
 			Writer: rng.Uint64(),
-			Serial: version + 1,
+			Serial: cloneSerial,
 		})
 	}
 	if len(b.nodes) == 1 {
-		// Crash(nil) returns a copy of the synced data, and leaves the disk unchanged.
-		disk := leader.disk.Crash(nil)
+		disk := leader.copySyncedData()
 		start = func() { leader.runSingleServer(disk, b.checkClone) }
 	}
 	b.after(rng.between(0, 10*time.Second), func() {
 		// Start the clone only if the original has since written claims that the clone cannot know. Otherwise the clone
 		// would legitimately take over the bucket, which the simulator cannot model.
-		outdated := b.catalog.Reader().BucketState().Current.Serial > version+1
+		outdated := b.catalog.Reader().BucketState().Current.Serial > cloneSerial
 		if b.prefix != prefix || b.cloned || b.faultsOver || !outdated {
 			return
 		}
-		b.tracef("a copy of the cluster starts")
+		b.tracef("a clone of the cluster starts")
 		b.stats.Clones++
 		start()
-		// From frozenAt on, the original leader must neither delete objects nor complete full backups.
-		prefix.cloned, prefix.everCloned, prefix.frozenAt = true, true, b.now
-		// The operator first tries deleting the clone's claims, which must not help, and later runs "cluster
-		// claim-bucket".
-		b.after(rng.between(0, 4*time.Second), func() { b.deleteUnknownClaims(prefix, cluster) })
-		b.after(min(rng.between(4*time.Second, 15*time.Second), b.opts.Duration-b.now), func() {
-			prefix.frozenAt, prefix.claimPending = 0, true
-		})
+		b.beginCloneConflict(prefix, cluster, rng)
+	})
+}
+
+// beginCloneConflict records that a clone has announced itself as a second writer of the bucket location p, and
+// schedules the operator's reaction. The operator first deletes the clone's claim objects, which must not help, and
+// later runs "cluster claim-bucket".
+func (b *bucketService) beginCloneConflict(p *prefix, cluster repository.Cluster, rng *stream) {
+	p.cloned, p.everCloned = true, true
+	p.cloneAppearedAt = b.now
+	b.after(rng.between(0, 4*time.Second), func() { b.deleteUnknownClaims(p, cluster) })
+	b.after(min(rng.between(4*time.Second, 15*time.Second), b.opts.Duration-b.now), func() {
+		p.cloneAppearedAt = 0
+		p.claimPending = true
 	})
 }
 
@@ -155,9 +165,8 @@ func (b *bucketService) cloneCluster(rng *stream) {
 // hand. The leader must still refuse to change the bucket afterwards.
 func (b *bucketService) deleteUnknownClaims(p *prefix, cluster repository.Cluster) {
 	state := b.catalog.Reader().BucketState()
-	// Act only if p is still the cluster's location, a clone has appeared there (frozenAt), and the cluster has
-	// noticed.
-	if p != b.prefix || p.frozenAt == 0 || state.Conflict == catalog.NoConflict {
+	// Act only if p is still the cluster's location, a clone has appeared there, and the cluster has noticed.
+	if p != b.prefix || p.cloneAppearedAt == 0 || state.Conflict == catalog.NoConflict {
 		return
 	}
 	claims, _ := repository.ListClaims(context.Background(), p.objects, cluster) // a store does not fail
@@ -168,29 +177,30 @@ func (b *bucketService) deleteUnknownClaims(p *prefix, cluster repository.Cluste
 	}
 }
 
-// claimIfAsked runs "cluster claim-bucket" without --accept-loss, if the simulated operator is waiting to do so. The
-// command makes this cluster the bucket's writer again. claimIfAsked does nothing if the node is not the leader (term
-// is 0), or if the bucket is unmounted, so that the node sees a local directory instead.
+// claimIfAsked runs "cluster claim-bucket" on a leader that can see the bucket, if the simulated operator is waiting to
+// do so. The command makes this cluster the bucket's writer again.
 func (t *bucketTask) claimIfAsked(ctx context.Context, u *upload.Uploader) {
-	if !t.claimPending || t.term == 0 || t.local != nil {
+	seesBucket := t.local == nil
+	if !t.claimPending || !t.beganAsLeader() || !seesBucket {
 		return
 	}
-	err := u.Claim(ctx, false)
+	const acceptLoss = false
+	err := u.Claim(ctx, acceptLoss)
 	t.tracef("%d: claim-bucket: %v", t.node.id, err)
 	switch {
 	case err == nil:
-		t.stats.ResolvedRefusals++
+		t.stats.ReclaimedBuckets++
 		t.cloned, t.claimPending = false, false
 	case errors.Is(err, upload.ErrConflict), errors.Is(err, upload.ErrLosesRecords):
 		t.failRun("the operator cannot claim the bucket: %v", err)
 	}
 }
 
-// checkNoConflict is called when the uploader completes a full backup or deletes an object. It fails the run if a
-// cloned cluster had already announced itself in the bucket (at b.frozenAt) when the uploader began this piece of work.
+// checkNoConflict is called when the uploader completes a base backup or deletes an object. It fails the run if a
+// cloned cluster had already announced itself in the bucket when the uploader began that work.
 func (b *bucketService) checkNoConflict(key string) {
 	t := b.runningTask()
-	if b.frozenAt > 0 && t.began > b.frozenAt {
+	if b.cloneAppearedAt > 0 && t.began > b.cloneAppearedAt {
 		b.failRun("%s is changed, although two servers use the prefix", key)
 	}
 }
@@ -204,7 +214,7 @@ func (b *bucketService) checkDeletion(key string) {
 	}
 	b.checkNoConflict(key)
 	stray := strings.HasPrefix(key, strayKeys)
-	if age := b.now - b.modified[key]; stray && age < b.keep {
+	if age := b.now - b.modified[key]; stray && age < b.backupRetention {
 		b.failRun("the unknown object %s is deleted after %v", key, age)
 	}
 }
@@ -224,8 +234,7 @@ func (n *node) noteVoters() {
 func (b *bucketService) checkWitnesses(o *catalog.Object) {
 	witnesses := 0
 	for _, n := range b.nodes {
-		// mount.local is nil while the bucket is mounted.
-		if n.mount.local == nil || n.mount.unmountedAt >= b.modified[o.Key()]-maxLatency {
+		if n.mount.mounted() || n.mount.unmountedAt >= b.modified[o.Key()]-maxLatency {
 			witnesses++
 		}
 	}

@@ -48,18 +48,30 @@ type diskFault struct {
 	full            bool // operations that need space may fail
 }
 
+// cutPowerWithin schedules a power failure during a random one of the next maxOps disk operations.
+func (f *diskFault) cutPowerWithin(maxOps int, rng *stream) {
+	f.opsUntilFailure = 1 + rng.IntN(maxOps)
+	f.once = false
+}
+
+// failOnceWithin schedules an I/O error for a random one of the next maxOps disk operations.
+func (f *diskFault) failOnceWithin(maxOps int, rng *stream) {
+	f.opsUntilFailure = 1 + rng.IntN(maxOps)
+	f.once = true
+}
+
 // node is a simulated machine with a disk and a clock. Its server process is running while core is not nil.
 type node struct {
 	*world
 	id          core.NodeID
 	disk        *vfs.Mem
-	rate        float64 // speed of its clock; 1: exact
+	clockRate   float64 // speed of its clock; 1: exact
 	clockError  time.Duration
 	fault       diskFault
 	diskFailed  bool // a disk operation has failed since the process started
 	syncs       int  // number of syncs so far
 	pausedUntil time.Duration
-	joins       bool // waits until it is added to a cluster
+	waitsToJoin bool // waits until it is added to a cluster
 	address     string
 	peers       []core.Node // the nodes with which the process may exchange messages
 	keepDown    bool        // must not boot
@@ -69,46 +81,53 @@ type node struct {
 
 	soloSnapshot *soloSnapshot // a copy of the disk from when this was the cluster's only node, or nil
 
-	// When a new cluster is built from this node's log, oldTail has the old log's uncommitted entries.
-	oldTail []storage.Entry
-	// The new cluster must keep the tiered objects that were registered up to the entry index oldCommit.
-	oldCommit uint64
+	// These two fields describe the node's old log after a new cluster has been built from it.
+	uncommittedTail []storage.Entry
+	keepTieredUpTo  uint64 // the new cluster must keep the tiered objects that were registered up to this entry
 
-	// State of the process. pid is its number, so that events of earlier processes can be ignored.
-	pid      uint64
-	ex       *executor.Manual
-	log      *storage.Log
-	core     *core.Core
-	cleaner  *cleaner.Cleaner
-	uploader *upload.Uploader      // nil without a bucket
-	cache    *readpath.Cache       // nil without tiering
-	feeds    map[core.NodeID]*feed // send queues for lagging peers
-	writes   []*core.Write         // unfinished disk writes, oldest first
-	started  int                   // number of writes that have started
-	// unpaidSyncs counts the fsyncs that have run, but whose simulated latency has yet to pass.
-	unpaidSyncs int
-	report      func() // reports the oldest write to the core; nil unless that write is durable
-	*server
-
+	process
 	durableState
 }
 
-// newNode creates a machine with an empty disk, whose clock runs fast or slow by up to plan.drift per cent. It does not
-// boot the node.
+// process is the in-memory state of the server process on a simulated node.
+type process struct {
+	pid           uint64 // changes at each start and stop, so that the events of earlier processes can be ignored
+	executor      *executor.Manual
+	log           *storage.Log
+	core          *core.Core
+	cleaner       *cleaner.Cleaner
+	uploader      *upload.Uploader           // nil without a bucket
+	cache         *readpath.Cache            // nil without tiering
+	sendQueues    map[core.NodeID]*sendQueue // send queues for lagging peers
+	writes        []*core.Write              // unfinished disk writes, oldest first
+	startedWrites int                        // number of writes that have started
+	// unpaidSyncs counts the fsyncs that have run, but whose simulated latency has yet to pass.
+	unpaidSyncs   int
+	pendingReport func() // reports the oldest write to the core; nil unless that write is durable
+	*server
+}
+
+// newNode creates a machine with an empty disk, whose clock runs fast or slow by up to plan.driftPercent per cent. It
+// does not boot the node.
 func (w *world) newNode(id core.NodeID) *node {
 	n := &node{
-		world:   w,
-		id:      id,
-		disk:    vfs.NewMem(),
-		rate:    1,
-		joins:   int(id) > w.plan.initialVoters,
-		address: fmt.Sprintf("node%d:1", id),
+		world:       w,
+		id:          id,
+		disk:        vfs.NewMem(),
+		clockRate:   1,
+		waitsToJoin: int(id) > w.plan.initialVoters,
+		address:     fmt.Sprintf("node%d:1", id),
 	}
 	n.durableState = newDurableState()
-	if w.plan.drift > 0 {
-		n.rate += float64(w.random("drift").IntN(2*w.plan.drift+1)-w.plan.drift) / 100
+	if w.plan.driftPercent > 0 {
+		n.clockRate += float64(w.random("drift").IntN(2*w.plan.driftPercent+1)-w.plan.driftPercent) / 100
 	}
 	return n
+}
+
+// copySyncedData returns a new disk with everything that the node has synced. The node's own disk is unchanged.
+func (n *node) copySyncedData() *vfs.Mem {
+	return n.disk.Crash(nil) // without a random source, no unsynced sector survives
 }
 
 // later schedules fn to run in the node's current process after the delay d. If the process is paused by then, fn waits
@@ -130,10 +149,10 @@ func (n *node) ifRunning(pid uint64, fn func()) {
 	}
 }
 
-// inject is the hook that the simulated disk calls before each operation. It returns the error that n.fault prescribes,
-// if any: one I/O error, a power failure, or a full disk. Reads never fail. It also counts fsyncs, so that their
-// latency can be simulated.
-func (n *node) inject(op vfs.Op, name string) error {
+// injectDiskFault is the hook that the simulated disk calls before each operation. It returns the error that n.fault
+// prescribes, if any: one I/O error, a power failure, or a full disk. Reads never fail. It also counts fsyncs, so that
+// their latency can be simulated.
+func (n *node) injectDiskFault(op vfs.Op, name string) error {
 	if op == vfs.OpRead {
 		return nil
 	}
@@ -172,11 +191,11 @@ func (n *node) boot() {
 		return
 	}
 	n.diskFailed = false
-	n.feeds = map[core.NodeID]*feed{}
-	n.ex = executor.NewManual(time.Unix(1, 0).Add(n.now))
-	n.disk.Inject(n.inject)
+	n.sendQueues = map[core.NodeID]*sendQueue{}
+	n.executor = executor.NewManual(time.Unix(1, 0).Add(n.now))
+	n.disk.Inject(n.injectDiskFault)
 	o := storage.Options{
-		FS: n.disk, Executor: n.ex, ManualCommit: true, SegmentBytes: storage.MinSegmentBytes, IndexInterval: 256,
+		FS: n.disk, Executor: n.executor, ManualCommit: true, SegmentBytes: storage.MinSegmentBytes, IndexInterval: 256,
 	}
 	log, err := storage.Open(dir, o)
 	if err != nil {
@@ -201,13 +220,13 @@ func (n *node) boot() {
 		SegmentBytes:     storage.MinSegmentBytes,
 		CompactionMemory: 10_000,
 		Now:              func() time.Duration { return n.now + time.Millisecond },
-		MinBound:         minBound,
-		Free:             n.free,
+		MinBound:         minCleaningDelay,
+		Free:             n.diskSpace,
 		CompactedUpTo:    n.core.Watermarks().Current().CompactedUpTo,
 	})
 	n.startUploader()
 	n.startServer()
-	n.later(n.period(), n.tick)
+	n.later(n.tickPeriod(), n.tick)
 	n.later(n.random("cleaning").between(0, time.Second), n.clean)
 	if n.plan.bitFlips > 0 {
 		n.later(n.random("scrubs").between(0, time.Second), n.scrub)
@@ -229,7 +248,7 @@ func coreConfig(n *node) core.Config {
 	// A node that waits to be added knows only itself. The others start with the initial voters, and prefer node 1 as
 	// leader.
 	nodes, preferred := []core.Node{{ID: n.id, Address: n.address}}, n.id
-	if !n.joins {
+	if !n.waitsToJoin {
 		nodes, preferred = nil, 1
 		for _, o := range n.nodes[:n.plan.initialVoters] {
 			nodes = append(nodes, core.Node{ID: o.id, Address: fmt.Sprintf("node%d:1", o.id)})
@@ -238,13 +257,13 @@ func coreConfig(n *node) core.Config {
 	return core.Config{
 		Self:            n.id,
 		Nodes:           nodes,
-		Join:            n.joins,
+		Join:            n.waitsToJoin,
 		Preferred:       preferred,
-		Static:          n.plan.static && !n.joins,
+		Static:          n.plan.fixedLeader && !n.waitsToJoin,
 		Quorum:          n.plan.quorum,
 		MaxLag:          maxLag,
 		RecentBytes:     n.plan.recentBytes,
-		CheckpointBytes: n.plan.checkpoint,
+		CheckpointBytes: n.plan.checkpointBytes,
 		ElectionTicks:   electionTicks,
 		ReportTicks:     reportTicks,
 		TimeoutTicks:    timeoutTicks,
@@ -253,8 +272,8 @@ func coreConfig(n *node) core.Config {
 		ReservedTopics:  []string{offsetsTopic},
 		Defaults:        n.plan.defaults(),
 		RetentionTicks:  10,
-		AwayTicks:       n.plan.away,
-		BackedUpIndex:   n.hold(),
+		AwayTicks:       n.plan.awayTicks,
+		BackedUpIndex:   n.backedUpIndexFunc(),
 		SegmentBytes:    storage.MinSegmentBytes,
 		Now:             func() (unix, uptime time.Duration) { return epoch + n.now + n.clockError, n.now + 1 },
 	}
@@ -277,30 +296,30 @@ func (n *node) bootFailed(err error) {
 	}
 }
 
-// free tells the log cleaner how many bytes are free on the disk, and whether space is low. If so, the cleaner works
-// sooner and merges fewer segments.
-func (n *node) free() (bytes int64, little bool) {
+// diskSpace tells the log cleaner how many bytes are free on the disk, and whether space is low. If so, the cleaner
+// works sooner and merges fewer segments.
+func (n *node) diskSpace() (bytes int64, little bool) {
 	if n.freeSpace != core.SpaceForAll {
 		return storage.MinSegmentBytes, true
 	}
 	return 1 << 40, false
 }
 
-// period returns the simulated time between two ticks of the node's drifting clock.
-func (n *node) period() time.Duration { return time.Duration(float64(tick) / n.rate) }
+// tickPeriod returns the simulated time between two ticks of the node's drifting clock.
+func (n *node) tickPeriod() time.Duration { return time.Duration(float64(tick) / n.clockRate) }
 
 // tick advances the node's timers by one tick, runs the periodic checks, and schedules the next tick.
 func (n *node) tick() {
-	// n.ex runs the log's background jobs. Run one only now and then, so that they lag.
-	n.ex.Advance(tick)
+	// Run one of the log's background jobs only now and then, so that they lag.
+	n.executor.Advance(tick)
 	if n.random("background work").IntN(3) == 0 {
-		n.ex.Step()
+		n.executor.Step()
 	}
 	n.checkHandshakes()
 	n.tickCore()
 	// Cache the errors, if any, with which the broker must refuse appends to internal topics and to users' topics.
 	n.refusal, n.refusalOfRecords = n.core.Refusal(), n.core.RefusalOfRecords()
-	n.later(n.period(), n.tick)
+	n.later(n.tickPeriod(), n.tick)
 	n.handleReady()
 	n.checkTieredGaps()
 }
@@ -341,10 +360,10 @@ func (n *node) handleReady() {
 	}
 	for _, m := range out.Messages {
 		if !slices.ContainsFunc(n.peers, func(o core.Node) bool { return o.ID == m.To }) {
-			n.stats.Lost++ // the node was removed
+			n.stats.LostMessages++ // the node was removed
 			continue
 		}
-		n.feed(m)
+		n.sendOrQueue(m)
 	}
 	n.writes = append(n.writes, out.Writes...)
 	// Tell the cleaner which entries repairs have replaced, because that can undo its progress.
@@ -376,79 +395,6 @@ func (n *node) handleReady() {
 	n.startWrites()
 }
 
-// feed is the send queue for one lagging peer. It holds the messages whose entries must first be read from disk, and
-// the later messages that must not overtake them. It follows the same rules as the queue in package replication.
-type feed struct {
-	queued int
-	until  time.Duration // when the last message leaves
-	// lost counts overflows and failed reads. Each of them drops all messages that are queued at the time.
-	lost int
-}
-
-// maxFeed is the most messages that may be queued for one lagging peer, as in package replication.
-const maxFeed = 256
-
-// feed sends m to another node. It queues m if its entries must be read from disk, or if it must not overtake queued
-// messages.
-func (n *node) feed(m *core.Message) {
-	f := n.feeds[m.To]
-	if f == nil {
-		f = &feed{}
-		n.feeds[m.To] = f
-	}
-	if !m.NeedsLoad() && (f.queued == 0 || m.Urgent()) {
-		n.send(m)
-		return
-	}
-	if f.queued == maxFeed {
-		f.lost++
-		n.core.Unreachable(m.To)
-		return
-	}
-	f.queued++
-	f.until = max(f.until, n.now) + n.random("disk latency").between(0, n.plan.writeTime/10)
-	// If f.lost changes while m waits, the queue has overflowed or a read has failed, and m is dropped too.
-	lost := f.lost
-	n.later(f.until-n.now, func() {
-		f.queued--
-		switch {
-		case lost != f.lost:
-			n.stats.Lost++
-		case m.NeedsLoad():
-			n.load(m)
-		default:
-			n.send(m)
-		}
-	})
-}
-
-// load fills in a replication message's entries from the node's log, and sends the message.
-func (n *node) load(m *core.Message) {
-	loaded, release, err := m.Load(n.log)
-	if loaded != nil {
-		// Encode and decode the message, so that it no longer points into the log's memory.
-		onWire, err := core.DecodeMessage(bytes.Join(loaded.Encode(0), nil))
-		if err != nil {
-			n.failRun("node %d: message %+v: %v", n.id, loaded, err)
-		}
-		release()
-		n.stats.Loaded++
-		// For coverage statistics, count the messages that copy a part of the log with aborted or open transactions.
-		if s := onWire.Stored; s != nil && n.hasTransactions() && n.findUncommitted(m.FirstIndex, s.ThroughIndex) != nil {
-			n.stats.UnpurgedCopies++
-		}
-		n.send(onWire)
-	}
-	if err != nil {
-		n.tracef("%d: %v", n.id, err)
-		n.stats.FailedLoads++
-		// Incrementing lost drops the messages to the same node that are queued behind m.
-		n.feeds[m.To].lost++
-		n.core.LoadFailed(m, err)
-		n.handleReady()
-	}
-}
-
 // clean runs one pass of the log cleaner and checks the result. It reports the progress to the replication core,
 // enforces retention if the node leads, and schedules the next pass.
 func (n *node) clean() {
@@ -457,19 +403,41 @@ func (n *node) clean() {
 		return
 	}
 	if rng := n.random("crashes while cleaning"); rng.faultOneIn(10) && n.plan.crashes > 0 {
-		// Cut the power during one of the next 30 disk operations.
-		n.fault.opsUntilFailure, n.fault.once = 1+rng.IntN(30), false
+		n.fault.cutPowerWithin(30, rng)
 	}
-	before, size := n.cleaner.Progress().CompactedUpTo, n.log.Metrics().EntryBytes
+	n.runCleaner()
+	needs := n.cleaner.Needs()
+	expiry := n.core.ReportCleaning(core.CleanerReport{
+		Progress: n.cleaner.Progress(),
+		CleanerNeeds: core.CleanerNeeds{
+			FreeSpace:      n.freeSpace,
+			WantsCleanUpTo: needs.CleanUpToIndex,
+			WakeAtMillis:   needs.ClockEntryAtMillis,
+		},
+	})
+	n.enforceRetention(expiry)
+	pause := 2 * time.Second
+	if n.hasTransactions() && n.random("cleaning").faultOneIn(15) && n.now < n.opts.Duration-5*pause {
+		pause *= 5 // so that the node keeps aborted batches longer than the others
+	}
+	n.checkTieredGaps()
+	n.later(n.random("cleaning").between(0, pause), n.clean)
+	n.handleReady()
+}
+
+// runCleaner runs the node's log cleaner once, and checks that it has removed only records that it may remove.
+func (n *node) runCleaner() {
+	compactedBefore := n.cleaner.Progress().CompactedUpTo
+	bytesBefore := n.log.Metrics().EntryBytes
 	err := n.cleaner.Run()
 	n.cleanedEnd = n.log.CleanedEnd().Index
-	// Check the remaining records if the cleaner has compacted, or may have removed aborted batches.
-	changed := n.cleaner.Progress().CompactedUpTo != before || n.hasTransactions() && n.log.Metrics().EntryBytes < size
-	if changed && !n.fault.powerOff {
+	compacted := n.cleaner.Progress().CompactedUpTo != compactedBefore
+	mayHavePurgedAborts := n.hasTransactions() && n.log.Metrics().EntryBytes < bytesBefore
+	if (compacted || mayHavePurgedAborts) && !n.fault.powerOff {
 		n.checkCompacted()
 	}
-	beforeDisaster := n.now < n.plan.disaster
-	if n.hasTransactions() && n.cleaner.Progress().CompactedUpTo != before && beforeDisaster && n.riskyRestoreOffset() > 0 {
+	beforeDisaster := n.now < n.plan.disasterAt
+	if n.hasTransactions() && compacted && beforeDisaster && n.riskyRestoreOffset() > 0 {
 		// Compaction has just passed a recently committed transaction. That is a rare and risky moment for a restore,
 		// so destroy the cluster now instead of at the planned time.
 		n.after(0, n.disaster)
@@ -480,31 +448,22 @@ func (n *node) clean() {
 	if err != nil && !n.diskFailed && !n.corrupted && !errors.Is(err, storage.ErrNotSealed) {
 		n.failRun("node %d: clean: %v", n.id, err)
 	}
-	needs := n.cleaner.Needs()
-	e := n.core.ReportCleaning(core.CleanerReport{
-		Progress:     n.cleaner.Progress(),
-		CleanerNeeds: core.CleanerNeeds{FreeSpace: n.freeSpace, WantsCleanUpTo: needs.CleanUpToIndex, WakeAtMillis: needs.ClockEntryAtMillis},
-	})
-	// e.Now is the time by which to judge retention, and is 0 on a follower. The leader computes the new log start
-	// offsets, and appends them to the log.
-	if e.NowMillis > 0 {
-		starts, err := n.cleaner.Expired(e.NowMillis)
-		if err != nil && !n.diskFailed && !n.corrupted && !n.isTolerable(err) {
-			n.failRun("node %d: find expired records: %v", n.id, err)
-		}
-		// Skip partitions that use a default retention which a majority of the voters has not confirmed.
-		starts = e.Permitted(n.core.Catalog(), starts)
-		if len(starts) > 0 {
-			n.append(core.NewControl(catalog.AdvanceLogStarts(e.SettingsVersion, starts...)), func(*core.Append) {})
-		}
+}
+
+// enforceRetention makes the leader append an entry that advances the log start offsets past expired records.
+func (n *node) enforceRetention(expiry core.Expiry) {
+	if expiry.NowMillis <= 0 {
+		return // only a leader gets a time by which to judge retention
 	}
-	pause := 2 * time.Second
-	if n.hasTransactions() && n.random("cleaning").faultOneIn(15) && n.now < n.opts.Duration-5*pause {
-		pause *= 5 // so that the node keeps aborted batches longer than the others
+	starts, err := n.cleaner.Expired(expiry.NowMillis)
+	if err != nil && !n.diskFailed && !n.corrupted && !n.isTolerable(err) {
+		n.failRun("node %d: find expired records: %v", n.id, err)
 	}
-	n.checkTieredGaps()
-	n.later(n.random("cleaning").between(0, pause), n.clean)
-	n.handleReady()
+	// Skip partitions that use a default retention which a majority of the voters has not confirmed.
+	starts = expiry.Permitted(n.core.Catalog(), starts)
+	if len(starts) > 0 {
+		n.append(core.NewControl(catalog.AdvanceLogStarts(expiry.SettingsVersion, starts...)), func(*core.Append) {})
+	}
 }
 
 // repair runs one step of a log repair or a state transfer, unless these are stalled, and reports the result to the
@@ -521,7 +480,7 @@ func (n *node) repair(r *core.Repair) {
 	}
 	n.tracef("%d: repair of %v: %d entries, %v", n.id, r.Damage(), r.Replaced(), r.Err())
 	if r.Err() == nil {
-		n.stats.Repaired += r.Replaced()
+		n.stats.RepairedEntries += r.Replaced()
 	}
 	if n.hasTransactions() && (r.Replaced() > 0 || n.log.Metrics().EntryBytes != size) {
 		// The new entries must not bring back aborted batches that the node had removed.
@@ -563,7 +522,7 @@ func (n *node) failed(err error) {
 	case n.fault.powerOff:
 		n.crash()
 	case errors.Is(err, storage.ErrCorrupt) && n.corrupted:
-		n.stats.Rebuilds++
+		n.stats.DiscardedLogs++
 		n.wipe()
 	case n.diskFailed:
 		n.kill()
@@ -576,15 +535,14 @@ func (n *node) failed(err error) {
 // wait until all earlier writes have finished.
 func (n *node) startWrites() {
 	rng := n.random("crashes while truncating")
-	for n.started < len(n.writes) {
-		w := n.writes[n.started]
-		if w.Exclusive() && n.started > 0 {
+	for n.startedWrites < len(n.writes) {
+		w := n.writes[n.startedWrites]
+		if w.Exclusive() && n.startedWrites > 0 {
 			return
 		}
 		n.writeStarted(w)
 		if w.Truncates() && n.plan.crashes > 0 && rng.faultOneIn(3) {
-			// Cut the power during one of the next 30 disk operations.
-			n.fault.opsUntilFailure, n.fault.once = 1+rng.IntN(30), false
+			n.fault.cutPowerWithin(30, rng)
 		}
 		syncs := n.syncs
 		if err := w.Begin(n.log); err != nil {
@@ -593,9 +551,9 @@ func (n *node) startWrites() {
 		}
 		// The simulated latency of these fsyncs is added when the oldest write finishes.
 		n.unpaidSyncs += n.syncs - syncs
-		n.started++
+		n.startedWrites++
 		// Writes finish in order, so only the oldest needs a timer.
-		if n.started == 1 {
+		if n.startedWrites == 1 {
 			n.scheduleFinish()
 		}
 	}
@@ -629,28 +587,27 @@ func (n *node) finishWrite() {
 	if err == nil {
 		n.writeDurable(w)
 	}
-	// Wait for this write's fsyncs, and for earlier ones whose latency has not been simulated yet (unpaidSyncs).
+	// Wait for this write's fsyncs, and for earlier ones whose latency has not been simulated yet.
 	syncs := n.unpaidSyncs + n.syncs - before
 	n.unpaidSyncs = 0
 	// Keep the callback, so that a graceful shutdown can call it early.
-	n.report = func() { n.reportWrite(w, err) }
-	n.afterSyncs(syncs, n.report)
+	n.pendingReport = func() { n.reportWrite(w, err) }
+	n.afterSyncs(syncs, n.pendingReport)
 }
 
 // reportWrite removes w, the oldest disk write, from the queue, and tells the replication core its result. It then
 // schedules the completion of the next write.
 func (n *node) reportWrite(w *core.Write, err error) {
-	n.report = nil
+	n.pendingReport = nil
 	n.writes = n.writes[1:]
-	n.started--
-	// AbortsPurgedUpTo is the index up to which the node claims to have removed all aborted batches from its disk. The
-	// write may advance it, so note the old value. afterWrite then verifies the new claim.
+	n.startedWrites--
+	// The write may advance the index up to which the node reports that it has removed all aborted batches.
 	purged := n.core.Watermarks().Durable().AbortsPurgedUpTo
 	n.core.Written(w, err)
 	if n.hasTransactions() {
-		n.afterWrite(w, purged)
+		n.checkPurgedAfterWrite(w, purged)
 	}
-	if n.started > 0 {
+	if n.startedWrites > 0 {
 		n.scheduleFinish()
 	}
 	n.handleReady()
@@ -661,9 +618,10 @@ func (n *node) endProcess() {
 	n.stopTasks(n)
 	// A new pid cancels the events that the old process has scheduled.
 	n.pid++
-	n.core, n.log, n.cleaner, n.ex, n.writes, n.started = nil, nil, nil, nil, nil, 0
-	n.uploader = nil
-	n.report, n.unpaidSyncs = nil, 0
+	n.core, n.log, n.cleaner, n.executor, n.uploader = nil, nil, nil, nil, nil
+	n.writes, n.startedWrites = nil, 0
+	n.pendingReport = nil
+	n.unpaidSyncs = 0
 	n.fault.opsUntilFailure, n.fault.powerOff = 0, false
 	n.after(n.random("boots").between(0, 3*time.Second), n.boot)
 }
@@ -675,10 +633,10 @@ func (n *node) shutDown() {
 	n.stopTasks(n)
 	n.core.Close()
 	n.handleReady()
-	// Complete the disk writes in flight. n.report is set if the oldest is synced, but not yet reported.
-	for n.core != nil && n.started > 0 {
-		if n.report != nil {
-			n.report()
+	// Complete the disk writes in flight. The oldest may be synced already, and only wait to be reported.
+	for n.core != nil && n.startedWrites > 0 {
+		if n.pendingReport != nil {
+			n.pendingReport()
 		} else {
 			n.finishWrite()
 		}
@@ -720,21 +678,21 @@ func (n *node) wipe() {
 	n.startByMistake()
 	n.disk = vfs.NewMem()
 	// A node that began as the only voter must now wait to be added, or it would bootstrap a second cluster.
-	n.joins = n.joins || n.plan.initialVoters == 1
+	n.waitsToJoin = n.waitsToJoin || n.plan.initialVoters == 1
 	n.diskLost()
 	n.endProcess()
 }
 
-// flip flips a random bit in a random file of the node's log, and one time in three also cuts the power. It does
-// nothing if the file is empty or cannot be opened.
-func (n *node) flip() {
+// flipRandomBit flips a random bit in a random file of the node's log, and one time in three also cuts the power. It
+// does nothing if the file is empty or cannot be opened.
+func (n *node) flipRandomBit() {
 	names, err := n.disk.List(dir)
 	if err != nil || len(names) == 0 {
 		return
 	}
 	// Suspend the injection of disk faults.
 	n.disk.Inject(nil)
-	defer n.disk.Inject(n.inject)
+	defer n.disk.Inject(n.injectDiskFault)
 	rng := n.random("flipped bits")
 	name := dir + "/" + names[rng.IntN(len(names))]
 	f, err := n.disk.Open(name, true)
@@ -768,46 +726,9 @@ func (n *node) flipAt(f vfs.File, name string, position int64) {
 	_, _ = f.WriteAt(b[:], position)
 	_ = f.Sync()
 	_ = f.Close()
-	n.corrupted, n.flippedIn = true, n.pid
+	n.corrupted, n.pidAtBitFlip = true, n.pid
 	n.stats.BitFlips++
 	n.tracef("%d: bit flip in %s at byte %d", n.id, name, position)
-}
-
-// send sends a message, which may be lost, delayed or duplicated.
-func (w *world) send(m *core.Message) {
-	w.stats.Messages++
-	if w.random("lost messages").faultOneIn(w.plan.loss) || w.blocked[[2]core.NodeID{m.From, m.To}] {
-		w.stats.Lost++
-		return
-	}
-	n := 1
-	if w.random("duplicate messages").faultOneIn(w.plan.double) {
-		n = 2
-		w.stats.Doubled++
-	}
-	for range n {
-		d := w.random("network latency").between(0, w.plan.delay)
-		if rng := w.random("late messages"); rng.faultOneIn(w.plan.late) {
-			d = rng.between(0, 3*time.Second)
-			w.stats.Delayed++
-		}
-		w.after(w.plan.roundTrip/2+d, func() { w.deliver(m) })
-	}
-}
-
-// deliver passes a message to the core of its recipient.
-func (w *world) deliver(m *core.Message) {
-	n := w.nodes[m.To-1]
-	if n.core == nil || w.blocked[[2]core.NodeID{m.From, m.To}] || w.droppedByLag(m) {
-		w.stats.Lost++
-		return
-	}
-	n.ifRunning(n.pid, func() {
-		if err := n.core.Step(m); err != nil {
-			w.failRun("message %+v to node %d: %v", m, n.id, err)
-		}
-		n.handleReady()
-	})
 }
 
 // append proposes a as a log entry of its own, after the appends that are already queued. It calls done with the

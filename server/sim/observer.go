@@ -28,9 +28,11 @@ func (o observer) NewMachine(m *txn.Machine) {
 	n := o.n
 	n.machine = m
 	if term := n.leadingTerm(); term != n.machineTerm {
-		n.machineTerm, n.elected, n.locks = term, n.now, map[job][]*lock{}
+		n.machineTerm = term
+		n.electedAt = n.now
+		n.locks = map[job][]*lock{}
 	}
-	n.tracef("%d: loads a machine in term %d", n.id, n.machineTerm)
+	n.tracef("%d: loads the coordinator's state in term %d", n.id, n.machineTerm)
 	n.stats.Reloads++
 	if len(n.locks) > 0 {
 		n.stats.LockedReloads++
@@ -61,28 +63,28 @@ func (o observer) stateIsCompacted() bool {
 // partition's start offset, because the coordinator ignores a Kafka consumer's acknowledgements below that offset. The
 // coordinator calls the returned function afterwards, which updates the simulator's model.
 func (o observer) Acknowledging(acks *share.AckRequest) (applied func()) {
-	r, v := o.request()
+	r, decision := o.request()
 	r.ignoredBefore = map[uint32]uint64{}
 	for _, a := range acks.Acks {
 		if progress, exists := o.n.machine.Shares.Progress(acks.Group, a.Partition, 0); exists && !r.viaHTTP {
 			r.ignoredBefore[a.Partition] = progress.Start
 		}
 	}
-	return func() { o.n.applyAcks(r, acks, v) }
+	return func() { o.n.applyAcks(r, acks, decision) }
 }
 
 // Acquired adds the record locks that the worker h has just been granted to the model.
 func (o observer) Acquired(h share.Holder, deliveries []share.Delivery) {
-	r, v := o.request()
+	r, decision := o.request()
 	o.n.tracef("%d: locks for %v in share group %d: %v", o.n.id, h, r.group, deliveries)
-	o.n.addLocks(r, h, deliveries, v)
+	o.n.addLocks(r, h, deliveries, decision)
 }
 
 // Settled removes from the model the locks on offsets that were acquired, but will not be delivered.
 func (o observer) Settled(deliveries []share.Delivery) {
-	r, v := o.request()
+	r, decision := o.request()
 	o.n.tracef("%d: settles in share group %d: %v", o.n.id, r.group, deliveries)
-	o.n.settleLocks(r, deliveries, v)
+	o.n.settleLocks(r, deliveries, decision)
 }
 
 // SessionEnded removes all record locks of the share session h from the model.
@@ -94,13 +96,12 @@ func (o observer) SessionEnded(h share.Holder) {
 
 // Redriven notes that failed records are being made available for delivery again.
 func (o observer) Redriven(partition uint32, failures []share.Failure) {
-	r, v := o.request()
+	r, decision := o.request()
 	o.n.tracef("%d: redrives partition %d in share group %d: %v", o.n.id, partition, r.group, failures)
 	for _, f := range failures {
 		for _, j := range jobsIn(r.group, partition, []share.Range{{First: f.First, End: f.End}}) {
-			v.redriven = append(v.redriven, redrivenJob{j, o.n.attempts[j]})
-			// An empty reservation clears any lock or retry delay of the record.
-			o.n.reserve(v, j, "", 0)
+			decision.redriven = append(decision.redriven, redrivenJob{j, o.n.attempts[j]})
+			o.n.reserve(decision, reservation{job: j}) // an empty reservation clears any lock or retry delay
 		}
 	}
 }

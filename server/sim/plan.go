@@ -14,7 +14,7 @@ import (
 type plan struct {
 	nodes, quorum, clients int
 	initialVoters          int           // the other nodes are added later
-	static                 bool          // only the preferred node leads
+	fixedLeader            bool          // only the preferred node leads
 	steady                 bool          // there are no faults: see removeFaults
 	startWithin            time.Duration // all nodes boot for the first time within this period
 
@@ -24,16 +24,16 @@ type plan struct {
 	recordPlan
 	bucket bucketPlan // used only with workloads.backup
 
-	delay         time.Duration // maximum delay of most messages
+	networkDelay  time.Duration // maximum delay of most messages
 	writeTime     time.Duration // maximum duration of most writes
-	drift         int           // maximum deviation of the nodes' clocks, in per cent
+	driftPercent  int           // maximum deviation of the nodes' clocks, in per cent
 	sharedEntries bool          // nodes are so busy that many appends share an entry
 
-	away        int // ticks for which the other nodes keep the entries that an absent node needs
-	recentBytes int // bytes of the newest entries that a node keeps in memory
-	checkpoint  int // bytes appended between two checkpoints of the topic metadata
-	// bound is the default of segment.ms and max.compaction.lag.ms; 0: a day.
-	bound time.Duration
+	awayTicks       int // ticks for which the other nodes keep the entries that an absent node needs
+	recentBytes     int // bytes of the newest entries that a node keeps in memory
+	checkpointBytes int // bytes appended between two checkpoints of the topic metadata
+	// maxCleaningDelay is the default of segment.ms and max.compaction.lag.ms; 0: a day.
+	maxCleaningDelay time.Duration
 }
 
 // recordPlan describes the records of the clients.
@@ -85,17 +85,22 @@ type faults struct {
 	blackouts   time.Duration // all nodes lose power at once
 	freezes     time.Duration // the leader is paused and gets no messages; only in runs with groups
 
-	// disaster is the time at which the cluster is destroyed, and rebuilt from one node's log or the backup. 0 means
+	// disasterAt is the time at which the cluster is destroyed, and rebuilt from one node's log or the backup. 0 means
 	// never.
-	disaster time.Duration
-	absences int // how many times a follower is disconnected for long, after the other faults have ended
+	disasterAt time.Duration
+	absences   int // how many times a follower is disconnected for long, after the other faults have ended
 }
+
+// cleansWhenIdle reports whether segment.ms and max.compaction.lag.ms are so short that an idle cluster cleans its log
+// within the run. Otherwise they are a day.
+func (p *plan) cleansWhenIdle() bool { return p.maxCleaningDelay != 0 }
 
 // defaults returns the retention and compaction settings of topics that do not override them.
 func (p *plan) defaults() catalog.Policy {
 	policy := catalog.DefaultPolicy
-	if p.bound > 0 {
-		policy.SegmentMillis, policy.MaxCompactionLagMillis = p.bound.Milliseconds(), p.bound.Milliseconds()
+	if p.maxCleaningDelay > 0 {
+		policy.SegmentMillis = p.maxCleaningDelay.Milliseconds()
+		policy.MaxCompactionLagMillis = p.maxCleaningDelay.Milliseconds()
 	}
 	return policy
 }
@@ -119,10 +124,10 @@ func (w *world) drawPlan() plan {
 	if p.nodes == 1 && p.bitFlips > 0 {
 		// A single node cannot repair corrupt entries, so the simulator could not predict what a rebuilt cluster
 		// contains.
-		p.disaster = 0
+		p.disasterAt = 0
 	}
 	if p.absences > 0 {
-		p.away = shortAwayTicks
+		p.awayTicks = shortAwayTicks
 	}
 	if p.transactions {
 		// Transactional producers replace most of the ordinary clients.
@@ -135,7 +140,7 @@ func (w *world) drawPlan() plan {
 func (p *plan) removeFaults() {
 	p.steady = true
 	p.faults = faults{}
-	p.bucket.deaths = 0
+	p.bucket.killOneIn = 0
 	p.bucket.mistakePlan = mistakePlan{}
 }
 
@@ -143,23 +148,21 @@ func (p *plan) removeFaults() {
 // yet.
 func (w *world) drawCluster() plan {
 	r := w.random("plan of the cluster")
-	// pick chooses one of its arguments, so a repeated value is more likely. Of the less obvious fields, static lets
-	// only the preferred node lead, drift is the clocks' deviation in per cent, and bound is the default of segment.ms
-	// and max.compaction.lag.ms. away, recentBytes and checkpoint go into core.Config.
+	// pick chooses one of its arguments, so a repeated value is more likely.
 	p := plan{
-		nodes:         cmp.Or(w.opts.Nodes, pick(r, 1, 2, 3, 3, 3, 3, 4, 5, 5, 7)),
-		clients:       1 + r.IntN(6),
-		static:        r.IntN(8) == 0,
-		startWithin:   time.Duration(r.IntN(3000)) * time.Millisecond,
-		delay:         time.Duration(1+r.IntN(50)) * time.Millisecond,
-		writeTime:     time.Duration(1+r.IntN(40)) * time.Millisecond,
-		recordPlan:    recordPlan{large: pick(r, 2, 5, 20)},
-		drift:         r.IntN(20),
-		sharedEntries: r.IntN(3) == 0,
-		away:          pick(r, 30, 100, 1000),
-		recentBytes:   pick(r, 1, 1, 300, 3000, 0),
-		checkpoint:    pick(r, 500, 5000, 50_000),
-		bound:         pick(r, 0, 0, minBound, 3*minBound),
+		nodes:            cmp.Or(w.opts.Nodes, pick(r, 1, 2, 3, 3, 3, 3, 4, 5, 5, 7)),
+		clients:          1 + r.IntN(6),
+		fixedLeader:      r.IntN(8) == 0,
+		startWithin:      time.Duration(r.IntN(3000)) * time.Millisecond,
+		networkDelay:     time.Duration(1+r.IntN(50)) * time.Millisecond,
+		writeTime:        time.Duration(1+r.IntN(40)) * time.Millisecond,
+		recordPlan:       recordPlan{large: pick(r, 2, 5, 20)},
+		driftPercent:     r.IntN(20),
+		sharedEntries:    r.IntN(3) == 0,
+		awayTicks:        pick(r, 30, 100, 1000),
+		recentBytes:      pick(r, 1, 1, 300, 3000, 0),
+		checkpointBytes:  pick(r, 500, 5000, 50_000),
+		maxCleaningDelay: pick(r, 0, 0, minCleaningDelay, 3*minCleaningDelay),
 	}
 	p.codec = pick(w.random("plan of the codec"), batch.CodecNone, batch.CodecNone, batch.CodecNone, batch.CodecLZ4)
 	p.quorum = p.nodes/2 + 1
@@ -172,7 +175,8 @@ func (w *world) drawCluster() plan {
 	p.initialVoters = p.nodes
 	if p.nodes > 1 && r.IntN(3) == 0 {
 		// Begin with one or three voters, and add the other nodes during the run.
-		p.initialVoters, p.quorum = min(1+2*r.IntN(2), p.nodes), 0
+		p.initialVoters = min(1+2*r.IntN(2), p.nodes)
+		p.quorum = 0
 	}
 	return p
 }
@@ -181,7 +185,8 @@ func (w *world) drawCluster() plan {
 // consecutive seeds have the same mix of them.
 // Of 16 seeds, 5 have transactions: one with classic groups, one with share groups, and three without groups.
 func (w *world) drawWorkloads() workloads {
-	seed, r := w.opts.Seed, w.random("plan of the workloads")
+	seed := w.opts.Seed
+	r := w.random("plan of the workloads")
 	return workloads{
 		groups:       []groupKind{classicGroups, consumerGroups, noGroups, shareGroups}[seed%4],
 		transactions: slices.Contains([]uint64{0, 2, 6, 10, 15}, seed%16),
@@ -201,8 +206,8 @@ func (w *world) drawFaults() faults {
 		loss: rate(), double: rate(), late: rate(), stall: rate(),
 		partitions: mean(), crashes: mean(), kills: mean(), pauses: mean(), diskErrors: mean(), fullDisks: mean(),
 		wipes: mean(), bitFlips: mean(), transfers: mean(), removals: mean(), replaced: mean(), wrongClocks: mean(),
-		blackouts: pick(r, 0, 0, 0, 20*time.Second),
-		disaster:  pick(r, 0, 0, 0, time.Duration(5+r.IntN(20))*time.Second),
+		blackouts:  pick(r, 0, 0, 0, 20*time.Second),
+		disasterAt: pick(r, 0, 0, 0, time.Duration(5+r.IntN(20))*time.Second),
 	}
 	f.freezes = 2 * f.pauses
 	f.absences = w.drawAbsences()

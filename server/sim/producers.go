@@ -71,11 +71,12 @@ func (r txnRequest) send(c *coordinator.Coordinator, caller *broker.Caller) (txn
 	case r.Op == opAbort:
 		return c.EndTransaction(caller, h, txn.Aborted)
 	case r.Op == opOffset:
-		offsets, outsider := defaultOffset(r.Offset), groups.Sender{Generation: -1}
+		offsets := defaultOffset(r.Offset)
+		outsider := groups.Sender{Generation: -1}
 		err := c.AddOffsets(caller, h, h.ID, outsider, offsets)
 		// This deliberate bug is enabled only to test that the simulator detects it.
 		if planted.Bug("offsets before commit") {
-			_ = c.Commit(caller, h.ID, groups.CommitRequest{Sender: outsider}, offsets, true)
+			_ = c.Commit(caller, h.ID, groups.CommitRequest{Sender: outsider}, offsets, routineCommit)
 		}
 		return r.Producer, cmp.Or(err, offsets[0].Err)
 	case len(r.Partitions) == 0:
@@ -136,7 +137,7 @@ func (w *world) startTransactions() {
 
 // setFreeSpace sets the level of free space that all simulated disks report.
 func (w *world) setFreeSpace(freeSpace core.FreeSpace) {
-	w.tracef("room %d", freeSpace)
+	w.tracef("free space level %d", freeSpace)
 	w.freeSpace = freeSpace
 	if w.bucket != nil && freeSpace != core.SpaceForAll {
 		// When space is low, the cleaner does not wait for the backup, which may therefore get a gap.
@@ -167,7 +168,8 @@ func (w *world) createTable(rng *stream) {
 func (w *world) startTransactor(identity txnRequest) {
 	c := &client{world: w, rng: w.random("transactors"), id: len(w.clients), sequences: map[*partition]int32{}}
 	t := &transactor{client: c, identity: identity}
-	w.clients, w.transactors = append(w.clients, t.client), append(w.transactors, t)
+	w.clients = append(w.clients, t.client)
+	w.transactors = append(w.transactors, t)
 	w.after(t.rng.between(0, time.Second), t.step)
 }
 
@@ -207,7 +209,7 @@ func (t *transactor) call(op txnOp, serve handler, next func(error)) {
 	retry := func() { t.after(t.rng.between(0, 500*time.Millisecond), func() { t.call(op, serve, next) }) }
 	t.ask(func(n *node, respond func(func())) {
 		serve(n, func(err error) {
-			t.tracef("%d: answers %s of client %d: %v", n.id, op, t.id, err)
+			t.tracef("%d: responds to %s of client %d: %v", n.id, op, t.id, err)
 			if !n.modelIsCurrent() || transient(err) {
 				respond(retry)
 				return
@@ -253,7 +255,8 @@ func (t *transactor) coordinate(r txnRequest, next func()) {
 			return
 		}
 		if producer != t.identity.Producer {
-			t.identity.Producer, t.pendingEnds = producer, 0
+			t.identity.Producer = producer
+			t.pendingEnds = 0
 			clear(t.sequences)
 		}
 		next()
@@ -335,6 +338,18 @@ func (t *transactor) sendOffset() {
 	t.register(t.request(opAdd), func() { t.coordinate(r, t.think) })
 }
 
+// newBatch returns a transactional batch of random records for p, with the producer's id and epoch.
+func (t *transactor) newBatch(p *partition, sequence int32) requestBatch {
+	r := &request{keyed: true}
+	t.addRandomBatch(r, p)
+	b := r.batches[0]
+	if err := batch.SetProducer(b.body, t.identity.Producer.ID, t.identity.Producer.Epoch, sequence); err != nil {
+		t.failRun("%v", err)
+	}
+	batch.MarkTransactional(b.body)
+	return b
+}
+
 // produce appends a batch to a random partition within the current transaction, and checks the returned offset.
 // Sometimes the producer aborts while the batch is still in flight.
 func (t *transactor) produce() {
@@ -349,19 +364,13 @@ func (t *transactor) produce() {
 		t.init()
 		return
 	}
-	// Build the AddPartitionsToTxn request r, and a batch b of random records.
-	r, batches := t.request(opAdd), &request{keyed: true}
-	r.Partitions = []broker.PartitionRef{broker.Numbered(p.number)}
-	t.add(batches, p)
-	b := batches.batches[0]
-	if err := batch.SetProducer(b.body, r.Producer.ID, r.Producer.Epoch, sequence); err != nil {
-		t.failRun("%v", err)
-	}
-	batch.MarkTransactional(b.body)
+	addPartition := t.request(opAdd)
+	addPartition.Partitions = []broker.PartitionRef{broker.Numbered(p.number)}
+	b := t.newBatch(p, sequence)
 	// serve runs on the node that gets the batch. It compares the returned offset with the simulator's model.
 	serve := func(n *node, done func(error)) {
-		n.serve(r, func(caller *broker.Caller) {
-			offset, err := r.sendBatch(n, caller, b.body)
+		n.serve(addPartition, func(caller *broker.Caller) {
+			offset, err := addPartition.sendBatch(n, caller, b.body)
 			if at, ok := p.offsets[b.values[0]]; err == nil && n.modelIsCurrent() && (!ok || at != offset) {
 				t.failRun("client %d got offset %d in partition %d for %.20q, which is at %d (%t)",
 					t.id, offset, p.number, b.values[0], at, ok)
@@ -370,10 +379,10 @@ func (t *transactor) produce() {
 		})
 	}
 	// Add the partition to the transaction, and then send the batch.
-	t.register(r, func() {
+	t.register(addPartition, func() {
 		t.sequences[p] = -1 // unknown without an acknowledgement
 		if t.rng.IntN(15) == 0 {
-			t.sendLate(serve, t.plan.delay)
+			t.sendLate(serve, t.plan.networkDelay)
 			t.end(opAbort)
 			return
 		}
@@ -383,7 +392,8 @@ func (t *transactor) produce() {
 				return
 			}
 			b.op.Returned, b.op.Offset = t.now, p.offsets[b.values[0]]
-			t.sequences[p], t.acked = sequence+int32(len(b.values)), append(t.acked, p.at(b.op.Offset))
+			t.sequences[p] = sequence + int32(len(b.values))
+			t.acked = append(t.acked, p.at(b.op.Offset))
 			t.think()
 		})
 	})
@@ -393,15 +403,16 @@ func (t *transactor) produce() {
 // log.
 func (t *transactor) end(op txnOp) {
 	// Before version 2 of the protocol (KIP-890), a delayed EndTxn for an earlier transaction can commit or abort this
-	// one. So while such a request is unanswered (pendingEnds), check only that the transaction has ended.
+	// one. So while such a request has no response, check only that the transaction has ended.
 	exact := t.identity.V2 || t.pendingEnds == 0
 	t.coordinate(t.request(op), func() {
 		for _, r := range t.acked {
-			if r.txn.ended == 0 || exact && r.txn.aborted != (op == opAbort) {
+			if r.txn.endIndex == 0 || exact && r.txn.aborted != (op == opAbort) {
 				t.failRun("the %s of client %d has succeeded, but the log has %v", op, t.id, r)
 			}
 		}
-		t.acked, t.pendingEnds = nil, max(t.pendingEnds-1, 0)
+		t.acked = nil
+		t.pendingEnds = max(t.pendingEnds-1, 0)
 		t.think()
 	})
 }
@@ -410,9 +421,9 @@ func (t *transactor) end(op txnOp) {
 // checks that it comes from the last committed transaction.
 func (c *client) fetchOutputOffset() {
 	id := c.rng.IntN(transactionalIDs)
-	// offsets lists the offsets of all committed transactions, and oldest is the index of the one that is current now.
-	// More transactions may commit while the request is in flight, so accept that offset or any later one.
-	oldest, got := c.ids[id].oldest, uint64(0)
+	// More transactions may commit while the request is in flight, so accept the current offset or any later one.
+	oldest := c.txnIDs[id].oldestFetchable
+	var got uint64
 	c.askCoordinator(func(n *node, caller *broker.Caller) (err error) {
 		got, err = n.committedOffset(caller, classicGroupCount+id)
 		if !n.modelIsCurrent() {
@@ -421,7 +432,7 @@ func (c *client) fetchOutputOffset() {
 		}
 		return err
 	}, func() {
-		if want := c.ids[id].offsets[oldest:]; !slices.Contains(want, got) {
+		if want := c.txnIDs[id].offsets[oldest:]; !slices.Contains(want, got) {
 			c.failRun("the group of transactional id %d has offset %d, but the commits have %v",
 				classicGroupCount+id, got, want)
 		}

@@ -23,7 +23,7 @@ var profiles = map[string]func(*plan){
 	"share-groups":    func(p *plan) { p.workloads = workloads{groups: shareGroups, transactions: p.transactions} },
 	"transactions":    func(p *plan) { p.workloads = workloads{transactions: true} },
 	"bucket":          func(p *plan) { p.backup = true },
-	"disaster":        func(p *plan) { p.disaster = cmp.Or(p.disaster, 15*time.Second) },
+	"disaster":        func(p *plan) { p.disasterAt = cmp.Or(p.disasterAt, 15*time.Second) },
 
 	// The slowest hardware that the default settings must tolerate, with the faults of the seed and without any.
 	"slow": func(p *plan) { p.slowness = slowness{syncTime: slowest, roundTrip: slowest} },
@@ -57,12 +57,14 @@ var profiles = map[string]func(*plan){
 	// Many records expire or are compacted.
 	"cleaning": func(p *plan) {
 		p.focus(3, workloads{}, faults{transfers: 5 * time.Second})
-		p.clients, p.bound = 6, minBound
+		p.clients = 6
+		p.maxCleaningDelay = minCleaningDelay
 	},
 	// The records of many clients meet in one entry.
 	"shared-entries": func(p *plan) {
 		p.focus(1, workloads{}, faults{})
-		p.clients, p.sharedEntries = 6, true
+		p.clients = 6
+		p.sharedEntries = true
 	},
 	// The clock of the preferred leader jumps by years.
 	"wrong-clocks": func(p *plan) { p.focus(3, workloads{}, faults{wrongClocks: time.Second}) },
@@ -79,7 +81,7 @@ var profiles = map[string]func(*plan){
 	// The next leader commits offsets before the former leader wakes up.
 	"frozen-leaders": func(p *plan) {
 		p.focus(3, workloads{groups: classicGroups}, faults{freezes: 4 * time.Second})
-		p.delay, p.writeTime = 5*time.Millisecond, 5*time.Millisecond
+		p.networkDelay, p.writeTime = 5*time.Millisecond, 5*time.Millisecond
 	},
 
 	// One leader lasts long enough for sessions and locks to expire. Aborted transactions leave gaps in the queues.
@@ -99,18 +101,20 @@ var profiles = map[string]func(*plan){
 	},
 	// A log with open transactions and a compacted topic is restored.
 	"transaction-restore": func(p *plan) {
-		p.focus(1, workloads{transactions: true}, faults{disaster: 20 * time.Second})
+		p.focus(1, workloads{transactions: true}, faults{disasterAt: 20 * time.Second})
 	},
 
 	// A reliable bucket gets aborted batches and tiered objects, so that many restores can be checked.
 	"bucket-restore": func(p *plan) {
 		p.focus(1, workloads{transactions: true, backup: true, tiering: true}, faults{})
-		p.bucket.errors, p.bucket.slow, p.bucket.deaths, p.bucket.outages = 0, 0, 0, 0
+		p.bucket.removeFaults()
 	},
 	// The bucket is down for longer than the cleaner waits for the upload.
 	"bucket-outages": func(p *plan) {
 		p.focus(1, workloads{backup: true, tiering: true}, faults{})
-		p.bucket.errors, p.bucket.outages, p.bound = 15, 15*time.Second, minBound
+		p.bucket.errorOneIn = 15
+		p.bucket.outages = 15 * time.Second
+		p.maxCleaningDelay = minCleaningDelay
 	},
 	// The leader changes during slow requests to the bucket.
 	"bucket-failover": func(p *plan) {
@@ -119,18 +123,19 @@ var profiles = map[string]func(*plan){
 			wipes:     10 * time.Second,
 			kills:     10 * time.Second,
 		})
-		p.bucket.errors, p.bucket.slow, p.bucket.deaths, p.bucket.outages = 0, 50, 0, 0
+		p.bucket.removeFaults()
+		p.bucket.slowOneIn = 50
 	},
 	// Nodes see other directories than the bucket, also when they are elected.
 	"bucket-mounts": func(p *plan) {
 		p.focus(3, workloads{backup: true, tiering: true}, faults{transfers: 10 * time.Second})
-		p.bucket.errors, p.bucket.slow, p.bucket.deaths, p.bucket.outages = 0, 0, 0, 0
+		p.bucket.removeFaults()
 		p.bucket.mistakePlan = mistakePlan{otherBuckets: 8 * time.Second, unmounts: 12 * time.Second}
 	},
 	// Copies of a single server's disk start with its prefix, which also gets objects that no log knows.
 	"bucket-clones": func(p *plan) {
 		p.focus(1, workloads{backup: true, tiering: true}, faults{kills: 10 * time.Second})
-		p.bucket.errors, p.bucket.slow, p.bucket.deaths, p.bucket.outages = 0, 0, 0, 0
+		p.bucket.removeFaults()
 		p.bucket.mistakePlan = mistakePlan{clones: 6 * time.Second, strayObjects: 6 * time.Second}
 	},
 }
@@ -142,7 +147,7 @@ var failovers = faults{freezes: 8 * time.Second, partitions: 8 * time.Second, tr
 // The hardware is fast, the quorum is a majority, and all nodes are voters from the start.
 func (p *plan) focus(nodes int, w workloads, f faults) {
 	p.nodes, p.initialVoters = nodes, nodes
-	p.quorum, p.static = 0, false
+	p.quorum, p.fixedLeader = 0, false
 	p.workloads, p.faults = w, f
 	p.slowness = slowness{}
 	p.bucket.mistakePlan = mistakePlan{}
@@ -152,5 +157,7 @@ func (p *plan) focus(nodes int, w workloads, f faults) {
 // every 300 ms over a fast network, while the coordinator's records linger in the append queue (sharedEntries).
 func (p *plan) loseChanges(kind groupKind) {
 	p.focus(3, workloads{groups: kind}, faults{transfers: 300 * time.Millisecond})
-	p.delay, p.writeTime, p.sharedEntries = 2*time.Millisecond, 2*time.Millisecond, true
+	p.networkDelay = 2 * time.Millisecond
+	p.writeTime = 2 * time.Millisecond
+	p.sharedEntries = true
 }

@@ -39,16 +39,23 @@ func (j job) String() string {
 
 // jobState is the model's state of one record in a share group, derived from committed entries and from responses.
 type jobState struct {
-	outcome share.Outcome // share.Accept, share.Reject, or 0
-	output  outputKind    // whether a worker's result or a dead letter was written for it; "": neither
-	doneAt  uint64        // number of the simulation event that first showed the record as done; 0: none
+	outcome     share.Outcome // share.Accept, share.Reject, or 0
+	output      outputKind    // whether a worker's result or a dead letter was written for it; "": neither
+	doneAtEvent uint64        // number of the simulation event that first showed the record as done; 0: none
 
 	// reservations are the record's committed locks and retry delays, oldest first.
 	reservations []reservation
-	// redrivenAt is the number of the event in which the failed record was last made available again (redriven).
-	redrivenAt uint64
+	// redrivenAtEvent is the number of the event in which the failed record was last made available again (redriven).
+	redrivenAtEvent uint64
 	// earlierAttempts counts the deliveries before that, which no longer count towards the delivery limit.
 	earlierAttempts int
+}
+
+// hasFailed reports whether a share group may give up on the record j: a worker has rejected it, or it has reached the
+// delivery limit without being accepted.
+func (w *world) hasFailed(j job) bool {
+	outcome := w.jobs[j].outcome
+	return outcome == share.Reject || outcome == 0 && w.exhausted(j)
 }
 
 // outputKind says what processing a share group's record has produced: a worker's result, or a dead letter.
@@ -100,24 +107,23 @@ func (n *node) parseOutput(r *batch.Record) output {
 
 // shareRequest describes a share group request in progress, such as a fetch or an acknowledgement, for the checks.
 type shareRequest struct {
-	group   int
-	began   uint64 // number of the simulator event in which the request reached the node
-	viaHTTP bool   // as in the HTTP API, locks are durable, and acknowledgements succeed or fail together
-	acks    []heldJob
-	delay   *time.Duration // if not nil, replaces the group's retry backoff
-	results bool           // the request also appends an output record for each record that it accepts
+	group        int
+	beganAtEvent uint64 // number of the simulator event in which the request reached the node
+	viaHTTP      bool   // as in the HTTP API, locks are durable, and acknowledgements succeed or fail together
+	acks         []heldJob
+	delay        *time.Duration // if not nil, replaces the group's retry backoff
+	results      bool           // the request also appends an output record for each record that it accepts
 
 	// ignoredBefore has each share partition's start offset. The coordinator ignores acknowledgements below it.
 	ignoredBefore map[uint32]uint64
-	// locks are the record locks that the request acquired in its last attempt, at the time lockedAt. The simulator
-	// numbers all durable locks and retry delays in order, and lastReservation is the highest number at that time.
+	// The remaining fields describe the request's last attempt to acquire records.
 	locks           map[job]*lock
 	lockedAt        time.Duration
-	lastReservation int
+	lastReservation int // the serial number of the newest durable lock or retry delay at that time
 }
 
 // ignores reports whether the coordinator has ignored the request's acknowledgement of j, because j was already done.
-func (f *shareRequest) ignores(j job) bool { return j.offset < f.ignoredBefore[j.partition] }
+func (req *shareRequest) ignores(j job) bool { return j.offset < req.ignoredBefore[j.partition] }
 
 // shareDecision is what the coordinator has decided about a share group's records in one state change. The model
 // applies it when the change is committed.
@@ -130,9 +136,9 @@ type shareDecision struct {
 	redriven []redrivenJob
 }
 
-// queueHistory records what the coordinators have done for share groups, whether or not it was committed. Unlike the
+// shareActivity records what the coordinators have done for share groups, whether or not it was committed. Unlike the
 // rest of the model, it is kept when the cluster is lost and restored.
-type queueHistory struct {
+type shareActivity struct {
 	firstShareGroup int           // workers use the groups from this number on
 	shareGroups     []*shareGroup // the groups that are set up in the current cluster
 	// The simulator gives each record a unique name, to recognize it when it is committed. shareDecisions has what a
@@ -143,8 +149,8 @@ type queueHistory struct {
 	lastReservation int               // the serial number of the newest lock or retry delay
 }
 
-func newQueueHistory() queueHistory {
-	return queueHistory{
+func newShareActivity() shareActivity {
+	return shareActivity{
 		shareDecisions: map[string]*shareDecision{},
 		outputs:        map[string]output{},
 		attempts:       map[job]int{},
@@ -173,17 +179,17 @@ func jobsIn(group int, partition uint32, ranges []share.Range) (jobs []job) {
 
 // addLocks adds the record locks that a share group request has just acquired to the model, and checks the delivery
 // limit.
-func (n *node) addLocks(f *shareRequest, h share.Holder, deliveries []share.Delivery, v *shareDecision) {
-	f.lockedAt = n.now
-	f.lastReservation = n.lastReservation
-	settings := shareSettings[f.group]
-	f.locks = map[job]*lock{}
+func (n *node) addLocks(req *shareRequest, h share.Holder, deliveries []share.Delivery, decision *shareDecision) {
+	req.lockedAt = n.now
+	req.lastReservation = n.lastReservation
+	settings := shareSettings[req.group]
+	req.locks = map[job]*lock{}
 	for _, d := range deliveries {
 		if slices.ContainsFunc(d.Locked, func(r share.Range) bool { return r.Deliveries > settings.DeliveryLimit }) {
-			n.failRun("share group %d exceeds its limit of deliveries in partition %d: %v",
-				f.group, d.Partition, d.Locked)
+			n.failRun("share group %d exceeds its delivery limit in partition %d: %v",
+				req.group, d.Partition, d.Locked)
 		}
-		for _, j := range jobsIn(f.group, d.Partition, d.Locked) {
+		for _, j := range jobsIn(req.group, d.Partition, d.Locked) {
 			// Drop expired locks. The remaining ones are rivals of the new lock: only one of them may lead to a
 			// delivery.
 			n.endLocks(j, func(l *lock) bool { return n.now >= l.until })
@@ -191,11 +197,12 @@ func (n *node) addLocks(f *shareRequest, h share.Holder, deliveries []share.Deli
 			for _, rival := range l.rivals {
 				rival.rivals = append(rival.rivals, l)
 			}
-			n.locks[j], f.locks[j] = append(n.locks[j], l), l
+			n.locks[j] = append(n.locks[j], l)
+			req.locks[j] = l
 			n.attempts[j]++
-			if f.viaHTTP {
+			if req.viaHTTP {
 				// An HTTP worker's lock is stored in the log, and must survive a change of leader.
-				n.reserve(v, j, h.Name, l.until)
+				n.reserve(decision, reservation{job: j, holder: h.Name, until: l.until})
 			}
 		}
 	}
@@ -211,42 +218,42 @@ func (n *node) endLocks(j job, matches func(*lock) bool) {
 
 // settleLocks removes unused locks from the simulator's model. A share fetch first locks offsets, and then reads them.
 // A lock is unused if its offset has no record, or if the read stopped before that offset.
-func (n *node) settleLocks(f *shareRequest, deliveries []share.Delivery, v *shareDecision) {
+func (n *node) settleLocks(req *shareRequest, deliveries []share.Delivery, decision *shareDecision) {
 	for _, d := range deliveries {
-		found := jobsIn(f.group, d.Partition, d.Found)
-		for _, j := range jobsIn(f.group, d.Partition, d.Locked) {
-			l := f.locks[j]
+		found := jobsIn(req.group, d.Partition, d.Found)
+		for _, j := range jobsIn(req.group, d.Partition, d.Locked) {
+			l := req.locks[j]
 			// Skip the lock if its record was found, or if it has already expired or ended.
 			if slices.Contains(found, j) || n.now >= l.until || !slices.Contains(n.locks[j], l) {
 				continue
 			}
 			n.endLocks(j, func(o *lock) bool { return o == l })
 			// The record was not delivered, so take back the attempt. An HTTP worker's lock, however, is in the log,
-			// and returns if its release is not committed. So keep that attempt, and add the release (time 0) to v.
-			if f.viaHTTP {
-				n.reserve(v, j, l.holder.Name, 0)
+			// and returns if its release is not committed. So keep that attempt, and only record the release.
+			if req.viaHTTP {
+				n.reserve(decision, reservation{job: j, holder: l.holder.Name, until: 0})
 			} else {
 				n.attempts[j]--
 			}
 			if j.offset < d.Examined {
 				n.stats.Gaps++
 			} else {
-				n.stats.GivenBack++
+				n.stats.ReleasedUnread++
 			}
 		}
 	}
 }
 
-// deliver checks the records that a share fetch returns for one partition: each must be locked by this request, not
-// done, and not held by another worker. It returns the delivered jobs.
-func (n *node) deliver(f *shareRequest, partition uint32, locked []share.Range, framed []byte) []job {
-	got := jobsIn(f.group, partition, locked)
+// checkDeliveries checks the records that a share fetch returns for one partition: each must be locked by this request,
+// not done, and not held by another worker. It returns the delivered jobs.
+func (n *node) checkDeliveries(req *shareRequest, partition uint32, locked []share.Range, framed []byte) []job {
+	got := jobsIn(req.group, partition, locked)
 	n.checkDelivered(got, framed)
 	for _, j := range got {
-		if at := n.jobs[j].doneAt; at != 0 && at < f.began {
+		if at := n.jobs[j].doneAtEvent; at != 0 && at < req.beganAtEvent {
 			n.failRun("node %d delivers %v, which was done before the request", n.id, j)
 		}
-		l := f.locks[j]
+		l := req.locks[j]
 		if l == nil {
 			n.failRun("node %d delivers %v without a lock", n.id, j)
 		}
@@ -256,7 +263,7 @@ func (n *node) deliver(f *shareRequest, partition uint32, locked []share.Range, 
 		}
 		l.delivered = true
 		// The record must not have had a durable lock, or a pending retry delay.
-		n.checkUnreserved(f, j)
+		n.checkUnreserved(req, j)
 	}
 	n.stats.Deliveries += len(got)
 	return got
@@ -268,7 +275,8 @@ func (n *node) checkDelivered(jobs []job, framed []byte) {
 	if len(jobs) == 0 || !n.modelIsCurrent() {
 		return
 	}
-	p, names := n.world.modelOf(jobs[0].partition), map[uint64]string{}
+	p := n.world.modelOf(jobs[0].partition)
+	names := map[uint64]string{}
 	for len(framed) > 0 {
 		b, rest, err := batch.ParseFrame(framed)
 		records, malformed := p.decode(b.Body, b.Offset)
@@ -289,39 +297,38 @@ func (n *node) checkDelivered(jobs []job, framed []byte) {
 	}
 }
 
-// applyAcks updates the simulator's model after the coordinator has applied a worker's acknowledgements. f is what the
-// worker sent, and request has the coordinator's error for each partition. v collects the changes that count only once
-// they are committed.
-func (n *node) applyAcks(f *shareRequest, request *share.AckRequest, v *shareDecision) {
-	n.tracef("%d: acknowledges in share group %d: %v", n.id, f.group, f.acks)
+// applyAcks updates the simulator's model after the coordinator has applied a worker's acknowledgements. applied has
+// the coordinator's error for each partition. decision collects the changes that count only once they are committed.
+func (n *node) applyAcks(req *shareRequest, applied *share.AckRequest, decision *shareDecision) {
+	n.tracef("%d: acknowledges in share group %d: %v", n.id, req.group, req.acks)
 	refused := map[uint32]bool{}
-	for _, a := range request.Acks {
+	for _, a := range applied.Acks {
 		if a.Err != nil {
 			refused[a.Partition] = true
 		}
 	}
 	n.stats.RefusedAcks += len(refused)
-	if f.viaHTTP && len(refused) > 0 {
+	if req.viaHTTP && len(refused) > 0 {
 		// An HTTP worker's acknowledgements succeed or fail together.
 		return
 	}
-	v.results = f.results
+	decision.results = req.results
 	// Skip refused partitions, and records that were done already, which the coordinator ignores.
-	for _, a := range f.acks {
-		if !refused[a.job.partition] && !f.ignores(a.job) {
-			n.applyAck(f, a, v)
+	for _, a := range req.acks {
+		if !refused[a.job.partition] && !req.ignores(a.job) {
+			n.applyAck(req, a, decision)
 		}
 	}
 }
 
-// applyAck checks that the worker held a lock on the record that it has acknowledged, adds the outcome to v, and ends
-// or renews the lock.
-func (n *node) applyAck(f *shareRequest, a heldJob, v *shareDecision) {
+// applyAck checks that the worker held a lock on the record that it has acknowledged, adds the outcome to the
+// coordinator's decision, and ends or renews the lock.
+func (n *node) applyAck(req *shareRequest, a heldJob, decision *shareDecision) {
 	j := a.job
 	own := func(l *lock) bool { return l.holder.Name == a.holder }
 	if !slices.ContainsFunc(n.locks[j], own) {
 		// An HTTP worker's lock is durable, so an earlier leader may have granted it.
-		restored := f.viaHTTP && (!n.modelIsCurrent() || n.hasReceipt(j, a.holder, n.core.BasicStatus().Term))
+		restored := req.viaHTTP && (!n.modelIsCurrent() || n.hasReceipt(j, a.holder, n.core.BasicStatus().Term))
 		if !restored {
 			n.failRun("node %d lets %s acknowledge %v without a lock", n.id, a.holder, j)
 		}
@@ -329,13 +336,13 @@ func (n *node) applyAck(f *shareRequest, a heldJob, v *shareDecision) {
 	}
 	switch a.outcome {
 	case share.Accept:
-		v.accepted = append(v.accepted, j)
+		decision.accepted = append(decision.accepted, j)
 	case share.Reject:
-		v.rejected = append(v.rejected, j)
+		decision.rejected = append(decision.rejected, j)
 	case share.Release, share.Postpone:
 		// No worker may get the record until its retry delay has passed.
-		n.reserve(v, j, "", n.now+f.leastDelay())
-		if f.leastDelay() > 0 {
+		n.reserve(decision, reservation{job: j, until: n.now + req.leastDelay()})
+		if req.leastDelay() > 0 {
 			n.stats.Delays++
 		}
 	case share.Renew:
@@ -356,19 +363,20 @@ func (n *node) renew(j job, matches func(*lock) bool) {
 	}
 }
 
-// checkAcknowledged runs when the response to the share group request f confirms a worker's acknowledgements. It checks
+// checkAcknowledged runs when the response to a share group request confirms a worker's acknowledgements. It checks
 // that each Accept and Reject is committed in the log. It marks the accepted records as done, so that a later delivery
 // fails the run.
-func (n *node) checkAcknowledged(f *shareRequest, confirmed []heldJob) {
+func (n *node) checkAcknowledged(req *shareRequest, confirmed []heldJob) {
 	for _, a := range confirmed {
 		s := n.jobs[a.job]
-		// Skip outcomes that are not final, and records that were made available again (redriven) during the request.
-		if s.redrivenAt >= f.began || a.outcome != share.Accept && a.outcome != share.Reject {
+		isFinal := a.outcome == share.Accept || a.outcome == share.Reject
+		requeuedMeanwhile := s.redrivenAtEvent >= req.beganAtEvent
+		if !isFinal || requeuedMeanwhile {
 			continue
 		}
-		// Outcome 0 means that the simulator has seen no committed acknowledgement. That is allowed if the coordinator
-		// has ignored it because the record was already done, or if the simulator lags behind the node's log.
-		if s.outcome == 0 && !f.ignores(a.job) && n.modelIsCurrent() {
+		// The coordinator ignores the acknowledgement of a record that is already done.
+		committed := s.outcome != 0
+		if !committed && !req.ignores(a.job) && n.modelIsCurrent() {
 			n.failRun("node %d confirms the acknowledgement of %v, which is not in the log", n.id, a.job)
 		}
 		if a.outcome == share.Accept {
@@ -380,8 +388,8 @@ func (n *node) checkAcknowledged(f *shareRequest, confirmed []heldJob) {
 // markDone stores s as the state of the share group record j, and marks the record as done as of the current event,
 // unless it was done before. No later request may get the record.
 func (w *world) markDone(j job, s jobState) {
-	if s.doneAt == 0 {
-		s.doneAt = w.eventCount
+	if s.doneAtEvent == 0 {
+		s.doneAtEvent = w.eventCount
 	}
 	w.jobs[j] = s
 }
@@ -393,14 +401,14 @@ func (w *world) addJobs(records []*record) {
 	var wanted []job // their results must be in the entry
 	// First apply the coordinator's records, which store the acknowledgements.
 	for _, r := range records {
-		if v := w.shareDecisions[r.name]; v != nil {
-			w.addRetries(v)
-			w.addOutcomes(v.accepted, share.Accept)
-			w.addOutcomes(v.rejected, share.Reject)
-			w.stats.Acceptances += len(v.accepted)
-			w.stats.Rejections += len(v.rejected)
-			if v.results {
-				wanted = append(wanted, v.accepted...)
+		if decision := w.shareDecisions[r.name]; decision != nil {
+			w.addRetries(decision)
+			w.addOutcomes(decision.accepted, share.Accept)
+			w.addOutcomes(decision.rejected, share.Reject)
+			w.stats.Acceptances += len(decision.accepted)
+			w.stats.Rejections += len(decision.rejected)
+			if decision.results {
+				wanted = append(wanted, decision.accepted...)
 			}
 		}
 	}
@@ -445,8 +453,7 @@ func (w *world) addOutput(o output) {
 		w.failRun("%v has a %s after a %s", o.job, o.kind, s.output)
 	case o.kind == result:
 		w.stats.Results++
-	case s.outcome == share.Reject || s.outcome == 0 && w.exhausted(o.job):
-		// The dead letter is justified: the record was rejected, or reached the delivery limit without an outcome.
+	case w.hasFailed(o.job):
 		w.stats.DeadLetters++
 	default:
 		w.failRun("%v has a dead letter without a reason: %+v, %d deliveries", o.job, s, w.attempts[o.job])

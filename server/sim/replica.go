@@ -119,9 +119,10 @@ func (b brokerNode) AppendShared(a *core.Append, next gather.Next, done func(*co
 // simulator can check the record once it is committed.
 func (b brokerNode) AppendRecordsAt(term uint64, r gather.Records, next gather.Next, done gather.Done) {
 	records := slices.Concat(r.Ordinary, r.Control)
-	names, decision := b.nameChange(records), b.n.currentDecision(r.Control)
+	names := b.nameChange(records)
+	decision := b.n.currentDecision(r.Control)
 	for _, name := range names {
-		b.n.decisions[name] = decision
+		b.n.txnDecisions[name] = decision
 	}
 	op := b.recordAppend(r.Partition, names)
 	r.Ordinary, r.Control = records[:len(r.Ordinary)], records[len(r.Ordinary):]
@@ -140,7 +141,8 @@ func (b brokerNode) AppendAt(term uint64, a *core.Append, done func(*core.Append
 	// The batches follow the space that is reserved for the entry's header.
 	rest := a.Data[core.Headroom(len(a.Batches)):]
 	for i := range a.Batches {
-		row, name := &a.Batches[i], b.nameOutputs
+		row := &a.Batches[i]
+		name := b.nameOutputs
 		if i == 0 {
 			name = b.nameChange
 		}
@@ -215,20 +217,20 @@ func (b brokerNode) nameOutputs(records []batch.Record) (names []string) {
 // giveName prepends a header with a new unique name to r, by which the model recognizes the record, and returns the
 // name.
 func (b brokerNode) giveName(prefix string, r *batch.Record) string {
-	name := fmt.Sprint(prefix, len(b.n.sent))
-	b.n.sent[name] = b.n.now
+	name := fmt.Sprint(prefix, len(b.n.sentAt))
+	b.n.sentAt[name] = b.n.now
 	r.Headers = append([]batch.RecordHeader{{Key: []byte("name"), Value: []byte(name)}}, r.Headers...)
 	return name
 }
 
-// recordAppend adds an append by the coordinator to a partition's history for the linearizability check.
+// recordAppend records the start of an append by the coordinator for the linearizability check.
 func (b brokerNode) recordAppend(partition uint32, names []string) *history.Operation {
 	// A negative id distinguishes the coordinator from real clients.
 	c := &client{world: b.n.world, id: -int(b.n.id) - 1}
 	return c.recordCall(c.modelOf(partition), history.Append, names)
 }
 
-// recordOutcome completes op, an append in the linearizability history, with its offset or error.
+// recordOutcome records the offset or the error of the append op for the linearizability check.
 func (b brokerNode) recordOutcome(op *history.Operation, offset uint64, err error) {
 	if err == nil {
 		op.Returned, op.Offset = b.n.now, offset

@@ -27,18 +27,18 @@ import (
 
 // This file restores from the bucket, and compares the result with the model at the index at which it ends.
 
-// topicsVersion is a snapshot of the topic metadata after the entry at index. Restored logs are compared with it.
-type topicsVersion struct {
+// topicsSnapshot is a snapshot of the topic metadata after the entry at index. Restored logs are compared with it.
+type topicsSnapshot struct {
 	index     uint64
 	topics    []catalog.Topic
 	retention map[*partition]retentionState
 	forgotten uint64 // the index up to which the metadata of aborted transactions has been dropped
 }
 
-// addVersion saves a snapshot of the topic metadata after the entry at index, if the run has a backup.
-func (w *world) addVersion(index uint64) {
+// snapshotTopics saves a snapshot of the topic metadata after the entry at index, if the run has a backup.
+func (w *world) snapshotTopics(index uint64) {
 	if w.bucket != nil {
-		w.versions = append(w.versions, topicsVersion{
+		w.snapshots = append(w.snapshots, topicsSnapshot{
 			index:     index,
 			topics:    listTopics(w.catalog.Reader()),
 			retention: w.retentionStates(),
@@ -47,12 +47,12 @@ func (w *world) addVersion(index uint64) {
 	}
 }
 
-// versionAt returns the topic metadata as it was after the entry at index.
-func (w *world) versionAt(index uint64) topicsVersion {
-	if i := sort.Search(len(w.versions), func(i int) bool { return w.versions[i].index > index }); i > 0 {
-		return w.versions[i-1]
+// topicsAt returns the topic metadata as it was after the entry at index.
+func (w *world) topicsAt(index uint64) topicsSnapshot {
+	if i := sort.Search(len(w.snapshots), func(i int) bool { return w.snapshots[i].index > index }); i > 0 {
+		return w.snapshots[i-1]
 	}
-	return topicsVersion{}
+	return topicsSnapshot{}
 }
 
 // restoreTarget is the point at which a restore should stop. For a restore to just before a topic's deletion, index is
@@ -67,21 +67,26 @@ func (b *bucketService) someTarget() (t restoreTarget) {
 	rng := b.random("restores")
 	switch rng.IntN(4) {
 	case 0:
-		t.Time = wallTime(b.now - rng.between(0, b.keep+b.interval)).Truncate(time.Millisecond)
+		t.Time = wallTime(b.now - rng.between(0, b.backupRetention+b.uploadInterval)).Truncate(time.Millisecond)
 	// The greater of two random numbers favours recent offsets.
 	case 1:
 		t.BeforeGlobalOffset = uint64(1 + max(rng.IntN(len(b.records)+1), rng.IntN(len(b.records)+1)))
 	case 2:
-		// Find the topic that was deleted last. p.deleted is the index of the entry that deleted p, or 0. The restore
-		// must end one entry earlier, where the metadata still has the topic's name.
-		for _, p := range b.partitions {
-			if p.deleted <= t.index {
-				continue
-			}
-			for _, topic := range b.versionAt(p.deleted - 1).topics {
-				if slices.Contains(topic.Partitions, p.number) {
-					t.DeletionOf, t.index = topic.Name, p.deleted-1
-				}
+		t = b.beforeLastDeletion()
+	}
+	return t
+}
+
+// beforeLastDeletion returns the restore target just before the entry that has last deleted a topic. If no topic was
+// deleted, it returns the zero target, which restores everything.
+func (b *bucketService) beforeLastDeletion() (t restoreTarget) {
+	for _, p := range b.partitions {
+		if p.deletionIndex <= t.index {
+			continue
+		}
+		for _, topic := range b.topicsAt(p.deletionIndex - 1).topics {
+			if slices.Contains(topic.Partitions, p.number) {
+				t.DeletionOf, t.index = topic.Name, p.deletionIndex-1
 			}
 		}
 	}
@@ -117,7 +122,7 @@ func (b *bucketService) restore(objects store, disk *vfs.Mem, target rebuild.Poi
 		r.Source = s
 		return nil
 	})
-	b.tracef("restore until %+v from %s and %d pieces: %v",
+	b.tracef("restore until %+v from %s and %d archived segments: %v",
 		target, r.plan.BaseBackup.Name, len(r.plan.ArchivedSegments), err)
 	return r, err
 }
@@ -134,8 +139,7 @@ func (b *bucketService) checkSomeRestore() {
 func (b *bucketService) checkRestore(objects store, t restoreTarget) {
 	disk := vfs.NewMem()
 	r, err := b.restore(objects, disk, t.Point)
-	// A restore loads a base (full) backup and replays later entries. If t may lie before the end of that base backup
-	// (plan.Inside), then t counts as outside the covered periods.
+	// A restore loads a base backup and replays later entries, so a target within the base backup may be unreachable.
 	outside := r.plan != nil && r.plan.TargetInBaseBackup
 	if t.DeletionOf != "" {
 		// The target is the moment before a topic was deleted.
@@ -161,7 +165,7 @@ func (t restoreTarget) precedes(ranges []repository.Range) bool {
 	if len(ranges) == 0 {
 		return false
 	}
-	// Only one kind of target is set: a time, an offset (Before), or an entry index.
+	// Only one kind of target is set: a time, an offset, or an entry index.
 	first := ranges[0].BaseBackups[0]
 	return !t.Time.IsZero() && t.Time.Before(first.Time) ||
 		t.BeforeGlobalOffset > 0 && t.BeforeGlobalOffset <= first.End.Offset ||
@@ -170,7 +174,6 @@ func (t restoreTarget) precedes(ranges []repository.Range) bool {
 
 // checkPoint returns an error if the restored log does not end where the target t requires.
 func (b *bucketService) checkPoint(r restored, t restoreTarget) error {
-	early := false
 	switch end := r.End; {
 	// The simulator learns the committed entries by reading them from the nodes, and falls behind if their copies are
 	// corrupt. It cannot judge a restore that ends at an entry that it has not read yet.
@@ -186,20 +189,21 @@ func (b *bucketService) checkPoint(r restored, t restoreTarget) error {
 			return fmt.Errorf("it ends at offset %d", end.Offset)
 		}
 		// A restore keeps whole entries. It has stopped too early if the next entry also ends by the target offset.
-		nextEntryFits := end.Offset < r.plan.End.Offset && b.positions[b.records[end.Offset].index].Offset <= t.BeforeGlobalOffset
-		early = nextEntryFits && b.stats.Recovered == 0
+		if end.Offset < r.plan.End.Offset && b.stats.Rebootstraps == 0 {
+			nextEntryEnd := b.committedPositions[b.records[end.Offset].index]
+			if nextEntryEnd.Offset <= t.BeforeGlobalOffset {
+				return fmt.Errorf("it ends early, at offset %d", end.Offset)
+			}
+		}
 	// A restore to a time must contain no record that was sent later. Check that only if the restore went by the
 	// leader's clock readings in the log. Otherwise it went by record timestamps, which in the simulator are from 1970.
 	case !r.ClockTime.IsZero():
 		b.stats.TimeRestores++
 		for _, record := range b.records[:end.Offset] {
-			if sent := b.sent[record.name]; wallTime(sent - b.clockTolerance()).After(t.Time) {
+			if sent := b.sentAt[record.name]; wallTime(sent - b.clockTolerance()).After(t.Time) {
 				return fmt.Errorf("it has %v, which was sent at %v", record, sent)
 			}
 		}
-	}
-	if early {
-		return fmt.Errorf("it ends early, at offset %d", r.End.Offset)
 	}
 	return nil
 }
@@ -211,7 +215,7 @@ func (b *bucketService) compare(disk *vfs.Mem, r restored) error {
 		// The model does not have that entry yet.
 		return nil
 	}
-	if p, known := b.positions[r.End.Index]; known && p != r.End {
+	if p, known := b.committedPositions[r.End.Index]; known && p != r.End {
 		return fmt.Errorf("it ends at %+v instead of %+v", r.End, p)
 	}
 	log, err := storage.Open(dir, storage.Options{
@@ -232,38 +236,44 @@ func (b *bucketService) compare(disk *vfs.Mem, r restored) error {
 	if err != nil {
 		return err
 	}
-	want := b.versionAt(r.End.Index)
+	want := b.topicsAt(r.End.Index)
 	same := func(a, b catalog.Topic) bool { return a.Name == b.Name && slices.Equal(a.Partitions, b.Partitions) }
 	if got := listTopics(c.Catalog()); !slices.EqualFunc(got, want.topics, same) {
 		return fmt.Errorf("it has the topics %v after entry %d, not %v", got, r.End.Index, want.topics)
 	}
 	b.stats.Restores++
-	if want.forgotten > b.versionAt(r.plan.BaseBackup.End.Index).forgotten {
+	if want.forgotten > b.topicsAt(r.plan.BaseBackup.End.Index).forgotten {
 		b.stats.PurgedRestores++
 	}
 	reader := readpath.Reader{Log: log, Catalog: c.Catalog(), Cache: b.newCache(r.objects)}
 	if len(liveObjects(c.Catalog())) > 0 {
 		b.stats.TieredRestores++
 	}
+	return b.comparePartitions(reader, r, want)
+}
+
+// comparePartitions returns an error unless each partition of the restored log r has the offsets and records that the
+// simulator's model had at the log's last entry. want is the model's topic metadata at that entry.
+func (b *bucketService) comparePartitions(reader readpath.Reader, r restored, want topicsSnapshot) error {
 	for _, p := range b.partitions {
-		e, exists := want.retention[p]
+		retention, exists := want.retention[p]
 		if !exists {
 			continue
 		}
 		count := sort.Search(len(p.records), func(i int) bool { return p.records[i].index > r.End.Index })
 		end := endOf(p.records[:count])
-		if u, err := c.Catalog().Usage(p.number); err != nil || u.Start != e.start || u.End != end {
+		if u, err := reader.Catalog.Usage(p.number); err != nil || u.Start != retention.start || u.End != end {
 			return fmt.Errorf("partition %d has %+v instead of the offsets from %d to %d: %v",
-				p.number, u, e.start, end, err)
+				p.number, u, retention.start, end, err)
 		}
-		found, err := readVisible(reader, p, e.start, end)
+		found, err := readVisible(reader, p, retention.start, end)
 		if errors.Is(err, repository.ErrMissing) && r.End.Index < b.windowStart {
 			// The restore used an expired backup that a delayed upload has brought back, so its tiered objects may be
 			// gone.
 			continue
 		}
 		if err == nil {
-			err = b.compareRecords(r, p.between(e.start, end), found)
+			err = b.compareRecords(r, p.between(retention.start, end), found)
 		}
 		if err != nil {
 			return fmt.Errorf("after entry %d: %w", r.End.Index, err)
@@ -301,7 +311,8 @@ func (b *bucketService) compareRecords(r restored, records []*record, namesByOff
 	latest := map[string]*record{}
 	// Go backwards, so that the newest record of each key is seen first.
 	for _, want := range slices.Backward(records) {
-		p, later := want.partition, latest[want.key]
+		p := want.partition
+		later := latest[want.key]
 		got, has := namesByOffset[want.offset]
 		// A reader must not see control records, unused offsets (holes), or aborted or open transactions.
 		if want.control || want.hole || want.aborted() || want.openAt(r.End.Index) {
@@ -313,14 +324,15 @@ func (b *bucketService) compareRecords(r restored, records []*record, namesByOff
 		latest[want.key] = cmp.Or(later, want)
 		overwritten := later != nil
 		compacted := p.compacted && want.key != "" && (overwritten || want.tombstone && b.mayHaveAgedOut(want))
+		tombstoneMissing := overwritten && later.tombstone && namesByOffset[later.offset] == ""
 		switch {
 		case has && got != want.name:
 			return fmt.Errorf("a reader gets %.20q instead of %v", got, want)
-		case warned || want.offset < p.expired:
+		case warned || want.offset < p.formerLogStart:
 			// The record may be missing: the restore has warned, or the log start offset had already passed it.
 		case !has && !compacted:
-			return fmt.Errorf("a reader lacks %v", want)
-		case has && !want.tombstone && later != nil && later.tombstone && namesByOffset[later.offset] == "":
+			return fmt.Errorf("a reader is missing %v", want)
+		case has && !want.tombstone && tombstoneMissing:
 			// A deleted key has reappeared.
 			return fmt.Errorf("a reader gets %v, but not its tombstone", want)
 		}
@@ -335,8 +347,9 @@ func (b *bucketService) checkDamagedCopy() {
 	if minEndIndex == 0 {
 		return
 	}
-	objects, disk := maps.Clone(b.objects), vfs.NewMem()
-	key := b.damage(objects, true)
+	objects := maps.Clone(b.objects)
+	disk := vfs.NewMem()
+	key := b.damage(objects, anyDamage)
 	if _, exists := objects[key]; !exists || len(b.listContents(objects).Problems()) > 0 {
 		// The object is gone, or the listing warns about it. The restore then need only reach the index that the other
 		// objects declare as uploaded.
@@ -386,7 +399,8 @@ func (w *world) restoreCluster() *node {
 	if b == nil || rng.IntN(4) == 0 {
 		return nil
 	}
-	c, until := b.checkContents(), b.someTarget().Point
+	c := b.checkContents()
+	until := b.someTarget().Point
 	if end, _ := restorableEnd(c); end == 0 || end > w.lastCommitted {
 		return nil
 	}
@@ -396,14 +410,28 @@ func (w *world) restoreCluster() *node {
 		// Restore everything instead.
 		until = rebuild.Point{}
 	}
+	disk, r := w.restoreDespitePowerFailures(until, rng)
+	w.stats.BucketRecoveries++
+	// Give the disk to the node that the restored log belongs to, or else to node 1.
+	n := w.nodes[cmp.Or(r.Peer.Node(), 1)-1]
+	n.disk, n.fault = disk, diskFault{}
+	n.uncommittedTail = nil
+	// Later checks are more lenient with a lagging node, where compaction may have removed a record in favour of one
+	// that the node never received. That cannot happen in a backup, so treat the node as fully caught up.
+	n.lastDurable = w.lastCommitted
+	return n
+}
+
+// restoreDespitePowerFailures restores the backup up to the given point onto a new disk, which it returns. It repeats
+// the restore until it completes, and schedules a power failure in half of the attempts.
+func (w *world) restoreDespitePowerFailures(until rebuild.Point, rng *stream) (*vfs.Mem, restored) {
 	machine := &node{world: w, disk: vfs.NewMem()}
 	var r restored
-	// Repeat the restore until it completes. Half of the attempts schedule a power failure.
 	for done := false; !done; {
 		machine.fault = diskFault{opsUntilFailure: pick(rng, 0, 1+rng.IntN(300))}
-		machine.disk.Inject(machine.inject)
+		machine.disk.Inject(machine.injectDiskFault)
 		var err error
-		r, err = b.restore(b.objects, machine.disk, until)
+		r, err = w.bucket.restore(w.bucket.objects, machine.disk, until)
 		machine.disk.Inject(nil)
 		done = !machine.fault.powerOff
 		if !done {
@@ -417,12 +445,5 @@ func (w *world) restoreCluster() *node {
 			w.failRun("restore after a disaster: %v", err)
 		}
 	}
-	w.stats.BucketRecoveries++
-	// Give the disk to the node that the restored log belongs to, or else to node 1.
-	n := w.nodes[cmp.Or(r.Peer.Node(), 1)-1]
-	n.disk, n.fault, n.oldTail = machine.disk, diskFault{}, nil
-	// Later checks are more lenient with a lagging node, where compaction may have removed a record in favour of one
-	// that the node never received. That cannot happen in a backup, so treat the node as fully caught up.
-	n.lastDurable = w.lastCommitted
-	return n
+	return machine.disk, r
 }

@@ -6,7 +6,6 @@ import (
 
 	"github.com/zue-log/zue/net/api"
 	"github.com/zue-log/zue/server/internal/broker"
-	"github.com/zue-log/zue/server/internal/share"
 )
 
 // This file extends the model of share groups with retry delays, receipts (the durable locks of HTTP workers) and
@@ -27,13 +26,13 @@ type reservation struct {
 	term   uint64        // of the leader that has made it
 }
 
-// reserve notes that the share group record j must not be delivered before the time until. Either the worker named
-// holder has a durable lock on j or, if holder is "", j waits for a retry. A time of 0 frees the record. The note is
-// attached to the coordinator's decision, and the simulator enforces it once that decision is committed.
-func (n *node) reserve(decision *shareDecision, j job, holder string, until time.Duration) {
+// reserve adds r, a durable lock or a retry delay of a share group's record, to the coordinator's decision. Once that
+// decision is committed, the simulator fails the run if the record is delivered before r.until.
+func (n *node) reserve(decision *shareDecision, r reservation) {
 	n.lastReservation++
-	decision.reservations = append(decision.reservations,
-		reservation{j, holder, until, n.lastReservation, n.machineTerm})
+	r.number = n.lastReservation
+	r.term = n.machineTerm
+	decision.reservations = append(decision.reservations, r)
 }
 
 // reservationUpTo returns the newest committed lock or retry delay of the share group record j, ignoring those with a
@@ -62,25 +61,25 @@ func (w *world) hasReceipt(j job, holder string, leaderTerm uint64) bool {
 }
 
 // leastDelay returns the minimum time before the records that the request releases may be delivered again.
-func (f *shareRequest) leastDelay() time.Duration {
-	if f.delay != nil {
-		return *f.delay
+func (req *shareRequest) leastDelay() time.Duration {
+	if req.delay != nil {
+		return *req.delay
 	}
-	return shareSettings[f.group].Backoff.First
+	return shareSettings[req.group].Backoff.First
 }
 
 // checkUnreserved checks that the share group record j was neither durably locked nor waiting for a retry when the
 // request acquired it. It runs at delivery, when all earlier locks and delays have been committed.
-func (n *node) checkUnreserved(f *shareRequest, j job) {
-	// r is the newest lock or retry delay of j from before the request f acquired j.
-	r := n.reservationUpTo(j, f.lastReservation)
-	if f.lockedAt >= r.until || !n.modelIsCurrent() {
+func (n *node) checkUnreserved(req *shareRequest, j job) {
+	// r is the newest lock or retry delay of j from before the request acquired j.
+	r := n.reservationUpTo(j, req.lastReservation)
+	if req.lockedAt >= r.until || !n.modelIsCurrent() {
 		return
 	}
 	if r.holder != "" {
 		n.failRun("node %d delivers %v, for which %s has a receipt", n.id, j, r.holder)
 	}
-	n.failRun("node %d delivers %v %v before the end of its delay", n.id, j, r.until-f.lockedAt)
+	n.failRun("node %d delivers %v %v before the end of its delay", n.id, j, r.until-req.lockedAt)
 }
 
 // redrivenJob is a failed share group record that was made available again, with its delivery attempts until then.
@@ -96,7 +95,8 @@ func (n *node) redrive() {
 		return
 	}
 	n.later(time.Second, n.redrive)
-	rng, sources := n.random("redrives"), n.sharePartitions()
+	rng := n.random("redrives")
+	sources := n.sharePartitions()
 	if len(sources) == 0 || n.leadingTerm() == 0 {
 		return
 	}
@@ -107,19 +107,18 @@ func (n *node) redrive() {
 	})
 }
 
-// addRetries updates the model after a share group coordinator's decision v is committed. It adds the locks and retry
-// delays (reservations), and checks that each record that v makes available again (redrives) had failed.
-func (w *world) addRetries(v *shareDecision) {
-	for _, r := range v.reservations {
+// addRetries updates the model after a share group coordinator's decision is committed. It adds the locks and retry
+// delays, and checks that only failed records are redriven, that is, made available for delivery again.
+func (w *world) addRetries(decision *shareDecision) {
+	for _, r := range decision.reservations {
 		s := w.jobs[r.job]
 		s.reservations = append(s.reservations, r)
 		w.jobs[r.job] = s
 	}
-	for _, r := range v.redriven {
+	for _, r := range decision.redriven {
 		s := w.jobs[r.job]
-		// A record has failed if a worker rejected it, or if it reached the delivery limit. In a group with a
-		// dead-letter topic, it counts as failed only once its dead letter is written.
-		failed := s.outcome == share.Reject || s.outcome == 0 && w.exhausted(r.job)
+		failed := w.hasFailed(r.job)
+		// In a group with a dead-letter topic, a record counts as failed only once its dead letter is written.
 		if shareSettings[r.group].DeadLetters.Topic != "" {
 			failed = s.output == deadLetter
 		}
@@ -127,7 +126,11 @@ func (w *world) addRetries(v *shareDecision) {
 			w.failRun("%v is redriven without a new failure: %+v", r.job, s)
 		}
 		// The record starts afresh, with no outcome and a new delivery count.
-		w.jobs[r.job] = jobState{reservations: s.reservations, redrivenAt: w.eventCount, earlierAttempts: r.attempts}
+		w.jobs[r.job] = jobState{
+			reservations:    s.reservations,
+			redrivenAtEvent: w.eventCount,
+			earlierAttempts: r.attempts,
+		}
 		w.stats.Redrives++
 	}
 }

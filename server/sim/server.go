@@ -34,16 +34,16 @@ type server struct {
 	respondingIndex uint64 // index of the entry whose callers are getting their responses
 	// role caches the node's Raft role and term. It is updated after each output of the replication core.
 	role core.BasicStatus
-	// These are the errors with which the leader currently refuses appends to internal topics (refusal) and to users'
-	// topics (refusalOfRecords). They are updated at each tick.
-	refusal, refusalOfRecords error
+	// The errors, if any, with which the leader currently refuses appends. They are updated at each tick.
+	refusal          error // for internal topics
+	refusalOfRecords error // for users' topics
 
 	// The remaining fields are set only in runs with groups or transactions.
 	broker      *broker.Broker
 	coordinator *coordinator.Coordinator
 	machine     *txn.Machine // the coordinator's newest state machine, which may be loading or discarded
 	machineTerm uint64
-	elected     time.Duration   // when the first machine of that term was made
+	electedAt   time.Duration   // when the first machine of that term was made
 	locks       map[job][]*lock // the share group locks of that term; they may have expired
 }
 
@@ -199,11 +199,10 @@ func (n *node) scheduleRound() {
 	}
 	n.later(delay, func() {
 		n.roundScheduled = false
-		// For the statistics, count the entries that at least two real appends share. OpenEntryCalls is the number of
-		// appends in the next entry. One of them may be fake: the simulator injects a batch from an unknown producer
-		// (addInvalidBatch), to test that refusing it does not harm the others. Hence more than 2.
-		if n.appends.OpenEntryCalls() > 2 {
-			n.stats.Shared++
+		// For the statistics, count the entries that at least two real appends share.
+		const injectedAppends = 1 // the simulator may have added an invalid batch
+		if n.appends.OpenEntryCalls()-injectedAppends >= 2 {
+			n.stats.SharedEntries++
 		}
 		n.propose()
 		if n.appends.OpenEntryCalls() > 0 {

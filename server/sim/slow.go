@@ -6,7 +6,7 @@ import "time"
 // spite of it.
 type slowness struct {
 	syncTime  time.Duration // of each sync in a write of the core or in a repair
-	roundTrip time.Duration // between two nodes, in addition to plan.delay in each direction
+	roundTrip time.Duration // between two nodes, in addition to plan.networkDelay in each direction
 }
 
 const (
@@ -62,7 +62,7 @@ func (w *world) checkFailover() {
 		return
 	}
 	// Skip clusters that cannot continue without this node: the leader is fixed, or too few voters would remain.
-	needsLeader := w.plan.static || len(status.Voters) < 3 || w.plan.quorum >= len(status.Voters)
+	needsLeader := w.plan.fixedLeader || len(status.Voters) < 3 || w.plan.quorum >= len(status.Voters)
 	if needsLeader || !w.converged() {
 		return
 	}
@@ -82,4 +82,6 @@ func (w *world) checkFailover() {
 }
 
 // commitsAfter reports whether the leader of a later term has committed an entry.
-func (w *world) commitsAfter(term uint64) bool { return w.positions[w.lastCommitted].Term > term }
+func (w *world) commitsAfter(term uint64) bool {
+	return w.committedPositions[w.lastCommitted].Term > term
+}

@@ -16,6 +16,9 @@ type stalls struct {
 	waitingSteps []func()
 }
 
+// hasStalledRepair reports whether the simulator is holding back a step of the node's log repair or state transfer.
+func (n *node) hasStalledRepair() bool { return len(n.stalled.waitingSteps) > 0 }
+
 // stallRepairsAfter lets the node run the given number of further steps of log repair or state transfer. Later steps
 // are held back until resumeRepairs is called.
 func (n *node) stallRepairsAfter(steps int) {
@@ -55,8 +58,8 @@ func (n *node) resumeRepairs() {
 // stallReads simulates slow disk reads on n. For the duration d, n sends the given peer no further entries that it must
 // first read from its log.
 func (n *node) stallReads(peer *node, d time.Duration) {
-	if f := n.feeds[peer.id]; f != nil {
+	if f := n.sendQueues[peer.id]; f != nil {
 		n.tracef("%d: its reads for %d stall for %v", n.id, peer.id, d)
-		f.until = max(f.until, n.now+d)
+		f.busyUntil = max(f.busyUntil, n.now+d)
 	}
 }

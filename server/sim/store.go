@@ -77,10 +77,10 @@ func (r remote) request(what string, apply func()) error {
 	t := r.runningTask()
 	r.stats.BucketRequests++
 	rng := r.random("bucket errors")
-	fails := r.down() || rng.faultOneIn(r.errors)
+	fails := r.down() || rng.faultOneIn(r.errorOneIn)
 	delay, responseDelay := r.latency(), r.latency()
 	r.tracef("task %d: %s, fails: %t", t.id, what, fails)
-	if deaths := r.random("uploader deaths"); t.node != nil && deaths.faultOneIn(r.deaths) {
+	if deaths := r.random("uploader deaths"); t.node != nil && deaths.faultOneIn(r.killOneIn) {
 		r.after(deaths.between(0, delay+responseDelay), t.killNode)
 	}
 	responseDelay += delay
@@ -110,7 +110,7 @@ const maxLatency = 4 * time.Second
 // latency returns a random one-way delay between a node and the object store.
 func (r remote) latency() time.Duration {
 	rng := r.random("bucket latency")
-	if rng.faultOneIn(r.slow) {
+	if rng.faultOneIn(r.slowOneIn) {
 		return rng.between(0, maxLatency)
 	}
 	return rng.between(0, 10*time.Millisecond)
@@ -157,7 +157,7 @@ func (r remote) Get(ctx context.Context, key string, offset, length int64) (io.R
 	if err != nil {
 		return nil, err
 	}
-	if rng := r.random("bucket errors"); missing == nil && rng.faultOneIn(r.errors) {
+	if rng := r.random("bucket errors"); missing == nil && rng.faultOneIn(r.errorOneIn) {
 		partial := io.LimitReader(body, rng.Int64N(200))
 		body = io.NopCloser(io.MultiReader(partial, iotest.ErrReader(io.ErrUnexpectedEOF)))
 	}
@@ -178,7 +178,7 @@ func (r remote) List(ctx context.Context, dir, afterKey string) ([]bucket.Object
 		for i, o := range objects {
 			objects[i].Modified = wallTime(r.prefix.modified[o.Key])
 		}
-		term = r.positions[r.lastCommitted].Term
+		term = r.committedPositions[r.lastCommitted].Term
 	})
 	if err != nil {
 		return nil, err
@@ -197,18 +197,19 @@ func (r remote) Delete(ctx context.Context, keys []string) error {
 		r.checkDeletion(key)
 	}
 	dir, _, _ := strings.Cut(keys[0], "/")
-	// The task's node led in t.term, and listed the bucket in t.listedTerm. A listing from a later term may show the
-	// next leader's uploads, so the deposed leader must not use it to delete backup objects.
-	if t := r.runningTask(); t.listedTerm > t.term && slices.Contains([]string{"base", "segments", "log"}, dir) {
-		r.failRun("the leader of term %d deletes %s after a listing in term %d", t.term, keys[0], t.listedTerm)
+	// A listing from a later term may show the next leader's uploads, so a deposed leader must not use it to delete
+	// backup objects.
+	isBackup := slices.Contains([]string{"base", "segments", "log"}, dir)
+	if t := r.runningTask(); isBackup && t.listedTerm > t.leaderTerm {
+		r.failRun("the leader of term %d deletes %s after a listing in term %d", t.leaderTerm, keys[0], t.listedTerm)
 	}
-	if rng := r.random("bucket errors"); rng.faultOneIn(r.errors) { // only some of the objects are deleted
+	if rng := r.random("bucket errors"); rng.faultOneIn(r.errorOneIn) { // only some of the objects are deleted
 		_ = r.Delete(ctx, keys[rng.IntN(len(keys)):])
 		return errBucket
 	}
 	return r.request("delete "+strings.Join(keys, " "), func() {
 		r.tracef("bucket: deletes %v", keys)
-		r.stats.Pruned += len(keys)
+		r.stats.DeletedObjects += len(keys)
 		_ = r.prefix.objects.Delete(ctx, keys)
 		r.prefix.changedAt = r.now
 	})

@@ -14,9 +14,9 @@ import (
 // so runs stay deterministic. A task must call the replication core through [node.inCore], because a direct call could
 // crash the simulated node, and so stop the task while it is running.
 type task struct {
-	owner *world
-	id    int
-	node  *node // whose process it belongs to, or nil
+	sim  *world
+	id   int
+	node *node // whose process it belongs to, or nil
 	// next, stop and yield come from iter.Pull. They resume, end and suspend the coroutine.
 	next  func() (struct{}, bool)
 	stop  func()
@@ -47,7 +47,7 @@ type taskEnded struct{}
 // The task ends with the process of node n, if n is not nil.
 func (w *world) startTask(n *node, delay time.Duration, run func()) *task {
 	w.tasks.started++
-	t := &task{owner: w, id: w.tasks.started, node: n}
+	t := &task{sim: w, id: w.tasks.started, node: n}
 	t.next, t.stop = iter.Pull(func(yield func(struct{}) bool) {
 		defer func() {
 			// A stopped task unwinds with a taskEnded panic. Failed checks and real panics are passed on.
@@ -70,7 +70,7 @@ func (w *world) startTask(n *node, delay time.Duration, run func()) *task {
 // wakeAfter schedules the task to resume after the delay d. If its node is paused by then, the task waits for the node.
 func (t *task) wakeAfter(d time.Duration) {
 	if t.node == nil {
-		t.owner.after(d, t.step)
+		t.sim.after(d, t.step)
 		return
 	}
 	t.node.later(d, t.step)
@@ -78,7 +78,7 @@ func (t *task) wakeAfter(d time.Duration) {
 
 // step runs the task until it is suspended or has ended.
 func (t *task) step() {
-	tasks := &t.owner.tasks
+	tasks := &t.sim.tasks
 	tasks.running = t
 	_, suspended := t.next()
 	tasks.running = nil
@@ -86,7 +86,7 @@ func (t *task) step() {
 		tasks.all = slices.DeleteFunc(tasks.all, func(o *task) bool { return o == t })
 	}
 	// The task may have produced results for which other tasks are waiting.
-	t.owner.wakeReady()
+	t.sim.wakeReady()
 }
 
 // suspend hands control back to the simulator, and returns when the task is resumed. If the task is stopped instead,
@@ -112,10 +112,10 @@ func (t *task) schedulingDelay() time.Duration {
 		return rng.between(0, 10*time.Millisecond)
 	}
 	d := rng.between(0, 4*time.Second)
-	// Move the leadership to any other node (0), and back halfway through the stall. Background tasks are excluded,
-	// because they stall too often.
+	// Move the leadership away, and back halfway through the stall. Background tasks stall too often for that.
 	if _, background := t.purpose.(backgroundWork); n.plan.transfers > 0 && !background {
-		n.after(0, func() { n.transferTo(0) })
+		const anyOtherVoter = 0
+		n.after(0, func() { n.transferTo(anyOtherVoter) })
 		n.after(d/2, func() { n.transferTo(n.id) })
 	}
 	return d

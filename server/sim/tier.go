@@ -35,8 +35,11 @@ func isTiered(key string) bool { return strings.HasPrefix(key, "tier/") }
 // reads.
 func (b *bucketService) startTiering() {
 	rng := b.random("plan of tiering")
-	// The sizes, in bytes, of an object, a block and the cache.
-	b.tierPlan = tierPlan{pick(rng, 500, 4000, 20_000), pick(rng, 1, 1000, 8000), pick(rng, 1, 10_000, 100_000)}
+	b.tierPlan = tierPlan{
+		objectBytes: pick(rng, 500, 4000, 20_000),
+		blockBytes:  pick(rng, 1, 1000, 8000),
+		cacheBytes:  pick(rng, 1, 10_000, 100_000),
+	}
 	b.every("tiering", 1500*time.Millisecond, b.alterTiering)
 	b.everyRandomNode("lookups", 200*time.Millisecond, func(n *node, _ *stream) {
 		n.checkObjects()
@@ -89,7 +92,7 @@ func (n *node) tierOptions() upload.TierOptions {
 	b := n.bucket
 	return upload.TierOptions{
 		ExpiredLocally: n.cleaner.ExpiredLocally, // finds the records that have outlived their local retention
-		MinWait:        minBound,                 // the shortest wait before an object is uploaded although it is not full
+		MinWait:        minCleaningDelay,         // before an object that is not full is uploaded
 		ObjectBytes:    b.objectBytes,
 		BlockBytes:     b.blockBytes,
 	}
@@ -117,7 +120,7 @@ func (n *node) startTierer() {
 // newCache returns a cache of tiered objects. It reads from the primary bucket, and falls back to the buckets that the
 // cluster used before it was restored. It has no goroutines, so it need not be closed.
 func (b *bucketService) newCache(primary bucket.Bucket) *readpath.Cache {
-	from := repository.WithFallbacks(append([]bucket.Bucket{primary}, b.former...)...)
+	from := repository.WithFallbacks(append([]bucket.Bucket{primary}, b.formerBuckets...)...)
 	return readpath.NewCache(readpath.CacheOptions{
 		Bucket: from,
 		Bytes:  b.cacheBytes,
@@ -146,8 +149,8 @@ func (v nodeView) Get(ctx context.Context, key string, offset, length int64) (io
 func (n *node) isTolerable(err error) bool {
 	topics := n.core.Catalog()
 	deleted := errors.Is(err, repository.ErrMissing) && topics.AppliedIndex() < n.lastCommitted
-	if errors.Is(err, errBucket) || deleted ||
-		errors.Is(err, catalog.ErrStillLoading) && n.hasTiering() && !topics.CoversLog() {
+	loading := errors.Is(err, catalog.ErrStillLoading) && n.hasTiering() && !topics.CoversLog()
+	if errors.Is(err, errBucket) || deleted || loading {
 		n.stats.RefusedReads++
 		return true
 	}
@@ -162,46 +165,47 @@ func liveObjects(c *catalog.Reader) catalog.Objects {
 }
 
 // localLogStart returns the local log start offset of p, where its tiered objects end, or 0 if it has none.
-func (w *world) localLogStart(p *partition) uint64 {
+func (w *world) localLogStart(p *partition) uint64 { return w.tieredObjectsOf(p).End() }
+
+// tieredObjectsOf returns the tiered objects that have readable records of p, according to the simulator's model.
+func (w *world) tieredObjectsOf(p *partition) catalog.Objects {
 	objects, _ := w.catalog.Reader().Objects().Live(p.number) // never fails for the model
-	return objects.End()
+	return objects
 }
 
 // recordedObject is the model of a tiered object (a remote log segment) that a committed entry has registered.
 type recordedObject struct {
-	id           repository.TieredID
-	key          string
-	first        *record
-	end          uint64
-	index        uint64 // index of the entry that registered the object
-	expiredIndex uint64 // index of the entry that expired or deleted its last record, or 0
+	id              repository.TieredID
+	key             string
+	first           *record
+	end             uint64
+	registeredIndex uint64 // index of the entry that registered the object
+	expiredIndex    uint64 // index of the entry that expired or deleted its last record, or 0
 }
 
-// addObjects updates the model's tiered objects after the committed metadata entry e: it marks those that have expired,
-// and adds and checks those that e registers.
-func (w *world) addObjects(e *storage.Entry) {
+// updateTieredObjects updates the model's tiered objects after the committed metadata entry e: it marks those that have
+// expired, and adds and checks those that e registers.
+func (w *world) updateTieredObjects(e *storage.Entry) {
 	for i, o := range w.recordedObjects {
 		_, start, exists := w.catalog.Reader().Policy(o.first.partition.number)
 		if o.expiredIndex == 0 && (!exists || start >= o.end) {
 			w.recordedObjects[i].expiredIndex = e.Index
 		}
 	}
-	// Recorded is the index of the last entry that registered a tiered object.
 	if w.catalog.Reader().Watermarks().LastUploadIndex != e.Index {
-		return
+		return // e registers no object
 	}
-	for _, p := range w.live {
-		objects, _ := w.catalog.Reader().Objects().Live(p.number) // never fails for the model
-		for _, o := range objects.From(p.tiered) {
-			w.stats.Objects++
-			p.tiered = o.End
+	for _, p := range w.livePartitions {
+		for _, o := range w.tieredObjectsOf(p).From(p.tieredEnd) {
+			w.stats.TieredObjects++
+			p.tieredEnd = o.End
 			first := p.between(o.First, o.End)[0]
 			w.recordedObjects = append(w.recordedObjects, recordedObject{
-				id:    o.TieredID,
-				key:   o.Key(),
-				first: first,
-				end:   o.End,
-				index: e.Index,
+				id:              o.TieredID,
+				key:             o.Key(),
+				first:           first,
+				end:             o.End,
+				registeredIndex: e.Index,
 			})
 			// A majority of the voters must have seen the bucket since the object's upload.
 			w.bucket.checkWitnesses(&o)
@@ -210,13 +214,13 @@ func (w *world) addObjects(e *storage.Entry) {
 			}
 		}
 	}
-	// Check that no object with readable records was deleted. MaxUint64 leaves out those that only a restore needs.
-	w.bucket.checkTieredKept(math.MaxUint64)
+	w.bucket.checkLiveObjectsKept()
 }
 
 // catalogOfNewLog loads the topic metadata from the checkpoint with which a restored or recovered log begins.
 func (w *world) catalogOfNewLog(log *storage.Log) *catalog.Reader {
-	c, first := catalog.New(0, catalog.DefaultPolicy), log.CleanedEnd()
+	c := catalog.New(0, catalog.DefaultPolicy)
+	first := log.CleanedEnd()
 	c.Reset(first)
 	for c.NextIndex() <= log.LastPosition().Index {
 		e, lease, err := log.ReadEntry(c.NextIndex())
@@ -238,31 +242,37 @@ func knowsObject(c *catalog.Reader, id repository.TieredID) bool {
 	return err == nil && len(unknown) == 0
 }
 
-// dropLostObjects updates the simulator's model after a new cluster was built from an old log. Each tiered object is
-// registered by a log entry. The new cluster's metadata, newCatalog, may lack objects that were registered after
-// committedIndex. The model forgets the first missing object and all later ones. If an object up to committedIndex is
-// missing, the run fails.
+// dropLostObjects makes the simulator's model forget the tiered objects that were lost when a new cluster was built
+// from an old log: the first object that is missing from newCatalog, and all later ones. It fails the run if the log
+// entry that registered a lost object is at or before committedIndex.
 func (w *world) dropLostObjects(newCatalog *catalog.Reader, committedIndex uint64) {
 	kept := liveObjects(newCatalog)
 	first := slices.IndexFunc(w.recordedObjects, func(r recordedObject) bool {
 		if r.expiredIndex != 0 {
 			// The object's records have expired, so the model is waiting for an entry that records its deletion. If the
 			// new cluster does not know the object, that entry will never come, so the object counts as missing.
-			return r.index > committedIndex && knowsObject(w.catalog.Reader(), r.id) && !knowsObject(newCatalog, r.id)
+			uncommitted := r.registeredIndex > committedIndex
+			return uncommitted && knowsObject(w.catalog.Reader(), r.id) && !knowsObject(newCatalog, r.id)
 		}
 		return !slices.ContainsFunc(kept, func(o catalog.Object) bool { return o.Key() == r.key })
 	})
 	if first < 0 {
 		return
 	}
-	if r := w.recordedObjects[first]; r.index <= committedIndex {
-		w.failRun("the new log lacks the object %s of entry %d", r.key, r.index)
+	if r := w.recordedObjects[first]; r.registeredIndex <= committedIndex {
+		w.failRun("the new log is missing the object %s of entry %d", r.key, r.registeredIndex)
 	}
-	w.catalog.ForgetObjectsAfter(w.recordedObjects[first].index - 1)
+	w.catalog.ForgetObjectsAfter(w.recordedObjects[first].registeredIndex - 1)
 	w.recordedObjects = w.recordedObjects[:first]
-	for _, p := range w.live {
-		p.tiered = w.localLogStart(p)
+	for _, p := range w.livePartitions {
+		p.tieredEnd = w.localLogStart(p)
 	}
+}
+
+// checkLiveObjectsKept checks that no tiered object with readable records was deleted.
+func (b *bucketService) checkLiveObjectsKept() {
+	const ignoreRestores = math.MaxUint64
+	b.checkTieredKept(ignoreRestores)
 }
 
 // checkTieredKept checks that no tiered object was deleted too early. An object must exist while its records are
@@ -273,9 +283,10 @@ func (b *bucketService) checkTieredKept(restoreIndex uint64) {
 		switch {
 		case b.objects[o.key] != nil || b.inherited[o.key] != nil:
 		case o.expiredIndex == 0:
-			b.failRun("the bucket lacks the live object %s", o.key)
+			b.failRun("the bucket is missing the live object %s", o.key)
 		case o.expiredIndex > restoreIndex:
-			b.failRun("the bucket lacks the object %s, which a restore before entry %d needs", o.key, o.expiredIndex)
+			b.failRun("the bucket is missing the object %s, which a restore before entry %d needs",
+				o.key, o.expiredIndex)
 		}
 	}
 }
@@ -308,16 +319,15 @@ func (p *partition) keepsBytes(startOffset uint64, bytes int64) bool {
 
 // tierAtRest reports whether tiered storage has settled: the leader has nothing left to upload, the bucket has exactly
 // the objects that are in use, and retention.bytes has none left to remove.
-func (b *bucketService) tierAtRest(c *repository.Contents, s upload.TierStatus) bool {
-	// c is a listing of the bucket, s is the leader's status, and live has the objects that topics still use.
+func (b *bucketService) tierAtRest(listing *repository.Contents, status upload.TierStatus) bool {
 	live := liveObjects(b.catalog.Reader())
-	busy := s.Lag > 0 || s.Err != nil || s.ObjectsToCopy+s.Missing > 0
-	if busy || len(c.Tiered()) != len(live) || b.catalog.Reader().Objects().Count() != len(live) {
+	busy := status.Lag > 0 || status.Err != nil || status.ObjectsToCopy+status.Missing > 0
+	if busy || len(listing.Tiered()) != len(live) || b.catalog.Reader().Objects().Count() != len(live) {
 		return false
 	}
-	for _, p := range b.live {
+	for _, p := range b.livePartitions {
 		policy, _, _ := b.catalog.Reader().Policy(p.number)
-		objects, _ := b.catalog.Reader().Objects().Live(p.number) // never fails for the model
+		objects := b.tieredObjectsOf(p)
 		if len(objects) == 0 {
 			continue
 		}
@@ -328,5 +338,5 @@ func (b *bucketService) tierAtRest(c *repository.Contents, s upload.TierStatus) 
 			return false
 		}
 	}
-	return !slices.ContainsFunc(live, func(o catalog.Object) bool { return c.Tiered().Check(&o.Tiered) != nil })
+	return !slices.ContainsFunc(live, func(o catalog.Object) bool { return listing.Tiered().Check(&o.Tiered) != nil })
 }

@@ -30,9 +30,9 @@ type record struct {
 	index     uint64       // of its entry
 	txn       *transaction // nil if it is not transactional
 
-	global, term uint64 // its offset in the whole log, and the Raft term of its entry
-	millis       int64  // its timestamp
-	batchBytes   int    // the length of its batch; 0 unless it is the first record there
+	globalOffset, term uint64 // its offset in the whole log, and the Raft term of its entry
+	timestamp          int64  // its timestamp
+	batchBytes         int    // the length of its batch; 0 unless it is the first record there
 }
 
 // name returns the unique name by which the simulator identifies a record: its first header or, without headers, its
@@ -47,25 +47,32 @@ func name(rec *storage.Record) string {
 // partition is the simulator's model of a partition: its committed records, and the reasons why some may have been
 // removed.
 type partition struct {
-	number          uint32
-	topic           string
-	index           int32             // in its topic
-	records         []*record         // the committed records and holes, without the gaps between imported batches
-	offsets         map[string]uint64 // offset of each record, by name
-	latest          map[string]uint64 // offset of the last record of each key, without open and aborted transactions
-	compacted       bool              // its topic is compacted, or was
-	deleteRetention time.Duration     // shortest delete.retention.ms that its topic has had
-	trimmed         uint64            // clients have asked to remove the records before this offset
-	// expired is the log start offset that the partition had reached before it was restored to an earlier point.
-	expired    uint64
-	tiered     uint64               // the records before this offset have been moved to tiered storage
-	deleted    uint64               // index of the entry that has deleted its topic; 0: none
-	operations []*history.Operation // the clients' calls and their results, for the linearizability check
-	dropping   bool                 // a client has asked to delete its topic, perhaps before the partition was added
+	number      uint32
+	topic       string
+	index       int32                // in its topic
+	records     []*record            // the committed records and holes, without the gaps between imported batches
+	offsets     map[string]uint64    // offset of each record, by name
+	latestByKey map[string]uint64    // offset of the last record of each key, without open and aborted transactions
+	operations  []*history.Operation // the clients' calls and their results, for the linearizability check
 
-	imported, importing bool          // its topic was created by an import; that import is still running
-	finishedAt          time.Duration // of its import; 0: not yet
-	source              []sourceBatch // the batches that are not imported yet
+	removalReasons
+
+	imported         bool          // its topic was created by an import
+	importing        bool          // that import is still running
+	importFinishedAt time.Duration // 0: not yet
+	leftToImport     []sourceBatch
+}
+
+// removalReasons records why committed records of a partition may legitimately be missing from a node's disk.
+type removalReasons struct {
+	compacted       bool          // its topic is compacted, or was
+	deleteRetention time.Duration // shortest delete.retention.ms that its topic has had
+	trimOffset      uint64        // clients have asked to remove the records before this offset
+	// formerLogStart is the log start offset that the partition had reached before it was restored to an earlier point.
+	formerLogStart  uint64
+	tieredEnd       uint64 // the records before this offset have been moved to tiered storage
+	deletionIndex   uint64 // index of the entry that has deleted its topic; 0: none
+	deleteRequested bool   // a client has asked to delete its topic, perhaps before the partition was added
 }
 
 // end returns the offset after the last committed batch.
@@ -111,26 +118,26 @@ func (p *partition) someOffset(i int) uint64 {
 type topics struct {
 	catalog         *catalog.Catalog
 	partitions      []*partition     // all partitions that ever existed, by number
-	live            []*partition     // the partitions that exist now
-	created         int              // number of topics that clients have tried to create
-	dropping        map[string]bool  // topics that a client has asked to delete
-	versions        []topicsVersion  // a snapshot after each metadata entry, to check restores; only with a bucket
+	livePartitions  []*partition     // the partitions that exist now
+	topicsCreated   int              // number of topics that clients have tried to create
+	deleteRequested map[string]bool  // topics that a client has asked to delete
+	snapshots       []topicsSnapshot // a snapshot after each metadata entry, to check restores; only with a bucket
 	recordedObjects []recordedObject // the tiered objects that committed entries have registered
 }
 
 // newTopics returns the simulator's model of a new cluster's topics, with a partition limit that no run reaches.
 func newTopics() topics {
-	return topics{catalog: catalog.New(200_000, catalog.DefaultPolicy), dropping: map[string]bool{}}
+	return topics{catalog: catalog.New(200_000, catalog.DefaultPolicy), deleteRequested: map[string]bool{}}
 }
 
 // modelOf returns the model of the partition with the given cluster-wide number, and creates it if necessary.
 func (t *topics) modelOf(number uint32) *partition {
 	for len(t.partitions) <= int(number) {
 		t.partitions = append(t.partitions, &partition{
-			number:          uint32(len(t.partitions)),
-			offsets:         map[string]uint64{},
-			latest:          map[string]uint64{},
-			deleteRetention: math.MaxInt64,
+			number:         uint32(len(t.partitions)),
+			offsets:        map[string]uint64{},
+			latestByKey:    map[string]uint64{},
+			removalReasons: removalReasons{deleteRetention: math.MaxInt64},
 		})
 	}
 	return t.partitions[number]
@@ -153,34 +160,42 @@ func (w *world) addEntry(e *storage.Entry) error {
 		return err
 	}
 	w.catalog.Commit(e.Index)
-	if e.Kind == storage.KindControl {
-		// A metadata entry can create, change or delete topics. Mark the deleted partitions, and rebuild w.live, the
-		// list of those that exist.
-		for _, p := range w.live {
-			if _, _, exists := w.catalog.Reader().Policy(p.number); !exists {
-				p.deleted = e.Index
-			}
-		}
-		w.live = w.live[:0]
-		for _, t := range listTopics(w.catalog.Reader()) {
-			for i, number := range t.Partitions {
-				p := w.modelOf(number)
-				p.topic, p.index = t.Name, int32(i)
-				w.addImport(p, t, i)
-				p.dropping = w.dropping[t.Name]
-				policy, _, _ := w.catalog.Reader().Policy(number)
-				// Keep the most aggressive compaction settings that the partition has ever had.
-				p.compacted = p.compacted || policy.Compact
-				p.deleteRetention = min(p.deleteRetention, time.Duration(policy.DeleteRetentionMillis)*time.Millisecond)
-				w.live = append(w.live, p)
-			}
-		}
-		// Save the topic metadata for checking restores, and update the model of tiered storage.
-		w.addVersion(e.Index)
-		w.addObjects(e)
-		return nil
+	if e.Kind != storage.KindControl {
+		return w.addRecords(e)
 	}
-	// The entry has records. Add each to its partition, and to the whole log, where its offset is global.
+	w.updatePartitions(e.Index)
+	w.snapshotTopics(e.Index)
+	w.updateTieredObjects(e)
+	return nil
+}
+
+// updatePartitions brings the model's partitions up to date after the metadata entry at index, which may have created,
+// changed or deleted topics.
+func (w *world) updatePartitions(index uint64) {
+	for _, p := range w.livePartitions {
+		if _, _, exists := w.catalog.Reader().Policy(p.number); !exists {
+			p.deletionIndex = index
+		}
+	}
+	w.livePartitions = w.livePartitions[:0]
+	for _, t := range listTopics(w.catalog.Reader()) {
+		for i, number := range t.Partitions {
+			p := w.modelOf(number)
+			p.topic, p.index = t.Name, int32(i)
+			w.updateImportStatus(p, t, i)
+			p.deleteRequested = w.deleteRequested[t.Name]
+			policy, _, _ := w.catalog.Reader().Policy(number)
+			// Keep the most aggressive compaction settings that the partition has ever had.
+			p.compacted = p.compacted || policy.Compact
+			p.deleteRetention = min(p.deleteRetention, time.Duration(policy.DeleteRetentionMillis)*time.Millisecond)
+			w.livePartitions = append(w.livePartitions, p)
+		}
+	}
+}
+
+// addRecords adds each record of the committed entry e to the model of its partition, and to that of the whole log. It
+// returns an error if a record is a duplicate or has the wrong offset.
+func (w *world) addRecords(e *storage.Entry) error {
 	global := e.Offset
 	for row, body := range e.Batches() {
 		p := w.modelOf(row.Partition)
@@ -198,8 +213,12 @@ func (w *world) addEntry(e *storage.Entry) error {
 			if at, ok := p.offsets[r.name]; ok && !r.hole {
 				return fmt.Errorf("%s is at offset %d and at offset %d of partition %d", r.name, at, r.offset, p.number)
 			}
-			r.index, r.term, r.global, r.control = e.Index, e.Term, global, batch.Control(body)
-			p.records, p.offsets[r.name] = append(p.records, r), r.offset
+			r.index = e.Index
+			r.term = e.Term
+			r.globalOffset = global
+			r.control = batch.Control(body)
+			p.records = append(p.records, r)
+			p.offsets[r.name] = r.offset
 			if uint64(len(w.records)) != global {
 				return fmt.Errorf("global offset %d follows %d records", global, len(w.records))
 			}
@@ -226,19 +245,20 @@ func (w *world) addBatch(records []*record, body []byte) error {
 		return err
 	}
 	for _, r := range records {
-		r.partition.latest[r.key] = r.offset
+		r.partition.latestByKey[r.key] = r.offset
 	}
 	if !batch.Control(body) {
 		return nil
 	}
-	// A control batch has the coordinator's own records. w.decisions maps each to the decision, such as a commit, that
-	// caused it. A decision can have several consecutive records, so apply it only at the first.
+	// A control batch has the coordinator's own records. w.txnDecisions maps each to the decision, such as a commit,
+	// that caused it. A decision can have several consecutive records, so apply it only at the first.
 	var decided []catalog.Marker
 	var last *txnDecision
 	for _, r := range records { // the node gathers several changes into one batch
-		if d := w.decisions[r.name]; d != nil && d != last {
-			w.addControl(r, d)
-			decided, last = append(decided, d.markers...), d
+		if d := w.txnDecisions[r.name]; d != nil && d != last {
+			w.addTxnDecision(r, d)
+			decided = append(decided, d.markers...)
+			last = d
 		}
 	}
 	markers, err := catalog.Markers(body)
@@ -260,7 +280,7 @@ func (p *partition) decode(body []byte, offset uint64) (records []*record, err e
 				name:      name(&rec),
 				key:       string(rec.Key),
 				tombstone: rec.Value == nil,
-				millis:    rec.Timestamp,
+				timestamp: rec.Timestamp,
 			})
 		}
 	}
@@ -270,10 +290,10 @@ func (p *partition) decode(body []byte, offset uint64) (records []*record, err e
 // somePartition returns a random partition for a client's request. It favours partition number 0, the default topic's,
 // which always exists. Occasionally it returns a partition of a deleted topic.
 func (c *client) somePartition() *partition {
-	if len(c.live) == 0 || c.rng.IntN(3) == 0 {
+	if len(c.livePartitions) == 0 || c.rng.IntN(3) == 0 {
 		return c.modelOf(0)
 	}
-	from := c.live
+	from := c.livePartitions
 	if c.rng.IntN(50) == 0 {
 		from = c.partitions
 	}
@@ -289,7 +309,7 @@ func (c *client) somePartition() *partition {
 func (c *client) someWritable() *partition {
 	p := c.somePartition()
 	// A partition that vanished in a restore is avoided too, because an imported topic may reuse its number.
-	lost := p.deleted == 0 && !slices.Contains(c.live, p)
+	lost := p.deletionIndex == 0 && !slices.Contains(c.livePartitions, p)
 	if p.importing || lost && c.hasImports() {
 		return c.modelOf(0)
 	}
@@ -327,7 +347,7 @@ func (c *client) trim() {
 	p := c.somePartition()
 	// The 2 extra choices are offsets at or beyond the partition's end.
 	offset := p.someOffset(c.rng.IntN(len(p.records) + 2))
-	p.trimmed = max(p.trimmed, offset)
+	p.trimOffset = max(p.trimOffset, offset)
 	a := core.NewControl(catalog.AdvanceLogStarts(0, catalog.Start{Partition: p.number, Offset: offset}))
 	c.submit(a, func() {
 		u, err := c.world.catalog.Reader().Usage(p.number)
@@ -355,23 +375,23 @@ func (c *client) changeTopics() {
 		change = catalog.Change{Op: catalog.Alter, Name: topic.Name, Settings: c.someSettings()}
 	case k == 0 && topic.Name != "" && topic.Name != catalog.Default:
 		change = catalog.Change{Op: catalog.Delete, Name: topic.Name}
-		c.willDrop(topic)
+		c.noteDeleteRequest(topic)
 	case k == 1 && topic.Name != "":
 		change = catalog.Change{Op: catalog.Grow, Name: topic.Name, Partitions: uint32(len(topic.Partitions) + 1)}
 	default:
-		c.created++
-		change.Name = fmt.Sprintf("topic-%d", c.created)
+		c.topicsCreated++
+		change.Name = fmt.Sprintf("topic-%d", c.topicsCreated)
 	}
 	a := core.NewChanges(change)
 	c.submit(a, func() { c.checkTopicChange(change, a.ChangeErrors[0]) })
 }
 
-// willDrop records that a client is about to request the topic's deletion. From then on, the checks accept "unknown
-// partition" errors for it.
-func (c *client) willDrop(topic catalog.Topic) {
-	c.dropping[topic.Name] = true
+// noteDeleteRequest records that a client is about to request the topic's deletion. From then on, the checks accept
+// "unknown partition" errors for it.
+func (c *client) noteDeleteRequest(topic catalog.Topic) {
+	c.deleteRequested[topic.Name] = true
 	for _, number := range topic.Partitions {
-		c.modelOf(number).dropping = true
+		c.modelOf(number).deleteRequested = true
 	}
 }
 
@@ -400,7 +420,7 @@ type retentionState struct {
 // retentionStates returns the current log start offset and settings of each existing partition.
 func (w *world) retentionStates() map[*partition]retentionState {
 	states := map[*partition]retentionState{}
-	for _, p := range w.live {
+	for _, p := range w.livePartitions {
 		policy, start, _ := w.catalog.Reader().Policy(p.number)
 		states[p] = retentionState{start, policy}
 	}
@@ -421,27 +441,37 @@ func (w *world) checkExpiry(oldStates map[*partition]retentionState) {
 			continue
 		}
 		for _, r := range p.between(old.start, start) {
-			offset := r.offset
 			w.stats.Expired++
-			age, limit := w.age(r), time.Duration(old.policy.RetentionMillis)*time.Millisecond
-			// Turning tiered storage off may delete the tiered records.
-			dropped := offset < p.tiered && old.policy.DropsObjects()
-			cleaned := r.aborted() || p.compacted // the log start offset skips batches that the leader has removed
-			maxBytes := old.policy.RetentionBytes
-			// If retention.bytes is set, assume that it explains the removal. Only for a tiered partition that the
-			// cleaner has not touched, verify that at least maxBytes remain.
-			oversized := maxBytes >= 0 && (p.tiered == 0 || cleaned || p.keepsBytes(start, maxBytes))
-			due := !old.policy.Importing && (oversized || limit >= 0 && age >= limit-clockTolerance)
-			// An imported offset may expire early if it has no record (a hole), or if compaction may have removed the
-			// record. Retention then has no timestamp to go by.
-			gone := r.hole || r.imported && !old.policy.Importing && w.mayBeCompacted(r)
-			// Clients have asked to delete the records before p.trimmed.
-			if offset >= p.trimmed && !dropped && !due && !gone {
+			if !w.mayExpire(r, old.policy, start) {
 				w.failRun("%.20q at offset %d of partition %d has expired after %v, but the policy is %+v",
-					r.name, offset, p.number, age, old.policy)
+					r.name, r.offset, p.number, w.age(r), old.policy)
 			}
 		}
 	}
+}
+
+// mayExpire reports whether the log start offset was allowed to pass the record r when it advanced to newStart.
+func (w *world) mayExpire(r *record, policy catalog.Policy, newStart uint64) bool {
+	p := r.partition
+	switch {
+	case r.offset < p.trimOffset:
+		return true // a client has asked to delete the record
+	case r.offset < p.tieredEnd && policy.DropsObjects():
+		return true // turning tiered storage off may delete the tiered records
+	case r.hole:
+		return true // the offset has no record
+	case policy.Importing:
+		return false // retention must wait until the import has finished
+	case r.imported && w.mayBeCompacted(r):
+		return true // the record may be gone, and then retention has no timestamp to go by
+	}
+	maxAge := time.Duration(policy.RetentionMillis) * time.Millisecond
+	tooOld := maxAge >= 0 && w.age(r) >= maxAge-clockTolerance
+	// The simulator knows the size only of a tiered partition that the cleaner has not touched. For any other, it
+	// assumes that retention.bytes, if set, explains the removal.
+	sizeUnknown := p.tieredEnd == 0 || r.aborted() || p.compacted
+	tooLarge := policy.RetentionBytes >= 0 && (sizeUnknown || p.keepsBytes(newStart, policy.RetentionBytes))
+	return tooOld || tooLarge
 }
 
 // mayBeRemoved reports whether a committed record may legitimately be missing from a node: its topic is deleted, it is
@@ -452,7 +482,7 @@ func (w *world) mayBeRemoved(r *record) bool {
 	// Use the simulator's own metadata. A node that has copied another's log may not know yet that the record has
 	// expired.
 	_, start, exists := w.catalog.Reader().Policy(p.number)
-	if !exists || r.offset < max(start, p.expired) || r.aborted() || r.hole {
+	if !exists || r.offset < max(start, p.formerLogStart) || r.aborted() || r.hole {
 		return true
 	}
 	return w.mayBeCompacted(r)
@@ -460,20 +490,21 @@ func (w *world) mayBeRemoved(r *record) bool {
 
 // mayBeCompacted reports whether compaction may have removed a record.
 func (w *world) mayBeCompacted(r *record) bool {
-	p, old := r.partition, r.tombstone && w.mayHaveAgedOut(r)
-	return p.compacted && r.key != "" && (old || p.latest[r.key] > r.offset)
+	p := r.partition
+	expiredTombstone := r.tombstone && w.mayHaveAgedOut(r)
+	return p.compacted && r.key != "" && (expiredTombstone || p.latestByKey[r.key] > r.offset)
 }
 
 // mayHaveAgedOut reports whether the tombstone r may be older than delete.retention.ms, allowing for clock errors. Its
 // age counts from when it was sent, when its transaction committed, or when its import finished.
 func (w *world) mayHaveAgedOut(r *record) bool {
 	if p := r.partition; r.imported {
-		return p.finishedAt > 0 && w.now-p.finishedAt > p.deleteRetention-w.clockTolerance()
+		return p.importFinishedAt > 0 && w.now-p.importFinishedAt > p.deleteRetention-w.clockTolerance()
 	}
 	if r.txn == nil {
-		return w.now-w.sent[r.name] > r.partition.deleteRetention-clockTolerance
+		return w.now-w.sentAt[r.name] > r.partition.deleteRetention-clockTolerance
 	}
-	return r.txn.ended > 0 && w.now-r.txn.endedAt > r.partition.deleteRetention-w.clockTolerance()
+	return r.txn.endIndex > 0 && w.now-r.txn.endedAt > r.partition.deleteRetention-w.clockTolerance()
 }
 
 // clockTolerance returns how far off the leader's estimate of the time may be in this run. The estimate uses other
@@ -539,7 +570,7 @@ func (n *node) checkRead(p *partition, offset, next uint64, found []*record) {
 		case n.mayBeRemoved(r):
 			n.stats.Missing++
 		default:
-			n.failRun("node %d lacks %v", n.id, r)
+			n.failRun("node %d is missing %v", n.id, r)
 		}
 	}
 	if len(found) > 0 && found[0].offset < p.end() {
@@ -556,7 +587,7 @@ func (n *node) checkTopics() {
 		n.failRun("node %d has the topics %v, not %v", n.id, got, want)
 	}
 	n.checkObjects()
-	for _, p := range n.live {
+	for _, p := range n.livePartitions {
 		got, err := topics.Usage(p.number)
 		want, _ := n.world.catalog.Reader().Usage(p.number)
 		if len(n.nodes) == 1 && n.stats.BitFlips > 0 {
@@ -579,9 +610,9 @@ func (n *node) checkPartition(p *partition, u catalog.Usage) {
 	if !ok {
 		return
 	}
-	for key, offset := range p.latest {
+	for key, offset := range p.latestByKey {
 		want := p.at(offset)
-		if offset < max(u.Start, p.expired) || key == "" {
+		if offset < max(u.Start, p.formerLogStart) || key == "" {
 			continue
 		}
 		if got := last[key]; want.tombstone && got != "" || !want.tombstone && got != want.name {
@@ -625,7 +656,7 @@ func (n *node) checkCompacted() {
 	if !n.modelIsCurrent() {
 		return
 	}
-	for _, p := range n.live {
+	for _, p := range n.livePartitions {
 		if u, err := n.core.Catalog().Usage(p.number); err == nil && p.compacted {
 			n.checkRecords(p, u)
 		}

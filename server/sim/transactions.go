@@ -18,13 +18,13 @@ import (
 
 // transaction is the simulator's model of a transaction whose begin marker is committed.
 type transaction struct {
-	id       *transactionalID
-	producer txn.Producer
-	records  []*record
-	offset   uint64 // the consumer offset that it commits; 0: none
-	begun    uint64 // index of the entry with its first marker
-	ended    uint64 // index of the entry with its last marker; 0: it is open
-	aborted  bool
+	id         *transactionalID
+	producer   txn.Producer
+	records    []*record
+	offset     uint64 // the consumer offset that it commits; 0: none
+	beginIndex uint64 // index of the entry with its first marker
+	endIndex   uint64 // index of the entry with its last marker; 0: it is open
+	aborted    bool
 
 	begunAt, endedAt time.Duration // when the coordinator decided to begin it, and to commit it
 }
@@ -46,8 +46,8 @@ type transactionalID struct {
 	timeout        time.Duration
 	// offsets has the consumer offset of each committed transaction, after an initial 0.
 	offsets []uint64
-	// oldest is the position in offsets of the oldest value that an offset fetch may still return.
-	oldest int
+	// oldestFetchable is the position in offsets of the oldest value that an offset fetch may still return.
+	oldestFetchable int
 }
 
 // permits reports whether the coordinator may accept r, that is, whether r comes from a producer that is not fenced.
@@ -65,9 +65,9 @@ func (id *transactionalID) permits(r *txnRequest) bool {
 // the model can check them when they are committed.
 type txnDecision struct {
 	txnRequest
-	next        txn.Producer // the producer id and epoch after the change
-	markers     []catalog.Marker
-	at, elected time.Duration // when the change was made, and when the leader took over
+	nextProducer txn.Producer // the producer id and epoch after the change
+	markers      []catalog.Marker
+	at, elected  time.Duration // when the change was made, and when the leader took over
 }
 
 // currentDecision runs while the coordinator writes the given control records. It returns their cause, a producer's
@@ -76,13 +76,13 @@ func (n *node) currentDecision(control []batch.Record) *txnDecision {
 	if len(control) == 0 || !n.hasTransactions() {
 		return nil
 	}
-	d := &txnDecision{at: n.now, elected: n.elected}
+	d := &txnDecision{at: n.now, elected: n.electedAt}
 	// Each simulated goroutine (task) is labelled with the work that it does.
 	switch purpose := n.tasks.running.purpose.(type) {
 	case txnRequest:
 		// The lookup succeeds, because the request has created the transactional id if necessary.
 		state, _ := n.machine.Transaction(n.clock(), strconv.Itoa(purpose.ID))
-		d.txnRequest, d.next = purpose, state.Producer
+		d.txnRequest, d.nextProducer = purpose, state.Producer
 	case backgroundWork:
 		d.Op = opTimeout
 	default:
@@ -99,13 +99,14 @@ func (n *node) currentDecision(control []batch.Record) *txnDecision {
 // aborts.
 func (n *node) checkTimeouts() {
 	n.later(250*time.Millisecond, n.checkTimeouts)
-	i := slices.IndexFunc(n.open, func(t *transaction) bool { return n.now > t.deadline(n.elected)+rounding })
+	i := slices.IndexFunc(n.openTxns, func(t *transaction) bool { return n.now > t.deadline(n.electedAt)+rounding })
 	if i < 0 || n.leadingTerm() == 0 {
 		return
 	}
-	t, machine := n.open[i], n.machine
+	t := n.openTxns[i]
+	machine := n.machine
 	// Transactional ids are numbers that begin at classicGroupCount.
-	id := strconv.Itoa(classicGroupCount + slices.Index(n.ids[:], t.id))
+	id := strconv.Itoa(classicGroupCount + slices.Index(n.txnIDs[:], t.id))
 	n.serve(nil, func(caller *broker.Caller) {
 		// Skip the check if the coordinator is still loading its state machine, or has replaced it in the meantime.
 		loaded := n.coordinator.TransactionStats().IDs > 0 && n.machine == machine
@@ -114,7 +115,7 @@ func (n *node) checkTimeouts() {
 		}
 		// The machine may have ended the transaction already. A read waits until that is committed.
 		err := n.coordinator.DescribeTransactions(caller, []string{id})[0].Err
-		if err == nil && n.machine == machine && n.modelIsCurrent() && t.ended == 0 {
+		if err == nil && n.machine == machine && n.modelIsCurrent() && t.endIndex == 0 {
 			n.failRun("node %d leaves the transaction of %v open after its timeout", n.id, t.producer)
 		}
 	})
@@ -122,16 +123,16 @@ func (n *node) checkTimeouts() {
 
 // transactions is the simulator's model of all transactional ids and their open transactions.
 type transactions struct {
-	ids       [transactionalIDs]*transactionalID
-	open      []*transaction
-	decisions map[string]*txnDecision // by the names of their records
+	txnIDs       [transactionalIDs]*transactionalID
+	openTxns     []*transaction
+	txnDecisions map[string]*txnDecision // by the names of their records
 }
 
 // newTransactions returns a model in which no transactional id has a producer or has committed an offset yet.
 func newTransactions() transactions {
-	t := transactions{decisions: map[string]*txnDecision{}}
-	for i := range t.ids {
-		t.ids[i] = &transactionalID{current: txn.NoProducer, offsets: []uint64{0}}
+	t := transactions{txnDecisions: map[string]*txnDecision{}}
+	for i := range t.txnIDs {
+		t.txnIDs[i] = &transactionalID{current: txn.NoProducer, offsets: []uint64{0}}
 	}
 	return t
 }
@@ -143,79 +144,85 @@ func (n *node) modelIsCurrent() bool {
 	return n.core != nil && n.core.Catalog().AppliedIndex() <= n.lastCommitted
 }
 
-// openOf returns the open transaction of the producer p, and fails the run if there is none. index is the log entry
-// that needs the transaction, and is used only in the failure message.
-func (w *world) openOf(p txn.Producer, index uint64) *transaction {
-	i := slices.IndexFunc(w.open, func(t *transaction) bool { return t.producer == p })
+// openTransactionOf returns the open transaction of the producer p, and fails the run if there is none. index is the
+// log entry that needs the transaction, and is used only in the failure message.
+func (w *world) openTransactionOf(p txn.Producer, index uint64) *transaction {
+	i := slices.IndexFunc(w.openTxns, func(t *transaction) bool { return t.producer == p })
 	if i < 0 {
 		w.failRun("entry %d is outside of a transaction of producer %v", index, p)
 	}
-	return w.open[i]
+	return w.openTxns[i]
 }
 
 // addTransactional adds the records of a replicated batch to the open transaction of producer p in the simulator's
 // model.
 func (w *world) addTransactional(p txn.Producer, records []*record) {
-	t := w.openOf(p, records[0].index)
+	t := w.openTransactionOf(p, records[0].index)
 	t.records = append(t.records, records...)
 	for _, r := range records {
 		r.txn = t
 	}
-	if t.begun == records[0].index {
+	if t.beginIndex == records[0].index {
 		// For coverage statistics: the batch is in the same log entry as the marker that begins its transaction.
 		w.stats.SharedMarkers++
 	}
 }
 
-// addControl applies a committed decision of the transaction coordinator to the model, and checks that the producer was
-// not fenced. r is the decision's first control record.
-func (w *world) addControl(r *record, d *txnDecision) {
+// addTxnDecision applies a committed decision of the transaction coordinator to the model, and checks that the producer
+// was not fenced. r is the decision's first control record.
+func (w *world) addTxnDecision(r *record, d *txnDecision) {
 	w.tracef("entry %d: %+v", r.index, *d)
 	if d.Op == opTimeout {
 		for _, m := range d.markers {
-			w.addTimeout(w.openOf(txn.Producer{ID: m.Producer, Epoch: m.Epoch}, r.index), r.index, d)
+			w.addTimeout(w.openTransactionOf(txn.Producer{ID: m.Producer, Epoch: m.Epoch}, r.index), r.index, d)
 		}
 		return
 	}
 	// Transactional ids double as group names, so their numbers start after those of the classic groups.
-	id := w.ids[d.ID-classicGroupCount]
+	id := w.txnIDs[d.ID-classicGroupCount]
 	if !id.permits(&d.txnRequest) {
 		w.failRun("a fenced producer has caused entry %d with %+v; the producer is %v",
 			r.index, d.txnRequest, id.current)
 	}
 	// Derive the outcome from the request rather than from the markers. Wrong markers then show up as reads that differ
 	// from the model.
-	i := slices.IndexFunc(w.open, func(t *transaction) bool { return t.id == id })
+	i := slices.IndexFunc(w.openTxns, func(t *transaction) bool { return t.id == id })
 	switch adds := d.Op == opAdd || d.Op == opOffset; {
 	case adds && i < 0:
-		w.open = append(w.open, &transaction{
-			id:       id,
-			producer: d.Producer,
-			offset:   d.Offset,
-			begun:    r.index,
-			begunAt:  d.at,
+		w.openTxns = append(w.openTxns, &transaction{
+			id:         id,
+			producer:   d.Producer,
+			offset:     d.Offset,
+			beginIndex: r.index,
+			begunAt:    d.at,
 		})
 	case d.Op == opOffset:
-		w.open[i].offset = d.Offset
+		w.openTxns[i].offset = d.Offset
 	case d.Op == opCommit:
-		w.addCommit(w.openOf(d.Producer, r.index), r, d)
+		w.addCommit(w.openTransactionOf(d.Producer, r.index), r, d)
 	case !adds && i >= 0:
 		// Both an abort and InitProducerId abort the open transaction.
 		w.stats.TxnAborts++
-		w.endTransaction(w.open[i], r.index, true)
+		w.endTransaction(w.openTxns[i], r.index, opAbort)
 	}
-	// d.next is the producer id and epoch that the client must use from now on. A new client's must fence the old one.
 	if d.Op == opInit {
-		if d.Producer == txn.NoProducer || !id.exists {
-			if d.next.ID == id.current.ID && d.next.Epoch <= id.current.Epoch {
-				w.failRun("entry %d gives a new client the producer %v, which does not fence %v",
-					r.index, d.next, id.current)
-			}
-			id.first = d.next
-		}
-		id.exists, id.timeout = true, d.Timeout
+		w.addInitProducerID(id, d, r.index)
 	}
-	id.current = d.next
+	id.current = d.nextProducer
+}
+
+// addInitProducerID applies an InitProducerId request, committed in the entry at index, to the model of its
+// transactional id. It checks that a new client gets a producer id and epoch that fence the previous client.
+func (w *world) addInitProducerID(id *transactionalID, d *txnDecision, index uint64) {
+	if isNewClient := d.Producer == txn.NoProducer || !id.exists; isNewClient {
+		if d.nextProducer.ID == id.current.ID && d.nextProducer.Epoch <= id.current.Epoch {
+			w.failRun("entry %d gives a new client the producer %v, which does not fence %v",
+				index, d.nextProducer, id.current)
+		}
+		id.first = d.nextProducer
+	}
+	id.exists = true
+	id.timeout = d.Timeout
 }
 
 // addTimeout records that the entry at index aborts t because of its timeout, and checks that the timeout had passed.
@@ -225,48 +232,51 @@ func (w *world) addTimeout(t *transaction, index uint64, d *txnDecision) {
 	}
 	w.stats.TxnTimeouts++
 	if w.freeSpace == core.SpaceForNone {
-		w.stats.FullTimeouts++
+		w.stats.FullDiskTimeouts++
 	}
 	// A timeout fences the producer.
 	t.id.current.Epoch++
-	w.endTransaction(t, index, true)
+	w.endTransaction(t, index, opAbort)
 }
 
 // addCommit records the commit of t, and checks that its consumer offset, if any, is in the same entry as the marker.
 func (w *world) addCommit(t *transaction, marker *record, d *txnDecision) {
 	w.stats.TxnCommits++
 	t.endedAt = d.at
-	w.endTransaction(t, marker.index, false)
+	w.endTransaction(t, marker.index, opCommit)
 	// Only now do the records count as their keys' latest values for compaction.
 	for _, r := range t.records {
-		r.partition.latest[r.key] = max(r.partition.latest[r.key], r.offset)
+		r.partition.latestByKey[r.key] = max(r.partition.latestByKey[r.key], r.offset)
 	}
 	if t.offset == 0 {
 		return
 	}
 	// The record with the consumer offset must directly precede the marker.
-	if before := marker.partition.at(marker.offset - 1); before.index != marker.index || w.decisions[before.name] != d {
+	before := marker.partition.at(marker.offset - 1)
+	if before.index != marker.index || w.txnDecisions[before.name] != d {
 		w.failRun("entry %d commits the transaction of %v without its offset", marker.index, t.producer)
 	}
 	w.stats.TxnOffsets++
 	// From now on, an offset fetch must return this offset or a later one.
-	t.id.oldest, t.id.offsets = len(t.id.offsets), append(t.id.offsets, t.offset)
+	t.id.oldestFetchable = len(t.id.offsets)
+	t.id.offsets = append(t.id.offsets, t.offset)
 }
 
-// endTransaction records in the model that the log entry at index has committed or aborted t.
-func (w *world) endTransaction(t *transaction, index uint64, aborted bool) {
-	t.ended, t.aborted = index, aborted
-	w.open = slices.DeleteFunc(w.open, func(o *transaction) bool { return o == t })
+// endTransaction records in the model that the log entry at index has ended t. outcome is opCommit or opAbort.
+func (w *world) endTransaction(t *transaction, index uint64, outcome txnOp) {
+	t.endIndex = index
+	t.aborted = outcome == opAbort
+	w.openTxns = slices.DeleteFunc(w.openTxns, func(o *transaction) bool { return o == t })
 }
 
 // fenceAll aborts all open transactions and fences all producers in the model, as a restore of the log up to index
 // does.
 func (w *world) fenceAll(index uint64) {
-	for len(w.open) > 0 {
+	for len(w.openTxns) > 0 {
 		w.stats.RestoredAborts++
-		w.endTransaction(w.open[0], index, true)
+		w.endTransaction(w.openTxns[0], index, opAbort)
 	}
-	for _, id := range w.ids {
+	for _, id := range w.txnIDs {
 		id.first, id.current = txn.NoProducer, txn.NoProducer
 	}
 }
@@ -276,12 +286,13 @@ func (w *world) fenceAll(index uint64) {
 // so the key would have no value at all. The result is such a point, as an offset in the whole log, or 0 if there is
 // none.
 func (n *node) riskyRestoreOffset() uint64 {
-	// The node has compacted its log up to the entry cleanedEnd, and may do so up to the entry Clean.
-	last, clean := uint64(0), max(n.cleanedEnd, n.catalog.Reader().Watermarks().CleanableUpTo)
+	var last uint64
+	cleanableUpTo := max(n.cleanedEnd, n.catalog.Reader().Watermarks().CleanableUpTo)
 	for _, r := range n.records {
-		// Look for a record in the cleaned part of the log whose transaction committed after that part.
-		if r.index <= n.cleanedEnd && r.partition.compacted && r.txn != nil && !r.txn.aborted && r.txn.ended > clean {
-			last = max(last, n.positions[r.txn.ended-1].Offset)
+		inCompactedPart := r.index <= n.cleanedEnd && r.partition.compacted
+		committedLater := r.txn != nil && !r.txn.aborted && r.txn.endIndex > cleanableUpTo
+		if inCompactedPart && committedLater {
+			last = max(last, n.committedPositions[r.txn.endIndex-1].Offset)
 		}
 	}
 	return last
@@ -291,7 +302,7 @@ func (r *record) aborted() bool { return r.txn != nil && r.txn.aborted }
 
 // openAt reports whether r belongs to a transaction that is still open after the entry at index.
 func (r *record) openAt(index uint64) bool {
-	return r.txn != nil && (r.txn.ended == 0 || r.txn.ended > index)
+	return r.txn != nil && (r.txn.endIndex == 0 || r.txn.endIndex > index)
 }
 
 func (r *record) String() string {
@@ -299,10 +310,10 @@ func (r *record) String() string {
 	switch {
 	case r.txn == nil:
 		return s
-	case r.txn.ended == 0:
+	case r.txn.endIndex == 0:
 		return s + ", whose transaction is open"
 	case r.txn.aborted:
-		return fmt.Sprintf("%s, aborted in entry %d", s, r.txn.ended)
+		return fmt.Sprintf("%s, aborted in entry %d", s, r.txn.endIndex)
 	}
-	return fmt.Sprintf("%s, committed in entry %d", s, r.txn.ended)
+	return fmt.Sprintf("%s, committed in entry %d", s, r.txn.endIndex)
 }

@@ -21,10 +21,10 @@ import (
 type bucketTask struct {
 	*bucketService
 	*task
-	// The task calls the uploader again and again. term is the node's term as leader when the current call began.
-	// listedTerm is the cluster's term when the task last listed the bucket.
-	term, listedTerm uint64
-	began            time.Duration // when the current call began
+	// The task calls the uploader again and again.
+	began      time.Duration // when the current call began
+	leaderTerm uint64        // the term in which the node led at that time, or 0
+	listedTerm uint64        // the cluster's term when the task last listed the bucket
 	// The bucket can be a network share. If the share was not mounted when the call began, local is the mount point's
 	// own directory, which the node sees instead. Otherwise it is nil.
 	local store
@@ -36,8 +36,13 @@ type bucketTask struct {
 // beginCall notes the node's term, the time, and whether the bucket is mounted. It runs before each call of the
 // uploader.
 func (t *bucketTask) beginCall() {
-	t.term, t.began, t.local = uploadNode{t.node}.Term(), t.now, t.node.mount.local
+	t.leaderTerm = uploadNode{t.node}.Term()
+	t.began = t.now
+	t.local = t.node.mount.local
 }
+
+// beganAsLeader reports whether the task's node was the leader when the current call of the uploader began.
+func (t *bucketTask) beganAsLeader() bool { return t.leaderTerm != 0 }
 
 // localDir simulates a bucket on a network file system that is not mounted. It returns the local directory that the
 // task sees instead, or nil if the bucket is mounted.
@@ -160,10 +165,10 @@ func (n *node) startUploader() {
 	u := upload.New(upload.Options{
 		Config: upload.Config{
 			Bucket:          remote{b, b.prefix},
-			Interval:        b.interval,
-			BackupRetention: b.keep,
+			Interval:        b.uploadInterval,
+			BackupRetention: b.backupRetention,
 			ScrubInterval:   scrubInterval,
-			FormerBuckets:   b.former,
+			FormerBuckets:   b.formerBuckets,
 		},
 		Log:    n.log,
 		Node:   uploadNode{n},
@@ -188,8 +193,7 @@ func (n *node) startUploader() {
 			for {
 				t.beginCall()
 				work(context.Background())
-				// t.term is 0 unless the node was the leader when the call began.
-				if t.term != 0 {
+				if t.beganAsLeader() {
 					n.checkUploadStatus()
 				}
 				t.sleep(u.Period())
@@ -201,9 +205,10 @@ func (n *node) startUploader() {
 	}
 }
 
-// hold returns the callback for core.Config.BackedUpIndex, or nil if the run has no backup. The callback returns the
-// entry index up to which the log may be cleaned, so that entries are not removed before they are backed up.
-func (n *node) hold() func() uint64 {
+// backedUpIndexFunc returns the callback for core.Config.BackedUpIndex, or nil if the run has no backup. The callback
+// returns the entry index up to which the log may be cleaned, so that entries are not removed before they are backed
+// up.
+func (n *node) backedUpIndexFunc() func() uint64 {
 	b := n.bucket
 	if b == nil {
 		return nil
@@ -216,9 +221,9 @@ func (n *node) hold() func() uint64 {
 		}
 		// MaxUint64 means no limit. If the uploader has lifted the limit because it is too far behind, the backup may
 		// get a gap.
-		if index == math.MaxUint64 && !b.gapAllowed && n.uploader.Status().Lag > b.keep {
-			n.tracef("%d: its hold has expired", n.id)
-			n.stats.ExpiredHolds++
+		if index == math.MaxUint64 && !b.gapAllowed && n.uploader.Status().Lag > b.backupRetention {
+			n.tracef("%d: its cleaner no longer waits for the upload", n.id)
+			n.stats.UploadWaitTimeouts++
 			b.gapAllowed = true
 		}
 		return index
@@ -237,12 +242,12 @@ func (t *bucketTask) runRival() {
 		t.sleep(10 * time.Millisecond)
 		err = repository.Acquire(context.Background(), r, otherCluster)
 	}
-	t.tracef("another cluster claims the prefix: %v", err)
-	t.stats.Claims++
+	t.tracef("another cluster tries to reserve the prefix: %v", err)
+	t.stats.RivalAttempts++
 	if err != nil {
 		return
 	}
-	t.stats.WonClaims++
+	t.stats.RivalSuccesses++
 	t.ownedByRival = true
 	t.sleep(2 * time.Second)
 	t.evictRival()

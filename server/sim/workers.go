@@ -83,6 +83,9 @@ type worker struct {
 	held   []heldJob    // the records that it has fetched, and still has to acknowledge
 }
 
+// usesHTTP reports whether the share group worker uses the HTTP API instead of Kafka's protocol.
+func (k *worker) usesHTTP() bool { return k.holder.Receipts }
+
 // heldJob is a share group record that was delivered to a worker, with the acknowledgement that the worker has chosen.
 type heldJob struct {
 	job     job
@@ -145,7 +148,7 @@ func (n *node) fetchAfterPause() {
 	for _, g := range n.shareGroups {
 		r := &shareRequest{group: g.number}
 		n.serveAfter(n.pausedUntil-n.now, r, func(caller *broker.Caller) {
-			r.began = n.eventCount
+			r.beganAtEvent = n.eventCount
 			// shareFetch checks the response itself. The records are never acknowledged.
 			_, _ = n.shareFetch(caller, r, share.Holder{Name: fmt.Sprint("w", n.eventCount)}, 5)
 		})
@@ -167,7 +170,7 @@ func (c *client) audit(g *shareGroup) {
 		c.waiting = false
 		return
 	}
-	if !c.stopClients || len(c.open) > 0 {
+	if !c.stopClients || len(c.openTxns) > 0 {
 		c.done()
 		return
 	}
@@ -191,7 +194,8 @@ func (n *node) auditQueues(caller *broker.Caller, g *shareGroup) {
 		view, _ := n.core.Catalog().View(p.Number()) // empty after an error
 		ends[p.Number()] = view.LastStableOffset
 	}
-	name, redrives := shareGroupName(g.number), n.stats.Redrives
+	name := shareGroupName(g.number)
+	redrives := n.stats.Redrives
 	err := n.coordinator.Queues(caller, name, queues)
 	busy := func(q coordinator.Queue) bool { return !q.Exists || q.Backlog > 0 }
 	if err != nil || len(queues) == 0 || len(queues) != len(n.sharePartitions()) || slices.ContainsFunc(queues, busy) {
@@ -221,7 +225,8 @@ func (n *node) auditQueues(caller *broker.Caller, g *shareGroup) {
 // restart makes the worker forget its records and continue under a new name, like a restarted process.
 func (k *worker) restart() {
 	// Receipts selects the HTTP API instead of Kafka's protocol.
-	k.holder, k.held = share.Holder{Name: fmt.Sprint("w", k.id, ".", k.eventCount), Receipts: k.rng.IntN(2) == 0}, nil
+	k.holder = share.Holder{Name: fmt.Sprint("w", k.id, ".", k.eventCount), Receipts: k.rng.IntN(2) == 0}
+	k.held = nil
 	k.next()
 }
 
@@ -231,8 +236,8 @@ func (k *worker) next() {
 	case k.clusterLost || k.group.drained:
 		k.waiting = false
 	// To finish sooner, restart until the worker uses Kafka's protocol, which fetches from all topics at once. The HTTP
-	// API (Receipts) reads only one.
-	case k.faultsOver && k.holder.Receipts && len(k.held) == 0:
+	// API reads only one.
+	case k.faultsOver && k.usesHTTP() && len(k.held) == 0:
 		k.restart()
 	case k.rng.faultOneIn(40): // it dies
 		k.endSession()
@@ -248,9 +253,9 @@ func (k *worker) next() {
 // ended.
 func (k *worker) endSession() {
 	n, h := k.node(), k.holder
-	// An HTTP worker (h.Receipts) has no session on the coordinator.
-	if !h.Receipts && k.rng.IntN(3) == 0 {
-		n.later(k.rng.between(0, k.plan.delay), func() {
+	// An HTTP worker has no session on the coordinator.
+	if !k.usesHTTP() && k.rng.IntN(3) == 0 {
+		n.later(k.rng.between(0, k.plan.networkDelay), func() {
 			n.serve(nil, func(*broker.Caller) { n.coordinator.EndShareSession(shareGroupName(k.group.number), h) })
 		})
 	}
@@ -265,39 +270,39 @@ func (k *worker) retry() {
 }
 
 // fetch sends a share group worker's next request. With Kafka's protocol, one request acknowledges the held records and
-// fetches more. With the HTTP API (holder.Receipts), a request does only one of the two.
+// fetches more. With the HTTP API, a request does only one of the two.
 func (k *worker) fetch() {
 	holder := k.holder
 	r := &shareRequest{
 		group:   k.group.number,
-		viaHTTP: holder.Receipts,
+		viaHTTP: k.usesHTTP(),
 		acks:    k.decide(),
-		results: holder.Receipts && k.rng.IntN(3) > 0,
+		results: k.usesHTTP() && k.rng.IntN(3) > 0,
 	}
-	if holder.Receipts && k.rng.IntN(3) == 0 {
+	if r.viaHTTP && k.rng.IntN(3) == 0 {
 		r.delay = new(k.rng.between(0, 3*time.Second))
 	}
 	maxRecords, pause := 1+k.rng.IntN(1+k.rng.IntN(40)), 300*time.Millisecond
 	if k.faultsOver {
 		maxRecords, pause = 100, 100*time.Millisecond
 	}
-	if holder.Receipts { // it needs two requests for each job
+	if r.viaHTTP { // it needs two requests for each job
 		pause /= 2
 	}
 	k.ask(func(n *node, respond func(func())) {
-		r.began = n.eventCount
+		r.beganAtEvent = n.eventCount
 		n.serve(r, func(caller *broker.Caller) {
 			var held []heldJob
 			var err error
 			switch {
-			case !holder.Receipts:
+			case !r.viaHTTP:
 				held, err = n.shareFetch(caller, r, holder, maxRecords)
 			case len(r.acks) > 0:
 				held, err = n.acknowledgeReceipts(caller, r)
 			default:
 				held, err = n.receive(caller, r, maxRecords)
 			}
-			k.tracef("%d: answers %v of share group %d: %d jobs, %v", n.id, holder, r.group, len(held), err)
+			k.tracef("%d: responds to %v of share group %d: %d jobs, %v", n.id, holder, r.group, len(held), err)
 			if err != nil {
 				respond(k.retry)
 				return
@@ -341,7 +346,7 @@ func (n *node) shareFetch(
 	// The member now holds the records whose locks it has renewed, and the newly delivered ones.
 	held = renewed(confirmed)
 	for _, p := range f.Partitions {
-		for _, j := range n.deliver(r, p.Ref.Number(), p.Locked, p.Batches) {
+		for _, j := range n.checkDeliveries(r, p.Ref.Number(), p.Locked, p.Batches) {
 			held = append(held, heldJob{job: j, holder: h.Name})
 		}
 	}
@@ -383,7 +388,7 @@ func (n *node) receive(caller *broker.Caller, r *shareRequest, maxRecords int) (
 		MaxRecords: maxRecords,
 	})
 	for _, p := range got.Partitions {
-		for _, j := range n.deliver(r, p.Number, p.Locked, p.Batches) {
+		for _, j := range n.checkDeliveries(r, p.Number, p.Locked, p.Batches) {
 			held = append(held, heldJob{job: j, holder: got.Holder})
 		}
 	}
@@ -443,8 +448,8 @@ func (k *worker) decide() (acks []heldJob) {
 			a.outcome = share.Reject
 		case k.rng.faultOneIn(10):
 			a.outcome = share.Renew
-		case k.holder.Receipts && k.rng.faultOneIn(30):
-			// Only HTTP workers, which use receipts, postpone. That is a release whose delivery does not count.
+		case k.usesHTTP() && k.rng.faultOneIn(30):
+			// Postponing is a release whose delivery does not count towards the limit.
 			a.outcome = share.Postpone
 		default:
 			a.outcome = share.Accept

@@ -46,8 +46,8 @@ type world struct {
 	trace uint64
 	stats Stats
 
-	nodes         []*node                 // by id, from 1
-	blocked       map[[2]core.NodeID]bool // from and to: messages between these nodes are lost
+	nodes         []*node       // by id, from 1
+	blocked       map[link]bool // messages on these links are lost
 	clients       []*client
 	transactors   []*transactor
 	freeSpace     core.FreeSpace          // the level that all disks report
@@ -57,8 +57,8 @@ type world struct {
 	importSources map[string]importSource // the data to import, by topic name
 	bucket        *bucketService          // nil if the run has no continuous backup
 
-	checker
-	queueHistory
+	model
+	shareActivity
 }
 
 // timeline holds the simulated clock, and the events and tasks that are waiting to run.
@@ -70,9 +70,15 @@ type timeline struct {
 }
 
 func newWorld(o Options) *world {
-	w := &world{opts: o, streams: map[string]*stream{}, blocked: map[[2]core.NodeID]bool{}, producers: map[int64]bool{}}
-	w.checker, w.queueHistory, w.importSources = newChecker(), newQueueHistory(), map[string]importSource{}
-	return w
+	return &world{
+		opts:          o,
+		streams:       map[string]*stream{},
+		blocked:       map[link]bool{},
+		producers:     map[int64]bool{},
+		importSources: map[string]importSource{},
+		model:         newModel(),
+		shareActivity: newShareActivity(),
+	}
 }
 
 // event is a function call at a simulated time.
@@ -150,8 +156,8 @@ func (w *world) run() {
 	w.startConsumers()
 	w.startTransactions()
 	w.scheduleFaults()
-	if w.plan.disaster > 0 {
-		w.after(w.plan.disaster, w.disaster)
+	if w.plan.disasterAt > 0 {
+		w.after(w.plan.disasterAt, w.disaster)
 	}
 	w.runUntil(w.opts.Duration)
 	w.checkSteady()
@@ -162,7 +168,7 @@ func (w *world) run() {
 // startClients starts the ordinary clients, and any group members, share group workers and importers of the run.
 func (w *world) startClients() {
 	for range w.plan.clients {
-		c := &client{world: w, rng: w.random("clients"), id: len(w.clients), producer: -1}
+		c := &client{world: w, rng: w.random("clients"), id: len(w.clients), producerID: noProducerID}
 		w.clients = append(w.clients, c)
 		w.after(c.rng.between(0, time.Second), c.nextRequest)
 	}
@@ -178,7 +184,8 @@ const maxEvents = 500_000
 func (w *world) runUntil(t time.Duration) {
 	for len(w.queue) > 0 && w.queue[0].at <= t {
 		e := w.queue[0]
-		w.queue, w.now = w.queue[1:], e.at
+		w.queue = w.queue[1:]
+		w.now = e.at
 		w.eventCount++
 		if w.eventCount > maxEvents {
 			w.failRun("the nodes exchange messages without end")
@@ -207,29 +214,34 @@ func (w *world) converge() {
 	wipeDone := len(w.nodes) < 3
 	for w.now < deadline {
 		w.runUntil(w.now + 100*time.Millisecond)
-		if x := w.random("last wipe").node(); !wipeDone && w.probed && w.canLoseDisks(x) {
+		if x := w.random("last wipe").node(); !wipeDone && w.probeSucceeded && w.canLoseDisks(x) {
 			x.wipe()
 			wipeDone = true
 		}
 		wipeDone = wipeDone || w.now > deadline-timeout*3/4
-		if wipeDone && w.stopClients && w.idle() && len(w.open) == 0 && w.converged() {
+		if wipeDone && w.stopClients && w.idle() && len(w.openTxns) == 0 && w.converged() {
 			w.stats.Settled += w.now - (deadline - timeout)
 			w.stats.Simulated += w.now
-			w.checkEnd()
-			w.checkOldImage()
-			w.checkImportsExpire()
-			w.checkUploaded()
-			w.checkErased()
-			w.checkIdleBucket()
-			w.checkAbsences()
-			w.damageAll()
+			w.runFinalChecks()
 			return
 		}
-		w.stopClients = w.stopClients || w.probed
+		w.stopClients = w.stopClients || w.probeSucceeded
 	}
 	w.traceNodes()
 	w.failRun("the cluster has not recovered %v after the last fault (append succeeded: %t, clients idle: %t)",
-		timeout, w.probed, w.idle())
+		timeout, w.probeSucceeded, w.idle())
+}
+
+// runFinalChecks runs the checks and scripted scenarios that need a cluster that has recovered from all random faults.
+func (w *world) runFinalChecks() {
+	w.checkEnd()
+	w.checkOldImage()
+	w.checkImportsExpire()
+	w.checkUploaded()
+	w.checkErased()
+	w.checkIdleBucket()
+	w.checkAbsences()
+	w.damageAll()
 }
 
 // awaitTimeouts checks that abandoned transactions time out by the deadline, even though all disks are full.
@@ -238,10 +250,10 @@ func (w *world) awaitTimeouts(deadline time.Duration) {
 		return
 	}
 	w.setFreeSpace(core.SpaceForNone)
-	for len(w.open) > 0 {
+	for len(w.openTxns) > 0 {
 		if w.now > deadline {
 			w.traceNodes()
-			w.failRun("the transaction of %v does not time out on full disks", w.open[0].producer)
+			w.failRun("the transaction of %v does not time out on full disks", w.openTxns[0].producer)
 		}
 		w.runUntil(w.now + 100*time.Millisecond)
 	}
