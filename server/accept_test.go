@@ -78,7 +78,7 @@ func TestWaitingConnectionsOutliveAnInstance(t *testing.T) {
 	t.Parallel()
 	l := listenLazily(t)
 	defer l.Close()
-	s := conn.NewServer([]Listener{l}, conn.Options{Limits: limit.New(limit.Plan{}), Descriptors: filesExcept(0)})
+	s := conn.NewServer([]Listener{l}, conn.Options{Limits: limit.New(limit.Plan{}), Descriptors: fileLimitMinus(0)})
 	s.Start()
 	c := dial(t, l.Addr().String())
 	s.StopAccepting()

@@ -49,7 +49,7 @@ func (o *MemberOptions) bootstrapsAlone() bool { return !o.Join && len(o.Conf.No
 // mayStartWithoutBucket reports whether the server may start although the startup check of its backup bucket has
 // failed with checkErr. contents describes the data directory.
 func (m *Member) mayStartWithoutBucket(contents dirContents, checkErr error) bool {
-	if !contents.member.Member && !contents.entries {
+	if !contents.identity.Member && !contents.hasEntries {
 		// The node is empty, perhaps because it has lost its disk. Only the bucket can show that a cluster already
 		// exists, so the node must not form a new one alone. A node that joins others, or forms a cluster with them,
 		// may start, because it waits for the bucket later.
@@ -62,7 +62,7 @@ func (m *Member) mayStartWithoutBucket(contents dirContents, checkErr error) boo
 // suggestJoin adds the advice to use --join to err, if the data directory is empty and err says that the bucket belongs
 // to another cluster. This is the error that a node gets after losing its disk.
 func (m *Member) suggestJoin(err error) error {
-	if contents, _ := inspectDir(m.opts.Dir); contents.entries || !errors.Is(err, repository.ErrForeign) {
+	if contents, _ := inspectDir(m.opts.Dir); contents.hasEntries || !errors.Is(err, repository.ErrForeign) {
 		return err
 	}
 	return fmt.Errorf(
@@ -72,7 +72,9 @@ func (m *Member) suggestJoin(err error) error {
 // holdBootstrap keeps a new node of a multi-node configuration from taking part in forming a new cluster, until
 // awaitUnusedBucket has checked that its backup bucket does not belong to an earlier one.
 func (in *instance) holdBootstrap(identity core.Identity) {
-	if o := &in.member.opts; o.Backup.Bucket != nil && !identity.Member && len(o.Conf.Nodes) > 1 {
+	o := &in.member.opts
+	isNewNode := !identity.Member
+	if o.Backup.Bucket != nil && isNewNode && len(o.Conf.Nodes) > 1 {
 		in.cluster.HoldBootstrap("it is checking that no earlier cluster has used its bucket")
 	}
 }
@@ -84,7 +86,8 @@ func (in *instance) awaitUnusedBucket() {
 	if in.cluster.MayBootstrap() {
 		return
 	}
-	o, stopping := &in.member.opts, in.broker.Limits.Stopping
+	o := &in.member.opts
+	stopping := in.broker.Limits.Stopping
 	location := o.Backup.Bucket.String()
 	// The data directory records a bucket that was found to be in use, so that the finding survives a restart.
 	for cluster.ReadSeen(o.Dir).UsedBucket != location {
@@ -131,20 +134,20 @@ func Rejoin(dir string) (old string, err error) {
 	if _, err := rebuild.Resume(vfs.OS{}, dir); err != nil {
 		return "", err
 	}
-	// The refusal is the saved record of the conflict. It names the earlier cluster, and this node's id there.
-	refusal, err := cluster.ReadRefusal(dir)
+	conflict, err := cluster.ReadRefusal(dir)
 	if err != nil {
 		return "", err
 	}
-	if refusal == nil {
+	if conflict == nil {
 		return "", fmt.Errorf("%s: %w", dir, ErrNoRefusal)
 	}
 	old = rebuild.OldPath(vfs.OS{}, dir, "superseded", time.Now())
 	err = rebuild.Swap(vfs.OS{}, dir, old, func(stagingDir string) error {
-		if err := createEmptyLog(dir, stagingDir, core.MemberOf(refusal.Cluster, refusal.Node)); err != nil {
+		earlierIdentity := core.MemberOf(conflict.Cluster, conflict.Node)
+		if err := createEmptyLog(dir, stagingDir, earlierIdentity); err != nil {
 			return err
 		}
-		// Swap installs the staged files together. So this empty file erases the saved refusal in the same step in
+		// Swap installs the staged files together. So this empty file erases the saved conflict in the same step in
 		// which the empty log replaces the old one.
 		return rebuild.CreateMarker(vfs.OS{}, filepath.Join(stagingDir, cluster.SupersededFile))
 	})
@@ -169,22 +172,22 @@ func StaySeparate(dir string) error {
 	if err != nil {
 		return err
 	}
-	// The refusal is the saved record of the conflict, or nil if there is none.
-	refusal, err := cluster.ReadRefusal(dir)
+	conflict, err := cluster.ReadRefusal(dir)
+	isNewNode := !contents.identity.Member
 	switch {
 	case err != nil:
 		return err
-	case refusal == nil && !contents.member.Member && cluster.ReadSeen(dir).UsedBucket != "":
+	case conflict == nil && isNewNode && cluster.ReadSeen(dir).UsedBucket != "":
 		// Saving an empty record clears the finding about the bucket.
 		return cluster.Seen{}.Save(dir)
-	case refusal == nil:
+	case conflict == nil:
 		return fmt.Errorf("%s: %w", dir, ErrNoRefusal)
-	case refusal.Cluster == contents.member.Cluster:
+	case conflict.Cluster == contents.identity.Cluster:
 		return fmt.Errorf(
 			"the log in %s has the id of the running cluster, so nodes and clients would confuse the two: "+
 				"give it a new id with \"zue-server restore %s <new_data_dir>\"", dir, dir)
 	}
-	decision := cluster.Seen{Cluster: contents.member.Cluster, Separate: true}
+	decision := cluster.Seen{Cluster: contents.identity.Cluster, Separate: true}
 	if err := decision.Save(dir); err != nil {
 		return err
 	}

@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"github.com/zue-log/zue/net/api"
+	"github.com/zue-log/zue/replication"
 	"github.com/zue-log/zue/replication/catalog"
 	"github.com/zue-log/zue/server/internal/limit"
 	"github.com/zue-log/zue/storage"
@@ -41,31 +42,18 @@ func (m *Member) checkBucket() error {
 	if err := checkOutsideDataDir(o.Dir, b); err != nil {
 		return err
 	}
-	contents, unreadable := inspectDir(o.Dir) // opening the log reports the error
-	// A node that forms a cluster by itself cannot be about to join the cluster that owns the bucket. So the owner can
-	// be checked even if the node's cluster id is still 0.
-	bootstrapsAlone := unreadable == nil && len(o.Conf.Nodes) == 1 && !o.Join
-	ctx, cancel := context.WithTimeout(context.Background(), bucketCheckTimeout)
-	defer cancel()
-	checked := make(chan error, 1)
-	go func() { // ctx cannot interrupt a call to a stuck file system
-		err := m.checkAccess(ctx)
-		if err == nil && (contents.member.Cluster != 0 || bootstrapsAlone) { // other nodes learn their cluster later
-			err = repository.CheckOwner(ctx, b, repository.Cluster(contents.member.Cluster))
+	contents, inspectErr := inspectDir(o.Dir) // opening the log reports the error
+	// A new node may be about to join the cluster that owns the bucket, unless it forms a cluster by itself.
+	bootstrapsAlone := inspectErr == nil && len(o.Conf.Nodes) == 1 && !o.Join
+	canCheckOwner := contents.identity.Cluster != 0 || bootstrapsAlone
+	err := withBucketTimeout(func(ctx context.Context) error {
+		if err := m.checkAccess(ctx); err != nil || !canCheckOwner {
+			return err
 		}
-		checked <- err
-	}()
-	var err error
-	select {
-	case err = <-checked:
-	case <-ctx.Done():
-		err = ctx.Err()
-	}
+		return repository.CheckOwner(ctx, b, repository.Cluster(contents.identity.Cluster))
+	})
 	if err == nil {
 		return nil
-	}
-	if errors.Is(err, context.DeadlineExceeded) {
-		err = fmt.Errorf("no response within %v", bucketCheckTimeout)
 	}
 	if errors.Is(err, repository.ErrForeign) {
 		return fmt.Errorf(
@@ -79,6 +67,24 @@ func (m *Member) checkBucket() error {
 	// The status reports the problem until a background check of the bucket succeeds.
 	m.bucketProblem.Store(new(err.Error()))
 	return nil
+}
+
+// withBucketTimeout runs check, and gives up after bucketCheckTimeout even if check ignores its context, as a call to a
+// stuck file system does.
+func withBucketTimeout(check func(context.Context) error) (err error) {
+	ctx, cancel := context.WithTimeout(context.Background(), bucketCheckTimeout)
+	defer cancel()
+	result := make(chan error, 1)
+	go func() { result <- check(ctx) }()
+	select {
+	case err = <-result:
+	case <-ctx.Done():
+		err = ctx.Err()
+	}
+	if errors.Is(err, context.DeadlineExceeded) {
+		return fmt.Errorf("no response within %v", bucketCheckTimeout)
+	}
+	return err
 }
 
 // checkAccess tests the backup bucket by writing, reading and deleting an object.
@@ -129,7 +135,8 @@ func resolvePath(path string) string {
 // recheckBucket retries the access check of a backup bucket that failed at startup, until it passes or the server
 // stops. Followers do not upload, so nothing else shows whether they can write to the bucket.
 func (in *instance) recheckBucket() {
-	m, stopping := in.member, in.broker.Limits.Stopping
+	m := in.member
+	stopping := in.broker.Limits.Stopping
 	for m.bucketProblem.Load() != nil && limit.Sleep(stopping, m.opts.Backup.Interval) == nil {
 		if m.checkAccess(stopping) == nil {
 			m.bucketProblem.Store(nil)
@@ -172,7 +179,8 @@ func (m *Member) saveBucketLocation() {
 
 // describeBucket adds the state of the continuous backup and of tiered storage to st, with any warnings about them.
 func (in *instance) describeBucket(st *api.Status) {
-	o, topics := in.member.opts.Backup, in.node.Catalog()
+	o := in.member.opts.Backup
+	topics := in.node.Catalog()
 	tiered, _ := topics.Objects().AllLive() // the node may not know them yet
 	if o.Bucket == nil {
 		if len(tiered) > 0 || topics.AnyPolicy(func(p catalog.Policy) bool { return p.Tiering.Uploads }) {
@@ -194,25 +202,7 @@ func (in *instance) describeBucket(st *api.Status) {
 		st.Warnings = append(st.Warnings, fmt.Sprintf("cannot use the bucket %s: %v", o.Bucket, uploads.FollowerErr))
 	}
 	st.Erasure.BackupHolds = st.Erasure.BackupHolds || uploads.HoldsRemoved
-	st.Bucket = &api.BucketStatus{
-		Location:        o.Bucket.String(),
-		IntervalSeconds: o.Interval.Seconds(),
-		KeepSeconds:     o.BackupRetention.Seconds(),
-		SentBytes:       uploads.SentBytes,
-		Failures:        uploads.Failures,
-		Uploading:       uploads.Leading,
-		LagSeconds:      uploads.Lag.Seconds(),
-		EndOffset:       uploads.RestorableEnd.Offset,
-		NeedsBaseBackup: uploads.NeedsBaseBackup,
-		HoldsCleaning:   uploads.BlocksCleaner,
-		Refused:         uploads.NeedsOperator,
-		StoredBytes:     uploads.StoredBytes,
-		Problem:         textOf(uploads.Err),
-		Damage:          textOf(uploads.Damage),
-		ScrubbedBytes:   uploads.ScrubbedBytes,
-		Differs:         uploads.BucketsDiffer(),
-		LogDamaged:      storage.DamageIn(uploads.Err) != nil,
-	}
+	st.Bucket = backupStatus(&o, &uploads)
 	downloads := in.node.Downloads()
 	st.Bucket.Tier = api.TierStatus{
 		ReadBytes:    downloads.Bytes,
@@ -237,10 +227,34 @@ func (in *instance) describeBucket(st *api.Status) {
 	if uploads.Leading && !uploads.Tier.Listed && len(o.FormerBuckets) > 0 {
 		st.Bucket.Tier.Copying = st.Bucket.Tier.Objects
 	}
-	if !uploads.OldestBaseBackup.IsZero() {
-		st.Bucket.OldestBaseBackup = uploads.OldestBaseBackup.UnixMilli()
-		st.Bucket.NewestBaseBackup = uploads.NewestBaseBackup.UnixMilli()
+}
+
+// backupStatus converts the settings and the progress of the continuous backup to the status that clients get.
+func backupStatus(o *replication.Backup, uploads *replication.BackupStatus) *api.BucketStatus {
+	st := &api.BucketStatus{
+		Location:        o.Bucket.String(),
+		IntervalSeconds: o.Interval.Seconds(),
+		KeepSeconds:     o.BackupRetention.Seconds(),
+		SentBytes:       uploads.SentBytes,
+		Failures:        uploads.Failures,
+		Uploading:       uploads.Leading,
+		LagSeconds:      uploads.Lag.Seconds(),
+		EndOffset:       uploads.RestorableEnd.Offset,
+		NeedsBaseBackup: uploads.NeedsBaseBackup,
+		HoldsCleaning:   uploads.BlocksCleaner,
+		Refused:         uploads.NeedsOperator,
+		StoredBytes:     uploads.StoredBytes,
+		Problem:         textOf(uploads.Err),
+		Damage:          textOf(uploads.Damage),
+		ScrubbedBytes:   uploads.ScrubbedBytes,
+		Differs:         uploads.BucketsDiffer(),
+		LogDamaged:      storage.DamageIn(uploads.Err) != nil,
 	}
+	if !uploads.OldestBaseBackup.IsZero() {
+		st.OldestBaseBackup = uploads.OldestBaseBackup.UnixMilli()
+		st.NewestBaseBackup = uploads.NewestBaseBackup.UnixMilli()
+	}
+	return st
 }
 
 // textOf returns the text of an error, or "" for nil.

@@ -24,7 +24,8 @@ func (m *Member) convertIfNeeded(log *storage.Log) (*storage.Log, error) {
 	if !rebuild.NeedsConversion(log) {
 		return log, nil
 	}
-	dir, size := m.opts.Dir, convertedSize(log)
+	dir := m.opts.Dir
+	size := convertedSize(log)
 	if err := log.Close(); err != nil {
 		return nil, err
 	}
@@ -50,10 +51,10 @@ func (m *Member) convertIfNeeded(log *storage.Log) (*storage.Log, error) {
 func convertedSize(log *storage.Log) (size int64) {
 	sealed, open := log.Segments()
 	for _, s := range slices.Concat(sealed, open) {
-		// Each entry grows by convertedEntryOverhead. The range of indexes overstates the number of entries if damaged
-		// ones were dropped. So cap it at the number that fit into the segment: no entry is shorter than the overhead.
-		entries := s.EndLogPos.Index - s.StartLogPos.Index
-		size += s.Bytes + min(int64(entries), s.Bytes/convertedEntryOverhead)*convertedEntryOverhead
+		// The range of indexes overstates the number of entries if damaged ones were dropped, so cap it.
+		indexes := int64(s.EndLogPos.Index - s.StartLogPos.Index)
+		maxEntries := s.Bytes / convertedEntryOverhead // no entry is shorter than the overhead
+		size += s.Bytes + min(indexes, maxEntries)*convertedEntryOverhead
 	}
 	return size
 }

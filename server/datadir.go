@@ -27,10 +27,17 @@ var ErrDataDir = errors.New("data directory belongs to another server")
 
 // dirContents describes what a data directory contains.
 type dirContents struct {
-	entries   bool // the log has entries, or had some
-	stateLost bool // there are segments, but no state file
-	// member is the cluster and node to which the directory belongs, according to its state file.
-	member core.Identity
+	hasEntries bool // the log has entries, or had some
+	stateLost  bool // there are segments, but no state file
+	// identity is the cluster and node to which the directory belongs, according to its state file.
+	identity core.Identity
+}
+
+// isOnlyCopy reports whether no other node can have a copy of the directory's log.
+func (c dirContents) isOnlyCopy() bool {
+	hasNoNodeID := c.identity.Peer == 0
+	writtenOutsideCluster := c.hasEntries && !c.identity.Member
+	return hasNoNodeID || c.identity.Alone || writtenOutsideCluster
 }
 
 // Address returns the host:port that the node of a data directory has in its cluster. It is empty if the directory is
@@ -41,11 +48,11 @@ func Address(dir string) string {
 		return ""
 	}
 	contents, err := inspectDir(dir)
-	if err != nil || len(contents.member.Nodes) < 2 {
+	if err != nil || len(contents.identity.Nodes) < 2 {
 		return ""
 	}
-	for _, n := range contents.member.Nodes {
-		if n.ID == contents.member.Peer.Node() {
+	for _, n := range contents.identity.Nodes {
+		if n.ID == contents.identity.Peer.Node() {
 			return n.Address
 		}
 	}
@@ -62,20 +69,20 @@ func inspectDir(dir string) (dirContents, error) {
 	state, err := inspect.ReadState(vfs.OS{}, dir)
 	// The log has had entries if it begins after index 0, or has a segment. After an interrupted reset of the log,
 	// the remaining segments are obsolete and do not count.
-	contents.entries = state.Origin.Index > 0
-	if err == nil && !contents.entries && !state.Reset {
-		contents.entries, err = hasSegment(dir)
+	contents.hasEntries = state.Origin.Index > 0
+	if err == nil && !contents.hasEntries && !state.Reset {
+		contents.hasEntries, err = hasSegment(dir)
 	}
 	if err != nil {
 		return contents, fmt.Errorf("inspect the data directory: %w", err)
 	}
-	contents.stateLost = contents.entries && state.Missing
-	// The state file stores its contents twice, and Copies has an error for each damaged copy. One intact copy is
-	// enough.
-	if state.Copies[0] != nil && state.Copies[1] != nil {
+	contents.stateLost = contents.hasEntries && state.Missing
+	// The state file stores its contents twice, and one intact copy is enough.
+	bothCopiesDamaged := state.Copies[0] != nil && state.Copies[1] != nil
+	if bothCopiesDamaged {
 		err = fmt.Errorf("%s: %w", state.Path, state.Copies[0])
 	} else {
-		contents.member, err = core.ReadIdentity(state.Data)
+		contents.identity, err = core.ReadIdentity(state.Data)
 	}
 	if err != nil {
 		return contents, fmt.Errorf("inspect the data directory %s: %w", dir, err)
@@ -107,14 +114,14 @@ func hasSegment(dir string) (bool, error) {
 // checkMember returns an error that wraps ErrDataDir unless the data directory is empty, or already belongs to the
 // node with the id selfID.
 func checkMember(dir string, selfID core.NodeID, contents dirContents) error {
-	switch node := contents.member.Peer.Node(); {
+	switch node := contents.identity.Peer.Node(); {
 	case node == selfID:
 		return nil
 	case node != 0:
 		return fmt.Errorf(
 			"%w: %s has the log of node %d of cluster %016x, not of node %d: give each node its own directory",
-			ErrDataDir, dir, node, contents.member.Cluster, selfID)
-	case contents.entries:
+			ErrDataDir, dir, node, contents.identity.Cluster, selfID)
+	case contents.hasEntries:
 		return fmt.Errorf("%w: %s has a log that was never in a cluster. To bootstrap a cluster with this log, "+
 			"start a single server with it, and add the other nodes (zue-client cluster add). "+
 			"To join an existing cluster, start with an empty directory", ErrDataDir, dir)
@@ -142,7 +149,6 @@ func createEmptyLog(dir, stagingDir string, id core.Identity) error {
 	}
 	if id.Member {
 		// The node takes a new random Raft identity, because it no longer has the entries that it has acknowledged.
-		// Shared marks the log as replicated.
 		err = log.SetState(storage.State{Data: id.Rejoin(newRand()), Replicated: true})
 	}
 	if err = errors.Join(err, log.Close()); err != nil {

@@ -18,20 +18,20 @@ import (
 	"github.com/zue-log/zue/storage"
 )
 
-// diskSegments is the minimum number of segments that must fit on the disk. The node keeps the space of four segments
-// in reserve, and warns when there is space for fewer than eight. The log needs several more, because its newest
-// segments are cleaned only when a deadline such as segment.ms requires it.
-const diskSegments = 32
+// minSegmentsPerDisk is the minimum number of segments that must fit on the disk. The node keeps the space of four
+// segments in reserve, and warns when there is space for fewer than eight. The log needs several more, because its
+// newest segments are cleaned only when a deadline such as segment.ms requires it.
+const minSegmentsPerDisk = 32
 
 // fitSegments lowers the segment size if the disk is small. Otherwise, allocating one segment could use up all the free
 // space that the node keeps in reserve for a full disk.
 func (o *MemberOptions) fitSegments() {
 	_, size := diskSpace(nearestExisting(o.Dir)) // the log creates the directory later
-	if size == 0 || size/diskSegments >= cmp.Or(o.Storage.SegmentBytes, storage.DefaultSegmentBytes) {
+	if size == 0 || size/minSegmentsPerDisk >= cmp.Or(o.Storage.SegmentBytes, storage.DefaultSegmentBytes) {
 		return
 	}
 	// Round down to a power of two.
-	o.Storage.SegmentBytes = 1 << (bits.Len64(uint64(max(size/diskSegments, storage.MinSegmentBytes))) - 1)
+	o.Storage.SegmentBytes = 1 << (bits.Len64(uint64(max(size/minSegmentsPerDisk, storage.MinSegmentBytes))) - 1)
 	o.Server.Logger.Info("the disk is small, so segments are smaller than --segment-size",
 		"disk_bytes", size, "segment_bytes", o.Storage.SegmentBytes)
 }
@@ -62,8 +62,10 @@ func (in *instance) spaceProblem() string {
 // hostStatus describes the machine for the node's status: its disk, clock and file descriptor limit, and the settings
 // that should be equal on all nodes.
 func (in *instance) hostStatus() api.HostStatus {
-	o, h := &in.member.opts, in.diskStatus()
-	h.Now, h.MaxFiles = time.Now().UnixMilli(), maxFiles()
+	o := &in.member.opts
+	h := in.diskStatus()
+	h.Now = time.Now().UnixMilli()
+	h.MaxFiles = maxFiles()
 	h.Settings = map[string]string{
 		"sync":                             o.Storage.Sync.String(),
 		"retention-age":                    o.RetentionAge.String(),

@@ -90,9 +90,8 @@ func (m *Member) open() (*instance, error) {
 // openLog opens the log in the data directory, and logs what crash recovery has found.
 func (m *Member) openLog() (*storage.Log, error) {
 	o := m.opts.Storage
-	// Raft decides when an entry is committed. OtherFiles names the files in the directory that are not part of the
-	// log.
-	o.ManualCommit = true
+	o.ManualCommit = true // Raft decides when an entry is committed
+	// These files in the directory are not part of the log.
 	o.OtherFiles = []string{AdminKeyFile, AuthRequiredFile, BucketFile, rebuild.OldDir, rebuild.LostAndFound}
 	o.OtherFiles = append(o.OtherFiles, bootstrapFiles...)
 	o.Events.Synced = func(e storage.SyncEvent) {
@@ -148,16 +147,22 @@ func (in *instance) startNode() error {
 			"start with an empty directory", o.Dir)
 	}
 	in.cluster.Start(in.node)
-	// A single server's log becomes readable once the node has elected itself, so retry until there is a leader.
-	// Any other error ends the wait too, because a node that has failed still serves reads.
-	for err := error(core.ErrNoLeader); in.cluster.Alone() && errors.Is(err, core.ErrNoLeader); {
-		_, err = in.node.ReadIndex(context.Background())
-	}
+	in.awaitSelfElection()
 	if !identity.Member && in.cluster.Alone() {
 		// This server has just formed a new cluster. Load the cluster id before any connection is accepted.
 		in.cluster.Refresh()
 	}
 	return nil
+}
+
+// awaitSelfElection waits until a single server has elected itself, which makes its log readable. Any error other than
+// ErrNoLeader ends the wait too, because a node that has failed still serves reads.
+func (in *instance) awaitSelfElection() {
+	for in.cluster.Alone() {
+		if _, err := in.node.ReadIndex(context.Background()); !errors.Is(err, core.ErrNoLeader) {
+			return
+		}
+	}
 }
 
 // newRand returns a random generator with an unpredictable seed.
@@ -167,11 +172,8 @@ func newRand() *rand.Rand {
 	return rand.New(rand.NewChaCha8(seed))
 }
 
-// nodeOptions translates the member's options into those of the replication layer, which measures most times in ticks.
-func (in *instance) nodeOptions() replication.Options {
-	m, o := in.member, &in.member.opts
-	tick := in.cluster.Tick()
-	ticks := func(d time.Duration) int { return max(int((d+tick-1)/tick), 1) }
+// initialNodes returns the member list with which the node would form a new cluster.
+func (o *MemberOptions) initialNodes() []core.Node {
 	nodes := make([]core.Node, len(o.Conf.Nodes))
 	for i, n := range o.Conf.Nodes {
 		nodes[i] = core.Node{ID: n.ID, Address: n.Address()}
@@ -184,31 +186,48 @@ func (in *instance) nodeOptions() replication.Options {
 		// start.
 		nodes[0].Address = ""
 	}
-	c := core.Config{
-		Self:           o.Self,
-		Nodes:          nodes,
-		Join:           o.Join,
-		Preferred:      o.Conf.Preferred(),
-		Static:         o.Conf.Static,
-		Quorum:         o.Conf.Quorum,
-		MaxLag:         o.Conf.MaxLag,
-		ElectionTicks:  cluster.ElectionTicks,
-		ReportTicks:    ticks(o.Conf.Heartbeat),
-		TimeoutTicks:   ticks(o.Conf.Timeout),
-		MaxPartitions:  o.Server.MaxPartitions,
-		Log:            in.log,
-		Rand:           newRand(),
-		Now:            o.test.now,
-		Defaults:       broker.BuiltinPolicy(),
-		SegmentBytes:   o.Storage.SegmentBytes,
-		RetentionTicks: ticks(o.CleanInterval),
-		AwayTicks:      ticks(o.MaxDowntime),
-		ReservedTopics: []string{wire.UsersTopic, wire.OffsetsTopic},
-		MayBootstrap:   in.cluster.MayBootstrap,
+	return nodes
+}
+
+// checkpointBytes returns how much log the leader writes between two checkpoints, which are snapshots of the metadata.
+// Retention can remove only what precedes the newest checkpoint. So there is at least one per segment, and more if the
+// retention size is small.
+func (o *MemberOptions) checkpointBytes() int {
+	interval := min(cmp.Or(o.Storage.SegmentBytes, storage.DefaultSegmentBytes), core.DefaultCheckpointBytes)
+	if o.RetentionBytes > 0 {
+		interval = min(interval, o.RetentionBytes/4)
 	}
-	// A checkpoint is a copy of the metadata in the log. Records after the newest checkpoint cannot be removed, so
-	// write at least one checkpoint per segment.
-	c.CheckpointBytes = int(min(cmp.Or(c.SegmentBytes, storage.DefaultSegmentBytes), core.DefaultCheckpointBytes))
+	return int(interval)
+}
+
+// raftConfig translates the member's options into the configuration of its Raft node, which measures time in ticks.
+func (in *instance) raftConfig() core.Config {
+	o := &in.member.opts
+	tick := in.cluster.Tick()
+	ticks := func(d time.Duration) int { return max(int((d+tick-1)/tick), 1) }
+	c := core.Config{
+		Self:            o.Self,
+		Nodes:           o.initialNodes(),
+		Join:            o.Join,
+		Preferred:       o.Conf.Preferred(),
+		Static:          o.Conf.Static,
+		Quorum:          o.Conf.Quorum,
+		MaxLag:          o.Conf.MaxLag,
+		ElectionTicks:   cluster.ElectionTicks,
+		ReportTicks:     ticks(o.Conf.Heartbeat),
+		TimeoutTicks:    ticks(o.Conf.Timeout),
+		MaxPartitions:   o.Server.MaxPartitions,
+		Log:             in.log,
+		Rand:            newRand(),
+		Now:             o.test.now,
+		Defaults:        broker.BuiltinPolicy(),
+		SegmentBytes:    o.Storage.SegmentBytes,
+		RetentionTicks:  ticks(o.CleanInterval),
+		AwayTicks:       ticks(o.MaxDowntime),
+		ReservedTopics:  []string{wire.UsersTopic, wire.OffsetsTopic},
+		MayBootstrap:    in.cluster.MayBootstrap,
+		CheckpointBytes: o.checkpointBytes(),
+	}
 	c.Defaults.SegmentMillis = o.Deadlines.SegmentAge.Milliseconds()
 	c.Defaults.MaxCompactionLagMillis = o.Deadlines.MaxCompactionLag.Milliseconds()
 	if o.RetentionAge > 0 {
@@ -216,8 +235,6 @@ func (in *instance) nodeOptions() replication.Options {
 	}
 	if o.RetentionBytes > 0 {
 		c.Defaults.RetentionBytes = o.RetentionBytes
-		// Retention frees only what precedes a checkpoint, so a small size limit needs frequent checkpoints.
-		c.CheckpointBytes = int(min(o.RetentionBytes/4, int64(c.CheckpointBytes)))
 	}
 	// Point-in-time recovery can only stop at an entry in which the leader has recorded the time. RetentionTicks is the
 	// interval of those entries, and a node with a backup needs one every second.
@@ -228,9 +245,16 @@ func (in *instance) nodeOptions() replication.Options {
 		// Unsynced entries can be lost in a reboot, which the node detects by a change of the machine's boot id.
 		c.Unsynced, c.BootID = true, o.test.bootID
 	}
+	return c
+}
+
+// nodeOptions translates the member's options into those of the replication layer.
+func (in *instance) nodeOptions() replication.Options {
+	m := in.member
+	o := &m.opts
 	return replication.Options{
-		Core:          c,
-		Tick:          tick,
+		Core:          in.raftConfig(),
+		Tick:          in.cluster.Tick(),
 		MemoryBytes:   o.Server.nodeMemory(),
 		Transport:     in.cluster,
 		CatchUpRate:   o.CatchUpRate,
@@ -272,7 +296,7 @@ func (in *instance) serve() {
 		in.users.RequireAuth()
 	}
 	in.settingUp.Store(!o.Setup.empty())
-	parts := broker.Options{
+	brokerOptions := broker.Options{
 		Scheduler:     scheduler.Goroutines{},
 		Log:           in.log,
 		Dir:           o.Dir,
@@ -290,18 +314,41 @@ func (in *instance) serve() {
 		Logger:        m.logger,
 	}
 	if o.test.tune != nil {
-		o.test.tune(&parts)
+		o.test.tune(&brokerOptions)
 	}
-	in.broker = broker.New(parts)
+	in.broker = broker.New(brokerOptions)
 	in.groups = coordinator.New(in.broker, in.node, coordinator.Options{
 		OffsetsRetention: o.Server.OffsetsRetention, TransactionalIDRetention: o.Server.TransactionalIDRetention,
 		MaxTransactionTimeout: o.Server.MaxTransactionTimeout,
 	})
+	in.conns = conn.NewServer(o.listeners(), conn.Options{
+		Protocols:   in.startProtocols(brokerOptions.Limits),
+		Limits:      brokerOptions.Limits,
+		Keys:        m.keys,
+		Users:       in.users,
+		Alone:       in.cluster.Alone,
+		Logger:      m.logger,
+		Descriptors: fileLimitMinus(reservedFiles),
+	})
+	in.conns.Start()
+	in.background.Go(in.awaitUnusedBucket)
+	in.background.Go(in.runHousekeeping)
+	in.background.Go(in.recheckBucket)
+	if !o.Setup.empty() {
+		in.background.Go(in.setUp)
+	}
+}
+
+// startProtocols sets up the protocols that share the server's port. It returns them in the order in which they are
+// tried on a new connection: between nodes, HTTP, Kafka, and Zue's own.
+func (in *instance) startProtocols(limits *limit.Limits) []conn.Protocol {
+	m := in.member
+	o := &m.opts
 	protocols := []conn.Protocol{in.peerProtocol()}
 	if !o.HTTP.Off {
 		in.web = web.New(web.Options{
 			Access: in.broker.As, Operations: in.broker.Operations(), Monitor: in.broker, Addresses: in.cluster,
-			Users: in.users, Keys: m.keys, Limits: parts.Limits,
+			Users: in.users, Keys: m.keys, Limits: limits,
 			Groups: in.groups, Metrics: m.metrics, SentBytes: func() uint64 { return in.conns.Stats().SentBytes },
 			Hosts: o.HTTP.Hosts, Origins: o.HTTP.Origins, ReadOnly: o.HTTP.ReadOnly, Pprof: o.HTTP.Pprof,
 		})
@@ -317,23 +364,7 @@ func (in *instance) serve() {
 			SegmentBytes:      cmp.Or(o.Storage.SegmentBytes, storage.DefaultSegmentBytes),
 		}))
 	}
-	protocols = append(protocols, native.Protocol(in.broker.As, "zue-server/"+Version))
-	in.conns = conn.NewServer(o.listeners(), conn.Options{
-		Protocols:   protocols,
-		Limits:      parts.Limits,
-		Keys:        m.keys,
-		Users:       in.users,
-		Alone:       in.cluster.Alone,
-		Logger:      m.logger,
-		Descriptors: filesExcept(reservedFiles),
-	})
-	in.conns.Start()
-	in.background.Go(in.awaitUnusedBucket)
-	in.background.Go(in.watch)
-	in.background.Go(in.recheckBucket)
-	if !o.Setup.empty() {
-		in.background.Go(in.setUp)
-	}
+	return append(protocols, native.Protocol(in.broker.As, "zue-server/"+Version))
 }
 
 // describe completes a node's status with what the broker does not know itself: connections, the machine, transactions,
@@ -341,7 +372,8 @@ func (in *instance) serve() {
 func (in *instance) describe(st *api.Status) {
 	stats := in.conns.Stats()
 	st.BootstrapsAlone = in.member.opts.bootstrapsAlone()
-	st.Version, st.Host = Version, in.hostStatus()
+	st.Version = Version
+	st.Host = in.hostStatus()
 	st.Connections = stats.Connections
 	st.Security.UnauthenticatedConns = stats.UnauthenticatedConns
 	st.Security.FailedAuthentications = stats.FailedAuthentications
@@ -396,15 +428,17 @@ func (in *instance) unprotected() bool {
 	})
 }
 
-// watch does the periodic housekeeping until the server stops. It reloads certificates, secrets and users, warns if the
+// runHousekeeping repeats until the server stops. It reloads certificates, secrets and users, warns if the
 // disk is almost full or the server is open to anyone, and updates the count of evicted idempotent producers.
-func (in *instance) watch() {
-	m, limits := in.member, in.broker.Limits
+func (in *instance) runHousekeeping() {
+	m := in.member
+	limits := in.broker.Limits
 	// An Episode logs a problem when it begins, once a minute while it lasts, and when it ends.
 	space := broker.Episode{Began: "the disk is almost full", Ended: "the disk has free space again"}
-	for warned := false; ; {
+	warned := false
+	for {
 		space.Log(m.logger, in.spaceProblem())
-		_, _ = in.users.Table(limits.Stopping, 5*reloadInterval) // requests get the error
+		_, _ = in.users.Table(limits.Stopping, 5*reloadInterval) // reloads the users; requests report any error
 		if m.keys.Reload(m.logger) {
 			// A CA or a secret is no longer trusted, so the other nodes must authenticate again.
 			in.cluster.Disconnect()

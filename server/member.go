@@ -25,8 +25,8 @@ import (
 )
 
 const (
-	// failedDrain limits how long a failed node waits for its clients to read their responses.
-	failedDrain = 2 * time.Second
+	// drainTimeoutAfterFailure limits how long a failed node waits for its clients to read their responses.
+	drainTimeoutAfterFailure = 2 * time.Second
 	// noLeaderAdvice ends the warnings of a node that has replaced its damaged log with an empty one. If a majority of
 	// the nodes has done the same, there is no leader from which to copy the records.
 	noLeaderAdvice = `if the cluster elects no leader, follow "A damaged disk" in docs/guides/disaster-recovery.md`
@@ -165,8 +165,8 @@ func (m *Member) checkDir() error {
 			"join them with an empty directory. "+
 			"Otherwise run \"zue-server salvage %[1]s\"", o.Dir, core.ErrStateLost)
 	}
-	// With a cluster.conf or --join, the node's id is given, and the directory must match it.
-	if len(o.Conf.Nodes) > 0 || o.Join {
+	nodeIDIsConfigured := len(o.Conf.Nodes) > 0 || o.Join
+	if nodeIDIsConfigured {
 		err = cmp.Or(err, checkMember(o.Dir, o.Self, contents))
 	} else {
 		if errors.Is(err, core.ErrState) {
@@ -177,7 +177,7 @@ func (m *Member) checkDir() error {
 		}
 		err = nil // storage.Open describes other errors better
 		// A new directory has no node id yet, and becomes node 1.
-		o.Self = max(contents.member.Peer.Node(), 1)
+		o.Self = max(contents.identity.Peer.Node(), 1)
 	}
 	if len(o.Conf.Nodes) == 0 {
 		o.Conf = conf.Alone(o.Self)
@@ -198,8 +198,7 @@ func (m *Member) moveAside(cause error) error {
 		return refuse(fmt.Sprintf("it cannot tell whether another node has a copy (%v). "+
 			"If it has other nodes that work, move the files in %s away, "+
 			"and start the node again with --join or its cluster.conf", err, m.opts.Dir))
-	case contents.member.Peer == 0, contents.member.Alone, contents.entries && !contents.member.Member:
-		// No other node has a copy of the log.
+	case contents.isOnlyCopy():
 		advice := fmt.Sprintf("run \"zue-server salvage %s\" to keep all undamaged records", m.opts.Dir)
 		if m.opts.Backup.Bucket != nil {
 			advice = "restore from the bucket with \"zue-server restore\", or " + advice
@@ -211,7 +210,7 @@ func (m *Member) moveAside(cause error) error {
 	if len(m.movedAside) > 0 {
 		return refuse("it has already done so since it was started: the disk may be failing")
 	}
-	to, err := replaceDamaged(m.opts.Dir, contents.member)
+	to, err := replaceDamaged(m.opts.Dir, contents.identity)
 	if err != nil {
 		return errors.Join(cause, err)
 	}
@@ -239,7 +238,7 @@ func (m *Member) run(in *instance) {
 	defer close(m.done)
 	var err error
 	for in != nil {
-		in, err = m.await(in)
+		in, err = m.supervise(in)
 	}
 	err = errors.Join(err, m.closeListeners())
 	m.mu.Lock()
@@ -247,10 +246,10 @@ func (m *Member) run(in *instance) {
 	m.err = err
 }
 
-// await supervises the server's running components (in). It blocks until the server is told to stop or something
-// fails, and then shuts them down. If the server restarts with an empty log after damage, await returns the new
+// supervise watches the server's running components (in). It blocks until the server is told to stop or something
+// fails, and then shuts them down. If the server restarts with an empty log after damage, supervise returns the new
 // components. Otherwise it returns nil, and the error that ended the server.
-func (m *Member) await(in *instance) (*instance, error) {
+func (m *Member) supervise(in *instance) (*instance, error) {
 	failed := in.node.Done()
 	for {
 		select {
@@ -277,7 +276,7 @@ func (m *Member) await(in *instance) (*instance, error) {
 			}
 			failed = nil // no other node has the records, so the server still answers reads
 		case err := <-in.conns.Failed():
-			grace, cancel := context.WithTimeout(context.Background(), failedDrain)
+			grace, cancel := context.WithTimeout(context.Background(), drainTimeoutAfterFailure)
 			defer cancel()
 			return nil, errors.Join(err, in.stop(grace))
 		}
@@ -288,7 +287,7 @@ func (m *Member) await(in *instance) (*instance, error) {
 // New connections wait for it in the listener's queue.
 func (m *Member) restart(in *instance) (*instance, error) {
 	cause := in.node.Err()
-	grace, cancel := context.WithTimeout(context.Background(), failedDrain)
+	grace, cancel := context.WithTimeout(context.Background(), drainTimeoutAfterFailure)
 	defer cancel()
 	err := in.stop(grace)
 	if errors.Is(err, storage.ErrFailed) {
@@ -359,12 +358,17 @@ func (m *Member) Status() api.Status {
 }
 
 // Alive is the liveness check behind /livez. It returns an error if only a restart can help the member.
-func (m *Member) Alive() error { return m.instance().broker.Health(false)[0].Err }
+func (m *Member) Alive() error {
+	const withReadiness = false
+	liveness := m.instance().broker.Health(withReadiness)[0]
+	return liveness.Err
+}
 
 // Ready is the readiness check behind /readyz. It returns nil if the member knows a leader and has all committed
 // records.
 func (m *Member) Ready() error {
-	for _, check := range m.instance().broker.Health(true) {
+	const withReadiness = true
+	for _, check := range m.instance().broker.Health(withReadiness) {
 		if check.Err != nil {
 			return check.Err
 		}

@@ -296,8 +296,10 @@ func (o *MemberOptions) setDefaults() {
 	cleanInterval := max(d.Min/replication.CleansPerBound, time.Millisecond)
 	o.CleanInterval = cmp.Or(o.CleanInterval, min(DefaultCleanInterval, cleanInterval))
 	s.Logger = cmp.Or(s.Logger, o.Storage.Logger)
-	s.MaxMemory, s.MaxPartitions = cmp.Or(s.MaxMemory, DefaultMaxMemory), cmp.Or(s.MaxPartitions, DefaultMaxPartitions)
-	s.ScrubInterval, s.ScrubRate = cmp.Or(s.ScrubInterval, DefaultScrubInterval), cmp.Or(s.ScrubRate, DefaultScrubRate)
+	s.MaxMemory = cmp.Or(s.MaxMemory, DefaultMaxMemory)
+	s.MaxPartitions = cmp.Or(s.MaxPartitions, DefaultMaxPartitions)
+	s.ScrubInterval = cmp.Or(s.ScrubInterval, DefaultScrubInterval)
+	s.ScrubRate = cmp.Or(s.ScrubRate, DefaultScrubRate)
 	s.OffsetsRetention = cmp.Or(s.OffsetsRetention, DefaultOffsetsRetention)
 	s.DefaultPartitions = cmp.Or(s.DefaultPartitions, 1)
 	s.TransactionalIDRetention = cmp.Or(s.TransactionalIDRetention, DefaultTransactionalIDRetention)
@@ -307,11 +309,11 @@ func (o *MemberOptions) setDefaults() {
 	if o.TLS.CertFile != "" {
 		connections /= tlsConnectionCost
 	}
-	s.MaxConnections = cmp.Or(s.MaxConnections, min(connections, filesExcept(reservedFiles+otherConnections)))
+	s.MaxConnections = cmp.Or(s.MaxConnections, min(connections, fileLimitMinus(reservedFiles+otherConnections)))
 }
 
-// filesExcept returns the process's file descriptor limit minus n, but at least half of the limit.
-func filesExcept(n int) int {
+// fileLimitMinus returns the process's file descriptor limit minus n, but at least half of the limit.
+func fileLimitMinus(n int) int {
 	files := int(min(cmp.Or(maxFiles(), math.MaxInt32), math.MaxInt32))
 	return max(files-n, files/2)
 }

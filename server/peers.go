@@ -40,13 +40,12 @@ func (in *instance) peerProtocol() conn.Protocol {
 func (in *instance) servePeer(c *conn.Conn) {
 	in.peers.Add(1) // before Detach, after which Shutdown no longer waits
 	defer in.peers.Done()
-	// Detach stops counting the connection as a client. Forget removes it from the unauthenticated connections.
-	stream, input := c.Detach()
+	stream, input := c.Detach() // the connection no longer counts as a client
 	defer c.Forget()
 	defer stream.Close()
+	peerCount := in.peerCount.Add(1)
 	defer in.peerCount.Add(-1)
-	// Unauthenticated connections have their own limit.
-	if in.peerCount.Add(1) > maxPeers && !c.Unauthenticated() {
+	if peerCount > maxPeers && !c.Unauthenticated() { // unauthenticated connections have their own limit
 		return
 	}
 	_ = stream.SetDeadline(time.Now().Add(helloTimeout)) // if it fails, so does Read
@@ -66,6 +65,6 @@ func (in *instance) servePeer(c *conn.Conn) {
 		return
 	}
 	_ = stream.SetDeadline(time.Time{})
-	// Lost only logs the error that has ended the connection.
-	c.Lost(in.cluster.Serve(stream, dec, hello))
+	err = in.cluster.Serve(stream, dec, hello)
+	c.Lost(err)
 }

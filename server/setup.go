@@ -22,6 +22,9 @@ import (
 // setupPause is the time between two attempts to create the users and topics of a [Setup].
 const setupPause = 50 * time.Millisecond
 
+// noTimeout makes [broker.Caller.ReadIndex] wait for the leader until the Raft node itself gives up.
+const noTimeout = 0
+
 // Setup lists the first user and the topics that a member creates at each start, as soon as its cluster has a leader.
 // Existing users and topics are left unchanged. Until the setup is done, the member is not ready, and does not
 // auto-create topics for Kafka clients. The zero value creates nothing.
@@ -114,7 +117,7 @@ func (in *instance) setUp() {
 func (in *instance) trySetup(step func(*broker.Caller) error) error {
 	system := in.broker.System()
 	defer system.Meter.Close()
-	if _, err := system.ReadIndex(0); err != nil {
+	if _, err := system.ReadIndex(noTimeout); err != nil {
 		return err
 	}
 	return step(&system)
@@ -138,7 +141,7 @@ func (in *instance) createAdmin(system *broker.Caller) error {
 		return nil
 	}
 	// All nodes run the setup at once. Catch up with the leader, to see whether another node has added the user.
-	if _, failed := system.ReadIndex(0); failed != nil {
+	if _, failed := system.ReadIndex(noTimeout); failed != nil {
 		return failed
 	}
 	if users, _ := system.AllUsers(); len(users) > 0 {
@@ -166,7 +169,8 @@ func (in *instance) createTopics(system *broker.Caller) (err error) {
 		changes = append(changes, change)
 	}
 	for request := range slices.Chunk(changes, api.MaxTopics) {
-		_ = system.ChangeTopics(request, false) // false: not a dry run. Errors are stored in each change.
+		const dryRun = false
+		_ = system.ChangeTopics(request, dryRun) // errors are stored in each change
 		for _, change := range request {
 			if err == nil && change.Err != nil && !errors.Is(change.Err, errcode.TopicExists) {
 				err = fmt.Errorf("create topic %s: %w", change.Name, change.Err)

@@ -36,8 +36,7 @@ The exit code is 1 if a check fails.`,
 			if !location.IsURL(args[0]) {
 				return valueError{fmt.Errorf("<location>: %w", location.ErrSyntax)}
 			}
-			// true: in a directory, new files are readable only by their owner.
-			b, err := location.Open(cmd.Context(), args[0], true)
+			b, err := location.Open(cmd.Context(), args[0], privateFiles)
 			if err != nil {
 				return valueError{fmt.Errorf("<location>: %w", err)}
 			}

@@ -29,9 +29,13 @@ func (c *config) readCluster(path, id string) error {
 	if idErr != nil || n < 1 || n > core.MaxNodeID {
 		errs = append(errs, fmt.Errorf("node id %q: must be a number from 1 to %d", id, core.MaxNodeID))
 	}
-	m.Self, c.confOrigin = core.NodeID(n), path
+	m.Self = core.NodeID(n)
+	c.confSource = path
 	return errors.Join(errs...)
 }
+
+// hasClusterConf reports whether the user has listed the cluster's nodes, in a cluster.conf or with --peers.
+func (c *config) hasClusterConf() bool { return c.confSource != "" }
 
 // checkOwnNode checks that the cluster configuration lists this node, with the port on which the server listens. With
 // --peers, the listed port is the default. With --listen or --advertise, the two ports may differ, because a router or
@@ -40,22 +44,24 @@ func (c *config) checkOwnNode() error {
 	m := &c.member
 	node, ok := m.Conf.Node(m.Self)
 	if !ok {
-		return fmt.Errorf("node id %d: %s has only %s", m.Self, c.confOrigin, nodeNumbers(&m.Conf))
+		return fmt.Errorf("node id %d: %s has only %s", m.Self, c.confSource, nodeNumbers(&m.Conf))
 	}
 	if c.portText == "" && c.peers != "" {
 		c.port = node.Port
 	}
-	if c.port != node.Port && (c.port == 0 || c.listen == "" && m.Advertise == "") {
+	if c.port == node.Port {
+		return nil
+	}
+	mayBeForwarded := c.port != 0 && (c.listen != "" || m.Advertise != "")
+	if !mayBeForwarded {
 		return fmt.Errorf("port %d: must be %d, the port of node %d in %s. "+
 			"If a router or a container forwards that port to this one, set --listen",
-			c.port, node.Port, m.Self, c.confOrigin)
+			c.port, node.Port, m.Self, c.confSource)
 	}
-	if c.port != node.Port {
-		c.warnings = append(c.warnings, warning{
-			"other nodes connect to a different port than this node listens on, so something must forward it",
-			[]any{"port", c.port, "address", node.Address()},
-		})
-	}
+	c.warnings = append(c.warnings, warning{
+		"other nodes connect to a different port than this node listens on, so something must forward it",
+		[]any{"port", c.port, "address", node.Address()},
+	})
 	return nil
 }
 
@@ -93,7 +99,7 @@ func (c *config) warnHosts() {
 			c.warnings = append(c.warnings, warning{
 				"clients and other nodes cannot connect to this host: replace it by the node's address, " +
 					"and set --listen 0.0.0.0 on the node",
-				[]any{"file", c.confOrigin, "node", n.ID, "host", n.Host},
+				[]any{"file", c.confSource, "node", n.ID, "host", n.Host},
 			})
 		}
 	}
@@ -102,14 +108,13 @@ func (c *config) warnHosts() {
 // listenHost returns the address on which the server listens without --listen: the host at which other nodes reach it,
 // or 127.0.0.1 if it is a single server.
 func (c *config) listenHost(ctx context.Context) (string, error) {
-	// If there is a cluster.conf or --peers, use this node's host in it.
-	if c.confOrigin != "" {
+	if c.hasClusterConf() {
 		var hosts []string
 		for _, n := range c.member.Conf.Nodes {
 			hosts = append(hosts, n.Host)
 		}
 		node, _ := c.member.Conf.Node(c.member.Self)
-		what := fmt.Sprintf("host %s of node %d in %s", node.Host, node.ID, c.confOrigin)
+		what := fmt.Sprintf("host %s of node %d in %s", node.Host, node.ID, c.confSource)
 		return ownAddress(ctx, what, node.Host, hosts)
 	}
 	// Otherwise use --advertise, or the address that is stored in the data directory.

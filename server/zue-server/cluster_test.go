@@ -135,7 +135,7 @@ func TestListenHost(t *testing.T) {
 		parsed, err := conf.Parse("cluster.conf", []byte("node 1 "+host+" 9001 leader\n"+others))
 		require.NoError(t, err)
 		c := config{
-			addressFlags: addressFlags{confOrigin: "cluster.conf"},
+			addressFlags: addressFlags{confSource: "cluster.conf"},
 			member:       server.MemberOptions{Conf: parsed, Self: 1},
 		}
 		return c.listenHost(t.Context())

@@ -60,7 +60,7 @@ type addressFlags struct {
 	listen         string // "": see listenHost
 	externalListen string // host:port, or only a port; "": none
 	peers          string
-	confOrigin     string // cluster.conf or the setting with the peers, as the user wrote it; "": none
+	confSource     string // cluster.conf or the setting with the peers, as the user wrote it; "": none
 	nodeID, join   uint16 // 0: not set
 }
 
@@ -207,7 +207,8 @@ func (c *config) flags(f *pflag.FlagSet) {
 	f.Var((*size)(&c.member.Server.MaxMemory), "max-memory",
 		"memory budget, which determines the limits for requests, groups and replication (default 512MiB, "+
 			"or 3/4 of the cgroup's limit if that is less)")
-	c.member.Server.ScrubRate, c.member.CatchUpRate = server.DefaultScrubRate, replication.DefaultCatchUpRate
+	c.member.Server.ScrubRate = server.DefaultScrubRate
+	c.member.CatchUpRate = replication.DefaultCatchUpRate
 	f.DurationVar(&c.member.Server.ScrubInterval, "scrub-interval", server.DefaultScrubInterval,
 		"check the whole log for damage this often; 0: never")
 	f.Var((*size)(&c.member.Server.ScrubRate), "scrub-rate", "bytes per second that the check for damage reads")
@@ -338,7 +339,16 @@ func (c *config) read(args []string, flags *pflag.FlagSet, stderr io.Writer) err
 		"protocols", "must be zue, and optionally http and kafka, separated by commas")
 	c.readHTTP(check)
 	errs = append(errs, c.readBucket(check, flags))
-	c.member.Server.NoKafka, c.member.Server.NoAutoCreate = !slices.Contains(c.protocols, "kafka"), !c.autoCreate
+	c.member.Server.NoKafka = !slices.Contains(c.protocols, "kafka")
+	c.member.Server.NoAutoCreate = !c.autoCreate
+	c.readMembership(check, flags, args)
+	c.warnHosts()
+	return errors.Join(errs...)
+}
+
+// readMembership validates the flags with which a node joins a cluster: --join, --node-id and --cluster-secret-file.
+// Each call of check records an error about a flag unless its condition holds.
+func (c *config) readMembership(check checker, flags *pflag.FlagSet, args []string) {
 	check(c.join != 0 || !flags.Changed("join"), "join", "must be a number from 1 to %d", core.MaxNodeID)
 	check(c.join <= core.MaxNodeID, "join", "must be a number from 1 to %d", core.MaxNodeID)
 	check(c.join == 0 || len(args) < 4, "join",
@@ -352,8 +362,6 @@ func (c *config) read(args []string, flags *pflag.FlagSet, stderr io.Writer) err
 		err := c.readSecret()
 		check(err == nil, "cluster-secret-file", "%v", err)
 	}
-	c.warnHosts()
-	return errors.Join(errs...)
 }
 
 // readArguments reads the port, the data directory and the cluster configuration, from the positional arguments or else
@@ -388,8 +396,7 @@ func (c *config) readArguments(args []string, peers string) error {
 	case c.peers != "":
 		err = c.readPeers(peers)
 	}
-	// If a cluster configuration was given, it must list this node.
-	if err == nil && c.confOrigin != "" {
+	if err == nil && c.hasClusterConf() {
 		err = c.checkOwnNode()
 	}
 	return errors.Join(append(errs, err)...)
@@ -399,10 +406,14 @@ func (c *config) readArguments(args []string, peers string) error {
 func (c *config) readAddresses(check checker, flags *pflag.FlagSet) {
 	m := &c.member
 	check(c.listen != "" || !flags.Changed("listen"), "listen", "must be an address; 0.0.0.0 listens on all")
-	for _, flag := range [][2]string{{"advertise", m.Advertise}, {"external-advertise", m.ExternalAdvertise}} {
-		err := server.CheckAddress(flag[1])
-		check(err == nil || flag[1] == "" && !flags.Changed(flag[0]), flag[0], "%v", err)
+	checkAddress := func(flag, address string) {
+		if address != "" || flags.Changed(flag) {
+			err := server.CheckAddress(address)
+			check(err == nil, flag, "%v", err)
+		}
 	}
+	checkAddress("advertise", m.Advertise)
+	checkAddress("external-advertise", m.ExternalAdvertise)
 	check(len(m.Rack) <= server.MaxRack, "rack", "must have at most %d bytes", server.MaxRack)
 	check(m.ExternalAdvertise == "" || c.externalListen != "", "external-advertise", "needs --external-listen")
 	if c.externalListen == "" {
@@ -432,21 +443,27 @@ func (c *config) externalAddress() (host string, port uint16, err error) {
 
 // readTLS validates the TLS flags, and completes c.member.TLS from them.
 func (c *config) readTLS(check checker, flags *pflag.FlagSet) {
-	o, inCluster := &c.member.TLS, len(c.member.Conf.Nodes) > 1 || c.join != 0
-	// ZUE_TLS_CA may have been set for zue-client. Ignore it unless the server can use it to connect to other nodes.
-	if !flags.Changed("tls-ca") && (o.CertFile == "" || !inCluster && !isNodeCertificate(o.CertFile, o.KeyFile)) {
-		o.CAFile = ""
+	o := &c.member.TLS
+	hasCert := o.CertFile != ""
+	inCluster := len(c.member.Conf.Nodes) > 1 || c.join != 0
+	if !flags.Changed("tls-ca") {
+		// ZUE_TLS_CA may have been set for zue-client, so ignore it unless the server can use it.
+		mayDialNodes := hasCert && (inCluster || isNodeCertificate(o.CertFile, o.KeyFile))
+		if !mayDialNodes {
+			o.CAFile = ""
+		}
 	}
 	check(slices.Contains([]string{"", "required", "optional"}, c.tlsMode), "tls", "must be required or optional")
-	needCert := [][2]string{
-		{"tls", c.tlsMode}, {"tls-key", o.KeyFile}, {"tls-ca", o.CAFile}, {"tls-client-ca", o.ClientCAFile},
+	if hasCert {
+		check(o.KeyFile != "", "tls-cert", "needs --tls-key")
+		check(o.CAFile != "" || !inCluster, "tls-cert",
+			"needs --tls-ca in a cluster, to check the certificates of other nodes")
+	} else {
+		check(c.tlsMode == "", "tls", "needs --tls-cert")
+		check(o.KeyFile == "", "tls-key", "needs --tls-cert")
+		check(o.CAFile == "", "tls-ca", "needs --tls-cert")
+		check(o.ClientCAFile == "", "tls-client-ca", "needs --tls-cert")
 	}
-	for _, flag := range needCert {
-		check(flag[1] == "" || o.CertFile != "", flag[0], "needs --tls-cert")
-	}
-	check(o.CertFile == "" || o.KeyFile != "", "tls-cert", "needs --tls-key")
-	check(o.CertFile == "" || o.CAFile != "" || !inCluster, "tls-cert",
-		"needs --tls-ca in a cluster, to check the certificates of other nodes")
 	// Under "bazel run", resolve relative paths against the user's directory.
 	o.CertFile = program.FromCaller(o.CertFile)
 	o.KeyFile = program.FromCaller(o.KeyFile)
@@ -458,7 +475,8 @@ func (c *config) readTLS(check checker, flags *pflag.FlagSet) {
 // readHTTP validates the HTTP flags, and completes c.member.HTTP from them.
 func (c *config) readHTTP(check checker) {
 	o := &c.member.HTTP
-	o.Off, o.ReadOnly = !slices.Contains(c.protocols, "http"), c.console == "read-only"
+	o.Off = !slices.Contains(c.protocols, "http")
+	o.ReadOnly = c.console == "read-only"
 	check(o.ReadOnly || c.console == "read-write", "console", "must be read-write or read-only")
 	check(!slices.ContainsFunc(o.Hosts, cannotMatchHost), "http-host",
 		"must be an exact name, without a port or a wildcard, such as zue.example")
@@ -496,15 +514,21 @@ func (c *config) readBucket(check checker, flags *pflag.FlagSet) (err error) {
 		return nil
 	}
 	for _, former := range c.formerBuckets {
-		b, err := openBucket("former-bucket", former, false)
+		b, err := openBucket("former-bucket", former, defaultFileMode)
 		if err != nil {
 			return err
 		}
 		o.FormerBuckets = append(o.FormerBuckets, b)
 	}
-	o.Bucket, err = openBucket("bucket", c.bucket, true)
+	o.Bucket, err = openBucket("bucket", c.bucket, privateFiles)
 	return err
 }
+
+// The permissions of new files in a bucket that is a local directory, as the last argument of [location.Open].
+const (
+	privateFiles    = true // readable only by the account that has written them
+	defaultFileMode = false
+)
 
 // openBucket opens the bucket at url. flag names the flag that gave the URL, for error messages.
 // If private is true and the bucket is a directory, new files are readable only by their owner.

@@ -77,7 +77,8 @@ cluster is ready, and ends when the process that has started it ends. See docs/s
 			return nil
 		},
 		RunE: func(cmd *cobra.Command, _ []string) error {
-			d.stdout, d.nodesSet = cmd.OutOrStdout(), cmd.Flags().Changed("nodes")
+			d.stdout = cmd.OutOrStdout()
+			d.nodesSet = cmd.Flags().Changed("nodes")
 			if err := d.read(stderr); err != nil {
 				return valueError{err}
 			}
@@ -144,7 +145,8 @@ func (d *dev) run(ctx context.Context) (err error) {
 		ctx, release = whileParentRuns(ctx)
 		defer release()
 	}
-	dir, atEnd := program.FromCaller(d.options.Dir), "kept"
+	dir := program.FromCaller(d.options.Dir)
+	atEnd := "kept"
 	if d.options.Dir == "" {
 		if dir, err = os.MkdirTemp("", "zue-dev-"); err != nil {
 			return err

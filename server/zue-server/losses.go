@@ -62,7 +62,6 @@ It changes neither the bucket nor this log. If it ends at a lower global offset 
 		losses = append(losses, lossOfUsers)
 		effects = append(effects, "undo changes of users")
 	}
-	// Mixed means that the files may be from different moments, as in a copy of a running server's directory.
 	if src.InconsistentFiles || src.CatchingUp {
 		losses = append(losses, lossOfConsistency)
 	}
@@ -120,8 +119,7 @@ func (r *rebuilder) printDamage(src *rebuild.Source) {
 			"and remove records. Start the server with --clean-interval 24h at first, " +
 			"and check the topics and their settings")
 	}
-	// Peer is 0 if the log does not say to which node it belonged.
-	if src.InconsistentFiles && src.Peer == 0 {
+	if src.InconsistentFiles && !namesItsNode(src) {
 		fmt.Fprintln(r.out)
 		r.warn("without its state file, the log does not say whether it belongs to a cluster. " +
 			"If other nodes have it, stop here, and join them with an " +

@@ -31,12 +31,13 @@ func defaultMemory(root fs.FS) int64 {
 		if len(fields) < 3 {
 			continue
 		}
+		controllers, groupPath := fields[1], fields[2]
 		mount, file := "sys/fs/cgroup", "memory.max"
-		if fields[1] != "" { // version 1
-			mount, file = "sys/fs/cgroup/"+fields[1], "memory.limit_in_bytes"
+		if controllers != "" { // cgroup version 1
+			mount, file = "sys/fs/cgroup/"+controllers, "memory.limit_in_bytes"
 		}
 		// Each parent can have a limit. In a container, the root of the mount may be the process's own group.
-		for dir := path.Clean("/" + fields[2]); ; dir = path.Dir(dir) {
+		for dir := path.Clean("/" + groupPath); ; dir = path.Dir(dir) {
 			text, _ := fs.ReadFile(root, path.Join(mount, dir, file))
 			if limit, err := strconv.ParseInt(strings.TrimSpace(string(text)), 10, 64); err == nil { // "max" means none
 				memory = min(memory, limit/4*3)

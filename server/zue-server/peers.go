@@ -16,15 +16,16 @@ import (
 )
 
 // readPeers builds the cluster configuration from --peers, and determines this node's id from --node-id or the host
-// name. origin is the flag or environment variable as the user wrote it, for error messages.
-func (c *config) readPeers(origin string) (err error) {
+// name. setting is the flag or environment variable as the user wrote it, for error messages.
+func (c *config) readPeers(setting string) (err error) {
 	m := &c.member
 	if m.Conf, err = parsePeers(c.peers); err != nil {
-		return fmt.Errorf("%s: %w", origin, err)
+		return fmt.Errorf("%s: %w", setting, err)
 	}
 	// Keep "--peers" or "ZUE_PEERS", without the value.
-	c.confOrigin, _, _ = strings.Cut(strings.ReplaceAll(origin, "=", " "), " ")
-	if m.Self = core.NodeID(c.nodeID); m.Self != 0 {
+	c.confSource, _, _ = strings.Cut(strings.ReplaceAll(setting, "=", " "), " ")
+	m.Self = core.NodeID(c.nodeID)
+	if m.Self != 0 {
 		return nil
 	}
 	host, err := os.Hostname()
@@ -32,7 +33,7 @@ func (c *config) readPeers(origin string) (err error) {
 		m.Self, err = findSelf(m.Conf.Nodes, host, c.port)
 	}
 	if err != nil {
-		return fmt.Errorf("%s: %w: set ZUE_NODE_ID to the position of this node in the list, from 1", origin, err)
+		return fmt.Errorf("%s: %w: set ZUE_NODE_ID to the position of this node in the list, from 1", setting, err)
 	}
 	return nil
 }
@@ -68,7 +69,9 @@ func findSelf(nodes []conf.Node, hostname string, port uint16) (core.NodeID, err
 	own := strings.ToLower(hostname) + "."
 	found := slices.DeleteFunc(slices.Clone(nodes), func(n conf.Node) bool {
 		host := strings.ToLower(strings.TrimSuffix(n.Host, ".")) + "."
-		return net.ParseIP(n.Host) != nil || !strings.HasPrefix(host, own) && !strings.HasPrefix(own, host)
+		isIP := net.ParseIP(n.Host) != nil
+		matches := strings.HasPrefix(host, own) || strings.HasPrefix(own, host)
+		return isIP || !matches
 	})
 	if len(found) == 0 {
 		return 0, fmt.Errorf("no node has the name of this host, %s", hostname)

@@ -42,9 +42,9 @@ type rebuilder struct {
 	users, history string                   // the values of --users and --history
 	acceptLoss     []string                 // the values of --accept-loss
 	bytesRead      atomic.Int64             // for the progress bar
-	size           int64                    // size of the source log in bytes
+	sourceBytes    int64                    // size of the source log in bytes
 	bucket         string                   // location of the old cluster's bucket, if it is known
-	listings       []repository.TieredSizes // the tiered objects in that bucket, if it was listed
+	tieredListings []repository.TieredSizes // the tiered objects in that bucket, if it was listed
 	result         rebuildReport
 	report         any // what --json prints; default: result
 }
@@ -99,7 +99,7 @@ func abortedIn(src *rebuild.Source) (all []abortedTransaction) {
 func (r *rebuilder) build(src *rebuild.Source, writeLog func() (core.Identity, error)) (core.Identity, error) {
 	aborted := abortedIn(src)
 	r.bytesRead.Store(0)
-	stopProgress := progress.Start(r.stderr, "writing", "", r.size, r.bytesRead.Load)
+	stopProgress := r.showProgress("writing", r.sourceBytes)
 	id, err := writeLog()
 	stopProgress()
 	if err == nil {
@@ -128,14 +128,16 @@ func (r *rebuilder) reportBuilt(src *rebuild.Source, id core.Identity, aborted [
 	for _, l := range src.Lost {
 		log.Lost = append(log.Lost, [2]uint64{l.First, l.End - 1})
 	}
-	r.result.Changed, r.result.newLog = true, log
+	r.result.Changed = true
+	r.result.newLog = log
 }
 
 // dirCommand returns a subcommand that works on directories, such as restore or verify, and the state that its flags
 // and its run function share. argNames names the positional arguments. Each must be a directory, except that "backup"
 // may also be a URL. The command has a --json flag.
 func dirCommand(
-	use, short, long, example string, argNames []string, run func(r *rebuilder, ctx context.Context, dirs []string) error,
+	use, short, long, example string, argNames []string,
+	run func(r *rebuilder, ctx context.Context, dirs []string) error,
 ) (*cobra.Command, *rebuilder) {
 	r := &rebuilder{}
 	cmd := &cobra.Command{
@@ -146,17 +148,13 @@ func dirCommand(
 			if r.json {
 				r.out = r.stderr
 			}
-			dirs := make([]string, len(given))
-			for i, dir := range given {
-				dirs[i] = dir
-				if !location.IsURL(dir) {
-					dirs[i] = filepath.Clean(program.FromCaller(dir))
-				} else if argNames[i] != "backup" {
-					return program.Usagef("<%s>: must be a directory", argNames[i])
-				}
+			dirs, err := resolveDirs(given, argNames)
+			if err != nil {
+				return err
 			}
-			r.result.Dir, r.report = dirs[len(dirs)-1], &r.result
-			err := run(r, cmd.Context(), dirs)
+			r.result.Dir = dirs[len(dirs)-1]
+			r.report = &r.result
+			err = run(r, cmd.Context(), dirs)
 			// If verify has found damage (errProblems), the report is still printed.
 			if r.json && (err == nil || errors.Is(err, errProblems)) {
 				err = cmp.Or(json.NewEncoder(cmd.OutOrStdout()).Encode(r.report), err)
@@ -166,6 +164,20 @@ func dirCommand(
 	}
 	cmd.Flags().BoolVar(&r.json, "json", false, "print the result as JSON, and all other text to standard error")
 	return cmd, r
+}
+
+// resolveDirs resolves a command's arguments against the user's working directory. Only the argument that is named
+// "backup" may be a URL instead of a directory.
+func resolveDirs(args, argNames []string) ([]string, error) {
+	dirs := slices.Clone(args)
+	for i, arg := range args {
+		if !location.IsURL(arg) {
+			dirs[i] = filepath.Clean(program.FromCaller(arg))
+		} else if argNames[i] != "backup" {
+			return nil, program.Usagef("<%s>: must be a directory", argNames[i])
+		}
+	}
+	return dirs, nil
 }
 
 func recoverCommand() *cobra.Command {
@@ -198,19 +210,24 @@ func explainRebuild(err error) error {
 	return err
 }
 
-// count adds bytes to the progress bar.
-func (r *rebuilder) count(bytes int) { r.bytesRead.Add(int64(bytes)) }
+// showProgress draws a progress bar of the bytes read, until stop is called.
+func (r *rebuilder) showProgress(label string, totalBytes int64) (stop func()) {
+	return progress.Start(r.stderr, label, "", totalBytes, r.bytesRead.Load)
+}
 
-// open scans the log in dir while it shows a progress bar, and returns it as the source for a new log or a
+// addProgress adds bytes to the progress bar.
+func (r *rebuilder) addProgress(bytes int) { r.bytesRead.Add(int64(bytes)) }
+
+// openSource scans the log in dir while it shows a progress bar, and returns it as the source for a new log or a
 // verification.
-func (r *rebuilder) open(ctx context.Context, dir string, o rebuild.Options) (*rebuild.Source, error) {
+func (r *rebuilder) openSource(ctx context.Context, dir string, o rebuild.Options) (*rebuild.Source, error) {
 	fmt.Fprintf(r.out, "Reading %s ...\n", dir)
-	r.size = sizeOf(dir)
+	r.sourceBytes = sizeOf(dir)
 	// Remember the location of the cluster's bucket, which a server records in its data directory.
 	name, _ := os.ReadFile(filepath.Join(dir, server.BucketFile)) // only a data directory has it
 	r.bucket = string(name)
-	o.Progress = r.count
-	stopProgress := progress.Start(r.stderr, "reading", "", passes(o.Until)*r.size, r.bytesRead.Load)
+	o.Progress = r.addProgress
+	stopProgress := r.showProgress("reading", readPasses(o.Until)*r.sourceBytes)
 	src, err := rebuild.Open(ctx, dir, o)
 	stopProgress()
 	if err != nil {
@@ -223,9 +240,9 @@ func (r *rebuilder) open(ctx context.Context, dir string, o rebuild.Options) (*r
 	return src, nil
 }
 
-// passes returns how many times rebuild.Open reads a log, to size the progress bar: once for the whole log, and three
-// times if the log is to end at an earlier point.
-func passes(until rebuild.Point) int64 {
+// readPasses returns how many times rebuild.Open reads a log, to size the progress bar: once for the whole log, and
+// three times if the log is to end at an earlier point.
+func readPasses(until rebuild.Point) int64 {
 	if until == (rebuild.Point{}) {
 		return 1
 	}
@@ -246,10 +263,14 @@ func sizeOf(path string) (size int64) {
 	return size
 }
 
+// namesItsNode reports whether a log says to which node it belongs. It does not if its state file is lost, or if no
+// server has ever used it.
+func namesItsNode(src *rebuild.Source) bool { return src.Peer != 0 }
+
 // printSource prints to which node and cluster a log belongs, and which records it contains.
 func (r *rebuilder) printSource(src *rebuild.Source) {
 	whose := "a log of the storage library, or one without its state file"
-	if src.Peer != 0 {
+	if namesItsNode(src) {
 		whose = fmt.Sprintf("the log of node %d of cluster %016x", src.Peer.Node(), src.Cluster)
 	}
 	fmt.Fprintf(r.out, "Found %s.\n", whose)
@@ -310,20 +331,21 @@ func (r *rebuilder) confirm(ctx context.Context) error {
 // explain is called first, with the path of that subdirectory, to print the consequences. If it returns false, replace
 // changes nothing.
 func (r *rebuilder) replace(
-	ctx context.Context, sourceDir, dir, oldDirPrefix string, explain func(src *rebuild.Source, old string) (bool, error),
+	ctx context.Context, sourceDir, dir, oldDirPrefix string,
+	explain func(src *rebuild.Source, oldDir string) (proceed bool, err error),
 ) error {
 	// If an earlier run was interrupted after building the new log, only finish that run.
 	if resumed, err := r.resume(dir); resumed || err != nil {
 		return err
 	}
-	src, err := r.open(ctx, sourceDir, rebuild.Options{Salvage: true})
+	src, err := r.openSource(ctx, sourceDir, rebuild.Options{Salvage: true})
 	if err != nil {
 		return err
 	}
 	defer src.Close()
 	r.printSource(src)
 	old := rebuild.OldPath(vfs.OS{}, dir, oldDirPrefix, time.Now())
-	if replace, err := explain(src, old); !replace || err != nil {
+	if proceed, err := explain(src, old); !proceed || err != nil {
 		return err
 	}
 	if err := r.checkLosses(ctx, src); err != nil {
@@ -351,16 +373,14 @@ func (r *rebuilder) replace(
 // recover implements "zue-server recover": it turns the log of a surviving node into the log of a new one-node cluster.
 // It refuses if this node and those that are still running form a majority of the old cluster.
 func (r *rebuilder) recover(ctx context.Context, from, dir string) error {
-	return r.replace(ctx, from, dir, "before", func(src *rebuild.Source, old string) (bool, error) {
+	return r.replace(ctx, from, dir, "before", func(src *rebuild.Source, old string) (proceed bool, err error) {
 		switch {
 		case src.Backup:
 			return false, fmt.Errorf("%s is a backup: run \"zue-server restore %s <data_dir>\"", from, from)
-			// Peer is 0 if the log does not say to which node it belonged. Mixed means that its files do not fit
-			// together, as after an incomplete copy. Alone means that the node was the only voter.
-		case src.Peer == 0 && src.InconsistentFiles:
+		case !namesItsNode(src) && src.InconsistentFiles:
 			return false, fmt.Errorf("without its state file, the log does not name the other nodes: "+
 				"use another node's log, or run \"zue-server salvage %s\"", from)
-		case src.Peer == 0, src.Alone:
+		case !namesItsNode(src), src.Alone:
 			return false, fmt.Errorf(
 				"nothing to recover: no other node has belonged to this log. Start it with: zue-server <port> %s", dir)
 		}
@@ -369,8 +389,8 @@ func (r *rebuilder) recover(ctx context.Context, from, dir string) error {
 		}
 		others := slices.DeleteFunc(slices.Clone(src.Voters), func(p core.PeerID) bool { return p == src.Peer })
 		running := r.runningNodes(ctx, src, others)
-		// Count this node, if it was a voter, and the other voters that still run.
-		if left := len(src.Voters) - len(others) + len(running); left > len(src.Voters)/2 {
+		lostVoters := len(others) - len(running)
+		if left := len(src.Voters) - lostVoters; left > len(src.Voters)/2 {
 			return false, fmt.Errorf("nothing was changed, because nothing is lost: %d of %s are a majority, "+
 				"and these still run: %s. Start this node again with %s",
 				left, units.Count(len(src.Voters), "node"), formatNodes(running), dir)
@@ -443,14 +463,14 @@ The damaged log is kept in <data_dir>/old.`,
 // records.
 func (r *rebuilder) salvage(ctx context.Context, dirs []string) error {
 	dir := dirs[0]
-	return r.replace(ctx, dir, dir, "damaged", func(src *rebuild.Source, old string) (bool, error) {
+	return r.replace(ctx, dir, dir, "damaged", func(src *rebuild.Source, old string) (proceed bool, err error) {
 		switch {
 		case len(src.Damage) == 0:
 			fmt.Fprintln(r.out, "Nothing is damaged, and nothing was changed.")
 			return false, nil
 		case src.Backup:
 			return false, fmt.Errorf("%s is a backup: use another backup", dir)
-		case src.Peer != 0 && !src.Alone:
+		case namesItsNode(src) && !src.Alone:
 			return false, fmt.Errorf("other nodes have copies of this log: start the node, "+
 				"and it gets its records from them. If a majority of the nodes is lost, "+
 				"run \"zue-server recover %s\", which also salvages", dir)

@@ -11,7 +11,6 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/zue-log/zue/internal/location"
-	"github.com/zue-log/zue/internal/progress"
 	"github.com/zue-log/zue/internal/units"
 	"github.com/zue-log/zue/replication/core"
 	"github.com/zue-log/zue/replication/rebuild"
@@ -34,10 +33,14 @@ func isRepository(source string) bool {
 	return base != "" || location.IsURL(source) || repository.IsIn(source)
 }
 
-// plan lists the backup repository at source, and chooses what is needed to restore to the given point: a base backup,
-// which is a full copy of the log, and the archived segments that continue it. It prints a warning for each problem
-// that does not prevent the restore.
-func (r *rebuilder) plan(ctx context.Context, source string, point rebuild.Point) (
+// isContinuous reports whether a restore reads a server's continuous backup. A backup that was made with zue-client
+// has no cluster id.
+func isContinuous(plan *repository.Plan) bool { return plan.BaseBackup.Cluster != 0 }
+
+// planRestore lists the backup repository at source, and chooses what is needed to restore to the given point: a base
+// backup, which is a full copy of the log, and the archived segments that continue it. It prints a warning for each
+// problem that does not prevent the restore.
+func (r *rebuilder) planRestore(ctx context.Context, source string, point rebuild.Point) (
 	plan *repository.Plan, contents *repository.Contents, err error,
 ) {
 	source, base := repository.SplitLocation(source)
@@ -58,36 +61,43 @@ func (r *rebuilder) plan(ctx context.Context, source string, point rebuild.Point
 	if plan, err = rebuild.PlanFor(ctx, contents, base, point); err != nil {
 		return nil, nil, explainRepository(err)
 	}
-	r.size = plan.Size()
-	// Cluster is set in a server's continuous backup, whose bucket also holds its tiered records. It is 0 in a backup
-	// made with zue-client.
-	if plan.BaseBackup.Cluster != 0 {
-		r.bucket, r.listings = b.String(), []repository.TieredSizes{contents.Tiered()}
+	r.sourceBytes = plan.Size()
+	if isContinuous(plan) { // the same bucket also holds the cluster's tiered records
+		r.bucket = b.String()
+		r.tieredListings = []repository.TieredSizes{contents.Tiered()}
 	}
 	fmt.Fprintf(r.out, "Using base backup %s and %s: %s.\n", plan.BaseBackup.Name,
-		units.Count(len(plan.ArchivedSegments), "archived segment"), units.Size(r.size))
+		units.Count(len(plan.ArchivedSegments), "archived segment"), units.Size(r.sourceBytes))
 	if plan.UnreachableEndOffset > 0 {
 		r.warn(fmt.Sprintf("the cluster had not finished an upload, so the global offsets %d to %d cannot be restored",
 			plan.End.Offset, plan.UnreachableEndOffset-1))
 	}
-	if plan.BaseBackup.Cluster == 0 && base == "" && contents.Interrupted() {
+	if !isContinuous(plan) && base == "" && contents.Interrupted() {
 		r.warn("a later backup is running or was interrupted, or its manifest is missing")
 	}
-	// Each range is a period that can be restored without gaps. The last one is the newest.
-	ranges := contents.Ranges()
-	if last := ranges[len(ranges)-1].Until; point.Time.After(last) {
-		fmt.Fprintf(r.out, "The backup was last written at %s, before the time that you gave.\n",
-			last.UTC().Format(time.RFC3339))
-	}
-	last := ranges[len(ranges)-1].BaseBackups[0]
-	if point.DeletionOf != "" && last.Cluster != 0 && last.End.Index > plan.End.Index {
-		r.warn(fmt.Sprintf("the log before base backup %s has a gap, in which the topic may have been deleted again",
-			last.Name))
-	}
+	r.warnOfEarlyEnd(plan, contents, point)
 	for _, p := range contents.Problems() {
 		r.warn(p.Error())
 	}
 	return plan, contents, nil
+}
+
+// warnOfEarlyEnd tells the operator if a restore may end earlier than intended: the backup ends before the time in
+// --until, or a gap in it may hide a later deletion of the topic in --before-deletion-of.
+func (r *rebuilder) warnOfEarlyEnd(plan *repository.Plan, contents *repository.Contents, point rebuild.Point) {
+	windows := contents.Ranges() // the periods that the backup covers without gaps
+	newest := windows[len(windows)-1]
+	if point.Time.After(newest.Until) {
+		fmt.Fprintf(r.out, "The backup was last written at %s, before the time that you gave.\n",
+			newest.Until.UTC().Format(time.RFC3339))
+	}
+	base := newest.BaseBackups[0]
+	continuous := base.Cluster != 0
+	endsBeforeGap := plan.End.Index < base.End.Index
+	if point.DeletionOf != "" && continuous && endsBeforeGap {
+		r.warn(fmt.Sprintf("the log before base backup %s has a gap, in which the topic may have been deleted again",
+			base.Name))
+	}
 }
 
 // warn prints a warning, and adds it to the result.
@@ -135,7 +145,7 @@ func explainPoint(plan *repository.Plan, point rebuild.Point, err error) error {
 func (r *rebuilder) restoreRepository(
 	ctx context.Context, source, dir string, point rebuild.Point, node core.NodeID,
 ) (*rebuild.Source, core.Identity, error) {
-	plan, contents, err := r.plan(ctx, source, point)
+	plan, contents, err := r.planRestore(ctx, source, point)
 	if err != nil {
 		return nil, core.Identity{}, err
 	}
@@ -144,11 +154,11 @@ func (r *rebuilder) restoreRepository(
 			"%s is inside the bucket, and would be deleted with it: choose another directory", dir)
 	}
 	// The progress bar counts each byte once for the download, and once for each scan of the log.
-	stopProgress := progress.Start(r.stderr, "restoring", "", (1+passes(point))*r.size, r.bytesRead.Load)
+	stopProgress := r.showProgress("restoring", (1+readPasses(point))*r.sourceBytes)
 	var src *rebuild.Source
 	var aborted []abortedTransaction
-	transfer := repository.Transfer{Parallel: parallelDownloads, Progress: r.count}
-	options := rebuild.Options{Until: point, Progress: r.count}
+	transfer := repository.Transfer{Parallel: parallelDownloads, Progress: r.addProgress}
+	options := rebuild.Options{Until: point, Progress: r.addProgress}
 	id, err := rebuild.Restore(ctx, plan, transfer, dir, options, func(s *rebuild.Source) error {
 		// The backup has been read, and the new log is about to be written. Choose its node id and its users.
 		stopProgress()
@@ -158,20 +168,19 @@ func (r *rebuilder) restoreRepository(
 		r.printSource(src)
 		err := r.restoreUsers(ctx, src, contents)
 		r.bytesRead.Store(0)
-		stopProgress = progress.Start(r.stderr, "writing", "", r.size, r.bytesRead.Load)
+		stopProgress = r.showProgress("writing", r.sourceBytes)
 		return err
 	})
 	stopProgress()
 	pointUnreachable := errors.Is(err, rebuild.ErrNoDeletion) || errors.Is(err, rebuild.ErrIncomplete)
-	// Cluster is set in a server's continuous backup, and 0 in a backup made with zue-client.
-	if plan.BaseBackup.Cluster != 0 && pointUnreachable {
+	if isContinuous(plan) && pointUnreachable {
 		return nil, id, explainPoint(plan, point, err)
 	}
 	if err != nil {
 		return nil, id, explainRepository(err)
 	}
 	r.reportBuilt(src, id, aborted)
-	if plan.BaseBackup.Cluster != 0 {
+	if isContinuous(plan) {
 		fmt.Fprintln(r.out, "The bucket still belongs to the old cluster. Give the new one another prefix in --bucket.")
 	}
 	return src, id, nil

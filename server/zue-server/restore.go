@@ -135,7 +135,7 @@ func (r *rebuilder) restore(ctx context.Context, source, dir string, point rebui
 func (r *rebuilder) restoreFiles(
 	ctx context.Context, source, dir string, point rebuild.Point, node core.NodeID,
 ) (*rebuild.Source, core.Identity, error) {
-	src, err := r.open(ctx, source, rebuild.Options{Copy: true, Until: point})
+	src, err := r.openSource(ctx, source, rebuild.Options{Copy: true, Until: point})
 	if err != nil {
 		return nil, core.Identity{}, err
 	}
@@ -150,7 +150,6 @@ func (r *rebuilder) restoreFiles(
 	if err := r.restoreUsers(ctx, src, nil); err != nil {
 		return nil, core.Identity{}, err
 	}
-	// Next is the node's id in the new cluster.
 	src.NewNodeID = node
 	id, err := r.build(src, func() (core.Identity, error) { return src.Install(ctx, dir) })
 	return src, id, err
@@ -170,12 +169,13 @@ type untilReport struct {
 
 // reportTime prints how precisely the restored log ends at the requested time, and adds the same to r.result.
 func (r *rebuilder) reportTime(src *rebuild.Source, until time.Time) {
-	// Undecided is the range of offsets that may have been appended just before or just after the requested time.
-	// ClockTime is the server time at which the restored log ends, or zero if the log records none.
-	undecided := src.MaybeBeforeTarget.End - src.MaybeBeforeTarget.First
-	report := &untilReport{Exact: !src.ClockTime.IsZero() && undecided == 0}
+	// The leader writes its time into the log only at intervals, so some offsets may be on either side of until.
+	undecided := src.MaybeBeforeTarget
+	hasUndecided := undecided.End != undecided.First
+	hasServerTime := !src.ClockTime.IsZero()
+	report := &untilReport{Exact: hasServerTime && !hasUndecided}
 	r.result.Until = report
-	if src.ClockTime.IsZero() {
+	if !hasServerTime {
 		fmt.Fprintln(r.out, "Not exact: the servers had not written the time into the log yet. "+
 			"The end was chosen by the timestamps that clients gave their records.")
 	} else {
@@ -186,15 +186,15 @@ func (r *rebuilder) reportTime(src *rebuild.Source, until time.Time) {
 		fmt.Fprintf(r.out,
 			"Exact: of the records in the backup, the log has all that were appended until %s, and no later one.\n",
 			until.Format(millisecondLayout))
-	case report.ClockTime != nil:
+	case hasServerTime:
 		fmt.Fprintf(r.out, "Not exact: the log ends at %s, %v before the time that you gave.\n",
 			src.ClockTime.Format(millisecondLayout), until.Sub(src.ClockTime))
 	}
-	if undecided > 0 {
-		report.Undecided = &[2]uint64{src.MaybeBeforeTarget.First, src.MaybeBeforeTarget.End - 1}
+	if hasUndecided {
+		report.Undecided = &[2]uint64{undecided.First, undecided.End - 1}
 		fmt.Fprintf(r.out, "It does not include global offsets %d to %d, "+
 			"which were appended shortly before or after that time. To include them, restore with --until %d.\n",
-			src.MaybeBeforeTarget.First, src.MaybeBeforeTarget.End-1, src.MaybeBeforeTarget.End)
+			undecided.First, undecided.End-1, undecided.End)
 	}
 }
 

@@ -32,7 +32,7 @@ type tieredReport struct {
 // printTiered prints how much of a log is in tiered storage, if any, and warns about objects that are missing from the
 // bucket according to r.listings.
 func (r *rebuilder) printTiered(src *rebuild.Source) {
-	objects, bytes, absent := src.Objects(r.listings...)
+	objects, bytes, absent := src.Objects(r.tieredListings...)
 	if objects == 0 {
 		return
 	}
@@ -68,7 +68,7 @@ func (r *rebuilder) listTiered(ctx context.Context, src *rebuild.Source) error {
 	}
 	ctx, cancel := context.WithTimeout(ctx, listTimeout)
 	defer cancel()
-	b, err := location.Open(ctx, r.bucket, false)
+	b, err := location.Open(ctx, r.bucket, defaultFileMode)
 	if err != nil {
 		return err
 	}
@@ -76,7 +76,7 @@ func (r *rebuilder) listTiered(ctx context.Context, src *rebuild.Source) error {
 	if err != nil {
 		return err
 	}
-	r.listings = append(r.listings, listed)
+	r.tieredListings = append(r.tieredListings, listed)
 	return nil
 }
 

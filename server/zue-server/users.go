@@ -33,11 +33,17 @@ type usersReport struct {
 }
 
 // requireAuthentication makes the cluster that is built from src refuse unauthenticated clients, even if it has no
-// users. It sets src.Carry, the additions to the new log: a marker file for this node, and the internal users topic,
-// which passes the requirement on to new nodes and to backups.
+// users.
 func requireAuthentication(src *rebuild.Source) {
-	src.ExtraRecords = &rebuild.ExtraRecords{Topic: statelog.Creation(wire.UsersTopic), FlagFile: server.AuthRequiredFile}
+	src.ExtraRecords = &rebuild.ExtraRecords{
+		FlagFile: server.AuthRequiredFile,            // tells this node
+		Topic:    statelog.Creation(wire.UsersTopic), // is part of the log, so it also tells new nodes and backups
+	}
 }
+
+// authenticationRequired reports whether the cluster that is built from src will refuse unauthenticated clients. Only
+// requireAuthentication sets ExtraRecords.
+func authenticationRequired(src *rebuild.Source) bool { return src.ExtraRecords != nil }
 
 // parseUsers decodes the table of users from a record of the internal users topic. Without a record, the table is
 // empty.
@@ -64,8 +70,7 @@ func (r *rebuilder) restoreUsers(ctx context.Context, src *rebuild.Source, conte
 		r.warn("a part of the backup after the restored point is missing or damaged, " +
 			"and may have had later changes of users")
 	}
-	// src.Carry is already set if the old data directory required authentication.
-	if !newest.Exists && src.ExtraRecords == nil {
+	if !newest.Exists && !authenticationRequired(src) {
 		return nil
 	}
 	requireAuthentication(src)
@@ -116,15 +121,13 @@ func (r *rebuilder) salvageUsers(ctx context.Context, src *rebuild.Source) (lost
 	if err != nil {
 		return false, err
 	}
-	// state is what remains of the internal topic that stores the users. If that topic is not found, the damage may
-	// have destroyed only its name, so findUnnamedUsers looks for it among the topics without names.
+	// If the internal topic that stores the users is not found, the damage may have destroyed only its name.
 	if state.Exists {
 		requireAuthentication(src)
 	} else if err := r.findUnnamedUsers(ctx, src); err != nil {
 		return false, err
 	}
-	// src.Carry is set if the old cluster required authentication, so a missing users topic was probably destroyed.
-	topicLost := !state.Exists && src.ExtraRecords != nil && len(src.Damage) > 0
+	topicLost := !state.Exists && authenticationRequired(src) && len(src.Damage) > 0
 	if !state.MayBeOutdated && !topicLost {
 		return false, nil
 	}

@@ -12,7 +12,6 @@ import (
 
 	"github.com/zue-log/zue/internal/location"
 	"github.com/zue-log/zue/internal/program"
-	"github.com/zue-log/zue/internal/progress"
 	"github.com/zue-log/zue/internal/units"
 	"github.com/zue-log/zue/replication/rebuild"
 	"github.com/zue-log/zue/storage/bucket"
@@ -38,7 +37,7 @@ To check only one base backup and what follows it, append base/ and its name.`,
 		func(r *rebuilder, ctx context.Context, dirs []string) (err error) {
 			v := &rebuild.Verifier{
 				History:  r.history,
-				Transfer: repository.Transfer{Parallel: parallelDownloads, Progress: r.count},
+				Transfer: repository.Transfer{Parallel: parallelDownloads, Progress: r.addProgress},
 			}
 			if current != "" {
 				if v.Bucket, err = openLocation(ctx, "--bucket", current); err != nil {
@@ -68,7 +67,7 @@ func openLocation(ctx context.Context, argument, name string) (bucket.Bucket, er
 	if !location.IsURL(name) {
 		name = program.FromCaller(name)
 	}
-	b, err := location.Open(ctx, name, false)
+	b, err := location.Open(ctx, name, defaultFileMode)
 	if err != nil {
 		return nil, valueError{fmt.Errorf("%s: %w", argument, err)}
 	}
@@ -132,7 +131,7 @@ func (r *rebuilder) verify(ctx context.Context, v *rebuild.Verifier, path string
 
 // verifyFiles verifies an archive or a data directory.
 func (r *rebuilder) verifyFiles(ctx context.Context, v *rebuild.Verifier, path string) (*rebuild.Verdict, error) {
-	src, err := r.open(ctx, path, rebuild.Options{})
+	src, err := r.openSource(ctx, path, rebuild.Options{})
 	if err != nil {
 		return nil, err
 	}
@@ -140,12 +139,13 @@ func (r *rebuilder) verifyFiles(ctx context.Context, v *rebuild.Verifier, path s
 	// Records in tiered storage are checked too. Without --bucket, use the bucket that the data directory names.
 	objects, bytes, _ := src.Objects()
 	if objects > 0 && v.Bucket == nil && r.bucket != "" {
-		if v.Bucket, err = location.Open(ctx, r.bucket, false); err != nil {
+		if v.Bucket, err = location.Open(ctx, r.bucket, defaultFileMode); err != nil {
 			return nil, err
 		}
 	}
 	r.bytesRead.Store(0)
-	defer progress.Start(r.stderr, "verifying", "", bytes, r.bytesRead.Load)()
+	stopProgress := r.showProgress("verifying", bytes)
+	defer stopProgress()
 	return v.Log(ctx, src)
 }
 
@@ -157,7 +157,9 @@ func (r *rebuilder) verifyRepository(ctx context.Context, v *rebuild.Verifier, p
 		return nil, err
 	}
 	fmt.Fprintf(r.out, "Reading %s ...\n", b)
-	defer progress.Start(r.stderr, "verifying", "", -1, r.bytesRead.Load)()
+	const unknownSize = -1
+	stopProgress := r.showProgress("verifying", unknownSize)
+	defer stopProgress()
 	return v.Repository(ctx, b, base)
 }
 
@@ -170,7 +172,7 @@ func (r *rebuilder) reportVerified(path string, verdict *rebuild.Verdict) error 
 	}
 	c := backupContents{
 		Cluster: fmt.Sprintf("%016x", src.Cluster), FirstOffset: src.First.Offset, EndOffset: src.End.Offset,
-		Bytes: cmp.Or(verdict.Bytes, r.size), Tiered: r.result.Tiered, InFormer: verdict.InFormer,
+		Bytes: cmp.Or(verdict.Bytes, r.sourceBytes), Tiered: r.result.Tiered, InFormer: verdict.InFormer,
 	}
 	if !src.MaxTimestamp.IsZero() {
 		c.Newest = &src.MaxTimestamp

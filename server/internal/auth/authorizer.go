@@ -39,10 +39,12 @@ type Identity struct {
 }
 
 // IsUser reports whether id is a named user, as opposed to an admin key or an anonymous client.
-func (id *Identity) IsUser() bool { return id.Name != "" && !id.isKey() }
+func (id *Identity) IsUser() bool { return !id.isAnonymous() && !id.isAdminKey() }
 
-// isKey reports whether id stands for an admin key (the file admin.key or a cluster secret) instead of a user.
-func (id *Identity) isKey() bool { return strings.HasPrefix(id.Name, "@") }
+func (id *Identity) isAnonymous() bool { return id.Name == "" }
+
+// isAdminKey reports whether id stands for an admin key (the file admin.key or a cluster secret) instead of a user.
+func (id *Identity) isAdminKey() bool { return strings.HasPrefix(id.Name, "@") }
 
 func (id *Identity) hasToken() bool { return id.Token != api.TokenHash{} }
 
@@ -66,27 +68,32 @@ func (id *Identity) Author() Identity {
 	return author
 }
 
+// confirmNoUsers makes a node that has seen no users catch up with the leader, in case the first user was just added.
+// The node must be sure, because clients do not retry after the error "this server has no users".
+func (s *Store) confirmNoUsers(ctx context.Context) error {
+	if !s.mayHaveUsers() || s.AuthRequired() {
+		return nil
+	}
+	// Try a short wait first, so that a node that is still joining fails here, before the longer noUsersWait.
+	if _, err := s.Table(ctx, CatchUpWait); err != nil {
+		return err
+	}
+	return s.catchUp(ctx, noUsersWait)
+}
+
 // Claim begins password authentication: it returns the identity, with its SCRAM credential, against which to verify a
 // client that claims this name. Mechanism 0 selects the user's first credential. The error is an [errcode.Error].
 func (s *Store) Claim(ctx context.Context, name string, m scram.Mechanism) (Identity, error) {
 	if strings.HasPrefix(name, "@") {
 		// Names that begin with @ stand for admin keys. An unknown one gets a decoy credential that no password
 		// matches.
-		if key := s.keys.secrets.Load().keys[name]; key != nil {
-			return Identity{Name: name, Credential: *key().Credential(m), Exists: true}, nil
+		if keyUser := s.keys.lookupAdminKey(name); keyUser != nil {
+			return Identity{Name: name, Credential: *keyUser().Credential(m), Exists: true}, nil
 		}
 		return noUsers.claim(name, m), nil
 	}
-	// Clients do not retry after the error "no users" below. So a node that has seen no users first catches up with the
-	// leader, in case the first user was just added.
-	if s.mayHaveUsers() && !s.AuthRequired() {
-		// Try a short wait first, so that a node that is still joining fails here, before the longer noUsersWait.
-		if _, err := s.Table(ctx, CatchUpWait); err != nil {
-			return Identity{}, err
-		}
-		if err := s.catchUp(ctx, noUsersWait); err != nil {
-			return Identity{}, err
-		}
+	if err := s.confirmNoUsers(ctx); err != nil {
+		return Identity{}, err
 	}
 	t, err := s.Table(ctx, CatchUpWait)
 	if err != nil {
@@ -145,21 +152,20 @@ func deny(err error) Authorizer { return Authorizer{Err: err, user: Observer.use
 
 // Authorize returns the current permissions of an identity. It allocates only if the users have changed.
 func (s *Store) Authorize(ctx context.Context, id *Identity) Authorizer {
-	// An empty name is an anonymous client. A key is an admin key: the file admin.key or a cluster secret.
 	switch {
-	case id.Name == "" && s.authRequired.Load():
+	case id.isAnonymous() && s.authRequired.Load():
 		return deny(id.noAuth())
-	case id.isKey() && s.keys.secrets.Load().keys[id.Name] != nil:
-		return All // keys work even if the table is damaged
+	case id.isAdminKey() && s.keys.lookupAdminKey(id.Name) != nil:
+		return All // admin.key and the cluster secrets work even if the user table is damaged
 	}
 	t, err := s.Table(ctx, CatchUpWait)
 	switch {
 	case err != nil:
 		return deny(err)
-	case !s.authRequired.Load() && !id.isKey():
+	case !s.authRequired.Load() && !id.isAdminKey():
 		// The cluster has no users, so everyone may do everything.
 		return All
-	case id.Name == "":
+	case id.isAnonymous():
 		return deny(id.noAuth())
 	}
 	return t.permissions(id)
@@ -181,9 +187,9 @@ func (t *Table) permissions(id *Identity) Authorizer {
 	return deny(ErrAuthEnded)
 }
 
-// includes reports whether a grant implies the wanted permission; for example, read implies describe. ACLs follow
-// Kafka's rules.
-func includes(g api.Grant, wanted api.Permission) bool {
+// impliesPermission reports whether a grant implies the wanted permission; for example, read implies describe. ACLs
+// follow Kafka's rules.
+func impliesPermission(g api.Grant, wanted api.Permission) bool {
 	switch {
 	case g.Permission == wanted || g.Permission == api.PermissionAdmin:
 		return true
@@ -197,8 +203,8 @@ func includes(g api.Grant, wanted api.Permission) bool {
 	return false
 }
 
-// has reports whether one of the client's grants, or of the ACLs for all users, satisfies a condition.
-func (r Authorizer) has(condition func(api.Grant) bool) bool {
+// hasGrant reports whether one of the client's grants, or of the ACLs for all users, satisfies a condition.
+func (r Authorizer) hasGrant(condition func(api.Grant) bool) bool {
 	return slices.ContainsFunc(r.user.Grants, condition) || slices.ContainsFunc(r.table.everyone, condition)
 }
 
@@ -209,23 +215,34 @@ func (r Authorizer) User() api.User { return r.user.User }
 func (r Authorizer) Administrator() bool { return r.user.administrator() }
 
 // Allows reports whether the client has a permission on a topic.
-//
-// Reserved (internal) topics can only be described and read, and only by administrators. There are two exceptions: an
-// ACL, or a grant without a wildcard, can give other users this access to [wire.OffsetsTopic], and no client has any
-// access to [wire.UsersTopic].
 func (r Authorizer) Allows(permission api.Permission, topic string) bool {
-	allows := func(g api.Grant) bool { return includes(g, permission) && onTopics(g) && Matches(g.Pattern, topic) }
-	if !wire.ReservedTopic(topic) {
-		return r.has(allows)
+	if wire.ReservedTopic(topic) {
+		return r.allowsInternal(permission, topic)
 	}
+	return r.hasGrant(func(g api.Grant) bool { return coversTopic(g, permission, topic) })
+}
+
+// allowsInternal reports whether the client has a permission on an internal topic. These topics are read-only, and
+// mostly for administrators. The topic that stores the users is closed to everyone.
+func (r Authorizer) allowsInternal(permission api.Permission, topic string) bool {
 	readOnly := permission == api.PermissionDescribe ||
 		permission == api.PermissionDescribeConfigs ||
 		permission == api.PermissionRead
 	if topic == wire.UsersTopic || !readOnly {
 		return false
 	}
-	monitors := func(g api.Grant) bool { return (g.ACL || g.Pattern == topic) && allows(g) }
-	return r.Administrator() || topic == wire.OffsetsTopic && r.has(monitors)
+	if r.Administrator() {
+		return true
+	}
+	// Other users may read the committed offsets with a Kafka ACL, or with a grant that names the topic exactly.
+	return topic == wire.OffsetsTopic && r.hasGrant(func(g api.Grant) bool {
+		return (g.ACL || g.Pattern == topic) && coversTopic(g, permission, topic)
+	})
+}
+
+// coversTopic reports whether a grant gives a permission on a topic.
+func coversTopic(g api.Grant, permission api.Permission, topic string) bool {
+	return impliesPermission(g, permission) && onTopics(g) && Matches(g.Pattern, topic)
 }
 
 // CheckTopic returns an error unless the client has a permission on a topic. Unlike [Authorizer.Allows], it also
@@ -249,8 +266,8 @@ func (r Authorizer) CheckTopic(permission api.Permission, topic string) error {
 
 // MayCreateSomeTopic reports whether the client may create topics, at least with certain names.
 func (r Authorizer) MayCreateSomeTopic() bool {
-	creates := func(g api.Grant) bool { return includes(g, api.PermissionCreate) && onTopics(g) }
-	return r.MayUseCluster(api.PermissionCreate) || r.has(creates)
+	creates := func(g api.Grant) bool { return impliesPermission(g, api.PermissionCreate) && onTopics(g) }
+	return r.MayUseCluster(api.PermissionCreate) || r.hasGrant(creates)
 }
 
 // verb returns the action that a permission allows, as in `not allowed to write to topic "orders"`.
@@ -274,12 +291,14 @@ func remedy(permission api.Permission) string {
 	switch {
 	case permission == api.PermissionDescribeConfigs:
 		return ": grant describe, or add an ACL for describe-configs"
-	case permission > api.PermissionAdmin:
-		// The permissions that exist only in ACLs are numbered after PermissionAdmin.
+	case existsOnlyInACLs(permission):
 		return ": grant admin, or add an ACL for " + permission.String()
 	}
 	return ""
 }
+
+// existsOnlyInACLs reports whether a permission can be given only by a Kafka ACL, and not by one of Zue's own grants.
+func existsOnlyInACLs(permission api.Permission) bool { return permission > api.PermissionAdmin }
 
 // MayUseGroup reports whether the client has a permission on a consumer group.
 //
@@ -292,18 +311,23 @@ func (r Authorizer) MayUseGroup(permission api.Permission, group string) bool {
 		return true
 	}
 	name := api.GroupPrefix + group
-	unrestricted := !slices.ContainsFunc(r.table.restrictedGroups, func(pattern string) bool { return Matches(pattern, name) })
-	return r.has(func(g api.Grant) bool {
-		readImpliesDelete := !g.ACL && g.Permission == api.PermissionRead && permission == api.PermissionDelete
-		included := includes(g, permission) || readImpliesDelete
-		return included && (onGroups(g) && Matches(g.Pattern, name) || !g.ACL && onTopics(g) && unrestricted)
+	matchesGroup := func(pattern string) bool { return Matches(pattern, name) }
+	unrestricted := !slices.ContainsFunc(r.table.restrictedGroups, matchesGroup)
+	return r.hasGrant(func(g api.Grant) bool {
+		namesGroup := onGroups(g) && matchesGroup(g.Pattern)
+		if g.ACL {
+			return namesGroup && impliesPermission(g, permission)
+		}
+		applies := namesGroup || onTopics(g) && unrestricted
+		readImpliesDelete := g.Permission == api.PermissionRead && permission == api.PermissionDelete
+		return applies && (impliesPermission(g, permission) || readImpliesDelete)
 	})
 }
 
 // HasGroupACL reports whether an ACL gives the client a permission on a group.
 func (r Authorizer) HasGroupACL(permission api.Permission, group string) bool {
-	return r.has(func(g api.Grant) bool {
-		return g.ACL && includes(g, permission) && onGroups(g) && Matches(g.Pattern, api.GroupPrefix+group)
+	return r.hasGrant(func(g api.Grant) bool {
+		return g.ACL && impliesPermission(g, permission) && onGroups(g) && Matches(g.Pattern, api.GroupPrefix+group)
 	})
 }
 
@@ -319,9 +343,9 @@ func (r Authorizer) CheckGroup(permission api.Permission, group string) error {
 // MayUseTransactionalID reports whether the client has a permission on a transactional id. Grants on topics do not
 // count, because a producer that uses an id fences the id's previous producer.
 func (r Authorizer) MayUseTransactionalID(permission api.Permission, id string) bool {
-	return r.Administrator() || r.has(func(g api.Grant) bool {
+	return r.Administrator() || r.hasGrant(func(g api.Grant) bool {
 		pattern, ok := strings.CutPrefix(g.Pattern, api.TransactionPrefix)
-		return ok && includes(g, permission) && Matches(pattern, id)
+		return ok && impliesPermission(g, permission) && Matches(pattern, id)
 	})
 }
 
@@ -346,7 +370,8 @@ func (r Authorizer) CheckAdministrator() error {
 
 // MayUseCluster reports whether the client has a permission on the cluster.
 func (r Authorizer) MayUseCluster(permission api.Permission) bool {
-	return r.Administrator() || r.has(func(g api.Grant) bool { return onCluster(g) && includes(g, permission) })
+	return r.Administrator() ||
+		r.hasGrant(func(g api.Grant) bool { return onCluster(g) && impliesPermission(g, permission) })
 }
 
 // CheckCluster returns an error unless the client has a permission on the cluster.
@@ -361,8 +386,8 @@ func (r Authorizer) CheckCluster(permission api.Permission) error {
 
 // CheckWriter checks that the client may append to some topic, or has the idempotent-write permission.
 func (r Authorizer) CheckWriter() error {
-	writes := func(g api.Grant) bool { return includes(g, api.PermissionWrite) && onTopics(g) }
-	if r.Err != nil || r.has(writes) || r.MayUseCluster(api.PermissionIdempotentWrite) {
+	writes := func(g api.Grant) bool { return impliesPermission(g, api.PermissionWrite) && onTopics(g) }
+	if r.Err != nil || r.hasGrant(writes) || r.MayUseCluster(api.PermissionIdempotentWrite) {
 		return r.Err
 	}
 	return errcode.New(errcode.ClusterForbidden, "user %q is not allowed to write to any topic", r.user.Name)
@@ -372,11 +397,13 @@ func (r Authorizer) CheckWriter() error {
 //
 // Users may set their own password and create their own tokens, but not after authenticating with a certificate,
 // because the new credential would outlast the certificate. For the same reason, a token allows no changes at all.
-func (r Authorizer) CheckChange(m UserChange, id *Identity) error {
-	switch own := m.Name == id.Name; {
+func (r Authorizer) CheckChange(change UserChange, id *Identity) error {
+	own := change.Name == id.Name
+	createsCredential := change.Op == UserPassword || change.Op == UserCreateToken
+	switch {
 	case r.Err != nil:
 		return r.Err
-	case id.Name == "":
+	case id.isAnonymous():
 		// An anonymous client gets this far only if the cluster has no users.
 		return errcode.New(errcode.Unauthenticated,
 			"there are no users yet: add the first one on a server's machine, with --key-file <data_dir>/%s",
@@ -384,14 +411,15 @@ func (r Authorizer) CheckChange(m UserChange, id *Identity) error {
 	case id.hasToken():
 		return errcode.New(errcode.ClusterForbidden,
 			"a client with a token is not allowed to change users or tokens: authenticate with a password")
-	case own && m.Op == UserRevokeToken, own && !id.Certified && (m.Op == UserPassword || m.Op == UserCreateToken):
+	case own && change.Op == UserRevokeToken, own && createsCredential && !id.Certified:
 		return nil
-	case own && m.Op == UserCreateToken && !r.Administrator():
+	case own && change.Op == UserCreateToken && !r.Administrator():
 		return errcode.New(errcode.ClusterForbidden,
-			"a client with a certificate is not allowed to create a token: authenticate with a password, or ask an administrator")
-	case m.Op == UserCreateToken || m.Op == UserRevokeToken:
+			"a client with a certificate is not allowed to create a token: authenticate with a password, "+
+				"or ask an administrator")
+	case change.Op == UserCreateToken || change.Op == UserRevokeToken:
 		return r.CheckAdministrator()
-	case m.Op == UserSetCredentials || m.Op == UserDeleteCredential || m.Grant.ACL:
+	case change.Op == UserSetCredentials || change.Op == UserDeleteCredential || change.Grant.ACL:
 		// These changes come from Kafka's admin API, so they need the same permission as in Kafka.
 		return r.CheckCluster(api.PermissionAlter)
 	}

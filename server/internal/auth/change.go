@@ -69,20 +69,8 @@ func (t *Table) Change(changes []UserChange, author Identity) ([]byte, error) {
 		if err := cmp.Or(permissions.CheckChange(m, &author), Validate(m)); err != nil {
 			return nil, err
 		}
-		first := len(next.users) == 0
-		if first && len(m.Credentials) == 0 {
-			return nil, errcode.New(errcode.UnknownUser, "there is no user %s: add an administrator first", m.Name)
-		}
-		if err := next.applyRequest(m); err != nil {
+		if err := next.changeUser(m); err != nil {
 			return nil, err
-		}
-		u := next.users[m.Name]
-		if first {
-			// A login as an unknown user gets a fake SCRAM salt derived from this seed, which hides that it is unknown.
-			_, _ = rand.Read(next.seed[:]) // never fails
-			u.Grants = []api.Grant{Everything}
-		} else if len(u.Credentials) == 0 && len(u.Grants) == 0 {
-			delete(next.users, m.Name)
 		}
 		if u := t.users[m.Name]; u != nil && u.canAdminister() && !next.hasAdministrator() {
 			return nil, errcode.New(errcode.InvalidUser,
@@ -97,10 +85,32 @@ func (t *Table) Change(changes []UserChange, author Identity) ([]byte, error) {
 	createsToken := slices.ContainsFunc(changes, func(m UserChange) bool { return m.Op == UserCreateToken })
 	if createsToken && len(b) > maxTokenBytes && !permissions.Administrator() {
 		return nil, errcode.New(errcode.InvalidUser,
-			"users, grants and tokens would take more than %d bytes: revoke tokens, or ask an administrator to create this one",
+			"users, grants and tokens would take more than %d bytes: revoke tokens, "+
+				"or ask an administrator to create this one",
 			maxTokenBytes)
 	}
 	return b, nil
+}
+
+// changeUser applies a client's change to one user. It makes the first user an administrator, and removes a user that
+// is left with neither credentials nor grants.
+func (t *Table) changeUser(change UserChange) error {
+	isFirstUser := len(t.users) == 0
+	if isFirstUser && len(change.Credentials) == 0 {
+		return errcode.New(errcode.UnknownUser, "there is no user %s: add an administrator first", change.Name)
+	}
+	if err := t.applyRequest(change); err != nil {
+		return err
+	}
+	u := t.users[change.Name]
+	if isFirstUser {
+		// A new table needs a seed for the fake SCRAM salts that hide which user names do not exist.
+		_, _ = rand.Read(t.seed[:]) // never fails
+		u.Grants = []api.Grant{Everything}
+	} else if len(u.Credentials) == 0 && len(u.Grants) == 0 {
+		delete(t.users, change.Name)
+	}
+	return nil
 }
 
 // applyRequest applies a change that a client has requested. Unlike apply, which also loads stored users, it checks
@@ -127,16 +137,20 @@ func (t *Table) hasAdministrator() bool {
 var (
 	// plainName matches the names that UserAdd accepts. Kafka's tools may use others, such as the subject of a
 	// certificate.
-	plainName    = regexp.MustCompile(`^[a-zA-Z0-9][a-zA-Z0-9._@-]{0,63}$`)
-	validName    = regexp.MustCompile(`^[^@\pC]\PC*$`)
-	validPattern = regexp.MustCompile(`^(\*|[a-zA-Z0-9._-]+\*?|(group|transaction):(\*|[^*\pC]+\*?)|cluster:kafka-cluster\*?)$`)
+	plainName = regexp.MustCompile(`^[a-zA-Z0-9][a-zA-Z0-9._@-]{0,63}$`)
+	// validName matches any name that a user can have: printable text that does not begin with @.
+	validName = regexp.MustCompile(`^[^@\pC]\PC*$`)
+	// validPattern matches the resources of a grant, such as *, orders, logs.*, group:billing or cluster:kafka-cluster.
+	validPattern = regexp.MustCompile(
+		`^(\*|[a-zA-Z0-9._-]+\*?|(group|transaction):(\*|[^*\pC]+\*?)|cluster:kafka-cluster\*?)$`)
 )
 
 // CheckNewName returns an error unless [UserAdd] accepts a name.
 func CheckNewName(name string) error {
 	if !plainName.MatchString(name) {
 		return errcode.New(errcode.InvalidUser,
-			"user name %.100q: must start with a letter or digit, and have up to 64 letters, digits, '.', '_', '@' and '-'",
+			"user name %.100q: must start with a letter or digit, and have up to 64 letters, digits, '.', '_', "+
+				"'@' and '-'",
 			name)
 	}
 	return nil
@@ -205,8 +219,7 @@ func checkGrant(g api.Grant) error {
 			g.Permission)
 	case g.ACL:
 		return nil
-	case g.Permission > api.PermissionAdmin || onCluster(g):
-		// The permissions that exist only in ACLs are numbered after PermissionAdmin.
+	case existsOnlyInACLs(g.Permission) || onCluster(g):
 		return errcode.New(errcode.InvalidUser, "only an ACL can allow %s on %s: use kafka-acls",
 			g.Permission, g.Pattern)
 	case onGroups(g) && g.Permission == api.PermissionWrite:
@@ -217,42 +230,42 @@ func checkGrant(g api.Grant) error {
 
 // apply makes one validated change to a user. It modifies t, which must not be shared yet. A deleted user remains as an
 // empty entry, for the caller to remove.
-func (t *Table) apply(m UserChange) error {
+func (t *Table) apply(change UserChange) error {
 	// Work on a copy, because older tables share the user. As in Kafka, an ACL may name a user that does not exist yet.
-	u := &User{User: api.User{Name: m.Name}}
-	if old := t.users[m.Name]; old != nil {
+	u := &User{User: api.User{Name: change.Name}}
+	if old := t.users[change.Name]; old != nil {
 		*u = *old
-	} else if m.Op != UserAdd && m.Op != UserSetCredentials && !m.Grant.ACL {
-		return errcode.New(errcode.UnknownUser, "there is no user %s", m.Name)
+	} else if change.Op != UserAdd && change.Op != UserSetCredentials && !change.Grant.ACL {
+		return errcode.New(errcode.UnknownUser, "there is no user %s", change.Name)
 	}
-	t.users[m.Name] = u
-	switch m.Op {
+	t.users[change.Name] = u
+	switch change.Op {
 	case UserAdd:
 		// Adding a user again with the same credentials succeeds, so that clients can retry.
 		same := func(a, b scram.Credential) bool { return bytes.Equal(a.StoredKey, b.StoredKey) }
-		if len(u.Credentials) > 0 && !slices.EqualFunc(u.Credentials, m.Credentials, same) {
-			return errcode.New(errcode.InvalidUser, "user %s already exists", m.Name)
+		if len(u.Credentials) > 0 && !slices.EqualFunc(u.Credentials, change.Credentials, same) {
+			return errcode.New(errcode.InvalidUser, "user %s already exists", change.Name)
 		}
-		u.Credentials = m.Credentials
+		u.Credentials = change.Credentials
 	case UserPassword:
-		u.Credentials = m.Credentials
+		u.Credentials = change.Credentials
 	case UserSetCredentials:
-		for _, c := range m.Credentials {
+		for _, c := range change.Credentials {
 			u.Credentials = append(u.credentialsWithout(c.Mechanism), c)
 		}
 		slices.SortFunc(u.Credentials, func(a, b scram.Credential) int { return cmp.Compare(a.Mechanism, b.Mechanism) })
 	case UserDeleteCredential:
-		u.deleteCredential(m.Mechanism)
+		u.deleteCredential(change.Mechanism)
 	case UserDelete:
-		*u = User{User: api.User{Name: m.Name}}
+		*u = User{User: api.User{Name: change.Name}}
 	case UserGrant:
-		return u.grant(m.Grant)
+		return u.grant(change.Grant)
 	case UserRevoke:
-		return u.revoke(m.Grant)
+		return u.revoke(change.Grant)
 	case UserCreateToken:
-		return u.addToken(m.Token, m.TokenHash)
+		return u.addToken(change.Token, change.TokenHash)
 	case UserRevokeToken:
-		return u.revokeToken(m.Token.ID)
+		return u.revokeToken(change.Token.ID)
 	}
 	return nil
 }
@@ -262,7 +275,7 @@ func (t *Table) apply(m UserChange) error {
 func (u *User) deleteCredential(m scram.Mechanism) {
 	rest := u.credentialsWithout(m)
 	if len(rest) == 0 && len(u.Credentials) > 0 {
-		u.Tokens, u.hashes = nil, nil
+		u.Tokens, u.tokenHashes = nil, nil
 	}
 	u.Credentials = rest
 }
@@ -289,8 +302,9 @@ func (u *User) grant(g api.Grant) error {
 // error, and the grant that makes the user an administrator is kept.
 func (u *User) revoke(g api.Grant) error {
 	before := len(u.Grants)
-	u.Grants = slices.DeleteFunc(slices.Clone(u.Grants), func(has api.Grant) bool {
-		return has.Permission == g.Permission && has.Pattern == g.Pattern && !(g.ACL && has == Everything)
+	u.Grants = slices.DeleteFunc(slices.Clone(u.Grants), func(held api.Grant) bool {
+		keepsAdministrator := g.ACL && held == Everything
+		return held.Permission == g.Permission && held.Pattern == g.Pattern && !keepsAdministrator
 	})
 	if len(u.Grants) == before && !g.ACL {
 		return errcode.New(errcode.UnknownUser, "user %s has no grant of %s on %.300q", u.Name, g.Permission, g.Pattern)

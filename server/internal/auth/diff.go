@@ -48,7 +48,7 @@ func (u *User) AccessBeyond(other *User) (access []string) {
 		}
 	}
 	for i, token := range u.Tokens {
-		if other == nil || !slices.Contains(other.hashes, u.hashes[i]) {
+		if other == nil || !slices.Contains(other.tokenHashes, u.tokenHashes[i]) {
 			access = append(access, fmt.Sprintf("the token %s (label %q)", token.ID, token.Label))
 		}
 	}

@@ -21,9 +21,9 @@ type watchedCertificate struct {
 	path string
 }
 
-// watch registers the certificates of a PEM file for expiry warnings. It skips a CA certificate if the file also
+// watchExpiry registers the certificates of a PEM file for expiry warnings. It skips a CA certificate if the file also
 // contains a renewed version of it.
-func (c *certificates) watch(path, contents string) {
+func (c *certificates) watchExpiry(path, contents string) {
 	var all []*x509.Certificate
 	for block, rest := pem.Decode([]byte(contents)); block != nil; block, rest = pem.Decode(rest) {
 		if parsed, err := x509.ParseCertificate(block.Bytes); err == nil { // the file may also have a key
@@ -56,7 +56,8 @@ func (c *certificates) describeExpiry(st *api.Status) {
 		until := cert.NotAfter.UTC().Format(time.RFC3339)
 		text := fmt.Sprintf("the certificate is valid only until %s: replace %s", until, cert.path)
 		if !cert.Equal(c.own.Leaf) {
-			text = fmt.Sprintf("the certificate of the CA %q is valid only until %s: replace it in %s, or remove it if it is unused",
+			text = fmt.Sprintf("the certificate of the CA %q is valid only until %s: replace it in %s, "+
+				"or remove it if it is unused",
 				cert.Subject.CommonName, until, cert.path)
 		}
 		st.Security.Expiring = append(st.Security.Expiring, text)

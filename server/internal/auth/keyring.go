@@ -22,9 +22,9 @@ const (
 	// AdminKeyFile is a file in the data directory with a random key that authenticates its holder as an administrator,
 	// on this server only. The server writes a new key each time it starts.
 	AdminKeyFile = "admin.key"
-	// minSecret is the minimum length, in bytes, of the cluster secret once a cluster has users. The secret must be
-	// long because an attacker can test guesses offline.
-	minSecret = 32
+	// minSecretBytes is the minimum length, in bytes, of the cluster secret once a cluster has users. The secret must
+	// be long because an attacker can test guesses offline.
+	minSecretBytes = 32
 )
 
 // Keyring holds a server's TLS certificates, the cluster secrets with which nodes authenticate each other, and its
@@ -46,8 +46,10 @@ type Keyring struct {
 // secrets is one version of the file with the cluster's secrets.
 type secrets struct {
 	all    []string
-	strong bool                    // there are secrets, and all have minSecret bytes
-	keys   map[string]func() *User // the admin key and the strong secrets, by their api.KeyUser name
+	strong bool // there are secrets, and all have minSecretBytes
+	// keys has the secrets that also work as an administrator's password, by the user name under which clients present
+	// them. Each function derives the SCRAM credentials on first use, because that is slow.
+	keys map[string]func() *User
 }
 
 // NewKeyring loads the TLS files and the cluster secrets, both of which are optional, and generates an admin key.
@@ -71,7 +73,8 @@ func ReadSecrets(path string) (all []string, err error) {
 	isCommentOrHeader := func(s string) bool { return strings.HasPrefix(s, "#") || strings.HasPrefix(s, "-----") }
 	switch {
 	case len(all) == 0:
-		return nil, errors.New("the file is empty: write a secret to it, such as the output of \"openssl rand -hex 32\", and copy it to all nodes")
+		return nil, errors.New("the file is empty: write a secret to it, " +
+			"such as the output of \"openssl rand -hex 32\", and copy it to all nodes")
 	case len(all) > 1 && slices.ContainsFunc(all, isCommentOrHeader):
 		return nil, errors.New("each line of the file is a secret: remove comments and headers")
 	}
@@ -85,19 +88,19 @@ func (k *Keyring) loadSecrets() (err error) {
 		if s.all, err = ReadSecrets(k.secretFile); err != nil {
 			return fmt.Errorf("read the cluster's secret: %w", err)
 		}
-		s.strong = !slices.ContainsFunc(s.all, func(secret string) bool { return len(secret) < minSecret })
+		s.strong = !slices.ContainsFunc(s.all, func(secret string) bool { return len(secret) < minSecretBytes })
 	}
 	switch old := k.secrets.Load(); {
 	case old == nil:
 	case slices.Equal(old.all, s.all):
 		return nil
 	case old.strong && !s.strong:
-		return fmt.Errorf("%s: each secret must have at least %d characters", k.secretFile, minSecret)
+		return fmt.Errorf("%s: each secret must have at least %d characters", k.secretFile, minSecretBytes)
 	}
 	// The admin key and each long enough secret also work as an administrator's password. Deriving their SCRAM
 	// credentials is slow, so it happens on first use.
 	for _, key := range append([]string{k.adminKey}, s.all...) {
-		if len(key) >= minSecret {
+		if len(key) >= minSecretBytes {
 			s.keys[api.KeyUser(key)] = sync.OnceValue(func() *User {
 				return &User{Credentials: scram.NewCredentials(key)}
 			})
@@ -107,23 +110,27 @@ func (k *Keyring) loadSecrets() (err error) {
 	return nil
 }
 
+// lookupAdminKey finds the secret (admin.key or a cluster secret) that clients present under a user name, or returns
+// nil. The result is a function because the secret's SCRAM credentials are slow to derive, and often not needed.
+func (k *Keyring) lookupAdminKey(name string) func() *User { return k.secrets.Load().keys[name] }
+
 // Reload rereads the certificates and secrets, and keeps the old contents of invalid files. distrust reports that the
 // CAs have changed or a secret was removed, so that connected nodes should authenticate again.
 func (k *Keyring) Reload(logger *slog.Logger) (distrust bool) {
-	certificates, secrets := k.tls.Load(), k.secrets.Load()
+	oldCertificates, oldSecrets := k.tls.Load(), k.secrets.Load()
 	if err := errors.Join(k.loadCertificates(), k.loadSecrets()); err == nil {
 		k.reloadErr.Store(nil)
-	} else if old := k.reloadErr.Swap(new(err.Error())); old == nil || *old != err.Error() {
+	} else if lastErr := k.reloadErr.Swap(new(err.Error())); lastErr == nil || *lastErr != err.Error() {
 		logger.Warn("a changed file is invalid: the server keeps using its old contents", "err", err)
 	}
-	if now := k.tls.Load(); now != certificates {
-		logger.Info("certificates reloaded", "expires", now.own.Leaf.NotAfter)
-		distrust = !now.trustedCAs.Equal(certificates.trustedCAs)
+	if current := k.tls.Load(); current != oldCertificates {
+		logger.Info("certificates reloaded", "expires", current.own.Leaf.NotAfter)
+		distrust = !current.trustedCAs.Equal(oldCertificates.trustedCAs)
 	}
-	if now := k.secrets.Load(); now != secrets {
-		logger.Info("cluster secrets reloaded", "count", len(now.all))
-		removed := func(s string) bool { return !slices.Contains(now.all, s) }
-		distrust = distrust || slices.ContainsFunc(secrets.all, removed)
+	if current := k.secrets.Load(); current != oldSecrets {
+		logger.Info("cluster secrets reloaded", "count", len(current.all))
+		removed := func(s string) bool { return !slices.Contains(current.all, s) }
+		distrust = distrust || slices.ContainsFunc(oldSecrets.all, removed)
 	}
 	return distrust
 }
@@ -144,12 +151,13 @@ func (k *Keyring) WriteAdminKey(dir string) error {
 func (k *Keyring) Describe(st *api.Status) {
 	st.Security.TLS = "off"
 	if c := k.tls.Load(); c != nil {
-		leaf := c.own.Leaf
-		st.Security.TLS, st.Security.CertificateExpires = "required", leaf.NotAfter.Unix()
+		st.Security.TLS = "required"
+		st.Security.CertificateExpires = c.own.Leaf.NotAfter.Unix()
 		if k.files.Optional {
 			st.Security.TLS = "optional"
 			st.Warnings = append(st.Warnings,
-				"this server also accepts connections without TLS: remove --tls=optional when all nodes and clients use TLS")
+				"this server also accepts connections without TLS: "+
+					"remove --tls=optional when all nodes and clients use TLS")
 		}
 		c.describeExpiry(st)
 	}
@@ -167,7 +175,7 @@ func (k *Keyring) Describe(st *api.Status) {
 // Secrets returns the cluster's secrets, which the caller must not modify.
 func (k *Keyring) Secrets() []string { return k.secrets.Load().all }
 
-// CheckStrong returns an error unless there is a cluster secret, and each secret has at least minSecret bytes.
+// CheckStrong returns an error unless there is a cluster secret, and each secret has at least minSecretBytes.
 func (k *Keyring) CheckStrong() error {
 	if !k.secrets.Load().strong {
 		return errNoSecret
@@ -177,7 +185,7 @@ func (k *Keyring) CheckStrong() error {
 
 // anyStrong reports whether one of the secrets is long enough that a cluster with users may accept it.
 func (k *Keyring) anyStrong() bool {
-	return slices.ContainsFunc(k.Secrets(), func(secret string) bool { return len(secret) >= minSecret })
+	return slices.ContainsFunc(k.Secrets(), func(secret string) bool { return len(secret) >= minSecretBytes })
 }
 
 // NodeToken returns the HTTP Authorization header with which one node requests the status of another, or "" if the

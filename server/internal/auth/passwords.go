@@ -21,16 +21,16 @@ const (
 	maxRejections = 1024
 )
 
-// Fingerprint identifies a wrong password for one credential. It is derived with PBKDF2, so it is as hard to crack as a
+// GuessHash identifies a wrong password for one credential. It is derived with PBKDF2, so it is as hard to crack as a
 // stored credential. The zero value stands for a password that the server has not seen.
-type Fingerprint [sha256.Size]byte
+type GuessHash [sha256.Size]byte
 
 // CheckPassword verifies a password against the credential of id, which comes from [Store.Claim]. For a wrong password,
-// it returns a fingerprint by which repeats can be recognized. The caller must limit the rate of wrong passwords.
+// it returns a hash by which repeats can be recognized. The caller must limit the rate of wrong passwords.
 //
 // A password that was correct before, or wrong within the last second, takes about a microsecond. All others take
 // milliseconds, whether or not the user exists.
-func (s *Store) CheckPassword(id *Identity, password string) (wrong Fingerprint, ok bool) {
+func (s *Store) CheckPassword(id *Identity, password string) (wrong GuessHash, ok bool) {
 	return s.passwords.check(id, password)
 }
 
@@ -39,46 +39,50 @@ func (s *Store) CheckPassword(id *Identity, password string) (wrong Fingerprint,
 type passwordCache struct {
 	key []byte // random, and never leaves the process
 
-	mu         sync.Mutex
-	digests    map[string][]byte      // the hash of the last correct password, by user name
-	rejections map[string]Fingerprint // by the hash of a wrong password: the value that identifies repeats of it
+	mu             sync.Mutex
+	correctDigests map[string][]byte    // the hash of the last correct password, by user name
+	rejections     map[string]GuessHash // by the hash of a wrong password: the value that identifies repeats of it
 }
 
 func newPasswordCache() *passwordCache {
-	return &passwordCache{key: []byte(rand.Text()), digests: map[string][]byte{}, rejections: map[string]Fingerprint{}}
+	return &passwordCache{
+		key:            []byte(rand.Text()),
+		correctDigests: map[string][]byte{},
+		rejections:     map[string]GuessHash{},
+	}
 }
 
-// check verifies a password against the credential of id. For a wrong password, it returns a fingerprint by which
+// check verifies a password against the credential of id. For a wrong password, it returns a hash by which
 // repeats can be recognized. It runs the slow PBKDF2 only if the password is not cached as correct or as wrong.
-func (p *passwordCache) check(id *Identity, password string) (wrong Fingerprint, ok bool) {
+func (p *passwordCache) check(id *Identity, password string) (wrong GuessHash, ok bool) {
 	digest := p.digest(&id.Credential, password)
 	p.mu.Lock()
-	known := p.digests[id.Name]
+	known := p.correctDigests[id.Name]
 	wrong, rejected := p.rejections[string(digest)]
 	p.mu.Unlock()
 	if hmac.Equal(digest, known) {
-		return Fingerprint{}, true
+		return GuessHash{}, true
 	}
 	if rejected {
 		return wrong, false
 	}
 	storedKey := id.Credential.StoredKeyOf(password)
 	if !hmac.Equal(storedKey, id.Credential.StoredKey) {
-		// Derive the fingerprint from the PBKDF2 result, so that it is slow to crack. It also covers the credential, so
+		// Derive the hash from the PBKDF2 result, so that it is slow to crack. It also covers the credential, so
 		// the same wrong password counts as a new guess after the user's password has changed.
-		wrong = Fingerprint(p.digest(&id.Credential, string(storedKey)))
+		wrong = GuessHash(p.digest(&id.Credential, string(storedKey)))
 		p.reject(string(digest), wrong)
 		return wrong, false
 	}
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	p.digests[id.Name] = digest
-	return Fingerprint{}, true
+	p.correctDigests[id.Name] = digest
+	return GuessHash{}, true
 }
 
 // reject remembers a wrong password for rejectionLifetime, so that a flood of repeats does not run PBKDF2 for each one.
 // digest is a fast hash of the password. wrong is its slow hash, which a repeat then gets from the cache.
-func (p *passwordCache) reject(digest string, wrong Fingerprint) {
+func (p *passwordCache) reject(digest string, wrong GuessHash) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	if len(p.rejections) >= maxRejections {
@@ -110,5 +114,5 @@ func (p *passwordCache) digest(c *scram.Credential, password string) []byte {
 func (p *passwordCache) prune(t *Table) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	maps.DeleteFunc(p.digests, func(name string, _ []byte) bool { return t.users[name] == nil })
+	maps.DeleteFunc(p.correctDigests, func(name string, _ []byte) bool { return t.users[name] == nil })
 }

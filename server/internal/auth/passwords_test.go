@@ -21,15 +21,15 @@ func TestPasswordCache(t *testing.T) {
 		return ok
 	}
 	require.False(t, check("a", "wrong") || check("unknown", "old"))
-	require.Empty(t, p.digests)
+	require.Empty(t, p.correctDigests)
 	require.True(t, check("a", "old"))
 	require.False(t, check("a", "wrong") || check("root", "old"))
 
 	id := table.claim("a", 0)
-	require.Equal(t, map[string][]byte{"a": p.digest(&id.Credential, "old")}, p.digests,
+	require.Equal(t, map[string][]byte{"a": p.digest(&id.Credential, "old")}, p.correctDigests,
 		"a wrong password evicts nothing")
-	require.NotEqual(t, p.digests["a"], newPasswordCache().digest(&id.Credential, "old"))
-	p.digests["a"] = p.digest(&id.Credential, "planted")
+	require.NotEqual(t, p.correctDigests["a"], newPasswordCache().digest(&id.Credential, "old"))
+	p.correctDigests["a"] = p.digest(&id.Credential, "planted")
 	require.True(t, check("a", "planted"), "a hit skips PBKDF2")
 	require.True(t, check("a", "old"))
 
@@ -37,19 +37,19 @@ func TestPasswordCache(t *testing.T) {
 	require.False(t, check("a", "old"))
 	require.True(t, check("a", "new"))
 	p.prune(table)
-	require.Len(t, p.digests, 1)
+	require.Len(t, p.correctDigests, 1)
 
 	table = changed(t, table, UserChange{Op: UserDelete, Name: "a"})
 	require.False(t, check("a", "new"))
 	p.prune(table)
-	require.Empty(t, p.digests)
+	require.Empty(t, p.correctDigests)
 }
 
 func TestFingerprints(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		p := newPasswordCache()
 		table := changed(t, &Table{}, withPassword(UserAdd, "a", "old"))
-		fingerprint := func(name, password string) Fingerprint {
+		fingerprint := func(name, password string) GuessHash {
 			wrong, ok := p.check(new(table.claim(name, 0)), password)
 			require.False(t, ok)
 			return wrong

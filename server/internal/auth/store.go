@@ -45,29 +45,29 @@ var (
 		"this node cannot read its users: try another node, or authenticate with a key")
 	errNoSecret = errcode.New(errcode.InvalidUser,
 		"a cluster with users needs a secret of at least %d characters, or any host could connect as a node: "+
-			"restart all nodes with --cluster-secret-file", minSecret)
+			"restart all nodes with --cluster-secret-file", minSecretBytes)
 )
 
 // Store provides a node's current table of users, which it reads from the last record of the internal topic
 // [wire.UsersTopic]. Its methods may be called concurrently.
 type Store struct {
-	keys      *Keyring
-	dir       string
-	logger    *slog.Logger
-	node      *replication.Node
-	follower  *statelog.Follower
-	passwords *passwordCache
+	keys        *Keyring
+	dir         string
+	logger      *slog.Logger
+	node        *replication.Node
+	topicReader *statelog.Follower
+	passwords   *passwordCache
 
 	authRequired atomic.Bool   // is never reset
 	savedVersion atomic.Uint64 // the version in AuthRequiredFile
-	loaded       atomic.Pointer[Table]
+	cachedTable  atomic.Pointer[Table]
 	// needsReadIndex means that this node has started as a joining node, and may not have the users yet. It is cleared
 	// when a Raft ReadIndex request succeeds. Becoming a voter is not enough, because the entries that the node has
 	// copied may not be readable yet.
 	needsReadIndex atomic.Bool
 
-	loading sync.Mutex
-	encoded []byte // the last record that the follower has applied, until it is parsed; loading guards it
+	loading       sync.Mutex
+	unparsedTable []byte // the last record that the follower has applied, until it is parsed; loading guards it
 }
 
 // NewStore returns a store that reads the users from the log of node. dir is the node's data directory. NewStore must
@@ -76,9 +76,9 @@ func NewStore(node *replication.Node, dir string, keys *Keyring, logger *slog.Lo
 	s := &Store{keys: keys, dir: dir, logger: logger, node: node, passwords: newPasswordCache()}
 	// A joining node may be missing users, so it must catch up with the leader before it checks permissions.
 	s.needsReadIndex.Store(s.joining(context.Background()))
-	s.follower = statelog.NewFollower(node, wire.UsersTopic, func(r *storage.Record) error {
+	s.topicReader = statelog.NewFollower(node, wire.UsersTopic, func(r *storage.Record) error {
 		// Each record holds the whole user table, so only the last one matters.
-		s.encoded = append(s.encoded[:0], r.Value...)
+		s.unparsedTable = append(s.unparsedTable[:0], r.Value...)
 		return nil
 	})
 	// The file shows that this node has seen users before. Clients must then authenticate, even if the log has lost
@@ -105,7 +105,7 @@ func (s *Store) AuthRequired() bool {
 func (s *Store) RequireAuth() { s.authRequired.Store(true) }
 
 // Open reports whether the cluster is known to have no users, and is therefore open to anonymous clients.
-func (s *Store) Open() bool { return s.loaded.Load() != nil && !s.authRequired.Load() }
+func (s *Store) Open() bool { return s.cachedTable.Load() != nil && !s.authRequired.Load() }
 
 // CheckSecret returns an error if the cluster requires authentication but has no strong cluster secret. Any host could
 // then pose as a node, so other nodes must not be trusted with the log.
@@ -120,7 +120,7 @@ func (s *Store) CheckSecret() error {
 // for the node to catch up with the leader. The error is an [errcode.Error].
 func (s *Store) Table(ctx context.Context, timeout time.Duration) (*Table, error) {
 	// A node that has joined a cluster must catch up once to get the users. Do that before looking at the cache,
-	// s.loaded, because the node may have cached an empty table before it knew that there could be users.
+	// because the node may have cached an empty table before it knew that there could be users.
 	if s.needsReadIndex.Load() && s.mayHaveUsers() {
 		if err := s.catchUp(ctx, timeout); err != nil {
 			return nil, err
@@ -130,14 +130,13 @@ func (s *Store) Table(ctx context.Context, timeout time.Duration) (*Table, error
 	if err != nil {
 		return nil, err
 	}
-	loaded := s.loaded.Load()
-	if loaded != nil && loaded.version == version {
-		return loaded, nil
+	cached := s.cachedTable.Load()
+	if cached != nil && cached.version == version {
+		return cached, nil
 	}
-	// Also catch up if the node is still joining and has no table yet, or if its log has lost changes. The loss shows
-	// as a version below savedVersion, which the node keeps in a file outside the log.
-	mayMissUsers := loaded == nil && s.mayHaveUsers() && s.joining(ctx)
-	if mayMissUsers || version < s.savedVersion.Load() {
+	stillJoining := cached == nil && s.mayHaveUsers() && s.joining(ctx)
+	// savedVersion is kept in a file outside the log, so a lower version means that the log has lost changes.
+	if stillJoining || version < s.savedVersion.Load() {
 		if err := s.catchUp(ctx, timeout); err != nil {
 			return nil, err
 		}
@@ -170,7 +169,7 @@ func (s *Store) version() (uint64, error) {
 	if s.mayHaveUsers() && !s.node.Catalog().FullyLoaded() {
 		return 0, errUsersUnknown
 	}
-	version, err := s.follower.Version()
+	version, err := s.topicReader.Version()
 	if version > 0 && !s.authRequired.Load() {
 		s.authRequired.Store(true)
 	}
@@ -198,21 +197,22 @@ func (s *Store) load() (*Table, error) {
 	if _, err := s.version(); err != nil {
 		return nil, err
 	}
-	// CatchUp reads the new records of the users' topic. It leaves the last one, if there is any, in s.encoded.
-	version, err := s.follower.CatchUp(context.Background())
+	// CatchUp reads the new records of the users' topic. It leaves the last one, if there is any, in s.unparsedTable.
+	version, err := s.topicReader.CatchUp(context.Background())
 	if err != nil {
 		return nil, errUnreadable
 	}
 	t := new(Table)
-	if loaded := s.loaded.Load(); loaded != nil {
+	if loaded := s.cachedTable.Load(); loaded != nil {
 		*t = *loaded
 	}
-	if s.encoded != nil {
-		if t, err = Parse(s.encoded); err != nil {
+	if s.unparsedTable != nil {
+		if t, err = Parse(s.unparsedTable); err != nil {
 			return nil, errUnreadable
 		}
 	}
-	s.encoded, t.version = nil, version
+	s.unparsedTable = nil
+	t.version = version
 	if version > 0 {
 		s.authRequired.Store(true)
 	}
@@ -223,7 +223,7 @@ func (s *Store) load() (*Table, error) {
 	}
 	// Forget the cached passwords of deleted users.
 	s.passwords.prune(t)
-	s.loaded.Store(t)
+	s.cachedTable.Store(t)
 	return t, nil
 }
 
@@ -251,7 +251,7 @@ func (s *Store) saveAuthRequired(version uint64) error {
 func (s *Store) Change(ctx context.Context, changes []UserChange, author Identity) error {
 	// The whole new table is appended as one record, on condition that the log still has the version that it is based
 	// on.
-	return s.follower.Write(ctx, func() (version uint64, records []batch.Record, err error) {
+	return s.topicReader.Write(ctx, func() (version uint64, records []batch.Record, err error) {
 		t, err := s.load()
 		if err != nil {
 			return 0, nil, err

@@ -49,7 +49,8 @@ func subject(c *x509.Certificate) string {
 		for _, a := range set {
 			// As in RFC 2253, text values of known attributes are escaped, and all other values are written in
 			// hexadecimal.
-			name, value := attributeNames[a.Type.String()], fmt.Sprintf("#%x", a.Value.FullBytes)
+			name := attributeNames[a.Type.String()]
+			value := fmt.Sprintf("#%x", a.Value.FullBytes)
 			if name != "" && slices.Contains(textTags, a.Value.Tag) {
 				value = specialInValue.ReplaceAllString(string(a.Value.Bytes), `\$0`)
 			}

@@ -35,11 +35,28 @@ type TLSOptions struct {
 
 // certificates holds the parsed TLS files. It is replaced as a whole when one of them changes.
 type certificates struct {
-	files      [4]string // contents of the certificate, key, CA and client CA files
+	files      pemFiles
 	own        tls.Certificate
 	trustedCAs *x509.CertPool
 	accepting  *tls.Config          // for incoming connections
 	watched    []watchedCertificate // the server warns before these expire
+}
+
+// pemFiles holds the contents of the TLS files. A field is empty if its file is not configured.
+type pemFiles struct{ cert, key, nodeCAs, clientCAs string }
+
+// readPEMFiles reads the configured TLS files, and returns the first error.
+func readPEMFiles(o *TLSOptions) (files pemFiles, err error) {
+	read := func(path string) string {
+		var contents []byte
+		if err == nil && path != "" {
+			contents, err = os.ReadFile(path)
+		}
+		return string(contents)
+	}
+	files.cert, files.key = read(o.CertFile), read(o.KeyFile)
+	files.nodeCAs, files.clientCAs = read(o.CAFile), read(o.ClientCAFile)
+	return files, err
 }
 
 // loadCertificates reads and validates the TLS files, and starts using them if they have changed.
@@ -49,36 +66,31 @@ func (k *Keyring) loadCertificates() (err error) {
 		return nil
 	}
 	c := &certificates{trustedCAs: x509.NewCertPool()}
-	for i, path := range []string{o.CertFile, o.KeyFile, o.CAFile, o.ClientCAFile} {
-		b, err := os.ReadFile(path)
-		if err != nil && path != "" {
-			return fmt.Errorf("read a file for TLS: %w", err)
-		}
-		c.files[i] = string(b)
+	if c.files, err = readPEMFiles(o); err != nil {
+		return fmt.Errorf("read a file for TLS: %w", err)
 	}
 	if old := k.tls.Load(); old != nil && old.files == c.files {
 		return nil
 	}
-	if c.own, err = tls.X509KeyPair([]byte(c.files[0]), []byte(c.files[1])); err != nil {
+	if c.own, err = tls.X509KeyPair([]byte(c.files.cert), []byte(c.files.key)); err != nil {
 		return fmt.Errorf("certificate %q with key %q: %w", o.CertFile, o.KeyFile, err)
 	}
 	if o.CAFile != "" {
-		if !c.trustedCAs.AppendCertsFromPEM([]byte(c.files[2])) {
+		if !c.trustedCAs.AppendCertsFromPEM([]byte(c.files.nodeCAs)) {
 			return fmt.Errorf("%s has no certificate in PEM format", o.CAFile)
 		}
 		if err := c.checkOwn(); err != nil {
 			return fmt.Errorf("nodes that trust %s would refuse the certificate %s: %w", o.CAFile, o.CertFile, err)
 		}
 	}
-	// A resumed session would skip the check of a certificate.
 	c.accepting = &tls.Config{
 		Certificates:                []tls.Certificate{c.own},
-		SessionTicketsDisabled:      true,
+		SessionTicketsDisabled:      true, // a resumed session would skip the check of a certificate
 		DynamicRecordSizingDisabled: true,
 	}
 	if o.ClientCAFile != "" {
 		c.accepting.ClientAuth, c.accepting.ClientCAs = tls.VerifyClientCertIfGiven, x509.NewCertPool()
-		if !c.accepting.ClientCAs.AppendCertsFromPEM([]byte(c.files[3])) {
+		if !c.accepting.ClientCAs.AppendCertsFromPEM([]byte(c.files.clientCAs)) {
 			return fmt.Errorf("%s has no certificate in PEM format", o.ClientCAFile)
 		}
 	}
@@ -88,11 +100,10 @@ func (k *Keyring) loadCertificates() (err error) {
 		}
 		return nil, nil
 	}
-	// Register the certificates for expiry warnings.
-	c.watch(o.CertFile, c.files[0])
-	c.watch(o.CAFile, c.files[2])
+	c.watchExpiry(o.CertFile, c.files.cert)
+	c.watchExpiry(o.CAFile, c.files.nodeCAs)
 	if o.ClientCAFile != o.CAFile {
-		c.watch(o.ClientCAFile, c.files[3])
+		c.watchExpiry(o.ClientCAFile, c.files.clientCAs)
 	}
 	k.tls.Store(c)
 	return nil
@@ -101,7 +112,7 @@ func (k *Keyring) loadCertificates() (err error) {
 // checkOwn checks the server's certificate as other nodes do, except for its host names.
 func (c *certificates) checkOwn() error {
 	o := x509.VerifyOptions{Roots: c.trustedCAs, Intermediates: x509.NewCertPool()}
-	o.Intermediates.AppendCertsFromPEM([]byte(c.files[0])) // the contents of the certificate file
+	o.Intermediates.AppendCertsFromPEM([]byte(c.files.cert))
 	for _, usage := range []x509.ExtKeyUsage{x509.ExtKeyUsageServerAuth, x509.ExtKeyUsageClientAuth} {
 		o.KeyUsages = []x509.ExtKeyUsage{usage}
 		if _, err := c.own.Leaf.Verify(o); err != nil {
@@ -151,7 +162,8 @@ func (k *Keyring) DialNode(ctx context.Context, address string) (net.Conn, error
 	case plain && k.files.Optional:
 		return d.DialContext(ctx, "tcp", address)
 	case plain:
-		return nil, errors.New("the other node does not speak TLS: give it a certificate, or set --tls=optional on this node")
+		return nil, errors.New("the other node does not speak TLS: give it a certificate, " +
+			"or set --tls=optional on this node")
 	case k.files.CAFile == "":
 		return nil, errors.New("this node cannot check the certificates of other nodes: set --tls-ca")
 	}

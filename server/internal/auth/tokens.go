@@ -71,15 +71,15 @@ func (t *Table) tokenPermissions(id *Identity) Authorizer {
 }
 
 // checkToken validates the user name, the label and the times of a token that is being added.
-func checkToken(m UserChange) error {
-	switch label := m.Token.Label; {
-	case m.Name == api.Everyone:
+func checkToken(change UserChange) error {
+	switch label := change.Token.Label; {
+	case change.Name == api.Everyone:
 		return errcode.New(errcode.InvalidUser, "the name * means all users, and cannot have tokens")
 	case len(label) > api.MaxTokenLabel || !utf8.ValidString(label) || !validLabel.MatchString(label):
 		return errcode.New(errcode.InvalidUser, "label %.100q: must have at most %d bytes of printable text",
 			label, api.MaxTokenLabel)
 	}
-	if _, err := json.Marshal(m.Token); err != nil {
+	if _, err := json.Marshal(change.Token); err != nil {
 		return errcode.New(errcode.InvalidUser, "the times of a token must be in the years 0 to 9999")
 	}
 	return nil
@@ -87,31 +87,36 @@ func checkToken(m UserChange) error {
 
 // createToken adds a token at a client's request. Repeating the request changes nothing. If the user already has the
 // maximum number of tokens, the expired ones are deleted first.
-func (t *Table) createToken(m UserChange, now time.Time) error {
-	id := m.TokenHash.ID()
+func (t *Table) createToken(change UserChange, now time.Time) error {
+	id := change.TokenHash.ID()
 	for _, u := range t.users { // clients choose the hashes, so ids can collide on purpose
 		i := u.findToken(id)
 		if i < 0 {
 			continue
 		}
-		old, never := u.Tokens[i], new(time.Time)
-		sameExpiry := cmp.Or(old.Expires, never).Equal(*cmp.Or(m.Token.Expires, never))
-		if u.Name == m.Name && u.hashes[i] == m.TokenHash && old.Label == m.Token.Label && sameExpiry {
+		isRetry := u.Name == change.Name && u.tokenHashes[i] == change.TokenHash &&
+			sameLabelAndExpiry(u.Tokens[i], change.Token)
+		if isRetry {
 			return nil
 		}
 		return errcode.New(errcode.InvalidUser, "a token with the id %s already exists: generate another one", id)
 	}
-	if m.Token.Expired(now) {
+	if change.Token.Expired(now) {
 		return errcode.New(errcode.InvalidUser, "expiry %s: must be after %s, the time on the leader",
-			m.Token.Expires.UTC().Format(time.RFC3339), now.UTC().Format(time.RFC3339))
+			change.Token.Expires.UTC().Format(time.RFC3339), now.UTC().Format(time.RFC3339))
 	}
-	if old := t.users[m.Name]; old != nil && len(old.Tokens) == api.MaxTokens {
-		u := *old
+	if old := t.users[change.Name]; old != nil && len(old.Tokens) == api.MaxTokens {
+		u := *old // older tables share the user
 		u.deleteTokens(func(token api.Token) bool { return token.Expired(now) })
-		t.users[m.Name] = &u
+		t.users[change.Name] = &u
 	}
-	m.Token.Created = now.UTC().Truncate(time.Millisecond)
-	return t.apply(m)
+	change.Token.Created = now.UTC().Truncate(time.Millisecond)
+	return t.apply(change)
+}
+
+func sameLabelAndExpiry(a, b api.Token) bool {
+	never := new(time.Time) // stands in for a nil Expires
+	return a.Label == b.Label && cmp.Or(a.Expires, never).Equal(*cmp.Or(b.Expires, never))
 }
 
 // findToken returns the index of the token with an id, or -1.
@@ -127,7 +132,7 @@ func (u *User) addToken(token api.Token, hash api.TokenHash) error {
 	}
 	token.ID = hash.ID()
 	// Clip forces copies, because older versions of the user table share the slices.
-	u.Tokens, u.hashes = append(slices.Clip(u.Tokens), token), append(slices.Clip(u.hashes), hash)
+	u.Tokens, u.tokenHashes = append(slices.Clip(u.Tokens), token), append(slices.Clip(u.tokenHashes), hash)
 	return nil
 }
 
@@ -142,11 +147,11 @@ func (u *User) revokeToken(id string) error {
 // deleteTokens deletes the tokens that satisfy a condition. It builds new slices, because older tables share the old
 // ones.
 func (u *User) deleteTokens(condition func(api.Token) bool) {
-	tokens, hashes := u.Tokens, u.hashes
-	u.Tokens, u.hashes = nil, nil
+	tokens, hashes := u.Tokens, u.tokenHashes
+	u.Tokens, u.tokenHashes = nil, nil
 	for i, token := range tokens {
 		if !condition(token) {
-			u.Tokens, u.hashes = append(u.Tokens, token), append(u.hashes, hashes[i])
+			u.Tokens, u.tokenHashes = append(u.Tokens, token), append(u.tokenHashes, hashes[i])
 		}
 	}
 }

@@ -41,7 +41,7 @@ type User struct {
 	api.User
 	Credentials []scram.Credential
 
-	hashes []api.TokenHash // of Tokens, in the same order
+	tokenHashes []api.TokenHash // of Tokens, in the same order
 }
 
 // Credential returns the credential of a mechanism, or nil. For mechanism 0, it returns the first one.
@@ -98,14 +98,14 @@ func (t *Table) List() []*User {
 // is none, it makes up a decoy that no password matches. The decoy's salt is the same on all nodes, so that
 // authentication does not reveal which users exist.
 func (t *Table) claim(name string, m scram.Mechanism) Identity {
-	invented := scram.Credential{Mechanism: max(m, scram.SHA256), Iterations: scram.Iterations}
+	decoy := scram.Credential{Mechanism: max(m, scram.SHA256), Iterations: scram.Iterations}
 	h := hmac.New(sha256.New, t.seed[:])
-	h.Write(append([]byte{byte(invented.Mechanism)}, name...))
-	invented.Salt = h.Sum(nil)[:scram.SaltSize]
+	h.Write(append([]byte{byte(decoy.Mechanism)}, name...))
+	decoy.Salt = h.Sum(nil)[:scram.SaltSize]
 	if u := t.users[name]; u != nil && u.Credential(m) != nil {
 		return Identity{Name: name, Credential: *u.Credential(m), Exists: true}
 	}
-	return Identity{Name: name, Credential: invented}
+	return Identity{Name: name, Credential: decoy}
 }
 
 // storedTable is the JSON form in which the user table is stored in the log.
@@ -137,13 +137,14 @@ func (t *Table) encode() []byte {
 	for _, u := range t.List() {
 		s := storedUser{Name: u.Name, Credentials: u.Credentials, Grants: u.Grants}
 		for i, token := range u.Tokens {
-			s.Tokens = append(s.Tokens, storedToken{u.hashes[i], token.Label, token.Created, token.Expires})
+			s.Tokens = append(s.Tokens, storedToken{u.tokenHashes[i], token.Label, token.Created, token.Expires})
 		}
 		stored.Users = append(stored.Users, s)
 	}
 	b, err := json.Marshal(stored)
-	// Only a token's time outside the years 0 to 9999 can make Marshal fail.
-	if err != nil { // checkToken has refused such times. Writing an empty table instead would lock out all users
+	if err != nil {
+		// Only a time outside the years 0 to 9999 can make Marshal fail, and checkToken has refused those. Writing an
+		// empty table instead would lock out all users.
 		panic(err)
 	}
 	return b
@@ -197,7 +198,7 @@ func (t *Table) restore(u storedUser) error {
 func (t *Table) index() {
 	t.tokens = map[api.TokenHash]ownedToken{}
 	for name, u := range t.users {
-		for i, hash := range u.hashes {
+		for i, hash := range u.tokenHashes {
 			t.tokens[hash] = ownedToken{&u.Tokens[i], u}
 		}
 		if name == api.Everyone {
@@ -206,7 +207,7 @@ func (t *Table) index() {
 		for _, g := range u.Grants {
 			// Once any user has an explicit read grant on a group, grants on topics no longer give access to that
 			// group.
-			if onGroups(g) && includes(g, api.PermissionRead) {
+			if onGroups(g) && impliesPermission(g, api.PermissionRead) {
 				t.restrictedGroups = append(t.restrictedGroups, g.Pattern)
 			}
 		}

@@ -17,9 +17,9 @@ import (
 )
 
 const (
-	// maxListed limits how many invalid records the errors of one append list individually. Beyond the limit, the error
-	// of a batch still lists one record.
-	maxListed = 1000
+	// maxListedRecords limits how many invalid records the errors of one append list individually. Beyond the limit,
+	// the error of a batch still lists one record.
+	maxListedRecords = 1000
 	// listedMemory is the memory, in bytes, needed to report one invalid record in an error and in the response.
 	listedMemory = 300
 )
@@ -36,8 +36,8 @@ type batchChecks struct {
 // invalid batch also fails the whole request, through a.Err. If a.Independent is set, the other batches continue.
 func (c *Caller) admit(a *Append, b *Batch, earlier *batchChecks) {
 	if b.Err == nil {
-		// The errors of a request may list only maxListed invalid records in total.
-		b.Err = c.checkBatch(a, b, maxListed-earlier.listed)
+		// The errors of a request may list only maxListedRecords invalid records in total.
+		b.Err = c.checkBatch(a, b, maxListedRecords-earlier.listed)
 	}
 	if b.Err != nil && a.Imported {
 		b.Err = c.describeImported(b)
@@ -48,21 +48,25 @@ func (c *Caller) admit(a *Append, b *Batch, earlier *batchChecks) {
 		}
 		earlier.seen[b.To.number] = true
 	}
-	if b.Err == nil {
-		return
+	if b.Err != nil {
+		c.refuseBatch(a, b, earlier)
 	}
-	// Count the failure for the metrics, and log it.
+}
+
+// refuseBatch reports a batch that has failed validation with b.Err. It fails the whole produce request if the request
+// is atomic, and otherwise drops only this batch.
+func (c *Caller) refuseBatch(a *Append, b *Batch, earlier *batchChecks) {
 	c.broker.noteRefusal(c.Meter.Owner(), &b.To, b.Err)
 	if !a.Independent {
 		a.Err = b.Err
 		return
 	}
-	// The batch is dropped, but its error needs memory until the response is sent.
+	// The error, with the invalid records that it lists, needs memory until the response is sent.
 	b.Body = nil
 	a.ResponseBytes += AppendOverhead + errcode.MaxMessage
-	if refused, ok := errors.AsType[*batch.RecordsError](b.Err); ok {
-		earlier.listed += len(refused.Records)
-		a.ResponseBytes += len(refused.Records) * listedMemory
+	if invalid, ok := errors.AsType[*batch.RecordsError](b.Err); ok {
+		earlier.listed += len(invalid.Records)
+		a.ResponseBytes += len(invalid.Records) * listedMemory
 	}
 }
 
@@ -91,7 +95,13 @@ func (c *Caller) checkBatch(a *Append, b *Batch, maxInvalid int) error {
 	case policy.Importing:
 		return errImporting
 	}
-	if err := checkMessage(len(b.Body), min(policy.MaxMessageBytes, LargestBatch)); err != nil {
+	return c.checkBatchBody(a, b, &policy, maxInvalid)
+}
+
+// checkBatchBody validates the size, the checksum and the records of a produced batch against its topic's settings, and
+// stores the batch's greatest timestamp in b. The error lists at most maxInvalid invalid records.
+func (c *Caller) checkBatchBody(a *Append, b *Batch, policy *catalog.Policy, maxInvalid int) (err error) {
+	if err := checkMessageSize(len(b.Body), min(policy.MaxMessageBytes, LargestBatch)); err != nil {
 		return err
 	}
 	if got := batch.Checksum(b.Body); got != b.Checksum {
@@ -101,7 +111,7 @@ func (c *Caller) checkBatch(a *Append, b *Batch, maxInvalid int) error {
 	if err := c.Meter.ReserveBatch(batch.DecompressedSize(b.Body, storage.MaxDecompressedBytes)); err != nil {
 		return err
 	}
-	rules := rulesOf(&policy, c.broker.Scheduler.Now().UnixMilli())
+	rules := rulesOf(policy, c.broker.Scheduler.Now().UnixMilli())
 	rules.Lenient = a.Lenient || a.Imported
 	rules.Imported = a.Imported
 	rules.Transactional = a.transactional
@@ -111,7 +121,8 @@ func (c *Caller) checkBatch(a *Append, b *Batch, maxInvalid int) error {
 	if b.MaxTimestamp, err = f.Admit(rules); err != nil {
 		return c.broker.Error(fmt.Errorf("append batch: %w", err))
 	}
-	b.Checksum, b.LogAppendTime = f.Checksum, policy.LogAppendTime
+	b.Checksum = f.Checksum
+	b.LogAppendTime = policy.LogAppendTime
 	return nil
 }
 
@@ -128,17 +139,19 @@ func (b *Broker) policy(partition uint32) (p catalog.Policy, start uint64) {
 // rulesOf converts a topic's settings to the rules for validating a batch that arrives at now, in Unix milliseconds.
 func rulesOf(p *catalog.Policy, now int64) batch.Rules {
 	rules := batch.NoRules(storage.MaxDecompressedBytes)
-	rules.KeyRequired, rules.MaxCompressedRecord = p.Compact, int(p.MaxDecompressedMessageBytes)
+	rules.KeyRequired = p.Compact
+	rules.MaxCompressedRecord = int(p.MaxDecompressedMessageBytes)
 	if p.LogAppendTime {
 		rules.AppendTime = now
 		return rules
 	}
-	rules.Earliest, rules.Latest = now-p.TimestampBeforeMillis, now+min(p.TimestampAfterMillis, math.MaxInt64-now)
+	rules.Earliest = now - p.TimestampBeforeMillis
+	rules.Latest = now + min(p.TimestampAfterMillis, math.MaxInt64-now) // the sum must not overflow
 	return rules
 }
 
-// checkMessage enforces max.message.bytes: it returns an error if a batch with a body of size bytes exceeds limit.
-func checkMessage(size int, limit int64) error {
+// checkMessageSize enforces max.message.bytes: it returns an error if a batch with a body of size bytes exceeds limit.
+func checkMessageSize(size int, limit int64) error {
 	length := int64(size + batch.FrameSize)
 	switch {
 	case length <= limit:
@@ -159,10 +172,10 @@ func (r *Run) checkRecord(rec *batch.Record, size int) error {
 	}
 	// Computing the exact batch size is unnecessary if the record is clearly small enough, or if the topic has the
 	// largest possible limit, which the replication layer enforces anyway.
-	if r.maxMessage >= LargestBatch || int64(size+maxRecordOverhead) <= r.maxMessage {
+	if r.maxMessageBytes >= LargestBatch || int64(size+maxRecordOverhead) <= r.maxMessageBytes {
 		return nil
 	}
-	return checkMessage(batch.Size([]batch.Record{*rec}, 0), r.maxMessage)
+	return checkMessageSize(batch.Size([]batch.Record{*rec}, 0), r.maxMessageBytes)
 }
 
 var errNoKey = errcode.New(errcode.NoKey, "append record: %w", batch.ErrNoKey)
@@ -191,12 +204,13 @@ func (b *Broker) noteRefusal(client string, to *PartitionRef, err error) {
 		b.noteFailure(f)
 		return
 	}
-	count, now := b.refusals.count.Add(1), time.Now().Unix()
+	count := b.refusals.count.Add(1)
+	now := time.Now().Unix()
 	if b.refusals.loggedAt.Swap(now) == now {
 		return
 	}
 	where := slog.String("topic", to.topic)
-	if !to.named { // looking up the topic's name could delay the replication layer, whose callbacks call this
+	if !to.hasName { // looking up the topic's name could delay the replication layer, whose callbacks call this
 		where = slog.Any("partition_number", to.number)
 	}
 	b.Logger.Warn("refused a batch", "client", client, where, "err", err, "refused_since_start", count)

@@ -19,13 +19,14 @@ import (
 const (
 	// AppendOverhead is the memory, in bytes, that the server needs to track an append, and each further batch in it.
 	AppendOverhead = 256
-	// maxEntry is the maximum size, in bytes, of the single-record appends that a [Run] combines into one log entry.
-	maxEntry = 4 << 20
+	// maxEntryBytes is the maximum size, in bytes, of the single-record appends that a [Run] combines into one log
+	// entry.
+	maxEntryBytes = 4 << 20
 	// maxStreamedEntry is the size, in bytes, at which a non-atomic produce request is split into several log entries.
 	// It is 1 KiB less than the largest pooled buffer, so that the entry's table of batches fits into that buffer, too.
 	maxStreamedEntry = limit.MaxPooled - 1<<10
-	// maxRun is the maximum number of records in a [Run].
-	maxRun = 1024
+	// maxBufferedRecords is the maximum number of records in a [Run].
+	maxBufferedRecords = 1024
 	// maxRecordOverhead is the maximum difference, in bytes, between a record and a batch that has only this record.
 	maxRecordOverhead = 128
 )
@@ -51,7 +52,7 @@ type Append struct {
 
 	// Err is why nothing was appended, or why that is unknown. Independent batches have errors of their own instead.
 	Err error
-	// First is the offset of the first record of a Run.
+	// First is the offset of the first record of a [Run].
 	First uint64
 	// Term is the leader's term, and Copies the number of disks that have the batches. They are unset for independent
 	// batches.
@@ -155,23 +156,26 @@ func (e *entry) fill(batches []Batch, sender catalog.Owner) {
 	valid, size := 0, 0
 	for i := range batches {
 		if b := &batches[i]; b.Err == nil {
-			valid, size = valid+1, size+len(b.Body)
+			valid++
+			size += len(b.Body)
 		}
 	}
 	// The buffer begins with free space for the entry's header, so that the replication layer need not copy it again.
 	headroom := core.Headroom(valid)
-	rows, data := make([]core.Batch, 0, valid), limit.GetBuffer(headroom + size)[:headroom]
+	rows := make([]core.Batch, 0, valid)
+	data := limit.GetBuffer(headroom + size)[:headroom]
 	for i := range batches {
 		if b := &batches[i]; b.Err == nil {
 			rows = append(rows, core.Batch{
 				Partition: b.To.number, Length: len(b.Body), Checksum: b.Checksum, Sender: sender,
 				Conditional: b.Conditional, ExpectedEnd: b.EndOffset, SkippedOffsets: b.Gap,
 			})
-			data, b.Body = append(data, b.Body...), nil
+			data = append(data, b.Body...)
+			b.Body = nil
 		}
 	}
 	e.batches = batches
-	e.append = core.Append{Data: data, Batches: rows, Independent: e.parent.Independent, Imported: e.parent.Imported}
+	e.append = core.Append{Data: data, Batches: rows, Independent: e.request.Independent, Imported: e.request.Imported}
 }
 
 // predictNextAppend predicts when the client will send its next append. The node uses this hint to decide how long to
@@ -207,9 +211,9 @@ func (a *Append) finish() {
 // entry tracks one in-flight log entry of an [Append]. A large append may be split into several entries.
 type entry struct {
 	broker   *Broker
-	parent   *Append
+	request  *Append
 	client   string      // the user or address, for log lines
-	batches  []Batch     // this entry's part of parent.Batches, including invalid ones
+	batches  []Batch     // this entry's part of request.Batches, including invalid ones
 	append   core.Append // the request to the replication layer, with only the valid batches
 	reserved int64       // bytes reserved from the limit on appends in flight
 
@@ -230,83 +234,97 @@ func (c *Caller) newEntry(a *Append, size int, r *Run) *entry {
 		e = new(entry)
 		e.onBatches, e.onRecords = e.batchesDone, e.recordsDone
 	}
-	e.broker, e.parent, e.client = c.broker, a, c.Meter.Owner()
-	e.reserved = c.broker.Limits.Appends.Take(c.broker.Limits.Aborted, size, func() {
-		// This runs only before blocking. Return the large pooled buffers, so that waiting clients do not hold them.
-		_ = c.Meter.BeforeWait() // the connection's next write fails, too
+	e.broker = c.broker
+	e.request = a
+	e.client = c.Meter.Owner()
+	// A client that has to wait first returns its large pooled buffers, so that other clients can use them.
+	beforeBlocking := func() {
+		_ = c.Meter.BeforeWait() // if this fails, so does the connection's next write
 		if r != nil {
 			r.releaseBuffer(slices.Clone(r.records))
 		}
-	})
+	}
+	e.reserved = c.broker.Limits.Appends.Take(c.broker.Limits.Aborted, size, beforeBlocking)
 	a.pending.Add(1)
 	return e
 }
 
-// batchesDone is called by the node when the entry is committed or has failed. It copies the results to the batches.
+// batchesDone is called by the replication layer when a log entry is committed or has failed. It copies the results to
+// the produce request from which the entry's batches came.
 func (e *entry) batchesDone(done *core.Append) {
-	a, rows := e.parent, done.Batches
 	err := e.broker.clientError(done.Err, done.Leader)
-	// Unless its batches succeed or fail independently, the request a also has one overall result.
-	if !a.Independent {
-		a.Err, a.Term = err, done.Term
+	if request := e.request; !request.Independent {
+		// An atomic request has one overall result.
+		request.Err = err
+		request.Term = done.Term
 		// Copies counts the disks that have the entry, which is known only if each append is synced.
 		if e.broker.Sync == storage.SyncAlways() {
-			a.Copies = done.Copies
+			request.Copies = done.Copies
 		}
 	}
-	// rows has one result for each valid batch, in order. Invalid batches were never submitted.
-	for i := range e.batches {
-		b := &e.batches[i]
-		if b.Err != nil {
-			continue
-		}
-		row := &rows[0]
-		b.First, b.Count, b.Duplicate = row.BaseOffset, row.OffsetCount(), row.Duplicate
-		b.Err = cmp.Or(err, e.broker.Error(row.Err))
-		if b.Err != nil {
-			e.broker.noteRefusal(e.client, &b.To, b.Err)
-		}
-		rows = rows[1:]
-	}
-	if done.Err == nil { // otherwise the node may still write it
+	e.setBatchResults(done.Batches, err)
+	if done.Err == nil { // after a failure, the node may still be using the buffer
 		limit.PutBuffer(done.Data)
 	}
 	e.finish()
 }
 
+// setBatchResults stores the base offset or the error in each batch of a finished log entry. results has one element
+// for each submitted batch, in order. entryErr is set if the entry as a whole has failed.
+func (e *entry) setBatchResults(results []core.Batch, entryErr error) {
+	for i := range e.batches {
+		b := &e.batches[i]
+		if b.Err != nil {
+			continue // an invalid batch was never submitted
+		}
+		result := &results[0]
+		results = results[1:]
+		b.First = result.BaseOffset
+		b.Count = result.OffsetCount()
+		b.Duplicate = result.Duplicate
+		b.Err = cmp.Or(entryErr, e.broker.Error(result.Err))
+		if b.Err != nil {
+			e.broker.noteRefusal(e.client, &b.To, b.Err)
+		}
+	}
+}
+
 // recordsDone is called by the replication layer when a group of single-record appends is committed or has failed.
 // It stores the offset of the first record, or the error, in the request. leader is where to redirect the client.
 func (e *entry) recordsDone(firstOffset uint64, leader core.NodeID, err error) {
-	e.parent.First, e.parent.Err = firstOffset, e.broker.clientError(err, leader)
+	e.request.First = firstOffset
+	e.request.Err = e.broker.clientError(err, leader)
 	if err != nil {
-		e.broker.noteFailure(errcode.Of(e.parent.Err))
+		e.broker.noteFailure(errcode.Of(e.request.Err))
 	}
 	e.finish()
 }
 
 // finish releases the entry's reserved memory, recycles e, and completes the append if this was its last entry.
 func (e *entry) finish() {
-	a := e.parent
+	a := e.request
 	e.broker.Limits.Appends.GiveBack(e.reserved)
 	*e = entry{onBatches: e.onBatches, onRecords: e.onRecords}
 	entries.Put(e)
 	a.finish()
 }
 
-// Run collects consecutive single-record appends to one partition, so that they can be appended in one call. The zero
-// value is an empty run.
+// Run collects consecutive single-record appends to one partition, so that they can be appended in one call.
+// The zero value is empty and ready to use.
 type Run struct {
-	partition   uint32
-	maxMessage  int64
-	keyRequired bool
-	bytes       int
-	records     []batch.Record
-	first       [1]batch.Record // holds a single record, so that most runs need no buffer
-	pooled      *[]batch.Record // owns records, unless it is nil
+	partition       uint32
+	maxMessageBytes int64 // the topic's max.message.bytes
+	keyRequired     bool  // the topic is compacted
+	bytes           int   // total size of the records
+
+	// records is backed by inline while there is only one record, which is the usual case, and then by pooled.
+	records []batch.Record
+	inline  [1]batch.Record
+	pooled  *[]batch.Record
 }
 
-// runBuffers recycles the slices in which a [Run] collects single-record appends.
-var runBuffers = sync.Pool{New: func() any { return new([]batch.Record) }}
+// recordSlices recycles the slices in which a [Run] collects single-record appends.
+var recordSlices = sync.Pool{New: func() any { return new([]batch.Record) }}
 
 // Len returns the number of records that are buffered for the next append.
 func (r *Run) Len() int { return len(r.records) }
@@ -317,7 +335,10 @@ func (r *Run) Bytes() int { return r.bytes + AppendOverhead }
 // Fits reports whether another record, of size bytes, can be appended together with the records that r has buffered.
 // If not, the caller must first submit those with [Caller.AppendRun].
 func (r *Run) Fits(partition uint32, size int) bool {
-	return len(r.records) == 0 || partition == r.partition && len(r.records) < maxRun && r.bytes+size <= maxEntry
+	if len(r.records) == 0 {
+		return true
+	}
+	return partition == r.partition && len(r.records) < maxBufferedRecords && r.bytes+size <= maxEntryBytes
 }
 
 // AddRecord validates a record and buffers it in r, for which [Run.Fits] must be true. It requires the write
@@ -335,7 +356,9 @@ func (c *Caller) AddRecord(r *Run, partition uint32, key, value []byte, size int
 			c.broker.noteRefusal(c.Meter.Owner(), &PartitionRef{number: partition}, err)
 			return err
 		}
-		r.partition, r.maxMessage, r.keyRequired = partition, policy.MaxMessageBytes, policy.Compact
+		r.partition = partition
+		r.maxMessageBytes = policy.MaxMessageBytes
+		r.keyRequired = policy.Compact
 	}
 	if err := r.checkRecord(&batch.Record{Key: key, Value: value}, size); err != nil {
 		c.broker.noteRefusal(c.Meter.Owner(), &PartitionRef{number: partition}, err)
@@ -351,10 +374,10 @@ func (c *Caller) AddRecord(r *Run, partition uint32, key, value []byte, size int
 func (r *Run) add(key, value []byte) {
 	switch len(r.records) {
 	case 0:
-		r.records = r.first[:0]
+		r.records = r.inline[:0]
 	case 1:
-		r.pooled = runBuffers.Get().(*[]batch.Record)
-		r.records = append((*r.pooled)[:0], r.first[0])
+		r.pooled = recordSlices.Get().(*[]batch.Record)
+		r.records = append((*r.pooled)[:0], r.inline[0])
 	}
 	r.records = append(r.records, batch.Record{})
 	// Filled in place, because a copy of the struct costs more than parsing the request.
@@ -368,10 +391,11 @@ func (r *Run) releaseBuffer(replacement []batch.Record) {
 	if r.pooled != nil {
 		clear(r.records) // they point into requests
 		*r.pooled = r.records
-		runBuffers.Put(r.pooled)
+		recordSlices.Put(r.pooled)
 	}
-	clear(r.first[:]) // the inline buffer that is used for a single record
-	r.records, r.pooled = replacement, nil
+	clear(r.inline[:])
+	r.records = replacement
+	r.pooled = nil
 }
 
 // AppendRun is like [Caller.Append], but appends the single records that r has collected. It leaves r empty.

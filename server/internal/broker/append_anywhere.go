@@ -110,20 +110,21 @@ func (c *Caller) appendLocally(batches []Batch) (outcome appendOutcome, err erro
 	c.Append(&a)
 	<-done
 	err = cmp.Or(a.Err, a.Batches[0].Err)
-	// NotAtEnd means that a conditional append has expected the wrong end offset. The outcome then lists the actual end
-	// offsets, instead of the batches' first offsets.
-	outcome.NotAtEnd = errors.Is(err, errcode.NotAtEnd)
-	if err != nil && !outcome.NotAtEnd {
-		return outcome, err
-	}
-	for i := range a.Batches {
-		offset := a.Batches[i].First
-		// The node refuses only once the conflicting appends are committed, so the catalog has the new end offset.
-		if outcome.NotAtEnd {
-			u, _ := c.broker.catalog.Usage(a.Batches[i].To.number) // it is empty if the topic was just deleted
-			offset = u.End
+	switch {
+	case errors.Is(err, errcode.NotAtEnd):
+		// A conditional append has expected the wrong end offset, so report the actual ones. They are up to date,
+		// because the node refuses only once the conflicting appends are committed.
+		outcome.NotAtEnd = true
+		for i := range a.Batches {
+			usage, _ := c.broker.catalog.Usage(a.Batches[i].To.number) // it is empty if the topic was just deleted
+			outcome.Offsets = append(outcome.Offsets, usage.End)
 		}
-		outcome.Offsets = append(outcome.Offsets, offset)
+	case err != nil:
+		return outcome, err
+	default:
+		for i := range a.Batches {
+			outcome.Offsets = append(outcome.Offsets, a.Batches[i].First)
+		}
 	}
 	return outcome, nil
 }

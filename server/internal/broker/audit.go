@@ -21,8 +21,8 @@ type Origin struct {
 // Origin returns the user and the address of the client, for the audit log. For a forwarded request, these belong to
 // the original client. The server's own work appears as the user "@server".
 func (c *Caller) Origin() Origin {
-	if c.origin != nil {
-		return *c.origin
+	if c.forwardedFor != nil {
+		return *c.forwardedFor
 	}
 	if c.id == nil || c.Meter.Client == nil {
 		return Origin{User: "@server"}
@@ -32,14 +32,14 @@ func (c *Caller) Origin() Origin {
 
 // LogChange writes an audit line for an administrative change that has just finished with err. It logs changes that
 // succeeded or whose outcome is unknown, but not refused ones. The line includes the log's current end offset.
-func (b *Broker) LogChange(origin Origin, err error, event string, attrs ...any) {
-	b.logChangeAt(b.Log.EndOffset(), origin, err, event, attrs...)
+func (b *Broker) LogChange(by Origin, err error, event string, attrs ...any) {
+	b.logChangeAt(b.Log.EndOffset(), by, err, event, attrs...)
 }
 
 // logChangeAt writes an audit line for an administrative change, whose position in the whole log is offset. A change
 // that has failed with err is logged only if it may still have taken effect, for example after a timeout.
-func (b *Broker) logChangeAt(offset uint64, origin Origin, err error, event string, attrs ...any) {
-	attrs = append(attrs, "by", origin.User, "client", origin.Address, "global_offset", offset)
+func (b *Broker) logChangeAt(offset uint64, by Origin, err error, event string, attrs ...any) {
+	attrs = append(attrs, "by", by.User, "client", by.Address, "global_offset", offset)
 	if err == nil {
 		b.Logger.Info(event, attrs...)
 		return

@@ -62,18 +62,7 @@ func (c *Caller) StartBackup() (*Backup, error) {
 			"%d backups of this node are in progress, which is the maximum: retry later, or back up another node",
 			MaxBackups)
 	}
-	snap, err := b.Log.Snapshot(core.BackupState)
-	if errors.Is(err, core.ErrState) { // the node is still copying the log
-		err = errcode.New(errcode.Overloaded, "%w", err)
-	}
-	// A node that is catching up copies compacted segments from another node. These may lack a key's old value, because
-	// a later entry, at most at the index CleanedAsOf, has the new value. A snapshot that ends before that entry would
-	// have neither value.
-	if err == nil && snap.LastIndex() < b.catalog.SavedCleaningState().CleanedAsOf {
-		snap.Release()
-		err = errcode.New(errcode.ChangeRefused, "this node is still catching up, so its compacted topics "+
-			"may be missing keys: retry later, or back up another node")
-	}
+	snap, err := b.snapshotForBackup()
 	if err != nil {
 		b.backups.Add(-1)
 		return nil, b.Error(err)
@@ -83,6 +72,26 @@ func (c *Caller) StartBackup() (*Backup, error) {
 	b.snapshots.Store(snap, nil)
 	b.tasks.Go(backup.watch)
 	return backup, nil
+}
+
+// snapshotForBackup takes a snapshot of the log, unless this node lags so far that a restore would be incomplete.
+func (b *Broker) snapshotForBackup() (*storage.Snapshot, error) {
+	snap, err := b.Log.Snapshot(core.BackupState)
+	if errors.Is(err, core.ErrState) { // the node is still copying the log
+		return nil, errcode.New(errcode.Overloaded, "%w", err)
+	}
+	if err != nil {
+		return nil, err
+	}
+	// A node that is catching up copies compacted segments from another node. Suppose that compaction has removed a
+	// key's old value because entry 900 has a new one. A snapshot that ends at entry 800 would have neither value.
+	lastIndexSeenByCompaction := b.catalog.SavedCleaningState().CleanedAsOf
+	if snap.LastIndex() < lastIndexSeenByCompaction {
+		snap.Release()
+		return nil, errcode.New(errcode.ChangeRefused, "this node is still catching up, so its compacted topics "+
+			"may be missing keys: retry later, or back up another node")
+	}
+	return snap, nil
 }
 
 // EndOffset returns the global offset after the last record of the snapshot.
@@ -98,7 +107,8 @@ func (b *Backup) watch() {
 			return
 		case now := <-time.After(min(time.Second, idle/4)):
 			if b.broker.DiskTight() {
-				b.end("the disk of this node is almost full, and the backup kept the space of removed records: back up another node, or free some space")
+				b.end("the disk of this node is almost full, and the backup kept the space of removed records: " +
+					"back up another node, or free some space")
 			} else if now.Sub(time.Unix(0, b.lastReadAt.Load())) > idle {
 				b.end(fmt.Sprintf("the client has read nothing for %v", idle))
 			}
@@ -184,7 +194,7 @@ func (p *BackupChunk) Unreadable() { p.damaged(&storage.FaultError{Path: p.File.
 func (p *BackupChunk) damaged(err error) {
 	if damage := storage.DamageIn(err); damage != nil {
 		p.backup.broker.Logger.Error("a backup found damage", "err", damage)
-		p.backup.broker.foundDamage(damage)
+		p.backup.broker.requestRepair(damage)
 	}
 }
 

@@ -123,12 +123,12 @@ type Caller struct {
 	// addresses.
 	External bool
 
-	broker   *Broker
-	id       *auth.Identity   // nil if Authorizer never changes
-	origin   *Origin          // nil, unless another node has forwarded the request
-	defaults *settingDefaults // nil until the request needs them
-	caughtUp bool             // this node has caught up with the leader during the request
-	repaired bool             // the request has waited once for damage in the log to be repaired, and will not again
+	broker          *Broker
+	id              *auth.Identity   // nil if Authorizer never changes
+	forwardedFor    *Origin          // nil, unless another node has forwarded the request
+	defaults        *settingDefaults // nil until the request needs them
+	caughtUp        bool             // this node has caught up with the leader during the request
+	waitedForRepair bool             // the request has waited for a repair of the log, which it does only once
 
 	downloads downloads // the state of the request's reads from tiered storage
 }
@@ -223,12 +223,14 @@ func (c *Caller) CatchUp() bool {
 // not wait.
 func (c *Caller) CheckConnected() error {
 	st := c.broker.Cluster.Observation()
-	// At is when the cached Raft status was read, and Led is when the node last had a leader.
-	if !c.Alone() && st.At.Sub(st.Led) > leaderlessAfter {
+	if !c.Alone() && timeWithoutLeader(&st) > leaderlessAfter {
 		return errNotCurrent
 	}
 	return nil
 }
+
+// timeWithoutLeader returns for how long the node had been without a working leader when its status was observed.
+func timeWithoutLeader(st *cluster.Observation) time.Duration { return st.At.Sub(st.Led) }
 
 // AwaitCurrent waits until this node has caught up with the leader, for requests that must not see stale data. It fails
 // without a quorum, and retries during an election like [Caller.AwaitLeader].
@@ -259,9 +261,10 @@ const leaderPoll = 20 * time.Millisecond
 // AwaitLeader calls do, and retries for up to 3 s while it fails with errcode.NotLeader, so that the client does not
 // notice an election. Retrying is safe because this error means that nothing was changed.
 func (c *Caller) AwaitLeader(do func() error) error {
-	taken, clock := c.Meter.Taken(), c.broker.Scheduler
-	// Before each retry, Keep releases the memory that the failed attempt has reserved.
-	for began := clock.Now(); ; c.Meter.Keep(taken) {
+	memoryBefore := c.Meter.Taken()
+	clock := c.broker.Scheduler
+	began := clock.Now()
+	for {
 		err := do()
 		if !errors.Is(err, errcode.NotLeader) {
 			return err
@@ -269,6 +272,7 @@ func (c *Caller) AwaitLeader(do func() error) error {
 		if clock.Now().Sub(began) >= leaderlessAfter || clock.Sleep(c.broker.Limits.Stopping, leaderPoll) != nil {
 			return errcode.New(errcode.NotLeader, "this node cannot reach a leader: retry, or try another node")
 		}
+		c.Meter.Keep(memoryBefore) // release the memory that the failed attempt has reserved
 	}
 }
 
@@ -354,7 +358,8 @@ var errorMappings = []errorMapping{
 }
 
 // diskFullAdvice is appended to messages about a full disk, to tell the operator what to do.
-const diskFullAdvice = `shorten the retention of large topics with "zue-client topic alter", remove old records with "zue-client topic trim", or make the disk larger`
+const diskFullAdvice = `shorten the retention of large topics with "zue-client topic alter", ` +
+	`remove old records with "zue-client topic trim", or make the disk larger`
 
 // Error converts an error of the replication or storage layer to an [errcode.Error] for the client. It returns nil for
 // nil, and keeps an existing errcode.Error. It does not wait for the node, so the node's callbacks may call it.
@@ -382,6 +387,11 @@ func (b *Broker) clientError(err error, leader core.NodeID) error {
 	case notLeader:
 		return b.Cluster.NotLeader(cmp.Or(leader, b.Cluster.Leader()))
 	}
+	return withErrorCode(err)
+}
+
+// withErrorCode wraps an error of the replication or storage layer with the code that clients see, by default IO.
+func withErrorCode(err error) error {
 	kind := errcode.IO
 	// A Kind is itself an error, so err may already wrap one.
 	errors.As(err, &kind)

@@ -11,28 +11,30 @@ import (
 
 // downloads is the state of a request that may have to download records from tiered storage.
 type downloads struct {
-	overlapped *partition.Reader // the reader for the current call of EachPartition, or nil
-	leaveScan  func()            // releases the request's slot from EnterScan; nil if it holds none
-	waited     time.Duration     // total time spent waiting for downloads
-	hurried    bool              // wait only briefly for a download
+	parallelReader  *partition.Reader // the reader for the current call of EachPartition, or nil
+	releaseScanSlot func()            // releases the request's slot from EnterScan; nil if it holds none
+	waited          time.Duration     // total time spent waiting for downloads
+	waitBriefly     bool              // wait only briefly for a download
 }
 
-// uncommitted returns a read_uncommitted partition reader for this request: it includes open and aborted transactions.
-func (c *Caller) uncommitted() partition.Reader {
+// uncommittedReader returns a read_uncommitted partition reader, which includes open and aborted transactions.
+func (c *Caller) uncommittedReader() partition.Reader {
 	// Inside EachPartition, use that call's reader, which runs downloads from tiered storage in parallel.
-	if r := c.downloads.overlapped; r != nil {
+	if r := c.downloads.parallelReader; r != nil {
 		return *r
 	}
 	r := c.broker.partitions.WithWaiter((*downloadWaiter)(c))
-	if c.downloads.hurried {
+	if c.downloads.waitBriefly {
 		// This request has other records to deliver, so it waits only briefly for a download.
 		return r.WithBriefWait()
 	}
 	return r
 }
 
-// committed returns a read_committed partition reader for this request.
-func (c *Caller) committed() partition.Reader { return c.uncommitted().With(partition.ReadCommitted) }
+// committedReader returns a read_committed partition reader for this request.
+func (c *Caller) committedReader() partition.Reader {
+	return c.uncommittedReader().With(partition.ReadCommitted)
+}
 
 // EachPartition calls do for each i from 0 to n-1, and returns the first error. A call that reads through c may need a
 // download from tiered storage. A plain loop would wait for each download in turn; here they run in parallel.
@@ -40,11 +42,11 @@ func (c *Caller) committed() partition.Reader { return c.uncommitted().With(part
 // The calls themselves are sequential, but in any order. A call that fails because its download is not ready is
 // repeated later, so do must overwrite its earlier result for the same i.
 func (c *Caller) EachPartition(n int, do func(i int) error) error {
-	// Reads through c use the reader in c.downloads.overlapped. Restore it afterwards, because calls can be nested.
-	outer := c.downloads.overlapped
-	defer func() { c.downloads.overlapped = outer }()
-	return c.uncommitted().Each(n, func(r partition.Reader, i int) error {
-		c.downloads.overlapped = &r
+	// Reads through c use the reader in c.downloads.parallelReader. Restore it afterwards, because calls can be nested.
+	outer := c.downloads.parallelReader
+	defer func() { c.downloads.parallelReader = outer }()
+	return c.uncommittedReader().Each(n, func(r partition.Reader, i int) error {
+		c.downloads.parallelReader = &r
 		return do(i)
 	})
 }
@@ -60,11 +62,11 @@ func (w *downloadWaiter) AwaitDownload(done <-chan struct{}, timeout time.Durati
 	defer func() { w.downloads.waited += time.Since(began) }()
 	// Each user may run only a few slow requests ("scans") at a time. Give up this request's slot during the wait, and
 	// take one again afterwards, so that a slow bucket does not block the user's other requests.
-	scanning := w.downloads.endScan()
-	if err := w.await(done, timeout); err != nil || !scanning {
+	heldSlot := w.downloads.endScan()
+	if err := w.await(done, timeout); err != nil || !heldSlot {
 		return err
 	}
-	w.downloads.leaveScan, err = w.Meter.EnterScan()
+	w.downloads.releaseScanSlot, err = w.Meter.EnterScan()
 	return err
 }
 
@@ -91,10 +93,10 @@ func (w *downloadWaiter) await(done <-chan struct{}, timeout time.Duration) erro
 // endScan releases the request's slot among its user's slow requests ([limit.MaxScans]), and reports whether it held
 // one.
 func (d *downloads) endScan() bool {
-	if d.leaveScan == nil {
+	if d.releaseScanSlot == nil {
 		return false
 	}
-	d.leaveScan()
-	d.leaveScan = nil
+	d.releaseScanSlot()
+	d.releaseScanSlot = nil
 	return true
 }

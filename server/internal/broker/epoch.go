@@ -72,7 +72,7 @@ func (c *Caller) EndOfEpoch(p PartitionRef, epoch int32) (int64, error) {
 		term = uint64(epoch) + firstTerm
 	}
 	err = c.runSlowRead(func() (err error) {
-		end, err = c.uncommitted().EndOfTerm(p.number, term)
+		end, err = c.uncommittedReader().EndOfTerm(p.number, term)
 		return err
 	})
 	if err != nil {
@@ -89,9 +89,9 @@ func (c *Caller) EpochAt(p PartitionRef, offset uint64) int32 {
 	if err != nil {
 		return NoEpoch
 	}
-	term, found, err := c.uncommitted().TermAt(p.number, offset, bounds.End)
+	term, found, err := c.uncommittedReader().TermAt(p.number, offset, bounds.End)
 	if damage := storage.DamageIn(err); damage != nil {
-		c.broker.foundDamage(damage) // without waiting for the repair, because the client does not need the epoch
+		c.broker.requestRepair(damage) // without waiting for the repair, because the client does not need the epoch
 	}
 	if err == nil && !found {
 		return c.Epoch()

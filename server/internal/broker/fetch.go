@@ -91,7 +91,7 @@ type Fetched struct {
 	Diverged bool
 	EpochEnd uint64
 
-	records uint64
+	recordCount uint64
 }
 
 // OnlyGap reports whether the fetch advanced in the partition without returning a record, because the records at those
@@ -106,11 +106,11 @@ type Fetch struct {
 	// The result is valid from Finish to Release. A fetch that waits has none.
 	*fetchResult
 
-	options  FetchOptions
-	caller   Caller
-	next     []catalog.Position // for each partition, the offset for which the fetch waits
-	prepared *Prepared          // prefetched batches, to which the result may refer
-	prepaid  bool               // the request has already reserved the first 64 KiB (basicMemory) of the result
+	options             FetchOptions
+	caller              Caller
+	wakeAt              []catalog.Position // for each partition, the offset for which the fetch waits
+	prefetched          *Prepared          // prefetched batches, to which the result may refer
+	basicMemoryReserved bool               // the request has already reserved the first 64 KiB of the result
 }
 
 // fetches recycles *Fetch values between requests.
@@ -120,13 +120,17 @@ var fetches = sync.Pool{New: func() any { return new(Fetch) }}
 func (c *Caller) NewFetch(n int, o FetchOptions) *Fetch {
 	f := fetches.Get().(*Fetch)
 	o.MaxBytes = max(o.MaxBytes, 1)
-	o.MinBytes, o.Wait = min(o.MinBytes, o.MaxBytes), min(o.Wait, maxWait)
-	f.caller, f.options = *c, o
+	o.MinBytes = min(o.MinBytes, o.MaxBytes)
+	o.Wait = min(o.Wait, maxWait)
+	f.caller = *c
+	f.options = o
 	// If the response lists all partitions, wait only briefly for tiered storage, so that a slow download does not
 	// delay the partitions whose records are local.
-	f.caller.downloads.hurried = o.AllPartitions
-	if cap(f.Partitions) < n || cap(f.Partitions) > 2*n { // a waiting fetch reserves memory only for n
-		f.Partitions, f.next = make([]FetchPartition, 0, n), make([]catalog.Position, 0, n)
+	f.caller.downloads.waitBriefly = o.AllPartitions
+	// Do not reuse pooled slices that are much too large, because the fetch reserves memory only for n partitions.
+	if cap(f.Partitions) < n || cap(f.Partitions) > 2*n {
+		f.Partitions = make([]FetchPartition, 0, n)
+		f.wakeAt = make([]catalog.Position, 0, n)
 	}
 	return f
 }
@@ -134,11 +138,12 @@ func (c *Caller) NewFetch(n int, o FetchOptions) *Fetch {
 // Read fills the response with the records that are available now, without waiting for new ones.
 func (f *Fetch) Read() error {
 	m := f.caller.Meter
-	// Reserve memory for the state of each partition, minus what the request has reserved already.
-	if err := m.Take(max(len(f.Partitions)*waitingMemory+f.responseMemory()-m.Taken(), 0)); err != nil {
+	stateMemory := len(f.Partitions)*waitingMemory + f.responseMemory()
+	notYetReserved := max(stateMemory-m.Taken(), 0)
+	if err := m.Take(notYetReserved); err != nil {
 		return err
 	}
-	f.next = f.next[:len(f.Partitions)]
+	f.wakeAt = f.wakeAt[:len(f.Partitions)]
 	f.read()
 	if !slices.ContainsFunc(f.Response, beyondEnd) {
 		return nil
@@ -158,17 +163,18 @@ func (f *Fetch) Read() error {
 
 // beyondEnd reports whether the client's offset or leader epoch is ahead of this node's log.
 func beyondEnd(p Fetched) bool {
-	return p.Offset > p.End && (p.Diverged || errors.Is(p.Err, errcode.OutOfRange)) || errors.Is(p.Err, errLaterEpoch)
+	offsetAhead := p.Offset > p.End && (p.Diverged || errors.Is(p.Err, errcode.OutOfRange))
+	return offsetAhead || errors.Is(p.Err, errLaterEpoch)
 }
 
 var errLaterEpoch = errcode.New(errcode.OutOfRange,
 	"the epoch of the client's last batch is later than the current leader epoch")
 
 // Waits reports whether Finish will wait for more records. If so, the protocol should free the request's buffers first.
-func (f *Fetch) Waits() bool { return f.options.Wait > 0 && len(f.Partitions) > 0 && !f.enough() }
+func (f *Fetch) Waits() bool { return f.options.Wait > 0 && len(f.Partitions) > 0 && !f.canRespond() }
 
-// enough reports whether the fetch can respond now: it has MinBytes of records, or waiting would not help.
-func (f *Fetch) enough() bool { return f.final || f.recordBytes >= f.options.MinBytes }
+// canRespond reports whether the fetch can respond now: it has MinBytes of records, or waiting would not help.
+func (f *Fetch) canRespond() bool { return f.respondNow || f.recordBytes >= f.options.MinBytes }
 
 // Finish waits for more records if necessary, and reserves the memory for sending the response.
 //
@@ -185,12 +191,13 @@ func (f *Fetch) Finish() error {
 		return err
 	}
 	b := f.caller.broker
-	if waits && f.recordBytes == 0 && !f.final && !b.Cluster.Alone() && b.Cluster.Leader() == 0 {
+	waitedInVain := waits && f.recordBytes == 0 && !f.respondNow
+	if waitedInVain && !b.Cluster.Alone() && b.Cluster.Leader() == 0 {
 		return b.Cluster.NotLeader(0)
 	}
 	records := uint64(0)
 	for i := range f.Response {
-		records += f.Response[i].records
+		records += f.Response[i].recordCount
 	}
 	b.sentRecords.Add(records)
 	return nil
@@ -213,7 +220,8 @@ func (f *Fetch) waitingMemory() (n int) {
 	for i := range f.Partitions {
 		n += waitingMemory
 		if next := f.Partitions[i].Ref.topic; next != topic {
-			n, topic = n+limit.TextFactor*len(next), next
+			n += limit.TextFactor * len(next)
+			topic = next
 		}
 	}
 	return n
@@ -232,41 +240,49 @@ func (f *Fetch) waitTime() time.Duration {
 // await is the long poll of a fetch. It rereads the partitions whenever records arrive, until there are enough or the
 // time is up. It ends early if the client disconnects, or other requests need the memory.
 func (f *Fetch) await() error {
-	m, keep := f.caller.Meter, f.waitingMemory()
-	ctx, cancel := f.caller.broker.deadlines.after(f.waitTime()), context.CancelFunc(nil)
-	// Release all memory that the wait does not need.
-	m.Keep(keep)
+	meter := f.caller.Meter
+	memoryWhileWaiting := f.waitingMemory()
+	ctx := f.caller.broker.deadlines.after(f.waitTime())
+	meter.Keep(memoryWhileWaiting) // and release the rest
 	// Watching for a disconnect costs a timer, so do it only if the fetch holds shared memory or may wait long.
-	if m.Account.Charged() || f.options.Wait > shortWait {
-		ctx, cancel = m.Watch(ctx)
+	var cancel context.CancelFunc
+	if meter.Account.Charged() || f.options.Wait > shortWait {
+		ctx, cancel = meter.Watch(ctx)
 		defer cancel()
 	}
-	for closed := false; !f.enough() && ctx.Err() == nil && !closed; {
-		// If there are some records but too few, let more accumulate before reading again.
-		gather := f.recordBytes > 0
+	logClosed := false
+	for !f.canRespond() && ctx.Err() == nil && !logClosed {
+		hasSomeRecords := f.recordBytes > 0
 		f.dropResult()
-		m.Keep(keep)
-		// Skip the wait if this fetch keeps other requests from getting memory.
-		if m.Account.InTheWay() && cancel != nil {
-			cancel()
-		}
-		// Until Resume, the memory budget may call cancel to reclaim this fetch's memory.
-		m.Account.AwaitClient(cancel)
-		closed = errors.Is(f.awaitRecords(ctx, gather), storage.ErrClosed)
-		m.Account.Resume(0)
-		// Let other connections run first, if this one has used up its processor time. Skip that if the wait has ended
-		// without records, or if the fetch holds shared memory.
-		idle := ctx.Err() != nil && !gather // it will read no records
-		if !idle && !m.Account.Charged() {  // otherwise other requests may be waiting for its memory
-			m.TakeTimeSlice()
-		}
-		if err := m.Take(f.responseMemory()); err != nil {
+		meter.Keep(memoryWhileWaiting)
+		logClosed = errors.Is(f.awaitRecordsFairly(ctx, cancel, hasSomeRecords), storage.ErrClosed)
+		if err := meter.Take(f.responseMemory()); err != nil {
 			return err
 		}
 		f.caller.refreshPermissions()
-		f.read() // the response has all other errors
+		f.read() // reports its errors in the response
 	}
 	return nil
+}
+
+// awaitRecordsFairly waits for new records without starving other requests. If they need this fetch's memory, the wait
+// is ended through cancel, unless that is nil. hasSomeRecords says that the fetch has found records, but too few.
+func (f *Fetch) awaitRecordsFairly(ctx context.Context, cancel context.CancelFunc, hasSomeRecords bool) error {
+	memory := f.caller.Meter.Account
+	if memory.InTheWay() && cancel != nil {
+		cancel() // other requests need the memory already
+	}
+	memory.AwaitClient(cancel) // until Resume, they may call cancel to reclaim it
+	err := f.awaitRecords(ctx, hasSomeRecords)
+	memory.Resume(0)
+
+	// Reading costs processor time, so first wait for this connection's turn. But do not wait while holding shared
+	// memory, which other requests may need.
+	willReadRecords := ctx.Err() == nil || hasSomeRecords
+	if willReadRecords && !memory.Charged() {
+		f.caller.Meter.TakeTimeSlice()
+	}
+	return err
 }
 
 // awaitRecords waits until a partition has records that the fetch has not read. If gather is set, it first sleeps for
@@ -277,35 +293,35 @@ func (f *Fetch) awaitRecords(ctx context.Context, gather bool) error {
 			return err
 		}
 	}
-	// A fetch of the whole log (all partitions together) can simply wait for the log to grow, unless it has stopped at
-	// an open transaction (Stable). All other fetches wait on the catalog, which tracks end offsets and transactions.
-	if f.Partitions[0].Ref.wholeLog() && !f.next[0].ReadCommitted {
-		return f.caller.broker.Log.WaitFor(ctx, f.next[0].Offset)
+	// Only the catalog tracks partitions and transactions. A fetch of all partitions together needs neither, unless it
+	// has stopped at an open transaction, so it can wait on the log itself.
+	wakesAtAnyAppend := f.Partitions[0].Ref.isWholeLog() && !f.wakeAt[0].ReadCommitted
+	if wakesAtAnyAppend {
+		return f.caller.broker.Log.WaitFor(ctx, f.wakeAt[0].Offset)
 	}
-	return f.caller.broker.catalog.Wait(ctx, f.next...)
+	return f.caller.broker.catalog.Wait(ctx, f.wakeAt...)
 }
 
 // reserveForResponse reserves the memory that the response occupies while a slow client reads it. If it has to wait for
 // that memory, it drops the records and reads them again afterwards.
 func (f *Fetch) reserveForResponse() error {
-	// Reserve the connection's output buffer, and the memory that the records need (f.memory) beyond what is already
-	// reserved for them.
-	const buffer = limit.FlushBytes + limit.MaxCopy
-	if f.caller.Meter.TryTake(min(f.size, buffer) + max(f.memory-f.reserved, 0)) {
+	const outputBuffer = limit.FlushBytes + limit.MaxCopy
+	meter := f.caller.Meter
+	unreserved := f.memoryNeeded - f.memoryReserved
+	if meter.TryTake(min(f.responseBytes, outputBuffer) + max(unreserved, 0)) {
 		return nil
 	}
-	// Memory is short. Drop the records, and wait for enough memory to read them again:
-	//   - the output buffer;
-	//   - basicMemory for a small result, and as much again because the last read can exceed the reservation;
-	//   - the size of the batches from tiered storage (heap), which are not memory-mapped. This part is cut to what
-	//     the request may still reserve.
-	const least = buffer + 2*basicMemory
-	heap := min(f.heap, f.memory-f.reserved)
+	// Memory is short, so wait only for enough to send a small response. basicMemory counts twice, because the last
+	// read can exceed the reservation.
+	const smallResponse = outputBuffer + 2*basicMemory
+	// Batches from tiered storage are not memory-mapped, so add their size, as far as the request's limit allows.
+	tieredBytes := min(f.tieredBytes, unreserved)
 	f.dropResult()
-	if err := f.caller.Meter.Take(least + max(min(heap, f.caller.Meter.Remaining()-least), 0)); err != nil {
+	tieredBytes = min(tieredBytes, meter.Remaining()-smallResponse)
+	if err := meter.Take(smallResponse + max(tieredBytes, 0)); err != nil {
 		return err
 	}
-	f.prepaid = true
+	f.basicMemoryReserved = true
 	return f.Read()
 }
 
@@ -313,7 +329,9 @@ func (f *Fetch) reserveForResponse() error {
 func (f *Fetch) Release() {
 	f.dropResult()
 	clear(f.Partitions)
-	f.caller, f.Partitions, f.prepaid = Caller{}, f.Partitions[:0], false
+	f.Partitions = f.Partitions[:0]
+	f.caller = Caller{}
+	f.basicMemoryReserved = false
 	if cap(f.Partitions) <= maxPooled {
 		fetches.Put(f)
 	}

@@ -50,12 +50,12 @@ func (a *Prepared) Read() {
 	if !f.caller.Meter.Account.TryTakeSpare(int64(memory)) {
 		return
 	}
-	f.next = f.next[:len(f.Partitions)]
+	f.wakeAt = f.wakeAt[:len(f.Partitions)]
 	f.read()
-	// f.memory is what the result needs, and f.reserved is what it has got. Add the reservation above to both, so that
-	// it is released with the result.
-	f.reserved, f.memory = f.reserved+memory, f.memory+memory
-	if f.reserved < f.memory {
+	// Make the reservation above a part of the result, so that it is released with the result.
+	f.memoryReserved += memory
+	f.memoryNeeded += memory
+	if f.memoryReserved < f.memoryNeeded {
 		// The read could not reserve all the memory that its batches need.
 		f.dropResult()
 		return
@@ -77,19 +77,22 @@ func (a *Prepared) Release() {
 
 // Use lets Read take its batches from prefetched, which may be nil, instead of reading the log. Read still checks
 // permissions, epochs and offsets. The fetch takes ownership of prefetched, and releases it.
-func (f *Fetch) Use(prefetched *Prepared) { f.prepared = prefetched }
+func (f *Fetch) Use(prefetched *Prepared) { f.prefetched = prefetched }
 
-// takePrepared fills p, which has no batches yet, with prefetched batches if they begin at the requested offset and fit
-// into the response. It reports whether it did.
-func (f *Fetch) takePrepared(p *Fetched) bool {
-	if f.prepared == nil || f.prepared.fetch.options.Uncommitted != f.options.Uncommitted {
+// takePrefetched fills p, which has no batches yet, with prefetched batches if they begin at the requested offset and
+// fit into the response. It reports whether it did.
+func (f *Fetch) takePrefetched(p *Fetched) bool {
+	if f.prefetched == nil || f.prefetched.fetch.options.Uncommitted != f.options.Uncommitted {
 		return false
 	}
-	q := f.prepared.byPartition[p.Ref.number]
-	if q == nil || q.Offset != p.Offset || q.Bytes > f.remainingLimit(p).Bytes {
+	prefetched := f.prefetched.byPartition[p.Ref.number]
+	// A prefetched partition is used entirely or not at all.
+	if prefetched == nil || prefetched.Offset != p.Offset || prefetched.Bytes > f.remainingLimit(p).Bytes {
 		return false
 	}
-	p.Batches, p.Next, p.records = slices.Clip(q.Batches), q.Next, q.records
-	f.addRecordBytes(p, q.Bytes)
+	p.Batches = slices.Clip(prefetched.Batches)
+	p.Next = prefetched.Next
+	p.recordCount = prefetched.recordCount
+	f.addRecordBytes(p, prefetched.Bytes)
 	return true
 }

@@ -26,11 +26,7 @@ func (f *Fetch) readInOrder() {
 			f.addToResponse(*p)
 			continue
 		}
-		// Leave out partitions without unread records, judging by their current end offset. Suppose that a record has
-		// arrived since readBounds. The merge must see it and stop there, or it could send later records of other
-		// partitions first. A partition that was just deleted (err) stays in too, so that the merge notices the
-		// deletion.
-		if u, err := f.caller.broker.catalog.Usage(p.Ref.number); err != nil || u.End > p.Offset {
+		if f.mayHaveUnread(p) {
 			ranges = append(ranges, storage.PartitionRange{Partition: p.Ref.number, Offset: p.Offset, End: p.Until})
 			partitions = append(partitions, p)
 		}
@@ -39,14 +35,26 @@ func (f *Fetch) readInOrder() {
 		f.readMerged(ranges, partitions)
 	}
 	// A fetch with records or errors responds without waiting. An otherwise empty response lists the first partition.
-	f.final = len(f.Response) > 0
-	if !f.final && len(all) > 0 {
+	f.respondNow = len(f.Response) > 0
+	if !f.respondNow && len(all) > 0 {
 		first := all[0]
-		// After an empty response, the client continues at Until. But there may be unsent records before Until, which
-		// wait behind an open transaction. Keep the client at its offset, so that it does not skip them.
+		// After an empty response, the client would continue at the end of the readable range. Keep it at its offset,
+		// so that it does not skip unsent records that wait behind an open transaction.
 		first.Until = min(first.Until, first.Offset)
 		f.Response = append(f.Response, first)
 	}
+}
+
+// mayHaveUnread reports whether a fetch that merges partitions in append order has to look at partition p.
+//
+// It uses the current end offset instead of p.End. If the merge overlooked a record that has just arrived, it could
+// send later records of other partitions first.
+func (f *Fetch) mayHaveUnread(p *Fetched) bool {
+	current, err := f.caller.broker.catalog.Usage(p.Ref.number)
+	if err != nil {
+		return true // the merge must notice that the partition was just deleted
+	}
+	return current.End > p.Offset
 }
 
 // readBounds returns a result for each requested partition, with its log start, last stable and end offsets or an
@@ -56,14 +64,14 @@ func (f *Fetch) readBounds() []Fetched {
 	all := make([]Fetched, len(f.Partitions))
 	for i := range all {
 		p := &all[i]
-		p.FetchPartition, p.Position, p.Next = &f.Partitions[i], i, f.Partitions[i].Offset
+		*p = Fetched{FetchPartition: &f.Partitions[i], Position: i, Next: f.Partitions[i].Offset}
 		bounds, err := topics.bounds(&p.Ref)
-		p.Start, p.Stable, p.End, p.Until = bounds.Start, bounds.LastStableOffset, bounds.End, bounds.LastStableOffset
+		p.setBounds(bounds)
 		if err == nil && (p.Offset < p.Start || p.Offset > p.End) {
 			err = &storage.OffsetError{Offset: p.Offset, First: p.Start, End: p.End}
 		}
-		// f.next records the position at which new records will wake up a long poll.
-		p.Err, f.next[i] = f.caller.broker.Error(err), f.wakePosition(p)
+		p.Err = f.caller.broker.Error(err)
+		f.wakeAt[i] = f.wakePosition(p)
 	}
 	return all
 }
@@ -75,7 +83,8 @@ func (f *Fetch) readMerged(ranges []storage.PartitionRange, partitions []*Fetche
 	runs, onHeap, err := f.merge(ranges)
 	if err != nil {
 		// Report the error on the partition that caused it, or else on the first one.
-		p := partitions[max(0, slices.IndexFunc(ranges, func(r storage.PartitionRange) bool { return r.Failed }))]
+		failed := slices.IndexFunc(ranges, func(r storage.PartitionRange) bool { return r.Failed })
+		p := partitions[max(failed, 0)]
 		p.Err = b.Error(err)
 		f.addToResponse(*p)
 		return
@@ -83,12 +92,13 @@ func (f *Fetch) readMerged(ranges []storage.PartitionRange, partitions []*Fetche
 	// If retention has removed records in the meantime, the client must learn of it.
 	for _, p := range partitions {
 		if u, err := b.catalog.Usage(p.Ref.number); err == nil && u.Start > p.Offset {
-			p.Start, p.Err = u.Start, b.Error(&storage.OffsetError{Offset: p.Offset, First: u.Start, End: u.End})
+			p.Start = u.Start
+			p.Err = b.Error(&storage.OffsetError{Offset: p.Offset, First: u.Start, End: u.End})
 			f.addToResponse(*p)
 		}
 	}
 	if len(f.Response) > 0 {
-		return
+		return // a response with errors has no records
 	}
 	// Each run consists of consecutive batches from one partition.
 	for _, run := range runs {
@@ -96,7 +106,7 @@ func (f *Fetch) readMerged(ranges []storage.PartitionRange, partitions []*Fetche
 		p.Batches, p.Next = run.Batches, run.NextOffset
 		// Batches from tiered storage are on the heap instead of memory-mapped, so they count as the fetch's memory.
 		if onHeap && !f.full {
-			f.countHeap(p.Batches)
+			f.countTieredBytes(p.Batches)
 		}
 		f.addToResponse(p)
 	}
@@ -107,7 +117,7 @@ func (f *Fetch) readMerged(ranges []storage.PartitionRange, partitions []*Fetche
 func (f *Fetch) merge(ranges []storage.PartitionRange) (runs []partition.Run, onHeap bool, err error) {
 	read := func() error {
 		var lease storage.Lease
-		runs, lease, err = f.caller.committed().Merged(ranges, storage.Limit{Bytes: f.options.MaxBytes})
+		runs, lease, err = f.caller.committedReader().Merged(ranges, storage.Limit{Bytes: f.options.MaxBytes})
 		// The lease keeps a segment mapped. Batches from tiered storage have none.
 		f.holdLease(lease)
 		onHeap = lease == storage.Lease{}
@@ -127,18 +137,20 @@ func (f *Fetch) addToResponse(p Fetched) {
 	if f.full {
 		return
 	}
-	header, bytes := headerSize(&p), 0
+	header := headerSize(&p)
 	if len(p.Batches) == 0 && p.Next > p.Offset {
 		header += batch.FrameSize + batch.HeaderSize // an empty batch moves the client past removed or aborted records
 	}
+	bytes := 0
 	for _, b := range p.Batches {
 		bytes += batch.FrameSize + len(b.Body)
 	}
-	f.full = len(f.Response) > 0 && f.size+header+bytes > f.options.MaxBytes
+	f.full = f.wouldOverflow(header + bytes)
 	if f.full {
 		return
 	}
-	f.size, f.memory = f.size+header, f.memory+fetchedPartitionMemory+cap(p.Batches)*batchMemory
+	f.responseBytes += header
+	f.memoryNeeded += fetchedPartitionMemory + cap(p.Batches)*batchMemory
 	f.countBatches(&p, p.Batches)
 	f.Response = append(f.Response, p)
 	f.checkLimits()

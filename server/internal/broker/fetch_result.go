@@ -39,20 +39,22 @@ type fetchResult struct {
 	// LogBatches has the records in the response to a fetch of the whole log, which is the only partition then.
 	LogBatches []partition.LogBatch
 
-	applied uint64 // index of the last entry that the catalog had applied; only for the whole log
+	appliedIndex uint64 // index of the last entry that the catalog had applied; only for the whole log
 	// leases keeps each segment mapped that the batches point into.
 	leases map[storage.Lease]struct{}
 	began  time.Time // when the first records were read
 
-	size        int  // bytes in the response
-	recordBytes int  // the part of size that is records
-	memory      int  // bytes of memory that the result needs, besides Fetch.responseMemory
-	heap        int  // the part of memory for batches from tiered storage
-	reserved    int  // the part of memory that is reserved in the connection's account
-	misfits     int  // number of partitions whose next batch did not fit
-	stalled     bool // a read from the bucket has failed, so the fetch waits for no further download
-	full        bool // no more records can be added
-	final       bool // waiting is useless: there is an error, or there are records that do not fit
+	responseBytes int
+	recordBytes   int // the part of responseBytes that is records
+
+	memoryNeeded   int // in bytes, besides Fetch.responseMemory
+	memoryReserved int // the part of memoryNeeded that is reserved in the connection's account
+	tieredBytes    int // the part of memoryNeeded for batches from tiered storage
+
+	misfits        int  // number of partitions whose next batch did not fit
+	downloadFailed bool // a read from tiered storage has failed, so the fetch waits for no further download
+	full           bool // no more records can be added
+	respondNow     bool // waiting is useless: there is an error, or there are records that do not fit
 }
 
 // fetchResults recycles *fetchResult values between fetches.
@@ -60,13 +62,12 @@ var fetchResults = sync.Pool{New: func() any { return &fetchResult{leases: map[s
 
 // dropResult releases the records and their memory, if the fetch has a result.
 func (f *Fetch) dropResult() {
-	// f.prepared holds the batches that were prefetched for this fetch.
-	f.prepared.Release()
-	f.prepared = nil
+	f.prefetched.Release()
+	f.prefetched = nil
 	if f.fetchResult == nil {
 		return
 	}
-	f.caller.Meter.Account.GiveBack(int64(f.reserved))
+	f.caller.Meter.Account.GiveBack(int64(f.memoryReserved))
 	for lease := range f.leases {
 		lease.Release()
 	}
@@ -99,28 +100,45 @@ func (f *Fetch) readInRounds() {
 		next := unfinished[:0]
 		for _, i := range unfinished {
 			p := &f.Response[i]
-			// A partition stays for the next round until it reaches p.Until, the end of its readable records. After a
-			// read error, it just drops out.
-			if !f.full && f.readBatches(p) == nil && p.Next < p.Until { // the next fetch finds the error again
+			// After a read error, the partition just drops out. The next fetch finds the error again.
+			if !f.full && f.readBatches(p) == nil && p.hasMore() {
 				next = append(next, i)
 			}
 			f.checkLimits()
 		}
 		unfinished = next
 	}
-	// Decide whether the response is final, that is, whether waiting for more records would be useless.
 	for i := range f.Response {
 		p := &f.Response[i]
 		if f.options.TrimTail {
-			// Shorten the last batch if compaction has removed its last records.
-			f.trimTail(p)
+			f.trimCompactedTail(p)
 		}
-		// Respond at once if the fetch found only removed or aborted records, which the client must skip. Also do so
-		// after an error, if the client has read records that the log has lost (Diverged), or if more records are
-		// ready.
-		removed := p.OnlyGap() && !f.options.WaitAtGap
-		f.final = f.final || removed || p.Err != nil || p.Diverged || p.Next < p.Until
+		if f.endsLongPoll(p) {
+			f.respondNow = true
+		}
 	}
+}
+
+// endsLongPoll reports whether a partition's result must reach the client at once, even if the response has fewer than
+// MinBytes of records.
+func (f *Fetch) endsLongPoll(p *Fetched) bool {
+	clientMustSkip := p.OnlyGap() && !f.options.WaitAtGap // the fetch found only removed or aborted records
+	return clientMustSkip || p.Err != nil || p.Diverged || p.hasMore()
+}
+
+// hasMore reports whether the partition has readable offsets after those that the fetch has read.
+func (p *Fetched) hasMore() bool { return p.Next < p.Until }
+
+// setBounds stores a partition's current offsets in p, and lets the fetch read up to the last stable offset.
+func (p *Fetched) setBounds(b Bounds) {
+	p.Start, p.Stable, p.End = b.Start, b.LastStableOffset, b.End
+	p.Until = b.LastStableOffset
+}
+
+// wouldOverflow reports whether adding a partition of the given size would exceed the response's MaxBytes. The first
+// partition always fits, so that the client makes progress.
+func (f *Fetch) wouldOverflow(bytes int) bool {
+	return len(f.Response) > 0 && f.responseBytes+bytes > f.options.MaxBytes
 }
 
 // firstRound adds the requested partitions to the response, each with its first batches. It returns the indexes in
@@ -133,24 +151,23 @@ func (f *Fetch) firstRound() (unfinished []int) {
 		if i == 0 {
 			first = p
 		}
-		// Remember the position at which new records will wake up a long poll.
-		f.next[i] = f.wakePosition(&p)
+		f.wakeAt[i] = f.wakePosition(&p)
 		if !f.options.AllPartitions {
-			// Omit a partition that has no error and no new records (Until is where its readable records end). For the
-			// other partitions, the header counts towards MaxBytes.
+			// The response lists only partitions with new records or an error, and their headers count for MaxBytes.
 			if p.Err == nil && p.Offset >= p.Until {
 				continue
 			}
-			size := headerSize(&p)
-			if !fits || f.full || len(f.Response) > 0 && f.size+size > f.options.MaxBytes {
-				// Add nothing more (full), and respond without waiting for further records (final).
-				f.full, f.final = true, true
+			headerBytes := headerSize(&p)
+			if !fits || f.full || f.wouldOverflow(headerBytes) {
+				f.full = true
+				f.respondNow = true
 				return nil
 			}
-			f.size, f.memory = f.size+size, f.memory+fetchedPartitionMemory
+			f.responseBytes += headerBytes
+			f.memoryNeeded += fetchedPartitionMemory
 		}
-		// The partition needs another round if this read has made progress, but has not reached the end.
-		if !p.Ref.wholeLog() && p.Offset < p.Next && p.Next < p.Until {
+		madeProgress := p.Next > p.Offset
+		if madeProgress && p.hasMore() && !p.Ref.isWholeLog() {
 			unfinished = append(unfinished, len(f.Response))
 		}
 		f.Response = append(f.Response, p)
@@ -169,11 +186,15 @@ func (f *Fetch) firstRound() (unfinished []int) {
 // or the whole log, that is, all partitions together.
 func (f *Fetch) wakePosition(p *Fetched) catalog.Position {
 	switch {
-	case !p.Ref.wholeLog():
-		return catalog.Position{Partition: p.Ref.number, Offset: max(p.Next, p.Until), ReadCommitted: !f.options.Uncommitted}
+	case !p.Ref.isWholeLog():
+		return catalog.Position{
+			Partition:     p.Ref.number,
+			Offset:        max(p.Next, p.Until),
+			ReadCommitted: !f.options.Uncommitted,
+		}
 	case p.Until < p.End:
 		// An open transaction holds back the read of the whole log. Any new log entry may end that transaction.
-		return catalog.Position{Partition: catalog.AnyEntry, Offset: f.applied, ReadCommitted: true}
+		return catalog.Position{Partition: catalog.AnyEntry, Offset: f.appliedIndex, ReadCommitted: true}
 	}
 	// The whole log was read to its end, so wait for the next record.
 	return catalog.Position{Offset: max(p.Next, p.End)}
@@ -197,7 +218,7 @@ func (f *Fetch) checkLimits() {
 	}
 	mappingsScarce := len(f.leases) >= basicLeases && !f.caller.broker.Log.CanSpareLeases()
 	f.full = f.full || !f.tryReserve() || mappingsScarce ||
-		f.size >= f.options.MaxBytes ||
+		f.responseBytes >= f.options.MaxBytes ||
 		time.Since(f.began) > f.caller.broker.Limits.Timeouts.Fetch
 	if !f.full && f.recordBytes >= longResponse {
 		f.caller.Meter.Yield()
@@ -206,30 +227,30 @@ func (f *Fetch) checkLimits() {
 
 // tryReserve reserves the memory that the fetch result still needs, without waiting, and reports whether it succeeded.
 func (f *Fetch) tryReserve() bool {
-	account, missing := f.caller.Meter.Account, int64(f.memory-f.reserved)
-	// A result of up to basicMemory bytes may use any free memory, or may have reserved it in advance (prepaid).
-	// A larger result gets memory only while the server has plenty to spare.
-	if f.memory <= basicMemory && f.prepaid {
+	account := f.caller.Meter.Account
+	missing := int64(f.memoryNeeded - f.memoryReserved)
+	isSmall := f.memoryNeeded <= basicMemory
+	if isSmall && f.basicMemoryReserved {
 		return true
 	}
-	if f.memory <= basicMemory && account.TryTake(missing) || account.TryTakeSpare(missing) {
-		f.reserved = f.memory
+	// A small result may use any free memory. A larger one gets memory only while the server has plenty to spare.
+	if (isSmall && account.TryTake(missing)) || account.TryTakeSpare(missing) {
+		f.memoryReserved = f.memoryNeeded
 	}
-	return f.reserved == f.memory
+	return f.memoryReserved == f.memoryNeeded
 }
 
 // readPartition reads the offsets and the first batches of f.Partitions[i]. fits is false if the partition has records
 // that do not fit into the response, or that are still being downloaded from tiered storage.
 func (f *Fetch) readPartition(topics *resolver, i int) (p Fetched, fits bool) {
 	p = Fetched{FetchPartition: &f.Partitions[i], Next: f.Partitions[i].Offset}
-	if p.Ref.wholeLog() {
+	if p.Ref.isWholeLog() {
 		// The fetch reads all partitions as one stream. Note the last applied entry before reading the offsets. If a
 		// transaction ends in between, a later wait for new entries then returns at once, instead of missing it.
-		f.applied = f.caller.broker.catalog.AppliedIndex()
+		f.appliedIndex = f.caller.broker.catalog.AppliedIndex()
 	}
 	bounds, err := topics.bounds(&p.Ref)
-	// Until is where the fetch must stop: the last stable offset, or the high watermark for read_uncommitted.
-	p.Start, p.Stable, p.End, p.Until = bounds.Start, bounds.LastStableOffset, bounds.End, bounds.LastStableOffset
+	p.setBounds(bounds)
 	if f.options.Uncommitted {
 		p.Until = p.End
 	}
@@ -237,12 +258,14 @@ func (f *Fetch) readPartition(topics *resolver, i int) (p Fetched, fits bool) {
 		err = f.checkEpochs(&p)
 	}
 	if err == nil && p.Offset != p.End && !p.Diverged {
-		if err = f.readRecords(&p); err != nil && !errors.Is(err, storage.ErrBeyondLimit) && f.caller.shouldRetryAfterRepair(err) {
+		err = f.readRecords(&p)
+		readFailed := err != nil && !errors.Is(err, storage.ErrBeyondLimit)
+		if readFailed && f.caller.shouldRetryAfterRepair(err) {
 			err = f.readRecords(&p)
 		}
 	}
 	// A download in progress is not an error, because a later fetch gets the records.
-	downloading := f.caller.downloads.hurried && errors.Is(err, partition.ErrSlow)
+	downloading := f.caller.downloads.waitBriefly && errors.Is(err, partition.ErrSlow)
 	if downloading || errors.Is(err, storage.ErrBeyondLimit) {
 		return p, false
 	}
@@ -253,16 +276,20 @@ func (f *Fetch) readPartition(topics *resolver, i int) (p Fetched, fits bool) {
 // checkEpochs validates the client's current leader epoch, and sets p.Diverged if the log no longer contains the
 // client's last batch (KIP-320, KIP-595).
 func (f *Fetch) checkEpochs(p *Fetched) error {
-	if err := f.caller.CheckEpoch(p.Epoch); err != nil || p.LastEpoch == NoEpoch || int64(p.Offset) < int64(p.Start) {
+	if err := f.caller.CheckEpoch(p.Epoch); err != nil {
 		return err
 	}
-	// LastEpoch is the epoch of the client's last batch. If that epoch ends before the fetch offset, the client has
-	// records that this log lacks. A negative end means that the epoch is newer than this node's.
+	beforeLogStart := int64(p.Offset) < int64(p.Start)
+	if p.LastEpoch == NoEpoch || beforeLogStart {
+		return nil
+	}
 	end, err := f.caller.EndOfEpoch(p.Ref, p.LastEpoch)
-	if err == nil && end < 0 {
+	if err == nil && end < 0 { // the epoch is newer than this node's
 		return errLaterEpoch
 	}
-	p.Diverged, p.EpochEnd = err == nil && uint64(end) < p.Offset, uint64(end)
+	// If the epoch of the client's last batch ends before the fetch offset, this log has lost records that it has read.
+	p.EpochEnd = uint64(end)
+	p.Diverged = err == nil && p.EpochEnd < p.Offset
 	return err
 }
 
@@ -276,10 +303,9 @@ func (f *Fetch) readRecords(p *Fetched) error {
 		return nil
 	case f.full:
 		return storage.ErrBeyondLimit
-	case f.takePrepared(p):
-		// The batches were prefetched.
+	case f.takePrefetched(p):
 		return nil
-	case p.Ref.wholeLog():
+	case p.Ref.isWholeLog():
 		return f.readLog(p)
 	}
 	return f.readBatches(p)
@@ -288,7 +314,7 @@ func (f *Fetch) readRecords(p *Fetched) error {
 // readLog reads the next batches for a fetch of the whole log, that is, of all partitions in the order of their
 // appends.
 func (f *Fetch) readLog(p *Fetched) error {
-	reader := f.caller.committed()
+	reader := f.caller.committedReader()
 	view := f.caller.broker.catalog.LogView()
 	batches, next, lease, err := reader.LogBatches(view, p.Offset, p.Until, f.options.MaxBytes)
 	if err != nil {
@@ -298,35 +324,55 @@ func (f *Fetch) readLog(p *Fetched) error {
 		p.Until = next // stop here: this node does not know yet whether the next batch is committed or aborted
 	}
 	f.holdLease(lease)
-	f.memory += cap(batches) * logBatchMemory
-	f.LogBatches, p.Next, p.records = batches, next, next-p.Offset
+	f.memoryNeeded += cap(batches) * logBatchMemory
+	f.LogBatches = batches
+	p.Next = next
+	p.recordCount = next - p.Offset
 	for i := range batches {
 		f.addRecordBytes(p, wire.BatchPositionSize+batch.FrameSize+len(batches[i].Body))
 	}
 	return nil
 }
 
-// readBatches adds to p as many of the partition's next batches as fit, all from one segment. On error it adds none.
-func (f *Fetch) readBatches(p *Fetched) error {
-	b, oldCount := f.caller.broker, len(p.Batches)
-	reader := f.caller.committed()
+// partitionReader returns a reader with the fetch's isolation level.
+func (f *Fetch) partitionReader() partition.Reader {
+	reader := f.caller.committedReader()
 	if f.options.Uncommitted {
-		reader = f.caller.uncommitted()
+		reader = f.caller.uncommittedReader()
 	}
-	if f.stalled {
+	if f.downloadFailed {
 		// A read from tiered storage has already failed in this fetch, so do not wait for further downloads.
-		reader = reader.WithoutWaiting()
+		return reader.WithoutWaiting()
 	}
-	batches, next, lease, err := reader.Visible(p.Batches, p.Ref.number, p.Next, p.Until, f.remainingLimit(p))
-	f.stalled = f.stalled || errors.Is(err, partition.ErrBucket)
-	if err == nil && (len(batches) == oldCount || batches[oldCount].Offset > p.Next) {
-		// Compaction may have made this gap. But if retention has, in the meantime, the client must learn of it.
-		_, err = b.partitions.Check(p.Ref.number, p.Next)
-	}
-	if errors.Is(err, storage.ErrBeyondLimit) && f.options.MaxBytes-f.size < p.MaxBytes-p.Bytes {
-		// The batch did not fit into what is left of the response. After several such batches, stop trying.
+	return reader
+}
+
+// noteMisfit is called when a partition's next batch is too large. If the cause is the size limit of the response, and
+// not that of the partition, the response is nearly full. After maxMisfits such batches, the fetch stops trying.
+func (f *Fetch) noteMisfit(p *Fetched) {
+	leftInResponse := f.options.MaxBytes - f.responseBytes
+	leftInPartition := p.MaxBytes - p.Bytes
+	if leftInResponse < leftInPartition {
 		f.misfits++
 		f.full = f.misfits == maxMisfits
+	}
+}
+
+// readBatches adds to p as many of the partition's next batches as fit, all from one segment. On error it adds none.
+func (f *Fetch) readBatches(p *Fetched) error {
+	oldCount := len(p.Batches)
+	reader := f.partitionReader()
+	batches, next, lease, err := reader.Visible(p.Batches, p.Ref.number, p.Next, p.Until, f.remainingLimit(p))
+	if errors.Is(err, partition.ErrBucket) {
+		f.downloadFailed = true
+	}
+	skippedOffsets := err == nil && (len(batches) == oldCount || batches[oldCount].Offset > p.Next)
+	if skippedOffsets {
+		// That is normal after compaction. But if retention has just deleted them, the client must get an error.
+		_, err = f.caller.broker.partitions.Check(p.Ref.number, p.Next)
+	}
+	if errors.Is(err, storage.ErrBeyondLimit) {
+		f.noteMisfit(p)
 	}
 	if err != nil {
 		lease.Release()
@@ -339,11 +385,11 @@ func (f *Fetch) readBatches(p *Fetched) error {
 	}
 	// A lease keeps a local segment mapped. Without one, the batches come from tiered storage and are on the heap.
 	if lease == (storage.Lease{}) {
-		f.countHeap(batches[oldCount:])
+		f.countTieredBytes(batches[oldCount:])
 	} else {
 		f.holdLease(lease)
 	}
-	f.memory += (cap(batches) - cap(p.Batches)) * batchMemory
+	f.memoryNeeded += (cap(batches) - cap(p.Batches)) * batchMemory
 	p.Batches, p.Next = batches, next
 	f.countBatches(p, batches[oldCount:])
 	return nil
@@ -353,7 +399,7 @@ func (f *Fetch) readBatches(p *Fetched) error {
 func (f *Fetch) countBatches(p *Fetched, batches []storage.PartitionBatch) {
 	for i := range batches {
 		h, _ := batch.ParseHeader(batches[i].Body) // the log has verified the batch
-		p.records += uint64(h.Count)
+		p.recordCount += uint64(h.Count)
 		f.addRecordBytes(p, batch.FrameSize+len(batches[i].Body))
 	}
 }
@@ -361,7 +407,7 @@ func (f *Fetch) countBatches(p *Fetched, batches []storage.PartitionBatch) {
 // remainingLimit returns how many more bytes of a partition fit into the response. Only the first batch of a response
 // may exceed the limits (KIP-74).
 func (f *Fetch) remainingLimit(p *Fetched) storage.Limit {
-	remaining := storage.Limit{Bytes: f.options.MaxBytes - f.size, Strict: f.recordBytes > 0}
+	remaining := storage.Limit{Bytes: f.options.MaxBytes - f.responseBytes, Strict: f.recordBytes > 0}
 	if p.MaxBytes > 0 {
 		remaining.Bytes = min(remaining.Bytes, p.MaxBytes-p.Bytes)
 	}
@@ -374,14 +420,17 @@ func (f *Fetch) remainingLimit(p *Fetched) storage.Limit {
 
 // addRecordBytes adds n bytes of records to the sizes of p and of the response.
 func (f *Fetch) addRecordBytes(p *Fetched, n int) {
-	p.Bytes, f.size, f.recordBytes = p.Bytes+n, f.size+n, f.recordBytes+n
+	p.Bytes += n
+	f.responseBytes += n
+	f.recordBytes += n
 }
 
-// countHeap adds batches from tiered storage to the result's memory use. Unlike memory-mapped ones, they are on the
-// heap.
-func (f *Fetch) countHeap(batches []storage.PartitionBatch) {
+// countTieredBytes adds batches from tiered storage to the result's memory use. Unlike memory-mapped ones, they are on
+// the heap.
+func (f *Fetch) countTieredBytes(batches []storage.PartitionBatch) {
 	for i := range batches {
-		f.memory, f.heap = f.memory+len(batches[i].Body), f.heap+len(batches[i].Body)
+		f.memoryNeeded += len(batches[i].Body)
+		f.tieredBytes += len(batches[i].Body)
 	}
 }
 
@@ -394,7 +443,7 @@ func (f *Fetch) holdLease(lease storage.Lease) {
 	}
 	// Only segments after the first count towards the result's memory.
 	if len(f.leases) > 0 {
-		f.memory += segmentMemory
+		f.memoryNeeded += segmentMemory
 	}
 	f.leases[lease] = struct{}{}
 }

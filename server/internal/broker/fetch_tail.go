@@ -7,11 +7,11 @@ import (
 	"github.com/zue-log/zue/storage/batch"
 )
 
-// trimTail shortens or drops a partition's last batch if compaction has removed records from the batch's end. Suppose
-// that the batch covers offsets 10 to 19, but its last record is 15. A client that continues at 16 would get the same
-// batch again and again. If memory is scarce, the batch stays unchanged, which is also valid.
-func (f *Fetch) trimTail(p *Fetched) {
-	if len(p.Batches) == 0 || p.Next < p.Until {
+// trimCompactedTail shortens or drops a partition's last batch if compaction has removed records from the batch's end.
+// Suppose that the batch covers offsets 10 to 19, but its last record is 15. A client that continues at 16 would get
+// the same batch again and again. If memory is scarce, the batch stays unchanged, which is also valid.
+func (f *Fetch) trimCompactedTail(p *Fetched) {
+	if len(p.Batches) == 0 || p.hasMore() {
 		return
 	}
 	tail := &p.Batches[len(p.Batches)-1]
@@ -27,13 +27,14 @@ func (f *Fetch) trimTail(p *Fetched) {
 		// The client has already read all records that remain in the batch, so remove it from the response.
 		f.addRecordBytes(p, -p.Bytes)
 		p.Batches = nil
-		p.records = 0
+		p.recordCount = 0
 		return
 	}
-	// Make the batch end at its last remaining record. The exception is WaitAtGap, with which a fetch that finds only
-	// removed offsets waits. The next fetch would then wait at 16, whereas the original header lets it skip to 20.
-	delta := int32(last - tail.Offset)
-	if delta < header.LastOffsetDelta && !f.options.WaitAtGap {
+	if f.options.WaitAtGap {
+		// Keep the header, which lets the client skip to 20. At 16, its next fetch would find no record, and wait.
+		return
+	}
+	if delta := int32(last - tail.Offset); delta < header.LastOffsetDelta {
 		f.shorten(tail, delta)
 	}
 }
@@ -66,8 +67,8 @@ func (f *Fetch) shorten(b *storage.PartitionBatch, lastOffsetDelta int32) {
 	if !f.caller.Meter.Account.TryTakeSpare(int64(len(b.Body))) {
 		return
 	}
-	f.memory += len(b.Body)
-	f.reserved += len(b.Body)
+	f.memoryNeeded += len(b.Body)
+	f.memoryReserved += len(b.Body)
 	b.Body = slices.Clone(b.Body)
 	batch.SetLastOffsetDelta(b.Body, lastOffsetDelta)
 	b.Checksum = batch.Checksum(b.Body)

@@ -65,11 +65,12 @@ func (c *Caller) forward(ctx context.Context, node core.NodeID, name string, arg
 // encodeRequest encodes an operation for forwarding, together with the client's identity.
 func (c *Caller) encodeRequest(name string, argument any) (encoded []byte, err error) {
 	request := forwardedRequest{Operation: name, Owner: c.Meter.Owner(), Origin: c.Origin()}
-	// Users and anonymous clients (no name) are identified to the other node. The server's own work and clients with
-	// an admin key are sent without an identity.
-	if c.id != nil && (c.id.IsUser() || c.id.Name == "") {
+	isUserOrAnonymous := c.id != nil && (c.id.IsUser() || c.id.Name == "")
+	if isUserOrAnonymous {
 		request.By = new(c.id.Author())
-	} else if err := c.CheckAdministrator(); err != nil { // without an identity, the other node allows everything
+	} else if err := c.CheckAdministrator(); err != nil {
+		// The server's own work and clients with an admin key are sent without an identity. The other node then allows
+		// everything, so the check must happen here.
 		return nil, err
 	}
 	// An argument with a binary encoding follows the JSON, after a line feed.
@@ -136,11 +137,11 @@ func (b *Broker) runForwarded(encoded []byte) (result any, err error) {
 	// A request without an identity comes from an administrator or the other server, and keeps all permissions.
 	// Otherwise, refreshPermissions replaces them with the client's.
 	c := Caller{
-		Authorizer: auth.All,
-		Meter:      b.Limits.NewMeter(request.Owner),
-		broker:     b,
-		id:         request.By,
-		origin:     &request.Origin,
+		Authorizer:   auth.All,
+		Meter:        b.Limits.NewMeter(request.Owner),
+		broker:       b,
+		id:           request.By,
+		forwardedFor: &request.Origin,
 	}
 	defer c.Meter.Close()
 	c.refreshPermissions()

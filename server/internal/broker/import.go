@@ -43,7 +43,8 @@ func (b *Broker) importingTopics() int {
 	if last := b.imports.Load(); last != nil && last.version == version {
 		return last.topics
 	}
-	count, counted := 0, map[uint32]bool{}
+	count := 0
+	counted := map[uint32]bool{}
 	// Imported lists partitions, not topics. To count each topic once, mark all its partitions when the first is seen.
 	for _, number := range b.catalog.Imported() {
 		if policy, _ := b.policy(number); !policy.Importing || counted[number] {

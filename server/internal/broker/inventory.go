@@ -15,9 +15,9 @@ import (
 // Inventory lists all topics and their disk usage on this node, for requests such as DescribeLogDirs that require a
 // permission on the cluster instead of on each topic.
 type Inventory struct {
-	broker *Broker
-	meter  *limit.Meter
-	large  func() bool // the log has more than maxMeasured segments; counting them can block
+	broker            *Broker
+	meter             *limit.Meter
+	tooLargeToMeasure func() bool // the log has more than maxMeasuredSegments segments; counting them can block
 }
 
 // Inventory returns a view of all topics and their disk usage, if the caller has the given permission on the cluster.
@@ -26,8 +26,8 @@ func (c *Caller) Inventory(permission api.Permission) (*Inventory, error) {
 		return nil, err
 	}
 	// Exact sizes can require reading every segment's index, so the inventory only estimates them for a large log.
-	large := sync.OnceValue(func() bool { return c.broker.Log.Metrics().Segments > maxMeasured })
-	return &Inventory{c.broker, c.Meter, large}, c.CheckCatalog()
+	tooLargeToMeasure := sync.OnceValue(func() bool { return c.broker.Log.Metrics().Segments > maxMeasuredSegments })
+	return &Inventory{c.broker, c.Meter, tooLargeToMeasure}, c.CheckCatalog()
 }
 
 // Topic returns a topic, and whether it exists. It hides the internal topic that stores the users.
@@ -51,34 +51,38 @@ func (v *Inventory) Topics() iter.Seq[Topic] {
 	}
 }
 
-// maxMeasured is the largest number of segments for which [Inventory.Size] is exact rather than estimated. An exact
-// size can require reading the index of every segment, for each partition.
-const maxMeasured = 1024
+// maxMeasuredSegments is the largest number of segments for which [Inventory.Size] is exact rather than estimated. An
+// exact size can require reading the index of every segment, for each partition.
+const maxMeasuredSegments = 1024
 
 // Size returns the size, in bytes, of a partition's readable batches on the local disk. In a large log it may be an
 // estimate. This is slow, so the request must hold a slot from [limit.Meter.EnterScan].
 func (v *Inventory) Size(t Topic, index int) (bytes int64, err error) {
-	b, number := v.broker, t.Partitions[index]
+	b := v.broker
+	number := t.Partitions[index]
 	u, err := b.catalog.Usage(number)
 	policy, _, _ := b.catalog.Policy(number)
 	// Leave out the records that have moved to tiered storage.
 	u.Start = min(max(u.Start, b.localLogStart(number)), u.End)
 	switch {
 	case err != nil:
+		return 0, b.Error(err)
 	case u.Start == 0 && !policy.Compact:
 		// Nothing has been removed, so the total of all appended bytes is exact.
-		bytes = int64(u.Bytes)
-	case v.large():
-		// The log has too many segments to measure, so estimate.
-		bytes = int64(b.Node.Size(number, u))
-		// Reading all indexes can take minutes, so give up if the client has disconnected, other requests need this
-		// one's memory, or the server is stopping.
-	case v.meter.Gone() || v.meter.Account.Err() != nil || b.Limits.Stopping.Err() != nil:
-		err = errcode.New(errcode.Overloaded, "the server has stopped measuring partitions: retry with fewer ones")
-	default:
-		bytes, err = b.measure(number, u)
+		return int64(u.Bytes), nil
+	case v.tooLargeToMeasure():
+		return int64(b.Node.Size(number, u)), nil // an estimate
+	case v.shouldGiveUp():
+		return 0, errcode.New(errcode.Overloaded, "the server has stopped measuring partitions: retry with fewer ones")
 	}
+	bytes, err = b.measure(number, u)
 	return bytes, b.Error(err)
+}
+
+// shouldGiveUp reports whether to stop measuring partitions, which can take minutes: the client has disconnected, other
+// requests need this one's memory, or the server is stopping.
+func (v *Inventory) shouldGiveUp() bool {
+	return v.meter.Gone() || v.meter.Account.Err() != nil || v.broker.Limits.Stopping.Err() != nil
 }
 
 // measure computes the size, in bytes, of a partition's batches from the segment indexes. A batch that straddles the

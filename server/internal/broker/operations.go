@@ -37,34 +37,34 @@ func Handle[A, R any](b *Broker, op api.Op[A, R], handler func(*Caller, A) (R, e
 	if b.operations[op.Name] != nil {
 		panic("two handlers for the operation " + op.Name)
 	}
-	row := &Operation{
+	operation := &Operation{
 		Spec:     api.Spec(op),
 		Argument: reflect.TypeFor[A](),
 		Result:   reflect.TypeFor[R](),
 		handler:  handler,
 	}
-	row.Schema = sync.OnceValue(func() *argument.Schema { return argument.SchemaOf(row.Argument) })
-	row.fromClient = func(c *Caller, encoded []byte) (any, error) {
+	operation.Schema = sync.OnceValue(func() *argument.Schema { return argument.SchemaOf(operation.Argument) })
+	operation.fromClient = func(c *Caller, encoded []byte) (any, error) {
 		// Decoding needs temporary memory. Reserve it here, and release it with Keep below.
 		taken := c.Meter.Taken()
 		if err := c.Meter.Take(argument.Memory(encoded)); err != nil {
 			return nil, err
 		}
 		var a A
-		if err := row.Schema().Decode(encoded, &a); err != nil {
+		if err := operation.Schema().Decode(encoded, &a); err != nil {
 			return nil, err
 		}
 		c.Meter.Keep(taken) // the protocol has reserved memory for the decoded argument
 		return Call(c, op, a)
 	}
-	row.fromNode = func(c *Caller, encoded []byte) (any, error) {
+	operation.fromNode = func(c *Caller, encoded []byte) (any, error) {
 		var a A
 		if err := decode(encoded, &a); err != nil {
 			return nil, err
 		}
 		return handler(c, a)
 	}
-	b.operations[op.Name] = row
+	b.operations[op.Name] = operation
 }
 
 // Operations returns the operations that clients can call, sorted by name.
@@ -97,13 +97,16 @@ func (op *Operation) Invoke(c *Caller, encoded []byte) ([]byte, error) {
 		return nil, err
 	}
 	encoded, err = encode(result)
-	if err != nil || !op.OnLeader || c.Leads() {
+	if err != nil {
 		return encoded, err
 	}
-	// This follower has forwarded the operation, so only the leader has reserved memory for the result. Reserve it here
-	// too, without waiting, because the result is already in memory. If that fails, refuse a read. A change has already
-	// been applied, so its result is returned anyway.
-	if !c.Meter.TryTake(limit.GrowthFactor*len(encoded)) && !op.Changes() {
+	if ranOnThisNode := !op.OnLeader || c.Leads(); ranOnThisNode {
+		return encoded, nil
+	}
+	// Only the leader has reserved memory for the result. Reserve it here too, without waiting, because the result is
+	// already in memory. If that fails, refuse only a read, because a change has already been applied.
+	reserved := c.Meter.TryTake(limit.GrowthFactor * len(encoded))
+	if !reserved && !op.Changes() {
 		return nil, limit.ErrExhausted
 	}
 	return encoded, nil
@@ -138,7 +141,8 @@ func callOnce[A, R any](c *Caller, op api.Op[A, R], a A) (result R, forwarded bo
 	}
 	switch {
 	case err == nil:
-		result, err = b.operations[op.Name].handler.(func(*Caller, A) (R, error))(c, a)
+		handler := b.operations[op.Name].handler.(func(*Caller, A) (R, error))
+		result, err = handler(c, a)
 	case errcode.Of(err).Leader != "":
 		// The error names another node as the leader.
 		forwarded = true

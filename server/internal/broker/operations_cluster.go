@@ -72,11 +72,13 @@ func (c *Caller) pollNodes() (health.Cluster, error) {
 	for i, listed := range own.Cluster.Nodes {
 		n := &nodes[i]
 		n.ID, n.Address = listed.Node, listed.Address
-		switch r := self.Replica(n.ID); {
+		replica := self.Replica(n.ID)
+		stillJoining := replica == nil || (replica.Kind != "voter" && !replica.InSync)
+		switch {
 		case n.ID == own.Cluster.Node:
 			n.Status = &own
-			// A node that is still joining may not have the member list yet, and would then close the connection.
-		case r == nil || r.Kind != "voter" && !r.InSync:
+		case stillJoining:
+			// The node may not have the member list yet, and would then close the connection.
 			n.Err = errNotCaughtUp
 		default:
 			polls.Go(func() { n.Status, n.Err = c.broker.statusOf(ctx, n.ID) })

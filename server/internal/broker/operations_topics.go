@@ -21,9 +21,10 @@ func (b *Broker) handleTopicChanges() {
 
 // addTopic creates a topic. It drops settings with a null value, because a new topic has the defaults anyway.
 func addTopic(c *Caller, in api.NewTopic) (api.None, error) {
-	overrides := slices.DeleteFunc(settingChanges(in.Settings), func(s SettingChange) bool { return s.Op == UnsetSetting })
+	isNull := func(s SettingChange) bool { return s.Op == UnsetSetting }
+	overrides := slices.DeleteFunc(settingChanges(in.Settings), isNull)
 	change := Change{Op: api.CreateTopic, Name: in.Name, Partitions: in.Partitions, Settings: overrides}
-	return api.None{}, c.changeTopic(change, false)
+	return api.None{}, c.changeTopic(change, validateAndApply)
 }
 
 // settingChanges converts a map of topic settings to changes, sorted by name. A nil value resets a setting to its
@@ -53,18 +54,19 @@ func updateTopic(c *Caller, in api.TopicUpdate) (done api.None, err error) {
 	if len(in.Settings) > 0 {
 		changes = append(changes, Change{Op: api.AlterTopic, Name: t.Name, Settings: settingChanges(in.Settings)})
 	}
-	// The argument true makes this a dry run.
 	for _, change := range changes {
-		if err := c.changeTopic(change, true); err != nil {
+		if err := c.changeTopic(change, validateOnly); err != nil {
 			return done, err
 		}
 	}
 	for i, change := range changes {
-		// If only the second change fails, use an error kind that does not promise that nothing was changed.
-		if err := c.changeTopic(change, false); err != nil && i > 0 {
+		err := c.changeTopic(change, validateAndApply)
+		if err != nil && i > 0 {
+			// Use an error kind that does not promise that nothing was changed.
 			return done, errcode.New(errcode.QuorumFailed,
 				"the partitions were added, but the change of the settings has failed: %w", err)
-		} else if err != nil {
+		}
+		if err != nil {
 			return done, err
 		}
 	}
@@ -72,8 +74,14 @@ func updateTopic(c *Caller, in api.TopicUpdate) (done api.None, err error) {
 }
 
 func removeTopic(c *Caller, in api.TopicName) (api.None, error) {
-	return api.None{}, c.changeTopic(Change{Op: api.DeleteTopic, Name: in.Topic}, false)
+	return api.None{}, c.changeTopic(Change{Op: api.DeleteTopic, Name: in.Topic}, validateAndApply)
 }
+
+// Values for the dryRun argument of a topic change.
+const (
+	validateOnly     = true
+	validateAndApply = false
+)
 
 // changeTopic applies one change to a topic. With dryRun, it only validates the change.
 func (c *Caller) changeTopic(change Change, dryRun bool) error {
@@ -95,7 +103,7 @@ func changeTopics(c *Caller, in api.TopicChanges) (out api.RefusedChanges, err e
 			return out, err
 		}
 	}
-	if err := c.ChangeTopics(changes, false); err != nil { // false: not a dry run
+	if err := c.ChangeTopics(changes, validateAndApply); err != nil {
 		return out, err
 	}
 	out.Refused = []api.RefusedChange{}

@@ -47,15 +47,16 @@ type rates struct {
 
 // newRates takes a snapshot of the append rates of the ratedTopics busiest topics.
 func newRates(c *Caller) rates {
-	r, loads := rates{map[string]*Load{}, new(Load)}, c.Busiest(ratedTopics)
-	for i := range loads {
-		r.busy[loads[i].Name] = &loads[i]
+	busiest := c.Busiest(ratedTopics)
+	r := rates{busy: map[string]*Load{}}
+	for i := range busiest {
+		r.busy[busiest[i].Name] = &busiest[i]
 	}
-	// r.others is the rate of any topic that is not in the list. It is zero, unless the list is full and even its last
-	// topic is active. Then it is unknown (nil). A full list can be one short, because Busiest omits the internal topic
-	// that stores the users.
-	if len(loads) >= ratedTopics-1 && loads[len(loads)-1].BytesPerSecond > 0 {
-		r.others = nil
+	// A full list can be one short, because Busiest omits the internal topic that stores the users.
+	listIsFull := len(busiest) >= ratedTopics-1
+	othersMayBeActive := listIsFull && busiest[len(busiest)-1].BytesPerSecond > 0
+	if !othersMayBeActive {
+		r.others = new(Load) // the rates of all other topics are known to be zero
 	}
 	return r
 }
@@ -111,7 +112,9 @@ func listTopics(c *Caller, q api.TopicQuery) (list api.TopicList, err error) {
 	if err := c.Meter.Take(capacity*sortedMemory + q.Limit*shownMemory); err != nil {
 		return list, err
 	}
-	found, rates, search := make([]api.TopicSummary, 0, capacity), newRates(c), strings.ToLower(q.Search)
+	found := make([]api.TopicSummary, 0, capacity)
+	rates := newRates(c)
+	search := strings.ToLower(q.Search)
 	keepWanted := func() {
 		slices.SortFunc(found, func(a, b api.TopicSummary) int { return compareTopics(&q, a, b) })
 		found = found[:min(len(found), wanted)]
@@ -216,20 +219,12 @@ func lookUpTopics(c *Caller, m api.TopicLookup) (out api.FoundTopics, err error)
 			}
 		}
 	}
-	// Estimate the memory for the response, and end the page early if it would be too large.
-	size := 0
-	for i, name := range names {
-		t, _ := c.Topic(name) // lookUpTopic returns the error
-		size += topicMemory + len(name) + len(t.Partitions)*partitionMemory
-		if m.Usage {
-			size += settingsMemory + len(t.Partitions)*usageMemory
-		}
-		if i > 0 && size > topicsBytes {
-			names, out.More = names[:i], true
-			break
-		}
+	count, memory := fitTopics(c, names, m.Usage)
+	if count < len(names) {
+		names = names[:count]
+		out.More = true
 	}
-	if err := c.Meter.Take(size); err != nil {
+	if err := c.Meter.Take(memory); err != nil {
 		return out, err
 	}
 	out.Topics = []api.Topic{}
@@ -245,6 +240,22 @@ func lookUpTopics(c *Caller, m api.TopicLookup) (out api.FoundTopics, err error)
 		out.Topics = append(out.Topics, t)
 	}
 	return out, nil
+}
+
+// fitTopics returns how many of the named topics fit into one response, and how many bytes of memory to reserve for it.
+// The first topic always fits. withUsage says that the response includes offsets, sizes and settings.
+func fitTopics(c *Caller, names []string, withUsage bool) (count, memory int) {
+	for i, name := range names {
+		t, _ := c.Topic(name) // the error is reported later, when the topic is described
+		memory += topicMemory + len(name) + len(t.Partitions)*partitionMemory
+		if withUsage {
+			memory += settingsMemory + len(t.Partitions)*usageMemory
+		}
+		if i > 0 && memory > topicsBytes {
+			return i, memory
+		}
+	}
+	return len(names), memory
 }
 
 // lookUpTopic returns the partitions of a topic. If usage is set, it includes their offsets and sizes, and the topic's
@@ -273,10 +284,11 @@ func lookUpTopic(c *Caller, name string, usage bool) (out api.Topic, err error) 
 			TieredBytes:      c.TieredSize(number),
 		}
 	}
-	if usage {
-		out.Source, out.Importing = c.ImportSource(name)
+	if !usage {
+		return out, nil
 	}
-	if !usage || !c.Allows(api.PermissionDescribeConfigs, name) {
+	out.Source, out.Importing = c.ImportSource(name)
+	if !c.Allows(api.PermissionDescribeConfigs, name) {
 		return out, nil
 	}
 	all, err := c.Settings(name)

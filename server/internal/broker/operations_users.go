@@ -159,7 +159,8 @@ func (c *Caller) commitUsers(changes []auth.UserChange) (done api.None, err erro
 // ChangeUsers applies changes to users atomically. [auth.Authorizer.CheckChange] defines the required permissions. A
 // follower forwards the changes to the leader, and waits until it has replicated them.
 func (c *Caller) ChangeUsers(changes ...auth.UserChange) error {
-	b, by := c.broker, c.author()
+	b := c.broker
+	by := c.author()
 	for _, m := range changes {
 		// Validate before forwarding, because encoding the change as JSON would alter invalid text.
 		if err := cmp.Or(c.CheckChange(m, by), auth.Validate(m)); err != nil {

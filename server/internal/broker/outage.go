@@ -109,14 +109,17 @@ func (b *Broker) noteFailure(f *errcode.Error) {
 	}
 	b.outages.mu.Lock()
 	defer b.outages.mu.Unlock()
-	// NotLeader is normally just a redirect. It counts as a failure only if the node has recently been without a
-	// leader. o.shownAt is when that was last the case.
-	switch o := &b.outages.byReason[r]; {
-	case r != noLeader:
-		o.failures, o.last, o.failedAt = o.failures+1, f, time.Now()
-	case time.Since(o.shownAt) < stateLag: // otherwise the client finds the leader at once
-		o.failures++
+	outage := &b.outages.byReason[r]
+	if r == noLeader {
+		// NotLeader is normally just a redirect, so count it only if the node has recently been without a leader.
+		if time.Since(outage.shownAt) < stateLag {
+			outage.failures++
+		}
+		return
 	}
+	outage.failures++
+	outage.last = f
+	outage.failedAt = time.Now()
 }
 
 // failure returns the fatal error that keeps the node from accepting appends until it is restarted, or nil.
@@ -127,21 +130,22 @@ func (b *Broker) failure() error {
 	return nil
 }
 
-// obstacles describes, for each outage reason, the problem that would make the next append fail, or "" if there is
-// none. It uses the node's cached state, so it works even if the node is stuck.
-func (b *Broker) obstacles() (found [numReasons]string) {
+// currentProblems describes, for each outage reason, the problem that would make the next append fail, or "" if there
+// is none. It uses the node's cached state, so it works even if the node is stuck.
+func (b *Broker) currentProblems() (found [numReasons]string) {
 	if err := b.failure(); err != nil {
 		found[logFailed] = err.Error()
 		return found
 	}
 	st := b.Cluster.Observation()
-	// The cached status ages while the node is blocked. Writing is how many ticks its oldest write had already waited.
-	if b.Node.Err() == nil && time.Since(st.At)+time.Duration(st.OldestWriteTicks)*b.Cluster.Tick() > stuckAfter {
+	// A node that is blocked on its disk cannot refresh its cached status, so the age of the status counts too.
+	waitedForDisk := time.Duration(st.OldestWriteTicks)*b.Cluster.Tick() + time.Since(st.At)
+	if b.Node.Err() == nil && waitedForDisk > stuckAfter {
 		found[diskStuck] = fmt.Sprintf("the node has waited for more than %v", stuckAfter)
 	}
-	// Led is when the node last had a leader, and Refusal is the error that an append would get now.
+	// st.Refusal is the error that an append would get now.
 	switch {
-	case st.At.Sub(st.Led) > leaderlessAfter:
+	case timeWithoutLeader(&st) > leaderlessAfter:
 		found[noLeader] = "no leader is known, or it cannot be reached"
 	case errors.Is(st.Refusal, core.ErrDiskFull) && st.Alone:
 		found[diskFull] = "the disk is full"
@@ -164,7 +168,8 @@ func (b *Broker) obstacles() (found [numReasons]string) {
 // refusalStatus returns, indexed by outage reason, the number of failed appends and the current problem, if any. It
 // uses the node's cached state, so it works even if the node is stuck.
 func (b *Broker) refusalStatus() []api.RefusalStatus {
-	obstacles, all := b.obstacles(), make([]api.RefusalStatus, numReasons)
+	obstacles := b.currentProblems()
+	all := make([]api.RefusalStatus, numReasons)
 	b.outages.mu.Lock()
 	defer b.outages.mu.Unlock()
 	for r, cause := range obstacles {
@@ -226,7 +231,8 @@ func (e *Episode) Log(logger *slog.Logger, problem string, attrs ...any) {
 		}
 		return
 	}
-	e.first, e.last = cmp.Or(e.first, now), now
+	e.first = cmp.Or(e.first, now)
+	e.last = now
 	if now.Sub(e.logged) >= episodeRepeat {
 		logger.Warn(e.Began, append(attrs, "problem", problem)...)
 		e.logged = now

@@ -15,18 +15,18 @@ import (
 // PartitionRef identifies a partition in one of three ways: by topic name and index or by topic id and index, as in
 // Kafka, or by its number, which is unique across all topics.
 type PartitionRef struct {
-	topic    string
-	id       TopicID
-	index    int32
-	number   uint32
-	named    bool // topic and index are set
-	byID     bool // id and index are set; Resolve sets topic
-	numbered bool // number is set
+	topic     string
+	id        TopicID
+	index     int32
+	number    uint32
+	hasName   bool // topic and index are set
+	byID      bool // id and index are set; Resolve sets topic
+	hasNumber bool // number is set
 }
 
 // Named returns a reference to a partition by topic name and index.
 func Named(topic string, index int32) PartitionRef {
-	return PartitionRef{topic: topic, index: index, named: true}
+	return PartitionRef{topic: topic, index: index, hasName: true}
 }
 
 // Identified returns a reference to a partition by topic id and index.
@@ -36,7 +36,7 @@ func Identified(id TopicID, index int32) PartitionRef {
 
 // Numbered returns a reference to a partition by its number, which is unique across all topics. Fetches and searches by
 // time also accept [wire.WholeLog], which stands for all partitions together.
-func Numbered(number uint32) PartitionRef { return PartitionRef{number: number, numbered: true} }
+func Numbered(number uint32) PartitionRef { return PartitionRef{number: number, hasNumber: true} }
 
 // ID returns the topic id. It is set only if p was created by [Identified].
 func (p *PartitionRef) ID() TopicID { return p.id }
@@ -52,8 +52,8 @@ func (p *PartitionRef) Index() int32 { return p.index }
 // [Caller.Resolve].
 func (p *PartitionRef) Number() uint32 { return p.number }
 
-// wholeLog reports whether p stands for the records of all partitions together instead of a single partition.
-func (p *PartitionRef) wholeLog() bool { return !p.named && p.number == wire.WholeLog }
+// isWholeLog reports whether p stands for the records of all partitions together instead of a single partition.
+func (p *PartitionRef) isWholeLog() bool { return !p.hasName && p.number == wire.WholeLog }
 
 // Resolve checks that the caller has a permission on a partition's topic, and returns the partition's cluster-wide
 // number. Every method that takes a partition begins with this step. The number is cached in p, so p never switches to
@@ -84,7 +84,7 @@ func (p *PartitionRef) topicKey() PartitionRef {
 // resolve checks the permission on p's topic, and returns the partition's cluster-wide number, which it caches in p.
 func (r *resolver) resolve(p *PartitionRef) (uint32, error) {
 	c := r.caller
-	if !p.named && !p.byID {
+	if !p.hasName && !p.byID {
 		// The client has given the number itself.
 		return p.number, c.checkNumber(r.permission, p.number)
 	}
@@ -96,12 +96,13 @@ func (r *resolver) resolve(p *PartitionRef) (uint32, error) {
 		}
 		r.topic, r.key = t, key
 	}
-	p.topic, p.named = r.topic.Name, true
+	p.topic = r.topic.Name
+	p.hasName = true
 	switch {
-	case p.numbered:
+	case p.hasNumber:
 		return p.number, nil
 	case p.index >= 0 && int(p.index) < len(r.topic.Partitions):
-		p.number, p.numbered = r.topic.Partitions[p.index], true
+		p.number, p.hasNumber = r.topic.Partitions[p.index], true
 		return p.number, nil
 	case !c.broker.catalog.FullyLoaded():
 		// This node is still loading its metadata, so the partition may exist.
@@ -115,12 +116,12 @@ func (r *resolver) resolve(p *PartitionRef) (uint32, error) {
 // permission is missing.
 func (c *Caller) topicOf(permission api.Permission, p *PartitionRef) (t Topic, err error) {
 	switch {
-	case p.numbered: // only the permission can have changed
+	case p.hasNumber: // only the permission can have changed
 	case p.byID:
 		if t, err = c.TopicByID(p.id); err != nil {
 			return Topic{}, err
 		}
-		p.topic, p.named = t.Name, true
+		p.topic, p.hasName = t.Name, true
 	default:
 		found, _ := c.broker.catalog.Lookup(p.topic)
 		t.Partitions = found.Partitions
@@ -200,7 +201,7 @@ func (r *resolver) bounds(p *PartitionRef) (Bounds, error) {
 	switch {
 	case err != nil:
 		return Bounds{}, err
-	case p.wholeLog():
+	case p.isWholeLog():
 		return c.broker.logBounds(), nil
 	}
 	bounds, err := c.broker.catalog.View(number)
@@ -213,9 +214,14 @@ func (r *resolver) bounds(p *PartitionRef) (Bounds, error) {
 // logBounds returns the readable range of the whole log in global offsets, which count the records of all partitions.
 // The range begins after the last record that was moved to tiered storage.
 func (b *Broker) logBounds() Bounds {
-	tiered, _ := b.catalog.Objects().GlobalEndOffset() // a read gets the error
-	u := catalog.Usage{Start: max(b.Log.FirstOffset(), tiered), End: b.Log.EndOffset()}
-	return Bounds{Usage: u, LastStableOffset: max(u.Start, min(u.End, b.catalog.LogView().FirstOpenGlobalOffset))}
+	tieredEnd, _ := b.catalog.Objects().GlobalEndOffset() // a read gets the error
+	start := max(b.Log.FirstOffset(), tieredEnd)
+	end := b.Log.EndOffset()
+	oldestOpenTransaction := b.catalog.LogView().FirstOpenGlobalOffset
+	return Bounds{
+		Usage:            catalog.Usage{Start: start, End: end},
+		LastStableOffset: max(start, min(end, oldestOpenTransaction)),
+	}
 }
 
 // LastStableOffset returns the last stable offset of the whole log, counted across all partitions. Fetches of the whole
@@ -235,7 +241,8 @@ func (c *Caller) Stored(topic string) (records, bytes uint64) {
 	t, _ := c.broker.catalog.Lookup(topic)
 	for _, number := range t.Partitions {
 		u, _ := c.broker.catalog.View(number) // it is empty if the topic was just deleted
-		records, bytes = records+u.LastStableOffset-u.Start, bytes+c.Size(number, u)
+		records += u.LastStableOffset - u.Start
+		bytes += c.Size(number, u)
 	}
 	return records, bytes
 }
@@ -294,22 +301,28 @@ func (r *reservedNames) add(t catalog.Topic) {
 	}
 }
 
+// addAll adds the partitions of all reserved (internal) topics.
+func (r *reservedNames) addAll(topics *catalog.Reader) {
+	offsets, _ := topics.Lookup(wire.OffsetsTopic) // the only internal topic without the reserved prefix
+	r.add(offsets)
+	// List returns the next topic in name order, so this visits the topics whose names have the prefix.
+	next := topics.List(wire.ReservedPrefix, 1)
+	for len(next) > 0 && wire.ReservedTopic(next[0].Name) {
+		r.add(next[0])
+		next = topics.List(next[0].Name, 1)
+	}
+}
+
 // reserved reports whether an existing partition belongs to a reserved (internal) topic, and if so, returns its name.
 func (n *topicNames) reserved(topics *catalog.Reader, number uint32) (name string, reserved bool) {
 	known := n.internal.Load()
 	if known == nil || number > known.highest {
-		// The cache lists the reserved partitions with numbers up to known.highest. It does not cover this one, so
-		// rebuild it.
-		complete := topics.FullyLoaded() // false while the node is still copying the log; the result is then not cached
-		known = &reservedNames{map[uint32]string{}, number}
-		offsets, _ := topics.Lookup(wire.OffsetsTopic) // the only internal topic without the prefix
-		known.add(offsets)
-		// List returns the next topic in name order, so this visits the topics whose names have the reserved prefix.
-		for next := topics.List(wire.ReservedPrefix, 1); len(next) > 0 && wire.ReservedTopic(next[0].Name); {
-			known.add(next[0])
-			next = topics.List(next[0].Name, 1)
-		}
-		if complete && topics.FullyLoaded() {
+		// The cache does not cover this partition yet, so rebuild it. Store the result only if the node's metadata was
+		// complete all the while.
+		wasLoaded := topics.FullyLoaded()
+		known = &reservedNames{names: map[uint32]string{}, highest: number}
+		known.addAll(topics)
+		if wasLoaded && topics.FullyLoaded() {
 			n.internal.Store(known)
 		}
 	}
@@ -319,26 +332,28 @@ func (n *topicNames) reserved(topics *catalog.Reader, number uint32) (name strin
 
 // lookup returns the name of a partition's topic. On a cache miss, it rebuilds the cache from all topics.
 func (n *topicNames) lookup(topics *catalog.Reader, number uint32) (name string, exists bool) {
-	cached := func() bool {
-		if names := n.all.Load(); names != nil {
-			name, exists = (*names)[number]
-		}
-		return exists
-	}
-	if cached() {
+	if name, ok := n.cached(number); ok {
 		return name, true
 	}
 	n.building.Lock()
 	defer n.building.Unlock()
-	if !cached() {
-		names := map[uint32]string{}
-		for t := range allTopics(topics, "") {
-			for _, p := range t.Partitions {
-				names[p] = t.Name
-			}
-		}
-		n.all.Store(&names)
-		cached()
+	if name, ok := n.cached(number); ok { // another goroutine has just rebuilt the cache
+		return name, true
 	}
-	return name, exists
+	names := map[uint32]string{}
+	for t := range allTopics(topics, "") {
+		for _, p := range t.Partitions {
+			names[p] = t.Name
+		}
+	}
+	n.all.Store(&names)
+	return n.cached(number)
+}
+
+// cached returns the name of a partition's topic, if it is in the cache.
+func (n *topicNames) cached(number uint32) (name string, ok bool) {
+	if names := n.all.Load(); names != nil {
+		name, ok = (*names)[number]
+	}
+	return name, ok
 }

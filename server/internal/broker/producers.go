@@ -26,7 +26,8 @@ type PartitionProducers struct {
 // Producers returns the state of each partition's idempotent producers, as for Kafka's DescribeProducers. It requires
 // the read permission. The call as a whole fails only if the request exceeds its memory or time limits.
 func (c *Caller) Producers(partitions []PartitionRef) ([]PartitionProducers, error) {
-	result, numbers := make([]PartitionProducers, len(partitions)), make([]uint32, len(partitions))
+	result := make([]PartitionProducers, len(partitions))
+	numbers := make([]uint32, len(partitions))
 	for i := range partitions {
 		numbers[i], result[i].Err = c.Resolve(api.PermissionRead, &partitions[i])
 	}
@@ -36,7 +37,8 @@ func (c *Caller) Producers(partitions []PartitionRef) ([]PartitionProducers, err
 		return nil, err
 	}
 	defer leave()
-	states, count := c.broker.catalog.Producers().In(numbers), 0
+	states := c.broker.catalog.Producers().In(numbers)
+	count := 0
 	for i, n := range numbers {
 		if result[i].Err == nil {
 			count += len(states[n])

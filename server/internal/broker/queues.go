@@ -33,7 +33,7 @@ func (b *Broker) KeepTopics() (release func()) {
 }
 
 // Forwarded reports whether another node has passed the request to this one.
-func (c *Caller) Forwarded() bool { return c.origin != nil }
+func (c *Caller) Forwarded() bool { return c.forwardedFor != nil }
 
 // Span selects the batches of a partition in the offset range [From, End).
 type Span struct {
@@ -57,9 +57,9 @@ func (c *Caller) Batches(s Span, visit func([]storage.PartitionBatch)) (next uin
 		// These records were deleted, so skip to the log start offset.
 		return min(bounds.Start, s.End), nil
 	}
-	reader := c.uncommitted()
+	reader := c.uncommittedReader()
 	if s.Committed {
-		reader = c.committed()
+		reader = c.committedReader()
 	}
 	read := func() error {
 		maxBytes := storage.Limit{Bytes: s.Bytes}
@@ -112,19 +112,19 @@ func (c *Caller) Await(ctx context.Context, timeout time.Duration, positions []c
 	if timeout <= 0 || m.Account.InTheWay() || m.BeforeWait() != nil {
 		return false
 	}
-	// The wait uses two contexts. "watched" ends when the request is over, for example at the timeout, and Await then
-	// returns false. Its child "waiting" also ends with ctx. That only stops the wait, and Await returns true.
-	watched, cancel := m.Watch(c.broker.deadlines.after(min(timeout, maxWait)))
-	defer cancel()
-	waiting, wake := context.WithCancel(watched)
-	defer wake()
-	defer context.AfterFunc(ctx, wake)()
-	// Until Resume, the memory budget may call cancel to reclaim this request's memory.
-	m.Account.AwaitClient(cancel)
-	_ = c.broker.catalog.Wait(waiting, positions...) // it fails only when waiting ends
+	requestCtx, endRequest := m.Watch(c.broker.deadlines.after(min(timeout, maxWait)))
+	defer endRequest()
+	// The end of ctx only stops the wait. It does not end the request.
+	waitCtx, endWait := context.WithCancel(requestCtx)
+	defer endWait()
+	unregister := context.AfterFunc(ctx, endWait)
+	defer unregister()
+	// Until Resume, the memory budget may end the request to reclaim its memory.
+	m.Account.AwaitClient(endRequest)
+	_ = c.broker.catalog.Wait(waitCtx, positions...) // it fails only when waitCtx ends
 	m.Account.Resume(0)
 	c.refreshPermissions()
-	return watched.Err() == nil && !m.Gone()
+	return requestCtx.Err() == nil && !m.Gone()
 }
 
 // CheckBatch validates a batch like [Caller.Append], without appending it. It also fails if the node is currently
@@ -145,6 +145,6 @@ func (c *Caller) CheckRecord(p PartitionRef, rec *batch.Record) (maxBody int, er
 		return 0, err
 	}
 	policy, _ := c.broker.policy(number)
-	r := Run{maxMessage: policy.MaxMessageBytes, keyRequired: policy.Compact}
+	r := Run{maxMessageBytes: policy.MaxMessageBytes, keyRequired: policy.Compact}
 	return int(policy.MaxMessageBytes - batch.FrameSize), r.checkRecord(rec, batch.Size([]batch.Record{*rec}, 0))
 }

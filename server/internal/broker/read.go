@@ -26,9 +26,9 @@ func (c *Caller) Record(p PartitionRef, offset uint64) (batch.Record, storage.Le
 	if err != nil {
 		return batch.Record{}, storage.Lease{}, err
 	}
-	rec, lease, err := c.committed().Record(number, offset, c.Meter.ReserveBatch)
+	rec, lease, err := c.committedReader().Record(number, offset, c.Meter.ReserveBatch)
 	if err != nil && c.shouldRetryAfterRepair(err) {
-		rec, lease, err = c.committed().Record(number, offset, c.Meter.ReserveBatch)
+		rec, lease, err = c.committedReader().Record(number, offset, c.Meter.ReserveBatch)
 	}
 	if err != nil {
 		return rec, lease, c.broker.Error(err)
@@ -71,7 +71,7 @@ func (c *Caller) LatestRecord(p PartitionRef) (offset uint64, at int64, err erro
 	err = c.runTimedRead(func() (err error) {
 		ctx, cancel := context.WithTimeout(c.broker.Limits.Stopping, c.broker.Limits.Timeouts.Search)
 		defer cancel()
-		offset, at, err = c.uncommitted().LatestRecord(ctx, number, c.Meter.ReserveBatch)
+		offset, at, err = c.uncommittedReader().LatestRecord(ctx, number, c.Meter.ReserveBatch)
 		return err
 	})
 	if errors.Is(err, context.DeadlineExceeded) {
@@ -95,7 +95,7 @@ func (c *Caller) runSlowRead(read func() error) error {
 		return err
 	}
 	// Store the release function, so that the read can give up the slot while it waits for tiered storage.
-	c.downloads.leaveScan = leave
+	c.downloads.releaseScanSlot = leave
 	defer c.downloads.endScan()
 	defer c.Meter.FreeBatch() // so that the request does not hold this memory while its next search waits
 	if err = read(); c.shouldRetryAfterRepair(err) {
@@ -111,13 +111,13 @@ func (c *Caller) runSlowRead(read func() error) error {
 // resolved. For the whole log, the timestamp is NoTime.
 func (c *Caller) search(p *PartitionRef, ms int64) (offset uint64, at int64, err error) {
 	b := c.broker
-	if p.wholeLog() {
+	if p.isWholeLog() {
 		offset, err = b.Log.OffsetForTimeReserving(ms, c.Meter.ReserveBatch)
 		return offset, NoTime, err
 	}
 	ctx, cancel := context.WithTimeout(b.Limits.Stopping, b.Limits.Timeouts.Search)
 	defer cancel()
-	return c.uncommitted().OffsetForTime(ctx, p.number, ms, c.Meter.ReserveBatch)
+	return c.uncommittedReader().OffsetForTime(ctx, p.number, ms, c.Meter.ReserveBatch)
 }
 
 // FirstTimestampFrom rounds t up to a Unix timestamp in milliseconds. It returns 0 for times before 1970, which the log

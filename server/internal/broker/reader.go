@@ -30,14 +30,16 @@ const (
 // Cursor is a resumable read position across several partitions, which HTTP clients receive as a token. It is valid on
 // any node, for a [Reader] of the same partitions. docs/internals/http.md has its invariants.
 type Cursor struct {
-	// Global is the position as a global offset, which counts the records of all partitions in the shared log.
+	// Global counts the records of all partitions in the shared log.
 	Global uint64
-	// Sum adds up the next offsets to read in the non-compacted partitions. It reveals that unread records may have
-	// been deleted. For example, a client stops at the offsets 5 and 7, so Sum is 12. Retention then moves the first
+	// Check is a checksum of the cluster id and the partitions, to reject a cursor from another reader.
+	Check uint32
+	// Summed is a checksum of the non-compacted topics, which change with cleanup.policy.
+	Summed uint32
+	// Sum adds up the next offsets to read in these topics. It reveals that unread records may have been
+	// deleted. For example, a client stops at the offsets 5 and 7, so the sum is 12. Retention then moves the first
 	// partition's start to 8. The resumed read begins at 8 and 7, and finds that the sum has grown to 15.
-	Sum    uint64
-	Check  uint32 // checksum of the cluster id and the partitions, to reject a cursor from another reader
-	Summed uint32 // checksum of the topics that Sum covers, which change with cleanup.policy
+	Sum uint64
 }
 
 // Reader reads the committed records of several partitions in the order in which they were appended, forwards or
@@ -49,11 +51,10 @@ type Reader struct {
 	topics    []readerTopic  // sorted by name
 	positions []readPosition // the current offset in each partition
 	cursor    Cursor
-	sum       uint64 // the sum of those offsets, without compacted topics; cursors use it to detect deletions
-	// pinned is set once the client expects every record after the cursor, so that deleting unread records must cause
-	// an error. lost holds that error, if a seek has detected it.
-	pinned bool
-	lost   error
+	offsetSum uint64 // the sum of those offsets, without compacted topics; cursors use it to detect deletions
+
+	failOnDeletion bool  // the client expects every record after the cursor, so deleting unread ones is an error
+	deletionErr    error // that error, if a seek has detected such a deletion
 }
 
 // readerTopic is one of the topics that a [Reader] reads.
@@ -83,45 +84,59 @@ func (c *Caller) NewReader(topics []string, partition int) (*Reader, error) {
 		return nil, errBehind
 	}
 	r := &Reader{caller: c, partition: partition}
-	// Each cursor carries the checksums of two byte strings. identity names the cluster and the partitions, so that a
-	// cursor from another reader is rejected. summed names the non-compacted topics. The cursor adds up its offsets in
-	// these topics, and a sum that has grown when the read resumes reveals deleted records.
-	identity := binary.BigEndian.AppendUint64(binary.BigEndian.AppendUint64(nil, cluster), uint64(partition))
-	var summed []byte
 	for _, name := range slices.Compact(slices.Sorted(slices.Values(topics))) {
-		if err := c.CheckTopic(api.PermissionRead, name); err != nil {
+		if err := r.addTopic(name); err != nil {
 			return nil, err
-		}
-		t, err := c.FindTopic(name)
-		if err != nil {
-			return nil, err
-		}
-		if partition >= len(t.Partitions) {
-			if !c.caughtUp {
-				return nil, errBehind
-			}
-			return nil, errcode.New(errcode.UnknownTopic, "partition %d: %s has only the partitions 0 to %d",
-				partition, name, len(t.Partitions)-1)
-		}
-		count := len(t.Partitions)
-		if partition != AllPartitions {
-			count = 1
-		}
-		if err := c.Meter.Take(readerTopicMemory + len(name) + count*readPositionMemory); err != nil {
-			return nil, err
-		}
-		policy, _ := c.broker.policy(t.Partitions[0])
-		r.topics = append(r.topics, readerTopic{t, policy.Compact})
-		if err := r.addPositions(len(r.topics)-1, 0); err != nil {
-			return nil, err
-		}
-		identity = binary.BigEndian.AppendUint32(identity, t.Partitions[0]) // a cluster never uses a number again
-		if !policy.Compact {
-			summed = binary.BigEndian.AppendUint32(summed, t.Partitions[0])
 		}
 	}
-	r.cursor.Check, r.cursor.Summed = crc32.ChecksumIEEE(identity), crc32.ChecksumIEEE(summed)
+	r.setCursorChecksums(cluster)
 	return r, nil
+}
+
+// addTopic checks that the caller may read a topic, and starts tracking the reader's partitions in it.
+func (r *Reader) addTopic(name string) error {
+	c := r.caller
+	if err := c.CheckTopic(api.PermissionRead, name); err != nil {
+		return err
+	}
+	t, err := c.FindTopic(name)
+	if err != nil {
+		return err
+	}
+	if r.partition >= len(t.Partitions) {
+		if !c.caughtUp {
+			return errBehind // the leader may have the partition already
+		}
+		return errcode.New(errcode.UnknownTopic, "partition %d: %s has only the partitions 0 to %d",
+			r.partition, name, len(t.Partitions)-1)
+	}
+	count := len(t.Partitions)
+	if r.partition != AllPartitions {
+		count = 1
+	}
+	if err := c.Meter.Take(readerTopicMemory + len(name) + count*readPositionMemory); err != nil {
+		return err
+	}
+	policy, _ := c.broker.policy(t.Partitions[0])
+	r.topics = append(r.topics, readerTopic{Topic: t, compacted: policy.Compact})
+	return r.addPositions(len(r.topics)-1, 0)
+}
+
+// setCursorChecksums stores two checksums in the cursor, the token with which a client resumes reading. One reveals
+// that a cursor is for another cluster or other partitions, and the other that a topic's cleanup.policy has changed.
+func (r *Reader) setCursorChecksums(clusterID uint64) {
+	identity := binary.BigEndian.AppendUint64(nil, clusterID)
+	identity = binary.BigEndian.AppendUint64(identity, uint64(r.partition))
+	var nonCompacted []byte
+	for _, t := range r.topics {
+		id := t.Partitions[0] // identifies the topic, because a cluster never reuses a partition number
+		identity = binary.BigEndian.AppendUint32(identity, id)
+		if !t.compacted {
+			nonCompacted = binary.BigEndian.AppendUint32(nonCompacted, id)
+		}
+	}
+	r.cursor.Check = crc32.ChecksumIEEE(identity)
+	r.cursor.Summed = crc32.ChecksumIEEE(nonCompacted)
 }
 
 // Memory returns the reader's approximate memory use in bytes.
@@ -153,8 +168,8 @@ func (r *Reader) addNewPartitions() (added bool, err error) {
 	before := len(r.positions)
 	for i, old := range r.topics {
 		t, err := r.caller.Topic(old.Name)
-		// Partition numbers are never reused, so a different number means that the topic was deleted and recreated.
-		if errors.Is(err, errcode.UnknownTopic) || err == nil && t.Partitions[0] != old.Partitions[0] {
+		recreated := err == nil && t.Partitions[0] != old.Partitions[0] // partition numbers are never reused
+		if recreated || errors.Is(err, errcode.UnknownTopic) {
 			return false, errcode.New(errcode.UnknownTopic, "topic %q was deleted", old.Name)
 		}
 		if err != nil {
@@ -181,7 +196,8 @@ func (r *Reader) Remaining() (before, after uint64) {
 		p := &r.positions[i]
 		b, _ := r.caller.broker.catalog.View(r.ref(p).number) // it is empty if the topic was just deleted
 		offset := min(max(p.offset, b.Start), b.LastStableOffset)
-		before, after = before+offset-b.Start, after+b.LastStableOffset-offset
+		before += offset - b.Start
+		after += b.LastStableOffset - offset
 	}
 	return before, after
 }
@@ -192,7 +208,8 @@ func (r *Reader) Remaining() (before, after uint64) {
 func (r *Reader) eachPosition(do func(p *readPosition, number uint32, b Bounds) error) error {
 	c := r.caller
 	return c.runSlowRead(func() error {
-		began, topics := time.Now(), resolver{caller: c, permission: api.PermissionRead}
+		began := time.Now()
+		topics := resolver{caller: c, permission: api.PermissionRead}
 		c.downloads.waited = 0
 		return c.EachPartition(len(r.positions), func(i int) error {
 			// The time spent waiting for tiered storage does not count towards the timeout.
@@ -210,12 +227,12 @@ func (r *Reader) eachPosition(do func(p *readPosition, number uint32, b Bounds) 
 	})
 }
 
-// move sets the reader's offset in one partition, and updates r.sum, the sum of the offsets in non-compacted
+// move sets the reader's offset in one partition, and updates the sum of the offsets in non-compacted
 // partitions. The client's cursor stores that sum. If the sum is higher when the client resumes, retention may have
 // deleted records that it has not read.
 func (r *Reader) move(p *readPosition, to uint64) {
 	if !r.topics[p.topic].compacted {
-		r.sum += to - p.offset
+		r.offsetSum += to - p.offset
 	}
 	p.offset = to
 }
@@ -225,12 +242,13 @@ func (r *Reader) seek(global uint64) error {
 	err := r.eachPosition(func(p *readPosition, number uint32, b Bounds) (err error) {
 		offset := b.Start
 		if global > 0 {
-			offset, err = r.caller.committed().OffsetAt(number, global, b.Start, b.End)
+			offset, err = r.caller.committedReader().OffsetAt(number, global, b.Start, b.End)
 		}
 		r.move(p, offset)
 		return err
 	})
-	r.cursor.Global, r.cursor.Sum = global, r.sum
+	r.cursor.Global = global
+	r.cursor.Sum = r.offsetSum
 	return err
 }
 
@@ -261,7 +279,7 @@ func (r *Reader) seekFirst(choose func(*readPosition, Bounds) (uint64, error)) e
 		if err != nil || offset == b.End {
 			return err
 		}
-		global, _, err := r.caller.committed().GlobalOffset(number, offset)
+		global, _, err := r.caller.committedReader().GlobalOffset(number, offset)
 		if err == nil {
 			first = min(first, global)
 		}
@@ -288,10 +306,9 @@ func (r *Reader) SeekOffset(offset uint64) error {
 		return errcode.New(errcode.OutOfRange, "offset %d: name one of the %s, which have their own offsets",
 			offset, units.Count(len(r.positions), "partition"))
 	}
-	// The client has named an exact offset, so pinned makes later reads fail if unread records get deleted.
-	// The cursor, with which the client resumes, gets the lowest global (log-wide) offset of the new positions. It also
-	// gets the sum of the partitions' offsets, by which a resumed read detects deletions.
-	r.pinned, r.cursor.Global = true, math.MaxUint64
+	r.failOnDeletion = true // a client that names an exact offset expects every record from there on
+	// The cursor is a position in the log that all partitions share. Move it to the earliest of the records at offset.
+	r.cursor.Global = math.MaxUint64
 	return r.eachPosition(func(p *readPosition, number uint32, b Bounds) error {
 		if offset > b.End && !r.caller.caughtUp {
 			return errBehind
@@ -299,67 +316,67 @@ func (r *Reader) SeekOffset(offset uint64) error {
 		if offset < b.Start || offset > b.End {
 			return &storage.OffsetError{Offset: offset, First: b.Start, End: b.End}
 		}
-		global, _, err := r.caller.committed().GlobalOffset(number, offset)
-		if err == nil {
-			r.move(p, offset)
-			r.cursor.Global, r.cursor.Sum = min(r.cursor.Global, global), r.sum
+		global, _, err := r.caller.committedReader().GlobalOffset(number, offset)
+		if err != nil {
+			return err
 		}
-		return err
+		r.move(p, offset)
+		r.cursor.Global = min(r.cursor.Global, global)
+		r.cursor.Sum = r.offsetSum
+		return nil
 	})
 }
 
 // SeekCursor resumes reading at a cursor, which must come from a reader of the same partitions.
 func (r *Reader) SeekCursor(c Cursor) error {
-	// Check identifies the cluster and the partitions. If it differs, or the cursor is beyond the log's end, either
-	// this node lags or the cursor is invalid.
-	ahead := c.Global > r.caller.broker.Log.EndOffset()
-	if c.Check != r.cursor.Check || ahead {
+	otherPartitions := c.Check != r.cursor.Check
+	beyondLog := c.Global > r.caller.broker.Log.EndOffset()
+	if otherPartitions || beyondLog {
 		if !r.caller.caughtUp {
-			return errBehind
+			return errBehind // the cursor may be valid on an up-to-date node
 		}
-		return errcode.New(errcode.OutOfRange,
-			"the cursor is not for these partitions, or a topic was created again, or the cluster was restored: begin without it")
+		return errcode.New(errcode.OutOfRange, "the cursor is not for these partitions, "+
+			"or a topic was created again, or the cluster was restored: begin without it")
 	}
 	if err := r.seek(c.Global); err != nil {
 		return err
 	}
-	// pinned makes the read fail if unread records are deleted from now on. Some may have been deleted already. Then
-	// seek has ended at higher offsets than the client had reached, and their sum exceeds c.Sum. The two sums are
-	// comparable only if they cover the same topics, which Summed identifies.
-	r.pinned = true
-	if c.Summed != r.cursor.Summed { // cleanup.policy has changed
+	r.failOnDeletion = true
+	// Unread records may have been deleted already, which the cursor's sum of offsets reveals. But the sum covers only
+	// non-compacted topics, so it is useless after a change of cleanup.policy.
+	if c.Summed != r.cursor.Summed {
 		return nil
 	}
 	r.cursor.Sum = c.Sum
-	return r.checkRemoved(c.Sum)
+	return r.detectDeletedRecords(c.Sum)
 }
 
-// checkRemoved sets r.lost if unread records were deleted after the client received its cursor. cursorSum is the sum of
-// the partitions' read offsets at that time, and r.sum is the sum now. For example, the client stopped at the offsets 5
+// detectDeletedRecords makes the next read fail if unread records were deleted after the client received its cursor.
+// It compares the sum of the partitions' read offsets then and now. For example, the client stopped at the offsets 5
 // and 7, and retention then moved the first partition's start to 8. The sum has grown from 12 to 15.
-func (r *Reader) checkRemoved(cursorSum uint64) error {
-	if r.sum <= cursorSum {
+func (r *Reader) detectDeletedRecords(cursorSum uint64) error {
+	if r.offsetSum <= cursorSum {
 		return nil
 	}
-	// Note whether some partition is now read from its log start offset, as it would be after such a deletion.
-	removalReachesCursor := slices.ContainsFunc(r.positions, r.atRaisedStart)
+	someAtLogStart := slices.ContainsFunc(r.positions, r.atAdvancedLogStart)
 	// A larger sum can also be harmless. If the node that issued the cursor had already removed an aborted batch, its
 	// offset lay before that batch, while ours lies after it. So move back over aborted batches, and compare again.
 	if err := r.eachPosition(r.backOverAborted); err != nil {
 		return err
 	}
-	// If that has lowered r.sum too far, the cursor did count the aborted batches. They then do not explain the
-	// difference, but a deletion may.
-	unexplained := r.sum < cursorSum && removalReachesCursor
-	if r.sum > cursorSum || unexplained {
-		r.lost = errRemoved
+	switch {
+	case r.offsetSum > cursorSum:
+		r.deletionErr = errRemoved
+	case r.offsetSum < cursorSum && someAtLogStart:
+		// The aborted batches do not match the difference, and a deletion has reached a read offset, so blame that.
+		r.deletionErr = errRemoved
 	}
 	return nil
 }
 
-// atRaisedStart reports whether a partition's log start offset has advanced up to the reader's offset. Only then can
-// retention or a trim have deleted unread records. Compacted topics never count, because their readers expect gaps.
-func (r *Reader) atRaisedStart(p readPosition) bool {
+// atAdvancedLogStart reports whether a partition's log start offset has advanced up to the reader's offset. Only then
+// can retention or a trim have deleted unread records. Compacted topics never count, because their readers expect gaps.
+func (r *Reader) atAdvancedLogStart(p readPosition) bool {
 	if r.topics[p.topic].compacted {
 		return false
 	}
@@ -374,9 +391,8 @@ var errRemoved = errcode.New(errcode.OutOfRange,
 // until timeout. The result moved is true if the reader has advanced, or if the caller should call again at once. The
 // error may be a write error of the connection.
 func (r *Reader) Forward(timeout time.Duration, visit Visit) (moved bool, err error) {
-	if r.lost != nil {
-		// The seek has found that unread records were deleted.
-		return false, r.lost
+	if r.deletionErr != nil {
+		return false, r.deletionErr
 	}
 	c := r.caller
 	c.refreshPermissions()
@@ -400,20 +416,31 @@ func (r *Reader) Forward(timeout time.Duration, visit Visit) (moved bool, err er
 			return false, err
 		}
 	}
-	if err := f.Finish(); err != nil || waits && c.Meter.Gone() { // a client that has gone needs no decompression
+	if err := f.Finish(); err != nil {
 		return false, err
+	}
+	if waits && c.Meter.Gone() {
+		return false, nil // do not decompress records for a client that has disconnected
 	}
 	if added, err := r.addNewPartitions(); added || err != nil { // a new partition may have earlier records
 		return added, err
 	}
-	more := true
-	for i := 0; i < len(f.Response) && more && err == nil; i++ {
-		p := &r.positions[f.Response[i].Position]
+	moved, err = r.visitResponse(f.Response, visit)
+	return moved, c.broker.Error(err)
+}
+
+// visitResponse calls visit for the records in a fetch response. It reports whether the reader has advanced, or has
+// stopped before the end of the response.
+func (r *Reader) visitResponse(response []Fetched, visit Visit) (moved bool, err error) {
+	for i := range response {
+		p := &r.positions[response[i].Position]
 		before := p.offset
-		more, err = r.visitFetched(p, &f.Response[i], visit)
+		if more, err := r.visitFetched(p, &response[i], visit); !more || err != nil {
+			return true, err
+		}
 		moved = moved || p.offset != before
 	}
-	return moved || !more, c.broker.Error(err)
+	return moved, nil
 }
 
 // visitFetched calls visit for the records that a fetch has returned for one partition, and advances the reader past
@@ -421,12 +448,11 @@ func (r *Reader) Forward(timeout time.Duration, visit Visit) (moved bool, err er
 func (r *Reader) visitFetched(p *readPosition, fetched *Fetched, visit Visit) (more bool, err error) {
 	removed := errors.Is(fetched.Err, errcode.OutOfRange) && p.offset < fetched.Start
 	switch {
-	case removed && r.pinned && !r.topics[p.topic].compacted:
+	case removed && r.failOnDeletion && !r.topics[p.topic].compacted:
 		// Unread records were deleted, and the client expects every record after its cursor.
 		return false, errRemoved
 	case removed:
-		// Skip to the log start offset. The global offset 0 leaves the cursor where it is.
-		r.advance(p, fetched.Start, 0)
+		r.advance(p, fetched.Start, r.cursor.Global) // skip to the log start offset
 		return true, nil
 	case fetched.Err != nil:
 		return false, fetched.Err
@@ -439,31 +465,37 @@ func (r *Reader) visitFetched(p *readPosition, fetched *Fetched, visit Visit) (m
 	if fetched.Next <= p.offset {
 		return true, nil
 	}
-	// The fetch has skipped aborted or removed records after its last batch. Move the cursor past them too, if the last
-	// of them is still stored and so has a global (log-wide) offset.
-	global, stored, err := r.globalOffset(r.caller.committed(), fetched.Ref.number, fetched.Next-1)
+	err = r.skipTo(p, fetched.Ref.number, fetched.Next)
+	return err == nil, err
+}
+
+// skipTo advances the reader to an offset of a partition, past aborted or removed records. The reader's position in the
+// whole log follows only if the last skipped record is still stored, and so has a known position there.
+func (r *Reader) skipTo(p *readPosition, number uint32, offset uint64) error {
+	lastSkipped, stored, err := r.globalOffset(r.caller.committedReader(), number, offset-1)
 	if err != nil {
-		return false, err
+		return err
 	}
-	after := uint64(0)
+	globalOffset := r.cursor.Global
 	if stored {
-		after = global + 1
+		globalOffset = lastSkipped + 1
 	}
-	r.advance(p, fetched.Next, after)
-	return true, nil
+	r.advance(p, offset, globalOffset)
+	return nil
 }
 
 // advance moves the reader to an offset in one partition, and its cursor to globalOffset, which counts the records of
 // all partitions. The cursor never moves backwards.
 func (r *Reader) advance(p *readPosition, offset, globalOffset uint64) {
 	r.move(p, offset)
-	r.cursor.Global, r.cursor.Sum = max(r.cursor.Global, globalOffset), max(r.cursor.Sum, r.sum)
+	r.cursor.Global = max(r.cursor.Global, globalOffset)
+	r.cursor.Sum = max(r.cursor.Sum, r.offsetSum)
 }
 
 // visitBatch calls visit for each unread record of a batch, and advances the reader past it.
 func (r *Reader) visitBatch(p *readPosition, b *storage.PartitionBatch, visit Visit) (more bool, err error) {
 	ref := r.ref(p)
-	first, stored, err := r.globalOffset(r.caller.committed(), ref.number, b.Offset)
+	globalBaseOffset, stored, err := r.globalOffset(r.caller.committedReader(), ref.number, b.Offset)
 	if !stored { // the next fetch finds out why the batch was just removed
 		return false, err
 	}
@@ -472,7 +504,8 @@ func (r *Reader) visitBatch(p *readPosition, b *storage.PartitionBatch, visit Vi
 	if err != nil {
 		return false, err
 	}
-	for rec := new(batch.Record); ; {
+	rec := new(batch.Record)
+	for {
 		if ok, err := records.Next(rec); !ok {
 			return err == nil, err
 		}
@@ -481,11 +514,10 @@ func (r *Reader) visitBatch(p *readPosition, b *storage.PartitionBatch, visit Vi
 		}
 		// The client's cursor is a global offset, which counts the records of all partitions. If this node was lagging
 		// when the client resumed, the reader starts before the cursor, at records that the client has already read.
-		global := first + rec.Offset - b.Offset
+		global := globalBaseOffset + rec.Offset - b.Offset
 		unread := global >= r.cursor.Global
 		r.advance(p, rec.Offset+1, global+1)
-		// From now on, the client expects every record. With pinned, it gets an error if unread records are deleted.
-		r.pinned = true
+		r.failOnDeletion = true // from its first record on, the client expects all of them
 		if unread && !visit(ref.topic, int(ref.index), rec) {
 			return false, nil
 		}

@@ -43,38 +43,55 @@ func (r *Reader) Backward(deadline time.Time, visit Visit) error {
 		}
 		return err
 	})
-	// Merge the partitions. lasts has each partition's newest unvisited record, in the order of their appends. Each
-	// iteration takes the newest of these, visits its batch, and inserts the record that precedes that batch.
-	lasts := slices.SortedFunc(maps.Values(lastOf), compareGlobal)
-	for more := true; err == nil && more && len(lasts) > 0; more = more && time.Now().Before(deadline) {
-		c.Meter.Yield()
-		last, found := lasts[len(lasts)-1], false
-		lasts = lasts[:len(lasts)-1]
-		if more, err = r.visitBackward(last, visit); c.shouldRetryAfterRepair(err) {
-			more, err = r.visitBackward(last, visit)
-		}
-		if err == nil {
-			last, found, err = r.findLast(last.position)
-		}
-		if found {
-			at, _ := slices.BinarySearchFunc(lasts, last, compareGlobal)
-			lasts = slices.Insert(lasts, at, last)
-		}
+	if err == nil {
+		err = r.mergeBackward(slices.SortedFunc(maps.Values(lastOf), compareGlobal), deadline, visit)
 	}
 	// With this sum of the partitions' offsets, a later read from the cursor can detect that records were deleted.
-	r.cursor.Sum = r.sum
+	r.cursor.Sum = r.offsetSum
 	return c.broker.Error(err)
 }
 
+// mergeBackward visits the batches of several partitions in reverse append order, until visit or the deadline stops it.
+// candidates holds each partition's newest unvisited record, sorted from oldest to newest.
+func (r *Reader) mergeBackward(candidates []lastRecord, deadline time.Time, visit Visit) error {
+	for len(candidates) > 0 {
+		r.caller.Meter.Yield()
+		newest := candidates[len(candidates)-1]
+		candidates = candidates[:len(candidates)-1]
+		more, err := r.visitBackward(newest, visit)
+		if r.caller.shouldRetryAfterRepair(err) {
+			more, err = r.visitBackward(newest, visit)
+		}
+		if err != nil {
+			return err
+		}
+		// The record before the visited batch is the partition's next candidate.
+		previous, found, err := r.findLast(newest.position)
+		if err != nil {
+			return err
+		}
+		if found {
+			at, _ := slices.BinarySearchFunc(candidates, previous, compareGlobal)
+			candidates = slices.Insert(candidates, at, previous)
+		}
+		if !more || !time.Now().Before(deadline) {
+			break
+		}
+	}
+	return nil
+}
+
 // backward returns a read_committed partition reader for reading backwards.
-func (r *Reader) backward() partition.Reader { return r.caller.committed().Backward(len(r.positions)) }
+func (r *Reader) backward() partition.Reader {
+	return r.caller.committedReader().Backward(len(r.positions))
+}
 
 // findLast returns the last record of partition p that precedes the cursor, the reader's position in the whole log. If
 // there is none, it moves p to its log start offset.
 func (r *Reader) findLast(p *readPosition) (last lastRecord, found bool, err error) {
-	b, number := r.caller.broker, r.ref(p).number
+	number := r.ref(p).number
 	for {
-		bounds, err := b.catalog.View(number)
+		bounds, err := r.caller.broker.catalog.View(number)
 		if err != nil {
 			return last, false, err
 		}
@@ -87,37 +104,43 @@ func (r *Reader) findLast(p *readPosition) (last lastRecord, found bool, err err
 			r.move(p, end)
 			return last, false, nil
 		}
-		// Look up the record's offset in the whole log. If the record is no longer stored, search again.
 		global, stored, err := r.globalOffset(r.backward(), number, end-1)
-		if stored || err != nil { // otherwise the cleaner has just removed it
-			return lastRecord{p, end - 1, global}, stored, err
+		if err == nil && !stored {
+			continue // the cleaner has just removed the record, so search again
 		}
+		return lastRecord{position: p, offset: end - 1, global: global}, stored, err
 	}
 }
 
 // visitBackward calls visit for the records of one batch, newest first, and moves the cursor along. It begins with the
 // record at start, and ends at the batch's first record or the log start offset. It skips an aborted batch.
 func (r *Reader) visitBackward(start lastRecord, visit Visit) (more bool, err error) {
-	c, ref := r.caller, r.ref(start.position)
+	c := r.caller
+	ref := r.ref(start.position)
 	b, hidden, lease, err := r.batchAt(ref.number, start.offset)
 	defer lease.Release()
 	usage, usageErr := c.broker.catalog.Usage(ref.number)
-	if err = cmp.Or(err, usageErr); err != nil || b == nil || start.offset < usage.Start { // it was just removed
+	if err := cmp.Or(err, usageErr); err != nil {
 		return true, err
+	}
+	if b == nil || start.offset < usage.Start {
+		return true, nil // the record was just removed
 	}
 	moveTo := func(offset uint64) {
 		r.move(start.position, offset)
 		// Within a batch, the global (log-wide) offsets are consecutive like the partition's offsets.
 		r.cursor.Global = start.global - (start.offset - offset)
 	}
-	from, more := max(b.Offset, usage.Start), true
-	if !hidden {
-		more, err = r.eachBackward(b, from, start.offset, func(rec *batch.Record) bool {
-			moveTo(rec.Offset)
-			c.broker.sentRecords.Add(1)
-			return visit(ref.topic, int(ref.index), rec)
-		})
+	from := max(b.Offset, usage.Start)
+	if hidden {
+		moveTo(from)
+		return true, nil
 	}
+	more, err = r.eachBackward(b, from, start.offset, func(rec *batch.Record) bool {
+		moveTo(rec.Offset)
+		c.broker.sentRecords.Add(1)
+		return visit(ref.topic, int(ref.index), rec)
+	})
 	if more {
 		moveTo(from)
 	}
@@ -145,14 +168,13 @@ func (r *Reader) batchAt(
 // backOverAborted moves the reader's offset in a partition back over any aborted batches directly before it.
 func (r *Reader) backOverAborted(p *readPosition, number uint32, bounds Bounds) error {
 	for p.offset > bounds.Start {
-		// hidden means that read_committed consumers do not see the batch.
-		b, hidden, lease, err := r.batchAt(number, p.offset-1)
+		b, aborted, lease, err := r.batchAt(number, p.offset-1)
 		lease.Release()
-		if !hidden {
+		if !aborted {
 			return err
 		}
 		// Move to just after the last stored record that precedes this batch.
-		offset, err := r.caller.committed().OffsetAt(number, r.cursor.Global, bounds.Start, b.Offset)
+		offset, err := r.caller.committedReader().OffsetAt(number, r.cursor.Global, bounds.Start, b.Offset)
 		if err != nil {
 			return err
 		}

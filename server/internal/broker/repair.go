@@ -23,9 +23,9 @@ const (
 // restarts more often than a scrub takes would otherwise never check its newest segments.
 var scrubStart = rand.Float64()
 
-// foundDamage asks the node to repair corrupt data. It reports whether the damage is in a segment file, whose repair
+// requestRepair asks the node to repair corrupt data. It reports whether the damage is in a segment file, whose repair
 // needs a copy from another node.
-func (b *Broker) foundDamage(e *storage.CorruptionError) (needsCopy bool) {
+func (b *Broker) requestRepair(e *storage.CorruptionError) (needsCopy bool) {
 	needsCopy = strings.HasSuffix(e.Path, ".log")
 	if needsCopy {
 		// Make the status report damage, without overwriting the count from the last full check of the log.
@@ -43,11 +43,11 @@ func (c *Caller) shouldRetryAfterRepair(err error) bool {
 	if damage == nil {
 		return false
 	}
-	c.broker.foundDamage(damage)
-	if c.repaired || c.Meter.BeforeWait() != nil {
+	c.broker.requestRepair(damage)
+	if c.waitedForRepair || c.Meter.BeforeWait() != nil {
 		return false
 	}
-	c.repaired = true
+	c.waitedForRepair = true
 	clock := c.broker.Scheduler
 	deadline := clock.Now().Add(repairTimeout)
 	for c.broker.Node.Damage() > 0 && clock.Now().Before(deadline) {
@@ -70,17 +70,19 @@ func (b *Broker) scrubRegularly() {
 
 // Scrub reads the whole log once, at ScrubRate, and asks the node to repair any corruption that it finds.
 func (b *Broker) Scrub() {
-	began, damaged := time.Now(), int64(0)
-	// The first callback sleeps after n bytes were read, to keep the rate. The second is called for each corruption.
-	report, err := b.Log.VerifyPaced(b.Limits.Stopping, scrubStart, func(n int64) error {
-		return limit.Sleep(b.Limits.Stopping, time.Duration(float64(n)/float64(b.ScrubRate)*float64(time.Second)))
-	}, func(e *storage.CorruptionError) {
+	began := time.Now()
+	throttle := func(bytesRead int64) error {
+		seconds := float64(bytesRead) / float64(b.ScrubRate)
+		return limit.Sleep(b.Limits.Stopping, time.Duration(seconds*float64(time.Second)))
+	}
+	var damaged int64
+	onDamage := func(e *storage.CorruptionError) {
 		b.Logger.Error("scrub found damage", "err", e)
-		// foundDamage requests the repair, and reports whether it needs a copy from another node.
-		if b.foundDamage(e) {
+		if inSegment := b.requestRepair(e); inSegment {
 			damaged++
 		}
-	})
+	}
+	report, err := b.Log.VerifyPaced(b.Limits.Stopping, scrubStart, throttle, onDamage)
 	switch {
 	case b.Limits.Stopping.Err() != nil, errors.Is(err, storage.ErrClosed):
 	case err != nil:

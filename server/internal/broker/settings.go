@@ -80,7 +80,9 @@ func (c *Caller) settingDefaults() *settingDefaults {
 	if c.defaults != nil {
 		return c.defaults
 	}
-	all, defaults, nodes := make([]Setting, catalog.NumSettings), c.broker.catalog.Defaults(), c.Nodes()
+	all := make([]Setting, catalog.NumSettings)
+	defaults := c.broker.catalog.Defaults()
+	nodes := c.Nodes()
 	quorum := max(nodes.Quorum, 1)
 	for i := range all {
 		// Settings are numbered from 1.
@@ -117,8 +119,9 @@ func (c *Caller) Settings(name string) ([]Setting, error) {
 	}
 	all := c.DefaultSettings()
 	for _, v := range own {
-		// Settings are numbered from 1.
-		all[v.Setting-1].Value, all[v.Setting-1].Overridden = v.Value, true
+		setting := &all[v.Setting-1] // settings are numbered from 1
+		setting.Value = v.Value
+		setting.Overridden = true
 	}
 	return all, nil
 }

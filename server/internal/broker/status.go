@@ -27,7 +27,8 @@ func (c *Caller) Status() (api.Status, error) {
 	if err := c.checkMaySeeStatus(); err != nil {
 		return api.Status{}, err
 	}
-	b, m := c.broker, c.broker.Log.Metrics()
+	b := c.broker
+	m := b.Log.Metrics()
 	st := api.Status{
 		Storage:         storage.Version,
 		Protocol:        wire.ProtocolVersion,
@@ -60,16 +61,7 @@ func (c *Caller) Status() (api.Status, error) {
 	st.LiveBytes, st.DeadBytes = b.Node.Usage()
 	b.Cluster.Describe(&st, b.Sync)
 	st.Refusals = b.refusalStatus()
-	for r, refusal := range st.Refusals {
-		if refusal.Problem != "" && outageReason(r) != logFailed { // st.Failed says that
-			st.Warnings = append(st.Warnings, refusal.Problem)
-		}
-	}
-	if n := b.damageCount.Load(); n > 0 && st.Role == api.RoleAlone { // the node forgets damage that it cannot repair
-		st.Cluster.Damaged = int(n)
-		st.Warnings = append(st.Warnings,
-			"the log is damaged, and a single server cannot repair it: restore a backup, or stop the server and run zue-server salvage")
-	}
+	b.addWarnings(&st)
 	st.Erasure = b.erasureStatus()
 	st.Security.AuthRequired = b.Users.AuthRequired()
 	b.Keys.Describe(&st)
@@ -81,6 +73,21 @@ func (c *Caller) Status() (api.Status, error) {
 		oldest.ID = ""
 	}
 	return st, nil
+}
+
+// addWarnings adds warnings about failing appends and unrepairable damage to a status whose Refusals and Role are set.
+func (b *Broker) addWarnings(st *api.Status) {
+	for reason, refusal := range st.Refusals {
+		if refusal.Problem != "" && outageReason(reason) != logFailed { // st.Failed already reports a failed log
+			st.Warnings = append(st.Warnings, refusal.Problem)
+		}
+	}
+	// The replication layer forgets damage that it cannot repair, so a single server reports the broker's own count.
+	if n := b.damageCount.Load(); n > 0 && st.Role == api.RoleAlone {
+		st.Cluster.Damaged = int(n)
+		st.Warnings = append(st.Warnings, "the log is damaged, and a single server cannot repair it: "+
+			"restore a backup, or stop the server and run zue-server salvage")
+	}
 }
 
 // erasureStatus reports what is delaying the physical removal of deleted records from this node's disk.
@@ -138,12 +145,14 @@ func (b *Broker) limitsStatus() (all []api.LimitStatus) {
 		{
 			"connections",
 			&reached.Connections,
-			"connections were refused: look for a client that does not close them, or raise --max-connections and ulimit -n",
+			"connections were refused: " +
+				"look for a client that does not close them, or raise --max-connections and ulimit -n",
 		},
 		{
 			"busy_user",
 			&reached.Busy,
-			"requests have waited for other slow requests of their user, or were refused: look for a client that floods the server",
+			"requests have waited for other slow requests of their user, or were refused: " +
+				"look for a client that floods the server",
 		},
 		{"group_memory", &reached.Members, "members of consumer groups were refused" + raise},
 		{
@@ -174,7 +183,8 @@ func (b *Broker) limitsStatus() (all []api.LimitStatus) {
 		{
 			"producers",
 			&reached.Producers,
-			"active idempotent producers were forgotten, so their retries can be stored twice: use fewer producers for each partition",
+			"active idempotent producers were forgotten, so their retries can be stored twice: " +
+				"use fewer producers for each partition",
 		},
 		{
 			"panic",
@@ -241,8 +251,8 @@ func (b *Broker) Health(ready bool) []Check {
 	if errors.Is(err, context.DeadlineExceeded) {
 		err = fmt.Errorf("the node has not responded for %v: its disk may be stuck", healthTimeout)
 	}
-	// Writing is the age of the oldest unfinished disk write, in Raft ticks.
-	if waited := time.Duration(st.OldestWriteTicks) * b.Cluster.Tick(); err == nil && waited > b.Limits.Timeouts.StuckWrite {
+	waited := time.Duration(st.OldestWriteTicks) * b.Cluster.Tick()
+	if err == nil && waited > b.Limits.Timeouts.StuckWrite {
 		err = fmt.Errorf("a write has waited for the disk for %v", waited.Round(time.Second))
 	}
 	if failed := b.Log.Err(); failed != nil {
@@ -252,6 +262,7 @@ func (b *Broker) Health(ready bool) []Check {
 	if !ready {
 		return checks
 	}
+	// Once a check has failed, the following ones report the same error.
 	if err == nil && st.Leader == 0 {
 		err = errors.New("no leader is known")
 	}

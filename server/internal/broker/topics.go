@@ -33,7 +33,7 @@ type Topic catalog.Topic
 
 // Partition refers to one of the topic's partitions.
 func (t Topic) Partition(index int) PartitionRef {
-	return PartitionRef{topic: t.Name, index: int32(index), number: t.Partitions[index], named: true, numbered: true}
+	return PartitionRef{topic: t.Name, index: int32(index), number: t.Partitions[index], hasName: true, hasNumber: true}
 }
 
 // Topic returns a topic as this node knows it. It requires the describe permission.
@@ -71,11 +71,14 @@ var errUnknownTopic = errcode.New(errcode.UnknownTopic, "the topic does not exis
 // TopicID identifies a topic for ever. A topic that is created again, also in another cluster, has another id.
 type TopicID = catalog.TopicID
 
-// TopicID returns the id of a topic. It returns the zero id, which no topic has, if t is the zero Topic, or if the node
-// has no committed entry yet (term 0). Such a node already has the built-in topic "default", but cannot tell its id,
-// because it does not know yet which cluster has created the topic.
+// TopicID returns the id of a topic, or the zero id if t is the zero Topic or its id is not known yet.
 func (c *Caller) TopicID(t Topic) TopicID {
-	if len(t.Partitions) == 0 || c.broker.catalog.Term() == 0 {
+	if len(t.Partitions) == 0 {
+		return TopicID{}
+	}
+	// An id depends on the cluster that has created the topic. A node without a committed entry already has the
+	// built-in topic "default", but does not know that cluster yet.
+	if nothingCommitted := c.broker.catalog.Term() == 0; nothingCommitted {
 		return TopicID{}
 	}
 	return c.broker.catalog.TopicID(catalog.Topic(t))
@@ -252,13 +255,9 @@ func (c *Caller) ChangeTopics(changes []Change, dryRun bool) error {
 	return err
 }
 
-// checkChange validates a topic change as far as any node can, and converts it to the form in which it is committed.
-// This keeps invalid and oversized changes from being forwarded to the leader.
-func (c *Caller) checkChange(ch *Change) (checked catalog.Change, err error) {
-	if err := cmp.Or(c.CheckTopicChange(ch), CheckName(ch.Name)); err != nil {
-		return checked, err
-	}
-	checked = catalog.Change{
+// catalogChange converts a topic change, except for its settings, to the form in which it is committed to the log.
+func (b *Broker) catalogChange(ch *Change) catalog.Change {
+	converted := catalog.Change{
 		Op:         catalogOps[ch.Op],
 		Name:       ch.Name,
 		ID:         ch.ID,
@@ -267,13 +266,23 @@ func (c *Caller) checkChange(ch *Change) (checked catalog.Change, err error) {
 		Source:     ch.Source,
 	}
 	if ch.Replace {
-		checked.Op = catalog.Replace
+		converted.Op = catalog.Replace
 	}
 	if ch.Import && (ch.Op == api.AlterTopic || ch.First != 0) {
 		// An import names its topic by the number of the first partition. Derive the topic id from that number, so that
 		// the change cannot apply to a recreated topic of the same name.
-		checked.ID = c.broker.catalog.TopicID(catalog.Topic{Partitions: []uint32{ch.First}})
+		converted.ID = b.catalog.TopicID(catalog.Topic{Partitions: []uint32{ch.First}})
 	}
+	return converted
+}
+
+// checkChange validates a topic change as far as any node can, and converts it to the form in which it is committed.
+// This keeps invalid and oversized changes from being forwarded to the leader.
+func (c *Caller) checkChange(ch *Change) (checked catalog.Change, err error) {
+	if err := cmp.Or(c.CheckTopicChange(ch), CheckName(ch.Name)); err != nil {
+		return checked, err
+	}
+	checked = c.broker.catalogChange(ch)
 	// unsupported is the error for a value that is valid in Kafka, but that this cluster cannot honour.
 	settings, unsupported, err := c.parseSettings(ch.Settings)
 	checked.Settings = settings
@@ -281,7 +290,6 @@ func (c *Caller) checkChange(ch *Change) (checked catalog.Change, err error) {
 	if unsupported != nil && ch.Op == api.AlterTopic && !exists {
 		unsupported = c.missingTopic(ch.Name) // as Kafka responds
 	}
-	// Objection is an error that the protocol has found in the request. It has the lowest precedence.
 	err = cmp.Or(err, unsupported, ch.Objection)
 	switch {
 	case ch.Op != api.CreateTopic:
@@ -316,7 +324,9 @@ func (c *Caller) CreateOffsetsTopic() error {
 // returns nil or an error for each change. Administrators are exempt from the rate limit on new partitions, since they
 // could delete all topics anyway.
 func (c *Caller) changeWithinLimits(request topicChanges) (refused []*errcode.Error, err error) {
-	limits, owner, size := c.broker.Limits, c.Meter.Owner(), 0
+	limits := c.broker.Limits
+	owner := c.Meter.Owner()
+	size := 0
 	for i := range request.Changes {
 		size += changeMemory + len(request.Changes[i].Settings)*settingMemory
 	}
@@ -328,8 +338,7 @@ func (c *Caller) changeWithinLimits(request topicChanges) (refused []*errcode.Er
 		return nil, err
 	}
 	defer leave()
-	creates := slices.ContainsFunc(request.Changes, func(ch catalog.Change) bool { return ch.Partitions > 0 })
-	if creates && !request.Administrator && !limits.Created.Allows(owner) {
+	if request.addsPartitions() && !request.Administrator && !limits.Created.Allows(owner) {
 		limits.Reached.Partitions.Add()
 		return nil, errPartitionRate
 	}
@@ -361,6 +370,11 @@ type topicChanges struct {
 	DryRun, Administrator bool
 }
 
+// addsPartitions reports whether any of the changes asks for new partitions.
+func (r *topicChanges) addsPartitions() bool {
+	return slices.ContainsFunc(r.Changes, func(ch catalog.Change) bool { return ch.Partitions > 0 })
+}
+
 // authorizeChanges checks the permissions on the leader, because a follower may have outdated users.
 func authorizeChanges(c *Caller, request topicChanges) error {
 	for _, ch := range request.Changes {
@@ -383,10 +397,9 @@ func (c *Caller) commitTopics(request topicChanges) (refused []*errcode.Error, e
 		return nil, err
 	}
 	b := c.broker
-	grows := slices.ContainsFunc(request.Changes, func(ch catalog.Change) bool { return ch.Partitions > 0 })
-	// On a full disk, only administrators may change topics. Even they may not add partitions, but the append itself
-	// refuses that. A dry run appends nothing, so it needs the check here to give the same result.
-	if !request.Administrator || request.DryRun && grows {
+	// On a full disk, only administrators may change topics, and nobody may add partitions. The append enforces the
+	// second rule, so only a dry run needs to check it here.
+	if !request.Administrator || (request.DryRun && request.addsPartitions()) {
 		if err := b.checkFreeSpace(); err != nil {
 			return nil, err
 		}
@@ -411,7 +424,7 @@ func (c *Caller) commitTopics(request topicChanges) (refused []*errcode.Error, e
 
 // appendChanges appends topic changes to the log as one entry, waits for the commit, and writes their audit lines. It
 // returns nil or an error for each change.
-func (b *Broker) appendChanges(origin Origin, changes []catalog.Change) (refused []error, err error) {
+func (b *Broker) appendChanges(by Origin, changes []catalog.Change) (refused []error, err error) {
 	if slices.ContainsFunc(changes, func(ch catalog.Change) bool { return ch.Op == catalog.Delete }) {
 		// Wait for requests that rely on their partitions not being deleted: see KeepTopics.
 		b.deleting.Lock()
@@ -425,7 +438,7 @@ func (b *Broker) appendChanges(origin Origin, changes []catalog.Change) (refused
 	}
 	for i := range changes {
 		if err != nil || refused[i] == nil {
-			b.logChangeAt(offset, origin, err, topicEvents[changes[i].Op], topicAttrs(&changes[i])...)
+			b.logChangeAt(offset, by, err, topicEvents[changes[i].Op], topicAttrs(&changes[i])...)
 		}
 	}
 	return refused, err

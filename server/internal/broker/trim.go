@@ -45,15 +45,14 @@ func (c *Caller) Trim(trims ...*Trim) {
 // checkTrim validates a request to delete a partition's oldest records, and stores the partition's number in t. The
 // caller needs the delete permission. While the disks are full, it must also be an administrator.
 func (c *Caller) checkTrim(t *Trim) (err error) {
-	b, p := c.broker, &t.Partition
-	t.number, err = c.ResolveOnLeader(api.PermissionDelete, p)
+	t.number, err = c.ResolveOnLeader(api.PermissionDelete, &t.Partition)
 	if err != nil {
 		return err
 	}
 	if c.Administrator() {
 		return nil
 	}
-	return b.checkFreeSpace()
+	return c.broker.checkFreeSpace()
 }
 
 // commitTrims commits new log start offsets as one log entry, and sets the result of each trim. One invalid trim fails
@@ -70,8 +69,8 @@ func (c *Caller) commitTrims(trims []*Trim) {
 	for i, t := range trims {
 		starts[i] = catalog.Start{Partition: t.number, Offset: t.Before}
 	}
-	// The settings version 0 makes the entry apply even if topic settings change in the meantime.
-	a := core.NewControl(catalog.AdvanceLogStarts(0, starts...))
+	const anySettingsVersion = 0 // the entry applies even if topic settings change in the meantime
+	a := core.NewControl(catalog.AdvanceLogStarts(anySettingsVersion, starts...))
 	err := b.Node.Append(b.Limits.Aborted, a)
 	oneIsInvalid := errors.As(err, new(*storage.OffsetError)) || errors.Is(b.Error(err), errcode.UnknownTopic)
 	if half := len(trims) / 2; oneIsInvalid && half > 0 { // the core has refused all of them

@@ -16,23 +16,23 @@ import (
 
 // OwnAnnouncement returns the addresses and the rack that this node advertises to clients. Address can be empty on a
 // single server.
-func (c *Cluster) OwnAnnouncement() transport.Announcement { return c.announcement(c.o.Self) }
+func (c *Cluster) OwnAnnouncement() transport.Announcement { return c.announcement(c.opts.Self) }
 
 // announcement returns the addresses and the rack that a node advertises to clients.
 func (c *Cluster) announcement(id core.NodeID) transport.Announcement {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	return c.lookup(id)
+	return c.announcementLocked(id)
 }
 
 // address returns the host:port at which clients reach a node, or "" if it is unknown.
 func (c *Cluster) address(id core.NodeID) string { return c.announcement(id).Address }
 
-// lookup returns the addresses and the rack that a node advertises. If it advertises no address, lookup uses the one in
-// the member list. The caller holds c.mu.
-func (c *Cluster) lookup(id core.NodeID) transport.Announcement {
-	a := c.o.Announcement
-	if id != c.o.Self {
+// announcementLocked returns the addresses and the rack that a node advertises. If it advertises no address, the result
+// has the one in the member list. The caller holds c.mu.
+func (c *Cluster) announcementLocked(id core.NodeID) transport.Announcement {
+	a := c.opts.Announcement
+	if id != c.opts.Self {
 		a = c.peers.Announcement(uint16(id))
 		a.Address, a.External = validAddress(a.Address), validAddress(a.External)
 	}
@@ -53,8 +53,9 @@ func validAddress(address string) string {
 // addressWarnings returns a warning for each connected node that advertises the same address as this node, or that has
 // no external listener although this node has one.
 func (c *Cluster) addressWarnings(links map[core.NodeID]peerLink) (w []string) {
-	self, own := c.o.Self, c.OwnAnnouncement()
-	for _, n := range c.list() {
+	self := c.opts.Self
+	own := c.OwnAnnouncement()
+	for _, n := range c.memberList() {
 		a := c.peers.Announcement(uint16(n.ID))
 		switch {
 		case !links[n.ID].up || a.Address == "":
@@ -64,7 +65,8 @@ func (c *Cluster) addressWarnings(links map[core.NodeID]peerLink) (w []string) {
 				min(n.ID, self), max(n.ID, self)))
 		case a.External == "" && own.External != "":
 			w = append(w, fmt.Sprintf(
-				"node %d has no external listener, so external clients cannot reach it: set --external-listen and --external-advertise on all nodes",
+				"node %d has no external listener, so external clients cannot reach it: "+
+					"set --external-listen and --external-advertise on all nodes",
 				n.ID))
 		}
 	}
@@ -83,7 +85,7 @@ func (c *Cluster) Reach(id uint16) string {
 
 // ReadReplica returns the follower from which a consumer in a rack should read (KIP-392), or 0 if it should stay with
 // this node. It does not wait for the Raft node.
-func (c *Cluster) ReadReplica(rack string) core.NodeID { return (*c.racks.Load())[rack] }
+func (c *Cluster) ReadReplica(rack string) core.NodeID { return (*c.followerByRack.Load())[rack] }
 
 // followersByRack picks a connected, in-sync voter in each rack other than this node's, to serve that rack's consumers.
 // It returns nil unless this node is the leader.
@@ -91,15 +93,17 @@ func (c *Cluster) followersByRack(st *core.Status) map[string]core.NodeID {
 	if st.Role != core.RoleLeader {
 		return nil
 	}
-	followers, links := map[string]core.NodeID{}, c.links()
+	followers := map[string]core.NodeID{}
+	links := c.links()
 	for i := range st.Replicas {
-		r, id := &st.Replicas[i], st.Replicas[i].Peer.Node()
+		r := &st.Replicas[i]
+		id := r.Peer.Node()
 		if r.InSync && links[id].up && slices.Contains(st.Voters, r.Peer) {
 			followers[c.announcement(id).Rack] = id
 		}
 	}
 	// Consumers without a rack, or in the leader's rack, stay with the leader.
 	delete(followers, "")
-	delete(followers, c.o.Announcement.Rack)
+	delete(followers, c.opts.Announcement.Rack)
 	return followers
 }

@@ -59,7 +59,7 @@ type Options struct {
 // Cluster connects a node with the others. It implements [replication.Transport]. Its methods may be called
 // concurrently.
 type Cluster struct {
-	o        Options
+	opts     Options
 	peers    *transport.Transport
 	node     *replication.Node
 	started  chan struct{}   // closed when node is set
@@ -73,9 +73,9 @@ type Cluster struct {
 
 	role  atomic.Pointer[core.BasicStatus] // as the node has last reported it; it reports nothing while it is alone
 	alone atomic.Bool                      // this was the only node when the status was last read
-	// racks maps a rack to the follower that its consumers should read from, as of the latest status. It is empty
-	// unless this node leads.
-	racks atomic.Pointer[map[string]core.NodeID]
+	// followerByRack maps a rack to the follower that its consumers should read from, as of the latest status. It is
+	// empty unless this node leads.
+	followerByRack atomic.Pointer[map[string]core.NodeID]
 
 	mu        sync.Mutex
 	id        uint64               // 0: the node is in no cluster yet
@@ -86,18 +86,22 @@ type Cluster struct {
 
 // New returns a cluster that connects to no node until SetNodes is called. The caller must close it.
 func New(o Options) (_ *Cluster, err error) {
-	c := &Cluster{o: o, started: make(chan struct{}), downSince: map[uint16]time.Time{}}
-	c.racks.Store(new(map[string]core.NodeID))
-	// The node is alone if its log says so, or if it is new and about to form a cluster by itself.
-	c.alone.Store(o.Identity.Alone || !o.Identity.Member && !o.Join && len(o.Conf.Nodes) == 1)
+	c := &Cluster{opts: o, started: make(chan struct{}), downSince: map[uint16]time.Time{}}
+	c.followerByRack.Store(new(map[string]core.NodeID))
+	bootstrapsAlone := !o.Identity.Member && !o.Join && len(o.Conf.Nodes) == 1
+	c.alone.Store(o.Identity.Alone || bootstrapsAlone)
 	if o.Identity.Member {
 		c.id = o.Identity.Cluster
 	}
-	// The witness holds the history that nodes compare in handshakes, to detect an emptied or rolled-back disk.
-	c.witness = witness{seen: ReadSeen(o.Dir), listIndex: o.Identity.ListIndex(), superseded: make(chan error, 1)}
+	c.witness = witness{
+		seen:            ReadSeen(o.Dir),
+		memberListIndex: o.Identity.ListIndex(),
+		superseded:      make(chan error, 1),
+	}
 	c.peers, err = transport.New(transport.Options{
 		Self: uint16(o.Self), Logger: o.Logger, Dial: o.Keys.DialNode, Secrets: o.Keys.Secrets,
-		Admit: c.admit, FillHello: c.fillHello, CheckHello: c.checkHello, Receive: c.receive, Unreachable: c.unreachable,
+		Admit: c.admit, FillHello: c.fillHello, CheckHello: c.checkHello,
+		Receive: c.receive, Unreachable: c.unreachable,
 	})
 	if err != nil {
 		return nil, fmt.Errorf("connect to other nodes: %w", err)
@@ -138,7 +142,7 @@ func (c *Cluster) MayBootstrap() bool { return c.bootstrapHold.Load() == nil }
 
 // Tick returns the interval of the node's Raft clock.
 func (c *Cluster) Tick() time.Duration {
-	return max(c.o.Conf.ElectionTimeout/ElectionTicks, time.Millisecond)
+	return max(c.opts.Conf.ElectionTimeout/ElectionTicks, time.Millisecond)
 }
 
 // SetRole caches the node's role and leader. It must be called with each status that the node reports.
@@ -191,7 +195,7 @@ func (c *Cluster) Leader() core.NodeID {
 func (c *Cluster) SetNodes(nodes []core.Node) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	unlisted := func(n core.Node) bool { return n.Address == "" && n.ID != c.o.Self }
+	unlisted := func(n core.Node) bool { return n.Address == "" && n.ID != c.opts.Self }
 	c.nodes = slices.DeleteFunc(slices.Clone(nodes), unlisted)
 	if len(c.nodes) > 1 {
 		c.alone.Store(false)
@@ -203,7 +207,7 @@ func (c *Cluster) SetNodes(nodes []core.Node) {
 // cluster id.
 func (c *Cluster) observe(st *core.Status) {
 	c.alone.Store(st.Alone)
-	c.racks.Store(new(c.followersByRack(st)))
+	c.followerByRack.Store(new(c.followersByRack(st)))
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if st.Role != core.RoleWaiting && st.Cluster != c.id {
@@ -215,19 +219,20 @@ func (c *Cluster) observe(st *core.Status) {
 // connect gives the transport the cluster id and the addresses of the other nodes, so that it connects to them. A
 // node's address in cluster.conf is added if it differs from the one in the member list. The caller holds c.mu.
 func (c *Cluster) connect() {
-	view := transport.Cluster{ID: c.id, Announcement: c.lookup(c.o.Self), Peers: map[uint16][]string{}}
+	view := transport.Cluster{ID: c.id, Announcement: c.announcementLocked(c.opts.Self), Peers: map[uint16][]string{}}
 	for _, n := range c.nodes {
-		if n.ID == c.o.Self {
+		if n.ID == c.opts.Self {
 			continue
 		}
 		addresses := []string{n.Address}
-		if there, ok := c.o.Conf.Node(n.ID); ok && there.Address() != n.Address {
+		if there, ok := c.opts.Conf.Node(n.ID); ok && there.Address() != n.Address {
 			addresses = append(addresses, there.Address())
 		}
 		view.Peers[uint16(n.ID)] = addresses
 	}
 	if err := c.peers.SetCluster(view); err != nil {
-		c.o.Logger.Error("cannot connect to the nodes of the cluster", "err", err) // cannot happen: no address is empty
+		// This cannot happen, because no address is empty.
+		c.opts.Logger.Error("cannot connect to the nodes of the cluster", "err", err)
 	}
 }
 
@@ -245,16 +250,16 @@ func (c *Cluster) CheckMember() error {
 	return nil
 }
 
-// list returns the nodes of the cluster. The caller must not change it.
-func (c *Cluster) list() []core.Node {
+// memberList returns the nodes of the cluster. The caller must not change it.
+func (c *Cluster) memberList() []core.Node {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	return c.nodes
 }
 
-// knows reports whether a node is in the list of the cluster.
-func (c *Cluster) knows(id core.NodeID) bool {
-	return slices.ContainsFunc(c.list(), func(n core.Node) bool { return n.ID == id })
+// isListed reports whether a node is in the list of the cluster.
+func (c *Cluster) isListed(id core.NodeID) bool {
+	return slices.ContainsFunc(c.memberList(), func(n core.Node) bool { return n.ID == id })
 }
 
 // NotLeader returns the error that redirects a client to the leader. leader is 0 if no leader is known.
@@ -263,7 +268,7 @@ func (c *Cluster) NotLeader(leader core.NodeID) *errcode.Error {
 	switch n := c.announcement(leader); {
 	case leader == 0:
 		e.Message = "this node is not the leader, and knows no leader: retry, or try another node"
-	case leader == c.o.Self:
+	case leader == c.opts.Self:
 		e.Message = "this node is transferring leadership: retry"
 	case n.Address == "":
 		e.Message = fmt.Sprintf(
@@ -275,8 +280,8 @@ func (c *Cluster) NotLeader(leader core.NodeID) *errcode.Error {
 	return e
 }
 
-// nodeList returns the numbers and addresses of nodes, for messages.
-func (c *Cluster) nodeList(ids []core.NodeID) string {
+// formatNodes returns the numbers and addresses of nodes, for messages.
+func (c *Cluster) formatNodes(ids []core.NodeID) string {
 	names := make([]string, len(ids))
 	for i, id := range ids {
 		names[i] = fmt.Sprintf("node %d", id)

@@ -41,8 +41,8 @@ type forwards struct {
 
 // forwardID matches a forwarded request with its response.
 type forwardID struct {
-	node   uint16 // the other one
-	number uint64 // random, so that it differs from those before a restart
+	node          uint16 // the other one
+	correlationID uint64 // random, so that it differs from those before a restart
 }
 
 // Forward sends a request to the leader, and returns the response from its [Options.ServeForwarded]. The error is an
@@ -72,7 +72,7 @@ func (c *Cluster) Forward(ctx context.Context, leader core.NodeID, request []byt
 // sendForward sends a forwarded client request, or the response to one, to the node id.node.
 func (c *Cluster) sendForward(t wire.Type, id forwardID, payload []byte) error {
 	// The frame consists of a header that SealPeerFrame fills in, the correlation id, and the payload.
-	frame := [][]byte{binary.LittleEndian.AppendUint64(make([]byte, wire.PeerHeaderSize), id.number), payload}
+	frame := [][]byte{binary.LittleEndian.AppendUint64(make([]byte, wire.PeerHeaderSize), id.correlationID), payload}
 	if err := wire.SealPeerFrame(t, frame); err != nil {
 		return errcode.New(errcode.TooLarge, "pass the request to the leader: %w", err)
 	}
@@ -88,10 +88,11 @@ func (c *Cluster) receiveForward(from uint16, f wire.Frame) error {
 	if len(f.Payload) <= idSize {
 		return fmt.Errorf("%s of %d bytes: %w", f.Type, len(f.Payload), core.ErrMessage)
 	}
-	if !c.knows(core.NodeID(from)) { // without a secret, any host passes the handshake
+	if !c.isListed(core.NodeID(from)) { // without a secret, any host passes the handshake
 		return fmt.Errorf("%s from node %d, which is not in the cluster: %w", f.Type, from, core.ErrMessage)
 	}
-	id, payload := forwardID{from, binary.LittleEndian.Uint64(f.Payload)}, bytes.Clone(f.Payload[idSize:])
+	id := forwardID{node: from, correlationID: binary.LittleEndian.Uint64(f.Payload)}
+	payload := bytes.Clone(f.Payload[idSize:])
 	if f.Type == wire.TypeForwardResponse {
 		c.forwards.finish(id, payload)
 		return nil
@@ -104,7 +105,7 @@ func (c *Cluster) receiveForward(from uint16, f wire.Frame) error {
 	c.tasks.Go(func() {
 		defer c.forwards.serving.Add(-1)
 		// Without a response, the request times out.
-		_ = c.sendForward(wire.TypeForwardResponse, id, c.o.ServeForwarded(payload))
+		_ = c.sendForward(wire.TypeForwardResponse, id, c.opts.ServeForwarded(payload))
 	})
 	return nil
 }

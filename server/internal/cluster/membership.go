@@ -31,9 +31,9 @@ func (c *Cluster) Change(ctx context.Context, do func(context.Context) error) er
 		return nil
 	case errors.Is(err, core.ErrNotLeader):
 		// Redirect to the new leader. If this node still leads, the error says that it is transferring the leadership.
-		return cmp.Or(c.CheckLeader(), error(c.NotLeader(c.o.Self)))
-		// Report the reason for these refusals even if the timeout has passed in the meantime.
+		return cmp.Or(c.CheckLeader(), error(c.NotLeader(c.opts.Self)))
 	case errors.Is(err, core.ErrChanging), errors.Is(err, replication.ErrClaimRefused):
+		// Report the reason for these refusals even if the timeout has passed in the meantime.
 		return errcode.New(errcode.ChangeRefused, "%v", err)
 	case errors.Is(err, replication.ErrStopped), ctx.Err() != nil:
 		return errcode.New(errcode.QuorumFailed,
@@ -45,7 +45,7 @@ func (c *Cluster) Change(ctx context.Context, do func(context.Context) error) er
 
 // Transfer makes the node target the leader, or any suitable node if target is 0. It returns the id of that node.
 func (c *Cluster) Transfer(ctx context.Context, target core.NodeID) (core.NodeID, error) {
-	if target != 0 && target != c.o.Self && !c.knows(target) {
+	if target != 0 && target != c.opts.Self && !c.isListed(target) {
 		return 0, fmt.Errorf("node %d is not in the cluster", target)
 	}
 	if l := c.links()[target]; l.lastError != "" {
@@ -62,8 +62,8 @@ func (c *Cluster) Remove(ctx context.Context, ids []core.NodeID) error {
 // Add lets a new node join, or changes the address of a node. dialedAddress is the address at which the client has
 // reached this server. Add fails if the cluster has users, but no strong secret with which to authenticate nodes.
 func (c *Cluster) Add(ctx context.Context, n core.Node, dialedAddress string) error {
-	ownAddress, err := c.checkNew(n, dialedAddress)
-	if err = cmp.Or(err, c.o.Trust()); err != nil {
+	ownAddress, err := c.checkNewNode(n, dialedAddress)
+	if err = cmp.Or(err, c.opts.Trust()); err != nil {
 		return err
 	}
 	return whenStable(ctx, func() error { return c.node.AddNode(ctx, n, ownAddress) })
@@ -87,21 +87,22 @@ func whenStable(ctx context.Context, change func() error) error {
 	}
 }
 
-// checkNew validates the address of a node that is being added, and checks that it and this server do not mix loopback
-// and other addresses. dialedAddress is the address at which the client has reached this server.
+// checkNewNode checks that a node that is being added and this server can reach each other: either both have loopback
+// addresses, or neither has. dialedAddress is the address at which the client has reached this server.
 //
-// It returns the address at which the new node should reach this server. The result "" tells the replication layer to
-// use the address in the member list, because only that layer knows whether the address is being changed.
-func (c *Cluster) checkNew(n core.Node, dialedAddress string) (ownAddress string, err error) {
+// It returns the address at which the new node should reach this server, or "" for the one in the member list. Only the
+// replication layer can look that up, because it may be in the middle of changing it.
+func (c *Cluster) checkNewNode(n core.Node, dialedAddress string) (ownAddress string, err error) {
 	loopback, err := CheckAddress(n.Address)
 	if err != nil {
 		return "", fmt.Errorf("address %q of node %d: %w", n.Address, n.ID, err)
 	}
-	if n.ID == c.o.Self {
+	if n.ID == c.opts.Self {
 		// The request changes this server's own address.
 		return n.Address, nil
 	}
-	ownAddress, address := c.o.Announcement.Address, c.address(c.o.Self)
+	ownAddress = c.opts.Announcement.Address // from --advertise
+	address := c.address(c.opts.Self)        // the same, or else the one in the member list
 	if ownAddress == "" && (address == "" || c.Alone()) {
 		// This server advertises no address, so use the one that has worked for the client.
 		ownAddress, address = dialedAddress, dialedAddress
@@ -114,11 +115,14 @@ func (c *Cluster) checkNew(n core.Node, dialedAddress string) (ownAddress string
 			address, err)
 	case ownAddress == n.Address:
 		return "", fmt.Errorf(
-			"%s is the address of node %d, which is this server: each node needs a different address and a different number",
-			ownAddress, c.o.Self)
+			"%s is the address of node %d, which is this server: "+
+				"each node needs a different address and a different number",
+			ownAddress, c.opts.Self)
 	case ownLoopback && !loopback:
-		return "", fmt.Errorf("node %d at %s cannot reach this server at %s: name this server by an address that other machines can reach. "+
-			"If it accepts only local connections, restart it with --listen 0.0.0.0. If its address is another one for other machines, set --advertise",
+		return "", fmt.Errorf("node %d at %s cannot reach this server at %s: "+
+			"name this server by an address that other machines can reach. "+
+			"If it accepts only local connections, restart it with --listen 0.0.0.0. "+
+			"If its address is another one for other machines, set --advertise",
 			n.ID, n.Address, address)
 	case !ownLoopback && loopback:
 		return "", fmt.Errorf(
@@ -148,7 +152,7 @@ func CheckAddress(s string) (loopback bool, err error) {
 // Resign hands the leadership to another node before a shutdown, and waits a few election timeouts for the new leader.
 // It does nothing on a follower, on the only voter, or if cluster.conf fixes the leader. Failures are only logged.
 func (c *Cluster) Resign(ctx context.Context) {
-	conf := c.o.Conf
+	conf := c.opts.Conf
 	ctx, cancel := context.WithTimeout(ctx, core.SlowStepTimeouts*conf.ElectionTimeout)
 	defer cancel()
 	st, err := c.node.Status(ctx)
@@ -157,11 +161,11 @@ func (c *Cluster) Resign(ctx context.Context) {
 	}
 	to := c.successor(&st)
 	if to == 0 {
-		c.o.Logger.Warn("leadership not transferred: no other node is in sync and connected", "node", c.o.Self)
+		c.opts.Logger.Warn("leadership not transferred: no other node is in sync and connected", "node", c.opts.Self)
 		return
 	}
 	if _, err := c.node.Transfer(ctx, to); err != nil {
-		c.o.Logger.Warn("leadership not transferred", "node", c.o.Self, "to", to, "err", err)
+		c.opts.Logger.Warn("leadership not transferred", "node", c.opts.Self, "to", to, "err", err)
 		return
 	}
 	poll := max(conf.ElectionTimeout/(5*ElectionTicks), time.Millisecond)
@@ -169,10 +173,10 @@ func (c *Cluster) Resign(ctx context.Context) {
 		st, err := c.node.Status(ctx)
 		switch {
 		case err != nil:
-			c.o.Logger.Warn("leadership not transferred in time", "node", c.o.Self, "to", to)
+			c.opts.Logger.Warn("leadership not transferred in time", "node", c.opts.Self, "to", to)
 			return
 		case st.Leader != 0 && st.Leader != st.Self:
-			c.o.Logger.Info("leadership transferred", "node", c.o.Self, "to", st.Leader.Node())
+			c.opts.Logger.Info("leadership transferred", "node", c.opts.Self, "to", st.Leader.Node())
 			return
 		}
 		select {
@@ -186,11 +190,12 @@ func (c *Cluster) Resign(ctx context.Context) {
 // none. The node could choose one itself, but it does not know which nodes are connected.
 func (c *Cluster) successor(st *core.Status) (best core.NodeID) {
 	links := c.links()
-	var least uint64
+	var bestLag uint64
 	for i := range st.Replicas {
 		r := &st.Replicas[i]
-		if links[r.Peer.Node()].up && r.InSync && slices.Contains(st.Voters, r.Peer) && (best == 0 || r.Lag < least) {
-			best, least = r.Peer.Node(), r.Lag
+		eligible := links[r.Peer.Node()].up && r.InSync && slices.Contains(st.Voters, r.Peer)
+		if eligible && (best == 0 || r.Lag < bestLag) {
+			best, bestLag = r.Peer.Node(), r.Lag
 		}
 	}
 	return best

@@ -28,18 +28,19 @@ func (c *Cluster) Observation() Observation {
 	return c.last
 }
 
-// setObservation caches the node's latest Raft status. If the node has a working leader, or needs none, it also
-// advances c.last.Led, from which the server measures how long it has been without a leader.
+// setObservation caches the node's latest Raft status. It also notes when the node last had a working leader, or needed
+// none, so that the server can report how long it has been without one.
 func (c *Cluster) setObservation(st *core.Status, links map[core.NodeID]peerLink) {
 	// Check the connection, because followers keep naming a leader that is down if cluster.conf fixes the leader.
-	follows := links[st.Leader.Node()].up
-	leads := st.Role == core.RoleLeader && !errors.Is(st.Refusal, core.ErrNotLeader)
-	// A node needs no leader if it was removed, or is waiting to be added to a cluster.
-	outside := st.Role == core.RoleRemoved || st.Role == core.RoleWaiting && len(st.Missing) == 0 && c.MayBootstrap()
+	connectedToLeader := links[st.Leader.Node()].up
+	isActiveLeader := st.Role == core.RoleLeader && !errors.Is(st.Refusal, core.ErrNotLeader)
+	waitsToBeAdded := st.Role == core.RoleWaiting && len(st.Missing) == 0 && c.MayBootstrap()
+	needsNoLeader := st.Role == core.RoleRemoved || waitsToBeAdded
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	c.last.Status, c.last.At = *st, time.Now()
-	if follows || leads || outside {
+	c.last.Status = *st
+	c.last.At = time.Now()
+	if connectedToLeader || isActiveLeader || needsNoLeader {
 		c.last.Led = c.last.At
 	}
 }
@@ -51,7 +52,7 @@ func (c *Cluster) monitor() {
 	var missing []core.NodeID
 	for {
 		select {
-		case <-time.After(min(max(c.o.Conf.ElectionTimeout/4, 10*time.Millisecond), maxMonitorInterval)):
+		case <-time.After(min(max(c.opts.Conf.ElectionTimeout/4, 10*time.Millisecond), maxMonitorInterval)):
 		case <-c.ctx.Done():
 			return
 		}
@@ -64,8 +65,8 @@ func (c *Cluster) monitor() {
 		c.rememberPeers(&st)
 		inSync = c.logInSync(&st, inSync)
 		if len(st.Missing) > 0 && !slices.Equal(st.Missing, missing) {
-			c.o.Logger.Info("the first start of the cluster is waiting for other nodes",
-				"node", c.o.Self, "missing", c.nodeList(st.Missing))
+			c.opts.Logger.Info("the first start of the cluster is waiting for other nodes",
+				"node", c.opts.Self, "missing", c.formatNodes(st.Missing))
 		}
 		missing = st.Missing
 	}
@@ -93,15 +94,15 @@ func (c *Cluster) logInSync(st *core.Status, wasInSync map[core.PeerID]bool) map
 			inSync[r.Peer] = true
 		}
 		if r.InSync && !wasInSync[r.Peer] {
-			c.o.Logger.Info("replica is in sync", "node", c.o.Self, "replica", r.Peer.String(), "lag", r.Lag)
-			c.o.InSyncChanges.Add(1)
+			c.opts.Logger.Info("replica is in sync", "node", c.opts.Self, "replica", r.Peer.String(), "lag", r.Lag)
+			c.opts.InSyncChanges.Add(1)
 		}
 	}
 	for peer := range wasInSync {
 		if !inSync[peer] {
-			c.o.Logger.Warn("replica is no longer in sync",
-				"node", c.o.Self, "replica", peer.String(), "reason", c.outOfSyncReason(st, peer))
-			c.o.InSyncChanges.Add(1)
+			c.opts.Logger.Warn("replica is no longer in sync",
+				"node", c.opts.Self, "replica", peer.String(), "reason", c.outOfSyncReason(st, peer))
+			c.opts.InSyncChanges.Add(1)
 		}
 	}
 	return inSync
@@ -113,7 +114,7 @@ func (c *Cluster) outOfSyncReason(st *core.Status, peer core.PeerID) string {
 		r := &st.Replicas[i]
 		switch {
 		case r.Peer != peer:
-		case r.LagKnown && r.Lag > c.o.Conf.MaxLag:
+		case r.LagKnown && r.Lag > c.opts.Conf.MaxLag:
 			return "its lag is greater than max_lag"
 		default:
 			return "last contact was " + (time.Duration(r.SilentTicks) * c.Tick()).String() + " ago"

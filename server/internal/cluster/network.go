@@ -13,8 +13,8 @@ import (
 // peerLink is the state of the link to another node.
 type peerLink struct {
 	up bool // both the urgent and the bulk connection are established
-	// since is when the link was first found down, and lastError the last error of its connections, if any.
-	since     time.Time
+	// downSince is when the link was first found down, and lastError the last error of its connections, if any.
+	downSince time.Time
 	lastError string
 }
 
@@ -29,10 +29,10 @@ func (c *Cluster) Disconnect() { c.peers.Disconnect() }
 // admit accepts the connection of a node that has completed the handshake, unless other nodes cannot be trusted. It
 // implements transport.Options.Admit.
 func (c *Cluster) admit(conn net.Conn) error {
-	if err := c.o.Trust(); err != nil {
+	if err := c.opts.Trust(); err != nil {
 		return err
 	}
-	c.o.Admitted(conn)
+	c.opts.Admitted(conn)
 	return nil
 }
 
@@ -41,7 +41,7 @@ func (c *Cluster) admit(conn net.Conn) error {
 func (c *Cluster) receive(from uint16, f wire.Frame) error {
 	// Once a cluster has users, nodes trust each other only with a strong cluster secret. Check that for each frame,
 	// because the first user may have been added after this connection was accepted.
-	if err := c.o.Trust(); err != nil {
+	if err := c.opts.Trust(); err != nil {
 		return err
 	}
 	if f.Type == wire.TypeForward || f.Type == wire.TypeForwardResponse {
@@ -93,7 +93,7 @@ func (c *Cluster) send(m *core.Message, done func()) bool {
 	frame := m.Encode(wire.PeerHeaderSize)
 	if err := wire.SealPeerFrame(frameTypes[m.Class()], frame); err != nil {
 		// This cannot happen: no entry exceeds storage.MaxEntryBytes.
-		c.o.Logger.Error("message to another node dropped: it is too long", "node", m.To, "err", err)
+		c.opts.Logger.Error("message to another node dropped: it is too long", "node", m.To, "err", err)
 		return false
 	}
 	priority := transport.Bulk
@@ -117,7 +117,7 @@ func (c *Cluster) links() map[core.NodeID]peerLink {
 			if c.downSince[l.Node].IsZero() {
 				c.downSince[l.Node] = time.Now()
 			}
-			to.since = c.downSince[l.Node]
+			to.downSince = c.downSince[l.Node]
 			for _, conn := range [2]transport.ConnStatus{l.Urgent, l.Bulk} {
 				if !conn.Connected && conn.LastError != "" {
 					to.lastError = conn.LastError

@@ -75,26 +75,33 @@ func saveJSON(dir, name string, value any) error {
 	return vfs.OS{}.SyncDir(dir)
 }
 
-// witness holds the history that nodes compare in their handshakes, to detect a node whose data directory was emptied
-// or rolled back to an old copy.
+// witness holds what nodes compare in their handshakes to detect a node whose data directory was emptied or rolled
+// back to an old copy.
 type witness struct {
 	saving  sync.Mutex // orders the changes of seen. Unlike mu, it is held while the disk works
 	unsaved bool       // the last attempt to save seen has failed; guarded by saving
 
-	mu        sync.Mutex
-	seen      Seen   // since when the node has known its cluster and each peer; its map is never changed in place
-	listIndex uint64 // the Raft log index of the newest membership list that the node knows
+	mu              sync.Mutex
+	seen            Seen   // since when the node has known its cluster and each peer; its map is never changed in place
+	memberListIndex uint64 // the Raft log index of the newest membership list that the node knows
 
 	// If the node's log conflicts with its cluster's history, the error is sent to superseded, and the node stops.
 	refuseOnce sync.Once
 	superseded chan error // buffered; receives at most one error
 }
 
-// load returns the node's record of its cluster and peers, and the log index of its member list.
-func (w *witness) load() (Seen, uint64) {
+// setListIndex notes the Raft log index of the newest member list that the node knows. It is kept only in memory.
+func (w *witness) setListIndex(index uint64) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	return w.seen, w.listIndex
+	w.memberListIndex = index
+}
+
+// load returns the node's record of its cluster and peers, and the log index of its member list.
+func (w *witness) load() (seen Seen, memberListIndex uint64) {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	return w.seen, w.memberListIndex
 }
 
 // changeSeen updates the node's record of its cluster and peers. It writes the result to PeersFile if change returns
@@ -110,9 +117,9 @@ func (c *Cluster) changeSeen(change func(*Seen) bool) {
 	w.mu.Lock()
 	w.seen = seen
 	w.mu.Unlock()
-	err := seen.Save(c.o.Dir)
+	err := seen.Save(c.opts.Dir)
 	if err != nil && !w.unsaved {
-		c.o.Logger.Warn("cannot save which nodes this node has seen; it keeps trying", "err", err)
+		c.opts.Logger.Warn("cannot save which nodes this node has seen; it keeps trying", "err", err)
 	}
 	w.unsaved = err != nil
 }
@@ -123,10 +130,7 @@ func (c *Cluster) rememberPeers(st *core.Status) {
 	if st.Role == core.RoleWaiting || st.Cluster == 0 {
 		return
 	}
-	// Handshakes also compare the log index of the member list, which is kept only in memory.
-	c.witness.mu.Lock()
-	c.witness.listIndex = st.ListIndex
-	c.witness.mu.Unlock()
+	c.witness.setListIndex(st.ListIndex)
 	now := uint64(time.Now().UnixMilli())
 	c.changeSeen(func(seen *Seen) bool {
 		before := *seen
@@ -139,9 +143,10 @@ func (c *Cluster) rememberPeers(st *core.Status) {
 			if link.Urgent.Connected && peer.Address != link.Address {
 				peer = SeenPeer{Address: link.Address, Since: now}
 			}
-			// Keep only current members to which this node has ever been connected. A removed node keeps none, because
-			// its member list no longer changes, so the addresses may belong to other servers by now.
-			if peer.Since != 0 && st.Role != core.RoleRemoved && c.knows(core.NodeID(link.Node)) {
+			everConnected := peer.Since != 0
+			// A removed node forgets all peers. Its member list no longer changes, so the addresses may belong to other
+			// servers by now.
+			if everConnected && st.Role != core.RoleRemoved && c.isListed(core.NodeID(link.Node)) {
 				peers[link.Node] = peer
 			}
 		}

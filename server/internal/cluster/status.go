@@ -18,25 +18,28 @@ const statusTimeout = 2 * time.Second
 
 // Describe adds the state of the cluster to a status.
 func (c *Cluster) Describe(st *api.Status, sync storage.SyncPolicy) {
-	out := &api.ClusterStatus{Node: uint16(c.o.Self), Address: c.address(c.o.Self), Voters: []uint16{}}
-	st.Cluster, out.InSyncChanges = out, c.o.InSyncChanges.Load()
-	st.Role, st.SyncMeaning = api.RoleAlone, describeDurability(sync)
+	out := &api.ClusterStatus{Node: uint16(c.opts.Self), Address: c.address(c.opts.Self), Voters: []uint16{}}
+	out.InSyncChanges = c.opts.InSyncChanges.Load()
+	st.Cluster = out
+	st.Role = api.RoleAlone
+	st.SyncMeaning = describeDurability(sync)
 	ctx, cancel := context.WithTimeout(context.Background(), statusTimeout)
 	defer cancel()
-	s, err := c.node.Status(ctx)
+	raft, err := c.node.Status(ctx)
 	links := c.links()
 	switch {
 	case err == nil:
-		c.setObservation(&s, links)
-		st.EndOffset = s.EndOffset
+		c.setObservation(&raft, links)
+		st.EndOffset = raft.EndOffset
 	case c.Alone():
 		// A single server's Raft node is stuck or has failed, so use its last cached status.
 		if ctx.Err() != nil { // any other reason is in st.Failed
 			st.Warnings = append(st.Warnings, fmt.Sprintf("the server has been stuck for %v or longer: check its disk",
 				statusTimeout))
 		}
-		s = c.Observation().Status // it still serves reads, for which Kafka's clients need a leader
-		s.Alone, s.OldestWriteTicks = true, 0
+		raft = c.Observation().Status // it still serves reads, for which Kafka's clients need a leader
+		raft.Alone = true
+		raft.OldestWriteTicks = 0
 	default:
 		st.Role, st.SyncMeaning = "stopped", c.describeDurability(sync)
 		if ctx.Err() != nil {
@@ -46,43 +49,50 @@ func (c *Cluster) Describe(st *api.Status, sync storage.SyncPolicy) {
 		}
 		return
 	}
-	if s.Cluster != 0 {
-		out.ID, out.Incarnation = fmt.Sprintf("%016x", s.Cluster), incarnation(s.Self)
-	}
-	out.Quorum = s.Quorum
-	out.Term, out.Leader, out.LeaderAddress = s.Term, uint16(s.Leader.Node()), c.address(s.Leader.Node())
-	out.Voters, out.Learners = numbers(s.Voters), numbers(s.Learners)
-	out.Changing, out.Damaged, out.Repaired, out.FailedRepairs = s.MembershipChanging, s.Damage, s.Repaired, s.FailedRepairs
-	for _, n := range s.Missing {
-		out.Missing = append(out.Missing, uint16(n))
-	}
-	c.fillReplicas(out, &s)
-	for _, n := range c.list() {
-		l, a := links[n.ID], c.announcement(n.ID)
+	copyRaftStatus(out, &raft)
+	out.LeaderAddress = c.address(raft.Leader.Node())
+	c.fillReplicas(out, &raft)
+	for _, n := range c.memberList() {
+		announced := c.announcement(n.ID)
 		out.Nodes = append(out.Nodes, api.NodeStatus{
 			Node:      uint16(n.ID),
-			Address:   a.Address,
+			Address:   announced.Address,
 			Listed:    n.Address,
-			External:  a.External,
-			Rack:      a.Rack,
-			Connected: l.up || n.ID == c.o.Self,
-			LastError: l.lastError,
+			External:  announced.External,
+			Rack:      announced.Rack,
+			Connected: links[n.ID].up || n.ID == c.opts.Self,
+			LastError: links[n.ID].lastError,
 		})
 	}
-	// Writing is the age of the oldest unfinished disk write, in Raft ticks.
-	if waited := time.Duration(s.OldestWriteTicks) * c.Tick(); waited > statusTimeout {
+	if waited := time.Duration(raft.OldestWriteTicks) * c.Tick(); waited > statusTimeout {
 		st.Warnings = append(st.Warnings, fmt.Sprintf("the server has waited %v for a write: check its disk",
 			waited.Round(time.Second)))
 	}
-	if s.Alone {
+	if raft.Alone {
 		return
 	}
-	st.Role, st.SyncMeaning = string(s.Role), c.describeDurability(sync)
-	st.Warnings = append(st.Warnings, c.warnings(&s, links, sync)...)
+	st.Role, st.SyncMeaning = string(raft.Role), c.describeDurability(sync)
+	st.Warnings = append(st.Warnings, c.warnings(&raft, links, sync)...)
 }
 
-// numbers returns the node numbers of peers in ascending order, without duplicates.
-func numbers(peers []core.PeerID) []uint16 {
+// copyRaftStatus copies the Raft node's identity, leader, membership and repair counts to the status for clients.
+func copyRaftStatus(out *api.ClusterStatus, s *core.Status) {
+	if s.Cluster != 0 {
+		out.ID = fmt.Sprintf("%016x", s.Cluster)
+		out.Incarnation = incarnation(s.Self)
+	}
+	out.Quorum = s.Quorum
+	out.Term, out.Leader = s.Term, uint16(s.Leader.Node())
+	out.Voters, out.Learners = nodeNumbers(s.Voters), nodeNumbers(s.Learners)
+	out.Changing = s.MembershipChanging
+	out.Damaged, out.Repaired, out.FailedRepairs = s.Damage, s.Repaired, s.FailedRepairs
+	for _, n := range s.Missing {
+		out.Missing = append(out.Missing, uint16(n))
+	}
+}
+
+// nodeNumbers returns the node numbers of peers in ascending order, without duplicates.
+func nodeNumbers(peers []core.PeerID) []uint16 {
 	n := make([]uint16, 0, len(peers))
 	for _, p := range peers {
 		n = append(n, uint16(p.Node()))
@@ -139,31 +149,34 @@ func (c *Cluster) warnings(s *core.Status, links map[core.NodeID]peerLink, sync 
 	}
 	warn(s.Role == core.RoleWaiting && len(s.Missing) > 0,
 		"the cluster has not started yet: its first start needs all nodes of cluster.conf; start %s",
-		c.nodeList(s.Missing))
+		c.formatNodes(s.Missing))
 	warn(s.Role == core.RoleWaiting && len(s.Missing) == 0 && c.MayBootstrap(),
-		"this node waits until it is added to a cluster: zue-client cluster add %d <address of this node> --nodes <address of a member>",
-		c.o.Self)
+		"this node waits until it is added to a cluster: "+
+			"zue-client cluster add %d <address of this node> --nodes <address of a member>",
+		c.opts.Self)
 	warn(s.Role == core.RoleJoining && !slices.Contains(s.Learners, s.Self),
-		"this node is joining, and has not heard from a leader that accepts it: if this lasts, add it again (zue-client cluster add). "+
-			"If a majority of the nodes has started with empty directories, mount their volumes, or run \"zue-server recover\" on a node that has the log")
+		"this node is joining, and has not heard from a leader that accepts it: if this lasts, "+
+			"add it again (zue-client cluster add). "+
+			"If a majority of the nodes has started with empty directories, mount their volumes, "+
+			"or run \"zue-server recover\" on a node that has the log")
 	warn(s.Role == core.RoleJoining,
 		"this node does not vote yet, and does not count for the quorum: it becomes a voter when it has caught up, "+
 			"and together with another new node if the number of voters would be even")
 	warn(s.Role == core.RoleRemoved, "this node was removed from the cluster and gets no new records: stop it")
-	members := append(numbers(s.Voters), numbers(s.Learners)...)
-	for _, n := range c.list() {
+	members := append(nodeNumbers(s.Voters), nodeNumbers(s.Learners)...)
+	for _, n := range c.memberList() {
 		warn(s.Role == core.RoleLeader && !slices.Contains(members, uint16(n.ID)),
 			"%s was added, but has not joined: start it there with zue-server --join %d <port> <data_dir>",
-			c.nodeList([]core.NodeID{n.ID}), n.ID)
+			c.formatNodes([]core.NodeID{n.ID}), n.ID)
 	}
-	for _, n := range c.list() {
+	for _, n := range c.memberList() {
 		l, linked := links[n.ID]
 		trouble := ""
 		if l.lastError != "" {
 			trouble = ": " + l.lastError
 		}
 		warn(linked && !l.up, "no connection to %s since %s%s",
-			c.nodeList([]core.NodeID{n.ID}), l.since.UTC().Format(time.RFC3339), trouble)
+			c.formatNodes([]core.NodeID{n.ID}), l.downSince.UTC().Format(time.RFC3339), trouble)
 	}
 	w = append(w, c.addressWarnings(links)...)
 	warn(s.Damage > 0, "the log is damaged in %s: the node is repairing it with copies from other nodes",
@@ -172,7 +185,8 @@ func (c *Cluster) warnings(s *core.Status, links map[core.NodeID]peerLink, sync 
 		"this node could not repair damage in its log (failed attempts since its start: %d): start all nodes, "+
 			"and check the disks. The next read or scrub tries again", s.FailedRepairs)
 	warn(sync != storage.SyncAlways(),
-		"--sync is %s: acknowledged records can be lost if several machines lose power at once; --sync always prevents this",
+		"--sync is %s: acknowledged records can be lost if several machines lose power at once; "+
+			"--sync always prevents this",
 		sync)
 	return w
 }
@@ -180,14 +194,15 @@ func (c *Cluster) warnings(s *core.Status, links map[core.NodeID]peerLink, sync 
 // describeDurability explains what an acknowledgement guarantees in the cluster with a sync policy.
 func (c *Cluster) describeDurability(p storage.SyncPolicy) string {
 	copies := "a majority of the nodes"
-	if c.o.Conf.Quorum != 0 {
-		copies = units.Count(c.o.Conf.Quorum, "node")
+	if c.opts.Conf.Quorum != 0 {
+		copies = units.Count(c.opts.Conf.Quorum, "node")
 	}
 	if p == storage.SyncAlways() {
 		return "an acknowledged record is on the disks of " + copies
 	}
 	return fmt.Sprintf(
-		"an acknowledged record is in the memory of %s, and reaches their disks later: it is lost if all these machines lose power at once",
+		"an acknowledged record is in the memory of %s, and reaches their disks later: "+
+			"it is lost if all these machines lose power at once",
 		copies)
 }
 

@@ -35,10 +35,12 @@ type Refusal struct {
 // explain returns an error that tells the operator why the node has stopped, and how to recover the data directory dir.
 func (r *Refusal) explain(dir string) error {
 	if r.DivergedAt != nil {
-		return fmt.Errorf("%w: the log may have the only copy of acknowledged records, from global offset %d or earlier, so do not delete it. "+
+		return fmt.Errorf("%w: the log may have the only copy of acknowledged records, "+
+			"from global offset %d or earlier, so do not delete it. "+
 			"Node %d leads the cluster without them, probably because a node's disk was rolled back. "+
 			"To read the records, run \"zue-server restore %s <new_data_dir>\", and start a separate server there. "+
-			"To return this node to the cluster, run \"zue-server rejoin %s\", which keeps the present log in a subdirectory, and start the server again",
+			"To return this node to the cluster, run \"zue-server rejoin %s\", "+
+			"which keeps the present log in a subdirectory, and start the server again",
 			ErrSuperseded, *r.DivergedAt, r.Witness, dir, dir)
 	}
 	cause := "this server has started a new cluster in an empty directory"
@@ -48,8 +50,10 @@ func (r *Refusal) explain(dir string) error {
 		alternative = fmt.Sprintf(
 			"To make a separate cluster from the copy, run \"zue-server restore %s <new_data_dir>\"", dir)
 	}
-	return fmt.Errorf("%w: node %d at %q knows this address as node %d of cluster %016x, but %s. If the right volume is not mounted, mount it. "+
-		"Otherwise run \"zue-server rejoin %s\", which keeps the present log in a subdirectory, and start the server again. %s",
+	return fmt.Errorf("%w: node %d at %q knows this address as node %d of cluster %016x, but %s. "+
+		"If the right volume is not mounted, mount it. "+
+		"Otherwise run \"zue-server rejoin %s\", which keeps the present log in a subdirectory, "+
+		"and start the server again. %s",
 		ErrSuperseded, r.Witness, r.WitnessAddress, r.Node, r.Cluster, cause, dir, alternative)
 }
 
@@ -92,7 +96,7 @@ func (c *Cluster) Superseded() <-chan error { return c.witness.superseded }
 func (c *Cluster) fillHello(hello *wire.PeerHello, address string) {
 	seen, listIndex := c.witness.load()
 	hello.ListIndex = listIndex
-	// seen is this node's saved history of its peers. It applies only to the same cluster and the same address.
+	// The saved time of the first connection applies only to the same cluster and the same address.
 	if peer := seen.Peers[hello.To]; seen.Cluster == hello.Cluster && peer.Address == address {
 		hello.KnownSince = peer.Since
 	}
@@ -102,38 +106,36 @@ func (c *Cluster) fillHello(hello *wire.PeerHello, address string) {
 // If so, it rejects the connection, and stops this server if the other node has known it as a member. It implements
 // transport.Options.CheckHello.
 func (c *Cluster) checkHello(hello wire.PeerHello) error {
-	// seen is what this node remembers about its cluster. listIndex is the log index of its member list.
-	seen, listIndex := c.witness.load()
-	// Usually the other node is in no cluster yet, or is in this one and has no newer member list. Accept such a
-	// handshake without asking the Raft node, which may be busy.
-	usual := hello.Cluster == 0 || hello.Cluster == seen.Cluster && hello.ListIndex <= listIndex
-	if usual || c.o.Trust() != nil { // if other nodes cannot be trusted, admit refuses the connection later
+	seen, memberListIndex := c.witness.load()
+	// Accept the usual handshakes without asking the Raft node, which may be busy.
+	peerHasNoCluster := hello.Cluster == 0
+	peerHasNoNews := hello.Cluster == seen.Cluster && hello.ListIndex <= memberListIndex
+	if peerHasNoCluster || peerHasNoNews || c.opts.Trust() != nil { // admit refuses an untrusted peer later
 		return nil
 	}
 	ctx, cancel := context.WithTimeout(c.ctx, nodeTimeout)
 	defer cancel()
-	// VerdictRolledBack: this node runs alone on a copy of the log from before the cluster grew.
-	// VerdictBootstrapped: this node has formed its own cluster only because its directory was empty.
 	verdict, ownCluster, err := c.node.Judge(ctx, core.Testimony{Cluster: hello.Cluster, ListIndex: hello.ListIndex})
 	if err != nil || verdict == core.VerdictUndecided {
-		return fmt.Errorf("node %d is starting, stopping or busy", c.o.Self)
+		return fmt.Errorf("node %d is starting, stopping or busy", c.opts.Self)
 	}
 	// The other node has known a member of its cluster at this server's address.
 	wasMember := hello.KnownSince != 0 && hello.To != 0 && hello.To <= core.MaxNodeID
-	// Two clusters then claim this address. This node's cluster keeps it if an operator has said so (Separate), or if
-	// it had the address first. Neither applies to a cluster so new that seen does not name it yet.
-	keepsAddress := seen.Cluster == ownCluster && (seen.Separate || seen.Since < hello.KnownSince)
+	// This node runs alone on a copy of the log from before the cluster grew.
+	rolledBack := verdict == core.VerdictRolledBack
+	// This node has formed a second cluster, only because its directory was empty.
+	emptied := verdict == core.VerdictBootstrapped && !seen.keepsAddress(ownCluster, hello.KnownSince)
 	switch {
-	case verdict == core.VerdictRolledBack && !wasMember:
+	case rolledBack && !wasMember:
 		return fmt.Errorf("node %d runs alone with a copy of this cluster's log: check the addresses of the nodes",
-			c.o.Self)
-	case verdict == core.VerdictRolledBack, verdict == core.VerdictBootstrapped && wasMember && !keepsAddress:
+			c.opts.Self)
+	case wasMember && (rolledBack || emptied):
 		c.refuse(&Refusal{
 			Cluster:        hello.Cluster,
 			Node:           core.NodeID(hello.To),
 			Witness:        core.NodeID(hello.From),
 			WitnessAddress: hello.Address,
-			RolledBack:     verdict == core.VerdictRolledBack,
+			RolledBack:     rolledBack,
 		})
 		return fmt.Errorf("node %d has lost this cluster's log, and stops: run \"zue-server rejoin\" on its machine",
 			hello.To)
@@ -141,10 +143,24 @@ func (c *Cluster) checkHello(hello wire.PeerHello) error {
 	return nil
 }
 
+// keepsAddress decides between two clusters that both have a member at this server's address. It reports whether the
+// server's own cluster wins: because it had the address first, or because an operator has run "stay-separate".
+func (s Seen) keepsAddress(ownCluster, otherClusterSinceMillis uint64) bool {
+	if s.Cluster != ownCluster {
+		return false // the server's cluster is so new that it is not recorded yet
+	}
+	return s.Separate || s.Since < otherClusterSinceMillis
+}
+
 // RefuseDiverged records on disk that this node's log has diverged from the leader's, so that it is not served after a
 // restart either. It returns an error with instructions for the operator.
 func (c *Cluster) RefuseDiverged(cause *core.DivergedError) error {
-	c.refuse(&Refusal{Cluster: cause.Cluster, Node: c.o.Self, Witness: cause.Leader.Node(), DivergedAt: &cause.Offset})
+	c.refuse(&Refusal{
+		Cluster:    cause.Cluster,
+		Node:       c.opts.Self,
+		Witness:    cause.Leader.Node(),
+		DivergedAt: &cause.Offset,
+	})
 	// refuse has put the error into this buffered channel.
 	return <-c.witness.superseded
 }
@@ -153,7 +169,7 @@ func (c *Cluster) RefuseDiverged(cause *core.DivergedError) error {
 // the first call has an effect.
 func (c *Cluster) refuse(r *Refusal) {
 	c.witness.refuseOnce.Do(func() {
-		err := saveJSON(c.o.Dir, SupersededFile, r)
-		c.witness.superseded <- errors.Join(r.explain(c.o.Dir), err)
+		err := saveJSON(c.opts.Dir, SupersededFile, r)
+		c.witness.superseded <- errors.Join(r.explain(c.opts.Dir), err)
 	})
 }

@@ -11,6 +11,9 @@ import (
 var errUserConnections = errcode.New(errcode.Overloaded,
 	"this user has used up its share of the server's connections: close some, or raise --max-connections")
 
+// AnyMechanism lets the server choose a SCRAM mechanism for which the user has a credential.
+const AnyMechanism scram.Mechanism = 0
+
 // scramAuth is the state of a SCRAM exchange between the client's first and final messages.
 type scramAuth struct {
 	*scram.Server
@@ -24,7 +27,7 @@ func (c *Conn) Unauthenticated() bool { return c.authCtx != nil }
 // Restrict subjects the connection to the timeout and the limits for unauthenticated connections, unless they already
 // apply.
 func (c *Conn) Restrict() {
-	if c.authCtx == nil {
+	if !c.Unauthenticated() {
 		c.authCtx = c.server.unauthenticatedConns.enter(c.server.Limits.Stopping, c.socket)
 		c.unauthenticatedRequests = 0
 	}
@@ -39,7 +42,7 @@ func (c *Conn) Admit() {
 // CountRequest counts a request of an unauthenticated connection, and returns an error if there were too many. Without
 // this limit, hundreds of such connections with pipelined requests could starve the node's heartbeats.
 func (c *Conn) CountRequest() error {
-	if c.authCtx == nil {
+	if !c.Unauthenticated() {
 		return nil
 	}
 	c.unauthenticatedRequests++
@@ -51,41 +54,39 @@ func (c *Conn) CountRequest() error {
 
 // AuthPlain authenticates with a password that the client has sent. The error is an [errcode.Error].
 func (c *Conn) AuthPlain(name, password string) error {
-	// Look up the user's credential. 0 accepts that of any SCRAM mechanism.
-	id, err := c.beginAuth(name, 0)
+	id, err := c.beginAuth(name, AnyMechanism)
 	if err != nil {
 		return err
 	}
 	// finishAuth slows down password guessing. Even the look-up in the cache of known passwords runs inside it, or an
 	// attacker could test guesses against the cache without the delay.
-	return c.finishAuth(id, func() (auth.Fingerprint, bool) { return c.server.Users.CheckPassword(&id, password) })
+	return c.finishAuth(id, func() (auth.GuessHash, bool) { return c.server.Users.CheckPassword(&id, password) })
 }
 
 // AuthSCRAM handles the client's next SCRAM message. It returns the response, and whether the client must send another
-// message. With mechanism 0, the server chooses one that the user has. The error is an [errcode.Error].
+// message. The error is an [errcode.Error].
 func (c *Conn) AuthSCRAM(mechanism scram.Mechanism, message string) (response string, more bool, err error) {
-	if l := c.scram; l != nil {
+	if exchange := c.scram; exchange != nil {
 		// This is the client's final message, which proves that it knows the password.
 		c.scram = nil
-		err = c.finishAuth(l.claimed, func() (auth.Fingerprint, bool) {
-			var wrong error
-			response, wrong = l.Verify(message)
-			// A fingerprint lets the server recognize a client that repeats one wrong password. It stays empty here,
-			// because a SCRAM proof depends on the nonce, and so differs each time.
-			return auth.Fingerprint{}, wrong == nil
+		err = c.finishAuth(exchange.claimed, func() (auth.GuessHash, bool) {
+			var proofErr error
+			response, proofErr = exchange.Verify(message)
+			// With SCRAM the server never sees the password, so it has no hash by which to recognize a repeated guess.
+			return auth.GuessHash{}, proofErr == nil
 		})
 		return response, false, err
 	}
 	// This is the client's first message, which names the user.
-	l := &scramAuth{}
-	if l.Server, err = scram.NewServer(message); err != nil {
+	exchange := &scramAuth{}
+	if exchange.Server, err = scram.NewServer(message); err != nil {
 		return "", false, errcode.New(errcode.Unauthenticated, "%w", err)
 	}
-	if l.claimed, err = c.beginAuth(l.User, mechanism); err != nil {
+	if exchange.claimed, err = c.beginAuth(exchange.User, mechanism); err != nil {
 		return "", false, err
 	}
-	c.scram = l
-	return l.Challenge(l.claimed.Credential, mechanism == 0), true, nil
+	c.scram = exchange
+	return exchange.Challenge(exchange.claimed.Credential, mechanism == AnyMechanism), true, nil
 }
 
 // AuthCertificate authenticates with the certificate of the TLS handshake. The error is an [errcode.Error], of kind
@@ -163,15 +164,15 @@ func (c *Conn) ClearIdentity() {
 	}
 	if c.Identity.Name != "" {
 		// From now on, the connection's memory is charged to the client's address instead of the user.
-		c.setIdentity(auth.Identity{}, c.Origin().String())
+		c.setIdentity(auth.Identity{}, c.ClientNetwork().String())
 	}
 }
 
 // setIdentity sets the connection's identity, and the user or address that its memory is charged to.
-func (c *Conn) setIdentity(id auth.Identity, owner string) {
+func (c *Conn) setIdentity(id auth.Identity, quotaOwner string) {
 	c.Identity = id
-	c.Meter.Account.SetOwner(owner)
+	c.Meter.Account.SetOwner(quotaOwner)
 	c.responses.mu.Lock()
 	defer c.responses.mu.Unlock()
-	c.responses.owner = owner
+	c.responses.quotaOwner = quotaOwner
 }

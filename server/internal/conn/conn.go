@@ -34,7 +34,7 @@ const (
 	lingerBytes    = 1 << 20
 )
 
-var errPlain = errcode.New(errcode.TLSRequired, "this server accepts only connections with TLS")
+var errTLSRequired = errcode.New(errcode.TLSRequired, "this server accepts only connections with TLS")
 
 // Conn is the connection of a client. One goroutine at a time reads its requests, and only that goroutine may use the
 // fields and call the methods, unless their comments say otherwise.
@@ -48,19 +48,19 @@ type Conn struct {
 	// authentication methods change it.
 	Identity auth.Identity
 
-	server      *Server
-	socket      net.Conn                  // as it was accepted
-	stream      net.Conn                  // the socket, or TLS over it
-	try         func([]byte) (int, error) // writes without blocking; may be nil
-	hangUp      func()                    // HangUp, allocated once
-	start       []byte                    // the first bytes, until the protocol has read them
-	pooled      *[]byte                   // the buffer from the pool that backs Out; nil while the connection is idle
-	largeSlices []uncopied                // large slices to send between the bytes of Out
-	stopBy      atomic.Int64              // set by stop: the Unix time, in ns, at which the connection must end
-	responses   responseQueue
+	server           *Server
+	socket           net.Conn                  // as it was accepted
+	stream           net.Conn                  // the socket, or TLS over it
+	writeNonblocking func([]byte) (int, error) // writes without blocking; may be nil
+	hangUp           func()                    // HangUp, allocated once
+	firstBytes       []byte                    // the first bytes, until the protocol has read them
+	pooled           *[]byte                   // the pooled buffer that backs Out; nil while the connection is idle
+	largeSlices      []uncopied                // large slices to send between the bytes of Out
+	stopDeadline     atomic.Int64              // set by stop: the Unix time, in ns, at which the connection must end
+	responses        responseQueue
 
-	external bool // the client has come through the external listener
-	extra    bool // accepted beyond the connection limit, in case it is another node or asks for metrics
+	external    bool // the client has come through the external listener
+	beyondLimit bool // accepted beyond the connection limit, in case it is another node or asks for metrics
 
 	// authCtx is nil unless the connection still has to authenticate. It ends when the time for that is up.
 	authCtx                 context.Context
@@ -71,15 +71,15 @@ type Conn struct {
 // newConn wraps an accepted socket. Until the client authenticates, its memory is charged to its network address.
 func newConn(s *Server, socket net.Conn) *Conn {
 	c := &Conn{
-		server: s,
-		socket: socket,
-		stream: socket,
-		try:    transport.TryWriter(socket),
-		Meter:  s.Limits.NewMeter(originOf(socket).String()),
+		server:           s,
+		socket:           socket,
+		stream:           socket,
+		writeNonblocking: transport.TryWriter(socket),
+		Meter:            s.Limits.NewMeter(clientNetworkOf(socket).String()),
 	}
 	c.hangUp = c.HangUp
 	c.Meter.BeforeWait = c.Pause
-	c.responses.owner = c.Meter.Owner()
+	c.responses.quotaOwner = c.Meter.Owner()
 	c.Meter.Client = socket.RemoteAddr()
 	c.Meter.Gone = func() bool { return transport.PeerClosed(socket) }
 	return c
@@ -89,7 +89,7 @@ func newConn(s *Server, socket net.Conn) *Conn {
 func (c *Conn) run() {
 	p, err := c.detectProtocol()
 	switch {
-	case c.extra && (err != nil || !p.Unlimited):
+	case c.beyondLimit && (err != nil || !p.Unlimited):
 		// The server is at its connection limit, and this protocol is not exempt from it.
 		c.refuseConnection(p)
 		c.Close()
@@ -109,60 +109,56 @@ func (c *Conn) run() {
 // detectProtocol reads the client's first bytes, runs a TLS handshake if the client starts one, and returns the
 // protocol that the client speaks. Even on error it returns the most likely protocol, in which to report the error.
 func (c *Conn) detectProtocol() (*Protocol, error) {
-	protocols := c.server.Protocols
-	// The last protocol is the fallback for connections that no other one recognizes.
-	last := &protocols[len(protocols)-1]
-	config, required := c.server.Keys.Accepting()
-	err := c.readStart()
+	config, tlsRequired := c.server.Keys.Accepting()
+	err := c.readFirstBytes()
 	if err == nil && config != nil && c.startsTLS() {
 		if err = c.handshake(config); err == nil {
-			err = c.readStart()
+			err = c.readFirstBytes()
 		}
 	}
 	if err != nil {
-		return last, err
+		return c.server.fallbackProtocol(), err
 	}
-	if required && !c.Encrypted() {
-		err = errPlain
-	} else if c.authCtx != nil && !c.server.Users.AuthRequired() {
+	if tlsRequired && !c.Encrypted() {
+		err = errTLSRequired
+	} else if c.Unauthenticated() && !c.server.Users.AuthRequired() {
 		// The server has no users, so lift the limits for unauthenticated connections.
 		c.Admit()
 	}
-	if i := slices.IndexFunc(protocols[:len(protocols)-1], func(p Protocol) bool { return p.Starts(c.start) }); i >= 0 {
-		return &protocols[i], err
-	}
-	return last, err
+	return c.server.protocolFor(c.firstBytes), err
 }
 
-// readStart reads the first four or five bytes, which identify the protocol, into c.start. It sets a read deadline,
-// except on a connection beyond the connection limit, which already has one.
-func (c *Conn) readStart() error {
+// readFirstBytes reads the first four or five bytes, which identify the protocol, into c.firstBytes. It sets a read
+// deadline, except on a connection beyond the connection limit, which already has one.
+func (c *Conn) readFirstBytes() error {
 	if err := c.peek(1); err != nil {
 		return err
 	}
-	if !c.extra {
+	if !c.beyondLimit {
 		_ = c.SetReadDeadline(time.Now().Add(c.server.Limits.Timeouts.Frame)) // if it fails, so does Read
 		defer c.stream.SetReadDeadline(time.Time{})
 	}
 	if err := c.peek(4); err != nil {
 		return err
 	}
-	// Kafka's requests begin with a big-endian length, and Zue's frames with a little-endian one. If the four bytes
-	// can be either kind of length, read the fifth byte, which tells the protocols apart.
-	if c.start[0] == 0 || binary.LittleEndian.Uint32(c.start) <= wire.MaxLargeFrame {
+	// Kafka's requests begin with a big-endian length, and Zue's frames with a little-endian one. After a length, it
+	// takes the fifth byte to tell the protocols apart.
+	mayBeKafkaLength := c.firstBytes[0] == 0
+	mayBeZueLength := binary.LittleEndian.Uint32(c.firstBytes) <= wire.MaxLargeFrame
+	if mayBeKafkaLength || mayBeZueLength {
 		return c.peek(5)
 	}
 	return nil
 }
 
-// peek reads until c.start holds at least the first n bytes of the connection. A later Read returns them again.
+// peek reads until c.firstBytes holds at least the first n bytes of the connection. A later Read returns them again.
 func (c *Conn) peek(n int) error {
-	for len(c.start) < n {
-		c.start = slices.Grow(c.start, n)
+	for len(c.firstBytes) < n {
+		c.firstBytes = slices.Grow(c.firstBytes, n)
 		// Ask for at least five bytes, which is what detecting the protocol usually needs.
-		read, err := c.receive(c.start[len(c.start):max(n, 5)])
-		c.start = c.start[:len(c.start)+read]
-		if err != nil && len(c.start) < n {
+		read, err := c.receive(c.firstBytes[len(c.firstBytes):max(n, 5)])
+		c.firstBytes = c.firstBytes[:len(c.firstBytes)+read]
+		if err != nil && len(c.firstBytes) < n {
 			return err
 		}
 	}
@@ -171,24 +167,33 @@ func (c *Conn) peek(n int) error {
 
 // startsTLS reports whether the client's first bytes begin a TLS handshake.
 func (c *Conn) startsTLS() bool {
-	// A TLS handshake record begins with 0x16 0x03, a minor version, and a two-byte length.
-	if c.start[0] != 0x16 || c.start[1] != 0x03 || c.peek(9) != nil {
+	// A TLS connection begins with two headers, of nine bytes together:
+	//   record:  type (1 byte), major and minor version (2), length (2)
+	//   message: type (1), length (3)
+	const handshakeRecord, majorVersion, clientHello = 0x16, 3, 1
+	if c.firstBytes[0] != handshakeRecord || c.firstBytes[1] != majorVersion || c.peek(9) != nil {
 		return false
 	}
-	// If the fourth byte is 0, the bytes could also be the little-endian length of a frame in Zue's protocol. In that
-	// case, require a ClientHello header too: the type 1, and a three-byte length that is 4 less than the record's.
-	return c.start[3] != 0 || binary.BigEndian.Uint32(c.start[5:]) == 1<<24+uint32(c.start[4])-4
+	recordLength := uint32(binary.BigEndian.Uint16(c.firstBytes[3:]))
+	if recordLength > 0xff {
+		return true
+	}
+	// The header of a short record could also begin a frame of Zue's protocol, so check the message header too.
+	messageLength := recordLength - 4
+	return binary.BigEndian.Uint32(c.firstBytes[5:]) == clientHello<<24+messageLength
 }
 
 // handshake runs the TLS handshake, and authenticates the client by its certificate if that belongs to a user.
 func (c *Conn) handshake(config *tls.Config) error {
 	throttle := c.server.unauthenticatedConns.throttle(c.authCtx, c.socket)
-	secure, err := transport.AcceptTLS(c.socket, c.start, config, throttle)
+	secure, err := transport.AcceptTLS(c.socket, c.firstBytes, config, throttle)
 	if err != nil {
 		c.Warn("TLS handshake failed", "err", err)
 		return io.EOF // the client has got an alert
 	}
-	c.stream, c.try, c.start = secure, transport.TryWriter(secure), nil
+	c.stream = secure
+	c.writeNonblocking = transport.TryWriter(secure)
+	c.firstBytes = nil
 	if !c.server.Users.AuthRequired() {
 		// There are no users to match the certificate against. Note that, so that the client is told to reconnect if
 		// users are added later.
@@ -225,14 +230,14 @@ func (c *Conn) RefuseExtra() error {
 		units.Count(limits.Plan.Connections, "connection"))
 }
 
-// Read implements io.Reader. It first returns c.start, the bytes that were already read to detect the protocol. During
-// the server's shutdown, Read fails once the client pauses: see [Conn.Stopped].
+// Read implements io.Reader. It first returns c.firstBytes, the bytes that were already read to detect the protocol.
+// During the server's shutdown, Read fails once the client pauses: see [Conn.Stopped].
 func (c *Conn) Read(b []byte) (int, error) {
-	if len(c.start) == 0 {
+	if len(c.firstBytes) == 0 {
 		return c.receive(b)
 	}
-	n := copy(b, c.start)
-	c.start = c.start[n:]
+	n := copy(b, c.firstBytes)
+	c.firstBytes = c.firstBytes[n:]
 	return n, nil
 }
 
@@ -242,7 +247,7 @@ func (c *Conn) receive(b []byte) (int, error) {
 	for {
 		// During a shutdown, set the short read deadline again. The one that Conn.stop has set may have been replaced,
 		// or may have passed while requests were being served.
-		if stopBy := c.stopBy.Load(); stopBy != 0 {
+		if stopBy := c.stopDeadline.Load(); stopBy != 0 {
 			if time.Now().UnixNano() > stopBy {
 				return 0, os.ErrDeadlineExceeded
 			}
@@ -257,10 +262,10 @@ func (c *Conn) receive(b []byte) (int, error) {
 		if n > 0 || !c.Stopped(err) {
 			return n, err
 		}
-		// The read has timed out during a shutdown. Try again if responses were still outstanding (awaitWindow waits
-		// for them), because the client may then send more requests. Also try again if input has arrived but was not
-		// read yet.
-		if !c.awaitWindow(0) && !c.HasInput() {
+		// The read has timed out during a shutdown. Give up only if the client is idle: one that was waiting for
+		// responses may send more requests when it gets them.
+		hadPendingResponses := c.awaitWindow(noAppendsInFlight)
+		if !hadPendingResponses && !c.HasInput() {
 			return 0, err
 		}
 	}
@@ -276,13 +281,13 @@ func (c *Conn) HasInput() bool { return transport.HasInput(c.stream) }
 // it.
 func (c *Conn) stop() {
 	now := time.Now()
-	c.stopBy.Store(now.Add(drainTime).UnixNano())
+	c.stopDeadline.Store(now.Add(drainTime).UnixNano())
 	_ = c.socket.SetReadDeadline(now.Add(drainPause))
 }
 
 // Stopped reports whether an error of Read means that the server is stopping.
 func (c *Conn) Stopped(err error) bool {
-	return c.stopBy.Load() != 0 && errors.Is(err, os.ErrDeadlineExceeded)
+	return c.stopDeadline.Load() != 0 && errors.Is(err, os.ErrDeadlineExceeded)
 }
 
 // Limits returns the limits of the server.
@@ -297,7 +302,7 @@ func (c *Conn) External() bool { return c.external }
 
 // Extra reports whether this connection was accepted beyond the server's connection limit, in case it comes from
 // another node or asks for metrics ([Protocol.Unlimited]). Such a connection starts with a read deadline.
-func (c *Conn) Extra() bool { return c.extra }
+func (c *Conn) Extra() bool { return c.beyondLimit }
 
 // LocalAddr returns the address at which the client has reached the server.
 func (c *Conn) LocalAddr() net.Addr { return c.socket.LocalAddr() }
@@ -305,9 +310,9 @@ func (c *Conn) LocalAddr() net.Addr { return c.socket.LocalAddr() }
 // RemoteAddr returns the address of the client.
 func (c *Conn) RemoteAddr() net.Addr { return c.socket.RemoteAddr() }
 
-// Origin returns the address range that identifies the client's machine for limits: its IPv4 address, or its IPv6 /64.
-// Any goroutine may call it.
-func (c *Conn) Origin() netip.Prefix { return originOf(c.socket) }
+// ClientNetwork returns the address range that identifies the client's machine for limits: its IPv4 address, or its
+// IPv6 /64. Any goroutine may call it.
+func (c *Conn) ClientNetwork() netip.Prefix { return clientNetworkOf(c.socket) }
 
 // Warn logs a warning about the client. Beyond one warning per second for all clients together, it logs at debug level.
 func (c *Conn) Warn(message string, attrs ...any) {
@@ -334,7 +339,7 @@ func (c *Conn) Linger() {
 		return
 	}
 	wait := lingerTime
-	if c.stopBy.Load() != 0 {
+	if c.stopDeadline.Load() != 0 {
 		wait = lingerStopping
 	}
 	if c.stream.SetReadDeadline(time.Now().Add(wait)) == nil {
@@ -350,7 +355,7 @@ func (c *Conn) Close() {
 	c.responses.end()
 	c.server.unauthenticatedConns.leave(c.socket)
 	_ = c.stream.Close()
-	c.leave()
+	c.unregister()
 }
 
 // CloseAfterPanic must be deferred. It recovers from a panic in the connection's goroutine, logs it, and closes the
@@ -363,8 +368,8 @@ func (c *Conn) CloseAfterPanic() {
 	}
 }
 
-// leave releases the connection's memory and its share of the user's quota, and unregisters it from the server.
-func (c *Conn) leave() {
+// unregister releases the connection's memory and its share of the user's quota, and unregisters it from the server.
+func (c *Conn) unregister() {
 	c.Meter.Close()
 	c.ClearIdentity()
 	c.server.forget(c)
@@ -375,9 +380,9 @@ func (c *Conn) leave() {
 // deadline, does not count as a client, and stays open at Shutdown. The limits for unauthenticated connections still
 // apply until [Server.Admit].
 func (c *Conn) Detach() (stream net.Conn, input io.Reader) {
-	c.leave()
+	c.unregister()
 	_ = c.stream.SetDeadline(time.Time{}) // if it fails, so does the next read
-	return c.stream, io.MultiReader(bytes.NewReader(c.start), c.stream)
+	return c.stream, io.MultiReader(bytes.NewReader(c.firstBytes), c.stream)
 }
 
 // Forget removes a connection from the set of unauthenticated ones, after [Conn.Detach]. Any goroutine may call it.

@@ -35,9 +35,9 @@ func TestFloodDelaysOnlyItsOrigin(t *testing.T) {
 		for i, host := range hosts {
 			conn := &connFrom{host: host}
 			defer g.leave(conn)
-			go g.checkPassword(g.enter(context.Background(), conn), conn, fmt.Sprint("user", i), func() (auth.Fingerprint, bool) {
+			go g.checkPassword(g.enter(context.Background(), conn), conn, fmt.Sprint("user", i), func() (auth.GuessHash, bool) {
 				checked <- host
-				return auth.Fingerprint{}, true
+				return auth.GuessHash{}, true
 			})
 			synctest.Wait()
 		}
@@ -59,8 +59,8 @@ func TestRepeatsCountAsOneGuess(t *testing.T) {
 			acceptIdentity := func(password byte, ok bool) error {
 				conn := &connFrom{host: 1}
 				defer g.leave(conn)
-				return g.checkPassword(g.enter(t.Context(), conn), conn, "user", func() (auth.Fingerprint, bool) {
-					return auth.Fingerprint{password}, ok
+				return g.checkPassword(g.enter(t.Context(), conn), conn, "user", func() (auth.GuessHash, bool) {
+					return auth.GuessHash{password}, ok
 				})
 			}
 			var clients sync.WaitGroup
@@ -79,7 +79,7 @@ func TestRepeatsCountAsOneGuess(t *testing.T) {
 func TestGuessesAreBounded(t *testing.T) {
 	var s guesses
 	for i := range 2 * maxGuesses {
-		require.False(t, s.add(guess{fmt.Sprint(i), auth.Fingerprint{1}}))
+		require.False(t, s.add(guess{fmt.Sprint(i), auth.GuessHash{1}}))
 	}
 	require.LessOrEqual(t, len(s.seen), maxGuesses)
 }
@@ -92,6 +92,6 @@ func TestStartsTLS(t *testing.T) {
 	} {
 		b, err := hex.DecodeString(strings.ReplaceAll(start, " ", ""))
 		require.NoError(t, err)
-		require.Equal(t, want, (&Conn{start: b}).startsTLS(), start)
+		require.Equal(t, want, (&Conn{firstBytes: b}).startsTLS(), start)
 	}
 }

@@ -12,13 +12,13 @@ const maxGuesses = 4096
 
 // passwordCheck verifies a client's password. For a wrong password, it returns a hash by which repeats can be
 // recognized. The hash is zero if the server never sees the password, as with SCRAM.
-type passwordCheck func() (wrong auth.Fingerprint, ok bool)
+type passwordCheck func() (wrong auth.GuessHash, ok bool)
 
 // guess is a wrong password that a client has tried. client consists of the source address and the user name, so that a
 // client at another address cannot learn what this one has tried.
 type guess struct {
 	client   string
-	password auth.Fingerprint
+	password auth.GuessHash
 }
 
 // guesses remembers wrong passwords. The zero value is empty, and its methods may be called concurrently.
@@ -29,7 +29,7 @@ type guesses struct {
 
 // add remembers a wrong password, and reports whether the same client has tried it before.
 func (s *guesses) add(g guess) (repeated bool) {
-	if g.password == (auth.Fingerprint{}) {
+	if g.password == (auth.GuessHash{}) {
 		// With SCRAM the server never sees the password, so it cannot recognize a repeat.
 		return false
 	}

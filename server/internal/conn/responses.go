@@ -28,17 +28,17 @@ type Slot struct {
 // responseQueue holds the responses to a connection's in-flight appends, in request order. The goroutine that completes
 // the oldest append writes its response, and any completed responses directly behind it.
 type responseQueue struct {
-	mu          sync.Mutex
-	first, last *Slot
-	inFlight    int           // total bytes of the queued appends
-	count       int           // number of queued responses
-	owner       string        // the user or address that is charged for a slow client's unread responses
-	writing     bool          // a goroutine is writing responses of the queue
-	slow        bool          // that goroutine is waiting for the client to read
-	awaited     bool          // the connection's goroutine is waiting for progress
-	progress    chan struct{} // nil until the first wait
-	err         error         // the first error of a write; nothing is written after it
-	ended       bool          // the connection is closed
+	mu            sync.Mutex
+	first, last   *Slot
+	inFlightBytes int           // total bytes of the queued appends
+	count         int           // number of queued responses
+	quotaOwner    string        // the user or address that is charged for a slow client's unread responses
+	writing       bool          // a goroutine is writing responses of the queue
+	clientIsSlow  bool          // that goroutine is waiting for the client to read
+	awaited       bool          // the connection's goroutine is waiting for progress
+	progress      chan struct{} // nil until the first wait
+	err           error         // the first error of a write; nothing is written after it
+	ended         bool          // the connection is closed
 }
 
 // fail records a write error, unless there already is one, and returns the recorded error.
@@ -67,15 +67,23 @@ const (
 	overlapBytes   = 4 << 20
 )
 
+// noAppendsInFlight is the limit of bytes in flight that makes a connection wait until all its appends have responses.
+const noAppendsInFlight = 0
+
 // belowWindow reports whether the connection may continue with its next request, given a limit of windowBytes for its
-// appends in flight. With a limit of 0, all responses must have been written. The caller holds q.mu.
+// appends in flight. The caller holds q.mu.
 func (q *responseQueue) belowWindow(windowBytes int) bool {
-	// idle: no response is being written, and none is left to write.
-	idle := !q.writing && (q.first == nil || q.err != nil)
+	nothingToWrite := q.first == nil || q.err != nil
+	switch {
+	case nothingToWrite && !q.writing:
+		return true
+	case q.clientIsSlow: // the client must first read the responses that are ready
+		return false
+	case q.inFlightBytes < windowBytes:
+		return true
+	}
 	// A few large appends may exceed the limit, so that one can be validated while the disk writes another.
-	overlaps := windowBytes > 0 && q.count < overlapAppends && q.inFlight < overlapBytes
-	// A slow client must first read the responses that are ready.
-	return idle || !q.slow && (q.inFlight < windowBytes || overlaps)
+	return windowBytes != noAppendsInFlight && q.count < overlapAppends && q.inFlightBytes < overlapBytes
 }
 
 // WriteError returns the first error of a write, or nil.
@@ -100,7 +108,7 @@ func (c *Conn) Defer(s *Slot, a Response, size int) (alone bool) {
 		q.last.next = s
 	}
 	q.last = s
-	q.inFlight += size
+	q.inFlightBytes += size
 	q.count++
 	return alone
 }
@@ -108,13 +116,16 @@ func (c *Conn) Defer(s *Slot, a Response, size int) (alone bool) {
 // Complete marks the response as ready, and writes it if all earlier ones have been written. Any goroutine may call it.
 // It does not wait for the client.
 func (s *Slot) Complete() {
-	c, q := s.conn, &s.conn.responses
+	c := s.conn
+	q := &c.responses
 	q.mu.Lock()
 	s.complete = true
-	due := q.first == s && !q.writing // otherwise another goroutine writes it after the responses before it
-	q.writing = q.writing || due
+	becomesWriter := q.first == s && !q.writing // otherwise another goroutine writes it after the earlier responses
+	if becomesWriter {
+		q.writing = true
+	}
 	q.mu.Unlock()
-	if due {
+	if becomesWriter {
 		c.writeCompleted()
 	}
 }
@@ -150,7 +161,7 @@ func (c *Conn) encodeCompleted(out []byte) []byte {
 	for q.first != nil && q.first.complete && len(out) < limit.FlushBytes {
 		s := q.first
 		q.first = s.next
-		q.inFlight -= s.size
+		q.inFlightBytes -= s.size
 		q.count--
 		out = s.response.AppendTo(out)
 	}
@@ -163,7 +174,7 @@ func (c *Conn) encodeCompleted(out []byte) []byte {
 	}
 	q.writing = len(out) > 0
 	// Wake the connection's goroutine if it is waiting for fewer appends to be in flight.
-	if q.awaited && q.belowWindow(c.window()) {
+	if q.awaited && q.belowWindow(c.maxInFlightBytes()) {
 		q.awaited = false
 		select {
 		case q.progress <- struct{}{}:
@@ -176,16 +187,18 @@ func (c *Conn) encodeCompleted(out []byte) []byte {
 // writeToSlowClient starts a goroutine that writes rest, the bytes that did not fit into the socket's buffer, as fast
 // as the client reads them. It closes the connection if there is no memory to keep them.
 func (c *Conn) writeToSlowClient(rest []byte) {
-	q, limits := &c.responses, c.server.Limits
+	q := &c.responses
+	limits := c.server.Limits
 	q.mu.Lock()
 	defer q.mu.Unlock()
 	if q.ended {
 		return // Shutdown has closed the connection
 	}
-	q.slow = true
+	q.clientIsSlow = true
 	// Charge the unsent bytes and the queued appends to a separate memory account. When memory runs short, the budget
 	// disconnects stalled clients, but it ignores small accounts. Adding maxPooled makes this one large enough.
-	memory, size := limits.Requests.Open(q.owner), maxPooled+len(rest)+q.inFlight
+	memory := limits.Requests.Open(q.quotaOwner)
+	size := maxPooled + len(rest) + q.inFlightBytes
 	c.server.running.Go(func() {
 		if memory.TryTake(int64(size)) {
 			_ = c.writeBlocking(memory, net.Buffers{rest}) // WriteError has the error
@@ -196,15 +209,15 @@ func (c *Conn) writeToSlowClient(rest []byte) {
 		}
 		memory.Close()
 		q.mu.Lock()
-		q.slow = false
+		q.clientIsSlow = false
 		q.mu.Unlock()
 		c.writeCompleted()
 	})
 }
 
-// window returns the bytes of the appends in flight at which the connection stops reading. A cluster needs more,
-// because the network between the nodes adds latency.
-func (c *Conn) window() int {
+// maxInFlightBytes returns the bytes of the appends in flight at which the connection stops reading. A cluster needs
+// more, because the network between the nodes adds latency.
+func (c *Conn) maxInFlightBytes() int {
 	if c.server.Alone() {
 		return 256 << 10
 	}
@@ -214,7 +227,7 @@ func (c *Conn) window() int {
 // AwaitWindow applies backpressure: it blocks until few enough appends are in flight, and the client is reading its
 // responses, so that the connection may read more requests. It returns the connection's write error, if any.
 func (c *Conn) AwaitWindow() error {
-	c.awaitWindow(c.window())
+	c.awaitWindow(c.maxInFlightBytes())
 	return c.WriteError()
 }
 
@@ -222,12 +235,12 @@ func (c *Conn) AwaitWindow() error {
 // other goroutine is writing to the client. Requests other than appends call it first, so that they see the earlier
 // appends.
 func (c *Conn) AwaitResponses() error {
-	c.awaitWindow(0)
+	c.awaitWindow(noAppendsInFlight)
 	return c.WriteError()
 }
 
-// awaitWindow blocks until the connection's appends in flight are below windowBytes. With 0, it blocks until all their
-// responses are written. It returns early after a write error or a forced shutdown. It reports whether it had to wait.
+// awaitWindow blocks until the connection's appends in flight are below windowBytes, and reports whether it had to
+// wait. It returns early after a write error or a forced shutdown.
 func (c *Conn) awaitWindow(windowBytes int) (waited bool) {
 	q := &c.responses
 	for ; ; waited = true {

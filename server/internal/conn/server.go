@@ -198,14 +198,13 @@ func (s *Server) open(socket net.Conn, from Listener) {
 	// A few extra connections are accepted beyond the limit, in case they come from other nodes or ask for metrics.
 	// They must show their protocol within extraTime.
 	excess := s.count() - s.Limits.Plan.Connections
-	c.extra = excess >= 0
+	c.beyondLimit = excess >= 0
 	overLimit := excess >= extraConnections || s.usesReservedDescriptor(socket)
-	if overLimit || c.extra && socket.SetReadDeadline(time.Now().Add(extraTime)) != nil {
-		// The client's protocol is unknown, so the refusal uses the fallback, which is the last one.
-		c.refuseConnection(&s.Protocols[len(s.Protocols)-1])
+	if overLimit || c.beyondLimit && socket.SetReadDeadline(time.Now().Add(extraTime)) != nil {
+		c.refuseConnection(s.fallbackProtocol()) // the client's protocol is not known yet
 		return
 	}
-	if config, _ := s.Keys.Accepting(); config != nil || s.Users.AuthRequired() {
+	if tlsConfig, _ := s.Keys.Accepting(); tlsConfig != nil || s.Users.AuthRequired() {
 		// The limits for unauthenticated connections apply until the TLS handshake and authentication are done.
 		c.Restrict()
 	}
@@ -215,6 +214,19 @@ func (s *Server) open(socket net.Conn, from Listener) {
 	s.mu.Unlock()
 	go c.run()
 }
+
+// protocolFor returns the protocol that recognizes a connection's first bytes. The last protocol takes all the rest.
+func (s *Server) protocolFor(firstBytes []byte) *Protocol {
+	for i := range len(s.Protocols) - 1 {
+		if s.Protocols[i].Starts(firstBytes) {
+			return &s.Protocols[i]
+		}
+	}
+	return s.fallbackProtocol()
+}
+
+// fallbackProtocol returns the protocol for connections that no other one recognizes.
+func (s *Server) fallbackProtocol() *Protocol { return &s.Protocols[len(s.Protocols)-1] }
 
 // usesReservedDescriptor reports whether a socket's file descriptor is in the range that is reserved for the rest of
 // the process.

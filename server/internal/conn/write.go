@@ -24,8 +24,8 @@ const (
 	maxPooled = 2 * limit.FlushBytes
 	// Each chunk of a response or a file has its own deadline, so that only clients that stop reading are disconnected,
 	// not slow ones.
-	writeChunk = 256 << 10
-	fileChunk  = 1 << 20
+	writeChunkBytes = 256 << 10
+	fileChunkBytes  = 1 << 20
 	// maxUncopied is the number of large batches, queued by reference, at which a connection flushes its output.
 	maxUncopied = 64
 )
@@ -148,7 +148,7 @@ func (c *Conn) SendFile(f *os.File, n int64) (unreadable bool, err error) {
 	for n > 0 && err == nil {
 		var sent int64
 		if err = c.stream.SetWriteDeadline(time.Now().Add(c.server.Limits.Timeouts.Write)); err == nil {
-			sent, err = io.CopyN(c.stream, f, min(n, fileChunk))
+			sent, err = io.CopyN(c.stream, f, min(n, fileChunkBytes))
 		}
 		c.server.sentBytes.Add(uint64(sent))
 		n -= sent
@@ -179,31 +179,31 @@ func (c *Conn) LimitUnsent(n int) {
 
 // tryWrite writes as many bytes as fit in the send buffer of the connection. It does not block.
 func (c *Conn) tryWrite(b []byte) (int, error) {
-	if c.try == nil {
+	if c.writeNonblocking == nil {
 		return 0, nil
 	}
-	n, err := c.try(b)
+	n, err := c.writeNonblocking(b)
 	c.server.sentBytes.Add(uint64(n))
 	return n, err
 }
 
-// write writes c.Out, interleaved with the large slices that were queued by reference, in as few system calls as
-// possible.
+// write sends the buffered responses: the bytes in c.Out, interleaved with the large slices that were queued by
+// reference. It first tries without blocking, because it must reserve memory for c.Out before it may block.
 func (c *Conn) write() error {
 	if err := c.WriteError(); err != nil {
 		return err
 	}
-	written, reserved := 0, c.Meter.Taken()
-	// First try a non-blocking write of the bytes before the first large slice. If there are large slices, this costs
-	// an extra system call. It is then worthwhile only if c.Out is so long that we would have to reserve memory for it
-	// below.
-	if len(c.largeSlices) == 0 || len(c.Out) > max(reserved, smallResponse) {
-		first := c.Out
+	written := 0
+	reserved := c.Meter.Taken()
+	// Large slices need a system call of their own. With them, trying first pays off only if it avoids a reservation.
+	needsReservation := len(c.Out) > max(reserved, smallResponse)
+	if len(c.largeSlices) == 0 || needsReservation {
+		head := c.Out
 		if len(c.largeSlices) > 0 {
-			first = first[:c.largeSlices[0].at]
+			head = head[:c.largeSlices[0].at]
 		}
 		var err error
-		if written, err = c.tryWrite(first); err != nil {
+		if written, err = c.tryWrite(head); err != nil {
 			return c.responses.fail(err)
 		}
 	}
@@ -225,13 +225,28 @@ func (c *Conn) write() error {
 		// Do not hold a large pooled buffer while blocked: keep only a copy of its contents.
 		c.parkBuffer()
 	}
-	// Insert each large slice at its position in c.Out.
-	parts := make(net.Buffers, 0, 2*len(c.largeSlices)+1)
-	for _, l := range c.largeSlices {
-		at := min(l.at, len(c.Out)) // c.Out is empty if the non-blocking write has sent all of it
-		parts, written = append(parts, c.Out[written:at], l.bytes), at
+	return c.writeBlocking(c.Meter.Account, interleave(c.Out, written, c.largeSlices))
+}
+
+// interleave returns the buffers for a vectored write of out[from:], with each large slice inserted at its position.
+func interleave(out []byte, from int, largeSlices []uncopied) net.Buffers {
+	parts := make(net.Buffers, 0, 2*len(largeSlices)+1)
+	for _, large := range largeSlices {
+		at := min(large.at, len(out)) // out is empty if all of it has been sent
+		parts = append(parts, out[from:at], large.bytes)
+		from = at
 	}
-	return c.writeBlocking(c.Meter.Account, append(parts, c.Out[written:]))
+	return append(parts, out[from:])
+}
+
+// chunkEnd finds where the first writeChunkBytes of parts end: after parts[index][:length]. If parts has fewer bytes,
+// that is the end of the last part.
+func chunkEnd(parts net.Buffers) (index, length int) {
+	remaining := writeChunkBytes
+	for ; index < len(parts)-1 && len(parts[index]) < remaining; index++ {
+		remaining -= len(parts[index])
+	}
+	return index, min(remaining, len(parts[index]))
 }
 
 // writeBlocking writes parts, which it modifies, and blocks while the client is not reading. memory is the account that
@@ -242,16 +257,12 @@ func (c *Conn) writeBlocking(memory *limit.Account, parts net.Buffers) error {
 		if err := c.stream.SetWriteDeadline(time.Now().Add(c.server.Limits.Timeouts.Write)); err != nil {
 			return c.responses.fail(err)
 		}
-		// Take the next writeChunk bytes, splitting a part if necessary. Each chunk has its own deadline, so that a
+		// Take the next writeChunkBytes, splitting a part if necessary. Each chunk has its own deadline, so that a
 		// client that reads slowly but steadily is not disconnected.
-		last, remaining := 0, writeChunk
-		for ; last < len(parts)-1 && len(parts[last]) < remaining; last++ {
-			remaining -= len(parts[last])
-		}
-		cut := min(remaining, len(parts[last]))
-		rest := parts[last][cut:]
-		parts[last] = parts[last][:cut]
-		chunk, parts = parts[:last+1], parts[last:]
+		last, length := chunkEnd(parts)
+		restOfLast := parts[last][length:]
+		parts[last] = parts[last][:length]
+		chunk = parts[:last+1]
 
 		memory.AwaitClient(c.hangUp)
 		n, err := transport.WriteBuffers(c.stream, &chunk)
@@ -260,8 +271,10 @@ func (c *Conn) writeBlocking(memory *limit.Account, parts net.Buffers) error {
 		if err != nil {
 			return c.responses.fail(err)
 		}
-		parts[0] = rest
-		if len(rest) == 0 {
+		// Continue with the unsent bytes of the part that was split.
+		parts[last] = restOfLast
+		parts = parts[last:]
+		if len(restOfLast) == 0 {
 			parts = parts[1:]
 		}
 	}

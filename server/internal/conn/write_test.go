@@ -15,11 +15,11 @@ import (
 // Copied and uncopied bytes arrive in their order, wherever a chunk ends, and however much a write without a wait
 // takes.
 func TestSendKeepsOrder(t *testing.T) {
-	random, data := rand.NewChaCha8([32]byte{}), make([]byte, 3*writeChunk)
+	random, data := rand.NewChaCha8([32]byte{}), make([]byte, 3*writeChunkBytes)
 	_, _ = random.Read(data) // never fails
 	r := rand.New(random)
 	sizes := []int{
-		0, 1, limit.MaxCopy, limit.MaxCopy + 1, limit.MaxCopy + 1, writeChunk - batch.FrameSize, writeChunk, len(data),
+		0, 1, limit.MaxCopy, limit.MaxCopy + 1, limit.MaxCopy + 1, writeChunkBytes - batch.FrameSize, writeChunkBytes, len(data),
 	}
 	for round := range 60 {
 		socket, client := net.Pipe()
@@ -35,7 +35,7 @@ func TestSendKeepsOrder(t *testing.T) {
 			stream: socket,
 			Meter:  limits.NewMeter(""),
 		}
-		c.try = func(b []byte) (int, error) { return socket.Write(b[:min(len(b), r.IntN(2*len(b)+1))]) }
+		c.writeNonblocking = func(b []byte) (int, error) { return socket.Write(b[:min(len(b), r.IntN(2*len(b)+1))]) }
 		require.NoError(t, c.Meter.Take(round%2*maxPooled))
 		var want []byte
 		for i := range r.IntN(3 * maxUncopied) {
@@ -59,7 +59,7 @@ func TestSendKeepsOrder(t *testing.T) {
 func TestLongResponseYields(t *testing.T) {
 	limits, turns := limit.New(limit.Plan{Requests: 64 << 20, Request: 64 << 20}), 0
 	c := &Conn{server: &Server{Options: Options{Limits: limits}}, Meter: limits.NewMeter("")} // its turn is over
-	c.try = func(b []byte) (int, error) { return len(b), nil }
+	c.writeNonblocking = func(b []byte) (int, error) { return len(b), nil }
 	c.Meter.BeforeWait = func() error {
 		turns++
 		return c.Pause()

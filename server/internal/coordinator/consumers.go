@@ -23,68 +23,73 @@ const patternSteps = 500_000_000
 // request on another connection, so the old one must not be applied.
 var errClientGone = errcode.New(errcode.NotCoordinator, "the client has closed the connection")
 
-// ConsumerHeartbeat serves ConsumerGroupHeartbeat (KIP-848). It requires read permission on the group and describe
-// permission on the subscribed topics. A join that upgrades a classic group requires describe permission on the topics
-// of all members. It fills in Owner, User, TopicsVersion and CheckTopic of r. It waits for a commit only if something
-// has changed.
+// ConsumerHeartbeat serves ConsumerGroupHeartbeat (KIP-848) in up to three steps: it updates the member, computes the
+// group's target assignment, and moves the member towards it. If nothing has changed, it responds without a commit.
+//
+// It requires read permission on the group and describe permission on the subscribed topics. A join that upgrades a
+// classic group requires describe permission on the topics of all members.
 func (c *Coordinator) ConsumerHeartbeat(
 	caller *broker.Caller, group string, r *groups.ConsumerRequest,
-) (a groups.ConsumerResponse, err error) {
+) (response groups.ConsumerResponse, err error) {
 	if err := checkHeartbeat(caller, group, r); err != nil {
-		return a, err
+		return response, err
 	}
-	r.Owner, r.User, r.TopicsVersion = caller.Meter.Owner(), caller.User().Name, c.node.Catalog().TopicsVersion()
+	r.Owner = caller.Meter.Owner()
+	r.User = caller.User().Name
+	r.TopicsVersion = c.node.Catalog().TopicsVersion()
 	r.CheckTopic = func(name string) error { return caller.CheckTopic(api.PermissionDescribe, name) }
-	leaves := r.Epoch < groups.JoinEpoch
-	// A client that has disconnected may have sent a newer heartbeat on another connection. This one must not undo it,
-	// so it is dropped, unless it leaves the group. Each step checks for a disconnect under the state machine's lock,
-	// so that no newer heartbeat can come between the check and the step.
-	outdated := func() bool { return !leaves && caller.Meter.Gone() }
-	listen := func(m *txn.Machine, now time.Time) (step groups.Step) {
-		if !outdated() {
-			a, step = m.BeginHeartbeat(now, group, r)
+
+	// nextStep also sets the response if no step is needed.
+	nextStep := func(m *txn.Machine, now time.Time) (step groups.Step) {
+		if !isStaleHeartbeat(caller, r) {
+			response, step = m.BeginHeartbeat(now, group, r)
 		}
 		return step
 	}
-	// There are up to three steps: update the member (register), compute the target assignment (assign), and move the
-	// member towards it (reconcile). listen, which peek runs under the lock, returns the first step that is needed. If
-	// none is, it sets the response a.
-	step := peek(c, listen)
+	step := peek(c, nextStep)
 	if step == groups.StepRegister {
-		err := c.register(caller, group, r, outdated)
-		if err != nil || leaves {
+		if err := c.register(caller, group, r); err != nil || leavesGroup(r) {
 			return groups.ConsumerResponse{Epoch: r.Epoch}, err
 		}
 	}
 	if step <= groups.StepAssign {
 		if err := c.assign(caller, group, r); err != nil {
-			return a, err
+			return response, err
 		}
-		step = peek(c, listen)
+		step = peek(c, nextStep)
 	}
 	if step == groups.StepNone {
-		return a, nil
+		return response, nil
 	}
 	reconcile := func(m *txn.Machine, now time.Time) (change statelog.Change, err error) {
-		if outdated() {
+		if isStaleHeartbeat(caller, r) {
 			return change, errClientGone
 		}
-		change, a, err = m.Reconcile(now, group, r)
+		change, response, err = m.Reconcile(now, group, r)
 		return change, err
 	}
 	err = c.write(caller, api.PermissionRead, group, reconcile)
-	return a, err
+	return response, err
 }
 
-// register adds, updates or removes the member that sent a KIP-848 heartbeat, and waits for the commit. It fails if
-// isStale reports that the client has disconnected.
-func (c *Coordinator) register(
-	caller *broker.Caller, group string, r *groups.ConsumerRequest, isStale func() bool,
-) error {
+// leavesGroup reports whether a KIP-848 heartbeat asks to leave the group, which it does with a negative member epoch.
+func leavesGroup(r *groups.ConsumerRequest) bool { return r.Epoch < groups.JoinEpoch }
+
+// isStaleHeartbeat reports whether a heartbeat must be dropped because its client has disconnected. The client may have
+// sent a newer one on another connection, which this one must not undo. A request to leave is never dropped.
+//
+// Call it under the state machine's lock, so that no newer heartbeat can come between the check and the change.
+func isStaleHeartbeat(caller *broker.Caller, r *groups.ConsumerRequest) bool {
+	return !leavesGroup(r) && caller.Meter.Gone()
+}
+
+// register adds, updates or removes the member that sent a KIP-848 heartbeat, and waits for the commit.
+func (c *Coordinator) register(caller *broker.Caller, group string, r *groups.ConsumerRequest) error {
 	memory := c.measure(func(m *txn.Machine) int { return m.UpgradeMemory(group) })
-	// A join that upgrades a classic group parses all its members while other groups wait. So it needs memory, and one
-	// of the user's slots for slow requests.
-	if memory > 0 && r.Epoch == groups.JoinEpoch {
+	upgradesClassicGroup := memory > 0 && r.Epoch == groups.JoinEpoch
+	if upgradesClassicGroup {
+		// The upgrade parses all members while other groups wait. So it needs memory, and one of the user's slots for
+		// slow requests.
 		leave, err := caller.Meter.EnterScan()
 		if err != nil {
 			return c.groupError(err)
@@ -97,7 +102,7 @@ func (c *Coordinator) register(
 		}
 	}
 	return c.write(caller, api.PermissionRead, group, func(m *txn.Machine, now time.Time) (statelog.Change, error) {
-		if isStale() {
+		if isStaleHeartbeat(caller, r) {
 			return statelog.Change{}, errClientGone
 		}
 		return m.Register(now, group, r)

@@ -66,19 +66,19 @@ type Node interface {
 
 // Coordinator coordinates all groups and transactions while its node is the leader. It is safe for concurrent use.
 type Coordinator struct {
-	broker    *broker.Broker
-	node      Node
-	scheduler scheduler.Scheduler
-	limits    *limit.Limits
-	logger    *slog.Logger
-	runner    *statelog.Runner[*txn.Machine]
-	options   Options
-	tasks     sync.WaitGroup
-	measuring sync.Mutex // held while the offsets of all groups are copied, one group at a time
-	history   lagHistory
+	broker     *broker.Broker
+	node       Node
+	scheduler  scheduler.Scheduler
+	limits     *limit.Limits
+	logger     *slog.Logger
+	runner     *statelog.Runner[*txn.Machine]
+	options    Options
+	tasks      sync.WaitGroup
+	measuring  sync.Mutex // held while the offsets of all groups are copied, one group at a time
+	recentLags lagSamples
 
-	failingDeadLetters atomic.Int64 // number of groups
-	drops              *dropReport
+	failingDeadLetters atomic.Int64 // number of share groups whose dead letters cannot be written
+	drops              *dropReport  // the jobs that share groups have given up on without a dead letter
 
 	// The following fields outlive a state machine that is reloaded within one Raft term. They need no lock, because
 	// the runner creates one state machine at a time.
@@ -126,7 +126,9 @@ func (c *Coordinator) newMachine() *txn.Machine {
 	// A leader can reload its state within one Raft term. The election time and the share groups' record locks survive
 	// that, and are reset only in a new term.
 	if term := node.Term(); term != c.term {
-		c.term, c.elected, c.locks = term, c.now(), new(share.Locks)
+		c.term = term
+		c.elected = c.now()
+		c.locks = new(share.Locks)
 	}
 	// A deliberate bug, enabled only to test the simulator.
 	if planted.Bug("locks not inherited") {
@@ -264,7 +266,8 @@ func (c *Coordinator) maintain() {
 		// A different state machine means that the state was just loaded from the log. Expiry then waits for one
 		// interval, so that members that could not be saved have time to rejoin.
 		if m := c.readClock(); m != last {
-			last, lastExpiry = m, c.now()
+			last = m
+			lastExpiry = c.now()
 		}
 		interval := min(c.options.OffsetsRetention/10, c.options.TransactionalIDRetention/10, maxExpiryInterval)
 		if c.now().Sub(lastExpiry) > interval {

@@ -26,7 +26,7 @@ func TestMissingMachineIsNotAnEmptyState(t *testing.T) {
 	require.Empty(t, deadLetters, "the group may have a topic for dead letters")
 	require.ErrorIs(t, err, core.ErrNotLeader)
 
-	_, _, err = c.namedQueues(nil, "workers")
+	_, _, err = c.sharePartitionsOf(nil, "workers")
 	require.ErrorIs(t, err, core.ErrNotLeader)
 }
 

@@ -43,7 +43,11 @@ func (l *Lag) OldestAge() (seconds float64, known bool) {
 			seconds, known = max(seconds, *p.Queue.Age), true
 		}
 	}
-	return seconds, known || l.Lag == 0 && l.Partitions[0].Queue != nil
+	if known {
+		return seconds, true
+	}
+	isIdleShareGroup := l.Lag == 0 && l.Partitions[0].Queue != nil
+	return 0, isIdleShareGroup
 }
 
 // PartitionLag is the number of records in a partition that a group has not finished.
@@ -96,7 +100,7 @@ func (c *Coordinator) confirmedProgress(caller *broker.Caller, d *groups.Descrip
 // state machine is loaded.
 func (c *Coordinator) progressOf(caller *broker.Caller, d *groups.Description) (g progress) {
 	if d.Kind == groups.Share {
-		return c.queueProgress(caller, d.Name)
+		return c.shareGroupProgress(caller, d.Name)
 	}
 	offsets := peek(c, func(m *txn.Machine, _ time.Time) map[groups.Partition]groups.Offset {
 		g.members = m.Size(d.Name).Members
@@ -109,10 +113,10 @@ func (c *Coordinator) progressOf(caller *broker.Caller, d *groups.Description) (
 		}
 		if err == nil && o.Next >= 0 {
 			next := uint64(o.Next)
-			// Lag counts up to the last stable offset, and excludes the records below the log start offset.
+			firstUnread := min(max(next, b.Start), b.LastStableOffset) // deleted records do not count as lag
 			g.offsets = append(g.offsets, groupOffset{GroupOffset: api.GroupOffset{
 				Topic: p.Topic, Partition: p.Index, Offset: next, Metadata: o.Metadata,
-				End: b.LastStableOffset, Lag: b.LastStableOffset - min(max(next, b.Start), b.LastStableOffset),
+				End: b.LastStableOffset, Lag: b.LastStableOffset - firstUnread,
 			}})
 		}
 	}
@@ -129,12 +133,14 @@ func totalLag(offsets []groupOffset) (lag uint64) {
 // Lags returns the largest consumer lags in descending order, or nothing if this node is not the leader. It serves the
 // server's own status and metrics, so it checks no permissions.
 func (c *Coordinator) Lags() []Lag {
-	// withoutGaps sets a partition's lag to 0 if it consists only of removed or aborted records.
-	lags := c.withoutGaps(c.topicLags())
-	// For share groups (Queue is set), also measure the age of the oldest unfinished record. measureAges reads only a
-	// limited number of bytes, and may not reach all partitions. So list the most lagging partition of each group and
-	// topic first, then the second of each, and so on.
-	var queues []*QueueState
+	lags := c.withoutFalseLag(c.topicLags())
+	c.measureAges(sharePartitionsByRank(lags))
+	return lags
+}
+
+// sharePartitionsByRank lists the partitions of the share groups in lags: first the most lagging partition of each
+// group and topic, then the second of each, and so on. A caller that cannot examine them all thus treats groups fairly.
+func sharePartitionsByRank(lags []Lag) (queues []*QueueState) {
 	for rank := range maxPartitionLags {
 		for _, l := range lags {
 			if rank < len(l.Partitions) && l.Partitions[rank].Queue != nil {
@@ -142,15 +148,14 @@ func (c *Coordinator) Lags() []Lag {
 			}
 		}
 	}
-	c.measureAges(queues)
-	return lags
+	return queues
 }
 
-// withoutGaps sets the lag to 0 for partitions in which only removed or aborted records follow the committed offset.
-// Many clients commit the offset after the last record that they received, so a group that has read everything would
-// otherwise seem stalled. The function stops checking after it has read about ageBytes from the log.
-func (c *Coordinator) withoutGaps(lags []Lag) []Lag {
-	r := ageReader{caller: c.broker.System(), budget: ageBytes}
+// withoutFalseLag sets the lag to 0 for partitions in which only removed or aborted records follow the committed
+// offset. Many clients commit the offset after the last record that they received, so a group that has read everything
+// would otherwise seem stalled. The function stops checking after it has read about ageBytes from the log.
+func (c *Coordinator) withoutFalseLag(lags []Lag) []Lag {
+	r := ageReader{caller: c.broker.System(), bytesLeft: ageBytes}
 	defer r.caller.Meter.Close()
 	for i := range slices.Backward(lags) { // a small lag is more likely to be a gap
 		l := &lags[i]
@@ -162,8 +167,8 @@ func (c *Coordinator) withoutGaps(lags []Lag) []Lag {
 				End:       p.end,
 				Committed: true,
 			}
-			// Share groups, for which Queue is set, keep their lag.
-			if p.Queue == nil && r.isGap(unread) {
+			isShareGroup := p.Queue != nil
+			if !isShareGroup && r.isGap(unread) {
 				l.Lag -= p.Lag
 				p.Lag = 0
 			}
@@ -180,7 +185,8 @@ func (c *Coordinator) topicLags() (lags []Lag) {
 	system := c.broker.System()
 	for _, d := range c.list() {
 		g := c.progressOf(&system, &d)
-		byTopic, positions := map[string][]PartitionLag{}, map[string]uint64{}
+		byTopic := map[string][]PartitionLag{}
+		positions := map[string]uint64{}
 		for _, o := range g.offsets {
 			byTopic[o.Topic] = append(byTopic[o.Topic], PartitionLag{int(o.Partition), o.Lag, o.queue, o.End})
 			positions[o.Topic] += o.position()
@@ -239,7 +245,7 @@ func (c *Coordinator) CountGroups() map[GroupClass]int {
 	return counts
 }
 
-// The lag history takes a sample every sampleInterval and keeps it for an hour. A sample covers the maxSampled groups
+// The leader samples the groups' lags every sampleInterval, for an hour back. A sample covers the maxSampled groups
 // with the largest lag.
 const (
 	sampleInterval = 10 * time.Second
@@ -247,14 +253,14 @@ const (
 	maxSampled     = 500
 )
 
-// lagHistory holds the last hour of group lags that this node has measured as the leader. It stores hashes instead of
+// lagSamples holds the last hour of group lags that this node has measured as the leader. It stores hashes instead of
 // group names, so that it never needs more than 3 MB.
-type lagHistory struct {
+type lagSamples struct {
 	mu      sync.Mutex
 	samples []lagsAt // the oldest first
 }
 
-// lagsAt is one sample of the lag history: the total lags of groups at one time.
+// lagsAt holds the total lags of groups at one time.
 type lagsAt struct {
 	time time.Time
 	lags []hashedLag
@@ -263,19 +269,24 @@ type lagsAt struct {
 // hashedLag is the total lag of a group, which is identified by the hash of its name.
 type hashedLag struct{ group, lag uint64 }
 
-// groupSeed seeds the hashes of group names in the lag history.
+// groupSeed seeds the hashes that stand for group names in the recorded lag samples.
 var groupSeed = maphash.MakeSeed()
 
-// recordLags adds a sample to the history at each interval, until the server stops.
+// recordLags samples the groups' lags at each interval, until the server stops.
 func (c *Coordinator) recordLags() {
 	for c.scheduler.Sleep(c.limits.Stopping, sampleInterval) == nil {
-		sample := lagsAt{c.now(), c.largestLags()}
-		h := &c.history
-		h.mu.Lock()
-		// Drop the oldest sample if the history is full.
-		h.samples = append(slices.Delete(h.samples, 0, max(len(h.samples)+1-maxSamples, 0)), sample)
-		h.mu.Unlock()
+		c.recentLags.add(lagsAt{c.now(), c.largestLags()})
 	}
+}
+
+// add appends a sample, and drops the oldest one if there are maxSamples already.
+func (h *lagSamples) add(sample lagsAt) {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	if len(h.samples) >= maxSamples {
+		h.samples = slices.Delete(h.samples, 0, 1)
+	}
+	h.samples = append(h.samples, sample)
 }
 
 // largestLags returns the total lags of the maxSampled groups that are furthest behind. It returns nil if this node is
@@ -295,11 +306,12 @@ func (c *Coordinator) largestLags() (lags []hashedLag) {
 	return slices.Clone(lags[:min(len(lags), maxSampled)])
 }
 
-// of returns the recorded lags of a group, the oldest first. The history stores hashes instead of the groups' names.
-func (h *lagHistory) of(group string) []api.LagSample {
+// of returns the recorded lags of a group, the oldest first.
+func (h *lagSamples) of(group string) []api.LagSample {
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	hash, samples := maphash.String(groupSeed, group), []api.LagSample{}
+	hash := maphash.String(groupSeed, group) // the samples store hashes instead of names
+	samples := []api.LagSample{}
 	for _, s := range h.samples {
 		if i := slices.IndexFunc(s.lags, func(l hashedLag) bool { return l.group == hash }); i >= 0 {
 			samples = append(samples, api.LagSample{Time: s.time.UnixMilli(), Lag: s.lags[i].lag})

@@ -28,27 +28,30 @@ type Pending[T any] struct {
 }
 
 // begin starts a JoinGroup or SyncGroup request without waiting for its response. It requires read permission on the
-// group. The last argument handles the request: it runs under the state machine's lock, and receives the callback that
-// delivers the response.
+// group. handle runs under the state machine's lock, and arranges for respond to be called, at once or later.
 func begin[T any](
 	c *Coordinator, caller *broker.Caller, group string,
-	decide func(*txn.Machine, time.Time, func(T, error)) statelog.Change,
+	handle func(m *txn.Machine, now time.Time, respond func(T, error)) statelog.Change,
 ) *Pending[T] {
 	p := &Pending[T]{coordinator: c, done: make(chan error, 1)}
 	if err := caller.CheckGroup(api.PermissionRead, group); err != nil {
 		p.done <- err
 		return p
 	}
-	leave, err := caller.Meter.EnterScan() // the request may visit all members, and other groups wait for that
-	if err == nil {
-		defer leave()
-		err = c.runner.Begin(c.limits.Stopping, func(m *txn.Machine, now time.Time) statelog.Change {
-			return decide(m, now, func(value T, err error) {
-				p.value = value
-				p.done <- c.groupError(err)
-			})
-		})
+	// The request may visit all members while other groups wait, so take one of the user's slots for slow requests.
+	leave, err := caller.Meter.EnterScan()
+	if err != nil {
+		p.done <- c.groupError(err)
+		return p
 	}
+	defer leave()
+	respond := func(value T, err error) {
+		p.value = value
+		p.done <- c.groupError(err)
+	}
+	err = c.runner.Begin(c.limits.Stopping, func(m *txn.Machine, now time.Time) statelog.Change {
+		return handle(m, now, respond)
+	})
 	if err != nil {
 		p.done <- c.groupError(err)
 	}
@@ -189,7 +192,8 @@ func (c *Coordinator) Describe(caller *broker.Caller, names ...string) ([]Descri
 	all := make([]Description, len(names))
 	var allowed []*Description
 	for i, name := range names {
-		all[i].Name, all[i].Err = name, caller.CheckGroup(api.PermissionDescribe, name)
+		all[i].Name = name
+		all[i].Err = caller.CheckGroup(api.PermissionDescribe, name)
 		if all[i].Err == nil {
 			allowed = append(allowed, &all[i])
 		}

@@ -62,15 +62,13 @@ func isNodeError(err error) bool {
 // topic, and charges the offsets' memory to the caller. Only Sender and Retention need to be set in r. Unless Commit
 // returns an error, it reports the result for each offset in its Err field.
 //
-// Tools reset a group by committing as a non-member, and Commit logs such a reset for operators. But consumers with
-// manually assigned partitions also commit as non-members, all the time. So the caller sets repeated if the
-// connection's previous commit was for the same group. A repeated commit is logged only if it rewinds an offset.
+// The caller sets repeated if the connection's previous commit was for the same group. This affects only the audit log.
 func (c *Coordinator) Commit(
 	caller *broker.Caller, group string, r groups.CommitRequest, offsets []Offset, repeated bool,
 ) error {
 	reset := false
 	err := c.commit(caller, group, &r, offsets, func(m *txn.Machine, now time.Time) (statelog.Change, error) {
-		reset = r.Generation < 0 && (!repeated || rewinds(m, group, &r))
+		reset = looksLikeReset(m, group, &r, repeated)
 		return m.Commit(now, group, &r)
 	})
 	if reset {
@@ -78,6 +76,14 @@ func (c *Coordinator) Commit(
 		c.logOffsets(caller, "offsets set", group, offsets, describe)
 	}
 	return err
+}
+
+// looksLikeReset reports whether an offset commit is probably an operator's reset, which belongs in the audit log.
+// Tools reset a group by committing as a non-member. Consumers with manually assigned partitions also commit that way,
+// but all the time. So a connection's repeated commit for the same group counts only if it rewinds an offset.
+func looksLikeReset(m *txn.Machine, group string, r *groups.CommitRequest, repeated bool) bool {
+	byNonMember := r.Generation < 0
+	return byNonMember && (!repeated || rewinds(m, group, r))
 }
 
 // rewinds reports whether a commit lowers at least one of the group's committed offsets.
@@ -229,9 +235,8 @@ func comparePartitions(a, b groups.Partition) int {
 var errForbiddenOffsets = errcode.New(errcode.GroupForbidden,
 	"the group has offsets in a topic that the user may not read")
 
-// Delete deletes an empty group and its offsets. It requires delete permission on the group. A user can have that
-// permission implicitly, through a permission on any one topic. So unless an ACL on the group allows the deletion, the
-// caller also needs read permission on each topic in which the group has offsets.
+// Delete deletes an empty group and its offsets. It requires delete permission on the group. Unless an ACL on the group
+// grants that, it also requires read permission on each topic in which the group has offsets.
 func (c *Coordinator) Delete(caller *broker.Caller, group string) error {
 	// Wait for one of the user's slots for slow requests.
 	leave, err := caller.Meter.EnterScan()
@@ -240,12 +245,13 @@ func (c *Coordinator) Delete(caller *broker.Caller, group string) error {
 	}
 	defer leave()
 	var partitions []groups.Partition
-	shares := false
+	isShareGroup := false
 	err = c.read(caller, api.PermissionDelete, group, func(m *txn.Machine, _ time.Time) error {
 		if m.Summary(group).State == groups.Dead {
 			return errcode.UnknownGroup
 		}
-		partitions, shares = slices.Collect(maps.Keys(m.Offsets(group))), m.Shares.Has(group)
+		partitions = slices.Collect(maps.Keys(m.Offsets(group)))
+		isShareGroup = m.Shares.Has(group)
 		for _, number := range m.Shares.Partitions(group) {
 			partitions = append(partitions, groups.Partition{Number: number})
 		}
@@ -254,44 +260,78 @@ func (c *Coordinator) Delete(caller *broker.Caller, group string) error {
 	if err != nil {
 		return err
 	}
-	byACL, allowed := caller.HasGroupACL(api.PermissionDelete, group), map[uint32]bool{}
-	forbidden := func(number uint32) bool {
-		if byACL || allowed[number] {
-			return false
-		}
-		_, err := caller.Resolve(api.PermissionRead, new(broker.Numbered(number)))
-		allowed[number] = err == nil || errors.Is(err, errcode.UnknownTopic)
-		return !allowed[number]
-	}
+	forbidden := forbiddenToDelete(caller, group)
 	if slices.ContainsFunc(partitions, func(p groups.Partition) bool { return forbidden(p.Number) }) {
 		return errForbiddenOffsets
 	}
-	// A large group takes several log entries to delete.
-	for more := true; more; {
-		deleteSome := func(m *txn.Machine, now time.Time) (change statelog.Change, err error) {
-			if shares {
-				// A worker may have started to read another topic since the check above.
-				if slices.ContainsFunc(m.Shares.Partitions(group), forbidden) {
-					return change, errForbiddenOffsets
-				}
-				change, more, err = m.Shares.Delete(group)
-				return change, err
-			}
-			if state := m.Summary(group).State; state != groups.Empty && state != groups.Dead {
-				return change, errcode.GroupNotEmpty
-			}
-			// Delete returns the partitions that did not fit into this entry. false: remove the group with its last
-			// offset.
-			change, partitions = m.Delete(now, group, partitions, false)
-			more = len(partitions) > 0
-			return change, nil
-		}
-		if err := c.write(caller, api.PermissionDelete, group, deleteSome); err != nil {
-			return err
-		}
+	if isShareGroup {
+		err = c.deleteShareGroup(caller, group, forbidden)
+	} else {
+		err = c.deleteConsumerGroup(caller, group, partitions)
+	}
+	if err != nil {
+		return err
 	}
 	c.broker.LogChange(caller.Origin(), nil, "group deleted", "group", group)
 	return nil
+}
+
+// forbiddenToDelete returns a function that reports whether the caller is forbidden to delete a group's offset in a
+// partition. The caller needs an explicit ACL on the group, or read permission on the partition's topic. An implicit
+// permission on the group is not enough, because a permission on any one topic can imply it.
+func forbiddenToDelete(caller *broker.Caller, group string) func(partition uint32) bool {
+	hasACL := caller.HasGroupACL(api.PermissionDelete, group)
+	allowed := map[uint32]bool{}
+	return func(partition uint32) bool {
+		if hasACL || allowed[partition] {
+			return false
+		}
+		_, err := caller.Resolve(api.PermissionRead, new(broker.Numbered(partition)))
+		allowed[partition] = err == nil || errors.Is(err, errcode.UnknownTopic)
+		return !allowed[partition]
+	}
+}
+
+// deleteShareGroup deletes a share group, in as many log entries as its size requires. It fails if the group has state
+// in a forbidden partition.
+func (c *Coordinator) deleteShareGroup(caller *broker.Caller, group string, forbidden func(uint32) bool) error {
+	var more bool
+	deleteSome := func(m *txn.Machine, _ time.Time) (change statelog.Change, err error) {
+		// Check each time, because a worker may have started to read another topic.
+		if slices.ContainsFunc(m.Shares.Partitions(group), forbidden) {
+			return change, errForbiddenOffsets
+		}
+		change, more, err = m.Shares.Delete(group)
+		return change, err
+	}
+	for {
+		if err := c.write(caller, api.PermissionDelete, group, deleteSome); err != nil || !more {
+			return err
+		}
+	}
+}
+
+// What [groups.Machine.Delete] does with a group that has no members when it deletes the group's last offset.
+const (
+	keepEmptyGroup   = true
+	deleteEmptyGroup = false
+)
+
+// deleteConsumerGroup deletes a group without members and its offsets in the remaining partitions, in as many log
+// entries as their number requires.
+func (c *Coordinator) deleteConsumerGroup(caller *broker.Caller, group string, remaining []groups.Partition) error {
+	deleteSome := func(m *txn.Machine, now time.Time) (change statelog.Change, err error) {
+		if state := m.Summary(group).State; state != groups.Empty && state != groups.Dead {
+			return change, errcode.GroupNotEmpty
+		}
+		change, remaining = m.Delete(now, group, remaining, deleteEmptyGroup)
+		return change, nil
+	}
+	for {
+		if err := c.write(caller, api.PermissionDelete, group, deleteSome); err != nil || len(remaining) == 0 {
+			return err
+		}
+	}
 }
 
 // DeleteOffsets serves OffsetDelete. It requires delete permission on the group and read permission on each topic. An
@@ -327,8 +367,7 @@ func (c *Coordinator) DeleteOffsets(caller *broker.Caller, group string, offsets
 				return change, err
 			}
 			partitions = slices.DeleteFunc(partitions, func(p groups.Partition) bool { return subscribed[p.Topic] })
-			// true keeps the group, even if this deletes its last offset.
-			change, partitions = m.Delete(now, group, partitions, true)
+			change, partitions = m.Delete(now, group, partitions, keepEmptyGroup)
 			return change, nil
 		}
 		err := c.write(caller, api.PermissionDelete, group, deleteSome)
@@ -353,14 +392,13 @@ func (c *Coordinator) Expire() {
 	c.expireIDs()
 	for _, d := range c.list() {
 		if d.Kind == groups.Share {
-			// Delete the share group's state for partitions that no longer exist.
-			c.forgetQueues(d.Name)
+			c.forgetDeletedPartitions(d.Name)
 		}
+		expired := func(m *txn.Machine, now time.Time) []groups.Partition { return m.Expired(now, d.Name, c.deleted) }
 		// Each round deletes as many offsets as fit into one log entry.
-		for peek(c, func(m *txn.Machine, now time.Time) bool { return len(m.Expired(now, d.Name, c.deleted)) > 0 }) {
+		for len(peek(c, expired)) > 0 {
 			err := c.runner.Write(c.limits.Stopping, func(m *txn.Machine, now time.Time) (statelog.Change, error) {
-				// false: if the group has no members, delete it together with its last offset.
-				change, _ := m.Delete(now, d.Name, m.Expired(now, d.Name, c.deleted), false)
+				change, _ := m.Delete(now, d.Name, expired(m, now), deleteEmptyGroup)
 				return change, nil
 			})
 			if err != nil {

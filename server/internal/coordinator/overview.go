@@ -51,9 +51,11 @@ func (c *Coordinator) listGroups(caller *broker.Caller, q api.GroupQuery) (list 
 	// Computing a group's lag copies its offsets. Only one caller at a time may do that for all groups.
 	c.measuring.Lock()
 	defer c.measuring.Unlock()
-	found, search := []api.GroupSummary{}, strings.ToLower(q.Search)
+	found := []api.GroupSummary{}
+	search := strings.ToLower(q.Search)
 	for _, d := range all {
-		if q.After != "" && d.Name <= q.After || !strings.Contains(strings.ToLower(d.Name), search) {
+		onEarlierPage := q.After != "" && d.Name <= q.After
+		if onEarlierPage || !strings.Contains(strings.ToLower(d.Name), search) {
 			continue
 		}
 		g, err := c.confirmedProgress(caller, &d)
@@ -108,7 +110,7 @@ func topicsOf(offsets []groupOffset) (topics []string) {
 	return slices.Compact(topics)
 }
 
-// describeGroup returns a group's members, offsets and lag history. If there are too many offsets for one response, it
+// describeGroup returns a group's members, offsets and recent lags. If there are too many offsets for one response, it
 // keeps those with the largest lag.
 func (c *Coordinator) describeGroup(caller *broker.Caller, s api.GroupSelection) (g api.Group, err error) {
 	// Wait for one of the user's slots for slow requests.
@@ -135,9 +137,9 @@ func (c *Coordinator) describeGroup(caller *broker.Caller, s api.GroupSelection)
 		Offsets:   []api.GroupOffset{},
 		Truncated: truncated || len(offsets) > api.MaxGroupOffsets,
 	}
-	// The history has the lag of all topics together, so it is shown only to a caller that may describe them all.
+	// A sample is the lag of all topics together, so it is shown only to a caller that may describe them all.
 	if g.Hidden == 0 {
-		g.History = c.history.of(s.Group)
+		g.History = c.recentLags.of(s.Group)
 	}
 	slices.SortFunc(offsets, func(a, b groupOffset) int { return cmp.Compare(b.Lag, a.Lag) })
 	var queues []*QueueState
@@ -172,7 +174,8 @@ func (c *Coordinator) inspect(caller *broker.Caller, name string) (d groups.Desc
 	if err != nil {
 		return d, g, err
 	}
-	switch d = all[0].Description; {
+	d = all[0].Description
+	switch {
 	case all[0].Err != nil:
 		return d, g, all[0].Err
 	case d.State == groups.Dead:
@@ -197,35 +200,19 @@ const offsetMemory = 64
 // membersOf converts a group's members to the form of the admin API. truncated reports whether members, partitions or
 // topics were omitted to limit the size of the response.
 func membersOf(caller *broker.Caller, d *groups.Description) (_ []api.GroupMember, truncated bool) {
-	members, assigned := []api.GroupMember{}, 0
+	members := []api.GroupMember{}
+	assigned := 0 // partitions of all members so far
 	shown := d.Members[:min(len(d.Members), api.MaxGroupMembers)]
 	for _, m := range shown {
-		// Only one of the next three blocks finds partitions: for a KIP-848 group, a share group, or a classic group.
-		all := []api.Assignment{}
-		if c := m.Consumer; c != nil {
-			remaining := max(api.MaxGroupOffsets-assigned, 0)
-			// The error only says that topics were omitted because the caller may not describe them.
-			named, _ := NamePartitions(caller, c.Assigned[:min(len(c.Assigned), remaining)])
-			assigned += len(c.Assigned)
-			for _, t := range named {
-				all = append(all, api.Assignment{Topic: t.Topic, Partitions: t.Partitions})
-			}
+		var assignment []api.Assignment
+		switch {
+		case m.Share != nil:
+			assignment = shareAssignment(caller, m.Share, &assigned)
+		case m.Consumer != nil:
+			assignment = consumerAssignment(caller, m.Consumer.Assigned, &assigned)
+		default:
+			assignment = classicAssignment(d, &m, &assigned)
 		}
-		if s := m.Share; s != nil {
-			all = shareAssignment(caller, s, &assigned)
-		}
-		d.Assigned(&m, func(topic []byte, partition int32) {
-			assigned++
-			// A classic assignment comes from a client, so its topic names may be invalid.
-			if assigned > api.MaxGroupOffsets || broker.CheckName(string(topic)) != nil {
-				return
-			}
-			if len(all) == 0 || all[len(all)-1].Topic != string(topic) {
-				all = append(all, api.Assignment{Topic: string(topic)})
-			}
-			last := &all[len(all)-1]
-			last.Partitions = append(last.Partitions, partition)
-		})
 		kind := d.Kind
 		if m.Consumer != nil && m.Consumer.Classic {
 			kind = groups.Classic
@@ -238,11 +225,44 @@ func membersOf(caller *broker.Caller, d *groups.Description) (_ []api.GroupMembe
 			ClientID:     m.ClientID,
 			Host:         strings.TrimPrefix(m.ClientHost, "/"),
 			Type:         kind.String(),
-			Assignment:   all,
+			Assignment:   assignment,
 			Subscription: subscription,
 		})
 	}
 	return members, truncated || len(shown) < len(d.Members) || assigned > api.MaxGroupOffsets
+}
+
+// consumerAssignment groups the partitions of a KIP-848 member by topic. It adds their number to *assigned, the total
+// of the response, and omits those beyond api.MaxGroupOffsets.
+func consumerAssignment(caller *broker.Caller, partitions []assignor.Partition, assigned *int) []api.Assignment {
+	remaining := max(api.MaxGroupOffsets-*assigned, 0)
+	// The error only says that topics were omitted because the caller may not describe them.
+	named, _ := NamePartitions(caller, partitions[:min(len(partitions), remaining)])
+	*assigned += len(partitions)
+	all := []api.Assignment{}
+	for _, t := range named {
+		all = append(all, api.Assignment{Topic: t.Topic, Partitions: t.Partitions})
+	}
+	return all
+}
+
+// classicAssignment decodes the partitions of a classic group's member. It adds their number to *assigned, the total of
+// the response, and omits those beyond api.MaxGroupOffsets.
+func classicAssignment(d *groups.Description, m *groups.Member, assigned *int) []api.Assignment {
+	all := []api.Assignment{}
+	d.Assigned(m, func(topic []byte, partition int32) {
+		*assigned++
+		// A classic assignment comes from a client, so its topic names may be invalid.
+		if *assigned > api.MaxGroupOffsets || broker.CheckName(string(topic)) != nil {
+			return
+		}
+		if len(all) == 0 || all[len(all)-1].Topic != string(topic) {
+			all = append(all, api.Assignment{Topic: string(topic)})
+		}
+		last := &all[len(all)-1]
+		last.Partitions = append(last.Partitions, partition)
+	})
+	return all
 }
 
 // shareAssignment returns the assignment of a share group member: all partitions of each subscribed topic that the

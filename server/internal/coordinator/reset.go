@@ -27,13 +27,13 @@ func (c *Coordinator) resetGroup(caller *broker.Caller, r api.Reset) (result api
 	}
 	defer leave()
 	d, old, err := c.inspect(caller, r.Group)
-	shares := d.Kind == groups.Share
+	isShareGroup := d.Kind == groups.Share
 	switch {
 	case errors.Is(err, errcode.UnknownGroup) && r.Create:
-		shares = r.Share
+		isShareGroup = r.Share
 	case err != nil:
 		return result, err
-	case r.Share && !shares:
+	case r.Share && !isShareGroup:
 		return result, errcode.New(errcode.Contradiction,
 			"group %.250q exists, and is not a share group: delete it, or use another name", r.Group)
 	}
@@ -45,15 +45,17 @@ func (c *Coordinator) resetGroup(caller *broker.Caller, r api.Reset) (result api
 	switch {
 	case r.DryRun:
 		result.HasMembers = len(d.Members) > 0
-	case shares:
+	case isShareGroup:
 		err = c.MoveQueues(caller, r.Group, offsets)
 	default:
-		// Commit as a non-member (generation -1), which succeeds only if the group has no members.
-		// false: always log the commit for operators.
-		err = c.Commit(caller, r.Group, groups.CommitRequest{Sender: groups.Sender{Generation: -1}}, offsets, false)
+		// A commit by a non-member succeeds only if the group has no members.
+		byNonMember := groups.CommitRequest{Sender: groups.Sender{Generation: -1}}
+		const repeated = false // so the commit always appears in the audit log
+		err = c.Commit(caller, r.Group, byNonMember, offsets, repeated)
 	}
 	refused := firstRefusal(offsets)
-	if err == nil && refused != nil && slices.ContainsFunc(offsets, func(o Offset) bool { return o.Err == nil }) {
+	someSucceeded := slices.ContainsFunc(offsets, func(o Offset) bool { return o.Err == nil })
+	if err == nil && refused != nil && someSucceeded {
 		// A topic or a permission was removed after planReset. The code IO tells the client that a part was applied.
 		return result, errcode.New(errcode.IO, "only some offsets were changed: %v", refused)
 	}
@@ -88,6 +90,7 @@ func changesOf(old progress, offsets []Offset) (changes []api.ResetOffset) {
 // offsets.
 func (c *Coordinator) planReset(caller *broker.Caller, r *api.Reset, base progress) (offsets []Offset, err error) {
 	if r.ToGroup != "" {
+		// The reset copies another group, so start from that group's offsets.
 		if _, base, err = c.inspect(caller, r.ToGroup); err != nil {
 			return nil, err
 		}
@@ -125,13 +128,18 @@ func (c *Coordinator) planReset(caller *broker.Caller, r *api.Reset, base progre
 	if err := caller.Meter.Take(len(offsets) * jsonItemMemory); err != nil {
 		return nil, err
 	}
-	// Look up timestamps, and limit each offset to its partition's range. EachPartition visits them in any order.
-	failures := make([]error, len(offsets)) // the message should name the first partition, and not the quickest
-	err = caller.EachPartition(len(offsets), func(i int) error {
-		failures[i] = target.clamp(caller, &offsets[i])
+	return offsets, target.clampAll(caller, offsets)
+}
+
+// clampAll computes the final offsets of a reset: it looks up timestamps, and limits each offset to its partition's
+// range. If several partitions fail, it returns the error of the one that comes first in offsets.
+func (t *resetTarget) clampAll(caller *broker.Caller, offsets []Offset) error {
+	failures := make([]error, len(offsets)) // needed because EachPartition visits them in any order
+	err := caller.EachPartition(len(offsets), func(i int) error {
+		failures[i] = t.clamp(caller, &offsets[i])
 		return failures[i]
 	})
-	return offsets, cmp.Or(cmp.Or(failures...), err)
+	return cmp.Or(cmp.Or(failures...), err)
 }
 
 // topicsToReset returns the sorted topics to which an offset reset applies. If the request names none, they are the
@@ -183,12 +191,11 @@ func targetOf(r *api.Reset, base progress) (t resetTarget, err error) {
 	t = resetTarget{byTopic: map[string]map[int32]groups.Offset{}, exact: len(r.Offsets) > 0}
 	wanted := r.Offsets
 	if !t.exact {
-		// Copying another group's offsets is a shift by 0. The sum is kept between 0 and math.MaxInt64.
-		shift := *cmp.Or(r.Shift, new(int64))
-		for _, o := range base.offsets {
-			next := int64(o.Offset) + min(shift, math.MaxInt64-int64(o.Offset))
-			wanted = append(wanted, api.NewOffset{Topic: o.Topic, Partition: o.Partition, Offset: uint64(max(next, 0))})
+		var shift int64 // copying another group's offsets is a shift by 0
+		if r.Shift != nil {
+			shift = *r.Shift
 		}
+		wanted = shiftOffsets(base.offsets, shift)
 	}
 	for _, o := range wanted {
 		if err := t.add(o); err != nil {
@@ -196,6 +203,15 @@ func targetOf(r *api.Reset, base progress) (t resetTarget, err error) {
 		}
 	}
 	return t, nil
+}
+
+// shiftOffsets adds shift to each of a group's offsets, and keeps the sums between 0 and math.MaxInt64.
+func shiftOffsets(offsets []groupOffset, shift int64) (shifted []api.NewOffset) {
+	for _, o := range offsets {
+		next := int64(o.Offset) + min(shift, math.MaxInt64-int64(o.Offset))
+		shifted = append(shifted, api.NewOffset{Topic: o.Topic, Partition: o.Partition, Offset: uint64(max(next, 0))})
+	}
+	return shifted
 }
 
 // parseTarget parses the destination of an offset reset: earliest, latest, an offset, or an RFC 3339 time.
@@ -237,7 +253,8 @@ func (t *resetTarget) add(o api.NewOffset) error {
 // offsetsIn returns the offsets to which a reset asks to move the partitions of a topic. They may still be out of
 // range. indexes is a sorted list of the partitions to reset, or empty for all of them.
 func (t *resetTarget) offsetsIn(topic broker.Topic, indexes []int32) (offsets []Offset, err error) {
-	for _, index := range append(slices.Sorted(maps.Keys(t.byTopic[topic.Name])), indexes...) {
+	mentioned := append(slices.Sorted(maps.Keys(t.byTopic[topic.Name])), indexes...)
+	for _, index := range mentioned {
 		if index < 0 || int(index) >= len(topic.Partitions) {
 			return nil, errcode.New(errcode.UnknownTopic, "topic %q has no partition %d", topic.Name, index)
 		}

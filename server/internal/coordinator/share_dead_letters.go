@@ -20,9 +20,10 @@ import (
 )
 
 const (
-	// deadLetterInterval is how often the leader looks for dead letters to write. deadLetterRetry is how long it waits
-	// before it tries again for a group whose dead letters could not be written.
-	deadLetterInterval, deadLetterRetry = 100 * time.Millisecond, 2 * time.Second
+	// deadLetterInterval is how often the leader looks for dead letters to write.
+	deadLetterInterval = 100 * time.Millisecond
+	// deadLetterRetry is the time until the next attempt for a group whose dead letters could not be written.
+	deadLetterRetry = 2 * time.Second
 	// deadLetterTime limits the time spent building the dead letters for one log entry. Each dead letter may need
 	// another batch to be read and decompressed.
 	deadLetterTime = time.Second
@@ -39,9 +40,9 @@ func (c *Coordinator) prepareDeadLetters(r *share.AckRequest, bytesLeft int) {
 	if !slices.ContainsFunc(r.Acks, func(a share.Acks) bool { return slices.ContainsFunc(a.List, fails) }) {
 		return
 	}
-	doomed := peek(c, func(m *txn.Machine, _ time.Time) []share.DeadLetter { return m.Shares.PredictDeadLetters(r) })
-	if len(doomed) > 0 {
-		r.DeadLetters, _ = c.composeDeadLetters(r.Group, doomed, bytesLeft) // writeDeadLetters reports the error
+	expected := peek(c, func(m *txn.Machine, _ time.Time) []share.DeadLetter { return m.Shares.PredictDeadLetters(r) })
+	if len(expected) > 0 {
+		r.DeadLetters, _ = c.composeDeadLetters(r.Group, expected, bytesLeft) // writeDeadLetters reports the error
 	}
 }
 
@@ -110,8 +111,8 @@ func (c *Coordinator) flushDeadLetters(group string, retry bool) error {
 	if len(deadLetters) == 0 {
 		return refused
 	}
-	// Block topic deletions until the append is done.
-	defer c.broker.KeepTopics()()
+	allowDeletions := c.broker.KeepTopics()
+	defer allowDeletions()
 	err := c.runner.Write(c.limits.Stopping, func(m *txn.Machine, _ time.Time) (statelog.Change, error) {
 		return m.Shares.WriteDeadLetters(group, c.deliverable(m, group, deadLetters)), nil
 	})
@@ -136,31 +137,38 @@ func (c *Coordinator) composeDeadLetters(
 	// Use the permissions of the user who configured the dead-letter topic.
 	writer := c.broker.AsUser(settings.User)
 	defer writer.Meter.Close()
-	o := deadLetterBuilder{
-		writer:    &writer,
-		group:     group,
-		copies:    settings.Copy,
-		originals: recordFinder{caller: &writer},
-		bytesLeft: bytesLeft,
-		drafts:    map[uint32]*deadLetterBatch{},
+	builder := deadLetterBuilder{
+		writer:        &writer,
+		group:         group,
+		copyOriginals: settings.Copy,
+		originals:     recordFinder{caller: &writer},
+		bytesLeft:     bytesLeft,
+		drafts:        map[uint32]*deadLetterBatch{},
 	}
-	o.topic, refused = writer.Topic(settings.Topic)
+	builder.topic, refused = writer.Topic(settings.Topic)
 	refused = cmp.Or(writer.CheckTopic(api.PermissionWrite, settings.Topic), refused, c.node.RefusalOfRecords())
 	if refused != nil {
 		return nil, fmt.Errorf("write to %s: %w", settings.Topic, refused)
 	}
-	o.now = c.now()
+	builder.now = c.now()
 	for _, l := range dead {
-		refused = cmp.Or(refused, o.add(l))
-		if o.full || o.count == share.MaxQueues || c.now().Sub(o.now) > deadLetterTime {
+		refused = cmp.Or(refused, builder.add(l))
+		if builder.full || builder.count == share.MaxQueues || c.now().Sub(builder.now) > deadLetterTime {
 			break
 		}
 	}
+	all, err = builder.finish()
+	return all, cmp.Or(refused, err)
+}
+
+// finish returns the batches of dead letters that were built, ready to be appended. It omits those that the dead-letter
+// topic would refuse, and also returns the first such error.
+func (o *deadLetterBuilder) finish() (all []share.DeadLetters, refused error) {
 	for _, number := range slices.Sorted(maps.Keys(o.drafts)) {
 		d := o.drafts[number]
 		b := broker.Batch{To: broker.Numbered(number), Body: d.batch.Body()}
 		b.Checksum = batch.Checksum(b.Body)
-		if err := writer.CheckBatch(&b); err != nil {
+		if err := o.writer.CheckBatch(&b); err != nil {
 			refused = cmp.Or(refused, err)
 			continue
 		}
@@ -174,12 +182,12 @@ func (c *Coordinator) composeDeadLetters(
 
 // deadLetterBuilder builds the dead letters of a share group, in one batch for each partition of the dead-letter topic.
 type deadLetterBuilder struct {
-	writer    *broker.Caller // the user whose permissions apply
-	group     string
-	topic     broker.Topic // the dead-letter topic
-	copies    bool         // whether to copy the key, value and headers of the original records
-	originals recordFinder
-	now       time.Time // the timestamp of the dead letters
+	writer        *broker.Caller // the user whose permissions apply
+	group         string
+	topic         broker.Topic // the dead-letter topic
+	copyOriginals bool         // whether to copy the key, value and headers of the original records
+	originals     recordFinder
+	now           time.Time // the timestamp of the dead letters
 
 	drafts    map[uint32]*deadLetterBatch // by partition number
 	count     int                         // dead letters in all drafts
@@ -207,7 +215,7 @@ func (o *deadLetterBuilder) add(l share.DeadLetter) error {
 	}
 	var deadLetter batch.Record
 	var err error
-	if o.copies {
+	if o.copyOriginals {
 		deadLetter, err = o.originals.find(l.Partition, l.Offset)
 	}
 	if err == nil {
@@ -257,7 +265,8 @@ func (o *deadLetterBuilder) write(l share.DeadLetter, index int, deadLetter batc
 	if err != nil {
 		return err
 	}
-	records, number := []batch.Record{deadLetter}, o.topic.Partitions[index]
+	records := []batch.Record{deadLetter}
+	number := o.topic.Partitions[index]
 	size := batch.Size(records, 0)
 	if size > share.MaxBatchBytes || len(deadLetter.Headers) > batch.MaxHeaders {
 		return errcode.New(errcode.TooLarge,
@@ -265,7 +274,8 @@ func (o *deadLetterBuilder) write(l share.DeadLetter, index int, deadLetter batc
 			share.MaxBatchBytes, batch.MaxHeaders)
 	}
 	d := cmp.Or(o.drafts[number], &deadLetterBatch{batch: batch.NewBuilder(nil)})
-	o.full = size > o.bytesLeft || d.batch.Count() > 0 && d.batch.Size()+size > maxBody
+	exceedsTopicLimit := d.batch.Count() > 0 && d.batch.Size()+size > maxBody
+	o.full = size > o.bytesLeft || exceedsTopicLimit
 	if o.full {
 		return nil
 	}
@@ -291,20 +301,20 @@ type recordFinder struct {
 
 // find returns the record at an offset, or the zero record if it was removed. It is valid until the next call.
 func (f *recordFinder) find(number uint32, offset uint64) (_ batch.Record, err error) {
-	if number != f.partition || offset < f.from || offset >= f.end {
+	cached := number == f.partition && f.from <= offset && offset < f.end
+	if !cached {
 		err = f.open(number, offset)
 	}
 	for err == nil && f.hasRecord && f.record.Offset < offset {
 		f.hasRecord, err = f.records.Next(&f.record)
 	}
-	// The cached batch can only be read forwards, so a lower offset needs a new read. So does any offset after an
-	// error.
-	f.from = offset
+	f.from = offset // the cached batch can only be read forwards
 	if err != nil {
-		f.end = 0
-	}
-	if err != nil || !f.hasRecord || f.record.Offset != offset {
+		f.end = 0 // empty the cache
 		return batch.Record{}, err
+	}
+	if !f.hasRecord || f.record.Offset != offset {
+		return batch.Record{}, nil
 	}
 	return f.record, nil
 }

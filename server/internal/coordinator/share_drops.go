@@ -83,16 +83,16 @@ func (c *Coordinator) watchDrops() {
 		for _, group := range names {
 			// Begin to track partitions that were added to the group's topics. After an error, the next round tries
 			// again. No loss goes unreported, because tracking always begins at offset 0.
-			_ = c.startAddedQueues(group)
+			_ = c.initAddedPartitions(group)
 			c.expireJobs(group)
 		}
 		c.logDrops()
 	}
 }
 
-// startAddedQueues initializes a share group's delivery state for partitions that were added to its topics. Until then,
-// the records of such a partition do not count as lag, and retention could remove them without a report.
-func (c *Coordinator) startAddedQueues(group string) error {
+// initAddedPartitions initializes a share group's delivery state for partitions that were added to its topics. Until
+// then, the records of such a partition do not count as lag, and retention could remove them without a report.
+func (c *Coordinator) initAddedPartitions(group string) error {
 	system := c.broker.System()
 	topics := map[string]bool{}
 	for _, number := range peek(c, func(m *txn.Machine, _ time.Time) []uint32 { return m.Shares.Partitions(group) }) {
@@ -101,20 +101,28 @@ func (c *Coordinator) startAddedQueues(group string) error {
 	}
 	for _, name := range slices.Sorted(maps.Keys(topics)) {
 		topic, _ := c.node.Catalog().Lookup(name) // it is empty if the topic was just deleted
-		hasAdded := func(m *txn.Machine, _ time.Time) bool { return len(m.Shares.Added(group, topic.Partitions)) > 0 }
-		for peek(c, hasAdded) {
-			var refused error
-			start := func(m *txn.Machine, now time.Time) (change statelog.Change, _ error) {
-				if added := m.Shares.Added(group, topic.Partitions); len(added) > 0 {
-					// The owner of the memory quota can be "", because it matters only for a new group.
-					change, refused = m.Shares.Start(now, group, "", added)
-				}
-				return change, nil
+		if err := c.initAddedPartitionsOf(group, topic.Partitions); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// initAddedPartitionsOf initializes a share group's delivery state for those of a topic's partitions that were added
+// after the group began to read the topic. It writes as many log entries as that takes.
+func (c *Coordinator) initAddedPartitionsOf(group string, partitions []uint32) error {
+	const noQuotaOwner = "" // only a new group needs one
+	findAdded := func(m *txn.Machine, _ time.Time) []share.Position { return m.Shares.Added(group, partitions) }
+	for len(peek(c, findAdded)) > 0 {
+		var refused error
+		err := c.runner.Write(c.limits.Stopping, func(m *txn.Machine, now time.Time) (change statelog.Change, _ error) {
+			if added := findAdded(m, now); len(added) > 0 {
+				change, refused = m.Shares.Start(now, group, noQuotaOwner, added)
 			}
-			err := c.runner.Write(c.limits.Stopping, start)
-			if err := cmp.Or(err, refused); err != nil {
-				return err
-			}
+			return change, nil
+		})
+		if err := cmp.Or(err, refused); err != nil {
+			return err
 		}
 	}
 	return nil

@@ -18,13 +18,16 @@ import (
 
 const (
 	// maxShownRanges limits the offset ranges in a list of failed jobs, so that a response with two lists fits into
-	// one frame between nodes. Each listed partition counts as partitionRanges additional ranges.
-	maxShownRanges, partitionRanges = 55_000, 4
+	// one frame between nodes.
+	maxShownRanges = 55_000
+	// partitionRanges is the space that a partition's own fields take in such a list, counted in ranges.
+	partitionRanges = 4
 	// rangeMemory estimates the memory, in bytes, for one range of failed offsets in a response.
 	rangeMemory = 200
 	// Before failed jobs are delivered again, the log is read to learn which of their records compaction has removed.
 	// searchBytes limits that read. Each offset range that is read or found counts as at least minSearchBytes.
-	searchBytes, minSearchBytes = 256 << 20, 16 << 10
+	searchBytes    = 256 << 20
+	minSearchBytes = 16 << 10
 )
 
 // handleFailedJobs registers the admin operations that list, redrive and forget the failed jobs of share groups.
@@ -58,19 +61,19 @@ func (l *jobList) add(p broker.PartitionRef, failures []share.Failure) {
 	}
 }
 
-// failedQueue holds the offsets in one partition on which a share group has given up.
-type failedQueue struct {
+// partitionFailures holds the offsets in one partition on which a share group has given up.
+type partitionFailures struct {
 	partition broker.PartitionRef
 	failures  []share.Failure
 }
 
-// failedQueues returns the records on which a share group has given up, by partition, limited to query.Topic if that is
-// set. The second result only counts further failed records: those whose offsets are no longer known, and those whose
-// dead letters are not written yet. The caller must have the given permission on the group and on each topic with
+// findFailedJobs returns the records on which a share group has given up, by partition, limited to query.Topic if that
+// is set. The second result only counts further failed records: those whose offsets are no longer known, and those
+// whose dead letters are not written yet. The caller must have the given permission on the group and on each topic with
 // failed records.
-func (c *Coordinator) failedQueues(
+func (c *Coordinator) findFailedJobs(
 	caller *broker.Caller, permission api.Permission, query api.JobQuery,
-) (found []failedQueue, result api.FailedJobs, err error) {
+) (found []partitionFailures, result api.FailedJobs, err error) {
 	if err := caller.CheckGroup(permission, query.Group); err != nil {
 		return nil, result, err
 	}
@@ -92,17 +95,9 @@ func (c *Coordinator) failedQueues(
 	if err := caller.Meter.Take(ranges * rangeMemory); err != nil {
 		return nil, result, err
 	}
-	queues, hidden, err := c.namedQueues(caller, query.Group)
+	queues, err := c.queriedPartitions(caller, permission, query)
 	if err != nil {
 		return nil, result, err
-	}
-	// A listing may skip topics that the caller cannot see, but a change for the whole group must not.
-	if hidden > 0 && query.Topic == "" && permission != api.PermissionDescribe {
-		return nil, result, errcode.New(errcode.TopicForbidden,
-			"the group also reads topics that the user may not read: name a topic")
-	}
-	if query.Topic != "" {
-		queues = slices.DeleteFunc(queues, func(q Queue) bool { return q.Partition.Topic() != query.Topic })
 	}
 	// Include the records that retention has removed since the last periodic check.
 	c.expireJobs(query.Group)
@@ -113,7 +108,7 @@ func (c *Coordinator) failedQueues(
 		for _, q := range queues {
 			failures, more := m.Shares.Failures(query.Group, q.Partition.Number())
 			if len(failures) > 0 || more > 0 {
-				found = append(found, failedQueue{q.Partition, failures})
+				found = append(found, partitionFailures{q.Partition, failures})
 				result.Unlisted += more
 			}
 			progress, _ := m.Shares.Progress(query.Group, q.Partition.Number(), 0)
@@ -127,9 +122,28 @@ func (c *Coordinator) failedQueues(
 	return found, result, err
 }
 
+// queriedPartitions returns the partitions that a share group reads in query.Topic, or in all topics if that is empty.
+// permission is what the request needs: describe to list failed jobs, or more to change them.
+func (c *Coordinator) queriedPartitions(
+	caller *broker.Caller, permission api.Permission, query api.JobQuery,
+) ([]Queue, error) {
+	queues, hidden, err := c.sharePartitionsOf(caller, query.Group)
+	switch {
+	case err != nil:
+		return nil, err
+	case query.Topic != "":
+		return slices.DeleteFunc(queues, func(q Queue) bool { return q.Partition.Topic() != query.Topic }), nil
+	case hidden > 0 && permission != api.PermissionDescribe:
+		// A listing may skip topics that the caller cannot see, but a change for the whole group must not.
+		return nil, errcode.New(errcode.TopicForbidden,
+			"the group also reads topics that the user may not read: name a topic")
+	}
+	return queues, nil
+}
+
 // listFailedJobs returns the offsets on which a share group has given up, whether dead-lettered or dropped.
 func (c *Coordinator) listFailedJobs(caller *broker.Caller, query api.JobQuery) (api.FailedJobs, error) {
-	queues, result, err := c.failedQueues(caller, api.PermissionDescribe, query)
+	queues, result, err := c.findFailedJobs(caller, api.PermissionDescribe, query)
 	if err != nil {
 		return api.FailedJobs{}, err
 	}
@@ -144,11 +158,11 @@ func (c *Coordinator) listFailedJobs(caller *broker.Caller, query api.JobQuery) 
 // redrive makes a share group deliver its failed jobs again. Jobs whose records are no longer in the topic stay failed,
 // and the result lists them as Removed.
 func (c *Coordinator) redrive(caller *broker.Caller, query api.JobQuery) (api.FailedJobs, error) {
-	queues, result, err := c.failedQueues(caller, api.PermissionRead, query)
+	queues, result, err := c.findFailedJobs(caller, api.PermissionRead, query)
 	if err != nil {
 		return api.FailedJobs{}, err
 	}
-	search := recordSearch{caller: caller, budget: searchBytes}
+	search := recordSearch{caller: caller, bytesLeft: searchBytes}
 	var gone jobList
 	present := map[uint32][]share.Range{}
 	for _, q := range queues {
@@ -174,7 +188,7 @@ func (c *Coordinator) redrive(caller *broker.Caller, query api.JobQuery) (api.Fa
 // forgetJobs lets an operator dismiss the jobs that a share group has given up on without a dead letter. With
 // query.DeadLettered, it also dismisses those that have one. It returns the dismissed jobs.
 func (c *Coordinator) forgetJobs(caller *broker.Caller, query api.JobsToForget) (api.FailedJobs, error) {
-	queues, _, err := c.failedQueues(caller, api.PermissionRead, query.JobQuery)
+	queues, _, err := c.findFailedJobs(caller, api.PermissionRead, query.JobQuery)
 	if err != nil {
 		return api.FailedJobs{}, err
 	}
@@ -189,7 +203,7 @@ func (c *Coordinator) forgetJobs(caller *broker.Caller, query api.JobsToForget) 
 // callback once for each partition, and waits until all resulting changes are committed. It returns the jobs that the
 // callback has reported as affected.
 func (c *Coordinator) changeFailures(
-	queues []failedQueue, decide func(m *share.Machine, partition uint32) (statelog.Change, []share.Failure),
+	queues []partitionFailures, decide func(m *share.Machine, partition uint32) (statelog.Change, []share.Failure),
 ) (_ api.JobList, err error) {
 	var jobs jobList
 	committed := make(chan error, len(queues))
@@ -214,13 +228,15 @@ func (c *Coordinator) changeFailures(
 // recordSearch determines which failed jobs of a share group can be delivered again, because neither retention nor
 // compaction has removed their records.
 type recordSearch struct {
-	caller *broker.Caller
-	budget int // bytes; when it is used up, the search assumes that compaction has removed nothing more
+	caller    *broker.Caller
+	bytesLeft int // bytes; when it is used up, the search assumes that compaction has removed nothing more
 }
 
 // divide splits a partition's failed offsets into those whose records still exist and those whose records were removed.
 // start is the log start offset.
-func (s *recordSearch) divide(q failedQueue, start uint64) (present []share.Range, removed []share.Failure, err error) {
+func (s *recordSearch) divide(
+	q partitionFailures, start uint64,
+) (present []share.Range, removed []share.Failure, err error) {
 	for _, f := range q.failures {
 		var found []share.Range
 		if f.State != share.Expired {
@@ -245,20 +261,19 @@ func (s *recordSearch) divide(q failedQueue, start uint64) (present []share.Rang
 }
 
 // find returns the offsets in [first, end) that compaction has not removed. It reads the log only if the topic is
-// compacted. Once s.budget is used up, it assumes that all remaining offsets have records.
+// compacted. Once s.bytesLeft is used up, it assumes that all remaining offsets have records.
 func (s *recordSearch) find(p broker.PartitionRef, first, end uint64) (found []share.Range, err error) {
-	reader := shareReader{caller: s.caller}
-	for first < end && s.budget > 0 && s.caller.Compacted(p) {
-		// The budget is in bytes. Each read, and each range that it finds, costs minSearchBytes on top of the batches.
-		s.budget -= minSearchBytes
+	for first < end && s.bytesLeft > 0 && s.caller.Compacted(p) {
+		// Each read, and each range that it finds, costs minSearchBytes on top of the batches.
+		s.bytesLeft -= minSearchBytes
 		var unreadable error
 		span := broker.Span{Partition: p, From: first, End: end, Bytes: gapBytes}
 		next, err := s.caller.Batches(span, func(batches []batch.Framed) {
 			for i := 0; i < len(batches) && unreadable == nil; i++ {
 				var ranges []share.Range
-				// Decode the batch to learn which offsets it still has.
-				_, ranges, unreadable = reader.cutCompacted(&batches[i], []share.Range{{First: first, End: end}})
-				s.budget -= len(batches[i].Body) + broker.DecompressedSize(batches[i].Body) + len(ranges)*minSearchBytes
+				ranges, unreadable = offsetsWithRecords(s.caller, &batches[i], []share.Range{{First: first, End: end}})
+				s.bytesLeft -= len(batches[i].Body) + broker.DecompressedSize(batches[i].Body)
+				s.bytesLeft -= len(ranges) * minSearchBytes
 				for _, r := range ranges {
 					found = share.AppendRange(found, r)
 				}

@@ -67,10 +67,10 @@ type SharePartition struct {
 // shareFetch is a [ShareFetch] in progress.
 type shareFetch struct {
 	*ShareFetch
-	coordinator *Coordinator
-	caller      *broker.Caller
-	acks        *share.AckRequest // nil without acknowledgements, and once they are committed
-	continues   bool              // the group must already have delivery state for the topic
+	coordinator       *Coordinator
+	caller            *broker.Caller
+	pendingAcks       *share.AckRequest // nil without acknowledgements, and once they are committed
+	requireTopicState bool              // the group must already have delivery state for the topic
 
 	// The partitions without an error, and their start and end offsets as of the last call of resolve.
 	readable []*SharePartition
@@ -81,13 +81,13 @@ type shareFetch struct {
 // and requires read permission on the group and on each topic. If it returns an error, no records were delivered, and
 // Err is set for each acknowledgement that is not known to be committed.
 func (c *Coordinator) ShareFetch(caller *broker.Caller, request *ShareFetch) error {
-	f := shareFetch{ShareFetch: request, coordinator: c, caller: caller, continues: request.Existing}
+	f := shareFetch{ShareFetch: request, coordinator: c, caller: caller, requireTopicState: request.Existing}
 	if len(f.Acks) > 0 {
-		f.acks = &share.AckRequest{Group: f.Group}
+		f.pendingAcks = &share.AckRequest{Group: f.Group}
 	}
 	err := f.run()
-	// run clears f.acks once the acknowledgements are committed.
-	if f.acks != nil {
+	// run clears f.pendingAcks once the acknowledgements are committed.
+	if f.pendingAcks != nil {
 		for i := range f.Acks {
 			f.Acks[i].Err = cmp.Or(f.Acks[i].Err, err)
 		}
@@ -99,58 +99,72 @@ func (c *Coordinator) ShareFetch(caller *broker.Caller, request *ShareFetch) err
 func (f *shareFetch) run() error {
 	c := f.coordinator
 	deadline := c.now().Add(f.Wait)
-	if err := c.enterShare(f.caller, f.Group); err != nil {
+	if err := c.beginShareRequest(f.caller, f.Group); err != nil {
 		return err
 	}
-	if f.acks != nil {
+	if f.pendingAcks != nil {
 		f.prepareAcks()
 	}
 	for {
 		if err := cmp.Or(f.caller.CheckGroup(api.PermissionRead, f.Group), f.resolve()); err != nil {
 			return err
 		}
-		a, err := f.ackAndAcquire()
+		acquired, err := f.ackAndAcquire()
 		if err != nil {
 			return err
 		}
-		if f.Existing && !a.Exists {
+		if f.Existing && !acquired.Exists {
 			return errGroupDeleted
 		}
-		f.Settings = a.Settings
-		f.Unfinished = a.Unfinished
-		// An operator may delete the group, or its delivery state, while an HTTP worker (Holder.Receipts) waits here.
-		// If the next iteration recreated it, all jobs might be delivered again. So require that what exists now still
-		// exists then: the group (f.Existing), and its delivery state for the topic (f.continues).
-		f.Existing = f.Holder.Receipts && a.Exists
-		f.continues = f.continues || f.Existing && len(a.Missing) < len(f.bounds)
-		delivered := f.deliver(&a)
-		// Set the start offsets of all partitions that the group has never read. If a later request did that, it would
-		// skip the records that arrive in between.
-		for missing := range slices.Chunk(a.Missing, share.MaxQueues) {
-			if err = f.startQueues(missing, &a.Settings); err != nil {
-				break
-			}
-		}
+		f.Settings = acquired.Settings
+		f.Unfinished = acquired.Unfinished
+		f.forbidRecreation(&acquired)
+		delivered := f.deliver(&acquired)
+		err = f.initMissingPartitions(&acquired)
 		switch {
 		case delivered:
-			return nil // send the records even if startQueues has failed; the next request will get that error
+			return nil // send the records despite err, which the next request will get again
 		case err != nil:
 			return err
-		case len(a.Missing) > 0 || a.Incomplete:
+		case len(acquired.Missing) > 0 || acquired.Incomplete:
 			continue
 		}
-		// If offsets were locked but none had a record, they were a gap, as compaction leaves it. Records may follow,
-		// so try again without waiting. A very long gap takes several requests.
-		skipped := len(a.Deliveries) > 0 && c.now().Sub(deadline) < c.limits.Timeouts.Fetch
-		if !skipped && !f.await(&a, deadline.Sub(c.now())) {
+		// If offsets were locked but none had a record, as after compaction, records may follow. So try again without
+		// waiting, unless the request is long overdue.
+		inGap := len(acquired.Deliveries) > 0
+		if inGap && c.now().Sub(deadline) < c.limits.Timeouts.Fetch {
+			continue
+		}
+		if !f.await(&acquired, deadline.Sub(c.now())) {
 			return nil
 		}
 	}
 }
 
-// enterShare begins a share group request: it checks for read permission on the group and loads the state machine.
+// forbidRecreation makes an HTTP worker's long poll fail if an operator deletes the share group, or its delivery state
+// for the topic, during the wait. If the fetch recreated them instead, all jobs might be delivered again.
+func (f *shareFetch) forbidRecreation(current *share.Acquisition) {
+	f.Existing = f.Holder.Receipts && current.Exists
+	somePartitionHasState := len(current.Missing) < len(f.bounds)
+	if f.Existing && somePartitionHasState {
+		f.requireTopicState = true
+	}
+}
+
+// initMissingPartitions sets the start offsets of all requested partitions that the share group has never read. If a
+// later request did that, the group would skip the records that arrive in between.
+func (f *shareFetch) initMissingPartitions(a *share.Acquisition) error {
+	for missing := range slices.Chunk(a.Missing, share.MaxQueues) {
+		if err := f.initPartitions(missing, &a.Settings); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// beginShareRequest checks for read permission on a share group and loads the state machine.
 // Topics must be looked up after the load, because until then a name could still refer to a deleted topic.
-func (c *Coordinator) enterShare(caller *broker.Caller, group string) error {
+func (c *Coordinator) beginShareRequest(caller *broker.Caller, group string) error {
 	if err := caller.CheckGroup(api.PermissionRead, group); err != nil {
 		return err
 	}
@@ -174,9 +188,9 @@ func (f *shareFetch) prepareAcks() {
 		}
 		a.Err = cmp.Or(err, a.Err)
 		acks := share.Acks{Partition: number, Holder: f.Holder.Name, List: a.List, Err: a.Err}
-		f.acks.Acks = append(f.acks.Acks, acks)
+		f.pendingAcks.Acks = append(f.pendingAcks.Acks, acks)
 	}
-	f.coordinator.prepareDeadLetters(f.acks, share.MaxBatchBytes)
+	f.coordinator.prepareDeadLetters(f.pendingAcks, share.MaxBatchBytes)
 }
 
 // resolve sets f.readable to the requested partitions that the caller may read, and f.bounds to their current start and
@@ -200,11 +214,13 @@ func (f *shareFetch) resolve() error {
 		if err == nil && wire.ReservedTopic(p.Ref.Topic()) {
 			err = errcode.New(errcode.TopicForbidden, "the internal topic %s cannot be a queue", p.Ref.Topic())
 		}
-		b, deleted := f.caller.Bounds(p.Ref)
-		if p.Err = cmp.Or(err, deleted); p.Err == nil {
-			f.readable = append(f.readable, p)
-			f.bounds = append(f.bounds, share.Partition{Number: number, Start: b.Start, Stable: b.LastStableOffset, End: b.End})
+		b, boundsErr := f.caller.Bounds(p.Ref)
+		if p.Err = cmp.Or(err, boundsErr); p.Err != nil {
+			continue
 		}
+		bounds := share.Partition{Number: number, Start: b.Start, Stable: b.LastStableOffset, End: b.End}
+		f.readable = append(f.readable, p)
+		f.bounds = append(f.bounds, bounds)
 	}
 	return nil
 }
@@ -214,15 +230,15 @@ func (f *shareFetch) resolve() error {
 func (f *shareFetch) ackAndAcquire() (a share.Acquisition, err error) {
 	c := f.coordinator
 	var committed chan error
-	if f.acks != nil && len(f.acks.DeadLetters) > 0 {
-		// Block topic deletions until the dead letters are appended.
-		defer c.broker.KeepTopics()()
+	if f.pendingAcks != nil && len(f.pendingAcks.DeadLetters) > 0 {
+		allowDeletions := c.broker.KeepTopics() // the dead-letter topic must exist until the append is done
+		defer allowDeletions()
 	}
 	// Begin runs the callback with the state machine locked, and starts to append the change that it returns.
 	// planted.Bug is true only in test builds that inject a deliberate bug.
 	err = c.runner.Begin(c.limits.Aborted, func(m *txn.Machine, now time.Time) (change statelog.Change) {
-		if f.acks != nil {
-			change = c.acknowledgeIn(m, now, f.acks)
+		if f.pendingAcks != nil {
+			change = c.applyAcks(m, now, f.pendingAcks)
 		}
 		if planted.Bug("acknowledgement not saved") {
 			change = statelog.Change{}
@@ -232,7 +248,7 @@ func (f *shareFetch) ackAndAcquire() (a share.Acquisition, err error) {
 		if planted.Bug("response before commit") {
 			return change
 		}
-		if f.acks != nil || len(a.Deliveries) > 0 {
+		if f.pendingAcks != nil || len(a.Deliveries) > 0 {
 			committed = make(chan error, 1)
 			change.Responses = append(change.Responses, func(err error) { committed <- err })
 		}
@@ -243,15 +259,15 @@ func (f *shareFetch) ackAndAcquire() (a share.Acquisition, err error) {
 		err = c.scheduler.Await(context.Background(), committed)
 	}
 	if err != nil {
-		// Unlock the offsets, because they will not be delivered.
-		f.settle(a.Deliveries)
+		f.unlockUndelivered(a.Deliveries)
 		return a, c.broker.Error(err)
 	}
-	// Report the results of the acknowledgements, and clear them so that the next round does not repeat them.
-	for i := 0; f.acks != nil && i < len(f.Acks); i++ {
-		f.Acks[i].Err = f.acks.Acks[i].Err
+	if f.pendingAcks != nil {
+		for i := range f.Acks {
+			f.Acks[i].Err = f.pendingAcks.Acks[i].Err
+		}
+		f.pendingAcks = nil // the next round must not repeat them
 	}
-	f.acks = nil
 	return a, nil
 }
 
@@ -266,11 +282,10 @@ func (f *shareFetch) deliver(a *share.Acquisition) bool {
 	}
 	records := 0
 	for i := range a.Deliveries {
-		// d has the offsets that this fetch has locked in one partition. r.read sets d.Found to those that have a
-		// record, and d.Examined to the offset at which it stopped.
-		d := &a.Deliveries[i]
+		d := &a.Deliveries[i] // the offsets that this fetch has locked in one partition
 		p := f.readable[d.Position]
-		p.Batches, p.Err = r.read(p.Ref, d, f.bounds[d.Position].Until(&a.Settings))
+		endOffset := f.bounds[d.Position].Until(&a.Settings)
+		p.Batches, p.Err = r.read(p.Ref, d, endOffset) // sets d.Found to the locked offsets that have a record
 		// This deliberate bug exists only in test builds.
 		if planted.Bug("unread offsets dropped") {
 			d.Examined = max(d.Examined, d.Locked[len(d.Locked)-1].End)
@@ -282,15 +297,14 @@ func (f *shareFetch) deliver(a *share.Acquisition) bool {
 			p.Err = nil // deliver what was read; the next request runs into the error again
 		}
 	}
-	// Give back the locked offsets that have no record, or did not fit into the response.
-	f.settle(a.Deliveries)
+	f.unlockUndelivered(a.Deliveries)
 	f.caller.CountSent(records)
 	return records > 0
 }
 
-// settle runs after a share fetch has locked offsets and read their records. It gives back the locked offsets that the
-// fetch will not deliver, because they have no record or were not read.
-func (f *shareFetch) settle(deliveries []share.Delivery) {
+// unlockUndelivered runs after a share fetch has locked offsets and read their records. It gives back the locked
+// offsets that the fetch will not deliver, because they have no record or were not read.
+func (f *shareFetch) unlockUndelivered(deliveries []share.Delivery) {
 	if !slices.ContainsFunc(deliveries, func(d share.Delivery) bool { return !d.Complete() }) {
 		return
 	}
@@ -321,16 +335,16 @@ func (f *shareFetch) await(a *share.Acquisition, maxWait time.Duration) bool {
 	return f.caller.Await(a.Freed, maxWait, positions)
 }
 
-// queueSearch is a partition in which a share group's start offset must be looked up by timestamp, because
+// startOffsetSearch is a partition in which a share group's start offset must be looked up by timestamp, because
 // share.auto.offset.reset is by_duration.
-type queueSearch struct {
+type startOffsetSearch struct {
 	partition *SharePartition
 	start     share.Position
 }
 
 // searchStarts returns, for each partition, the offset of the first record that is no older than age. If a lookup
 // fails, it omits the partition and sets its Err.
-func (f *shareFetch) searchStarts(searches []queueSearch, age time.Duration) (found []share.Position) {
+func (f *shareFetch) searchStarts(searches []startOffsetSearch, age time.Duration) (found []share.Position) {
 	since := max(f.coordinator.now().Add(-age).UnixMilli(), 0)
 	_ = f.caller.EachPartition(len(searches), func(i int) error { // no call returns an error
 		s := &searches[i]
@@ -345,52 +359,59 @@ func (f *shareFetch) searchStarts(searches []queueSearch, age time.Duration) (fo
 	return found
 }
 
-// startQueues initializes the group's delivery state for partitions that the group has never read, at the offsets that
-// share.auto.offset.reset selects. missing holds indexes into f.readable.
-func (f *shareFetch) startQueues(missing []int, settings *share.Settings) error {
-	c, reset := f.coordinator, cmp.Or(f.Reset, &settings.Reset)
+// initPartitions initializes the group's delivery state for partitions that the group has never read, at the offsets
+// that share.auto.offset.reset selects. missing holds indexes into f.readable.
+func (f *shareFetch) initPartitions(missing []int, settings *share.Settings) error {
+	c := f.coordinator
+	reset := cmp.Or(f.Reset, &settings.Reset)
 	var positions []share.Position
-	var searches []queueSearch
+	var searches []startOffsetSearch
 	var topic broker.Topic
-	var width int32 // the topic's partition count when the group began to read it
+	var initialCount int32 // the topic's partition count when the group began to read it
 	for _, i := range missing {
 		p, bounds := f.readable[i], &f.bounds[i]
 		if topic.Name != p.Ref.Topic() {
 			topic, p.Err = f.caller.Topic(p.Ref.Topic())
 			var err error
-			width, err = tryPeek(c, func(m *txn.Machine, _ time.Time) int32 {
+			initialCount, err = tryPeek(c, func(m *txn.Machine, _ time.Time) int32 {
 				return m.Shares.Width(f.Group, topic.Partitions)
 			})
 			if err != nil {
 				return c.broker.Error(err)
 			}
 		}
-		// The default is "latest".
-		offset := bounds.Until(settings)
-		switch {
-		case p.Ref.Index() >= width:
-			// The partition was added after the group began to read the topic, so the group must not skip any record.
-			offset = 0 // records below the log start offset are then reported as expired
-		case reset.Earliest:
-			offset = bounds.Start
-		case reset.Age != nil && p.Err == nil:
-			// "by_duration" needs a search by timestamp. All searches run together after the loop.
-			start := share.Position{Partition: bounds.Number, Width: f.partitionCount(topic)}
-			searches = append(searches, queueSearch{p, start})
+		if p.Err != nil {
 			continue
 		}
-		if p.Err == nil {
-			start := share.Position{Partition: bounds.Number, Offset: offset, Width: f.partitionCount(topic)}
-			positions = append(positions, start)
+		start := share.Position{Partition: bounds.Number, Width: f.partitionCount(topic)}
+		switch {
+		case p.Ref.Index() >= initialCount:
+			// The partition was added after the group began to read the topic, so the group must not skip any record.
+			start.Offset = 0 // records below the log start offset are then reported as expired
+		case reset.Earliest:
+			start.Offset = bounds.Start
+		case reset.Age != nil: // "by_duration": the searches by timestamp run together after the loop
+			searches = append(searches, startOffsetSearch{p, start})
+			continue
+		default: // "latest"
+			start.Offset = bounds.Until(settings)
 		}
+		positions = append(positions, start)
 	}
 	if len(searches) > 0 {
 		positions = append(positions, f.searchStarts(searches, *reset.Age)...)
 	}
+	return f.commitStartOffsets(topic, positions)
+}
+
+// commitStartOffsets stores the offsets at which a share group begins to read partitions. It fails if the request
+// relies on the group, or on its delivery state for topic, and an operator has deleted that in the meantime.
+func (f *shareFetch) commitStartOffsets(topic broker.Topic, positions []share.Position) error {
+	c := f.coordinator
 	var refused error
 	err := c.runner.Write(c.limits.Aborted, func(m *txn.Machine, now time.Time) (change statelog.Change, _ error) {
-		// An operator may have deleted the group, or its position in the topic, since the request's last step.
-		if f.Existing && !m.Shares.Has(f.Group) || f.continues && !m.Shares.Reads(f.Group, topic.Partitions) {
+		groupDeleted := f.Existing && !m.Shares.Has(f.Group)
+		if groupDeleted || (f.requireTopicState && !m.Shares.Reads(f.Group, topic.Partitions)) {
 			refused = errGroupDeleted
 			return change, nil
 		}
@@ -411,11 +432,11 @@ func (f *shareFetch) partitionCount(topic broker.Topic) int32 {
 	return int32(len(topic.Partitions))
 }
 
-// acknowledgeIn applies acknowledgements to the locked state machine m. The dead letters in r were built earlier, and
-// their topic may have been deleted since. acknowledgeIn discards such dead letters: their append would fail, and the
-// coordinator would then have to reload m from the log. If r has dead letters or appends, the caller must block topic
-// deletions with [broker.Broker.KeepTopics].
-func (c *Coordinator) acknowledgeIn(m *txn.Machine, now time.Time, r *share.AckRequest) statelog.Change {
+// applyAcks applies a share consumer's acknowledgements to the locked state machine m. If r has dead
+// letters or appends, the caller must block topic deletions with [broker.Broker.KeepTopics].
+func (c *Coordinator) applyAcks(m *txn.Machine, now time.Time, r *share.AckRequest) statelog.Change {
+	// Discard dead letters whose topic was deleted after they were built. Their append would fail, and the coordinator
+	// would then have to reload m from the log.
 	r.DeadLetters = c.deliverable(m, r.Group, r.DeadLetters)
 	// The observer is the simulator's hook. It is called before and after the change.
 	applied := c.options.Observer.Acknowledging(r)

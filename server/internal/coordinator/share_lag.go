@@ -23,13 +23,13 @@ type QueueState struct {
 	backlog broker.Span
 }
 
-// queueProgress returns a share group's start offset and lag in each partition that the caller may describe. It does
-// not measure the ages of records.
-func (c *Coordinator) queueProgress(caller *broker.Caller, group string) (g progress) {
-	queues, hidden, _ := c.namedQueues(caller, group) // fails only if no groups are loaded; g is then empty
+// shareGroupProgress returns a share group's start offset and lag in each partition that the caller may describe. It
+// does not measure the ages of records.
+func (c *Coordinator) shareGroupProgress(caller *broker.Caller, group string) (g progress) {
+	queues, hidden, _ := c.sharePartitionsOf(caller, group) // fails only if no groups are loaded; g is then empty
 	committed := peek(c, func(m *txn.Machine, _ time.Time) bool {
 		g.members = m.Size(group).Members
-		c.measureQueues(m, group, queues)
+		c.fillShareProgress(m, group, queues)
 		return m.Shares.Settings(group).Committed
 	})
 	g.hidden = hidden
@@ -61,7 +61,7 @@ func (c *Coordinator) queueProgress(caller *broker.Caller, group string) (g prog
 // stops after reading ageBytes. It checks no permissions: as with ListOffsets, whoever may describe a topic may see its
 // timestamps. The caller must not hold the state machine's lock.
 func (c *Coordinator) measureAges(queues []*QueueState) {
-	r := ageReader{caller: c.broker.System(), budget: ageBytes}
+	r := ageReader{caller: c.broker.System(), bytesLeft: ageBytes}
 	defer r.caller.Meter.Close()
 	for _, q := range queues {
 		if ms, _ := r.firstTimestamp(q.backlog); ms >= 0 {
@@ -72,8 +72,8 @@ func (c *Coordinator) measureAges(queues []*QueueState) {
 
 // ageReader reads record timestamps from the log for lag reports, until its budget of bytes is used up.
 type ageReader struct {
-	caller broker.Caller
-	budget int // bytes
+	caller    broker.Caller
+	bytesLeft int // bytes
 }
 
 // isGap reports whether a range of offsets is known to contain no records. It returns false for a range that begins in
@@ -90,10 +90,11 @@ func (r *ageReader) isGap(s broker.Span) bool {
 // firstTimestamp returns the timestamp of the first record in a range of offsets, or broker.NoTime if it finds none.
 // empty is true only if the whole range was searched.
 func (r *ageReader) firstTimestamp(s broker.Span) (ms int64, empty bool) {
-	ms, found := int64(broker.NoTime), false
-	// r.budget limits the bytes that r may still read. Each read costs at least minAgeBytes.
-	for err := error(nil); !found && err == nil && s.From < s.End && r.budget > 0; {
-		r.budget -= minAgeBytes
+	ms = broker.NoTime
+	var found bool
+	var err error
+	for !found && err == nil && s.From < s.End && r.bytesLeft > 0 {
+		r.bytesLeft -= minAgeBytes // the minimum cost of a read
 		from := s.From
 		s.From, err = r.caller.Batches(s, func(batches []batch.Framed) {
 			for i := 0; i < len(batches) && !found; i++ {
@@ -109,21 +110,25 @@ func (r *ageReader) firstTimestamp(s broker.Span) (ms int64, empty bool) {
 // during an overload.
 func (r *ageReader) search(b *batch.Framed, minOffset uint64) (ms int64, found bool) {
 	memory := broker.DecompressedSize(b.Body)
-	// r.budget limits the bytes that are read to measure the ages of records. This batch costs its stored size plus
-	// its decompressed size. The caller has already subtracted the minimum cost, minAgeBytes.
-	r.budget -= max(len(b.Body)+memory-minAgeBytes, 0)
+	cost := len(b.Body) + memory
+	r.bytesLeft -= max(cost-minAgeBytes, 0) // the caller has already subtracted the minimum cost
 	if !r.caller.Meter.TryTake(memory) {
 		return broker.NoTime, true
 	}
 	defer r.caller.Meter.FreeRequest()
 	records, err := batch.Open(b.Body, b.Offset, memory)
+	if err != nil {
+		return broker.NoTime, true
+	}
 	var rec batch.Record
-	for more := err == nil; more; {
-		if more, err = records.Next(&rec); more && rec.Offset >= minOffset {
+	for {
+		if more, err := records.Next(&rec); !more {
+			return broker.NoTime, err != nil
+		}
+		if rec.Offset >= minOffset {
 			return rec.Timestamp, true
 		}
 	}
-	return broker.NoTime, err != nil
 }
 
 // GroupCount is a share group's name with a count of its records, such as the dropped ones, for the metrics.

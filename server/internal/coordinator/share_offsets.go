@@ -28,7 +28,9 @@ func (c *Coordinator) ShareHeartbeat(
 		return a, err
 	}
 	topics := plannedTopics{c.catalog(), caller}
-	h.Owner, h.Lookup, h.TopicsVersion = caller.Meter.Owner(), topics.Lookup, c.node.Catalog().TopicsVersion()
+	h.Owner = caller.Meter.Owner()
+	h.Lookup = topics.Lookup
+	h.TopicsVersion = c.node.Catalog().TopicsVersion()
 	var refused error
 	err = c.runner.Peek(func(m *txn.Machine, now time.Time) error {
 		a, refused = m.Shares.Heartbeat(now, group, h)
@@ -59,14 +61,14 @@ func (c *Coordinator) Queues(caller *broker.Caller, group string, queues []Queue
 		_, queues[i].Err = caller.Resolve(api.PermissionDescribe, &queues[i].Partition)
 	}
 	return c.read(caller, api.PermissionDescribe, group, func(m *txn.Machine, _ time.Time) error {
-		c.measureQueues(m, group, queues)
+		c.fillShareProgress(m, group, queues)
 		return nil
 	})
 }
 
-// measureQueues fills in a share group's progress and backlog for each element of queues that has no error. The
+// fillShareProgress fills in a share group's progress and backlog for each element of queues that has no error. The
 // partitions must have been resolved.
-func (c *Coordinator) measureQueues(m *txn.Machine, group string, queues []Queue) {
+func (c *Coordinator) fillShareProgress(m *txn.Machine, group string, queues []Queue) {
 	settings := m.Shares.Settings(group)
 	for i := range queues {
 		q := &queues[i]
@@ -75,7 +77,8 @@ func (c *Coordinator) measureQueues(m *txn.Machine, group string, queues []Queue
 			continue
 		}
 		q.Progress, q.Exists = m.Shares.Progress(group, q.Partition.Number(), b.Start)
-		q.End = (&share.Partition{Stable: b.LastStableOffset, End: b.End}).Until(&settings)
+		bounds := share.Partition{Stable: b.LastStableOffset, End: b.End}
+		q.End = bounds.Until(&settings) // depends on the group's isolation level
 		q.Backlog = q.Progress.Backlog(q.End)
 	}
 }
@@ -93,7 +96,7 @@ func (c *Coordinator) AllQueues(caller *broker.Caller, group string) (queues []Q
 	if err := caller.Meter.Take(count * responseItemMemory); err != nil {
 		return nil, nil, err
 	}
-	queues, _, err = c.namedQueues(caller, group)
+	queues, _, err = c.sharePartitionsOf(caller, group)
 	if err != nil {
 		return nil, cmp.Or(caller.CheckGroup(api.PermissionDescribe, group), c.groupError(err)), nil
 	}
@@ -101,10 +104,10 @@ func (c *Coordinator) AllQueues(caller *broker.Caller, group string) (queues []Q
 	return slices.DeleteFunc(queues, func(q Queue) bool { return !q.Exists }), refused, nil
 }
 
-// namedQueues returns the partitions in which a share group has delivery state, sorted by topic and partition. Only
-// the Partition field of each is set. Partitions that the caller may not describe are omitted, and counted in hidden.
-// It fails if no state machine is loaded.
-func (c *Coordinator) namedQueues(caller *broker.Caller, group string) (queues []Queue, hidden int, err error) {
+// sharePartitionsOf returns the partitions in which a share group has delivery state, sorted by topic and partition.
+// Only the Partition field of each is set. Partitions that the caller may not describe are omitted, and counted in
+// hidden. It fails if no state machine is loaded.
+func (c *Coordinator) sharePartitionsOf(caller *broker.Caller, group string) (queues []Queue, hidden int, err error) {
 	numbers, err := tryPeek(c, func(m *txn.Machine, _ time.Time) []uint32 { return m.Shares.Partitions(group) })
 	if err != nil {
 		return nil, 0, err
@@ -148,7 +151,8 @@ func (c *Coordinator) MoveQueues(caller *broker.Caller, group string, offsets []
 			})
 		}
 	}
-	for more := true; more; more = len(positions) > 0 {
+	// Write at least once, even without positions.
+	for {
 		part := positions[:min(len(positions), share.MaxMoves(group))]
 		err := c.write(caller, api.PermissionRead, group, func(m *txn.Machine, now time.Time) (statelog.Change, error) {
 			m.Shares.Expire(group, c.logStart) // report jobs lost to retention before the reset hides them
@@ -158,6 +162,9 @@ func (c *Coordinator) MoveQueues(caller *broker.Caller, group string, offsets []
 			return err
 		}
 		positions = positions[len(part):]
+		if len(positions) == 0 {
+			break
+		}
 	}
 	describe := func(o *Offset) string { return fmt.Sprint(o.name(), ":", o.Next) }
 	c.logOffsets(caller, "offsets set", group, offsets, describe)
@@ -240,12 +247,13 @@ func (c *Coordinator) partitionsOf(topics []RemovedTopic) map[uint32]bool {
 	return partitions
 }
 
-// forgetQueues deletes a share group's delivery state for partitions that no longer exist. It ignores errors, because
-// the next periodic call tries again.
-func (c *Coordinator) forgetQueues(group string) {
+// forgetDeletedPartitions deletes a share group's delivery state for partitions that no longer exist. It ignores
+// errors, because the next periodic call tries again.
+func (c *Coordinator) forgetDeletedPartitions(group string) {
 	partitions := peek(c, func(m *txn.Machine, _ time.Time) []uint32 { return m.Shares.Partitions(group) })
 	more := slices.ContainsFunc(partitions, c.deleted)
-	for err := error(nil); more && err == nil; {
+	var err error
+	for more && err == nil {
 		err = c.runner.Write(c.limits.Stopping, func(m *txn.Machine, _ time.Time) (change statelog.Change, _ error) {
 			change, more = m.Shares.Forget(group, c.deleted)
 			return change, nil

@@ -23,7 +23,8 @@ const (
 	maxForwardedBytes = wire.MaxFrame / 10 * 7
 	// A gap is a range of offsets without records, as compaction and aborted transactions leave it. The search for the
 	// next record after a gap reads gapBytes at a time, and gives up after gapTime.
-	gapBytes, gapTime = 256 << 10, 100 * time.Millisecond
+	gapBytes = 256 << 10
+	gapTime  = 100 * time.Millisecond
 )
 
 // shareReader reads the acquired records for one share fetch response, and enforces the response's size limit.
@@ -42,35 +43,50 @@ type shareReader struct {
 // a record, it skips ahead to the next record, but not beyond endOffset.
 func (r *shareReader) read(p broker.PartitionRef, d *share.Delivery, endOffset uint64) (framed []byte, err error) {
 	for _, locked := range d.Locked {
-		for d.Examined < locked.End && !r.full && err == nil {
-			span := broker.Span{
-				Partition: p,
-				From:      max(d.Examined, locked.First),
-				End:       locked.End,
-				Committed: r.committed,
-				Bytes:     r.bytesLeft,
-			}
-			// A deliberate bug, enabled only to test the simulator.
-			if planted.Bug("aborted jobs read") {
-				span.Committed = false
-			}
-			var refused error
-			next, failed := r.caller.Batches(span, func(batches []batch.Framed) {
-				for i := 0; i < len(batches) && !r.full && refused == nil; i++ {
-					framed, refused = r.add(framed, &batches[i], d)
-				}
-			})
-			// A read makes no progress if the node has lost its log. Treat the response as full then, to end the loop.
-			r.full = r.full || failed == nil && next == span.From
-			if err = cmp.Or(failed, refused); err == nil && !r.full {
-				d.Examined = max(d.Examined, min(next, locked.End))
+		for d.Examined < locked.End && !r.full {
+			if framed, err = r.readNext(framed, p, d, locked); err != nil {
+				return framed, err
 			}
 		}
 	}
-	if len(d.Found) == 0 && !r.full && err == nil {
+	if len(d.Found) == 0 && !r.full {
 		d.Examined = r.skipGap(p, d.Examined, endOffset)
 	}
-	return framed, err
+	return framed, nil
+}
+
+// readNext reads the next batches in one range of offsets that a share fetch has locked, and appends them to out. It
+// notes in d how far it has come.
+func (r *shareReader) readNext(
+	out []byte, p broker.PartitionRef, d *share.Delivery, locked share.Range,
+) ([]byte, error) {
+	span := broker.Span{
+		Partition: p,
+		From:      max(d.Examined, locked.First),
+		End:       locked.End,
+		Committed: r.committed,
+		Bytes:     r.bytesLeft,
+	}
+	// A deliberate bug, enabled only to test the simulator.
+	if planted.Bug("aborted jobs read") {
+		span.Committed = false
+	}
+	var addErr error
+	next, err := r.caller.Batches(span, func(batches []batch.Framed) {
+		for i := 0; i < len(batches) && !r.full && addErr == nil; i++ {
+			out, addErr = r.add(out, &batches[i], d)
+		}
+	})
+	if err != nil {
+		return out, err
+	}
+	if next == span.From {
+		r.full = true // a read makes no progress if the node has lost its log, so stop trying
+	}
+	if addErr == nil && !r.full {
+		d.Examined = max(d.Examined, min(next, locked.End))
+	}
+	return out, addErr
 }
 
 // add appends the acquired records of batch b to out, which holds a response's batches in Kafka's format. It notes
@@ -78,14 +94,15 @@ func (r *shareReader) read(p broker.PartitionRef, d *share.Delivery, endOffset u
 // limit.
 func (r *shareReader) add(out []byte, b *batch.Framed, d *share.Delivery) ([]byte, error) {
 	// Reduce the batch to the acquired offsets, d.Locked. found lists those of them that have a record in b.
-	body, found, err := r.cut(b, d.Locked)
+	body, found, err := r.keepLockedRecords(b, d.Locked)
+	if err != nil {
+		return out, err
+	}
 	size := len(body)
 	if r.decompressed {
 		size = max(size, broker.DecompressedSize(body))
 	}
 	switch {
-	case err != nil:
-		return out, err
 	case len(found) == 0:
 		return out, nil
 	case r.hasBatch && size > r.bytesLeft:
@@ -99,8 +116,7 @@ func (r *shareReader) add(out []byte, b *batch.Framed, d *share.Delivery) ([]byt
 		return out, err
 	}
 	checksum := b.Checksum
-	// If cut has built a smaller batch, that batch needs a new checksum.
-	if &body[0] != &b.Body[0] {
+	if wasRebuilt := &body[0] != &b.Body[0]; wasRebuilt {
 		checksum = batch.Checksum(body)
 	}
 	for _, f := range found {
@@ -111,12 +127,15 @@ func (r *shareReader) add(out []byte, b *batch.Framed, d *share.Delivery) ([]byt
 	r.bytesLeft -= batch.FrameSize + size
 	r.hasBatch = true
 	r.full = r.bytesLeft <= 0
-	return append(batch.AppendFrameInEpoch(out, b.Offset, broker.BatchEpoch(b), checksum, len(body)), body...), nil
+	out = batch.AppendFrameInEpoch(out, b.Offset, broker.BatchEpoch(b), checksum, len(body))
+	return append(out, body...), nil
 }
 
-// cut reduces batch b to the records that a share fetch has locked. It returns the new batch body, and the locked
-// offsets that have a record in b. The body of a compressed or compacted batch is returned whole.
-func (r *shareReader) cut(b *batch.Framed, locked []share.Range) (body []byte, found []share.Range, err error) {
+// keepLockedRecords reduces batch b to the records that a share fetch has locked. It returns the new batch body, and
+// the locked offsets that have a record in b. The body of a compressed or compacted batch is returned whole.
+func (r *shareReader) keepLockedRecords(
+	b *batch.Framed, locked []share.Range,
+) (body []byte, found []share.Range, err error) {
 	h, _ := batch.ParseHeader(b.Body) // the log has verified the batch
 	// Skip the locked ranges that end before the batch.
 	first, _ := slices.BinarySearchFunc(locked, b.Offset+1, func(l share.Range, end uint64) int {
@@ -125,7 +144,8 @@ func (r *shareReader) cut(b *batch.Framed, locked []share.Range) (body []byte, f
 	locked = locked[first:]
 	// If the batch has fewer records than offsets, compaction has removed some.
 	if h.Count != h.LastOffsetDelta+1 {
-		return r.cutCompacted(b, locked)
+		found, err = offsetsWithRecords(r.caller, b, locked)
+		return b.Body, found, err
 	}
 	end := b.Offset + uint64(h.Count)
 	for ; len(locked) > 0 && locked[0].First < end; locked = locked[1:] {
@@ -147,30 +167,28 @@ func (r *shareReader) cut(b *batch.Framed, locked []share.Range) (body []byte, f
 	return body, found, err
 }
 
-// cutCompacted finds out which of the locked offsets still have a record in batch b, and returns them with the
-// unchanged body of b. It decodes the batch, because the header does not say which records compaction has removed.
-func (r *shareReader) cutCompacted(
-	b *batch.Framed, locked []share.Range,
-) (body []byte, found []share.Range, err error) {
-	defer r.caller.Meter.FreeBatch()
-	records, err := r.caller.OpenBatch(b)
+// offsetsWithRecords returns the parts of the wanted offset ranges, which must be sorted, that have records in batch b.
+// It decodes the batch, because the header does not say which records compaction has removed.
+func offsetsWithRecords(caller *broker.Caller, b *batch.Framed, wanted []share.Range) (found []share.Range, err error) {
+	defer caller.Meter.FreeBatch()
+	records, err := caller.OpenBatch(b)
 	if err != nil {
-		return nil, nil, err
+		return nil, err
 	}
-	for len(locked) > 0 {
+	for len(wanted) > 0 {
 		offset, ok, err := records.Skip()
 		if !ok {
-			return b.Body, found, err
+			return found, err
 		}
-		for len(locked) > 0 && locked[0].End <= offset {
-			locked = locked[1:]
+		for len(wanted) > 0 && wanted[0].End <= offset {
+			wanted = wanted[1:]
 		}
-		if len(locked) > 0 && locked[0].First <= offset {
-			record := share.Range{First: offset, End: offset + 1, Deliveries: locked[0].Deliveries}
+		if len(wanted) > 0 && wanted[0].First <= offset {
+			record := share.Range{First: offset, End: offset + 1, Deliveries: wanted[0].Deliveries}
 			found = share.AppendRange(found, record)
 		}
 	}
-	return b.Body, found, nil
+	return found, nil
 }
 
 // skipGap skips offsets without records, as compaction and aborted transactions leave them. It returns the offset of
@@ -196,8 +214,7 @@ func (r *shareReader) skipGap(p broker.PartitionRef, from, endOffset uint64) uin
 // firstRecord returns the offset of a batch's first record in [startOffset, endOffset), or endOffset if there is none.
 // If it cannot read the batch, it returns startOffset, so that the caller skips nothing.
 func (r *shareReader) firstRecord(b *batch.Framed, startOffset, endOffset uint64) uint64 {
-	// cutCompacted decodes the batch, and finds the offsets in the range that compaction has not removed.
-	_, found, err := r.cutCompacted(b, []share.Range{{First: startOffset, End: endOffset}})
+	found, err := offsetsWithRecords(r.caller, b, []share.Range{{First: startOffset, End: endOffset}})
 	switch {
 	case err != nil:
 		return startOffset

@@ -85,14 +85,22 @@ func (p *ReceivedPartition) Records(caller *broker.Caller, visit func(rec *batch
 	var rec batch.Record
 	// The batches may also contain records that were not acquired. locked lists the acquired offset ranges in order, so
 	// walk through both together, and skip the records outside these ranges.
-	for rest, locked := p.Batches, p.Locked; len(rest) > 0; {
+	locked := p.Locked
+	for rest := p.Batches; len(rest) > 0; {
 		b, after, err := batch.ParseFrame(rest)
 		if err != nil {
 			return err
 		}
 		records, err := caller.OpenBatch(&b)
-		for more := err == nil; more && len(locked) > 0; {
-			if more, err = records.Next(&rec); !more || rec.Offset < locked[0].First {
+		if err != nil {
+			return err
+		}
+		for len(locked) > 0 {
+			var more bool
+			if more, err = records.Next(&rec); !more {
+				break
+			}
+			if rec.Offset < locked[0].First {
 				continue
 			}
 			visit(&rec, locked[0].Deliveries)
@@ -113,10 +121,12 @@ func (p *ReceivedPartition) Records(caller *broker.Caller, visit func(rec *batch
 func (c *Coordinator) Receive(caller *broker.Caller, r Receive) (Received, error) {
 	// On the leader, the first call does all the waiting. A follower waits here, and asks the leader again when it sees
 	// an append, or after receivePoll.
-	for deadline := c.now().Add(r.Wait); ; r.Wait = deadline.Sub(c.now()) {
-		led, ends := caller.Leads(), c.endsOf(r.Topic)
+	deadline := c.now().Add(r.Wait)
+	for {
+		isLeader := caller.Leads()
+		ends := c.endsOf(r.Topic)
 		got, err := broker.Call(caller, receiveJobs, r)
-		if err != nil || len(got.Partitions) > 0 || led || deadline.Sub(c.now()) <= 0 {
+		if err != nil || len(got.Partitions) > 0 || isLeader || deadline.Sub(c.now()) <= 0 {
 			return got, err
 		}
 		// Do not recreate the group if it is deleted during the wait.
@@ -127,14 +137,14 @@ func (c *Coordinator) Receive(caller *broker.Caller, r Receive) (Received, error
 		if !again {
 			return got, nil
 		}
+		r.Wait = deadline.Sub(c.now())
 	}
 }
 
 // endsOf returns the end offsets of a topic's partitions, so that a follower can wait for new records. On the leader,
 // it returns nil.
 func (c *Coordinator) endsOf(topic string) (ends []catalog.Position) {
-	// Term is 0 unless this node is the leader.
-	if c.node.Term() != 0 {
+	if isLeader := c.node.Term() != 0; isLeader {
 		return nil
 	}
 	t, _ := c.node.Catalog().Lookup(topic)
@@ -148,7 +158,7 @@ func (c *Coordinator) endsOf(topic string) (ends []catalog.Position) {
 // receive runs on the leader, and serves an HTTP worker's request as a share fetch of all partitions of the topic,
 // starting with a random one.
 func (c *Coordinator) receive(caller *broker.Caller, r Receive) (got Received, err error) {
-	if err := cmp.Or(caller.CheckTopic(api.PermissionRead, r.Topic), c.enterShare(caller, r.Group)); err != nil {
+	if err := cmp.Or(caller.CheckTopic(api.PermissionRead, r.Topic), c.beginShareRequest(caller, r.Group)); err != nil {
 		return got, err
 	}
 	t, err := caller.FindTopic(r.Topic)
@@ -180,7 +190,8 @@ func (c *Coordinator) receive(caller *broker.Caller, r Receive) (got Received, e
 	if planted.Bug("receipts not durable") {
 		f.Holder.Receipts = false
 	}
-	for i, first := 0, c.scheduler.IntN(len(t.Partitions)); i < len(t.Partitions); i++ {
+	first := c.scheduler.IntN(len(t.Partitions))
+	for i := range t.Partitions {
 		f.Partitions = append(f.Partitions, SharePartition{Ref: t.Partition((first + i) % len(t.Partitions))})
 	}
 	err = c.ShareFetch(caller, &f)
@@ -189,7 +200,13 @@ func (c *Coordinator) receive(caller *broker.Caller, r Receive) (got Received, e
 		return got, errcode.New(errcode.InvalidGroup,
 			"group %.250q is not a share group: delete it, or use another name", r.Group)
 	}
-	got = Received{
+	return f.workerResponse(err)
+}
+
+// workerResponse converts a share fetch that has finished with err to the response for an HTTP worker. It returns an
+// error only if no records were locked.
+func (f *ShareFetch) workerResponse(err error) (Received, error) {
+	got := Received{
 		Holder:        f.Holder.Name,
 		Lock:          f.Settings.Lock,
 		DeliveryLimit: f.Settings.DeliveryLimit,
@@ -291,7 +308,7 @@ func (a *Acknowledgement) appendBytes() (n int) {
 
 // acknowledge runs on the leader, and commits an HTTP worker's acknowledgements, appends and dead letters in one entry.
 func (c *Coordinator) acknowledge(caller *broker.Caller, a Acknowledgement) (result Acknowledged, err error) {
-	if err := c.enterShare(caller, a.Group); err != nil {
+	if err := c.beginShareRequest(caller, a.Group); err != nil {
 		return result, err
 	}
 	r, err := c.checkAcknowledgement(caller, &a)
@@ -300,8 +317,8 @@ func (c *Coordinator) acknowledge(caller *broker.Caller, a Acknowledgement) (res
 	}
 	c.prepareDeadLetters(r, share.MaxBatchBytes-a.appendBytes())
 	if len(r.Appends)+len(r.DeadLetters) > 0 {
-		// Block topic deletions until the batches are appended.
-		defer c.broker.KeepTopics()()
+		allowDeletions := c.broker.KeepTopics() // the topics must exist until the batches are appended
+		defer allowDeletions()
 	}
 	var refused error
 	err = c.runner.Write(c.limits.Aborted, func(m *txn.Machine, now time.Time) (change statelog.Change, _ error) {
@@ -310,7 +327,7 @@ func (c *Coordinator) acknowledge(caller *broker.Caller, a Acknowledgement) (res
 			return change, nil
 		}
 		result.Lock = m.Shares.Settings(a.Group).Lock
-		return c.acknowledgeIn(m, now, r), nil
+		return c.applyAcks(m, now, r), nil
 	})
 	if err = cmp.Or(err, refused); err != nil {
 		return result, c.broker.Error(fmt.Errorf("acknowledge: %w", err))

@@ -28,10 +28,11 @@ const loggedAge = time.Second
 func (c *Coordinator) InitTransactions(
 	caller *broker.Caller, r txn.Request, timeout time.Duration,
 ) (txn.Producer, error) {
+	halfSpecified := (r.Producer.ID == -1) != (r.Producer.Epoch == -1) // a request must have both or neither
 	switch err := caller.CheckTransactionalID(api.PermissionWrite, r.ID); {
 	case err != nil:
 		return txn.NoProducer, err
-	case !txn.ValidID(r.ID) || (r.Producer.ID == -1) != (r.Producer.Epoch == -1):
+	case !txn.ValidID(r.ID) || halfSpecified:
 		return txn.NoProducer, errcode.InvalidRequest
 	case timeout <= 0 || timeout > c.options.MaxTransactionTimeout:
 		return txn.NoProducer, errcode.InvalidTransactionTimeout
@@ -66,11 +67,11 @@ func (c *Coordinator) EndTransaction(caller *broker.Caller, r txn.Request, outco
 func (c *Coordinator) end(caller *broker.Caller, r *txn.Request, outcome txn.State,
 	decide func(*txn.Machine, time.Time) (statelog.Change, txn.Producer, error)) (txn.Producer, error) {
 	var next txn.Producer
-	change := func(m *txn.Machine, now time.Time) (change statelog.Change, err error) {
-		// runner.Force, which runs this function, appends even on a full disk. So the check for space is here: full
-		// means that the disk is full, and this is not one of the requests that may succeed anyway.
-		full := errors.Is(c.node.Refusal(), core.ErrDiskFull) && !m.EndsWithoutFreeSpace(r.ID, outcome)
-		if d, _ := m.Transaction(now, r.ID); full && d.State == txn.Ongoing {
+	makeChange := func(m *txn.Machine, now time.Time) (change statelog.Change, err error) {
+		// runner.Force appends even on a full disk, so check for space here.
+		outOfSpace := errors.Is(c.node.Refusal(), core.ErrDiskFull) && !m.EndsWithoutFreeSpace(r.ID, outcome)
+		current, _ := m.Transaction(now, r.ID)
+		if outOfSpace && current.State == txn.Ongoing {
 			return change, core.ErrDiskFull
 		}
 		change, next, err = decide(m, now)
@@ -79,12 +80,13 @@ func (c *Coordinator) end(caller *broker.Caller, r *txn.Request, outcome txn.Sta
 			change.Records = nil
 		}
 		// A retried or rejected request writes nothing, so it gets its usual response even on a full disk.
-		if full && (len(change.Control) > 0 || errors.Is(err, txn.ErrNeedsProducerID)) {
+		wouldWrite := len(change.Control) > 0 || errors.Is(err, txn.ErrNeedsProducerID)
+		if outOfSpace && wouldWrite {
 			return statelog.Change{}, core.ErrDiskFull
 		}
 		return change, err
 	}
-	err := c.runner.Force(c.limits.Aborted, change)
+	err := c.runner.Force(c.limits.Aborted, makeChange)
 	if errors.Is(err, txn.ErrNeedsProducerID) {
 		// The transactional id is new, or needs to replace its producer id. Allocate one, and try again.
 		id, failed := c.broker.NewProducerID(caller)
@@ -92,7 +94,7 @@ func (c *Coordinator) end(caller *broker.Caller, r *txn.Request, outcome txn.Sta
 			return txn.NoProducer, c.groupError(failed)
 		}
 		r.NewID = &id
-		err = c.runner.Force(c.limits.Aborted, change)
+		err = c.runner.Force(c.limits.Aborted, makeChange)
 	}
 	if planted.Bug("refused commit succeeds") {
 		err = nil
@@ -102,6 +104,12 @@ func (c *Coordinator) end(caller *broker.Caller, r *txn.Request, outcome txn.Sta
 	}
 	return next, nil
 }
+
+// Values for the last argument of [txn.Machine.Add], which says whether to let a transaction commit consumer offsets.
+const (
+	allowOffsetCommits = true
+	partitionsOnly     = false
+)
 
 // AddPartitions serves AddPartitionsToTxn, and adds either all partitions or none. It requires write permission on
 // their topics. If it fails because of particular partitions, err is nil, and refused holds an error or nil for each
@@ -115,7 +123,8 @@ func (c *Coordinator) AddPartitions(
 	if err := c.runner.Load(c.limits.Stopping); err != nil { // otherwise a name could still mean a deleted topic
 		return nil, c.groupError(err)
 	}
-	numbers, refused := make([]uint32, len(partitions)), make([]error, len(partitions))
+	numbers := make([]uint32, len(partitions))
+	refused = make([]error, len(partitions))
 	for i := range partitions {
 		numbers[i], refused[i] = caller.ResolveOnLeader(api.PermissionWrite, &partitions[i])
 		if isNodeError(refused[i]) {
@@ -126,7 +135,7 @@ func (c *Coordinator) AddPartitions(
 		return refused, nil
 	}
 	err = c.runner.Write(c.limits.Aborted, func(m *txn.Machine, now time.Time) (statelog.Change, error) {
-		return m.Add(now, r, numbers, false)
+		return m.Add(now, r, numbers, partitionsOnly)
 	})
 	return nil, c.groupError(err)
 }
@@ -138,8 +147,7 @@ func (c *Coordinator) AddGroup(caller *broker.Caller, r txn.Request, group strin
 		return err
 	}
 	return c.write(caller, api.PermissionRead, group, func(m *txn.Machine, now time.Time) (statelog.Change, error) {
-		// Add no partitions (nil), but allow offset commits (true).
-		return m.Add(now, r, nil, true)
+		return m.Add(now, r, nil, allowOffsetCommits)
 	})
 }
 
@@ -165,10 +173,10 @@ func (c *Coordinator) AddOffsets(
 // epoch are taken from the batches, not from r.Producer.
 func (c *Coordinator) Append(caller *broker.Caller, r txn.Request, a *broker.Append) {
 	forbidden := caller.CheckTransactionalID(api.PermissionWrite, r.ID)
-	var batches []*broker.Batch
 	// Collect the transactional batches. They must all come from the same producer id and epoch.
+	var batches []*broker.Batch
 	var partitions []uint32
-	var mixed error
+	var refused error
 	for i := range a.Batches {
 		b := &a.Batches[i]
 		b.Err = cmp.Or(b.Err, forbidden)
@@ -181,16 +189,15 @@ func (c *Coordinator) Append(caller *broker.Caller, r txn.Request, a *broker.App
 		}
 		sender := txn.Producer{ID: h.ProducerID, Epoch: h.ProducerEpoch}
 		if len(batches) > 0 && sender != r.Producer {
-			mixed = errcode.WrongProducerID
+			refused = errcode.WrongProducerID
 		}
 		r.Producer = sender
 		batches = append(batches, b)
 		partitions = append(partitions, b.To.Number())
 	}
 	var missing []uint32
-	refused := mixed
 	if refused == nil && len(batches) > 0 {
-		missing, refused = c.admit(r, partitions)
+		missing, refused = c.verifyProduce(r, partitions)
 	}
 	// missing lists the partitions that are not in the transaction, in the same order as the batches.
 	for _, b := range batches {
@@ -202,38 +209,40 @@ func (c *Coordinator) Append(caller *broker.Caller, r txn.Request, a *broker.App
 	c.broker.AppendTransactional(caller, a)
 }
 
-// admit checks the producer of a transactional Produce request, and returns the partitions that were not added to its
-// transaction. With transaction version 2 (KIP-890), it adds them instead.
-//
-// It first looks at the coordinator's state without waiting (Peek), although that state may be stale. This is enough to
-// accept a request, because the replication core checks each batch again. Before it rejects a request, it checks again,
-// and waits until the state is confirmed (Read or Write).
-func (c *Coordinator) admit(r txn.Request, partitions []uint32) (missing []uint32, err error) {
+// verifyProduce checks the producer of a transactional Produce request, and returns the partitions that were not
+// added to its transaction. With transaction version 2 (KIP-890), it adds them instead.
+func (c *Coordinator) verifyProduce(r txn.Request, partitions []uint32) (missing []uint32, err error) {
 	check := func(m *txn.Machine, _ time.Time) (err error) {
 		missing, err = m.Missing(r, partitions)
 		return err
 	}
+	// Possibly stale state is enough to accept the request, because the replication core checks each batch again.
 	if c.runner.Peek(check) == nil && len(missing) == 0 {
 		return nil, nil
 	}
-	if !r.V2 {
-		err := c.runner.Read(c.limits.Stopping, check)
-		return missing, err
+	if r.V2 {
+		return nil, c.addPartitionsImplicitly(r, partitions)
 	}
-	// Add the partitions without waiting for the commit. false means that no consumer offsets are added. Followed says
-	// that the request's batches come next, so that they can share a log entry with this change.
+	// Before rejecting the request, check again on state that is confirmed to be up to date.
+	err = c.runner.Read(c.limits.Stopping, check)
+	return missing, err
+}
+
+// addPartitionsImplicitly adds the partitions of a Produce request to its transaction (KIP-890). It normally does not
+// wait for the commit, so that the request's batches can share a log entry with this change.
+func (c *Coordinator) addPartitionsImplicitly(r txn.Request, partitions []uint32) error {
 	var refused error
-	err = c.runner.Begin(c.limits.Stopping, func(m *txn.Machine, now time.Time) (change statelog.Change) {
-		change, refused = m.Add(now, r, partitions, false)
+	err := c.runner.Begin(c.limits.Stopping, func(m *txn.Machine, now time.Time) (change statelog.Change) {
+		change, refused = m.Add(now, r, partitions, partitionsOnly)
 		change.MoreFollows = refused == nil
 		return change
 	})
 	if err != nil || refused == nil {
-		return nil, err
+		return err
 	}
 	// The refusal may rest on stale state, so try again, and this time wait for the commit.
-	return nil, c.runner.Write(c.limits.Stopping, func(m *txn.Machine, now time.Time) (statelog.Change, error) {
-		return m.Add(now, r, partitions, false)
+	return c.runner.Write(c.limits.Stopping, func(m *txn.Machine, now time.Time) (statelog.Change, error) {
+		return m.Add(now, r, partitions, partitionsOnly)
 	})
 }
 
@@ -327,8 +336,9 @@ func (c *Coordinator) abortOverdue() {
 
 // expireIDs deletes the transactional ids that have expired.
 func (c *Coordinator) expireIDs() {
-	// Each round writes a limited number of tombstones. The condition is a dry run that checks whether any are left.
-	for len(peek(c, (*txn.Machine).ExpireIDs).Control) > 0 {
+	anyExpired := func(m *txn.Machine, now time.Time) bool { return len(m.ExpireIDs(now).Control) > 0 } // a dry run
+	// Each round writes a limited number of tombstones.
+	for peek(c, anyExpired) {
 		err := c.runner.Write(c.limits.Stopping, func(m *txn.Machine, now time.Time) (statelog.Change, error) {
 			return m.ExpireIDs(now), nil
 		})

@@ -34,17 +34,20 @@ type Topics interface {
 // Plan is the computation of a KIP-848 group's target assignment. It holds a snapshot of the group, so that the
 // assignor can run without the state machine's lock. [Machine.Install] applies the result.
 type Plan struct {
-	group         string
-	of            *consumers // identifies the group; not dereferenced without the lock
+	group string
+	// Install compares these two with the group's current values, to detect that the plan has become obsolete.
+	consumers      *consumers // not dereferenced without the lock
+	installedPlans uint64
+
+	// The input of the computation.
 	epoch         int32
-	installs      uint64 // of.installs at the time of the snapshot, to detect a concurrent plan
 	topicsVersion uint64
 	assignor      assignor.Assignor
 	members       []plannedMember
 
-	// unmatched is the requesting member's subscription if its regex must be evaluated. Run puts the result in matches.
-	unmatched *subscription
-	matches   matches
+	// regexToMatch is the subscription whose regex Run must evaluate, or nil. Run puts the result in matches.
+	regexToMatch *subscription
+	matches      matches
 }
 
 // plannedMember is the snapshot of a member from which a [Plan] computes the member's new target assignment.
@@ -57,12 +60,15 @@ type plannedMember struct {
 	changed      bool // Run has replaced target
 }
 
+// targetIsStale reports whether a KIP-848 group's epoch was bumped since its target assignment was computed.
+func (g *group) targetIsStale() bool { return g.generation > g.consumers.targetEpoch }
+
 // needsAssignment reports whether the group's target assignment may be out of date: the group epoch was bumped, topics
 // have changed, or the member's regex is due to be evaluated again.
 func (c *consumer) needsAssignment(r *ConsumerRequest) bool {
-	g, all := c.group, c.group.consumers
-	return g.generation > all.assignedEpoch ||
-		r.TopicsVersion > all.topicsVersion ||
+	g := c.group
+	return g.targetIsStale() ||
+		r.TopicsVersion > g.consumers.topicsVersion ||
 		c.subscription.needsMatch(g.machine.now, r.TopicsVersion)
 }
 
@@ -94,15 +100,20 @@ func (m *Machine) Plan(now time.Time, name string, r *ConsumerRequest) *Plan {
 	}
 	c := m.groups[name].consumer(r.Member)
 	all := c.group.consumers
-	// of and installs let Install notice if the group was replaced, or got another assignment, while the plan ran.
 	p := &Plan{
-		group: name, of: all, epoch: c.group.generation, installs: all.installs, topicsVersion: r.TopicsVersion,
-		assignor: assignors[all.assignor()], members: make([]plannedMember, 0, len(all.members)),
+		group:          name,
+		consumers:      all,
+		installedPlans: all.installedPlans,
+		epoch:          c.group.generation,
+		topicsVersion:  r.TopicsVersion,
+		assignor:       assignors[all.assignor()],
+		members:        make([]plannedMember, 0, len(all.members)),
 	}
 	// If the list of topics that match the sender's regex may be out of date, ask Run to evaluate the regex again.
 	// Run cannot do that for other members: a regex matches only the topics that its own user may see.
 	if s := c.subscription; s.unchangedBy(r) && s.needsMatch(now, r.TopicsVersion) {
-		p.unmatched, p.matches = s, matches{topicsVersion: r.TopicsVersion, at: now}
+		p.regexToMatch = s
+		p.matches = matches{topicsVersion: r.TopicsVersion, at: now}
 	}
 	for _, c := range all.members {
 		p.members = append(p.members, plannedMember{
@@ -124,44 +135,54 @@ func (p *Plan) Run(topics Topics, reserve func(bytes int) error) error {
 		return err
 	}
 	// Evaluate the requesting member's regex, if its matches are out of date.
-	if p.unmatched != nil {
-		names, err := topics.Match(p.unmatched.pattern)
+	if p.regexToMatch != nil {
+		names, err := topics.Match(p.regexToMatch.pattern)
 		if err != nil {
 			return err
 		}
 		p.matches.names = append([]string{}, names...)
 	}
 	slices.SortFunc(p.members, comparePlanned)
-	g, names := p.subscriptions(topics)
-	// Look up the topics of each subscription, and count their partitions. A missing topic has none.
-	known, size := map[string]assignor.Topic{}, 0
+	input, names := p.subscriptions(topics)
+	subscriptions, err := resolveTopics(names, topics, reserve)
+	if err != nil {
+		return err
+	}
+	input.Subscriptions = subscriptions
+	for i, target := range p.assignor(input) {
+		if m := &p.members[i]; !slices.Equal(m.target, target) {
+			m.target = target
+			m.changed = true
+		}
+	}
+	return nil
+}
+
+// resolveTopics looks up the topic names of each subscription, and omits duplicates and missing topics. It calls
+// reserve for the memory that an assignor needs for these topics and their partitions.
+func resolveTopics(names [][]string, topics Catalog, reserve func(bytes int) error) ([][]assignor.Topic, error) {
+	var subscriptions [][]assignor.Topic
+	known := map[string]assignor.Topic{}
+	partitionCount := 0
 	for _, list := range names {
 		if err := reserve(plannedTopicMemory * len(list)); err != nil {
-			return err
+			return nil, err
 		}
 		var existing []assignor.Topic
 		for _, name := range slices.Compact(slices.Sorted(slices.Values(list))) {
 			t, seen := known[name]
 			if !seen {
-				t, _ = topics.Lookup(name)
+				t, _ = topics.Lookup(name) // a missing topic has no partitions
 				known[name] = t
-				size += int(t.Partitions)
+				partitionCount += int(t.Partitions)
 			}
 			if t.Partitions > 0 {
 				existing = append(existing, t)
 			}
 		}
-		g.Subscriptions = append(g.Subscriptions, existing)
+		subscriptions = append(subscriptions, existing)
 	}
-	if err := reserve(plannedPartitionMemory * size); err != nil {
-		return err
-	}
-	for i, target := range p.assignor(g) {
-		if m := &p.members[i]; !slices.Equal(m.target, target) {
-			m.target, m.changed = target, true
-		}
-	}
-	return nil
+	return subscriptions, reserve(plannedPartitionMemory * partitionCount)
 }
 
 // comparePlanned orders members for the assignor. Static members come first, sorted by instance id, so that their order
@@ -180,9 +201,9 @@ func (p *Plan) subscriptions(topics Topics) (g assignor.Group, names [][]string)
 	positions := map[*subscription]int{}
 	for _, m := range p.members {
 		s := m.subscription
-		// m.matched has the topics that match the member's regex. This plan has just recomputed them for p.unmatched.
-		if s == p.unmatched {
-			m.matched = p.matches.names
+		regexTopics := m.matched
+		if s == p.regexToMatch {
+			regexTopics = p.matches.names // this plan has just evaluated the regex again
 		}
 		at, known := positions[s]
 		if !known {
@@ -191,12 +212,12 @@ func (p *Plan) subscriptions(topics Topics) (g assignor.Group, names [][]string)
 			names = append(names, slices.Clip(s.names))
 		}
 		switch {
-		case m.matched == nil && s.pattern != "":
+		case regexTopics == nil && s.pattern != "":
 			// The regex is not evaluated yet, and only a heartbeat of the user who subscribed with it can do that.
 			// Until then, the member keeps the topics of its current target assignment.
 			names[at] = append(names[at], topicNames(topics, m.target)...)
 		case !known:
-			names[at] = append(names[at], m.matched...)
+			names[at] = append(names[at], regexTopics...)
 		}
 		g.Members = append(g.Members, assignor.Member{Subscription: at, Target: m.target})
 	}
@@ -218,36 +239,45 @@ func topicNames(topics Topics, partitions []assignor.Partition) (names []string)
 func (m *Machine) Install(p *Plan) {
 	g := m.groups[p.group]
 	// Discard the plan if the group was replaced, or another plan was installed, since the plan was made.
-	if g == nil || g.consumers != p.of || g.consumers.installs != p.installs {
+	if g == nil || g.consumers != p.consumers || g.consumers.installedPlans != p.installedPlans {
 		return
 	}
-	all, epoch := g.consumers, p.epoch
+	all := g.consumers
+	epoch := p.epoch
 	// An assignment can change without a change of members, for example when partitions are added. It then needs a new
 	// epoch.
-	if epoch == all.assignedEpoch && slices.ContainsFunc(p.members, func(m plannedMember) bool { return m.changed }) {
+	changed := slices.ContainsFunc(p.members, func(m plannedMember) bool { return m.changed })
+	if changed && epoch == all.targetEpoch {
 		if g.generation > epoch {
 			return // members have changed meanwhile, so the next epoch is taken and needs its own plan
 		}
 		g.bumpEpoch()
 		epoch++
 	}
-	all.assignedEpoch = epoch
+	all.targetEpoch = epoch
 	all.topicsVersion = max(all.topicsVersion, p.topicsVersion)
-	all.installs++
-	for _, planned := range p.members {
-		c := planned.member
-		// Skip members that have left or changed their subscription in the meantime.
-		if (planned.changed || c.overQuota) && all.members[c.id] == c && c.subscription == planned.subscription {
-			c.setTarget(planned.target)
-		}
-	}
+	all.installedPlans++
+	all.setTargets(p.members)
 	// The partitions of removed members are now reassigned, so release the memory that was reserved for them.
 	if epoch == g.generation {
-		g.refund(&all.credit)
+		g.refund(&all.handoverReserve)
 	}
 	// If the plan has evaluated a regex that members still use, cache the matching topics.
-	if s := p.unmatched; s != nil && s.members > 0 {
+	if s := p.regexToMatch; s != nil && s.refCount > 0 {
 		g.setMatches(s, p.matches)
+	}
+}
+
+// setTargets gives the members their newly computed target assignments. It skips members that have left or changed
+// their subscription during the computation.
+func (all *consumers) setTargets(members []plannedMember) {
+	for _, planned := range members {
+		c := planned.member
+		stillValid := all.members[c.id] == c && c.subscription == planned.subscription
+		// If the member's last target exceeded its memory quota, try again even without a change.
+		if stillValid && (planned.changed || c.overQuota) {
+			c.setTarget(planned.target)
+		}
 	}
 }
 
@@ -263,14 +293,18 @@ func (g *group) setMatches(s *subscription, m matches) {
 // setTarget sets the member's target assignment, and charges the memory for it. If the target is too large, the member
 // keeps its old one and is marked overQuota.
 func (c *consumer) setTarget(target []assignor.Partition) {
-	g, bytes := c.group, c.memory(&c.consumerProfile, target)
-	// When a member is removed, the memory for its partitions stays reserved, as the group's credit. If this member now
-	// needs more memory, it inherits as much as possible from the credit. Only the rest must fit into its quota.
-	inherited := min(max(bytes-c.charge.bytes, 0), g.consumers.credit.bytes)
-	c.overQuota = c.partitionCount(target) > maxMemberPartitions || !g.tryCharge(&c.charge, c.owner, bytes-inherited)
-	if !c.overQuota {
-		g.adjustCharge(&g.consumers.credit, -inherited)
-		g.adjustCharge(&c.charge, inherited)
-		c.target = target
+	g := c.group
+	bytes := c.memory(&c.consumerProfile, target)
+	growth := max(bytes-c.charge.bytes, 0)
+	// The memory for the partitions of removed members stays reserved for those who take them over. The member
+	// inherits what it can from that reserve, and only the rest must fit into its quota.
+	inherited := min(growth, g.consumers.handoverReserve.bytes)
+	if c.partitionCount(target) > maxMemberPartitions || !g.tryCharge(&c.charge, c.quotaOwner, bytes-inherited) {
+		c.overQuota = true
+		return
 	}
+	g.adjustCharge(&g.consumers.handoverReserve, -inherited)
+	g.adjustCharge(&c.charge, inherited)
+	c.overQuota = false
+	c.target = target
 }

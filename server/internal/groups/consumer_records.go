@@ -47,14 +47,14 @@ func (g *group) deleteConsumerRecords(id string) {
 // saveProfile writes the record with the member's identity, its timeouts and the hash of its subscription.
 func (c *consumer) saveProfile() {
 	b := []byte{controlVersion}
-	for _, d := range []time.Duration{c.rebalance, c.session, c.interval} {
+	for _, d := range []time.Duration{c.rebalanceTimeout, c.sessionTimeout, c.heartbeatInterval} {
 		b = kbin.AppendInt32(b, int32(d.Milliseconds()))
 	}
-	for _, s := range []string{c.instance, c.rack, c.assignor, c.clientID, c.clientHost, c.owner} {
+	for _, s := range []string{c.instance, c.rack, c.assignor, c.clientID, c.clientHost, c.quotaOwner} {
 		b = kbin.AppendString(b, s)
 	}
 	b = append(b, c.subscription.key[:]...)
-	if c.classic != nil {
+	if c.isClassic() {
 		for _, p := range c.classic.protocols {
 			b = kbin.AppendBytes(kbin.AppendString(b, p.Name), p.Metadata)
 		}
@@ -67,17 +67,17 @@ func (c *consumer) saveProfile() {
 func decodeProfile(value []byte) (p consumerProfile, subscriptionKey []byte) {
 	b := kbin.Reader{Src: value}
 	duration := func() time.Duration { return time.Duration(b.Int32()) * time.Millisecond }
-	version, rebalance, session, interval := b.Int8(), duration(), duration(), duration()
+	version := b.Int8()
 	p = consumerProfile{
-		instance:   b.String(),
-		rack:       b.String(),
-		assignor:   b.String(),
-		clientID:   b.String(),
-		clientHost: b.String(),
-		owner:      b.String(),
-		rebalance:  rebalance,
-		session:    session,
-		interval:   interval,
+		rebalanceTimeout:  duration(),
+		sessionTimeout:    duration(),
+		heartbeatInterval: duration(),
+		instance:          b.String(),
+		rack:              b.String(),
+		assignor:          b.String(),
+		clientID:          b.String(),
+		clientHost:        b.String(),
+		quotaOwner:        b.String(),
 	}
 	subscriptionKey = b.Span(sha256.Size)
 	// Only a member that uses the classic protocol has more data: the protocols of its JoinGroup request.
@@ -101,7 +101,8 @@ func (s *subscription) recordKey(group string) []byte {
 
 // saveSubscription writes the record with a subscription's topics and regex.
 func (g *group) saveSubscription(s *subscription) {
-	g.machine.putControl(s.recordKey(g.name), s.appendTo(kbin.AppendString([]byte{controlVersion}, s.charge.owner)))
+	value := kbin.AppendString([]byte{controlVersion}, s.charge.owner)
+	g.machine.putControl(s.recordKey(g.name), s.appendTo(value))
 }
 
 // appendTo appends the encoded regex, user and topic names to b. The hash of these bytes identifies the subscription.
@@ -117,7 +118,10 @@ func (s *subscription) appendTo(b []byte) []byte {
 // topics.
 func decodeSubscription(value []byte) *subscription {
 	b := kbin.Reader{Src: value}
-	version, owner, pattern, user := b.Int8(), b.String(), b.String(), b.String()
+	version := b.Int8()
+	owner := b.String()
+	pattern := b.String()
+	user := b.String()
 	names := make([]string, max(b.ArrayLen(), 0))
 	for i := range names {
 		names[i] = b.String()
@@ -132,16 +136,15 @@ func decodeSubscription(value []byte) *subscription {
 
 // savePartitions writes the record with the member's epochs, its assigned partitions and those pending revocation.
 func (c *consumer) savePartitions() {
-	b := kbin.AppendInt32(kbin.AppendInt32([]byte{controlVersion}, c.epoch), c.previous)
-	b = appendHoldings(b, c.assigned)
-	b = appendHoldings(b, c.revoking)
+	b := kbin.AppendInt32(kbin.AppendInt32([]byte{controlVersion}, c.epoch), c.previousEpoch)
+	b = appendHeld(b, c.assigned)
+	b = appendHeld(b, c.revoking)
 	c.group.machine.putControl(controlKey(partitionsKind, c.group.name, c.id), b)
 }
 
-// appendHoldings encodes a member's sorted partitions, and appends them to b. Each topic has a partition count and its
-// id. Each partition has its index, the epoch in which it was assigned (since), and whether the member has yet to
-// confirm it (offered). See FORMAT.md.
-func appendHoldings(b []byte, held []holding) []byte {
+// appendHeld encodes a member's sorted partitions, and appends them to b. Each topic is stored as a partition
+// count, the topic's id, and the partitions. See FORMAT.md.
+func appendHeld(b []byte, held []heldPartition) []byte {
 	for len(held) > 0 {
 		n := 1
 		for n < len(held) && held[n].Topic == held[0].Topic {
@@ -149,7 +152,9 @@ func appendHoldings(b []byte, held []holding) []byte {
 		}
 		b = kbin.AppendUuid(kbin.AppendUvarint(b, uint32(n)), held[0].Topic)
 		for _, h := range held[:n] {
-			b = kbin.AppendBool(kbin.AppendUvarint(kbin.AppendUvarint(b, uint32(h.Index)), uint32(h.since)), h.offered)
+			b = kbin.AppendUvarint(b, uint32(h.Index))
+			b = kbin.AppendUvarint(b, uint32(h.assignedEpoch))
+			b = kbin.AppendBool(b, h.unconfirmed)
 		}
 		held = held[n:]
 	}
@@ -157,15 +162,15 @@ func appendHoldings(b []byte, held []holding) []byte {
 	return append(b, 0)
 }
 
-// readHoldings decodes a list of a member's partitions that was encoded by appendHoldings.
-func readHoldings(b *kbin.Reader) (held []holding) {
+// readHeld decodes a list of a member's partitions that was encoded by appendHeld.
+func readHeld(b *kbin.Reader) (held []heldPartition) {
 	// Each topic is encoded as a partition count n, the topic's id, and n partitions. A count of 0 ends the list.
 	for n := b.Uvarint(); n > 0; n = b.Uvarint() {
 		for topic := b.Uuid(); n > 0 && b.Ok(); n-- {
-			held = append(held, holding{
-				Partition: assignor.Partition{Topic: topic, Index: int32(b.Uvarint())},
-				since:     int32(b.Uvarint()),
-				offered:   b.Bool(),
+			held = append(held, heldPartition{
+				Partition:     assignor.Partition{Topic: topic, Index: int32(b.Uvarint())},
+				assignedEpoch: int32(b.Uvarint()),
+				unconfirmed:   b.Bool(),
 			})
 		}
 	}
@@ -174,12 +179,17 @@ func readHoldings(b *kbin.Reader) (held []holding) {
 
 // decodePartitions decodes a member's epochs and partitions. A malformed value yields epoch 0 and no partitions, so the
 // member must rejoin.
-func decodePartitions(value []byte) ownership {
+func decodePartitions(value []byte) currentAssignment {
 	b := kbin.Reader{Src: value}
 	version := b.Int8()
-	o := ownership{b.Int32(), b.Int32(), readHoldings(&b), readHoldings(&b)}
+	o := currentAssignment{
+		epoch:         b.Int32(),
+		previousEpoch: b.Int32(),
+		assigned:      readHeld(&b),
+		revoking:      readHeld(&b),
+	}
 	if !b.Ok() || version != controlVersion {
-		return ownership{}
+		return currentAssignment{}
 	}
 	return o
 }
@@ -210,60 +220,71 @@ func (m *Machine) loadConsumers(group string, key savedKey, value []byte) {
 	}
 }
 
-// restoreConsumers rebuilds a KIP-848 group from its loaded records, and restarts the timeouts of its members. It does
-// nothing and returns false if the records contain no member.
-func (m *Machine) restoreConsumers(name string, epoch int32, saved savedConsumers) bool {
-	var ids []string
+// memberIDs returns the sorted ids of the members that have at least one saved record.
+func (saved savedConsumers) memberIDs() (ids []string) {
 	for key := range saved {
 		if key.kind != subscriptionKind {
 			ids = append(ids, key.id)
 		}
 	}
+	slices.Sort(ids)
+	return slices.Compact(ids)
+}
+
+// restoreConsumers rebuilds a KIP-848 group from its loaded records, and restarts the timeouts of its members. It does
+// nothing and returns false if the records contain no member.
+func (m *Machine) restoreConsumers(name string, epoch int32, saved savedConsumers) bool {
+	ids := saved.memberIDs()
 	if len(ids) == 0 {
 		return false
 	}
-	slices.Sort(ids)
-	g, all := m.addGroup(name), newConsumers(epoch)
-	g.groupMeta = groupMeta{Consumer, consumerType, epoch}
-	g.state, g.saved = Stable, Stable
-	g.consumers = all
-	decoded := map[string]*subscription{}
-	for _, id := range slices.Compact(ids) {
-		profile, key := decodeProfile(saved[savedKey{profileKind, id}])
-		if decoded[string(key)] == nil {
-			decoded[string(key)] = decodeSubscription(saved[savedKey{subscriptionKind, string(key)}])
+	g := m.addGroup(name)
+	g.groupMeta = groupMeta{kind: Consumer, protocolType: consumerType, generation: epoch}
+	g.state, g.savedState = Stable, Stable
+	g.consumers = newConsumers(epoch)
+	subscriptions := map[string]*subscription{} // by hash, because members share equal subscriptions
+	for _, id := range ids {
+		profile, hash := decodeProfile(saved[savedKey{profileKind, id}])
+		if subscriptions[string(hash)] == nil {
+			subscriptions[string(hash)] = decodeSubscription(saved[savedKey{subscriptionKind, string(hash)}])
 		}
-		c := &consumer{
+		g.addLoadedConsumer(&consumer{
 			id:                id,
 			consumerProfile:   profile,
-			subscription:      all.subscribe(decoded[string(key)]),
+			subscription:      g.consumers.subscribe(subscriptions[string(hash)]),
+			currentAssignment: decodePartitions(saved[savedKey{partitionsKind, id}]),
 			group:             g,
-			maxClaimableEpoch: epoch,
-		}
-		// Members share equal subscriptions, so only the first of them is charged.
-		if c.subscription.members == 1 {
-			g.forceCharge(c.subscription.charge)
-		}
-		c.ownership = decodePartitions(saved[savedKey{partitionsKind, id}])
-		c.assigned, c.revoking = all.claim(c.assigned), all.claim(c.revoking)
-		// Target assignments are not saved, so the member keeps its partitions until a new one is computed.
-		c.target = partitionsOf(c.assigned)
-		c.revokeBy = g.tickAfter(c.rebalance)
-		c.offerDeadline = m.now.Add(c.rebalance)
-		c.charge = memoryCharge{c.owner, c.memory(&c.consumerProfile, c.target)}
-		g.forceCharge(c.charge)
-		all.insert(c)
-		c.countClassic(1)
-		c.restartSession()
+			maxUnsavedEpoch:   epoch,
+		})
 	}
 	return true
 }
 
+// addLoadedConsumer adds a member that was loaded from the log to its KIP-848 group. It reserves the member's
+// partitions, restarts its timeouts, and charges its memory even if that exceeds the quota.
+func (g *group) addLoadedConsumer(c *consumer) {
+	// Members share equal subscriptions, so only the first of them is charged.
+	if c.subscription.refCount == 1 {
+		g.forceCharge(c.subscription.charge)
+	}
+	c.assigned = g.consumers.claim(c.assigned)
+	c.revoking = g.consumers.claim(c.revoking)
+	// Target assignments are not saved, so the member keeps its partitions until a new one is computed.
+	c.target = partitionsOf(c.assigned)
+	c.revokeBy = g.tickAfter(c.rebalanceTimeout)
+	c.confirmBy = g.machine.now.Add(c.rebalanceTimeout)
+	c.charge = memoryCharge{c.quotaOwner, c.memory(&c.consumerProfile, c.target)}
+	g.forceCharge(c.charge)
+	g.consumers.insert(c)
+	c.countClassic(1)
+	c.restartSession()
+}
+
 // claim marks the partitions of a loaded member as held, and returns them. It drops any partition that another member
 // holds already, which can happen only if the log has lost entries.
-func (all *consumers) claim(partitions []holding) []holding {
-	return slices.DeleteFunc(partitions, func(h holding) bool {
-		taken := !all.free(h.Partition)
+func (all *consumers) claim(partitions []heldPartition) []heldPartition {
+	return slices.DeleteFunc(partitions, func(h heldPartition) bool {
+		taken := !all.isFree(h.Partition)
 		all.heldPartitions[h.Partition] = struct{}{}
 		return taken
 	})

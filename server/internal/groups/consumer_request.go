@@ -98,8 +98,8 @@ func namesBytes(names []string) (n int) {
 	return n
 }
 
-// full reports whether a heartbeat carries the member's full state instead of only changes. Clients send a full
+// hasAllFields reports whether a heartbeat carries the member's full state instead of only changes. Clients send a full
 // heartbeat after an error, and expect their assignment in the response.
-func (r *ConsumerRequest) full() bool {
+func (r *ConsumerRequest) hasAllFields() bool {
 	return r.Rebalance != nil && (r.Topics != nil || r.Pattern != nil) && r.Owned != nil
 }

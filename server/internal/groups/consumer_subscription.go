@@ -25,9 +25,9 @@ type subscription struct {
 	key           subscriptionKey
 	bytes         int64 // its memory, not counting the field matches
 
-	members int // reference count
-	charge  memoryCharge
-	matches matches // a cache of the topics that match the regex
+	refCount int // reference count
+	charge   memoryCharge
+	matches  matches // a cache of the topics that match the regex
 }
 
 // subscriptionKey identifies a subscription. It is the hash of the topic names, the regex and the regex's user.
@@ -68,7 +68,9 @@ func namesMemory(names []string) int64 {
 // matches.
 func (s *subscription) unchangedBy(r *ConsumerRequest) bool {
 	sameNames := r.Topics == nil || slices.Equal(r.Topics, s.names)
-	return sameNames && valueOr(r.Pattern, s.pattern) == s.pattern && (s.pattern == "" || r.User == s.user)
+	samePattern := r.Pattern == nil || *r.Pattern == s.pattern
+	sameUser := s.pattern == "" || r.User == s.user
+	return sameNames && samePattern && sameUser
 }
 
 // unmatched reports whether the subscription has a regex for which the matching topics are not known.
@@ -101,16 +103,16 @@ func (c *consumer) updatedSubscription(r *ConsumerRequest) *subscription {
 func (all *consumers) subscribe(s *subscription) *subscription {
 	s = cmp.Or(all.subscriptions[s.key], s)
 	all.subscriptions[s.key] = s
-	s.members++
+	s.refCount++
 	all.subscribedBytes += s.bytes
 	return s
 }
 
 // unsubscribe decrements the reference count of a subscription, and deletes the subscription when no member uses it.
 func (g *group) unsubscribe(s *subscription) {
-	s.members--
+	s.refCount--
 	g.consumers.subscribedBytes -= s.bytes
-	if s.members == 0 {
+	if s.refCount == 0 {
 		delete(g.consumers.subscriptions, s.key)
 		g.refund(&s.charge)
 		// Write a tombstone for the subscription's record.

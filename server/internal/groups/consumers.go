@@ -61,17 +61,20 @@ type consumers struct {
 	subscriptions  map[subscriptionKey]*subscription
 	heldPartitions map[assignor.Partition]struct{} // the partitions that any member holds
 	classicMembers int                             // number of members that use the classic protocol
+
 	// subscribedBytes is the total size of the subscriptions, counted once per member as in a describe response.
 	subscribedBytes int64
-	// credit keeps the memory for the partitions of removed members reserved until the next assignment, so that the
-	// remaining members can take over these partitions even if the quota is full.
-	credit memoryCharge
-	peak   int // the highest count of members, held partitions and classic protocols since the maps were allocated
+	// handoverReserve keeps the memory for the partitions of removed members reserved until the next assignment, so
+	// that the remaining members can take over these partitions even if the quota is full.
+	handoverReserve memoryCharge
+	// peak is the highest total of members, held partitions and classic protocols. Far below it, the maps are
+	// reallocated to free memory.
+	peak int
 
 	// The group epoch and the version of the topic metadata for which the target assignment was computed.
-	assignedEpoch int32
-	topicsVersion uint64
-	installs      uint64 // number of target assignments applied since the group was loaded
+	targetEpoch    int32
+	topicsVersion  uint64
+	installedPlans uint64 // number of target assignments applied since the group was loaded
 }
 
 // newConsumers returns the empty member set of a KIP-848 group with the given assignment epoch.
@@ -81,7 +84,7 @@ func newConsumers(epoch int32) *consumers {
 		static:         map[string]*consumer{},
 		subscriptions:  map[subscriptionKey]*subscription{},
 		heldPartitions: map[assignor.Partition]struct{}{},
-		assignedEpoch:  epoch,
+		targetEpoch:    epoch,
 	}
 }
 
@@ -105,8 +108,7 @@ func (m *Machine) BeginHeartbeat(now time.Time, name string, r *ConsumerRequest)
 		return ConsumerResponse{}, StepRegister
 	case c.needsAssignment(r):
 		return ConsumerResponse{}, StepAssign
-	case !c.reported || r.Epoch != c.epoch || c.canStep(r):
-		// The member has not confirmed its assignment, has another epoch, or can move closer to its target assignment.
+	case !c.assignmentConfirmed || r.Epoch != c.epoch || c.canReconcile(r):
 		return ConsumerResponse{}, StepReconcile
 	}
 	return c.response(r), StepNone
@@ -133,7 +135,7 @@ func (m *Machine) Register(now time.Time, name string, r *ConsumerRequest) (stat
 		case LeaveEpoch:
 			g.removeConsumer(c)
 		case StaticLeaveEpoch:
-			c.pause()
+			c.leaveTemporarily()
 		default:
 			err = c.update(r)
 		}
@@ -145,25 +147,26 @@ func (m *Machine) Register(now time.Time, name string, r *ConsumerRequest) (stat
 // response. It fails with GroupFull if the target assignment exceeded the member's memory quota.
 func (m *Machine) Reconcile(
 	now time.Time, name string, r *ConsumerRequest,
-) (_ statelog.Change, a ConsumerResponse, err error) {
+) (_ statelog.Change, response ConsumerResponse, err error) {
 	m.now = now
 	c, err := m.findConsumer(name, r)
 	if err != nil {
-		return statelog.Change{}, a, err
+		return statelog.Change{}, response, err
 	}
 	m.update(name, func(g *group) {
-		if !c.overQuota {
-			c.noteHeartbeat(r)
-			c.step(r)
-			a = c.response(r)
+		if c.overQuota {
+			err = errNoMemory
+			// A member with partitions stays until its session ends, because its client may still read them.
+			if len(c.assigned)+len(c.revoking) == 0 {
+				g.removeConsumer(c)
+			}
 			return
 		}
-		err = errNoMemory
-		if len(c.assigned)+len(c.revoking) == 0 { // otherwise its client may still read them, until its session ends
-			g.removeConsumer(c)
-		}
+		c.noteHeartbeat(r)
+		c.reconcile(r)
+		response = c.response(r)
 	})
-	return m.takeChange(), a, err
+	return m.takeChange(), response, err
 }
 
 // findConsumer returns the member that sent a heartbeat, or an error if the member is unknown or fenced. Unlike Kafka,
@@ -184,7 +187,7 @@ func (m *Machine) findConsumer(name string, r *ConsumerRequest) (*consumer, erro
 			"group %s has no member %s: it must give up its partitions, and join again", name, r.Member)
 	}
 	// An older epoch is accepted if the member claims no partition that it has lost since.
-	missedResponse := r.Epoch >= c.previous && r.Epoch < c.epoch && c.countNotHeld(r.Owned) == 0
+	missedResponse := r.Epoch >= c.previousEpoch && r.Epoch < c.epoch && c.countNotHeld(r.Owned) == 0
 	if r.Epoch > JoinEpoch && !c.hasEpoch(r.Epoch) && !missedResponse {
 		return nil, errcode.New(errcode.MemberFenced,
 			"the member has epoch %d, not %d: it must give up its partitions, and join again", c.epoch, r.Epoch)
@@ -217,7 +220,8 @@ func (g *group) joinConsumer(r *ConsumerRequest) error {
 		}
 	}
 	instance := valueOr(r.Instance, "")
-	c, static := g.consumer(r.Member), g.staticConsumer(instance)
+	c := g.consumer(r.Member)
+	static := g.staticConsumer(instance)
 	if static != nil && static != c && !static.replaceableBy(r) {
 		return errcode.New(errcode.InstanceInUse,
 			"member %s still is instance %s: it must leave first, or its session must end", static.id, instance)
@@ -239,7 +243,7 @@ func (g *group) joinConsumer(r *ConsumerRequest) error {
 // replaceableBy reports whether join r may take over the instance id of the static member c. With KIP-848, c must have
 // left first. If either side uses the classic protocol, which has no such hand-over, the newcomer always wins.
 func (c *consumer) replaceableBy(r *ConsumerRequest) bool {
-	return c.epoch == StaticLeaveEpoch || c.classic != nil || r.classic != nil
+	return c.epoch == StaticLeaveEpoch || c.isClassic() || r.classic != nil
 }
 
 // addConsumer adds a new KIP-848 member. If the group was empty, it becomes a KIP-848 group.
@@ -253,16 +257,15 @@ func (g *group) addConsumer(r *ConsumerRequest) error {
 		return errNoMemory
 	}
 	if g.consumers == nil {
-		// Stop waiting for classic members that were given an id, but have not joined with it yet.
-		for id := range g.expected {
-			g.stopExpecting(id)
+		for id := range g.pendingMembers {
+			g.removePendingMember(id)
 		}
 		if g.kind != Consumer {
 			g.groupMeta = groupMeta{kind: Consumer, protocolType: consumerType, generation: firstEpoch}
 		}
 		g.consumers = all
 		g.state = Stable
-		all.assignedEpoch = g.generation
+		all.targetEpoch = g.generation
 	}
 	all.insert(c)
 	c.noteHeartbeat(r)
@@ -290,41 +293,43 @@ func (g *group) removeConsumer(c *consumer) {
 	c.countClassic(-1)
 	g.refund(&c.charge)
 	// Keep the memory for its partitions reserved, so that other members can take them over even if the quota is full.
-	if all.credit.bytes == 0 {
-		all.credit.owner = c.owner
+	if all.handoverReserve.bytes == 0 {
+		all.handoverReserve.owner = c.quotaOwner
 	}
-	g.adjustCharge(&all.credit, int64(partitionMemory*c.partitionCount(c.target)))
+	g.adjustCharge(&all.handoverReserve, int64(partitionMemory*c.partitionCount(c.target)))
 	g.deleteConsumerRecords(c.id)
 	g.bumpEpoch()
 	if len(all.members) == 0 {
-		g.refund(&all.credit)
-		g.consumers, g.state, g.supporters = nil, Empty, map[string]int{}
+		g.refund(&all.handoverReserve)
+		g.consumers = nil
+		g.state = Empty
+		g.protocolSupport = map[string]int{}
 	}
 }
 
 // release marks partitions as held by no member, so that they can be assigned again.
-func (all *consumers) release(partitions []holding) {
+func (all *consumers) release(partitions []heldPartition) {
 	for _, h := range partitions {
 		delete(all.heldPartitions, h.Partition)
 	}
 }
 
-// bumpEpoch increments the group epoch, which makes the target assignment out of date, and marks the group as unsaved.
+// bumpEpoch increments the group epoch, which makes the target assignment out of date.
 func (g *group) bumpEpoch() {
 	g.generation++
-	g.saved = ""
+	g.markUnsaved()
 }
 
 // shrinkConsumers reallocates a KIP-848 group's maps when they fall below a quarter of their peak size, to free memory.
 func (g *group) shrinkConsumers() {
 	all := g.consumers
-	n := len(all.members) + len(all.heldPartitions) + len(g.supporters)
+	n := len(all.members) + len(all.heldPartitions) + len(g.protocolSupport)
 	if n < all.peak/4 {
 		all.members = remake(all.members)
 		all.static = remake(all.static)
 		all.subscriptions = remake(all.subscriptions)
 		all.heldPartitions = remake(all.heldPartitions)
-		g.supporters = remake(g.supporters)
+		g.protocolSupport = remake(g.protocolSupport)
 		all.peak = n
 	}
 	all.peak = max(all.peak, n)
@@ -334,8 +339,8 @@ func (g *group) shrinkConsumers() {
 func (g *group) tickConsumers() {
 	var late []*consumer
 	for _, c := range g.consumers.members {
-		missedRevocation := len(c.revoking) > 0 && g.passed(c.revokeBy)
-		if g.passed(c.expires) || missedRevocation || c.missedRebalance() {
+		missedRevocation := len(c.revoking) > 0 && g.deadlinePassed(c.revokeBy)
+		if g.deadlinePassed(c.expires) || missedRevocation || c.missedRebalance() {
 			late = append(late, c)
 		}
 	}
@@ -352,11 +357,11 @@ func (g *group) tickConsumers() {
 
 // consumerState derives the state of a non-empty KIP-848 group. Its cost grows with the number of members.
 func (g *group) consumerState() State {
-	if g.generation > g.consumers.assignedEpoch {
+	if g.targetIsStale() {
 		return Assigning
 	}
 	for _, c := range g.consumers.members {
-		if c.epoch != g.consumers.assignedEpoch || c.offTarget() {
+		if c.epoch != g.consumers.targetEpoch || c.offTarget() {
 			return Reconciling
 		}
 	}
@@ -395,7 +400,7 @@ func (all *consumers) describe() (members []Member) {
 				Pattern:  c.subscription.pattern,
 				Assigned: held,
 				Target:   c.target,
-				Classic:  c.classic != nil,
+				Classic:  c.isClassic(),
 			},
 		})
 	}
@@ -421,15 +426,15 @@ func (g *group) checkCommit(r *CommitRequest) error {
 		return nil
 	}
 	stale := errcode.StaleEpoch
-	if c.classic != nil {
+	if c.isClassic() {
 		stale = errcode.IllegalGeneration
 	}
 	if r.Generation > c.epoch {
 		return stale
 	}
 	for p := range r.Offsets {
-		h, holds := c.holding(assignor.Partition{Topic: r.TopicIDs[p.Topic], Index: p.Index})
-		if !holds || r.Generation < h.since {
+		h, holds := c.findHeld(assignor.Partition{Topic: r.TopicIDs[p.Topic], Index: p.Index})
+		if !holds || r.Generation < h.assignedEpoch {
 			return stale
 		}
 	}
@@ -439,7 +444,7 @@ func (g *group) checkCommit(r *CommitRequest) error {
 // CheckFetch validates the member id and epoch in an OffsetFetch request. Only KIP-848 groups check them. s is nil if
 // the request does not come from a member, which is always allowed.
 func (m *Machine) CheckFetch(group string, s *Sender) error {
-	if h, _ := m.metaOf(group); s == nil || h.kind != Consumer {
+	if meta, _ := m.metaOf(group); s == nil || meta.kind != Consumer {
 		return nil
 	}
 	c := m.groups[group].consumer(s.ID)

@@ -28,29 +28,30 @@ type group struct {
 	consumers *consumers // nil unless this is a KIP-848 group with members
 
 	// The state of the classic protocol.
-	members    map[string]*member
-	static     map[string]*member         // by instance id
-	expected   map[string]*expectedMember // new members that must repeat their join with the id that they were given
-	supporters map[string]int             // classic members per supported protocol; also in a KIP-848 group
-	joined     int                        // number of members with a waiting JoinGroup
-	peak       int                        // highest len(members)+len(expected); far below it, the maps are reallocated
+	members         map[string]*member
+	static          map[string]*member        // by instance id
+	pendingMembers  map[string]*pendingMember // got MEMBER_ID_REQUIRED, and have not joined again yet
+	protocolSupport map[string]int            // classic members per supported protocol; also in a KIP-848 group
+	waitingJoins    int                       // number of members with a waiting JoinGroup
+	peak            int                       // highest member count; far below it, the maps are reallocated
 
-	nextTickAt    time.Time    // when the group next needs a tick; no timeout ends earlier
-	chargedBytes  int64        // all memory that the group has charged to quotas
-	chargedAtSave int64        // chargedBytes when the group was last saved
-	assignments   memoryCharge // the memory for the classic members' assignments
-	saved         State        // Stable, Joining or Empty, as last saved to the log; "" forces another save
+	nextTickAt time.Time // when the group next needs a tick; no timeout ends earlier
+	savedState State     // Stable, Joining or Empty, as last saved to the log; "" forces another save
+
+	chargedBytes      int64        // all memory that the group has charged to quotas
+	chargedAtSave     int64        // chargedBytes when the group was last saved
+	assignmentsCharge memoryCharge // the memory for the classic members' assignments
 }
 
 // generationState holds a group's current generation, and the progress of the rebalance that leads to the next one.
 type generationState struct {
 	groupMeta
-	state    State
-	skip     int32 // generation numbers to skip at the next rebalance, because clients may have seen them
-	protocol string
-	leader   string            // member id
-	deadline time.Time         // when the wait for joins or for syncs ends, or when an idle group is removed
-	forming  *initialRebalance // set only during the first rebalance of a formerly empty group
+	state             State
+	generationsToSkip int32 // generation numbers to skip at the next rebalance, because clients may have seen them
+	protocol          string
+	leader            string            // member id
+	deadline          time.Time         // when the wait for joins or for syncs ends, or when an idle group is removed
+	initialRebalance  *initialRebalance // set only during the first rebalance of a formerly empty group
 }
 
 // groupMeta is the metadata that a group keeps even while it has no members.
@@ -62,8 +63,8 @@ type groupMeta struct {
 
 // initialRebalance tracks the delay during which a formerly empty classic group waits for more members to join.
 type initialRebalance struct {
-	grown bool      // a member has joined during the current delay, so the delay will be extended
-	end   time.Time // the delay is not extended beyond this time
+	memberJoined bool      // a member has joined during the current delay, so the delay will be extended
+	end          time.Time // the delay is not extended beyond this time
 }
 
 // addGroup adds an empty group to the state machine. If the name has committed offsets, the group continues with the
@@ -74,12 +75,12 @@ func (m *Machine) addGroup(name string) *group {
 		machine:         m,
 		name:            name,
 		generationState: generationState{state: Empty},
-		saved:           Empty,
+		savedState:      Empty,
 		nextTickAt:      m.now.Add(maxSession),
 		members:         map[string]*member{},
 		static:          map[string]*member{},
-		expected:        map[string]*expectedMember{},
-		supporters:      map[string]int{},
+		pendingMembers:  map[string]*pendingMember{},
+		protocolSupport: map[string]int{},
 	}
 	if offsets := m.offsets[name]; offsets != nil {
 		g.groupMeta = offsets.groupMeta
@@ -89,40 +90,61 @@ func (m *Machine) addGroup(name string) *group {
 }
 
 // unused reports whether the group is empty and no new member is in the middle of joining.
-func (g *group) unused() bool { return g.state == Empty && len(g.expected) == 0 }
+func (g *group) unused() bool { return g.state == Empty && len(g.pendingMembers) == 0 }
 
 // finishUpdate runs after each operation on the group. It converts the group back to the classic protocol if it can,
 // saves the group if its record is out of date, and frees memory that is no longer needed.
 func (g *group) finishUpdate() {
 	g.tryDowngrade()
-	offsets := g.machine.offsets[g.name]
-	// Save the group again when it has shrunk by a third. The next leader loads the saved state, which therefore must
-	// not be much larger than what the memory quotas account for.
-	shrunk := g.saved != Empty && g.chargedBytes < g.chargedAtSave/3*2
-	// A group without members keeps its type and generation (groupMeta) with its offsets. That copy may be outdated.
-	metaChanged := g.unused() && offsets != nil && offsets.groupMeta != g.groupMeta.kept()
-	if g.saved != g.phase() || shrunk || metaChanged {
+	if g.needsSave() {
 		g.save()
 	}
-	// Go maps never shrink, so copy them when most members have left.
-	n := len(g.members) + len(g.expected)
+	g.shrinkMaps()
+	hasOffsets := g.machine.offsets[g.name] != nil
+	switch {
+	case g.unused() && hasOffsets:
+		// An empty group continues to exist through its committed offsets alone.
+		delete(g.machine.groups, g.name)
+	case g.unused():
+		g.startIdling()
+	}
+}
+
+// needsSave reports whether the group's metadata record in __consumer_offsets is out of date.
+func (g *group) needsSave() bool {
+	stateChanged := g.savedState != g.stateToSave()
+	// Save the group again when it has shrunk by a third. The next leader loads the saved state, which therefore must
+	// not be much larger than what the memory quotas account for.
+	shrunk := g.savedState != Empty && g.chargedBytes < g.chargedAtSave/3*2
+	// A group without members keeps a copy of its type and generation with its offsets.
+	offsets := g.machine.offsets[g.name]
+	copyOutdated := g.unused() && offsets != nil && offsets.groupMeta != g.groupMeta.forEmptyGroup()
+	return stateChanged || shrunk || copyOutdated
+}
+
+// markUnsaved forces the group's metadata record to be written again: "" differs from every state that it can have.
+func (g *group) markUnsaved() { g.savedState = "" }
+
+// markSaved notes the state and the size with which the group is in the log, so that it is written again only after a
+// change.
+func (g *group) markSaved() {
+	g.savedState = g.stateToSave()
+	g.chargedAtSave = g.chargedBytes
+}
+
+// shrinkMaps reallocates the group's maps when most members have left, because Go maps never release memory.
+func (g *group) shrinkMaps() {
+	n := len(g.members) + len(g.pendingMembers)
 	if n < g.peak/4 {
 		g.members = remake(g.members)
 		g.static = remake(g.static)
-		g.expected = remake(g.expected)
-		g.supporters = remake(g.supporters)
+		g.pendingMembers = remake(g.pendingMembers)
+		g.protocolSupport = remake(g.protocolSupport)
 		g.peak = n
 	}
 	g.peak = max(g.peak, n)
 	if g.consumers != nil {
 		g.shrinkConsumers()
-	}
-	switch {
-	case g.unused() && offsets != nil:
-		// An empty group continues to exist through its committed offsets alone.
-		delete(g.machine.groups, g.name)
-	case g.unused():
-		g.startIdling()
 	}
 }
 
@@ -131,7 +153,8 @@ func (g *group) finishUpdate() {
 func (g *group) startIdling() {
 	m := g.machine
 	// The state machine checks the deadlines in m.idle itself, so the group's own tick can be far in the future.
-	g.deadline, g.nextTickAt = m.now.Add(idleTime), m.now.Add(maxSession)
+	g.deadline = m.now.Add(idleTime)
+	g.nextTickAt = m.now.Add(maxSession)
 	m.idle = append(m.idle, g)
 	// If there are too many such groups, remove the oldest at once.
 	if len(m.idle) > maxIdle {
@@ -146,15 +169,15 @@ func (g *group) stopIdling() {
 
 // end removes an empty group from the state machine.
 func (g *group) end() {
-	for id := range g.expected {
-		g.stopExpecting(id)
+	for id := range g.pendingMembers {
+		g.removePendingMember(id)
 	}
 	g.stopIdling()
 	delete(g.machine.groups, g.name)
 }
 
-// sorted returns the members, sorted by id, so that a simulation is repeatable.
-func (g *group) sorted() []*member {
+// sortedMembers returns the members, sorted by id, so that a simulation is repeatable.
+func (g *group) sortedMembers() []*member {
 	return slices.SortedFunc(maps.Values(g.members), func(a, b *member) int { return cmp.Compare(a.id, b.id) })
 }
 
@@ -185,15 +208,16 @@ func protocolsBytes(protocols []Protocol) (n int) {
 // tryCharge updates p, which records the memory quota that a part of the group uses, to the given owner and size. It
 // refunds the previous charge. If the new one would exceed the owner's quota, it changes nothing and returns false.
 func (g *group) tryCharge(p *memoryCharge, owner string, bytes int64) bool {
-	memory, more := g.machine.config.Members, bytes
+	quota := g.machine.config.Members
+	growth := bytes
 	if p.owner == owner {
-		more -= p.bytes
+		growth -= p.bytes
 	}
-	if !memory.Take(owner, more) {
+	if !quota.Take(owner, growth) {
 		return false
 	}
 	if p.owner != owner {
-		memory.Add(p.owner, -p.bytes)
+		quota.Add(p.owner, -p.bytes)
 	}
 	g.chargedBytes += bytes - p.bytes
 	*p = memoryCharge{owner, bytes}
@@ -212,8 +236,9 @@ func (g *group) tickAfter(d time.Duration) time.Time {
 	return at
 }
 
-// passed reports whether a deadline has been reached. If not, it schedules a tick of the group for the deadline.
-func (g *group) passed(at time.Time) bool {
+// deadlinePassed reports whether a deadline has been reached. If not, it schedules a tick of the group for the
+// deadline.
+func (g *group) deadlinePassed(at time.Time) bool {
 	left := at.Sub(g.machine.now)
 	if left > 0 {
 		g.tickAfter(left)
@@ -224,31 +249,45 @@ func (g *group) passed(at time.Time) bool {
 // tick handles the group's timeouts: it removes members whose sessions have expired, and ends the join or sync phase of
 // a rebalance when its deadline has passed.
 func (g *group) tick() {
-	// Begin with a distant next tick. Each call of g.passed moves it up to a deadline that is still to come.
+	// Begin with a distant next tick. Each call of deadlinePassed moves it up to a deadline that is still to come.
 	g.nextTickAt = g.machine.now.Add(maxSession)
-	if g.consumers != nil {
-		// This is a KIP-848 group. The rest of the function is for classic groups.
-		g.forgetExpired()
+	if g.hasConsumers() { // a KIP-848 group
+		g.expirePendingMembers()
 		g.tickConsumers()
 		return
 	}
-	for _, m := range g.sorted() {
+	g.expireSessions()
+	g.expirePendingMembers()
+	if g.state != Empty && g.deadlinePassed(g.deadline) {
+		g.handleRebalanceTimeout()
+	}
+}
+
+// expireSessions removes the members of a classic group whose sessions have timed out, and rebalances the group.
+func (g *group) expireSessions() {
+	for _, m := range g.sortedMembers() {
 		// A member cannot send heartbeats while its JoinGroup or SyncGroup waits, so only a new member times out then.
 		waits := m.waitingJoin != nil || m.waitingSync != nil
-		if g.members[m.id] == m && (m.fresh || !waits) && g.passed(m.expires) {
+		canTimeOut := m.isNew || !waits
+		stillMember := g.members[m.id] == m // the rebalance below may have removed it
+		if stillMember && canTimeOut && g.deadlinePassed(m.expires) {
 			g.drop(m)
 			g.rebalance()
 		}
 	}
-	g.forgetExpired()
-	switch f, now := g.forming, g.machine.now; {
-	case g.state == Empty || !g.passed(g.deadline):
+}
+
+// handleRebalanceTimeout runs when a classic group's wait for JoinGroup or SyncGroup requests has reached its deadline.
+func (g *group) handleRebalanceTimeout() {
+	now := g.machine.now
+	switch initial := g.initialRebalance; {
 	case g.state != Joining:
 		// The sync phase has timed out. Remove the members that have not sent SyncGroup.
 		g.dropUnsynced()
-	case f != nil && f.grown && now.Before(f.end):
+	case initial != nil && initial.memberJoined && now.Before(initial.end):
 		// Members are still arriving for the group's first rebalance, so extend the initial delay.
-		f.grown, g.deadline = false, g.tickAfter(min(initialDelay, f.end.Sub(now)))
+		initial.memberJoined = false
+		g.deadline = g.tickAfter(min(initialDelay, initial.end.Sub(now)))
 	default:
 		g.completeJoin()
 	}
@@ -257,8 +296,8 @@ func (g *group) tick() {
 // dropUnsynced removes the members that have not sent SyncGroup in time, because nobody would consume their partitions.
 func (g *group) dropUnsynced() {
 	before := len(g.members)
-	for _, m := range g.sorted() {
-		if m.unsynced {
+	for _, m := range g.sortedMembers() {
+		if m.owesSync {
 			g.drop(m)
 		}
 	}
@@ -269,9 +308,9 @@ func (g *group) dropUnsynced() {
 
 // holdJoin holds a member's JoinGroup until the next generation begins, and starts a rebalance if none is in progress.
 func (g *group) holdJoin(m *member, respond func(JoinResponse, error)) {
-	m.endJoin(errcode.Rebalancing) // an earlier request of the same member
+	m.respondToJoin(errcode.Rebalancing) // an earlier request of the same member
 	m.waitingJoin = respond
-	g.joined++
+	g.waitingJoins++
 	g.rebalance()
 }
 
@@ -289,14 +328,15 @@ func (g *group) rebalance() {
 		// The first member has joined. Wait briefly for more, like Kafka's group.initial.rebalance.delay.ms.
 		g.state = Joining
 		g.deadline = g.tickAfter(initialDelay)
-		g.forming = &initialRebalance{end: g.machine.now.Add(g.rebalanceTimeout())}
+		g.initialRebalance = &initialRebalance{end: g.machine.now.Add(g.rebalanceTimeout())}
 	default:
 		if g.state == Syncing {
 			g.assign("", nil) // drops the assignments of the generation before, as Kafka does
 		}
-		g.state, g.deadline = Joining, g.tickAfter(g.rebalanceTimeout())
-		for _, m := range g.sorted() {
-			m.endSync(errcode.Rebalancing)
+		g.state = Joining
+		g.deadline = g.tickAfter(g.rebalanceTimeout())
+		for _, m := range g.sortedMembers() {
+			m.respondToSync(errcode.Rebalancing)
 		}
 		g.tryCompleteJoin()
 	}
@@ -312,11 +352,11 @@ func (g *group) rebalanceTimeout() time.Duration {
 	return longest
 }
 
-// tryCompleteJoin begins the next generation if all members have joined.
-// It does not cut a new group's initial delay short (g.forming), and it waits for new members that must repeat their
-// JoinGroup with the id that they were given (g.expected).
+// tryCompleteJoin begins the next generation if all members have joined. It does not cut a new group's initial delay
+// short.
 func (g *group) tryCompleteJoin() {
-	if g.state == Joining && g.forming == nil && g.joined == len(g.members) && len(g.expected) == 0 {
+	allJoined := g.waitingJoins == len(g.members) && len(g.pendingMembers) == 0
+	if g.state == Joining && g.initialRebalance == nil && allJoined {
 		g.completeJoin()
 	}
 }
@@ -329,36 +369,43 @@ func (g *group) completeJoin() {
 			g.drop(m)
 		}
 	}
-	// End a new group's initial delay (g.forming), and restart the rebalance timeout.
-	g.forming, g.deadline = nil, g.tickAfter(g.rebalanceTimeout())
-	if g.joined == 0 && len(g.members) > 0 {
+	g.initialRebalance = nil
+	g.deadline = g.tickAfter(g.rebalanceTimeout())
+	if g.waitingJoins == 0 && len(g.members) > 0 {
 		return // only static members are left, and none has rejoined, so none can lead
 	}
-	// g.skip jumps over numbers that clients may have seen already, for example from a previous coordinator.
-	g.generation, g.skip = g.generation+g.skip+1, 0
+	// Skip the numbers that clients may have seen already, for example from a previous coordinator.
+	g.generation += g.generationsToSkip + 1
+	g.generationsToSkip = 0
 	if len(g.members) == 0 {
-		g.refund(&g.assignments)
-		g.state, g.protocol, g.leader = Empty, "", ""
+		g.refund(&g.assignmentsCharge)
+		g.state = Empty
+		g.protocol = ""
+		g.leader = ""
 		return
 	}
-	g.state, g.protocol, g.leader = Syncing, g.selectProtocol(), g.elect().id
-	for _, m := range g.sorted() {
+	g.state = Syncing
+	g.protocol = g.selectProtocol()
+	g.leader = g.electLeader().id
+	for _, m := range g.sortedMembers() {
 		// The member is now part of a generation, and must send SyncGroup next.
-		m.admitted, m.fresh, m.unsynced = true, false, true
-		m.endJoin(nil)
+		m.admitted = true
+		m.isNew = false
+		m.owesSync = true
+		m.respondToJoin(nil)
 		m.restartSession()
 	}
 }
 
-// elect picks the group leader among the members that have joined. It prefers the previous leader, and then a member of
-// an earlier generation.
-func (g *group) elect() (leader *member) {
-	for _, m := range g.sorted() {
+// electLeader picks the group leader among the members that have joined. It prefers the previous leader, and then a
+// member of an earlier generation.
+func (g *group) electLeader() (leader *member) {
+	for _, m := range g.sortedMembers() {
 		switch {
 		case m.waitingJoin == nil:
 		case m.id == g.leader:
 			return m
-		case leader == nil || leader.fresh && !m.fresh:
+		case leader == nil || leader.isNew && !m.isNew:
 			leader = m
 		}
 	}
@@ -390,15 +437,16 @@ func (g *group) sync(m *member, r *SyncRequest, respond func(SyncResponse, error
 			return errcode.GroupFull
 		}
 		g.state = Stable
-		for _, o := range g.sorted() {
-			o.endSync(nil)
+		for _, o := range g.sortedMembers() {
+			o.respondToSync(nil)
 		}
 	}
-	m.endSync(errcode.Rebalancing) // an earlier request of the same member
+	m.respondToSync(errcode.Rebalancing) // an earlier request of the same member
 	// Hold the request. If the assignments are known already, respond at once.
-	m.waitingSync, m.unsynced = respond, false
+	m.waitingSync = respond
+	m.owesSync = false
 	if g.state == Stable {
-		m.endSync(nil)
+		m.respondToSync(nil)
 	}
 	return nil
 }
@@ -410,7 +458,7 @@ func (g *group) assign(owner string, assignments map[string][]byte) bool {
 		size += len(assignments[id])
 	}
 	// Assignments count twice, because saving the group copies them.
-	if !g.tryCharge(&g.assignments, owner, 2*int64(size)) {
+	if !g.tryCharge(&g.assignmentsCharge, owner, 2*int64(size)) {
 		return false
 	}
 	for id, m := range g.members {
@@ -422,9 +470,9 @@ func (g *group) assign(owner string, assignments map[string][]byte) bool {
 // countProtocols adds n, which is 1 or -1, to the number of members that support each of the protocols.
 func (g *group) countProtocols(protocols []Protocol, n int) {
 	for _, p := range protocols {
-		g.supporters[p.Name] += n
-		if g.supporters[p.Name] == 0 {
-			delete(g.supporters, p.Name)
+		g.protocolSupport[p.Name] += n
+		if g.protocolSupport[p.Name] == 0 {
+			delete(g.protocolSupport, p.Name)
 		}
 	}
 }
@@ -432,15 +480,16 @@ func (g *group) countProtocols(protocols []Protocol, n int) {
 // supports reports whether a JoinGroup request has the group's protocol type, and a protocol that all members support.
 // As in Kafka, the previous protocols of a member that rejoins count too.
 func (g *group) supports(r *JoinRequest) bool {
-	common := func(p Protocol) bool { return g.supporters[p.Name] == len(g.members) }
-	return r.Type != "" && (g.state == Empty || r.Type == g.protocolType) && slices.ContainsFunc(r.Protocols, common)
+	common := func(p Protocol) bool { return g.protocolSupport[p.Name] == len(g.members) }
+	typeMatches := r.Type != "" && (g.state == Empty || r.Type == g.protocolType)
+	return typeMatches && slices.ContainsFunc(r.Protocols, common)
 }
 
 // selectProtocol selects the group's protocol: among the protocols that all members support, the one that most members
 // prefer.
 func (g *group) selectProtocol() (best string) {
 	votes := map[string]int{}
-	common := func(p Protocol) bool { return g.supporters[p.Name] == len(g.members) }
+	common := func(p Protocol) bool { return g.protocolSupport[p.Name] == len(g.members) }
 	for _, m := range g.members {
 		if i := slices.IndexFunc(m.Protocols, common); i >= 0 {
 			votes[m.Protocols[i].Name]++

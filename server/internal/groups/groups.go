@@ -188,13 +188,13 @@ type Machine struct {
 	// Shares holds the share groups. Groups of all kinds use one namespace.
 	Shares *share.Machine
 
-	config      Config
-	groups      map[string]*group            // omits the groups that have only offsets
-	idle        []*group                     // groups with neither members nor offsets, oldest first
-	unconfirmed map[string][]*expectedMember // members that got MEMBER_ID_REQUIRED, by user, oldest first
-	offsets     map[string]*groupOffsets     // by the name of the group
-	settings    map[string]overrides         // by the name of the group
-	clock       majorityClock
+	config         Config
+	groups         map[string]*group           // omits the groups that have only offsets
+	idle           []*group                    // groups with neither members nor offsets, oldest first
+	pendingByOwner map[string][]*pendingMember // members that got MEMBER_ID_REQUIRED, by user, oldest first
+	offsets        map[string]*groupOffsets    // by the name of the group
+	settings       map[string]overrides        // by the name of the group
+	clock          majorityClock
 
 	// While the log is being loaded, these maps collect the records of classic and KIP-848 groups, by group name. The
 	// first tick rebuilds the groups from them, and sets both to nil.
@@ -211,7 +211,7 @@ func New(c Config) *Machine {
 	m := &Machine{
 		config:              c,
 		groups:              map[string]*group{},
-		unconfirmed:         map[string][]*expectedMember{},
+		pendingByOwner:      map[string][]*pendingMember{},
 		offsets:             map[string]*groupOffsets{},
 		settings:            map[string]overrides{},
 		unrestored:          map[string]savedGroup{},
@@ -254,7 +254,7 @@ func (m *Machine) Tick(now time.Time) statelog.Change {
 		now = time.Unix(0, 0)
 	}
 	m.Shares.Tick(now, &m.change)
-	if m.unrestored != nil {
+	if m.loading() {
 		m.restoreAll()
 		return m.takeChange() // must be empty: on a full disk, its append would fail and force another load
 	}
@@ -262,6 +262,13 @@ func (m *Machine) Tick(now time.Time) statelog.Change {
 	for len(m.idle) > 0 && !now.Before(m.idle[0].deadline) {
 		m.idle[0].end()
 	}
+	m.tickGroups(now)
+	return m.takeChange()
+}
+
+// tickGroups handles the timeouts of the classic and KIP-848 groups that are due. Once their records exceed
+// maxChangeBytes, it leaves the remaining groups to the next call.
+func (m *Machine) tickGroups(now time.Time) {
 	var due []string
 	for name, g := range m.groups {
 		if !now.Before(g.nextTickAt) {
@@ -278,14 +285,13 @@ func (m *Machine) Tick(now time.Time) statelog.Change {
 			break
 		}
 	}
-	return m.takeChange()
 }
 
 // Close fails all waiting JoinGroup and SyncGroup requests with NotCoordinator, and wakes waiting share fetches.
 func (m *Machine) Close() {
 	m.Shares.Close()
 	for _, name := range slices.Sorted(maps.Keys(m.groups)) {
-		for _, member := range m.groups[name].sorted() {
+		for _, member := range m.groups[name].sortedMembers() {
 			member.failRequests(errcode.NotCoordinator)
 		}
 	}
@@ -447,12 +453,14 @@ func (m *Machine) Describe(name string) Description {
 	d := m.Summary(name)
 	switch g := m.groups[name]; {
 	case d.Kind == Share:
-		d.Members, d.Protocol = m.shareMembers(name), shareAssignor
+		d.Members = m.shareMembers(name)
+		d.Protocol = shareAssignor
 	case g == nil:
 	case g.consumers != nil:
-		d.Members, d.Protocol = g.consumers.describe(), g.consumers.assignor()
+		d.Members = g.consumers.describe()
+		d.Protocol = g.consumers.assignor()
 	default:
-		for _, o := range g.sorted() {
+		for _, o := range g.sortedMembers() {
 			d.Members = append(d.Members, Member{
 				ID:         o.id,
 				ClientID:   o.ClientID,
@@ -460,7 +468,7 @@ func (m *Machine) Describe(name string) Description {
 				Instance:   o.Instance,
 				Metadata:   o.metadata(g.protocol),
 				Assignment: o.assignment,
-				New:        o.fresh,
+				New:        o.isNew,
 			})
 		}
 	}
@@ -473,19 +481,20 @@ func (m *Machine) Describe(name string) Description {
 // Summary describes a group without its members and its server-side assignor. For a KIP-848 group, it still iterates
 // over the members to derive the state.
 func (m *Machine) Summary(name string) Description {
-	h, state := m.metaOf(name)
+	meta, state := m.metaOf(name)
 	d := Description{
 		Name:          name,
-		Kind:          h.kind,
+		Kind:          meta.kind,
 		State:         state,
-		Type:          h.protocolType,
-		Epoch:         h.generation,
-		AssignedEpoch: h.generation,
+		Type:          meta.protocolType,
+		Epoch:         meta.generation,
+		AssignedEpoch: meta.generation,
 	}
 	switch g := m.groups[name]; {
-	case g == nil || h.kind == Share:
+	case g == nil || meta.kind == Share:
 	case g.consumers != nil:
-		d.State, d.AssignedEpoch = g.consumerState(), g.consumers.assignedEpoch
+		d.State = g.consumerState()
+		d.AssignedEpoch = g.consumers.targetEpoch
 	default:
 		d.Protocol = g.protocol
 	}
@@ -538,14 +547,16 @@ type Size struct {
 // partition that it reads counts as one offset.
 func (m *Machine) Size(name string) (s Size) {
 	if m.Shares.Has(name) {
-		summary := m.Shares.Summary(name)
-		return Size{summary.Members, summary.Queues, m.Shares.MemberBytes(name)}
+		counts := m.Shares.Summary(name)
+		return Size{Members: counts.Members, Offsets: counts.Queues, Bytes: m.Shares.MemberBytes(name)}
 	}
 	if g := m.groups[name]; g != nil {
 		// chargedBytes, the group's use of its memory quota, counts each string twice. A response has only one copy.
-		s.Members, s.Bytes = len(g.members), int(g.chargedBytes/2)+len(g.protocolType)
+		s.Members = len(g.members)
+		s.Bytes = int(g.chargedBytes/2) + len(g.protocolType)
 		if all := g.consumers; all != nil {
-			s.Members, s.Bytes = len(all.members), s.Bytes+int(all.subscribedBytes)
+			s.Members = len(all.members)
+			s.Bytes += int(all.subscribedBytes)
 		}
 	}
 	if o := m.offsets[name]; o != nil {

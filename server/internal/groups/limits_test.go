@@ -28,7 +28,7 @@ func TestUnconfirmedIDs(t *testing.T) {
 			_, err := c.Join(t.Context(), r)
 			require.Equal(t, errcode.MemberIDRequired, err)
 		}
-		require.Len(t, c.List(), 1+maxUnconfirmed+maxIdle)
+		require.Len(t, c.List(), 1+maxPendingMembers+maxIdle)
 		require.Less(t, c.members.Taken(), int64(2<<20))
 		honest.Member = j.Member
 		_, err = c.Join(t.Context(), honest)
@@ -36,7 +36,7 @@ func TestUnconfirmedIDs(t *testing.T) {
 		time.Sleep(2 * time.Minute)
 		synctest.Wait()
 		require.Zero(t, c.members.Taken())
-		require.Empty(t, c.machine.unconfirmed)
+		require.Empty(t, c.machine.pendingByOwner)
 		require.Len(t, c.List(), maxIdle)
 	})
 }

@@ -16,11 +16,12 @@ import (
 const (
 	// maxPrefix is the most bytes of a client id or an instance id that are used as the prefix of a new member id.
 	maxPrefix = 255
-	// maxUnconfirmed limits, per user or client address, the new members that have received MEMBER_ID_REQUIRED and have
-	// not rejoined yet. Beyond the limit, the oldest is forgotten, and its client must start again.
-	maxUnconfirmed = 1000
-	// freshTimeout is how long a new member can wait for its first generation. Its client may have given up by then.
-	freshTimeout = 5 * time.Minute
+	// maxPendingMembers limits, per user or client address, the new members that have received MEMBER_ID_REQUIRED and
+	// have not rejoined yet. Beyond the limit, the oldest is forgotten, and its client must start again.
+	maxPendingMembers = 1000
+	// newMemberTimeout is how long a new member can wait for its first generation. Its client may have given up by
+	// then.
+	newMemberTimeout = 5 * time.Minute
 )
 
 // member is a member of a classic group.
@@ -29,14 +30,14 @@ type member struct {
 	id         string
 	assignment []byte
 
-	group     *group
-	charge    memoryCharge
-	expires   time.Time // when its session times out; ignored while a request waits, unless fresh is set
-	fresh     bool      // it is new, and waits for its first generation
-	anonymous bool      // it first joined with neither a member id nor an instance id
-	admitted  bool      // it has been part of a generation, so its client knows its id
-	unsynced  bool      // it has not sent SyncGroup in this generation
-	restored  bool      // it was loaded from the log, and has sent no request since
+	group           *group
+	charge          memoryCharge
+	expires         time.Time // when its session times out; ignored while a request waits, unless isNew is set
+	isNew           bool      // it is new, and waits for its first generation
+	joinedWithoutID bool      // it first joined with neither a member id nor an instance id
+	admitted        bool      // it has been part of a generation, so its client knows its id
+	owesSync        bool      // it has not sent SyncGroup in this generation
+	loadedFromLog   bool      // it was loaded from the log, and has sent no request since
 
 	// The callbacks that respond to its waiting JoinGroup and SyncGroup requests, or nil.
 	waitingJoin func(JoinResponse, error)
@@ -57,8 +58,8 @@ func newID(p *Profile) string {
 // restartSession restarts the member's session timeout.
 func (m *member) restartSession() { m.expires = m.group.tickAfter(m.Session) }
 
-// endJoin responds to the member's waiting JoinGroup request, if there is one. A nil err means success.
-func (m *member) endJoin(err error) {
+// respondToJoin responds to the member's waiting JoinGroup request, if there is one. A nil err means success.
+func (m *member) respondToJoin(err error) {
 	g := m.group
 	if m.waitingJoin != nil {
 		a := g.joinResponse(m)
@@ -67,12 +68,12 @@ func (m *member) endJoin(err error) {
 		}
 		reply(g.machine, m.waitingJoin, a, err)
 		m.waitingJoin = nil
-		g.joined--
+		g.waitingJoins--
 	}
 }
 
-// endSync responds to the member's waiting SyncGroup request, if there is one. A nil err means success.
-func (m *member) endSync(err error) {
+// respondToSync responds to the member's waiting SyncGroup request, if there is one. A nil err means success.
+func (m *member) respondToSync(err error) {
 	g := m.group
 	if m.waitingSync != nil {
 		reply(g.machine, m.waitingSync, SyncResponse{g.protocolType, g.protocol, m.assignment}, err)
@@ -83,8 +84,8 @@ func (m *member) endSync(err error) {
 
 // failRequests fails the member's waiting JoinGroup and SyncGroup requests with err.
 func (m *member) failRequests(err error) {
-	m.endJoin(err)
-	m.endSync(err)
+	m.respondToJoin(err)
+	m.respondToSync(err)
 }
 
 // metadata returns the metadata that the member sent for the named protocol, or nil.
@@ -97,8 +98,8 @@ func (m *member) metadata(protocol string) []byte {
 	return nil
 }
 
-// instance returns the static member with an instance id, or nil.
-func (g *group) instance(id *string) *member {
+// staticMember returns the static member with an instance id, or nil.
+func (g *group) staticMember(id *string) *member {
 	if id == nil {
 		return nil
 	}
@@ -108,21 +109,23 @@ func (g *group) instance(id *string) *member {
 // find returns the classic member that sent a request, or an error if the sender is unknown, fenced or in another
 // generation.
 func (g *group) find(s Sender) (*member, error) {
-	switch m, static := g.members[s.ID], g.instance(s.Instance); {
-	// The instance id belongs to another member id, so fence the sender. But if that id was loaded from the log
-	// (restored), it may be the outdated one. The sender then gets UnknownMember, so it rejoins instead of giving up.
-	case static != nil && static != m && !static.restored:
+	m := g.members[s.ID]
+	static := g.staticMember(s.Instance)
+	switch {
+	// The instance id belongs to another member id, so fence the sender. But if that id was loaded from the log, it
+	// may be the outdated one. The sender then gets UnknownMember, so it rejoins instead of giving up.
+	case static != nil && static != m && !static.loadedFromLog:
 		return nil, errcode.InstanceFenced
-	case m == nil || s.Instance != nil && static != m:
+	case m == nil, s.Instance != nil && static != m:
 		return nil, errcode.UnknownMember
 	// The member knows a later generation, which the previous coordinator began but did not save.
-	case s.Generation > g.generation && m.restored && g.state == Joining:
+	case s.Generation > g.generation && m.loadedFromLog && g.state == Joining:
 		return nil, errcode.Rebalancing
 	case s.Generation != g.generation:
 		return nil, errcode.IllegalGeneration
 	default:
 		// A valid request confirms a member that was loaded from the log.
-		m.restored = false
+		m.loadedFromLog = false
 		return m, nil
 	}
 }
@@ -138,7 +141,7 @@ func (g *group) join(r *JoinRequest, respond func(JoinResponse, error)) error {
 		return errcode.InconsistentProtocol
 	}
 	// A new member confirms the id that it got with MEMBER_ID_REQUIRED by joining again.
-	confirms := g.expected[r.Member] != nil && r.Instance == nil
+	confirms := g.pendingMembers[r.Member] != nil && r.Instance == nil
 	isNew := r.Member == "" || confirms
 	// An empty group of another type starts afresh as a classic group.
 	if isNew && g.kind != Classic {
@@ -148,9 +151,15 @@ func (g *group) join(r *JoinRequest, respond func(JoinResponse, error)) error {
 	case r.Member == "":
 		return g.joinNew(r, respond)
 	case confirms:
-		g.stopExpecting(r.Member)
+		g.removePendingMember(r.Member)
 		return g.add(r, r.Member, respond)
 	}
+	return g.rejoin(r, respond)
+}
+
+// rejoin handles the JoinGroup request of an existing member of a classic group. Unless it returns an error, respond
+// will be called.
+func (g *group) rejoin(r *JoinRequest, respond func(JoinResponse, error)) error {
 	m, err := g.find(Sender{r.Member, r.Instance, g.generation})
 	if err != nil {
 		return err
@@ -182,13 +191,13 @@ func (g *group) join(r *JoinRequest, respond func(JoinResponse, error)) error {
 func (g *group) joinNew(r *JoinRequest, respond func(JoinResponse, error)) error {
 	id := newID(&r.Profile)
 	switch {
-	case g.instance(r.Instance) != nil:
+	case g.staticMember(r.Instance) != nil:
 		return g.replace(r, id, respond)
-	case len(g.members)+len(g.expected) >= maxMembers:
+	case len(g.members)+len(g.pendingMembers) >= maxMembers:
 		return errcode.GroupFull
 	case !r.Confirm || r.Instance != nil:
 		return g.add(r, id, respond)
-	case !g.expect(id, r.Owner, r.Session):
+	case !g.addPendingMember(id, r.Owner, r.Session):
 		return errcode.GroupFull
 	}
 	r.Member = id
@@ -198,61 +207,69 @@ func (g *group) joinNew(r *JoinRequest, respond func(JoinResponse, error)) error
 // add adds a new classic member, whose JoinGroup then waits for the next generation. The first member becomes the
 // leader.
 func (g *group) add(r *JoinRequest, id string, respond func(JoinResponse, error)) error {
-	m := &member{id: id, Profile: r.Profile, fresh: true, anonymous: r.Member == "" && r.Instance == nil}
+	m := &member{id: id, Profile: r.Profile, isNew: true, joinedWithoutID: r.Member == "" && r.Instance == nil}
 	if !g.tryCharge(&m.charge, r.Owner, g.memory(id, r.Type, &r.Profile)) {
 		g.tryCompleteJoin() // the others may have waited only for this member
 		return errcode.GroupFull
 	}
 	if len(g.members) == 0 {
-		g.protocolType, g.leader = r.Type, id
+		g.protocolType = r.Type
+		g.leader = id
 	}
 	// A new member extends the initial delay of the group's first rebalance.
-	if g.forming != nil {
-		g.forming.grown = true
+	if g.initialRebalance != nil {
+		g.initialRebalance.memberJoined = true
 	}
 	g.insert(m)
-	m.expires = g.tickAfter(freshTimeout)
+	m.expires = g.tickAfter(newMemberTimeout)
 	g.holdJoin(m, respond)
 	return nil
 }
 
 // replace handles the JoinGroup of a static member that has restarted: it fences the old member id, and continues under
-// the new one. A stable group rebalances only if it now prefers another protocol, if the member subscribes to other
-// topics, or if the old member still had to give up partitions. Other differences in the metadata are ignored, because
-// the metadata includes the owned partitions, which a restart changes.
+// the new one. If the old assignment is still valid, the member gets it back without a rebalance (KIP-345).
 func (g *group) replace(r *JoinRequest, id string, respond func(JoinResponse, error)) error {
-	old, leader := g.instance(r.Instance), g.leader
+	old := g.staticMember(r.Instance)
+	oldLeader := g.leader
 	if !g.tryCharge(&old.charge, r.Owner, g.memory(id, r.Type, &r.Profile)) {
 		return errcode.GroupFull
 	}
 	g.delete(old, errcode.InstanceFenced)
-	m := &member{id: id, Profile: r.Profile, assignment: old.assignment, charge: old.charge, unsynced: old.unsynced}
+	m := &member{id: id, Profile: r.Profile, assignment: old.assignment, charge: old.charge, owesSync: old.owesSync}
 	g.insert(m)
-	if leader == old.id {
+	if oldLeader == old.id {
 		g.leader = id
 	}
-	needsAssignment := g.state != Stable || g.selectProtocol() != g.protocol || !g.sameTopics(old, m)
-	if needsAssignment || old.owesRebalance() {
+	if g.restartNeedsRebalance(old, m) {
 		g.holdJoin(m, respond)
 		return nil
 	}
-	// No rebalance is needed. Clearing g.saved forces a save with the new member id.
-	g.saved, m.admitted = "", true
-	a := g.joinResponse(m)
+	g.markUnsaved() // the log still has the old member id
+	m.admitted = true
+	response := g.joinResponse(m)
 	// A restarted group leader must not compute a new assignment. A client that does not know SkipAssignment (KIP-814)
 	// is told that its old id is still the leader.
 	if r.CanSkip {
-		a.Skip = g.leader == id
+		response.Skip = g.leader == id
 	} else {
-		a.Leader = leader // the member must not assign partitions again
+		response.Leader = oldLeader
 	}
-	reply(g.machine, respond, a, nil)
+	reply(g.machine, respond, response, nil)
 	return nil
+}
+
+// restartNeedsRebalance reports whether a classic group must rebalance after a static member has restarted. A stable
+// group must only if it now prefers another protocol, if the member subscribes to other topics, or if the old member
+// still had to give up partitions. The rest of the member's metadata is not compared, because it includes the owned
+// partitions, which a restart changes.
+func (g *group) restartNeedsRebalance(old, restarted *member) bool {
+	return g.state != Stable || g.selectProtocol() != g.protocol || !g.sameTopics(old, restarted) || old.owesRebalance()
 }
 
 // insert adds a classic member to the group and starts its session timeout. Its memory must have been charged.
 func (g *group) insert(m *member) {
-	m.group, g.members[m.id] = g, m
+	m.group = g
+	g.members[m.id] = m
 	if m.Instance != nil {
 		g.static[*m.Instance] = m
 	}
@@ -275,21 +292,21 @@ func (g *group) delete(m *member, err error) {
 func (g *group) drop(m *member) {
 	g.delete(m, errcode.UnknownMember)
 	g.refund(&m.charge)
-	// The group's record in the log may list the member, so the next coordinator would wait for it. Clearing g.saved
-	// forces a new record. A large group skips this, because each record contains all members.
+	// The group's record in the log may list the member, so the next coordinator would wait for it. A large group is
+	// not saved again for this, because each record contains all members.
 	if m.admitted && len(g.members) < smallGroup {
-		g.saved = ""
+		g.markUnsaved()
 	}
 }
 
 // leave removes one classic member for LeaveGroup. If it succeeds, the caller must call rebalance.
 func (g *group) leave(s Sender) error {
-	if static := g.instance(s.Instance); static != nil && s.ID == "" {
+	if static := g.staticMember(s.Instance); static != nil && s.ID == "" {
 		s.ID = static.id
 	}
 	// The member may have been given its id, but not have joined with it yet.
-	if g.expected[s.ID] != nil {
-		g.stopExpecting(s.ID)
+	if g.pendingMembers[s.ID] != nil {
+		g.removePendingMember(s.ID)
 		return nil
 	}
 	m, err := g.find(Sender{s.ID, s.Instance, g.generation})
@@ -300,56 +317,58 @@ func (g *group) leave(s Sender) error {
 	return nil
 }
 
-// expectedMember is a new member that was given its id with MEMBER_ID_REQUIRED, and has not repeated its JoinGroup yet.
-// Kafka calls it a pending member.
-type expectedMember struct {
+// pendingMember is a new member that was given its id with MEMBER_ID_REQUIRED, and has not repeated its JoinGroup yet.
+type pendingMember struct {
 	group, id string
 	charge    memoryCharge
 	expires   time.Time
 }
 
-// expect registers a new member that gets its id with MEMBER_ID_REQUIRED. A rebalance waits for at most d until the
-// member joins again with that id. expect returns false if the memory quota of owner, the member's user, is exhausted.
-func (g *group) expect(id, owner string, d time.Duration) bool {
-	e := &expectedMember{group: g.name, id: id, expires: g.tickAfter(d)}
+// addPendingMember registers a new member that gets its id with MEMBER_ID_REQUIRED. A rebalance waits for at most d
+// until the member joins again with that id. The result is false if the memory quota of owner is exhausted.
+func (g *group) addPendingMember(id, owner string, d time.Duration) bool {
+	e := &pendingMember{group: g.name, id: id, expires: g.tickAfter(d)}
 	if !g.tryCharge(&e.charge, owner, g.memory(id, "", &Profile{})) {
 		return false
 	}
-	g.expected[id] = e
-	all := append(g.machine.unconfirmed[owner], e)
-	g.machine.unconfirmed[owner] = all
+	g.pendingMembers[id] = e
+	all := append(g.machine.pendingByOwner[owner], e)
+	g.machine.pendingByOwner[owner] = all
 	// Limit such members per user, across all groups, by forgetting the oldest.
-	if len(all) > maxUnconfirmed {
+	if len(all) > maxPendingMembers {
 		oldest := all[0]
-		g.machine.update(oldest.group, func(g *group) { g.forget(oldest.id) })
+		g.machine.update(oldest.group, func(g *group) { g.abandonPendingMember(oldest.id) })
 	}
 	return true
 }
 
-// stopExpecting stops waiting for a new member to repeat its JoinGroup after MEMBER_ID_REQUIRED, and refunds its
+// removePendingMember stops waiting for a new member to repeat its JoinGroup after MEMBER_ID_REQUIRED, and refunds its
 // memory.
-func (g *group) stopExpecting(id string) {
-	e, unconfirmed := g.expected[id], g.machine.unconfirmed
-	delete(g.expected, id)
+func (g *group) removePendingMember(id string) {
+	e := g.pendingMembers[id]
+	byOwner := g.machine.pendingByOwner
+	delete(g.pendingMembers, id)
 	g.refund(&e.charge)
 	owner := e.charge.owner
-	unconfirmed[owner] = slices.DeleteFunc(unconfirmed[owner], func(o *expectedMember) bool { return o == e })
-	if len(unconfirmed[owner]) == 0 {
-		delete(unconfirmed, owner)
+	byOwner[owner] = slices.DeleteFunc(byOwner[owner], func(o *pendingMember) bool { return o == e })
+	if len(byOwner[owner]) == 0 {
+		delete(byOwner, owner)
 	}
 }
 
-// forgetExpired stops waiting for new members that were given an id but have not repeated their JoinGroup in time.
-func (g *group) forgetExpired() {
-	for id, e := range g.expected {
-		if g.passed(e.expires) {
-			g.forget(id)
+// expirePendingMembers stops waiting for new members that were given an id but have not repeated their JoinGroup in
+// time.
+func (g *group) expirePendingMembers() {
+	for id, e := range g.pendingMembers {
+		if g.deadlinePassed(e.expires) {
+			g.abandonPendingMember(id)
 		}
 	}
 }
 
-// forget stops waiting for a new member to repeat its JoinGroup, and lets the rebalance continue without it.
-func (g *group) forget(id string) {
-	g.stopExpecting(id)
+// abandonPendingMember stops waiting for a new member to repeat its JoinGroup, and lets the rebalance continue without
+// it.
+func (g *group) abandonPendingMember(id string) {
+	g.removePendingMember(id)
 	g.tryCompleteJoin()
 }

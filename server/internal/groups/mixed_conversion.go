@@ -56,7 +56,7 @@ func (g *group) upgrade(r *ConsumerRequest) error {
 	switch {
 	case g.protocolType != consumerType:
 		return g.cannotUpgrade(reasonNoConsumers)
-	case g.supporters[streamsAssignor] > 0: // during a rebalance, there may be no assignment that reveals this
+	case g.protocolSupport[streamsAssignor] > 0: // during a rebalance, there may be no assignment that reveals this
 		return g.cannotUpgrade(reasonCustomAssignor)
 	case g.chargedBytes > maxConverted:
 		return g.cannotUpgrade(reasonTooLarge)
@@ -68,11 +68,12 @@ func (g *group) upgrade(r *ConsumerRequest) error {
 	// Before changing anything, check that the converted members and the new one fit into the memory limits.
 	newcomer := &consumer{id: r.Member, group: g}
 	needed := all.charges()
-	needed[r.Owner] += newcomer.memory(new(newcomer.updatedProfile(r)), nil) + newcomer.updatedSubscription(r).bytes
+	profile := newcomer.updatedProfile(r)
+	needed[r.Owner] += newcomer.memory(&profile, nil) + newcomer.updatedSubscription(r).bytes
 	if needed.total() > maxConverted {
 		return g.cannotUpgrade(reasonTooLarge)
 	}
-	if !g.canExchange(classicCharges(g.sorted(), g.assignments), needed) {
+	if !g.quotasAllowConversion(classicCharges(g.sortedMembers(), g.assignmentsCharge), needed) {
 		return errNoMemory
 	}
 	g.dropClassicMembers()
@@ -93,11 +94,11 @@ type ownedClaim struct {
 // translateMembers builds the KIP-848 form of a classic group's members, without changing the group or charging their
 // memory. It fails if checkTopic rejects one of their topics.
 func (g *group) translateMembers(checkTopic func(name string) error) (*consumers, error) {
-	// The group epoch continues from the generation, but skips the g.skip numbers that clients may already have seen.
-	all := newConsumers(max(g.generation+g.skip, firstEpoch))
+	// The group epoch continues from the generation, but skips the numbers that clients may already have seen.
+	all := newConsumers(max(g.generation+g.generationsToSkip, firstEpoch))
 	var claims []ownedClaim
-	for _, m := range g.sorted() {
-		if m.fresh && m.anonymous {
+	for _, m := range g.sortedMembers() {
+		if m.isNew && m.joinedWithoutID {
 			continue // it still waits for the response with its id, so its client will join again as a new member
 		}
 		// s is the subscription from the member's JoinGroup, and assigned is its assignment from SyncGroup.
@@ -112,21 +113,25 @@ func (g *group) translateMembers(checkTopic func(name string) error) (*consumers
 			}
 		}
 		c := m.asConsumer(all, &s)
-		// claimSince reserves and returns those of the partitions that no other member holds yet.
-		c.assigned = all.claimSince(c.epoch, assigned.resolve(g.machine.config.Catalog))
+		c.assigned = all.claimFree(c.epoch, assigned.resolve(g.machine.config.Catalog))
 		c.target = partitionsOf(c.assigned)
 		all.insert(c)
 		claims = append(claims, ownedClaim{c, s.owned.resolve(g.machine.config.Catalog), s.generation})
 	}
-	// A cooperative member may still read partitions that are assigned to nobody, so mark them as pending revocation.
-	// If two members claim a partition, the one with the later generation wins.
+	all.revokeUnassigned(claims)
+	return all, nil
+}
+
+// revokeUnassigned is part of a classic group's upgrade to KIP-848. A cooperative member may still read partitions that
+// are assigned to nobody, so it marks them as pending revocation, and then computes each member's memory. If two
+// members claim a partition, the one with the later generation wins.
+func (all *consumers) revokeUnassigned(claims []ownedClaim) {
 	slices.SortStableFunc(claims, func(a, b ownedClaim) int { return cmp.Compare(b.generation, a.generation) })
 	for _, claim := range claims {
 		c := claim.member
-		c.revoking = all.claimSince(c.epoch, claim.partitions)
-		c.charge = memoryCharge{c.owner, c.memory(&c.consumerProfile, c.target)}
+		c.revoking = all.claimFree(c.epoch, claim.partitions)
+		c.charge = memoryCharge{c.quotaOwner, c.memory(&c.consumerProfile, c.target)}
 	}
-	return all, nil
 }
 
 // parsePayloads decodes the subscription and the assignment of a classic member, in order to upgrade its group to
@@ -155,31 +160,36 @@ func (m *member) asConsumer(all *consumers, s *classicSubscription) *consumer {
 	subscription := newSubscription(s.topics, "", "")
 	subscription.charge = memoryCharge{m.Owner, subscription.bytes}
 	c := &consumer{
-		id:           m.id,
-		group:        g,
-		subscription: all.subscribe(subscription),
-		ownership:    ownership{epoch: g.generation},
+		id:                m.id,
+		group:             g,
+		subscription:      all.subscribe(subscription),
+		currentAssignment: currentAssignment{epoch: g.generation},
 	}
 	c.consumerProfile = consumerProfile{
-		instance: valueOr(m.Instance, ""), rack: s.rack, clientID: m.ClientID, clientHost: m.ClientHost, owner: m.Owner,
-		rebalance: max(m.Rebalance, initialDelay), session: m.Session,
-		classic: &classicState{protocols: m.Protocols, knowsEpoch: g.state == Stable && !m.unsynced},
+		instance:         valueOr(m.Instance, ""),
+		rack:             s.rack,
+		clientID:         m.ClientID,
+		clientHost:       m.ClientHost,
+		quotaOwner:       m.Owner,
+		rebalanceTimeout: max(m.Rebalance, initialDelay),
+		sessionTimeout:   m.Session,
+		classic:          &classicState{protocols: m.Protocols, epochConfirmed: g.state == Stable && !m.owesSync},
 	}
 	// The member was loaded from the log after a change of leader. The previous coordinator may have given it a newer
 	// generation without saving that, so let the member claim any epoch up to that of the target assignment.
-	if m.restored {
-		c.maxClaimableEpoch = all.assignedEpoch
+	if m.loadedFromLog {
+		c.maxUnsavedEpoch = all.targetEpoch
 	}
 	return c
 }
 
-// claimSince reserves partitions for a member, and skips those that a member holds already. It returns the reserved
+// claimFree reserves partitions for a member, and skips those that a member holds already. It returns the reserved
 // partitions, with the given epoch as the member epoch in which they were assigned.
-func (all *consumers) claimSince(epoch int32, partitions []assignor.Partition) (held []holding) {
+func (all *consumers) claimFree(epoch int32, partitions []assignor.Partition) (held []heldPartition) {
 	for _, p := range partitions {
-		if all.free(p) {
+		if all.isFree(p) {
 			all.heldPartitions[p] = struct{}{}
-			held = append(held, holding{Partition: p, since: epoch})
+			held = append(held, heldPartition{Partition: p, assignedEpoch: epoch})
 		}
 	}
 	return held
@@ -187,21 +197,20 @@ func (all *consumers) claimSince(epoch int32, partitions []assignor.Partition) (
 
 // dropClassicMembers empties a classic group for an upgrade. Waiting requests get Rebalancing, so their clients rejoin.
 func (g *group) dropClassicMembers() {
-	for _, m := range g.sorted() {
+	for _, m := range g.sortedMembers() {
 		g.delete(m, errcode.Rebalancing)
 		g.refund(&m.charge)
 	}
-	g.refund(&g.assignments)
+	g.refund(&g.assignmentsCharge)
 	g.generationState = generationState{groupMeta: g.groupMeta, state: Empty}
 }
 
 // adoptConsumers completes an upgrade: it makes the emptied group a KIP-848 group with the given members, charges their
 // memory and saves them.
 func (g *group) adoptConsumers(all *consumers) {
-	g.generationState = generationState{groupMeta: groupMeta{Consumer, consumerType, all.assignedEpoch}, state: Stable}
+	g.generationState = generationState{groupMeta: groupMeta{Consumer, consumerType, all.targetEpoch}, state: Stable}
 	g.consumers = all
-	// Force a save of the group's own record.
-	g.saved = ""
+	g.markUnsaved()
 	saved := map[*subscription]bool{}
 	for _, c := range all.sorted() {
 		if !saved[c.subscription] {
@@ -211,7 +220,7 @@ func (g *group) adoptConsumers(all *consumers) {
 		}
 		g.forceCharge(c.charge)
 		c.countClassic(1)
-		c.revokeBy = g.tickAfter(c.rebalance)
+		c.revokeBy = g.tickAfter(c.rebalanceTimeout)
 		c.restartSession()
 		c.saveProfile()
 		c.savePartitions()
@@ -226,7 +235,7 @@ func (all *consumers) allClassic() bool { return all.classicMembers == len(all.m
 func (all *consumers) commonEpoch() (epoch int32, exists bool) {
 	for _, c := range all.members {
 		differs := exists && c.epoch != epoch
-		if differs || !c.classic.knowsEpoch {
+		if differs || !c.classic.epochConfirmed {
 			return 0, false
 		}
 		epoch, exists = c.epoch, true
@@ -250,32 +259,37 @@ func (g *group) tryDowngrade() {
 	for _, c := range all.sorted() {
 		members = append(members, c.asMember())
 	}
-	leader := members[0]
-	assignments := memoryCharge{owner: leader.Owner}
+	assignments := memoryCharge{owner: members[0].Owner} // the future group leader pays
 	for _, m := range members {
 		// Assignments count twice, because saving the group copies them.
 		assignments.bytes += 2 * int64(len(m.assignment))
 	}
 	fitsEntry := g.chargedBytes+assignments.bytes <= maxConverted
-	if !fitsEntry || !g.canExchange(all.charges(), classicCharges(members, assignments)) {
+	if !fitsEntry || !g.quotasAllowConversion(all.charges(), classicCharges(members, assignments)) {
 		return
 	}
+	g.downgrade(generation, members, assignments)
+}
 
+// downgrade turns a KIP-848 group into a classic group with the given members, of which the first becomes the leader,
+// and starts a rebalance. assignments is the memory to charge for the members' assignments.
+func (g *group) downgrade(generation int32, members []*member, assignments memoryCharge) {
+	all := g.consumers
 	for _, c := range all.sorted() {
 		g.removeConsumer(c)
 	}
 	g.generationState = generationState{
 		groupMeta: groupMeta{Classic, consumerType, generation},
 		state:     Stable,
-		leader:    leader.id,
+		leader:    members[0].id,
+		// The next generation must be higher than all epochs so far, because former members may know them.
+		generationsToSkip: max(all.targetEpoch-generation, 0),
 	}
-	// The next generation must be higher than all epochs so far.
-	g.skip = max(all.assignedEpoch-generation, 0) // former members may know these epochs
 	for _, m := range members {
 		g.forceCharge(m.charge)
 		g.insert(m)
 	}
-	g.assignments = assignments
+	g.assignmentsCharge = assignments
 	g.forceCharge(assignments)
 	g.protocol = g.selectProtocol()
 	g.rebalance()
@@ -284,8 +298,8 @@ func (g *group) tryDowngrade() {
 // asMember converts a classic member of a KIP-848 group to a member of a classic group. It does not charge the memory.
 func (c *consumer) asMember() *member {
 	m := &member{id: c.id, assignment: c.encodeAssignment(), admitted: true, Profile: Profile{
-		Instance: nonEmpty(c.instance), ClientID: c.clientID, ClientHost: c.clientHost, Owner: c.owner,
-		Session: c.session, Rebalance: c.rebalance, Protocols: c.classic.protocols,
+		Instance: nonEmpty(c.instance), ClientID: c.clientID, ClientHost: c.clientHost, Owner: c.quotaOwner,
+		Session: c.sessionTimeout, Rebalance: c.rebalanceTimeout, Protocols: c.classic.protocols,
 	}}
 	m.charge = memoryCharge{m.Owner, c.group.memory(m.id, consumerType, &m.Profile)}
 	return m
@@ -312,8 +326,8 @@ func classicCharges(members []*member, assignments memoryCharge) charges {
 
 // charges sums the memory of a KIP-848 group's members and subscriptions by quota owner.
 func (all *consumers) charges() charges {
-	// all.credit is the memory that stays reserved for the partitions of removed members until the next assignment.
-	p := charges{all.credit.owner: all.credit.bytes}
+	// Include the memory that stays reserved for the partitions of removed members until the next assignment.
+	p := charges{all.handoverReserve.owner: all.handoverReserve.bytes}
 	for _, c := range all.members {
 		p[c.charge.owner] += c.charge.bytes
 	}
@@ -323,10 +337,10 @@ func (all *consumers) charges() charges {
 	return p
 }
 
-// canExchange reports whether the memory quotas allow a group to be converted to another protocol. The arguments hold
-// the bytes that each user is charged before and after the conversion. To find out, canExchange reserves each user's
-// additional bytes, and releases them all before it returns.
-func (g *group) canExchange(current, needed charges) bool {
+// quotasAllowConversion reports whether the memory quotas allow a group to be converted to another protocol. The
+// arguments hold the bytes that each user is charged before and after the conversion. To find out,
+// quotasAllowConversion reserves each user's additional bytes, and releases them all before it returns.
+func (g *group) quotasAllowConversion(current, needed charges) bool {
 	quota := g.machine.config.Members
 	for _, owner := range slices.Sorted(maps.Keys(needed)) {
 		growth := needed[owner] - current[owner]

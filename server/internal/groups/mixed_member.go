@@ -28,8 +28,8 @@ const errInterrupted = errcode.CoordinatorUnavailable
 // one.
 type classicState struct {
 	protocols []Protocol // at least one; they never change
-	// knowsEpoch says that the member has sent its epoch in a sync or a heartbeat.
-	knowsEpoch bool
+	// epochConfirmed says that the member has sent its epoch in a sync or a heartbeat.
+	epochConfirmed bool
 	// The member is removed unless it joins or syncs by these times. The zero time means that it need not do that.
 	joinBy, syncBy time.Time
 }
@@ -65,10 +65,18 @@ func (r *JoinRequest) Translate(group string, catalog Catalog, reserve func(byte
 		return nil, errcode.InconsistentProtocol
 	}
 	j := &MixedJoin{isNew: r.Member == "", Heartbeat: ConsumerRequest{
-		Member: r.Member, Epoch: JoinEpoch, Instance: nonEmpty(valueOr(r.Instance, "")),
-		ClientID: r.ClientID, ClientHost: r.ClientHost, Owner: r.Owner, Rack: &s.rack,
-		Rebalance: new(max(r.Rebalance, initialDelay)), Topics: s.topics, Owned: s.owned.resolve(catalog),
-		classic: &classicState{protocols: protocols}, classicSession: r.Session,
+		Member:         r.Member,
+		Epoch:          JoinEpoch,
+		Instance:       nonEmpty(valueOr(r.Instance, "")),
+		ClientID:       r.ClientID,
+		ClientHost:     r.ClientHost,
+		Owner:          r.Owner,
+		Rack:           &s.rack,
+		Rebalance:      new(max(r.Rebalance, initialDelay)),
+		Topics:         s.topics,
+		Owned:          s.owned.resolve(catalog),
+		classic:        &classicState{protocols: protocols},
+		classicSession: r.Session,
 	}}
 	if j.isNew {
 		j.Heartbeat.Member = newID(&r.Profile)
@@ -82,6 +90,9 @@ func (m *Machine) HasConsumers(name string) bool {
 	g := m.groups[name]
 	return g != nil && g.consumers != nil
 }
+
+// hasConsumers reports whether g is a KIP-848 group with members.
+func (g *group) hasConsumers() bool { return g.consumers != nil }
 
 // RegisterClassic adds a classic member to a KIP-848 group, or updates its profile and subscription. After
 // errcode.MemberIDRequired, the client must join again with the id j.Heartbeat.Member.
@@ -99,19 +110,19 @@ func (m *Machine) RegisterClassic(now time.Time, name string, j *MixedJoin) (sta
 func (g *group) joinClassic(j *MixedJoin) error {
 	r := &j.Heartbeat
 	// The member must offer a protocol that all classic members support.
-	isCommon := func(p Protocol) bool { return g.supporters[p.Name] == g.consumers.classicMembers }
+	isCommon := func(p Protocol) bool { return g.protocolSupport[p.Name] == g.consumers.classicMembers }
 	switch {
 	case !slices.ContainsFunc(r.classic.protocols, isCommon):
 		return errcode.InconsistentProtocol
 	case j.mustConfirm:
 		// A new member only gets its id, and must join again with it (KIP-394).
-		if !g.expect(r.Member, r.Owner, r.classicSession) {
+		if !g.addPendingMember(r.Member, r.Owner, r.classicSession) {
 			return errcode.GroupFull
 		}
 		return errcode.MemberIDRequired
-	case g.expected[r.Member] != nil && r.Instance == nil:
+	case g.pendingMembers[r.Member] != nil && r.Instance == nil:
 		// This is the new member's second join.
-		g.stopExpecting(r.Member)
+		g.removePendingMember(r.Member)
 	case !j.isNew:
 		c, err := g.identify(Sender{ID: r.Member, Instance: r.Instance})
 		if err != nil {
@@ -132,8 +143,8 @@ func (m *Machine) ReconcileClassic(now time.Time, name string, j *MixedJoin) (st
 	}
 	m.now = now
 	// The member must confirm its new epoch with a SyncGroup request within the rebalance timeout.
-	c.classic.knowsEpoch = false
-	c.classic.syncBy = c.group.tickAfter(c.rebalance)
+	c.classic.epochConfirmed = false
+	c.classic.syncBy = c.group.tickAfter(c.rebalanceTimeout)
 	change, a, err := m.Reconcile(now, name, r)
 	response := JoinResponse{
 		Generation: a.Epoch,
@@ -147,7 +158,7 @@ func (m *Machine) ReconcileClassic(now time.Time, name string, j *MixedJoin) (st
 // countClassic adds n, which is 1 or -1, to the group's count of classic members and to its count for each of c's
 // protocols. It does nothing unless c uses the classic protocol.
 func (c *consumer) countClassic(n int) {
-	if c.classic != nil {
+	if c.isClassic() {
 		c.group.consumers.classicMembers += n
 		c.group.countProtocols(c.classic.protocols, n)
 	}
@@ -176,7 +187,7 @@ func (g *group) keepClassicAlive(s Sender) (*consumer, error) {
 	switch {
 	case err != nil:
 		return nil, err
-	case c.classic == nil:
+	case !c.isClassic():
 		return nil, errcode.UnknownMember
 	case !c.hasEpoch(s.Generation):
 		return nil, errcode.IllegalGeneration
@@ -186,10 +197,10 @@ func (g *group) keepClassicAlive(s Sender) (*consumer, error) {
 	}
 	c.restartSession()
 	// The group can return to the classic protocol once all members are classic and have confirmed their epoch.
-	if !c.classic.knowsEpoch && g.consumers.allClassic() {
+	if !c.classic.epochConfirmed && g.consumers.allClassic() {
 		g.tickAfter(0) // the next tick may downgrade the group
 	}
-	c.classic.knowsEpoch = true
+	c.classic.epochConfirmed = true
 	return c, nil
 }
 
@@ -223,7 +234,7 @@ func (g *group) heartbeatClassic(s Sender) error {
 	}
 	// The first such response starts the deadline for rejoining.
 	if c.classic.joinBy.IsZero() {
-		c.classic.joinBy = g.tickAfter(c.rebalance)
+		c.classic.joinBy = g.tickAfter(c.rebalanceTimeout)
 	}
 	return errcode.Rebalancing
 }
@@ -237,16 +248,16 @@ func (c *consumer) mustJoin() bool {
 	// The member may still be waiting for new partitions. With an eager assignor, each join interrupts its consumption.
 	// So it joins only once, when the other members have released all of these partitions.
 	heldByOther := func(p assignor.Partition) bool {
-		_, own := c.holding(p)
-		return !own && !c.group.consumers.free(p)
+		_, own := c.findHeld(p)
+		return !own && !c.group.consumers.isFree(p)
 	}
 	return c.offTarget() && !slices.ContainsFunc(c.target, heldByOther)
 }
 
 // missedRebalance reports whether c is a classic member that has not joined or synced in time.
 func (c *consumer) missedRebalance() bool {
-	missed := func(deadline time.Time) bool { return !deadline.IsZero() && c.group.passed(deadline) }
-	return c.classic != nil && (missed(c.classic.joinBy) || missed(c.classic.syncBy))
+	missed := func(deadline time.Time) bool { return !deadline.IsZero() && c.group.deadlinePassed(deadline) }
+	return c.isClassic() && (missed(c.classic.joinBy) || missed(c.classic.syncBy))
 }
 
 // leaveConsumers handles LeaveGroup in a KIP-848 group, and returns an error or nil for each member. If the members'
@@ -254,7 +265,8 @@ func (c *consumer) missedRebalance() bool {
 // retries.
 func (g *group) leaveConsumers(members []Sender) []error {
 	refused := slices.Repeat([]error{errcode.CoordinatorUnavailable}, len(members))
-	change, size := &g.machine.change, 0
+	change := &g.machine.change
+	size := 0
 	for i := 0; i < len(members) && size < maxChangeBytes; i++ {
 		before := len(change.Control)
 		refused[i] = g.leaveConsumer(members[i])
@@ -271,8 +283,8 @@ func (g *group) leaveConsumer(s Sender) error {
 		s.ID = static.id
 	}
 	// The member may have been given its id, but not have joined with it yet.
-	if g.expected[s.ID] != nil {
-		g.stopExpecting(s.ID)
+	if g.pendingMembers[s.ID] != nil {
+		g.removePendingMember(s.ID)
 	}
 	c, err := g.identify(s)
 	if err != nil {

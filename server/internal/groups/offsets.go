@@ -69,25 +69,25 @@ func (p Partition) name() partitionName { return partitionName{unique.Make(p.Top
 // storedOffset is a committed offset with the data needed to account for it, expire it and order it.
 type storedOffset struct {
 	Offset
-	number    uint32                // the cluster-wide partition number
-	owner     unique.Handle[string] // whose memory quota the offset counts against
-	at        int64                 // time of the commit, in Unix milliseconds
-	retention int64                 // in milliseconds from the commit, or defaultRetention
-	position  uint64                // the end offset of __consumer_offsets when the client sent the commit
+	partitionNumber uint32                // the cluster-wide partition number
+	quotaOwner      unique.Handle[string] // whose memory quota the offset counts against
+	committedAt     int64                 // time of the commit, in Unix milliseconds
+	retentionMillis int64                 // in milliseconds from the commit, or defaultRetention
+	commitOrder     uint64                // the end offset of __consumer_offsets when the client sent the commit
 }
 
 // groupOffsets holds the committed offsets of a group. It exists only while there is at least one.
 type groupOffsets struct {
 	groupMeta          // kind and generation; if the group is in Machine.groups, that entry has the current values
-	owner       string // whose memory quota the group itself counts against
+	quotaOwner  string // whose memory quota the group itself counts against
 	byPartition map[partitionName]storedOffset
 	peak        int   // the highest len(byPartition) since the map was allocated
 	emptySince  int64 // when the last member left, in Unix milliseconds
 }
 
-// kept returns the metadata to keep for a group that has committed offsets but no members. Such a group is charged a
-// fixed amount of memory, so an unusually long protocol type is dropped.
-func (h groupMeta) kept() groupMeta {
+// forEmptyGroup returns the metadata to keep for a group that has committed offsets but no members. Such a group is
+// charged a fixed amount of memory, so an unusually long protocol type is dropped.
+func (h groupMeta) forEmptyGroup() groupMeta {
 	if len(h.protocolType) > maxKeptType {
 		h.protocolType = ""
 	}
@@ -108,16 +108,17 @@ func (m *Machine) stored(group string) map[partitionName]storedOffset {
 
 // putOffset stores a committed offset, and charges its memory even if that exceeds the quota.
 func (m *Machine) putOffset(group string, p partitionName, o storedOffset) {
-	memory, g := m.config.Offsets, m.offsets[group]
+	quota := m.config.Offsets
+	g := m.offsets[group]
 	if g == nil {
-		g = &groupOffsets{owner: o.owner.Value(), byPartition: map[partitionName]storedOffset{}}
+		g = &groupOffsets{quotaOwner: o.quotaOwner.Value(), byPartition: map[partitionName]storedOffset{}}
 		m.offsets[group] = g
-		memory.Add(g.owner, groupMemory(group))
+		quota.Add(g.quotaOwner, groupMemory(group))
 	}
 	if old, replaced := g.byPartition[p]; replaced {
-		memory.Add(old.owner.Value(), -old.memory(p.topic.Value()))
+		quota.Add(old.quotaOwner.Value(), -old.memory(p.topic.Value()))
 	}
-	memory.Add(o.owner.Value(), o.memory(p.topic.Value()))
+	quota.Add(o.quotaOwner.Value(), o.memory(p.topic.Value()))
 	g.byPartition[p] = o
 	g.peak = max(g.peak, len(g.byPartition))
 }
@@ -128,16 +129,18 @@ func (m *Machine) removeOffset(group string, p partitionName) {
 	if !exists {
 		return
 	}
-	memory, g := m.config.Offsets, m.offsets[group]
-	memory.Add(old.owner.Value(), -old.memory(p.topic.Value()))
+	quota := m.config.Offsets
+	g := m.offsets[group]
+	quota.Add(old.quotaOwner.Value(), -old.memory(p.topic.Value()))
 	delete(g.byPartition, p)
 	switch n := len(g.byPartition); {
 	case n == 0:
 		delete(m.offsets, group)
-		memory.Add(g.owner, -groupMemory(group))
+		quota.Add(g.quotaOwner, -groupMemory(group))
 	case n < g.peak/2:
 		// Go maps never shrink, so copy this one to free memory.
-		g.byPartition, g.peak = remake(g.byPartition), n
+		g.byPartition = remake(g.byPartition)
+		g.peak = n
 	}
 }
 
@@ -145,7 +148,7 @@ func (m *Machine) removeOffset(group string, p partitionName) {
 func (m *Machine) Offset(group string, p Partition) (Offset, bool) {
 	o, ok := m.stored(group)[p.name()]
 	// If the partition numbers differ, the offset belongs to another topic of the same name, such as a deleted one.
-	if !ok || o.number != p.Number {
+	if !ok || o.partitionNumber != p.Number {
 		return Offset{}, false
 	}
 	return o.Offset, true
@@ -155,7 +158,7 @@ func (m *Machine) Offset(group string, p Partition) (Offset, bool) {
 func (m *Machine) Offsets(group string) map[Partition]Offset {
 	offsets := map[Partition]Offset{}
 	for p, o := range m.stored(group) {
-		offsets[Partition{p.topic.Value(), p.index, o.number}] = o.Offset
+		offsets[Partition{p.topic.Value(), p.index, o.partitionNumber}] = o.Offset
 	}
 	return offsets
 }
@@ -189,14 +192,14 @@ func (r *CommitRequest) Size(group string) (size int, err error) {
 // Commit handles OffsetCommit: it validates the sender, and returns the records that store the offsets. r must have
 // passed [CommitRequest.Size]. If r has a generation but the group does not exist, the error is errcode.UnknownGroup.
 func (m *Machine) Commit(now time.Time, group string, r *CommitRequest) (c statelog.Change, err error) {
-	switch h, state := m.metaOf(group); {
-	case h.kind == Share:
+	switch meta, state := m.metaOf(group); {
+	case meta.kind == Share:
 		err = errcode.UnknownGroup
 	case r.Generation < 0 && (state == Empty || state == Dead):
 	// A non-member, such as an admin tool, may commit for a group without members.
 	case state == Dead:
 		err = errcode.UnknownGroup
-	case h.kind == Consumer:
+	case meta.kind == Consumer:
 		err = m.groups[group].checkCommit(r)
 	case state == Empty:
 		err = errcode.UnknownMember
@@ -218,7 +221,7 @@ func (m *Machine) Commit(now time.Time, group string, r *CommitRequest) (c state
 	stored := m.stored(group)
 	for p := range r.Offsets {
 		// A recreated topic has higher partition numbers. Never replace its offset with one for the deleted topic.
-		if stored[p.name()].number <= p.Number {
+		if stored[p.name()].partitionNumber <= p.Number {
 			c.Records = append(c.Records, r.record(group, p, now, m.clock.latest(now)))
 		}
 	}
@@ -250,7 +253,7 @@ func (m *Machine) growth(group string, r *CommitRequest) (n int64) {
 	}
 	for p, o := range r.Offsets {
 		n += o.memory(p.Topic)
-		if old, ok := stored[p.name()]; ok && old.owner.Value() == r.Owner {
+		if old, ok := stored[p.name()]; ok && old.quotaOwner.Value() == r.Owner {
 			n -= old.memory(p.Topic)
 		}
 	}
@@ -270,7 +273,8 @@ func (m *Machine) Delete(
 			size += recordOverhead + len(group) + len(partitions[0].Topic)
 		}
 	}
-	if len(c.Records) < len(m.stored(group)) || m.Summary(group).State != Empty {
+	offsetsRemain := len(c.Records) < len(m.stored(group))
+	if offsetsRemain || m.Summary(group).State != Empty {
 		return c, partitions
 	}
 	// The group has neither members nor offsets left, so delete its metadata record too.
@@ -290,40 +294,58 @@ func (m *Machine) Delete(
 // offset's retention has ended. As in Kafka, retention does not end during a rebalance, or while a member may need the
 // offset.
 func (m *Machine) Expired(now time.Time, group string, deleted func(partition uint32) bool) (expired []Partition) {
-	// The nodes' clocks differ, so the current time is somewhere between m.clock.low and present. Ages are measured up
-	// to m.clock.low, so that nothing expires early. A stored time after present is replaced with present.
-	g, state, present := m.offsets[group], m.Summary(group).State, m.clock.latest(now)
+	g := m.offsets[group]
 	if g == nil {
 		return nil
 	}
-	g.emptySince = min(g.emptySince, present) // it was unknown, or came from clocks that were ahead
+	state := m.Summary(group).State
+	// The nodes' clocks differ, so the current time is somewhere between earliest and latest. Ages are measured up to
+	// earliest, so that nothing expires early.
+	earliest, latest := m.Clocks(now)
+	g.capTimestamps(latest)
 	var old []Partition
 	for name, o := range g.byPartition {
-		if o.at > present {
-			o.at = present
-			g.byPartition[name] = o
-		}
-		since, retention := o.at, o.retention
-		if retention == defaultRetention {
-			retention = m.config.Retention.Milliseconds()
-			// For a group without members, retention begins no earlier than when the last member left.
-			if state == Empty {
-				since = max(since, g.emptySince)
-			}
-		}
-		switch p := (Partition{name.topic.Value(), name.index, o.number}); {
+		p := Partition{name.topic.Value(), name.index, o.partitionNumber}
+		since, retention := m.retentionOf(o, g, state)
+		switch {
 		case deleted(p.Number):
 			expired = append(expired, p)
-		case present != unknownTime && m.clock.low-since > retention:
+		case latest != unknownTime && earliest-since > retention:
 			old = append(old, p)
 		}
 	}
-	if len(old) == 0 || state != Empty && state != Stable {
+	rebalancing := state != Empty && state != Stable
+	if len(old) == 0 || rebalancing {
 		return expired
 	}
 	subscribed, err := m.Subscribed(group, old)
 	needed := func(p Partition) bool { return err != nil || subscribed[p.Topic] }
 	return append(expired, slices.DeleteFunc(old, needed)...)
+}
+
+// capTimestamps moves the timestamps that lie in the future back to nowMillis, so that the group's offsets can expire.
+// Such timestamps were stored while the time was unknown, or came from clocks that were ahead.
+func (g *groupOffsets) capTimestamps(nowMillis int64) {
+	g.emptySince = min(g.emptySince, nowMillis)
+	for name, o := range g.byPartition {
+		if o.committedAt > nowMillis {
+			o.committedAt = nowMillis
+			g.byPartition[name] = o
+		}
+	}
+}
+
+// retentionOf returns from when, and for how long, a committed offset of a group in the given state is retained.
+func (m *Machine) retentionOf(o storedOffset, g *groupOffsets, state State) (sinceUnixMillis, millis int64) {
+	if o.retentionMillis != defaultRetention { // the commit had its own retention time
+		return o.committedAt, o.retentionMillis
+	}
+	since := o.committedAt
+	// For a group without members, retention begins no earlier than when the last member left.
+	if state == Empty {
+		since = max(since, g.emptySince)
+	}
+	return since, m.config.Retention.Milliseconds()
 }
 
 // majorityClock is the last reading of the clocks of a majority of the nodes. They showed times between low and high

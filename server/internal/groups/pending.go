@@ -21,16 +21,17 @@ type PendingOffset struct{ Key, Value, Header []byte }
 func (m *Machine) Prepare(
 	now time.Time, group string, r *CommitRequest, position uint64,
 ) (pending []PendingOffset, err error) {
-	switch h, state := m.metaOf(group); {
+	claimsMembership := r.ID != "" || r.Instance != nil
+	switch meta, state := m.metaOf(group); {
 	case group == "":
 		err = errcode.InvalidGroup
-	case h.kind == Share:
+	case meta.kind == Share:
 		err = errcode.UnknownGroup
-	case r.Generation < 0 && (state == Empty || state == Dead || r.ID == "" && r.Instance == nil):
+	case r.Generation < 0 && (state == Empty || state == Dead || !claimsMembership):
 	// A sender without a generation is accepted if the group has no members, or if it does not claim to be one.
 	case state == Dead:
 		err = errcode.UnknownGroup
-	case h.kind == Consumer:
+	case meta.kind == Consumer:
 		err = m.groups[group].checkCommit(r)
 	default:
 		_, err = m.find(group, r.Sender)
@@ -60,9 +61,10 @@ func (m *Machine) CommitPending(now time.Time, pending []PendingOffset) (records
 		key.Int16() // offsetKind
 		group := key.String()
 		stored := m.stored(group)[partitionName{unique.Make(key.UnsafeString()), key.Int32()}]
-		// Skip the pending offset o if it was sent before the stored one (position). Also skip it if its topic was
-		// deleted and recreated since, which gives the partition a higher cluster-wide id (number).
-		if o, _ := parseOffset(p.Value, p.Header, 0); o.position < stored.position || o.number < stored.number {
+		offset, _ := parseOffset(p.Value, p.Header, 0) // the header has the commit order, so the 0 is unused
+		sentEarlier := offset.commitOrder < stored.commitOrder
+		topicRecreated := offset.partitionNumber < stored.partitionNumber // a new topic gets higher numbers
+		if sentEarlier || topicRecreated {
 			continue
 		}
 		// A group without members needs a metadata record once it has offsets.

@@ -34,9 +34,9 @@ const (
 	// maxSaved limits the size, in bytes, of a classic group's record. A larger group is saved without its members, so
 	// it rebalances after a change of leader.
 	maxSaved = 4 << 20
-	// returnDelay is how long a rebalance that was interrupted by a change of leader waits for new members to return.
-	// The group's record does not list members that were joining for the first time.
-	returnDelay = 3 * time.Second
+	// rejoinGracePeriod is how long a rebalance that was interrupted by a change of leader waits for new members to
+	// return. The group's record does not list members that were joining for the first time.
+	rejoinGracePeriod = 3 * time.Second
 	// lostGenerations is how many generation numbers a classic group skips after it is loaded from the log, because the
 	// previous coordinator may not have saved its latest generations.
 	lostGenerations = 1000
@@ -69,7 +69,8 @@ func (r *CommitRequest) record(group string, p Partition, now time.Time, atMilli
 		TopicID:         r.TopicIDs[p.Topic],
 	}
 	if r.Retention != nil {
-		v.Version, v.ExpireTimestamp = expiringOffsetVersion, v.CommitTimestamp+*r.Retention
+		v.Version = expiringOffsetVersion
+		v.ExpireTimestamp = v.CommitTimestamp + *r.Retention
 	}
 	// The key and the value have Kafka's format, so Zue's own fields go into a header.
 	header := kbin.AppendUint32(make([]byte, 0, 14+len(r.Owner)), p.Number)
@@ -86,20 +87,23 @@ func (r *CommitRequest) record(group string, p Partition, now time.Time, atMilli
 func parseOffset(value, header []byte, position uint64) (o storedOffset, ok bool) {
 	var v kmsg.OffsetCommitValue
 	h := kbin.Reader{Src: header}
-	// The header has the cluster-wide partition number, the commit's time, and whose memory quota the offset uses.
-	o.number, o.at, o.owner = h.Uint32(), h.Int64(), unique.Make(h.UnsafeString())
-	o.position = position
+	o.partitionNumber = h.Uint32()
+	o.committedAt = h.Int64()
+	o.quotaOwner = unique.Make(h.UnsafeString())
+	o.commitOrder = position
 	// A transaction's offset is ordered by when the client sent it. That earlier position follows in the header.
-	if len(h.Src) > 0 { // the offset was committed by a transaction
-		o.position = uint64(h.Int64())
+	if len(h.Src) > 0 {
+		o.commitOrder = uint64(h.Int64())
 	}
 	if !h.Ok() || v.ReadFrom(value) != nil {
 		return o, false
 	}
-	o.Offset, o.retention = Offset{v.Offset, v.LeaderEpoch, v.Metadata}, defaultRetention
+	o.Offset = Offset{v.Offset, v.LeaderEpoch, v.Metadata}
+	o.retentionMillis = defaultRetention
 	if v.Version == expiringOffsetVersion {
 		// This version has an expiry time, but no leader epoch.
-		o.Epoch, o.retention = -1, v.ExpireTimestamp-v.CommitTimestamp
+		o.Epoch = -1
+		o.retentionMillis = v.ExpireTimestamp - v.CommitTimestamp
 	}
 	return o, true
 }
@@ -128,32 +132,41 @@ func (m *Machine) Apply(r *batch.Record) error {
 		}
 	case kind == settingsKind:
 		m.applySettings(group, r.Value)
-	case m.unrestored == nil:
-	// The load is finished, so the remaining kinds of records are ignored.
-	case kind == profileKind || kind == partitionsKind || kind == subscriptionKind:
-		m.loadConsumers(group, savedKey{kind, string(key.Src)}, r.Value)
-	case kind != groupKind:
-	case r.Value == nil:
-		delete(m.unrestored, group)
-	default:
-		// The first tick rebuilds the group from its latest record.
-		m.unrestored[group] = savedGroup{bytes.Clone(r.Value), bytes.Clone(header)}
+	case m.loading():
+		m.bufferRecord(group, savedKey{kind, string(key.Src)}, r.Value, header)
 	}
 	return nil
+}
+
+// loading reports whether the machine is still reading __consumer_offsets, and has not rebuilt its groups yet.
+func (m *Machine) loading() bool { return m.unrestored != nil }
+
+// bufferRecord keeps the latest record of a group, a member or a subscription while the log is being loaded. A nil
+// value is a tombstone. The first tick rebuilds the groups from the buffered records.
+func (m *Machine) bufferRecord(group string, key savedKey, value, header []byte) {
+	switch key.kind {
+	case profileKind, partitionsKind, subscriptionKind:
+		m.loadConsumers(group, key, value)
+	case groupKind:
+		if value == nil {
+			delete(m.unrestored, group)
+		} else {
+			m.unrestored[group] = savedGroup{bytes.Clone(value), bytes.Clone(header)}
+		}
+	}
 }
 
 // savedGroup is an encoded group metadata record: Kafka's GroupMetadataValue, and the header with Zue's own fields.
 type savedGroup struct{ value, header []byte }
 
-// phase returns the group's state as it is saved: Stable, Joining for any stage of a classic rebalance, or Empty if
-// there are no members to save. The group is saved whenever the result changes.
-func (g *group) phase() State {
+// stateToSave returns the group's state as it is saved: Stable, Joining for any stage of a classic rebalance, or Empty
+// if there are no members to save. The group is saved whenever the result changes.
+func (g *group) stateToSave() State {
 	switch {
 	case g.consumers != nil:
 		// A KIP-848 group is always saved as Stable.
 		return Stable
-	case len(g.members) == 0 || g.forming != nil:
-		// g.forming is set during the first rebalance of a group that was empty.
+	case len(g.members) == 0 || g.initialRebalance != nil:
 		return Empty
 	case g.state == Stable:
 		return Stable
@@ -167,14 +180,15 @@ func (g *group) phase() State {
 // commit never restores generation 4, whose members could rewind the offsets.
 func (g *group) save() {
 	m := g.machine
-	g.saved, g.chargedAtSave = g.phase(), g.chargedBytes
+	g.markSaved()
 	var s savedGroup
 	switch offsets := m.offsets[g.name]; {
-	case g.saved != Empty:
+	case g.savedState != Empty:
 		s = g.encodeMembers()
 	case offsets != nil:
 		// The group has offsets but no members. Note since when, because that decides when the offsets expire.
-		offsets.groupMeta, offsets.emptySince = g.groupMeta.kept(), m.clock.latest(m.now)
+		offsets.groupMeta = g.groupMeta.forEmptyGroup()
+		offsets.emptySince = m.clock.latest(m.now)
 		s = g.encode(nil, offsets.emptySince)
 	default:
 		m.change.Put(groupKey(g.name), nil)
@@ -186,7 +200,7 @@ func (g *group) save() {
 // classicBytes returns the length of the strings, protocols and assignments in a classic group. It derives the length
 // from the group's memory charge, which is a fixed amount per member plus twice that length.
 func (g *group) classicBytes() int64 {
-	return (g.chargedBytes - int64(len(g.members)+len(g.expected))*memberMemory) / 2
+	return (g.chargedBytes - int64(len(g.members)+len(g.pendingMembers))*memberMemory) / 2
 }
 
 // encodeMembers encodes the metadata record of a non-empty group. Only a classic group lists its members there, and it
@@ -195,7 +209,7 @@ func (g *group) classicBytes() int64 {
 func (g *group) encodeMembers() savedGroup {
 	if g.classicBytes() <= maxSaved {
 		// Omit the members that still wait for their first generation.
-		s := g.encode(slices.DeleteFunc(g.sorted(), func(m *member) bool { return !m.admitted }), unknownTime)
+		s := g.encode(slices.DeleteFunc(g.sortedMembers(), func(m *member) bool { return !m.admitted }), unknownTime)
 		if len(s.value)+len(s.header) <= maxSaved {
 			return s
 		}
@@ -217,7 +231,9 @@ func (g *group) encode(members []*member, emptySince int64) savedGroup {
 	}
 	// The header holds what Kafka's format has no fields for: emptySince, the group type, whether a rebalance is in
 	// progress, and each member's quota owner and protocols.
-	header := kbin.AppendBool(append(kbin.AppendInt64(nil, emptySince), byte(g.kind)), g.saved == Joining)
+	header := kbin.AppendInt64(nil, emptySince)
+	header = append(header, byte(g.kind))
+	header = kbin.AppendBool(header, g.savedState == Joining)
 	for _, m := range members {
 		v.Members = append(v.Members, kmsg.GroupMetadataValueMember{
 			MemberID:               m.id,
@@ -253,8 +269,9 @@ type decodedGroup struct {
 // decode decodes a group metadata record. A malformed record yields a group without members, so its clients rejoin.
 func (s savedGroup) decode() decodedGroup {
 	var v kmsg.GroupMetadataValue
-	// The record's value has Kafka's fields. h reads Zue's additional fields from the record's header.
-	malformed, h := decodedGroup{emptySince: unknownTime}, kbin.Reader{Src: s.header}
+	malformed := decodedGroup{emptySince: unknownTime}
+	// The record's value has Kafka's fields, and its header has Zue's additional ones.
+	h := kbin.Reader{Src: s.header}
 	if v.ReadFrom(s.value) != nil {
 		return malformed
 	}
@@ -305,9 +322,11 @@ func (m *Machine) restoreAll() {
 // restore rebuilds a classic or an empty group from its metadata record. Session timeouts restart now, and an
 // unfinished rebalance begins again.
 func (m *Machine) restore(name string, saved savedGroup) {
-	s, offsets := saved.decode(), m.offsets[name]
+	s := saved.decode()
+	offsets := m.offsets[name]
 	if offsets != nil {
-		offsets.groupMeta, offsets.emptySince = s.groupMeta.kept(), s.emptySince
+		offsets.groupMeta = s.groupMeta.forEmptyGroup()
+		offsets.emptySince = s.emptySince
 		// An empty group exists through its committed offsets alone.
 		if len(s.members) == 0 {
 			return
@@ -316,31 +335,40 @@ func (m *Machine) restore(name string, saved savedGroup) {
 	g := m.addGroup(name)
 	g.groupMeta = s.groupMeta
 	if len(s.members) == 0 {
-		g.saved, g.nextTickAt = "", m.now // the next tick deletes the record
+		// Have the next tick delete the record.
+		g.markUnsaved()
+		g.nextTickAt = m.now
 		return
 	}
-	// The next rebalance skips generation numbers, because the previous coordinator may not have saved its latest ones.
-	g.state, g.skip, g.protocol, g.leader = Stable, lostGenerations, s.protocol, s.leader
+	g.state = Stable
+	g.protocol = s.protocol
+	g.leader = s.leader
+	g.generationsToSkip = lostGenerations // the previous coordinator may not have saved its latest generations
+	g.addLoadedMembers(&s)
+	if s.rebalancing {
+		g.rebalance()
+		// Members that were joining for the first time are not in the record. Give them time to come back, by waiting
+		// for a made-up member id. If there is no memory for that, they merely cause another rebalance.
+		g.addPendingMember(newID(&Profile{}), g.assignmentsCharge.owner, rejoinGracePeriod)
+	}
+	g.markSaved()
+}
+
+// addLoadedMembers adds the members in a classic group's metadata record to the group, and charges their memory even
+// if that exceeds the quotas.
+func (g *group) addLoadedMembers(s *decodedGroup) {
 	for _, o := range s.members {
 		o.charge = memoryCharge{o.Owner, g.memory(o.id, s.protocolType, &o.Profile)}
-		o.admitted, o.restored = true, true
+		o.admitted, o.loadedFromLog = true, true
 		g.forceCharge(o.charge)
 		g.insert(o)
 		// Assignments count twice against the memory quota, because saving the group copies them. The leader pays.
-		g.assignments.bytes += 2 * int64(len(o.assignment))
+		g.assignmentsCharge.bytes += 2 * int64(len(o.assignment))
 		if o.id == s.leader {
-			g.assignments.owner = o.Owner
+			g.assignmentsCharge.owner = o.Owner
 		}
 	}
-	g.forceCharge(g.assignments)
-	if s.rebalancing {
-		g.rebalance()
-		// Members that were joining for the first time are not in the record. Give them returnDelay to come back, by
-		// waiting for a made-up member id. If there is no memory for that, they merely cause another rebalance.
-		g.expect(newID(&Profile{}), g.assignments.owner, returnDelay)
-	}
-	// Mark the group as saved, so that it is written again only after a change.
-	g.saved, g.chargedAtSave = g.phase(), g.chargedBytes
+	g.forceCharge(g.assignmentsCharge)
 }
 
 // adjustCharge adds bytes, which may be negative, to a memory charge, even if that exceeds the owner's quota.

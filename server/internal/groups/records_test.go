@@ -97,12 +97,13 @@ func TestGoldenControlRecords(t *testing.T) {
 		require.NoError(t, m.Apply(new(decodeHex(t, texts))))
 	}
 	m.Tick(time.Time{})
-	c, at := m.groups["g"].consumer("m"), func(index, since int32, offered bool) holding {
-		return holding{Partition: assignor.Partition{Topic: [16]byte{9}, Index: index}, since: since, offered: offered}
+	c, at := m.groups["g"].consumer("m"), func(index, since int32, offered bool) heldPartition {
+		p := assignor.Partition{Topic: [16]byte{9}, Index: index}
+		return heldPartition{Partition: p, assignedEpoch: since, unconfirmed: offered}
 	}
 	require.Equal(t, consumerProfile{"i", "r", "range", "k", "h", "o", 32 * time.Millisecond, 48 * time.Millisecond, 16 * time.Millisecond, nil}, c.consumerProfile)
 	require.Equal(t, newSubscription([]string{"t"}, "p", "u").key, c.subscription.key)
-	require.Equal(t, ownership{4, 3, []holding{at(0, 4, false), at(129, 2, true)}, []holding{at(7, 3, false)}}, c.ownership)
+	require.Equal(t, currentAssignment{4, 3, []heldPartition{at(0, 4, false), at(129, 2, true)}, []heldPartition{at(7, 3, false)}}, c.currentAssignment)
 	require.Equal(t, 6*time.Second, m.settings["g"].duration(sessionTimeout))
 	c.saveProfile()
 	c.savePartitions()

@@ -31,10 +31,11 @@ type SettingChange struct {
 // overrides holds the settings that were set explicitly for a group. As in Kafka, they belong to the group's name, and
 // remain when the group is deleted.
 type overrides struct {
-	owner  string // whose memory quota the settings count against
-	values map[*settingRule]string
-	// writer is the user that last changed a dead-letter setting. Dead letters are written with its permissions.
-	writer string
+	quotaOwner string // whose memory quota the settings count against
+	values     map[*settingRule]string
+	// deadLetterUser is the user that last changed a dead-letter setting. Dead letters are written with its
+	// permissions.
+	deadLetterUser string
 }
 
 // value returns the group's value for a setting, or the default if the group has not set it.
@@ -87,8 +88,8 @@ func (m *Machine) Configure(
 	if !validName(group) {
 		return c, errcode.InvalidGroup
 	}
-	old, exists := m.settings[group]
-	next := overrides{by.Owner, map[*settingRule]string{}, old.writer}
+	old := m.settings[group]
+	next := overrides{quotaOwner: by.Owner, values: map[*settingRule]string{}, deadLetterUser: old.deadLetterUser}
 	if !replace {
 		maps.Copy(next.values, old.values)
 	}
@@ -106,19 +107,28 @@ func (m *Machine) Configure(
 		if err := by.MayWrite(topic); err != nil {
 			return c, err
 		}
-		next.writer = by.User
+		next.deadLetterUser = by.User
 	}
-	switch {
-	case len(next.values) == 0 && exists:
-		// All settings have their defaults again, so write a tombstone.
-		m.putControl(controlKey(settingsKind, group, ""), nil)
-	case len(next.values) == 0:
-	case (!exists || old.owner != by.Owner) && !m.config.Offsets.CanTake(by.Owner, groupMemory(group)):
-		return c, errcode.New(errcode.InvalidSetting,
+	return m.saveSettings(group, next)
+}
+
+// saveSettings returns the record that stores a group's new settings, or a tombstone if they all have their defaults
+// again. It fails if the settings do not fit into the memory quota.
+func (m *Machine) saveSettings(group string, next overrides) (statelog.Change, error) {
+	old, exists := m.settings[group]
+	key := controlKey(settingsKind, group, "")
+	if len(next.values) == 0 {
+		if exists {
+			m.putControl(key, nil)
+		}
+		return m.takeChange(), nil
+	}
+	alreadyCharged := exists && old.quotaOwner == next.quotaOwner
+	if !alreadyCharged && !m.config.Offsets.CanTake(next.quotaOwner, groupMemory(group)) {
+		return statelog.Change{}, errcode.New(errcode.InvalidSetting,
 			"the memory for offsets and settings of groups is used up: delete groups, or raise --max-memory")
-	default:
-		m.putControl(controlKey(settingsKind, group, ""), next.encode())
 	}
+	m.putControl(key, next.encode())
 	return m.takeChange(), nil
 }
 
@@ -160,30 +170,30 @@ func (s overrides) change(c SettingChange) error {
 
 // encode returns the value of the record that stores a group's settings.
 func (s overrides) encode() []byte {
-	b := kbin.AppendArrayLen(kbin.AppendString([]byte{controlVersion}, s.owner), len(s.values))
+	b := kbin.AppendArrayLen(kbin.AppendString([]byte{controlVersion}, s.quotaOwner), len(s.values))
 	for _, rule := range settingRules {
 		if value, own := s.values[rule]; own {
 			b = kbin.AppendString(kbin.AppendString(b, rule.name), value)
 		}
 	}
-	return kbin.AppendString(b, s.writer)
+	return kbin.AppendString(b, s.deadLetterUser)
 }
 
 // applySettings applies the record of a group's settings. It leaves out invalid ones, so they get their defaults.
 func (m *Machine) applySettings(group string, value []byte) {
 	if old, exists := m.settings[group]; exists {
-		m.config.Offsets.Add(old.owner, -groupMemory(group))
+		m.config.Offsets.Add(old.quotaOwner, -groupMemory(group))
 		delete(m.settings, group)
 	}
 	b := kbin.Reader{Src: value}
 	if b.Int8() != controlVersion { // a tombstone, or a malformed value
 		return
 	}
-	s := overrides{owner: b.String(), values: map[*settingRule]string{}}
+	s := overrides{quotaOwner: b.String(), values: map[*settingRule]string{}}
 	for range b.ArrayLen() {
 		_ = s.change(SettingChange{b.String(), new(b.String())})
 	}
-	s.writer = b.String()
+	s.deadLetterUser = b.String()
 	m.settings[group] = s
-	m.config.Offsets.Add(s.owner, groupMemory(group))
+	m.config.Offsets.Add(s.quotaOwner, groupMemory(group))
 }

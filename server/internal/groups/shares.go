@@ -15,20 +15,25 @@ func (m *Machine) shareSettings(group string) share.Settings {
 	s := m.settings[group]
 	reset, _ := parseReset(s.value(shareReset)) // the value was validated when it was set
 	return share.Settings{
-		Session: s.duration(shareSession), Heartbeat: s.duration(shareHeartbeat), Lock: s.duration(lockDuration),
-		Renew: s.value(shareRenew) == "true", DeliveryLimit: s.number(deliveryLimit), MaxLocks: s.number(maxLocks),
-		Committed: s.value(shareIsolation) == "read_committed", Reset: reset,
-		Backoff: s.backoff(),
+		Session:       s.duration(shareSession),
+		Heartbeat:     s.duration(shareHeartbeat),
+		Lock:          s.duration(lockDuration),
+		Renew:         s.value(shareRenew) == "true",
+		DeliveryLimit: s.number(deliveryLimit),
+		MaxLocks:      s.number(maxLocks),
+		Committed:     s.value(shareIsolation) == "read_committed",
+		Reset:         reset,
+		Backoff:       s.backoff(),
 		DeadLetters: share.DeadLetterSettings{
 			Topic: s.value(deadLetterTopic),
 			Copy:  s.value(deadLetterCopy) == "true",
-			User:  s.writer,
+			User:  s.deadLetterUser,
 		},
 	}
 }
 
 // backoff returns a share group's retry backoff. It always applies to HTTP workers. It also applies to Kafka's clients
-// (b.Members) if the group sets it explicitly.
+// if the group sets it explicitly.
 func (s overrides) backoff() share.Backoff {
 	b := share.Backoff{First: s.duration(retryBackoff), Max: s.duration(maxRetryBackoff)}
 	_, b.Members = s.values[retryBackoff]

@@ -48,7 +48,8 @@ func (d *Description) Assigned(m *Member, visit func(topic []byte, partition int
 func (g *group) sameTopics(a, b *member) bool {
 	// Add the hashes of one member's topics and subtract the other's, so that equal sets yield 0. Building the sets
 	// could need much more memory than was charged for the members.
-	seed, difference := maphash.MakeSeed(), uint64(0)
+	seed := maphash.MakeSeed()
+	difference := uint64(0)
 	known := g.protocolType == consumerType &&
 		a.visitTopics(g.protocol, func(topic []byte) { difference += maphash.Bytes(seed, topic) }) &&
 		b.visitTopics(g.protocol, func(topic []byte) { difference -= maphash.Bytes(seed, topic) })

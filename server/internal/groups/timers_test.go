@@ -162,7 +162,7 @@ func TestNewMemberTimeout(t *testing.T) {
 		j, err := c.Join(t.Context(), subscriber(""))
 		require.Equal(t, errcode.UnknownMember, err)
 		require.Empty(t, j.Member)
-		require.InDelta(t, freshTimeout, time.Since(start), float64(statelog.TickInterval))
+		require.InDelta(t, newMemberTimeout, time.Since(start), float64(statelog.TickInterval))
 		require.EqualValues(t, 2, old().Generation)
 		require.InDelta(t, slow.Rebalance, time.Since(start), float64(statelog.TickInterval))
 	})

@@ -26,14 +26,20 @@ import (
 //   - If a partition's last records are aborted or removed, the response has a made-up transaction marker in their
 //     place, so that the client's position still reaches the end. See gap.go.
 func init() {
-	topic, topicID := text.until(12), fixed(16).since(13)
+	topic := text.until(12)
+	topicID := fixed(16).since(13)
+	partitions := structs(fixed(16), fixed(8).since(5), fixed(4).since(9), fixed(4).since(12))
 	register(requestType{
-		key: kmsg.Fetch, min: 4, max: 18, handle: fetch, streaming: true,
+		key: kmsg.Fetch, minVersion: 4, maxVersion: 18,
+		handle: fetch, nextRequestSoon: true,
 		// The wire format, used to estimate a request's memory before decoding it.
 		layout: []field{
-			fixed(4).until(14), fixed(13), fixed(8).since(7),
-			structs(topic, topicID, structs(fixed(16), fixed(8).since(5), fixed(4).since(9), fixed(4).since(12))),
-			structs(topic, topicID, values(fixed(4))).since(7), text.since(11),
+			fixed(4).until(14), // replica id
+			fixed(13),          // max wait, min bytes, max bytes, isolation level
+			fixed(8).since(7),  // session id and epoch
+			structs(topic, topicID, partitions),
+			structs(topic, topicID, values(fixed(4))).since(7), // forgotten topics
+			text.since(11), // rack
 		},
 	})
 }
@@ -50,25 +56,31 @@ const (
 // build the response.
 type longPoll struct {
 	*broker.Fetch
-	version       int16
-	readCommitted bool
-	inSession     bool  // it fetches the partitions of the connection's session
-	hidesMarkers  bool  // the client keeps transaction markers from its application
-	replica       int32 // the preferred read replica (KIP-392), or -1
+	version          int16
+	readCommitted    bool
+	inSession        bool  // it fetches the partitions of the connection's session
+	hidesMarkers     bool  // the client keeps transaction markers from its application
+	preferredReplica int32 // the preferred read replica (KIP-392), or -1
 }
+
+// pending reports whether a Fetch request is waiting for records.
+func (p *longPoll) pending() bool { return p.Fetch != nil }
+
+// redirects reports whether the response sends the client to a preferred read replica (KIP-392).
+func (p *longPoll) redirects() bool { return p.preferredReplica >= 0 }
 
 // fetch handles a Fetch request. If it has to wait for records, it leaves the request in s.longPoll for [session.run]
 // to finish.
 func fetch(s *session, request kmsg.Request) error {
 	r := request.(*kmsg.FetchRequest)
-	partitions, inSession, err := s.updateSession(r)
+	partitions, inSession, err := s.updateFetchSession(r)
 	if err != nil {
 		s.dropPrefetched()
-		s.respond(&kmsg.FetchResponse{Version: r.Version, ErrorCode: code(err)})
+		s.respond(&kmsg.FetchResponse{Version: r.Version, ErrorCode: errorCode(err)})
 		return nil
 	}
 	replica := s.readReplica(r.Rack)
-	s.inRack = r.Rack != ""
+	s.rackAware = r.Rack != ""
 	// The client will be redirected, so the response needs only errors and offsets, not records.
 	if replica >= 0 {
 		r.MaxBytes, r.MaxWaitMillis = 1, 0
@@ -77,7 +89,10 @@ func fetch(s *session, request kmsg.Request) error {
 		MaxBytes:      int(min(r.MaxBytes, maxFetchBytes)),
 		MinBytes:      int(r.MinBytes),
 		Wait:          time.Duration(r.MaxWaitMillis) * time.Millisecond,
-		AllPartitions: true, CheckEpochs: true, Uncommitted: r.IsolationLevel == 0, TrimTail: true,
+		AllPartitions: true,
+		CheckEpochs:   true,
+		Uncommitted:   r.IsolationLevel == 0,
+		TrimTail:      true,
 		// A fetch that finds only removed or aborted records gets a transaction marker, which moves the client past
 		// them. Some older clients advance by only one offset per marker, so delay the response, or they would spin.
 		WaitAtGap: !hidesMarkers(r),
@@ -88,13 +103,20 @@ func fetch(s *session, request kmsg.Request) error {
 	// Hand over any batches that were read ahead after the previous Fetch.
 	f.Use(s.prefetched)
 	s.prefetched = nil
-	s.longPoll = longPoll{f, r.Version, r.IsolationLevel != 0, inSession, hidesMarkers(r), replica}
+	s.longPoll = longPoll{
+		Fetch:            f,
+		version:          r.Version,
+		readCommitted:    r.IsolationLevel != 0,
+		inSession:        inSession,
+		hidesMarkers:     hidesMarkers(r),
+		preferredReplica: replica,
+	}
 	if err := f.Read(); err != nil {
 		return err
 	}
 	if f.Waits() {
 		// A long wait follows, so let run move to a new goroutine with a small stack.
-		s.streaming = false
+		s.nextRequestSoon = false
 		return nil
 	}
 	return s.finishLongPoll()
@@ -107,7 +129,7 @@ func (s *session) readReplica(rack string) int32 {
 	if id == 0 {
 		return -1
 	}
-	if b := s.brokers(); b.find(id) == nil {
+	if cluster := s.clusterView(); cluster.find(id) == nil {
 		return -1 // the client could not reach it
 	}
 	return id
@@ -118,61 +140,68 @@ func fetchPartition(
 	version int16, t *kmsg.FetchRequestTopic, p *kmsg.FetchRequestTopicPartition,
 ) broker.FetchPartition {
 	return broker.FetchPartition{
-		Ref:    partitionRef(version >= fetchByID, t.Topic, t.TopicID, p.Partition),
+		Ref:    partitionRef(version >= fetchByIDVersion, t.Topic, t.TopicID, p.Partition),
 		Offset: uint64(p.FetchOffset), MaxBytes: int(max(p.PartitionMaxBytes, 1)),
 		Epoch: max(p.CurrentLeaderEpoch, broker.NoEpoch), LastEpoch: max(p.LastFetchedEpoch, broker.NoEpoch),
 	}
 }
 
-// fetchByID is the first version of Fetch that identifies topics by id instead of by name.
-const fetchByID = 13
+// fetchByIDVersion is the first version of Fetch that identifies topics by id instead of by name.
+const fetchByIDVersion = 13
 
 // finishLongPoll blocks until the pending Fetch has enough records or its maximum wait has passed, and then sends the
 // response.
 func (s *session) finishLongPoll() error {
-	e := fetchEncoder{longPoll: s.longPoll, caller: &s.caller}
-	// Clear the pending Fetch. streaming notes that the client's next request will probably follow at once.
-	s.longPoll, s.streaming = longPoll{}, true
-	defer e.Release()
+	encoder := fetchEncoder{longPoll: s.longPoll, caller: &s.caller}
+	s.longPoll = longPoll{}
+	s.nextRequestSoon = true
+	defer encoder.Release()
 	// A "not leader" error is reported for each partition. Any other error closes the connection.
-	noLeader := e.Finish()
-	if noLeader != nil && !errors.Is(noLeader, errcode.NotLeader) {
-		return noLeader
+	fetchErr := encoder.Finish()
+	if fetchErr != nil && !errors.Is(fetchErr, errcode.NotLeader) {
+		return fetchErr
 	}
-	fetched := e.Response
-	e.epoch = s.caller.Epoch()
+	fetched := encoder.Response
+	encoder.epoch = s.caller.Epoch()
 	for i := range fetched {
 		p := &fetched[i]
-		p.Err = cmp.Or(noLeader, p.Err)
+		p.Err = cmp.Or(fetchErr, p.Err)
 		// A client that is redirected to another replica gets no records.
-		if e.replica >= 0 {
+		if encoder.redirects() {
 			p.Batches, p.Bytes, p.Next = nil, 0, p.Offset
 		}
 	}
-	if e.version >= 16 && slices.ContainsFunc(fetched, wrongLeader) {
-		e.cluster = new(s.brokers())
+	// From version 16 on, the response can name the current leader (KIP-951).
+	if encoder.version >= 16 && slices.ContainsFunc(fetched, wrongLeader) {
+		encoder.cluster = new(s.clusterView())
 	}
-	if e.inSession {
-		if e.replica < 0 {
+	if encoder.inSession {
+		if !encoder.redirects() {
 			// Predict the client's next Fetch, so that its batches can be read ahead.
-			s.prefetched = e.Following()
+			s.prefetched = encoder.Following()
 		}
-		fetched = s.fetchSession.incrementalResponse(&s.caller, fetched, e.replica >= 0)
-		e.session = s.fetchSession.id
+		fetched = s.fetchSession.incrementalResponse(&s.caller, fetched, encoder.redirects())
+		encoder.sessionID = s.fetchSession.id
 	}
-	// Send the encoded fields, and insert each partition's batches at its position in ends.
-	ends := e.encode(s.correlation, fetched)
+	return encoder.send(s, fetched)
+}
+
+// send writes the Fetch response to the connection. The record batches are not copied into the encoded response, but
+// are sent between its parts.
+func (e *fetchEncoder) send(s *session, fetched []broker.Fetched) error {
+	batchPositions := e.encode(s.correlationID, fetched)
 	s.TakeBuffer()
 	from := 0
-	for i, end := range ends {
-		s.Out, from = append(s.Out, e.b[from:end]...), end
+	for i, position := range batchPositions {
+		s.Out = append(s.Out, e.buf[from:position]...)
+		from = position
 		for _, b := range fetched[i].Batches {
 			if err := s.SendBatch(b.Offset, broker.BatchEpoch(&b), b.Checksum, b.Body); err != nil {
 				return err
 			}
 		}
 	}
-	s.Out = append(s.Out, e.b[from:]...)
+	s.Out = append(s.Out, e.buf[from:]...)
 	return s.Flush()
 }
 
@@ -191,7 +220,7 @@ func (s *session) prefetch() error {
 	err := s.awaitRequest()
 	s.slowFetcher = errors.Is(err, os.ErrDeadlineExceeded)
 	if s.slowFetcher {
-		s.dropPrefetched() // if the server stops, the next read fails, too
+		s.dropPrefetched() // a shutdown also ends the wait like this, and makes the next read fail
 	} else if err != nil {
 		return err
 	}
@@ -214,47 +243,49 @@ func wrongLeader(p broker.Fetched) bool {
 // memory-mapped segments, between the encoded parts.
 type fetchEncoder struct {
 	longPoll
-	caller  *broker.Caller
-	session int32    // the id of the fetch session, or 0
-	epoch   int32    // the current leader epoch
-	cluster *brokers // nil: the response does not name the leader
-	b       []byte   // the encoded response, without batches
+	caller    *broker.Caller
+	sessionID int32        // the id of the fetch session, or 0
+	epoch     int32        // the current leader epoch
+	cluster   *clusterView // nil: the response does not name the leader
+	buf       []byte       // the encoded response, without batches
 }
 
-// encode encodes the response into e.b. For each partition, it returns the position in e.b at which the caller must
-// insert the partition's batches.
-func (e *fetchEncoder) encode(correlation int32, fetched []broker.Fetched) (ends []int) {
-	ends = make([]int, 0, len(fetched))
-	topics, length := 0, 0
-	for rest := fetched; len(rest) > 0; rest = rest[sameTopic(rest):] {
-		topics++
+// encode encodes a Fetch response without its record batches. For each partition, it returns the position in e.buf at
+// which the caller must insert the partition's batches.
+func (e *fetchEncoder) encode(correlation int32, fetched []broker.Fetched) (batchPositions []int) {
+	batchPositions = make([]int, 0, len(fetched))
+	topicCount, batchBytes := 0, 0
+	for rest := fetched; len(rest) > 0; rest = rest[sameTopicCount(rest):] {
+		topicCount++
 	}
-	e.b = kbin.AppendInt32(make([]byte, 4, 256), correlation) // the first 4 bytes are for the length
-	e.tags()
-	e.b = kbin.AppendInt32(e.b, 0) // throttle time
+	e.buf = kbin.AppendInt32(make([]byte, 4, 256), correlation) // the first 4 bytes are for the length
+	e.appendTaggedFields()
+	e.buf = kbin.AppendInt32(e.buf, 0) // throttle time
 	if e.version >= 7 {
-		e.b = kbin.AppendInt32(kbin.AppendInt16(e.b, 0), e.session)
+		e.buf = kbin.AppendInt16(e.buf, 0) // error code
+		e.buf = kbin.AppendInt32(e.buf, e.sessionID)
 	}
-	e.count(topics)
+	e.appendLength(topicCount)
 	for len(fetched) > 0 {
-		n := sameTopic(fetched)
-		e.topic(&fetched[0].Ref)
-		e.count(n)
+		n := sameTopicCount(fetched)
+		e.appendTopic(&fetched[0].Ref)
+		e.appendLength(n)
 		for i := range fetched[:n] {
-			e.partition(&fetched[i])
-			ends, length = append(ends, len(e.b)), length+fetched[i].Bytes
-			e.tags(e.divergingEpoch(&fetched[i]), e.currentLeader(&fetched[i]))
+			e.appendPartition(&fetched[i])
+			batchPositions = append(batchPositions, len(e.buf))
+			batchBytes += fetched[i].Bytes
+			e.appendTaggedFields(e.divergingEpoch(&fetched[i]), e.currentLeader(&fetched[i]))
 		}
-		e.tags()
+		e.appendTaggedFields()
 		fetched = fetched[n:]
 	}
-	e.tags(e.leaderEndpoint())
-	binary.BigEndian.PutUint32(e.b, uint32(len(e.b)-4+length))
-	return ends
+	e.appendTaggedFields(e.leaderEndpoint())
+	binary.BigEndian.PutUint32(e.buf, uint32(len(e.buf)-4+batchBytes))
+	return batchPositions
 }
 
-// sameTopic returns how many leading elements of fetched belong to the same topic as the first one.
-func sameTopic(fetched []broker.Fetched) (n int) {
+// sameTopicCount returns how many leading elements of fetched belong to the same topic as the first one.
+func sameTopicCount(fetched []broker.Fetched) (n int) {
 	first := &fetched[0].Ref
 	for n < len(fetched) && fetched[n].Ref.Topic() == first.Topic() && fetched[n].Ref.ID() == first.ID() {
 		n++
@@ -265,92 +296,110 @@ func sameTopic(fetched []broker.Fetched) (n int) {
 // flexible reports whether the response uses compact lengths and tagged fields (KIP-482).
 func (e *fetchEncoder) flexible() bool { return e.version >= 12 }
 
-// tags appends a tagged-fields section in which values[i] is the value of tag i. Nil values are omitted.
-func (e *fetchEncoder) tags(values ...[]byte) {
+// appendTaggedFields appends a tagged-fields section in which values[i] is the value of tag i. Nil values are omitted.
+func (e *fetchEncoder) appendTaggedFields(values ...[]byte) {
 	if !e.flexible() {
 		return
 	}
-	count := len(e.b)
-	e.b = append(e.b, 0)
+	countAt := len(e.buf)
+	e.buf = append(e.buf, 0) // the number of fields
 	for tag, value := range values {
 		if value != nil {
-			e.b[count]++
-			e.b = append(kbin.AppendUvarint(append(e.b, byte(tag)), uint32(len(value))), value...)
+			e.buf[countAt]++
+			e.buf = append(e.buf, byte(tag))
+			e.buf = kbin.AppendUvarint(e.buf, uint32(len(value)))
+			e.buf = append(e.buf, value...)
 		}
 	}
 }
 
-// count appends the length of an array, or -1 for null.
-func (e *fetchEncoder) count(n int) {
+// appendLength appends the length of an array, or -1 for null.
+func (e *fetchEncoder) appendLength(n int) {
 	if e.flexible() {
-		e.b = kbin.AppendCompactArrayLen(e.b, n)
+		e.buf = kbin.AppendCompactArrayLen(e.buf, n)
 	} else {
-		e.b = kbin.AppendArrayLen(e.b, n)
+		e.buf = kbin.AppendArrayLen(e.buf, n)
 	}
 }
 
-// topic appends the topic's id or name, depending on the version.
-func (e *fetchEncoder) topic(ref *broker.PartitionRef) {
+// appendTopic appends the topic's id or name, depending on the version.
+func (e *fetchEncoder) appendTopic(ref *broker.PartitionRef) {
 	switch {
-	case e.version >= fetchByID:
-		e.b = kbin.AppendUuid(e.b, ref.ID())
+	case e.version >= fetchByIDVersion:
+		e.buf = kbin.AppendUuid(e.buf, ref.ID())
 	case e.flexible():
-		e.b = kbin.AppendCompactString(e.b, ref.Topic())
+		e.buf = kbin.AppendCompactString(e.buf, ref.Topic())
 	default:
-		e.b = kbin.AppendString(e.b, ref.Topic())
+		e.buf = kbin.AppendString(e.buf, ref.Topic())
 	}
 }
 
-// partition appends the fields of a partition's response that precede its stored batches.
-func (e *fetchEncoder) partition(p *broker.Fetched) {
-	// aborted is the length of the list of aborted transactions: -1 for null, or 0. The list never has elements,
-	// because the server filters out aborted batches itself.
-	errorCode, start, end, aborted := code(p.Err), int64(p.Start), int64(p.End), -1
-	if errorCode == kerr.RequestTimedOut.Code {
-		errorCode = kerr.KafkaStorageError.Code // Java's consumer would throw an exception
-	}
-	if errorCode == kerr.KafkaStorageError.Code && e.version <= 5 {
-		errorCode = kerr.NotLeaderForPartition.Code // old clients do not retry KAFKA_STORAGE_ERROR
-	}
+// appendPartition appends the fields of a partition's response that precede its stored batches.
+func (e *fetchEncoder) appendPartition(p *broker.Fetched) {
+	logStart, highWatermark := int64(p.Start), int64(p.End)
 	var gap []byte
-	replica := e.replica
-	if p.Err != nil || p.Diverged {
-		replica = -1
-	}
-	switch {
-	case errors.Is(p.Err, errcode.UnknownTopic), errors.Is(p.Err, errcode.UnknownTopicID),
-		errors.Is(p.Err, errcode.TopicForbidden):
-		start, end, aborted = -1, -1, 0
-	case p.Err != nil:
-		start, end = -1, -1
-	case p.OnlyGap():
+	if p.Err != nil {
+		logStart, highWatermark = -1, -1
+	} else if p.OnlyGap() {
 		// All records in the fetched range were removed or aborted. A synthetic batch moves the consumer past them.
 		gap = e.gapBatches(p)
 	}
-	if e.readCommitted && p.Err == nil {
-		aborted = 0
+	replica := e.preferredReplica
+	if p.Err != nil || p.Diverged {
+		replica = -1
 	}
-	e.b = kbin.AppendInt16(kbin.AppendInt32(e.b, p.Ref.Index()), errorCode)
-	e.b = kbin.AppendInt64(e.b, end)                       // high watermark
-	e.b = kbin.AppendInt64(e.b, min(end, int64(p.Stable))) // last stable offset
+	e.buf = kbin.AppendInt32(e.buf, p.Ref.Index())
+	e.buf = kbin.AppendInt16(e.buf, e.partitionErrorCode(p.Err))
+	e.buf = kbin.AppendInt64(e.buf, highWatermark)
+	e.buf = kbin.AppendInt64(e.buf, min(highWatermark, int64(p.Stable))) // last stable offset
 	if e.version >= 5 {
-		e.b = kbin.AppendInt64(e.b, start)
+		e.buf = kbin.AppendInt64(e.buf, logStart)
 	}
-	e.count(aborted) // transactions
+	e.appendAbortedTransactions(p.Err)
 	if e.version >= 11 {
-		e.b = kbin.AppendInt32(e.b, replica)
+		e.buf = kbin.AppendInt32(e.buf, replica)
 	}
-	e.count(p.Bytes + len(gap))
-	e.b = append(e.b, gap...)
+	e.appendLength(p.Bytes + len(gap))
+	e.buf = append(e.buf, gap...)
 }
 
+// partitionErrorCode returns the error code for a partition in a Fetch response. It replaces the codes after which
+// consumers would not retry.
+func (e *fetchEncoder) partitionErrorCode(err error) int16 {
+	result := errorCode(err)
+	if result == kerr.RequestTimedOut.Code {
+		result = kerr.KafkaStorageError.Code // Java's consumer would throw an exception
+	}
+	if result == kerr.KafkaStorageError.Code && e.version <= 5 {
+		result = kerr.NotLeaderForPartition.Code // old clients do not retry KAFKA_STORAGE_ERROR
+	}
+	return result
+}
+
+// appendAbortedTransactions appends a partition's list of aborted transactions. The server filters out aborted batches
+// itself, so the list is always empty or null. The choice between the two follows Kafka.
+func (e *fetchEncoder) appendAbortedTransactions(partitionErr error) {
+	const empty, null = 0, -1
+	topicInaccessible := errors.Is(partitionErr, errcode.UnknownTopic) ||
+		errors.Is(partitionErr, errcode.UnknownTopicID) || errors.Is(partitionErr, errcode.TopicForbidden)
+	if topicInaccessible || (e.readCommitted && partitionErr == nil) {
+		e.appendLength(empty)
+	} else {
+		e.appendLength(null)
+	}
+}
+
+// noTaggedFields is the byte that ends a struct without tagged fields in Kafka's flexible encoding (KIP-482).
+const noTaggedFields = 0
+
 // divergingEpoch encodes a partition's tagged field DivergingEpoch, or returns nil if the field should be omitted.
-// The final 0, here and in the other tagged fields, is an empty list of nested tags.
 func (e *fetchEncoder) divergingEpoch(p *broker.Fetched) []byte {
 	if !p.Diverged || p.Err != nil {
 		return nil
 	}
-	return append(kbin.AppendInt64(kbin.AppendInt32(nil, p.LastEpoch), int64(p.EpochEnd)), 0)
+	b := kbin.AppendInt32(nil, p.LastEpoch)
+	b = kbin.AppendInt64(b, int64(p.EpochEnd))
+	return append(b, noTaggedFields)
 }
 
 // currentLeader encodes a partition's tagged field CurrentLeader (KIP-951), or returns nil if it should be omitted.
@@ -358,7 +407,9 @@ func (e *fetchEncoder) currentLeader(p *broker.Fetched) []byte {
 	if e.cluster == nil || !wrongLeader(*p) {
 		return nil
 	}
-	return append(kbin.AppendInt32(kbin.AppendInt32(nil, e.cluster.leader), e.epoch), 0)
+	b := kbin.AppendInt32(nil, e.cluster.leader)
+	b = kbin.AppendInt32(b, e.epoch)
+	return append(b, noTaggedFields)
 }
 
 // leaderEndpoint encodes the tagged field NodeEndpoints with the leader's address (KIP-951), or returns nil if it
@@ -367,8 +418,11 @@ func (e *fetchEncoder) leaderEndpoint() []byte {
 	if e.cluster == nil || e.cluster.leader < 0 {
 		return nil
 	}
-	n := e.cluster.find(e.cluster.leader)
-	// An array with one element: node id, host, port, rack, and 0 tagged fields.
-	b := kbin.AppendCompactString(kbin.AppendInt32(kbin.AppendCompactArrayLen(nil, 1), n.NodeID), n.Host)
-	return append(kbin.AppendCompactNullableString(kbin.AppendInt32(b, n.Port), n.Rack), 0)
+	leader := e.cluster.find(e.cluster.leader)
+	b := kbin.AppendCompactArrayLen(nil, 1)
+	b = kbin.AppendInt32(b, leader.NodeID)
+	b = kbin.AppendCompactString(b, leader.Host)
+	b = kbin.AppendInt32(b, leader.Port)
+	b = kbin.AppendCompactNullableString(b, leader.Rack)
+	return append(b, noTaggedFields)
 }

@@ -17,8 +17,10 @@ import (
 //   - No record is both tiered and local, so the first local offset follows the last tiered one.
 func init() {
 	register(requestType{
-		key: kmsg.ListOffsets, min: 0, max: 11, handle: reply(listOffsets),
+		key: kmsg.ListOffsets, minVersion: 0, maxVersion: 11,
+		handle: reply(listOffsets),
 		// The wire format, used to estimate a request's memory before decoding it.
+		// Fields: replica id, isolation level, topics with their partitions, timeout.
 		layout: []field{
 			fixed(4),
 			fixed(1).since(2),
@@ -56,32 +58,32 @@ type (
 // listOffsets handles ListOffsets. From version 1 on, a partition that is named twice gets INVALID_REQUEST.
 func listOffsets(s *session, r *kmsg.ListOffsetsRequest, resp *kmsg.ListOffsetsResponse) error {
 	// Wait until this node has caught up with the leader. If that fails, every partition gets the error.
-	_, catchUpErr := s.caller.ReadIndex(0)
-	asked := newPartitionSet[offsetQuery]()
+	_, catchUpErr := s.caller.ReadIndex(noTimeout)
+	requested := newPartitionSet[offsetQuery]()
 	for _, t := range r.Topics {
 		// In version 0, Kafka does not merge repeated topics or partitions.
 		if r.Version == 0 {
-			asked.topics = append(asked.topics, requestedTopic[offsetQuery]{t.Topic, t.Partitions})
+			requested.topics = append(requested.topics, requestedTopic[offsetQuery]{t.Topic, t.Partitions})
 			continue
 		}
 		for _, p := range t.Partitions {
-			asked.add(t.Topic, p.Partition, p)
+			requested.add(t.Topic, p.Partition, p)
 		}
 	}
-	var all []requestPosition
-	for i, t := range asked.topics {
+	var positions []requestPosition
+	for i, t := range requested.topics {
 		resp.Topics = append(resp.Topics, kmsg.ListOffsetsResponseTopic{
 			Topic:      t.name,
 			Partitions: make([]listedOffset, len(t.partitions)),
 		})
-		all = appendPositions(all, i, len(t.partitions))
+		positions = appendPositions(positions, i, len(t.partitions))
 	}
 	// EachPartition is a loop that lets downloads from tiered storage overlap. It may repeat a call for the same i.
-	return s.caller.EachPartition(len(all), func(i int) error {
-		at := all[i]
-		t := &asked.topics[at.topic]
+	return s.caller.EachPartition(len(positions), func(i int) error {
+		at := positions[i]
+		t := &requested.topics[at.topic]
 		p, refusal := t.partitions[at.partition], catchUpErr
-		if refusal == nil && asked.repeated[topicPartition{t.name, p.Partition}] {
+		if refusal == nil && requested.repeated[topicPartition{t.name, p.Partition}] {
 			refusal = kerr.InvalidRequest
 		}
 		resp.Topics[at.topic].Partitions[at.partition] = listOffset(&s.caller, r, t.name, p, refusal)
@@ -101,22 +103,24 @@ func appendPositions(all []requestPosition, topic, partitions int) []requestPosi
 	return all
 }
 
-// listOffset returns the response for one partition. If err is not nil, the response has that error.
+// listOffset returns one partition's part of a ListOffsets response. If the caller passes an error, listOffset only
+// reports that error.
 func listOffset(c *broker.Caller, r *kmsg.ListOffsetsRequest, topic string, p offsetQuery, err error) listedOffset {
 	out := kmsg.NewListOffsetsResponseTopicPartition()
 	out.Partition = p.Partition
-	switch since, special := sentinelMinVersion[p.Timestamp]; {
+	minVersion, isSentinel := sentinelMinVersion[p.Timestamp]
+	switch {
 	case err != nil:
 	case r.IsolationLevel < 0, r.IsolationLevel > 1, p.MaxNumOffsets < 0:
 		err = kerr.InvalidRequest
-	case p.Timestamp < 0 && (!special || r.Version < since):
+	case p.Timestamp < 0 && (!isSentinel || r.Version < minVersion):
 		err = kerr.UnsupportedVersion
 	case r.Version == 0:
 		out.OldStyleOffsets, err = findOldStyleOffsets(c, broker.Named(topic, p.Partition), p)
 	default:
 		err = findOffset(c, broker.Named(topic, p.Partition), p, r, &out)
 	}
-	out.ErrorCode = code(err)
+	out.ErrorCode = errorCode(err)
 	return out
 }
 
@@ -129,26 +133,29 @@ func findOffset(
 	if err = cmp.Or(err, c.CheckEpoch(p.CurrentLeaderEpoch)); err != nil {
 		return err
 	}
-	committed, end := r.IsolationLevel == 1, bounds.End
-	if committed {
+	readCommitted, end := r.IsolationLevel == 1, bounds.End
+	if readCommitted {
 		end = bounds.LastStableOffset
 	}
 	offset, timestamp := bounds.Start, int64(broker.NoTime)
 	switch p.Timestamp {
 	case earliestLocalOffset, latestTieredOffset, earliestPendingOffset:
-		// local is the first offset that is not in tiered storage. If it is 0, nothing is tiered, and only
-		// earliestLocalOffset has a result.
-		local, err := c.LocalLogStartOffset(ref)
-		if err != nil || local == 0 && p.Timestamp != earliestLocalOffset {
+		localStart, err := c.LocalLogStartOffset(ref)
+		if err != nil {
 			return err
 		}
-		offset = max(offset, local)
-		if p.Timestamp == latestTieredOffset {
-			offset = local - 1
+		nothingTiered := localStart == 0
+		if nothingTiered && p.Timestamp != earliestLocalOffset {
+			return nil
 		}
-	case earliestOffset:
+		offset = max(bounds.Start, localStart)
+		if p.Timestamp == latestTieredOffset {
+			offset = localStart - 1
+		}
+	case earliestOffset: // offset is the log start offset already
 	case latestOffset:
-		out.Offset, out.LeaderEpoch = int64(end), c.Epoch()
+		out.Offset = int64(end)
+		out.LeaderEpoch = c.Epoch()
 		return nil
 	default:
 		if p.Timestamp == maxTimestampOffset {
@@ -156,8 +163,9 @@ func findOffset(
 		} else {
 			offset, timestamp, err = c.OffsetForTime(ref, p.Timestamp)
 		}
-		// There is no result if no record matches, or if a read_committed consumer may not see the record yet.
-		if err != nil || timestamp == broker.NoTime || committed && offset >= end {
+		noMatch := timestamp == broker.NoTime
+		notVisibleYet := readCommitted && offset >= end
+		if err != nil || noMatch || notVisibleYet {
 			return err
 		}
 	}

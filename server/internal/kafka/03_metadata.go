@@ -25,8 +25,10 @@ import (
 //     (confluentinc/librdkafka#5511). Its calls that contact every node name no topics, so they are not affected.
 func init() {
 	register(requestType{
-		key: kmsg.Metadata, min: 0, max: 13, handle: reply(metadata),
+		key: kmsg.Metadata, minVersion: 0, maxVersion: 13,
+		handle: reply(metadata),
 		// The wire format, used to estimate a request's memory before decoding it.
+		// Fields: topics, and flags for auto-creation and authorized operations.
 		layout: []field{
 			structs(fixed(16).since(10), text),
 			fixed(1).since(4),
@@ -42,9 +44,9 @@ const (
 	partitionMemory = 250
 )
 
-// metadataByID is the first version of Metadata that can look up topics by id. Versions 10 and 11 have the field, but
-// must not use it.
-const metadataByID = 12
+// metadataByIDVersion is the first version of Metadata that can look up topics by id. Versions 10 and 11 have the
+// field, but must not use it.
+const metadataByIDVersion = 12
 
 // metadata handles Metadata. It describes the live nodes, and either all topics or those requested by id or name.
 func metadata(s *session, r *kmsg.MetadataRequest, resp *kmsg.MetadataResponse) (err error) {
@@ -52,28 +54,30 @@ func metadata(s *session, r *kmsg.MetadataRequest, resp *kmsg.MetadataResponse) 
 		return t.TopicID != broker.TopicID{}
 	})
 	missingName := slices.ContainsFunc(r.Topics, func(t kmsg.MetadataRequestTopic) bool { return t.Topic == nil })
-	if hasID && r.Version < metadataByID || missingName && !hasID {
+	if (hasID && r.Version < metadataByIDVersion) || (missingName && !hasID) {
 		refuseMetadata(r, resp)
 		return nil
 	}
 	// Wait briefly until this node has the leader's latest topic changes.
 	s.catchUp()
-	c, b := &s.caller, s.brokers()
+	c := &s.caller
+	cluster := s.clusterView()
 	// If this node knows no leader, a rack-aware consumer should move to another node. librdkafka does so only after
 	// the connection has been closed.
-	s.closing = s.inRack && b.leader < 0
-	resp.ClusterID, resp.ControllerID, resp.Brokers = &b.clusterID, b.leader, b.nodes
+	s.closing = s.rackAware && cluster.leader < 0
+	resp.ClusterID, resp.ControllerID, resp.Brokers = &cluster.clusterID, cluster.leader, cluster.nodes
 	// List the nodes that are down too, because librdkafka hangs if its coordinator disappears from the list.
 	if s.librdkafka && r.Version >= 13 && len(r.Topics) > 0 {
-		resp.Brokers = s.nodes(c.Nodes().Nodes)
+		resp.Brokers = s.advertisedNodes(c.Nodes().Nodes)
 	}
+	wantsAllTopics := r.Topics == nil || (r.Version == 0 && len(r.Topics) == 0)
 	switch {
-	case r.Topics == nil || r.Version == 0 && len(r.Topics) == 0:
-		err = describeAll(c, &b, resp)
+	case wantsAllTopics:
+		err = describeAll(c, &cluster, resp)
 	case hasID: // Kafka ignores the names then
-		err = describeFound(c, &b, findByID(c, r.Topics), resp)
+		err = describeFound(c, &cluster, findByID(c, r.Topics), resp)
 	default:
-		err = describeFound(c, &b, s.findByName(r), resp)
+		err = describeFound(c, &cluster, s.findByName(r), resp)
 	}
 	if r.IncludeClusterAuthorizedOperations {
 		resp.AuthorizedOperations = clusterOperations(c)
@@ -93,7 +97,9 @@ func refuseMetadata(r *kmsg.MetadataRequest, resp *kmsg.MetadataResponse) {
 	resp.ErrorCode = kerr.InvalidRequest.Code
 	for _, in := range r.Topics {
 		out := kmsg.NewMetadataResponseTopic()
-		out.ErrorCode, out.Topic, out.TopicID = resp.ErrorCode, new(orEmpty(in.Topic)), in.TopicID
+		out.ErrorCode = resp.ErrorCode
+		out.Topic = new(orEmpty(in.Topic))
+		out.TopicID = in.TopicID
 		resp.Topics = append(resp.Topics, out)
 	}
 }
@@ -133,15 +139,16 @@ func (s *session) findByName(r *kmsg.MetadataRequest) (found []foundTopic) {
 	}
 	slices.Sort(names)
 	names = slices.Compact(names)
-	var refused map[string]error
+	var creationErrs map[string]error
+	clientAllowsCreation := r.Version < 4 || r.AllowAutoTopicCreation
 	// Create nothing while the server is still creating the topics that are configured for its startup.
-	if s.options.AutoCreate && !s.caller.SettingUp() && (r.Version < 4 || r.AllowAutoTopicCreation) {
-		refused = autoCreate(&s.caller, names, s.options.DefaultPartitions)
+	if s.options.AutoCreate && !s.caller.SettingUp() && clientAllowsCreation {
+		creationErrs = autoCreate(&s.caller, names, s.options.DefaultPartitions)
 	}
 	for _, name := range names {
 		t, err := lookUpTopic(&s.caller, name)
 		if errors.Is(err, errcode.UnknownTopic) {
-			err = cmp.Or(refused[name], err)
+			err = cmp.Or(creationErrs[name], err)
 		}
 		found = append(found, foundTopic{&name, s.caller.TopicID(t), len(t.Partitions), err})
 	}
@@ -162,7 +169,7 @@ func lookUpTopic(c *broker.Caller, name string) (broker.Topic, error) {
 }
 
 // describeFound adds the given topics to a Metadata response, after reserving memory for them.
-func describeFound(c *broker.Caller, b *brokers, found []foundTopic, resp *kmsg.MetadataResponse) error {
+func describeFound(c *broker.Caller, cluster *clusterView, found []foundTopic, resp *kmsg.MetadataResponse) error {
 	size := 0
 	for _, f := range found {
 		size += metadataMemory(orEmpty(f.name), f.partitions)
@@ -172,13 +179,13 @@ func describeFound(c *broker.Caller, b *brokers, found []foundTopic, resp *kmsg.
 		return err
 	}
 	for _, f := range found {
-		resp.Topics = append(resp.Topics, b.describe(f))
+		resp.Topics = append(resp.Topics, cluster.describeTopic(f))
 	}
 	return nil
 }
 
 // describeAll adds every topic that the user may describe to a Metadata response.
-func describeAll(c *broker.Caller, b *brokers, resp *kmsg.MetadataResponse) error {
+func describeAll(c *broker.Caller, cluster *clusterView, resp *kmsg.MetadataResponse) error {
 	// Visiting many topics is slow, so each user may run only a few such requests at once.
 	leave, err := c.Meter.EnterScan()
 	if err != nil {
@@ -187,7 +194,8 @@ func describeAll(c *broker.Caller, b *brokers, resp *kmsg.MetadataResponse) erro
 	defer leave()
 	count, size := 0, 0
 	for t := range c.Topics("") {
-		count, size = count+1, size+metadataMemory(t.Name, len(t.Partitions))
+		count++
+		size += metadataMemory(t.Name, len(t.Partitions))
 	}
 	// Cap the reservation instead of failing: --max-partitions already bounds the response. Otherwise, one user with
 	// many topics could keep other users from listing theirs.
@@ -196,7 +204,7 @@ func describeAll(c *broker.Caller, b *brokers, resp *kmsg.MetadataResponse) erro
 	}
 	resp.Topics = make([]kmsg.MetadataResponseTopic, 0, count)
 	for t := range c.Topics("") {
-		resp.Topics = append(resp.Topics, b.describe(foundTopic{
+		resp.Topics = append(resp.Topics, cluster.describeTopic(foundTopic{
 			name:       &t.Name,
 			id:         c.TopicID(t),
 			partitions: len(t.Partitions),
@@ -210,16 +218,21 @@ func metadataMemory(name string, partitions int) int {
 	return topicMemory + limit.TextFactor*len(name) + partitions*partitionMemory
 }
 
-// describe returns a topic's part of a Metadata response. All partitions have the same leader and replicas.
-func (b *brokers) describe(f foundTopic) kmsg.MetadataResponseTopic {
+// describeTopic returns a topic's part of a Metadata response. All partitions have the same leader and replicas.
+func (cluster *clusterView) describeTopic(f foundTopic) kmsg.MetadataResponseTopic {
 	t := kmsg.NewMetadataResponseTopic()
-	t.ErrorCode, t.Topic, t.TopicID = code(f.err), f.name, f.id
+	t.ErrorCode = errorCode(f.err)
+	t.Topic = f.name
+	t.TopicID = f.id
 	t.IsInternal = wire.ReservedTopic(orEmpty(f.name)) && !errors.Is(f.err, errcode.TopicForbidden)
 	t.Partitions = make([]kmsg.MetadataResponseTopicPartition, f.partitions)
 	for i := range t.Partitions {
 		p := &t.Partitions[i]
-		p.ErrorCode, p.Partition, p.Leader, p.LeaderEpoch = code(b.leaderErr), int32(i), b.leader, b.epoch
-		p.Replicas, p.ISR, p.OfflineReplicas = b.voters, b.inSync, b.offline
+		p.ErrorCode = errorCode(cluster.leaderErr)
+		p.Partition = int32(i)
+		p.Leader = cluster.leader
+		p.LeaderEpoch = cluster.epoch
+		p.Replicas, p.ISR, p.OfflineReplicas = cluster.voters, cluster.inSync, cluster.offline
 	}
 	return t
 }
@@ -234,19 +247,20 @@ func autoCreate(c *broker.Caller, names []string, partitions int) map[string]err
 			changes = append(changes, broker.Change{Op: api.CreateTopic, Name: name, Partitions: uint32(partitions)})
 		}
 	}
-	failed := c.ChangeTopics(changes, false)
-	refused := map[string]error{}
+	const dryRun = false
+	requestErr := c.ChangeTopics(changes, dryRun)
+	errByTopic := map[string]error{}
 	// __consumer_offsets is normally created for the first group, but lag monitors ask for it earlier.
 	wantsOffsets := slices.Contains(names, wire.OffsetsTopic) && c.Allows(api.PermissionDescribe, wire.OffsetsTopic)
 	if wantsOffsets && c.CreateOffsetsTopic() != nil {
-		refused[wire.OffsetsTopic] = kerr.LeaderNotAvailable
+		errByTopic[wire.OffsetsTopic] = kerr.LeaderNotAvailable
 	}
 	for _, ch := range changes {
-		refused[ch.Name] = ch.Err
-		// The topic was created, or already existed, or the whole request has failed. In each case, a retry may help.
-		if errors.Is(ch.Err, failed) || ch.Err == nil || errors.Is(ch.Err, errcode.TopicExists) {
-			refused[ch.Name] = kerr.LeaderNotAvailable // clients retry if this node does not have the topic yet
+		errByTopic[ch.Name] = ch.Err
+		existsOnLeader := ch.Err == nil || errors.Is(ch.Err, errcode.TopicExists)
+		if existsOnLeader || errors.Is(ch.Err, requestErr) {
+			errByTopic[ch.Name] = kerr.LeaderNotAvailable // clients retry if this node does not have the topic yet
 		}
 	}
-	return refused
+	return errByTopic
 }

@@ -22,10 +22,14 @@ import (
 //   - The timestamps of version 1 are ignored.
 func init() {
 	register(requestType{
-		key: kmsg.OffsetCommit, min: 0, max: 10, handle: reply(offsetCommit), streaming: true,
+		key: kmsg.OffsetCommit, minVersion: 0, maxVersion: 10,
+		handle: reply(offsetCommit), nextRequestSoon: true,
 		// The wire format, used to estimate a request's memory before decoding it.
 		layout: []field{
-			text, fixed(4).since(1), text.since(1), text.since(7), fixed(8).since(2).until(4),
+			text,                                            // group
+			fixed(4).since(1), text.since(1), text.since(7), // generation, member id, instance id
+			fixed(8).since(2).until(4), // retention time
+			// Topics by name or id, with each partition's index and offset, timestamp, leader epoch and metadata.
 			structs(text.until(9), fixed(16).since(10),
 				structs(fixed(12), fixed(8).since(1).until(1), fixed(4).since(6), text)),
 		},
@@ -38,7 +42,7 @@ func offsetCommit(s *session, r *kmsg.OffsetCommitRequest, resp *kmsg.OffsetComm
 	for _, t := range r.Topics {
 		for _, p := range t.Partitions {
 			o := groups.Offset{Next: p.Offset, Epoch: p.LeaderEpoch, Metadata: orEmpty(p.Metadata)}
-			ref := partitionRef(r.Version >= offsetsByID, t.Topic, t.TopicID, p.Partition)
+			ref := partitionRef(r.Version >= offsetsByIDVersion, t.Topic, t.TopicID, p.Partition)
 			offsets = append(offsets, coordinator.Offset{Partition: ref, Offset: o})
 		}
 	}
@@ -48,37 +52,39 @@ func offsetCommit(s *session, r *kmsg.OffsetCommitRequest, resp *kmsg.OffsetComm
 	if r.RetentionTimeMillis != -1 {
 		commit.Retention = &r.RetentionTimeMillis
 	}
-	// The last argument says that this connection has just committed for the same group. The coordinator then writes no
-	// log message about routine commits.
-	refused := s.options.Coordinator.Commit(&s.caller, r.Group, commit, offsets, s.committedTo == r.Group)
-	if refused == nil && len(offsets) > 0 && offsets[0].Err == nil {
-		s.committedTo = r.Group
+	// The coordinator logs no message about a connection's repeated commits for the same group.
+	isRepeat := s.lastCommitGroup == r.Group
+	groupErr := s.options.Coordinator.Commit(&s.caller, r.Group, commit, offsets, isRepeat)
+	if groupErr == nil && len(offsets) > 0 && offsets[0].Err == nil {
+		s.lastCommitGroup = r.Group
 	}
 	for _, t := range r.Topics {
 		// Like Kafka, omit a readable topic for which the request lists no partitions.
-		if len(t.Partitions) == 0 && refused == nil &&
-			s.mayRead(partitionRef(r.Version >= offsetsByID, t.Topic, t.TopicID, 0)) {
+		if len(t.Partitions) == 0 && groupErr == nil &&
+			s.mayRead(partitionRef(r.Version >= offsetsByIDVersion, t.Topic, t.TopicID, 0)) {
 			continue
 		}
 		topic := kmsg.OffsetCommitResponseTopic{Topic: t.Topic, TopicID: t.TopicID}
 		for i, p := range t.Partitions {
-			err := cmp.Or(refused, offsets[i].Err)
+			err := cmp.Or(groupErr, offsets[i].Err)
 			// Older versions have no codes for these two errors.
 			if r.Version < 9 && (errors.Is(err, errcode.UnknownGroup) || errors.Is(err, errcode.StaleEpoch)) {
 				err = errcode.IllegalGeneration
 			}
 			topic.Partitions = append(topic.Partitions, kmsg.OffsetCommitResponseTopicPartition{
 				Partition: p.Partition,
-				ErrorCode: code(err),
+				ErrorCode: errorCode(err),
 			})
 		}
-		resp.Topics, offsets = append(resp.Topics, topic), offsets[len(t.Partitions):]
+		resp.Topics = append(resp.Topics, topic)
+		offsets = offsets[len(t.Partitions):]
 	}
 	return nil
 }
 
-// offsetsByID is the first version of OffsetCommit and OffsetFetch that has the ids of topics instead of their names.
-const offsetsByID = 10
+// offsetsByIDVersion is the first version of OffsetCommit and OffsetFetch that has the ids of topics instead of their
+// names.
+const offsetsByIDVersion = 10
 
 // mayRead reports whether the partition exists and the user may read it. The offset requests use it to match Kafka,
 // which omits a topic from the response if the topic is readable and the request lists no partitions for it.

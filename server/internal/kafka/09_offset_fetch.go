@@ -20,8 +20,10 @@ import (
 func init() {
 	topics := structs(text.until(9), fixed(16).since(10), values(fixed(4)))
 	register(requestType{
-		key: kmsg.OffsetFetch, min: 0, max: 10, handle: reply(offsetFetch),
+		key: kmsg.OffsetFetch, minVersion: 0, maxVersion: 10,
+		handle: reply(offsetFetch),
 		// The wire format, used to estimate a request's memory before decoding it.
+		// Fields: one group and its topics or a list of groups, require stable.
 		layout: []field{
 			text.until(7),
 			topics.until(7),
@@ -37,7 +39,7 @@ func offsetFetch(s *session, r *kmsg.OffsetFetchRequest, resp *kmsg.OffsetFetchR
 		return s.fetchOneGroup(r, resp)
 	}
 	for i := range r.Groups {
-		out, err := s.fetchGroup(r, &r.Groups[i])
+		out, err := s.fetchGroupOffsets(r, &r.Groups[i])
 		if err != nil {
 			return err
 		}
@@ -55,7 +57,7 @@ func (s *session) fetchOneGroup(r *kmsg.OffsetFetchRequest, resp *kmsg.OffsetFet
 	for i, t := range r.Topics {
 		in.Topics[i].Topic, in.Topics[i].Partitions = t.Topic, t.Partitions
 	}
-	out, err := s.fetchGroup(r, &in)
+	out, err := s.fetchGroupOffsets(r, &in)
 	resp.ErrorCode = out.ErrorCode
 	for _, t := range out.Topics {
 		topic := kmsg.OffsetFetchResponseTopic{
@@ -73,16 +75,16 @@ func (s *session) fetchOneGroup(r *kmsg.OffsetFetchRequest, resp *kmsg.OffsetFet
 // noOffset is what OffsetFetch returns for a partition without a committed offset.
 var noOffset = groups.Offset{Next: -1, Epoch: -1}
 
-// fetchGroup returns one group's part of an OffsetFetch response, including any error codes. It returns an error only
-// if memory for the response cannot be reserved.
-func (s *session) fetchGroup(
+// fetchGroupOffsets returns one group's part of an OffsetFetch response, including any error codes. It returns an error
+// only if memory for the response cannot be reserved.
+func (s *session) fetchGroupOffsets(
 	r *kmsg.OffsetFetchRequest, in *kmsg.OffsetFetchRequestGroup,
 ) (out kmsg.OffsetFetchResponseGroup, err error) {
 	var offsets []coordinator.Offset
 	for _, t := range in.Topics {
 		for _, p := range t.Partitions {
 			offsets = append(offsets, coordinator.Offset{
-				Partition: partitionRef(r.Version >= offsetsByID, t.Topic, t.TopicID, p),
+				Partition: partitionRef(r.Version >= offsetsByIDVersion, t.Topic, t.TopicID, p),
 				Offset:    noOffset,
 			})
 		}
@@ -91,47 +93,57 @@ func (s *session) fetchGroup(
 	if r.Version >= 9 && (in.MemberID != nil || in.MemberEpoch >= 0) {
 		sender = &groups.Sender{ID: orEmpty(in.MemberID), Generation: in.MemberEpoch}
 	}
-	var refused error
+	var groupErr error
 	// A null list of topics asks for all of the group's offsets.
 	if in.Topics == nil {
-		offsets, refused, err = s.options.Coordinator.FetchAll(&s.caller, in.Group, sender)
+		offsets, groupErr, err = s.options.Coordinator.FetchAll(&s.caller, in.Group, sender)
 		in.Topics = s.topicsOf(offsets)
 	} else {
-		refused = s.options.Coordinator.Fetch(&s.caller, in.Group, sender, offsets)
+		groupErr = s.options.Coordinator.Fetch(&s.caller, in.Group, sender, offsets)
 	}
-	if errors.Is(refused, errcode.CoordinatorUnavailable) {
-		refused = errcode.NotCoordinator // clients do not expect COORDINATOR_NOT_AVAILABLE here
+	if errors.Is(groupErr, errcode.CoordinatorUnavailable) {
+		groupErr = errcode.NotCoordinator // clients do not expect COORDINATOR_NOT_AVAILABLE here
 	}
-	out.Group, out.ErrorCode = in.Group, code(refused)
+	out.Group = in.Group
+	out.ErrorCode = errorCode(groupErr)
 	// Versions 0 and 1 have no error code for the group, so they report the error for each partition below.
-	if err != nil || refused != nil && r.Version >= 2 {
+	if err != nil || (groupErr != nil && r.Version >= 2) {
 		return out, err
 	}
-	size := 0 // of the strings in the response
-	for _, t := range in.Topics {
+	topics, stringBytes := offsetFetchTopics(in.Topics, offsets, groupErr, r.RequireStable)
+	out.Topics = topics
+	// Count the response against the memory limit.
+	return out, s.Meter.Take(limit.GrowthFactor * stringBytes)
+}
+
+// offsetFetchTopics builds one group's topics in an OffsetFetch response, and adds up the lengths of their strings.
+// offsets has an element for each requested partition, in order. If groupErr is not nil, every partition reports it.
+func offsetFetchTopics(
+	requested []kmsg.OffsetFetchRequestGroupTopic, offsets []coordinator.Offset, groupErr error, requireStable bool,
+) (topics []kmsg.OffsetFetchResponseGroupTopic, stringBytes int) {
+	for _, t := range requested {
 		topic := kmsg.OffsetFetchResponseGroupTopic{Topic: t.Topic, TopicID: t.TopicID}
 		for i, p := range t.Partitions {
 			o := &offsets[i]
 			switch {
-			case refused != nil:
-				o.Offset, o.Err = noOffset, refused
-			case o.Unstable && r.RequireStable:
+			case groupErr != nil:
+				o.Offset, o.Err = noOffset, groupErr
+			case o.Unstable && requireStable:
 				o.Offset, o.Err = noOffset, kerr.UnstableOffsetCommit
 			case !errors.Is(o.Err, errcode.TopicForbidden) && !errors.Is(o.Err, errcode.UnknownTopicID):
 				// An unknown partition is not an error. It just has no offset.
 				o.Err = nil
 			}
 			topic.Partitions = append(topic.Partitions, kmsg.OffsetFetchResponseGroupTopicPartition{
-				Partition: p, Offset: o.Next, LeaderEpoch: o.Epoch, Metadata: &o.Metadata, ErrorCode: code(o.Err),
+				Partition: p, Offset: o.Next, LeaderEpoch: o.Epoch, Metadata: &o.Metadata, ErrorCode: errorCode(o.Err),
 			})
-			size += len(o.Metadata)
+			stringBytes += len(o.Metadata)
 		}
-		out.Topics = append(out.Topics, topic)
+		topics = append(topics, topic)
 		offsets = offsets[len(t.Partitions):]
-		size += len(t.Topic)
+		stringBytes += len(t.Topic)
 	}
-	// Count the response against the memory limit.
-	return out, s.Meter.Take(limit.GrowthFactor * size)
+	return topics, stringBytes
 }
 
 // topicsOf builds the topic list of an OffsetFetch request that asks for exactly the given offsets, which must be

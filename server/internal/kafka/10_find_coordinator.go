@@ -17,25 +17,28 @@ import (
 //   - Version 0 must be advertised, because librdkafka otherwise does not compress with lz4.
 func init() {
 	register(requestType{
-		key: kmsg.FindCoordinator, min: 0, max: 6, handle: reply(findCoordinator),
+		key: kmsg.FindCoordinator, minVersion: 0, maxVersion: 6,
+		handle: reply(findCoordinator),
 		// The wire format, used to estimate a request's memory before decoding it.
+		// Fields: key, key type, keys.
 		layout: []field{text.until(3), fixed(1).since(1), values(text).since(4)},
 	})
 }
 
 // findCoordinator handles FindCoordinator, which can look up several keys from version 4 on.
 func findCoordinator(s *session, r *kmsg.FindCoordinatorRequest, resp *kmsg.FindCoordinatorResponse) error {
-	b := s.brokers()
+	cluster := s.clusterView()
 	if r.Version < 4 {
-		n, err := s.coordinator(&b, r.CoordinatorType, r.CoordinatorKey)
-		resp.NodeID, resp.Host, resp.Port, resp.ErrorMessage = n.NodeID, n.Host, n.Port, new("NONE") // as in Kafka
+		n, err := s.coordinator(&cluster, r.CoordinatorType, r.CoordinatorKey)
+		resp.NodeID, resp.Host, resp.Port = n.NodeID, n.Host, n.Port
+		resp.ErrorMessage = new("NONE") // Kafka's message for success
 		if err != nil {
-			resp.ErrorCode, resp.ErrorMessage = codeAndText(err)
+			resp.ErrorCode, resp.ErrorMessage = codeAndMessage(err)
 		}
 		return nil
 	}
 	for _, key := range r.CoordinatorKeys {
-		n, err := s.coordinator(&b, r.CoordinatorType, key)
+		n, err := s.coordinator(&cluster, r.CoordinatorType, key)
 		out := kmsg.FindCoordinatorResponseCoordinator{
 			Key:          key,
 			NodeID:       n.NodeID,
@@ -44,7 +47,7 @@ func findCoordinator(s *session, r *kmsg.FindCoordinatorRequest, resp *kmsg.Find
 			ErrorMessage: new(""),
 		}
 		if err != nil {
-			out.ErrorCode, out.ErrorMessage = codeAndText(err)
+			out.ErrorCode, out.ErrorMessage = codeAndMessage(err)
 		}
 		// Count the response against the memory limit.
 		if err := s.Meter.Take(limit.GrowthFactor * (len(out.Host) + len(*out.ErrorMessage))); err != nil {
@@ -57,7 +60,7 @@ func findCoordinator(s *session, r *kmsg.FindCoordinatorRequest, resp *kmsg.Find
 
 // coordinator checks that the user may describe the group or transactional id in key, and returns its coordinator,
 // which is always the cluster's leader.
-func (s *session) coordinator(b *brokers, keyType int8, key string) (node, error) {
+func (s *session) coordinator(cluster *clusterView, keyType int8, key string) (node, error) {
 	const group, transaction = 0, 1
 	none := node{NodeID: -1, Port: -1}
 	var err error
@@ -73,7 +76,7 @@ func (s *session) coordinator(b *brokers, keyType int8, key string) (node, error
 	if err != nil {
 		return none, err
 	}
-	leader := b.find(b.leader)
+	leader := cluster.find(cluster.leader)
 	if leader == nil {
 		return none, kerr.CoordinatorNotAvailable
 	}

@@ -21,56 +21,62 @@ import (
 //     Unlike in Kafka, the member then needs the describe permission on its topics.
 func init() {
 	register(requestType{
-		key: kmsg.JoinGroup, min: 0, max: 9, handle: reply(joinGroup),
+		key: kmsg.JoinGroup, minVersion: 0, maxVersion: 9,
+		handle: reply(joinGroup),
 		// The wire format, used to estimate a request's memory before decoding it.
 		layout: []field{
-			text,
-			fixed(4),
-			fixed(4).since(1),
-			text,
-			text.since(5),
-			text,
-			structs(text, blob),
-			text.since(8),
+			text,                // group
+			fixed(4),            // session timeout
+			fixed(4).since(1),   // rebalance timeout
+			text,                // member id
+			text.since(5),       // instance id
+			text,                // protocol type
+			structs(text, blob), // protocols
+			text.since(8),       // reason
 		},
 	})
 }
 
-// joinGroup handles JoinGroup. It blocks until the group's next generation begins, or the member is refused.
-func joinGroup(s *session, r *kmsg.JoinGroupRequest, resp *kmsg.JoinGroupResponse) error {
-	p := groups.Profile{
+// joinRequest converts a JoinGroup request for the coordinator. The result does not refer to the request's buffer.
+func joinRequest(s *session, r *kmsg.JoinGroupRequest) groups.JoinRequest {
+	profile := groups.Profile{
 		Instance: r.InstanceID, ClientID: s.clientID, ClientHost: s.clientHost(),
 		Session:   time.Duration(r.SessionTimeoutMillis) * time.Millisecond,
 		Rebalance: time.Duration(r.RebalanceTimeoutMillis) * time.Millisecond,
 	}
 	if r.Version == 0 {
-		p.Rebalance = p.Session
+		profile.Rebalance = profile.Session
 	}
 	for _, o := range r.Protocols {
-		p.Protocols = append(p.Protocols, groups.Protocol{Name: o.Name, Metadata: slices.Clone(o.Metadata)})
+		profile.Protocols = append(profile.Protocols, groups.Protocol{Name: o.Name, Metadata: slices.Clone(o.Metadata)})
 	}
-	// Copy these now, because awaitGroup zeroes r.
-	group, member := r.Group, r.MemberID
-	join := groups.JoinRequest{
-		Profile: p,
-		Member:  member,
+	return groups.JoinRequest{
+		Profile: profile,
+		Member:  r.MemberID,
 		Type:    r.ProtocolType,
 		// Newer clients can rejoin with the member id that they are given (KIP-394), and can be told to skip the
 		// assignment (KIP-814).
 		Confirm: r.Version >= 4,
 		CanSkip: r.Version >= 9,
 	}
-	out, refused := awaitGroup(s, r, s.options.Coordinator.Join(&s.caller, group, join))
+}
+
+// joinGroup handles JoinGroup. It blocks until the group's next generation begins, or the member is refused.
+func joinGroup(s *session, r *kmsg.JoinGroupRequest, resp *kmsg.JoinGroupResponse) error {
+	// Copy these now, because awaitGroup zeroes r.
+	group, member := r.Group, r.MemberID
+	pending := s.options.Coordinator.Join(&s.caller, group, joinRequest(s, r))
+	joined, joinErr := awaitGroup(s, r, pending)
 	// The group's leader computes the assignment, so it gets the list of members.
-	if refused == nil && out.Member == out.Leader {
+	if joinErr == nil && joined.Member == joined.Leader {
 		described, err := s.options.Coordinator.Describe(&s.caller, group)
 		if err != nil {
 			return err
 		}
-		refused = described[0].Err
+		joinErr = described[0].Err
 		members := described[0].Members
-		if refused == nil && described[0].Kind != groups.Classic { // the group was upgraded since the generation began
-			members, refused = nil, errcode.Rebalancing
+		if joinErr == nil && described[0].Kind != groups.Classic { // the group was upgraded since the generation began
+			members, joinErr = nil, errcode.Rebalancing
 		}
 		for _, m := range members {
 			if !m.New { // skip members that joined after the generation began
@@ -82,12 +88,17 @@ func joinGroup(s *session, r *kmsg.JoinGroupRequest, resp *kmsg.JoinGroupRespons
 			}
 		}
 	}
-	resp.ErrorCode, resp.Generation, resp.MemberID = code(refused), -1, out.Member
-	if refused == nil {
-		resp.Generation, resp.LeaderID, resp.SkipAssignment = out.Generation, out.Leader, out.Skip
-		resp.ProtocolType, resp.Protocol = &out.Type, orNull(out.Protocol)
-	} else if out.Member == "" && !errors.Is(refused, errcode.UnknownMember) &&
-		!errors.Is(refused, errcode.GroupForbidden) {
+	resp.ErrorCode = errorCode(joinErr)
+	resp.Generation = -1
+	resp.MemberID = joined.Member
+	if joinErr == nil {
+		resp.Generation, resp.LeaderID, resp.SkipAssignment = joined.Generation, joined.Leader, joined.Skip
+		resp.ProtocolType = &joined.Type
+		resp.Protocol = orNull(joined.Protocol)
+		return nil
+	}
+	idStillUsable := !errors.Is(joinErr, errcode.UnknownMember) && !errors.Is(joinErr, errcode.GroupForbidden)
+	if joined.Member == "" && idStillUsable {
 		resp.MemberID = member // some clients take their id from each response
 	}
 	return nil

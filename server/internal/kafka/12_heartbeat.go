@@ -9,14 +9,16 @@ import (
 // Heartbeat keeps a member in its group, or tells it to join again. Required permission: read on the group.
 func init() {
 	register(requestType{
-		key: kmsg.Heartbeat, min: 0, max: 4, handle: reply(heartbeat),
+		key: kmsg.Heartbeat, minVersion: 0, maxVersion: 4,
+		handle: reply(heartbeat),
 		// The wire format, used to estimate a request's memory before decoding it.
+		// Fields: group, generation, member id, instance id.
 		layout: []field{text, fixed(4), text, text.since(3)},
 	})
 }
 
 func heartbeat(s *session, r *kmsg.HeartbeatRequest, resp *kmsg.HeartbeatResponse) error {
-	resp.ErrorCode = code(s.options.Coordinator.Heartbeat(&s.caller, r.Group, groups.Sender{
+	resp.ErrorCode = errorCode(s.options.Coordinator.Heartbeat(&s.caller, r.Group, groups.Sender{
 		ID:         r.MemberID,
 		Instance:   r.InstanceID,
 		Generation: r.Generation,

@@ -9,8 +9,10 @@ import (
 // LeaveGroup removes members from a group. Required permission: read on the group.
 func init() {
 	register(requestType{
-		key: kmsg.LeaveGroup, min: 0, max: 5, handle: reply(leaveGroup),
+		key: kmsg.LeaveGroup, minVersion: 0, maxVersion: 5,
+		handle: reply(leaveGroup),
 		// The wire format, used to estimate a request's memory before decoding it.
+		// Fields: group, member id, members.
 		layout: []field{text, text.until(2), structs(text, text, text.since(5)).since(3)},
 	})
 }
@@ -25,11 +27,11 @@ func leaveGroup(s *session, r *kmsg.LeaveGroupRequest, resp *kmsg.LeaveGroupResp
 	for _, m := range r.Members {
 		members = append(members, groups.Sender{ID: m.MemberID, Instance: m.InstanceID})
 	}
-	refused, err := s.options.Coordinator.Leave(&s.caller, r.Group, members)
+	memberErrs, err := s.options.Coordinator.Leave(&s.caller, r.Group, members)
 	if err == nil && single {
-		err = refused[0]
+		err = memberErrs[0]
 	}
-	resp.ErrorCode = code(err)
+	resp.ErrorCode = errorCode(err)
 	if err != nil {
 		return nil
 	}
@@ -37,7 +39,7 @@ func leaveGroup(s *session, r *kmsg.LeaveGroupRequest, resp *kmsg.LeaveGroupResp
 		resp.Members = append(resp.Members, kmsg.LeaveGroupResponseMember{
 			MemberID:   m.MemberID,
 			InstanceID: m.InstanceID,
-			ErrorCode:  code(refused[i]),
+			ErrorCode:  errorCode(memberErrs[i]),
 		})
 	}
 	return nil

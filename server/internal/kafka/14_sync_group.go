@@ -15,8 +15,10 @@ import (
 //   - A member that does not send this request within the rebalance timeout is removed.
 func init() {
 	register(requestType{
-		key: kmsg.SyncGroup, min: 0, max: 5, handle: reply(syncGroup),
+		key: kmsg.SyncGroup, minVersion: 0, maxVersion: 5,
+		handle: reply(syncGroup),
 		// The wire format, used to estimate a request's memory before decoding it.
+		// Fields: group, generation, member id, instance id, protocol type, protocol, assignments.
 		layout: []field{text, fixed(4), text, text.since(3), text.since(5), text.since(5), structs(text, blob)},
 	})
 }
@@ -24,7 +26,7 @@ func init() {
 // syncGroup handles SyncGroup. It blocks until the group's leader has sent the assignments, and returns this member's.
 func syncGroup(s *session, r *kmsg.SyncGroupRequest, resp *kmsg.SyncGroupResponse) error {
 	if r.Version >= 5 && (r.ProtocolType == nil || r.Protocol == nil) {
-		resp.ErrorCode = code(errcode.InconsistentProtocol)
+		resp.ErrorCode = errorCode(errcode.InconsistentProtocol)
 		return nil
 	}
 	sync := groups.SyncRequest{
@@ -35,7 +37,7 @@ func syncGroup(s *session, r *kmsg.SyncGroupRequest, resp *kmsg.SyncGroupRespons
 		sync.Assignments[o.MemberID] = slices.Clone(o.MemberAssignment)
 	}
 	out, err := awaitGroup(s, r, s.options.Coordinator.Sync(&s.caller, r.Group, sync))
-	resp.ErrorCode = code(err)
+	resp.ErrorCode = errorCode(err)
 	if err == nil {
 		resp.ProtocolType, resp.Protocol, resp.MemberAssignment = &out.Type, &out.Protocol, out.Assignment
 	}

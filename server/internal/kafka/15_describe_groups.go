@@ -13,8 +13,10 @@ import (
 //   - Only a stable group shows its protocol, and the metadata of its members.
 func init() {
 	register(requestType{
-		key: kmsg.DescribeGroups, min: 0, max: 6, handle: reply(describeGroups),
+		key: kmsg.DescribeGroups, minVersion: 0, maxVersion: 6,
+		handle: reply(describeGroups),
 		// The wire format, used to estimate a request's memory before decoding it.
+		// Fields: groups, include authorized operations.
 		layout: []field{values(text), fixed(1).since(3)},
 	})
 }
@@ -25,10 +27,10 @@ func describeGroups(s *session, r *kmsg.DescribeGroupsRequest, resp *kmsg.Descri
 	all, err := s.options.Coordinator.Describe(&s.caller, r.Groups...)
 	for _, d := range all {
 		out := kmsg.NewDescribeGroupsResponseGroup()
-		out.ErrorCode = code(d.Err)
+		out.ErrorCode = errorCode(d.Err)
 		if d.State == groups.Dead || d.Kind != groups.Classic {
 			if r.Version >= 6 {
-				out.ErrorCode, out.ErrorMessage = codeAndText(d.NotFound(groups.Classic))
+				out.ErrorCode, out.ErrorMessage = codeAndMessage(d.NotFound(groups.Classic))
 			}
 			d.Description = groups.Description{Name: d.Name, State: groups.Dead}
 		}

@@ -17,8 +17,10 @@ import (
 //   - Clients ask all nodes, so a follower responds with an empty list.
 func init() {
 	register(requestType{
-		key: kmsg.ListGroups, min: 0, max: 5, handle: reply(listGroups),
+		key: kmsg.ListGroups, minVersion: 0, maxVersion: 5,
+		handle: reply(listGroups),
 		// The wire format, used to estimate a request's memory before decoding it.
+		// Fields: states, types.
 		layout: []field{values(text).since(4), values(text).since(5)},
 	})
 }
@@ -59,7 +61,8 @@ func listGroups(s *session, r *kmsg.ListGroupsRequest, resp *kmsg.ListGroupsResp
 // coordinator. Clients ask all nodes, so a follower returns 0 and an empty list. The client must retry if there is no
 // leader, or if this node is the leader but has not loaded its groups yet.
 func (s *session) nonCoordinatorListCode() int16 {
-	if s.brokers().leaderErr != nil || s.caller.CheckLeader() == nil {
+	noLeader := s.clusterView().leaderErr != nil
+	if noLeader || s.caller.CheckLeader() == nil {
 		return kerr.CoordinatorLoadInProgress.Code // clients try again
 	}
 	return 0

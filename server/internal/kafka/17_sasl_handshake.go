@@ -16,7 +16,8 @@ import (
 //   - After a handshake of version 0, the SASL messages have only a length prefix and no request header.
 func init() {
 	register(requestType{
-		key: kmsg.SASLHandshake, min: 0, max: 1, handle: reply(saslHandshake),
+		key: kmsg.SASLHandshake, minVersion: 0, maxVersion: 1,
+		handle:     reply(saslHandshake),
 		beforeAuth: true,
 		// The wire format, used to estimate a request's memory before decoding it.
 		layout: []field{text},
@@ -28,9 +29,10 @@ const saslPlain = "PLAIN"
 
 // saslAuth is the state of a connection's SASL exchange. The zero value means that none has begun.
 type saslAuth struct {
-	begun, done bool
-	scram       scram.Mechanism // 0: PLAIN
-	bare        bool            // the next message has no header
+	begun      bool            // SASLHandshake has succeeded
+	done       bool            // the exchange has ended, in success or failure
+	scram      scram.Mechanism // the chosen SCRAM mechanism, or 0 for PLAIN
+	headerless bool            // SASL messages arrive without a request header, as after version 0 of SASLHandshake
 }
 
 // saslHandshake handles SASLHandshake. It lists the supported mechanisms, and remembers the one that the client chose.
@@ -39,8 +41,8 @@ func saslHandshake(s *session, r *kmsg.SASLHandshakeRequest, resp *kmsg.SASLHand
 		resp.ErrorCode = kerr.IllegalSaslState.Code
 		return nil
 	}
-	// After version 0, the client sends its SASL messages bare, without a request header.
-	exchange := saslAuth{begun: true, bare: r.Version == 0}
+	// After version 0, the client sends its SASL messages without a request header.
+	exchange := saslAuth{begun: true, headerless: r.Version == 0}
 	// PLAIN reveals the password, so it is offered only with TLS.
 	if s.Encrypted() {
 		resp.SupportedMechanisms = []string{saslPlain}

@@ -17,8 +17,10 @@ import (
 //   - A client that expects another cluster or node at this address gets REBOOTSTRAP_REQUIRED.
 func init() {
 	register(requestType{
-		key: kmsg.ApiVersions, min: 0, max: 5, handle: reply(apiVersions), beforeAuth: true,
+		key: kmsg.ApiVersions, minVersion: 0, maxVersion: 5,
+		handle: reply(apiVersions), beforeAuth: true,
 		// The wire format, used to estimate a request's memory before decoding it.
+		// Fields: software name, software version, cluster id, node id.
 		layout: []field{text.since(3), text.since(3), text.since(5), fixed(4).since(5)},
 	})
 }
@@ -57,16 +59,17 @@ func Versions() (all []kmsg.ApiVersionsResponseApiKey) {
 
 // versions returns the supported versions of the request type, as ApiVersions lists them.
 func (a *requestType) versions() kmsg.ApiVersionsResponseApiKey {
-	return kmsg.ApiVersionsResponseApiKey{ApiKey: int16(a.key), MinVersion: a.min, MaxVersion: a.max}
+	return kmsg.ApiVersionsResponseApiKey{ApiKey: int16(a.key), MinVersion: a.minVersion, MaxVersion: a.maxVersion}
 }
 
 // apiVersions handles ApiVersions. It lists the supported requests, and the feature levels (KIP-584).
 func apiVersions(s *session, r *kmsg.ApiVersionsRequest, resp *kmsg.ApiVersionsResponse) error {
 	resp.FinalizedFeaturesEpoch = -1
-	if resp.ErrorCode = code(s.checkClient(r)); resp.ErrorCode != 0 {
+	if resp.ErrorCode = errorCode(s.checkClient(r)); resp.ErrorCode != 0 {
 		return nil
 	}
-	resp.ApiKeys, resp.FinalizedFeaturesEpoch = Versions(), featuresEpoch
+	resp.ApiKeys = Versions()
+	resp.FinalizedFeaturesEpoch = featuresEpoch
 	for _, f := range features {
 		if f.level > 0 || r.Version >= 4 { // older clients fail on level 0
 			resp.SupportedFeatures = append(resp.SupportedFeatures,
@@ -99,8 +102,10 @@ func (s *session) checkClient(r *kmsg.ApiVersionsRequest) error {
 	case r.ClusterID == nil:
 		return nil
 	}
-	// A node that is still joining does not know the id of its cluster.
-	if own := s.caller.Nodes(); int32(own.Node) != r.NodeID || own.ID != "" && own.ID != *r.ClusterID {
+	own := s.caller.Nodes()
+	wrongNode := int32(own.Node) != r.NodeID
+	wrongCluster := own.ID != "" && own.ID != *r.ClusterID // a node that is still joining has no cluster id
+	if wrongNode || wrongCluster {
 		return kerr.RebootstrapRequired
 	}
 	return nil

@@ -24,8 +24,10 @@ import (
 //     any assignment to voters.
 func init() {
 	register(requestType{
-		key: kmsg.CreateTopics, min: 0, max: 7, handle: reply(createTopics),
+		key: kmsg.CreateTopics, minVersion: 0, maxVersion: 7,
+		handle: reply(createTopics),
 		// The wire format, used to estimate a request's memory before decoding it.
+		// Fields: topics with their assignments and configs, timeout, validate only.
 		layout: []field{
 			structs(text, fixed(6), structs(fixed(4), values(fixed(4))), structs(text, text)),
 			fixed(4),
@@ -39,8 +41,9 @@ const createdMemory = 5 << 10
 
 // createTopics handles CreateTopics. From version 5 on, the response also describes each new topic and its settings.
 func createTopics(s *session, r *kmsg.CreateTopicsRequest, resp *kmsg.CreateTopicsResponse) error {
-	topics, repeated := withoutRepeats(r.Topics, func(t *kmsg.CreateTopicsRequestTopic) string { return t.Topic })
-	b, changes := s.brokers(), make([]broker.Change, len(topics))
+	topics, repeated := deduplicate(r.Topics, func(t *kmsg.CreateTopicsRequestTopic) string { return t.Topic })
+	cluster := s.clusterView()
+	changes := make([]broker.Change, len(topics))
 	if r.Version >= 5 {
 		// Count the response against the memory limit.
 		if err := s.Meter.Take(min(len(topics), api.MaxTopics) * createdMemory); err != nil {
@@ -48,49 +51,59 @@ func createTopics(s *session, r *kmsg.CreateTopicsRequest, resp *kmsg.CreateTopi
 		}
 	}
 	for i, in := range topics {
-		changes[i] = b.creation(in, s.options.DefaultPartitions)
+		changes[i] = cluster.topicCreation(in, s.options.DefaultPartitions)
 		if repeated[in.Topic] {
 			changes[i].Err = errRepeated
 		}
 	}
 	_ = s.caller.ChangeTopics(changes, r.ValidateOnly) // errors are stored in each change
 	defaults := s.caller.DefaultSettings()
-	slices.SortFunc(defaults, func(resp, b broker.Setting) int { return strings.Compare(resp.Name, b.Name) })
+	slices.SortFunc(defaults, func(x, y broker.Setting) int { return strings.Compare(x.Name, y.Name) })
 	for i := range changes {
-		c, out := &changes[i], kmsg.NewCreateTopicsResponseTopic()
-		out.Topic, out.Configs = c.Name, []kmsg.CreateTopicsResponseTopicConfig{}
+		c := &changes[i]
+		out := kmsg.NewCreateTopicsResponseTopic()
+		out.Topic = c.Name
+		out.Configs = []kmsg.CreateTopicsResponseTopicConfig{}
 		out.ErrorCode, out.ErrorMessage = changeError(c.Err)
-		switch {
-		case c.Err != nil || r.Version < 5:
-		case !s.caller.Allows(api.PermissionDescribeConfigs, c.Name):
-			out.TopicID, out.ConfigErrorCode = s.createdID(c.Name, r.ValidateOnly), kerr.TopicAuthorizationFailed.Code
-		default:
-			out.TopicID, out.Configs = s.createdID(c.Name, r.ValidateOnly), createdConfigs(defaults, c.Settings)
-			out.NumPartitions, out.ReplicationFactor = int32(c.Partitions), int16(len(b.voters))
+		if c.Err == nil && r.Version >= 5 {
+			mayDescribe := s.caller.Allows(api.PermissionDescribeConfigs, c.Name)
+			out.TopicID = s.createdID(c.Name, r.ValidateOnly)
+			if mayDescribe {
+				out.Configs = createdConfigs(defaults, c.Settings)
+				out.NumPartitions = int32(c.Partitions)
+				out.ReplicationFactor = int16(len(cluster.voters))
+			} else {
+				out.ConfigErrorCode = kerr.TopicAuthorizationFailed.Code
+			}
 		}
 		resp.Topics = append(resp.Topics, out)
 	}
 	return nil
 }
 
-// creation converts one topic of a CreateTopics request to a [broker.Change]. It stores a validation error in the
+// topicCreation converts one topic of a CreateTopics request to a [broker.Change]. It stores a validation error in the
 // change's Err or Objection. An Objection is reported only if the topic's name and settings are valid, which matches
 // the order of Kafka's checks.
-func (b *brokers) creation(in *kmsg.CreateTopicsRequestTopic, defaultPartitions int) broker.Change {
+func (cluster *clusterView) topicCreation(in *kmsg.CreateTopicsRequestTopic, defaultPartitions int) broker.Change {
+	const useDefault = -1
 	partitions, factor := int(in.NumPartitions), int(in.ReplicationFactor)
+	validPartitions := partitions > 0 || partitions == useDefault
+	validFactor := factor > 0 || factor == useDefault
 	c := broker.Change{Op: api.CreateTopic, Name: in.Topic}
 	switch {
 	case len(in.ReplicaAssignment) > 0:
-		partitions, c.Objection = len(in.ReplicaAssignment), b.checkNewAssignment(in)
-	// -1 selects the default. An invalid partition count takes precedence over a replication factor that is too high.
-	case factor == 0 || factor < -1 || factor > len(b.voters) && (partitions > 0 || partitions == -1):
+		partitions = len(in.ReplicaAssignment)
+		c.Objection = cluster.checkNewAssignment(in)
+	// An invalid partition count takes precedence over a replication factor that is too high.
+	case !validFactor, factor > len(cluster.voters) && validPartitions:
 		c.Objection = fmt.Errorf(
 			"%w: %s of a partition are impossible: the cluster has %s, and each voter has one copy",
-			kerr.InvalidReplicationFactor, units.Count(factor, "copy"), units.Count(len(b.voters), "voter"))
-	case partitions == -1:
+			kerr.InvalidReplicationFactor, units.Count(factor, "copy"), units.Count(len(cluster.voters), "voter"))
+	case partitions == useDefault:
 		partitions = defaultPartitions
 	}
-	c.Partitions, c.Err = uint32(max(partitions, 0)), checkPartitions(partitions)
+	c.Partitions = uint32(max(partitions, 0))
+	c.Err = checkPartitionLimit(partitions)
 	if in.Topic == quorumTopic {
 		c.Err = errcode.New(errcode.InvalidRequest,
 			"Kafka's tools take this name for the log of the controllers: choose another one")
@@ -113,7 +126,7 @@ func (b *brokers) creation(in *kmsg.CreateTopicsRequestTopic, defaultPartitions 
 }
 
 // checkNewAssignment checks the nodes that a client has chosen for the partitions of a new topic.
-func (b *brokers) checkNewAssignment(in *kmsg.CreateTopicsRequestTopic) error {
+func (cluster *clusterView) checkNewAssignment(in *kmsg.CreateTopicsRequestTopic) error {
 	if in.NumPartitions != -1 || in.ReplicationFactor != -1 {
 		return errcode.New(errcode.InvalidRequest,
 			"with a replica assignment, the number of partitions and the replication factor must be -1")
@@ -125,7 +138,7 @@ func (b *brokers) checkNewAssignment(in *kmsg.CreateTopicsRequestTopic) error {
 				p.Partition, len(assigned)-1)
 		}
 		assigned[p.Partition] = true
-		err := cmp.Or(b.checkAssignment(p.Replicas), checkSameCount(p.Replicas, in.ReplicaAssignment[0].Replicas))
+		err := cmp.Or(cluster.checkAssignment(p.Replicas), checkSameCount(p.Replicas, in.ReplicaAssignment[0].Replicas))
 		if err != nil {
 			return err
 		}

@@ -14,8 +14,10 @@ import (
 //   - The topic "default" and the reserved topics cannot be deleted.
 func init() {
 	register(requestType{
-		key: kmsg.DeleteTopics, min: 0, max: 6, handle: reply(deleteTopics),
+		key: kmsg.DeleteTopics, minVersion: 0, maxVersion: 6,
+		handle: reply(deleteTopics),
 		// The wire format, used to estimate a request's memory before decoding it.
+		// Fields: topic names, topics by name or id, timeout.
 		layout: []field{values(text).until(5), structs(text, fixed(16)).since(6), fixed(4)},
 	})
 }
@@ -34,19 +36,20 @@ func deleteTopics(s *session, r *kmsg.DeleteTopicsRequest, resp *kmsg.DeleteTopi
 		all = append(all, deletedTopic{name: name, named: true})
 	}
 	for _, in := range r.Topics {
-		// A valid element has either a name or an id, but not both.
-		if hasID := in.TopicID != [16]byte{}; hasID != (in.Topic != nil) {
-			all = append(all, deletedTopic{orEmpty(in.Topic), in.Topic != nil, in.TopicID})
+		hasID, hasName := in.TopicID != [16]byte{}, in.Topic != nil
+		if hasID != hasName { // exactly one of them is required
+			all = append(all, deletedTopic{name: orEmpty(in.Topic), named: hasName, id: in.TopicID})
 			continue
 		}
 		out := kmsg.DeleteTopicsResponseTopic{Topic: in.Topic, TopicID: in.TopicID}
-		out.ErrorCode, out.ErrorMessage = codeAndText(errNameOrID)
+		out.ErrorCode, out.ErrorMessage = codeAndMessage(errNameOrID)
 		resp.Topics = append(resp.Topics, out)
 	}
 	// Wait briefly until this node has the leader's latest topic changes.
 	s.catchUp()
 	changes, responses := s.deletions(all)
-	_ = s.caller.ChangeTopics(changes, false) // false: not a dry run. Errors are stored in each change.
+	const dryRun = false
+	_ = s.caller.ChangeTopics(changes, dryRun) // errors are stored in each change
 	for i := range changes {
 		responses[i].ErrorCode, responses[i].ErrorMessage = changeError(changes[i].Err)
 	}
@@ -59,7 +62,11 @@ var errNameOrID = errcode.New(errcode.InvalidRequest, "a topic to delete must ha
 // deletions returns two parallel slices with an element for each distinct topic in all: the change that deletes the
 // topic, and its part of the response. The caller fills in the error codes after applying the changes.
 func (s *session) deletions(all []deletedTopic) (changes []broker.Change, responses []kmsg.DeleteTopicsResponseTopic) {
-	topics, repeated := withoutRepeats(all, func(t *deletedTopic) deletedTopic { return *t })
+	topics, repeated := deduplicate(all, func(t *deletedTopic) deletedTopic { return *t })
+	inRequest := func(t deletedTopic) bool {
+		_, found := repeated[t]
+		return found
+	}
 	for _, in := range topics {
 		c := broker.Change{Op: api.DeleteTopic, Name: in.name, ID: in.id}
 		out := kmsg.DeleteTopicsResponseTopic{TopicID: in.id}
@@ -73,20 +80,21 @@ func (s *session) deletions(all []deletedTopic) (changes []broker.Change, respon
 		case in.named:
 			t, c.Err = s.topicToChange(in.name)
 			out.TopicID = s.caller.TopicID(t)
-			// The request must not also give this topic by id. repeated has a key for every requested name and id.
-			if _, alsoByID := repeated[deletedTopic{id: out.TopicID}]; alsoByID {
+			if alsoByID := inRequest(deletedTopic{id: out.TopicID}); alsoByID {
 				c.Err = errRepeated
 			}
 		default:
 			if t, c.Err = s.caller.TopicByID(in.id); c.Err != nil {
 				break
 			}
-			if twice, alsoByName := repeated[deletedTopic{name: t.Name, named: true}]; alsoByName && !twice {
+			byName := deletedTopic{name: t.Name, named: true}
+			if inRequest(byName) && !repeated[byName] {
 				continue // the request also gives this topic by name, and the case above reports that error
 			}
 			c.Name, out.Topic = t.Name, &t.Name
 		}
-		changes, responses = append(changes, c), append(responses, out)
+		changes = append(changes, c)
+		responses = append(responses, out)
 	}
 	return changes, responses
 }

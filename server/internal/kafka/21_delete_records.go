@@ -14,8 +14,10 @@ import (
 //   - Only the leader serves it.
 func init() {
 	register(requestType{
-		key: kmsg.DeleteRecords, min: 0, max: 2, handle: reply(deleteRecords),
+		key: kmsg.DeleteRecords, minVersion: 0, maxVersion: 2,
+		handle: reply(deleteRecords),
 		// The wire format, used to estimate a request's memory before decoding it.
+		// Fields: topics with their partitions and offsets, timeout.
 		layout: []field{structs(text, structs(fixed(12))), fixed(4)},
 	})
 }
@@ -51,7 +53,7 @@ func deleteRecords(s *session, r *kmsg.DeleteRecordsRequest, resp *kmsg.DeleteRe
 			out := kmsg.DeleteRecordsResponseTopicPartition{
 				Partition:    p.Partition,
 				LowWatermark: int64(trim.Start),
-				ErrorCode:    code(trim.Err),
+				ErrorCode:    errorCode(trim.Err),
 			}
 			if trim.Err != nil {
 				out.LowWatermark = -1

@@ -18,8 +18,10 @@ import (
 //     fenced producer does not.
 func init() {
 	register(requestType{
-		key: kmsg.InitProducerID, min: 0, max: 5, handle: reply(initProducerID),
+		key: kmsg.InitProducerID, minVersion: 0, maxVersion: 5,
+		handle: reply(initProducerID),
 		// The wire format, used to estimate a request's memory before decoding it.
+		// Fields: transactional id, timeout, producer id and epoch.
 		layout: []field{text, fixed(4), fixed(10).since(3)},
 	})
 }
@@ -29,11 +31,14 @@ func initProducerID(s *session, r *kmsg.InitProducerIDRequest, resp *kmsg.InitPr
 	if r.TransactionalID != nil {
 		timeout := time.Duration(r.TransactionTimeoutMillis) * time.Millisecond
 		next, err := s.options.Coordinator.InitTransactions(&s.caller,
-			transaction(*r.TransactionalID, r.ProducerID, r.ProducerEpoch), timeout)
-		resp.ProducerID, resp.ProducerEpoch, resp.ErrorCode = next.ID, next.Epoch, fencedCode(err, r.Version >= 4)
+			txnRequest(*r.TransactionalID, r.ProducerID, r.ProducerEpoch), timeout)
+		resp.ProducerID, resp.ProducerEpoch = next.ID, next.Epoch
+		knowsProducerFenced := r.Version >= 4
+		resp.ErrorCode = fencedCode(err, knowsProducerFenced)
 		return nil
 	}
 	resp.ProducerID, resp.ProducerEpoch = -1, -1
+	// The client must send both its previous id and epoch, or neither.
 	if (r.ProducerID == -1) != (r.ProducerEpoch == -1) {
 		resp.ErrorCode = kerr.InvalidRequest.Code
 		return nil
@@ -42,7 +47,7 @@ func initProducerID(s *session, r *kmsg.InitProducerIDRequest, resp *kmsg.InitPr
 	case err == nil:
 		resp.ProducerID, resp.ProducerEpoch = id, 0
 	case errors.Is(err, errcode.ClusterForbidden):
-		resp.ErrorCode = code(err)
+		resp.ErrorCode = errorCode(err)
 	default:
 		resp.ErrorCode = kerr.CoordinatorLoadInProgress.Code // clients try again, perhaps with another node
 	}

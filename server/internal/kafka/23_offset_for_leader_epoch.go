@@ -15,8 +15,10 @@ import (
 //   - Each epoch up to the current one exists in each partition, perhaps without records.
 func init() {
 	register(requestType{
-		key: kmsg.OffsetForLeaderEpoch, min: 0, max: 4, handle: reply(offsetForLeaderEpoch),
+		key: kmsg.OffsetForLeaderEpoch, minVersion: 0, maxVersion: 4,
+		handle: reply(offsetForLeaderEpoch),
 		// The wire format, used to estimate a request's memory before decoding it.
+		// Fields: replica id, topics with their partitions and epochs.
 		layout: []field{fixed(4).since(3), structs(text, structs(fixed(8), fixed(4).since(2)))},
 	})
 }
@@ -28,21 +30,22 @@ func offsetForLeaderEpoch(
 ) error {
 	c := &s.caller
 	// Wait until this node has caught up with the leader. If that fails, every partition gets the error.
-	_, catchUpErr := c.ReadIndex(0)
-	var all []requestPosition
+	_, catchUpErr := c.ReadIndex(noTimeout)
+	var positions []requestPosition
 	for i, t := range r.Topics {
 		partitions := make([]kmsg.OffsetForLeaderEpochResponseTopicPartition, len(t.Partitions))
 		resp.Topics = append(resp.Topics, kmsg.OffsetForLeaderEpochResponseTopic{
 			Topic:      t.Topic,
 			Partitions: partitions,
 		})
-		all = appendPositions(all, i, len(partitions))
+		positions = appendPositions(positions, i, len(partitions))
 	}
-	return c.EachPartition(len(all), func(i int) error {
-		at := all[i]
+	return c.EachPartition(len(positions), func(i int) error {
+		at := positions[i]
 		t := &r.Topics[at.topic]
 		p := &t.Partitions[at.partition]
-		ref, out := broker.Named(t.Topic, p.Partition), kmsg.NewOffsetForLeaderEpochResponseTopicPartition()
+		ref := broker.Named(t.Topic, p.Partition)
+		out := kmsg.NewOffsetForLeaderEpochResponseTopicPartition()
 		// Bounds is called only to check that the partition exists and that the user may describe it.
 		_, err := c.Bounds(ref)
 		if err = cmp.Or(catchUpErr, err, c.CheckEpoch(p.CurrentLeaderEpoch)); err == nil {
@@ -51,7 +54,8 @@ func offsetForLeaderEpoch(
 		if out.EndOffset >= 0 {
 			out.LeaderEpoch = p.LeaderEpoch
 		}
-		out.Partition, out.ErrorCode = p.Partition, code(err)
+		out.Partition = p.Partition
+		out.ErrorCode = errorCode(err)
 		resp.Topics[at.topic].Partitions[at.partition] = out
 		return nil
 	})

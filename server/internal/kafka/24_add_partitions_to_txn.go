@@ -15,8 +15,10 @@ import (
 //   - Versions 4 and later are not supported, because only Kafka's brokers send them.
 func init() {
 	register(requestType{
-		key: kmsg.AddPartitionsToTxn, min: 0, max: 3, handle: reply(addPartitionsToTxn), streaming: true,
+		key: kmsg.AddPartitionsToTxn, minVersion: 0, maxVersion: 3,
+		handle: reply(addPartitionsToTxn), nextRequestSoon: true,
 		// The wire format, used to estimate a request's memory before decoding it.
+		// Fields: transactional id, producer id and epoch, topics with their partitions.
 		layout: []field{text, fixed(10), structs(text, values(fixed(4)))},
 	})
 }
@@ -29,20 +31,21 @@ func addPartitionsToTxn(s *session, r *kmsg.AddPartitionsToTxnRequest, resp *kms
 			partitions = append(partitions, broker.Named(t.Topic, index))
 		}
 	}
-	refused, err := s.options.Coordinator.AddPartitions(&s.caller,
-		transaction(r.TransactionalID, r.ProducerID, r.ProducerEpoch), partitions)
+	partitionErrs, err := s.options.Coordinator.AddPartitions(&s.caller,
+		txnRequest(r.TransactionalID, r.ProducerID, r.ProducerEpoch), partitions)
+	knowsProducerFenced := r.Version >= 2
 	for _, t := range r.Topics {
 		topic := kmsg.AddPartitionsToTxnResponseTopic{Topic: t.Topic}
 		for _, index := range t.Partitions {
-			// If any partition was refused, refused has an element for each. The valid ones get
-			// OPERATION_NOT_ATTEMPTED.
-			if len(refused) > 0 {
-				err, refused = cmp.Or(refused[0], error(kerr.OperationNotAttempted)), refused[1:]
+			// If any partition has failed, partitionErrs has an element for each, which is nil for the valid ones.
+			if len(partitionErrs) > 0 {
+				err = cmp.Or(partitionErrs[0], error(kerr.OperationNotAttempted))
+				partitionErrs = partitionErrs[1:]
 			}
 			topic.Partitions = append(topic.Partitions,
 				kmsg.AddPartitionsToTxnResponseTopicPartition{
 					Partition: index,
-					ErrorCode: fencedCode(err, r.Version >= 2),
+					ErrorCode: fencedCode(err, knowsProducerFenced),
 				})
 		}
 		resp.Topics = append(resp.Topics, topic)

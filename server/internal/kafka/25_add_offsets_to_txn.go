@@ -6,16 +6,20 @@ import "github.com/twmb/franz-go/pkg/kmsg"
 // and read on the group.
 func init() {
 	register(requestType{
-		key: kmsg.AddOffsetsToTxn, min: 0, max: 4, handle: reply(addOffsetsToTxn),
-		streaming: true, // the client's next request usually follows at once
+		key: kmsg.AddOffsetsToTxn, minVersion: 0, maxVersion: 4,
+		handle:          reply(addOffsetsToTxn),
+		nextRequestSoon: true,
 		// The wire format, used to estimate a request's memory before decoding it.
+		// Fields: transactional id, producer id and epoch, group.
 		layout: []field{text, fixed(10), text},
 	})
 }
 
+// addOffsetsToTxn handles AddOffsetsToTxn, which allows the transaction to commit offsets of the group.
 func addOffsetsToTxn(s *session, r *kmsg.AddOffsetsToTxnRequest, resp *kmsg.AddOffsetsToTxnResponse) error {
-	err := s.options.Coordinator.AddGroup(&s.caller, transaction(r.TransactionalID, r.ProducerID, r.ProducerEpoch),
+	err := s.options.Coordinator.AddGroup(&s.caller, txnRequest(r.TransactionalID, r.ProducerID, r.ProducerEpoch),
 		r.Group)
-	resp.ErrorCode = fencedCode(err, r.Version >= 2)
+	knowsProducerFenced := r.Version >= 2
+	resp.ErrorCode = fencedCode(err, knowsProducerFenced)
 	return nil
 }

@@ -12,22 +12,27 @@ import (
 //   - From version 5 on, it raises the producer's epoch.
 func init() {
 	register(requestType{
-		key: kmsg.EndTxn, min: 0, max: 5, handle: reply(endTxn),
-		streaming: true,
+		key: kmsg.EndTxn, minVersion: 0, maxVersion: 5,
+		handle:          reply(endTxn),
+		nextRequestSoon: true,
 		// The wire format, used to estimate a request's memory before decoding it.
+		// Fields: transactional id, then producer id, epoch and commit flag.
 		layout: []field{text, fixed(11)},
 	})
 }
 
 // endTxn handles EndTxn. It commits or aborts the transaction, and returns the producer id and epoch to use next.
 func endTxn(s *session, r *kmsg.EndTxnRequest, resp *kmsg.EndTxnResponse) error {
-	t, outcome := transaction(r.TransactionalID, r.ProducerID, r.ProducerEpoch), txn.Aborted
+	t := txnRequest(r.TransactionalID, r.ProducerID, r.ProducerEpoch)
 	// Transaction version 2 (KIP-890) bumps the epoch after each transaction.
 	t.V2 = r.Version >= 5
+	outcome := txn.Aborted
 	if r.Commit {
 		outcome = txn.Committed
 	}
 	next, err := s.options.Coordinator.EndTransaction(&s.caller, t, outcome)
-	resp.ProducerID, resp.ProducerEpoch, resp.ErrorCode = next.ID, next.Epoch, fencedCode(err, r.Version >= 2)
+	resp.ProducerID, resp.ProducerEpoch = next.ID, next.Epoch
+	knowsProducerFenced := r.Version >= 2
+	resp.ErrorCode = fencedCode(err, knowsProducerFenced)
 	return nil
 }

@@ -19,8 +19,10 @@ import (
 //   - The offsets commit with the transaction, even if the group is deleted in the meantime.
 func init() {
 	register(requestType{
-		key: kmsg.TxnOffsetCommit, min: 0, max: 6, handle: reply(txnOffsetCommit), streaming: true,
+		key: kmsg.TxnOffsetCommit, minVersion: 0, maxVersion: 6,
+		handle: reply(txnOffsetCommit), nextRequestSoon: true,
 		// The wire format, used to estimate a request's memory before decoding it.
+		// Fields: transactional id, group, producer id and epoch, generation, member id, instance id, topics.
 		layout: []field{
 			text, text, fixed(10), fixed(4).since(3), text.since(3), text.since(3),
 			structs(text.until(5), fixed(16).since(6), structs(fixed(12), fixed(4).since(2), text)),
@@ -31,6 +33,7 @@ func init() {
 // txnOffsetCommit handles TxnOffsetCommit. An error that concerns the whole request is reported for every partition.
 func txnOffsetCommit(s *session, r *kmsg.TxnOffsetCommitRequest, resp *kmsg.TxnOffsetCommitResponse) error {
 	byID := r.Version >= 6
+	knowsAbortable := r.Version >= 4 // TRANSACTION_ABORTABLE (KIP-890)
 	var offsets []coordinator.Offset
 	for _, t := range r.Topics {
 		for _, p := range t.Partitions {
@@ -41,19 +44,19 @@ func txnOffsetCommit(s *session, r *kmsg.TxnOffsetCommitRequest, resp *kmsg.TxnO
 			})
 		}
 	}
-	in := transaction(r.TransactionalID, r.ProducerID, r.ProducerEpoch)
+	in := txnRequest(r.TransactionalID, r.ProducerID, r.ProducerEpoch)
 	// Transaction version 2 (KIP-890) adds the group to the transaction implicitly.
 	in.V2 = r.Version >= 5
 	sender := groups.Sender{ID: r.MemberID, Instance: r.InstanceID, Generation: r.Generation}
-	refused := s.options.Coordinator.AddOffsets(&s.caller, in, r.Group, sender, offsets)
+	requestErr := s.options.Coordinator.AddOffsets(&s.caller, in, r.Group, sender, offsets)
 	for _, t := range r.Topics {
 		// Like Kafka, omit a readable topic for which the request lists no partitions.
-		if len(t.Partitions) == 0 && refused == nil && s.mayRead(partitionRef(byID, t.Topic, t.TopicID, 0)) {
+		if len(t.Partitions) == 0 && requestErr == nil && s.mayRead(partitionRef(byID, t.Topic, t.TopicID, 0)) {
 			continue
 		}
 		topic := kmsg.TxnOffsetCommitResponseTopic{Topic: t.Topic, TopicID: t.TopicID}
 		for i, p := range t.Partitions {
-			err := cmp.Or(refused, offsets[i].Err)
+			err := cmp.Or(requestErr, offsets[i].Err)
 			// Older versions have no codes for these two errors.
 			if r.Version < 6 && (errors.Is(err, errcode.UnknownGroup) || errors.Is(err, errcode.StaleEpoch)) {
 				err = errcode.IllegalGeneration
@@ -61,10 +64,11 @@ func txnOffsetCommit(s *session, r *kmsg.TxnOffsetCommitRequest, resp *kmsg.TxnO
 			topic.Partitions = append(topic.Partitions,
 				kmsg.TxnOffsetCommitResponseTopicPartition{
 					Partition: p.Partition,
-					ErrorCode: abortableCode(err, r.Version >= 4),
+					ErrorCode: abortableCode(err, knowsAbortable),
 				})
 		}
-		resp.Topics, offsets = append(resp.Topics, topic), offsets[len(t.Partitions):]
+		resp.Topics = append(resp.Topics, topic)
+		offsets = offsets[len(t.Partitions):]
 	}
 	return nil
 }

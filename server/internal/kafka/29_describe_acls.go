@@ -10,12 +10,15 @@ import (
 
 // DescribeACLs returns the grants that match a filter: see acl.go. Required permission: describe on the cluster.
 func init() {
-	register(requestType{key: kmsg.DescribeACLs, min: 0, max: 3, handle: reply(describeACLs), layout: aclLayout})
+	register(requestType{
+		key: kmsg.DescribeACLs, minVersion: 0, maxVersion: 3,
+		handle: reply(describeACLs), layout: aclLayout,
+	})
 }
 
 // describeACLs handles DescribeACLs. It returns the ACLs that match the filter, grouped by resource.
 func describeACLs(s *session, r *kmsg.DescribeACLsRequest, resp *kmsg.DescribeACLsResponse) error {
-	if hasUnknown(r.ResourceType, r.ResourcePatternType, r.Operation, r.PermissionType) {
+	if hasUnknownEnum(r.ResourceType, r.ResourcePatternType, r.Operation, r.PermissionType) {
 		return errUnknownInACL
 	}
 	filter := aclFilter{
@@ -23,8 +26,8 @@ func describeACLs(s *session, r *kmsg.DescribeACLsRequest, resp *kmsg.DescribeAC
 		Principal: r.Principal, Host: r.Host, Operation: r.Operation, PermissionType: r.PermissionType,
 	}
 	all, err := s.allACLs(api.PermissionDescribe)
-	resp.ErrorCode, resp.ErrorMessage = codeAndTextOrEmpty(err)
-	found := slices.DeleteFunc(all, func(resp acl) bool { return !resp.matches(&filter) })
+	resp.ErrorCode, resp.ErrorMessage = codeAndMessageOrEmpty(err)
+	found := slices.DeleteFunc(all, func(a acl) bool { return !a.matches(&filter) })
 	for i, f := range found {
 		// The ACLs are sorted by resource pattern, so a new pattern begins a new resource.
 		if i == 0 || f.grant.Pattern != found[i-1].grant.Pattern {

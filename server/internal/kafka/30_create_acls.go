@@ -19,7 +19,8 @@ import (
 //     the others may rely on a DENY rule to restrict them.
 func init() {
 	register(requestType{
-		key: kmsg.CreateACLs, min: 0, max: 3, handle: reply(createACLs),
+		key: kmsg.CreateACLs, minVersion: 0, maxVersion: 3,
+		handle: reply(createACLs),
 		// The wire format, used to estimate a request's memory before decoding it.
 		layout: []field{structs(aclLayout...)},
 	})
@@ -28,30 +29,30 @@ func init() {
 // createACLs handles CreateACLs. A malformed ACL fails on its own. If a valid ACL has no equivalent in Zue, such as a
 // DENY rule, none are created, because the others alone might allow too much.
 func createACLs(s *session, r *kmsg.CreateACLsRequest, resp *kmsg.CreateACLsResponse) error {
-	denied := s.checkACLs(api.PermissionAlter)
+	permissionErr := s.checkACLs(api.PermissionAlter)
 	errs := make([]error, len(r.Creations))
 	var changes []auth.UserChange
-	var failed error
+	var requestErr error
 	for i := range r.Creations {
 		c := &r.Creations[i]
-		if hasUnknown(c.ResourceType, c.ResourcePatternType, c.Operation, c.PermissionType) {
+		if hasUnknownEnum(c.ResourceType, c.ResourcePatternType, c.Operation, c.PermissionType) {
 			return errUnknownInACL
 		}
-		if errs[i] = cmp.Or(denied, checkCreation(c)); errs[i] != nil {
+		if errs[i] = cmp.Or(permissionErr, checkCreation(c)); errs[i] != nil {
 			continue
 		}
-		m, err := grantFor(c)
-		changes = append(changes, m)
-		if err != nil && failed == nil {
-			failed = fmt.Errorf("%w; no ACL of this request was created", err)
+		change, err := grantFor(c)
+		changes = append(changes, change)
+		if err != nil && requestErr == nil {
+			requestErr = fmt.Errorf("%w; no ACL of this request was created", err)
 		}
 	}
-	if failed == nil {
-		failed = s.changeUsers(changes)
+	if requestErr == nil {
+		requestErr = s.changeUsers(changes)
 	}
 	resp.Results = make([]kmsg.CreateACLsResponseResult, len(errs))
 	for i, err := range errs {
-		resp.Results[i].ErrorCode, resp.Results[i].ErrorMessage = codeAndTextOrEmpty(cmp.Or(err, failed))
+		resp.Results[i].ErrorCode, resp.Results[i].ErrorMessage = codeAndMessageOrEmpty(cmp.Or(err, requestErr))
 	}
 	return nil
 }
@@ -63,7 +64,7 @@ func checkCreation(c *kmsg.CreateACLsRequestCreation) error {
 	concrete := c.ResourceType != kmsg.ACLResourceTypeAny && c.Operation != kmsg.ACLOperationAny &&
 		c.PermissionType != kmsg.ACLPermissionTypeAny && concretePattern
 	switch {
-	case !concrete || beyondKafka(c.ResourceType, c.ResourcePatternType, c.Operation, c.PermissionType):
+	case !concrete || hasUndefinedEnum(c.ResourceType, c.ResourcePatternType, c.Operation, c.PermissionType):
 		return fmt.Errorf("%w: the ACL has ANY, MATCH or an unknown value", kerr.InvalidRequest)
 	case c.ResourceName == "":
 		return fmt.Errorf("%w: the name of the resource is empty", kerr.InvalidRequest)
@@ -77,7 +78,7 @@ func checkCreation(c *kmsg.CreateACLsRequestCreation) error {
 
 // grantFor converts a new Kafka ACL to a change that grants a user the same permission. It fails if Zue cannot express
 // the ACL exactly, as with a DENY rule or a specific host.
-func grantFor(c *kmsg.CreateACLsRequestCreation) (m auth.UserChange, err error) {
+func grantFor(c *kmsg.CreateACLsRequestCreation) (change auth.UserChange, err error) {
 	g := api.Grant{
 		Permission: api.Permission(max(slices.Index(aclOperations, c.Operation), 0)),
 		Pattern:    resourcePrefixes[c.ResourceType] + c.ResourceName,
@@ -86,23 +87,23 @@ func grantFor(c *kmsg.CreateACLsRequestCreation) (m auth.UserChange, err error) 
 		g.Pattern += "*"
 	}
 	// Convert the result back to an ACL. Whatever differs from the original is something that Zue cannot express.
-	a := newACL(strings.TrimPrefix(c.Principal, principalPrefix), g)
-	var refused string
+	roundTrip := newACL(strings.TrimPrefix(c.Principal, principalPrefix), g)
+	var unsupported string
 	switch {
-	case a.PermissionType != c.PermissionType:
-		refused = "that deny"
-	case a.Host != c.Host:
-		refused = "for the host " + c.Host
-	case a.Principal != c.Principal:
-		refused = "for the principal " + c.Principal
+	case roundTrip.PermissionType != c.PermissionType:
+		unsupported = "that deny"
+	case roundTrip.Host != c.Host:
+		unsupported = "for the host " + c.Host
+	case roundTrip.Principal != c.Principal:
+		unsupported = "for the principal " + c.Principal
 	case g.Permission == 0:
-		refused = "for the operation " + c.Operation.String()
-	case a.ResourceType != c.ResourceType || a.ResourcePatternType != c.ResourcePatternType:
-		refused = fmt.Sprintf("on %s %q", c.ResourceType, c.ResourceName)
+		unsupported = "for the operation " + c.Operation.String()
+	case roundTrip.ResourceType != c.ResourceType || roundTrip.ResourcePatternType != c.ResourcePatternType:
+		unsupported = fmt.Sprintf("on %s %q", c.ResourceType, c.ResourceName)
 	default:
-		return a.change(auth.UserGrant), auth.Validate(a.change(auth.UserGrant))
+		return roundTrip.change(auth.UserGrant), auth.Validate(roundTrip.change(auth.UserGrant))
 	}
-	return m, fmt.Errorf(
+	return change, fmt.Errorf(
 		"%w: Zue has no ACLs %s: allow User:<name> from the host * on topics, groups, transactional ids or the cluster",
-		kerr.InvalidRequest, refused)
+		kerr.InvalidRequest, unsupported)
 }

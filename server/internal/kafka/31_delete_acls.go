@@ -14,7 +14,8 @@ import (
 // cluster.
 func init() {
 	register(requestType{
-		key: kmsg.DeleteACLs, min: 0, max: 3, handle: reply(deleteACLs),
+		key: kmsg.DeleteACLs, minVersion: 0, maxVersion: 3,
+		handle: reply(deleteACLs),
 		// The wire format, used to estimate a request's memory before decoding it.
 		layout: []field{structs(aclLayout...)},
 	})
@@ -27,16 +28,15 @@ func deleteACLs(s *session, r *kmsg.DeleteACLsRequest, resp *kmsg.DeleteACLsResp
 	var changes []auth.UserChange
 	for i := range r.Filters {
 		f, out := &r.Filters[i], &resp.Results[i]
-		// The enum value UNKNOWN closes the connection, as in Kafka. A number that Kafka does not define at all
-		// (beyondKafka, below) fails only this filter.
-		if hasUnknown(f.ResourceType, f.ResourcePatternType, f.Operation, f.PermissionType) {
+		// The enum value UNKNOWN closes the connection, as in Kafka.
+		if hasUnknownEnum(f.ResourceType, f.ResourcePatternType, f.Operation, f.PermissionType) {
 			return errUnknownInACL
 		}
 		if err := s.Meter.Account.Err(); err != nil { // a request with many filters may have taken too long
 			return err
 		}
-		if beyondKafka(f.ResourceType, f.ResourcePatternType, f.Operation, f.PermissionType) {
-			out.ErrorCode, out.ErrorMessage = codeAndText(fmt.Errorf("%w: the filter has an unknown value",
+		if hasUndefinedEnum(f.ResourceType, f.ResourcePatternType, f.Operation, f.PermissionType) {
+			out.ErrorCode, out.ErrorMessage = codeAndMessage(fmt.Errorf("%w: the filter has an unknown value",
 				kerr.InvalidRequest))
 		}
 		for j := range all {
@@ -56,7 +56,7 @@ func deleteACLs(s *session, r *kmsg.DeleteACLsRequest, resp *kmsg.DeleteACLsResp
 	for i := range resp.Results {
 		out := &resp.Results[i]
 		if err != nil {
-			out.ErrorCode, out.ErrorMessage = codeAndText(err)
+			out.ErrorCode, out.ErrorMessage = codeAndMessage(err)
 			out.MatchingACLs = nil
 		}
 	}

@@ -17,8 +17,10 @@ import (
 //   - Broker loggers and client metrics subscriptions have no settings.
 func init() {
 	register(requestType{
-		key: kmsg.DescribeConfigs, min: 0, max: 4, handle: reply(describeConfigs),
+		key: kmsg.DescribeConfigs, minVersion: 0, maxVersion: 4,
+		handle: reply(describeConfigs),
 		// The wire format, used to estimate a request's memory before decoding it.
+		// Fields: resources with their config names, include synonyms, include documentation.
 		layout: []field{structs(fixed(1), text, values(text)), fixed(1).since(1), fixed(1).since(3)},
 	})
 }
@@ -33,37 +35,22 @@ const (
 func describeConfigs(s *session, r *kmsg.DescribeConfigsRequest, resp *kmsg.DescribeConfigsResponse) error {
 	// Wait briefly until this node has the leader's latest topic changes.
 	s.catchUp()
-	b := s.brokers()
+	cluster := s.clusterView()
 	defaults := s.caller.DefaultSettings()
-	node := s.nodeConfigs(&b, defaults)
-	// Estimate the response's size in bytes from its number of settings.
-	bytesPerSetting, size := configMemory, 0
-	if r.IncludeSynonyms || r.IncludeDocumentation {
-		bytesPerSetting += extrasMemory
-	}
-	for i := range r.Resources {
-		count := len(defaults)
-		if r.Resources[i].ResourceType == kmsg.ConfigResourceTypeBroker {
-			count = len(node)
-		}
-		if wanted := len(r.Resources[i].ConfigNames); wanted > 0 {
-			count = min(count, wanted)
-		}
-		size += count * bytesPerSetting
-	}
+	node := s.nodeConfigs(&cluster, defaults)
 	// Count the response against the memory limit.
-	if err := s.Meter.Take(size); err != nil {
+	if err := s.Meter.Take(describeConfigsMemory(r, len(defaults), len(node))); err != nil {
 		return err
 	}
 	for _, in := range r.Resources {
-		all, err := s.resourceConfigs(configResource{in.ResourceType, in.ResourceName}, &b, node)
+		all, err := s.resourceConfigs(configResource{in.ResourceType, in.ResourceName}, &cluster, node)
 		out := kmsg.DescribeConfigsResponseResource{
 			ResourceType: in.ResourceType,
 			ResourceName: in.ResourceName,
 			ErrorMessage: new(""),
 		}
 		if err != nil {
-			out.ErrorCode, out.ErrorMessage = codeAndText(err)
+			out.ErrorCode, out.ErrorMessage = codeAndMessage(err)
 		}
 		if len(in.ConfigNames) == 0 {
 			out.Configs = slices.Grow(out.Configs, len(all))
@@ -78,9 +65,29 @@ func describeConfigs(s *session, r *kmsg.DescribeConfigsRequest, resp *kmsg.Desc
 	return nil
 }
 
+// describeConfigsMemory estimates the bytes of memory for the response to r, given how many settings a topic and a
+// broker have. Other resources are estimated like topics.
+func describeConfigsMemory(r *kmsg.DescribeConfigsRequest, settingsPerTopic, settingsPerBroker int) (size int) {
+	bytesPerSetting := configMemory
+	if r.IncludeSynonyms || r.IncludeDocumentation {
+		bytesPerSetting += extrasMemory
+	}
+	for i := range r.Resources {
+		count := settingsPerTopic
+		if r.Resources[i].ResourceType == kmsg.ConfigResourceTypeBroker {
+			count = settingsPerBroker
+		}
+		if wanted := len(r.Resources[i].ConfigNames); wanted > 0 {
+			count = min(count, wanted)
+		}
+		size += count * bytesPerSetting
+	}
+	return size
+}
+
 // resourceConfigs returns all settings of a resource in a DescribeConfigs request. node holds this node's settings,
 // which the caller computes once for the whole request.
-func (s *session) resourceConfigs(r configResource, b *brokers, node []config) ([]config, error) {
+func (s *session) resourceConfigs(r configResource, cluster *clusterView, node []config) ([]config, error) {
 	if r.kind == kmsg.ConfigResourceTypeTopic {
 		settings, err := s.caller.Settings(r.name)
 		configs := make([]config, len(settings))
@@ -89,7 +96,7 @@ func (s *session) resourceConfigs(r configResource, b *brokers, node []config) (
 		}
 		return configs, err
 	}
-	switch err := s.checkResource(r, api.PermissionDescribeConfigs, b); {
+	switch err := s.checkResource(r, api.PermissionDescribeConfigs, cluster); {
 	case err != nil:
 		return nil, err
 	case r.kind == kmsg.ConfigResourceTypeGroupConfig:
@@ -123,14 +130,14 @@ type configResource struct {
 
 // checkResource validates the name of a config resource other than a topic, and checks that the user has the given
 // permission on it.
-func (s *session) checkResource(r configResource, permission api.Permission, b *brokers) error {
-	err := s.caller.CheckCluster(permission)
+func (s *session) checkResource(r configResource, permission api.Permission, cluster *clusterView) error {
+	err := s.caller.CheckCluster(permission) // applies to all resources but groups
 	switch r.kind {
 	case kmsg.ConfigResourceTypeBroker, kmsg.ConfigResourceTypeBrokerLogger:
 		wholeCluster := r.name == "" && r.kind == kmsg.ConfigResourceTypeBroker
-		if err == nil && !wholeCluster && !b.isSelf(r.name) {
+		if err == nil && !wholeCluster && !cluster.isSelf(r.name) {
 			return errcode.New(errcode.InvalidRequest,
-				"node %q: this is node %d, and each node handles only its own settings", r.name, b.self)
+				"node %q: this is node %d, and each node handles only its own settings", r.name, cluster.self)
 		}
 		return err
 	case kmsg.ConfigResourceTypeGroupConfig:

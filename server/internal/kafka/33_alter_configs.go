@@ -8,8 +8,10 @@ import (
 // alterConfigs for the rules.
 func init() {
 	register(requestType{
-		key: kmsg.AlterConfigs, min: 0, max: 2, handle: reply(replaceConfigs),
+		key: kmsg.AlterConfigs, minVersion: 0, maxVersion: 2,
+		handle: reply(replaceConfigs),
 		// The wire format, used to estimate a request's memory before decoding it.
+		// Fields: resources with their configs, validate only.
 		layout: []field{structs(fixed(1), text, structs(text, text)), fixed(1)},
 	})
 }

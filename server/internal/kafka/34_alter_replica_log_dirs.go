@@ -17,7 +17,8 @@ import (
 //     such a move during a rollback.
 func init() {
 	register(requestType{
-		key: kmsg.AlterReplicaLogDirs, min: 0, max: 2, handle: reply(alterLogDirs),
+		key: kmsg.AlterReplicaLogDirs, minVersion: 0, maxVersion: 2,
+		handle: reply(alterLogDirs),
 		// The wire format, used to estimate a request's memory before decoding it.
 		layout: []field{structs(text, structs(text, values(fixed(4))))},
 	})
@@ -26,10 +27,10 @@ func init() {
 // alterLogDirs handles AlterReplicaLogDirs. A node has only one log directory, so nothing moves: a partition succeeds
 // if it exists and its target is that directory.
 func alterLogDirs(s *session, r *kmsg.AlterReplicaLogDirsRequest, resp *kmsg.AlterReplicaLogDirsResponse) error {
-	inventory, refused := s.inventory(api.PermissionAlter)
+	inventory, requestErr := s.inventory(api.PermissionAlter)
 	var ownDir string
-	if refused == nil {
-		ownDir, _, refused = inventory.Disk()
+	if requestErr == nil {
+		ownDir, _, requestErr = inventory.Disk()
 	}
 	targets := map[string]map[int32]string{} // if a partition is repeated, its last directory wins
 	for _, dir := range r.Dirs {
@@ -45,13 +46,13 @@ func alterLogDirs(s *session, r *kmsg.AlterReplicaLogDirsRequest, resp *kmsg.Alt
 	for _, topic := range slices.Sorted(maps.Keys(targets)) {
 		out := kmsg.AlterReplicaLogDirsResponseTopic{Topic: topic}
 		for _, index := range slices.Sorted(maps.Keys(targets[topic])) {
-			err := refused
+			err := requestErr
 			if err == nil {
 				err = checkMove(inventory, topic, index, targets[topic][index] == ownDir)
 			}
 			out.Partitions = append(out.Partitions, kmsg.AlterReplicaLogDirsResponseTopicPartition{
 				Partition: index,
-				ErrorCode: code(err),
+				ErrorCode: errorCode(err),
 			})
 		}
 		resp.Topics = append(resp.Topics, out)
@@ -65,5 +66,5 @@ func checkMove(v *broker.Inventory, topic string, index int32, toOwnDir bool) er
 	if !toOwnDir {
 		return kerr.LogDirNotFound
 	}
-	return checkPartition(v, topic, index)
+	return checkPartitionExists(v, topic, index)
 }

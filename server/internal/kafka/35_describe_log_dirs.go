@@ -18,7 +18,8 @@ import (
 //   - Partitions share segment files, so a partition's size is that of its readable batches, not a file size.
 func init() {
 	register(requestType{
-		key: kmsg.DescribeLogDirs, min: 0, max: 5, handle: reply(describeLogDirs),
+		key: kmsg.DescribeLogDirs, minVersion: 0, maxVersion: 5,
+		handle: reply(describeLogDirs),
 		// The wire format, used to estimate a request's memory before decoding it.
 		layout: []field{structs(text, values(fixed(4)))},
 	})
@@ -32,7 +33,7 @@ const sizeMemory = 120
 func describeLogDirs(s *session, r *kmsg.DescribeLogDirsRequest, resp *kmsg.DescribeLogDirsResponse) error {
 	inventory, err := s.inventory(api.PermissionDescribe)
 	if err != nil {
-		resp.ErrorCode = code(err)
+		resp.ErrorCode = errorCode(err)
 		return nil
 	}
 	// Visiting many topics is slow, so each user may run only a few such requests at once.
@@ -50,7 +51,7 @@ func describeLogDirs(s *session, r *kmsg.DescribeLogDirsRequest, resp *kmsg.Desc
 			wanted[t.Topic][p] = true
 		}
 	}
-	path, host, failed := inventory.Disk()
+	path, host, dirErr := inventory.Disk()
 	dir := kmsg.DescribeLogDirsResponseDir{Dir: path, TotalBytes: -1, UsableBytes: -1}
 	if host.DiskBytes > 0 {
 		dir.TotalBytes, dir.UsableBytes = host.DiskBytes, host.FreeBytes
@@ -65,12 +66,12 @@ func describeLogDirs(s *session, r *kmsg.DescribeLogDirsRequest, resp *kmsg.Desc
 			return err
 		}
 		sizes, err := partitionSizes(inventory, t, wanted[t.Name])
-		failed = cmp.Or(failed, err)
+		dirErr = cmp.Or(dirErr, err)
 		if len(sizes) > 0 {
 			dir.Topics = append(dir.Topics, kmsg.DescribeLogDirsResponseDirTopic{Topic: t.Name, Partitions: sizes})
 		}
 	}
-	dir.ErrorCode = code(failed)
+	dir.ErrorCode = errorCode(dirErr)
 	resp.Dirs = append(resp.Dirs, dir)
 	return nil
 }

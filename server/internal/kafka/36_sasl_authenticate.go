@@ -19,7 +19,8 @@ import (
 //     not after an authentication error.
 func init() {
 	register(requestType{
-		key: kmsg.SASLAuthenticate, min: 0, max: 2, handle: saslAuthenticate,
+		key: kmsg.SASLAuthenticate, minVersion: 0, maxVersion: 2,
+		handle:     saslAuthenticate,
 		beforeAuth: true,
 		// The wire format, used to estimate a request's memory before decoding it.
 		layout: []field{blob},
@@ -35,7 +36,7 @@ func saslAuthenticate(s *session, r kmsg.Request) error {
 		return &violation{s.caller.Err}
 	}
 	if !s.sasl.begun || s.sasl.done {
-		resp.ErrorCode, resp.ErrorMessage = codeAndText(kerr.IllegalSaslState)
+		resp.ErrorCode, resp.ErrorMessage = codeAndMessage(kerr.IllegalSaslState)
 		s.respond(resp)
 		return nil
 	}
@@ -45,13 +46,14 @@ func saslAuthenticate(s *session, r kmsg.Request) error {
 		return err
 	}
 	resp.SASLAuthBytes = []byte(response)
-	resp.ErrorCode, resp.ErrorMessage = codeAndTextOrEmpty(err)
+	resp.ErrorCode, resp.ErrorMessage = codeAndMessageOrEmpty(err)
 	s.respond(resp)
 	return errors.Join(err, s.Flush())
 }
 
-// saslBare handles a SASL message without a request header, as clients send them after version 0 of SASLHandshake.
-func (s *session) saslBare() error {
+// handleHeaderlessSASL handles a SASL message without a request header, as clients send them after version 0 of
+// SASLHandshake.
+func (s *session) handleHeaderlessSASL() error {
 	response, err := s.saslStep(string(s.frame))
 	if err == nil {
 		s.Out = append(binary.BigEndian.AppendUint32(s.Out, uint32(len(response))), response...)
@@ -62,19 +64,29 @@ func (s *session) saslBare() error {
 // saslStep processes the client's next SCRAM or PLAIN message, and returns the server's response.
 func (s *session) saslStep(message string) (response string, err error) {
 	more := false
-	switch fields := strings.SplitN(message, "\x00", 3); {
+	switch {
 	case len(message) > conn.MaxUnauthenticatedFrame:
 		err = conn.ErrAuth
 	case s.sasl.scram != 0:
 		response, more, err = s.AuthSCRAM(s.sasl.scram, message)
-	// A PLAIN message has the user to act as, the user name and the password. Acting as another user is not allowed.
-	case len(fields) == 3 && (fields[0] == "" || fields[0] == fields[1]):
-		err = s.AuthPlain(fields[1], fields[2])
 	default:
-		err = conn.ErrAuth
+		err = authenticatePlain(s.Conn, message)
 	}
 	if !more {
-		s.sasl.done, s.sasl.bare = true, false
+		s.sasl.done, s.sasl.headerless = true, false
 	}
 	return response, err
+}
+
+// authenticatePlain verifies a SASL PLAIN message (RFC 4616). Acting as another user is not allowed.
+func authenticatePlain(c *conn.Conn, message string) error {
+	fields := strings.SplitN(message, "\x00", 3)
+	if len(fields) != 3 {
+		return conn.ErrAuth
+	}
+	actAs, user, password := fields[0], fields[1], fields[2]
+	if actAs != "" && actAs != user {
+		return conn.ErrAuth
+	}
+	return c.AuthPlain(user, password)
 }

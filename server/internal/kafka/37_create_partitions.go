@@ -20,8 +20,10 @@ import (
 //   - Every voter replicates every partition, so any assignment to voters is accepted.
 func init() {
 	register(requestType{
-		key: kmsg.CreatePartitions, min: 0, max: 3, handle: reply(createPartitions),
+		key: kmsg.CreatePartitions, minVersion: 0, maxVersion: 3,
+		handle: reply(createPartitions),
 		// The wire format, used to estimate a request's memory before decoding it.
+		// Fields: topics with their counts and assignments, then timeout and validate only.
 		layout: []field{structs(text, fixed(4), structs(values(fixed(4)))), fixed(5)},
 	})
 }
@@ -30,8 +32,9 @@ func init() {
 func createPartitions(s *session, r *kmsg.CreatePartitionsRequest, resp *kmsg.CreatePartitionsResponse) error {
 	// Wait briefly until this node has the leader's latest topic changes.
 	s.catchUp()
-	topics, repeated := withoutRepeats(r.Topics, func(t *kmsg.CreatePartitionsRequestTopic) string { return t.Topic })
-	b, changes := s.brokers(), make([]broker.Change, len(topics))
+	topics, repeated := deduplicate(r.Topics, func(t *kmsg.CreatePartitionsRequestTopic) string { return t.Topic })
+	cluster := s.clusterView()
+	changes := make([]broker.Change, len(topics))
 	for i, in := range topics {
 		t, err := s.topicToChange(in.Topic)
 		if repeated[in.Topic] {
@@ -40,7 +43,7 @@ func createPartitions(s *session, r *kmsg.CreatePartitionsRequest, resp *kmsg.Cr
 		changes[i] = broker.Change{Op: api.GrowTopic, Name: in.Topic, Partitions: uint32(max(in.Count, 0)), Err: err}
 		// If this node does not know the topic, it leaves the checks to the leader.
 		if len(t.Partitions) > 0 {
-			changes[i].Objection = b.checkGrowth(in, len(t.Partitions))
+			changes[i].Objection = cluster.checkGrowth(in, len(t.Partitions))
 		}
 	}
 	_ = s.caller.ChangeTopics(changes, r.ValidateOnly) // errors are stored in each change
@@ -48,7 +51,7 @@ func createPartitions(s *session, r *kmsg.CreatePartitionsRequest, resp *kmsg.Cr
 		out := kmsg.CreatePartitionsResponseTopic{Topic: changes[i].Name}
 		out.ErrorCode, out.ErrorMessage = changeError(changes[i].Err)
 		if errors.Is(changes[i].Err, errcode.UnknownTopic) {
-			out.ErrorMessage = nil
+			out.ErrorMessage = nil // as in Kafka
 		}
 		resp.Topics = append(resp.Topics, out)
 	}
@@ -56,7 +59,7 @@ func createPartitions(s *session, r *kmsg.CreatePartitionsRequest, resp *kmsg.Cr
 }
 
 // checkGrowth validates one topic of a CreatePartitions request. partitions is the topic's current partition count.
-func (b *brokers) checkGrowth(in *kmsg.CreatePartitionsRequestTopic, partitions int) error {
+func (cluster *clusterView) checkGrowth(in *kmsg.CreatePartitionsRequestTopic, partitions int) error {
 	more := int(in.Count) - partitions
 	switch {
 	case more <= 0:
@@ -67,10 +70,10 @@ func (b *brokers) checkGrowth(in *kmsg.CreatePartitionsRequestTopic, partitions 
 			units.Count(len(in.Assignment), "partition"), more)
 	}
 	for _, p := range in.Assignment {
-		err := cmp.Or(b.checkAssignment(p.Replicas), checkSameCount(p.Replicas, in.Assignment[0].Replicas))
+		err := cmp.Or(cluster.checkAssignment(p.Replicas), checkSameCount(p.Replicas, in.Assignment[0].Replicas))
 		if err != nil {
 			return err
 		}
 	}
-	return checkPartitions(int(in.Count))
+	return checkPartitionLimit(int(in.Count))
 }

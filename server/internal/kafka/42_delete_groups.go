@@ -6,7 +6,8 @@ import "github.com/twmb/franz-go/pkg/kmsg"
 // permission comes from a Kafka ACL, the user also needs read on the topics in which the group has offsets.
 func init() {
 	register(requestType{
-		key: kmsg.DeleteGroups, min: 0, max: 3, handle: reply(deleteGroups),
+		key: kmsg.DeleteGroups, minVersion: 0, maxVersion: 3,
+		handle: reply(deleteGroups),
 		// The wire format, used to estimate a request's memory before decoding it.
 		layout: []field{values(text)},
 	})
@@ -21,7 +22,7 @@ func deleteGroups(s *session, r *kmsg.DeleteGroupsRequest, resp *kmsg.DeleteGrou
 		seen[name] = true
 		resp.Groups = append(resp.Groups, kmsg.DeleteGroupsResponseGroup{
 			Group:     name,
-			ErrorCode: code(s.options.Coordinator.Delete(&s.caller, name)),
+			ErrorCode: errorCode(s.options.Coordinator.Delete(&s.caller, name)),
 		})
 	}
 	return nil

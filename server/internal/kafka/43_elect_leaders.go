@@ -17,8 +17,10 @@ import (
 //   - Only a majority of the voters can elect a leader. There are no unclean elections.
 func init() {
 	register(requestType{
-		key: kmsg.ElectLeaders, min: 0, max: 2, handle: reply(electLeaders),
+		key: kmsg.ElectLeaders, minVersion: 0, maxVersion: 2,
+		handle: reply(electLeaders),
 		// The wire format, used to estimate a request's memory before decoding it.
+		// Fields: election type, topics with their partitions, timeout.
 		layout: []field{fixed(1).since(1), structs(text, values(fixed(4))), fixed(4)},
 	})
 }
@@ -32,30 +34,32 @@ const (
 // electLeaders handles ElectLeaders without electing anyone, because the Raft leader leads all partitions. Each
 // partition gets ELECTION_NOT_NEEDED or, if the cluster has no leader, the error that no leader is available.
 func electLeaders(s *session, r *kmsg.ElectLeadersRequest, resp *kmsg.ElectLeadersResponse) error {
-	inventory, refused := s.inventory(api.PermissionAlter)
-	empty := r.Topics != nil && len(r.Topics) == 0
-	if refused == nil && !empty && r.ElectionType != preferredElection && r.ElectionType != uncleanElection {
-		refused = fmt.Errorf("%w: type of election %d: must be 0 or 1", kerr.InvalidRequest, r.ElectionType)
+	inventory, requestErr := s.inventory(api.PermissionAlter)
+	allTopics := r.Topics == nil
+	hasTopics := allTopics || len(r.Topics) > 0
+	validType := r.ElectionType == preferredElection || r.ElectionType == uncleanElection
+	if requestErr == nil && hasTopics && !validType {
+		requestErr = fmt.Errorf("%w: type of election %d: must be 0 or 1", kerr.InvalidRequest, r.ElectionType)
 	}
-	resp.ErrorCode = code(refused)
+	resp.ErrorCode = errorCode(requestErr)
 	outcome := kerr.ElectionNotNeeded
-	if b := s.brokers(); b.leaderErr != nil && r.ElectionType == preferredElection {
+	if cluster := s.clusterView(); cluster.leaderErr != nil && r.ElectionType == preferredElection {
 		outcome = kerr.PreferredLeaderNotAvailable
-	} else if b.leaderErr != nil {
+	} else if cluster.leaderErr != nil {
 		outcome = kerr.EligibleLeadersNotAvailable
 	}
-	if r.Topics == nil && refused == nil {
+	if allTopics && requestErr == nil {
 		return electAll(s, inventory, outcome, resp)
 	}
 	for _, t := range r.Topics {
 		out := kmsg.ElectLeadersResponseTopic{Topic: t.Topic}
 		for _, index := range t.Partitions {
-			err := refused
+			err := requestErr
 			if err == nil {
-				err = cmp.Or(checkPartition(inventory, t.Topic, index), error(outcome))
+				err = cmp.Or(checkPartitionExists(inventory, t.Topic, index), error(outcome))
 			}
 			p := kmsg.ElectLeadersResponseTopicPartition{Partition: index}
-			p.ErrorCode, p.ErrorMessage = codeAndText(err)
+			p.ErrorCode, p.ErrorMessage = codeAndMessage(err)
 			out.Partitions = append(out.Partitions, p)
 		}
 		resp.Topics = append(resp.Topics, out)

@@ -15,8 +15,10 @@ import (
 // resource. See alterConfigs for the rules.
 func init() {
 	register(requestType{
-		key: kmsg.IncrementalAlterConfigs, min: 0, max: 1, handle: reply(incrementalAlterConfigs),
+		key: kmsg.IncrementalAlterConfigs, minVersion: 0, maxVersion: 1,
+		handle: reply(incrementalAlterConfigs),
 		// The wire format, used to estimate a request's memory before decoding it.
+		// Fields: resources with their config operations, validate only.
 		layout: []field{structs(fixed(1), text, structs(text, fixed(1), text)), fixed(1)},
 	})
 }
@@ -70,27 +72,27 @@ func (a *alteration) add(name string, kafkaOp kmsg.IncrementalAlterConfigOp, val
 
 // alterConfigs applies the alterations, or only validates them if dryRun is set, and returns nil or an error for each.
 // All topic changes are committed in one log entry, and each group's changes in an entry of their own. Other resources
-// have no settings that clients can change: see checkUnchanged.
+// have no settings that clients can change: see checkIgnorable.
 func (s *session) alterConfigs(all []alteration, dryRun bool) []error {
 	var changes []broker.Change
-	var positions []int // of changes in all
-	b := s.brokers()
-	_, repeated := withoutRepeats(all, func(a *alteration) configResource { return a.configResource })
+	var positions []int // positions[i] is the index in all from which changes[i] comes
+	cluster := s.clusterView()
+	_, repeated := deduplicate(all, func(a *alteration) configResource { return a.configResource })
 	errs := make([]error, len(all))
 	for i := range all {
 		a := &all[i]
-		different, _ := withoutRepeats(a.settings, func(c *broker.SettingChange) string { return c.Name })
+		distinctSettings, _ := deduplicate(a.settings, func(c *broker.SettingChange) string { return c.Name })
 		switch {
 		case repeated[a.configResource]:
 			errs[i] = errcode.New(errcode.InvalidRequest, "the request names this resource more than once")
 		case a.invalid != nil:
 			errs[i] = a.invalid
-		case len(different) < len(a.settings):
+		case len(distinctSettings) < len(a.settings):
 			errs[i] = errcode.New(errcode.InvalidRequest, "the request names a setting of this resource more than once")
 		case a.kind == kmsg.ConfigResourceTypeGroupConfig:
-			errs[i] = s.alterGroup(a, &b, dryRun)
+			errs[i] = s.alterGroup(a, &cluster, dryRun)
 		case a.kind != kmsg.ConfigResourceTypeTopic:
-			errs[i] = s.checkUnchanged(a, &b)
+			errs[i] = s.checkIgnorable(a, &cluster)
 		case a.name == "":
 			errs[i] = errcode.New(errcode.InvalidRequest, "the name of the topic is empty")
 		default:
@@ -112,8 +114,8 @@ func (s *session) alterConfigs(all []alteration, dryRun bool) []error {
 }
 
 // alterGroup changes the settings of a group.
-func (s *session) alterGroup(a *alteration, b *brokers, dryRun bool) error {
-	if err := s.checkResource(a.configResource, api.PermissionAlterConfigs, b); err != nil {
+func (s *session) alterGroup(a *alteration, cluster *clusterView, dryRun bool) error {
+	if err := s.checkResource(a.configResource, api.PermissionAlterConfigs, cluster); err != nil {
 		return err
 	}
 	change := api.GroupChange{Group: a.name, Settings: map[string]*string{}, Replace: a.replace, DryRun: dryRun}
@@ -144,11 +146,11 @@ var ignoredNodeSettings = []string{
 	"sasl.kerberos.",
 }
 
-// checkUnchanged handles an alteration of a resource other than a topic or a group. Zue cannot change such settings, so
+// checkIgnorable handles an alteration of a resource other than a topic or a group. Zue cannot change such settings, so
 // it accepts only changes that it can safely ignore, such as the replication throttles that kafka-reassign-partitions
 // sets and removes.
-func (s *session) checkUnchanged(a *alteration, b *brokers) error {
-	if err := s.checkResource(a.configResource, api.PermissionAlterConfigs, b); err != nil {
+func (s *session) checkIgnorable(a *alteration, cluster *clusterView) error {
+	if err := s.checkResource(a.configResource, api.PermissionAlterConfigs, cluster); err != nil {
 		return err
 	}
 	if a.kind == kmsg.ConfigResourceTypeBrokerLogger && a.replace {

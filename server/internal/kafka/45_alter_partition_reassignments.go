@@ -16,8 +16,10 @@ import (
 //     their copies.
 func init() {
 	register(requestType{
-		key: kmsg.AlterPartitionAssignments, min: 0, max: 1, handle: reply(alterReassignments),
+		key: kmsg.AlterPartitionAssignments, minVersion: 0, maxVersion: 1,
+		handle: reply(alterReassignments),
 		// The wire format, used to estimate a request's memory before decoding it.
+		// Fields: timeout, allow replication factor change, topics with the replicas of each partition.
 		layout: []field{fixed(4), fixed(1).since(1), structs(text, structs(fixed(4), values(fixed(4))))},
 	})
 }
@@ -27,26 +29,26 @@ func init() {
 func alterReassignments(
 	s *session, r *kmsg.AlterPartitionAssignmentsRequest, resp *kmsg.AlterPartitionAssignmentsResponse,
 ) error {
-	inventory, refused := s.inventory(api.PermissionAlter)
-	resp.ErrorCode, resp.ErrorMessage = codeAndText(refused)
+	inventory, requestErr := s.inventory(api.PermissionAlter)
+	resp.ErrorCode, resp.ErrorMessage = codeAndMessage(requestErr)
 	// These special cases reproduce Kafka's responses to refused and empty requests.
-	resp.AllowReplicationFactorChange = r.AllowReplicationFactorChange || refused != nil || len(r.Topics) == 0
-	if refused == nil && len(r.Topics) == 0 {
+	resp.AllowReplicationFactorChange = r.AllowReplicationFactorChange || requestErr != nil || len(r.Topics) == 0
+	if requestErr == nil && len(r.Topics) == 0 {
 		resp.ErrorMessage = new("")
 	}
-	b := s.brokers()
+	cluster := s.clusterView()
 	for _, t := range r.Topics {
 		out := kmsg.AlterPartitionAssignmentsResponseTopic{Topic: t.Topic}
 		for _, in := range t.Partitions {
-			err := refused
+			err := requestErr
 			if err == nil {
-				err = cmp.Or(checkPartition(inventory, t.Topic, in.Partition),
-					b.checkReassignment(in.Replicas, r.AllowReplicationFactorChange))
+				err = cmp.Or(checkPartitionExists(inventory, t.Topic, in.Partition),
+					cluster.checkReassignment(in.Replicas, r.AllowReplicationFactorChange))
 			}
 			p := kmsg.AlterPartitionAssignmentsResponseTopicPartition{Partition: in.Partition}
-			p.ErrorCode = code(err)
+			p.ErrorCode = errorCode(err)
 			if err != error(kerr.NoReassignmentInProgress) {
-				_, p.ErrorMessage = codeAndText(err)
+				_, p.ErrorMessage = codeAndMessage(err)
 			}
 			out.Partitions = append(out.Partitions, p)
 		}
@@ -57,16 +59,16 @@ func alterReassignments(
 
 // checkReassignment validates a partition's new replicas. A nil list asks to cancel a reassignment, and fails because
 // none is ever in progress.
-func (b *brokers) checkReassignment(replicas []int32, mayChangeFactor bool) error {
+func (cluster *clusterView) checkReassignment(replicas []int32, mayChangeFactor bool) error {
 	if replicas == nil {
 		return kerr.NoReassignmentInProgress
 	}
-	if err := b.checkAssignment(replicas); err != nil {
+	if err := cluster.checkAssignment(replicas); err != nil {
 		return err
 	}
-	if !mayChangeFactor && len(replicas) != len(b.voters) {
+	if !mayChangeFactor && len(replicas) != len(cluster.voters) {
 		return fmt.Errorf("%w: %d replicas: the partition has %d", kerr.InvalidReplicationFactor, len(replicas),
-			len(b.voters))
+			len(cluster.voters))
 	}
 	return nil
 }

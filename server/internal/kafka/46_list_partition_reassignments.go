@@ -11,8 +11,10 @@ import (
 //   - The list is empty, because each reassignment is complete at once. DescribeQuorum shows a new node as an observer.
 func init() {
 	register(requestType{
-		key: kmsg.ListPartitionReassignments, min: 0, max: 0, handle: reply(listReassignments),
+		key: kmsg.ListPartitionReassignments, minVersion: 0, maxVersion: 0,
+		handle: reply(listReassignments),
 		// The wire format, used to estimate a request's memory before decoding it.
+		// Fields: timeout, topics with their partitions.
 		layout: []field{fixed(4), structs(text, values(fixed(4)))},
 	})
 }
@@ -21,7 +23,7 @@ func init() {
 func listReassignments(
 	s *session, r *kmsg.ListPartitionReassignmentsRequest, resp *kmsg.ListPartitionReassignmentsResponse,
 ) error {
-	resp.ErrorCode, resp.ErrorMessage = codeAndText(s.caller.CheckCluster(api.PermissionDescribe))
+	resp.ErrorCode, resp.ErrorMessage = codeAndMessage(s.caller.CheckCluster(api.PermissionDescribe))
 	if resp.ErrorCode == 0 {
 		return nil
 	}

@@ -13,8 +13,10 @@ import (
 //   - A group with members must be a group of consumers. It keeps its offsets in the topics that they subscribe to.
 func init() {
 	register(requestType{
-		key: kmsg.OffsetDelete, min: 0, max: 0, handle: reply(offsetDelete),
+		key: kmsg.OffsetDelete, minVersion: 0, maxVersion: 0,
+		handle: reply(offsetDelete),
 		// The wire format, used to estimate a request's memory before decoding it.
+		// Fields: group, topics with their partitions.
 		layout: []field{text, structs(text, structs(fixed(4)))},
 	})
 }
@@ -27,7 +29,7 @@ func offsetDelete(s *session, r *kmsg.OffsetDeleteRequest, resp *kmsg.OffsetDele
 			offsets = append(offsets, coordinator.Offset{Partition: broker.Named(t.Topic, p.Partition)})
 		}
 	}
-	resp.ErrorCode = code(s.options.Coordinator.DeleteOffsets(&s.caller, r.Group, offsets))
+	resp.ErrorCode = errorCode(s.options.Coordinator.DeleteOffsets(&s.caller, r.Group, offsets))
 	if resp.ErrorCode != 0 {
 		return nil
 	}
@@ -40,10 +42,11 @@ func offsetDelete(s *session, r *kmsg.OffsetDeleteRequest, resp *kmsg.OffsetDele
 		for i, p := range t.Partitions {
 			topic.Partitions = append(topic.Partitions, kmsg.OffsetDeleteResponseTopicPartition{
 				Partition: p.Partition,
-				ErrorCode: code(offsets[i].Err),
+				ErrorCode: errorCode(offsets[i].Err),
 			})
 		}
-		resp.Topics, offsets = append(resp.Topics, topic), offsets[len(t.Partitions):]
+		resp.Topics = append(resp.Topics, topic)
+		offsets = offsets[len(t.Partitions):]
 	}
 	return nil
 }

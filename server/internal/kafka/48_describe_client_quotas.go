@@ -15,8 +15,10 @@ import (
 //   - The list is empty, because Zue has no quotas. kafka-configs needs it to describe users.
 func init() {
 	register(requestType{
-		key: kmsg.DescribeClientQuotas, min: 0, max: 1, handle: reply(describeClientQuotas),
+		key: kmsg.DescribeClientQuotas, minVersion: 0, maxVersion: 1,
+		handle: reply(describeClientQuotas),
 		// The wire format, used to estimate a request's memory before decoding it.
+		// Fields: filter components, strict.
 		layout: []field{structs(text, fixed(1), text), fixed(1)},
 	})
 }
@@ -26,7 +28,7 @@ func describeClientQuotas(
 	s *session, r *kmsg.DescribeClientQuotasRequest, resp *kmsg.DescribeClientQuotasResponse,
 ) error {
 	err := cmp.Or(s.caller.CheckCluster(api.PermissionDescribeConfigs), checkQuotaFilter(r.Components))
-	resp.ErrorCode, resp.ErrorMessage = codeAndTextOrEmpty(err)
+	resp.ErrorCode, resp.ErrorMessage = codeAndMessageOrEmpty(err)
 	if resp.ErrorCode == 0 {
 		resp.Entries = []kmsg.DescribeClientQuotasResponseEntry{}
 	}

@@ -16,7 +16,8 @@ import (
 // cluster.
 func init() {
 	register(requestType{
-		key: kmsg.DescribeUserSCRAMCredentials, min: 0, max: 0, handle: reply(describeCredentials),
+		key: kmsg.DescribeUserSCRAMCredentials, minVersion: 0, maxVersion: 0,
+		handle: reply(describeCredentials),
 		// The wire format, used to estimate a request's memory before decoding it.
 		layout: []field{structs(text)},
 	})
@@ -26,23 +27,23 @@ func init() {
 func describeCredentials(
 	s *session, r *kmsg.DescribeUserSCRAMCredentialsRequest, resp *kmsg.DescribeUserSCRAMCredentialsResponse,
 ) error {
-	users, failed := s.usersWithPasswords()
-	resp.ErrorCode, resp.ErrorMessage = codeAndTextOrEmpty(failed)
-	asked := map[string]int{}
+	users, requestErr := s.usersWithPasswords()
+	resp.ErrorCode, resp.ErrorMessage = codeAndMessageOrEmpty(requestErr)
+	timesRequested := map[string]int{}
 	for _, u := range r.Users {
-		asked[u.Name]++
-		if failed != nil { // Kafka's refusal has a result without a name for each user
+		timesRequested[u.Name]++
+		if requestErr != nil { // Kafka's refusal has a result without a name for each user
 			resp.Results = append(resp.Results, kmsg.DescribeUserSCRAMCredentialsResponseResult{
 				ErrorCode:    resp.ErrorCode,
 				ErrorMessage: resp.ErrorMessage,
 			})
 		}
 	}
-	if failed != nil {
+	if requestErr != nil {
 		return nil
 	}
-	names := maps.Keys(asked)
-	if len(asked) == 0 {
+	names := maps.Keys(timesRequested)
+	if len(timesRequested) == 0 {
 		names = maps.Keys(users)
 	}
 	for _, name := range slices.Sorted(names) {
@@ -52,10 +53,10 @@ func describeCredentials(
 		}
 		out := kmsg.DescribeUserSCRAMCredentialsResponseResult{User: name, ErrorMessage: new("")}
 		switch {
-		case asked[name] > 1:
-			out.ErrorCode, out.ErrorMessage = codeAndText(errUserRepeated)
+		case timesRequested[name] > 1:
+			out.ErrorCode, out.ErrorMessage = codeAndMessage(errUserRepeated)
 		case users[name] == nil:
-			out.ErrorCode, out.ErrorMessage = codeAndText(errNoCredential)
+			out.ErrorCode, out.ErrorMessage = codeAndMessage(errNoCredential)
 		default:
 			for _, c := range users[name].Credentials {
 				info := kmsg.DescribeUserSCRAMCredentialsResponseResultCredentialInfo{

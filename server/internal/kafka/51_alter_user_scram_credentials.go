@@ -24,8 +24,10 @@ import (
 //   - Connections that authenticated with the old credential lose their authentication.
 func init() {
 	register(requestType{
-		key: kmsg.AlterUserSCRAMCredentials, min: 0, max: 0, handle: reply(alterCredentials),
+		key: kmsg.AlterUserSCRAMCredentials, minVersion: 0, maxVersion: 0,
+		handle: reply(alterCredentials),
 		// The wire format, used to estimate a request's memory before decoding it.
+		// Fields: deletions, upsertions.
 		layout: []field{structs(text, fixed(1)), structs(text, fixed(5), blob, blob)},
 	})
 }
@@ -35,15 +37,16 @@ func init() {
 func alterCredentials(
 	s *session, r *kmsg.AlterUserSCRAMCredentialsRequest, resp *kmsg.AlterUserSCRAMCredentialsResponse,
 ) error {
-	users, denied := s.usersWithPasswords()
-	denied = cmp.Or(s.caller.CheckCluster(api.PermissionAlter), denied)
+	users, requestErr := s.usersWithPasswords()
+	requestErr = cmp.Or(s.caller.CheckCluster(api.PermissionAlter), requestErr)
 	var changes []auth.UserChange
-	errs := map[string]error{}
+	errs := map[string]error{} // has a key for each user in the request
 	add := func(m auth.UserChange) {
 		if earlier, seen := errs[m.Name]; seen {
 			errs[m.Name] = cmp.Or(earlier, errUserRepeated)
 		} else {
-			changes, errs[m.Name] = append(changes, m), cmp.Or(denied, checkCredentialChange(m, users[m.Name]))
+			changes = append(changes, m)
+			errs[m.Name] = cmp.Or(requestErr, checkCredentialChange(m, users[m.Name]))
 		}
 	}
 	for _, d := range r.Deletions {
@@ -61,29 +64,32 @@ func alterCredentials(
 			Credentials: []scram.Credential{c},
 		})
 	}
-	failed := s.changeUsers(slices.DeleteFunc(changes, func(m auth.UserChange) bool { return errs[m.Name] != nil }))
+	valid := slices.DeleteFunc(changes, func(m auth.UserChange) bool { return errs[m.Name] != nil })
+	applyErr := s.changeUsers(valid)
 	// Clients would take the original error code to mean that their own authentication had failed.
-	if errors.Is(failed, errcode.Unauthenticated) {
-		failed = fmt.Errorf("%w: %v", kerr.ClusterAuthorizationFailed, failed)
+	if errors.Is(applyErr, errcode.Unauthenticated) {
+		applyErr = fmt.Errorf("%w: %v", kerr.ClusterAuthorizationFailed, applyErr)
 	}
 	for _, name := range slices.Sorted(maps.Keys(errs)) {
 		out := kmsg.AlterUserSCRAMCredentialsResponseResult{User: name}
-		out.ErrorCode, out.ErrorMessage = codeAndText(cmp.Or(errs[name], failed))
+		out.ErrorCode, out.ErrorMessage = codeAndMessage(cmp.Or(errs[name], applyErr))
 		resp.Results = append(resp.Results, out)
 	}
 	return nil
 }
 
-// checkCredentialChange checks a change of the credential for m.Mechanism. u is nil if the user has no credentials.
-func checkCredentialChange(m auth.UserChange, u *auth.User) error {
-	switch invalid := auth.Validate(m); {
-	case m.Name != "" && !slices.Contains(scram.Mechanisms, m.Mechanism):
-		return fmt.Errorf("%w: mechanism %d: must be 1 or 2", kerr.UnsupportedSaslMechanism, int8(m.Mechanism))
-	case m.Name != "" && m.Op == auth.UserDeleteCredential && (u == nil || u.Credential(m.Mechanism) == nil):
+// checkCredentialChange validates one deletion or upsertion of an AlterUserSCRAMCredentials request. user is nil if
+// the user has no credentials yet.
+func checkCredentialChange(change auth.UserChange, user *auth.User) error {
+	hasName := change.Name != "" // an empty name takes precedence over other errors, and is found by Validate
+	switch invalid := auth.Validate(change); {
+	case hasName && !slices.Contains(scram.Mechanisms, change.Mechanism):
+		return fmt.Errorf("%w: mechanism %d: must be 1 or 2", kerr.UnsupportedSaslMechanism, int8(change.Mechanism))
+	case hasName && change.Op == auth.UserDeleteCredential && (user == nil || user.Credential(change.Mechanism) == nil):
 		return errNoCredential
 	case invalid != nil:
 		return fmt.Errorf("%w: %v", kerr.UnacceptableCredential, invalid)
-	case m.Op == auth.UserSetCredentials && m.Credentials[0].StoredKey == nil:
+	case change.Op == auth.UserSetCredentials && change.Credentials[0].StoredKey == nil:
 		return fmt.Errorf("%w: the salted password is empty", kerr.UnacceptableCredential)
 	}
 	return nil

@@ -18,7 +18,8 @@ import (
 //   - The offsets count the records of all topics, because Zue replicates records and metadata in a single log.
 func init() {
 	register(requestType{
-		key: kmsg.DescribeQuorum, min: 0, max: 2, handle: reply(describeQuorum),
+		key: kmsg.DescribeQuorum, minVersion: 0, maxVersion: 2,
+		handle: reply(describeQuorum),
 		// The wire format, used to estimate a request's memory before decoding it.
 		layout: []field{structs(text, structs(fixed(4)))},
 	})
@@ -34,7 +35,7 @@ type replicaState = kmsg.DescribeQuorumResponseTopicPartitionReplicaState
 func describeQuorum(s *session, r *kmsg.DescribeQuorumRequest, resp *kmsg.DescribeQuorumResponse) error {
 	q, err := s.caller.Quorum()
 	if errors.Is(err, errcode.ClusterForbidden) {
-		resp.ErrorCode, resp.ErrorMessage = codeAndText(err)
+		resp.ErrorCode, resp.ErrorMessage = codeAndMessage(err)
 		return nil
 	}
 	namesQuorumLog := len(r.Topics) == 1 && r.Topics[0].Topic == quorumTopic &&
@@ -47,7 +48,7 @@ func describeQuorum(s *session, r *kmsg.DescribeQuorumRequest, resp *kmsg.Descri
 		out := kmsg.DescribeQuorumResponseTopic{Topic: t.Topic}
 		for _, in := range t.Partitions {
 			p := kmsg.DescribeQuorumResponseTopicPartition{Partition: in.Partition}
-			p.ErrorCode, p.ErrorMessage = codeAndText(err)
+			p.ErrorCode, p.ErrorMessage = codeAndMessage(err)
 			if err == nil {
 				p = quorumPartition(&q)
 			}
@@ -55,7 +56,7 @@ func describeQuorum(s *session, r *kmsg.DescribeQuorumRequest, resp *kmsg.Descri
 		}
 		resp.Topics = append(resp.Topics, out)
 	}
-	for _, n := range s.nodes(q.Nodes) {
+	for _, n := range s.advertisedNodes(q.Nodes) {
 		if err == nil && slices.Contains(q.Voters, uint16(n.NodeID)) {
 			listeners := []kmsg.DescribeQuorumResponseNodeListener{
 				{Name: "CONTROLLER", Host: n.Host, Port: uint16(n.Port)},

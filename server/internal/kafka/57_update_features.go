@@ -16,8 +16,10 @@ import (
 //   - As in Kafka, the updates succeed or fail together, and the last one for a feature counts.
 func init() {
 	register(requestType{
-		key: kmsg.UpdateFeatures, min: 0, max: 2, handle: reply(updateFeatures),
+		key: kmsg.UpdateFeatures, minVersion: 0, maxVersion: 2,
+		handle: reply(updateFeatures),
 		// The wire format, used to estimate a request's memory before decoding it.
+		// Fields: timeout, feature updates, validate only.
 		layout: []field{fixed(4), structs(text, fixed(3)), fixed(1).since(1)},
 	})
 }
@@ -40,7 +42,7 @@ func updateFeatures(s *session, r *kmsg.UpdateFeaturesRequest, resp *kmsg.Update
 			err = checkFeatureUpdate(u)
 		}
 	}
-	resp.ErrorCode, resp.ErrorMessage = codeAndText(err)
+	resp.ErrorCode, resp.ErrorMessage = codeAndMessage(err)
 	if err != nil {
 		return nil
 	}

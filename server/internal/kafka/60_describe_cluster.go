@@ -13,8 +13,10 @@ import (
 //   - There are no separate controller endpoints.
 func init() {
 	register(requestType{
-		key: kmsg.DescribeCluster, min: 0, max: 2, handle: reply(describeCluster),
+		key: kmsg.DescribeCluster, minVersion: 0, maxVersion: 2,
+		handle: reply(describeCluster),
 		// The wire format, used to estimate a request's memory before decoding it.
+		// Fields: include authorized operations, endpoint type, include fenced brokers.
 		layout: []field{fixed(1), fixed(1).since(1), fixed(1).since(2)},
 	})
 }
@@ -33,17 +35,17 @@ func describeCluster(s *session, r *kmsg.DescribeClusterRequest, resp *kmsg.Desc
 		if r.EndpointType == controllerEndpoint {
 			refusal = kerr.MismatchedEndpointType
 		}
-		resp.ErrorCode, resp.ErrorMessage = codeAndText(fmt.Errorf("%w: type %d: use bootstrap.servers", refusal,
+		resp.ErrorCode, resp.ErrorMessage = codeAndMessage(fmt.Errorf("%w: type %d: use bootstrap.servers", refusal,
 			r.EndpointType))
 		return nil
 	}
-	b := s.brokers()
-	resp.ClusterID, resp.ControllerID = b.clusterID, b.leader
+	cluster := s.clusterView()
+	resp.ClusterID, resp.ControllerID = cluster.clusterID, cluster.leader
 	if r.IncludeClusterAuthorizedOperations {
 		resp.ClusterAuthorizedOperations = clusterOperations(&s.caller)
 	}
-	for _, n := range s.nodes(s.caller.Nodes().Nodes) {
-		fenced := b.find(n.NodeID) == nil
+	for _, n := range s.advertisedNodes(s.caller.Nodes().Nodes) {
+		fenced := cluster.find(n.NodeID) == nil
 		if !fenced || r.IncludeFencedBrokers {
 			resp.Brokers = append(resp.Brokers, kmsg.DescribeClusterResponseBroker{
 				NodeID:   n.NodeID,

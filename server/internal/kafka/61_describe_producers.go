@@ -26,7 +26,7 @@ func init() {
 // describeProducers handles DescribeProducers, which lists the idempotent producers of each partition.
 func describeProducers(s *session, r *kmsg.DescribeProducersRequest, resp *kmsg.DescribeProducersResponse) error {
 	// Wait until this node has caught up with the leader. If that fails, every partition gets the error.
-	_, catchUpErr := s.caller.ReadIndex(0)
+	_, catchUpErr := s.caller.ReadIndex(noTimeout)
 	var asked []broker.PartitionRef
 	for _, t := range r.Topics {
 		for _, index := range t.Partitions {
@@ -43,16 +43,18 @@ func describeProducers(s *session, r *kmsg.DescribeProducersRequest, resp *kmsg.
 		for i, index := range t.Partitions {
 			out := kmsg.DescribeProducersResponseTopicPartition{Partition: index}
 			err := cmp.Or(catchUpErr, broker.CheckName(t.Topic), found[i].Err)
-			out.ErrorCode, out.ErrorMessage = codeAndText(err)
-			if topicErr == nil && errors.Is(err, errcode.UnknownTopic) { // Kafka explains only an unknown topic
-				out.ErrorMessage = nil
+			out.ErrorCode, out.ErrorMessage = codeAndMessage(err)
+			onlyPartitionUnknown := topicErr == nil && errors.Is(err, errcode.UnknownTopic)
+			if onlyPartitionUnknown {
+				out.ErrorMessage = nil // as in Kafka
 			}
 			if err == nil {
 				out.ActiveProducers = activeProducers(found[i].Producers)
 			}
 			topic.Partitions = append(topic.Partitions, out)
 		}
-		resp.Topics, found = append(resp.Topics, topic), found[len(t.Partitions):]
+		resp.Topics = append(resp.Topics, topic)
+		found = found[len(t.Partitions):]
 	}
 	return nil
 }

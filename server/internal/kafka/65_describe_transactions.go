@@ -27,7 +27,7 @@ func describeTransactions(
 		if err := s.Meter.Take(len(d.Partitions) * elementMemory); err != nil {
 			return err
 		}
-		out := kmsg.DescribeTransactionsResponseTransactionState{TransactionalID: d.ID, ErrorCode: code(d.Err)}
+		out := kmsg.DescribeTransactionsResponseTransactionState{TransactionalID: d.ID, ErrorCode: errorCode(d.Err)}
 		if d.Err == nil {
 			out.State = d.State.String()
 			out.TimeoutMillis = int32(d.Timeout.Milliseconds())

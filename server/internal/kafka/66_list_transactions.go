@@ -17,8 +17,10 @@ import (
 //   - A regular expression is rejected if it is too complex, or takes too long to match against the existing ids.
 func init() {
 	register(requestType{
-		key: kmsg.ListTransactions, min: 0, max: 2, handle: reply(listTransactions),
+		key: kmsg.ListTransactions, minVersion: 0, maxVersion: 2,
+		handle: reply(listTransactions),
 		// The wire format, used to estimate a request's memory before decoding it.
+		// Fields: filters for state, producer id, duration and transactional id.
 		layout: []field{values(text), values(fixed(8)), fixed(8).since(1), text.since(2)},
 	})
 }
@@ -35,7 +37,7 @@ func listTransactions(s *session, r *kmsg.ListTransactionsRequest, resp *kmsg.Li
 	// Limit the CPU time of the client's regular expression, in proportion to the memory budget for transactional ids.
 	pattern, err := limit.NewPattern(expression, patternSteps*s.Limits().Plan.Transactions)
 	if err != nil {
-		resp.ErrorCode = code(err)
+		resp.ErrorCode = errorCode(err)
 		return nil
 	}
 	states := map[string]bool{}
@@ -47,10 +49,10 @@ func listTransactions(s *session, r *kmsg.ListTransactionsRequest, resp *kmsg.Li
 	}
 	slices.Sort(r.ProducerIDFilters)
 	all, err := s.options.Coordinator.ListTransactions(&s.caller, func(d *txn.Description) bool {
-		_, producer := slices.BinarySearch(r.ProducerIDFilters, d.Producer.ID)
-		producer = producer || len(r.ProducerIDFilters) == 0
-		state := states[d.State.String()] || len(states) == 0
-		if !producer || !state || d.Age.Milliseconds() < r.DurationFilterMillis {
+		_, producerListed := slices.BinarySearch(r.ProducerIDFilters, d.Producer.ID)
+		wantedProducer := producerListed || len(r.ProducerIDFilters) == 0
+		wantedState := states[d.State.String()] || len(states) == 0
+		if !wantedProducer || !wantedState || d.Age.Milliseconds() < r.DurationFilterMillis {
 			return false
 		}
 		// Matching can be slow, so let other connections run.
@@ -65,7 +67,7 @@ func listTransactions(s *session, r *kmsg.ListTransactionsRequest, resp *kmsg.Li
 		return err
 	}
 	if err := pattern.Err(); err != nil {
-		resp.ErrorCode = code(err)
+		resp.ErrorCode = errorCode(err)
 		return nil
 	}
 	size := 0

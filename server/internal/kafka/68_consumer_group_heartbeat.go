@@ -21,19 +21,20 @@ import (
 //     other rules.
 func init() {
 	register(requestType{
-		key: kmsg.ConsumerGroupHeartbeat, min: 0, max: 1, handle: reply(consumerGroupHeartbeat),
+		key: kmsg.ConsumerGroupHeartbeat, minVersion: 0, maxVersion: 1,
+		handle: reply(consumerGroupHeartbeat),
 		// The wire format, used to estimate a request's memory before decoding it.
 		layout: []field{
-			text,
-			text,
-			fixed(4),
-			text,
-			text,
-			fixed(4),
-			values(text),
-			text.since(1),
-			text,
-			structs(fixed(16), values(fixed(4))),
+			text,                                 // group
+			text,                                 // member id
+			fixed(4),                             // member epoch
+			text,                                 // instance id
+			text,                                 // rack
+			fixed(4),                             // rebalance timeout
+			values(text),                         // subscribed topics
+			text.since(1),                        // subscribed pattern
+			text,                                 // assignor
+			structs(fixed(16), values(fixed(4))), // owned partitions
 		},
 	})
 }
@@ -72,7 +73,7 @@ func consumerGroupHeartbeat(
 	}
 	out, err := s.options.Coordinator.ConsumerHeartbeat(&s.caller, r.Group, &in)
 	if err != nil {
-		resp.ErrorCode, resp.ErrorMessage = codeAndText(err)
+		resp.ErrorCode, resp.ErrorMessage = codeAndMessage(err)
 		return nil
 	}
 	resp.MemberID = &in.Member

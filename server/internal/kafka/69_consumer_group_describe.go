@@ -18,8 +18,10 @@ import (
 //   - It does not find a classic group. Clients then use DescribeGroups.
 func init() {
 	register(requestType{
-		key: kmsg.ConsumerGroupDescribe, min: 0, max: 1, handle: reply(consumerGroupDescribe),
+		key: kmsg.ConsumerGroupDescribe, minVersion: 0, maxVersion: 1,
+		handle: reply(consumerGroupDescribe),
 		// The wire format, used to estimate a request's memory before decoding it.
+		// Fields: groups, include authorized operations.
 		layout: []field{values(text), fixed(1)},
 	})
 }
@@ -27,8 +29,8 @@ func init() {
 // The values of MemberType in a ConsumerGroupDescribe response, which say which group protocol a member uses.
 const classicMemberType, consumerMemberType int8 = 0, 1
 
-// hiddenTopics is Kafka's text for a group whose members read a topic that the client may not describe.
-const hiddenTopics = "The group has described topic(s) that the client is not authorized to describe."
+// hiddenTopicsMessage is Kafka's text for a group whose members read a topic that the client may not describe.
+const hiddenTopicsMessage = "The group has described topic(s) that the client is not authorized to describe."
 
 // consumerGroupDescribe handles ConsumerGroupDescribe. A group that does not use the KIP-848 protocol is reported as
 // not found.
@@ -44,12 +46,12 @@ func consumerGroupDescribe(
 		out.Group = d.Name
 		switch {
 		case d.Err != nil:
-			out.ErrorCode = code(d.Err)
+			out.ErrorCode = errorCode(d.Err)
 		case d.Name == "":
-			out.ErrorCode = code(errcode.InvalidGroup)
+			out.ErrorCode = errorCode(errcode.InvalidGroup)
 		case d.State == groups.Dead || d.Kind != groups.Consumer:
 			// The Java client shows this message if DescribeGroups does not find the group either.
-			out.ErrorCode, out.ErrorMessage = codeAndText(d.NotFound(groups.Consumer))
+			out.ErrorCode, out.ErrorMessage = codeAndMessage(d.NotFound(groups.Consumer))
 		default:
 			if err := s.describeConsumers(&d.Description, &out); err != nil {
 				return err
@@ -67,18 +69,18 @@ func consumerGroupDescribe(
 // its topics. It returns an error only if memory for the response cannot be reserved.
 func (s *session) describeConsumers(d *groups.Description, out *kmsg.ConsumerGroupDescribeResponseGroup) error {
 	var members []kmsg.ConsumerGroupDescribeResponseGroupMember
-	var hidden error
-	names := 0 // bytes
+	var topicErr error
+	nameBytes := 0
 	assignment := func(partitions []assignor.Partition) (a kmsg.Assignment) {
 		named, err := coordinator.NamePartitions(&s.caller, partitions)
-		hidden = cmp.Or(hidden, err)
+		topicErr = cmp.Or(topicErr, err)
 		for _, t := range named {
 			a.TopicPartitions = append(a.TopicPartitions, kmsg.AssignmentTopicPartition{
 				TopicID:    t.ID,
 				Topic:      t.Topic,
 				Partitions: t.Partitions,
 			})
-			names += len(t.Topic)
+			nameBytes += len(t.Topic)
 		}
 		return a
 	}
@@ -98,8 +100,8 @@ func (s *session) describeConsumers(d *groups.Description, out *kmsg.ConsumerGro
 			Assignment: assignment(c.Assigned), TargetAssignment: assignment(c.Target),
 		})
 	}
-	if hidden != nil {
-		out.ErrorCode, out.ErrorMessage = code(hidden), new(hiddenTopics)
+	if topicErr != nil {
+		out.ErrorCode, out.ErrorMessage = errorCode(topicErr), new(hiddenTopicsMessage)
 		return nil
 	}
 	out.State = string(d.State)
@@ -108,5 +110,5 @@ func (s *session) describeConsumers(d *groups.Description, out *kmsg.ConsumerGro
 	out.AssignorName = d.Protocol
 	out.Members = members
 	// Count the response against the memory limit.
-	return s.Meter.Take(limit.GrowthFactor * names)
+	return s.Meter.Take(limit.GrowthFactor * nameBytes)
 }

@@ -17,7 +17,8 @@ import (
 //   - Version 0 lists only client metrics subscriptions, of which Zue has none.
 func init() {
 	register(requestType{
-		key: kmsg.ListConfigResources, min: 0, max: 1, handle: reply(listConfigResources),
+		key: kmsg.ListConfigResources, minVersion: 0, maxVersion: 1,
+		handle: reply(listConfigResources),
 		// The wire format, used to estimate a request's memory before decoding it.
 		layout: []field{values(fixed(1)).since(1)},
 	})
@@ -42,7 +43,7 @@ func listConfigResources(s *session, r *kmsg.ListConfigResourcesRequest, resp *k
 	}
 	// Version 0 lists only client metrics subscriptions, of which Zue has none.
 	if err != nil || r.Version == 0 {
-		resp.ErrorCode = code(err)
+		resp.ErrorCode = errorCode(err)
 		return nil
 	}
 	wanted := func(kind kmsg.ConfigResourceType) bool {
@@ -54,7 +55,7 @@ func listConfigResources(s *session, r *kmsg.ListConfigResourcesRequest, resp *k
 			Type: int8(kind),
 		})
 	}
-	nodes := s.brokers().nodes
+	nodes := s.clusterView().nodes
 	for _, kind := range []kmsg.ConfigResourceType{kmsg.ConfigResourceTypeBrokerLogger, kmsg.ConfigResourceTypeBroker} {
 		for i := 0; wanted(kind) && i < len(nodes); i++ {
 			add(kind, strconv.Itoa(int(nodes[i].NodeID)))
@@ -70,7 +71,8 @@ func listConfigResources(s *session, r *kmsg.ListConfigResourcesRequest, resp *k
 	if wanted(kmsg.ConfigResourceTypeGroupConfig) {
 		names, err := s.options.Coordinator.Configured(&s.caller)
 		if err != nil {
-			resp.ErrorCode, resp.ConfigResources = code(err), nil
+			resp.ErrorCode = errorCode(err)
+			resp.ConfigResources = nil
 			return nil
 		}
 		for _, name := range names {

@@ -21,6 +21,7 @@ func init() {
 	register(requestType{
 		key: kmsg.DescribeTopicPartitions, handle: reply(describeTopicPartitions),
 		// The wire format, used to estimate a request's memory before decoding it.
+		// Fields: topics, partition limit, cursor.
 		layout: []field{structs(text), fixed(4), nullable(text, fixed(4))},
 	})
 }
@@ -43,8 +44,8 @@ func describeTopicPartitions(
 	for _, t := range r.Topics {
 		names = append(names, t.Topic)
 	}
-	// The cursor must point into one of the requested topics.
-	if from.index < 0 || r.Cursor != nil && len(names) > 0 && !slices.Contains(names, from.topic) {
+	cursorOutsideRequest := r.Cursor != nil && len(names) > 0 && !slices.Contains(names, from.topic)
+	if from.index < 0 || cursorOutsideRequest {
 		for _, name := range names {
 			resp.Topics = append(resp.Topics, newDescribedTopic(name, kerr.InvalidRequest))
 		}
@@ -52,7 +53,8 @@ func describeTopicPartitions(
 	}
 	// Wait briefly until this node has the leader's latest topic changes.
 	s.catchUp()
-	c, b := &s.caller, s.brokers()
+	c := &s.caller
+	cluster := s.clusterView()
 	// Visiting many topics is slow, so each user may run only a few such requests at once.
 	leave, err := c.Meter.EnterScan()
 	if err != nil {
@@ -62,7 +64,7 @@ func describeTopicPartitions(
 	remaining := min(max(r.ResponsePartitionLimit, 1), maxPagePartitions)
 	for name := range namesFrom(c, names, from.topic) {
 		t, err := lookUpTopic(c, name)
-		out, first := newDescribedTopic(name, err), int32(0)
+		out := newDescribedTopic(name, err)
 		if errors.Is(err, errcode.TopicForbidden) {
 			resp.Topics = append(resp.Topics, out)
 			continue
@@ -71,6 +73,8 @@ func describeTopicPartitions(
 			resp.NextCursor = &kmsg.DescribeTopicPartitionsResponseNextCursor{Topic: name}
 			break
 		}
+		// This page has the topic's partitions in [first, end).
+		first := int32(0)
 		if name == from.topic {
 			first = min(from.index, int32(len(t.Partitions)))
 		}
@@ -82,7 +86,7 @@ func describeTopicPartitions(
 		out.TopicID = c.TopicID(t)
 		out.IsInternal = wire.ReservedTopic(name)
 		out.AuthorizedOperations = topicOperations(c, name)
-		out.Partitions = b.describePartitions(first, end)
+		out.Partitions = cluster.describePartitions(first, end)
 		remaining -= end - first
 		resp.Topics = append(resp.Topics, out)
 		if int(end) < len(t.Partitions) {
@@ -116,22 +120,23 @@ func namesFrom(c *broker.Caller, names []string, startName string) iter.Seq[stri
 
 func newDescribedTopic(name string, err error) describedTopic {
 	t := kmsg.NewDescribeTopicPartitionsResponseTopic()
-	t.Topic, t.ErrorCode = &name, code(err)
+	t.Topic = &name
+	t.ErrorCode = errorCode(err)
 	return t
 }
 
 // describePartitions describes the partitions with indexes in [first, end). The topic does not matter, because all
 // partitions have the same leader and replicas.
-func (b *brokers) describePartitions(first, end int32) []kmsg.DescribeTopicPartitionsResponseTopicPartition {
+func (cluster *clusterView) describePartitions(first, end int32) []kmsg.DescribeTopicPartitionsResponseTopicPartition {
 	partitions := make([]kmsg.DescribeTopicPartitionsResponseTopicPartition, end-first)
 	for i := range partitions {
 		partitions[i] = kmsg.DescribeTopicPartitionsResponseTopicPartition{
 			Partition:              first + int32(i),
-			LeaderID:               b.leader,
-			LeaderEpoch:            b.epoch,
-			Replicas:               b.voters,
-			ISR:                    b.inSync,
-			OfflineReplicas:        b.offline,
+			LeaderID:               cluster.leader,
+			LeaderEpoch:            cluster.epoch,
+			Replicas:               cluster.voters,
+			ISR:                    cluster.inSync,
+			OfflineReplicas:        cluster.offline,
 			EligibleLeaderReplicas: []int32{}, LastKnownELR: []int32{},
 		}
 	}

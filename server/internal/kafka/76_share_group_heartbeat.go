@@ -15,8 +15,10 @@ import (
 //   - Membership does not survive a leader change, so members then join again.
 func init() {
 	register(requestType{
-		key: kmsg.ShareGroupHeartbeat, min: 1, max: 1, handle: reply(shareGroupHeartbeat),
+		key: kmsg.ShareGroupHeartbeat, minVersion: 1, maxVersion: 1,
+		handle: reply(shareGroupHeartbeat),
 		// The wire format, used to estimate a request's memory before decoding it.
+		// Fields: group, member id, member epoch, rack, subscribed topics.
 		layout: []field{text, text, fixed(4), text, values(text)},
 	})
 }
@@ -32,7 +34,7 @@ func shareGroupHeartbeat(s *session, r *kmsg.ShareGroupHeartbeatRequest, resp *k
 		Topics:     r.SubscribedTopicNames,
 	})
 	if err != nil {
-		resp.ErrorCode, resp.ErrorMessage = codeAndText(err)
+		resp.ErrorCode, resp.ErrorMessage = codeAndMessage(err)
 		return nil
 	}
 	resp.MemberID = &r.MemberID

@@ -13,8 +13,10 @@ import (
 // topics of its members' partitions.
 func init() {
 	register(requestType{
-		key: kmsg.ShareGroupDescribe, min: 1, max: 1, handle: reply(shareGroupDescribe),
+		key: kmsg.ShareGroupDescribe, minVersion: 1, maxVersion: 1,
+		handle: reply(shareGroupDescribe),
 		// The wire format, used to estimate a request's memory before decoding it.
+		// Fields: groups, include authorized operations.
 		layout: []field{values(text), fixed(1)},
 	})
 }
@@ -29,11 +31,11 @@ func shareGroupDescribe(s *session, r *kmsg.ShareGroupDescribeRequest, resp *kms
 		out.GroupID = d.Name
 		switch {
 		case d.Err != nil:
-			out.ErrorCode = code(d.Err)
+			out.ErrorCode = errorCode(d.Err)
 		case d.Name == "":
-			out.ErrorCode = code(errcode.InvalidGroup)
+			out.ErrorCode = errorCode(errcode.InvalidGroup)
 		case d.Kind != groups.Share:
-			out.ErrorCode, out.ErrorMessage = codeAndText(d.NotFound(groups.Share))
+			out.ErrorCode, out.ErrorMessage = codeAndMessage(d.NotFound(groups.Share))
 		default:
 			if err := s.describeShares(&d.Description, &out); err != nil {
 				return err
@@ -63,7 +65,7 @@ func (s *session) describeShares(d *groups.Description, out *kmsg.ShareGroupDesc
 		for _, assigned := range m.Share.Assigned {
 			t, lookupErr := s.caller.TopicByID(assigned.ID)
 			if errors.Is(lookupErr, errcode.TopicForbidden) {
-				out.ErrorCode, out.ErrorMessage = code(lookupErr), new(hiddenTopics)
+				out.ErrorCode, out.ErrorMessage = errorCode(lookupErr), new(hiddenTopicsMessage)
 				return nil
 			}
 			indexes, err := s.allPartitions(assigned)

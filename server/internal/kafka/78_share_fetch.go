@@ -8,6 +8,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"github.com/zue-log/zue/server/internal/broker"
 	"github.com/zue-log/zue/server/internal/coordinator"
 	"github.com/zue-log/zue/server/internal/errcode"
 	"github.com/zue-log/zue/server/internal/limit"
@@ -22,8 +23,10 @@ import (
 //     Offsets without a record are not locked, so clients acknowledge no gaps.
 func init() {
 	register(requestType{
-		key: kmsg.ShareFetch, min: 1, max: 2, handle: reply(shareFetch), streaming: true,
+		key: kmsg.ShareFetch, minVersion: 1, maxVersion: 2,
+		handle: reply(shareFetch), nextRequestSoon: true,
 		// The wire format, used to estimate a request's memory before decoding it.
+		// Fields: group, member id, session epoch and limits, flags, topics with acks, forgotten topics.
 		layout: []field{
 			text, text, fixed(24), fixed(2).since(2),
 			structs(fixed(16), structs(fixed(4), structs(fixed(16), values(fixed(1))))),
@@ -39,55 +42,67 @@ const shareErrorPause = 100 * time.Millisecond
 // shareFetch handles ShareFetch (KIP-932). It updates the connection's share session, applies the request's
 // acknowledgements, and then acquires records from the session's partitions, unless the request closes the session.
 func shareFetch(s *session, r *kmsg.ShareFetchRequest, resp *kmsg.ShareFetchResponse) error {
-	acks, named := shareAcks{mayRenew: r.IsRenewAck}, []sharePartition{}
+	requested, acks := parseShareFetch(r)
+	added, err := s.updateShareSession(r, requested, len(acks.all) > 0)
+	if err != nil {
+		resp.ErrorCode, resp.ErrorMessage = codeAndMessage(err)
+		return nil
+	}
+	current := s.share
+	// Count the response against the memory limit.
+	if err := s.Meter.Take(len(current.partitions) * elementMemory); err != nil {
+		return err
+	}
+	f := coordinator.ShareFetch{
+		Group: current.group, Holder: current.holder, Acks: acks.all,
+		MaxRecords: int(r.MaxRecords), MaxBytes: int(r.MaxBytes),
+		Wait: time.Duration(r.MaxWaitMillis) * time.Millisecond,
+	}
+	closesSession := r.ShareSessionEpoch == closeEpoch
+	if !closesSession {
+		f.Partitions = current.rotatedPartitions()
+	}
+	err = s.options.Coordinator.ShareFetch(&s.caller, &f)
+	if closesSession {
+		s.endShareSession()
+	}
+	if concernsGroup(err) {
+		resp.ErrorCode, resp.ErrorMessage = codeAndMessage(err)
+	} else {
+		resp.AcquisitionLockTimeoutMillis = int32(f.Settings.Lock.Milliseconds())
+		resp.Topics = shareFetchTopics(&f, added, err)
+	}
+	// Delay a response that has only errors, because some clients retry without a backoff. A shutdown ends the delay.
+	if err != nil || hasErrorsButNoRecords(f.Partitions) {
+		_ = limit.Sleep(s.Limits().Stopping, min(f.Wait, shareErrorPause))
+	}
+	return nil
+}
+
+// parseShareFetch returns the partitions that a ShareFetch request lists, and their acknowledgements.
+func parseShareFetch(r *kmsg.ShareFetchRequest) (requested []sharePartition, acks shareAcks) {
+	acks.mayRenew = r.IsRenewAck
 	for _, t := range r.Topics {
 		for _, in := range t.Partitions {
-			p, batches := sharePartition{t.TopicID, in.Partition}, []ackBatch{}
+			p := sharePartition{t.TopicID, in.Partition}
+			requested = append(requested, p)
+			var batches []ackBatch
 			for _, b := range in.AcknowledgementBatches {
 				batches = append(batches, ackBatch{b.FirstOffset, b.LastOffset, b.AcknowledgeTypes})
 			}
-			named = append(named, p)
 			if len(batches) > 0 {
 				acks.add(p, batches)
 			}
 		}
 	}
-	added, err := s.updateShareSession(r, named, len(acks.all) > 0)
-	if err != nil {
-		resp.ErrorCode, resp.ErrorMessage = codeAndText(err)
-		return nil
-	}
-	o := s.share
-	// Count the response against the memory limit.
-	if err := s.Meter.Take(len(o.partitions) * elementMemory); err != nil {
-		return err
-	}
-	f := coordinator.ShareFetch{
-		Group: o.group, Holder: o.holder, Acks: acks.all, MaxRecords: int(r.MaxRecords), MaxBytes: int(r.MaxBytes),
-		Wait: time.Duration(r.MaxWaitMillis) * time.Millisecond,
-	}
-	// Rotate the partitions by the session epoch, so that each request begins with a different one.
-	for i := 0; i < len(o.partitions) && r.ShareSessionEpoch != closeEpoch; i++ {
-		p := o.partitions[(int(o.epoch)+i)%len(o.partitions)]
-		f.Partitions = append(f.Partitions, coordinator.SharePartition{Ref: p.ref()})
-	}
-	err = s.options.Coordinator.ShareFetch(&s.caller, &f)
-	if r.ShareSessionEpoch == closeEpoch {
-		s.endShareSession()
-	}
-	if concernsGroup(err) {
-		resp.ErrorCode, resp.ErrorMessage = codeAndText(err)
-	} else {
-		resp.AcquisitionLockTimeoutMillis = int32(f.Settings.Lock.Milliseconds())
-		resp.Topics = shareFetchTopics(&f, added, err)
-	}
+	return requested, acks
+}
+
+// hasErrorsButNoRecords reports whether some partition of a ShareFetch has failed, and none has acquired records.
+func hasErrorsButNoRecords(partitions []coordinator.SharePartition) bool {
 	failed := func(p coordinator.SharePartition) bool { return p.Err != nil }
-	delivers := func(p coordinator.SharePartition) bool { return len(p.Locked) > 0 }
-	// Delay a response that has only errors, because some clients retry without a backoff. A shutdown ends the delay.
-	if err != nil || slices.ContainsFunc(f.Partitions, failed) && !slices.ContainsFunc(f.Partitions, delivers) {
-		_ = limit.Sleep(s.Limits().Stopping, min(f.Wait, shareErrorPause))
-	}
-	return nil
+	hasRecords := func(p coordinator.SharePartition) bool { return len(p.Locked) > 0 }
+	return slices.ContainsFunc(partitions, failed) && !slices.ContainsFunc(partitions, hasRecords)
 }
 
 // updateShareSession validates a ShareFetch request, and opens or updates the connection's share session (KIP-932).
@@ -127,24 +142,23 @@ func (s *session) updateShareSession(
 func shareFetchTopics(
 	f *coordinator.ShareFetch, added []sharePartition, fetchErr error,
 ) (topics []kmsg.ShareFetchResponseTopic) {
-	type position struct{ topic, partition int }
-	topicAt, positions := map[[16]byte]int{}, map[sharePartition]position{}
+	topicAt := map[broker.TopicID]int{}     // index in topics
+	partitionAt := map[sharePartition]int{} // index in the topic's Partitions
 	// responseFor returns the partition's element of the response, and adds it if it is missing.
 	responseFor := func(p sharePartition) *kmsg.ShareFetchResponseTopicPartition {
-		at, known := positions[p]
-		if !known {
-			if at.topic, known = topicAt[p.topic]; !known {
-				at.topic, topics = len(topics), append(topics, kmsg.ShareFetchResponseTopic{TopicID: p.topic})
-			}
-			t := &topics[at.topic]
-			at.partition = len(t.Partitions)
+		if _, known := topicAt[p.topic]; !known {
+			topicAt[p.topic] = len(topics)
+			topics = append(topics, kmsg.ShareFetchResponseTopic{TopicID: p.topic})
+		}
+		t := &topics[topicAt[p.topic]]
+		if _, known := partitionAt[p]; !known {
+			partitionAt[p] = len(t.Partitions)
 			t.Partitions = append(t.Partitions, kmsg.ShareFetchResponseTopicPartition{
 				Partition: p.index,
 				Records:   []byte{},
 			})
-			topicAt[p.topic], positions[p] = at.topic, at
 		}
-		return &topics[at.topic].Partitions[at.partition]
+		return &t.Partitions[partitionAt[p]]
 	}
 	for _, p := range added {
 		responseFor(p)

@@ -10,8 +10,10 @@ import (
 // the group, and on each topic.
 func init() {
 	register(requestType{
-		key: kmsg.ShareAcknowledge, min: 1, max: 2, handle: reply(shareAcknowledge), streaming: true,
+		key: kmsg.ShareAcknowledge, minVersion: 1, maxVersion: 2,
+		handle: reply(shareAcknowledge), nextRequestSoon: true,
 		// The wire format, used to estimate a request's memory before decoding it.
+		// Fields: group, member id, session epoch, renew flag, topics with acknowledgements.
 		layout: []field{
 			text,
 			text,
@@ -30,7 +32,7 @@ func shareAcknowledge(s *session, r *kmsg.ShareAcknowledgeRequest, resp *kmsg.Sh
 		err = s.continueShareSession(*r.GroupID, *r.MemberID, r.ShareSessionEpoch)
 	}
 	if err != nil {
-		resp.ErrorCode, resp.ErrorMessage = codeAndText(err)
+		resp.ErrorCode, resp.ErrorMessage = codeAndMessage(err)
 		return nil
 	}
 	acks := shareAcks{mayRenew: r.IsRenewAck}

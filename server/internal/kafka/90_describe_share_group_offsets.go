@@ -17,7 +17,8 @@ import (
 //   - A partition that is unknown, or that the group has not read, has the start offset -1.
 func init() {
 	register(requestType{
-		key: kmsg.DescribeShareGroupOffsets, min: 0, max: 1, handle: reply(describeShareGroupOffsets),
+		key: kmsg.DescribeShareGroupOffsets, minVersion: 0, maxVersion: 1,
+		handle: reply(describeShareGroupOffsets),
 		// The wire format, used to estimate a request's memory before decoding it.
 		layout: []field{structs(text, structs(text, values(fixed(4))))},
 	})
@@ -35,18 +36,18 @@ func describeShareGroupOffsets(
 				queues = append(queues, coordinator.Queue{Partition: broker.Named(t.Topic, index)})
 			}
 		}
-		var refused error
+		var groupErr error
 		if in.Topics != nil {
-			refused = s.options.Coordinator.Queues(&s.caller, in.GroupID, queues)
+			groupErr = s.options.Coordinator.Queues(&s.caller, in.GroupID, queues)
 		} else {
-			queues, refused, err = s.options.Coordinator.AllQueues(&s.caller, in.GroupID)
+			queues, groupErr, err = s.options.Coordinator.AllQueues(&s.caller, in.GroupID)
 		}
 		if err != nil {
 			return err
 		}
 		out := kmsg.DescribeShareGroupOffsetsResponseGroup{GroupID: in.GroupID}
-		out.ErrorCode, out.ErrorMessage = codeAndText(refused)
-		if refused == nil {
+		out.ErrorCode, out.ErrorMessage = codeAndMessage(groupErr)
+		if groupErr == nil {
 			if out.Topics, err = s.describeQueues(queues); err != nil {
 				return err
 			}
@@ -61,7 +62,7 @@ func describeShareGroupOffsets(
 func (s *session) describeQueues(
 	queues []coordinator.Queue,
 ) (topics []kmsg.DescribeShareGroupOffsetsResponseGroupTopic, err error) {
-	names := 0 // bytes
+	nameBytes := 0
 	for _, q := range queues {
 		if name := q.Partition.Topic(); len(topics) == 0 || topics[len(topics)-1].Topic != name {
 			t, _ := s.caller.Topic(name) // an unknown or hidden topic has no id
@@ -69,7 +70,7 @@ func (s *session) describeQueues(
 				Topic:   name,
 				TopicID: s.caller.TopicID(t),
 			})
-			names += len(name)
+			nameBytes += len(name)
 		}
 		p := kmsg.DescribeShareGroupOffsetsResponseGroupTopicPartition{
 			Partition:   q.Partition.Index(),
@@ -77,14 +78,16 @@ func (s *session) describeQueues(
 			Lag:         -1,
 		}
 		if q.Exists {
-			p.StartOffset, p.LeaderEpoch, p.Lag = int64(q.Start), s.caller.Epoch(), int64(q.Backlog)
+			p.StartOffset = int64(q.Start)
+			p.LeaderEpoch = s.caller.Epoch()
+			p.Lag = int64(q.Backlog)
 		}
 		if !errors.Is(q.Err, errcode.UnknownTopic) {
-			p.ErrorCode, p.ErrorMessage = codeAndText(q.Err)
+			p.ErrorCode, p.ErrorMessage = codeAndMessage(q.Err)
 		}
 		last := &topics[len(topics)-1]
 		last.Partitions = append(last.Partitions, p)
 	}
 	// Count the response against the memory limit.
-	return topics, s.Meter.Take(limit.GrowthFactor * names)
+	return topics, s.Meter.Take(limit.GrowthFactor * nameBytes)
 }

@@ -14,8 +14,10 @@ import (
 //   - It also fails while a worker that is not a member, such as an HTTP client, has a record locked.
 func init() {
 	register(requestType{
-		key: kmsg.AlterShareGroupOffsets, min: 0, max: 0, handle: reply(alterShareGroupOffsets),
+		key: kmsg.AlterShareGroupOffsets, minVersion: 0, maxVersion: 0,
+		handle: reply(alterShareGroupOffsets),
 		// The wire format, used to estimate a request's memory before decoding it.
+		// Fields: group, topics with their partitions and start offsets.
 		layout: []field{text, structs(text, structs(fixed(12)))},
 	})
 }
@@ -35,7 +37,7 @@ func alterShareGroupOffsets(
 		}
 	}
 	if err := s.options.Coordinator.MoveQueues(&s.caller, r.GroupID, offsets); err != nil {
-		resp.ErrorCode, resp.ErrorMessage = codeAndText(err)
+		resp.ErrorCode, resp.ErrorMessage = codeAndMessage(err)
 		return nil
 	}
 	for _, in := range r.Topics {
@@ -43,8 +45,9 @@ func alterShareGroupOffsets(
 		out := kmsg.AlterShareGroupOffsetsResponseTopic{Topic: in.Topic, TopicID: s.caller.TopicID(t)}
 		for _, p := range in.Partitions {
 			result := kmsg.AlterShareGroupOffsetsResponseTopicPartition{Partition: p.Partition}
-			result.ErrorCode, result.ErrorMessage = codeAndText(offsets[0].Err)
-			out.Partitions, offsets = append(out.Partitions, result), offsets[1:]
+			result.ErrorCode, result.ErrorMessage = codeAndMessage(offsets[0].Err)
+			out.Partitions = append(out.Partitions, result)
+			offsets = offsets[1:]
 		}
 		resp.Topics = append(resp.Topics, out)
 	}

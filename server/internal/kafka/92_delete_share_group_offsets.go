@@ -12,7 +12,8 @@ import (
 //   - It also fails while a worker that is not a member, such as an HTTP client, has a record locked.
 func init() {
 	register(requestType{
-		key: kmsg.DeleteShareGroupOffsets, min: 0, max: 0, handle: reply(deleteShareGroupOffsets),
+		key: kmsg.DeleteShareGroupOffsets, minVersion: 0, maxVersion: 0,
+		handle: reply(deleteShareGroupOffsets),
 		// The wire format, used to estimate a request's memory before decoding it.
 		layout: []field{text, structs(text)},
 	})
@@ -27,12 +28,12 @@ func deleteShareGroupOffsets(
 		topics[i].Name = t.Topic
 	}
 	if err := s.options.Coordinator.RemoveQueues(&s.caller, r.GroupID, topics); err != nil {
-		resp.ErrorCode, resp.ErrorMessage = codeAndText(err)
+		resp.ErrorCode, resp.ErrorMessage = codeAndMessage(err)
 		return nil
 	}
 	for _, t := range topics {
 		out := kmsg.DeleteShareGroupOffsetsResponseTopic{Topic: t.Name, TopicID: t.ID}
-		out.ErrorCode, out.ErrorMessage = codeAndText(t.Err)
+		out.ErrorCode, out.ErrorMessage = codeAndMessage(t.Err)
 		resp.Topics = append(resp.Topics, out)
 	}
 	return nil

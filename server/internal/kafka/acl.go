@@ -71,17 +71,17 @@ type aclFilter = kmsg.DeleteACLsRequestFilter
 // matches reports whether a filter of DescribeACLs or DeleteACLs selects the ACL. A nil field matches everything.
 func (a *acl) matches(f *aclFilter) bool {
 	is := func(want *string, have string) bool { return want == nil || *want == have }
-	name := is(f.ResourceName, a.ResourceName)
+	nameMatches := is(f.ResourceName, a.ResourceName)
 	switch f.ResourcePatternType {
 	case kmsg.ACLResourcePatternTypeAny:
 	case kmsg.ACLResourcePatternTypeMatch:
 		// MATCH also selects the wildcard and prefixed ACLs that apply to the named resource.
-		name = name ||
+		nameMatches = nameMatches ||
 			auth.Matches(strings.TrimPrefix(a.grant.Pattern, resourcePrefixes[a.ResourceType]), *f.ResourceName)
 	default:
-		name = name && f.ResourcePatternType == a.ResourcePatternType
+		nameMatches = nameMatches && f.ResourcePatternType == a.ResourcePatternType
 	}
-	return name && is(f.Principal, a.Principal) && is(f.Host, a.Host) &&
+	return nameMatches && is(f.Principal, a.Principal) && is(f.Host, a.Host) &&
 		(f.ResourceType == kmsg.ACLResourceTypeAny || f.ResourceType == a.ResourceType) &&
 		(f.Operation == kmsg.ACLOperationAny || f.Operation == a.Operation) &&
 		(f.PermissionType == kmsg.ACLPermissionTypeAny || f.PermissionType == a.PermissionType)
@@ -93,15 +93,16 @@ var aclLayout = []field{fixed(1), text, fixed(1).since(1), text, text, fixed(2)}
 // errUnknownInACL is returned for an ACL or filter with the enum value UNKNOWN. As in Kafka, it closes the connection.
 var errUnknownInACL = errors.New("an ACL has the value UNKNOWN")
 
-// hasUnknown reports whether one of the enumerations of an ACL or a filter is UNKNOWN.
-func hasUnknown(
+// hasUnknownEnum reports whether one of the enumerations of an ACL or a filter is UNKNOWN.
+func hasUnknownEnum(
 	r kmsg.ACLResourceType, p kmsg.ACLResourcePatternType, o kmsg.ACLOperation, t kmsg.ACLPermissionType,
 ) bool {
 	return r == 0 || p == 0 || o == 0 || t == 0
 }
 
-// beyondKafka reports whether one of the enumerations of an ACL or a filter has a value that Kafka 4.4 does not define.
-func beyondKafka(
+// hasUndefinedEnum reports whether one of the enumerations of an ACL or a filter has a value that Kafka 4.4 does not
+// define.
+func hasUndefinedEnum(
 	r kmsg.ACLResourceType, p kmsg.ACLResourcePatternType, o kmsg.ACLOperation, t kmsg.ACLPermissionType,
 ) bool {
 	const twoPhaseCommit = 15
@@ -112,8 +113,7 @@ func beyondKafka(
 // checkACLs checks that the user has the given permission on the cluster. It returns SECURITY_DISABLED if the cluster
 // has no users, and therefore no ACLs.
 func (s *session) checkACLs(permission api.Permission) error {
-	// A client can be anonymous only if the cluster has no users.
-	if s.Identity.Name == "" {
+	if anonymous := s.Identity.Name == ""; anonymous { // possible only if the cluster has no users
 		return fmt.Errorf("%w: the cluster has no users", kerr.SecurityDisabled)
 	}
 	return s.caller.CheckCluster(permission)
@@ -125,7 +125,7 @@ func (s *session) users() ([]*auth.User, error) {
 	if err := s.caller.CheckCluster(api.PermissionDescribe); err != nil {
 		return nil, err
 	}
-	if _, err := s.caller.ReadIndex(0); err != nil {
+	if _, err := s.caller.ReadIndex(noTimeout); err != nil {
 		return nil, fmt.Errorf("%w: %v", kerr.RequestTimedOut, err)
 	}
 	return s.caller.AllUsers()
@@ -166,7 +166,7 @@ func aclMemory(user string, g api.Grant) int {
 // retry.
 func (s *session) changeUsers(changes []auth.UserChange) error {
 	err := s.caller.ChangeUsers(changes...)
-	if code(err) == kerr.NotLeaderForPartition.Code {
+	if errorCode(err) == kerr.NotLeaderForPartition.Code {
 		return fmt.Errorf("%w: %v", kerr.NotController, err)
 	}
 	return err

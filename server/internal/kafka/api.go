@@ -14,16 +14,21 @@ import (
 
 // requestType describes one Kafka API, such as Produce: its supported versions, wire format and handler.
 type requestType struct {
-	key      kmsg.Key
-	min, max int16 // versions
+	key                    kmsg.Key
+	minVersion, maxVersion int16
 	// layout describes the request's fields, so that its memory use can be estimated before it is decoded.
 	layout []field
 	// handle handles a decoded request. If it returns an error, the connection is closed.
 	handle func(*session, kmsg.Request) error
 
-	beforeAuth bool // allowed before the client has authenticated
-	pipelined  bool // handled without waiting for the responses to earlier Produce requests
-	streaming  bool // the client's next request usually follows at once
+	beforeAuth      bool // allowed before the client has authenticated
+	pipelined       bool // handled without waiting for the responses to earlier Produce requests
+	nextRequestSoon bool // the client's next request usually follows at once
+}
+
+// supports reports whether the server handles this version of the request.
+func (a *requestType) supports(version int16) bool {
+	return a.minVersion <= version && version <= a.maxVersion
 }
 
 // apis holds the supported Kafka APIs by key. It is read-only after package initialization.
@@ -114,8 +119,9 @@ var codes = map[errcode.Kind]*kerr.Error{
 	errcode.TransactionalIDForbidden: kerr.TransactionalIDAuthorizationFailed,
 }
 
-// code returns the Kafka error code for err, which is one of Zue's errors or wraps a *kerr.Error. It returns 0 for nil.
-func code(err error) int16 {
+// errorCode returns the Kafka error code for err, which is one of Zue's errors or wraps a *kerr.Error. It returns 0 for
+// nil.
+func errorCode(err error) int16 {
 	if err == nil {
 		return 0
 	}
@@ -125,8 +131,8 @@ func code(err error) int16 {
 	return cmp.Or(codes[errcode.Of(err).Kind], kerr.KafkaStorageError).Code
 }
 
-// codeAndText returns the Kafka error code and error message for err, or 0 and nil if err is nil.
-func codeAndText(err error) (int16, *string) {
+// codeAndMessage returns the Kafka error code and error message for err, or 0 and nil if err is nil.
+func codeAndMessage(err error) (int16, *string) {
 	if err == nil {
 		return 0, nil
 	}
@@ -134,16 +140,16 @@ func codeAndText(err error) (int16, *string) {
 	if own, ok := errors.AsType[*kerr.Error](err); ok { // the client knows the general text of the code
 		text = strings.TrimPrefix(text, own.Error()+": ")
 	}
-	return code(err), new(errcode.Shorten(text))
+	return errorCode(err), new(errcode.Shorten(text))
 }
 
-// codeAndTextOrEmpty returns the Kafka error code and error message for err. It is for responses in which Kafka sends
-// an empty message on success instead of null.
-func codeAndTextOrEmpty(err error) (int16, *string) {
+// codeAndMessageOrEmpty returns the Kafka error code and error message for err. It is for responses in which Kafka
+// sends an empty message on success instead of null.
+func codeAndMessageOrEmpty(err error) (int16, *string) {
 	if err == nil {
 		return 0, new("")
 	}
-	return codeAndText(err)
+	return codeAndMessage(err)
 }
 
 // orEmpty returns *s, or "" if s is nil.

@@ -9,15 +9,15 @@ import (
 
 // checkAssignment checks that a partition's replica assignment names distinct voting nodes. The assignment has no
 // effect, because every voter replicates every partition.
-func (b *brokers) checkAssignment(replicas []int32) error {
+func (cluster *clusterView) checkAssignment(replicas []int32) error {
 	if len(replicas) == 0 {
 		return fmt.Errorf("%w: a partition has no replicas: choose among the voters %v",
-			kerr.InvalidReplicaAssignment, b.voters)
+			kerr.InvalidReplicaAssignment, cluster.voters)
 	}
 	for i, node := range replicas {
-		if !slices.Contains(b.voters, node) || slices.Contains(replicas[:i], node) {
+		if !slices.Contains(cluster.voters, node) || slices.Contains(replicas[:i], node) {
 			return fmt.Errorf("%w: node %d is repeated, or is not one of the voters %v",
-				kerr.InvalidReplicaAssignment, node, b.voters)
+				kerr.InvalidReplicaAssignment, node, cluster.voters)
 		}
 	}
 	return nil

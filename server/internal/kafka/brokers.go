@@ -13,9 +13,9 @@ import (
 	"github.com/zue-log/zue/net/api"
 )
 
-// brokers is a snapshot of the cluster in the terms of Kafka's metadata. Leader, replicas and ISR are the same for all
-// partitions, because they share one replicated log.
-type brokers struct {
+// clusterView is a snapshot of the cluster in the terms of Kafka's metadata. Leader, replicas and ISR are the same for
+// all partitions, because they share one replicated log.
+type clusterView struct {
 	clusterID string  // the cluster id
 	nodes     []node  // the nodes to advertise to the client
 	self      int32   // the id of this node
@@ -29,10 +29,10 @@ type brokers struct {
 
 type node = kmsg.MetadataResponseBroker
 
-// nodes converts node statuses to Kafka broker entries, with the addresses that this client should use. A server
-// without an advertised address gets the local address of this connection. As in Kafka, a node is omitted if it does
-// not have the listener (main or external) to which the client connected.
-func (s *session) nodes(all []api.NodeStatus) (nodes []node) {
+// advertisedNodes converts node statuses to Kafka broker entries, with the addresses that this client should use. A
+// server without an advertised address gets the local address of this connection. As in Kafka, a node is omitted if it
+// does not have the listener (main or external) to which the client connected.
+func (s *session) advertisedNodes(all []api.NodeStatus) (nodes []node) {
 	for _, n := range all {
 		address := cmp.Or(n.Address, s.LocalAddr().String())
 		if s.External() {
@@ -52,20 +52,20 @@ func (s *session) nodes(all []api.NodeStatus) (nodes []node) {
 	return nodes
 }
 
-// brokers returns the current nodes, leader and in-sync replicas, as they should be advertised to this client.
-func (s *session) brokers() brokers {
-	c := s.caller.Nodes()
-	b := brokers{
-		clusterID: c.ID,
-		self:      int32(c.Node),
-		leader:    int32(c.Leader),
+// clusterView returns the current nodes, leader and in-sync replicas, as they should be advertised to this client.
+func (s *session) clusterView() clusterView {
+	status := s.caller.Nodes()
+	b := clusterView{
+		clusterID: status.ID,
+		self:      int32(status.Node),
+		leader:    int32(status.Leader),
 		epoch:     s.caller.Epoch(),
-		nodes:     s.nodes(liveNodes(c)),
+		nodes:     s.advertisedNodes(liveNodes(status)),
 	}
-	for _, v := range c.Voters {
+	for _, v := range status.Voters {
 		b.voters = append(b.voters, int32(v))
 		// Only the leader knows which voters lag.
-		lags := slices.ContainsFunc(c.Replicas, func(r api.ReplicaStatus) bool {
+		lags := slices.ContainsFunc(status.Replicas, func(r api.ReplicaStatus) bool {
 			return r.Node == v && r.Kind == "voter" && !r.InSync
 		})
 		switch {
@@ -86,10 +86,10 @@ func (s *session) brokers() brokers {
 }
 
 // find returns the node with this number, or nil if it is down or unknown.
-func (b *brokers) find(id int32) *node {
-	for i := range b.nodes {
-		if b.nodes[i].NodeID == id {
-			return &b.nodes[i]
+func (cluster *clusterView) find(id int32) *node {
+	for i := range cluster.nodes {
+		if cluster.nodes[i].NodeID == id {
+			return &cluster.nodes[i]
 		}
 	}
 	return nil
@@ -114,6 +114,9 @@ func liveNodes(c *api.ClusterStatus) (live []api.NodeStatus) {
 	return live
 }
 
+// noTimeout makes [broker.Caller.ReadIndex] wait for the leader until the node itself gives up.
+const noTimeout = 0
+
 // metadataWait limits how long a node tries to catch up before it describes topics. kcat gives up after 5 s.
 const metadataWait = 4 * time.Second
 
@@ -125,7 +128,7 @@ func (s *session) catchUp() {
 }
 
 // isSelf reports whether text is this node's id in decimal.
-func (b *brokers) isSelf(text string) bool {
+func (cluster *clusterView) isSelf(text string) bool {
 	n, err := strconv.ParseInt(text, 10, 32)
-	return err == nil && int32(n) == b.self
+	return err == nil && int32(n) == cluster.self
 }

@@ -14,27 +14,27 @@ import (
 // changeError returns the Kafka error code and message for an admin request that changes a topic. Clients send most
 // such requests to the controller, so a "not leader" error becomes NOT_CONTROLLER.
 func changeError(err error) (int16, *string) {
-	if code(err) == kerr.NotLeaderForPartition.Code {
-		return codeAndText(kerr.NotController) // clients try again
+	if errorCode(err) == kerr.NotLeaderForPartition.Code {
+		return codeAndMessage(kerr.NotController) // clients try again
 	}
-	return codeAndText(err)
+	return codeAndMessage(err)
 }
 
-// codeAndReason returns the Kafka error code and message for err. Like Kafka, it omits the message for an unknown
-// topic.
-func codeAndReason(err error) (int16, *string) {
+// codeAndOptionalMessage returns the Kafka error code and message for err. Like Kafka, it omits the message for an
+// unknown topic.
+func codeAndOptionalMessage(err error) (int16, *string) {
 	if errors.Is(err, errcode.UnknownTopic) || errors.Is(err, errcode.UnknownTopicID) {
-		return code(err), nil
+		return errorCode(err), nil
 	}
-	return codeAndText(err)
+	return codeAndMessage(err)
 }
 
 // errRepeated refuses all changes of a topic that a request names more than once.
 var errRepeated = errcode.New(errcode.InvalidRequest, "the request names this topic more than once")
 
-// withoutRepeats returns the first element for each distinct key. The returned map contains every key, with the value
+// deduplicate returns the first element for each distinct key. The returned map contains every key, with the value
 // true if the key occurred more than once.
-func withoutRepeats[T any, K comparable](all []T, key func(*T) K) (first []*T, repeated map[K]bool) {
+func deduplicate[T any, K comparable](all []T, key func(*T) K) (first []*T, repeated map[K]bool) {
 	repeated = make(map[K]bool, len(all))
 	for i := range all {
 		k := key(&all[i])
@@ -47,9 +47,9 @@ func withoutRepeats[T any, K comparable](all []T, key func(*T) K) (first []*T, r
 	return first, repeated
 }
 
-// checkPartitions returns POLICY_VIOLATION if count exceeds the partition limit of a topic. Kafka returns the same code
-// when a request creates too many partitions.
-func checkPartitions(count int) error {
+// checkPartitionLimit returns POLICY_VIOLATION if count exceeds the partition limit of a topic. Kafka returns the same
+// code when a request creates too many partitions.
+func checkPartitionLimit(count int) error {
 	if count > broker.MaxPartitions {
 		return fmt.Errorf("%w: %s: a topic can have at most %d", kerr.PolicyViolation,
 			units.Count(count, "partition"), broker.MaxPartitions)
@@ -57,13 +57,13 @@ func checkPartitions(count int) error {
 	return nil
 }
 
-// topicToChange looks up a topic that an admin request wants to change. Call catchUp first. The only error is "unknown
-// topic", and only if this node has caught up with the leader. If the lookup fails in any other way, the result is the
-// zero Topic and nil, because the change is checked again when it is applied.
+// topicToChange looks up a topic that an admin request wants to change. Call catchUp first. It fails only if the topic
+// certainly does not exist. After any other failure it returns the zero Topic, because the topic and the user's
+// permissions are checked again when the change is applied.
 func (s *session) topicToChange(name string) (broker.Topic, error) {
 	t, err := s.caller.Topic(name)
 	if errors.Is(err, errcode.UnknownTopic) && s.caller.CaughtUp() {
 		return t, err
 	}
-	return t, nil // the change checks the permissions
+	return t, nil
 }

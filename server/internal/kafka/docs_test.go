@@ -48,9 +48,9 @@ Each link leads to the bytes of the request. Its response follows there.
 func TestRequestsReferencePage(t *testing.T) {
 	page := requestsHead + reference.Header("key", "request", "versions")
 	for _, key := range slices.Sorted(maps.Keys(apis)) {
-		versions := fmt.Sprint(apis[key].min)
-		if apis[key].max > apis[key].min {
-			versions += fmt.Sprint(" to ", apis[key].max)
+		versions := fmt.Sprint(apis[key].minVersion)
+		if apis[key].maxVersion > apis[key].minVersion {
+			versions += fmt.Sprint(" to ", apis[key].maxVersion)
 		}
 		page += reference.Row(fmt.Sprint(key.Int16()), key.Name(), versions)
 	}

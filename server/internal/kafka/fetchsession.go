@@ -27,9 +27,14 @@ type fetchSession struct {
 type sessionPartition struct {
 	// The Ref in FetchPartition is resolved anew for each fetch, so that a name can refer to a recreated topic.
 	broker.FetchPartition
-	// The log start offset, last stable offset and high watermark that the client was last sent.
-	start, stable, end uint64
-	topic              string // the name for the id in Ref, once it is known
+	// lastSent holds the offsets that the client already knows. A change puts the partition in the next response.
+	lastSent partitionOffsets
+	topic    string // the name for the topic id in Ref, once it is known
+}
+
+// partitionOffsets holds the offsets that a Fetch response reports for each partition.
+type partitionOffsets struct {
+	logStart, lastStable, highWatermark uint64
 }
 
 const (
@@ -40,30 +45,31 @@ const (
 	// sessionMemory is the memory, in bytes, for a sessionPartition without its topic name. Unused slice capacity is
 	// counted too.
 	sessionMemory = 128
-	// notSent is the value of sessionPartition.end until the client has been sent the partition's offsets. It differs
-	// from every real offset, so the next response includes the partition.
+	// notSent is a high watermark that no partition has. Storing it in sessionPartition.lastSent forces the next
+	// response to include the partition.
 	notSent = math.MaxUint64
 )
 
-// updateSession applies a Fetch request to the connection's fetch session (KIP-227). It returns the partitions to
+// updateFetchSession applies a Fetch request to the connection's fetch session (KIP-227). It returns the partitions to
 // fetch, and whether they belong to the session. If the memory for sessions is used up, the client fetches without one,
 // as in Kafka.
-func (s *session) updateSession(r *kmsg.FetchRequest) (partitions []sessionPartition, inSession bool, err error) {
-	current, byID := &s.fetchSession, r.Version >= fetchByID
+func (s *session) updateFetchSession(r *kmsg.FetchRequest) (partitions []sessionPartition, inSession bool, err error) {
+	current, byID := &s.fetchSession, r.Version >= fetchByIDVersion
 	switch {
 	case r.SessionEpoch == initialEpoch:
 		next := fetchSession{
 			id:         1 + rand.Int32N(math.MaxInt32),
 			epoch:      1,
 			topicIDs:   byID,
-			partitions: mergePartitions(nil, r),
+			partitions: requestedPartitions(r),
 		}
-		return next.partitions, s.keepSession(next), nil
+		inSession = s.storeFetchSession(next)
+		return next.partitions, inSession, nil
 	case r.SessionEpoch == finalEpoch:
 		if r.SessionID != 0 && r.SessionID == current.id {
-			s.endSession()
+			s.endFetchSession()
 		}
-		return mergePartitions(nil, r), false, nil
+		return requestedPartitions(r), false, nil
 	case r.SessionID == 0 || r.SessionID != current.id:
 		return nil, false, kerr.FetchSessionIDNotFound
 	case r.SessionEpoch != current.epoch:
@@ -74,19 +80,27 @@ func (s *session) updateSession(r *kmsg.FetchRequest) (partitions []sessionParti
 	// This is an incremental fetch. If it removes the last partition, the session ends.
 	partitions = forgetPartitions(mergePartitions(current.partitions, r), r)
 	if len(partitions) == 0 {
-		s.endSession()
-		return mergePartitions(nil, r), false, nil
+		s.endFetchSession()
+		return requestedPartitions(r), false, nil
 	}
-	// The epoch increases by one, and wraps from MaxInt32 to 1.
-	if !s.keepSession(fetchSession{current.id, current.epoch%math.MaxInt32 + 1, current.topicIDs, partitions}) {
+	next := *current
+	next.epoch = nextSessionEpoch(current.epoch)
+	next.partitions = partitions
+	if !s.storeFetchSession(next) {
 		return nil, false, kerr.FetchSessionIDNotFound // the client starts again, and then fetches without a session
 	}
 	return partitions, true, nil
 }
 
-// keepSession replaces the connection's fetch session (KIP-227). If there is not enough memory for the new one, it
-// returns false and leaves the connection without a fetch session.
-func (s *session) keepSession(next fetchSession) bool {
+// nextSessionEpoch increments the epoch of a fetch session or a share session, wrapping from MaxInt32 to 1.
+func nextSessionEpoch(epoch int32) int32 { return epoch%math.MaxInt32 + 1 }
+
+// requestedPartitions returns the partitions that a Fetch request lists, without duplicates.
+func requestedPartitions(r *kmsg.FetchRequest) []sessionPartition { return mergePartitions(nil, r) }
+
+// storeFetchSession replaces the connection's fetch session (KIP-227). If there is not enough memory for the new one,
+// it returns false and leaves the connection without a fetch session.
+func (s *session) storeFetchSession(next fetchSession) bool {
 	s.fetchSession = next
 	if !s.reserveSessionMemory() {
 		s.fetchSession = fetchSession{}
@@ -108,8 +122,8 @@ func (s *session) reserveSessionMemory() bool {
 	return s.Meter.HoldSession(size)
 }
 
-// endSession discards the connection's fetch session and releases its memory.
-func (s *session) endSession() { s.keepSession(fetchSession{}) }
+// endFetchSession discards the connection's fetch session and releases its memory.
+func (s *session) endFetchSession() { s.storeFetchSession(fetchSession{}) }
 
 // mergePartitions updates the partitions of a fetch session (KIP-227) with the offsets and limits in a Fetch request,
 // and appends the partitions that are new. If the request names a partition more than once, the last entry counts.
@@ -121,31 +135,33 @@ func mergePartitions(partitions []sessionPartition, r *kmsg.FetchRequest) []sess
 	for i := range r.Topics {
 		n += len(r.Topics[i].Partitions)
 	}
-	added := make([]sessionPartition, 0, n)
-	at := make(map[broker.PartitionRef]int, n) // in added
+	requested := make([]sessionPartition, 0, n)
+	indexInRequested := make(map[broker.PartitionRef]int, n)
 	for i := range r.Topics {
 		t := &r.Topics[i]
 		for j := range t.Partitions {
-			p := sessionPartition{FetchPartition: fetchPartition(r.Version, t, &t.Partitions[j]), end: notSent}
-			if k, twice := at[p.Ref]; twice {
-				added[k] = p
+			p := sessionPartition{FetchPartition: fetchPartition(r.Version, t, &t.Partitions[j])}
+			p.lastSent.highWatermark = notSent
+			if k, twice := indexInRequested[p.Ref]; twice {
+				requested[k] = p
 			} else {
-				at[p.Ref], added = len(added), append(added, p)
+				indexInRequested[p.Ref] = len(requested)
+				requested = append(requested, p)
 			}
 		}
 	}
 	if len(partitions) == 0 {
-		return added
+		return requested
 	}
 	// Update the partitions that the session already has. Those that remain in the map are new.
 	for i := range partitions {
-		if k, changed := at[partitions[i].Ref]; changed {
-			partitions[i].FetchPartition = added[k].FetchPartition
-			delete(at, partitions[i].Ref)
+		if k, changed := indexInRequested[partitions[i].Ref]; changed {
+			partitions[i].FetchPartition = requested[k].FetchPartition
+			delete(indexInRequested, partitions[i].Ref)
 		}
 	}
-	for _, p := range added {
-		if _, isNew := at[p.Ref]; isNew {
+	for _, p := range requested {
+		if _, isNew := indexInRequested[p.Ref]; isNew {
 			partitions = append(partitions, p)
 		}
 	}
@@ -160,7 +176,7 @@ func forgetPartitions(partitions []sessionPartition, r *kmsg.FetchRequest) []ses
 	forgotten := map[broker.PartitionRef]bool{}
 	for _, t := range r.ForgottenTopics {
 		for _, index := range t.Partitions {
-			forgotten[partitionRef(r.Version >= fetchByID, t.Topic, t.TopicID, index)] = true
+			forgotten[partitionRef(r.Version >= fetchByIDVersion, t.Topic, t.TopicID, index)] = true
 		}
 	}
 	// Cloning frees the unused capacity.
@@ -178,23 +194,25 @@ func (f *fetchSession) incrementalResponse(
 	var served []sessionPartition
 	changed, waiting := fetched[:0], f.partitions[:0]
 	for i, p := range f.partitions {
-		a := fetched[i]
-		p.topic = cmp.Or(a.Ref.Topic(), p.topic)
-		if p.topic != "" && errors.Is(a.Err, errcode.UnknownTopicID) { // the topic was deleted during the session
+		result := fetched[i]
+		p.topic = cmp.Or(result.Ref.Topic(), p.topic)
+		deletedDuringSession := p.topic != "" && errors.Is(result.Err, errcode.UnknownTopicID)
+		if deletedDuringSession {
 			// If the name still exists, the topic was recreated with another id.
-			_, a.Err = c.Topic(p.topic)
-			a.Err = cmp.Or(a.Err, error(kerr.InconsistentTopicID))
+			_, lookupErr := c.Topic(p.topic)
+			result.Err = cmp.Or(lookupErr, error(kerr.InconsistentTopicID))
 		}
-		moved := a.Start != p.start || a.Stable != p.stable || a.End != p.end
-		if a.Next > a.Offset || a.Err != nil || a.Diverged || moved || redirected {
-			changed = append(changed, a)
+		offsets := partitionOffsets{logStart: result.Start, lastStable: result.Stable, highWatermark: result.End}
+		advanced := result.Next > result.Offset
+		if advanced || result.Err != nil || result.Diverged || offsets != p.lastSent || redirected {
+			changed = append(changed, result)
 		}
-		p.start, p.stable, p.end = a.Start, a.Stable, a.End
-		if a.Err != nil {
+		p.lastSent = offsets
+		if result.Err != nil {
 			// Make the next response include the partition again.
-			p.end = notSent
+			p.lastSent.highWatermark = notSent
 		}
-		if a.Bytes > 0 {
+		if result.Bytes > 0 {
 			served = append(served, p)
 		} else {
 			waiting = append(waiting, p)

@@ -13,15 +13,16 @@ import (
 // An empty batch alone would not do: it crashes some clients, and others ignore it. docs/internals/gaps.md has the
 // design.
 
-// hidesMarkers reports whether the client that sent r is certain to filter out transaction markers. Some clients
-// deliver them to the application as records instead. The Fetch version decides:
-//   - Above 10, all clients filter them out.
-//   - At 10, some do not, so the result is false.
-//   - Below 10, a request for read_committed shows that the client understands transactions.
+// hidesMarkers reports whether the client that sent r is certain to filter out transaction markers. Some older clients
+// deliver them to the application as records instead.
 func hidesMarkers(r *kmsg.FetchRequest) bool {
-	if r.Version >= 10 {
-		return r.Version > 10
+	switch {
+	case r.Version > 10:
+		return true
+	case r.Version == 10: // some clients with this version deliver markers at either isolation level
+		return false
 	}
+	// An older client that asks for read_committed understands transactions.
 	return r.IsolationLevel != 0
 }
 

@@ -19,8 +19,8 @@ func (s *session) inventory(permission api.Permission) (*broker.Inventory, error
 // errNoPartition is the error for an unknown topic or partition. Its message advises the user to list the topics.
 var errNoPartition = fmt.Errorf("%w: list the topics", kerr.UnknownTopicOrPartition)
 
-// checkPartition returns an error unless a partition exists.
-func checkPartition(v *broker.Inventory, topic string, index int32) error {
+// checkPartitionExists returns an error unless a partition exists.
+func checkPartitionExists(v *broker.Inventory, topic string, index int32) error {
 	if t, _ := v.Topic(topic); index < 0 || int(index) >= len(t.Partitions) {
 		return errNoPartition
 	}

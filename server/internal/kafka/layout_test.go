@@ -36,7 +36,7 @@ func fillFields(v reflect.Value) {
 // The scan of each version of each request ends exactly where kmsg's encoding ends.
 func TestLayouts(t *testing.T) {
 	for key, requestType := range apis {
-		for version := requestType.min; version <= requestType.max; version++ {
+		for version := requestType.minVersion; version <= requestType.maxVersion; version++ {
 			r := key.Request()
 			r.SetVersion(version)
 			fillFields(reflect.ValueOf(r).Elem())

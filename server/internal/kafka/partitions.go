@@ -45,12 +45,15 @@ func (s *partitionSet[P]) add(topic string, index int32, p P) {
 	i, known := s.topicAt[topic]
 	if !known {
 		i = len(s.topics)
-		s.topicAt[topic], s.topics = i, append(s.topics, requestedTopic[P]{name: topic})
+		s.topicAt[topic] = i
+		s.topics = append(s.topics, requestedTopic[P]{name: topic})
 	}
-	t, key := &s.topics[i], topicPartition{topic, index}
+	t := &s.topics[i]
+	key := topicPartition{topic, index}
 	if at, known := s.partitionAt[key]; known {
 		t.partitions[at], s.repeated[key] = p, true
 		return
 	}
-	s.partitionAt[key], t.partitions = len(t.partitions), append(t.partitions, p)
+	s.partitionAt[key] = len(t.partitions)
+	t.partitions = append(t.partitions, p)
 }

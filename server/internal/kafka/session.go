@@ -45,8 +45,11 @@ type Options struct {
 // protocol, byte 4 is the message type, which is never 0.
 func Protocol(o Options) conn.Protocol {
 	return conn.Protocol{
-		Starts:  func(start []byte) bool { return start[0] == 0 && start[4] == 0 },
-		Serve:   func(c *conn.Conn) { (&session{Conn: c, options: &o, ahead: make([]byte, readAhead)}).run() },
+		Starts: func(start []byte) bool { return start[0] == 0 && start[4] == 0 },
+		Serve: func(c *conn.Conn) {
+			s := &session{Conn: c, options: &o, readBuffer: make([]byte, readBufferBytes)}
+			s.run()
+		},
 		Refusal: func(error) []byte { return nil }, // Kafka's protocol cannot send an error without a request
 	}
 }
@@ -57,28 +60,30 @@ type session struct {
 	*conn.Conn
 	options *Options
 
-	ahead  []byte // the read-ahead buffer, which backs unread
-	unread []byte // bytes that were received but not consumed yet
-	frame  []byte // the encoded current request; see growFrame
+	readBuffer []byte // the read-ahead buffer, which backs unread
+	unread     []byte // bytes that were received but not consumed yet
+	frame      []byte // the encoded current request; see growFrame
 
 	// The current request.
-	caller      broker.Caller
-	correlation int32
-	clientID    string // the client id
-	librdkafka  bool   // the client has named librdkafka, or a binding of it, as its software
+	caller        broker.Caller
+	correlationID int32
+	clientID      string
 
-	sasl      saslAuth
-	streaming bool     // the next request probably follows at once, so keep this goroutine and its grown stack
-	longPoll  longPoll // the Fetch that is waiting for records, if any
+	// What earlier requests have shown about the client.
+	librdkafka      bool   // it has named librdkafka, or a binding of it, as its software
+	rackAware       bool   // it has fetched with a rack
+	slowFetcher     bool   // the last prefetched batches expired before it asked for them
+	lastCommitGroup string // further routine commits for this group are not logged
 
-	committedTo string // the group of the last OffsetCommit; further routine commits for it are not logged
+	sasl            saslAuth
+	nextRequestSoon bool // the next request probably follows at once, so keep this goroutine and its grown stack
+	closing         bool // the connection ends after the current response
 
-	inRack       bool // the client has fetched with a rack
-	closing      bool // the connection ends after the current response
-	fetchSession fetchSession
+	// The state of a consumer.
+	longPoll     longPoll         // the Fetch that is waiting for records, if any
+	fetchSession fetchSession     // KIP-227
 	prefetched   *broker.Prepared // batches read ahead for the next Fetch; may be nil
-	slowFetcher  bool             // the last prefetched batches expired before the client asked for them
-	share        *shareSession    // may be nil
+	share        *shareSession    // KIP-932; may be nil
 }
 
 // violation wraps an error that cannot be reported in a response, such as a malformed request. As in Kafka, the server
@@ -95,7 +100,7 @@ func (s *session) run() {
 	defer s.CloseAfterPanic()
 	for {
 		var err error
-		if s.longPoll.Fetch != nil {
+		if s.longPoll.pending() {
 			err = s.finishLongPoll()
 		} else if err = s.awaitRequest(); err == nil {
 			err = s.handle()
@@ -107,7 +112,7 @@ func (s *session) run() {
 			s.end(err)
 			return
 		}
-		if !s.streaming {
+		if !s.nextRequestSoon {
 			// The next request or record may take long to arrive, so wait for it on a fresh, small stack.
 			go s.run()
 			return
@@ -122,7 +127,7 @@ func (s *session) prepareWait() error {
 		return err
 	}
 	s.dropFrame()
-	if s.longPoll.Fetch == nil {
+	if !s.longPoll.pending() {
 		s.Meter.FreeRequest()
 	}
 	if err := s.AwaitWindow(); err != nil {
@@ -148,21 +153,22 @@ func (s *session) handle() error {
 	if err := cmp.Or(s.CountRequest(), s.caller.CheckMember()); err != nil {
 		return &violation{err}
 	}
-	if s.sasl.bare {
+	if s.sasl.headerless {
 		// The frame is a raw SASL message, without a request header.
-		return s.saslBare()
+		return s.handleHeaderlessSASL()
 	}
-	key, version := kmsg.Key(binary.BigEndian.Uint16(s.frame)), int16(binary.BigEndian.Uint16(s.frame[2:]))
-	s.correlation = int32(binary.BigEndian.Uint32(s.frame[4:]))
-	a := apis[key]
-	if key == kmsg.ApiVersions && (version < a.min || version > a.max) {
+	key := kmsg.Key(binary.BigEndian.Uint16(s.frame))
+	version := int16(binary.BigEndian.Uint16(s.frame[2:]))
+	s.correlationID = int32(binary.BigEndian.Uint32(s.frame[4:]))
+	reqType := apis[key]
+	if key == kmsg.ApiVersions && !reqType.supports(version) {
 		return s.refuseVersions()
 	}
-	r, err := s.decode(a, version)
+	r, err := s.decode(reqType, version)
 	if err != nil {
 		return &violation{fmt.Errorf("%s, version %d: %w", key.Name(), version, err)}
 	}
-	if !a.pipelined {
+	if !reqType.pipelined {
 		// Wait for earlier Produce requests, so that responses stay in order and reads see earlier appends.
 		if err := s.AwaitResponses(); err != nil {
 			return err
@@ -171,29 +177,29 @@ func (s *session) handle() error {
 	if key != kmsg.Fetch {
 		s.dropPrefetched()
 	}
-	s.streaming = a.streaming
-	return a.handle(s, r)
+	s.nextRequestSoon = reqType.nextRequestSoon
+	return reqType.handle(s, r)
 }
 
 // decode decodes the request in s.frame, after checking its version and the client's authentication, and reserving
-// memory for it. a is nil if the API key is unknown.
-func (s *session) decode(a *requestType, version int16) (kmsg.Request, error) {
-	if a == nil || version < a.min || version > a.max {
+// memory for it. reqType is nil if the API key is unknown.
+func (s *session) decode(reqType *requestType, version int16) (kmsg.Request, error) {
+	if reqType == nil || !reqType.supports(version) {
 		return nil, kerr.UnsupportedVersion
 	}
-	if s.caller.Err != nil && !a.beforeAuth {
+	if s.caller.Err != nil && !reqType.beforeAuth {
 		return nil, s.caller.Err
 	}
-	r := a.key.Request()
+	r := reqType.key.Request()
 	r.SetVersion(version)
-	client, body, err := afterHeader(s.frame, r.IsFlexible())
+	client, body, err := parseHeader(s.frame, r.IsFlexible())
 	if err != nil {
 		return nil, err
 	}
 	if name := client[:min(len(client), maxClientID)]; string(name) != s.clientID {
 		s.clientID = string(name)
 	}
-	memory, err := scanRequest(r, a.layout, body)
+	memory, err := scanRequest(r, reqType.layout, body)
 	if err != nil {
 		return nil, err
 	}
@@ -206,7 +212,7 @@ func (s *session) decode(a *requestType, version int16) (kmsg.Request, error) {
 // respond encodes the response to the current request into the connection's output buffer.
 func (s *session) respond(resp kmsg.Response) {
 	s.TakeBuffer()
-	s.Out = appendResponse(s.Out, s.correlation, resp)
+	s.Out = appendResponse(s.Out, s.correlationID, resp)
 }
 
 // end releases the session's resources, waits for outstanding responses and closes the connection. err is the reason.
@@ -214,7 +220,7 @@ func (s *session) end(err error) {
 	defer s.Close()
 	s.dropPrefetched()
 	s.endShareSession()
-	if s.longPoll.Fetch != nil {
+	if s.longPoll.pending() {
 		s.longPoll.Release()
 	}
 	_ = s.AwaitResponses() // after an error, nothing more is written

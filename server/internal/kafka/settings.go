@@ -22,7 +22,7 @@ type config struct {
 	source      kmsg.ConfigSource
 	readOnly    bool
 	doc         string
-	// At most one of these is set.
+	// The setting from which this was converted. Both are nil for a node's setting.
 	topic *broker.Setting
 	group *api.GroupSetting
 }
@@ -100,7 +100,8 @@ var topicSettings = map[string]struct{ brokerName, doc string }{
 	},
 	"local.retention.bytes": {
 		"log.local.retention.bytes",
-		"A tiered partition's oldest records move to the bucket while at least this many bytes would remain on disk. -2: never.",
+		"A tiered partition's oldest records move to the bucket while at least this many bytes would remain on " +
+			"disk. -2: never.",
 	},
 	"remote.log.copy.disable": {doc: "No further records move to the bucket."},
 	"remote.log.delete.on.disable": {
@@ -165,10 +166,14 @@ func (c *config) overridden() bool {
 // synonyms returns the config synonyms for DescribeConfigs: the settings from which the value could come, in order of
 // precedence.
 func (c *config) synonyms() (all []synonym) {
-	// First comes the value itself, for a broker setting or an override. The broker-level default follows.
-	if c.topic == nil && c.group == nil || c.overridden() {
-		all = append(all, synonym{Name: c.name, Value: new(c.value), Source: c.source})
+	ownValue := synonym{Name: c.name, Value: new(c.value), Source: c.source}
+	if isBrokerSetting := c.topic == nil && c.group == nil; isBrokerSetting {
+		return []synonym{ownValue}
 	}
+	if c.overridden() {
+		all = append(all, ownValue)
+	}
+	// The broker setting that provides the default follows.
 	if c.group != nil {
 		return append(all, synonym{
 			Name:   "group." + c.name,
@@ -176,12 +181,11 @@ func (c *config) synonyms() (all []synonym) {
 			Source: kmsg.ConfigSourceDefaultConfig,
 		})
 	}
-	if c.topic == nil {
-		return all
-	}
-	name, source := topicSettings[c.name].brokerName, defaultSource(c.topic)
+	name := topicSettings[c.name].brokerName
+	source := defaultSource(c.topic)
 	// Kafka takes these two defaults from log.retention.hours and log.roll.hours, and lists no synonym for them.
-	if name == "" || (c.name == "retention.ms" || c.name == "segment.ms") && source == kmsg.ConfigSourceDefaultConfig {
+	defaultIsInHours := c.name == "retention.ms" || c.name == "segment.ms"
+	if name == "" || (defaultIsInHours && source == kmsg.ConfigSourceDefaultConfig) {
 		return all
 	}
 	all = append(all, synonym{Name: name, Value: new(c.topic.Default), Source: source})
@@ -192,12 +196,15 @@ func (c *config) synonyms() (all []synonym) {
 	return all
 }
 
-// nodeConfigs returns the settings of this node, under the names that they have in Kafka.
-func (s *session) nodeConfigs(b *brokers, defaults []broker.Setting) (all []config) {
+// topicDefaultConfigs presents the defaults of topic settings as broker settings, such as log.retention.ms for
+// retention.ms.
+func topicDefaultConfigs(defaults []broker.Setting) (all []config) {
 	for i := range defaults {
 		d := &defaults[i]
-		// log.segment.bytes is added below, because a node's value comes from --segment-size.
-		if t := topicSettings[d.Name]; t.brokerName != "" && t.doc != "" && d.Name != "segment.bytes" {
+		t := topicSettings[d.Name]
+		meaningfulInZue := t.doc != ""
+		// A node's log.segment.bytes is not a topic default: it comes from --segment-size.
+		if t.brokerName != "" && meaningfulInZue && d.Name != "segment.bytes" {
 			all = append(all, config{
 				name:     t.brokerName,
 				value:    d.Value,
@@ -208,6 +215,12 @@ func (s *session) nodeConfigs(b *brokers, defaults []broker.Setting) (all []conf
 			})
 		}
 	}
+	return all
+}
+
+// nodeConfigs returns the settings of this node, under the names that they have in Kafka.
+func (s *session) nodeConfigs(cluster *clusterView, defaults []broker.Setting) []config {
+	all := topicDefaultConfigs(defaults)
 	// add adds a setting. Its source is reported as DEFAULT_CONFIG if the value equals Kafka's default.
 	add := func(name string, kind kmsg.ConfigType, value, kafkaDefault any, doc string) {
 		c := config{
@@ -226,19 +239,19 @@ func (s *session) nodeConfigs(b *brokers, defaults []broker.Setting) (all []conf
 	const boolean, list = kmsg.ConfigTypeBoolean, kmsg.ConfigTypeList
 	const short, integer, long = kmsg.ConfigTypeShort, kmsg.ConfigTypeInt, kmsg.ConfigTypeLong
 	o := s.options
-	add("node.id", integer, b.self, nil, "The number of this node.")
-	add("broker.id", integer, b.self, nil, "The number of this node.")
+	add("node.id", integer, cluster.self, nil, "The number of this node.")
+	add("broker.id", integer, cluster.self, nil, "The number of this node.")
 	add("process.roles", list, "broker,controller", nil, "Each node has both roles.")
-	add("advertised.listeners", list, s.listener(b), nil, "The address at which clients reach this node.")
+	add("advertised.listeners", list, s.listener(cluster), nil, "The address at which clients reach this node.")
 	add("auto.create.topics.enable", boolean, o.AutoCreate, true, "--auto-create-topics")
 	add("num.partitions", integer, o.DefaultPartitions, 1, "--default-partitions")
-	add("default.replication.factor", integer, len(b.voters), 1, "Each voter has a copy of each partition.")
+	add("default.replication.factor", integer, len(cluster.voters), 1, "Each voter has a copy of each partition.")
 	add("delete.topic.enable", boolean, true, true, "Topics can be deleted.")
 	add("log.segment.bytes", integer, o.SegmentBytes, 1<<30, "--segment-size. All topics share the segments.")
 	add("log.retention.check.interval.ms", long, o.CleanInterval.Milliseconds(), 300_000, "--clean-interval")
 	add("log.cleaner.enable", boolean, true, true, "Compaction is always on.")
 	add("remote.log.storage.system.enable", boolean, s.caller.HasBucket(), false, "Whether the node has --bucket.")
-	add("socket.request.max.bytes", integer, s.longestRequest(), maxRequest,
+	add("socket.request.max.bytes", integer, s.maxRequestBytes(), maxRequest,
 		"The maximum size of a request, derived from --max-memory.")
 	add("max.connections", integer, s.Limits().Plan.Connections, nil, "--max-connections")
 	times := o.Coordinator.Options()
@@ -248,7 +261,7 @@ func (s *session) nodeConfigs(b *brokers, defaults []broker.Setting) (all []conf
 	add("transactional.id.expiration.ms", integer, times.TransactionalIDRetention.Milliseconds(), 604_800_000,
 		"--transactional-id-retention")
 	add("offsets.topic.num.partitions", integer, 1, nil, "The partitions of "+wire.OffsetsTopic+".")
-	add("offsets.topic.replication.factor", short, len(b.voters), 3, "Each voter has a copy of each partition.")
+	add("offsets.topic.replication.factor", short, len(cluster.voters), 3, "Each voter has a copy of each partition.")
 	add("offset.metadata.max.bytes", integer, groups.MaxMetadata, 4096,
 		"The maximum size of a committed offset's metadata.")
 	add("group.coordinator.rebalance.protocols", list, "classic,consumer", nil, "The protocols of groups.")
@@ -261,7 +274,7 @@ func (s *session) nodeConfigs(b *brokers, defaults []broker.Setting) (all []conf
 
 // listener returns this node's address in the format of advertised.listeners, such as "SASL_SSL://host:9092", with the
 // security protocol of this connection.
-func (s *session) listener(b *brokers) string {
+func (s *session) listener(cluster *clusterView) string {
 	protocol := "PLAINTEXT"
 	if s.Encrypted() {
 		protocol = "SSL"
@@ -269,7 +282,7 @@ func (s *session) listener(b *brokers) string {
 	if s.Identity.Name != "" {
 		protocol = "SASL_" + protocol
 	}
-	if n := b.find(b.self); n != nil {
+	if n := cluster.find(cluster.self); n != nil {
 		return protocol + "://" + net.JoinHostPort(n.Host, strconv.Itoa(int(n.Port)))
 	}
 	return ""

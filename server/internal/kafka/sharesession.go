@@ -52,6 +52,16 @@ func (o *shareSession) memory() int {
 	return shareSessionMemory + len(o.group) + len(o.partitions)*sharePartitionMemory
 }
 
+// rotatedPartitions returns the session's partitions in the order in which to fetch them. For fairness, it rotates them
+// by the session epoch, so that each request begins with a different one.
+func (o *shareSession) rotatedPartitions() (rotated []coordinator.SharePartition) {
+	for i := range o.partitions {
+		p := o.partitions[(int(o.epoch)+i)%len(o.partitions)]
+		rotated = append(rotated, coordinator.SharePartition{Ref: p.ref()})
+	}
+	return rotated
+}
+
 // checkShareSender validates the group id and member id of a ShareFetch or ShareAcknowledge request, and checks that
 // the user has the read permission on the group.
 func (s *session) checkShareSender(group, member *string) error {
@@ -94,31 +104,37 @@ func (s *session) continueShareSession(group, member string, epoch int32) error 
 		return fmt.Errorf("%w: the share session has epoch %d, not %d: open it again", kerr.InvalidShareSessionEpoch,
 			s.share.epoch, epoch)
 	}
-	s.share.epoch = s.share.epoch%math.MaxInt32 + 1
+	s.share.epoch = nextSessionEpoch(s.share.epoch)
 	return nil
 }
 
-// changeShareSession adds the named partitions to the share session, removes the forgotten ones, and returns those that
-// are new. If the result exceeds the partition limit or the memory limit, it ends the session and returns an error.
-func (s *session) changeShareSession(named, forgotten []sharePartition) (added []sharePartition, err error) {
-	o, skip := s.share, map[sharePartition]bool{}
+// updatePartitions adds the requested partitions to the session, removes the forgotten ones, and returns those that
+// are new. It overwrites requested.
+func (o *shareSession) updatePartitions(requested, forgotten []sharePartition) (added []sharePartition) {
+	seen := map[sharePartition]bool{}
 	for _, p := range forgotten {
-		skip[p] = true
+		seen[p] = true
 	}
-	// skips drops forgotten partitions and duplicates: it returns false at most once for each partition.
-	skips := func(p sharePartition) bool {
-		skipped := skip[p]
-		skip[p] = true
-		return skipped
+	forgottenOrDuplicate := func(p sharePartition) bool {
+		wasSeen := seen[p]
+		seen[p] = true
+		return wasSeen
 	}
-	kept := slices.DeleteFunc(o.partitions, skips)
-	added = slices.DeleteFunc(named, skips)
+	kept := slices.DeleteFunc(o.partitions, forgottenOrDuplicate)
+	added = slices.DeleteFunc(requested, forgottenOrDuplicate)
 	o.partitions = append(kept, added...)
 	// Free unused capacity.
 	if cap(o.partitions) > 2*len(o.partitions) {
 		o.partitions = slices.Clone(o.partitions)
 	}
-	if len(o.partitions) <= broker.MaxPartitions && s.reserveSessionMemory() {
+	return added
+}
+
+// changeShareSession updates the partitions of the share session, and returns those that are new. If the session then
+// exceeds the partition limit or the memory limit, it ends the session and returns an error.
+func (s *session) changeShareSession(requested, forgotten []sharePartition) (added []sharePartition, err error) {
+	added = s.share.updatePartitions(requested, forgotten)
+	if len(s.share.partitions) <= broker.MaxPartitions && s.reserveSessionMemory() {
 		return added, nil
 	}
 	// The fetch session shares its memory reservation with the share session, so it is dropped too.
@@ -147,21 +163,22 @@ type ackBatch struct {
 
 // shareAcks collects the acknowledgements of a ShareFetch or ShareAcknowledge request, by partition.
 type shareAcks struct {
-	mayRenew bool
+	mayRenew bool // the request may use the acknowledge type RENEW
 	all      []coordinator.ShareAcks
-	at       map[sharePartition]int // position in all
+	indexOf  map[sharePartition]int // position in all
 }
 
 // add validates and records the acknowledgement batches of partition p. If a request names a partition twice, its
 // batches are merged, and share one result.
 func (a *shareAcks) add(p sharePartition, batches []ackBatch) {
-	at, known := a.at[p]
+	at, known := a.indexOf[p]
 	if !known {
-		if a.at == nil {
-			a.at = map[sharePartition]int{}
+		if a.indexOf == nil {
+			a.indexOf = map[sharePartition]int{}
 		}
 		at = len(a.all)
-		a.at[p], a.all = at, append(a.all, coordinator.ShareAcks{Partition: p.ref()})
+		a.indexOf[p] = at
+		a.all = append(a.all, coordinator.ShareAcks{Partition: p.ref()})
 	}
 	acks := &a.all[at]
 	for _, b := range batches {
@@ -175,21 +192,21 @@ func (a *shareAcks) add(p sharePartition, batches []ackBatch) {
 // check validates an acknowledgement batch of a share group. Its offsets must come after those in previousAcks.
 // mayRenew allows the acknowledge type RENEW.
 func (b *ackBatch) check(previousAcks []share.Ack, mayRenew bool) error {
-	from, highest := int64(0), int8(share.Reject)
+	minOffset, maxType := int64(0), int8(share.Reject)
 	if len(previousAcks) > 0 {
-		from = int64(previousAcks[len(previousAcks)-1].End)
+		minOffset = int64(previousAcks[len(previousAcks)-1].End)
 	}
 	if mayRenew {
-		highest = int8(share.Renew)
+		maxType = int8(share.Renew)
 	}
 	switch {
-	case b.first < from || b.first > b.last || b.last == math.MaxInt64:
+	case b.first < minOffset || b.first > b.last || b.last == math.MaxInt64:
 		return errcode.New(errcode.InvalidRequest, "the offsets of the acknowledgements must ascend")
 	case len(b.types) != 1 && int64(len(b.types)) != b.last-b.first+1:
 		return errcode.New(errcode.InvalidRequest, "an acknowledgement must have one type, or one for each offset")
-	case slices.Min(b.types) < 0 || slices.Max(b.types) > highest:
+	case slices.Min(b.types) < 0 || slices.Max(b.types) > maxType:
 		return errcode.New(errcode.InvalidRequest,
-			"the type of an acknowledgement must be from 0 to %d in this request", highest)
+			"the type of an acknowledgement must be from 0 to %d in this request", maxType)
 	}
 	return nil
 }
@@ -206,11 +223,12 @@ func (b *ackBatch) appendTo(list []share.Ack) []share.Ack {
 			End:     uint64(b.last) + 1,
 			Outcome: max(share.Outcome(kind), share.Accept),
 		}
-		if n := len(list); i > 0 && list[n-1].Outcome == a.Outcome {
-			continue
-		}
 		if i > 0 {
-			list[len(list)-1].End = a.First
+			previous := &list[len(list)-1]
+			if previous.Outcome == a.Outcome {
+				continue
+			}
+			previous.End = a.First
 		}
 		list = append(list, a)
 	}
@@ -220,16 +238,15 @@ func (b *ackBatch) appendTo(list []share.Ack) []share.Ack {
 // shareCode returns the Kafka error code and message for a partition in a ShareFetch or ShareAcknowledge response. The
 // Java client fails on codes that it does not expect there, so those become NOT_LEADER_OR_FOLLOWER.
 func shareCode(err error) (int16, *string) {
-	errorCode, text := codeAndText(err)
-	switch {
-	// The first two cases, and KAFKA_STORAGE_ERROR, keep their code.
-	case err == nil, errors.Is(err, errcode.NotLocked), errors.Is(err, errcode.InvalidRequest),
-		errors.Is(err, errcode.TopicForbidden):
-	case errors.Is(err, errcode.UnknownTopic), errors.Is(err, errcode.UnknownTopicID):
-	case errorCode != kerr.KafkaStorageError.Code:
-		errorCode = kerr.NotLeaderForPartition.Code
+	result, message := codeAndMessage(err)
+	clientExpectsCode := err == nil || result == kerr.KafkaStorageError.Code ||
+		errors.Is(err, errcode.NotLocked) || errors.Is(err, errcode.InvalidRequest) ||
+		errors.Is(err, errcode.TopicForbidden) ||
+		errors.Is(err, errcode.UnknownTopic) || errors.Is(err, errcode.UnknownTopicID)
+	if !clientExpectsCode {
+		result = kerr.NotLeaderForPartition.Code
 	}
-	return errorCode, text
+	return result, message
 }
 
 // concernsGroup reports whether err belongs in the top-level error code of a ShareFetch response. All other errors are

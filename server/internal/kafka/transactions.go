@@ -9,8 +9,8 @@ import (
 	"github.com/zue-log/zue/server/internal/txn"
 )
 
-// transaction returns a request to the transaction coordinator for a transactional id, a producer id and its epoch.
-func transaction(id string, producer int64, epoch int16) txn.Request {
+// txnRequest returns a request to the transaction coordinator for a transactional id, a producer id and its epoch.
+func txnRequest(id string, producer int64, epoch int16) txn.Request {
 	return txn.Request{ID: id, Producer: txn.Producer{ID: producer, Epoch: epoch}}
 }
 
@@ -20,7 +20,7 @@ func fencedCode(err error, supported bool) int16 {
 	if supported && errors.Is(err, errcode.ProducerFenced) {
 		return kerr.ProducerFenced.Code
 	}
-	return code(err)
+	return errorCode(err)
 }
 
 // abortableCode returns the Kafka error code for err. A write outside the open transaction gets TRANSACTION_ABORTABLE
@@ -29,5 +29,5 @@ func abortableCode(err error, supported bool) int16 {
 	if supported && errors.Is(err, errcode.NotInTransaction) {
 		return kerr.TransactionAbortable.Code
 	}
-	return code(err)
+	return errorCode(err)
 }

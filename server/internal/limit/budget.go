@@ -17,14 +17,14 @@ const Allowance = 8 << 10
 // A connection's account is overdue if it holds memory for longer than these times. While other requests are waiting
 // for memory, the budget evicts overdue accounts: it interrupts their requests, so that they release their memory.
 const (
-	// clientPatience is how long a client may keep the server waiting while its request holds memory. Sending or
+	// maxClientStall is how long a client may keep the server waiting while its request holds memory. Sending or
 	// reading earns that time back: if the request holds 100 MiB, each MiB earns 1/100 of transferTime.
-	clientPatience = time.Second
+	maxClientStall = time.Second
 	transferTime   = 10 * time.Second
-	// waitPatience is how long a request that holds memory may wait for more before it can be evicted.
-	waitPatience = 5 * time.Second
-	// workPatience is how long the server may work on a request that holds memory before it can be evicted.
-	workPatience = 10 * time.Second
+	// maxWaitTime is how long a request that holds memory may wait for more before it can be evicted.
+	maxWaitTime = 5 * time.Second
+	// maxWorkTime is how long the server may work on a request that holds memory before it can be evicted.
+	maxWorkTime = 10 * time.Second
 	// evictInterval is the time between two searches for requests that have held their memory for too long.
 	evictInterval = 100 * time.Millisecond
 )
@@ -51,15 +51,29 @@ type Budget struct {
 
 	maxPerAccount int64 // in bytes
 
-	mu                  sync.Mutex
-	shares              shares
-	holders             map[*Account]struct{}
-	waiters             []*Account // the oldest first
-	overdraft           *Account   // the account that may exceed the budget, or nil
-	lastOwner           string     // the owner that was last given the overdraft
-	overdraftEvicted    bool       // the account with the overdraft was evicted
-	overdraftReturnedAt time.Time  // when an account last returned the overdraft without being evicted
-	evicting            bool       // a timer will call evictOverdue
+	mu                sync.Mutex
+	shares            shares
+	holders           map[*Account]struct{}
+	waiters           []*Account // the oldest first
+	overdraft         overdraft
+	evictionScheduled bool // a timer will call evictWhileWaiters
+}
+
+// overdraft is the permission to exceed the server's memory budget. One connection's account has it at a time, so that
+// one request can always finish, even if all memory is held by requests that wait for more.
+type overdraft struct {
+	holder        *Account  // nil if no account has the permission
+	holderEvicted bool      // the holder has taken too long, and was told to release its memory
+	lastOwner     string    // the user or client address that was last given the permission
+	returnedAt    time.Time // when a holder last finished without being evicted
+}
+
+// release takes the permission to exceed the memory budget from its holder, so that another account can get it.
+func (o *overdraft) release() {
+	if !o.holderEvicted {
+		o.returnedAt = time.Now()
+	}
+	o.holder, o.holderEvicted = nil, false
 }
 
 // NewBudget returns a budget of size bytes, in which one account can hold at most maxPerAccount bytes. One account at a
@@ -74,8 +88,8 @@ func (b *Budget) Usage() (taken, size int64) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	taken = b.shares.taken
-	if b.overdraft != nil {
-		taken += b.overdraft.overdrawn
+	if b.overdraft.holder != nil {
+		taken += b.overdraft.holder.overdrawn
 	}
 	return taken, b.shares.size
 }
@@ -84,15 +98,15 @@ func (b *Budget) Usage() (taken, size int64) {
 // others wait, it is evicted: its request is interrupted, and must release the memory. Its methods must not be called
 // concurrently.
 type Account struct {
-	budget   *Budget
-	used     int64         // bytes reserved
-	patience time.Duration // how much longer the client may send and read nothing while it holds memory
+	budget        *Budget
+	used          int64         // bytes reserved
+	stallTimeLeft time.Duration // how much longer the client may send and read nothing while it holds memory
 
 	// The budget's mutex guards these. Other goroutines change charged and overdrawn only while the account waits.
 	owner       string        // the user or client address that the memory counts against
 	charged     int64         // bytes within the budget
 	overdrawn   int64         // bytes beyond it
-	wanted      int64         // additional bytes that the account is asking for
+	wantedBytes int64         // additional bytes that the account is asking for
 	woken       chan struct{} // closed when the account is no longer a waiter
 	evictableAt time.Time     // when the account becomes eligible for eviction
 	interrupt   func()        // called at an eviction: see AwaitClient and OnEviction; may be nil
@@ -120,6 +134,9 @@ func (a *Account) granted() int64 { return a.charged + a.overdrawn }
 // [Allowance].
 func (a *Account) Charged() bool { return a.granted() > 0 }
 
+// isWaiting reports whether the account is queued for more memory. The caller holds the budget's mutex.
+func (a *Account) isWaiting() bool { return a.woken != nil }
+
 // TryTake reserves n bytes if that is possible without waiting, and reports whether it did.
 func (a *Account) TryTake(n int64) bool {
 	// Each account may use Allowance bytes on top of what it has from the shared budget. Beyond that, it must ask for
@@ -128,8 +145,8 @@ func (a *Account) TryTake(n int64) bool {
 		b := a.budget
 		b.mu.Lock()
 		defer b.mu.Unlock()
-		a.wanted = a.used + n - a.granted()
-		if a.evicted || a.used+n > b.maxPerAccount || !b.charge(a) {
+		a.wantedBytes = a.used + n - a.granted()
+		if a.evicted || a.used+n > b.maxPerAccount || !b.tryGrant(a) {
 			return false
 		}
 	}
@@ -170,30 +187,23 @@ func (a *Account) Take(ctx context.Context, n int64) error {
 	return nil
 }
 
-// wait blocks until the budget grants a.wanted more bytes of memory, or ctx ends. It also returns if the account is
-// evicted, that is, told to release the memory that it already holds.
+// wait blocks until the budget grants the account the memory that it wants, or ctx ends. It also returns if the account
+// is evicted, that is, told to release the memory that it already holds.
 func (a *Account) wait(ctx context.Context) {
-	b, woken := a.budget, make(chan struct{})
+	b := a.budget
+	woken := make(chan struct{})
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	// A request may work for workPatience while it holds memory, and can then be evicted (at a.evictableAt). Waiting
-	// has its own limit, waitPatience. So save the working time that is left, and restore it at the end.
-	workLeft := workPatience
+	// Working and waiting have separate time limits, so the clock for working is paused during the wait.
+	workTimeLeft := maxWorkTime
 	if a.Charged() {
-		workLeft = time.Until(a.evictableAt)
+		workTimeLeft = time.Until(a.evictableAt)
 	}
-	a.woken, a.evictableAt = woken, time.Now().Add(waitPatience)
-	b.waiters = append(b.waiters, a)
-	// Try to grant the memory at once. Do not retry the other waiters: there can be thousands, and no memory was freed.
-	if b.charge(a) {
-		b.wake(a)
-	}
-	// One waiter at a time may exceed the budget, so that waiters cannot deadlock.
-	b.lendOverdraft()
-	if a.woken != nil {
-		// b.wake has not cleared a.woken, so the account has not got the memory, and really has to wait.
+	a.evictableAt = time.Now().Add(maxWaitTime)
+	b.enqueue(a, woken)
+	if a.isWaiting() { // enqueue could not grant the memory at once
 		b.Delayed.Add()
-		b.evictOverdue()
+		b.evictWhileWaiters()
 		b.mu.Unlock()
 		select {
 		case <-woken:
@@ -202,7 +212,20 @@ func (a *Account) wait(ctx context.Context) {
 		b.mu.Lock()
 		b.wake(a)
 	}
-	a.evictableAt = time.Now().Add(workLeft)
+	a.evictableAt = time.Now().Add(workTimeLeft)
+}
+
+// enqueue adds an account to those that wait for memory, and closes woken when its wait is over, which may be at once.
+// The caller holds b.mu.
+func (b *Budget) enqueue(a *Account, woken chan struct{}) {
+	a.woken = woken
+	b.waiters = append(b.waiters, a)
+	// Try only the new waiter: there can be thousands of others, and no memory was freed for them.
+	if b.tryGrant(a) {
+		b.wake(a)
+	}
+	// One waiter at a time may exceed the budget, so that waiters cannot deadlock.
+	b.lendOverdraft()
 }
 
 // GiveBack releases n bytes that the account has reserved, and passes the free memory on to waiting requests.
@@ -214,29 +237,33 @@ func (a *Account) GiveBack(n int64) {
 	b := a.budget
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	// keep is what the account still needs from the shared budget: nothing, if its free Allowance covers the rest.
-	keep := min(a.used, a.granted())
+	neededBytes := min(a.used, a.granted())
 	if a.used <= Allowance {
-		keep, a.evicted = 0, false
+		// Each connection may use this little without drawing on the shared budget.
+		neededBytes = 0
+		a.evicted = false
 		delete(b.holders, a)
 	}
-	// Split keep into bytes within the budget (charged) and beyond it (overdrawn). Only one account at a time may be
-	// overdrawn. A busy connection always holds the start of its next request, so it could keep that right forever.
-	// Therefore, move a small excess, up to 1/64 of the budget, into the budget if there is room.
-	charged := min(keep, a.charged)
-	if keep-charged <= min(b.shares.size-b.shares.taken, b.shares.size/64) {
-		charged = keep
+	b.shrinkGrant(a, neededBytes)
+	b.grantToWaiters()
+}
+
+// shrinkGrant reduces the memory granted to an account to neededBytes. If the account then fits within the budget, it
+// gives up the overdraft: the permission to exceed the budget, which one account has at a time. The caller holds b.mu.
+func (b *Budget) shrinkGrant(a *Account, neededBytes int64) {
+	withinBudget := min(neededBytes, a.charged)
+	beyondBudget := neededBytes - withinBudget
+	// A busy connection always holds the start of its next request, so it could keep the overdraft forever. To prevent
+	// that, move a small excess into the budget.
+	freeBytes := b.shares.size - b.shares.taken
+	if beyondBudget <= min(freeBytes, b.shares.size/64) {
+		withinBudget, beyondBudget = neededBytes, 0
 	}
-	b.shares.add(a.owner, charged-a.charged)
-	a.charged, a.overdrawn = charged, keep-charged
-	// If the account is back within the budget, another one may now exceed it.
-	if b.overdraft == a && a.overdrawn == 0 {
-		if !b.overdraftEvicted {
-			b.overdraftReturnedAt = time.Now()
-		}
-		b.overdraft, b.overdraftEvicted = nil, false
+	b.shares.add(a.owner, withinBudget-a.charged)
+	a.charged, a.overdrawn = withinBudget, beyondBudget
+	if b.overdraft.holder == a && beyondBudget == 0 {
+		b.overdraft.release()
 	}
-	b.dispatch()
 }
 
 // Close returns all memory of the account.
@@ -266,7 +293,7 @@ func (a *Account) InTheWay() bool {
 	b := a.budget
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	return b.overdraft == a && len(b.waiters) > 0
+	return b.overdraft.holder == a && len(b.waiters) > 0
 }
 
 // OnEviction registers interrupt to be called if the account is evicted for holding memory too long, or at once if it
@@ -294,11 +321,13 @@ func (a *Account) AwaitClient(interrupt func()) {
 	}
 	a.budget.mu.Lock()
 	defer a.budget.mu.Unlock()
-	a.evictableAt, a.interrupt, a.evicted = time.Now().Add(a.patience), interrupt, false
+	a.evictableAt = time.Now().Add(a.stallTimeLeft)
+	a.interrupt = interrupt
+	a.evicted = false
 }
 
-// Resume ends a wait for the client, which [Account.AwaitClient] began. transferredBytes is how much the client has
-// sent or read meanwhile.
+// Resume ends a wait for the client, which [Account.AwaitClient] began. It also updates how long the client may stall
+// in its next wait before its memory can be reclaimed: waiting uses that time up, and transferring bytes earns it back.
 func (a *Account) Resume(transferredBytes int) {
 	if !a.Charged() {
 		return
@@ -306,43 +335,46 @@ func (a *Account) Resume(transferredBytes int) {
 	a.budget.mu.Lock()
 	defer a.budget.mu.Unlock()
 	now := time.Now()
-	// patience is how long the client may stall before its memory can be reclaimed. It keeps what this wait has left
-	// over, and earns more by transferring bytes. If the account holds 100 MiB, 1 MiB earns 1/100 of transferTime.
-	earned := time.Duration(min(int64(transferredBytes), a.granted())) * transferTime / time.Duration(a.granted())
-	a.patience = min(clientPatience, max(a.evictableAt.Sub(now), 0)+earned)
+	// For example, if the account holds 100 MiB, transferring 1 MiB earns 1/100 of transferTime.
+	heldBytes := a.granted()
+	earned := transferTime * time.Duration(min(int64(transferredBytes), heldBytes)) / time.Duration(heldBytes)
+	unused := max(a.evictableAt.Sub(now), 0)
+	a.stallTimeLeft = min(unused+earned, maxClientStall)
 	// The server is working on the request again, which has its own time limit.
-	a.evictableAt, a.interrupt, a.evicted = now.Add(workPatience), nil, false
+	a.evictableAt = now.Add(maxWorkTime)
+	a.interrupt = nil
+	a.evicted = false
 }
 
-// charge tries to grant a.wanted more bytes to an account, and reports whether it did. Each owner, such as a user, may
-// hold only a share of the budget. The bytes must fit into that share with room to spare for a second request of the
-// same size, so that large requests do not crowd out small ones. One account at a time, b.overdraft, may exceed the
-// budget, and always succeeds. The caller holds b.mu.
-func (b *Budget) charge(a *Account) bool {
-	first := !a.Charged()
+// tryGrant tries to grant an account the additional memory that it wants, from its user's share of the budget, and
+// reports whether it did. The caller holds b.mu.
+func (b *Budget) tryGrant(a *Account) bool {
+	isFirstGrant := !a.Charged()
+	// Leave space for a second request of the same size, so that large requests do not crowd out small ones.
+	headroom := a.granted() + a.wantedBytes
 	switch {
-	case b.shares.fits(a.owner, a.wanted, a.granted()+a.wanted):
-		b.shares.add(a.owner, a.wanted)
-		a.charged += a.wanted
-	case b.overdraft == a:
-		a.overdrawn += a.wanted
+	case b.shares.fits(a.owner, a.wantedBytes, headroom):
+		b.shares.add(a.owner, a.wantedBytes)
+		a.charged += a.wantedBytes
+	case b.overdraft.holder == a: // the one account that may exceed the budget
+		a.overdrawn += a.wantedBytes
 	default:
 		return false
 	}
-	if first {
-		// These are the account's first bytes from the budget. They can be reclaimed once the server has worked on the
-		// request for workPatience, or the client has stalled for clientPatience.
+	if isFirstGrant {
+		// Start the time limits after which the memory can be reclaimed.
 		b.holders[a] = struct{}{}
-		a.evictableAt, a.patience = time.Now().Add(workPatience), clientPatience
+		a.evictableAt = time.Now().Add(maxWorkTime)
+		a.stallTimeLeft = maxClientStall
 	}
 	return true
 }
 
-// dispatch grants free memory to the newest waiters, so that a new request does not wait behind a flood. The caller
-// holds b.mu.
-func (b *Budget) dispatch() {
+// grantToWaiters grants free memory to the newest waiters, so that a new request does not wait behind a flood. The
+// caller holds b.mu.
+func (b *Budget) grantToWaiters() {
 	for i := len(b.waiters) - 1; i >= 0; i-- {
-		if a := b.waiters[i]; b.charge(a) {
+		if a := b.waiters[i]; b.tryGrant(a) {
 			b.wake(a)
 		}
 	}
@@ -350,21 +382,24 @@ func (b *Budget) dispatch() {
 	b.lendOverdraft()
 }
 
-// lendOverdraft lets one waiting account exceed the budget, unless another already may. It picks the oldest waiter, so
-// that none starves, but prefers a different owner than last time. The caller holds b.mu.
+// lendOverdraft lets one waiting account exceed the memory budget, unless another already may. It picks the oldest
+// waiter, so that none starves, but prefers a different user than last time. The caller holds b.mu.
 func (b *Budget) lendOverdraft() {
-	if b.overdraft != nil || len(b.waiters) == 0 {
+	if b.overdraft.holder != nil || len(b.waiters) == 0 {
 		return
 	}
-	a := b.waiters[max(slices.IndexFunc(b.waiters, func(w *Account) bool { return w.owner != b.lastOwner }), 0)]
-	b.overdraft, b.lastOwner = a, a.owner
-	b.charge(a)
+	a := b.waiters[0]
+	if i := slices.IndexFunc(b.waiters, func(w *Account) bool { return w.owner != b.overdraft.lastOwner }); i >= 0 {
+		a = b.waiters[i]
+	}
+	b.overdraft.holder, b.overdraft.lastOwner = a, a.owner
+	b.tryGrant(a)
 	b.wake(a)
 }
 
 // wake removes an account from the waiters, if it is one. The caller holds b.mu.
 func (b *Budget) wake(a *Account) {
-	if a.woken == nil {
+	if !a.isWaiting() {
 		return
 	}
 	close(a.woken)
@@ -373,50 +408,63 @@ func (b *Budget) wake(a *Account) {
 	b.waiters = slices.Delete(b.waiters, i, i+1)
 }
 
-// evictOverdue frees memory for waiting requests. Each connection has an account of the memory that it holds, and may
-// keep that memory until a deadline. Evicting an overdue account interrupts its request, which must then release the
-// memory. evictOverdue repeats every evictInterval while there are waiters. The caller holds b.mu.
-func (b *Budget) evictOverdue() {
-	if b.evicting || len(b.waiters) == 0 {
+// evictWhileWaiters interrupts requests that have held their memory for too long: now, and then every evictInterval as
+// long as other requests wait for memory. The caller holds b.mu.
+func (b *Budget) evictWhileWaiters() {
+	if b.evictionScheduled || len(b.waiters) == 0 {
 		return
 	}
-	b.evicting = true
+	b.evictionScheduled = true
 	time.AfterFunc(evictInterval, func() {
 		b.mu.Lock()
 		defer b.mu.Unlock()
-		b.evicting = false
-		b.evictOverdue()
+		b.evictionScheduled = false
+		b.evictWhileWaiters()
 	})
-	// Find the owner (user or address) that holds the most memory.
-	now, largestOwner := time.Now(), ""
-	for owner, n := range b.shares.byOwner {
-		if n > b.shares.byOwner[largestOwner] {
-			largestOwner = owner
+	b.evictOverdue(time.Now())
+}
+
+// evictOverdue frees memory by interrupting requests that have held it past their deadline. It considers only:
+//   - the one request that is allowed to exceed the budget, which holds the overdraft;
+//   - the requests of the user with the most memory, until half of the budget is free.
+//
+// The caller holds b.mu.
+func (b *Budget) evictOverdue(now time.Time) {
+	heaviestUser := b.shares.largestOwner()
+	// If the user delays only itself, interrupting its waiting requests would just make it send them again.
+	spareWaiters := b.delaysOnlyItself(heaviestUser, now)
+	bytesToFree := b.shares.taken - b.shares.size/2
+	for a := range b.holders {
+		if now.Before(a.evictableAt) || spareWaiters && a.isWaiting() {
+			continue
+		}
+		if a == b.overdraft.holder || a.owner == heaviestUser && bytesToFree > 0 {
+			bytesToFree -= a.charged
+			b.evict(a)
 		}
 	}
-	// A request can hold some memory while it waits for more (its woken is not nil). Spare such requests if all waiters
-	// belong to that owner, and their queue has recently moved. Evicting them would only make the client resend them.
-	otherOwner := func(w *Account) bool { return w.owner != largestOwner }
-	spareWaiters := now.Sub(b.overdraftReturnedAt) < waitPatience && !slices.ContainsFunc(b.waiters, otherOwner)
-	// There are two kinds of candidates. One is b.overdraft, the only account that may exceed the budget. The others
-	// are the largest owner's accounts, but only until half of the budget is free.
-	excess := b.shares.taken - b.shares.size/2
-	for a := range b.holders {
-		spared := spareWaiters && a.woken != nil
-		candidate := a == b.overdraft || a.owner == largestOwner && excess > 0
-		if now.Before(a.evictableAt) || spared || !candidate {
-			continue
-		}
-		excess -= a.charged
-		if a.evicted {
-			continue
-		}
-		a.evicted = true
-		b.overdraftEvicted = b.overdraftEvicted || a == b.overdraft
-		b.Evicted.Add()
-		b.wake(a)
-		if a.interrupt != nil {
-			a.interrupt()
-		}
+}
+
+// delaysOnlyItself reports whether all requests that wait for memory belong to user, and their queue is still moving.
+// The caller holds b.mu.
+func (b *Budget) delaysOnlyItself(user string, now time.Time) bool {
+	// Waiters take turns with the overdraft, the permission to exceed the budget, and return it when they finish.
+	queueIsMoving := now.Sub(b.overdraft.returnedAt) < maxWaitTime
+	return queueIsMoving && !slices.ContainsFunc(b.waiters, func(w *Account) bool { return w.owner != user })
+}
+
+// evict interrupts an account's request, which must then release its memory. The caller holds b.mu.
+func (b *Budget) evict(a *Account) {
+	if a.evicted {
+		return
+	}
+	a.evicted = true
+	if a == b.overdraft.holder {
+		b.overdraft.holderEvicted = true
+	}
+	b.Evicted.Add()
+	b.wake(a)
+	if a.interrupt != nil {
+		a.interrupt()
 	}
 }

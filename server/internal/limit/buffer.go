@@ -13,16 +13,17 @@ const (
 	MaxPooled = 1<<20 + 1<<18
 	// maxLarge is the size, in bytes, of the largest buffer that is kept for reuse by [FindBuffer].
 	maxLarge = 20 << 20
-	// Buffers of up to 1<<unpooledBits bytes (4 KiB) are cheap to allocate, and are not pooled. Above that, each
-	// doubling of the size has 1<<stepBits pools: for 5, 6, 7 and 8 KiB, then for 10, 12, 14 and 16 KiB, and so on.
+	// Buffers of up to 1<<unpooledBits bytes (4 KiB) are cheap to allocate, and are not pooled.
 	unpooledBits = 12
-	stepBits     = 2
+	// classesPerDoubling is the number of pooled sizes between two powers of two: 5, 6, 7 and 8 KiB, then 10, 12, 14
+	// and 16 KiB, and so on.
+	classesPerDoubling = 4
 )
 
 var (
 	// buffers has a pool for each size class: four for each doubling from 4 KiB to 1 MiB (1<<20), and one for
 	// MaxPooled.
-	buffers [(20-unpooledBits)<<stepBits + 1]sync.Pool
+	buffers [(20-unpooledBits)*classesPerDoubling + 1]sync.Pool
 	large   sync.Pool // buffers of more than MaxPooled bytes
 )
 
@@ -32,12 +33,13 @@ func poolFor(n int) (pool *sync.Pool, size int) {
 	if n <= 1<<unpooledBits || n > MaxPooled {
 		return nil, n
 	}
-	// Take n = 5000. The highest set bit of n-1 is top = 12, so n lies between 4 and 8 KiB, where the classes are 1 KiB
-	// apart. n-1 contains steps = 4 whole KiB (steps is always 4 to 7), so n is rounded up to 5 KiB.
-	top := bits.Len(uint(n-1)) - 1
-	steps := (n - 1) >> (top - stepBits)
-	// The index is 4*(top-12) + (steps-4): four pools for each smaller doubling, plus the class within this one.
-	return &buffers[(top-unpooledBits)<<stepBits+steps-1<<stepBits], (steps + 1) << (top - stepBits)
+	// The comments give the values for n = 5000.
+	exponent := bits.Len(uint(n-1)) - 1     // 12
+	powerBelow := 1 << exponent             // 4096
+	step := powerBelow / classesPerDoubling // 1024
+	class := (n - 1 - powerBelow) / step    // 0
+	size = powerBelow + (class+1)*step      // 5120
+	return &buffers[(exponent-unpooledBits)*classesPerDoubling+class], size
 }
 
 // BufferSize returns the capacity of the result of GetBuffer(n). It exceeds n by less than a quarter.

@@ -160,12 +160,12 @@ func TestEvictionWithoutClient(t *testing.T) {
 			waiters.Go(func() {
 				defer a.Close()
 				assert.ErrorIs(t, a.Take(ctx, 100*mib), ErrExhausted)
-				if time.Since(began) < workPatience {
+				if time.Since(began) < maxWorkTime {
 					refused.Add(1)
 				}
 			})
 		}
-		time.Sleep(workPatience - time.Second)
+		time.Sleep(maxWorkTime - time.Second)
 		require.NoError(t, working.Err())
 		require.NotZero(t, refused.Load())
 		waiters.Wait()
@@ -214,7 +214,7 @@ func TestSemaphore(t *testing.T) {
 		close(done)
 		synctest.Wait()
 		require.EqualValues(t, 6, entered.Load())
-		require.Empty(t, g.lanes)
+		require.Empty(t, g.byOwner)
 	})
 }
 
@@ -234,7 +234,7 @@ func TestEvictionAtSemaphore(t *testing.T) {
 		}()
 		hold(t, b, "b", 100*mib)
 		leave()
-		require.Empty(t, g.lanes)
+		require.Empty(t, g.byOwner)
 	})
 }
 

@@ -60,10 +60,17 @@ type Timeouts struct {
 
 // Reached counts, for the status and the metrics, how often clients have run into each of the server's limits.
 type Reached struct {
-	// Most counters are named after the resource that ran out. Busy is a user's limit of concurrent slow requests.
-	// Aborted is the limit of aborted transactions that await removal. Unread is the memory for responses that clients
-	// do not read. Panics counts the requests that have panicked.
-	Connections, Busy, Members, Offsets, Partitions, Producers, Sessions, Transactions, Aborted, Unread, Panics Counter
+	Connections  Counter // number of connections
+	Busy         Counter // a user's concurrent slow requests
+	Members      Counter // memory for group members
+	Offsets      Counter // memory for committed offsets
+	Partitions   Counter // number of partitions
+	Producers    Counter // number of idempotent producers
+	Sessions     Counter // memory for fetch sessions
+	Transactions Counter // memory for transactional ids
+	Aborted      Counter // number of aborted transactions whose records await removal
+	Unread       Counter // memory for responses that clients do not read
+	Panics       Counter // not a limit: requests that have panicked
 }
 
 // Limits holds the resource limits that all clients of a server share. Its fields do not change while the server runs.
@@ -124,11 +131,11 @@ func New(p Plan) *Limits {
 var errBusy = errcode.New(errcode.Overloaded,
 	"this client has too many slow requests in progress: retry, with fewer at a time")
 
-// Enter acquires one of the slots that g has for owner, a user or client address, and returns the function that
+// Enter acquires a slot of a per-user semaphore for owner, a user or client address, and returns the function that
 // releases it. It counts failures and long waits for the metrics. The error is an [errcode.Error].
-func (l *Limits) Enter(ctx context.Context, g *Semaphore, owner string) (leave func(), err error) {
+func (l *Limits) Enter(ctx context.Context, slots *Semaphore, owner string) (leave func(), err error) {
 	began := time.Now()
-	leave, err = g.Enter(ctx, owner)
+	leave, err = slots.Enter(ctx, owner)
 	if err != nil || time.Since(began) >= noticeableWait {
 		l.Reached.Busy.Add()
 	}

@@ -42,12 +42,12 @@ type Meter struct {
 	Client net.Addr
 
 	limits       *Limits
-	request      int           // bytes reserved for the current request
-	batch        int           // bytes for a decompressed batch
+	requestBytes int           // bytes reserved for the current request
+	batchBytes   int           // bytes for a decompressed batch
 	timeSliceEnd time.Duration // since Limits.Started
 
-	session      int // bytes of Limits.Sessions
-	sessionOwner string
+	sessionBytes int    // reserved for the connection's fetch session
+	sessionOwner string // the user or client address that the fetch session is charged to
 }
 
 // NewMeter returns a meter that tracks one connection's use of resources, and charges it to owner, a user or client
@@ -67,7 +67,7 @@ func (m *Meter) Take(n int) error {
 	if err := m.Acquire(n); err != nil {
 		return err
 	}
-	m.request += n
+	m.requestBytes += n
 	return nil
 }
 
@@ -76,7 +76,7 @@ func (m *Meter) Take(n int) error {
 func (m *Meter) TryTake(n int) bool {
 	free := m.Account.TryTake(int64(n))
 	if free {
-		m.request += n
+		m.requestBytes += n
 	}
 	return free
 }
@@ -96,16 +96,16 @@ func (m *Meter) Acquire(n int) error {
 }
 
 // Taken returns the bytes that the current request has taken.
-func (m *Meter) Taken() int { return m.request }
+func (m *Meter) Taken() int { return m.requestBytes }
 
 // Remaining returns how many more bytes the current request may reserve before it reaches the limit for one request.
-func (m *Meter) Remaining() int { return int(m.limits.Plan.Request) - m.request }
+func (m *Meter) Remaining() int { return int(m.limits.Plan.Request) - m.requestBytes }
 
 // Keep shrinks the current request's memory reservation to at most n bytes, and releases the rest.
 func (m *Meter) Keep(n int) {
-	if n < m.request {
-		m.Account.GiveBack(int64(m.request - n))
-		m.request = n
+	if n < m.requestBytes {
+		m.Account.GiveBack(int64(m.requestBytes - n))
+		m.requestBytes = n
 	}
 }
 
@@ -119,14 +119,14 @@ func (m *Meter) ReserveBatch(n int) error {
 	if err := m.Acquire(n); err != nil {
 		return err
 	}
-	m.batch = n
+	m.batchBytes = n
 	return nil
 }
 
 // FreeBatch releases the memory that ReserveBatch has reserved for decompressing a batch.
 func (m *Meter) FreeBatch() {
-	m.Account.GiveBack(int64(m.batch))
-	m.batch = 0
+	m.Account.GiveBack(int64(m.batchBytes))
+	m.batchBytes = 0
 }
 
 // FreeRequest releases all memory of the current request, once it is finished.
@@ -138,15 +138,16 @@ func (m *Meter) FreeRequest() {
 // HoldSession sets the memory reserved for the connection's fetch session to n bytes. If that much is not available, it
 // releases the old reservation too, and returns false. It does not wait.
 func (m *Meter) HoldSession(n int) bool {
-	if n == m.session {
+	if n == m.sessionBytes {
 		return true
 	}
-	m.limits.Sessions.Add(m.sessionOwner, -int64(m.session))
-	m.session, m.sessionOwner = 0, m.Owner()
+	m.limits.Sessions.Add(m.sessionOwner, -int64(m.sessionBytes))
+	m.sessionBytes = 0
+	m.sessionOwner = m.Owner()
 	if m.limits.Sessions.Take(m.sessionOwner, int64(n)) {
-		m.session = n
+		m.sessionBytes = n
 	}
-	return m.session == n
+	return m.sessionBytes == n
 }
 
 // Close releases all memory of the connection, including that of its fetch session.
@@ -191,9 +192,9 @@ func (m *Meter) TryEnterScan() (leave func(), entered bool) {
 // EnterChange acquires one of the user's [MaxChanges] slots for changing topics or users. It waits like EnterScan.
 func (m *Meter) EnterChange() (leave func(), err error) { return m.enter(m.limits.Changes) }
 
-// enter acquires one of the slots that g has for the connection's user. It gives up after a timeout, when the server
+// enter acquires a slot of a per-user semaphore for the connection's user. It gives up after a timeout, when the server
 // stops, when the client disconnects, or when other requests need this connection's memory.
-func (m *Meter) enter(g *Semaphore) (leave func(), err error) {
+func (m *Meter) enter(slots *Semaphore) (leave func(), err error) {
 	if err := m.Account.Err(); err != nil { // the request has taken too long already
 		return nil, err
 	}
@@ -206,7 +207,7 @@ func (m *Meter) enter(g *Semaphore) (leave func(), err error) {
 	defer cancel()
 	m.Account.OnEviction(cancel)
 	defer m.Account.OnEviction(nil)
-	return m.limits.Enter(ctx, g, m.Account.owner)
+	return m.limits.Enter(ctx, slots, m.Account.owner)
 }
 
 // TakeTimeSlice lets other goroutines run first, if the connection's time slice is over. Go's scheduler gives each
@@ -233,7 +234,9 @@ func (m *Meter) Yield() {
 	if m.inTimeSlice() {
 		return
 	}
-	if taken, size := m.limits.Requests.Usage(); taken <= size/2 && !m.Account.InTheWay() {
+	taken, size := m.limits.Requests.Usage()
+	memoryIsScarce := taken > size/2 || m.Account.InTheWay()
+	if !memoryIsScarce {
 		m.TakeTimeSlice()
 	}
 }

@@ -17,9 +17,9 @@ var errPatternTooLong = errcode.New(errcode.InvalidPattern,
 // Pattern is a client's regular expression, with a bound on the work of all its matches. Its methods must not be called
 // concurrently.
 type Pattern struct {
-	compiled *regexp.Regexp
-	cost     int64 // the matching steps that one byte of input takes in the worst case
-	steps    int64 // the remaining budget of steps, for all matches together
+	compiled     *regexp.Regexp
+	stepsPerByte int64 // the matching steps that one byte of input takes in the worst case
+	stepsLeft    int64 // the remaining budget of steps, for all matches together
 }
 
 // NewPattern compiles a regular expression in RE2 syntax. steps is the work budget that all matches with this pattern
@@ -50,9 +50,12 @@ func NewPattern(expression string, steps int64) (*Pattern, error) {
 // maxUnicodeClasses bounds the classes such as \pL, each of which has hundreds of ranges.
 const maxUnicodeClasses = 8
 
-// ignoresCase finds a flag such as (?i) in a client's regular expression. beyondASCII finds a non-ASCII character, or
-// an escape such as \x{100} that can stand for one.
-var ignoresCase, beyondASCII = regexp.MustCompile(`\(\?[a-zA-Z]*i`), regexp.MustCompile(`[^[:ascii:]]|\\x\{`)
+var (
+	// ignoresCase finds a flag such as (?i) in a client's regular expression.
+	ignoresCase = regexp.MustCompile(`\(\?[a-zA-Z]*i`)
+	// beyondASCII finds a non-ASCII character, or an escape such as \x{100} that can stand for one.
+	beyondASCII = regexp.MustCompile(`[^[:ascii:]]|\\x\{`)
+)
 
 // slowToParse reports whether a regular expression may be expensive to parse: it has many Unicode classes, or it
 // ignores case and goes beyond ASCII, in which case the parser visits every character of each range.
@@ -74,13 +77,13 @@ func expandedSize(r *syntax.Regexp) int {
 // Matches reports whether the whole name matches. Once the pattern's work limit is exhausted, nothing matches, and Err
 // returns an error.
 func (p *Pattern) Matches(name string) bool {
-	p.steps -= p.cost * int64(len(name))
-	return p.steps >= 0 && p.compiled.MatchString(name)
+	p.stepsLeft -= p.stepsPerByte * int64(len(name))
+	return p.stepsLeft >= 0 && p.compiled.MatchString(name)
 }
 
 // Err returns an InvalidPattern error if matching has exhausted the pattern's work limit.
 func (p *Pattern) Err() error {
-	if p.steps < 0 {
+	if p.stepsLeft < 0 {
 		return errcode.New(errcode.InvalidPattern, "the pattern takes too long for this many names: make it shorter")
 	}
 	return nil

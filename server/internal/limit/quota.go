@@ -49,16 +49,29 @@ func (c *Counter) Load() (count uint64, ago time.Duration) {
 // Hahne, with which network switches share their buffers.
 const shareFactor = 3
 
-// shares records how much of a resource each owner holds.
+// shares records how much of a resource each quota owner holds: each user or, without authentication, client address.
 type shares struct {
 	size, taken int64
 	byOwner     map[string]int64
 }
 
-// fits reports whether an owner may take n more units of the resource. Afterwards, the owner must hold at most
-// shareFactor times the amount that is still free. headroom is a further amount that does not count as free.
+// fits reports whether a user or client address may take n more units of a shared resource. Its limit depends on what
+// is still free, so that it can never take everything: with a shareFactor of 3, a lone user gets 75 of 100 units.
+// headroom is an amount to set aside, which does not count as free.
 func (s *shares) fits(owner string, n, headroom int64) bool {
-	return s.byOwner[owner]+n <= shareFactor*(s.size-s.taken-n-headroom)
+	heldAfter := s.byOwner[owner] + n
+	freeAfter := s.size - s.taken - n - headroom
+	return heldAfter <= shareFactor*freeAfter
+}
+
+// largestOwner returns the user or client address that holds the most, or "" if nothing is held.
+func (s *shares) largestOwner() (largest string) {
+	for owner, n := range s.byOwner {
+		if n > s.byOwner[largest] {
+			largest = owner
+		}
+	}
+	return largest
 }
 
 // add adds n, which may be negative, to the owner's share.

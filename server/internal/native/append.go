@@ -8,18 +8,27 @@ import (
 	"github.com/zue-log/zue/server/internal/conn"
 )
 
-// maxIdleRun is how many single-record appends a connection collects before it submits them, while it still uses its
-// small initial input buffer. The limit is low because such a connection has reserved no memory.
-const maxIdleRun = 64
+// maxUnreservedRecords is how many single-record appends a connection collects before it submits them, while it still
+// uses its small initial input buffer. The limit is low because such a connection has reserved no memory.
+const maxUnreservedRecords = 64
+
+// inputState says whether a client has already sent further requests. It helps the node to decide how long to wait for
+// more records before it writes to disk.
+type inputState bool
+
+const (
+	moreInputFollows inputState = false
+	noMoreInput      inputState = true
+)
 
 // pendingAppend is an append in flight, with what is needed to encode its response.
 type pendingAppend struct {
-	slot      conn.Slot // its place in the connection's queue of responses
-	append    broker.Append
-	singles   int             // number of single-record requests; 0 for a batch request
-	saidHello bool            // the client has sent a hello request, so it understands the newer error format
-	external  bool            // the client uses the external listener, so errors must name external addresses
-	batches   [1]broker.Batch // backs append.Batches, so that a single batch needs no allocation
+	slot           conn.Slot // its place in the connection's queue of responses
+	append         broker.Append
+	singleRequests int             // number of single-record requests; 0 for a batch request
+	saidHello      bool            // the client has sent a hello request, so it understands the newer error format
+	external       bool            // the client uses the external listener, so errors must name external addresses
+	batches        [1]broker.Batch // backs append.Batches, so that a single batch needs no allocation
 }
 
 // pendingAppends recycles *pendingAppend values. Each is set up once to send its response when its append is done.
@@ -33,22 +42,23 @@ var pendingAppends = sync.Pool{New: func() any {
 // alone reports that the connection has no other append in flight.
 func (s *session) deferResponse(size int) (p *pendingAppend, alone bool) {
 	p = pendingAppends.Get().(*pendingAppend)
-	p.saidHello, p.external = s.saidHello, s.External()
+	p.saidHello = s.saidHello
+	p.external = s.External()
 	return p, s.Defer(&p.slot, p, size)
 }
 
 // AppendTo appends the encoded response to out, and recycles p. It implements [conn.Response].
 func (p *pendingAppend) AppendTo(out []byte) []byte {
 	a := &p.append
-	// p stands either for one batch request, or for p.singles single-record requests that each need a response.
+	// p stands either for one batch request, or for several single-record requests that each need a response.
 	switch {
 	case a.Err != nil:
-		e := refusal(a.Err, p.external)
-		for range max(p.singles, 1) {
+		e := toWireError(a.Err, p.external)
+		for range max(p.singleRequests, 1) {
 			out = appendRefusal(out, e, p.saidHello)
 		}
-	case p.singles > 0:
-		for i := range p.singles {
+	case p.singleRequests > 0:
+		for i := range p.singleRequests {
 			out = wire.AppendResponse{Offset: a.First + uint64(i)}.AppendTo(out)
 		}
 	default:
@@ -85,9 +95,10 @@ func (s *session) handlePartitionAppend(m wire.PartitionAppendRequest) error {
 // addRecord buffers a record, so that consecutive single-record requests can be appended together. It first submits the
 // buffered records if the new one does not fit with them. size is the size of the record's request in bytes.
 func (s *session) addRecord(partition uint32, key, value []byte, size int) error {
-	// A connection that has reserved no memory for its input (inputBytes is 0) may buffer only a few records.
-	if !s.records.Fits(partition, size) || s.inputBytes == 0 && s.records.Len() == maxIdleRun {
-		s.submitRecords(false) // false: more input follows
+	// A connection that has reserved no memory for its input may buffer only a few records.
+	atUnreservedLimit := s.reservedInputBytes == 0 && s.records.Len() == maxUnreservedRecords
+	if !s.records.Fits(partition, size) || atUnreservedLimit {
+		s.submitRecords(moreInputFollows)
 	}
 	// Send pending responses first. The write can block on a slow client, and should not hold a buffer of records then.
 	if err := s.Flush(); err != nil {
@@ -96,21 +107,24 @@ func (s *session) addRecord(partition uint32, key, value []byte, size int) error
 	return s.caller.AddRecord(&s.records, partition, key, value, size)
 }
 
-// submitRecords starts appending the buffered single records, if any. noMoreInput says that the client has sent no
-// further request, which helps the node to decide how long to wait for more records.
-func (s *session) submitRecords(noMoreInput bool) {
+// submitRecords starts one append for all buffered single-record requests, if there are any. Their responses are sent
+// when the append completes.
+func (s *session) submitRecords(input inputState) {
 	if s.records.Len() == 0 {
 		return
 	}
-	p, alone := s.deferResponse(s.records.Bytes())
-	p.singles, p.append.Last, p.append.Alone = s.records.Len(), noMoreInput, alone
+	p, noOtherInFlight := s.deferResponse(s.records.Bytes())
+	p.singleRequests = s.records.Len()
+	// These two hints help the node to decide how long to wait for more records before it writes.
+	p.append.Last = input == noMoreInput
+	p.append.Alone = noOtherInFlight
 	s.caller.AppendRun(&s.records, &p.append)
 }
 
 // handleBatchAppend starts appending the batches of a request atomically.
 func (s *session) handleBatchAppend(m wire.BatchAppendRequest) error {
-	// Earlier single-record requests may still be buffered, and must be appended first. false: more input follows.
-	s.submitRecords(false)
+	// Earlier single-record requests may still be buffered, and must be appended first.
+	s.submitRecords(moreInputFollows)
 	size := 0
 	for i := range m.Batches {
 		size += len(m.Batches[i].Body) + broker.AppendOverhead
@@ -124,9 +138,10 @@ func (s *session) handleBatchAppend(m wire.BatchAppendRequest) error {
 // handleImport starts appending the batches of an import request atomically. They keep the offsets of their source.
 func (s *session) handleImport(m wire.ImportRequest) error {
 	// Keep the order: first submit the records of earlier requests, then take a place in the queue of responses.
-	s.submitRecords(false)
+	s.submitRecords(moreInputFollows)
 	p, _ := s.deferResponse(m.Size() + len(m.Batches)*broker.AppendOverhead)
-	p.append.Imported, p.append.Batches = true, make([]broker.Batch, len(m.Batches))
+	p.append.Imported = true
+	p.append.Batches = make([]broker.Batch, len(m.Batches))
 	for i, b := range m.Batches {
 		p.append.Batches[i] = broker.Batch{
 			To:          broker.Numbered(b.Partition),

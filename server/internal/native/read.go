@@ -97,25 +97,31 @@ func (s *session) sendFetched(f *broker.Fetch) error {
 	return s.Send(nil) // the batches must be written before the fetch is released
 }
 
-// headerOf returns the header of one partition in a fetch response. If the fetch has only skipped removed or hidden
-// records, the header may carry an empty batch that tells the client where to continue.
+// headerOf returns the header of one partition in a fetch response.
 func (s *session) headerOf(p *broker.Fetched) wire.FetchedPartition {
 	header := wire.FetchedPartition{
 		Partition: p.Ref.Number(),
 		First:     p.Start,
 		End:       p.Until,
-		Error:     refusal(p.Err, s.External()),
+		Error:     toWireError(p.Err, s.External()),
 	}
-	// A client that gets no batch continues at the end offset, and would miss the records from p.Next on. An empty
-	// batch at p.Next-1 makes it continue at p.Next.
-	if p.OnlyGap() && p.Next < p.Until {
-		if header.Partition == wire.WholeLog {
-			header.Data = wire.BatchPosition{Partition: wire.WholeLog, GlobalOffset: p.Next - 1}.AppendTo(nil)
-		}
-		body := batch.Empty()
-		header.Data = append(batch.AppendFrame(header.Data, p.Next-1, batch.Checksum(body), len(body)), body...)
+	// The fetch may have found only removed or hidden records, and stopped at p.Next. A client that gets no batch
+	// continues at the end offset, and would miss the records in between. An empty batch makes it continue at p.Next.
+	if p.OnlyGap() && p.Next < header.End {
+		header.Data = emptyBatchAt(header.Partition, p.Next-1)
 	}
 	return header
+}
+
+// emptyBatchAt encodes a batch without records for a fetch response, which makes the client continue after offset.
+func emptyBatchAt(partition uint32, offset uint64) (out []byte) {
+	if partition == wire.WholeLog {
+		// In a fetch across all partitions, each batch is preceded by its position.
+		out = wire.BatchPosition{Partition: wire.WholeLog, GlobalOffset: offset}.AppendTo(nil)
+	}
+	body := batch.Empty()
+	out = batch.AppendFrame(out, offset, batch.Checksum(body), len(body))
+	return append(out, body...)
 }
 
 func offsetForTime(c *broker.Caller, m wire.OffsetForTimeRequest) (wire.OffsetForTimeResponse, error) {
@@ -126,7 +132,8 @@ func offsetForTime(c *broker.Caller, m wire.OffsetForTimeRequest) (wire.OffsetFo
 // readIndex waits until this node has caught up with the leader, and returns the last stable offset of a partition or
 // of the whole log.
 func readIndex(c *broker.Caller, m wire.ReadIndexRequest) (wire.ReadIndexResponse, error) {
-	end, err := c.ReadIndex(0)
+	const noTimeout = 0
+	end, err := c.ReadIndex(noTimeout)
 	if err != nil || m.Partition == wire.WholeLog {
 		return wire.ReadIndexResponse{End: min(end, c.LastStableOffset())}, err
 	}

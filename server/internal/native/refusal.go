@@ -7,9 +7,9 @@ import (
 	"github.com/zue-log/zue/server/internal/errcode"
 )
 
-// refusal converts the error of a failed request to its form in Zue's protocol, or returns nil for nil. If external is
-// set, the client uses the external listener, so a redirect names the leader's external address.
-func refusal(err error, external bool) *wire.Error {
+// toWireError converts the error of a failed request to its form in Zue's protocol, or returns nil for nil. If external
+// is set, the client uses the external listener, so a redirect names the leader's external address.
+func toWireError(err error, external bool) *wire.Error {
 	if err == nil {
 		return nil
 	}

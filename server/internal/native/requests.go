@@ -5,6 +5,7 @@ import (
 
 	"github.com/zue-log/zue/net/wire"
 	"github.com/zue-log/zue/server/internal/broker"
+	"github.com/zue-log/zue/server/internal/conn"
 	"github.com/zue-log/zue/server/internal/errcode"
 )
 
@@ -67,13 +68,12 @@ func parsed[M any](serve func(*session, M) error) handler {
 	}
 }
 
+// encodable is a response that can append its frame to a buffer.
+type encodable interface{ AppendTo([]byte) []byte }
+
 // reply adapts a function that returns a response to one that writes it to the session's output. The response must
 // always fit in a frame.
-func reply[M any, R interface {
-	AppendTo(
-		[]byte,
-	) []byte
-}](serve func(*broker.Caller, M) (R, error)) func(*session, M) error {
+func reply[M any, R encodable](serve func(*broker.Caller, M) (R, error)) func(*session, M) error {
 	return func(s *session, m M) error {
 		response, err := serve(&s.caller, m)
 		if err == nil {
@@ -98,8 +98,7 @@ func (s *session) hello(m wire.HelloRequest) error {
 
 // authenticate handles one message of a SCRAM exchange. A failure closes the connection.
 func (s *session) authenticate(m wire.AuthRequest) error {
-	// With mechanism 0, the server chooses one for which the user has a credential.
-	response, _, err := s.AuthSCRAM(0, m.Message)
+	response, _, err := s.AuthSCRAM(conn.AnyMechanism, m.Message)
 	if err != nil {
 		return &finalRefusal{err}
 	}

@@ -26,7 +26,7 @@ func Protocol(access broker.Access, software string) conn.Protocol {
 			s := &session{Conn: c, access: access, software: software, dec: wire.NewDecoder(c, wire.MaxLargeFrame)}
 			s.run()
 		},
-		Refusal: func(err error) []byte { return refusal(err, false).AppendTo(nil) },
+		Refusal: func(err error) []byte { return toWireError(err, false).AppendTo(nil) },
 	}
 }
 
@@ -39,9 +39,9 @@ type session struct {
 	software string        // how the server names itself in its response to a hello
 	caller   broker.Caller // of the current request
 
-	dec        *wire.Decoder
-	inputBytes int  // memory for the buffer of dec
-	midFrame   bool // a part of a frame has arrived, and a read deadline is set
+	dec                *wire.Decoder
+	reservedInputBytes int  // memory for the buffer of dec
+	midFrame           bool // a part of a frame has arrived, and a read deadline is set
 
 	saidHello bool           // the client has sent a hello, so errors may be sent to it as [wire.Refusal]
 	records   broker.Run     // single records that wait to be appended together; they point into the buffer of dec
@@ -92,15 +92,17 @@ func (s *session) limitFrames() {
 // fill reads more input from the client, after submitting the buffered records and flushing the responses. It fails if
 // the client pauses for too long within a frame.
 func (s *session) fill() error {
-	// If all requests have been handled, the session now waits for the disk or the client. Pause its time slice, the
-	// processor time after which it must yield to other connections. Full reports that the last read has filled the
-	// buffer, so that more input may be pending.
-	if s.dec.Buffered() == 0 && !s.dec.Full() {
+	mayHaveMoreInput := s.dec.Full() // the last read has filled the buffer
+	if s.dec.Buffered() == 0 && !mayHaveMoreInput {
+		// The session is about to wait, which must not count against its share of processor time.
 		left := s.Meter.PauseTimeSlice()
 		defer s.Meter.ResumeTimeSlice(left)
 	}
-	// The argument says that the client has sent no further request.
-	s.submitRecords(!s.dec.Full() || !s.HasInput())
+	if mayHaveMoreInput && s.HasInput() {
+		s.submitRecords(moreInputFollows)
+	} else {
+		s.submitRecords(noMoreInput)
+	}
 	if err := s.releaseInput(); err != nil {
 		return err
 	}
@@ -108,31 +110,47 @@ func (s *session) fill() error {
 	if err := s.AwaitWindow(); err != nil {
 		return err
 	}
-	// If the decoder is about to resize its buffer, reserve memory for both the old and the new one.
-	if now, next := s.dec.Memory(); next != now && s.inputBytes < now+next {
-		if err := s.Meter.Acquire(now + next - s.inputBytes); err != nil {
-			return err
-		}
-		s.inputBytes = now + next
+	if err := s.reserveInputBuffer(); err != nil {
+		return err
 	}
-	// A read deadline applies only in the middle of a frame, so that idle clients stay connected.
-	if midFrame := s.dec.Buffered() > 0; midFrame || s.midFrame {
-		s.midFrame = midFrame
-		var deadline time.Time
-		if midFrame {
-			deadline = time.Now().Add(s.Limits().Timeouts.Frame)
-		}
-		if err := s.SetReadDeadline(deadline); err != nil {
-			return err
-		}
+	if err := s.updateReadDeadline(); err != nil {
+		return err
 	}
-	// After the read, release the reservation for the old buffer.
-	defer s.settleInput()
+	defer s.shrinkInputReservation()
 	if err := s.dec.Fill(); err != nil {
 		return err
 	}
 	// If more requests are already arriving, read them too, so that their records are appended together.
 	s.continueBurst()
+	return nil
+}
+
+// reserveInputBuffer reserves memory if the next read will resize the decoder's buffer. Resizing briefly needs both the
+// old and the new buffer.
+func (s *session) reserveInputBuffer() error {
+	oldSize, newSize := s.dec.Memory()
+	missingBytes := oldSize + newSize - s.reservedInputBytes
+	if newSize == oldSize || missingBytes <= 0 {
+		return nil
+	}
+	if err := s.Meter.Acquire(missingBytes); err != nil {
+		return err
+	}
+	s.reservedInputBytes = oldSize + newSize
+	return nil
+}
+
+// updateReadDeadline sets a read deadline in the middle of a frame, and clears it between frames, so that idle clients
+// stay connected.
+func (s *session) updateReadDeadline() error {
+	hadDeadline := s.midFrame
+	s.midFrame = s.dec.Buffered() > 0
+	switch {
+	case s.midFrame:
+		return s.SetReadDeadline(time.Now().Add(s.Limits().Timeouts.Frame))
+	case hadDeadline:
+		return s.SetReadDeadline(time.Time{})
+	}
 	return nil
 }
 
@@ -145,7 +163,7 @@ func (s *session) continueBurst() {
 		return
 	}
 	if _, next := s.dec.Memory(); s.Meter.Account.TryTakeSpare(int64(next)) {
-		s.inputBytes += next
+		s.reservedInputBytes += next
 		_ = s.dec.Fill() // the session meets the error again when it has served the requests that it has
 	}
 }
@@ -154,21 +172,21 @@ func (s *session) continueBurst() {
 func (s *session) releaseInput() error {
 	err := s.Pause()
 	s.dec.Release()
-	s.settleInput()
+	s.shrinkInputReservation()
 	return err
 }
 
-// settleInput shrinks the memory reservation for input to the current size of the decoder's buffer.
-func (s *session) settleInput() {
-	if now, _ := s.dec.Memory(); now < s.inputBytes {
-		s.Meter.Account.GiveBack(int64(s.inputBytes - now))
-		s.inputBytes = now
+// shrinkInputReservation shrinks the memory reservation for input to the current size of the decoder's buffer.
+func (s *session) shrinkInputReservation() {
+	if now, _ := s.dec.Memory(); now < s.reservedInputBytes {
+		s.Meter.Account.GiveBack(int64(s.reservedInputBytes - now))
+		s.reservedInputBytes = now
 	}
 }
 
 // awaitResponses submits the buffered records, and waits until the responses to all appends are written.
 func (s *session) awaitResponses() error {
-	s.submitRecords(true)
+	s.submitRecords(noMoreInput)
 	return s.AwaitResponses()
 }
 
@@ -177,8 +195,8 @@ func (s *session) handle(f wire.Frame) error {
 	r := &requests[f.Type]
 	// s.records buffers consecutive requests that each append one record. Only the first of them goes through the
 	// checks below, which cost more than the record itself.
-	if s.records.Len() > 0 && isRecord(f.Type) && !s.Unauthenticated() {
-		return s.conclude(r.serve(s, f.Payload))
+	if s.records.Len() > 0 && isSingleRecordAppend(f.Type) && !s.Unauthenticated() {
+		return s.finishRequest(r.serve(s, f.Payload))
 	}
 	// Appends start at once. Any other request waits until the earlier appends have completed.
 	if r.when != atOnce {
@@ -196,17 +214,17 @@ func (s *session) handle(f wire.Frame) error {
 		return &finalRefusal{err}
 	}
 	defer s.Meter.FreeRequest()
-	return s.conclude(s.dispatch(r, f))
+	return s.finishRequest(s.dispatch(r, f))
 }
 
-// isRecord reports whether t is a request to append a single record.
-func isRecord(t wire.Type) bool {
+// isSingleRecordAppend reports whether t is a request to append a single record.
+func isSingleRecordAppend(t wire.Type) bool {
 	return t == wire.TypeAppendRequest || t == wire.TypePartitionAppendRequest
 }
 
-// conclude finishes a request, and queues an error response if err is not nil. It returns an error only if the session
-// must end.
-func (s *session) conclude(err error) error {
+// finishRequest queues an error response if a request has failed with err, and flushes a full output buffer. It returns
+// an error only if the session must end.
+func (s *session) finishRequest(err error) error {
 	if err == nil {
 		return s.FlushIfFull()
 	}
@@ -218,7 +236,7 @@ func (s *session) conclude(err error) error {
 		// The client is not, or no longer, authenticated, so the limits for unauthenticated connections apply.
 		s.Restrict()
 	}
-	s.Out = appendRefusal(s.Out, refusal(err, s.External()), s.saidHello)
+	s.Out = appendRefusal(s.Out, toWireError(err, s.External()), s.saidHello)
 	return s.FlushIfFull()
 }
 
@@ -270,7 +288,8 @@ func (s *session) end(err error) {
 	}
 	switch {
 	case invalidFrame, errors.As(err, new(*finalRefusal)), errors.Is(err, limit.ErrExhausted):
-		s.Out = appendRefusal(s.Out, refusal(fmt.Errorf("%w; closing the connection", err), s.External()), s.saidHello)
+		closing := fmt.Errorf("%w; closing the connection", err)
+		s.Out = appendRefusal(s.Out, toWireError(closing, s.External()), s.saidHello)
 		s.Linger()
 	case s.Stopped(err):
 		if caller := s.access(nil, s.Meter); !caller.Alone() {

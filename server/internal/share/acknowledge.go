@@ -60,11 +60,12 @@ type AckRequest struct {
 // it refuses. If r.Atomic is set, one refusal means that nothing is applied.
 func (m *Machine) Acknowledge(now time.Time, r *AckRequest) (c statelog.Change) {
 	m.now = now
-	settings, refused := m.config.Settings(r.Group), false
+	settings := m.config.Settings(r.Group)
+	refused := false
 	for i := range r.Acks {
 		a := &r.Acks[i]
 		if a.Err == nil {
-			a.Err = m.queue(r.Group, a.Partition).check(a, r.Atomic, &settings)
+			a.Err = m.queue(r.Group, a.Partition).checkAcks(a, r.Atomic, &settings)
 		}
 		refused = refused || a.Err != nil
 	}
@@ -87,9 +88,9 @@ func (m *Machine) Acknowledge(now time.Time, r *AckRequest) (c statelog.Change) 
 	return c
 }
 
-// check returns an error unless the consumer has a lock on every offset that it acknowledges, and the group allows any
-// renewals. Unless atomic is set, offsets below the start offset are ignored. q may be nil.
-func (q *queue) check(acks *Acks, atomic bool, s *Settings) error {
+// checkAcks returns an error unless the consumer has a lock on every offset that it acknowledges, and the group allows
+// any renewals. Unless atomic is set, offsets below the start offset are ignored. q may be nil.
+func (q *queue) checkAcks(acks *Acks, atomic bool, s *Settings) error {
 	if q == nil {
 		return errcode.New(errcode.NotLocked, "the group has delivered no records of this partition")
 	}
@@ -111,17 +112,17 @@ func (q *queue) check(acks *Acks, atomic bool, s *Settings) error {
 	return nil
 }
 
-// acknowledge applies acknowledgements that have passed check: it renews or ends the locks on their offsets.
+// acknowledge renews or ends the locks on the acknowledged offsets. acks must have passed checkAcks.
 func (q *queue) acknowledge(now time.Time, acks *Acks, s *Settings) {
 	for _, a := range acks.List {
-		// The callback reports whether the offsets stay in flight, that is, locked or ready for redelivery.
-		q.update(a.First, a.End, func(r *inFlightRun) (pending bool) {
+		q.updateInFlight(a.First, a.End, func(r *inFlightRun) (keep bool) {
 			if a.Outcome == Renew {
 				if planted.Bug("renewal too short") {
 					return true
 				}
 				// Other ranges may share the old lock, so replace it instead of extending it.
-				r.lock = &lock{holder: r.lock.holder, receipt: r.lock.receipt, until: q.group.tickAt(now.Add(s.Lock))}
+				expiresAt := q.group.tickAt(now.Add(s.Lock))
+				r.lock = &lock{holder: r.lock.holder, holderHash: r.lock.holderHash, expiresAt: expiresAt}
 				return true
 			}
 			delay := s.Backoff.after(r)
@@ -149,7 +150,7 @@ type DeadLetters struct {
 // PredictDeadLetters returns the records that will need a dead letter if r is applied, because r rejects them or
 // releases them at the delivery limit. It changes nothing. It lets the caller build the dead letters in advance, and
 // append them together with the acknowledgements.
-func (m *Machine) PredictDeadLetters(r *AckRequest) (doomed []DeadLetter) {
+func (m *Machine) PredictDeadLetters(r *AckRequest) (needed []DeadLetter) {
 	settings := m.config.Settings(r.Group)
 	if settings.DeadLetters.Topic == "" {
 		return nil
@@ -157,18 +158,18 @@ func (m *Machine) PredictDeadLetters(r *AckRequest) (doomed []DeadLetter) {
 	for i := range r.Acks {
 		acks := &r.Acks[i]
 		q := m.queue(r.Group, acks.Partition)
-		if acks.Err != nil || q.check(acks, r.Atomic, &settings) != nil {
+		if acks.Err != nil || q.checkAcks(acks, r.Atomic, &settings) != nil {
 			continue
 		}
 		for _, a := range acks.List {
-			for at := q.search(a.First); at < len(q.pending) && q.pending[at].first < a.End; at++ {
-				if pending := &q.pending[at]; pending.failsForGood(a.Outcome, &settings) {
-					doomed = appendDeadLetters(doomed, q.partition, pending.deadOffsets(a.First, a.End, a.Outcome))
+			for at := q.search(a.First); at < len(q.inFlight) && q.inFlight[at].first < a.End; at++ {
+				if run := &q.inFlight[at]; run.failsForGood(a.Outcome, &settings) {
+					needed = appendDeadLetters(needed, q.partition, run.deadLettersFor(a.First, a.End, a.Outcome))
 				}
 			}
 		}
 	}
-	return doomed
+	return needed
 }
 
 // appendDeadLetters appends the failed records of one partition to a list of dead letters that must be written.
@@ -184,12 +185,11 @@ func appendDeadLetters(deadLetters []DeadLetter, partition uint32, dead []Dead) 
 func (m *Machine) UnwrittenDeadLetters() map[string]int {
 	counts := map[string]int{}
 	for name, g := range m.groups {
-		// g.offsets includes the offsets that wait for a dead letter.
-		if g.offsets == 0 {
+		if g.pendingOffsets == 0 {
 			continue
 		}
 		for _, q := range g.queues {
-			if n := q.parked.deadCount(); n > 0 {
+			if n := q.parked.unwrittenDeadLetters(); n > 0 {
 				counts[name] += n
 			}
 		}
@@ -201,7 +201,7 @@ func (m *Machine) UnwrittenDeadLetters() map[string]int {
 func (m *Machine) DeadLetters(name string) (deadLetters []DeadLetter) {
 	if g := m.groups[name]; g != nil {
 		for _, q := range g.sortedQueues() {
-			deadLetters = appendDeadLetters(deadLetters, q.partition, q.deadOffsets(0, q.next))
+			deadLetters = appendDeadLetters(deadLetters, q.partition, q.awaitingDeadLetters(0, q.deliveredUpTo))
 		}
 	}
 	return deadLetters
@@ -217,20 +217,20 @@ func (m *Machine) WriteDeadLetters(name string, all []DeadLetters) (c statelog.C
 
 // addDeadLetters adds batches of dead letters to c, and marks their original records as dead-lettered. It skips a batch
 // if one of its records no longer waits for a dead letter, or if c already has a batch for the same partition.
-func (m *Machine) addDeadLetters(c *statelog.Change, name string, all []DeadLetters) {
+func (m *Machine) addDeadLetters(c *statelog.Change, name string, batches []DeadLetters) {
 	notWaiting := func(l DeadLetter) bool {
 		q := m.queue(name, l.Partition)
 		if q == nil {
 			return true
 		}
-		return !slices.Contains(q.deadOffsets(l.Offset, l.Offset+1), l.Dead)
+		return !slices.Contains(q.awaitingDeadLetters(l.Offset, l.Offset+1), l.Dead)
 	}
 	var changed []*queue
-	for _, deadLetters := range all {
-		taken := func(b *statelog.Batch) bool {
+	for _, deadLetters := range batches {
+		samePartition := func(b *statelog.Batch) bool {
 			return deadLetters.Batch != nil && b.Partition == deadLetters.Batch.Partition
 		}
-		if slices.ContainsFunc(deadLetters.Of, notWaiting) || slices.ContainsFunc(c.Batches, taken) {
+		if slices.ContainsFunc(deadLetters.Of, notWaiting) || slices.ContainsFunc(c.Batches, samePartition) {
 			continue
 		}
 		for _, l := range deadLetters.Of {
@@ -240,7 +240,7 @@ func (m *Machine) addDeadLetters(c *statelog.Change, name string, all []DeadLett
 			if deadLetters.Batch == nil {
 				state = dropReason(l.Rejected)
 			}
-			q.fail(l.Offset, l.Offset+1, state)
+			q.markFailed(l.Offset, l.Offset+1, state)
 			changed = append(changed, q)
 		}
 		if deadLetters.Batch != nil {

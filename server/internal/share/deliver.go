@@ -112,44 +112,49 @@ func (m *Machine) Acquire(
 	now time.Time, name string, h Holder, partitions []Partition, n int, c *statelog.Change,
 ) Acquisition {
 	m.now = now
-	size := changeSize(c)
-	a, g := Acquisition{Settings: m.config.Settings(name)}, m.groups[name]
-	a.Exists = g != nil
-	acquirer := acquirer{settings: &a.Settings, lock: newLock(h, now.Add(a.Settings.Lock)), left: n}
+	changeBytes := changeSize(c)
+	g := m.groups[name]
+	result := Acquisition{Exists: g != nil, Settings: m.config.Settings(name)}
+	acquirer := acquirer{settings: &result.Settings, lock: newLock(h, now.Add(result.Settings.Lock)), stillWanted: n}
 	for i := range partitions {
 		q := m.queue(name, partitions[i].Number)
 		if q == nil {
-			a.Missing = append(a.Missing, i)
+			result.Missing = append(result.Missing, i)
 		}
-		if q == nil || acquirer.left <= 0 || len(a.Deliveries) == MaxQueues {
+		if q == nil || acquirer.stillWanted <= 0 || len(result.Deliveries) == MaxQueues {
 			continue
 		}
-		if size >= maxSaveBytes {
-			a.Incomplete = true
+		if changeBytes >= maxSaveBytes {
+			result.Incomplete = true
 			continue
 		}
 		if locked := acquirer.take(q, &partitions[i]); len(locked) > 0 {
-			a.Deliveries = append(a.Deliveries, Delivery{Position: i, Partition: q.partition, Locked: locked})
-			// Only the locks of HTTP workers (h.Receipts) are saved in the log.
-			q.unsaved = q.unsaved || h.Receipts
+			result.Deliveries = append(result.Deliveries, Delivery{Position: i, Partition: q.partition, Locked: locked})
+			q.unsaved = q.unsaved || acquirer.lock.durable()
 		}
-		size += q.save(c)
+		changeBytes += q.save(c)
 	}
 	switch {
 	case g == nil:
-	case len(a.Deliveries) > 0:
-		g.tickAt(acquirer.lock.until)
+	case len(result.Deliveries) > 0:
+		g.tickAt(acquirer.lock.expiresAt)
 	default:
-		// Nothing was locked. Give the caller a context that is canceled when records become available.
-		if g.freed == nil {
-			g.freed, g.cancelFreed = context.WithCancel(context.Background())
-		}
-		a.Freed = g.freed
+		// Nothing was locked, so the fetch may have to wait.
+		result.Freed = g.nextWakeup()
 		if h.Receipts {
-			a.Unfinished = g.unfinished(partitions)
+			result.Unfinished = g.unfinished(partitions)
 		}
 	}
-	return a
+	return result
+}
+
+// nextWakeup returns a context on which a share fetch can wait. It is canceled when records may have become available
+// without an append, for example because a consumer has released them.
+func (g *group) nextWakeup() context.Context {
+	if g.freed == nil {
+		g.freed, g.cancelFreed = context.WithCancel(context.Background())
+	}
+	return g.freed
 }
 
 // changeSize returns the bytes in the control records and the batches that a change will append.
@@ -163,89 +168,102 @@ func changeSize(c *statelog.Change) int {
 
 // acquirer locks offsets for one share fetch, and tracks how many more the fetch wants.
 type acquirer struct {
-	settings  *Settings
-	lock      *lock
-	left      int  // number of offsets that the request still wants
-	lockedAny bool // it has locked at least one offset
+	settings    *Settings
+	lock        *lock
+	stillWanted int  // number of offsets that the request still wants
+	lockedAny   bool // it has locked at least one offset
 }
 
-// take locks offsets of one partition for a share fetch, which still wants t.left of them, and returns them. It first
-// takes those that are ready for redelivery, and then new ones.
-func (t *acquirer) take(q *queue, p *Partition) (locked []Range) {
-	q.expire(p.Start)            // give up on the records below the log start offset
-	until := p.Until(t.settings) // the end offset, or with read_committed the last stable offset
-	undelivered := until - min(q.next, until)
-	t.unpark(q, undelivered) // make the records available whose retry delay has ended
-	// Lock the offsets that wait for redelivery.
-	for i := 0; i < len(q.pending) && t.left > 0; i++ {
-		r := q.pending[i]
-		if r.lock != nil || r.first >= until {
-			continue
-		}
-		n := min(uint64(t.left), min(r.end, until)-r.first)
-		// A record is on its last attempt if one more Release would fail it for good. It is then delivered alone: if it
-		// crashes the worker, no other record loses an attempt.
-		alone := t.settings.DeliveryLimit > 2 && r.failsForGood(Release, t.settings)
-		if alone && t.lockedAny {
-			continue
-		}
-		if alone {
-			n, t.left = 1, 1
-		}
-		q.split(r.first + n)
-		q.pending[i].lock = t.lock
-		locked = t.add(locked, &q.pending[i])
-	}
-	// Lock offsets that were never delivered.
+// take locks offsets of one partition for a share fetch, and returns them. It first takes those that are ready for
+// redelivery, and then new ones.
+func (t *acquirer) take(q *queue, p *Partition) []Range {
+	q.expire(p.Start) // give up on the records below the log start offset
+	readableEnd := p.Until(t.settings)
+	undelivered := readableEnd - min(q.deliveredUpTo, readableEnd)
+	t.admitRedeliveries(q, undelivered)
+	locked := t.lockRedeliveries(q, readableEnd)
 	if n := t.capacity(q, undelivered); n > 0 {
-		r := inFlightRun{first: q.next, end: q.next + uint64(n), lock: t.lock}
+		r := inFlightRun{first: q.deliveredUpTo, end: q.deliveredUpTo + uint64(n), lock: t.lock}
 		q.extend(r)
 		locked = t.add(locked, &r)
 	}
 	return locked
 }
 
-// add appends the newly locked offsets of r to locked, and counts them against the fetch's limit.
-func (t *acquirer) add(locked []Range, r *inFlightRun) []Range {
-	t.left -= r.length()
-	t.lockedAny = true
-	return AppendRange(locked, Range{r.first, r.end, r.failures + 1})
+// lockRedeliveries locks, for a share fetch, the in-flight offsets below endOffset that no consumer has locked, such as
+// released ones. It stops when the fetch has enough, and returns the offsets that it has locked.
+func (t *acquirer) lockRedeliveries(q *queue, endOffset uint64) (locked []Range) {
+	for i := 0; i < len(q.inFlight) && t.stillWanted > 0; i++ {
+		r := q.inFlight[i]
+		if r.lock != nil || r.first >= endOffset {
+			continue
+		}
+		n := min(uint64(t.stillWanted), min(r.end, endOffset)-r.first)
+		// On its last attempt, a record is delivered alone. If it crashes the worker, no other record loses an attempt.
+		alone := t.settings.DeliveryLimit > 2 && r.onLastAttempt(t.settings)
+		if alone && t.lockedAny {
+			continue
+		}
+		if alone {
+			n, t.stillWanted = 1, 1
+		}
+		q.split(r.first + n)
+		q.inFlight[i].lock = t.lock
+		locked = t.add(locked, &q.inFlight[i])
+	}
+	return locked
 }
 
-// unpark moves offsets that were set aside back to those that this fetch can lock. It moves at most t.left, the number
-// that the fetch still wants. First come retries whose delay has ended, then failed records that an operator has asked
-// to deliver again (redriven). undelivered is the number of records in the partition that were never delivered.
-func (t *acquirer) unpark(q *queue, undelivered uint64) {
-	retries := 0
-	if q.hasDue() {
-		// The memory for retries is already charged, so only the limit on locks applies to them.
-		retries = min(t.left, t.settings.MaxLocks-q.pendingCount)
-		q.group.atLimit = q.group.atLimit || retries <= 0
-		// If the last fetch got retries (q.newFirst), leave room for new and redriven records this time. Otherwise a
-		// few slow jobs that are retried again and again could keep a worker from ever getting another job.
-		if q.newFirst {
-			retries -= max(t.capacity(q, undelivered+q.parked.offsets[redriven]), 0)
-		}
+// add appends the newly locked offsets of r to locked, and counts them against the fetch's limit.
+func (t *acquirer) add(locked []Range, r *inFlightRun) []Range {
+	t.stillWanted -= r.length()
+	t.lockedAny = true
+	return AppendRange(locked, Range{First: r.first, End: r.end, Deliveries: r.failures + 1})
+}
+
+// admitRedeliveries puts waiting records back in flight, so that a share fetch can lock them. First come the retries
+// whose backoff has ended, then the failed records that an operator has redriven. undelivered is the number of the
+// partition's records that were never delivered.
+func (t *acquirer) admitRedeliveries(q *queue, undelivered uint64) {
+	retries := q.unpark(delayed, t.maxRetries(q, undelivered))
+	q.lastFetchGotRetries = retries > 0
+
+	maxRedriven := t.capacity(q, q.parked.countByState[redriven])
+	q.unpark(redriven, min(t.stillWanted-retries, maxRedriven))
+}
+
+// maxRetries returns how many records whose retry backoff has ended a share fetch may take from a partition. A negative
+// result means none. undelivered is the number of the partition's records that were never delivered.
+func (t *acquirer) maxRetries(q *queue, undelivered uint64) int {
+	if !q.hasRetryDue() {
+		return 0
 	}
-	before := q.pendingCount
-	q.unpark(delayed, retries)
-	q.newFirst = q.pendingCount > before
-	stillWanted := t.left - (q.pendingCount - before)
-	q.unpark(redriven, min(stillWanted, t.capacity(q, q.parked.offsets[redriven])))
+	// The memory for retries is already charged, so only the limit on locks applies to them.
+	retries := min(t.stillWanted, t.settings.MaxLocks-q.inFlightCount)
+	if retries <= 0 {
+		q.group.atLimit = true
+	}
+	// Retries take turns with the other records. Otherwise a few slow jobs that are retried again and again could keep
+	// a worker from ever getting another job.
+	if q.lastFetchGotRetries {
+		otherRecords := undelivered + q.parked.countByState[redriven]
+		retries -= max(t.capacity(q, otherRecords), 0)
+	}
+	return retries
 }
 
 // capacity returns how many more offsets a share fetch may put in flight, given the number of candidates. It applies
 // the fetch's own limit, the limits of the partition and the group, and the memory quota. The result is 0 or negative
 // if a limit has been reached.
 func (t *acquirer) capacity(q *queue, candidates uint64) int {
-	if t.left == 0 || candidates == 0 {
+	if t.stillWanted == 0 || candidates == 0 {
 		return 0
 	}
 	g := q.group
-	n := int(min(uint64(t.left), candidates))
-	n = min(n, t.settings.MaxLocks-q.pendingCount, maxPending-g.offsets)
+	n := int(min(uint64(t.stillWanted), candidates))
+	n = min(n, t.settings.MaxLocks-q.inFlightCount, maxPending-g.pendingOffsets)
 	// Delivery also stops while too many records wait for their dead letters, or for a delayed retry.
-	n = min(n, MaxLocks-q.parked.deadCount(), maxDelayed-int(q.parked.offsets[delayed]))
+	n = min(n, MaxLocks-q.parked.unwrittenDeadLetters(), maxDelayed-int(q.parked.countByState[delayed]))
 	for n > 0 && !g.hasMemoryFor(n) {
 		n /= 2
 	}
@@ -256,12 +274,13 @@ func (t *acquirer) capacity(q *queue, candidates uint64) int {
 
 // hasMemoryFor reports whether the memory quota allows the group n more in-flight offsets.
 func (g *group) hasMemoryFor(n int) bool {
-	if g.offsets+n <= minPending {
+	if g.pendingOffsets+n <= minPending {
 		return true
 	}
-	// Share groups must leave as much quota free as all their offsets use, for offset commits and new groups. So the
-	// quota needs room for the n new offsets, plus a reserve of machine.offsets+n.
-	return g.machine.config.Queues.CanTake(g.owner, int64(g.machine.offsets+2*n)*offsetMemory)
+	// Share groups must leave as much quota free as all their offsets use, for offset commits and new groups.
+	needed := int64(n) * offsetMemory
+	keepFree := int64(g.machine.pendingOffsets+n) * offsetMemory
+	return g.machine.config.Queues.CanTake(g.quotaOwner, needed+keepFree)
 }
 
 // Settle handles the offsets that a fetch has locked but cannot deliver. Offsets that turned out to have no record
@@ -278,44 +297,54 @@ func (m *Machine) Settle(name string, h Holder, deliveries []Delivery) (c statel
 	return c
 }
 
-// settle cleans up after a share fetch that could not deliver all offsets that it locked for consumer h in this
-// partition. It stops tracking the offsets without a record, such as compacted ones, and unlocks the offsets that the
-// fetch did not get to read.
+// settle cleans up after a share fetch, which first locks offsets for consumer h and then reads their records. For
+// example, if it has locked 10 to 19, but read only 10 to 14, and found 12 compacted away, then settle stops tracking
+// 12 and unlocks 15 to 19.
 func (q *queue) settle(h Holder, d *Delivery) {
-	held := func(r *inFlightRun) bool { return r.lock != nil && r.lock.holder == h }
-	q.expire(d.Start) // also splits the ranges at d.Start, the log start offset
-	// drop stops tracking offsets that have no record, unless another consumer has locked them.
-	drop := func(r *inFlightRun) (pending bool) {
-		if r.lock != nil && !held(r) {
+	logStart, readEnd := d.Start, d.Examined
+	q.expire(logStart)
+	found := d.Found
+	var lockedEnd uint64
+	for _, locked := range d.Locked {
+		gapStart := locked.First
+		for ; len(found) > 0 && found[0].First < locked.End; found = found[1:] {
+			q.dropGap(h, gapStart, found[0].First, logStart)
+			gapStart = found[0].End
+		}
+		q.dropGap(h, gapStart, min(locked.End, readEnd), logStart)
+		q.unlockUnread(h, max(gapStart, readEnd), locked.End)
+		lockedEnd = locked.End
+	}
+	// If the read continued past the locked offsets, it has found no records there, so skip those offsets too.
+	q.dropGap(h, lockedEnd, readEnd, logStart)
+	if lockedEnd <= q.deliveredUpTo && q.deliveredUpTo < readEnd {
+		q.deliveredUpTo = readEnd
+		q.unsaved = true
+	}
+}
+
+// dropGap stops tracking the in-flight offsets in [first, end), at which a fetch by consumer h has found no records.
+// It spares the offsets that another consumer has locked. q.expire must have split the ranges at logStart.
+func (q *queue) dropGap(h Holder, first, end, logStart uint64) {
+	q.updateInFlight(first, end, func(r *inFlightRun) (keep bool) {
+		if r.lock != nil && r.lock.holder != h {
 			return true
 		}
 		// Report a lost job if the offset is below the log start offset, or had a record at an earlier delivery.
-		if r.first < d.Start || r.retry {
-			q.fail(r.first, r.end, Expired)
+		if r.first < logStart || r.retry {
+			q.markFailed(r.first, r.end, Expired)
 		}
 		q.unsaved = true
 		return false
-	}
-	found, end := d.Found, uint64(0)
-	for _, locked := range d.Locked {
-		// Drop the gaps around the records that were found, and unlock what lies after the end of the read.
-		first := locked.First
-		for len(found) > 0 && found[0].First < locked.End {
-			q.update(first, found[0].First, drop)
-			first, found = found[0].End, found[1:]
+	})
+}
+
+// unlockUnread removes the locks of consumer h from the offsets in [first, end), which its fetch did not get to read.
+func (q *queue) unlockUnread(h Holder, first, end uint64) {
+	q.updateInFlight(first, end, func(r *inFlightRun) (keep bool) {
+		if r.lock != nil && r.lock.holder == h {
+			q.unlock(r)
 		}
-		q.update(first, min(locked.End, d.Examined), drop)
-		q.update(max(first, d.Examined), locked.End, func(r *inFlightRun) bool {
-			if held(r) {
-				q.unlock(r)
-			}
-			return true
-		})
-		end = locked.End
-	}
-	// If the read continued past the locked offsets, it has found no records there, so skip those offsets too.
-	q.update(end, d.Examined, drop)
-	if end <= q.next && q.next < d.Examined {
-		q.next, q.unsaved = d.Examined, true
-	}
+		return true
+	})
 }

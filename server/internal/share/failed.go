@@ -40,35 +40,44 @@ func AddDrop(drops []Drop, d Drop) []Drop {
 	return append(drops, d)
 }
 
-// unlistedCounts counts the failed records whose offsets a share group has forgotten to save memory. It distinguishes
+// evictedCounts counts the failed records whose offsets a share group has forgotten to save memory. It distinguishes
 // those that got a dead letter from those that were dropped without one.
-type unlistedCounts struct{ deadLettered, dropped uint64 }
+type evictedCounts struct{ deadLettered, dropped uint64 }
 
-// fail adds the offsets in [first, end) to the list of records on which the share group has given up. state is the
-// reason, such as Rejected. If the list becomes too long, fail evicts an old range from the partition that has the most
-// ranges.
-func (q *queue) fail(first, end uint64, state State) {
-	before := q.parked.listed // the number of ranges in this partition's list
-	q.park(parkedSpan{first: first, end: end, state: state})
+// markFailed adds the offsets in [first, end) to the list of records on which the share group has given up. If the
+// group's lists become too long, it evicts an old range.
+func (q *queue) markFailed(first, end uint64, reason State) {
+	rangesBefore := q.parked.failedRanges
+	q.park(parkedSpan{first: first, end: end, state: reason})
 	// Records without a dead letter are also reported in the server's log and metrics.
-	if state.dropped() {
-		q.drops = AddDrop(q.drops, Drop{q.group.name, q.partition, state, end - first, first, end - 1})
+	if reason.dropped() {
+		q.unreportedDrops = AddDrop(q.unreportedDrops, Drop{
+			Group: q.group.name, Partition: q.partition, Reason: reason,
+			Count: end - first, First: first, Last: end - 1,
+		})
 	}
 	// Evict nothing if the partition's list has not grown or is very short, or if the group is within its limits.
-	if q.parked.listed <= max(before, minListed) || q.group.mayList(0) {
+	if q.parked.failedRanges <= max(rangesBefore, minFailedRanges) || q.group.hasRoomForFailedRanges(0) {
 		return
 	}
-	longest := q
-	for _, other := range q.group.queues {
-		// The partition number breaks ties, so that the choice does not depend on the order of the map.
-		winsTie := other.parked.listed == longest.parked.listed && longest != q && other.partition < longest.partition
-		if other.parked.listed > longest.parked.listed || winsTie {
-			longest = other
-		}
-	}
-	if !longest.evictFailure() { // nothing to evict there: an operator has requeued all of that partition's failures
+	// The longest list has nothing to evict if an operator has redriven all of its records.
+	if evicted := q.group.queueWithMostFailures(q).evictFailure(); !evicted {
 		q.evictFailure()
 	}
+}
+
+// queueWithMostFailures returns the group's share-partition with the most ranges of failed offsets. A tie goes to
+// preferred, and then to the lowest partition number, so that the choice does not depend on the order of the map.
+func (g *group) queueWithMostFailures(preferred *queue) *queue {
+	best := preferred
+	for _, q := range g.queues {
+		tied := q.parked.failedRanges == best.parked.failedRanges
+		winsTie := tied && best != preferred && q.partition < best.partition
+		if q.parked.failedRanges > best.parked.failedRanges || winsTie {
+			best = q
+		}
+	}
+	return best
 }
 
 // evictFailure saves memory by forgetting one range of the partition's failed offsets, and reports whether there was
@@ -80,52 +89,54 @@ func (q *queue) evictFailure() bool {
 	if at < 0 {
 		return false
 	}
-	removed := spans[at].end <= q.expiredUpTo
-	if !removed && q.parked.offsets[DeadLettered] > 0 {
+	recordsDeleted := spans[at].end <= q.expiredUpTo
+	if !recordsDeleted && q.parked.countByState[DeadLettered] > 0 {
 		at = slices.IndexFunc(spans, func(s parkedSpan) bool { return s.state == DeadLettered })
 	}
 	victim := spans[at]
 	// Keep a count, so that operators learn that the list is incomplete.
 	switch {
 	case victim.state.dropped():
-		q.unlisted.dropped += victim.length()
-	case !removed: // removed records could not be delivered again anyway
-		q.unlisted.deadLettered += victim.length()
+		q.evictedFailures.dropped += victim.length()
+	case !recordsDeleted: // removed records could not be delivered again anyway
+		q.evictedFailures.deadLettered += victim.length()
 	}
-	// Setting the state unparked deletes the range from the list.
-	q.park(victim.withState(unparked))
+	q.removeParked(victim)
 	q.saveLater()
 	return true
 }
 
-// mayList reports whether the share group may remember n more ranges of failed offsets.
-func (g *group) mayList(n int) bool {
-	m := g.machine
-	// Old failures must never use up the memory that deliveries need. So if all such ranges of the group's user take x
-	// bytes, another 3x must still be free. That limits them to a quarter of the memory that is available to the user.
-	return g.listed+n <= maxListed && m.config.Queues.CanTake(g.owner, 3*int64(m.listed[g.owner]+n)*spanMemory)
+// hasRoomForFailedRanges reports whether the share group may remember n more ranges of failed offsets.
+func (g *group) hasRoomForFailedRanges(n int) bool {
+	if g.failedRanges+n > maxFailedRanges {
+		return false
+	}
+	// Old failures must never use up the memory that deliveries need. So they may take only a quarter of what is
+	// available to the quota owner: three times their size must remain free.
+	failureBytes := int64(g.machine.failedRangesByOwner[g.quotaOwner]+n) * spanMemory
+	return g.machine.config.Queues.CanTake(g.quotaOwner, 3*failureBytes)
 }
 
 // expire gives up on the unfinished offsets below logStart, because retention or a trim has removed their records. It
 // spares locked offsets, because their workers have the records and may still finish them.
 func (q *queue) expire(logStart uint64) {
 	// Offsets that are ready for redelivery.
-	q.update(0, logStart, func(r *inFlightRun) (pending bool) {
+	q.updateInFlight(0, logStart, func(r *inFlightRun) (keep bool) {
 		if r.lock == nil {
-			q.fail(r.first, r.end, Expired)
+			q.markFailed(r.first, r.end, Expired)
 		}
 		return r.lock != nil
 	})
 	// Offsets that were never delivered.
-	if q.next < logStart {
-		q.fail(q.next, logStart, Expired)
-		q.next = logStart
+	if q.deliveredUpTo < logStart {
+		q.markFailed(q.deliveredUpTo, logStart, Expired)
+		q.deliveredUpTo = logStart
 	}
 	// Offsets that wait for a later delivery. They are searched only when the log start offset has advanced.
 	if q.expiredUpTo < logStart {
 		q.expiredUpTo = logStart
 		for _, s := range q.parked.find(0, logStart, State.awaitsWorker) {
-			q.fail(s.first, s.end, Expired)
+			q.markFailed(s.first, s.end, Expired)
 		}
 	}
 }
@@ -157,7 +168,8 @@ func (m *Machine) Failures(name string, partition uint32) (listed []Failure, unl
 	if q == nil {
 		return nil, 0
 	}
-	return failures(q.parked.find(0, math.MaxUint64, State.failed)), q.unlisted.deadLettered + q.unlisted.dropped
+	listed = failures(q.parked.find(0, math.MaxUint64, State.failed))
+	return listed, q.evictedFailures.deadLettered + q.evictedFailures.dropped
 }
 
 // failures converts ranges of failed offsets to their exported form.
@@ -171,7 +183,7 @@ func failures(spans []parkedSpan) (all []Failure) {
 // ListedSpans returns an upper bound for the number of offset ranges in a group's lists of failed records.
 func (m *Machine) ListedSpans(name string) int {
 	if g := m.groups[name]; g != nil {
-		return g.listed
+		return g.failedRanges
 	}
 	return 0
 }
@@ -187,16 +199,15 @@ func (m *Machine) Redrive(name string, partition uint32, ranges []Range) (c stat
 	// A range in the middle of a run of failed offsets splits that run in three, and a group may remember only so many
 	// runs. If there is no space, use one range that covers them all. The caller has left out the offsets in between
 	// because their records are gone, so they just fail again as expired.
-	if len(ranges) > 1 && !q.group.mayList(2*len(ranges)) {
+	if len(ranges) > 1 && !q.group.hasRoomForFailedRanges(2*len(ranges)) {
 		ranges = []Range{{First: ranges[0].First, End: ranges[len(ranges)-1].End}}
 	}
-	// q.parked lists the offsets that are withheld from delivery. Change the state of the failed ones to redriven.
 	var spans []parkedSpan
 	for _, r := range ranges {
 		spans = append(spans, q.parked.find(r.First, r.End, State.canBeRedriven)...)
 	}
 	q.parkAll(spans, redriven)
-	q.group.wake()
+	q.group.wakeFetches()
 	q.save(&c)
 	return c, failures(spans)
 }
@@ -210,28 +221,27 @@ func (m *Machine) ForgetFailures(
 	if q == nil {
 		return c, nil
 	}
-	wanted := State.dropped
-	// Also reset the counts of the failed records whose offsets were forgotten earlier to save memory.
-	unlisted := unlistedCounts{deadLettered: q.unlisted.deadLettered}
+	// Failed records that were evicted from the list to save memory remain only as counts. Reset these too.
+	countsBefore := q.evictedFailures
+	q.evictedFailures.dropped = 0
+	shouldForget := State.dropped
 	if deadLettered {
-		wanted = State.failed
-		unlisted = unlistedCounts{}
+		q.evictedFailures.deadLettered = 0
+		shouldForget = State.failed
 	}
-	if unlisted != q.unlisted {
-		q.unlisted = unlisted
+	if q.evictedFailures != countsBefore {
 		q.unsaved = true
 	}
-	spans := q.parked.find(0, math.MaxUint64, wanted)
-	// Setting the state unparked deletes the ranges from the list.
-	q.parkAll(spans, unparked)
+	spans := q.parked.find(0, math.MaxUint64, shouldForget)
+	q.removeParked(spans...)
 	q.save(&c)
 	return c, failures(spans)
 }
 
 // droppedCount returns the number of records in the partition that were given up on without a dead letter.
 func (q *queue) droppedCount() uint64 {
-	offsets := &q.parked.offsets
-	return offsets[Rejected] + offsets[Exhausted] + offsets[Expired] + q.unlisted.dropped
+	offsets := &q.parked.countByState
+	return offsets[Rejected] + offsets[Exhausted] + offsets[Expired] + q.evictedFailures.dropped
 }
 
 // Dropped returns, by share group, the number of records that the group has given up on without a dead letter. Records

@@ -34,9 +34,9 @@ type Member struct {
 // member is the state of a share group member. It is kept only in memory.
 type member struct {
 	Member
-	owner         string    // whose memory quota the member counts against
+	quotaOwner    string    // whose memory quota the member counts against
 	chargedBytes  int64     // how much it counts against that quota
-	previous      int32     // the member's epoch before Epoch; still accepted, in case the response was lost
+	previousEpoch int32     // the member's epoch before Epoch; still accepted, in case the response was lost
 	topicsVersion uint64    // the version of the topic metadata from which Assigned was computed
 	expires       time.Time // when the session times out
 }
@@ -99,61 +99,64 @@ type Assignment struct {
 func (m *Machine) Heartbeat(now time.Time, name string, h *Heartbeat) (a Assignment, err error) {
 	g := m.groups[name]
 	if h.Epoch == JoinEpoch {
-		if g, err = m.open(now, name, h.Owner); err != nil {
+		if g, err = m.getOrCreateGroup(now, name, h.Owner); err != nil {
 			return a, err
 		}
 	}
-	o, err := g.sender(name, h)
+	sender, err := g.findSender(name, h)
 	if err != nil {
 		return a, err
 	}
 	if h.Epoch == LeaveEpoch {
-		g.remove(o)
+		g.removeMember(sender)
 		g.usedAt = now
 		return Assignment{Epoch: LeaveEpoch}, nil
 	}
-	moved, err := g.update(o, h)
+	assignmentChanged, err := g.updateMember(sender, h)
 	if err != nil {
 		return a, err
 	}
 	// A member that sends another epoch than its current one has missed a response, or is rejoining.
-	settings, missed := g.settings(), h.Epoch != o.Epoch
-	if o.Epoch != g.epoch {
-		o.Epoch, o.previous = g.epoch, h.Epoch
+	missedResponse := h.Epoch != sender.Epoch
+	settings := g.settings()
+	if sender.Epoch != g.epoch {
+		sender.previousEpoch = h.Epoch
+		sender.Epoch = g.epoch
 	}
-	o.expires = g.tickAt(now.Add(settings.Session))
-	a = Assignment{Epoch: o.Epoch, Interval: settings.Heartbeat}
-	if moved || missed || h.Topics != nil { // clients send their topics after an error, and expect their assignment
-		a.Topics = o.Assigned
+	sender.expires = g.tickAt(now.Add(settings.Session))
+	a = Assignment{Epoch: sender.Epoch, Interval: settings.Heartbeat}
+	// Clients send their topics after an error, and then expect their assignment.
+	if assignmentChanged || missedResponse || h.Topics != nil {
+		a.Topics = sender.Assigned
 	}
 	return a, nil
 }
 
-// sender validates a heartbeat's member id and epoch, and returns the member. For a first join, it returns a new member
-// that is not added to the group yet. g may be nil, unless the heartbeat is a join.
-func (g *group) sender(name string, h *Heartbeat) (*member, error) {
-	var o *member
+// findSender validates a heartbeat's member id and epoch, and returns the member. For a first join, it returns a new
+// member that is not added to the group yet. g may be nil, unless the heartbeat is a join.
+func (g *group) findSender(name string, h *Heartbeat) (*member, error) {
+	var sender *member
 	if g != nil {
-		o = g.members[h.Member]
+		sender = g.members[h.Member]
 	}
 	switch {
-	case o == nil && h.Epoch != JoinEpoch:
+	case sender == nil && h.Epoch != JoinEpoch:
 		return nil, errcode.New(errcode.UnknownMember, "group %s has no member %s: it must join again", name, h.Member)
-	case o == nil && len(g.members) >= maxMembers:
+	case sender == nil && len(g.members) >= maxMembers:
 		return nil, errcode.New(errcode.GroupFull, "a group can have %d members", maxMembers)
-	case o == nil:
-		return &member{Member: Member{ID: h.Member}, owner: h.Owner}, nil
+	case sender == nil:
+		return &member{Member: Member{ID: h.Member}, quotaOwner: h.Owner}, nil
 	// The member may have missed responses, so each epoch from its previous to its current one is valid.
-	case h.Epoch > JoinEpoch && (h.Epoch < o.previous || h.Epoch > o.Epoch):
+	case h.Epoch > JoinEpoch && (h.Epoch < sender.previousEpoch || h.Epoch > sender.Epoch):
 		return nil, errcode.New(errcode.MemberFenced,
-			"the member has epoch %d, not %d: it must join again", o.Epoch, h.Epoch)
+			"the member has epoch %d, not %d: it must join again", sender.Epoch, h.Epoch)
 	}
-	return o, nil
+	return sender, nil
 }
 
-// update applies a heartbeat to member o, adds o to the group if it is new, and reports whether its assignment changed.
-// A new subscription or assignment bumps the group epoch. update fails if the member would exceed its memory quota.
-func (g *group) update(o *member, h *Heartbeat) (moved bool, err error) {
+// updateMember applies a heartbeat to member o, and adds o to the group if it is new. A new subscription or assignment
+// bumps the group epoch. It fails if the member would exceed its memory quota.
+func (g *group) updateMember(o *member, h *Heartbeat) (assignmentChanged bool, err error) {
 	next := o.Member
 	next.ClientID, next.ClientHost = h.ClientID, h.ClientHost
 	if h.Rack != nil {
@@ -162,26 +165,28 @@ func (g *group) update(o *member, h *Heartbeat) (moved bool, err error) {
 	if h.Topics != nil {
 		next.Topics = h.Topics
 	}
-	bytes, subscribes := next.memory(), !slices.Equal(next.Topics, o.Topics)
-	if !g.machine.config.Members.Take(o.owner, bytes-o.chargedBytes) {
+	bytes := next.memory()
+	topicsChanged := !slices.Equal(next.Topics, o.Topics)
+	if !g.machine.config.Members.Take(o.quotaOwner, bytes-o.chargedBytes) {
 		return false, errNoMemory
 	}
-	if subscribes || h.TopicsVersion > o.topicsVersion {
+	if topicsChanged || h.TopicsVersion > o.topicsVersion {
 		next.Assigned = []assignor.Topic{}
 		for _, name := range next.Topics {
 			if t, exists := h.Lookup(name); exists {
 				next.Assigned = append(next.Assigned, t)
 			}
 		}
-		moved, o.topicsVersion = !slices.Equal(next.Assigned, o.Assigned), h.TopicsVersion
+		assignmentChanged = !slices.Equal(next.Assigned, o.Assigned)
+		o.topicsVersion = h.TopicsVersion
 	}
-	if subscribes || moved {
+	if topicsChanged || assignmentChanged {
 		g.epoch++
 	}
 	o.Member = next
 	o.chargedBytes = bytes
 	g.members[o.ID] = o
-	return moved, nil
+	return assignmentChanged, nil
 }
 
 // memory returns the bytes to charge for a member. Strings count twice, because responses copy them.
@@ -196,13 +201,13 @@ func (o *Member) memory() int64 {
 	return int64(memberMemory + topicMemory*len(o.Topics) + 2*text)
 }
 
-// remove removes a member, refunds its memory and bumps the group epoch.
-func (g *group) remove(o *member) {
+// removeMember removes a member, refunds its memory and bumps the group epoch.
+func (g *group) removeMember(o *member) {
 	delete(g.members, o.ID)
 	if len(g.members) == 0 {
 		g.members = map[string]*member{} // maps never shrink
 	}
-	g.machine.config.Members.Add(o.owner, -o.chargedBytes)
+	g.machine.config.Members.Add(o.quotaOwner, -o.chargedBytes)
 	g.epoch++
 }
 

@@ -35,11 +35,11 @@ func (s State) String() string {
 	}[s]
 }
 
-// dead reports whether a record in this state waits for its dead letter to be written.
-func (s State) dead() bool { return s == deadRejected || s == deadExhausted }
+// awaitsDeadLetter reports whether a record in this state waits for its dead letter to be written.
+func (s State) awaitsDeadLetter() bool { return s == deadRejected || s == deadExhausted }
 
-// hasFailures reports whether the count of failed deliveries is stored for a record in this state.
-func (s State) hasFailures() bool { return s == delayed || s.dead() }
+// keepsFailureCount reports whether the count of failed deliveries is stored for a record in this state.
+func (s State) keepsFailureCount() bool { return s == delayed || s.awaitsDeadLetter() }
 
 // failed reports whether the group has given up on a record in this state, with or without a dead letter.
 func (s State) failed() bool { return s >= DeadLettered }
@@ -61,7 +61,7 @@ func (s State) canBeRedriven() bool { return s.failed() && s != Expired }
 type parkedSpan struct {
 	first, end uint64
 	due        time.Duration // for delayed offsets: the Machine.uptime at which they can be delivered
-	failures   int32         // the number of failed deliveries, if state.hasFailures()
+	failures   int32         // the number of failed deliveries, if state.keepsFailureCount()
 	state      State
 }
 
@@ -97,10 +97,10 @@ func appendSpan(sorted []parkedSpan, s parkedSpan) []parkedSpan {
 // parkedOffsets holds the offsets of a partition that a share group withholds from delivery: those that wait for a
 // retry or a dead letter, and those on which the group has given up.
 type parkedOffsets struct {
-	spans   []parkedSpan       // sorted
-	offsets [stateCount]uint64 // number of offsets in each state
-	listed  int                // number of failed and redriven spans
-	nextDue time.Duration      // no delayed offset is due earlier
+	spans        []parkedSpan       // sorted
+	countByState [stateCount]uint64 // number of offsets in each state
+	failedRanges int                // number of failed and redriven spans
+	nextDue      time.Duration      // no delayed offset is due earlier
 
 	// The log stores a snapshot of spans, plus the edits that were made since. When there are too many edits, they are
 	// discarded and staleSnapshot is set, so that the next save writes a new snapshot.
@@ -108,9 +108,9 @@ type parkedOffsets struct {
 	staleSnapshot bool
 }
 
-// deadCount returns the number of offsets whose dead letters are not written yet.
-func (p *parkedOffsets) deadCount() int {
-	return int(p.offsets[deadRejected] + p.offsets[deadExhausted])
+// unwrittenDeadLetters returns the number of offsets whose dead letters are not written yet.
+func (p *parkedOffsets) unwrittenDeadLetters() int {
+	return int(p.countByState[deadRejected] + p.countByState[deadExhausted])
 }
 
 // search returns the index of the first span that contains offset or lies after it.
@@ -133,7 +133,7 @@ func (p *parkedOffsets) find(first, end uint64, matches func(State) bool) (found
 
 // firstInBacklog returns the first offset that waits for a redelivery or a dead letter, or math.MaxUint64 if none does.
 func (p *parkedOffsets) firstInBacklog() uint64 {
-	if p.deadCount() == 0 && p.offsets[delayed]+p.offsets[redriven] == 0 {
+	if p.unwrittenDeadLetters() == 0 && p.countByState[delayed]+p.countByState[redriven] == 0 {
 		return math.MaxUint64
 	}
 	at := slices.IndexFunc(p.spans, func(s parkedSpan) bool { return s.state.inBacklog() })
@@ -143,13 +143,16 @@ func (p *parkedOffsets) firstInBacklog() uint64 {
 // park withholds the offsets of s from delivery, and replaces any earlier reason for that with s.state. As a special
 // case, if s.state is unparked, the offsets are no longer withheld.
 func (q *queue) park(s parkedSpan) {
-	p := &q.parked
 	q.setSpan(s)
 	q.unsaved = true
+	q.parked.recordEdit(s)
+}
+
+// recordEdit notes a change of p.spans for the next save. The log stores p.spans as a snapshot plus a list of later
+// edits, and each save rewrites that whole list. To write the fewest bytes, a new snapshot replaces the edits when
+// their number reaches the square root of the number of spans: with 10,000 spans, after 100 edits.
+func (p *parkedOffsets) recordEdit(s parkedSpan) {
 	p.edits = append(p.edits, s)
-	// The log stores the withheld ranges as a snapshot plus a list of later edits, and each save rewrites that whole
-	// list. The fewest bytes are written if a new snapshot replaces the edits when their number reaches about the
-	// square root of the number of ranges.
 	if p.staleSnapshot || len(p.edits)*len(p.edits) >= len(p.spans) {
 		p.staleSnapshot = true
 		p.edits = nil
@@ -164,6 +167,9 @@ func (q *queue) parkAll(spans []parkedSpan, state State) {
 		q.park(s.withState(state))
 	}
 }
+
+// removeParked removes the given sorted ranges from the list of offsets that are withheld from delivery.
+func (q *queue) removeParked(spans ...parkedSpan) { q.parkAll(spans, unparked) }
 
 // setSpan inserts s into the sorted list of offset ranges that are withheld from delivery, and splits or merges its
 // neighbors as needed. If s.state is unparked, it removes these offsets from the list instead. It changes only the
@@ -203,49 +209,50 @@ func (q *queue) setSpan(s parkedSpan) {
 // (sign is 1) or removed (sign is -1).
 func (q *queue) countSpan(s parkedSpan, sign int) {
 	g := q.group
-	q.parked.offsets[s.state] += uint64(sign) * s.length()
-	// Offsets that wait for a retry or a dead letter are charged one by one.
-	if s.state.hasFailures() { // so the range can be split later without asking for more memory
-		g.addOffsets(sign * int(s.length()))
+	q.parked.countByState[s.state] += uint64(sign) * s.length()
+	if s.state == delayed || s.state.awaitsDeadLetter() {
+		// These offsets are charged one by one, so that the range can be split later without asking for more memory.
+		g.addPendingOffsets(sign * int(s.length()))
 		return
 	}
 	// All other offsets belong to the list of failures, which is charged by range.
-	q.parked.listed += sign
-	g.listed += sign
-	g.machine.listed[g.owner] += sign
-	if g.machine.listed[g.owner] == 0 {
-		delete(g.machine.listed, g.owner)
+	q.parked.failedRanges += sign
+	g.failedRanges += sign
+	g.machine.failedRangesByOwner[g.quotaOwner] += sign
+	if g.machine.failedRangesByOwner[g.quotaOwner] == 0 {
+		delete(g.machine.failedRangesByOwner, g.quotaOwner)
 	}
-	g.machine.config.Queues.Add(g.owner, int64(sign)*spanMemory)
+	g.machine.config.Queues.Add(g.quotaOwner, int64(sign)*spanMemory)
 }
 
-// unpark makes up to n withheld offsets available for delivery, the lowest first. state selects which: delayed for
-// retries whose delay has ended, or redriven for failed records that an operator has requeued.
-func (q *queue) unpark(state State, n int) {
+// unpark puts up to n waiting offsets back in flight, the lowest first, and returns their number. state selects which:
+// delayed for retries whose backoff has ended, or redriven for failed records that an operator has requeued.
+func (q *queue) unpark(state State, n int) (moved int) {
 	var ready []parkedSpan
 	now := q.group.machine.uptime()
 	for _, s := range q.parked.spans {
-		if n <= 0 {
+		if moved >= n {
 			break
 		}
 		if s.state == state && s.due <= now {
-			s = s.within(0, s.first+uint64(n))
+			s = s.within(s.first, s.first+uint64(n-moved))
 			ready = append(ready, s)
-			n -= int(s.length())
+			moved += int(s.length())
 		}
 	}
-	// Move the offsets from the withheld list to the in-flight list.
-	q.parkAll(ready, unparked)
+	q.removeParked(ready...)
 	for _, s := range ready {
 		q.insert(inFlightRun{first: s.first, end: s.end, failures: int(s.failures), retry: true})
 	}
+	return moved
 }
 
-// hasDue reports whether the retry delay of an offset has ended. If not, it schedules a tick for when the next one
+// hasRetryDue reports whether the retry delay of an offset has ended. If not, it schedules a tick for when the next one
 // ends.
-func (q *queue) hasDue() bool {
-	p, m := &q.parked, q.group.machine
-	if p.offsets[delayed] == 0 {
+func (q *queue) hasRetryDue() bool {
+	p := &q.parked
+	m := q.group.machine
+	if p.countByState[delayed] == 0 {
 		return false
 	}
 	// nextDue is only a lower bound, so recompute it once it has passed.
@@ -269,8 +276,10 @@ func (q *queue) hasDue() bool {
 func (m *Machine) FullOfDelays() (queues int) {
 	for _, g := range m.groups {
 		for _, q := range g.queues {
-			n := q.parked.offsets[delayed]
-			if n >= maxDelayed || n > 0 && g.offsets >= maxPending {
+			waiting := q.parked.countByState[delayed]
+			partitionFull := waiting >= maxDelayed
+			groupFull := g.pendingOffsets >= maxPending
+			if waiting > 0 && (partitionFull || groupFull) {
 				queues++
 			}
 		}

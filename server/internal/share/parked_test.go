@@ -191,7 +191,7 @@ func TestParkingAgainstModel(t *testing.T) {
 	const end = 200
 	rng := rand.New(rand.NewPCG(1, 0))
 	s := newStory(t, end)
-	s.queue("g", 1).next = end
+	s.queue("g", 1).deliveredUpTo = end
 	var want [end]State
 	for range 1000 {
 		first := rng.Uint64N(end - 5)
@@ -244,12 +244,12 @@ func TestRedrivenJobThatIsCompactedAwayIsListed(t *testing.T) {
 func TestOldDeadLettersMakeSpaceForThoseOfOtherPartitions(t *testing.T) {
 	s := newStory(t, 0)
 	old := s.groups["g"].addQueue(2)
-	for i := range uint64(maxListed) {
-		old.fail(2*i, 2*i+1, DeadLettered)
+	for i := range uint64(maxFailedRanges) {
+		old.markFailed(2*i, 2*i+1, DeadLettered)
 	}
 	for i := range uint64(100) {
-		s.queue("g", 1).fail(2*i, 2*i+1, DeadLettered)
+		s.queue("g", 1).markFailed(2*i, 2*i+1, DeadLettered)
 	}
 	require.Len(t, s.failures(), 100)
-	require.Equal(t, maxListed+minListed, s.ListedSpans("g"))
+	require.Equal(t, maxFailedRanges+minFailedRanges, s.ListedSpans("g"))
 }

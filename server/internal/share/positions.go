@@ -21,7 +21,7 @@ type Position struct {
 // Start sets the offsets at which a share group begins to read up to MaxQueues partitions. It skips partitions that the
 // group reads already. If the group does not exist, Start creates it, and charges its memory to the quota of owner.
 func (m *Machine) Start(now time.Time, name, owner string, positions []Position) (statelog.Change, error) {
-	return m.setPositions(now, name, owner, positions, false) // false: do not move existing positions
+	return m.setPositions(now, name, owner, positions, keepExisting)
 }
 
 // MaxMoves returns in how many partitions the named share group's offsets can be reset atomically, that is, in one log
@@ -38,15 +38,22 @@ func (m *Machine) Move(now time.Time, name, owner string, positions []Position) 
 	if err := m.groups[name].checkUnused(); err != nil {
 		return statelog.Change{}, err
 	}
-	return m.setPositions(now, name, owner, positions, true)
+	return m.setPositions(now, name, owner, positions, resetExisting)
 }
 
-// setPositions sets a group's start offsets, and creates the group if necessary. Partitions that have delivery state
-// already are reset if move is true, and skipped otherwise.
+// existingPolicy says what setting a share group's start offsets does to the partitions that it reads already.
+type existingPolicy int
+
+const (
+	keepExisting  existingPolicy = iota // skip the partitions that the share group reads already
+	resetExisting                       // discard their unfinished deliveries, and move them to the new offset
+)
+
+// setPositions sets a share group's start offsets, and creates the group if necessary.
 func (m *Machine) setPositions(
-	now time.Time, name, owner string, positions []Position, move bool,
+	now time.Time, name, owner string, positions []Position, policy existingPolicy,
 ) (c statelog.Change, err error) {
-	g, err := m.open(now, name, owner)
+	g, err := m.getOrCreateGroup(now, name, owner)
 	if err != nil {
 		return c, err
 	}
@@ -56,7 +63,7 @@ func (m *Machine) setPositions(
 			missing++
 		}
 	}
-	if !m.config.Queues.CanTake(g.owner, missing*queueMemory) {
+	if !m.config.Queues.CanTake(g.quotaOwner, missing*queueMemory) {
 		return c, errNoMemory
 	}
 	for _, p := range positions {
@@ -64,29 +71,29 @@ func (m *Machine) setPositions(
 		if q == nil {
 			q = g.addQueue(p.Partition)
 			// Remember the topic's partition count, to recognize partitions that are added later.
-			q.width = p.Width // a reset keeps the old count
-		} else if !move {
+			q.initialPartitionCount = p.Width
+		} else if policy == keepExisting {
 			continue
 		}
-		q.clearFor(p.Offset)
-		q.next, q.unsaved = p.Offset, true
+		q.clearForReset(p.Offset)
+		q.deliveredUpTo = p.Offset
+		q.unsaved = true
 		q.save(&c)
 	}
 	return c, nil
 }
 
-// clearFor discards the partition's delivery state before the share group is reset to the given offset. Failed records
-// below that offset stay in the list of failures, because the reset will not deliver them again.
-func (q *queue) clearFor(offset uint64) {
-	q.clearPending()
+// clearForReset discards the partition's delivery state before the share group is reset to the given offset. Failed
+// records below that offset stay in the list of failures, because the reset will not deliver them again.
+func (q *queue) clearForReset(offset uint64) {
+	q.clearInFlight()
 	// Earlier records that still wait for their dead letters will not get them, so list them as dropped.
-	for _, s := range q.parked.find(0, offset, State.dead) {
-		q.fail(s.first, s.end, dropReason(s.state == deadRejected))
+	for _, s := range q.parked.find(0, offset, State.awaitsDeadLetter) {
+		q.markFailed(s.first, s.end, dropReason(s.state == deadRejected))
 	}
-	// Forget all other unfinished records, and the failed records that will now be delivered again. Setting their state
-	// to unparked takes them off the list q.parked.
-	q.parkAll(q.parked.find(0, math.MaxUint64, State.inBacklog), unparked)
-	q.parkAll(q.parked.find(offset, math.MaxUint64, State.failed), unparked)
+	// Forget all other unfinished records, and the failed records that will now be delivered again.
+	q.removeParked(q.parked.find(0, math.MaxUint64, State.inBacklog)...)
+	q.removeParked(q.parked.find(offset, math.MaxUint64, State.failed)...)
 }
 
 // checkUnused returns an error if a group, which may be nil, has members or locks.
@@ -113,7 +120,7 @@ func (m *Machine) Width(name string, partitions []uint32) int32 {
 	width := int32(math.MaxInt32)
 	for _, p := range partitions {
 		if q := m.queue(name, p); q != nil {
-			width = min(width, q.width)
+			width = min(width, q.initialPartitionCount)
 		}
 	}
 	return width
@@ -127,8 +134,8 @@ func (m *Machine) Reads(name string, partitions []uint32) bool {
 // Added returns start positions, at offset 0, for up to MaxQueues partitions that were added to a topic after the group
 // began to read it and have no delivery state yet. partitions holds the numbers of the topic's partitions, in order.
 func (m *Machine) Added(name string, partitions []uint32) (added []Position) {
-	// Width is the number of partitions that the topic had when the group began to read it, so later ones are new.
-	for i := int(m.Width(name, partitions)); i < len(partitions) && len(added) < MaxQueues; i++ {
+	initialCount := int(m.Width(name, partitions))
+	for i := initialCount; i < len(partitions) && len(added) < MaxQueues; i++ {
 		if m.queue(name, partitions[i]) == nil {
 			added = append(added, Position{Partition: partitions[i], Width: int32(len(partitions))})
 		}
@@ -177,7 +184,7 @@ func (m *Machine) Forget(name string, matches func(partition uint32) bool) (c st
 func (m *Machine) Delete(name string) (c statelog.Change, more bool, err error) {
 	c, more, err = m.Remove(name, func(uint32) bool { return true })
 	if err == nil && !more {
-		m.groups[name].end()
+		m.groups[name].delete()
 	}
 	return c, more, err
 }
@@ -216,13 +223,12 @@ func (m *Machine) Progress(name string, partition uint32, logStart uint64) (p Pr
 func (q *queue) progress(logStart uint64) Progress {
 	p := Progress{
 		Partition: q.partition,
-		Start:     max(q.next, logStart),
-		Next:      max(q.next, logStart),
-		Dead:      q.parked.deadCount(),
+		Start:     max(q.deliveredUpTo, logStart),
+		Next:      max(q.deliveredUpTo, logStart),
+		Dead:      q.parked.unwrittenDeadLetters(),
 		Dropped:   q.droppedCount(),
 	}
-	// q.pending has the ranges of offsets that are locked by a worker, or ready to be delivered again.
-	for _, r := range q.pending {
+	for _, r := range q.inFlight {
 		if r.lock != nil {
 			p.Locked += r.length()
 		} else {
@@ -235,8 +241,8 @@ func (q *queue) progress(logStart uint64) Progress {
 	}
 	// Add the offsets that are set aside: retries that wait for their delay, and failed records that an operator has
 	// asked to deliver again (redriven).
-	p.Delayed = int(q.parked.offsets[delayed])
-	p.Pending += p.Delayed + int(q.parked.offsets[redriven])
+	p.Delayed = int(q.parked.countByState[delayed])
+	p.Pending += p.Delayed + int(q.parked.countByState[redriven])
 	p.Start = min(p.Start, q.parked.firstInBacklog())
 	return p
 }

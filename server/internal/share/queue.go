@@ -8,24 +8,24 @@ import (
 	"time"
 )
 
-// queue is the delivery state of one share group in one partition, which Kafka calls a share-partition. An offset below
-// q.next is in q.pending or in q.parked, or else it is finished.
+// queue is the delivery state of one share group in one partition, which Kafka calls a share-partition.
 type queue struct {
-	group        *group
-	partition    uint32
-	width        int32         // number of partitions that the topic had when the queue began
-	next         uint64        // the first offset that was never delivered
-	pending      []inFlightRun // the in-flight offsets, which are locked or available for redelivery; sorted
-	pendingCount int           // number of offsets in pending
-	parked       parkedOffsets // the offsets that wait for a retry or a dead letter, or have failed
-	// unlisted counts the failed records whose offsets were forgotten to save memory.
-	unlisted unlistedCounts
+	group                 *group
+	partition             uint32
+	initialPartitionCount int32 // how many partitions the topic had when the group began to read this one
 
-	expiredUpTo uint64 // the log start offset at the last search for expired parked offsets
-	drops       []Drop // records given up on without a dead letter since the last save
-	unsaved     bool   // the state has changed since it was last written to the log
-	newFirst    bool   // the last fetch got retries, so the next one prefers new offsets
-	awaitsTick  bool   // a later tick is scheduled to save it
+	// Each offset below deliveredUpTo is in inFlight or in parked, or else it is finished.
+	deliveredUpTo   uint64        // the first offset that was never delivered
+	inFlight        []inFlightRun // the offsets that are locked or available for redelivery; sorted
+	inFlightCount   int           // number of offsets in inFlight
+	parked          parkedOffsets // the offsets that wait for a retry or a dead letter, or have failed
+	evictedFailures evictedCounts // counts the failed records that were removed from parked to save memory
+
+	expiredUpTo         uint64 // the log start offset when parked was last searched for deleted records
+	unreportedDrops     []Drop // records given up on without a dead letter since the last save
+	unsaved             bool   // the state has changed since it was last written to the log
+	saveScheduled       bool   // a later tick will write it
+	lastFetchGotRetries bool   // if so, the next fetch prefers new records
 }
 
 // inFlightRun is a non-empty range of in-flight offsets, [first, end), that have the same lock and delivery count.
@@ -41,49 +41,49 @@ func (r *inFlightRun) length() int { return int(r.end - r.first) }
 // lock is an acquisition lock, which reserves records for one consumer until it acknowledges them or the lock times
 // out.
 type lock struct {
-	holder Holder
-	until  time.Time
-	// receipt is a hash of holder.Name, the random name in an HTTP worker's receipts, or 0 for a Kafka consumer. It is
-	// the only part of a lock that is saved in the log.
-	receipt uint64
+	holder    Holder
+	expiresAt time.Time
+	// holderHash is a hash of holder.Name, the random name in an HTTP worker's receipts, or 0 for a Kafka consumer. It
+	// is the only part of a lock that is saved in the log.
+	holderHash uint64
 	// restored says that the lock comes from a former leader, and has not been renewed since.
 	restored bool
 }
 
-// newLock returns an acquisition lock for consumer h. The lock of an HTTP worker (h.Receipts) also gets a hash of the
-// worker's name, under which it is saved in the log.
+// newLock returns an acquisition lock for consumer h. The lock of an HTTP worker also gets a hash of the worker's name,
+// under which it is saved in the log.
 func newLock(h Holder, until time.Time) *lock {
-	l := &lock{holder: h, until: until}
+	l := &lock{holder: h, expiresAt: until}
 	if h.Receipts {
-		l.receipt = digestOf(h.Name)
+		l.holderHash = hashHolder(h.Name)
 	}
 	return l
 }
 
-// digestOf returns the 64-bit hash under which a lock holder's name is saved. It is never 0, which means "no saved
+// hashHolder returns the 64-bit hash under which a lock holder's name is saved. It is never 0, which means "no saved
 // lock".
-func digestOf(name string) uint64 {
+func hashHolder(name string) uint64 {
 	sum := sha256.Sum256([]byte(name))
 	return binary.BigEndian.Uint64(sum[:]) | 1
 }
 
-// digest returns what the log stores about a record lock: a hash of its holder's name. Only the locks of HTTP workers
-// are stored. For other locks, and if l is nil, the result is 0.
-func (l *lock) digest() uint64 {
+// savedHash returns what the log stores about a record lock: a hash of its holder's name. Only the locks of HTTP
+// workers are stored. For other locks, and if l is nil, the result is 0.
+func (l *lock) savedHash() uint64 {
 	if l == nil {
 		return 0
 	}
-	return l.receipt
+	return l.holderHash
 }
 
 // durable reports whether the lock is saved in the log, as the locks of HTTP workers are. l may be nil.
-func (l *lock) durable() bool { return l.digest() != 0 }
+func (l *lock) durable() bool { return l.savedHash() != 0 }
 
 // heldBy reports whether the lock belongs to the named consumer. l may be nil.
 func (l *lock) heldBy(name string) bool {
 	// A lock that is saved in the log may have been loaded from there, and then has only the hash of the name.
 	if l.durable() {
-		return l.receipt == digestOf(name)
+		return l.holderHash == hashHolder(name)
 	}
 	return l != nil && l.holder.Name == name
 }
@@ -110,68 +110,69 @@ type Dead struct {
 func (g *group) addQueue(partition uint32) *queue {
 	q := &queue{group: g, partition: partition}
 	g.queues[partition] = q
-	g.machine.config.Queues.Add(g.owner, queueMemory)
+	g.machine.config.Queues.Add(g.quotaOwner, queueMemory)
 	return q
 }
 
 // remove removes the partition's delivery state from its group, and refunds its memory.
 func (q *queue) remove() {
-	q.clearPending()
+	q.clearInFlight()
 	for _, s := range q.parked.spans {
 		q.countSpan(s, -1)
 	}
 	delete(q.group.queues, q.partition)
-	q.group.machine.config.Queues.Add(q.group.owner, -queueMemory)
+	q.group.machine.config.Queues.Add(q.group.quotaOwner, -queueMemory)
 }
 
-// clearPending discards all in-flight offsets with their locks, and wakes waiting fetches.
-func (q *queue) clearPending() {
-	q.group.addOffsets(-q.pendingCount)
-	q.pending, q.pendingCount = nil, 0
-	q.group.wake()
+// clearInFlight discards all in-flight offsets with their locks, and wakes waiting fetches.
+func (q *queue) clearInFlight() {
+	q.group.addPendingOffsets(-q.inFlightCount)
+	q.inFlight, q.inFlightCount = nil, 0
+	q.group.wakeFetches()
 }
 
-// addOffsets adds n, which may be negative, to the group's count of offsets that are in flight or wait for a retry or a
-// dead letter. It charges their memory even if that exceeds the quota.
-func (g *group) addOffsets(n int) {
+// addPendingOffsets adds n, which may be negative, to the group's count of offsets that are in flight or wait for a
+// retry or a dead letter. It charges their memory even if that exceeds the quota.
+func (g *group) addPendingOffsets(n int) {
 	if n == 0 {
 		return
 	}
-	g.offsets += n
-	g.machine.offsets += n
-	g.machine.config.Queues.Add(g.owner, int64(n)*offsetMemory)
+	g.pendingOffsets += n
+	g.machine.pendingOffsets += n
+	g.machine.config.Queues.Add(g.quotaOwner, int64(n)*offsetMemory)
 	// Fetches that have run into a limit on in-flight records may be able to continue now.
 	if n < 0 && g.atLimit {
-		g.wake()
+		g.wakeFetches()
 	}
 }
 
 // start returns the first unfinished offset, which Kafka calls the share-partition start offset.
 func (q *queue) start() uint64 {
 	// Take the lowest of: the next new offset, the first in flight, and the first that awaits a retry or a dead letter.
-	start := q.next
-	if len(q.pending) > 0 {
-		start = q.pending[0].first
+	start := q.deliveredUpTo
+	if len(q.inFlight) > 0 {
+		start = q.inFlight[0].first
 	}
 	return min(start, q.parked.firstInBacklog())
 }
 
-// extend adds offsets that were never delivered before to the in-flight offsets, and advances q.next past them.
+// extend adds offsets that were never delivered before to the in-flight offsets, and advances q.deliveredUpTo past
+// them.
 func (q *queue) extend(r inFlightRun) {
 	q.insert(r)
-	q.next = r.end
+	q.deliveredUpTo = r.end
 }
 
 // insert adds a range to the in-flight offsets. It must not overlap any of them.
 func (q *queue) insert(r inFlightRun) {
-	q.pending = slices.Insert(q.pending, q.search(r.first), r)
-	q.pendingCount += r.length()
-	q.group.addOffsets(r.length())
+	q.inFlight = slices.Insert(q.inFlight, q.search(r.first), r)
+	q.inFlightCount += r.length()
+	q.group.addPendingOffsets(r.length())
 }
 
-// search returns the index of the first range in q.pending that contains offset or lies after it.
+// search returns the index of the first range in q.inFlight that contains offset or lies after it.
 func (q *queue) search(offset uint64) int {
-	at, found := slices.BinarySearchFunc(q.pending, offset, func(r inFlightRun, offset uint64) int {
+	at, found := slices.BinarySearchFunc(q.inFlight, offset, func(r inFlightRun, offset uint64) int {
 		return cmp.Compare(r.end, offset)
 	})
 	if found {
@@ -180,38 +181,40 @@ func (q *queue) search(offset uint64) int {
 	return at
 }
 
-// split returns the index of the first range in q.pending that begins at or after offset. If offset is in the middle of
-// a range, it first splits that range in two.
+// split returns the index of the first range in q.inFlight that begins at or after offset. If offset is in the middle
+// of a range, it first splits that range in two.
 func (q *queue) split(offset uint64) int {
 	at := q.search(offset)
-	if at == len(q.pending) || q.pending[at].first >= offset {
+	if at == len(q.inFlight) || q.inFlight[at].first >= offset {
 		return at
 	}
-	q.pending = slices.Insert(q.pending, at, q.pending[at])
-	q.pending[at].end, q.pending[at+1].first = offset, offset
+	q.inFlight = slices.Insert(q.inFlight, at, q.inFlight[at])
+	q.inFlight[at].end, q.inFlight[at+1].first = offset, offset
 	return at + 1
 }
 
-// update calls visit, in order, for each range of in-flight offsets within [first, end). It first splits the ranges
-// that cross these bounds. The callback may modify anything but the range's offsets, and returns false to remove the
-// range from q.pending.
-func (q *queue) update(first, end uint64, visit func(*inFlightRun) (pending bool)) {
+// updateInFlight calls visit, in order, for each range of in-flight offsets within [first, end). It first splits the
+// ranges that cross these bounds. The callback may modify anything but the range's offsets, and returns false to remove
+// the range from q.inFlight.
+func (q *queue) updateInFlight(first, end uint64, visit func(*inFlightRun) (keep bool)) {
 	if first >= end {
 		return
 	}
 	from := q.split(first)
-	to, kept, ended := q.split(end), from, 0
-	for _, r := range q.pending[from:to] {
+	to := q.split(end)
+	kept := from
+	removedOffsets := 0
+	for _, r := range q.inFlight[from:to] {
 		if visit(&r) {
-			q.pending[kept] = r
+			q.inFlight[kept] = r
 			kept++
 		} else {
-			ended += r.length()
+			removedOffsets += r.length()
 		}
 	}
-	q.pending = shrink(slices.Delete(q.pending, kept, to))
-	q.pendingCount -= ended
-	q.group.addOffsets(-ended)
+	q.inFlight = shrink(slices.Delete(q.inFlight, kept, to))
+	q.inFlightCount -= removedOffsets
+	q.group.addPendingOffsets(-removedOffsets)
 }
 
 // shrink returns s, or a smaller copy if more than half of its capacity is unused.
@@ -224,7 +227,7 @@ func shrink[T any](s []T) []T {
 
 // holds reports whether the named consumer has a lock on every offset in [first, end).
 func (q *queue) holds(holder string, first, end uint64) bool {
-	for _, r := range q.pending[q.search(first):] {
+	for _, r := range q.inFlight[q.search(first):] {
 		if first >= end || r.first > first || !r.lock.heldBy(holder) {
 			break
 		}
@@ -236,21 +239,23 @@ func (q *queue) holds(holder string, first, end uint64) bool {
 // failsForGood reports whether outcome o makes the group give up on the records: o rejects them, or releases them on
 // their last allowed delivery.
 func (r *inFlightRun) failsForGood(o Outcome, s *Settings) bool {
-	return o == Reject || o == Release && r.failures+1 >= s.DeliveryLimit
+	return o == Reject || (o == Release && r.onLastAttempt(s))
 }
+
+// onLastAttempt reports whether the records reach the group's delivery limit if one more delivery fails.
+func (r *inFlightRun) onLastAttempt(s *Settings) bool { return r.failures+1 >= s.DeliveryLimit }
 
 // unlock makes locked offsets available again, without counting a delivery attempt.
 func (q *queue) unlock(r *inFlightRun) {
 	// If the lock was saved in the log, its removal must be saved too.
 	q.unsaved = q.unsaved || r.lock.durable()
 	r.lock = nil
-	q.group.wake()
+	q.group.wakeFetches()
 }
 
 // endDelivery ends the lock on a range of offsets with any acknowledge type except Renew. If the records are to be
-// retried, they become available after the given delay. It reports whether the range stays in flight (in q.pending),
-// which it does only for an immediate retry.
-func (q *queue) endDelivery(r *inFlightRun, o Outcome, delay time.Duration, s *Settings) (pending bool) {
+// retried, they become available after the given delay. The range stays in flight only for an immediate retry.
+func (q *queue) endDelivery(r *inFlightRun, o Outcome, delay time.Duration, s *Settings) (staysInFlight bool) {
 	q.unsaved = true
 	if o == Accept {
 		return false
@@ -283,7 +288,7 @@ func (q *queue) endDelivery(r *inFlightRun, o Outcome, delay time.Duration, s *S
 // the group has no dead-letter topic, are dropped.
 func (q *queue) giveUp(r *inFlightRun, o Outcome, s *Settings) {
 	if s.DeadLetters.Topic == "" {
-		q.fail(r.first, r.end, dropReason(o == Reject))
+		q.markFailed(r.first, r.end, dropReason(o == Reject))
 		return
 	}
 	state := deadExhausted
@@ -303,22 +308,20 @@ func dropReason(rejected bool) State {
 	return Exhausted
 }
 
-// deadOffsets describes the dead letters that are needed if the current delivery of the records in r fails for good. It
-// returns one element for each offset of r within [first, end).
-func (r *inFlightRun) deadOffsets(first, end uint64, o Outcome) (dead []Dead) {
+// deadLettersFor describes the dead letters that are needed if the current delivery of the records in r fails for good.
+// It returns one element for each offset of r within [first, end).
+func (r *inFlightRun) deadLettersFor(first, end uint64, o Outcome) (dead []Dead) {
 	for offset := max(first, r.first); offset < min(end, r.end); offset++ {
-		// The delivery count includes the current delivery. The last field is true if the consumer has rejected the
-		// record, and false if the record has reached the delivery limit.
-		dead = append(dead, Dead{offset, r.failures + 1, o == Reject})
+		dead = append(dead, Dead{Offset: offset, Deliveries: r.failures + 1, Rejected: o == Reject})
 	}
 	return dead
 }
 
-// deadOffsets returns the offsets in [first, end) whose dead letters are not written yet.
-func (q *queue) deadOffsets(first, end uint64) (dead []Dead) {
-	for _, s := range q.parked.find(first, end, State.dead) {
+// awaitingDeadLetters returns the offsets in [first, end) whose dead letters are not written yet.
+func (q *queue) awaitingDeadLetters(first, end uint64) (dead []Dead) {
+	for _, s := range q.parked.find(first, end, State.awaitsDeadLetter) {
 		for offset := s.first; offset < s.end; offset++ {
-			dead = append(dead, Dead{offset, int(s.failures), s.state == deadRejected})
+			dead = append(dead, Dead{Offset: offset, Deliveries: int(s.failures), Rejected: s.state == deadRejected})
 		}
 	}
 	return dead

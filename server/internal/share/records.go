@@ -54,8 +54,8 @@ func (q *queue) save(c *statelog.Change) (size int) {
 
 // saveLater schedules the partition's delivery state to be saved by a later [Machine.Tick], if it has changed.
 func (q *queue) saveLater() {
-	if q.unsaved && !q.awaitsTick {
-		q.awaitsTick = true
+	if q.unsaved && !q.saveScheduled {
+		q.saveScheduled = true
 		q.group.machine.unsaved = append(q.group.machine.unsaved, q)
 	}
 }
@@ -63,8 +63,9 @@ func (q *queue) saveLater() {
 // reportDrops arranges a call of [Config.Dropped] for when c is committed. The call reports the records that the group
 // has given up on, without a dead letter, since the last save.
 func (q *queue) reportDrops(c *statelog.Change) {
-	drops, report := q.drops, q.group.machine.config.Dropped
-	q.drops = nil
+	drops := q.unreportedDrops
+	report := q.group.machine.config.Dropped
+	q.unreportedDrops = nil
 	if len(drops) == 0 || report == nil {
 		return
 	}
@@ -80,7 +81,7 @@ func (q *queue) deleteRecords(c *statelog.Change) {
 	c.Control = append(c.Control, batch.Record{Key: q.key(queueKind)}, batch.Record{Key: q.key(snapshotKind)})
 }
 
-func appendNumbers(b []byte, numbers ...uint64) []byte {
+func appendUvarints(b []byte, numbers ...uint64) []byte {
 	for _, n := range numbers {
 		b = binary.AppendUvarint(b, n)
 	}
@@ -89,28 +90,30 @@ func appendNumbers(b []byte, numbers ...uint64) []byte {
 
 // encode returns the value of the record that stores the partition's delivery state. See FORMAT.md.
 func (q *queue) encode() []byte {
-	b := append(make([]byte, 0, 32+len(q.group.owner)+3*len(q.pending)), version)
-	b = kbin.AppendString(b, q.group.owner)
-	// These are the topic's partition count, the first offset that was never delivered, and two counts of failed
-	// records whose offsets are no longer listed.
-	b = appendNumbers(b, uint64(q.width), q.next, q.unlisted.deadLettered, q.unlisted.dropped)
+	b := append(make([]byte, 0, 32+len(q.group.quotaOwner)+3*len(q.inFlight)), version)
+	b = kbin.AppendString(b, q.group.quotaOwner)
+	b = appendUvarints(b, uint64(q.initialPartitionCount), q.deliveredUpTo)
+	b = appendUvarints(b, q.evictedFailures.deadLettered, q.evictedFailures.dropped)
 	// The delayed and failed offsets have a separate snapshot record. Only the changes since then go here.
 	b = q.group.machine.appendSpans(b, q.parked.edits)
-	// Each range of in-flight offsets is stored as its distance from the previous range, its length and its status.
-	// Adjacent ranges with the same state are merged.
-	end := uint64(0)
-	for i := 0; i < len(q.pending); {
-		r := q.pending[i]
-		for i++; i < len(q.pending) && r.continuesWith(&q.pending[i]); i++ {
-			r.end = q.pending[i].end
+	return appendInFlight(b, q.inFlight)
+}
+
+// appendInFlight encodes sorted ranges of in-flight offsets, and appends them to b. Each is stored as its distance from
+// the previous range, its length and its status. Adjacent ranges with the same state are merged.
+func appendInFlight(b []byte, runs []inFlightRun) []byte {
+	previousEnd := uint64(0)
+	for i := 0; i < len(runs); {
+		r := runs[i]
+		for i++; i < len(runs) && r.continuesWith(&runs[i]); i++ {
+			r.end = runs[i].end
 		}
-		b = appendNumbers(b, r.first-end, r.end-r.first)
-		b = appendNumbers(b, r.status())
+		b = appendUvarints(b, r.first-previousEnd, r.end-r.first, r.status())
 		// Only the locks of HTTP workers are saved, as a hash of the holder's name.
 		if r.lock.durable() {
-			b = binary.BigEndian.AppendUint64(b, r.lock.receipt)
+			b = binary.BigEndian.AppendUint64(b, r.lock.holderHash)
 		}
-		end = r.end
+		previousEnd = r.end
 	}
 	return b
 }
@@ -130,7 +133,7 @@ func (r *inFlightRun) status() uint64 {
 // continuesWith reports whether two ranges of in-flight offsets can be saved as one: the second begins where r ends,
 // and has the same delivery count, flags and saved lock.
 func (r *inFlightRun) continuesWith(next *inFlightRun) bool {
-	return next.first == r.end && next.status() == r.status() && next.lock.digest() == r.lock.digest()
+	return next.first == r.end && next.status() == r.status() && next.lock.savedHash() == r.lock.savedHash()
 }
 
 // encodeSnapshot encodes all offsets that are withheld from delivery, such as delayed and failed ones. If there are
@@ -145,23 +148,23 @@ func (q *queue) encodeSnapshot() []byte {
 // appendSpans encodes offset ranges with their states and remaining delays, and appends them to b. They need not be
 // sorted.
 func (m *Machine) appendSpans(b []byte, spans []parkedSpan) []byte {
-	b = appendNumbers(b, uint64(len(spans)))
+	b = appendUvarints(b, uint64(len(spans)))
 	if len(spans) == 0 {
 		return b
 	}
 	// Save an upper bound for the current time, so that the next leader can tell how much of each delay has passed.
 	_, savedAt := m.config.Clocks(m.now)
-	b = appendNumbers(b, uint64(savedAt))
+	b = appendUvarints(b, uint64(savedAt))
 	end := uint64(0)
 	for _, s := range spans {
 		b = kbin.AppendVarlong(b, int64(s.first-end))
-		b = appendNumbers(b, s.length(), uint64(s.state))
-		if s.state.hasFailures() {
-			b = appendNumbers(b, uint64(s.failures))
+		b = appendUvarints(b, s.length(), uint64(s.state))
+		if s.state.keepsFailureCount() {
+			b = appendUvarints(b, uint64(s.failures))
 		}
 		if s.state == delayed {
 			remaining := max(s.due-m.uptime(), 0)
-			b = appendNumbers(b, uint64((remaining+time.Millisecond-1)/time.Millisecond))
+			b = appendUvarints(b, uint64((remaining+time.Millisecond-1)/time.Millisecond))
 		}
 		end = s.end
 	}
@@ -191,7 +194,7 @@ func (m *Machine) Apply(r *batch.Record) error {
 	}
 	b := kbin.Reader{Src: r.Key}
 	// The key begins with KeyPrefix and the kind of record. The conversion to byte keeps only the kind.
-	key := recordKey{byte(b.Int16()), b.String(), b.Uint32()}
+	key := recordKey{kind: byte(b.Int16()), group: b.String(), partition: b.Uint32()}
 	known := b.Ok() && (key.kind == queueKind || key.kind == snapshotKind)
 	if !known || !m.load(key, r.Value) {
 		return fmt.Errorf("the record of the share group %q for partition number %d is malformed",
@@ -238,7 +241,7 @@ func (m *Machine) unload(key recordKey) {
 	}
 	q.remove()
 	if len(q.group.queues) == 0 {
-		q.group.end()
+		q.group.delete()
 	}
 }
 
@@ -246,56 +249,60 @@ func (m *Machine) unload(key recordKey) {
 // The delayed and failed offsets are stored in a separate snapshot record. decode returns the changes since that
 // snapshot, for the caller to apply.
 func (q *queue) decode(b *decoder) savedSpans {
-	q.clearPending()
-	q.next = 0
-	// The argument of b.number is the largest valid value.
-	q.width = int32(b.number(math.MaxInt32)) // the topic's partition count
-	next := b.number(math.MaxInt64)
-	q.unlisted = unlistedCounts{b.number(math.MaxUint64), b.number(math.MaxUint64)}
+	q.clearInFlight()
+	q.initialPartitionCount = int32(b.uvarintUpTo(math.MaxInt32))
+	q.deliveredUpTo = b.uvarintUpTo(math.MaxInt64)
+	q.evictedFailures.deadLettered = b.uvarintUpTo(math.MaxUint64)
+	q.evictedFailures.dropped = b.uvarintUpTo(math.MaxUint64)
 	edits := b.spans()
-	// The rest are ranges of in-flight offsets: the distance from the previous range, the length and the status.
-	// During the loop, q.next is the end of the previous range.
+	q.decodeInFlight(b)
+	return edits
+}
+
+// decodeInFlight loads the partition's ranges of in-flight offsets from the rest of b. Each is stored as its distance
+// from the previous range, its length, and a status that packs its count of failed deliveries with two flags.
+func (q *queue) decodeInFlight(b *decoder) {
+	previousEnd := uint64(0)
 	for b.more() {
-		r := inFlightRun{first: q.next + b.number(next-q.next)}
-		r.end = r.first + b.number(min(next-r.first, uint64(maxPending-q.pendingCount)))
-		status := b.number(math.MaxInt16 << runFlagBits)
+		r := inFlightRun{first: previousEnd + b.uvarintUpTo(q.deliveredUpTo-previousEnd)}
+		maxLength := min(q.deliveredUpTo-r.first, uint64(maxPending-q.inFlightCount))
+		r.end = r.first + b.uvarintUpTo(maxLength)
+		status := b.uvarintUpTo(math.MaxInt16 << runFlagBits)
 		r.failures = int(status >> runFlagBits)
 		r.retry = status&retryFlag != 0
 		if status&lockedFlag != 0 {
 			// Only the locks of HTTP workers are saved, as a hash of the holder's name.
-			r.lock = &lock{holder: Holder{Receipts: true}, receipt: uint64(b.Int64()), restored: true}
+			r.lock = &lock{holder: Holder{Receipts: true}, holderHash: uint64(b.Int64()), restored: true}
 		}
 		if r.first == r.end {
 			b.fail()
 			break
 		}
-		q.extend(r)
+		q.insert(r)
+		previousEnd = r.end
 	}
-	q.next = next
-	return edits
 }
 
 // spans decodes a list of offset ranges that was encoded by appendSpans.
 func (b *decoder) spans() (saved savedSpans) {
-	// The argument of b.number is the largest valid value.
-	count := b.number(uint64(len(b.Src)))
+	count := b.uvarintUpTo(uint64(len(b.Src)))
 	if count == 0 {
 		return saved
 	}
-	saved.savedAt = int64(b.number(math.MaxInt64))
+	saved.savedAt = int64(b.uvarintUpTo(math.MaxInt64))
 	end := uint64(0)
 	for range count {
 		// Each range begins at a signed distance from the end of the previous one.
 		s := parkedSpan{first: min(end+uint64(b.Varlong()), math.MaxInt64)}
-		s.end = s.first + b.number(math.MaxInt64-s.first)
-		s.state = State(b.number(uint64(stateCount - 1)))
-		if s.state.hasFailures() {
-			s.failures = int32(b.number(math.MaxInt16))
+		s.end = s.first + b.uvarintUpTo(math.MaxInt64-s.first)
+		s.state = State(b.uvarintUpTo(uint64(stateCount - 1)))
+		if s.state.keepsFailureCount() {
+			s.failures = int32(b.uvarintUpTo(math.MaxInt16))
 		}
 		if s.state == delayed {
-			s.due = time.Duration(b.number(uint64(MaxDelay.Milliseconds()))) * time.Millisecond
+			s.due = time.Duration(b.uvarintUpTo(uint64(MaxDelay.Milliseconds()))) * time.Millisecond
 		}
-		tooLong := s.state.hasFailures() && s.length() > maxPending
+		tooLong := s.state.keepsFailureCount() && s.length() > maxPending
 		if s.length() == 0 || tooLong {
 			b.fail()
 			break
@@ -314,14 +321,14 @@ func (m *Machine) finishLoad() {
 	for name, g := range m.groups {
 		until := m.now.Add(g.settings().Lock)
 		for number, q := range g.queues {
-			// Apply the snapshot, and then the edits since, which the queue also keeps as a list of their own.
-			q.restoreSpans(m.loading[recordKey{snapshotKind, name, number}])
-			q.parked.edits = q.restoreSpans(m.loading[recordKey{queueKind, name, number}])
-			// If a damaged log has lost a record, an offset may be both withheld and in flight. Deliver it again.
+			snapshot := m.loading[recordKey{snapshotKind, name, number}]
+			laterEdits := m.loading[recordKey{queueKind, name, number}]
+			q.restoreSpans(snapshot)
+			q.parked.edits = q.restoreSpans(laterEdits) // each save repeats them until the next snapshot
 			q.resolveOverlaps()
-			for _, r := range q.pending {
+			for _, r := range q.inFlight {
 				if r.lock != nil {
-					r.lock.until = until
+					r.lock.expiresAt = until
 				}
 			}
 		}
@@ -334,9 +341,9 @@ func (m *Machine) finishLoad() {
 // Such offsets are no longer withheld, because delivering a job again is better than losing it.
 func (q *queue) resolveOverlaps() {
 	anyState := func(State) bool { return true }
-	q.parkAll(q.parked.find(q.next, math.MaxUint64, anyState), unparked)
-	for _, r := range q.pending {
-		q.parkAll(q.parked.find(r.first, r.end, anyState), unparked)
+	q.removeParked(q.parked.find(q.deliveredUpTo, math.MaxUint64, anyState)...)
+	for _, r := range q.inFlight {
+		q.removeParked(q.parked.find(r.first, r.end, anyState)...)
 	}
 }
 
@@ -370,8 +377,8 @@ func (b *decoder) more() bool { return b.Ok() && len(b.Src) > 0 }
 // fail puts the decoder into its error state, by reading past the end.
 func (b *decoder) fail() { b.Span(len(b.Src) + 1) }
 
-// number reads an unsigned varint. A value above bound is an error.
-func (b *decoder) number(bound uint64) uint64 {
+// uvarintUpTo reads an unsigned varint. A value above bound is an error.
+func (b *decoder) uvarintUpTo(bound uint64) uint64 {
 	n, size := binary.Uvarint(b.Src)
 	if size <= 0 || n > bound {
 		b.fail()

@@ -5,7 +5,7 @@
 // A queue is the delivery state of one group in one partition, which Kafka calls a share-partition. Each offset that a
 // queue has reached is one of the following:
 //
-//   - pending, or in flight: locked by a worker, or available to the next one. A range of such offsets is a run.
+//   - in flight: locked by a worker, or available to the next one. A range of such offsets is a run.
 //   - parked: withheld from delivery for a reason that [State] names. A range of such offsets is a span.
 //   - done: nothing is stored about it.
 //
@@ -38,19 +38,23 @@ const (
 	// entry.
 	MaxQueues     = 1000
 	MaxBatchBytes = 5 << 20
+
 	// MaxDelay is the longest delay before a record is delivered again.
 	MaxDelay = 7 * 24 * time.Hour
+
 	// maxDelayed is how many records of a partition may wait for a retry before it stops delivering new ones.
 	maxDelayed = 10_000
 	// maxPending limits a group's records that are in flight, or wait for a retry or a dead letter. At the limit, the
 	// group delivers no new records. It may have minPending such records even if the memory quota is exhausted.
 	minPending, maxPending = 8, 100_000
-	// maxListed limits the ranges of failed and redriven offsets that a group remembers. Each partition may keep
-	// minListed ranges regardless of any limit.
-	minListed, maxListed = 4, 50_000
+	// maxFailedRanges limits the ranges of failed and redriven offsets that a group remembers. Each partition may keep
+	// minFailedRanges ranges regardless of any limit.
+	minFailedRanges, maxFailedRanges = 4, 50_000
 	// maxSaveBytes is the size of state records at which a tick or a fetch leaves the remaining partitions to the next.
 	maxSaveBytes = 1 << 20
+)
 
+const (
 	// The memory, in bytes, charged for a group without its name, for its state in one partition, and for each offset
 	// that is in flight or waits for a retry or a dead letter.
 	groupMemory, queueMemory, offsetMemory = 1000, 450, 120
@@ -137,9 +141,10 @@ type Config struct {
 type Machine struct {
 	config  Config
 	groups  map[string]*group
-	unsaved []*queue       // delivery states for the next ticks to save; some may have been saved or deleted since
-	offsets int            // how many offsets, in all groups, are in flight or wait for a retry or a dead letter
-	listed  map[string]int // by user: how many offset ranges the user's groups list as failed
+	unsaved []*queue // delivery states for the next ticks to save; some may have been saved or deleted since
+
+	pendingOffsets      int            // offsets of all groups that are in flight, or await a retry or a dead letter
+	failedRangesByOwner map[string]int // how many ranges of failed offsets the groups of each quota owner remember
 
 	// loading holds the delayed and failed offsets of each saved record while the log is being read. The first tick
 	// applies them, and sets loading to nil.
@@ -155,23 +160,24 @@ func (m *Machine) uptime() time.Duration { return m.now.Sub(m.loadedAt) }
 func New(c Config) *Machine {
 	c.Locks = cmp.Or(c.Locks, new(Locks))
 	return &Machine{
-		config:  c,
-		groups:  map[string]*group{},
-		listed:  map[string]int{},
-		loading: map[recordKey]savedSpans{},
+		config:              c,
+		groups:              map[string]*group{},
+		failedRangesByOwner: map[string]int{},
+		loading:             map[recordKey]savedSpans{},
 	}
 }
 
 // group is a share group.
 type group struct {
-	machine *Machine
-	name    string
-	owner   string // whose memory quota the group and its delivery state count against
-	epoch   int32
-	members map[string]*member
-	queues  map[uint32]*queue // the delivery state, by partition number
-	offsets int               // number of offsets that are in flight, or wait for a retry or a dead letter
-	listed  int               // number of offset ranges that have failed, or were queued again after failing
+	machine    *Machine
+	name       string
+	quotaOwner string // whose memory quota the group and its delivery state count against
+	epoch      int32
+	members    map[string]*member
+	queues     map[uint32]*queue // the delivery state, by partition number
+
+	pendingOffsets int // number of offsets that are in flight, or wait for a retry or a dead letter
+	failedRanges   int // number of offset ranges that have failed, or were queued again after failing
 
 	nextTickAt time.Time // when the group next needs a tick; no timeout ends earlier
 	usedAt     time.Time // when it last had members, or was created
@@ -186,8 +192,8 @@ type group struct {
 var errNoMemory = errcode.New(errcode.GroupFull,
 	"the memory for groups is used up: delete groups, remove members, or raise --max-memory")
 
-// open returns the named share group. If there is none, it creates one and charges its memory to owner.
-func (m *Machine) open(now time.Time, name, owner string) (*group, error) {
+// getOrCreateGroup returns the named share group. If there is none, it creates one and charges its memory to owner.
+func (m *Machine) getOrCreateGroup(now time.Time, name, owner string) (*group, error) {
 	if g := m.groups[name]; g != nil {
 		return g, nil
 	}
@@ -209,23 +215,23 @@ func groupBytes(name string) int64 { return int64(groupMemory + limit.GrowthFact
 // addGroup adds an empty share group, and charges its memory to owner even if that exceeds the quota.
 func (m *Machine) addGroup(name, owner string) *group {
 	g := &group{
-		machine: m,
-		name:    name,
-		owner:   owner,
-		epoch:   1,
-		members: map[string]*member{},
-		queues:  map[uint32]*queue{},
+		machine:    m,
+		name:       name,
+		quotaOwner: owner,
+		epoch:      1,
+		members:    map[string]*member{},
+		queues:     map[uint32]*queue{},
 	}
 	m.groups[name] = g
 	m.config.Queues.Add(owner, groupBytes(name))
 	return g
 }
 
-// end removes the group and refunds its memory. The group must have neither members nor delivery state.
-func (g *group) end() {
-	g.wake()
+// delete removes the group and refunds its memory. The group must have neither members nor delivery state.
+func (g *group) delete() {
+	g.wakeFetches()
 	delete(g.machine.groups, g.name)
-	g.machine.config.Queues.Add(g.owner, -groupBytes(g.name))
+	g.machine.config.Queues.Add(g.quotaOwner, -groupBytes(g.name))
 }
 
 func (g *group) settings() Settings { return g.machine.config.Settings(g.name) }
@@ -239,12 +245,13 @@ func (g *group) tickAt(deadline time.Time) time.Time {
 	return deadline
 }
 
-// wake wakes the fetches that are waiting for records of the group to become available.
-func (g *group) wake() {
+// wakeFetches wakes the fetches that are waiting for records of the group to become available.
+func (g *group) wakeFetches() {
 	if g.freed != nil {
 		g.cancelFreed()
 	}
-	g.freed, g.cancelFreed, g.atLimit = nil, nil, false
+	g.freed, g.cancelFreed = nil, nil
+	g.atLimit = false
 }
 
 // sortedQueues returns the group's per-partition states sorted by partition number, so that simulations are repeatable.
@@ -274,10 +281,15 @@ func (m *Machine) Tick(now time.Time, c *statelog.Change) {
 	for _, name := range due {
 		m.groups[name].tick(now)
 	}
-	// Save the changed share-partitions, up to maxSaveBytes. The rest waits for the next tick.
+	m.saveScheduledQueues(c)
+}
+
+// saveScheduledQueues adds the state of the changed share-partitions to c. It stops at maxSaveBytes, and leaves the
+// rest to the next tick.
+func (m *Machine) saveScheduledQueues(c *statelog.Change) {
 	saved := 0
 	for size := 0; saved < len(m.unsaved) && size < maxSaveBytes; saved++ {
-		m.unsaved[saved].awaitsTick = false
+		m.unsaved[saved].saveScheduled = false
 		size += m.unsaved[saved].save(c)
 	}
 	m.unsaved = slices.Delete(m.unsaved, 0, saved)
@@ -294,22 +306,23 @@ func (g *group) tick(now time.Time) {
 		if now.Before(o.expires) {
 			g.tickAt(o.expires)
 		} else {
-			g.remove(o)
+			g.removeMember(o)
 		}
 	}
 	g.failLocks(func(l *lock) bool {
-		if now.Before(l.until) {
-			g.tickAt(l.until)
+		timedOut := !now.Before(l.expiresAt)
+		if !timedOut {
+			g.tickAt(l.expiresAt)
 		}
-		return !now.Before(l.until)
+		return timedOut
 	})
 	for _, q := range g.queues {
-		if q.hasDue() {
-			g.wake()
+		if q.hasRetryDue() {
+			g.wakeFetches()
 		}
 	}
 	if len(g.members)+len(g.queues) == 0 && now.Sub(g.usedAt) >= idleTime {
-		g.end()
+		g.delete()
 	}
 }
 
@@ -317,13 +330,12 @@ func (g *group) tick(now time.Time) {
 // out. That counts as a failed delivery, unless the lock was restored from a former leader. The next tick saves the
 // result.
 func (g *group) failLocks(hasEnded func(*lock) bool) {
-	if g.offsets == 0 {
+	if g.pendingOffsets == 0 {
 		return
 	}
 	settings := g.settings()
 	for _, q := range g.sortedQueues() {
-		// The callback reports whether the offsets stay in flight, that is, locked or ready for redelivery.
-		q.update(0, q.next, func(r *inFlightRun) (pending bool) {
+		q.updateInFlight(0, q.deliveredUpTo, func(r *inFlightRun) (keep bool) {
 			if r.lock == nil || !hasEnded(r.lock) {
 				return true
 			}
@@ -360,9 +372,9 @@ type lockedRun struct {
 // the leader reloads its state, as it does after a failed append, the new Machine takes them from there.
 func (m *Machine) Close() {
 	for _, g := range m.groups {
-		g.wake()
+		g.wakeFetches()
 		for _, q := range g.queues {
-			for _, r := range q.pending {
+			for _, r := range q.inFlight {
 				if r.lock != nil {
 					m.config.Locks.runs = append(m.config.Locks.runs, lockedRun{g.name, q.partition, r})
 				}
@@ -374,28 +386,34 @@ func (m *Machine) Close() {
 // inheritLocks restores the record locks that consumers held before this leader reloaded its state from the log, as it
 // does after a failed append. It restores them only for offsets that are still unfinished.
 func (m *Machine) inheritLocks() {
-	for _, h := range m.config.Locks.runs {
-		q := m.queue(h.group, h.partition)
-		if q == nil {
-			continue
+	for _, old := range m.config.Locks.runs {
+		if q := m.queue(old.group, old.partition); q != nil {
+			q.inheritLock(old.inFlightRun)
 		}
-		if h.end > q.next+MaxLocks { // the lock depended on a failed append, so its records were not delivered
-			continue
-		}
-		// Fetches by Kafka's clients are not saved, so the loaded state may not have these offsets in flight yet.
-		if h.end > q.next {
-			q.extend(inFlightRun{first: q.next, end: h.end})
-		}
-		q.update(h.first, h.end, func(r *inFlightRun) bool {
-			// The digest identifies an HTTP worker's lock, which is saved in the log, and is 0 otherwise. If the
-			// digests differ, the old lock depended on an append that has failed, so the log wins.
-			if r.lock.digest() == h.lock.digest() {
-				r.lock = h.lock
-			}
-			return true
-		})
 	}
 	m.config.Locks.runs = nil
+}
+
+// inheritLock gives a consumer back the lock that it had on a range of offsets before an append failed and the leader
+// reloaded its state from the log. A lock that depended on the failed append is dropped, because the consumer never got
+// the records.
+func (q *queue) inheritLock(old inFlightRun) {
+	// A lock so far ahead of the saved state depended on the failed append.
+	if old.end > q.deliveredUpTo+MaxLocks {
+		return
+	}
+	// Fetches by Kafka's clients are not saved, so the loaded state may not have these offsets in flight yet.
+	if old.end > q.deliveredUpTo {
+		q.extend(inFlightRun{first: q.deliveredUpTo, end: old.end})
+	}
+	q.updateInFlight(old.first, old.end, func(r *inFlightRun) (keep bool) {
+		// The locks of HTTP workers are saved in the log, so for them the log decides. Other locks have the hash 0.
+		agreesWithLog := r.lock.savedHash() == old.lock.savedHash()
+		if agreesWithLog {
+			r.lock = old.lock
+		}
+		return true
+	})
 }
 
 // queue returns a group's delivery state in a partition, or nil if there is none.

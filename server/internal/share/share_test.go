@@ -307,9 +307,9 @@ func TestLargestChangeFitsIntoAnEntry(t *testing.T) {
 	for p := range uint32(MaxQueues) {
 		q := g.addQueue(p)
 		for i := range uint64(maxPending / MaxQueues) {
-			q.extend(inFlightRun{first: i << 56, end: i<<56 + 1, failures: 1000, lock: &lock{receipt: 1}})
+			q.extend(inFlightRun{first: i << 56, end: i<<56 + 1, failures: 1000, lock: &lock{holderHash: 1}})
 		}
-		for i := range uint64(maxListed/MaxQueues + minListed) {
+		for i := range uint64(maxFailedRanges/MaxQueues + minFailedRanges) {
 			q.park(parkedSpan{first: i<<56 + 1, end: i<<56 + 1<<20, state: Expired})
 		}
 		q.save(&c)
@@ -366,7 +366,7 @@ func TestAgainstModel(t *testing.T) {
 			p := s.progress()
 			require.Len(t, slices.DeleteFunc(slices.Clone(model), func(m modelled) bool { return m.done }),
 				int(p.Backlog(60)), "seed %d", seed)
-			require.EqualValues(t, p.Pending*offsetMemory+s.listed["o"]*spanMemory+queueMemory,
+			require.EqualValues(t, p.Pending*offsetMemory+s.failedRangesByOwner["o"]*spanMemory+queueMemory,
 				s.config.Queues.Taken()-groupBytes("g"), "seed %d", seed)
 		}
 	}

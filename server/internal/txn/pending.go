@@ -22,7 +22,7 @@ const pendingPrefix = "to"
 // pendingOffset is a consumer offset that takes effect when its transaction commits.
 type pendingOffset struct {
 	groups.PendingOffset
-	restored bool // a restore or recovery of the cluster has aborted the transaction; only the record is left
+	abortedByRestore bool // a restore or recovery of the cluster has aborted the transaction; only the record is left
 }
 
 // pendingBytes returns an upper bound for the size of the record that stores a pending offset of a transactional id.
@@ -46,8 +46,8 @@ func pendingRecord(id string, o groups.PendingOffset, bootstrapID uint64) batch.
 // dropPending adds tombstones to c for the offset commits that wait for the transaction of the given transactional id.
 // It returns these offsets.
 func (m *Machine) dropPending(c *statelog.Change, id string) (offsets []groups.PendingOffset) {
-	for _, key := range slices.Sorted(maps.Keys(m.pending[id])) {
-		o := m.pending[id][key].PendingOffset
+	for _, key := range slices.Sorted(maps.Keys(m.pendingOffsets[id])) {
+		o := m.pendingOffsets[id][key].PendingOffset
 		c.Control = append(c.Control, batch.Record{Key: pendingKey(id, o)})
 		offsets = append(offsets, o)
 	}
@@ -64,16 +64,17 @@ func (m *Machine) applyPending(key, value []byte) error {
 	if value == nil {
 		return nil
 	}
+	version := v.Int8()
 	// Another bootstrap id means that the cluster was restored since, which has aborted the transaction.
-	version, restored := v.Int8(), uint64(v.Int64()) != m.config.BootstrapID()
+	restored := uint64(v.Int64()) != m.config.BootstrapID()
 	o := groups.PendingOffset{Key: []byte(name), Value: bytes.Clone(v.Bytes()), Header: bytes.Clone(v.Bytes())}
 	if !k.Ok() || !v.Ok() || version != recordVersion {
 		return errors.New("the record of a pending offset is malformed")
 	}
-	if m.pending[id] == nil {
-		m.pending[id] = map[string]pendingOffset{}
+	if m.pendingOffsets[id] == nil {
+		m.pendingOffsets[id] = map[string]pendingOffset{}
 	}
-	m.pending[id][name] = pendingOffset{o, restored}
+	m.pendingOffsets[id][name] = pendingOffset{o, restored}
 	// OffsetFetch reports the offset as unstable while the transaction is open.
 	if !restored {
 		m.unstable[name]++
@@ -84,17 +85,16 @@ func (m *Machine) applyPending(key, value []byte) error {
 // removePending forgets a consumer offset that the transactional id has sent in a transaction, if there is one. key
 // identifies the group and the partition.
 func (m *Machine) removePending(id, key string) {
-	// m.unstable counts the open transactions with an offset for this key. If old.restored is set, a restore of the
-	// cluster has aborted the transaction, so it was never counted.
-	if old, exists := m.pending[id][key]; exists && !old.restored {
+	// m.unstable counts only the offsets of open transactions, so not those that a restore of the cluster has aborted.
+	if old, exists := m.pendingOffsets[id][key]; exists && !old.abortedByRestore {
 		m.unstable[key]--
 	}
 	if m.unstable[key] == 0 {
 		delete(m.unstable, key)
 	}
-	delete(m.pending[id], key)
-	if len(m.pending[id]) == 0 {
-		delete(m.pending, id)
+	delete(m.pendingOffsets[id], key)
+	if len(m.pendingOffsets[id]) == 0 {
+		delete(m.pendingOffsets, id)
 	}
 }
 

@@ -22,6 +22,8 @@ const (
 	// exhaustedEpoch is never given to a producer. It is reserved so that a timeout can fence a producer at the last
 	// usable epoch without allocating a new producer id.
 	exhaustedEpoch = math.MaxInt16
+	// notStarted is the start time of a transactional id whose producer has not begun a transaction yet.
+	notStarted = -1
 	// The memory, in bytes, charged for a transactional id without its strings, and for each partition of its open
 	// transaction. The latter includes the partition's state in the node's catalog.
 	idMemory, partitionMemory = 400, 300
@@ -32,12 +34,12 @@ type record struct {
 	producer Producer
 	// previous is the producer id and epoch before the last epoch bump. A client that has missed the response retries
 	// with them. previous is NoProducer if a new producer caused the bump, because the old one is then fenced.
-	previous  Producer
-	state     State
-	timeout   time.Duration
-	started   int64  // when the last transaction began, in Unix milliseconds; -1 in the state Empty
-	changedAt int64  // when the record was written, in Unix milliseconds; the id's expiry counts from here
-	owner     string // the user or client address whose memory quota pays for the transactional id
+	previous   Producer
+	state      State
+	timeout    time.Duration
+	started    int64  // when the last transaction began, in Unix milliseconds; -1 in the state Empty
+	changedAt  int64  // when the record was written, in Unix milliseconds; the id's expiry counts from here
+	quotaOwner string // the user or client address whose memory quota pays for the transactional id
 
 	// The partitions of the open transaction, whether it may commit offsets, and the size of these offsets.
 	partitions  []uint32
@@ -69,7 +71,7 @@ func (r *record) bumpEpoch() {
 // memory returns the bytes to charge for a transactional id and its open transaction.
 // It is an estimate, in which the id and the offsets count several times because several copies of them exist.
 func (r *record) memory(id string) int64 {
-	return int64(idMemory + 2*len(id) + len(r.owner) + len(r.partitions)*partitionMemory + 3*r.offsetBytes)
+	return int64(idMemory + 2*len(id) + len(r.quotaOwner) + len(r.partitions)*partitionMemory + 3*r.offsetBytes)
 }
 
 // IDOf returns the transactional id in the key of its record.
@@ -81,10 +83,10 @@ func (m *Machine) expire(c *statelog.Change, id string) {
 	c.Control = append(c.Control, batch.Record{Key: []byte(keyPrefix + id)})
 }
 
-// put adds the record with a transactional id's new state to c. If a transaction begins or ends, that record carries
+// save adds the record with a transactional id's new state to c. If a transaction begins or ends, that record carries
 // the transaction marker as a header; unlike Kafka, Zue writes no markers into the partitions. A commit also turns the
 // transaction's pending consumer offsets into committed ones.
-func (m *Machine) put(c *statelog.Change, now time.Time, id string, next *record) {
+func (m *Machine) save(c *statelog.Change, now time.Time, id string, next *record) {
 	// Use the upper bound for the current time, so that the id never expires early.
 	_, next.changedAt = m.Clocks(now)
 	var offsets []groups.PendingOffset
@@ -118,12 +120,13 @@ func (r *record) encode(bootstrapID uint64) []byte {
 	b = kbin.AppendInt16(kbin.AppendInt64(b, r.previous.ID), r.previous.Epoch)
 	b = kbin.AppendInt32(b, int32(r.timeout.Milliseconds()))
 	b = kbin.AppendInt64(kbin.AppendInt64(b, r.started), r.changedAt)
-	b = kbin.AppendBool(kbin.AppendString(b, r.owner), r.withOffsets)
+	b = kbin.AppendBool(kbin.AppendString(b, r.quotaOwner), r.withOffsets)
 	b = kbin.AppendArrayLen(b, len(r.partitions))
 	// The partition numbers are sorted, and stored as differences.
 	last := uint32(0)
 	for _, p := range r.partitions {
-		b, last = kbin.AppendUvarint(b, p-last), p
+		b = kbin.AppendUvarint(b, p-last)
+		last = p
 	}
 	return kbin.AppendInt32(b, int32(r.offsetBytes))
 }
@@ -133,10 +136,15 @@ func (r *record) encode(bootstrapID uint64) []byte {
 func decode(value []byte) (r record, bootstrap uint64, ok bool) {
 	b := kbin.Reader{Src: value}
 	version := b.Int8()
-	r.state, bootstrap = State(b.Int8()), uint64(b.Int64())
-	r.producer, r.previous = Producer{b.Int64(), b.Int16()}, Producer{b.Int64(), b.Int16()}
-	r.timeout, r.started, r.changedAt = time.Duration(b.Int32())*time.Millisecond, b.Int64(), b.Int64()
-	r.owner, r.withOffsets = b.String(), b.Bool()
+	r.state = State(b.Int8())
+	bootstrap = uint64(b.Int64())
+	r.producer = Producer{b.Int64(), b.Int16()}
+	r.previous = Producer{b.Int64(), b.Int16()}
+	r.timeout = time.Duration(b.Int32()) * time.Millisecond
+	r.started = b.Int64()
+	r.changedAt = b.Int64()
+	r.quotaOwner = b.String()
+	r.withOffsets = b.Bool()
 	// Each partition number is stored as the difference from the previous one.
 	last := uint32(0)
 	for range b.ArrayLen() {
@@ -150,7 +158,7 @@ func decode(value []byte) (r record, bootstrap uint64, ok bool) {
 // Apply applies a record of __consumer_offsets, and implements [statelog.Machine]. It passes records that are not about
 // transactions on to the groups.
 func (m *Machine) Apply(r *batch.Record) error {
-	m.next = r.Offset + 1
+	m.endOffset = r.Offset + 1
 	if key, own := bytes.CutPrefix(r.Key, []byte(pendingPrefix)); own {
 		return m.applyPending(key, r.Value)
 	}
@@ -171,8 +179,8 @@ func (m *Machine) Apply(r *batch.Record) error {
 	}
 	// Another bootstrap id means that the cluster was restored since the record was written. A restore fences all
 	// producers, and aborts their transactions.
-	e := &idState{id: string(id), record: next, restored: bootstrap != m.config.BootstrapID()}
-	if e.restored && e.state == Ongoing {
+	e := &idState{id: string(id), record: next, predatesRestore: bootstrap != m.config.BootstrapID()}
+	if e.predatesRestore && e.state == Ongoing {
 		e.end(Aborted)
 	}
 	if old != nil && e.state == Ongoing {

@@ -31,7 +31,7 @@ var ErrNeedsProducerID = errors.New("the transactional id needs a new producer i
 var (
 	errMemory = errcode.New(errcode.Overloaded,
 		"the open transactions of this user have reached their share of --max-memory")
-	errAborted = errcode.New(errcode.Overloaded,
+	errTooManyAborted = errcode.New(errcode.Overloaded,
 		"too many aborted transactions wait for their removal from all nodes: see \"zue-client doctor\"")
 )
 
@@ -49,9 +49,9 @@ type Request struct {
 // ValidID reports whether a transactional id can have this name: 1 to 1024 bytes of UTF-8.
 func ValidID(id string) bool { return id != "" && len(id) <= maxID && utf8.ValidString(id) }
 
-// renew gives a transactional id the new producer id r.NewID, with epoch 0, if its current producer id has run out of
-// epochs. It returns ErrNeedsProducerID if that is necessary but r.NewID is nil.
-func (r *Request) renew(next *record) error {
+// replaceExhaustedID gives a transactional id the new producer id r.NewID, with epoch 0, if its current producer id has
+// run out of epochs. It returns ErrNeedsProducerID if that is necessary but r.NewID is nil.
+func (r *Request) replaceExhaustedID(next *record) error {
 	switch {
 	case next.producer.Epoch < exhaustedEpoch:
 	case r.NewID == nil:
@@ -63,15 +63,15 @@ func (r *Request) renew(next *record) error {
 }
 
 // isCurrent reports whether p is the transactional id's current producer id and epoch. No producer is current if the
-// epochs are exhausted, or if a restore of the cluster has fenced it (e.restored).
+// epochs are exhausted, or if a restore of the cluster has fenced it.
 func (e *idState) isCurrent(p Producer) bool {
-	return p == e.producer && p.Epoch < exhaustedEpoch && !e.restored
+	return p == e.producer && p.Epoch < exhaustedEpoch && !e.predatesRestore
 }
 
 // isPrevious reports whether p is the producer from before the last epoch bump, which may retry its request because it
 // has missed the response. That ends when the next transaction begins, or when the cluster is restored from a backup.
 func (e *idState) isPrevious(p Producer) bool {
-	return p == e.previous && p != NoProducer && e.state != Ongoing && !e.restored
+	return p == e.previous && p != NoProducer && e.state != Ongoing && !e.predatesRestore
 }
 
 // current returns the state of the request's transactional id, or an error if the producer id is wrong or fenced.
@@ -94,11 +94,29 @@ func (m *Machine) current(r *Request) (*idState, error) {
 func (m *Machine) Init(
 	now time.Time, r Request, timeout time.Duration, owner string,
 ) (c statelog.Change, p Producer, err error) {
-	next := record{producer: Producer{Epoch: exhaustedEpoch}, previous: NoProducer}
-	switch e := m.ids[r.ID]; {
-	case e == nil, e.restored && r.Producer == NoProducer:
-	// The id is new, or predates a restore of the cluster. The exhausted epoch makes renew give it a new producer id.
-	case r.Producer == NoProducer:
+	next, err := nextEpoch(m.ids[r.ID], r.Producer)
+	if err != nil {
+		return c, NoProducer, err
+	}
+	if err := r.replaceExhaustedID(&next); err != nil {
+		return c, NoProducer, err
+	}
+	next.end(Empty)
+	next.timeout = timeout
+	next.started = notStarted
+	next.quotaOwner = owner
+	c, err = m.saveWithinQuota(now, r.ID, &next)
+	return c, next.producer, err
+}
+
+// nextEpoch returns a copy of a transactional id's state, with the producer epoch that InitProducerId gives to sender.
+// e is nil for a new transactional id.
+func nextEpoch(e *idState, sender Producer) (next record, err error) {
+	switch {
+	case e == nil, e.predatesRestore && sender == NoProducer:
+		// There is no usable producer id. An exhausted epoch makes the caller allocate one.
+		next = record{producer: Producer{Epoch: exhaustedEpoch}, previous: NoProducer}
+	case sender == NoProducer:
 		// A new client takes over the id. Clearing previous keeps the former producer from passing as a retry.
 		next = e.record
 		if e.state == Ongoing {
@@ -106,53 +124,45 @@ func (m *Machine) Init(
 		}
 		next.bumpEpoch()
 		next.previous = NoProducer
-	case e.isCurrent(r.Producer):
+	case e.isCurrent(sender):
 		// The current producer asks for a new epoch (KIP-360).
 		next = e.record
 		next.bumpEpoch()
-	case e.isPrevious(r.Producer):
+	case e.isPrevious(sender):
 		// This is a retry after a lost response, so the epoch was bumped already.
 		next = e.record
 	default:
-		return c, NoProducer, errcode.ProducerFenced
+		return record{}, errcode.ProducerFenced
 	}
-	if err := r.renew(&next); err != nil {
-		return c, NoProducer, err
-	}
-	next.end(Empty)
-	// A start time of -1 means that no transaction has begun.
-	next.timeout, next.started, next.owner = timeout, -1, owner
-	// grow returns the records that save the new state, and makes room for it in the memory quota.
-	c, err = m.grow(now, r.ID, &next)
-	return c, next.producer, err
+	return next, nil
 }
 
-// grow returns the records that save a transactional id's new state, which may need more memory than the old one. If
-// its user's memory quota is full, grow also deletes that user's least recently used ids without an open transaction.
-func (m *Machine) grow(now time.Time, id string, next *record) (c statelog.Change, err error) {
+// saveWithinQuota returns the records that save a transactional id's new state, which may need more memory than the old
+// one. If its user's memory quota is full, it also deletes that user's least recently used idle ids.
+func (m *Machine) saveWithinQuota(now time.Time, id string, next *record) (c statelog.Change, err error) {
 	growth := next.memory(id)
-	if old := m.ids[id]; old != nil && old.owner == next.owner {
+	if old := m.ids[id]; old != nil && old.quotaOwner == next.quotaOwner {
 		growth -= old.memory(id)
 	}
-	// Delete ids, oldest first, until the growth fits into the quota. size counts the bytes of their tombstones.
-	oldest := m.longestIdle(next.owner)
-	for size := 0; !m.config.Memory.Take(next.owner, growth); oldest = oldest.Next() {
+	// Delete ids, oldest first, until the growth fits into the quota.
+	oldest := m.longestIdle(next.quotaOwner)
+	for tombstoneBytes := 0; !m.config.Memory.Take(next.quotaOwner, growth); oldest = oldest.Next() {
 		if oldest == nil {
 			return statelog.Change{}, errMemory
 		}
-		if size > maxExpiredBytes {
+		if tombstoneBytes > maxExpiredBytes {
 			return c, errMemory // c still frees memory, and the client's retry continues from there
 		}
 		if e := oldest.Value.(*idState); e.id != id {
 			before := len(c.Control)
 			m.expire(&c, e.id)
 			growth -= e.memory(e.id)
-			size += batch.Size(c.Control[before:], 0)
+			tombstoneBytes += batch.Size(c.Control[before:], 0)
 		}
 	}
 	// Take has only tested that the growth fits. Undo it, because Apply charges the quota when it applies the records.
-	m.config.Memory.Add(next.owner, -growth)
-	m.put(&c, now, id, next)
+	m.config.Memory.Add(next.quotaOwner, -growth)
+	m.save(&c, now, id, next)
 	return c, nil
 }
 
@@ -164,9 +174,10 @@ func (m *Machine) begin(now time.Time, e *idState) (record, error) {
 		return next, nil
 	}
 	if !m.config.MayBegin(e.producer.ID) {
-		return next, errAborted
+		return next, errTooManyAborted
 	}
-	next.state, next.started = Ongoing, now.UnixMilli()
+	next.state = Ongoing
+	next.started = now.UnixMilli()
 	return next, nil
 }
 
@@ -201,7 +212,7 @@ func (m *Machine) Add(now time.Time, r Request, partitions []uint32, withOffsets
 	}
 	// While too many aborted transactions wait to be purged from the log, open ones may not grow either.
 	if e.state == Ongoing && len(missing) > 0 && !m.config.MayBegin(e.producer.ID) {
-		return c, errAborted
+		return c, errTooManyAborted
 	}
 	next.partitions = slices.Concat(e.partitions, missing)
 	slices.Sort(next.partitions)
@@ -209,7 +220,7 @@ func (m *Machine) Add(now time.Time, r Request, partitions []uint32, withOffsets
 	if len(next.partitions) > catalog.MaxTransactionPartitions {
 		return c, errcode.InvalidRequest
 	}
-	return m.grow(now, r.ID, &next)
+	return m.saveWithinQuota(now, r.ID, &next)
 }
 
 // AddOffsets handles TxnOffsetCommit: it adds offsets to the open transaction. The caller must have validated commit
@@ -230,12 +241,12 @@ func (m *Machine) AddOffsets(
 	if err != nil {
 		return c, err
 	}
-	offsets, refused := m.Prepare(now, group, commit, m.next)
+	offsets, refused := m.Prepare(now, group, commit, m.endOffset)
 	next.withOffsets = true
 	// Update the total size of the transaction's offsets. A new offset replaces an earlier one for the same partition.
 	for _, o := range offsets {
 		next.offsetBytes += pendingBytes(r.ID, o)
-		if old, replaced := m.pending[r.ID][string(o.Key)]; replaced {
+		if old, replaced := m.pendingOffsets[r.ID][string(o.Key)]; replaced {
 			next.offsetBytes -= pendingBytes(r.ID, old.PendingOffset)
 		}
 	}
@@ -244,7 +255,7 @@ func (m *Machine) AddOffsets(
 	}
 	// Save the transactional id's own record only if it has changed.
 	if !e.withOffsets || next.offsetBytes != e.offsetBytes {
-		if c, err = m.grow(now, r.ID, &next); err != nil {
+		if c, err = m.saveWithinQuota(now, r.ID, &next); err != nil {
 			return c, err
 		}
 	}
@@ -252,6 +263,21 @@ func (m *Machine) AddOffsets(
 		c.Control = append(c.Control, pendingRecord(r.ID, o, m.config.BootstrapID()))
 	}
 	return c, refused
+}
+
+// checkEndSender validates the producer of an EndTxn request, and reports whether the request is a retry for a
+// transaction that has already ended.
+func (m *Machine) checkEndSender(r *Request) (retry bool, err error) {
+	// With transaction version 2 (KIP-890), EndTxn bumps the epoch, so a retry has the previous epoch.
+	if e := m.ids[r.ID]; r.V2 && e != nil && e.isPrevious(r.Producer) && e.state != Empty {
+		return true, nil
+	}
+	e, err := m.current(r)
+	if err != nil {
+		return false, err
+	}
+	// With version 1, a retry has the current epoch, but finds no open transaction.
+	return !r.V2 && e.state != Ongoing, nil
 }
 
 // End handles EndTxn. outcome is Committed or Aborted. It returns the producer id and epoch for the next transaction.
@@ -264,24 +290,20 @@ func (m *Machine) End(now time.Time, r Request, outcome State) (c statelog.Chang
 			r.Producer.Epoch = e.producer.Epoch
 		}
 	}
-	// With transaction version 2 (KIP-890), EndTxn bumps the epoch, so a retry has the previous epoch. With version 1,
-	// a retry has the current epoch, but finds no open transaction.
-	retry := r.V2 && e != nil && e.isPrevious(r.Producer) && e.state != Empty
-	if !retry {
-		if _, err := m.current(&r); err != nil {
-			return c, NoProducer, err
-		}
-		retry = !r.V2 && e.state != Ongoing
+	retry, err := m.checkEndSender(&r)
+	if err != nil {
+		return c, NoProducer, err
 	}
+	neverBegun := !retry && e.state != Ongoing
 	next := e.record
 	switch {
-	case retry && e.state != outcome, !retry && e.state != Ongoing && outcome == Committed:
+	case retry && e.state != outcome, neverBegun && outcome == Committed:
 		// A retry must ask for the same outcome, and only an open transaction can be committed.
 		return c, NoProducer, errcode.TransactionState
 	case retry && e.producer.Epoch < exhaustedEpoch:
 		// The first attempt has done all the work, so repeat its response.
 		return c, e.producer, nil
-	case !retry && e.state != Ongoing:
+	case neverBegun:
 		// This is an abort without an open transaction. Version 2 allows it, because a request that would open one may
 		// still be on its way. The new epoch fences that request.
 		next.started = now.UnixMilli()
@@ -292,11 +314,10 @@ func (m *Machine) End(now time.Time, r Request, outcome State) (c statelog.Chang
 	} else {
 		next.previous = NoProducer // a retry by the previous producer must not mistake this outcome for its own
 	}
-	// Switch to a new producer id if the epochs are exhausted.
-	if err := r.renew(&next); err != nil {
+	if err := r.replaceExhaustedID(&next); err != nil {
 		return c, NoProducer, err
 	}
-	m.put(&c, now, r.ID, &next)
+	m.save(&c, now, r.ID, &next)
 	return c, next.producer, nil
 }
 

@@ -63,23 +63,25 @@ type Config struct {
 type Machine struct {
 	*groups.Machine
 
-	config   Config
-	ids      map[string]*idState
-	open     map[string]*idState                 // the ids with an open transaction
-	idle     map[string]*list.List               // the other ids by quota owner, least recently changed first
-	pending  map[string]map[string]pendingOffset // offset commits of open transactions, by id and OffsetCommitKey
-	unstable map[string]int                      // how many of those commits there are for each OffsetCommitKey
-	next     uint64                              // offset after the last applied record
-	ended    Ended                               // counts the commits, aborts and timeouts
+	config    Config
+	endOffset uint64 // the offset after the last applied record of __consumer_offsets
+	ended     Ended  // counts the commits, aborts and timeouts
+
+	ids  map[string]*idState
+	open map[string]*idState   // the ids with an open transaction
+	idle map[string]*list.List // the other ids by quota owner, least recently changed first
+
+	pendingOffsets map[string]map[string]pendingOffset // offset commits of open transactions, by id and OffsetCommitKey
+	unstable       map[string]int                      // how many of those commits there are for each OffsetCommitKey
 }
 
 // idState is the in-memory state of a transactional id.
 type idState struct {
-	id       string
-	record                 // the part that is stored in the log
-	restored bool          // the record predates a restore or recovery of the cluster, so its producer is fenced
-	deadline time.Time     // when its open transaction times out; zero until the next check for timeouts
-	idle     *list.Element // its place in the list of ids without an open transaction, or nil
+	id              string
+	record                        // the part that is stored in the log
+	predatesRestore bool          // the record predates a restore or recovery of the cluster, so its producer is fenced
+	deadline        time.Time     // when its open transaction times out; zero until the next check for timeouts
+	idle            *list.Element // its place in the list of ids without an open transaction, or nil
 }
 
 // New returns a state machine without transactional ids, which commits consumer offsets to g.
@@ -89,36 +91,41 @@ func New(g *groups.Machine, c Config) *Machine {
 		c.BootstrapID = func() uint64 { return 0 }
 	}
 	return &Machine{
-		Machine: g, config: c, ids: map[string]*idState{}, open: map[string]*idState{}, idle: map[string]*list.List{},
-		pending: map[string]map[string]pendingOffset{}, unstable: map[string]int{},
+		Machine:        g,
+		config:         c,
+		ids:            map[string]*idState{},
+		open:           map[string]*idState{},
+		idle:           map[string]*list.List{},
+		pendingOffsets: map[string]map[string]pendingOffset{},
+		unstable:       map[string]int{},
 	}
 }
 
 // insert adds a transactional id, and charges its memory even if that exceeds the quota.
 func (m *Machine) insert(e *idState) {
 	m.ids[e.id] = e
-	m.config.Memory.Add(e.owner, e.memory(e.id))
+	m.config.Memory.Add(e.quotaOwner, e.memory(e.id))
 	if e.state == Ongoing {
 		m.open[e.id] = e
 		return
 	}
-	if m.idle[e.owner] == nil {
-		m.idle[e.owner] = list.New()
+	if m.idle[e.quotaOwner] == nil {
+		m.idle[e.quotaOwner] = list.New()
 	}
-	e.idle = m.idle[e.owner].PushBack(e)
+	e.idle = m.idle[e.quotaOwner].PushBack(e)
 }
 
 // remove removes a transactional id from memory, and returns that memory to its owner's quota.
 func (m *Machine) remove(e *idState) {
 	delete(m.ids, e.id)
 	delete(m.open, e.id)
-	m.config.Memory.Add(e.owner, -e.memory(e.id))
+	m.config.Memory.Add(e.quotaOwner, -e.memory(e.id))
 	if e.idle == nil {
 		return
 	}
-	m.idle[e.owner].Remove(e.idle)
-	if m.idle[e.owner].Len() == 0 {
-		delete(m.idle, e.owner)
+	m.idle[e.quotaOwner].Remove(e.idle)
+	if m.idle[e.quotaOwner].Len() == 0 {
+		delete(m.idle, e.quotaOwner)
 	}
 }
 
@@ -130,9 +137,9 @@ func (m *Machine) longestIdle(owner string) *list.Element {
 	return m.idle[owner].Front()
 }
 
-// maxAtOnce is the number of records at which aborting or expiring transactional ids stops, and leaves the rest to the
-// next log entry. That many records take less than 3 MiB.
-const maxAtOnce = 1000
+// maxRecordsPerChange is the number of records at which aborting or expiring transactional ids stops, and leaves the
+// rest to the next log entry. That many records take less than 3 MiB.
+const maxRecordsPerChange = 1000
 
 // Overdue returns the ids whose transactions have reached their timeouts, sorted by name.
 // A timeout counts from the start of the transaction or from this leader's election, whichever is later. The first call
@@ -157,18 +164,18 @@ func (m *Machine) Overdue(now time.Time) (ids []string) {
 	return ids
 }
 
-// AbortOverdue aborts transactions that have timed out, and fences their producers. It stops at maxAtOnce records, and
-// leaves the rest to the next call. The result has only internal records, so [statelog.Leader.Force] can append it even
-// on a full disk.
+// AbortOverdue aborts transactions that have timed out, and fences their producers. It stops at maxRecordsPerChange
+// records, and leaves the rest to the next call. The result has only internal records, so [statelog.Leader.Force] can
+// append it even on a full disk.
 func (m *Machine) AbortOverdue(now time.Time) (c statelog.Change) {
 	for _, id := range m.Overdue(now) {
-		if len(c.Control) >= maxAtOnce {
+		if len(c.Control) >= maxRecordsPerChange {
 			break
 		}
 		next := m.ids[id].record
 		next.end(Aborted)
 		next.bumpEpoch()
-		m.put(&c, now, id, &next)
+		m.save(&c, now, id, &next)
 		m.ended.Timeouts++
 	}
 	return c
@@ -181,7 +188,7 @@ func (m *Machine) ExpireIDs(now time.Time) (c statelog.Change) {
 	// earliest, so that no id expires early.
 	earliest, latest := m.Clocks(now)
 	for _, owner := range slices.Sorted(maps.Keys(m.idle)) {
-		for at := m.idle[owner].Front(); at != nil && len(c.Control) < maxAtOnce; at = at.Next() {
+		for at := m.idle[owner].Front(); at != nil && len(c.Control) < maxRecordsPerChange; at = at.Next() {
 			e := at.Value.(*idState)
 			e.changedAt = min(e.changedAt, latest) // it was unknown, or came from clocks that were ahead
 			if earliest-e.changedAt > m.config.Retention.Milliseconds() {

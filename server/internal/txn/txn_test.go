@@ -190,11 +190,11 @@ func TestNewClusterFences(t *testing.T) {
 		require.ErrorIs(t, err, errcode.ProducerFenced)
 		require.NotEqual(t, r.Producer.ID, s.start(r.ID, "").Producer.ID, "the old producer may have any later epoch")
 	}
-	require.Empty(t, s.pending)
+	require.Empty(t, s.pendingOffsets)
 }
 
 var goldenRecord = record{
-	producer: Producer{7, 2}, previous: Producer{7, 1}, state: Ongoing, timeout: time.Minute, started: 0x100, changedAt: 0x200, owner: "al",
+	producer: Producer{7, 2}, previous: Producer{7, 1}, state: Ongoing, timeout: time.Minute, started: 0x100, changedAt: 0x200, quotaOwner: "al",
 	partitions: []uint32{3, 203}, withOffsets: true, offsetBytes: 0x68,
 }
 
@@ -221,7 +221,7 @@ func FuzzApply(f *testing.F) {
 			require.ErrorContains(t, err, "share group", "only share groups refuse the tombstone of a malformed key")
 		}
 		require.Equal(t, Stats{}, s.Stats(s.now))
-		require.Zero(t, len(s.pending)+len(s.unstable))
+		require.Zero(t, len(s.pendingOffsets)+len(s.unstable))
 	})
 }
 
@@ -238,7 +238,7 @@ func TestRequestWritesOnlyItsOwnOffsets(t *testing.T) {
 	require.NoError(t, s.addOffset(r, 1))
 	require.Less(t, batch.Size(s.log[before:], 0), 500)
 	s.pass(2 * timeout)
-	require.Empty(t, s.pending)
+	require.Empty(t, s.pendingOffsets)
 }
 
 func TestNoFurtherPartitionsAtTheLimitOfAborts(t *testing.T) {

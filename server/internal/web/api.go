@@ -32,20 +32,20 @@ func (s *Server) buildAPI() *http.ServeMux {
 	strictJSON := huma.Format{Marshal: huma.DefaultJSONFormat.Marshal, Unmarshal: recordtext.Decode}
 	routes := humago.New(mux, huma.Config{
 		OpenAPI: describeAPI(), Formats: map[string]huma.Format{jsonType: strictJSON, "json": strictJSON},
-		RejectUnknownQueryParameters: true, Transformers: []huma.Transformer{keepViolations},
+		RejectUnknownQueryParameters: true, Transformers: []huma.Transformer{captureValidationErrors},
 	})
 	addAppends(routes)
 	addReads(routes)
 	addQueues(routes)
 	handle(routes, "GET /v1/cluster", "describeCluster", "Describe the state of all nodes", s.describeCluster)
 
-	for _, op := range s.o.Operations {
+	for _, op := range s.options.Operations {
 		mux.Handle(op.HTTP, routeOf(op))
 	}
 
 	// Build the OpenAPI document only when it is first requested.
 	description := sync.OnceValue(func() []byte {
-		for _, op := range s.o.Operations {
+		for _, op := range s.options.Operations {
 			routes.OpenAPI().AddOperation(routeOf(op).describe(routes.OpenAPI().Components.Schemas))
 		}
 		completeDescription(routes.OpenAPI())
@@ -104,18 +104,20 @@ func completeDescription(d *huma.OpenAPI) {
 
 // schemaOf returns a reference to the schema of a type.
 func schemaOf[T any](d *huma.OpenAPI) *huma.Schema {
-	return d.Components.Schemas.Schema(reflect.TypeFor[T](), true, "")
+	const allowRef, nameHint = true, ""
+	return d.Components.Schemas.Schema(reflect.TypeFor[T](), allowRef, nameHint)
 }
 
-// keepViolations is a huma response transformer that intercepts validation errors and stores them in the session, so
-// that they are sent in Zue's error format. Overriding the global huma.NewError instead would affect other users of
-// huma in a program that embeds the server through zuetest.
-func keepViolations(ctx huma.Context, _ string, body any) (any, error) {
+// captureValidationErrors is a huma response transformer that intercepts validation errors and stores them in the
+// session, so that they are sent in Zue's error format. Overriding the global huma.NewError instead would affect other
+// users of huma in a program that embeds the server through zuetest.
+func captureValidationErrors(ctx huma.Context, _ string, body any) (any, error) {
 	refusal, ok := body.(*huma.ErrorModel)
 	if !ok {
 		return body, nil
 	}
-	kind, texts := errcode.InvalidRequest, []string{}
+	kind := errcode.InvalidRequest
+	texts := []string{}
 	if refusal.Status == http.StatusRequestEntityTooLarge {
 		kind = errcode.TooLarge
 	}
@@ -137,7 +139,8 @@ type withBody[T any] struct{ Body T }
 func handle[In, Out any](
 	routes huma.API, route, id, summary string, handler func(*session, *In) (Out, error),
 ) *huma.Operation {
-	return register(routes, route, id, summary, 0, func(x *session, in *In) (*withBody[Out], error) {
+	const defaultStatus = 0 // huma chooses
+	return register(routes, route, id, summary, defaultStatus, func(x *session, in *In) (*withBody[Out], error) {
 		out, err := handler(x, in)
 		return &withBody[Out]{out}, err
 	})
@@ -180,7 +183,7 @@ func prepare(ctx huma.Context, next func(huma.Context)) {
 	if x.failure != nil {
 		return
 	}
-	if ctx.Operation().BodyReadTimeout != 0 { // huma reads the body
+	if humaReadsBody := ctx.Operation().BodyReadTimeout != 0; humaReadsBody {
 		delete(x.request.Header, "Content-Type")
 		x.request.Body = io.NopCloser(bytes.NewReader(x.body))
 	}
@@ -189,7 +192,7 @@ func prepare(ctx huma.Context, next func(huma.Context)) {
 
 // checkWritable returns an error if the HTTP API is read-only.
 func (x *session) checkWritable() error {
-	if x.server.o.ReadOnly {
+	if x.server.options.ReadOnly {
 		return errcode.New(errcode.ClusterForbidden,
 			"this server allows no changes over HTTP, because it runs with --console read-only")
 	}

@@ -109,21 +109,22 @@ func appendAll(x *session, _ *struct{}) (appended, error) {
 	return appended{offsets}, err
 }
 
-// entry collects the records of one HTTP request into one batch per partition. The batches are appended atomically, as
-// a single log entry.
-type entry struct {
-	batches []broker.Batch
-	records [][]batch.Record // records[i] holds the records of batches[i]
-	numbers []uint32         // numbers[i] is the cluster-wide number of the partition of batches[i]
-	slots   []slot           // one for each record, in request order
+// atomicAppend collects the records of one HTTP request into one batch per partition. The batches are appended
+// atomically, as a single log entry.
+type atomicAppend struct {
+	batches          []broker.Batch
+	records          [][]batch.Record // records[i] holds the records of batches[i]
+	partitionNumbers []uint32         // element i is the cluster-wide number of the partition of batches[i]
+	slots            []recordSlot     // one for each record, in request order
 }
 
-// slot locates a record among the batches of an append request: which batch it is in, and its index in that batch.
-type slot struct{ batch, index int }
+// recordSlot locates a record among the batches of an append request: which batch it is in, and its index in that
+// batch.
+type recordSlot struct{ batch, index int }
 
 // append appends the records atomically, and returns the partition and offset of each.
 func (x *session) append(appends []newAppend) ([]recordPosition, error) {
-	e, err := x.newEntry(appends)
+	e, err := x.prepareAppend(appends)
 	if err != nil {
 		return nil, err
 	}
@@ -133,8 +134,9 @@ func (x *session) append(appends []newAppend) ([]recordPosition, error) {
 	return e.recordPositions(), nil
 }
 
-// newEntry validates the appends and groups their records into one batch per partition. It does not append them yet.
-func (x *session) newEntry(appends []newAppend) (*entry, error) {
+// prepareAppend validates the appends and groups their records into one batch per partition. It does not append them
+// yet.
+func (x *session) prepareAppend(appends []newAppend) (*atomicAppend, error) {
 	if err := x.checkWritable(); err != nil {
 		return nil, err
 	}
@@ -144,7 +146,7 @@ func (x *session) newEntry(appends []newAppend) (*entry, error) {
 			return nil, err
 		}
 	}
-	e, err := x.collect(appends)
+	e, err := x.groupByPartition(appends)
 	dependsOnState := errors.Is(err, errcode.InvalidPartitions) || errors.Is(err, errcode.TopicForbidden)
 	if !dependsOnState || x.caller.CaughtUp() {
 		return e, err
@@ -153,12 +155,14 @@ func (x *session) newEntry(appends []newAppend) (*entry, error) {
 	if err := x.caller.AwaitCurrent(); err != nil {
 		return nil, err
 	}
-	return x.collect(appends)
+	return x.groupByPartition(appends)
 }
 
-// collect groups the records of appends by partition, using this node's current topic metadata, which may be stale.
-func (x *session) collect(appends []newAppend) (*entry, error) {
-	e, now := new(entry), time.Now().UnixMilli()
+// groupByPartition groups the records of appends by partition, using this node's current topic metadata, which may be
+// stale.
+func (x *session) groupByPartition(appends []newAppend) (*atomicAppend, error) {
+	e := new(atomicAppend)
+	now := time.Now().UnixMilli()
 	for i := range appends {
 		if err := e.add(&x.caller, &appends[i], now); err != nil {
 			return nil, err
@@ -169,7 +173,7 @@ func (x *session) collect(appends []newAppend) (*entry, error) {
 
 // recordPositions returns the topic, partition and offset of each record, in request order. The batches must have been
 // appended.
-func (e *entry) recordPositions() []recordPosition {
+func (e *atomicAppend) recordPositions() []recordPosition {
 	positions := make([]recordPosition, len(e.slots))
 	for i, p := range e.slots {
 		b := &e.batches[p.batch]
@@ -196,7 +200,7 @@ var topicName = regexp.MustCompile(`^[a-zA-Z0-9._-]{1,249}$`)
 
 // add validates the records that a request appends to one topic, checks the write permission, and adds each record to
 // the batch of its partition. now is the default timestamp, in Unix milliseconds.
-func (e *entry) add(c *broker.Caller, a *newAppend, now int64) error {
+func (e *atomicAppend) add(c *broker.Caller, a *newAppend, now int64) error {
 	partition, err := a.check()
 	if err != nil {
 		return errcode.New(errcode.InvalidRequest, "append to %.250q: %w", a.Topic, err)
@@ -209,7 +213,7 @@ func (e *entry) add(c *broker.Caller, a *newAppend, now int64) error {
 		return err
 	}
 	if a.ExpectedOffset != nil {
-		if partition, err = e.expect(t, partition, uint64(*a.ExpectedOffset)); err != nil {
+		if partition, err = e.expectEndOffset(t, partition, uint64(*a.ExpectedOffset)); err != nil {
 			return err
 		}
 	}
@@ -228,7 +232,7 @@ func (e *entry) add(c *broker.Caller, a *newAppend, now int64) error {
 					r.Partition, partition)
 			}
 			r.Partition = partition
-		case r.Partition != recordtext.NoPartition:
+		case r.Partition != recordtext.NoPartition: // the record's own choice stands
 		case r.Key != nil:
 			r.Partition = partitioner.Of(r.Key, len(t.Partitions))
 		default:
@@ -238,20 +242,22 @@ func (e *entry) add(c *broker.Caller, a *newAppend, now int64) error {
 		if err != nil {
 			return err
 		}
-		e.slots = append(e.slots, slot{at, len(e.records[at])})
+		e.slots = append(e.slots, recordSlot{at, len(e.records[at])})
 		e.records[at] = append(e.records[at], r.Record)
 	}
 	return nil
 }
 
-// expect implements "expected_offset": the append succeeds only if the partition's end offset equals expectedEnd. It
-// returns the partition's index, which the client may omit if the topic has only one partition.
-func (e *entry) expect(t broker.Topic, partition int, expectedEnd uint64) (int, error) {
+// expectEndOffset implements "expected_offset": the append succeeds only if the partition's end offset equals
+// expectedEnd. It returns the partition's index, which the client may omit if the topic has only one partition.
+func (e *atomicAppend) expectEndOffset(t broker.Topic, partition int, expectedEnd uint64) (int, error) {
 	if partition == recordtext.NoPartition && len(t.Partitions) > 1 {
 		return 0, errcode.New(errcode.InvalidPartitions, `"expected_offset" needs "partition", because %s has %s`,
 			t.Name, units.Count(len(t.Partitions), "partition"))
 	}
-	partition = max(partition, 0)
+	if partition == recordtext.NoPartition {
+		partition = 0
+	}
 	at, err := e.batchFor(t, partition)
 	if err != nil {
 		return 0, err
@@ -265,26 +271,27 @@ func (e *entry) expect(t broker.Topic, partition int, expectedEnd uint64) (int, 
 }
 
 // batchFor returns the index in e.batches of the partition's batch, adding an empty batch if there is none.
-func (e *entry) batchFor(t broker.Topic, partition int) (int, error) {
+func (e *atomicAppend) batchFor(t broker.Topic, partition int) (int, error) {
 	if partition >= len(t.Partitions) {
 		return 0, errcode.New(errcode.InvalidPartitions, "partition %d: %s has only the partitions 0 to %d",
 			partition, t.Name, len(t.Partitions)-1)
 	}
-	// t.Partitions and e.numbers hold partition numbers that are unique across all topics.
-	if at := slices.Index(e.numbers, t.Partitions[partition]); at >= 0 {
+	number := t.Partitions[partition] // unique across all topics
+	if at := slices.Index(e.partitionNumbers, number); at >= 0 {
 		return at, nil
 	}
 	if len(e.batches) == wire.MaxAppendBatches {
 		return 0, errcode.New(errcode.TooLarge, "a request can append to at most %d partitions", wire.MaxAppendBatches)
 	}
-	e.numbers = append(e.numbers, t.Partitions[partition])
-	e.batches, e.records = append(e.batches, broker.Batch{To: t.Partition(partition)}), append(e.records, nil)
+	e.partitionNumbers = append(e.partitionNumbers, number)
+	e.batches = append(e.batches, broker.Batch{To: t.Partition(partition)})
+	e.records = append(e.records, nil)
 	return len(e.batches) - 1, nil
 }
 
 // submit appends the batches to the log and waits for the acknowledgement. On success, the field First of each batch
 // holds its base offset.
-func (e *entry) submit(c *broker.Caller) (err error) {
+func (e *atomicAppend) submit(c *broker.Caller) (err error) {
 	if err := e.encode(); err != nil {
 		return err
 	}
@@ -294,19 +301,19 @@ func (e *entry) submit(c *broker.Caller) (err error) {
 	return err
 }
 
-// encode encodes each partition's records as a Kafka record batch. Package batch replaces a timestamp of 0 with the
-// current time that it is given, so encode gives it 0 to keep the client's timestamps.
-func (e *entry) encode() error {
+// encode encodes each partition's records as a Kafka record batch.
+func (e *atomicAppend) encode() error {
+	const defaultTimestamp = 0 // so that a client's timestamp of 0 is kept
 	total := 0
 	for i, records := range e.records {
-		size := batch.Size(records, 0)
+		size := batch.Size(records, defaultTimestamp)
 		total += size
 		if total > wire.MaxBatchBody {
 			return errcode.New(errcode.TooLarge, "the records of a request can have at most %d bytes in the log",
 				wire.MaxBatchBody)
 		}
 		b := &e.batches[i]
-		b.Body = batch.Append(make([]byte, 0, size), records, 0)
+		b.Body = batch.Append(make([]byte, 0, size), records, defaultTimestamp)
 		b.Checksum = batch.Checksum(b.Body)
 	}
 	return nil
@@ -314,7 +321,7 @@ func (e *entry) encode() error {
 
 // unexpectedEnds builds the error for an append whose expected_offset did not match. It lists the expected and actual
 // end offset of each partition that had a condition.
-func (e *entry) unexpectedEnds() error {
+func (e *atomicAppend) unexpectedEnds() error {
 	var ends []partitionEnd
 	detail := "a partition did not end at the expected offset"
 	for i := range e.batches {

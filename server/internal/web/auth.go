@@ -14,17 +14,18 @@ import (
 // identifyCaller authenticates the current request and sets x.caller. A proxy may send the requests of several users on
 // one connection, so the previous request's identity is reused only if the Authorization header is unchanged.
 func (x *session) identifyCaller() error {
-	o, r := &x.server.o, x.request
+	options, r := &x.server.options, x.request
 	header := r.Header.Get("Authorization")
-	if !o.Users.AuthRequired() { // a node that has not caught up shows its status, but no records
-		x.caller = o.Access(&x.Identity, x.Meter)
+	if !options.Users.AuthRequired() {
+		x.caller = options.Access(&x.Identity, x.Meter)
 		// Check again, because the node may have learned of users in the meantime.
-		if !o.Users.AuthRequired() {
+		if !options.Users.AuthRequired() {
 			return nil
 		}
 	}
-	if x.Identity.Name != "" && header == x.authorization {
-		if x.caller = o.Access(&x.Identity, x.Meter); x.caller.Err == nil {
+	sameCredentials := x.Identity.Name != "" && header == x.authorization
+	if sameCredentials {
+		if x.caller = options.Access(&x.Identity, x.Meter); x.caller.Err == nil {
 			return nil
 		}
 	}
@@ -32,15 +33,17 @@ func (x *session) identifyCaller() error {
 	x.ClearIdentity()
 	x.Restrict()
 	// Another node is polling this one's status. It needs no user, and the connection ends after this request.
-	if r.URL.Path == nodePath && o.Keys.IsNodeToken(header) {
+	if r.URL.Path == nodePath && options.Keys.IsNodeToken(header) {
 		x.Admit()
-		x.caller, x.out.closing = o.Access(nil, x.Meter), true
+		x.caller = options.Access(nil, x.Meter)
+		x.out.closing = true
 		return nil
 	}
 	if err := x.authenticate(header); err != nil {
 		return err
 	}
-	x.authorization, x.caller = strings.Clone(header), o.Access(&x.Identity, x.Meter)
+	x.authorization = strings.Clone(header)
+	x.caller = options.Access(&x.Identity, x.Meter)
 	return x.caller.Err
 }
 
@@ -52,10 +55,11 @@ var errUsersOutdated = errcode.New(errcode.Overloaded,
 // again if the users have changed: the client may have created its token on another node a moment ago, and would not
 // retry after status 401.
 func (x *session) authenticate(header string) error {
-	o := &x.server.o
+	o := &x.server.options
 	version := o.Users.Version()
 	err := x.verifyCredentials(header)
-	if !errors.Is(err, errcode.Unauthenticated) || errors.Is(err, auth.ErrNoAuth) {
+	wrongCredentials := errors.Is(err, errcode.Unauthenticated) && !errors.Is(err, auth.ErrNoAuth)
+	if !wrongCredentials {
 		return err
 	}
 	// The client has no identity yet, so catch up without one.
@@ -76,7 +80,9 @@ const maxAuthorization = 2 << 10
 // verifyCredentials authenticates the connection with the given Authorization header or, if that is empty, with the
 // client certificate. It requires TLS unless the client is on the loopback interface.
 func (x *session) verifyCredentials(header string) error {
-	if address, ok := x.RemoteAddr().(*net.TCPAddr); !x.Encrypted() && (!ok || !address.IP.IsLoopback()) {
+	address, isTCP := x.RemoteAddr().(*net.TCPAddr)
+	isLoopback := isTCP && address.IP.IsLoopback()
+	if !x.Encrypted() && !isLoopback {
 		return errcode.New(errcode.TLSRequired,
 			"authentication over HTTP needs TLS, because it sends the password or token: give the server a certificate, and use https")
 	}
@@ -84,7 +90,7 @@ func (x *session) verifyCredentials(header string) error {
 	switch name, password, basic := x.request.BasicAuth(); {
 	case header == "":
 		return x.AuthCertificate()
-	case len(header) > maxAuthorization:
+	case len(header) > maxAuthorization: // rejected below
 	case basic:
 		return x.AuthPlain(name, password)
 	case strings.EqualFold(scheme, "Bearer"):
@@ -109,7 +115,7 @@ func (s *Server) checkHost(r *http.Request) error {
 // checkOrigin protects against cross-site request forgery: it rejects a request that a browser sent on behalf of
 // another site. API requests from an origin listed in --http-origin are allowed, and get CORS headers.
 func (x *session) checkOrigin() error {
-	r, o := x.request, &x.server.o
+	r, o := x.request, &x.server.options
 	origin, site := r.Header.Get("Origin"), r.Header.Get("Sec-Fetch-Site")
 	if slices.Contains(o.Origins, origin) && strings.HasPrefix(r.URL.Path, apiPrefix) {
 		x.out.header.Set("Access-Control-Allow-Origin", origin)
@@ -118,9 +124,10 @@ func (x *session) checkOrigin() error {
 		x.out.header.Set("Vary", "Origin")
 		return nil
 	}
-	own := origin == "" || origin == "http://"+r.Host || origin == "https://"+r.Host
-	followsLink := r.Header.Get("Sec-Fetch-Mode") == "navigate" && !x.isWrite() // a link
-	if !own || (site == "cross-site" || site == "same-site") && !followsLink {
+	sameOrigin := origin == "" || origin == "http://"+r.Host || origin == "https://"+r.Host
+	fromOtherPage := site == "cross-site" || site == "same-site" // as opposed to same-origin
+	followsLink := r.Header.Get("Sec-Fetch-Mode") == "navigate" && !x.isWrite()
+	if !sameOrigin || (fromOtherPage && !followsLink) {
 		return errcode.New(errcode.ClusterForbidden,
 			"another web page may not use this server, unless --http-origin lists it")
 	}
@@ -131,7 +138,8 @@ func (x *session) checkOrigin() error {
 // It runs before authentication, because preflight requests carry no credentials.
 func (x *session) handlePreflight() bool {
 	h := x.out.header
-	if x.request.Method != http.MethodOptions || h.Get("Access-Control-Allow-Origin") == "" {
+	originAllowed := h.Get("Access-Control-Allow-Origin") != "" // set by checkOrigin
+	if x.request.Method != http.MethodOptions || !originAllowed {
 		return false
 	}
 	h.Set("Access-Control-Allow-Methods", "GET, POST, PATCH, DELETE")
@@ -156,6 +164,6 @@ func (s *Server) isKnownHost(host string) bool {
 		return true
 	}
 	is := func(name string) bool { return host != "" && strings.EqualFold(name, host) }
-	own := s.o.Addresses.OwnAnnouncement()
-	return is(hostName(own.Address)) || is(hostName(own.External)) || slices.ContainsFunc(s.o.Hosts, is)
+	own := s.options.Addresses.OwnAnnouncement()
+	return is(hostName(own.Address)) || is(hostName(own.External)) || slices.ContainsFunc(s.options.Hosts, is)
 }

@@ -56,7 +56,7 @@ func sinceOf(r *http.Request) int64 {
 	return ms
 }
 
-// status returns the status of this node, with the addresses at which the client of a request reaches the nodes.
+// status returns the status of this node. A client of the external listener gets the nodes' external addresses.
 func status(x *session) (api.Status, error) {
 	st, err := x.caller.Status()
 	if err == nil && x.External() {
@@ -72,7 +72,8 @@ func (s *Server) node(x *session, sinceMillis int64) (node, error) {
 	if err != nil {
 		return node{}, err
 	}
-	return node{Node: st.Cluster.Node, Address: st.Cluster.Address, Status: &st, Samples: s.history.after(sinceMillis)}, nil
+	samples := s.samples.after(sinceMillis)
+	return node{Node: st.Cluster.Node, Address: st.Cluster.Address, Status: &st, Samples: samples}, nil
 }
 
 // clusterQuery holds the query parameters of GET /v1/cluster.
@@ -89,7 +90,9 @@ func (s *Server) describeCluster(x *session, q *clusterQuery) (c cluster, err er
 	if err != nil {
 		return c, err
 	}
-	c.Now, c.User, c.ReadOnly = time.Now().UnixMilli(), x.Identity.Name, s.o.ReadOnly
+	c.Now = time.Now().UnixMilli()
+	c.User = x.Identity.Name
+	c.ReadOnly = s.options.ReadOnly
 	c.assessHealth()
 	return c, nil
 }
@@ -101,7 +104,8 @@ func (s *Server) nodes(x *session, since int64) ([]node, error) {
 	if err != nil {
 		return nil, err
 	}
-	if err := x.Meter.Take(len(own.Status.Cluster.Nodes) * (statusMemory + maxSamples*sampleMemory)); err != nil {
+	responseMemory := len(own.Status.Cluster.Nodes) * (statusMemory + maxSamples*sampleMemory)
+	if err := x.Meter.Take(responseMemory); err != nil {
 		return nil, err
 	}
 	all := []node{own}
@@ -130,26 +134,27 @@ func (c *cluster) assessHealth() {
 		}
 	}
 	all := health.NewCluster(nodes)
-	c.Refusing, c.Warnings = refusal(&all), []string{}
+	c.Refusing = whyAppendsAreRefused(&all)
+	c.Warnings = []string{}
 	urgent := slices.DeleteFunc(all.Problems(), func(p health.Problem) bool { return !p.Urgent })
 	for _, p := range slices.Concat(urgent, all.Bucket(), all.Tier(), all.Transactions(), all.Lagging()) {
 		c.Warnings = append(c.Warnings, p.Text)
 	}
 }
 
-// refusal returns the reason why the cluster refuses appends, or "" if it accepts them. A leader that did not respond
-// to the status poll is assumed to be working if a follower is connected to it.
-func refusal(c *health.Cluster) string {
+// whyAppendsAreRefused returns the reason why the cluster refuses appends, or "" if it accepts them. A leader that did
+// not respond to the status poll is assumed to be working if a follower is connected to it.
+func whyAppendsAreRefused(c *health.Cluster) string {
 	if c.Leader == nil {
-		follows := func(n health.Node) bool {
-			return n.Status != nil && slices.ContainsFunc(n.Status.Cluster.Nodes, func(s api.NodeStatus) bool {
-				return s.Node == n.Status.Cluster.Leader && s.Connected
-			})
-		}
-		if slices.ContainsFunc(c.Nodes, follows) {
+		if slices.ContainsFunc(c.Nodes, isConnectedToLeader) {
 			return ""
 		}
-		reachable := len(slices.DeleteFunc(slices.Clone(c.Nodes), func(n health.Node) bool { return n.Status == nil }))
+		reachable := 0
+		for _, n := range c.Nodes {
+			if n.Status != nil {
+				reachable++
+			}
+		}
 		return fmt.Sprintf("%s; %d of %s can be reached", c.Unready(), reachable, units.Count(len(c.Nodes), "node"))
 	}
 	// Extract the cause from a text of the form "appends are refused (<cause>): ...".
@@ -162,12 +167,20 @@ func refusal(c *health.Cluster) string {
 	return c.Unready()
 }
 
+// isConnectedToLeader reports whether n has responded to the status poll, and says that it is connected to the leader.
+func isConnectedToLeader(n health.Node) bool {
+	return n.Status != nil && slices.ContainsFunc(n.Status.Cluster.Nodes, func(peer api.NodeStatus) bool {
+		return peer.Node == n.Status.Cluster.Leader && peer.Connected
+	})
+}
+
 // pollNode fetches the state of node n.Node into n. If that fails, it sets n.Error.
 func (s *Server) pollNode(ctx context.Context, n *node, since int64) {
-	address := n.Address
-	err := s.get(ctx, fmt.Sprintf("http://%s%s?since=%d", s.o.Addresses.Reach(n.Node), nodePath, since), n)
-	if system, ok := errors.AsType[syscall.Errno](err); ok {
-		err = system // without the address, which the console shows
+	address := n.Address // as the client knows it; the response overwrites it
+	url := fmt.Sprintf("http://%s%s?since=%d", s.options.Addresses.Reach(n.Node), nodePath, since)
+	err := s.fetchNodeStatus(ctx, url, n)
+	if errno, ok := errors.AsType[syscall.Errno](err); ok {
+		err = errno // just "connection refused", for example, because the console already shows the address
 	}
 	if err != nil {
 		*n = node{Node: n.Node, Error: err.Error()}
@@ -175,8 +188,8 @@ func (s *Server) pollNode(ctx context.Context, n *node, since int64) {
 	n.Address = address
 }
 
-// get sends a request to another node, and decodes its response into n.
-func (s *Server) get(ctx context.Context, url string, n *node) error {
+// fetchNodeStatus sends a request to another node, and decodes its response into n.
+func (s *Server) fetchNodeStatus(ctx context.Context, url string, n *node) error {
 	ctx, cancel := context.WithTimeout(ctx, nodeTimeout)
 	defer cancel()
 	// Limit the number of concurrent requests.
@@ -191,7 +204,7 @@ func (s *Server) get(ctx context.Context, url string, n *node) error {
 		return err
 	}
 	r.Host = "localhost" // the node may not know its own name
-	keys := s.o.Keys
+	keys := s.options.Keys
 	if token := keys.NodeToken(); token != "" {
 		r.Header.Set("Authorization", token)
 	}

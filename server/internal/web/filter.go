@@ -18,12 +18,16 @@ func sizeOf(r *batch.Record) int {
 	return size
 }
 
-// cut returns a preview of r, in which each key and value is truncated to n bytes and at most maxCutHeaders headers
-// remain. It never splits a UTF-8 character.
-func cut(r *batch.Record, n int) batch.Record {
+// truncateRecord returns a preview of r, in which each key and value is truncated to n bytes and at most maxCutHeaders
+// headers remain. It never splits a UTF-8 character.
+func truncateRecord(r *batch.Record, n int) batch.Record {
 	shorten := func(b []byte) []byte {
-		end := min(n, len(b))
-		for end > 0 && end > n-utf8.UTFMax && end < len(b) && !utf8.RuneStart(b[end]) {
+		if len(b) <= n {
+			return b
+		}
+		// Step back to the start of a character, but only a few bytes, because b may not be UTF-8.
+		end := n
+		for end > max(0, n-utf8.UTFMax) && !utf8.RuneStart(b[end]) {
 			end--
 		}
 		return b[:end]

@@ -13,26 +13,26 @@ import (
 func (s *Server) health(ready bool) http.HandlerFunc {
 	return func(w http.ResponseWriter, r *http.Request) {
 		knownHost := s.checkHost(r) == nil
-		writeChecks(w, r, s.o.Monitor.Health(ready), knownHost)
+		writeChecks(w, r, s.options.Monitor.Health(ready), knownHost)
 	}
 }
 
 // writeChecks writes the response of a health endpoint. It includes the individual checks only if mayList is true.
 func writeChecks(w http.ResponseWriter, r *http.Request, checks []broker.Check, mayList bool) {
-	text, code, last := "", http.StatusOK, "ok\n"
+	list, code, verdict := "", http.StatusOK, "ok\n"
 	for _, c := range checks {
 		if c.Err != nil {
-			code, last = http.StatusServiceUnavailable, "failed\n"
-			text += fmt.Sprintf("[-] %s: %v\n", c.Name, c.Err)
+			code, verdict = http.StatusServiceUnavailable, "failed\n"
+			list += fmt.Sprintf("[-] %s: %v\n", c.Name, c.Err)
 		} else {
-			text += fmt.Sprintf("[+] %s: ok\n", c.Name)
+			list += fmt.Sprintf("[+] %s: ok\n", c.Name)
 		}
 	}
 	wantsList := code != http.StatusOK || r.URL.Query().Has("verbose")
 	if !wantsList || !mayList {
-		text = ""
+		list = ""
 	}
 	w.Header().Set("Content-Type", "text/plain; charset=utf-8")
 	w.WriteHeader(code)
-	_, _ = w.Write([]byte(text + last)) // fails only if the client has gone
+	_, _ = w.Write([]byte(list + verdict)) // fails only if the client has gone
 }

@@ -28,23 +28,25 @@ type sample struct {
 	P99     float64 `json:"p99"`
 }
 
-// history keeps the last hour of append throughput and latency for the console's charts.
-type history struct {
+// sampleWindow keeps the last hour of append throughput and latency for the console's charts.
+type sampleWindow struct {
 	mu      sync.Mutex
 	samples []sample // oldest first
 }
 
 // start takes a sample at each interval, until stop is called.
-func (h *history) start(m *Metrics) (stop func()) {
-	last, before := time.Now(), m.read()
+func (h *sampleWindow) start(m *Metrics) (stop func()) {
+	last := time.Now()
+	before := m.read()
 	return program.Repeat(sampleInterval, func() {
-		now, counts := time.Now(), m.read()
+		now := time.Now()
+		counts := m.read()
 		h.add(newSample(now, now.Sub(last), &before, &counts))
 		last, before = now, counts
 	})
 }
 
-func (h *history) add(s sample) {
+func (h *sampleWindow) add(s sample) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	if len(h.samples) == maxSamples {
@@ -54,7 +56,7 @@ func (h *history) add(s sample) {
 }
 
 // after returns a copy of the samples taken after the Unix time ms, in milliseconds.
-func (h *history) after(ms int64) []sample {
+func (h *sampleWindow) after(ms int64) []sample {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	i := slices.IndexFunc(h.samples, func(s sample) bool { return s.Time > ms })
@@ -64,20 +66,21 @@ func (h *history) after(ms int64) []sample {
 	return slices.Clone(h.samples[i:])
 }
 
-// counts is a snapshot of the append metrics. Rates and latencies are computed from the difference of two snapshots.
-type counts struct {
+// appendCounts is a snapshot of the append metrics. Rates and latencies are computed from the difference of two
+// snapshots.
+type appendCounts struct {
 	records, bytes float64
 	buckets        []*dto.Bucket // of the durations of appends; cumulative
 }
 
 // read returns a snapshot of the append counters and the latency histogram.
-func (m *Metrics) read() counts {
+func (m *Metrics) read() appendCounts {
 	value := func(p prometheus.Metric) *dto.Metric {
 		var d dto.Metric
 		_ = p.Write(&d) // never fails for these types
 		return &d
 	}
-	return counts{
+	return appendCounts{
 		value(m.records).GetCounter().GetValue(),
 		value(m.bytes).GetCounter().GetValue(),
 		value(m.appends).GetHistogram().GetBucket(),
@@ -86,7 +89,7 @@ func (m *Metrics) read() counts {
 
 // newSample computes append throughput and latency from two snapshots of the metrics, and the time elapsed between
 // them.
-func newSample(now time.Time, elapsed time.Duration, before, after *counts) sample {
+func newSample(now time.Time, elapsed time.Duration, before, after *appendCounts) sample {
 	return sample{
 		Time:    now.UnixMilli(),
 		Records: (after.records - before.records) / elapsed.Seconds(),
@@ -103,14 +106,17 @@ func quantile(q float64, before, after []*dto.Bucket) float64 {
 	if n == 0 || count(n-1) == 0 {
 		return 0
 	}
-	// want is the rank of the quantile. low is the current bucket's lower bound in seconds, and below counts the
-	// observations in earlier buckets.
-	want, low, below := q*count(n-1), 0.0, 0.0
+	const microsPerSecond = 1e6
+	rank := q * count(n-1)
+	var lowerBound, countBelow float64 // where the current bucket begins
 	for i := range n {
-		if c := count(i); c >= want && c > below {
-			return math.Round(1e6 * (low + (after[i].GetUpperBound()-low)*(want-below)/(c-below)))
+		upperBound := after[i].GetUpperBound()
+		countUpTo := count(i)
+		if countUpTo >= rank && countUpTo > countBelow {
+			seconds := lowerBound + (upperBound-lowerBound)*(rank-countBelow)/(countUpTo-countBelow)
+			return math.Round(microsPerSecond * seconds)
 		}
-		low, below = after[i].GetUpperBound(), count(i)
+		lowerBound, countBelow = upperBound, countUpTo
 	}
-	return math.Round(1e6 * low)
+	return math.Round(microsPerSecond * lowerBound)
 }

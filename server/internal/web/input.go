@@ -81,35 +81,36 @@ func checkEncoding(header http.Header) error {
 	return nil
 }
 
-// structureMemory estimates the bytes of memory needed to decode the arrays and objects in a JSON request body. JSON
-// inside a record's "value" is only validated, so there only the nesting depth and the field names count.
+// structureMemory estimates the bytes of memory needed to decode the arrays and objects in a JSON request body. In
+// {"records":[{"value":{"a":[1,2]}}]}, the outer structure is decoded, so each of its elements counts. The record's
+// value {"a":[1,2]} is only validated, so only its nesting depth and its field names count.
 func structureMemory(body []byte) int {
-	var elements, namesInValues, deepest int
-	depth := 0 // within a value; 0 outside of values
-	quoted := false
+	var elements, namesInValues, maxValueDepth int
+	valueDepth := 0 // 0 outside of a record's value
+	inString := false
 	for i := 0; i < len(body); i++ {
 		c := body[i]
 		opens := c == '[' || c == '{'
 		switch {
 		case c == '"':
-			quoted = !quoted
+			inString = !inString
 		case c == '\\':
-			i++
-		case quoted:
-		case opens && (depth > 0 || precedesValue(body[:i])):
-			depth++
-			deepest = max(deepest, depth)
-		case depth == 0:
+			i++ // skip the escaped character
+		case inString: // brackets and commas in a string mean nothing
+		case opens && (valueDepth > 0 || precedesValue(body[:i])):
+			valueDepth++
+			maxValueDepth = max(maxValueDepth, valueDepth)
+		case valueDepth == 0:
 			if opens || c == ',' {
 				elements++
 			}
 		case c == ']' || c == '}':
-			depth--
+			valueDepth--
 		case c == ':':
 			namesInValues++
 		}
 	}
-	return (elements+deepest)*elementMemory + namesInValues*nameMemory
+	return (elements+maxValueDepth)*elementMemory + namesInValues*nameMemory
 }
 
 // precedesValue reports whether text, a prefix of a JSON document, ends with the field name "value".

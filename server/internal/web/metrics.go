@@ -48,7 +48,8 @@ func NewMetrics(version string) *Metrics {
 	m := &Metrics{
 		registry: prometheus.NewRegistry(),
 		appends: histogram("zue_append_duration_seconds",
-			"Time from the arrival of an append at the leader until it is acknowledged. Appends that share an entry count once."),
+			"Time from the arrival of an append at the leader until it is acknowledged. Appends that share an "+
+				"entry count once."),
 		syncs: histogram("zue_fsync_duration_seconds",
 			"Time that the disk needs to make appended records durable."),
 		records: counter("zue_appended_records_total",
@@ -99,14 +100,17 @@ func (m *Metrics) countResponse(status int) { m.responses.WithLabelValues(strcon
 // state is the snapshot of the server from which one Prometheus scrape is served.
 type state struct {
 	broker.Usage
-	limits                     *limit.Limits
-	sentBytes                  uint64
-	showIDs                    bool  // the caller may see transactional ids
-	requests, members, offsets int64 // bytes of memory used by requests, group members and committed offsets
-	lags                       []coordinator.Lag
-	deadLetters, dropped       []coordinator.GroupCount
-	dropTotals                 map[share.State]uint64
-	groups                     map[coordinator.GroupClass]int
+	limits        *limit.Limits
+	sentBytes     uint64
+	showIDs       bool  // the caller may see transactional ids
+	requestMemory int64 // bytes used by requests
+	memberMemory  int64 // bytes used by group members
+	offsetMemory  int64 // bytes used by committed offsets
+	lags          []coordinator.Lag
+	deadLetters   []coordinator.GroupCount       // by share group: failed records that await their dead letter
+	dropped       []coordinator.GroupCount       // by share group: failed records that get no dead letter
+	dropTotals    map[share.State]uint64         // all records dropped so far, by reason
+	groups        map[coordinator.GroupClass]int // the number of groups, by type and state
 }
 
 // boolValue converts b to a gauge value: 1 or 0.
@@ -117,15 +121,23 @@ func boolValue(b bool) float64 {
 	return 0
 }
 
-// collectPlain sends all metrics that have no labels to out.
-func (s *state) collectPlain(out chan<- prometheus.Metric) {
-	gauge := func(name, help string, value float64) {
-		out <- prometheus.MustNewConstMetric(prometheus.NewDesc(name, help, nil, nil), prometheus.GaugeValue, value)
-	}
-	total := func(name, help string, value float64) {
-		out <- prometheus.MustNewConstMetric(prometheus.NewDesc(name, help, nil, nil), prometheus.CounterValue, value)
-	}
-	total("zue_failed_authentications_total", "Authentication attempts with a wrong user name, password or token.",
+// metricSink receives the metrics of a Prometheus scrape.
+type metricSink chan<- prometheus.Metric
+
+// gauge sends a gauge without labels.
+func (out metricSink) gauge(name, help string, value float64) {
+	out <- prometheus.MustNewConstMetric(prometheus.NewDesc(name, help, nil, nil), prometheus.GaugeValue, value)
+}
+
+// counter sends a counter without labels.
+func (out metricSink) counter(name, help string, value float64) {
+	out <- prometheus.MustNewConstMetric(prometheus.NewDesc(name, help, nil, nil), prometheus.CounterValue, value)
+}
+
+// collectPlain sends the node's metrics that have no labels, except for those of the bucket.
+func (s *state) collectPlain(out metricSink) {
+	gauge, counter := out.gauge, out.counter
+	counter("zue_failed_authentications_total", "Authentication attempts with a wrong user name, password or token.",
 		float64(s.Security.FailedAuthentications))
 	gauge("zue_unauthenticated_connections",
 		"Connections that have not finished their TLS handshake or authentication.",
@@ -161,30 +173,31 @@ func (s *state) collectPlain(out chan<- prometheus.Metric) {
 	gauge("zue_disk_size_bytes", "Size of the disk of the log.", float64(s.Host.DiskBytes))
 	gauge("zue_disk_reserve_bytes", "Free disk space below which the server refuses new records.",
 		float64(s.Host.ReserveBytes))
-	total("zue_cold_read_bytes_total", "Bytes that reads of records did not find in the page cache.",
+	counter("zue_cold_read_bytes_total", "Bytes that reads of records did not find in the page cache.",
 		float64(s.Log.LoadedBytes))
-	total("zue_cold_read_seconds_total", "Time spent waiting for the disk by reads that missed the page cache.",
+	counter("zue_cold_read_seconds_total", "Time spent waiting for the disk by reads that missed the page cache.",
 		s.Log.LoadTime.Seconds())
-	total("zue_damaged_reads_total", "Reads that found damage.", float64(s.Log.Corruptions))
-	total("zue_repaired_entries_total", "Damaged entries that were replaced with the copies of other nodes.",
+	counter("zue_damaged_reads_total", "Reads that found damage.", float64(s.Log.Corruptions))
+	counter("zue_repaired_entries_total", "Damaged entries that were replaced with the copies of other nodes.",
 		float64(s.Log.Repaired))
-	total("zue_refused_batches_total",
+	counter("zue_refused_batches_total",
 		"Batches that were refused because of their contents. The server's log messages give the reasons.",
 		float64(s.RefusedBatches))
-	total("zue_sent_bytes_total", "Bytes of all responses to clients.", float64(s.sentBytes))
-	total("zue_sent_records_total", "Records in all responses to clients.", float64(s.SentRecords))
+	counter("zue_sent_bytes_total", "Bytes of all responses to clients.", float64(s.sentBytes))
+	counter("zue_sent_records_total", "Records in all responses to clients.", float64(s.SentRecords))
 	gauge("zue_request_memory_bytes",
-		"Memory used by large requests and responses. When the limit is reached, they wait.", float64(s.requests))
+		"Memory used by large requests and responses. When the limit is reached, they wait.", float64(s.requestMemory))
 	gauge("zue_request_memory_limit_bytes", "Memory limit for large requests and responses.",
 		float64(s.limits.Plan.Requests))
 	gauge("zue_append_memory_bytes", "Memory used by appends in flight. When the limit is reached, clients wait.",
 		float64(s.limits.Appends.Taken()))
 	gauge("zue_append_memory_limit_bytes", "Memory limit for appends in flight.", float64(s.limits.Plan.Appends))
-	gauge("zue_group_memory_bytes", "Memory used by the members of consumer groups, on the leader.", float64(s.members))
+	gauge("zue_group_memory_bytes", "Memory used by the members of consumer groups, on the leader.",
+		float64(s.memberMemory))
 	gauge("zue_group_memory_limit_bytes",
 		"Memory limit for members. A single user can take at most three quarters of it.",
 		float64(s.limits.Plan.Members))
-	gauge("zue_offset_memory_bytes", "Memory used by committed offsets, on the leader.", float64(s.offsets))
+	gauge("zue_offset_memory_bytes", "Memory used by committed offsets, on the leader.", float64(s.offsetMemory))
 	gauge("zue_offset_memory_limit_bytes",
 		"Memory limit for offsets. A single user can take at most three quarters of it.",
 		float64(s.limits.Plan.Offsets))
@@ -198,11 +211,11 @@ func (s *state) collectPlain(out chan<- prometheus.Metric) {
 		float64(s.Transactions.MemoryBytes))
 	gauge("zue_transaction_memory_limit_bytes", "Memory limit for transactional ids.",
 		float64(s.limits.Plan.Transactions))
-	total("zue_transaction_commits_total", "Transactions that this leader has committed.",
+	counter("zue_transaction_commits_total", "Transactions that this leader has committed.",
 		float64(s.Transactions.Commits))
-	total("zue_transaction_aborts_total",
+	counter("zue_transaction_aborts_total",
 		"Transactions that this leader has aborted, including those that timed out.", float64(s.Transactions.Aborts))
-	total("zue_transaction_timeouts_total", "Transactions that this leader has aborted because they timed out.",
+	counter("zue_transaction_timeouts_total", "Transactions that this leader has aborted because they timed out.",
 		float64(s.Transactions.Timeouts))
 	gauge("zue_aborted_ranges", "Aborted transactions whose records may still be on some node's disk.",
 		float64(s.Transactions.AbortedRanges))
@@ -219,10 +232,15 @@ func (s *state) collectPlain(out chan<- prometheus.Metric) {
 	gauge("zue_is_leader", "1 if this server is the leader.",
 		boolValue(s.Role == api.RoleLeader || s.Role == api.RoleAlone))
 	gauge("zue_has_leader", "1 if this server knows which node is the leader.", boolValue(s.Cluster.Leader != 0))
-	total("zue_failed_repairs_total",
+	counter("zue_failed_repairs_total",
 		"Repairs that this node has abandoned. It tries again when it next finds the damage.",
 		float64(s.Cluster.FailedRepairs))
 	gauge("zue_damaged_ranges", "Damaged ranges in the log that are not repaired yet.", float64(s.Cluster.Damaged))
+}
+
+// collectBucket sends the metrics of backups and tiered storage, if the server has a bucket.
+func (s *state) collectBucket(out metricSink) {
+	gauge, counter := out.gauge, out.counter
 	b := s.Bucket
 	if b == nil {
 		return
@@ -230,10 +248,10 @@ func (s *state) collectPlain(out chan<- prometheus.Metric) {
 	gauge("zue_bucket_interval_seconds",
 		"The server's --bucket-interval. Only servers with --bucket have the metrics of the bucket.",
 		b.IntervalSeconds)
-	total("zue_bucket_sent_bytes_total", "Bytes that this server has uploaded to the bucket.", float64(b.SentBytes))
-	total("zue_bucket_failures_total", "Failed attempts to upload to the bucket, or to delete its old objects.",
+	counter("zue_bucket_sent_bytes_total", "Bytes that this server has uploaded to the bucket.", float64(b.SentBytes))
+	counter("zue_bucket_failures_total", "Failed attempts to upload to the bucket, or to delete its old objects.",
 		float64(b.Failures))
-	total("zue_bucket_scrubbed_bytes_total", "Bytes of the bucket that this server has read in order to find damage.",
+	counter("zue_bucket_scrubbed_bytes_total", "Bytes of the bucket that this server has read in order to find damage.",
 		float64(b.ScrubbedBytes))
 	gauge("zue_bucket_differs",
 		"1 if this node does not see the cluster's bucket or, on the leader, if no majority of the nodes sees it.",
@@ -242,19 +260,22 @@ func (s *state) collectPlain(out chan<- prometheus.Metric) {
 	gauge("zue_tier_max_objects", "The number of kept objects at which tiering stops.", float64(b.Tier.MaxObjects))
 	gauge("zue_tier_objects", "Objects in the bucket that have the records of tiered topics.", float64(b.Tier.Objects))
 	gauge("zue_tier_bytes", "Size of the tiered objects.", float64(b.Tier.Bytes))
-	total("zue_tier_read_bytes_total", "Bytes of tiered objects that this server has downloaded for readers.",
+	counter("zue_tier_read_bytes_total", "Bytes of tiered objects that this server has downloaded for readers.",
 		float64(b.Tier.ReadBytes))
-	total("zue_tier_read_failures_total", "Failed downloads of tiered records.", float64(b.Tier.ReadFailures))
-	if !b.Uploading { // a lag of 0 would look healthy
+	counter("zue_tier_read_failures_total", "Failed downloads of tiered records.", float64(b.Tier.ReadFailures))
+	// Only the uploading node reports the rest, because another node's lag of 0 would look healthy.
+	if !b.Uploading {
 		return
 	}
 	gauge("zue_bucket_lag_seconds",
-		"Age of the oldest acknowledged change that is not backed up yet, or 0; only on the leader. It never exceeds the time since the election.",
+		"Age of the oldest acknowledged change that is not backed up yet, or 0; only on the leader. It never "+
+			"exceeds the time since the election.",
 		b.LagSeconds)
 	gauge("zue_bucket_failing", "1 if the last attempt to upload or to delete has failed; only on the leader.",
 		boolValue(b.Problem != ""))
 	gauge("zue_bucket_refused",
-		"1 if the leader uploads nothing, because it is the wrong bucket or another server uses it; only on the leader.",
+		"1 if the leader uploads nothing, because it is the wrong bucket or another server uses it; only on "+
+			"the leader.",
 		boolValue(b.Refused))
 	gauge("zue_bucket_needs_base_backup",
 		"1 if the backup cannot catch up until a new base backup is complete; only on the leader.",
@@ -302,32 +323,39 @@ var (
 	topicBytes = prometheus.NewDesc("zue_topic_bytes_total",
 		"Size of the batches that were appended to a topic; only for the busiest topics.", []string{"topic"}, nil)
 	groupLag = prometheus.NewDesc("zue_group_lag_records",
-		"Consumer lag of a group in a topic, or a share group's backlog, as the leader knows it; only for the groups with the largest lag.",
+		"Consumer lag of a group in a topic, or a share group's backlog, as the leader knows it; only for the "+
+			"groups with the largest lag.",
 		[]string{"group", "topic"}, nil)
 	partitionLag = prometheus.NewDesc("zue_group_partition_lag_records",
 		"Like zue_group_lag_records, for the partitions with the largest lag.",
 		[]string{"group", "topic", "partition"}, nil)
 	groupPosition = prometheus.NewDesc("zue_group_position_records",
-		"Sum of a group's committed offsets in a topic, or of a share group's finished offsets. It changes when the group makes progress; only for the groups in zue_group_lag_records.",
+		"Sum of a group's committed offsets in a topic, or of a share group's finished offsets. It changes "+
+			"when the group makes progress; only for the groups in zue_group_lag_records.",
 		[]string{"group", "topic"}, nil)
 	queueAge = prometheus.NewDesc("zue_queue_oldest_record_age_seconds",
-		"Age of the oldest record that a share group has not finished, by its timestamp, or 0; only of the partitions in zue_group_partition_lag_records.",
+		"Age of the oldest record that a share group has not finished, by its timestamp, or 0; only of the "+
+			"partitions in zue_group_partition_lag_records.",
 		[]string{"group", "topic"}, nil)
 	deadLetters = prometheus.NewDesc("zue_queue_unwritten_dead_letters",
-		"Failed records of a share group that are waiting to be written to its dead-letter topic; only for the 200 groups with the most, and not if it is 0.",
+		"Failed records of a share group that are waiting to be written to its dead-letter topic; only for "+
+			"the 200 groups with the most, and not if it is 0.",
 		[]string{"group"}, nil)
 	droppedJobs = prometheus.NewDesc("zue_queue_unresolved_dropped_records",
-		"Records that a share group has dropped, and that were neither redriven nor forgotten since; only for the 200 groups with the most, and not if it is 0.",
+		"Records that a share group has dropped, and that were neither redriven nor forgotten since; only for "+
+			"the 200 groups with the most, and not if it is 0.",
 		[]string{"group"}, nil)
 	dropTotal = prometheus.NewDesc("zue_queue_dropped_records_total",
-		"Records that share groups have given up without a dead letter while this node was the leader. The reason is rejected, exhausted or expired.",
+		"Records that share groups have given up without a dead letter while this node was the leader. The "+
+			"reason is rejected, exhausted or expired.",
 		[]string{"reason"}, nil)
 	groupMembers = prometheus.NewDesc("zue_group_members",
 		"Members of a group; only for the groups in zue_group_lag_records.", []string{"group"}, nil)
 	groupCount = prometheus.NewDesc("zue_groups", "Number of groups by type and state, on the leader.",
 		[]string{"type", "state"}, nil)
 	transactionAge = prometheus.NewDesc("zue_oldest_transaction_age_seconds",
-		"Age of the oldest open transaction on the leader, or 0. After 15 minutes, the label contains its transactional id.",
+		"Age of the oldest open transaction on the leader, or 0. After 15 minutes, the label contains its "+
+			"transactional id.",
 		[]string{"transactional_id"}, nil)
 	refusing = prometheus.NewDesc("zue_refusing_appends",
 		"1 if the next append would fail, or appends have just failed, for this server-side reason.",
@@ -348,18 +376,18 @@ func (stateCollector) Describe(chan<- *prometheus.Desc) {}
 // state takes a snapshot of the server for a Prometheus scrape. showIDs allows transactional ids to appear in labels.
 func (s *Server) state(showIDs bool) *state {
 	st := &state{
-		Usage:     s.o.Monitor.Usage(metricTopics),
-		limits:    s.o.Limits,
-		sentBytes: s.o.SentBytes(),
-		lags:      s.o.Groups.Lags(),
+		Usage:     s.options.Monitor.Usage(metricTopics),
+		limits:    s.options.Limits,
+		sentBytes: s.options.SentBytes(),
+		lags:      s.options.Groups.Lags(),
 		showIDs:   showIDs,
 	}
-	st.requests, _ = s.o.Limits.Requests.Usage()
-	st.groups = s.o.Groups.CountGroups()
-	st.deadLetters = coordinator.LargestCounts(s.o.Groups.UnwrittenDeadLetters())
-	st.dropped = coordinator.LargestCounts(s.o.Groups.DroppedJobs())
-	st.dropTotals = s.o.Groups.DropTotals()
-	st.members, st.offsets = s.o.Groups.Memory()
+	st.requestMemory, _ = s.options.Limits.Requests.Usage()
+	st.groups = s.options.Groups.CountGroups()
+	st.deadLetters = coordinator.LargestCounts(s.options.Groups.UnwrittenDeadLetters())
+	st.dropped = coordinator.LargestCounts(s.options.Groups.DroppedJobs())
+	st.dropTotals = s.options.Groups.DropTotals()
+	st.memberMemory, st.offsetMemory = s.options.Groups.Memory()
 	return st
 }
 
@@ -381,6 +409,7 @@ func (s *state) oldestTransaction() (seconds float64, id string) {
 func (c stateCollector) Collect(out chan<- prometheus.Metric) {
 	s := c()
 	s.collectPlain(out)
+	s.collectBucket(out)
 	send := func(d *prometheus.Desc, kind prometheus.ValueType, v float64, labels ...string) {
 		out <- prometheus.MustNewConstMetric(d, kind, v, labels...)
 	}

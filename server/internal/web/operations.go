@@ -40,7 +40,7 @@ func routeOf(op *broker.Operation) route {
 func (r route) hasBody() bool { return r.method == http.MethodPost || r.method == http.MethodPatch }
 
 // inPath reports whether the named field of the operation's argument is a wildcard in the URL path.
-func (r route) inPath(member string) bool { return strings.Contains(r.path, "{"+member+"}") }
+func (r route) inPath(field string) bool { return strings.Contains(r.path, "{"+field+"}") }
 
 // readsOwnCopy reports whether the result comes from this node's copy of the log, which may lag.
 func (r route) readsOwnCopy() bool { return !r.Changes() && !r.OnLeader && !r.AboutNode }
@@ -49,7 +49,7 @@ func (r route) hasResult() bool { return r.Result != reflect.TypeFor[api.None]()
 
 // alias returns the name of the query parameter that can replace the given path parameter, or "" if there is none. It
 // is needed for values such as a group named "..", which browsers would remove from a path.
-func (r route) alias(member string) string { return r.Schema().Fields[member].Tag.Get("alias") }
+func (r route) alias(field string) string { return r.Schema().Fields[field].Tag.Get("alias") }
 
 // status returns the HTTP status code of a successful response.
 func (r route) status() int {
@@ -73,17 +73,17 @@ func (r route) serve(x *session) error {
 	if err := x.checkInput(); err != nil {
 		return err
 	}
-	members, err := r.bodyMembers(x.body)
+	fields, err := r.bodyFields(x.body)
 	if err != nil {
 		return err
 	}
-	if err := r.addParameters(members, x.request); err != nil {
+	if err := r.addParameters(fields, x.request); err != nil {
 		return err
 	}
-	if err := r.prepare(x, members); err != nil {
+	if err := r.prepare(x, fields); err != nil {
 		return err
 	}
-	encoded, err := json.Marshal(members)
+	encoded, err := json.Marshal(fields)
 	if err != nil {
 		return err
 	}
@@ -93,7 +93,7 @@ func (r route) serve(x *session) error {
 		return err
 	}
 	if r.Creates != "" {
-		x.out.header.Set("Location", r.location(members))
+		x.out.header.Set("Location", r.location(fields))
 	}
 	x.out.WriteHeader(r.status())
 	if r.hasResult() {
@@ -105,7 +105,7 @@ func (r route) serve(x *session) error {
 
 // prepare runs the HTTP-specific steps before an operation. It rejects changes if the API is read-only. It also waits
 // for this node to catch up with the leader, which HTTP clients, unlike native ones, cannot request separately.
-func (r route) prepare(x *session, members map[string]json.RawMessage) error {
+func (r route) prepare(x *session, fields map[string]json.RawMessage) error {
 	if r.readsOwnCopy() {
 		stale := cmp.Or(x.request.URL.Query().Get(staleParameter), "false")
 		if stale != "true" && stale != "false" {
@@ -113,7 +113,8 @@ func (r route) prepare(x *session, members map[string]json.RawMessage) error {
 		}
 		return x.catchUp(Consistency{Stale: stale == "true"})
 	}
-	if !r.Changes() || string(members["dry_run"]) == "true" { // validation rejects dry_run where unsupported
+	dryRun := string(fields["dry_run"]) == "true" // an operation that has no dry run rejects the field later
+	if !r.Changes() || dryRun {
 		return nil
 	}
 	if err := x.checkWritable(); err != nil {
@@ -123,33 +124,32 @@ func (r route) prepare(x *session, members map[string]json.RawMessage) error {
 	return x.caller.AwaitCurrent()
 }
 
-// bodyMembers splits a JSON request body into its top-level fields. An empty body is treated as {}.
-func (r route) bodyMembers(body []byte) (map[string]json.RawMessage, error) {
-	members := map[string]json.RawMessage{}
+// bodyFields splits a JSON request body into its top-level fields. An empty body is treated as {}.
+func (r route) bodyFields(body []byte) (map[string]json.RawMessage, error) {
+	fields := map[string]json.RawMessage{}
 	if len(body) == 0 {
-		return members, nil
+		return fields, nil
 	}
 	if len(body) > maxChangeBytes {
 		return nil, errcode.New(errcode.TooLarge, "the body of this request can have at most %d bytes", maxChangeBytes)
 	}
-	if err := recordtext.Decode(body, &members); err != nil {
+	if err := recordtext.Decode(body, &fields); err != nil {
 		return nil, errcode.New(errcode.InvalidRequest, "the body %w", err)
 	}
-	if members == nil {
+	if fields == nil {
 		return nil, errcode.New(errcode.InvalidRequest, "the body must be a JSON object")
 	}
-	return members, nil
+	return fields, nil
 }
 
-// addParameters adds the request's path and query parameters to members, the fields of the operation's JSON argument.
-// It rejects unknown and conflicting parameters.
-func (r route) addParameters(members map[string]json.RawMessage, request *http.Request) error {
-	query, properties := request.URL.Query(), r.Schema().Properties
-	for name, schema := range properties {
+// addPathParameters adds the request's path parameters to fields, the operation's JSON argument. If a value comes from
+// the query instead, it is removed from query.
+func (r route) addPathParameters(fields map[string]json.RawMessage, request *http.Request, query url.Values) error {
+	for name, schema := range r.Schema().Properties {
 		if !r.inPath(name) {
 			continue
 		}
-		if members[name] != nil {
+		if fields[name] != nil {
 			return errcode.New(errcode.InvalidRequest, "body.%s: belongs in the path", name)
 		}
 		text := request.PathValue(name)
@@ -163,17 +163,28 @@ func (r route) addParameters(members map[string]json.RawMessage, request *http.R
 			text = query.Get(alias)
 			query.Del(alias)
 		}
-		members[name] = parameterJSON(schema, text)
+		fields[name] = parameterJSON(schema, text)
+	}
+	return nil
+}
+
+// addParameters adds the request's path and query parameters to fields, the operation's JSON argument. It rejects
+// unknown and conflicting parameters.
+func (r route) addParameters(fields map[string]json.RawMessage, request *http.Request) error {
+	query := request.URL.Query()
+	if err := r.addPathParameters(fields, request, query); err != nil {
+		return err
 	}
 	// A read of this node's own data also accepts ?stale, which is not part of the operation's argument.
 	if r.readsOwnCopy() {
 		query.Del(staleParameter)
 	}
+	properties := r.Schema().Properties
 	for name := range query {
 		if r.hasBody() || properties[name] == nil || r.inPath(name) {
 			return errcode.New(errcode.InvalidRequest, "query.%s: unknown query parameter", name)
 		}
-		members[name] = parameterJSON(properties[name], query.Get(name))
+		fields[name] = parameterJSON(properties[name], query.Get(name))
 	}
 	return nil
 }
@@ -200,11 +211,11 @@ func parameterJSON(schema *huma.Schema, text string) json.RawMessage {
 }
 
 // location returns the Location header for a newly created resource. It fills in the template r.Creates, such as
-// "/v1/topics/{topic}", from members, the fields of the request's JSON argument.
-func (r route) location(members map[string]json.RawMessage) string {
-	parent, member, _ := strings.Cut(strings.TrimSuffix(r.Creates, "}"), "{")
+// "/v1/topics/{topic}", from the fields of the request's JSON argument.
+func (r route) location(fields map[string]json.RawMessage) string {
+	parent, field, _ := strings.Cut(strings.TrimSuffix(r.Creates, "}"), "{")
 	var name string
-	_ = json.Unmarshal(members[member], &name) // the operation has accepted it
+	_ = json.Unmarshal(fields[field], &name) // the operation has accepted it
 	return parent + url.PathEscape(name)
 }
 
@@ -218,35 +229,26 @@ func (r route) describe(registry huma.Registry) *huma.Operation {
 		Method: r.method, Path: r.path, OperationID: r.Name, Summary: r.Summary,
 		Responses: map[string]*huma.Response{strconv.Itoa(r.status()): success},
 	}
-	addParameter := func(in, name, doc string, required bool, schema *huma.Schema) {
-		schema.Nullable = false
-		if name != "search" { // the only parameter that may be empty
-			forbidEmpty(schema)
-		}
-		op.Parameters = append(op.Parameters, &huma.Param{
-			In:          in,
-			Name:        name,
-			Description: doc,
-			Required:    required,
-			Schema:      schema,
-			Explode:     new(false),
-		})
-	}
-	whole := huma.SchemaFromType(registry, r.Argument)
+	argumentSchema := huma.SchemaFromType(registry, r.Argument)
 	body := &huma.Schema{Type: huma.TypeObject, AdditionalProperties: false, Properties: map[string]*huma.Schema{}}
 	// Each field of the operation's argument becomes a path parameter, a query parameter or a field of the body.
-	for _, name := range slices.Sorted(maps.Keys(whole.Properties)) {
-		schema, required := whole.Properties[name], slices.Contains(whole.Required, name)
+	for _, name := range slices.Sorted(maps.Keys(argumentSchema.Properties)) {
+		schema := argumentSchema.Properties[name]
+		required := slices.Contains(argumentSchema.Required, name)
 		switch {
 		case r.inPath(name):
-			addParameter("path", name, schema.Description, true, schema)
+			addParameter(op, huma.Param{
+				In: "path", Name: name, Description: schema.Description, Required: true, Schema: schema,
+			})
 			if alias := r.alias(name); alias != "" {
-				addParameter("query", alias,
-					"The "+name+", if the path has - in its place. Browsers remove the names . and .. from a path.",
-					false, schema)
+				doc := "The " + name + ", if the path has - in its place. " +
+					"Browsers remove the names . and .. from a path."
+				addParameter(op, huma.Param{In: "query", Name: alias, Description: doc, Schema: schema})
 			}
 		case !r.hasBody():
-			addParameter("query", name, schema.Description, required, schema)
+			addParameter(op, huma.Param{
+				In: "query", Name: name, Description: schema.Description, Required: required, Schema: schema,
+			})
 		case required:
 			body.Properties[name] = schema
 			body.Required = append(body.Required, name)
@@ -257,7 +259,7 @@ func (r route) describe(registry huma.Registry) *huma.Operation {
 	// If the result comes from this node's copy of the log, which may lag, the client can choose to accept stale data.
 	if r.readsOwnCopy() {
 		schema := huma.SchemaFromField(registry, reflect.TypeFor[Consistency]().Field(0), "")
-		addParameter("query", staleParameter, schema.Description, false, schema)
+		addParameter(op, huma.Param{In: "query", Name: staleParameter, Description: schema.Description, Schema: schema})
 	}
 	if r.hasBody() {
 		op.RequestBody = &huma.RequestBody{
@@ -266,6 +268,16 @@ func (r route) describe(registry huma.Registry) *huma.Operation {
 		}
 	}
 	return op
+}
+
+// addParameter adds a URL parameter to the OpenAPI description op, and declares that it cannot be null or empty.
+func addParameter(op *huma.Operation, param huma.Param) {
+	param.Schema.Nullable = false
+	if param.Name != "search" { // the only parameter that may be empty
+		forbidEmpty(param.Schema)
+	}
+	param.Explode = new(false) // a list is written as a,b,c
+	op.Parameters = append(op.Parameters, &param)
 }
 
 // forbidEmpty makes the schema of a parameter say that it cannot be empty.

@@ -111,15 +111,15 @@ var uncertain = []errcode.Kind{
 // problemOf converts err to the body of an error response (RFC 9457). If isWrite is true, the body also says whether
 // the write may have been applied despite the error.
 func problemOf(err error, isWrite bool) problem {
-	// The last problem type is the fallback.
-	f, t := errcode.Of(err), &problemTypes[len(problemTypes)-1]
-	hasKind := func(t problemType) bool { return slices.Contains(t.kinds, f.Kind) }
+	coded := errcode.Of(err)
+	t := &problemTypes[len(problemTypes)-1] // the fallback
+	hasKind := func(t problemType) bool { return slices.Contains(t.kinds, coded.Kind) }
 	if i := slices.IndexFunc(problemTypes, hasKind); i >= 0 {
 		t = &problemTypes[i]
 	}
-	p := problem{Type: "urn:zue:problem:" + t.name, Title: t.title, Status: t.status, Detail: f.Message}
+	p := problem{Type: "urn:zue:problem:" + t.name, Title: t.title, Status: t.status, Detail: coded.Message}
 	if isWrite {
-		p.MaybeApplied = new(slices.Contains(uncertain, f.Kind) || t.status == http.StatusInternalServerError)
+		p.MaybeApplied = new(slices.Contains(uncertain, coded.Kind) || t.status == http.StatusInternalServerError)
 	}
 	if e, ok := errors.AsType[*endsError](err); ok {
 		p.Ends = e.ends
@@ -130,10 +130,12 @@ func problemOf(err error, isWrite bool) problem {
 	return p
 }
 
-// refuse replaces the buffered response with an error response for err. No part of the response may have been sent yet.
-func (x *session) refuse(err error) {
+// writeErrorResponse replaces the buffered response with an error response for err. No part of the response may have
+// been sent yet.
+func (x *session) writeErrorResponse(err error) {
 	w := &x.out
-	p := problemOf(err, x.request == nil || x.isWrite())
+	mayBeWrite := x.request == nil || x.isWrite() // request is nil if it could not be parsed
+	p := problemOf(err, mayBeWrite)
 	w.status, w.body = p.Status, w.body[:0]
 	// A browser that resumes a stream of server-sent events gets a temporary error as an event, so that it tries again.
 	reconnects := x.wantsStream() && x.request.Header.Get("Last-Event-ID") != ""

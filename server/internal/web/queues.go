@@ -78,8 +78,9 @@ func addQueues(api huma.API) {
 	op := register(api, "POST /v1/queues/{group}/receive", "receive", "Lock and get records of a share group", 200,
 		receive)
 	op.Responses["200"].Content = map[string]*huma.MediaType{jsonType: {Schema: schemaOf[received](api.OpenAPI())}}
-	describeBody[acknowledgement](api, handle(api, "POST /v1/queues/{group}/acknowledge", "acknowledge",
-		"Accept, release, postpone, reject or renew deliveries, and append results, all or nothing", acknowledge))
+	op = handle(api, "POST /v1/queues/{group}/acknowledge", "acknowledge",
+		"Accept, release, postpone, reject or renew deliveries, and append results, all or nothing", acknowledge)
+	describeBody[acknowledgement](api, op)
 }
 
 // receive handles POST /v1/queues/{group}/receive. It locks records for the worker, and writes them straight to the
@@ -93,12 +94,12 @@ func receive(x *session, in *jobsOfGroup) (*struct{}, error) {
 		Topic:      in.Body.Topic,
 		MaxRecords: max(in.Body.Limit, 1),
 		Wait:       parseWait(in.Body.Wait),
+		Existing:   in.Body.Existing,
 	}
-	r.Existing = in.Body.Existing
 	if in.Body.From != "" {
 		r.Reset = &share.Reset{Earliest: in.Body.From == "start"}
 	}
-	got, err := x.server.o.Groups.Receive(&x.caller, r)
+	got, err := x.server.options.Groups.Receive(&x.caller, r)
 	if err != nil {
 		return nil, err
 	}
@@ -112,11 +113,12 @@ func receive(x *session, in *jobsOfGroup) (*struct{}, error) {
 			out := fmt.Appendf(w.buffer(), `%s{"receipt":"%s","delivery_count":%d,"record":{`, separator, receipt,
 				deliveries)
 			out = recordtext.AppendMembers(out,
-				&recordtext.Record{Record: *rec, Topic: r.Topic, Partition: int(p.Index)}, in.Values, w.spill)
-			w.body, separator = append(out, "}}"...), ",\n"
+				&recordtext.Record{Record: *rec, Topic: r.Topic, Partition: int(p.Index)}, in.Values, w.flushIfFull)
+			w.body = append(out, "}}"...)
+			separator = ",\n"
 		})
 		// Once a record has been written, the request can no longer fail. The locks of unsent records simply expire.
-		if err != nil && separator == "" {
+		if nothingWritten := separator == ""; err != nil && nothingWritten {
 			return nil, err
 		}
 	}
@@ -182,17 +184,19 @@ func acknowledge(x *session, in *GroupPath) (out acknowledged, err error) {
 		return out, errcode.New(errcode.InvalidAcknowledgement,
 			`the appends of an acknowledgement cannot have "expected_offset"`)
 	}
-	e, err := x.newEntry(body.Appends)
+	appends, err := x.prepareAppend(body.Appends)
 	if err != nil {
 		return out, err
 	}
-	if err := e.encode(); err != nil {
+	if err := appends.encode(); err != nil {
 		return out, err
 	}
-	for i, b := range e.batches {
-		a.Appends = append(a.Appends, coordinator.Batch{Partition: e.numbers[i], Body: b.Body, Checksum: b.Checksum})
+	for i, b := range appends.batches {
+		a.Appends = append(a.Appends, coordinator.Batch{
+			Partition: appends.partitionNumbers[i], Body: b.Body, Checksum: b.Checksum,
+		})
 	}
-	result, err := x.server.o.Groups.Acknowledge(&x.caller, a)
+	result, err := x.server.options.Groups.Acknowledge(&x.caller, a)
 	if err != nil {
 		return out, err
 	}
@@ -200,10 +204,10 @@ func acknowledge(x *session, in *GroupPath) (out acknowledged, err error) {
 		return out, invalidReceipts(&a, result.Invalid)
 	}
 	// Copy the base offsets of the appended batches, from which the response computes each record's offset.
-	for i := range min(len(e.batches), len(result.Offsets)) {
-		e.batches[i].First = result.Offsets[i]
+	for i := range min(len(appends.batches), len(result.Offsets)) {
+		appends.batches[i].First = result.Offsets[i]
 	}
-	return acknowledged{e.recordPositions(), result.Lock.Milliseconds()}, nil
+	return acknowledged{appends.recordPositions(), result.Lock.Milliseconds()}, nil
 }
 
 // outcomes parses all receipts in the request, and pairs each with its outcome (accept, release and so on).

@@ -54,7 +54,7 @@ type Selection struct {
 	Cut         optional[uint16]    `query:"cut" doc:"Shortens keys, values and headers to this many bytes, and to 20 headers."`
 }
 
-// recordPage is the response body of a read. The type exists only for the OpenAPI document; read.page writes the JSON
+// recordPage is the response body of a read. The type exists only for the OpenAPI document; writePage writes the JSON
 // directly.
 type recordPage struct {
 	Records     []record `json:"records" nullable:"false"`
@@ -87,15 +87,15 @@ func addReads(api huma.API) {
 		op.Responses["200"].Content = map[string]*huma.MediaType{
 			jsonType: {Schema: schemaOf[recordPage](api.OpenAPI())},
 			streamType: {Schema: &huma.Schema{
-				Description: "Sent if the Accept header has this type: one event per record, with a cursor as its id. " +
-					`After a failure, the last event has the type "problem".`,
+				Description: "Sent if the Accept header has this type: one event per record, with a cursor as its " +
+					`id. After a failure, the last event has the type "problem".`,
 			}},
 		}
 	}
 }
 
-// read is the state of one HTTP request that reads records, either as a page or as a stream.
-type read struct {
+// readRequest is the state of one HTTP request that reads records, either as a page or as a stream.
+type readRequest struct {
 	*session
 	*Selection
 	reader     *broker.Reader
@@ -109,7 +109,7 @@ type read struct {
 
 // read responds with one page of records from the topics or, if the client asks for server-sent events, with a stream.
 func (x *session) read(topics []string, s *Selection) (err error) {
-	r := &read{session: x, Selection: s, search: recordtext.NewSearch(s.Search), headMemory: x.Meter.Taken()}
+	r := &readRequest{session: x, Selection: s, search: recordtext.NewSearch(s.Search), headMemory: x.Meter.Taken()}
 	if err := r.checkParameters(); err != nil {
 		return err
 	}
@@ -130,12 +130,12 @@ func (x *session) read(topics []string, s *Selection) (err error) {
 	if x.wantsStream() {
 		return r.follow()
 	}
-	return r.page(backward)
+	return r.writePage(backward)
 }
 
 // checkParameters rejects contradictory query parameters. A cursor may be combined with offset, since or from, because
 // clients continue a read by adding the cursor to their original URL.
-func (r *read) checkParameters() error {
+func (r *readRequest) checkParameters() error {
 	positions := 0
 	for _, given := range []bool{r.Offset.set, r.Since.set, r.From != ""} {
 		if given {
@@ -163,7 +163,7 @@ func (x *session) wantsStream() bool {
 }
 
 // seek moves the reader to the starting point that the request's parameters select.
-func (r *read) seek(backward bool) error {
+func (r *readRequest) seek(backward bool) error {
 	switch {
 	case r.LastEventID != "":
 		return r.reader.SeekCursor(parseCursor(r.LastEventID))
@@ -180,8 +180,7 @@ func (r *read) seek(backward bool) error {
 }
 
 // appendCursor appends c, the token with which a client continues a read, to dst as 32 characters of base64url.
-// The fields are the position in the whole log (Global), a sum of partition offsets that reveals deleted records (Sum),
-// and ids for the partitions that are read (Check) and summed (Summed). See docs/internals/http.md.
+// [broker.Cursor] explains the fields, and parseCursor is the inverse.
 func appendCursor(dst []byte, c broker.Cursor) []byte {
 	var b [24]byte
 	binary.BigEndian.PutUint64(b[0:], c.Global)
@@ -204,27 +203,30 @@ func parseCursor(text string) broker.Cursor {
 	}
 }
 
-// page responds with one page of records as JSON. An error after the first record only ends the page early; the client
-// gets the error with its next request.
-func (r *read) page(backward bool) (err error) {
-	w, began := &r.out, r.reader.Cursor()
+// writePage responds with one page of records as JSON. An error after the first record only ends the page early; the
+// client gets the error with its next request.
+func (r *readRequest) writePage(backward bool) (err error) {
+	w := &r.out
+	startCursor := r.reader.Cursor()
 	w.header.Set("Content-Type", jsonType)
 	// The JSON is opened with the first record, so that an earlier error can still become an error response.
-	visit := r.visitor(func(dst []byte) []byte {
-		if r.found == 1 {
+	openOrSeparate := func(dst []byte) []byte {
+		if isFirst := r.found == 1; isFirst {
 			return append(dst, `{"records":[`...)
 		}
 		return append(dst, ",\n"...)
-	}, "")
-	limited := func(topic string, partition int, rec *batch.Record) bool {
-		return visit(topic, partition, rec) && !r.full()
+	}
+	const noSuffix = ""
+	visit := r.recordWriter(openOrSeparate, noSuffix)
+	visitUntilFull := func(topic string, partition int, rec *batch.Record) bool {
+		return visit(topic, partition, rec) && !r.pageFull()
 	}
 	var remaining uint64
 	if backward {
-		err = r.reader.Backward(time.Now().Add(r.Limits().Timeouts.Page), limited)
+		err = r.reader.Backward(time.Now().Add(r.Limits().Timeouts.Page), visitUntilFull)
 		remaining, _ = r.reader.Remaining()
 	} else {
-		remaining, err = r.fill(limited)
+		remaining, err = r.fillPage(visitUntilFull)
 	}
 	if r.found == 0 && err != nil {
 		return err
@@ -236,30 +238,32 @@ func (r *read) page(backward bool) (err error) {
 		w.body = append(w.buffer(), `{"records":[`...)
 	}
 	w.body = fmt.Appendf(w.buffer(), `],"cursor":"%s","start_cursor":"%s","scanned":%d,"remaining":%d}`+"\n",
-		appendCursor(nil, r.reader.Cursor()), appendCursor(nil, began), r.scanned, remaining)
+		appendCursor(nil, r.reader.Cursor()), appendCursor(nil, startCursor), r.scanned, remaining)
 	return nil
 }
 
-// full reports whether the page has reached its limit of records or bytes.
-func (r *read) full() bool { return r.found == r.Limit || r.bytes >= maxPageBytes }
+// pageFull reports whether the page has reached its limit of records or bytes.
+func (r *readRequest) pageFull() bool { return r.found == r.Limit || r.bytes >= maxPageBytes }
 
-// fill reads forwards until the page is full, no more records are available, or the time limit is reached. It waits
+// fillPage reads forwards until the page is full, no more records are available, or the time limit is reached. It waits
 // only for the first record, and returns the number of offsets left to read.
-func (r *read) fill(visit broker.Visit) (remaining uint64, err error) {
-	began, maxWait := time.Now(), parseWait(r.Wait)
-	for deadline := began.Add(r.Limits().Timeouts.Page); ; {
+func (r *readRequest) fillPage(visit broker.Visit) (remaining uint64, err error) {
+	began := time.Now()
+	maxWait := parseWait(r.Wait)
+	deadline := began.Add(r.Limits().Timeouts.Page)
+	for {
 		wait := time.Duration(0)
 		if r.found == 0 {
 			wait = max(maxWait-time.Since(began), 0)
 		}
-		moved, err := r.forward(wait, visit)
-		keepWaiting := r.found == 0 && time.Since(began) < maxWait && !r.ended(moved)
+		advanced, err := r.forward(wait, visit)
+		keepWaiting := r.found == 0 && time.Since(began) < maxWait && !r.shouldStop(advanced)
+		outOfTime := advanced && !keepWaiting && time.Now().After(deadline)
 		switch {
-		case err != nil, r.full(), moved && !keepWaiting && time.Now().After(deadline):
-			// The read has failed, the page is full, or the time for one page is over. More records may follow.
+		case err != nil, r.pageFull(), outOfTime:
 			_, remaining = r.reader.Remaining()
 			return remaining, err
-		case !moved && !keepWaiting:
+		case !advanced && !keepWaiting:
 			// Nothing more can be read now. Report 0 even if an open transaction holds back records, because asking
 			// again at once would not help the client.
 			return 0, nil
@@ -283,11 +287,14 @@ var errManyWaiting = errcode.New(errcode.Overloaded,
 
 // forward passes the next records to visit, and reports whether the reader advanced. If there are none, it blocks for
 // at most maxWait or pollTime, whichever is shorter.
-func (r *read) forward(maxWait time.Duration, visit broker.Visit) (moved bool, err error) {
-	// While a request waits, it has no memory reserved, but its headers and its reader still occupy some. The first
-	// freeWhileWaiting bytes are not counted. Charge the rest to the quota for fetch sessions.
-	if maxWait > 0 && !r.Meter.HoldSession(max(r.headMemory+r.reader.Memory()-freeWhileWaiting, 0)) {
-		return false, errManyWaiting
+func (r *readRequest) forward(maxWait time.Duration, visit broker.Visit) (advanced bool, err error) {
+	if maxWait > 0 {
+		// A waiting read keeps its headers and its reader in memory. Beyond a small allowance, charge them to the
+		// memory limit that it shares with Kafka's fetch sessions.
+		heldBytes := r.headMemory + r.reader.Memory()
+		if !r.Meter.HoldSession(max(heldBytes-freeWhileWaiting, 0)) {
+			return false, errManyWaiting
+		}
 	}
 	if r.scanned > 0 {
 		// Let other connections run during a long read.
@@ -296,47 +303,62 @@ func (r *read) forward(maxWait time.Duration, visit broker.Visit) (moved bool, e
 	return r.reader.Forward(min(maxWait, pollTime), visit)
 }
 
-// ended reports whether the client has disconnected or the server is stopping. To save a system call, it checks the
-// socket only if moved is false, that is, if the last read made no progress.
-func (r *read) ended(moved bool) bool {
-	return r.WriteError() != nil || r.Limits().Stopping.Err() != nil || !moved && r.Meter.Gone()
+// shouldStop reports whether the client has disconnected or the server is stopping. To save a system call, it checks
+// the socket only if the last read made no progress.
+func (r *readRequest) shouldStop(advanced bool) bool {
+	return r.WriteError() != nil || r.Limits().Stopping.Err() != nil || (!advanced && r.Meter.Gone())
 }
 
 // follow streams records as server-sent events until the client disconnects or a read fails. Only an error in the first
 // read is returned, and becomes an HTTP status; later errors are sent as a final event.
-func (r *read) follow() error {
-	w := &r.out
-	w.beginStream()
-	// Each record becomes an event "id: <cursor>\ndata: <JSON>\n\n". A client that reconnects resumes at its last id.
-	appendID := func(dst []byte) []byte { return append(appendCursor(append(dst, "id: "...), r.reader.Cursor()), '\n') }
-	visit := r.visitor(func(dst []byte) []byte { return append(appendID(dst), "data: "...) }, "\n\n")
+func (r *readRequest) follow() error {
+	r.out.beginStream()
+	// Each record becomes an event "id: <cursor>\ndata: <JSON>\n\n".
+	beginEvent := func(dst []byte) []byte { return append(r.appendEventID(dst), "data: "...) }
+	visit := r.recordWriter(beginEvent, "\n\n")
 	// Do the first read before the response begins. It waits 1 ns rather than 0, because only a read that may wait is
 	// checked against the memory limit for waiting reads.
 	if _, err := r.forward(time.Nanosecond, visit); err != nil && r.found == 0 && !errors.Is(err, errcode.NotLeader) {
 		return err
 	}
-	streams := r.server.o.Metrics.streams
+	r.streamEvents(visit)
+	return nil
+}
+
+// appendEventID appends the id line of a server-sent event. The id is the reader's cursor, so that a client that
+// reconnects with Last-Event-ID resumes there.
+func (r *readRequest) appendEventID(dst []byte) []byte {
+	dst = append(dst, "id: "...)
+	dst = appendCursor(dst, r.reader.Cursor())
+	return append(dst, '\n')
+}
+
+// streamEvents passes new records to visit, and sends keep-alive events, until the client disconnects or the server
+// stops. If a read fails, it sends the error as the final event.
+func (r *readRequest) streamEvents(visit broker.Visit) {
+	w := &r.out
+	streams := r.server.options.Metrics.streams
 	streams.Inc()
 	defer streams.Dec()
 	w.body = append(w.buffer(), retryField...)
-	var sent time.Time
-	for moved := true; !r.ended(moved); {
-		if time.Since(sent) >= keepAliveTime { // an event without data only sets the id for the next connection
-			w.body, sent = append(appendID(w.buffer()), '\n'), time.Now()
+	var lastKeepAlive time.Time
+	for advanced := true; !r.shouldStop(advanced); {
+		if time.Since(lastKeepAlive) >= keepAliveTime {
+			w.body = append(r.appendEventID(w.buffer()), '\n') // an event without data
+			lastKeepAlive = time.Now()
 		}
 		var err error
-		moved, err = r.forward(pollTime, visit)
+		advanced, err = r.forward(pollTime, visit)
 		// With a statically configured leader, reads on a follower do not fail when the leader is unreachable, so check
 		// the connection explicitly.
-		if err == nil && !moved {
+		if err == nil && !advanced {
 			err = r.caller.CheckConnected()
 		}
 		if err != nil {
-			w.writeProblemEvent(problemOf(err, false))
-			break
+			w.writeProblemEvent(problemOf(err, r.isWrite()))
+			return
 		}
 	}
-	return nil
 }
 
 // retryField makes browsers connect again a second after the end of a stream.
@@ -355,11 +377,11 @@ func (w *response) writeProblemEvent(p problem) {
 	w.body = fmt.Appendf(w.buffer(), "%sevent: problem\ndata: %s\n\n", retryField, text)
 }
 
-// visitor returns a callback that writes each record matching the search to the response as a JSON object. It calls
-// prefix to append what precedes the object, and appends suffix after it.
-func (r *read) visitor(prefix func([]byte) []byte, suffix string) broker.Visit {
+// recordWriter returns a callback that writes each record matching the search to the response as a JSON object. It
+// calls prefix to append what precedes the object, and appends suffix after it.
+func (r *readRequest) recordWriter(prefix func([]byte) []byte, suffix string) broker.Visit {
 	w := &r.out
-	spill := w.spill
+	spill := w.flushIfFull
 	return func(topic string, partition int, stored *batch.Record) bool {
 		r.scanned++
 		if !r.search.Matches(stored) {
@@ -369,16 +391,18 @@ func (r *read) visitor(prefix func([]byte) []byte, suffix string) broker.Visit {
 		rec := recordtext.Record{Record: *stored, Topic: topic, Partition: partition}
 		// The parameter "cut" asks for a preview with truncated keys and values.
 		if r.Cut.set {
-			rec.Record = cut(stored, int(r.Cut.value))
+			rec.Record = truncateRecord(stored, int(r.Cut.value))
 		}
 		values := r.Values
 		if len(rec.Value) < len(stored.Value) { // show it as text: 12345 cut to 12 must not look like a JSON number
 			values = recordtext.TextValues
 		}
-		out := recordtext.AppendMembers(append(prefix(w.buffer()), '{'), &rec, values, spill)
-		// A truncated record also reports its original size.
-		if whole := sizeOf(stored); sizeOf(&rec.Record) < whole || len(rec.Headers) < len(stored.Headers) {
-			out = strconv.AppendInt(append(out, `,"size":`...), int64(whole), 10)
+		out := append(prefix(w.buffer()), '{')
+		out = recordtext.AppendMembers(out, &rec, values, spill)
+		originalSize := sizeOf(stored)
+		truncated := sizeOf(&rec.Record) < originalSize || len(rec.Headers) < len(stored.Headers)
+		if truncated {
+			out = strconv.AppendInt(append(out, `,"size":`...), int64(originalSize), 10)
 		}
 		w.body = append(append(out, '}'), suffix...)
 		r.bytes += sizeOf(&rec.Record)

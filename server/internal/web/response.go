@@ -30,15 +30,15 @@ type response struct {
 	conn   *conn.Conn
 	header http.Header
 	status int
-	// body has the bytes that are not sent yet. Get it with buffer.
+	// body holds the bytes that are not sent yet. Call buffer before appending to it.
 	body   []byte
-	pooled *[]byte // owns body, unless it is nil
+	pooled *[]byte // the pool's buffer that backs body, or nil if none is borrowed
 
 	headOnly   bool // the method is HEAD
 	http10     bool // the client speaks HTTP/1.0, which has no chunks
 	bodyUnread bool // the request's body was not read, so the next request cannot be found
 	closing    bool // the connection ends after this response
-	begun      bool // the head was sent
+	headSent   bool // the status line and headers were sent
 }
 
 // bodies pools the buffers of response bodies.
@@ -65,7 +65,7 @@ func (w *response) WriteHeader(status int) { w.status = cmp.Or(w.status, status)
 // Write implements http.ResponseWriter.
 func (w *response) Write(b []byte) (int, error) {
 	for chunk := range slices.Chunk(b, chunkBytes) {
-		w.body, _ = w.spill(append(w.buffer(), chunk...))
+		w.body, _ = w.flushIfFull(append(w.buffer(), chunk...))
 	}
 	return len(b), nil
 }
@@ -79,26 +79,25 @@ func (w *response) buffer() []byte {
 	return w.body
 }
 
-// spill stores body, which the caller has built by appending to w.buffer(), and sends it if it has reached chunkBytes.
-// It returns the buffer to continue appending to, and whether sending failed.
-func (w *response) spill(body []byte) (rest []byte, failed bool) {
+// flushIfFull stores body, which the caller has built by appending to w.buffer(), and sends it if it has reached
+// chunkBytes. It returns the buffer to continue appending to, and whether sending failed.
+func (w *response) flushIfFull(body []byte) (rest []byte, failed bool) {
 	w.body = body
 	if len(body) < chunkBytes {
 		return body, false
 	}
-	failed = w.pause() != nil
+	failed = w.flush() != nil
 	w.conn.Meter.Yield() // writes to a fast client never block
 	return w.buffer(), failed
 }
 
-// pause sends the buffered part of the body and releases all buffers, for example before a wait. Bytes that a slow
+// flush sends the buffered part of the body and releases all buffers, for example before a wait. Bytes that a slow
 // client has not read yet count against the connection's memory limit.
-func (w *response) pause() error {
+func (w *response) flush() error {
 	if len(w.body) > 0 {
-		if !w.begun {
-			w.closing = w.closing || w.http10
-			// The body's length is not known yet.
-			w.appendHead(-1)
+		if !w.headSent {
+			w.closing = w.closing || w.http10 // without chunks, only closing the connection can end the body
+			w.appendHead(unknownLength)
 		}
 		w.appendChunk()
 	}
@@ -110,7 +109,7 @@ func (w *response) pause() error {
 func (w *response) end() error {
 	w.conn.TakeBuffer()
 	// If the headers were already sent, finish the chunked body. Otherwise send everything with a Content-Length.
-	if w.begun {
+	if w.headSent {
 		w.appendChunk()
 		if !w.http10 && !w.headOnly {
 			w.conn.Out = append(w.conn.Out, "0\r\n\r\n"...)
@@ -122,8 +121,7 @@ func (w *response) end() error {
 		}
 	}
 	w.release()
-	// pause flushes the connection's output.
-	return w.pause()
+	return w.flush()
 }
 
 // release returns the body's buffer to the pool.
@@ -135,26 +133,30 @@ func (w *response) release() {
 	w.body, w.pooled = nil, nil
 }
 
-// appendHead appends the status and the headers to the connection's output. length is that of the body, or -1 if it is
-// unknown.
-func (w *response) appendHead(length int) {
+// unknownLength stands for the length of a response body that is sent before it is complete.
+const unknownLength = -1
+
+// appendHead appends the status line and the headers to the connection's output. bodyLength may be unknownLength.
+func (w *response) appendHead(bodyLength int) {
 	w.conn.TakeBuffer()
-	// 200 applies only if the handler has set no status.
-	w.WriteHeader(http.StatusOK)
-	w.begun, w.closing = true, w.closing || w.bodyUnread
-	out := strconv.AppendInt(append(w.conn.Out, "HTTP/1.1 "...), int64(w.status), 10)
-	out = append(append(append(out, ' '), http.StatusText(w.status)...), "\r\nDate: "...)
-	out = append(append(time.Now().UTC().AppendFormat(out, http.TimeFormat), "\r\n"...), commonHeaders...)
+	w.status = cmp.Or(w.status, http.StatusOK)
+	w.headSent = true
+	w.closing = w.closing || w.bodyUnread
+	out := appendStrings(w.conn.Out, "HTTP/1.1 ")
+	out = strconv.AppendInt(out, int64(w.status), 10)
+	out = appendStrings(out, " ", http.StatusText(w.status), "\r\nDate: ")
+	out = time.Now().UTC().AppendFormat(out, http.TimeFormat)
+	out = appendStrings(out, "\r\n", commonHeaders)
 	delete(w.header, "Content-Length")
 	for name, values := range w.header {
 		for _, value := range values {
-			out = append(append(append(append(out, name...), ": "...), value...), "\r\n"...)
+			out = appendStrings(out, name, ": ", value, "\r\n")
 		}
 	}
 	switch {
-	case length >= 0 && w.status != http.StatusNoContent:
-		out = append(strconv.AppendInt(append(out, "Content-Length: "...), int64(length), 10), "\r\n"...)
-	case length < 0 && !w.http10:
+	case bodyLength != unknownLength && w.status != http.StatusNoContent:
+		out = append(strconv.AppendInt(append(out, "Content-Length: "...), int64(bodyLength), 10), "\r\n"...)
+	case bodyLength == unknownLength && !w.http10:
 		out = append(out, "Transfer-Encoding: chunked\r\n"...)
 	}
 	if w.closing {
@@ -163,6 +165,14 @@ func (w *response) appendHead(length int) {
 		out = append(out, "Connection: keep-alive\r\n"...)
 	}
 	w.conn.Out = append(out, "\r\n"...)
+}
+
+// appendStrings appends each of texts to dst.
+func appendStrings(dst []byte, texts ...string) []byte {
+	for _, text := range texts {
+		dst = append(dst, text...)
+	}
+	return dst
 }
 
 // appendChunk appends the buffered part of the body to the connection's output, in HTTP's chunked encoding. HTTP/1.0

@@ -16,16 +16,18 @@ const base64Pattern = `^(?:[A-Za-z0-9+/]{4})*(?:[A-Za-z0-9+/][AQgw]==|[A-Za-z0-9
 // partition and offset.
 func recordSchema() *huma.Schema {
 	header := pairSchema()
-	header.AnyOf = []*huma.Schema{hasText("key"), hasText("key_base64")}
+	header.AnyOf = []*huma.Schema{requireString("key"), requireString("key_base64")}
 	s := pairSchema()
 	s.Properties["headers"] = &huma.Schema{Type: huma.TypeArray, Nullable: true, Items: header}
 	s.Properties["value_exact"] = &huma.Schema{
 		Type: huma.TypeString, Nullable: true, ReadOnly: true,
-		Description: "With values=json: the stored text, if value omits its line breaks or its outer white space. An append accepts it back unchanged.",
+		Description: "With values=json: the stored text, if value omits its line breaks or its outer white " +
+			"space. An append accepts it back unchanged.",
 	}
 	tooPrecise := &huma.Schema{Type: huma.TypeString, Pattern: recordtext.SubMillisecondPattern}
 	s.Properties["timestamp"] = &huma.Schema{
-		Description: "RFC 3339 with at most three decimals, or milliseconds since 1970. null: none. The default of a new record is now.",
+		Description: "RFC 3339 with at most three decimals, or milliseconds since 1970. null: none. The " +
+			"default of a new record is now.",
 		AnyOf: []*huma.Schema{
 			{Type: huma.TypeString, Format: "date-time", Not: tooPrecise}, {Type: huma.TypeInteger, Format: "int64"},
 			{Type: "null"},
@@ -48,18 +50,20 @@ func pairSchema() *huma.Schema {
 		}
 	}
 	s.Properties["value"] = &huma.Schema{
-		Description: "A string stands for its content, and null for a tombstone. Any other JSON is stored as it was sent, and is read as a string unless values=json.",
+		Description: "A string stands for its content, and null for a tombstone. Any other JSON is stored as " +
+			"it was sent, and is read as a string unless values=json.",
 	}
-	s.OneOf = []*huma.Schema{{Required: []string{"value"}}, hasText("value_base64")}
-	s.Not = &huma.Schema{AllOf: []*huma.Schema{hasText("key"), hasText("key_base64")}}
+	// Exactly one form of the value is required, and at most one form of the key is allowed.
+	s.OneOf = []*huma.Schema{{Required: []string{"value"}}, requireString("value_base64")}
+	s.Not = &huma.Schema{AllOf: []*huma.Schema{requireString("key"), requireString("key_base64")}}
 	return s
 }
 
-// hasText returns a JSON schema that requires the named field to be present and a string.
-func hasText(member string) *huma.Schema {
+// requireString returns a JSON schema that requires the named field to be present and a string.
+func requireString(field string) *huma.Schema {
 	return &huma.Schema{
-		Required:   []string{member},
-		Properties: map[string]*huma.Schema{member: {Type: huma.TypeString}},
+		Required:   []string{field},
+		Properties: map[string]*huma.Schema{field: {Type: huma.TypeString}},
 	}
 }
 
@@ -68,11 +72,12 @@ func (*newRecord) Schema(r huma.Registry) *huma.Schema {
 	s := recordSchema()
 	s.Properties["partition"] = &huma.Schema{
 		Type: huma.TypeInteger, Nullable: true, Minimum: new(0.0), Maximum: new(65535.0),
-		Description: "By default, the partition is derived from the key, as in Kafka's Java client. All records of a request that have no key go to the same partition.",
+		Description: "By default, the partition is derived from the key, as in Kafka's Java client. All " +
+			"records of a request that have no key go to the same partition.",
 	}
 	s.Properties["topic"] = &huma.Schema{Description: "Ignored."}
 	s.Properties["offset"] = &huma.Schema{Description: "Ignored."}
-	return named(r, "NewRecord", s)
+	return registerSchema(r, "NewRecord", s)
 }
 
 // record is a placeholder type that provides the OpenAPI schema of a record in a response.
@@ -89,11 +94,11 @@ func (*record) Schema(r huma.Registry) *huma.Schema {
 		Description: "Only if cut has shortened the record: the bytes of its key, value and headers.",
 	}
 	s.Required = []string{"topic", "partition", "offset", "timestamp", "headers"}
-	return named(r, "Record", s)
+	return registerSchema(r, "Record", s)
 }
 
-// named adds a schema to the registry, and returns a reference to it.
-func named(r huma.Registry, name string, s *huma.Schema) *huma.Schema {
+// registerSchema adds a schema to the registry, and returns a reference to it.
+func registerSchema(r huma.Registry, name string, s *huma.Schema) *huma.Schema {
 	r.Map()[name] = s
 	return &huma.Schema{Ref: "#/components/schemas/" + name}
 }

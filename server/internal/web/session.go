@@ -49,7 +49,7 @@ type session struct {
 	*conn.Conn
 	server        *Server
 	ctx           context.Context // of all requests; see sessionOf
-	in            *bufio.Reader   // reads from the session
+	in            *bufio.Reader   // buffers [session.Read]
 	authorization string          // the Authorization header with which the connection last authenticated
 
 	// The remaining fields are for the current request.
@@ -81,18 +81,19 @@ func sessionOf(ctx context.Context) *session { return ctx.Value(sessionKey{}).(*
 func (s *Server) serve(c *conn.Conn) {
 	defer c.CloseAfterPanic()
 	x := &session{Conn: c, server: s, out: response{conn: c, header: http.Header{}}}
-	x.ctx, x.in = context.WithValue(c.Limits().Stopping, sessionKey{}, x), bufio.NewReaderSize(x, inputBytes)
+	x.ctx = context.WithValue(c.Limits().Stopping, sessionKey{}, x)
+	x.in = bufio.NewReaderSize(x, inputBytes)
 	// Flush the partial response before any wait, so that streamed records reach the client at once.
-	c.Meter.BeforeWait = x.out.pause
+	c.Meter.BeforeWait = x.out.flush
 	// Keep a client that does not read from filling megabytes of the kernel's send buffer.
 	c.LimitUnsent(2 * chunkBytes)
-	for x.next() {
+	for x.serveRequest() {
 	}
 	c.Close()
 }
 
-// next handles a request, and reports whether the connection stays open.
-func (x *session) next() bool {
+// serveRequest handles a request, and reports whether the connection stays open.
+func (x *session) serveRequest() bool {
 	x.phase = idle
 	if _, err := x.in.Peek(1); err != nil {
 		x.Lost(err)
@@ -105,13 +106,15 @@ func (x *session) next() bool {
 		x.server.dispatch(x)
 	}
 	if x.failure != nil {
-		x.refuse(x.failure)
+		x.writeErrorResponse(x.failure)
 	}
-	// Do not keep a connection that is unauthenticated or beyond --max-connections (Extra), or if the server is
-	// stopping.
-	x.out.closing = x.out.closing || x.Unauthenticated() || x.Extra() || x.Limits().Stopping.Err() != nil
+	overConnectionLimit := x.Extra()
+	stopping := x.Limits().Stopping.Err() != nil
+	if x.Unauthenticated() || overConnectionLimit || stopping {
+		x.out.closing = true
+	}
 	err := x.out.end()
-	x.server.o.Metrics.countResponse(x.out.status)
+	x.server.options.Metrics.countResponse(x.out.status)
 	x.head, x.request, x.body, x.caller = nil, nil, nil, broker.Caller{}
 	// Release the memory reserved for the request, and for waiting for records.
 	x.Meter.FreeRequest()
@@ -167,7 +170,8 @@ func (x *session) recordHead(b []byte) error {
 
 // readHead reads the line and the headers of a request, and sets x.request unless it fails.
 func (x *session) readHead() error {
-	x.phase, x.headDeadline = inHead, time.Now().Add(headTimeout)
+	x.phase = inHead
+	x.headDeadline = time.Now().Add(headTimeout)
 	buffered, _ := x.in.Peek(x.in.Buffered())
 	if err := x.recordHead(buffered); err != nil {
 		return err
@@ -175,12 +179,12 @@ func (x *session) readHead() error {
 	r, err := http.ReadRequest(x.in)
 	x.phase = inBody
 	if err != nil {
-		return unreadable(err)
+		return requestReadError(err)
 	}
 	if r.ProtoMajor != 1 {
 		return errcode.New(errcode.InvalidRequest, "%s: this server speaks HTTP/1.1", r.Proto)
 	}
-	if ambiguous(r, x.head) {
+	if hasAmbiguousLength(r, x.head) {
 		return errcode.New(errcode.InvalidRequest, "the headers are ambiguous about where the body ends")
 	}
 	*r = *r.WithContext(x.ctx) // in place, to avoid an allocation
@@ -188,10 +192,10 @@ func (x *session) readHead() error {
 	return nil
 }
 
-// ambiguous reports whether a proxy could disagree with this server about where the request's body ends, which would
-// allow request smuggling (RFC 9112, sections 5.1 and 6.1). It needs the raw headers in head, because net/http removes
-// the ones that it ignores.
-func ambiguous(r *http.Request, head []byte) bool {
+// hasAmbiguousLength reports whether a proxy could disagree with this server about where the request's body ends, which
+// would allow request smuggling (RFC 9112, sections 5.1 and 6.1). It needs the raw headers in head, because net/http
+// removes the ones that it ignores.
+func hasAmbiguousLength(r *http.Request, head []byte) bool {
 	for name := range r.Header {
 		if strings.Contains(name, " ") {
 			return true
@@ -200,19 +204,20 @@ func ambiguous(r *http.Request, head []byte) bool {
 	has := func(header string) bool {
 		return bytes.Contains(recordtext.LowerASCII(nil, head), []byte("\n"+header+":"))
 	}
-	return r.ProtoMinor == 0 && has("transfer-encoding") || len(r.TransferEncoding) > 0 && has("content-length")
+	chunkedInHTTP10 := r.ProtoMinor == 0 && has("transfer-encoding")
+	chunkedWithLength := len(r.TransferEncoding) > 0 && has("content-length")
+	return chunkedInHTTP10 || chunkedWithLength
 }
 
-// unreadable converts an error from reading a request to InvalidRequest, unless it already has an error code.
-func unreadable(err error) error {
+// requestReadError converts an error from reading a request to InvalidRequest, unless it already has an error code.
+func requestReadError(err error) error {
 	if f, ok := errors.AsType[*errcode.Error](err); ok {
 		return f
 	}
 	return errcode.New(errcode.InvalidRequest, "read the request: %w", err)
 }
 
-// readBody reads the whole request body into x.body. It reserves memory for the bytes as they arrive, and finally for
-// decoding them.
+// readBody reads the whole request body into x.body, and reserves memory for decoding it.
 func (x *session) readBody() error {
 	r := x.request
 	if r.ContentLength == 0 {
@@ -225,35 +230,47 @@ func (x *session) readBody() error {
 	if strings.EqualFold(r.Header.Get("Expect"), "100-continue") && r.ProtoMinor > 0 {
 		x.Out = append(x.Out, "HTTP/1.1 100 Continue\r\n\r\n"...)
 		if err := x.Flush(); err != nil {
-			return unreadable(err)
+			return requestReadError(err)
 		}
 	}
-	most, head := maxBodyBytes+1, x.Meter.Taken()
-	if r.ContentLength > 0 {
-		most = int(r.ContentLength) + 1 // one more, to read the end
-	}
-	for err := error(nil); err != io.EOF; {
-		if len(x.body) == cap(x.body) {
-			size := min(max(2*len(x.body), inputBytes), most)
-			if err := x.Meter.Take(size); err != nil {
-				return err
-			}
-			x.body = append(make([]byte, 0, size), x.body...)
-			// Release the memory that was reserved for the old buffer.
-			x.Meter.Keep(head + size)
-		}
-		var n int
-		n, err = r.Body.Read(x.body[len(x.body):cap(x.body)])
-		x.body = x.body[:len(x.body)+n]
-		if len(x.body) > maxBodyBytes {
-			return errLongBody
-		}
-		if err != nil && err != io.EOF {
-			return unreadable(err)
-		}
+	if err := x.receiveBody(); err != nil {
+		return err
 	}
 	x.out.bodyUnread = false
 	// The body, its decoded form and the response need bodyFactor times the body's length. The body is reserved
 	// already.
 	return x.Meter.Take((bodyFactor-1)*len(x.body) + structureMemory(x.body))
+}
+
+// receiveBody reads the request body into x.body. It doubles the buffer and its memory reservation as data arrives, so
+// that a client cannot tie up memory just by announcing a large body.
+func (x *session) receiveBody() error {
+	r := x.request
+	headMemory := x.Meter.Taken()
+	// One spare byte lets the last read detect the end of the body, or that it is too long.
+	maxSize := maxBodyBytes + 1
+	if r.ContentLength > 0 {
+		maxSize = int(r.ContentLength) + 1
+	}
+	for {
+		if len(x.body) == cap(x.body) {
+			size := min(max(2*len(x.body), inputBytes), maxSize)
+			if err := x.Meter.Take(size); err != nil {
+				return err
+			}
+			x.body = append(make([]byte, 0, size), x.body...)
+			// Release the memory that was reserved for the old buffer.
+			x.Meter.Keep(headMemory + size)
+		}
+		n, err := r.Body.Read(x.body[len(x.body):cap(x.body)])
+		x.body = x.body[:len(x.body)+n]
+		switch {
+		case len(x.body) > maxBodyBytes:
+			return errLongBody
+		case err == io.EOF:
+			return nil
+		case err != nil:
+			return requestReadError(err)
+		}
+	}
 }

@@ -44,11 +44,11 @@ const (
 	// nodePath is the URL path at which nodes poll each other's status.
 	nodePath = "/node.json"
 
-	// maxWorking limits the status and metrics requests in progress, including queued ones. maxRunning limits how many
-	// of them run concurrently for one client and path. That limit is per path because /v1/cluster itself waits for
-	// requests to nodePath on other nodes.
-	maxWorking = 256
-	maxRunning = 2
+	// maxInProgress limits the status and metrics requests in progress, including queued ones. maxRunning limits how
+	// many of them run concurrently for one client and path. That limit is per path because /v1/cluster itself waits
+	// for requests to nodePath on other nodes.
+	maxInProgress = 256
+	maxRunning    = 2
 	// maxScrapes limits concurrent requests for /metrics. It applies separately to users who may see transactional ids
 	// and to those who may not.
 	maxScrapes    = 4 * maxRunning
@@ -89,8 +89,7 @@ type Options struct {
 	Groups     *coordinator.Coordinator
 	// SentBytes returns the bytes of all responses to clients.
 	SentBytes func() uint64
-	// Metrics are the server's metrics. The history of the console comes from them. /metrics adds the state of the
-	// server.
+	// Metrics feed the console's charts and, together with the server's current state, /metrics.
 	Metrics *Metrics
 	// Hosts are names under which HTTP clients reach this server, in addition to IP addresses, localhost and the node's
 	// addresses.
@@ -105,29 +104,29 @@ type Options struct {
 
 // Server handles HTTP requests. Its methods may be called concurrently.
 type Server struct {
-	o           Options
-	routes      *http.ServeMux        // outside of /v1
-	apiRoutes   func() *http.ServeMux // under /v1
-	working     *limit.Quota          // limits the status and metrics requests in progress, including queued ones
-	running     *limit.Semaphore      // limits how many of them run at once for one client and path
-	polls       chan struct{}         // limits the concurrent requests to other nodes
-	history     history               // the last hour of append statistics, for the console's charts
-	stopHistory func()
+	options      Options
+	routes       *http.ServeMux        // outside of /v1
+	apiRoutes    func() *http.ServeMux // under /v1
+	inProgress   *limit.Quota          // limits the status and metrics requests in progress, including queued ones
+	running      *limit.Semaphore      // limits how many of them run at once for one client and path
+	polls        chan struct{}         // limits the concurrent requests to other nodes
+	samples      sampleWindow          // the last hour of append statistics, for the console's charts
+	stopSampling func()
 }
 
 // New returns a server that waits for connections: see [Server.Protocol]. The caller must close it.
 func New(o Options) *Server {
 	s := &Server{
-		o:       o,
-		routes:  http.NewServeMux(),
-		working: limit.NewQuota(maxWorking, &o.Limits.Reached.Busy),
-		running: limit.NewSemaphore(maxRunning),
-		polls:   make(chan struct{}, maxPolls),
+		options:    o,
+		routes:     http.NewServeMux(),
+		inProgress: limit.NewQuota(maxInProgress, &o.Limits.Reached.Busy),
+		running:    limit.NewSemaphore(maxRunning),
+		polls:      make(chan struct{}, maxPolls),
 	}
 	s.addRoutes()
 	// Compiling the API's schemas takes a large part of an empty server's start, and many servers never need them.
 	s.apiRoutes = sync.OnceValue(s.buildAPI)
-	s.stopHistory = s.history.start(o.Metrics)
+	s.stopSampling = s.samples.start(o.Metrics)
 	return s
 }
 
@@ -148,22 +147,23 @@ func (s *Server) Protocol() conn.Protocol {
 }
 
 // Close stops the server's goroutine. Its connections must have ended.
-func (s *Server) Close() { s.stopHistory() }
+func (s *Server) Close() { s.stopSampling() }
 
 // addRoutes adds the paths outside of the API.
 func (s *Server) addRoutes() {
 	m := s.routes
 	files, _ := fs.Sub(page, "page") // the directory is embedded
 	names, _ := fs.Glob(files, "*")
-	for _, name := range append(names, "{$}") {
+	for _, name := range append(names, "{$}") { // {$} matches the root path
 		m.Handle("GET /"+name, http.FileServerFS(files))
 	}
 	m.Handle("GET "+statusPath, s.showState(func(x *session) (any, error) { return status(x) }))
 	m.Handle("GET "+nodePath, s.showState(func(x *session) (any, error) { return s.node(x, sinceOf(x.request)) }))
-	m.HandleFunc("GET /livez", s.health(false))
-	m.HandleFunc("GET /readyz", s.health(true))
+	const liveness, readiness = false, true
+	m.HandleFunc("GET /livez", s.health(liveness))
+	m.HandleFunc("GET /readyz", s.health(readiness))
 	m.Handle("GET "+metricsPath, s.metrics())
-	if s.o.Pprof {
+	if s.options.Pprof {
 		m.HandleFunc("GET /debug/pprof/", pprof.Index)
 		m.HandleFunc("GET /debug/pprof/profile", pprof.Profile)
 		m.HandleFunc("GET /debug/pprof/trace", pprof.Trace)
@@ -201,9 +201,11 @@ func (s *Server) dispatch(x *session) {
 		routes = s.apiRoutes()
 	}
 	routes.ServeHTTP(&x.out, r)
-	// If no route matched, replace the router's plain-text error with one in the API's format.
+	if matched := r.Pattern != ""; matched {
+		return
+	}
+	// Replace the router's plain-text error with one in the API's format.
 	switch {
-	case r.Pattern != "":
 	case x.out.status == http.StatusNotFound:
 		x.failure = errcode.New(unknownPath, "there is no path %q: %sopenapi.json describes the API", path, apiPrefix)
 	case x.out.status == http.StatusMethodNotAllowed:
@@ -235,7 +237,7 @@ func (s *Server) metrics() http.HandlerFunc {
 	handler := func(showIDs bool) http.Handler {
 		states := prometheus.NewRegistry()
 		states.MustRegister(stateCollector(func() *state { return s.state(showIDs) }))
-		return promhttp.HandlerFor(prometheus.Gatherers{s.o.Metrics.registry, states}, promhttp.HandlerOpts{
+		return promhttp.HandlerFor(prometheus.Gatherers{s.options.Metrics.registry, states}, promhttp.HandlerOpts{
 			MaxRequestsInFlight: maxScrapes,
 			Timeout:             scrapeTimeout,
 		})
@@ -278,10 +280,10 @@ func (s *Server) throttled(handler func(*session)) http.HandlerFunc {
 // without authentication, a network address.
 func (s *Server) runThrottled(x *session, do func() error) error {
 	client := x.Meter.Owner()
-	if !s.working.Take(client, 1) {
+	if !s.inProgress.Take(client, 1) {
 		return errcode.New(errcode.Overloaded, "the server is handling too many HTTP requests: retry")
 	}
-	defer s.working.Add(client, -1)
+	defer s.inProgress.Add(client, -1)
 	// Enter fails only if its context ends.
 	leave, _ := s.running.Enter(context.Background(), client+" "+x.request.Pattern)
 	defer leave()

@@ -117,7 +117,7 @@ func TestHistory(t *testing.T) {
 	require.InDelta(t, 80_000, s.P99, 30_000)
 	require.Zero(t, newSample(now, time.Second, &after, &after).P99)
 
-	var h history
+	var h sampleWindow
 	for i := range maxSamples + 10 {
 		h.add(sample{Time: int64(i)})
 	}
@@ -150,7 +150,7 @@ func TestCursorText(t *testing.T) {
 func TestCutKeepsCharacters(t *testing.T) {
 	r := &batch.Record{Value: []byte("a€b"), Headers: make([]batch.RecordHeader, 100)}
 	for n, want := range []string{"", "a", "a", "a", "a€", "a€b", "a€b"} {
-		short := cut(r, n)
+		short := truncateRecord(r, n)
 		require.Equal(t, want, string(short.Value))
 		require.NotNil(t, short.Value, "it is no tombstone")
 		require.Nil(t, short.Key)
