@@ -20,11 +20,13 @@ const MaxAtomicAppends = batch.MaxInFlight
 //
 // An AtomicProducer is not safe for concurrent use. It starts no goroutine, and need not be closed.
 type AtomicProducer struct {
-	client   *Client
-	identity identity
-	next     map[uint32]int32 // next sequence number by partition number; nil after Submit has failed
-	pending  []*atomicAppend  // submitted but not completed, oldest first
-	failed   error            // error of the first append that failed
+	client       *Client
+	producerID   producerID
+	nextSequence map[uint32]int32 // next sequence number by partition number
+	pending      []*atomicAppend  // submitted but not completed, oldest first
+	failed       error            // error of the first append that failed
+	// submitFailed stops the producer, because the rejected append may have used up sequence numbers.
+	submitFailed bool
 }
 
 // atomicAppend is an append that has been submitted to an AtomicProducer, and whose result has not been collected.
@@ -42,9 +44,12 @@ type atomicAppend struct {
 	maybeApplied bool // an abandoned attempt may have reached the log
 }
 
+// sent reports whether the append has been sent, and that attempt has not been abandoned.
+func (a *atomicAppend) sent() bool { return a.attemptDone != nil }
+
 // AtomicProducer creates an atomic producer.
 func (c *Client) AtomicProducer() *AtomicProducer {
-	return &AtomicProducer{client: c, next: map[uint32]int32{}}
+	return &AtomicProducer{client: c, nextSequence: map[uint32]int32{}}
 }
 
 // Submit starts an atomic append of batches without waiting for the result, which [AtomicProducer.Complete] returns.
@@ -58,7 +63,7 @@ func (c *Client) AtomicProducer() *AtomicProducer {
 // fails if [MaxAtomicAppends] appends are pending. After an error, the append has not been submitted, and the producer
 // accepts no further appends.
 func (p *AtomicProducer) Submit(ctx context.Context, batches ...PartitionBatch) error {
-	s := subject{op: OpAppend}
+	s := errorContext{op: OpAppend}
 	if len(batches) == 1 {
 		s.partition = batches[0].Partition
 	}
@@ -68,7 +73,7 @@ func (p *AtomicProducer) Submit(ctx context.Context, batches ...PartitionBatch) 
 		a.request, a.parse, err = atomicRequest(s, a.batches)
 	}
 	if err != nil {
-		p.next = nil // stop the producer: the failed append may have used up sequence numbers
+		p.submitFailed = true
 		return newOpError(s, p.client.LeaderAddress(), ErrNotApplied, cause(err))
 	}
 	if n := len(p.pending); n > 0 {
@@ -83,23 +88,25 @@ func (p *AtomicProducer) Submit(ctx context.Context, batches ...PartitionBatch) 
 // checksum. The first call requests the id from the leader. It fails if the producer cannot accept another append.
 func (p *AtomicProducer) assignSequences(ctx context.Context, batches []PartitionBatch) (err error) {
 	switch {
-	case p.next == nil || p.failed != nil:
+	case p.submitFailed || p.failed != nil:
 		return errors.New("an earlier append failed")
 	case len(p.pending) == MaxAtomicAppends:
 		return errors.New("too many appends are not complete")
-	case !p.identity.known:
-		if p.identity, err = p.client.newIdentity(ctx); err != nil {
+	case !p.producerID.assigned:
+		if p.producerID, err = p.client.requestProducerID(ctx); err != nil {
 			return err
 		}
 	}
 	for i := range batches {
-		// The partitions share the producer id, but each has its own sequence numbers, so work on a copy of the id.
-		b, producer := &batches[i], p.identity
-		producer.next = p.next[b.Partition.number]
+		b := &batches[i]
+		// The partitions share the producer id, but each has its own sequence numbers.
+		producer := p.producerID
+		producer.nextSequence = p.nextSequence[b.Partition.number]
 		if err := producer.assignSequence(b.Batch.Body); err != nil {
 			return err
 		}
-		p.next[b.Partition.number], b.Batch.Checksum = producer.next, batch.Checksum(b.Batch.Body)
+		p.nextSequence[b.Partition.number] = producer.nextSequence
+		b.Batch.Checksum = batch.Checksum(b.Batch.Body)
 	}
 	return nil
 }
@@ -116,19 +123,21 @@ func sharePartition(a, b []PartitionBatch) bool {
 // send sends the pending appends that are not in flight yet, in order. It stops if there is no connection to the
 // leader, or at an append that has to wait for the previous one. Complete sends the rest later.
 func (p *AtomicProducer) send(ctx context.Context) {
-	c := p.client.lead.current()
+	leaderConn := p.client.leaderLink.current()
 	for i, a := range p.pending {
-		if a.attemptDone != nil {
+		if a.sent() {
 			continue
 		}
-		if c == nil || i > 0 && !a.pipelined {
+		waitsForPrevious := i > 0 && !a.pipelined
+		if leaderConn == nil || waitsForPrevious {
 			return
 		}
 		attemptDone := make(chan struct{})
-		if c.start(ctx, a.request, &parsingWaiter[[]Receipt]{a.parse, func(r []Receipt, err error) {
-			a.receipts, a.err = r, err
+		onResult := func(receipts []Receipt, err error) {
+			a.receipts, a.err = receipts, err
 			close(attemptDone)
-		}}) != nil {
+		}
+		if err := leaderConn.start(ctx, a.request, &parsingWaiter[[]Receipt]{a.parse, onResult}); err != nil {
 			// The append was not queued. Complete retries it, and reports any error.
 			return
 		}
@@ -143,7 +152,7 @@ func (p *AtomicProducer) Ready() <-chan struct{} {
 	switch {
 	case len(p.pending) == 0:
 		return nil
-	case p.pending[0].attemptDone != nil && p.failed == nil:
+	case p.pending[0].sent() && p.failed == nil:
 		return p.pending[0].attemptDone
 	}
 	now := make(chan struct{})
@@ -160,13 +169,13 @@ func (p *AtomicProducer) Complete(ctx context.Context) ([]Receipt, error) {
 	a := p.pending[0]
 	p.pending = slices.Delete(p.pending, 0, 1)
 	if p.failed != nil {
-		// An earlier append has failed. This append can still be in the log, but only if the earlier one's outcome is
-		// unknown, and this one was already sent behind it: it is in flight (attemptDone), or its outcome is unknown.
+		// An earlier append has failed. If that one may be in the log, so may an append that was sent right behind it.
+		sentBehind := a.pipelined && (a.sent() || a.maybeApplied)
 		outcome := ErrNotApplied
-		if errors.Is(p.failed, ErrMaybeApplied) && a.pipelined && (a.attemptDone != nil || a.maybeApplied) {
+		if errors.Is(p.failed, ErrMaybeApplied) && sentBehind {
 			outcome = ErrMaybeApplied
 		}
-		return nil, newOpError(a.request.subject, p.client.LeaderAddress(), outcome, cause(p.failed))
+		return nil, newOpError(a.request.errorContext, p.client.LeaderAddress(), outcome, cause(p.failed))
 	}
 	receipts, err := p.finish(ctx, a)
 	p.failed = err
@@ -179,32 +188,48 @@ func (p *AtomicProducer) Complete(ctx context.Context) ([]Receipt, error) {
 
 // finish waits for the result of a, which is the oldest pending append. If the attempt in flight fails, finish retries
 // only this append, so that the appends stay in order. The later appends are sent again afterwards.
-func (p *AtomicProducer) finish(ctx context.Context, a *atomicAppend) (receipts []Receipt, err error) {
-	if a.attemptDone != nil {
+func (p *AtomicProducer) finish(ctx context.Context, a *atomicAppend) ([]Receipt, error) {
+	if a.sent() {
 		if a.await(ctx) && a.err == nil {
 			return a.receipts, nil
 		}
-		// Abandon all attempts in flight, but remember which of them may have reached the log.
-		for _, q := range append([]*atomicAppend{a}, p.pending...) {
-			if q.attemptDone != nil {
-				refused := q.await(ctx) && errors.Is(q.err, ErrNotApplied)
-				q.maybeApplied = q.maybeApplied || !refused
-				q.attemptDone = nil
-			}
+		a.abandonAttempt(ctx)
+		for _, later := range p.pending {
+			later.abandonAttempt(ctx)
 		}
 	}
-	// doRequest does not retry an append whose outcome is unknown. Here that is safe, because the server drops
-	// duplicates.
-	for pause := (backoff{}); ; {
-		if receipts, err = doRequest(ctx, p.client.lead, a.request, a.parse); err == nil {
+	return p.sendWithRetries(ctx, a)
+}
+
+// abandonAttempt waits for the attempt in flight, if any, and discards its result so that the append is sent again. It
+// remembers whether the attempt may have reached the log.
+func (a *atomicAppend) abandonAttempt(ctx context.Context) {
+	if !a.sent() {
+		return
+	}
+	refused := a.await(ctx) && errors.Is(a.err, ErrNotApplied)
+	a.maybeApplied = a.maybeApplied || !refused
+	a.attemptDone = nil
+}
+
+// sendWithRetries sends one append and waits for its result. In addition to the retries of doRequest, it retries when
+// the outcome is unknown, which is safe because the server drops an idempotent producer's duplicates.
+func (p *AtomicProducer) sendWithRetries(ctx context.Context, a *atomicAppend) (receipts []Receipt, err error) {
+	var retries backoff
+	for {
+		if receipts, err = doRequest(ctx, p.client.leaderLink, a.request, a.parse); err == nil {
 			return receipts, nil
 		}
-		a.maybeApplied = a.maybeApplied || errors.Is(err, ErrMaybeApplied)
-		// CodeDuplicateForgotten means that the batch is too old for the server to tell whether it is a duplicate.
-		hopeless := errors.Is(err, ErrProtocol) ||
-			refusedWith(err, wire.CodeDuplicateForgotten) ||
-			p.client.opts.NoRetry
-		if hopeless || !errors.Is(err, ErrMaybeApplied) || pause.wait(ctx, p.client, false) != nil {
+		if !errors.Is(err, ErrMaybeApplied) {
+			break
+		}
+		a.maybeApplied = true
+		tooOldToDeduplicate := refusedWith(err, wire.CodeDuplicateForgotten)
+		if tooOldToDeduplicate || errors.Is(err, ErrProtocol) || p.client.opts.NoRetry {
+			break
+		}
+		const retryNow = false
+		if retries.wait(ctx, p.client, retryNow) != nil {
 			break
 		}
 	}

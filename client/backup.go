@@ -60,7 +60,9 @@ func (c *Client) Backup(ctx context.Context) (*Backup, error) {
 
 // start sends the protocol handshake, asks the server for a snapshot of its log, and reads the snapshot's file list.
 func (b *Backup) start() error {
-	if err := b.send(wire.SnapshotRequest{}.AppendTo(hello.AppendTo(nil))); err != nil {
+	requests := hello.AppendTo(nil)
+	requests = wire.SnapshotRequest{}.AppendTo(requests)
+	if err := b.send(requests); err != nil {
 		return err
 	}
 	if _, err := b.receive(wire.TypeHelloResponse); err != nil {
@@ -169,7 +171,7 @@ func (b *Backup) readAt(file int, p []byte, offset int64) error {
 func (b *Backup) withContext(ctx context.Context, do func() error) error {
 	defer context.AfterFunc(ctx, b.Close)()
 	if err := do(); err != nil || ctx.Err() != nil {
-		return newOpError(subject{op: OpBackup}, b.address, nil, cmp.Or(ctx.Err(), err))
+		return newOpError(errorContext{op: OpBackup}, b.address, nil, cmp.Or(ctx.Err(), err))
 	}
 	return nil
 }
@@ -207,7 +209,8 @@ func (b *Backup) readHeader(want wire.Type) (size int, err error) {
 	if err := b.read(head); err != nil {
 		return 0, err
 	}
-	length, got := binary.LittleEndian.Uint32(head), wire.Type(head[wire.HeaderSize])
+	length := binary.LittleEndian.Uint32(head)
+	got := wire.Type(head[wire.HeaderSize])
 	if length == 0 || length > wire.MaxFrame {
 		return 0, fmt.Errorf("%w: %w", ErrProtocol, &wire.FrameError{Length: length, Limit: wire.MaxFrame})
 	}
@@ -235,7 +238,8 @@ func (b *Backup) read(p []byte) error {
 			return err
 		}
 		n, err := b.conn.Read(p)
-		if p = p[n:]; err != nil && len(p) > 0 {
+		p = p[n:]
+		if err != nil && len(p) > 0 {
 			if err == io.EOF {
 				err = io.ErrUnexpectedEOF
 			}

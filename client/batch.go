@@ -66,7 +66,7 @@ func (p *Partition) AppendBatchAt(ctx context.Context, expectedEnd uint64, b Bat
 }
 
 func (p *Partition) appendBatch(ctx context.Context, b PartitionBatch) (Receipt, error) {
-	receipts, err := p.client.appendBatches(ctx, subject{op: OpAppend, partition: p}, []PartitionBatch{b})
+	receipts, err := p.client.appendBatches(ctx, errorContext{op: OpAppend, partition: p}, []PartitionBatch{b})
 	if err != nil {
 		return Receipt{}, err
 	}
@@ -86,16 +86,16 @@ type PartitionBatch struct {
 // returns a receipt for each batch, in the same order. One call takes up to [wire.MaxAppendBatches] batches, with up to
 // [wire.MaxBatchBody] bytes in total. Conditions, retries and errors are as for [Partition.AppendBatchAt].
 func (c *Client) AppendAtomic(ctx context.Context, batches ...PartitionBatch) ([]Receipt, error) {
-	return c.appendBatches(ctx, subject{op: OpAppend}, batches)
+	return c.appendBatches(ctx, errorContext{op: OpAppend}, batches)
 }
 
 // appendBatches sends batches to the leader in one atomic request, and returns a receipt for each.
-func (c *Client) appendBatches(ctx context.Context, s subject, batches []PartitionBatch) ([]Receipt, error) {
+func (c *Client) appendBatches(ctx context.Context, s errorContext, batches []PartitionBatch) ([]Receipt, error) {
 	r, parse, err := atomicRequest(s, batches)
 	if err != nil {
 		return nil, newOpError(s, c.LeaderAddress(), ErrNotApplied, err)
 	}
-	receipts, err := doRequest(ctx, c.lead, r, parse)
+	receipts, err := doRequest(ctx, c.leaderLink, r, parse)
 	observeEnds(batches, receipts)
 	return receipts, err
 }
@@ -110,7 +110,7 @@ func observeEnds(batches []PartitionBatch, receipts []Receipt) {
 
 // atomicRequest builds a request that appends all batches or none, and returns it with a parser for its response.
 // s describes the request in error messages.
-func atomicRequest(s subject, batches []PartitionBatch) (*request, func([]byte) ([]Receipt, error), error) {
+func atomicRequest(s errorContext, batches []PartitionBatch) (*request, func([]byte) ([]Receipt, error), error) {
 	m := wire.BatchAppendRequest{Batches: make([]wire.AppendBatch, len(batches))}
 	counts := make([]int, len(batches))
 	for i, b := range batches {
@@ -129,7 +129,7 @@ func atomicRequest(s subject, batches []PartitionBatch) (*request, func([]byte) 
 }
 
 // batchRequest checks m against the limits on the number and total size of batches, and returns a request for it.
-func batchRequest(s subject, m wire.BatchAppendRequest) (*request, error) {
+func batchRequest(s errorContext, m wire.BatchAppendRequest) (*request, error) {
 	if n := len(m.Batches); n == 0 || n > wire.MaxAppendBatches {
 		return nil, fmt.Errorf("%d batches: must be 1 to %d", n, wire.MaxAppendBatches)
 	}
@@ -140,7 +140,8 @@ func batchRequest(s subject, m wire.BatchAppendRequest) (*request, error) {
 	if bytes > wire.MaxBatchBody {
 		return nil, &wire.BatchSizeError{Size: bytes}
 	}
-	return &request{subject: s, want: wire.TypeBatchAppendResponse, size: m.Size(), encode: m.AppendTo}, nil
+	r := &request{errorContext: s, responseType: wire.TypeBatchAppendResponse, size: m.Size(), encode: m.AppendTo}
+	return r, nil
 }
 
 // parseReceipts returns a parser for the response to an append in which batch i had counts[i] records. The parser
@@ -156,7 +157,8 @@ func parseReceipts(counts []int) func([]byte) ([]Receipt, error) {
 		}
 		receipts := make([]Receipt, len(counts))
 		for i, b := range m.Batches {
-			if int64(b.Count) != int64(counts[i]) || b.First > math.MaxUint64-uint64(b.Count) {
+			offsetsOverflow := b.First > math.MaxUint64-uint64(b.Count)
+			if int64(b.Count) != int64(counts[i]) || offsetsOverflow {
 				return nil, fmt.Errorf("receipt is for %d records, but the batch has %d (first offset %d)",
 					b.Count, counts[i], b.First)
 			}

@@ -4,10 +4,10 @@ import "github.com/zue-log/zue/net/wire"
 
 // request describes a request to a server: how to encode it, and which response to expect. Retries reuse it.
 type request struct {
-	subject           // describes the request in error messages
-	want    wire.Type // the type of a successful response
-	size    int       // length of the encoded frame, which counts towards Options.MaxInFlightBytes
-	encode  func(dst []byte) ([]byte, error)
+	errorContext           // describes the request in error messages
+	responseType wire.Type // the type of a successful response
+	size         int       // length of the encoded frame, which counts towards Options.MaxInFlightBytes
+	encode       func(dst []byte) ([]byte, error)
 
 	atMostOnce     bool // the request must not be retried if it may have been processed
 	maybeProcessed bool // a failed attempt may have been processed; set by doRequest
@@ -18,10 +18,10 @@ type message interface{ AppendTo([]byte) []byte }
 
 // newRequest encodes m immediately and returns a request that expects a response of type want. Appends do not use it:
 // they are encoded directly into the connection's buffer, which saves a copy of their records.
-func newRequest(s subject, m message, want wire.Type) *request {
+func newRequest(s errorContext, m message, want wire.Type) *request {
 	frame := m.AppendTo(make([]byte, 0, 64)) // enough for most messages
 	encode := func(dst []byte) ([]byte, error) { return append(dst, frame...), nil }
-	return &request{subject: s, want: want, size: len(frame), encode: encode}
+	return &request{errorContext: s, responseType: want, size: len(frame), encode: encode}
 }
 
 // waiter receives the outcome of one request. The connection's receiver goroutine calls either onResponse or onError,
@@ -53,9 +53,9 @@ func (w *parsingWaiter[T]) onError(err error) {
 
 // call is a request that has been queued on a connection and is waiting for its response.
 type call struct {
-	subject           // describes the request in error messages
-	want    wire.Type // the type of a successful response
-	size    int       // length of the encoded request
-	end     uint64    // position after the request's last byte in the connection's outgoing byte stream
-	waiter  waiter
+	errorContext           // describes the request in error messages
+	responseType wire.Type // the type of a successful response
+	size         int       // length of the encoded request
+	streamEnd    uint64    // position after the request's last byte in the connection's outgoing byte stream
+	waiter       waiter
 }

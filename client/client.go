@@ -33,21 +33,21 @@ type Client struct {
 	Partition
 	log Log
 
-	seeds     []string                 // addresses passed to Dial
-	addresses atomic.Pointer[[]string] // the seeds, followed by the discovered addresses of other nodes
-	opts      Options
-	main      *link // for requests that any server can handle
-	lead      *link // for requests that only the leader can handle
+	seeds      []string                 // addresses passed to Dial
+	addresses  atomic.Pointer[[]string] // the seeds, followed by the discovered addresses of other nodes
+	opts       Options
+	readLink   *link // for requests that any server can handle
+	leaderLink *link // for requests that only the leader can handle
 
 	spares sync.Map // from address to chan *conn: connections that are dialled in the background, for later use
 
-	closed context.Context // cancelled by Close
-	cancel context.CancelFunc
-	tasks  sync.WaitGroup // goroutines started by spawn
+	lifetime context.Context // cancelled by Close
+	cancel   context.CancelFunc
+	tasks    sync.WaitGroup // goroutines started by spawn
 
 	mu        sync.Mutex
 	conns     []*conn // connections that may still be open; nil after Close
-	idle      []*link // pool of dedicated connections for slow requests, such as long polls
+	idleLinks []*link // pool of dedicated connections for slow requests, such as long polls
 	producers map[*Producer]struct{}
 }
 
@@ -70,28 +70,30 @@ func Dial(ctx context.Context, addresses []string, opts Options) (*Client, error
 	c := &Client{
 		opts: opts.withDefaults(), conns: []*conn{}, producers: map[*Producer]struct{}{},
 	}
-	c.Partition.client, c.Partition.topic = c, "default"
-	c.log.all.client, c.log.all.number = c, wire.WholeLog
+	c.Partition = Partition{client: c, topic: "default", number: defaultPartitionNumber}
+	c.log.all = Partition{client: c, number: wire.WholeLog}
 	addresses = slices.Clone(addresses)
 	c.seeds = addresses
 	c.addresses.Store(&addresses)
-	c.closed, c.cancel = context.WithCancel(context.Background())
-	c.main = c.newLink()
-	if _, err := c.main.connect(ctx, true); err != nil { // true: try each address only once
+	c.lifetime, c.cancel = context.WithCancel(context.Background())
+	c.readLink = c.newLink()
+	const tryOnce = true
+	if _, err := c.readLink.connect(ctx, tryOnce); err != nil {
 		_ = c.Close() // there are no requests yet
 		return nil, err
 	}
-	c.lead = c.newLink()                      // starts with the address of main
-	c.main.peer, c.lead.peer = c.lead, c.main // they share one connection if they need the same server
+	// The links for reads and for appends share one connection while they need the same server.
+	c.leaderLink = c.newLink()
+	c.readLink.sibling, c.leaderLink.sibling = c.leaderLink, c.readLink
 	return c, nil
 }
 
 // Address returns the address of the server from which the client reads or, if the client is not connected, the next
 // address that it will try.
-func (c *Client) Address() string { return c.main.address() }
+func (c *Client) Address() string { return c.readLink.address() }
 
 // LeaderAddress returns the address to which the client sends appends: the leader's, as far as the client knows.
-func (c *Client) LeaderAddress() string { return c.lead.address() }
+func (c *Client) LeaderAddress() string { return c.leaderLink.address() }
 
 // Close closes all connections, producers and tails. Requests in flight fail with [ErrClosed]. Close returns when all
 // goroutines of the client have ended. It must not be called from a callback of [Producer.Send]. It always returns nil,
@@ -100,7 +102,7 @@ func (c *Client) Close() error {
 	c.cancel()
 	c.mu.Lock()
 	conns := c.conns
-	c.conns, c.idle = nil, nil
+	c.conns, c.idleLinks = nil, nil
 	producers := slices.Collect(maps.Keys(c.producers))
 	c.mu.Unlock()
 	for _, cn := range conns {
@@ -117,7 +119,7 @@ func (c *Client) Close() error {
 func (c *Client) spawn(f func()) bool {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if c.conns == nil {
+	if closed := c.conns == nil; closed {
 		return false
 	}
 	c.tasks.Go(f)
@@ -144,7 +146,7 @@ func (c *Client) dial(ctx context.Context, address string) (*conn, error) {
 func (c *Client) track(cn *conn) bool {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if c.conns == nil {
+	if closed := c.conns == nil; closed {
 		return false
 	}
 	c.conns = slices.DeleteFunc(c.conns, func(old *conn) bool {
@@ -159,26 +161,27 @@ func (c *Client) track(cn *conn) bool {
 	return true
 }
 
-// borrow returns a dedicated link (a reconnecting connection) for a slow request such as a long poll, which would delay
-// other requests on the shared connection. It reuses an idle link if there is one.
-func (c *Client) borrow() *link {
+// borrowLink returns a dedicated link (a reconnecting connection) for a slow request such as a long poll, which would
+// delay other requests on the shared connection. It reuses an idle link if there is one.
+func (c *Client) borrowLink() *link {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if n := len(c.idle); n > 0 {
-		l := c.idle[n-1]
-		c.idle = c.idle[:n-1]
+	if n := len(c.idleLinks); n > 0 {
+		l := c.idleLinks[n-1]
+		c.idleLinks = c.idleLinks[:n-1]
 		return l
 	}
 	return c.newLink()
 }
 
-// giveBack returns a dedicated connection to the client's idle pool after use. It closes the connection instead if a
-// response may still arrive on it (responseDue), if the pool is full, or if the client is closed.
-func (c *Client) giveBack(l *link, responseDue bool) {
+// returnLink returns a dedicated connection to the idle pool, or closes it if the pool is full or the client is closed.
+// It also closes a connection whose request has failed with requestErr, because the response may still arrive.
+func (c *Client) returnLink(l *link, requestErr error) {
 	c.mu.Lock()
-	keep := !responseDue && c.conns != nil && len(c.idle) < maxIdle
+	closed := c.conns == nil
+	keep := requestErr == nil && !closed && len(c.idleLinks) < maxIdle
 	if keep {
-		c.idle = append(c.idle, l)
+		c.idleLinks = append(c.idleLinks, l)
 	}
 	c.mu.Unlock()
 	if !keep {
@@ -191,51 +194,31 @@ func (c *Client) giveBack(l *link, responseDue bool) {
 // the leader, doRequest sends the request to the leader.
 func doRequest[T any](ctx context.Context, l *link, r *request, parse func([]byte) (T, error)) (T, error) {
 	var none T
-	var p backoff
+	var retries backoff
 	var lastErr error // the cause of the last attempt's failure
 	redirects := 0
 	for {
 		cn, err := l.get(ctx)
 		if err != nil {
-			return none, newOpError(r.subject, l.address(), ErrNotApplied, withLastError(err, lastErr))
+			return none, newOpError(r.errorContext, l.address(), ErrNotApplied, withLastError(err, lastErr))
 		}
 		v, err := roundTrip(ctx, cn, r, parse)
 		if err == nil {
 			return v, nil
 		}
-		r.maybeProcessed = r.maybeProcessed || mayHaveChanged(err)
-		stop := ctx.Err()
-		if stop != nil && errors.Is(err, stop) { // the server is not at fault
-			if r.op == OpAppend && !errors.Is(err, ErrMaybeApplied) {
-				return none, newOpError(r.subject, cn.address, ErrNotApplied, withLastError(cause(err), lastErr))
-			}
-			// This attempt may have been sent, so the earlier failure says nothing about its outcome.
-			failed := newOpError(r.subject, cn.address, ErrMaybeApplied, cause(err))
-			failed.Leader = namedLeader(lastErr)
-			return none, failed
+		r.maybeProcessed = r.maybeProcessed || mayHaveProcessed(err)
+		interrupted := ctx.Err()
+		if interrupted != nil && errors.Is(err, interrupted) {
+			return none, r.interruptedError(cn.address, err, lastErr)
 		}
-		// The server that the client reads from cannot handle this request, so continue on the link to the leader.
-		if l == l.client.main && refusedWith(err, wire.CodeNotLeader) {
-			if op := (*OpError)(nil); errors.As(err, &op) && op.Leader == "" && !l.client.opts.NoRetry {
-				l.switchServer(cn, err) // a node without a leader gets no new records
-			}
-			l = l.client.lead
-		}
-		if !l.client.worthRetrying(err) || r.atMostOnce && r.maybeProcessed {
-			if errors.Is(err, ErrElsewhere) {
-				l.switchServer(cn, err) // so that the next request goes to the leader
-			}
-			// If Client.Close has prevented the retry, report ErrClosed rather than only the connection's error.
-			responded := errors.As(err, new(*wire.Error))
-			clientClosed := l.client.closed.Err() != nil
-			if clientClosed && !responded && !errors.Is(err, ErrClosed) && !errors.Is(err, ErrMaybeApplied) {
-				err = newOpError(r.subject, cn.address, ErrNotApplied, withLastError(ErrClosed, cause(err)))
-			}
-			return none, err
+		l = l.linkForRetry(cn, err)
+		mayRunTwice := r.atMostOnce && r.maybeProcessed
+		if !l.client.worthRetrying(err) || mayRunTwice {
+			return none, l.giveUp(cn, r, err)
 		}
 		retryNow := l.switchServer(cn, err)
-		if stop == nil {
-			stop = p.wait(ctx, l.client, retryNow)
+		if interrupted == nil {
+			interrupted = retries.wait(ctx, l.client, retryNow)
 		}
 		if namedLeader(err) != "" {
 			redirects++
@@ -245,10 +228,53 @@ func doRequest[T any](ctx context.Context, l *link, r *request, parse func([]byt
 			}
 		}
 		lastErr = cause(err)
-		if stop != nil {
-			return none, newOpError(r.subject, cn.address, ErrNotApplied, withLastError(stop, lastErr))
+		if interrupted != nil {
+			return none, newOpError(r.errorContext, cn.address, ErrNotApplied, withLastError(interrupted, lastErr))
 		}
 	}
+}
+
+// interruptedError returns the error for a request whose context ended during an attempt. attemptErr is the error of
+// that attempt, and previousErr that of the attempt before it, or nil.
+func (r *request) interruptedError(address string, attemptErr, previousErr error) error {
+	unsentAppend := r.op == OpAppend && !errors.Is(attemptErr, ErrMaybeApplied)
+	if unsentAppend {
+		return newOpError(r.errorContext, address, ErrNotApplied, withLastError(cause(attemptErr), previousErr))
+	}
+	// The request may have been sent. Do not wrap previousErr, which would suggest that the server has refused it.
+	failed := newOpError(r.errorContext, address, ErrMaybeApplied, cause(attemptErr))
+	failed.Leader = namedLeader(previousErr)
+	return failed
+}
+
+// linkForRetry chooses the connection on which to retry a request that failed with err. If the node that the client
+// reads from has responded "not the leader", that is the link to the leader. Otherwise it is l itself.
+func (l *link) linkForRetry(failedConn *conn, err error) *link {
+	if l != l.client.readLink || !refusedWith(err, wire.CodeNotLeader) {
+		return l
+	}
+	// A node that knows no leader gets no new records, so stop reading from it.
+	if op, ok := errors.AsType[*OpError](err); ok && op.Leader == "" && !l.client.opts.NoRetry {
+		l.switchServer(failedConn, err)
+	}
+	return l.client.leaderLink
+}
+
+// giveUp returns the final error of a request that failed with err and will not be retried. If the server is overloaded
+// or is not the leader, giveUp also directs the next request to another server.
+func (l *link) giveUp(failedConn *conn, r *request, err error) error {
+	if errors.Is(err, ErrElsewhere) {
+		l.switchServer(failedConn, err)
+	}
+	serverResponded := errors.As(err, new(*wire.Error))
+	if serverResponded || errors.Is(err, ErrMaybeApplied) {
+		return err
+	}
+	// If Client.Close has prevented the retry, report that in addition to the connection's error.
+	if l.client.lifetime.Err() != nil && !errors.Is(err, ErrClosed) {
+		return newOpError(r.errorContext, failedConn.address, ErrNotApplied, withLastError(ErrClosed, cause(err)))
+	}
+	return err
 }
 
 // doChange sends an administrative change, such as the creation of a topic, with the retries of doRequest. Its error
@@ -289,15 +315,15 @@ func refusedWith(err error, codes ...wire.Code) bool {
 
 // cause returns the cause of an *OpError, and other errors as they are.
 func cause(err error) error {
-	if op := (*OpError)(nil); errors.As(err, &op) {
+	if op, ok := errors.AsType[*OpError](err); ok {
 		return op.Err
 	}
 	return err
 }
 
-// mayHaveChanged reports whether the server may have processed an administrative request that failed with err: either
+// mayHaveProcessed reports whether the server may have processed an administrative request that failed with err: either
 // there was no error response, or its code leaves the outcome open.
-func mayHaveChanged(err error) bool {
+func mayHaveProcessed(err error) bool {
 	var refusal *wire.Error
 	return !errors.As(err, &refusal) || refusal.Code.MaybeApplied()
 }
@@ -305,7 +331,7 @@ func mayHaveChanged(err error) bool {
 // worthRetrying reports whether a request that failed with err is safe to send again, and might then succeed. An append
 // is safe only if it was definitely not applied. All other requests are assumed to be safe.
 func (c *Client) worthRetrying(err error) bool {
-	if c.opts.NoRetry || c.closed.Err() != nil || errors.Is(err, ErrMaybeApplied) || errors.Is(err, ErrProtocol) {
+	if c.opts.NoRetry || c.lifetime.Err() != nil || errors.Is(err, ErrMaybeApplied) || errors.Is(err, ErrProtocol) {
 		return false
 	}
 	if refusal, ok := errors.AsType[*wire.Error](err); ok {
@@ -336,14 +362,15 @@ type Status struct {
 // Status returns the status of the server to which the client is connected, and the cluster's as this node sees it. All
 // errors are [*OpError]s.
 func (c *Client) Status(ctx context.Context) (Status, error) {
-	st, err := doRequest(ctx, c.main, statusRequest(), parseStatus)
-	st.Address, st.Received = c.Address(), time.Now()
+	st, err := doRequest(ctx, c.readLink, statusRequest(), parseStatus)
+	st.Address = c.Address()
+	st.Received = time.Now()
 	return st, err
 }
 
 func statusRequest() *request {
 	m := wire.CallRequest{Operation: api.GetStatus.Name, Argument: []byte("{}")}
-	return newRequest(subject{op: OpStatus}, m, wire.TypeCallResponse)
+	return newRequest(errorContext{op: OpStatus}, m, wire.TypeCallResponse)
 }
 
 func parseStatus(payload []byte) (Status, error) {

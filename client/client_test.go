@@ -212,7 +212,7 @@ func TestServerRestarts(t *testing.T) {
 	_, err := c.Append(t.Context(), nil, []byte("before"))
 	require.NoError(t, err)
 	s.stop()
-	require.Eventually(t, func() bool { return c.main.current() == nil }, time.Minute, time.Millisecond)
+	require.Eventually(t, func() bool { return c.readLink.current() == nil }, time.Minute, time.Millisecond)
 	_, err = c.Append(within(t, 20*time.Millisecond), nil, []byte("down"))
 	requireOutcome(t, ErrNotApplied, err)
 	require.ErrorIs(t, err, context.DeadlineExceeded)

@@ -18,7 +18,7 @@ type LogPosition = api.LogHash
 // All errors are [*OpError]s. If the log does not have the offset, the cause is a *wire.Error of code
 // [wire.CodeInvalidOffset].
 func (c *Client) HashAt(ctx context.Context, offset uint64) (LogPosition, error) {
-	return callAs(ctx, c, subject{op: OpHash, offset: offset}, api.GetHash, api.GlobalOffset{Offset: offset})
+	return callAs(ctx, c, errorContext{op: OpHash, offset: offset}, api.GetHash, api.GlobalOffset{Offset: offset})
 }
 
 // Transfer asks the leader to transfer leadership to the node with the given id. The id 0 selects the node with the
@@ -28,7 +28,7 @@ func (c *Client) HashAt(ctx context.Context, offset uint64) (LogPosition, error)
 // The client retries Transfer like [Partition.Append]. All errors are [*OpError]s. If the node cannot lead, the cause
 // is a *wire.Error of code [wire.CodeChangeRefused].
 func (c *Client) Transfer(ctx context.Context, node uint16) (uint16, error) {
-	next, err := callAs(ctx, c, subject{op: OpTransfer}, api.Transfer, api.NodeID{Node: node})
+	next, err := callAs(ctx, c, errorContext{op: OpTransfer}, api.Transfer, api.NodeID{Node: node})
 	return next.Node, err
 }
 

@@ -98,7 +98,7 @@ func TestOneConnectionToTheLeader(t *testing.T) {
 	require.EqualValues(t, 1, dials.Load())
 	s.stop()
 	s.start()
-	require.Eventually(t, func() bool { return c.main.current() == nil }, time.Minute, time.Millisecond)
+	require.Eventually(t, func() bool { return c.readLink.current() == nil }, time.Minute, time.Millisecond)
 	use()
 	require.EqualValues(t, 2, dials.Load(), "it has reconnected once")
 }
@@ -203,7 +203,7 @@ func TestPausesDuringAnElection(t *testing.T) {
 		since := time.Now()
 		for time.Since(since) < 10*time.Second {
 			began := time.Now()
-			require.NoError(t, c.pause(t.Context(), since))
+			require.NoError(t, c.sleepBeforeRetry(t.Context(), since))
 			most := max(50*time.Millisecond, began.Sub(since)/20)
 			require.LessOrEqual(t, time.Since(began), most)
 			require.GreaterOrEqual(t, time.Since(began), most/2)

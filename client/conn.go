@@ -22,32 +22,28 @@ type conn struct {
 
 	// submitLock is held while a request is being submitted, including any wait for the in-flight limits, so that
 	// small requests cannot starve a large one.
-	submitLock chan struct{}
-	space      chan struct{} // capacity 1: a request has completed, so another may fit
-	wake       chan struct{} // capacity 1: there are frames to send
-	down       chan struct{} // closed when err is set
-	finished   chan struct{} // closed when the sender has ended and all calls have completed
+	submitLock    chan struct{}
+	capacityFreed chan struct{} // capacity 1: a request has completed, so another may fit
+	wakeSender    chan struct{} // capacity 1: there are frames to send
+	down          chan struct{} // closed when err is set
+	finished      chan struct{} // closed when the sender has ended and all calls have completed
 
 	closing sync.Once
 
-	mu       sync.Mutex
-	err      error  // why the connection was lost; set once
-	retired  bool   // accepts no more requests; ends after the last response
-	queue    []call // in the order of the requests and responses
-	inFlight int    // bytes of all requests in the queue
-	out      []byte // frames that the sender has not taken yet
-	queued   uint64 // bytes ever added to out
-	offered  uint64 // bytes ever passed to Write
-	sent     uint64 // bytes that Write has accepted
+	mu            sync.Mutex
+	err           error  // why the connection was lost; set once
+	retired       bool   // accepts no more requests; ends after the last response
+	outstanding   []call // in the order of the requests and responses
+	inFlightBytes int    // bytes of all requests in the queue
+	sendBuffer    []byte // frames that the sender has not taken yet
+	queuedBytes   uint64 // bytes ever added to sendBuffer
+	offeredBytes  uint64 // bytes ever passed to Write
+	sentBytes     uint64 // bytes that Write has accepted
 
-	// These fields detect a leader that has stopped responding; see failover.go.
-	onSilence func()        // called while the server does not respond; nil turns the detection off
-	checking  bool          // the timer for the next check is running
-	oldest    uint64        // identifies the oldest request at the last check, by its position in the outgoing bytes
-	silentFor time.Duration // time without a response, at the last check
+	silence silenceDetector // notices a leader that has stopped responding
 
-	deadline time.Time // for receiving; zero: none
-	reread   bool      // the connection is lost, and its deadline has had the one extension that is then allowed
+	readDeadline  time.Time // zero: none
+	drainExtended bool      // the time for reading a lost connection's last responses has been extended once
 
 	// cluster is the server's view of its cluster shortly after connecting; nil if it is not known.
 	cluster atomic.Pointer[api.ClusterStatus]
@@ -67,7 +63,7 @@ func dialConn(ctx context.Context, address string, opts Options) (*conn, error) 
 		return nil, err
 	}
 	c := newConn(nc, address, opts)
-	r := newRequest(subject{op: OpDial}, hello, wire.TypeHelloResponse)
+	r := newRequest(errorContext{op: OpDial}, hello, wire.TypeHelloResponse)
 	if _, err := roundTrip(ctx, c, r, parseHello); err != nil {
 		c.Close()
 		return nil, err
@@ -88,14 +84,14 @@ func parseHello(payload []byte) (wire.HelloResponse, error) {
 // newConn starts the goroutines of a connection.
 func newConn(nc net.Conn, address string, opts Options) *conn {
 	c := &conn{
-		address:    address,
-		conn:       nc,
-		opts:       opts.withDefaults(),
-		submitLock: make(chan struct{}, 1),
-		space:      make(chan struct{}, 1),
-		wake:       make(chan struct{}, 1),
-		down:       make(chan struct{}),
-		finished:   make(chan struct{}),
+		address:       address,
+		conn:          nc,
+		opts:          opts.withDefaults(),
+		submitLock:    make(chan struct{}, 1),
+		capacityFreed: make(chan struct{}, 1),
+		wakeSender:    make(chan struct{}, 1),
+		down:          make(chan struct{}),
+		finished:      make(chan struct{}),
 	}
 	senderDone := make(chan struct{})
 	go c.sendAll(senderDone)
@@ -129,7 +125,7 @@ func (c *conn) Close() {
 func (c *conn) retire() {
 	c.mu.Lock()
 	c.retired = true
-	idle := len(c.queue) == 0
+	idle := len(c.outstanding) == 0
 	c.mu.Unlock()
 	if idle {
 		c.abort(errRetired)
@@ -144,7 +140,7 @@ func (c *conn) retire() {
 // quick, must not wait for another request or for Close, and must not call application code.
 func (c *conn) start(ctx context.Context, r *request, w waiter) error {
 	if err := c.submit(ctx, r, w); err != nil {
-		return newOpError(r.subject, c.address, ErrNotApplied, err)
+		return newOpError(r.errorContext, c.address, ErrNotApplied, err)
 	}
 	return nil
 }
@@ -179,7 +175,7 @@ func roundTrip[T any](ctx context.Context, c *conn, r *request, parse func([]byt
 	case a := <-response: // if the response has arrived too, prefer it to the context's error
 		return a.value, a.err
 	default:
-		return none, newOpError(r.subject, c.address, ErrMaybeApplied, ctx.Err())
+		return none, newOpError(r.errorContext, c.address, ErrMaybeApplied, ctx.Err())
 	}
 }
 
@@ -199,7 +195,7 @@ func (c *conn) submit(ctx context.Context, r *request, w waiter) error {
 	}
 	for !c.hasCapacity(r.size) {
 		select {
-		case <-c.space:
+		case <-c.capacityFreed:
 		case <-c.down:
 			return c.Err()
 		case <-ctx.Done():
@@ -214,22 +210,22 @@ func (c *conn) submit(ctx context.Context, r *request, w waiter) error {
 	if c.retired {
 		return errRetired
 	}
-	before := len(c.out)
-	out, err := r.encode(c.out)
+	before := len(c.sendBuffer)
+	out, err := r.encode(c.sendBuffer)
 	if err != nil {
 		return err
 	}
-	c.out = out
-	q := call{subject: r.subject, want: r.want, size: len(out) - before, waiter: w}
-	c.queued += uint64(q.size)
-	q.end = c.queued
-	c.queue = append(c.queue, q)
-	c.inFlight += q.size
-	if len(c.queue) == 1 {
-		c.expectProgress() // the connection was idle, so start the stall timeout
+	c.sendBuffer = out
+	q := call{errorContext: r.errorContext, responseType: r.responseType, size: len(out) - before, waiter: w}
+	c.queuedBytes += uint64(q.size)
+	q.streamEnd = c.queuedBytes
+	c.outstanding = append(c.outstanding, q)
+	c.inFlightBytes += q.size
+	if len(c.outstanding) == 1 {
+		c.resetStallTimeout() // the connection was idle until now
 	}
-	c.startChecks() // watch for a leader that stops responding
-	signal(c.wake)  // the sender goroutine writes c.out to the socket
+	c.watchForSilence()
+	signal(c.wakeSender)
 	return nil
 }
 
@@ -238,10 +234,10 @@ func (c *conn) submit(ctx context.Context, r *request, w waiter) error {
 func (c *conn) hasCapacity(size int) bool {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if len(c.queue) == 0 {
+	if len(c.outstanding) == 0 {
 		return true
 	}
-	return len(c.queue) < c.opts.MaxInFlight && size <= c.opts.MaxInFlightBytes-c.inFlight
+	return len(c.outstanding) < c.opts.MaxInFlight && size <= c.opts.MaxInFlightBytes-c.inFlightBytes
 }
 
 // signal sends to a channel of capacity 1, unless it is full.

@@ -73,7 +73,7 @@ func TestFramedBatches(t *testing.T) {
 		for i := range 8 {
 			offsets[len(data)-len(rest)+i] = true
 		}
-		_, rest, err = parseFramed(rest, false)
+		_, rest, err = parseFetchedBatch(rest, false)
 		require.NoError(t, err)
 	}
 	for i := range data {

@@ -118,8 +118,8 @@ type OpError struct {
 	Err error
 }
 
-// subject names the operation, partition and offset of a request, for use in error messages.
-type subject struct {
+// errorContext names the operation, partition and offset of a request, for use in error messages.
+type errorContext struct {
 	op        Op
 	partition *Partition // nil: the request concerns no partition, or several
 	offset    uint64     // for OpRead, OpFetch, OpHash and OpTrim
@@ -127,10 +127,10 @@ type subject struct {
 
 // newOpError wraps err with the request's operation, partition and offset from s, and with the server's address.
 // outcome is ErrNotApplied or ErrMaybeApplied, and is ignored unless the request is an append.
-func newOpError(s subject, address string, outcome, err error) *OpError {
+func newOpError(s errorContext, address string, outcome, err error) *OpError {
 	e := &OpError{Op: s.op, Address: address, Offset: s.offset, Leader: namedLeader(err), Err: err}
-	// Partition number 0 belongs to the built-in topic "default", which messages do not mention.
-	if s.partition != nil && s.partition.number != 0 {
+	// Messages do not mention the built-in topic "default".
+	if s.partition != nil && s.partition.number != defaultPartitionNumber {
 		e.Partition = s.partition.String()
 	}
 	if s.op == OpAppend {
@@ -157,7 +157,7 @@ func (e *OpError) Error() string {
 	if e.Partition != "" {
 		text += partitionPreposition(e.Op) + e.Partition
 	}
-	if connect := (*OpError)(nil); !errors.As(e.Err, &connect) { // otherwise the cause names the address
+	if causeNamesAddress := errors.As(e.Err, new(*OpError)); !causeNamesAddress {
 		text += preposition(e.Op) + e.Address
 	}
 	switch {
@@ -217,7 +217,7 @@ func withoutAddress(err error) error {
 }
 
 func (e netError) Error() string {
-	if call := (*os.SyscallError)(nil); errors.As(e.Err, &call) {
+	if call, ok := errors.AsType[*os.SyscallError](e.Err); ok {
 		return call.Err.Error()
 	}
 	return e.Err.Error()

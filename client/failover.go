@@ -29,9 +29,9 @@ const (
 	discoveryInterval = 10 * time.Second
 )
 
-// nextCheck returns when to check again on a leader that has not responded for silentFor. The interval grows with the
-// silence, because each check of a silent leader sends a request to another node.
-func nextCheck(silentFor time.Duration) time.Duration {
+// silenceCheckDelay returns when to check again on a leader that has not responded for silentFor. The interval grows
+// with the silence, because each check of a silent leader sends a request to another node.
+func silenceCheckDelay(silentFor time.Duration) time.Duration {
 	return min(max(checkInterval, silentFor/8), silenceTimeout)
 }
 
@@ -51,7 +51,7 @@ func (c *Client) scheduleDiscovery(cn *conn, periodic bool) {
 // discoverNodes fetches the cluster's status over cn, stores it in cn.cluster, and updates the client's list of node
 // addresses.
 func (c *Client) discoverNodes(cn *conn) {
-	st, err := roundTrip(c.closed, cn, statusRequest(), parseStatus)
+	st, err := roundTrip(c.lifetime, cn, statusRequest(), parseStatus)
 	if err != nil || st.Cluster == nil {
 		return // a server without a cluster, or the connection was lost
 	}
@@ -74,7 +74,7 @@ func (c *Client) discoverNodes(cn *conn) {
 // findNewLeader is called when the leader has stopped responding on oldConn. It asks a random other node who the leader
 // is. If a new one has been elected, it closes oldConn and directs later appends to the new leader.
 func (c *Client) findNewLeader(oldConn *conn) {
-	if c.lead.current() != oldConn {
+	if c.leaderLink.current() != oldConn {
 		return // the connection is used for reads only
 	}
 	before := oldConn.cluster.Load() // the status that the silent leader last reported
@@ -82,7 +82,7 @@ func (c *Client) findNewLeader(oldConn *conn) {
 	if before == nil || len(others) == 0 {
 		return
 	}
-	ctx, cancel := context.WithTimeout(c.closed, leaderLookupTimeout)
+	ctx, cancel := context.WithTimeout(c.lifetime, leaderLookupTimeout)
 	defer cancel()
 	other, err := dialConn(ctx, others[rand.IntN(len(others))], c.opts)
 	if err != nil {
@@ -94,53 +94,69 @@ func (c *Client) findNewLeader(oldConn *conn) {
 		return
 	}
 	now := st.Cluster
-	if now.Leader == 0 || now.Leader == before.Node || now.Term <= before.Term {
+	newLeaderElected := now.Leader != 0 && now.Leader != before.Node && now.Term > before.Term
+	if !newLeaderElected {
 		return
 	}
 	err = fmt.Errorf("no response for %v, and node %d is the new leader", silenceTimeout, now.Leader)
-	c.lead.switchServer(oldConn, &OpError{Leader: now.LeaderAddress, Err: err})
+	c.leaderLink.switchServer(oldConn, &OpError{Leader: now.LeaderAddress, Err: err})
 	oldConn.abort(err)
 }
+
+// silenceDetector measures how long a server has left a connection's requests without any response, so that the client
+// can look for a new leader. A timer checks periodically whether the oldest request is still the same.
+type silenceDetector struct {
+	onSilence     func() // called while the server does not respond; nil turns the detection off
+	timerRunning  bool
+	oldestRequest uint64        // id of the oldest request in flight, at the last check
+	silentFor     time.Duration // time without a response, at the last check
+}
+
+// id identifies a request within its connection, by the position at which it ends in the outgoing bytes.
+func (c *call) id() uint64 { return c.streamEnd }
 
 // watch makes the connection call onSilence when its requests have had no response for silenceTimeout, and then
 // repeatedly until one arrives. onSilence must not block.
 func (c *conn) watch(onSilence func()) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	c.onSilence = onSilence
+	c.silence.onSilence = onSilence
 }
 
-// startChecks starts the timer that detects an unresponsive server, unless the detection is off (onSilence is nil) or
-// the timer runs already. It is called for each request, because the timer stops when none is in flight. c.mu must be
-// held.
-func (c *conn) startChecks() {
-	if c.onSilence == nil || c.checking {
+// watchForSilence starts the timer that detects an unresponsive server, if a callback is registered for that. The timer
+// stops when no request is in flight, so each new request calls this method. c.mu must be held.
+func (c *conn) watchForSilence() {
+	if c.silence.onSilence == nil || c.silence.timerRunning {
 		return
 	}
-	// Remember the oldest request, by where it ends in the outgoing bytes, to see later whether it is still unanswered.
-	c.checking, c.oldest, c.silentFor = true, c.queue[0].end, 0
-	time.AfterFunc(nextCheck(0), c.checkProgress)
+	c.silence.timerRunning = true
+	c.silence.oldestRequest = c.outstanding[0].id()
+	c.silence.silentFor = 0
+	time.AfterFunc(silenceCheckDelay(0), c.checkSilence)
 }
 
-// checkProgress runs on a timer while requests are in flight. It tracks how long the server has not responded, and
+// checkSilence runs on a timer while requests are in flight. It tracks how long the server has not responded, and
 // calls onSilence if that time has reached silenceTimeout.
-func (c *conn) checkProgress() {
+func (c *conn) checkSilence() {
 	c.mu.Lock()
-	c.checking = c.err == nil && len(c.queue) > 0
-	if !c.checking {
+	c.silence.timerRunning = c.err == nil && len(c.outstanding) > 0
+	if !c.silence.timerRunning {
 		c.mu.Unlock()
 		return
 	}
-	// A request's end position in the outgoing bytes identifies it. If the oldest one is unchanged, no response came.
-	if oldest := c.queue[0].end; oldest == c.oldest {
-		c.silentFor += nextCheck(c.silentFor)
+	// Responses arrive in order, so none has arrived if the oldest request is unchanged.
+	if oldest := c.outstanding[0].id(); oldest == c.silence.oldestRequest {
+		sinceLastCheck := silenceCheckDelay(c.silence.silentFor)
+		c.silence.silentFor += sinceLastCheck
 	} else {
-		c.oldest, c.silentFor = oldest, 0
+		c.silence.oldestRequest = oldest
+		c.silence.silentFor = 0
 	}
-	silentFor, onSilence := c.silentFor, c.onSilence
+	silentFor := c.silence.silentFor
+	onSilence := c.silence.onSilence
 	c.mu.Unlock()
 	if silentFor >= silenceTimeout {
 		onSilence()
 	}
-	time.AfterFunc(nextCheck(silentFor), c.checkProgress)
+	time.AfterFunc(silenceCheckDelay(silentFor), c.checkSilence)
 }

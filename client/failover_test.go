@@ -169,7 +169,7 @@ func TestSlowLeaderKeepsItsClients(t *testing.T) {
 			}
 			cancel()
 			require.ErrorIs(t, <-failed, context.Canceled, "the append has waited until now")
-			require.True(t, c.lead.current() != nil)
+			require.True(t, c.leaderLink.current() != nil)
 		})
 	}
 }

@@ -68,20 +68,20 @@ func TestReceiptForOtherRecords(t *testing.T) {
 // A batch does not overtake another one that has failed in the meantime on the old connection.
 func TestBatchIsQueuedAgainAfterAFailure(t *testing.T) {
 	t.Parallel()
-	p := &Producer{wake: make(chan struct{}, 1), inFlight: 1, queue: []*outBatch{{sequence: 1}, {sequence: 3}}}
+	p := &Producer{wakeSender: make(chan struct{}, 1), inFlight: 1, queue: []*outBatch{{serial: 1}, {serial: 3}}}
 	c := &conn{}
-	p.failed = &failure{}
-	ok, err := p.assign(&outBatch{sequence: 2}, c)
+	p.pendingRetry = &failure{}
+	ok, err := p.assignOrRequeue(&outBatch{serial: 2}, c)
 	require.False(t, ok)
 	require.NoError(t, err)
-	require.Len(t, p.wake, 1, "the sender must call retry")
+	require.Len(t, p.wakeSender, 1, "the sender must call retry")
 	require.Zero(t, p.inFlight)
 	for i, b := range p.queue {
-		require.Equal(t, uint64(i+1), b.sequence)
+		require.Equal(t, uint64(i+1), b.serial)
 	}
-	p.failed, p.stopped = nil, errors.New("stopped")
-	_, err = p.assign(&outBatch{}, c)
-	require.ErrorIs(t, err, p.stopped)
+	p.pendingRetry, p.stopErr = nil, errors.New("stopped")
+	_, err = p.assignOrRequeue(&outBatch{}, c)
+	require.ErrorIs(t, err, p.stopErr)
 }
 
 // late is a context whose deadline has passed, but which has not ended yet.

@@ -46,9 +46,9 @@ func (f *Fetched) Next() uint64 {
 	}
 	next := f.Offset
 	for rest := f.Batches; len(rest) > 0; {
-		var b framed
+		var b fetchedBatch
 		var err error
-		if b, rest, err = parseFramed(rest, f.wholeLog); err != nil {
+		if b, rest, err = parseFetchedBatch(rest, f.wholeLog); err != nil {
 			break // Records reports it
 		}
 		next = b.end
@@ -84,9 +84,9 @@ func (f *Fetched) Records() iter.Seq2[Record, error] {
 // is a *wire.Error of code [wire.CodeInvalidOffset]. [Topic.Usage] returns the first offsets.
 func (p *Partition) Fetch(ctx context.Context, offset uint64, o FetchOptions) (*Fetched, error) {
 	f, err := p.fetchHere(ctx, offset, o)
-	if err != nil && p.mayLag(err, offset) {
+	if err != nil && p.serverMayLag(err, offset) {
 		o.Wait = 0 // do not delay appends; the leader has records to return
-		f, err = doRequest(ctx, p.client.lead, p.fetchRequest(offset, o), parseFetched(offset))
+		f, err = doRequest(ctx, p.client.leaderLink, p.fetchRequest(offset, o), parseFetched(offset))
 	}
 	if err == nil {
 		p.observeEnd(f.End)
@@ -99,22 +99,21 @@ func (p *Partition) Fetch(ctx context.Context, offset uint64, o FetchOptions) (*
 func (p *Partition) fetchHere(ctx context.Context, offset uint64, o FetchOptions) (*Fetched, error) {
 	r := p.fetchRequest(offset, o)
 	if o.Wait <= 0 {
-		return doWithCatchUp(ctx, p.client.main, r, parseFetched(offset))
+		return doWithCatchUp(ctx, p.client.readLink, r, parseFetched(offset))
 	}
-	l := p.client.borrow()
+	l := p.client.borrowLink()
 	f, err := doWithCatchUp(ctx, l, r, parseFetched(offset))
-	// After an error, the response may still arrive, so the connection is closed instead of being reused.
-	p.client.giveBack(l, err != nil)
+	p.client.returnLink(l, err)
 	return f, err
 }
 
 func (p *Partition) fetchRequest(offset uint64, o FetchOptions) *request {
-	s := subject{op: OpFetch, partition: p, offset: offset}
+	s := errorContext{op: OpFetch, partition: p, offset: offset}
 	return p.client.fetchRequest(s, o, []wire.FetchPartition{{Partition: p.number, Offset: offset}})
 }
 
 // fetchRequest builds a request to fetch from the given partitions, applying the defaults and limits of FetchOptions.
-func (c *Client) fetchRequest(s subject, o FetchOptions, partitions []wire.FetchPartition) *request {
+func (c *Client) fetchRequest(s errorContext, o FetchOptions, partitions []wire.FetchPartition) *request {
 	// The server must respond before the connection counts as stalled.
 	wait := max(0, min(o.Wait, c.opts.StallTimeout/2, math.MaxUint32*time.Millisecond))
 	m := wire.FetchRequest{

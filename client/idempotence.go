@@ -11,37 +11,38 @@ import (
 	"github.com/zue-log/zue/storage/batch"
 )
 
-// identity holds an idempotent producer's id and the sequence number of its next batch. The zero value means that no id
-// has been assigned yet.
-type identity struct {
-	known bool
-	id    int64
-	next  int32 // sequence number
+// producerID holds an idempotent producer's id and the sequence number of its next batch. The zero value means that no
+// id has been assigned yet.
+type producerID struct {
+	assigned     bool
+	id           int64
+	nextSequence int32 // sequence number
 }
 
 // assignSequence writes the producer id and the next sequence number into b, after requesting an id if necessary. It
 // must be called once for each batch, in the order of the batches.
 func (p *Producer) assignSequence(b *outBatch) error {
-	if !p.identity.known {
-		ctx, cancel := context.WithDeadline(p.ctx, b.since.Add(p.opts.Timeout))
+	if !p.producerID.assigned {
+		ctx, cancel := context.WithDeadline(p.ctx, b.createdAt.Add(p.opts.Timeout))
 		defer cancel()
 		var err error
-		if p.identity, err = p.client.newIdentity(ctx); err != nil {
+		if p.producerID, err = p.client.requestProducerID(ctx); err != nil {
 			return err
 		}
 	}
-	return p.identity.assignSequence(b.body)
+	return p.producerID.assignSequence(b.body)
 }
 
-// newIdentity gets a producer id from the leader.
-func (c *Client) newIdentity(ctx context.Context) (identity, error) {
-	r := newRequest(subject{op: OpProducerID}, wire.ProducerRequest{}, wire.TypeProducerResponse)
-	m, err := doRequest(ctx, c.lead, r, wire.Parse[wire.ProducerResponse]) // it may retry: an unused id does no harm
+// requestProducerID gets a producer id from the leader.
+func (c *Client) requestProducerID(ctx context.Context) (producerID, error) {
+	r := newRequest(errorContext{op: OpProducerID}, wire.ProducerRequest{}, wire.TypeProducerResponse)
+	// Retries are safe, because an unused id does no harm.
+	m, err := doRequest(ctx, c.leaderLink, r, wire.Parse[wire.ProducerResponse])
 	if refusedWith(err, wire.CodeQuorumFailed, wire.CodeReplicationTimeout) {
 		// The server's message says that records may be in the log, but none were sent. unconfirmedID replaces it.
-		err = newOpError(r.subject, c.LeaderAddress(), nil, unconfirmedID{cause(err)})
+		err = newOpError(r.errorContext, c.LeaderAddress(), nil, unconfirmedID{cause(err)})
 	}
-	return identity{known: err == nil, id: m.ID}, err
+	return producerID{assigned: err == nil, id: m.ID}, err
 }
 
 // unconfirmedID wraps the error of a producer id request that the leader could not replicate, and replaces its message.
@@ -56,27 +57,28 @@ func (unconfirmedID) Error() string {
 
 // assignSequence writes the producer id and the next sequence number into an encoded batch, and advances the sequence
 // number by the batch's record count.
-func (i *identity) assignSequence(body []byte) error {
+func (i *producerID) assignSequence(body []byte) error {
 	h, err := batch.ParseHeader(body)
 	if err != nil {
 		return err
 	}
-	if err := batch.SetProducer(body, i.id, 0, i.next); err != nil { // the producer epoch is always 0
+	const producerEpoch = 0
+	if err := batch.SetProducer(body, i.id, producerEpoch, i.nextSequence); err != nil {
 		return fmt.Errorf("%w: %w", ErrProtocol, err)
 	}
 	// Sequence numbers have 31 bits, and wrap around to 0.
-	i.next = int32((int64(i.next) + int64(h.Count)) & math.MaxInt32)
+	i.nextSequence = int32((int64(i.nextSequence) + int64(h.Count)) & math.MaxInt32)
 	return nil
 }
 
-// dropUnknownID discards the producer id if err says that the cluster does not know it, which happens when the cluster
-// has been replaced. The queued batches are then encoded again with a new id. p.mu must be held, and no batch may be in
-// flight.
-func (p *Producer) dropUnknownID(err error) {
+// dropIDIfRejected discards the producer id if err says that the cluster does not know it, which happens when the
+// cluster has been replaced. The queued batches are then encoded again with a new id. p.mu must be held, and no batch
+// may be in flight.
+func (p *Producer) dropIDIfRejected(err error) {
 	if !refusedWith(err, wire.CodeUnknownProducer) {
 		return
 	}
-	p.identity = identity{}
+	p.producerID = producerID{}
 	for _, b := range p.queue {
 		b.request = nil
 	}
@@ -88,7 +90,7 @@ func (p *Producer) worthRetrying(b *outBatch, err error) bool {
 	if !p.opts.Idempotent {
 		return p.client.worthRetrying(err)
 	}
-	if p.client.opts.NoRetry || p.stopped != nil || errors.Is(err, ErrProtocol) {
+	if p.client.opts.NoRetry || p.stopErr != nil || errors.Is(err, ErrProtocol) {
 		return false
 	}
 	var refusal *wire.Error
@@ -98,7 +100,7 @@ func (p *Producer) worthRetrying(b *outBatch, err error) bool {
 	switch refusal.Code {
 	case wire.CodeSequenceGap: // retry only if an earlier batch will be retried
 		return slices.ContainsFunc(p.undelivered, func(q *outBatch) bool {
-			return q.sequence < b.sequence && !q.completed
+			return q.serial < b.serial && !q.completed
 		})
 	case wire.CodeDuplicateForgotten: // the batch is too old for the server to tell whether it is a duplicate
 		return false

@@ -171,7 +171,7 @@ func TestSequenceNumbersWrapToZero(t *testing.T) {
 			b := wire.AppendedBatch{First: uint64(n), Count: uint32(h.Count)}
 			return &wiretest.Action{Reply: wire.BatchAppendResponse{Term: 1, Copies: 1, Batches: []wire.AppendedBatch{b}}.AppendTo(nil)}
 		})
-		p.identity = identity{known: true, id: 7, next: math.MaxInt32}
+		p.producerID = producerID{assigned: true, id: 7, nextSequence: math.MaxInt32}
 		for range 3 {
 			require.NoError(t, p.Send(t.Context(), Record{}, func(_ uint64, err error) { require.NoError(t, err) }))
 		}

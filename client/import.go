@@ -57,7 +57,7 @@ func importChanges(op api.TopicOp, topics map[string]uint32) (changes []api.Topi
 // ImportSource returns the source from which the topic is or was imported, or "". importing reports that the import is
 // not finished. It needs only the describe permission.
 func (t *Topic) ImportSource(ctx context.Context) (source string, importing bool, err error) {
-	found, err := t.find(ctx, true)
+	found, err := t.find(ctx, withUsage)
 	return found.Source, found.Importing, err
 }
 
@@ -65,12 +65,13 @@ func (t *Topic) ImportSource(ctx context.Context) (source string, importing bool
 // offsets. See [wire.ImportRequest] for the rules and limits. The batches must not be modified until Import returns.
 // All errors are [*OpError]s. After [ErrMaybeApplied], check the partitions' end offsets to learn the outcome.
 func (c *Client) Import(ctx context.Context, batches ...wire.ImportBatch) error {
-	m, s := wire.ImportRequest{Batches: batches}, subject{op: OpAppend}
+	m := wire.ImportRequest{Batches: batches}
+	s := errorContext{op: OpAppend}
 	if n := len(batches); n == 0 || n > wire.MaxAppendBatches {
 		err := fmt.Errorf("%d batches: must be 1 to %d", n, wire.MaxAppendBatches)
 		return newOpError(s, c.LeaderAddress(), ErrNotApplied, err)
 	}
-	r := &request{subject: s, want: wire.TypeBatchAppendResponse, size: m.Size(), encode: m.AppendTo}
-	_, err := doRequest(ctx, c.lead, r, wire.Parse[wire.BatchAppendResponse])
+	r := &request{errorContext: s, responseType: wire.TypeBatchAppendResponse, size: m.Size(), encode: m.AppendTo}
+	_, err := doRequest(ctx, c.leaderLink, r, wire.Parse[wire.BatchAppendResponse])
 	return err
 }

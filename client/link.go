@@ -15,14 +15,14 @@ import (
 // which a server has redirected it. It is safe for concurrent use.
 type link struct {
 	client *Client
-	// peer is another link whose connection is reused if both links need the same address. It may be nil.
-	peer        *link
+	// sibling is another link whose connection is reused if both links need the same address. It may be nil.
+	sibling     *link
 	connectLock chan struct{} // held while connecting
 
 	mu           sync.Mutex
 	conn         *conn     // the last connection, which may be lost; nil if there was none
-	next         int       // index of the next address to try, modulo the current length of Client.addresses
-	leader       string    // leader's address from a redirect, which is tried first; "" if there is none
+	addressIndex int       // index of the next address to try, modulo the current length of Client.addresses
+	leaderHint   string    // leader's address from a redirect, which is tried first; "" if there is none
 	failingSince time.Time // time of the first failure since the last connection; zero: no failure
 }
 
@@ -30,10 +30,10 @@ type link struct {
 // that the client reads from.
 func (c *Client) newLink() *link {
 	l := &link{client: c, connectLock: make(chan struct{}, 1)}
-	if c.main != nil {
-		c.main.mu.Lock()
-		defer c.main.mu.Unlock()
-		l.next, l.leader = c.main.next, c.main.leader
+	if c.readLink != nil {
+		c.readLink.mu.Lock()
+		defer c.readLink.mu.Unlock()
+		l.addressIndex, l.leaderHint = c.readLink.addressIndex, c.readLink.leaderHint
 	}
 	return l
 }
@@ -60,21 +60,22 @@ func (l *link) address() string {
 
 // target is a server address to which a link may connect.
 type target struct {
-	address string
-	index   int // index in Client.addresses, or -1 for a leader's address from a redirect
+	address    string
+	redirected bool // a server has named this address as the leader's
+	index      int  // index in Client.addresses, unless redirected
 }
 
 // targets returns the addresses to dial, in order: first the leader to which a server has redirected the client, if
-// any, and then all known addresses, starting at index l.next. l.mu must be held.
+// any, and then all known addresses, starting at index l.addressIndex. l.mu must be held.
 func (l *link) targets() []target {
 	addresses := *l.client.addresses.Load()
 	targets := make([]target, 0, len(addresses)+1)
-	if l.leader != "" {
-		targets = append(targets, target{l.leader, -1}) // -1: not taken from addresses
+	if l.leaderHint != "" {
+		targets = append(targets, target{address: l.leaderHint, redirected: true})
 	}
 	for i := range addresses {
-		n := (l.next + i) % len(addresses)
-		targets = append(targets, target{addresses[n], n})
+		n := (l.addressIndex + i) % len(addresses)
+		targets = append(targets, target{address: addresses[n], index: n})
 	}
 	return targets
 }
@@ -94,7 +95,7 @@ func (l *link) connect(ctx context.Context, once bool) (*conn, error) {
 	select {
 	case l.connectLock <- struct{}{}:
 		defer func() { <-l.connectLock }()
-	case <-l.client.closed.Done():
+	case <-l.client.lifetime.Done():
 		return nil, ErrClosed
 	case <-ctx.Done():
 		return nil, ctx.Err()
@@ -105,32 +106,40 @@ func (l *link) connect(ctx context.Context, once bool) (*conn, error) {
 	l.mu.Lock()
 	if l.conn != nil { // the connection was lost, and the server may be down: start with the next address
 		l.conn = nil
-		l.advance()
+		l.skipAddress()
 	}
 	l.mu.Unlock()
-	var last error // error of the last round
+	return l.dialWithBackoff(ctx, once)
+}
+
+// dialWithBackoff tries all known addresses, pauses, and tries them again, until one accepts, authentication fails, or
+// ctx is done. If once is true, it gives up after the first round.
+func (l *link) dialWithBackoff(ctx context.Context, once bool) (*conn, error) {
+	var previousErr error
 	for {
 		c, err := l.dialAll(ctx)
 		if err == nil || errors.Is(err, ErrClosed) {
 			return c, err
 		}
-		stop := contextErr(ctx)
-		if stop != nil && last != nil {
-			return nil, withLastError(stop, last)
+		if ctxErr := contextErr(ctx); ctxErr != nil {
+			switch {
+			case previousErr != nil: // it says more than the error of the interrupted round
+				err = withLastError(ctxErr, previousErr)
+			case !errors.Is(err, ctxErr):
+				err = withLastError(ctxErr, err)
+			}
+			return nil, err
 		}
-		if stop != nil && !errors.Is(err, stop) {
-			err = withLastError(stop, err)
-		}
-		if stop != nil || once || refusedWith(err, wire.CodeUnauthenticated) {
+		if once || refusedWith(err, wire.CodeUnauthenticated) {
 			return nil, err
 		}
 		l.mu.Lock()
 		since := l.failingSince
 		l.mu.Unlock()
-		if stop := l.client.pause(ctx, since); stop != nil {
-			return nil, withLastError(stop, err)
+		if interrupted := l.client.sleepBeforeRetry(ctx, since); interrupted != nil {
+			return nil, withLastError(interrupted, err)
 		}
-		last = err
+		previousErr = err
 	}
 }
 
@@ -156,10 +165,10 @@ func join(errs []error) error {
 
 // dialResult is the result of one attempt to connect.
 type dialResult struct {
-	target int // index in the list of addresses being tried
-	conn   *conn
-	shared bool // conn was not dialled, but is reused from the peer link
-	err    error
+	targetIndex int // index in the list of addresses being tried
+	conn        *conn
+	shared      bool // conn was not dialled: the client already uses it for other requests
+	err         error
 }
 
 // dialAll tries each address once, and makes the first connection that succeeds the link's connection. The attempts
@@ -169,67 +178,81 @@ func (l *link) dialAll(ctx context.Context) (*conn, error) {
 	targets := l.targets()
 	l.mu.Unlock()
 	dialling, cancel := context.WithCancel(ctx)
-	defer context.AfterFunc(l.client.closed, cancel)()
+	defer context.AfterFunc(l.client.lifetime, cancel)()
 	defer cancel() // ends the slower attempts
 	results := make(chan dialResult, len(targets))
 	errs := make([]error, len(targets))
-	next := time.NewTimer(0)
-	defer next.Stop()
+	nextAttempt := time.NewTimer(0)
+	defer nextAttempt.Stop()
 	started, finished := 0, 0
-	// Continue while attempts are running or can still be started. The first one starts even if ctx is done.
-	for finished < started || started == 0 || started < len(targets) && ctx.Err() == nil {
+	// The first attempt starts even if ctx is done.
+	canStart := func() bool { return started < len(targets) && (started == 0 || ctx.Err() == nil) }
+	for finished < started || canStart() {
 		select {
-		case <-next.C:
-			if started == len(targets) || started > 0 && ctx.Err() != nil {
+		case <-nextAttempt.C:
+			if !canStart() {
 				continue
 			}
-			t := started
-			started++
-			next.Reset(l.client.opts.fallbackDelay)
-			// If the client's other link is already connected to this address, reuse its connection.
-			if c := l.shared(targets[t].address); c != nil {
-				results <- dialResult{target: t, conn: c, shared: true}
-			} else if !l.client.spawn(func() { results <- l.dial(dialling, t, targets[t].address) }) {
+			nextAttempt.Reset(l.client.opts.fallbackDelay)
+			if !l.startDial(dialling, started, targets[started].address, results) {
 				return nil, ErrClosed
 			}
-		case d := <-results:
+			started++
+		case result := <-results:
 			finished++
-			if d.err == nil {
-				l.closeLate(results, started-finished)
-				// A slow leader could lose every such race. Dial the preferred addresses that were merely slower again
-				// in the background, so that a connection is ready next time.
-				for i, t := range targets[:d.target] {
-					overtaken := errs[i] == nil && t.address != d.conn.address
-					if overtaken {
-						l.client.dialSpare(t.address)
-					}
-				}
-				return l.use(d.conn, targets[d.target]), nil
+			if result.err == nil {
+				l.closeLateDials(results, started-finished)
+				l.redialOvertaken(targets[:result.targetIndex], errs, result.conn)
+				return l.use(result.conn, targets[result.targetIndex]), nil
 			}
-			errs[d.target] = d.err
-			next.Reset(0)
+			errs[result.targetIndex] = result.err
+			nextAttempt.Reset(0)
 		}
 	}
-	if l.client.closed.Err() != nil {
+	if l.client.lifetime.Err() != nil {
 		return nil, ErrClosed
 	}
-	// All attempts have failed. Forget the redirect, and note the time, on which the backoff depends.
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	l.leader = ""
-	if l.failingSince.IsZero() {
-		l.failingSince = time.Now()
-	}
+	l.noteAllDialsFailed()
 	return nil, join(slices.DeleteFunc(errs, func(err error) bool { return err == nil }))
 }
 
-// shared lets a client's two links, one for reads and one to the leader, use a single connection. It returns the other
-// link's connection if that is connected to address, and otherwise nil.
-func (l *link) shared(address string) *conn {
-	if l.peer == nil {
+// startDial connects to address in the background, or reuses the client's existing connection to it, and sends the
+// outcome to results, labelled with targetIndex. It returns false if it cannot dial because the client is closed.
+func (l *link) startDial(ctx context.Context, targetIndex int, address string, results chan<- dialResult) bool {
+	if c := l.siblingConnTo(address); c != nil {
+		results <- dialResult{targetIndex: targetIndex, conn: c, shared: true}
+		return true
+	}
+	return l.client.spawn(func() { results <- l.dial(ctx, targetIndex, address) })
+}
+
+// redialOvertaken keeps a slow leader from losing every race between concurrent dials. It connects in the background to
+// each preferred address that did not fail but was slower than the winner, so that a connection is ready next time.
+func (l *link) redialOvertaken(preferred []target, dialErrs []error, winner *conn) {
+	for i, t := range preferred {
+		if dialErrs[i] == nil && t.address != winner.address {
+			l.client.dialSpare(t.address)
+		}
+	}
+}
+
+// noteAllDialsFailed forgets the leader's address, and records when the failures began, on which the backoff depends.
+func (l *link) noteAllDialsFailed() {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	l.leaderHint = ""
+	if l.failingSince.IsZero() {
+		l.failingSince = time.Now()
+	}
+}
+
+// siblingConnTo lets a client's two links, one for reads and one to the leader, use a single connection. It returns the
+// other link's connection if that is connected to address, and otherwise nil.
+func (l *link) siblingConnTo(address string) *conn {
+	if l.sibling == nil {
 		return nil
 	}
-	if c := l.peer.current(); c != nil && c.address == address {
+	if c := l.sibling.current(); c != nil && c.address == address {
 		return c
 	}
 	return nil
@@ -244,15 +267,16 @@ func (l *link) dial(ctx context.Context, targetIndex int, address string) dialRe
 		c, err = l.client.dial(ctx, address)
 	}
 	if err == nil {
-		// Ask the server for the cluster's other nodes soon. Only the main link repeats that periodically.
-		l.client.scheduleDiscovery(c, l == l.client.main)
+		// Ask the server for the cluster's other nodes soon. One of the client's links is enough to repeat that.
+		periodic := l == l.client.readLink
+		l.client.scheduleDiscovery(c, periodic)
 	}
-	return dialResult{target: targetIndex, conn: c, err: err}
+	return dialResult{targetIndex: targetIndex, conn: c, err: err}
 }
 
-// closeLate cleans up after one of several concurrent dials has won. It waits in the background for the attempts that
-// are still running, and closes the connections that they made.
-func (l *link) closeLate(results <-chan dialResult, running int) {
+// closeLateDials cleans up after one of several concurrent dials has won. It waits in the background for the attempts
+// that are still running, and closes the connections that they made.
+func (l *link) closeLateDials(results <-chan dialResult, running int) {
 	if running == 0 {
 		return
 	}
@@ -270,26 +294,28 @@ func (l *link) closeLate(results <-chan dialResult, running int) {
 func (l *link) use(c *conn, t target) *conn {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	l.conn, l.failingSince = c, time.Time{}
-	if l == l.client.lead {
+	l.conn = c
+	l.failingSince = time.Time{}
+	if l == l.client.leaderLink {
 		// If the leader stops responding, ask another node whether a new one has been elected.
 		c.watch(func() { l.client.spawn(func() { l.client.findNewLeader(c) }) })
 	}
-	if t.index >= 0 {
-		// t is one of the known addresses rather than a redirect, so forget the redirect.
-		l.next, l.leader = t.index, ""
+	if !t.redirected {
+		l.addressIndex = t.index
+		l.leaderHint = ""
 	}
 	return c
 }
 
-// advance makes the next connection attempt skip the address that it would have tried first. l.mu must be held.
-func (l *link) advance() {
+// skipAddress makes the next connection attempt skip the address that it would have tried first. l.mu must be held.
+func (l *link) skipAddress() {
 	addresses := *l.client.addresses.Load()
-	// l.leader, an address from a redirect, comes first if it is set. Otherwise addresses[l.next] does.
-	if l.leader == "" || l.leader == addresses[l.next%len(addresses)] {
-		l.next = (l.next + 1) % len(addresses)
+	// A redirect is tried before the list. If it leads to another address, dropping the redirect is enough.
+	redirectedElsewhere := l.leaderHint != "" && l.leaderHint != addresses[l.addressIndex%len(addresses)]
+	if !redirectedElsewhere {
+		l.addressIndex = (l.addressIndex + 1) % len(addresses)
 	}
-	l.leader = ""
+	l.leaderHint = ""
 }
 
 // switchServer gives up the connection c after a request failed with err, so that the retry goes to another server,
@@ -300,25 +326,25 @@ func (l *link) switchServer(c *conn, err error) (retryNow bool) {
 		return false // the server leads, so a retry elsewhere would fail too
 	}
 	leader := ""
-	if op := (*OpError)(nil); errors.As(err, &op) {
+	if op, ok := errors.AsType[*OpError](err); ok {
 		leader = op.Leader
 	}
-	shared := l.shared(c.address) == c
+	usedByOtherLink := l.siblingConnTo(c.address) == c
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	if l.conn != c {
 		return true // another request has already given up c
 	}
 	lost := !c.usable()
-	if !shared { // otherwise the client's other link still uses it
+	if !usedByOtherLink {
 		c.retire() // closes it after the outstanding responses
 	}
 	l.conn = nil
-	l.advance() // even if the server names a leader: it may be wrong, so every address must be tried eventually
+	l.skipAddress() // even if the server names a leader: it may be wrong, so every address must be tried eventually
 	if leader == "" || leader == c.address {
 		return lost
 	}
-	l.leader = leader
+	l.leaderHint = leader
 	return true
 }
 
@@ -330,7 +356,7 @@ const maxRedirects = 4
 func (l *link) forgetLeader() {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	l.leader = ""
+	l.leaderHint = ""
 }
 
 // drop closes the current connection and waits until it has shut down. The link reconnects when it is used again.
@@ -348,9 +374,9 @@ func (l *link) drop() {
 // appends continue within about 100 ms of its end.
 const backoffDivisor = 20
 
-// pause sleeps before a retry. The sleep grows with the time since firstFailure, within Options.Backoff and
+// sleepBeforeRetry sleeps before a retry. The sleep grows with the time since firstFailure, within Options.Backoff and
 // MaxBackoff. It returns an error if ctx is done or the client is closed.
-func (c *Client) pause(ctx context.Context, firstFailure time.Time) error {
+func (c *Client) sleepBeforeRetry(ctx context.Context, firstFailure time.Time) error {
 	d := min(max(time.Since(firstFailure)/backoffDivisor, c.opts.Backoff), c.opts.MaxBackoff)
 	d -= rand.N(d/2 + 1) // jitter
 	timer := time.NewTimer(d)
@@ -358,7 +384,7 @@ func (c *Client) pause(ctx context.Context, firstFailure time.Time) error {
 	select {
 	case <-timer.C:
 		return nil
-	case <-c.closed.Done():
+	case <-c.lifetime.Done():
 		return ErrClosed
 	case <-ctx.Done():
 		return ctx.Err()
@@ -367,19 +393,19 @@ func (c *Client) pause(ctx context.Context, firstFailure time.Time) error {
 
 // backoff is the state of a request that is being retried. The zero value means that it has not failed yet.
 type backoff struct {
-	since   time.Time // time of the first failure
-	skipped bool      // the last attempt did not wait
+	firstFailure time.Time // time of the first failure
+	skipped      bool      // the last attempt did not wait
 }
 
 // wait sleeps before a retry, unless retryNow is true. It never skips two sleeps in a row, because two servers may
 // name each other as the leader. It returns an error if ctx is done or the client is closed during the sleep.
 func (p *backoff) wait(ctx context.Context, c *Client, retryNow bool) error {
-	if p.since.IsZero() {
-		p.since = time.Now()
+	if p.firstFailure.IsZero() {
+		p.firstFailure = time.Now()
 	}
 	p.skipped = retryNow && !p.skipped
 	if p.skipped {
 		return nil
 	}
-	return c.pause(ctx, p.since)
+	return c.sleepBeforeRetry(ctx, p.firstFailure)
 }

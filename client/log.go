@@ -36,24 +36,30 @@ func (l *Log) Tail(offset uint64, o TailOptions) *Tail {
 type partitionCache struct {
 	partitions map[uint32]*Partition
 	highest    uint32 // the highest key of the map
-	// A partition that is missing from the map is either new, which needs a reload, or deleted. It is known to be
-	// deleted if its number is less than completeBelow, or if fresh is set.
-	completeBelow uint32
-	fresh         bool // the map was reloaded after the current fetch response arrived
+	// completeBelow and fresh save reloads for partitions that are missing from the map because they were deleted.
+	completeBelow uint32 // the map has every existing partition with a lower number
+	fresh         bool   // the map was reloaded after the current fetch response arrived
 }
 
+// needsReload reports whether a partition is missing from the cache and may have been created since the last reload.
+// Any other missing partition has been deleted, so a reload would not find it.
+func (c *partitionCache) needsReload(number uint32) bool {
+	return c.partitions[number] == nil && number >= c.completeBelow && !c.fresh
+}
+
+// readsWholeLog reports whether the tail reads all topics. Only such a tail needs a cache of partitions.
+func (t *Tail) readsWholeLog() bool { return t.cache != nil }
+
 // resolvePartition finds the topic and partition of the current record, and stores it in t.partition. A tail of all
-// topics needs this because it receives only cluster-wide partition numbers. On failure, resolvePartition sets t.err
-// or t.ctxErr and returns false.
+// topics needs this because it receives only cluster-wide partition numbers. On failure, resolvePartition records the
+// error for Tail.Err and returns false.
 func (t *Tail) resolvePartition(ctx context.Context) bool {
-	number := t.cur.partition
+	number := t.cursor.partition
 	if t.partition.number == number {
 		return true
 	}
 	known := t.cache.partitions
-	// An unknown number belongs to a new partition or a deleted one. Reload the topics to find out, unless the cache
-	// already covers the number (completeBelow), or was reloaded after this record arrived (fresh).
-	if known[number] == nil && number >= t.cache.completeBelow && !t.cache.fresh {
+	if t.cache.needsReload(number) {
 		if err := t.reloadPartitions(ctx, number); err != nil {
 			t.fail(ctx, err)
 			return false
@@ -69,12 +75,11 @@ func (t *Tail) resolvePartition(ctx context.Context) bool {
 // reloadPartitions lists all topics and adds their partitions to the tail's cache. number is the partition number that
 // was found in the log but not in the cache.
 func (t *Tail) reloadPartitions(ctx context.Context, number uint32) error {
-	n := t.cache
-	// Partition numbers only grow. A number below complete was in use before the listing began, so if the listing lacks
-	// it, the partition was deleted. A higher number may be missing only because it was created during the listing.
-	complete := max(n.highest, number) + 1
+	// Partition numbers only grow, so all numbers up to this one were assigned before the listing begins. The listing
+	// therefore includes each of these partitions that still exists.
+	highestAssigned := max(t.cache.highest, number)
 	// A lagging follower may not know the newest topics yet.
-	if err := t.client.main.catchUp(ctx); err != nil {
+	if err := t.client.readLink.catchUp(ctx); err != nil {
 		return err
 	}
 	for topic, err := range t.client.Topics(ctx) {
@@ -82,10 +87,11 @@ func (t *Tail) reloadPartitions(ctx context.Context, number uint32) error {
 			return err
 		}
 		for _, p := range topic.Partitions() {
-			n.partitions[p.number] = p
-			n.highest = max(n.highest, p.number)
+			t.cache.partitions[p.number] = p
+			t.cache.highest = max(t.cache.highest, p.number)
 		}
 	}
-	n.completeBelow, n.fresh = complete, true
+	t.cache.completeBelow = highestAssigned + 1
+	t.cache.fresh = true
 	return nil
 }

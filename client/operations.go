@@ -14,14 +14,16 @@ import (
 // All errors are [*OpError]s. For an operation that changes something, the error wraps [ErrMaybeApplied] if any attempt
 // may have been processed.
 func Call[A, R any](ctx context.Context, c *Client, op api.Op[A, R], argument A) (R, error) {
-	return callAs(ctx, c, subject{op: Op(op.Name)}, op, argument)
+	return callAs(ctx, c, errorContext{op: Op(op.Name)}, op, argument)
 }
 
 // callAs runs an administrative operation like [Call]. s supplies the operation's name for error messages.
-func callAs[A, R any](ctx context.Context, c *Client, s subject, op api.Op[A, R], argument A) (result R, err error) {
-	l := c.main
+func callAs[A, R any](
+	ctx context.Context, c *Client, s errorContext, op api.Op[A, R], argument A,
+) (result R, err error) {
+	l := c.readLink
 	if op.OnLeader {
-		l = c.lead
+		l = c.leaderLink
 	}
 	r, err := newCall(l, s, op, argument)
 	if err != nil {
@@ -38,7 +40,7 @@ func callAs[A, R any](ctx context.Context, c *Client, s subject, op api.Op[A, R]
 }
 
 // newCall encodes the request for an operation. The error is an [*OpError].
-func newCall[A, R any](l *link, s subject, op api.Op[A, R], argument A) (*request, error) {
+func newCall[A, R any](l *link, s errorContext, op api.Op[A, R], argument A) (*request, error) {
 	m, err := op.Request(argument)
 	if err != nil {
 		return nil, newOpError(s, l.address(), nil, err)
@@ -48,6 +50,6 @@ func newCall[A, R any](l *link, s subject, op api.Op[A, R], argument A) (*reques
 
 // apply runs an administrative operation that has no result. opName is what error messages call the operation.
 func apply[A any](ctx context.Context, c *Client, opName Op, op api.Op[A, api.None], argument A) error {
-	_, err := callAs(ctx, c, subject{op: opName}, op, argument)
+	_, err := callAs(ctx, c, errorContext{op: opName}, op, argument)
 	return err
 }

@@ -24,6 +24,9 @@ type Partition struct {
 	knownEnd atomic.Uint64 // the highest end offset that the client has seen
 }
 
+// defaultPartitionNumber is the cluster-wide id of partition 0 of the topic "default", which always exists.
+const defaultPartitionNumber = 0
+
 // Topic returns the name of the partition's topic. It is "" for a partition that [Log.Tail] encountered after the topic
 // had been deleted.
 func (p *Partition) Topic() string { return p.topic }
@@ -63,31 +66,35 @@ func (p *Partition) Via(c *Client) *Partition {
 func (p *Partition) Append(ctx context.Context, key, value []byte) (uint64, error) {
 	r, err := p.appendRequest(key, value)
 	if err != nil {
-		return 0, p.notAppended(err)
+		return 0, p.notAppendedError(err)
 	}
-	offset, err := doRequest(ctx, p.client.lead, &r, parseOffset)
+	offset, err := doRequest(ctx, p.client.leaderLink, &r, parseOffset)
 	if err == nil {
 		p.observeEnd(offset + 1)
 	}
 	return offset, err
 }
 
-// notAppended returns the error for an append that was not sent.
-func (p *Partition) notAppended(err error) error {
-	return newOpError(subject{op: OpAppend, partition: p}, p.client.LeaderAddress(), ErrNotApplied, err)
+// notAppendedError returns the error for an append that was not sent.
+func (p *Partition) notAppendedError(err error) error {
+	return newOpError(errorContext{op: OpAppend, partition: p}, p.client.LeaderAddress(), ErrNotApplied, err)
 }
 
 // observeEnd records an end offset that a server has reported, if it is the highest so far. The client uses it to tell
 // an offset that does not exist from one that a lagging follower does not have yet.
 func (p *Partition) observeEnd(end uint64) {
-	for known := p.knownEnd.Load(); end > known && !p.knownEnd.CompareAndSwap(known, end); known = p.knownEnd.Load() {
+	for {
+		known := p.knownEnd.Load()
+		if end <= known || p.knownEnd.CompareAndSwap(known, end) {
+			return
+		}
 	}
 }
 
-// mayLag reports whether a read may have failed only because the server is a lagging follower. That is the case if the
-// server rejected the offset, although the client has already seen an end offset of at least neededEnd. With
+// serverMayLag reports whether a read may have failed only because the server is a lagging follower. That is the case
+// if the server rejected the offset, although the client has already seen an end offset of at least neededEnd. With
 // Options.NoRetry, the result is always false.
-func (p *Partition) mayLag(err error, neededEnd uint64) bool {
+func (p *Partition) serverMayLag(err error, neededEnd uint64) bool {
 	return refusedWith(err, wire.CodeInvalidOffset) && neededEnd <= p.knownEnd.Load() && !p.client.opts.NoRetry
 }
 
@@ -96,8 +103,8 @@ func (p *Partition) appendRequest(key, value []byte) (request, error) {
 	if err := wire.CheckRecord(key, value); err != nil {
 		return request{}, err
 	}
-	r := request{subject: subject{op: OpAppend, partition: p}, want: wire.TypeAppendResponse}
-	if p.number == 0 { // partition 0 of the topic "default" has a shorter request
+	r := request{errorContext: errorContext{op: OpAppend, partition: p}, responseType: wire.TypeAppendResponse}
+	if p.number == defaultPartitionNumber { // it has a shorter request
 		m := wire.AppendRequest{Key: key, Value: value}
 		r.size, r.encode = m.Size(), m.AppendTo
 	} else {
@@ -124,10 +131,10 @@ func parseOffset(payload []byte) (uint64, error) {
 // aborted, the code is [wire.CodeRecordNotFound].
 func (p *Partition) Read(ctx context.Context, offset uint64) (Record, error) {
 	var m message = wire.ReadRequest{Offset: offset}
-	if p.number != 0 { // ReadRequest can only read partition 0 of the topic "default"
+	if p.number != defaultPartitionNumber { // a ReadRequest cannot name a partition
 		m = wire.PartitionReadRequest{Partition: p.number, Offset: offset}
 	}
-	r := newRequest(subject{op: OpRead, partition: p, offset: offset}, m, wire.TypeReadResponse)
+	r := newRequest(errorContext{op: OpRead, partition: p, offset: offset}, m, wire.TypeReadResponse)
 	parse := func(payload []byte) (Record, error) {
 		m, err := wire.Parse[wire.ReadResponse](payload)
 		if err != nil {
@@ -135,9 +142,9 @@ func (p *Partition) Read(ctx context.Context, offset uint64) (Record, error) {
 		}
 		return newRecord(offset, m.Key, m.Value), nil
 	}
-	rec, err := doWithCatchUp(ctx, p.client.main, r, parse)
-	if err != nil && p.mayLag(err, offset+1) {
-		return doRequest(ctx, p.client.lead, r, parse)
+	rec, err := doWithCatchUp(ctx, p.client.readLink, r, parse)
+	if err != nil && p.serverMayLag(err, offset+1) {
+		return doRequest(ctx, p.client.leaderLink, r, parse)
 	}
 	return rec, err
 }
@@ -156,7 +163,7 @@ func newRecord(offset uint64, key, value []byte) Record {
 // OffsetForTime returns the lowest offset whose record has a timestamp of t or later. If there is none, it returns the
 // end offset. Timestamps are in milliseconds; t is rounded up. All errors are [*OpError]s.
 func (p *Partition) OffsetForTime(ctx context.Context, t time.Time) (uint64, error) {
-	return p.offsetForTime(ctx, p.client.main, t)
+	return p.offsetForTime(ctx, p.client.readLink, t)
 }
 
 // offsetForTime asks the server of l for the first offset with a timestamp of t or later. It rounds t up to a whole
@@ -166,7 +173,7 @@ func (p *Partition) offsetForTime(ctx context.Context, l *link, t time.Time) (ui
 	if time.UnixMilli(ms).Before(t) {
 		ms++
 	}
-	s := subject{op: OpOffsetForTime, partition: p}
+	s := errorContext{op: OpOffsetForTime, partition: p}
 	r := newRequest(s, wire.OffsetForTimeRequest{Partition: p.number, Timestamp: ms}, wire.TypeOffsetForTimeResponse)
 	m, err := doWithCatchUp(ctx, l, r, wire.Parse[wire.OffsetForTimeResponse])
 	return m.Offset, err
@@ -176,7 +183,7 @@ func (p *Partition) offsetForTime(ctx context.Context, l *link, t time.Time) (ui
 // Trim returns the new log start offset: beforeOffset, or a higher one if more records had already been removed. All
 // errors are [*OpError]s. After [ErrMaybeApplied], the deletion may still take effect.
 func (p *Partition) Trim(ctx context.Context, beforeOffset uint64) (first uint64, err error) {
-	s := subject{op: OpTrim, partition: p, offset: beforeOffset}
+	s := errorContext{op: OpTrim, partition: p, offset: beforeOffset}
 	trim := api.Trim{
 		TopicName: api.TopicName{Topic: p.topic},
 		Partition: int32(p.index),
@@ -192,7 +199,7 @@ func (p *Partition) Trim(ctx context.Context, beforeOffset uint64) (first uint64
 // (Raft's read index). While a transaction is open, EndOffset returns the last stable offset instead: the offset of the
 // transaction's first record. All errors are [*OpError]s.
 func (p *Partition) EndOffset(ctx context.Context) (uint64, error) {
-	m, err := doWithCatchUp(ctx, p.client.main, p.readIndexRequest(), wire.Parse[wire.ReadIndexResponse])
+	m, err := doWithCatchUp(ctx, p.client.readLink, p.readIndexRequest(), wire.Parse[wire.ReadIndexResponse])
 	if err == nil {
 		p.observeEnd(m.End)
 	}
@@ -201,7 +208,7 @@ func (p *Partition) EndOffset(ctx context.Context) (uint64, error) {
 
 // readIndexRequest builds a request that makes a server catch up with the leader and return the partition's end offset.
 func (p *Partition) readIndexRequest() *request {
-	s := subject{op: OpEndOffset, partition: p}
+	s := errorContext{op: OpEndOffset, partition: p}
 	return newRequest(s, wire.ReadIndexRequest{Partition: p.number}, wire.TypeReadIndexResponse)
 }
 

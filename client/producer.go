@@ -102,23 +102,23 @@ type Producer struct {
 	accepting     context.Context // ends when the producer begins to close
 	stopAccepting context.CancelFunc
 
-	bufferSpace *semaphore.Weighted // MaxBuffered bytes, which records hold until they are delivered
-	wake        chan struct{}       // capacity 1: the sender has work
-	ready       chan struct{}       // capacity 1: the deliverer has work
+	bufferSpace   *semaphore.Weighted // MaxBuffered bytes, which records hold until they are delivered
+	wakeSender    chan struct{}       // capacity 1: the sender has work
+	wakeDeliverer chan struct{}       // capacity 1: the deliverer has work
 
-	mu          sync.Mutex
-	open        *outBatch   // the batch that gets new records; nil: none
-	queue       []*outBatch // closed batches, to be sent in this order
-	inFlight    int         // number of batches in flight
-	conn        *conn       // the connection on which they were sent
-	undelivered []*outBatch // all batches whose callbacks have not returned, in order; the last may be open
-	sequence    uint64      // serial number of the newest batch
-	spare       []*outBatch // delivered batches, whose memory is reused
-	failed      *failure    // the failure that has paused sending until the retry, or nil
-	backoff     backoff     // paces the retries
-	stopped     error       // the error that has stopped the producer for good, or nil
+	mu           sync.Mutex
+	openBatch    *outBatch   // the batch that gets new records; nil: none
+	queue        []*outBatch // closed batches, to be sent in this order
+	inFlight     int         // number of batches in flight
+	conn         *conn       // the connection on which they were sent
+	undelivered  []*outBatch // all batches whose callbacks have not returned, in order; the last may be open
+	lastSerial   uint64      // serial number of the newest batch
+	spare        []*outBatch // delivered batches, whose memory is reused
+	pendingRetry *failure    // the failure that has paused sending until the retry, or nil
+	backoff      backoff     // paces the retries
+	stopErr      error       // the error that has stopped the producer for good, or nil
 
-	identity identity // used by the sender only
+	producerID producerID // used by the sender only
 }
 
 // failure records the connection and error of a failed attempt to send a batch, until the producer retries.
@@ -135,7 +135,8 @@ func (p *Partition) Producer(o ProducerOptions) (*Producer, error) {
 	}
 	o.MaxBytes = cmp.Or(o.MaxBytes, defaultBatchBytes)
 	if o.Idempotent {
-		o.MaxInFlight, o.StopOnError = cmp.Or(o.MaxInFlight, batch.MaxInFlight), true
+		o.MaxInFlight = cmp.Or(o.MaxInFlight, batch.MaxInFlight)
+		o.StopOnError = true
 	}
 	o.MaxInFlight = cmp.Or(o.MaxInFlight, defaultBatchesInFlight)
 	o.MaxBuffered = cmp.Or(o.MaxBuffered, defaultProducerBuffered)
@@ -143,7 +144,7 @@ func (p *Partition) Producer(o ProducerOptions) (*Producer, error) {
 	c := p.client
 	out := &Producer{
 		client: c, partition: p, opts: o, bufferSpace: semaphore.NewWeighted(int64(o.MaxBuffered)),
-		wake: make(chan struct{}, 1), ready: make(chan struct{}, 1),
+		wakeSender: make(chan struct{}, 1), wakeDeliverer: make(chan struct{}, 1),
 	}
 	out.ctx, out.cancel = context.WithCancel(context.Background())
 	out.accepting, out.stopAccepting = context.WithCancel(context.Background())
@@ -174,78 +175,85 @@ func (p *Partition) Producer(o ProducerOptions) (*Producer, error) {
 // [ProducerOptions.Idempotent], it also retries records that may have been appended. It gives up after
 // [ProducerOptions.Timeout].
 func (p *Producer) Send(ctx context.Context, rec Record, done func(offset uint64, err error)) error {
-	size, single, err := measure(&rec, p.opts.Idempotent)
+	size, err := measure(&rec, p.opts.Idempotent)
 	if err == nil {
-		err = p.enqueue(ctx, &rec, size, single, done)
+		err = p.enqueue(ctx, &rec, size, done)
 	}
 	if err != nil {
-		return p.partition.notAppended(err)
+		return p.partition.notAppendedError(err)
 	}
 	return nil
 }
 
-// measure validates a record, and returns an upper bound on its encoded size.
-//
-// A record that is slightly too large for a batch may still fit into a single-record append request, which has less
-// overhead. measure then returns single = true or, if mustBatch is set, an error.
-func measure(rec *Record, mustBatch bool) (size int, single bool, err error) {
-	if err := wire.CheckRecord(rec.Key, rec.Value); err != nil {
-		return 0, false, err
-	}
-	if rec.Timestamp < -maxTimestamp || rec.Timestamp > maxTimestamp {
-		return 0, false, fmt.Errorf("timestamp %d ms: must be between %d and %d",
-			rec.Timestamp, -maxTimestamp, maxTimestamp)
-	}
-	size = maxOverhead + len(rec.Key) + len(rec.Value)
-	for _, h := range rec.Headers {
-		size += maxOverhead + len(h.Key) + len(h.Value)
-	}
-	if batch.HeaderSize+size <= wire.MaxBatchBody {
-		return size, false, nil
-	}
-	if exact := batch.Size([]Record{*rec}, time.Now().UnixMilli()); exact > wire.MaxBatchBody {
-		// A single-record request cannot carry headers, a timestamp or a null value.
-		if mustBatch || len(rec.Headers) > 0 || rec.Timestamp != 0 || rec.Value == nil {
-			return 0, false, &wire.BatchSizeError{Size: exact}
-		}
-		return size, true, nil
-	}
-	return size, false, nil
+// recordSize describes how much space a producer needs for a record.
+type recordSize struct {
+	bytes int // upper bound on the encoded size
+	// unbatched says that the record is slightly too large for a batch. It still fits into a single-record append
+	// request, which has less overhead.
+	unbatched bool
 }
 
-// enqueue waits for size bytes of buffer space, and copies rec into the open batch. If single is true, the record is
+// measure checks that a producer can send a record, and returns an upper bound on its encoded size.
+func measure(rec *Record, idempotent bool) (recordSize, error) {
+	if err := wire.CheckRecord(rec.Key, rec.Value); err != nil {
+		return recordSize{}, err
+	}
+	if rec.Timestamp < -maxTimestamp || rec.Timestamp > maxTimestamp {
+		return recordSize{}, fmt.Errorf("timestamp %d ms: must be between %d and %d",
+			rec.Timestamp, -maxTimestamp, maxTimestamp)
+	}
+	bound := maxOverhead + len(rec.Key) + len(rec.Value)
+	for _, h := range rec.Headers {
+		bound += maxOverhead + len(h.Key) + len(h.Value)
+	}
+	if batch.HeaderSize+bound <= wire.MaxBatchBody {
+		return recordSize{bytes: bound}, nil
+	}
+	exact := batch.Size([]Record{*rec}, time.Now().UnixMilli())
+	if exact <= wire.MaxBatchBody {
+		return recordSize{bytes: bound}, nil
+	}
+	// The record is too large for a batch. A single-record request has less overhead, but carries only a key and a
+	// non-null value.
+	if idempotent || len(rec.Headers) > 0 || rec.Timestamp != 0 || rec.Value == nil {
+		return recordSize{}, &wire.BatchSizeError{Size: exact}
+	}
+	return recordSize{bytes: bound, unbatched: true}, nil
+}
+
+// enqueue waits for buffer space, and copies rec into the open batch. A record that is too large to be batched is
 // queued to be sent by itself.
-func (p *Producer) enqueue(ctx context.Context, rec *Record, size int, single bool, done func(uint64, error)) error {
+func (p *Producer) enqueue(ctx context.Context, rec *Record, size recordSize, done func(uint64, error)) error {
 	if err := ctx.Err(); err != nil {
 		return err
 	}
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	if !p.bufferSpace.TryAcquire(p.bufferCost(size)) {
-		if p.open != nil {
+	if !p.bufferSpace.TryAcquire(p.bufferCost(size.bytes)) {
+		if p.openBatch != nil {
 			p.closeBatch() // otherwise the lingering batch would delay this record
 		}
-		if err := p.waitForBufferSpace(ctx, size); err != nil {
+		if err := p.waitForBufferSpace(ctx, size.bytes); err != nil {
 			return err
 		}
 	}
 	if p.accepting.Err() != nil {
 		return ErrClosed // no need to release the buffer space, because no later Send can succeed
 	}
-	if p.stopped != nil {
-		p.bufferSpace.Release(p.bufferCost(size))
-		return p.stopped
+	if p.stopErr != nil {
+		p.bufferSpace.Release(p.bufferCost(size.bytes))
+		return p.stopErr
 	}
-	if b := p.open; b != nil && (b.bytes+size > p.opts.MaxBytes || single) {
+	if p.openBatch != nil && (p.openBatch.bytes+size.bytes > p.opts.MaxBytes || size.unbatched) {
 		p.closeBatch()
 	}
-	if p.open == nil {
-		p.open = p.newBatch()
-		signal(p.wake)
+	if p.openBatch == nil {
+		p.openBatch = p.newBatch()
+		signal(p.wakeSender)
 	}
-	p.open.add(rec, size, done)
-	p.open.single = single
-	if single || p.open.bytes >= p.opts.MaxBytes {
+	p.openBatch.add(rec, size.bytes, done)
+	p.openBatch.unbatched = size.unbatched
+	if size.unbatched || p.openBatch.bytes >= p.opts.MaxBytes {
 		p.closeBatch()
 	}
 	return nil
@@ -271,9 +279,9 @@ func (p *Producer) waitForBufferSpace(ctx context.Context, size int) error {
 
 // closeBatch moves the open batch to the queue. p.mu is held.
 func (p *Producer) closeBatch() {
-	p.queue = append(p.queue, p.open)
-	p.open = nil
-	signal(p.wake)
+	p.queue = append(p.queue, p.openBatch)
+	p.openBatch = nil
+	signal(p.wakeSender)
 }
 
 // newBatch returns an empty batch, reusing an old one if possible, and adds it to the batches whose callbacks are still
@@ -283,8 +291,9 @@ func (p *Producer) newBatch() *outBatch {
 	if n := len(p.spare); n > 0 {
 		b, p.spare = p.spare[n-1], p.spare[:n-1]
 	}
-	p.sequence++
-	b.sequence, b.since = p.sequence, time.Now()
+	p.lastSerial++
+	b.serial = p.lastSerial
+	b.createdAt = time.Now()
 	p.undelivered = append(p.undelivered, b)
 	return b
 }
@@ -293,7 +302,7 @@ func (p *Producer) newBatch() *outBatch {
 // the context's error; failed records are reported to their callbacks.
 func (p *Producer) Flush(ctx context.Context) error {
 	p.mu.Lock()
-	if p.open != nil {
+	if p.openBatch != nil {
 		p.closeBatch()
 	}
 	if len(p.undelivered) == 0 {
@@ -347,21 +356,26 @@ func (p *Producer) sendAll() {
 			linger.Reset(wait)
 		}
 		select {
-		case <-p.wake:
-			p.retry() // does nothing unless an attempt has failed
+		case <-p.wakeSender:
+			p.retryIfFailed()
 		case <-linger.C:
 		case <-p.ctx.Done():
 		}
 	}
+	p.failUnsent()
+}
+
+// failUnsent fails the open batch and all queued batches with ErrClosed.
+func (p *Producer) failUnsent() {
 	p.mu.Lock()
-	if p.open != nil {
+	if p.openBatch != nil {
 		p.closeBatch()
 	}
 	left := p.queue
 	p.queue = nil
 	p.mu.Unlock()
 	for _, b := range left {
-		p.complete(b, 0, p.partition.notAppended(ErrClosed))
+		p.complete(b, 0, p.partition.notAppendedError(ErrClosed))
 	}
 }
 
@@ -370,12 +384,14 @@ func (p *Producer) sendAll() {
 func (p *Producer) nextBatch() (*outBatch, time.Duration) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	// To keep the order, send nothing while a retry is pending or while batches are in flight on a lost connection.
-	if p.failed != nil || p.inFlight >= p.opts.MaxInFlight || p.inFlight > 0 && !p.conn.usable() {
+	if p.pendingRetry != nil || p.inFlight >= p.opts.MaxInFlight {
 		return nil, 0
 	}
-	if len(p.queue) == 0 && p.open != nil {
-		wait := p.opts.Linger - time.Since(p.open.since)
+	if p.inFlight > 0 && !p.conn.usable() {
+		return nil, 0 // a batch on a new connection would overtake those on the lost one
+	}
+	if len(p.queue) == 0 && p.openBatch != nil {
+		wait := p.opts.Linger - time.Since(p.openBatch.createdAt)
 		if p.opts.Linger > 0 && wait > 0 {
 			return nil, wait
 		}
@@ -396,54 +412,62 @@ func (p *Producer) nextBatch() (*outBatch, time.Duration) {
 // send makes one attempt to send a batch to the leader, and connects if necessary. It does not wait for the response:
 // attemptDone receives the result, or any error.
 func (p *Producer) send(b *outBatch) {
+	failUnsent := func(err error) { p.attemptDone(b, attemptResult{err: p.partition.notAppendedError(err)}) }
 	p.mu.Lock()
-	err := p.stopped
+	err := p.stopErr
 	p.mu.Unlock()
 	var r *request
 	if err == nil {
 		r, err = p.encode(b)
 	}
 	if err != nil {
-		p.attemptDone(b, nil, 0, p.partition.notAppended(err))
+		failUnsent(err)
 		return
 	}
-	l := p.client.lead
-	c := l.current()
-	if c == nil {
-		ctx, cancel := context.WithDeadline(p.ctx, b.since.Add(p.opts.Timeout))
-		c, err = l.get(ctx)
-		cancel()
-		if err != nil {
-			p.attemptDone(b, nil, 0, p.partition.notAppended(err))
-			return
-		}
-	}
-	if ok, err := p.assign(b, c); err != nil {
-		p.attemptDone(b, nil, 0, p.partition.notAppended(err))
+	c, err := p.connectToLeader(b)
+	if err != nil {
+		failUnsent(err)
 		return
-	} else if !ok {
+	}
+	maySend, err := p.assignOrRequeue(b, c)
+	if err != nil {
+		failUnsent(err)
+		return
+	}
+	if !maySend {
 		return // the batch is back in the queue, because it would have overtaken earlier ones
 	}
-	done := func(first uint64, err error) { p.attemptDone(b, c, first, err) }
-	err = c.start(p.ctx, r, &parsingWaiter[uint64]{b.parse(), done})
-	if err != nil {
-		p.attemptDone(b, c, 0, err)
+	onResult := func(firstOffset uint64, err error) { p.attemptDone(b, attemptResult{c, firstOffset, err}) }
+	if err := c.start(p.ctx, r, &parsingWaiter[uint64]{b.responseParser(), onResult}); err != nil {
+		p.attemptDone(b, attemptResult{conn: c, err: err})
 	}
 }
 
-// assign reports whether batch b may be sent on connection c now, and if so, records c as the producer's connection.
-// If earlier batches are in flight on another connection or are waiting for a retry, it puts b back in the queue so
-// that b cannot overtake them. It fails if the producer has stopped.
-func (p *Producer) assign(b *outBatch, c *conn) (bool, error) {
+// connectToLeader returns the client's connection to the leader. If there is none, it dials until batch b times out.
+func (p *Producer) connectToLeader(b *outBatch) (*conn, error) {
+	if c := p.client.leaderLink.current(); c != nil {
+		return c, nil
+	}
+	ctx, cancel := context.WithDeadline(p.ctx, b.createdAt.Add(p.opts.Timeout))
+	defer cancel()
+	return p.client.leaderLink.get(ctx)
+}
+
+// assignOrRequeue reports whether batch b may be sent on connection c now, and if so, records c as the producer's
+// connection. If earlier batches are in flight on another connection or are waiting for a retry, it puts b back in the
+// queue so that b cannot overtake them. It fails if the producer has stopped.
+func (p *Producer) assignOrRequeue(b *outBatch, c *conn) (bool, error) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	if p.stopped != nil {
-		return false, p.stopped
+	if p.stopErr != nil {
+		return false, p.stopErr
 	}
-	if p.failed != nil || p.conn != c && p.inFlight > 1 { // inFlight already counts b
+	othersInFlight := p.inFlight > 1 // the count includes b
+	wouldOvertake := p.pendingRetry != nil || othersInFlight && p.conn != c
+	if wouldOvertake {
 		p.inFlight--
 		p.requeue(b)
-		signal(p.wake)
+		signal(p.wakeSender)
 		return false, nil
 	}
 	p.conn = c
@@ -452,57 +476,66 @@ func (p *Producer) assign(b *outBatch, c *conn) (bool, error) {
 
 // requeue puts a batch back into the send queue, in its original order. p.mu must be held.
 func (p *Producer) requeue(b *outBatch) {
-	at, _ := slices.BinarySearchFunc(p.queue, b.sequence, func(q *outBatch, s uint64) int {
-		return cmp.Compare(q.sequence, s)
+	at, _ := slices.BinarySearchFunc(p.queue, b.serial, func(q *outBatch, s uint64) int {
+		return cmp.Compare(q.serial, s)
 	})
 	p.queue = slices.Insert(p.queue, at, b)
 }
 
+// attemptResult is the result of one attempt by a producer to append a batch.
+type attemptResult struct {
+	conn        *conn  // nil if the attempt failed before it used a connection
+	firstOffset uint64 // the offset that the server assigned to the first record
+	err         error
+}
+
 // attemptDone handles the result of one attempt to append a batch: it either queues the batch for a retry, or makes the
-// result final. firstOffset is the offset that the server assigned. c is nil if there was no connection.
-func (p *Producer) attemptDone(b *outBatch, c *conn, firstOffset uint64, err error) {
+// result final.
+func (p *Producer) attemptDone(b *outBatch, result attemptResult) {
+	err := result.err
 	if err == nil {
-		p.partition.observeEnd(firstOffset + uint64(len(b.records)))
+		p.partition.observeEnd(result.firstOffset + uint64(len(b.records)))
 	}
 	p.mu.Lock()
 	p.inFlight--
 	b.maybeApplied = b.maybeApplied || errors.Is(err, ErrMaybeApplied)
-	again := err != nil && c != nil && p.ctx.Err() == nil && p.worthRetrying(b, err) &&
-		time.Since(b.since) < p.opts.Timeout
-	if again {
+	requestFailed := err != nil && result.conn != nil // a failure to encode or to connect is final
+	retry := requestFailed && p.ctx.Err() == nil && p.worthRetrying(b, err) && time.Since(b.createdAt) < p.opts.Timeout
+	switch {
+	case retry:
 		p.requeue(b)
-		if p.failed == nil {
-			p.failed = &failure{c, err} // pauses sending until the retry
+		if p.pendingRetry == nil {
+			p.pendingRetry = &failure{result.conn, err} // pauses sending
 		}
-	} else if err == nil {
+	case err == nil:
 		p.backoff = backoff{}
-	} else if p.opts.StopOnError && p.stopped == nil {
-		p.stopped = fmt.Errorf("an earlier record failed: %w", cause(err))
+	case p.opts.StopOnError && p.stopErr == nil:
+		p.stopErr = fmt.Errorf("an earlier record failed: %w", cause(err))
 	}
 	p.mu.Unlock()
-	if !again {
-		p.complete(b, firstOffset, err)
+	if !retry {
+		p.complete(b, result.firstOffset, err)
 	}
-	signal(p.wake)
+	signal(p.wakeSender)
 }
 
-// retry resumes sending after a failed attempt: it switches to another server if appropriate, and backs off. It does
-// nothing while batches are still in flight, because one of them could overtake the retried batch.
-func (p *Producer) retry() {
+// retryIfFailed resumes sending after a failed attempt: it switches to another server if appropriate, and backs off. It
+// does nothing while batches are still in flight, because one of them could overtake the retried batch.
+func (p *Producer) retryIfFailed() {
 	p.mu.Lock()
-	failed := p.failed
+	failed := p.pendingRetry
 	if failed == nil || p.inFlight > 0 {
 		p.mu.Unlock()
 		return
 	}
-	p.dropUnknownID(failed.err) // if the cluster has rejected the producer id, the retry gets a new one
+	p.dropIDIfRejected(failed.err)
 	backoff := p.backoff
 	p.mu.Unlock()
-	retryNow := p.client.lead.switchServer(failed.conn, failed.err)
+	retryNow := p.client.leaderLink.switchServer(failed.conn, failed.err)
 	_ = backoff.wait(p.ctx, p.client, retryNow) // sendAll checks whether the producer has ended
 	p.mu.Lock()
 	p.backoff = backoff // nothing was in flight that could have reset it
-	p.failed = nil
+	p.pendingRetry = nil
 	p.mu.Unlock()
 }
 
@@ -510,12 +543,13 @@ func (p *Producer) retry() {
 func (p *Producer) complete(b *outBatch, firstOffset uint64, err error) {
 	p.mu.Lock()
 	if err != nil && b.maybeApplied && !errors.Is(err, ErrMaybeApplied) { // an earlier attempt may have been applied
-		s := subject{op: OpAppend, partition: p.partition}
+		s := errorContext{op: OpAppend, partition: p.partition}
 		err = newOpError(s, p.client.LeaderAddress(), ErrMaybeApplied, cause(err))
 	}
-	b.completed, b.first, b.err = true, firstOffset, err
+	b.completed = true
+	b.firstOffset, b.err = firstOffset, err
 	p.mu.Unlock()
-	signal(p.ready)
+	signal(p.wakeDeliverer)
 }
 
 // deliverAll runs in its own goroutine, and calls the Send callbacks of completed batches in order.
@@ -554,12 +588,12 @@ func (p *Producer) nextCompleted() *outBatch {
 		case done:
 			return b
 		case b != nil:
-			<-p.ready // every batch completes
+			<-p.wakeDeliverer // every batch completes
 		case p.ctx.Err() != nil:
 			return nil
 		default:
 			select {
-			case <-p.ready:
+			case <-p.wakeDeliverer:
 			case <-p.ctx.Done():
 			}
 		}

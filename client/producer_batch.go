@@ -9,23 +9,23 @@ import (
 
 // outBatch holds a batch of a Producer, from the Send of its first record until its callbacks have returned.
 type outBatch struct {
-	sequence uint64    // orders the producer's batches; unrelated to idempotent sequence numbers
-	since    time.Time // time of the first Send
-	records  []Record  // their slices are parts of arena
-	done     []func(uint64, error)
-	arena    []byte
-	bytes    int  // upper limit of the records' size
-	single   bool // holds one record that is too large for a batch, and needs a single-record request
+	serial    uint64    // orders the producer's batches
+	createdAt time.Time // time of the first Send
+	records   []Record  // their slices are parts of arena
+	callbacks []func(uint64, error)
+	arena     []byte
+	bytes     int  // upper limit of the records' size
+	unbatched bool // holds one record that is too large for a batch, and needs a single-record request
 
 	body         []byte
 	request      *request // nil until the batch is encoded
 	maybeApplied bool     // an earlier attempt may have appended the batch
 
-	completed bool
-	first     uint64 // offset that the server assigned to the first record
-	err       error
-	called    int             // number of callbacks that were called
-	flushers  []chan struct{} // closed after the callbacks, to wake Flush
+	completed   bool
+	firstOffset uint64 // offset that the server assigned to the first record
+	err         error
+	called      int             // number of callbacks that were called
+	flushers    []chan struct{} // closed after the callbacks, to wake Flush
 }
 
 // add copies a record into the batch.
@@ -33,7 +33,7 @@ func (b *outBatch) add(rec *Record, size int, done func(uint64, error)) {
 	b.records = append(b.records, Record{
 		Timestamp: rec.Timestamp, Key: b.copy(rec.Key), Value: b.copy(rec.Value), Headers: b.copyHeaders(rec.Headers),
 	})
-	b.done = append(b.done, done)
+	b.callbacks = append(b.callbacks, done)
 	b.bytes += size
 }
 
@@ -67,7 +67,7 @@ func (p *Producer) encode(b *outBatch) (*request, error) {
 		return b.request, nil
 	}
 	var err error
-	if b.single {
+	if b.unbatched {
 		// The only record is too large for a batch, so it needs a single-record request.
 		r, err := p.partition.appendRequest(b.records[0].Key, b.records[0].Value)
 		if err == nil {
@@ -83,16 +83,16 @@ func (p *Producer) encode(b *outBatch) (*request, error) {
 			return nil, err
 		}
 	}
-	s := subject{op: OpAppend, partition: p.partition}
+	s := errorContext{op: OpAppend, partition: p.partition}
 	b.request, err = batchRequest(s, wire.BatchAppendRequest{Batches: []wire.AppendBatch{
 		{Partition: p.partition.number, Checksum: batch.Checksum(b.body), Body: b.body},
 	}})
 	return b.request, err
 }
 
-// parse returns a function that extracts the offset of the batch's first record from the server's response.
-func (b *outBatch) parse() func([]byte) (uint64, error) {
-	if b.single {
+// responseParser returns a function that extracts the offset of the batch's first record from the server's response.
+func (b *outBatch) responseParser() func([]byte) (uint64, error) {
+	if b.unbatched {
 		return parseOffset
 	}
 	parse := parseReceipts([]int{len(b.records)})
@@ -107,26 +107,26 @@ func (b *outBatch) parse() func([]byte) (uint64, error) {
 
 // deliver passes each record's offset, or the batch's error, to its Send callback. It skips callbacks that already ran.
 func (b *outBatch) deliver() {
-	for b.called < len(b.done) {
+	for b.called < len(b.callbacks) {
 		i := b.called
 		b.called++ // before the call, because a callback may call runtime.Goexit
-		if b.done[i] == nil {
+		if b.callbacks[i] == nil {
 			continue
 		}
 		if b.err != nil {
-			b.done[i](0, b.err)
+			b.callbacks[i](0, b.err)
 		} else {
-			b.done[i](b.first+uint64(i), nil)
+			b.callbacks[i](b.firstOffset+uint64(i), nil)
 		}
 	}
 }
 
 // reset empties the batch for reuse. It keeps its byte buffers, unless they have grown beyond twice maxBatchBytes.
 func (b *outBatch) reset(maxBatchBytes int) {
-	records, done, arena, body := b.records, b.done, b.arena, b.body
+	records, done, arena, body := b.records, b.callbacks, b.arena, b.body
 	clear(records)
 	clear(done)
-	*b = outBatch{records: records[:0], done: done[:0]}
+	*b = outBatch{records: records[:0], callbacks: done[:0]}
 	if cap(arena) <= 2*maxBatchBytes {
 		b.arena = arena[:0]
 	}

@@ -21,7 +21,7 @@ func (c *Client) OffsetsForTime(ctx context.Context, partitions []*Partition, t 
 	offsets := make([]uint64, len(partitions))
 	searches, ctx := errgroup.WithContext(ctx)
 	idle := make(chan *link, maxSearches)
-	idle <- c.main
+	idle <- c.readLink
 	var borrowed []*link
 	for i, p := range partitions {
 		var slow <-chan time.Time
@@ -32,7 +32,7 @@ func (c *Client) OffsetsForTime(ctx context.Context, partitions []*Partition, t 
 		select {
 		case l = <-idle:
 		case <-slow:
-			l = c.borrow()
+			l = c.borrowLink()
 			borrowed = append(borrowed, l)
 		}
 		searches.Go(func() (err error) {
@@ -43,7 +43,7 @@ func (c *Client) OffsetsForTime(ctx context.Context, partitions []*Partition, t 
 	}
 	err := searches.Wait()
 	for _, l := range borrowed {
-		c.giveBack(l, err != nil) // after an error, close the connection, because a response may still arrive
+		c.returnLink(l, err)
 	}
 	return offsets, err
 }

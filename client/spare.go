@@ -20,7 +20,7 @@ func (c *Client) dialSpare(address string) {
 	}
 	c.spawn(func() {
 		defer c.spares.Delete(address)
-		cn, err := c.dial(c.closed, address)
+		cn, err := c.dial(c.lifetime, address)
 		if err != nil {
 			return // the next attempt to connect dials the address again
 		}

@@ -29,15 +29,15 @@ func (c *conn) sendAll(done chan<- struct{}) {
 	var spare []byte
 	for {
 		select {
-		case <-c.wake:
+		case <-c.wakeSender:
 		case <-c.down:
 			return
 		}
 		for {
 			// Swap two buffers, so that new requests go into one while the other is being written.
 			c.mu.Lock()
-			frames := c.out
-			c.out = spare[:0]
+			frames := c.sendBuffer
+			c.sendBuffer = spare[:0]
 			c.mu.Unlock()
 			spare = frames[:0]
 			if cap(spare) > c.opts.MaxInFlightBytes {
@@ -59,13 +59,13 @@ func (c *conn) send(frames []byte) error {
 	for len(frames) > 0 {
 		chunk := frames[:min(len(frames), writeChunk)]
 		c.mu.Lock()
-		c.offered += uint64(len(chunk)) // before Write, because the response may arrive before Write returns
+		c.offeredBytes += uint64(len(chunk)) // before Write, because the response may arrive before Write returns
 		c.mu.Unlock()
 		n, err := c.conn.Write(chunk)
 		c.mu.Lock()
-		c.sent += uint64(n)
-		if c.err == nil && n > 0 && len(c.queue) > 0 {
-			c.expectProgress()
+		c.sentBytes += uint64(n)
+		if c.err == nil && n > 0 && len(c.outstanding) > 0 {
+			c.resetStallTimeout()
 		}
 		c.mu.Unlock()
 		if err == nil && n < len(chunk) {
@@ -80,27 +80,32 @@ func (c *conn) send(frames []byte) error {
 }
 
 // receiveAll runs in its own goroutine, and dispatches responses until the connection is lost. It then fails the
-// outstanding requests, marking an append as ErrMaybeApplied if the server may have processed it.
+// outstanding requests.
 func (c *conn) receiveAll(senderDone <-chan struct{}) {
 	defer close(c.finished)
 	cause := c.receive()
 	c.abort(cause)
+	<-senderDone // only now is the number of sent bytes final
+	c.failOutstanding(cause)
+}
+
+// failOutstanding fails the requests that had no response when the connection ended because of cause. An append fails
+// with ErrMaybeApplied if the server may have processed it.
+func (c *conn) failOutstanding(cause error) {
 	// After an unsolicited "overloaded" error, the server processes no more requests, even if they were sent in full.
-	refusal, refused := errors.AsType[*wire.Error](cause)
-	ignored := refused && refusal.Code == wire.CodeOverloaded
-	// The number of sent bytes is final only after the sender has ended.
-	<-senderDone
+	overloaded := refusedWith(cause, wire.CodeOverloaded)
 	c.mu.Lock()
-	left, sent, err := c.queue, c.sent, c.err
-	c.queue, c.inFlight, c.out = nil, 0, nil
+	outstanding := c.outstanding
+	sentBytes := c.sentBytes
+	err := c.err
+	c.outstanding, c.inFlightBytes, c.sendBuffer = nil, 0, nil
 	c.mu.Unlock()
-	for _, q := range left {
-		// The server ignores a frame that was not sent completely.
+	for _, call := range outstanding {
 		outcome := ErrNotApplied
-		if q.end <= sent && !ignored {
+		if sentInFull := call.streamEnd <= sentBytes; sentInFull && !overloaded {
 			outcome = ErrMaybeApplied
 		}
-		c.fail(q, outcome, err)
+		c.fail(call, outcome, err)
 	}
 }
 
@@ -133,37 +138,37 @@ func (c *conn) fill(d *wire.Decoder) error {
 	// Start the timeout only after the callbacks have returned, because the server is not responsible for their time.
 	c.mu.Lock()
 	if c.err == nil {
-		c.expectProgress() // restarts the stall timeout
+		c.resetStallTimeout()
 	}
 	// A retired connection has been replaced by another, and ends after its last response.
-	retired := c.retired && len(c.queue) == 0
+	retired := c.retired && len(c.outstanding) == 0
 	c.mu.Unlock()
 	if retired {
 		return errRetired
 	}
 	err := d.Fill()
 	// If this process was suspended, the read may have timed out although data has arrived.
-	if errors.Is(err, os.ErrDeadlineExceeded) && c.rereadOnce() {
+	if errors.Is(err, os.ErrDeadlineExceeded) && c.extendDeadline() {
 		err = d.Fill()
 	}
 	return err
 }
 
-// rereadOnce is called after a read has timed out. It briefly extends the deadline, and reports whether to read again.
-// A read past its deadline fails even if data has arrived, which happens when this process was suspended for a while,
-// for example by SIGSTOP.
-func (c *conn) rereadOnce() bool {
+// extendDeadline is called after a read has timed out. It briefly extends the deadline, and reports whether to read
+// again. A read past its deadline fails even if data has arrived, which happens when this process was suspended for a
+// while, for example by SIGSTOP.
+func (c *conn) extendDeadline() bool {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if c.deadline.After(time.Now()) {
+	if c.readDeadline.After(time.Now()) {
 		return true // the deadline was extended in the meantime
 	}
 	if c.err != nil {
 		// The connection is already lost, and only its last responses are being read. Allow just one extension.
-		if c.reread {
+		if c.drainExtended {
 			return false // drainTimeout must end even if the server keeps sending slowly
 		}
-		c.reread = true
+		c.drainExtended = true
 	}
 	c.setDeadline(time.Now().Add(rereadTimeout))
 	return true
@@ -183,14 +188,14 @@ func unexpected(f wire.Frame) error {
 func (c *conn) takeOldest() (call, bool) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if len(c.queue) == 0 || c.queue[0].end > c.offered {
+	if len(c.outstanding) == 0 || c.outstanding[0].streamEnd > c.offeredBytes {
 		return call{}, false
 	}
-	q := c.queue[0]
-	c.queue[0] = call{} // release the waiter's memory
-	c.queue = c.queue[1:]
-	c.inFlight -= q.size
-	signal(c.space)
+	q := c.outstanding[0]
+	c.outstanding[0] = call{} // release the waiter's memory
+	c.outstanding = c.outstanding[1:]
+	c.inFlightBytes -= q.size
+	signal(c.capacityFreed)
 	return q, true
 }
 
@@ -209,8 +214,8 @@ func (c *conn) handleResponse(q call, f wire.Frame) error {
 		c.fail(q, outcome, refusal)
 		return nil
 	}
-	if f.Type != q.want {
-		return c.failWithProtocolError(q, fmt.Errorf("expected %s, but got %s", q.want, f.Type))
+	if f.Type != q.responseType {
+		return c.failWithProtocolError(q, fmt.Errorf("expected %s, but got %s", q.responseType, f.Type))
 	}
 	if err := q.waiter.onResponse(f.Payload); errors.As(err, &refusal) {
 		c.fail(q, ErrNotApplied, err) // the payload reports an error for the only partition in the request
@@ -230,7 +235,7 @@ func (c *conn) failWithProtocolError(q call, err error) error {
 // fail completes a request with an error. outcome (ErrNotApplied or ErrMaybeApplied) tells the caller of an append
 // whether the records may be in the log, and is ignored for other requests.
 func (c *conn) fail(q call, outcome, err error) {
-	q.waiter.onError(newOpError(q.subject, c.address, outcome, err))
+	q.waiter.onError(newOpError(q.errorContext, c.address, outcome, err))
 }
 
 // setLost marks the connection as lost because of err, unless it is lost already. New requests are rejected, and the
@@ -253,10 +258,10 @@ func (c *conn) abort(err error) {
 	c.closing.Do(func() { _ = c.conn.Close() })
 }
 
-// expectProgress restarts the stall timeout if a response is due, and stops it otherwise. c.mu is held.
-func (c *conn) expectProgress() {
+// resetStallTimeout restarts the stall timeout if a response is due, and stops it otherwise. c.mu is held.
+func (c *conn) resetStallTimeout() {
 	var deadline time.Time
-	if len(c.queue) > 0 {
+	if len(c.outstanding) > 0 {
 		deadline = time.Now().Add(c.opts.StallTimeout)
 	}
 	c.setDeadline(deadline)
@@ -264,7 +269,7 @@ func (c *conn) expectProgress() {
 
 // setDeadline sets the deadline for receiving. c.mu is held.
 func (c *conn) setDeadline(t time.Time) {
-	c.deadline = t
+	c.readDeadline = t
 	// If this fails, the connection is dead, and the receiver notices it.
 	_ = c.conn.SetReadDeadline(t)
 }

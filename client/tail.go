@@ -61,7 +61,7 @@ type Tail struct {
 	cache     *partitionCache // for Log.Tail, otherwise nil
 
 	fetched   []fetchedPartition // records that were not read yet
-	cur       *cursor            // records that are being read; nil: all were read
+	cursor    *cursor            // records that are being read; nil: all were read
 	rec       Record
 	decoded   bool       // rec has been decoded, but not returned yet
 	partition *Partition // the partition of rec
@@ -70,30 +70,35 @@ type Tail struct {
 	// emptySince is when the server began to send empty responses without waiting for records, or zero if it has not.
 	emptySince time.Time
 
-	checked  *conn         // the last connection whose cluster id was checked
-	pending  *pendingFetch // the fetch in flight; nil: none
-	backoff  backoff       // paces the retries since the last response
-	lastErr  error         // the last error since that response, or nil
-	caughtUp bool          // the server has caught up with the leader since the last response
-	err      error         // the error that has ended the tail for good
-	ctxErr   error         // the context's error, from the last Next
+	checkedConn *conn         // the last connection whose cluster id was checked
+	pending     *pendingFetch // the fetch in flight; nil: none
+	retries     fetchRetries
+	err         error // the error that has ended the tail for good
+	ctxErr      error // the context's error, from the last Next
 
 	ctx    context.Context // ends with Close
 	cancel context.CancelFunc
 }
 
+// fetchRetries tracks the failed fetches of a Tail (a consumer). A successful fetch resets it.
+type fetchRetries struct {
+	backoff  backoff
+	lastErr  error
+	caughtUp bool // the server has caught up with the leader, so "unknown topic" is not caused by lag
+}
+
 // position is the read position of a Tail (a consumer) in one partition.
 type position struct {
-	partition *Partition
-	from      uint64 // the offset of the next fetch
-	to        uint64 // end before this offset
-	atStart   bool   // start with the first record, whatever its offset is
+	partition    *Partition
+	fetchOffset  uint64 // the offset of the next fetch
+	stopOffset   uint64 // end before this offset
+	fromEarliest bool   // start with the first record, whatever its offset is
 }
 
 // fetchedPartition holds records of one partition that a Tail has fetched but not yet returned.
 type fetchedPartition struct {
-	partition *Partition
-	to        uint64 // ignore records from this offset on
+	partition  *Partition
+	stopOffset uint64 // ignore records from this offset on
 	*Fetched
 }
 
@@ -108,7 +113,7 @@ type fetchedPartition struct {
 //
 // It connects at the first call of Next. Close must be called.
 func (p *Partition) Tail(offset uint64, o TailOptions) *Tail {
-	return p.client.tail(o, position{partition: p, from: offset})
+	return p.client.tail(o, position{partition: p, fetchOffset: offset})
 }
 
 // Position is the offset of a record in a partition.
@@ -127,21 +132,22 @@ type Position struct {
 func (c *Client) TailInOrder(starts []Position, o TailOptions, watchedTopics ...*Topic) *Tail {
 	positions := make([]position, len(starts))
 	for i, p := range starts {
-		positions[i] = position{partition: p.Partition, from: p.Offset}
+		positions[i] = position{partition: p.Partition, fetchOffset: p.Offset}
 	}
 	t := c.tail(o, positions...)
-	t.inOrder, t.topics = true, watchedTopics
+	t.inOrder = true
+	t.topics = watchedTopics
 	return t
 }
 
 // tail creates a Tail that starts at the given positions and has a dedicated connection.
 func (c *Client) tail(o TailOptions, positions ...position) *Tail {
 	o.Wait = cmp.Or(max(o.Wait, 0), defaultTailWait)
-	t := &Tail{client: c, link: c.borrow(), opts: o, indexes: map[uint32]int{}}
+	t := &Tail{client: c, link: c.borrowLink(), opts: o, indexes: map[uint32]int{}}
 	for i, p := range positions {
-		p.to = math.MaxUint64
+		p.stopOffset = math.MaxUint64
 		if i < len(o.To) {
-			p.to = o.To[i]
+			p.stopOffset = o.To[i]
 		}
 		t.add(p)
 	}
@@ -172,39 +178,48 @@ func (t *Tail) add(p position) {
 func (t *Tail) Next(ctx context.Context) bool {
 	t.ctxErr = nil
 	for t.err == nil {
-		if t.cur != nil && !t.decoded {
-			t.decoded, t.err = t.cur.next(&t.rec)
+		if t.cursor != nil && !t.decoded {
+			t.decoded, t.err = t.cursor.next(&t.rec)
 		}
 		switch {
 		case t.decoded:
-			// Only a tail of all topics has a cache, in which it looks up the topic of each record.
-			if t.cache != nil && !t.resolvePartition(ctx) {
+			if t.readsWholeLog() && !t.resolvePartition(ctx) {
 				return false
 			}
 			t.decoded = false
 			return true
 		case t.err != nil:
+			return false
 		case len(t.fetched) > 0:
-			f := &t.fetched[0]
-			t.cur, t.partition, t.end = newCursor(f.Fetched), f.partition, f.End
-			t.cur.limit = f.to
-			clear(t.fetched[:1]) // so that its records are freed when they were read
-			t.fetched = t.fetched[1:]
-			if t.cache != nil {
-				t.cache.fresh = false // this response may have partitions that the cache does not know yet
-			}
+			t.openNextFetched()
 		case t.ctx.Err() != nil:
 			t.fail(ctx, ErrClosed)
-		case t.ended(), !t.refill(ctx): // refill waits for the next fetch response
-			return false
+		default:
+			if t.ended() || !t.awaitFetch(ctx) {
+				return false
+			}
 		}
 	}
 	return false
 }
 
+// openNextFetched points the cursor at the records of the next partition in the fetch response.
+func (t *Tail) openNextFetched() {
+	next := &t.fetched[0]
+	t.cursor = newCursor(next.Fetched)
+	t.cursor.limit = next.stopOffset
+	t.partition = next.partition
+	t.end = next.End
+	clear(t.fetched[:1]) // so that the records are freed once they have been read
+	t.fetched = t.fetched[1:]
+	if t.readsWholeLog() {
+		t.cache.fresh = false // this response may have partitions that the cache does not know yet
+	}
+}
+
 // ended reports whether all records before [TailOptions.To] were fetched.
 func (t *Tail) ended() bool {
-	return !slices.ContainsFunc(t.positions, func(p position) bool { return p.from < p.to })
+	return !slices.ContainsFunc(t.positions, func(p position) bool { return p.fetchOffset < p.stopOffset })
 }
 
 // Record returns the current record, with its offset in its partition. Its slices stay valid, but each one keeps a
@@ -217,11 +232,10 @@ func (t *Tail) Partition() *Partition { return t.partition }
 // GlobalOffset returns the current record's offset in the whole log, counted across all partitions. It returns 0 unless
 // the tail was created by [Log.Tail].
 func (t *Tail) GlobalOffset() uint64 {
-	// Only Log.Tail sets t.cache. The cursor t.cur has already moved past the current record.
-	if t.cache == nil || t.cur == nil {
+	if !t.readsWholeLog() || t.cursor == nil {
 		return 0
 	}
-	return t.cur.offset - 1
+	return t.cursor.offset - 1 // the cursor has already moved past the current record
 }
 
 // End returns the end offset of the current record's partition as of the last fetch, which shows how far the tail lags
@@ -246,7 +260,7 @@ func (t *Tail) fail(ctx context.Context, err error) {
 	case t.ctx.Err() != nil:
 		t.link.drop() // the connection may have been made after Close
 		t.err = ErrClosed
-	case t.client.closed.Err() != nil:
+	case t.client.lifetime.Err() != nil:
 		t.err = ErrClosed
 	case ctx.Err() != nil:
 		t.ctxErr = err

@@ -16,13 +16,13 @@ import (
 // pendingFetch is a fetch that waits for its response.
 type pendingFetch struct {
 	conn     *conn
-	since    time.Time
+	sentAt   time.Time
 	response <-chan result[wire.FetchResponse]
 }
 
-// refill waits for the next fetch response, sending the request and retrying as needed. On failure, it sets t.err or
-// t.ctxErr and returns false.
-func (t *Tail) refill(ctx context.Context) bool {
+// awaitFetch waits for the next fetch response, sending the request and retrying as needed. On failure, it records the
+// error for Tail.Err and returns false.
+func (t *Tail) awaitFetch(ctx context.Context) bool {
 	if t.opts.Waiting != nil {
 		if t.err = t.opts.Waiting(); t.err != nil {
 			return false
@@ -33,53 +33,70 @@ func (t *Tail) refill(ctx context.Context) bool {
 	defer cancel()
 	defer context.AfterFunc(t.ctx, cancel)()
 	for {
-		if t.pending == nil {
-			conn, err := t.link.get(ctx)
-			if err != nil {
-				t.fail(ctx, newOpError(t.subject(), t.link.address(), nil, err))
-				return false
-			}
-			if err := t.request(ctx, conn); err != nil {
-				if t.err != nil || !t.prepareRetry(ctx, conn, t.position(0), err) {
+		if !t.ensureFetchSent(ctx) {
+			return false
+		}
+		select {
+		case response := <-t.pending.response:
+			fetch := t.pending
+			t.pending = nil
+			if response.err != nil {
+				if !t.prepareRetry(ctx, fetch.conn, t.requestedPosition(0), response.err) {
 					return false
 				}
 				continue
 			}
-		}
-		select {
-		case a := <-t.pending.response:
-			fetch := t.pending
-			t.pending = nil
-			if a.err == nil {
-				ok := t.handleFetch(ctx, fetch, a.value.Partitions)
-				// If the response had a retriable error and no records, fetch again. Returning to Next would do that
-				// too, but would call TailOptions.Waiting a second time.
-				if retry := ok && len(t.fetched) == 0 && t.lastErr != nil; !retry {
-					return ok
-				}
-			} else if !t.prepareRetry(ctx, fetch.conn, t.position(0), a.err) {
+			if !t.handleFetch(ctx, fetch, response.value.Partitions) {
 				return false
 			}
+			onlyRetriableError := len(t.fetched) == 0 && t.retries.lastErr != nil
+			if !onlyRetriableError {
+				return true
+			}
+			// Retry here rather than in the caller, so that TailOptions.Waiting is not called twice.
 		case <-ctx.Done():
-			t.fail(ctx, withLastError(ctx.Err(), t.lastErr))
+			t.fail(ctx, withLastError(ctx.Err(), t.retries.lastErr))
 			return false
 		}
 	}
 }
 
-// position returns the read position of the i-th partition of a fetch request. The order of the partitions rotates
-// between requests, so that the first ones cannot starve the others.
-func (t *Tail) position(i int) *position { return &t.positions[(t.rotation+i)%len(t.positions)] }
-
-// subject describes the last request for error messages. If it concerns several partitions, it names the first one.
-func (t *Tail) subject() subject { return t.position(0).subject() }
-
-func (p *position) subject() subject {
-	return subject{op: OpFetch, partition: p.partition, offset: p.from}
+// ensureFetchSent sends a fetch unless one is in flight, connecting and retrying as needed. On failure, it records the
+// error for Tail.Err and returns false.
+func (t *Tail) ensureFetchSent(ctx context.Context) bool {
+	for t.pending == nil {
+		conn, err := t.link.get(ctx)
+		if err != nil {
+			t.fail(ctx, newOpError(t.errorContext(), t.link.address(), nil, err))
+			return false
+		}
+		if err := t.sendFetch(ctx, conn); err != nil {
+			fatal := t.err != nil
+			if fatal || !t.prepareRetry(ctx, conn, t.requestedPosition(0), err) {
+				return false
+			}
+		}
+	}
+	return true
 }
 
-// request sends a fetch for all unfinished partitions on c and stores it in t.pending, without waiting for the result.
-func (t *Tail) request(ctx context.Context, c *conn) error {
+// requestedPosition returns the read position of the i-th partition of a fetch request. The order of the partitions
+// rotates between requests, so that the first ones cannot starve the others.
+func (t *Tail) requestedPosition(i int) *position {
+	return &t.positions[(t.rotation+i)%len(t.positions)]
+}
+
+// errorContext describes the last request for error messages. If it concerns several partitions, it names the first
+// one.
+func (t *Tail) errorContext() errorContext { return t.requestedPosition(0).errorContext() }
+
+func (p *position) errorContext() errorContext {
+	return errorContext{op: OpFetch, partition: p.partition, offset: p.fetchOffset}
+}
+
+// sendFetch sends a fetch for all unfinished partitions on c and stores it in t.pending, without waiting for the
+// result.
+func (t *Tail) sendFetch(ctx context.Context, c *conn) error {
 	if err := t.checkCluster(ctx, c); err != nil {
 		return err
 	}
@@ -91,12 +108,12 @@ func (t *Tail) request(ctx context.Context, c *conn) error {
 	}
 	partitions := make([]wire.FetchPartition, 0, len(t.positions))
 	for i := range t.positions {
-		if p := t.position(i); p.from < p.to {
-			partitions = append(partitions, wire.FetchPartition{Partition: p.partition.number, Offset: p.from})
+		if p := t.requestedPosition(i); p.fetchOffset < p.stopOffset {
+			partitions = append(partitions, wire.FetchPartition{Partition: p.partition.number, Offset: p.fetchOffset})
 		}
 	}
 	o := FetchOptions{inOrder: t.inOrder, MaxBytes: t.opts.MaxBytes, MinBytes: t.opts.MinBytes, Wait: t.opts.Wait}
-	response, err := send(ctx, c, t.client.fetchRequest(t.subject(), o, partitions), parseFetches)
+	response, err := send(ctx, c, t.client.fetchRequest(t.errorContext(), o, partitions), parseFetches)
 	if err != nil {
 		return err
 	}
@@ -107,7 +124,7 @@ func (t *Tail) request(ctx context.Context, c *conn) error {
 // checkCluster verifies, once per connection, that the node's cluster id matches [TailOptions.Cluster]. On a mismatch,
 // it sets t.err to end the tail.
 func (t *Tail) checkCluster(ctx context.Context, c *conn) error {
-	if t.opts.Cluster == "" || c == t.checked {
+	if t.opts.Cluster == "" || c == t.checkedConn {
 		return nil
 	}
 	st, err := roundTrip(ctx, c, statusRequest(), parseStatus)
@@ -116,9 +133,9 @@ func (t *Tail) checkCluster(ctx context.Context, c *conn) error {
 	}
 	hasID := st.Cluster != nil && st.Cluster.ID != "" // a node that is waiting to join has none
 	if hasID && st.Cluster.ID != t.opts.Cluster {
-		t.err = newOpError(t.subject(), c.address, nil, ErrOtherCluster)
+		t.err = newOpError(t.errorContext(), c.address, nil, ErrOtherCluster)
 	}
-	t.checked = c
+	t.checkedConn = c
 	return t.err
 }
 
@@ -130,7 +147,7 @@ func (t *Tail) addNewPartitions() {
 			if _, known := t.indexes[p.number]; known {
 				break
 			}
-			t.add(position{partition: p, to: math.MaxUint64, atStart: true})
+			t.add(position{partition: p, stopOffset: math.MaxUint64, fromEarliest: true})
 		}
 	}
 }
@@ -144,79 +161,98 @@ func parseFetches(payload []byte) (wire.FetchResponse, error) {
 // not wait for records, and the tail backs off.
 const minWait = 5 * time.Millisecond
 
-// handleFetch queues the records of a fetch response for Next, and sends the next fetch. On failure, it sets t.err or
-// t.ctxErr and returns false.
+// handleFetch queues the records of a fetch response for Next, and sends the next fetch. On failure, it records the
+// error for Tail.Err and returns false.
 func (t *Tail) handleFetch(ctx context.Context, fetch *pendingFetch, response []wire.FetchedPartition) bool {
-	// next becomes the index of the partition after the last one in this response. The next fetch lists it first.
-	next, empty := t.rotation, true
+	// The next fetch begins after the last partition in this response, so that no partition starves.
+	nextRotation := t.rotation
+	progressed := false
 	for i := range response {
-		f := &response[i]
-		at, requested := t.indexes[f.Partition]
+		fetched := &response[i]
+		index, requested := t.indexes[fetched.Partition]
 		if !requested {
 			err := fmt.Errorf("%w: records of a partition that was not requested", ErrProtocol)
-			t.err = newOpError(t.subject(), fetch.conn.address, nil, err)
+			t.err = newOpError(t.errorContext(), fetch.conn.address, nil, err)
 			return false
 		}
-		p := &t.positions[at]
-		next = at + 1
-		if f.Error != nil {
-			if f.Error.Code != wire.CodeInvalidOffset || f.First <= p.from {
-				return t.prepareRetry(ctx, fetch.conn, p, newOpError(p.subject(), fetch.conn.address, nil, f.Error))
-			}
-			// The offset is below the log start offset, f.First, so continue there.
-			if !p.atStart && t.opts.Skipped != nil { // the tail should have read these records, but they were removed
-				t.opts.Skipped(p.partition, p.from, min(f.First, p.to))
-			}
-			p.from, empty = f.First, false
-			continue
+		p := &t.positions[index]
+		nextRotation = index + 1
+		switch logStart := fetched.First; {
+		case fetched.Error == nil:
+			t.queueRecords(p, fetched)
+			progressed = progressed || len(fetched.Data) > 0
+		case fetched.Error.Code == wire.CodeInvalidOffset && p.fetchOffset < logStart:
+			t.skipToLogStart(p, logStart)
+			progressed = true
+		default:
+			err := newOpError(p.errorContext(), fetch.conn.address, nil, fetched.Error)
+			return t.prepareRetry(ctx, fetch.conn, p, err)
 		}
-		got := newFetched(p.from, f)
-		t.fetched = append(t.fetched, fetchedPartition{p.partition, p.to, got})
-		// atStart means "begin at the oldest record, whatever its offset is". It applies until the first records
-		// arrive.
-		p.from, p.atStart = got.Next(), p.atStart && len(f.Data) == 0
-		p.partition.observeEnd(f.End)
-		empty = empty && len(f.Data) == 0
 	}
-	t.backoff, t.lastErr, t.caughtUp = backoff{}, nil, false
-	t.rotation = next % len(t.positions) // so that the first partitions cannot starve the others
-	if empty && time.Since(fetch.since) < minWait {
-		// The server did not wait for records. Back off, to avoid a busy loop.
-		if t.emptySince.IsZero() {
-			t.emptySince = time.Now()
-		}
-		if err := t.client.pause(ctx, t.emptySince); err != nil {
-			t.fail(ctx, err)
-			return false
-		}
-	} else {
-		t.emptySince = time.Time{}
+	t.retries = fetchRetries{}
+	t.rotation = nextRotation % len(t.positions)
+	if err := t.avoidBusyLoop(ctx, fetch, progressed); err != nil {
+		t.fail(ctx, err)
+		return false
 	}
 	if c := t.link.current(); c != nil && !t.ended() {
-		// This does not wait, because no other request is in flight. After an error, the next refill retries.
-		_ = t.request(context.Background(), c)
+		// This does not block, because no other request is in flight. After an error, Next sends the fetch again.
+		_ = t.sendFetch(context.Background(), c)
 	}
 	return true
 }
 
+// queueRecords keeps one partition's fetched records for Next, and advances the partition's fetch offset past them.
+func (t *Tail) queueRecords(p *position, fetched *wire.FetchedPartition) {
+	records := newFetched(p.fetchOffset, fetched)
+	t.fetched = append(t.fetched, fetchedPartition{p.partition, p.stopOffset, records})
+	p.fetchOffset = records.Next()
+	if len(fetched.Data) > 0 {
+		p.fromEarliest = false // the earliest record has been found
+	}
+	p.partition.observeEnd(fetched.End)
+}
+
+// skipToLogStart continues at a partition's log start offset, because the records before it have been removed. It
+// reports the skipped offsets to the application, unless that only asked to start at the earliest record.
+func (t *Tail) skipToLogStart(p *position, logStart uint64) {
+	if !p.fromEarliest && t.opts.Skipped != nil {
+		t.opts.Skipped(p.partition, p.fetchOffset, min(logStart, p.stopOffset))
+	}
+	p.fetchOffset = logStart
+}
+
+// avoidBusyLoop backs off if the server has returned an empty fetch response at once, instead of waiting for records.
+func (t *Tail) avoidBusyLoop(ctx context.Context, fetch *pendingFetch, progressed bool) error {
+	if progressed || time.Since(fetch.sentAt) >= minWait {
+		t.emptySince = time.Time{}
+		return nil
+	}
+	if t.emptySince.IsZero() {
+		t.emptySince = time.Now()
+	}
+	return t.client.sleepBeforeRetry(ctx, t.emptySince)
+}
+
 // prepareRetry handles a failed fetch at p by switching servers and backing off as appropriate. If the fetch should not
-// be retried, it sets t.err or t.ctxErr and returns false.
+// be retried, it records the error for Tail.Err and returns false.
 func (t *Tail) prepareRetry(ctx context.Context, c *conn, p *position, err error) bool {
-	if refusedWith(err, wire.CodeUnknownTopic) && !t.caughtUp {
+	if refusedWith(err, wire.CodeUnknownTopic) && !t.retries.caughtUp {
 		// A lagging follower may not know the topic yet.
-		t.caughtUp = t.link.catchUp(ctx) == nil
-		if t.caughtUp {
+		if t.link.catchUp(ctx) == nil {
+			t.retries.caughtUp = true
 			return true
 		}
 	}
-	// Retry a temporary error. For a while, also retry an offset that a lagging follower may not have yet.
-	if ctx.Err() != nil || !t.client.worthRetrying(err) && !t.waitForLag(p, err) {
+	retriable := ctx.Err() == nil && (t.client.worthRetrying(err) || t.shouldWaitForLag(p, err))
+	if !retriable {
 		t.fail(ctx, err)
 		return false
 	}
-	t.lastErr = cause(err)
-	if stop := t.backoff.wait(ctx, t.client, t.link.switchServer(c, err)); stop != nil {
-		t.fail(ctx, newOpError(p.subject(), c.address, nil, withLastError(stop, t.lastErr)))
+	t.retries.lastErr = cause(err)
+	retryNow := t.link.switchServer(c, err)
+	if interrupted := t.retries.backoff.wait(ctx, t.client, retryNow); interrupted != nil {
+		t.fail(ctx, newOpError(p.errorContext(), c.address, nil, withLastError(interrupted, t.retries.lastErr)))
 		return false
 	}
 	return true
@@ -225,8 +261,9 @@ func (t *Tail) prepareRetry(ctx context.Context, c *conn, p *position, err error
 // maxLag is how long a tail waits for a lagging follower.
 const maxLag = 3 * time.Second
 
-// waitForLag reports whether to retry a fetch whose offset may have been rejected only because the server is a lagging
-// follower. Such retries continue for up to maxLag.
-func (t *Tail) waitForLag(p *position, err error) bool {
-	return p.partition.mayLag(err, p.from) && (t.backoff.since.IsZero() || time.Since(t.backoff.since) < maxLag)
+// shouldWaitForLag reports whether to retry a fetch whose offset may have been rejected only because the server is a
+// lagging follower. Such retries continue for up to maxLag.
+func (t *Tail) shouldWaitForLag(p *position, err error) bool {
+	firstFailure := t.retries.backoff.firstFailure
+	return p.partition.serverMayLag(err, p.fetchOffset) && (firstFailure.IsZero() || time.Since(firstFailure) < maxLag)
 }

@@ -35,10 +35,16 @@ const (
 	tailRefresh = 10 * time.Second
 )
 
+// These constants say whether the lookup of a topic also returns its offsets, sizes and settings.
+const (
+	withUsage    = true
+	withoutUsage = false
+)
+
 // Topic returns the topic with this name. All errors are [*OpError]s; if there is no such topic, they have
 // [ErrUnknownTopic], and [Client.CreateTopics] creates it.
 func (c *Client) Topic(ctx context.Context, name string) (*Topic, error) {
-	found, err := c.findTopic(ctx, name, false)
+	found, err := c.findTopic(ctx, name, withoutUsage)
 	if err != nil {
 		return nil, err
 	}
@@ -62,7 +68,7 @@ func (t *Topic) update(found api.Topic) {
 	}
 	for i := len(partitions); i < len(found.Partitions); i++ {
 		p := &Partition{client: t.client, topic: t.name, index: i, number: found.Partitions[i].Number}
-		if p.number == 0 { // partition 0 of the topic "default", for which the client already has a handle
+		if p.number == defaultPartitionNumber { // the client already has a handle for it
 			p = &t.client.Partition
 		}
 		partitions = append(partitions, p)
@@ -74,7 +80,8 @@ func (t *Topic) update(found api.Topic) {
 // current returns the cached list of partitions. If it is older than maxAge, current also starts a refresh in the
 // background.
 func (t *Topic) current(maxAge time.Duration) []*Partition {
-	if time.Now().UnixMilli()-t.refreshedAt.Load() > maxAge.Milliseconds() && t.refreshing.CompareAndSwap(false, true) {
+	stale := time.Now().UnixMilli()-t.refreshedAt.Load() > maxAge.Milliseconds()
+	if stale && t.refreshing.CompareAndSwap(false, true) {
 		t.client.spawn(t.refresh)
 	}
 	return *t.partitions.Load()
@@ -84,7 +91,7 @@ func (t *Topic) current(maxAge time.Duration) []*Partition {
 // the topic will fail too, and report them.
 func (t *Topic) refresh() {
 	defer t.refreshing.Store(false)
-	if found, err := t.find(t.client.closed, false); err == nil {
+	if found, err := t.find(t.client.lifetime, withoutUsage); err == nil {
 		t.update(found)
 	} else {
 		t.refreshedAt.Store(time.Now().UnixMilli())
@@ -97,7 +104,7 @@ func (t *Topic) find(ctx context.Context, usage bool) (api.Topic, error) {
 	found, err := t.client.findTopic(ctx, t.name, usage)
 	// Partition numbers are unique in the cluster and never reused, so a re-created topic has different ones.
 	if err == nil && found.Partitions[0].Number != (*t.partitions.Load())[0].number {
-		err = newOpError(subject{op: OpTopics}, t.client.Address(), nil, &UnknownTopicError{Topic: t.name})
+		err = newOpError(errorContext{op: OpTopics}, t.client.Address(), nil, &UnknownTopicError{Topic: t.name})
 	}
 	return found, err
 }
@@ -119,7 +126,7 @@ func (t *Topic) Partition(index int) (*Partition, error) {
 	if len(partitions) == 1 {
 		which = "has only partition 0"
 	}
-	return nil, newOpError(subject{op: OpTopics}, t.client.Address(), nil, &wire.Error{
+	return nil, newOpError(errorContext{op: OpTopics}, t.client.Address(), nil, &wire.Error{
 		Code: wire.CodeUnknownTopic, Message: fmt.Sprintf("topic %q has no partition %d: it %s", t.name, index, which),
 	})
 }
@@ -156,13 +163,16 @@ type Usage struct {
 // Usage returns the offset range and size of each partition, in index order. If the client reads from a lagging
 // follower, the newest records may not be counted. All errors are [*OpError]s.
 func (t *Topic) Usage(ctx context.Context) ([]Usage, error) {
-	found, err := t.find(ctx, true)
+	found, err := t.find(ctx, withUsage)
 	if err != nil {
 		return nil, err
 	}
 	usage := make([]Usage, len(found.Partitions))
 	for i, p := range found.Partitions {
-		usage[i] = Usage{First: p.LogStartOffset, End: p.LastStableOffset, Withheld: p.Withheld, Bytes: p.Bytes, TieredBytes: p.TieredBytes}
+		usage[i] = Usage{
+			First: p.LogStartOffset, End: p.LastStableOffset, Withheld: p.Withheld,
+			Bytes: p.Bytes, TieredBytes: p.TieredBytes,
+		}
 	}
 	t.update(found)
 	return usage, nil
@@ -171,14 +181,14 @@ func (t *Topic) Usage(ctx context.Context) ([]Usage, error) {
 // Settings returns the topic's configuration: the settings that it overrides, and the defaults that have an effect on
 // it. All errors are [*OpError]s.
 func (t *Topic) Settings(ctx context.Context) ([]api.Setting, error) {
-	found, err := t.find(ctx, true)
+	found, err := t.find(ctx, withUsage)
 	return found.Settings, err
 }
 
 // EndOffsets returns the up-to-date end offset of each partition, like [Partition.EndOffset]. To read only new records,
 // pass the result to [Topic.Tail].
 func (t *Topic) EndOffsets(ctx context.Context) ([]uint64, error) {
-	if err := t.client.main.catchUp(ctx); err != nil {
+	if err := t.client.readLink.catchUp(ctx); err != nil {
 		return nil, err
 	}
 	usage, err := t.Usage(ctx)
@@ -197,9 +207,9 @@ func (t *Topic) Tail(offsets []uint64, o TailOptions) *Tail {
 	partitions := t.Partitions()
 	positions := make([]position, len(partitions))
 	for i, p := range partitions {
-		positions[i] = position{partition: p, atStart: i >= len(offsets)}
+		positions[i] = position{partition: p, fromEarliest: i >= len(offsets)}
 		if i < len(offsets) {
-			positions[i].from = offsets[i]
+			positions[i].fetchOffset = offsets[i]
 		}
 	}
 	tail := t.client.tail(o, positions...)

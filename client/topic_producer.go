@@ -36,7 +36,7 @@ func (p *TopicProducer) Send(ctx context.Context, rec Record, done func(offset u
 	to := p.topic.PartitionFor(rec.Key)
 	producer, err := p.producer(to)
 	if err != nil {
-		return to, to.notAppended(err)
+		return to, to.notAppendedError(err)
 	}
 	return to, producer.Send(ctx, rec, done)
 }
@@ -48,11 +48,12 @@ func (p *TopicProducer) producer(partition *Partition) (*Producer, error) {
 	if p.producers == nil {
 		return nil, ErrClosed
 	}
-	producer, err := p.producers[partition], error(nil)
-	if producer == nil {
-		if producer, err = partition.Producer(p.opts); err == nil {
-			p.producers[partition] = producer
-		}
+	if producer := p.producers[partition]; producer != nil {
+		return producer, nil
+	}
+	producer, err := partition.Producer(p.opts)
+	if err == nil {
+		p.producers[partition] = producer
 	}
 	return producer, err
 }

@@ -18,7 +18,7 @@ import (
 // are created meanwhile. An error, which is an [*OpError], ends the iteration.
 func (c *Client) Topics(ctx context.Context) iter.Seq2[*Topic, error] {
 	return func(yield func(*Topic, error) bool) {
-		for t, err := range c.listTopics(ctx, false) {
+		for t, err := range c.listTopics(ctx, withoutUsage) {
 			if err != nil {
 				yield(nil, err)
 			} else if !yield(c.newTopic(t), nil) {
@@ -31,7 +31,7 @@ func (c *Client) Topics(ctx context.Context) iter.Seq2[*Topic, error] {
 // DescribeTopics is like [Client.Topics], but returns each topic's settings and the offsets and sizes of its
 // partitions. The settings are omitted if the user is not allowed to see them.
 func (c *Client) DescribeTopics(ctx context.Context) iter.Seq2[api.Topic, error] {
-	return c.listTopics(ctx, true)
+	return c.listTopics(ctx, withUsage)
 }
 
 // listTopics iterates over all topics page by page, including offsets, sizes and settings if usage is true.
@@ -40,7 +40,7 @@ func (c *Client) listTopics(ctx context.Context, usage bool) iter.Seq2[api.Topic
 		after := ""
 		for {
 			lookup := api.TopicLookup{After: after, Usage: usage}
-			found, err := callAs(ctx, c, subject{op: OpTopics}, api.LookUpTopics, lookup)
+			found, err := callAs(ctx, c, errorContext{op: OpTopics}, api.LookUpTopics, lookup)
 			if err != nil {
 				yield(api.Topic{}, err)
 				return
@@ -61,11 +61,11 @@ func (c *Client) listTopics(ctx context.Context, usage bool) iter.Seq2[api.Topic
 // findTopic looks up a topic by name, including offsets, sizes and settings if usage is true.
 func (c *Client) findTopic(ctx context.Context, name string, usage bool) (api.Topic, error) {
 	lookup := api.TopicLookup{Names: []string{name}, Usage: usage}
-	r, err := newCall(c.main, subject{op: OpTopics}, api.LookUpTopics, lookup)
+	r, err := newCall(c.readLink, errorContext{op: OpTopics}, api.LookUpTopics, lookup)
 	if err != nil {
 		return api.Topic{}, err
 	}
-	return doWithCatchUp(ctx, c.main, r, func(payload []byte) (api.Topic, error) {
+	return doWithCatchUp(ctx, c.readLink, r, func(payload []byte) (api.Topic, error) {
 		m, err := api.LookUpTopics.Result(payload)
 		switch {
 		case err != nil:
@@ -156,12 +156,12 @@ func (c *Client) changeTopics(ctx context.Context, op Op, change api.TopicChange
 func (c *Client) sendChanges(ctx context.Context, op Op, changes []api.TopicChange) error {
 	var refused TopicErrors
 	begun := false // an earlier request has succeeded
-	inRequest := api.MaxTopics
+	changesPerRequest := api.MaxTopics
 	if len(changes) > 0 {
 		// Count the settings too, so that a request fits in a frame and in the server's memory.
-		inRequest = max(inRequest/(1+len(changes[0].Settings)), 1)
+		changesPerRequest = max(changesPerRequest/(1+len(changes[0].Settings)), 1)
 	}
-	for part := range slices.Chunk(changes, inRequest) {
+	for part := range slices.Chunk(changes, changesPerRequest) {
 		errs, err := c.sendPart(ctx, op, part)
 		if err != nil && begun {
 			return markMaybeApplied(err)
@@ -184,11 +184,11 @@ func (c *Client) sendChanges(ctx context.Context, op Op, changes []api.TopicChan
 
 // sendPart sends topic changes in a single request. It returns the server's error for each change, or nil for success.
 func (c *Client) sendPart(ctx context.Context, op Op, changes []api.TopicChange) ([]*wire.Error, error) {
-	r, err := newCall(c.lead, subject{op: op}, api.ChangeTopics, api.TopicChanges{Changes: changes})
+	r, err := newCall(c.leaderLink, errorContext{op: op}, api.ChangeTopics, api.TopicChanges{Changes: changes})
 	if err != nil {
 		return nil, err
 	}
-	errs, err := doChange(ctx, c.lead, r, func(payload []byte) ([]*wire.Error, error) {
+	errs, err := doChange(ctx, c.leaderLink, r, func(payload []byte) ([]*wire.Error, error) {
 		result, err := api.ChangeTopics.Result(payload)
 		errs := make([]*wire.Error, len(changes))
 		for _, e := range result.Refused {
@@ -202,16 +202,16 @@ func (c *Client) sendPart(ctx context.Context, op Op, changes []api.TopicChange)
 	if err == nil && r.maybeProcessed {
 		// The request was retried, so an error such as "topic exists" may only mean that an earlier attempt succeeded.
 		// Clear such errors. If that check itself fails, the outcome is unknown.
-		err = markMaybeApplied(c.acceptRepeated(ctx, changes, errs))
+		err = markMaybeApplied(c.clearRetryErrors(ctx, changes, errs))
 	}
 	return errs, err
 }
 
-// acceptRepeated removes the spurious errors that a retried request gets if its first attempt has succeeded unnoticed.
-// errs[i] is the server's error for changes[i], and is set to nil in two cases:
+// clearRetryErrors removes the spurious errors that a retried request gets if its first attempt has succeeded
+// unnoticed. errs[i] is the server's error for changes[i], and is set to nil in two cases:
 //   - A deletion failed with "unknown topic".
 //   - A creation failed with "topic exists", and the topic has the requested partitions, settings and import state.
-func (c *Client) acceptRepeated(ctx context.Context, changes []api.TopicChange, errs []*wire.Error) error {
+func (c *Client) clearRetryErrors(ctx context.Context, changes []api.TopicChange, errs []*wire.Error) error {
 	var exist []int // indexes in changes
 	for i, e := range errs {
 		switch {
@@ -224,34 +224,44 @@ func (c *Client) acceptRepeated(ctx context.Context, changes []api.TopicChange, 
 	}
 	// Look up the existing topics. A response may cover only the first few names, so repeat for the rest.
 	for len(exist) > 0 {
-		m := api.TopicLookup{Usage: true}
+		var names []string
 		for _, i := range exist {
-			m.Names = append(m.Names, changes[i].Name)
+			names = append(names, changes[i].Name)
 		}
-		r, err := newCall(c.lead, subject{op: OpTopics}, api.LookUpTopics, m)
-		if err != nil {
-			return err
-		}
-		topics, err := doRequest(ctx, c.lead, r, func(payload []byte) ([]api.Topic, error) {
-			found, err := api.LookUpTopics.Result(payload)
-			if n := len(found.Topics); err == nil && (n == 0 || n > len(exist)) {
-				err = fmt.Errorf("response has %d topics, but the request has %d", n, len(exist))
-			}
-			return found.Topics, err
-		})
+		topics, err := describeSomeTopics(ctx, c.leaderLink, names)
 		if err != nil {
 			return err
 		}
 		for k, t := range topics {
-			change := &changes[exist[k]]
-			sameImport := t.Source == change.Source && t.Importing == change.Import
-			if sameImport && len(t.Partitions) == int(change.Partitions) && hasOverrides(t, change.Settings) {
-				errs[exist[k]] = nil
+			if i := exist[k]; matchesCreation(t, &changes[i]) {
+				errs[i] = nil
 			}
 		}
 		exist = exist[len(topics):]
 	}
 	return nil
+}
+
+// describeSomeTopics looks up topics with their settings, in the order of names. It returns as many as the server puts
+// into one response, and at least one.
+func describeSomeTopics(ctx context.Context, l *link, names []string) ([]api.Topic, error) {
+	r, err := newCall(l, errorContext{op: OpTopics}, api.LookUpTopics, api.TopicLookup{Names: names, Usage: true})
+	if err != nil {
+		return nil, err
+	}
+	return doRequest(ctx, l, r, func(payload []byte) ([]api.Topic, error) {
+		found, err := api.LookUpTopics.Result(payload)
+		if n := len(found.Topics); err == nil && (n == 0 || n > len(names)) {
+			err = fmt.Errorf("response has %d topics, but the request has %d", n, len(names))
+		}
+		return found.Topics, err
+	})
+}
+
+// matchesCreation reports whether an existing topic is what the given request would have created.
+func matchesCreation(t api.Topic, create *api.TopicChange) bool {
+	sameImport := t.Source == create.Source && t.Importing == create.Import
+	return sameImport && len(t.Partitions) == int(create.Partitions) && hasOverrides(t, create.Settings)
 }
 
 // hasOverrides reports whether t overrides each of the settings with the given value, ignoring spaces in that value.

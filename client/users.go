@@ -68,7 +68,7 @@ func (c *Client) CreateToken(ctx context.Context, user string, o TokenOptions) (
 	if !o.Expires.IsZero() {
 		m.Expires = &o.Expires
 	}
-	created, err := callAs(ctx, c, subject{op: OpChangeUser}, api.CreateToken, m)
+	created, err := callAs(ctx, c, errorContext{op: OpChangeUser}, api.CreateToken, m)
 	if err != nil {
 		return "", "", err
 	}
@@ -84,6 +84,6 @@ func (c *Client) RevokeToken(ctx context.Context, user, id string) error {
 // Users returns all users with their grants and tokens, sorted by name. Non-administrators see only themselves.
 // All errors are [*OpError]s.
 func (c *Client) Users(ctx context.Context) ([]api.User, error) {
-	list, err := callAs(ctx, c, subject{op: OpUsers}, api.ListUsers, api.None{})
+	list, err := callAs(ctx, c, errorContext{op: OpUsers}, api.ListUsers, api.None{})
 	return list.Users, err
 }

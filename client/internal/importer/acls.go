@@ -38,20 +38,22 @@ func (a *acl) covers(name string) bool {
 	return name == prefix || !whole && strings.HasPrefix(name, prefix)
 }
 
-// limits reports whether the receiver is a DENY rule that may take away part of what the ALLOW rule allowRule permits.
-func (a *acl) limits(allowRule *acl) bool {
+// restricts reports whether the receiver is a DENY rule that may take away part of what the ALLOW rule allowRule
+// permits.
+func (a *acl) restricts(allowRule *acl) bool {
 	const everyone = "User:*"
-	own, _ := a.prefix()
-	other, _ := allowRule.prefix()
-	implied := a.Operation == kmsg.ACLOperationDescribe || a.Operation == kmsg.ACLOperationDescribeConfigs
-	resourcesOverlap := a.ResourceType == allowRule.ResourceType && (a.covers(other) || allowRule.covers(own))
+	denyPrefix, _ := a.prefix()
+	allowPrefix, _ := allowRule.prefix()
+	deniesDescribe := a.Operation == kmsg.ACLOperationDescribe || a.Operation == kmsg.ACLOperationDescribeConfigs
+	resourcesOverlap := a.ResourceType == allowRule.ResourceType &&
+		(a.covers(allowPrefix) || allowRule.covers(denyPrefix))
 	principalsOverlap := a.Principal == allowRule.Principal ||
 		a.Principal == everyone ||
 		allowRule.Principal == everyone
 	operationsOverlap := a.Operation == allowRule.Operation ||
 		a.Operation == kmsg.ACLOperationAll ||
 		allowRule.Operation == kmsg.ACLOperationAll ||
-		implied // other operations include Describe and DescribeConfigs
+		deniesDescribe // allowing another operation can imply Describe or DescribeConfigs
 	return a.PermissionType == kmsg.ACLPermissionTypeDeny && resourcesOverlap && principalsOverlap && operationsOverlap
 }
 
@@ -77,7 +79,7 @@ func (a *acl) obstacle(sourceACLs []acl) string {
 	case strings.Contains(prefix, "*"):
 		return `in Zue, "*" in a name is a wildcard`
 	}
-	if i := slices.IndexFunc(sourceACLs, func(deny acl) bool { return deny.limits(a) }); i >= 0 {
+	if i := slices.IndexFunc(sourceACLs, func(deny acl) bool { return deny.restricts(a) }); i >= 0 {
 		return fmt.Sprintf("it would allow too much without the %s", &sourceACLs[i])
 	}
 	return ""
@@ -86,7 +88,7 @@ func (a *acl) obstacle(sourceACLs []acl) string {
 // describeACLs returns all ACLs of a cluster, sorted. The error is kerr.SecurityDisabled if authorization is turned
 // off.
 func (im *Importer) describeACLs(ctx context.Context, cluster *kgo.Client) (all []acl, err error) {
-	ctx, cancel := context.WithTimeout(ctx, im.o.Timeout)
+	ctx, cancel := context.WithTimeout(ctx, im.opts.Timeout)
 	defer cancel()
 	r := kmsg.NewPtrDescribeACLsRequest()
 	r.ResourceType, r.ResourcePatternType = kmsg.ACLResourceTypeAny, kmsg.ACLResourcePatternTypeAny
@@ -115,7 +117,7 @@ func (im *Importer) describeACLs(ctx context.Context, cluster *kgo.Client) (all 
 // acls returns the source's ACLs that can be copied to Zue, and a message for each one that cannot. If only some topics
 // are selected, it ignores the ACLs that apply only to other topics.
 func (im *Importer) acls(ctx context.Context, s *snapshot) (kept []acl, left []string, err error) {
-	all, err := im.describeACLs(ctx, im.o.Source)
+	all, err := im.describeACLs(ctx, im.opts.Source)
 	switch {
 	case errors.Is(err, kerr.ClusterAuthorizationFailed):
 		return nil, []string{"all ACLs: the source's user is not allowed to describe the cluster"}, nil
@@ -124,13 +126,15 @@ func (im *Importer) acls(ctx context.Context, s *snapshot) (kept []acl, left []s
 	case err != nil:
 		return nil, nil, fmt.Errorf("describe the source's ACLs: %w", err)
 	}
-	if _, err := im.describeACLs(ctx, im.o.ZueKafka); errors.Is(err, kerr.SecurityDisabled) {
+	if _, err := im.describeACLs(ctx, im.opts.ZueKafka); errors.Is(err, kerr.SecurityDisabled) {
 		const format = `all %d ACLs: Zue has no users, and allows everything: first run "zue-client user add"`
 		return nil, []string{fmt.Sprintf(format, len(all))}, nil
 	}
 	for _, a := range all {
 		covered := func(t *topic) bool { return a.covers(t.name) }
-		if a.ResourceType == kmsg.ACLResourceTypeTopic && len(s.others) > 0 && !slices.ContainsFunc(s.topics, covered) {
+		onlyUnselectedTopics := a.ResourceType == kmsg.ACLResourceTypeTopic &&
+			len(s.unselected) > 0 && !slices.ContainsFunc(s.topics, covered)
+		if onlyUnselectedTopics {
 			continue
 		}
 		if obstacle := a.obstacle(all); obstacle != "" {
@@ -145,32 +149,32 @@ func (im *Importer) acls(ctx context.Context, s *snapshot) (kept []acl, left []s
 // copyACLs creates the source's ACLs in Zue, and returns how many it has created. It warns about each ACL that it
 // skips.
 func (im *Importer) copyACLs(ctx context.Context, s *snapshot) (copied int, err error) {
-	kept, left, err := im.acls(ctx, s)
+	kept, skipped, err := im.acls(ctx, s)
 	if err != nil {
 		return 0, err
 	}
 	for _, a := range kept { // one at a time, because a single invalid ACL makes Zue refuse the whole request
 		switch err := im.createACL(ctx, a); {
 		case errors.Is(err, kerr.InvalidRequest):
-			left = append(left, fmt.Sprintf("%s: %v", &a, err))
+			skipped = append(skipped, fmt.Sprintf("%s: %v", &a, err))
 		case err != nil:
 			return 0, fmt.Errorf("create the %s: %w", &a, err)
 		default:
 			copied++
 		}
 	}
-	for _, line := range left {
+	for _, line := range skipped {
 		im.warn("not copied: " + line)
 	}
 	return copied, nil
 }
 
 func (im *Importer) createACL(ctx context.Context, a acl) error {
-	ctx, cancel := context.WithTimeout(ctx, im.o.Timeout)
+	ctx, cancel := context.WithTimeout(ctx, im.opts.Timeout)
 	defer cancel()
 	r := kmsg.NewPtrCreateACLsRequest()
 	r.Creations = []kmsg.CreateACLsRequestCreation{kmsg.CreateACLsRequestCreation(a)}
-	response, err := r.RequestWith(ctx, im.o.ZueKafka)
+	response, err := r.RequestWith(ctx, im.opts.ZueKafka)
 	if err != nil {
 		return err
 	}

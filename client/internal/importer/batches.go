@@ -68,8 +68,9 @@ func convert(raw []byte, fromOffset int64, transactions *aborts) (batches []batc
 		return nil, 0, err
 	}
 	end = int64(b.Offset) + int64(h.LastOffsetDelta) + 1
+	abortedOrMarker := transactions.shouldSkip(&h, batch.Control(b.Body), end)
 	switch {
-	case transactions.hide(&h, batch.Control(b.Body), end), h.Count == 0, end <= fromOffset:
+	case abortedOrMarker, h.Count == 0, end <= fromOffset:
 		return nil, end, nil
 	case int64(b.Offset) < fromOffset || len(b.Body) > wire.MaxBatchBody:
 		batches, _, err = rebuild(raw, fromOffset)
@@ -80,8 +81,8 @@ func convert(raw []byte, fromOffset int64, transactions *aborts) (batches []batc
 
 // aborts tracks aborted transactions while the batches of a fetch response are read, as Kafka's consumers do (KIP-98).
 type aborts struct {
-	later []kmsg.FetchResponseTopicPartitionAbortedTransaction // not reached yet, sorted by first offset
-	open  map[int64]bool                                       // the producers whose current transaction is aborted
+	upcoming         []kmsg.FetchResponseTopicPartitionAbortedTransaction // not reached yet, sorted by first offset
+	abortedProducers map[int64]bool                                       // their current transaction is aborted
 }
 
 func newAborts(listed []kmsg.FetchResponseTopicPartitionAbortedTransaction) aborts {
@@ -91,19 +92,18 @@ func newAborts(listed []kmsg.FetchResponseTopicPartitionAbortedTransaction) abor
 	return aborts{listed, map[int64]bool{}}
 }
 
-// hide reports whether a batch must be skipped because it is aborted or a transaction marker. end is the offset after
-// the batch. It must be called for every batch, in order.
-func (a *aborts) hide(h *batch.Header, marker bool, end int64) bool {
-	// a.later has the fetch response's aborted transactions that have not begun yet. Once one begins, its producer is
-	// in a.open, and that producer's batches are aborted up to its next marker.
-	for len(a.later) > 0 && a.later[0].FirstOffset < end {
-		a.open[a.later[0].ProducerID] = true
-		a.later = a.later[1:]
+// shouldSkip reports whether a batch must be skipped because it is aborted or a transaction marker. end is the offset
+// after the batch. It must be called for every batch, in order.
+func (a *aborts) shouldSkip(h *batch.Header, marker bool, end int64) bool {
+	// From the first offset of an aborted transaction, its producer's batches are aborted up to the next marker.
+	for len(a.upcoming) > 0 && a.upcoming[0].FirstOffset < end {
+		a.abortedProducers[a.upcoming[0].ProducerID] = true
+		a.upcoming = a.upcoming[1:]
 	}
 	if marker {
-		delete(a.open, h.ProducerID)
+		delete(a.abortedProducers, h.ProducerID)
 	}
-	return marker || h.Transactional() && a.open[h.ProducerID]
+	return marker || h.Transactional() && a.abortedProducers[h.ProducerID]
 }
 
 // rebuild re-encodes a Kafka batch that Zue cannot store as it is, because it has an old format, is too large, or
@@ -117,16 +117,7 @@ func rebuild(raw []byte, fromOffset int64) (batches []batch.Framed, end int64, e
 	}
 	for rest := decoded.Records; len(rest) > 0; {
 		attributes := rest[0].Attrs
-		records := []batch.Record{recordOf(rest[0])}
-		size := 0
-		for _, r := range rest[1:] {
-			record := recordOf(r)
-			size += batch.Size([]batch.Record{record}, 0)
-			if size > rebuiltBytes || record.Offset != records[0].Offset+uint64(len(records)) {
-				break
-			}
-			records = append(records, record)
-		}
+		records := recordsForOneBatch(rest)
 		body, err := batch.AppendCompressed(nil, records, 0, batch.Codec(attributes.CompressionType()))
 		if err != nil {
 			return nil, 0, err
@@ -142,6 +133,23 @@ func rebuild(raw []byte, fromOffset int64) (batches []batch.Framed, end int64, e
 		rest = rest[len(records):]
 	}
 	return batches, end, nil
+}
+
+// recordsForOneBatch converts as many leading records as belong into one batch: at least one, and then up to the first
+// gap in the offsets or to about rebuiltBytes.
+func recordsForOneBatch(fetched []*kgo.Record) []batch.Record {
+	records := []batch.Record{recordOf(fetched[0])}
+	size := 0
+	for _, r := range fetched[1:] {
+		record := recordOf(r)
+		size += batch.Size([]batch.Record{record}, 0)
+		afterGap := record.Offset != records[0].Offset+uint64(len(records))
+		if size > rebuiltBytes || afterGap {
+			break
+		}
+		records = append(records, record)
+	}
+	return records
 }
 
 func recordOf(r *kgo.Record) batch.Record {

@@ -47,6 +47,29 @@ func (r *reader) peek() (_ *batch.Record, err error) {
 	return &r.records[0], nil
 }
 
+// consumeIfAt consumes and returns peeked, the reader's next record, if it has the given offset. Otherwise it returns
+// nil.
+func (r *reader) consumeIfAt(offset uint64, peeked *batch.Record) *batch.Record {
+	if offsetOf(peeked) != offset {
+		return nil
+	}
+	r.records = r.records[1:]
+	return peeked
+}
+
+// lastOffset reads all remaining records, and returns the offset of the last one, or -1 if there is none.
+func (r *reader) lastOffset() (int64, error) {
+	last := int64(-1)
+	for {
+		record, err := r.peek()
+		if record == nil || err != nil {
+			return last, err
+		}
+		last = int64(record.Offset)
+		r.records = r.records[1:]
+	}
+}
+
 // readSource returns a reader for the offsets [from, end) of p in the source cluster.
 func (im *Importer) readSource(ctx context.Context, p *partition, from, end int64) *reader {
 	return &reader{next: from, end: end, fetch: func(from int64) (records []batch.Record, next int64, err error) {
@@ -67,7 +90,7 @@ func (im *Importer) readSource(ctx context.Context, p *partition, from, end int6
 // readZue returns a reader for the offsets [from, end) of Zue's copy of p.
 func (im *Importer) readZue(ctx context.Context, p *partition, from, end int64) *reader {
 	return &reader{next: from, end: end, fetch: func(from int64) (records []batch.Record, next int64, err error) {
-		ctx, cancel := context.WithTimeout(ctx, im.o.Timeout)
+		ctx, cancel := context.WithTimeout(ctx, im.opts.Timeout)
 		defer cancel()
 		copied, err := im.zuePartition(ctx, p)
 		if err != nil {
@@ -91,7 +114,7 @@ func (im *Importer) readZue(ctx context.Context, p *partition, from, end int64) 
 // deleted.
 func (im *Importer) zuePartition(ctx context.Context, p *partition) (*client.Partition, error) {
 	find := func(t *client.Topic) *client.Partition {
-		if t == nil || int(p.index) >= len(t.Partitions()) || t.Partitions()[p.index].Number() != p.number {
+		if t == nil || int(p.index) >= len(t.Partitions()) || t.Partitions()[p.index].Number() != p.zueID {
 			return nil
 		}
 		return t.Partitions()[p.index]
@@ -102,7 +125,7 @@ func (im *Importer) zuePartition(ctx context.Context, p *partition) (*client.Par
 	if copied := find(known); copied != nil {
 		return copied, nil
 	}
-	t, err := im.o.Zue.Topic(ctx, p.topic.name)
+	t, err := im.opts.Zue.Topic(ctx, p.topic.name)
 	if err != nil {
 		return nil, err
 	}
@@ -118,38 +141,46 @@ func (im *Importer) zuePartition(ctx context.Context, p *partition) (*client.Par
 // compareEnd detects a truncation of the source partition. It compares the last record of Zue's copy, and any gap in
 // the offsets after it, with the source, and returns a *conflict if they differ.
 func (im *Importer) compareEnd(ctx context.Context, p *partition) error {
-	if p.zueEnd > p.end {
+	if p.zueEnd > p.highWatermark {
 		return unusableCopy(p.topic.name, "the source has truncated partition %d to offset %d, "+
-			"but Zue has copied it up to %d", p.index, p.end, p.zueEnd)
+			"but Zue has copied it up to %d", p.index, p.highWatermark, p.zueEnd)
 	}
-	// Find the offset of the copy's last record (-1: none). The final offsets may have no records, for example because
-	// they were transaction markers, so search backwards in growing steps.
-	first, last := max(p.start, p.zueStart), int64(-1)
-	for distance, end := int64(1), p.zueEnd; last < 0 && end > first; distance *= 4 {
-		from := max(end-distance, first)
-		r := im.readZue(ctx, p, from, end)
-		for record, err := r.peek(); record != nil || err != nil; record, err = r.peek() {
-			if err != nil {
-				return err
-			}
-			last, r.records = int64(record.Offset), r.records[1:]
+	// The copy's final offsets may have no records, for example because they were transaction markers, so search
+	// backwards for the last record in growing steps.
+	commonStart := max(p.logStart, p.zueStart)
+	end := p.zueEnd
+	for step := int64(1); end > commonStart; step *= 4 {
+		from := max(end-step, commonStart)
+		last, err := im.readZue(ctx, p, from, end).lastOffset()
+		if err != nil {
+			return err
+		}
+		if last >= 0 {
+			return im.compare(ctx, p, max(last, commonStart), partialCopy)
 		}
 		end = from
 	}
-	return im.compare(ctx, p, max(last, first), true) // true: the source may have records that are not copied yet
+	return im.compare(ctx, p, commonStart, partialCopy)
 }
+
+// These constants tell a comparison whether the source may have records that are not copied to Zue yet.
+const (
+	partialCopy  = true
+	completeCopy = false
+)
 
 // compare compares Zue's copy of p with the source, from an offset to the end of the copy, and returns a *conflict if
 // they differ. In a compacted topic, either side may be missing a record that a newer one has replaced. partial means
 // that the copy is incomplete, so that the newer record may not have been copied yet.
 func (im *Importer) compare(ctx context.Context, p *partition, from int64, partial bool) error {
 	var compared int64
-	c := comparison{compacted: p.compacted, partial: partial, maxKeys: maxKeys, count: func() {
-		if !partial {
+	countProgress := func() {
+		if !partial { // the progress report covers only the final comparison
 			compared++
 			im.compared.Add(1)
 		}
-	}}
+	}
+	c := comparison{compacted: p.compacted, partial: partial, maxKeys: maxKeys, onSourceRecord: countProgress}
 	difference, err := c.run(*im.readSource(ctx, p, from, p.zueEnd), *im.readZue(ctx, p, from, p.zueEnd))
 	if err != nil {
 		im.compared.Add(-compared) // a retry counts them again
@@ -164,10 +195,10 @@ func (im *Importer) compare(ctx context.Context, p *partition, from int64, parti
 
 // comparison holds the state of comparing a source partition with its copy in Zue.
 type comparison struct {
-	compacted bool   // the topic is compacted, so only each key's newest record must be on both sides
-	partial   bool   // the source may have records after the compared range
-	maxKeys   int    // the number of keys that one pass may keep in memory
-	count     func() // called for each record of the source
+	compacted      bool   // the topic is compacted, so only each key's newest record must be on both sides
+	partial        bool   // the source may have records after the compared range
+	maxKeys        int    // the number of keys that one pass may keep in memory
+	onSourceRecord func() // called for each record of the source
 
 	keys       lastRecords // of the current pass, if compacted
 	difference string      // the first one, or ""
@@ -178,14 +209,16 @@ type comparison struct {
 func (c *comparison) run(source, zue reader) (difference string, err error) {
 	seed := maphash.MakeSeed()
 	// The first pass begins with all keys. If it exceeds maxKeys, it postpones subsets of them to later passes.
-	for shares := []keyShare{{}}; len(shares) > 0 && c.difference == ""; {
-		c.keys = lastRecords{keyShare: shares[0], seed: seed, limit: c.maxKeys}
+	var allKeys keySubset
+	unchecked := []keySubset{allKeys}
+	for len(unchecked) > 0 && c.difference == "" {
+		c.keys = lastRecords{tracked: unchecked[0], seed: seed, limit: c.maxKeys}
 		if err := c.pass(source, zue); err != nil {
 			return "", err
 		}
 		c.difference = cmp.Or(c.difference, c.keys.difference(c.partial))
-		c.count = func() {} // later passes read the same records
-		shares = append(shares[1:], c.keys.postponed...)
+		c.onSourceRecord = func() {} // do not count the same records again
+		unchecked = append(unchecked[1:], c.keys.postponed...)
 	}
 	return c.difference, nil
 }
@@ -203,16 +236,10 @@ func (c *comparison) pass(source, zue reader) error {
 		}
 		// Take the lowest offset that either side has next. A side without a record at that offset is compared as nil.
 		offset := min(offsetOf(original), offsetOf(copied))
-		if offsetOf(original) == offset {
-			source.records = source.records[1:]
-			c.count()
-		} else {
-			original = nil
-		}
-		if offsetOf(copied) == offset {
-			zue.records = zue.records[1:]
-		} else {
-			copied = nil
+		original = source.consumeIfAt(offset, original)
+		copied = zue.consumeIfAt(offset, copied)
+		if original != nil {
+			c.onSourceRecord()
 		}
 		c.add(offset, original, copied)
 	}
@@ -252,72 +279,85 @@ func equal(a, b *batch.Record) bool {
 // maxKeys limits the keys that are kept in memory while a compacted partition is compared. They take about 20 MiB.
 const maxKeys = 400_000
 
-// keyShare selects a subset of record keys, so that a compacted partition with too many keys for memory can be verified
-// in several passes. A key is in the subset if its hash&mask == value. The zero value selects all keys.
-type keyShare struct{ mask, value uint64 }
+// keySubset selects a subset of record keys, so that a compacted partition with too many keys for memory can be
+// verified in several passes. A key is in the subset if its hash&mask == value. The zero value selects all keys.
+type keySubset struct{ mask, value uint64 }
+
+// contains reports whether the record key with this hash is in the subset.
+func (s keySubset) contains(hash uint64) bool { return hash&s.mask == s.value }
+
+// split halves a subset of record keys by one more bit of their hashes. For example, the hashes that end in binary 1
+// are split into those that end in 01 and those that end in 11.
+func (s keySubset) split() (keySubset, keySubset) {
+	bit := s.mask + 1
+	return keySubset{mask: s.mask | bit, value: s.value}, keySubset{mask: s.mask | bit, value: s.value | bit}
+}
 
 // lastRecords is used to verify the copy of a compacted partition. It tracks the offset of each key's newest record, in
 // the source and in Zue. To bound its memory, it covers only a subset of the keys.
 type lastRecords struct {
-	keyShare  // the subset
+	tracked   keySubset
 	seed      maphash.Seed
 	limit     int                    // with more keys than this, the subset is halved
 	offsets   map[uint64]lastOffsets // by the hash of the key
-	postponed []keyShare             // the halves that were given up, and need another pass
+	postponed []keySubset            // the halves that were given up, and need another pass
 }
 
-// lastOffsets holds 1 + the offset of a key's newest record in the source and in Zue. 0 means that the key has no
-// value there: it has no record, or the newest one is a tombstone.
-type lastOffsets struct{ original, copied uint64 }
+// lastOffsets holds the offset of a key's newest record in the source and in Zue. It is noValue on a side where the key
+// has no record, or where the newest one is a tombstone.
+type lastOffsets struct{ source, zue int64 }
+
+// noValue stands for the offset of a key that is absent or deleted in a compacted topic. It is below all real offsets.
+const noValue = -1
 
 // add takes the source's record and Zue's record at the same offset, and notes each as the newest of its key. One of
-// them may be nil. To save memory, a compacted partition is compared in several passes. Each pass tracks only the keys
-// whose hash has l.value in its low bits (l.mask).
+// them may be nil. If there are then too many keys in memory, add leaves half of them for a later pass.
 func (l *lastRecords) add(original, copied *batch.Record) {
 	key := cmp.Or(original, copied).Key
 	hash := maphash.Bytes(l.seed, key)
-	if key == nil || hash&l.mask != l.value {
-		return // this pass does not track the key
+	if key == nil || !l.tracked.contains(hash) {
+		return
 	}
 	if l.offsets == nil {
 		l.offsets = map[uint64]lastOffsets{}
 	}
-	last := l.offsets[hash]
-	l.offsets[hash] = lastOffsets{latest(last.original, original), latest(last.copied, copied)}
+	last, seen := l.offsets[hash]
+	if !seen {
+		last = lastOffsets{source: noValue, zue: noValue}
+	}
+	last.source = valueOffsetAfter(last.source, original)
+	last.zue = valueOffsetAfter(last.zue, copied)
+	l.offsets[hash] = last
 	if len(l.offsets) > l.limit {
-		// Too many keys are in memory. Split them by one more bit of the hash, and leave one half for a later pass.
-		// For example, a pass over the hashes that end in binary 1 keeps those that end in 01, and postpones 11.
-		bit := l.mask + 1
-		l.mask |= bit
-		l.postponed = append(l.postponed, keyShare{l.mask, l.value | bit})
-		maps.DeleteFunc(l.offsets, func(hash uint64, _ lastOffsets) bool { return hash&bit != 0 })
+		kept, postponed := l.tracked.split()
+		l.tracked = kept
+		l.postponed = append(l.postponed, postponed)
+		maps.DeleteFunc(l.offsets, func(hash uint64, _ lastOffsets) bool { return postponed.contains(hash) })
 	}
 }
 
-// latest updates the marker of a key's newest record after r has been read. The marker is the record's offset plus 1,
-// or 0 if the record is a tombstone. If r is nil, latest returns oldMarker.
-func latest(oldMarker uint64, r *batch.Record) uint64 {
+// valueOffsetAfter returns the offset of a key's current value after its record r has been read, or noValue if r is a
+// tombstone. If r is nil, the previous offset still applies.
+func valueOffsetAfter(previous int64, r *batch.Record) int64 {
 	switch {
 	case r == nil:
-		return oldMarker
+		return previous
 	case r.Value == nil:
-		return 0
+		return noValue
 	}
-	return r.Offset + 1
+	return int64(r.Offset)
 }
 
 // difference describes a key whose newest record differs between the source and Zue, or returns "". With partial, a
 // record that only Zue has is tolerated, because the source may have a newer one after the compared range.
 func (l *lastRecords) difference(partial bool) string {
 	for _, last := range l.offsets {
-		// Both fields hold an offset plus 1, or 0 if the key has no value on that side.
 		switch {
-		case last.original > last.copied:
-			return fmt.Sprintf("Zue is missing the record at offset %d, which is the last one of its key",
-				last.original-1)
-		case last.original < last.copied && !partial:
+		case last.source > last.zue:
+			return fmt.Sprintf("Zue is missing the record at offset %d, which is the last one of its key", last.source)
+		case last.source < last.zue && !partial:
 			return fmt.Sprintf("the source is missing the record at offset %d, which is the last one of its key; "+
-				"or its tombstone has expired before it was copied", last.copied-1)
+				"or its tombstone has expired before it was copied", last.zue)
 		}
 	}
 	return ""

@@ -28,7 +28,7 @@ func readerOf(text string) *reader {
 
 // differenceOf compares with a low limit on the keys in memory.
 func differenceOf(t *testing.T, source, zue string, compacted, partial bool) string {
-	c := comparison{compacted: compacted, partial: partial, maxKeys: 4, count: func() {}}
+	c := comparison{compacted: compacted, partial: partial, maxKeys: 4, onSourceRecord: func() {}}
 	difference, err := c.run(*readerOf(source), *readerOf(zue))
 	require.NoError(t, err)
 	return difference

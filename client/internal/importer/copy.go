@@ -14,11 +14,11 @@ import (
 // Only Options.Zue and Options.Timeout need to be set.
 func (im *Importer) CopyPartition(ctx context.Context, from, to *client.Partition, bounds client.Usage) error {
 	p := &partition{
-		sourcePartition: &sourcePartition{start: int64(bounds.First), stable: int64(bounds.End)},
-		number:          to.Number(),
+		sourcePartition: &sourcePartition{logStart: int64(bounds.First), lastStable: int64(bounds.End)},
+		zueID:           to.Number(),
 	}
 	// p.zueEnd is the target's end offset, which grows with each append.
-	for p.zueEnd < p.stable {
+	for p.zueEnd < p.lastStable {
 		batches, next, err := im.fetchZue(ctx, from, p)
 		if err != nil {
 			return err
@@ -27,7 +27,7 @@ func (im *Importer) CopyPartition(ctx context.Context, from, to *client.Partitio
 			return err
 		}
 	}
-	ctx, cancel := context.WithTimeout(ctx, im.o.Timeout)
+	ctx, cancel := context.WithTimeout(ctx, im.opts.Timeout)
 	defer cancel()
 	// Check the result: a retried append can count as a success because of a first attempt that was never committed.
 	end, err := to.EndOffset(ctx)
@@ -44,25 +44,25 @@ func (im *Importer) CopyPartition(ctx context.Context, from, to *client.Partitio
 }
 
 // fetchZue fetches the next batches to copy from a source partition in a Zue cluster, and also returns the offset after
-// them. p tracks the progress of the copy, which stops at the offset p.stable.
+// them. p tracks the progress of the copy, which stops at the offset p.lastStable.
 func (im *Importer) fetchZue(
 	ctx context.Context, from *client.Partition, p *partition,
 ) (batches []batch.Framed, next int64, err error) {
-	ctx, cancel := context.WithTimeout(ctx, im.o.Timeout)
+	ctx, cancel := context.WithTimeout(ctx, im.opts.Timeout)
 	defer cancel()
-	f, err := from.Fetch(ctx, uint64(p.next()), client.FetchOptions{})
+	f, err := from.Fetch(ctx, uint64(p.fetchOffset()), client.FetchOptions{})
 	if err != nil {
 		return nil, 0, err
 	}
-	if int64(f.End) < p.stable {
-		return nil, 0, fmt.Errorf("the end of %s has moved back from offset %d to %d", from, p.stable, f.End)
+	if int64(f.End) < p.lastStable {
+		return nil, 0, fmt.Errorf("the end of %s has moved back from offset %d to %d", from, p.lastStable, f.End)
 	}
-	batches, _, err = committedBatches(&fetched{RecordBatches: f.Batches}, p.next())
+	batches, _, err = committedBatches(&fetched{RecordBatches: f.Batches}, p.fetchOffset())
 	if err != nil {
 		return nil, 0, fmt.Errorf("read %s: %w", from, err)
 	}
-	batches = slices.DeleteFunc(batches, func(b batch.Framed) bool { return int64(b.Offset) >= p.stable })
-	return batches, min(int64(f.Next()), p.stable), nil
+	batches = slices.DeleteFunc(batches, func(b batch.Framed) bool { return int64(b.Offset) >= p.lastStable })
+	return batches, min(int64(f.Next()), p.lastStable), nil
 }
 
 // appendCopied appends batches to Zue's copy of p. If they end before nextOffset, it then advances the copy's end

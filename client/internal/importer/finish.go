@@ -6,7 +6,6 @@ import (
 	"errors"
 	"fmt"
 	"slices"
-	"strings"
 	"time"
 
 	"golang.org/x/sync/errgroup"
@@ -51,7 +50,7 @@ func (im *Importer) Finish(ctx context.Context, o FinishOptions) (*Finished, err
 	if err != nil {
 		return nil, err
 	}
-	quiet := time.Now().Add(o.Quiet)
+	quietUntil := time.Now().Add(o.Quiet)
 	if err := cmp.Or(im.reportConflicts(first), im.checkNoTransaction(ctx, first)); err != nil {
 		return nil, err
 	}
@@ -61,18 +60,18 @@ func (im *Importer) Finish(ctx context.Context, o FinishOptions) (*Finished, err
 	if len(first.topics) == 0 {
 		// An earlier call has finished all topics. Only check that nobody has written to the source since.
 		im.warnOfGrowth(ctx, first.finished)
-		return &Finished{Others: first.others}, nil
+		return &Finished{Others: first.unselected}, nil
 	}
-	if err := im.Run(ctx, false); err != nil { // false: stop once the copy has caught up
+	const follow = false
+	if err := im.Run(ctx, follow); err != nil {
 		return nil, err
 	}
 	// Wait out o.Quiet, so that a producer that is still running shows up in the source's end offsets.
-	if err := pause(ctx, time.Until(quiet)); err != nil {
+	if err := pause(ctx, time.Until(quietUntil)); err != nil {
 		return nil, err
 	}
-	// finalState checks that the source is unchanged, that Zue has all records, and that the groups can move. The
-	// comparison can take a long time, so check that both before and after it.
-	checked, groups, err := im.finalState(ctx, first, o)
+	// Comparing all records can take a long time, so check both before and after it that the import can be finished.
+	checked, groups, err := im.checkReadyToFinish(ctx, first, o)
 	if err != nil {
 		return nil, err
 	}
@@ -81,11 +80,11 @@ func (im *Importer) Finish(ctx context.Context, o FinishOptions) (*Finished, err
 		if err := im.compareAll(ctx, checked); err != nil {
 			return nil, err
 		}
-		if s, groups, err = im.finalState(ctx, first, o); err != nil {
+		if s, groups, err = im.checkReadyToFinish(ctx, first, o); err != nil {
 			return nil, err
 		}
 	}
-	done, err := im.handOver(ctx, s, groups) // copies settings, committed offsets and ACLs
+	done, err := im.copyMetadata(ctx, s, groups)
 	if err != nil {
 		return nil, err
 	}
@@ -95,18 +94,15 @@ func (im *Importer) Finish(ctx context.Context, o FinishOptions) (*Finished, err
 // inheritSelection determines the topics to finish if the user has not selected any: all topics of the source if the
 // import was started for all topics, and otherwise only those whose import has begun.
 func (im *Importer) inheritSelection(ctx context.Context) error {
-	if im.o.Selection != (Selection{}) {
+	if im.opts.Selection != (Selection{}) {
 		return nil
 	}
-	im.begunOnly = true
-	s, err := im.takeSnapshot(ctx)
+	im.begunOnly = true // for this snapshot
+	begun, err := im.takeSnapshot(ctx)
 	if err != nil {
 		return err
 	}
-	// Zue stores the origin of each imported topic. It ends in allSuffix if the import was started for all topics.
-	im.begunOnly = !slices.ContainsFunc(s.topics, func(t *topic) bool {
-		return strings.HasSuffix(t.zue.Source, allSuffix)
-	})
+	im.begunOnly = !slices.ContainsFunc(begun.topics, (*topic).importedWithoutFilter)
 	return nil
 }
 
@@ -137,7 +133,7 @@ func (s *snapshot) checkUnchanged(earlier *snapshot) error {
 	ends := map[partitionKey]int64{}
 	for _, t := range earlier.topics {
 		for _, p := range t.partitions {
-			ends[partitionKey{t.identity + t.name, p.index}] = p.end
+			ends[partitionKey{t.identity + t.name, p.index}] = p.highWatermark
 		}
 	}
 	for _, t := range s.topics {
@@ -145,23 +141,24 @@ func (s *snapshot) checkUnchanged(earlier *snapshot) error {
 			switch end, known := ends[partitionKey{t.identity + t.name, p.index}]; {
 			case !known:
 				return fmt.Errorf("the source still changes: %s is new; run the command again", p)
-			case end != p.end:
+			case end != p.highWatermark:
 				return fmt.Errorf("the source still grows: the end of %s has moved from %d to %d: stop its producers",
-					p, end, p.end)
-			case p.stable < p.end:
+					p, end, p.highWatermark)
+			case p.lastStable < p.highWatermark:
 				return fmt.Errorf("the source has an open transaction in %s, from offset %d on: stop its producer, "+
-					"and wait for its end", p, p.stable)
+					"and wait for its end", p, p.lastStable)
 			}
 		}
 	}
 	return nil
 }
 
-// finalState checks that the import can be finished, and returns the current topics, offsets and groups. It requires:
+// checkReadyToFinish checks that the import can be finished, and returns the current topics, offsets and groups. It
+// requires:
 //   - The source has not changed since firstSnapshot was taken.
 //   - Zue has all records.
 //   - No group would skip or repeat records after moving to Zue, unless the options allow that.
-func (im *Importer) finalState(
+func (im *Importer) checkReadyToFinish(
 	ctx context.Context, firstSnapshot *snapshot, o FinishOptions,
 ) (*snapshot, []group, error) {
 	// Fetch the groups before the end offsets, so that no committed offset is beyond the end of its partition.
@@ -180,8 +177,8 @@ func (im *Importer) finalState(
 		return nil, nil, errors.New("another command has finished topics of this import; run the command again")
 	}
 	for _, t := range s.topics {
-		incomplete := func(p *partition) bool { return p.zueEnd != p.end }
-		if len(t.zue.Partitions) != len(t.partitions) || slices.ContainsFunc(t.pairs(), incomplete) {
+		incomplete := func(p *partition) bool { return p.zueEnd != p.highWatermark }
+		if len(t.zue.Partitions) != len(t.partitions) || slices.ContainsFunc(t.copiedPartitions(), incomplete) {
 			return nil, nil, errChangedCopy(t)
 		}
 	}
@@ -197,8 +194,8 @@ func (im *Importer) finalState(
 // compareAll compares every record of the topics in s between the source and Zue, several partitions at a time.
 func (im *Importer) compareAll(ctx context.Context, s *snapshot) error {
 	comparisons, ctx := errgroup.WithContext(ctx)
-	comparisons.SetLimit(lanes)
-	for _, p := range s.pairs() {
+	comparisons.SetLimit(workers)
+	for _, p := range s.copiedPartitions() {
 		comparisons.Go(func() error { return im.compareWhole(ctx, p) })
 	}
 	return comparisons.Wait()
@@ -207,22 +204,22 @@ func (im *Importer) compareAll(ctx context.Context, s *snapshot) error {
 // compareWhole compares all records of a partition between the source and Zue. It starts over if the source's retention
 // removes records in the meantime. It retries temporary failures, such as a change of leader, for Options.Timeout.
 func (im *Importer) compareWhole(ctx context.Context, p *partition) error {
-	var failed time.Time // of the first failure
+	var firstFailure time.Time
 	for {
-		start := p.start
-		err := im.compare(ctx, p, max(start, p.zueStart), false) // false: the copy is complete, not partial
+		start := p.logStart
+		err := im.compare(ctx, p, max(start, p.zueStart), completeCopy)
 		if err == nil {
 			return nil
 		}
 		im.source.refresh(ctx, p.sourcePartition)
-		if p.start > start {
+		if p.logStart > start {
 			continue
 		}
-		if failed.IsZero() {
-			failed = time.Now()
+		if firstFailure.IsZero() {
+			firstFailure = time.Now()
 		}
-		permanent := errors.As(err, new(*conflict)) || isFinal(err)
-		if permanent || time.Since(failed) > im.o.Timeout || pause(ctx, roundPause) != nil {
+		permanent := errors.As(err, new(*conflict)) || isPermanent(err)
+		if permanent || time.Since(firstFailure) > im.opts.Timeout || pause(ctx, roundPause) != nil {
 			return err
 		}
 	}
@@ -234,22 +231,22 @@ func (im *Importer) warnOfGrowth(ctx context.Context, finished []*topic) {
 	for _, t := range finished {
 		im.source.listOffsets(ctx, t.partitions)
 		for i, p := range t.partitions[:min(len(t.partitions), len(t.zue.Partitions))] {
-			if end := t.zue.Partitions[i].LastStableOffset; p.err == nil && uint64(p.end) > end {
+			if end := t.zue.Partitions[i].LastStableOffset; p.err == nil && uint64(p.highWatermark) > end {
 				im.warn(fmt.Sprintf("%s ends at offset %d in the source, but at %d in Zue: "+
-					"a producer has written to the source after the finish", p, p.end, end))
+					"a producer has written to the source after the finish", p, p.highWatermark, end))
 			}
 		}
 	}
 }
 
-// handOver copies the latest settings of the topics, the offsets of groups, and the ACLs.
-func (im *Importer) handOver(ctx context.Context, s *snapshot, groups []group) (*Finished, error) {
-	clear(im.configured) // makes adjust copy the settings of every topic again
-	_, err := im.adjust(ctx, s)
+// copyMetadata copies the latest settings of the topics, the offsets of groups, and the ACLs.
+func (im *Importer) copyMetadata(ctx context.Context, s *snapshot, groups []group) (*Finished, error) {
+	clear(im.settingsCopied) // so that every topic's settings are copied again
+	_, err := im.syncTopics(ctx, s)
 	if err := cmp.Or(err, im.reportConflicts(s)); err != nil {
 		return nil, err
 	}
-	done := &Finished{Topics: namesOf(s.topics), Others: s.others}
+	done := &Finished{Topics: namesOf(s.topics), Others: s.unselected}
 	for _, g := range groups {
 		if err := im.commit(ctx, &g, done.Topics); err != nil {
 			return nil, err
@@ -278,11 +275,11 @@ func (im *Importer) finishTopics(ctx context.Context, s *snapshot) error {
 		if !slices.EqualFunc(t.zue.Partitions, copies[t.name].Partitions, intact) {
 			return errChangedCopy(t)
 		}
-		topics[t.name] = t.zue.Partitions[0].Number
+		topics[t.name] = t.zueID()
 	}
-	ctx, cancel := context.WithTimeout(ctx, im.o.Timeout)
+	ctx, cancel := context.WithTimeout(ctx, im.opts.Timeout)
 	defer cancel()
-	err = im.o.Zue.FinishImports(ctx, topics)
+	err = im.opts.Zue.FinishImports(ctx, topics)
 	if refusedWith(err, wire.CodeUnknownTopic) {
 		return fmt.Errorf(`%w: another command has just removed it, but the other topics are finished; `+
 			`begin again with "import run"`, err)

@@ -24,9 +24,9 @@ func (g *group) shared() bool { return g.kind == "share" }
 
 // groups returns the source's groups that have offsets in the topics of s, sorted by name. It omits the groups in skip.
 func (im *Importer) groups(ctx context.Context, s *snapshot, skip []string) (groups []group, err error) {
-	limited, cancel := context.WithTimeout(ctx, im.o.Timeout)
+	limited, cancel := context.WithTimeout(ctx, im.opts.Timeout)
 	defer cancel()
-	listed, err := kadm.NewClient(im.o.Source).ListGroups(limited)
+	listed, err := kadm.NewClient(im.opts.Source).ListGroups(limited)
 	if err := cmp.Or(err, im.source.checkCoordinators(limited)); err != nil {
 		return nil, fmt.Errorf("list the source's groups: %w", err)
 	}
@@ -39,7 +39,7 @@ func (im *Importer) groups(ctx context.Context, s *snapshot, skip []string) (gro
 			continue
 		}
 		g := group{name: l.Group, kind: l.GroupType, running: l.State != "Empty" && l.State != "Dead"}
-		if g.offsets, err = im.fetchOffsets(ctx, im.o.Source, &g); err != nil {
+		if g.offsets, err = im.fetchOffsets(ctx, im.opts.Source, &g); err != nil {
 			return nil, fmt.Errorf("fetch the offsets of the source's group %q: %w", g.name, err)
 		}
 		if g.running && l.ProtocolType == "consumer" && len(g.offsets.Sorted()) == 0 {
@@ -57,19 +57,20 @@ func (im *Importer) groups(ctx context.Context, s *snapshot, skip []string) (gro
 // fetchOffsets returns the offsets of a group in a cluster. They have no leader epochs, which mean nothing in another
 // cluster.
 func (im *Importer) fetchOffsets(ctx context.Context, cluster *kgo.Client, g *group) (offsets kadm.Offsets, err error) {
-	ctx, cancel := context.WithTimeout(ctx, im.o.Timeout)
+	ctx, cancel := context.WithTimeout(ctx, im.opts.Timeout)
 	defer cancel()
+	const noLeaderEpoch = -1
 	if g.shared() {
 		all, failed := kadm.NewClient(cluster).DescribeShareGroupOffsets(ctx, g.name)
 		response := all[g.name]
 		for _, o := range response.Offsets.Sorted() {
-			offsets.AddOffset(o.Topic, o.Partition, o.StartOffset, -1)
+			offsets.AddOffset(o.Topic, o.Partition, o.StartOffset, noLeaderEpoch)
 		}
 		err = cmp.Or(failed, response.Err, response.Offsets.Error())
 	} else {
 		responses, failed := kadm.NewClient(cluster).FetchOffsets(kadm.RequireStable(ctx), g.name)
 		for _, o := range responses.Sorted() {
-			o.LeaderEpoch = -1
+			o.LeaderEpoch = noLeaderEpoch
 			offsets.Add(o.Offset)
 		}
 		err = cmp.Or(failed, responses.Error())
@@ -85,7 +86,7 @@ func (im *Importer) fetchOffsets(ctx context.Context, cluster *kgo.Client, g *gr
 // not committed.
 func (im *Importer) checkStopped(ctx context.Context, s *snapshot, groups []group) error {
 	var errs []error
-	pairs := s.pairs()
+	pairs := s.copiedPartitions()
 	for _, g := range groups {
 		for _, p := range pairs {
 			if !g.running || g.offsets[p.topic.name] == nil {
@@ -111,7 +112,7 @@ func (im *Importer) checkStopped(ctx context.Context, s *snapshot, groups []grou
 // commit copies a group's offsets for the imported topics to Zue, replacing any that it has there. topics must be
 // sorted.
 func (im *Importer) commit(ctx context.Context, g *group, topics []string) error {
-	present, err := im.fetchOffsets(ctx, im.o.ZueKafka, g)
+	present, err := im.fetchOffsets(ctx, im.opts.ZueKafka, g)
 	present.KeepFunc(func(o kadm.Offset) bool {
 		_, imported := slices.BinarySearch(topics, o.Topic)
 		return imported
@@ -132,9 +133,9 @@ func (im *Importer) commit(ctx context.Context, g *group, topics []string) error
 
 // replaceOffsets deletes the group's committed offsets for oldPartitions in Zue, and then commits g.offsets there.
 func (im *Importer) replaceOffsets(ctx context.Context, g *group, oldPartitions kadm.TopicsSet) error {
-	ctx, cancel := context.WithTimeout(ctx, im.o.Timeout)
+	ctx, cancel := context.WithTimeout(ctx, im.opts.Timeout)
 	defer cancel()
-	zue := kadm.NewClient(im.o.ZueKafka)
+	zue := kadm.NewClient(im.opts.ZueKafka)
 	if len(oldPartitions) > 0 {
 		if err := deleteOffsets(ctx, zue, g, oldPartitions); err != nil {
 			return err

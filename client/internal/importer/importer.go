@@ -50,7 +50,7 @@ type Options struct {
 // Importer copies topics from a Kafka cluster to Zue, preserving their offsets. Only [Importer.Progress] may be called
 // concurrently with another method.
 type Importer struct {
-	o      Options
+	opts   Options
 	source source
 	// begunOnly leaves out the topics whose import has not begun.
 	begunOnly bool
@@ -58,27 +58,32 @@ type Importer struct {
 	settings settingsCheck
 
 	// These maps are keyed by Zue's cluster-wide partition number. A topic is represented by its first partition.
-	configured map[uint32]bool  // the topics whose settings have been copied
-	verified   map[uint32]int32 // the source's leader epoch at the last successful check for truncation
-	starts     map[uint32]int64 // the source's log start offset in the previous round
+	settingsCopied    map[uint32]bool  // the topics whose settings have been copied
+	verifiedEpochs    leaderEpochs     // the source's leader epoch at the last successful check for truncation
+	previousLogStarts map[uint32]int64 // the source's log start offset in the previous round
 
 	// The counters that Progress reports.
 	records, bytes, lag, refused, compared atomic.Int64
 	lagKnown                               atomic.Bool
 
-	mu      sync.Mutex // guards the following fields, which the copying goroutines share
-	warned  map[string]bool
-	stopped map[string]*conflict     // the topics with a record that Zue cannot store, by name
-	copies  map[string]*client.Topic // a cache, by name
+	mu        sync.Mutex // guards the following fields, which the copying goroutines share
+	warned    map[string]bool
+	suspended map[string]*conflict     // the topics with a record that Zue cannot store, by name
+	copies    map[string]*client.Topic // a cache, by name
 }
 
 // New returns an importer. The caller closes the clients.
 func New(o Options) *Importer {
 	return &Importer{
-		o: o, source: source{Client: o.Source, timeout: o.Timeout, pace: pacer{bytesPerSecond: o.BytesPerSecond}},
-		settings:   settingsCheck{zue: o.ZueKafka, timeout: o.Timeout},
-		configured: map[uint32]bool{}, verified: map[uint32]int32{}, starts: map[uint32]int64{},
-		warned: map[string]bool{}, stopped: map[string]*conflict{}, copies: map[string]*client.Topic{},
+		opts:              o,
+		source:            source{Client: o.Source, timeout: o.Timeout, pace: pacer{bytesPerSecond: o.BytesPerSecond}},
+		settings:          settingsCheck{zue: o.ZueKafka, timeout: o.Timeout},
+		settingsCopied:    map[uint32]bool{},
+		verifiedEpochs:    map[uint32]int32{},
+		previousLogStarts: map[uint32]int64{},
+		warned:            map[string]bool{},
+		suspended:         map[string]*conflict{},
+		copies:            map[string]*client.Topic{},
 	}
 }
 
@@ -116,5 +121,5 @@ func (im *Importer) warn(message string) {
 		clear(im.warned)
 	}
 	im.warned[message] = true
-	im.o.Warn(message)
+	im.opts.Warn(message)
 }

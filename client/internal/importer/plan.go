@@ -71,13 +71,15 @@ func (im *Importer) Plan(ctx context.Context) (*Plan, error) {
 		return nil, err
 	}
 	acls, left, err := im.acls(ctx, s)
-	plan.ACLs, plan.Left = len(acls), slices.Concat(plan.Left, expiring, left, im.usersAndQuotas(ctx), neverCopied)
+	plan.ACLs = len(acls)
+	plan.Left = slices.Concat(plan.Left, expiring, left, im.usersAndQuotas(ctx), neverCopied)
 	return plan, err
 }
 
 // groupNotes maps a Kafka group type to the plan's note on what is not copied for groups of that type.
 var groupNotes = map[string]string{
-	"share":   "its settings, and its acknowledgements after the first unfinished record: those records are delivered again",
+	"share": "its settings, and its acknowledgements after the first unfinished record: " +
+		"those records are delivered again",
 	"streams": "its protocol: start its application with group.protocol=classic",
 }
 
@@ -98,7 +100,7 @@ func (im *Importer) planTopics(ctx context.Context, s *snapshot, plan *Plan) err
 	sizes := im.sizes(ctx)
 	for _, t := range slices.Clone(s.topics) {
 		wanted := settings[t.name]
-		if !t.begun() { // the topic does not exist in Zue yet
+		if !t.existsInZue() {
 			_, err := im.settings.validate(ctx, t.name, len(t.partitions), wanted.accepted)
 			if refused, ok := errors.AsType[*refusal](err); ok {
 				// skipTopic cannot fail for a *conflict.
@@ -125,12 +127,12 @@ func (im *Importer) planTopics(ctx context.Context, s *snapshot, plan *Plan) err
 func (t *topic) planned(sizes map[partitionKey]int64) PlannedTopic {
 	planned := PlannedTopic{Name: t.name, Partitions: len(t.partitions)}
 	for i, p := range t.partitions {
-		next := p.start
+		next := p.logStart
 		if i < len(t.zue.Partitions) {
 			next = max(next, int64(t.zue.Partitions[i].LastStableOffset))
 		}
-		planned.Offsets += p.end - p.start
-		planned.Lag += max(p.end-next, 0)
+		planned.Offsets += p.highWatermark - p.logStart
+		planned.Lag += max(p.highWatermark-next, 0)
 		planned.Bytes += sizes[partitionKey{t.name, p.index}]
 	}
 	if sizes == nil {
@@ -141,10 +143,10 @@ func (t *topic) planned(sizes map[partitionKey]int64) PlannedTopic {
 
 // sizes returns the size of the largest replica of each partition, or nil if the source does not tell.
 func (im *Importer) sizes(ctx context.Context) (sizes map[partitionKey]int64) {
-	ctx, cancel := context.WithTimeout(ctx, im.o.Timeout)
+	ctx, cancel := context.WithTimeout(ctx, im.opts.Timeout)
 	defer cancel()
 	// Errors are ignored, because another replica can stand in for a broker that is down.
-	brokers, _ := kadm.NewClient(im.o.Source).DescribeAllLogDirs(ctx, nil)
+	brokers, _ := kadm.NewClient(im.opts.Source).DescribeAllLogDirs(ctx, nil)
 	for _, dirs := range brokers {
 		dirs.EachPartition(func(p kadm.DescribedLogDirPartition) {
 			if sizes == nil {
@@ -159,9 +161,9 @@ func (im *Importer) sizes(ctx context.Context) (sizes map[partitionKey]int64) {
 
 // usersAndQuotas returns a note for the plan about each SCRAM user and client quota in the source. Neither is copied.
 func (im *Importer) usersAndQuotas(ctx context.Context) (lines []string) {
-	ctx, cancel := context.WithTimeout(ctx, im.o.Timeout)
+	ctx, cancel := context.WithTimeout(ctx, im.opts.Timeout)
 	defer cancel()
-	source := kadm.NewClient(im.o.Source)
+	source := kadm.NewClient(im.opts.Source)
 	users, err := source.DescribeUserSCRAMs(ctx)
 	for _, u := range users.Sorted() {
 		lines = append(lines, fmt.Sprintf(`the password of user %q: run "zue-client user add"`, u.User))

@@ -53,7 +53,7 @@ func (im *Importer) expiring(ctx context.Context, s *snapshot, groups []group) (
 		for _, g := range groups {
 			loses := func(p *sourcePartition) bool {
 				o, committed := g.offsets.Lookup(t.name, p.index)
-				return committed && max(o.At, p.start) < starts[p.index]
+				return committed && max(o.At, p.logStart) < starts[p.index]
 			}
 			if slices.ContainsFunc(t.partitions, loses) {
 				lines = append(lines, fmt.Sprintf("topic %s: group %q has not read records beyond the retention, "+
@@ -74,21 +74,22 @@ func (im *Importer) retainedFrom(
 	if value("cleanup.policy") == "compact" {
 		return starts, nil
 	}
-	var young kadm.ListedOffsets
+	var firstUnexpired kadm.ListedOffsets
 	if age, err := strconv.ParseInt(value("retention.ms"), 10, 64); err == nil && age >= 0 {
-		ctx, cancel := context.WithTimeout(ctx, im.o.Timeout)
+		ctx, cancel := context.WithTimeout(ctx, im.opts.Timeout)
 		defer cancel()
 		cutoff := max(time.Now().UnixMilli()-age, 0)
-		if young, err = kadm.NewClient(im.o.Source).ListOffsetsAfterMilli(ctx, cutoff, t.name); err != nil {
+		if firstUnexpired, err = kadm.NewClient(im.opts.Source).ListOffsetsAfterMilli(ctx, cutoff, t.name); err != nil {
 			return nil, err
 		}
 	}
 	limit, _ := strconv.ParseInt(value("retention.bytes"), 10, 64) // Zue has already validated the value
 	for i, p := range t.partitions {
-		starts[i] = young[t.name][p.index].Offset
+		starts[i] = firstUnexpired[t.name][p.index].Offset
 		if size := sizes[partitionKey{t.name, p.index}]; limit >= 0 && size > limit {
-			// Assume that all records have the same size, so that the newest limit/size of the offsets are kept.
-			starts[i] = max(starts[i], p.end-int64(float64(p.end-p.start)*float64(limit)/float64(size)))
+			// Assume that all records have the same size.
+			keptOffsets := int64(float64(p.highWatermark-p.logStart) * float64(limit) / float64(size))
+			starts[i] = max(starts[i], p.highWatermark-keptOffsets)
 		}
 	}
 	return starts, nil

@@ -18,11 +18,11 @@ import (
 )
 
 const (
-	// lanes is the number of goroutines that copy or compare records concurrently. For copying, each one fetches about
-	// laneBytes at a time, from at most lanePartitions partitions.
-	lanes          = 4
-	laneBytes      = 4 << 20
-	lanePartitions = 500
+	// workers is the number of goroutines that copy or compare records concurrently. For copying, each one fetches
+	// about copyFetchBytes at a time, from at most maxFetchPartitions partitions.
+	workers            = 4
+	copyFetchBytes     = 4 << 20
+	maxFetchPartitions = 500
 	// roundTime is how long the importer copies records before it looks for new topics and partitions again.
 	roundTime = 30 * time.Second
 	// roundPause is how long the importer waits after a failure, or after it has caught up, before it tries again.
@@ -38,21 +38,20 @@ const (
 // Run retries temporary failures until it has made no progress for Options.Timeout, or indefinitely with follow. A
 // topic that cannot be imported causes a warning and an error at the end, but does not stop the other topics.
 func (im *Importer) Run(ctx context.Context, follow bool) error {
-	progressed, configured := time.Now(), time.Now()
+	lastProgress, lastSettingsCopy := time.Now(), time.Now()
 	for {
-		if time.Since(configured) > settingsTime {
+		if time.Since(lastSettingsCopy) > settingsTime {
 			// Make the next round copy the topics' settings again, and retry the suspended topics.
-			configured = time.Now()
-			clear(im.configured)
-			clear(im.stopped) // needs no lock, because no goroutine is copying between rounds
+			lastSettingsCopy = time.Now()
+			clear(im.settingsCopied)
+			clear(im.suspended) // needs no lock, because no goroutine is copying between rounds
 		}
-		copied := im.bytes.Load()
-		// A round copies the records that the source has when the round begins. complete is false if it ran out of
-		// time. s is the round's snapshot of the topics and offsets.
-		s, complete, err := im.round(ctx)
-		if err == nil || errors.Is(err, errOvertaken) || im.bytes.Load() > copied {
-			progressed = time.Now()
+		bytesBefore := im.bytes.Load()
+		s, complete, err := im.copyRound(ctx)
+		if err == nil || errors.Is(err, errOvertaken) || im.bytes.Load() > bytesBefore {
+			lastProgress = time.Now()
 		}
+		stuck := err != nil && !follow && time.Since(lastProgress) > im.opts.Timeout
 		switch {
 		case ctx.Err() != nil:
 			return ctx.Err()
@@ -60,7 +59,7 @@ func (im *Importer) Run(ctx context.Context, follow bool) error {
 			continue
 		case errors.Is(err, errOvertaken):
 			im.warn("another import is copying the same records, which does no harm")
-		case isFinal(err), err != nil && !follow && time.Since(progressed) > im.o.Timeout:
+		case isPermanent(err), stuck:
 			return err
 		case err != nil:
 			im.warn(fmt.Sprintf("retrying: %v", err))
@@ -81,8 +80,8 @@ func (im *Importer) Run(ctx context.Context, follow bool) error {
 // usually because a second importer is running.
 var errOvertaken = errors.New("another import has copied these records")
 
-// isFinal reports whether a retry would fail with the same error.
-func isFinal(err error) bool {
+// isPermanent reports whether a retry would fail with the same error.
+func isPermanent(err error) bool {
 	return refusedWith(err, wire.CodeForbidden, wire.CodeUnauthenticated) ||
 		refusedWith(err, wire.CodeInvalidMessage, wire.CodeSerialization) ||
 		errors.Is(err, kerr.TopicAuthorizationFailed) ||
@@ -96,31 +95,42 @@ func refusedWith(err error, codes ...wire.Code) bool {
 	return ok && slices.Contains(codes, refused.Code)
 }
 
-// round takes a snapshot of both clusters' topics and offsets, and copies the records that the source had at that
+// copyRound takes a snapshot of both clusters' topics and offsets, and copies the records that the source had at that
 // moment. complete is false if it could not copy them all within roundTime.
-func (im *Importer) round(ctx context.Context) (s *snapshot, complete bool, err error) {
+func (im *Importer) copyRound(ctx context.Context) (s *snapshot, complete bool, err error) {
 	if s, err = im.prepare(ctx); err != nil {
 		im.lagKnown.Store(false)
 		return nil, false, err
 	}
 	// Check that the source has not truncated records that were already copied. A partition is copied further only if
 	// it has passed this check in its current leader epoch.
-	unverified := im.verify(ctx, s)
+	checkErr := im.checkTruncation(ctx, s)
 	_ = im.reportConflicts(s) // Run returns the error at its end
 	var behind []*partition
 	var lag int64
-	for _, p := range s.pairs() {
-		if epoch, verified := im.verified[p.number]; p.err == nil && verified && epoch == p.epoch && p.behind() {
+	for _, p := range s.copiedPartitions() {
+		if p.err != nil {
+			continue
+		}
+		if im.verifiedEpochs.hasCurrentEpoch(p) && p.behind() {
 			behind = append(behind, p)
 		}
-		if p.err == nil {
-			lag += p.end - p.next()
-		}
+		lag += p.highWatermark - p.fetchOffset()
 	}
 	im.lag.Store(lag)
 	im.lagKnown.Store(s.unavailable() == nil)
 	err = im.copyAll(ctx, behind)
-	return s, !slices.ContainsFunc(behind, (*partition).behind), cmp.Or(err, unverified, s.unavailable())
+	complete = !slices.ContainsFunc(behind, (*partition).behind)
+	return s, complete, cmp.Or(err, checkErr, s.unavailable())
+}
+
+// leaderEpochs maps the id of a partition in Zue to a leader epoch of the Kafka partition from which it is copied.
+type leaderEpochs map[uint32]int32
+
+// hasCurrentEpoch reports whether an epoch is recorded for p, and p's leader epoch in Kafka has not changed since.
+func (e leaderEpochs) hasCurrentEpoch(p *partition) bool {
+	epoch, known := e[p.zueID]
+	return known && epoch == p.leaderEpoch
 }
 
 // prepare creates the missing topics and partitions in Zue, and returns a snapshot of both clusters that includes them.
@@ -130,7 +140,7 @@ func (im *Importer) prepare(ctx context.Context) (*snapshot, error) {
 		if err != nil {
 			return nil, err
 		}
-		if changed, err := im.adjust(ctx, s); err != nil || !changed {
+		if changed, err := im.syncTopics(ctx, s); err != nil || !changed {
 			return s, err
 		}
 	}
@@ -138,20 +148,19 @@ func (im *Importer) prepare(ctx context.Context) (*snapshot, error) {
 
 // behind reports whether Zue's copy of the partition needs an update: the source has more committed records, or a
 // higher log start offset.
-func (p *partition) behind() bool { return p.zueEnd < p.stable || p.zueStart < p.start }
+func (p *partition) behind() bool { return p.zueEnd < p.lastStable || p.zueStart < p.logStart }
 
-// verify checks that the source has not truncated records that Zue has already copied, and excludes the affected topics
-// from s. A partition is checked if it is new to the importer, if its leader epoch has changed, or if Zue's copy is
-// longer than the source partition. The returned error means that a check could not be carried out.
-func (im *Importer) verify(ctx context.Context, s *snapshot) (failure error) {
-	pairs := slices.DeleteFunc(s.pairs(), func(p *partition) bool { return p.err != nil })
+// checkTruncation checks that the source has not truncated records that Zue has already copied, and excludes the
+// affected topics from s. A partition is checked if it is new to the importer, if its leader epoch has changed, or if
+// Zue's copy is longer than the source partition. The returned error means that a check could not be carried out.
+func (im *Importer) checkTruncation(ctx context.Context, s *snapshot) (failure error) {
+	pairs := slices.DeleteFunc(s.copiedPartitions(), func(p *partition) bool { return p.err != nil })
 	errs := make([]error, len(pairs))
 	var checks errgroup.Group
-	checks.SetLimit(lanes)
+	checks.SetLimit(workers)
 	for i, p := range pairs {
-		epoch, known := im.verified[p.number]
-		im.checkStart(p) // warns if the log start offsets show that records were lost
-		if !known || epoch != p.epoch || p.zueEnd > p.end {
+		im.warnOfLostRecords(p)
+		if !im.verifiedEpochs.hasCurrentEpoch(p) || p.zueEnd > p.highWatermark {
 			checks.Go(func() error {
 				errs[i] = im.compareEnd(ctx, p)
 				return nil
@@ -160,34 +169,35 @@ func (im *Importer) verify(ctx context.Context, s *snapshot) (failure error) {
 	}
 	_ = checks.Wait() // the errors are in errs
 	for i, p := range pairs {
-		im.verified[p.number] = p.epoch
+		im.verifiedEpochs[p.zueID] = p.leaderEpoch
 		if errs[i] != nil {
-			delete(im.verified, p.number)
+			delete(im.verifiedEpochs, p.zueID)
 			failure = cmp.Or(failure, s.skipTopic(errs[i]))
 		}
 	}
 	return failure
 }
 
-// checkStart compares the log start offset of a source partition with Zue's copy. It warns if the source has removed
-// records before they were copied, or if Zue has removed records that the source still has.
-func (im *Importer) checkStart(p *partition) {
-	previousStart, seen := im.starts[p.number]
-	im.starts[p.number] = p.start
-	// The offsets from first to p.start are lost: Zue does not have them, and the source has removed them since the
-	// last check. On the first check of an empty copy, they were gone before the import began, so they need no warning.
-	if first := max(previousStart, p.zueEnd); first < p.start && (seen || p.zueEnd > 0) {
+// warnOfLostRecords compares the log start offset of a source partition with Zue's copy. It warns if the source has
+// removed records before they were copied, or if Zue has removed records that the source still has.
+func (im *Importer) warnOfLostRecords(p *partition) {
+	previousStart, seen := im.previousLogStarts[p.zueID]
+	im.previousLogStarts[p.zueID] = p.logStart
+	// Offsets below firstLost have been copied, or were already gone at the previous check.
+	firstLost := max(previousStart, p.zueEnd)
+	importBegun := seen || p.zueEnd > 0 // records that were removed before the import need no warning
+	if firstLost < p.logStart && importBegun {
 		im.warn(fmt.Sprintf("the source has removed the offsets %d to %d of %s before they were copied",
-			first, p.start-1, p))
+			firstLost, p.logStart-1, p))
 	}
-	if p.zueStart > p.start { // Kafka can forget a trim in a crash
+	if p.zueStart > p.logStart { // Kafka can forget a trim in a crash
 		im.warn(fmt.Sprintf("%s starts at offset %d in Zue, but at %d in the source: a trim has removed these records",
-			p, p.zueStart, p.start))
+			p, p.zueStart, p.logStart))
 	}
 }
 
-// copyAll copies partitions concurrently for at most about roundTime. It divides them into lanes, which are sets of
-// partitions with the same leader that one goroutine copies. A failure in one lane does not stop the others.
+// copyAll copies partitions concurrently for at most about roundTime. Each worker copies partitions that have the same
+// leader. A failure of one worker does not stop the others.
 func (im *Importer) copyAll(ctx context.Context, partitions []*partition) error {
 	byLeader := map[int32][]*partition{}
 	for _, p := range partitions {
@@ -195,48 +205,49 @@ func (im *Importer) copyAll(ctx context.Context, partitions []*partition) error 
 	}
 	until := time.Now().Add(roundTime)
 	var copies errgroup.Group
-	copies.SetLimit(lanes)
-	for led := range maps.Values(byLeader) { // in a random order, so that no broker waits for ever
-		// Spread the broker's partitions evenly over the lanes, with at most lanePartitions in each.
-		for lane := range slices.Chunk(led, min((len(led)+lanes-1)/lanes, lanePartitions)) {
-			copies.Go(func() error { return im.copyLane(ctx, lane, until) })
+	copies.SetLimit(workers)
+	for brokerPartitions := range maps.Values(byLeader) { // in a random order, so that no broker waits for ever
+		evenShare := (len(brokerPartitions) + workers - 1) / workers
+		for share := range slices.Chunk(brokerPartitions, min(evenShare, maxFetchPartitions)) {
+			copies.Go(func() error { return im.copyFromBroker(ctx, share, until) })
 		}
 	}
 	return copies.Wait()
 }
 
-// copyLane copies a lane, which is a set of partitions with the same leader in the source, until they have caught up or
-// the deadline has passed. It fetches at least once even after the deadline, so that no partition starves.
-func (im *Importer) copyLane(ctx context.Context, lane []*partition, until time.Time) error {
-	for len(lane) > 0 {
-		if err := im.step(ctx, lane); err != nil {
+// copyFromBroker copies partitions that have the same leader in the source, until they have caught up or the deadline
+// has passed. It fetches at least once even after the deadline, so that no partition starves.
+func (im *Importer) copyFromBroker(ctx context.Context, partitions []*partition, until time.Time) error {
+	for len(partitions) > 0 {
+		if err := im.copyOneFetch(ctx, partitions); err != nil {
 			return err
 		}
 		if time.Now().After(until) {
 			break
 		}
-		lane = slices.DeleteFunc(lane, func(p *partition) bool { return !p.behind() })
+		partitions = slices.DeleteFunc(partitions, func(p *partition) bool { return !p.behind() })
 	}
 	return nil
 }
 
-// step fetches once from the given source partitions, appends the records to Zue, and advances Zue's log start offsets
-// to those of the source. After an error, the partitions' zueStart and zueEnd may no longer match Zue's offsets.
-func (im *Importer) step(ctx context.Context, partitions []*partition) error {
+// copyOneFetch fetches once from the given source partitions, appends the records to Zue, and advances Zue's log start
+// offsets to those of the source. After an error, the partitions' zueStart and zueEnd may no longer match Zue's
+// offsets.
+func (im *Importer) copyOneFetch(ctx context.Context, partitions []*partition) error {
 	a := appender{Importer: im}
 	var from []position
 	var reading []*partition
 	for _, p := range partitions {
 		// A partition with nothing to fetch may still need its copy's end advanced to the source's log start offset.
-		if p.next() < p.stable {
-			from = append(from, position{p.sourcePartition, p.next()})
+		if p.fetchOffset() < p.lastStable {
+			from = append(from, position{p.sourcePartition, p.fetchOffset()})
 			reading = append(reading, p)
-		} else if err := a.skipTo(ctx, p, p.start); err != nil {
+		} else if err := a.skipTo(ctx, p, p.logStart); err != nil {
 			return err
 		}
 	}
 	if len(from) > 0 {
-		responses, err := im.source.fetch(ctx, from, laneBytes)
+		responses, err := im.source.fetch(ctx, from, copyFetchBytes)
 		if err != nil {
 			return err
 		}
@@ -250,7 +261,7 @@ func (im *Importer) step(ctx context.Context, partitions []*partition) error {
 		return err
 	}
 	for _, p := range partitions {
-		if p.zueStart < p.start && p.start <= p.zueEnd {
+		if p.zueStart < p.logStart && p.logStart <= p.zueEnd {
 			if err := im.trim(ctx, p); err != nil {
 				return err
 			}
@@ -261,14 +272,14 @@ func (im *Importer) step(ctx context.Context, partitions []*partition) error {
 
 // trim advances the log start offset of Zue's copy of p to that of the source partition.
 func (im *Importer) trim(ctx context.Context, p *partition) error {
-	ctx, cancel := context.WithTimeout(ctx, im.o.Timeout)
+	ctx, cancel := context.WithTimeout(ctx, im.opts.Timeout)
 	defer cancel()
 	copied, err := im.zuePartition(ctx, p)
 	if err != nil {
 		return err
 	}
-	_, err = copied.Trim(ctx, uint64(p.start))
-	p.zueStart = p.start
+	_, err = copied.Trim(ctx, uint64(p.logStart))
+	p.zueStart = p.logStart
 	return err
 }
 
@@ -280,17 +291,23 @@ type appender struct {
 	soleWriter bool
 
 	batches []wire.ImportBatch
-	size    int
-	done    Progress // the number of records in batches, and by how much they reduce the lag
+	queued  queuedTotals
+}
+
+// queuedTotals sums up the batches that wait to be appended to Zue, for the import's progress counters.
+type queuedTotals struct {
+	bytes   int
+	records int64
+	offsets int64 // including gaps; the import's lag shrinks by this much
 }
 
 // addResponse queues the committed batches from a partition's fetch response, and any gap in the offsets after them.
 func (a *appender) addResponse(ctx context.Context, p *partition, response *fetched) error {
-	from := p.next()
+	from := p.fetchOffset()
 	batches, next, err := committedBatches(response, from)
 	if errors.Is(err, batch.ErrTooLarge) || errors.Is(err, batch.ErrUnsupported) {
 		reason := fmt.Sprintf("partition %d: %v: trim it in the source, or leave it out with --exclude", p.index, err)
-		return a.stop(&conflict{p.topic.name, reason})
+		return a.suspendTopic(&conflict{p.topic.name, reason})
 	}
 	if err != nil {
 		return fmt.Errorf("read the source's %s: %w", p, err)
@@ -318,25 +335,24 @@ func (a *appender) skipTo(ctx context.Context, p *partition, newEnd int64) error
 
 // add queues a valid batch for p, and advances p.zueEnd past it. It flushes first if the request is full.
 func (a *appender) add(ctx context.Context, p *partition, b batch.Framed) error {
-	if len(a.batches) == wire.MaxAppendBatches || a.size+len(b.Body) > wire.MaxBatchBody {
+	if len(a.batches) == wire.MaxAppendBatches || a.queued.bytes+len(b.Body) > wire.MaxBatchBody {
 		if err := a.flush(ctx); err != nil {
 			return err
 		}
 	}
 	h, _ := batch.ParseHeader(b.Body) // cannot fail for a valid batch
 	a.batches = append(a.batches, wire.ImportBatch{
-		Partition: p.number,
+		Partition: p.zueID,
 		EndOffset: uint64(p.zueEnd),
 		Offset:    b.Offset,
 		Checksum:  b.Checksum,
 		Body:      b.Body,
 	})
-	before := p.next()
+	before := p.fetchOffset()
 	p.zueEnd = int64(b.Offset) + int64(h.LastOffsetDelta) + 1
-	a.size += len(b.Body)
-	a.done.Records += int64(h.Count)
-	// a.done.Lag counts the offsets by which the import's lag will shrink when the queued batches are flushed.
-	a.done.Lag += p.next() - before
+	a.queued.bytes += len(b.Body)
+	a.queued.records += int64(h.Count)
+	a.queued.offsets += p.fetchOffset() - before
 	return nil
 }
 
@@ -345,12 +361,12 @@ func (a *appender) flush(ctx context.Context) error {
 	if len(a.batches) == 0 {
 		return nil
 	}
-	ctx, cancel := context.WithTimeout(ctx, a.o.Timeout)
+	ctx, cancel := context.WithTimeout(ctx, a.opts.Timeout)
 	defer cancel()
-	err := a.o.Zue.Import(ctx, a.batches...)
+	err := a.opts.Zue.Import(ctx, a.batches...)
 	if a.soleWriter && errors.Is(err, client.ErrMaybeApplied) {
 		// A retry cannot duplicate records, because each batch states the end offset that it expects.
-		err = a.o.Zue.Import(ctx, a.batches...)
+		err = a.opts.Zue.Import(ctx, a.batches...)
 		if refusedWith(err, wire.CodeOffsetMismatch) { // the first attempt has moved the end
 			err = nil
 		}
@@ -361,9 +377,10 @@ func (a *appender) flush(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	a.records.Add(a.done.Records)
-	a.bytes.Add(int64(a.size))
-	a.lag.Add(-a.done.Lag)
-	a.batches, a.size, a.done = a.batches[:0], 0, Progress{}
+	a.records.Add(a.queued.records)
+	a.bytes.Add(int64(a.queued.bytes))
+	a.lag.Add(-a.queued.offsets)
+	a.batches = a.batches[:0]
+	a.queued = queuedTotals{}
 	return nil
 }

@@ -21,7 +21,7 @@ func TestWarningOfExpiredRecords(t *testing.T) {
 	var warnings []string
 	im := New(Options{Warn: func(message string) { warnings = append(warnings, message) }})
 	for _, start := range []int64{100, 100, 120, 120} {
-		im.checkStart(&partition{sourcePartition: &sourcePartition{topic: &sourceTopic{name: "a"}, start: start}})
+		im.warnOfLostRecords(&partition{sourcePartition: &sourcePartition{topic: &sourceTopic{name: "a"}, logStart: start}})
 	}
 	require.Equal(t, []string{"the source has removed the offsets 100 to 119 of a/0 before they were copied"}, warnings)
 }

@@ -27,26 +27,35 @@ type topic struct {
 	zue api.Topic // has no partitions if the topic does not exist in Zue
 }
 
-// begun reports whether a topic with this name already exists in Zue.
-func (t *topic) begun() bool { return len(t.zue.Partitions) > 0 }
+// existsInZue reports whether a topic with this name already exists in Zue.
+func (t *topic) existsInZue() bool { return len(t.zue.Partitions) > 0 }
+
+// importedFrom reports whether a topic in Zue was imported from the given Kafka cluster. Its Source is then
+// "<cluster id>/<topic id>", and clusterPrefix is "<cluster id>/".
+func importedFrom(t api.Topic, clusterPrefix string) bool {
+	return strings.HasPrefix(t.Source, clusterPrefix)
+}
+
+// importedWithoutFilter reports whether Zue's copy was created by an import of all topics, rather than selected ones.
+func (t *topic) importedWithoutFilter() bool { return strings.HasSuffix(t.zue.Source, allSuffix) }
 
 // partition pairs a partition of the source cluster with its copy in Zue.
 type partition struct {
 	*sourcePartition
-	number           uint32 // the copy's cluster-wide partition number
+	zueID            uint32 // the copy's cluster-wide partition number
 	zueStart, zueEnd int64  // the copy's log start offset and end offset
 	compacted        bool
 }
 
-// next returns the next offset to fetch from the source.
-func (p *partition) next() int64 { return max(p.start, p.zueEnd) }
+// fetchOffset returns the next offset to fetch from the source.
+func (p *partition) fetchOffset() int64 { return max(p.logStart, p.zueEnd) }
 
 // snapshot holds the topics and offsets of the source cluster and of Zue, grouped by the state of their import.
 type snapshot struct {
-	topics    []*topic    // selected topics that are being imported, or can be; sorted by name
-	finished  []*topic    // selected topics whose import is finished; without the source's offsets
-	others    []string    // the topics of the source that are not selected
-	conflicts []*conflict // why selected topics cannot be imported
+	topics     []*topic    // selected topics that are being imported, or can be; sorted by name
+	finished   []*topic    // selected topics whose import is finished; without the source's offsets
+	unselected []string    // the topics of the source that are not selected
+	conflicts  []*conflict // why selected topics cannot be imported
 }
 
 // conflict is an error that prevents the import of one topic, and that only the user can resolve.
@@ -62,9 +71,9 @@ func unusableCopy(topic, format string, args ...any) *conflict {
 
 // zueTopics returns an up-to-date description of all topics in Zue, by name, within Options.Timeout.
 func (im *Importer) zueTopics(ctx context.Context) (map[string]api.Topic, error) {
-	ctx, cancel := context.WithTimeout(ctx, im.o.Timeout)
+	ctx, cancel := context.WithTimeout(ctx, im.opts.Timeout)
 	defer cancel()
-	return ZueTopics(ctx, im.o.Zue)
+	return ZueTopics(ctx, im.opts.Zue)
 }
 
 // ZueTopics describes all topics of Zue, with all changes that were acknowledged before the call.
@@ -103,11 +112,12 @@ func (im *Importer) takeSnapshot(ctx context.Context) (*snapshot, error) {
 	for _, original := range originals {
 		t := &topic{original, copies[original.name]}
 		delete(copies, t.name)
-		// t.zue.Source begins with the source's cluster id if Zue's topic was imported from that cluster.
-		switch problem := cmp.Or(t.conflict(cluster), im.stopReason(t.name)); {
-		case !im.o.Selection.Has(t.name), im.begunOnly && !strings.HasPrefix(t.zue.Source, cluster):
-			s.others = append(s.others, t.name)
-		case strings.HasPrefix(t.zue.Source, cluster) && !t.zue.Importing:
+		begun := importedFrom(t.zue, cluster)
+		problem := cmp.Or(t.conflict(cluster), im.suspensionReason(t.name))
+		switch {
+		case !im.opts.Selection.Has(t.name), im.begunOnly && !begun:
+			s.unselected = append(s.unselected, t.name)
+		case begun && !t.zue.Importing:
 			s.finished = append(s.finished, t)
 		case problem != nil:
 			s.conflicts = append(s.conflicts, problem)
@@ -118,7 +128,7 @@ func (im *Importer) takeSnapshot(ctx context.Context) (*snapshot, error) {
 	}
 	// The remaining topics exist only in Zue.
 	for _, name := range slices.Sorted(maps.Keys(copies)) {
-		if t := copies[name]; t.Importing && strings.HasPrefix(t.Source, cluster) && im.o.Selection.Has(name) {
+		if t := copies[name]; t.Importing && importedFrom(t, cluster) && im.opts.Selection.Has(name) {
 			s.conflicts = append(s.conflicts, unusableCopy(name, "the source has deleted it, "+
 				"or hides it from this user"))
 		}
@@ -127,12 +137,12 @@ func (im *Importer) takeSnapshot(ctx context.Context) (*snapshot, error) {
 	return s, nil
 }
 
-// conflict returns the reason why the import cannot continue into Zue's existing topic of this name, or nil if it can.
-// Zue stores the origin of an imported topic in Source, as "<cluster id>/<topic id>" with an optional suffix. cluster
-// is the "<cluster id>/" of the current source.
+// conflict returns the reason why a topic of the given Kafka cluster cannot be imported into Zue's topic of the same
+// name, or nil if it can.
 func (t *topic) conflict(cluster string) *conflict {
+	copiedIdentity := strings.TrimSuffix(t.zue.Source, allSuffix) // "<cluster id>/<topic id>" when the import began
 	switch {
-	case !t.begun():
+	case !t.existsInZue():
 		return nil
 	case t.name == "default":
 		return &conflict{t.name, "Zue always has a topic with this name: leave it out with --exclude"}
@@ -141,9 +151,9 @@ func (t *topic) conflict(cluster string) *conflict {
 			t.name,
 			"Zue has another topic with this name: leave it out with --exclude, or delete Zue's topic",
 		}
-	case !strings.HasPrefix(t.zue.Source, cluster):
+	case !importedFrom(t.zue, cluster):
 		return unusableCopy(t.name, "it is being imported from another cluster")
-	case strings.TrimSuffix(t.zue.Source, allSuffix) != t.identity:
+	case copiedIdentity != t.identity:
 		return unusableCopy(t.name, "the source has deleted it, and created it again")
 	case len(t.zue.Partitions) > len(t.partitions):
 		return unusableCopy(t.name, "it has more partitions in Zue than in the source")
@@ -158,19 +168,25 @@ func (t *topic) compacted() bool {
 	})
 }
 
-// pairs returns each partition of the topic that exists in Zue, paired with its source partition.
-func (t *topic) pairs() (pairs []*partition) {
+// copiedPartitions returns each partition of the topic that exists in Zue, paired with its source partition.
+func (t *topic) copiedPartitions() (pairs []*partition) {
 	compacted := t.compacted()
 	for i, p := range t.zue.Partitions {
-		pairs = append(pairs, &partition{t.partitions[i], p.Number, int64(p.LogStartOffset), int64(p.LastStableOffset), compacted})
+		pairs = append(pairs, &partition{
+			sourcePartition: t.partitions[i],
+			zueID:           p.Number,
+			zueStart:        int64(p.LogStartOffset),
+			zueEnd:          int64(p.LastStableOffset),
+			compacted:       compacted,
+		})
 	}
 	return pairs
 }
 
-// pairs returns each partition of s.topics that exists in Zue, paired with its source partition.
-func (s *snapshot) pairs() (pairs []*partition) {
+// copiedPartitions returns each partition of s.topics that exists in Zue, paired with its source partition.
+func (s *snapshot) copiedPartitions() (pairs []*partition) {
 	for _, t := range s.topics {
-		pairs = append(pairs, t.pairs()...)
+		pairs = append(pairs, t.copiedPartitions()...)
 	}
 	return pairs
 }
@@ -213,25 +229,25 @@ func (im *Importer) reportConflicts(s *snapshot) error {
 	return fmt.Errorf("cannot import %s: see above", units.Count(len(s.conflicts), "topic"))
 }
 
-// stop suspends the import of c's topic until Run retries it, about once a minute. It returns c.
-func (im *Importer) stop(c *conflict) error {
+// suspendTopic suspends the import of c's topic until Run retries it, about once a minute. It returns c.
+func (im *Importer) suspendTopic(c *conflict) error {
 	im.mu.Lock()
 	defer im.mu.Unlock()
-	im.stopped[c.topic] = c
+	im.suspended[c.topic] = c
 	return c
 }
 
-// stopReason returns the reason why the import of a topic is suspended, or nil if it is not.
-func (im *Importer) stopReason(topic string) *conflict {
+// suspensionReason returns the reason why the import of a topic is suspended, or nil if it is not.
+func (im *Importer) suspensionReason(topic string) *conflict {
 	im.mu.Lock()
 	defer im.mu.Unlock()
-	return im.stopped[topic]
+	return im.suspended[topic]
 }
 
 // checkSelection returns an error if the user has given a topic filter that matches no topic, which is usually a
 // mistake.
 func (im *Importer) checkSelection(s *snapshot) error {
-	if im.o.Selection == (Selection{}) || len(s.topics)+len(s.finished)+len(s.conflicts) > 0 {
+	if im.opts.Selection == (Selection{}) || len(s.topics)+len(s.finished)+len(s.conflicts) > 0 {
 		return nil
 	}
 	return errors.New("no topic of the source is selected: " +
@@ -240,13 +256,13 @@ func (im *Importer) checkSelection(s *snapshot) error {
 
 // CheckClusters returns an error if the source is Zue itself.
 func (im *Importer) CheckClusters(ctx context.Context) error {
-	ctx, cancel := context.WithTimeout(ctx, im.o.Timeout)
+	ctx, cancel := context.WithTimeout(ctx, im.opts.Timeout)
 	defer cancel()
-	source, err := kadm.NewClient(im.o.Source).BrokerMetadata(ctx)
+	source, err := kadm.NewClient(im.opts.Source).BrokerMetadata(ctx)
 	if err != nil {
 		return fmt.Errorf("describe the source: %w", err)
 	}
-	zue, err := kadm.NewClient(im.o.ZueKafka).BrokerMetadata(ctx)
+	zue, err := kadm.NewClient(im.opts.ZueKafka).BrokerMetadata(ctx)
 	if err == nil && zue.Cluster == source.Cluster {
 		return errors.New("--from is the same cluster as --nodes: " +
 			"--from needs Kafka's address, and --nodes that of Zue")

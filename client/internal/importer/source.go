@@ -26,8 +26,11 @@ type source struct {
 	pace    pacer
 }
 
-// readCommitted is the isolation level that ends at the first open transaction.
-const readCommitted = 1
+// Kafka's isolation levels.
+const (
+	readUncommitted = 0
+	readCommitted   = 1 // ends at the first open transaction
+)
 
 // sourceTopic is a topic in the Kafka cluster that is being imported.
 type sourceTopic struct {
@@ -40,16 +43,16 @@ type sourceTopic struct {
 
 // sourcePartition holds the leader and the offsets of a Kafka partition at the time when they were last requested.
 type sourcePartition struct {
-	topic                *sourceTopic
-	index, leader, epoch int32
-	start, stable, end   int64 // log start offset, last stable offset and high watermark
-	err                  error // set if the offsets could not be listed
+	topic                               *sourceTopic
+	index, leader, leaderEpoch          int32
+	logStart, lastStable, highWatermark int64 // log start offset, last stable offset and high watermark
+	err                                 error // set if the offsets could not be listed
 }
 
 func (p *sourcePartition) String() string { return fmt.Sprintf("%s/%d", p.topic.name, p.index) }
 
 // maxClusterID is the length to which a Kafka cluster id is truncated, so that "<cluster id>/<topic id>" fits into the
-// field in which Zue stores the origin of an imported topic.
+// field in which Zue stores the source of an imported topic.
 const maxClusterID = 60
 
 // topics returns the source's non-internal topics, sorted by name and without offsets. cluster is "<cluster id>/", the
@@ -79,10 +82,10 @@ func (s *source) topics(ctx context.Context) (cluster string, topics []*sourceTo
 		}
 		for _, p := range in.Partitions {
 			t.partitions = append(t.partitions, &sourcePartition{
-				topic:  t,
-				index:  p.Partition,
-				leader: p.Leader,
-				epoch:  p.LeaderEpoch,
+				topic:       t,
+				index:       p.Partition,
+				leader:      p.Leader,
+				leaderEpoch: p.LeaderEpoch,
 			})
 		}
 		slices.SortFunc(t.partitions, func(a, b *sourcePartition) int { return cmp.Compare(a.index, b.index) })
@@ -93,7 +96,7 @@ func (s *source) topics(ctx context.Context) (cluster string, topics []*sourceTo
 }
 
 // listOffsets fills in the log start offset, last stable offset and end offset of each partition, or its error. It
-// requests them in that order, so that start <= stable <= end holds even while they grow.
+// requests them in that order, so that none exceeds the next even while they grow.
 func (s *source) listOffsets(ctx context.Context, partitions []*sourcePartition) {
 	const earliest, latest = -2, -1
 	byLeader := map[int32][]*sourcePartition{}
@@ -103,9 +106,9 @@ func (s *source) listOffsets(ctx context.Context, partitions []*sourcePartition)
 	var requests sync.WaitGroup
 	for _, led := range byLeader {
 		requests.Go(func() {
-			s.listOffset(ctx, led, earliest, 0, func(p *sourcePartition) *int64 { return &p.start })
-			s.listOffset(ctx, led, latest, readCommitted, func(p *sourcePartition) *int64 { return &p.stable })
-			s.listOffset(ctx, led, latest, 0, func(p *sourcePartition) *int64 { return &p.end })
+			s.listOffset(ctx, led, earliest, readUncommitted, func(p *sourcePartition) *int64 { return &p.logStart })
+			s.listOffset(ctx, led, latest, readCommitted, func(p *sourcePartition) *int64 { return &p.lastStable })
+			s.listOffset(ctx, led, latest, readUncommitted, func(p *sourcePartition) *int64 { return &p.highWatermark })
 		})
 	}
 	requests.Wait()
@@ -121,7 +124,7 @@ func (s *source) refresh(ctx context.Context, p *sourcePartition) {
 		now := t.partitions[p.index]
 		s.listOffsets(ctx, []*sourcePartition{now})
 		if now.err == nil {
-			p.leader, p.epoch, p.start = now.leader, now.epoch, now.start
+			p.leader, p.leaderEpoch, p.logStart = now.leader, now.leaderEpoch, now.logStart
 		}
 	}
 }
@@ -164,7 +167,9 @@ func (s *source) listOffset(
 			r.Topics = append(r.Topics, kmsg.ListOffsetsRequestTopic{Topic: p.topic.name})
 		}
 		wanted := kmsg.NewListOffsetsRequestTopicPartition()
-		wanted.Partition, wanted.CurrentLeaderEpoch, wanted.Timestamp = p.index, p.epoch, timestamp
+		wanted.Partition = p.index
+		wanted.CurrentLeaderEpoch = p.leaderEpoch
+		wanted.Timestamp = timestamp
 		t := &r.Topics[len(r.Topics)-1]
 		t.Partitions = append(t.Partitions, wanted)
 	}
@@ -242,7 +247,7 @@ func fetchRequest(from []position, maxBytes int32) *kmsg.FetchRequest {
 		}
 		wanted := kmsg.NewFetchRequestTopicPartition()
 		wanted.Partition = p.index
-		wanted.CurrentLeaderEpoch = p.epoch
+		wanted.CurrentLeaderEpoch = p.leaderEpoch
 		wanted.FetchOffset = p.offset
 		wanted.PartitionMaxBytes = maxBytes
 		t := &r.Topics[len(r.Topics)-1]

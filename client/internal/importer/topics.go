@@ -20,10 +20,10 @@ import (
 	"github.com/zue-log/zue/net/wire"
 )
 
-// inherited lists the topic configs that are copied even if a Kafka topic only inherits them from its broker, because
-// they decide which records it keeps and accepts. Zue's defaults may differ: Kafka keeps records for a week, and Zue
-// forever.
-var inherited = []string{
+// copiedBrokerDefaults lists the topic configs that are copied even if a Kafka topic only inherits them from its
+// broker, because they decide which records it keeps and accepts. Zue's defaults may differ: Kafka keeps records for a
+// week, and Zue forever.
+var copiedBrokerDefaults = []string{
 	"cleanup.policy", "retention.ms", "retention.bytes", "delete.retention.ms", "min.compaction.lag.ms",
 	"message.timestamp.type", "message.timestamp.before.max.ms", "message.timestamp.after.max.ms",
 }
@@ -48,8 +48,8 @@ func (im *Importer) settingsOf(ctx context.Context, topics []*topic) (map[string
 	const topicsPerRequest = 500
 	all := map[string]topicSettings{}
 	for part := range slices.Chunk(topics, topicsPerRequest) {
-		limited, cancel := context.WithTimeout(ctx, im.o.Timeout)
-		described, err := kadm.NewClient(im.o.Source).DescribeTopicConfigs(limited, namesOf(part)...)
+		limited, cancel := context.WithTimeout(ctx, im.opts.Timeout)
+		described, err := kadm.NewClient(im.opts.Source).DescribeTopicConfigs(limited, namesOf(part)...)
 		cancel()
 		if err != nil {
 			return nil, fmt.Errorf("describe the settings of the source's topics: %w", err)
@@ -77,20 +77,30 @@ type settingsCheck struct {
 // probeTopic is the topic name in the validate-only CreateTopics requests that test which settings Zue accepts.
 const probeTopic = "zue-import-probe"
 
+// configsToCopy selects the configs that a Kafka topic sets itself. It adds the broker's defaults that decide which
+// records the topic keeps and accepts, such as retention.ms, unless Zue has the same default.
+func configsToCopy(configs []kadm.Config, zueDefaults map[string]string) client.Settings {
+	wanted := client.Settings{}
+	for _, config := range configs {
+		if config.Value == nil {
+			continue
+		}
+		setOnTopic := config.Source == kmsg.ConfigSourceDynamicTopicConfig
+		defaultMatters := slices.Contains(copiedBrokerDefaults, config.Key) && *config.Value != zueDefaults[config.Key]
+		if setOnTopic || defaultMatters {
+			const emptyList = " " // to Zue, "" would mean the default
+			wanted[config.Key] = cmp.Or(*config.Value, emptyList)
+		}
+	}
+	return wanted
+}
+
 // check selects the configs of a Kafka topic that should be copied, and asks Zue which of them it accepts.
 func (c *settingsCheck) check(ctx context.Context, configs []kadm.Config) (topicSettings, error) {
 	if err := c.learnDefaults(ctx); err != nil {
 		return topicSettings{}, err
 	}
-	wanted := client.Settings{}
-	for _, s := range configs {
-		// Copy the configs that the topic sets itself. Those listed in inherited decide which records a topic keeps and
-		// accepts, so copy them even if they come from the broker, unless Zue has the same default.
-		own := s.Source == kmsg.ConfigSourceDynamicTopicConfig
-		if s.Value != nil && (own || slices.Contains(inherited, s.Key) && *s.Value != c.defaults[s.Key]) {
-			wanted[s.Key] = cmp.Or(*s.Value, " ") // an empty list; "" would mean the default
-		}
-	}
+	wanted := configsToCopy(configs, c.defaults)
 	key := fmt.Sprintf("%q", wanted)
 	if result, found := c.known[key]; found {
 		return result, nil
@@ -147,7 +157,8 @@ func (c *settingsCheck) validate(
 	for name, value := range settings {
 		configs[name] = &value
 	}
-	responses, err := kadm.NewClient(c.zue).ValidateCreateTopics(ctx, int32(partitions), -1, configs, name)
+	const defaultReplicas = -1
+	responses, err := kadm.NewClient(c.zue).ValidateCreateTopics(ctx, int32(partitions), defaultReplicas, configs, name)
 	response := responses[name]
 	if err == nil && response.Err != nil {
 		err = &refusal{response.Err, cmp.Or(response.ErrMessage, response.Err.Error())}
@@ -155,13 +166,14 @@ func (c *settingsCheck) validate(
 	return response, err
 }
 
-// adjust brings Zue's topics in line with the source: it creates missing topics and partitions, and copies the settings
-// of each topic that is not in im.configured yet. It moves topics that cannot be imported to s.conflicts. It returns
-// true if Zue may have been modified, in which case s is out of date.
-func (im *Importer) adjust(ctx context.Context, s *snapshot) (changed bool, err error) {
-	stale := slices.DeleteFunc(slices.Clone(s.topics), func(t *topic) bool {
-		return len(t.zue.Partitions) == len(t.partitions) && im.configured[t.zue.Partitions[0].Number]
-	})
+// syncTopics brings Zue's topics in line with the source: it creates missing topics and partitions, and copies the
+// settings that have not been copied yet. It moves topics that cannot be imported to s.conflicts. It returns true if
+// Zue may have been modified, in which case s is out of date.
+func (im *Importer) syncTopics(ctx context.Context, s *snapshot) (changed bool, err error) {
+	upToDate := func(t *topic) bool {
+		return len(t.zue.Partitions) == len(t.partitions) && im.settingsCopied[t.zueID()]
+	}
+	stale := slices.DeleteFunc(slices.Clone(s.topics), upToDate)
 	settings, err := im.settingsOf(ctx, stale)
 	if err != nil {
 		return false, err
@@ -170,7 +182,7 @@ func (im *Importer) adjust(ctx context.Context, s *snapshot) (changed bool, err 
 		for _, reason := range settings[t.name].refused {
 			im.warn(fmt.Sprintf("topic %s is missing a setting of the source: %s", t.name, reason))
 		}
-		err := im.adjustTopic(ctx, t, settings[t.name].accepted)
+		err := im.syncTopic(ctx, t, settings[t.name].accepted)
 		if refused, ok := errors.AsType[*wire.Error](err); ok && refused.Code == wire.CodeInvalidTopic {
 			err = &conflict{t.name, "Zue refuses it: " + refused.Message}
 		}
@@ -182,16 +194,16 @@ func (im *Importer) adjust(ctx context.Context, s *snapshot) (changed bool, err 
 	return changed, nil
 }
 
-// adjustTopic creates Zue's copy of a topic, or updates its partition count and settings to match the source.
-func (im *Importer) adjustTopic(ctx context.Context, t *topic, settings client.Settings) error {
-	ctx, cancel := context.WithTimeout(ctx, im.o.Timeout)
+// syncTopic creates Zue's copy of a topic, or updates its partition count and settings to match the source.
+func (im *Importer) syncTopic(ctx context.Context, t *topic, settings client.Settings) error {
+	ctx, cancel := context.WithTimeout(ctx, im.opts.Timeout)
 	defer cancel()
-	if !t.begun() { // the topic does not exist in Zue yet
+	if !t.existsInZue() {
 		source := t.identity
-		if im.o.Selection == (Selection{}) {
+		if im.opts.Selection == (Selection{}) {
 			source += allSuffix // records that the user is importing all topics
 		}
-		err := im.o.Zue.BeginImport(ctx, t.name, source, len(t.partitions), settings)
+		err := im.opts.Zue.BeginImport(ctx, t.name, source, len(t.partitions), settings)
 		if refusedWith(err, wire.CodeTopicExists) {
 			return nil // the next snapshot shows whether a second importer has created it
 		}
@@ -203,18 +215,21 @@ func (im *Importer) adjustTopic(ctx context.Context, t *topic, settings client.S
 			"and may have records that Zue's compaction has removed")
 	}
 	if len(t.zue.Partitions) < len(t.partitions) {
-		if err := im.o.Zue.SetPartitions(ctx, t.name, len(t.partitions)); err != nil {
+		if err := im.opts.Zue.SetPartitions(ctx, t.name, len(t.partitions)); err != nil {
 			return err
 		}
 	}
 	if changes := t.changesFor(settings); len(changes) > 0 {
-		if err := im.o.Zue.AlterTopics(ctx, changes, t.name); err != nil {
+		if err := im.opts.Zue.AlterTopics(ctx, changes, t.name); err != nil {
 			return err
 		}
 	}
-	im.configured[t.zue.Partitions[0].Number] = true
+	im.settingsCopied[t.zueID()] = true
 	return nil
 }
+
+// zueID identifies Zue's copy of the topic by the cluster-wide number of its first partition, which is never reused.
+func (t *topic) zueID() uint32 { return t.zue.Partitions[0].Number }
 
 // changesFor returns the argument for AlterTopics that makes the configs of Zue's copy of the topic match the given
 // settings, which come from Kafka.

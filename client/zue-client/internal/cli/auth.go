@@ -58,30 +58,30 @@ func (p *Profile) check() error {
 
 // Read loads the certificates and the password from the files that p names. It prompts for the password if p has a user
 // but no password file.
-func (l *Auth) Read(ctx context.Context, p Profile) (err error) {
+func (a *Auth) Read(ctx context.Context, p Profile) (err error) {
 	if err := p.check(); err != nil {
 		return err
 	}
-	if l.TLS, err = readTLS(p); err != nil {
+	if a.TLS, err = readTLS(p); err != nil {
 		return err
 	}
-	l.User = p.User
+	a.User = p.User
 	switch {
 	case p.KeyFile != "":
 		// The server's admin key serves as the password, and the user name is derived from it.
-		l.Password, err = program.FirstLine(p.KeyFile, " \t\r\n")
-		l.User = api.KeyUser(l.Password)
+		a.Password, err = program.FirstLine(p.KeyFile, " \t\r\n")
+		a.User = api.KeyUser(a.Password)
 	case p.PasswordFile != "":
-		l.Password, err = program.FirstLine(p.PasswordFile, "\r\n")
+		a.Password, err = program.FirstLine(p.PasswordFile, "\r\n")
 	case p.User != "":
-		l.Password, err = AskPassword(ctx, "Password of "+p.User)
+		a.Password, err = AskPassword(ctx, "Password of "+p.User)
 	}
 	return err
 }
 
 // HasCredentials reports whether the client authenticates, with a password, a key or a client certificate.
-func (l *Auth) HasCredentials() bool {
-	return l.User != "" || l.TLS != nil && len(l.TLS.Certificates) > 0
+func (a *Auth) HasCredentials() bool {
+	return a.User != "" || a.TLS != nil && len(a.TLS.Certificates) > 0
 }
 
 // readTLS returns the configuration of TLS, or nil if the profile has none.
@@ -158,7 +158,7 @@ func AskPassword(ctx context.Context, prompt string) (string, error) {
 }
 
 // Options returns o with the TLS configuration and the credentials filled in.
-func (l *Auth) Options(o client.Options) client.Options {
-	o.TLS, o.User, o.Password = l.TLS, l.User, l.Password
+func (a *Auth) Options(o client.Options) client.Options {
+	o.TLS, o.User, o.Password = a.TLS, a.User, a.Password
 	return o
 }

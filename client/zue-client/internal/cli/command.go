@@ -218,8 +218,9 @@ func WantArgs(names ...string) cobra.PositionalArgs {
 func explainAddress(cmd *cobra.Command, args []string, wantArgs int, err error) error {
 	if len(args) > 0 {
 		// SplitHostPort fails for an IPv6 address without brackets.
-		host, port, err := net.SplitHostPort(args[0])
-		if _, notANumber := strconv.ParseUint(port, 10, 16); err == nil && notANumber == nil {
+		host, port, splitErr := net.SplitHostPort(args[0])
+		_, portErr := strconv.ParseUint(port, 10, 16)
+		if splitErr == nil && portErr == nil {
 			return program.Usagef("%q: must be two arguments: %s %s", args[0], host, port)
 		}
 	}

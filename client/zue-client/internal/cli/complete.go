@@ -86,8 +86,9 @@ func (a *App) FromServer(listValues func(ctx context.Context, s Server) []string
 	return func(cmd *cobra.Command) []string {
 		ctx, cancel := context.WithTimeout(cmd.Context(), completionTimeout)
 		defer cancel()
-		s, p, err := a.ChooseServer()
-		if err != nil || p.User != "" && p.PasswordFile == "" || a.Auth.Read(ctx, p) != nil {
+		s, profile, err := a.ChooseServer()
+		wouldPrompt := profile.User != "" && profile.PasswordFile == ""
+		if err != nil || wouldPrompt || a.Auth.Read(ctx, profile) != nil {
 			return nil
 		}
 		return listValues(ctx, s)

@@ -65,8 +65,9 @@ func Needs(cmd *cobra.Command, flag, other string) error {
 
 // Given reports whether a flag appears on the command line. A boolean flag that is set to false does not count.
 func Given(cmd *cobra.Command, flag string) bool {
-	on, notBool := cmd.Flags().GetBool(flag)
-	return cmd.Flags().Changed(flag) && (on || notBool != nil)
+	on, err := cmd.Flags().GetBool(flag)
+	isFalseBool := err == nil && !on
+	return cmd.Flags().Changed(flag) && !isFalseBool
 }
 
 // flagAdvice tells users what to write instead of flags that they know from other programs or versions. Each key is a

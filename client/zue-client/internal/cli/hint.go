@@ -27,14 +27,13 @@ func hint(err error) string {
 	if h := leaderHint(err); h != "" {
 		return h + duplicateWarning(err)
 	}
-	op, known := errors.AsType[*client.OpError](err)
+	op, isOpError := errors.AsType[*client.OpError](err)
 	if refusal, ok := errors.AsType[*wire.Error](err); ok {
-		if known && op.Op == client.OpTrim && refusal.Code == wire.CodeInvalidOffset {
+		if isOpError && op.Op == client.OpTrim && refusal.Code == wire.CodeInvalidOffset {
 			return "to remove all records, use --before end"
 		}
 		if codeHints[refusal.Code] == hintCheckLog && errors.Is(err, client.ErrNotApplied) {
-			// The usual hint for this code says that the record may be in the log. Here it would be wrong.
-			// Only the request for a producer id has failed, so the record cannot be in the log.
+			// Replication failed before the record was sent, so there is no need to check the log for it.
 			return codeHints[wire.CodeInsufficientISR]
 		}
 		return codeHints[refusal.Code]
@@ -50,7 +49,7 @@ func hint(err error) string {
 		return "check the name of the host"
 	case errors.Is(err, syscall.ECONNREFUSED):
 		return "check that zue-server is running on this host and port, or name other nodes with --nodes"
-	case !known:
+	case !isOpError:
 		return ""
 	case errors.Is(err, client.ErrProtocol):
 		return "check the port: another program may be listening on it"

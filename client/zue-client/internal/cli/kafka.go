@@ -44,9 +44,9 @@ func (a *App) DialKafka(ctx context.Context, s Server, more ...kgo.Opt) (*kgo.Cl
 // kafkaDialer returns a dial function for franz-go that first checks that the node responds. The check is needed
 // because the kernel accepts connections for a hung process, and franz-go looks for another coordinator only if dialing
 // fails.
-func (l *Auth) kafkaDialer(timeout time.Duration) func(context.Context, string, string) (net.Conn, error) {
+func (a *Auth) kafkaDialer(timeout time.Duration) func(context.Context, string, string) (net.Conn, error) {
 	return func(ctx context.Context, network, address string) (net.Conn, error) {
-		options := client.Options{TLS: l.TLS, DialTimeout: timeout, StallTimeout: timeout, NoRetry: true}
+		options := client.Options{TLS: a.TLS, DialTimeout: timeout, StallTimeout: timeout, NoRetry: true}
 		probe, err := client.Dial(ctx, []string{address}, options)
 		if errors.Is(err, context.DeadlineExceeded) && ctx.Err() == nil {
 			// Replace the error, because franz-go would mistake it for its own deadline.
@@ -57,8 +57,8 @@ func (l *Auth) kafkaDialer(timeout time.Duration) func(context.Context, string, 
 		}
 		_ = probe.Close() // never fails
 		dialer := &net.Dialer{Timeout: timeout}
-		if l.TLS != nil {
-			return (&tls.Dialer{NetDialer: dialer, Config: l.TLS}).DialContext(ctx, network, address)
+		if a.TLS != nil {
+			return (&tls.Dialer{NetDialer: dialer, Config: a.TLS}).DialContext(ctx, network, address)
 		}
 		return dialer.DialContext(ctx, network, address)
 	}
@@ -66,11 +66,11 @@ func (l *Auth) kafkaDialer(timeout time.Duration) func(context.Context, string, 
 
 // dialKafka returns a connected Kafka client, which is authenticated if a user is set. It tries SCRAM-SHA-256 and then
 // SCRAM-SHA-512, because a user that was created with Kafka's tools may have only the latter.
-func (l *Auth) dialKafka(ctx context.Context, o ...kgo.Opt) (c *kgo.Client, err error) {
-	user := scram.Auth{User: l.User, Pass: l.Password}
+func (a *Auth) dialKafka(ctx context.Context, o ...kgo.Opt) (c *kgo.Client, err error) {
+	user := scram.Auth{User: a.User, Pass: a.Password}
 	for _, mechanism := range []sasl.Mechanism{user.AsSha256Mechanism(), user.AsSha512Mechanism()} {
 		all := o
-		if l.User != "" {
+		if a.User != "" {
 			all = append(all, kgo.SASL(mechanism))
 		}
 		if c, err = kgo.NewClient(all...); err != nil {

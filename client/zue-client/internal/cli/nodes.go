@@ -86,7 +86,8 @@ func parseAddress(host, port string) (string, error) {
 //  2. The saved profile that --profile names or, without that flag, the environment variables.
 //  3. The saved profile that "profile use" has made current, but only if the sources above provide no address.
 func (a *App) ChooseServer() (s Server, p Profile, err error) {
-	p, s.profile = a.fromFlags, a.profile
+	p = a.fromFlags
+	s.profile = a.profile
 	source := "--nodes" // named in the error for an invalid address
 	if len(p.Nodes) == 0 {
 		source = NodesVariable
@@ -99,7 +100,8 @@ func (a *App) ChooseServer() (s Server, p Profile, err error) {
 		if err != nil {
 			return s, p, err
 		}
-		if s.profile = cmp.Or(s.profile, all.Current); s.profile != "" {
+		s.profile = cmp.Or(s.profile, all.Current)
+		if s.profile != "" {
 			stored, err := all.get(s.profile)
 			if err != nil {
 				return s, p, err

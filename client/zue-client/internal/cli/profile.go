@@ -39,8 +39,10 @@ func (p Profile) or(fallback Profile) Profile {
 	if len(p.Nodes) == 0 {
 		p.Nodes = fallback.Nodes
 	}
-	p.TLS, p.CAFile = p.TLS || fallback.TLS, cmp.Or(p.CAFile, fallback.CAFile)
-	p.CertFile, p.CertKeyFile = cmp.Or(p.CertFile, fallback.CertFile), cmp.Or(p.CertKeyFile, fallback.CertKeyFile)
+	p.TLS = p.TLS || fallback.TLS
+	p.CAFile = cmp.Or(p.CAFile, fallback.CAFile)
+	p.CertFile = cmp.Or(p.CertFile, fallback.CertFile)
+	p.CertKeyFile = cmp.Or(p.CertKeyFile, fallback.CertKeyFile)
 	if p.KeyFile != "" {
 		return p // an admin key replaces the user and the password
 	}
@@ -342,7 +344,9 @@ func changedProfile(cmd *cobra.Command, fromFlags, old Profile) (p Profile, err 
 		if err != nil {
 			return p, err
 		}
-		if secret := path != &p.CAFile && path != &p.CertFile; secret && info.Mode()&0o044 != 0 {
+		isSecret := path != &p.CAFile && path != &p.CertFile
+		othersCanRead := info.Mode()&0o044 != 0
+		if isSecret && othersCanRead {
 			return p, fmt.Errorf("other users can read %s: run chmod 600 on it first", *path)
 		}
 	}

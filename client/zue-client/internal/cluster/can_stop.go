@@ -19,7 +19,7 @@ func (a *app) canStopCommand() *cobra.Command {
 1 for no.`,
 		Example: `  zue-client cluster can-stop 2
   until zue-client cluster can-stop 2; do sleep 1; done`,
-	}, 1, a.canStop) // 1 is the lowest valid node id
+	}, minNode, a.canStop)
 }
 
 // canStop prints whether the cluster stays available if a node is stopped. If not, the command exits with code 1.

@@ -51,8 +51,12 @@ func parseNode(text string, minID uint64) (uint16, error) {
 	return uint16(node), nil
 }
 
-// maxNode is the largest valid node id.
-const maxNode = 0xFFFE
+const (
+	// minNode and maxNode are the smallest and the largest valid node id.
+	minNode, maxNode = 1, 0xFFFE
+	// anyFollower is the node id with which "cluster transfer" lets the leader choose its successor.
+	anyFollower = 0
+)
 
 func (a *app) transferCommand() *cobra.Command {
 	return a.nodeCommand(&cobra.Command{
@@ -61,7 +65,7 @@ func (a *app) transferCommand() *cobra.Command {
 		Long:  "transfer makes node <id> the leader. If <id> is 0, the follower with the longest log becomes the leader.",
 		Example: `  zue-client cluster transfer 2
   zue-client cluster transfer 0`,
-	}, 0, a.transfer) // 0 is the lowest valid <id>
+	}, anyFollower, a.transfer)
 }
 
 // transfer starts a transfer of the leadership to a node, and polls until that node is the leader. If node is 0, the

@@ -28,7 +28,8 @@ const (
 )
 
 func (a *app) addCommand() *cobra.Command {
-	return a.joinCommand(&cobra.Command{
+	var force bool
+	cmd := &cobra.Command{
 		Use:   "add <id> <address>",
 		Short: "Add a node to a server or a cluster",
 		Long: `add adds a node to a single server or a cluster, and waits until the node has caught up. <id> is an unused
@@ -39,39 +40,49 @@ add refuses to proceed if an existing node was started in a way that would boots
 its disk. For this reason, restart a single server with --join 1 before you add nodes to it.`,
 		Example: `  zue-client cluster add 2 127.0.0.1:9002
   zue-client cluster add 2 10.0.0.2:9000 --nodes 10.0.0.1:9000`,
-	}, false) // false: add a node, rather than replace one
+		Args: cli.WantArgs("id", "address"),
+		RunE: a.OnServer(func(cmd *cobra.Command, s cli.Server, args []string) error {
+			n, err := parseNewcomer(args[0], args[1])
+			if err != nil {
+				return err
+			}
+			return a.join(cmd.Context(), s, api.NewNode{Node: n.node, Address: n.address, Force: force})
+		}),
+	}
+	cmd.Flags().BoolVar(&force, "force", false,
+		"add the node even if a member would start a new cluster after losing its disk")
+	return cmd
 }
 
 func (a *app) replaceCommand() *cobra.Command {
-	return a.joinCommand(&cobra.Command{
+	return &cobra.Command{
 		Use:   "replace <id> <address>",
 		Short: "Replace the machine of a node, or change its address",
 		Long: `replace gives node <id> a new address, and waits until the server at that address has caught up. Use it if
 the old machine is permanently lost. Start the new server first, with "zue-server --join <id>". If replace fails, it
 is safe to run it again.`,
 		Example: `  zue-client cluster replace 2 10.0.0.7:9000 --nodes 10.0.0.1:9000`,
-	}, true) // true: replace a node instead of adding one
+		Args:    cli.WantArgs("id", "address"),
+		RunE: a.OnServer(func(cmd *cobra.Command, s cli.Server, args []string) error {
+			n, err := parseNewcomer(args[0], args[1])
+			if err != nil {
+				return err
+			}
+			return a.join(cmd.Context(), s, api.NewNode{Node: n.node, Address: n.address, Replace: true})
+		}),
+	}
 }
 
-// joinCommand sets the arguments, flags and RunE of "cluster add" or, if replace is set, of "cluster replace".
-func (a *app) joinCommand(cmd *cobra.Command, replace bool) *cobra.Command {
-	cmd.Args = cli.WantArgs("id", "address")
-	var force bool
-	if !replace {
-		cmd.Flags().BoolVar(&force, "force", false,
-			"add the node even if a member would start a new cluster after losing its disk")
+// parseNewcomer parses the arguments of "cluster add" and "cluster replace".
+func parseNewcomer(id, address string) (newcomer, error) {
+	node, err := parseNode(id, minNode)
+	if err != nil {
+		return newcomer{}, err
 	}
-	cmd.RunE = a.OnServer(func(cmd *cobra.Command, s cli.Server, args []string) error {
-		node, err := parseNode(args[0], 1)
-		if err != nil {
-			return err
-		}
-		if host, port, err := net.SplitHostPort(args[1]); err != nil || host == "" || port == "" {
-			return program.Usagef("address %q: must be host:port, such as 10.0.0.2:9001", args[1])
-		}
-		return a.join(cmd.Context(), s, newcomer{node, args[1]}, replace, force)
-	})
-	return cmd
+	if host, port, err := net.SplitHostPort(address); err != nil || host == "" || port == "" {
+		return newcomer{}, program.Usagef("address %q: must be host:port, such as 10.0.0.2:9001", address)
+	}
+	return newcomer{node, address}, nil
 }
 
 // newcomer identifies a node that is being added to the cluster.
@@ -95,13 +106,13 @@ func (a *app) pollAndLearnNodes(ctx context.Context, s *cli.Server) (*statusPoll
 	return poll, nil
 }
 
-// join adds a node to the cluster, and waits until it has caught up. It fails after --timeout without progress.
-func (a *app) join(ctx context.Context, s cli.Server, n newcomer, replace, force bool) error {
+// join adds or replaces a node, and waits until it has caught up. It fails after --timeout without progress.
+func (a *app) join(ctx context.Context, s cli.Server, request api.NewNode) error {
 	poll, err := a.pollAndLearnNodes(ctx, &s)
 	if err != nil {
 		return err
 	}
-	request := api.NewNode{Node: n.node, Address: n.address, Replace: replace, Force: force}
+	n := newcomer{request.Node, request.Address}
 	// Check the node id first, although the leader checks it too. Otherwise checkNewcomer might tell the user to start
 	// a node with an id that the leader will reject.
 	if poll.Leader != nil {
@@ -114,33 +125,23 @@ func (a *app) join(ctx context.Context, s cli.Server, n newcomer, replace, force
 		return err
 	}
 	request.Incarnation = st.Cluster.Incarnation // identifies the node's data directory, like Kafka's directory id
-	w := &stallDetector{timeout: a.Timeout}
+	stall := &stallDetector{timeout: a.Timeout}
 	for {
 		reason := "no node leads"
 		if err != nil {
 			reason = err.Error()
 		} else if poll.Leader != nil {
-			if address, _ := poll.Listed(n.node); address != n.address {
-				// The leader does not list the node yet, so request the change, unless there is a reason against it.
-				// The leader looks for such reasons too, but it sees only the nodes that it can reach.
-				if objection := poll.AgainstAdding(request); objection != "" {
-					return errors.New(objection)
-				}
-				err := a.WithClient(ctx, s, client.Options{}, func(ctx context.Context, c *client.Client) error {
-					return c.AddNode(ctx, request)
-				})
-				if err != nil {
-					return err
-				}
+			if err := a.requestJoin(ctx, s, poll, request); err != nil {
+				return err
 			}
-			p := poll.progress(n)
+			progress := poll.progress(n)
 			// A learner that has caught up also counts as joined, if the leader does not promote it soon.
-			if p.voter || p.ready && w.unchangedFor(p.state) >= promotionTime {
-				return a.printJoined(poll, n, p.voter)
+			if progress.voter || progress.caughtUp && stall.unchangedFor(progress.state) >= promotionTime {
+				return a.printJoined(poll, n, progress.voter)
 			}
-			reason = p.state
+			reason = progress.state
 		}
-		if w.unchangedFor(reason) > w.timeout {
+		if stall.unchangedFor(reason) > stall.timeout {
 			return fmt.Errorf("node %d has not joined: %s. Correct this, and run the command again", n.node, reason)
 		}
 		if err := cli.Pause(ctx, changePoll); err != nil {
@@ -149,6 +150,20 @@ func (a *app) join(ctx context.Context, s cli.Server, n newcomer, replace, force
 		}
 		poll, err = a.pollAndLearnNodes(ctx, &s)
 	}
+}
+
+// requestJoin asks the leader to add or replace a node, unless the status poll shows that it has already done so.
+func (a *app) requestJoin(ctx context.Context, s cli.Server, poll *statusPoll, request api.NewNode) error {
+	if address, _ := poll.Listed(request.Node); address == request.Address {
+		return nil
+	}
+	// The leader makes the same checks, but it sees only the nodes that it can reach.
+	if objection := poll.AgainstAdding(request); objection != "" {
+		return errors.New(objection)
+	}
+	return a.WithClient(ctx, s, client.Options{}, func(ctx context.Context, c *client.Client) error {
+		return c.AddNode(ctx, request)
+	})
 }
 
 // stallDetector measures how long a polled state has stayed the same, so that a command can give up without progress.
@@ -195,56 +210,67 @@ func (a *app) checkNewcomer(ctx context.Context, poll *statusPoll, n newcomer) (
 
 // joinProgress describes how far a new node has come in joining the cluster.
 type joinProgress struct {
-	voter bool   // the node is a voter, and has replaced any other machine with its id
-	ready bool   // the node has caught up, but is still a learner
-	state string // a description for the user, which changes whenever the node makes progress
+	voter    bool   // the node is a voter, and has replaced any other machine with its id
+	caughtUp bool   // the node has caught up, but is still a learner
+	state    string // a description for the user, which changes whenever the node makes progress
 }
 
 // progress returns how far the new node n has come in joining the cluster, according to its own status and that of the
 // leader. The poll must have found a leader.
 func (poll *statusPoll) progress(n newcomer) joinProgress {
-	view, c := poll.Node(n.node), poll.Leader.Cluster
-	switch listed, _ := poll.Listed(n.node); {
-	case view == nil || listed != n.address:
+	polled := poll.Node(n.node)
+	leader := poll.Leader.Cluster
+	switch listedAddress, _ := poll.Listed(n.node); {
+	case polled == nil || listedAddress != n.address:
 		return joinProgress{state: "the leader has not added it yet"}
-	case view.Err != nil:
+	case polled.Err != nil:
 		// Users are stored in the log, so a node that is still catching up may not know this client's user yet.
-		for _, r := range c.Replicas {
-			if r.Node == n.node && r.Kind != "voter" && cli.IsCode(view.Err, wire.CodeUnauthenticated) {
+		for _, r := range leader.Replicas {
+			if r.Node == n.node && r.Kind != "voter" && cli.IsCode(polled.Err, wire.CodeUnauthenticated) {
 				state := fmt.Sprintf("it has the records before offset %d, and cannot authenticate this client", r.End)
 				return joinProgress{state: state}
 			}
 		}
-		return joinProgress{state: view.NoResponse()}
-	case c.Node == n.node: // the new node is already the leader
+		return joinProgress{state: polled.NoResponse()}
+	case leader.Node == n.node:
 		return joinProgress{voter: true}
 	}
-	for _, r := range c.Replicas {
-		// While a machine is being replaced, two replicas have the same node id. Their incarnations tell them apart.
-		if r.Node != n.node || r.Incarnation != view.Status.Cluster.Incarnation {
-			continue
+	for _, r := range leader.Replicas {
+		// While a machine is being replaced, two replicas have the same node id. Their incarnations, which are like
+		// Kafka's directory ids, tell them apart.
+		if r.Node == n.node && r.Incarnation == polled.Status.Cluster.Incarnation {
+			return replicaProgress(r, polled.Status, poll.Leader)
 		}
-		if r.Kind == "voter" {
-			otherNode := func(o api.ReplicaStatus) bool { return o.Node != n.node }
-			alone := len(slices.DeleteFunc(slices.Clone(c.Replicas), otherNode)) == 1
-			return joinProgress{voter: alone && !c.Changing, state: "the membership is changing"}
-		}
-		if r.InSync && c.Changing { // the leader may be promoting it
-			return joinProgress{state: "it has all records, and the membership is changing"}
-		}
-		if r.InSync {
-			return joinProgress{ready: true, state: "it has all records, and is not a voter yet"}
-		}
-		return joinProgress{state: fmt.Sprintf("it is catching up, and has the records before offset %d of %d",
-			max(r.End, view.Status.EndOffset), poll.Leader.EndOffset)}
 	}
-	if trouble := troubleBetween(c, n.node); trouble != "" {
-		return joinProgress{state: fmt.Sprintf("node %d, the leader, cannot connect to it (%s)", c.Node, trouble)}
+	if trouble := troubleBetween(leader, n.node); trouble != "" {
+		return joinProgress{state: fmt.Sprintf("node %d, the leader, cannot connect to it (%s)", leader.Node, trouble)}
 	}
-	if trouble := troubleBetween(view.Status.Cluster, c.Node); trouble != "" {
-		return joinProgress{state: fmt.Sprintf("it cannot connect to node %d, the leader (%s)", c.Node, trouble)}
+	if trouble := troubleBetween(polled.Status.Cluster, leader.Node); trouble != "" {
+		return joinProgress{state: fmt.Sprintf("it cannot connect to node %d, the leader (%s)", leader.Node, trouble)}
 	}
 	return joinProgress{state: "it is connected, and is not a member yet"}
+}
+
+// replicaProgress returns how far a new node has come on its way from a Raft learner to a voter. replica is the
+// leader's view of that node.
+func replicaProgress(replica api.ReplicaStatus, newNode, leader *api.Status) joinProgress {
+	membershipChanging := leader.Cluster.Changing
+	switch {
+	case replica.Kind == "voter":
+		// If the node replaces a machine, both are listed with the same id until the old one has been removed.
+		hasOtherID := func(r api.ReplicaStatus) bool { return r.Node != replica.Node }
+		withSameID := slices.DeleteFunc(slices.Clone(leader.Cluster.Replicas), hasOtherID)
+		if len(withSameID) == 1 && !membershipChanging {
+			return joinProgress{voter: true}
+		}
+		return joinProgress{state: "the membership is changing"}
+	case replica.InSync && membershipChanging: // the leader may be promoting it
+		return joinProgress{state: "it has all records, and the membership is changing"}
+	case replica.InSync:
+		return joinProgress{caughtUp: true, state: "it has all records, and is not a voter yet"}
+	}
+	return joinProgress{state: fmt.Sprintf("it is catching up, and has the records before offset %d of %d",
+		max(replica.End, newNode.EndOffset), leader.EndOffset)}
 }
 
 // troubleBetween returns why a node cannot connect to another one, or "".
@@ -303,7 +329,7 @@ to run it again.`,
 		RunE: a.OnServer(func(cmd *cobra.Command, s cli.Server, args []string) error {
 			var nodes []uint16
 			for _, text := range args {
-				node, err := parseNode(text, 1)
+				node, err := parseNode(text, minNode)
 				if err != nil {
 					return err
 				}
@@ -324,43 +350,42 @@ func (poll *statusPoll) present(nodes []uint16) (in []uint16) {
 	return in
 }
 
-// remove removes nodes from the cluster, and waits until the membership change is complete.
+// remove removes nodes from the cluster, and polls until the membership change is complete. Once the leader has
+// accepted the request, errors no longer end the command: it keeps trying until --timeout passes without progress.
 func (a *app) remove(ctx context.Context, s cli.Server, nodes []uint16) error {
-	w := &stallDetector{timeout: a.Timeout}
-	requested := false
-	var left []uint16
+	stall := &stallDetector{timeout: a.Timeout}
+	accepted := false
 	for {
 		poll, err := a.pollAndLearnNodes(ctx, &s)
 		state := "no node leads"
 		switch {
-		case !requested && cli.IsCode(err, wire.CodeUnauthenticated):
+		case !accepted && cli.IsCode(err, wire.CodeUnauthenticated):
 			return err
 		case err != nil:
 			state = err.Error()
 		case poll.Leader != nil:
-			left = poll.present(nodes)
-			if len(left) == 0 && !poll.Leader.Cluster.Changing {
-				return a.printRemoved(nodes, requested)
-			}
-			if len(left) > 0 && !poll.Leader.Cluster.Changing {
-				// Look for reasons against the removal. The leader does so too, but it sees only the nodes that it can
-				// reach.
-				if objection := poll.AgainstRemoving(left); objection != "" && !requested {
+			if !poll.Leader.Cluster.Changing {
+				stillMembers := poll.present(nodes)
+				if len(stillMembers) == 0 {
+					return a.printRemoved(nodes, accepted)
+				}
+				// The leader makes the same checks, but it sees only the nodes that it can reach.
+				if objection := poll.AgainstRemoving(stillMembers); objection != "" && !accepted {
 					return errors.New(objection)
 				}
 				err := a.WithClient(ctx, s, client.Options{}, func(ctx context.Context, c *client.Client) error {
-					return c.Remove(ctx, left...)
+					return c.Remove(ctx, stillMembers...)
 				})
-				if err != nil && !requested {
+				if err != nil && !accepted {
 					return err
 				}
-				requested = true
+				accepted = true
 			}
 			state = fmt.Sprintf("the leader, node %d, is still changing the membership", poll.Leader.Cluster.Node)
 		}
-		if w.unchangedFor(state) > w.timeout {
+		if stall.unchangedFor(state) > stall.timeout {
 			return fmt.Errorf("remove %s: not complete after %s: %s. Run the command again",
-				nodeNames(nodes), units.Duration(w.timeout), state)
+				nodeNames(nodes), units.Duration(stall.timeout), state)
 		}
 		if err := cli.Pause(ctx, changePoll); err != nil {
 			return fmt.Errorf("remove %s: %s: %w", nodeNames(nodes), state, err)

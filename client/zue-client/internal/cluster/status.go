@@ -46,7 +46,8 @@ func (a *app) status(ctx context.Context, s cli.Server, check bool) error {
 	switch {
 	case errors.Is(err, errNoCluster): // a single server, whose status is valid despite the error
 		asked.Warnings = append(asked.Warnings, health.BucketWarnings(asked.Bucket)...)
-		text, healthy = a.statusText(asked), asked.Failed == "" && len(asked.Warnings) == 0
+		text = a.statusText(asked)
+		healthy = asked.Failed == "" && len(asked.Warnings) == 0
 	case err != nil:
 		return err
 	default:
@@ -101,7 +102,8 @@ func addBucket(t *cli.Table, b *api.BucketStatus) {
 	if b == nil {
 		return
 	}
-	name, lag := cli.Printable(b.Location), units.Duration(time.Duration(b.LagSeconds)*time.Second)
+	name := cli.Printable(b.Location)
+	lag := units.Duration(time.Duration(b.LagSeconds) * time.Second)
 	switch {
 	case !b.Uploading:
 		t.Add("bucket %s: only a leader uploads", name)

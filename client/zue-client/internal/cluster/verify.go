@@ -127,8 +127,7 @@ func (a *app) compare(ctx context.Context, s cli.Server, from, to uint64) (*stat
 	}
 	v := &verification{From: from, To: to, NotCompared: []uint16{}}
 	var ranges []string
-	// first becomes the lowest offset that any node has, and tiered the offset after the last record in tiered storage.
-	first, tiered := uint64(math.MaxUint64), uint64(0)
+	var statuses []*api.Status
 	for _, n := range poll.Nodes {
 		if !hasLog(&n) {
 			v.NotCompared = append(v.NotCompared, n.ID)
@@ -141,19 +140,11 @@ func (a *app) compare(ctx context.Context, s cli.Server, from, to uint64) (*stat
 		defer cl.Close()
 		v.Nodes = append(v.Nodes, n.ID)
 		v.clients = append(v.clients, cl)
-		first = min(first, n.Status.FirstOffset)
-		v.To = min(v.To, n.Status.CommittedOffset)
-		v.hashedFrom = max(v.hashedFrom, n.Status.FirstOffset, n.Status.FirstHashOffset)
-		if b := n.Status.Bucket; b != nil {
-			tiered = max(tiered, b.Tier.EndOffset)
-		}
+		statuses = append(statuses, n.Status)
 		ranges = append(ranges, fmt.Sprintf("node %d has global offsets %d to before %d",
 			n.ID, n.Status.FirstOffset, n.Status.CommittedOffset))
 	}
-	// Below the offset tiered, records cannot be fetched, so only hashes can compare them. Start where one of the two
-	// methods first works. Afterwards, [From, hashedFrom) is compared by records, and [hashedFrom, To) by hashes.
-	v.From = max(v.From, first, min(tiered, v.hashedFrom))
-	v.hashedFrom = min(max(v.hashedFrom, v.From), v.To)
+	v.narrowToComparable(statuses)
 	switch {
 	case len(v.Nodes) < 2:
 		return nil, nil, fmt.Errorf("cannot compare: only %d of %s responded with a log",
@@ -165,12 +156,33 @@ func (a *app) compare(ctx context.Context, s cli.Server, from, to uint64) (*stat
 	if v.hashedFrom < v.To {
 		err = a.compareHashes(ctx, v)
 	}
-	// v.Offset is the offset of a difference, or nil if none has been found.
-	if err == nil && v.Offset == nil && v.From < v.hashedFrom {
+	if err == nil && !v.foundDifference() && v.From < v.hashedFrom {
 		err = a.compareRecords(ctx, v)
 	}
-	v.Same = err == nil && v.Offset == nil
+	v.Same = err == nil && !v.foundDifference()
 	return poll, v, err
+}
+
+// foundDifference reports whether an offset has been found at which the nodes' logs differ.
+func (v *verification) foundDifference() bool { return v.Offset != nil }
+
+// narrowToComparable shrinks the offset range [v.From, v.To) to the part in which the nodes' logs can be compared. It
+// also sets v.hashedFrom, the offset from which all nodes have hashes of their logs. Before that offset, the records
+// themselves must be read.
+func (v *verification) narrowToComparable(nodes []*api.Status) {
+	lowestLogStart := uint64(math.MaxUint64)
+	var tieredEnd uint64 // the offset after the last record in tiered storage
+	for _, node := range nodes {
+		lowestLogStart = min(lowestLogStart, node.FirstOffset)
+		v.To = min(v.To, node.CommittedOffset)
+		v.hashedFrom = max(v.hashedFrom, node.FirstOffset, node.FirstHashOffset)
+		if node.Bucket != nil {
+			tieredEnd = max(tieredEnd, node.Bucket.Tier.EndOffset)
+		}
+	}
+	// Records can be read only from tieredEnd on, so start where either records or hashes become available.
+	v.From = max(v.From, lowestLogStart, min(tieredEnd, v.hashedFrom))
+	v.hashedFrom = min(max(v.hashedFrom, v.From), v.To)
 }
 
 // compareHashes finds the first offset in [v.hashedFrom, v.To) at which the nodes' logs differ, if there is one, and
@@ -209,7 +221,8 @@ func (a *app) compareHashes(ctx context.Context, v *verification) error {
 
 // positionsAt asks all nodes concurrently for the index, term and hash of the log entry that contains a global offset.
 func (v *verification) positionsAt(ctx context.Context, offset uint64) ([]client.LogPosition, error) {
-	positions, errs := make([]client.LogPosition, len(v.Nodes)), make([]error, len(v.Nodes))
+	positions := make([]client.LogPosition, len(v.Nodes))
+	errs := make([]error, len(v.Nodes))
 	var wg sync.WaitGroup
 	for i := range v.Nodes {
 		wg.Go(func() {
@@ -262,8 +275,12 @@ func (v *verification) text() string {
 // groups divides v.Positions into groups of nodes that have the same log entry, with the largest group first.
 func (v *verification) groups() (groups [][]nodePosition) {
 	for _, p := range v.Positions {
-		same := func(g []nodePosition) bool { q := g[0]; q.Node = p.Node; return q == p }
-		if i := slices.IndexFunc(groups, same); i >= 0 {
+		hasSameEntry := func(group []nodePosition) bool {
+			other := group[0]
+			other.Node = p.Node // compare all fields but this one
+			return other == p
+		}
+		if i := slices.IndexFunc(groups, hasSameEntry); i >= 0 {
 			groups[i] = append(groups[i], p)
 		} else {
 			groups = append(groups, []nodePosition{p})

@@ -51,18 +51,19 @@ func (r nodeRecord) String() string {
 
 // logReader reads the log of one node.
 type logReader struct {
-	node uint16
-	tail *client.Tail
-	at   uint64 // global offset of the current record; math.MaxUint64 after the last one
+	node   uint16
+	tail   *client.Tail
+	offset uint64 // global offset of the current record; math.MaxUint64 after the last one
 }
 
-// advance moves to the node's next record. At the end, it sets r.at to math.MaxUint64, which sorts after all offsets.
+// advance moves to the node's next record. At the end, it sets r.offset to math.MaxUint64, which sorts after all
+// offsets.
 func (r *logReader) advance(ctx context.Context) error {
 	if r.tail.Next(ctx) {
-		r.at = r.tail.GlobalOffset()
+		r.offset = r.tail.GlobalOffset()
 		return nil
 	}
-	r.at = math.MaxUint64
+	r.offset = math.MaxUint64
 	if err := r.tail.Err(); err != nil {
 		return fmt.Errorf("node %d: %w", r.node, err)
 	}
@@ -85,11 +86,11 @@ func (v *verification) merge(ctx context.Context, from, to uint64, visit func(ha
 				return err
 			}
 		}
-		next := slices.MinFunc(readers, func(a, b *logReader) int { return cmp.Compare(a.at, b.at) }).at
+		next := slices.MinFunc(readers, func(a, b *logReader) int { return cmp.Compare(a.offset, b.offset) }).offset
 		if next == math.MaxUint64 {
 			return nil
 		}
-		have = slices.DeleteFunc(append(have[:0], readers...), func(r *logReader) bool { return r.at != next })
+		have = slices.DeleteFunc(append(have[:0], readers...), func(r *logReader) bool { return r.offset != next })
 		if more, err := visit(have); !more || err != nil {
 			return err
 		}
@@ -114,8 +115,8 @@ type difference struct {
 
 // topicState holds what verify needs to decide whether a node may legitimately have removed a record of a topic.
 type topicState struct {
-	first     map[uint32]uint64 // the log start offset of each partition, by its cluster-wide number
-	compacted bool
+	logStartOffsets map[uint32]uint64 // the log start offset of each partition, by its cluster-wide number
+	compacted       bool
 }
 
 // comparison is the state of comparing the records of all nodes.
@@ -126,7 +127,7 @@ type comparison struct {
 	// suspects are records of compacted topics that some nodes are missing. A later record with the same key clears a
 	// suspect, because compaction then explains its absence.
 	suspects map[recordKey]difference
-	found    *difference
+	mismatch *difference
 }
 
 // compareRecords reads the part of the log that hashes do not cover from all nodes, compares it record by record, and
@@ -148,14 +149,14 @@ func (a *app) compareRecords(ctx context.Context, v *verification) error {
 	err = v.merge(ctx, v.From, v.hashedFrom, func(have []*logReader) (bool, error) {
 		done.Add(1)
 		err := c.compare(ctx, have)
-		return c.found == nil, err
+		return c.mismatch == nil, err
 	})
-	if err == nil && c.found == nil {
+	if err == nil && c.mismatch == nil {
 		// Check that compaction or retention explains each record that only some nodes have.
 		err = c.findOverwrites(ctx)
 	}
-	if c.found != nil {
-		v.Offset, v.Records = &c.found.offset, c.found.records
+	if c.mismatch != nil {
+		v.Offset, v.Records = &c.mismatch.offset, c.mismatch.records
 	}
 	return err
 }
@@ -174,21 +175,27 @@ func (c *comparison) lastStableOffset(ctx context.Context) (uint64, error) {
 	return stable, nil
 }
 
-// compare checks one global offset, given the readers of the nodes that have a record there. It sets c.found if the
+// compare checks one global offset, given the readers of the nodes that have a record there. It sets c.mismatch if the
 // records differ, or if a node is missing a record that neither retention nor compaction can have removed.
 func (c *comparison) compare(ctx context.Context, holders []*logReader) error {
 	t := holders[0].tail
 	// If some nodes lacked an older record with this key, this newer record shows that compaction could remove it.
 	c.clearSuspect(t)
 	if slices.ContainsFunc(holders[1:], func(r *logReader) bool { return !sameRecord(t, r.tail) }) {
-		c.found = new(c.describe(holders))
+		c.mismatch = new(c.describe(holders))
 		return nil
 	}
 	if len(holders) == len(c.Nodes) {
 		return nil
 	}
-	// Some nodes lack the record. Find out whether retention or compaction explains that.
 	c.Removed++
+	return c.checkMissingRecord(ctx, holders)
+}
+
+// checkMissingRecord checks whether retention or compaction explains why only some nodes have a record. holders are the
+// readers of those nodes. If neither can explain it, the logs have diverged, and the record is stored in c.mismatch.
+func (c *comparison) checkMissingRecord(ctx context.Context, holders []*logReader) error {
+	t := holders[0].tail
 	p, r := t.Partition(), t.Record()
 	if known, ok := c.topics[p.Topic()]; ok && !known.compacted && !known.removed(p.Number(), r.Offset) {
 		delete(c.topics, p.Topic()) // reload the cached log start offsets, because the record may have expired since
@@ -197,13 +204,13 @@ func (c *comparison) compare(ctx context.Context, holders []*logReader) error {
 	switch {
 	case err != nil:
 		return err
-	case topic.removed(p.Number(), r.Offset):
+	case topic.removed(p.Number(), r.Offset): // it has expired or was deleted
 	case !topic.compacted || r.Key == nil:
-		c.found = new(c.describe(holders))
+		c.mismatch = new(c.describe(holders))
 	case r.Value == nil: // compaction can remove a tombstone even without a newer record
 	case len(c.suspects) == maxSuspects:
 		return fmt.Errorf("some nodes have compacted more than %d keys that others have not: "+
-			"retry later, or compare a part with --to %d", maxSuspects, holders[0].at)
+			"retry later, or compare a part with --to %d", maxSuspects, holders[0].offset)
 	default:
 		// Compaction explains the absence only if a newer record with this key turns up. Remember it until then.
 		c.suspects[keyOf(t)] = c.describe(holders)
@@ -213,7 +220,7 @@ func (c *comparison) compare(ctx context.Context, holders []*logReader) error {
 
 // removed reports whether the record at an offset has expired, was trimmed, or belongs to a deleted topic.
 func (s topicState) removed(partition uint32, offset uint64) bool {
-	first, exists := s.first[partition]
+	first, exists := s.logStartOffsets[partition]
 	return !exists || offset < first
 }
 
@@ -245,9 +252,9 @@ func fetchTopicState(ctx context.Context, c *client.Client, name string) (state 
 	if err != nil {
 		return state, err
 	}
-	state.first = map[uint32]uint64{}
+	state.logStartOffsets = map[uint32]uint64{}
 	for i, u := range usage {
-		state.first[topic.Partitions()[i].Number()] = u.First
+		state.logStartOffsets[topic.Partitions()[i].Number()] = u.First
 	}
 	state.compacted = slices.ContainsFunc(settings, func(s api.Setting) bool {
 		return s.Name == "cleanup.policy" && strings.Contains(s.Value, "compact")
@@ -264,7 +271,7 @@ func (c *comparison) clearSuspect(t *client.Tail) {
 }
 
 // findOverwrites checks the records in c.suspects, which are missing from some nodes. Compaction explains such a record
-// if the rest of the log has a newer one with the same key. findOverwrites sets c.found to the earliest suspect that
+// if the rest of the log has a newer one with the same key. findOverwrites sets c.mismatch to the earliest suspect that
 // neither compaction nor retention explains.
 func (c *comparison) findOverwrites(ctx context.Context) error {
 	// Search from where the record-by-record comparison ended. Do a second round for the records that are appended
@@ -291,8 +298,8 @@ func (c *comparison) findOverwrites(ctx context.Context) error {
 		if err != nil {
 			return err
 		}
-		if !topic.removed(key.partition, r.Offset) && (c.found == nil || d.offset < c.found.offset) {
-			c.found = &d
+		if !topic.removed(key.partition, r.Offset) && (c.mismatch == nil || d.offset < c.mismatch.offset) {
+			c.mismatch = &d
 		}
 	}
 	return nil
@@ -310,7 +317,7 @@ func sameRecord(a, b *client.Tail) bool {
 // describe reports which record each node has at an offset where the logs differ. holders are the readers of the nodes
 // that have a record there. All other nodes are reported as missing it.
 func (c *comparison) describe(holders []*logReader) difference {
-	d := difference{offset: holders[0].at}
+	d := difference{offset: holders[0].offset}
 	for _, node := range c.Nodes {
 		r := nodeRecord{Node: node, Missing: true}
 		if i := slices.IndexFunc(holders, func(r *logReader) bool { return r.node == node }); i >= 0 {

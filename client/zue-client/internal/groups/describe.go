@@ -26,7 +26,7 @@ func (a *app) describeGroup(ctx context.Context, c *client.Client, args []string
 	settings, failed := c.GroupSettings(ctx, args[0])
 	switch {
 	case err != nil && len(settings) > 0:
-		return fmt.Errorf("%w, but its name has settings: %s", plainRefusal(err), cli.FormatSettings(settings))
+		return fmt.Errorf("%w, but its name has settings: %s", serverMessageOnly(err), cli.FormatSettings(settings))
 	case err != nil:
 		return err
 	case failed != nil: // an ACL may allow only the offsets
@@ -81,13 +81,19 @@ func partitionsOf(g *api.Group) []groupPartition {
 		topic string
 		index int32
 	}
+	const unknownOffset = -1
 	all := map[key]groupPartition{}
 	for _, m := range g.Members {
 		for _, assigned := range m.Assignment {
 			for _, index := range assigned.Partitions {
-				k := key{assigned.Topic, index}
-				// -1, -1, 0: no committed offset, end offset or lag, unless the next loop finds them.
-				all[k] = groupPartition{assigned.Topic, index, -1, -1, 0, m.ClientID, hostOf(&m)}
+				all[key{assigned.Topic, index}] = groupPartition{
+					Topic:     assigned.Topic,
+					Partition: index,
+					Committed: unknownOffset,
+					End:       unknownOffset,
+					Client:    m.ClientID,
+					Host:      hostOf(&m),
+				}
 			}
 		}
 	}

@@ -68,12 +68,12 @@ func (a *app) admin(
 func (a *app) withLeader(
 	ctx context.Context, s cli.Server, action func(ctx context.Context, c *client.Client) error,
 ) error {
-	return plainRefusal(a.WithClient(ctx, s, client.Options{}, action))
+	return serverMessageOnly(a.WithClient(ctx, s, client.Options{}, action))
 }
 
-// plainRefusal reduces a self-explanatory error response, such as "unknown group", to the server's message. The name of
-// the operation would only repeat the command, and the usual hints for these codes are about topics and nodes.
-func plainRefusal(err error) error {
+// serverMessageOnly reduces a self-explanatory error response, such as "unknown group", to the server's message. The
+// name of the operation would only repeat the command, and the usual hints for these codes are about topics and nodes.
+func serverMessageOnly(err error) error {
 	refusal, refused := errors.AsType[*wire.Error](err)
 	if !refused || errors.Is(err, client.ErrMaybeApplied) {
 		return err
@@ -86,9 +86,9 @@ func plainRefusal(err error) error {
 	return err
 }
 
-// groupSummary is a group in the output of list. Lag is nil if the group has offsets in topics that the user may not
+// listedGroup is a group in the output of list. Lag is nil if the group has offsets in topics that the user may not
 // describe.
-type groupSummary struct {
+type listedGroup struct {
 	Group   string  `json:"group"`
 	Type    string  `json:"type"`
 	State   string  `json:"state"`
@@ -119,7 +119,7 @@ func (a *app) listGroups(ctx context.Context, c *client.Client) error {
 	var items []any
 	t.Add("group\ttype\tstate\tmembers\tlag")
 	for _, g := range all {
-		s := groupSummary{g.Name, g.Type, g.State, g.Members, &g.Lag}
+		s := listedGroup{g.Name, g.Type, g.State, g.Members, &g.Lag}
 		lag := fmt.Sprint(g.Lag)
 		if g.Hidden > 0 { // the group has offsets in topics that the user may not describe
 			s.Lag, lag = nil, "?"

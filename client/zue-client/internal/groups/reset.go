@@ -96,8 +96,9 @@ func (o *resetOptions) parseFlags(cmd *cobra.Command) error {
 	if ways[0] == "shift" {
 		o.Shift = &o.shift
 	}
-	_, notAnOffset := strconv.ParseUint(o.To, 10, 63)
-	if notAnOffset == nil || slices.Contains([]string{"", api.Earliest, api.Latest, "start", "end"}, o.To) {
+	_, err := strconv.ParseUint(o.To, 10, 63)
+	isOffset := err == nil
+	if isOffset || slices.Contains([]string{"", api.Earliest, api.Latest, "start", "end"}, o.To) {
 		return nil
 	}
 	at, err := units.ParseTime(o.To) // here, because the server does not know the user's time zone
@@ -128,9 +129,9 @@ func (a *app) resetGroup(ctx context.Context, c *client.Client, r api.Reset) err
 		if _, missing := c.Group(ctx, r.Group); missing == nil {
 			return err
 		}
-		return fmt.Errorf("%w; --create creates it", plainRefusal(err))
+		return fmt.Errorf("%w; --create creates it", serverMessageOnly(err))
 	case err != nil:
-		return fmt.Errorf("nothing was changed: %w", plainRefusal(err))
+		return fmt.Errorf("nothing was changed: %w", serverMessageOnly(err))
 	}
 	if result.HasMembers { // only a dry run gets this far if the group has members
 		a.Warn("group %q has members: stop them first", r.Group)

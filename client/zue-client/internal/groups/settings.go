@@ -64,7 +64,7 @@ These settings apply to share groups:
 
 func (a *app) alterGroup(ctx context.Context, c *client.Client, group string, settings client.Settings) error {
 	if err := c.AlterGroup(ctx, group, settings); err != nil {
-		return fmt.Errorf("group %q: %w", group, cli.NeedsPermission(api.PermissionAdmin, plainRefusal(err)))
+		return fmt.Errorf("group %q: %w", group, cli.NeedsPermission(api.PermissionAdmin, serverMessageOnly(err)))
 	}
 	// The group has changed, so a further failure only omits a warning.
 	if _, err := c.Group(ctx, group); cli.IsCode(err, wire.CodeUnknownGroup) {

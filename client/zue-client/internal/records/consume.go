@@ -149,7 +149,8 @@ func (o *consumeOptions) parseFlags(cmd *cobra.Command, json bool) error {
 	if err != nil {
 		return program.Usagef("--format '%s': %w", text, err)
 	}
-	o.hasFrom, o.format = flags.Changed("from"), template.Append
+	o.hasFrom = flags.Changed("from")
+	o.format = template.Append
 	if json {
 		values := recordtext.TextValues
 		if cli.Given(cmd, "json-values") {
@@ -186,13 +187,13 @@ const (
 
 // consumer holds the state of a running consume or get command.
 type consumer struct {
-	app     *app
-	client  *client.Client
-	options consumeOptions
-	output  io.Writer     // for the records
-	cluster string        // the cluster's id, to detect a restore, after which offsets may refer to other records
-	printed uint64        // number of records printed
-	read    atomic.Uint64 // number of records read, including those that were filtered out
+	app         *app
+	client      *client.Client
+	options     consumeOptions
+	output      io.Writer     // for the records
+	cluster     string        // the cluster's id, to detect a restore, after which offsets may refer to other records
+	printed     uint64        // number of records printed
+	recordsRead atomic.Uint64 // number of records read, including those that were filtered out
 
 	warnedOfTransaction bool
 }
@@ -243,7 +244,7 @@ func (a *app) consume(ctx context.Context, s cli.Server, names []string, o consu
 
 // printTopics prints the selected records of the named topics, without joining a consumer group.
 func (c *consumer) printTopics(ctx context.Context, names []string) error {
-	src, err := c.find(ctx, names)
+	src, err := c.findRanges(ctx, names)
 	if err != nil {
 		return err
 	}
@@ -262,9 +263,9 @@ func (c *consumer) print(ctx context.Context, src *source, afterFlush func() err
 		return nil
 	}
 	if !c.options.follow && !mayReachScreen(c.app.Stdout) { // otherwise the bar would mix with the records
-		before := c.read.Load()
-		done := func() int64 { return int64(c.read.Load() - before) }
-		stopProgress := progress.Start(c.app.Stderr, "consuming", "records", int64(src.offsets()), done)
+		before := c.recordsRead.Load()
+		done := func() int64 { return int64(c.recordsRead.Load() - before) }
+		stopProgress := progress.Start(c.app.Stderr, "consuming", "records", int64(src.offsetCount()), done)
 		defer stopProgress()
 	}
 	var out []byte
@@ -331,11 +332,11 @@ func (a *app) get(ctx context.Context, s cli.Server, topic string, o consumeOpti
 		return err
 	}
 	defer c.client.Close()
-	src, err := c.find(ctx, []string{topic})
+	src, err := c.findRanges(ctx, []string{topic})
 	if err != nil {
 		return err
 	}
-	stopProgress := a.StartCounter("searching", "records", &c.read)
+	stopProgress := a.StartCounter("searching", "records", &c.recordsRead)
 	found, err := findLast(ctx, c, src, 1, func(t *client.Tail, _ int, _ uint64) recordtext.Record {
 		return recordOf(t)
 	})

@@ -107,6 +107,12 @@ func mayRejoin(err error, follow bool) bool {
 	return refusal == kerr.UnknownMemberID || refusal == kerr.IllegalGeneration || refusal == kerr.RebalanceInProgress
 }
 
+// isTemporary reports whether a group request has failed only because of a rebalance or an unavailable cluster.
+func isTemporary(err error) bool {
+	const waitForCluster = true
+	return mayRejoin(err, waitForCluster)
+}
+
 // isUnreachable reports whether err is a timeout or a network error.
 func isUnreachable(err error) bool {
 	return errors.Is(err, context.DeadlineExceeded) ||
@@ -118,7 +124,7 @@ func isUnreachable(err error) bool {
 // rebalances, and returns when it has finished an assignment that was not revoked.
 func (c *consumer) printForGroup(ctx context.Context, s cli.Server, topics []string) error {
 	o := &c.options
-	if _, err := c.find(ctx, topics); err != nil { // the group would wait for a topic that does not exist
+	if _, err := c.findRanges(ctx, topics); err != nil { // the group would wait for a topic that does not exist
 		return err
 	}
 	membership, leave := context.WithCancel(ctx)
@@ -172,44 +178,49 @@ func (c *consumer) printAssigned(a *assignment, kafka *kgo.Client, topics []stri
 		c.app.Warn("all partitions are assigned to other members of group %q", c.options.group)
 		return nil
 	}
-	// src.ranges advances as records are read. printed is its copy at the last flush of the output, and committed its
-	// copy at the last commit. Only printed is ever committed, so no commit covers an unwritten record.
+	return c.printAndCommit(a.ctx, kafka, src)
+}
+
+// printAndCommit prints the records of src, and commits the group's offsets every commitInterval and at the end. It
+// commits only what has been flushed to the output, so that each record is printed at least once.
+func (c *consumer) printAndCommit(ctx context.Context, kafka *kgo.Client, src *source) error {
+	// These are snapshots of src.ranges, whose start offsets advance as records are read.
+	initial, flushed := slices.Clone(src.ranges), slices.Clone(src.ranges)
 	var committed []offsetRange
-	first, printed := slices.Clone(src.ranges), slices.Clone(src.ranges)
-	due := time.Now().Add(commitInterval)
-	commit := func() error {
-		if slices.Equal(printed, committed) {
+	commitFlushed := func() error {
+		if slices.Equal(flushed, committed) {
 			return nil
 		}
-		err := c.commit(a.ctx, kafka, printed)
+		err := c.commit(ctx, kafka, flushed)
 		if err == nil {
-			committed = slices.Clone(printed)
+			committed = slices.Clone(flushed)
 		}
 		return err
 	}
-	err = c.print(a.ctx, src, func() error {
-		copy(printed, src.ranges)
-		if time.Now().Before(due) {
+	nextCommit := time.Now().Add(commitInterval)
+	afterFlush := func() error {
+		copy(flushed, src.ranges)
+		if time.Now().Before(nextCommit) {
 			return nil
 		}
-		err := commit()
-		due = time.Now().Add(commitInterval)
-		// mayRejoin(err, true) recognizes temporary errors: a rebalance, or an unavailable cluster.
-		if err == nil || !mayRejoin(err, true) {
+		err := commitFlushed()
+		nextCommit = time.Now().Add(commitInterval)
+		if err == nil || !isTemporary(err) {
 			return err
 		}
 		c.app.Warn("%v", err) // the next commit may succeed, or the assignment ends
 		return nil
-	})
-	if err != nil && !errors.Is(err, context.Canceled) && slices.Equal(printed, first) {
-		return err // the commit would save nothing, and its error would hide this one
 	}
-	failed := commit()
-	if failed != nil && err != nil && mayRejoin(failed, true) {
-		c.app.Warn("%v", failed)
-		return err
+	printErr := c.print(ctx, src, afterFlush)
+	if printErr != nil && !errors.Is(printErr, context.Canceled) && slices.Equal(flushed, initial) {
+		return printErr // the commit would save nothing, and its error would hide this one
 	}
-	return cmp.Or(failed, err)
+	commitErr := commitFlushed()
+	if commitErr != nil && printErr != nil && isTemporary(commitErr) {
+		c.app.Warn("%v", commitErr)
+		return printErr
+	}
+	return cmp.Or(commitErr, printErr)
 }
 
 // findAssigned returns the offset range to read in each assigned partition, starting at the group's committed offset.
@@ -218,7 +229,7 @@ func (c *consumer) findAssigned(a *assignment, kafka *kgo.Client, topics []strin
 	if err := cmp.Or(err, offsets.Error()); err != nil {
 		return nil, explainGroup(c.options.group, err)
 	}
-	all, err := c.find(a.ctx, topics)
+	all, err := c.findRanges(a.ctx, topics)
 	if err != nil {
 		return nil, err
 	}

@@ -20,18 +20,28 @@ import (
 
 // source describes what consume or get still has to read: one range of offsets for each partition.
 type source struct {
-	ranges  []offsetRange
-	topics  []string        // the topics that the user has named
-	fixed   bool            // never extend the ranges to records that were appended later
-	growing []*client.Topic // topics whose new partitions are also read, with --follow
+	ranges    []offsetRange
+	topics    []string        // the topics that the user has named
+	fixedEnds bool            // never extend the ranges to records that were appended later
+	growing   []*client.Topic // topics whose new partitions are also read, with --follow
 }
 
-// offsets returns the number of offsets in all ranges.
-func (s *source) offsets() (n uint64) {
+// offsetCount returns the number of offsets in all ranges.
+func (s *source) offsetCount() (n uint64) {
 	for _, r := range s.ranges {
 		n += r.to - min(r.from, r.to)
 	}
 	return n
+}
+
+// lastOffsets returns a copy of s in which the i-th offset range is cut down to its last counts[i] offsets.
+func (s *source) lastOffsets(counts []uint64) *source {
+	cut := &source{ranges: slices.Clone(s.ranges), topics: s.topics, fixedEnds: s.fixedEnds}
+	for i := range cut.ranges {
+		r := &cut.ranges[i]
+		r.from = max(r.from, r.to-min(counts[i], r.to))
+	}
+	return cut
 }
 
 // skipToEnd makes all ranges empty.
@@ -49,9 +59,9 @@ type offsetRange struct {
 	end       uint64 // the partition's end offset, including the records of open transactions
 }
 
-// find returns the offset ranges to read in the named topics. It applies --all, --partition, --from, --to and --since,
-// but not --last.
-func (c *consumer) find(ctx context.Context, names []string) (*source, error) {
+// findRanges returns the offset ranges to read in the named topics. It applies --all, --partition, --from, --to and
+// --since, but not --last.
+func (c *consumer) findRanges(ctx context.Context, names []string) (*source, error) {
 	o := &c.options
 	// Asking for the end offset also makes a lagging follower catch up with the leader.
 	end, err := c.client.Log().EndOffset(c.app.Limit(ctx))
@@ -113,8 +123,12 @@ func (c *consumer) addTopic(ctx context.Context, src *source, name string) error
 	}
 	for i, u := range usage {
 		if c.options.partitions == nil || slices.Contains(c.options.partitions, i) {
-			// u.End is the last stable offset. u.Withheld counts the later offsets, which an open transaction hides.
-			src.ranges = append(src.ranges, offsetRange{topic.Partitions()[i], u.First, u.End, u.End + u.Withheld})
+			src.ranges = append(src.ranges, offsetRange{
+				partition: topic.Partitions()[i],
+				from:      u.First,
+				to:        u.End,              // the last stable offset
+				end:       u.End + u.Withheld, // includes the offsets that an open transaction hides
+			})
 			c.warnOfTransaction(topic.Partitions()[i], u)
 		}
 	}
@@ -224,31 +238,40 @@ type visitor[T any] func(t *client.Tail, rangeIndex int, offset uint64) T
 func (c *consumer) scan(
 	ctx context.Context, src *source, follow bool, beforeWait func() error, visit visitor[bool],
 ) error {
-	for more := true; ; {
-		// c.read counts the records read. It reaches expected if every offset in the ranges has a record.
-		expected := c.read.Load() + src.offsets()
+	for {
+		readIfNoGaps := c.recordsRead.Load() + src.offsetCount()
+		wantsMore := true
 		err := c.scanOnce(ctx, src, follow, beforeWait, func(t *client.Tail, rangeIndex int, offset uint64) bool {
-			more = visit(t, rangeIndex, offset)
-			return more
+			wantsMore = visit(t, rangeIndex, offset)
+			return wantsMore
 		})
-		if err != nil || !more || src.fixed || c.read.Load() >= expected {
+		hadGaps := c.recordsRead.Load() < readIfNoGaps
+		if err != nil || !wantsMore || src.fixedEnds || !hadGaps {
 			return err
 		}
-		// There were fewer records than offsets. Compaction may have replaced an unread record by a newer one beyond
-		// the end of its range. Extend the ranges to the current end offsets, in order not to miss that key.
-		present, err := c.find(ctx, src.topics)
-		if err != nil {
+		// Some offsets had no record. Compaction may have replaced an unread record by a newer one beyond the end of
+		// its range, so read on in order not to miss that key.
+		if err := c.extendToCurrentEnds(ctx, src); err != nil {
 			return err
-		}
-		ends := map[string]uint64{}
-		for _, r := range present.ranges {
-			ends[r.String()] = r.to
-		}
-		for i := range src.ranges {
-			r := &src.ranges[i]
-			r.to = max(r.to, ends[r.String()])
 		}
 	}
+}
+
+// extendToCurrentEnds extends the offset ranges of src to include the records that were appended in the meantime.
+func (c *consumer) extendToCurrentEnds(ctx context.Context, src *source) error {
+	current, err := c.findRanges(ctx, src.topics)
+	if err != nil {
+		return err
+	}
+	endByPartition := map[string]uint64{}
+	for _, r := range current.ranges {
+		endByPartition[r.String()] = r.to
+	}
+	for i := range src.ranges {
+		r := &src.ranges[i]
+		r.to = max(r.to, endByPartition[r.String()])
+	}
+	return nil
 }
 
 // scanOnce calls visit for each record of src that passes the filters, until visit returns false. It advances the start
@@ -259,17 +282,17 @@ func (c *consumer) scanOnce(
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
 	// The timer enforces --timeout. It runs only during waits for the server, and never with follow.
-	stalled := time.AfterFunc(math.MaxInt64, func() { cancel(client.ErrStalled) })
-	defer stalled.Stop()
-	timing := false
+	stallTimer := time.AfterFunc(math.MaxInt64, func() { cancel(client.ErrStalled) })
+	defer stallTimer.Stop()
+	timerRunning := false
 	t := c.tail(src, follow, func() (err error) {
-		stalled.Stop()
+		stallTimer.Stop()
 		if beforeWait != nil {
 			err = beforeWait()
 		}
 		if !follow {
-			timing = true
-			stalled.Reset(c.app.Timeout)
+			timerRunning = true
+			stallTimer.Reset(c.app.Timeout)
 		}
 		return err
 	})
@@ -279,11 +302,11 @@ func (c *consumer) scanOnce(
 		rangeIndexes[r.partition] = i
 	}
 	for t.Next(ctx) {
-		if timing {
-			stalled.Stop()
-			timing = false
+		if timerRunning {
+			stallTimer.Stop()
+			timerRunning = false
 		}
-		c.read.Add(1)
+		c.recordsRead.Add(1)
 		offset := t.Record().Offset
 		rangeIndex, known := rangeIndexes[t.Partition()]
 		if c.options.all {
@@ -297,16 +320,23 @@ func (c *consumer) scanOnce(
 			return nil
 		}
 	}
-	if err := t.Err(); errors.Is(context.Cause(ctx), client.ErrStalled) && err != nil {
-		if refusal, responded := errors.AsType[*wire.Error](err); responded {
-			return fmt.Errorf("gave up after %s: %v", units.Duration(c.app.Timeout), refusal)
-		}
-		return fmt.Errorf("%w: %v", client.ErrStalled, err) // not wrapped, because the user has not interrupted it
-	} else if err != nil {
-		return err
+	if err := t.Err(); err != nil {
+		return c.explainStall(ctx, err)
 	}
 	src.skipToEnd() // the last offsets may have no records
 	return nil
+}
+
+// explainStall rewords the error of a read if ctx was canceled because no record arrived within --timeout. The result
+// does not wrap err, because a cancellation would look like the user's Ctrl-C.
+func (c *consumer) explainStall(ctx context.Context, err error) error {
+	if !errors.Is(context.Cause(ctx), client.ErrStalled) {
+		return err
+	}
+	if refusal, responded := errors.AsType[*wire.Error](err); responded {
+		return fmt.Errorf("gave up after %s: %v", units.Duration(c.app.Timeout), refusal)
+	}
+	return fmt.Errorf("%w: %v", client.ErrStalled, err)
 }
 
 // seekLast implements --last: it advances the start of each range so that only the newest matching records remain.
@@ -315,8 +345,8 @@ func (c *consumer) seekLast(ctx context.Context, src *source) error {
 		rangeIndex int
 		offset     uint64
 	}
-	src.fixed = true // do not extend the ranges later, because consume could then print more than --last records
-	if src.offsets() <= c.options.last {
+	src.fixedEnds = true // do not extend the ranges later, because consume could then print more than --last records
+	if src.offsetCount() <= c.options.last {
 		return nil
 	}
 	locate := func(_ *client.Tail, rangeIndex int, offset uint64) location { return location{rangeIndex, offset} }
@@ -336,33 +366,33 @@ func findLast[T any](
 	ctx context.Context, c *consumer, src *source, n uint64, extract visitor[T],
 ) (last []T, err error) {
 	const growth = 16
-	windows := slices.Repeat([]uint64{n}, len(src.ranges))
+	const follow = false
+	windowSizes := slices.Repeat([]uint64{n}, len(src.ranges))
 	for complete := n == 0; !complete; {
-		trial := &source{ranges: slices.Clone(src.ranges), topics: src.topics, fixed: src.fixed}
-		found := make([]uint64, len(windows))
-		for i := range trial.ranges {
-			r := &trial.ranges[i]
-			r.from = max(r.from, r.to-min(windows[i], r.to))
-		}
+		matchesInRange := make([]uint64, len(src.ranges))
 		last = last[:0]
-		err := c.scan(ctx, trial, false, nil, func(t *client.Tail, rangeIndex int, offset uint64) bool {
+		collect := func(t *client.Tail, rangeIndex int, offset uint64) bool {
 			if uint64(len(last)) == 2*n { // only the newest n are needed, so drop the older half
 				last = slices.Delete(last, 0, int(n))
 			}
 			last = append(last, extract(t, rangeIndex, offset))
-			found[rangeIndex]++
+			matchesInRange[rangeIndex]++
 			return true
-		})
-		if err != nil {
+		}
+		if err := c.scan(ctx, src.lastOffsets(windowSizes), follow, nil, collect); err != nil {
 			return nil, err
 		}
 		complete = true
 		for i, r := range src.ranges {
-			if found[i] < n && r.from+windows[i] < r.to {
-				windows[i] = min(windows[i], math.MaxInt64/growth) * growth
+			coversRange := r.from+windowSizes[i] >= r.to
+			if matchesInRange[i] < n && !coversRange {
+				windowSizes[i] = min(windowSizes[i], math.MaxInt64/growth) * growth
 				complete = false
 			}
 		}
 	}
-	return last[uint64(len(last))-min(n, uint64(len(last))):], nil
+	if uint64(len(last)) > n {
+		last = last[len(last)-int(n):]
+	}
+	return last, nil
 }

@@ -46,10 +46,10 @@ type produceOptions struct {
 	// repartition ignores the "partition" member of JSON input lines.
 	repartition bool
 
-	conditional bool   // --expect-offset was given
-	end         uint64 // if conditional: the offset of the first record
-	codec       batch.Codec
-	batchBytes  int
+	conditional    bool   // --expect-offset was given
+	expectedOffset uint64 // if conditional: the offset that the first record must get
+	codec          batch.Codec
+	batchBytes     int
 }
 
 func (a *app) produceCommand() *cobra.Command {
@@ -90,7 +90,7 @@ it fails, it reports which lines were stored.`,
 		"append one record without a value, which deletes --key from a compacted topic")
 	flags.BoolVar(&o.repartition, "repartition", false,
 		"with --json: ignore the partition numbers in the input, and partition by key")
-	flags.Uint64Var(&o.end, "expect-offset", 0, "append only if the first record would get this `offset`")
+	flags.Uint64Var(&o.expectedOffset, "expect-offset", 0, "append only if the first record would get this `offset`")
 	flags.StringP("compression", "z", "none", "compression `codec`: none, gzip, snappy, lz4 or zstd")
 	flags.Var(cli.SizeFlag(&o.batchBytes), "batch-bytes",
 		"maximum size of the records in one request (default 1MB, or the topic's max.message.bytes if that is less)")
@@ -166,7 +166,7 @@ func (a *app) produce(ctx context.Context, s cli.Server, name string, o produceO
 			return err
 		}
 	}
-	p := &producer{app: a, options: o, topic: topic, only: only, appender: c.AtomicProducer()}
+	p := &producer{app: a, options: o, topic: topic, fixedPartition: only, appender: c.AtomicProducer()}
 	return p.run(ctx)
 }
 
@@ -210,7 +210,7 @@ func (p *producer) fill(ctx context.Context, f *filler) error {
 		}
 		f.line = 1
 		record := client.Record{Timestamp: f.now, Key: o.key, Value: value, Headers: o.headers}
-		if err := f.add(&record, p.only, 0); err != nil {
+		if err := f.add(&record, p.fixedPartition, 0); err != nil {
 			return fmt.Errorf("%s: %w", o.file, err)
 		}
 		return nil
@@ -281,14 +281,15 @@ func (p *producer) addLine(f *filler, line []byte, size int) (err error) {
 	return f.add(&r.Record, p.partitionOf(&r, f.line), size)
 }
 
-// partitionOf chooses the partition for r, or returns nil if any partition will do. A partition that applies to the
-// whole input (p.only) comes first, then one that the JSON input line names, and then that of the key. The line number
-// is for warnings.
-func (p *producer) partitionOf(r *recordtext.Record, line uint64) (byKey *client.Partition) {
+// partitionOf chooses the partition for r, or returns nil if any partition will do. A partition that is fixed for the
+// whole input comes first, then one that the JSON input line names, and then that of the key. The line number is for
+// warnings.
+func (p *producer) partitionOf(r *recordtext.Record, line uint64) *client.Partition {
 	p.warnOfMissingPartition(r.Partition, line)
-	if p.only != nil {
-		return p.only
+	if p.fixedPartition != nil {
+		return p.fixedPartition
 	}
+	var byKey *client.Partition
 	if r.Key != nil {
 		byKey = p.topic.PartitionFor(r.Key)
 	}

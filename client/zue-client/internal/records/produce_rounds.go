@@ -134,10 +134,10 @@ func (f *filler) add(rec *client.Record, to *client.Partition, inputBytes int) e
 // producer holds the state of a running produce command. One goroutine (the filler) parses the input into rounds of one
 // request each, and another (the sender) appends them.
 type producer struct {
-	app     *app
-	options produceOptions
-	topic   *client.Topic
-	only    *client.Partition // the partition of all records, or nil
+	app            *app
+	options        produceOptions
+	topic          *client.Topic
+	fixedPartition *client.Partition // the partition of all records, or nil
 
 	// Each warning is printed only once. These fields belong to the filler's goroutine.
 	warnedOfMismatch bool // a line names another partition than its key would get
@@ -146,15 +146,15 @@ type producer struct {
 	records, inputBytes atomic.Uint64 // stored so far
 
 	// The rest belongs to the sender's goroutine.
-	appender    *client.AtomicProducer
-	nextKeyless int                    // the index of the next partition for records without keys
-	sorted      []client.Record        // scratch space for the records of one batch
-	pending     []pendingAppend        // the rounds in flight, oldest first
-	spare       [][]byte               // encoding buffers of completed rounds, for reuse
-	submitted   uint64                 // number of records sent so far
-	stored      map[int]*storedRecords // by the index of the partition
-	storedLines uint64                 // lines 1 to storedLines are stored
-	unknownLine uint64                 // the lines after storedLines and up to this one may be stored
+	appender        *client.AtomicProducer
+	nextKeyless     int                    // the index of the next partition for records without keys
+	batchRecords    []client.Record        // scratch space for the records of one batch
+	pending         []pendingAppend        // the rounds in flight, oldest first
+	spareBuffers    [][]byte               // encoding buffers of completed rounds, for reuse
+	recordsSent     uint64                 // number of records sent so far
+	stored          map[int]*storedRecords // by the index of the partition
+	storedLines     uint64                 // lines 1 to storedLines are stored
+	lastUnknownLine uint64                 // the lines after storedLines and up to this one may be stored
 }
 
 // pendingAppend is an append request that produce has sent, and whose response it has not processed yet.
@@ -191,7 +191,7 @@ func (p *producer) run(ctx context.Context) error {
 		eager:      !p.options.conditional,
 		now:        time.Now().UnixMilli(),
 	}
-	if p.only == nil && partitions > wire.MaxAppendBatches {
+	if p.fixedPartition == nil && partitions > wire.MaxAppendBatches {
 		// Each record could go to another partition, and a request can carry only this many batches.
 		f.maxRecords = wire.MaxAppendBatches
 	}
@@ -258,15 +258,15 @@ func (p *producer) sendAll(ctx context.Context, fullRounds, partialRounds <-chan
 func (p *producer) submit(ctx context.Context, r *round) error {
 	ctx, cancel := context.WithTimeout(ctx, p.app.Timeout)
 	defer cancel()
-	f := pendingAppend{records: len(r.records), inputBytes: r.inputBytes, lastLine: r.lastLine}
-	if err := p.encode(r, &f); err != nil {
+	request := pendingAppend{records: len(r.records), inputBytes: r.inputBytes, lastLine: r.lastLine}
+	if err := p.encode(r, &request); err != nil {
 		return err
 	}
-	if err := p.appender.Submit(ctx, f.batches...); err != nil {
+	if err := p.appender.Submit(ctx, request.batches...); err != nil {
 		return err
 	}
-	p.pending = append(p.pending, f)
-	p.submitted += uint64(f.records)
+	p.pending = append(p.pending, request)
+	p.recordsSent += uint64(request.records)
 	return nil
 }
 
@@ -274,86 +274,101 @@ func (p *producer) submit(ctx context.Context, r *round) error {
 func (p *producer) complete(ctx context.Context) error {
 	ctx, cancel := context.WithTimeout(ctx, p.app.Timeout)
 	defer cancel()
-	f := p.pending[0]
+	request := p.pending[0]
 	p.pending = slices.Delete(p.pending, 0, 1)
 	receipts, err := p.appender.Complete(ctx)
 	if errors.Is(err, client.ErrMaybeApplied) {
-		p.unknownLine = f.lastLine // the lines up to this one may or may not be stored
+		p.lastUnknownLine = request.lastLine // the lines up to this one may or may not be stored
 	}
 	if err != nil {
 		return err
 	}
 	for i, receipt := range receipts {
-		index := f.batches[i].Partition.Index()
+		index := request.batches[i].Partition.Index()
 		if p.stored[index] == nil {
 			p.stored[index] = &storedRecords{Partition: index, First: receipt.First}
 		}
 		p.stored[index].Records += uint64(receipt.Count)
 		p.stored[index].Last = receipt.First + uint64(receipt.Count) - 1
 	}
-	p.storedLines = f.lastLine
-	p.spare = append(p.spare, f.bodies)
-	p.records.Add(uint64(f.records))
-	p.inputBytes.Add(uint64(f.inputBytes))
+	p.storedLines = request.lastLine
+	p.spareBuffers = append(p.spareBuffers, request.bodies)
+	p.records.Add(uint64(request.records))
+	p.inputBytes.Add(uint64(request.inputBytes))
 	return nil
 }
 
-// encode encodes the records of r into f.batches: one batch for each partition, ordered by their first records.
-func (p *producer) encode(r *round, f *pendingAppend) (err error) {
-	p.spread(r)                                // chooses partitions for the records that have none yet
-	members := map[*client.Partition][]int32{} // the positions of each partition's records in the round
-	for i := 0; i < len(r.partitions); {
-		to := r.partitions[i]
-		positions := members[to]
-		if positions == nil {
-			f.batches = append(f.batches, client.PartitionBatch{
-				Partition:   to,
-				Conditional: p.options.conditional,
-				End:         p.options.end + p.submitted, // with --expect-offset, the offset that this batch must get
-			})
-		}
-		for ; i < len(r.partitions) && r.partitions[i] == to; i++ {
-			positions = append(positions, int32(i))
-		}
-		members[to] = positions
+// encode encodes the records of r into the request, as one batch for each partition.
+func (p *producer) encode(r *round, request *pendingAppend) (err error) {
+	p.spreadKeyless(r)
+	partitions, recordIndexes := r.groupByPartition()
+	if n := len(p.spareBuffers); n > 0 {
+		request.bodies = p.spareBuffers[n-1][:0]
+		p.spareBuffers = p.spareBuffers[:n-1]
 	}
-	if n := len(p.spare); n > 0 {
-		f.bodies, p.spare = p.spare[n-1][:0], p.spare[:n-1]
-	}
-	for i := range f.batches {
-		p.sorted = p.sorted[:0]
-		for _, position := range members[f.batches[i].Partition] {
-			p.sorted = append(p.sorted, r.records[position])
+	for _, partition := range partitions {
+		p.batchRecords = p.batchRecords[:0]
+		for _, i := range recordIndexes[partition] {
+			p.batchRecords = append(p.batchRecords, r.records[i])
 		}
-		start := len(f.bodies)
-		// The default timestamp is 0, so that a record with the timestamp 0 keeps it.
-		if f.bodies, err = batch.AppendCompressed(f.bodies, p.sorted, 0, p.options.codec); err != nil {
+		const defaultTimestamp = 0 // so that a record with the timestamp 0 keeps it
+		start := len(request.bodies)
+		request.bodies, err = batch.AppendCompressed(request.bodies, p.batchRecords, defaultTimestamp, p.options.codec)
+		if err != nil {
 			return err
 		}
-		f.batches[i].Batch.Body = f.bodies[start:]
+		encoded := client.PartitionBatch{
+			Partition:   partition,
+			Conditional: p.options.conditional,
+			End:         p.options.expectedOffset + p.recordsSent, // only checked with --expect-offset
+		}
+		encoded.Batch.Body = request.bodies[start:]
+		request.batches = append(request.batches, encoded)
 	}
 	return nil
 }
 
-// spread assigns partitions to the keyless records of one request. It gives consecutive records to the same partition,
-// so that the log stores them in input order. For example, 6 records over 3 partitions go to 0, 0, 1, 1, 2, 2.
-func (p *producer) spread(r *round) {
+// groupByPartition returns the partitions of the records in the order of their first appearance, and the indexes of
+// each partition's records. For records that go to B, B, A, B, it returns [B, A] and {A: [2], B: [0, 1, 3]}.
+func (r *round) groupByPartition() (partitions []*client.Partition, recordIndexes map[*client.Partition][]int32) {
+	recordIndexes = map[*client.Partition][]int32{}
+	for i := 0; i < len(r.partitions); {
+		partition := r.partitions[i]
+		indexes := recordIndexes[partition]
+		if indexes == nil {
+			partitions = append(partitions, partition)
+		}
+		// Consecutive records of the same partition share one map lookup.
+		for ; i < len(r.partitions) && r.partitions[i] == partition; i++ {
+			indexes = append(indexes, int32(i))
+		}
+		recordIndexes[partition] = indexes
+	}
+	return partitions, recordIndexes
+}
+
+// spreadKeyless assigns partitions to the keyless records of one request. It gives consecutive records to the same
+// partition, so that the log stores them in input order. For example, 6 records over 3 partitions go to 0, 0, 1, 1, 2,
+// 2.
+func (p *producer) spreadKeyless(r *round) {
 	keyless := 0
 	for _, to := range r.partitions {
 		if to == nil {
 			keyless++
 		}
 	}
-	all, done := p.topic.Partitions(), 0
-	parts := min(keyless, len(all), maxSpread)
+	all := p.topic.Partitions()
+	partitionsUsed := min(keyless, len(all), maxSpread)
+	assigned := 0
 	for i, to := range r.partitions {
 		if to == nil {
-			r.partitions[i] = all[(p.nextKeyless+done*parts/keyless)%len(all)]
-			done++
+			step := assigned * partitionsUsed / keyless // from 0 to partitionsUsed-1
+			r.partitions[i] = all[(p.nextKeyless+step)%len(all)]
+			assigned++
 		}
 	}
-	p.nextKeyless += parts
-	if parts == maxSpread {
+	p.nextKeyless += partitionsUsed
+	if partitionsUsed == maxSpread {
 		// Start the next request with this one's last partition, because only requests that share one can be pipelined.
 		p.nextKeyless--
 	}
@@ -373,7 +388,7 @@ func (p *producer) report(failure error) error {
 		Records:    p.records.Load(),
 		Partitions: []*storedRecords{},
 		Lines:      p.storedLines,
-		Unknown:    max(p.unknownLine, p.storedLines) - p.storedLines,
+		Unknown:    max(p.lastUnknownLine, p.storedLines) - p.storedLines,
 	}
 	for _, index := range slices.Sorted(maps.Keys(p.stored)) {
 		result.Partitions = append(result.Partitions, p.stored[index])
@@ -403,7 +418,7 @@ func (p *producer) report(failure error) error {
 		report = "stored: " + cli.Span("line", 1, p.storedLines) + where
 	}
 	if result.Unknown > 0 {
-		report += "\nunknown: " + cli.Span("line", p.storedLines+1, p.unknownLine)
+		report += "\nunknown: " + cli.Span("line", p.storedLines+1, p.lastUnknownLine)
 	}
 	return &cli.PartialError{Err: failure, Report: fmt.Sprintf("%s\nnot stored: line %d and later",
 		report, p.storedLines+result.Unknown+1)}

@@ -153,7 +153,8 @@ func planText(plan *importer.Plan) string {
 	t.Add("topic\tpartitions\toffsets\tto copy\tsize")
 	for _, p := range plan.Topics {
 		t.Add("%s\t%d\t%d\t%d\t%s", cli.Printable(p.Name), p.Partitions, p.Offsets, p.Lag, size(p.Bytes))
-		total.Partitions, total.Bytes = total.Partitions+p.Partitions, total.Bytes+p.Bytes
+		total.Partitions += p.Partitions
+		total.Bytes += p.Bytes
 	}
 	text := t.String() + fmt.Sprintf("\nwould copy %s with %s (size: %s), the offsets of %s, and %s\n",
 		units.Count(len(plan.Topics), "topic"), units.Count(total.Partitions, "partition"), size(total.Bytes),

@@ -47,16 +47,16 @@ func (s *kafkaSource) dial(ctx context.Context, timeout time.Duration) (*kgo.Cli
 	if err != nil {
 		return nil, err
 	}
-	var l cli.Auth
-	if err := l.Read(ctx, s.Profile); err != nil {
+	var auth cli.Auth
+	if err := auth.Read(ctx, s.Profile); err != nil {
 		// The message names flags such as --tls-ca, but those for the source are called --from-tls-ca and so on.
 		return nil, program.Usagef("%s", strings.ReplaceAll(err.Error(), "--", "--from-"))
 	}
-	user := scram.Auth{User: l.User, Pass: l.Password}
+	user := scram.Auth{User: auth.User, Pass: auth.Password}
 	mechanism := map[string]sasl.Mechanism{
 		"SCRAM-SHA-256": user.AsSha256Mechanism(),
 		"SCRAM-SHA-512": user.AsSha512Mechanism(),
-		"PLAIN":         plain.Auth{User: l.User, Pass: l.Password}.AsMechanism(),
+		"PLAIN":         plain.Auth{User: auth.User, Pass: auth.Password}.AsMechanism(),
 	}[strings.ToUpper(s.mechanism)]
 	if mechanism == nil {
 		return nil, program.Usagef("--from-mechanism %s: must be SCRAM-SHA-256, SCRAM-SHA-512 or PLAIN", s.mechanism)
@@ -68,10 +68,10 @@ func (s *kafkaSource) dial(ctx context.Context, timeout time.Duration) (*kgo.Cli
 		kgo.RequestTimeoutOverhead(timeout),
 		kgo.RequestRetries(3),
 	}
-	if l.TLS != nil {
-		o = append(o, kgo.DialTLSConfig(l.TLS))
+	if auth.TLS != nil {
+		o = append(o, kgo.DialTLSConfig(auth.TLS))
 	}
-	if l.User != "" {
+	if auth.User != "" {
 		o = append(o, kgo.SASL(mechanism))
 	}
 	c, err := kgo.NewClient(o...)

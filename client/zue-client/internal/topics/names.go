@@ -92,13 +92,14 @@ func changeLines(
 			names = append(names, name)
 		}
 		size += n
-		if len(names) == cli.TopicsPerRequest || err != nil && len(names) > 0 {
-			var part client.TopicErrors
-			if failed := changeChunk(names); failed != nil && !errors.As(failed, &part) {
-				return changed, refused, failed
+		inputEnded := err != nil
+		if len(names) == cli.TopicsPerRequest || inputEnded && len(names) > 0 {
+			var refusedInChunk client.TopicErrors
+			if err := changeChunk(names); err != nil && !errors.As(err, &refusedInChunk) {
+				return changed, refused, err
 			}
-			changed += len(names) - len(part)
-			refused = append(refused, part...)
+			changed += len(names) - len(refusedInChunk)
+			refused = append(refused, refusedInChunk...)
 			onProgress(len(names), size)
 			names, size = nil, 0
 		}

@@ -21,7 +21,8 @@ func (a *app) confirmLossOfTiered(ctx context.Context, s cli.Server, name string
 	// Without asking the server, rule out the changes that would be harmless even for a topic with unlimited retention.
 	risky := maps.Clone(settings)
 	maps.DeleteFunc(risky, func(name, value string) bool {
-		return !keepsLess(api.Setting{Name: name, Value: "-1", Overridden: true}, value)
+		unlimited := api.Setting{Name: name, Value: "-1", Overridden: true}
+		return !keepsLess(unlimited, value)
 	})
 	if len(risky) == 0 {
 		return nil
@@ -55,7 +56,8 @@ func (a *app) confirmLossOfTiered(ctx context.Context, s cli.Server, name string
 	if !progress.IsTerminal(a.Stdin) {
 		return program.Usagef("missing: --yes, because %s %s", cli.FormatSettings(risky), effect)
 	}
-	return a.Confirm(ctx, s, false, fmt.Sprintf("set %s, which %s", cli.FormatSettings(risky), effect))
+	const skipPrompt = false
+	return a.Confirm(ctx, s, skipPrompt, fmt.Sprintf("set %s, which %s", cli.FormatSettings(risky), effect))
 }
 
 // keepsLess reports whether changing a setting to newValue could make a topic in tiered storage keep fewer records.

@@ -37,8 +37,8 @@ type failureStreak struct {
 	failures    int
 	// newJobs counts only the failures of first deliveries. Failed retries say nothing about the command, because only
 	// bad jobs are left when a queue runs empty.
-	newJobs     int
-	first, last time.Time // the times of the first and the latest failure
+	newJobs           int
+	firstAt, latestAt time.Time // the times of the first and the latest failure
 }
 
 // succeed records that the command has accepted or rejected a job, which ends any streak of failures.
@@ -55,16 +55,21 @@ func (g *failureGuard) fail(now time.Time, j *job) failureStreak {
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	if g.streak.failures == 0 {
-		g.streak = failureStreak{neverWorked: !g.worked, first: now}
+		g.streak = failureStreak{neverWorked: !g.worked, firstAt: now}
 	}
 	g.streak.failures++
-	g.streak.last = now
-	if j.deliveries > 1 {
-		return g.streak // a job that has failed before is no evidence of a broken command
+	g.streak.latestAt = now
+	if j.deliveries <= 1 { // a job that has failed before is no evidence of a broken command
+		g.countFirstDelivery(j)
 	}
-	// While the command seems broken, a job is "spared": its failure does not count towards its delivery limit. The job
-	// then comes back with a delivery count of 1, and looks new. g.spared remembers such jobs, so that newJobs counts
-	// each of them only once.
+	return g.streak
+}
+
+// countFirstDelivery counts j among the distinct new jobs for which the worker's command has failed in a row.
+//
+// While the command seems broken, a failed job is "spared": it returns to the queue without using up an attempt, and so
+// looks new at its next delivery. g.spared keeps it from being counted twice. The caller must hold g.mu.
+func (g *failureGuard) countFirstDelivery(j *job) {
 	name := j.String()
 	if !g.spared[name] {
 		g.streak.newJobs++
@@ -76,14 +81,14 @@ func (g *failureGuard) fail(now time.Time, j *job) failureStreak {
 	if g.streak.spares(j) {
 		g.spared[name] = true
 	}
-	return g.streak
 }
 
 // throttles reports whether the worker should slow down because its command keeps failing and seems to be broken.
 func (g *failureGuard) throttles() bool {
 	g.mu.Lock()
 	defer g.mu.Unlock()
-	return g.streak.outlasts(0) // 0: however recently the failures began
+	const anyDuration = 0
+	return g.streak.outlasts(anyDuration)
 }
 
 // blamesCommand reports whether the failures suggest a broken command instead of bad jobs: the command has either never
@@ -93,18 +98,18 @@ func (s failureStreak) blamesCommand() bool { return s.neverWorked || s.newJobs 
 // outlasts reports whether the command seems to be broken, and has failed at least longStreak times in a row over a
 // period of at least d.
 func (s failureStreak) outlasts(d time.Duration) bool {
-	return s.blamesCommand() && s.failures >= longStreak && s.last.Sub(s.first) >= d
+	return s.blamesCommand() && s.failures >= longStreak && s.latestAt.Sub(s.firstAt) >= d
 }
 
 // spares reports whether the failure of j should not count towards its delivery limit, because the command seems to be
 // broken. The first few failures of a streak do count, except on a job's last attempt, so that a command that fails
 // only occasionally sees the usual delivery counts.
 func (s failureStreak) spares(j *job) bool {
-	return s.blamesCommand() && (j.last || s.failures > longStreak)
+	return s.blamesCommand() && (j.lastAttempt || s.failures > longStreak)
 }
 
 // delay returns how long to postpone a job while the command seems to be broken. The delay grows with the duration of
 // the streak, so that the worker gets to try other jobs.
 func (s failureStreak) delay() time.Duration {
-	return min(max(s.last.Sub(s.first)/2, minProbeDelay), maxProbeDelay)
+	return min(max(s.latestAt.Sub(s.firstAt)/2, minProbeDelay), maxProbeDelay)
 }

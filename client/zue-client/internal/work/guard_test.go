@@ -10,7 +10,7 @@ import (
 func TestGuardTellsABrokenCommandFromBadJobs(t *testing.T) {
 	var guard failureGuard
 	spared := func(offset uint64) bool {
-		j := &job{deliveries: 1, last: true}
+		j := &job{deliveries: 1, lastAttempt: true}
 		j.Offset = offset
 		return guard.fail(time.Time{}, j).spares(j)
 	}

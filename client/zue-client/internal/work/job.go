@@ -37,11 +37,11 @@ const (
 // job is one delivery of a record from a share group to this worker.
 type job struct {
 	recordtext.Record
-	receipt    string        // the token that identifies this delivery in an acknowledgement
-	deliveries int           // the delivery count, starting at 1
-	last       bool          // the group gives up on the record if this delivery fails
-	lock       time.Duration // how long the record stays locked without a renewal
-	backoff    time.Duration // the group's delay after a first failure
+	receipt      string        // the token that identifies this delivery in an acknowledgement
+	deliveries   int           // the delivery count, starting at 1
+	lastAttempt  bool          // the group gives up on the record if this delivery fails
+	lockDuration time.Duration // how long the record stays locked without a renewal
+	backoff      time.Duration // the group's delay after a first failure
 }
 
 func (j *job) String() string {
@@ -144,7 +144,7 @@ func (w *queueWorker) handleFailure(ctx context.Context, j *job, cause error) er
 	case streak.spares(j):
 		w.app.Warn("%v: %v: the command may be broken, so this delivery does not count", j, cause)
 		return w.postpone(ctx, j, max(j.backoff, streak.delay()))
-	case j.last:
+	case j.lastAttempt:
 		w.app.Warn(`%v: %v in delivery %d, the last one: the record is dropped or becomes a dead letter; `+
 			`see "zue-client group failed"`,
 			j, cause, j.deliveries)
@@ -204,7 +204,7 @@ func (w *queueWorker) environment(j *job) []string {
 // renew keeps renewing the lock on a job's record, each time after a third of its duration, until ctx is canceled or
 // the lock is lost. A lost lock shows as an invalid receipt, which is the token that identifies the delivery.
 func (w *queueWorker) renew(ctx context.Context, j *job, commandExited *atomic.Bool) {
-	for lock := j.lock; cli.Pause(ctx, lock/3) == nil; {
+	for lock := j.lockDuration; cli.Pause(ctx, lock/3) == nil; {
 		var response struct {
 			LockMillis int64 `json:"lock_ms"`
 		}

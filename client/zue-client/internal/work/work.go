@@ -134,9 +134,8 @@ type queueWorker struct {
 	locked         int       // records that had a lock at the last response
 }
 
-// work receives and runs jobs until ctx is canceled, a fatal error occurs, or --count or --until-empty is satisfied. It
-// then waits for the jobs that are still running.
-func (a *app) work(ctx context.Context, s cli.Server, o workOptions) (err error) {
+// work implements "zue-client work", which runs a command for each record of a share group.
+func (a *app) work(ctx context.Context, s cli.Server, o workOptions) error {
 	if _, err := exec.LookPath(o.command[0]); err != nil {
 		return fmt.Errorf("start the command: %w", err)
 	}
@@ -147,41 +146,44 @@ func (a *app) work(ctx context.Context, s cli.Server, o workOptions) (err error)
 			return err
 		}
 	}
-	taking, stopTaking := context.WithCancel(ctx)
-	defer stopTaking()
-	finished, running := make(chan error, o.parallel), 0
+	return w.runJobs(ctx)
+}
+
+// runJobs receives records from the share group, and runs each as a job in its own goroutine, up to --parallel at a
+// time. It stops receiving when ctx is canceled, a fatal error occurs, or --count or --until-empty is satisfied. It
+// then waits for the jobs that are still running, and returns the first error.
+func (w *queueWorker) runJobs(ctx context.Context) (err error) {
+	receiveCtx, stopReceiving := context.WithCancel(ctx)
+	defer stopReceiving()
+	finished := make(chan error, w.parallel)
+	running := 0
 	awaitJob := func() {
 		err = cmp.Or(err, <-finished)
 		running--
 	}
-	for left := o.count; left > 0 && err == nil && taking.Err() == nil; {
-		if running == o.parallel || len(finished) > 0 {
+	for jobsLeft := w.count; jobsLeft > 0 && err == nil && receiveCtx.Err() == nil; {
+		if running == w.parallel || len(finished) > 0 {
 			awaitJob()
 			continue
 		}
 		// Slow down while the command fails for every job.
-		if w.guard.throttles() && cli.Pause(taking, throttlePause) != nil {
+		if w.guard.throttles() && cli.Pause(receiveCtx, throttlePause) != nil {
 			break
 		}
 		var jobs []job
-		began := time.Now()
-		jobs, err = w.receive(taking, min(left, uint64(o.parallel-running)))
-		if len(jobs) == 0 && err == nil && w.waits() {
-			// Avoid a busy loop: a server that is short of memory ends long polls early.
-			_ = cli.Pause(taking, receiveWait/2-time.Since(began))
-		}
+		jobs, err = w.receiveOrPause(receiveCtx, min(jobsLeft, uint64(w.parallel-running)))
 		for _, j := range jobs {
-			left--
+			jobsLeft--
 			running++
 			go func() {
-				failed := w.run(ctx, &j)
-				if failed != nil {
-					stopTaking()
+				fatalErr := w.run(ctx, &j)
+				if fatalErr != nil {
+					stopReceiving()
 				}
-				finished <- failed
+				finished <- fatalErr
 			}()
 		}
-		if len(jobs) == 0 && !w.waits() {
+		if len(jobs) == 0 && !w.waitsIfEmpty() {
 			// The queue is empty, and --until-empty is set.
 			if running == 0 {
 				w.warnOfLocks()
@@ -196,6 +198,17 @@ func (a *app) work(ctx context.Context, s cli.Server, o workOptions) (err error)
 	return err
 }
 
+// receiveOrPause acquires up to limit records from the share group as jobs. It pauses if a long poll returns early and
+// empty, as it does while the server is short of memory, so that the caller does not spin.
+func (w *queueWorker) receiveOrPause(ctx context.Context, limit uint64) ([]job, error) {
+	began := time.Now()
+	jobs, err := w.receive(ctx, limit)
+	if len(jobs) == 0 && err == nil && w.waitsIfEmpty() {
+		_ = cli.Pause(ctx, receiveWait/2-time.Since(began))
+	}
+	return jobs, err
+}
+
 // warnOfLocks warns, before the worker exits on an empty queue, if records are still locked. They may belong to a
 // worker that has crashed, and would then be delivered again.
 func (w *queueWorker) warnOfLocks() {
@@ -205,9 +218,9 @@ func (w *queueWorker) warnOfLocks() {
 	}
 }
 
-// waits reports whether the worker should wait for records if none is available. With --until-empty, it waits only if
-// the group will deliver more later, such as delayed retries.
-func (w *queueWorker) waits() bool { return !w.untilEmpty || w.expectsMore }
+// waitsIfEmpty reports whether the worker should wait for records if none is available. With --until-empty, it waits
+// only if the group will deliver more later, such as delayed retries.
+func (w *queueWorker) waitsIfEmpty() bool { return !w.untilEmpty || w.expectsMore }
 
 // receiveResponse is the JSON response to POST /v1/queues/{group}/receive. If it has no deliveries, Locked and Delayed
 // count the records that workers hold, and those that wait for a retry.
@@ -235,8 +248,9 @@ func (w *queueWorker) receive(ctx context.Context, limit uint64) (jobs []job, er
 		body["existing"] = true
 	}
 	call.onFailure = func() { w.lostResponseAt = time.Now() }
-	if w.waits() {
-		body["wait"], call.wait = receiveWait.String(), receiveWait
+	if w.waitsIfEmpty() {
+		body["wait"] = receiveWait.String()
+		call.wait = receiveWait
 	}
 	err = w.api.call(ctx, call)
 	for w.shouldRetry(ctx, err) {
@@ -247,27 +261,44 @@ func (w *queueWorker) receive(ctx context.Context, limit uint64) (jobs []job, er
 		return nil, nil
 	case err != nil:
 		return nil, fmt.Errorf("receive records of %s for group %q: %w", w.topic, w.group, err)
-	case !w.waitsForCluster && !w.untilEmpty:
+	}
+	w.noteQueueState(&response)
+	return response.jobs(w.topic)
+}
+
+// noteQueueState records what a successful receive request has shown about the cluster and the share group, above all
+// whether a queue that is empty now will deliver more records later.
+func (w *queueWorker) noteQueueState(response *receiveResponse) {
+	if !w.waitsForCluster && !w.untilEmpty {
 		// The first response proves that the addresses are correct, so from now on, wait out any outage.
 		w.waitsForCluster = true
 	}
 	w.groupExists = true
 	w.locked = response.Locked
-	lock := time.Duration(response.LockMillis) * time.Millisecond
+	lockDuration := time.Duration(response.LockMillis) * time.Millisecond
 	// If a response was lost, records may be locked for this worker without its knowledge, and will come back when the
 	// locks expire. Allow --timeout more for that, because the election of a new leader restarts the locks.
-	mayOwnLocks := response.Locked > 0 && time.Since(w.lostResponseAt) < lock+w.app.Timeout
+	mayOwnLocks := response.Locked > 0 && time.Since(w.lostResponseAt) < lockDuration+w.app.Timeout
 	w.expectsMore = response.Delayed > 0 || mayOwnLocks
-	for _, d := range response.Deliveries {
-		j := job{receipt: d.Receipt, deliveries: d.Count, lock: lock}
-		j.last = d.Count >= response.DeliveryLimit
-		j.backoff = time.Duration(response.BackoffMillis) * time.Millisecond
-		var position struct{ Offset uint64 } // ParseJSON leaves it out
-		j.Record, err = recordtext.ParseJSON(d.Record, 0)
+}
+
+// jobs returns a job for each record that the share group has delivered from topic.
+func (r *receiveResponse) jobs(topic string) (jobs []job, err error) {
+	for _, d := range r.Deliveries {
+		j := job{
+			receipt:      d.Receipt,
+			deliveries:   d.Count,
+			lastAttempt:  d.Count >= r.DeliveryLimit,
+			lockDuration: time.Duration(r.LockMillis) * time.Millisecond,
+			backoff:      time.Duration(r.BackoffMillis) * time.Millisecond,
+		}
+		const defaultTimestamp = 0
+		j.Record, err = recordtext.ParseJSON(d.Record, defaultTimestamp)
+		var position struct{ Offset uint64 } // ParseJSON ignores the offset
 		if err = cmp.Or(err, json.Unmarshal(d.Record, &position)); err != nil {
 			return nil, fmt.Errorf("parse a record in the server's response: %w", err)
 		}
-		j.Topic, j.Offset = w.topic, position.Offset
+		j.Topic, j.Offset = topic, position.Offset
 		jobs = append(jobs, j)
 	}
 	return jobs, nil
