@@ -15,7 +15,7 @@ func (c *Cluster) Bucket() (found []Problem) {
 	if b == nil {
 		return nil
 	}
-	add := func(format string, args ...any) { found = append(found, Problem{false, fmt.Sprintf(format, args...)}) }
+	add := func(format string, args ...any) { found = append(found, Problem{Text: fmt.Sprintf(format, args...)}) }
 	switch {
 	case uploadWarning(b) != "":
 		// Urgent, so Warnings reports it instead.

@@ -13,7 +13,7 @@ func (c *Cluster) certificates() (found []Problem) {
 		}
 		for _, text := range n.Status.Security.Expiring {
 			if !slices.Contains(n.Status.Warnings, text) {
-				found = append(found, Problem{false, fmt.Sprintf("node %d: %s", n.ID, text)})
+				found = append(found, Problem{Text: fmt.Sprintf("node %d: %s", n.ID, text)})
 			}
 		}
 	}

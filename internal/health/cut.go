@@ -20,7 +20,8 @@ func (c *Cluster) cuts() (found []Problem) {
 			continue
 		}
 		for _, path := range n.Status.CutFiles {
-			found = append(found, Problem{len(c.Nodes) == 1, fmt.Sprintf("node %d: %s", n.ID, CutProblem(path))})
+			text := fmt.Sprintf("node %d: %s", n.ID, CutProblem(path))
+			found = append(found, Problem{Urgent: len(c.Nodes) == 1, Text: text})
 		}
 	}
 	return found

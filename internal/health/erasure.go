@@ -14,7 +14,7 @@ import (
 
 // erasure returns the problems that keep the bytes of deleted or overwritten records on the nodes' disks.
 func (c *Cluster) erasure() (found []Problem) {
-	add := func(format string, args ...any) { found = append(found, Problem{false, fmt.Sprintf(format, args...)}) }
+	add := func(format string, args ...any) { found = append(found, Problem{Text: fmt.Sprintf(format, args...)}) }
 	for _, n := range c.Nodes {
 		if n.Status == nil {
 			continue
@@ -72,15 +72,15 @@ func oldDirectoryProblem(dir string) string {
 // delayCause explains why node n has not erased deleted records from its files by their deadline, and what to do.
 func (c *Cluster) delayCause(n *Node) string {
 	e := &n.Status.Erasure
-	// e.Waiting means that the leader has not yet allowed the node's log cleaner to remove the records.
+	mayClean := !e.Waiting // the leader has allowed the node's log cleaner to remove the records
 	switch {
 	case e.CleanerError != "":
 		return fmt.Sprintf("it cannot clean its log (%s): free disk space, or repair the damage", e.CleanerError)
-	case !e.Waiting && c.hasTransactionOpenFor(e.OverdueSeconds):
+	case mayClean && c.hasTransactionOpenFor(e.OverdueSeconds):
 		return transactionCause
-	case !e.Waiting && len(e.SlowTopics) > 0:
+	case mayClean && len(e.SlowTopics) > 0:
 		return fmt.Sprintf("see the problem with topic %q", e.SlowTopics[0].Name)
-	case !e.Waiting:
+	case mayClean:
 		return "it is still cleaning: if this lasts, raise segment.ms and max.compaction.lag.ms of large topics, or use a faster disk"
 	case c.Leader == nil:
 		return "cleaning needs a leader: start more nodes"
@@ -125,8 +125,9 @@ func (c *Cluster) absentNodes() string {
 	}
 	var ids []string
 	for _, r := range c.Leader.Cluster.Replicas {
-		other := c.Node(r.Node)
-		if id := fmt.Sprint(r.Node); (!r.InSync || other == nil || other.Status == nil) && !slices.Contains(ids, id) {
+		node := c.Node(r.Node)
+		absent := !r.InSync || node == nil || node.Status == nil
+		if id := fmt.Sprint(r.Node); absent && !slices.Contains(ids, id) {
 			ids = append(ids, id)
 		}
 	}

@@ -56,12 +56,12 @@ func (c *Cluster) Warnings() []string {
 			out = append(out, w)
 		}
 	}
-	id := ""                      // the first cluster id seen, which all nodes must share
-	from := map[string][]string{} // for each warning, the ids of the nodes that report it
+	clusterID := ""                     // the first cluster id seen, which all nodes must share
+	reportedBy := map[string][]string{} // for each warning, the ids of the nodes that report it
 	for _, n := range c.Nodes {
 		if n.Err == nil {
 			for _, w := range n.Status.Warnings {
-				from[w] = append(from[w], fmt.Sprint(n.ID))
+				reportedBy[w] = append(reportedBy[w], fmt.Sprint(n.ID))
 			}
 		}
 	}
@@ -79,32 +79,37 @@ func (c *Cluster) Warnings() []string {
 			add("%s", n.failureMessage())
 		}
 		for _, w := range n.Status.Warnings {
-			if nodes := from[w]; len(nodes) > 1 {
+			if nodes := reportedBy[w]; len(nodes) > 1 {
 				add("nodes %s: %s", strings.Join(nodes, ", "), w) // add drops the repeats
 			} else {
 				add("node %d: %s", n.ID, w)
 			}
 		}
 		if other := n.Status.Cluster.ID; other != "" {
-			if id != "" && other != id {
-				add("node %d belongs to cluster %s, other nodes to %s: check its data directory", n.ID, other, id)
+			if clusterID != "" && other != clusterID {
+				add("node %d belongs to cluster %s, other nodes to %s: check its data directory",
+					n.ID, other, clusterID)
 			}
-			id = cmp.Or(id, other)
+			clusterID = cmp.Or(clusterID, other)
 		}
 	}
-	// Do not report a missing leader if the only node is still waiting to join a cluster, or if there is a leader that
-	// this machine cannot reach.
-	waitsAlone := len(c.Nodes) == 1 && c.Nodes[0].Status != nil && c.Nodes[0].Status.Role == api.RoleWaiting
-	leaderOutOfReach := slices.ContainsFunc(c.Nodes, func(n Node) bool {
-		return n.Status != nil && c.outOfReach(n.Status.Cluster.Leader)
-	})
-	if c.Leader == nil && !waitsAlone && !leaderOutOfReach {
+	if c.needsLeader() {
 		add("no node leads, so appends fail: an election takes a few seconds; if this lasts longer, start more nodes")
 	}
 	for _, warning := range c.bucketWarnings() {
 		add("%s", warning)
 	}
 	return out
+}
+
+// needsLeader reports whether the operator should be warned that no leader has responded. There is no such warning if
+// the only node is still waiting to join a cluster, or if there is a leader that only this machine cannot reach.
+func (c *Cluster) needsLeader() bool {
+	waitsAlone := len(c.Nodes) == 1 && c.Nodes[0].Status != nil && c.Nodes[0].Status.Role == api.RoleWaiting
+	leaderOutOfReach := slices.ContainsFunc(c.Nodes, func(n Node) bool {
+		return n.Status != nil && c.outOfReach(n.Status.Cluster.Leader)
+	})
+	return c.Leader == nil && !waitsAlone && !leaderOutOfReach
 }
 
 // outOfReach reports whether this machine cannot connect to a node, although another node is connected to it.
@@ -126,28 +131,31 @@ func (c *Cluster) outOfReach(id uint16) bool {
 // [Cluster.Warnings], which all count as urgent.
 func (c *Cluster) Problems() (found []Problem) {
 	for _, w := range c.Warnings() {
-		found = append(found, Problem{true, w})
+		found = append(found, Problem{Urgent: true, Text: w})
 	}
-	var minor []Problem
-	add := func(urgent bool, format string, args ...any) {
-		p := Problem{urgent, fmt.Sprintf(format, args...)}
-		if urgent {
-			found = append(found, p)
-		} else {
-			minor = append(minor, p)
-		}
-	}
+	fullDisks, scarceResources := c.resourceProblems()
+	return slices.Concat(found, fullDisks, c.droppedJobs(), c.cuts(), c.Bucket(), c.Tier(), c.Transactions(),
+		c.delayedJobs(), scarceResources, c.certificates(), c.bootstrapProblems(), c.erasure(), c.Lagging(),
+		c.differences())
+}
+
+// resourceProblems reports the nodes that are short of disk space or file descriptors, or have recently reached one of
+// the server's limits. Only a disk that is almost full is urgent.
+func (c *Cluster) resourceProblems() (urgent, minor []Problem) {
+	addMinor := func(format string, args ...any) { minor = append(minor, Problem{Text: fmt.Sprintf(format, args...)}) }
 	for _, n := range c.Nodes {
 		if n.Status == nil {
 			continue
 		}
 		h := n.Status.Host
-		if urgent := DiskAlmostFull(&h); urgent || h.FreeBytes < h.DiskBytes/lowDisk {
-			add(urgent, "node %d: %s", n.ID, DiskProblem(&h))
+		if DiskAlmostFull(&h) {
+			urgent = append(urgent, Problem{Urgent: true, Text: fmt.Sprintf("node %d: %s", n.ID, DiskProblem(&h))})
+		} else if h.FreeBytes < h.DiskBytes/lowDisk {
+			addMinor("node %d: %s", n.ID, DiskProblem(&h))
 		}
 		for _, l := range n.Status.Limits {
 			if ago := time.Duration(l.SecondsAgo) * time.Second; l.Count > 0 && ago < recentLimit {
-				add(false, "node %d: %s (limit %s: %s since the start, last %s ago)",
+				addMinor("node %d: %s (limit %s: %s since the start, last %s ago)",
 					n.ID, l.Problem, l.Name, units.Count(l.Count, "time"), units.Duration(ago))
 			}
 		}
@@ -156,12 +164,11 @@ func (c *Cluster) Problems() (found []Problem) {
 		// memory.
 		neededFiles := uint64(n.Status.MaxConnections + 2*min(n.Status.Segments, 50) + 100)
 		if h.MaxFiles > 0 && h.MaxFiles < neededFiles {
-			add(false, "node %d: it may open only %d files, and needs up to %d: raise the limit (ulimit -n, "+
+			addMinor("node %d: it may open only %d files, and needs up to %d: raise the limit (ulimit -n, "+
 				"or LimitNOFILE in its systemd unit)", n.ID, h.MaxFiles, neededFiles)
 		}
 	}
-	return slices.Concat(found, c.droppedJobs(), c.cuts(), c.Bucket(), c.Tier(), c.Transactions(), c.delayedJobs(),
-		minor, c.certificates(), c.bootstrapProblems(), c.erasure(), c.Lagging(), c.differences())
+	return urgent, minor
 }
 
 // Lagging returns a problem for each node that responds, but is not in sync with the leader.
@@ -179,7 +186,7 @@ func (c *Cluster) Lagging() (found []Problem) {
 			lag = units.Count(*r.Lag, "record")
 		}
 		text := fmt.Sprintf("node %d is behind by %s: if this lasts, look at its disk and its network", r.Node, lag)
-		found = append(found, Problem{false, text})
+		found = append(found, Problem{Text: text})
 	}
 	return found
 }
@@ -230,7 +237,7 @@ func (c *Cluster) differences() (found []Problem) {
 		})
 	}
 	if problem := ClockProblem(clocks); problem != "" {
-		found = append(found, Problem{false, problem})
+		found = append(found, Problem{Text: problem})
 	}
 	return found
 }

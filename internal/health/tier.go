@@ -14,7 +14,7 @@ const longTierLag = 5 * time.Minute
 
 // Tier returns the non-urgent problems of tiered storage. [Cluster.Warnings] returns the urgent ones.
 func (c *Cluster) Tier() (found []Problem) {
-	add := func(format string, args ...any) { found = append(found, Problem{false, fmt.Sprintf(format, args...)}) }
+	add := func(format string, args ...any) { found = append(found, Problem{Text: fmt.Sprintf(format, args...)}) }
 	for _, n := range c.Nodes {
 		if n.Status != nil && n.Status.Bucket != nil && n.Status.Bucket.Tier.ReadProblem != "" {
 			add("node %d: its last read of tiered records has failed (%s): check the bucket, "+
@@ -59,29 +59,36 @@ func tierWarning(b *api.BucketStatus) string {
 // no other node can access the bucket. Otherwise it returns "". For example, a single server used a local directory as
 // its bucket, and then grew into a cluster. The new nodes cannot see that directory.
 func (c *Cluster) OnlyAccessToBucket(leaving ...uint16) string {
-	var last uint16 // a leaving node that can read the tiered records; 0 if there is none
+	var leavingWithAccess uint16 // a node id, or 0 for none
 	othersLackAccess := false
 	for _, n := range c.Nodes {
 		if n.Status == nil {
 			continue
 		}
-		b, leaves := n.Status.Bucket, slices.Contains(leaving, n.ID)
-		// The leader writes a marker object into the bucket. A follower sets Differs if it cannot find the marker.
-		// The leader also sets Differs if too few other nodes find it, although it has access itself. So the leader
-		// (Uploading) sees the bucket unless it refuses to upload there (Refused).
-		sees := b != nil && (!b.Differs || b.Uploading && !b.Refused)
+		b := n.Status.Bucket
+		leaves := slices.Contains(leaving, n.ID)
+		sees := b != nil && seesClusterBucket(b)
 		switch {
 		case sees && !leaves:
 			return ""
 		case !leaves:
 			othersLackAccess = true
 		case sees && b.Tier.Objects > 0:
-			last = n.ID
+			leavingWithAccess = n.ID
 		}
 	}
-	if last == 0 || !othersLackAccess {
+	if leavingWithAccess == 0 || !othersLackAccess {
 		return ""
 	}
 	return fmt.Sprintf("node %d sees the bucket with the only copy of the tiered records, "+
-		"and the remaining nodes do not: give them the same bucket first", last)
+		"and the remaining nodes do not: give them the same bucket first", leavingWithAccess)
+}
+
+// seesClusterBucket reports whether the node with the status b can access the bucket to which the leader uploads.
+func seesClusterBucket(b *api.BucketStatus) bool {
+	if b.Uploading && !b.Refused {
+		return true // this is the leader, and it uses the bucket
+	}
+	// A follower sets Differs if it cannot find the marker object that the leader has written to the bucket.
+	return !b.Differs
 }

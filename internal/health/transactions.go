@@ -25,7 +25,7 @@ func (c *Cluster) Transactions() (found []Problem) {
 	}
 	t := &c.Leader.Transactions
 	if t.Oldest != nil && t.Oldest.AgeSeconds >= LongTransaction.Seconds() {
-		found = append(found, Problem{false, c.longTransaction(t.Oldest)})
+		found = append(found, Problem{Text: c.longTransaction(t.Oldest)})
 	}
 	// The cluster tracks each aborted transaction until all nodes have removed its records, up to a limit. The nodes
 	// speed up the removal at a quarter of that limit, so a healthy cluster stays below half of it.
@@ -34,7 +34,7 @@ func (c *Cluster) Transactions() (found []Problem) {
 		if absent := c.absentNodes(); absent != "" {
 			remedy = fmt.Sprintf("start node %s and let it catch up, or remove it from the cluster", absent)
 		}
-		found = append(found, Problem{false, fmt.Sprintf(
+		found = append(found, Problem{Text: fmt.Sprintf(
 			"%d aborted transactions wait until all nodes have removed their records, "+
 				"and new transactions are refused before there are %d: %s",
 			t.AbortedRanges, t.MaxAbortedRanges, remedy)})

@@ -27,6 +27,8 @@ const (
 	maxClockDifference = 15 * time.Minute
 	// cleanupTimeout limits the time for deleting the test objects, which happens even after an interrupt.
 	cleanupTimeout = 2 * time.Minute
+	// toEnd is the length with which a read extends to the end of the object.
+	toEnd = -1
 )
 
 // CheckOptions says how much [Check] writes.
@@ -105,7 +107,6 @@ func (c *checker) put(ctx context.Context, key string, data []byte) error {
 }
 
 // expectRange reads a byte range of the first test object, and returns an error unless it equals want.
-// A length of -1 reads to the end.
 func (c *checker) expectRange(ctx context.Context, offset, length int, want []byte) error {
 	body, err := c.bucket.Get(ctx, c.key(0), int64(offset), int64(length))
 	if err != nil {
@@ -140,7 +141,7 @@ func (c *checker) expectListing(ctx context.Context, afterKey string, wantKeys [
 
 // expectMissing returns an error unless the bucket reports that the object does not exist.
 func (c *checker) expectMissing(ctx context.Context, key string) error {
-	body, err := c.bucket.Get(ctx, key, 0, -1)
+	body, err := c.bucket.Get(ctx, key, 0, toEnd)
 	if errors.Is(err, fs.ErrNotExist) {
 		return nil
 	}
@@ -171,15 +172,17 @@ func (c *checker) listEmpty(ctx context.Context) error {
 }
 
 // read downloads the whole first test object, and checks its contents.
-func (c *checker) read(ctx context.Context) error { return c.expectRange(ctx, 0, -1, []byte(sample)) }
+func (c *checker) read(ctx context.Context) error {
+	return c.expectRange(ctx, 0, toEnd, []byte(sample))
+}
 
-// readRanges checks partial reads of the first test object: a range in the middle, one up to the end (length -1), one
-// that crosses the end, and one that begins after the end.
+// readRanges checks partial reads of the first test object: a range in the middle, one up to the end, one that crosses
+// the end, and one that begins after the end.
 func (c *checker) readRanges(ctx context.Context) error {
 	data, end := []byte(sample), len(sample)
 	return cmp.Or(
 		c.expectRange(ctx, 5, 10, data[5:15]),
-		c.expectRange(ctx, 5, -1, data[5:]),
+		c.expectRange(ctx, 5, toEnd, data[5:]),
 		c.expectRange(ctx, end-3, 10, data[end-3:]),
 		c.expectRange(ctx, end+1, 10, nil),
 	)
@@ -222,7 +225,7 @@ func (c *checker) replace(ctx context.Context) error {
 	if err := c.put(ctx, c.key(0), data); err != nil {
 		return err
 	}
-	return c.expectRange(ctx, 0, -1, data)
+	return c.expectRange(ctx, 0, toEnd, data)
 }
 
 // deleteMissing checks that deleting a test object that has not been written (number 1) is not an error.

@@ -18,7 +18,7 @@ type objectResponse struct {
 
 // Get implements [bucket.Bucket]. If the response is cut short, the returned reader resumes the download.
 func (b *remote) Get(ctx context.Context, key string, offset, length int64) (io.ReadCloser, error) {
-	d := &download{bucket: b, ctx: ctx, key: key, offset: offset, left: length}
+	d := &download{bucket: b, ctx: ctx, key: key, offset: offset, bytesLeft: length}
 	err := b.try(ctx, "read", key, d.open)
 	if err == nil {
 		return d, nil
@@ -37,20 +37,20 @@ func (b *remote) Get(ctx context.Context, key string, offset, length int64) (io.
 
 // download reads a byte range of an object, and resumes with a new request if the connection breaks.
 type download struct {
-	bucket *remote
-	ctx    context.Context
-	key    string
-	offset int64 // of the next byte
-	left   int64 // bytes still to read; negative means up to the end of the object
-	size   int64 // of the object; 0 if no response has stated it
-	etag   string
-	body   io.ReadCloser // nil after an error
+	bucket    *remote
+	ctx       context.Context
+	key       string
+	offset    int64 // of the next byte
+	bytesLeft int64 // bytes still to read; negative means up to the end of the object
+	size      int64 // of the object; 0 if no response has stated it
+	etag      string
+	body      io.ReadCloser // nil after an error
 }
 
 // open starts or resumes the download: it requests the unread bytes, and stores the response in d.body. If the
 // download has no length limit, it passes the length 0, which means "up to the end".
 func (d *download) open() error {
-	response, err := d.bucket.service.get(d.ctx, d.bucket.wholeKey(d.key), d.offset, max(d.left, 0))
+	response, err := d.bucket.service.get(d.ctx, d.bucket.wholeKey(d.key), d.offset, max(d.bytesLeft, 0))
 	if err != nil {
 		return err
 	}
@@ -90,19 +90,25 @@ func (d *download) seek(response objectResponse) error {
 	return err
 }
 
+// finished reports whether the requested range, or the rest of the object, has been read completely.
+func (d *download) finished() bool { return d.bytesLeft == 0 }
+
+// connected reports whether the download has an open HTTP response to read from.
+func (d *download) connected() bool { return d.body != nil }
+
 // Read implements io.Reader. If the connection breaks, it resumes the download with a new request.
 func (d *download) Read(p []byte) (int, error) {
-	if d.left > 0 {
-		p = p[:min(int64(len(p)), d.left)]
+	if d.bytesLeft > 0 { // negative if the download has no length limit
+		p = p[:min(int64(len(p)), d.bytesLeft)]
 	}
 	n := 0
-	if d.left != 0 && d.body != nil {
-		n, _ = d.readBody(p) // after an error, the download is resumed below
+	if !d.finished() && d.connected() {
+		n, _ = d.readBody(p) // an error disconnects the download, which is resumed below
 	}
-	if d.left == 0 {
+	if d.finished() {
 		return n, io.EOF
 	}
-	if n > 0 || d.body != nil {
+	if n > 0 || d.connected() {
 		return n, nil
 	}
 	// The response has failed, and no bytes were read. Request the rest of the object, with retries.
@@ -122,7 +128,7 @@ func (d *download) Read(p []byte) (int, error) {
 func (d *download) readBody(p []byte) (int, error) {
 	n, err := d.body.Read(p)
 	d.offset += int64(n)
-	d.left -= int64(n)
+	d.bytesLeft -= int64(n)
 	if err == nil {
 		return n, nil
 	}
@@ -130,9 +136,9 @@ func (d *download) readBody(p []byte) (int, error) {
 	// EOF completes the download only at the end of the object. Before that, the server has merely sent a shorter range
 	// than was requested.
 	if err == io.EOF && d.offset >= d.size {
-		d.left = 0
+		d.bytesLeft = 0
 	}
-	if n > 0 || d.left == 0 {
+	if n > 0 || d.finished() {
 		return n, nil
 	}
 	return 0, err

@@ -85,8 +85,10 @@ func isTransient(err error) bool {
 // SDKs' own retries are of no use, because they cannot resend a streamed body. verb, such as "read", and key are only
 // for the error message, from which all secrets are redacted.
 func (b *remote) try(ctx context.Context, verb, key string, request func() error) error {
-	for attempt, pause := 1, firstPause; ; attempt, pause = attempt+1, min(2*pause, maxPause) {
-		secrets, err := b.service.authenticate(ctx, false)
+	const notRefused = false
+	pause := firstPause
+	for attempt := 1; ; attempt++ {
+		secrets, err := b.service.authenticate(ctx, notRefused)
 		if err != nil {
 			return cmp.Or(ctx.Err(), b.explain(verb, key, err, secrets))
 		}
@@ -101,13 +103,15 @@ func (b *remote) try(ctx context.Context, verb, key string, request func() error
 			err = fmt.Errorf("%v; cannot load new credentials: %v", err, reloadErr)
 		}
 		rotated := refused && !slices.Equal(secrets, newSecrets)
-		if attempt == attempts || !rotated && !isTransient(err) {
+		worthRetrying := rotated || isTransient(err)
+		if attempt == attempts || !worthRetrying {
 			return b.explain(verb, key, err, slices.Concat(secrets, newSecrets))
 		}
 		select {
 		case <-time.After(pause):
 		case <-ctx.Done():
 		}
+		pause = min(2*pause, maxPause)
 	}
 }
 

@@ -63,7 +63,8 @@ func AppendMembers(dst []byte, r *Record, values ValueFormat, spill Spill) []byt
 	default:
 		dst = append(t.AppendFormat(append(dst, '"'), TimeLayout), '"')
 	}
-	dst = append(appendPair(append(dst, ','), r.Key, r.Value, values, spill), `,"headers":[`...)
+	dst = appendPair(append(dst, ','), r.Key, r.Value, values, spill)
+	dst = append(dst, `,"headers":[`...)
 	for i, h := range r.Headers {
 		if i > 0 {
 			dst = append(dst, ',')
@@ -105,7 +106,8 @@ func appendMember(dst []byte, name string, value []byte, spill Spill) []byte {
 	}
 	encode := appendEscaped
 	if !utf8.Valid(value) {
-		dst, encode = append(dst, "_base64"...), base64.StdEncoding.AppendEncode
+		dst = append(dst, "_base64"...)
+		encode = base64.StdEncoding.AppendEncode
 	}
 	dst = appendChunks(append(dst, `":"`...), value, encode, spill)
 	return append(dst, '"')
@@ -131,7 +133,8 @@ func appendEscaped(dst, text []byte) []byte {
 		if c >= ' ' && c != '"' && c != '\\' {
 			continue
 		}
-		dst, start = append(dst, text[start:i]...), i+1
+		dst = append(dst, text[start:i]...)
+		start = i + 1
 		// Five characters have a short escape, such as \n. The other control characters are written as \u00XX.
 		if k := strings.IndexByte("\"\\\n\r\t", c); k >= 0 {
 			dst = append(dst, '\\', `"\nrt`[k])

@@ -48,10 +48,13 @@ var searchWindows = sync.Pool{New: func() any { return new([searchWindow]byte) }
 func (s *Search) occursIn(b []byte) bool {
 	window := searchWindows.Get().(*[searchWindow]byte)
 	defer searchWindows.Put(window)
-	for ; len(b) >= len(s.text); b = b[min(searchWindow-len(s.text), len(b)):] {
-		if bytes.Contains(LowerASCII(window[:], b[:min(len(b), searchWindow)]), s.text) {
+	step := searchWindow - len(s.text)
+	for len(b) >= len(s.text) {
+		lowered := LowerASCII(window[:], b[:min(len(b), searchWindow)])
+		if bytes.Contains(lowered, s.text) {
 			return true
 		}
+		b = b[min(step, len(b)):]
 	}
 	return false
 }

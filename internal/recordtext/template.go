@@ -80,7 +80,8 @@ func ParseTemplate(text string) (t Template, err error) {
 		if rest == "" || placeholders[rest[0]] == nil {
 			return nil, fmt.Errorf("%%%.1s is not a placeholder", rest)
 		}
-		t, text = append(t, placeholders[rest[0]]), rest[1:]
+		t = append(t, placeholders[rest[0]])
+		text = rest[1:]
 	}
 	return t, nil
 }

@@ -25,12 +25,12 @@ func (t *Transport) Serve(conn net.Conn, dec *wire.Decoder, hello wire.Frame) er
 	t.tasks.Add(1)
 	t.conns[conn] = struct{}{}
 	t.accepted++
-	seq := t.accepted
+	acceptOrder := t.accepted
 	t.mu.Unlock()
 	defer t.tasks.Done()
 	defer t.release(conn)
 
-	tune(conn)
+	detectDeadPeer(conn)
 	dec.SetMaxFrame(maxHandshakeFrame)
 	if err := conn.SetDeadline(time.Now().Add(handshakeTimeout)); err != nil {
 		return fmt.Errorf("handshake with a node: %w", err)
@@ -51,14 +51,14 @@ func (t *Transport) Serve(conn net.Conn, dec *wire.Decoder, hello wire.Frame) er
 		return fmt.Errorf("handshake with node %d: %w", h.From, err)
 	}
 	dec.SetMaxFrame(wire.MaxPeerFrame)
-	return t.serve(conn, dec, h, seq)
+	return t.serve(conn, dec, h, acceptOrder)
 }
 
 // serve receives frames from another node after a successful handshake, until the connection ends. acceptOrder is
 // higher for a connection that was accepted later, so that a node's newer connection replaces its older one.
 func (t *Transport) serve(conn net.Conn, dec *wire.Decoder, h wire.PeerHello, acceptOrder uint64) error {
 	replaced := make(chan struct{})
-	p := t.replace(h, conn, acceptOrder, replaced)
+	p := t.registerIncoming(h, conn, acceptOrder, replaced)
 	if p == nil {
 		return nil // a newer connection exists already, or the transport is closed
 	}
@@ -67,14 +67,7 @@ func (t *Transport) serve(conn net.Conn, dec *wire.Decoder, h wire.PeerHello, ac
 	err := t.receiveExclusively(dec, h.From, in, replaced)
 	_ = conn.SetWriteDeadline(time.Now().Add(refusalTimeout)) // for a blocked keep-alive, and for the refusal
 	stopKeepAlives()
-	t.mu.Lock()
-	// Unregister the connection, unless a newer one has replaced it.
-	stillCurrent := in.conn == conn
-	if stillCurrent {
-		in.conn = nil
-		t.forgetUnused(p)
-	}
-	t.mu.Unlock()
+	stillCurrent := t.unregisterIncoming(p, in, conn)
 	switch {
 	case t.ctx.Err() != nil:
 		return ErrClosed
@@ -85,12 +78,26 @@ func (t *Transport) serve(conn net.Conn, dec *wire.Decoder, h wire.PeerHello, ac
 	return fmt.Errorf("receive from node %d: %w", h.From, err)
 }
 
+// unregisterIncoming records that conn, a connection from peer p, has ended. It returns false, and changes nothing, if
+// a newer connection has already replaced conn.
+func (t *Transport) unregisterIncoming(p *peer, in *incoming, conn net.Conn) bool {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	if in.conn != conn {
+		return false
+	}
+	in.conn = nil
+	t.forgetUnused(p)
+	return true
+}
+
 // startKeepAlives sends keep-alives until a write fails or stop is called. stop waits for a write in progress.
 func startKeepAlives(conn net.Conn) (stop func()) {
 	var sender sync.WaitGroup
 	stopped := make(chan struct{})
 	sender.Go(func() {
-		frame, ticks := wire.PeerWelcome{}.AppendTo(nil), time.Tick(keepAliveInterval)
+		frame := wire.PeerWelcome{}.AppendTo(nil)
+		ticks := time.Tick(keepAliveInterval)
 		for {
 			select {
 			case <-stopped:
@@ -108,10 +115,12 @@ func startKeepAlives(conn net.Conn) (stop func()) {
 	}
 }
 
-// replace registers conn as the incoming connection for the node and priority in h, closes the previous one, and
-// returns the peer. It returns nil if the existing connection has a higher acceptOrder, the node belongs to another
-// cluster, or the transport is closed. replacedCh will be closed when a newer connection replaces conn.
-func (t *Transport) replace(h wire.PeerHello, conn net.Conn, acceptOrder uint64, replacedCh chan struct{}) *peer {
+// registerIncoming makes conn the connection on which another node sends its frames of one priority, and closes the
+// previous one. replacedCh will be closed when conn is replaced in turn. The result is that node, or nil if conn must
+// not be used, for example because a connection that was accepted later has finished its handshake first.
+func (t *Transport) registerIncoming(
+	h wire.PeerHello, conn net.Conn, acceptOrder uint64, replacedCh chan struct{},
+) *peer {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	if t.closed || t.isForeign(h.Cluster) { // this node may have got its cluster during the handshake
@@ -122,13 +131,16 @@ func (t *Transport) replace(h wire.PeerHello, conn net.Conn, acceptOrder uint64,
 	p := t.peer(h.From)
 	in := &p.in[h.Priority]
 	if in.conn != nil {
-		if in.seq > acceptOrder {
+		if in.acceptOrder > acceptOrder {
 			return nil
 		}
 		_ = in.conn.Close()
 		close(in.replaced)
 	}
-	in.conn, in.address, in.seq, in.replaced = conn, h.Address, acceptOrder, replacedCh
+	in.conn = conn
+	in.acceptOrder = acceptOrder
+	in.replaced = replacedCh
+	in.address = h.Address
 	in.cluster = h.Cluster
 	p.announced = Announcement{h.Address, h.External, h.Rack}
 	return p
@@ -162,7 +174,7 @@ func (t *Transport) receive(dec *wire.Decoder, from uint16) error {
 		if !f.Type.IsPeer() {
 			return unexpectedFrame(f, from)
 		}
-		if err := t.o.Receive(from, f); err != nil {
+		if err := t.opts.Receive(from, f); err != nil {
 			return err
 		}
 	}
@@ -191,8 +203,10 @@ type loggedWarning struct {
 // repeated text, and a warning that comes too soon after the last one about the same node.
 func (r refusals) shouldLog(from uint16, text string, now time.Time) bool {
 	last, known := r[from]
-	// Ignore new node ids once the map is full, because an unauthenticated peer can claim any id.
-	if !known && len(r) >= maxRefusals || known && (last.text == text || now.Sub(last.at) < refusalPause) {
+	if !known && len(r) >= maxRefusals {
+		return false // bound the map, because an unauthenticated peer can claim any id
+	}
+	if known && (last.text == text || now.Sub(last.at) < refusalPause) {
 		return false
 	}
 	r[from] = loggedWarning{text, now}
@@ -203,13 +217,13 @@ func (r refusals) shouldLog(from uint16, text string, now time.Time) bool {
 // level.
 func (t *Transport) logFailure(from uint16, conn net.Conn, err error) {
 	level := slog.LevelDebug
-	if refused := (*refusal)(nil); errors.As(err, &refused) {
+	if errors.As(err, new(*refusal)) {
 		t.mu.Lock()
 		if t.refusals.shouldLog(from, err.Error(), time.Now()) {
 			level = slog.LevelWarn
 		}
 		t.mu.Unlock()
 	}
-	t.o.Logger.Log(t.ctx, level, "handshake with another node failed", "node", from, "remote",
+	t.opts.Logger.Log(t.ctx, level, "handshake with another node failed", "node", from, "remote",
 		conn.RemoteAddr().String(), "err", err)
 }

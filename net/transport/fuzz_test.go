@@ -70,7 +70,7 @@ func FuzzHandshake(f *testing.F) {
 		require.NoError(t, err)
 		defer tr.Close()
 		_ = serve(tr, &script{send})
-		_, err = (&Transport{o: Options{Self: 1, Secrets: o.Secrets}}).dialHandshake(&script{send}, "", 2, Urgent)
+		_, err = (&Transport{opts: Options{Self: 1, Secrets: o.Secrets}}).dialHandshake(&script{send}, "", 2, Urgent)
 		require.False(t, secret && err == nil)
 	})
 }

@@ -42,7 +42,7 @@ func malformed(err error) *refusal {
 // sendRefusal tells the other node why its connection is about to be closed. It does nothing unless err is a *refusal
 // made by this node.
 func sendRefusal(conn net.Conn, err error) {
-	if r := (*refusal)(nil); errors.As(err, &r) && r.remote != "" {
+	if r, ok := errors.AsType[*refusal](err); ok && r.remote != "" {
 		// A failed write does not matter, because the connection is closed next.
 		_, _ = conn.Write((&wire.Error{Code: r.code, Message: r.remote}).AppendTo(nil))
 	}
@@ -114,7 +114,7 @@ func (t *Transport) dialHandshake(conn net.Conn, address string, to uint16, prio
 	t.mu.Lock()
 	hello := wire.PeerHello{
 		Version:  wire.PeerVersion,
-		From:     t.o.Self,
+		From:     t.opts.Self,
 		To:       to,
 		Priority: priority,
 		Cluster:  t.cluster.ID,
@@ -124,8 +124,8 @@ func (t *Transport) dialHandshake(conn net.Conn, address string, to uint16, prio
 		Nonce:    nonce(),
 	}
 	t.mu.Unlock()
-	if t.o.FillHello != nil {
-		t.o.FillHello(&hello, address)
+	if t.opts.FillHello != nil {
+		t.opts.FillHello(&hello, address)
 	}
 	if _, err := conn.Write(hello.AppendTo(nil)); err != nil {
 		return nil, err
@@ -155,22 +155,32 @@ func (t *Transport) checkChallenge(dec *wire.Decoder, hello wire.PeerHello) (pro
 		return nil, err
 	}
 	if c.Node != hello.To {
-		return nil, refuse(t.o.Self, hello.To, fmt.Sprintf(
+		return nil, refuse(t.opts.Self, hello.To, fmt.Sprintf(
 			"the address of OTHER belongs to node %d: check the addresses of the nodes", c.Node))
 	}
 	dialer, acceptor := t.proofs(hello, c)
-	// There is one proof for each secret. A node sends the first, and accepts any.
-	return dialer[0], t.checkProof(c.Proof, acceptor, hello.To)
+	return dialer.toSend(), t.checkProof(c.Proof, acceptor, hello.To)
 }
+
+// validProofs holds the HMACs with which one side of a handshake can prove that it knows the cluster secret. There is
+// one for each configured secret, and any of them is accepted. Without a secret, there is one empty proof.
+type validProofs [][]byte
+
+// toSend returns the proof that this node sends in a handshake: that of its first cluster secret.
+func (p validProofs) toSend() []byte { return p[0] }
+
+// hasSecret reports whether this node has a cluster secret. Without one, its only proof is empty.
+func (p validProofs) hasSecret() bool { return len(p[0]) > 0 }
 
 // proofs computes, for each cluster secret, the HMACs with which the dialer and the acceptor prove that they know it.
 // Without secrets, each side has one empty proof.
-func (t *Transport) proofs(hello wire.PeerHello, c wire.PeerChallenge) (dialer, acceptor [][]byte) {
+func (t *Transport) proofs(hello wire.PeerHello, c wire.PeerChallenge) (dialer, acceptor validProofs) {
 	var secrets []string
-	if t.o.Secrets != nil {
-		secrets = t.o.Secrets()
+	if t.opts.Secrets != nil {
+		secrets = t.opts.Secrets()
 	}
-	dialer, acceptor = make([][]byte, max(len(secrets), 1)), make([][]byte, max(len(secrets), 1))
+	count := max(len(secrets), 1)
+	dialer, acceptor = make(validProofs, count), make(validProofs, count)
 	for i, secret := range secrets {
 		dialer[i], acceptor[i] = wire.PeerProofs([]byte(secret), hello, c)
 	}
@@ -182,23 +192,24 @@ func (t *Transport) checkVersion(version uint32, other uint16) error {
 	if version == wire.PeerVersion {
 		return nil
 	}
-	return refuse(t.o.Self, other, fmt.Sprintf(
+	return refuse(t.opts.Self, other, fmt.Sprintf(
 		"OTHER uses version %d of the protocol between nodes, SELF uses version %d: install the same release on both",
 		version, wire.PeerVersion))
 }
 
 // checkProof refuses the other node unless its proof of the cluster secret, got, is one of the valid proofs. An empty
 // proof means that a node has no secret.
-func (t *Transport) checkProof(got []byte, valid [][]byte, other uint16) error {
+func (t *Transport) checkProof(got []byte, valid validProofs, other uint16) error {
+	self := t.opts.Self
 	switch {
-	case len(valid[0]) == 0 && len(got) == 0:
+	case !valid.hasSecret() && len(got) == 0:
 		return nil
-	case len(valid[0]) == 0:
-		return refuse(t.o.Self, other, "OTHER has a cluster secret, but SELF has none: give all nodes the same secret")
+	case !valid.hasSecret():
+		return refuse(self, other, "OTHER has a cluster secret, but SELF has none: give all nodes the same secret")
 	case len(got) == 0:
-		return refuse(t.o.Self, other, "SELF has a cluster secret, but OTHER has none: give all nodes the same secret")
+		return refuse(self, other, "SELF has a cluster secret, but OTHER has none: give all nodes the same secret")
 	case !slices.ContainsFunc(valid, func(want []byte) bool { return hmac.Equal(got, want) }):
-		return refuse(t.o.Self, other, "OTHER and SELF have different cluster secrets: give all nodes the same secret")
+		return refuse(self, other, "OTHER and SELF have different cluster secrets: give all nodes the same secret")
 	}
 	return nil
 }
@@ -214,52 +225,62 @@ func (t *Transport) acceptHandshake(conn net.Conn, dec *wire.Decoder, f wire.Fra
 	if err := t.checkVersion(hello.Version, hello.From); err != nil {
 		return hello, err
 	}
-	// A dialer that expects another node id is normally refused at once. But if it has reached this address before
-	// (KnownSince is set), this node may have lost its disk and its id. Then refuse only after Options.CheckHello has
-	// seen the hello, so that it can detect the loss.
+	// If the dialer has known this address under another node id, this node may have lost its disk. Options.CheckHello
+	// detects that, so in this case it must see the hello before the dialer is refused.
 	nodeIDErr := t.checkNodeIDs(hello)
-	if nodeIDErr != nil && hello.KnownSince == 0 {
+	firstContact := hello.KnownSince == 0
+	if nodeIDErr != nil && firstContact {
 		return hello, nodeIDErr
 	}
-	c := wire.PeerChallenge{Version: wire.PeerVersion, Node: hello.To, Nonce: nonce()}
-	dialer, acceptor := t.proofs(hello, c)
-	hello.Nonce = nil // it points into the decoder's buffer
-	c.Proof = acceptor[0]
-	hasSecret := len(c.Proof) > 0
-	if !hasSecret { // there is no proof to wait for, and a dialer with a secret hangs up after the challenge
-		if err := cmp.Or(t.checkHello(hello), nodeIDErr); err != nil {
-			return hello, err
-		}
-	}
-	if _, err := conn.Write(c.AppendTo(nil)); err != nil {
+	checkHello := func() error { return cmp.Or(t.checkHello(hello), nodeIDErr) }
+	if err := t.authenticateDialer(conn, dec, &hello, checkHello); err != nil {
 		return hello, err
 	}
-	p, err := expect[wire.PeerProof](dec, wire.TypePeerProof, hello.From)
-	if err != nil {
-		return hello, err
-	}
-	if err := t.checkProof(p.Proof, dialer, hello.From); err != nil {
-		return hello, err
-	}
-	if hasSecret {
-		if err := cmp.Or(t.checkHello(hello), nodeIDErr); err != nil {
-			return hello, err
-		}
-	}
-	if t.o.Admit != nil {
-		if err := t.o.Admit(conn); err != nil {
+	if t.opts.Admit != nil {
+		if err := t.opts.Admit(conn); err != nil {
 			return hello, &refusal{local: err.Error(), remote: err.Error()}
 		}
 	}
 	return hello, t.checkDialer(hello)
 }
 
+// authenticateDialer challenges the node that has sent hello, and verifies its proof of the cluster secret. It calls
+// checkHello as soon as the hello can be trusted: after the proof or, if this node has no secret, at once.
+func (t *Transport) authenticateDialer(
+	conn net.Conn, dec *wire.Decoder, hello *wire.PeerHello, checkHello func() error,
+) error {
+	challenge := wire.PeerChallenge{Version: wire.PeerVersion, Node: hello.To, Nonce: nonce()}
+	dialerProofs, ownProofs := t.proofs(*hello, challenge)
+	hello.Nonce = nil // it points into the decoder's buffer
+	challenge.Proof = ownProofs.toSend()
+	if !ownProofs.hasSecret() {
+		// Later could be too late, because a dialer that has a secret hangs up after the challenge.
+		if err := checkHello(); err != nil {
+			return err
+		}
+	}
+	if _, err := conn.Write(challenge.AppendTo(nil)); err != nil {
+		return err
+	}
+	response, err := expect[wire.PeerProof](dec, wire.TypePeerProof, hello.From)
+	if err != nil {
+		return err
+	}
+	if err := t.checkProof(response.Proof, dialerProofs, hello.From); err != nil {
+		return err
+	}
+	if ownProofs.hasSecret() {
+		return checkHello()
+	}
+	return nil
+}
+
 // checkHello calls Options.CheckHello, if it is set, and turns its error into a refusal of the handshake.
 func (t *Transport) checkHello(hello wire.PeerHello) error {
-	if t.o.CheckHello == nil {
+	if t.opts.CheckHello == nil {
 		return nil
 	}
-	if err := t.o.CheckHello(hello); err != nil {
+	if err := t.opts.CheckHello(hello); err != nil {
 		return &refusal{local: err.Error(), remote: err.Error()}
 	}
 	return nil
@@ -271,9 +292,10 @@ func (t *Transport) checkDialer(hello wire.PeerHello) error {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	if t.isForeign(hello.Cluster) {
-		return refuse(t.o.Self, hello.From, fmt.Sprintf("OTHER belongs to cluster %016x, and SELF to cluster %016x: "+
-			"if one of them should join the other's cluster, stop it, move its data directory away, "+
-			"and start it with --join", hello.Cluster, t.cluster.ID))
+		return refuse(t.opts.Self, hello.From, fmt.Sprintf(
+			"OTHER belongs to cluster %016x, and SELF to cluster %016x: "+
+				"if one of them should join the other's cluster, stop it, move its data directory away, "+
+				"and start it with --join", hello.Cluster, t.cluster.ID))
 	}
 	p := t.peers[hello.From]
 	if p == nil {
@@ -284,7 +306,7 @@ func (t *Transport) checkDialer(hello wire.PeerHello) error {
 	in := &p.in[hello.Priority]
 	connectedFromKnownAddress := in.conn != nil && slices.Contains(p.listedAddresses, in.address)
 	if connectedFromKnownAddress && !slices.Contains(p.listedAddresses, hello.Address) {
-		return refuse(t.o.Self, hello.From, fmt.Sprintf(
+		return refuse(t.opts.Self, hello.From, fmt.Sprintf(
 			"OTHER has the address %s, and a node with the same number is connected from %s: stop one of them",
 			hello.Address, in.address))
 	}
@@ -294,7 +316,7 @@ func (t *Transport) checkDialer(hello wire.PeerHello) error {
 // checkNodeIDs checks that a hello is addressed to this node, and that its sender's id is valid and differs from this
 // node's.
 func (t *Transport) checkNodeIDs(hello wire.PeerHello) error {
-	self, from := t.o.Self, hello.From
+	self, from := t.opts.Self, hello.From
 	// refuse replaces OTHER in these messages with the name of the sender.
 	switch {
 	case hello.To != self:

@@ -130,7 +130,7 @@ func TestMalformedHandshakes(t *testing.T) {
 				require.NoError(t, err)
 				go func() {
 					if c.dial {
-						_, err := (&Transport{o: Options{Self: 1}}).dialHandshake(y, "", 2, Urgent)
+						_, err := (&Transport{opts: Options{Self: 1}}).dialHandshake(y, "", 2, Urgent)
 						y.Close()
 						result <- err
 					} else {

@@ -27,22 +27,22 @@ const (
 // link sends the frames of one priority to a peer. Its goroutine dials and writes, except for small frames that the
 // caller of Send writes itself: see writeDirect.
 type link struct {
-	t        *Transport
-	peer     *peer
-	priority Priority
-	limit    int           // limit of queue.cost
-	wake     chan struct{} // holds a token while the queue may have new frames
+	transport    *Transport
+	peer         *peer
+	priority     Priority
+	maxQueueCost int           // limit of queue.cost
+	wake         chan struct{} // holds a token while the queue may have new frames
 
-	mu        sync.Mutex
-	queue     queue
-	conn      net.Conn                        // nil: not connected
-	tryWrite  func(b []byte) (n int, _ error) // writes without blocking; nil: not supported
-	writing   bool                            // a goroutine is writing to conn
-	partial   queued                          // the rest of a frame that writeDirect has written in part; size 0: none
-	closed    bool
-	address   string // of the last connection
-	lastError string
-	dropped   uint64
+	mu            sync.Mutex
+	queue         queue
+	conn          net.Conn                        // nil: not connected
+	tryWrite      func(b []byte) (n int, _ error) // writes without blocking; nil: not supported
+	writing       bool                            // a goroutine is writing to conn
+	partlyWritten queued                          // what writeDirect has left of a frame; size 0: none
+	closed        bool
+	address       string // of the last connection
+	lastError     string
+	dropped       uint64
 
 	// Used only by the link's goroutine.
 	lastLogged string      // the last logged state: stateUp, or why the link is down
@@ -56,16 +56,15 @@ const stateUp = "up"
 
 // newLink returns the sending side of a connection to p. Urgent frames, such as heartbeats, get a smaller queue.
 func newLink(t *Transport, p *peer, priority Priority) *link {
-	limit := t.o.MaxQueueBytes
+	limit := t.opts.MaxQueueBytes
 	if priority == Urgent {
 		limit = max(limit/urgentShare, 1)
 	}
-	return &link{t: t, peer: p, priority: priority, limit: limit, wake: make(chan struct{}, 1)}
+	return &link{transport: t, peer: p, priority: priority, maxQueueCost: limit, wake: make(chan struct{}, 1)}
 }
 
-// send queues a frame for the peer, and returns false if it drops the frame instead. If the queue is full, an urgent
-// frame (a vote or heartbeat) evicts the oldest ones, because Raft needs only the newest. A bulk frame (log entries) is
-// dropped, because a follower cannot use entries after a gap.
+// send queues a frame for the peer, and returns false if it drops the frame instead. done, if not nil, is called when
+// the memory of an accepted frame is no longer needed.
 func (l *link) send(frame net.Buffers, done func()) bool {
 	size, err := frameSize(frame)
 	l.mu.Lock()
@@ -74,19 +73,34 @@ func (l *link) send(frame net.Buffers, done func()) bool {
 		l.dropped++
 		if err != nil && l.lastError != err.Error() {
 			l.lastError = err.Error()
-			l.t.o.Logger.Error("dropped an invalid frame", "node", l.peer.id, "priority", l.priority, "err", err)
+			l.transport.opts.Logger.Error("dropped an invalid frame",
+				"node", l.peer.id, "priority", l.priority, "err", err)
 		}
 		return false
 	}
 	// Write a small frame at once if nothing is queued. Exclude frames with a done callback: they may point into a
 	// memory-mapped file, and copying from an unreadable file would crash the process.
-	idle := !l.writing && l.partial.size == 0 && l.queue.len() == 0
+	idle := !l.writing && l.partlyWritten.size == 0 && l.queue.len() == 0
 	if l.tryWrite != nil && done == nil && idle && size <= maxDirect {
 		l.writeDirect(frame)
 		return true
 	}
-	dropped := l.dropped
-	for l.queue.len() > 0 && l.queue.cost()+size+frameCost > l.limit {
+	if !l.makeSpace(size) {
+		return false
+	}
+	l.queue.push(queued{frame, size, done})
+	if l.queue.len() == 1 {
+		signal(l.wake)
+	}
+	return true
+}
+
+// makeSpace reports whether a frame of size bytes may join the send queue. If the queue is full, an urgent frame such
+// as a heartbeat evicts the oldest ones, because Raft needs only the newest. A frame with log entries is dropped
+// instead, because a follower cannot use entries after a gap. The caller holds l.mu.
+func (l *link) makeSpace(size int) bool {
+	droppedBefore := l.dropped
+	for l.queue.len() > 0 && l.queue.cost()+size+frameCost > l.maxQueueCost {
 		l.dropped++
 		if l.priority == Bulk {
 			signal(l.peer.unreachable)
@@ -95,12 +109,8 @@ func (l *link) send(frame net.Buffers, done func()) bool {
 		l.queue.front().callDone()
 		l.queue.pop()
 	}
-	if l.dropped > dropped {
+	if l.dropped > droppedBefore {
 		signal(l.peer.unreachable)
-	}
-	l.queue.push(queued{frame, size, done})
-	if l.queue.len() == 1 {
-		signal(l.wake)
 	}
 	return true
 }
@@ -126,9 +136,9 @@ func (l *link) writeDirect(frame net.Buffers) {
 	case err != nil || l.conn != conn:
 		l.dropped++
 	default:
-		l.partial = queued{frame: net.Buffers{b[n:]}, size: len(b) - n}
+		l.partlyWritten = queued{frame: net.Buffers{b[n:]}, size: len(b) - n}
 	}
-	if l.partial.size > 0 || l.queue.len() > 0 {
+	if l.partlyWritten.size > 0 || l.queue.len() > 0 {
 		signal(l.wake)
 	}
 }
@@ -172,15 +182,15 @@ func (l *link) connect() (up time.Duration, err error) {
 	if err != nil {
 		return 0, err
 	}
-	defer l.t.release(conn)
-	if !slices.Contains(l.t.addresses(l.peer), l.lastAddress()) {
+	defer l.transport.release(conn)
+	if !slices.Contains(l.transport.addresses(l.peer), l.lastAddress()) {
 		return 0, fmt.Errorf("node %d has another address now", l.peer.id)
 	}
 	since := time.Now()
 
 	var readErr error
 	ended := make(chan struct{})
-	l.t.tasks.Go(func() {
+	l.transport.tasks.Go(func() {
 		defer close(ended)
 		readErr = awaitEnd(conn, dec, l.peer.id)
 		_ = conn.Close() // so that a blocked write returns
@@ -189,8 +199,9 @@ func (l *link) connect() (up time.Duration, err error) {
 	_ = conn.Close()
 	<-ended
 	up = time.Since(since)
-	// Return the more informative error. That is the read error if it caused the close, or carries the peer's refusal.
-	if refused := (*refusal)(nil); writeErr == nil || isClosed(writeErr) || errors.As(readErr, &refused) {
+	// Return the more informative of the two errors.
+	readerEndedFirst := writeErr == nil || isClosed(writeErr)
+	if readerEndedFirst || errors.As(readErr, new(*refusal)) {
 		return up, readErr
 	}
 	return up, writeErr
@@ -198,7 +209,7 @@ func (l *link) connect() (up time.Duration, err error) {
 
 // dialAny connects to the first address of the peer that works.
 func (l *link) dialAny() (net.Conn, *wire.Decoder, error) {
-	addresses := l.t.addresses(l.peer)
+	addresses := l.transport.addresses(l.peer)
 	var errs []string
 	for _, address := range addresses {
 		conn, dec, err := l.dial(address)
@@ -217,22 +228,24 @@ func (l *link) dial(address string) (net.Conn, *wire.Decoder, error) {
 		return nil, nil, fmt.Errorf("the address of node %d is unknown: set --listen or --advertise there", l.peer.id)
 	}
 	ctx, cancel := context.WithTimeout(l.peer.ctx, dialTimeout)
-	conn, err := l.t.o.Dial(ctx, address)
+	conn, err := l.transport.opts.Dial(ctx, address)
 	cancel()
 	if err != nil {
 		return nil, nil, err
 	}
-	if !l.t.track(conn) {
+	if !l.transport.track(conn) {
 		return nil, nil, ErrClosed
 	}
-	tune(conn)
-	dec, err := l.t.dialHandshake(conn, address, l.peer.id, l.priority)
+	detectDeadPeer(conn)
+	dec, err := l.transport.dialHandshake(conn, address, l.peer.id, l.priority)
 	if err != nil {
-		l.t.release(conn)
+		l.transport.release(conn)
 		return nil, nil, err
 	}
 	l.mu.Lock()
-	l.address, l.conn, l.tryWrite = address, conn, TryWriter(conn)
+	l.address = address
+	l.conn = conn
+	l.tryWrite = TryWriter(conn)
 	l.mu.Unlock()
 	return conn, dec, nil
 }
@@ -284,28 +297,34 @@ func (l *link) writeFrames(conn net.Conn, ended <-chan struct{}) error {
 			}
 			continue
 		}
-		err := l.writeParts(conn)
-		clear(l.parts) // to free the memory of large frames
-		for _, done := range l.callbacks {
-			done()
-		}
-		clear(l.callbacks)
-		if err != nil {
-			l.mu.Lock()
-			l.writing, l.tryWrite = false, nil // no other frame may follow a partial one
-			l.dropped += uint64(frames)
-			l.mu.Unlock()
+		if err := l.writeBatch(conn, frames); err != nil {
 			return err
 		}
-		l.mu.Lock()
-		l.writing = false
-		l.mu.Unlock()
 		select {
 		case <-stable.C:
 			l.logUp()
 		default:
 		}
 	}
+}
+
+// writeBatch writes the frames that nextBatch has collected in l.parts, and tells their senders that their memory is no
+// longer needed. If the write fails, all of them count as dropped.
+func (l *link) writeBatch(conn net.Conn, frameCount int) error {
+	err := l.writeParts(conn)
+	clear(l.parts) // to free the memory of large frames
+	for _, done := range l.callbacks {
+		done()
+	}
+	clear(l.callbacks)
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	l.writing = false
+	if err != nil {
+		l.tryWrite = nil // stop direct writes by senders, because no frame may follow a partly written one
+		l.dropped += uint64(frameCount)
+	}
+	return err
 }
 
 // nextBatch moves the frames for the next write from the queue to l.parts, returns their number, and sets l.writing if
@@ -326,9 +345,9 @@ func (l *link) nextBatch() (frames int) {
 		bytes += f.size
 		frames++
 	}
-	if l.partial.size > 0 {
-		add(&l.partial)
-		l.partial = queued{}
+	if l.partlyWritten.size > 0 {
+		add(&l.partlyWritten)
+		l.partlyWritten = queued{}
 	}
 	for l.queue.len() > 0 {
 		f := l.queue.front()
@@ -364,7 +383,8 @@ func (l *link) writeParts(conn net.Conn) error {
 func (l *link) logUp() {
 	if l.lastLogged != stateUp {
 		l.lastLogged = stateUp
-		l.t.o.Logger.Info("link is up", "node", l.peer.id, "priority", l.priority, "address", l.lastAddress())
+		l.transport.opts.Logger.Info("link is up",
+			"node", l.peer.id, "priority", l.priority, "address", l.lastAddress())
 	}
 }
 
@@ -377,8 +397,8 @@ func (l *link) disconnected(err error) {
 	l.mu.Unlock()
 	if l.lastLogged != text {
 		l.lastLogged = text
-		l.t.o.Logger.Warn("link is down", "node", l.peer.id, "priority", l.priority, "address",
-			l.t.addresses(l.peer)[0], "err", text)
+		l.transport.opts.Logger.Warn("link is down", "node", l.peer.id, "priority", l.priority, "address",
+			l.transport.addresses(l.peer)[0], "err", text)
 	}
 	signal(l.peer.unreachable)
 }
@@ -395,9 +415,9 @@ func (l *link) close() {
 func (l *link) clear() {
 	l.conn, l.tryWrite = nil, nil
 	l.dropped += uint64(l.queue.clear())
-	if l.partial.size > 0 {
+	if l.partlyWritten.size > 0 {
 		l.dropped++
-		l.partial = queued{}
+		l.partlyWritten = queued{}
 	}
 }
 

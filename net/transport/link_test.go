@@ -174,7 +174,7 @@ func TestStalledPeer(t *testing.T) {
 				tr, err := New(o)
 				require.NoError(t, err)
 				a.Transport = tr
-				acceptor := &Transport{o: Options{Self: 2}, peers: map[uint16]*peer{1: {}}}
+				acceptor := &Transport{opts: Options{Self: 2}, peers: map[uint16]*peer{1: {}}}
 				dec := wire.NewDecoder(y, 0)
 				hello, err := dec.Read()
 				require.NoError(t, err)

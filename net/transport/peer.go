@@ -48,7 +48,7 @@ func (c *Cluster) validate(self uint16) error {
 type peer struct {
 	id          uint16
 	ctx         context.Context // ends when the peer is forgotten or the transport is closed
-	end         context.CancelFunc
+	cancel      context.CancelFunc
 	out         [wire.Priorities]*link
 	in          [wire.Priorities]incoming
 	unreachable chan struct{} // holds a token while a call of Unreachable is due
@@ -62,7 +62,7 @@ type peer struct {
 // SetCluster replaces what the node knows about its cluster. Connections to addresses that a node no longer has are
 // closed. Invalid addresses are the only error; then SetCluster changes nothing.
 func (t *Transport) SetCluster(c Cluster) error {
-	if err := c.validate(t.o.Self); err != nil {
+	if err := c.validate(t.opts.Self); err != nil {
 		return fmt.Errorf("nodes of the cluster: %w", err)
 	}
 	t.mu.Lock()
@@ -116,7 +116,7 @@ func (t *Transport) peer(id uint16) *peer {
 		return p
 	}
 	p := &peer{id: id, unreachable: make(chan struct{}, 1)}
-	p.ctx, p.end = context.WithCancel(t.ctx)
+	p.ctx, p.cancel = context.WithCancel(t.ctx)
 	for priority := range Priority(wire.Priorities) {
 		l := newLink(t, p, priority)
 		p.out[priority] = l
@@ -126,7 +126,7 @@ func (t *Transport) peer(id uint16) *peer {
 			l.close()
 		})
 	}
-	if t.o.Unreachable != nil {
+	if t.opts.Unreachable != nil {
 		t.tasks.Go(func() { t.callUnreachable(p) })
 	}
 	t.peers[id] = p
@@ -136,9 +136,10 @@ func (t *Transport) peer(id uint16) *peer {
 // forgetUnused removes p and stops dialing it, unless it is listed in Cluster.Peers or has a connection to this node.
 // The caller holds t.mu.
 func (t *Transport) forgetUnused(p *peer) {
-	if !p.listed && p.in[Urgent].conn == nil && p.in[Bulk].conn == nil && t.peers[p.id] == p {
+	connected := p.in[Urgent].conn != nil || p.in[Bulk].conn != nil
+	if !p.listed && !connected && t.peers[p.id] == p {
 		delete(t.peers, p.id)
-		p.end()
+		p.cancel()
 	}
 }
 

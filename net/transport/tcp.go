@@ -14,8 +14,9 @@ func dialTCP(ctx context.Context, address string) (net.Conn, error) {
 	return d.DialContext(ctx, "tcp", address)
 }
 
-// tune enables TCP keep-alives and the TCP user timeout on a connection between nodes, so that a dead peer is detected.
-func tune(conn net.Conn) {
+// detectDeadPeer enables TCP keep-alives and the TCP user timeout on a connection between nodes, so that a dead peer is
+// detected.
+func detectDeadPeer(conn net.Conn) {
 	if c, ok := conn.(*TLSConn); ok {
 		conn = c.Conn
 	}

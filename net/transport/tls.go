@@ -14,11 +14,11 @@ import (
 )
 
 const (
-	// sealBytes is how many bytes are encrypted for one system call.
-	sealBytes = 128 << 10
+	// chunkBytes is how many bytes are encrypted for one system call.
+	chunkBytes = 128 << 10
 	// maxUnsent bounds the encrypted bytes that wait for the network. Only a peer that requests TLS key updates without
 	// reading the responses reaches it.
-	maxUnsent = 2 * sealBytes
+	maxUnsent = 2 * chunkBytes
 )
 
 // TLSConn is a TLS connection that keeps the fast paths of plain TCP, which a [tls.Conn] does not offer:
@@ -35,57 +35,57 @@ type TLSConn struct {
 	socket   socket
 	peeked   []byte // a decrypted byte that HasInput has read ahead, for the next Read
 
-	writing sync.Mutex
-	try     func([]byte) (int, error) // writes without blocking; nil if that is not supported
-	out     *[]byte                   // encrypted bytes that are being sent; nil: none
-	sent    int                       // bytes of out that have been sent
-	ahead   int                       // bytes that are encrypted, but were not reported as written
+	writing          sync.Mutex
+	tryWrite         func([]byte) (int, error) // writes without blocking; nil if that is not supported
+	out              *[]byte                   // encrypted bytes that are being sent; nil: none
+	sent             int                       // bytes of out that have been sent
+	pendingPlaintext int                       // bytes that are encrypted, but were not reported as written
 }
 
 // socket is the net.Conn on which a tls.Conn runs. After the handshake, its Write only buffers the encrypted bytes, so
 // that TLSConn can decide when to send them and whether to block.
 type socket struct {
 	net.Conn
-	unread []byte // bytes that were received before TLS took over; Read returns them first
-	// While polling is set, Read does not block. drained reports that the last read did not fill its buffer.
-	polling, drained bool
-	handshaking      bool
-	throttle         *Throttle // limits the CPU use of the handshake and of reads
+	unread      []byte // bytes that were received before TLS took over; Read returns them first
+	nonBlocking bool   // Read must not block
+	drained     bool   // the last read did not fill its buffer, so the socket was then empty
+	handshaking bool
+	throttle    *Throttle // limits the CPU use of the handshake and of reads
 
 	mu     sync.Mutex
 	unsent *[]byte // the encrypted bytes that Write has buffered; nil: none
 }
 
-// sealBuffers pools the buffers for encryption. A connection holds them only during a write, so idle connections need
+// chunkBuffers pools the buffers for encryption. A connection holds them only during a write, so idle connections need
 // none.
-var sealBuffers = sync.Pool{New: func() any { return new([]byte) }}
+var chunkBuffers = sync.Pool{New: func() any { return new([]byte) }}
 
-// recycle empties a buffer and returns it to sealBuffers.
+// recycle empties a buffer and returns it to chunkBuffers.
 func recycle(b *[]byte) {
 	*b = (*b)[:0]
-	sealBuffers.Put(b)
+	chunkBuffers.Put(b)
 }
 
-// Read supplies encrypted bytes to the tls.Conn, starting with those that were read before TLS began (s.unread).
-// s.throttle limits the CPU use of TLS, so Read releases it while it waits for the network. If s.polling is set, Read
-// returns a timeout instead of waiting.
+// Read supplies encrypted bytes to the tls.Conn, starting with those that were received before TLS began. In
+// non-blocking mode, it returns a timeout instead of waiting.
 func (s *socket) Read(b []byte) (n int, err error) {
 	switch {
 	case len(s.unread) > 0:
 		n = copy(b, s.unread)
 		s.unread = s.unread[n:]
+		return n, nil
 	case s.handshaking:
 		return s.handshakeIO(s.Conn.Read, b)
-	case s.polling && (s.drained || !HasInput(s.Conn)):
+	case s.nonBlocking && (s.drained || !HasInput(s.Conn)):
 		return 0, os.ErrDeadlineExceeded // a tls.Conn remains usable after a read timeout
-	default:
-		held := s.throttle.Release()
-		n, err = s.Conn.Read(b)
-		if held {
-			_ = s.throttle.Acquire() // fails only if throttling has ended
-		}
-		s.drained = n < len(b)
 	}
+	// Let other connections use the CPU while this one waits for the network.
+	held := s.throttle.Release()
+	n, err = s.Conn.Read(b)
+	if held {
+		_ = s.throttle.Acquire() // fails only if throttling has ended
+	}
+	s.drained = n < len(b)
 	return n, err
 }
 
@@ -97,7 +97,7 @@ func (s *socket) Write(b []byte) (int, error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if s.unsent == nil {
-		s.unsent = sealBuffers.Get().(*[]byte)
+		s.unsent = chunkBuffers.Get().(*[]byte)
 	}
 	if len(*s.unsent) > maxUnsent {
 		return 0, errors.New("the other side does not read the responses to its TLS messages")
@@ -118,7 +118,7 @@ func (s *socket) handshakeIO(do func([]byte) (int, error), b []byte) (n int, err
 
 // DialTLS runs the client's handshake on a connection, until ctx ends. After an error, the caller closes conn.
 func DialTLS(ctx context.Context, conn net.Conn, config *tls.Config) (*TLSConn, error) {
-	c := &TLSConn{Conn: conn, socket: socket{Conn: conn}, try: TryWriter(conn)}
+	c := &TLSConn{Conn: conn, socket: socket{Conn: conn}, tryWrite: TryWriter(conn)}
 	c.tls = tls.Client(&c.socket, config)
 	return c, c.handshake(NewThrottle(ctx))
 }
@@ -129,14 +129,15 @@ func DialTLS(ctx context.Context, conn net.Conn, config *tls.Config) (*TLSConn, 
 // The handshake holds the throttle while it computes, but not while it waits for the client. Until the context ends,
 // Read is throttled in the same way, because tiny TLS records and key updates are expensive.
 func AcceptTLS(conn net.Conn, unread []byte, config *tls.Config, t *Throttle) (*TLSConn, error) {
-	c := &TLSConn{Conn: conn, socket: socket{Conn: conn, unread: unread}, try: TryWriter(conn)}
+	c := &TLSConn{Conn: conn, socket: socket{Conn: conn, unread: unread}, tryWrite: TryWriter(conn)}
 	c.tls = tls.Server(&c.socket, config)
 	return c, c.handshake(t)
 }
 
 // handshake runs the TLS handshake. t limits how many unauthenticated connections use the CPU at once.
 func (c *TLSConn) handshake(t *Throttle) error {
-	c.socket.throttle, c.socket.handshaking = t, true
+	c.socket.throttle = t
+	c.socket.handshaking = true
 	defer t.Release()
 	err := t.Acquire()
 	if err == nil {
@@ -169,13 +170,14 @@ func (c *TLSConn) Read(b []byte) (n int, err error) {
 // poll reads the bytes that have already arrived, without blocking. If it encounters an error, the next Read returns
 // it.
 func (c *TLSConn) poll(b []byte) (n int) {
-	c.socket.polling = true
-	for err := error(nil); err == nil && n < len(b); {
+	c.socket.nonBlocking = true
+	var err error
+	for err == nil && n < len(b) {
 		var more int
 		more, err = c.tls.Read(b[n:])
 		n += more
 	}
-	c.socket.polling = false
+	c.socket.nonBlocking = false
 	return n
 }
 
@@ -209,8 +211,8 @@ func WriteBuffers(conn net.Conn, buffers *net.Buffers) (int64, error) {
 // TryWriter returns a function that writes as many bytes to a connection as possible without blocking. It returns nil
 // unless conn is a TCP connection or a [TLSConn] on Unix. Writes to the connection must not overlap.
 func TryWriter(conn net.Conn) func(b []byte) (n int, err error) {
-	if c, ok := conn.(*TLSConn); ok && c.try != nil {
-		return func(b []byte) (int, error) { return c.write(&net.Buffers{b}, c.try) }
+	if c, ok := conn.(*TLSConn); ok && c.tryWrite != nil {
+		return func(b []byte) (int, error) { return c.write(&net.Buffers{b}, c.tryWrite) }
 	}
 	return socketTryWriter(conn)
 }
@@ -224,30 +226,38 @@ func (c *TLSConn) write(buffers *net.Buffers, send func([]byte) (int, error)) (n
 		if done, err := c.flush(send); !done {
 			return n, err
 		}
-		// The last encrypted chunk has now been sent. Consume its plaintext, which is the next c.ahead bytes.
-		for len(*buffers) > 0 && (c.ahead > 0 || len((*buffers)[0]) == 0) {
-			first := &(*buffers)[0]
-			skip := min(c.ahead, len(*first))
-			*first = (*first)[skip:]
-			c.ahead -= skip
-			n += skip
-			if len(*first) == 0 {
-				*buffers = (*buffers)[1:]
-			}
-		}
+		// The last encrypted chunk has now been sent, so its plaintext counts as written.
+		written := discardFront(buffers, c.pendingPlaintext)
+		c.pendingPlaintext -= written
+		n += written
 		if len(*buffers) == 0 {
 			return n, nil
 		}
-		if c.ahead, err = c.seal(*buffers); err != nil {
+		if c.pendingPlaintext, err = c.encryptChunk(*buffers); err != nil {
 			return n, err
 		}
 	}
 }
 
-// seal encrypts up to sealBytes from the front of buffers into the send buffer, and returns the number of plaintext
-// bytes.
-func (c *TLSConn) seal(buffers net.Buffers) (int, error) {
-	plain := sealBuffers.Get().(*[]byte)
+// discardFront removes up to limit bytes from the front of buffers, and any empty buffers that follow them. It returns
+// the number of bytes removed.
+func discardFront(buffers *net.Buffers, limit int) (removed int) {
+	for len(*buffers) > 0 && (removed < limit || len((*buffers)[0]) == 0) {
+		first := &(*buffers)[0]
+		n := min(limit-removed, len(*first))
+		*first = (*first)[n:]
+		removed += n
+		if len(*first) == 0 {
+			*buffers = (*buffers)[1:]
+		}
+	}
+	return removed
+}
+
+// encryptChunk encrypts up to chunkBytes from the front of buffers into the send buffer, and returns the number of
+// plaintext bytes.
+func (c *TLSConn) encryptChunk(buffers net.Buffers) (int, error) {
+	plain := chunkBuffers.Get().(*[]byte)
 	defer recycle(plain)
 	if err := gather(plain, buffers); err != nil {
 		return 0, err
@@ -255,8 +265,8 @@ func (c *TLSConn) seal(buffers net.Buffers) (int, error) {
 	return c.tls.Write(*plain)
 }
 
-// gather copies up to sealBytes from the front of buffers to *to. The buffers may point into memory-mapped files, so it
-// turns a memory fault into an error.
+// gather copies up to chunkBytes from the front of buffers to *to. The buffers may point into memory-mapped files, so
+// it turns a memory fault into an error.
 func gather(to *[]byte, buffers net.Buffers) (err error) {
 	defer debug.SetPanicOnFault(debug.SetPanicOnFault(true))
 	defer func() {
@@ -265,7 +275,7 @@ func gather(to *[]byte, buffers net.Buffers) (err error) {
 		}
 	}()
 	for _, b := range buffers {
-		*to = append(*to, b[:min(len(b), sealBytes-len(*to))]...)
+		*to = append(*to, b[:min(len(b), chunkBytes-len(*to))]...)
 	}
 	return nil
 }
@@ -276,7 +286,9 @@ func (c *TLSConn) flush(send func([]byte) (int, error)) (done bool, err error) {
 		if c.out == nil {
 			// Take over the bytes that the TLS layer has produced.
 			c.socket.mu.Lock()
-			c.out, c.sent, c.socket.unsent = c.socket.unsent, 0, nil
+			c.out = c.socket.unsent
+			c.socket.unsent = nil
+			c.sent = 0
 			c.socket.mu.Unlock()
 		}
 		if c.out == nil {
@@ -306,15 +318,14 @@ func (c *TLSConn) shrinkOut() {
 // CloseWrite tells the other side that no more bytes follow, if it can do so without blocking. Otherwise the other side
 // learns it from Close.
 func (c *TLSConn) CloseWrite() error {
-	// c.try is the socket's non-blocking write function, or nil if it has none.
-	if c.try == nil || !c.writing.TryLock() {
+	if c.tryWrite == nil || !c.writing.TryLock() {
 		return nil
 	}
 	defer c.writing.Unlock()
 	if err := c.tls.CloseWrite(); err != nil {
 		return err
 	}
-	_, err := c.flush(c.try)
+	_, err := c.flush(c.tryWrite)
 	return err
 }
 

@@ -151,7 +151,7 @@ func TestReadsAreThrottled(t *testing.T) {
 // A peer that does not read a short response does not keep a large buffer of the pool.
 func TestTLSKeepsOnlyUnsentBytes(t *testing.T) {
 	server, client := tlsPair(t, make(chan struct{}, 1))
-	server.socket.unsent = new(make([]byte, 0, sealBytes))
+	server.socket.unsent = new(make([]byte, 0, chunkBytes))
 	_, err := server.tls.Write([]byte("answer"))
 	require.NoError(t, err)
 	done, err := server.flush(func(b []byte) (int, error) { return server.Conn.Write(b[:1]) })

@@ -128,10 +128,10 @@ func (o *Options) setDefaults() {
 
 // Transport connects a node to all other nodes of its cluster. Its methods may be called concurrently.
 type Transport struct {
-	o     Options
-	ctx   context.Context // cancelled by Close
-	end   context.CancelFunc
-	tasks sync.WaitGroup // all goroutines, and the calls of Serve
+	opts   Options
+	ctx    context.Context // cancelled by Close
+	cancel context.CancelFunc
+	tasks  sync.WaitGroup // all goroutines, and the calls of Serve
 
 	mu       sync.Mutex
 	closed   bool
@@ -145,11 +145,11 @@ type Transport struct {
 // incoming is the state of the connection on which a peer sends this node its frames of one priority.
 type incoming struct {
 	// Guarded by Transport.mu.
-	conn     net.Conn      // nil: not connected
-	address  string        // the address in its hello
-	cluster  uint64        // the cluster in its hello
-	seq      uint64        // the connection's number, in the order of the calls of Serve
-	replaced chan struct{} // closed when a newer connection replaces this one
+	conn        net.Conn      // nil: not connected
+	address     string        // the address in its hello
+	cluster     uint64        // the cluster in its hello
+	acceptOrder uint64        // the connection's number, in the order of the calls of Serve
+	replaced    chan struct{} // closed when a newer connection replaces this one
 
 	receiving chan struct{} // holds a token while a connection is being received from
 }
@@ -160,8 +160,8 @@ func New(o Options) (*Transport, error) {
 		return nil, err
 	}
 	o.setDefaults()
-	t := &Transport{o: o, peers: map[uint16]*peer{}, conns: map[net.Conn]struct{}{}, refusals: refusals{}}
-	t.ctx, t.end = context.WithCancel(context.Background())
+	t := &Transport{opts: o, peers: map[uint16]*peer{}, conns: map[net.Conn]struct{}{}, refusals: refusals{}}
+	t.ctx, t.cancel = context.WithCancel(context.Background())
 	return t, t.SetCluster(o.Cluster)
 }
 
@@ -195,7 +195,7 @@ func (t *Transport) callUnreachable(p *peer) {
 		}
 		select {
 		case <-p.unreachable:
-			t.o.Unreachable(p.id)
+			t.opts.Unreachable(p.id)
 		case <-p.ctx.Done():
 			return
 		}
@@ -255,7 +255,7 @@ func (t *Transport) status(p *peer, priority Priority) ConnStatus {
 // Close closes all connections and drops all queued frames. It waits until all goroutines have ended and all calls of
 // Serve, Receive and Unreachable have returned, so none of these may call Close.
 func (t *Transport) Close() {
-	t.end() // first, so that the errors that follow are not logged
+	t.cancel() // first, so that the errors that follow are not logged
 	t.mu.Lock()
 	t.closed = true
 	t.mu.Unlock()

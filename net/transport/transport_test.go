@@ -168,7 +168,7 @@ func (f *fabric) start(n *node, o Options, address ...string) {
 // stop closes a node.
 func (f *fabric) stop(n *node) {
 	f.mu.Lock()
-	delete(f.nodes, fmt.Sprint(n.o.Self))
+	delete(f.nodes, fmt.Sprint(n.opts.Self))
 	f.mu.Unlock()
 	n.Close()
 }
@@ -424,7 +424,7 @@ func TestWriteDirectIgnoresExpiredDeadline(t *testing.T) {
 	l.mu.Lock()
 	conn := l.conn
 	l.mu.Unlock()
-	dropped := l.t.Links()[0].Bulk.Dropped
+	dropped := l.transport.Links()[0].Bulk.Dropped
 	require.NoError(t, conn.SetWriteDeadline(time.Now().Add(-time.Second)))
 	require.True(t, nodes[0].Send(2, Bulk, frame(wire.TypeReplicate, "short"), nil))
 	select {
@@ -436,7 +436,7 @@ func TestWriteDirectIgnoresExpiredDeadline(t *testing.T) {
 	case <-time.After(time.Minute):
 		t.Fatal("the short frame was dropped")
 	}
-	require.Equal(t, dropped, l.t.Links()[0].Bulk.Dropped)
+	require.Equal(t, dropped, l.transport.Links()[0].Bulk.Dropped)
 }
 
 // Frames written by the callers of Send and by the link's goroutine arrive in order, even if both write parts of the
@@ -495,7 +495,7 @@ func TestErrorsOfServe(t *testing.T) {
 			f.tasks.Go(func() { done <- serve(b.Transport, y) })
 			return x, done
 		}
-		dialer := &Transport{o: Options{Self: 1}}
+		dialer := &Transport{opts: Options{Self: 1}}
 		first, firstDone := dial()
 		_, err := dialer.dialHandshake(first, "", 2, Urgent)
 		require.NoError(t, err)
@@ -509,7 +509,7 @@ func TestErrorsOfServe(t *testing.T) {
 
 		// A connection without a valid proof does not replace another one.
 		third, thirdDone := dial()
-		_, err = (&Transport{o: Options{Self: 1, Secrets: secrets("x")}}).dialHandshake(third, "", 2, Urgent)
+		_, err = (&Transport{opts: Options{Self: 1, Secrets: secrets("x")}}).dialHandshake(third, "", 2, Urgent)
 		require.ErrorContains(t, err, "this node has a cluster secret, but node 2 has none")
 		require.ErrorContains(t, <-thirdDone, "node 1 has a cluster secret, but node 2 has none")
 		synctest.Wait()

@@ -130,7 +130,7 @@ func (c *codec) appendBatch(b *AppendBatch) {
 	c.bool(&b.Conditional, "conditional")
 	c.uint64(&b.EndOffset, "end offset")
 	c.uint32(&b.Checksum, "checksum")
-	c.bytes(&b.Body, "body", MaxBatchBody, false) // false: not nullable
+	c.bytes(&b.Body, "body", MaxBatchBody, notNull)
 	if !b.Conditional && b.EndOffset != 0 {
 		c.fail("end offset without a condition")
 	}

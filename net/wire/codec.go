@@ -10,10 +10,10 @@ import (
 // Parse parses the payload of a frame that has a message of type M. The byte slices in the message are parts of
 // payload, and their contents are not checked. Empty lists are nil. The error is a [*MalformedError].
 func Parse[M any](payload []byte) (m M, err error) {
-	c := codec{parsing: true, b: payload}
+	c := codec{parsing: true, buf: payload}
 	c.message(&m)
-	if len(c.b) > 0 {
-		c.fail(fmt.Sprintf("%d bytes too many", len(c.b)))
+	if len(c.buf) > 0 {
+		c.fail(fmt.Sprintf("%d bytes too many", len(c.buf)))
 	}
 	return m, c.err
 }
@@ -21,10 +21,10 @@ func Parse[M any](payload []byte) (m M, err error) {
 // ParseAppendRequest is [Parse] for an [AppendRequest]. It is faster, which matters because a server gets one for each
 // record.
 func ParseAppendRequest(payload []byte) (AppendRequest, error) {
-	c := codec{parsing: true, b: payload}
-	key := c.takeBytes("key", math.MaxInt32, true) // true: may be null
-	value := c.takeBytes("value", math.MaxInt32, false)
-	if c.err != nil || len(c.b) > 0 {
+	c := codec{parsing: true, buf: payload}
+	key := c.takeBytes("key", math.MaxInt32, mayBeNull)
+	value := c.takeBytes("value", math.MaxInt32, notNull)
+	if c.err != nil || len(c.buf) > 0 {
 		return Parse[AppendRequest](payload) // for its error
 	}
 	return AppendRequest{Key: key, Value: value}, nil
@@ -32,44 +32,46 @@ func ParseAppendRequest(payload []byte) (AppendRequest, error) {
 
 // appendFrame appends the frame of the message that m points to.
 func appendFrame(dst []byte, m any) []byte {
-	c := codec{b: appendHeader(dst, 0, 0)}
+	// Reserve space for the header, and overwrite it once the type and the length are known.
+	c := codec{buf: appendHeader(dst, 0, 0)}
 	c.message(m)
-	appendHeader(c.b[:len(dst)], c.t, len(c.b)-len(dst)-HeaderSize-typeSize) // type and length are known only now
-	return c.b
+	payloadSize := len(c.buf) - len(dst) - HeaderSize - typeSize
+	appendHeader(c.buf[:len(dst)], c.frameType, payloadSize)
+	return c.buf
 }
 
 // codec either encodes or parses the fields of a payload, so that each message's layout is written down only once. Its
-// methods take a pointer to a field, and the field's name for errors. When encoding, they append the field to b; when
-// parsing, they consume it from the front of b.
+// methods take a pointer to a field, and the field's name for errors. When encoding, they append the field to buf; when
+// parsing, they consume it from the front of buf.
 type codec struct {
-	parsing bool
-	t       Type
-	b       []byte // the encoded bytes, or the rest of the payload
-	err     error  // the first error of parsing; all later fields stay zero
+	parsing   bool
+	frameType Type
+	buf       []byte // the encoded bytes, or the rest of the payload
+	err       error  // the first error of parsing; all later fields stay zero
 }
 
 // fail rejects the payload that is being parsed. Encoding checks nothing.
 func (c *codec) fail(reason string) {
 	if c.parsing && c.err == nil {
-		c.b, c.err = nil, &MalformedError{Type: c.t, Reason: reason}
+		c.buf, c.err = nil, &MalformedError{Type: c.frameType, Reason: reason}
 	}
 }
 
 // take consumes and returns the next n bytes of the payload. If there are fewer, it records an error and returns nil.
 func (c *codec) take(n int, field string) []byte {
-	if len(c.b) < n {
+	if len(c.buf) < n {
 		c.fail("payload ends in the " + field)
 		return nil
 	}
-	b := c.b[:n:n]
-	c.b = c.b[n:]
+	b := c.buf[:n:n]
+	c.buf = c.buf[n:]
 	return b
 }
 
 // uint8 encodes *v, or parses into it. field is its name in errors.
 func (c *codec) uint8(v *uint8, field string) {
 	if !c.parsing {
-		c.b = append(c.b, *v)
+		c.buf = append(c.buf, *v)
 	} else if b := c.take(1, field); b != nil {
 		*v = b[0]
 	}
@@ -78,7 +80,7 @@ func (c *codec) uint8(v *uint8, field string) {
 // uint16 encodes *v, or parses into it. field is its name in errors.
 func (c *codec) uint16(v *uint16, field string) {
 	if !c.parsing {
-		c.b = binary.LittleEndian.AppendUint16(c.b, *v)
+		c.buf = binary.LittleEndian.AppendUint16(c.buf, *v)
 	} else if b := c.take(2, field); b != nil {
 		*v = binary.LittleEndian.Uint16(b)
 	}
@@ -87,7 +89,7 @@ func (c *codec) uint16(v *uint16, field string) {
 // uint32 encodes *v, or parses into it. field is its name in errors.
 func (c *codec) uint32(v *uint32, field string) {
 	if !c.parsing {
-		c.b = binary.LittleEndian.AppendUint32(c.b, *v)
+		c.buf = binary.LittleEndian.AppendUint32(c.buf, *v)
 	} else if b := c.take(4, field); b != nil {
 		*v = binary.LittleEndian.Uint32(b)
 	}
@@ -96,7 +98,7 @@ func (c *codec) uint32(v *uint32, field string) {
 // uint64 encodes *v, or parses into it. field is its name in errors.
 func (c *codec) uint64(v *uint64, field string) {
 	if !c.parsing {
-		c.b = binary.LittleEndian.AppendUint64(c.b, *v)
+		c.buf = binary.LittleEndian.AppendUint64(c.buf, *v)
 	} else if b := c.take(8, field); b != nil {
 		*v = binary.LittleEndian.Uint64(b)
 	}
@@ -105,7 +107,7 @@ func (c *codec) uint64(v *uint64, field string) {
 // int64 encodes *v, or parses into it. field is its name in errors.
 func (c *codec) int64(v *int64, field string) {
 	if !c.parsing {
-		c.b = binary.LittleEndian.AppendUint64(c.b, uint64(*v))
+		c.buf = binary.LittleEndian.AppendUint64(c.buf, uint64(*v))
 	} else if b := c.take(8, field); b != nil {
 		*v = int64(binary.LittleEndian.Uint64(b))
 	}
@@ -126,6 +128,12 @@ func (c *codec) bool(v *bool, field string) {
 	}
 }
 
+// These constants say whether a length-prefixed field of a message may be null, which is encoded as the length -1.
+const (
+	mayBeNull = true
+	notNull   = false
+)
+
 // bytes encodes or parses an i32 length, at most limit, and the bytes after it. If nullable is set, nil has the length
 // -1.
 func (c *codec) bytes(v *[]byte, field string, limit int, nullable bool) {
@@ -133,27 +141,27 @@ func (c *codec) bytes(v *[]byte, field string, limit int, nullable bool) {
 	case c.parsing:
 		*v = c.takeBytes(field, limit, nullable)
 	case *v == nil && nullable:
-		c.b = binary.LittleEndian.AppendUint32(c.b, ^uint32(0))
+		c.buf = binary.LittleEndian.AppendUint32(c.buf, ^uint32(0))
 	default:
-		c.b = appendBytes(c.b, *v)
+		c.buf = appendBytes(c.buf, *v)
 	}
 }
 
 // takeBytes parses an i32 length of at most limit, and returns that many bytes. It returns nil after an error, or for
 // the length -1 if nullable is set.
 func (c *codec) takeBytes(field string, limit int, nullable bool) []byte {
-	if len(c.b) < lengthSize {
+	if len(c.buf) < lengthSize {
 		c.fail("payload ends in the length of the " + field)
 		return nil
 	}
-	n := int(int32(binary.LittleEndian.Uint32(c.b)))
-	c.b = c.b[lengthSize:]
+	n := int(int32(binary.LittleEndian.Uint32(c.buf)))
+	c.buf = c.buf[lengthSize:]
 	switch {
 	case n == -1 && nullable:
 	case n < 0:
 		c.fail(fmt.Sprintf("%s of length %d", field, n))
-	case n > len(c.b):
-		c.fail(fmt.Sprintf("%s of length %d, but %d bytes follow", field, n, len(c.b)))
+	case n > len(c.buf):
+		c.fail(fmt.Sprintf("%s of length %d, but %d bytes follow", field, n, len(c.buf)))
 	case n > limit:
 		c.fail(fmt.Sprintf("%s of length %d: must be at most %d", field, n, limit))
 	default:
@@ -165,19 +173,19 @@ func (c *codec) takeBytes(field string, limit int, nullable bool) []byte {
 // text encodes or parses a length-prefixed string. Parsing requires valid UTF-8 of at most limit bytes.
 func (c *codec) text(v *string, field string, limit int) {
 	if c.parsing {
-		*v = c.utf8(c.takeBytes(field, limit, false), field)
+		*v = c.utf8(c.takeBytes(field, limit, notNull), field)
 	} else {
-		c.b = appendBytes(c.b, *v)
+		c.buf = appendBytes(c.buf, *v)
 	}
 }
 
-// truncated encodes or parses a length-prefixed string. Encoding replaces invalid UTF-8, and truncates the string to
-// limit bytes.
-func (c *codec) truncated(v *string, field string, limit int) {
+// truncatedText encodes or parses a length-prefixed string. Encoding replaces invalid UTF-8, and truncates the string
+// to limit bytes.
+func (c *codec) truncatedText(v *string, field string, limit int) {
 	if c.parsing {
 		c.text(v, field, limit)
 	} else {
-		c.b = appendBytes(c.b, truncateText(*v, limit))
+		c.buf = appendBytes(c.buf, truncateText(*v, limit))
 	}
 }
 
@@ -194,7 +202,7 @@ func (c *codec) utf8(b []byte, field string) string {
 // keeps a false count from causing a large allocation.
 func list[E any](c *codec, v *[]E, field string, minCount, maxCount, minElementBytes int) []E {
 	count := uint32(len(*v))
-	if c.parsing && len(c.b) < countSize {
+	if c.parsing && len(c.buf) < countSize {
 		c.fail("payload ends in the number of " + field)
 	}
 	c.uint32(&count, field)
@@ -202,8 +210,8 @@ func list[E any](c *codec, v *[]E, field string, minCount, maxCount, minElementB
 	case !c.parsing:
 	case n < int64(minCount) || n > int64(maxCount):
 		c.fail(fmt.Sprintf("%d %s: must be %d to %d", n, field, minCount, maxCount))
-	case n > int64(len(c.b)/minElementBytes):
-		c.fail(fmt.Sprintf("%d %s, but %d bytes follow", n, field, len(c.b)))
+	case n > int64(len(c.buf)/minElementBytes):
+		c.fail(fmt.Sprintf("%d %s, but %d bytes follow", n, field, len(c.buf)))
 	case n > 0:
 		*v = make([]E, n)
 	}

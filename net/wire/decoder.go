@@ -52,19 +52,19 @@ type Decoder struct {
 	maxFrame int
 
 	buf        []byte
-	small      []byte // buf while the connection is idle
+	idleBuf    []byte // buf while the connection is idle
 	start, end int    // unread bytes are buf[start:end]
 
-	err     error // returned by all later calls of Fill
-	pending error // returned with the bytes of the last read; for the next Fill
-	full    bool  // the last read filled the buffer: more bytes may have arrived
+	err         error // returned by all later calls of Fill
+	deferredErr error // returned with the bytes of the last read; for the next Fill
+	full        bool  // the last read filled the buffer: more bytes may have arrived
 }
 
 // NewDecoder returns a Decoder that reads from r. It accepts frames whose length field is at most maxFrame; if maxFrame
 // is 0 or less, the limit is [MaxFrame].
 func NewDecoder(r io.Reader, maxFrame int) *Decoder {
 	small := make([]byte, idleBufferSize)
-	d := &Decoder{r: r, buf: small, small: small}
+	d := &Decoder{r: r, buf: small, idleBuf: small}
 	d.SetMaxFrame(maxFrame)
 	return d
 }
@@ -83,7 +83,7 @@ func (d *Decoder) SetMaxFrame(maxFrame int) {
 // connection may use the memory. The error is a [*FrameError]; later calls return it, too.
 func (d *Decoder) Next() (f Frame, ok bool, err error) {
 	size, err := d.frameSize()
-	if err != nil || size == 0 || size > d.end-d.start {
+	if err != nil || size == 0 || size > d.Buffered() {
 		return Frame{}, false, err
 	}
 	b := d.buf[d.start : d.start+size : d.start+size]
@@ -108,9 +108,9 @@ func (d *Decoder) Read() (Frame, error) {
 // are the beginning of a frame.
 func (d *Decoder) Buffered() int { return d.end - d.start }
 
-// Fill reads once from the stream, which blocks until at least one byte arrives. If a whole frame is already buffered,
-// Fill does nothing, unless the small 4 KiB buffer is full ([Decoder.AtBurst]). It invalidates all payloads that
-// [Decoder.Next] has returned.
+// Fill reads once from the stream, which blocks until at least one byte arrives. It invalidates all payloads that
+// [Decoder.Next] has returned. If a whole frame is already buffered, Fill reads only if a burst of frames has filled
+// the small buffer of an idle connection.
 //
 // The error is io.EOF if the stream ended between two frames, io.ErrUnexpectedEOF if it ended within a frame, the
 // [*FrameError] of Next, or the error of the reader. After an error of the reader, such as a timeout, no bytes are
@@ -123,20 +123,28 @@ func (d *Decoder) Fill() error {
 	if d.err != nil {
 		return d.err
 	}
-	if size > 0 && size <= d.end-d.start && !d.AtBurst() {
+	frameComplete := size > 0 && size <= d.Buffered()
+	if frameComplete && !d.AtBurst() {
 		return nil
 	}
 	// Report an error that the previous read returned together with data.
-	if err := d.pending; err != nil {
-		d.pending = nil
+	if err := d.deferredErr; err != nil {
+		d.deferredErr = nil
 		return d.readError(err)
 	}
-	d.moveTo(d.nextBuffer(size))
+	d.moveTo(d.nextBufferSize(size))
 	free := d.buf[d.end:]
 	if size > busyBufferSize {
 		// Read only a little beyond a large frame, so that the leftover bytes fit in a normal buffer afterwards.
-		free = free[:min(len(free), size-d.end+busyBufferSize-1)]
+		missing := size - d.end
+		free = free[:min(len(free), missing+busyBufferSize-1)]
 	}
+	return d.readInto(free)
+}
+
+// readInto reads at least one byte from the stream into free, the unused part of the decoder's buffer. If the reader
+// returns an error together with data, the error is kept for the next Fill.
+func (d *Decoder) readInto(free []byte) error {
 	for range maxEmptyReads {
 		n, err := d.r.Read(free)
 		if n < 0 || n > len(free) {
@@ -145,7 +153,7 @@ func (d *Decoder) Fill() error {
 		d.end += n
 		d.full = n == len(free)
 		if n > 0 {
-			d.pending = err
+			d.deferredErr = err
 			return nil
 		}
 		if err != nil {
@@ -158,7 +166,7 @@ func (d *Decoder) Fill() error {
 // Release frees the memory of the frames that Next has returned, without waiting for the next call of Fill. It
 // invalidates all payloads. Unread bytes, at most 64 KiB after a large frame, are kept.
 func (d *Decoder) Release() {
-	switch unread := d.end - d.start; {
+	switch unread := d.Buffered(); {
 	case unread == 0:
 		d.full = false // the connection may be idle
 		d.moveTo(idleBufferSize)
@@ -173,13 +181,13 @@ func (d *Decoder) Release() {
 // accounting. The 4 KiB buffer of an idle decoder counts as 0. If the two sizes differ, Fill briefly needs both
 // buffers.
 func (d *Decoder) Memory() (now, next int) {
-	beyond := func(size int) int {
+	accounted := func(size int) int {
 		if size == idleBufferSize {
 			return 0
 		}
 		return size
 	}
-	return beyond(len(d.buf)), beyond(d.nextBuffer(d.FrameSize()))
+	return accounted(len(d.buf)), accounted(d.nextBufferSize(d.FrameSize()))
 }
 
 // AtBurst reports whether the small buffer of an idle decoder is full of unread bytes, so that a long series of frames
@@ -194,7 +202,7 @@ func (d *Decoder) Full() bool { return d.full }
 // frameSize returns the size of the next frame, including its length field, or 0 if too little has arrived to tell. It
 // returns a *FrameError if the length is invalid.
 func (d *Decoder) frameSize() (int, error) {
-	if d.end-d.start < HeaderSize {
+	if d.Buffered() < HeaderSize {
 		return 0, nil
 	}
 	length := binary.LittleEndian.Uint32(d.buf[d.start:])
@@ -204,7 +212,7 @@ func (d *Decoder) frameSize() (int, error) {
 	}
 	// Only some message types may exceed MaxFrame, even if d.maxFrame is larger.
 	if length > MaxFrame {
-		if d.end-d.start < HeaderSize+typeSize {
+		if d.Buffered() < HeaderSize+typeSize {
 			return 0, nil // the limit depends on the type
 		}
 		if limit := Type(d.buf[d.start+HeaderSize]).limit(d.maxFrame); int(length) > limit {
@@ -221,10 +229,11 @@ func (d *Decoder) FrameSize() int {
 	return size
 }
 
-// nextBuffer returns the buffer size for the next read. The buffer doubles only when it is full, so a peer cannot claim
-// memory without sending data. frameBytes is the size of the incomplete frame in the buffer, or 0 if it is unknown.
-func (d *Decoder) nextBuffer(frameBytes int) int {
-	unread := d.end - d.start
+// nextBufferSize returns the buffer size for the next read. The buffer doubles only when it is full, so a peer cannot
+// claim memory without sending data. frameBytes is the size of the incomplete frame in the buffer, or 0 if it is
+// unknown.
+func (d *Decoder) nextBufferSize(frameBytes int) int {
+	unread := d.Buffered()
 	switch {
 	case len(d.buf) == idleBufferSize && !d.full:
 		// The last read did not fill the small buffer, so the connection still counts as idle.
@@ -245,22 +254,20 @@ func (d *Decoder) nextBuffer(frameBytes int) int {
 // The unread bytes are a part of one frame, which then stays at the start until it is complete. So each byte is moved
 // once or twice, and again only when the buffer grows. The total work is linear in the number of bytes.
 func (d *Decoder) moveTo(size int) {
-	old, unread := d.buf, d.end-d.start
-	switch size {
-	case len(old):
-		if d.start > 0 {
-			copy(old, old[d.start:d.end])
-		}
-	case idleBufferSize:
-		d.buf = d.small
-	default:
-		d.buf = getBuffer(size)
-	}
+	old := d.buf
+	unread := old[d.start:d.end]
 	if size != len(old) {
-		copy(d.buf, old[d.start:d.end])
+		if size == idleBufferSize {
+			d.buf = d.idleBuf
+		} else {
+			d.buf = getBuffer(size)
+		}
+		copy(d.buf, unread)
 		putBuffer(old)
+	} else if d.start > 0 {
+		copy(d.buf, unread)
 	}
-	d.start, d.end = 0, unread
+	d.start, d.end = 0, len(unread)
 }
 
 // readError returns the error that Fill reports for an error of the reader. The end of the stream is permanent, and
@@ -298,7 +305,8 @@ func putBuffer(b []byte) {
 
 // poolOf returns the index in largeBuffers for buffers of this size, or -1 if they are not pooled.
 func poolOf(size int) int {
-	if size < busyBufferSize || size > maxPooledBuffer || size&(size-1) != 0 {
+	powerOfTwo := size&(size-1) == 0
+	if size < busyBufferSize || size > maxPooledBuffer || !powerOfTwo {
 		return -1
 	}
 	return bits.TrailingZeros(uint(size)) - busyBufferBits

@@ -120,9 +120,9 @@ func (p *FetchedPartition) Size() int { return fetchedFixed + partMessageLen(p.E
 // AppendHeaderTo appends the encoded partition without the data, which has the given length, and returns the longer
 // slice. It ignores p.Data.
 func (p *FetchedPartition) AppendHeaderTo(dst []byte, length int) []byte {
-	c := codec{b: dst}
+	c := codec{buf: dst}
 	c.fetchedHeader(p)
-	return binary.LittleEndian.AppendUint32(c.b, uint32(length))
+	return binary.LittleEndian.AppendUint32(c.buf, uint32(length))
 }
 
 // fetchedHeader encodes or parses the fields before Data.
@@ -155,7 +155,7 @@ func (c *codec) partError(v **Error) {
 		code, message = e.Code, []byte(truncateText(e.Message, MaxPartMessage))
 	}
 	c.uint8((*uint8)(&code), "code")
-	c.bytes(&message, "message", MaxPartMessage, true)
+	c.bytes(&message, "message", MaxPartMessage, mayBeNull)
 	if message == nil && code != 0 {
 		c.fail(fmt.Sprintf("%s without a message", code))
 	}

@@ -61,7 +61,7 @@ func (c *codec) importRequest(m *ImportRequest) {
 		c.uint64(&b.EndOffset, "end offset")
 		c.uint64(&b.Offset, "offset")
 		c.uint32(&b.Checksum, "checksum")
-		c.bytes(&b.Body, "body", MaxBatchBody, false)
+		c.bytes(&b.Body, "body", MaxBatchBody, notNull)
 		if b.Offset < b.EndOffset {
 			c.fail(fmt.Sprintf("offset %d: must be at least the end offset %d", b.Offset, b.EndOffset))
 		}

@@ -10,52 +10,52 @@ import (
 // PROTOCOL.md documents them. It is a type switch because calling a method of each message through an interface would
 // move m and c to the heap.
 //
-// Each call such as c.uint64 writes or reads one field, depending on c.parsing. c.bytes also takes the maximum length,
-// and whether the field may be null. list takes the minimum and maximum count, and the smallest size of an element.
+// Each call such as c.uint64 writes or reads one field, depending on c.parsing. list takes the minimum and maximum
+// count, and the smallest size of an element.
 func (c *codec) message(m any) {
 	switch m := m.(type) {
 	case *AppendRequest:
-		c.t = TypeAppendRequest
-		c.bytes(&m.Key, "key", math.MaxInt32, true)
-		c.bytes(&m.Value, "value", math.MaxInt32, false)
+		c.frameType = TypeAppendRequest
+		c.bytes(&m.Key, "key", math.MaxInt32, mayBeNull)
+		c.bytes(&m.Value, "value", math.MaxInt32, notNull)
 	case *AppendResponse:
-		c.t = TypeAppendResponse
+		c.frameType = TypeAppendResponse
 		c.uint64(&m.Offset, "offset")
 	case *ReadRequest:
-		c.t = TypeReadRequest
+		c.frameType = TypeReadRequest
 		c.uint64(&m.Offset, "offset")
 	case *ReadResponse:
-		c.t = TypeReadResponse
-		c.bytes(&m.Key, "key", math.MaxInt32, true)
-		c.bytes(&m.Value, "value", math.MaxInt32, false)
+		c.frameType = TypeReadResponse
+		c.bytes(&m.Key, "key", math.MaxInt32, mayBeNull)
+		c.bytes(&m.Value, "value", math.MaxInt32, notNull)
 	case *Error:
-		c.t = TypeError
+		c.frameType = TypeError
 		c.uint8((*uint8)(&m.Code), "code")
 		if c.parsing { // the client needs the code even if the message is not UTF-8
-			m.Message = strings.ToValidUTF8(string(c.takeBytes("message", math.MaxInt32, false)), "\uFFFD")
+			m.Message = strings.ToValidUTF8(string(c.takeBytes("message", math.MaxInt32, notNull)), "\uFFFD")
 		} else {
-			c.truncated(&m.Message, "message", MaxErrorMessage)
+			c.truncatedText(&m.Message, "message", MaxErrorMessage)
 		}
 	case *Refusal:
-		c.t = TypeRefusal
+		c.frameType = TypeRefusal
 		c.uint8((*uint8)(&m.Code), "code")
-		c.truncated(&m.Leader, "leader", MaxName)
-		c.truncated(&m.Message, "message", maxRefusalMessage)
+		c.truncatedText(&m.Leader, "leader", MaxName)
+		c.truncatedText(&m.Message, "message", maxRefusalMessage)
 
 	case *PartitionAppendRequest:
-		c.t = TypePartitionAppendRequest
+		c.frameType = TypePartitionAppendRequest
 		c.partition(&m.Partition)
-		c.bytes(&m.Key, "key", MaxRecord, true)
-		c.bytes(&m.Value, "value", MaxRecord, false)
+		c.bytes(&m.Key, "key", MaxRecord, mayBeNull)
+		c.bytes(&m.Value, "value", MaxRecord, notNull)
 		if n := len(m.Key) + len(m.Value); n > MaxRecord {
 			c.fail(fmt.Sprintf("record of %d bytes: must have at most %d", n, MaxRecord))
 		}
 	case *PartitionReadRequest:
-		c.t = TypePartitionReadRequest
+		c.frameType = TypePartitionReadRequest
 		c.partition(&m.Partition)
 		c.uint64(&m.Offset, "offset")
 	case *BatchAppendRequest:
-		c.t = TypeBatchAppendRequest
+		c.frameType = TypeBatchAppendRequest
 		for i := range list(c, &m.Batches, "batches", 1, MaxAppendBatches, appendBatchFixed) {
 			c.appendBatch(&m.Batches[i])
 		}
@@ -63,10 +63,10 @@ func (c *codec) message(m any) {
 			c.fail(fmt.Sprintf("bodies of %d bytes: must have at most %d", n, MaxBatchBody))
 		}
 	case *ImportRequest:
-		c.t = TypeImportRequest
+		c.frameType = TypeImportRequest
 		c.importRequest(m)
 	case *BatchAppendResponse:
-		c.t = TypeBatchAppendResponse
+		c.frameType = TypeBatchAppendResponse
 		c.uint64(&m.Term, "term")
 		c.uint32(&m.Copies, "copies")
 		for i := range list(c, &m.Batches, "batches", 1, MaxAppendBatches, appendedBatchFixed) {
@@ -75,7 +75,7 @@ func (c *codec) message(m any) {
 			c.bool(&m.Batches[i].Duplicate, "duplicate")
 		}
 	case *FetchRequest:
-		c.t = TypeFetchRequest
+		c.frameType = TypeFetchRequest
 		c.uint32(&m.MaxBytes, "max bytes")
 		c.uint32(&m.MinBytes, "min bytes")
 		c.uint32(&m.WaitMillis, "wait")
@@ -91,51 +91,51 @@ func (c *codec) message(m any) {
 			c.fail("the whole log or a repeated partition, with the flag in order")
 		}
 	case *FetchResponse:
-		c.t = TypeFetchResponse
+		c.frameType = TypeFetchResponse
 		for i := range list(c, &m.Partitions, "partitions", 1, MaxFetchPartitions, fetchedFixed) {
 			c.fetchedHeader(&m.Partitions[i])
-			c.bytes(&m.Partitions[i].Data, "data", MaxFetchData, false)
+			c.bytes(&m.Partitions[i].Data, "data", MaxFetchData, notNull)
 		}
 
 	case *HelloRequest:
-		c.t = TypeHelloRequest
+		c.frameType = TypeHelloRequest
 		c.uint32(&m.Version, "version")
-		c.truncated(&m.Client, "client", MaxName)
+		c.truncatedText(&m.Client, "client", MaxName)
 	case *HelloResponse:
-		c.t = TypeHelloResponse
+		c.frameType = TypeHelloResponse
 		c.uint32(&m.Version, "version")
-		c.truncated(&m.Server, "server", MaxName)
+		c.truncatedText(&m.Server, "server", MaxName)
 	case *OffsetForTimeRequest:
-		c.t = TypeOffsetForTimeRequest
+		c.frameType = TypeOffsetForTimeRequest
 		c.uint32(&m.Partition, "partition")
 		c.int64(&m.Timestamp, "timestamp")
 	case *OffsetForTimeResponse:
-		c.t = TypeOffsetForTimeResponse
+		c.frameType = TypeOffsetForTimeResponse
 		c.uint64(&m.Offset, "offset")
 	case *ReadIndexRequest:
-		c.t = TypeReadIndexRequest
+		c.frameType = TypeReadIndexRequest
 		c.uint32(&m.Partition, "partition")
 	case *ReadIndexResponse:
-		c.t = TypeReadIndexResponse
+		c.frameType = TypeReadIndexResponse
 		c.uint64(&m.End, "offset")
 	case *ProducerRequest:
-		c.t = TypeProducerRequest
+		c.frameType = TypeProducerRequest
 	case *ProducerResponse:
-		c.t = TypeProducerResponse
+		c.frameType = TypeProducerResponse
 		c.int64(&m.ID, "id")
 
 	case *CallRequest:
-		c.t = TypeCallRequest
+		c.frameType = TypeCallRequest
 		c.text(&m.Operation, "operation", MaxName)
-		c.bytes(&m.Argument, "argument", MaxCallJSON, false)
+		c.bytes(&m.Argument, "argument", MaxCallJSON, notNull)
 	case *CallResponse:
-		c.t = TypeCallResponse
-		c.bytes(&m.Result, "result", MaxCallJSON, false)
+		c.frameType = TypeCallResponse
+		c.bytes(&m.Result, "result", MaxCallJSON, notNull)
 
 	case *SnapshotRequest:
-		c.t = TypeSnapshotRequest
+		c.frameType = TypeSnapshotRequest
 	case *SnapshotResponse:
-		c.t = TypeSnapshotResponse
+		c.frameType = TypeSnapshotResponse
 		c.uint64(&m.End, "end offset")
 		for i := range list(c, &m.Files, "files", 1, MaxSnapshotFiles, snapshotFileFixed) {
 			c.text(&m.Files[i].Name, "name", MaxSnapshotName)
@@ -143,7 +143,7 @@ func (c *codec) message(m any) {
 			c.uint64(&m.Files[i].ID, "id")
 		}
 	case *SnapshotReadRequest:
-		c.t = TypeSnapshotReadRequest
+		c.frameType = TypeSnapshotReadRequest
 		c.uint32(&m.File, "file")
 		c.uint64(&m.Offset, "offset")
 		c.uint32(&m.Length, "length")
@@ -151,17 +151,17 @@ func (c *codec) message(m any) {
 			c.fail(fmt.Sprintf("length %d: must be at most %d", m.Length, MaxSnapshotRead))
 		}
 	case *SnapshotReadResponse: // only for parsing: see its AppendTo
-		m.Data = c.take(len(c.b), "data")
+		m.Data = c.take(len(c.buf), "data")
 
 	case *AuthRequest:
-		c.t = TypeAuthRequest
+		c.frameType = TypeAuthRequest
 		c.text(&m.Message, "message", MaxAuthMessage)
 	case *AuthResponse:
-		c.t = TypeAuthResponse
+		c.frameType = TypeAuthResponse
 		c.text(&m.Message, "message", MaxAuthMessage)
 
 	case *PeerHello:
-		c.t = TypePeerHello
+		c.frameType = TypePeerHello
 		c.uint32(&m.Version, "version")
 		c.uint16(&m.From, "sender")
 		c.uint16(&m.To, "recipient")
@@ -177,16 +177,16 @@ func (c *codec) message(m any) {
 		c.uint64(&m.KnownSince, "known since")
 		c.nonce(&m.Nonce)
 	case *PeerChallenge:
-		c.t = TypePeerChallenge
+		c.frameType = TypePeerChallenge
 		c.uint32(&m.Version, "version")
 		c.uint16(&m.Node, "node")
 		c.nonce(&m.Nonce)
 		c.proof(&m.Proof)
 	case *PeerProof:
-		c.t = TypePeerProof
+		c.frameType = TypePeerProof
 		c.proof(&m.Proof)
 	case *PeerWelcome:
-		c.t = TypePeerWelcome
+		c.frameType = TypePeerWelcome
 
 	default:
 		panic("wire: the Go type is not a message")

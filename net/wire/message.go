@@ -128,9 +128,9 @@ func (m ReadResponse) AppendHeaderTo(dst []byte) ([]byte, error) {
 	if err := CheckRecord(m.Key, m.Value); err != nil {
 		return dst, err
 	}
-	c := codec{b: appendHeader(dst, TypeReadResponse, 2*lengthSize+len(m.Key)+len(m.Value))}
-	c.bytes(&m.Key, "key", MaxRecord, true) // true: nullable
-	return binary.LittleEndian.AppendUint32(c.b, uint32(len(m.Value))), nil
+	c := codec{buf: appendHeader(dst, TypeReadResponse, 2*lengthSize+len(m.Key)+len(m.Value))}
+	c.bytes(&m.Key, "key", MaxRecord, mayBeNull)
+	return binary.LittleEndian.AppendUint32(c.buf, uint32(len(m.Value))), nil
 }
 
 // AppendTo appends the frame to dst and returns the longer slice. It replaces invalid UTF-8 in the message by U+FFFD,

@@ -114,7 +114,7 @@ func (m PeerWelcome) AppendTo(dst []byte) []byte { return appendFrame(dst, &m) }
 
 // nonce encodes or parses a nonce of the handshake between nodes.
 func (c *codec) nonce(v *[]byte) {
-	c.bytes(v, "nonce", MaxNonce, false)
+	c.bytes(v, "nonce", MaxNonce, notNull)
 	if len(*v) < MinNonce {
 		c.fail(fmt.Sprintf("nonce of length %d: must be at least %d", len(*v), MinNonce))
 	}
@@ -122,7 +122,7 @@ func (c *codec) nonce(v *[]byte) {
 
 // proof encodes or parses a node's proof that it knows the cluster secret. It is empty if the node has no secret.
 func (c *codec) proof(v *[]byte) {
-	c.bytes(v, "proof", ProofSize, false)
+	c.bytes(v, "proof", ProofSize, notNull)
 	if len(*v) != 0 && len(*v) != ProofSize {
 		c.fail(fmt.Sprintf("proof of length %d: must be 0 or %d", len(*v), ProofSize))
 	}
