@@ -189,8 +189,8 @@ func TestAPIAppend(t *testing.T) {
 				{"topic":%q,"partition":340,"expected_offset":%d,"records":[%s]}]}`, i, topic, expected, record)
 		}
 		require.JSONEq(t, fmt.Sprintf(`{"type":"urn:zue:problem:unexpected-offset","title":"A partition does not end at the expected offset","status":409,
-			"detail":"partition 340 of %s ends at offset 2, not at 1; nothing was appended","maybe_applied":false,"ends":[
-			{"topic":"default","partition":0,"expected_offset":%d,"end":%[2]d},{"topic":%[1]q,"partition":340,"expected_offset":1,"end":2}]}`, topic, i),
+			"detail":"partition 340 of %s ends at offset 2, not at 1; nothing was appended","maybe_applied":false,"end_offsets":[
+			{"topic":"default","partition":0,"expected_offset":%d,"end_offset":%[2]d},{"topic":%[1]q,"partition":340,"expected_offset":1,"end_offset":2}]}`, topic, i),
 			a.want(http.StatusConflict, "POST /v1/append", both(1, `{"key":"k","value":"b"}`)))
 		require.Contains(t, a.want(http.StatusUnprocessableEntity, "POST /v1/append", both(2, `{"value":"no key"}`)),
 			`"maybe_applied":false`)
@@ -405,7 +405,7 @@ func TestAPIRights(t *testing.T) {
 			require.Regexp(t, "theirs|root", a.as("root").want(http.StatusOK, "GET "+path, ""))
 		}
 		require.Contains(t, a.as("reader").want(http.StatusOK, "GET /v1/groups/g", ""),
-			`"history":[],"hidden_offsets":1`)
+			`"lag_samples":[],"hidden_offsets":1`)
 		key := withKey(t, n.dir, nil)
 		_, response := fetch(t, "http://"+url.UserPassword(key.User, key.Password).String()+"@"+n.addr+"/v1/groups/secret")
 		require.Contains(t, response, "theirs")
@@ -524,7 +524,7 @@ func TestAPIGroups(t *testing.T) {
 	require.JSONEq(t, `{"count":1,"groups":[{"name":"a/b c","type":"classic","state":"Empty","members":0,"lag":2,"topics":["t"]}]}`, a.want(http.StatusOK, "GET /v1/groups?topic=t&search=B", ""))
 	require.JSONEq(t, `{"count":0,"groups":[]}`, a.want(http.StatusOK, "GET /v1/groups?topic=default", ""))
 	for to, want := range map[string][2]int{
-		"start": {0, 0}, "end": {3, 1}, "1": {1, 1}, "1970-01-01T00:00:02Z": {1, 1},
+		"start": {0, 0}, "end_offset": {3, 1}, "1": {1, 1}, "1970-01-01T00:00:02Z": {1, 1},
 	} {
 		require.JSONEq(t, fmt.Sprintf(`{"offsets":[{"topic":"t","partition":0,"from":1,"to":%d},{"topic":"t","partition":1,"from":null,"to":%d}]}`, want[0], want[1]),
 			a.want(http.StatusOK, "POST "+path+"/reset", `{"dry_run":true,"to":"`+to+`"}`))
@@ -543,7 +543,7 @@ func TestAPIGroups(t *testing.T) {
 	a.want(http.StatusNotFound, "POST /v1/transactions/none/abort", "")
 	a.want(http.StatusOK, "POST "+path+"/reset", `{"to":"start"}`)
 	require.Contains(t, a.want(http.StatusOK, "GET "+path, ""),
-		`"lag":4,"members":[],"offsets":[{"topic":"t","partition":0,"offset":0,"end":3,"lag":3},`)
+		`"lag":4,"members":[],"offsets":[{"topic":"t","partition":0,"offset":0,"end_offset":3,"lag":3},`)
 
 	for kind, options := range map[string][]kgo.Opt{"classic": nil, "consumer": {kgo.ServerSideBalancer()}} {
 		options = append(options, kgo.ConsumerGroup(name), kgo.ConsumeTopics("t"), kgo.ClientID("worker"),

@@ -153,7 +153,7 @@ func TestRestartWithoutTheShare(t *testing.T) {
 
 	n.start()
 	n.appendTiered()
-	n.awaitLogged("it is not the bucket that this cluster has used")
+	n.awaitLogged("this is not the bucket that the cluster used before")
 	require.ErrorContains(t, n.adminClient().ClaimBucket(t.Context(), false), "offsets 0 to 99 of default/0")
 	require.NoDirExists(t, share)
 	n.requireReadable(100, 200)

@@ -37,7 +37,7 @@ func TestQueueOverview(t *testing.T) {
 		`"type":"share","state":"Empty","members":0,"lag":3,"topics":["jobs"]`)
 	described := a.want(http.StatusOK, "GET /v1/groups/g", "")
 	require.Contains(t, described,
-		`"offset":1,"end":4,"lag":3,"queue":{"locked":1,"delayed":0,"dropped":0,"unwritten_dead_letters":1,`)
+		`"offset":1,"end_offset":4,"lag":3,"queue":{"locked":1,"delayed":0,"dropped":0,"unwritten_dead_letters":1,`)
 	const day = 24 * 3600
 	require.Equal(t, 5, int(*decoded[api.Group](t, described).Offsets[0].Queue.Age/day),
 		"the second record of the batch")

@@ -131,7 +131,7 @@ func TestListBackups(t *testing.T) {
 	require.NoError(t, err)
 	require.NoError(t, os.Remove(segments[0]))
 	require.Contains(t, backup(exitFailed, "list", dir, "--json"),
-		`"damaged":true}],"restorable":[],"problems":["an object is missing: `)
+		`"damaged":true}],"restore_windows":[],"problems":["an object is missing: `)
 	backup(exitOK, "--nodes", "127.0.0.1:"+port, dir)
 	require.Regexp(t, `has 1 problem\n$`, backup(exitFailed, "list", dir))
 	backup(exitOK, "--nodes", "127.0.0.1:"+port, dir, "--keep", "2")

@@ -90,7 +90,7 @@ func TestAppendsGoToTheLeader(t *testing.T) {
 	require.Regexp(t, "^zue-client: gave up after 2s: "+timedOut+"; last error: not_leader: no leader is known\nhint: start more nodes: electing a leader needs a majority", got.stderr)
 	got = at(t, c.Nodes[0], "produce", "default --timeout 2s")
 	require.Equal(t, exitFailed, got.code)
-	require.Contains(t, got.stderr, "\nstored: no line\nnot stored: line 1 and later\n")
+	require.Contains(t, got.stderr, "\nstored: nothing\nnot stored: line 1 and later\n")
 }
 
 // The hint names a leader that this machine cannot reach, also if the timeout ends while a later attempt is in flight.

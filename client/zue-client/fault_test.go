@@ -75,7 +75,7 @@ func TestServerTextIsMadePrintable(t *testing.T) {
 	require.Contains(t, got.stderr, " bytes more)\n")
 	got = produceLines(t, s, strings.NewReader("line\n"))
 	require.Contains(t, got.stderr, `owned\a; stored: lines 1 to 5`)
-	require.Contains(t, got.stderr, "\"\nstored: no line\nnot stored: line 1 and later\n")
+	require.Contains(t, got.stderr, "\"\nstored: nothing\nnot stored: line 1 and later\n")
 
 	require.Equal(t, `\xff`+"\ufffd"+`\x00`, cli.Printable("\xff\ufffd\x00"))
 }

@@ -45,7 +45,7 @@ $`, run("", "group describe g").stdout)
 	require.Contains(t, run("", "group reset g --shift -2 --json").stdout, `"old":2,"new":0`)
 	require.Contains(t, run("", "group reset audit --to-group g --json").stdout, `"old":2,"new":0`)
 	require.Equal(t, ok("abc"), drain(t, port, "", "cat"))
-	require.Contains(t, run("", "group describe g --json").stdout, `"offset":3,"end":3,"lag":0,"queue":{"locked":0,"delayed":0,"dropped":0,"unwritten_dead_letters":0,"oldest_age_seconds":null}}`)
+	require.Contains(t, run("", "group describe g --json").stdout, `"offset":3,"end_offset":3,"lag":0,"queue":{"locked":0,"delayed":0,"dropped":0,"unwritten_dead_letters":0,"oldest_age_seconds":null}}`)
 	require.Equal(t, ok("deleted the offsets of group g in topic default\n"), run("", "group delete g --topic default"))
 	require.Equal(t, ok("abc"), drain(t, port, "", "cat"))
 	require.Equal(t, ok("deleted group g\n"), run("", "group delete g"))
@@ -132,7 +132,7 @@ func TestJobsOfAnAddedPartitionAreWatchedWithoutAWorker(t *testing.T) {
 		}
 		return nil
 	})
-	require.Contains(t, run("", "group describe g --json").stdout, `"offset":2,"end":3,"lag":1`)
+	require.Contains(t, run("", "group describe g --json").stdout, `"offset":2,"end_offset":3,"lag":1`)
 }
 
 func TestResetDoesNotHideExpiredJobs(t *testing.T) {

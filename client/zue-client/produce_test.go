@@ -216,11 +216,11 @@ func TestExpectOffset(t *testing.T) {
 	require.Equal(t, exitOK, at(t, s, "topic create", "orders -p 2").code)
 	require.Equal(t, ok("stored 3 records in orders/1, at offsets 0 to 2\n"),
 		at(t, s, "produce", "orders -p 1 --expect-offset 0 --batch-bytes 1"))
-	requireFailure(t, s, "it ends at offset 3, not at 2\nstored: no line\n",
+	requireFailure(t, s, "it ends at offset 3, not at 2\nstored: nothing\n",
 		at(t, s, "produce", "orders -p 1 --expect-offset 2 --batch-bytes 1"))
 	torn := io.MultiReader(strings.NewReader("4\n5\n"), iotest.ErrReader(errors.New("tape torn")))
 	got := runCommand(t.Context(), torn, harness.ClientArgs("produce orders -p 1 --expect-offset 3", s.Address())...)
-	require.Contains(t, got.stderr, "tape torn\nstored: no line\n")
+	require.Contains(t, got.stderr, "tape torn\nstored: nothing\n")
 	require.Len(t, s.RecordsOf("orders", 1), 3)
 	for args, want := range map[string]string{
 		"--expect-offset 0": "needs --partition or --key", "--tombstone": "--tombstone: needs --key", "--repartition": "needs --json",
@@ -328,7 +328,7 @@ func TestInterruptStopsReadingAndReports(t *testing.T) {
 func TestRefusalWhileWaitingForInput(t *testing.T) {
 	t.Parallel()
 	s := onLines(t, func(int) *wiretest.Action { return wiretest.Refuse(wire.CodeLogFull, "") })
-	requireFailure(t, s, "append to HOST: not appended: log_full\nstored: no line\nnot stored: line 1 and later\n",
+	requireFailure(t, s, "append to HOST: not appended: log_full\nstored: nothing\nnot stored: line 1 and later\n",
 		produceLines(t, s, openInput(t, "one\n")))
 }
 

@@ -66,7 +66,7 @@ func TestHintsOfOffsets(t *testing.T) {
 	require.NoError(t, log.Close())
 	port, _ := startServerIn(t, dir, "d")
 	empty, _ := startServer(t)
-	removed := fmt.Sprintf("hint: retention has removed this record; the log starts at offset %d\n", first)
+	removed := fmt.Sprintf("hint: this record was removed by retention or a trim; the log starts at offset %d\n", first)
 	later := func(end int) string {
 		return fmt.Sprintf("hint: committed records end before offset %d; to wait for more, run \"zue-client consume default --partition 0 --from %[1]d --follow\"\n", end)
 	}
@@ -112,15 +112,15 @@ func TestRemovedRecordsAreSkipped(t *testing.T) {
 		}
 		return nil
 	})
-	skipped := "zue-client: skipped offsets 0 to 1 of default/0: retention has removed them\n"
+	skipped := "zue-client: skipped offsets 0 to 1 of default/0: removed by retention or a trim\n"
 	require.Equal(t, result{exitOK, "c\n", skipped}, at(t, s, "consume", "default --follow --from 0 --count 1"))
 	require.Equal(t, result{exitOK, "c\n", skipped}, at(t, s, "consume", "default --from 0"))
-	require.Equal(t, result{exitOK, "", "zue-client: skipped offset 0 of default/0: retention has removed them\n"},
+	require.Equal(t, result{exitOK, "", "zue-client: skipped offset 0 of default/0: removed by retention or a trim\n"},
 		at(t, s, "consume", "default --from 0 --to 1"))
 	require.Equal(t, ok("c\n"), at(t, s, "consume", "default"))
 	require.Equal(t, ok("c\n"), at(t, s, "consume", "default --last 1"))
 	require.Equal(t, ok(""), at(t, s, "consume", "default --from 3"))
-	requireFailure(t, s, "hint: retention has removed this record; the log starts at offset 2\n", at(t, s, "read", "1"))
+	requireFailure(t, s, "hint: this record was removed by retention or a trim; the log starts at offset 2\n", at(t, s, "read", "1"))
 	requireFailure(t, s, "record_not_found: ", at(t, s, "read", "3"))
 	requireFailure(t, s, `hint: "zue-client consume --from" prints the next records`, at(t, s, "read", "3"))
 

@@ -14,7 +14,7 @@ func TestTopicSettings(t *testing.T) {
 	require.Equal(t, ok("created topic orders\n"), at(t, s, "topic create", "orders retention.ms=1000"))
 	require.Equal(t, ok("changed topic orders: cleanup.policy=compact,delete retention.ms=\n"),
 		at(t, s, "topic alter", "orders cleanup.policy=compact,delete retention.ms="))
-	require.Equal(t, ok(`partition  first  end  bytes
+	require.Equal(t, ok(`partition  start  end  bytes
 0          0      0    0 B
 
 setting                          value

@@ -43,7 +43,7 @@ users    1           0        0 B    compact, 7d, 1GiB
 `), at(t, s, "topic list", ""))
 	require.Contains(t, at(t, s, "topic list", "--json").stdout,
 		"\n"+`{"topic":"orders","partitions":4,"records":1,"bytes":51,"cleanup_policy":"delete","retention_ms":-1,"retention_bytes":-1}`+"\n")
-	require.Contains(t, at(t, s, "topic describe", "orders").stdout, `partition  first  end  bytes
+	require.Contains(t, at(t, s, "topic describe", "orders").stdout, `partition  start  end  bytes
 0          0      0    0 B
 1          0      0    0 B
 2          0      0    0 B

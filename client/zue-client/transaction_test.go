@@ -149,7 +149,7 @@ func TestCommandsBehindAnOpenTransaction(t *testing.T) {
 	require.Regexp(t, `\nopen transactions: 1; the oldest, "stuck", began \d+s ago\n`, s.run("status").stdout)
 	require.Contains(t, s.run("topic describe", "orders").stdout,
 		"an open transaction holds back offsets 0 to 1 of partition 0\n")
-	require.Contains(t, s.run("topic describe", "orders", "--json").stdout, `"end_offset":0,"withheld":2,`)
+	require.Contains(t, s.run("topic describe", "orders", "--json").stdout, `"last_stable_offset":0,"end_offset":2,`)
 	const hint = "zue-client: an open transaction holds back the records of orders/0 from offset 0 on: see \"zue-client transaction list\"\n"
 	require.Equal(t, result{exitOK, "", hint}, s.run("consume", "orders"))
 	require.Equal(t, result{exitOK, "", hint}, s.run("consume", "orders", "--group", "g"))
@@ -217,9 +217,9 @@ func TestGroupLagWithOpenTransaction(t *testing.T) {
 	end := s.begin("open", "default", "b", "c")
 	require.Contains(t, s.run("group reset", "billing", "default", "--to", "2", "--create").stderr, "and its end, 1")
 	commitOffset(t, s.port, "billing", 2) // as a reader of uncommitted records may
-	require.Contains(t, s.run("group describe", "billing", "--json").stdout, `"committed":2,"end":1,"lag":0}`)
+	require.Contains(t, s.run("group describe", "billing", "--json").stdout, `"committed":2,"end_offset":1,"lag":0}`)
 	for _, c := range []struct{ to, want string }{
-		{"earliest", `"committed":0,"end":1,"lag":1}`}, {"2100-01-01", `"committed":1,"end":1,"lag":0}`}, {"latest", `"committed":1,"end":1,"lag":0}`},
+		{"earliest", `"committed":0,"end_offset":1,"lag":1}`}, {"2100-01-01", `"committed":1,"end_offset":1,"lag":0}`}, {"latest", `"committed":1,"end_offset":1,"lag":0}`},
 	} {
 		require.Equal(t, exitOK, s.run("group reset", "billing", "default", "--to", c.to).code)
 		require.Contains(t, s.run("group describe", "billing", "--json").stdout, c.want)

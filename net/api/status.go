@@ -122,7 +122,7 @@ type ErasureStatus struct {
 	// nodes has confirmed it.
 	RetentionDisputed bool `json:"retention_disputed,omitempty"`
 	// BackupHolds says that a backup in progress keeps files open that the server has removed.
-	BackupHolds bool `json:"backup_holds,omitempty"`
+	BackupHolds bool `json:"backup_retains_files,omitempty"`
 	// OldDirectories are former data directories that a restore, a salvage or damage has put aside.
 	OldDirectories []string `json:"old_directories,omitempty"`
 }
@@ -166,7 +166,7 @@ type BucketStatus struct {
 	// complete.
 	NeedsBaseBackup bool `json:"needs_base_backup,omitempty"`
 	// HoldsCleaning says that the nodes keep removed records, because these are not uploaded yet.
-	HoldsCleaning bool `json:"holds_cleaning,omitempty"`
+	HoldsCleaning bool `json:"delays_cleaning,omitempty"`
 	// Problem is the error of the last attempt. Damage describes a missing or damaged object.
 	Problem string `json:"problem,omitempty"`
 	Damage  string `json:"damage,omitempty"`
@@ -209,7 +209,7 @@ type TierStatus struct {
 	Problem string `json:"problem,omitempty"`
 	// Copying is the number of objects that must still be copied from a former bucket. All count until the leader has
 	// listed the bucket.
-	Copying int `json:"copying,omitempty"`
+	Copying int `json:"objects_to_copy,omitempty"`
 	// Missing is the number of objects that no bucket has, as far as the leader knows. Damage describes the first one.
 	Missing int    `json:"missing,omitempty"`
 	Damage  string `json:"damage,omitempty"`

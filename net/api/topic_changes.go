@@ -73,7 +73,7 @@ type TopicChange struct {
 	Settings   []SettingChange `json:"settings,omitempty" maxItems:"64" doc:"For create and alter. Other settings keep their values."`
 	Import     bool            `json:"import,omitempty" nullable:"true" doc:"Makes create begin an import, alter finish it, and delete abort it. It needs an administrator."`
 	Source     string          `json:"source,omitempty" nullable:"true" maxLength:"100" doc:"Identifies the source of a new import, in printable ASCII without spaces."`
-	First      uint32          `json:"first,omitempty" format:"int64" maximum:"4294967295" nullable:"true" doc:"To finish or abort an import: the number of the first partition, so that a topic that was created again is not changed by mistake."`
+	First      uint32          `json:"first_partition,omitempty" format:"int64" maximum:"4294967295" nullable:"true" doc:"To finish or abort an import: the number of the first partition, so that a topic that was created again is not changed by mistake."`
 }
 
 // SettingChange is a change of one setting of a topic.

@@ -137,7 +137,7 @@ func (t *objectTable) checkpoint(d *checkpointDraft) {
 		all = append(all, t.byPartition[partition])
 	}
 	for objects := range t.additions.all() {
-		if planted.Bug("checkpoint lacks objects in flight") { // a deliberate bug, only in test builds
+		if planted.Bug("checkpoint omits objects in flight") { // a deliberate bug, only in test builds
 			break
 		}
 		all = append(all, *objects)

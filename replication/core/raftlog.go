@@ -223,7 +223,7 @@ func parseSnapshot(from *pb.Snapshot) (s snapshot, err error) {
 		return s, fmt.Errorf("snapshot of %d bytes: %w", len(from.GetData()), ErrMessage)
 	}
 	// planted.Bug is true only in tests that inject a bug.
-	if planted.Bug("chain lost at install") {
+	if planted.Bug("hash chain lost at install") {
 		s.ChainHash = 0
 	}
 	if !planted.Bug("list lost at snapshot") {

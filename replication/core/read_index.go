@@ -140,7 +140,7 @@ func (c *Core) mayServeReadIndex() bool {
 	if c.err != nil || c.rawNode == nil {
 		return false
 	}
-	if planted.Bug("barrier before commit") { // a deliberate bug, only in test builds
+	if planted.Bug("read index before commit") { // a deliberate bug, only in test builds
 		return true
 	}
 	if c.role != raft.StateLeader {

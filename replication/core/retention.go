@@ -165,7 +165,7 @@ func (c *Core) freeSpaceFor(a *Append) FreeSpace {
 func (c *Core) freeSpaceForBatch(b *Batch) FreeSpace {
 	switch {
 	case b.control:
-		if planted.Bug("abort needs room") { // a deliberate bug, only in test builds
+		if planted.Bug("abort needs free space") { // a deliberate bug, only in test builds
 			return SpaceForReserved
 		}
 		return SpaceForNone // accepted even if the disk has space for no records

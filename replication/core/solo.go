@@ -68,7 +68,7 @@ func (c *Core) leadSolo(last storage.Position) {
 	c.state.term, c.state.vote, c.state.commit, c.state.applied =
 		c.state.term+1, uint64(c.state.self), last.Index, last.Index
 	c.term, c.electedTick = c.state.term, c.ticks
-	if !planted.Bug("barrier before commit") { // always taken, except in tests that inject this bug
+	if !planted.Bug("read index before commit") { // always taken, except in tests that inject this bug
 		c.makeVisible(last.Index)
 	}
 	c.saveState(nil)

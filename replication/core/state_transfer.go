@@ -186,7 +186,7 @@ func (c *Core) tickCopy() {
 	// The timeout applies only while the copy is not waiting for this node's own disk (p.diskStep, p.savingState).
 	if p.diskStep == nil && !p.savingState && c.ticks-p.requestTick >= uint64(c.cfg.ElectionTicks) {
 		// A deliberate bug, only in test builds: pretend that the copy is complete.
-		if planted.Bug("unfinished copy") {
+		if planted.Bug("unfinished state transfer") {
 			p.queuedResponse = &Message{Stored: &storage.Stored{ThroughIndex: p.end.Index}}
 			p.queuedResponse.Source.TombstoneLimitVersion = c.state.copyTarget.SourceLimitVersion
 			c.writeReceived()

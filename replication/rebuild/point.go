@@ -99,7 +99,7 @@ func (s *Source) cutAtTarget(ctx context.Context) error {
 		return fmt.Errorf("%w: it has lost the list of topics from before the deletion; use an older backup",
 			ErrIncomplete)
 	}
-	if planted.Bug("base cut freely") { // a deliberate bug, only in test builds
+	if planted.Bug("base backup cut freely") { // a deliberate bug, only in test builds
 		if s.plan != nil {
 			return nil
 		}

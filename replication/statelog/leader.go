@@ -197,7 +197,7 @@ func (l *Leader[M]) Load(done func(error)) {
 		return // the load has begun
 	}
 	// A deliberate bug, only in test builds.
-	if planted.Bug("load without barrier") {
+	if planted.Bug("load without read index") {
 		l.replayTopic(term, nil)
 		return
 	}
@@ -340,7 +340,7 @@ func (l *Leader[M]) confirmRead(i *instance[M], responses []func(error)) {
 			last.await(func(failed error) { respond(cmp.Or(err, failed)) })
 		}
 	}
-	if planted.Bug("read without barrier") {
+	if planted.Bug("read without read index") {
 		confirmed(nil)
 		return
 	}

@@ -33,26 +33,32 @@ const (
 var (
 	// ErrWrongBucket means that the bucket does not contain the claim (ownership marker) that the cluster wrote last,
 	// for example because a network share is not mounted. Uploads resume by themselves when the claim is back.
-	ErrWrongBucket = errors.New("it is not the bucket that this cluster has used, or the nodes see different buckets: check that it is mounted, " +
-		`and the same on all nodes; to move to it, name the old one in --former-bucket; if the old one is lost, run "zue-client cluster claim-bucket"`)
+	ErrWrongBucket = errors.New("this is not the bucket that the cluster used before, " +
+		"or the nodes see different buckets: check that it is mounted, and the same on all nodes; " +
+		"to move to this bucket, name the old one in --former-bucket; " +
+		`if the old bucket is lost, run "zue-client cluster claim-bucket"`)
 	// ErrConflict means that a diverged copy of this cluster, such as a cloned data directory, uses the same bucket.
 	// Uploads stop until an operator resolves the conflict with [Uploader.Claim].
 	ErrConflict = errors.New("conflict")
 
 	// errBucketAlsoClaimed is the milder conflict: a copy of this cluster has put its ownership marker next to ours,
 	// but has uploaded no data. The backup is still ours, so this cluster can keep the bucket prefix.
-	errBucketAlsoClaimed = fmt.Errorf("%w: two servers use this prefix, because a copy of a data directory was started with the same --bucket; nothing is deleted: "+
-		`stop the other server or give it a new prefix, and then run "zue-client cluster claim-bucket" on this one`, ErrConflict)
+	errBucketAlsoClaimed = fmt.Errorf("%w: two servers use this prefix, "+
+		"because a copy of a data directory was started with the same --bucket; uploads and deletions are paused; "+
+		`stop the other server or give it a new prefix, and then run "zue-client cluster claim-bucket" on this one`,
+		ErrConflict)
 	// errBucketTakenOver is the worse conflict: a copy of this cluster has replaced our ownership marker, or has
 	// uploaded its own log. The backup now belongs to that copy, so this cluster needs a new bucket prefix.
-	errBucketTakenOver = fmt.Errorf("%w: two servers use this prefix, or this disk was rolled back: the bucket has another history of this cluster, "+
-		"with records and changes of users that this server may not have; nothing is deleted: "+
-		`to keep the bucket's history, stop this server, and use the other one or "zue-server restore"; to keep this server's history, `+
-		`restart it with a new prefix in --bucket and this one in --former-bucket, and run "zue-client cluster claim-bucket"`, ErrConflict)
+	errBucketTakenOver = fmt.Errorf("%w: two servers use this prefix, or this disk was rolled back: "+
+		"the backup has diverged from this server's log, and may contain records and permission changes that "+
+		"this server is missing; uploads and deletions are paused; "+
+		`to keep the backup's data, stop this server, and use the other server or "zue-server restore"; `+
+		"to keep this server's data, restart it with a new prefix in --bucket and the current prefix in "+
+		`--former-bucket, and run "zue-client cluster claim-bucket"`, ErrConflict)
 	// errUnresolved means that the log has recorded a conflict, and the bucket now has no claims at all. Only the
 	// operator knows whether it is a new prefix or an unmounted share.
-	errUnresolved = fmt.Errorf("%w: two servers have used the previous prefix, and this one is empty: "+
-		`if it is the new prefix, run "zue-client cluster claim-bucket"; otherwise mount the bucket`, ErrConflict)
+	errUnresolved = fmt.Errorf("%w: the bucket is empty, and an earlier conflict with another server is unresolved: "+
+		`if you have switched to a new prefix, run "zue-client cluster claim-bucket"; otherwise mount the bucket`, ErrConflict)
 
 	// conflictErrors maps each catalog.Conflict to the error that reports it.
 	conflictErrors = []error{

@@ -249,7 +249,7 @@ func oldestNeededBackup(c *repository.Contents, windowStart, now time.Time) int 
 			first = i
 		}
 	}
-	if planted.Bug("base before window deleted") { // a deliberate bug, only in test builds
+	if planted.Bug("base backup before window deleted") { // a deliberate bug, only in test builds
 		first = min(first+1, max(len(c.BaseBackups)-1, 0))
 	}
 	return first

@@ -280,7 +280,7 @@ func (u *Uploader) shipRound(ctx context.Context, endIndex uint64, maxSegments i
 	}
 	stored, err := repository.WriteArchivedSegments(ctx, u.o.Bucket, uploads, u.transferOptions(maxSegments, pace))
 	// A deliberate bug, only in test builds.
-	if planted.Bug("failed piece counts") {
+	if planted.Bug("failed archived segment counts") {
 		stored = len(uploads)
 	}
 	for _, segment := range uploads[:stored] {

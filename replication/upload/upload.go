@@ -180,7 +180,7 @@ type restoreWindow struct {
 // beginGap records that entries are missing from the backup. A restore cannot replay past this gap, so later uploads
 // are useless until there is a new base backup (a full copy of the log).
 func (p *progress) beginGap() {
-	if planted.Bug("gap without base") {
+	if planted.Bug("gap without base backup") {
 		return // a deliberate bug, only in test builds
 	}
 	if p.openGapID == 0 {

@@ -24,7 +24,7 @@ var plantedBugs = []plantedBug{
 	{name: "no catalog rollback", profile: "elections", violation: "malformed entry: a batch at offset"},
 	{name: "stale checkpoint", profile: "elections", violation: "malformed entry: checkpoint"},
 	{name: "uncommitted backup", profile: "elections", violation: "backup: it ends at"},
-	{name: "chain lost at install", profile: "lost-disks", violation: "another node has committed"},
+	{name: "hash chain lost at install", profile: "lost-disks", violation: "another node has committed"},
 	{name: "old incarnation", profile: "lost-disks", violation: "has not recovered"},
 	{name: "vote while blank", profile: "lost-disks", violation: "has not recovered"},
 	{name: "empty directory proves a new cluster", profile: "lost-disks", violation: "keeps serving a new cluster"},
@@ -48,7 +48,7 @@ var plantedBugs = []plantedBug{
 	{name: "timestamps ignored", profile: "imports", violation: "have not expired"},
 
 	// Package statelog, with the offsets of classic groups.
-	{name: "read without barrier", profile: "frozen-leaders", violation: "the offset of group"},
+	{name: "read without read index", profile: "frozen-leaders", violation: "the offset of group"},
 	{name: "read before commit", profile: "classic-lost-changes", violation: "the offset of group"},
 	{name: "machine of an old term", profile: "classic-failover", violation: "the offset of group"},
 
@@ -81,7 +81,7 @@ var plantedBugs = []plantedBug{
 	{name: "delay ignored", profile: "share-timeouts", violation: "before the end of its delay"},
 	{name: "redrive not saved", profile: "share-failover", violation: "without a new failure|is lost"},
 	{name: "buried offsets not saved", profile: "share-failover", violation: "dead letter after a dead letter"},
-	{name: "read without barrier", profile: "share-failover", violation: "was done before the request"},
+	{name: "read without read index", profile: "share-failover", violation: "was done before the request"},
 	{name: "read before commit", profile: "share-lost-changes", violation: "is lost"},
 	{
 		name:      "batches without their change",
@@ -105,7 +105,7 @@ var plantedBugs = []plantedBug{
 	{name: "tombstone ages from append", profile: "transaction-restore", violation: "lacks .* committed"},
 	{name: "later commit ignored", profile: "transaction-restore", violation: "lacks"},
 	{name: "transaction survives restore", profile: "transaction-restore", violation: "stops at"},
-	{name: "abort needs room", profile: "transaction-failover", violation: "does not time out"},
+	{name: "abort needs free space", profile: "transaction-failover", violation: "does not time out"},
 	{name: "producer survives restore", profile: "transaction-restore", violation: "a fenced producer"},
 	{name: "epoch ignored", profile: "transaction-failover", violation: "a fenced producer"},
 	{name: "commit without offsets", profile: "transaction-failover", violation: "without its offset"},
@@ -117,10 +117,10 @@ var plantedBugs = []plantedBug{
 	// Continuous backup and tiering.
 	{name: "cleaning ignores upload", profile: "bucket-outages", violation: "no hold has expired"},
 	{name: "uncommitted upload", profile: "bucket", violation: "was confirmed, but|is not committed"},
-	{name: "gap without base", profile: "bucket-outages", violation: "was confirmed, but"},
-	{name: "failed piece counts", profile: "bucket-outages", violation: "was confirmed, but"},
+	{name: "gap without base backup", profile: "bucket-outages", violation: "was confirmed, but"},
+	{name: "failed archived segment counts", profile: "bucket-outages", violation: "was confirmed, but"},
 	{name: "deposed leader prunes", profile: "bucket-failover", violation: "after a listing in term"},
-	{name: "base before window deleted", profile: "bucket-restore", violation: "inside the window"},
+	{name: "base backup before window deleted", profile: "bucket-restore", violation: "inside the window"},
 	{name: "forgotten batches restored", profile: "bucket-restore", violation: "restore .* gets .* aborted"},
 	{name: "gap before objects are known", profile: "bucket-failover", violation: `node \d lacks`},
 	{name: "cleaned before tiered is saved", profile: "bucket-restore", violation: "as tiered, but lacks"},
@@ -144,7 +144,7 @@ var plantedBugs = []plantedBug{
 
 	// Seeds find these bugs too rarely, even with a profile.
 	{
-		name:      "barrier before commit",
+		name:      "read index before commit",
 		test:      "replication/core.TestSoloReadIndexAfterRestart",
 		violation: "misses an acknowledged record",
 	},
@@ -172,7 +172,7 @@ var plantedBugs = []plantedBug{
 		test:      "replication/core.TestBootstrapNeedsPermissionOfEachNode",
 		violation: "a new cluster has started",
 	},
-	{name: "unfinished copy", test: "replication/core.TestInterruptedCopy", violation: `actual *: "joining"`},
+	{name: "unfinished state transfer", test: "replication/core.TestInterruptedCopy", violation: `actual *: "joining"`},
 	{
 		name:      "aborted batches copied",
 		test:      "replication/core.TestStateTransferOmitsAbortedBatches",
@@ -184,7 +184,7 @@ var plantedBugs = []plantedBug{
 		violation: "the object was recorded",
 	},
 	{
-		name:      "checkpoint lacks objects in flight",
+		name:      "checkpoint omits objects in flight",
 		test:      "replication/catalog.TestCheckpointBetweenObjects",
 		violation: "expected: .*TieredID",
 	},
@@ -194,7 +194,7 @@ var plantedBugs = []plantedBug{
 		violation: "while importing",
 	},
 	{
-		name:      "load without barrier",
+		name:      "load without read index",
 		test:      "replication/statelog.TestChangesPipeline",
 		violation: "before the log is drained",
 	},
@@ -205,7 +205,7 @@ var plantedBugs = []plantedBug{
 		violation: "An error is expected",
 	},
 	{
-		name:      "base cut freely",
+		name:      "base backup cut freely",
 		test:      "replication/rebuild.TestRestoreInsideCompactedBase",
 		violation: "An error is expected",
 	},

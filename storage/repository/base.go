@@ -58,13 +58,13 @@ type BaseBackup struct {
 // it is complete. FORMAT.md describes the fields.
 type manifest struct {
 	document
-	Cluster         Cluster       `json:"cluster"`         // the uploading cluster; 0 for "zue-client backup"
-	Origin          Cluster       `json:"origin,omitzero"` // the cluster that zue-client has backed up
-	End             jsonPosition  `json:"end"`             // after the last entry
-	RestorableIndex uint64        `json:"confirmed"`       // the bucket could already restore up to this entry without this backup
-	Files           []file        `json:"files"`           // the objects that hold the segments
-	ActiveSegment   activeSegment `json:"open,omitzero"`   // how many of the last Files are pieces of the active segment
-	State           []byte        `json:"state"`           // the contents of the log's state file
+	Cluster         Cluster       `json:"cluster"`                 // the uploading cluster; 0 for "zue-client backup"
+	Origin          Cluster       `json:"source_cluster,omitzero"` // the cluster that zue-client has backed up
+	End             jsonPosition  `json:"end"`                     // after the last entry
+	RestorableIndex uint64        `json:"restorable_index"`        // the bucket could already restore up to this entry without this backup
+	Files           []file        `json:"files"`                   // the objects that hold the segments
+	ActiveSegment   activeSegment `json:"active_segment,omitzero"` // how many of the last Files are pieces of the active segment
+	State           []byte        `json:"state"`                   // the contents of the log's state file
 }
 
 // file refers to an object in the bucket that holds a log segment.

@@ -74,7 +74,7 @@ func TestLaterVersionIsRefused(t *testing.T) {
 	for _, prefix := range []string{"head/", "base/"} {
 		f := example(t)
 		key := f.keys(prefix)[0]
-		f.objects[key] = sealed(key, []byte(`{"version":2,"confirmed":"other","files":7}`))
+		f.objects[key] = sealed(key, []byte(`{"version":3,"restorable_end":"other","files":7}`))
 		_, err := List(t.Context(), f.memory, Transfer{})
 		require.ErrorIs(t, err, storage.ErrVersion)
 	}
@@ -91,8 +91,8 @@ func FuzzObject(f *testing.F) {
 	}
 	f.Add(huge.Key(), []byte("small"))
 	for _, manifest := range []string{
-		``, `null`, `{"version":1}`, `{"version":1,"open":{"parts":1}}`, `{"version":1,"files":[{"key":"../x","size":1}]}`,
-		`{"version":1,"files":[{"key":"segments/x/00000000000000000001.log-0000000000000000","size":4000000000}]}`,
+		``, `null`, `{"version":2}`, `{"version":2,"active_segment":{"parts":1}}`, `{"version":2,"files":[{"key":"../x","size":1}]}`,
+		`{"version":2,"files":[{"key":"segments/x/00000000000000000001.log-0000000000000000","size":4000000000}]}`,
 	} {
 		f.Add("base/000003-20270115T090000.000Z", []byte(manifest))
 	}

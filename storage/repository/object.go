@@ -45,8 +45,9 @@ const (
 )
 
 const (
-	// version is the version of manifests, heads and tiered objects.
-	version = 1
+	// version is the format version of manifests and heads, and tieredVersion is that of tiered objects.
+	version       = 2
+	tieredVersion = 1
 	// trailerBytes is the length of the checksum at the end of each object: 8 hexadecimal digits and a newline.
 	trailerBytes = 9
 	// maxDocumentBytes bounds a manifest. It suffices for a million segments.
@@ -228,7 +229,8 @@ func getJSON(ctx context.Context, b bucket.Bucket, key string, v interface{ form
 	// Decode the version alone, because the fields of another version may have made the decoder stop early.
 	var d document
 	if json.Unmarshal(data[:end], &d) == nil && d.Version != version {
-		return fmt.Errorf("%s: %w %d: upgrade this program", key, storage.ErrVersion, d.Version)
+		return fmt.Errorf("%s: %w %d: this program reads version %d, so use the release that wrote the backup",
+			key, storage.ErrVersion, d.Version, version)
 	}
 	return damagedError(key, fmt.Sprint(err))
 }
@@ -239,7 +241,7 @@ type jsonPosition struct {
 	Index     uint64 `json:"index"`
 	Term      uint64 `json:"term"`
 	Offset    uint64 `json:"offset"`
-	ChainHash uint64 `json:"chain,string"`
+	ChainHash uint64 `json:"chain_hash,string"`
 }
 
 // Cluster is the id of a cluster. It is 0 in the standalone backups that "zue-client backup" makes.

@@ -23,7 +23,7 @@ var errClientBackups = fmt.Errorf("%w: it has backups that zue-client has made; 
 // backup can be restored.
 type head struct {
 	document
-	RestorableEnd jsonPosition `json:"confirmed"`
+	RestorableEnd jsonPosition `json:"restorable_end"`
 }
 
 // headKey returns the key of the object with which cluster c reserves a repository and records how far its backup

@@ -234,7 +234,7 @@ func encodeIndex(blocks []Block) (index []byte) {
 		index = le.AppendUint32(index, uint32(k.Batches))
 		index = le.AppendUint32(index, k.checksum)
 	}
-	return append(le.AppendUint32(index, uint32(len(blocks))), version)
+	return append(le.AppendUint32(index, uint32(len(blocks))), tieredVersion)
 }
 
 // readRange downloads consecutive chunks of the object with one request. The chunks begin at the given byte position,
@@ -283,7 +283,7 @@ func (o *Tiered) ReadIndex(ctx context.Context, b bucket.Bucket) (blocks []Block
 
 // parseIndex decodes the block index of a tiered object. It returns nil if the index is damaged or does not match o.
 func (o *Tiered) parseIndex(index []byte) []Block {
-	if crc32.Checksum(index, castagnoli) != o.Checksum || index[len(index)-1] != version {
+	if crc32.Checksum(index, castagnoli) != o.Checksum || index[len(index)-1] != tieredVersion {
 		return nil
 	}
 	blocks, le := make([]Block, o.Blocks), binary.LittleEndian

@@ -305,7 +305,7 @@ func (u *uploading) followerWarnings() string {
 type listing struct {
 	Bytes       int64
 	BaseBackups []struct{ Bytes int64 } `json:"base_backups"`
-	Restorable  []struct{}
+	Restorable  []struct{}              `json:"restore_windows"`
 }
 
 func (u *uploading) listing() (l listing) {

@@ -122,7 +122,7 @@ func checkUnusedFields(ch *api.TopicChange) error {
 	case ch.Source != "" && (!ch.Import || ch.Op != api.CreateTopic):
 		member = "source"
 	case ch.First != 0 && (!ch.Import || ch.Op == api.CreateTopic):
-		member = "first"
+		member = "first_partition"
 	default:
 		return nil
 	}

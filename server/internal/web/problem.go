@@ -17,7 +17,7 @@ type problem struct {
 	Status       int            `json:"status"`
 	Detail       string         `json:"detail"`
 	MaybeApplied *bool          `json:"maybe_applied,omitempty" doc:"For all methods but GET: whether the change may have been made."`
-	Ends         []partitionEnd `json:"ends,omitempty" doc:"For unexpected-offset: each partition that had an expected_offset."`
+	Ends         []partitionEnd `json:"end_offsets,omitempty" doc:"For unexpected-offset: each partition that had an expected_offset."`
 	Receipts     []string       `json:"receipts,omitempty" doc:"For invalid-receipt: the receipts that are not valid."`
 }
 
@@ -26,7 +26,7 @@ type partitionEnd struct {
 	Topic          string `json:"topic"`
 	Partition      int32  `json:"partition"`
 	ExpectedOffset uint64 `json:"expected_offset"`
-	End            uint64 `json:"end" doc:"The offset of the partition's next record."`
+	End            uint64 `json:"end_offset" doc:"The offset of the partition's next record."`
 }
 
 // endsError is the error of an append whose expected_offset did not match. It carries the partitions' actual end

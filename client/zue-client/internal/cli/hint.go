@@ -108,7 +108,7 @@ func (e *offsetError) Unwrap() error { return e.error }
 func (e *offsetError) hint() string {
 	switch {
 	case e.offset < e.first:
-		return fmt.Sprintf("retention has removed this record; the log starts at offset %d", e.first)
+		return fmt.Sprintf("this record was removed by retention or a trim; the log starts at offset %d", e.first)
 	case e.offset >= e.end:
 		return fmt.Sprintf("committed records end before offset %d; "+
 			"to wait for more, run \"zue-client consume %s --partition %d --from %[1]d --follow\"",

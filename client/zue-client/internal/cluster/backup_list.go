@@ -51,7 +51,7 @@ type backupListing struct {
 	Cluster     string             `json:"cluster,omitempty"` // id of the cluster that uploads there
 	Bytes       int64              `json:"bytes"`
 	BaseBackups []listedBaseBackup `json:"base_backups"`
-	Ranges      []restoreWindow    `json:"restorable"`
+	Ranges      []restoreWindow    `json:"restore_windows"`
 	// Tiered and TieredBytes are the number and size of the objects of tiered storage, including objects that only a
 	// restore to an earlier time needs. Bytes includes TieredBytes.
 	Tiered      int      `json:"tiered_objects,omitempty"`

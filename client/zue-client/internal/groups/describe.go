@@ -69,7 +69,7 @@ type groupPartition struct {
 	Topic     string `json:"topic"`
 	Partition int32  `json:"partition"`
 	Committed int64  `json:"committed"`
-	End       int64  `json:"end"`
+	End       int64  `json:"end_offset"`
 	Lag       int64  `json:"lag"`
 	Client    string `json:"client,omitempty"`
 	Host      string `json:"host,omitempty"`

@@ -191,9 +191,9 @@ func (r *offsetRange) String() string {
 // past the ends of the ranges. It calls beforeWait whenever it is about to wait for the server.
 func (c *consumer) tail(src *source, follow bool, beforeWait func() error) *client.Tail {
 	warnOfSkipped := func(p *client.Partition, first, next uint64) {
-		why := "retention has removed them"
+		why := "removed by retention or a trim"
 		if c.options.all {
-			why += ", or some are tiered"
+			why += ", or moved to tiered storage"
 		}
 		c.app.Warn("skipped %s of %s: %s", cli.Span("offset", first, next-1), p, why)
 	}

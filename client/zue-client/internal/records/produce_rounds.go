@@ -398,7 +398,7 @@ func (p *producer) report(failure error) error {
 	if p.options.tombstone || p.options.file != "" {
 		return failure
 	}
-	report := "stored: no line"
+	report := "stored: nothing"
 	if p.storedLines > 0 {
 		report = "stored: " + cli.Span("line", 1, p.storedLines) + where
 	}

@@ -263,12 +263,12 @@ It then shows the topic's settings, and marks those that come from the server's 
 
 // partitionUsage is one partition in the output of "topic describe".
 type partitionUsage struct {
-	Partition int    `json:"partition"`
-	First     uint64 `json:"log_start_offset"`
-	End       uint64 `json:"end_offset"`
-	Withheld  uint64 `json:"withheld,omitempty"` // number of offsets after End that an open transaction holds back
-	Bytes     uint64 `json:"bytes"`
-	Tiered    uint64 `json:"tiered_bytes,omitempty"`
+	Partition        int    `json:"partition"`
+	LogStartOffset   uint64 `json:"log_start_offset"`
+	LastStableOffset uint64 `json:"last_stable_offset"`
+	EndOffset        uint64 `json:"end_offset"`
+	Bytes            uint64 `json:"bytes"`
+	Tiered           uint64 `json:"tiered_bytes,omitempty"`
 }
 
 // withheldOffsets returns a message for each partition in which an open transaction hides the newest records.
@@ -312,12 +312,13 @@ func (a *app) describeTopic(ctx context.Context, s cli.Server, name string) erro
 		if slices.ContainsFunc(usage, func(u client.Usage) bool { return u.TieredBytes > 0 }) {
 			tiered = func(cell string) string { return "\t" + cell }
 		}
-		t.Add("partition\tfirst\tend\tbytes%s", tiered("tiered"))
+		t.Add("partition\tstart\tend\tbytes%s", tiered("tiered"))
 		partitions := make([]partitionUsage, len(usage))
 		for i, u := range usage {
-			p := partitionUsage{i, u.First, u.End, u.Withheld, u.Bytes, u.TieredBytes}
+			p := partitionUsage{i, u.First, u.End, u.End + u.Withheld, u.Bytes, u.TieredBytes}
 			partitions[i] = p
-			t.Add("%d\t%d\t%d\t%s%s", p.Partition, p.First, p.End, units.Size(p.Bytes), tiered(units.Size(p.Tiered)))
+			t.Add("%d\t%d\t%d\t%s%s", p.Partition, p.LogStartOffset, p.EndOffset,
+				units.Size(p.Bytes), tiered(units.Size(p.Tiered)))
 		}
 		for _, line := range withheldOffsets(usage) {
 			t.Add("%s", line)

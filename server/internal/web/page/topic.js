@@ -55,7 +55,7 @@ function partitionsTab(view, name) {
   const columns = [
     { title: "Partition", field: "partition", cell: ({ partition }) => link(address(["topics", name], { partition }), partition) },
     numeric("Log start offset", "log_start_offset"),
-    numeric("End offset", "end"),
+    numeric("End offset", "end_offset"),
     numeric("Last stable offset", "last_stable_offset"),
     numeric("Size", "bytes", bytes),
   ];
