@@ -74,7 +74,7 @@ func (c *Core) leadAsSingleServer(last storage.Position) {
 	c.electedTick = c.ticks
 	// With one voter, every entry in the log is committed.
 	c.state.commit, c.state.applied = last.Index, last.Index
-	if !planted.Bug("barrier before commit") { // always taken, except in tests that inject this bug
+	if !planted.Bug("read index before commit") { // always taken, except in tests that inject this bug
 		c.makeVisible(last.Index)
 	}
 	c.saveState(nil)

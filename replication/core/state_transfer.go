@@ -201,7 +201,7 @@ func (c *Core) tickCopy() {
 	copier := c.copier
 	if !copier.waitsForDisk() && c.ticks-copier.requestTick >= uint64(c.cfg.ElectionTicks) {
 		// A deliberate bug, only in test builds: pretend that the copy is complete.
-		if planted.Bug("unfinished copy") {
+		if planted.Bug("unfinished state transfer") {
 			copier.queuedResponse = &Message{Stored: &storage.Stored{ThroughIndex: copier.end.Index}}
 			copier.queuedResponse.Source.TombstoneLimitVersion = c.state.copyTarget.SourceLimitVersion
 			c.writeReceived()

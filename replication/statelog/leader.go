@@ -198,7 +198,7 @@ func (l *Leader[M]) Load(done func(error)) {
 		return // the load has begun
 	}
 	// A deliberate bug, only in test builds.
-	if planted.Bug("load without barrier") {
+	if planted.Bug("load without read index") {
 		l.replayTopic(term)
 		return
 	}
@@ -361,7 +361,7 @@ func (l *Leader[M]) confirmRead(i *instance[M], responses []func(error)) {
 			last.await(func(appendErr error) { respond(cmp.Or(err, appendErr)) })
 		}
 	}
-	if planted.Bug("read without barrier") {
+	if planted.Bug("read without read index") {
 		confirmed(nil)
 		return
 	}

@@ -114,7 +114,7 @@ func (v View) PermittedTombstones(durable State, agedLimit PerTopic) PerTopic {
 	// The leader has raised the limit, but the node's state file does not say so yet. If the node removed tombstones
 	// now and crashed, it would not know afterwards that they are missing.
 	if durable.UsedLimitVersion < v.TombstoneLimitVersion {
-		planted.Rare("cleaner: keeps tombstones until the raise is saved")
+		planted.Rare("cleaner: keeps tombstones until the limit version is saved")
 		return PerTopic{}
 	}
 	// A repair can bring back old values from a node that has compacted less, and their tombstones must then still

@@ -33,15 +33,15 @@ func (n *Node) MayRepairFrom(v View, sender Source) bool {
 	// planted.Rare only records test coverage.
 	if !n.knowsUsedLimit(v) {
 		// The node has restarted, and has not yet replayed the entry that let it remove tombstones.
-		planted.Rare("repair: the node has not replayed the raise that it has used")
+		planted.Rare("repair: the node has not replayed the limit version that it has used")
 		return false
 	}
 	if sender.TombstoneLimitVersion != v.TombstoneLimitVersion {
-		planted.Rare("repair: the sender knows another raise")
+		planted.Rare("repair: the sender knows another limit version")
 		return false
 	}
 	if sender.TombstoneLimitVersion > n.durable.UsedLimitVersion {
-		planted.Rare("repair: the raise is not saved yet")
+		planted.Rare("repair: the limit version is not saved yet")
 		return false
 	}
 	return true
@@ -76,7 +76,7 @@ func (n *Node) Admit(v View, r *Repair, sender Source, prevIndex uint64) Admissi
 	if r.replacesFromStart() {
 		// If the leader has since raised the limit for removing tombstones, more may be gone, and the danger is back.
 		if r.fullRepairVersion != sender.TombstoneLimitVersion {
-			planted.Rare("repair: gives up after another raise")
+			planted.Rare("repair: gives up after another limit version")
 			return GiveUp
 		}
 	} else if n.BehindTombstoneLimit(v) && prevIndex < v.TombstoneLimit.Highest() {

@@ -36,7 +36,7 @@ func (n *Node) PrepareToSend(v View) (Source, bool) {
 	// After a restart, the node cannot tell which tombstones it may have removed, until it has replayed the entry that
 	// raised the limit for removing them.
 	if !n.knowsUsedLimit(v) {
-		planted.Rare("sender: has not replayed the raise that it has used")
+		planted.Rare("sender: has not replayed the limit version that it has used")
 		return Source{}, false
 	}
 	// The node may still have old values whose tombstones the recipient has removed.
@@ -76,7 +76,7 @@ func (s *Source) ConfirmAfterRead(v View, durable State, filteredIndex uint64) b
 	s.CleanedAsOf = max(s.CleanedAsOf, durable.CleanedAsOf) // entries up to here may have caused removals
 	// If the limit for removing tombstones was raised, the entries may be missing more tombstones than s says.
 	if !v.FullyLoaded || v.TombstoneLimitVersion != s.TombstoneLimitVersion {
-		planted.Rare("sender: the raise has changed since the offer")
+		planted.Rare("sender: the limit version has changed since the offer")
 		return false
 	}
 	// If the compaction progress was set back, entries may have been replaced with less compacted copies.
@@ -133,7 +133,7 @@ type Transfer struct {
 // unless its version is older than that of the entries copied so far.
 func (t Transfer) Prefers(sender Source) bool {
 	if sender.TombstoneLimitVersion < t.SourceLimitVersion {
-		planted.Rare("transfer: the sender knows only an earlier raise")
+		planted.Rare("transfer: the sender knows only an earlier limit version")
 		return false
 	}
 	return true
@@ -157,7 +157,7 @@ func (n *Node) MayContinueTransfer(t Transfer, sender Source) bool {
 func (n *Node) RestartTransfer(t *Transfer, sender Source) {
 	tombstoneLimitChanged := t.SourceLimitVersion > 0 && t.SourceLimitVersion != sender.TombstoneLimitVersion
 	if tombstoneLimitChanged {
-		planted.Rare("transfer: begins again with another raise") // marks a branch that the simulator must reach
+		planted.Rare("transfer: begins again with another limit version") // marks a branch that the simulator must reach
 	}
 	t.SourceLimitVersion = sender.TombstoneLimitVersion
 	// Up to entry sender.AbortsForgottenUpTo, the sender no longer lists the aborted transactions, so their batches
@@ -174,7 +174,7 @@ func (n *Node) FinishTransfer(t Transfer) {
 	sendersVersion, leaderVersion := t.SourceLimitVersion, t.LeaderMetLimitVersion
 	if leaderVersion < sendersVersion {
 		// This only marks a case that the simulator must reach.
-		planted.Rare("transfer: ends with a raise that the leader had not met")
+		planted.Rare("transfer: ends with a limit version that the leader had not met")
 	}
 	// This log is now missing the tombstones that the senders had removed.
 	n.current.UsedLimitVersion = max(n.current.UsedLimitVersion, sendersVersion)

@@ -61,15 +61,15 @@ type manifest struct {
 	// Cluster is the cluster that has uploaded its own backup. For a manual backup with "zue-client backup" it is 0,
 	// and Origin is the cluster that was backed up.
 	Cluster Cluster `json:"cluster"`
-	Origin  Cluster `json:"origin,omitzero"`
+	Origin  Cluster `json:"source_cluster,omitzero"`
 
 	End jsonPosition `json:"end"` // after the last entry
 	// RestorableIndex is the entry up to which the earlier backups could be restored when this one was taken.
-	RestorableIndex uint64 `json:"confirmed"`
+	RestorableIndex uint64 `json:"restorable_index"`
 
-	Files         []file        `json:"files"`         // the objects that hold the segments
-	ActiveSegment activeSegment `json:"open,omitzero"` // how many of the last Files make up the active segment
-	State         []byte        `json:"state"`         // the contents of the log's state file
+	Files         []file        `json:"files"`                   // the objects that hold the segments
+	ActiveSegment activeSegment `json:"active_segment,omitzero"` // how many of the last Files make up the active segment
+	State         []byte        `json:"state"`                   // the contents of the log's state file
 }
 
 // hasValidFiles reports whether a downloaded manifest lists only possible keys and sizes, and has at least as many
