@@ -70,7 +70,7 @@ func TestSharedEntryHasAnOutcomeForEachCaller(t *testing.T) {
 
 		duplicate, first, gap, second := produced(t, 1, ids[0], 0), produced(t, 1, ids[1], 0), produced(t, 1, ids[2], 5), produced(t, 1, ids[3], 0)
 		unknown, foreign := produced(t, 9, ids[3], 0), produced(t, 1, ids[4], 0)
-		foreign.Batches[0].Sender = catalog.OwnerOf("mallory")
+		foreign.Batches[0].Sender = catalog.HashUser("mallory")
 		next := produced(t, 1, ids[1], 2)
 		require.Equal(t, []uint64{2, 5}, together(t, n, 1, duplicate, first, gap, 1, unknown, foreign, second, next))
 		for a, want := range map[*core.Append]uint64{duplicate: 0, first: 3, second: 6, next: 8} {

@@ -201,21 +201,21 @@ func (in *instance) describeBucket(st *api.Status) {
 	if uploads.FollowerErr != nil {
 		st.Warnings = append(st.Warnings, fmt.Sprintf("cannot use the bucket %s: %v", o.Bucket, uploads.FollowerErr))
 	}
-	st.Erasure.BackupHolds = st.Erasure.BackupHolds || uploads.HoldsRemoved
+	st.Erasure.BackupRetainsFiles = st.Erasure.BackupRetainsFiles || uploads.HoldsRemoved
 	st.Bucket = backupStatus(&o, &uploads)
 	downloads := in.node.Downloads()
 	st.Bucket.Tier = api.TierStatus{
-		ReadBytes:    downloads.Bytes,
-		ReadFailures: downloads.Failures,
-		ReadProblem:  textOf(downloads.Err),
-		BacklogBytes: uploads.Tier.BacklogBytes,
-		LagSeconds:   uploads.Tier.Lag.Seconds(),
-		Problem:      textOf(uploads.Tier.Err),
-		Copying:      uploads.Tier.ObjectsToCopy,
-		Missing:      uploads.Tier.Missing,
-		Damage:       textOf(uploads.Tier.Damage),
-		KeptObjects:  topics.Objects().Count(),
-		MaxObjects:   catalog.MaxObjects,
+		ReadBytes:     downloads.Bytes,
+		ReadFailures:  downloads.Failures,
+		ReadProblem:   textOf(downloads.Err),
+		BacklogBytes:  uploads.Tier.BacklogBytes,
+		LagSeconds:    uploads.Tier.Lag.Seconds(),
+		Problem:       textOf(uploads.Tier.Err),
+		ObjectsToCopy: uploads.Tier.ObjectsToCopy,
+		Missing:       uploads.Tier.Missing,
+		Damage:        textOf(uploads.Tier.Damage),
+		KeptObjects:   topics.Objects().Count(),
+		MaxObjects:    catalog.MaxObjects,
 	}
 	st.Bucket.Tier.EndOffset, _ = topics.Objects().GlobalEndOffset()
 	for _, objects := range tiered {
@@ -225,7 +225,7 @@ func (in *instance) describeBucket(st *api.Status) {
 	// Until the leader has listed the bucket, count all objects as still to be copied, so that the operator does not
 	// conclude that the former bucket can be deleted.
 	if uploads.Leading && !uploads.Tier.Listed && len(o.FormerBuckets) > 0 {
-		st.Bucket.Tier.Copying = st.Bucket.Tier.Objects
+		st.Bucket.Tier.ObjectsToCopy = st.Bucket.Tier.Objects
 	}
 }
 
@@ -241,7 +241,7 @@ func backupStatus(o *replication.Backup, uploads *replication.BackupStatus) *api
 		LagSeconds:      uploads.Lag.Seconds(),
 		EndOffset:       uploads.RestorableEnd.Offset,
 		NeedsBaseBackup: uploads.NeedsBaseBackup,
-		HoldsCleaning:   uploads.BlocksCleaner,
+		DelaysCleaning:  uploads.BlocksCleaner,
 		Refused:         uploads.NeedsOperator,
 		StoredBytes:     uploads.StoredBytes,
 		Problem:         textOf(uploads.Err),

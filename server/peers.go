@@ -41,7 +41,7 @@ func (in *instance) servePeer(c *conn.Conn) {
 	in.peers.Add(1) // before Detach, after which Shutdown no longer waits
 	defer in.peers.Done()
 	stream, input := c.Detach() // the connection no longer counts as a client
-	defer c.Forget()
+	defer c.ForgetUnauthenticated()
 	defer stream.Close()
 	peerCount := in.peerCount.Add(1)
 	defer in.peerCount.Add(-1)
@@ -52,7 +52,7 @@ func (in *instance) servePeer(c *conn.Conn) {
 	dec := wire.NewDecoder(input, conn.MaxUnauthenticatedFrame)
 	hello, err := dec.Read()
 	if err != nil {
-		c.Lost(err)
+		c.LogDisconnect(err)
 		return
 	}
 	err = auth.CheckNode(stream)
@@ -66,5 +66,5 @@ func (in *instance) servePeer(c *conn.Conn) {
 	}
 	_ = stream.SetDeadline(time.Time{})
 	err = in.cluster.Serve(stream, dec, hello)
-	c.Lost(err)
+	c.LogDisconnect(err)
 }

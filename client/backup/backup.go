@@ -153,10 +153,10 @@ func ToBucket(ctx context.Context, from *client.Backup, to bucket.Bucket, o Opti
 	}
 	count := &counter{report: o.Progress}
 	base, sent, err := contents.WriteBaseBackup(ctx, source, repository.BaseBackupOptions{
-		Transfer: repository.Transfer{Parallel: parallel, Progress: count.add},
-		Time:     began,
-		Origin:   origin,
-		Sending:  count.begin,
+		Transfer:      repository.Transfer{Parallel: parallel, Progress: count.add},
+		Time:          began,
+		SourceCluster: origin,
+		Sending:       count.begin,
 	})
 	if err != nil {
 		return Result{}, wrapDamage(from, fmt.Errorf("write to %s: %w", to, err))
@@ -191,7 +191,7 @@ func clusterOf(ctx context.Context, from *client.Backup) (cluster repository.Clu
 // backup, and Options.Keep would remove the only copy of the later records.
 func checkAhead(contents *repository.Contents, from *client.Backup, origin repository.Cluster) error {
 	for _, base := range contents.BaseBackups {
-		if base.Origin() == origin && base.End.Offset > from.EndOffset() {
+		if base.SourceCluster() == origin && base.End.Offset > from.EndOffset() {
 			return fmt.Errorf("%w, at global offset %d instead of %d: if the node lags, try again later; "+
 				"if its disk was rolled back, restore backup %s, or choose another directory", ErrBehind, from.EndOffset(), base.End.Offset, base.Name)
 		}

@@ -38,7 +38,7 @@ func (c *Cluster) erasure() (found []Problem) {
 					"is hard to compact: see the server's log"))
 			}
 		}
-		if e.BackupHolds {
+		if e.BackupRetainsFiles {
 			add("node %d: a backup in progress keeps the files of removed records open: let it finish, or end it", n.ID)
 		}
 		for _, dir := range e.OldDirectories {
@@ -86,7 +86,7 @@ func (c *Cluster) delayCause(n *Node) string {
 		return "cleaning needs a leader: start more nodes"
 	case c.Leader.Failed != "":
 		return "cleaning needs a leader that can append: restart it"
-	case c.leaderBucket() != nil && c.leaderBucket().HoldsCleaning:
+	case c.leaderBucket() != nil && c.leaderBucket().DelaysCleaning:
 		return "cleaning waits for the upload to the bucket, for up to 6 hours: repair the upload"
 	}
 	absent := c.absentNodes()

@@ -38,9 +38,9 @@ func (c *Cluster) Tier() (found []Problem) {
 		add("the cluster has %d tiered objects, and tiering stops at %d: shorten the retention of tiered topics",
 			t.KeptObjects, t.MaxObjects)
 	}
-	if t.Copying > 0 {
+	if t.ObjectsToCopy > 0 {
 		add("the former bucket is still needed, with %s left to copy: keep it, and --former-bucket",
-			units.Count(t.Copying, "object"))
+			units.Count(t.ObjectsToCopy, "object"))
 	}
 	return found
 }

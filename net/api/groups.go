@@ -60,15 +60,15 @@ type GroupSelection struct {
 
 // Group describes a group.
 type Group struct {
-	Name     string        `json:"name"`
-	Type     string        `json:"type" enum:"classic,consumer,share"`
-	State    string        `json:"state"`
-	Protocol string        `json:"protocol" doc:"The assignor."`
-	Lag      uint64        `json:"lag"`
-	Members  []GroupMember `json:"members" doc:"At most 1,000."`
-	Offsets  []GroupOffset `json:"offsets" doc:"At most the 10,000 with the largest lag."`
-	History  []LagSample   `json:"lag_samples" doc:"The lag during the last hour, as far as this leader has seen it. Empty if offsets are hidden."`
-	Hidden   int           `json:"hidden_offsets" doc:"The number of offsets in topics that the user may not describe. The lag does not count them."`
+	Name       string        `json:"name"`
+	Type       string        `json:"type" enum:"classic,consumer,share"`
+	State      string        `json:"state"`
+	Protocol   string        `json:"protocol" doc:"The assignor."`
+	Lag        uint64        `json:"lag"`
+	Members    []GroupMember `json:"members" doc:"At most 1,000."`
+	Offsets    []GroupOffset `json:"offsets" doc:"At most the 10,000 with the largest lag."`
+	LagSamples []LagSample   `json:"lag_samples" doc:"The lag during the last hour, as far as this leader has seen it. Empty if offsets are hidden."`
+	Hidden     int           `json:"hidden_offsets" doc:"The number of offsets in topics that the user may not describe. The lag does not count them."`
 
 	Truncated bool `json:"truncated,omitempty" doc:"The group is so large that members, offsets, assigned partitions or subscribed topics are left out."`
 }
@@ -105,7 +105,7 @@ type GroupOffset struct {
 	Topic     string      `json:"topic"`
 	Partition int32       `json:"partition"`
 	Offset    uint64      `json:"offset" doc:"The committed offset. For a share group, the first offset that is not done."`
-	End       uint64      `json:"end_offset" doc:"The partition's last stable offset, or its end offset for a share group with read_uncommitted."`
+	EndOffset uint64      `json:"end_offset" doc:"The partition's last stable offset, or its end offset for a share group with read_uncommitted."`
 	Lag       uint64      `json:"lag" doc:"For a share group, the offsets that are not done."`
 	Queue     *QueueState `json:"queue,omitempty" doc:"Only for a share group."`
 	Metadata  string      `json:"metadata,omitempty" doc:"What the client has committed with the offset. Only if the request names a topic."`

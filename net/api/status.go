@@ -121,8 +121,8 @@ type ErasureStatus struct {
 	// RetentionDisputed says that the server leads, and does not apply a retention flag because no majority of the
 	// nodes has confirmed it.
 	RetentionDisputed bool `json:"retention_disputed,omitempty"`
-	// BackupHolds says that a backup in progress keeps files open that the server has removed.
-	BackupHolds bool `json:"backup_retains_files,omitempty"`
+	// BackupRetainsFiles says that a backup in progress keeps files open that the server has removed.
+	BackupRetainsFiles bool `json:"backup_retains_files,omitempty"`
 	// OldDirectories are former data directories that a restore, a salvage or damage has put aside.
 	OldDirectories []string `json:"old_directories,omitempty"`
 }
@@ -165,8 +165,8 @@ type BucketStatus struct {
 	// NeedsBaseBackup reports that the backup cannot catch up until a new base backup (a full copy of the log) is
 	// complete.
 	NeedsBaseBackup bool `json:"needs_base_backup,omitempty"`
-	// HoldsCleaning says that the nodes keep removed records, because these are not uploaded yet.
-	HoldsCleaning bool `json:"delays_cleaning,omitempty"`
+	// DelaysCleaning says that the nodes keep removed records, because these are not uploaded yet.
+	DelaysCleaning bool `json:"delays_cleaning,omitempty"`
 	// Problem is the error of the last attempt. Damage describes a missing or damaged object.
 	Problem string `json:"problem,omitempty"`
 	Damage  string `json:"damage,omitempty"`
@@ -207,9 +207,9 @@ type TierStatus struct {
 	LagSeconds   float64 `json:"lag_seconds"`
 	// Problem is the error of the last attempt to upload, copy or delete objects.
 	Problem string `json:"problem,omitempty"`
-	// Copying is the number of objects that must still be copied from a former bucket. All count until the leader has
+	// ObjectsToCopy is the number of objects that must still be copied from a former bucket. All count until the leader has
 	// listed the bucket.
-	Copying int `json:"objects_to_copy,omitempty"`
+	ObjectsToCopy int `json:"objects_to_copy,omitempty"`
 	// Missing is the number of objects that no bucket has, as far as the leader knows. Damage describes the first one.
 	Missing int    `json:"missing,omitempty"`
 	Damage  string `json:"damage,omitempty"`

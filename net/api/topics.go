@@ -74,7 +74,7 @@ type TopicDetails struct {
 type PartitionDetails struct {
 	Partition        int    `json:"partition"`
 	LogStartOffset   uint64 `json:"log_start_offset"`
-	End              uint64 `json:"end_offset" doc:"The offset of the next record, and so the next expected_offset."`
+	EndOffset        uint64 `json:"end_offset" doc:"The offset of the next record, and so the next expected_offset."`
 	LastStableOffset uint64 `json:"last_stable_offset" doc:"Reads stop here, at the first record of an open transaction."`
 	Bytes            uint64 `json:"bytes"`
 	Tiered           uint64 `json:"tiered_bytes,omitempty" doc:"The part of bytes that is in the bucket, and takes no disk space."`

@@ -357,7 +357,7 @@ func TestRebootstrapForgetsCompaction(t *testing.T) {
 	change(t, c, changeOf(Alter, "a", 0, []SettingValue{set(CleanupPolicy, "delete")}))
 	topics, err := c.Reader().Compaction().Topics()
 	require.NoError(t, err)
-	require.Equal(t, []watermark.Topic{{ID: 1, History: watermark.History{FrozenTombstoneLimit: 1}}}, topics)
+	require.Equal(t, []watermark.Topic{{ID: 1, PolicyChanges: watermark.PolicyChanges{FrozenTombstoneLimit: 1}}}, topics)
 
 	c.Rebootstrap(0, FirstLevel)
 	topics, err = c.Reader().Compaction().Topics()

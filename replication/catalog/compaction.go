@@ -9,7 +9,7 @@ import (
 // compactionToggles returns where in the log a topic's compaction was last turned on, and how far tombstones could be
 // removed when it was last turned off. Both entry indexes are stored as hidden settings, so that metadata snapshots and
 // new partitions inherit them like any other setting.
-func (s settings) compactionToggles() (h watermark.History) {
+func (s settings) compactionToggles() (h watermark.PolicyChanges) {
 	for v := range s.all() {
 		switch v.Setting {
 		case compactedSince:
@@ -32,7 +32,7 @@ func (t *topicTable) withCompactionToggles(index uint64, firstPartition uint32, 
 	if before.Compact == after.Compact && !endsImport {
 		return change
 	}
-	topic := watermark.Topic{ID: firstPartition, Compact: before.Compact, History: old.compactionToggles()}
+	topic := watermark.Topic{ID: firstPartition, Compact: before.Compact, PolicyChanges: old.compactionToggles()}
 	topic.TurnOff(t.clock.state.latest().limits) // sets FrozenTombstoneLimit, if compaction was on
 	if after.Compact {
 		topic.TurnOn(index)
@@ -53,7 +53,7 @@ func (t *topicTable) forgetCompactionToggles() {
 	}
 	for _, topic := range t.sorted {
 		first := topic.firstPartition
-		if t.policies.settings(first).compactionToggles() != (watermark.History{}) {
+		if t.policies.settings(first).compactionToggles() != (watermark.PolicyChanges{}) {
 			t.policies.alter(&alteration{first, t.partitionsOf(first, inCommitted), forget.settings()})
 		}
 	}
@@ -94,7 +94,7 @@ func (r CompactionReader) Partition(number uint32) (Compactable, error) {
 func (r CompactionReader) topicOf(partition uint32) watermark.Topic {
 	t := watermark.Topic{ID: *r.topics.firstOfTopic(partition)}
 	if p := r.topics.policies.byPartition[partition]; p != nil {
-		t.Compact, t.History = p.Compact, p.toggles
+		t.Compact, t.PolicyChanges = p.Compact, p.toggles
 	}
 	return t
 }

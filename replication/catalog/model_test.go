@@ -18,7 +18,7 @@ import (
 
 // model is a simple catalog. It is built by applying all entries from the first one on.
 type model struct {
-	histories map[uint32]watermark.History // by first partition
+	histories map[uint32]watermark.PolicyChanges // by first partition
 	topics    map[string][]uint32
 	usage     map[uint32]Usage
 	settings  map[string]map[Setting]string // of topics that have some
@@ -149,7 +149,7 @@ func (m *model) noteAltered(name string, index uint64, wasCompacted bool) {
 		history.FrozenTombstoneLimit = limit
 	}
 	if m.histories == nil {
-		m.histories = map[uint32]watermark.History{}
+		m.histories = map[uint32]watermark.PolicyChanges{}
 	}
 	m.histories[first] = history
 }
@@ -223,7 +223,7 @@ func (h *history) newBatch(partition uint32) (body []byte, header batch.Header) 
 	count := 1 + h.rng.IntN(3)
 	body = batch.Append(nil, make([]batch.Record, count), 1)
 	if h.rng.IntN(3) > 0 {
-		id, epoch := Owner(h.rng.IntN(3)).id(testIDBase+h.rng.Uint64N(2)), int16(h.rng.IntN(2)*h.rng.IntN(2))
+		id, epoch := UserHash(h.rng.IntN(3)).id(testIDBase+h.rng.Uint64N(2)), int16(h.rng.IntN(2)*h.rng.IntN(2))
 		sequence := int32(0)
 		if p := h.c.producers.latest(producerPartition{id, partition}); p.batchCount > 0 && p.epoch >= epoch {
 			epoch, sequence = p.epoch, wrapSequence(int64(p.last().baseSequence)+int64(p.last().count))
@@ -479,7 +479,7 @@ func (h *history) compareSettings(c *Catalog, m *model, name string) {
 		compactable, err := c.Reader().Compaction().Partition(n)
 		require.NoError(h, err)
 		first := m.topics[name][0]
-		require.Equal(h, watermark.Topic{ID: first, Compact: p.Compact, History: m.histories[first]}, compactable.Topic)
+		require.Equal(h, watermark.Topic{ID: first, Compact: p.Compact, PolicyChanges: m.histories[first]}, compactable.Topic)
 	}
 }
 

@@ -15,7 +15,7 @@ var tiered = []SettingValue{set(RemoteStorage, "true"), set(LocalRetentionMillis
 
 func objectOf(partition uint32, first, end uint64) *Object {
 	return &Object{Index: 1, Tiered: repository.Tiered{
-		TieredID: repository.TieredID{Partition: partition, First: first, Term: 1, Serial: end}, BatchSummary: repository.BatchSummary{End: end}, Size: 1000, Blocks: 1,
+		TieredID: repository.TieredID{Partition: partition, First: first, Term: 1, Serial: end}, BatchBounds: repository.BatchBounds{End: end}, Size: 1000, Blocks: 1,
 	}}
 }
 
@@ -128,7 +128,7 @@ func TestCheckpointBetweenObjects(t *testing.T) {
 func goldenObjects() []byte {
 	return appendObject([]byte{controlObjects}, &Object{Index: 90, expiredAtIndex: 120, Tiered: repository.Tiered{
 		TieredID: repository.TieredID{Partition: 7, First: 100, Term: 6, Serial: 42}, FirstTerm: 4, Size: 1000, Blocks: 2, Checksum: 0x11223344,
-		BatchSummary: repository.BatchSummary{End: 109, GlobalEnd: 1022, LastTerm: 5, MaxTime: 1_800_000_000_000},
+		BatchBounds: repository.BatchBounds{End: 109, GlobalEnd: 1022, LastTerm: 5, MaxTime: 1_800_000_000_000},
 	}})
 }
 

@@ -19,8 +19,8 @@ type policies struct {
 type topicPolicy struct {
 	settings
 	Policy
-	toggles    watermark.History // when compaction was turned on and off
-	partitions int               // reference count
+	toggles    watermark.PolicyChanges // when compaction was turned on and off
+	partitions int                     // reference count
 }
 
 func newPolicies(defaults Policy) policies {

@@ -348,7 +348,7 @@ func (t *producerTable) pairs() []producerPartition {
 // Sequence numbers start at 0 in each partition and each epoch. A producer whose state was evicted may continue with
 // any number. If a topic was deleted and recreated, a producer may continue where it was.
 func (c *Catalog) CheckProducer(
-	sender Owner, partition uint32, h *batch.Header,
+	sender UserHash, partition uint32, h *batch.Header,
 ) (first, index uint64, duplicate bool, err error) {
 	// An id belongs to the user who requested it. Transactional batches are exempt, because several users may have
 	// permission to use one transactional id.

@@ -12,7 +12,7 @@ const idleAge = 24 * time.Hour
 
 // evictionScope names a group of idempotent producers. When the catalog evicts producers' state to save memory, it
 // keeps only an upper bound of their ids for each group. A group is either the producers of one partition (the value is
-// the partition's number), or those of one user (the value is firstUserScope plus the user's [Owner]).
+// the partition's number), or those of one user (the value is firstUserScope plus the user's [UserHash]).
 type evictionScope uint64
 
 // firstUserScope is added to the hash of a user's name to form a map key that cannot collide with a partition number.
@@ -91,7 +91,7 @@ func (t *producerTable) makeSpace() {
 
 // userTopic groups the producers of one user in one topic, so that eviction can treat users and topics fairly.
 type userTopic struct {
-	user  Owner
+	user  UserHash
 	topic uint32 // its first partition
 }
 
@@ -109,7 +109,7 @@ func (t *producerTable) evict(maxStates int) {
 		}
 		return userTopic{userOfID(p.id), p.partition}
 	}
-	byUser, byUserAndTopic := map[Owner]int{}, map[userTopic]int{}
+	byUser, byUserAndTopic := map[UserHash]int{}, map[userTopic]int{}
 	for _, p := range t.states {
 		group := groupOf(p)
 		byUser[group.user]++
@@ -134,7 +134,7 @@ func (t *producerTable) evict(maxStates int) {
 
 // fairQuota returns the largest number of producer states that each user may keep, so that all users together keep at
 // most total. counts holds the number that each user has now.
-func fairQuota(counts map[Owner]int, total int) int {
+func fairQuota(counts map[UserHash]int, total int) int {
 	// Find the first quota at which one more state per user would exceed the total.
 	return sort.Search(total, func(quota int) bool {
 		kept := 0

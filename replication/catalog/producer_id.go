@@ -20,28 +20,30 @@ const (
 	unscramble = 0xf1de83e19937733d
 )
 
-// Owner is a hash of a user's name. Each producer id embeds one, so that the leader can reject an id that was issued to
+// UserHash is a hash of a user's name. Each producer id embeds one, so that the leader can reject an id that was issued to
 // another user. The zero value stands for the empty name.
-type Owner uint32
+type UserHash uint32
 
-// OwnerOf returns the hash of a user's name that is embedded in the user's producer ids. Two names collide with a
+// HashUser returns the hash of a user's name that is embedded in the user's producer ids. Two names collide with a
 // probability of 2^-23.
-func OwnerOf(user string) Owner { return Owner(batch.Checksum([]byte(user)) % numUserHashes) }
+func HashUser(user string) UserHash { return UserHash(batch.Checksum([]byte(user)) % numUserHashes) }
 
 // Bind ties a newly issued producer id, from [ProducerReader.ID], to user o. The result has the same serial number, and
 // embeds the hash of the user's name.
-func (o Owner) Bind(id int64) int64 { return o.id(serialOfID(id)) }
+func (o UserHash) Bind(id int64) int64 { return o.id(serialOfID(id)) }
 
 // id packs the hash of a user's name and a serial number into a non-negative producer id. It scrambles the bits
 // reversibly, so that adding 1 to a valid id does not give another one.
-func (o Owner) id(serial uint64) int64 {
+func (o UserHash) id(serial uint64) int64 {
 	packed := uint64(o)*numSerials + serial%numSerials
 	return int64(packed * scramble & math.MaxInt64)
 }
 
 // userOfID extracts the hash of the user's name from a producer id. An id is the number hash*numSerials + serial,
 // scrambled by a multiplication. Multiplying by the modular inverse, unscramble, restores that number.
-func userOfID(id int64) Owner { return Owner(uint64(id) * unscramble / numSerials % numUserHashes) }
+func userOfID(id int64) UserHash {
+	return UserHash(uint64(id) * unscramble / numSerials % numUserHashes)
+}
 
 // serialOfID extracts the serial number from a producer id. An id is the number userHash*numSerials + serial, scrambled
 // by a multiplication. Multiplying by the modular inverse, unscramble, restores that number.
@@ -90,12 +92,12 @@ func (t *producerTable) addID(e *entry) error {
 }
 
 // ID returns the producer id that the committed entry with this index has issued. An id consists of a serial number and
-// a hash of its user's name. The result has no user yet: [Owner.Bind] adds one.
+// a hash of its user's name. The result has no user yet: [UserHash.Bind] adds one.
 func (r ProducerReader) ID(index uint64) int64 {
 	r.mu.RLock()
 	defer r.mu.RUnlock()
 	ids := r.producers.ids.committed
-	const noUser Owner = 0
+	const noUser UserHash = 0
 	serial := ids.randomBase + ids.skipped + index
 	return noUser.id(serial)
 }

@@ -36,7 +36,7 @@ func newProducerLog(t *testing.T) *producerLog {
 const inA, inB = 1, 1001
 
 // issue returns a new id.
-func (p *producerLog) issue(o Owner) int64 {
+func (p *producerLog) issue(o UserHash) int64 {
 	index := p.NextIndex()
 	applyControl(p.T, p.Catalog, p.producers.encodeID(12345))
 	p.Commit(index)
@@ -132,8 +132,8 @@ func TestSequencesWrap(t *testing.T) {
 
 // The bytes of ids are part of the format.
 func TestGoldenProducerID(t *testing.T) {
-	require.EqualValues(t, int64(5807809114305104087), newProducerLog(t).issue(OwnerOf("alice")))
-	require.Zero(t, OwnerOf(""))
+	require.EqualValues(t, int64(5807809114305104087), newProducerLog(t).issue(HashUser("alice")))
+	require.Zero(t, HashUser(""))
 }
 
 func TestInventedIDsAreRefused(t *testing.T) {
@@ -157,11 +157,11 @@ func TestInventedIDsAreRefused(t *testing.T) {
 
 func TestIDOfAnotherUserIsRefused(t *testing.T) {
 	p := newProducerLog(t)
-	id := p.issue(OwnerOf("alice"))
+	id := p.issue(HashUser("alice"))
 	p.has(0, 0, header(id, 0, 0, 1))
 	for _, h := range []*batch.Header{header(id, 0, 0, 1), header(id, 0, 1, 1), header(id, 1, 0, 1)} {
 		for partition := range uint32(2) {
-			_, _, _, err := p.CheckProducer(OwnerOf("mallory"), partition, h)
+			_, _, _, err := p.CheckProducer(HashUser("mallory"), partition, h)
 			require.ErrorIs(t, err, ErrUnknownProducer)
 		}
 	}
@@ -169,7 +169,7 @@ func TestIDOfAnotherUserIsRefused(t *testing.T) {
 
 func TestIDOfAnotherLogNeedsANewEpoch(t *testing.T) {
 	p := newProducerLog(t)
-	foreign := OwnerOf("alice").id(1 << 30)
+	foreign := HashUser("alice").id(1 << 30)
 	for range 2 { // before the log's first id, and after it
 		p.check(ErrUnknownProducer.Error(), 0, header(foreign, 0, 0, 1))
 		p.check(ErrUnknownProducer.Error(), 0, header(foreign, 1, 7, 1))
@@ -181,9 +181,9 @@ func TestIDOfAnotherLogNeedsANewEpoch(t *testing.T) {
 }
 
 func TestFloodsSpareOtherProducers(t *testing.T) {
-	alice, mallory := OwnerOf("alice"), OwnerOf("mallory")
+	alice, mallory := HashUser("alice"), HashUser("mallory")
 	for name, flood := range map[string]struct {
-		owner        Owner
+		owner        UserHash
 		first, width uint32 // each id appends to these partitions
 		foreign      bool
 	}{
@@ -253,7 +253,7 @@ func TestUnusedProducersAreForgottenFirst(t *testing.T) {
 	for _, idle := range []bool{false, true} {
 		p := newProducerLog(t)
 		p.producers.maxPairs = 100
-		for o := range Owner(50) {
+		for o := range UserHash(50) {
 			p.has(inA, 0, header(p.issue(1+o), 0, 0, 1))
 		}
 		if idle {

@@ -24,13 +24,13 @@ const maxAbortedPerUser = MaxAborted / 4 * 3
 type abortedSet struct {
 	all         []batchRange                  // in the order of the aborts
 	byPair      map[producerPartition][]int32 // for each producer and partition: positions in all, by offset
-	countByUser map[Owner]int                 // number of ranges of each user
+	countByUser map[UserHash]int              // number of ranges of each user
 	excess      int                           // ranges beyond maxAbortedPerUser, summed over all users
 }
 
 // newAbortedSet indexes the offset ranges of aborted transactions by producer and partition, and counts them by user.
 func newAbortedSet(ranges []batchRange) *abortedSet {
-	s := &abortedSet{byPair: map[producerPartition][]int32{}, countByUser: map[Owner]int{}}
+	s := &abortedSet{byPair: map[producerPartition][]int32{}, countByUser: map[UserHash]int{}}
 	for _, r := range ranges {
 		s.add(r)
 	}

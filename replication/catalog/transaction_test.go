@@ -164,7 +164,7 @@ func TestEvictionDoesNotDependOnCommitSteps(t *testing.T) {
 }
 
 func TestAbortsLeaveSpaceForOthers(t *testing.T) {
-	c, alice, mallory := New(1, DefaultPolicy), OwnerOf("alice").id(1), OwnerOf("mallory").id(2)
+	c, alice, mallory := New(1, DefaultPolicy), HashUser("alice").id(1), HashUser("mallory").id(2)
 	for offset := uint64(0); c.Reader().Transactions().MayBegin(mallory); offset++ {
 		c.transactions.aborted.add(batchRange{producerPartition{mallory, 0}, offset, offset, offset, offset})
 	}

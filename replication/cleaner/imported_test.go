@@ -119,7 +119,7 @@ func TestImportedObjectsExpireByTimestamp(t *testing.T) {
 			require.EqualValues(t, 11, n.startOf(c.ExpiredLocally(n.now)), "the local retention does not wait")
 		}
 		body, err := n.catalog.Encode(catalog.RecordObject(catalog.Object{Index: 2, Tiered: repository.Tiered{
-			TieredID: repository.TieredID{Partition: 1}, BatchSummary: repository.BatchSummary{End: 1, GlobalEnd: 1, MaxTime: stamp}, Size: 100, Blocks: 1,
+			TieredID: repository.TieredID{Partition: 1}, BatchBounds: repository.BatchBounds{End: 1, GlobalEnd: 1, MaxTime: stamp}, Size: 100, Blocks: 1,
 		}}), catalog.Leader{})
 		require.NoError(t, err)
 		n.append(storage.KindControl, body)

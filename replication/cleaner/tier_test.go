@@ -33,7 +33,7 @@ func tieredNode(t *testing.T) (n *node, c *Cleaner, batchBytes int64) {
 	batchBytes = int64(u.Bytes / 100)
 	for i := range uint64(3) {
 		body, err := n.catalog.Encode(catalog.RecordObject(catalog.Object{Index: indexes[2*i+1], Tiered: repository.Tiered{
-			TieredID: repository.TieredID{Partition: 1, First: 200 * i}, BatchSummary: repository.BatchSummary{End: 200*i + 200}, Size: 20 * batchBytes, Blocks: 1,
+			TieredID: repository.TieredID{Partition: 1, First: 200 * i}, BatchBounds: repository.BatchBounds{End: 200*i + 200}, Size: 20 * batchBytes, Blocks: 1,
 		}}), catalog.Leader{})
 		require.NoError(t, err)
 		n.append(storage.KindControl, body)

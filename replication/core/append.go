@@ -105,7 +105,7 @@ type Batch struct {
 	Length    int    // in bytes, from the attributes on
 	Checksum  uint32 // CRC-32C of the batch
 	// Sender is the client's user. The batch's producer id must belong to it.
-	Sender catalog.Owner
+	Sender catalog.UserHash
 	// Conditional makes the append fail with storage.ErrNotAtEnd unless the partition ends at ExpectedEnd.
 	Conditional bool
 	ExpectedEnd uint64

@@ -220,7 +220,7 @@ func (c *Core) tickRetention() {
 	c.retention.lastCheckTick = c.ticks
 	c.retention.requestedAtLastCheck = requestedIndex
 	needsTime := recordedLatest == catalog.UnknownTime || c.needsClockEntry(recordedEarliest, earliest)
-	if c.hasUndatedRecords() || limits.RaisedBy(grant) || needsTime {
+	if c.hasUndatedRecords() || limits.ExtendedBy(grant) || needsTime {
 		c.retention.clockEntryTick = c.ticks
 		c.retention.clockEntryOffset = c.tail.last.Offset
 		c.propose(c.newInternalEntry(catalog.ClockEntry{Earliest: earliest, Latest: latest, Grant: grant}.Encode()))

@@ -16,7 +16,7 @@ func TestObjectOfFormerLeaderIsRefused(t *testing.T) {
 	index := h.put(1, "k", []byte("v"))
 	record := func(term uint64) error {
 		id := repository.TieredID{Partition: 1, Term: term}
-		tiered := repository.Tiered{TieredID: id, BatchSummary: repository.BatchSummary{End: 1}, Size: 1000, Blocks: 1}
+		tiered := repository.Tiered{TieredID: id, BatchBounds: repository.BatchBounds{End: 1}, Size: 1000, Blocks: 1}
 		return h.led.do(core.NewControl(catalog.RecordObject(catalog.Object{Tiered: tiered, Index: index}))).Err
 	}
 	term := h.led.core.Status().Term

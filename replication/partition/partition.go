@@ -347,7 +347,7 @@ func (s *timeSearch) nextRange(fromOffset uint64, ms int64) (first, until uint64
 		}
 		return first, until, err
 	}
-	hasTimestamp := func(batches repository.BatchSummary) bool { return batches.MaxTime >= ms }
+	hasTimestamp := func(batches repository.BatchBounds) bool { return batches.MaxTime >= ms }
 	match, searchErr := s.findTieredBatch(objects, fromOffset, hasTimestamp)
 	if err = cmp.Or(err, searchErr); err != nil {
 		return fromOffset, 0, err

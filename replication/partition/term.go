@@ -47,7 +47,7 @@ func (r Reader) EndOfTerm(partition uint32, term uint64) (offset uint64, err err
 	}
 	// Search the tiered objects first, and then the local log.
 	objects, err := r.tieredObjectsFrom(partition, offsets.Start)
-	hasLaterTerm := func(batches repository.BatchSummary) bool { return batches.LastTerm > term }
+	hasLaterTerm := func(batches repository.BatchBounds) bool { return batches.LastTerm > term }
 	match, searchErr := r.findTieredBatch(objects, offsets.Start, hasLaterTerm)
 	if err = cmp.Or(err, searchErr); err != nil {
 		return 0, err

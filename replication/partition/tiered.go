@@ -63,7 +63,7 @@ func (r Reader) tieredBatches(
 		r.Cache.setBookmark(part, to)
 	}
 	finishedBlock := to == len(all) && part.key.block != windowBlock
-	if finishedBlock && limit.Bytes > 0 && all[to-1].Summary().End < end {
+	if finishedBlock && limit.Bytes > 0 && all[to-1].Bounds().End < end {
 		// The reader wants more, so prefetch the next blocks.
 		r.Cache.readAhead(objects, part.key.block, max(r.mergedPartitions, 1))
 	}
@@ -89,15 +89,15 @@ func countWithinLimit(batches []repository.TieredBatch, endOffset uint64, limit 
 // findTieredBatch returns the first batch in the tiered objects that ends after fromOffset and satisfies predicate, or
 // nil.
 //
-// predicate gets a BatchSummary: the end offsets, last term and greatest timestamp of some batches. To avoid downloads,
+// predicate gets a BatchBounds: the end offsets, last term and greatest timestamp of some batches. To avoid downloads,
 // it tests a whole object first, then each of its blocks, and only then single batches. So a predicate that accepts a
 // batch must also accept its block and its object, as "MaxTime >= t" does.
 func (r Reader) findTieredBatch(
-	objects catalog.Objects, fromOffset uint64, predicate func(repository.BatchSummary) bool,
+	objects catalog.Objects, fromOffset uint64, predicate func(repository.BatchBounds) bool,
 ) (*repository.TieredBatch, error) {
-	wanted := func(reach repository.BatchSummary) bool { return reach.End > fromOffset && predicate(reach) }
+	wanted := func(reach repository.BatchBounds) bool { return reach.End > fromOffset && predicate(reach) }
 	for i := range objects {
-		if !wanted(objects[i].BatchSummary) {
+		if !wanted(objects[i].BatchBounds) {
 			continue
 		}
 		index, err := r.getOrDownload(indexRequest(&objects[i]))
@@ -105,7 +105,7 @@ func (r Reader) findTieredBatch(
 			return nil, err
 		}
 		for k := range index.blockIndex {
-			if !wanted(index.blockIndex[k].BatchSummary) {
+			if !wanted(index.blockIndex[k].BatchBounds) {
 				continue
 			}
 			block, err := r.getOrDownload(blockRequest(&objects[i], index.blockIndex, k))
@@ -113,7 +113,7 @@ func (r Reader) findTieredBatch(
 				return nil, err
 			}
 			for n := block.search(searchOffsets{offset: fromOffset}); n < len(block.Batches); n++ {
-				if wanted(block.Batches[n].Summary()) {
+				if wanted(block.Batches[n].Bounds()) {
 					return &block.Batches[n], nil
 				}
 			}

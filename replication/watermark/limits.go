@@ -61,9 +61,9 @@ func (l *Limits) Bootstrap(lastIndex uint64) {
 	}
 }
 
-// RaisedBy reports whether the leader's new permission g goes beyond the current limits l: it lets nodes rewrite more
+// ExtendedBy reports whether the leader's new permission g goes beyond the current limits l: it lets nodes rewrite more
 // entries, or remove more tombstones of some topic.
-func (l Limits) RaisedBy(g Grant) bool {
+func (l Limits) ExtendedBy(g Grant) bool {
 	return g.CleanableUpTo > l.CleanableUpTo || !l.TombstoneLimit.AllAtLeast(g.TombstoneLimit)
 }
 

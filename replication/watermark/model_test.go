@@ -320,7 +320,7 @@ func (c *cluster) grant(leader *replica, othersAway bool) bool {
 		}
 	}
 	g := plan.Grant(Constraints{BackedUpIndex: math.MaxUint64, HasCompactedTopics: true})
-	return limits.RaisedBy(g) && c.appendControl(func(index uint64, v *View) {
+	return limits.ExtendedBy(g) && c.appendControl(func(index uint64, v *View) {
 		v.Apply(index, g)
 		if othersAway {
 			c.left.absences--

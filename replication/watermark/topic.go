@@ -6,8 +6,8 @@ import (
 	"github.com/zue-log/zue/replication/planted"
 )
 
-// History records where in the log a topic's compaction was turned on and off, or is zero if it never was.
-type History struct {
+// PolicyChanges records where in the log a topic's compaction was turned on and off, or is zero if it never was.
+type PolicyChanges struct {
 	// TurnedOnIndex is the index of the last entry that turned compaction on. Compactions up to a lower index may have
 	// skipped the topic.
 	TurnedOnIndex uint64
@@ -21,7 +21,7 @@ type History struct {
 type Topic struct {
 	ID      uint32 // the number of the topic's first partition
 	Compact bool   // its cleanup.policy has "compact" at present
-	History
+	PolicyChanges
 }
 
 // TurnOn records that the log entry with this index turns the topic's compaction on.

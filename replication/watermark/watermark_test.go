@@ -40,12 +40,12 @@ func TestLimits(t *testing.T) {
 	var l Limits
 	l.Apply(50, Grant{40, at(20)})
 	for _, g := range []Grant{{40, at(20)}, {39, at(19)}, {0, at(20, 7, 5)}} {
-		require.False(t, l.RaisedBy(g))
+		require.False(t, l.ExtendedBy(g))
 		l.Apply(60, g)
 		require.Equal(t, raised.Limits, l)
 	}
-	require.True(t, l.RaisedBy(Grant{CleanableUpTo: 41}))
-	require.True(t, l.RaisedBy(Grant{TombstoneLimit: at(21)}))
+	require.True(t, l.ExtendedBy(Grant{CleanableUpTo: 41}))
+	require.True(t, l.ExtendedBy(Grant{TombstoneLimit: at(21)}))
 	require.Equal(t, []uint64{40, 35, 29, 25},
 		[]uint64{l.CleanableIndex(0, 99), l.CleanableIndex(0, 35), l.CleanableIndex(30, 99), l.CleanableIndex(30, 25)})
 

@@ -193,7 +193,7 @@ func (n *node) addLocks(req *shareRequest, h share.Holder, deliveries []share.De
 			// Drop expired locks. The remaining ones are rivals of the new lock: only one of them may lead to a
 			// delivery.
 			n.endLocks(j, func(l *lock) bool { return n.now >= l.until })
-			l := &lock{holder: h, until: n.now + settings.Lock, rivals: slices.Clone(n.locks[j])}
+			l := &lock{holder: h, until: n.now + settings.LockDuration, rivals: slices.Clone(n.locks[j])}
 			for _, rival := range l.rivals {
 				rival.rivals = append(rival.rivals, l)
 			}
@@ -235,7 +235,7 @@ func (n *node) settleLocks(req *shareRequest, deliveries []share.Delivery, decis
 			} else {
 				n.attempts[j]--
 			}
-			if j.offset < d.Examined {
+			if j.offset < d.ReadUpTo {
 				n.stats.Gaps++
 			} else {
 				n.stats.ReleasedUnread++
@@ -291,7 +291,7 @@ func (n *node) checkDelivered(jobs []job, framed []byte) {
 	for _, j := range jobs {
 		r := p.at(j.offset)
 		wrongRecord := r == nil || r.name != names[j.offset]
-		if wrongRecord || shareSettings[j.group].Committed && (r.aborted() || r.openAt(n.lastCommitted)) {
+		if wrongRecord || shareSettings[j.group].ReadCommitted && (r.aborted() || r.openAt(n.lastCommitted)) {
 			n.failRun("node %d delivers %.20q as %v, which is %v", n.id, names[j.offset], j, r)
 		}
 	}
@@ -357,7 +357,7 @@ func (n *node) renew(j job, matches func(*lock) bool) {
 	n.stats.Renewals++
 	for _, l := range slices.Backward(n.locks[j]) {
 		if matches(l) {
-			l.until = n.now + shareSettings[j.group].Lock
+			l.until = n.now + shareSettings[j.group].LockDuration
 			return
 		}
 	}

@@ -159,7 +159,7 @@ func TestDeletionRacesWithForbiddenQueue(t *testing.T) {
 		forbidden, _ := r.core.Catalog().Lookup(wire.UsersTopic)
 		r.run(func(*broker.Caller) {
 			_, err := r.machine.Shares.Start(r.clock(), "g", "",
-				[]share.Position{{Partition: forbidden.Partitions[0], Width: 1}})
+				[]share.Position{{Partition: forbidden.Partitions[0], PartitionCount: 1}})
 			require.NoError(t, err)
 		}, func(caller *broker.Caller) {
 			err := r.coordinator.Delete(caller, "g")

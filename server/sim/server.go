@@ -259,7 +259,7 @@ func (n *node) addInvalidBatch(partition uint32) {
 	}
 	body := batch.Append(nil, []batch.Record{{Value: []byte("intruder")}}, 1)
 	// The producer id was never issued, and its first sequence number is 7 instead of 0.
-	if err := batch.SetProducer(body, catalog.OwnerOf("intruder").Bind(1), 0, 7); err != nil {
+	if err := batch.SetProducer(body, catalog.HashUser("intruder").Bind(1), 0, 7); err != nil {
 		n.failRun("%v", err)
 	}
 	partition = max(partition, 1)

@@ -34,14 +34,14 @@ const (
 // which have the same settings.
 var shareSettings = slices.Repeat([]share.Settings{
 	{
-		Lock:          2 * time.Second,
+		LockDuration:  2 * time.Second,
 		Backoff:       share.Backoff{First: 200 * time.Millisecond},
 		DeliveryLimit: 3,
 		MaxLocks:      50,
-		Committed:     true,
+		ReadCommitted: true,
 		DeadLetters:   share.DeadLetterSettings{Topic: outputTopic},
 	},
-	{Lock: 5 * time.Second, DeliveryLimit: 5, MaxLocks: 200},
+	{LockDuration: 5 * time.Second, DeliveryLimit: 5, MaxLocks: 200},
 }, 2)
 
 func shareGroupName(number int) string { return "q" + strconv.Itoa(number) }
@@ -50,12 +50,12 @@ func shareGroupName(number int) string { return "q" + strconv.Itoa(number) }
 func settingValues(s share.Settings) map[string]*string {
 	values := map[string]*string{
 		"share.auto.offset.reset":          new("earliest"),
-		"share.record.lock.duration.ms":    millis(s.Lock),
+		"share.record.lock.duration.ms":    millis(s.LockDuration),
 		"share.retry.backoff.ms":           millis(s.Backoff.First),
 		"share.delivery.count.limit":       new(strconv.Itoa(s.DeliveryLimit)),
 		"share.partition.max.record.locks": new(strconv.Itoa(s.MaxLocks)),
 	}
-	if s.Committed {
+	if s.ReadCommitted {
 		values["share.isolation.level"] = new("read_committed")
 	}
 	if s.DeadLetters.Topic != "" {
@@ -84,7 +84,7 @@ type worker struct {
 }
 
 // usesHTTP reports whether the share group worker uses the HTTP API instead of Kafka's protocol.
-func (k *worker) usesHTTP() bool { return k.holder.Receipts }
+func (k *worker) usesHTTP() bool { return k.holder.IsHTTPWorker }
 
 // heldJob is a share group record that was delivered to a worker, with the acknowledgement that the worker has chosen.
 type heldJob struct {
@@ -225,7 +225,7 @@ func (n *node) auditQueues(caller *broker.Caller, g *shareGroup) {
 // restart makes the worker forget its records and continue under a new name, like a restarted process.
 func (k *worker) restart() {
 	// Receipts selects the HTTP API instead of Kafka's protocol.
-	k.holder = share.Holder{Name: fmt.Sprint("w", k.id, ".", k.eventCount), Receipts: k.rng.IntN(2) == 0}
+	k.holder = share.Holder{Name: fmt.Sprint("w", k.id, ".", k.eventCount), IsHTTPWorker: k.rng.IntN(2) == 0}
 	k.held = nil
 	k.next()
 }
@@ -243,7 +243,7 @@ func (k *worker) next() {
 		k.endSession()
 		k.after(k.rng.between(0, time.Second), k.restart)
 	case k.rng.faultOneIn(40): // it hangs
-		k.after(k.rng.between(0, 3*shareSettings[k.group.number].Lock/2), k.fetch)
+		k.after(k.rng.between(0, 3*shareSettings[k.group.number].LockDuration/2), k.fetch)
 	default:
 		k.fetch()
 	}

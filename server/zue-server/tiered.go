@@ -30,7 +30,7 @@ type tieredReport struct {
 }
 
 // printTiered prints how much of a log is in tiered storage, if any, and warns about objects that are missing from the
-// bucket according to r.listings.
+// bucket according to r.tieredListings.
 func (r *rebuilder) printTiered(src *rebuild.Source) {
 	objects, bytes, absent := src.Objects(r.tieredListings...)
 	if objects == 0 {

@@ -60,8 +60,8 @@ type manifest struct {
 	document
 	// Cluster is the cluster that has uploaded its own backup. For a manual backup with "zue-client backup" it is 0,
 	// and Origin is the cluster that was backed up.
-	Cluster Cluster `json:"cluster"`
-	Origin  Cluster `json:"source_cluster,omitzero"`
+	Cluster       Cluster `json:"cluster"`
+	SourceCluster Cluster `json:"source_cluster,omitzero"`
 
 	End jsonPosition `json:"end"` // after the last entry
 	// RestorableIndex is the entry up to which the earlier backups could be restored when this one was taken.
@@ -111,9 +111,9 @@ func (b *BaseBackup) Size() (bytes int64) {
 	return bytes
 }
 
-// Origin returns the cluster whose log "zue-client backup" has copied. It is 0 for a backup that a server has uploaded,
+// SourceCluster returns the cluster whose log "zue-client backup" has copied. It is 0 for a backup that a server has uploaded,
 // or if the manifest is damaged.
-func (b *BaseBackup) Origin() Cluster { return b.manifest.Origin }
+func (b *BaseBackup) SourceCluster() Cluster { return b.manifest.SourceCluster }
 
 // hasManifest reports whether the backup's manifest, its list of files, was read and is intact. Otherwise b.manifest is
 // zero.
@@ -260,8 +260,8 @@ type BaseBackupOptions struct {
 	Cluster Cluster
 	// Time is the date of the backup. It must not be earlier than the snapshot of the log that is being backed up.
 	Time time.Time
-	// Origin is the cluster whose log zue-client backs up, if Cluster is 0.
-	Origin Cluster
+	// SourceCluster is the cluster whose log zue-client backs up, if Cluster is 0.
+	SourceCluster Cluster
 	// RestorableIndex is an entry index up to which the earlier backups could be restored when the snapshot was taken,
 	// or 0. If they later end before that index, objects have been lost.
 	RestorableIndex uint64
@@ -287,11 +287,11 @@ func (c *Contents) WriteBaseBackup(
 	// Refuse to mix the backups of two clusters. If an empty new cluster took over the bucket, its backups would make
 	// the old cluster's backups expire.
 	previous := c.newestBaseBackup()
-	if previous != nil && previous.Origin() != o.Origin {
+	if previous != nil && previous.SourceCluster() != o.SourceCluster {
 		return nil, 0, fmt.Errorf(
 			"%w: it has backups of cluster %s, and this server belongs to cluster %s; "+
 				"choose another directory or prefix",
-			ErrForeign, previous.Origin(), o.Origin)
+			ErrForeign, previous.SourceCluster(), o.SourceCluster)
 	}
 	base = newBaseBackup(c.lastBackupNumber+1, o)
 	w := baseWriter{contents: c, source: &source, base: base, reusable: c.reusableSegments()}
@@ -321,7 +321,7 @@ func newBaseBackup(number int64, o BaseBackupOptions) *BaseBackup {
 		Cluster: o.Cluster,
 		number:  number,
 		manifest: manifest{
-			document: document{version}, Cluster: o.Cluster, Origin: o.Origin, RestorableIndex: o.RestorableIndex,
+			document: document{version}, Cluster: o.Cluster, SourceCluster: o.SourceCluster, RestorableIndex: o.RestorableIndex,
 		},
 	}
 }

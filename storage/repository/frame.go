@@ -44,7 +44,7 @@ func (f *TieredHeader) next(b *TieredBatch) TieredHeader {
 		BytePos:      f.BytePos + f.Bytes,
 		Bytes:        tieredHeaderBytes + len(b.Body),
 		term:         b.Term,
-		offsetCount:  uint32(b.Summary().End - b.Offset),
+		offsetCount:  uint32(b.Bounds().End - b.Offset),
 		checksum:     b.Checksum,
 
 		PreviousEndOffset: f.End(),
@@ -141,7 +141,7 @@ func (e *Extent) parse(at int) (valid bool) {
 			Framed:       batch.Framed{Offset: header.Offset, Term: header.term, Checksum: header.checksum, Body: body},
 			GlobalOffset: header.GlobalOffset,
 		}
-		if _, err := batch.ParseHeader(b.Body); err != nil || b.Summary().End != header.End() {
+		if _, err := batch.ParseHeader(b.Body); err != nil || b.Bounds().End != header.End() {
 			return false
 		}
 		e.Batches = append(e.Batches, b)

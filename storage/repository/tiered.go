@@ -61,8 +61,8 @@ func parseTieredKey(key string) (id TieredID, ok bool) {
 	return id, err == nil && id.Key() == key
 }
 
-// BatchSummary holds the upper bounds of consecutive batches of a partition, so that a search can skip them.
-type BatchSummary struct {
+// BatchBounds holds the upper bounds of consecutive batches of a partition, so that a search can skip them.
+type BatchBounds struct {
 	End, GlobalEnd uint64 // the offset after the last batch, in its partition and across all partitions
 	LastTerm       uint64 // the raft term of the last batch
 	MaxTime        int64  // the greatest timestamp
@@ -70,7 +70,7 @@ type BatchSummary struct {
 
 // followedBy returns the upper bounds of r's batches followed by next's batches. They end where next ends, and have the
 // greater of the two timestamps. A zero r stands for no batches.
-func (r BatchSummary) followedBy(next BatchSummary) BatchSummary {
+func (r BatchBounds) followedBy(next BatchBounds) BatchBounds {
 	if r.End > 0 {
 		next.MaxTime = max(next.MaxTime, r.MaxTime)
 	}
@@ -81,8 +81,8 @@ func (r BatchSummary) followedBy(next BatchSummary) BatchSummary {
 // reader needs this description to find and to verify the object's index.
 type Tiered struct {
 	TieredID
-	// BatchSummary has the object's end offsets, its last Raft term and its greatest timestamp.
-	BatchSummary
+	// BatchBounds has the object's end offsets, its last Raft term and its greatest timestamp.
+	BatchBounds
 	FirstTerm uint64 // the Raft term of its first batch
 	Size      int64  // in bytes, without the checksum at its end
 	Blocks    uint32 // the number of blocks, the units in which it is downloaded
@@ -101,7 +101,7 @@ func (o *Tiered) Valid() bool {
 // Block is an entry in the index of a tiered object. It describes consecutive batches that are downloaded and verified
 // together.
 type Block struct {
-	BatchSummary       // where the batches end, and their greatest timestamp
+	BatchBounds        // where the batches end, and their greatest timestamp
 	Bytes, Batches int // the block's size, and its number of batches
 
 	bytePos  int64 // where the block begins in the object
@@ -115,12 +115,12 @@ type TieredBatch struct {
 	GlobalOffset uint64
 }
 
-// Summary returns where the batch ends, as an offset in its partition (End) and counted across all partitions
+// Bounds returns where the batch ends, as an offset in its partition (End) and counted across all partitions
 // (GlobalEnd), with its Raft term and its greatest timestamp. The batch must be valid.
-func (b *TieredBatch) Summary() BatchSummary {
+func (b *TieredBatch) Bounds() BatchBounds {
 	h, _ := batch.ParseHeader(b.Body)
 	count := uint64(h.LastOffsetDelta) + 1
-	return BatchSummary{
+	return BatchBounds{
 		End:       b.Offset + count,
 		GlobalEnd: b.GlobalOffset + count,
 		LastTerm:  b.Term,
@@ -203,13 +203,13 @@ func (s *TieredSource) encode(w io.Writer) (Tiered, error) {
 		if _, err := w.Write(frame); err != nil {
 			return o, err
 		}
-		bounds := b.Summary()
+		bounds := b.Bounds()
 		block := &blocks[len(blocks)-1]
-		block.BatchSummary = block.followedBy(bounds)
+		block.BatchBounds = block.followedBy(bounds)
 		block.Bytes += len(frame)
 		block.Batches++
 		block.checksum = crc32.Update(block.checksum, castagnoli, frame)
-		o.BatchSummary = o.followedBy(bounds)
+		o.BatchBounds = o.followedBy(bounds)
 		o.Size += int64(len(frame))
 	}
 	if len(blocks) == 0 {
@@ -293,12 +293,12 @@ func (o *Tiered) parseIndex(index []byte) []Block {
 	}
 	le := binary.LittleEndian
 	blocks := make([]Block, o.Blocks)
-	var all BatchSummary // the end offsets, last term and greatest timestamp of the blocks so far
+	var all BatchBounds // the end offsets, last term and greatest timestamp of the blocks so far
 	var position int64
 	for i := range blocks {
 		row := index[i*blockRowBytes:]
 		block := Block{
-			BatchSummary: BatchSummary{
+			BatchBounds: BatchBounds{
 				End:       le.Uint64(row),
 				GlobalEnd: le.Uint64(row[8:]),
 				LastTerm:  le.Uint64(row[16:]),
@@ -314,10 +314,10 @@ func (o *Tiered) parseIndex(index []byte) []Block {
 			return nil
 		}
 		blocks[i] = block
-		all = all.followedBy(block.BatchSummary)
+		all = all.followedBy(block.BatchBounds)
 		position += int64(block.Bytes)
 	}
-	if all != o.BatchSummary || position != o.Size-o.IndexBytes() {
+	if all != o.BatchBounds || position != o.Size-o.IndexBytes() {
 		return nil
 	}
 	return blocks
@@ -353,12 +353,12 @@ func (k *Block) parse(data []byte) *Extent {
 		return nil
 	}
 	// The batches must add up to the offsets, term and timestamp in the index, and must fill the block exactly.
-	var all BatchSummary
+	var all BatchBounds
 	for i := range e.Batches {
-		all = all.followedBy(e.Batches[i].Summary())
+		all = all.followedBy(e.Batches[i].Bounds())
 	}
 	last := e.Header(k.Batches - 1)
-	if all != k.BatchSummary || last.BytePos+last.Bytes != e.bytePos+len(data) {
+	if all != k.BatchBounds || last.BytePos+last.Bytes != e.bytePos+len(data) {
 		return nil
 	}
 	return e

@@ -65,8 +65,8 @@ func TestTieredGolden(t *testing.T) {
 	want, err := os.ReadFile(path)
 	require.NoError(t, err)
 	require.Equal(t, string(want), written)
-	require.Equal(t, []any{BatchSummary{109, 1022, 5, 3000}, uint64(4), uint32(2)},
-		[]any{o.BatchSummary, o.FirstTerm, o.Blocks})
+	require.Equal(t, []any{BatchBounds{109, 1022, 5, 3000}, uint64(4), uint32(2)},
+		[]any{o.BatchBounds, o.FirstTerm, o.Blocks})
 	got, err := readTiered(t.Context(), m, o)
 	require.NoError(t, err)
 	require.Equal(t, tieredBatches(), got)
@@ -232,11 +232,11 @@ func FuzzTiered(f *testing.F) {
 			require.ErrorIs(t, err, ErrDamaged)
 			return
 		}
-		var all BatchSummary
+		var all BatchBounds
 		for _, b := range batches { // readers search by these ends
-			require.Greater(t, b.Summary().End, all.End)
-			all = all.followedBy(b.Summary())
+			require.Greater(t, b.Bounds().End, all.End)
+			all = all.followedBy(b.Bounds())
 		}
-		require.Equal(t, o.BatchSummary, all)
+		require.Equal(t, o.BatchBounds, all)
 	})
 }

@@ -490,11 +490,11 @@ func testRestoreOfTiered(t *testing.T, s3 *seaweed.Server, prefix string) {
 		return seaweed.Fault{Status: map[string]int{http.MethodPut: 403}[r.Method]}
 	}))
 	restart("--bucket", s3.Location(u.prefix), "--former-bucket", s3.Location(prefix))
-	u.awaitBucket("objects to copy", func(b *api.BucketStatus) bool { return b.Tier.Copying > 0 })
+	u.awaitBucket("objects to copy", func(b *api.BucketStatus) bool { return b.Tier.ObjectsToCopy > 0 })
 	n.cluster = u.cluster
 	n.consume(0)
 	s3.SetFaults(flaky)
-	u.awaitBucket("the copies", func(b *api.BucketStatus) bool { return b.Tier.Copying == 0 && b.Tier.Missing == 0 })
+	u.awaitBucket("the copies", func(b *api.BucketStatus) bool { return b.Tier.ObjectsToCopy == 0 && b.Tier.Missing == 0 })
 	s3.SetFaults(nil)
 	restart("--bucket", s3.Location(u.prefix))
 	n.produce(3000)

@@ -166,7 +166,7 @@ func checkMessageSize(size int, limit int64) error {
 
 // checkRecord checks that a record satisfies the topic's size limit, and has a key if the topic is compacted. The
 // server assigns the record's timestamp, so the timestamp limits do not apply.
-func (r *Run) checkRecord(rec *batch.Record, size int) error {
+func (r *RecordBuffer) checkRecord(rec *batch.Record, size int) error {
 	if r.keyRequired && rec.Key == nil {
 		return errNoKey
 	}

@@ -19,13 +19,13 @@ import (
 const (
 	// AppendOverhead is the memory, in bytes, that the server needs to track an append, and each further batch in it.
 	AppendOverhead = 256
-	// maxEntryBytes is the maximum size, in bytes, of the single-record appends that a [Run] combines into one log
+	// maxEntryBytes is the maximum size, in bytes, of the single-record appends that a [RecordBuffer] combines into one log
 	// entry.
 	maxEntryBytes = 4 << 20
 	// maxStreamedEntry is the size, in bytes, at which a non-atomic produce request is split into several log entries.
 	// It is 1 KiB less than the largest pooled buffer, so that the entry's table of batches fits into that buffer, too.
 	maxStreamedEntry = limit.MaxPooled - 1<<10
-	// maxBufferedRecords is the maximum number of records in a [Run].
+	// maxBufferedRecords is the maximum number of records in a [RecordBuffer].
 	maxBufferedRecords = 1024
 	// maxRecordOverhead is the maximum difference, in bytes, between a record and a batch that has only this record.
 	maxRecordOverhead = 128
@@ -34,7 +34,7 @@ const (
 // Append is a produce request together with its result. The broker owns the struct until it calls Done.
 type Append struct {
 	// Batches are appended atomically, unless Independent lets each succeed or fail on its own, as in Kafka. Batches is
-	// unused if the request consists of single records, which a [Run] holds instead.
+	// unused if the request consists of single records, which a [RecordBuffer] holds instead.
 	Batches     []Batch
 	Independent bool
 	// Lenient accepts and corrects the headers that Kafka accepts: see [batch.Rules].
@@ -52,7 +52,7 @@ type Append struct {
 
 	// Err is why nothing was appended, or why that is unknown. Independent batches have errors of their own instead.
 	Err error
-	// First is the offset of the first record of a [Run].
+	// First is the offset of the first record of a [RecordBuffer].
 	First uint64
 	// Term is the leader's term, and Copies the number of disks that have the batches. They are unset for independent
 	// batches.
@@ -152,7 +152,7 @@ func (c *Caller) submit(a *Append, batches []Batch, size int) {
 }
 
 // fill builds the request for the replication layer, e.append, by copying the valid batches into one buffer.
-func (e *entry) fill(batches []Batch, sender catalog.Owner) {
+func (e *entry) fill(batches []Batch, sender catalog.UserHash) {
 	valid, size := 0, 0
 	for i := range batches {
 		if b := &batches[i]; b.Err == nil {
@@ -194,11 +194,11 @@ func (a *Append) predictNextAppend() gather.Next {
 
 // sender identifies the caller's user, so that a producer id can be used only by the user who obtained it. All admin
 // keys and anonymous clients count as one user.
-func (c *Caller) sender() catalog.Owner {
+func (c *Caller) sender() catalog.UserHash {
 	if c.id == nil {
-		return catalog.OwnerOf("")
+		return catalog.HashUser("")
 	}
-	return catalog.OwnerOf(c.id.Name)
+	return catalog.HashUser(c.id.Name)
 }
 
 // finish marks one pending part of the append as complete, and calls Done after the last one.
@@ -228,7 +228,7 @@ var entries sync.Pool
 
 // newEntry returns a tracker for one log entry of the produce request a. It applies backpressure: it blocks until the
 // server may have size more bytes of appends in flight. r holds the request's single records, or is nil for batches.
-func (c *Caller) newEntry(a *Append, size int, r *Run) *entry {
+func (c *Caller) newEntry(a *Append, size int, r *RecordBuffer) *entry {
 	e, _ := entries.Get().(*entry)
 	if e == nil {
 		e = new(entry)
@@ -309,9 +309,9 @@ func (e *entry) finish() {
 	a.finish()
 }
 
-// Run collects consecutive single-record appends to one partition, so that they can be appended in one call.
+// RecordBuffer collects consecutive single-record appends to one partition, so that they can be appended in one call.
 // The zero value is empty and ready to use.
-type Run struct {
+type RecordBuffer struct {
 	partition       uint32
 	maxMessageBytes int64 // the topic's max.message.bytes
 	keyRequired     bool  // the topic is compacted
@@ -323,28 +323,28 @@ type Run struct {
 	pooled  *[]batch.Record
 }
 
-// recordSlices recycles the slices in which a [Run] collects single-record appends.
+// recordSlices recycles the slices in which a [RecordBuffer] collects single-record appends.
 var recordSlices = sync.Pool{New: func() any { return new([]batch.Record) }}
 
 // Len returns the number of records that are buffered for the next append.
-func (r *Run) Len() int { return len(r.records) }
+func (r *RecordBuffer) Len() int { return len(r.records) }
 
 // Bytes returns the memory that the buffered records need while their append is in flight.
-func (r *Run) Bytes() int { return r.bytes + AppendOverhead }
+func (r *RecordBuffer) Bytes() int { return r.bytes + AppendOverhead }
 
 // Fits reports whether another record, of size bytes, can be appended together with the records that r has buffered.
-// If not, the caller must first submit those with [Caller.AppendRun].
-func (r *Run) Fits(partition uint32, size int) bool {
+// If not, the caller must first submit those with [Caller.AppendBuffered].
+func (r *RecordBuffer) Fits(partition uint32, size int) bool {
 	if len(r.records) == 0 {
 		return true
 	}
 	return partition == r.partition && len(r.records) < maxBufferedRecords && r.bytes+size <= maxEntryBytes
 }
 
-// AddRecord validates a record and buffers it in r, for which [Run.Fits] must be true. It requires the write
-// permission. The key and value must stay valid until [Caller.AppendRun] appends the buffered records. The topic's
+// AddRecord validates a record and buffers it in r, for which [RecordBuffer.Fits] must be true. It requires the write
+// permission. The key and value must stay valid until [Caller.AppendBuffered] appends the buffered records. The topic's
 // max.message.bytes applies as if the record were a batch of its own.
-func (c *Caller) AddRecord(r *Run, partition uint32, key, value []byte, size int) error {
+func (c *Caller) AddRecord(r *RecordBuffer, partition uint32, key, value []byte, size int) error {
 	if len(r.records) == 0 {
 		// All records in r go to one partition, so check the permission and read the settings only for the first.
 		_, err := c.ResolveOnLeader(api.PermissionWrite, &PartitionRef{number: partition})
@@ -371,7 +371,7 @@ func (c *Caller) AddRecord(r *Run, partition uint32, key, value []byte, size int
 
 // add buffers a record for a later append. A single record is stored in r itself, so that it needs no allocation.
 // When the second one arrives, both move to a pooled slice.
-func (r *Run) add(key, value []byte) {
+func (r *RecordBuffer) add(key, value []byte) {
 	switch len(r.records) {
 	case 0:
 		r.records = r.inline[:0]
@@ -387,7 +387,7 @@ func (r *Run) add(key, value []byte) {
 
 // releaseBuffer returns the slice that holds r's buffered records to its pool. r then holds replacement instead, which
 // is a copy of the records, or nil to empty r.
-func (r *Run) releaseBuffer(replacement []batch.Record) {
+func (r *RecordBuffer) releaseBuffer(replacement []batch.Record) {
 	if r.pooled != nil {
 		clear(r.records) // they point into requests
 		*r.pooled = r.records
@@ -398,8 +398,8 @@ func (r *Run) releaseBuffer(replacement []batch.Record) {
 	r.pooled = nil
 }
 
-// AppendRun is like [Caller.Append], but appends the single records that r has collected. It leaves r empty.
-func (c *Caller) AppendRun(r *Run, a *Append) {
+// AppendBuffered is like [Caller.Append], but appends the single records that r has collected. It leaves r empty.
+func (c *Caller) AppendBuffered(r *RecordBuffer, a *Append) {
 	e := c.newEntry(a, r.Bytes(), r)
 	c.broker.Node.AppendRecords(r.partition, r.records, a.predictNextAppend(), e.onRecords)
 	r.releaseBuffer(nil)

@@ -12,33 +12,33 @@ import (
 
 // The leader logs each change of a topic, a group, a user or a node. docs/guides/monitoring.md lists the lines.
 
-// Origin identifies, for the audit log, the client that requested a change. A follower forwards it with the change.
-type Origin struct {
+// Requester identifies, for the audit log, the client that requested a change. A follower forwards it with the change.
+type Requester struct {
 	User    string // "@anonymous" if unauthenticated; no user name begins with @
 	Address string // host:port
 }
 
-// Origin returns the user and the address of the client, for the audit log. For a forwarded request, these belong to
+// Requester returns the user and the address of the client, for the audit log. For a forwarded request, these belong to
 // the original client. The server's own work appears as the user "@server".
-func (c *Caller) Origin() Origin {
+func (c *Caller) Requester() Requester {
 	if c.forwardedFor != nil {
 		return *c.forwardedFor
 	}
 	if c.id == nil || c.Meter.Client == nil {
-		return Origin{User: "@server"}
+		return Requester{User: "@server"}
 	}
-	return Origin{cmp.Or(c.id.Name, "@anonymous"), c.Meter.Client.String()}
+	return Requester{cmp.Or(c.id.Name, "@anonymous"), c.Meter.Client.String()}
 }
 
 // LogChange writes an audit line for an administrative change that has just finished with err. It logs changes that
 // succeeded or whose outcome is unknown, but not refused ones. The line includes the log's current end offset.
-func (b *Broker) LogChange(by Origin, err error, event string, attrs ...any) {
+func (b *Broker) LogChange(by Requester, err error, event string, attrs ...any) {
 	b.logChangeAt(b.Log.EndOffset(), by, err, event, attrs...)
 }
 
 // logChangeAt writes an audit line for an administrative change, whose position in the whole log is offset. A change
 // that has failed with err is logged only if it may still have taken effect, for example after a timeout.
-func (b *Broker) logChangeAt(offset uint64, by Origin, err error, event string, attrs ...any) {
+func (b *Broker) logChangeAt(offset uint64, by Requester, err error, event string, attrs ...any) {
 	attrs = append(attrs, "by", by.User, "client", by.Address, "global_offset", offset)
 	if err == nil {
 		b.Logger.Info(event, attrs...)

@@ -81,7 +81,7 @@ type Broker struct {
 	refusals    refusals                    // counts the batches that were refused for their contents
 	imports     atomic.Pointer[importCount] // caches the number of topics that are being imported
 	outages     outages                     // counts the appends that failed through the server's fault
-	deleting    sync.RWMutex                // locked to delete topics; KeepTopics read-locks it to prevent that
+	deleting    sync.RWMutex                // locked to delete topics; BlockTopicDeletions read-locks it to prevent that
 	tasks       sync.WaitGroup              // the goroutines that scrub the log, report outages and watch backups
 }
 
@@ -125,7 +125,7 @@ type Caller struct {
 
 	broker          *Broker
 	id              *auth.Identity   // nil if Authorizer never changes
-	forwardedFor    *Origin          // nil, unless another node has forwarded the request
+	forwardedFor    *Requester       // nil, unless another node has forwarded the request
 	defaults        *settingDefaults // nil until the request needs them
 	caughtUp        bool             // this node has caught up with the leader during the request
 	waitedForRepair bool             // the request has waited for a repair of the log, which it does only once
@@ -230,7 +230,7 @@ func (c *Caller) CheckConnected() error {
 }
 
 // timeWithoutLeader returns for how long the node had been without a working leader when its status was observed.
-func timeWithoutLeader(st *cluster.Observation) time.Duration { return st.At.Sub(st.Led) }
+func timeWithoutLeader(st *cluster.Observation) time.Duration { return st.At.Sub(st.LastHadLeader) }
 
 // AwaitCurrent waits until this node has caught up with the leader, for requests that must not see stale data. It fails
 // without a quorum, and retries during an election like [Caller.AwaitLeader].

@@ -78,8 +78,8 @@ type Fetched struct {
 	Err      error
 	// Start is the log start offset, Stable the last stable offset, and End the high watermark.
 	Start, Stable, End uint64
-	// Until is the offset up to which the fetch may read: Stable or End.
-	Until uint64
+	// ReadableEnd is the offset up to which the fetch may read: Stable or End.
+	ReadableEnd uint64
 	// Batches has the records; the first batch may begin before Offset. Bytes is their length in Kafka's protocol.
 	Batches []storage.PartitionBatch
 	Bytes   int
@@ -109,7 +109,7 @@ type Fetch struct {
 	options             FetchOptions
 	caller              Caller
 	wakeAt              []catalog.Position // for each partition, the offset for which the fetch waits
-	prefetched          *Prepared          // prefetched batches, to which the result may refer
+	prefetched          *Prefetch          // prefetched batches, to which the result may refer
 	basicMemoryReserved bool               // the request has already reserved the first 64 KiB of the result
 }
 
@@ -269,7 +269,7 @@ func (f *Fetch) await() error {
 // is ended through cancel, unless that is nil. hasSomeRecords says that the fetch has found records, but too few.
 func (f *Fetch) awaitRecordsFairly(ctx context.Context, cancel context.CancelFunc, hasSomeRecords bool) error {
 	memory := f.caller.Meter.Account
-	if memory.InTheWay() && cancel != nil {
+	if memory.BlocksWaiters() && cancel != nil {
 		cancel() // other requests need the memory already
 	}
 	memory.AwaitClient(cancel) // until Resume, they may call cancel to reclaim it

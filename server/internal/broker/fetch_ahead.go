@@ -5,18 +5,18 @@ import "slices"
 // minBacklog is the size of a fetch response, in bytes of records, from which prefetching the next one is worthwhile.
 const minBacklog = 512 << 10
 
-// Prepared holds prefetched batches that a client will probably ask for next. A client with a backlog sends its next
+// Prefetch holds prefetched batches that a client will probably ask for next. A client with a backlog sends its next
 // fetch only after decoding the last response, so the server can read ahead in the meantime. Only the connection's
 // goroutine may use it.
-type Prepared struct {
+type Prefetch struct {
 	fetch       *Fetch
 	byPartition map[uint32]*Fetched // by the number of the partition
 }
 
-// Following predicts the client's next fetch, for prefetching. It returns nil if the client has no large backlog.
+// PredictNext predicts the client's next fetch, for prefetching. It returns nil if the client has no large backlog.
 // Partitions that got no records this time come first. The caller must call Read on the result, and then pass it to
 // [Fetch.Use] or release it.
-func (f *Fetch) Following() *Prepared {
+func (f *Fetch) PredictNext() *Prefetch {
 	if f.recordBytes < minBacklog || !slices.ContainsFunc(f.Response, hasBacklog) {
 		return nil
 	}
@@ -36,14 +36,14 @@ func (f *Fetch) Following() *Prepared {
 			}
 		}
 	}
-	return &Prepared{fetch: next}
+	return &Prefetch{fetch: next}
 }
 
 // hasBacklog reports whether a partition has more readable records than the fetch has returned.
-func hasBacklog(p Fetched) bool { return p.Err == nil && !p.Diverged && p.Next < p.Until }
+func hasBacklog(p Fetched) bool { return p.Err == nil && !p.Diverged && p.Next < p.ReadableEnd }
 
 // Read prefetches the batches that the client will probably ask for next, unless the server is short of memory.
-func (a *Prepared) Read() {
+func (a *Prefetch) Read() {
 	f := a.fetch
 	// Reserve memory for the state of each partition. f.read reserves the memory for the batches.
 	memory := len(f.Partitions) * (waitingMemory + fetchedPartitionMemory)
@@ -69,7 +69,7 @@ func (a *Prepared) Read() {
 }
 
 // Release releases the prefetched batches and their memory. It does nothing on a nil receiver.
-func (a *Prepared) Release() {
+func (a *Prefetch) Release() {
 	if a != nil {
 		a.fetch.Release()
 	}
@@ -77,7 +77,7 @@ func (a *Prepared) Release() {
 
 // Use lets Read take its batches from prefetched, which may be nil, instead of reading the log. Read still checks
 // permissions, epochs and offsets. The fetch takes ownership of prefetched, and releases it.
-func (f *Fetch) Use(prefetched *Prepared) { f.prefetched = prefetched }
+func (f *Fetch) Use(prefetched *Prefetch) { f.prefetched = prefetched }
 
 // takePrefetched fills p, which has no batches yet, with prefetched batches if they begin at the requested offset and
 // fit into the response. It reports whether it did.

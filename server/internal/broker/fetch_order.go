@@ -27,7 +27,7 @@ func (f *Fetch) readInOrder() {
 			continue
 		}
 		if f.mayHaveUnread(p) {
-			ranges = append(ranges, storage.PartitionRange{Partition: p.Ref.number, Offset: p.Offset, End: p.Until})
+			ranges = append(ranges, storage.PartitionRange{Partition: p.Ref.number, Offset: p.Offset, End: p.ReadableEnd})
 			partitions = append(partitions, p)
 		}
 	}
@@ -40,7 +40,7 @@ func (f *Fetch) readInOrder() {
 		first := all[0]
 		// After an empty response, the client would continue at the end of the readable range. Keep it at its offset,
 		// so that it does not skip unsent records that wait behind an open transaction.
-		first.Until = min(first.Until, first.Offset)
+		first.ReadableEnd = min(first.ReadableEnd, first.Offset)
 		f.Response = append(f.Response, first)
 	}
 }

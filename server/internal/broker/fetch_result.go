@@ -127,12 +127,12 @@ func (f *Fetch) endsLongPoll(p *Fetched) bool {
 }
 
 // hasMore reports whether the partition has readable offsets after those that the fetch has read.
-func (p *Fetched) hasMore() bool { return p.Next < p.Until }
+func (p *Fetched) hasMore() bool { return p.Next < p.ReadableEnd }
 
 // setBounds stores a partition's current offsets in p, and lets the fetch read up to the last stable offset.
 func (p *Fetched) setBounds(b Bounds) {
 	p.Start, p.Stable, p.End = b.Start, b.LastStableOffset, b.End
-	p.Until = b.LastStableOffset
+	p.ReadableEnd = b.LastStableOffset
 }
 
 // wouldOverflow reports whether adding a partition of the given size would exceed the response's MaxBytes. The first
@@ -154,7 +154,7 @@ func (f *Fetch) firstRound() (unfinished []int) {
 		f.wakeAt[i] = f.wakePosition(&p)
 		if !f.options.AllPartitions {
 			// The response lists only partitions with new records or an error, and their headers count for MaxBytes.
-			if p.Err == nil && p.Offset >= p.Until {
+			if p.Err == nil && p.Offset >= p.ReadableEnd {
 				continue
 			}
 			headerBytes := headerSize(&p)
@@ -189,10 +189,10 @@ func (f *Fetch) wakePosition(p *Fetched) catalog.Position {
 	case !p.Ref.isWholeLog():
 		return catalog.Position{
 			Partition:     p.Ref.number,
-			Offset:        max(p.Next, p.Until),
+			Offset:        max(p.Next, p.ReadableEnd),
 			ReadCommitted: !f.options.Uncommitted,
 		}
-	case p.Until < p.End:
+	case p.ReadableEnd < p.End:
 		// An open transaction holds back the read of the whole log. Any new log entry may end that transaction.
 		return catalog.Position{Partition: catalog.AnyEntry, Offset: f.appliedIndex, ReadCommitted: true}
 	}
@@ -252,7 +252,7 @@ func (f *Fetch) readPartition(topics *resolver, i int) (p Fetched, fits bool) {
 	bounds, err := topics.bounds(&p.Ref)
 	p.setBounds(bounds)
 	if f.options.Uncommitted {
-		p.Until = p.End
+		p.ReadableEnd = p.End
 	}
 	if err == nil && f.options.CheckEpochs {
 		err = f.checkEpochs(&p)
@@ -298,7 +298,7 @@ func (f *Fetch) readRecords(p *Fetched) error {
 	switch {
 	case p.Offset < p.Start || p.Offset > p.End:
 		return &storage.OffsetError{Offset: p.Offset, First: p.Start, End: p.End}
-	case p.Offset >= p.Until:
+	case p.Offset >= p.ReadableEnd:
 		// The remaining records are beyond the last stable offset.
 		return nil
 	case f.full:
@@ -316,12 +316,12 @@ func (f *Fetch) readRecords(p *Fetched) error {
 func (f *Fetch) readLog(p *Fetched) error {
 	reader := f.caller.committedReader()
 	view := f.caller.broker.catalog.LogView()
-	batches, next, lease, err := reader.LogBatches(view, p.Offset, p.Until, f.options.MaxBytes)
+	batches, next, lease, err := reader.LogBatches(view, p.Offset, p.ReadableEnd, f.options.MaxBytes)
 	if err != nil {
 		return err
 	}
 	if next == p.Offset {
-		p.Until = next // stop here: this node does not know yet whether the next batch is committed or aborted
+		p.ReadableEnd = next // stop here: this node does not know yet whether the next batch is committed or aborted
 	}
 	f.holdLease(lease)
 	f.memoryNeeded += cap(batches) * logBatchMemory
@@ -362,7 +362,7 @@ func (f *Fetch) noteMisfit(p *Fetched) {
 func (f *Fetch) readBatches(p *Fetched) error {
 	oldCount := len(p.Batches)
 	reader := f.partitionReader()
-	batches, next, lease, err := reader.Visible(p.Batches, p.Ref.number, p.Next, p.Until, f.remainingLimit(p))
+	batches, next, lease, err := reader.Visible(p.Batches, p.Ref.number, p.Next, p.ReadableEnd, f.remainingLimit(p))
 	if errors.Is(err, partition.ErrBucket) {
 		f.downloadFailed = true
 	}

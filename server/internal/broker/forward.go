@@ -22,9 +22,9 @@ type forwardedRequest struct {
 	Argument  json.RawMessage `json:"argument,omitempty"`
 	// By is the client, who may be anonymous. It is nil for the server itself, and for a client with an admin key,
 	// because only the node that has the key can verify it.
-	By     *auth.Identity `json:"by,omitempty"`
-	Owner  string         `json:"owner,omitempty"` // the user or address whose resource limits apply
-	Origin Origin         `json:"origin"`          // the client's user name and address, for the audit log
+	By        *auth.Identity `json:"by,omitempty"`
+	Owner     string         `json:"owner,omitempty"` // the user or address whose resource limits apply
+	Requester Requester      `json:"origin"`          // the client's user name and address, for the audit log
 }
 
 // forwardedResponse is the result or the error of a forwarded operation.
@@ -64,7 +64,7 @@ func (c *Caller) forward(ctx context.Context, node core.NodeID, name string, arg
 
 // encodeRequest encodes an operation for forwarding, together with the client's identity.
 func (c *Caller) encodeRequest(name string, argument any) (encoded []byte, err error) {
-	request := forwardedRequest{Operation: name, Owner: c.Meter.Owner(), Origin: c.Origin()}
+	request := forwardedRequest{Operation: name, Owner: c.Meter.Owner(), Requester: c.Requester()}
 	isUserOrAnonymous := c.id != nil && (c.id.IsUser() || c.id.Name == "")
 	if isUserOrAnonymous {
 		request.By = new(c.id.Author())
@@ -141,7 +141,7 @@ func (b *Broker) runForwarded(encoded []byte) (result any, err error) {
 		Meter:        b.Limits.NewMeter(request.Owner),
 		broker:       b,
 		id:           request.By,
-		forwardedFor: &request.Origin,
+		forwardedFor: &request.Requester,
 	}
 	defer c.Meter.Close()
 	c.refreshPermissions()

@@ -153,7 +153,7 @@ func transfer(c *Caller, m api.NodeID) (api.NodeID, error) {
 		next, err = c.broker.Cluster.Transfer(ctx, core.NodeID(m.Node))
 		return err
 	})
-	c.broker.LogChange(c.Origin(), err, "leader changed", "to", next)
+	c.broker.LogChange(c.Requester(), err, "leader changed", "to", next)
 	return api.NodeID{Node: uint16(next)}, err
 }
 
@@ -168,7 +168,7 @@ func removeNodes(c *Caller, m api.NodeIDs) (api.None, error) {
 		ids[i] = core.NodeID(n)
 	}
 	err := c.changeCluster(func(ctx context.Context) error { return c.broker.Cluster.Remove(ctx, ids) })
-	c.broker.LogChange(c.Origin(), err, "nodes removed", "nodes", m.Nodes)
+	c.broker.LogChange(c.Requester(), err, "nodes removed", "nodes", m.Nodes)
 	return api.None{}, err
 }
 
@@ -181,7 +181,7 @@ func addNode(c *Caller, m api.NewNode) (api.None, error) {
 	err := c.changeCluster(func(ctx context.Context) error {
 		return c.broker.Cluster.Add(ctx, core.Node{ID: core.NodeID(m.Node), Address: m.Address}, m.Leader)
 	})
-	c.broker.LogChange(c.Origin(), err, "node added or replaced", "node", m.Node, "address", m.Address)
+	c.broker.LogChange(c.Requester(), err, "node added or replaced", "node", m.Node, "address", m.Address)
 	return api.None{}, err
 }
 
@@ -194,7 +194,7 @@ func claimBucket(c *Caller, m api.BucketClaim) (api.None, error) {
 	defer cancel()
 	// Ignore the context of changeCluster, whose timeout is too short for listing a bucket.
 	err := c.changeCluster(func(context.Context) error { return c.broker.Node.ClaimBucket(ctx, m.AcceptLoss) })
-	c.broker.LogChange(c.Origin(), err, "bucket claimed", "accept_loss", m.AcceptLoss)
+	c.broker.LogChange(c.Requester(), err, "bucket claimed", "accept_loss", m.AcceptLoss)
 	return api.None{}, err
 }
 
@@ -203,7 +203,7 @@ func raiseLevel(c *Caller, m api.FormatLevel) (api.None, error) {
 	err := c.changeCluster(func(ctx context.Context) error {
 		return c.broker.Node.RaiseLevel(ctx, catalog.Level(m.Level))
 	})
-	c.broker.LogChange(c.Origin(), err, "format level raised", "format_level", m.Level)
+	c.broker.LogChange(c.Requester(), err, "format level raised", "format_level", m.Level)
 	return api.None{}, err
 }
 

@@ -167,7 +167,7 @@ func describeTopic(c *Caller, in api.TopicName) (out api.TopicDetails, err error
 		out.Partitions = append(out.Partitions, api.PartitionDetails{
 			Partition:        i,
 			LogStartOffset:   b.Start,
-			End:              b.End,
+			EndOffset:        b.End,
 			LastStableOffset: b.LastStableOffset,
 			Bytes:            c.Size(number, b),
 			Tiered:           c.TieredSize(number),

@@ -141,7 +141,7 @@ func (c *Caller) commitUsers(changes []auth.UserChange) (done api.None, err erro
 	}
 	err = b.Users.Change(b.Limits.Aborted, changes, *c.author())
 	for _, m := range changes {
-		b.LogChange(c.Origin(), err, userEvents[m.Op], userAttrs(m)...)
+		b.LogChange(c.Requester(), err, userEvents[m.Op], userAttrs(m)...)
 	}
 	switch {
 	// The new user table is appended only if no other change has been appended since the old one was read.

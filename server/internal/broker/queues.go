@@ -25,9 +25,9 @@ func (b *Broker) AsUser(name string) Caller {
 	return b.As(&auth.Identity{Name: name, Certified: true}, b.Limits.NewMeter(name))
 }
 
-// KeepTopics waits for topic deletions in flight, and blocks new ones until release is called. In between, a partition
+// BlockTopicDeletions waits for topic deletions in flight, and blocks new ones until release is called. In between, a partition
 // that was found to exist still exists when an append for it reaches the node.
-func (b *Broker) KeepTopics() (release func()) {
+func (b *Broker) BlockTopicDeletions() (release func()) {
 	b.deleting.RLock()
 	return b.deleting.RUnlock
 }
@@ -109,7 +109,7 @@ func (c *Caller) CountSent(records int) { c.broker.sentRecords.Add(uint64(record
 // time left, its client is still connected, and the server is not stopping.
 func (c *Caller) Await(ctx context.Context, timeout time.Duration, positions []catalog.Position) bool {
 	m := c.Meter
-	if timeout <= 0 || m.Account.InTheWay() || m.BeforeWait() != nil {
+	if timeout <= 0 || m.Account.BlocksWaiters() || m.BeforeWait() != nil {
 		return false
 	}
 	requestCtx, endRequest := m.Watch(c.broker.deadlines.after(min(timeout, maxWait)))
@@ -145,6 +145,6 @@ func (c *Caller) CheckRecord(p PartitionRef, rec *batch.Record) (maxBody int, er
 		return 0, err
 	}
 	policy, _ := c.broker.policy(number)
-	r := Run{maxMessageBytes: policy.MaxMessageBytes, keyRequired: policy.Compact}
+	r := RecordBuffer{maxMessageBytes: policy.MaxMessageBytes, keyRequired: policy.Compact}
 	return int(policy.MaxMessageBytes - batch.FrameSize), r.checkRecord(rec, batch.Size([]batch.Record{*rec}, 0))
 }

@@ -30,16 +30,16 @@ const (
 // Cursor is a resumable read position across several partitions, which HTTP clients receive as a token. It is valid on
 // any node, for a [Reader] of the same partitions. docs/internals/http.md has its invariants.
 type Cursor struct {
-	// Global counts the records of all partitions in the shared log.
-	Global uint64
-	// Check is a checksum of the cluster id and the partitions, to reject a cursor from another reader.
-	Check uint32
-	// Summed is a checksum of the non-compacted topics, which change with cleanup.policy.
-	Summed uint32
-	// Sum adds up the next offsets to read in these topics. It reveals that unread records may have been
+	// GlobalOffset counts the records of all partitions in the shared log.
+	GlobalOffset uint64
+	// ReaderID is a checksum of the cluster id and the partitions, to reject a cursor from another reader.
+	ReaderID uint32
+	// SummedTopics is a checksum of the non-compacted topics, which change with cleanup.policy.
+	SummedTopics uint32
+	// OffsetSum adds up the next offsets to read in these topics. It reveals that unread records may have been
 	// deleted. For example, a client stops at the offsets 5 and 7, so the sum is 12. Retention then moves the first
 	// partition's start to 8. The resumed read begins at 8 and 7, and finds that the sum has grown to 15.
-	Sum uint64
+	OffsetSum uint64
 }
 
 // Reader reads the committed records of several partitions in the order in which they were appended, forwards or
@@ -135,8 +135,8 @@ func (r *Reader) setCursorChecksums(clusterID uint64) {
 			nonCompacted = binary.BigEndian.AppendUint32(nonCompacted, id)
 		}
 	}
-	r.cursor.Check = crc32.ChecksumIEEE(identity)
-	r.cursor.Summed = crc32.ChecksumIEEE(nonCompacted)
+	r.cursor.ReaderID = crc32.ChecksumIEEE(identity)
+	r.cursor.SummedTopics = crc32.ChecksumIEEE(nonCompacted)
 }
 
 // Memory returns the reader's approximate memory use in bytes.
@@ -247,8 +247,8 @@ func (r *Reader) seek(global uint64) error {
 		r.move(p, offset)
 		return err
 	})
-	r.cursor.Global = global
-	r.cursor.Sum = r.offsetSum
+	r.cursor.GlobalOffset = global
+	r.cursor.OffsetSum = r.offsetSum
 	return err
 }
 
@@ -308,7 +308,7 @@ func (r *Reader) SeekOffset(offset uint64) error {
 	}
 	r.failOnDeletion = true // a client that names an exact offset expects every record from there on
 	// The cursor is a position in the log that all partitions share. Move it to the earliest of the records at offset.
-	r.cursor.Global = math.MaxUint64
+	r.cursor.GlobalOffset = math.MaxUint64
 	return r.eachPosition(func(p *readPosition, number uint32, b Bounds) error {
 		if offset > b.End && !r.caller.caughtUp {
 			return errBehind
@@ -321,16 +321,16 @@ func (r *Reader) SeekOffset(offset uint64) error {
 			return err
 		}
 		r.move(p, offset)
-		r.cursor.Global = min(r.cursor.Global, global)
-		r.cursor.Sum = r.offsetSum
+		r.cursor.GlobalOffset = min(r.cursor.GlobalOffset, global)
+		r.cursor.OffsetSum = r.offsetSum
 		return nil
 	})
 }
 
 // SeekCursor resumes reading at a cursor, which must come from a reader of the same partitions.
 func (r *Reader) SeekCursor(c Cursor) error {
-	otherPartitions := c.Check != r.cursor.Check
-	beyondLog := c.Global > r.caller.broker.Log.EndOffset()
+	otherPartitions := c.ReaderID != r.cursor.ReaderID
+	beyondLog := c.GlobalOffset > r.caller.broker.Log.EndOffset()
 	if otherPartitions || beyondLog {
 		if !r.caller.caughtUp {
 			return errBehind // the cursor may be valid on an up-to-date node
@@ -338,17 +338,17 @@ func (r *Reader) SeekCursor(c Cursor) error {
 		return errcode.New(errcode.OutOfRange, "the cursor is not for these partitions, "+
 			"or a topic was created again, or the cluster was restored: begin without it")
 	}
-	if err := r.seek(c.Global); err != nil {
+	if err := r.seek(c.GlobalOffset); err != nil {
 		return err
 	}
 	r.failOnDeletion = true
 	// Unread records may have been deleted already, which the cursor's sum of offsets reveals. But the sum covers only
 	// non-compacted topics, so it is useless after a change of cleanup.policy.
-	if c.Summed != r.cursor.Summed {
+	if c.SummedTopics != r.cursor.SummedTopics {
 		return nil
 	}
-	r.cursor.Sum = c.Sum
-	return r.detectDeletedRecords(c.Sum)
+	r.cursor.OffsetSum = c.OffsetSum
+	return r.detectDeletedRecords(c.OffsetSum)
 }
 
 // detectDeletedRecords makes the next read fail if unread records were deleted after the client received its cursor.
@@ -452,7 +452,7 @@ func (r *Reader) visitFetched(p *readPosition, fetched *Fetched, visit Visit) (m
 		// Unread records were deleted, and the client expects every record after its cursor.
 		return false, errRemoved
 	case removed:
-		r.advance(p, fetched.Start, r.cursor.Global) // skip to the log start offset
+		r.advance(p, fetched.Start, r.cursor.GlobalOffset) // skip to the log start offset
 		return true, nil
 	case fetched.Err != nil:
 		return false, fetched.Err
@@ -476,7 +476,7 @@ func (r *Reader) skipTo(p *readPosition, number uint32, offset uint64) error {
 	if err != nil {
 		return err
 	}
-	globalOffset := r.cursor.Global
+	globalOffset := r.cursor.GlobalOffset
 	if stored {
 		globalOffset = lastSkipped + 1
 	}
@@ -488,8 +488,8 @@ func (r *Reader) skipTo(p *readPosition, number uint32, offset uint64) error {
 // all partitions. The cursor never moves backwards.
 func (r *Reader) advance(p *readPosition, offset, globalOffset uint64) {
 	r.move(p, offset)
-	r.cursor.Global = max(r.cursor.Global, globalOffset)
-	r.cursor.Sum = max(r.cursor.Sum, r.offsetSum)
+	r.cursor.GlobalOffset = max(r.cursor.GlobalOffset, globalOffset)
+	r.cursor.OffsetSum = max(r.cursor.OffsetSum, r.offsetSum)
 }
 
 // visitBatch calls visit for each unread record of a batch, and advances the reader past it.
@@ -515,7 +515,7 @@ func (r *Reader) visitBatch(p *readPosition, b *storage.PartitionBatch, visit Vi
 		// The client's cursor is a global offset, which counts the records of all partitions. If this node was lagging
 		// when the client resumed, the reader starts before the cursor, at records that the client has already read.
 		global := globalBaseOffset + rec.Offset - b.Offset
-		unread := global >= r.cursor.Global
+		unread := global >= r.cursor.GlobalOffset
 		r.advance(p, rec.Offset+1, global+1)
 		r.failOnDeletion = true // from its first record on, the client expects all of them
 		if unread && !visit(ref.topic, int(ref.index), rec) {

@@ -47,7 +47,7 @@ func (r *Reader) Backward(deadline time.Time, visit Visit) error {
 		err = r.mergeBackward(slices.SortedFunc(maps.Values(lastOf), compareGlobal), deadline, visit)
 	}
 	// With this sum of the partitions' offsets, a later read from the cursor can detect that records were deleted.
-	r.cursor.Sum = r.offsetSum
+	r.cursor.OffsetSum = r.offsetSum
 	return c.broker.Error(err)
 }
 
@@ -96,7 +96,7 @@ func (r *Reader) findLast(p *readPosition) (last lastRecord, found bool, err err
 			return last, false, err
 		}
 		// end is the offset after the partition's last stored record that precedes the cursor.
-		end, err := r.backward().OffsetAt(number, r.cursor.Global, bounds.Start, min(p.offset, bounds.LastStableOffset))
+		end, err := r.backward().OffsetAt(number, r.cursor.GlobalOffset, bounds.Start, min(p.offset, bounds.LastStableOffset))
 		if err != nil {
 			return last, false, err
 		}
@@ -129,7 +129,7 @@ func (r *Reader) visitBackward(start lastRecord, visit Visit) (more bool, err er
 	moveTo := func(offset uint64) {
 		r.move(start.position, offset)
 		// Within a batch, the global (log-wide) offsets are consecutive like the partition's offsets.
-		r.cursor.Global = start.global - (start.offset - offset)
+		r.cursor.GlobalOffset = start.global - (start.offset - offset)
 	}
 	from := max(b.Offset, usage.Start)
 	if hidden {
@@ -174,7 +174,7 @@ func (r *Reader) backOverAborted(p *readPosition, number uint32, bounds Bounds) 
 			return err
 		}
 		// Move to just after the last stored record that precedes this batch.
-		offset, err := r.caller.committedReader().OffsetAt(number, r.cursor.Global, bounds.Start, b.Offset)
+		offset, err := r.caller.committedReader().OffsetAt(number, r.cursor.GlobalOffset, bounds.Start, b.Offset)
 		if err != nil {
 			return err
 		}

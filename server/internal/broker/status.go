@@ -107,8 +107,8 @@ func (b *Broker) erasureStatus() api.ErasureStatus {
 	}
 	// A backup in progress keeps the segments of its snapshot on the disk, even after they were removed from the log.
 	b.snapshots.Range(func(snap, _ any) bool {
-		st.BackupHolds = b.Log.HoldsRemoved(snap.(*storage.Snapshot))
-		return !st.BackupHolds
+		st.BackupRetainsFiles = b.Log.HoldsRemoved(snap.(*storage.Snapshot))
+		return !st.BackupRetainsFiles
 	})
 	return st
 }

@@ -175,9 +175,9 @@ type Change struct {
 	Import bool
 	Source string
 	First  uint32
-	// Objection is an error that the protocol handler has found, such as an invalid replication factor. As in Kafka,
+	// ProtocolErr is an error that the protocol handler has found, such as an invalid replication factor. As in Kafka,
 	// the broker reports it only if the topic's name and settings are valid.
-	Objection error
+	ProtocolErr error
 
 	// Err is why the change was refused, or why its outcome is unknown. If the caller sets it, the broker skips the
 	// change.
@@ -290,7 +290,7 @@ func (c *Caller) checkChange(ch *Change) (checked catalog.Change, err error) {
 	if unsupported != nil && ch.Op == api.AlterTopic && !exists {
 		unsupported = c.missingTopic(ch.Name) // as Kafka responds
 	}
-	err = cmp.Or(err, unsupported, ch.Objection)
+	err = cmp.Or(err, unsupported, ch.ProtocolErr)
 	switch {
 	case ch.Op != api.CreateTopic:
 		return checked, err
@@ -406,7 +406,7 @@ func (c *Caller) commitTopics(request topicChanges) (refused []*errcode.Error, e
 	}
 	var errs []error
 	if !request.DryRun {
-		errs, err = b.appendChanges(c.Origin(), request.Changes)
+		errs, err = b.appendChanges(c.Requester(), request.Changes)
 	} else if _, err = b.readIndex(b.Limits.Stopping); err == nil {
 		errs = b.catalog.Check(request.Changes)
 	}
@@ -424,9 +424,9 @@ func (c *Caller) commitTopics(request topicChanges) (refused []*errcode.Error, e
 
 // appendChanges appends topic changes to the log as one entry, waits for the commit, and writes their audit lines. It
 // returns nil or an error for each change.
-func (b *Broker) appendChanges(by Origin, changes []catalog.Change) (refused []error, err error) {
+func (b *Broker) appendChanges(by Requester, changes []catalog.Change) (refused []error, err error) {
 	if slices.ContainsFunc(changes, func(ch catalog.Change) bool { return ch.Op == catalog.Delete }) {
-		// Wait for requests that rely on their partitions not being deleted: see KeepTopics.
+		// Wait for requests that rely on their partitions not being deleted: see BlockTopicDeletions.
 		b.deleting.Lock()
 		defer b.deleting.Unlock()
 	}

@@ -80,7 +80,7 @@ func (c *Caller) commitTrims(trims []*Trim) {
 	}
 	offset := b.offsetOf(a, err)
 	for _, t := range trims {
-		b.logChangeAt(offset, c.Origin(), err, "partition trimmed",
+		b.logChangeAt(offset, c.Requester(), err, "partition trimmed",
 			"topic", t.Partition.topic, "partition", t.Partition.index, "before", t.Before)
 		bounds, usageErr := b.catalog.Usage(t.number)
 		t.Start = bounds.Start

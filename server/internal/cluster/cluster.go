@@ -115,7 +115,7 @@ func New(o Options) (_ *Cluster, err error) {
 func (c *Cluster) Start(node *replication.Node) {
 	c.node = node
 	// Start the clock that measures how long the node has been without a leader.
-	c.last.At, c.last.Led = time.Now(), time.Now() // nothing reads them yet
+	c.last.At, c.last.LastHadLeader = time.Now(), time.Now() // nothing reads them yet
 	close(c.started)
 	c.tasks.Go(c.monitor)
 }

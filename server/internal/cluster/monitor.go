@@ -15,9 +15,9 @@ const maxMonitorInterval = 250 * time.Millisecond
 type Observation struct {
 	core.Status
 	At time.Time
-	// Led is the last time at which the node had a working leader: it accepted appends itself, or was connected to the
+	// LastHadLeader is the last time at which the node had a working leader: it accepted appends itself, or was connected to the
 	// leader. Led also advances while the node is in no cluster, because it then needs no leader.
-	Led time.Time
+	LastHadLeader time.Time
 }
 
 // Observation returns the latest status. It does not wait for the Raft node, so it also works while the node waits for
@@ -41,7 +41,7 @@ func (c *Cluster) setObservation(st *core.Status, links map[core.NodeID]peerLink
 	c.last.Status = *st
 	c.last.At = time.Now()
 	if connectedToLeader || isActiveLeader || needsNoLeader {
-		c.last.Led = c.last.At
+		c.last.LastHadLeader = c.last.At
 	}
 }
 

@@ -99,7 +99,7 @@ func (c *Conn) run() {
 		c.Linger()
 		c.Close()
 	case err != nil && !c.Stopped(err): // during a shutdown, Serve still runs, so that it can tell the client
-		c.Lost(err)
+		c.LogDisconnect(err)
 		c.Close()
 	default:
 		p.Serve(c)
@@ -210,7 +210,7 @@ func (c *Conn) handshake(config *tls.Config) error {
 
 // refuseConnection tells the client that there are too many connections, without waiting for it, and closes the socket.
 func (c *Conn) refuseConnection(p *Protocol) {
-	refusal := p.Refusal(c.RefuseExtra())
+	refusal := p.Refusal(c.RefuseBeyondLimit())
 	_, tlsRequired := c.server.Keys.Accepting()
 	mayRespond := c.Encrypted() || !tlsRequired
 	// The send buffer of a new connection is empty, so the write does not block.
@@ -220,9 +220,9 @@ func (c *Conn) refuseConnection(p *Protocol) {
 	_ = c.stream.Close()
 }
 
-// RefuseExtra counts and logs that the connection exceeds the server's connection limit, and returns the error to send
+// RefuseBeyondLimit counts and logs that the connection exceeds the server's connection limit, and returns the error to send
 // to the client.
-func (c *Conn) RefuseExtra() error {
+func (c *Conn) RefuseBeyondLimit() error {
 	limits := c.server.Limits
 	limits.Reached.Connections.Add()
 	c.Warn("connection refused: too many connections", "max_connections", limits.Plan.Connections)
@@ -300,9 +300,9 @@ func (c *Conn) Encrypted() bool { return c.stream != c.socket }
 // the nodes. Any goroutine may call it.
 func (c *Conn) External() bool { return c.external }
 
-// Extra reports whether this connection was accepted beyond the server's connection limit, in case it comes from
+// BeyondLimit reports whether this connection was accepted beyond the server's connection limit, in case it comes from
 // another node or asks for metrics ([Protocol.Unlimited]). Such a connection starts with a read deadline.
-func (c *Conn) Extra() bool { return c.beyondLimit }
+func (c *Conn) BeyondLimit() bool { return c.beyondLimit }
 
 // LocalAddr returns the address at which the client has reached the server.
 func (c *Conn) LocalAddr() net.Addr { return c.socket.LocalAddr() }
@@ -324,8 +324,8 @@ func (c *Conn) Debug(message string, attrs ...any) {
 	c.server.Logger.Debug(message, append([]any{"client", c.socket.RemoteAddr().String()}, attrs...)...)
 }
 
-// Lost logs the error that has ended the connection, unless the client has closed it.
-func (c *Conn) Lost(err error) {
+// LogDisconnect logs the error that has ended the connection, unless the client has closed it.
+func (c *Conn) LogDisconnect(err error) {
 	if err != nil && err != io.EOF && !errors.Is(err, net.ErrClosed) {
 		c.Debug("connection lost", "err", err)
 	}
@@ -385,5 +385,5 @@ func (c *Conn) Detach() (stream net.Conn, input io.Reader) {
 	return c.stream, io.MultiReader(bytes.NewReader(c.firstBytes), c.stream)
 }
 
-// Forget removes a connection from the set of unauthenticated ones, after [Conn.Detach]. Any goroutine may call it.
-func (c *Conn) Forget() { c.server.unauthenticatedConns.leave(c.socket) }
+// ForgetUnauthenticated removes a connection from the set of unauthenticated ones, after [Conn.Detach]. Any goroutine may call it.
+func (c *Conn) ForgetUnauthenticated() { c.server.unauthenticatedConns.leave(c.socket) }

@@ -155,7 +155,7 @@ func (c *Coordinator) assign(caller *broker.Caller, group string, r *groups.Cons
 	defer leave()
 	// A deliberate bug, which only test builds can enable.
 	if planted.Bug("new topics ignored") {
-		if peek(c, func(m *txn.Machine, _ time.Time) bool { return m.Summary(group).State != groups.Assigning }) {
+		if peek(c, func(m *txn.Machine, _ time.Time) bool { return m.Overview(group).State != groups.Assigning }) {
 			return nil
 		}
 	}

@@ -69,7 +69,7 @@ type groupOffset struct {
 // offset. A share group's start offset would stick at one slow record, so there it is the end offset minus the lag.
 func (o *groupOffset) position() uint64 {
 	if o.Queue != nil {
-		return o.End - min(o.Lag, o.End)
+		return o.EndOffset - min(o.Lag, o.EndOffset)
 	}
 	return o.Offset
 }
@@ -116,7 +116,7 @@ func (c *Coordinator) progressOf(caller *broker.Caller, d *groups.Description) (
 			firstUnread := min(max(next, b.Start), b.LastStableOffset) // deleted records do not count as lag
 			g.offsets = append(g.offsets, groupOffset{GroupOffset: api.GroupOffset{
 				Topic: p.Topic, Partition: p.Index, Offset: next, Metadata: o.Metadata,
-				End: b.LastStableOffset, Lag: b.LastStableOffset - firstUnread,
+				EndOffset: b.LastStableOffset, Lag: b.LastStableOffset - firstUnread,
 			}})
 		}
 	}
@@ -188,7 +188,7 @@ func (c *Coordinator) topicLags() (lags []Lag) {
 		byTopic := map[string][]PartitionLag{}
 		positions := map[string]uint64{}
 		for _, o := range g.offsets {
-			byTopic[o.Topic] = append(byTopic[o.Topic], PartitionLag{int(o.Partition), o.Lag, o.queue, o.End})
+			byTopic[o.Topic] = append(byTopic[o.Topic], PartitionLag{int(o.Partition), o.Lag, o.queue, o.EndOffset})
 			positions[o.Topic] += o.position()
 		}
 		for topic, each := range byTopic {

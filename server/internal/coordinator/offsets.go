@@ -115,7 +115,7 @@ func (c *Coordinator) logOffsets(
 		}
 	}
 	if count > 0 {
-		c.broker.LogChange(caller.Origin(), nil, event,
+		c.broker.LogChange(caller.Requester(), nil, event,
 			"group", group, "count", count, "offsets", strings.Join(named, " "))
 	}
 }
@@ -247,7 +247,7 @@ func (c *Coordinator) Delete(caller *broker.Caller, group string) error {
 	var partitions []groups.Partition
 	isShareGroup := false
 	err = c.read(caller, api.PermissionDelete, group, func(m *txn.Machine, _ time.Time) error {
-		if m.Summary(group).State == groups.Dead {
+		if m.Overview(group).State == groups.Dead {
 			return errcode.UnknownGroup
 		}
 		partitions = slices.Collect(maps.Keys(m.Offsets(group)))
@@ -272,7 +272,7 @@ func (c *Coordinator) Delete(caller *broker.Caller, group string) error {
 	if err != nil {
 		return err
 	}
-	c.broker.LogChange(caller.Origin(), nil, "group deleted", "group", group)
+	c.broker.LogChange(caller.Requester(), nil, "group deleted", "group", group)
 	return nil
 }
 
@@ -321,7 +321,7 @@ const (
 // entries as their number requires.
 func (c *Coordinator) deleteConsumerGroup(caller *broker.Caller, group string, remaining []groups.Partition) error {
 	deleteSome := func(m *txn.Machine, now time.Time) (change statelog.Change, err error) {
-		if state := m.Summary(group).State; state != groups.Empty && state != groups.Dead {
+		if state := m.Overview(group).State; state != groups.Empty && state != groups.Dead {
 			return change, errcode.GroupNotEmpty
 		}
 		change, remaining = m.Delete(now, group, remaining, deleteEmptyGroup)
@@ -360,7 +360,7 @@ func (c *Coordinator) DeleteOffsets(caller *broker.Caller, group string, offsets
 	for {
 		var subscribed map[string]bool
 		deleteSome := func(m *txn.Machine, now time.Time) (change statelog.Change, err error) {
-			if m.Summary(group).State == groups.Dead || m.Shares.Has(group) {
+			if m.Overview(group).State == groups.Dead || m.Shares.Has(group) {
 				return change, errcode.UnknownGroup
 			}
 			if subscribed, err = m.Subscribed(group, partitions); err != nil {

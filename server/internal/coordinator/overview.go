@@ -126,20 +126,20 @@ func (c *Coordinator) describeGroup(caller *broker.Caller, s api.GroupSelection)
 	offsets := inTopic(seen.offsets, s.Topic)
 	members, truncated := membersOf(caller, &d)
 	g = api.Group{
-		Name:      s.Group,
-		Type:      d.Kind.String(),
-		State:     string(d.State),
-		Protocol:  d.Protocol,
-		Lag:       totalLag(offsets),
-		Members:   members,
-		Hidden:    seen.hidden,
-		History:   []api.LagSample{},
-		Offsets:   []api.GroupOffset{},
-		Truncated: truncated || len(offsets) > api.MaxGroupOffsets,
+		Name:       s.Group,
+		Type:       d.Kind.String(),
+		State:      string(d.State),
+		Protocol:   d.Protocol,
+		Lag:        totalLag(offsets),
+		Members:    members,
+		Hidden:     seen.hidden,
+		LagSamples: []api.LagSample{},
+		Offsets:    []api.GroupOffset{},
+		Truncated:  truncated || len(offsets) > api.MaxGroupOffsets,
 	}
 	// A sample is the lag of all topics together, so it is shown only to a caller that may describe them all.
 	if g.Hidden == 0 {
-		g.History = c.recentLags.of(s.Group)
+		g.LagSamples = c.recentLags.of(s.Group)
 	}
 	slices.SortFunc(offsets, func(a, b groupOffset) int { return cmp.Compare(b.Lag, a.Lag) })
 	var queues []*QueueState

@@ -61,7 +61,7 @@ func (c *Coordinator) configure(caller *broker.Caller, s api.GroupChange) (struc
 	for _, setting := range changes {
 		described = append(described, setting.Name+"="+*cmp.Or(setting.Value, new("default")))
 	}
-	c.broker.LogChange(caller.Origin(), nil, "group altered",
+	c.broker.LogChange(caller.Requester(), nil, "group altered",
 		"group", s.Group, "settings", errcode.Shorten(strings.Join(described, " ")), "replace", s.Replace)
 	return struct{}{}, nil
 }

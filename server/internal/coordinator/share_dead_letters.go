@@ -111,7 +111,7 @@ func (c *Coordinator) flushDeadLetters(group string, retry bool) error {
 	if len(deadLetters) == 0 {
 		return refused
 	}
-	allowDeletions := c.broker.KeepTopics()
+	allowDeletions := c.broker.BlockTopicDeletions()
 	defer allowDeletions()
 	err := c.runner.Write(c.limits.Stopping, func(m *txn.Machine, _ time.Time) (statelog.Change, error) {
 		return m.Shares.WriteDeadLetters(group, c.deliverable(m, group, deadLetters)), nil

@@ -102,7 +102,7 @@ func (c *Coordinator) findFailedJobs(
 	// Include the records that retention has removed since the last periodic check.
 	c.expireJobs(query.Group)
 	err = c.runner.Read(c.limits.Stopping, func(m *txn.Machine, _ time.Time) error {
-		if m.Summary(query.Group).Kind != groups.Share {
+		if m.Overview(query.Group).Kind != groups.Share {
 			return errcode.New(errcode.UnknownGroup, "there is no share group %.250q", query.Group)
 		}
 		for _, q := range queues {
@@ -181,7 +181,7 @@ func (c *Coordinator) redrive(caller *broker.Caller, query api.JobQuery) (api.Fa
 		return change, moved
 	}
 	result.Jobs, err = c.changeFailures(queues, redriveQueue)
-	c.broker.LogChange(caller.Origin(), err, "jobs redriven", "group", query.Group, "count", result.Jobs.Count)
+	c.broker.LogChange(caller.Requester(), err, "jobs redriven", "group", query.Group, "count", result.Jobs.Count)
 	return result, err
 }
 
@@ -195,7 +195,7 @@ func (c *Coordinator) forgetJobs(caller *broker.Caller, query api.JobsToForget) 
 	jobs, err := c.changeFailures(queues, func(m *share.Machine, partition uint32) (statelog.Change, []share.Failure) {
 		return m.ForgetFailures(query.Group, partition, query.DeadLettered)
 	})
-	c.broker.LogChange(caller.Origin(), err, "failed jobs forgotten", "group", query.Group, "count", jobs.Count)
+	c.broker.LogChange(caller.Requester(), err, "failed jobs forgotten", "group", query.Group, "count", jobs.Count)
 	return api.FailedJobs{Jobs: jobs}, err
 }
 

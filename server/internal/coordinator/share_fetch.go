@@ -38,8 +38,8 @@ type ShareFetch struct {
 	// Decompressed makes batches count for MaxBytes with their length after decompression.
 	Decompressed bool
 	// If Existing is true, the request fails unless the group has read the topic before. Both Existing and
-	// Holder.Receipts require that Partitions lists all partitions of a single topic.
-	Existing bool
+	// Holder.IsHTTPWorker require that Partitions lists all partitions of a single topic.
+	MustExist bool
 
 	// Settings and Unfinished are results: the group's settings, and the counts of its locked and delayed records.
 	Settings   share.Settings
@@ -81,7 +81,7 @@ type shareFetch struct {
 // and requires read permission on the group and on each topic. If it returns an error, no records were delivered, and
 // Err is set for each acknowledgement that is not known to be committed.
 func (c *Coordinator) ShareFetch(caller *broker.Caller, request *ShareFetch) error {
-	f := shareFetch{ShareFetch: request, coordinator: c, caller: caller, requireTopicState: request.Existing}
+	f := shareFetch{ShareFetch: request, coordinator: c, caller: caller, requireTopicState: request.MustExist}
 	if len(f.Acks) > 0 {
 		f.pendingAcks = &share.AckRequest{Group: f.Group}
 	}
@@ -113,7 +113,7 @@ func (f *shareFetch) run() error {
 		if err != nil {
 			return err
 		}
-		if f.Existing && !acquired.Exists {
+		if f.MustExist && !acquired.Exists {
 			return errGroupDeleted
 		}
 		f.Settings = acquired.Settings
@@ -144,9 +144,9 @@ func (f *shareFetch) run() error {
 // forbidRecreation makes an HTTP worker's long poll fail if an operator deletes the share group, or its delivery state
 // for the topic, during the wait. If the fetch recreated them instead, all jobs might be delivered again.
 func (f *shareFetch) forbidRecreation(current *share.Acquisition) {
-	f.Existing = f.Holder.Receipts && current.Exists
+	f.MustExist = f.Holder.IsHTTPWorker && current.Exists
 	somePartitionHasState := len(current.Missing) < len(f.bounds)
-	if f.Existing && somePartitionHasState {
+	if f.MustExist && somePartitionHasState {
 		f.requireTopicState = true
 	}
 }
@@ -231,7 +231,7 @@ func (f *shareFetch) ackAndAcquire() (a share.Acquisition, err error) {
 	c := f.coordinator
 	var committed chan error
 	if f.pendingAcks != nil && len(f.pendingAcks.DeadLetters) > 0 {
-		allowDeletions := c.broker.KeepTopics() // the dead-letter topic must exist until the append is done
+		allowDeletions := c.broker.BlockTopicDeletions() // the dead-letter topic must exist until the append is done
 		defer allowDeletions()
 	}
 	// Begin runs the callback with the state machine locked, and starts to append the change that it returns.
@@ -276,7 +276,7 @@ func (f *shareFetch) deliver(a *share.Acquisition) bool {
 	r := shareReader{
 		caller:       f.caller,
 		now:          f.coordinator.now,
-		committed:    a.Settings.Committed,
+		committed:    a.Settings.ReadCommitted,
 		decompressed: f.Decompressed,
 		bytesLeft:    min(f.MaxBytes, maxShareBytes),
 	}
@@ -284,13 +284,13 @@ func (f *shareFetch) deliver(a *share.Acquisition) bool {
 	for i := range a.Deliveries {
 		d := &a.Deliveries[i] // the offsets that this fetch has locked in one partition
 		p := f.readable[d.Position]
-		endOffset := f.bounds[d.Position].Until(&a.Settings)
+		endOffset := f.bounds[d.Position].ReadableEnd(&a.Settings)
 		p.Batches, p.Err = r.read(p.Ref, d, endOffset) // sets d.Found to the locked offsets that have a record
 		// This deliberate bug exists only in test builds.
 		if planted.Bug("unread offsets dropped") {
-			d.Examined = max(d.Examined, d.Locked[len(d.Locked)-1].End)
+			d.ReadUpTo = max(d.ReadUpTo, d.Locked[len(d.Locked)-1].End)
 		}
-		d.Start = f.coordinator.logStart(d.Partition)
+		d.LogStart = f.coordinator.logStart(d.Partition)
 		if len(d.Found) > 0 {
 			p.Locked = d.Found
 			records += share.Count(d.Found)
@@ -328,8 +328,8 @@ func (f *shareFetch) await(a *share.Acquisition, maxWait time.Duration) bool {
 	for i := range f.bounds {
 		positions[i] = catalog.Position{
 			Partition:     f.bounds[i].Number,
-			Offset:        f.bounds[i].Until(&a.Settings),
-			ReadCommitted: a.Settings.Committed,
+			Offset:        f.bounds[i].ReadableEnd(&a.Settings),
+			ReadCommitted: a.Settings.ReadCommitted,
 		}
 	}
 	return f.caller.Await(a.Freed, maxWait, positions)
@@ -374,7 +374,7 @@ func (f *shareFetch) initPartitions(missing []int, settings *share.Settings) err
 			topic, p.Err = f.caller.Topic(p.Ref.Topic())
 			var err error
 			initialCount, err = tryPeek(c, func(m *txn.Machine, _ time.Time) int32 {
-				return m.Shares.Width(f.Group, topic.Partitions)
+				return m.Shares.InitialPartitionCount(f.Group, topic.Partitions)
 			})
 			if err != nil {
 				return c.broker.Error(err)
@@ -383,7 +383,7 @@ func (f *shareFetch) initPartitions(missing []int, settings *share.Settings) err
 		if p.Err != nil {
 			continue
 		}
-		start := share.Position{Partition: bounds.Number, Width: f.partitionCount(topic)}
+		start := share.Position{Partition: bounds.Number, PartitionCount: f.partitionCount(topic)}
 		switch {
 		case p.Ref.Index() >= initialCount:
 			// The partition was added after the group began to read the topic, so the group must not skip any record.
@@ -394,7 +394,7 @@ func (f *shareFetch) initPartitions(missing []int, settings *share.Settings) err
 			searches = append(searches, startOffsetSearch{p, start})
 			continue
 		default: // "latest"
-			start.Offset = bounds.Until(settings)
+			start.Offset = bounds.ReadableEnd(settings)
 		}
 		positions = append(positions, start)
 	}
@@ -410,7 +410,7 @@ func (f *shareFetch) commitStartOffsets(topic broker.Topic, positions []share.Po
 	c := f.coordinator
 	var refused error
 	err := c.runner.Write(c.limits.Aborted, func(m *txn.Machine, now time.Time) (change statelog.Change, _ error) {
-		groupDeleted := f.Existing && !m.Shares.Has(f.Group)
+		groupDeleted := f.MustExist && !m.Shares.Has(f.Group)
 		if groupDeleted || (f.requireTopicState && !m.Shares.Reads(f.Group, topic.Partitions)) {
 			refused = errGroupDeleted
 			return change, nil
@@ -424,7 +424,7 @@ func (f *shareFetch) commitStartOffsets(topic broker.Topic, positions []share.Po
 // partitionCount returns the partition count that a share group saves when it first reads a topic. If it saves 4 and
 // later finds a fifth partition, it knows that this one is new, and reads it from offset 0.
 func (f *shareFetch) partitionCount(topic broker.Topic) int32 {
-	if f.Holder.Receipts {
+	if f.Holder.IsHTTPWorker {
 		// The request comes from an HTTP worker. It sets start offsets only in the partitions that existed when it
 		// began, so a partition that was added since must count as new.
 		return int32(len(f.Partitions))
@@ -433,7 +433,7 @@ func (f *shareFetch) partitionCount(topic broker.Topic) int32 {
 }
 
 // applyAcks applies a share consumer's acknowledgements to the locked state machine m. If r has dead
-// letters or appends, the caller must block topic deletions with [broker.Broker.KeepTopics].
+// letters or appends, the caller must block topic deletions with [broker.Broker.BlockTopicDeletions].
 func (c *Coordinator) applyAcks(m *txn.Machine, now time.Time, r *share.AckRequest) statelog.Change {
 	// Discard dead letters whose topic was deleted after they were built. Their append would fail, and the coordinator
 	// would then have to reload m from the log.

@@ -30,7 +30,7 @@ func (c *Coordinator) shareGroupProgress(caller *broker.Caller, group string) (g
 	committed := peek(c, func(m *txn.Machine, _ time.Time) bool {
 		g.members = m.Size(group).Members
 		c.fillShareProgress(m, group, queues)
-		return m.Shares.Settings(group).Committed
+		return m.Shares.Settings(group).ReadCommitted
 	})
 	g.hidden = hidden
 	for _, q := range queues {
@@ -48,7 +48,7 @@ func (c *Coordinator) shareGroupProgress(caller *broker.Caller, group string) (g
 				Topic:     q.Partition.Topic(),
 				Partition: q.Partition.Index(),
 				Offset:    q.Start,
-				End:       q.End,
+				EndOffset: q.End,
 				Lag:       q.Backlog,
 				Queue:     &state.QueueState,
 			}})

@@ -78,7 +78,7 @@ func (c *Coordinator) fillShareProgress(m *txn.Machine, group string, queues []Q
 		}
 		q.Progress, q.Exists = m.Shares.Progress(group, q.Partition.Number(), b.Start)
 		bounds := share.Partition{Stable: b.LastStableOffset, End: b.End}
-		q.End = bounds.Until(&settings) // depends on the group's isolation level
+		q.End = bounds.ReadableEnd(&settings) // depends on the group's isolation level
 		q.Backlog = q.Progress.Backlog(q.End)
 	}
 }
@@ -145,9 +145,9 @@ func (c *Coordinator) MoveQueues(caller *broker.Caller, group string, offsets []
 			t, _ := caller.Topic(o.Partition.Topic())                     // it is empty if the topic was just deleted
 			next := max(uint64(o.Next), c.logStart(o.Partition.Number())) // earlier offsets would count as expired jobs
 			positions = append(positions, share.Position{
-				Partition: o.Partition.Number(),
-				Offset:    next,
-				Width:     int32(len(t.Partitions)),
+				Partition:      o.Partition.Number(),
+				Offset:         next,
+				PartitionCount: int32(len(t.Partitions)),
 			})
 		}
 	}
@@ -214,7 +214,7 @@ func (c *Coordinator) RemoveQueues(caller *broker.Caller, group string, topics [
 	// Each round deletes as many partitions as fit into one log entry.
 	for more := true; more; {
 		removeSome := func(m *txn.Machine, _ time.Time) (change statelog.Change, err error) {
-			if d := m.Summary(group); d.Kind != groups.Share {
+			if d := m.Overview(group); d.Kind != groups.Share {
 				return change, d.NotFound(groups.Share)
 			}
 			removed := c.partitionsOf(topics)
@@ -226,7 +226,7 @@ func (c *Coordinator) RemoveQueues(caller *broker.Caller, group string, topics [
 		}
 	}
 	if count > 0 {
-		c.broker.LogChange(caller.Origin(), nil, "offsets deleted", "group", group, "count", count)
+		c.broker.LogChange(caller.Requester(), nil, "offsets deleted", "group", group, "count", count)
 	}
 	return nil
 }

@@ -43,14 +43,14 @@ type shareReader struct {
 // a record, it skips ahead to the next record, but not beyond endOffset.
 func (r *shareReader) read(p broker.PartitionRef, d *share.Delivery, endOffset uint64) (framed []byte, err error) {
 	for _, locked := range d.Locked {
-		for d.Examined < locked.End && !r.full {
+		for d.ReadUpTo < locked.End && !r.full {
 			if framed, err = r.readNext(framed, p, d, locked); err != nil {
 				return framed, err
 			}
 		}
 	}
 	if len(d.Found) == 0 && !r.full {
-		d.Examined = r.skipGap(p, d.Examined, endOffset)
+		d.ReadUpTo = r.skipGap(p, d.ReadUpTo, endOffset)
 	}
 	return framed, nil
 }
@@ -62,7 +62,7 @@ func (r *shareReader) readNext(
 ) ([]byte, error) {
 	span := broker.Span{
 		Partition: p,
-		From:      max(d.Examined, locked.First),
+		From:      max(d.ReadUpTo, locked.First),
 		End:       locked.End,
 		Committed: r.committed,
 		Bytes:     r.bytesLeft,
@@ -84,7 +84,7 @@ func (r *shareReader) readNext(
 		r.full = true // a read makes no progress if the node has lost its log, so stop trying
 	}
 	if addErr == nil && !r.full {
-		d.Examined = max(d.Examined, min(next, locked.End))
+		d.ReadUpTo = max(d.ReadUpTo, min(next, locked.End))
 	}
 	return out, addErr
 }
@@ -123,7 +123,7 @@ func (r *shareReader) add(out []byte, b *batch.Framed, d *share.Delivery) ([]byt
 		d.Found = share.AppendRange(d.Found, f)
 	}
 	// All acquired offsets up to the end of this batch have now been looked at, whether or not they have a record.
-	d.Examined = min(partition.OffsetAfter(b), d.Locked[len(d.Locked)-1].End)
+	d.ReadUpTo = min(partition.OffsetAfter(b), d.Locked[len(d.Locked)-1].End)
 	r.bytesLeft -= batch.FrameSize + size
 	r.hasBatch = true
 	r.full = r.bytesLeft <= 0

@@ -178,17 +178,17 @@ func (c *Coordinator) receive(caller *broker.Caller, r Receive) (got Received, e
 	}
 	f := ShareFetch{
 		Group:        r.Group,
-		Holder:       share.Holder{Name: rand.Text(), Receipts: true},
+		Holder:       share.Holder{Name: rand.Text(), IsHTTPWorker: true},
 		MaxRecords:   r.MaxRecords,
 		MaxBytes:     maxShareBytes,
 		Wait:         r.Wait,
 		Reset:        r.Reset,
-		Existing:     r.Existing,
+		MustExist:    r.Existing,
 		Decompressed: true,
 	}
 	// A deliberate bug, enabled only to test the simulator.
 	if planted.Bug("receipts not durable") {
-		f.Holder.Receipts = false
+		f.Holder.IsHTTPWorker = false
 	}
 	first := c.scheduler.IntN(len(t.Partitions))
 	for i := range t.Partitions {
@@ -196,7 +196,7 @@ func (c *Coordinator) receive(caller *broker.Caller, r Receive) (got Received, e
 	}
 	err = c.ShareFetch(caller, &f)
 	// The fetch would have created a missing group, so the name must belong to a group of another type.
-	if errors.Is(err, errcode.UnknownGroup) && !f.Existing {
+	if errors.Is(err, errcode.UnknownGroup) && !f.MustExist {
 		return got, errcode.New(errcode.InvalidGroup,
 			"group %.250q is not a share group: delete it, or use another name", r.Group)
 	}
@@ -208,7 +208,7 @@ func (c *Coordinator) receive(caller *broker.Caller, r Receive) (got Received, e
 func (f *ShareFetch) workerResponse(err error) (Received, error) {
 	got := Received{
 		Holder:        f.Holder.Name,
-		Lock:          f.Settings.Lock,
+		Lock:          f.Settings.LockDuration,
 		DeliveryLimit: f.Settings.DeliveryLimit,
 		Backoff:       f.Settings.Backoff.First,
 	}
@@ -317,7 +317,7 @@ func (c *Coordinator) acknowledge(caller *broker.Caller, a Acknowledgement) (res
 	}
 	c.prepareDeadLetters(r, share.MaxBatchBytes-a.appendBytes())
 	if len(r.Appends)+len(r.DeadLetters) > 0 {
-		allowDeletions := c.broker.KeepTopics() // the topics must exist until the batches are appended
+		allowDeletions := c.broker.BlockTopicDeletions() // the topics must exist until the batches are appended
 		defer allowDeletions()
 	}
 	var refused error
@@ -326,7 +326,7 @@ func (c *Coordinator) acknowledge(caller *broker.Caller, a Acknowledgement) (res
 			refused = errcode.New(errcode.UnknownTopic, "a topic of the appends was deleted")
 			return change, nil
 		}
-		result.Lock = m.Shares.Settings(a.Group).Lock
+		result.Lock = m.Shares.Settings(a.Group).LockDuration
 		return c.applyAcks(m, now, r), nil
 	})
 	if err = cmp.Or(err, refused); err != nil {

@@ -44,7 +44,7 @@ func (c *Coordinator) InitTransactions(
 	}
 	next, err := c.end(caller, &r, txn.Aborted, initProducer)
 	if err == nil && before.State == txn.Ongoing && before.Age >= loggedAge {
-		c.broker.LogChange(caller.Origin(), nil, "a new producer or an operator has aborted a transaction",
+		c.broker.LogChange(caller.Requester(), nil, "a new producer or an operator has aborted a transaction",
 			"transactional_id", r.ID, "age", before.Age)
 	}
 	return next, err

@@ -121,7 +121,7 @@ func (m *Machine) Register(now time.Time, name string, r *ConsumerRequest) (stat
 	var c *consumer
 	var err error
 	if m.Shares.Has(name) {
-		return statelog.Change{}, new(m.Summary(name)).NotFound(Consumer)
+		return statelog.Change{}, new(m.Overview(name)).NotFound(Consumer)
 	}
 	if r.Epoch != JoinEpoch {
 		if c, err = m.findConsumer(name, r); err != nil {

@@ -173,7 +173,7 @@ func settle(clients ...*reader) (assignments []string) {
 			assignments = append(assignments, c.beat())
 		}
 	}
-	require.Equal(clients[0].t, Stable, clients[0].Summary("g").State)
+	require.Equal(clients[0].t, Stable, clients[0].Overview("g").State)
 	return assignments
 }
 
@@ -193,7 +193,7 @@ func TestNewLeaderWritesNothing(t *testing.T) {
 	require.NoError(t, s.CheckFetch("g", &Sender{ID: "a", Generation: a.Epoch}))
 	require.ErrorIs(t, s.CheckFetch("g", &Sender{ID: "b", Generation: b.Epoch + 1}), errcode.StaleEpoch)
 	require.Equal(t, want, []string{a.beat(), b.beat(), idle.beat()})
-	require.Equal(t, described.Epoch, s.Summary("g").Epoch)
+	require.Equal(t, described.Epoch, s.Overview("g").Epoch)
 	require.Len(t, s.log, written)
 	require.Equal(t, memory, s.config.Members.Taken())
 }
@@ -221,7 +221,7 @@ func TestTimeoutsOfConsumers(t *testing.T) {
 	s.wait(6*time.Second - 1)
 	require.Equal(t, 1, s.Size("g").Members)
 	s.wait(1)
-	require.Equal(t, Empty, s.Summary("g").State)
+	require.Equal(t, Empty, s.Overview("g").State)
 	require.Zero(t, s.config.Members.Taken())
 	s.failOver()
 	require.Empty(t, s.List())
@@ -327,7 +327,7 @@ func TestOutdatedPlans(t *testing.T) {
 	require.NoError(t, s.commit(s.Register(s.now, "g", &c.ConsumerRequest)))
 	b.leave(LeaveEpoch)
 	s.Install(first)
-	require.Equal(t, Assigning, s.Summary("g").State)
+	require.Equal(t, Assigning, s.Overview("g").State)
 	want := settle(a, c)
 	s.Install(second)
 	require.Equal(t, want, []string{a.beat(), c.beat()})
@@ -396,7 +396,7 @@ func TestOffsetsOfConsumersExpire(t *testing.T) {
 	require.Equal(t, []Partition{unread}, expired(2*time.Hour))
 	a.leave(LeaveEpoch)
 	s.failOver()
-	require.Equal(t, Consumer, s.Summary("g").Kind)
+	require.Equal(t, Consumer, s.Overview("g").Kind)
 	require.Empty(t, expired(3*time.Hour))
 	require.Equal(t, []Partition{read, unread}, expired(3*time.Hour+time.Second))
 }

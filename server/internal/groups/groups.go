@@ -97,7 +97,7 @@ type JoinRequest struct {
 	Type   string // the protocol type, such as "consumer"
 	// If Confirm is true, a new member must repeat its request with the id that it is given (KIP-394), so that a lost
 	// response leaves no orphaned member behind.
-	Confirm bool
+	RequireKnownMemberID bool
 	// CanSkip reports that the client understands the response's SkipAssignment field (KIP-814).
 	CanSkip bool
 }
@@ -450,7 +450,7 @@ func (m *Machine) Leave(now time.Time, name string, members []Sender) (c statelo
 
 // Describe returns a group with its members.
 func (m *Machine) Describe(name string) Description {
-	d := m.Summary(name)
+	d := m.Overview(name)
 	switch g := m.groups[name]; {
 	case d.Kind == Share:
 		d.Members = m.shareMembers(name)
@@ -478,9 +478,9 @@ func (m *Machine) Describe(name string) Description {
 	return d
 }
 
-// Summary describes a group without its members and its server-side assignor. For a KIP-848 group, it still iterates
+// Overview describes a group without its members and its server-side assignor. For a KIP-848 group, it still iterates
 // over the members to derive the state.
-func (m *Machine) Summary(name string) Description {
+func (m *Machine) Overview(name string) Description {
 	meta, state := m.metaOf(name)
 	d := Description{
 		Name:          name,
@@ -520,16 +520,16 @@ func (m *Machine) metaOf(name string) (groupMeta, State) {
 func (m *Machine) List() []Description {
 	all := make([]Description, 0, m.Count())
 	for name := range m.groups {
-		all = append(all, m.Summary(name))
+		all = append(all, m.Overview(name))
 	}
 	for name := range m.offsets {
 		// A name can be in both places: a transaction can commit offsets after a share group has taken the name.
 		if m.groups[name] == nil && !m.Shares.Has(name) {
-			all = append(all, m.Summary(name))
+			all = append(all, m.Overview(name))
 		}
 	}
 	for _, name := range m.Shares.Names() {
-		all = append(all, m.Summary(name))
+		all = append(all, m.Overview(name))
 	}
 	return all
 }
@@ -547,7 +547,7 @@ type Size struct {
 // partition that it reads counts as one offset.
 func (m *Machine) Size(name string) (s Size) {
 	if m.Shares.Has(name) {
-		counts := m.Shares.Summary(name)
+		counts := m.Shares.Overview(name)
 		return Size{Members: counts.Members, Offsets: counts.Queues, Bytes: m.Shares.MemberBytes(name)}
 	}
 	if g := m.groups[name]; g != nil {

@@ -30,7 +30,7 @@ type client struct {
 
 func newClient(c *coordinator, name string) *client {
 	return &client{c: c, heartbeat: 3 * time.Second, request: joinRequest{Group: "g", JoinRequest: JoinRequest{
-		Type: "consumer", Confirm: true,
+		Type: "consumer", RequireKnownMemberID: true,
 		Profile: Profile{
 			ClientID:  name,
 			Session:   10 * time.Second,

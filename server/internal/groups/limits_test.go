@@ -81,7 +81,7 @@ func TestStringsSurviveASave(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c := newCoordinator(t)
 		r := request("", "")
-		r.ClientID, r.Confirm = strings.Repeat("\xff", maxName), false
+		r.ClientID, r.RequireKnownMemberID = strings.Repeat("\xff", maxName), false
 		r.Protocols = append(r.Protocols, r.Protocols[0])
 		j, err := c.Join(t.Context(), r)
 		require.NoError(t, err)
@@ -109,7 +109,7 @@ func TestSavedStatesArePaid(t *testing.T) {
 			c := newCoordinator(t)
 			r := request("", "")
 			for _, protocols := range joins {
-				r.Confirm, r.Protocols = false, protocols
+				r.RequireKnownMemberID, r.Protocols = false, protocols
 				j, err := c.Join(t.Context(), r)
 				require.NoError(t, err)
 				r.Member = j.Member

@@ -195,7 +195,7 @@ func (g *group) joinNew(r *JoinRequest, respond func(JoinResponse, error)) error
 		return g.replace(r, id, respond)
 	case len(g.members)+len(g.pendingMembers) >= maxMembers:
 		return errcode.GroupFull
-	case !r.Confirm || r.Instance != nil:
+	case !r.RequireKnownMemberID || r.Instance != nil:
 		return g.add(r, id, respond)
 	case !g.addPendingMember(id, r.Owner, r.Session):
 		return errcode.GroupFull

@@ -40,7 +40,7 @@ func (s *scene) classic(cooperative bool) *classicClient {
 	c := &classicClient{
 		scene: s, cooperative: cooperative, losesResponse: func() bool { return false }, duringJoin: func() {},
 	}
-	c.JoinRequest = JoinRequest{Type: consumerType, Confirm: true, Profile: Profile{
+	c.JoinRequest = JoinRequest{Type: consumerType, RequireKnownMemberID: true, Profile: Profile{
 		Session: classicTimeout, Rebalance: classicTimeout, Protocols: []Protocol{{Name: "p"}},
 	}}
 	c.next = c.join

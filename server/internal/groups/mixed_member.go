@@ -80,7 +80,7 @@ func (r *JoinRequest) Translate(group string, catalog Catalog, reserve func(byte
 	}}
 	if j.isNew {
 		j.Heartbeat.Member = newID(&r.Profile)
-		j.mustConfirm = r.Confirm && r.Instance == nil
+		j.mustConfirm = r.RequireKnownMemberID && r.Instance == nil
 	}
 	return j, nil
 }

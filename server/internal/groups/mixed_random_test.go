@@ -28,10 +28,10 @@ func TestRandomDeployments(t *testing.T) {
 				d.restart(i)
 			}
 			for range 600 {
-				before := d.Summary("g").Kind
+				before := d.Overview("g").Kind
 				d.randomStep()
 				d.readers()
-				if d.Summary("g").Kind != before {
+				if d.Overview("g").Kind != before {
 					conversions++
 				}
 			}

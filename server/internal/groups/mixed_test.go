@@ -41,11 +41,11 @@ func TestDowngradeWaitsForACommonEpoch(t *testing.T) {
 	next.beat()
 	runClassic(fast)
 	next.leave(LeaveEpoch)
-	require.Equal(t, Consumer, s.Summary("g").Kind)
+	require.Equal(t, Consumer, s.Overview("g").Kind)
 	require.NoError(t, slow.commitOffset(slow.reads[0]))
 
 	runClassic(fast, slow)
-	require.Equal(t, Classic, s.Summary("g").Kind)
+	require.Equal(t, Classic, s.Overview("g").Kind)
 	require.ElementsMatch(t, []int32{0, 1, 2, 3, 4, 5}, slices.Concat(fast.reads, slow.reads))
 }
 
@@ -55,7 +55,7 @@ func TestExpiredConsumerReturnsAfterTheDowngrade(t *testing.T) {
 	next.beat()
 	runClassic(old)
 	s.wait(time.Minute)
-	require.Equal(t, Classic, s.Summary("g").Kind)
+	require.Equal(t, Classic, s.Overview("g").Kind)
 	require.NoError(t, old.commitOffset(old.reads[0]))
 	_, err := next.send()
 	require.ErrorIs(t, err, errcode.UnknownMember, "errcode.UnknownGroup would stop the client")
@@ -188,7 +188,7 @@ func TestNewClassicMemberWithAStaleClaim(t *testing.T) {
 func TestUpgradeDropsAMemberWithoutAnID(t *testing.T) {
 	s := newScene(t, 1<<20, 2)
 	old := s.classic(eager)
-	old.Confirm = false
+	old.RequireKnownMemberID = false
 	old.join()
 	s.reader("next").beat()
 	require.ErrorIs(t, old.err, errcode.Rebalancing)

@@ -274,7 +274,7 @@ func (m *Machine) Delete(
 		}
 	}
 	offsetsRemain := len(c.Records) < len(m.stored(group))
-	if offsetsRemain || m.Summary(group).State != Empty {
+	if offsetsRemain || m.Overview(group).State != Empty {
 		return c, partitions
 	}
 	// The group has neither members nor offsets left, so delete its metadata record too.
@@ -298,7 +298,7 @@ func (m *Machine) Expired(now time.Time, group string, deleted func(partition ui
 	if g == nil {
 		return nil
 	}
-	state := m.Summary(group).State
+	state := m.Overview(group).State
 	// The nodes' clocks differ, so the current time is somewhere between earliest and latest. Ages are measured up to
 	// earliest, so that nothing expires early.
 	earliest, latest := m.Clocks(now)

@@ -17,11 +17,11 @@ func (m *Machine) shareSettings(group string) share.Settings {
 	return share.Settings{
 		Session:       s.duration(shareSession),
 		Heartbeat:     s.duration(shareHeartbeat),
-		Lock:          s.duration(lockDuration),
+		LockDuration:  s.duration(lockDuration),
 		Renew:         s.value(shareRenew) == "true",
 		DeliveryLimit: s.number(deliveryLimit),
 		MaxLocks:      s.number(maxLocks),
-		Committed:     s.value(shareIsolation) == "read_committed",
+		ReadCommitted: s.value(shareIsolation) == "read_committed",
 		Reset:         reset,
 		Backoff:       s.backoff(),
 		DeadLetters: share.DeadLetterSettings{
@@ -36,7 +36,7 @@ func (m *Machine) shareSettings(group string) share.Settings {
 // if the group sets it explicitly.
 func (s overrides) backoff() share.Backoff {
 	b := share.Backoff{First: s.duration(retryBackoff), Max: s.duration(maxRetryBackoff)}
-	_, b.Members = s.values[retryBackoff]
+	_, b.AppliesToKafkaClients = s.values[retryBackoff]
 	// The maximum caps the first delay only if the group has set the maximum explicitly.
 	if _, own := s.values[maxRetryBackoff]; own {
 		b.First = min(b.First, b.Max)
@@ -49,7 +49,7 @@ func (m *Machine) checkShareName(group string) error {
 	if group == "" || !validName(group) {
 		return errcode.New(errcode.InvalidGroup, "the name of a group must have 1 to %d bytes of UTF-8", maxName)
 	}
-	if d := m.Summary(group); d.State != Dead {
+	if d := m.Overview(group); d.State != Dead {
 		return d.NotFound(Share)
 	}
 	return nil
@@ -57,7 +57,7 @@ func (m *Machine) checkShareName(group string) error {
 
 // shareMeta returns a share group's metadata and its state, which is Stable if it has members and Empty otherwise.
 func (m *Machine) shareMeta(group string) (groupMeta, State) {
-	s := m.Shares.Summary(group)
+	s := m.Shares.Overview(group)
 	if s.Members == 0 {
 		return groupMeta{Share, shareType, s.Epoch}, Empty
 	}

@@ -16,7 +16,7 @@ import (
 // subscriber returns the request of a new consumer, which need not confirm its id.
 func subscriber(instance string, topics ...string) *joinRequest {
 	r := request(instance, "")
-	r.Confirm, r.Protocols[0].Metadata = false, (&kmsg.ConsumerMemberMetadata{Topics: topics}).AppendTo(nil)
+	r.RequireKnownMemberID, r.Protocols[0].Metadata = false, (&kmsg.ConsumerMemberMetadata{Topics: topics}).AppendTo(nil)
 	return r
 }
 

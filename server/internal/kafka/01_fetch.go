@@ -178,7 +178,7 @@ func (s *session) finishLongPoll() error {
 	if encoder.inSession {
 		if !encoder.redirects() {
 			// Predict the client's next Fetch, so that its batches can be read ahead.
-			s.prefetched = encoder.Following()
+			s.prefetched = encoder.PredictNext()
 		}
 		fetched = s.fetchSession.incrementalResponse(&s.caller, fetched, encoder.redirects())
 		encoder.sessionID = s.fetchSession.id

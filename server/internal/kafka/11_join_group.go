@@ -56,8 +56,8 @@ func joinRequest(s *session, r *kmsg.JoinGroupRequest) groups.JoinRequest {
 		Type:    r.ProtocolType,
 		// Newer clients can rejoin with the member id that they are given (KIP-394), and can be told to skip the
 		// assignment (KIP-814).
-		Confirm: r.Version >= 4,
-		CanSkip: r.Version >= 9,
+		RequireKnownMemberID: r.Version >= 4,
+		CanSkip:              r.Version >= 9,
 	}
 }
 

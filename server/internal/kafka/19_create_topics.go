@@ -93,10 +93,10 @@ func (cluster *clusterView) topicCreation(in *kmsg.CreateTopicsRequestTopic, def
 	switch {
 	case len(in.ReplicaAssignment) > 0:
 		partitions = len(in.ReplicaAssignment)
-		c.Objection = cluster.checkNewAssignment(in)
+		c.ProtocolErr = cluster.checkNewAssignment(in)
 	// An invalid partition count takes precedence over a replication factor that is too high.
 	case !validFactor, factor > len(cluster.voters) && validPartitions:
-		c.Objection = fmt.Errorf(
+		c.ProtocolErr = fmt.Errorf(
 			"%w: %s of a partition are impossible: the cluster has %s, and each voter has one copy",
 			kerr.InvalidReplicationFactor, units.Count(factor, "copy"), units.Count(len(cluster.voters), "voter"))
 	case partitions == useDefault:
@@ -113,7 +113,7 @@ func (cluster *clusterView) topicCreation(in *kmsg.CreateTopicsRequestTopic, def
 		at, seen := positions[setting.Name]
 		switch {
 		case setting.Value == nil:
-			c.Objection = errcode.New(errcode.InvalidSetting, "%s is null: leave it out to get the default",
+			c.ProtocolErr = errcode.New(errcode.InvalidSetting, "%s is null: leave it out to get the default",
 				setting.Name)
 		case seen: // the last value counts
 			c.Settings[at].Value = *setting.Value

@@ -43,7 +43,7 @@ func createPartitions(s *session, r *kmsg.CreatePartitionsRequest, resp *kmsg.Cr
 		changes[i] = broker.Change{Op: api.GrowTopic, Name: in.Topic, Partitions: uint32(max(in.Count, 0)), Err: err}
 		// If this node does not know the topic, it leaves the checks to the leader.
 		if len(t.Partitions) > 0 {
-			changes[i].Objection = cluster.checkGrowth(in, len(t.Partitions))
+			changes[i].ProtocolErr = cluster.checkGrowth(in, len(t.Partitions))
 		}
 	}
 	_ = s.caller.ChangeTopics(changes, r.ValidateOnly) // errors are stored in each change

@@ -69,7 +69,7 @@ func shareFetch(s *session, r *kmsg.ShareFetchRequest, resp *kmsg.ShareFetchResp
 	if concernsGroup(err) {
 		resp.ErrorCode, resp.ErrorMessage = codeAndMessage(err)
 	} else {
-		resp.AcquisitionLockTimeoutMillis = int32(f.Settings.Lock.Milliseconds())
+		resp.AcquisitionLockTimeoutMillis = int32(f.Settings.LockDuration.Milliseconds())
 		resp.Topics = shareFetchTopics(&f, added, err)
 	}
 	// Delay a response that has only errors, because some clients retry without a backoff. A shutdown ends the delay.

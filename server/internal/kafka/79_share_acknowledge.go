@@ -52,7 +52,7 @@ func shareAcknowledge(s *session, r *kmsg.ShareAcknowledgeRequest, resp *kmsg.Sh
 	if r.ShareSessionEpoch == closeEpoch {
 		s.endShareSession()
 	}
-	resp.AcquisitionLockTimeoutMillis = int32(f.Settings.Lock.Milliseconds())
+	resp.AcquisitionLockTimeoutMillis = int32(f.Settings.LockDuration.Milliseconds())
 	for _, t := range shareFetchTopics(&f, nil, nil) {
 		out := kmsg.ShareAcknowledgeResponseTopic{TopicID: t.TopicID}
 		for _, p := range t.Partitions {

@@ -82,7 +82,7 @@ type session struct {
 	// The state of a consumer.
 	longPoll     longPoll         // the Fetch that is waiting for records, if any
 	fetchSession fetchSession     // KIP-227
-	prefetched   *broker.Prepared // batches read ahead for the next Fetch; may be nil
+	prefetched   *broker.Prefetch // batches read ahead for the next Fetch; may be nil
 	share        *shareSession    // KIP-932; may be nil
 }
 
@@ -232,6 +232,6 @@ func (s *session) end(err error) {
 		s.Warn("closed the connection of a Kafka client", "err", err)
 	default:
 		// Log the error, unless the client simply disconnected.
-		s.Lost(err)
+		s.LogDisconnect(err)
 	}
 }

@@ -177,7 +177,7 @@ func (a *Account) Take(ctx context.Context, n int64) error {
 	if err := a.Err(); err != nil {
 		return err
 	}
-	// TryTake has stored the missing bytes in a.wanted. If the grant has not grown after the wait, the wait has failed.
+	// TryTake has stored the missing bytes in a.wantedBytes. The wait has failed if the grant has not grown.
 	before := a.granted()
 	a.wait(ctx)
 	if a.granted() == before {
@@ -283,10 +283,10 @@ func (a *Account) Err() error {
 	return nil
 }
 
-// InTheWay reports whether this account is blocking requests that wait for memory. Only one account at a time may
+// BlocksWaiters reports whether this account is blocking requests that wait for memory. Only one account at a time may
 // exceed the budget, so the waiters depend on that account finishing. Its request must then skip optional waits, such
 // as a long poll.
-func (a *Account) InTheWay() bool {
+func (a *Account) BlocksWaiters() bool {
 	if !a.Charged() {
 		return false
 	}

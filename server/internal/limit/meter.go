@@ -235,7 +235,7 @@ func (m *Meter) Yield() {
 		return
 	}
 	taken, size := m.limits.Requests.Usage()
-	memoryIsScarce := taken > size/2 || m.Account.InTheWay()
+	memoryIsScarce := taken > size/2 || m.Account.BlocksWaiters()
 	if !memoryIsScarce {
 		m.TakeTimeSlice()
 	}

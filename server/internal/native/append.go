@@ -118,7 +118,7 @@ func (s *session) submitRecords(input inputState) {
 	// These two hints help the node to decide how long to wait for more records before it writes.
 	p.append.Last = input == noMoreInput
 	p.append.Alone = noOtherInFlight
-	s.caller.AppendRun(&s.records, &p.append)
+	s.caller.AppendBuffered(&s.records, &p.append)
 }
 
 // handleBatchAppend starts appending the batches of a request atomically.

@@ -102,7 +102,7 @@ func (s *session) headerOf(p *broker.Fetched) wire.FetchedPartition {
 	header := wire.FetchedPartition{
 		Partition: p.Ref.Number(),
 		First:     p.Start,
-		End:       p.Until,
+		End:       p.ReadableEnd,
 		Error:     toWireError(p.Err, s.External()),
 	}
 	// The fetch may have found only removed or hidden records, and stopped at p.Next. A client that gets no batch

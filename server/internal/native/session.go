@@ -43,9 +43,9 @@ type session struct {
 	reservedInputBytes int  // memory for the buffer of dec
 	midFrame           bool // a part of a frame has arrived, and a read deadline is set
 
-	saidHello bool           // the client has sent a hello, so errors may be sent to it as [wire.Refusal]
-	records   broker.Run     // single records that wait to be appended together; they point into the buffer of dec
-	backup    *broker.Backup // the backup that the client is downloading, or nil
+	saidHello bool                // the client has sent a hello, so errors may be sent to it as [wire.Refusal]
+	records   broker.RecordBuffer // single records that wait to be appended together; they point into the buffer of dec
+	backup    *broker.Backup      // the backup that the client is downloading, or nil
 }
 
 // finalRefusal wraps an error after which the connection is closed, once the error has been sent to the client.
@@ -303,6 +303,6 @@ func (s *session) end(err error) {
 		}
 		s.Linger()
 	default:
-		s.Lost(err)
+		s.LogDisconnect(err)
 	}
 }

@@ -121,7 +121,7 @@ func (q *queue) acknowledge(now time.Time, acks *Acks, s *Settings) {
 					return true
 				}
 				// Other ranges may share the old lock, so replace it instead of extending it.
-				expiresAt := q.group.tickAt(now.Add(s.Lock))
+				expiresAt := q.group.tickAt(now.Add(s.LockDuration))
 				r.lock = &lock{holder: r.lock.holder, holderHash: r.lock.holderHash, expiresAt: expiresAt}
 				return true
 			}

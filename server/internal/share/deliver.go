@@ -15,9 +15,9 @@ type Partition struct {
 	Start, Stable, End uint64
 }
 
-// Until returns the offset up to which a group may read: the last stable offset with read_committed, or else the end.
-func (p *Partition) Until(s *Settings) uint64 {
-	if s.Committed {
+// ReadableEnd returns the offset up to which a group may read: the last stable offset with read_committed, or else the end.
+func (p *Partition) ReadableEnd(s *Settings) uint64 {
+	if s.ReadCommitted {
 		return p.Stable
 	}
 	return p.End
@@ -50,16 +50,16 @@ type Delivery struct {
 	// and Found holds the sorted locked offsets below Examined that have a record. If Examined is beyond the last
 	// locked offset, there are no records in between.
 	Found    []Range
-	Examined uint64
-	// Start is the log start offset after the read.
-	Start uint64
+	ReadUpTo uint64
+	// LogStart is the log start offset after the read.
+	LogStart uint64
 }
 
 // Complete reports whether a share fetch, which first locks offsets and then reads them, has read exactly what it
 // locked: each locked offset has a record, and the read did not go beyond the last one. If not, the caller must call
 // [Machine.Settle], which unlocks the unread offsets and skips those without a record.
 func (d *Delivery) Complete() bool {
-	return Count(d.Found) == Count(d.Locked) && d.Examined <= d.Locked[len(d.Locked)-1].End
+	return Count(d.Found) == Count(d.Locked) && d.ReadUpTo <= d.Locked[len(d.Locked)-1].End
 }
 
 // Count returns the number of offsets in ranges.
@@ -115,7 +115,7 @@ func (m *Machine) Acquire(
 	changeBytes := changeSize(c)
 	g := m.groups[name]
 	result := Acquisition{Exists: g != nil, Settings: m.config.Settings(name)}
-	acquirer := acquirer{settings: &result.Settings, lock: newLock(h, now.Add(result.Settings.Lock)), stillWanted: n}
+	acquirer := acquirer{settings: &result.Settings, lock: newLock(h, now.Add(result.Settings.LockDuration)), stillWanted: n}
 	for i := range partitions {
 		q := m.queue(name, partitions[i].Number)
 		if q == nil {
@@ -141,7 +141,7 @@ func (m *Machine) Acquire(
 	default:
 		// Nothing was locked, so the fetch may have to wait.
 		result.Freed = g.nextWakeup()
-		if h.Receipts {
+		if h.IsHTTPWorker {
 			result.Unfinished = g.unfinished(partitions)
 		}
 	}
@@ -178,7 +178,7 @@ type acquirer struct {
 // redelivery, and then new ones.
 func (t *acquirer) take(q *queue, p *Partition) []Range {
 	q.expire(p.Start) // give up on the records below the log start offset
-	readableEnd := p.Until(t.settings)
+	readableEnd := p.ReadableEnd(t.settings)
 	undelivered := readableEnd - min(q.deliveredUpTo, readableEnd)
 	t.admitRedeliveries(q, undelivered)
 	locked := t.lockRedeliveries(q, readableEnd)
@@ -301,7 +301,7 @@ func (m *Machine) Settle(name string, h Holder, deliveries []Delivery) (c statel
 // example, if it has locked 10 to 19, but read only 10 to 14, and found 12 compacted away, then settle stops tracking
 // 12 and unlocks 15 to 19.
 func (q *queue) settle(h Holder, d *Delivery) {
-	logStart, readEnd := d.Start, d.Examined
+	logStart, readEnd := d.LogStart, d.ReadUpTo
 	q.expire(logStart)
 	found := d.Found
 	var lockedEnd uint64

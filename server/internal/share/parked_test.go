@@ -25,7 +25,7 @@ func (s *story) redrive() []Failure {
 
 func TestBackoffDoublesUpToItsMaximum(t *testing.T) {
 	s := newStory(t, 1)
-	s.settings.Backoff = Backoff{First: time.Second, Max: 5 * time.Second, Members: true}
+	s.settings.Backoff = Backoff{First: time.Second, Max: 5 * time.Second, AppliesToKafkaClients: true}
 	s.take("a", 1)
 	for i, seconds := range []time.Duration{1, 2, 4, 5} {
 		require.NoError(t, s.ack("a", Ack{0, 1, Release}))
@@ -79,7 +79,7 @@ func TestLateClockReportsShortenNoDelay(t *testing.T) {
 func TestDelayedJobsHaveTheirOwnBound(t *testing.T) {
 	s := newStory(t, 2*maxDelayed)
 	s.settings.MaxLocks = 100
-	s.settings.Backoff = Backoff{First: time.Hour, Members: true}
+	s.settings.Backoff = Backoff{First: time.Hour, AppliesToKafkaClients: true}
 	for first := uint64(0); first < maxDelayed; first += 100 {
 		require.Equal(t, fmt.Sprintf("%d-%d#1", first, first+100), s.take("a", 1000))
 		require.NoError(t, s.ack("a", Ack{first, first + 100, Release}))
@@ -101,11 +101,11 @@ func TestReceiptsSurviveTheLeader(t *testing.T) {
 
 	s.now = s.now.Add(time.Hour) // without a leader
 	s.load(nil)
-	s.wait(s.settings.Lock - time.Second)
+	s.wait(s.settings.LockDuration - time.Second)
 	require.Empty(t, s.take("b", 3))
 	require.ErrorIs(t, s.ack("b", Ack{1, 2, Accept}), errcode.NotLocked)
 	require.NoError(t, s.ack("a", Ack{1, 2, Renew}))
-	s.wait(s.settings.Lock)
+	s.wait(s.settings.LockDuration)
 	s.load(nil)
 	require.Equal(t, "1-2#2 2-3#1", s.take("b", 3), "only a renewal shows that the worker has got the record")
 }
@@ -132,7 +132,7 @@ func TestExpiredJobsAreListed(t *testing.T) {
 	s := newStory(t, 100)
 	s.take("a", 4)
 	require.NoError(t, s.ack("a", Ack{0, 1, Release}, Ack{3, 4, Reject}))
-	s.settings.Backoff = Backoff{First: time.Hour, Members: true}
+	s.settings.Backoff = Backoff{First: time.Hour, AppliesToKafkaClients: true}
 	require.NoError(t, s.ack("a", Ack{1, 2, Release}))
 	s.redrive()
 	s.Expire("g", func(uint32) uint64 { return 10 })
@@ -141,7 +141,7 @@ func TestExpiredJobsAreListed(t *testing.T) {
 
 	// Retention comes between the lock and the read.
 	d := s.acquire("a", 5).Deliveries
-	d[0].Start, d[0].Examined = 50, 50
+	d[0].LogStart, d[0].ReadUpTo = 50, 50
 	s.commit(s.Settle("g", Holder{Name: "a"}, d))
 	s.load(nil)
 	require.Equal(t, []Failure{{0, 2, Expired}, {3, 50, Expired}}, s.failures())
@@ -219,7 +219,7 @@ func TestParkingAgainstModel(t *testing.T) {
 
 func TestRetriesTakeTurnsWithNewJobs(t *testing.T) {
 	s := newStory(t, 9)
-	s.settings.Backoff = Backoff{First: time.Second, Members: true}
+	s.settings.Backoff = Backoff{First: time.Second, AppliesToKafkaClients: true}
 	s.take("a", 2)
 	require.NoError(t, s.ack("a", Ack{0, 2, Release}))
 	s.wait(time.Second)
@@ -236,7 +236,7 @@ func TestRedrivenJobThatIsCompactedAwayIsListed(t *testing.T) {
 	s.take("a", 2)
 	s.load(nil)
 	d := s.acquire("a", 2).Deliveries
-	d[0].Examined = 2
+	d[0].ReadUpTo = 2
 	s.commit(s.Settle("g", Holder{Name: "a"}, d))
 	require.Equal(t, []Failure{{0, 1, Expired}}, s.failures())
 }

@@ -13,9 +13,9 @@ import (
 type Position struct {
 	Partition uint32
 	Offset    uint64
-	// Width is the topic's current partition count. It is saved so that the group can recognize partitions that are
+	// PartitionCount is the topic's current partition count. It is saved so that the group can recognize partitions that are
 	// added later.
-	Width int32
+	PartitionCount int32
 }
 
 // Start sets the offsets at which a share group begins to read up to MaxQueues partitions. It skips partitions that the
@@ -71,7 +71,7 @@ func (m *Machine) setPositions(
 		if q == nil {
 			q = g.addQueue(p.Partition)
 			// Remember the topic's partition count, to recognize partitions that are added later.
-			q.initialPartitionCount = p.Width
+			q.initialPartitionCount = p.PartitionCount
 		} else if policy == keepExisting {
 			continue
 		}
@@ -113,10 +113,10 @@ func (g *group) checkUnused() error {
 	return nil
 }
 
-// Width returns how many partitions a topic had when the group began to read it, or math.MaxInt32 if the group does not
+// InitialPartitionCount returns how many partitions a topic had when the group began to read it, or math.MaxInt32 if the group does not
 // read it. partitions holds the numbers of the topic's partitions. Partitions that were added later are read from their
 // beginning, so that the group misses no record.
-func (m *Machine) Width(name string, partitions []uint32) int32 {
+func (m *Machine) InitialPartitionCount(name string, partitions []uint32) int32 {
 	width := int32(math.MaxInt32)
 	for _, p := range partitions {
 		if q := m.queue(name, p); q != nil {
@@ -134,10 +134,10 @@ func (m *Machine) Reads(name string, partitions []uint32) bool {
 // Added returns start positions, at offset 0, for up to MaxQueues partitions that were added to a topic after the group
 // began to read it and have no delivery state yet. partitions holds the numbers of the topic's partitions, in order.
 func (m *Machine) Added(name string, partitions []uint32) (added []Position) {
-	initialCount := int(m.Width(name, partitions))
+	initialCount := int(m.InitialPartitionCount(name, partitions))
 	for i := initialCount; i < len(partitions) && len(added) < MaxQueues; i++ {
 		if m.queue(name, partitions[i]) == nil {
-			added = append(added, Position{Partition: partitions[i], Width: int32(len(partitions))})
+			added = append(added, Position{Partition: partitions[i], PartitionCount: int32(len(partitions))})
 		}
 	}
 	return added

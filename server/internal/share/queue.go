@@ -54,7 +54,7 @@ type lock struct {
 // under which it is saved in the log.
 func newLock(h Holder, until time.Time) *lock {
 	l := &lock{holder: h, expiresAt: until}
-	if h.Receipts {
+	if h.IsHTTPWorker {
 		l.holderHash = hashHolder(h.Name)
 	}
 	return l
@@ -94,9 +94,9 @@ type Holder struct {
 	Name string
 	// Session tells the share sessions of a member apart.
 	Session uint64
-	// Receipts is true for an HTTP worker, which acknowledges records with receipt tokens instead of in a share
+	// IsHTTPWorker is true for an HTTP worker, which acknowledges records with receipt tokens instead of in a share
 	// session. Its locks are saved, and survive a change of leader.
-	Receipts bool
+	IsHTTPWorker bool
 }
 
 // Dead is a record that was rejected or has reached the delivery limit, and whose dead letter is not written yet.

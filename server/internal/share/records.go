@@ -272,7 +272,7 @@ func (q *queue) decodeInFlight(b *decoder) {
 		r.retry = status&retryFlag != 0
 		if status&lockedFlag != 0 {
 			// Only the locks of HTTP workers are saved, as a hash of the holder's name.
-			r.lock = &lock{holder: Holder{Receipts: true}, holderHash: uint64(b.Int64()), restored: true}
+			r.lock = &lock{holder: Holder{IsHTTPWorker: true}, holderHash: uint64(b.Int64()), restored: true}
 		}
 		if r.first == r.end {
 			b.fail()
@@ -319,7 +319,7 @@ func (b *decoder) spans() (saved savedSpans) {
 func (m *Machine) finishLoad() {
 	m.loadedAt = m.now
 	for name, g := range m.groups {
-		until := m.now.Add(g.settings().Lock)
+		until := m.now.Add(g.settings().LockDuration)
 		for number, q := range g.queues {
 			snapshot := m.loading[recordKey{snapshotKind, name, number}]
 			laterEdits := m.loading[recordKey{queueKind, name, number}]

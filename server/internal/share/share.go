@@ -68,16 +68,16 @@ const (
 type Settings struct {
 	// Session is how long a member may be silent, and Heartbeat the time between two of its heartbeats.
 	Session, Heartbeat time.Duration
-	// Lock is how long a lock lasts, and Renew says whether its holder can renew it.
-	Lock  time.Duration
-	Renew bool
+	// LockDuration is how long a lock lasts, and Renew says whether its holder can renew it.
+	LockDuration time.Duration
+	Renew        bool
 	// DeliveryLimit is the maximum number of delivery attempts for a record.
 	DeliveryLimit int
 	Backoff       Backoff
 	// MaxLocks is the number of in-flight records at which a partition stops delivering new ones.
 	MaxLocks int
-	// Committed hides the records of open and aborted transactions.
-	Committed bool
+	// ReadCommitted hides the records of open and aborted transactions.
+	ReadCommitted bool
 	// Reset says where the group starts in a partition that it has never read.
 	Reset       Reset
 	DeadLetters DeadLetterSettings
@@ -87,14 +87,14 @@ type Settings struct {
 type Backoff struct {
 	// First is the delay after the first failure. Each further failure doubles the delay, up to Max.
 	First, Max time.Duration
-	// Members applies the backoff to Kafka's clients too. Otherwise it applies only to HTTP workers.
-	Members bool
+	// AppliesToKafkaClients applies the backoff to Kafka's clients too. Otherwise it applies only to HTTP workers.
+	AppliesToKafkaClients bool
 }
 
 // after returns how long the locked offsets in r must wait for a retry if their current delivery fails.
 func (b Backoff) after(r *inFlightRun) time.Duration {
 	// Only HTTP workers have durable locks. Kafka's clients get no backoff unless b.Members is set.
-	if !r.lock.durable() && !b.Members {
+	if !r.lock.durable() && !b.AppliesToKafkaClients {
 		return 0
 	}
 	delay := b.First
@@ -436,17 +436,17 @@ func (m *Machine) Count() int { return len(m.groups) }
 // Settings returns the settings of the named group, which need not exist.
 func (m *Machine) Settings(group string) Settings { return m.config.Settings(group) }
 
-// Summary holds a share group's epoch, its member count, and the number of partitions in which it has delivery state.
-type Summary struct {
+// Overview holds a share group's epoch, its member count, and the number of partitions in which it has delivery state.
+type Overview struct {
 	Epoch           int32
 	Members, Queues int
 }
 
-// Summary returns a share group's epoch and counts, or the zero value if the group does not exist.
-func (m *Machine) Summary(name string) Summary {
+// Overview returns a share group's epoch and counts, or the zero value if the group does not exist.
+func (m *Machine) Overview(name string) Overview {
 	g := m.groups[name]
 	if g == nil {
-		return Summary{}
+		return Overview{}
 	}
-	return Summary{g.epoch, len(g.members), len(g.queues)}
+	return Overview{g.epoch, len(g.members), len(g.queues)}
 }

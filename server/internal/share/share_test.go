@@ -35,10 +35,10 @@ type story struct {
 
 func newStory(t testing.TB, end uint64) *story {
 	s := &story{t: t, now: time.Unix(1, 0), memory: 1 << 30, partition: Partition{Number: 1, Stable: end, End: end}, settings: Settings{
-		Session: 45 * time.Second, Heartbeat: time.Second, Lock: 30 * time.Second, Renew: true, DeliveryLimit: 5, MaxLocks: 2000,
+		Session: 45 * time.Second, Heartbeat: time.Second, LockDuration: 30 * time.Second, Renew: true, DeliveryLimit: 5, MaxLocks: 2000,
 	}}
 	s.load(nil)
-	c, err := s.Start(s.now, "g", "o", []Position{{Partition: 1, Width: 1}})
+	c, err := s.Start(s.now, "g", "o", []Position{{Partition: 1, PartitionCount: 1}})
 	require.NoError(t, err)
 	s.commit(c)
 	return s
@@ -82,7 +82,7 @@ func (s *story) wait(d time.Duration) {
 
 func (s *story) acquire(holder string, n int) Acquisition {
 	var c statelog.Change
-	a := s.Acquire(s.now, "g", Holder{Name: holder, Receipts: s.receipts}, []Partition{s.partition}, n, &c)
+	a := s.Acquire(s.now, "g", Holder{Name: holder, IsHTTPWorker: s.receipts}, []Partition{s.partition}, n, &c)
 	s.commit(c)
 	return a
 }
@@ -167,7 +167,7 @@ func TestSettle(t *testing.T) {
 	s := newStory(t, 1<<40)
 	settle := func(holder string, n int, examined uint64, found ...Range) {
 		d := s.acquire(holder, n).Deliveries
-		d[0].Found, d[0].Examined = found, examined
+		d[0].Found, d[0].ReadUpTo = found, examined
 		s.commit(s.Settle("g", Holder{Name: holder}, d))
 	}
 	settle("a", 10, 6, Range{2, 4, 1})

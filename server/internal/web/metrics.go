@@ -293,7 +293,7 @@ func (s *state) collectBucket(out metricSink) {
 		"1 if the last attempt to upload, copy or delete tiered objects has failed; only on the leader.",
 		boolValue(b.Tier.Problem != ""))
 	gauge("zue_tier_copying_objects", "Objects that are left to copy from a former bucket; only on the leader.",
-		float64(b.Tier.Copying))
+		float64(b.Tier.ObjectsToCopy))
 	gauge("zue_tier_missing_objects", "Tiered objects that are missing or damaged; only on the leader.",
 		float64(b.Tier.Missing))
 	if b.NewestBaseBackup != 0 {

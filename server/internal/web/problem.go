@@ -26,7 +26,7 @@ type partitionEnd struct {
 	Topic          string `json:"topic"`
 	Partition      int32  `json:"partition"`
 	ExpectedOffset uint64 `json:"expected_offset"`
-	End            uint64 `json:"end_offset" doc:"The offset of the partition's next record."`
+	EndOffset      uint64 `json:"end_offset" doc:"The offset of the partition's next record."`
 }
 
 // endsError is the error of an append whose expected_offset did not match. It carries the partitions' actual end

@@ -183,10 +183,10 @@ func (r *readRequest) seek(backward bool) error {
 // [broker.Cursor] explains the fields, and parseCursor is the inverse.
 func appendCursor(dst []byte, c broker.Cursor) []byte {
 	var b [24]byte
-	binary.BigEndian.PutUint64(b[0:], c.Global)
-	binary.BigEndian.PutUint64(b[8:], c.Sum)
-	binary.BigEndian.PutUint32(b[16:], c.Check)
-	binary.BigEndian.PutUint32(b[20:], c.Summed)
+	binary.BigEndian.PutUint64(b[0:], c.GlobalOffset)
+	binary.BigEndian.PutUint64(b[8:], c.OffsetSum)
+	binary.BigEndian.PutUint32(b[16:], c.ReaderID)
+	binary.BigEndian.PutUint32(b[20:], c.SummedTopics)
 	return base64.RawURLEncoding.AppendEncode(dst, b[:])
 }
 
@@ -198,8 +198,8 @@ func parseCursor(text string) broker.Cursor {
 	// The fields are the position in the log, and three values that detect deleted records or a cursor from another
 	// read.
 	return broker.Cursor{
-		Global: binary.BigEndian.Uint64(b[0:]), Sum: binary.BigEndian.Uint64(b[8:]),
-		Check: binary.BigEndian.Uint32(b[16:]), Summed: binary.BigEndian.Uint32(b[20:]),
+		GlobalOffset: binary.BigEndian.Uint64(b[0:]), OffsetSum: binary.BigEndian.Uint64(b[8:]),
+		ReaderID: binary.BigEndian.Uint32(b[16:]), SummedTopics: binary.BigEndian.Uint32(b[20:]),
 	}
 }
 

@@ -96,7 +96,7 @@ func (s *Server) serve(c *conn.Conn) {
 func (x *session) serveRequest() bool {
 	x.phase = idle
 	if _, err := x.in.Peek(1); err != nil {
-		x.Lost(err)
+		x.LogDisconnect(err)
 		return false
 	}
 	x.Meter.TakeTimeSlice()
@@ -108,7 +108,7 @@ func (x *session) serveRequest() bool {
 	if x.failure != nil {
 		x.writeErrorResponse(x.failure)
 	}
-	overConnectionLimit := x.Extra()
+	overConnectionLimit := x.BeyondLimit()
 	stopping := x.Limits().Stopping.Err() != nil
 	if x.Unauthenticated() || overConnectionLimit || stopping {
 		x.out.closing = true
@@ -120,7 +120,7 @@ func (x *session) serveRequest() bool {
 	x.Meter.FreeRequest()
 	x.Meter.HoldSession(0)
 	if err != nil {
-		x.Lost(err)
+		x.LogDisconnect(err)
 		return false
 	}
 	if x.out.closing {
@@ -141,7 +141,7 @@ func (x *session) Read(b []byte) (int, error) {
 		deadline = time.Now().Add(x.Limits().Timeouts.Frame)
 	}
 	// A connection beyond --max-connections keeps the deadline with which it was accepted.
-	if !x.Extra() {
+	if !x.BeyondLimit() {
 		_ = x.SetReadDeadline(deadline) // if it fails, so does Read
 	}
 	n, err := x.Conn.Read(b)

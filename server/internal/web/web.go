@@ -217,8 +217,8 @@ func (s *Server) dispatch(x *session) {
 // admit authenticates the request and reads its body. It rejects API requests (inAPI) on connections beyond
 // --max-connections, and requests for /debug/ (debug) from anyone but administrators.
 func (x *session) admit(inAPI, debug bool) error {
-	if inAPI && x.Extra() {
-		return x.RefuseExtra()
+	if inAPI && x.BeyondLimit() {
+		return x.RefuseBeyondLimit()
 	}
 	if err := x.identifyCaller(); err != nil {
 		return err

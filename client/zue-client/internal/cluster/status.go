@@ -130,8 +130,8 @@ func addTier(t *cli.Table, st *api.TierStatus) {
 			units.Size(st.Bytes), units.Count(st.Objects, "object"),
 			units.Size(st.BacklogBytes), units.Duration(time.Duration(st.LagSeconds)*time.Second))
 	}
-	if st.Copying > 0 {
-		t.Add("the former bucket is still needed, with %s left to copy", units.Count(st.Copying, "object"))
+	if st.ObjectsToCopy > 0 {
+		t.Add("the former bucket is still needed, with %s left to copy", units.Count(st.ObjectsToCopy, "object"))
 	}
 	if st.Problem != "" {
 		t.Add("tiering has failed: %s", cli.Printable(st.Problem))

@@ -103,7 +103,7 @@ func partitionsOf(g *api.Group) []groupPartition {
 			Topic:     o.Topic,
 			Partition: o.Partition,
 			Committed: int64(o.Offset),
-			End:       int64(o.End),
+			End:       int64(o.EndOffset),
 			Lag:       int64(o.Lag),
 			Client:    all[k].Client,
 			Host:      all[k].Host,
