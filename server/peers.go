@@ -18,11 +18,12 @@ const (
 	maxPeers = 256
 )
 
+// errExternal refuses a node that connects to the optional second port, which is for clients in another network.
 var errExternal = errors.New(
 	"this is an external listener, which serves only clients: give nodes the address of the other port")
 
-// peerProtocol returns the protocol between nodes. They connect to the same port as clients, and begin with a peer
-// hello.
+// peerProtocol returns the protocol between nodes. Nodes share the server's main port with clients, and are recognized
+// by their first frame, a peer hello.
 func (in *instance) peerProtocol() conn.Protocol {
 	return conn.Protocol{
 		// The fifth byte of a frame is its type, after a length of four bytes.

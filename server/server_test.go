@@ -409,7 +409,7 @@ func TestFrameTimeout(t *testing.T) {
 		}
 		send(t, half, "0a000000 01 ff")
 		_, err := half.Read(make([]byte, 1))
-		require.ErrorIs(t, err, io.EOF) // idle has paused for longer than frameTimeout, too
+		require.ErrorIs(t, err, io.EOF) // idle has paused for longer than Timeouts.Frame, too
 		send(t, idle, "09000000 03 0000000000000000")
 		expect(t, idle, "0a000000 04 ffffffff 01000000 76")
 	})

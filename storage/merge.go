@@ -85,13 +85,14 @@ func (h *mergeHeap) Pop() any {
 	return nil // no caller needs the element
 }
 
-// firstCursors finds where a read of several partitions begins. It looks up the first batch of each range, and returns
-// the oldest segment that holds one of these batches, with a cursor for each such batch in that segment. It also sets
-// Empty or Failed in the ranges. The caller must release the segment, even after an error.
+// firstCursors finds where a read of several partitions begins. It returns the oldest segment in which any of the
+// ranges begins, and cursors for the ranges that begin there. It marks a range as Empty if the log has no batch in it,
+// and as Failed if its lookup fails. The caller must release the segment, even after an error.
 func (l *Log) firstCursors(ranges []PartitionRange) (oldest *segment, cursors mergeHeap, err error) {
 	segments := *l.segments.Load()
 	for i := range ranges {
 		r := &ranges[i]
+		// rows is the part of segment s's index that locates the range's first batches.
 		s, rows, err := l.rowsFrom(segments, r.Partition, r.Offset, rowsPerCursor(ranges))
 		cursor := mergeCursor{rangeIndex: i}
 		if err == nil && s != nil {

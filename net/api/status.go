@@ -207,8 +207,8 @@ type TierStatus struct {
 	LagSeconds   float64 `json:"lag_seconds"`
 	// Problem is the error of the last attempt to upload, copy or delete objects.
 	Problem string `json:"problem,omitempty"`
-	// ObjectsToCopy is the number of objects that must still be copied from a former bucket. All count until the leader has
-	// listed the bucket.
+	// ObjectsToCopy is the number of objects that must still be copied from a former bucket. All count until the leader
+	// has listed the bucket.
 	ObjectsToCopy int `json:"objects_to_copy,omitempty"`
 	// Missing is the number of objects that no bucket has, as far as the leader knows. Damage describes the first one.
 	Missing int    `json:"missing,omitempty"`

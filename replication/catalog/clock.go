@@ -166,8 +166,8 @@ func readClock(d *field.Reader) (s clockState, points timeline) {
 // ClockReader is the part of a [Reader] that knows the age of entries. Times are milliseconds since 1970.
 type ClockReader struct{ *tables }
 
-// Time returns the time that the leader last recorded in the committed log, as a lower and an upper bound in
-// milliseconds since 1970. Both are 0 if it has recorded none.
+// Time returns the time that the leader last recorded in the committed log, in milliseconds since 1970. The nodes'
+// clocks differ, so the leader knows only a lower and an upper bound. Both are 0 if it has recorded no time.
 func (r ClockReader) Time() (earliest, latest int64) {
 	r.mu.RLock()
 	defer r.mu.RUnlock()

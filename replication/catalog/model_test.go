@@ -125,7 +125,7 @@ func (m *model) policy(name string) Policy {
 	return p
 }
 
-// olderThan is the rule of Catalog.LastIndexOlderThan, without limits.
+// olderThan is the rule of ClockReader.LastIndexOlderThan, without limits.
 func (m *model) olderThan(now, age int64) (found timePoint) {
 	for _, mark := range m.marks {
 		if mark.unixMillis <= now && mark.unixMillis > now-age {

@@ -104,8 +104,9 @@ type producerTable struct {
 	byPair map[producerPartition]*producer
 	// fullyLoaded says that the catalog has finished loading. Until then, no producer is evicted.
 	fullyLoaded bool
-	// evictionFloors tells new producers from evicted ones. For each partition and each user, it has a bound above the
-	// ids of all evicted producers. An unknown producer whose id reaches the bound must be new.
+	// evictionFloors tells whether an unknown producer is new, or may have had its state evicted to save memory. If the
+	// 70th producer id ever issued is evicted, the floors of its partition and its user rise above 70. A producer at or
+	// above either floor cannot have been evicted, so it is new.
 	evictionFloors map[evictionScope]uint64
 	evicted        uint64                       // number of states that were evicted although they were in use
 	uncommitted    queue[queuedProducerBatch]   // the uncommitted batches

@@ -20,8 +20,8 @@ const (
 	unscramble = 0xf1de83e19937733d
 )
 
-// UserHash is a hash of a user's name. Each producer id embeds one, so that the leader can reject an id that was issued to
-// another user. The zero value stands for the empty name.
+// UserHash is a hash of a user's name. Each producer id embeds one, so that the leader can reject an id that was issued
+// to another user. The zero value stands for the empty name.
 type UserHash uint32
 
 // HashUser returns the hash of a user's name that is embedded in the user's producer ids. Two names collide with a

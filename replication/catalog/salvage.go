@@ -256,7 +256,9 @@ func (s *Salvager) findUnknownPartitions(counters *topicCounters, endOffsets map
 // lostItsTopic reports whether a partition has no topic because of damage to the log, and not because it was deleted.
 func (s *Salvager) lostItsTopic(partition uint32) bool {
 	hasTopic := s.catalog.topics.get(partition, inLatest) != nil
-	// It counts as deleted if all topics were known before the damage, and none of its batches has turned up since.
+	// If the catalog knew all topics before the damage, a partition that it does not know was either deleted, or
+	// created by a lost entry. Only in the second case can batches follow the damage, so without any, assume a
+	// deletion.
 	deleted := s.knewAllTopics && s.unknownPartitions[partition] == nil
 	return !hasTopic && !deleted
 }

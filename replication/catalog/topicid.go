@@ -17,8 +17,8 @@ type TopicID [16]byte
 // '-' in base64.
 const topicIDPrefix = "zue\x00"
 
-// formerCluster is a former cluster from whose log this one was restored. The ids of the topics that it created still
-// contain its cluster id.
+// formerCluster is a cluster that owned this log before a restore, which always forms a cluster with a new id. The ids
+// of the topics that it created still contain its cluster id.
 type formerCluster struct {
 	cluster       uint64
 	nextPartition uint32 // all partitions that it created have lower numbers
@@ -34,7 +34,8 @@ func (l formerClusters) creatorOf(partition uint32) int {
 	return sort.Search(len(l), func(i int) bool { return l[i].nextPartition > partition })
 }
 
-// appendTo encodes the list of former clusters for a checkpoint.
+// appendTo encodes l for a checkpoint (a metadata snapshot). Each restore from a backup forms a cluster with a new id,
+// and l keeps the earlier cluster ids because topic ids contain them.
 func (l formerClusters) appendTo(dst []byte) []byte {
 	dst = binary.AppendUvarint(dst, uint64(len(l)))
 	for _, a := range l {

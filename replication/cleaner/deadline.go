@@ -180,8 +180,9 @@ func (d *deadlines) wakeWhenOldEnough(s *storage.Segment, index uint64, ageMilli
 // hasRecordsAfter reports whether a segment may have records after the entry with this index. After an error, it
 // assumes so.
 //
-// Metadata entries do not count, to avoid an endless loop. While records are too young to be cleaned, the cleaner asks
-// the leader to append an entry with the current time. If that entry counted as a young record, it would ask again.
+// Entries without records do not count. For each entry that counts, the caller has the leader append a timestamp once
+// the entry is old enough to clean. If timestamps counted too, each would cause another, and an idle log would grow
+// forever.
 func (d *deadlines) hasRecordsAfter(s *storage.Segment, index uint64) bool {
 	if index >= s.EndLogPos.Index {
 		return false

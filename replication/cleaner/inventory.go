@@ -348,8 +348,10 @@ func (t *segmentScan) count(sealed bool) error {
 	return t.inventory.deadlines.setTimers(t.segment, sealed, t.limits)
 }
 
-// requireErasure shortens the time limit for rewriting the segment, so that the records that these batches have before
-// the log start offset are erased in time. It ignores a batch from which an earlier cleaning has stripped them.
+// requireErasure shortens the time limit for rewriting the segment, so that deleted records are erased from disk in
+// time. Each given batch may straddle its partition's log start offset: if it covers offsets 10 to 19 and the log
+// starts at 15, records 10 to 14 must be erased. A batch is ignored if an earlier rewrite has already stripped those
+// records from it.
 func (t *segmentScan) requireErasure(batches map[uint32]straddlingBatch) {
 	for _, partition := range slices.Sorted(maps.Keys(batches)) { // in a fixed order, for the simulator
 		b := batches[partition]

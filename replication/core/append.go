@@ -698,8 +698,8 @@ func (c *Core) assignOffset(b *Batch, markers []catalog.Marker, duplicateIndex *
 }
 
 // minCopies returns a lower bound for the number of voters that have the entry at index on disk once it is committed.
-// A deposed leader needs it to tell whether its last appends have reached the configured quorum, because the followers
-// no longer report to it.
+// Raft commits with a majority, but Config.Quorum may require more copies before an append is acknowledged. A deposed
+// leader compares this bound with Config.Quorum, because the followers no longer tell it what they have.
 func (c *Core) minCopies(index uint64) int {
 	lastConfChange := c.raftLog.confs[len(c.raftLog.confs)-1].index
 	if c.confChangePending() || index <= lastConfChange {

@@ -77,9 +77,9 @@ func (c *Core) CompactionLags() bool { return c.watermarks.BehindTombstoneLimit(
 // Expiry is the result of [Core.ReportCleaning]. It tells the caller whether to enforce retention now, and with which
 // restrictions.
 type Expiry struct {
-	// NowMillis is the cluster's time in Unix milliseconds, or 0 if this node does not lead or does not know the time.
-	// Unless it is 0, the caller must find the records that have expired by then, filter the new log start offsets with
-	// [Expiry.Permitted], and pass them to catalog.AdvanceLogStarts.
+	// NowMillis is the time, in Unix milliseconds, against which the caller checks the age of records. It is 0 if
+	// nothing may expire, because this node does not lead or does not know the cluster's time. To delete expired
+	// records, filter the new log start offsets with [Expiry.Permitted], and pass them to catalog.AdvanceLogStarts.
 	NowMillis int64
 	// SettingsVersion is the version of the topics' settings. Pass it to catalog.AdvanceLogStarts, which fails if they
 	// have changed.

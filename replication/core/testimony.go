@@ -51,9 +51,11 @@ func (c *Core) Judge(testimony Testimony) Verdict {
 	case !commitsAlone || !otherKnowsNewerList:
 		return VerdictNone
 	case c.singleServer != nil || c.leads() && c.nodeListIsCurrent():
+		// This node runs without Raft, or leads and has applied its last change to the list. Either way, the newer list
+		// is missing from its log.
 		return VerdictRolledBack
 	}
-	return VerdictUndecided
+	return VerdictUndecided // the newer list may be in an entry that is not applied yet
 }
 
 // clusterIsDeliberate reports whether an operator has shown that this cluster is meant to exist, and was not created by

@@ -195,7 +195,8 @@ func (r *rewriter) rollSegment() error {
 // finish completes the last segment of the new log. endPosition is where the log must end, which may be after the last
 // copied entry.
 func (r *rewriter) finish(endPosition storage.Position) error {
-	// With addTables, the entries were converted to the server's format, which has changed the log's running hash.
+	// If copying has added a table of partitions to each entry, the entries' bytes have changed, so the old log's
+	// running hash no longer applies.
 	if r.addTables && endPosition.Index == r.copiedEnd.Index {
 		endPosition.ChainHash = r.copiedEnd.ChainHash
 	}
@@ -204,7 +205,8 @@ func (r *rewriter) finish(endPosition storage.Position) error {
 		return r.w.Discard()
 	}
 	err := r.w.Finish(endPosition)
-	if errors.Is(err, storage.ErrTooLarge) { // the end is too far away for this segment, so try a new, empty one
+	if errors.Is(err, storage.ErrTooLarge) {
+		// A segment must span fewer than 2^32 offsets and entries, so cover the rest with a new, empty one.
 		if err = r.rollSegment(); err == nil {
 			err = r.w.Finish(endPosition)
 		}

@@ -7,8 +7,8 @@ import (
 	"github.com/zue-log/zue/replication/core"
 )
 
-// Replace builds a new log from the source in the data directory dir, and closes the source. dir may be the directory
-// that the source reads. The log that is now in dir moves to oldDir, a path that [OldPath] has chosen.
+// Replace builds a new cluster's log from the old log s, puts it into the data directory dir, and closes s. dir may be
+// the directory of s itself. The log that is now in dir moves to oldDir, a path that [OldPath] has chosen.
 //
 // After a crash, call [Resume], which moves a completely built log into place. If there is none, start over.
 func (s *Source) Replace(ctx context.Context, dir, oldDir string) (core.Identity, error) {
@@ -25,8 +25,8 @@ func (s *Source) Install(ctx context.Context, dir string) (core.Identity, error)
 	return s.swap(ctx, dir, noOldLog)
 }
 
-// swap checks that the source is usable, builds a new log from it, and puts that log into dir. The log that is now in
-// dir moves to oldDir. If oldDir is "", dir must not contain a log.
+// swap checks that the old log s is usable, builds a new log from it, and puts that log into dir. The log that is now
+// in dir moves to oldDir. If oldDir is "", dir must not contain a log.
 func (s *Source) swap(ctx context.Context, dir, oldDir string) (id core.Identity, err error) {
 	if err := s.checkUsable(); err != nil {
 		return id, err

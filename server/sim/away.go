@@ -267,10 +267,11 @@ func (a *absences) cleanDuringStalledRepair() {
 	follower.resumeRepairs()
 }
 
-// damageLogs corrupts the log of the returning follower, and those of about half of the other nodes.
+// damageLogs corrupts the log of the follower that has just reconnected (the absentee), to test that repairing it from
+// other nodes brings no deleted key back. It also corrupts the logs of about half of those nodes.
 func (a *absences) damageLogs() {
 	if a.rng.IntN(4) == 0 {
-		// Corrupt entries whose tombstones no node may remove yet.
+		// Corrupt only recent entries: those after the index up to which the leader allows tombstones to be removed.
 		a.damageAndRestart(a.catalog.Reader().Watermarks().TombstoneLimit.Highest())
 	} else {
 		a.damage(a.absentee)

@@ -56,9 +56,9 @@ func newModel() model {
 type durableState struct {
 	durableHashes map[uint64]uint64 // chain hashes of the durable entries, by index
 	lastDurable   uint64            // index of the last durable entry
-	formerHashes  map[uint64]uint64 // the same for entries that were durable until the disk was lost or damaged
+	formerHashes  map[uint64]uint64 // hashes of the entries that were durable until the disk was lost or damaged
 	diskLostAt    time.Duration     // when the disk was last lost
-	// formerCleanedEnd is the highest value that cleanedEnd had on a lost disk.
+	// formerCleanedEnd is the last index that the log cleaner had rewritten on any disk that the node has lost.
 	formerCleanedEnd uint64
 	// inFlightTerms has the term of each entry whose write has started, by index. Such an entry may or may not survive
 	// a crash.

@@ -408,7 +408,8 @@ func (c *client) appendIdempotent() {
 	c.retry(r)
 }
 
-// addNext adds batches with the next sequence numbers of their partitions.
+// addNext adds up to two random batches to an idempotent produce request. It gives each the client's producer id and
+// its partition's next sequence number, so that the cluster can recognize a retry.
 func (c *client) addNext(r *request) {
 	n := len(r.batches)
 	c.addSome(r)

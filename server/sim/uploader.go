@@ -128,7 +128,8 @@ func (n uploadNode) MajoritySawClaim(_ context.Context, serial uint64) bool {
 // Partitions returns a reader of the node's partitions, including their tiered records.
 func (n uploadNode) Partitions() readpath.Reader { return n.reader() }
 
-// Append appends an entry for the uploader and waits for the outcome. It sometimes delays the entry by seconds.
+// Append lets the backup and tiering uploader append an entry to the simulated node's log, and waits for the outcome.
+// It sometimes delays the entry by seconds, to test entries that arrive after a change of leader.
 func (n uploadNode) Append(_ context.Context, a *core.Append) error {
 	t := n.bucket.runningTask()
 	var delay time.Duration

@@ -224,7 +224,7 @@ func (n *node) auditQueues(caller *broker.Caller, g *shareGroup) {
 
 // restart makes the worker forget its records and continue under a new name, like a restarted process.
 func (k *worker) restart() {
-	// Receipts selects the HTTP API instead of Kafka's protocol.
+	// IsHTTPWorker selects the HTTP API instead of Kafka's protocol.
 	k.holder = share.Holder{Name: fmt.Sprint("w", k.id, ".", k.eventCount), IsHTTPWorker: k.rng.IntN(2) == 0}
 	k.held = nil
 	k.next()

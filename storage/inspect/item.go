@@ -13,6 +13,8 @@ import (
 // *[SpaceItem], *[FooterItem] or *[IndexItem]. An item, and all that it points to, is valid until the visitor returns.
 type Item interface{ item() }
 
+// These empty methods only mark the types that implement [Item].
+
 func (*StateItem) item()   {}
 func (*SegmentItem) item() {}
 func (*EntryItem) item()   {}

@@ -382,8 +382,8 @@ func (d *dirWalk) skipDeletedSegment() error {
 	return d.rereadLogStart()
 }
 
-// rereadLogStart rereads the log's start position from the state file, and moves the walk there unless it is already
-// past.
+// rereadLogStart rereads the log's start position from the state file, because a running server may delete old segments
+// during the inspection. If the walk has not passed the new start, it continues from there.
 func (d *dirWalk) rereadLogStart() error {
 	latest, err := readState(d.fs, d.state.Path)
 	if err == nil && latest.hasValidCopy() && latest.Origin.Index >= d.logPosition.Index {

@@ -59,7 +59,7 @@ type BaseBackup struct {
 type manifest struct {
 	document
 	// Cluster is the cluster that has uploaded its own backup. For a manual backup with "zue-client backup" it is 0,
-	// and Origin is the cluster that was backed up.
+	// and SourceCluster is the cluster that was backed up.
 	Cluster       Cluster `json:"cluster"`
 	SourceCluster Cluster `json:"source_cluster,omitzero"`
 
@@ -72,8 +72,9 @@ type manifest struct {
 	State         []byte        `json:"state"`                   // the contents of the log's state file
 }
 
-// hasValidFiles reports whether a downloaded manifest lists only possible keys and sizes, and has at least as many
-// files as it claims for the log's active segment.
+// hasValidFiles reports whether a downloaded manifest lists only valid keys and sizes, and enough files for the log's
+// active segment. That segment can be stored as several files (parts), because a backup may upload only what was
+// appended to it since the previous backup.
 func (m *manifest) hasValidFiles() bool {
 	for _, f := range m.Files {
 		if !segmentKey.MatchString(f.Key) || !fs.ValidPath(f.Key) || !validSize(f.Size) {
@@ -111,8 +112,8 @@ func (b *BaseBackup) Size() (bytes int64) {
 	return bytes
 }
 
-// SourceCluster returns the cluster whose log "zue-client backup" has copied. It is 0 for a backup that a server has uploaded,
-// or if the manifest is damaged.
+// SourceCluster returns the cluster whose log "zue-client backup" has copied. It is 0 for a backup that a server has
+// uploaded, or if the manifest is damaged.
 func (b *BaseBackup) SourceCluster() Cluster { return b.manifest.SourceCluster }
 
 // hasManifest reports whether the backup's manifest, its list of files, was read and is intact. Otherwise b.manifest is

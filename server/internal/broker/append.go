@@ -19,8 +19,8 @@ import (
 const (
 	// AppendOverhead is the memory, in bytes, that the server needs to track an append, and each further batch in it.
 	AppendOverhead = 256
-	// maxEntryBytes is the maximum size, in bytes, of the single-record appends that a [RecordBuffer] combines into one log
-	// entry.
+	// maxEntryBytes is the maximum size, in bytes, of the single-record appends that a [RecordBuffer] combines into one
+	// log entry.
 	maxEntryBytes = 4 << 20
 	// maxStreamedEntry is the size, in bytes, at which a non-atomic produce request is split into several log entries.
 	// It is 1 KiB less than the largest pooled buffer, so that the entry's table of batches fits into that buffer, too.

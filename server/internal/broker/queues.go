@@ -25,8 +25,8 @@ func (b *Broker) AsUser(name string) Caller {
 	return b.As(&auth.Identity{Name: name, Certified: true}, b.Limits.NewMeter(name))
 }
 
-// BlockTopicDeletions waits for topic deletions in flight, and blocks new ones until release is called. In between, a partition
-// that was found to exist still exists when an append for it reaches the node.
+// BlockTopicDeletions waits for topic deletions in flight, and blocks new ones until release is called. In between, a
+// partition that was found to exist still exists when an append for it reaches the node.
 func (b *Broker) BlockTopicDeletions() (release func()) {
 	b.deleting.RLock()
 	return b.deleting.RUnlock

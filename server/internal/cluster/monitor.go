@@ -15,8 +15,8 @@ const maxMonitorInterval = 250 * time.Millisecond
 type Observation struct {
 	core.Status
 	At time.Time
-	// LastHadLeader is the last time at which the node had a working leader: it accepted appends itself, or was connected to the
-	// leader. Led also advances while the node is in no cluster, because it then needs no leader.
+	// LastHadLeader is the last time at which the node had a working leader: it accepted appends itself, or was
+	// connected to the leader. The time also advances while the node is in no cluster, because it then needs no leader.
 	LastHadLeader time.Time
 }
 

@@ -90,7 +90,8 @@ type witness struct {
 	superseded chan error // buffered; receives at most one error
 }
 
-// setListIndex notes the Raft log index of the newest member list that the node knows. It is kept only in memory.
+// setListIndex notes, in memory, the Raft log index of the newest member list that this node knows. The node sends the
+// index in its handshakes, as evidence from which a peer can tell that its own data directory was rolled back.
 func (w *witness) setListIndex(index uint64) {
 	w.mu.Lock()
 	defer w.mu.Unlock()

@@ -220,8 +220,8 @@ func (c *Conn) refuseConnection(p *Protocol) {
 	_ = c.stream.Close()
 }
 
-// RefuseBeyondLimit counts and logs that the connection exceeds the server's connection limit, and returns the error to send
-// to the client.
+// RefuseBeyondLimit counts and logs that the connection exceeds the server's connection limit, and returns the error to
+// send to the client.
 func (c *Conn) RefuseBeyondLimit() error {
 	limits := c.server.Limits
 	limits.Reached.Connections.Add()
@@ -385,5 +385,6 @@ func (c *Conn) Detach() (stream net.Conn, input io.Reader) {
 	return c.stream, io.MultiReader(bytes.NewReader(c.firstBytes), c.stream)
 }
 
-// ForgetUnauthenticated removes a connection from the set of unauthenticated ones, after [Conn.Detach]. Any goroutine may call it.
+// ForgetUnauthenticated removes a connection from the set of unauthenticated ones, after [Conn.Detach]. Any goroutine
+// may call it.
 func (c *Conn) ForgetUnauthenticated() { c.server.unauthenticatedConns.leave(c.socket) }

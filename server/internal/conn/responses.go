@@ -195,8 +195,9 @@ func (c *Conn) writeToSlowClient(rest []byte) {
 		return // Shutdown has closed the connection
 	}
 	q.clientIsSlow = true
-	// Charge the unsent bytes and the queued appends to a separate memory account. When memory runs short, the budget
-	// disconnects stalled clients, but it ignores small accounts. Adding maxPooled makes this one large enough.
+	// Charge the unsent bytes and the queued appends to the server's memory budget, so that a stalled client is
+	// disconnected when others need the memory. A charge of up to limit.Allowance would be exempt from that, so
+	// maxPooled is added as padding.
 	memory := limits.Requests.Open(q.quotaOwner)
 	size := maxPooled + len(rest) + q.inFlightBytes
 	c.server.running.Go(func() {

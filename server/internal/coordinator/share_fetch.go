@@ -37,7 +37,7 @@ type ShareFetch struct {
 	Reset *share.Reset
 	// Decompressed makes batches count for MaxBytes with their length after decompression.
 	Decompressed bool
-	// If Existing is true, the request fails unless the group has read the topic before. Both Existing and
+	// If MustExist is true, the request fails unless the group has read the topic before. Both MustExist and
 	// Holder.IsHTTPWorker require that Partitions lists all partitions of a single topic.
 	MustExist bool
 

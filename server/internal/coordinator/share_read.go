@@ -39,7 +39,7 @@ type shareReader struct {
 }
 
 // read returns the batches with the offsets that a share fetch has locked (d.Locked), as many as fit into the response.
-// It sets d.Found to the offsets that have a record, and d.Examined to the offset up to which it has read. If none has
+// It sets d.Found to the offsets that have a record, and d.ReadUpTo to the offset up to which it has read. If none has
 // a record, it skips ahead to the next record, but not beyond endOffset.
 func (r *shareReader) read(p broker.PartitionRef, d *share.Delivery, endOffset uint64) (framed []byte, err error) {
 	for _, locked := range d.Locked {

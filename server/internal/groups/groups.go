@@ -95,8 +95,8 @@ type JoinRequest struct {
 	Profile
 	Member string // the member id; "" for a new member
 	Type   string // the protocol type, such as "consumer"
-	// If Confirm is true, a new member must repeat its request with the id that it is given (KIP-394), so that a lost
-	// response leaves no orphaned member behind.
+	// If RequireKnownMemberID is true, a new member must repeat its request with the id that it is given (KIP-394), so
+	// that a lost response leaves no orphaned member behind.
 	RequireKnownMemberID bool
 	// CanSkip reports that the client understands the response's SkipAssignment field (KIP-814).
 	CanSkip bool

@@ -186,8 +186,8 @@ func (g *group) rejoin(r *JoinRequest, respond func(JoinResponse, error)) error 
 }
 
 // joinNew handles a JoinGroup request without a member id. A restarted static member replaces its predecessor. A
-// dynamic member that supports KIP-394 (r.Confirm) only gets its new id, in r.Member, and must join again with it. Any
-// other member is added at once.
+// dynamic member that supports KIP-394 (r.RequireKnownMemberID) only gets its new id, in r.Member, and must join again
+// with it. Any other member is added at once.
 func (g *group) joinNew(r *JoinRequest, respond func(JoinResponse, error)) error {
 	id := newID(&r.Profile)
 	switch {

@@ -295,7 +295,8 @@ func (g *group) downgrade(generation int32, members []*member, assignments memor
 	g.rebalance()
 }
 
-// asMember converts a classic member of a KIP-848 group to a member of a classic group. It does not charge the memory.
+// asMember converts a classic member of a KIP-848 group to a member of a classic group. It only computes the member's
+// memory (m.charge); downgrade later takes that amount from the quota.
 func (c *consumer) asMember() *member {
 	m := &member{id: c.id, assignment: c.encodeAssignment(), admitted: true, Profile: Profile{
 		Instance: nonEmpty(c.instance), ClientID: c.clientID, ClientHost: c.clientHost, Owner: c.quotaOwner,

@@ -82,7 +82,7 @@ func createTopics(s *session, r *kmsg.CreateTopicsRequest, resp *kmsg.CreateTopi
 }
 
 // topicCreation converts one topic of a CreateTopics request to a [broker.Change]. It stores a validation error in the
-// change's Err or Objection. An Objection is reported only if the topic's name and settings are valid, which matches
+// change's Err or ProtocolErr. A ProtocolErr is reported only if the topic's name and settings are valid, which matches
 // the order of Kafka's checks.
 func (cluster *clusterView) topicCreation(in *kmsg.CreateTopicsRequestTopic, defaultPartitions int) broker.Change {
 	const useDefault = -1

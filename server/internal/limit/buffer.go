@@ -8,8 +8,8 @@ import (
 // Buffers are pooled, because a stream of large requests would otherwise spend a third of the server's time on
 // allocating and collecting them.
 const (
-	// MaxPooled is the size, in bytes, of the largest buffer that [GetBuffer] uses again. Most clients send at most 1
-	// MiB of records.
+	// MaxPooled is the largest size class, in bytes, of [GetBuffer]. Only [FindBuffer] reuses larger buffers. Most
+	// clients send at most 1 MiB of records.
 	MaxPooled = 1<<20 + 1<<18
 	// maxLarge is the size, in bytes, of the largest buffer that is kept for reuse by [FindBuffer].
 	maxLarge = 20 << 20
@@ -59,8 +59,8 @@ func GetBuffer(n int) []byte {
 	return make([]byte, 0, size)
 }
 
-// PutBuffer returns b to the pool for its capacity. Buffers above MaxPooled share one pool, and a buffer that fits no
-// pool is dropped. Nothing may use its bytes afterwards.
+// PutBuffer releases b for reuse: by [GetBuffer] if its capacity is one of the size classes, which end at MaxPooled, or
+// by [FindBuffer] if it is larger, up to maxLarge. Any other buffer is dropped. Nothing may use b afterwards.
 func PutBuffer(b []byte) {
 	if pool, size := poolFor(cap(b)); pool != nil && size == cap(b) {
 		pool.Put(new(b))

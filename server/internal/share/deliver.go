@@ -15,7 +15,8 @@ type Partition struct {
 	Start, Stable, End uint64
 }
 
-// ReadableEnd returns the offset up to which a group may read: the last stable offset with read_committed, or else the end.
+// ReadableEnd returns the offset up to which a group may read: the last stable offset with read_committed, or else the
+// end.
 func (p *Partition) ReadableEnd(s *Settings) uint64 {
 	if s.ReadCommitted {
 		return p.Stable
@@ -46,8 +47,8 @@ type Delivery struct {
 	Partition uint32
 	Locked    []Range // sorted
 
-	// The caller sets the remaining fields when it reads the partition. Examined is the offset up to which it has read,
-	// and Found holds the sorted locked offsets below Examined that have a record. If Examined is beyond the last
+	// The caller sets the remaining fields when it reads the partition. ReadUpTo is the offset up to which it has read,
+	// and Found holds the sorted locked offsets below ReadUpTo that have a record. If ReadUpTo is beyond the last
 	// locked offset, there are no records in between.
 	Found    []Range
 	ReadUpTo uint64

@@ -211,11 +211,13 @@ func (q *queue) countSpan(s parkedSpan, sign int) {
 	g := q.group
 	q.parked.countByState[s.state] += uint64(sign) * s.length()
 	if s.state == delayed || s.state.awaitsDeadLetter() {
-		// These offsets are charged one by one, so that the range can be split later without asking for more memory.
+		// These offsets are pending: they wait for a retry, or to be written to the dead-letter topic. Charge memory
+		// for each offset, so that the range can be split later without asking for more.
 		g.addPendingOffsets(sign * int(s.length()))
 		return
 	}
-	// All other offsets belong to the list of failures, which is charged by range.
+	// The group has given up on these offsets, or an operator has since asked to redeliver them. Such a range is
+	// charged a fixed amount, whatever its length.
 	q.parked.failedRanges += sign
 	g.failedRanges += sign
 	g.machine.failedRangesByOwner[g.quotaOwner] += sign
@@ -247,8 +249,8 @@ func (q *queue) unpark(state State, n int) (moved int) {
 	return moved
 }
 
-// hasRetryDue reports whether the retry delay of an offset has ended. If not, it schedules a tick for when the next one
-// ends.
+// hasRetryDue reports whether any of the partition's records that wait for a retry has reached the end of its delay. If
+// all must wait longer, it schedules a tick to check again.
 func (q *queue) hasRetryDue() bool {
 	p := &q.parked
 	m := q.group.machine

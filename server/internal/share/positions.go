@@ -13,8 +13,8 @@ import (
 type Position struct {
 	Partition uint32
 	Offset    uint64
-	// PartitionCount is the topic's current partition count. It is saved so that the group can recognize partitions that are
-	// added later.
+	// PartitionCount is the topic's current partition count. It is saved so that the group can recognize partitions
+	// that are added later.
 	PartitionCount int32
 }
 
@@ -113,9 +113,9 @@ func (g *group) checkUnused() error {
 	return nil
 }
 
-// InitialPartitionCount returns how many partitions a topic had when the group began to read it, or math.MaxInt32 if the group does not
-// read it. partitions holds the numbers of the topic's partitions. Partitions that were added later are read from their
-// beginning, so that the group misses no record.
+// InitialPartitionCount returns how many partitions a topic had when the group began to read it, or math.MaxInt32 if
+// the group does not read it. partitions holds the numbers of the topic's partitions. Partitions that were added later
+// are read from their beginning, so that the group misses no record.
 func (m *Machine) InitialPartitionCount(name string, partitions []uint32) int32 {
 	width := int32(math.MaxInt32)
 	for _, p := range partitions {

@@ -93,7 +93,7 @@ type Backoff struct {
 
 // after returns how long the locked offsets in r must wait for a retry if their current delivery fails.
 func (b Backoff) after(r *inFlightRun) time.Duration {
-	// Only HTTP workers have durable locks. Kafka's clients get no backoff unless b.Members is set.
+	// Only HTTP workers have durable locks. Kafka's clients get no backoff unless b.AppliesToKafkaClients is set.
 	if !r.lock.durable() && !b.AppliesToKafkaClients {
 		return 0
 	}

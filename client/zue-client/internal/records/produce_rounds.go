@@ -96,8 +96,8 @@ func (f *filler) flush() {
 	}
 }
 
-// swap exchanges the two record buffers after the sending goroutine has taken f.filling. That goroutine has finished
-// with the other buffer by then, so swap empties it for reuse.
+// swap exchanges the record buffers f.filling and f.sent, after the sending goroutine has taken f.filling. That
+// goroutine no longer needs the old f.sent by then, so swap empties it to collect the next records.
 func (f *filler) swap() {
 	r := f.sent
 	*r = round{records: r.records[:0], partitions: r.partitions[:0], arena: r.arena[:0]}
