@@ -283,7 +283,13 @@ func TestAPIConditionalAppendsRace(t *testing.T) {
 			for end := 0; end < events; end++ {
 				status, response := a.call("POST /v1/append", fmt.Sprintf(`{"appends":[{"topic":"events","expected_offset":%d,"records":[{"value":"%[1]d"}]}]}`, end))
 				if status == http.StatusConflict {
-					actual := decoded[struct{ Ends []struct{ End int } }](t, response).Ends[0].End
+					type partitionEnd struct {
+						EndOffset int `json:"end_offset"`
+					}
+					type conflict struct {
+						EndOffsets []partitionEnd `json:"end_offsets"`
+					}
+					actual := decoded[conflict](t, response).EndOffsets[0].EndOffset
 					assert.Greater(t, actual, end)
 					end = actual - 1
 				} else if status != http.StatusOK { // an election on a busy machine
@@ -524,7 +530,7 @@ func TestAPIGroups(t *testing.T) {
 	require.JSONEq(t, `{"count":1,"groups":[{"name":"a/b c","type":"classic","state":"Empty","members":0,"lag":2,"topics":["t"]}]}`, a.want(http.StatusOK, "GET /v1/groups?topic=t&search=B", ""))
 	require.JSONEq(t, `{"count":0,"groups":[]}`, a.want(http.StatusOK, "GET /v1/groups?topic=default", ""))
 	for to, want := range map[string][2]int{
-		"start": {0, 0}, "end_offset": {3, 1}, "1": {1, 1}, "1970-01-01T00:00:02Z": {1, 1},
+		"start": {0, 0}, "end": {3, 1}, "1": {1, 1}, "1970-01-01T00:00:02Z": {1, 1},
 	} {
 		require.JSONEq(t, fmt.Sprintf(`{"offsets":[{"topic":"t","partition":0,"from":1,"to":%d},{"topic":"t","partition":1,"from":null,"to":%d}]}`, want[0], want[1]),
 			a.want(http.StatusOK, "POST "+path+"/reset", `{"dry_run":true,"to":"`+to+`"}`))

@@ -159,7 +159,7 @@ func TestCommandsBehindAnOpenTransaction(t *testing.T) {
 	require.Equal(t, exitOK, s.run("topic trim", "orders", "--partition", "0", "--before", "end", "--yes").code)
 	require.NoError(t, end(kgo.TryCommit))
 	require.Contains(t, s.run("topic describe", "orders", "--json").stdout,
-		`"log_start_offset":2,"end_offset":2,"bytes"`)
+		`"log_start_offset":2,"last_stable_offset":2,"end_offset":2,"bytes"`)
 }
 
 func TestReadersSeeOnlyCommittedTransactions(t *testing.T) {

@@ -113,12 +113,12 @@ func New(maxPartitions int, defaults Policy) *Catalog {
 	c := &Catalog{}
 	c.log = logTable{waiters: &c.waiters}
 	c.topics = topicTable{
-		mu:            &c.mu,
-		log:           &c.log,
-		clock:         &c.clock,
-		waiters:       &c.waiters,
-		maxPartitions: maxPartitions,
-		policies:      newPolicies(defaults),
+		mu:       &c.mu,
+		log:      &c.log,
+		clock:    &c.clock,
+		waiters:  &c.waiters,
+		limit:    partitionLimit{maxPartitions: maxPartitions},
+		policies: newPolicies(defaults),
 	}
 	c.objects = objectTable{log: &c.log, topics: &c.topics}
 	c.transactions = transactionTable{topics: &c.topics, waiters: &c.waiters}
@@ -247,7 +247,7 @@ func (c *Catalog) mayConcernTransaction(rows []batch.Row) bool {
 	// The markers that begin and end transactions are stored only in the server's internal topics.
 	mayHaveMarkers := slices.ContainsFunc(rows, func(r batch.Row) bool {
 		topic, _ := c.topics.topicOf(r.Partition, inLatest)
-		return c.topics.isInternal(topic.Name)
+		return c.topics.limit.isInternal(topic.Name)
 	})
 	if len(rows) == 1 {
 		// The only batch is the damaged one, so no consumer can read it. Only a lost commit or abort matters.

@@ -191,7 +191,7 @@ func (s *tables) planChange(ch *Change, view views, counters *topicCounters) (ch
 	plan := changePlan{op: ch.Op}
 	switch ch.Op {
 	case Create, Grow:
-		if err := s.topics.checkPartitionCount(ch, len(partitions), counters); err != nil {
+		if err := s.topics.limit.checkPartitionCount(ch, len(partitions), counters); err != nil {
 			return changePlan{}, err
 		}
 		plan.newPartitions = int(ch.Partitions) - len(partitions)
@@ -252,9 +252,15 @@ func (s *tables) topicToChange(ch *Change, view views) (partitions []uint32, err
 	return s.topics.partitionsOf(firstPartition, view), nil
 }
 
+// partitionLimit bounds the number of partitions in the whole cluster.
+type partitionLimit struct {
+	maxPartitions  int
+	internalTopics []string // the names of the server's own topics, which may exceed maxPartitions
+}
+
 // checkPartitionCount checks that a topic can grow from oldCount to ch.Partitions partitions, within the limits for one
 // topic and for the whole cluster.
-func (t *topicTable) checkPartitionCount(ch *Change, oldCount int, cluster *topicCounters) error {
+func (l *partitionLimit) checkPartitionCount(ch *Change, oldCount int, cluster *topicCounters) error {
 	growth := int(ch.Partitions) - oldCount
 	switch {
 	case ch.Partitions == 0 || ch.Partitions > MaxPartitions:
@@ -263,9 +269,9 @@ func (t *topicTable) checkPartitionCount(ch *Change, oldCount int, cluster *topi
 	case growth < 0:
 		return fmt.Errorf("%w: %q with a partition count of %d: it has %d, and cannot shrink",
 			ErrCount, ch.Name, ch.Partitions, oldCount)
-	case cluster.partitions+growth-t.sparePartitions(ch.Name) > t.maxPartitions:
+	case cluster.partitions+growth-l.sparePartitions(ch.Name) > l.maxPartitions:
 		return fmt.Errorf("%w: %q with a partition count of %d: all topics have %d, and at most %d are allowed",
-			ErrPartitions, ch.Name, ch.Partitions, cluster.partitions, t.maxPartitions)
+			ErrPartitions, ch.Name, ch.Partitions, cluster.partitions, l.maxPartitions)
 	case uint64(cluster.nextPartition)+uint64(growth) > math.MaxUint32:
 		return fmt.Errorf("%w: %q with a partition count of %d: the log has run out of partition numbers",
 			ErrInvalid, ch.Name, ch.Partitions)
@@ -275,15 +281,15 @@ func (t *topicTable) checkPartitionCount(ch *Change, oldCount int, cluster *topi
 
 // SetReservedTopics names the server's internal topics. They may exceed the cluster's partition limit by one partition
 // each, so that they can be created even if users have reached the limit. It must be called before all other methods.
-func (c *Catalog) SetReservedTopics(topics []string) { c.topics.internalTopics = topics }
+func (c *Catalog) SetReservedTopics(topics []string) { c.topics.limit.internalTopics = topics }
 
 // isInternal reports whether the server keeps its own state, such as committed offsets, in the topic with this name.
-func (t *topicTable) isInternal(name string) bool { return slices.Contains(t.internalTopics, name) }
+func (l *partitionLimit) isInternal(name string) bool { return slices.Contains(l.internalTopics, name) }
 
 // sparePartitions returns by how much a topic may exceed the cluster's partition limit: 0 unless the topic is internal.
-func (t *topicTable) sparePartitions(name string) int {
-	if t.isInternal(name) {
-		return len(t.internalTopics)
+func (l *partitionLimit) sparePartitions(name string) int {
+	if l.isInternal(name) {
+		return len(l.internalTopics)
 	}
 	return 0
 }
@@ -344,7 +350,7 @@ func (t *topicTable) addChange(e *entry) error {
 		}
 		switch ch.Op {
 		case Create:
-			if err := t.createEmptyPartitions(counters, onCommit, newPartitions); err != nil {
+			if err := t.createPartitions(counters, onCommit, newPartitions, nil); err != nil {
 				return err
 			}
 			created = append(created, Topic{ch.Name, newPartitions})
@@ -352,7 +358,7 @@ func (t *topicTable) addChange(e *entry) error {
 				onCommit.assignSettings(newPartitions[0], newPartitions, ch.settings)
 			}
 		case Grow:
-			if err := t.createEmptyPartitions(counters, onCommit, newPartitions); err != nil {
+			if err := t.createPartitions(counters, onCommit, newPartitions, nil); err != nil {
 				return err
 			}
 			t.mu.Lock()
@@ -361,7 +367,8 @@ func (t *topicTable) addChange(e *entry) error {
 			onCommit.assignSettings(firstPartition, newPartitions, ch.settings)
 		case Alter:
 			counters.settingsIndex = e.Index
-			change := t.withCompactionToggles(e.Index, firstPartition, pending().settings(firstPartition), ch.settings)
+			old := pending().settings(firstPartition)
+			change := t.clock.withCompactionToggles(e.Index, firstPartition, old, ch.settings)
 			onCommit.assignSettings(firstPartition, t.partitionsOf(firstPartition, inLatest), change)
 		case Delete:
 			t.addDeletion(e, onCommit, Topic{ch.Name, t.partitionsOf(firstPartition, inLatest)})

@@ -24,7 +24,7 @@ func (s settings) compactionToggles() (h watermark.PolicyChanges) {
 // withCompactionToggles extends a change of a topic's settings if it turns compaction on or off. It adds two hidden
 // settings that tell the cleaner at which entry compaction was turned on, and up to which entry tombstones may already
 // be gone. index is the log entry with the change.
-func (t *topicTable) withCompactionToggles(index uint64, firstPartition uint32, old, change settings) settings {
+func (t *clockTable) withCompactionToggles(index uint64, firstPartition uint32, old, change settings) settings {
 	before, after := old.policy(Policy{}), old.with(change).policy(Policy{})
 	// The end of an import from Kafka counts as turning compaction off and on again. That restarts delete.retention.ms
 	// at the moment when consumers can first read the tombstones.
@@ -33,7 +33,7 @@ func (t *topicTable) withCompactionToggles(index uint64, firstPartition uint32, 
 		return change
 	}
 	topic := watermark.Topic{ID: firstPartition, Compact: before.Compact, PolicyChanges: old.compactionToggles()}
-	topic.TurnOff(t.clock.state.latest().limits) // sets FrozenTombstoneLimit, if compaction was on
+	topic.TurnOff(t.state.latest().limits) // sets FrozenTombstoneLimit, if compaction was on
 	if after.Compact {
 		topic.TurnOn(index)
 	}

@@ -32,7 +32,7 @@ func (r ObjectReader) Live(partition uint32) (Objects, error) {
 	defer r.mu.RUnlock()
 	if r.missingObjects() {
 		// The server's internal topics are never tiered, so they stay readable.
-		if topic, _ := r.topics.topicOf(partition, inCommitted); !r.topics.isInternal(topic.Name) {
+		if topic, _ := r.topics.topicOf(partition, inCommitted); !r.topics.limit.isInternal(topic.Name) {
 			return nil, errMissingObjects
 		}
 	}

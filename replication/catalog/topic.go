@@ -24,9 +24,8 @@ type topicTable struct {
 	clock   *clockTable
 	waiters *waiters
 
-	maxPartitions  int
-	internalTopics []string // their names
-	cluster        uint64   // the cluster's id, which topic ids contain
+	limit   partitionLimit
+	cluster uint64 // the cluster's id, which topic ids contain
 
 	topicIndex                            // readers do not use partition.latestEndOffset and partition.uncommittedBytes
 	policies             policies         // topic settings
@@ -96,8 +95,7 @@ func (t *topicTable) reset(from *origin) {
 		log:                  t.log,
 		clock:                t.clock,
 		waiters:              t.waiters,
-		maxPartitions:        t.maxPartitions,
-		internalTopics:       t.internalTopics,
+		limit:                t.limit,
 		cluster:              t.cluster,
 		topicIndex:           topicIndex{partitionLists: map[uint32][]uint32{}},
 		policies:             newPolicies(t.policies.defaults),
@@ -170,11 +168,6 @@ func (t *topicTable) addBatch(index uint64, p *partition, r *batch.Row) error {
 		delete(t.reservedEndOffsets, r.Partition)
 	}
 	return nil
-}
-
-// createEmptyPartitions creates partitions without records. They become visible when edit is committed.
-func (t *topicTable) createEmptyPartitions(counters *topicCounters, edit *topicEdit, numbers []uint32) error {
-	return t.createPartitions(counters, edit, numbers, nil)
 }
 
 // createPartitions creates uncommitted partitions, counts them in s, and lists them in edit, whose commit makes them
@@ -404,7 +397,7 @@ func (t *topicTable) addPart(e *entry) error {
 			err = fmt.Errorf("%w: checkpoint of topic %q with partitions %d",
 				ErrMalformed, topic.name, topic.partitions)
 		default:
-			err = t.checkEndOffsets(topic)
+			err = topic.checkEndOffsets(&t.topicIndex)
 		}
 		if err != nil {
 			return err
@@ -415,9 +408,9 @@ func (t *topicTable) addPart(e *entry) error {
 }
 
 // checkEndOffsets checks that a topic's partitions have the same end offsets in a metadata snapshot as in the catalog.
-func (t *topicTable) checkEndOffsets(topic *checkpointTopic) error {
+func (topic *checkpointTopic) checkEndOffsets(known *topicIndex) error {
 	for i, n := range topic.partitions {
-		if end := t.get(n, inLatest).latestEndOffset; end != topic.usage[i].End {
+		if end := known.get(n, inLatest).latestEndOffset; end != topic.usage[i].End {
 			return fmt.Errorf("%w: checkpoint of partition %d with end offset %d: it ends at %d",
 				ErrMalformed, n, topic.usage[i].End, end)
 		}

@@ -39,8 +39,8 @@ func TestOneSeed(t *testing.T) {
 	_, two, _ := runSim(t, "--seed", "7", "--duration", "3s", "--verbose")
 	require.Contains(t, one, "seed 7: no violation\ntrace ")
 	require.Contains(t, two, one, "the same trace")
-	require.Contains(t, two, "boots")
-	require.NotContains(t, one, "boots")
+	require.Contains(t, two, " boots")
+	require.NotContains(t, one, " boots")
 }
 
 func TestTimeout(t *testing.T) {
