@@ -379,14 +379,16 @@ func (b *bucketService) checkDamagedCopy() {
 // is skipped, and anything unparsable counts as 0. See storage/repository/FORMAT.md.
 func confirmedIn(objects store, damagedKey string) (index uint64) {
 	for key, data := range objects {
-		var head struct{ Confirmed struct{ Index uint64 } }
+		var head struct {
+			RestorableEnd struct{ Index uint64 } `json:"restorable_end"`
+		}
 		if strings.HasPrefix(key, "head/") && key != damagedKey {
 			_ = json.NewDecoder(bytes.NewReader(data)).Decode(&head)
 		}
 		if strings.HasPrefix(key, "log/") {
-			head.Confirmed.Index, _ = strconv.ParseUint(strings.Split(key, "-")[6], 10, 64)
+			head.RestorableEnd.Index, _ = strconv.ParseUint(strings.Split(key, "-")[6], 10, 64)
 		}
-		index = max(index, head.Confirmed.Index)
+		index = max(index, head.RestorableEnd.Index)
 	}
 	return index
 }
