@@ -165,7 +165,7 @@ func TestListContinuousBackup(t *testing.T) {
 	require.NoError(t, repository.WriteHead(t.Context(), b, 7, entries.EndLogPos))
 
 	r := runCommand(t.Context(), nil, "backup", "list", b.Path)
-	require.Regexp(t, `(?s)continuous backup of cluster 0000000000000007, .*\nrestorable: from 2020-01-15T08:00:01Z to \S+Z, global offsets 1 to 3\n`, r.stdout)
+	require.Regexp(t, `(?s)continuous backup of cluster 0000000000000007, .*\nrestorable: from 2020-01-15T08:00:01Z to \S+Z, global end offsets 1 to 3\n`, r.stdout)
 	require.NoError(t, os.RemoveAll(b.Path+"/log"))
 	r = runCommand(t.Context(), nil, "backup", "list", b.Path, "--json")
 	require.Equal(t, exitFailed, r.code)

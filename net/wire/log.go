@@ -2,7 +2,10 @@ package wire
 
 // ProtocolVersion is the version of the client protocol that a [HelloRequest] negotiates. It does not apply to the five
 // original messages (append, read, their responses, and [Error]), which never change.
-const ProtocolVersion = 2
+//
+// Increase it, and [PeerVersion], whenever a JSON field of the package api is renamed. A program that expects the other
+// name would silently read the field as zero.
+const ProtocolVersion = 3
 
 // Limits of frames and names, in bytes.
 const (

@@ -154,7 +154,7 @@ func (l *backupListing) String() string {
 			// round up, so that a restore accepts the printed time
 			from := r.From.Add(time.Second - 1).Truncate(time.Second)
 			until := slices.MaxFunc([]time.Time{from, r.Until}, time.Time.Compare)
-			text += fmt.Sprintf("restorable: from %s to %s, global offsets %d to %d\n",
+			text += fmt.Sprintf("restorable: from %s to %s, global end offsets %d to %d\n",
 				from.Format(time.RFC3339), until.Format(time.RFC3339), r.FromOffset, r.EndOffset)
 		}
 	}

@@ -57,7 +57,7 @@ func (a *app) consumeCommand() *cobra.Command {
 		Short: "Print the records of topics, in the order in which they were appended",
 		Long: `consume prints the records of all partitions of the topics, in the order in which they were appended, and
 then exits. With --follow, it waits for new records instead of exiting. It prints only committed records, and warns if
-retention has removed records before it could read them.
+retention or a trim has removed records before it could read them.
 
 With --group, consume joins a consumer group, reads its assigned partitions from the committed offsets, and commits
 what it has printed. A new group starts at the earliest records. If other members use the consumer protocol (KIP-848),
