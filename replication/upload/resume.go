@@ -31,11 +31,14 @@ type bucketFindings struct {
 	logHasBackupEnd bool
 	// superseded is true if a diverged copy of this cluster, such as a cloned disk, has uploaded to the bucket.
 	superseded bool
+	// previousEnd is how far this leader believed the backup to reach before it examined the bucket.
+	previousEnd storage.Position
 }
 
 // examineBucket reads the bucket to find out who writes to it and where its backup ends. It changes nothing.
 func (u *Uploader) examineBucket(ctx context.Context) (*bucketFindings, error) {
 	findings := &bucketFindings{leaderIdentity: u.loadProgress().leaderIdentity}
+	findings.previousEnd = u.loadProgress().restorableEnd
 	if err := u.confirmLeadership(ctx, findings.term); err != nil {
 		return nil, err
 	}
@@ -206,6 +209,11 @@ func (u *Uploader) takeOver(ctx context.Context, findings *bucketFindings) error
 		p.ownsBucket = true
 		p.ownerCheckedAt = u.opts.Now()
 		p.listingRequests++ // the bucket may have changed while the work was suspended
+		if p.restorableEnd != findings.previousEnd && findings.claims.hasCurrent {
+			// A base backup from before the suspension has completed since the bucket was examined. So the findings
+			// are outdated, and the leader's own record of its progress is right.
+			return
+		}
 		p.uploadedEnd = next
 		p.restorableEnd = findings.backupEnd
 		p.openGapID = noGap
@@ -222,7 +230,7 @@ func (u *Uploader) resumePosition(found *bucketFindings) (storage.Position, erro
 		return found.backupEnd, nil
 	}
 	// If this leader was already archiving to the same bucket before a pause, it continues where it stopped. A base
-	// backup may have completed since the bucket was examined, and skipping ahead would leave a gap after it.
+	// backup may be about to complete, and skipping ahead would leave a gap after it.
 	stoppedAt := u.loadProgress().uploadedEnd
 	wasArchiving := stoppedAt.Index > 0
 	sameBucket := found.claims.hasCurrent

@@ -149,10 +149,28 @@ func TestBaseBackupThatCompletesDuringSuspensionLeavesNoGap(t *testing.T) {
 		}
 		return nil
 	}
+	s.clock.elapsed += time.Minute
+	s.Ship(t.Context(), true)
+	require.False(t, s.Status().NeedsBaseBackup, "the completed base backup still counts")
+	require.Equal(t, s.log.LastPosition(), s.Status().RestorableEnd)
 	s.settle()
 
 	require.NoError(t, s.Status().Err)
 	ranges := s.contents().Ranges()
 	require.Len(t, ranges, 1)
 	require.Equal(t, s.log.LastPosition(), ranges[0].End)
+}
+
+// A base backup from before a suspension can also complete after the leader has resumed. The leader cannot know that in
+// advance, so it must archive the entries that were appended in the meantime.
+func TestSuspensionBeforeFirstBaseBackupSkipsNoEntries(t *testing.T) {
+	s := newServer(t)
+	s.Ship(t.Context(), true)
+	s.suspend(s.Term())
+	s.appendRecord()
+	require.Empty(t, s.bucket.keys("log/"))
+
+	s.Ship(t.Context(), true)
+	require.NoError(t, s.Status().Err)
+	require.NotEmpty(t, s.bucket.keys("log/"))
 }
