@@ -103,9 +103,9 @@ func (m *Message) Load(log *storage.Log) (loaded *Message, release func(), err e
 			err = whyUnreadable(log, entries[unchanged].GetIndex())
 		}
 	}
-	if err == nil {
-		// Copy the short bodies out of the mapped file now, because Encode could not report a disk error.
-		err = copySmall(lease, stored[:unchanged])
+	// Copy the short bodies out of the mapped file now, because Encode could not report a disk error.
+	if copyErr := copySmall(lease, stored[:unchanged]); copyErr != nil {
+		unchanged, err = 0, copyErr
 	}
 	if err != nil {
 		at := entries[min(unchanged, needed-1)]

@@ -138,3 +138,20 @@ func TestLoadOfRemovedEntries(t *testing.T) {
 		release()
 	}
 }
+
+// Encode copies short bodies, and would crash if it read them from a failing disk. So Load must have copied them out of
+// the mapped file, even if it returns only some of the entries.
+func TestPartialLoadCopiesShortBodies(t *testing.T) {
+	log := loadLog(t)
+	unread, _ := entriesOf(t, log, 1, 9)
+	require.NoError(t, log.TruncateSuffix(6))
+	loaded, release, err := (&Message{Kind: KindEntries, FirstIndex: 1, LastIndex: 8, Entries: unread}).Load(log)
+	require.Error(t, err)
+	defer release()
+
+	mapped, lease, err := log.ReadEntries(nil, 1, 1, 0)
+	require.NoError(t, err)
+	defer lease.Release()
+	require.Equal(t, mapped[0].Body, loaded.loaded[0].Body)
+	require.NotSame(t, &mapped[0].Body[0], &loaded.loaded[0].Body[0])
+}
