@@ -16,6 +16,7 @@
 package gather
 
 import (
+	"fmt"
 	"math"
 	"slices"
 	"sync/atomic"
@@ -76,7 +77,7 @@ type Done func(first uint64, leader core.NodeID, err error)
 // ExpectedEnd.
 type Records struct {
 	Partition   uint32
-	ExpectedEnd uint64 // or AnyEnd
+	ExpectedEnd uint64 // or AnyEnd, unless there are both Ordinary and Control records
 	// The Control records follow the Ordinary ones, in a control batch. They are accepted even on a full disk, so their
 	// writer must limit them.
 	Ordinary, Control []storage.Record
@@ -87,6 +88,10 @@ type Records struct {
 func (r *Records) Check() (size int, err error) {
 	if len(r.Control) == 0 {
 		return storage.CheckRecords(r.Ordinary, 0)
+	}
+	if len(r.Ordinary) > 0 && r.ExpectedEnd == AnyEnd {
+		// The two kinds go into separate batches, and only the expected end makes those succeed or fail together.
+		return 0, fmt.Errorf("ordinary and control records without an expected end offset: %w", batch.ErrMalformed)
 	}
 	return storage.CheckRecords(slices.Concat(r.Ordinary, r.Control), 0)
 }

@@ -97,3 +97,11 @@ func TestBufferAfterLongRecord(t *testing.T) {
 	q.add(&Records{Partition: 0, ExpectedEnd: AnyEnd, Ordinary: []storage.Record{{}}}, waiter{}, time.Now())
 	require.LessOrEqual(t, cap(q.open.parts[0].buffer), maxPooledBytes)
 }
+
+func TestTwoKindsOfRecordsNeedAnExpectedEnd(t *testing.T) {
+	one := []storage.Record{{Key: []byte("k")}}
+	_, err := (&Records{ExpectedEnd: AnyEnd, Ordinary: one, Control: one}).Check()
+	require.ErrorIs(t, err, batch.ErrMalformed)
+	_, err = (&Records{ExpectedEnd: 7, Ordinary: one, Control: one}).Check()
+	require.NoError(t, err)
+}
