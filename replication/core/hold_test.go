@@ -7,8 +7,10 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/zue-log/zue/replication/catalog"
 	"github.com/zue-log/zue/replication/core"
 	"github.com/zue-log/zue/storage"
+	"github.com/zue-log/zue/storage/vfs"
 )
 
 // stalledUpload is a cluster with a continuous backup whose upload has stopped. Nodes 1 and 2 have cleaned exactly the
@@ -179,4 +181,88 @@ func TestRepairUnderLeaderWithoutBucket(t *testing.T) {
 		h.tick(nil, 200)
 	}
 	require.Empty(t, h.away.damage())
+}
+
+// A fixed leader that has lost its disk catches up from a temporary leader, which uploads nothing. If the repair of
+// that node's log waited for the upload, the cluster would accept no records meanwhile. (Found by the simulator, seed
+// 1236108480.)
+func TestTemporaryLeaderDoesNotWaitForUpload(t *testing.T) {
+	h := startStalledUpload(t)
+	h.stallFixedLeaderAt(h.uploaded - 1)
+	h.away.pauseRepairs = nil
+	h.requireFixedLeaderRecovers()
+}
+
+// While the fixed leader is down, replacing the segment gains nothing, and could leave a gap in the backup.
+func TestTemporaryLeaderWaitsForUploadIfFixedLeaderIsDown(t *testing.T) {
+	h := startStalledUpload(t)
+	h.stallFixedLeaderAt(h.uploaded - 1)
+	h.led.crash()
+	h.tick(nil, 50)
+	h.away.pauseRepairs = nil
+	h.tick(nil, 300)
+	require.LessOrEqual(t, h.away.log.CleanedEnd().Index, h.uploaded, "entries were cleaned before their upload")
+
+	h.led.boot()
+	h.requireFixedLeaderRecovers()
+}
+
+// The repair of a segment that has the newest checkpoint needs another checkpoint, but raft accepts no entries during a
+// transfer of the leadership.
+func TestTemporaryLeaderRepairsBeforeItHandsOver(t *testing.T) {
+	h := startHistory(t)
+	index := h.put(1, "cleaned", make([]byte, 500))
+	for _, n := range h.others {
+		_, err := n.log.Roll()
+		require.NoError(t, err)
+	}
+	h.led.core.ReportCleaning(core.CleanerReport{CleanerNeeds: core.CleanerNeeds{WantsCleanUpTo: index}})
+	h.tick(nil, 100)
+	for _, n := range h.others {
+		n.rewrite(h.limits().CleanableUpTo)
+		require.Equal(t, index, n.log.CleanedEnd().Index)
+	}
+	h.stallFixedLeaderAt(index)
+	h.away.pauseRepairs = nil
+	h.requireFixedLeaderRecovers()
+}
+
+// Operators may have set the flags for retention and backups only on the fixed leader. A temporary leader that could
+// claim the bucket or expire records would delete data according to its own flags.
+func TestTemporaryLeaderDeletesNothing(t *testing.T) {
+	h := startStalledUpload(t)
+	h.stallFixedLeaderAt(h.uploaded - 1)
+	for _, proposal := range []*catalog.Proposal{
+		catalog.SetBucketState(catalog.BucketState{Version: 1}, h.away.core.Status().Term),
+		catalog.AdvanceLogStarts(0, catalog.Start{Partition: 1, Offset: 1}),
+	} {
+		require.ErrorIs(t, h.away.do(core.NewControl(proposal)).Err, core.ErrNotLeader)
+	}
+}
+
+// stallFixedLeaderAt makes node 1 the fixed leader, and wipes its disk. Node 3 then leads in its place, but cannot send
+// it the whole log, because the entry at index is damaged and node 3's repairs are paused.
+func (h *history) stallFixedLeaderAt(index uint64) {
+	h.t.Helper()
+	for _, n := range h.nodes {
+		n.static = true
+	}
+	h.restartAll()
+	h.led.crash()
+	h.led.disk = vfs.NewMem()
+	h.away.corrupt(index, false)
+	h.away.pauseRepairs = func() bool { return true }
+	h.intercept = func(m *core.Message) bool { return m.Kind == core.KindCampaign && m.To != h.away.id }
+	h.led.boot()
+	h.tick(nil, 300)
+	require.Equal(h.t, core.RoleLeader, h.away.core.Status().Role)
+}
+
+// requireFixedLeaderRecovers checks that node 3 repairs its log, and that node 1 then leads with all records.
+func (h *history) requireFixedLeaderRecovers() {
+	h.t.Helper()
+	h.tick(nil, 400)
+	require.Empty(h.t, h.away.damage())
+	require.Equal(h.t, core.RoleLeader, h.led.core.Status().Role)
+	require.Equal(h.t, h.others[1].records(), h.led.records())
 }

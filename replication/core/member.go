@@ -97,7 +97,10 @@ func (c *Core) stepRaft(m *pb.Message) error {
 			return nil
 		}
 		c.processReady()
-		if c.rawNode != nil && parseErr == nil && c.needsStateTransfer(&s, m.GetTerm()) {
+		if c.err != nil || c.rawNode == nil {
+			return nil // the node has just failed, or stopped raft
+		}
+		if parseErr == nil && c.needsStateTransfer(&s, m.GetTerm()) {
 			c.startStateTransfer(&s)
 			return nil
 		}
@@ -348,13 +351,8 @@ func (c *Core) tickLeader() {
 	if c.err != nil || c.rawNode == nil || c.role != raft.StateLeader {
 		return
 	}
-	// The configuration names another node as the permanent leader. Hand over as soon as that node is in sync.
 	if c.otherIsFixedLeader() {
-		for _, p := range c.inSync() {
-			if p.Node() == c.cfg.Preferred {
-				c.startLeaderTransfer(p)
-			}
-		}
+		c.transferToFixedLeader()
 	}
 	c.transferIfStalled()
 }

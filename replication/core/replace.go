@@ -76,14 +76,20 @@ func (c *Core) neededByBackup(index uint64) bool {
 
 // damageBlocksUpload detects a deadlock between a repair and the continuous backup. A repair normally waits until the
 // leader has uploaded the damaged segment's entries. That never happens if this node has yet to upload a damaged entry,
-// and is configured as the fixed leader, so that no other node can upload it instead.
+// and is configured as the fixed leader, so that no other node can upload it instead. Nor does it happen if this node
+// leads only until the fixed leader has caught up, and the damage keeps the fixed leader from doing so.
 func (c *Core) damageBlocksUpload() bool {
 	if !c.hasFixedLeader() || !c.leads() {
 		return false
 	}
+	lastDamaged := c.repairs.current.ranges[0].Last
+	if c.otherIsFixedLeader() {
+		// Right after an election, raft does not know yet which entries the fixed leader has.
+		fixedLeader, matchIndex := c.reachableFixedLeader()
+		return fixedLeader != 0 && matchIndex <= lastDamaged && !c.justElected()
+	}
 	// The backup needs neither what it has uploaded (BackedUpIndex), nor what the nodes may already clean.
 	uploaded := max(c.cfg.BackedUpIndex(), c.cleaningLimits().CleanableUpTo)
-	lastDamaged := c.repairs.current.ranges[0].Last
 	if lastDamaged == uploaded {
 		_, err := c.log.PositionAfter(uploaded) // the next upload needs this entry's header, but not its body
 		return err != nil

@@ -90,6 +90,29 @@ func (c *Core) renewLeaderTransfer() {
 	transfer.to = 0
 }
 
+// transferToFixedLeader hands the leadership to the node that the configuration names as the permanent leader, as soon
+// as that node is in sync.
+//
+// It waits while that node still needs entries from a damaged segment of this node. A transfer could not finish before
+// the segment is replaced, and raft would meanwhile refuse the checkpoint that the replacement needs.
+func (c *Core) transferToFixedLeader() {
+	fixedLeader, matchIndex := c.reachableFixedLeader()
+	if slices.Contains(c.inSync(), fixedLeader) && matchIndex > c.repairs.blockedSegmentEnd {
+		c.startLeaderTransfer(fixedLeader)
+	}
+}
+
+// reachableFixedLeader returns the raft id of the node that is configured as the permanent leader, and the index of the
+// last entry that it has replicated from this temporary leader. The id is 0 if that node has not responded recently.
+func (c *Core) reachableFixedLeader() (fixedLeader PeerID, matchIndex uint64) {
+	c.rawNode.WithProgress(func(id uint64, _ raft.ProgressType, pr tracker.Progress) {
+		if p := PeerID(id); p.Node() == c.cfg.Preferred && c.heardRecently(p) {
+			fixedLeader, matchIndex = p, pr.Match
+		}
+	})
+	return fixedLeader, matchIndex
+}
+
 // transferIfStalled transfers leadership if another node would do better, because this node's disk is stuck, or because
 // damage keeps this node from reading the catalog.
 func (c *Core) transferIfStalled() {
