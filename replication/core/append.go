@@ -92,6 +92,10 @@ type Append struct {
 	level        catalog.Level     // a new format level
 	control      []byte            // the body of a metadata entry that the core itself appends
 
+	// ignoresQuorum lets the entry be proposed while only a majority of the voters is in sync, even if Config.Quorum
+	// asks for more.
+	ignoresQuorum bool
+
 	size         int    // bytes of MaxInFlightBytes that it uses
 	term         uint64 // in which it was proposed to raft
 	startTick    uint64 // tick at which the core received the append
@@ -382,13 +386,13 @@ func (c *Core) propose(a *Append) {
 			c.queue(a)
 			return
 		}
-	} else if n := len(c.inSync()); n < c.quorum() {
+	} else if n := len(c.inSync()); n < c.minInSync(a) {
 		if c.justElected() {
 			c.queue(a)
 			return
 		}
 		c.abortCheckpoint(a) // if a is one part of a metadata snapshot, that snapshot must start over
-		c.appends.complete(a, fmt.Errorf("%w: %d in sync, %d required", ErrInsufficientISR, n, c.quorum()))
+		c.appends.complete(a, fmt.Errorf("%w: %d in sync, %d required", ErrInsufficientISR, n, c.minInSync(a)))
 		return
 	}
 	if !a.Independent && !c.hasFreeSpace(a) { // batches that can fail independently are checked later, one by one
@@ -412,6 +416,14 @@ func (c *Core) propose(a *Append) {
 	default:
 		c.proposeToRaft(a, data)
 	}
+}
+
+// minInSync returns the number of voters that must be in sync before the leader proposes an append.
+func (c *Core) minInSync(a *Append) int {
+	if a.ignoresQuorum {
+		return len(c.conf().GetVoters())/2 + 1
+	}
+	return c.quorum()
 }
 
 // proposeToRaft passes the encoded entry of an append to raft, and reserves the offsets of its batches in the catalog

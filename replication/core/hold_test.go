@@ -10,6 +10,7 @@ import (
 	"github.com/zue-log/zue/replication/catalog"
 	"github.com/zue-log/zue/replication/core"
 	"github.com/zue-log/zue/storage"
+	"github.com/zue-log/zue/storage/batch"
 	"github.com/zue-log/zue/storage/vfs"
 )
 
@@ -210,6 +211,27 @@ func TestTemporaryLeaderWaitsForUploadIfFixedLeaderIsDown(t *testing.T) {
 // The repair of a segment that has the newest checkpoint needs another checkpoint, but raft accepts no entries during a
 // transfer of the leadership.
 func TestTemporaryLeaderRepairsBeforeItHandsOver(t *testing.T) {
+	h, index := cleanEntryOnOthers(t)
+	h.stallFixedLeaderAt(index)
+	h.away.pauseRepairs = nil
+	h.requireFixedLeaderRecovers()
+}
+
+// If appends need all three nodes, the checkpoint for a repair must not wait for the node that waits for the repair.
+func TestCheckpointForRepairNeedsOnlyMajority(t *testing.T) {
+	h, index := cleanEntryOnOthers(t)
+	body := batch.Append(nil, make([]batch.Record, 200), 1) // more records than MaxLag
+	a := core.NewAppend([]core.Batch{{Partition: 1, Checksum: batch.Checksum(body)}}, body)
+	require.NoError(t, h.led.do(&a).Err)
+	h.quorum = 3
+	h.stallFixedLeaderAt(index)
+	h.away.pauseRepairs = nil
+	h.requireFixedLeaderRecovers()
+}
+
+// cleanEntryOnOthers returns a cluster, and the index of an entry that nodes 1 and 2 have cleaned. Node 3 still has
+// that entry in its active segment, together with the newest checkpoint.
+func cleanEntryOnOthers(t *testing.T) (*history, uint64) {
 	h := startHistory(t)
 	index := h.put(1, "cleaned", make([]byte, 500))
 	for _, n := range h.others {
@@ -222,9 +244,7 @@ func TestTemporaryLeaderRepairsBeforeItHandsOver(t *testing.T) {
 		n.rewrite(h.limits().CleanableUpTo)
 		require.Equal(t, index, n.log.CleanedEnd().Index)
 	}
-	h.stallFixedLeaderAt(index)
-	h.away.pauseRepairs = nil
-	h.requireFixedLeaderRecovers()
+	return h, index
 }
 
 // Operators may have set the flags for retention and backups only on the fixed leader. A temporary leader that could

@@ -274,7 +274,10 @@ func (c *Core) tickCheckpoint() {
 			return
 		}
 	}
-	c.propose(c.newInternalEntry(body))
+	part := c.newInternalEntry(body)
+	// A follower may be out of sync because it is stuck at damage whose repair is waiting for this checkpoint.
+	part.ignoresQuorum = true
+	c.propose(part)
 }
 
 // repairNeedsCheckpoint reports whether a member's repair is waiting for the leader to append a new checkpoint (a
