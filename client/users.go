@@ -14,7 +14,7 @@ import (
 // authenticate with the server's admin key: see [Options.User].
 //
 // All methods that change users return [*OpError]s. These wrap a *wire.Error with code [wire.CodeForbidden] if the
-// client is not an administrator, [wire.CodeUnknownUser] if there is no such user, grant or token, and
+// client may not make the change, [wire.CodeUnknownUser] if there is no such user, ACL or token, and
 // [wire.CodeInvalidUser] if the change is invalid.
 func (c *Client) AddUser(ctx context.Context, name, password string) error {
 	return c.setCredential(ctx, api.AddUser, name, password)
@@ -39,16 +39,42 @@ func (c *Client) DeleteUser(ctx context.Context, name string) error {
 	return apply(ctx, c, OpChangeUser, api.DeleteUser, api.UserName{User: name})
 }
 
-// Grant gives a user a permission, which also applies to connections that are already open. Errors are as for
-// [Client.AddUser].
-func (c *Client) Grant(ctx context.Context, name string, g api.Grant) error {
-	return apply(ctx, c, OpChangeUser, api.GrantPermission, api.UserGrant{User: name, Grant: g})
+// Grant adds ACLs to a principal, such as "User:shop" or "Role:billing", all in one step. They also apply to
+// connections that are already open. Errors are as for [Client.AddUser].
+func (c *Client) Grant(ctx context.Context, principal string, acls ...api.ACL) error {
+	if len(acls) == 0 {
+		return nil
+	}
+	return apply(ctx, c, OpChangeUser, api.CreateACLs, api.PrincipalACLs{Principal: principal, ACLs: acls})
 }
 
-// Revoke removes the user's grant with exactly the permission and pattern of g, even if it was created as a Kafka ACL.
+// Revoke removes ACLs from a principal. It changes nothing unless the principal has exactly these ACLs among its own.
 // Errors are as for [Client.AddUser].
-func (c *Client) Revoke(ctx context.Context, name string, g api.Grant) error {
-	return apply(ctx, c, OpChangeUser, api.RevokePermission, api.UserGrant{User: name, Grant: g})
+func (c *Client) Revoke(ctx context.Context, principal string, acls ...api.ACL) error {
+	if len(acls) == 0 {
+		return nil
+	}
+	return apply(ctx, c, OpChangeUser, api.DeleteACLs, api.PrincipalACLs{Principal: principal, ACLs: acls})
+}
+
+// AssignRole gives a user a role, such as [api.AdminRole]. Errors are as for [Client.AddUser].
+func (c *Client) AssignRole(ctx context.Context, user, role string) error {
+	return apply(ctx, c, OpChangeUser, api.AssignRole, api.UserRole{User: user, Role: role})
+}
+
+// UnassignRole takes a role from a user. Errors are as for [Client.AddUser].
+func (c *Client) UnassignRole(ctx context.Context, user, role string) error {
+	return apply(ctx, c, OpChangeUser, api.UnassignRole, api.UserRole{User: user, Role: role})
+}
+
+// DeleteRole deletes the ACLs of a role, and takes it from all users. Errors are as for [Client.AddUser].
+func (c *Client) DeleteRole(ctx context.Context, role string) error {
+	return apply(ctx, c, OpChangeUser, api.DeleteRole, api.RoleName{Role: role})
+}
+
+// CanI says whether the client, or another user, may do something, and which ACL decides. All errors are [*OpError]s.
+func (c *Client) CanI(ctx context.Context, q api.AccessQuery) (api.Decision, error) {
+	return callAs(ctx, c, errorContext{op: OpUsers}, api.CanI, q)
 }
 
 // TokenOptions describe a new token. The zero value is a token without a label that never expires.
@@ -57,6 +83,8 @@ type TokenOptions struct {
 	Label string
 	// Expires is the time at which the token stops working, unless it is zero.
 	Expires time.Time
+	// Roles, unless it is empty, limits the token to what these roles of its user allow.
+	Roles []string
 }
 
 // CreateToken creates a token that authenticates a user over HTTP, and returns the secret token and its public id. The
@@ -64,7 +92,7 @@ type TokenOptions struct {
 // create their own tokens. Errors are as for [Client.AddUser].
 func (c *Client) CreateToken(ctx context.Context, user string, o TokenOptions) (token, id string, err error) {
 	token = api.RandomToken()
-	m := api.NewToken{User: user, Label: o.Label, Hash: api.HashToken(token)}
+	m := api.NewToken{User: user, Label: o.Label, Roles: o.Roles, Hash: api.HashToken(token)}
 	if !o.Expires.IsZero() {
 		m.Expires = &o.Expires
 	}
@@ -81,9 +109,34 @@ func (c *Client) RevokeToken(ctx context.Context, user, id string) error {
 	return apply(ctx, c, OpChangeUser, api.RevokeToken, api.TokenID{User: user, ID: id})
 }
 
-// Users returns all users with their grants and tokens, sorted by name. Non-administrators see only themselves.
-// All errors are [*OpError]s.
-func (c *Client) Users(ctx context.Context) ([]api.User, error) {
-	list, err := callAs(ctx, c, errorContext{op: OpUsers}, api.ListUsers, api.None{})
-	return list.Users, err
+// Users returns all users with their roles, ACLs and tokens, sorted by name. Without the describe permission on the
+// cluster, users see only themselves. All errors are [*OpError]s.
+func (c *Client) Users(ctx context.Context) (all []api.User, err error) {
+	var page api.UserList
+	for {
+		page, err = callAs(ctx, c, errorContext{op: OpUsers}, api.ListUsers, api.NamePage{After: page.Next})
+		if err != nil {
+			return nil, err
+		}
+		all = append(all, page.Users...)
+		if page.Next == "" {
+			return all, nil
+		}
+	}
+}
+
+// Roles returns all roles with their ACLs and users, sorted by name. Without the describe permission on the cluster,
+// users see only their own roles. All errors are [*OpError]s.
+func (c *Client) Roles(ctx context.Context) (all []api.Role, err error) {
+	var page api.RoleList
+	for {
+		page, err = callAs(ctx, c, errorContext{op: OpUsers}, api.ListRoles, api.NamePage{After: page.Next})
+		if err != nil {
+			return nil, err
+		}
+		all = append(all, page.Roles...)
+		if page.Next == "" {
+			return all, nil
+		}
+	}
 }

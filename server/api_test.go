@@ -360,7 +360,7 @@ func TestAPIRights(t *testing.T) {
 	offsets := kadm.Offsets{}
 	offsets.AddOffset("mine", 0, 0, -1)
 	offsets.AddOffset("theirs", 0, 0, -1)
-	require.NoError(t, c.root.Grant(t.Context(), "root", api.Grant{
+	require.NoError(t, c.root.Grant(t.Context(), "User:root", api.ACL{
 		Permission: api.PermissionRead, Pattern: "group:secret",
 	}))
 	for _, group := range []string{"g", "secret"} {
@@ -438,7 +438,7 @@ func TestAPIStreamEndsWithItsAuthentication(t *testing.T) {
 	byPassword.want(t, `"first"`)
 	bearer.want(http.StatusUnauthorized, "GET /v1/users", "")
 
-	require.NoError(t, c.root.Revoke(ctx, "reader", api.Grant{Permission: api.PermissionRead, Pattern: "mi*"}))
+	require.NoError(t, c.root.Revoke(ctx, "User:reader", api.ACL{Permission: api.PermissionRead, Pattern: "mi*"}))
 	a.as("writer").put("mine", 0, "second")
 	byPassword.want(t, `"status":403`)
 	_, err = byPassword.next()

@@ -31,7 +31,7 @@ import (
 // A thief repeats a change on several connections, so that one is always waiting behind the administrator's.
 func TestThiefCannotUndoLockout(t *testing.T) {
 	t.Parallel()
-	c, all := startSecure(t, 3, false), api.Grant{Permission: api.PermissionAdmin, Pattern: "*"}
+	c, all := startSecure(t, 3, false), api.ACL{Permission: api.PermissionAdmin, Pattern: "*"}
 	race := func(n *testNode, victim string, repeated, lockout message) {
 		change := func(conn net.Conn, m message) error {
 			_, err := wire.Exchange(conn, m.AppendTo(nil), wire.TypeCallResponse)
@@ -64,9 +64,9 @@ func TestThiefCannotUndoLockout(t *testing.T) {
 	for _, n := range []*testNode{c.led, c.followers(c.led)[0]} {
 		race(n, "reader", password(passwordOf("reader")), password("not stolen"))
 		require.NoError(t, wire.Authenticate(dial(t, c.led.addr), "reader", "not stolen"))
-		race(n, "writer", callOf(api.GrantPermission, api.UserGrant{User: "writer", Grant: all}),
-			callOf(api.RevokePermission, api.UserGrant{User: "writer", Grant: all}))
-		requireCode(t, wire.CodeUnknownUser, c.root.Revoke(t.Context(), "writer", all))
+		race(n, "writer", callOf(api.CreateACLs, api.PrincipalACLs{Principal: "User:writer", ACLs: []api.ACL{all}}),
+			callOf(api.DeleteACLs, api.PrincipalACLs{Principal: "User:writer", ACLs: []api.ACL{all}}))
+		requireCode(t, wire.CodeUnknownUser, c.root.Revoke(t.Context(), "User:writer", all))
 	}
 }
 

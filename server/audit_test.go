@@ -60,7 +60,7 @@ func TestChangesOfTopicsAndUsersAreLogged(t *testing.T) {
 	require.NoError(t, err)
 	_, err = mine.Partitions()[0].Trim(ctx, 1)
 	require.NoError(t, err)
-	require.NoError(t, c.root.Revoke(ctx, "reader", api.Grant{Permission: api.PermissionRead, Pattern: "mi*"}))
+	require.NoError(t, c.root.Revoke(ctx, "User:reader", api.ACL{Permission: api.PermissionRead, Pattern: "mi*"}))
 
 	admin := kadm.NewClient(c.kafka("root"))
 	_, err = admin.DeleteTopic(ctx, "theirs")

@@ -57,7 +57,7 @@ func TestAuthByCertificate(t *testing.T) {
 	for _, g := range [][2]string{
 		{"CN=till,O=Shop", "theirs"}, {"CN=reader,O=Shop", "theirs"}, {api.Everyone, "default"},
 	} {
-		require.NoError(t, c.root.Grant(ctx, g[0], api.Grant{Permission: api.PermissionRead, Pattern: g[1], ACL: true}))
+		require.NoError(t, c.root.Grant(ctx, "User:"+g[0], api.ACL{Permission: api.PermissionRead, Pattern: g[1]}))
 	}
 	reader, shop := c.certified(c.usersCA, named("reader", "Other")), c.certified(c.usersCA, named("till", "Shop"))
 	for want, o := range map[string]client.Options{
@@ -122,7 +122,7 @@ func TestCertificateBeforeUsers(t *testing.T) {
 	require.NoError(t, os.RemoveAll(wiped.dir))
 	wiped.start()
 	early := peerOn(t, tls.Client(dial(t, wiped.addr), reader))
-	early.send(callOf(api.ListUsers, api.None{}))
+	early.send(callOf(api.ListUsers, api.NamePage{}))
 	early.refused(wire.CodeOverloaded)
 
 	c.nodes[0].start()
@@ -133,7 +133,7 @@ func TestCertificateBeforeUsers(t *testing.T) {
 	}
 	_, err := connect(t, wiped.addr, client.Options{TLS: reader, Dial: dialWiped}).Users(t.Context())
 	require.NoError(t, err)
-	early.send(callOf(api.ListUsers, api.None{}))
+	early.send(callOf(api.ListUsers, api.NamePage{}))
 	early.refused(wire.CodeOverloaded)
 	_, err = early.c.Read(make([]byte, 1))
 	require.ErrorIs(t, err, io.EOF, "the client must connect again")

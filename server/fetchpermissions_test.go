@@ -24,7 +24,7 @@ func TestFetchMixesPermissions(t *testing.T) {
 	for topic := range system.Topics("") {
 		ids[topic.Name] = system.TopicID(topic)
 	}
-	require.NoError(t, c.root.Grant(ctx, "reader", api.Grant{Permission: api.PermissionWrite, Pattern: "theirs"})) // it may describe the topic
+	require.NoError(t, c.root.Grant(ctx, "User:reader", api.ACL{Permission: api.PermissionWrite, Pattern: "theirs"})) // it may describe the topic
 	reader := c.connectAs(c.led, "").c
 	askKafka[*kmsg.SASLHandshakeResponse](t, reader, &kmsg.SASLHandshakeRequest{Mechanism: "PLAIN"})
 	askKafka[*kmsg.SASLAuthenticateResponse](t, reader,
@@ -74,10 +74,10 @@ func TestFetchMixesPermissions(t *testing.T) {
 		check(version, mixed...)
 
 		// The reader loses a right while its fetch waits. The record that ends the wait must stay secret.
-		grant, done := api.Grant{Permission: api.PermissionRead, Pattern: "default"}, make(chan error, 1)
-		require.NoError(t, c.root.Grant(ctx, "reader", grant))
+		grant, done := api.ACL{Permission: api.PermissionRead, Pattern: "default"}, make(chan error, 1)
+		require.NoError(t, c.root.Grant(ctx, "User:reader", grant))
 		time.AfterFunc(100*time.Millisecond, func() {
-			revoked := c.root.Revoke(ctx, "reader", grant)
+			revoked := c.root.Revoke(ctx, "User:reader", grant)
 			_, err := c.root.Append(ctx, nil, []byte("secret"))
 			done <- errors.Join(revoked, err)
 		})

@@ -121,7 +121,7 @@ func TestLeaderChecksPermissionsOfForwardedRequests(t *testing.T) {
 		})
 		return caller
 	}
-	admin, grant := connect(t, led.addr, withKey(t, led.dir, nil)), api.Grant{Permission: api.PermissionAdmin, Pattern: "orders"}
+	admin, grant := connect(t, led.addr, withKey(t, led.dir, nil)), api.ACL{Permission: api.PermissionAdmin, Pattern: "orders"}
 	require.NoError(t, admin.CreateTopics(ctx, 1, "orders"))
 	orders, _ := led.current.node.Catalog().Lookup("orders")
 	callers := map[string]broker.Caller{"anonymous": caller(auth.Identity{})}
@@ -129,11 +129,11 @@ func TestLeaderChecksPermissionsOfForwardedRequests(t *testing.T) {
 	c.whole(led.Status().EndOffset)
 	for _, user := range []string{"deleted", "revoked"} {
 		require.NoError(t, admin.AddUser(ctx, user, passwordOf(user)))
-		require.NoError(t, admin.Grant(ctx, user, grant))
+		require.NoError(t, admin.Grant(ctx, "User:"+user, grant))
 		callers[user] = caller(auth.Identity{Name: user, Exists: true, Certified: true})
 	}
 	require.NoError(t, admin.DeleteUser(ctx, "deleted"))
-	require.NoError(t, admin.Revoke(ctx, "revoked", grant))
+	require.NoError(t, admin.Revoke(ctx, "User:revoked", grant))
 
 	body := batch.Append(nil, []batch.Record{{Value: []byte("v")}}, 1)
 	for name, want := range map[string]error{

@@ -61,7 +61,7 @@ func requireEnd(t *testing.T, p *client.Partition, want uint64) {
 func TestOnlyAdministratorsImport(t *testing.T) {
 	t.Parallel()
 	c, ctx := startSecure(t, 1, false), t.Context()
-	require.NoError(t, c.root.Grant(ctx, "writer", api.Grant{Permission: api.PermissionAdmin, Pattern: "mi*"}))
+	require.NoError(t, c.root.Grant(ctx, "User:writer", api.ACL{Permission: api.PermissionAdmin, Pattern: "mi*"}))
 	owner := connect(t, c.led.addr, c.as("writer"))
 	p := beginImport(t, c.root, "migrated", nil)
 	b := sparse.Batch(p.Number(), 0, 5)

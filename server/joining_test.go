@@ -82,6 +82,6 @@ func (n *testNode) startEmpty(tune func(*MemberOptions)) {
 func (n *testNode) listUsersAnonymously() error {
 	conn := dial(n.t, n.addr)
 	defer conn.Close()
-	_, err := wire.Exchange(conn, callOf(api.ListUsers, api.None{}).AppendTo(nil), wire.TypeCallResponse)
+	_, err := wire.Exchange(conn, callOf(api.ListUsers, api.NamePage{}).AppendTo(nil), wire.TypeCallResponse)
 	return err
 }

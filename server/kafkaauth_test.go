@@ -143,7 +143,7 @@ func TestKafkaPermissions(t *testing.T) {
 	require.NoError(t, err)
 	require.Equal(t, []string{"mine"}, topics.Names())
 
-	require.NoError(t, c.root.Grant(ctx, "writer", api.Grant{Permission: api.PermissionRead, Pattern: "group:g"}))
+	require.NoError(t, c.root.Grant(ctx, "User:writer", api.ACL{Permission: api.PermissionRead, Pattern: "group:g"}))
 	refused(kerr.GroupAuthorizationFailed, commit("mine"), &kmsg.JoinGroupRequest{Group: "g"}, &kmsg.FindCoordinatorRequest{CoordinatorKey: "g"},
 		&kmsg.SyncGroupRequest{Group: "g", ProtocolType: new(""), Protocol: new("")},
 		&kmsg.HeartbeatRequest{Group: "g"}, &kmsg.LeaveGroupRequest{Group: "g"}, &kmsg.OffsetFetchRequest{Group: "g"},
@@ -204,7 +204,7 @@ func TestKafkaACLsOnTransactionalIDs(t *testing.T) {
 		Principal: "User:reader", Host: "*", Type: kmsg.ACLResourceTypeTransactionalId, Name: "job-", Pattern: kadm.ACLPatternPrefixed,
 		Operation: kadm.OpWrite, Permission: kmsg.ACLPermissionTypeAllow,
 	}}, described[0].Described)
-	require.NoError(t, c.root.Revoke(ctx, "reader", api.Grant{
+	require.NoError(t, c.root.Revoke(ctx, "User:reader", api.ACL{
 		Permission: api.PermissionWrite, Pattern: "transaction:job-*",
 	}))
 }

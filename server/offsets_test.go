@@ -179,7 +179,7 @@ func TestPanicInSharedState(t *testing.T) {
 func TestKafkaMonitor(t *testing.T) {
 	t.Parallel()
 	ctx, c := t.Context(), startSecure(t, 3, false)
-	require.NoError(t, c.root.Grant(ctx, "reader", api.Grant{Permission: api.PermissionRead, Pattern: "__*"}))
+	require.NoError(t, c.root.Grant(ctx, "User:reader", api.ACL{Permission: api.PermissionRead, Pattern: "__*"}))
 	ask := func() error {
 		r := &kmsg.MetadataRequest{
 			AllowAutoTopicCreation: true, Topics: []kmsg.MetadataRequestTopic{{Topic: new(wire.OffsetsTopic)}},
@@ -189,7 +189,7 @@ func TestKafkaMonitor(t *testing.T) {
 		return kerr.ErrorForCode(a.Topics[0].ErrorCode)
 	}
 	require.Equal(t, kerr.TopicAuthorizationFailed, ask())
-	require.NoError(t, c.root.Grant(ctx, "reader", api.Grant{
+	require.NoError(t, c.root.Grant(ctx, "User:reader", api.ACL{
 		Permission: api.PermissionRead, Pattern: wire.OffsetsTopic,
 	}))
 	c.eventually("the topic", ask)

@@ -226,7 +226,7 @@ func TestRevocationEndsAReceive(t *testing.T) {
 		status <- got
 	}()
 	a.receive("mine", 1, "100ms") // the other request probably waits by now
-	require.NoError(t, c.root.Revoke(t.Context(), "reader", api.Grant{Permission: api.PermissionRead, Pattern: "mi*"}))
+	require.NoError(t, c.root.Revoke(t.Context(), "User:reader", api.ACL{Permission: api.PermissionRead, Pattern: "mi*"}))
 	a.as("root").put("mine", 0, "secret")
 	require.Equal(t, http.StatusForbidden, <-status)
 }

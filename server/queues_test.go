@@ -257,13 +257,13 @@ func TestPermissionsOnQueues(t *testing.T) {
 
 	// A user that may alter the group must not get the records of another topic as dead letters.
 	require.NoError(t, c.root.AddUser(ctx, "mallory", passwordOf("mallory")))
-	require.NoError(t, c.root.Grant(ctx, "mallory", api.Grant{Permission: api.PermissionAdmin, Pattern: "mi*"}))
+	require.NoError(t, c.root.Grant(ctx, "User:mallory", api.ACL{Permission: api.PermissionAdmin, Pattern: "mi*"}))
 	require.ErrorIs(t, configureGroup(t, c.kafka("mallory"), "errors.deadletterqueue.topic.name=theirs"),
 		kerr.TopicAuthorizationFailed)
 	require.NoError(t, configureGroup(t, c.kafka("mallory"), "errors.deadletterqueue.topic.name=mine", "errors.deadletterqueue.copy.record.enable=true"))
 	a.as("root").settle(http.StatusOK, "reject", "", jobs...)
 	require.Equal(t, []string{"record of mine"}, a.as("root").page("/v1/topics/mine/records").values())
-	require.NoError(t, c.root.Grant(ctx, "mallory", api.Grant{Permission: api.PermissionRead, Pattern: "theirs"}))
+	require.NoError(t, c.root.Grant(ctx, "User:mallory", api.ACL{Permission: api.PermissionRead, Pattern: "theirs"}))
 	require.Equal(t, []string{"record of theirs"},
 		a.as("root").page("/v1/topics/mine/records?offset=1&wait=60").values())
 }

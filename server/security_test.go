@@ -113,7 +113,7 @@ func startSecure(t testing.TB, nodes int, withTLS bool, tune ...func(*broker.Opt
 	c.root = connect(t, c.led.addr, c.as("root"))
 	for user, right := range map[string]api.Permission{"reader": api.PermissionRead, "writer": api.PermissionWrite} {
 		require.NoError(t, c.root.AddUser(ctx, user, passwordOf(user)))
-		require.NoError(t, c.root.Grant(ctx, user, api.Grant{Permission: right, Pattern: "mi*"}))
+		require.NoError(t, c.root.Grant(ctx, "User:"+user, api.ACL{Permission: right, Pattern: "mi*"}))
 	}
 	p := c.connectAs(c.led, "root")
 	c.partitions = map[string]uint32{"default": 0, "mine": p.create("mine", 1)[0], "theirs": p.create("theirs", 1)[0]}
@@ -347,16 +347,14 @@ func TestPermissions(t *testing.T) {
 		callOf(api.RemoveNodes, api.NodeIDs{Nodes: []uint16{1}}), callOf(api.RaiseLevel, api.FormatLevel{Level: 1}),
 		callOf(api.AddNode, api.NewNode{Node: 2, Address: "127.0.0.1:1"}),
 		callOf(api.ChangeTopics, api.TopicChanges{Changes: []api.TopicChange{{Op: api.DeleteTopic, Name: "mine"}}}),
-		callOf(api.GrantPermission, api.UserGrant{
-			User: "reader", Grant: api.Grant{Permission: api.PermissionAdmin, Pattern: "*"},
-		}),
+		callOf(api.CreateACLs, api.PrincipalACLs{Principal: "User:reader", ACLs: []api.ACL{api.ACL{Permission: api.PermissionAdmin, Pattern: "*"}}}),
 		callOf(api.SetPassword, api.Password{User: "root", Credentials: scram.NewCredentials("mine now")}))
 	require.Len(t, reader.topics(api.TopicLookup{}).Topics, 1)
 
 	// Changes apply to open connections, and to new topics.
 	later := root.create("mind", 1)[0]
 	require.Zero(t, writer.appendTo(later, "v"))
-	require.NoError(t, c.root.Revoke(t.Context(), "writer", api.Grant{Permission: api.PermissionWrite, Pattern: "mi*"}))
+	require.NoError(t, c.root.Revoke(t.Context(), "User:writer", api.ACL{Permission: api.PermissionWrite, Pattern: "mi*"}))
 	c.partitions["mind"] = later
 	cannotWrite(writer, "mind")
 	require.NoError(t, connect(t, c.led.addr, c.as("reader")).SetPassword(t.Context(), "reader", "another one"))

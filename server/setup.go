@@ -129,7 +129,7 @@ func (in *instance) createAdmin(system *broker.Caller) error {
 	if setup.Admin == "" {
 		return nil
 	}
-	if users, err := system.AllUsers(); err != nil || len(users) > 0 {
+	if users, err := system.UserTable(api.PermissionDescribe); err != nil || len(users.List()) > 0 {
 		return err
 	}
 	err := system.ChangeUsers(auth.UserChange{
@@ -144,7 +144,7 @@ func (in *instance) createAdmin(system *broker.Caller) error {
 	if _, failed := system.ReadIndex(noTimeout); failed != nil {
 		return failed
 	}
-	if users, _ := system.AllUsers(); len(users) > 0 {
+	if users, err := system.UserTable(api.PermissionDescribe); err == nil && len(users.List()) > 0 {
 		return nil // another node was faster
 	}
 	return fmt.Errorf("add user %s: %w", setup.Admin, err)

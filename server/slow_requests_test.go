@@ -37,7 +37,7 @@ func (s *instance) occupy(t *testing.T, owner string) {
 func TestSlowRequestsOfOneUser(t *testing.T) {
 	t.Parallel()
 	c := startSecure(t, 1, false, func(s *broker.Options) { s.Limits.Timeouts.Frame = 500 * time.Millisecond })
-	require.NoError(t, c.root.Grant(t.Context(), "writer", api.Grant{Permission: api.PermissionAdmin, Pattern: "mi*"}))
+	require.NoError(t, c.root.Grant(t.Context(), "User:writer", api.ACL{Permission: api.PermissionAdmin, Pattern: "mi*"}))
 	c.led.current.occupy(t, "writer")
 	busy, other := c.connectAs(c.led, "writer"), c.connectAs(c.led, "root")
 	for _, m := range []message{
@@ -123,7 +123,7 @@ func TestScrapesOfOneUser(t *testing.T) {
 func TestPartitionRate(t *testing.T) {
 	t.Parallel()
 	c := startSecure(t, 1, false, func(s *broker.Options) { s.Limits.Created = limit.NewRate(1, 15_000) })
-	require.NoError(t, c.root.Grant(t.Context(), "writer", api.Grant{Permission: api.PermissionAdmin, Pattern: "mi*"}))
+	require.NoError(t, c.root.Grant(t.Context(), "User:writer", api.ACL{Permission: api.PermissionAdmin, Pattern: "mi*"}))
 	writer := connect(t, c.led.addr, c.as("writer"))
 	for range 2 {
 		require.NoError(t, writer.CreateTopics(t.Context(), 10_000, "mill"))

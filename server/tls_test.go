@@ -160,7 +160,7 @@ func BenchmarkTLS(b *testing.B) {
 				if plain.whole(0); nodes > 1 {
 					plain = plain.leader()
 				}
-				require.NoError(b, secure.root.Grant(b.Context(), "writer", api.Grant{Permission: api.PermissionWrite, Pattern: "default"}))
+				require.NoError(b, secure.root.Grant(b.Context(), "User:writer", api.ACL{Permission: api.PermissionWrite, Pattern: "default"}))
 				var conns [2][]net.Conn
 				for range load.clients {
 					conns[0], conns[1] = append(conns[0], dial(b, plain.addr)), append(conns[1],

@@ -34,7 +34,7 @@ func beginWithRecords(t *testing.T, producer *kgo.Client, topic string, n int) {
 func TestStatusOfTransactions(t *testing.T) {
 	t.Parallel()
 	ctx, c := t.Context(), startSecure(t, 1, false)
-	require.NoError(t, c.root.Grant(ctx, "writer", api.Grant{
+	require.NoError(t, c.root.Grant(ctx, "User:writer", api.ACL{
 		Permission: api.PermissionWrite, Pattern: "transaction:hidden-*",
 	}))
 	producer := c.kafka("writer", kgo.TransactionalID("hidden-1"))

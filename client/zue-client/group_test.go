@@ -310,8 +310,8 @@ func TestGroupResetReadsItsInputFirst(t *testing.T) {
 func TestGroupsWithFewPermissions(t *testing.T) {
 	const password = "a password"
 	c := zuetest.Start(t, zuetest.Topic("open", 1), zuetest.Topic("closed", 1), zuetest.User("root", password),
-		zuetest.User("ann", password, api.Grant{Permission: api.PermissionRead, Pattern: "open"}, api.Grant{Permission: api.PermissionDescribe, Pattern: "closed"},
-			api.Grant{Permission: api.PermissionDescribe, Pattern: "group:reserved", ACL: true}))
+		zuetest.User("ann", password, api.ACL{Permission: api.PermissionRead, Pattern: "open"}, api.ACL{Permission: api.PermissionDescribe, Pattern: "closed"},
+			api.ACL{Permission: api.PermissionDescribe, Pattern: "group:reserved"}))
 	file := filepath.Join(t.TempDir(), "password")
 	require.NoError(t, os.WriteFile(file, []byte(password), 0o600))
 	t.Setenv("ZUE_PASSWORD_FILE", file)

@@ -10,22 +10,20 @@ type Permission uint8
 
 // The permissions. PermissionRead and PermissionWrite imply PermissionDescribe, and PermissionAdmin implies all others.
 const (
-	// PermissionDescribe allows seeing the partitions, offsets and settings of a topic.
+	// PermissionDescribe allows seeing the partitions and offsets of a topic.
 	PermissionDescribe Permission = 1 + iota
 	// PermissionRead allows reading records, and being a member of a consumer group.
 	PermissionRead
 	// PermissionWrite allows appending records, or using a transactional id.
 	PermissionWrite
-	// PermissionAdmin allows creating, changing, trimming and deleting topics. On "*", it allows everything.
+	// PermissionAdmin stands for all operations on a resource, like ALL in Kafka.
 	PermissionAdmin
-
-	// The other permissions are the parts of PermissionAdmin that Kafka's ACLs can allow one by one.
 
 	// PermissionCreate allows creating topics.
 	PermissionCreate
 	// PermissionDelete allows deleting and trimming topics, and deleting groups and their offsets.
 	PermissionDelete
-	// PermissionAlter allows adding partitions. On the cluster, it allows changing ACLs and passwords.
+	// PermissionAlter allows adding partitions. On the cluster, it allows changing users, roles and ACLs.
 	PermissionAlter
 	// PermissionDescribeConfigs allows seeing settings.
 	PermissionDescribeConfigs
@@ -66,24 +64,4 @@ func (r *Permission) UnmarshalText(text []byte) error {
 		}
 	}
 	return fmt.Errorf("%w %.50q", ErrUnknownPermission, text)
-}
-
-const (
-	// GroupPrefix marks a [Grant.Pattern] that applies to groups, as in "group:billing". ClusterPrefix marks one that
-	// applies to the cluster.
-	GroupPrefix, ClusterPrefix = "group:", "cluster:"
-	// TransactionPrefix starts the pattern of a grant on transactional ids.
-	TransactionPrefix = "transaction:"
-	// Everyone is the user name under which ACLs that apply to all users are stored.
-	Everyone = "*"
-)
-
-// Grant is a permission on topics, on consumer groups, on transactional ids or on the cluster.
-type Grant struct {
-	Permission Permission `json:"permission" enum:"describe,read,write,admin,create,delete,alter,describe-configs,alter-configs,idempotent-write,cluster-action"`
-	Pattern    string     `json:"on" doc:"A name, or a prefix followed by *. It refers to topics unless it begins with group:, transaction: or cluster:."`
-	// ACL gives the grant exactly the meaning of a Kafka ACL, so a grant on topics implies no permissions on groups or
-	// on the cluster. Only ACLs can use the fine-grained permissions from PermissionCreate on, or name a user who does
-	// not exist yet.
-	ACL bool `json:"acl" required:"false" doc:"The grant is a Kafka ACL, as created by Kafka's tools."`
 }

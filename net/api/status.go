@@ -3,6 +3,9 @@ package api
 // Status is the state of a server, its log and its cluster: the result of [GetStatus]. Later versions may add
 // fields, but not change existing ones.
 type Status struct {
+	// Restricted says that the client may not monitor the cluster (see [MonitorRole]). The status then has only the
+	// versions, the offsets, the nodes, and the topics and transactions that the client may describe.
+	Restricted bool `json:"restricted,omitempty"`
 	// Role is "standalone" for the only node of a cluster, such as a single server. Otherwise, it is "leader",
 	// "follower", "candidate", "joining", "waiting", "removed", or "stopped" if the node has failed or is stopping.
 	Role     string  `json:"role"`

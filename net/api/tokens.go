@@ -58,6 +58,7 @@ type Token struct {
 	Label   string     `json:"label"`
 	Created time.Time  `json:"created"` // by the leader's clock
 	Expires *time.Time `json:"expires" doc:"null: never."`
+	Roles   []string   `json:"roles,omitempty" doc:"If set, the token allows only what both these roles and its user may do."`
 }
 
 // Expired reports whether the token has expired at a time.
@@ -83,6 +84,7 @@ type NewToken struct {
 	User    string     `json:"user" example:"shop"`
 	Label   string     `json:"label,omitempty" doc:"Up to 64 bytes of printable text."`
 	Expires *time.Time `json:"expires,omitempty" doc:"By default, never."`
+	Roles   []string   `json:"roles,omitempty" maxItems:"100" doc:"If set, the token allows only what both these roles and its user may do."`
 	Hash    TokenHash  `json:"hash,omitzero" pattern:"^[0-9a-f]{64}$" doc:"The SHA-256 of a token that the client has generated, which makes the request safe to repeat. By default, the server generates the token."`
 }
 

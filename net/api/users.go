@@ -9,12 +9,13 @@ import (
 
 // Limits of users.
 const (
-	// MaxUserName and MaxPattern are the maximum lengths of a user's name and of a grant's pattern, in bytes.
+	// MaxUserName is the maximum length of the name of a user or a role, and MaxPattern that of the name or prefix in
+	// an ACL, in bytes.
 	MaxUserName = 256
 	MaxPattern  = 256
-	// MaxUsers is the maximum number of users, and MaxGrants that of the grants of one user.
-	MaxUsers  = 5000
-	MaxGrants = 1000
+	// MaxACLs is the maximum number of ACLs of one user or role, and MaxRoles that of the roles of one user or token.
+	MaxACLs  = 10_000
+	MaxRoles = 100
 )
 
 // KeyUser returns the user name with which a client authenticates when it uses key as its password. key is either the
@@ -25,14 +26,14 @@ func KeyUser(key string) string {
 	return fmt.Sprintf("@%x", sum[:4])
 }
 
-// The operations on users. Changes require an administrator who has not authenticated with a token, except that users
-// may set their own passwords. The first user can be added only with the cluster secret or admin.key, and becomes an
-// administrator.
+// The operations on users. Changes require the alter permission on the cluster and a client that has not authenticated
+// with an API token, except that users may set their own passwords. Only administrators may change administrators. The
+// first user can be added only with the cluster secret or admin.key, and becomes an administrator.
 var (
-	ListUsers = Op[None, UserList]{
+	ListUsers = Op[NamePage, UserList]{
 		Name:    "user.list",
 		HTTP:    "GET /v1/users",
-		Summary: "List users; only administrators see users other than themselves",
+		Summary: "List all users or, without the describe permission on the cluster, only the user itself",
 	}
 	AddUser = Op[Password, None]{
 		Name:    "user.add",
@@ -47,30 +48,27 @@ var (
 	DeleteUser = Op[UserName, None]{
 		Name:    "user.delete",
 		HTTP:    "DELETE /v1/users/{user}",
-		Summary: "Delete a user with its tokens",
-	}
-	GrantPermission = Op[UserGrant, None]{
-		Name:    "user.grant",
-		HTTP:    "POST /v1/users/{user}/grant",
-		Summary: "Give a user a permission",
-	}
-	RevokePermission = Op[UserGrant, None]{
-		Name:    "user.revoke",
-		HTTP:    "POST /v1/users/{user}/revoke",
-		Summary: "Revoke a permission from a user",
+		Summary: "Delete a user with its ACLs and tokens",
 	}
 )
 
-// UserList has users, sorted by name.
-type UserList struct {
-	Users []User `json:"users"`
+// NamePage selects a page of a list that is sorted by name.
+type NamePage struct {
+	After string `json:"after,omitempty" doc:"The page begins after this name."`
 }
 
-// User is a user with its grants and tokens.
+// UserList is a page of users, sorted by name.
+type UserList struct {
+	Users []User `json:"users"`
+	Next  string `json:"next,omitempty" doc:"If there are more users, the value of after for the next page."`
+}
+
+// User is a user with its roles, its own ACLs and its tokens.
 type User struct {
-	Name   string  `json:"name"`
-	Grants []Grant `json:"grants"`
-	Tokens []Token `json:"tokens" doc:"The oldest first."`
+	Name   string   `json:"name"`
+	Roles  []string `json:"roles"`
+	ACLs   []ACL    `json:"acls"`
+	Tokens []Token  `json:"tokens" doc:"The oldest first."`
 }
 
 // UserName names a user.
@@ -83,10 +81,4 @@ type Password struct {
 	User        string             `json:"user" example:"shop"`
 	Password    string             `json:"password,omitempty" minLength:"8" maxLength:"1024"`
 	Credentials []scram.Credential `json:"credentials,omitempty" maxItems:"2" doc:"Instead of password, so that the server never sees it (RFC 5802). Mechanism 1 is SCRAM-SHA-256, and 2 is SCRAM-SHA-512."`
-}
-
-// UserGrant names a user and the permission to grant or revoke.
-type UserGrant struct {
-	User string `json:"user" example:"shop"`
-	Grant
 }

@@ -2,6 +2,7 @@ package rebuild
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"fmt"
 	"maps"
@@ -14,142 +15,155 @@ import (
 	"github.com/zue-log/zue/storage/repository"
 )
 
-// State is the current value of a topic that acts as a single variable: the topic has one partition, is never deleted,
-// and each record replaces all earlier ones. The server keeps its users in such a topic, and reads it during a restore
-// so that revoked credentials do not come back.
+// State is the contents of a compacted topic that has one partition, and is never deleted. The server keeps its users
+// in such a topic, and reads it during a restore so that revoked credentials do not come back.
 type State struct {
 	// Exists says that the log has the topic.
 	Exists bool
-	// Key and Value are nil if the topic has no record.
-	Key, Value []byte
-	// MayBeOutdated says that a later record may be lost, because entries are damaged or missing.
+	// Values has the last value of each key that is not deleted.
+	Values map[string][]byte
+	// MayBeOutdated says that the last records may be lost, because entries are damaged or missing.
 	MayBeOutdated bool
 }
 
-// lastBatch finds the last batch of a partition among entries that come in any order.
-type lastBatch struct {
+// stateBuilder applies a partition's records to a state. The entries may come in any order, and more than once.
+type stateBuilder struct {
 	partition uint32
-	index     uint64 // of its entry
-	body      []byte
+	values    map[string][]byte
+	offsets   map[string]uint64 // of the last record of each key
+	err       error
 }
 
-// visit copies the partition's last batch in e, unless a batch of a later entry has been seen already.
-func (l *lastBatch) visit(e *storage.Entry) {
-	for row, body := range e.Batches() {
-		if row.Partition == l.partition && e.Index >= l.index {
-			l.index, l.body = e.Index, append(l.body[:0], body...)
-		}
-	}
+func newStateBuilder(partition uint32) *stateBuilder {
+	return &stateBuilder{partition: partition, values: map[string][]byte{}, offsets: map[string]uint64{}}
 }
 
-// applyTo copies the key and value of a partition's last record into state, and returns the result. l.body is the
-// partition's last batch. If it is nil, because no batch was found, state is returned unchanged.
-func (l *lastBatch) applyTo(state State) (State, error) {
-	if l.body == nil {
-		return state, nil
-	}
-	records, err := batch.NewReader(l.body, 0)
-	if err != nil {
-		return state, err
-	}
-	for {
-		var r batch.Record
-		if more, err := records.Next(&r); !more || err != nil {
-			return state, err
+func (b *stateBuilder) visit(e *storage.Entry) {
+	err := visitRecords(e, b.partition, func(r *batch.Record) {
+		key := string(r.Key)
+		if r.Offset < b.offsets[key] {
+			return
 		}
-		state.Key, state.Value = bytes.Clone(r.Key), bytes.Clone(r.Value)
-	}
-}
-
-// State returns the last record of a single-partition topic, as of the point at which the new log ends.
-func (s *Source) State(ctx context.Context, topic string) (State, error) {
-	states, err := s.States(ctx, topic)
-	if err != nil {
-		return State{}, err
-	}
-	return states[0], nil
-}
-
-// States returns the last record of each of several single-partition topics, as of the point at which the new log ends.
-// It reads the log at most once.
-func (s *Source) States(ctx context.Context, topics ...string) ([]State, error) {
-	states := make([]State, len(topics))
-	partitions := make([]uint32, len(topics))
-	topicsEndingIn := map[uint64][]int{} // entry index -> each i for which the entry has the last record of topics[i]
-	for i, name := range topics {
-		if t, exists := s.catalog.Reader().Lookup(name); exists {
-			partitions[i] = t.Partitions[0]
-			states[i] = State{Exists: true, MayBeOutdated: s.mayHaveLostEnd(partitions[i])}
-			index := s.lastEntryIndexes[partitions[i]]
-			topicsEndingIn[index] = append(topicsEndingIn[index], i)
+		b.offsets[key] = r.Offset
+		if r.Value == nil {
+			delete(b.values, key)
+		} else {
+			b.values[key] = bytes.Clone(r.Value)
 		}
-	}
-	entryIndexes := slices.Collect(maps.Keys(topicsEndingIn))
-	return states, s.walkEntries(ctx, entryIndexes, func(item inspect.Item) (err error) {
-		e, ok := item.(*inspect.EntryItem)
-		if !ok {
-			return ctx.Err()
-		}
-		for _, i := range topicsEndingIn[e.Entry.Index] {
-			last := lastBatch{partition: partitions[i]}
-			last.visit(&e.Entry)
-			if states[i], err = last.applyTo(states[i]); err != nil {
-				return fmt.Errorf("read the last record of %s: %w", topics[i], err)
-			}
-		}
-		return nil
 	})
+	b.err = cmp.Or(b.err, err)
 }
 
-// walkEntries calls visit for the log entries with the given indexes. It reads whole segments, so visit also gets other
-// items, and must ignore them.
-func (s *Source) walkEntries(ctx context.Context, indexes []uint64, visit func(inspect.Item) error) error {
-	if len(s.Damage) > 0 && len(indexes) > 0 {
-		// Walk the whole log, because a walk through a single segment recovers fewer of the entries after damage.
-		return s.walk(ctx, visit)
-	}
-	var previousEnd uint64
-	for _, seg := range s.segments {
-		inSegment := func(index uint64) bool { return previousEnd < index && index <= seg.last.Index }
-		if slices.ContainsFunc(indexes, inSegment) {
-			if err := inspect.WalkSegment(s.opts.FS, seg.path, inspect.Options{}, visit); err != nil {
-				return err
+// visitRecords calls visit for each record of a partition in an entry. A record is valid only during the call.
+func visitRecords(e *storage.Entry, partition uint32, visit func(*batch.Record)) error {
+	for row, body := range e.Batches() {
+		if row.Partition != partition {
+			continue
+		}
+		records, err := batch.Open(body, row.Offset, storage.MaxDecompressedBytes)
+		for more := err == nil; more; {
+			var r batch.Record
+			if more, err = records.Next(&r); more {
+				visit(&r)
 			}
 		}
-		previousEnd = seg.last.Index
+		if err != nil {
+			return fmt.Errorf("read the records of entry %d: %w", e.Index, err)
+		}
 	}
 	return nil
 }
 
-// NewestState returns the last record of a single-partition topic, even if it was written after the restore point.
-// contents is the listing of the backup repository from which the source comes, or nil for other sources.
-func (s *Source) NewestState(ctx context.Context, topic string, contents *repository.Contents) (State, error) {
-	state, err := s.State(ctx, topic)
-	if err != nil {
-		return state, err
+// walkUpTo calls visit for each intact entry of the old log up to an index.
+func (s *Source) walkUpTo(ctx context.Context, lastIndex uint64, visit func(*storage.Entry)) error {
+	return s.walk(ctx, func(item inspect.Item) error {
+		e, ok := item.(*inspect.EntryItem)
+		if !ok {
+			return nil
+		}
+		if e.Entry.Index > lastIndex {
+			return errStopWalk
+		}
+		visit(&e.Entry)
+		return nil
+	})
+}
+
+// State returns the contents of a topic as of the point at which the new log ends. It reads the log up to the topic's
+// last record.
+func (s *Source) State(ctx context.Context, topic string) (State, error) {
+	t, exists := s.catalog.Reader().Lookup(topic)
+	if !exists {
+		return State{}, nil
 	}
-	var last lastBatch
-	var complete bool
-	if t, exists := s.catalog.Reader().Lookup(topic); exists {
-		last.partition = t.Partitions[0]
+	b := newStateBuilder(t.Partitions[0])
+	err := s.walkUpTo(ctx, s.lastEntryIndexes[b.partition], b.visit)
+	return State{Exists: true, Values: b.values, MayBeOutdated: s.mayHaveLostEnd(b.partition)}, cmp.Or(err, b.err)
+}
+
+// TopicsEndingWith returns those of the topics in whose first partition the last entry has a record that matches.
+func (s *Source) TopicsEndingWith(
+	ctx context.Context, topics []string, matches func(batch.Record) bool,
+) (found []string, err error) {
+	endingIn := map[uint64][]catalog.Topic{} // by entry index
+	var lastIndex uint64
+	for _, name := range topics {
+		if t, exists := s.catalog.Reader().Lookup(name); exists {
+			index := s.lastEntryIndexes[t.Partitions[0]]
+			endingIn[index] = append(endingIn[index], t)
+			lastIndex = max(lastIndex, index)
+		}
+	}
+	err = s.walkUpTo(ctx, lastIndex, func(e *storage.Entry) {
+		for _, t := range endingIn[e.Index] {
+			// A batch that cannot be read does not match.
+			_ = visitRecords(e, t.Partitions[0], func(r *batch.Record) {
+				if matches(*r) && !slices.Contains(found, t.Name) {
+					found = append(found, t.Name)
+				}
+			})
+		}
+	})
+	return found, err
+}
+
+// NewestState returns the contents of a topic including the records after the restore point. restored is the result of
+// [Source.State]. contents is the listing of the backup repository from which the source comes, or nil for other
+// sources.
+//
+// NewestState applies the later records to restored. But a later base backup may no longer have the tombstone of a key
+// that restored has. So if intact rejects the result, NewestState reads the whole newest base backup instead.
+func (s *Source) NewestState(
+	ctx context.Context, topic string, restored State, contents *repository.Contents, intact func(State) bool,
+) (State, error) {
+	var partition uint32
+	t, exists := s.catalog.Reader().Lookup(topic)
+	if exists {
+		partition = t.Partitions[0]
 	} else {
 		// The topic may have been created after the restore point. Finding its partition needs a pass of its own: once
 		// the cleaner has removed the entry that created the topic, its records can come before any entry with its
 		// name.
-		complete, err = s.visitLater(ctx, contents, func(e *storage.Entry) {
-			if e.Kind == storage.KindControl && !state.Exists {
-				last.partition, state.Exists = catalog.FirstPartitionIn(e.Body, topic)
+		complete, err := s.visitLater(ctx, contents, func(e *storage.Entry) {
+			if e.Kind == storage.KindControl && !exists {
+				partition, exists = catalog.FirstPartitionIn(e.Body, topic)
 			}
 		})
+		if err != nil || !exists {
+			return State{MayBeOutdated: !complete}, err
+		}
 	}
-	if state.Exists {
-		complete, err = s.visitLater(ctx, contents, last.visit)
+	b := newStateBuilder(partition)
+	maps.Copy(b.values, restored.Values)
+	complete, err := s.visitLater(ctx, contents, b.visit)
+	if err == nil && complete && contents != nil && !intact(State{Values: b.values}) {
+		b = newStateBuilder(partition)
+		complete, err = contents.VisitLater(ctx, 0, b.visit)
 	}
-	if err != nil {
-		return state, fmt.Errorf("find the newest record of %s: %w", topic, err)
+	if err := cmp.Or(err, b.err); err != nil {
+		return State{}, fmt.Errorf("find the newest records of %s: %w", topic, err)
 	}
-	state.MayBeOutdated = state.MayBeOutdated || !complete
-	return last.applyTo(state)
+	return State{Exists: true, Values: b.values, MayBeOutdated: restored.MayBeOutdated || !complete}, nil
 }
 
 // visitLater visits the entries after the restore point s.End, from the backup repository if contents is not nil, and
@@ -196,19 +210,34 @@ func (s *Source) appendExtraRecords(log *storage.Log) error {
 			return err
 		}
 	}
-	if len(s.ExtraRecords.Records) == 0 {
-		return nil
-	}
 	t, _ := s.catalog.Reader().Lookup(name)
-	usage, err := s.catalog.Reader().Usage(t.Partitions[0])
+	for rest := s.ExtraRecords.Records; len(rest) > 0; {
+		count := 0
+		for size := 0; count < len(rest) && size < extraBatchBytes; count++ {
+			size += len(rest[count].Key) + len(rest[count].Value)
+		}
+		if err := s.appendBatch(log, t.Partitions[0], rest[:count]); err != nil {
+			return err
+		}
+		rest = rest[count:]
+	}
+	return nil
+}
+
+// extraBatchBytes is the size of keys and values at which [ExtraRecords] continue in another batch.
+const extraBatchBytes = 256 << 10
+
+// appendBatch appends an entry with one batch of records to the new log.
+func (s *Source) appendBatch(log *storage.Log, partition uint32, records []batch.Record) error {
+	usage, err := s.catalog.Reader().Usage(partition)
 	if err != nil {
 		return err
 	}
-	body := batch.Append(nil, s.ExtraRecords.Records, s.opts.Now().UnixMilli())
+	body := batch.Append(nil, records, s.opts.Now().UnixMilli())
 	// An entry begins with a table of contents, which has one row for each batch.
 	row := batch.Row{
-		Partition: t.Partitions[0],
-		Count:     uint32(len(s.ExtraRecords.Records)),
+		Partition: partition,
+		Count:     uint32(len(records)),
 		Offset:    usage.End,
 		Length:    uint32(len(body)),
 		Checksum:  batch.Checksum(body),

@@ -1,6 +1,7 @@
 package rebuild
 
 import (
+	"fmt"
 	"math/rand/v2"
 	"testing"
 
@@ -44,7 +45,7 @@ func TestCarrySurvivesPowerFailure(t *testing.T) {
 		require.NoError(t, err)
 		state, err := src.State(t.Context(), "state")
 		require.NoError(t, err)
-		require.Equal(t, "newest", string(state.Value), "power failure before operation %d", n)
+		require.Equal(t, "newest", string(state.Values[""]), "power failure before operation %d", n)
 		require.NoError(t, src.Close())
 	}
 }
@@ -77,8 +78,8 @@ func TestNewestStateInCleanedBase(t *testing.T) {
 	require.NoError(t, err)
 	src, err := Inspect(t.Context(), plan, Options{})
 	require.NoError(t, err)
-	state, err := src.NewestState(t.Context(), "state", backups.listing(t))
+	state, err := src.NewestState(t.Context(), "state", State{}, backups.listing(t), func(State) bool { return true })
 	require.NoError(t, err)
-	require.Contains(t, string(state.Value), "2 in 1 ")
+	require.Contains(t, fmt.Sprintf("%s", state.Values), "2 in 1 ")
 	require.False(t, state.MayBeOutdated)
 }

@@ -17,8 +17,8 @@ import (
 )
 
 // Follower keeps in-memory state up to date with the committed records of a compacted topic, on any node. It reads only
-// on demand, so compaction may remove overwritten records and tombstones before it sees them. The state must therefore
-// never delete keys. Its methods may be called concurrently.
+// on demand, so compaction may remove overwritten records and tombstones before it sees them. A state that deletes keys
+// must therefore detect a missed tombstone, and call [Follower.Rewind]. Its methods may be called concurrently.
 type Follower struct {
 	node  Replica
 	topic string
@@ -86,10 +86,17 @@ func (f *Follower) CatchUp(ctx context.Context) (version uint64, err error) {
 	return version, nil
 }
 
+// Rewind makes the next CatchUp apply all records of the topic again.
+func (f *Follower) Rewind() {
+	f.reading.Lock()
+	defer f.reading.Unlock()
+	f.nextOffset = 0
+}
+
 // Write changes the state that is stored in f's topic, with a compare-and-swap. Every node follows that topic, but
 // Write succeeds only on the leader. It waits until the node has all committed records, and then calls decide. decide
 // must call CatchUp to apply them, and return the state's version and the records to append. Write appends these
-// atomically, and creates the topic if necessary.
+// atomically, if there are any, and creates the topic if necessary.
 //
 // It fails with [storage.ErrNotAtEnd] if another leader has changed the state since that version. Other errors come
 // from decide or from the node.
@@ -102,7 +109,7 @@ func (f *Follower) Write(
 		return err
 	}
 	version, records, err := decide()
-	if err != nil {
+	if err != nil || len(records) == 0 {
 		return err
 	}
 	number, err := createTopic(ctx, f.node, f.topic)

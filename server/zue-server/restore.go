@@ -61,6 +61,8 @@ an earlier point, so that nothing that was revoked becomes valid again. After an
 		"`number` of the node in the new cluster (default that of the node that was backed up)")
 	cmd.Flags().StringVar(&r.users, "users", newestUsers,
 		"`which` users to keep: newest (the last ones in the backup) or restored (those of the restored point)")
+	cmd.Flags().StringSliceVar(&r.acceptLoss, "accept-loss", nil,
+		"continue despite this `loss`: users (the backup is missing some changes to users)")
 	r.addHistoryFlag(cmd)
 	return cmd
 }

@@ -1,18 +1,15 @@
 package main
 
 import (
-	"bytes"
-	"cmp"
 	"context"
 	"fmt"
-	"strings"
+	"slices"
 
 	"github.com/zue-log/zue/net/wire"
 	"github.com/zue-log/zue/replication/rebuild"
 	"github.com/zue-log/zue/replication/statelog"
 	"github.com/zue-log/zue/server"
 	"github.com/zue-log/zue/server/internal/auth"
-	"github.com/zue-log/zue/storage/batch"
 	"github.com/zue-log/zue/storage/repository"
 )
 
@@ -45,24 +42,20 @@ func requireAuthentication(src *rebuild.Source) {
 // requireAuthentication sets ExtraRecords.
 func authenticationRequired(src *rebuild.Source) bool { return src.ExtraRecords != nil }
 
-// parseUsers decodes the table of users from a record of the internal users topic. Without a record, the table is
-// empty.
-func parseUsers(state rebuild.State) (*auth.Table, error) {
-	if state.Value == nil {
-		return new(auth.Table), nil
-	}
-	return auth.Parse(state.Value)
+// usersAreIntact reports whether the contents of the internal users topic match their digest.
+func usersAreIntact(state rebuild.State) bool {
+	table, err := auth.Parse(state.Values)
+	return err == nil && table.Intact()
 }
 
 // restoreUsers gives the new cluster the users that --users selects, and prints how the users have changed since the
 // restored point. contents is the listing of the backup repository, or nil for a tar archive or a data directory.
 func (r *rebuilder) restoreUsers(ctx context.Context, src *rebuild.Source, contents *repository.Contents) error {
-	// The last record of the users topic holds all users. Read it at the restored point, and at the end of the backup.
 	restored, err := src.State(ctx, wire.UsersTopic)
 	if err != nil {
 		return err
 	}
-	newest, err := src.NewestState(ctx, wire.UsersTopic, contents)
+	newest, err := src.NewestState(ctx, wire.UsersTopic, restored, contents, usersAreIntact)
 	if err != nil {
 		return err
 	}
@@ -74,25 +67,29 @@ func (r *rebuilder) restoreUsers(ctx context.Context, src *rebuild.Source, conte
 		return nil
 	}
 	requireAuthentication(src)
-	before, err := parseUsers(restored)
+	before, err := auth.Parse(restored.Values)
 	if err != nil {
 		return err
 	}
-	after, err := parseUsers(newest)
+	after, err := auth.Parse(newest.Values)
 	if err != nil {
 		return err
 	}
-	kept := restored
-	if r.users == newestUsers && !bytes.Equal(newest.Value, restored.Value) {
-		kept = newest
-		// Append the newest users to the new log, where they supersede the restored ones.
-		src.ExtraRecords.Records = []batch.Record{{Key: newest.Key, Value: newest.Value}}
+	kept, keptTable := restored, before
+	if r.users == newestUsers {
+		kept, keptTable = newest, after
+	}
+	if !keptTable.Intact() && !slices.Contains(r.acceptLoss, lossOfUsers) {
+		return fmt.Errorf("the backup is missing some changes to the %s users, such as a deletion or an ACL that denies: "+
+			"try another backup or another value of --users, or add --accept-loss %s and check all users afterwards",
+			r.users, lossOfUsers)
 	}
 	r.reportUsers(after.ChangesSince(before))
-	if kept.Value == nil {
+	if len(keptTable.List()) == 0 {
 		fmt.Fprintln(r.out, noUsersAdvice)
 	}
-	return nil
+	src.ExtraRecords.Records, err = auth.Replace(restored.Values, kept.Values)
+	return err
 }
 
 // reportUsers prints the changes that were made to users after the restored point, and whether the new cluster keeps
@@ -114,7 +111,7 @@ func (r *rebuilder) reportUsers(changes []string) {
 	}
 }
 
-// salvageUsers reports whether damage to the log may have destroyed the latest changes to users. If so, it prints which
+// salvageUsers reports whether damage to the log may have destroyed changes to users. If so, it prints which
 // users remain. If the old cluster had users, it also makes the new one require authentication.
 func (r *rebuilder) salvageUsers(ctx context.Context, src *rebuild.Source) (lost bool, err error) {
 	state, err := src.State(ctx, wire.UsersTopic)
@@ -128,38 +125,34 @@ func (r *rebuilder) salvageUsers(ctx context.Context, src *rebuild.Source) (lost
 		return false, err
 	}
 	topicLost := !state.Exists && authenticationRequired(src) && len(src.Damage) > 0
-	if !state.MayBeOutdated && !topicLost {
-		return false, nil
-	}
-	if state.Value == nil {
-		fmt.Fprintln(r.out, "\nAll users are lost. "+noUsersAdvice)
-		return true, nil
-	}
-	table, err := parseUsers(state)
-	if err != nil {
+	table, err := auth.Parse(state.Values)
+	if err != nil || table.Intact() && !state.MayBeOutdated && !topicLost {
 		return false, err
 	}
-	fmt.Fprintln(r.out, "\nThe last changes of users may be lost, so deleted users, "+
-		"old passwords and revoked tokens or permissions may be valid again. The new cluster has:")
-	for _, u := range table.List() {
-		permissions := cmp.Or(strings.Join(u.AccessBeyond(nil), ", "), "no permissions")
-		fmt.Fprintf(r.out, "- user %q with %s\n", u.Name, permissions)
+	// Servers use only a table that matches its digest, so the remaining records need a new one.
+	src.ExtraRecords.Records, err = auth.Replace(state.Values, state.Values)
+	remaining := table.Summary()
+	if len(remaining) == 0 {
+		fmt.Fprintln(r.out, "\nAll users are lost. "+noUsersAdvice)
+		return true, err
 	}
-	return true, nil
+	fmt.Fprintln(r.out, "\nChanges of users may be lost, so deleted users, old passwords and revoked tokens or "+
+		"permissions may be valid again, and ACLs that deny may be missing. The new cluster has:")
+	for _, line := range remaining {
+		fmt.Fprintf(r.out, "- %s\n", line)
+	}
+	return true, err
 }
 
 // findUnnamedUsers checks whether one of the topics whose names were lost to damage looks like the internal users
 // topic. If so, it warns, and makes the new cluster require authentication. It does not reinstate those users, because
 // any client could have appended such a record to a topic of its own.
 func (r *rebuilder) findUnnamedUsers(ctx context.Context, src *rebuild.Source) error {
-	states, err := src.States(ctx, src.PlaceholderTopics...)
-	for i, state := range states {
-		if _, invalid := auth.Parse(state.Value); invalid == nil {
-			requireAuthentication(src)
-			r.warn(fmt.Sprintf(
-				"topic %s has the hashes of the former users' passwords and tokens: delete it before you add users",
-				src.PlaceholderTopics[i]))
-		}
+	topics, err := src.TopicsEndingWith(ctx, src.PlaceholderTopics, auth.IsHeader)
+	for _, topic := range topics {
+		requireAuthentication(src)
+		r.warn(fmt.Sprintf(
+			"topic %s has the hashes of the former users' passwords and tokens: delete it before you add users", topic))
 	}
 	return err
 }

@@ -154,8 +154,8 @@ func newRevocations(t *testing.T) *revocations {
 	for _, name := range []string{"root", "leaver", "app"} {
 		require.NoError(t, s.AddUser(ctx, name, "old password"))
 	}
-	grant := api.Grant{Permission: api.PermissionWrite, Pattern: "*"}
-	require.NoError(t, s.Grant(ctx, "app", grant))
+	grant := api.ACL{Permission: api.PermissionWrite, Pattern: "*"}
+	require.NoError(t, s.Grant(ctx, "User:app", grant))
 	_, token, err := s.CreateToken(ctx, "root", client.TokenOptions{})
 	require.NoError(t, err)
 	require.NoError(t, s.CreateTopics(ctx, 1, "orders"))
@@ -166,7 +166,7 @@ func newRevocations(t *testing.T) *revocations {
 	s.upload("after the deletion")
 	require.NoError(t, s.RevokeToken(ctx, "root", token))
 	require.NoError(t, s.DeleteUser(ctx, "leaver"))
-	require.NoError(t, s.Revoke(ctx, "app", grant))
+	require.NoError(t, s.Revoke(ctx, "User:app", grant))
 	require.NoError(t, s.SetPassword(ctx, "root", "new password"))
 	require.NoError(t, s.AddUser(ctx, "newcomer", "new password"))
 	s.upload("the last record")

@@ -48,7 +48,7 @@ type topic struct {
 
 type user struct {
 	name, password string
-	grants         []api.Grant
+	acls           []api.ACL
 }
 
 // Nodes sets the number of nodes, from 1 to 9. The default is 1.
@@ -60,9 +60,9 @@ func Topic(name string, partitions int) Option {
 }
 
 // User makes [Start] add a user, after which all clients must authenticate. As in every cluster, the first user is an
-// administrator, so it takes no grants. Further users have only the permissions in their grants.
-func User(name, password string, grants ...api.Grant) Option {
-	return func(c *config) { c.users = append(c.users, user{name, password, grants}) }
+// administrator, so it needs no ACLs. Further users have only the permissions in their ACLs.
+func User(name, password string, acls ...api.ACL) Option {
+	return func(c *config) { c.users = append(c.users, user{name, password, acls}) }
 }
 
 // Cluster is a running cluster. Its nodes have the numbers 1, 2, 3 and so on, which are also their broker ids in
@@ -91,7 +91,7 @@ func Start(t testing.TB, options ...Option) *Cluster {
 	if cfg.nodes < 1 || cfg.nodes > local.MaxNodes {
 		t.Fatalf("zuetest: Nodes(%d): must be between 1 and %d", cfg.nodes, local.MaxNodes)
 	}
-	if len(cfg.users) > 0 && len(cfg.users[0].grants) > 0 {
+	if len(cfg.users) > 0 && len(cfg.users[0].acls) > 0 {
 		t.Fatalf("zuetest: User(%q): the first user has all permissions: add an administrator before it",
 			cfg.users[0].name)
 	}
@@ -146,10 +146,8 @@ func (c *Cluster) populate(cfg config) error {
 		if err := admin.AddUser(ctx, u.name, u.password); err != nil {
 			return fmt.Errorf("User(%q): %w", u.name, err)
 		}
-		for _, g := range u.grants {
-			if err := admin.Grant(ctx, u.name, g); err != nil {
-				return fmt.Errorf("User(%q): %w", u.name, err)
-			}
+		if err := admin.Grant(ctx, api.UserPrincipal+u.name, u.acls...); err != nil {
+			return fmt.Errorf("User(%q): %w", u.name, err)
 		}
 	}
 	return nil

@@ -69,7 +69,7 @@ func TestUsers(t *testing.T) {
 	t.Parallel()
 	c := Start(t, Nodes(3), Topic("orders", 1), Topic("payments", 1),
 		User("root", "secret 1"),
-		User("shop", "secret 2", api.Grant{Permission: api.PermissionWrite, Pattern: "orders"}))
+		User("shop", "secret 2", api.ACL{Permission: api.PermissionWrite, Pattern: "orders"}))
 	for _, n := range c.local.Nodes {
 		require.True(t, n.Member.Status().Security.AuthRequired, "node %d", n.ID)
 	}
@@ -283,7 +283,7 @@ func TestMisuse(t *testing.T) {
 		`Topic("a b", 1): `:                 func(t testing.TB) { Start(t, Topic("a b", 1)) },
 		`User("root"): `:                    func(t testing.TB) { Start(t, User("root", "")) },
 		"the first user has all permissions": func(t testing.TB) {
-			Start(t, User("a", "b", api.Grant{Permission: api.PermissionRead, Pattern: "*"}))
+			Start(t, User("a", "b", api.ACL{Permission: api.PermissionRead, Pattern: "*"}))
 		},
 		"node 0: must be between 1 and 1": func(t testing.TB) { Start(t).Stop(0) },
 		"node 1 is running":               func(t testing.TB) { Start(t).Restart(1) },

@@ -259,7 +259,7 @@ func (r *extremes) zue(t *testing.T, n *node) bool {
 	}
 	m := oneOf[interface{ AppendTo([]byte) []byte }](r, &wire.FetchRequest{}, &wire.PartitionReadRequest{}, &wire.OffsetForTimeRequest{},
 		&wire.HelloRequest{}, &importRequest{}, callOf(api.ChangeTopics), callOf(api.LookUpTopics), callOf(api.TrimPartition), callOf(api.ListTopics),
-		callOf(api.SetPassword), callOf(api.GrantPermission), callOf(api.CreateToken))
+		callOf(api.SetPassword), callOf(api.CreateACLs), callOf(api.CreateToken))
 	r.request(m)
 	if conn.SetDeadline(r.patience()) != nil {
 		return false

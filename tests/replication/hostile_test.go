@@ -59,14 +59,14 @@ func besiege(t *testing.T, start func(t *testing.T, flags ...string) *cluster) *
 	for _, user := range []string{"root", hostileUser, honestUser} {
 		require.NoError(t, s.root.AddUser(ctx, user, password))
 	}
-	for _, g := range []api.Grant{
+	for _, g := range []api.ACL{
 		{Permission: api.PermissionAdmin, Pattern: "own*"},
 		{Permission: api.PermissionRead, Pattern: "t*"},
 		{Permission: api.PermissionWrite, Pattern: "t*"},
 	} {
-		require.NoError(t, s.root.Grant(ctx, hostileUser, g))
+		require.NoError(t, s.root.Grant(ctx, "User:"+hostileUser, g))
 	}
-	require.NoError(t, s.root.Grant(ctx, honestUser, api.Grant{Permission: api.PermissionWrite, Pattern: "honest"}))
+	require.NoError(t, s.root.Grant(ctx, "User:"+honestUser, api.ACL{Permission: api.PermissionWrite, Pattern: "honest"}))
 	require.NoError(t, s.root.CreateTopics(ctx, 1, "honest", "t"))
 	require.NoError(t, s.root.CreateTopics(ctx, widePartitions, "t-wide"))
 	var err error

@@ -146,7 +146,7 @@ func TestHTTPSpeed(t *testing.T) {
 	harness.SkipUnlessMeasuring(t)
 	for _, nodes := range []int{1, 3} {
 		s := besiege(t, func(t *testing.T, flags ...string) *cluster { return newCluster(t, nodes, "", flags...) })
-		require.NoError(t, s.root.Grant(t.Context(), hostileUser, api.Grant{Permission: api.PermissionWrite, Pattern: "default"}))
+		require.NoError(t, s.root.Grant(t.Context(), "User:"+hostileUser, api.ACL{Permission: api.PermissionWrite, Pattern: "default"}))
 		for _, name := range []string{"t", "default"} {
 			topic, err := s.root.Topic(t.Context(), name)
 			require.NoError(t, err)

@@ -25,7 +25,7 @@ func FuzzDecode(f *testing.F) {
 	f.Add([]byte(`{"user":"a","expires":"2030-01-01T00:00:00+01:00","hash":"` + strings.Repeat("1f", 32) + `"}`))
 	f.Add([]byte(`{"user":"a","credentials":[{"mechanism":1,"iterations":1,"salt":"CQ==","stored_key":"","server_key":""}]}`))
 	schemas := map[reflect.Type]*Schema{}
-	for _, example := range []any{api.TopicChanges{}, api.UserGrant{}, api.NewToken{}, api.Password{}} {
+	for _, example := range []any{api.TopicChanges{}, api.PrincipalACLs{}, api.NewToken{}, api.Password{}} {
 		schemas[reflect.TypeOf(example)] = SchemaOf(reflect.TypeOf(example))
 	}
 	f.Fuzz(func(t *testing.T, text []byte) {

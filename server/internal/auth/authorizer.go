@@ -3,154 +3,48 @@ package auth
 import (
 	"bytes"
 	"context"
-	"crypto/x509"
+	"fmt"
+	"net/netip"
 	"slices"
-	"strings"
+	"time"
 
 	"github.com/zue-log/zue/net/api"
-	"github.com/zue-log/zue/net/scram"
 	"github.com/zue-log/zue/net/wire"
 	"github.com/zue-log/zue/server/internal/errcode"
 )
 
-// Errors for clients that have not authenticated, or whose authentication is no longer valid.
-var (
-	ErrNoAuth    = errcode.New(errcode.Unauthenticated, "this server requires authentication")
-	ErrAuthEnded = errcode.New(errcode.Unauthenticated,
-		"authentication is no longer valid: the user was deleted, or the password was changed")
-)
-
-// ErrReconnect replaces ErrNoAuth for a client that presented its certificate before this node knew of any users. The
-// protocol must close the connection, so that the certificate is checked in a new handshake.
-var ErrReconnect = errcode.New(errcode.Overloaded,
-	"this node had no users when the client showed its certificate: connect again")
-
-// Identity is the user or admin key that a client has authenticated as, or claims to be. The zero value is an anonymous
-// client.
-type Identity struct {
-	Name       string
-	Credential scram.Credential // the authentication ends when the user's credential changes
-	Exists     bool             // if false, Credential is a decoy that no password matches
-	Certified  bool             // the client has shown the user's certificate, and has no Credential
-	Token      api.TokenHash    // unless it is zero, the client has shown this token, and has no Credential
-	Unchecked  bool             // anonymous, but presented a certificate before the node knew of any users
-	// CertificateErr says why the certificate of an anonymous client was not accepted.
-	CertificateErr error `json:"-"`
-}
-
-// IsUser reports whether id is a named user, as opposed to an admin key or an anonymous client.
-func (id *Identity) IsUser() bool { return !id.isAnonymous() && !id.isAdminKey() }
-
-func (id *Identity) isAnonymous() bool { return id.Name == "" }
-
-// isAdminKey reports whether id stands for an admin key (the file admin.key or a cluster secret) instead of a user.
-func (id *Identity) isAdminKey() bool { return strings.HasPrefix(id.Name, "@") }
-
-func (id *Identity) hasToken() bool { return id.Token != api.TokenHash{} }
-
-// noAuth returns the most specific error for an anonymous client of a server that requires authentication.
-func (id *Identity) noAuth() error {
-	if id.Unchecked {
-		// The client sent a certificate before this node knew any users. Only a new handshake can check it.
-		return ErrReconnect
-	}
-	if id.CertificateErr != nil {
-		return id.CertificateErr
-	}
-	return ErrNoAuth
-}
-
-// Author returns a copy of id to forward to the leader with a request. The copy has enough of the credential to detect
-// a password change, but nothing that helps to guess the password.
-func (id *Identity) Author() Identity {
-	author := *id
-	author.Credential = scram.Credential{Mechanism: id.Credential.Mechanism, StoredKey: id.Credential.StoredKey}
-	return author
-}
-
-// confirmNoUsers makes a node that has seen no users catch up with the leader, in case the first user was just added.
-// The node must be sure, because clients do not retry after the error "this server has no users".
-func (s *Store) confirmNoUsers(ctx context.Context) error {
-	if !s.mayHaveUsers() || s.AuthRequired() {
-		return nil
-	}
-	// Try a short wait first, so that a node that is still joining fails here, before the longer noUsersWait.
-	if _, err := s.Table(ctx, CatchUpWait); err != nil {
-		return err
-	}
-	return s.catchUp(ctx, noUsersWait)
-}
-
-// Claim begins password authentication: it returns the identity, with its SCRAM credential, against which to verify a
-// client that claims this name. Mechanism 0 selects the user's first credential. The error is an [errcode.Error].
-func (s *Store) Claim(ctx context.Context, name string, m scram.Mechanism) (Identity, error) {
-	if strings.HasPrefix(name, "@") {
-		// Names that begin with @ stand for admin keys. An unknown one gets a decoy credential that no password
-		// matches.
-		if keyUser := s.keys.lookupAdminKey(name); keyUser != nil {
-			return Identity{Name: name, Credential: *keyUser().Credential(m), Exists: true}, nil
-		}
-		return noUsers.claim(name, m), nil
-	}
-	if err := s.confirmNoUsers(ctx); err != nil {
-		return Identity{}, err
-	}
-	t, err := s.Table(ctx, CatchUpWait)
-	if err != nil {
-		return Identity{}, err
-	}
-	if !s.authRequired.Load() {
-		return Identity{}, errcode.New(errcode.Unauthenticated, "this server has no users: connect without credentials")
-	}
-	return t.claim(name, m), nil
-}
-
-// Certify maps a verified client certificate to the user whose name is the certificate's full subject or its common
-// name. It returns an Unauthenticated error if neither user exists, or if both do.
-func (s *Store) Certify(ctx context.Context, c *x509.Certificate) (Identity, error) {
-	t, err := s.Table(ctx, CatchUpWait)
-	if err != nil {
-		return Identity{}, err
-	}
-	whole, common := subject(c), c.Subject.CommonName
-	byWhole := t.users[whole] != nil
-	byCommon := t.users[common] != nil && plainName.MatchString(common) // so that it cannot pose as another subject
-	switch {
-	case byWhole && byCommon:
-		// If we chose one user, deleting that user would give the certificate the permissions of the other.
-		return Identity{}, errcode.New(errcode.Unauthenticated,
-			"the certificate matches two users, %.200q and %s: delete one of them", whole, common)
-	case byWhole:
-		return Identity{Name: whole, Exists: true, Certified: true}, nil
-	case byCommon:
-		return Identity{Name: common, Exists: true, Certified: true}, nil
-	}
-	return Identity{}, errcode.New(errcode.Unauthenticated, "the certificate of %.300q belongs to no user", whole)
-}
-
 // Authorizer is a snapshot of one client's permissions. Its Check methods return nil, or an [errcode.Error] that names
-// the missing permission.
+// the operation and the resource. Checks that succeed do not allocate.
 type Authorizer struct {
 	// Err, if not nil, is why the client has no permissions at all: it must authenticate, or the node cannot determine
 	// them.
 	Err error
 
-	user  *User
 	table *Table
+	id    *Identity
+	user  *User
+	// onlyRoles, unless it is empty, limits the client to what these roles allow, in addition to all other rules.
+	onlyRoles     []string
+	administrator bool
 }
 
 var (
-	noUsers = new(Table)
-	// Observer is authenticated but has no grants, so it may only see the server's status.
-	Observer = Authorizer{user: new(User), table: noUsers}
+	noUsers   = new(Table)
+	anonymous = new(Identity)
+
+	// Observer may only see the server's status and metrics. It applies to the status polls of other nodes.
+	Observer = noUsers.authorizer(&Identity{Roles: []string{api.MonitorRole}}, nil)
 	// All has an administrator's permissions. It applies to admin keys, and to all clients of a cluster without users.
-	All = Authorizer{user: &User{User: api.User{Grants: []api.Grant{Everything}}}, table: noUsers}
+	All = noUsers.authorizer(&Identity{Roles: []string{api.AdminRole}}, nil)
 )
 
 // deny returns an Authorizer that allows nothing, and whose checks fail with err.
-func deny(err error) Authorizer { return Authorizer{Err: err, user: Observer.user, table: noUsers} }
+func deny(err error) Authorizer {
+	return Authorizer{Err: err, table: noUsers, id: anonymous, user: noUser}
+}
 
-// Authorize returns the current permissions of an identity. It allocates only if the users have changed.
+// Authorize returns the current permissions of an identity, which must not change while the result is in use. It
+// allocates only if the users have changed.
 func (s *Store) Authorize(ctx context.Context, id *Identity) Authorizer {
 	switch {
 	case id.isAnonymous() && s.authRequired.Load():
@@ -162,7 +56,7 @@ func (s *Store) Authorize(ctx context.Context, id *Identity) Authorizer {
 	switch {
 	case err != nil:
 		return deny(err)
-	case !s.authRequired.Load() && !id.isAdminKey():
+	case !s.authRequired.Load() && id.isAnonymous():
 		// The cluster has no users, so everyone may do everything.
 		return All
 	case id.isAnonymous():
@@ -174,100 +68,161 @@ func (s *Store) Authorize(ctx context.Context, id *Identity) Authorizer {
 // permissions returns the permissions of an authenticated user. They deny everything if the user has since been
 // deleted, or the password or token is no longer valid.
 func (t *Table) permissions(id *Identity) Authorizer {
-	if id.hasToken() {
+	var valid bool
+	switch {
+	case !id.Expires.IsZero() && !time.Now().Before(id.Expires):
+		return deny(ErrAuthExpired)
+	case id.hasToken():
 		return t.tokenPermissions(id)
+	case isSSO(id.Name):
+		valid = true
+	case id.Certified:
+		valid = t.Exists(id.Name) && !t.Exists(id.Alias) // as in Certify
+	default:
+		c := t.user(id.Name).Credential(id.Credential.Mechanism)
+		valid = c != nil && bytes.Equal(c.StoredKey, id.Credential.StoredKey)
 	}
-	if u := t.users[id.Name]; u != nil {
-		c := u.Credential(id.Credential.Mechanism)
-		// A client that has authenticated with a certificate does not depend on the password.
-		if id.Certified || c != nil && bytes.Equal(c.StoredKey, id.Credential.StoredKey) {
-			return Authorizer{user: u, table: t}
+	if !valid {
+		return deny(ErrAuthEnded)
+	}
+	return t.authorizer(id, id.onlyRoles)
+}
+
+// authorizer returns the permissions of an identity, without checking that it is still valid.
+func (t *Table) authorizer(id *Identity, onlyRoles []string) Authorizer {
+	r := Authorizer{table: t, id: id, user: t.user(id.Name), onlyRoles: onlyRoles}
+	r.administrator = r.userHasRole(api.AdminRole) && r.mayUseRole(api.AdminRole)
+	return r
+}
+
+func (r Authorizer) userHasRole(role string) bool {
+	return slices.Contains(r.user.Roles, role) || slices.Contains(r.id.Roles, role)
+}
+
+// mayUseRole reports false if the client's token is limited to other roles.
+func (r Authorizer) mayUseRole(role string) bool {
+	return len(r.onlyRoles) == 0 || slices.Contains(r.onlyRoles, role)
+}
+
+// UserName returns the name of the client's user. It is empty for an admin key, and in a cluster without users.
+func (r Authorizer) UserName() string { return r.id.Name }
+
+// Roles returns the sorted roles of the client's user, including those from single sign-on.
+func (r Authorizer) Roles() []string {
+	return slices.Compact(slices.Sorted(slices.Values(slices.Concat(r.user.Roles, r.id.Roles))))
+}
+
+// Administrator reports whether the client may manage nodes and other administrators, and read the whole log.
+func (r Authorizer) Administrator() bool { return r.administrator }
+
+// eachACLSet calls visit with the ACLs, which may be nil, of each principal that the client's user has.
+func (r Authorizer) eachACLSet(visit func(*aclSet)) {
+	visit(r.table.acls[Principal{Name: r.id.Name}])
+	visit(r.table.acls[Principal{Name: api.Everyone}])
+	if r.id.Alias != "" {
+		visit(r.table.acls[Principal{Name: r.id.Alias}])
+	}
+	r.eachRoleACLSet(r.user.Roles, visit)
+	r.eachRoleACLSet(r.id.Roles, visit)
+}
+
+func (r Authorizer) eachRoleACLSet(roles []string, visit func(*aclSet)) {
+	for _, role := range roles {
+		visit(r.table.acls[Principal{Name: role, IsRole: true}])
+	}
+}
+
+// verdict is the decision about a request, with its reason.
+type verdict struct {
+	allowed bool
+	// acl, which belongs to principal, has decided. If it is nil, reason says what has.
+	acl       *rule
+	principal Principal
+	reason    string
+}
+
+func (q *search) verdict(reasonWithoutACL string) verdict {
+	return verdict{allowed: q.allowed(), acl: q.found, principal: q.principal, reason: reasonWithoutACL}
+}
+
+func (v verdict) String() string {
+	if v.acl == nil {
+		return v.reason
+	}
+	return fmt.Sprintf("%s has the ACL %q", v.principal, v.acl.ACL)
+}
+
+// decide applies the rules of docs/internals/permissions.md. All checks of ACLs end here.
+func (r Authorizer) decide(permission api.Permission, resource api.Pattern) verdict {
+	request := search{permission: permission, resource: resource, host: r.id.Host}
+	if resource.Type == api.TopicResource && wire.ReservedTopic(resource.Name) {
+		if !r.mayOpenInternal(permission, resource.Name) {
+			return verdict{reason: "the topic is internal"}
+		}
+		// Kafka's lag monitors read the committed offsets with a wildcard ACL.
+		request.needsLiteralAllow = resource.Name != wire.OffsetsTopic
+	}
+	if r.administrator {
+		return verdict{allowed: true, reason: "the client is an administrator"}
+	}
+	if len(r.onlyRoles) > 0 {
+		ofToken := request
+		r.eachRoleACLSet(r.onlyRoles, ofToken.visit)
+		if !ofToken.allowed() || r.userHasRole(api.AdminRole) {
+			return ofToken.verdict("the token is limited to roles that do not allow it")
 		}
 	}
-	return deny(ErrAuthEnded)
+	r.eachACLSet(request.visit)
+	return request.verdict("no ACL allows it")
 }
 
-// impliesPermission reports whether a grant implies the wanted permission; for example, read implies describe. ACLs
-// follow Kafka's rules.
-func impliesPermission(g api.Grant, wanted api.Permission) bool {
-	switch {
-	case g.Permission == wanted || g.Permission == api.PermissionAdmin:
-		return true
-	case wanted == api.PermissionDescribe:
-		return g.Permission == api.PermissionRead || g.Permission == api.PermissionWrite ||
-			g.Permission == api.PermissionDelete || g.Permission == api.PermissionAlter
-	case wanted == api.PermissionDescribeConfigs:
-		// Each of Zue's own grants, as opposed to a Kafka ACL, also allows reading the settings.
-		return g.Permission == api.PermissionAlterConfigs || !g.ACL
-	}
-	return false
-}
-
-// hasGrant reports whether one of the client's grants, or of the ACLs for all users, satisfies a condition.
-func (r Authorizer) hasGrant(condition func(api.Grant) bool) bool {
-	return slices.ContainsFunc(r.user.Grants, condition) || slices.ContainsFunc(r.table.everyone, condition)
-}
-
-// User returns the client's user with its grants and tokens, which the caller must not modify.
-func (r Authorizer) User() api.User { return r.user.User }
-
-// Administrator reports whether the client may manage users and nodes, and read the whole log.
-func (r Authorizer) Administrator() bool { return r.user.administrator() }
-
-// Allows reports whether the client has a permission on a topic.
-func (r Authorizer) Allows(permission api.Permission, topic string) bool {
-	if wire.ReservedTopic(topic) {
-		return r.allowsInternal(permission, topic)
-	}
-	return r.hasGrant(func(g api.Grant) bool { return coversTopic(g, permission, topic) })
-}
-
-// allowsInternal reports whether the client has a permission on an internal topic. These topics are read-only, and
+// mayOpenInternal reports whether an operation on an internal topic is possible at all. These topics are read-only, and
 // mostly for administrators. The topic that stores the users is closed to everyone.
-func (r Authorizer) allowsInternal(permission api.Permission, topic string) bool {
+func (r Authorizer) mayOpenInternal(permission api.Permission, topic string) bool {
 	readOnly := permission == api.PermissionDescribe ||
 		permission == api.PermissionDescribeConfigs ||
 		permission == api.PermissionRead
-	if topic == wire.UsersTopic || !readOnly {
-		return false
-	}
-	if r.Administrator() {
-		return true
-	}
-	// Other users may read the committed offsets with a Kafka ACL, or with a grant that names the topic exactly.
-	return topic == wire.OffsetsTopic && r.hasGrant(func(g api.Grant) bool {
-		return (g.ACL || g.Pattern == topic) && coversTopic(g, permission, topic)
-	})
+	return readOnly && topic != wire.UsersTopic && (r.administrator || topic == wire.OffsetsTopic)
 }
 
-// coversTopic reports whether a grant gives a permission on a topic.
-func coversTopic(g api.Grant, permission api.Permission, topic string) bool {
-	return impliesPermission(g, permission) && onTopics(g) && Matches(g.Pattern, topic)
+// cluster is the resource for requests about the cluster as a whole.
+var cluster = api.Pattern{Type: api.ClusterResource, Name: api.ClusterName}
+
+// decideRequest is like decide, but as in Kafka, the create permission on the cluster allows creating any topic.
+func (r Authorizer) decideRequest(permission api.Permission, resource api.Pattern) verdict {
+	if permission == api.PermissionCreate && resource.Type == api.TopicResource && !wire.ReservedTopic(resource.Name) {
+		if v := r.decide(permission, cluster); v.allowed {
+			return v
+		}
+	}
+	return r.decide(permission, resource)
 }
 
-// CheckTopic returns an error unless the client has a permission on a topic. Unlike [Authorizer.Allows], it also
-// accepts the create permission on the cluster for creating a topic.
-func (r Authorizer) CheckTopic(permission api.Permission, topic string) error {
+// resourceTypes has the noun and the error kind with which a refusal reports each type of resource.
+var resourceTypes = map[api.ResourceType]struct {
+	noun      string
+	forbidden errcode.Kind
+}{
+	api.TopicResource:       {"topic", errcode.TopicForbidden},
+	api.GroupResource:       {"group", errcode.GroupForbidden},
+	api.TransactionResource: {"transactional id", errcode.TransactionalIDForbidden},
+	api.ClusterResource:     {"cluster", errcode.ClusterForbidden},
+}
+
+// check returns an error unless the client has a permission on a resource.
+func (r Authorizer) check(permission api.Permission, resource api.Pattern) error {
+	v := r.decideRequest(permission, resource)
 	switch {
-	case r.Allows(permission, topic):
-		return nil
-	case permission == api.PermissionCreate && !wire.ReservedTopic(topic) && r.MayUseCluster(permission):
-		return nil
-	case r.Err != nil:
+	case v.allowed || r.Err != nil:
 		return r.Err
-	case topic == wire.UsersTopic:
-		return errcode.New(errcode.TopicForbidden, "only the server may use the topic %s", topic)
-	case wire.ReservedTopic(topic) && r.Administrator():
-		return errcode.New(errcode.InvalidTopic, "only the server may change %s", topic)
+	case resource.Type == api.TopicResource && resource.Name == wire.UsersTopic:
+		return errcode.New(errcode.TopicForbidden, "only the server may use the topic %s", resource.Name)
+	case r.administrator: // only internal topics are closed to administrators
+		return errcode.New(errcode.InvalidTopic, "only the server may change %s", resource.Name)
 	}
-	return errcode.New(errcode.TopicForbidden, "user %q is not allowed to %s topic %.250q%s",
-		r.user.Name, verb(permission), topic, remedy(permission))
-}
-
-// MayCreateSomeTopic reports whether the client may create topics, at least with certain names.
-func (r Authorizer) MayCreateSomeTopic() bool {
-	creates := func(g api.Grant) bool { return impliesPermission(g, api.PermissionCreate) && onTopics(g) }
-	return r.MayUseCluster(api.PermissionCreate) || r.hasGrant(creates)
+	t := resourceTypes[resource.Type]
+	return errcode.New(t.forbidden, "user %q is not allowed to %s %s %.250q: %s",
+		r.id.Name, verb(permission), t.noun, resource.Name, v)
 }
 
 // verb returns the action that a permission allows, as in `not allowed to write to topic "orders"`.
@@ -278,122 +233,116 @@ func verb(permission api.Permission) string {
 	case api.PermissionAdmin:
 		return "administer"
 	case api.PermissionDescribeConfigs:
-		return "describe the settings of"
+		return "describe the settings (describe-configs) of"
 	case api.PermissionAlterConfigs:
-		return "alter the settings of"
+		return "alter the settings (alter-configs) of"
 	}
 	return permission.String()
 }
 
-// remedy returns advice to append to an authorization error, for permissions that Zue's own grants cannot name, such
-// as alter-configs. A user needs either a broader grant or a Kafka ACL for them. For other permissions, it returns "".
-func remedy(permission api.Permission) string {
-	switch {
-	case permission == api.PermissionDescribeConfigs:
-		return ": grant describe, or add an ACL for describe-configs"
-	case existsOnlyInACLs(permission):
-		return ": grant admin, or add an ACL for " + permission.String()
-	}
-	return ""
+// Allows reports whether the client has a permission on a topic.
+func (r Authorizer) Allows(permission api.Permission, topic string) bool {
+	return r.decide(permission, api.Pattern{Type: api.TopicResource, Name: topic}).allowed
 }
 
-// existsOnlyInACLs reports whether a permission can be given only by a Kafka ACL, and not by one of Zue's own grants.
-func existsOnlyInACLs(permission api.Permission) bool { return permission > api.PermissionAdmin }
+// CheckTopic returns an error unless the client has a permission on a topic. Unlike [Authorizer.Allows], it also
+// accepts the create permission on the cluster for creating a topic.
+func (r Authorizer) CheckTopic(permission api.Permission, topic string) error {
+	if r.administrator && !wire.ReservedTopic(topic) { // the path of each append in a cluster without users
+		return nil
+	}
+	return r.check(permission, api.Pattern{Type: api.TopicResource, Name: topic})
+}
 
-// MayUseGroup reports whether the client has a permission on a consumer group.
-//
-// Zue's own grants are broader than Kafka ACLs in two ways:
-//   - Read implies delete.
-//   - A grant on any topic also applies to all unrestricted groups. A group becomes restricted once any user is
-//     explicitly granted read or admin on it.
+// MayUseGroup reports whether the client has a permission on a group.
 func (r Authorizer) MayUseGroup(permission api.Permission, group string) bool {
-	if r.Administrator() {
-		return true
-	}
-	name := api.GroupPrefix + group
-	matchesGroup := func(pattern string) bool { return Matches(pattern, name) }
-	unrestricted := !slices.ContainsFunc(r.table.restrictedGroups, matchesGroup)
-	return r.hasGrant(func(g api.Grant) bool {
-		namesGroup := onGroups(g) && matchesGroup(g.Pattern)
-		if g.ACL {
-			return namesGroup && impliesPermission(g, permission)
-		}
-		applies := namesGroup || onTopics(g) && unrestricted
-		readImpliesDelete := g.Permission == api.PermissionRead && permission == api.PermissionDelete
-		return applies && (impliesPermission(g, permission) || readImpliesDelete)
-	})
+	return r.decide(permission, api.Pattern{Type: api.GroupResource, Name: group}).allowed
 }
 
-// HasGroupACL reports whether an ACL gives the client a permission on a group.
-func (r Authorizer) HasGroupACL(permission api.Permission, group string) bool {
-	return r.hasGrant(func(g api.Grant) bool {
-		return g.ACL && impliesPermission(g, permission) && onGroups(g) && Matches(g.Pattern, api.GroupPrefix+group)
-	})
-}
-
-// CheckGroup returns an error unless the client has a permission on a consumer group.
+// CheckGroup returns an error unless the client has a permission on a group.
 func (r Authorizer) CheckGroup(permission api.Permission, group string) error {
-	if r.Err != nil || r.MayUseGroup(permission, group) {
-		return r.Err
-	}
-	return errcode.New(errcode.GroupForbidden, "user %q is not allowed to %s group %.250q",
-		r.user.Name, verb(permission), group)
+	return r.check(permission, api.Pattern{Type: api.GroupResource, Name: group})
 }
 
-// MayUseTransactionalID reports whether the client has a permission on a transactional id. Grants on topics do not
-// count, because a producer that uses an id fences the id's previous producer.
+// MayUseTransactionalID reports whether the client has a permission on a transactional id.
 func (r Authorizer) MayUseTransactionalID(permission api.Permission, id string) bool {
-	return r.Administrator() || r.hasGrant(func(g api.Grant) bool {
-		pattern, ok := strings.CutPrefix(g.Pattern, api.TransactionPrefix)
-		return ok && impliesPermission(g, permission) && Matches(pattern, id)
-	})
+	return r.decide(permission, api.Pattern{Type: api.TransactionResource, Name: id}).allowed
 }
 
 // CheckTransactionalID returns an error unless the client has a permission on a transactional id.
 func (r Authorizer) CheckTransactionalID(permission api.Permission, id string) error {
-	if r.Err != nil || r.MayUseTransactionalID(permission, id) {
-		return r.Err
-	}
-	return errcode.New(errcode.TransactionalIDForbidden,
-		"user %q is not allowed to use this transactional id: grant %s on %.250q",
-		r.user.Name, permission, api.TransactionPrefix+id)
-}
-
-// CheckAdministrator returns an error unless the client is an administrator.
-func (r Authorizer) CheckAdministrator() error {
-	if r.Err != nil || r.Administrator() {
-		return r.Err
-	}
-	return errcode.New(errcode.ClusterForbidden,
-		"user %q is not allowed to administer the cluster: grant admin on *", r.user.Name)
+	return r.check(permission, api.Pattern{Type: api.TransactionResource, Name: id})
 }
 
 // MayUseCluster reports whether the client has a permission on the cluster.
 func (r Authorizer) MayUseCluster(permission api.Permission) bool {
-	return r.Administrator() ||
-		r.hasGrant(func(g api.Grant) bool { return onCluster(g) && impliesPermission(g, permission) })
+	return r.decide(permission, cluster).allowed
 }
 
 // CheckCluster returns an error unless the client has a permission on the cluster.
 func (r Authorizer) CheckCluster(permission api.Permission) error {
-	if r.Err != nil || r.MayUseCluster(permission) {
+	return r.check(permission, cluster)
+}
+
+// CheckAdministrator returns an error unless the client is an administrator.
+func (r Authorizer) CheckAdministrator() error {
+	if r.Err != nil || r.administrator {
 		return r.Err
 	}
 	return errcode.New(errcode.ClusterForbidden,
-		"user %q is not allowed to make this request: grant admin on *, or add an ACL for %s on the cluster",
-		r.user.Name, permission)
+		"user %q is not allowed to administer the cluster: that needs the role %s", r.id.Name, api.AdminRole)
+}
+
+// MayMonitor reports whether the client may see the metrics and the whole status, which name the topics, groups and
+// transactional ids of all teams. Kafka's describe permission on the cluster reveals such names too, so it is enough.
+func (r Authorizer) MayMonitor() bool {
+	hasRole := r.userHasRole(api.MonitorRole) || r.userHasRole(api.AdminRole)
+	return hasRole && r.mayUseRole(api.MonitorRole) || r.MayUseCluster(api.PermissionDescribe)
+}
+
+// CheckMonitor returns an error unless [Authorizer.MayMonitor].
+func (r Authorizer) CheckMonitor() error {
+	if r.Err != nil || r.MayMonitor() {
+		return r.Err
+	}
+	return errcode.New(errcode.ClusterForbidden,
+		"user %q is not allowed to monitor the cluster: that needs the role %s", r.id.Name, api.MonitorRole)
+}
+
+// allowsOnSomeTopic reports whether the client has a permission on a name or a prefix that no deny ACL covers
+// completely, like authorizeByResourceType in Kafka.
+func (r Authorizer) allowsOnSomeTopic(permission api.Permission) bool {
+	allowed := r.administrator
+	try := func(s *aclSet) {
+		if allowed || s == nil {
+			return
+		}
+		for pattern := range s.rules {
+			if pattern.Type == api.TopicResource && r.decide(permission, pattern).allowed {
+				allowed = true
+				return
+			}
+		}
+	}
+	r.eachACLSet(try)
+	r.eachRoleACLSet(r.onlyRoles, try)
+	return allowed
+}
+
+// MayCreateSomeTopic reports whether the client may create topics, at least with certain names.
+func (r Authorizer) MayCreateSomeTopic() bool {
+	return r.MayUseCluster(api.PermissionCreate) || r.allowsOnSomeTopic(api.PermissionCreate)
 }
 
 // CheckWriter checks that the client may append to some topic, or has the idempotent-write permission.
 func (r Authorizer) CheckWriter() error {
-	writes := func(g api.Grant) bool { return impliesPermission(g, api.PermissionWrite) && onTopics(g) }
-	if r.Err != nil || r.hasGrant(writes) || r.MayUseCluster(api.PermissionIdempotentWrite) {
+	if r.Err != nil || r.MayUseCluster(api.PermissionIdempotentWrite) || r.allowsOnSomeTopic(api.PermissionWrite) {
 		return r.Err
 	}
-	return errcode.New(errcode.ClusterForbidden, "user %q is not allowed to write to any topic", r.user.Name)
+	return errcode.New(errcode.ClusterForbidden, "user %q is not allowed to write to any topic", r.id.Name)
 }
 
-// CheckChange returns an error unless the client, authenticated as id, may make a change to a user.
+// CheckChange returns an error unless the client, authenticated as id, may make a change to the table.
 //
 // Users may set their own password and create their own tokens, but not after authenticating with a certificate,
 // because the new credential would outlast the certificate. For the same reason, a token allows no changes at all.
@@ -405,23 +354,59 @@ func (r Authorizer) CheckChange(change UserChange, id *Identity) error {
 		return r.Err
 	case id.isAnonymous():
 		// An anonymous client gets this far only if the cluster has no users.
-		return errcode.New(errcode.Unauthenticated,
-			"there are no users yet: add the first one on a server's machine, with --key-file <data_dir>/%s",
-			AdminKeyFile)
+		return errNoFirstUser
 	case id.hasToken():
 		return errcode.New(errcode.ClusterForbidden,
 			"a client with a token is not allowed to change users or tokens: authenticate with a password")
 	case own && change.Op == UserRevokeToken, own && createsCredential && !id.Certified:
 		return nil
-	case own && change.Op == UserCreateToken && !r.Administrator():
+	case own && change.Op == UserCreateToken && !r.administrator:
 		return errcode.New(errcode.ClusterForbidden,
 			"a client with a certificate is not allowed to create a token: authenticate with a password, "+
 				"or ask an administrator")
-	case change.Op == UserCreateToken || change.Op == UserRevokeToken:
+	case change.Op == UserCreateToken, change.Op == UserRevokeToken,
+		change.Role == api.AdminRole, r.table.user(change.Name).administrator():
 		return r.CheckAdministrator()
-	case change.Op == UserSetCredentials || change.Op == UserDeleteCredential || change.Grant.ACL:
-		// These changes come from Kafka's admin API, so they need the same permission as in Kafka.
-		return r.CheckCluster(api.PermissionAlter)
 	}
-	return r.CheckAdministrator()
+	return r.CheckCluster(api.PermissionAlter)
+}
+
+// Explain decides a request like the Check methods, and says why. It applies to the client whose permissions are r and
+// whose address is host, unless the query names another user or address. The error is an [errcode.Error].
+func (t *Table) Explain(r Authorizer, host netip.Addr, q api.AccessQuery) (d api.Decision, err error) {
+	resource, err := parsePattern(q.Resource)
+	if err != nil {
+		return d, err
+	}
+	if resource.Prefixed || q.Permission == api.PermissionAdmin {
+		return d, errcode.New(errcode.InvalidUser,
+			"%s on %.100q: ask for a single operation, such as delete, on a single resource", q.Permission, q.Resource)
+	}
+	id, onlyRoles := *r.id, r.onlyRoles
+	asksForOther := q.User != "" && q.User != id.Name
+	if asksForOther || len(q.Roles) > 0 {
+		if err := r.CheckCluster(api.PermissionDescribe); err != nil {
+			return d, err
+		}
+	}
+	if asksForOther {
+		if !t.Exists(q.User) && !isSSO(q.User) {
+			return d, errUnknownUser(q.User)
+		}
+		id, onlyRoles = Identity{Name: q.User}, nil
+	}
+	if q.Host != "" {
+		if host, err = netip.ParseAddr(q.Host); err != nil {
+			return d, errcode.New(errcode.InvalidUser, "host %q: must be an IP address", q.Host)
+		}
+	}
+	id.SetHost(host)
+	id.Roles = slices.Concat(id.Roles, q.Roles)
+	r = t.authorizer(&id, onlyRoles)
+	v := r.decideRequest(q.Permission, resource)
+	d = api.Decision{Allowed: v.allowed, Reason: v.String(), User: id.Name, Roles: r.Roles()}
+	if v.acl != nil {
+		d.Principal, d.ACL = v.principal.String(), new(v.acl.ACL)
+	}
+	return d, nil
 }

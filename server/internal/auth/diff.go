@@ -1,63 +1,87 @@
 package auth
 
 import (
+	"cmp"
 	"fmt"
 	"maps"
 	"reflect"
 	"slices"
-
-	"github.com/zue-log/zue/net/api"
+	"strings"
 )
 
 // ChangesSince describes how a table differs from an older one, in one sentence for each difference. The sentences
 // contain no secrets.
 func (t *Table) ChangesSince(older *Table) (changes []string) {
-	names := slices.AppendSeq(slices.Collect(maps.Keys(t.users)), maps.Keys(older.users))
-	slices.Sort(names)
-	for _, name := range slices.Compact(names) {
-		add := func(change string) { changes = append(changes, fmt.Sprintf("user %q %s", name, change)) }
-		before, after := older.users[name], t.users[name]
+	before, after := older.access(), t.access()
+	holders := slices.AppendSeq(slices.Collect(maps.Keys(before)), maps.Keys(after))
+	slices.SortFunc(holders, comparePrincipals)
+	for _, p := range slices.Compact(holders) {
+		add := func(change string) { changes = append(changes, p.describe()+" "+change) }
+		oldCredentials, newCredentials := older.user(p.Name).Credentials, t.user(p.Name).Credentials
 		switch {
-		case before == nil:
+		case p.IsRole:
+		case before[p] == nil:
 			add("was added")
-		case after == nil:
+		case after[p] == nil:
 			add("was deleted")
-		case len(before.Credentials) > 0 && len(after.Credentials) == 0:
+		case len(oldCredentials) > 0 && len(newCredentials) == 0:
 			add("lost its password")
-		case len(after.Credentials) > 0 && !reflect.DeepEqual(before.Credentials, after.Credentials):
+		case !reflect.DeepEqual(oldCredentials, newCredentials):
 			add("got another password")
 		}
-		for _, lost := range before.AccessBeyond(after) {
+		for _, lost := range sortedWithout(before[p], after[p]) {
 			add("lost " + lost)
 		}
-		for _, got := range after.AccessBeyond(before) {
+		for _, got := range sortedWithout(after[p], before[p]) {
 			add("got " + got)
 		}
 	}
 	return changes
 }
 
-// AccessBeyond describes the permissions and tokens that u has, and the other user does not. Either user may be nil.
-func (u *User) AccessBeyond(other *User) (access []string) {
-	if u == nil {
-		return nil
+// Summary describes each user and role in one line, without secrets.
+func (t *Table) Summary() (lines []string) {
+	access := t.access()
+	for _, p := range slices.SortedFunc(maps.Keys(access), comparePrincipals) {
+		has := strings.Join(sortedWithout(access[p], nil), ", ")
+		lines = append(lines, p.describe()+" with "+cmp.Or(has, "no permissions"))
 	}
-	for _, g := range u.Grants {
-		if other == nil || !slices.Contains(other.Grants, g) {
-			access = append(access, describeGrant(g))
+	return lines
+}
+
+// access returns, for each user and role, a set of phrases that describe its ACLs, roles and tokens.
+func (t *Table) access() map[Principal]map[string]bool {
+	access := map[Principal]map[string]bool{}
+	for name, u := range t.users {
+		has := map[string]bool{}
+		for _, role := range u.Roles {
+			has["the role "+role] = true
 		}
+		for _, token := range u.Tokens {
+			has[fmt.Sprintf("the token %s (label %q)", token.ID, token.Label)] = true
+		}
+		access[Principal{Name: name}] = has
 	}
-	for i, token := range u.Tokens {
-		if other == nil || !slices.Contains(other.tokenHashes, u.tokenHashes[i]) {
-			access = append(access, fmt.Sprintf("the token %s (label %q)", token.ID, token.Label))
+	for p, acls := range t.acls {
+		if access[p] == nil {
+			access[p] = map[string]bool{}
+		}
+		for _, a := range acls.list() {
+			access[p]["the ACL "+a.String()] = true
 		}
 	}
 	return access
 }
 
-func describeGrant(g api.Grant) string {
-	if g.ACL {
-		return fmt.Sprintf("the ACL %s on %s", g.Permission, g.Pattern)
+func sortedWithout(set, excluded map[string]bool) []string {
+	return slices.DeleteFunc(slices.Sorted(maps.Keys(set)), func(s string) bool { return excluded[s] })
+}
+
+func comparePrincipals(a, b Principal) int { return strings.Compare(a.String(), b.String()) }
+
+func (p Principal) describe() string {
+	if p.IsRole {
+		return fmt.Sprintf("role %q", p.Name)
 	}
-	return fmt.Sprintf("the permission %s on %s", g.Permission, g.Pattern)
+	return fmt.Sprintf("user %q", p.Name)
 }

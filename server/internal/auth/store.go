@@ -1,6 +1,7 @@
 package auth
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -36,6 +37,8 @@ const (
 	// noUsersWait is how long a node may take to confirm that its cluster has no users. A follower needs two round
 	// trips.
 	noUsersWait = time.Second
+	// brokenRetry is how long a node waits before it reads an invalid or incomplete table again.
+	brokenRetry = 5 * time.Second
 )
 
 var (
@@ -48,8 +51,8 @@ var (
 			"restart all nodes with --cluster-secret-file", minSecretBytes)
 )
 
-// Store provides a node's current table of users, which it reads from the last record of the internal topic
-// [wire.UsersTopic]. Its methods may be called concurrently.
+// Store provides a node's current table of users, which it reads from the internal topic [wire.UsersTopic].
+// Its methods may be called concurrently.
 type Store struct {
 	keys        *Keyring
 	dir         string
@@ -66,8 +69,12 @@ type Store struct {
 	// copied may not be readable yet.
 	needsReadIndex atomic.Bool
 
-	loading       sync.Mutex
-	unparsedTable []byte // the last record that the follower has applied, until it is parsed; loading guards it
+	// loading is held while records are read from the log, and guards the fields below.
+	loading sync.Mutex
+	draft   *draft // receives the records; it is kept after a failed read, because topicReader continues from there
+	// brokenVersion is the version, or 0, whose records were invalid or incomplete at the time brokenAt.
+	brokenVersion uint64
+	brokenAt      time.Time
 }
 
 // NewStore returns a store that reads the users from the log of node. dir is the node's data directory. NewStore must
@@ -77,9 +84,7 @@ func NewStore(node *replication.Node, dir string, keys *Keyring, logger *slog.Lo
 	// A joining node may be missing users, so it must catch up with the leader before it checks permissions.
 	s.needsReadIndex.Store(s.joining(context.Background()))
 	s.topicReader = statelog.NewFollower(node, wire.UsersTopic, func(r *storage.Record) error {
-		// Each record holds the whole user table, so only the last one matters.
-		s.unparsedTable = append(s.unparsedTable[:0], r.Value...)
-		return nil
+		return s.draft.apply(string(r.Key), r.Value)
 	})
 	// The file shows that this node has seen users before. Clients must then authenticate, even if the log has lost
 	// them.
@@ -194,25 +199,26 @@ func (s *Store) joining(ctx context.Context) bool {
 func (s *Store) load() (*Table, error) {
 	s.loading.Lock()
 	defer s.loading.Unlock()
-	if _, err := s.version(); err != nil {
+	version, err := s.version()
+	if err != nil {
 		return nil, err
 	}
-	// CatchUp reads the new records of the users' topic. It leaves the last one, if there is any, in s.unparsedTable.
-	version, err := s.topicReader.CatchUp(context.Background())
+	if cached := s.cachedTable.Load(); cached != nil && cached.version == version {
+		return cached, nil
+	}
+	if version == s.brokenVersion && time.Since(s.brokenAt) < brokenRetry {
+		return nil, errUnreadable
+	}
+	t, err := s.readTable()
+	if errors.Is(err, ErrFormat) {
+		s.brokenVersion, s.brokenAt = version, time.Now()
+		s.logger.Error("this node refuses all users, because it cannot read their table: "+
+			"rebuild it with zue-server rejoin or, if all nodes are affected, with zue-server recover", "err", err)
+	}
 	if err != nil {
 		return nil, errUnreadable
 	}
-	t := new(Table)
-	if loaded := s.cachedTable.Load(); loaded != nil {
-		*t = *loaded
-	}
-	if s.unparsedTable != nil {
-		if t, err = Parse(s.unparsedTable); err != nil {
-			return nil, errUnreadable
-		}
-	}
-	s.unparsedTable = nil
-	t.version = version
+	version = t.version
 	if version > 0 {
 		s.authRequired.Store(true)
 	}
@@ -225,6 +231,36 @@ func (s *Store) load() (*Table, error) {
 	s.passwords.prune(t)
 	s.cachedTable.Store(t)
 	return t, nil
+}
+
+// readTable applies the topic's new records to the cached table, and returns the result if it is intact. The caller
+// holds s.loading.
+func (s *Store) readTable() (*Table, error) {
+	if s.draft == nil {
+		s.draft = cmp.Or(s.cachedTable.Load(), noUsers).edit()
+	}
+	rewound := false
+	for {
+		version, err := s.topicReader.CatchUp(context.Background())
+		if err != nil {
+			return nil, err
+		}
+		switch t := s.draft.Table; {
+		case t.Intact():
+			s.draft = nil
+			t.version = version
+			return t, nil
+		case s.Version() > version:
+			// Compaction may have removed a record during the read, in favour of one that is newer than version.
+		case rewound:
+			return nil, fmt.Errorf("%w: its records do not match their digest", ErrFormat)
+		default:
+			// Compaction may have removed a tombstone before this node saw it.
+			rewound = true
+			s.topicReader.Rewind()
+			s.draft = noUsers.edit()
+		}
+	}
 }
 
 // makeDirPrivate removes world access from the data directory, because reading its files would bypass all permissions.
@@ -249,14 +285,13 @@ func (s *Store) saveAuthRequired(version uint64) error {
 // Change commits changes to users atomically. This node must be the leader. The error is an [errcode.Error], or comes
 // from [statelog.Follower.Write].
 func (s *Store) Change(ctx context.Context, changes []UserChange, author Identity) error {
-	// The whole new table is appended as one record, on condition that the log still has the version that it is based
-	// on.
+	// The records are appended on condition that the log still has the version that they are based on.
 	return s.topicReader.Write(ctx, func() (version uint64, records []batch.Record, err error) {
 		t, err := s.load()
 		if err != nil {
 			return 0, nil, err
 		}
-		table, err := t.Change(changes, author)
-		return t.version, []batch.Record{{Key: []byte("users"), Value: table}}, err
+		records, err = t.Change(changes, author)
+		return t.version, records, err
 	})
 }

@@ -54,7 +54,7 @@ func TestTokenHasCurrentPermissionsUntilItExpires(t *testing.T) {
 		table := changed(t, &Table{}, add("root"), add("a"), create)
 		time.Sleep(time.Second)
 		table = changed(t, table, create) // a retry
-		require.Equal(t, []api.Token{{ID: create.TokenHash.ID(), Label: "ci", Created: time.UnixMilli(now).UTC(), Expires: create.Token.Expires}}, table.users["a"].Tokens)
+		require.Equal(t, []api.Token{{ID: create.TokenHash.ID(), Label: "ci", Created: time.UnixMilli(now).UTC(), Expires: create.Token.Expires}}, table.Describe("a").Tokens)
 
 		id := byToken(t, table, "t")
 		require.False(t, table.permissions(&id).Allows(api.PermissionRead, "x"))
@@ -91,10 +91,7 @@ func TestEndOfToken(t *testing.T) {
 	} {
 		table := changed(t, changed(t, changed(t, &Table{}, add("root")), c.before...), createToken("a", "t"))
 		id := byToken(t, table, "t")
-		b, err := table.Change(c.after, byKey)
-		require.NoError(t, err, name)
-		next, err := Parse(b)
-		require.NoError(t, err, name)
+		next := changed(t, table, c.after...)
 		require.Equal(t, c.want, next.permissions(&id).Err, name)
 		require.NoError(t, table.permissions(&id).Err, "%s: the old table has changed", name)
 	}
@@ -159,11 +156,9 @@ func TestLimitOfTokensPerUser(t *testing.T) {
 
 func TestTokensLeaveSpaceForAdministrators(t *testing.T) {
 	table := changed(t, &Table{}, add("root"), add("a"), createToken("a", "t"))
-	for i := range maxTokenBytes / 500 {
-		require.NoError(t, table.apply(acl(fmt.Sprintf("%0250d", i), api.PermissionRead, strings.Repeat("x", 200))))
-	}
+	table.bytes += maxSelfServiceBytes
 	a := table.claim("a", 0)
-	require.ErrorContains(t, tryChange(table, a, createToken("a", "new")), "more than 1572864 bytes")
+	require.ErrorContains(t, tryChange(table, a, createToken("a", "new")), "more than 25165824 bytes")
 	require.NoError(t, tryChange(table, a, revokeToken("a", "t")))
 	require.NoError(t, tryChange(table, table.claim("root", 0), add("b"), createToken("a", "new")))
 }

@@ -3,7 +3,6 @@ package auth
 import (
 	"strings"
 	"testing"
-	"time"
 
 	"github.com/stretchr/testify/require"
 
@@ -24,69 +23,57 @@ func credential(m scram.Mechanism) scram.Credential {
 
 var byKey = Identity{Name: "@key"}
 
-func acl(name string, right api.Permission, pattern string) UserChange {
-	m := grant(name, right, pattern)
-	m.Grant.ACL = true
+// acl is like grant, but comes from Kafka's tools.
+func acl(name string, permission api.Permission, pattern string) UserChange {
+	m := grant(name, permission, pattern)
+	m.Lenient = true
 	return m
 }
 
 func revoke(m UserChange) UserChange {
-	m.Op = UserRevoke
+	m.Op = DeleteACL
 	return m
 }
 
-func grant(name string, right api.Permission, pattern string) UserChange {
-	return UserChange{Op: UserGrant, Name: name, Grant: api.Grant{Permission: right, Pattern: pattern}}
+func grant(name string, permission api.Permission, pattern string) UserChange {
+	m := UserChange{Op: CreateACL, ACL: api.ACL{Permission: permission, Pattern: pattern}}
+	m.Principal.Name, m.Principal.IsRole = strings.CutPrefix(name, api.RolePrincipal)
+	return m
 }
 
+func denied(m UserChange) UserChange {
+	m.ACL.Deny = true
+	return m
+}
+
+func from(host string, m UserChange) UserChange {
+	m.ACL.Host = host
+	return m
+}
+
+func assign(name, role string) UserChange { return UserChange{Op: AssignRole, Name: name, Role: role} }
+
+// changed makes changes in one step, and returns the table that a node builds from their records.
 func changed(t testing.TB, table *Table, changes ...UserChange) *Table {
-	for _, m := range changes {
-		b, err := table.Change([]UserChange{m}, byKey)
-		require.NoError(t, err)
-		table, err = Parse(b)
-		require.NoError(t, err)
+	t.Helper()
+	records, err := table.Change(changes, byKey)
+	require.NoError(t, err)
+	d := table.edit()
+	for _, r := range records {
+		require.NoError(t, d.apply(string(r.Key), r.Value))
 	}
-	return table
+	require.True(t, d.Intact())
+	return d.Table
 }
 
-func TestGolden(t *testing.T) {
-	table := changed(t, &Table{}, add("al"), acl("*", api.PermissionCreate, "a"))
-	table.seed = [32]byte{7}
-	token := withDetails(createToken("al", "zue_example"), "ci", 2000)
-	token.Token.Created = time.UnixMilli(1000).UTC()
-	require.NoError(t, table.apply(token))
-	key := strings.Repeat("A", 43) + "="
-	want := `{"version":4,"seed":"Bw` + key[2:] + `","users":[{"name":"*","grants":[{"permission":"create","on":"a","acl":true}]},` +
-		`{"name":"al","credentials":[{"mechanism":1,"iterations":8192,"salt":"CQ==","stored_key":"` + key + `","server_key":"` + key + `"}],` +
-		`"grants":[{"permission":"admin","on":"*","acl":false}],"tokens":[{"hash":"4d7563d3b599b2ff59afea22931137f33d5f82e25d62a7f7b4b15b7d6af624e7",` +
-		`"label":"ci","created":"1970-01-01T00:00:01Z","expires":"1970-01-01T00:00:02Z"}]}]}`
-	require.Equal(t, want, string(table.encode()))
-}
-
-func TestPermissions(t *testing.T) {
-	table := changed(t, &Table{}, add("root"), add("a"), add("b"), add("none"),
-		grant("a", api.PermissionRead, "*"), grant("b", api.PermissionAdmin, "g*"),
-		grant("b", api.PermissionWrite, "x"), grant("a", api.PermissionRead, "group:a-*"))
-	permissions := func(user string) Authorizer { return Authorizer{user: table.users[user], table: table} }
-	a, b := permissions("a"), permissions("b")
-	require.True(t, b.Allows(api.PermissionRead, "g") && b.Allows(api.PermissionDescribe, "x"))
-	require.False(t, b.Administrator() || b.Allows(api.PermissionRead, "x") || b.Allows(api.PermissionWrite, "xy"))
-	require.ErrorIs(t, a.CheckWriter(), errcode.ClusterForbidden)
-	require.False(t, a.Allows(api.PermissionRead, wire.OffsetsTopic) || All.Allows(api.PermissionRead, wire.UsersTopic))
-	for user, want := range map[string][2]bool{
-		"root": {true, true}, "a": {true, true}, "b": {false, true}, "none": {false, false},
-	} {
-		r := permissions(user)
-		require.Equal(t, want,
-			[2]bool{r.MayUseGroup(api.PermissionRead, "a-1"), r.MayUseGroup(api.PermissionRead, "free")}, user)
-	}
-}
+// as returns the permissions of a user who has authenticated with its password.
+func as(table *Table, name string) Authorizer { return table.permissions(new(table.claim(name, 0))) }
 
 func TestPermissionsOnTransactionalIDs(t *testing.T) {
 	table := changed(t, &Table{}, add("root"), add("topics"), add("ids"),
 		grant("topics", api.PermissionWrite, "*"), grant("topics", api.PermissionAdmin, "t*"),
 		grant("ids", api.PermissionWrite, "transaction:a-*"), grant("ids", api.PermissionDescribe, "transaction:b"))
-	topics, ids := Authorizer{user: table.users["topics"], table: table}, Authorizer{user: table.users["ids"], table: table}
+	topics, ids := as(table, "topics"), as(table, "ids")
 	require.NoError(t, All.CheckTransactionalID(api.PermissionWrite, "t"))
 	require.ErrorIs(t, topics.CheckTransactionalID(api.PermissionDescribe, "t"), errcode.TransactionalIDForbidden)
 	require.Equal(t, ErrNoAuth, deny(ErrNoAuth).CheckTransactionalID(api.PermissionWrite, "t"))
@@ -141,13 +128,13 @@ func TestUsersWithoutPasswords(t *testing.T) {
 
 	table = changed(t, table, UserChange{Op: UserDeleteCredential, Name: "CN=a", Mechanism: scram.SHA512})
 	require.Equal(t, ErrAuthEnded, table.permissions(&id).Err)
-	require.Len(t, table.List(), 2)
-	require.Len(t, changed(t, table, revoke(early)).List(), 1)
+	require.True(t, table.Exists("CN=a"))
+	require.False(t, changed(t, table, revoke(early), denied(early)).Exists("CN=a"), "it would get the ACLs of User:*")
 }
 
 func TestInvalidChanges(t *testing.T) {
 	table := changed(t, &Table{}, add("root"), add("root")) // a retry
-	before := table.encode()
+	before := table.Summary()
 	for _, m := range []UserChange{
 		add(""), add("@key"), add("a\n"), add(strings.Repeat("a", 65)), {Op: UserAdd, Name: "weak"},
 		{Op: UserAdd, Name: "root", Credentials: scram.NewCredentials("other")},
@@ -165,17 +152,23 @@ func TestInvalidChanges(t *testing.T) {
 		},
 		acl("root", 0, "a"), acl("root", api.MaxPermission+1, "a"),
 		{Op: UserDeleteCredential, Name: "root", Mechanism: scram.SHA256},
-		grant("root", api.PermissionCreate, "a"), grant("root", api.PermissionAdmin, "cluster:kafka-cluster"), acl("@key", api.PermissionRead, "a"),
+		acl("root", api.PermissionRead, "cluster:other"), acl("root", api.PermissionRead, "groups:a"),
+		acl("root", api.PermissionRead, "a\tb"), acl("root", api.PermissionRead, `"*"`),
+		from("db.example", acl("a", api.PermissionRead, "a")), from("::ffff:10.0.0.0/104", acl("a", api.PermissionRead, "a")),
+		denied(grant("root", api.PermissionRead, "a")), acl("Role:zue-admin", api.PermissionRead, "a"),
+		assign("*", "r"), assign("nobody", "r"), assign("root", ""), {Op: DeleteRole, Role: api.AdminRole},
+		{Op: UserSetCredentials, Name: "oidc:a", Credentials: add("").Credentials}, createToken("oidc:a", "t"),
+		acl("@key", api.PermissionRead, "a"),
 		grant("nobody", api.PermissionRead, "a"), grant("root", api.PermissionRead, ""), grant("root", api.PermissionRead, "a*b"),
 		grant("root", api.PermissionRead, "transaction:a"), grant("root", api.PermissionWrite, "transaction:"),
 		grant("root", api.PermissionWrite, "group:a"), grant("root", api.PermissionRead, "group:\xff"),
-		{Op: UserDelete, Name: "root"}, {Op: UserRevoke, Name: "root", Grant: Everything},
-		{Op: UserRevoke, Name: "root", Grant: api.Grant{Permission: api.PermissionRead, Pattern: "a"}},
+		{Op: UserDelete, Name: "root"}, {Op: UnassignRole, Name: "root", Role: api.AdminRole},
+		revoke(grant("root", api.PermissionRead, "a")),
 	} {
 		_, err := table.Change([]UserChange{add("half"), m}, byKey)
 		require.ErrorAs(t, err, new(*errcode.Error), "%+v", m)
 	}
-	require.Equal(t, before, table.encode())
+	require.Equal(t, before, table.Summary())
 	_, err := new(Table).Change([]UserChange{acl("a", api.PermissionRead, "a")}, byKey)
 	require.ErrorIs(t, err, errcode.UnknownUser, "an ACL would require authentication without an administrator")
 }
@@ -185,17 +178,4 @@ func TestUnknownUsersHaveStableSalts(t *testing.T) {
 	require.Equal(t, table.claim("x", 0).Credential, changed(t, table, add("a")).claim("x", 0).Credential)
 	require.NotEqual(t, table.claim("x", 0).Credential, table.claim("y", 0).Credential)
 	require.NotEqual(t, table.claim("x", 0).Credential, changed(t, &Table{}, add("root")).claim("x", 0).Credential)
-}
-
-// A table that can be read can be written and read again. Otherwise one change would lock out all users.
-func FuzzParse(f *testing.F) {
-	f.Add(changed(f, &Table{}, add("root"), grant("root", api.PermissionRead, "group:a*")).encode())
-	f.Add(changed(f, &Table{}, add("root"), withDetails(createToken("root", "t"), "ci", 1<<45)).encode())
-	f.Fuzz(func(t *testing.T, b []byte) {
-		if table, err := Parse(b); err == nil {
-			again, err := Parse(table.encode())
-			require.NoError(t, err)
-			require.Equal(t, table.encode(), again.encode())
-		}
-	})
 }

@@ -176,7 +176,7 @@ func (c *Caller) ReadReplica(rack string) uint16 { return uint16(c.broker.Cluste
 // CheckMember returns an error if this node was removed from its cluster.
 func (c *Caller) CheckMember() error { return c.broker.Cluster.CheckMember() }
 
-// checkMaySeeStatus returns an error unless the caller may see the server's status. Every authenticated user may.
+// checkMaySeeStatus returns an error unless the caller may see a part of the status, as every user may.
 func (c *Caller) checkMaySeeStatus() error {
 	// c.Err is also set if the node is too far behind to determine permissions. Operators need the status of such a
 	// node, so the error counts only once the node knows that the cluster has users.

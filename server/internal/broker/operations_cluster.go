@@ -107,6 +107,9 @@ func (b *Broker) statusOf(ctx context.Context, node uint16) (*api.Status, error)
 
 // canStop reports whether a node can be stopped safely, judging by the statuses of all nodes.
 func canStop(c *Caller, m api.NodeID) (api.StopVerdict, error) {
+	if err := c.CheckMonitor(); err != nil {
+		return api.StopVerdict{}, err
+	}
 	nodes, err := c.pollNodes()
 	if err != nil {
 		return api.StopVerdict{}, err

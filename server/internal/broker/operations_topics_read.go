@@ -47,12 +47,12 @@ type rates struct {
 
 // newRates takes a snapshot of the append rates of the ratedTopics busiest topics.
 func newRates(c *Caller) rates {
-	busiest := c.Busiest(ratedTopics)
+	busiest := c.busiest(ratedTopics)
 	r := rates{busy: map[string]*Load{}}
 	for i := range busiest {
 		r.busy[busiest[i].Name] = &busiest[i]
 	}
-	// A full list can be one short, because Busiest omits the internal topic that stores the users.
+	// A full list can be one short, because busiest omits the internal topic that stores the users.
 	listIsFull := len(busiest) >= ratedTopics-1
 	othersMayBeActive := listIsFull && busiest[len(busiest)-1].BytesPerSecond > 0
 	if !othersMayBeActive {

@@ -3,6 +3,8 @@ package broker
 import (
 	"cmp"
 	"errors"
+	"maps"
+	"slices"
 	"time"
 
 	"github.com/zue-log/zue/internal/units"
@@ -19,39 +21,97 @@ func (b *Broker) handleUsers() {
 	Handle(b, api.AddUser, setPassword(auth.UserAdd))
 	Handle(b, api.SetPassword, setPassword(auth.UserPassword))
 	Handle(b, api.DeleteUser, deleteUser)
-	Handle(b, api.GrantPermission, changeGrant(auth.UserGrant))
-	Handle(b, api.RevokePermission, changeGrant(auth.UserRevoke))
+	Handle(b, api.CreateACLs, changeACLs(auth.CreateACL))
+	Handle(b, api.DeleteACLs, changeACLs(auth.DeleteACL))
+	Handle(b, api.CanI, explainAccess)
+	Handle(b, api.ListRoles, listRoles)
+	Handle(b, api.AssignRole, changeRole(auth.AssignRole))
+	Handle(b, api.UnassignRole, changeRole(auth.UnassignRole))
+	Handle(b, api.DeleteRole, deleteRole)
 	Handle(b, api.CreateToken, createToken)
 	Handle(b, api.RevokeToken, revokeToken)
 	Handle(b, commitUsers, (*Caller).commitUsers)
 }
 
-// listUsers returns all users to an administrator, and only the caller's own user to anyone else.
-func listUsers(c *Caller, _ api.None) (list api.UserList, err error) {
-	all := []*auth.User{{User: c.User()}}
-	if c.Administrator() {
-		if all, err = c.AllUsers(); err != nil {
-			return list, err
+// pageRows is the number of users, roles, ACLs and tokens after which a page of users or roles ends.
+const pageRows = 2000
+
+// listPrincipals returns the page of a list of users or roles that follows the name after. next is empty for the last
+// page. names must be sorted. describe returns an element of the list, and the number of rows in it.
+func listPrincipals[T any](
+	c *Caller, names []string, after string, describe func(name string) (T, int),
+) (page []T, next string, err error) {
+	page = []T{}
+	total := 0
+	for i, name := range names {
+		if name <= after {
+			continue
 		}
+		if total >= pageRows {
+			return page, names[i-1], nil
+		}
+		element, rows := describe(name)
+		if err := c.Meter.Take(rows * shownMemory); err != nil {
+			return nil, "", err
+		}
+		page = append(page, element)
+		total += rows
 	}
-	rows := len(all)
-	for _, u := range all {
-		rows += len(u.Grants) + len(u.Tokens)
-	}
-	// Reserve memory for the response. Its JSON is no longer than the stored user table (auth.MaxBytes), so cap the
-	// estimate at a few copies of that.
-	if err := c.Meter.Take(min(rows*shownMemory, 4*auth.MaxBytes)); err != nil {
+	return page, "", nil
+}
+
+// listUsers returns all users to a caller that may describe the cluster, and only the caller's own user to anyone else.
+func listUsers(c *Caller, in api.NamePage) (list api.UserList, err error) {
+	t, err := c.broker.userTable()
+	if err != nil {
 		return list, err
 	}
-	list.Users = make([]api.User, len(all))
-	for i, u := range all { // empty lists must not become null
-		list.Users[i] = api.User{
-			Name:   u.Name,
-			Grants: append([]api.Grant{}, u.Grants...),
-			Tokens: append([]api.Token{}, u.Tokens...),
+	names := []string{c.UserName()}
+	if c.MayUseCluster(api.PermissionDescribe) {
+		names = t.UserNames()
+	}
+	list.Users, list.Next, err = listPrincipals(c, names, in.After, func(name string) (api.User, int) {
+		u := t.Describe(name)
+		if name == c.UserName() {
+			u.Roles = append([]string{}, c.Roles()...) // with those from single sign-on
+		} else if !c.Administrator() {
+			u.Tokens = []api.Token{}
+		}
+		return u, 1 + len(u.Roles) + len(u.ACLs) + len(u.Tokens)
+	})
+	return list, err
+}
+
+// listRoles returns all roles to a caller that may describe the cluster, and only the caller's own roles, without their
+// other users, to anyone else.
+func listRoles(c *Caller, in api.NamePage) (list api.RoleList, err error) {
+	t, err := c.broker.userTable()
+	if err != nil {
+		return list, err
+	}
+	users := map[string][]string{}
+	if c.MayUseCluster(api.PermissionDescribe) {
+		users = t.Roles()
+	} else {
+		for _, role := range c.Roles() {
+			users[role] = []string{c.UserName()}
 		}
 	}
-	return list, nil
+	names := slices.Sorted(maps.Keys(users))
+	list.Roles, list.Next, err = listPrincipals(c, names, in.After, func(name string) (api.Role, int) {
+		r := api.Role{Name: name, ACLs: t.ACLs(auth.Principal{Name: name, IsRole: true}), Users: users[name]}
+		return r, 1 + len(r.ACLs) + len(r.Users)
+	})
+	return list, err
+}
+
+// explainAccess says whether the caller, or another user, may do something.
+func explainAccess(c *Caller, q api.AccessQuery) (api.Decision, error) {
+	t, err := c.broker.userTable()
+	if err != nil {
+		return api.Decision{}, err
+	}
+	return t.Explain(c.Authorizer, c.author().Host, q)
 }
 
 // setPassword returns the handler that adds a user or changes a password, depending on op.
@@ -81,11 +141,30 @@ func deleteUser(c *Caller, in api.UserName) (api.None, error) {
 	return api.None{}, c.ChangeUsers(auth.UserChange{Op: auth.UserDelete, Name: in.User})
 }
 
-// changeGrant returns the handler that grants or revokes a permission, depending on op.
-func changeGrant(op auth.UserOp) func(*Caller, api.UserGrant) (api.None, error) {
-	return func(c *Caller, in api.UserGrant) (api.None, error) {
-		return api.None{}, c.ChangeUsers(auth.UserChange{Op: op, Name: in.User, Grant: in.Grant})
+// changeACLs returns the handler that creates or deletes ACLs, depending on op.
+func changeACLs(op auth.UserOp) func(*Caller, api.PrincipalACLs) (api.None, error) {
+	return func(c *Caller, in api.PrincipalACLs) (api.None, error) {
+		principal, err := auth.ParsePrincipal(in.Principal)
+		if err != nil {
+			return api.None{}, err
+		}
+		changes := make([]auth.UserChange, len(in.ACLs))
+		for i, a := range in.ACLs {
+			changes[i] = auth.UserChange{Op: op, Principal: principal, ACL: a}
+		}
+		return api.None{}, c.ChangeUsers(changes...)
 	}
+}
+
+// changeRole returns the handler that assigns or unassigns a role, depending on op.
+func changeRole(op auth.UserOp) func(*Caller, api.UserRole) (api.None, error) {
+	return func(c *Caller, in api.UserRole) (api.None, error) {
+		return api.None{}, c.ChangeUsers(auth.UserChange{Op: op, Name: in.User, Role: in.Role})
+	}
+}
+
+func deleteRole(c *Caller, in api.RoleName) (api.None, error) {
+	return api.None{}, c.ChangeUsers(auth.UserChange{Op: auth.DeleteRole, Role: in.Role})
 }
 
 // createToken adds an access token to a user. It generates the token, unless the client has sent the hash of its own.
@@ -95,7 +174,7 @@ func createToken(c *Caller, in api.NewToken) (out api.CreatedToken, err error) {
 		in.Hash = api.HashToken(out.Token)
 	}
 	out.ID = in.Hash.ID()
-	token := api.Token{Label: in.Label}
+	token := api.Token{Label: in.Label, Roles: in.Roles}
 	if in.Expires != nil {
 		token.Expires = new(in.Expires.UTC().Truncate(time.Millisecond))
 	}
@@ -108,17 +187,17 @@ func revokeToken(c *Caller, in api.TokenID) (api.None, error) {
 	return api.None{}, c.ChangeUsers(change)
 }
 
-// AllUsers returns all users with their credentials, which the caller must neither modify nor reveal. It requires the
-// describe permission on the cluster.
-func (c *Caller) AllUsers() ([]*auth.User, error) {
-	if err := c.CheckCluster(api.PermissionDescribe); err != nil {
+func (b *Broker) userTable() (*auth.Table, error) {
+	return b.Users.Table(b.Limits.Stopping, auth.CatchUpWait)
+}
+
+// UserTable returns all users and ACLs, if the caller has the given permission on the cluster. The caller must not
+// reveal the credentials.
+func (c *Caller) UserTable(permission api.Permission) (*auth.Table, error) {
+	if err := c.CheckCluster(permission); err != nil {
 		return nil, err
 	}
-	t, err := c.broker.Users.Table(c.broker.Limits.Stopping, auth.CatchUpWait)
-	if err != nil {
-		return nil, err
-	}
-	return t.List(), nil
+	return c.broker.userTable()
 }
 
 // maxUserChanges is the number of changes of users that one request can make, as in Kafka.
@@ -144,14 +223,14 @@ func (c *Caller) commitUsers(changes []auth.UserChange) (done api.None, err erro
 		b.LogChange(c.Requester(), err, userEvents[m.Op], userAttrs(m)...)
 	}
 	switch {
-	// The new user table is appended only if no other change has been appended since the old one was read.
+	// A change is appended only if no other one has been appended since the user table was read.
 	case errors.Is(err, storage.ErrNotAtEnd):
 		return done, errcode.New(errcode.Overloaded, "the users have changed in the meantime: retry")
 	case err != nil:
 		return done, err
 	}
 	// Load the new table for its side effect: it writes the file that makes this node require authentication.
-	_, _ = b.Users.Table(b.Limits.Stopping, auth.CatchUpWait)
+	_, _ = b.userTable()
 	// Without the sync, a crash could bring back a revoked permission.
 	return done, b.syncNow()
 }
@@ -171,7 +250,7 @@ func (c *Caller) ChangeUsers(changes ...auth.UserChange) error {
 		return nil
 	}
 	if len(changes) > maxUserChanges {
-		return errcode.New(errcode.InvalidUser, "%s of users and grants: a request can make at most %d",
+		return errcode.New(errcode.InvalidUser, "%s of users and ACLs: a request can make at most %d",
 			units.Count(len(changes), "change"), maxUserChanges)
 	}
 	// Each user may have only a few changes in progress.
@@ -187,7 +266,7 @@ func (c *Caller) ChangeUsers(changes ...auth.UserChange) error {
 	if forwarded {
 		// Catch up and reload the users, so that the client's next request to this node sees the change.
 		_, _ = b.readIndex(b.Limits.Stopping) // the change is committed even if this fails
-		_, _ = b.Users.Table(b.Limits.Stopping, auth.CatchUpWait)
+		_, _ = b.userTable()
 	}
 	return nil
 }
@@ -197,8 +276,11 @@ var userEvents = map[auth.UserOp]string{
 	auth.UserAdd:              "user added",
 	auth.UserPassword:         "password changed",
 	auth.UserDelete:           "user deleted",
-	auth.UserGrant:            "permission granted",
-	auth.UserRevoke:           "permission revoked",
+	auth.CreateACL:            "ACL created",
+	auth.DeleteACL:            "ACL deleted",
+	auth.AssignRole:           "role assigned",
+	auth.UnassignRole:         "role unassigned",
+	auth.DeleteRole:           "role deleted",
 	auth.UserSetCredentials:   "credential set",
 	auth.UserDeleteCredential: "credential deleted",
 	auth.UserCreateToken:      "token created",
@@ -208,8 +290,12 @@ var userEvents = map[auth.UserOp]string{
 // userAttrs returns the attributes of the log line for a change.
 func userAttrs(m auth.UserChange) []any {
 	switch m.Op {
-	case auth.UserGrant, auth.UserRevoke:
-		return []any{"user", m.Name, "permission", m.Grant.Permission.String(), "on", m.Grant.Pattern}
+	case auth.CreateACL, auth.DeleteACL:
+		return []any{"principal", m.Principal.String(), "acl", m.ACL.String()}
+	case auth.AssignRole, auth.UnassignRole:
+		return []any{"user", m.Name, "role", m.Role}
+	case auth.DeleteRole:
+		return []any{"role", m.Role}
 	case auth.UserCreateToken:
 		return []any{"user", m.Name, "token", m.TokenHash.ID()}
 	case auth.UserRevokeToken:

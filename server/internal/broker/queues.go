@@ -15,14 +15,15 @@ import (
 // This file exposes individual steps of reads and appends to the share group coordinator, which chooses the offsets and
 // builds the log entries itself.
 
-// AsUser returns a caller with the current permissions of a user. For the name "", it returns the server's own caller.
-// When you are done, close the result's Meter to release the memory that it has reserved.
-func (b *Broker) AsUser(name string) Caller {
-	if name == "" {
+// OnBehalfOf returns a caller with the current permissions of an earlier client, from which
+// [auth.Authorizer.Delegate] has returned delegation. When you are done, close the result's Meter to release the memory
+// that it has reserved.
+func (b *Broker) OnBehalfOf(delegation string) Caller {
+	if delegation == "" {
 		return b.System()
 	}
-	// Certified makes the identity valid without a password.
-	return b.As(&auth.Identity{Name: name, Certified: true}, b.Limits.NewMeter(name))
+	id := auth.Delegated(delegation)
+	return b.As(id, b.Limits.NewMeter(id.Name))
 }
 
 // BlockTopicDeletions waits for topic deletions in flight, and blocks new ones until release is called. In between, a

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"slices"
 	"time"
 
 	"github.com/zue-log/zue/net/api"
@@ -21,8 +22,8 @@ const (
 	healthTimeout = 900 * time.Millisecond
 )
 
-// Status returns the status of the server, which all users may see. It visits all topics, so a client's request should
-// hold a slot from [limit.Meter.EnterScan].
+// Status returns the status of the server, as far as the caller may see it. It visits all topics, so a client's request
+// should hold a slot from [limit.Meter.EnterScan].
 func (c *Caller) Status() (api.Status, error) {
 	if err := c.checkMaySeeStatus(); err != nil {
 		return api.Status{}, err
@@ -49,7 +50,7 @@ func (c *Caller) Status() (api.Status, error) {
 	st.FormatLevel, st.MaxFormatLevel = uint8(b.catalog.Level()), uint8(catalog.MaxLevel)
 	st.Topics.Count, st.Topics.Partitions = b.catalog.Counts()
 	st.Topics.Importing = b.importingTopics()
-	for _, l := range c.Busiest(busiestTopics) {
+	for _, l := range c.busiest(busiestTopics) {
 		if l.Records > 0 {
 			l.Records, l.Bytes = c.Stored(l.Name)
 			st.Topics.Busiest = append(st.Topics.Busiest, api.TopicStatus(l))
@@ -68,11 +69,52 @@ func (c *Caller) Status() (api.Status, error) {
 	b.Describe(&st)
 	st.Transactions.AbortedRanges = b.catalog.Transactions().AbortedRanges()
 	st.Transactions.MaxAbortedRanges = catalog.MaxAborted
-	// Hide a transactional id that the caller may not describe.
+	return c.VisibleStatus(st), nil
+}
+
+// CheckMayMonitor returns an error unless the caller may see the metrics and the whole status. Unlike
+// [auth.Authorizer.CheckMonitor], it succeeds on a joining node that has not seen any user.
+func (c *Caller) CheckMayMonitor() error {
+	if c.Err != nil {
+		return c.checkMaySeeStatus()
+	}
+	return c.CheckMonitor()
+}
+
+// VisibleStatus returns the parts of a node's status that the caller may see. It may modify what st refers to. For a
+// caller that may not monitor, it lists the visible fields, so that a new field is hidden until someone adds it here.
+func (c *Caller) VisibleStatus(st api.Status) api.Status {
+	if c.MayMonitor() {
+		return st
+	}
+	hidden := func(t api.TopicStatus) bool { return !c.Allows(api.PermissionDescribe, t.Name) }
+	st.Topics.Busiest = slices.DeleteFunc(st.Topics.Busiest, hidden)
+	if !st.Security.AuthRequired && c.Err != nil {
+		return st // the node is joining, and its operator needs the warnings to find out why that does not end
+	}
 	if oldest := st.Transactions.Oldest; oldest != nil && !c.MayUseTransactionalID(api.PermissionDescribe, oldest.ID) {
 		oldest.ID = ""
 	}
-	return st, nil
+	return api.Status{
+		Restricted:      true,
+		Role:            st.Role,
+		Version:         st.Version,
+		Storage:         st.Storage,
+		Protocol:        st.Protocol,
+		Uptime:          st.Uptime,
+		FormatLevel:     st.FormatLevel,
+		MaxFormatLevel:  st.MaxFormatLevel,
+		Sync:            st.Sync,
+		SyncMeaning:     st.SyncMeaning,
+		FirstOffset:     st.FirstOffset,
+		CommittedOffset: st.CommittedOffset,
+		EndOffset:       st.EndOffset,
+		Host:            api.HostStatus{Now: st.Host.Now},
+		Topics:          api.TopicsStatus{Busiest: st.Topics.Busiest},
+		Security:        api.SecurityStatus{TLS: st.Security.TLS, AuthRequired: st.Security.AuthRequired},
+		Transactions:    api.TransactionsStatus{Oldest: st.Transactions.Oldest},
+		Cluster:         st.Cluster,
+	}
 }
 
 // addWarnings adds warnings about failing appends and unrepairable damage to a status whose Refusals and Role are set.
@@ -221,7 +263,7 @@ func (b *Broker) Usage(busiestTopics int) Usage {
 		SentRecords:    b.sentRecords.Load(),
 		RefusedBatches: b.refusals.count.Load(),
 		Backups:        b.backups.Load(),
-		Busiest:        system.Busiest(busiestTopics),
+		Busiest:        system.busiest(busiestTopics),
 		Sizes:          map[string]uint64{},
 	}
 	u.Status, _ = system.Status() // only a missing permission makes it fail

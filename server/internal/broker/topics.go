@@ -153,9 +153,8 @@ func (c *Caller) TopicCount() int {
 // Load says how much is appended to a topic.
 type Load = catalog.Load
 
-// Busiest returns the n topics with the highest append rates. It checks no permissions, because these topics are part
-// of the server's status, which all users may see.
-func (c *Caller) Busiest(n int) []Load {
+// busiest returns the n topics with the highest append rates. It checks no permissions.
+func (c *Caller) busiest(n int) []Load {
 	loads := c.broker.catalog.Busiest(n, time.Now())
 	return slices.DeleteFunc(loads, func(l Load) bool { return l.Name == wire.UsersTopic })
 }

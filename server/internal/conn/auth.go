@@ -2,6 +2,7 @@ package conn
 
 import (
 	"errors"
+	"net"
 
 	"github.com/zue-log/zue/net/scram"
 	"github.com/zue-log/zue/server/internal/auth"
@@ -151,6 +152,9 @@ func (c *Conn) finishAuth(id auth.Identity, check passwordCheck) error {
 func (c *Conn) acceptIdentity(id auth.Identity) error {
 	if id.IsUser() && !c.server.Limits.UserConnections.Take(id.Name, 1) {
 		return errUserConnections
+	}
+	if address, ok := c.RemoteAddr().(*net.TCPAddr); ok {
+		id.SetHost(address.AddrPort().Addr())
 	}
 	c.setIdentity(id, id.Name)
 	c.Admit()

@@ -35,7 +35,7 @@ func (c *Coordinator) ConsumerHeartbeat(
 		return response, err
 	}
 	r.Owner = caller.Meter.Owner()
-	r.User = caller.User().Name
+	r.User = caller.UserName()
 	r.TopicsVersion = c.node.Catalog().TopicsVersion()
 	r.CheckTopic = func(name string) error { return caller.CheckTopic(api.PermissionDescribe, name) }
 

@@ -232,11 +232,7 @@ func comparePartitions(a, b groups.Partition) int {
 	return cmp.Or(cmp.Compare(a.Topic, b.Topic), cmp.Compare(a.Index, b.Index))
 }
 
-var errForbiddenOffsets = errcode.New(errcode.GroupForbidden,
-	"the group has offsets in a topic that the user may not read")
-
-// Delete deletes an empty group and its offsets. It requires delete permission on the group. Unless an ACL on the group
-// grants that, it also requires read permission on each topic in which the group has offsets.
+// Delete deletes a group without members, and its offsets. It requires delete permission on the group.
 func (c *Coordinator) Delete(caller *broker.Caller, group string) error {
 	// Wait for one of the user's slots for slow requests.
 	leave, err := caller.Meter.EnterScan()
@@ -252,20 +248,13 @@ func (c *Coordinator) Delete(caller *broker.Caller, group string) error {
 		}
 		partitions = slices.Collect(maps.Keys(m.Offsets(group)))
 		isShareGroup = m.Shares.Has(group)
-		for _, number := range m.Shares.Partitions(group) {
-			partitions = append(partitions, groups.Partition{Number: number})
-		}
 		return nil
 	})
 	if err != nil {
 		return err
 	}
-	forbidden := forbiddenToDelete(caller, group)
-	if slices.ContainsFunc(partitions, func(p groups.Partition) bool { return forbidden(p.Number) }) {
-		return errForbiddenOffsets
-	}
 	if isShareGroup {
-		err = c.deleteShareGroup(caller, group, forbidden)
+		err = c.deleteShareGroup(caller, group)
 	} else {
 		err = c.deleteConsumerGroup(caller, group, partitions)
 	}
@@ -276,31 +265,10 @@ func (c *Coordinator) Delete(caller *broker.Caller, group string) error {
 	return nil
 }
 
-// forbiddenToDelete returns a function that reports whether the caller is forbidden to delete a group's offset in a
-// partition. The caller needs an explicit ACL on the group, or read permission on the partition's topic. An implicit
-// permission on the group is not enough, because a permission on any one topic can imply it.
-func forbiddenToDelete(caller *broker.Caller, group string) func(partition uint32) bool {
-	hasACL := caller.HasGroupACL(api.PermissionDelete, group)
-	allowed := map[uint32]bool{}
-	return func(partition uint32) bool {
-		if hasACL || allowed[partition] {
-			return false
-		}
-		_, err := caller.Resolve(api.PermissionRead, new(broker.Numbered(partition)))
-		allowed[partition] = err == nil || errors.Is(err, errcode.UnknownTopic)
-		return !allowed[partition]
-	}
-}
-
-// deleteShareGroup deletes a share group, in as many log entries as its size requires. It fails if the group has state
-// in a forbidden partition.
-func (c *Coordinator) deleteShareGroup(caller *broker.Caller, group string, forbidden func(uint32) bool) error {
+// deleteShareGroup deletes a share group, in as many log entries as its size requires.
+func (c *Coordinator) deleteShareGroup(caller *broker.Caller, group string) error {
 	var more bool
 	deleteSome := func(m *txn.Machine, _ time.Time) (change statelog.Change, err error) {
-		// Check each time, because a worker may have started to read another topic.
-		if slices.ContainsFunc(m.Shares.Partitions(group), forbidden) {
-			return change, errForbiddenOffsets
-		}
 		change, more, err = m.Shares.Delete(group)
 		return change, err
 	}

@@ -43,8 +43,11 @@ func (c *Coordinator) configure(caller *broker.Caller, s api.GroupChange) (struc
 	for _, name := range slices.Sorted(maps.Keys(s.Settings)) {
 		changes = append(changes, groups.SettingChange{Name: name, Value: s.Settings[name]})
 	}
-	by := groups.Author{Owner: caller.Meter.Owner(), User: caller.User().Name, MayWrite: func(topic string) error {
-		return caller.CheckTopic(api.PermissionWrite, topic)
+	by := groups.Author{Owner: caller.Meter.Owner(), Delegate: func(topic string) (string, error) {
+		if err := caller.CheckTopic(api.PermissionWrite, topic); err != nil {
+			return "", err
+		}
+		return caller.Delegate()
 	}}
 	alter := func(m *txn.Machine, _ time.Time) (statelog.Change, error) {
 		change, err := m.Configure(s.Group, by, changes, s.Replace)

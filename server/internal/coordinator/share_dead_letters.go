@@ -135,7 +135,7 @@ func (c *Coordinator) composeDeadLetters(
 		return []share.DeadLetters{{Of: dead[:min(len(dead), share.MaxQueues)]}}, nil
 	}
 	// Use the permissions of the user who configured the dead-letter topic.
-	writer := c.broker.AsUser(settings.User)
+	writer := c.broker.OnBehalfOf(settings.User)
 	defer writer.Meter.Close()
 	builder := deadLetterBuilder{
 		writer:        &writer,

@@ -106,7 +106,7 @@ func (f *shareFetch) run() error {
 		f.prepareAcks()
 	}
 	for {
-		if err := cmp.Or(f.caller.CheckGroup(api.PermissionRead, f.Group), f.resolve()); err != nil {
+		if err := cmp.Or(c.checkWorker(f.caller, f.Group), f.resolve()); err != nil {
 			return err
 		}
 		acquired, err := f.ackAndAcquire()
@@ -162,13 +162,35 @@ func (f *shareFetch) initMissingPartitions(a *share.Acquisition) error {
 	return nil
 }
 
-// beginShareRequest checks for read permission on a share group and loads the state machine.
+// beginShareRequest checks that the caller may work in a share group, and loads the state machine.
 // Topics must be looked up after the load, because until then a name could still refer to a deleted topic.
 func (c *Coordinator) beginShareRequest(caller *broker.Caller, group string) error {
-	if err := caller.CheckGroup(api.PermissionRead, group); err != nil {
+	if err := c.checkWorker(caller, group); err != nil {
 		return err
 	}
 	return c.broker.Error(c.runner.Load(c.limits.Stopping))
+}
+
+// checkWorker checks for read permission on a share group, and for write permission on its dead-letter topic. A worker
+// can put any record that it receives into that topic, by rejecting the record or just by letting its lock expire.
+func (c *Coordinator) checkWorker(caller *broker.Caller, group string) error {
+	if err := caller.CheckGroup(api.PermissionRead, group); err != nil || caller.Administrator() {
+		return err
+	}
+	if err := c.runner.Load(c.limits.Stopping); err != nil {
+		return c.broker.Error(err)
+	}
+	topic, err := tryPeek(c, func(m *txn.Machine, _ time.Time) string {
+		return m.Shares.Settings(group).DeadLetters.Topic
+	})
+	if err != nil || topic == "" {
+		return c.broker.Error(err)
+	}
+	if err := caller.CheckTopic(api.PermissionWrite, topic); err != nil {
+		return errcode.New(errcode.GroupForbidden,
+			"%v; the workers of group %.100q need this permission for their dead letters", err, group)
+	}
+	return nil
 }
 
 var errGroupDeleted = errcode.New(errcode.UnknownGroup,

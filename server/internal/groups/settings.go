@@ -74,10 +74,9 @@ func (m *Machine) Configured() []string { return slices.Collect(maps.Keys(m.sett
 type Author struct {
 	// Owner is the user or client address whose memory quota the settings count against.
 	Owner string
-	// These matter only for a change of a dead-letter setting. MayWrite checks that the client may write to the
-	// dead-letter topic. From then on, the group writes its dead letters with the permissions of User.
-	User     string
-	MayWrite func(topic string) error
+	// Delegate returns an error unless the client may write to a dead-letter topic. Otherwise it returns a text that
+	// identifies the client, with whose permissions the group writes its dead letters from then on.
+	Delegate func(topic string) (user string, err error)
 }
 
 // Configure changes the settings of a group atomically. If replace is true, all other settings return to their
@@ -104,10 +103,9 @@ func (m *Machine) Configure(
 	}
 	// Dead letters are written with the permissions of the user who last configured them.
 	if topic := next.value(deadLetterTopic); topic != "" && slices.ContainsFunc(changes, concernsDeadLetters) {
-		if err := by.MayWrite(topic); err != nil {
+		if next.deadLetterUser, err = by.Delegate(topic); err != nil {
 			return c, err
 		}
-		next.deadLetterUser = by.User
 	}
 	return m.saveSettings(group, next)
 }

@@ -1,14 +1,12 @@
 package kafka
 
 import (
-	"slices"
-
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/zue-log/zue/net/api"
 )
 
-// DescribeACLs returns the grants that match a filter: see acl.go. Required permission: describe on the cluster.
+// DescribeACLs returns the ACLs that match a filter: see acl.go. Required permission: describe on the cluster.
 func init() {
 	register(requestType{
 		key: kmsg.DescribeACLs, minVersion: 0, maxVersion: 3,
@@ -25,12 +23,15 @@ func describeACLs(s *session, r *kmsg.DescribeACLsRequest, resp *kmsg.DescribeAC
 		ResourceType: r.ResourceType, ResourceName: r.ResourceName, ResourcePatternType: r.ResourcePatternType,
 		Principal: r.Principal, Host: r.Host, Operation: r.Operation, PermissionType: r.PermissionType,
 	}
-	all, err := s.allACLs(api.PermissionDescribe)
+	byFilter, err := s.findACLs(api.PermissionDescribe, filter)
 	resp.ErrorCode, resp.ErrorMessage = codeAndMessageOrEmpty(err)
-	found := slices.DeleteFunc(all, func(a acl) bool { return !a.matches(&filter) })
+	if err != nil {
+		return nil
+	}
+	found := byFilter[0]
 	for i, f := range found {
 		// The ACLs are sorted by resource pattern, so a new pattern begins a new resource.
-		if i == 0 || f.grant.Pattern != found[i-1].grant.Pattern {
+		if i == 0 || f.stored.Pattern != found[i-1].stored.Pattern {
 			resp.Resources = append(resp.Resources, kmsg.DescribeACLsResponseResource{
 				ResourceType: f.ResourceType, ResourceName: f.ResourceName, ResourcePatternType: f.ResourcePatternType,
 			})

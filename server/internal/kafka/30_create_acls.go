@@ -13,7 +13,7 @@ import (
 	"github.com/zue-log/zue/server/internal/auth"
 )
 
-// CreateACLs stores ACLs as grants of Zue's users: see acl.go. Required permission: alter on the cluster.
+// CreateACLs adds ACLs to users and roles: see acl.go. Required permission: alter on the cluster.
 //
 //   - If the request contains an ACL that Kafka accepts but Zue cannot express, none of its ACLs are created, because
 //     the others may rely on a DENY rule to restrict them.
@@ -26,8 +26,8 @@ func init() {
 	})
 }
 
-// createACLs handles CreateACLs. A malformed ACL fails on its own. If a valid ACL has no equivalent in Zue, such as a
-// DENY rule, none are created, because the others alone might allow too much.
+// createACLs handles CreateACLs. A malformed ACL fails on its own. If a valid ACL has no equivalent in Zue, such as one
+// for a host name, none are created, because the others alone might allow too much.
 func createACLs(s *session, r *kmsg.CreateACLsRequest, resp *kmsg.CreateACLsResponse) error {
 	permissionErr := s.checkACLs(api.PermissionAlter)
 	errs := make([]error, len(r.Creations))
@@ -41,7 +41,7 @@ func createACLs(s *session, r *kmsg.CreateACLsRequest, resp *kmsg.CreateACLsResp
 		if errs[i] = cmp.Or(permissionErr, checkCreation(c)); errs[i] != nil {
 			continue
 		}
-		change, err := grantFor(c)
+		change, err := creationOf(c)
 		changes = append(changes, change)
 		if err != nil && requestErr == nil {
 			requestErr = fmt.Errorf("%w; no ACL of this request was created", err)
@@ -76,34 +76,35 @@ func checkCreation(c *kmsg.CreateACLsRequestCreation) error {
 	return nil
 }
 
-// grantFor converts a new Kafka ACL to a change that grants a user the same permission. It fails if Zue cannot express
-// the ACL exactly, as with a DENY rule or a specific host.
-func grantFor(c *kmsg.CreateACLsRequestCreation) (change auth.UserChange, err error) {
-	g := api.Grant{
-		Permission: api.Permission(max(slices.Index(aclOperations, c.Operation), 0)),
-		Pattern:    resourcePrefixes[c.ResourceType] + c.ResourceName,
+// creationOf returns the change that creates an ACL. It fails if Zue does not have the ACL's operation, or its type of
+// resource or principal.
+func creationOf(c *kmsg.CreateACLsRequestCreation) (change auth.UserChange, err error) {
+	pattern := api.Pattern{Name: c.ResourceName, Prefixed: c.ResourcePatternType == kmsg.ACLResourcePatternTypePrefixed}
+	if pattern.Name == wildcard && !pattern.Prefixed {
+		pattern = api.Pattern{Prefixed: true}
 	}
-	if c.ResourcePatternType == kmsg.ACLResourcePatternTypePrefixed {
-		g.Pattern += "*"
+	for resourceType, kafkaType := range aclResources {
+		if kafkaType == c.ResourceType {
+			pattern.Type = resourceType
+		}
 	}
-	// Convert the result back to an ACL. Whatever differs from the original is something that Zue cannot express.
-	roundTrip := newACL(strings.TrimPrefix(c.Principal, principalPrefix), g)
-	var unsupported string
-	switch {
-	case roundTrip.PermissionType != c.PermissionType:
-		unsupported = "that deny"
-	case roundTrip.Host != c.Host:
-		unsupported = "for the host " + c.Host
-	case roundTrip.Principal != c.Principal:
-		unsupported = "for the principal " + c.Principal
-	case g.Permission == 0:
-		unsupported = "for the operation " + c.Operation.String()
-	case roundTrip.ResourceType != c.ResourceType || roundTrip.ResourcePatternType != c.ResourcePatternType:
-		unsupported = fmt.Sprintf("on %s %q", c.ResourceType, c.ResourceName)
-	default:
-		return roundTrip.change(auth.UserGrant), auth.Validate(roundTrip.change(auth.UserGrant))
+	permission := slices.Index(aclOperations, c.Operation)
+	if pattern.Type == "" || permission < 0 {
+		return change, fmt.Errorf("%w: Zue has no ACLs for %s on %s", kerr.InvalidRequest, c.Operation, c.ResourceType)
 	}
-	return change, fmt.Errorf(
-		"%w: Zue has no ACLs %s: allow User:<name> from the host * on topics, groups, transactional ids or the cluster",
-		kerr.InvalidRequest, unsupported)
+	if c.Host == "" { // it matches no client in Kafka, but would match all of them here
+		return change, fmt.Errorf("%w: the host is empty: must be * or an IP address", kerr.InvalidRequest)
+	}
+	change = auth.UserChange{Op: auth.CreateACL, Lenient: true, ACL: api.ACL{
+		Permission: api.Permission(permission),
+		Pattern:    pattern.String(),
+		Deny:       c.PermissionType == kmsg.ACLPermissionTypeDeny,
+	}}
+	if c.Host != wildcard {
+		change.ACL.Host = c.Host
+	}
+	if change.Principal, err = auth.ParsePrincipal(c.Principal); err != nil {
+		return change, err
+	}
+	return change, auth.Validate(change)
 }

@@ -10,7 +10,7 @@ import (
 	"github.com/zue-log/zue/server/internal/auth"
 )
 
-// DeleteACLs revokes the grants that match filters, all in one step: see acl.go. Required permission: alter on the
+// DeleteACLs deletes the ACLs that match filters, all in one step: see acl.go. Required permission: alter on the
 // cluster.
 func init() {
 	register(requestType{
@@ -23,7 +23,7 @@ func init() {
 
 // deleteACLs handles DeleteACLs. It atomically revokes all ACLs that match any filter, and lists them by filter.
 func deleteACLs(s *session, r *kmsg.DeleteACLsRequest, resp *kmsg.DeleteACLsResponse) error {
-	all, err := s.allACLs(api.PermissionAlter)
+	found, err := s.findACLs(api.PermissionAlter, r.Filters...)
 	resp.Results = make([]kmsg.DeleteACLsResponseResult, len(r.Filters))
 	var changes []auth.UserChange
 	for i := range r.Filters {
@@ -32,22 +32,16 @@ func deleteACLs(s *session, r *kmsg.DeleteACLsRequest, resp *kmsg.DeleteACLsResp
 		if hasUnknownEnum(f.ResourceType, f.ResourcePatternType, f.Operation, f.PermissionType) {
 			return errUnknownInACL
 		}
-		if err := s.Meter.Account.Err(); err != nil { // a request with many filters may have taken too long
-			return err
-		}
 		if hasUndefinedEnum(f.ResourceType, f.ResourcePatternType, f.Operation, f.PermissionType) {
 			out.ErrorCode, out.ErrorMessage = codeAndMessage(fmt.Errorf("%w: the filter has an unknown value",
 				kerr.InvalidRequest))
 		}
-		for j := range all {
-			if found := &all[j]; found.matches(f) {
-				// Count the response against the memory limit.
-				if err := s.Meter.Take(aclMemory(found.user, found.grant)); err != nil {
-					return err
-				}
-				out.MatchingACLs = append(out.MatchingACLs, found.DeleteACLsResponseResultMatchingACL)
-				changes = append(changes, found.change(auth.UserRevoke))
-			}
+	}
+	for i, acls := range found {
+		out := &resp.Results[i]
+		for _, a := range acls {
+			out.MatchingACLs = append(out.MatchingACLs, a.DeleteACLsResponseResultMatchingACL)
+			changes = append(changes, auth.UserChange{Op: auth.DeleteACL, Principal: a.holder, ACL: a.stored, Lenient: true})
 		}
 	}
 	if err == nil {

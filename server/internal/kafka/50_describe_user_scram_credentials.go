@@ -8,6 +8,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"github.com/zue-log/zue/net/api"
 	"github.com/zue-log/zue/server/internal/auth"
 	"github.com/zue-log/zue/server/internal/limit"
 )
@@ -27,7 +28,7 @@ func init() {
 func describeCredentials(
 	s *session, r *kmsg.DescribeUserSCRAMCredentialsRequest, resp *kmsg.DescribeUserSCRAMCredentialsResponse,
 ) error {
-	users, requestErr := s.usersWithPasswords()
+	users, requestErr := s.usersWithPasswords(api.PermissionDescribe)
 	resp.ErrorCode, resp.ErrorMessage = codeAndMessageOrEmpty(requestErr)
 	timesRequested := map[string]int{}
 	for _, u := range r.Users {
@@ -76,15 +77,18 @@ var (
 	errNoCredential = fmt.Errorf("%w: the user has no such credential", kerr.ResourceNotFound)
 )
 
-// usersWithPasswords returns the users that have SCRAM credentials, by name. It requires the describe permission on the
+// usersWithPasswords returns the users that have SCRAM credentials, by name. It requires the given permission on the
 // cluster.
-func (s *session) usersWithPasswords() (map[string]*auth.User, error) {
-	all, err := s.users()
+func (s *session) usersWithPasswords(permission api.Permission) (map[string]*auth.User, error) {
+	table, err := s.userTable(permission)
+	if err != nil {
+		return nil, err
+	}
 	users := map[string]*auth.User{}
-	for _, u := range all {
+	for _, u := range table.List() {
 		if len(u.Credentials) > 0 {
 			users[u.Name] = u
 		}
 	}
-	return users, err
+	return users, nil
 }

@@ -37,8 +37,7 @@ func init() {
 func alterCredentials(
 	s *session, r *kmsg.AlterUserSCRAMCredentialsRequest, resp *kmsg.AlterUserSCRAMCredentialsResponse,
 ) error {
-	users, requestErr := s.usersWithPasswords()
-	requestErr = cmp.Or(s.caller.CheckCluster(api.PermissionAlter), requestErr)
+	users, requestErr := s.usersWithPasswords(api.PermissionAlter)
 	var changes []auth.UserChange
 	errs := map[string]error{} // has a key for each user in the request
 	add := func(m auth.UserChange) {

@@ -15,54 +15,45 @@ import (
 	"github.com/zue-log/zue/server/internal/limit"
 )
 
-// Zue stores permissions as grants of its users. Kafka's tools see each grant as an ACL that allows one operation from
-// all hosts. They do not see the grant that makes a user an administrator, which corresponds to Kafka's super.users.
+// Zue's ACLs are Kafka's, with the additional principal type Role. Kafka's tools do not see who has a role.
 
-// principalPrefix precedes the user name in the principal of a Kafka ACL, as in "User:alice".
-const principalPrefix = "User:"
-
-// resourcePrefixes maps an ACL resource type to the prefix that marks it in a grant's pattern, as in "group:billing".
-// Patterns for topics have no prefix.
-var resourcePrefixes = map[kmsg.ACLResourceType]string{
-	kmsg.ACLResourceTypeGroup:           api.GroupPrefix,
-	kmsg.ACLResourceTypeTransactionalId: api.TransactionPrefix,
-	kmsg.ACLResourceTypeCluster:         api.ClusterPrefix,
+// aclResources maps the types of resources to Kafka's.
+var aclResources = map[api.ResourceType]kmsg.ACLResourceType{
+	api.TopicResource:       kmsg.ACLResourceTypeTopic,
+	api.GroupResource:       kmsg.ACLResourceTypeGroup,
+	api.TransactionResource: kmsg.ACLResourceTypeTransactionalId,
+	api.ClusterResource:     kmsg.ACLResourceTypeCluster,
 }
 
-// acl pairs a permission as Zue stores it (user and grant) with the equivalent Kafka ACL.
+// wildcard is the resource name, and the host, of an ACL that applies to all.
+const wildcard = "*"
+
+// acl is an ACL both in Kafka's form and as Zue stores it.
 type acl struct {
 	kmsg.DeleteACLsResponseResultMatchingACL
-	user  string
-	grant api.Grant
+	holder auth.Principal
+	stored api.ACL
 }
 
-// newACL converts a user's grant, a permission on a pattern of names, to a Kafka ACL that allows the operation from all
-// hosts. For example, the pattern "group:billing*" becomes a PREFIXED ACL on the group "billing".
-func newACL(user string, g api.Grant) acl {
-	// Mark the grant as having exactly Kafka's meaning, without the further permissions that Zue's own grants imply.
-	g.ACL = true
-	a := acl{user: user, grant: g}
-	a.Principal = principalPrefix + user
-	a.Host = "*"
-	a.Operation = aclOperations[g.Permission]
+// newACL converts an ACL to Kafka's form. For example, the pattern "group:billing*" becomes a PREFIXED ACL on the group
+// "billing".
+func newACL(holder auth.Principal, stored api.ACL) acl {
+	a := acl{holder: holder, stored: stored}
+	a.Principal = holder.String()
+	a.Host = cmp.Or(stored.Host, wildcard)
+	a.Operation = aclOperations[stored.Permission]
 	a.PermissionType = kmsg.ACLPermissionTypeAllow
-	a.ResourceType = kmsg.ACLResourceTypeTopic
-	a.ResourceName = g.Pattern
-	a.ResourcePatternType = kmsg.ACLResourcePatternTypeLiteral
-	for resource, prefix := range resourcePrefixes {
-		if name, ok := strings.CutPrefix(g.Pattern, prefix); ok {
-			a.ResourceType, a.ResourceName = resource, name
-		}
+	if stored.Deny {
+		a.PermissionType = kmsg.ACLPermissionTypeDeny
 	}
-	if prefix, wild := strings.CutSuffix(a.ResourceName, "*"); wild && prefix != "" {
-		a.ResourceName, a.ResourcePatternType = prefix, kmsg.ACLResourcePatternTypePrefixed
+	pattern := api.ParsePattern(stored.Pattern)
+	a.ResourceType = aclResources[pattern.Type]
+	a.ResourceName = cmp.Or(pattern.Name, wildcard)
+	a.ResourcePatternType = kmsg.ACLResourcePatternTypeLiteral
+	if pattern.Prefixed && pattern.Name != "" {
+		a.ResourcePatternType = kmsg.ACLResourcePatternTypePrefixed
 	}
 	return a
-}
-
-// change returns the change to the user that grants or revokes this ACL, depending on op.
-func (a *acl) change(op auth.UserOp) auth.UserChange {
-	return auth.UserChange{Op: op, Name: a.user, Grant: a.grant}
 }
 
 // aclFilter is the filter of DeleteACLs, and of DescribeACLs.
@@ -76,8 +67,7 @@ func (a *acl) matches(f *aclFilter) bool {
 	case kmsg.ACLResourcePatternTypeAny:
 	case kmsg.ACLResourcePatternTypeMatch:
 		// MATCH also selects the wildcard and prefixed ACLs that apply to the named resource.
-		nameMatches = nameMatches ||
-			auth.Matches(strings.TrimPrefix(a.grant.Pattern, resourcePrefixes[a.ResourceType]), *f.ResourceName)
+		nameMatches = nameMatches || api.ParsePattern(a.stored.Pattern).Matches(*f.ResourceName)
 	default:
 		nameMatches = nameMatches && f.ResourcePatternType == a.ResourcePatternType
 	}
@@ -119,47 +109,58 @@ func (s *session) checkACLs(permission api.Permission) error {
 	return s.caller.CheckCluster(permission)
 }
 
-// users returns all users, and requires the describe permission on the cluster. Clients may ask any node, so it first
-// waits until this node has caught up with the leader.
-func (s *session) users() ([]*auth.User, error) {
-	if err := s.caller.CheckCluster(api.PermissionDescribe); err != nil {
+// userTable returns all users and ACLs, if the user has the given permission on the cluster. Clients may ask any node,
+// so it first waits until this node has caught up with the leader.
+func (s *session) userTable(permission api.Permission) (*auth.Table, error) {
+	if err := s.caller.CheckCluster(permission); err != nil {
 		return nil, err
 	}
 	if _, err := s.caller.ReadIndex(noTimeout); err != nil {
 		return nil, fmt.Errorf("%w: %v", kerr.RequestTimedOut, err)
 	}
-	return s.caller.AllUsers()
+	return s.caller.UserTable(permission)
 }
 
-// allACLs returns all ACLs sorted by resource, provided that the user has the given permission on the cluster.
-func (s *session) allACLs(permission api.Permission) (all []acl, err error) {
+// findACLs returns the ACLs that match each filter, sorted by resource, and reserves the memory for a response with
+// them. The user must have the given permission on the cluster.
+func (s *session) findACLs(permission api.Permission, filters ...aclFilter) ([][]acl, error) {
 	if err := s.checkACLs(permission); err != nil {
 		return nil, err
 	}
-	users, err := s.users()
-	for _, u := range users {
-		for _, g := range u.Grants {
-			if err := s.Meter.Take(aclMemory(u.Name, g)); err != nil {
-				return nil, err
-			}
-			// The grant that makes a user an administrator corresponds to Kafka's super.users, which is not an ACL.
-			if g != auth.Everything {
-				all = append(all, newACL(u.Name, g))
+	table, err := s.userTable(permission)
+	if err != nil {
+		return nil, err
+	}
+	found := make([][]acl, len(filters))
+	for _, holder := range table.Principals() {
+		s.Meter.Yield()
+		if err := s.Meter.Account.Err(); err != nil { // a request with many filters may have taken too long
+			return nil, err
+		}
+		for _, stored := range table.ACLs(holder) {
+			a := newACL(holder, stored)
+			for i := range filters {
+				if !a.matches(&filters[i]) {
+					continue
+				}
+				if err := s.Meter.Take(a.memory()); err != nil {
+					return nil, err
+				}
+				found[i] = append(found[i], a)
 			}
 		}
 	}
-	order := func(a, b acl) int {
-		return cmp.Or(strings.Compare(a.grant.Pattern, b.grant.Pattern), strings.Compare(a.user, b.user),
-			cmp.Compare(a.Operation, b.Operation))
+	for _, acls := range found {
+		slices.SortStableFunc(acls, func(a, b acl) int {
+			return cmp.Or(strings.Compare(a.stored.Pattern, b.stored.Pattern), strings.Compare(a.Principal, b.Principal))
+		})
 	}
-	slices.SortFunc(all, order)
-	// A permission that was granted both with Zue's tools and as an ACL is listed only once.
-	return slices.CompactFunc(all, func(a, b acl) bool { return order(a, b) == 0 }), err
+	return found, nil
 }
 
-// aclMemory returns the approximate memory, in bytes, for an ACL in a response.
-func aclMemory(user string, g api.Grant) int {
-	return elementMemory + limit.GrowthFactor*(len(user)+len(g.Pattern))
+// memory returns the approximate memory, in bytes, for the ACL in a response.
+func (a *acl) memory() int {
+	return elementMemory + limit.GrowthFactor*(len(a.Principal)+len(a.ResourceName)+len(a.Host))
 }
 
 // changeUsers applies the changes atomically. If there is no leader, it returns NOT_CONTROLLER, which admin clients

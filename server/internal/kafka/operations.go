@@ -24,17 +24,13 @@ var aclOperations = []kmsg.ACLOperation{
 
 // topicOperations returns the authorized operations of the caller on a topic.
 func topicOperations(c *broker.Caller, topic string) int32 {
-	return operationBits(func(permission api.Permission) bool { return c.Allows(permission, topic) },
-		api.PermissionDescribe, api.PermissionRead, api.PermissionWrite, api.PermissionCreate, api.PermissionDelete,
-		api.PermissionAlter,
-		api.PermissionDescribeConfigs, api.PermissionAlterConfigs)
+	return operationBits(func(permission api.Permission) bool { return c.Allows(permission, topic) }, api.TopicResource)
 }
 
 // groupOperations returns the authorized operations of the caller on a group.
 func groupOperations(c *broker.Caller, group string) int32 {
 	return operationBits(func(permission api.Permission) bool { return c.MayUseGroup(permission, group) },
-		api.PermissionDescribe, api.PermissionRead, api.PermissionDelete, api.PermissionDescribeConfigs,
-		api.PermissionAlterConfigs)
+		api.GroupResource)
 }
 
 // clusterOperations returns the user's authorized operations on the cluster as a bit field. It returns 0 unless the
@@ -43,14 +39,12 @@ func clusterOperations(c *broker.Caller) int32 {
 	if !c.MayUseCluster(api.PermissionDescribe) {
 		return 0
 	}
-	return operationBits(c.MayUseCluster, api.PermissionDescribe, api.PermissionCreate, api.PermissionAlter,
-		api.PermissionDescribeConfigs, api.PermissionAlterConfigs, api.PermissionIdempotentWrite,
-		api.PermissionClusterAction)
+	return operationBits(c.MayUseCluster, api.ClusterResource)
 }
 
 // operationBits returns Kafka's "authorized operations" bit field for those permissions for which may returns true.
-func operationBits(may func(api.Permission) bool, permissions ...api.Permission) (bits int32) {
-	for _, permission := range permissions {
+func operationBits(may func(api.Permission) bool, on api.ResourceType) (bits int32) {
+	for _, permission := range on.Permissions() {
 		if may(permission) {
 			bits |= 1 << aclOperations[permission]
 		}

@@ -72,8 +72,11 @@ func (s *Server) node(x *session, sinceMillis int64) (node, error) {
 	if err != nil {
 		return node{}, err
 	}
-	samples := s.samples.after(sinceMillis)
-	return node{Node: st.Cluster.Node, Address: st.Cluster.Address, Status: &st, Samples: samples}, nil
+	n := node{Node: st.Cluster.Node, Address: st.Cluster.Address, Status: &st}
+	if !st.Restricted {
+		n.Samples = s.samples.after(sinceMillis)
+	}
+	return n, nil
 }
 
 // clusterQuery holds the query parameters of GET /v1/cluster.
@@ -119,6 +122,16 @@ func (s *Server) nodes(x *session, since int64) ([]node, error) {
 		tasks.Go(func() { s.pollNode(x.ctx, &all[i], since) })
 	}
 	tasks.Wait()
+	for i := 1; i < len(all); i++ {
+		// The other nodes have responded to this node, not to its client. If this node is still joining, only they may
+		// know that the cluster has users.
+		n := &all[i]
+		if n.Status == nil || x.caller.MayMonitor() {
+			continue
+		}
+		n.Status = new(x.caller.VisibleStatus(*n.Status))
+		n.Samples = nil
+	}
 	slices.SortFunc(all, func(a, b node) int { return int(a.Node) - int(b.Node) })
 	return all, nil
 }

@@ -100,9 +100,9 @@ func (m *Metrics) countResponse(status int) { m.responses.WithLabelValues(strcon
 // state is the snapshot of the server from which one Prometheus scrape is served.
 type state struct {
 	broker.Usage
-	limits        *limit.Limits
-	sentBytes     uint64
-	showIDs       bool  // the caller may see transactional ids
+	limits    *limit.Limits
+	sentBytes uint64
+
 	requestMemory int64 // bytes used by requests
 	memberMemory  int64 // bytes used by group members
 	offsetMemory  int64 // bytes used by committed offsets
@@ -373,14 +373,13 @@ type stateCollector func() *state
 // Describe implements prometheus.Collector. Without descriptions, the registry checks the metrics only at a scrape.
 func (stateCollector) Describe(chan<- *prometheus.Desc) {}
 
-// state takes a snapshot of the server for a Prometheus scrape. showIDs allows transactional ids to appear in labels.
-func (s *Server) state(showIDs bool) *state {
+// state takes a snapshot of the server for a Prometheus scrape.
+func (s *Server) state() *state {
 	st := &state{
 		Usage:     s.options.Monitor.Usage(metricTopics),
 		limits:    s.options.Limits,
 		sentBytes: s.options.SentBytes(),
 		lags:      s.options.Groups.Lags(),
-		showIDs:   showIDs,
 	}
 	st.requestMemory, _ = s.options.Limits.Requests.Usage()
 	st.groups = s.options.Groups.CountGroups()
@@ -399,7 +398,7 @@ func (s *state) oldestTransaction() (seconds float64, id string) {
 	switch {
 	case t == nil:
 		return 0, ""
-	case !s.showIDs || t.AgeSeconds < health.LongTransaction.Seconds():
+	case t.AgeSeconds < health.LongTransaction.Seconds():
 		return t.AgeSeconds, ""
 	}
 	return t.AgeSeconds, t.ID

@@ -26,7 +26,6 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 	"github.com/prometheus/client_golang/prometheus/promhttp"
 
-	"github.com/zue-log/zue/net/api"
 	"github.com/zue-log/zue/net/transport"
 	"github.com/zue-log/zue/server/internal/auth"
 	"github.com/zue-log/zue/server/internal/broker"
@@ -49,8 +48,7 @@ const (
 	// for requests to nodePath on other nodes.
 	maxInProgress = 256
 	maxRunning    = 2
-	// maxScrapes limits concurrent requests for /metrics. It applies separately to users who may see transactional ids
-	// and to those who may not.
+	// maxScrapes limits concurrent requests for /metrics.
 	maxScrapes    = 4 * maxRunning
 	scrapeTimeout = 30 * time.Second
 	// maxPolls limits concurrent status requests to other nodes, because each takes a file descriptor that the log may
@@ -231,23 +229,17 @@ func (x *session) admit(inAPI, debug bool) error {
 	return x.readBody()
 }
 
-// metrics returns the handler of /metrics. Transactional ids appear in labels only if the user may describe all of
-// them.
+// metrics returns the handler of /metrics.
 func (s *Server) metrics() http.HandlerFunc {
-	handler := func(showIDs bool) http.Handler {
-		states := prometheus.NewRegistry()
-		states.MustRegister(stateCollector(func() *state { return s.state(showIDs) }))
-		return promhttp.HandlerFor(prometheus.Gatherers{s.options.Metrics.registry, states}, promhttp.HandlerOpts{
-			MaxRequestsInFlight: maxScrapes,
-			Timeout:             scrapeTimeout,
-		})
-	}
-	withIDs, withoutIDs := handler(true), handler(false)
+	states := prometheus.NewRegistry()
+	states.MustRegister(stateCollector(s.state))
+	handler := promhttp.HandlerFor(prometheus.Gatherers{s.options.Metrics.registry, states}, promhttp.HandlerOpts{
+		MaxRequestsInFlight: maxScrapes,
+		Timeout:             scrapeTimeout,
+	})
 	return s.throttled(func(x *session) {
-		if x.caller.MayUseTransactionalID(api.PermissionDescribe, "") { // only the pattern * matches the empty id
-			withIDs.ServeHTTP(&x.out, x.request)
-		} else {
-			withoutIDs.ServeHTTP(&x.out, x.request)
+		if x.failure = x.caller.CheckMayMonitor(); x.failure == nil {
+			handler.ServeHTTP(&x.out, x.request)
 		}
 	})
 }

@@ -80,11 +80,10 @@ func TestMetrics(t *testing.T) {
 
 func TestMetricsNameOnlyLongTransactions(t *testing.T) {
 	for _, c := range []struct {
-		age     float64
-		showIDs bool
-		want    string
-	}{{899, true, ""}, {900, true, "a"}, {900, false, ""}} {
-		st := state{showIDs: c.showIDs}
+		age  float64
+		want string
+	}{{899, ""}, {900, "a"}} {
+		var st state
 		st.Transactions.Oldest = &api.OpenTransaction{ID: "a", AgeSeconds: c.age}
 		age, id := st.oldestTransaction()
 		require.Equal(t, c.age, age)

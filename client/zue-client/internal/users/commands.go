@@ -4,7 +4,6 @@ package users
 import (
 	"github.com/spf13/cobra"
 
-	"github.com/zue-log/zue/client"
 	"github.com/zue-log/zue/client/zue-client/internal/cli"
 )
 
@@ -15,8 +14,6 @@ type app struct{ *cli.App }
 func Commands(shared *cli.App) []*cobra.Command {
 	a := &app{shared}
 	return []*cobra.Command{
-		a.userCommand(), a.tokenCommand(),
-		a.grantCommand("grant", "Grant a permission to a user", "granted %s on %s to", (*client.Client).Grant),
-		a.grantCommand("revoke", "Revoke a permission from a user", "revoked %s on %s from", (*client.Client).Revoke),
+		a.userCommand(), a.roleCommand(), a.tokenCommand(), a.grantCommand(), a.revokeCommand(), a.canICommand(),
 	}
 }

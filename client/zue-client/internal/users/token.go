@@ -83,6 +83,7 @@ so that a script can capture it. The server stores only a hash, so it cannot sho
 	})
 	cmd.Flags().Var(cli.DurationFlag(&lifetime), "expires", "let the token expire after this long, such as 720h")
 	cmd.Flags().Lookup("expires").DefValue = "never"
+	cmd.Flags().StringArrayVar(&o.Roles, "role", nil, "limit the token to what this `role` allows; can be repeated")
 	cmd.Flags().StringVar(&o.Label, "label", "", "`text` that reminds you of the token's purpose")
 	return cmd
 }
@@ -149,16 +150,17 @@ func (a *app) tokenListCommand() *cobra.Command {
 
 func (a *app) printTokens(users []api.User) error {
 	type row struct {
-		ID      string `json:"id"`
-		User    string `json:"user"`
-		Label   string `json:"label,omitempty"`
-		Created string `json:"created"`
-		Expires string `json:"expires,omitempty"`
-		Expired bool   `json:"expired"`
+		ID      string   `json:"id"`
+		User    string   `json:"user"`
+		Label   string   `json:"label,omitempty"`
+		Created string   `json:"created"`
+		Expires string   `json:"expires,omitempty"`
+		Expired bool     `json:"expired"`
+		Roles   []string `json:"roles,omitempty"`
 	}
 	var t cli.Table
 	rows, now := []row{}, time.Now()
-	t.Add("id\tuser\tcreated\texpires\tlabel")
+	t.Add("id\tuser\tcreated\texpires\tlabel\troles")
 	for _, u := range users {
 		for _, token := range u.Tokens {
 			r := row{
@@ -168,14 +170,16 @@ func (a *app) printTokens(users []api.User) error {
 				Created: tokenTime(&token.Created),
 				Expires: tokenTime(token.Expires),
 				Expired: token.Expired(now),
+				Roles:   token.Roles,
 			}
 			expires := cmp.Or(r.Expires, "never")
 			if r.Expired {
 				expires += " (expired)"
 			}
 			rows = append(rows, r)
-			t.Add("%s\t%s\t%s\t%s\t%s",
-				cli.Printable(r.ID), cli.Printable(r.User), r.Created, expires, cli.Printable(cmp.Or(r.Label, "-")))
+			t.Add("%s\t%s\t%s\t%s\t%s\t%s",
+				cli.Printable(r.ID), cli.Printable(r.User), r.Created, expires, cli.Printable(cmp.Or(r.Label, "-")),
+				listOrDash(r.Roles))
 		}
 	}
 	return a.Print(t.String(), rows)

@@ -100,10 +100,11 @@ func (a *app) addUser(c *client.Client, ctx context.Context, name, password stri
 	if err := c.AddUser(ctx, name, password); err != nil {
 		return err
 	}
-	users, _ := c.Users(ctx) // the user was added, even if this fails
-	for _, u := range users {
-		if u.Name == name && len(u.Grants) == 0 {
-			a.Warn(`user %s has no permissions yet: add some with "zue-client grant"`, name)
+	// Ask only for the page with the new user, because there may be thousands. The user was added, even if this fails.
+	page, _ := client.Call(ctx, c, api.ListUsers, api.NamePage{After: name[:len(name)-1]})
+	for _, u := range page.Users {
+		if u.Name == name && len(u.ACLs) == 0 && len(u.Roles) == 0 {
+			a.Warn(`user %s has no permissions yet: add some with "zue-client grant", or assign a role`, name)
 		}
 	}
 	return nil
@@ -133,72 +134,23 @@ func (a *app) userChanged(err error, successText, name string) error {
 }
 
 func (a *app) listUsers(ctx context.Context, c *client.Client) error {
-	type grant struct {
-		Permission string `json:"permission"`
-		On         string `json:"on"`
-		ACL        bool   `json:"acl,omitempty"`
-	}
-	type user struct {
-		Name   string  `json:"name"`
-		Grants []grant `json:"grants"`
-	}
 	all, err := c.Users(ctx)
 	if err != nil {
 		return err
 	}
 	var t cli.Table
-	list := []user{}
-	t.Add("user\tpermissions")
+	t.Add("user\troles\tpermissions")
 	for _, u := range all {
-		grants, texts := []grant{}, []string{}
-		for _, g := range u.Grants {
-			text := fmt.Sprint(g.Permission, " ", g.Pattern)
-			if g.ACL {
-				text += " (ACL)"
-			}
-			grants = append(grants, grant{g.Permission.String(), g.Pattern, g.ACL})
-			texts = append(texts, text)
-		}
-		list = append(list, user{u.Name, grants})
-		t.Add("%s\t%s", cli.Printable(u.Name), cli.Printable(cmp.Or(strings.Join(texts, ", "), "none")))
+		t.Add("%s\t%s\t%s", cli.Printable(u.Name), listOrDash(u.Roles), listOrDash(u.ACLs))
 	}
-	return a.Print(t.String(), list)
+	return a.Print(t.String(), append([]api.User{}, all...))
 }
 
-// grantCommand builds the grant or the revoke command. successFormat formats its message from the permission and the
-// topic pattern. method is Client.Grant or Client.Revoke.
-func (a *app) grantCommand(
-	name, short, successFormat string, method func(*client.Client, context.Context, string, api.Grant) error,
-) *cobra.Command {
-	return a.withAction(&cobra.Command{
-		Use:   name,
-		Short: short,
-		Long: short + `. <topic> is a name, or a prefix followed by *. The permissions are:
-
-  read      read records, with or without a consumer group
-  write     append records
-  admin     read and write, and create, alter, trim and delete topics; on *, also manage users, nodes and backups
-  describe  see partitions, offsets and settings, but no records
-
-Instead of a topic, you can name a consumer group or a transactional id:
-
-  group:<name>      read restricts the group to the users who have this grant
-  transaction:<id>  write allows using the transactional id, and describe allows seeing it
-
-revoke also removes the Kafka ACLs that "user list" shows.`,
-		Example: fmt.Sprintf(`  zue-client %s shop write orders --user root
-  zue-client %[1]s billing read 'orders*' --user root`, name),
-		ValidArgsFunction: cli.Positions(cli.Words(), cli.Words("read", "write", "admin", "describe"), a.TopicNames()),
-	}, func(cmd *cobra.Command, args []string) (userAction, error) {
-		for permission := api.PermissionDescribe; permission <= api.MaxPermission; permission++ {
-			if permission.String() == args[1] {
-				return func(ctx context.Context, c *client.Client) error {
-					user, pattern := args[0], args[2]
-					err := method(c, ctx, user, api.Grant{Permission: permission, Pattern: pattern})
-					return a.userChanged(err, fmt.Sprintf(successFormat, permission, pattern), user)
-				}, nil
-			}
-		}
-		return nil, program.Usagef("permission %q: must be read, write, admin or describe", args[1])
-	}, "user", "permission", "topic")
+// listOrDash returns items separated by commas, or "-" if there are none.
+func listOrDash[T any](items []T) string {
+	texts := make([]string, len(items))
+	for i, item := range items {
+		texts[i] = fmt.Sprint(item)
+	}
+	return cli.Printable(cmp.Or(strings.Join(texts, ", "), "-"))
 }

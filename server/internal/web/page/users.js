@@ -7,7 +7,7 @@ import { List } from "./table.js";
 
 const lines = (items, line) => (items?.length ? items.map((item) => el("div", {}, line(item))) : quiet("none"));
 
-const grant = ({ permission, on, acl }) => [permission, " on ", el("code", {}, on), acl && quiet(" (ACL)")];
+const acl = ({ permission, on, deny, host }) => [deny && el("b", {}, "deny "), permission, " on ", el("code", {}, on), host && ` from ${host}`];
 
 function token({ id, label, created, expires }) {
   const expired = expires !== null && new Date(expires) <= Date.now() + health.clockOffset;
@@ -17,16 +17,22 @@ function token({ id, label, created, expires }) {
 
 const columns = [
   { title: "User", field: "name", cell: (user) => el("b", {}, user.name) },
-  { title: "Permissions", cell: (user) => lines(user.grants, grant) },
+  { title: "Roles", cell: (user) => lines(user.roles, (role) => role) },
+  { title: "Permissions", cell: (user) => lines(user.acls, acl) },
   { title: "Tokens", cell: (user) => lines(user.tokens, token) },
 ];
 
 export function usersView(view) {
-  const text = (user) => [user.name, ...user.grants.map((g) => `${g.permission} on ${g.on}`)].join("\n");
+  const text = (user) => [user.name, ...user.roles, ...user.acls.map((a) => `${a.permission} on ${a.on}`)].join("\n");
   const list = new List(view, { noun: "user", columns, key: (user) => user.name, text });
-  const hint = el("p", { class: "quiet" }, "Only administrators see other users. To change users or permissions, use zue-client.");
+  const hint = el("p", { class: "quiet" }, "Seeing other users needs the describe permission on the cluster. To change users or permissions, use zue-client.");
+  const more = el("p", { hidden: true }, "These are only the first users. To see all, run zue-client user list.");
+  const show = ({ users, next }) => {
+    list.showAll(users);
+    more.hidden = !next;
+  };
   return [
     el("h1", {}, "Users"),
-    view.poll({ resource: "users", show: ({ users }) => list.showAll(users) }, el("section", { id: "users" }, list.element), hint),
+    view.poll({ resource: "users", show }, el("section", { id: "users" }, list.element), more, hint),
   ];
 }

@@ -1,0 +1,188 @@
+package auth
+
+import (
+	"context"
+	"crypto/x509"
+	"encoding/json"
+	"net/netip"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/zue-log/zue/net/api"
+	"github.com/zue-log/zue/net/scram"
+	"github.com/zue-log/zue/server/internal/errcode"
+)
+
+// Errors for clients that have not authenticated, or whose authentication is no longer valid.
+var (
+	ErrNoAuth    = errcode.New(errcode.Unauthenticated, "this server requires authentication")
+	ErrAuthEnded = errcode.New(errcode.Unauthenticated,
+		"authentication is no longer valid: the user was deleted, or the password was changed")
+	ErrAuthExpired = errcode.New(errcode.Unauthenticated, "authentication has expired: authenticate again")
+)
+
+// ErrReconnect replaces ErrNoAuth for a client that presented its certificate before this node knew of any users. The
+// protocol must close the connection, so that the certificate is checked in a new handshake.
+var ErrReconnect = errcode.New(errcode.Overloaded,
+	"this node had no users when the client showed its certificate: connect again")
+
+// Identity is the user or admin key that a client has authenticated as, or claims to be. The zero value is an anonymous
+// client.
+type Identity struct {
+	Name       string
+	Credential scram.Credential // the authentication ends when the user's credential changes
+	Exists     bool             // if false, Credential is a decoy that no password matches
+	Certified  bool             // the client has shown the user's certificate, and has no Credential
+	Token      api.TokenHash    // unless it is zero, the client has shown this token, and has no Credential
+	Unchecked  bool             // anonymous, but presented a certificate before the node knew of any users
+	// CertificateErr says why the certificate of an anonymous client was not accepted.
+	CertificateErr error `json:"-"`
+
+	// Alias is the other name in the client's certificate: the whole subject if Name is the common name, and the other
+	// way round. A deny ACL for either name must stop the client.
+	Alias string `json:",omitzero"`
+	// Host is the client's address, for ACLs that name hosts: see [Identity.SetHost].
+	Host netip.Addr `json:",omitzero"`
+	// Roles are the roles that single sign-on gives the user, in addition to those in the table.
+	Roles []string `json:",omitzero"`
+	// Expires is when the authentication ends, unless it is zero.
+	Expires time.Time `json:",omitzero"`
+
+	onlyRoles []string // set only by Delegated
+}
+
+// SetHost sets the client's address, in the form in which ACLs are compared with it.
+func (id *Identity) SetHost(address netip.Addr) { id.Host = address.Unmap().WithZone("") }
+
+// IsUser reports whether id is a named user, as opposed to an admin key or an anonymous client.
+func (id *Identity) IsUser() bool { return !id.isAnonymous() && !id.isAdminKey() }
+
+func (id *Identity) isAnonymous() bool { return id.Name == "" }
+
+// isAdminKey reports whether id stands for an admin key (the file admin.key or a cluster secret) instead of a user.
+func (id *Identity) isAdminKey() bool { return strings.HasPrefix(id.Name, "@") }
+
+func (id *Identity) hasToken() bool { return id.Token != api.TokenHash{} }
+
+// noAuth returns the most specific error for an anonymous client of a server that requires authentication.
+func (id *Identity) noAuth() error {
+	if id.Unchecked {
+		// The client sent a certificate before this node knew any users. Only a new handshake can check it.
+		return ErrReconnect
+	}
+	if id.CertificateErr != nil {
+		return id.CertificateErr
+	}
+	return ErrNoAuth
+}
+
+// Author returns a copy of id to forward to the leader with a request. The copy has enough of the credential to detect
+// a password change, but nothing that helps to guess the password.
+func (id *Identity) Author() Identity {
+	author := *id
+	author.Credential = scram.Credential{Mechanism: id.Credential.Mechanism, StoredKey: id.Credential.StoredKey}
+	return author
+}
+
+// confirmNoUsers makes a node that has seen no users catch up with the leader, in case the first user was just added.
+// The node must be sure, because clients do not retry after the error "this server has no users".
+func (s *Store) confirmNoUsers(ctx context.Context) error {
+	if !s.mayHaveUsers() || s.AuthRequired() {
+		return nil
+	}
+	// Try a short wait first, so that a node that is still joining fails here, before the longer noUsersWait.
+	if _, err := s.Table(ctx, CatchUpWait); err != nil {
+		return err
+	}
+	return s.catchUp(ctx, noUsersWait)
+}
+
+// Claim begins password authentication: it returns the identity, with its SCRAM credential, against which to verify a
+// client that claims this name. Mechanism 0 selects the user's first credential. The error is an [errcode.Error].
+func (s *Store) Claim(ctx context.Context, name string, m scram.Mechanism) (Identity, error) {
+	if strings.HasPrefix(name, "@") {
+		// Names that begin with @ stand for admin keys. An unknown one gets a decoy credential that no password
+		// matches.
+		if keyUser := s.keys.lookupAdminKey(name); keyUser != nil {
+			return Identity{Name: name, Credential: *keyUser().Credential(m), Exists: true}, nil
+		}
+		return noUsers.claim(name, m), nil
+	}
+	if err := s.confirmNoUsers(ctx); err != nil {
+		return Identity{}, err
+	}
+	t, err := s.Table(ctx, CatchUpWait)
+	if err != nil {
+		return Identity{}, err
+	}
+	if !s.authRequired.Load() {
+		return Identity{}, errcode.New(errcode.Unauthenticated, "this server has no users: connect without credentials")
+	}
+	return t.claim(name, m), nil
+}
+
+// Certify maps a verified client certificate to the user whose name is the certificate's full subject or its common
+// name. It returns an Unauthenticated error if neither user exists, or if both do.
+func (s *Store) Certify(ctx context.Context, c *x509.Certificate) (Identity, error) {
+	t, err := s.Table(ctx, CatchUpWait)
+	if err != nil {
+		return Identity{}, err
+	}
+	whole, common := subject(c), c.Subject.CommonName
+	if !plainName.MatchString(common) { // it could pose as another subject, or as a user from single sign-on
+		common = ""
+	}
+	byWhole, byCommon := t.Exists(whole), t.Exists(common)
+	switch {
+	case byWhole && byCommon:
+		// If we chose one user, deleting that user would give the certificate the permissions of the other.
+		return Identity{}, errcode.New(errcode.Unauthenticated,
+			"the certificate matches two users, %.200q and %s: delete one of them", whole, common)
+	case byWhole:
+		return Identity{Name: whole, Alias: common, Exists: true, Certified: true}, nil
+	case byCommon:
+		return Identity{Name: common, Alias: whole, Exists: true, Certified: true}, nil
+	}
+	return Identity{}, errcode.New(errcode.Unauthenticated, "the certificate of %.300q belongs to no user", whole)
+}
+
+// maxDelegation limits the length of the result of [Authorizer.Delegate], in bytes.
+const maxDelegation = 1024
+
+// delegation is what the server must remember of a client in order to act on its behalf later.
+type delegation struct {
+	Name      string     `json:"name"`
+	Alias     string     `json:"alias,omitempty"`
+	Host      netip.Addr `json:"host"`
+	Roles     []string   `json:"roles,omitempty"`
+	OnlyRoles []string   `json:"only_roles,omitempty"`
+}
+
+// Delegate returns a text from which [Delegated] restores the client's identity, even after its password has changed or
+// its token has expired. The text is empty if the client has no user. The error is an [errcode.Error].
+func (r Authorizer) Delegate() (string, error) {
+	if r.id.isAnonymous() {
+		return "", r.Err
+	}
+	// An identity provider may list hundreds of groups that mean nothing to Zue.
+	roles := slices.DeleteFunc(slices.Clone(r.id.Roles), func(role string) bool {
+		return role != api.AdminRole && r.table.acls[Principal{Name: role, IsRole: true}] == nil
+	})
+	b, _ := json.Marshal(delegation{r.id.Name, r.id.Alias, r.id.Host, roles, r.onlyRoles}) // the type cannot fail
+	if len(b) > maxDelegation {
+		return "", errcode.New(errcode.InvalidSetting,
+			"the token of user %q has too many roles to save them with this setting: use another user", r.id.Name)
+	}
+	return string(b), nil
+}
+
+// Delegated returns the identity for a result of [Authorizer.Delegate]. An invalid text gives an anonymous identity.
+func Delegated(text string) *Identity {
+	var d delegation
+	if json.Unmarshal([]byte(text), &d) != nil {
+		return new(Identity)
+	}
+	// Certified makes the identity valid without a password, for as long as the user exists.
+	return &Identity{Name: d.Name, Alias: d.Alias, Host: d.Host, Roles: d.Roles, onlyRoles: d.OnlyRoles, Certified: true}
+}
