@@ -360,8 +360,8 @@ func TestAPIRights(t *testing.T) {
 	offsets := kadm.Offsets{}
 	offsets.AddOffset("mine", 0, 0, -1)
 	offsets.AddOffset("theirs", 0, 0, -1)
-	require.NoError(t, c.root.Grant(t.Context(), "User:root", api.ACL{
-		Permission: api.PermissionRead, Pattern: "group:secret",
+	require.NoError(t, c.root.Grant(t.Context(), "User:*", api.ACL{
+		Permission: api.PermissionAdmin, Pattern: "group:secret", Deny: true,
 	}))
 	for _, group := range []string{"g", "secret"} {
 		require.NoError(t, kadm.NewClient(c.kafka("root")).CommitAllOffsets(t.Context(), group, offsets))

@@ -31,7 +31,7 @@ import (
 // A thief repeats a change on several connections, so that one is always waiting behind the administrator's.
 func TestThiefCannotUndoLockout(t *testing.T) {
 	t.Parallel()
-	c, all := startSecure(t, 3, false), api.ACL{Permission: api.PermissionAdmin, Pattern: "*"}
+	c, all := startSecure(t, 3, false), api.ACL{Permission: api.PermissionAdmin, Pattern: api.ClusterPattern}
 	race := func(n *testNode, victim string, repeated, lockout message) {
 		change := func(conn net.Conn, m message) error {
 			_, err := wire.Exchange(conn, m.AppendTo(nil), wire.TypeCallResponse)
@@ -124,12 +124,12 @@ func TestUsersSurviveCleaning(t *testing.T) {
 	}
 	require.NoError(t, key.DeleteUser(t.Context(), "gone"))
 	s := led.current
-	c.eventually("the compaction of old tables", func() error {
+	c.eventually("the compaction of the deleted user", func() error {
 		_, err := key.Append(t.Context(), nil, make([]byte, 4000))
 		require.NoError(t, err)
 		if _, lease, err := s.node.Partitions().Record(s.usersPartition(), 2, partition.Unreserved); err == nil {
 			lease.Release()
-			return errors.New("the table before the last one exists")
+			return errors.New("its record exists")
 		}
 		return nil
 	})

@@ -75,7 +75,7 @@ func TestChangesOfTopicsAndUsersAreLogged(t *testing.T) {
 	for _, change := range []string{
 		`"settings changed" topic=mine settings="retention.ms=1000000"`, `"partitions added" topic=mine partitions=3`,
 		`"partition trimmed" topic=mine partition=0 before=1`, `"topic created" topic=mine partitions=1`, `"topic deleted" topic=theirs`,
-		`"user added" user=reader`, `"permission revoked" user=reader permission=read on=mi*`, `"permission granted" user=reader permission=read on=acl`,
+		`"user added" user=reader`, `"ACL deleted" principal=User:reader acl="read on mi*"`, `"ACL created" principal=User:reader acl="read on acl"`,
 	} {
 		c.requireChange(change)
 	}

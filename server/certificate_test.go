@@ -73,7 +73,7 @@ func TestAuthByCertificate(t *testing.T) {
 	require.NoError(t, err)
 	require.Equal(t, []string{"default", "theirs"}, topics.Names())
 	get := func(config *tls.Config) int {
-		a, err := (&http.Client{Transport: &http.Transport{TLSClientConfig: config, DisableKeepAlives: true}}).Get("https://" + c.led.addr + "/metrics")
+		a, err := (&http.Client{Transport: &http.Transport{TLSClientConfig: config, DisableKeepAlives: true}}).Get("https://" + c.led.addr + "/status")
 		require.NoError(t, err)
 		require.NoError(t, a.Body.Close())
 		return a.StatusCode

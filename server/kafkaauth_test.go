@@ -136,6 +136,7 @@ func TestKafkaPermissions(t *testing.T) {
 		&kmsg.AlterUserSCRAMCredentialsRequest{Deletions: []kmsg.AlterUserSCRAMCredentialsRequestDeletion{{Name: "reader", Mechanism: 1}}})
 	_, err = reader.SeedBrokers()[0].Request(ctx, commit("mine")) // only a group that exists gets responses for partitions
 	require.NoError(t, err)
+	require.NoError(t, c.root.Grant(ctx, "User:reader", api.ACL{Permission: api.PermissionDelete, Pattern: "group:g"}))
 	refused(kerr.TopicAuthorizationFailed, &kmsg.OffsetDeleteRequest{Group: "g", Topics: []kmsg.OffsetDeleteRequestTopic{
 		{Topic: theirs, Partitions: make([]kmsg.OffsetDeleteRequestTopicPartition, 1)},
 	}})
@@ -143,7 +144,7 @@ func TestKafkaPermissions(t *testing.T) {
 	require.NoError(t, err)
 	require.Equal(t, []string{"mine"}, topics.Names())
 
-	require.NoError(t, c.root.Grant(ctx, "User:writer", api.ACL{Permission: api.PermissionRead, Pattern: "group:g"}))
+	require.NoError(t, c.root.Grant(ctx, "User:reader", api.ACL{Permission: api.PermissionAdmin, Pattern: "group:g", Deny: true}))
 	refused(kerr.GroupAuthorizationFailed, commit("mine"), &kmsg.JoinGroupRequest{Group: "g"}, &kmsg.FindCoordinatorRequest{CoordinatorKey: "g"},
 		&kmsg.SyncGroupRequest{Group: "g", ProtocolType: new(""), Protocol: new("")},
 		&kmsg.HeartbeatRequest{Group: "g"}, &kmsg.LeaveGroupRequest{Group: "g"}, &kmsg.OffsetFetchRequest{Group: "g"},
@@ -168,9 +169,8 @@ func TestKafkaACLs(t *testing.T) {
 	p.send(wire.PartitionReadRequest{Partition: c.partitions["theirs"]})
 	require.Equal(t, wire.TypeReadResponse, p.frame().Type)
 	for _, b := range []*kadm.ACLBuilder{
-		acls(kadm.ACLPatternLiteral, "a").Deny("User:reader"), acls(kadm.ACLPatternLiteral, "a").Allow("User:reader").AllowHosts("10.0.0.1"),
-		acls(kadm.ACLPatternLiteral, "a*").Allow("User:reader"), acls(kadm.ACLPatternLiteral, "group:a").Allow("User:reader"),
-		acls(kadm.ACLPatternLiteral, "a").Allow("Group:readers"), acls(kadm.ACLPatternLiteral, "theirs").Allow("User:*").Deny("User:writer"),
+		acls(kadm.ACLPatternLiteral, "a").Deny("User:reader").DenyHosts("db.example"),
+		acls(kadm.ACLPatternLiteral, "theirs").Allow("User:*").Deny("Group:writers"),
 	} {
 		require.ErrorIs(t, create(b), kerr.InvalidRequest)
 	}

@@ -175,11 +175,10 @@ func TestPanicInSharedState(t *testing.T) {
 	})
 }
 
-// A monitor of lag reads Kafka's records. It can start before the first group, and needs a grant that names the topic.
+// A monitor of lag reads Kafka's records. It can start before the first group, and needs an ACL for the topic.
 func TestKafkaMonitor(t *testing.T) {
 	t.Parallel()
 	ctx, c := t.Context(), startSecure(t, 3, false)
-	require.NoError(t, c.root.Grant(ctx, "User:reader", api.ACL{Permission: api.PermissionRead, Pattern: "__*"}))
 	ask := func() error {
 		r := &kmsg.MetadataRequest{
 			AllowAutoTopicCreation: true, Topics: []kmsg.MetadataRequestTopic{{Topic: new(wire.OffsetsTopic)}},

@@ -24,13 +24,14 @@ import (
 // exampleMembers has a valid value for each member that an operation requires.
 var exampleMembers = map[string]any{
 	"topic": "theirs", "name": "new", "partition": 0, "before": 1, "changes": []api.TopicChange{{Op: api.DeleteTopic, Name: "theirs"}},
-	"user": "writer", "permission": "admin", "on": "*", "id": "0123456789abcdef", "group": "g",
+	"user": "writer", "permission": "read", "on": "new", "id": "0123456789abcdef", "group": "g",
 	"node": 2, "nodes": []int{2}, "address": "127.0.0.1:1", "level": 1, "offset": 0,
+	"role": "r", "principal": "User:nobody", "acls": []api.ACL{readAllGroups},
 }
 
 // forAllUsers has the operations that need no permission. The lists among them leave out what the user may not see.
 var forAllUsers = []string{
-	"cluster.can-stop", "group.list", "node.status", "topic.list", "topic.lookup", "transaction.list", "user.list",
+	"acl.check", "group.list", "node.status", "role.list", "topic.list", "topic.lookup", "transaction.list", "user.list",
 }
 
 // exampleOf returns a valid argument of an operation, and the same as an HTTP request.
@@ -89,9 +90,7 @@ func TestEachOperationChecksPermissions(t *testing.T) {
 		if slices.Contains(forAllUsers, op.Name) {
 			require.Equal(t, wire.TypeCallResponse, nobody.frame().Type)
 			result := onFollower.as("nobody").want(http.StatusOK, route, body)
-			if !op.AboutNode { // the busiest topics are a part of the node's state
-				require.NotRegexp(t, "theirs|writer", result)
-			}
+			require.NotRegexp(t, "theirs|writer", result)
 			continue
 		}
 		nobody.refused(wire.CodeForbidden)
@@ -138,7 +137,7 @@ func TestAdministrationOverHTTP(t *testing.T) {
 	root := a.as("root")
 	root.want(204, "POST /v1/users", `{"user":"shop","password":"password of shop"}`)
 	root.want(422, "POST /v1/users", `{"user":"weak"}`)
-	root.want(204, "POST /v1/users/shop/grant", `{"permission":"admin","on":"mine"}`)
+	root.want(204, "POST /v1/acls", `{"principal":"User:shop","acls":[{"permission":"admin","on":"mine"}]}`)
 	a.as("shop").want(400, "POST /v1/users/shop/tokens", `{"user":"root"}`)
 	a.as("shop").want(422, "POST /v1/users/shop/tokens", `{"expires":"9999-12-31T23:00:00-05:00"}`)
 	token := decoded[api.CreatedToken](t, a.as("shop").want(200, "POST /v1/users/shop/tokens", ""))

@@ -160,7 +160,7 @@ func TestPermissionsOnFailedJobs(t *testing.T) {
 		a.as("reader").want(http.StatusOK, route, `{"topic":"mine"}`)
 	}
 	require.Equal(t, 1, c.led.Status().DroppedJobs)
-	require.NoError(t, c.root.Grant(t.Context(), "User:writer", api.ACL{Permission: api.PermissionRead, Pattern: "group:g"}))
+	require.NoError(t, c.root.Revoke(t.Context(), "User:reader", readAllGroups))
 	a.as("reader").want(http.StatusForbidden, "GET /v1/queues/g/failed", "")
 	for _, route := range routes {
 		a.as("reader").want(http.StatusForbidden, route, `{"topic":"mine"}`)

@@ -257,7 +257,8 @@ func TestPermissionsOnQueues(t *testing.T) {
 
 	// A user that may alter the group must not get the records of another topic as dead letters.
 	require.NoError(t, c.root.AddUser(ctx, "mallory", passwordOf("mallory")))
-	require.NoError(t, c.root.Grant(ctx, "User:mallory", api.ACL{Permission: api.PermissionAdmin, Pattern: "mi*"}))
+	require.NoError(t, c.root.Grant(ctx, "User:mallory", api.ACL{Permission: api.PermissionAdmin, Pattern: "mi*"},
+		api.ACL{Permission: api.PermissionAlterConfigs, Pattern: "group:g"}))
 	require.ErrorIs(t, configureGroup(t, c.kafka("mallory"), "errors.deadletterqueue.topic.name=theirs"),
 		kerr.TopicAuthorizationFailed)
 	require.NoError(t, configureGroup(t, c.kafka("mallory"), "errors.deadletterqueue.topic.name=mine", "errors.deadletterqueue.copy.record.enable=true"))

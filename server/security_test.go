@@ -83,6 +83,8 @@ type secureCluster struct {
 	partitions map[string]uint32
 }
 
+var readAllGroups = api.ACL{Permission: api.PermissionRead, Pattern: "group:*"}
+
 func passwordOf(user string) string { return "password of " + user }
 
 func startSecure(t testing.TB, nodes int, withTLS bool, tune ...func(*broker.Options)) *secureCluster {
@@ -115,6 +117,7 @@ func startSecure(t testing.TB, nodes int, withTLS bool, tune ...func(*broker.Opt
 		require.NoError(t, c.root.AddUser(ctx, user, passwordOf(user)))
 		require.NoError(t, c.root.Grant(ctx, "User:"+user, api.ACL{Permission: right, Pattern: "mi*"}))
 	}
+	require.NoError(t, c.root.Grant(ctx, "User:reader", readAllGroups))
 	p := c.connectAs(c.led, "root")
 	c.partitions = map[string]uint32{"default": 0, "mine": p.create("mine", 1)[0], "theirs": p.create("theirs", 1)[0]}
 	for name, partition := range c.partitions {
@@ -261,7 +264,7 @@ func TestCachedPasswordWaitsForItsTurn(t *testing.T) {
 	t.Parallel()
 	c := startSecure(t, 1, false)
 	get := func(password string) int {
-		r, err := http.NewRequestWithContext(t.Context(), http.MethodGet, "http://"+c.led.addr+"/metrics", nil)
+		r, err := http.NewRequestWithContext(t.Context(), http.MethodGet, "http://"+c.led.addr+"/status", nil)
 		require.NoError(t, err)
 		r.SetBasicAuth("reader", password)
 		r.Close = true
@@ -385,6 +388,7 @@ func TestHTTPRights(t *testing.T) {
 		require.Equal(t, want, a.StatusCode, "%s as %q: %s", path, user, body)
 		return string(body)
 	}
+	require.NoError(t, c.root.AssignRole(t.Context(), "reader", api.MonitorRole))
 	const records = "/v1/records?topics="
 	for _, path := range []string{
 		"/", "/status", "/metrics", "/node.json", "/v1/cluster", "/v1/topics", records + "mine",
@@ -394,7 +398,7 @@ func TestHTTPRights(t *testing.T) {
 	}
 	get("", "", "/livez", http.StatusOK)
 	get("stranger", "", "/status", http.StatusUnauthorized)
-	require.Contains(t, get("writer", "", "/metrics", http.StatusOK), "zue_failed_authentications_total 1\n")
+	require.Contains(t, get("reader", "", "/metrics", http.StatusOK), "zue_failed_authentications_total 1\n")
 	require.Contains(t, get("reader", "", records+"mine", http.StatusOK), "record of mine")
 	get("reader", "", records+"theirs", http.StatusForbidden)
 	get("writer", "", records+"mine", http.StatusForbidden)

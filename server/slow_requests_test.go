@@ -97,6 +97,7 @@ func TestScrapesOfOneUser(t *testing.T) {
 			describe(st)
 		}
 	})
+	require.NoError(t, c.root.AssignRole(t.Context(), "reader", api.MonitorRole))
 	scrape := func(user string) int {
 		r, err := http.Get("http://" + user + ":password%20of%20" + user + "@" + c.led.addr + "/metrics")
 		if err != nil {

@@ -5,7 +5,6 @@ import (
 	"encoding/json"
 	"fmt"
 	"net/http"
-	"net/url"
 	"sync"
 	"testing"
 	"time"
@@ -48,16 +47,20 @@ func TestStatusOfTransactions(t *testing.T) {
 		require.NoError(t, err)
 		got := st.Transactions
 		require.NotNil(t, got.Oldest)
-		require.Equal(t, api.TransactionsStatus{
-			IDs: 1, Open: 1, MemoryBytes: got.MemoryBytes, Commits: 2, Aborts: 1, AbortedRanges: 1, MaxAbortedRanges: catalog.MaxAborted,
+		want := api.TransactionsStatus{
 			Oldest: &api.OpenTransaction{ID: id, AgeSeconds: got.Oldest.AgeSeconds, TimeoutSeconds: 40, Partitions: 1},
-		}, got, user)
+		}
+		if user == "root" {
+			want = api.TransactionsStatus{
+				IDs: 1, Open: 1, MemoryBytes: got.MemoryBytes, Commits: 2, Aborts: 1, AbortedRanges: 1,
+				MaxAbortedRanges: catalog.MaxAborted, Oldest: want.Oldest,
+			}
+		}
+		require.Equal(t, want, got, user)
 	}
-	for path, want := range map[string]string{"/v1/cluster": `"open":1`, "/metrics": "zue_open_transactions 1\n"} {
-		_, body := fetch(t, "http://"+url.UserPassword("reader", passwordOf("reader")).String()+"@"+c.led.addr+path)
-		require.Contains(t, body, want)
-		require.NotContains(t, body, "hidden-1")
-	}
+	a := newAPI(t, c.led.addr)
+	require.NotContains(t, a.as("reader").want(http.StatusOK, "GET /v1/cluster", ""), "hidden-1")
+	require.Contains(t, a.as("root").want(http.StatusOK, "GET /metrics", ""), "zue_open_transactions 1\n")
 }
 
 func TestHTTPShowsOnlyCommittedRecords(t *testing.T) {

@@ -324,7 +324,7 @@ func TestGroupsWithFewPermissions(t *testing.T) {
 
 	require.Equal(t, exitOK, run("", "group reset queue open closed --to latest --create --share --user root").code)
 	require.Equal(t, exitOK, run("", "group reset reserved open --to latest --create --user root").code)
-	require.Equal(t, exitOK, run("", "grant root read group:reserved --user root").code)
+	require.Equal(t, exitOK, run("", "grant ann consumer group:g group:queue group:other group:hidden --user root").code)
 	for group, want := range map[string]string{
 		"g":        `user "ann" is not allowed to read topic "closed"`,
 		"queue":    `user "ann" is not allowed to read topic "closed"`,

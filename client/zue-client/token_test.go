@@ -36,7 +36,7 @@ func TestTokenCommands(t *testing.T) {
 	require.NoError(t, json.Unmarshal([]byte(as(key, exitOK, "token create root --expires 720h --json").stdout), &other))
 	require.Equal(t, api.HashToken(other.Token).ID(), other.ID)
 
-	require.Regexp(t, `^id +user +created +expires +label\n`+id+` +shop +\S+Z +never +till\n$`,
+	require.Regexp(t, `^id +user +created +expires +label +roles\n`+id+` +shop +\S+Z +never +till +-\n$`,
 		as(shop, exitOK, "token list").stdout)
 	require.Regexp(t, `(?s)`+other.ID+`.*`+id, as(key, exitOK, "token list").stdout)
 	require.Regexp(t, `^\[{"id":"`+other.ID+`","user":"root","created":"\S+","expires":"`+other.Expires+`","expired":false}]\n$`,

@@ -82,4 +82,11 @@ func TestNewestStateInCleanedBase(t *testing.T) {
 	require.NoError(t, err)
 	require.Contains(t, fmt.Sprintf("%s", state.Values), "2 in 1 ")
 	require.False(t, state.MayBeOutdated)
+
+	// The newer base backup has no tombstone for this key, as if compaction had removed it.
+	restored := State{Values: map[string][]byte{"deleted": {1}}}
+	again, err := src.NewestState(t.Context(), "state", restored, backups.listing(t),
+		func(s State) bool { return s.Values["deleted"] == nil })
+	require.NoError(t, err)
+	require.Equal(t, state, again)
 }

@@ -206,7 +206,7 @@ func TestRestoreKeepsNewestUsers(t *testing.T) {
 
 	dir := t.TempDir()
 	text := succeeds(t, "restore", h.bucket, dir, deletion, "--users=restored")
-	require.Regexp(t, `(?s)"app" lost the permission write on \*.*"leaver" was deleted.*"root" got another password.*"root" lost the token`, text)
+	require.Regexp(t, `(?s)"app" lost the ACL write on \*.*"leaver" was deleted.*"root" got another password.*"root" lost the token`, text)
 	require.Equal(t, h.older, startIn(t, dir, "").users())
 
 	dir = t.TempDir()
@@ -243,4 +243,25 @@ func TestSalvageOfUsers(t *testing.T) {
 	require.Contains(t, text, "has the hashes")
 	require.NotContains(t, text, "- none")
 	require.False(t, startIn(t, dir, "").accepts("", ""))
+}
+
+// Without one record in the middle, the others could allow what no table of users has ever allowed.
+func TestLostDenyACLNeedsConsent(t *testing.T) {
+	dir, backups, ctx := t.TempDir(), t.TempDir(), t.Context()
+	s := startIn(t, dir, "")
+	require.NoError(t, s.AddUser(ctx, "root", "a password"))
+	older, _ := s.backUp(backups)
+	require.NoError(t, s.Grant(ctx, "User:*", api.ACL{Permission: api.PermissionRead, Pattern: "salaries", Deny: true}))
+	require.NoError(t, s.Grant(ctx, "User:*", api.ACL{Permission: api.PermissionRead, Pattern: "*"}))
+	s.backUp(backups)
+	s.stop()
+	damageText(t, dir+"/*.log", "salaries")
+	damageText(t, backups+"/segments/*/*", "salaries")
+
+	restored := t.TempDir()
+	for result, args := range map[string][]string{dir: {"salvage", dir, "--yes"}, restored: {"restore", older, restored}} {
+		require.Contains(t, fails(t, args...), "--accept-loss users")
+		succeeds(t, append(args, "--accept-loss=users")...)
+		require.True(t, startIn(t, result, "").accepts("root", "a password"))
+	}
 }

@@ -34,16 +34,16 @@ func TestSecurityGuide(t *testing.T) {
 	require.Equal(t, `added user root
 zue-client: user shop has no permissions yet: add some with "zue-client grant"
 added user shop
-granted write on orders* to shop
+added for User:shop: write on orders*
 created topic orders
 stored 1 record in orders/0, at offset 0
-user  permissions
-root  admin *
-shop  write orders*
+user  roles      permissions
+root  zue-admin  -
+shop  -          write on orders*
 `, sh.run(0, steps[3]+steps[4]))
-	require.Contains(t, sh.run(0, certified), "user  permissions\nshop  write orders*\n")
+	require.Contains(t, sh.run(0, certified), "user  roles  permissions\nshop  -      write on orders*\n")
 	exports := regexp.MustCompile(`export .*\n`).FindAllString(steps[3]+steps[4], -1)
-	require.Regexp(t, `till 3\nrevoked token \w{16} of shop\n$`, sh.run(0, strings.Join(exports, "")+steps[5]))
+	require.Regexp(t, `till 3 +-\nrevoked token \w{16} of shop\n$`, sh.run(0, strings.Join(exports, "")+steps[5]))
 
 	as := func(user, command, args string) string {
 		return fmt.Sprintf("zue-client %s --nodes 127.0.0.1:%s %s --tls-ca ca.pem --user %s --password-file %[4]s.password", command, port, args, user)
@@ -57,11 +57,21 @@ shop  write orders*
 	sh.run(0, "zue-client profile set prod --nodes 127.0.0.1:"+port+" --tls-ca ca.pem --user root --save-password <root.password")
 	require.Equal(t, "a book\n", sh.run(0, "cd /; zue-client consume orders --profile prod --group billing"))
 	sh.run(0, as("root", "revoke", "shop write 'orders*'"))
-	require.JSONEq(t, `[{"name": "shop", "grants": []}]`, sh.run(0, as("shop", "user list", "--json")))
+	require.JSONEq(t, `[{"name": "shop", "roles": [], "acls": [], "tokens": []}]`, sh.run(0, as("shop", "user list", "--json")))
 	require.Contains(t, sh.run(1, "echo short | "+as("shop", "user password", "shop")), "must have 8 to")
 	sh.run(0, "echo battery-staple | "+as("shop", "user password", "shop"))
 	require.Contains(t, sh.run(1, as("shop", "status", "")), "wrong user name or password")
 	sh.run(0, "echo battery-staple >shop.password; "+as("shop", "status", ""))
+	require.Contains(t, sh.run(1, as("shop", "status", "--check")), "zue-monitor")
+	require.Contains(t, sh.run(1, as("shop", "doctor", "")), "zue-monitor")
+
+	commands := strings.Join(exports, "") + "set -e\n"
+	for _, block := range regexp.MustCompile("(?s)```sh\n(.*?)```").FindAllStringSubmatch(document(t, "docs/guides/permissions.md"), -1) {
+		commands += block[1]
+	}
+	require.Contains(t, sh.run(0, commands), `yes: Role:payments has the ACL "admin on payments.*"`)
+	require.Contains(t, sh.run(1, as("root", "can-i", "read payments.cards --as billing")),
+		`no: User:billing has the ACL "deny read on payments.cards"`)
 	sh.run(0, as("root", "user delete", "shop"))
 	sh.run(1, as("shop", "status", ""))
 	require.NotContains(t, log.String(), "battery-staple")

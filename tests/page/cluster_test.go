@@ -48,7 +48,8 @@ type cluster struct {
 func startCluster(t *testing.T, options ...zuetest.Option) *cluster {
 	t.Helper()
 	options = append(options, zuetest.Nodes(3), zuetest.Topic("orders", 3), zuetest.User("root", password),
-		zuetest.User("clerk", password, api.ACL{Permission: api.PermissionRead, Pattern: "orders"}, api.ACL{Permission: api.PermissionWrite, Pattern: "inbox*"}))
+		zuetest.User("clerk", password, api.ACL{Permission: api.PermissionRead, Pattern: "orders"}, api.ACL{Permission: api.PermissionWrite, Pattern: "inbox*"},
+			api.ACL{Permission: api.PermissionDescribeConfigs, Pattern: "orders"}, api.ACL{Permission: api.PermissionRead, Pattern: "group:*"}))
 	c := &cluster{Cluster: zuetest.Start(t, options...), t: t}
 	c.follower = c.Leader()%3 + 1
 	var err error

@@ -28,7 +28,7 @@ func TestPermissions(t *testing.T) {
 	root := c.browse("root")
 	root.click("Users")
 	root.reload()
-	root.see("tbody tr", "root", "admin on *")
+	root.see("tbody tr", "root", "zue-admin")
 	root.see("tbody tr", "clerk", "read on orders", "write on inbox*", token, "nightly report",
 		"UTC+5:30, never expires")
 	root.checkLayout("users")

@@ -61,11 +61,14 @@ func besiege(t *testing.T, start func(t *testing.T, flags ...string) *cluster) *
 	}
 	for _, g := range []api.ACL{
 		{Permission: api.PermissionAdmin, Pattern: "own*"},
+		{Permission: api.PermissionAdmin, Pattern: "group:*"},
+		{Permission: api.PermissionDescribeConfigs, Pattern: "t*"},
 		{Permission: api.PermissionRead, Pattern: "t*"},
 		{Permission: api.PermissionWrite, Pattern: "t*"},
 	} {
 		require.NoError(t, s.root.Grant(ctx, "User:"+hostileUser, g))
 	}
+	require.NoError(t, s.root.AssignRole(ctx, hostileUser, api.MonitorRole))
 	require.NoError(t, s.root.Grant(ctx, "User:"+honestUser, api.ACL{Permission: api.PermissionWrite, Pattern: "honest"}))
 	require.NoError(t, s.root.CreateTopics(ctx, 1, "honest", "t"))
 	require.NoError(t, s.root.CreateTopics(ctx, widePartitions, "t-wide"))

@@ -386,6 +386,11 @@ func (b *Broker) clientError(err error, leader core.NodeID) error {
 		return errcode.New(errcode.NotLeader, "this node is shutting down; nothing was appended: retry on another node")
 	case notLeader:
 		return b.Cluster.NotLeader(cmp.Or(leader, b.Cluster.Leader()))
+	case errors.Is(err, partition.ErrBucket) && !errors.Is(err, partition.ErrSlow) && b.Users != nil && b.Users.AuthRequired():
+		// The bucket's own error reveals its location, which only those who may monitor the cluster should see.
+		hidden := errcode.New(errcode.BucketUnavailable, "%w", err)
+		hidden.Message = partition.ErrBucket.Error() + `: "zue-client status" shows the reason to an administrator`
+		return hidden
 	}
 	return withErrorCode(err)
 }

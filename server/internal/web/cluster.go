@@ -149,6 +149,9 @@ func (c *cluster) assessHealth() {
 	all := health.NewCluster(nodes)
 	c.Refusing = whyAppendsAreRefused(&all)
 	c.Warnings = []string{}
+	if slices.ContainsFunc(c.Nodes, func(n node) bool { return n.Status != nil && n.Status.Restricted }) {
+		return // the fields that are hidden from the client would look like problems
+	}
 	urgent := slices.DeleteFunc(all.Problems(), func(p health.Problem) bool { return !p.Urgent })
 	for _, p := range slices.Concat(urgent, all.Bucket(), all.Tier(), all.Transactions(), all.Lagging()) {
 		c.Warnings = append(c.Warnings, p.Text)

@@ -58,7 +58,7 @@ external:
 serviceMonitor:
   enabled: false
   labels: {}
-  # Required if admin is set: a Secret with the keys username and password. That user needs no permissions.
+  # Required if admin is set: a Secret with the keys username and password. That user needs the role zue-monitor.
   authSecret: ""
 
 # With "required", no two pods share a machine. "preferred" also works with fewer machines than replicas.

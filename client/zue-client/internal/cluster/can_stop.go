@@ -24,7 +24,10 @@ func (a *app) canStopCommand() *cobra.Command {
 
 // canStop prints whether the cluster stays available if a node is stopped. If not, the command exits with code 1.
 func (a *app) canStop(ctx context.Context, s cli.Server, node uint16) error {
-	poll, _, err := a.pollCluster(ctx, s)
+	poll, asked, err := a.pollCluster(ctx, s)
+	if asked.Restricted {
+		return errMayNotMonitor
+	}
 	if err != nil {
 		return err
 	}

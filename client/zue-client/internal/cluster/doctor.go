@@ -38,9 +38,12 @@ It prints the most urgent problems first. The exit code is 1 if any problem is u
 // doctor asks all nodes for their status and prints the problems that it finds, most urgent first. If a problem is
 // urgent, the command exits with code 1.
 func (a *app) doctor(ctx context.Context, s cli.Server) error {
-	poll, _, err := a.pollNodes(ctx, s)
+	poll, asked, err := a.pollNodes(ctx, s)
 	if err != nil {
 		return err
+	}
+	if asked.Restricted {
+		return errMayNotMonitor
 	}
 	found := poll.Problems()
 	var text strings.Builder

@@ -44,6 +44,11 @@ func (a *app) status(ctx context.Context, s cli.Server, check bool) error {
 	var text []byte
 	var healthy bool
 	switch {
+	case asked.Restricted && check:
+		return errMayNotMonitor
+	case asked.Restricted:
+		a.Warn("%v", errMayNotMonitor)
+		text = a.restrictedText(asked)
 	case errors.Is(err, errNoCluster): // a single server, whose status is valid despite the error
 		asked.Warnings = append(asked.Warnings, health.BucketWarnings(asked.Bucket)...)
 		text = a.statusText(asked)
@@ -66,6 +71,25 @@ func (a *app) status(ctx context.Context, s cli.Server, check bool) error {
 		return program.ErrReported
 	}
 	return nil
+}
+
+// errMayNotMonitor keeps a command from calling a cluster healthy because the user cannot see its problems.
+var errMayNotMonitor = errors.New("this user cannot see the cluster's health: that needs the role " + api.MonitorRole)
+
+// restrictedText formats the status that a user gets who may not monitor the cluster.
+func (a *app) restrictedText(st client.Status) []byte {
+	if a.JSON {
+		return append(st.JSON, '\n')
+	}
+	var t cli.Table
+	t.Add("server\t%s", cli.Printable(st.Address))
+	t.Add("role\t%s", cli.Printable(st.Role))
+	t.Add("version\t%s", cli.Printable(st.Version))
+	if len(st.Topics.Busiest) > 0 {
+		t.Add("\nyour topics among the busiest:")
+		addBusiest(&t, st.Topics.Busiest)
+	}
+	return []byte(t.String())
 }
 
 // statusText formats the status of a single server as a table, or as JSON with --json.
@@ -164,8 +188,12 @@ func addTopics(t *cli.Table, topics *api.TopicsStatus) {
 		which = "; the busiest"
 	}
 	t.Add("\n%s with %s%s:", units.Count(topics.Count, "topic"), units.Count(topics.Partitions, "partition"), which)
+	addBusiest(t, topics.Busiest)
+}
+
+func addBusiest(t *cli.Table, topics []api.TopicStatus) {
 	t.Add("topic\trecords\tbytes\trecords/s\tbytes/s")
-	for _, topic := range topics.Busiest {
+	for _, topic := range topics {
 		t.Add("%s\t%d\t%s\t%.1f\t%s",
 			cli.Printable(topic.Name), topic.Records, units.Size(topic.Bytes), topic.RecordsPerSecond,
 			units.Size(int64(topic.BytesPerSecond)))

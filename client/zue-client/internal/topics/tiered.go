@@ -87,7 +87,7 @@ func (a *app) dropTieringWithoutBucket(ctx context.Context, target *client.Clien
 	if err != nil {
 		return err
 	}
-	if st.Bucket == nil {
+	if st.Bucket == nil && !st.Restricted { // a restricted status does not say whether there is a bucket
 		delete(settings, "remote.storage.enable")
 		a.Warn("the copy is not tiered, because its server has no bucket: all its records stay on the disks")
 	}

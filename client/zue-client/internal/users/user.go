@@ -104,7 +104,7 @@ func (a *app) addUser(c *client.Client, ctx context.Context, name, password stri
 	page, _ := client.Call(ctx, c, api.ListUsers, api.NamePage{After: name[:len(name)-1]})
 	for _, u := range page.Users {
 		if u.Name == name && len(u.ACLs) == 0 && len(u.Roles) == 0 {
-			a.Warn(`user %s has no permissions yet: add some with "zue-client grant", or assign a role`, name)
+			a.Warn(`user %s has no permissions yet: add some with "zue-client grant"`, name)
 		}
 	}
 	return nil

@@ -3,7 +3,7 @@
 import { chart } from "./chart.js";
 import { el, patch, quiet } from "./dom.js";
 import { bytes, duration, latency, number } from "./format.js";
-import { health } from "./health.js";
+import { health, mayMonitor } from "./health.js";
 import { table } from "./table.js";
 
 export function clusterView(view) {
@@ -32,9 +32,9 @@ function nodes(cluster) {
     { title: "Role", cell: role },
     figure("Lag", (_, n) => lag(n, leader)),
     figure("Records", (s) => number(s.committed_offset)),
-    figure("On disk", (s) => bytes(s.file_bytes)),
+    figure("On disk", (s) => !s.restricted && bytes(s.file_bytes)),
     figure("Free disk", (s) => s.host.free_bytes > 0 && bytes(s.host.free_bytes)),
-    figure("Clients", (s) => number(s.connections)),
+    figure("Clients", (s) => !s.restricted && number(s.connections)),
     figure("Version", (s) => s.version),
     figure("Uptime", (s) => duration(s.uptime_seconds)),
   ];
@@ -62,6 +62,7 @@ export function leaderSamples(samplesByNode) {
 }
 
 function charts() {
+  if (!mayMonitor()) return el("p", { class: "quiet" }, "To see warnings, disks and charts, you need the role zue-monitor.");
   const shared = { points: leaderSamples([...health.samples.values()]), now: Date.now() + health.clockOffset };
   if (health.cluster.refusing) shared.instead = "refused";
   if (health.failure) shared.instead = "unknown";

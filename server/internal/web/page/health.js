@@ -15,6 +15,8 @@ export const health = Object.assign(new EventTarget(), {
   clockOffset: 0, // of the node's clock from the browser's, in milliseconds
 });
 
+export const mayMonitor = () => !health.cluster.nodes.some((n) => n.status?.restricted);
+
 export const ratesAreCurrent = () => !health.failure && !health.cluster?.refusing;
 
 export function rate(value, format) {
@@ -79,7 +81,7 @@ function headline() {
 
   const up = nodes.filter((n) => n.status).length;
   let text = `${up} of ${nodes.length} nodes reachable`;
-  if (up === nodes.length) text = up === 1 ? "One server" : `${up} of ${up} nodes healthy`;
+  if (up === nodes.length && mayMonitor()) text = up === 1 ? "One server" : `${up} of ${up} nodes healthy`;
   if (warnings?.length) return { level: "bad", text: `${text}, ${count(warnings.length, "warning")}` };
   return { level: up === nodes.length ? "good" : "bad", text };
 }
