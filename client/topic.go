@@ -180,6 +180,8 @@ func (t *Topic) Usage(ctx context.Context) ([]Usage, error) {
 
 // Settings returns the topic's configuration: the settings that it overrides, and the defaults that have an effect on
 // it. All errors are [*OpError]s.
+//
+// Without the describe-configs permission, the result is empty, except for the size limits if the user may write.
 func (t *Topic) Settings(ctx context.Context) ([]api.Setting, error) {
 	found, err := t.find(ctx, withUsage)
 	return found.Settings, err

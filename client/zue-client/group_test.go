@@ -343,6 +343,11 @@ func TestGroupsWithFewPermissions(t *testing.T) {
 		run("", "group reset g open --to earliest --user ann"))
 	require.Equal(t, ok("a\n"), run("", "consume open closed -g g --user root"))
 
+	require.Contains(t, run("", "topic copy open --as lossy --user ann --from 127.0.0.1:"+port).stderr, "grant describe-configs")
+	require.Equal(t, exitOK, run("", "topic create small max.message.bytes=200 --user root").code)
+	require.Equal(t, exitOK, run("", "grant ann producer small --user root").code)
+	require.Equal(t, exitOK, run(strings.Repeat("a record\n", 100), "produce small --user ann").code)
+
 	got := run("", "consume closed -g other --user ann")
 	require.Equal(t, exitFailed, got.code)
 	require.Contains(t, got.stderr, "is not allowed to read")

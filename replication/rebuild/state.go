@@ -156,9 +156,12 @@ func (s *Source) NewestState(
 	b := newStateBuilder(partition)
 	maps.Copy(b.values, restored.Values)
 	complete, err := s.visitLater(ctx, contents, b.visit)
-	if err == nil && complete && contents != nil && !intact(State{Values: b.values}) {
-		b = newStateBuilder(partition)
-		complete, err = contents.VisitLater(ctx, 0, b.visit)
+	if err == nil && contents != nil && !intact(State{Values: b.values}) {
+		whole := newStateBuilder(partition)
+		_, err = contents.VisitLater(ctx, 0, whole.visit)
+		if len(whole.values) > 0 && intact(State{Values: whole.values}) {
+			b = whole
+		}
 	}
 	if err := cmp.Or(err, b.err); err != nil {
 		return State{}, fmt.Errorf("find the newest records of %s: %w", topic, err)

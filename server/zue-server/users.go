@@ -84,6 +84,9 @@ func (r *rebuilder) restoreUsers(ctx context.Context, src *rebuild.Source, conte
 			"try another backup or another value of --users, or add --accept-loss %s and check all users afterwards",
 			r.users, lossOfUsers)
 	}
+	if !keptTable.Intact() {
+		r.warn("some changes to users are lost: check them with zue-client user list and zue-client role list")
+	}
 	r.reportUsers(after.ChangesSince(before))
 	if len(keptTable.List()) == 0 {
 		fmt.Fprintln(r.out, noUsersAdvice)

@@ -67,6 +67,10 @@ func TestDeniesCannotBeDodged(t *testing.T) {
 	require.True(t, as(table, "u").Allows(read, "a1"))
 	require.False(t, table.permissions(&Identity{Name: "u", Alias: "CN=u", Certified: true}).Allows(read, "a1"))
 	require.False(t, as(table, "u").Allows(read, "a2"), "the client's address is unknown")
+	blocked := changed(t, table, denied(grant("Role:blocked", read, "a3")), assign("CN=u", "blocked"))
+	require.Error(t, blocked.permissions(&Identity{Name: "CN=u", Certified: true}).Err)
+	require.ErrorContains(t, blocked.permissions(&Identity{Name: "u", Alias: "CN=u", Certified: true}).CheckTopic(read, "a3"), "Role:blocked")
+	require.Error(t, tryChange(table, byKey, denied(grant("oidc:*", read, "a"))), "it would deny nobody")
 	require.NoError(t, as(changed(t, table, denied(grant("*", write, "ab*"))), "u").CheckWriter())
 	require.Error(t, as(changed(t, table, denied(grant("*", write, "*"))), "u").CheckWriter())
 }
@@ -76,14 +80,14 @@ func TestTokenWithRoles(t *testing.T) {
 		limited := createToken(user, "t")
 		limited.Token.Roles = []string{"r"}
 		table := changed(t, &Table{}, add("root"), add("u"), assign("u", "r"), assign("u", api.MonitorRole),
-			grant("Role:r", read, "r*"), grant("u", read, "own"), denied(grant("u", read, "r-denied")), limited)
+			grant("Role:r", read, "r*"), grant("u", read, "own"), denied(grant("*", read, "r-denied")), limited)
 		id := byToken(t, table, "t")
 		delegation, err := table.permissions(&id).Delegate()
 		require.NoError(t, err)
 		for _, r := range []Authorizer{table.permissions(&id), table.permissions(Delegated(delegation))} {
 			require.True(t, r.Allows(read, "r1"))
 			require.False(t, r.Allows(read, "own") || r.Administrator() || r.MayMonitor())
-			require.Equal(t, user == "root", r.Allows(read, "r-denied"))
+			require.False(t, r.Allows(read, "r-denied"))
 		}
 		r := changed(t, table, UserChange{Op: UnassignRole, Name: "u", Role: "r"}).permissions(&id)
 		require.Equal(t, user == "root", r.Allows(read, "r1"))

@@ -77,7 +77,7 @@ func (t *Table) permissions(id *Identity) Authorizer {
 	case isSSO(id.Name):
 		valid = true
 	case id.Certified:
-		valid = t.Exists(id.Name) && !t.Exists(id.Alias) // as in Certify
+		valid = t.acceptsCertificate(id.Name) && !t.acceptsCertificate(id.Alias) // as in Certify
 	default:
 		c := t.user(id.Name).Credential(id.Credential.Mechanism)
 		valid = c != nil && bytes.Equal(c.StoredKey, id.Credential.StoredKey)
@@ -121,6 +121,7 @@ func (r Authorizer) eachACLSet(visit func(*aclSet)) {
 	visit(r.table.acls[Principal{Name: api.Everyone}])
 	if r.id.Alias != "" {
 		visit(r.table.acls[Principal{Name: r.id.Alias}])
+		r.eachRoleACLSet(r.table.user(r.id.Alias).Roles, visit)
 	}
 	r.eachRoleACLSet(r.user.Roles, visit)
 	r.eachRoleACLSet(r.id.Roles, visit)
@@ -168,8 +169,11 @@ func (r Authorizer) decide(permission api.Permission, resource api.Pattern) verd
 	if len(r.onlyRoles) > 0 {
 		ofToken := request
 		r.eachRoleACLSet(r.onlyRoles, ofToken.visit)
-		if !ofToken.allowed() || r.userHasRole(api.AdminRole) {
+		if !ofToken.allowed() {
 			return ofToken.verdict("the token is limited to roles that do not allow it")
+		}
+		if r.userHasRole(api.AdminRole) {
+			request = ofToken // the user needs no ACL that allows the request, but those that deny it apply
 		}
 	}
 	r.eachACLSet(request.visit)

@@ -72,6 +72,8 @@ const (
 	// maxSelfServiceBytes is the size beyond which users cannot add tokens themselves, so that they cannot fill the
 	// table.
 	maxSelfServiceBytes = maxTableBytes / 4 * 3
+	// maxRulesPerPattern limits the ACLs of one principal on one pattern, which each check visits one by one.
+	maxRulesPerPattern = 1000
 )
 
 var errNoFirstUser = errcode.New(errcode.Unauthenticated,
@@ -282,6 +284,10 @@ func (d *draft) createACL(m UserChange) error {
 	if err := d.write(aclKey(m.Principal, r.ACL), []byte(aclValue)); err != nil {
 		return err
 	}
+	if len(d.acls[m.Principal].rules[api.ParsePattern(r.Pattern)]) > maxRulesPerPattern {
+		return errcode.New(errcode.InvalidUser, "%s has the maximum of %d ACLs on %s: replace some hosts with a network",
+			m.Principal, maxRulesPerPattern, r.Pattern)
+	}
 	if d.acls[m.Principal].count > api.MaxACLs {
 		return errcode.New(errcode.InvalidUser, "%s has the maximum of %d ACLs: replace some with a prefix",
 			m.Principal, api.MaxACLs)
@@ -297,6 +303,8 @@ var topicPrefix = regexp.MustCompile(`^[a-zA-Z0-9._-]*$`)
 func (t *Table) checkPlausible(p Principal, a api.ACL) error {
 	pattern := api.ParsePattern(a.Pattern)
 	switch {
+	case p.Name != api.Everyone && strings.HasSuffix(p.Name, "*"):
+		return errcode.New(errcode.InvalidUser, "%s: a principal cannot be a prefix: use a role, or * for all users", p)
 	case !p.IsRole && !t.Exists(p.Name) && !isExternal(p.Name):
 		return errUnknownUser(p.Name)
 	case !p.IsRole && a.Deny && t.user(p.Name).administrator():

@@ -133,7 +133,7 @@ func (s *Store) Certify(ctx context.Context, c *x509.Certificate) (Identity, err
 	if !plainName.MatchString(common) { // it could pose as another subject, or as a user from single sign-on
 		common = ""
 	}
-	byWhole, byCommon := t.Exists(whole), t.Exists(common)
+	byWhole, byCommon := t.acceptsCertificate(whole), t.acceptsCertificate(common)
 	switch {
 	case byWhole && byCommon:
 		// If we chose one user, deleting that user would give the certificate the permissions of the other.

@@ -117,7 +117,8 @@ func (d *draft) apply(key string, value []byte) (err error) {
 	case aclKind:
 		old, err = d.applyACL(key, value)
 	default:
-		err = fmt.Errorf("it does not have version %d of the format", formatVersion)
+		// If a newer server has written the record, the digest shows that the table is incomplete without it.
+		return nil
 	}
 	if err != nil {
 		return fmt.Errorf("%w: record %.100q: %v", ErrFormat, key, err)

@@ -62,6 +62,7 @@ type Store struct {
 	passwords   *passwordCache
 
 	authRequired atomic.Bool   // is never reset
+	saving       sync.Mutex    // held while AuthRequiredFile is written
 	savedVersion atomic.Uint64 // the version in AuthRequiredFile
 	cachedTable  atomic.Pointer[Table]
 	// needsReadIndex means that this node has started as a joining node, and may not have the users yet. It is cleared
@@ -70,11 +71,10 @@ type Store struct {
 	needsReadIndex atomic.Bool
 
 	// loading is held while records are read from the log, and guards the fields below.
-	loading sync.Mutex
-	draft   *draft // receives the records; it is kept after a failed read, because topicReader continues from there
-	// brokenVersion is the version, or 0, whose records were invalid or incomplete at the time brokenAt.
-	brokenVersion uint64
-	brokenAt      time.Time
+	loading       sync.Mutex
+	draft         *draft    // receives the records; it is kept after a failed read, because topicReader continues from there
+	brokenVersion uint64    // the last version whose records were invalid or incomplete
+	failedAt      time.Time // when a failed read was last logged
 }
 
 // NewStore returns a store that reads the users from the log of node. dir is the node's data directory. NewStore must
@@ -197,40 +197,60 @@ func (s *Store) joining(ctx context.Context) bool {
 // load reads the newest user table from the log, and caches it. If there are users, it makes authentication mandatory,
 // and records that in the data directory.
 func (s *Store) load() (*Table, error) {
+	t, isNew, err := s.updateCache()
+	if isNew {
+		s.saveVersion() // without s.loading, so that the requests of other clients do not wait for the disk
+	}
+	return t, err
+}
+
+// saveVersion records the version of the cached table in the data directory.
+func (s *Store) saveVersion() {
+	s.saving.Lock()
+	defer s.saving.Unlock()
+	version := s.cachedTable.Load().version
+	if s.savedVersion.Swap(version) == version {
+		return
+	}
+	if err := s.saveAuthRequired(version); err != nil {
+		s.logger.Warn("cannot record in the data directory that clients must authenticate", "err", err)
+	}
+}
+
+// updateCache returns the newest user table in the log, and reports whether it had to read it.
+func (s *Store) updateCache() (t *Table, isNew bool, err error) {
 	s.loading.Lock()
 	defer s.loading.Unlock()
 	version, err := s.version()
 	if err != nil {
-		return nil, err
+		return nil, false, err
 	}
 	if cached := s.cachedTable.Load(); cached != nil && cached.version == version {
-		return cached, nil
+		return cached, false, nil
 	}
-	if version == s.brokenVersion && time.Since(s.brokenAt) < brokenRetry {
-		return nil, errUnreadable
+	failedRecently := time.Since(s.failedAt) < brokenRetry
+	if failedRecently && version > 0 && version == s.brokenVersion {
+		return nil, false, errUnreadable
 	}
-	t, err := s.readTable()
+	t, err = s.readTable()
 	if errors.Is(err, ErrFormat) {
-		s.brokenVersion, s.brokenAt = version, time.Now()
-		s.logger.Error("this node refuses all users, because it cannot read their table: "+
-			"rebuild it with zue-server rejoin or, if all nodes are affected, with zue-server recover", "err", err)
+		s.brokenVersion = version
+		err = fmt.Errorf("%w: run zue-server rejoin or, if all nodes are affected, zue-server recover", err)
 	}
 	if err != nil {
-		return nil, errUnreadable
-	}
-	version = t.version
-	if version > 0 {
-		s.authRequired.Store(true)
-	}
-	if s.savedVersion.Swap(version) != version {
-		if err := s.saveAuthRequired(version); err != nil {
-			s.logger.Warn("cannot record in the data directory that clients must authenticate", "err", err)
+		if !failedRecently {
+			s.failedAt = time.Now()
+			s.logger.Error("this node refuses all users, because it cannot read their table", "err", err)
 		}
+		return nil, false, errUnreadable
+	}
+	if t.version > 0 {
+		s.authRequired.Store(true)
 	}
 	// Forget the cached passwords of deleted users.
 	s.passwords.prune(t)
 	s.cachedTable.Store(t)
-	return t, nil
+	return t, true, nil
 }
 
 // readTable applies the topic's new records to the cached table, and returns the result if it is intact. The caller
@@ -286,7 +306,7 @@ func (s *Store) saveAuthRequired(version uint64) error {
 // from [statelog.Follower.Write].
 func (s *Store) Change(ctx context.Context, changes []UserChange, author Identity) error {
 	// The records are appended on condition that the log still has the version that they are based on.
-	return s.topicReader.Write(ctx, func() (version uint64, records []batch.Record, err error) {
+	err := s.topicReader.Write(ctx, func() (version uint64, records []batch.Record, err error) {
 		t, err := s.load()
 		if err != nil {
 			return 0, nil, err
@@ -294,4 +314,12 @@ func (s *Store) Change(ctx context.Context, changes []UserChange, author Identit
 		records, err = t.Change(changes, author)
 		return t.version, records, err
 	})
+	if err != nil {
+		return err
+	}
+	// Before the change is acknowledged, write the file that keeps this node from forgetting it. If the table cannot be
+	// read, the node refuses clients anyway.
+	_, _, _ = s.updateCache()
+	s.saveVersion()
+	return nil
 }

@@ -73,6 +73,19 @@ func (t *Table) Exists(name string) bool {
 	return len(u.Credentials) > 0 || len(u.Roles) > 0 || t.acls[Principal{Name: name}].allowsSomething()
 }
 
+// acceptsCertificate is like Exists, but ignores roles that allow nothing. Otherwise, assigning a role that only denies
+// would let a certificate in, and give it the permissions of [api.Everyone].
+func (t *Table) acceptsCertificate(name string) bool {
+	allows := func(role string) bool {
+		return isBuiltIn(role) || t.acls[Principal{Name: role, IsRole: true}].allowsSomething()
+	}
+	u := t.user(name)
+	return len(u.Credentials) > 0 || t.acls[Principal{Name: name}].allowsSomething() ||
+		slices.ContainsFunc(u.Roles, allows)
+}
+
+func isBuiltIn(role string) bool { return role == api.AdminRole || role == api.MonitorRole }
+
 // List returns the users that have a password, a role or a token, sorted by name. The caller must not modify them.
 func (t *Table) List() []*User {
 	return slices.SortedFunc(maps.Values(t.users), func(a, b *User) int { return strings.Compare(a.Name, b.Name) })

@@ -62,7 +62,7 @@ func Validate(m UserChange) error {
 		}
 		return cmp.Or(invalidPrincipal, invalidACL)
 	case DeleteRole:
-		if m.Role == api.AdminRole || m.Role == api.MonitorRole {
+		if isBuiltIn(m.Role) {
 			return errcode.New(errcode.InvalidUser, "the role %s is built in, and cannot be deleted", m.Role)
 		}
 		return CheckRoleName(m.Role)

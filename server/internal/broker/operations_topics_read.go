@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"errors"
 	"slices"
+	"strconv"
 	"strings"
 
 	"github.com/zue-log/zue/net/api"
@@ -289,6 +290,9 @@ func lookUpTopic(c *Caller, name string, usage bool) (out api.Topic, err error) 
 	}
 	out.Source, out.Importing = c.ImportSource(name)
 	if !c.Allows(api.PermissionDescribeConfigs, name) {
+		if c.Allows(api.PermissionWrite, name) {
+			out.Settings = c.broker.sizeLimits(t)
+		}
 		return out, nil
 	}
 	all, err := c.Settings(name)
@@ -299,4 +303,14 @@ func lookUpTopic(c *Caller, name string, usage bool) (out api.Topic, err error) 
 		}
 	}
 	return out, err
+}
+
+// sizeLimits returns the settings that a producer needs in order to size its batches. They are no secret from it,
+// because the error for a batch that is too large names them.
+func (b *Broker) sizeLimits(t Topic) []api.Setting {
+	policy, _ := b.policy(t.Partitions[0])
+	return []api.Setting{
+		{Name: "max.message.bytes", Value: strconv.FormatInt(policy.MaxMessageBytes, 10)},
+		{Name: "max.decompressed.message.bytes", Value: strconv.FormatInt(policy.MaxDecompressedMessageBytes, 10)},
+	}
 }

@@ -226,11 +226,12 @@ func (c *Caller) commitUsers(changes []auth.UserChange) (done api.None, err erro
 	// A change is appended only if no other one has been appended since the user table was read.
 	case errors.Is(err, storage.ErrNotAtEnd):
 		return done, errcode.New(errcode.Overloaded, "the users have changed in the meantime: retry")
+	case errors.Is(err, storage.ErrTooLarge):
+		return done, errcode.New(errcode.InvalidUser,
+			"the change is too large for one step: change fewer users, for example by unassigning a role from some")
 	case err != nil:
 		return done, err
 	}
-	// Load the new table for its side effect: it writes the file that makes this node require authentication.
-	_, _ = b.userTable()
 	// Without the sync, a crash could bring back a revoked permission.
 	return done, b.syncNow()
 }

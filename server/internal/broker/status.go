@@ -113,6 +113,7 @@ func (c *Caller) VisibleStatus(st api.Status) api.Status {
 		Topics:          api.TopicsStatus{Busiest: st.Topics.Busiest},
 		Security:        api.SecurityStatus{TLS: st.Security.TLS, AuthRequired: st.Security.AuthRequired},
 		Transactions:    api.TransactionsStatus{Oldest: st.Transactions.Oldest},
+		Refusals:        st.Refusals,
 		Cluster:         st.Cluster,
 	}
 }

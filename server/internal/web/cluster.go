@@ -5,6 +5,7 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
+	"math"
 	"net"
 	"net/http"
 	"slices"
@@ -110,6 +111,9 @@ func (s *Server) nodes(x *session, since int64) ([]node, error) {
 	responseMemory := len(own.Status.Cluster.Nodes) * (statusMemory + maxSamples*sampleMemory)
 	if err := x.Meter.Take(responseMemory); err != nil {
 		return nil, err
+	}
+	if own.Status.Restricted {
+		since = math.MaxInt64 // the client gets no samples
 	}
 	all := []node{own}
 	for _, n := range own.Status.Cluster.Nodes {

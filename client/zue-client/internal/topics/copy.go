@@ -132,7 +132,7 @@ func (c *topicCopy) begin(ctx context.Context, name string) (err error) {
 	if c.bounds, err = cli.CurrentUsage(ctx, c.source, c.original); err != nil {
 		return err
 	}
-	settings, err := c.original.Settings(ctx)
+	settings, err := allSettings(ctx, c.original)
 	if err != nil {
 		return err
 	}
@@ -194,10 +194,20 @@ func (c *topicCopy) complete(ctx context.Context) (records int64, err error) {
 // retention holds a topic's retention.ms and retention.bytes. A negative number means no limit.
 type retention struct{ age, bytes int64 }
 
+// allSettings returns the settings of a topic, or an error if the server hides them. A copy with the default retention
+// instead of the original's could lose records.
+func allSettings(ctx context.Context, t *client.Topic) ([]api.Setting, error) {
+	settings, err := t.Settings(ctx)
+	if err == nil && !slices.ContainsFunc(settings, func(s api.Setting) bool { return s.Name == "cleanup.policy" }) {
+		return nil, fmt.Errorf("the user may not see the settings of topic %s: grant describe-configs", t.Name())
+	}
+	return settings, err
+}
+
 // retentionOf returns the retention limits of a topic. Both are -1 (no limit) if cleanup.policy does not include
 // delete.
 func retentionOf(ctx context.Context, t *client.Topic) (r retention, err error) {
-	settings, err := t.Settings(ctx)
+	settings, err := allSettings(ctx, t)
 	values := client.Settings{}
 	for _, s := range settings {
 		values[s.Name] = s.Value

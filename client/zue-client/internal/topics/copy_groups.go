@@ -16,6 +16,15 @@ import (
 // such a group has members in the target cluster, because they would start reading the copy at once, and only they
 // could commit offsets.
 func (c *topicCopy) findGroups(ctx context.Context, topic string) error {
+	// Any question reveals the roles of the client.
+	question := api.AccessQuery{Permission: api.PermissionDescribe, Resource: topic}
+	self, err := c.source.CanI(c.Limit(ctx), question)
+	if err != nil {
+		return err
+	}
+	if !slices.Contains(self.Roles, api.AdminRole) {
+		c.Warn("only the groups that user %q may describe are copied", self.User)
+	}
 	var names []string
 	for g, err := range c.source.Groups(c.Limit(ctx), topic) {
 		if err != nil {

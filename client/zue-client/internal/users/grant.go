@@ -75,8 +75,8 @@ func (a *app) aclCommand(
 			if err := change(c, ctx, principal, acls...); err != nil {
 				return err
 			}
-			if cmd.Name() == "grant" && !deny {
-				a.warnOfMissingAccess(args[1], acls)
+			if cmd.Name() == "grant" {
+				a.warnOfSurprises(args[1], acls)
 			}
 			return a.Print(text.String(), api.PrincipalACLs{Principal: principal, ACLs: acls})
 		}, err
@@ -92,11 +92,15 @@ func repeatLastArg(cmd *cobra.Command, count int) *cobra.Command {
 	return cmd
 }
 
-// warnOfMissingAccess points out two grants that allow less than people expect.
-func (a *app) warnOfMissingAccess(permissions string, acls []api.ACL) {
+// warnOfSurprises points out grants that do less than people expect.
+func (a *app) warnOfSurprises(permissions string, acls []api.ACL) {
 	onGroup := func(acl api.ACL) bool { return api.ParsePattern(acl.Pattern).Type == api.GroupResource }
-	if permissions == "consumer" && !slices.ContainsFunc(acls, onGroup) {
+	if permissions == "consumer" && !acls[0].Deny && !slices.ContainsFunc(acls, onGroup) {
 		a.Warn("a consumer group needs a permission of its own: add group:<name> unless it has one")
+	}
+	deniesAllTopics := slices.Contains(acls, api.ACL{Permission: api.PermissionAdmin, Pattern: "*", Deny: true})
+	if deniesAllTopics && !slices.ContainsFunc(acls, onGroup) {
+		a.Warn("* covers only topics: to deny everything, add 'group:*' 'transaction:*' %s", api.ClusterPattern)
 	}
 	if slices.Contains(acls, api.ACL{Permission: api.PermissionAdmin, Pattern: "*"}) {
 		a.Warn(`* covers only topics: to make an administrator, use "zue-client role assign %s <user>"`, api.AdminRole)
