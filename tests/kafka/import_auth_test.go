@@ -58,6 +58,8 @@ func TestImportWithAuthentication(t *testing.T) {
 		all(kadm.NewACLs()).Allow("User:shop").AllowHosts("10.0.0.1").Topics("salaries").Operations(kadm.OpRead),
 		all(kadm.NewACLs()).Allow("User:shop").Topics("*").Operations(kadm.OpWrite),
 		all(kadm.NewACLs()).Deny("User:shop").Topics("salaries").Operations(kadm.OpWrite),
+		all(kadm.NewACLs()).Allow("User:shop").AllowHosts("::ffff:127.0.0.1").Topics("salaries").Operations(kadm.OpRead),
+		all(kadm.NewACLs()).Allow("User:*").AllowHosts("127.0.0.0/8").Groups("shop").Operations(kadm.OpRead),
 	} {
 		_, err := m.source.admin.CreateACLs(oneCall(t), acl)
 		require.NoError(t, err)
@@ -72,13 +74,14 @@ func TestImportWithAuthentication(t *testing.T) {
 	m.flags = append(m.flags, "--from-tls-ca", certificate, "--from-password-file", writeFile(t, "moving"))
 	plan := m.succeeds("plan")
 	for _, line := range []string{
-		"the offsets of 2 groups, and 5 ACLs", `the password of user "mover"`, "Zue has no ACLs that deny", "Zue has no ACLs for a host",
-		`WRITE LITERAL TOPIC "*": it would allow too much without the ACL DENY User:shop`,
+		"the offsets of 2 groups, and 9 ACLs", `the password of user "mover"`, "its host matches no client",
 	} {
 		require.Contains(t, plan, line)
 	}
+	// Of the ACLs on salaries, the one that denies remains.
+	require.Contains(t, m.succeeds("plan", "--topics", "orders"), "and 8 ACLs")
 	m.succeeds("run")
-	require.Contains(t, m.succeeds("finish", "--quiet-for", "1ms"), "the offsets of 2 groups, and 5 ACLs")
+	require.Contains(t, m.succeeds("finish", "--quiet-for", "1ms"), "the offsets of 2 groups, and 9 ACLs")
 	m.requireEqual("orders", "salaries")
 	queues, err := m.zue.admin.DescribeShareGroupOffsets(oneCall(t), "workers")
 	require.NoError(t, err)
@@ -93,6 +96,12 @@ func TestImportWithAuthentication(t *testing.T) {
 		auth:    []kgo.Opt{kgo.SASL(scram.Auth{User: "shop", Pass: "buying books"}.AsSha256Mechanism())},
 	}
 	require.Len(t, shop.contents("orders")[0], 10)
+	asShop := kadm.NewClient(shop.newClient())
+	require.NoError(t, asShop.CommitAllOffsets(oneCall(t), "shop", offsets))
+	require.ErrorIs(t, asShop.CommitAllOffsets(oneCall(t), "other", offsets), kerr.GroupAuthorizationFailed)
+	reader := shop.newClient(kgo.ConsumeTopics("salaries"))
+	require.ErrorIs(t, reader.PollFetches(oneCall(t)).Err(), kerr.TopicAuthorizationFailed)
+	reader.Close()
 	shop.eventually("a refusal", func(ctx context.Context) error {
 		err := shop.newClient(kgo.DisableIdempotentWrite()).ProduceSync(ctx, &kgo.Record{Topic: "salaries"}).FirstErr()
 		require.Error(t, err)

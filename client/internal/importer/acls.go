@@ -5,12 +5,16 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"net/netip"
+	"regexp"
 	"slices"
 	"strings"
 
 	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kgo"
 	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"github.com/zue-log/zue/net/api"
 )
 
 // acl is an access control entry with its resource.
@@ -21,68 +25,79 @@ func (a *acl) String() string {
 		a.PermissionType, a.Principal, a.Host, a.Operation, a.ResourcePatternType, a.ResourceType, a.ResourceName)
 }
 
-// prefix returns the prefix of the resource names to which the ACL applies. whole is true if it must match exactly.
-func (a *acl) prefix() (prefix string, whole bool) {
+func (a *acl) denies() bool { return a.PermissionType != kmsg.ACLPermissionTypeAllow }
+
+// covers reports whether the ACL applies to a topic.
+func (a *acl) covers(t *topic) bool {
 	if a.ResourcePatternType == kmsg.ACLResourcePatternTypePrefixed {
-		return a.ResourceName, false
+		return strings.HasPrefix(t.name, a.ResourceName)
 	}
-	if a.ResourceName == "*" {
-		return "", false
-	}
-	return a.ResourceName, true
+	return a.ResourceName == t.name || a.ResourceName == "*"
 }
 
-// covers reports whether the ACL applies to a name.
-func (a *acl) covers(name string) bool {
-	prefix, whole := a.prefix()
-	return name == prefix || !whole && strings.HasPrefix(name, prefix)
+// concernsZue reports whether Zue has the ACL's type of resource and its operation.
+func (a *acl) concernsZue() bool {
+	return a.ResourceType <= kmsg.ACLResourceTypeTransactionalId && a.Operation <= kmsg.ACLOperationIdempotentWrite
 }
 
-// restricts reports whether the receiver is a DENY rule that may take away part of what the ALLOW rule allowRule
-// permits.
-func (a *acl) restricts(allowRule *acl) bool {
-	const everyone = "User:*"
-	denyPrefix, _ := a.prefix()
-	allowPrefix, _ := allowRule.prefix()
-	deniesDescribe := a.Operation == kmsg.ACLOperationDescribe || a.Operation == kmsg.ACLOperationDescribeConfigs
-	resourcesOverlap := a.ResourceType == allowRule.ResourceType &&
-		(a.covers(allowPrefix) || allowRule.covers(denyPrefix))
-	principalsOverlap := a.Principal == allowRule.Principal ||
-		a.Principal == everyone ||
-		allowRule.Principal == everyone
-	operationsOverlap := a.Operation == allowRule.Operation ||
-		a.Operation == kmsg.ACLOperationAll ||
-		allowRule.Operation == kmsg.ACLOperationAll ||
-		deniesDescribe // allowing another operation can imply Describe or DescribeConfigs
-	return a.PermissionType == kmsg.ACLPermissionTypeDeny && resourcesOverlap && principalsOverlap && operationsOverlap
+// hostCanMatch reports whether Kafka applies an ACL with this host to any client. Kafka accepts any text, but compares
+// it with the client's address as Java prints it. So "::1" matches nobody in Kafka, although it would in Zue.
+func hostCanMatch(host string, matchesNetworks bool) bool {
+	if strings.Contains(host, "/") {
+		return matchesNetworks
+	}
+	address, err := netip.ParseAddr(host)
+	if err != nil {
+		return host == "*"
+	}
+	return host == leadingZeros.ReplaceAllString(address.Unmap().StringExpanded(), "$1")
 }
 
-// obstacle returns the reason why a Kafka ACL cannot be copied to Zue, or "" if it can. Zue has no DENY rules, so an
-// ACL that is restricted by a DENY rule in sourceACLs is not copied either: no user may gain a permission.
-func (a *acl) obstacle(sourceACLs []acl) string {
-	resources := []kmsg.ACLResourceType{
-		kmsg.ACLResourceTypeTopic,
-		kmsg.ACLResourceTypeGroup,
-		kmsg.ACLResourceTypeTransactionalId,
-		kmsg.ACLResourceTypeCluster,
+// leadingZeros matches the zeros that Java omits from each group of an IPv6 address.
+var leadingZeros = regexp.MustCompile(`\b0+([0-9a-f])`)
+
+// aclPlan says which of the source's ACLs to copy.
+type aclPlan struct {
+	denies, allows []acl
+	// skipped has a message for each ACL that is not copied.
+	skipped []string
+}
+
+// planACLs selects the ACLs that can be copied without allowing more than the source does.
+func planACLs(all []acl, matchesNetworks bool) (p aclPlan) {
+	var unsupported []acl
+	for _, a := range all {
+		// A source other than Apache Kafka may understand more notations, so keep each deny ACL for an address.
+		_, notAddress := netip.ParseAddr(a.Host)
+		_, notNetwork := netip.ParsePrefix(a.Host)
+		deniesAddress := a.denies() && (notAddress == nil || notNetwork == nil)
+		switch {
+		case !a.concernsZue():
+			p.skipped = append(p.skipped, fmt.Sprintf("%s: Zue has no such resource or operation", &a))
+		case !hostCanMatch(a.Host, matchesNetworks) && !deniesAddress:
+			p.skipped = append(p.skipped, fmt.Sprintf("%s: its host matches no client in the source", &a))
+		case !strings.HasPrefix(a.Principal, api.UserPrincipal):
+			unsupported = append(unsupported, a)
+		case a.denies():
+			p.denies = append(p.denies, a)
+		default:
+			p.allows = append(p.allows, a)
+		}
 	}
-	prefix, _ := a.prefix()
-	switch {
-	case a.PermissionType != kmsg.ACLPermissionTypeAllow:
-		return "Zue has no ACLs that deny"
-	case a.Host != "*":
-		return "Zue has no ACLs for a host"
-	case !strings.HasPrefix(a.Principal, "User:"):
-		return "Zue has ACLs only for users"
-	case !slices.Contains(resources, a.ResourceType), a.Operation > kmsg.ACLOperationIdempotentWrite:
-		return "Zue has no such resource or operation"
-	case strings.Contains(prefix, "*"):
-		return `in Zue, "*" in a name is a wildcard`
+	for _, a := range unsupported {
+		p.refuse(a, "its principal is not a user")
 	}
-	if i := slices.IndexFunc(sourceACLs, func(deny acl) bool { return deny.restricts(a) }); i >= 0 {
-		return fmt.Sprintf("it would allow too much without the %s", &sourceACLs[i])
+	return p
+}
+
+// refuse records that an ACL which has an effect in the source cannot be copied. Without one of its deny ACLs, the
+// source's allow ACLs could allow too much, so the plan then drops them all.
+func (p *aclPlan) refuse(a acl, reason string) {
+	p.skipped = append(p.skipped, fmt.Sprintf("%s: %s", &a, reason))
+	if a.denies() && len(p.allows) > 0 {
+		p.allows = nil
+		p.skipped = append(p.skipped, fmt.Sprintf("all allow ACLs: they could allow too much without the %s", &a))
 	}
-	return ""
 }
 
 // describeACLs returns all ACLs of a cluster, sorted. The error is kerr.SecurityDisabled if authorization is turned
@@ -114,57 +129,76 @@ func (im *Importer) describeACLs(ctx context.Context, cluster *kgo.Client) (all 
 	return all, kerr.ErrorForCode(response.ErrorCode)
 }
 
-// acls returns the source's ACLs that can be copied to Zue, and a message for each one that cannot. If only some topics
-// are selected, it ignores the ACLs that apply only to other topics.
-func (im *Importer) acls(ctx context.Context, s *snapshot) (kept []acl, left []string, err error) {
+// sourceMatchesNetworks reports whether the source understands hosts such as 10.1.0.0/16. Before Kafka 4.4, it stores
+// such ACLs, but never applies them.
+func (im *Importer) sourceMatchesNetworks(ctx context.Context) (bool, error) {
+	const firstLevelWithNetworks = 32 // 4.4-IV1
+	ctx, cancel := context.WithTimeout(ctx, im.opts.Timeout)
+	defer cancel()
+	response, err := kmsg.NewPtrApiVersionsRequest().RequestWith(ctx, im.opts.Source)
+	if err != nil {
+		return false, err
+	}
+	return slices.ContainsFunc(response.FinalizedFeatures, func(f kmsg.ApiVersionsResponseFinalizedFeature) bool {
+		return f.Name == "metadata.version" && f.MaxVersionLevel >= firstLevelWithNetworks
+	}), kerr.ErrorForCode(response.ErrorCode)
+}
+
+// acls decides which of the source's ACLs to copy. If only some topics are selected, it ignores the allow ACLs that
+// apply only to other topics. It keeps their deny ACLs, because a copied wildcard or prefix covers these topics too.
+func (im *Importer) acls(ctx context.Context, s *snapshot) (aclPlan, error) {
 	all, err := im.describeACLs(ctx, im.opts.Source)
 	switch {
 	case errors.Is(err, kerr.ClusterAuthorizationFailed):
-		return nil, []string{"all ACLs: the source's user is not allowed to describe the cluster"}, nil
+		return aclPlan{skipped: []string{"all ACLs: the source's user is not allowed to describe the cluster"}}, nil
 	case errors.Is(err, kerr.SecurityDisabled), err == nil && len(all) == 0:
-		return nil, nil, nil
+		return aclPlan{}, nil
 	case err != nil:
-		return nil, nil, fmt.Errorf("describe the source's ACLs: %w", err)
+		return aclPlan{}, fmt.Errorf("describe the source's ACLs: %w", err)
 	}
 	if _, err := im.describeACLs(ctx, im.opts.ZueKafka); errors.Is(err, kerr.SecurityDisabled) {
 		const format = `all %d ACLs: Zue has no users, and allows everything: first run "zue-client user add"`
-		return nil, []string{fmt.Sprintf(format, len(all))}, nil
+		return aclPlan{skipped: []string{fmt.Sprintf(format, len(all))}}, nil
 	}
-	for _, a := range all {
-		covered := func(t *topic) bool { return a.covers(t.name) }
-		onlyUnselectedTopics := a.ResourceType == kmsg.ACLResourceTypeTopic &&
-			len(s.unselected) > 0 && !slices.ContainsFunc(s.topics, covered)
-		if onlyUnselectedTopics {
-			continue
-		}
-		if obstacle := a.obstacle(all); obstacle != "" {
-			left = append(left, fmt.Sprintf("%s: %s", &a, obstacle))
-		} else {
-			kept = append(kept, a)
-		}
+	matchesNetworks, err := im.sourceMatchesNetworks(ctx)
+	if err != nil {
+		return aclPlan{}, fmt.Errorf("ask for the source's version: %w", err)
 	}
-	return kept, left, nil
+	all = slices.DeleteFunc(all, func(a acl) bool {
+		allowsTopics := a.ResourceType == kmsg.ACLResourceTypeTopic && !a.denies()
+		return allowsTopics && len(s.unselected) > 0 && !slices.ContainsFunc(s.topics, a.covers)
+	})
+	return planACLs(all, matchesNetworks), nil
 }
 
 // copyACLs creates the source's ACLs in Zue, and returns how many it has created. It warns about each ACL that it
 // skips.
 func (im *Importer) copyACLs(ctx context.Context, s *snapshot) (copied int, err error) {
-	kept, skipped, err := im.acls(ctx, s)
+	p, err := im.acls(ctx, s)
 	if err != nil {
 		return 0, err
 	}
-	for _, a := range kept { // one at a time, because a single invalid ACL makes Zue refuse the whole request
-		switch err := im.createACL(ctx, a); {
-		case errors.Is(err, kerr.InvalidRequest):
-			skipped = append(skipped, fmt.Sprintf("%s: %v", &a, err))
-		case err != nil:
-			return 0, fmt.Errorf("create the %s: %w", &a, err)
-		default:
-			copied++
-		}
-	}
-	for _, line := range skipped {
+	copied, err = p.apply(func(a acl) error { return im.createACL(ctx, a) })
+	for _, line := range p.skipped {
 		im.warn("not copied: " + line)
+	}
+	return copied, err
+}
+
+// apply creates the ACLs one at a time, because a single invalid ACL makes Zue refuse a whole request. The deny ACLs
+// come first, so that Zue allows no more than the source even if the import is interrupted.
+func (p *aclPlan) apply(create func(acl) error) (copied int, err error) {
+	for _, list := range []*[]acl{&p.denies, &p.allows} { // a refused deny ACL empties p.allows
+		for _, a := range *list {
+			switch err := create(a); {
+			case errors.Is(err, kerr.InvalidRequest):
+				p.refuse(a, err.Error())
+			case err != nil:
+				return copied, fmt.Errorf("create the %s: %w", &a, err)
+			default:
+				copied++
+			}
+		}
 	}
 	return copied, nil
 }

@@ -5,46 +5,62 @@ import (
 	"testing"
 
 	"github.com/stretchr/testify/require"
+	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kmsg"
 )
 
-// parseACL reads "<user> <operation> <topic>". A topic that ends in "..." is a prefix.
-func parseACL(t *testing.T, permission kmsg.ACLPermissionType, text string) acl {
+// parseACL reads "allow|deny <principal> <operation> <topic> <host>".
+func parseACL(t *testing.T, text string) acl {
 	words := strings.Fields(text)
-	operation, err := kmsg.ParseACLOperation(words[1])
+	effect, err := kmsg.ParseACLPermissionType(words[0])
 	require.NoError(t, err)
-	a := acl{
-		Principal:      "User:" + words[0],
-		Host:           "*",
-		Operation:      operation,
-		PermissionType: permission,
-		ResourceType:   kmsg.ACLResourceTypeTopic,
+	operation, err := kmsg.ParseACLOperation(words[2])
+	require.NoError(t, err)
+	return acl{
+		PermissionType: effect, Principal: words[1], Operation: operation, ResourceName: words[3], Host: words[4],
+		ResourceType: kmsg.ACLResourceTypeTopic, ResourcePatternType: kmsg.ACLResourcePatternTypeLiteral,
 	}
-	a.ResourceName, a.ResourcePatternType = words[2], kmsg.ACLResourcePatternTypeLiteral
-	if prefix, found := strings.CutSuffix(words[2], "..."); found {
-		a.ResourceName, a.ResourcePatternType = prefix, kmsg.ACLResourcePatternTypePrefixed
-	}
-	return a
 }
 
-func TestDenialsHoldBackACLs(t *testing.T) {
+// In each case, the source has a wide allow ACL, and then one other ACL.
+func TestCopiedACLsAllowNoMoreThanTheSource(t *testing.T) {
+	wide := parseACL(t, "allow User:* read * *")
 	for _, c := range []struct {
-		allow, deny string
-		copied      bool
+		other           string
+		matchesNetworks bool
+		created         string // in this order
 	}{
-		{"ann read orders", "ann read orders", false},
-		{"ann read orders", "* all *", false},
-		{"* read orders", "bob read ord...", false},
-		{"ann all ord...", "ann write orders", false},
-		{"ann read ord...", "ann read orders-...", false},
-		{"ann read *", "ann describe orders", false},
-		{"ann read orders", "bob read orders", true},
-		{"ann read orders", "ann write orders", true},
-		{"ann read orders", "ann read orders-...", true},
-		{"ann read ord...", "ann read or", true},
+		{"deny User:ann read orders *", true, "other wide"},
+		{"deny User:* all orders 10.0.0.1", true, "other wide"},
+		{"deny User:ann read orders ::1", true, "other wide"},
+		{"deny User:ann read orders 10.0.0.0/8", false, "other wide"},
+		{"deny User:ann read orders example.com", true, "wide"},
+		{"deny User:ann create_tokens orders *", true, "wide"},
+		{"deny Group:interns read orders *", true, ""},
+		{"deny User:ann read invalid *", true, ""},
+		{"allow User:ann write invalid *", true, "wide"},
+		{"allow Role:staff write orders *", true, "wide"},
+		{"allow User:ann write orders 10.0.100.1", true, "wide other"},
+		{"allow User:ann write orders 2001:db8:0:0:0:0:a00:1", true, "wide other"},
+		{"allow User:ann write orders 2001:db8::1", true, "wide"},
+		{"allow User:ann write orders ::ffff:10.0.0.1", true, "wide"},
+		{"allow User:ann write orders 10.0.0.0/8", true, "wide other"},
+		{"allow User:ann write orders 10.0.0.0/8", false, "wide"},
 	} {
-		allow, deny := parseACL(t, kmsg.ACLPermissionTypeAllow, c.allow), parseACL(t, kmsg.ACLPermissionTypeDeny, c.deny)
-		require.Equal(t, c.copied, allow.obstacle([]acl{allow, deny}) == "", "%+v", c)
-		require.NotEmpty(t, deny.obstacle(nil))
+		other := parseACL(t, c.other)
+		names := map[string]string{wide.String(): "wide", other.String(): "other"}
+		var created []string
+		p := planACLs([]acl{wide, other}, c.matchesNetworks)
+		copied, err := p.apply(func(a acl) error {
+			if a.ResourceName == "invalid" {
+				return kerr.InvalidRequest
+			}
+			created = append(created, names[a.String()])
+			return nil
+		})
+		require.NoError(t, err)
+		require.Equal(t, c.created, strings.Join(created, " "), c.other)
+		require.Len(t, created, copied)
+		require.Len(t, p.skipped, 2-copied, c.other)
 	}
 }

@@ -70,9 +70,9 @@ func (im *Importer) Plan(ctx context.Context) (*Plan, error) {
 	if err != nil {
 		return nil, err
 	}
-	acls, left, err := im.acls(ctx, s)
-	plan.ACLs = len(acls)
-	plan.Left = slices.Concat(plan.Left, expiring, left, im.usersAndQuotas(ctx), neverCopied)
+	acls, err := im.acls(ctx, s)
+	plan.ACLs = len(acls.denies) + len(acls.allows)
+	plan.Left = slices.Concat(plan.Left, expiring, acls.skipped, im.usersAndQuotas(ctx), neverCopied)
 	return plan, err
 }
 
