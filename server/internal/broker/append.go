@@ -406,12 +406,16 @@ func (c *Caller) AppendBuffered(r *RecordBuffer, a *Append) {
 	r.bytes = 0
 }
 
-// newProducerID is the internal operation that asks the leader for a new producer id.
-var newProducerID = api.Op[api.None, int64]{Name: "producer.id", OnLeader: true}
+// newProducerID is the internal operation that asks the leader for a new producer id. Its argument is the
+// producer's transactional id, or empty.
+var newProducerID = api.Op[string, int64]{Name: "producer.id", OnLeader: true}
 
 // createProducerID allocates a producer id on the leader. It appends a control entry to the log, and derives the id
 // from that entry's unique index.
-func (c *Caller) createProducerID(api.None) (int64, error) {
+func (c *Caller) createProducerID(transactionalID string) (int64, error) {
+	if err := c.checkProducer(transactionalID); err != nil {
+		return 0, err
+	}
 	b := c.broker
 	a := core.NewControl(catalog.IssueProducerID())
 	if err := b.Node.Append(b.Limits.Aborted, a); err != nil {
@@ -421,18 +425,20 @@ func (c *Caller) createProducerID(api.None) (int64, error) {
 	return b.catalog.Producers().ID(a.Index), b.syncNow()
 }
 
-// NewProducerID returns an id for an idempotent producer, if the caller may append to some topic. Only the caller's
-// user can use the id.
-func (c *Caller) NewProducerID() (int64, error) {
-	if err := c.CheckWriter(); err != nil {
-		return 0, err
+// checkProducer checks that the caller may use a transactional id or, if the id is empty, may append to some topic.
+func (c *Caller) checkProducer(transactionalID string) error {
+	if transactionalID == "" {
+		return c.CheckWriter()
 	}
-	return c.broker.NewProducerID(c)
+	return c.CheckTransactionalID(api.PermissionWrite, transactionalID)
 }
 
-// NewProducerID asks the leader for a new producer id, and embeds a hash of c's user name in it, so that only this
-// user can use the id. Unlike [Caller.NewProducerID], it checks no permissions.
-func (b *Broker) NewProducerID(c *Caller) (int64, error) {
-	id, _, err := callOnce(c, newProducerID, struct{}{})
+// NewProducerID asks the leader for a new producer id, and embeds a hash of the caller's user name in it, so that only
+// this user can use the id. transactionalID is empty for a producer that is only idempotent.
+func (c *Caller) NewProducerID(transactionalID string) (int64, error) {
+	if err := c.checkProducer(transactionalID); err != nil {
+		return 0, err
+	}
+	id, _, err := callOnce(c, newProducerID, transactionalID)
 	return c.sender().Bind(id), err
 }

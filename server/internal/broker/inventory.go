@@ -115,6 +115,9 @@ var describeQuorum = api.Op[api.None, Quorum]{Name: "cluster.quorum", OnLeader: 
 
 // describeQuorum runs on the leader, and returns the replication state of all members.
 func (c *Caller) describeQuorum(api.None) (Quorum, error) {
+	if err := c.CheckCluster(api.PermissionDescribe); err != nil {
+		return Quorum{}, err
+	}
 	b := c.broker
 	var st api.Status
 	// Log.EndOffset counts only committed records, while st.EndOffset includes uncommitted ones.

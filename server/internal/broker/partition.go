@@ -118,7 +118,7 @@ func (c *Caller) topicOf(permission api.Permission, p *PartitionRef) (t Topic, e
 	switch {
 	case p.hasNumber: // only the permission can have changed
 	case p.byID:
-		if t, err = c.TopicByID(p.id); err != nil {
+		if t, err = c.topicByID(permission, p.id); err != nil {
 			return Topic{}, err
 		}
 		p.topic, p.hasName = t.Name, true
@@ -152,7 +152,14 @@ func (c *Caller) checkNumber(permission api.Permission, number uint32) error {
 	if !exists {
 		return b.Error(catalog.ErrUnknown)
 	}
-	return c.CheckTopic(permission, name)
+	err := c.CheckTopic(permission, name)
+	if err != nil && !c.Allows(api.PermissionDescribe, name) {
+		// The refusal must not name the topic, or a client could list all topics by trying each number.
+		return errcode.New(errcode.TopicForbidden,
+			"user %q is not allowed to use partition number %d: that needs the %s permission on its topic",
+			c.UserName(), number, permission)
+	}
+	return err
 }
 
 // ResolveOnLeader is like [Caller.Resolve], for requests that only the leader serves. Before it reports a partition as

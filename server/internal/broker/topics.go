@@ -85,12 +85,16 @@ func (c *Caller) TopicID(t Topic) TopicID {
 }
 
 // TopicByID is like [Caller.Topic] for the topic with an id. An unknown id gives an error of kind UnknownTopicID.
-func (c *Caller) TopicByID(id TopicID) (Topic, error) {
+func (c *Caller) TopicByID(id TopicID) (Topic, error) { return c.topicByID(api.PermissionDescribe, id) }
+
+// topicByID finds a topic that the caller may describe, or on which it has the given permission. As in Kafka, an ACL
+// that denies describe does not stop a client from reading or writing.
+func (c *Caller) topicByID(permission api.Permission, id TopicID) (Topic, error) {
 	t, exists := c.broker.catalog.LookupID(id)
 	switch {
 	case !exists:
 		return Topic{}, cmp.Or(c.CheckCatalog(), error(errUnknownTopicID))
-	case !c.Allows(api.PermissionDescribe, t.Name):
+	case !c.Allows(permission, t.Name) && !c.Allows(api.PermissionDescribe, t.Name):
 		return Topic{}, cmp.Or(c.Err, error(errHiddenTopic))
 	}
 	return Topic(t), nil

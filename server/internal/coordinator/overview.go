@@ -211,7 +211,7 @@ func membersOf(caller *broker.Caller, d *groups.Description) (_ []api.GroupMembe
 		case m.Consumer != nil:
 			assignment = consumerAssignment(caller, m.Consumer.Assigned, &assigned)
 		default:
-			assignment = classicAssignment(d, &m, &assigned)
+			assignment = classicAssignment(caller, d, &m, &assigned)
 		}
 		kind := d.Kind
 		if m.Consumer != nil && m.Consumer.Classic {
@@ -247,8 +247,8 @@ func consumerAssignment(caller *broker.Caller, partitions []assignor.Partition, 
 }
 
 // classicAssignment decodes the partitions of a classic group's member. It adds their number to *assigned, the total of
-// the response, and omits those beyond api.MaxGroupOffsets.
-func classicAssignment(d *groups.Description, m *groups.Member, assigned *int) []api.Assignment {
+// the response, and omits those beyond api.MaxGroupOffsets, and those of topics that the caller may not describe.
+func classicAssignment(caller *broker.Caller, d *groups.Description, m *groups.Member, assigned *int) []api.Assignment {
 	all := []api.Assignment{}
 	d.Assigned(m, func(topic []byte, partition int32) {
 		*assigned++
@@ -262,7 +262,9 @@ func classicAssignment(d *groups.Description, m *groups.Member, assigned *int) [
 		last := &all[len(all)-1]
 		last.Partitions = append(last.Partitions, partition)
 	})
-	return all
+	return slices.DeleteFunc(all, func(a api.Assignment) bool {
+		return !caller.Allows(api.PermissionDescribe, a.Topic)
+	})
 }
 
 // shareAssignment returns the assignment of a share group member: all partitions of each subscribed topic that the

@@ -37,7 +37,7 @@ func (c *Coordinator) settings(caller *broker.Caller, g api.GroupName) (all api.
 }
 
 // configure changes the settings of a group atomically. It requires alter-configs permission on the group, and write
-// permission on the dead-letter topic if the request sets a dead-letter setting.
+// permission on its dead-letter topic, both before and after the change.
 func (c *Coordinator) configure(caller *broker.Caller, s api.GroupChange) (struct{}, error) {
 	var changes []groups.SettingChange
 	for _, name := range slices.Sorted(maps.Keys(s.Settings)) {
@@ -50,6 +50,12 @@ func (c *Coordinator) configure(caller *broker.Caller, s api.GroupChange) (struc
 		return caller.Delegate()
 	}}
 	alter := func(m *txn.Machine, _ time.Time) (statelog.Change, error) {
+		// With one delivery and a lock of 100 ms, for example, every job would end up in the dead-letter topic.
+		if topic := m.Shares.Settings(s.Group).DeadLetters.Topic; topic != "" {
+			if err := caller.CheckTopic(api.PermissionWrite, topic); err != nil {
+				return statelog.Change{}, err
+			}
+		}
 		change, err := m.Configure(s.Group, by, changes, s.Replace)
 		if s.DryRun {
 			change = statelog.Change{}

@@ -158,6 +158,9 @@ func (c *Coordinator) listFailedJobs(caller *broker.Caller, query api.JobQuery) 
 // redrive makes a share group deliver its failed jobs again. Jobs whose records are no longer in the topic stay failed,
 // and the result lists them as Removed.
 func (c *Coordinator) redrive(caller *broker.Caller, query api.JobQuery) (api.FailedJobs, error) {
+	if err := c.checkWorker(caller, query.Group); err != nil {
+		return api.FailedJobs{}, err
+	}
 	queues, result, err := c.findFailedJobs(caller, api.PermissionRead, query)
 	if err != nil {
 		return api.FailedJobs{}, err

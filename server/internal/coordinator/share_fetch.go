@@ -173,6 +173,7 @@ func (c *Coordinator) beginShareRequest(caller *broker.Caller, group string) err
 
 // checkWorker checks for read permission on a share group, and for write permission on its dead-letter topic. A worker
 // can put any record that it receives into that topic, by rejecting the record or just by letting its lock expire.
+// A reset or a redrive needs the same permissions, because jobs that fail again get another dead letter.
 func (c *Coordinator) checkWorker(caller *broker.Caller, group string) error {
 	if err := caller.CheckGroup(api.PermissionRead, group); err != nil || caller.Administrator() {
 		return err
@@ -188,7 +189,7 @@ func (c *Coordinator) checkWorker(caller *broker.Caller, group string) error {
 	}
 	if err := caller.CheckTopic(api.PermissionWrite, topic); err != nil {
 		return errcode.New(errcode.GroupForbidden,
-			"%v; the workers of group %.100q need this permission for their dead letters", err, group)
+			"%v; group %.100q writes its dead letters to that topic", err, group)
 	}
 	return nil
 }

@@ -128,12 +128,17 @@ func (c *Coordinator) sharePartitionsOf(caller *broker.Caller, group string) (qu
 }
 
 // MoveQueues sets the start offsets of a share group, like AlterShareGroupOffsets, and creates the group if necessary.
-// The group must have no members and no locked records. The call requires read permission on the group and on each
+// The group must have no members and no locked records. The call requires a worker's permissions on the group and each
 // topic, and sets Err for each partition that it rejects. It changes up to [share.MaxMoves] partitions atomically.
 func (c *Coordinator) MoveQueues(caller *broker.Caller, group string, offsets []Offset) error {
 	err := cmp.Or(caller.CheckGroup(api.PermissionRead, group), c.resolve(caller, api.PermissionRead, offsets))
 	if err != nil {
 		return err
+	}
+	if err := c.checkWorker(caller, group); errors.Is(err, errcode.GroupForbidden) {
+		return err
+	} else if err != nil {
+		return c.groupError(err)
 	}
 	var positions []share.Position
 	for i := range offsets {

@@ -89,7 +89,7 @@ func (c *Coordinator) end(caller *broker.Caller, r *txn.Request, outcome txn.Sta
 	err := c.runner.Force(c.limits.Aborted, makeChange)
 	if errors.Is(err, txn.ErrNeedsProducerID) {
 		// The transactional id is new, or needs to replace its producer id. Allocate one, and try again.
-		id, failed := c.broker.NewProducerID(caller)
+		id, failed := caller.NewProducerID(r.ID)
 		if failed != nil {
 			return txn.NoProducer, c.groupError(failed)
 		}

@@ -79,6 +79,10 @@ func (s *session) deletions(all []deletedTopic) (changes []broker.Change, respon
 			c.Err = errRepeated
 		case in.named:
 			t, c.Err = s.topicToChange(in.name)
+			if c.Err == nil && s.caller.Allows(api.PermissionDelete, in.name) {
+				// As in Kafka, an ACL that denies describe also prevents the deletion.
+				c.Err = s.caller.CheckTopic(api.PermissionDescribe, in.name)
+			}
 			out.TopicID = s.caller.TopicID(t)
 			if alsoByID := inRequest(deletedTopic{id: out.TopicID}); alsoByID {
 				c.Err = errRepeated

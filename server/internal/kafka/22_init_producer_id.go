@@ -43,7 +43,7 @@ func initProducerID(s *session, r *kmsg.InitProducerIDRequest, resp *kmsg.InitPr
 		resp.ErrorCode = kerr.InvalidRequest.Code
 		return nil
 	}
-	switch id, err := s.caller.NewProducerID(); {
+	switch id, err := s.caller.NewProducerID(""); {
 	case err == nil:
 		resp.ProducerID, resp.ProducerEpoch = id, 0
 	case errors.Is(err, errcode.ClusterForbidden):

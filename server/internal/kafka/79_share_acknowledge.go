@@ -1,9 +1,12 @@
 package kafka
 
 import (
+	"errors"
+
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/zue-log/zue/server/internal/coordinator"
+	"github.com/zue-log/zue/server/internal/errcode"
 )
 
 // ShareAcknowledge acknowledges records of a share group, and may close the share session. Required permission: read on
@@ -48,9 +51,13 @@ func shareAcknowledge(s *session, r *kmsg.ShareAcknowledgeRequest, resp *kmsg.Sh
 		}
 	}
 	f := coordinator.ShareFetch{Group: s.share.group, Holder: s.share.holder, Acks: acks.all}
-	_ = s.options.Coordinator.ShareFetch(&s.caller, &f) // each partition has the error
+	err = s.options.Coordinator.ShareFetch(&s.caller, &f)
 	if r.ShareSessionEpoch == closeEpoch {
 		s.endShareSession()
+	}
+	if errors.Is(err, errcode.GroupForbidden) { // any other error is reported for each partition
+		resp.ErrorCode, resp.ErrorMessage = codeAndMessage(err)
+		return nil
 	}
 	resp.AcquisitionLockTimeoutMillis = int32(f.Settings.LockDuration.Milliseconds())
 	for _, t := range shareFetchTopics(&f, nil, nil) {

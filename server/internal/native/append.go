@@ -158,6 +158,6 @@ func (s *session) handleImport(m wire.ImportRequest) error {
 
 // newProducer allocates an id for an idempotent producer.
 func newProducer(c *broker.Caller, _ wire.ProducerRequest) (m wire.ProducerResponse, err error) {
-	m.ID, err = c.NewProducerID()
+	m.ID, err = c.NewProducerID("")
 	return m, err
 }
