@@ -74,7 +74,8 @@ func (s *script) expectACLs(name string, f filter) {
 	})
 	for _, r := range a.Resources {
 		slices.SortFunc(r.ACLs, func(a, b kmsg.DescribeACLsResponseResourceACL) int {
-			return cmp.Compare(a.Operation, b.Operation)
+			return cmp.Or(cmp.Compare(a.Operation, b.Operation), cmp.Compare(a.PermissionType, b.PermissionType),
+				cmp.Compare(a.Principal, b.Principal), cmp.Compare(a.Host, b.Host))
 		})
 	}
 	s.expect(name, a)
@@ -218,12 +219,12 @@ func TestCreateACLs(t *testing.T) {
 			ask(fmt.Sprintf("principal %q", principal), changed(func(c *creation) { c.Principal = principal }))
 		}
 		deny := changed(func(c *creation) { c.PermissionType = kmsg.ACLPermissionTypeDeny })
-		ask("beyond Zue: deny", valid, deny)
-		ask("beyond Zue: host", changed(func(c *creation) { c.Host = "10.0.0.1" }))
+		ask("deny", valid, deny)
+		ask("host", changed(func(c *creation) { c.Host = "10.0.0.1" }))
 		ask("beyond Zue: group of users", changed(func(c *creation) { c.Principal = "Group:" + s.name("b") }))
 		ask("transactional id", changed(func(c *creation) { c.ResourceType = kmsg.ACLResourceTypeTransactionalId }))
 		ask("beyond Zue: tokens", changed(func(c *creation) { c.Operation = kmsg.ACLOperationCreateTokens }))
-		ask("beyond Zue: illegal topic", changed(func(c *creation) { c.ResourceName += "*" }))
+		ask("illegal topic", changed(func(c *creation) { c.ResourceName += "*" }))
 		ask("beyond Zue: long name", changed(func(c *creation) { c.ResourceName += strings.Repeat("a", 300) }))
 	})
 }
