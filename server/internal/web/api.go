@@ -27,8 +27,8 @@ const (
 )
 
 // buildAPI returns the router for all paths under /v1, including /v1/openapi.json.
-func (s *Server) buildAPI() *http.ServeMux {
-	mux := http.NewServeMux()
+func (s *Server) buildAPI() *router {
+	mux := new(router)
 	strictJSON := huma.Format{Marshal: huma.DefaultJSONFormat.Marshal, Unmarshal: recordtext.Decode}
 	routes := humago.New(mux, huma.Config{
 		OpenAPI: describeAPI(), Formats: map[string]huma.Format{jsonType: strictJSON, "json": strictJSON},

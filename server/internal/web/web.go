@@ -103,12 +103,12 @@ type Options struct {
 // Server handles HTTP requests. Its methods may be called concurrently.
 type Server struct {
 	options      Options
-	routes       *http.ServeMux        // outside of /v1
-	apiRoutes    func() *http.ServeMux // under /v1
-	inProgress   *limit.Quota          // limits the status and metrics requests in progress, including queued ones
-	running      *limit.Semaphore      // limits how many of them run at once for one client and path
-	polls        chan struct{}         // limits the concurrent requests to other nodes
-	samples      sampleWindow          // the last hour of append statistics, for the console's charts
+	routes       *router          // outside of /v1
+	apiRoutes    func() *router   // under /v1
+	inProgress   *limit.Quota     // limits the status and metrics requests in progress, including queued ones
+	running      *limit.Semaphore // limits how many of them run at once for one client and path
+	polls        chan struct{}    // limits the concurrent requests to other nodes
+	samples      sampleWindow     // the last hour of append statistics, for the console's charts
 	stopSampling func()
 }
 
@@ -116,7 +116,7 @@ type Server struct {
 func New(o Options) *Server {
 	s := &Server{
 		options:    o,
-		routes:     http.NewServeMux(),
+		routes:     new(router),
 		inProgress: limit.NewQuota(maxInProgress, &o.Limits.Reached.Busy),
 		running:    limit.NewSemaphore(maxRunning),
 		polls:      make(chan struct{}, maxPolls),
