@@ -30,6 +30,7 @@ import (
 	"github.com/zue-log/zue/server/internal/kafka"
 	"github.com/zue-log/zue/server/internal/limit"
 	"github.com/zue-log/zue/server/internal/native"
+	"github.com/zue-log/zue/server/internal/oidc"
 	"github.com/zue-log/zue/server/internal/web"
 	"github.com/zue-log/zue/storage"
 )
@@ -52,6 +53,7 @@ type instance struct {
 	cluster *cluster.Cluster
 	node    *replication.Node
 	users   *auth.Store
+	sso     *oidc.Provider // nil: single sign-on is off
 	broker  *broker.Broker
 	groups  *coordinator.Coordinator
 	web     *web.Server // nil: HTTP is off
@@ -94,6 +96,7 @@ func (m *Member) openLog() (*storage.Log, error) {
 	// These files in the directory are not part of the log.
 	o.OtherFiles = []string{AdminKeyFile, AuthRequiredFile, BucketFile, rebuild.OldDir, rebuild.LostAndFound}
 	o.OtherFiles = append(o.OtherFiles, bootstrapFiles...)
+	o.OtherFiles = append(o.OtherFiles, oidc.KeysFile)
 	o.Events.Synced = func(e storage.SyncEvent) {
 		m.metrics.Synced(e.Duration)
 		if synced := m.opts.Storage.Events.Synced; synced != nil {
@@ -316,6 +319,7 @@ func (in *instance) serve() {
 	if o.test.tune != nil {
 		o.test.tune(&brokerOptions)
 	}
+	in.startSSO(brokerOptions.Limits.Stopping)
 	in.broker = broker.New(brokerOptions)
 	in.groups = coordinator.New(in.broker, in.node, coordinator.Options{
 		OffsetsRetention: o.Server.OffsetsRetention, TransactionalIDRetention: o.Server.TransactionalIDRetention,
@@ -326,6 +330,7 @@ func (in *instance) serve() {
 		Limits:      brokerOptions.Limits,
 		Keys:        m.keys,
 		Users:       in.users,
+		SSO:         in.sso,
 		Alone:       in.cluster.Alone,
 		Logger:      m.logger,
 		Descriptors: fileLimitMinus(reservedFiles),
@@ -339,6 +344,15 @@ func (in *instance) serve() {
 	}
 }
 
+// startSSO turns on single sign-on if it is configured, and fetches the provider's keys until ctx ends.
+func (in *instance) startSSO(ctx context.Context) {
+	if o := &in.member.opts; o.Server.OIDC.Issuer != "" {
+		in.users.RequireAuth()
+		in.sso = oidc.New(o.Server.OIDC, o.Dir, in.member.logger)
+		in.background.Go(func() { in.sso.Run(ctx) })
+	}
+}
+
 // startProtocols sets up the protocols that share the server's port. It returns them in the order in which they are
 // tried on a new connection: between nodes, HTTP, Kafka, and Zue's own.
 func (in *instance) startProtocols(limits *limit.Limits) []conn.Protocol {
@@ -348,7 +362,7 @@ func (in *instance) startProtocols(limits *limit.Limits) []conn.Protocol {
 	if !o.HTTP.Off {
 		in.web = web.New(web.Options{
 			Access: in.broker.As, Operations: in.broker.Operations(), Monitor: in.broker, Addresses: in.cluster,
-			Users: in.users, Keys: m.keys, Limits: limits,
+			Users: in.users, Keys: m.keys, Limits: limits, SSO: in.sso,
 			Groups: in.groups, Metrics: m.metrics, SentBytes: func() uint64 { return in.conns.Stats().SentBytes },
 			Hosts: o.HTTP.Hosts, Origins: o.HTTP.Origins, ReadOnly: o.HTTP.ReadOnly, Pprof: o.HTTP.Pprof,
 		})
@@ -358,6 +372,7 @@ func (in *instance) startProtocols(limits *limit.Limits) []conn.Protocol {
 		protocols = append(protocols, kafka.Protocol(kafka.Options{
 			Access:            in.broker.As,
 			Coordinator:       in.groups,
+			SSO:               in.sso != nil,
 			AutoCreate:        !o.Server.NoAutoCreate,
 			DefaultPartitions: o.Server.DefaultPartitions,
 			CleanInterval:     o.CleanInterval,
@@ -383,6 +398,9 @@ func (in *instance) describe(st *api.Status) {
 	}
 	st.QueuesFullOfDelays = in.groups.FullOfDelays()
 	in.describeBucket(st)
+	if in.sso != nil {
+		in.sso.Describe(st)
+	}
 	st.CutFiles = cutFiles(in.log)
 	st.Erasure.OldDirectories = oldDirectories(in.member.opts.Dir)
 	st.Warnings = append(st.Warnings, in.member.warnings()...)

@@ -108,9 +108,10 @@ func newMember(o MemberOptions) (*Member, error) {
 		return nil, err
 	}
 	// A cluster of several nodes may have users only if the nodes authenticate each other with a long enough secret.
-	if o.Setup.Admin != "" && (len(o.Conf.Nodes) > 1 || o.Join) {
+	requiresAuth := o.Setup.Admin != "" || o.Server.OIDC.Issuer != ""
+	if requiresAuth && (len(o.Conf.Nodes) > 1 || o.Join) {
 		if err := keys.CheckStrong(); err != nil {
-			return nil, fmt.Errorf("first administrator: %w", err)
+			return nil, fmt.Errorf("require authentication: %w", err)
 		}
 	}
 	keys.Routes = o.Routes

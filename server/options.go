@@ -17,6 +17,7 @@ import (
 	"github.com/zue-log/zue/server/internal/cluster"
 	"github.com/zue-log/zue/server/internal/conn"
 	"github.com/zue-log/zue/server/internal/limit"
+	"github.com/zue-log/zue/server/internal/oidc"
 	"github.com/zue-log/zue/storage"
 )
 
@@ -33,6 +34,10 @@ const (
 // TLSOptions configure TLS: the files CertFile, KeyFile, CAFile and ClientCAFile, and whether it is Optional. The zero
 // value turns it off.
 type TLSOptions = auth.TLSOptions
+
+// OIDCOptions configure single sign-on with an OpenID Connect provider: see docs/guides/single-sign-on.md. The zero
+// value turns it off.
+type OIDCOptions = oidc.Options
 
 // ReadSecrets returns the secrets in a file: its lines that are not empty, without white space at their ends. It fails
 // if there are none.
@@ -188,6 +193,8 @@ type Options struct {
 	ScrubInterval time.Duration
 	// ScrubRate limits the bytes per second that a scrub reads. Default: DefaultScrubRate.
 	ScrubRate int64
+	// OIDC configures single sign-on. With an issuer, clients must authenticate from the start.
+	OIDC OIDCOptions
 }
 
 // Defaults and bounds of [Options] and [MemberOptions]. Sizes are bytes.
@@ -213,7 +220,7 @@ const (
 
 // Validate returns an error that names every invalid field of o.
 func (o *Options) Validate() error {
-	var errs []error
+	errs := []error{o.OIDC.Validate()}
 	if o.MaxConnections < 0 {
 		errs = append(errs, fmt.Errorf("MaxConnections is %d: must be positive, or 0 for the default, %d",
 			o.MaxConnections, DefaultMaxConnections))

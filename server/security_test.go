@@ -391,7 +391,7 @@ func TestHTTPRights(t *testing.T) {
 	require.NoError(t, c.root.AssignRole(t.Context(), "reader", api.MonitorRole))
 	const records = "/v1/records?topics="
 	for _, path := range []string{
-		"/", "/status", "/metrics", "/node.json", "/v1/cluster", "/v1/topics", records + "mine",
+		"/status", "/metrics", "/node.json", "/v1/cluster", "/v1/topics", records + "mine",
 	} {
 		get("reader", "", path, http.StatusOK)
 		get("", "", path, http.StatusUnauthorized) // on the same connection

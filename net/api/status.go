@@ -276,6 +276,10 @@ type SecurityStatus struct {
 	// FailedAuthentications counts since the server's start.
 	UnauthenticatedConns  int    `json:"unauthenticated_connections"`
 	FailedAuthentications uint64 `json:"failed_authentications"`
+	// OIDCKeysFetched is the Unix time, in seconds, at which the node last got the keys of the identity provider.
+	// OIDCFetchFailures counts the failed attempts since the server's start.
+	OIDCKeysFetched   int64  `json:"oidc_keys_fetched,omitempty"`
+	OIDCFetchFailures uint64 `json:"oidc_fetch_failures,omitempty"`
 }
 
 // TopicsStatus says which topics there are, and which of them are busy.

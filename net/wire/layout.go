@@ -155,7 +155,7 @@ func (c *codec) message(m any) {
 
 	case *AuthRequest:
 		c.frameType = TypeAuthRequest
-		c.text(&m.Message, "message", MaxAuthMessage)
+		c.text(&m.Message, "message", len(BearerPrefix)+MaxToken)
 	case *AuthResponse:
 		c.frameType = TypeAuthResponse
 		c.text(&m.Message, "message", MaxAuthMessage)

@@ -44,6 +44,7 @@ type config struct {
 	setupFlags
 	sync, compression   string
 	tlsMode, console    string
+	oidcCAFile          string
 	bucket              string
 	formerBuckets       []string
 	protocols           []string
@@ -156,6 +157,7 @@ func (c *config) flags(f *pflag.FlagSet) {
 		"`file` with the certificate authorities (CAs) that sign the client certificates of users (mTLS)")
 	f.StringVar(&c.tlsMode, "tls", "",
 		"`mode` of TLS: required, or optional while a cluster migrates to TLS (default required with --tls-cert)")
+	c.oidcFlags(f)
 	c.member.Storage.SegmentBytes = storage.DefaultSegmentBytes
 	f.Var((*size)(&c.member.Storage.SegmentBytes), "segment-size", "size of a segment file, 16KiB to 1GiB")
 	f.DurationVar(&c.member.Deadlines.SegmentAge, "segment-age", server.DefaultDeadline,
@@ -338,7 +340,7 @@ func (c *config) read(args []string, flags *pflag.FlagSet, stderr io.Writer) err
 	check(slices.Contains(c.protocols, "zue") && !slices.ContainsFunc(c.protocols, isUnknown),
 		"protocols", "must be zue, and optionally http and kafka, separated by commas")
 	c.readHTTP(check)
-	errs = append(errs, c.readBucket(check, flags))
+	errs = append(errs, c.readBucket(check, flags), c.readOIDC())
 	c.member.Server.NoKafka = !slices.Contains(c.protocols, "kafka")
 	c.member.Server.NoAutoCreate = !c.autoCreate
 	c.readMembership(check, flags, args)

@@ -30,6 +30,7 @@ require (
 	github.com/zue-log/zue v0.0.0
 	github.com/zue-log/zue/net v0.2.0
 	github.com/zue-log/zue/storage v0.2.0
+	golang.org/x/oauth2 v0.38.0
 )
 
 require (
@@ -69,6 +70,7 @@ require (
 	github.com/eapache/go-xerial-snappy v0.0.0-20230111030713-bf00bc1b83b6 // indirect
 	github.com/eapache/queue v1.1.0 // indirect
 	github.com/edsrzf/mmap-go v1.2.0 // indirect
+	github.com/go-jose/go-jose/v4 v4.1.9 // indirect
 	github.com/go-json-experiment/json v0.0.0-20260213210345-44df1a37e875 // indirect
 	github.com/golang-jwt/jwt/v5 v5.3.1 // indirect
 	github.com/golang/snappy v0.0.4 // indirect

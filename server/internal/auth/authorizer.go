@@ -6,7 +6,6 @@ import (
 	"fmt"
 	"net/netip"
 	"slices"
-	"time"
 
 	"github.com/zue-log/zue/net/api"
 	"github.com/zue-log/zue/net/wire"
@@ -70,7 +69,7 @@ func (s *Store) Authorize(ctx context.Context, id *Identity) Authorizer {
 func (t *Table) permissions(id *Identity) Authorizer {
 	var valid bool
 	switch {
-	case !id.Expires.IsZero() && !time.Now().Before(id.Expires):
+	case id.Expired():
 		return deny(ErrAuthExpired)
 	case id.hasToken():
 		return t.tokenPermissions(id)
@@ -359,7 +358,7 @@ func (r Authorizer) CheckChange(change UserChange, id *Identity) error {
 	case id.isAnonymous():
 		// An anonymous client gets this far only if the cluster has no users.
 		return errNoFirstUser
-	case id.hasToken():
+	case id.hasToken() || id.Session:
 		return errcode.New(errcode.ClusterForbidden,
 			"a client with a token is not allowed to change users or tokens: authenticate with a password")
 	case own && change.Op == UserRevokeToken, own && createsCredential && !id.Certified:

@@ -48,12 +48,33 @@ type Identity struct {
 	Roles []string `json:",omitzero"`
 	// Expires is when the authentication ends, unless it is zero.
 	Expires time.Time `json:",omitzero"`
+	// Session says that the client has shown a token from [Store.NewSession] instead of the password.
+	Session bool `json:",omitzero"`
 
 	onlyRoles []string // set only by Delegated
 }
 
 // SetHost sets the client's address, in the form in which ACLs are compared with it.
 func (id *Identity) SetHost(address netip.Addr) { id.Host = address.Unmap().WithZone("") }
+
+// Expired reports whether the client must authenticate again.
+func (id *Identity) Expired() bool { return !id.Expires.IsZero() && !time.Now().Before(id.Expires) }
+
+// LifetimeMillis returns the milliseconds until the authentication expires. It is 0 only if that never happens.
+func (id *Identity) LifetimeMillis() int64 {
+	if id.Expires.IsZero() {
+		return 0
+	}
+	return max(time.Until(id.Expires).Milliseconds(), 1)
+}
+
+// LimitWait shortens a long poll so that it ends when the authentication expires. id may be nil.
+func (id *Identity) LimitWait(wait time.Duration) time.Duration {
+	if id == nil || id.Expires.IsZero() {
+		return wait
+	}
+	return min(wait, time.Until(id.Expires))
+}
 
 // IsUser reports whether id is a named user, as opposed to an admin key or an anonymous client.
 func (id *Identity) IsUser() bool { return !id.isAnonymous() && !id.isAdminKey() }
@@ -81,6 +102,7 @@ func (id *Identity) noAuth() error {
 // a password change, but nothing that helps to guess the password.
 func (id *Identity) Author() Identity {
 	author := *id
+	author.Expires = time.Time{} // a request that has begun in time may finish, whatever the leader's clock says
 	author.Credential = scram.Credential{Mechanism: id.Credential.Mechanism, StoredKey: id.Credential.StoredKey}
 	return author
 }

@@ -141,7 +141,9 @@ type Access func(id *auth.Identity, m *limit.Meter) Caller
 // see the server's status ([auth.Observer]). As does not allocate.
 func (b *Broker) As(id *auth.Identity, m *limit.Meter) Caller {
 	c := Caller{Authorizer: auth.Observer, Meter: m, broker: b, id: id}
-	c.refreshPermissions()
+	if id != nil {
+		c.Authorizer = b.Users.Authorize(b.Limits.Stopping, id)
+	}
 	return c
 }
 
@@ -153,8 +155,13 @@ func (b *Broker) System() Caller {
 
 // refreshPermissions reloads the caller's permissions, which may have changed while the request was waiting.
 func (c *Caller) refreshPermissions() {
-	if c.id != nil {
-		c.Authorizer = c.broker.Users.Authorize(c.broker.Limits.Stopping, c.id)
+	if c.id == nil || errors.Is(c.Err, auth.ErrAuthExpired) {
+		return
+	}
+	c.Authorizer = c.broker.Users.Authorize(c.broker.Limits.Stopping, c.id)
+	if errors.Is(c.Err, auth.ErrAuthExpired) {
+		// The client cannot authenticate again in the middle of a request, so let the request finish.
+		c.Authorizer = c.broker.Users.Authorize(c.broker.Limits.Stopping, new(c.id.Author()))
 	}
 }
 

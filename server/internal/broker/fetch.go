@@ -242,7 +242,7 @@ func (f *Fetch) waitTime() time.Duration {
 func (f *Fetch) await() error {
 	meter := f.caller.Meter
 	memoryWhileWaiting := f.waitingMemory()
-	ctx := f.caller.broker.deadlines.after(f.waitTime())
+	ctx := f.caller.broker.deadlines.after(f.caller.id.LimitWait(f.waitTime()))
 	meter.Keep(memoryWhileWaiting) // and release the rest
 	// Watching for a disconnect costs a timer, so do it only if the fetch holds shared memory or may wait long.
 	var cancel context.CancelFunc

@@ -5,6 +5,7 @@ import (
 	"context"
 	"encoding"
 	"encoding/json"
+	"errors"
 	"fmt"
 
 	"github.com/zue-log/zue/net/wire"
@@ -66,6 +67,9 @@ func (c *Caller) forward(ctx context.Context, node core.NodeID, name string, arg
 func (c *Caller) encodeRequest(name string, argument any) (encoded []byte, err error) {
 	request := forwardedRequest{Operation: name, Owner: c.Meter.Owner(), Requester: c.Requester()}
 	isUserOrAnonymous := c.id != nil && (c.id.IsUser() || c.id.Name == "")
+	if errors.Is(c.Err, auth.ErrAuthExpired) { // the other node does not check that again
+		return nil, c.Err
+	}
 	if isUserOrAnonymous {
 		request.By = new(c.id.Author())
 	} else if err := c.CheckAdministrator(); err != nil {

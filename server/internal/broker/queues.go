@@ -110,6 +110,7 @@ func (c *Caller) CountSent(records int) { c.broker.sentRecords.Add(uint64(record
 // time left, its client is still connected, and the server is not stopping.
 func (c *Caller) Await(ctx context.Context, timeout time.Duration, positions []catalog.Position) bool {
 	m := c.Meter
+	timeout = c.id.LimitWait(timeout)
 	if timeout <= 0 || m.Account.BlocksWaiters() || m.BeforeWait() != nil {
 		return false
 	}

@@ -12,6 +12,7 @@ import (
 	"github.com/zue-log/zue/internal/units"
 	"github.com/zue-log/zue/net/api"
 	"github.com/zue-log/zue/replication/partition"
+	"github.com/zue-log/zue/server/internal/auth"
 	"github.com/zue-log/zue/server/internal/errcode"
 	"github.com/zue-log/zue/storage"
 	"github.com/zue-log/zue/storage/batch"
@@ -395,6 +396,9 @@ func (r *Reader) Forward(timeout time.Duration, visit Visit) (moved bool, err er
 		return false, r.deletionErr
 	}
 	c := r.caller
+	if c.id != nil && c.id.Expired() { // an event stream is a request that would never finish
+		return false, auth.ErrAuthExpired
+	}
 	c.refreshPermissions()
 	// On return, release the memory that this call has reserved.
 	defer c.Meter.Keep(c.Meter.Taken())

@@ -22,7 +22,7 @@ type scramAuth struct {
 }
 
 // Unauthenticated reports whether the client still has to authenticate. Until then, its requests are limited to
-// MaxUnauthenticatedFrame bytes.
+// [MaxAuthFrame] bytes.
 func (c *Conn) Unauthenticated() bool { return c.authCtx != nil }
 
 // Restrict subjects the connection to the timeout and the limits for unauthenticated connections, unless they already
@@ -109,13 +109,17 @@ func (c *Conn) AuthCertificate() error {
 	return c.acceptIdentity(id)
 }
 
-// AuthToken authenticates with the text of a token. The error is an [errcode.Error], of kind Unauthenticated if the
-// token is unknown, revoked or expired. A failure is not delayed, because 256 random bits cannot be guessed.
+// AuthToken authenticates with an API token, a console session, or a token of the identity provider. The error is an
+// [errcode.Error], of kind Unauthenticated if the token is invalid. A failure is not delayed, because tokens cannot be
+// guessed.
 func (c *Conn) AuthToken(token string) error {
-	// Discard any earlier authentication, and apply the limits for unauthenticated connections again.
-	c.ClearIdentity()
-	c.Restrict()
-	id, err := c.server.Users.IdentifyToken(c.server.Limits.Stopping, token)
+	c.scram = nil
+	// A client that renews its token stays authenticated meanwhile, so that a flood of strangers cannot evict it.
+	if renews := !c.Identity.Expires.IsZero() && !c.Unauthenticated(); !renews {
+		c.ClearIdentity()
+		c.Restrict()
+	}
+	id, err := identifyBearer(c, token)
 	if errors.Is(err, errcode.Unauthenticated) {
 		c.server.unauthenticatedConns.failedAuthentications.Add(1)
 		c.Warn("token authentication failed", "err", err) // without the id: the text may be a misplaced password
@@ -150,7 +154,8 @@ func (c *Conn) finishAuth(id auth.Identity, check passwordCheck) error {
 // acceptIdentity marks the connection as authenticated by a verified identity, unless the user has too many
 // connections.
 func (c *Conn) acceptIdentity(id auth.Identity) error {
-	if id.IsUser() && !c.server.Limits.UserConnections.Take(id.Name, 1) {
+	alreadyCounted := id.Name == c.Identity.Name
+	if id.IsUser() && !alreadyCounted && !c.server.Limits.UserConnections.Take(id.Name, 1) {
 		return errUserConnections
 	}
 	if address, ok := c.RemoteAddr().(*net.TCPAddr); ok {
@@ -175,6 +180,7 @@ func (c *Conn) ClearIdentity() {
 // setIdentity sets the connection's identity, and the user or address that its memory is charged to.
 func (c *Conn) setIdentity(id auth.Identity, quotaOwner string) {
 	c.Identity = id
+	resetExpiry(c)
 	c.Meter.Account.SetOwner(quotaOwner)
 	c.responses.mu.Lock()
 	defer c.responses.mu.Unlock()

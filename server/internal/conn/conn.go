@@ -66,6 +66,7 @@ type Conn struct {
 	authCtx                 context.Context
 	unauthenticatedRequests int // since authCtx was set
 	scram                   *scramAuth
+	expiry                  *time.Timer // closes the connection after Identity.Expires; may be nil
 }
 
 // newConn wraps an accepted socket. Until the client authenticates, its memory is charged to its network address.

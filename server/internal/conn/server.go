@@ -19,6 +19,7 @@ import (
 	"github.com/zue-log/zue/net/transport"
 	"github.com/zue-log/zue/server/internal/auth"
 	"github.com/zue-log/zue/server/internal/limit"
+	"github.com/zue-log/zue/server/internal/oidc"
 )
 
 const (
@@ -46,7 +47,7 @@ type Protocol struct {
 	Unlimited bool
 }
 
-// Options configure a [Server]. All fields are required.
+// Options configure a [Server]. All fields but SSO are required.
 type Options struct {
 	// Protocols are tried in order. The last one gets every connection that no other has recognized.
 	Protocols []Protocol
@@ -57,6 +58,7 @@ type Options struct {
 	Descriptors int
 	Keys        *auth.Keyring
 	Users       *auth.Store
+	SSO         *oidc.Provider // nil without single sign-on
 	// Alone reports whether the server is the only node of its cluster.
 	Alone  func() bool
 	Logger *slog.Logger

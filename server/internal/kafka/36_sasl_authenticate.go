@@ -46,6 +46,7 @@ func saslAuthenticate(s *session, r kmsg.Request) error {
 		return err
 	}
 	resp.SASLAuthBytes = []byte(response)
+	resp.SessionLifetimeMillis = s.Identity.LifetimeMillis()
 	resp.ErrorCode, resp.ErrorMessage = codeAndMessageOrEmpty(err)
 	s.respond(resp)
 	return errors.Join(err, s.Flush())
@@ -61,10 +62,12 @@ func (s *session) handleHeaderlessSASL() error {
 	return err
 }
 
-// saslStep processes the client's next SCRAM or PLAIN message, and returns the server's response.
+// saslStep processes the client's next SASL message, and returns the server's response.
 func (s *session) saslStep(message string) (response string, err error) {
 	more := false
 	switch {
+	case s.sasl.bearer && len(message) <= conn.MaxAuthFrame(s.Conn):
+		err = s.AuthToken(bearerToken(message))
 	case len(message) > conn.MaxUnauthenticatedFrame:
 		err = conn.ErrAuth
 	case s.sasl.scram != 0:
@@ -89,4 +92,15 @@ func authenticatePlain(c *conn.Conn, message string) error {
 		return conn.ErrAuth
 	}
 	return c.AuthPlain(user, password)
+}
+
+// bearerToken returns the token in a SASL OAUTHBEARER message (RFC 7628), or "". Only the token determines the user, so
+// the authorization identity and the extensions are ignored.
+func bearerToken(message string) string {
+	for field := range strings.SplitSeq(message, "\x01") {
+		if scheme, token, _ := strings.Cut(field, " "); strings.EqualFold(scheme, "auth=Bearer") {
+			return strings.TrimSpace(token)
+		}
+	}
+	return ""
 }

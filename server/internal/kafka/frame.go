@@ -63,7 +63,7 @@ func (s *session) maxRequestBytes() int {
 func checkRequestLength(s *session, length int) error {
 	maxLength := s.maxRequestBytes()
 	if s.Unauthenticated() {
-		maxLength = conn.MaxUnauthenticatedFrame
+		maxLength = conn.MaxAuthFrame(s.Conn)
 	}
 	tooShort := length < minRequest && !s.sasl.headerless
 	tooLong := length > maxLength

@@ -33,6 +33,8 @@ type Options struct {
 	Coordinator *coordinator.Coordinator
 	// AutoCreate allows Metadata requests to create missing topics.
 	AutoCreate bool
+	// SSO offers the SASL mechanism OAUTHBEARER.
+	SSO bool
 	// DefaultPartitions is the number of partitions of a new topic, unless the client names one.
 	DefaultPartitions int
 	// CleanInterval and SegmentBytes are only reported by DescribeConfigs.

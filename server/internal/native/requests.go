@@ -2,6 +2,7 @@ package native
 
 import (
 	"fmt"
+	"strings"
 
 	"github.com/zue-log/zue/net/wire"
 	"github.com/zue-log/zue/server/internal/broker"
@@ -96,9 +97,18 @@ func (s *session) hello(m wire.HelloRequest) error {
 	return nil
 }
 
-// authenticate handles one message of a SCRAM exchange. A failure closes the connection.
-func (s *session) authenticate(m wire.AuthRequest) error {
-	response, _, err := s.AuthSCRAM(conn.AnyMechanism, m.Message)
+// authenticate handles a bearer token, or one message of a SCRAM exchange. A failure closes the connection.
+func (s *session) authenticate(m wire.AuthRequest) (err error) {
+	var response string
+	switch token, isToken := strings.CutPrefix(m.Message, wire.BearerPrefix); {
+	case isToken:
+		err = s.AuthToken(token)
+		response = fmt.Sprint(s.Identity.LifetimeMillis())
+	case len(m.Message) > wire.MaxAuthMessage:
+		err = conn.ErrAuth
+	default:
+		response, _, err = s.AuthSCRAM(conn.AnyMechanism, m.Message)
+	}
 	if err != nil {
 		return &finalRefusal{err}
 	}

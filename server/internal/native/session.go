@@ -83,7 +83,7 @@ func (s *session) serve() error {
 // limitFrames sets the maximum size of the next request, which is small until the client has authenticated.
 func (s *session) limitFrames() {
 	if s.Unauthenticated() {
-		s.dec.SetMaxFrame(conn.MaxUnauthenticatedFrame)
+		s.dec.SetMaxFrame(conn.MaxAuthFrame(s.Conn))
 	} else {
 		s.dec.SetMaxFrame(wire.MaxLargeFrame)
 	}
@@ -232,7 +232,10 @@ func (s *session) finishRequest(err error) error {
 	if errors.As(err, new(*finalRefusal)) || s.awaitResponses() != nil {
 		return err
 	}
-	if errors.Is(s.caller.Err, errcode.Unauthenticated) {
+	if errors.Is(s.caller.Err, auth.ErrAuthExpired) {
+		// The client may have sent the request in time, and it can retry with a new token.
+		err = errcode.New(errcode.Overloaded, "%v", err)
+	} else if errors.Is(s.caller.Err, errcode.Unauthenticated) {
 		// The client is not, or no longer, authenticated, so the limits for unauthenticated connections apply.
 		s.Restrict()
 	}

@@ -1,6 +1,7 @@
 package web
 
 import (
+	"crypto/sha256"
 	"errors"
 	"net"
 	"net/http"
@@ -8,6 +9,7 @@ import (
 	"strings"
 
 	"github.com/zue-log/zue/server/internal/auth"
+	"github.com/zue-log/zue/server/internal/conn"
 	"github.com/zue-log/zue/server/internal/errcode"
 )
 
@@ -23,7 +25,8 @@ func (x *session) identifyCaller() error {
 			return nil
 		}
 	}
-	sameCredentials := x.Identity.Name != "" && header == x.authorization
+	headerHash := sha256.Sum256([]byte(header)) // a token is too long to keep between requests
+	sameCredentials := x.Identity.Name != "" && headerHash == x.authorization
 	if sameCredentials {
 		if x.caller = options.Access(&x.Identity, x.Meter); x.caller.Err == nil {
 			return nil
@@ -42,7 +45,7 @@ func (x *session) identifyCaller() error {
 	if err := x.authenticate(header); err != nil {
 		return err
 	}
-	x.authorization = strings.Clone(header)
+	x.authorization = headerHash
 	x.caller = options.Access(&x.Identity, x.Meter)
 	return x.caller.Err
 }
@@ -59,7 +62,8 @@ func (x *session) authenticate(header string) error {
 	version := o.Users.Version()
 	err := x.verifyCredentials(header)
 	wrongCredentials := errors.Is(err, errcode.Unauthenticated) && !errors.Is(err, auth.ErrNoAuth)
-	if !wrongCredentials {
+	// Newer users cannot make an expired token valid, and the console must learn of that even without a quorum.
+	if !wrongCredentials || errors.Is(err, auth.ErrAuthExpired) {
 		return err
 	}
 	// The client has no identity yet, so catch up without one.
@@ -73,16 +77,13 @@ func (x *session) authenticate(header string) error {
 	return x.verifyCredentials(header)
 }
 
-// maxAuthorization limits the length of the Authorization header, in bytes. A connection keeps the header between
-// requests without counting it against the memory limit.
-const maxAuthorization = 2 << 10
+// maxBasicAuthorization limits the length, in bytes, of an Authorization header with a name and a password.
+const maxBasicAuthorization = 2 << 10
 
 // verifyCredentials authenticates the connection with the given Authorization header or, if that is empty, with the
 // client certificate. It requires TLS unless the client is on the loopback interface.
 func (x *session) verifyCredentials(header string) error {
-	address, isTCP := x.RemoteAddr().(*net.TCPAddr)
-	isLoopback := isTCP && address.IP.IsLoopback()
-	if !x.Encrypted() && !isLoopback {
+	if !conn.Confidential(x.Conn) {
 		return errcode.New(errcode.TLSRequired,
 			"authentication over HTTP needs TLS, because it sends the password or token: give the server a certificate, and use https")
 	}
@@ -90,8 +91,7 @@ func (x *session) verifyCredentials(header string) error {
 	switch name, password, basic := x.request.BasicAuth(); {
 	case header == "":
 		return x.AuthCertificate()
-	case len(header) > maxAuthorization: // rejected below
-	case basic:
+	case basic && len(header) <= maxBasicAuthorization:
 		return x.AuthPlain(name, password)
 	case strings.EqualFold(scheme, "Bearer"):
 		return x.AuthToken(strings.TrimSpace(token))

@@ -139,6 +139,11 @@ func (s *state) collectPlain(out metricSink) {
 	gauge, counter := out.gauge, out.counter
 	counter("zue_failed_authentications_total", "Authentication attempts with a wrong user name, password or token.",
 		float64(s.Security.FailedAuthentications))
+	gauge("zue_oidc_keys_timestamp_seconds",
+		"Last successful fetch of the identity provider's keys, as Unix time; 0 if there was none.",
+		float64(s.Security.OIDCKeysFetched))
+	counter("zue_oidc_fetch_failures_total", "Failed attempts to fetch the identity provider's keys.",
+		float64(s.Security.OIDCFetchFailures))
 	gauge("zue_unauthenticated_connections",
 		"Connections that have not finished their TLS handshake or authentication.",
 		float64(s.Security.UnauthenticatedConns))

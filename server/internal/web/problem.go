@@ -149,6 +149,9 @@ func (x *session) writeErrorResponse(err error) {
 	switch p.Status {
 	case http.StatusUnauthorized:
 		w.header.Set("WWW-Authenticate", `Basic realm="Zue", charset="UTF-8"`)
+		if x.request.Header.Get(consoleHeader) != "" {
+			w.header.Set("WWW-Authenticate", `Bearer realm="Zue"`)
+		}
 	case http.StatusServiceUnavailable:
 		w.header.Set("Retry-After", "1")
 	}

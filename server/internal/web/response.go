@@ -15,13 +15,13 @@ import (
 const chunkBytes = 32 << 10
 
 // commonHeaders are the security headers of every response. They keep other sites from using a response, and the
-// console from running anything but its own files.
-const commonHeaders = "Content-Security-Policy: default-src 'none'; script-src 'self'; style-src 'self'; " +
-	"connect-src 'self'; img-src data:; frame-ancestors 'none'; form-action 'none'; base-uri 'none'\r\n" +
-	"X-Content-Type-Options: nosniff\r\n" +
+// console from running anything but its own files. The last line is left open for response.providerOrigin.
+const commonHeaders = "X-Content-Type-Options: nosniff\r\n" +
 	"Cross-Origin-Resource-Policy: same-origin\r\n" +
 	"Referrer-Policy: same-origin\r\n" +
-	"Cache-Control: no-store\r\n"
+	"Cache-Control: no-store\r\n" +
+	"Content-Security-Policy: default-src 'none'; script-src 'self'; style-src 'self'; " +
+	"img-src data:; frame-ancestors 'none'; form-action 'none'; base-uri 'none'; connect-src 'self' "
 
 // response implements [http.ResponseWriter] on a client connection. A short response is sent at once, with a
 // Content-Length. A long one, or one that waits for records, uses chunked encoding. Writes never return an error; the
@@ -30,6 +30,8 @@ type response struct {
 	conn   *conn.Conn
 	header http.Header
 	status int
+	// providerOrigin, unless it is empty, is the identity provider to which the console may send requests.
+	providerOrigin string
 	// body holds the bytes that are not sent yet. Call buffer before appending to it.
 	body   []byte
 	pooled *[]byte // the pool's buffer that backs body, or nil if none is borrowed
@@ -146,7 +148,7 @@ func (w *response) appendHead(bodyLength int) {
 	out = strconv.AppendInt(out, int64(w.status), 10)
 	out = appendStrings(out, " ", http.StatusText(w.status), "\r\nDate: ")
 	out = time.Now().UTC().AppendFormat(out, http.TimeFormat)
-	out = appendStrings(out, "\r\n", commonHeaders)
+	out = appendStrings(out, "\r\n", commonHeaders, w.providerOrigin, "\r\n")
 	delete(w.header, "Content-Length")
 	for name, values := range w.header {
 		for _, value := range values {

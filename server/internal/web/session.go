@@ -4,6 +4,7 @@ import (
 	"bufio"
 	"bytes"
 	"context"
+	"crypto/sha256"
 	"errors"
 	"io"
 	"net/http"
@@ -48,9 +49,9 @@ var (
 type session struct {
 	*conn.Conn
 	server        *Server
-	ctx           context.Context // of all requests; see sessionOf
-	in            *bufio.Reader   // buffers [session.Read]
-	authorization string          // the Authorization header with which the connection last authenticated
+	ctx           context.Context   // of all requests; see sessionOf
+	in            *bufio.Reader     // buffers [session.Read]
+	authorization [sha256.Size]byte // the hash of the Authorization header with which the connection last authenticated
 
 	// The remaining fields are for the current request.
 	phase        phase

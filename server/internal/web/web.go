@@ -26,6 +26,7 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 	"github.com/prometheus/client_golang/prometheus/promhttp"
 
+	"github.com/zue-log/zue/net/api"
 	"github.com/zue-log/zue/net/transport"
 	"github.com/zue-log/zue/server/internal/auth"
 	"github.com/zue-log/zue/server/internal/broker"
@@ -33,6 +34,7 @@ import (
 	"github.com/zue-log/zue/server/internal/coordinator"
 	"github.com/zue-log/zue/server/internal/errcode"
 	"github.com/zue-log/zue/server/internal/limit"
+	"github.com/zue-log/zue/server/internal/oidc"
 )
 
 const (
@@ -89,6 +91,8 @@ type Options struct {
 	SentBytes func() uint64
 	// Metrics feed the console's charts and, together with the server's current state, /metrics.
 	Metrics *Metrics
+	// SSO is the identity provider, or nil.
+	SSO *oidc.Provider
 	// Hosts are names under which HTTP clients reach this server, in addition to IP addresses, localhost and the node's
 	// addresses.
 	Hosts []string
@@ -122,6 +126,7 @@ func New(o Options) *Server {
 		polls:      make(chan struct{}, maxPolls),
 	}
 	s.addRoutes()
+	s.addLoginRoutes()
 	// Compiling the API's schemas takes a large part of an empty server's start, and many servers never need them.
 	s.apiRoutes = sync.OnceValue(s.buildAPI)
 	s.stopSampling = s.samples.start(o.Metrics)
@@ -185,7 +190,7 @@ func (s *Server) dispatch(x *session) {
 	}
 	inAPI, debug := strings.HasPrefix(path, apiPrefix), strings.HasPrefix(path, debugPrefix)
 	showsState := path == statusPath || path == nodePath || path == metricsPath
-	if inAPI || debug || showsState {
+	if inAPI || debug || showsState || path == api.LoginPath {
 		x.failure = x.checkOrigin()
 	}
 	if x.failure != nil || x.handlePreflight() {
@@ -217,6 +222,10 @@ func (s *Server) dispatch(x *session) {
 func (x *session) admit(inAPI, debug bool) error {
 	if inAPI && x.BeyondLimit() {
 		return x.RefuseBeyondLimit()
+	}
+	if !inAPI && isPublic(x.request) {
+		x.out.providerOrigin = x.server.providerOrigin()
+		return nil
 	}
 	if err := x.identifyCaller(); err != nil {
 		return err

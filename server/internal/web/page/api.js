@@ -1,5 +1,7 @@
 // Calls the HTTP API of the node that has served the console.
 
+import { authorizedFetch } from "./login.js";
+
 const readTimeout = 15e3;
 const changeTimeout = 60e3;
 
@@ -12,7 +14,8 @@ export class Problem extends Error {
   }
 
   get temporary() {
-    return this.status === 0 || this.status === 429 || this.status >= 500;
+    // 401 ends an event stream whose token has expired. The next request renews the token.
+    return [0, 401, 429].includes(this.status) || this.status >= 500;
   }
 }
 
@@ -34,7 +37,7 @@ export function query(parameters) {
 
 async function send(resource, options) {
   // fetch refuses an address that is relative to a page with a password in its address. location omits the password.
-  const response = await fetch(new URL("v1/" + resource, location.href), options);
+  const response = await authorizedFetch(new URL("v1/" + resource, location.href), options);
   if (response.ok) return response;
   const body = await response.json().catch(() => ({}));
   const { status, statusText } = response;

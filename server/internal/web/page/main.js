@@ -5,6 +5,7 @@ import { $, el, link } from "./dom.js";
 import { groupView } from "./group.js";
 import { groupsView } from "./groups.js";
 import { showTitle, watchHealth } from "./health.js";
+import { authorizedFetch, finishLogin, loggedIn, logOut } from "./login.js";
 import { topicView } from "./topic.js";
 import { topicsView } from "./topics.js";
 import { usersView } from "./users.js";
@@ -65,6 +66,18 @@ function focusSearch(event) {
   search.focus();
 }
 
+// openWithToken follows a link to one of the server's documents. The browser itself would not send the token.
+async function openWithToken(event) {
+  event.preventDefault();
+  const text = await authorizedFetch(event.target.href).then((response) => response.text()).catch(String);
+  location.assign(URL.createObjectURL(new Blob([text], { type: "text/plain;charset=utf-8" })));
+}
+
+await finishLogin();
+if (loggedIn()) {
+  Object.assign($("#logout"), { hidden: false, onclick: logOut });
+  for (const item of document.querySelectorAll("footer a")) item.onclick = openWithToken;
+}
 addEventListener("hashchange", route);
 addEventListener("keydown", focusSearch);
 watchHealth();
