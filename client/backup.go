@@ -129,13 +129,18 @@ func (b *Backup) ReadAt(ctx context.Context, file int, p []byte, offset int64) e
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	if b.err == nil {
-		b.err = b.withContext(ctx, func() error { return b.readAt(file, p, offset) })
+		b.err = b.withContext(ctx, func() error { return b.readAt(ctx, file, p, offset) })
 	}
 	return b.err
 }
 
 // readAt fills p with pipelined requests for one chunk each, and reads the responses directly into p.
-func (b *Backup) readAt(file int, p []byte, offset int64) error {
+func (b *Backup) readAt(ctx context.Context, file int, p []byte, offset int64) error {
+	if c, hasToken := b.conn.(*tokenConn); hasToken && c.due() {
+		if err := c.renew(ctx, c.exchange); err != nil {
+			return err
+		}
+	}
 	requested := 0
 	for done := 0; done < len(p); {
 		var requests []byte

@@ -193,6 +193,14 @@ func (c *conn) submit(ctx context.Context, r *request, w waiter) error {
 	case <-ctx.Done():
 		return ctx.Err()
 	}
+	if err := c.renewToken(ctx); err != nil {
+		return err
+	}
+	return c.enqueue(ctx, r, w)
+}
+
+// enqueue is like submit, for a caller that holds c.submitLock.
+func (c *conn) enqueue(ctx context.Context, r *request, w waiter) error {
 	for !c.hasCapacity(r.size) {
 		select {
 		case <-c.capacityFreed:

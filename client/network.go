@@ -40,7 +40,7 @@ func (o *Options) connect(ctx context.Context, address string) (net.Conn, error)
 		return nil, &OpError{Op: OpDial, Address: address, Err: withoutAddress(err)}
 	}
 	stop := context.AfterFunc(ctx, func() { _ = socket.Close() })
-	conn, err := o.secure(socket, address)
+	conn, err := o.secure(ctx, socket, address)
 	if !stop() {
 		err = ctx.Err()
 	}
@@ -51,8 +51,8 @@ func (o *Options) connect(ctx context.Context, address string) (net.Conn, error)
 	return conn, nil
 }
 
-// secure wraps conn in TLS if o.TLS is set, and authenticates with SCRAM if o.User is set.
-func (o *Options) secure(conn net.Conn, address string) (net.Conn, error) {
+// secure wraps conn in TLS if o.TLS is set, and authenticates if o.Token or o.User is set.
+func (o *Options) secure(ctx context.Context, conn net.Conn, address string) (net.Conn, error) {
 	if config := o.TLS.Clone(); config != nil {
 		config.DynamicRecordSizingDisabled = true
 		if config.ServerName == "" {
@@ -63,6 +63,9 @@ func (o *Options) secure(conn net.Conn, address string) (net.Conn, error) {
 			return nil, err
 		}
 		conn = tlsConn{c}
+	}
+	if o.Token != nil {
+		return o.authenticateWithToken(ctx, conn)
 	}
 	if o.User == "" {
 		return conn, nil

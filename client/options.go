@@ -47,6 +47,11 @@ type Options struct {
 	// [wire.CodeUnauthenticated].
 	User, Password string
 
+	// Token returns a bearer token to use instead of User and Password: an access token from the cluster's identity
+	// provider, or an API token. It needs TLS, except on loopback. The client calls Token for each new connection, and
+	// again as a token nears its expiry, so Token should cache its result. It must be safe for concurrent use.
+	Token func(ctx context.Context) (string, error)
+
 	// Dial connects to an address. It must return when its context ends, and must be safe for concurrent use. nil means
 	// TCP, with keep-alive probes that detect a dead machine after 8 s.
 	Dial func(ctx context.Context, address string) (net.Conn, error)
@@ -82,6 +87,9 @@ func (o Options) Validate() error {
 	check(o.MaxInFlightBytes >= 0, "MaxInFlightBytes", o.MaxInFlightBytes)
 	if (o.User == "") != (o.Password == "") {
 		errs = append(errs, errors.New("only one of User and Password is set: set both or none"))
+	}
+	if o.User != "" && o.Token != nil {
+		errs = append(errs, errors.New("both User and Token are set: set only one"))
 	}
 	return errors.Join(errs...)
 }

@@ -25,6 +25,8 @@ import (
 type Auth struct {
 	TLS            *tls.Config
 	User, Password string
+	// Token returns the access token from "zue-client login". It is nil if the client does not use one.
+	Token func(context.Context) (string, error)
 }
 
 // flags defines the connection and authentication flags, and binds them to the fields of p.
@@ -79,9 +81,9 @@ func (a *Auth) Read(ctx context.Context, p Profile) (err error) {
 	return err
 }
 
-// HasCredentials reports whether the client authenticates, with a password, a key or a client certificate.
+// HasCredentials reports whether the client authenticates, with a password, a key, a token or a client certificate.
 func (a *Auth) HasCredentials() bool {
-	return a.User != "" || a.TLS != nil && len(a.TLS.Certificates) > 0
+	return a.User != "" || a.Token != nil || a.TLS != nil && len(a.TLS.Certificates) > 0
 }
 
 // readTLS returns the configuration of TLS, or nil if the profile has none.
@@ -160,5 +162,6 @@ func AskPassword(ctx context.Context, prompt string) (string, error) {
 // Options returns o with the TLS configuration and the credentials filled in.
 func (a *Auth) Options(o client.Options) client.Options {
 	o.TLS, o.User, o.Password = a.TLS, a.User, a.Password
+	o.Token = a.Token
 	return o
 }

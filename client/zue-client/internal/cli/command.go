@@ -145,6 +145,7 @@ applied, for example after a timeout.`,
 	CompleteFlag(root, "profile", completeProfiles)
 	root.CompletionOptions.DisableDefaultCmd = true // cobra's own completion command accepts any argument
 	root.SetHelpCommand(helpCommand())
+	root.AddCommand(a.loginCommand(), a.logoutCommand())
 	root.AddCommand(a.profileCommand(), completionCommand(), program.VersionCommand(), program.DocsCommand())
 	return root
 }

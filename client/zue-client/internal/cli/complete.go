@@ -91,6 +91,7 @@ func (a *App) FromServer(listValues func(ctx context.Context, s Server) []string
 		if err != nil || wouldPrompt || a.Auth.Read(ctx, profile) != nil {
 			return nil
 		}
+		a.Auth.useLogin(s)
 		return listValues(ctx, s)
 	}
 }

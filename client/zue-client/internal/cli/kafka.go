@@ -12,6 +12,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kgo"
 	"github.com/twmb/franz-go/pkg/sasl"
+	"github.com/twmb/franz-go/pkg/sasl/oauth"
 	"github.com/twmb/franz-go/pkg/sasl/scram"
 
 	"github.com/zue-log/zue/client"
@@ -47,6 +48,7 @@ func (a *App) DialKafka(ctx context.Context, s Server, more ...kgo.Opt) (*kgo.Cl
 func (a *Auth) kafkaDialer(timeout time.Duration) func(context.Context, string, string) (net.Conn, error) {
 	return func(ctx context.Context, network, address string) (net.Conn, error) {
 		options := client.Options{TLS: a.TLS, DialTimeout: timeout, StallTimeout: timeout, NoRetry: true}
+		options.Token = a.Token // so that the probe fails if the token would cross the network without TLS
 		probe, err := client.Dial(ctx, []string{address}, options)
 		if errors.Is(err, context.DeadlineExceeded) && ctx.Err() == nil {
 			// Replace the error, because franz-go would mistake it for its own deadline.
@@ -67,6 +69,12 @@ func (a *Auth) kafkaDialer(timeout time.Duration) func(context.Context, string, 
 // dialKafka returns a connected Kafka client, which is authenticated if a user is set. It tries SCRAM-SHA-256 and then
 // SCRAM-SHA-512, because a user that was created with Kafka's tools may have only the latter.
 func (a *Auth) dialKafka(ctx context.Context, o ...kgo.Opt) (c *kgo.Client, err error) {
+	if a.Token != nil {
+		o = append(o, kgo.SASL(oauth.Oauth(func(ctx context.Context) (oauth.Auth, error) {
+			token, err := a.Token(ctx)
+			return oauth.Auth{Token: token}, err
+		})))
+	}
 	user := scram.Auth{User: a.User, Pass: a.Password}
 	for _, mechanism := range []sasl.Mechanism{user.AsSha256Mechanism(), user.AsSha512Mechanism()} {
 		all := o

@@ -47,6 +47,7 @@ func (a *App) OnServer(run ServerCommand) func(*cobra.Command, []string) error {
 		if err := a.Auth.Read(cmd.Context(), p); err != nil {
 			return err
 		}
+		a.Auth.useLogin(s)
 		err = run(cmd, s, args)
 		return a.suggestTopic(cmd.Context(), s, err)
 	}

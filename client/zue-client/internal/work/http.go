@@ -62,7 +62,7 @@ func (a *app) dialHTTP(ctx context.Context, network, address string) (net.Conn, 
 		return nil, err
 	}
 	exposed := a.Auth.TLS == nil && !conn.RemoteAddr().(*net.TCPAddr).IP.IsLoopback()
-	if exposed && a.Auth.User != "" {
+	if exposed && a.Auth.HasCredentials() {
 		_ = conn.Close()
 		return nil, errPlainPassword
 	}
@@ -176,6 +176,13 @@ func (c *httpClient) newRequest(ctx context.Context, node string, call *httpCall
 	request.Header.Set("Content-Type", "application/json")
 	if auth.User != "" {
 		request.SetBasicAuth(auth.User, auth.Password)
+	}
+	if auth.Token != nil {
+		token, err := auth.Token(ctx)
+		if err != nil {
+			return nil, err
+		}
+		request.Header.Set("Authorization", "Bearer "+token)
 	}
 	return request, nil
 }
