@@ -48,17 +48,22 @@ install_duckdb() { install_conda duckdb-cli=1.5.1 duckdb; }
 
 install_seaweedfs() { install_conda seaweedfs=4.18 weed; }
 
-install_azurite() {
-    local version=3.35.0
-    local dir=$programs/azurite-$version
+# Installs the package $1 (NAME@VERSION) from npm, and puts its program $2 on PATH.
+install_npm() {
+    local dir=$programs/${1/@/-}
     install_debian npm
     if [ ! -e "$dir/complete" ]; then
         rm -rf "$dir"
-        npm install --prefix "$dir" --ignore-scripts --no-audit --no-fund --loglevel error azurite@$version
+        npm install --prefix "$dir" --ignore-scripts --no-audit --no-fund --loglevel error "$1"
         touch "$dir/complete"
     fi
-    ln -sf "$dir/node_modules/.bin/azurite-blob" "$programs/bin/"
+    ln -sf "$dir/node_modules/.bin/$2" "$programs/bin/"
 }
+
+install_azurite() { install_npm azurite@3.35.0 azurite-blob; }
+
+# Version 9 needs Node.js 22.
+install_identity_provider() { install_npm oauth2-mock-server@8.2.0 oauth2-mock-server; }
 
 install_kubernetes() {
     install_conda docker-compose=5.5.1 docker-compose

@@ -43,6 +43,7 @@ in_kafka_module() { GOWORK=off go -C tests/kafka "$@"; }
 
 suite_clients() {
     step install_kafka_clients
+    step install_identity_provider
     step in_kafka_module vet . ./driver
     step in_kafka_module test -count=1 -timeout 40m -parallel 8 .
 }
@@ -80,6 +81,7 @@ suite_console() {
     step install_debian chromium curl jq kcat openssl zsh fish script:bsdutils pip3:python3-pip \
         /usr/share/bash-completion/bash_completion:bash-completion
     step install_duckdb
+    step install_identity_provider
     step install_promtool
     step install_schemathesis
     step tools/site/build.sh

@@ -70,10 +70,11 @@ func newBrowser(t *testing.T, address, user string) *browser {
 	t.Cleanup(cancel)
 
 	b := &browser{t: t, ctx: ctx, base: "http://" + address + "/"}
-	// The browser responds to the server's challenge with the password in this address, and remembers it.
-	b.do(chromedp.EmulateViewport(1400, 900),
-		chromedp.Navigate(fmt.Sprintf("http://%s:%s@%s/", user, password, address)))
-	b.see("#user", user)
+	b.do(chromedp.EmulateViewport(1400, 900), chromedp.Navigate(b.base))
+	if user != "" {
+		b.logIn(user, password)
+		b.see("#user", user)
+	}
 	return b
 }
 
@@ -102,11 +103,13 @@ func evaluate[T any](b *browser, format string, args ...any) T {
 func (b *browser) until(format string, args ...any) {
 	b.t.Helper()
 	harness.Eventually(b.t, script(format, args...), func() error {
-		if evaluate[bool](b, "Boolean("+format+")", args...) {
-			return nil
+		// A script fails if a login replaces the page while it runs.
+		const describe = ` ? "" : location.hash + "\n" + document.body.innerText.slice(-3000)`
+		page, err := chromedp.Run(b.ctx, chromedp.Evaluate[string](script("("+format+")", args...)+describe))
+		if page == "" {
+			return err
 		}
-		return fmt.Errorf("the page has: %s",
-			evaluate[string](b, `location.hash + "\n" + document.body.innerText.slice(-3000)`))
+		return fmt.Errorf("the page has: %s", page)
 	})
 }
 
