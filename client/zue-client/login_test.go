@@ -79,4 +79,6 @@ func TestLoginAndLogout(t *testing.T) {
 	require.Contains(t, want(exitOK, asProgram), "logged in as oidc:shop")
 	awaitGrants("client_credentials")
 	require.Contains(t, want(exitFailed, "topic create other"), "oidc:shop")
+	want(exitOK, "grant oidc:shop admin * group:* transaction:* cluster:kafka-cluster --deny --key-file "+filepath.Join(data, "admin.key"))
+	want(exitFailed, "produce payments.in")
 }

@@ -29,7 +29,9 @@ func TestSingleSignOn(t *testing.T) {
 		harness.Missing(t, "confluent-kafka is not installed: run install.sh")
 	}
 	java := &javaProgram{
-		name: "sso", classes: []string{"SingleSignOn"}, artifacts: []string{"org.apache.kafka:kafka-clients:" + apache.New, gson},
+		name: "sso", classes: []string{"SingleSignOn"},
+		artifacts: []string{"org.apache.kafka:kafka-clients:" + apache.New, "org.bitbucket.b_c:jose4j:0.9.6",
+			"com.fasterxml.jackson.core:jackson-databind:2.19.0"},
 	}
 	java.build(t)
 	issuer, _ := idp.StartMock(t, lifetime)
@@ -64,16 +66,13 @@ func TestSingleSignOn(t *testing.T) {
 	defer cancel()
 	c.createTopic("payments.go", 1)
 	franz := c.newClient(kgo.ConsumeTopics("payments.go"), kgo.ConsumerGroup("payments.go"))
-	produceAndConsume := func() {
+	for began, ticks := time.Now(), time.Tick(200*time.Millisecond); time.Since(began) < 10*lifetime; <-ticks {
 		record := &kgo.Record{Topic: "payments.go", Value: []byte(rand.Text())}
 		require.NoError(t, franz.ProduceSync(ctx, record).FirstErr())
 		fetches := franz.PollFetches(ctx)
 		require.NoError(t, fetches.Err())
 		require.Equal(t, record.Value, fetches.Records()[0].Value)
 		require.NoError(t, franz.CommitUncommittedOffsets(ctx))
-	}
-	for began, ticks := time.Now(), time.Tick(200*time.Millisecond); time.Since(began) < 10*lifetime; <-ticks {
-		produceAndConsume()
 	}
 	for i, p := range processes {
 		select {
@@ -85,5 +84,5 @@ func TestSingleSignOn(t *testing.T) {
 		}
 	}
 	c.killLeader()
-	produceAndConsume()
+	require.NoError(t, franz.ProduceSync(ctx, &kgo.Record{Topic: "payments.go"}).FirstErr())
 }

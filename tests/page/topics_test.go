@@ -87,7 +87,7 @@ func TestChangeTopic(t *testing.T) {
 func TestMaybeApplied(t *testing.T) {
 	c := startCluster(t)
 	b := c.browseThrough(func(w http.ResponseWriter, r *http.Request, next http.Handler) {
-		if r.Method != http.MethodPost {
+		if r.Method != http.MethodPost || r.URL.Path == "/login" {
 			next.ServeHTTP(w, r)
 			return
 		}

@@ -74,7 +74,8 @@ func (o *Options) Validate() error {
 	case o.Audience == "":
 		return errors.New("--oidc-issuer needs --oidc-audience, or the tokens for all other services would be valid")
 	case o.Audience == o.ClientID:
-		return fmt.Errorf("--oidc-audience %s: must differ from --oidc-client-id, or ID tokens would be valid", o.Audience)
+		return fmt.Errorf("--oidc-audience %s: must differ from --oidc-client-id, or ID tokens would be valid",
+			o.Audience)
 	case o.AdminRole != "" && o.RolesClaim == "":
 		return errors.New("--oidc-admin-role needs --oidc-roles-claim")
 	}

@@ -57,7 +57,8 @@ func (f *Fake) Sign(key jose.SigningKey, lifetime time.Duration, changes Claims)
 	signer, err := jose.NewSigner(key, nil)
 	require.NoError(f.t, err)
 	token, err := jwt.Signed(signer).Claims(Claims{
-		"iss": Issuer, "aud": "zue", "sub": "ann", "groups": []string{"payments"}, "exp": time.Now().Add(lifetime).Unix(),
+		"iss": Issuer, "aud": "zue", "sub": "ann", "groups": []string{"payments"},
+		"exp": time.Now().Add(lifetime).Unix(),
 	}).Claims(changes).Serialize()
 	require.NoError(f.t, err)
 	return token

@@ -47,8 +47,8 @@ func StartMock(t testing.TB, lifetime time.Duration) (issuer string, p *harness.
 		harness.Missing(t, "oauth2-mock-server is not installed: npm install --global oauth2-mock-server@8.2.0")
 	}
 	port := fmt.Sprint(harness.FreePorts(t, 1)[0])
-	p = harness.Start(t,
-		exec.Command("node", "--input-type=module", "--eval", mockScript, program, port, fmt.Sprint(lifetime.Seconds())))
+	p = harness.Start(t, exec.Command("node", "--input-type=module", "--eval", mockScript,
+		program, port, fmt.Sprint(lifetime.Seconds())))
 	p.Await("started")
 	return "http://127.0.0.1:" + port, p
 }

@@ -183,11 +183,12 @@ var codeHints = map[wire.Code]string{
 	wire.CodeUnknownTopic:       "\"zue-client topic list\" shows all topics, \"zue-client topic describe\" their partitions, and \"zue-client topic create\" adds a topic",
 	wire.CodeTopicExists:        "\"zue-client topic describe\" shows the topic",
 	wire.CodeTLSRequired:        "set --tls-ca to the certificate file of the CA that signed the server's certificate",
-	wire.CodeUnauthenticated:    "authenticate with --user or --key-file; see \"zue-client user --help\". For single sign-on, run \"zue-client login\" or \"zue-client logout\"",
-	wire.CodeForbidden:          HintPermissions,
-	wire.CodeUnknownUser:        HintPermissions,
-	wire.CodeIOError:            "check the server's log and disk",
-	wire.CodeInvalidMessage:     "check the arguments. Otherwise, client and server may have incompatible versions; \"zue-client status\" shows the server's",
+	wire.CodeUnauthenticated: "authenticate with --user or --key-file; see \"zue-client user --help\". " +
+		"For single sign-on, run \"zue-client login\" or \"zue-client logout\"",
+	wire.CodeForbidden:      HintPermissions,
+	wire.CodeUnknownUser:    HintPermissions,
+	wire.CodeIOError:        "check the server's log and disk",
+	wire.CodeInvalidMessage: "check the arguments. Otherwise, client and server may have incompatible versions; \"zue-client status\" shows the server's",
 }
 
 // IsCode reports whether err is, or wraps, an error response from the server with the given code.

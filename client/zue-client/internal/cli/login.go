@@ -40,8 +40,8 @@ func (a *App) loginCommand() *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "login",
 		Short: "Log in with single sign-on",
-		Long: `login opens the cluster's identity provider in your browser, and saves your tokens in a private file. Later
-commands with the same --nodes use and renew these tokens, unless they have a user, a key or a certificate.
+		Long: `login opens the cluster's identity provider in your browser, and saves your tokens in a private file.
+Later commands with the same --nodes use and renew these tokens, unless they have a user, a key or a certificate.
 
 A program needs no browser: it logs in with --token-url, --client-id and --client-secret-file.`,
 		Example: `  zue-client login --nodes log1:9000 --tls
@@ -182,7 +182,8 @@ func (l *loginRun) fetchSettings(ctx context.Context, node string) (settings api
 		err = fmt.Errorf("get %s: %.400s", address, Printable(strings.TrimSpace(string(body))))
 	case settings.ClientID == "":
 		err = fmt.Errorf("%s offers no login: start it with --oidc-issuer and --oidc-client-id", node)
-	case cmp.Or(api.CheckProviderURL(settings.AuthorizationEndpoint), api.CheckProviderURL(settings.TokenEndpoint)) != nil:
+	case api.CheckProviderURL(settings.AuthorizationEndpoint) != nil,
+		api.CheckProviderURL(settings.TokenEndpoint) != nil:
 		err = fmt.Errorf("%s has not reached its identity provider: see its log output", node)
 	}
 	return settings, err
@@ -211,7 +212,8 @@ func awaitCode(ctx context.Context, listener net.Listener, state string) (string
 	select {
 	case query := <-redirects:
 		if query.Has("error") {
-			return "", fmt.Errorf("the login was refused: %q", cmp.Or(query.Get("error_description"), query.Get("error")))
+			return "", fmt.Errorf("the login was refused: %q",
+				cmp.Or(query.Get("error_description"), query.Get("error")))
 		}
 		return query.Get("code"), nil
 	case <-ctx.Done():
