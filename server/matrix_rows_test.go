@@ -255,7 +255,9 @@ var routeRows = []matrixRow{
 	row("GET /livez", public, "?verbose"),
 	row("GET /readyz", public, "?verbose"),
 	row("GET /debug/pprof/", needsAdmin, "").when("and all paths below it"),
-	row("GET /", anyUser, "").when("and the other files of the console"),
+	row("GET /login", public, ""),
+	row("POST /login", anyUser, "").when("with a password"),
+	row("GET /", public, "").when("and the other files of the console"),
 }
 
 var frameRows = []matrixRow{

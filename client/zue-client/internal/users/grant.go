@@ -15,7 +15,8 @@ import (
 	"github.com/zue-log/zue/net/api"
 )
 
-const grantHelp = `<who> is a user, role:<name>, oidc:<name> for a user from single sign-on, or * for all users.
+const grantHelp = `<who> is a user, role:<name>, or * for all users.
+The users and roles of single sign-on are oidc:<name> and role:oidc:<name>.
 A <resource> is a topic, group:<name>, transaction:<id> or cluster:kafka-cluster. A name that ends with * is a prefix.
 
 <permissions> is one of these shortcuts:
@@ -199,7 +200,7 @@ group:<name>, transaction:<id> or cluster:kafka-cluster.
 
 The server sees the roles from single sign-on only in a token. So if you ask about such a user, name them with --role.`,
 		Example: `  zue-client can-i write orders
-  zue-client can-i read group:billing --as oidc:ann --role payments --from 10.1.2.3`,
+  zue-client can-i read group:billing --as oidc:ann --role oidc:payments --from 10.1.2.3`,
 		ValidArgsFunction: cli.Positions(cli.Words("read", "write", "describe", "create", "delete"), a.TopicNames()),
 	}, func(_ *cobra.Command, args []string) (_ userAction, err error) {
 		q.Resource = args[1]
