@@ -321,6 +321,7 @@ func (in *instance) serve() {
 	}
 	in.startSSO(brokerOptions.Limits.Stopping)
 	in.broker = broker.New(brokerOptions)
+	broker.Handle(in.broker, api.ListClients, in.listClients)
 	in.groups = coordinator.New(in.broker, in.node, coordinator.Options{
 		OffsetsRetention: o.Server.OffsetsRetention, TransactionalIDRetention: o.Server.TransactionalIDRetention,
 		MaxTransactionTimeout: o.Server.MaxTransactionTimeout,

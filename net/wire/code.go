@@ -67,6 +67,8 @@ const (
 	CodeUnknownGroup Code = 0x1E
 	// CodeGroupNotEmpty is for a change that is not possible while the group has members.
 	CodeGroupNotEmpty Code = 0x1F
+	// CodeQuotaExceeded is for records or partitions that exceed the quota of a prefix of topic names.
+	CodeQuotaExceeded Code = 0x20
 )
 
 var codeNames = map[Code]string{
@@ -98,6 +100,7 @@ var codeNames = map[Code]string{
 	CodeUnknownUser:        "unknown_user",
 	CodeUnknownGroup:       "unknown_group",
 	CodeGroupNotEmpty:      "group_not_empty",
+	CodeQuotaExceeded:      "quota_exceeded",
 }
 
 // String returns the name of the code, such as "invalid_offset", or "code 0x42" for an unknown code.
@@ -131,7 +134,7 @@ func (c Code) MaybeApplied() bool {
 		CodeLogFull, CodeOverloaded, CodeProducerFenced, CodeSequenceGap, CodeNotLeader, CodeOffsetMismatch,
 		CodeInsufficientISR, CodeChangeRefused, CodeUnknownTopic, CodeTopicExists, CodeInvalidTopic,
 		CodeUnauthenticated, CodeForbidden, CodeTLSRequired, CodeInvalidUser, CodeUnknownUser, CodeUnknownProducer,
-		CodeUnknownGroup, CodeGroupNotEmpty:
+		CodeUnknownGroup, CodeGroupNotEmpty, CodeQuotaExceeded:
 		return false
 	}
 	// This includes io_error: after a failed sync, a restarted server may find the record on its disk.

@@ -229,6 +229,14 @@ func (d *Decoder) FrameSize() int {
 	return size
 }
 
+// FrameType returns the type of the next frame, which may be incomplete, or 0 if the type has not arrived yet.
+func (d *Decoder) FrameType() Type {
+	if d.Buffered() < HeaderSize+typeSize {
+		return 0
+	}
+	return Type(d.buf[d.start+HeaderSize])
+}
+
 // nextBufferSize returns the buffer size for the next read. The buffer doubles only when it is full, so a peer cannot
 // claim memory without sending data. frameBytes is the size of the incomplete frame in the buffer, or 0 if it is
 // unknown.

@@ -264,6 +264,7 @@ func TestCodes(t *testing.T) {
 		{CodeUnknownUser, 0x1D, "unknown_user", false},
 		{CodeUnknownGroup, 0x1E, "unknown_group", false},
 		{CodeGroupNotEmpty, 0x1F, "group_not_empty", false},
+		{CodeQuotaExceeded, 0x20, "quota_exceeded", false},
 		{Code(0x42), 0x42, "code 0x42", true},
 	} {
 		require.EqualValues(t, c.num, c.code, c.name)

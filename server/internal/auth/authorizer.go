@@ -348,13 +348,17 @@ func (r Authorizer) CheckWriter() error {
 // CheckChange returns an error unless the client, authenticated as id, may make a change to the table.
 //
 // Users may set their own password and create their own tokens, but not after authenticating with a certificate,
-// because the new credential would outlast the certificate. For the same reason, a token allows no changes at all.
+// because the new credential would outlast the certificate. For the same reason, a token changes only quotas.
 func (r Authorizer) CheckChange(change UserChange, id *Identity) error {
 	own := change.Name == id.Name
 	createsCredential := change.Op == UserPassword || change.Op == UserCreateToken
 	switch {
 	case r.Err != nil:
 		return r.Err
+	case change.Op == SetQuota && id.isAnonymous():
+		return errQuotaWithoutUsers
+	case change.Op == SetQuota: // a quota gives no access, so a token may set it
+		return r.CheckCluster(api.PermissionAlterConfigs)
 	case id.isAnonymous():
 		// An anonymous client gets this far only if the cluster has no users.
 		return errNoFirstUser

@@ -45,6 +45,8 @@ const (
 	CreateACL
 	// DeleteACL removes an ACL from a principal.
 	DeleteACL
+	// SetQuota sets a quota, or removes it if its value is 0.
+	SetQuota
 )
 
 // UserChange is one change of the table. A follower passes it to the leader as JSON.
@@ -63,6 +65,9 @@ type UserChange struct {
 	Principal Principal `json:",omitzero"`
 	ACL       api.ACL   `json:",omitzero"`
 	Lenient   bool      `json:",omitzero"`
+
+	// Quota is set for SetQuota. With Lenient, its user need not exist.
+	Quota api.Quota `json:",omitzero"`
 }
 
 const (
@@ -127,6 +132,8 @@ func (t *Table) checkFirstUser(m UserChange, author *Identity) error {
 	switch {
 	case len(t.users) > 0:
 		return nil
+	case m.Op == SetQuota:
+		return errQuotaWithoutUsers
 	case !author.isAdminKey():
 		return errNoFirstUser
 	case len(m.Credentials) == 0:
@@ -156,6 +163,8 @@ func (d *draft) change(m UserChange) error {
 		return d.deleteACL(m)
 	case DeleteRole:
 		return d.deleteRole(m.Role)
+	case SetQuota:
+		return d.setQuota(m)
 	}
 	mayBeNew := m.Op == UserAdd || m.Op == UserSetCredentials || m.Op == AssignRole && isExternal(m.Name)
 	if !mayBeNew && !d.Exists(m.Name) {

@@ -36,17 +36,33 @@ func (t *Table) ChangesSince(older *Table) (changes []string) {
 			add("got " + got)
 		}
 	}
+	oldQuotas, newQuotas := older.quotaPhrases(), t.quotaPhrases()
+	for _, removed := range sortedWithout(oldQuotas, newQuotas) {
+		changes = append(changes, removed+" was removed")
+	}
+	for _, set := range sortedWithout(newQuotas, oldQuotas) {
+		changes = append(changes, set+" was set")
+	}
 	return changes
 }
 
-// Summary describes each user and role in one line, without secrets.
+// quotaPhrases returns a set of phrases that describe the quotas.
+func (t *Table) quotaPhrases() map[string]bool {
+	phrases := map[string]bool{}
+	for _, q := range t.quotas.List() {
+		phrases[fmt.Sprintf("the quota %s=%d of %s", q.Name, q.Value, q.QuotaEntity)] = true
+	}
+	return phrases
+}
+
+// Summary describes each user, role and quota in one line, without secrets.
 func (t *Table) Summary() (lines []string) {
 	access := t.access()
 	for _, p := range slices.SortedFunc(maps.Keys(access), comparePrincipals) {
 		has := strings.Join(sortedWithout(access[p], nil), ", ")
 		lines = append(lines, p.describe()+" with "+cmp.Or(has, "no permissions"))
 	}
-	return lines
+	return append(lines, sortedWithout(t.quotaPhrases(), nil)...)
 }
 
 // access returns, for each user and role, a set of phrases that describe its ACLs, roles and tokens.

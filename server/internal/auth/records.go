@@ -85,7 +85,8 @@ func parseACLKey(key string) (p Principal, r rule, err error) {
 // draft is a copy of a table that is being modified. It shares all users and ACLs that it has not changed.
 type draft struct {
 	*Table
-	ownACLs map[*aclSet]bool // the sets that are not shared
+	ownACLs    map[*aclSet]bool // the sets that are not shared
+	ownsQuotas bool             // the quotas are not shared
 	// written has the new value of each record that [draft.write] has changed, or nil if it has deleted the record.
 	written map[string][]byte
 }
@@ -116,6 +117,8 @@ func (d *draft) apply(key string, value []byte) (err error) {
 		old, err = d.applyUser(name, value)
 	case aclKind:
 		old, err = d.applyACL(key, value)
+	case quotaKind:
+		old, err = d.applyQuota(key, value)
 	default:
 		// If a newer server has written the record, the digest shows that the table is incomplete without it.
 		return nil

@@ -16,6 +16,7 @@ import (
 
 	"github.com/zue-log/zue/net/api"
 	"github.com/zue-log/zue/net/scram"
+	"github.com/zue-log/zue/server/internal/quota"
 )
 
 // User is what the table knows about a user, apart from its ACLs. It is stored as JSON.
@@ -49,6 +50,7 @@ type Table struct {
 	users  map[string]*User
 	acls   map[Principal]*aclSet
 	tokens map[string]*User // the owner of each token, by the token's id
+	quotas *quota.Set
 
 	digest  [sha256.Size]byte // of the records that the table has, whatever header.Digest says
 	bytes   int               // of the keys and values of these records

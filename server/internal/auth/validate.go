@@ -61,6 +61,8 @@ func Validate(m UserChange) error {
 			return errcode.New(errcode.InvalidUser, "the role %s allows everything, and cannot have ACLs", api.AdminRole)
 		}
 		return cmp.Or(invalidPrincipal, invalidACL)
+	case SetQuota:
+		return checkQuota(m.Quota)
 	case DeleteRole:
 		if isBuiltIn(m.Role) {
 			return errcode.New(errcode.InvalidUser, "the role %s is built in, and cannot be deleted", m.Role)

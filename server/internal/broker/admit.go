@@ -48,6 +48,9 @@ func (c *Caller) admit(a *Append, b *Batch, earlier *batchChecks) {
 		}
 		earlier.seen[b.To.number] = true
 	}
+	if b.Err == nil {
+		b.Err = c.broker.holdBatchStorage(a, b)
+	}
 	if b.Err != nil {
 		c.refuseBatch(a, b, earlier)
 	}

@@ -29,6 +29,8 @@ const (
 	maxBufferedRecords = 1024
 	// maxRecordOverhead is the maximum difference, in bytes, between a record and a batch that has only this record.
 	maxRecordOverhead = 128
+	// RecordFraming is about what a record takes in a batch besides its key and value, in bytes, for quotas.
+	RecordFraming = 10
 )
 
 // Append is a produce request together with its result. The broker owns the struct until it calls Done.
@@ -60,6 +62,8 @@ type Append struct {
 	Copies int
 
 	transactional bool // transactional batches are allowed: see AppendTransactional
+	charged       bool // [Caller.ChargeAppend] has charged the batches already
+	holds         storageHolds
 	// pending counts the log entries in flight, plus one until all have been submitted. Done is called at zero.
 	pending atomic.Int32
 }
@@ -94,11 +98,13 @@ type Batch struct {
 	// records.
 	LogAppendTime bool
 	MaxTimestamp  int64
+
+	overQuota error // if set, the batch succeeds only as a duplicate: see holdBatchStorage
 }
 
 // Append starts appending batches, and calls a.Done when the result is known. It requires the write permission on their
 // topics. It returns once the order of the batches among other appends is fixed, and blocks only while too many bytes
-// are in flight for all clients together.
+// are in flight for all clients together, or while the caller is over its byte rate.
 func (c *Caller) Append(a *Append) {
 	// The extra count keeps Done from being called before all log entries of the request are submitted.
 	a.pending.Store(1)
@@ -117,6 +123,13 @@ func (b *Broker) AppendTransactional(c *Caller, a *Append) {
 // submitAll validates the batches of a produce request, and passes the valid ones to the replication layer, in one or
 // more log entries.
 func (c *Caller) submitAll(a *Append) {
+	if c.isUser() && !a.charged {
+		if err := c.payForAppend(bodyBytes(a.Batches)); err != nil {
+			for i := range a.Batches {
+				a.Batches[i].Err = err
+			}
+		}
+	}
 	checks := batchChecks{seen: map[uint32]bool{}}
 	// The next entry begins with a.Batches[from], and has size bytes so far.
 	from, size := 0, 0
@@ -204,6 +217,7 @@ func (c *Caller) sender() catalog.UserHash {
 // finish marks one pending part of the append as complete, and calls Done after the last one.
 func (a *Append) finish() {
 	if a.pending.Add(-1) == 0 {
+		a.holds.release()
 		a.Done()
 	}
 }
@@ -255,6 +269,9 @@ func (e *entry) batchesDone(done *core.Append) {
 	err := e.broker.clientError(done.Err, done.Leader)
 	if request := e.request; !request.Independent {
 		// An atomic request has one overall result.
+		for i := range e.batches {
+			err = e.batches[i].explainRefusal(err)
+		}
 		request.Err = err
 		request.Term = done.Term
 		// Copies counts the disks that have the entry, which is known only if each append is synced.
@@ -282,7 +299,7 @@ func (e *entry) setBatchResults(results []core.Batch, entryErr error) {
 		b.First = result.BaseOffset
 		b.Count = result.OffsetCount()
 		b.Duplicate = result.Duplicate
-		b.Err = cmp.Or(entryErr, e.broker.Error(result.Err))
+		b.Err = b.explainRefusal(cmp.Or(entryErr, e.broker.Error(result.Err)))
 		if b.Err != nil {
 			e.broker.noteRefusal(e.client, &b.To, b.Err)
 		}
@@ -400,8 +417,19 @@ func (r *RecordBuffer) releaseBuffer(replacement []batch.Record) {
 
 // AppendBuffered is like [Caller.Append], but appends the single records that r has collected. It leaves r empty.
 func (c *Caller) AppendBuffered(r *RecordBuffer, a *Append) {
-	e := c.newEntry(a, r.Bytes(), r)
-	c.broker.Node.AppendRecords(r.partition, r.records, a.predictNextAppend(), e.onRecords)
+	size := r.bytes + len(r.records)*RecordFraming
+	err := c.payForAppend(size)
+	if err == nil {
+		err = c.broker.holdStorage(&a.holds, &PartitionRef{number: r.partition}, size+maxRecordOverhead)
+	}
+	if err == nil {
+		e := c.newEntry(a, r.Bytes(), r)
+		c.broker.Node.AppendRecords(r.partition, r.records, a.predictNextAppend(), e.onRecords)
+	} else {
+		a.Err = err
+		a.pending.Store(1)
+		a.finish()
+	}
 	r.releaseBuffer(nil)
 	r.bytes = 0
 }

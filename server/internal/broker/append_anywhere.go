@@ -15,7 +15,8 @@ import (
 // result is known. A follower forwards them to the leader. It requires the write permission. The batches must have no
 // producer id, and at most [wire.MaxBatchBody] bytes together.
 //
-// On success it sets First in each batch. If a conditional append fails with errcode.NotAtEnd, it sets End.
+// On success it sets First in each batch. If a conditional append fails with errcode.NotAtEnd, it sets End. If the
+// caller is over its byte rate, it fails with errcode.Throttled.
 //
 // It retries during an election like [Caller.AwaitLeader], but never repeats an attempt that may have succeeded.
 func (c *Caller) AppendAndWait(batches []Batch) error {
@@ -25,6 +26,9 @@ func (c *Caller) AppendAndWait(batches []Batch) error {
 	var outcome appendOutcome
 	err := c.AwaitLeader(func() (err error) {
 		if c.Leads() {
+			if err := c.ChargeAppend(bodyBytes(batches)); err != nil {
+				return err
+			}
 			outcome, err = c.appendLocally(batches)
 		} else {
 			outcome, _, err = callOnce(c, forwardAppend, batches)
@@ -89,6 +93,9 @@ func (c *Caller) appendForwarded(batches forwardedBatches) (appendOutcome, error
 	if err := c.resolveBatches(batches); err != nil {
 		return appendOutcome{}, err
 	}
+	if err := c.ChargeAppend(bodyBytes(batches)); err != nil {
+		return appendOutcome{}, err
+	}
 	system := c.broker.System()
 	defer system.Meter.Close()
 	return system.appendLocally(batches)
@@ -106,6 +113,7 @@ func (c *Caller) appendLocally(batches []Batch) (outcome appendOutcome, err erro
 		Last:        true,
 		Alone:       true,
 		Done:        func() { close(done) },
+		charged:     true,
 	}
 	c.Append(&a)
 	<-done

@@ -71,6 +71,8 @@ type Broker struct {
 	names      topicNames            // caches the topic name of each partition
 	deadlines  *deadlines            // of long polls
 	operations map[string]*Operation // the handlers of administrative operations, by name
+	traffic    traffic               // the byte rates and the usage of clients
+	prefixes   prefixAccounts        // the usage of prefixes that have quotas
 
 	// damageCount is the number of damaged ranges that the last scrub found in segment files. It is at least 1 if a
 	// read has found damage since.
@@ -100,6 +102,7 @@ func New(o Options) *Broker {
 	b.handleTopicReads()
 	b.handleTopicChanges()
 	b.handleUsers()
+	b.handleQuotas()
 	b.handleCluster()
 	o.Scheduler.Go(&b.tasks, b.logOutages)
 	if o.ScrubInterval > 0 {
@@ -130,7 +133,8 @@ type Caller struct {
 	caughtUp        bool             // this node has caught up with the leader during the request
 	waitedForRepair bool             // the request has waited for a repair of the log, which it does only once
 
-	downloads downloads // the state of the request's reads from tiered storage
+	downloads downloads    // the state of the request's reads from tiered storage
+	holds     storageHolds // of the batches that have passed CheckBatch
 }
 
 // Access creates the [Caller] for the next request of a connection. [Broker.As] implements it. Protocols receive this

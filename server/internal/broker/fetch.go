@@ -58,6 +58,9 @@ type FetchOptions struct {
 	// can appear in the response several times. The fetch waits only for the first batch. InOrder cannot be combined
 	// with the other boolean options, a fetch of the whole log, or repeated partitions.
 	InOrder bool
+
+	// chargedByRecord leaves the byte rate to a [Reader], which may use only a few of the fetched records.
+	chargedByRecord bool
 }
 
 // FetchPartition is a partition that a [Fetch] reads.
@@ -111,6 +114,7 @@ type Fetch struct {
 	wakeAt              []catalog.Position // for each partition, the offset for which the fetch waits
 	prefetched          *Prefetch          // prefetched batches, to which the result may refer
 	basicMemoryReserved bool               // the request has already reserved the first 64 KiB of the result
+	withholdsRecords    bool               // the caller is over its byte rate
 }
 
 // fetches recycles *Fetch values between requests.
@@ -136,7 +140,11 @@ func (c *Caller) NewFetch(n int, o FetchOptions) *Fetch {
 }
 
 // Read fills the response with the records that are available now, without waiting for new ones.
+// It delays a caller that is over its byte rate.
 func (f *Fetch) Read() error {
+	if err := f.throttle(); err != nil {
+		return err
+	}
 	m := f.caller.Meter
 	stateMemory := len(f.Partitions)*waitingMemory + f.responseMemory()
 	notYetReserved := max(stateMemory-m.Taken(), 0)
@@ -188,6 +196,9 @@ func (f *Fetch) Finish() error {
 		}
 	}
 	if err := f.reserveForResponse(); err != nil {
+		return err
+	}
+	if err := f.charge(); err != nil {
 		return err
 	}
 	b := f.caller.broker
@@ -332,6 +343,7 @@ func (f *Fetch) Release() {
 	f.Partitions = f.Partitions[:0]
 	f.caller = Caller{}
 	f.basicMemoryReserved = false
+	f.withholdsRecords = false
 	if cap(f.Partitions) <= maxPooled {
 		fetches.Put(f)
 	}

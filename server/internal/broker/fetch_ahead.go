@@ -1,6 +1,10 @@
 package broker
 
-import "slices"
+import (
+	"slices"
+
+	"github.com/zue-log/zue/net/api"
+)
 
 // minBacklog is the size of a fetch response, in bytes of records, from which prefetching the next one is worthwhile.
 const minBacklog = 512 << 10
@@ -19,6 +23,9 @@ type Prefetch struct {
 func (f *Fetch) PredictNext() *Prefetch {
 	if f.recordBytes < minBacklog || !slices.ContainsFunc(f.Response, hasBacklog) {
 		return nil
+	}
+	if f.caller.takeQuota(api.ConsumerByteRate, 0) > 0 {
+		return nil // the batches would occupy memory while the next fetch is delayed
 	}
 	next := f.caller.NewFetch(len(f.Response), FetchOptions{
 		MaxBytes:      f.options.MaxBytes,

@@ -85,6 +85,7 @@ func (f *Fetch) dropResult() {
 // appends if InOrder is set, and otherwise reads them round-robin.
 func (f *Fetch) read() {
 	f.fetchResult = fetchResults.Get().(*fetchResult)
+	f.full = f.withholdsRecords
 	if f.options.InOrder {
 		f.readInOrder()
 	} else {

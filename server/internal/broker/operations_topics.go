@@ -16,7 +16,7 @@ func (b *Broker) handleTopicChanges() {
 	Handle(b, api.RemoveTopic, removeTopic)
 	Handle(b, api.ChangeTopics, changeTopics)
 	Handle(b, api.TrimPartition, trimPartition)
-	Handle(b, commitTopics, (*Caller).commitTopics)
+	Handle(b, commitTopics, (*Caller).commitTopicsWithinQuotas)
 }
 
 // addTopic creates a topic. It drops settings with a null value, because a new topic has the defaults anyway.

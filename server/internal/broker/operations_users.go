@@ -286,6 +286,7 @@ var userEvents = map[auth.UserOp]string{
 	auth.UserDeleteCredential: "credential deleted",
 	auth.UserCreateToken:      "token created",
 	auth.UserRevokeToken:      "token revoked",
+	auth.SetQuota:             "quota set",
 }
 
 // userAttrs returns the attributes of the log line for a change.
@@ -295,6 +296,8 @@ func userAttrs(m auth.UserChange) []any {
 		return []any{"principal", m.Principal.String(), "acl", m.ACL.String()}
 	case auth.AssignRole, auth.UnassignRole:
 		return []any{"user", m.Name, "role", m.Role}
+	case auth.SetQuota:
+		return []any{"entity", m.Quota.QuotaEntity.String(), "quota", string(m.Quota.Name), "value", m.Quota.Value}
 	case auth.DeleteRole:
 		return []any{"role", m.Role}
 	case auth.UserCreateToken:

@@ -130,12 +130,13 @@ func (c *Caller) Await(ctx context.Context, timeout time.Duration, positions []c
 }
 
 // CheckBatch validates a batch like [Caller.Append], without appending it. It also fails if the node is currently
-// refusing records.
+// refusing records. The batch counts for the quotas of its topic until [Caller.ReleaseStorage].
 func (c *Caller) CheckBatch(b *Batch) error {
 	defer c.Meter.FreeBatch()
 	var a Append
 	c.admit(&a, b, new(batchChecks))
-	return cmp.Or(a.Err, c.broker.Error(c.broker.Node.RefusalOfRecords()))
+	c.holds = append(c.holds, a.holds...)
+	return cmp.Or(a.Err, b.overQuota, c.broker.Error(c.broker.Node.RefusalOfRecords()))
 }
 
 // CheckRecord returns an error unless the caller may append rec to a partition. It checks the permission, the size and,

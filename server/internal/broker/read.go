@@ -22,7 +22,28 @@ const NoTime = partition.NoTime
 // Record returns the committed record at an offset, without its headers. It requires the read permission. The record
 // may point into a memory-mapped segment, and is valid until the caller releases the lease.
 func (c *Caller) Record(p PartitionRef, offset uint64) (batch.Record, storage.Lease, error) {
-	number, err := c.Resolve(api.PermissionRead, &p)
+	for {
+		if err := c.awaitQuota(api.ConsumerByteRate, 0); err != nil {
+			return batch.Record{}, storage.Lease{}, err
+		}
+		rec, lease, err := c.readRecord(&p, offset)
+		if err != nil {
+			return rec, lease, err
+		}
+		err = c.ChargeRead(p, RecordFraming+len(rec.Key)+len(rec.Value))
+		if err == nil || c.broker.Limits.Stopping.Err() != nil {
+			c.broker.sentRecords.Add(1)
+			return rec, lease, nil
+		}
+		// Another connection has used up the byte rate. Wait again, without holding the record.
+		lease.Release()
+		c.Meter.FreeBatch()
+	}
+}
+
+// readRecord is like [Caller.Record], but ignores the byte rate.
+func (c *Caller) readRecord(p *PartitionRef, offset uint64) (batch.Record, storage.Lease, error) {
+	number, err := c.Resolve(api.PermissionRead, p)
 	if err != nil {
 		return batch.Record{}, storage.Lease{}, err
 	}
@@ -30,11 +51,7 @@ func (c *Caller) Record(p PartitionRef, offset uint64) (batch.Record, storage.Le
 	if err != nil && c.shouldRetryAfterRepair(err) {
 		rec, lease, err = c.committedReader().Record(number, offset, c.Meter.ReserveBatch)
 	}
-	if err != nil {
-		return rec, lease, c.broker.Error(err)
-	}
-	c.broker.sentRecords.Add(1)
-	return rec, lease, nil
+	return rec, lease, c.broker.Error(err)
 }
 
 // OffsetForTime returns the offset and the timestamp of a partition's first record with a timestamp of at least ms, or

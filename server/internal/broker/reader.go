@@ -390,7 +390,7 @@ var errRemoved = errcode.New(errcode.OutOfRange,
 
 // Forward calls visit for the next records after the cursor, as many as one fetch returns. If there are none, it blocks
 // until timeout. The result moved is true if the reader has advanced, or if the caller should call again at once. The
-// error may be a write error of the connection.
+// error may be a write error of the connection. After errcode.Throttled, the reader can continue.
 func (r *Reader) Forward(timeout time.Duration, visit Visit) (moved bool, err error) {
 	if r.deletionErr != nil {
 		return false, r.deletionErr
@@ -406,7 +406,9 @@ func (r *Reader) Forward(timeout time.Duration, visit Visit) (moved bool, err er
 	if err := c.Meter.Take(len(r.positions) * (waitingMemory + fetchedPartitionMemory)); err != nil {
 		return false, err
 	}
-	f := c.NewFetch(len(r.positions), FetchOptions{MaxBytes: longResponse, MinBytes: 1, Wait: timeout, InOrder: true})
+	f := c.NewFetch(len(r.positions), FetchOptions{
+		MaxBytes: longResponse, MinBytes: 1, Wait: timeout, InOrder: true, chargedByRecord: true,
+	})
 	defer f.Release()
 	for i := range r.positions {
 		f.Partitions = append(f.Partitions, FetchPartition{Ref: r.ref(&r.positions[i]), Offset: r.positions[i].offset})
@@ -509,12 +511,16 @@ func (r *Reader) visitBatch(p *readPosition, b *storage.PartitionBatch, visit Vi
 		return false, err
 	}
 	rec := new(batch.Record)
+	cost := bytesPerRecord(b)
 	for {
 		if ok, err := records.Next(rec); !ok {
 			return err == nil, err
 		}
 		if rec.Offset < p.offset {
 			continue
+		}
+		if err := r.caller.ChargeRead(ref, cost); err != nil {
+			return false, err
 		}
 		// The client's cursor is a global offset, which counts the records of all partitions. If this node was lagging
 		// when the client resumed, the reader starts before the cursor, at records that the client has already read.

@@ -136,7 +136,13 @@ func (r *Reader) visitBackward(start lastRecord, visit Visit) (more bool, err er
 		moveTo(from)
 		return true, nil
 	}
+	var throttled error
+	cost := bytesPerRecord(b)
 	more, err = r.eachBackward(b, from, start.offset, func(rec *batch.Record) bool {
+		throttled = c.ChargeRead(ref, cost)
+		if throttled != nil {
+			return false
+		}
 		moveTo(rec.Offset)
 		c.broker.sentRecords.Add(1)
 		return visit(ref.topic, int(ref.index), rec)
@@ -144,7 +150,7 @@ func (r *Reader) visitBackward(start lastRecord, visit Visit) (more bool, err er
 	if more {
 		moveTo(from)
 	}
-	return more, err
+	return more, cmp.Or(err, throttled)
 }
 
 // batchAt returns the batch that contains an offset of a partition, or nil. hidden reports that read_committed

@@ -12,6 +12,7 @@ import (
 	"github.com/zue-log/zue/replication/catalog"
 	"github.com/zue-log/zue/replication/core"
 	"github.com/zue-log/zue/server/internal/limit"
+	"github.com/zue-log/zue/server/internal/quota"
 	"github.com/zue-log/zue/storage"
 )
 
@@ -254,9 +255,12 @@ type Usage struct {
 	Backups        int64             // in progress
 	Busiest        []Load            // the topics to which the most is appended
 	Sizes          map[string]uint64 // of the busiest topics, in bytes
+	BusiestUsers   []*quota.Counter
+	MostRead       []*quota.Counter // topics
+	Prefixes       []api.QuotaUsage
 }
 
-// Usage returns the broker's current statistics, with details for at most busiestTopics topics.
+// Usage returns the broker's current statistics, with details for at most busiestTopics topics and as many users.
 func (b *Broker) Usage(busiestTopics int) Usage {
 	system := b.System()
 	u := Usage{
@@ -266,6 +270,9 @@ func (b *Broker) Usage(busiestTopics int) Usage {
 		Backups:        b.backups.Load(),
 		Busiest:        system.busiest(busiestTopics),
 		Sizes:          map[string]uint64{},
+		BusiestUsers:   b.traffic.users.Busiest(busiestTopics),
+		MostRead:       b.traffic.topics.Busiest(busiestTopics),
+		Prefixes:       b.withUsage(b.Users.Quotas().Prefixes()),
 	}
 	u.Status, _ = system.Status() // only a missing permission makes it fail
 	for _, l := range u.Busiest {

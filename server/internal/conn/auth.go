@@ -4,6 +4,7 @@ import (
 	"errors"
 	"net"
 
+	"github.com/zue-log/zue/net/api"
 	"github.com/zue-log/zue/net/scram"
 	"github.com/zue-log/zue/server/internal/auth"
 	"github.com/zue-log/zue/server/internal/errcode"
@@ -182,6 +183,7 @@ func (c *Conn) setIdentity(id auth.Identity, quotaOwner string) {
 	c.Identity = id
 	resetExpiry(c)
 	c.Meter.Account.SetOwner(quotaOwner)
+	c.info.update(func(d *api.Client) { d.User = id.Name })
 	c.responses.mu.Lock()
 	defer c.responses.mu.Unlock()
 	c.responses.quotaOwner = quotaOwner

@@ -15,6 +15,7 @@ import (
 	"time"
 
 	"github.com/zue-log/zue/internal/units"
+	"github.com/zue-log/zue/net/api"
 	"github.com/zue-log/zue/net/transport"
 	"github.com/zue-log/zue/net/wire"
 	"github.com/zue-log/zue/server/internal/auth"
@@ -58,6 +59,7 @@ type Conn struct {
 	largeSlices      []uncopied                // large slices to send between the bytes of Out
 	stopDeadline     atomic.Int64              // set by stop: the Unix time, in ns, at which the connection must end
 	responses        responseQueue
+	info             clientInfo
 
 	external    bool // the client has come through the external listener
 	beyondLimit bool // accepted beyond the connection limit, in case it is another node or asks for metrics
@@ -79,6 +81,7 @@ func newConn(s *Server, socket net.Conn) *Conn {
 		Meter:            s.Limits.NewMeter(clientNetworkOf(socket).String()),
 	}
 	c.hangUp = c.HangUp
+	c.info.described.Connected = time.Now()
 	c.Meter.BeforeWait = c.Pause
 	c.responses.quotaOwner = c.Meter.Owner()
 	c.Meter.Client = socket.RemoteAddr()
@@ -103,6 +106,7 @@ func (c *Conn) run() {
 		c.LogDisconnect(err)
 		c.Close()
 	default:
+		c.info.update(func(d *api.Client) { d.Protocol = p.Name })
 		p.Serve(c)
 	}
 }
@@ -260,6 +264,7 @@ func (c *Conn) receive(b []byte) (int, error) {
 		c.Meter.Account.AwaitClient(c.hangUp)
 		n, err := c.stream.Read(b)
 		c.Meter.Account.Resume(n)
+		c.info.bytesIn.Add(int64(n))
 		if n > 0 || !c.Stopped(err) {
 			return n, err
 		}

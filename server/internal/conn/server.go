@@ -35,6 +35,8 @@ const (
 
 // Protocol is a protocol that clients can speak on the server's port.
 type Protocol struct {
+	// Name is what the list of clients calls the protocol.
+	Name string
 	// Starts reports whether a connection speaks the protocol. It gets the first five bytes, or the first four if these
 	// are the length of no valid frame.
 	Starts func(start []byte) bool

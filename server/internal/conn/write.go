@@ -150,7 +150,7 @@ func (c *Conn) SendFile(f *os.File, n int64) (unreadable bool, err error) {
 		if err = c.stream.SetWriteDeadline(time.Now().Add(c.server.Limits.Timeouts.Write)); err == nil {
 			sent, err = io.CopyN(c.stream, f, min(n, fileChunkBytes))
 		}
-		c.server.sentBytes.Add(uint64(sent))
+		c.countSent(sent)
 		n -= sent
 	}
 	if err == io.EOF || errors.Is(err, syscall.EIO) {
@@ -183,7 +183,7 @@ func (c *Conn) tryWrite(b []byte) (int, error) {
 		return 0, nil
 	}
 	n, err := c.writeNonblocking(b)
-	c.server.sentBytes.Add(uint64(n))
+	c.countSent(int64(n))
 	return n, err
 }
 
@@ -267,7 +267,7 @@ func (c *Conn) writeBlocking(memory *limit.Account, parts net.Buffers) error {
 		memory.AwaitClient(c.hangUp)
 		n, err := transport.WriteBuffers(c.stream, &chunk)
 		memory.Resume(int(n))
-		c.server.sentBytes.Add(uint64(n))
+		c.countSent(n)
 		if err != nil {
 			return c.responses.fail(err)
 		}

@@ -137,6 +137,7 @@ func (c *Coordinator) composeDeadLetters(
 	// Use the permissions of the user who configured the dead-letter topic.
 	writer := c.broker.OnBehalfOf(settings.User)
 	defer writer.Meter.Close()
+	defer writer.ReleaseStorage()
 	builder := deadLetterBuilder{
 		writer:        &writer,
 		group:         group,

@@ -224,6 +224,12 @@ func (f *shareFetch) resolve() error {
 	if f.MaxRecords <= 0 || f.MaxBytes <= 0 {
 		return nil
 	}
+	if err := f.caller.CheckReadQuota(); err != nil {
+		if f.Holder.IsHTTPWorker {
+			return err
+		}
+		return nil // a Kafka client gets no records, but its acknowledgements are applied
+	}
 	for i := range f.Partitions {
 		p := &f.Partitions[i]
 		if p.Err != nil {

@@ -115,6 +115,10 @@ func (r *shareReader) add(out []byte, b *batch.Framed, d *share.Delivery) ([]byt
 	if err := r.caller.Meter.Take((1 + limit.GrowthFactor) * len(body)); err != nil {
 		return out, err
 	}
+	if r.caller.ChargeRead(broker.Numbered(d.Partition), len(body)) != nil {
+		r.full = true // the consumer is over its byte rate
+		return out, nil
+	}
 	checksum := b.Checksum
 	if wasRebuilt := &body[0] != &b.Body[0]; wasRebuilt {
 		checksum = batch.Checksum(body)

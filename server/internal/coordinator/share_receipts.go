@@ -311,6 +311,10 @@ func (c *Coordinator) acknowledge(caller *broker.Caller, a Acknowledgement) (res
 	if err := c.beginShareRequest(caller, a.Group); err != nil {
 		return result, err
 	}
+	if err := caller.ChargeAppend(a.appendBytes()); err != nil {
+		return result, err
+	}
+	defer caller.ReleaseStorage()
 	r, err := c.checkAcknowledgement(caller, &a)
 	if err != nil {
 		return result, err

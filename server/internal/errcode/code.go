@@ -10,6 +10,8 @@ var codes = map[Kind]wire.Code{
 	NotEnoughReplicas:  wire.CodeInsufficientISR,
 	BucketUnavailable:  wire.CodeOverloaded,
 	Overloaded:         wire.CodeOverloaded,
+	Throttled:          wire.CodeOverloaded,
+	QuotaExceeded:      wire.CodeQuotaExceeded,
 	DiskFull:           wire.CodeLogFull,
 	ChangeRefused:      wire.CodeChangeRefused,
 	InvalidRequest:     wire.CodeInvalidMessage,

@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"strings"
+	"time"
 )
 
 // Kind classifies why a request has failed, independently of the protocol. A Kind is itself an error, so that
@@ -67,6 +68,12 @@ const (
 	UnknownUser              Kind = "unknown user or grant"
 )
 
+// Errors about quotas. Throttled passes by itself, and QuotaExceeded may not.
+const (
+	Throttled     Kind = "the client is over its byte rate"
+	QuotaExceeded Kind = "the topics with a prefix have reached their quota"
+)
+
 // Errors about consumer groups. After NotCoordinator and CoordinatorUnavailable, the requested change may have been
 // applied.
 const (
@@ -115,6 +122,8 @@ type Error struct {
 	// external listener. Message has neither, because only the protocol knows which one its client can reach.
 	Leader         string `json:"leader,omitempty"`
 	ExternalLeader string `json:"external_leader,omitempty"`
+	// RetryAfter is how long the client should wait, if Kind is Throttled.
+	RetryAfter time.Duration `json:"retry_after,omitempty"`
 
 	cause error
 }

@@ -4,10 +4,12 @@ import (
 	"encoding/binary"
 	"errors"
 	"fmt"
+	"time"
 
 	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"github.com/zue-log/zue/net/api"
 	"github.com/zue-log/zue/server/internal/broker"
 	"github.com/zue-log/zue/server/internal/conn"
 	"github.com/zue-log/zue/server/internal/errcode"
@@ -44,7 +46,8 @@ type produceRequest struct {
 	conn          *conn.Conn
 	correlationID int32
 	version       int16
-	noResponse    bool // acks=0: the client expects no response
+	noResponse    bool          // acks=0: the client expects no response
+	throttle      time.Duration // how long the client should pause, because of its byte rate
 	// cluster is set if this node was not the leader when the request arrived, and the response version can redirect
 	// the client to the leader (KIP-951).
 	cluster *clusterView
@@ -56,6 +59,13 @@ func produce(s *session, request kmsg.Request) error {
 	r := request.(*kmsg.ProduceRequest)
 	inFlight := &produceRequest{
 		conn: s.Conn, correlationID: s.correlationID, version: r.Version, noResponse: r.Acks == 0,
+	}
+	// Wait for the byte rate now, because the response may be written before Append returns.
+	if s.Identity.IsUser() {
+		if err := s.caller.PrepayAppend(len(s.frame)); err != nil {
+			return err
+		}
+		inFlight.throttle = s.caller.Throttle(api.ProducerByteRate)
 	}
 	// On a follower, remember who the leader is, so that the response can redirect the client (KIP-951).
 	if r.Version >= 10 && !s.caller.Leads() {
@@ -174,7 +184,7 @@ func (p *produceRequest) AppendTo(out []byte) []byte {
 		name string
 		id   broker.TopicID
 	}
-	resp := &kmsg.ProduceResponse{Version: p.version}
+	resp := &kmsg.ProduceResponse{Version: p.version, ThrottleMillis: int32(p.throttle.Milliseconds())}
 	positions := map[topicKey]int{}
 	for i := range p.append.Batches {
 		b := &p.append.Batches[i]

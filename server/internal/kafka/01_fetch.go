@@ -12,6 +12,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"github.com/zue-log/zue/net/api"
 	"github.com/zue-log/zue/server/internal/broker"
 	"github.com/zue-log/zue/server/internal/errcode"
 )
@@ -163,6 +164,7 @@ func (s *session) finishLongPoll() error {
 	}
 	fetched := encoder.Response
 	encoder.epoch = s.caller.Epoch()
+	encoder.throttle = s.caller.Throttle(api.ConsumerByteRate)
 	for i := range fetched {
 		p := &fetched[i]
 		p.Err = cmp.Or(fetchErr, p.Err)
@@ -244,10 +246,11 @@ func wrongLeader(p broker.Fetched) bool {
 type fetchEncoder struct {
 	longPoll
 	caller    *broker.Caller
-	sessionID int32        // the id of the fetch session, or 0
-	epoch     int32        // the current leader epoch
-	cluster   *clusterView // nil: the response does not name the leader
-	buf       []byte       // the encoded response, without batches
+	sessionID int32         // the id of the fetch session, or 0
+	epoch     int32         // the current leader epoch
+	throttle  time.Duration // how long the client should pause, because of its byte rate
+	cluster   *clusterView  // nil: the response does not name the leader
+	buf       []byte        // the encoded response, without batches
 }
 
 // encode encodes a Fetch response without its record batches. For each partition, it returns the position in e.buf at
@@ -260,7 +263,7 @@ func (e *fetchEncoder) encode(correlation int32, fetched []broker.Fetched) (batc
 	}
 	e.buf = kbin.AppendInt32(make([]byte, 4, 256), correlation) // the first 4 bytes are for the length
 	e.appendTaggedFields()
-	e.buf = kbin.AppendInt32(e.buf, 0) // throttle time
+	e.buf = kbin.AppendInt32(e.buf, int32(e.throttle.Milliseconds()))
 	if e.version >= 7 {
 		e.buf = kbin.AppendInt16(e.buf, 0) // error code
 		e.buf = kbin.AppendInt32(e.buf, e.sessionID)

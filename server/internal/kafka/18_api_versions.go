@@ -68,6 +68,9 @@ func apiVersions(s *session, r *kmsg.ApiVersionsRequest, resp *kmsg.ApiVersionsR
 	if resp.ErrorCode = errorCode(s.checkClient(r)); resp.ErrorCode != 0 {
 		return nil
 	}
+	if r.ClientSoftwareName != "" {
+		s.SetSoftware(r.ClientSoftwareName + "/" + r.ClientSoftwareVersion)
+	}
 	resp.ApiKeys = Versions()
 	resp.FinalizedFeaturesEpoch = featuresEpoch
 	for _, f := range features {

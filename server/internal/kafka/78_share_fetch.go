@@ -8,6 +8,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"github.com/zue-log/zue/net/api"
 	"github.com/zue-log/zue/server/internal/broker"
 	"github.com/zue-log/zue/server/internal/coordinator"
 	"github.com/zue-log/zue/server/internal/errcode"
@@ -72,6 +73,11 @@ func shareFetch(s *session, r *kmsg.ShareFetchRequest, resp *kmsg.ShareFetchResp
 		resp.AcquisitionLockTimeoutMillis = int32(f.Settings.LockDuration.Milliseconds())
 		resp.Topics = shareFetchTopics(&f, added, err)
 	}
+	throttle := s.caller.Throttle(api.ConsumerByteRate)
+	resp.ThrottleMillis = int32(throttle.Milliseconds())
+	if throttle > 0 && !slices.ContainsFunc(f.Partitions, hasRecords) {
+		_ = s.caller.Pause(min(throttle, f.Wait, broker.ThrottlePause)) // the response is valid in any case
+	}
 	// Delay a response that has only errors, because some clients retry without a backoff. A shutdown ends the delay.
 	if err != nil || hasErrorsButNoRecords(f.Partitions) {
 		_ = limit.Sleep(s.Limits().Stopping, min(f.Wait, shareErrorPause))
@@ -101,9 +107,10 @@ func parseShareFetch(r *kmsg.ShareFetchRequest) (requested []sharePartition, ack
 // hasErrorsButNoRecords reports whether some partition of a ShareFetch has failed, and none has acquired records.
 func hasErrorsButNoRecords(partitions []coordinator.SharePartition) bool {
 	failed := func(p coordinator.SharePartition) bool { return p.Err != nil }
-	hasRecords := func(p coordinator.SharePartition) bool { return len(p.Locked) > 0 }
 	return slices.ContainsFunc(partitions, failed) && !slices.ContainsFunc(partitions, hasRecords)
 }
+
+func hasRecords(p coordinator.SharePartition) bool { return len(p.Locked) > 0 }
 
 // updateShareSession validates a ShareFetch request, and opens or updates the connection's share session (KIP-932).
 // requested holds the partitions that the request lists. The result holds those that were not in the session yet.

@@ -64,6 +64,7 @@ var codes = map[errcode.Kind]*kerr.Error{
 	errcode.InvalidPattern:     kerr.InvalidRegularExpression,
 	errcode.InvalidRecord:      kerr.InvalidRecord,
 	errcode.Importing:          kerr.PolicyViolation,
+	errcode.QuotaExceeded:      kerr.PolicyViolation,
 	errcode.NoKey:              kerr.InvalidRecord,
 	errcode.InvalidTimestamp:   kerr.InvalidTimestamp,
 	errcode.Checksum:           kerr.CorruptMessage,

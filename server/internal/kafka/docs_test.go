@@ -34,7 +34,6 @@ const missingRequests = `
 | AddPartitionsToTxn 4 to 5, InitializeShareGroupState, ReadShareGroupState, WriteShareGroupState, DeleteShareGroupState, ReadShareGroupStateSummary | only Kafka's brokers send them |
 | WriteTxnMarkers | a [transaction](../guides/transactions.md) ends without markers in its partitions |
 | CreateDelegationToken, RenewDelegationToken, ExpireDelegationToken, DescribeDelegationToken | Zue has no delegation tokens |
-| AlterClientQuotas | Zue has [limits](limits.md) instead of quotas |
 | AddRaftVoter, RemoveRaftVoter, UnregisterBroker, UnregisterController | [Zue's own commands](../guides/cluster.md) add and remove nodes |
 | StreamsGroupHeartbeat, StreamsGroupDescribe, StreamsGroupTopologyDescriptionUpdate | Kafka Streams works with its default, the classic group protocol |
 `

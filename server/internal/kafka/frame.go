@@ -83,6 +83,31 @@ func (s *session) readFrame() error {
 		return err
 	}
 	s.unread = s.unread[4:]
+	if requestBytes > initialFrameBytes && s.Identity.IsUser() && !s.sasl.headerless {
+		if err := s.prepayProduce(requestBytes); err != nil {
+			return err
+		}
+	}
+	return s.fillFrame(requestBytes)
+}
+
+// prepayProduce reads the beginning of a large request. If that is a Produce request, it waits for the client's byte
+// rate, so that the rest stays in the network instead of the server's memory.
+func (s *session) prepayProduce(requestBytes int) error {
+	if err := s.fillFrame(initialFrameBytes); err != nil {
+		return err
+	}
+	clientID, _, err := parseHeader(s.frame, false)
+	if err != nil || kmsg.Key(binary.BigEndian.Uint16(s.frame)) != kmsg.Produce {
+		return nil // with a client id that is too long to parse here, the request waits after it has been read
+	}
+	s.noteClientID(clientID)
+	caller := s.options.Access(&s.Identity, s.Meter)
+	return caller.PrepayAppend(requestBytes)
+}
+
+// fillFrame reads until s.frame has the first requestBytes of the request.
+func (s *session) fillFrame(requestBytes int) error {
 	if requestBytes > len(s.unread) {
 		// Allow more time for a larger request.
 		timeout := s.Limits().Timeouts.Frame + time.Duration(requestBytes)*time.Second/minRate

@@ -47,6 +47,7 @@ type Options struct {
 // protocol, byte 4 is the message type, which is never 0.
 func Protocol(o Options) conn.Protocol {
 	return conn.Protocol{
+		Name:   "kafka",
 		Starts: func(start []byte) bool { return start[0] == 0 && start[4] == 0 },
 		Serve: func(c *conn.Conn) {
 			s := &session{Conn: c, options: &o, readBuffer: make([]byte, readBufferBytes)}
@@ -198,9 +199,7 @@ func (s *session) decode(reqType *requestType, version int16) (kmsg.Request, err
 	if err != nil {
 		return nil, err
 	}
-	if name := client[:min(len(client), maxClientID)]; string(name) != s.clientID {
-		s.clientID = string(name)
-	}
+	s.noteClientID(client)
 	memory, err := scanRequest(r, reqType.layout, body)
 	if err != nil {
 		return nil, err
@@ -209,6 +208,14 @@ func (s *session) decode(reqType *requestType, version int16) (kmsg.Request, err
 		return nil, err
 	}
 	return r, r.ReadFrom(body)
+}
+
+// noteClientID remembers the client id from the header of the current request.
+func (s *session) noteClientID(id []byte) {
+	if name := id[:min(len(id), maxClientID)]; string(name) != s.clientID {
+		s.clientID = string(name)
+		s.SetClientID(s.clientID)
+	}
 }
 
 // respond encodes the response to the current request into the connection's output buffer.

@@ -40,6 +40,10 @@ type Meter struct {
 	Account *Account
 	// Client is the address of the connection's client, or nil.
 	Client net.Addr
+	// ClientID is the id that a Kafka client has given itself. PrepaidBytes is how much of the connection's next append
+	// has already been charged to the client's byte rate.
+	ClientID     string
+	PrepaidBytes int
 
 	limits       *Limits
 	requestBytes int           // bytes reserved for the current request

@@ -12,6 +12,9 @@ import (
 // uses its small initial input buffer. The limit is low because such a connection has reserved no memory.
 const maxUnreservedRecords = 64
 
+// maxPostpaidFrame is the size, in bytes, of the largest append that is read before it waits for its user's byte rate.
+const maxPostpaidFrame = 4 << 10
+
 // inputState says whether a client has already sent further requests. It helps the node to decide how long to wait for
 // more records before it writes to disk.
 type inputState bool
@@ -160,4 +163,20 @@ func (s *session) handleImport(m wire.ImportRequest) error {
 func newProducer(c *broker.Caller, _ wire.ProducerRequest) (m wire.ProducerResponse, err error) {
 	m.ID, err = c.NewProducerID("")
 	return m, err
+}
+
+// prepayAppend waits for the user's byte rate if the beginning of a large append has arrived, so that the rest stays in
+// the network instead of the server's memory.
+func (s *session) prepayAppend() error {
+	if !s.Identity.IsUser() || s.dec.FrameSize() <= max(maxPostpaidFrame, s.Meter.PrepaidBytes) {
+		return nil
+	}
+	if isAppend := requests[s.dec.FrameType()].when == atOnce; !isAppend {
+		return nil
+	}
+	caller := s.access(&s.Identity, s.Meter)
+	if err := caller.PrepayAppend(s.dec.FrameSize() + broker.RecordFraming); caller.Err == nil {
+		return err
+	}
+	return nil // the response to the append reports that the authentication has ended
 }

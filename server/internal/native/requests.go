@@ -93,6 +93,7 @@ func (s *session) hello(m wire.HelloRequest) error {
 	}
 	s.Debug("hello", "name", m.Client, "version", m.Version)
 	s.saidHello = true
+	s.SetSoftware(m.Client)
 	s.Out = wire.HelloResponse{Version: wire.ProtocolVersion, Server: s.software}.AppendTo(s.Out)
 	return nil
 }

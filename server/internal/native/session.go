@@ -22,6 +22,7 @@ const parsedFactor = 4
 // connection that no other protocol recognizes. software is the server's name and version.
 func Protocol(access broker.Access, software string) conn.Protocol {
 	return conn.Protocol{
+		Name: "zue",
 		Serve: func(c *conn.Conn) {
 			s := &session{Conn: c, access: access, software: software, dec: wire.NewDecoder(c, wire.MaxLargeFrame)}
 			s.run()
@@ -108,6 +109,9 @@ func (s *session) fill() error {
 	}
 	// Backpressure: wait while too many of this connection's appends are in flight.
 	if err := s.AwaitWindow(); err != nil {
+		return err
+	}
+	if err := s.prepayAppend(); err != nil {
 		return err
 	}
 	if err := s.reserveInputBuffer(); err != nil {

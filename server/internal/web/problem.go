@@ -2,8 +2,10 @@ package web
 
 import (
 	"errors"
+	"math"
 	"net/http"
 	"slices"
+	"strconv"
 
 	"github.com/danielgtaylor/huma/v2"
 
@@ -91,6 +93,7 @@ var problemTypes = []problemType{
 		errcode.InvalidAcknowledgement, errcode.Importing, errcode.InvalidUser, errcode.ChangeRefused,
 		errcode.Contradiction,
 	}},
+	{"throttled", http.StatusTooManyRequests, "The client is over its byte rate", []errcode.Kind{errcode.Throttled}},
 	{"unavailable", http.StatusServiceUnavailable, "The node cannot do this now", []errcode.Kind{
 		errcode.NotLeader, errcode.NotEnoughReplicas, errcode.Overloaded, errcode.SearchTooLong,
 		errcode.NotCoordinator, errcode.CoordinatorUnavailable, errcode.GroupFull,
@@ -100,6 +103,9 @@ var problemTypes = []problemType{
 		errcode.QuorumFailed, errcode.Timeout,
 	}},
 	{"disk-full", http.StatusInsufficientStorage, "The disk is full", []errcode.Kind{errcode.DiskFull}},
+	{"quota-exceeded", http.StatusInsufficientStorage, "The topics have reached their quota", []errcode.Kind{
+		errcode.QuotaExceeded,
+	}},
 	{"server-failure", http.StatusInternalServerError, "The server has failed", nil},
 }
 
@@ -154,6 +160,9 @@ func (x *session) writeErrorResponse(err error) {
 		}
 	case http.StatusServiceUnavailable:
 		w.header.Set("Retry-After", "1")
+	case http.StatusTooManyRequests:
+		seconds := math.Ceil(errcode.Of(err).RetryAfter.Seconds())
+		w.header.Set("Retry-After", strconv.Itoa(int(seconds)))
 	}
 	_ = huma.DefaultJSONFormat.Marshal(w, p) // neither the type nor the response can fail
 }

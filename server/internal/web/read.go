@@ -123,6 +123,11 @@ func (x *session) read(topics []string, s *Selection) (err error) {
 	if r.reader, err = x.caller.NewReader(topics, partition); err != nil {
 		return err
 	}
+	if !x.wantsStream() {
+		if err := x.caller.CheckReadQuota(); err != nil {
+			return err
+		}
+	}
 	backward := s.Order == "newest"
 	if err := r.seek(backward); err != nil {
 		return err
@@ -228,7 +233,9 @@ func (r *readRequest) writePage(backward bool) (err error) {
 	} else {
 		remaining, err = r.fillPage(visitUntilFull)
 	}
-	if r.found == 0 && err != nil {
+	// A throttled search must return its cursor even without a match, or each retry would pay for the same records.
+	searchAdvanced := r.scanned > 0 && errors.Is(err, errcode.Throttled)
+	if r.found == 0 && err != nil && !searchAdvanced {
 		return err
 	}
 	if err != nil { // with 0, the client would take the failure for the end, and would not ask again
@@ -300,7 +307,11 @@ func (r *readRequest) forward(maxWait time.Duration, visit broker.Visit) (advanc
 		// Let other connections run during a long read.
 		r.Meter.TakeTimeSlice()
 	}
-	return r.reader.Forward(min(maxWait, pollTime), visit)
+	advanced, err = r.reader.Forward(min(maxWait, pollTime), visit)
+	if errors.Is(err, errcode.Throttled) && r.wantsStream() {
+		return false, r.caller.Pause(broker.ThrottlePause)
+	}
+	return advanced, err
 }
 
 // shouldStop reports whether the client has disconnected or the server is stopping. To save a system call, it checks

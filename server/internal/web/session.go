@@ -190,6 +190,7 @@ func (x *session) readHead() error {
 	}
 	*r = *r.WithContext(x.ctx) // in place, to avoid an allocation
 	x.request = r
+	x.SetSoftware(r.UserAgent())
 	return nil
 }
 

@@ -138,6 +138,7 @@ func New(o Options) *Server {
 func (s *Server) Protocol() conn.Protocol {
 	methods := []string{"GET ", "HEAD", "POST", "PUT ", "PATC", "DELE", "OPTI", "TRAC", "CONN", "QUER"}
 	return conn.Protocol{
+		Name:   "http",
 		Starts: func(start []byte) bool { return slices.Contains(methods, string(start[:4])) },
 		Serve:  s.serve,
 		// Refusal is sent to a plaintext client if the server requires TLS.

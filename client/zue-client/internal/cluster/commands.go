@@ -14,5 +14,7 @@ type app struct{ *cli.App }
 // Commands returns the top-level commands of this package.
 func Commands(shared *cli.App) []*cobra.Command {
 	a := &app{shared}
-	return []*cobra.Command{a.statusCommand(), a.doctorCommand(), a.clusterCommand(), a.backupCommand()}
+	return []*cobra.Command{
+		a.statusCommand(), a.doctorCommand(), a.clientsCommand(), a.clusterCommand(), a.backupCommand(),
+	}
 }

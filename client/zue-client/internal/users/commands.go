@@ -15,5 +15,6 @@ func Commands(shared *cli.App) []*cobra.Command {
 	a := &app{shared}
 	return []*cobra.Command{
 		a.userCommand(), a.roleCommand(), a.tokenCommand(), a.grantCommand(), a.revokeCommand(), a.canICommand(),
+		a.quotaCommand(),
 	}
 }

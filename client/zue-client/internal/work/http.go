@@ -101,6 +101,21 @@ func (c *httpClient) call(ctx context.Context, call httpCall) error {
 	if call.body != nil {
 		call.encoded = cli.JSONLine(call.body)
 	}
+	for {
+		err := c.tryNodes(ctx, call)
+		// A worker that is over its byte rate only has to slow down, for however long.
+		refusal, refused := errors.AsType[*httpError](err)
+		if !refused || refusal.status != http.StatusTooManyRequests {
+			return err
+		}
+		if cli.Pause(ctx, time.Second) != nil {
+			return fmt.Errorf("%w: %w", errUnavailable, err)
+		}
+	}
+}
+
+// tryNodes is like [httpClient.call], but gives up if the user is over its byte rate.
+func (c *httpClient) tryNodes(ctx context.Context, call httpCall) error {
 	retrying, cancel := context.WithTimeout(ctx, call.uploadTime()+c.app.Timeout)
 	defer cancel()
 	for {

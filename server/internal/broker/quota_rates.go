@@ -1,0 +1,258 @@
+package broker
+
+import (
+	"context"
+	"errors"
+	"math/rand/v2"
+	"time"
+
+	"github.com/zue-log/zue/internal/units"
+	"github.com/zue-log/zue/net/api"
+	"github.com/zue-log/zue/server/internal/errcode"
+	"github.com/zue-log/zue/server/internal/limit"
+	"github.com/zue-log/zue/server/internal/quota"
+	"github.com/zue-log/zue/storage"
+	"github.com/zue-log/zue/storage/batch"
+)
+
+// This file enforces byte rates, and counts the traffic of users and topics. docs/internals/quotas.md has the design.
+
+const (
+	// A request that waits for its quota tries again after at most quotaPoll, plus a random part of quotaJitter, which
+	// gives each of a client's connections the same chance.
+	quotaPoll   = time.Second
+	quotaJitter = 50 * time.Millisecond
+	// ThrottlePause is how long to delay a read that gets no records because of its quota, so that it is not repeated
+	// in a tight loop.
+	ThrottlePause = 250 * time.Millisecond
+)
+
+// traffic is a node's state of byte rates and usage.
+type traffic struct {
+	buckets       quota.Buckets
+	users, topics quota.Counters
+}
+
+// isUser reports whether the caller is subject to byte rates, unlike admin keys and the server itself.
+func (c *Caller) isUser() bool { return c.id != nil && c.id.IsUser() }
+
+// rate returns the caller's byte rate, whose value is 0 if there is none.
+func (c *Caller) rate(name api.QuotaName) api.Quota {
+	if !c.isUser() {
+		return api.Quota{}
+	}
+	return c.broker.Users.Quotas().Rate(name, c.id.Name, c.Meter.ClientID)
+}
+
+// takeQuota charges n bytes and returns 0, or else returns for how long the caller is over its rate.
+func (c *Caller) takeQuota(name api.QuotaName, n int) time.Duration {
+	q := c.rate(name)
+	if q.Value == 0 {
+		return 0
+	}
+	return c.broker.traffic.buckets.Take(q, c.id.Name, n)
+}
+
+func (c *Caller) countThrottled() { c.broker.traffic.users.Of(c.id.Name).Throttled.Add(1) }
+
+// Throttle returns how long the client should pause after the current request, as in Kafka's throttle_time_ms.
+func (c *Caller) Throttle(name api.QuotaName) time.Duration {
+	delay := c.takeQuota(name, 0)
+	if delay > 0 {
+		c.countThrottled()
+	}
+	return delay
+}
+
+// tryQuota charges n bytes, or returns a Throttled error.
+func (c *Caller) tryQuota(name api.QuotaName, n int) error {
+	delay := c.takeQuota(name, n)
+	if delay == 0 {
+		return nil
+	}
+	c.countThrottled()
+	q := c.rate(name)
+	err := errcode.New(errcode.Throttled, "%s has exceeded its %s of %s per second: retry in %v",
+		q.QuotaEntity, name, units.Size(q.Value), delay.Round(time.Millisecond))
+	err.RetryAfter = delay
+	return err
+}
+
+// awaitQuota waits until it can charge n bytes. It also returns nil when the server stops, which then responds to all
+// requests that have arrived.
+func (c *Caller) awaitQuota(name api.QuotaName, n int) error {
+	delay := c.takeQuota(name, n)
+	if delay > 0 {
+		c.countThrottled()
+	}
+	for delay > 0 && c.broker.Limits.Stopping.Err() == nil {
+		if err := c.Pause(min(delay, quotaPoll)); err != nil {
+			return err
+		}
+		// An append is still wanted, because a producer with acks=0 may disconnect right after sending it.
+		if name == api.ConsumerByteRate && c.Meter.Gone() {
+			return errcode.New(errcode.Throttled, "the client has closed its connection while it was over its quota")
+		}
+		delay = c.takeQuota(name, n)
+	}
+	return nil
+}
+
+// Pause delays a throttled request for about d. It fails if other requests need the request's memory, or if the
+// client's authentication has ended in the meantime.
+func (c *Caller) Pause(d time.Duration) error {
+	if err := c.Meter.BeforeWait(); err != nil {
+		return err
+	}
+	memory := c.Meter.Account
+	ctx, cancel := context.WithCancelCause(c.broker.Limits.Stopping)
+	defer cancel(nil)
+	memory.AwaitClient(func() { cancel(limit.ErrExhausted) })
+	_ = limit.Sleep(ctx, d+rand.N(quotaJitter)) // the cause is checked below
+	memory.Resume(0)
+	if errors.Is(context.Cause(ctx), limit.ErrExhausted) {
+		return limit.ErrExhausted
+	}
+	c.refreshPermissions()
+	return c.Err
+}
+
+// PrepayAppend waits until the caller's rate allows the connection's next append, which has at most n bytes. A protocol
+// calls it before it reads a large request, which would otherwise occupy memory while it waits. Further calls for the
+// same append do nothing.
+func (c *Caller) PrepayAppend(n int) error {
+	if n <= c.Meter.PrepaidBytes {
+		return nil
+	}
+	if err := c.awaitQuota(api.ProducerByteRate, n-c.Meter.PrepaidBytes); err != nil {
+		return err
+	}
+	c.Meter.PrepaidBytes = n
+	return nil
+}
+
+// payForAppend waits until the caller's rate allows an append of n bytes, and counts them.
+func (c *Caller) payForAppend(n int) error {
+	if !c.isUser() {
+		return nil
+	}
+	if err := c.PrepayAppend(n); err != nil {
+		return err
+	}
+	c.Meter.PrepaidBytes = 0
+	c.broker.traffic.users.Of(c.id.Name).BytesIn.Add(int64(n))
+	return nil
+}
+
+// ChargeAppend charges and counts an append of n bytes without waiting, or returns a Throttled error.
+func (c *Caller) ChargeAppend(n int) error {
+	if n == 0 || !c.isUser() {
+		return nil
+	}
+	if err := c.tryQuota(api.ProducerByteRate, n); err != nil {
+		return err
+	}
+	c.broker.traffic.users.Of(c.id.Name).BytesIn.Add(int64(n))
+	return nil
+}
+
+func bodyBytes(batches []Batch) (n int) {
+	for i := range batches {
+		n += len(batches[i].Body)
+	}
+	return n
+}
+
+// CheckReadQuota returns a Throttled error if the caller is over its rate for reads.
+func (c *Caller) CheckReadQuota() error { return c.tryQuota(api.ConsumerByteRate, 0) }
+
+// ChargeRead charges and counts a read of n bytes from a partition without waiting, or returns a Throttled error.
+func (c *Caller) ChargeRead(p PartitionRef, n int) error {
+	if err := c.tryQuota(api.ConsumerByteRate, n); err != nil {
+		return err
+	}
+	c.countRead(&p, n)
+	return nil
+}
+
+// countRead counts n bytes for the caller's user and for the topic of a resolved partition.
+func (c *Caller) countRead(p *PartitionRef, n int) {
+	if n == 0 {
+		return
+	}
+	b := c.broker
+	if c.isUser() {
+		b.traffic.users.Of(c.id.Name).BytesOut.Add(int64(n))
+	}
+	if topic := b.topicName(p); topic != "" {
+		b.traffic.topics.Of(topic).BytesOut.Add(int64(n))
+	}
+}
+
+// topicName returns the topic of a resolved partition, or "" if it has none.
+func (b *Broker) topicName(p *PartitionRef) string {
+	if p.hasName || p.isWholeLog() {
+		return p.topic
+	}
+	if name, ok := b.names.cached(p.number); ok {
+		return name
+	}
+	t, _ := b.catalog.TopicOf(p.number)
+	return t.Name
+}
+
+// bytesPerRecord returns each record's share of a stored batch, so that reading a batch costs the same in all protocols.
+func bytesPerRecord(b *storage.PartitionBatch) int {
+	h, _ := batch.ParseHeader(b.Body) // the log has verified the batch
+	count := max(int(h.Count), 1)
+	return (len(b.Body) + count - 1) / count
+}
+
+// throttle runs before a fetch reads. It fits the size of the response to the caller's rate, and waits while the caller
+// is over that rate.
+func (f *Fetch) throttle() error {
+	c, o := &f.caller, &f.options
+	f.withholdsRecords = false
+	rate := c.rate(api.ConsumerByteRate).Value
+	if rate == 0 || o.chargedByRecord {
+		return nil
+	}
+	o.MaxBytes = int(min(int64(o.MaxBytes), rate/2+1))
+	o.MinBytes = min(o.MinBytes, o.MaxBytes)
+	if !o.AllPartitions {
+		// In Zue's protocol, a response without records would make the client skip them.
+		return c.awaitQuota(api.ConsumerByteRate, 0)
+	}
+	if delay := c.takeQuota(api.ConsumerByteRate, 0); delay > 0 {
+		interrupted := c.Pause(min(delay, ThrottlePause)) != nil // the response reports an ended authentication
+		f.withholdsRecords = interrupted || c.takeQuota(api.ConsumerByteRate, 0) > 0
+	}
+	return nil
+}
+
+// charge charges and counts the records of the response. If another connection has used up the rate since they were
+// read, it builds the response again.
+func (f *Fetch) charge() error {
+	c := &f.caller
+	if f.options.chargedByRecord {
+		return nil
+	}
+	for f.recordBytes > 0 && c.takeQuota(api.ConsumerByteRate, f.recordBytes) > 0 {
+		if c.broker.Limits.Stopping.Err() != nil {
+			break // Read would not wait
+		}
+		f.dropResult()
+		f.basicMemoryReserved = false
+		c.Meter.Keep(f.waitingMemory())
+		if err := f.Read(); err != nil {
+			return err
+		}
+		if err := f.reserveForResponse(); err != nil {
+			return err
+		}
+	}
+	for i := range f.Response {
+		c.countRead(&f.Response[i].Ref, f.Response[i].Bytes)
+	}
+	return nil
+}

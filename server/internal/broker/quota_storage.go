@@ -1,0 +1,231 @@
+package broker
+
+import (
+	"cmp"
+	"errors"
+	"math"
+	"slices"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"github.com/zue-log/zue/internal/units"
+	"github.com/zue-log/zue/net/api"
+	"github.com/zue-log/zue/net/wire"
+	"github.com/zue-log/zue/replication/core"
+	"github.com/zue-log/zue/server/internal/errcode"
+	"github.com/zue-log/zue/server/internal/quota"
+	"github.com/zue-log/zue/storage/batch"
+)
+
+// This file enforces the quota of stored bytes on the leader. docs/internals/quotas.md has the design.
+
+const (
+	// measureTime is how long the measurement of a prefix reads indexes. It estimates the remaining partitions.
+	measureTime = 500 * time.Millisecond
+	// measurePause is the time between two measurements of a prefix, as a multiple of the time that the first took.
+	measurePause = 10
+	// maxTrackedPartitions limits the partitions that a prefix remembers in case they are deleted.
+	maxTrackedPartitions = 100_000
+	// impossibleOffset is an offset at which no partition ends.
+	impossibleOffset = math.MaxInt64
+)
+
+// prefixAccounts has the leader's state of the quotas for prefixes.
+type prefixAccounts struct {
+	addingPartitions sync.Mutex // is held from counting a prefix's partitions until the new ones are committed
+
+	mu       sync.Mutex
+	quotas   *quota.Set // for which byPrefix was last pruned
+	byPrefix map[string]*prefixAccount
+}
+
+// prefixAccount keeps an upper bound for the bytes that the topics with one prefix store.
+type prefixAccount struct {
+	// finished is the part of admitted that is no longer in flight. The node's callbacks, which must not block, add to
+	// it.
+	finished atomic.Int64
+
+	mu         sync.Mutex
+	admitted   int64           // the bytes of all appends so far
+	readable   int64           // as last measured, plus the appends that were not finished then
+	removed    int64           // as last measured: no longer readable, but still on the disk
+	partitions map[uint32]bool // including deleted ones that may still have bytes on the disk
+
+	// Appends may have bypassed the account unless the term and the quotas are still those of the last measurement.
+	term            uint64
+	quotas          *quota.Set
+	nextMeasurement time.Time
+}
+
+// account returns the account of a prefix that has a quota in the set.
+func (p *prefixAccounts) account(quotas *quota.Set, prefix string) *prefixAccount {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	if p.quotas != quotas {
+		old := p.byPrefix
+		p.quotas, p.byPrefix = quotas, map[string]*prefixAccount{}
+		for _, q := range quotas.Prefixes() {
+			p.byPrefix[q.Prefix] = cmp.Or(old[q.Prefix], &prefixAccount{partitions: map[uint32]bool{}})
+		}
+	}
+	return p.byPrefix[prefix]
+}
+
+// storageHolds lists the bytes that an append in flight has added to the accounts of prefixes.
+type storageHolds []storageHold
+
+type storageHold struct {
+	account *prefixAccount
+	bytes   int64
+}
+
+// release marks the append as finished, so that the next measurement decides whether its bytes count.
+func (h *storageHolds) release() {
+	for _, hold := range *h {
+		hold.account.finished.Add(hold.bytes)
+	}
+	*h = nil
+}
+
+// ReleaseStorage must be called once the batches that have passed [Caller.CheckBatch] are appended or abandoned.
+func (c *Caller) ReleaseStorage() { c.holds.release() }
+
+// holdStorage counts n more bytes for each prefix of a partition's topic, or fails if one has reached its quota. The
+// caller must release holds in either case.
+func (b *Broker) holdStorage(holds *storageHolds, p *PartitionRef, n int) error {
+	quotas := b.Users.Quotas()
+	if len(quotas.Prefixes()) == 0 {
+		return nil
+	}
+	topic := b.topicName(p)
+	if wire.ReservedTopic(topic) {
+		return nil
+	}
+	// Longer prefixes come first, so that the refused batches of one team do not count for the prefix that it shares.
+	for _, q := range slices.Backward(quotas.OfTopic(api.StoredBytes, topic)) {
+		account := b.prefixes.account(quotas, q.Prefix)
+		if err := account.admit(b, q, p.number, int64(n)); err != nil {
+			return err
+		}
+		*holds = append(*holds, storageHold{account, int64(n)})
+	}
+	return nil
+}
+
+// holdBatchStorage is holdStorage for a valid batch. It lets an idempotent batch through even beyond the quota, in such
+// a way that the batch succeeds only if it is a retry of a stored one.
+func (b *Broker) holdBatchStorage(a *Append, in *Batch) error {
+	err := b.holdStorage(&a.holds, &in.To, len(in.Body))
+	if err == nil {
+		return nil
+	}
+	h, _ := batch.ParseHeader(in.Body) // it was validated
+	if h.ProducerID < 0 || a.Imported || !errors.Is(err, errcode.QuotaExceeded) {
+		return err
+	}
+	in.overQuota = err
+	in.Conditional, in.EndOffset = true, impossibleOffset
+	return nil
+}
+
+// explainRefusal replaces the errors that holdBatchStorage has provoked with the real reason.
+func (b *Batch) explainRefusal(err error) error {
+	if b.overQuota != nil && (errors.Is(err, errcode.NotAtEnd) || errors.Is(err, errcode.SequenceGap)) {
+		return b.overQuota
+	}
+	return err
+}
+
+// admit adds n bytes for a partition, unless the prefix has reached its quota q.
+func (a *prefixAccount) admit(b *Broker, q api.Quota, partition uint32, n int64) error {
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	term, quotas := b.Node.Term(), b.Users.Quotas()
+	if term == 0 {
+		return b.Error(core.ErrNotLeader)
+	}
+	if term != a.term || quotas != a.quotas {
+		// A new leader may not have applied the last appends of its predecessor yet.
+		if _, err := b.readIndex(b.Limits.Aborted); err != nil {
+			return err
+		}
+		a.measure(b, q.Prefix)
+		a.term, a.quotas = term, quotas
+	}
+	err := a.check(b, q)
+	if err != nil && !time.Now().Before(a.nextMeasurement) {
+		a.measure(b, q.Prefix)
+		err = a.check(b, q)
+	}
+	if err != nil {
+		return err
+	}
+	a.admitted += n
+	a.readable += n
+	a.track(partition)
+	return nil
+}
+
+func (a *prefixAccount) track(partition uint32) {
+	if len(a.partitions) < maxTrackedPartitions {
+		a.partitions[partition] = true
+	}
+}
+
+// check returns an error if the account has reached its quota q.
+func (a *prefixAccount) check(b *Broker, q api.Quota) error {
+	switch {
+	case a.readable >= q.Value:
+		return errcode.New(errcode.QuotaExceeded, "the topics with the prefix %q store %s, and their quota is %s: "+
+			"shorten their retention, trim or delete some, or ask for a higher quota",
+			q.Prefix, units.Size(a.readable), units.Size(q.Value))
+	case a.readable+a.removed >= q.Value && b.DiskTight():
+		return errcode.New(errcode.QuotaExceeded, "the topics with the prefix %q have reached their quota of %s, "+
+			"because %s of their removed records are still on the disk, which is almost full: retry later",
+			q.Prefix, units.Size(q.Value), units.Size(a.removed))
+	}
+	return nil
+}
+
+// measure replaces the account's upper bound with what the prefix has on the disk and in flight.
+func (a *prefixAccount) measure(b *Broker, prefix string) {
+	began := time.Now()
+	hasTime := func() bool { return time.Since(began) < measureTime }
+	// Look at the appends in flight first, so that one that finishes meanwhile counts twice instead of not at all.
+	a.readable, a.removed = a.admitted-a.finished.Load(), 0
+	for _, number := range b.partitionsWithPrefix(prefix) {
+		a.track(number)
+		readable, removed := b.bytesOnDisk(number, hasTime())
+		a.readable += readable
+		a.removed += removed
+	}
+	for number := range a.partitions {
+		if _, deleted := b.catalog.Deleted(number); !deleted || !hasTime() {
+			continue
+		}
+		removed, err := b.Log.PartitionBytes(number, 0, impossibleOffset)
+		a.removed += removed
+		if removed == 0 && err == nil {
+			delete(a.partitions, number)
+		}
+	}
+	a.nextMeasurement = time.Now().Add(measurePause * time.Since(began))
+}
+
+// bytesOnDisk returns the sizes of a partition's batches after and before its local log start offset. It only estimates
+// the first size if exact is false, or if an index is damaged.
+func (b *Broker) bytesOnDisk(number uint32, exact bool) (readable, removed int64) {
+	u, _ := b.catalog.Usage(number) // it is empty if the topic was just deleted
+	estimate := int64(b.Node.Size(number, u))
+	u.Start = min(max(u.Start, b.localLogStart(number)), u.End)
+	if !exact || u.End == 0 {
+		return estimate, 0
+	}
+	readable, err := b.measure(number, u)
+	if err != nil {
+		return estimate, 0
+	}
+	removed, _ = b.Log.PartitionBytes(number, 0, u.Start) // the log reports damage itself
+	return readable, removed
+}
