@@ -23,7 +23,8 @@ import (
 
 // exampleMembers has a valid value for each member that an operation requires.
 var exampleMembers = map[string]any{
-	"topic": "theirs", "name": "new", "partition": 0, "before": 1, "changes": []api.TopicChange{{Op: api.DeleteTopic, Name: "theirs"}},
+	"quotas": []api.Quota{{QuotaEntity: api.QuotaEntity{Prefix: "a"}, Name: api.StoredBytes, Value: 1}},
+	"topic":  "theirs", "name": "new", "partition": 0, "before": 1, "changes": []api.TopicChange{{Op: api.DeleteTopic, Name: "theirs"}},
 	"user": "writer", "permission": "read", "on": "new", "id": "0123456789abcdef", "group": "g",
 	"node": 2, "nodes": []int{2}, "address": "127.0.0.1:1", "level": 1, "offset": 0,
 	"role": "r", "principal": "User:nobody", "acls": []api.ACL{readAllGroups},

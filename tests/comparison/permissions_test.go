@@ -173,7 +173,9 @@ var permissionRequests = map[kmsg.Key]func(resources) kmsg.Request{
 			Group: r.group, Topics: []kmsg.OffsetDeleteRequestTopic{{Topic: r.name, Partitions: p}},
 		}
 	},
-	kmsg.DescribeClientQuotas:         func(resources) kmsg.Request { return &kmsg.DescribeClientQuotasRequest{} },
+	kmsg.DescribeClientQuotas: func(resources) kmsg.Request {
+		return &kmsg.DescribeClientQuotasRequest{Components: []quotaFilter{{EntityType: "user", Match: new("nobody")}}}
+	},
 	kmsg.DescribeUserSCRAMCredentials: func(resources) kmsg.Request { return describeUsers("nobody") },
 	kmsg.AlterUserSCRAMCredentials: func(r resources) kmsg.Request {
 		return &kmsg.AlterUserSCRAMCredentialsRequest{Upsertions: []upsertion{credential(r.name, 1)}}

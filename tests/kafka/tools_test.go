@@ -374,6 +374,8 @@ func (s *terminal) acls() {
 	s.expect("topics $ --create --topic carts")
 	s.expect("configs $ --alter --user shop --add-config SCRAM-SHA-256=[password=secret]", "^Completed updating")
 	s.expect("configs $ --describe --user shop", "'shop' are SCRAM-SHA-256=iterations=4096")
+	s.expect("configs $ --alter --user shop --add-config producer_byte_rate=1048576", "^Completed updating")
+	s.expect("configs $ --describe --user shop", "producer_byte_rate=1048576")
 	s.expect(acls + "--add --producer")
 	s.expect(acls + "--add --consumer --group checkout")
 	s.expect("acls $ --list --topic carts", `principal=User:shop, host=\*, operation=WRITE, permissionType=ALLOW`,

@@ -171,7 +171,7 @@ func (im *Importer) usersAndQuotas(ctx context.Context) (lines []string) {
 	quotas, failed := source.DescribeClientQuotas(ctx, false, nil)
 	for _, q := range quotas {
 		entity := strings.Trim(q.Entity.String(), "{}")
-		lines = append(lines, fmt.Sprintf("the quota of %s: Zue does not support Kafka's quotas", entity))
+		lines = append(lines, fmt.Sprintf("the quota of %s: set its byte rates with zue-client quota", entity))
 	}
 	// Other errors are ignored, because old versions of Kafka support neither request.
 	if errors.Is(errors.Join(err, failed), kerr.ClusterAuthorizationFailed) {

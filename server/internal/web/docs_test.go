@@ -12,6 +12,7 @@ import (
 	"github.com/zue-log/zue/server/internal/broker"
 	"github.com/zue-log/zue/server/internal/coordinator"
 	"github.com/zue-log/zue/server/internal/limit"
+	"github.com/zue-log/zue/server/internal/quota"
 	"github.com/zue-log/zue/server/internal/share"
 	"github.com/zue-log/zue/tests/harness/reference"
 )
@@ -29,6 +30,8 @@ Each server has these metrics at ` + "`/metrics`, besides the usual `go_*` and `
 func TestMetricsReferencePage(t *testing.T) {
 	st := state{limits: limit.New(limit.Plan{}), deadLetters: []coordinator.GroupCount{{}}}
 	st.Busiest = []broker.Load{{}}
+	st.BusiestUsers, st.MostRead = []*quota.Counter{{}}, []*quota.Counter{{}}
+	st.Prefixes = []api.QuotaUsage{{Used: new(int64)}}
 	st.dropped = []coordinator.GroupCount{{}}
 	st.dropTotals = map[share.State]uint64{share.Rejected: 0}
 	st.lags = []coordinator.Lag{{Partitions: []coordinator.PartitionLag{{Queue: &coordinator.QueueState{}}}}}
