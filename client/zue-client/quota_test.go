@@ -1,6 +1,7 @@
 package main
 
 import (
+	"strings"
 	"testing"
 
 	"github.com/stretchr/testify/require"
@@ -34,4 +35,14 @@ prefix "def"                   stored_bytes        1.0 GiB    0 B
 `), run("", "quota list --user root"))
 	require.Regexp(t, `\n1 +root +127.0.0.1:\d+ +zue +- +zue-go/`, run("", "clients --interval 1ms --user root").stdout)
 	require.Contains(t, run("", "clients --user ann").stderr, "not allowed to monitor")
+}
+
+func TestWorkSlowsDownForItsQuota(t *testing.T) {
+	address, run := startWithUsers(t)
+	for _, job := range []string{strings.Repeat("a", 1800), "b"} {
+		require.Equal(t, exitOK, run(job, "produce default --user root").code)
+	}
+	require.Equal(t, exitOK, run("", "quota set user:root consumer_byte_rate=1000 --user root").code)
+	got := startWork(t.Context(), address, "--from start --until-empty --user root", "cut -c 1").wait()
+	require.Equal(t, ok("a\nb\n"), ignoreStderr(got), got.stderr)
 }

@@ -176,6 +176,9 @@ var permissionRequests = map[kmsg.Key]func(resources) kmsg.Request{
 	kmsg.DescribeClientQuotas: func(resources) kmsg.Request {
 		return &kmsg.DescribeClientQuotasRequest{Components: []quotaFilter{{EntityType: "user", Match: new("nobody")}}}
 	},
+	kmsg.AlterClientQuotas: func(r resources) kmsg.Request {
+		return alterQuota(quotaOp{Key: "producer_byte_rate", Value: 1}, quotaEntity{Type: "user", Name: &r.name})
+	},
 	kmsg.DescribeUserSCRAMCredentials: func(resources) kmsg.Request { return describeUsers("nobody") },
 	kmsg.AlterUserSCRAMCredentials: func(r resources) kmsg.Request {
 		return &kmsg.AlterUserSCRAMCredentialsRequest{Upsertions: []upsertion{credential(r.name, 1)}}

@@ -201,7 +201,7 @@ func (b *Broker) topicName(p *PartitionRef) string {
 	return t.Name
 }
 
-// bytesPerRecord returns each record's share of a stored batch, so that reading a batch costs the same in all protocols.
+// bytesPerRecord returns each record's share of a stored batch, so that a batch costs the same in all protocols.
 func bytesPerRecord(b *storage.PartitionBatch) int {
 	h, _ := batch.ParseHeader(b.Body) // the log has verified the batch
 	count := max(int(h.Count), 1)

@@ -175,8 +175,9 @@ func (s *session) prepayAppend() error {
 		return nil
 	}
 	caller := s.access(&s.Identity, s.Meter)
-	if err := caller.PrepayAppend(s.dec.FrameSize() + broker.RecordFraming); caller.Err == nil {
-		return err
+	err := caller.PrepayAppend(s.dec.FrameSize() + broker.RecordFraming)
+	if caller.Err != nil {
+		return nil // the response to the append reports that the authentication has ended
 	}
-	return nil // the response to the append reports that the authentication has ended
+	return err
 }

@@ -21,8 +21,8 @@ func (a *app) quotaCommand() *cobra.Command {
 	cmd := cli.Parent(&cobra.Command{
 		Use:   "quota",
 		Short: "Limit the byte rates of clients, and the size of a team's topics",
-		Long: `An entity is user:<name>, client:<id>, both together, or prefix:<beginning of topic names>. The name or id *
-sets the default for each user or client id. The quotas are:
+		Long: `An entity is user:<name>, client:<id>, both together, or prefix:<beginning of topic names>.
+The name or id * sets the default for each user or client id. The quotas are:
   producer_byte_rate  bytes per second that a user or client id may append
   consumer_byte_rate  bytes per second that it may read from each node
   stored_bytes        bytes that the topics with a prefix may keep on a node's disk
