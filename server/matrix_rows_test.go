@@ -91,6 +91,8 @@ var kafkaRows = []matrixRow{
 	row("ListPartitionReassignments", "describe $cluster", `{}`),
 	row("OffsetDelete", "delete group:$group, read $topic", `{"Group":"$group",`+firstPartition+`}`),
 	row("DescribeClientQuotas", "describe-configs $cluster", `{}`),
+	row("AlterClientQuotas", "alter-configs $cluster",
+		`{"Entries":[{"Entity":[{"Type":"user","Name":"$user"}],"Ops":[{"Key":"producer_byte_rate","Value":1e9}]}]}`),
 	row("DescribeUserSCRAMCredentials", "describe $cluster", `{}`),
 	row("AlterUserSCRAMCredentials", "alter $cluster", `{"Deletions":[{"Name":"$user","Mechanism":1}]}`),
 	row("AlterUserSCRAMCredentials", needsAdmin, `{"Deletions":[{"Name":"$admin","Mechanism":1}]}`).
@@ -155,6 +157,7 @@ var operationRows = []matrixRow{
 		`{"group":"$group","to_group":"$source"}`).when("to the offsets of another group"),
 	row("group.settings", "describe-configs group:$queue", `{"group":"$queue"}`).reveals("$dead"),
 
+	row("node.clients", "role zue-monitor", `{}`).or("describe $cluster"),
 	row("node.hash", needsAdmin, `{"offset":0}`),
 	row("node.status", anyUser, `{}`),
 	wholeStatus("node.status", `{}`),
@@ -163,6 +166,8 @@ var operationRows = []matrixRow{
 	row("queue.forget", "read group:$queue, read $topic", `{"group":"$queue","topic":"$topic"}`),
 	row("queue.redrive", needsWorker, `{"group":"$queue","topic":"$topic"}`),
 
+	row("quota.list", "describe-configs $cluster", `{}`),
+	row("quota.set", "alter-configs $cluster", `{"quotas":[{"prefix":"$topic","name":"partitions","value":9}]}`),
 	row("role.assign", "alter $cluster", `{"user":"$user","role":"staff"}`),
 	row("role.assign", needsAdmin, `{"user":"$user","role":"zue-admin"}`).when("to make an administrator"),
 	row("role.delete", "alter $cluster", `{"role":"$role"}`),
