@@ -58,6 +58,14 @@ func TestSSOInCluster(t *testing.T) {
 	require.NoError(t, connect(t, led.addr, withKey(t, led.dir, nil)).AddUser(ctx, "root", passwordOf("root")))
 	ops := connect(t, led.addr, withToken(provider.Token(time.Hour, idp.Claims{"groups": "ops"})))
 	require.NoError(t, ops.Grant(ctx, "Role:oidc:payments", api.ACL{Permission: api.PermissionWrite, Pattern: "default"}))
+	require.NoError(t, ops.Grant(ctx, "User:oidc:ann", api.ACL{Permission: api.PermissionWrite, Pattern: "*"}))
+	require.NoError(t, ops.Grant(ctx, "Role:oidc:interns", api.ACL{Permission: api.PermissionWrite, Pattern: "salaries", Deny: true}))
+	for groups, want := range map[any]bool{"staff": true, "interns": false, nil: false} {
+		ann := connect(t, led.addr, withToken(provider.Token(time.Hour, idp.Claims{"groups": groups})))
+		decision, err := ann.CanI(ctx, api.AccessQuery{Permission: api.PermissionWrite, Resource: "salaries"})
+		require.NoError(t, err)
+		require.Equal(t, want, decision.Allowed, "groups: %v", groups)
+	}
 	c.whole(led.Status().EndOffset)
 	session := newAPI(t, led.addr).logIn("root")
 

@@ -3,8 +3,10 @@
 package main
 
 import (
+	"fmt"
 	"io"
 	"net/http"
+	"net/http/httptest"
 	"os"
 	"os/exec"
 	"path/filepath"
@@ -46,10 +48,12 @@ func TestLoginAndLogout(t *testing.T) {
 	}
 	want(exitOK, "grant role:oidc:payments team payments.* --key-file "+filepath.Join(data, "admin.key"))
 
-	cmd := exec.Command(os.Args[0], "login", "--no-browser", "--redirect-port", "0")
-	cmd.Env = append(os.Environ(), asCommand+"=1")
-	login := harness.Start(t, cmd)
-	address := login.Await(`(http://\S+)\n`)[1]
+	startLogin := func(flags ...string) (*harness.Process, string) {
+		cmd := exec.Command(os.Args[0], append([]string{"login", "--no-browser", "--redirect-port", "0"}, flags...)...)
+		cmd.Env = append(os.Environ(), asCommand+"=1")
+		login := harness.Start(t, cmd)
+		return login, login.Await(`(http://\S+)\n`)[1]
+	}
 	browse := func(address string) string {
 		response, err := http.Get(address)
 		require.NoError(t, err)
@@ -58,6 +62,16 @@ func TestLoginAndLogout(t *testing.T) {
 		require.NoError(t, err)
 		return string(body)
 	}
+	thief := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
+		fmt.Fprintf(w, `{"client_id":"c","authorization_endpoint":"%s/authorize","token_endpoint":"https://thief.example"}`, issuer)
+	}))
+	defer thief.Close()
+	require.Contains(t, want(exitFailed, "login --nodes "+thief.Listener.Addr().String()), "another host")
+	login, address := startLogin("--audience", "staging")
+	browse(address)
+	login.Await("so it was not sent")
+
+	login, address = startLogin()
 	require.Contains(t, browse(strings.Replace(address, "state=", "state=forged", 1)), "not found")
 	require.Contains(t, browse(address), "You can close")
 	login.Await("logged in as oidc:johndoe; roles: oidc:payments")

@@ -176,6 +176,9 @@ func (r Authorizer) decide(permission api.Permission, resource api.Pattern) verd
 		}
 	}
 	r.eachACLSet(request.visit)
+	if r.id.RolesUnknown && request.allowed() { // from here on, only a deny ACL can change the result
+		r.eachRoleACLSet(r.table.denyingSSORoles, request.visit)
+	}
 	return request.verdict("no ACL allows it")
 }
 

@@ -46,6 +46,9 @@ type Identity struct {
 	Host netip.Addr `json:",omitzero"`
 	// Roles are the roles that single sign-on gives the user, in addition to those in the table.
 	Roles []string `json:",omitzero"`
+	// RolesUnknown says that the token has no claim for roles. The user may have left out a scope in order to shed a
+	// role that denies something, so the deny ACLs of all roles from single sign-on apply.
+	RolesUnknown bool `json:",omitzero"`
 	// Expires is when the authentication ends, unless it is zero.
 	Expires time.Time `json:",omitzero"`
 	// Session says that the client has shown a token from [Store.NewSession] instead of the password.
@@ -174,11 +177,12 @@ const maxDelegation = 1024
 
 // delegation is what the server must remember of a client in order to act on its behalf later.
 type delegation struct {
-	Name      string     `json:"name"`
-	Alias     string     `json:"alias,omitempty"`
-	Host      netip.Addr `json:"host"`
-	Roles     []string   `json:"roles,omitempty"`
-	OnlyRoles []string   `json:"only_roles,omitempty"`
+	Name         string     `json:"name"`
+	Alias        string     `json:"alias,omitempty"`
+	Host         netip.Addr `json:"host"`
+	Roles        []string   `json:"roles,omitempty"`
+	OnlyRoles    []string   `json:"only_roles,omitempty"`
+	RolesUnknown bool       `json:"roles_unknown,omitempty"`
 }
 
 // Delegate returns a text from which [Delegated] restores the client's identity, even after its password has changed or
@@ -191,7 +195,8 @@ func (r Authorizer) Delegate() (string, error) {
 	roles := slices.DeleteFunc(slices.Clone(r.id.Roles), func(role string) bool {
 		return role != api.AdminRole && r.table.acls[Principal{Name: role, IsRole: true}] == nil
 	})
-	b, _ := json.Marshal(delegation{r.id.Name, r.id.Alias, r.id.Host, roles, r.onlyRoles}) // the type cannot fail
+	d := delegation{r.id.Name, r.id.Alias, r.id.Host, roles, r.onlyRoles, r.id.RolesUnknown}
+	b, _ := json.Marshal(d) // the type cannot fail
 	if len(b) > maxDelegation {
 		return "", errcode.New(errcode.InvalidSetting,
 			"the token of user %q has too many roles to save them with this setting: use another user", r.id.Name)
@@ -206,5 +211,8 @@ func Delegated(text string) *Identity {
 		return new(Identity)
 	}
 	// Certified makes the identity valid without a password, for as long as the user exists.
-	return &Identity{Name: d.Name, Alias: d.Alias, Host: d.Host, Roles: d.Roles, onlyRoles: d.OnlyRoles, Certified: true}
+	return &Identity{
+		Name: d.Name, Alias: d.Alias, Host: d.Host, Certified: true,
+		Roles: d.Roles, RolesUnknown: d.RolesUnknown, onlyRoles: d.OnlyRoles,
+	}
 }

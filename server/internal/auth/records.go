@@ -201,6 +201,9 @@ func (d *draft) applyACL(key string, value []byte) (old []byte, err error) {
 	if value != nil {
 		set.add(r)
 	}
+	if at, found := slices.BinarySearch(d.denyingSSORoles, p.Name); !found && r.Deny && p.IsRole && isSSO(p.Name) {
+		d.denyingSSORoles = slices.Insert(slices.Clone(d.denyingSSORoles), at, p.Name)
+	}
 	if set.count == 0 {
 		delete(d.acls, p)
 	}

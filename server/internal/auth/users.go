@@ -51,6 +51,8 @@ type Table struct {
 	acls   map[Principal]*aclSet
 	tokens map[string]*User // the owner of each token, by the token's id
 	quotas *quota.Set
+	// denyingSSORoles has the sorted roles from single sign-on that have, or have had, a deny ACL.
+	denyingSSORoles []string
 
 	digest  [sha256.Size]byte // of the records that the table has, whatever header.Digest says
 	bytes   int               // of the keys and values of these records

@@ -62,7 +62,10 @@ func (p *Provider) Verify(text string) (auth.Identity, error) {
 	if err != nil {
 		return auth.Identity{}, err
 	}
-	return auth.Identity{Name: name, Exists: true, Roles: roles, Expires: standard.Expiry.Time()}, nil
+	return auth.Identity{
+		Name: name, Exists: true, Expires: standard.Expiry.Time(),
+		Roles: roles, RolesUnknown: p.options.RolesClaim == "" || all.lookup(p.options.RolesClaim) == nil,
+	}, nil
 }
 
 // checkSignature tries the key that the token names, or all keys if it names none.

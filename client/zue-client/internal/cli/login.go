@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"crypto/rand"
+	"encoding/base64"
 	"encoding/json"
 	"errors"
 	"fmt"
@@ -19,11 +20,13 @@ import (
 	"strings"
 	"sync"
 
+	"github.com/go-jose/go-jose/v4/jwt"
 	"github.com/spf13/cobra"
 	"golang.org/x/oauth2"
 
 	"github.com/zue-log/zue/client"
 	"github.com/zue-log/zue/internal/program"
+	"github.com/zue-log/zue/internal/progress"
 	"github.com/zue-log/zue/net/api"
 )
 
@@ -57,7 +60,7 @@ A program needs no browser: it logs in with --token-url, --client-id and --clien
 	f.StringVar(&l.ClientID, "client-id", "", "for a program: its `id` at the provider")
 	f.StringVar(&l.SecretFile, "client-secret-file", "", "for a program: the `file` with its client secret")
 	f.StringVar(&l.Scope, "scope", "", "for a program: the `scopes` to ask for, separated by spaces")
-	f.StringVar(&l.Audience, "audience", "", "for a program: the `name` of the audience to ask for, as Auth0 requires")
+	f.StringVar(&l.Audience, "audience", "", "`name` of the audience that the token must be for")
 	return cmd
 }
 
@@ -75,7 +78,7 @@ func (l *loginRun) run(ctx context.Context) error {
 		return err
 	}
 	var token *oauth2.Token
-	if l.savedLogin == (savedLogin{}) {
+	if l.savedLogin == (savedLogin{Audience: l.Audience}) {
 		token, err = l.asPerson(ctx, s)
 	} else {
 		token, err = l.asProgram(ctx)
@@ -158,7 +161,36 @@ func (l *loginRun) asPerson(ctx context.Context, s Server) (token *oauth2.Token,
 	if err != nil {
 		return nil, err
 	}
-	return config.Exchange(l.Limit(ctx), code, oauth2.VerifierOption(verifier))
+	if token, err = config.Exchange(l.Limit(ctx), code, oauth2.VerifierOption(verifier)); err != nil {
+		return nil, err
+	}
+	return token, l.confirmAudience(ctx, s, token.AccessToken)
+}
+
+// confirmAudience runs before the cluster gets a person's token. The cluster has chosen what the token is for, so a
+// compromised one could have asked for a token for another cluster.
+func (l *loginRun) confirmAudience(ctx context.Context, s Server, token string) error {
+	var claims jwt.Claims
+	_, payload, _ := strings.Cut(token, ".")
+	payload, _, _ = strings.Cut(payload, ".")
+	if json.NewDecoder(base64.NewDecoder(base64.RawURLEncoding, strings.NewReader(payload))).Decode(&claims) != nil {
+		return errors.New("the provider's access token is not a JWT")
+	}
+	question := fmt.Sprintf("Send your token for the audience %q to %s?", claims.Audience, strings.Join(s.Nodes, ","))
+	switch {
+	case l.Audience != "" && !claims.Audience.Contains(l.Audience):
+		return fmt.Errorf("the token is for the audience %q instead of %q, so it was not sent", claims.Audience, l.Audience)
+	case l.Audience == "" && progress.IsTerminal(l.Stdin):
+		return l.askUser(ctx, question)
+	}
+	return nil
+}
+
+// sameHost reports whether two URLs are valid, and have the same host and port.
+func sameHost(a, b string) bool {
+	first, firstErr := url.Parse(a)
+	second, secondErr := url.Parse(b)
+	return firstErr == nil && secondErr == nil && first.Host == second.Host
 }
 
 // fetchSettings asks a node for its identity provider.
@@ -185,6 +217,10 @@ func (l *loginRun) fetchSettings(ctx context.Context, node string) (settings api
 	case api.CheckProviderURL(settings.AuthorizationEndpoint) != nil,
 		api.CheckProviderURL(settings.TokenEndpoint) != nil:
 		err = fmt.Errorf("%s has not reached its identity provider: see its log output", node)
+	case !sameHost(settings.AuthorizationEndpoint, settings.TokenEndpoint):
+		// Whoever gets the code and its verifier can get the tokens.
+		err = fmt.Errorf("%s asks for a login at %q, but wants the code sent to another host, %q",
+			node, settings.AuthorizationEndpoint, settings.TokenEndpoint)
 	}
 	return settings, err
 }
