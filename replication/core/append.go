@@ -116,6 +116,9 @@ type Batch struct {
 	// SkippedOffsets is how many offsets to skip after ExpectedEnd, so that a batch imported from Kafka keeps its
 	// original offset. It must be 0 in other batches.
 	SkippedOffsets uint64
+	// Essential lets the batch use the last of the disk reserve, like the entries that remove records. It is for a
+	// small batch without which no records can be removed, such as the audit record of an administrator's trim.
+	Essential bool
 
 	// BaseOffset is the offset of the first record in the partition.
 	BaseOffset uint64

@@ -165,6 +165,8 @@ func (c *Core) freeSpaceForBatch(b *Batch) FreeSpace {
 			return SpaceForReserved
 		}
 		return SpaceForNone // accepted even if the disk has space for no records
+	case b.Essential:
+		return SpaceForNone
 	case c.isInternalPartition(b.Partition): // an internal topic, which may still grow when users' topics may not
 		return SpaceForReserved
 	}

@@ -31,11 +31,13 @@ func TestFullDisks(t *testing.T) {
 		change := func(op catalog.Op, name string) *core.Append {
 			return core.NewChanges(catalog.Change{Op: op, Name: name, Partitions: 1})
 		}
+		essential := to(2)
+		essential.Batches[0].Essential = true
 		for a, needs := range map[*core.Append]core.FreeSpace{
 			to(1): core.SpaceForAll, to(2): core.SpaceForReserved, to(2, 1): core.SpaceForAll, core.NewControl(catalog.IssueProducerID()): core.SpaceForAll,
 			change(catalog.Create, fmt.Sprint("new", n)): core.SpaceForAll, change(catalog.Grow, "a"): core.SpaceForAll,
 			change(catalog.Grow, reservedTopic): core.SpaceForReserved, change(catalog.Create, "a"): core.SpaceForNone,
-			change(catalog.Alter, "a"): core.SpaceForNone,
+			change(catalog.Alter, "a"): core.SpaceForNone, essential: core.SpaceForNone,
 		} {
 			var want error
 			if median > needs {

@@ -198,14 +198,26 @@ type ExtraRecords struct {
 	Records []batch.Record
 	// FlagFile is the name of an empty flag file to create in the new data directory.
 	FlagFile string
+	// AuditRecords, if there are any, are appended to AuditTopic, which is likewise created if necessary.
+	AuditTopic   catalog.Change
+	AuditRecords []batch.Record
 }
 
 // appendExtraRecords appends the caller's extra records, such as the newest list of users, to the rebuilt log. It
 // creates their topic if necessary. The new cluster's only node commits these entries when it starts.
 func (s *Source) appendExtraRecords(log *storage.Log) error {
-	name := s.ExtraRecords.Topic.Name
+	extra := s.ExtraRecords
+	if err := s.appendToTopic(log, extra.Topic, extra.Records); err != nil || len(extra.AuditRecords) == 0 {
+		return err
+	}
+	return s.appendToTopic(log, extra.AuditTopic, extra.AuditRecords)
+}
+
+// appendToTopic appends records to the first partition of a topic, which it creates unless the new log has it.
+func (s *Source) appendToTopic(log *storage.Log, creation catalog.Change, records []batch.Record) error {
+	name := creation.Name
 	if _, exists := s.catalog.Reader().Lookup(name); !exists {
-		body, refused := s.catalog.Change([]catalog.Change{s.ExtraRecords.Topic})
+		body, refused := s.catalog.Change([]catalog.Change{creation})
 		if refused[0] != nil {
 			return refused[0]
 		}
@@ -214,7 +226,7 @@ func (s *Source) appendExtraRecords(log *storage.Log) error {
 		}
 	}
 	t, _ := s.catalog.Reader().Lookup(name)
-	for rest := s.ExtraRecords.Records; len(rest) > 0; {
+	for rest := records; len(rest) > 0; {
 		count := 0
 		for size := 0; count < len(rest) && size < extraBatchBytes; count++ {
 			size += len(rest[count].Key) + len(rest[count].Value)

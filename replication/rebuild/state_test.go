@@ -19,9 +19,11 @@ func TestCarrySurvivesPowerFailure(t *testing.T) {
 	plan, err := PlanFor(t.Context(), newHistory(t).listing(t), "", Point{})
 	require.NoError(t, err)
 	carry := &ExtraRecords{
-		Topic:    catalog.Change{Op: catalog.Create, Name: "state", Partitions: 1},
-		Records:  []batch.Record{{Value: []byte("newest")}},
-		FlagFile: "marker",
+		Topic:        catalog.Change{Op: catalog.Create, Name: "state", Partitions: 1},
+		Records:      []batch.Record{{Value: []byte("newest")}},
+		FlagFile:     "marker",
+		AuditTopic:   catalog.Change{Op: catalog.Create, Name: "audit", Partitions: 1},
+		AuditRecords: []batch.Record{{Value: []byte("restored")}},
 	}
 	for n, interrupted := 1, true; interrupted; n++ {
 		disk := vfs.NewMem()
@@ -46,6 +48,9 @@ func TestCarrySurvivesPowerFailure(t *testing.T) {
 		state, err := src.State(t.Context(), "state")
 		require.NoError(t, err)
 		require.Equal(t, "newest", string(state.Values[""]), "power failure before operation %d", n)
+		state, err = src.State(t.Context(), "audit")
+		require.NoError(t, err)
+		require.Equal(t, "restored", string(state.Values[""]), "power failure before operation %d", n)
 		require.NoError(t, src.Close())
 	}
 }
