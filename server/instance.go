@@ -227,7 +227,7 @@ func (in *instance) raftConfig() core.Config {
 		SegmentBytes:    o.Storage.SegmentBytes,
 		RetentionTicks:  ticks(o.CleanInterval),
 		AwayTicks:       ticks(o.MaxDowntime),
-		ReservedTopics:  []string{wire.UsersTopic, wire.OffsetsTopic},
+		ReservedTopics:  []string{wire.UsersTopic, wire.OffsetsTopic, wire.AuditTopic, wire.AccessAuditTopic},
 		MayBootstrap:    in.cluster.MayBootstrap,
 		CheckpointBytes: o.checkpointBytes(),
 	}
@@ -314,6 +314,8 @@ func (in *instance) serve() {
 		DiskTight:     in.node.DiskTight,
 		ScrubInterval: o.Server.ScrubInterval,
 		ScrubRate:     o.Server.ScrubRate,
+		Self:          o.Self,
+		AuditInterval: broker.DefaultAuditInterval,
 		Logger:        m.logger,
 	}
 	if o.test.tune != nil {
@@ -332,6 +334,7 @@ func (in *instance) serve() {
 		Keys:        m.keys,
 		Users:       in.users,
 		SSO:         in.sso,
+		Audit:       in.broker.AuditTally(),
 		Alone:       in.cluster.Alone,
 		Logger:      m.logger,
 		Descriptors: fileLimitMinus(reservedFiles),

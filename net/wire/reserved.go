@@ -28,3 +28,12 @@ var kafkaTopics = []string{OffsetsTopic, "__transaction_state", "__share_group_s
 func ReservedTopic(name string) bool {
 	return strings.HasPrefix(name, ReservedPrefix) || name == FormerUsersTopic || slices.Contains(kafkaTopics, name)
 }
+
+// The topics of the audit log: one for administrative changes, and one for authentications and refusals.
+const (
+	AuditTopic       = ReservedPrefix + "audit"
+	AccessAuditTopic = ReservedPrefix + "audit_access"
+)
+
+// IsAuditTopic reports whether a topic is one of those of the audit log.
+func IsAuditTopic(name string) bool { return name == AuditTopic || name == AccessAuditTopic }

@@ -354,6 +354,7 @@ func (r *rebuilder) replace(
 	if err := r.confirm(ctx); err != nil {
 		return err
 	}
+	r.auditRebuild(src, "cluster recovered")
 	id, err := r.build(src, func() (core.Identity, error) { return src.Replace(ctx, dir, old) })
 	if err != nil {
 		return err

@@ -88,6 +88,7 @@ func (r *rebuilder) restoreUsers(ctx context.Context, src *rebuild.Source, conte
 		r.warn("some changes to users are lost: check them with zue-client user list and zue-client role list")
 	}
 	r.reportUsers(after.ChangesSince(before))
+	r.auditRebuild(src, "cluster restored")
 	if len(keptTable.List()) == 0 {
 		fmt.Fprintln(r.out, noUsersAdvice)
 	}

@@ -188,6 +188,11 @@ func (r Authorizer) mayOpenInternal(permission api.Permission, topic string) boo
 	readOnly := permission == api.PermissionDescribe ||
 		permission == api.PermissionDescribeConfigs ||
 		permission == api.PermissionRead
+	if wire.IsAuditTopic(topic) {
+		// Administrators may trim these topics and change their retention. The broker refuses to delete them.
+		expires := permission == api.PermissionDelete || permission == api.PermissionAlterConfigs
+		return readOnly || expires && r.administrator
+	}
 	return readOnly && topic != wire.UsersTopic && (r.administrator || topic == wire.OffsetsTopic)
 }
 
@@ -375,7 +380,7 @@ func (r Authorizer) CheckChange(change UserChange, id *Identity) error {
 			"a client with a certificate is not allowed to create a token: authenticate with a password, "+
 				"or ask an administrator")
 	case change.Op == UserCreateToken, change.Op == UserRevokeToken,
-		change.Role == api.AdminRole, r.table.user(change.Name).administrator():
+		change.Role == api.AdminRole, r.table.user(change.Name).administrator(), r.table.concernsAuditors(change):
 		return r.CheckAdministrator()
 	}
 	return r.CheckCluster(api.PermissionAlter)

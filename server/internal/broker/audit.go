@@ -11,6 +11,7 @@ import (
 )
 
 // The leader logs each change of a topic, a group, a user or a node. docs/guides/monitoring.md lists the lines.
+// In a cluster with users, Caller.Audited also writes each change to the audit topic.
 
 // Requester identifies, for the audit log, the client that requested a change. A follower forwards it with the change.
 type Requester struct {

@@ -62,7 +62,11 @@ func (c *Caller) StartBackup() (*Backup, error) {
 			"%d backups of this node are in progress, which is the maximum: retry later, or back up another node",
 			MaxBackups)
 	}
-	snap, err := b.snapshotForBackup()
+	var snap *storage.Snapshot
+	err := c.Audited(Rescue, Events("backup started", "node", b.Self), func() (err error) {
+		snap, err = b.snapshotForBackup()
+		return err
+	})
 	if err != nil {
 		b.backups.Add(-1)
 		return nil, b.Error(err)

@@ -42,6 +42,7 @@ type Options struct {
 	Log     *storage.Log
 	Dir     string             // of Log
 	Sync    storage.SyncPolicy // of Log
+	Self    core.NodeID
 	Node    Node
 	Cluster Cluster
 	Keys    *auth.Keyring
@@ -60,6 +61,8 @@ type Options struct {
 	// disables them. ScrubRate is their speed in bytes per second.
 	ScrubInterval time.Duration
 	ScrubRate     int64
+	// AuditInterval is the time between two calls of [Broker.FlushAudit]. With 0, the broker never calls it.
+	AuditInterval time.Duration
 	Logger        *slog.Logger
 }
 
@@ -73,6 +76,7 @@ type Broker struct {
 	operations map[string]*Operation // the handlers of administrative operations, by name
 	traffic    traffic               // the byte rates and the usage of clients
 	prefixes   prefixAccounts        // the usage of prefixes that have quotas
+	audit      *auditLog
 
 	// damageCount is the number of damaged ranges that the last scrub found in segment files. It is at least 1 if a
 	// read has found damage since.
@@ -94,17 +98,22 @@ func New(o Options) *Broker {
 		catalog:    o.Node.Catalog(),
 		deadlines:  newDeadlines(o.Limits.Stopping),
 		operations: map[string]*Operation{},
+		audit:      newAuditLog(),
 	}
 	b.partitions = o.Node.Partitions().With(partition.ReadUncommitted)
 	Handle(b, forwardAppend, (*Caller).appendForwarded)
 	Handle(b, newProducerID, (*Caller).createProducerID)
 	Handle(b, describeQuorum, (*Caller).describeQuorum)
+	Handle(b, forwardAudit, appendForwardedAudit)
 	b.handleTopicReads()
 	b.handleTopicChanges()
 	b.handleUsers()
 	b.handleQuotas()
 	b.handleCluster()
 	o.Scheduler.Go(&b.tasks, b.logOutages)
+	if o.AuditInterval > 0 {
+		b.tasks.Go(b.flushAuditRegularly)
+	}
 	if o.ScrubInterval > 0 {
 		b.tasks.Go(b.scrubRegularly)
 	}
@@ -112,7 +121,13 @@ func New(o Options) *Broker {
 }
 
 // Wait waits for the broker's goroutines. They end when Limits.Stopping has ended, and all backups are closed.
-func (b *Broker) Wait() { b.tasks.Wait() }
+// It then writes the last audit records, so the node must still be running.
+func (b *Broker) Wait() {
+	b.tasks.Wait()
+	if b.AuditInterval > 0 {
+		b.flushAuditFinally()
+	}
+}
 
 // Caller is the broker's API for one client during one request. Its methods check the client's permissions and resource
 // limits. They must not be called concurrently.
@@ -132,6 +147,7 @@ type Caller struct {
 	defaults        *settingDefaults // nil until the request needs them
 	caughtUp        bool             // this node has caught up with the leader during the request
 	waitedForRepair bool             // the request has waited for a repair of the log, which it does only once
+	filtering       uint8            // the number of calls of BeginFiltering that have not ended
 
 	downloads downloads    // the state of the request's reads from tiered storage
 	holds     storageHolds // of the batches that have passed CheckBatch

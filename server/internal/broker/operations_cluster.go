@@ -142,17 +142,18 @@ func (c *Caller) checkMembership(objection func(*health.Cluster) string) error {
 }
 
 // changeCluster runs a change of the cluster, if the caller is an administrator and this node leads.
-func (c *Caller) changeCluster(do func(context.Context) error) error {
+func (c *Caller) changeCluster(events []Event, do func(context.Context) error) error {
 	if err := c.CheckAdministrator(); err != nil {
 		return err
 	}
-	return c.broker.Cluster.Change(c.broker.Limits.Stopping, do)
+	return c.Audited(Rescue, events, func() error { return c.broker.Cluster.Change(c.broker.Limits.Stopping, do) })
 }
 
 // transfer moves the leadership to the given node, or to any suitable one for node 0, and returns the new leader.
 func transfer(c *Caller, m api.NodeID) (api.NodeID, error) {
 	var next core.NodeID
-	err := c.changeCluster(func(ctx context.Context) (err error) {
+	events := Events("leader changed", "to", m.Node)
+	err := c.changeCluster(events, func(ctx context.Context) (err error) {
 		next, err = c.broker.Cluster.Transfer(ctx, core.NodeID(m.Node))
 		return err
 	})
@@ -170,7 +171,8 @@ func removeNodes(c *Caller, m api.NodeIDs) (api.None, error) {
 	for i, n := range m.Nodes {
 		ids[i] = core.NodeID(n)
 	}
-	err := c.changeCluster(func(ctx context.Context) error { return c.broker.Cluster.Remove(ctx, ids) })
+	events := Events("nodes removed", "nodes", m.Nodes)
+	err := c.changeCluster(events, func(ctx context.Context) error { return c.broker.Cluster.Remove(ctx, ids) })
 	c.broker.LogChange(c.Requester(), err, "nodes removed", "nodes", m.Nodes)
 	return api.None{}, err
 }
@@ -181,7 +183,8 @@ func addNode(c *Caller, m api.NewNode) (api.None, error) {
 	if err := c.checkMembership(func(nodes *health.Cluster) string { return nodes.AgainstAdding(m) }); err != nil {
 		return api.None{}, err
 	}
-	err := c.changeCluster(func(ctx context.Context) error {
+	events := Events("node added or replaced", "node", m.Node, "address", m.Address)
+	err := c.changeCluster(events, func(ctx context.Context) error {
 		return c.broker.Cluster.Add(ctx, core.Node{ID: core.NodeID(m.Node), Address: m.Address}, m.Leader)
 	})
 	c.broker.LogChange(c.Requester(), err, "node added or replaced", "node", m.Node, "address", m.Address)
@@ -195,15 +198,17 @@ const claimTimeout = 10 * time.Minute
 func claimBucket(c *Caller, m api.BucketClaim) (api.None, error) {
 	ctx, cancel := context.WithTimeout(c.broker.Limits.Stopping, claimTimeout)
 	defer cancel()
+	events := Events("bucket claimed", "accept_loss", m.AcceptLoss)
 	// Ignore the context of changeCluster, whose timeout is too short for listing a bucket.
-	err := c.changeCluster(func(context.Context) error { return c.broker.Node.ClaimBucket(ctx, m.AcceptLoss) })
+	err := c.changeCluster(events, func(context.Context) error { return c.broker.Node.ClaimBucket(ctx, m.AcceptLoss) })
 	c.broker.LogChange(c.Requester(), err, "bucket claimed", "accept_loss", m.AcceptLoss)
 	return api.None{}, err
 }
 
 // raiseLevel raises the cluster's format level, the equivalent of Kafka's metadata.version.
 func raiseLevel(c *Caller, m api.FormatLevel) (api.None, error) {
-	err := c.changeCluster(func(ctx context.Context) error {
+	events := Events("format level raised", "format_level", m.Level)
+	err := c.changeCluster(events, func(ctx context.Context) error {
 		return c.broker.Node.RaiseLevel(ctx, catalog.Level(m.Level))
 	})
 	c.broker.LogChange(c.Requester(), err, "format level raised", "format_level", m.Level)

@@ -218,7 +218,7 @@ func (c *Caller) commitUsers(changes []auth.UserChange) (done api.None, err erro
 	if err := b.Keys.CheckStrong(); err != nil && !b.Cluster.Alone() {
 		return done, err
 	}
-	err = b.Users.Change(b.Limits.Aborted, changes, *c.author())
+	err = c.appendUserChanges(changes)
 	for _, m := range changes {
 		b.LogChange(c.Requester(), err, userEvents[m.Op], userAttrs(m)...)
 	}
@@ -234,6 +234,31 @@ func (c *Caller) commitUsers(changes []auth.UserChange) (done api.None, err erro
 	}
 	// Without the sync, a crash could bring back a revoked permission.
 	return done, b.syncNow()
+}
+
+// appendUserChanges commits changes to users after their audit records.
+func (c *Caller) appendUserChanges(changes []auth.UserChange) error {
+	b := c.broker
+	if !c.Auditing() {
+		// The first user begins the audit log. An invalid change must leave the cluster without one.
+		t, err := b.userTable()
+		if err != nil {
+			return err
+		}
+		if _, err := t.Change(changes, *c.author()); err != nil {
+			return err
+		}
+	}
+	events := make([]Event, len(changes))
+	for i, m := range changes {
+		// The node that has forwarded the changes may have outdated permissions.
+		if err := c.CheckChange(m, c.author()); err != nil {
+			return err
+		}
+		events[i] = Event{name: userEvents[m.Op], attrs: userAttrs(m)}
+	}
+	change := func() error { return b.Users.Change(b.Limits.Aborted, changes, *c.author()) }
+	return c.recordChange(Ordinary, events, change)
 }
 
 // ChangeUsers applies changes to users atomically. [auth.Authorizer.CheckChange] defines the required permissions. A

@@ -258,6 +258,7 @@ type Usage struct {
 	BusiestUsers   []*quota.Counter
 	MostRead       []*quota.Counter // topics
 	Prefixes       []api.QuotaUsage
+	Audit          AuditStats
 }
 
 // Usage returns the broker's current statistics, with details for at most busiestTopics topics and as many users.
@@ -273,6 +274,7 @@ func (b *Broker) Usage(busiestTopics int) Usage {
 		BusiestUsers:   b.traffic.users.Busiest(busiestTopics),
 		MostRead:       b.traffic.topics.Busiest(busiestTopics),
 		Prefixes:       b.withUsage(b.Users.Quotas().Prefixes()),
+		Audit:          b.audit.stats(),
 	}
 	u.Status, _ = system.Status() // only a missing permission makes it fail
 	for _, l := range u.Busiest {

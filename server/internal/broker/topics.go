@@ -14,6 +14,7 @@ import (
 	"github.com/zue-log/zue/replication/catalog"
 	"github.com/zue-log/zue/replication/core"
 	"github.com/zue-log/zue/replication/statelog"
+	"github.com/zue-log/zue/server/internal/audit"
 	"github.com/zue-log/zue/server/internal/errcode"
 	"github.com/zue-log/zue/server/internal/limit"
 )
@@ -95,7 +96,8 @@ func (c *Caller) topicByID(permission api.Permission, id TopicID) (Topic, error)
 	case !exists:
 		return Topic{}, cmp.Or(c.CheckCatalog(), error(errUnknownTopicID))
 	case !c.Allows(permission, t.Name) && !c.Allows(api.PermissionDescribe, t.Name):
-		return Topic{}, cmp.Or(c.Err, error(errHiddenTopic))
+		err := cmp.Or(c.Err, error(errHiddenTopic))
+		return Topic{}, c.auditCheck(err, permission, api.TopicResource, t.Name)
 	}
 	return Topic(t), nil
 }
@@ -160,7 +162,7 @@ type Load = catalog.Load
 // busiest returns the n topics with the highest append rates. It checks no permissions.
 func (c *Caller) busiest(n int) []Load {
 	loads := c.broker.catalog.Busiest(n, time.Now())
-	return slices.DeleteFunc(loads, func(l Load) bool { return l.Name == wire.UsersTopic })
+	return slices.DeleteFunc(loads, func(l Load) bool { return l.Name == wire.UsersTopic || wire.IsAuditTopic(l.Name) })
 }
 
 // Change is a request to create, delete, grow or reconfigure one topic, together with its result.
@@ -218,7 +220,11 @@ func (c *Caller) authorizeChange(ch *catalog.Change) error {
 	if ch.Import && !c.Administrator() {
 		return c.CheckAdministrator()
 	}
-	return c.CheckTopic(cmp.Or(changePermissions[ch.Op], api.PermissionAdmin), ch.Name)
+	permission := cmp.Or(changePermissions[ch.Op], api.PermissionAdmin)
+	if err := c.CheckTopic(permission, ch.Name); err != nil {
+		return err
+	}
+	return c.auditCheck(audit.CheckTopicChange(ch), permission, api.TopicResource, ch.Name)
 }
 
 // ChangeTopics creates, deletes and alters topics. The changes are committed together, but each is authorized and can
@@ -409,7 +415,7 @@ func (c *Caller) commitTopics(request topicChanges) (refused []*errcode.Error, e
 	}
 	var errs []error
 	if !request.DryRun {
-		errs, err = b.appendChanges(c.Requester(), request.Changes)
+		errs, err = c.appendAuditedChanges(request)
 	} else if _, err = b.readIndex(b.Limits.Stopping); err == nil {
 		errs = b.catalog.Check(request.Changes)
 	}
@@ -422,6 +428,42 @@ func (c *Caller) commitTopics(request topicChanges) (refused []*errcode.Error, e
 			refused[i] = errcode.Of(b.Error(e))
 		}
 	}
+	return refused, err
+}
+
+// appendAuditedChanges commits topic changes after their audit records. It returns nil or an error for each change.
+func (c *Caller) appendAuditedChanges(request topicChanges) (refused []error, err error) {
+	b := c.broker
+	if !c.Auditing() {
+		return b.appendChanges(c.Requester(), request.Changes)
+	}
+	// Programs create their topics at each start, and retry on a full disk. Such requests change nothing, and would
+	// flood the audit log.
+	if _, err := b.readIndex(b.Limits.Stopping); err != nil {
+		return nil, err
+	}
+	refused = b.catalog.Check(request.Changes)
+	if !slices.Contains(refused, nil) {
+		return refused, nil
+	}
+	kind := Cleanup
+	events := make([]Event, len(request.Changes))
+	for i, ch := range request.Changes {
+		if ch.Partitions > 0 && refused[i] == nil {
+			if b.diskFull() && ch.Name != wire.OffsetsTopic {
+				return nil, core.ErrDiskFull
+			}
+			kind = Ordinary
+		}
+		events[i] = Event{name: topicEvents[ch.Op], attrs: topicAttrs(&ch)}
+	}
+	err = c.Audited(kind, events, func() (err error) {
+		refused, err = b.appendChanges(c.Requester(), request.Changes)
+		for i := range refused {
+			events[i].Err = refused[i]
+		}
+		return err
+	})
 	return refused, err
 }
 

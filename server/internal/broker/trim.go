@@ -6,6 +6,7 @@ import (
 	"slices"
 
 	"github.com/zue-log/zue/net/api"
+	"github.com/zue-log/zue/net/wire"
 	"github.com/zue-log/zue/replication/catalog"
 	"github.com/zue-log/zue/replication/core"
 	"github.com/zue-log/zue/server/internal/errcode"
@@ -38,7 +39,26 @@ func (c *Caller) Trim(trims ...*Trim) {
 		}
 	}
 	for part := range slices.Chunk(allowed, catalog.MaxStarts) {
-		c.commitTrims(part)
+		c.commitAuditedTrims(part)
+	}
+}
+
+// commitAuditedTrims commits trims after their audit records, and sets their results.
+func (c *Caller) commitAuditedTrims(trims []*Trim) {
+	events := make([]Event, len(trims))
+	for i, t := range trims {
+		attrs := []any{"topic", t.Partition.topic, "partition", t.Partition.index, "before", t.Before}
+		events[i] = Event{name: "partition trimmed", attrs: attrs}
+	}
+	err := c.Audited(Cleanup, events, func() error {
+		c.commitTrims(trims)
+		for i, t := range trims {
+			events[i].Err = t.Err
+		}
+		return nil
+	})
+	for _, t := range trims {
+		t.Err = cmp.Or(t.Err, err)
 	}
 }
 
@@ -48,6 +68,12 @@ func (c *Caller) checkTrim(t *Trim) (err error) {
 	t.number, err = c.ResolveOnLeader(api.PermissionDelete, &t.Partition)
 	if err != nil {
 		return err
+	}
+	if wire.IsAuditTopic(t.Partition.topic) {
+		// An offset beyond the end would become valid once this trim's own record is appended, and remove that record.
+		if bounds, _ := c.broker.catalog.Usage(t.number); t.Before > bounds.End {
+			return c.broker.Error(&storage.OffsetError{Offset: t.Before, First: bounds.Start, End: bounds.End})
+		}
 	}
 	if c.Administrator() {
 		return nil

@@ -101,6 +101,7 @@ func (c *Conn) AuthCertificate() error {
 	id, err := c.server.Users.Certify(c.server.Limits.Stopping, certificate)
 	if err != nil {
 		c.Warn("certificate authentication failed", "err", err)
+		c.auditFailure(byCertificate, "", err)
 		if errors.Is(err, errcode.Unauthenticated) {
 			// The client may still use a password. If it does not, its requests fail with this error.
 			c.Identity.CertificateErr = err
@@ -124,6 +125,7 @@ func (c *Conn) AuthToken(token string) error {
 	if errors.Is(err, errcode.Unauthenticated) {
 		c.server.unauthenticatedConns.failedAuthentications.Add(1)
 		c.Warn("token authentication failed", "err", err) // without the id: the text may be a misplaced password
+		c.auditFailure(byToken, "", err)
 	}
 	if err != nil {
 		return err
@@ -144,9 +146,11 @@ func (c *Conn) finishAuth(id auth.Identity, check passwordCheck) error {
 	switch {
 	case err != nil && id.Exists:
 		c.Warn("authentication failed", "user", id.Name)
+		c.auditFailure(byPassword, id.Name, err)
 		return err
 	case err != nil:
 		c.Warn("authentication failed: no such user or key") // the name may be a misplaced password
+		c.auditFailure(byPassword, "", err)
 		return err
 	}
 	return c.acceptIdentity(id)
@@ -155,6 +159,7 @@ func (c *Conn) finishAuth(id auth.Identity, check passwordCheck) error {
 // acceptIdentity marks the connection as authenticated by a verified identity, unless the user has too many
 // connections.
 func (c *Conn) acceptIdentity(id auth.Identity) error {
+	c.auditSuccess(&id)
 	alreadyCounted := id.Name == c.Identity.Name
 	if id.IsUser() && !alreadyCounted && !c.server.Limits.UserConnections.Take(id.Name, 1) {
 		return errUserConnections

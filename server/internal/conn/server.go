@@ -17,6 +17,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/zue-log/zue/net/transport"
+	"github.com/zue-log/zue/server/internal/audit"
 	"github.com/zue-log/zue/server/internal/auth"
 	"github.com/zue-log/zue/server/internal/limit"
 	"github.com/zue-log/zue/server/internal/oidc"
@@ -61,6 +62,7 @@ type Options struct {
 	Keys        *auth.Keyring
 	Users       *auth.Store
 	SSO         *oidc.Provider // nil without single sign-on
+	Audit       *audit.Tally
 	// Alone reports whether the server is the only node of its cluster.
 	Alone  func() bool
 	Logger *slog.Logger

@@ -106,6 +106,8 @@ func (c *Coordinator) progressOf(caller *broker.Caller, d *groups.Description) (
 		g.members = m.Size(d.Name).Members
 		return m.Offsets(d.Name)
 	})
+	caller.BeginFiltering()
+	defer caller.EndFiltering()
 	for p, o := range offsets {
 		b, err := caller.Bounds(broker.Numbered(p.Number))
 		if errors.Is(err, errcode.TopicForbidden) {

@@ -176,7 +176,19 @@ func (c *Coordinator) Leave(caller *broker.Caller, group string, members []group
 		change, refused, err = m.Leave(now, group, members)
 		return change, err
 	}
-	err = c.write(caller, api.PermissionRead, group, leave)
+	// A consumer that leaves sends its own member id. Tools name several members, or only an instance id.
+	byTool := len(members) > 1 || len(members) == 1 && members[0].ID == ""
+	var events []broker.Event
+	if byTool && caller.MayUseGroup(api.PermissionRead, group) {
+		events = broker.Events("members removed", "group", group, "count", len(members))
+	}
+	err = c.audited(caller, broker.Routine, events, func() error {
+		err := c.write(caller, api.PermissionRead, group, leave)
+		if len(events) > 0 && !slices.Contains(refused, nil) {
+			events[0].Err = cmp.Or(refused...)
+		}
+		return err
+	})
 	return refused, err
 }
 

@@ -66,10 +66,28 @@ func isNodeError(err error) bool {
 func (c *Coordinator) Commit(
 	caller *broker.Caller, group string, r groups.CommitRequest, offsets []Offset, repeated bool,
 ) error {
+	return c.commitAs(broker.Routine, caller, group, r, offsets, repeated)
+}
+
+// commitAs is like Commit. If the commit looks like a reset, the audit log treats it as this kind of change.
+func (c *Coordinator) commitAs(
+	kind broker.ChangeKind, caller *broker.Caller, group string, r groups.CommitRequest, offsets []Offset, repeated bool,
+) error {
 	reset := false
-	err := c.commit(caller, group, &r, offsets, func(m *txn.Machine, now time.Time) (statelog.Change, error) {
+	makeChange := func(m *txn.Machine, now time.Time) (statelog.Change, error) {
 		reset = looksLikeReset(m, group, &r, repeated)
 		return m.Commit(now, group, &r)
+	}
+	write := func() error { return c.write(caller, api.PermissionRead, group, makeChange) }
+	err := c.commit(caller, group, &r, offsets, func() error {
+		if byMember := r.Generation >= 0; byMember || !caller.Auditing() {
+			return write()
+		}
+		// Without a loaded state machine, the commit counts as a reset.
+		if peek(c, func(m *txn.Machine, _ time.Time) bool { return !looksLikeReset(m, group, &r, repeated) }) {
+			return write()
+		}
+		return c.audited(caller, kind, offsetsSet(group, offsets), write)
 	})
 	if reset {
 		describe := func(o *Offset) string { return fmt.Sprint(o.name(), ":", o.Next) }
@@ -121,10 +139,11 @@ func (c *Coordinator) logOffsets(
 }
 
 // commit is the common part of plain and transactional offset commits. It checks permissions, and copies the valid
-// offsets into r. It then calls makeChange, and commits the records that it returns. It sets Err for each offset that
-// has failed, even if they all fail for the same reason.
-func (c *Coordinator) commit(caller *broker.Caller, group string, r *groups.CommitRequest, offsets []Offset,
-	makeChange func(*txn.Machine, time.Time) (statelog.Change, error)) error {
+// offsets into r. It then calls write, which commits them. It sets Err for each offset that has failed, even if they
+// all fail for the same reason.
+func (c *Coordinator) commit(
+	caller *broker.Caller, group string, r *groups.CommitRequest, offsets []Offset, write func() error,
+) error {
 	if err := caller.CheckGroup(api.PermissionRead, group); err != nil {
 		return err
 	}
@@ -149,7 +168,7 @@ func (c *Coordinator) commit(caller *broker.Caller, group string, r *groups.Comm
 	}
 	refused := c.reserveCommitMemory(caller, group, r)
 	if refused == nil {
-		refused = c.write(caller, api.PermissionRead, group, makeChange)
+		refused = write()
 	}
 	for i := range offsets {
 		offsets[i].Err = cmp.Or(offsets[i].Err, refused, offsets[i].Check())
@@ -217,6 +236,8 @@ func (c *Coordinator) FetchAll(
 	if refused != nil {
 		return nil, refused, nil
 	}
+	caller.BeginFiltering()
+	defer caller.EndFiltering()
 	for _, p := range slices.SortedFunc(maps.Keys(all), comparePartitions) {
 		ref := broker.Named(p.Topic, p.Index)
 		// A partition's number is unique in the cluster. If it has changed, the topic was deleted and created again,
@@ -253,11 +274,12 @@ func (c *Coordinator) Delete(caller *broker.Caller, group string) error {
 	if err != nil {
 		return err
 	}
-	if isShareGroup {
-		err = c.deleteShareGroup(caller, group)
-	} else {
-		err = c.deleteConsumerGroup(caller, group, partitions)
-	}
+	err = c.audited(caller, broker.Ordinary, broker.Events("group deleted", "group", group), func() error {
+		if isShareGroup {
+			return c.deleteShareGroup(caller, group)
+		}
+		return c.deleteConsumerGroup(caller, group, partitions)
+	})
 	if err != nil {
 		return err
 	}
@@ -324,6 +346,35 @@ func (c *Coordinator) DeleteOffsets(caller *broker.Caller, group string, offsets
 	}
 	slices.SortFunc(partitions, comparePartitions)
 	partitions = slices.Compact(partitions)
+	if err := caller.CheckGroup(api.PermissionDelete, group); err != nil {
+		return err
+	}
+	byTopic := map[string][]int32{}
+	for _, p := range partitions {
+		byTopic[p.Topic] = append(byTopic[p.Topic], p.Index)
+	}
+	var events []broker.Event
+	topics := slices.Sorted(maps.Keys(byTopic))
+	for _, topic := range topics {
+		events = append(events,
+			broker.Events("offsets deleted", "group", group, "topic", topic, "partitions", byTopic[topic])...)
+	}
+	return c.audited(caller, broker.Ordinary, events, func() error {
+		err := c.deleteOffsets(caller, group, partitions, offsets)
+		for _, o := range offsets {
+			if errors.Is(o.Err, errcode.Subscribed) {
+				i, _ := slices.BinarySearch(topics, o.Partition.Topic())
+				events[i].Err = o.Err
+			}
+		}
+		return err
+	})
+}
+
+// deleteOffsets deletes a group's offsets in the given partitions, and reports in offsets which of them it has kept.
+func (c *Coordinator) deleteOffsets(
+	caller *broker.Caller, group string, partitions []groups.Partition, offsets []Offset,
+) error {
 	// Each round deletes as many offsets as fit into one log entry.
 	for {
 		var subscribed map[string]bool

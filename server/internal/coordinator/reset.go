@@ -51,7 +51,7 @@ func (c *Coordinator) resetGroup(caller *broker.Caller, r api.Reset) (result api
 		// A commit by a non-member succeeds only if the group has no members.
 		byNonMember := groups.CommitRequest{Sender: groups.Sender{Generation: -1}}
 		const repeated = false // so the commit always appears in the audit log
-		err = c.Commit(caller, r.Group, byNonMember, offsets, repeated)
+		err = c.commitAs(broker.Ordinary, caller, r.Group, byNonMember, offsets, repeated)
 	}
 	refused := firstRefusal(offsets)
 	someSucceeded := slices.ContainsFunc(offsets, func(o Offset) bool { return o.Err == nil })

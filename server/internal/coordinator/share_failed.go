@@ -183,7 +183,11 @@ func (c *Coordinator) redrive(caller *broker.Caller, query api.JobQuery) (api.Fa
 		c.options.Observer.Redriven(partition, moved)
 		return change, moved
 	}
-	result.Jobs, err = c.changeFailures(queues, redriveQueue)
+	events := broker.Events("jobs redriven", "group", query.Group, "topic", query.Topic)
+	err = caller.Audited(broker.Ordinary, events, func() (err error) {
+		result.Jobs, err = c.changeFailures(queues, redriveQueue)
+		return err
+	})
 	c.broker.LogChange(caller.Requester(), err, "jobs redriven", "group", query.Group, "count", result.Jobs.Count)
 	return result, err
 }
@@ -195,8 +199,14 @@ func (c *Coordinator) forgetJobs(caller *broker.Caller, query api.JobsToForget) 
 	if err != nil {
 		return api.FailedJobs{}, err
 	}
-	jobs, err := c.changeFailures(queues, func(m *share.Machine, partition uint32) (statelog.Change, []share.Failure) {
+	forget := func(m *share.Machine, partition uint32) (statelog.Change, []share.Failure) {
 		return m.ForgetFailures(query.Group, partition, query.DeadLettered)
+	}
+	var jobs api.JobList
+	events := broker.Events("failed jobs forgotten", "group", query.Group, "topic", query.Topic)
+	err = caller.Audited(broker.Ordinary, events, func() (err error) {
+		jobs, err = c.changeFailures(queues, forget)
+		return err
 	})
 	c.broker.LogChange(caller.Requester(), err, "failed jobs forgotten", "group", query.Group, "count", jobs.Count)
 	return api.FailedJobs{Jobs: jobs}, err

@@ -112,6 +112,8 @@ func (c *Coordinator) sharePartitionsOf(caller *broker.Caller, group string) (qu
 	if err != nil {
 		return nil, 0, err
 	}
+	caller.BeginFiltering()
+	defer caller.EndFiltering()
 	for _, number := range numbers {
 		// The partition of a deleted topic has the name "", and matches neither case below.
 		topic, index, _ := caller.PartitionName(number)
@@ -156,6 +158,17 @@ func (c *Coordinator) MoveQueues(caller *broker.Caller, group string, offsets []
 			})
 		}
 	}
+	move := func() error { return c.moveQueues(caller, group, positions) }
+	if err := c.audited(caller, broker.Ordinary, offsetsSet(group, offsets), move); err != nil {
+		return err
+	}
+	describe := func(o *Offset) string { return fmt.Sprint(o.name(), ":", o.Next) }
+	c.logOffsets(caller, "offsets set", group, offsets, describe)
+	return nil
+}
+
+// moveQueues commits new start offsets of a share group, in as many log entries as their number requires.
+func (c *Coordinator) moveQueues(caller *broker.Caller, group string, positions []share.Position) error {
 	// Write at least once, even without positions.
 	for {
 		part := positions[:min(len(positions), share.MaxMoves(group))]
@@ -168,12 +181,9 @@ func (c *Coordinator) MoveQueues(caller *broker.Caller, group string, offsets []
 		}
 		positions = positions[len(part):]
 		if len(positions) == 0 {
-			break
+			return nil
 		}
 	}
-	describe := func(o *Offset) string { return fmt.Sprint(o.name(), ":", o.Next) }
-	c.logOffsets(caller, "offsets set", group, offsets, describe)
-	return nil
 }
 
 // RemovedTopic names a topic in which a share group's delivery state is to be deleted, and receives the result.
@@ -201,6 +211,7 @@ func (c *Coordinator) RemoveQueues(caller *broker.Caller, group string, topics [
 		return c.groupError(err)
 	}
 	count := 0
+	var names []string
 	for i := range topics {
 		r := &topics[i]
 		t, err := caller.Topic(r.Name)
@@ -215,7 +226,23 @@ func (c *Coordinator) RemoveQueues(caller *broker.Caller, group string, topics [
 				count++
 			}
 		}
+		if r.Err == nil {
+			names = append(names, r.Name)
+		}
 	}
+	var events []broker.Event
+	for _, name := range slices.Compact(slices.Sorted(slices.Values(names))) {
+		events = append(events, broker.Events("offsets deleted", "group", group, "topic", name)...)
+	}
+	err = c.audited(caller, broker.Ordinary, events, func() error { return c.removeQueues(caller, group, topics) })
+	if err == nil && count > 0 {
+		c.broker.LogChange(caller.Requester(), nil, "offsets deleted", "group", group, "count", count)
+	}
+	return err
+}
+
+// removeQueues deletes a share group's delivery state in the topics whose Err is nil.
+func (c *Coordinator) removeQueues(caller *broker.Caller, group string, topics []RemovedTopic) error {
 	// Each round deletes as many partitions as fit into one log entry.
 	for more := true; more; {
 		removeSome := func(m *txn.Machine, _ time.Time) (change statelog.Change, err error) {
@@ -229,9 +256,6 @@ func (c *Coordinator) RemoveQueues(caller *broker.Caller, group string, topics [
 		if err := c.write(caller, api.PermissionDelete, group, removeSome); err != nil {
 			return err
 		}
-	}
-	if count > 0 {
-		c.broker.LogChange(caller.Requester(), nil, "offsets deleted", "group", group, "count", count)
 	}
 	return nil
 }

@@ -81,6 +81,6 @@ func (c *Coordinator) abortTransaction(caller *broker.Caller, t api.Transactiona
 			"transactional id %.250q has no open transaction", t.ID)
 	}
 	const timeout = time.Millisecond // the new producer begins no transaction, and each server allows this timeout
-	_, err = c.InitTransactions(caller, txn.Request{ID: t.ID, Producer: txn.NoProducer}, timeout)
+	_, err = c.initTransactionsAs(broker.Cleanup, caller, txn.Request{ID: t.ID, Producer: txn.NoProducer}, timeout)
 	return none, err
 }

@@ -28,6 +28,14 @@ const loggedAge = time.Second
 func (c *Coordinator) InitTransactions(
 	caller *broker.Caller, r txn.Request, timeout time.Duration,
 ) (txn.Producer, error) {
+	return c.initTransactionsAs(broker.Routine, caller, r, timeout)
+}
+
+// initTransactionsAs is like InitTransactions. The audit log treats the abort of another producer's transaction as this
+// kind of change.
+func (c *Coordinator) initTransactionsAs(
+	kind broker.ChangeKind, caller *broker.Caller, r txn.Request, timeout time.Duration,
+) (txn.Producer, error) {
 	halfSpecified := (r.Producer.ID == -1) != (r.Producer.Epoch == -1) // a request must have both or neither
 	switch err := caller.CheckTransactionalID(api.PermissionWrite, r.ID); {
 	case err != nil:
@@ -42,7 +50,15 @@ func (c *Coordinator) InitTransactions(
 		before, _ = m.Transaction(now, r.ID)
 		return m.Init(now, r, timeout, caller.Meter.Owner())
 	}
-	next, err := c.end(caller, &r, txn.Aborted, initProducer)
+	var events []broker.Event
+	if caller.Auditing() && r.Producer == txn.NoProducer && c.mayBeOpen(r.ID) {
+		events = broker.Events("transaction aborted", "transactional_id", r.ID)
+	}
+	next := txn.NoProducer
+	err := c.audited(caller, kind, events, func() (err error) {
+		next, err = c.end(caller, &r, txn.Aborted, initProducer)
+		return err
+	})
 	if err == nil && before.State == txn.Ongoing && before.Age >= loggedAge {
 		c.broker.LogChange(caller.Requester(), nil, "a new producer or an operator has aborted a transaction",
 			"transactional_id", r.ID, "age", before.Age)
@@ -160,12 +176,14 @@ func (c *Coordinator) AddOffsets(
 		return err
 	}
 	commit := &groups.CommitRequest{Sender: sender}
-	return c.commit(caller, group, commit, offsets, func(m *txn.Machine, now time.Time) (statelog.Change, error) {
+	add := func(m *txn.Machine, now time.Time) (statelog.Change, error) {
 		if !slices.ContainsFunc(offsets, func(o Offset) bool { return o.Err == nil }) {
 			return statelog.Change{}, nil
 		}
 		return m.AddOffsets(now, r, group, commit)
-	})
+	}
+	write := func() error { return c.write(caller, api.PermissionRead, group, add) }
+	return c.commit(caller, group, commit, offsets, write)
 }
 
 // Append serves a Produce request with a transactional id. It checks that the transactional batches belong to the open

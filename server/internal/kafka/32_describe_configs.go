@@ -131,9 +131,10 @@ type configResource struct {
 // checkResource validates the name of a config resource other than a topic, and checks that the user has the given
 // permission on it.
 func (s *session) checkResource(r configResource, permission api.Permission, cluster *clusterView) error {
-	err := s.caller.CheckCluster(permission) // applies to all resources but groups
+	var err error
 	switch r.kind {
 	case kmsg.ConfigResourceTypeBroker, kmsg.ConfigResourceTypeBrokerLogger:
+		err = s.caller.CheckCluster(permission)
 		wholeCluster := r.name == "" && r.kind == kmsg.ConfigResourceTypeBroker
 		if err == nil && !wholeCluster && !cluster.isSelf(r.name) {
 			return errcode.New(errcode.InvalidRequest,
@@ -143,6 +144,7 @@ func (s *session) checkResource(r configResource, permission api.Permission, clu
 	case kmsg.ConfigResourceTypeGroupConfig:
 		err = s.caller.CheckGroup(permission, r.name)
 	case kmsg.ConfigResourceTypeClientMetrics:
+		err = s.caller.CheckCluster(permission)
 	default:
 		return errcode.New(errcode.InvalidRequest, "unknown type of resource %d", r.kind)
 	}

@@ -413,6 +413,7 @@ func (s *state) oldestTransaction() (seconds float64, id string) {
 func (c stateCollector) Collect(out chan<- prometheus.Metric) {
 	s := c()
 	s.collectPlain(out)
+	s.collectAudit(out)
 	s.collectBucket(out)
 	s.collectQuotas(out)
 	send := func(d *prometheus.Desc, kind prometheus.ValueType, v float64, labels ...string) {

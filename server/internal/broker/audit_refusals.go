@@ -1,0 +1,84 @@
+package broker
+
+import (
+	"github.com/zue-log/zue/net/api"
+	"github.com/zue-log/zue/server/internal/audit"
+	"github.com/zue-log/zue/server/internal/auth"
+)
+
+// The Check methods below take the place of those of the embedded Authorizer, so that no request can forget to record a
+// refusal in the audit log.
+
+// CheckTopic is [auth.Authorizer.CheckTopic], and records a refusal.
+func (c *Caller) CheckTopic(p api.Permission, topic string) error {
+	return c.auditCheck(c.Authorizer.CheckTopic(p, topic), p, api.TopicResource, topic)
+}
+
+// CheckGroup is [auth.Authorizer.CheckGroup], and records a refusal.
+func (c *Caller) CheckGroup(p api.Permission, group string) error {
+	return c.auditCheck(c.Authorizer.CheckGroup(p, group), p, api.GroupResource, group)
+}
+
+// CheckTransactionalID is [auth.Authorizer.CheckTransactionalID], and records a refusal.
+func (c *Caller) CheckTransactionalID(p api.Permission, id string) error {
+	return c.auditCheck(c.Authorizer.CheckTransactionalID(p, id), p, api.TransactionResource, id)
+}
+
+// CheckCluster is [auth.Authorizer.CheckCluster], and records a refusal.
+func (c *Caller) CheckCluster(p api.Permission) error {
+	return c.auditCheck(c.Authorizer.CheckCluster(p), p, api.ClusterResource, api.ClusterName)
+}
+
+// CheckWriter is [auth.Authorizer.CheckWriter], and records a refusal.
+func (c *Caller) CheckWriter() error {
+	return c.auditCheck(c.Authorizer.CheckWriter(), api.PermissionIdempotentWrite, api.ClusterResource, api.ClusterName)
+}
+
+// CheckAdministrator is [auth.Authorizer.CheckAdministrator], and records a refusal.
+func (c *Caller) CheckAdministrator() error {
+	return c.auditRefusal(c.Authorizer.CheckAdministrator(), "administer", api.ClusterPattern)
+}
+
+// CheckMonitor is [auth.Authorizer.CheckMonitor], and records a refusal.
+func (c *Caller) CheckMonitor() error {
+	return c.auditRefusal(c.Authorizer.CheckMonitor(), "monitor", api.ClusterPattern)
+}
+
+// CheckChange is [auth.Authorizer.CheckChange], and records a refusal.
+func (c *Caller) CheckChange(change auth.UserChange, id *auth.Identity) error {
+	err := c.Authorizer.CheckChange(change, id)
+	if err == nil {
+		return nil
+	}
+	return c.auditRefusal(err, userEvents[change.Op], describeAttrs(userAttrs(change)))
+}
+
+// BeginFiltering stops recording refusals until EndFiltering. It is for checks that only leave hidden items out of a
+// response, and so do not mean that the client has asked for anything forbidden.
+func (c *Caller) BeginFiltering() { c.filtering++ }
+
+// EndFiltering undoes one call of [Caller.BeginFiltering].
+func (c *Caller) EndFiltering() { c.filtering-- }
+
+// auditCheck returns err, the result of checking a permission, and records it unless it is nil.
+func (c *Caller) auditCheck(err error, p api.Permission, t api.ResourceType, name string) error {
+	if err == nil {
+		return nil
+	}
+	return c.auditRefusal(err, p.String(), api.Pattern{Type: t, Name: name}.String())
+}
+
+// auditRefusal returns err, and records it if it has refused an authenticated client.
+func (c *Caller) auditRefusal(err error, operation, resource string) error {
+	if err != nil && c.Err == nil && c.filtering == 0 && c.Auditing() {
+		c.countAccess(audit.Refusal, operation, resource)
+	}
+	return err
+}
+
+func (c *Caller) countAccess(class audit.Class, operation, resource string) {
+	by := c.Requester()
+	c.broker.audit.tally.Add(audit.Access{
+		Class: class, User: by.User, Token: c.id.TokenID(), Client: by.Address, Operation: operation, Resource: resource,
+	})
+}

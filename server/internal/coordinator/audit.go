@@ -1,0 +1,53 @@
+package coordinator
+
+import (
+	"time"
+
+	"github.com/zue-log/zue/server/internal/broker"
+	"github.com/zue-log/zue/server/internal/txn"
+)
+
+// audited is like [broker.Caller.Audited]. If the audit record cannot be written, it returns an error that Kafka's
+// clients expect from a coordinator.
+func (c *Coordinator) audited(
+	caller *broker.Caller, kind broker.ChangeKind, events []broker.Event, change func() error,
+) error {
+	began := false
+	err := caller.Audited(kind, events, func() error {
+		began = true
+		return change()
+	})
+	if !began {
+		return c.groupError(err)
+	}
+	return err
+}
+
+// offsetsSet describes a reset to those of the offsets that are valid. It returns no event if none is.
+func offsetsSet(group string, offsets []Offset) []broker.Event {
+	byTopic := map[string]map[int32]int64{}
+	for i := range offsets {
+		o := &offsets[i]
+		if o.Err != nil || o.Check() != nil {
+			continue
+		}
+		if byTopic[o.Partition.Topic()] == nil {
+			byTopic[o.Partition.Topic()] = map[int32]int64{}
+		}
+		byTopic[o.Partition.Topic()][o.Partition.Index()] = o.Next
+	}
+	if len(byTopic) == 0 {
+		return nil
+	}
+	return broker.Events("offsets set", "group", group, "offsets", byTopic)
+}
+
+// mayBeOpen reports whether a transactional id has an open transaction, or the coordinator cannot tell.
+func (c *Coordinator) mayBeOpen(id string) bool {
+	_ = c.runner.Load(c.limits.Stopping) // after a failure, tryPeek fails too
+	open, err := tryPeek(c, func(m *txn.Machine, now time.Time) bool {
+		d, _ := m.Transaction(now, id)
+		return d.State == txn.Ongoing
+	})
+	return open || err != nil
+}
