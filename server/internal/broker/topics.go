@@ -51,6 +51,14 @@ func (c *Caller) Topic(name string) (Topic, error) {
 	return Topic{}, errUnknownTopic
 }
 
+// VisibleTopic is like [Caller.Topic], for a topic that the client has not asked to describe. The audit log therefore
+// does not record a missing permission.
+func (c *Caller) VisibleTopic(name string) (Topic, error) {
+	c.BeginFiltering()
+	defer c.EndFiltering()
+	return c.Topic(name)
+}
+
 // FindTopic is like [Caller.Topic], but catches up with the leader before it reports that a topic does not exist.
 func (c *Caller) FindTopic(name string) (Topic, error) {
 	t, err := c.Topic(name)

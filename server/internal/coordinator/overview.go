@@ -272,7 +272,7 @@ func classicAssignment(caller *broker.Caller, d *groups.Description, m *groups.M
 func shareAssignment(caller *broker.Caller, m *share.Member, assigned *int) []api.Assignment {
 	all := []api.Assignment{}
 	for _, name := range m.Topics {
-		t, err := caller.Topic(name)
+		t, err := caller.VisibleTopic(name)
 		if err != nil {
 			continue
 		}

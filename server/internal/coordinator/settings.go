@@ -62,16 +62,25 @@ func (c *Coordinator) configure(caller *broker.Caller, s api.GroupChange) (struc
 		}
 		return change, err
 	}
-	err := c.write(caller, api.PermissionAlterConfigs, s.Group, alter)
-	if err != nil || s.DryRun {
+	write := func() error { return c.write(caller, api.PermissionAlterConfigs, s.Group, alter) }
+	if s.DryRun {
+		return struct{}{}, write()
+	}
+	if err := caller.CheckGroup(api.PermissionAlterConfigs, s.Group); err != nil {
 		return struct{}{}, err
 	}
 	var described []string
 	for _, setting := range changes {
-		described = append(described, setting.Name+"="+*cmp.Or(setting.Value, new("default")))
+		if groups.IsSetting(setting.Name) { // a request may have any number of others, which change nothing
+			value := strings.TrimSpace(*cmp.Or(setting.Value, new("default")))
+			described = append(described, errcode.Shorten(setting.Name+"="+value))
+		}
 	}
-	c.broker.LogChange(caller.Requester(), nil, "group altered",
-		"group", s.Group, "settings", errcode.Shorten(strings.Join(described, " ")), "replace", s.Replace)
+	attrs := []any{"group", s.Group, "settings", strings.Join(described, " "), "replace", s.Replace}
+	if err := c.audited(caller, broker.Ordinary, broker.Events("group altered", attrs...), write); err != nil {
+		return struct{}{}, err
+	}
+	c.broker.LogChange(caller.Requester(), nil, "group altered", attrs...)
 	return struct{}{}, nil
 }
 

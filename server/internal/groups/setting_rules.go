@@ -3,6 +3,7 @@ package groups
 import (
 	"fmt"
 	"regexp"
+	"slices"
 	"strconv"
 	"strings"
 	"time"
@@ -138,4 +139,9 @@ func parseReset(s string) (r share.Reset, valid bool) {
 		*r.Age += time.Duration(n * float64(unit))
 	}
 	return r, true
+}
+
+// IsSetting reports whether groups can have a setting with this name.
+func IsSetting(name string) bool {
+	return slices.ContainsFunc(settingRules, func(r *settingRule) bool { return r.name == name })
 }

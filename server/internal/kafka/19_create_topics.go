@@ -162,7 +162,7 @@ func (s *session) createdID(name string, dryRun bool) (id broker.TopicID) {
 		_, _ = rand.Read(id[:]) // it never fails
 		return id
 	}
-	t, _ := s.caller.Topic(name)
+	t, _ := s.caller.VisibleTopic(name)
 	return s.caller.TopicID(t)
 }
 

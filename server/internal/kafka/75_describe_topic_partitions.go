@@ -107,7 +107,7 @@ func namesFrom(c *broker.Caller, names []string, startName string) iter.Seq[stri
 	}
 	return func(yield func(string) bool) {
 		// c.Topics begins after the given name, so yield that name separately.
-		if _, err := c.Topic(startName); err == nil && !yield(startName) {
+		if _, err := c.VisibleTopic(startName); err == nil && !yield(startName) {
 			return
 		}
 		for t := range c.Topics(startName) {

@@ -61,7 +61,7 @@ func checkPartitionLimit(count int) error {
 // certainly does not exist. After any other failure it returns the zero Topic, because the topic and the user's
 // permissions are checked again when the change is applied.
 func (s *session) topicToChange(name string) (broker.Topic, error) {
-	t, err := s.caller.Topic(name)
+	t, err := s.caller.VisibleTopic(name)
 	if errors.Is(err, errcode.UnknownTopic) && s.caller.CaughtUp() {
 		return t, err
 	}
