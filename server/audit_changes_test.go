@@ -97,6 +97,7 @@ func TestEachChangingOperationIsAudited(t *testing.T) {
 	c.openTransaction("open")
 	p := c.connectAs(c.followers(c.led)[0], "root")
 	c.requireAudited(auditedChange{want: "backup started succeeded"}, func() string { return fmt.Sprint(p.snapshot()) })
+	p = c.connectAs(c.led, "root")
 	for _, change := range auditedOperations {
 		c.requireAudited(change, func() string {
 			p.send(wire.CallRequest{Operation: change.request, Argument: []byte(change.argument)})

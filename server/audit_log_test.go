@@ -26,7 +26,11 @@ func (c *secureCluster) readAudit(topic string) (records []audit.Record) {
 		records = append(records, decoded[audit.Record](c.t, value))
 	}
 	// A record whose commit has timed out is sent again.
-	return slices.CompactFunc(records, func(a, b audit.Record) bool { return a.ID == b.ID && a.Outcome == b.Outcome })
+	seen := map[string]int{}
+	return slices.DeleteFunc(records, func(r audit.Record) bool {
+		seen[r.ID+string(r.Outcome)]++
+		return seen[r.ID+string(r.Outcome)] > 1
+	})
 }
 
 // auditRecords is like readAudit, but first has each running node commit its pending records.
@@ -61,6 +65,7 @@ func TestAuditLogSurvivesTheLeader(t *testing.T) {
 	a.as("misplaced-secret").want(401, "GET /v1/topics", "")
 	a.with("Authorization", "Bearer misplaced-secret").want(401, "GET /v1/topics", "")
 	a.with("Authorization", "Basic cm9vdDp3cm9uZw==").want(401, "GET /v1/topics", "") // root:wrong
+	require.NoError(t, c.led.current.broker.FlushAudit(t.Context()))                  // the follower's events wait for the next leader
 	c.led.stop()
 	c.led = c.leader()
 	require.Error(t, c.kafka("reader", kgo.DisableIdempotentWrite()).
@@ -204,19 +209,33 @@ func TestAuditLogOnFullDisk(t *testing.T) {
 	})
 }
 
-func TestBackupWithoutQuorumIsAuditedLater(t *testing.T) {
+// degradedNode refuses the broker's appends while too few replicas are said to be in sync.
+type degradedNode struct {
+	broker.Node
+	degraded atomic.Bool
+}
+
+func (n *degradedNode) Append(ctx context.Context, a *core.Append) error {
+	if n.degraded.Load() {
+		return core.ErrInsufficientISR
+	}
+	return n.Node.Append(ctx, a)
+}
+
+func TestRescueWithoutQuorumIsAuditedLater(t *testing.T) {
 	t.Parallel()
-	c := startSecure(t, 3, false)
-	followers := c.followers(c.led)
-	p := c.connectAs(followers[0], "root")
-	followers[1].stop()
-	c.led.stop()
-	p.snapshot()
-	require.Len(t, c.logged("audit record postponed"), 2)
-	c.led.start()
-	c.led = c.leader()
-	require.Contains(t, summaries(c.auditRecords(wire.AuditTopic)),
-		fmt.Sprintf("root: backup started succeeded map[node:%d]", followers[0].id))
+	node := new(degradedNode)
+	c := startSecure(t, 1, false, func(o *broker.Options) { node.Node, o.Node = o.Node, node })
+	node.degraded.Store(true)
+	c.connectAs(c.led, "root").snapshot()
+	require.NoError(t, c.root.RaiseLevel(t.Context(), 1))
+	require.Len(t, c.logged("audit record postponed"), 4)
+	require.Contains(t, newAPI(t, c.led.addr).as("root").want(200, "GET /metrics", ""), "zue_audit_pending_records 4\n")
+	require.Error(t, c.led.current.broker.FlushAudit(t.Context()))
+	node.degraded.Store(false)
+	require.Subset(t, summaries(c.auditRecords(wire.AuditTopic)), []string{
+		"root: backup started requested map[node:1]", "root: format level raised succeeded map[format_level:1]",
+	})
 }
 
 func TestClusterWithoutUsersHasNoAuditLog(t *testing.T) {

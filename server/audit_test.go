@@ -52,7 +52,8 @@ func TestChangesOfTopicsAndUsersAreLogged(t *testing.T) {
 	_, err := k.Broker(int(follower.id)).Request(ctx, &firstUse)
 	require.NoError(t, err)
 	want := `msg="topic created" topic=first-use partitions=1 by=root client=%s global_offset=%d` + "\n"
-	require.Contains(t, c.led.log.String(), fmt.Sprintf(want, local, c.led.Status().EndOffset))
+	// The audit record of the outcome follows the change.
+	require.Contains(t, c.led.log.String(), fmt.Sprintf(want, local, c.led.Status().EndOffset-1))
 
 	require.NoError(t, c.root.AlterTopics(ctx, client.Settings{"retention.ms": "1000000"}, "mine"))
 	require.NoError(t, c.root.SetPartitions(ctx, "mine", 3))

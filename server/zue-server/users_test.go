@@ -3,6 +3,8 @@ package main
 import (
 	"bytes"
 	"fmt"
+	"io"
+	"net/http"
 	"os"
 	"path/filepath"
 	"strings"
@@ -101,6 +103,17 @@ func (s running) users() []api.User {
 	return users
 }
 
+// auditLog returns the records of changes, as root reads them over HTTP.
+func (s running) auditLog() string {
+	response, err := http.Get(fmt.Sprintf("http://root:new%%20password@%s/v1/topics/%s/records",
+		s.member.Addr(), wire.AuditTopic))
+	require.NoError(s.t, err)
+	defer response.Body.Close()
+	body, err := io.ReadAll(response.Body)
+	require.NoError(s.t, err)
+	return string(body)
+}
+
 // filesWith returns the files that match a pattern and contain a text.
 func filesWith(t *testing.T, pattern, text string) (found []string) {
 	paths, err := filepath.Glob(pattern)
@@ -194,6 +207,9 @@ func TestRestoreKeepsNewestUsers(t *testing.T) {
 			text := succeeds(t, append([]string{"restore", args[0], dir}, args[1:]...)...)
 			s := startIn(t, dir, "")
 			require.Equal(t, h.newest, s.users())
+			auditLog := s.auditLog()
+			require.Regexp(t, `(?s)cluster restored.*later change kept.*newcomer`, auditLog)
+			require.Equal(t, !strings.HasPrefix(name, "no users"), strings.Contains(auditLog, "user added"))
 			require.False(t, s.accepts("", ""))
 			require.True(t, s.accepts("root", "new password"))
 			require.NoError(t, s.DeleteUser(t.Context(), "newcomer"))
@@ -230,7 +246,9 @@ func TestSalvageOfUsers(t *testing.T) {
 	for _, harmless := range []string{"leaver", "the last record"} {
 		dir := damaged(harmless)
 		require.Contains(t, succeeds(t, "salvage", dir, "--yes"), "zue-server restore file://"+h.bucket)
-		require.Equal(t, h.newest, startIn(t, dir, "").users())
+		s := startIn(t, dir, "")
+		require.Equal(t, h.newest, s.users())
+		require.Contains(t, s.auditLog(), "cluster recovered")
 	}
 
 	dir := damaged("newcomer")

@@ -17,6 +17,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/zue-log/zue/client"
+	"github.com/zue-log/zue/net/wire"
 	"github.com/zue-log/zue/storage/batch"
 	"github.com/zue-log/zue/tests/harness"
 )
@@ -205,7 +206,7 @@ func within(value, least, most float64) error {
 
 func TestEraseUser(t *testing.T) {
 	t.Parallel()
-	c := startErasing(t, 1, "--max-compaction-lag=1s")
+	c := startErasing(t, 1, "--max-compaction-lag=1s", "--segment-age=1s")
 	n := c.nodes[0]
 	key := "--key-file=" + filepath.Join(n.Dir, "admin.key")
 	for _, name := range []string{"root", "SECRET-user"} {
@@ -215,6 +216,8 @@ func TestEraseUser(t *testing.T) {
 	}
 	require.Error(t, c.find("SECRET-user"))
 	require.Contains(t, n.command("user delete", "SECRET-user", key), "deleted")
+	// The audit log keeps the name until it is trimmed.
+	n.command("topic trim", wire.AuditTopic, "--partition=0", "--before=end", "--yes", key)
 	c.waitErased("SECRET-user")
 }
 

@@ -4,6 +4,7 @@ import (
 	"maps"
 	"net"
 	"slices"
+	"strings"
 	"sync"
 	"time"
 
@@ -83,7 +84,7 @@ func (t *Tally) Add(a Access) {
 	if host, _, err := net.SplitHostPort(a.Client); err == nil {
 		a.Client = host
 	}
-	a.Resource = errcode.Shorten(a.Resource)
+	a.Resource = strings.Clone(errcode.Shorten(a.Resource)) // it may be a part of a large request
 	now := Now()
 	t.mu.Lock()
 	defer t.mu.Unlock()

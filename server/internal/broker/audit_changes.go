@@ -2,6 +2,7 @@ package broker
 
 import (
 	"cmp"
+	"context"
 	"errors"
 	"fmt"
 	"slices"
@@ -153,13 +154,17 @@ func setOutcome(r *audit.Record, err error) {
 // commitRecords appends the records of a change, and returns the number of bytes that were committed.
 func (c *Caller) commitRecords(kind ChangeKind, records []audit.Record) (size int, err error) {
 	b := c.broker
+	ctx := b.Limits.Aborted
 	commit := b.appendAudit
 	if kind == Rescue {
+		var cancel context.CancelFunc
+		ctx, cancel = context.WithTimeout(ctx, auditTimeout)
+		defer cancel()
 		commit = b.sendAudit
 	}
 	for _, batch := range audit.Batches(wire.AuditTopic, records) {
 		batch.Essential = c.Administrator() && (kind == Cleanup || kind == Rescue)
-		if err := commit(b.Limits.Aborted, batch); err != nil {
+		if err := commit(ctx, batch); err != nil {
 			return size, err
 		}
 		size += len(batch.Body)

@@ -21,7 +21,7 @@ import (
 const (
 	// DefaultAuditInterval is the value of Options.AuditInterval outside tests.
 	DefaultAuditInterval = 5 * time.Second
-	// auditTimeout is how long a node waits for the commit of records that it can also write later.
+	// auditTimeout is how long a Rescue or a shutdown waits for the commit of audit records.
 	auditTimeout = 2 * time.Second
 	// maxPostponedBytes limits the records of changes that wait until the cluster accepts appends again.
 	maxPostponedBytes = 4 << 20
@@ -127,10 +127,8 @@ func (b *Broker) appendAudit(ctx context.Context, records audit.Batch) error {
 // diskFull reports whether this node leads, and refuses the records of users for lack of space.
 func (b *Broker) diskFull() bool { return errors.Is(b.Node.RefusalOfRecords(), core.ErrDiskFull) }
 
-// sendAudit commits audit records from any node. It waits for at most auditTimeout.
+// sendAudit commits audit records from any node.
 func (b *Broker) sendAudit(ctx context.Context, records audit.Batch) error {
-	ctx, cancel := context.WithTimeout(ctx, auditTimeout)
-	defer cancel()
 	err := b.Cluster.CheckLeader()
 	if err == nil {
 		return b.appendAudit(ctx, records)
