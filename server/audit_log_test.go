@@ -188,7 +188,7 @@ func TestAuditLogOnFullDisk(t *testing.T) {
 	offsets.AddOffset("mine", 0, 1, -1)
 	require.NoError(t, kadm.NewClient(c.kafka("root")).CommitAllOffsets(t.Context(), "g", offsets))
 	require.Len(t, c.readAudit(wire.AuditTopic), before, "none of these may use the reserve")
-	for i, status := 0, 0; status != 503; i++ {
+	for i, status := 0, 0; status != 507; i++ {
 		require.Less(t, i, 100, "a user can fill the reserve")
 		status, _ = a.as("reader").call("DELETE /v1/users/reader/tokens/0123456789abcdef", "")
 	}

@@ -20,6 +20,7 @@ import (
 	"github.com/zue-log/zue/net/wire"
 	"github.com/zue-log/zue/replication/conf"
 	"github.com/zue-log/zue/replication/core"
+	"github.com/zue-log/zue/server/internal/broker"
 	"github.com/zue-log/zue/storage"
 	"github.com/zue-log/zue/storage/batch"
 	"github.com/zue-log/zue/tests/harness"
@@ -98,6 +99,13 @@ func (n *testNode) options(l net.Listener) MemberOptions {
 		Storage: storage.Options{SegmentBytes: 1 << 20, Logger: logger},
 	}
 	n.tune(&o)
+	tuneBroker := o.test.tune
+	o.test.tune = func(b *broker.Options) {
+		b.AuditInterval = 0 // so that the log grows only when the test causes it
+		if tuneBroker != nil {
+			tuneBroker(b)
+		}
+	}
 	return o
 }
 

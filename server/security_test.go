@@ -102,7 +102,6 @@ func startSecure(t testing.TB, nodes int, withTLS bool, tune ...func(*broker.Opt
 			o.Conf.Timeout = patience / 2
 		}
 		o.test.tune = func(s *broker.Options) {
-			s.AuditInterval = 0 // so that the log grows only when the test causes it
 			for _, f := range tune {
 				f(s)
 			}

@@ -254,7 +254,7 @@ func TestUsersSurviveRebuilds(t *testing.T) {
 	s = rebuilt(dir, "restore", archive, dir)
 	require.Contains(t, asRoot("user", "list", "--nodes", s.Address()), "newest-user")
 	require.NoError(t, s.End(syscall.SIGTERM))
-	damage(t, dir, "newest-user")
+	damage(t, dir, "user\tnewest-user") // the key of the user's record, not the name in the audit log
 	s = rebuilt(dir, "salvage", dir, "--yes", "--accept-loss", "users")
 	require.Equal(t, "user  permissions\nroot  admin *\n", asRoot("user", "list", "--nodes", s.Address()),
 		"the table before the lost one")

@@ -72,6 +72,12 @@ shop  -          write on orders*
 	require.Contains(t, sh.run(0, commands), `yes: Role:payments has the ACL "admin on payments.*"`)
 	require.Contains(t, sh.run(1, as("root", "can-i", "read payments.cards --as billing")),
 		`no: User:billing has the ACL "deny read on payments.cards"`)
+	commands = strings.Join(exports, "") + "set -e\n"
+	for _, block := range regexp.MustCompile("(?s)```sh\n(.*?)```").FindAllStringSubmatch(document(t, "docs/guides/audit-log.md"), -1) {
+		commands += block[1]
+	}
+	require.Contains(t, sh.run(0, commands), `"event":"topic deleted","outcome":"succeeded","user":"root"`)
+	require.Contains(t, sh.run(0, as("siem", "consume", "__zue_audit --group siem")), "retention.ms=31536000000")
 	sh.run(0, as("root", "user delete", "shop"))
 	sh.run(1, as("shop", "status", ""))
 	require.NotContains(t, log.String(), "battery-staple")

@@ -218,9 +218,10 @@ func TestDamageInInternalTopics(t *testing.T) {
 			n.Kill()
 		}
 		for _, n := range s.nodes {
-			n.flipLast(group(n))
+			// The audit log has the names too, so match them as they are in the keys of the internal topics.
+			n.flipLast(fmt.Sprintf("%c%s", len(group(n)), group(n)))
 			if n.ID != 3 { // one record has all users, so it needs one good copy
-				n.flipLast(user)
+				n.flipLast("user\t" + user)
 			}
 			n.Start()
 		}

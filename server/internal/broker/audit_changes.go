@@ -9,6 +9,7 @@ import (
 	"strings"
 
 	"github.com/zue-log/zue/net/wire"
+	"github.com/zue-log/zue/replication/core"
 	"github.com/zue-log/zue/server/internal/audit"
 	"github.com/zue-log/zue/server/internal/errcode"
 )
@@ -85,6 +86,9 @@ func (c *Caller) recordChange(kind ChangeKind, events []Event, change func() err
 		return change()
 	case !c.Administrator() && !budget.Allows(account):
 		b.audit.refusedChanges.Add(1)
+		if diskFull {
+			return b.Error(fmt.Errorf("only an administrator may make further changes now: %w", core.ErrDiskFull))
+		}
 		return errAuditRate
 	}
 	records := c.requestRecords(events)
