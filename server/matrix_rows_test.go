@@ -227,6 +227,7 @@ func wholeStatus(name, request string) matrixRow {
 // sender may not know of a revocation yet.
 var internalRows = []matrixRow{
 	row("append", "write $topic", `$appendFrame`),
+	row("audit.append", "role zue-admin", `{"Topic":"$topic"}`).thenFails("not an audit topic"),
 	row("cluster.quorum", "describe $cluster", `{}`),
 	row("group.configured", "describe-configs $cluster", `{}`),
 	row("producer.id", "write $any", `""`).or("idempotent-write $cluster"),

@@ -15,6 +15,7 @@ import (
 
 	"github.com/zue-log/zue/net/api"
 	"github.com/zue-log/zue/net/wire"
+	"github.com/zue-log/zue/server/internal/audit"
 	"github.com/zue-log/zue/server/internal/kafka"
 	"github.com/zue-log/zue/tests/harness/reference"
 )
@@ -194,12 +195,21 @@ func (x *matrixTrial) try(c *matrixClient, permissions []string) matrixResponse 
 }
 
 func (x *matrixTrial) requireRefused(permissions []string) {
+	x.takeAuditedRefusals()
 	response := x.try(x.user, permissions)
 	if x.listed != "" && response.outcome == outcomeServed {
 		require.NotContains(x.t, response.text, x.expand(x.listed), "with %q", permissions)
 		return
 	}
 	require.Equal(x.t, outcomeForbidden, response.outcome, "with %q: %.2000s", permissions, response.text)
+	require.NotEmpty(x.t, x.takeAuditedRefusals(), "with %q, the refusal is not in the audit log", permissions)
+}
+
+// takeAuditedRefusals returns the refusals that the server has counted for the audit log since the last call.
+func (x *matrixTrial) takeAuditedRefusals() []audit.Record {
+	tally := x.node.current.broker.AuditTally()
+	tally.EndWindow()
+	return slices.DeleteFunc(tally.Take(1), func(r audit.Record) bool { return r.Outcome != audit.Denied })
 }
 
 func (x *matrixTrial) requireServed(response matrixResponse) {

@@ -36,12 +36,12 @@ func (c *Caller) CheckWriter() error {
 
 // CheckAdministrator is [auth.Authorizer.CheckAdministrator], and records a refusal.
 func (c *Caller) CheckAdministrator() error {
-	return c.auditRefusal(c.Authorizer.CheckAdministrator(), "administer", api.ClusterPattern)
+	return c.AuditRefusal(c.Authorizer.CheckAdministrator(), "administer", api.ClusterPattern)
 }
 
 // CheckMonitor is [auth.Authorizer.CheckMonitor], and records a refusal.
 func (c *Caller) CheckMonitor() error {
-	return c.auditRefusal(c.Authorizer.CheckMonitor(), "monitor", api.ClusterPattern)
+	return c.AuditRefusal(c.Authorizer.CheckMonitor(), "monitor", api.ClusterPattern)
 }
 
 // CheckChange is [auth.Authorizer.CheckChange], and records a refusal.
@@ -50,7 +50,7 @@ func (c *Caller) CheckChange(change auth.UserChange, id *auth.Identity) error {
 	if err == nil {
 		return nil
 	}
-	return c.auditRefusal(err, userEvents[change.Op], describeAttrs(userAttrs(change)))
+	return c.AuditRefusal(err, userEvents[change.Op], describeAttrs(userAttrs(change)))
 }
 
 // BeginFiltering stops recording refusals until EndFiltering. It is for checks that only leave hidden items out of a
@@ -65,11 +65,12 @@ func (c *Caller) auditCheck(err error, p api.Permission, t api.ResourceType, nam
 	if err == nil {
 		return nil
 	}
-	return c.auditRefusal(err, p.String(), api.Pattern{Type: t, Name: name}.String())
+	return c.AuditRefusal(err, p.String(), api.Pattern{Type: t, Name: name}.String())
 }
 
-// auditRefusal returns err, and records it if it has refused an authenticated client.
-func (c *Caller) auditRefusal(err error, operation, resource string) error {
+// AuditRefusal returns err, and records it if it has refused an authenticated client. A handler calls it for a
+// refusal that does not come from one of the Check methods.
+func (c *Caller) AuditRefusal(err error, operation, resource string) error {
 	if err != nil && c.Err == nil && c.filtering == 0 && c.Auditing() {
 		c.countAccess(audit.Refusal, operation, resource)
 	}

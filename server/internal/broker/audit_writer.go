@@ -98,6 +98,9 @@ func appendForwardedAudit(c *Caller, records audit.Batch) (api.None, error) {
 	if err := c.CheckAdministrator(); err != nil {
 		return api.None{}, err
 	}
+	if !wire.IsAuditTopic(records.Topic) {
+		return api.None{}, errcode.New(errcode.InvalidRequest, "%q is not an audit topic", records.Topic)
+	}
 	return api.None{}, c.broker.appendAudit(c.broker.Limits.Aborted, records)
 }
 

@@ -111,7 +111,11 @@ func explainAccess(c *Caller, q api.AccessQuery) (api.Decision, error) {
 	if err != nil {
 		return api.Decision{}, err
 	}
-	return t.Explain(c.Authorizer, c.author().Host, q)
+	decision, err := t.Explain(c.Authorizer, c.author().Host, q)
+	if errors.Is(err, errcode.ClusterForbidden) {
+		return decision, c.AuditRefusal(err, "describe", api.ClusterPattern)
+	}
+	return decision, err
 }
 
 // setPassword returns the handler that adds a user or changes a password, depending on op.

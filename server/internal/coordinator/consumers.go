@@ -234,8 +234,6 @@ type NamedPartitions struct {
 // NamePartitions groups sorted partitions by topic and looks up the topic names. It omits deleted topics. It also omits
 // topics that the caller may not describe, and then returns a TopicForbidden error along with the remaining topics.
 func NamePartitions(caller *broker.Caller, partitions []assignor.Partition) (named []NamedPartitions, hidden error) {
-	caller.BeginFiltering()
-	defer caller.EndFiltering()
 	for id, indexes := range assignor.ByTopic(partitions) {
 		t, err := caller.TopicByID(id)
 		if errors.Is(err, errcode.TopicForbidden) {

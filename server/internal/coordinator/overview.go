@@ -236,6 +236,8 @@ func membersOf(caller *broker.Caller, d *groups.Description) (_ []api.GroupMembe
 // of the response, and omits those beyond api.MaxGroupOffsets.
 func consumerAssignment(caller *broker.Caller, partitions []assignor.Partition, assigned *int) []api.Assignment {
 	remaining := max(api.MaxGroupOffsets-*assigned, 0)
+	caller.BeginFiltering()
+	defer caller.EndFiltering()
 	// The error only says that topics were omitted because the caller may not describe them.
 	named, _ := NamePartitions(caller, partitions[:min(len(partitions), remaining)])
 	*assigned += len(partitions)
@@ -300,6 +302,8 @@ func subscriptionOf(caller *broker.Caller, m *groups.Member, maxTopics int) (_ *
 		s.Revoking = countWithout(c.Assigned, c.Target)
 		s.Missing = countWithout(c.Target, c.Assigned)
 		s.Restarting = c.Epoch == groups.StaticLeaveEpoch
+		caller.BeginFiltering()
+		defer caller.EndFiltering()
 		if _, hidden := NamePartitions(caller, slices.Concat(c.Assigned, c.Target)); hidden != nil {
 			s.Hidden = true // the pattern could give the name away
 		} else {

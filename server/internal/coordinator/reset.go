@@ -100,6 +100,9 @@ func (c *Coordinator) planReset(caller *broker.Caller, r *api.Reset, base progre
 		return nil, err
 	}
 	topics, err := topicsToReset(r, base)
+	if errors.Is(err, errcode.TopicForbidden) {
+		return nil, caller.AuditRefusal(err, "read", "topics of group:"+cmp.Or(r.ToGroup, r.Group))
+	}
 	if err != nil {
 		return nil, err
 	}

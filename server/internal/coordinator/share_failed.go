@@ -135,8 +135,9 @@ func (c *Coordinator) queriedPartitions(
 		return slices.DeleteFunc(queues, func(q Queue) bool { return q.Partition.Topic() != query.Topic }), nil
 	case hidden > 0 && permission != api.PermissionDescribe:
 		// A listing may skip topics that the caller cannot see, but a change for the whole group must not.
-		return nil, errcode.New(errcode.TopicForbidden,
+		err := errcode.New(errcode.TopicForbidden,
 			"the group also reads topics that the user may not read: name a topic")
+		return nil, caller.AuditRefusal(err, "read", "topics of group:"+query.Group)
 	}
 	return queues, nil
 }
