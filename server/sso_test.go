@@ -87,6 +87,12 @@ func TestSSOInCluster(t *testing.T) {
 		session.want(http.StatusOK, "GET /metrics", "")
 	}
 	require.Contains(t, strings.Join(led.Status().Warnings, "\n"), "cannot fetch the keys")
+
+	web.bearer(provider.Token(time.Hour, idp.Claims{"aud": "other"})).want(http.StatusUnauthorized, "GET /v1/topics", "")
+	audited := &secureCluster{testCluster: c, led: c.leader()}
+	require.Subset(t, summaries(audited.auditRecords(wire.AccessAuditTopic)), []string{
+		"oidc:root: authentication succeeded map[method:oidc]", ": authentication failed map[method:token]",
+	})
 }
 
 // ssoBubble is a server on the fake clock of synctest. The provider's users are administrators.
