@@ -20,7 +20,8 @@ func (r *rebuilder) auditRebuild(src *rebuild.Source, event string) {
 	}
 	if users != nil && users.Kept == newestUsers {
 		for _, change := range users.Changes {
-			records = append(records, audit.Record{Event: "later change kept", Details: map[string]any{"change": change}})
+			kept := audit.Record{Event: "later change kept", Details: map[string]any{"change": change}}
+			records = append(records, kept)
 		}
 	}
 	audit.AssignIDs(records)

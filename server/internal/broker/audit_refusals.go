@@ -80,6 +80,7 @@ func (c *Caller) AuditRefusal(err error, operation, resource string) error {
 func (c *Caller) countAccess(class audit.Class, operation, resource string) {
 	by := c.Requester()
 	c.broker.audit.tally.Add(audit.Access{
-		Class: class, User: by.User, Token: c.id.TokenID(), Client: by.Address, Operation: operation, Resource: resource,
+		Class: class, User: by.User, Token: c.id.TokenID(), Client: by.Address,
+		Operation: operation, Resource: resource,
 	})
 }

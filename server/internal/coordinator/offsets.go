@@ -71,7 +71,8 @@ func (c *Coordinator) Commit(
 
 // commitAs is like Commit. If the commit looks like a reset, the audit log treats it as this kind of change.
 func (c *Coordinator) commitAs(
-	kind broker.ChangeKind, caller *broker.Caller, group string, r groups.CommitRequest, offsets []Offset, repeated bool,
+	kind broker.ChangeKind, caller *broker.Caller,
+	group string, r groups.CommitRequest, offsets []Offset, repeated bool,
 ) error {
 	reset := false
 	makeChange := func(m *txn.Machine, now time.Time) (statelog.Change, error) {
