@@ -41,6 +41,7 @@ var auditedOperations = []auditedChange{
 	{api.UnassignRole.Name, `{"user":"u","role":"r"}`, "role unassigned failed"},
 	{api.CreateToken.Name, fmt.Sprintf(`{"user":"u","hash":"%x"}`, auditedToken[:]), "token created succeeded"},
 	{api.RevokeToken.Name, fmt.Sprintf(`{"user":"u","id":%q}`, auditedToken.ID()), "token revoked succeeded"},
+	{"quota.set", `{"quotas":[{"prefix":"team.","name":"partitions","value":9}]}`, "quota set succeeded"},
 	{api.DeleteUser.Name, `{"user":"u"}`, "user deleted succeeded"},
 
 	{api.ResetGroup.Name, `{"group":"g","create":true,"topics":["mine","theirs"],"to":"end"}`, "offsets set succeeded"},
@@ -125,6 +126,8 @@ var auditedKafkaRequests = []auditedChange{
 	{"CreateACLs", `{"Creations":[` + auditedACL + `]}`, "ACL created succeeded"},
 	{"DeleteACLs", `{"Filters":[` + auditedACL + `]}`, "ACL deleted succeeded"},
 	{"AlterUserSCRAMCredentials", `{"Deletions":[{"Name":"writer","Mechanism":1}]}`, "credential deleted succeeded"},
+	{"AlterClientQuotas", `{"Entries":[{"Entity":[{"Type":"user","Name":"reader"}],
+		"Ops":[{"Key":"producer_byte_rate","Value":1e9}]}]}`, "quota set succeeded"},
 	{"OffsetCommit", `{"Group":"g","Topics":[{"Topic":"mine","Partitions":[{}]},{"Topic":"auto","Partitions":[{}]}]}`,
 		"offsets set succeeded"},
 	{"LeaveGroup", `{"Group":"g","Members":[{"InstanceID":"gone"}]}`, "members removed failed"},
