@@ -18,7 +18,6 @@ import (
 	"github.com/zue-log/zue/net/api"
 	"github.com/zue-log/zue/net/scram"
 	"github.com/zue-log/zue/net/wire"
-	"github.com/zue-log/zue/replication/catalog"
 	"github.com/zue-log/zue/replication/partition"
 	"github.com/zue-log/zue/server/internal/auth"
 	"github.com/zue-log/zue/storage"
@@ -107,11 +106,6 @@ func TestNodeThatMissesTombstoneForgetsUser(t *testing.T) {
 	require.Equal(t, []string{"gone", "root"}, names())
 	tombstone := sleeper.Version() - 1
 	require.NoError(t, key.DeleteUser(ctx, "gone"))
-	_, err := s.node.ChangeTopics(ctx, []catalog.Change{{
-		Op: catalog.Alter, Name: wire.UsersTopic,
-		Settings: []catalog.SettingValue{{Setting: catalog.DeleteRetentionMillis, Value: "0"}},
-	}})
-	require.NoError(t, err)
 	c.eventually("the removal of the tombstone", func() error {
 		_, err := key.Append(ctx, nil, make([]byte, 4000))
 		require.NoError(t, err)

@@ -95,7 +95,7 @@ func TestMalformedHandshakes(t *testing.T) {
 		dial bool // test the dialer, not the acceptor
 	}{
 		"later hello": {later.AppendTo(nil),
-			"node 1 uses version 9 of the protocol between nodes, this node uses version 3", false},
+			"node 1 uses version 9 of the protocol between nodes, this node uses version 4", false},
 		"own number":      {twin.AppendTo(nil), "two nodes have the number of node 2", false},
 		"node 0":          {nobody.AppendTo(nil), "node numbers start at 1", false},
 		"malformed hello": {[]byte{2, 0, 0, 0, 0x22, 1}, "malformed peer_hello", false},
@@ -105,7 +105,7 @@ func TestMalformedHandshakes(t *testing.T) {
 		"too long":        {append(hello.AppendTo(nil), 0, 0, 1, 0, 0x24), "must be at most", false},
 		"silence":         {hello.AppendTo(nil), "i/o timeout", false},
 		"later challenge": {laterChallenge.AppendTo(nil),
-			"node 2 uses version 9 of the protocol between nodes, this node uses version 3", true},
+			"node 2 uses version 9 of the protocol between nodes, this node uses version 4", true},
 		"another node":   {another.AppendTo(nil), "the address of node 2 belongs to node 3", true},
 		"client message": {wire.AppendResponse{}.AppendTo(nil), "unexpected append_response from node 2", true},
 		"malformed":      {[]byte{1, 0, 0, 0, 0x23}, "malformed peer_challenge", true},

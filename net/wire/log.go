@@ -5,7 +5,7 @@ package wire
 //
 // Increase it, and [PeerVersion], whenever a JSON field of the package api is renamed. A program that expects the other
 // name would silently read the field as zero.
-const ProtocolVersion = 3
+const ProtocolVersion = 4
 
 // Limits of frames and names, in bytes.
 const (

@@ -8,7 +8,7 @@ import (
 )
 
 // PeerVersion is the version of the messages between nodes.
-const PeerVersion = 3
+const PeerVersion = 4
 
 // Limits and sizes of frames between nodes, in bytes.
 const (

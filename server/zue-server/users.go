@@ -7,7 +7,6 @@ import (
 
 	"github.com/zue-log/zue/net/wire"
 	"github.com/zue-log/zue/replication/rebuild"
-	"github.com/zue-log/zue/replication/statelog"
 	"github.com/zue-log/zue/server"
 	"github.com/zue-log/zue/server/internal/auth"
 	"github.com/zue-log/zue/storage/repository"
@@ -33,8 +32,8 @@ type usersReport struct {
 // users.
 func requireAuthentication(src *rebuild.Source) {
 	src.ExtraRecords = &rebuild.ExtraRecords{
-		FlagFile: server.AuthRequiredFile,            // tells this node
-		Topic:    statelog.Creation(wire.UsersTopic), // is part of the log, so it also tells new nodes and backups
+		FlagFile: server.AuthRequiredFile, // tells this node
+		Topic:    auth.TopicCreation(),    // is part of the log, so it also tells new nodes and backups
 	}
 }
 

@@ -256,7 +256,7 @@ func TestUsersSurviveRebuilds(t *testing.T) {
 	require.NoError(t, s.End(syscall.SIGTERM))
 	damage(t, dir, "user\tnewest-user") // the key of the user's record, not the name in the audit log
 	s = rebuilt(dir, "salvage", dir, "--yes", "--accept-loss", "users")
-	require.Equal(t, "user  permissions\nroot  admin *\n", asRoot("user", "list", "--nodes", s.Address()),
+	require.Equal(t, "user  roles      permissions\nroot  zue-admin  -\n", asRoot("user", "list", "--nodes", s.Address()),
 		"the table before the lost one")
 
 	// A new node knows no users before it has joined.

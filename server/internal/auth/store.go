@@ -17,6 +17,7 @@ import (
 
 	"github.com/zue-log/zue/net/wire"
 	"github.com/zue-log/zue/replication"
+	"github.com/zue-log/zue/replication/catalog"
 	"github.com/zue-log/zue/replication/core"
 	"github.com/zue-log/zue/replication/statelog"
 	"github.com/zue-log/zue/server/internal/errcode"
@@ -312,6 +313,10 @@ func (s *Store) Change(ctx context.Context, changes []UserChange, author Identit
 			return 0, nil, err
 		}
 		records, err = t.Change(changes, author)
+		if len(records) > 0 && t.version == 0 {
+			// Write would create the topic with the default settings. It also reports a refusal to create it.
+			_, err = s.node.ChangeTopics(ctx, []catalog.Change{TopicCreation()})
+		}
 		return t.version, records, err
 	})
 	if err != nil {
@@ -322,4 +327,13 @@ func (s *Store) Change(ctx context.Context, changes []UserChange, author Identit
 	_, _, _ = s.updateCache()
 	s.saveVersion()
 	return nil
+}
+
+// TopicCreation returns the request to create the topic with the users. A tombstone has the name of a deleted user, so
+// the topic keeps none for readers: a node that misses one notices that by the digest.
+func TopicCreation() catalog.Change {
+	creation := statelog.Creation(wire.UsersTopic)
+	noDelay := catalog.SettingValue{Setting: catalog.DeleteRetentionMillis, Value: "0"}
+	creation.Settings = append(creation.Settings, noDelay)
+	return creation
 }

@@ -53,8 +53,8 @@ func newRates(c *Caller) rates {
 	for i := range busiest {
 		r.busy[busiest[i].Name] = &busiest[i]
 	}
-	// A full list can be one short, because busiest omits the internal topic that stores the users.
-	listIsFull := len(busiest) >= ratedTopics-1
+	// A full list can be three short, because busiest omits the topics with the users and the audit log.
+	listIsFull := len(busiest) >= ratedTopics-3
 	othersMayBeActive := listIsFull && busiest[len(busiest)-1].BytesPerSecond > 0
 	if !othersMayBeActive {
 		r.others = new(Load) // the rates of all other topics are known to be zero

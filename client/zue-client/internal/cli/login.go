@@ -181,7 +181,9 @@ func (l *loginRun) confirmAudience(ctx context.Context, s Server, token string) 
 	case l.Audience != "" && !claims.Audience.Contains(l.Audience):
 		return fmt.Errorf("the token is for the audience %q instead of %q, so it was not sent", claims.Audience, l.Audience)
 	case l.Audience == "" && progress.IsTerminal(l.Stdin):
-		return l.askUser(ctx, question)
+		if l.askUser(ctx, question) != nil {
+			return errors.New("the token was not sent")
+		}
 	}
 	return nil
 }
