@@ -105,7 +105,8 @@ func TestRemovingRecordsDoesNotEvadeStoredBytes(t *testing.T) {
 		setQuota(t, c.root, api.QuotaEntity{Prefix: "a"}, api.StoredBytes, quota)
 	}
 	remeasure()
-	p.batch(encoded(batch.CodecNone, make([]string, 1000)...).to(p.create("a", 1)[0]))
+	a := p.create("a", 1)[0]
+	p.batch(encoded(batch.CodecNone, make([]string, 1000)...).to(a))
 	require.Equal(t, 5, fillQuota(root, "a"))
 	p.trim("a", 0, 1000)
 	remeasure()
@@ -114,11 +115,12 @@ func TestRemovingRecordsDoesNotEvadeStoredBytes(t *testing.T) {
 	tight.Store(true)
 	p.trim("a", 0, 1005)
 	remeasure()
-	require.Zero(t, fillQuota(root, "a"), "the trimmed records are still on the disk")
+	p.sendBatch(greedyBatch.to(a))
+	require.Contains(t, p.refused(wire.CodeOverloaded), "still on the disk")
 	require.NoError(t, c.root.DeleteTopics(t.Context(), "a"))
 	p.create("ab", 1)
 	remeasure()
-	require.Zero(t, fillQuota(root, "ab"), "so is the deleted topic")
+	root.want(http.StatusServiceUnavailable, "POST /v1/topics/ab/records", `{"records":[{"value":"v"}]}`)
 	tight.Store(false)
 	require.Equal(t, 5, fillQuota(root, "ab"))
 }

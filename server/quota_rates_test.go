@@ -64,14 +64,7 @@ func (g *greedyClient) authenticate(token string) {
 		require.NoError(g.t, wire.Authenticate(g.conn, g.user, passwordOf(g.user)))
 		g.peer = peerOn(g.t, g.conn)
 	case "kafka":
-		askKafka[*kmsg.SASLHandshakeResponse](g.t, g.conn, &kmsg.SASLHandshakeRequest{Mechanism: "SCRAM-SHA-256"})
-		session, message, err := scram.Auth{User: g.user, Pass: passwordOf(g.user)}.AsSha256Mechanism().
-			Authenticate(g.t.Context(), "")
-		for done := false; !done && err == nil; {
-			r := &kmsg.SASLAuthenticateRequest{SASLAuthBytes: message}
-			done, message, err = session.Challenge(askKafka[*kmsg.SASLAuthenticateResponse](g.t, g.conn, r).SASLAuthBytes)
-		}
-		require.NoError(g.t, err)
+		authenticateKafka(g.t, g.conn, g.user)
 	case "http":
 		g.http = newAPI(g.t, "localhost").with("Authorization", "Bearer "+token)
 		dial := func(context.Context, string, string) (net.Conn, error) { return g.conn, nil }
@@ -79,6 +72,17 @@ func (g *greedyClient) authenticate(token string) {
 		g.http.want(http.StatusOK, "GET /v1/topics", "")
 	}
 	require.NoError(g.t, g.conn.SetDeadline(time.Time{}))
+}
+
+func authenticateKafka(t testing.TB, conn net.Conn, user string) {
+	askKafka[*kmsg.SASLHandshakeResponse](t, conn, &kmsg.SASLHandshakeRequest{Mechanism: "SCRAM-SHA-256"})
+	session, message, err := scram.Auth{User: user, Pass: passwordOf(user)}.AsSha256Mechanism().
+		Authenticate(t.Context(), "")
+	for done := false; !done && err == nil; {
+		r := &kmsg.SASLAuthenticateRequest{SASLAuthBytes: message}
+		done, message, err = session.Challenge(askKafka[*kmsg.SASLAuthenticateResponse](t, conn, r).SASLAuthBytes)
+	}
+	require.NoError(t, err)
 }
 
 func (g *greedyClient) produce() int {

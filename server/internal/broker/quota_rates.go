@@ -1,6 +1,7 @@
 package broker
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"math/rand/v2"
@@ -11,7 +12,6 @@ import (
 	"github.com/zue-log/zue/server/internal/errcode"
 	"github.com/zue-log/zue/server/internal/limit"
 	"github.com/zue-log/zue/server/internal/quota"
-	"github.com/zue-log/zue/storage"
 	"github.com/zue-log/zue/storage/batch"
 )
 
@@ -25,6 +25,8 @@ const (
 	// ThrottlePause is how long to delay a read that gets no records because of its quota, so that it is not repeated
 	// in a tight loop.
 	ThrottlePause = 250 * time.Millisecond
+	// FreeStateBytes is how much of a group's state one request may write regardless of quotas.
+	FreeStateBytes = 32 << 10
 )
 
 // traffic is a node's state of byte rates and usage.
@@ -86,14 +88,22 @@ func (c *Caller) awaitQuota(name api.QuotaName, n int) error {
 		c.countThrottled()
 	}
 	for delay > 0 && c.broker.Limits.Stopping.Err() == nil {
-		if err := c.Pause(min(delay, quotaPoll)); err != nil {
+		began := time.Now()
+		c.Meter.WasThrottled = true
+		if err := cmp.Or(c.Pause(min(delay, quotaPoll)), c.checkAbandoned()); err != nil {
 			return err
 		}
-		// An append is still wanted, because a producer with acks=0 may disconnect right after sending it.
-		if name == api.ConsumerByteRate && c.Meter.Gone() {
-			return errcode.New(errcode.Throttled, "the client has closed its connection while it was over its quota")
-		}
+		c.Meter.ExtendAuth(time.Since(began))
 		delay = c.takeQuota(name, n)
+	}
+	return nil
+}
+
+// checkAbandoned fails if a connection that has waited for its quota is closed. The client may have retried on another
+// connection, so its old appends would land out of order. With acks=0, however, it may disconnect right after sending.
+func (c *Caller) checkAbandoned() error {
+	if m := c.Meter; m.WasThrottled && (m.HungUp.Load() || !m.NoResponse && m.Gone()) {
+		return errcode.New(errcode.Throttled, "the connection was closed while the client was over its quota")
 	}
 	return nil
 }
@@ -121,14 +131,30 @@ func (c *Caller) Pause(d time.Duration) error {
 // calls it before it reads a large request, which would otherwise occupy memory while it waits. Further calls for the
 // same append do nothing.
 func (c *Caller) PrepayAppend(n int) error {
-	if n <= c.Meter.PrepaidBytes {
-		return nil
+	if err := c.checkAbandoned(); err != nil || n <= c.Meter.PrepaidBytes {
+		return err
 	}
 	if err := c.awaitQuota(api.ProducerByteRate, n-c.Meter.PrepaidBytes); err != nil {
 		return err
 	}
 	c.Meter.PrepaidBytes = n
 	return nil
+}
+
+// RefundAppend undoes [Caller.PrepayAppend] for an append that will not happen.
+func (c *Caller) RefundAppend() {
+	if c.isUser() && c.Meter.PrepaidBytes > 0 {
+		c.takeQuota(api.ProducerByteRate, -c.Meter.PrepaidBytes)
+		c.Meter.PrepaidBytes = 0
+	}
+}
+
+// PayForState waits until the caller's rate for appends allows it to write n bytes of a group's state.
+func (c *Caller) PayForState(n int) error {
+	if n <= FreeStateBytes {
+		return nil
+	}
+	return c.awaitQuota(api.ProducerByteRate, n-FreeStateBytes)
 }
 
 // payForAppend waits until the caller's rate allows an append of n bytes, and counts them.
@@ -201,12 +227,8 @@ func (b *Broker) topicName(p *PartitionRef) string {
 	return t.Name
 }
 
-// bytesPerRecord returns each record's share of a stored batch, so that a batch costs the same in all protocols.
-func bytesPerRecord(b *storage.PartitionBatch) int {
-	h, _ := batch.ParseHeader(b.Body) // the log has verified the batch
-	count := max(int(h.Count), 1)
-	return (len(b.Body) + count - 1) / count
-}
+// recordCost returns the bytes that reading a single record is charged. It is sent without compression.
+func recordCost(rec *batch.Record) int { return batch.Size([]batch.Record{*rec}, 0) - batch.HeaderSize }
 
 // throttle runs before a fetch reads. It fits the size of the response to the caller's rate, and waits while the caller
 // is over that rate.

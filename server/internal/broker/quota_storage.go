@@ -3,6 +3,7 @@ package broker
 import (
 	"cmp"
 	"errors"
+	"maps"
 	"math"
 	"slices"
 	"sync"
@@ -21,8 +22,6 @@ import (
 // This file enforces the quota of stored bytes on the leader. docs/internals/quotas.md has the design.
 
 const (
-	// measureTime is how long the measurement of a prefix reads indexes. It estimates the remaining partitions.
-	measureTime = 500 * time.Millisecond
 	// measurePause is the time between two measurements of a prefix, as a multiple of the time that the first took.
 	measurePause = 10
 	// maxTrackedPartitions limits the partitions that a prefix remembers in case they are deleted.
@@ -47,15 +46,22 @@ type prefixAccount struct {
 	finished atomic.Int64
 
 	mu         sync.Mutex
-	admitted   int64           // the bytes of all appends so far
-	readable   int64           // as last measured, plus the appends that were not finished then
-	removed    int64           // as last measured: no longer readable, but still on the disk
-	partitions map[uint32]bool // including deleted ones that may still have bytes on the disk
+	admitted   int64                  // the bytes of all appends so far
+	readable   int64                  // as last measured, plus the appends that were not finished then
+	removed    int64                  // as last measured: no longer readable, but still on the disk
+	partitions map[uint32]measurement // including deleted ones that may still have bytes on the disk
 
 	// Appends may have bypassed the account unless the term and the quotas are still those of the last measurement.
 	term            uint64
 	quotas          *quota.Set
 	nextMeasurement time.Time
+}
+
+// measurement has the sizes of a partition's batches after and before its local log start offset.
+type measurement struct {
+	readable, removed int64
+	appended          uint64    // all bytes that the partition had ever received by then
+	at                time.Time // zero if the partition was never measured
 }
 
 // account returns the account of a prefix that has a quota in the set.
@@ -66,7 +72,7 @@ func (p *prefixAccounts) account(quotas *quota.Set, prefix string) *prefixAccoun
 		old := p.byPrefix
 		p.quotas, p.byPrefix = quotas, map[string]*prefixAccount{}
 		for _, q := range quotas.Prefixes() {
-			p.byPrefix[q.Prefix] = cmp.Or(old[q.Prefix], &prefixAccount{partitions: map[uint32]bool{}})
+			p.byPrefix[q.Prefix] = cmp.Or(old[q.Prefix], &prefixAccount{partitions: map[uint32]measurement{}})
 		}
 	}
 	return p.byPrefix[prefix]
@@ -121,7 +127,8 @@ func (b *Broker) holdBatchStorage(a *Append, in *Batch) error {
 		return nil
 	}
 	h, _ := batch.ParseHeader(in.Body) // it was validated
-	if h.ProducerID < 0 || a.Imported || !errors.Is(err, errcode.QuotaExceeded) {
+	overQuota := errors.Is(err, errcode.QuotaExceeded) || errors.Is(err, errcode.Overloaded)
+	if h.ProducerID < 0 || a.Imported || !overQuota {
 		return err
 	}
 	in.overQuota = err
@@ -163,13 +170,13 @@ func (a *prefixAccount) admit(b *Broker, q api.Quota, partition uint32, n int64)
 	}
 	a.admitted += n
 	a.readable += n
-	a.track(partition)
+	a.track(partition, a.partitions[partition])
 	return nil
 }
 
-func (a *prefixAccount) track(partition uint32) {
-	if len(a.partitions) < maxTrackedPartitions {
-		a.partitions[partition] = true
+func (a *prefixAccount) track(partition uint32, m measurement) {
+	if _, known := a.partitions[partition]; known || len(a.partitions) < maxTrackedPartitions {
+		a.partitions[partition] = m
 	}
 }
 
@@ -181,7 +188,7 @@ func (a *prefixAccount) check(b *Broker, q api.Quota) error {
 			"shorten their retention, trim or delete some, or ask for a higher quota",
 			q.Prefix, units.Size(a.readable), units.Size(q.Value))
 	case a.readable+a.removed >= q.Value && b.DiskTight():
-		return errcode.New(errcode.QuotaExceeded, "the topics with the prefix %q have reached their quota of %s, "+
+		return errcode.New(errcode.Overloaded, "the topics with the prefix %q have reached their quota of %s, "+
 			"because %s of their removed records are still on the disk, which is almost full: retry later",
 			q.Prefix, units.Size(q.Value), units.Size(a.removed))
 	}
@@ -191,41 +198,46 @@ func (a *prefixAccount) check(b *Broker, q api.Quota) error {
 // measure replaces the account's upper bound with what the prefix has on the disk and in flight.
 func (a *prefixAccount) measure(b *Broker, prefix string) {
 	began := time.Now()
-	hasTime := func() bool { return time.Since(began) < measureTime }
 	// Look at the appends in flight first, so that one that finishes meanwhile counts twice instead of not at all.
 	a.readable, a.removed = a.admitted-a.finished.Load(), 0
-	for _, number := range b.partitionsWithPrefix(prefix) {
-		a.track(number)
-		readable, removed := b.bytesOnDisk(number, hasTime())
-		a.readable += readable
-		a.removed += removed
-	}
-	for number := range a.partitions {
-		if _, deleted := b.catalog.Deleted(number); !deleted || !hasTime() {
-			continue
-		}
-		removed, err := b.Log.PartitionBytes(number, 0, impossibleOffset)
-		a.removed += removed
-		if removed == 0 && err == nil {
+	numbers := slices.AppendSeq(b.partitionsWithPrefix(prefix), maps.Keys(a.partitions))
+	// The time may not suffice for all partitions, so begin with the oldest measurements.
+	slices.SortFunc(numbers, func(x, y uint32) int {
+		return cmp.Or(a.partitions[x].at.Compare(a.partitions[y].at), cmp.Compare(x, y))
+	})
+	for i, number := range slices.Compact(numbers) {
+		hasTime := i == 0 || time.Since(began) < b.Limits.Timeouts.Measure
+		_, deleted := b.catalog.Deleted(number)
+		m := b.bytesOnDisk(number, a.partitions[number], hasTime)
+		a.readable += m.readable
+		a.removed += m.removed
+		a.track(number, m)
+		if deleted && hasTime && m.removed == 0 {
 			delete(a.partitions, number)
 		}
 	}
 	a.nextMeasurement = time.Now().Add(measurePause * time.Since(began))
 }
 
-// bytesOnDisk returns the sizes of a partition's batches after and before its local log start offset. It only estimates
-// the first size if exact is false, or if an index is damaged.
-func (b *Broker) bytesOnDisk(number uint32, exact bool) (readable, removed int64) {
-	u, _ := b.catalog.Usage(number) // it is empty if the topic was just deleted
-	estimate := int64(b.Node.Size(number, u))
+// bytesOnDisk measures a partition. If exact is false, or an index is damaged, it adds the appends since the last
+// measurement to that one instead, and only estimates the size if there is none.
+func (b *Broker) bytesOnDisk(number uint32, last measurement, exact bool) measurement {
+	u, _ := b.catalog.Usage(number)
+	m := measurement{last.readable + int64(u.Bytes-last.appended), last.removed, u.Bytes, last.at}
+	if _, deleted := b.catalog.Deleted(number); deleted {
+		u.Start, u.End = impossibleOffset, impossibleOffset
+		m.readable, m.removed = 0, last.readable+last.removed
+	} else if last.at.IsZero() {
+		m.readable = int64(b.Node.Size(number, u))
+	}
+	if !exact {
+		return m
+	}
+	m.at = time.Now()
 	u.Start = min(max(u.Start, b.localLogStart(number)), u.End)
-	if !exact || u.End == 0 {
-		return estimate, 0
+	if readable, err := b.measure(number, u); err == nil {
+		m.readable = readable
 	}
-	readable, err := b.measure(number, u)
-	if err != nil {
-		return estimate, 0
-	}
-	removed, _ = b.Log.PartitionBytes(number, 0, u.Start) // the log reports damage itself
-	return readable, removed
+	m.removed, _ = b.Log.PartitionBytes(number, 0, u.Start) // the log reports damage itself
+	return m
 }

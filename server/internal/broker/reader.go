@@ -511,7 +511,6 @@ func (r *Reader) visitBatch(p *readPosition, b *storage.PartitionBatch, visit Vi
 		return false, err
 	}
 	rec := new(batch.Record)
-	cost := bytesPerRecord(b)
 	for {
 		if ok, err := records.Next(rec); !ok {
 			return err == nil, err
@@ -519,7 +518,7 @@ func (r *Reader) visitBatch(p *readPosition, b *storage.PartitionBatch, visit Vi
 		if rec.Offset < p.offset {
 			continue
 		}
-		if err := r.caller.ChargeRead(ref, cost); err != nil {
+		if err := r.caller.ChargeRead(ref, recordCost(rec)); err != nil {
 			return false, err
 		}
 		// The client's cursor is a global offset, which counts the records of all partitions. If this node was lagging

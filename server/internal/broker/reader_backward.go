@@ -137,9 +137,8 @@ func (r *Reader) visitBackward(start lastRecord, visit Visit) (more bool, err er
 		return true, nil
 	}
 	var throttled error
-	cost := bytesPerRecord(b)
 	more, err = r.eachBackward(b, from, start.offset, func(rec *batch.Record) bool {
-		throttled = c.ChargeRead(ref, cost)
+		throttled = c.ChargeRead(ref, recordCost(rec))
 		if throttled != nil {
 			return false
 		}

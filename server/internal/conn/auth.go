@@ -3,6 +3,7 @@ package conn
 import (
 	"errors"
 	"net"
+	"time"
 
 	"github.com/zue-log/zue/net/api"
 	"github.com/zue-log/zue/net/scram"
@@ -186,6 +187,8 @@ func (c *Conn) ClearIdentity() {
 // setIdentity sets the connection's identity, and the user or address that its memory is charged to.
 func (c *Conn) setIdentity(id auth.Identity, quotaOwner string) {
 	c.Identity = id
+	graceLeft := throttleGrace
+	c.Meter.ExtendAuth = func(d time.Duration) { extendAuth(c, d, &graceLeft) }
 	resetExpiry(c)
 	c.Meter.Account.SetOwner(quotaOwner)
 	c.info.update(func(d *api.Client) { d.User = id.Name })

@@ -95,6 +95,21 @@ func verifyThrottled(c *Conn, token string) (auth.Identity, error) {
 	return c.server.SSO.Verify(token)
 }
 
+// throttleGrace is the longest time by which a throttled connection outlives its token.
+const throttleGrace = time.Minute
+
+// extendAuth postpones the expiry by a time in which the server did not read the connection, because requests that were
+// sent in time, and the next token, may be waiting in it.
+func extendAuth(c *Conn, d time.Duration, graceLeft *time.Duration) {
+	if c.Identity.Expires.IsZero() {
+		return
+	}
+	d = min(d, *graceLeft)
+	*graceLeft -= d
+	c.Identity.Expires = c.Identity.Expires.Add(d)
+	resetExpiry(c)
+}
+
 // resetExpiry arranges to close the connection after its current identity has expired. Requests are refused at once,
 // but the client gets as much time to authenticate again as a new one, because Java's does so only on its next request.
 func resetExpiry(c *Conn) {

@@ -354,7 +354,10 @@ func (c *Conn) Linger() {
 }
 
 // HangUp closes the socket, so that reads and writes fail. Any goroutine may call it.
-func (c *Conn) HangUp() { _ = c.socket.Close() }
+func (c *Conn) HangUp() {
+	c.Meter.HungUp.Store(true)
+	_ = c.socket.Close()
+}
 
 // Close closes the connection, and releases all that it holds.
 func (c *Conn) Close() {

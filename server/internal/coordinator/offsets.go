@@ -167,7 +167,7 @@ func (c *Coordinator) commit(
 			r.TopicIDs[p.Topic] = caller.TopicID(broker.Topic(t))
 		}
 	}
-	refused := c.reserveCommitMemory(caller, group, r)
+	refused := c.admitCommit(caller, group, r)
 	if refused == nil {
 		refused = write()
 	}
@@ -177,11 +177,18 @@ func (c *Coordinator) commit(
 	return nil
 }
 
-// reserveCommitMemory checks the size of an offset commit, and charges the memory for its records to the caller.
-func (c *Coordinator) reserveCommitMemory(caller *broker.Caller, group string, r *groups.CommitRequest) error {
+// admitCommit checks the size of an offset commit, and charges its records to the caller's byte rate and memory.
+func (c *Coordinator) admitCommit(caller *broker.Caller, group string, r *groups.CommitRequest) error {
 	size, err := r.Size(group)
 	if err != nil {
 		return err
+	}
+	if size > broker.FreeStateBytes && !caller.Administrator() && c.broker.DiskTight() {
+		return errcode.New(errcode.CoordinatorUnavailable,
+			"the disk is too full for an offset commit of %d bytes: retry later, or commit fewer offsets", size)
+	}
+	if err := caller.PayForState(size); err != nil {
+		return c.groupError(err)
 	}
 	return c.groupError(caller.Meter.Take(2 * size))
 }

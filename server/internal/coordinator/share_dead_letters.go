@@ -163,13 +163,17 @@ func (c *Coordinator) composeDeadLetters(
 }
 
 // finish returns the batches of dead letters that were built, ready to be appended. It omits those that the dead-letter
-// topic would refuse, and also returns the first such error.
+// topic would refuse or that exceed the writer's byte rate, and also returns the first such error.
 func (o *deadLetterBuilder) finish() (all []share.DeadLetters, refused error) {
 	for _, number := range slices.Sorted(maps.Keys(o.drafts)) {
 		d := o.drafts[number]
 		b := broker.Batch{To: broker.Numbered(number), Body: d.batch.Body()}
 		b.Checksum = batch.Checksum(b.Body)
-		if err := o.writer.CheckBatch(&b); err != nil {
+		err := o.writer.CheckBatch(&b)
+		if err == nil {
+			err = o.writer.ChargeAppend(len(b.Body))
+		}
+		if err != nil {
 			refused = cmp.Or(refused, err)
 			continue
 		}

@@ -62,6 +62,7 @@ func produce(s *session, request kmsg.Request) error {
 	}
 	// Wait for the byte rate now, because the response may be written before Append returns.
 	if s.Identity.IsUser() {
+		s.Meter.NoResponse = inFlight.noResponse
 		if err := s.caller.PrepayAppend(len(s.frame)); err != nil {
 			return err
 		}

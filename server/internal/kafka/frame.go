@@ -97,13 +97,20 @@ func (s *session) prepayProduce(requestBytes int) error {
 	if err := s.fillFrame(initialFrameBytes); err != nil {
 		return err
 	}
-	clientID, _, err := parseHeader(s.frame, false)
-	if err != nil || kmsg.Key(binary.BigEndian.Uint16(s.frame)) != kmsg.Produce {
+	flexible := binary.BigEndian.Uint16(s.frame[2:]) >= 9
+	clientID, body, err := parseHeader(s.frame, flexible)
+	if err != nil || len(body) < 4 || kmsg.Key(binary.BigEndian.Uint16(s.frame)) != kmsg.Produce {
 		return nil // with a client id that is too long to parse here, the request waits after it has been read
 	}
 	s.noteClientID(clientID)
-	caller := s.options.Access(&s.Identity, s.Meter)
-	return caller.PrepayAppend(requestBytes)
+	// Acks follows the transactional id, which with acks=0 is only a length: two bytes, or one in flexible versions.
+	acks := body[2:]
+	if flexible {
+		acks = body[1:]
+	}
+	s.Meter.NoResponse = binary.BigEndian.Uint16(acks) == 0
+	s.caller = s.options.Access(&s.Identity, s.Meter)
+	return s.caller.PrepayAppend(requestBytes)
 }
 
 // fillFrame reads until s.frame has the first requestBytes of the request.

@@ -130,6 +130,7 @@ func (s *session) prepareWait() error {
 		return err
 	}
 	s.dropFrame()
+	s.Meter.PrepaidBytes, s.Meter.NoResponse = 0, false
 	if !s.longPoll.pending() {
 		s.Meter.FreeRequest()
 	}
@@ -180,6 +181,13 @@ func (s *session) handle() error {
 	if key != kmsg.Fetch {
 		s.dropPrefetched()
 	}
+	switch key {
+	case kmsg.JoinGroup, kmsg.SyncGroup, kmsg.ConsumerGroupHeartbeat, kmsg.ShareGroupHeartbeat:
+		// The log stores the subscriptions and assignments in these requests.
+		if err := s.caller.PayForState(len(s.frame)); err != nil {
+			return err
+		}
+	}
 	s.nextRequestSoon = reqType.nextRequestSoon
 	return reqType.handle(s, r)
 }
@@ -227,6 +235,7 @@ func (s *session) respond(resp kmsg.Response) {
 // end releases the session's resources, waits for outstanding responses and closes the connection. err is the reason.
 func (s *session) end(err error) {
 	defer s.Close()
+	s.caller.RefundAppend()
 	s.dropPrefetched()
 	s.endShareSession()
 	if s.longPoll.pending() {

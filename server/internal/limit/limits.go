@@ -47,6 +47,8 @@ type Plan struct {
 
 // Timeouts limit how long a server waits. Only tests change them.
 type Timeouts struct {
+	// Measure is how long one measurement of the bytes that a prefix stores may read indexes.
+	Measure         time.Duration
 	Frame           time.Duration // for a client that pauses within a request; also for memory and semaphores
 	Write           time.Duration // for a client to receive 256 KiB
 	Unauthenticated time.Duration // for a connection's TLS handshake and authentication
@@ -106,6 +108,7 @@ func New(p Plan) *Limits {
 			Frame:           30 * time.Second,
 			Write:           30 * time.Second,
 			Unauthenticated: 10 * time.Second,
+			Measure:         500 * time.Millisecond,
 			AuthDelay:       500 * time.Millisecond,
 			Search:          5 * time.Second,
 			Fetch:           2 * time.Second,

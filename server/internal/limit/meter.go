@@ -4,6 +4,7 @@ import (
 	"context"
 	"net"
 	"runtime"
+	"sync/atomic"
 	"time"
 )
 
@@ -44,6 +45,11 @@ type Meter struct {
 	// has already been charged to the client's byte rate.
 	ClientID     string
 	PrepaidBytes int
+	WasThrottled bool        // a request of the connection has waited for its byte rate
+	NoResponse   bool        // the current request has acks=0
+	HungUp       atomic.Bool // the server has closed the connection
+	// ExtendAuth postpones the expiry of the client's token by the time that a request has waited for its byte rate.
+	ExtendAuth func(time.Duration)
 
 	limits       *Limits
 	requestBytes int           // bytes reserved for the current request
@@ -60,6 +66,7 @@ func (l *Limits) NewMeter(owner string) *Meter {
 	return &Meter{
 		limits: l, Account: l.Requests.Open(owner),
 		BeforeWait: func() error { return nil }, Gone: func() bool { return false },
+		ExtendAuth: func(time.Duration) {},
 	}
 }
 

@@ -236,6 +236,7 @@ func (s *session) finishRequest(err error) error {
 	if errors.As(err, new(*finalRefusal)) || s.awaitResponses() != nil {
 		return err
 	}
+	s.Meter.PrepaidBytes = 0 // a failed append must not pay for a later one
 	if errors.Is(s.caller.Err, auth.ErrAuthExpired) {
 		// The client may have sent the request in time, and it can retry with a new token.
 		err = errcode.New(errcode.Overloaded, "%v", err)

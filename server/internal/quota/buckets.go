@@ -39,7 +39,7 @@ func (b *bucket) refill(now time.Time) {
 }
 
 // Take charges n bytes of a user to q, which is a result of [Set.Rate], and returns 0. If the bucket is in debt, Take
-// charges nothing, and returns how long paying off the debt takes.
+// charges nothing, and returns how long paying off the debt takes. A negative n is a refund.
 func (s *Buckets) Take(q api.Quota, user string, n int) (delay time.Duration) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -47,7 +47,7 @@ func (s *Buckets) Take(q api.Quota, user string, n int) (delay time.Duration) {
 	b := s.find(key{q.QuotaEntity, q.Name}, user, now)
 	b.rate = float64(q.Value)
 	b.refill(now)
-	if b.bytes < 0 {
+	if b.bytes < 0 && n >= 0 {
 		seconds := min(-b.bytes/b.rate, maxDelay.Seconds())
 		return max(time.Duration(seconds*float64(time.Second)), time.Millisecond)
 	}
