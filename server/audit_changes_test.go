@@ -130,7 +130,7 @@ var auditedKafkaRequests = []auditedChange{
 		"Ops":[{"Key":"producer_byte_rate","Value":1e9}]}]}`, "quota set succeeded"},
 	{"OffsetCommit", `{"Group":"g","Topics":[{"Topic":"mine","Partitions":[{}]},{"Topic":"auto","Partitions":[{}]}]}`,
 		"offsets set succeeded"},
-	{"LeaveGroup", `{"Group":"g","Members":[{"InstanceID":"gone"}]}`, "members removed failed"},
+	{"LeaveGroup", `{"Group":"live","Members":[{"InstanceID":"gone"},{"InstanceID":"a"}]}`, "members removed succeeded"},
 	{"OffsetDelete", `{"Group":"g","Topics":[{"Topic":"mine","Partitions":[{}]}]}`, "offsets deleted succeeded"},
 	{"DeleteGroups", `{"Groups":["g"]}`, "group deleted succeeded"},
 	{"AlterShareGroupOffsets", `{"GroupID":"q","Topics":[{"Topic":"mine","Partitions":[{}]}]}`, "offsets set succeeded"},
@@ -149,6 +149,8 @@ func TestEachChangingKafkaRequestIsAudited(t *testing.T) {
 	t.Parallel()
 	c := startSecure(t, 1, false)
 	c.openTransaction("open")
+	member := c.kafka("root", kgo.ConsumerGroup("live"), kgo.InstanceID("a"), kgo.ConsumeTopics("mine"))
+	require.NoError(t, member.PollFetches(t.Context()).Err())
 	leader := c.kafka("root").Broker(int(c.led.id))
 	versions, err := kmsg.NewPtrApiVersionsRequest().RequestWith(t.Context(), c.kafka("root"))
 	require.NoError(t, err)
@@ -168,4 +170,6 @@ func TestEachChangingKafkaRequestIsAudited(t *testing.T) {
 			return string(marshaled(t, response))
 		})
 	}
+	require.Contains(t, summaries(c.readAudit(wire.AuditTopic)),
+		"root: members removed requested map[count:1 group:live members:a]")
 }

@@ -2,15 +2,19 @@ package server
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"slices"
 	"sync/atomic"
 	"testing"
 	"time"
 
+	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 	"github.com/twmb/franz-go/pkg/kadm"
+	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kgo"
+	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/zue-log/zue/net/api"
 	"github.com/zue-log/zue/net/wire"
@@ -57,7 +61,8 @@ func TestAuditLogSurvivesTheLeader(t *testing.T) {
 	c := startSecure(t, 3, false)
 	follower := c.followers(c.led)[0]
 	a := newAPI(t, follower.addr)
-	token := decoded[api.CreatedToken](t, a.as("root").want(200, "POST /v1/users/root/tokens", ""))
+	token := decoded[api.CreatedToken](t, a.as("root").want(200, "POST /v1/users/root/tokens",
+		`{"roles":["zue-admin"],"expires":"2100-01-01T00:00:00Z"}`))
 	a.with("Authorization", "Bearer "+token.Token).want(204, "DELETE /v1/topics/theirs", "")
 	a.as("reader").want(200, "GET /v1/topics", "") // hiding topics from a list is not a refusal
 	a.as("reader").want(403, "DELETE /v1/topics/mine", "")
@@ -73,6 +78,8 @@ func TestAuditLogSurvivesTheLeader(t *testing.T) {
 
 	changes := c.auditRecords(wire.AuditTopic)
 	require.Contains(t, summaries(changes), "root: topic deleted succeeded map[topic:theirs]")
+	require.Contains(t, summaries(changes),
+		"root: token created succeeded map[expires:2100-01-01T00:00:00Z roles:[zue-admin] token:"+token.ID+" user:root]")
 	require.Equal(t, token.ID, changes[len(changes)-1].Token)
 	accesses := c.auditRecords(wire.AccessAuditTopic)
 	require.Subset(t, summaries(accesses), []string{
@@ -120,6 +127,8 @@ func TestAuditLogIsProtected(t *testing.T) {
 		root.want(204, "POST /v1/acls", acl("User:writer", on))
 	}
 	root.want(204, "POST /v1/users/reader/roles", `{"role":"auditors"}`)
+	const deny = `{"principal":"User:*","acls":[{"permission":"read","on":%q,"deny":true,"host":"10.0.0.1"}]}`
+	manager.want(204, "POST /v1/acls", fmt.Sprintf(deny, "_*")) // there is no auditor yet
 	for _, topic := range []string{wire.AccessAuditTopic, wire.AuditTopic} {
 		path := " /v1/topics/" + topic
 		manager.want(403, "GET"+path+"/records", "")
@@ -127,6 +136,10 @@ func TestAuditLogIsProtected(t *testing.T) {
 		root.want(204, "POST /v1/acls", acl("Role:auditors", topic))
 		manager.want(403, "POST /v1/users/writer/roles", `{"role":"auditors"}`)
 		manager.want(403, "POST /v1/users/reader/password", `{"password":"now it is mine"}`)
+		manager.want(403, "POST /v1/acls", acl("User:reader", "group:siem"))
+		manager.want(403, "POST /v1/acls", acl("Role:auditors", "group:siem"))
+		manager.want(403, "POST /v1/acls", fmt.Sprintf(deny, "*"))
+		manager.want(204, "POST /v1/acls", fmt.Sprintf(deny, "team.*"))
 		auditor.want(200, "GET"+path+"/records", "")
 		auditor.want(403, "POST"+path+"/trim", `{"partition":0,"before":0}`)
 		auditor.want(403, "PATCH"+path, `{"settings":{"retention.ms":"86400000"}}`)
@@ -182,6 +195,8 @@ func TestAuditLogOnFullDisk(t *testing.T) {
 	node.space.Store(uint32(core.SpaceForReserved))
 	before := len(c.readAudit(wire.AuditTopic))
 	require.ErrorIs(t, c.led.current.broker.FlushAudit(t.Context()), core.ErrDiskFull)
+	require.Contains(t, fmt.Sprint(c.logged("audit record lost")), "authentication")
+	require.Regexp(t, `zue_audit_lost_records_total [1-9]`, root.want(200, "GET /metrics", ""))
 	root.want(507, "POST /v1/topics", `{"name":"new"}`)
 	root.want(409, "POST /v1/topics", `{"name":"mine"}`)
 	var offsets kadm.Offsets
@@ -190,13 +205,14 @@ func TestAuditLogOnFullDisk(t *testing.T) {
 	require.Len(t, c.readAudit(wire.AuditTopic), before, "none of these may use the reserve")
 	for i, status := 0, 0; status != 507; i++ {
 		require.Less(t, i, 100, "a user can fill the reserve")
-		status, _ = a.as("reader").call("DELETE /v1/users/reader/tokens/0123456789abcdef", "")
+		status, _ = a.as("reader").call("POST /v1/users/reader/tokens", "")
 	}
 	a.as("writer").want(200, "POST /v1/users/writer/tokens", "")
 	require.Contains(t, root.want(200, "GET /metrics", ""), "zue_audit_refused_changes_total 1\n")
 
 	node.space.Store(uint32(core.SpaceForNone))
 	root.want(507, "DELETE /v1/users/writer", "")
+	root.want(507, "DELETE /v1/groups/g", "")
 	a.as("writer").want(200, "GET /v1/topics", "") // without a record, there is no change
 	root.want(204, "DELETE /v1/topics/theirs", "")
 	require.Contains(t, summaries(c.readAudit(wire.AuditTopic)), "root: topic deleted requested map[topic:theirs]")
@@ -204,7 +220,7 @@ func TestAuditLogOnFullDisk(t *testing.T) {
 
 	node.space.Store(uint32(core.SpaceForAll))
 	require.Subset(t, summaries(c.auditRecords(wire.AccessAuditTopic)), []string{
-		"root: authentication succeeded map[method:password]",
+		"writer: authentication succeeded map[method:password]",
 		"root: routine change requested map[operation:offsets set resource:group=g]",
 	})
 }
@@ -236,6 +252,74 @@ func TestRescueWithoutQuorumIsAuditedLater(t *testing.T) {
 	require.Subset(t, summaries(c.auditRecords(wire.AuditTopic)), []string{
 		"root: backup started requested map[node:1]", "root: format level raised succeeded map[format_level:1]",
 	})
+}
+
+func TestShutdownWithoutQuorumLogsAuditRecords(t *testing.T) {
+	t.Parallel()
+	node := new(degradedNode)
+	c := startSecure(t, 1, false, func(o *broker.Options) {
+		node.Node, o.Node = o.Node, node
+		o.AuditInterval = time.Hour
+	})
+	node.degraded.Store(true)
+	require.Error(t, c.led.current.broker.FlushAudit(t.Context()))
+	require.Empty(t, c.logged("audit record lost"))
+	c.connectAs(c.led, "reader")
+	c.led.stop()
+	require.Regexp(t, "(?s)root.*reader", fmt.Sprint(c.logged("audit record lost")))
+}
+
+func TestRoutineAndIneffectiveChangesGetNoAuditRecords(t *testing.T) {
+	t.Parallel()
+	ctx, c := t.Context(), startSecure(t, 1, false)
+	a, admin := newAPI(t, c.led.addr), kadm.NewClient(c.kafka("root"))
+	p := c.connectAs(c.led, "root")
+	p.appendTo(p.create("app-repartition", 1)[0], "record")
+	repeatable := func(offset int64) {
+		var offsets kadm.Offsets
+		offsets.AddOffset("mine", 0, offset, -1)
+		require.NoError(t, admin.CommitAllOffsets(ctx, "g", offsets))
+		a.as("root").want(200, "POST /v1/topics/mine/trim", `{"partition":0,"before":1}`)
+		a.as("reader").want(200, "POST /v1/users/reader/tokens", fmt.Sprintf(`{"hash":"%x"}`, auditedToken[:]))
+	}
+	repeatable(1)
+	before := len(c.auditRecords(wire.AuditTopic))
+	repeatable(2)
+	a.as("root").want(200, "POST /v1/topics/app-repartition/trim", `{"partition":0,"before":1}`)
+	require.Empty(t, a.as("root").page("/v1/topics/app-repartition/records").values())
+	a.as("reader").want(404, "DELETE /v1/users/reader/tokens/0123456789abcdef", "")
+	_, err := admin.LeaveGroup(ctx, kadm.LeaveGroup("g").InstanceIDs("gone"))
+	require.NoError(t, err)
+	inTransaction := decoded[kmsg.TxnOffsetCommitRequest](t,
+		`{"TransactionalID":"t","Group":"h","Generation":-1,"Topics":[{"Topic":"mine","Partitions":[{}]}]}`)
+	_, err = inTransaction.RequestWith(ctx, c.kafka("root"))
+	require.NoError(t, err)
+	assert.Empty(t, summaries(c.auditRecords(wire.AuditTopic)[before:]))
+	require.Subset(t, summaries(c.auditRecords(wire.AccessAuditTopic)), []string{
+		"root: routine change requested map[operation:offsets set resource:group=g]",
+		"root: routine change requested map[operation:partition trimmed resource:topic=app-repartition]",
+		"root: routine change requested map[operation:offsets set resource:group=h]",
+		"reader: change of users failed map[operation:token revoked resource:user=reader token=0123456789abcdef]",
+	})
+}
+
+func TestLargeAuditLogLeavesUsersASmallBudget(t *testing.T) {
+	t.Parallel()
+	c := startSecure(t, 1, false, func(o *broker.Options) {
+		o.DiskSpace = func() (free, size int64) { return 0, 10_000 }
+	})
+	require.NoError(t, c.root.Grant(t.Context(), "User:reader",
+		api.ACL{Permission: api.PermissionDelete, Pattern: "group:g"}))
+	c.led.stop()
+	c.led.start()
+	admin := kadm.NewClient(c.kafka("reader"))
+	var err error
+	for i := 0; !errors.Is(err, kerr.PolicyViolation); i++ {
+		require.Less(t, i, 100, err)
+		_, err = admin.DeleteOffsets(t.Context(), "g", kadm.TopicsSet{"mine": {0: {}}})
+	}
+	require.Contains(t, fmt.Sprint(c.led.Status().Warnings), "__zue_audit takes more than a tenth")
+	newAPI(t, c.led.addr).as("root").want(204, "DELETE /v1/users/reader", "")
 }
 
 func TestClusterWithoutUsersHasNoAuditLog(t *testing.T) {

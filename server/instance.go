@@ -312,6 +312,7 @@ func (in *instance) serve() {
 		SettingUp:     in.settingUp.Load,
 		Describe:      in.describe,
 		DiskTight:     in.node.DiskTight,
+		DiskSpace:     func() (free, size int64) { return diskSpace(o.Dir) },
 		ScrubInterval: o.Server.ScrubInterval,
 		ScrubRate:     o.Server.ScrubRate,
 		Self:          o.Self,

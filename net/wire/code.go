@@ -67,7 +67,8 @@ const (
 	CodeUnknownGroup Code = 0x1E
 	// CodeGroupNotEmpty is for a change that is not possible while the group has members.
 	CodeGroupNotEmpty Code = 0x1F
-	// CodeQuotaExceeded is for records or partitions that exceed the quota of a prefix of topic names.
+	// CodeQuotaExceeded is for records or partitions that exceed the quota of a prefix of topic names, and for
+	// changes beyond a user's budget in the audit log.
 	CodeQuotaExceeded Code = 0x20
 )
 

@@ -258,9 +258,17 @@ var faults = []fault{
 // refusalAlert fires for each reason.
 const refusalAlert = "ZueRefusesAppends"
 
+const auditAlert = "ZueAuditRecordsLost"
+
+// TestAuditLogOnFullDisk in package server makes this counter rise.
+func TestLostAuditRecords(t *testing.T) {
+	const lost = `zue_audit_lost_records_total{instance="1"}`
+	requireAlerts(t, samples{lost: 0}, samples{lost: 1}, 20, fmt.Sprintf("alertname=%q", auditAlert))
+}
+
 // Each alert has a fault, and a line in the guide.
 func TestEachAlertIsCovered(t *testing.T) {
-	covered := []string{refusalAlert, manyObjectsAlert}
+	covered := []string{refusalAlert, manyObjectsAlert, auditAlert}
 	for _, f := range faults {
 		covered = append(covered, f.alerts...)
 	}

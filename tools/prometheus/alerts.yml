@@ -113,6 +113,10 @@ groups:
         expr: increase(zue_failed_authentications_total[10m]) > 20
         labels: {severity: warning}
         annotations: {summary: "{{ $labels.instance }} has had more than 20 failed authentication attempts in 10 minutes"}
+      - alert: ZueAuditRecordsLost
+        expr: increase(zue_audit_lost_records_total[30m]) > 0
+        labels: {severity: warning}
+        annotations: {summary: "{{ $labels.instance }} has written audit records only to its log output"}
       - alert: ZueLongTransaction
         expr: zue_oldest_transaction_age_seconds >= 15 * 60
         labels: {severity: warning}

@@ -24,6 +24,8 @@ const (
 	Refusal
 	// RoutineChange is a change that applications also make in their normal work, and that got no record of its own.
 	RoutineChange
+	// FailedChange is an invalid change of users by a client that is not an administrator.
+	FailedChange
 )
 
 // classes has the form of each class's records, and the number of distinct events whose details a window keeps.
@@ -36,6 +38,7 @@ var classes = [...]struct {
 	FailedAuthentication: {"authentication", Failed, 50, 500},
 	Refusal:              {"authorization", Denied, 50, 2000},
 	RoutineChange:        {"routine change", Requested, 50, 2000},
+	FailedChange:         {"change of users", Failed, 50, 500},
 }
 
 // Access is an event that clients can cause at any rate. Equal events are counted together.
@@ -46,11 +49,12 @@ type Access struct {
 	Token  string // the id of an API token
 	Client string // host:port, of which only the host is kept
 
-	Method              string // of an authentication
-	Operation, Resource string
-	Error               string
+	Method    string // of an authentication
+	Operation string // one of a fixed set, because summaries keep it
+	Resource  string
+	Error     string
 
-	summary bool // stands for all events of Class and User whose details did not fit
+	summary bool // stands for all events of Class, User and Operation whose details did not fit
 }
 
 // occurrences counts how often an event has happened since it was last reported.
@@ -109,18 +113,18 @@ func (t *Tally) Add(a Access) {
 	o.count++
 }
 
-// keyFor returns as much of an event as the limits allow: all of it, only its user, or only its class.
+// keyFor returns as much of an event as the limits allow: all of it, its user and operation, or only its operation.
 func (c *classTally) keyFor(a Access) Access {
 	limits := classes[a.Class]
 	detailsFit := len(c.events) < limits.total && c.byUser[a.User] < limits.perUser
 	if detailsFit || c.events[a] != nil {
 		return a
 	}
-	ofUser := Access{Class: a.Class, User: a.User, summary: true}
+	ofUser := Access{Class: a.Class, User: a.User, Operation: a.Operation, summary: true}
 	if len(c.events) < 2*limits.total || c.events[ofUser] != nil {
 		return ofUser
 	}
-	return Access{Class: a.Class, summary: true}
+	return Access{Class: a.Class, Operation: a.Operation, summary: true}
 }
 
 // Summarized returns the number of events that were counted without their details.

@@ -41,8 +41,8 @@ func TestFloodIsBoundedAndHidesNobodyElse(t *testing.T) {
 	var tally Tally
 	var records []Record
 	for i := range flood {
-		tally.Add(Access{Class: Refusal, User: "mallory", Resource: fmt.Sprint(i)})
-		tally.Add(Access{Class: FailedAuthentication, User: fmt.Sprint("user", i)})
+		tally.Add(Access{Class: Refusal, User: "mallory", Operation: "read", Resource: fmt.Sprint(i)})
+		tally.Add(Access{Class: FailedAuthentication, User: fmt.Sprint("user", i), Operation: "read"})
 		if i%1000 == 0 {
 			records = append(records, tally.Take(1)...)
 		}
@@ -59,6 +59,7 @@ func TestFloodIsBoundedAndHidesNobodyElse(t *testing.T) {
 		total += r.Count
 		if r.Details["summary"] == true {
 			summarized += r.Count
+			require.Equal(t, "read", r.Details["operation"])
 		}
 		switch r.User {
 		case "mallory":

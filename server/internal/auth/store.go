@@ -329,6 +329,20 @@ func (s *Store) Change(ctx context.Context, changes []UserChange, author Identit
 	return nil
 }
 
+// DryRun reports whether [Store.Change] would change anything now, or else the error that it would return.
+func (s *Store) DryRun(ctx context.Context, changes []UserChange, author Identity) (effective bool, err error) {
+	if _, err := s.node.ReadIndex(ctx); err != nil {
+		return false, err
+	}
+	t, err := s.load()
+	if err != nil {
+		return false, err
+	}
+	s.saveVersion() // as in Change, because the client may be retrying a change that was never acknowledged
+	records, err := t.Change(changes, author)
+	return len(records) > 0, err
+}
+
 // TopicCreation returns the request to create the topic with the users. A tombstone has the name of a deleted user, so
 // the topic keeps none for readers: a node that misses one notices that by the digest.
 func TopicCreation() catalog.Change {

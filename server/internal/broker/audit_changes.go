@@ -68,7 +68,22 @@ func (c *Caller) Audited(kind ChangeKind, events []Event, change func() error) e
 	return c.recordChange(kind, events, change)
 }
 
-var errAuditRate = errcode.New(errcode.Overloaded,
+// CountChange counts a routine change that gets no audit record of its own. It does not wait.
+func (c *Caller) CountChange(event, resource string) {
+	if c.Auditing() {
+		c.countAccess(audit.RoutineChange, event, resource)
+	}
+}
+
+// auditTooLarge reports whether the records of changes take more than a tenth of the disk.
+func (b *Broker) auditTooLarge() bool {
+	system := b.System()
+	_, stored := system.Stored(wire.AuditTopic)
+	_, disk := b.DiskSpace()
+	return disk > 0 && int64(stored) > disk/10
+}
+
+var errAuditRate = errcode.New(errcode.QuotaExceeded,
 	"this user has made more changes than the audit log accepts: retry later, or ask an administrator")
 
 // recordChange is like Audited, even in a cluster without users.
@@ -76,13 +91,13 @@ func (c *Caller) recordChange(kind ChangeKind, events []Event, change func() err
 	b := c.broker
 	budget := b.audit.budget
 	diskFull := b.diskFull()
-	if diskFull {
+	if diskFull || b.auditTooLarge() {
 		budget = b.audit.reserveBudget
 	}
 	account := string(kind) + " " + c.Requester().User
 	switch {
 	case kind == Routine && (diskFull || !budget.Allows(account)):
-		c.countAccess(audit.RoutineChange, events[0].name, describeAttrs(events[0].attrs[:2]))
+		c.CountChange(events[0].name, describeAttrs(events[0].attrs[:2]))
 		return change()
 	case !c.Administrator() && !budget.Allows(account):
 		b.audit.refusedChanges.Add(1)

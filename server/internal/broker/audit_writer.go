@@ -29,7 +29,7 @@ const (
 	// Each user's budget for the records of each kind of change, in stored bytes. A single change takes about 600.
 	auditBurstBytes     = 4 << 20
 	auditBytesPerSecond = 256
-	// The budget while the disks are full, when the records take space from the reserve.
+	// The budget while the disks are full, when the records take space from the reserve, or the topic is too large.
 	reserveBurstBytes     = 32 << 10
 	reserveBytesPerSecond = 1
 )
@@ -41,6 +41,8 @@ type auditLog struct {
 
 	flushing          sync.Mutex // held by the one goroutine that may remove batches from the queues
 	changes, accesses auditQueue
+	taken             []audit.Record // from the tally; accesses holds the last of them, or none
+	takenAt           time.Time
 
 	written, lost, refusedChanges atomic.Uint64 // see AuditStats
 }
@@ -73,7 +75,7 @@ func (q *auditQueue) add(batches []audit.Batch) {
 type AuditStats struct {
 	Written        uint64 // records that the node has committed as the leader
 	Pending        int64  // records that wait until the cluster accepts them
-	Lost           uint64 // records of changes that did not fit into the queue
+	Lost           uint64 // records that are only in the log output
 	Summarized     uint64 // authentications and refusals that were counted without their details
 	RefusedChanges uint64 // because their users had no budget left
 }
@@ -158,17 +160,36 @@ func (b *Broker) postponeAudit(records []audit.Record) {
 }
 
 // FlushAudit commits this node's postponed records, and its new authentications and refusals. After an error, the next
-// call sends the same records again.
+// call sends the same records again, unless they were given up.
 func (b *Broker) FlushAudit(ctx context.Context) error {
 	l := b.audit
 	l.flushing.Lock()
 	defer l.flushing.Unlock()
+	changesErr := b.drainAudit(ctx, &l.changes)
 	// New events stay in the tally until the earlier ones are committed, which bounds the queue.
-	if err := cmp.Or(b.drainAudit(ctx, &l.changes), b.drainAudit(ctx, &l.accesses)); err != nil {
-		return err
+	err := b.drainAudit(ctx, &l.accesses)
+	if err == nil {
+		l.taken, l.takenAt = l.tally.Take(uint16(b.Self)), time.Now()
+		l.accesses.add(audit.Batches(wire.AccessAuditTopic, l.taken))
+		err = b.drainAudit(ctx, &l.accesses)
 	}
-	l.accesses.add(audit.Batches(wire.AccessAuditTopic, l.tally.Take(uint16(b.Self))))
-	return b.drainAudit(ctx, &l.accesses)
+	// Clients may be served for days in these states, so the tally must keep moving.
+	if errors.Is(err, errcode.DiskFull) || time.Since(l.takenAt) >= audit.Window {
+		b.giveUpAccesses()
+	}
+	return cmp.Or(changesErr, err)
+}
+
+// giveUpAccesses moves the records of the tally and its queue to the log output. The caller must hold flushing.
+func (b *Broker) giveUpAccesses() {
+	l := b.audit
+	committed := len(l.taken) - int(l.accesses.records.Swap(0))
+	l.accesses.batches = nil
+	l.accesses.bytes.Store(0)
+	for _, r := range append(l.taken[committed:], l.tally.Take(uint16(b.Self))...) {
+		b.Logger.Info("audit record lost", "record", string(r.Encode().Value))
+		l.lost.Add(1)
+	}
 }
 
 // drainAudit commits the batches of a queue in order, until one fails.
@@ -196,13 +217,15 @@ func (b *Broker) flushAuditRegularly() {
 }
 
 // flushAuditFinally commits all that a stopping node has counted. If that fails, as it does on the last nodes of a
-// cluster that is shut down, it logs how many records are lost.
+// cluster that is shut down, it logs the records.
 func (b *Broker) flushAuditFinally() {
 	ctx, cancel := context.WithTimeout(context.Background(), auditTimeout)
 	defer cancel()
 	b.audit.tally.EndWindow()
 	if err := b.FlushAudit(ctx); err != nil {
-		lost := int(b.audit.stats().Pending) + len(b.audit.tally.Take(uint16(b.Self)))
-		b.Logger.Warn("audit records not written before the shutdown", "records", lost, "err", err)
+		b.audit.flushing.Lock()
+		defer b.audit.flushing.Unlock()
+		b.giveUpAccesses()
+		b.Logger.Warn("audit records not written before the shutdown", "err", err)
 	}
 }

@@ -57,6 +57,7 @@ type Options struct {
 	SettingUp func() bool
 	// DiskTight is [replication.Node.DiskTight], except in tests.
 	DiskTight func() bool
+	DiskSpace func() (free, size int64) // in bytes, or 0 if unknown
 	// ScrubInterval is the time between two scrubs, which read the whole log to find corruption. A negative value
 	// disables them. ScrubRate is their speed in bytes per second.
 	ScrubInterval time.Duration

@@ -10,6 +10,7 @@ import (
 	"github.com/zue-log/zue/internal/units"
 	"github.com/zue-log/zue/net/api"
 	"github.com/zue-log/zue/net/scram"
+	"github.com/zue-log/zue/server/internal/audit"
 	"github.com/zue-log/zue/server/internal/auth"
 	"github.com/zue-log/zue/server/internal/errcode"
 	"github.com/zue-log/zue/storage"
@@ -243,16 +244,6 @@ func (c *Caller) commitUsers(changes []auth.UserChange) (done api.None, err erro
 // appendUserChanges commits changes to users after their audit records.
 func (c *Caller) appendUserChanges(changes []auth.UserChange) error {
 	b := c.broker
-	if !c.Auditing() {
-		// The first user begins the audit log. An invalid change must leave the cluster without one.
-		t, err := b.userTable()
-		if err != nil {
-			return err
-		}
-		if _, err := t.Change(changes, *c.author()); err != nil {
-			return err
-		}
-	}
 	events := make([]Event, len(changes))
 	for i, m := range changes {
 		// The node that has forwarded the changes may have outdated permissions.
@@ -260,6 +251,16 @@ func (c *Caller) appendUserChanges(changes []auth.UserChange) error {
 			return err
 		}
 		events[i] = Event{name: userEvents[m.Op], attrs: userAttrs(m)}
+	}
+	// Requests that change nothing must not let users fill the disk, or begin the audit log of a cluster without users.
+	if !c.Administrator() || !c.Auditing() {
+		effective, err := b.Users.DryRun(b.Limits.Aborted, changes, *c.author())
+		if err != nil && c.Auditing() && len(events) > 0 {
+			c.countAccess(audit.FailedChange, events[0].name, describeAttrs(events[0].attrs))
+		}
+		if !effective {
+			return err
+		}
 	}
 	change := func() error { return b.Users.Change(b.Limits.Aborted, changes, *c.author()) }
 	return c.recordChange(Ordinary, events, change)
@@ -330,7 +331,14 @@ func userAttrs(m auth.UserChange) []any {
 	case auth.DeleteRole:
 		return []any{"role", m.Role}
 	case auth.UserCreateToken:
-		return []any{"user", m.Name, "token", m.TokenHash.ID()}
+		attrs := []any{"user", m.Name, "token", m.TokenHash.ID()}
+		if len(m.Token.Roles) > 0 {
+			attrs = append(attrs, "roles", m.Token.Roles)
+		}
+		if m.Token.Expires != nil {
+			attrs = append(attrs, "expires", m.Token.Expires.Format(time.RFC3339))
+		}
+		return attrs
 	case auth.UserRevokeToken:
 		return []any{"user", m.Name, "token", m.Token.ID}
 	}

@@ -119,12 +119,16 @@ func (c *Caller) VisibleStatus(st api.Status) api.Status {
 	}
 }
 
-// addWarnings adds warnings about failing appends and unrepairable damage to a status whose Refusals and Role are set.
+// addWarnings adds warnings about appends, the audit log and damage to a status whose Refusals and Role are set.
 func (b *Broker) addWarnings(st *api.Status) {
 	for reason, refusal := range st.Refusals {
 		if refusal.Problem != "" && outageReason(reason) != logFailed { // st.Failed already reports a failed log
 			st.Warnings = append(st.Warnings, refusal.Problem)
 		}
+	}
+	if b.auditTooLarge() {
+		st.Warnings = append(st.Warnings, wire.AuditTopic+" takes more than a tenth of the disk, so users other than "+
+			"administrators can make only a few changes: trim it, or lower its retention.ms")
 	}
 	// The replication layer forgets damage that it cannot repair, so a single server reports the broker's own count.
 	if n := b.damageCount.Load(); n > 0 && st.Role == api.RoleAlone {

@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"errors"
 	"slices"
+	"strings"
 
 	"github.com/zue-log/zue/net/api"
 	"github.com/zue-log/zue/net/wire"
@@ -29,17 +30,29 @@ type Trim struct {
 // already set. It requires the delete permission, and this node must be the leader. The trims are committed together,
 // because 100 separate commits would outlast a client's timeout on a slow disk.
 func (c *Caller) Trim(trims ...*Trim) {
-	var allowed []*Trim
+	var recorded, unrecorded []*Trim
 	for _, t := range trims {
 		if t.Err == nil {
 			t.Err = c.checkTrim(t)
 		}
-		if t.Err == nil {
-			allowed = append(allowed, t)
+		if t.Err != nil {
+			continue
+		}
+		switch bounds, _ := c.broker.catalog.Usage(t.number); {
+		case !c.Auditing(), t.Before <= bounds.Start: // a log start offset never falls, so this trim deletes nothing
+			unrecorded = append(unrecorded, t)
+		case strings.HasSuffix(t.Partition.topic, "-repartition"): // each thread of Kafka Streams trims twice a minute
+			c.CountChange("partition trimmed", "topic="+t.Partition.topic)
+			unrecorded = append(unrecorded, t)
+		default:
+			recorded = append(recorded, t)
 		}
 	}
-	for part := range slices.Chunk(allowed, catalog.MaxStarts) {
+	for part := range slices.Chunk(recorded, catalog.MaxStarts) {
 		c.commitAuditedTrims(part)
+	}
+	for part := range slices.Chunk(unrecorded, catalog.MaxStarts) {
+		c.commitTrims(part)
 	}
 }
 

@@ -1,14 +1,19 @@
 package coordinator
 
 import (
+	"cmp"
+	"errors"
+	"strings"
 	"time"
 
 	"github.com/zue-log/zue/server/internal/broker"
+	"github.com/zue-log/zue/server/internal/errcode"
+	"github.com/zue-log/zue/server/internal/groups"
 	"github.com/zue-log/zue/server/internal/txn"
 )
 
 // audited is like [broker.Caller.Audited]. If the audit record cannot be written, it returns an error that Kafka's
-// clients expect from a coordinator.
+// clients expect from a coordinator, unless their retries would only hide the reason.
 func (c *Coordinator) audited(
 	caller *broker.Caller, kind broker.ChangeKind, events []broker.Event, change func() error,
 ) error {
@@ -17,7 +22,8 @@ func (c *Coordinator) audited(
 		began = true
 		return change()
 	})
-	if !began {
+	lasting := kind != broker.Routine && (errors.Is(err, errcode.QuotaExceeded) || errors.Is(err, errcode.DiskFull))
+	if !began && !lasting {
 		return c.groupError(err)
 	}
 	return err
@@ -40,6 +46,27 @@ func offsetsSet(group string, offsets []Offset) []broker.Event {
 		return nil
 	}
 	return broker.Events("offsets set", "group", group, "offsets", byTopic)
+}
+
+// membersRemoved describes the removal of those of the members that the group has. It returns no event if it has none.
+func (c *Coordinator) membersRemoved(group string, members []groups.Sender) []broker.Event {
+	name := func(id string, instance *string) string { return *cmp.Or(instance, &id) }
+	named := map[string]bool{}
+	for _, s := range members {
+		named[name(s.ID, s.Instance)] = true
+	}
+	_ = c.runner.Load(c.limits.Stopping) // the removal tries again
+	var found []string
+	for _, m := range peek(c, func(m *txn.Machine, _ time.Time) []groups.Member { return m.Describe(group).Members }) {
+		if named[m.ID] || named[name(m.ID, m.Instance)] {
+			found = append(found, name(m.ID, m.Instance))
+		}
+	}
+	if len(found) == 0 {
+		return nil
+	}
+	return broker.Events("members removed",
+		"group", group, "count", len(found), "members", errcode.Shorten(strings.Join(found, " ")))
 }
 
 // mayBeOpen reports whether a transactional id has an open transaction, or the coordinator cannot tell.

@@ -179,13 +179,16 @@ func (c *Coordinator) Leave(caller *broker.Caller, group string, members []group
 	// A consumer that leaves sends its own member id. Tools name several members, or only an instance id.
 	byTool := len(members) > 1 || len(members) == 1 && members[0].ID == ""
 	var events []broker.Event
-	if byTool && caller.MayUseGroup(api.PermissionRead, group) {
-		events = broker.Events("members removed", "group", group, "count", len(members))
+	if byTool && caller.Auditing() && caller.MayUseGroup(api.PermissionRead, group) {
+		events = c.membersRemoved(group, members)
 	}
 	err = c.audited(caller, broker.Routine, events, func() error {
 		err := c.write(caller, api.PermissionRead, group, leave)
 		if len(events) > 0 && !slices.Contains(refused, nil) {
 			events[0].Err = cmp.Or(refused...)
+		}
+		if byTool && len(events) == 0 && slices.Contains(refused, nil) { // the member has only just joined
+			caller.CountChange("members removed", "group="+group)
 		}
 		return err
 	})

@@ -86,6 +86,7 @@ func (c *Coordinator) commitAs(
 		}
 		// Without a loaded state machine, the commit counts as a reset.
 		if peek(c, func(m *txn.Machine, _ time.Time) bool { return !looksLikeReset(m, group, &r, repeated) }) {
+			caller.CountChange("offsets set", "group="+group)
 			return write()
 		}
 		return c.audited(caller, kind, offsetsSet(group, offsets), write)

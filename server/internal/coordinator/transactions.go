@@ -182,7 +182,12 @@ func (c *Coordinator) AddOffsets(
 		}
 		return m.AddOffsets(now, r, group, commit)
 	}
-	write := func() error { return c.write(caller, api.PermissionRead, group, add) }
+	write := func() error {
+		if byNonMember := sender.Generation < 0; byNonMember {
+			caller.CountChange("offsets set", "group="+group)
+		}
+		return c.write(caller, api.PermissionRead, group, add)
+	}
 	return c.commit(caller, group, commit, offsets, write)
 }
 

@@ -7,7 +7,8 @@ func (s *state) collectAudit(out metricSink) {
 	out.gauge("zue_audit_pending_records", "Audit records that wait on this node until the cluster accepts them.",
 		float64(s.Audit.Pending))
 	out.counter("zue_audit_lost_records_total",
-		"Audit records that are only in this node's log output, because too many were pending.", float64(s.Audit.Lost))
+		"Audit records that are only in this node's log output, because the cluster did not accept them.",
+		float64(s.Audit.Lost))
 	out.counter("zue_audit_summarized_events_total",
 		"Authentications and refusals that the audit log has counted without their details, because of a flood.",
 		float64(s.Audit.Summarized))
