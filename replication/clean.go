@@ -303,14 +303,14 @@ func (n *Node) Usage() (live, dead int64) {
 func (n *Node) Size(partition uint32, u catalog.Usage) uint64 { return n.cleaner.Size(partition, u) }
 
 // freeForCleaner returns the free bytes of the disk. little tells the cleaner to work more eagerly. It is true if the
-// free space is below a tenth of the disk, or below the disk reserve, at which appends are refused.
+// free space is below a tenth of the disk, or the disk is tight (see [Node.DiskTight]), so that the server begins to
+// refuse some requests.
 func (n *Node) freeForCleaner() (bytes int64, little bool) {
 	free, size := n.opts.Free()
 	if size == 0 { // unknown
 		return math.MaxInt64, false
 	}
-	_, reserve := n.Reserve()
-	return free, free < max(size/10, reserve)
+	return free, free < size/10 || n.DiskTight()
 }
 
 // newCleaner creates the node's log cleaner, which is throttled while clients are appending, and stops when ctx ends.

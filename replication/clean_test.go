@@ -154,7 +154,7 @@ func TestWhenTheCleanerHurries(t *testing.T) {
 	}
 	require.False(t, hurries(100, 1000))
 	require.True(t, hurries(99, 1000), "less than a tenth")
-	require.False(t, hurries(40, 200))
-	require.True(t, hurries(39, 200), "less than the reserve")
+	require.False(t, hurries(80, 200))
+	require.True(t, hurries(79, 200), "less than twice the reserve")
 	require.False(t, hurries(0, 0), "unknown")
 }

@@ -352,7 +352,11 @@ func (in *instance) serve() {
 // startSSO turns on single sign-on if it is configured, and fetches the provider's keys until ctx ends.
 func (in *instance) startSSO(ctx context.Context) {
 	if o := &in.member.opts; o.Server.OIDC.Issuer != "" {
-		in.users.RequireAuth()
+		if o.Join {
+			in.users.RequireAuthOnceJoined()
+		} else {
+			in.users.RequireAuth()
+		}
 		in.sso = oidc.New(o.Server.OIDC, o.Dir, in.member.logger)
 		in.background.Go(func() { in.sso.Run(ctx) })
 	}

@@ -287,3 +287,34 @@ func TestConsoleSession(t *testing.T) {
 	require.NoError(t, c.root.SetPassword(t.Context(), "reader", "another password"))
 	session.want(http.StatusUnauthorized, "GET /v1/topics", "")
 }
+
+// "zue-client cluster add" needs the status of a node that cannot authenticate anyone yet.
+func TestNodeWithSSOShowsOnlyItsStatusUntilItJoins(t *testing.T) {
+	t.Parallel()
+	secret := writeFile(t, filepath.Join(t.TempDir(), "secret"), testSecret)
+	c := startCluster(t, 3, func(o *MemberOptions) { o.SecretFile, o.Server.OIDC = secret, ssoOptions(idp.NewFake(t)) })
+	led := c.leader()
+	listener, err := net.Listen("tcp", "127.0.0.1:0")
+	require.NoError(t, err)
+	o := MemberOptions{Dir: t.TempDir(), Listener: listener.(*net.TCPListener), Self: 4, Join: true, SecretFile: secret}
+	o.Server.OIDC = ssoOptions(idp.NewFake(t))
+	m, err := StartMember(o)
+	require.NoError(t, err)
+	t.Cleanup(func() { require.NoError(t, m.Stop(context.Background())) })
+	web := newAPI(t, m.Addr().String())
+	web.want(http.StatusOK, "GET /status", "")
+	web.want(http.StatusServiceUnavailable, "GET /v1/topics?stale=true", "")
+
+	c.whole(0)
+	key := connect(t, led.addr, withKey(t, led.dir, nil))
+	require.NoError(t, key.AddNode(t.Context(), api.NewNode{Node: 4, Address: m.Addr().String()}))
+	c.eventually("the new node", m.Ready)
+	c.eventually("authentication", func() error {
+		status, body := web.call("GET /v1/topics", "")
+		require.NotEqual(t, http.StatusOK, status)
+		if status != http.StatusUnauthorized {
+			return errors.New(body)
+		}
+		return nil
+	})
+}

@@ -212,7 +212,9 @@ func (c *Cluster) differences() (found []Problem) {
 				parts = append(parts, fmt.Sprintf("%s on node %s", v, strings.Join(nodes[v], ", ")))
 			}
 			text := fmt.Sprintf("%s differs: %s: %s", what, strings.Join(parts, "; "), advice)
-			found = append(found, Problem{Urgent: slices.Contains(deletingFlags, what), Text: text})
+			// A leader with other flags for single sign-on locks out all of its users.
+			urgent := slices.Contains(deletingFlags, what) || strings.HasPrefix(what, "--oidc-")
+			found = append(found, Problem{Urgent: urgent, Text: text})
 		}
 	}
 	differ("the version", "install the same release on all nodes", func(st *api.Status) string { return st.Version })

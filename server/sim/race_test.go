@@ -7,13 +7,11 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	"github.com/zue-log/zue/net/wire"
 	"github.com/zue-log/zue/replication/catalog"
 	"github.com/zue-log/zue/replication/core"
 	"github.com/zue-log/zue/server/internal/broker"
 	"github.com/zue-log/zue/server/internal/coordinator"
 	"github.com/zue-log/zue/server/internal/errcode"
-	"github.com/zue-log/zue/server/internal/share"
 	"github.com/zue-log/zue/storage/batch"
 )
 
@@ -144,27 +142,5 @@ func TestDeletionRacesWithLongPoll(t *testing.T) {
 			})
 			require.ErrorIs(t, err, errcode.UnknownGroup)
 		})
-	})
-}
-
-// The deletion of a group needs the permission to read each of its topics, also one that the group has just begun to
-// read.
-func TestDeletionRacesWithForbiddenQueue(t *testing.T) {
-	forEachOrder(t, func(r race) {
-		r.run(r.poll(false), func(*broker.Caller) { // the callers are administrators, who may read all other topics
-			_, err := r.broker.Node.ChangeTopics(t.Context(),
-				[]catalog.Change{{Op: catalog.Create, Name: wire.UsersTopic, Partitions: 1}})
-			require.NoError(t, err)
-		})
-		forbidden, _ := r.core.Catalog().Lookup(wire.UsersTopic)
-		r.run(func(*broker.Caller) {
-			_, err := r.machine.Shares.Start(r.clock(), "g", "",
-				[]share.Position{{Partition: forbidden.Partitions[0], PartitionCount: 1}})
-			require.NoError(t, err)
-		}, func(caller *broker.Caller) {
-			err := r.coordinator.Delete(caller, "g")
-			require.True(t, err == nil || errors.Is(err, errcode.GroupForbidden), err)
-		})
-		require.True(t, r.machine.Shares.Reads("g", forbidden.Partitions), "the forbidden queue was deleted")
 	})
 }

@@ -275,6 +275,10 @@ func TestRemoveAndAdd(t *testing.T) {
 		out.Stop()
 		out.Wipe()
 		out.Start()
+		c.eventually("the start of the empty node", func() error {
+			_, err := out.status()
+			return err
+		})
 		l.waitAppends(100)
 		r = run(t, "cluster", "add", "--nodes", "127.0.0.1:"+port, id, c.network.Advertised(out.Node))
 		require.Zero(t, r.Code, r.Stderr)

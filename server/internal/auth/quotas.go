@@ -97,6 +97,9 @@ func (d *draft) setQuota(m UserChange) error {
 	if unknownUser && q.Value != 0 && !m.Lenient {
 		return errUnknownUser(q.User)
 	}
+	if q.User != api.Everyone && strings.HasSuffix(q.User, "*") && q.Value != 0 && !m.Lenient {
+		return errcode.New(errcode.InvalidUser, "user %s: cannot be a prefix: name one user, or * for each", q.User)
+	}
 	key := strings.Join([]string{quotaKind, string(q.Name), q.User, q.ClientID, q.Prefix}, separator)
 	if err := d.write(key, quotaValue(q.Value)); err != nil {
 		return err

@@ -62,10 +62,11 @@ type Store struct {
 	topicReader *statelog.Follower
 	passwords   *passwordCache
 
-	authRequired atomic.Bool   // is never reset
-	saving       sync.Mutex    // held while AuthRequiredFile is written
-	savedVersion atomic.Uint64 // the version in AuthRequiredFile
-	cachedTable  atomic.Pointer[Table]
+	authRequired     atomic.Bool   // is never reset
+	requireAuthLater atomic.Bool   // see RequireAuthOnceJoined
+	saving           sync.Mutex    // held while AuthRequiredFile is written
+	savedVersion     atomic.Uint64 // the version in AuthRequiredFile
+	cachedTable      atomic.Pointer[Table]
 	// needsReadIndex means that this node has started as a joining node, and may not have the users yet. It is cleared
 	// when a Raft ReadIndex request succeeds. Becoming a voter is not enough, because the entries that the node has
 	// copied may not be readable yet.
@@ -109,6 +110,11 @@ func (s *Store) AuthRequired() bool {
 
 // RequireAuth makes clients authenticate, even if the log shows no users.
 func (s *Store) RequireAuth() { s.authRequired.Store(true) }
+
+// RequireAuthOnceJoined is like RequireAuth, for a node with a strong cluster secret that waits to be added to a
+// cluster. Until it has joined, such a node cannot authenticate users, and serves nothing but its status, which the
+// command that adds the node needs. It must be called before the node accepts connections.
+func (s *Store) RequireAuthOnceJoined() { s.requireAuthLater.Store(true) }
 
 // Open reports whether the cluster is known to have no users, and is therefore open to anonymous clients.
 func (s *Store) Open() bool { return s.cachedTable.Load() != nil && !s.authRequired.Load() }
@@ -245,7 +251,7 @@ func (s *Store) updateCache() (t *Table, isNew bool, err error) {
 		}
 		return nil, false, errUnreadable
 	}
-	if t.version > 0 {
+	if t.version > 0 || s.requireAuthLater.Load() {
 		s.authRequired.Store(true)
 	}
 	// Forget the cached passwords of deleted users.

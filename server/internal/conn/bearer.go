@@ -47,6 +47,9 @@ func identifyBearer(c *Conn, token string) (id auth.Identity, err error) {
 		return id, errTokenNeedsTLS
 	case strings.HasPrefix(token, auth.SessionPrefix):
 		id, err = s.Users.IdentifySession(s.Limits.Stopping, token)
+	case s.SSO == nil && strings.HasPrefix(token, "eyJ"): // the beginning of a JWT
+		return id, errcode.New(errcode.Unauthenticated,
+			"authentication failed: this node has no single sign-on: start it with --oidc-issuer")
 	case s.SSO == nil || strings.HasPrefix(token, api.TokenPrefix):
 		id, err = s.Users.IdentifyToken(s.Limits.Stopping, token)
 	default:

@@ -11,6 +11,8 @@ import (
 	"github.com/zue-log/zue/replication/core"
 	"github.com/zue-log/zue/replication/scheduler"
 	"github.com/zue-log/zue/replication/statelog"
+	"github.com/zue-log/zue/server/internal/auth"
+	"github.com/zue-log/zue/server/internal/broker"
 	"github.com/zue-log/zue/server/internal/groups"
 	"github.com/zue-log/zue/server/internal/share"
 	"github.com/zue-log/zue/server/internal/txn"
@@ -37,7 +39,7 @@ func TestTruncatedMembersAreReported(t *testing.T) {
 
 		topic := kmsg.ConsumerMemberAssignmentTopic{Topic: "t", Partitions: make([]int32, api.MaxGroupOffsets+extra)}
 		assignment := kmsg.ConsumerMemberAssignment{Topics: []kmsg.ConsumerMemberAssignmentTopic{topic}}
-		_, truncated = membersOf(nil, &groups.Description{
+		_, truncated = membersOf(&broker.Caller{Authorizer: auth.All}, &groups.Description{
 			Type: "consumer", Members: []groups.Member{{Assignment: assignment.AppendTo(nil)}},
 		})
 		require.Equal(t, want, truncated, "partitions")

@@ -168,7 +168,7 @@ const (
 	// hintCheckLog says what to do about an append that could not be replicated, but may still be committed.
 	hintCheckLog = "before you append again, check the end of the log for the record, and \"zue-client status\" for nodes that are down"
 	// HintPermissions says what to do about a missing permission.
-	HintPermissions = "\"zue-client user list\" shows the permissions, and an administrator can add more with \"zue-client grant\""
+	HintPermissions = "\"zue-client user list\" and \"role list\" show the permissions, and an administrator can add more with \"zue-client grant\""
 )
 
 // codeHints maps the server's error codes to the advice that is printed after the error.

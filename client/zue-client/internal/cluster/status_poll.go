@@ -114,9 +114,9 @@ func (a *app) statusAt(parent context.Context, address string, timeout time.Dura
 	defer stop()
 	o := a.Auth.Options(client.Options{NoRetry: true, DialTimeout: timeout, StallTimeout: timeout})
 	c, err := client.Dial(ctx, []string{address}, o)
-	if cli.IsCode(err, wire.CodeOverloaded) && o.User != "" {
+	if cli.IsCode(err, wire.CodeOverloaded) && (o.User != "" || o.Token != nil) {
 		// A new node responds with this code because it cannot authenticate users yet. It reports its status to anyone.
-		o.User, o.Password = "", ""
+		o.User, o.Password, o.Token = "", "", nil
 		ctx.Progress() // restarts the timeout
 		c, err = client.Dial(ctx, []string{address}, o)
 	}

@@ -78,6 +78,7 @@ func (a *app) aclCommand(
 			}
 			if cmd.Name() == "grant" {
 				a.warnOfSurprises(args[1], acls)
+				a.warnOfSimilarRole(ctx, c, principal)
 			}
 			return a.Print(text.String(), api.PrincipalACLs{Principal: principal, ACLs: acls})
 		}, err
@@ -105,6 +106,19 @@ func (a *app) warnOfSurprises(permissions string, acls []api.ACL) {
 	}
 	if slices.Contains(acls, api.ACL{Permission: api.PermissionAdmin, Pattern: "*"}) {
 		a.Warn(`* covers only topics: to make an administrator, use "zue-client role assign %s <user>"`, api.AdminRole)
+	}
+}
+
+// warnOfSimilarRole warns if a grant for role:payments or oidc:payments was probably meant for role:oidc:payments.
+func (a *app) warnOfSimilarRole(ctx context.Context, c *client.Client, principal string) {
+	name, isRole := strings.CutPrefix(principal, api.RolePrincipal)
+	name, isSSOUser := strings.CutPrefix(name, api.UserPrincipal+api.SSOPrefix)
+	if !isRole && !isSSOUser {
+		return
+	}
+	roles, _ := c.Roles(ctx) // the ACLs were added, even if this fails
+	if slices.ContainsFunc(roles, func(r api.Role) bool { return r.Name == api.SSOPrefix+name }) {
+		a.Warn("these ACLs do not apply to the provider's group %s, which is role:%s%[1]s", name, api.SSOPrefix)
 	}
 }
 
@@ -214,6 +228,12 @@ The server sees the roles from single sign-on only in a token. So if you ask abo
 }
 
 func (a *app) canI(ctx context.Context, c *client.Client, q api.AccessQuery) error {
+	for i, role := range q.Roles {
+		q.Roles[i] = strings.TrimPrefix(role, "role:") // as grant wants it
+	}
+	if strings.HasPrefix(q.User, api.SSOPrefix) && len(q.Roles) == 0 {
+		a.Warn("the answer ignores the roles in the user's token: name them with --role oidc:<name>")
+	}
 	d, err := c.CanI(ctx, q)
 	if err != nil {
 		return err

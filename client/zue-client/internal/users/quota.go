@@ -61,7 +61,7 @@ func (a *app) changeQuotas(cmd *cobra.Command, s cli.Server, args []string) erro
 	var changes api.QuotaChanges
 	for _, arg := range args {
 		name, value, hasValue := strings.Cut(arg, "=")
-		n, err := units.ParseSize(value)
+		n, err := units.ParseSize(strings.TrimSuffix(value, "/s"))
 		q := api.Quota{QuotaEntity: entity, Name: api.QuotaName(name), Value: int64(n)}
 		switch {
 		case !slices.Contains(quotaNames, q.Name):
@@ -74,11 +74,34 @@ func (a *app) changeQuotas(cmd *cobra.Command, s cli.Server, args []string) erro
 		changes.Quotas = append(changes.Quotas, q)
 	}
 	return a.WithClient(cmd.Context(), s, client.Options{}, func(ctx context.Context, c *client.Client) error {
+		if cmd.Name() == "unset" {
+			a.warnOfMistakes(ctx, c, changes.Quotas)
+		}
 		if _, err := client.Call(ctx, c, api.SetQuotas, changes); err != nil {
 			return err
 		}
+		if cmd.Name() == "set" {
+			a.warnOfMistakes(ctx, c, changes.Quotas)
+		}
 		return a.Print(fmt.Sprintf("%s %s for %s\n", cmd.Name(), strings.Join(args, " "), entity), changes)
 	})
+}
+
+// warnOfMistakes looks up quotas that were just set, or are about to be removed, and warns of likely typing errors.
+func (a *app) warnOfMistakes(ctx context.Context, c *client.Client, changed []api.Quota) {
+	list, err := client.Call(ctx, c, api.ListQuotas, api.None{})
+	if err != nil {
+		return // the change does not depend on the warnings
+	}
+	for _, q := range changed {
+		same := func(u api.QuotaUsage) bool { return u.QuotaEntity == q.QuotaEntity && u.Name == q.Name }
+		switch i := slices.IndexFunc(list.Quotas, same); {
+		case i < 0:
+			a.Warn(`%s has no quota %s: "zue-client quota list" shows all quotas`, q.QuotaEntity, q.Name)
+		case q.Value > 0 && list.Quotas[i].Used != nil && *list.Quotas[i].Used > q.Value:
+			a.Warn("%s is already over its quota %s=%d, so it cannot grow", q.QuotaEntity, q.Name, q.Value)
+		}
+	}
 }
 
 // cutEntity parses the leading arguments that name an entity, and returns the others.
