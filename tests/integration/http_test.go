@@ -73,11 +73,15 @@ expected-statuses = ["2xx", "404", "409", "422", "503", "504"]
 [checks.not_a_server_error]
 expected-statuses = ["2xx", "3xx", "4xx", "503", "504"] # an election on a busy machine
 [[operations]]
-include-path-regex = "^/v1/users"
+include-path-regex = "^/v1/(users|roles)"
 checks.positive_data_acceptance.expected-statuses = ["2xx", "401", "404", "409", "422", "503", "504"] # only a key can add the first user
 [[operations]]
-include-path-regex = "^/v1/(partitions|topic-changes)$" # the longest lists get 413, whether they are valid or not
+include-path-regex = "^/v1/(partitions|topic-changes|quotas)$" # the longest lists get 413, whether they are valid or not
 checks.positive_data_acceptance.expected-statuses = ["2xx", "404", "409", "413", "422", "503", "504"]
+checks.negative_data_rejection.expected-statuses = ["400", "404", "405", "409", "413", "415", "422", "503", "504"]
+[[operations]]
+include-path-regex = "^/v1/acls" # both reasons apply
+checks.positive_data_acceptance.expected-statuses = ["2xx", "401", "404", "409", "413", "422", "503", "504"]
 checks.negative_data_rejection.expected-statuses = ["400", "404", "405", "409", "413", "415", "422", "503", "504"]
 [[operations]]
 include-operation-id = "topic.trim"

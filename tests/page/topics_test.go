@@ -79,7 +79,7 @@ func TestChangeTopic(t *testing.T) {
 	b.fill("dialog [name=topic]", "prices")
 	b.click("Delete")
 	b.see("#notice", "Deleted")
-	b.see("#list", "2 topics")
+	b.see("#list", "4 topics") // with those of the audit log
 	b.back()
 	b.see(".problem", "prices")
 }
@@ -113,10 +113,10 @@ func TestLongLists(t *testing.T) {
 	c.produceOrders(0, 2)
 	b := c.browse("root")
 	b.click("Topics")
-	b.see("#list", "100,003 topics, page 1 of 2,001")
+	b.see("#list", "100,005 topics, page 1 of 2,001")
 	b.checkLayout("topics-100000")
 	b.click("Records")
-	b.seeColumn("Topic", "orders")
+	b.seeColumn("Topic", "__zue_audit") // it has recorded each creation
 	b.click("Partitions")
 	b.seeColumn("Topic", "wide", "orders")
 
@@ -147,7 +147,7 @@ func TestRefreshKeepsFocus(t *testing.T) {
 	c := startCluster(t)
 	c.produceOrders(0, 0)
 	b := c.browse("root")
-	b.open("topics?sort=records&descending=true")
+	b.open("topics?sort=records&descending=true&search=de") // without the audit log
 	b.seeColumn("Topic", "orders", "default")
 	b.until(`((e) => (e.focus(), getSelection().selectAllChildren(e), e))(`+control+`)`, "default")
 	c.load(1)

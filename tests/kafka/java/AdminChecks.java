@@ -302,8 +302,8 @@ public class AdminChecks {
     /** Calls for features that Zue does not have must say so, and not run into a timeout. */
     public void unsupported() {
         var quota = new ClientQuotaAlteration(new ClientQuotaEntity(Map.of("user", "root")),
-            List.of(new ClientQuotaAlteration.Op("producer_byte_rate", 1e6)));
-        assertFails(UnsupportedVersionException.class, admin.alterClientQuotas(List.of(quota)).all());
+            List.of(new ClientQuotaAlteration.Op("request_percentage", 50.0)));
+        assertFails(InvalidRequestException.class, admin.alterClientQuotas(List.of(quota)).all());
         assertFails(UnsupportedVersionException.class, admin.describeDelegationToken().delegationTokens());
         assertFails(UnsupportedVersionException.class, admin.unregisterBroker(1).all());
     }
