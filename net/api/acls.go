@@ -106,8 +106,8 @@ func (p Pattern) Matches(name string) bool {
 type ACL struct {
 	Permission Permission `json:"permission" enum:"describe,read,write,admin,create,delete,alter,describe-configs,alter-configs,idempotent-write,cluster-action"`
 	Pattern    string     `json:"on" doc:"A name, or a prefix followed by *. It refers to topics unless it begins with group: or transaction:, or is cluster:kafka-cluster."`
-	Deny       bool       `json:"deny,omitempty" doc:"The ACL denies the operation instead of allowing it."`
-	Host       string     `json:"host,omitempty" doc:"The IP address or the network, such as 10.1.0.0/16, of the clients to which the ACL applies. By default, all."`
+	Deny       bool       `json:"deny,omitempty" nullable:"true" doc:"The ACL denies the operation instead of allowing it."`
+	Host       string     `json:"host,omitempty" nullable:"true" doc:"The IP address or the network, such as 10.1.0.0/16, of the clients to which the ACL applies. By default, all."`
 }
 
 // String describes the ACL, as in "read on orders" or "deny write on logs-* from 10.0.0.7".
@@ -164,7 +164,7 @@ var (
 // PrincipalACLs is the argument of [CreateACLs] and [DeleteACLs].
 type PrincipalACLs struct {
 	Principal string `json:"principal" example:"User:shop" doc:"User:<name>, Role:<name>, or User:* for all users."`
-	ACLs      []ACL  `json:"acls" minItems:"1" maxItems:"10000"`
+	ACLs      []ACL  `json:"acls" nullable:"false" minItems:"1" maxItems:"10000"`
 }
 
 // AccessQuery is the argument of [CanI]. Setting User or Roles requires the describe permission on the cluster.
