@@ -10,6 +10,7 @@ import (
 	"github.com/zue-log/zue/internal/units"
 	"github.com/zue-log/zue/net/api"
 	"github.com/zue-log/zue/net/scram"
+	"github.com/zue-log/zue/replication/catalog"
 	"github.com/zue-log/zue/server/internal/audit"
 	"github.com/zue-log/zue/server/internal/auth"
 	"github.com/zue-log/zue/server/internal/errcode"
@@ -259,6 +260,13 @@ func (c *Caller) appendUserChanges(changes []auth.UserChange) error {
 			c.countAccess(audit.FailedChange, events[0].name, describeAttrs(events[0].attrs))
 		}
 		if !effective {
+			return err
+		}
+	}
+	if !c.Auditing() {
+		// The topic of the users makes clients authenticate. Create it first, so that anonymous clients cannot read the
+		// first audit record. If the creation is refused, the change below reports that.
+		if _, err := b.Node.ChangeTopics(b.Limits.Aborted, []catalog.Change{auth.TopicCreation()}); err != nil {
 			return err
 		}
 	}
