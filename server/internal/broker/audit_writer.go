@@ -29,7 +29,7 @@ const (
 	// Each user's budget for the records of each kind of change, in stored bytes. A single change takes about 600.
 	auditBurstBytes     = 4 << 20
 	auditBytesPerSecond = 256
-	// The budget while the disks are full, when the records take space from the reserve, or the topic is too large.
+	// The smaller budget applies while the disks are full, or the audit topic takes more than a tenth of the disk.
 	reserveBurstBytes     = 32 << 10
 	reserveBytesPerSecond = 1
 )

@@ -22,7 +22,7 @@ import (
 type savedLogin struct {
 	TokenURL string `json:"token_url"`
 	ClientID string `json:"client_id"`
-	// SecretFile, Scope and Audience are set only for a program's client credentials.
+	// SecretFile and Scope are set only for a program's client credentials. Audience is the value of --audience.
 	SecretFile string `json:"secret_file,omitempty"`
 	Scope      string `json:"scope,omitempty"`
 	Audience   string `json:"audience,omitempty"`
