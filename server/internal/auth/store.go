@@ -309,8 +309,8 @@ func (s *Store) saveAuthRequired(version uint64) error {
 	return errors.Join(err, f.Sync(), f.Close(), vfs.OS{}.SyncDir(s.dir))
 }
 
-// Change commits changes to users atomically. This node must be the leader. The error is an [errcode.Error], or comes
-// from [statelog.Follower.Write].
+// Change commits changes to users atomically. This node must be the leader, and must have created the topic
+// with [TopicCreation]. The error is an [errcode.Error], or comes from [statelog.Follower.Write].
 func (s *Store) Change(ctx context.Context, changes []UserChange, author Identity) error {
 	// The records are appended on condition that the log still has the version that they are based on.
 	err := s.topicReader.Write(ctx, func() (version uint64, records []batch.Record, err error) {
@@ -319,10 +319,6 @@ func (s *Store) Change(ctx context.Context, changes []UserChange, author Identit
 			return 0, nil, err
 		}
 		records, err = t.Change(changes, author)
-		if len(records) > 0 && t.version == 0 {
-			// Write would create the topic with the default settings. It also reports a refusal to create it.
-			_, err = s.node.ChangeTopics(ctx, []catalog.Change{TopicCreation()})
-		}
 		return t.version, records, err
 	})
 	if err != nil {

@@ -10,6 +10,7 @@ import (
 	"github.com/zue-log/zue/internal/units"
 	"github.com/zue-log/zue/net/api"
 	"github.com/zue-log/zue/net/scram"
+	"github.com/zue-log/zue/net/wire"
 	"github.com/zue-log/zue/replication/catalog"
 	"github.com/zue-log/zue/server/internal/audit"
 	"github.com/zue-log/zue/server/internal/auth"
@@ -254,7 +255,8 @@ func (c *Caller) appendUserChanges(changes []auth.UserChange) error {
 		events[i] = Event{name: userEvents[m.Op], attrs: userAttrs(m)}
 	}
 	// Requests that change nothing must not let users fill the disk, or begin the audit log of a cluster without users.
-	if !c.Administrator() || !c.Auditing() {
+	_, hasUsersTopic := b.catalog.Lookup(wire.UsersTopic)
+	if !c.Administrator() || !c.Auditing() || !hasUsersTopic {
 		effective, err := b.Users.DryRun(b.Limits.Aborted, changes, *c.author())
 		if err != nil && c.Auditing() && len(events) > 0 {
 			c.countAccess(audit.FailedChange, events[0].name, describeAttrs(events[0].attrs))
@@ -263,7 +265,7 @@ func (c *Caller) appendUserChanges(changes []auth.UserChange) error {
 			return err
 		}
 	}
-	if !c.Auditing() {
+	if !hasUsersTopic {
 		// The topic of the users makes clients authenticate. Create it first, so that anonymous clients cannot read the
 		// first audit record. If the creation is refused, the change below reports that.
 		if _, err := b.Node.ChangeTopics(b.Limits.Aborted, []catalog.Change{auth.TopicCreation()}); err != nil {
