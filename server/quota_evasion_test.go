@@ -32,6 +32,7 @@ func TestQuotaCoversGroupState(t *testing.T) {
 	c := startSecure(t, 1, false, func(o *broker.Options) { o.DiskTight = tight.Load })
 	c.connectAs(c.led, "root").change(api.TopicChange{Op: api.GrowTopic, Name: "mine", Partitions: 20})
 	setQuota(t, c.root, api.QuotaEntity{User: "*"}, api.ProducerByteRate, 1)
+	conns := map[string]net.Conn{"root": c.rawKafka("root"), "reader": c.rawKafka("reader")}
 	commit := func(user string, partitions int32) error {
 		topic := kmsg.OffsetCommitRequestTopic{Topic: "mine"}
 		for i := range partitions {
@@ -39,7 +40,7 @@ func TestQuotaCoversGroupState(t *testing.T) {
 				kmsg.OffsetCommitRequestTopicPartition{Partition: i, Metadata: new(greedyValue[:4000])})
 		}
 		r := &kmsg.OffsetCommitRequest{Group: "g", Generation: -1, Topics: []kmsg.OffsetCommitRequestTopic{topic}}
-		return kerr.ErrorForCode(askKafka[*kmsg.OffsetCommitResponse](t, c.rawKafka(user), r).Topics[0].Partitions[0].ErrorCode)
+		return kerr.ErrorForCode(askKafka[*kmsg.OffsetCommitResponse](t, conns[user], r).Topics[0].Partitions[0].ErrorCode)
 	}
 	tight.Store(true)
 	require.ErrorIs(t, commit("reader", 20), kerr.CoordinatorNotAvailable)
@@ -47,6 +48,13 @@ func TestQuotaCoversGroupState(t *testing.T) {
 	require.NoError(t, commit("root", 20))
 	newAPI(t, c.led.addr).as("root").want(http.StatusTooManyRequests, appendToMine, tinyRecord)
 	require.NoError(t, commit("root", 1), "a small commit does not wait")
+
+	setQuota(t, c.root, api.QuotaEntity{User: "reader"}, api.ProducerByteRate, 1<<30)
+	var refusal error
+	for i := 0; i < 2000 && refusal == nil; i++ {
+		refusal = commit("reader", 7)
+	}
+	require.ErrorIs(t, refusal, kerr.CoordinatorNotAvailable, "a loop of small commits must not fill the disk either")
 
 	askKafka[*kmsg.SyncGroupResponse](t, c.rawKafka("writer"), &kmsg.SyncGroupRequest{
 		Group: "g", GroupAssignment: []kmsg.SyncGroupRequestGroupAssignment{{MemberAssignment: make([]byte, 1<<16)}},
@@ -182,4 +190,24 @@ func TestQuotaCoversDeadLetters(t *testing.T) {
 		root.settle(http.StatusOK, "reject", "", root.receive("theirs", 1, "0")...)
 		require.Equal(t, pending, c.led.current.groups.UnwrittenDeadLetters()["g"])
 	}
+}
+
+// The headers and index rows of a tiny batch take more disk space than the batch itself.
+func TestQuotaCountsTheOverheadOfBatches(t *testing.T) {
+	t.Parallel()
+	c := startSecure(t, 1, false)
+	root := newAPI(t, c.led.addr).as("root")
+	c.connectAs(c.led, "root").create("a", 1)
+	const batchBytes = 48 + 128
+	accepted := 0
+	for i := range int64(2) { // the second quota replaces the running total with a measurement
+		setQuota(t, c.root, api.QuotaEntity{Prefix: "a"}, api.StoredBytes, 10*batchBytes-i)
+		for range 30 {
+			if status, _ := root.call("POST /v1/topics/a/records", tinyRecord); status == http.StatusOK {
+				accepted++
+			}
+		}
+	}
+	require.Equal(t, 10, accepted)
+	require.Contains(t, root.want(http.StatusOK, "GET /v1/quotas", ""), `"used":1760`)
 }

@@ -146,17 +146,17 @@ func (l *Log) StartForSize(partition uint32, endOffset uint64, minBytes int64) (
 	return start, nil
 }
 
-// PartitionBytes returns the total size of a partition's batches whose base offsets are in [start, end), so the results
-// for adjacent ranges add up. It reads indexes, and no batches.
+// PartitionBytes returns the total size and the number of a partition's batches whose base offsets are in [start, end),
+// so the results for adjacent ranges add up. It reads indexes, and no batches.
 //
 // Errors: *CorruptionError, *FaultError, ErrClosed.
-func (l *Log) PartitionBytes(partition uint32, start, end uint64) (bytes int64, err error) {
+func (l *Log) PartitionBytes(partition uint32, start, end uint64) (bytes, batches int64, err error) {
 	// Go backwards, one segment at a time.
 	for end > start {
 		rows, err := l.rowsBefore(partition, end)
 		if err != nil {
 			l.reportDamage(err)
-			return 0, fmt.Errorf("measure partition %d: %w", partition, err)
+			return 0, 0, fmt.Errorf("measure partition %d: %w", partition, err)
 		}
 		if len(rows) == 0 {
 			break
@@ -164,11 +164,12 @@ func (l *Log) PartitionBytes(partition uint32, start, end uint64) (bytes int64, 
 		for _, r := range rows {
 			if r.BaseOffset >= start {
 				bytes += int64(r.Length)
+				batches++
 			}
 		}
 		end = rows[0].BaseOffset
 	}
-	return bytes, nil
+	return bytes, batches, nil
 }
 
 // rowsBefore finds the newest segment with batches of the partition that start before endOffset, and returns the index

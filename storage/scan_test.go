@@ -96,14 +96,16 @@ func (m *partitionModel) checkScans(l *Log) {
 		require.NoError(m.t, err)
 		require.Equal(m.t, want, got, "%d bytes of partition %d before %d", limit, partition, end)
 		for _, start := range []uint64{got, m.rng.Uint64N(end + 1)} { // the second one may be in a batch, or in a gap
-			var size int64
+			var size, count int64
 			for _, b := range all {
 				if b.Partition == partition && b.Offset >= start && b.Offset < end {
 					size += b.size
+					count++
 				}
 			}
-			measured, err := l.PartitionBytes(partition, start, end)
+			measured, batches, err := l.PartitionBytes(partition, start, end)
 			require.NoError(m.t, err)
+			require.Equal(m.t, count, batches)
 			require.Equal(m.t, size, measured, "partition %d from %d to %d", partition, start, end)
 		}
 	}

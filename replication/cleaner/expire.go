@@ -247,7 +247,7 @@ func (e *expiry) startForSize(partition uint32, u catalog.Usage, bytes int64) (u
 		return start, err
 	}
 	// Otherwise keep all records that are not tiered, and add whole objects, newest first, until the limit is reached.
-	untieredBytes, err := e.log.PartitionBytes(partition, objects.End(), u.End)
+	untieredBytes, _, err := e.log.PartitionBytes(partition, objects.End(), u.End)
 	start = min(objects.End(), u.End)
 	remaining := bytes - untieredBytes
 	for i := len(objects) - 1; i >= 0 && remaining > 0; i-- {

@@ -319,7 +319,7 @@ func (u *Uploader) updateBacklog(b *backlog, endOffset uint64, maxObjectBytes in
 	}
 	// Open transactions may still be aborted, so tiering stops at the last stable offset.
 	if endOffset = min(endOffset, view.LastStableOffset); endOffset > b.endOffset {
-		bytes, err := u.opts.Log.PartitionBytes(b.partition, b.endOffset, endOffset)
+		bytes, _, err := u.opts.Log.PartitionBytes(b.partition, b.endOffset, endOffset)
 		if err != nil {
 			return err
 		}

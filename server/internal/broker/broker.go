@@ -100,6 +100,7 @@ func New(o Options) *Broker {
 		deadlines:  newDeadlines(o.Limits.Stopping),
 		operations: map[string]*Operation{},
 		audit:      newAuditLog(),
+		traffic:    traffic{freeState: limit.NewRate(freeStatePerSecond, freeStateBurst)},
 	}
 	b.partitions = o.Node.Partitions().With(partition.ReadUncommitted)
 	Handle(b, forwardAppend, (*Caller).appendForwarded)

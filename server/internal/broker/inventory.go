@@ -75,7 +75,7 @@ func (v *Inventory) Size(t Topic, index int) (bytes int64, err error) {
 	case v.shouldGiveUp():
 		return 0, errcode.New(errcode.Overloaded, "the server has stopped measuring partitions: retry with fewer ones")
 	}
-	bytes, err = b.measure(number, u)
+	bytes, _, err = b.measure(number, u)
 	return bytes, b.Error(err)
 }
 
@@ -85,12 +85,12 @@ func (v *Inventory) shouldGiveUp() bool {
 	return v.meter.Gone() || v.meter.Account.Err() != nil || v.broker.Limits.Stopping.Err() != nil
 }
 
-// measure computes the size, in bytes, of a partition's batches from the segment indexes. A batch that straddles the
-// log start offset counts in full.
-func (b *Broker) measure(number uint32, u catalog.Usage) (int64, error) {
+// measure computes the size and the number of a partition's batches from the segment indexes. A batch that straddles
+// the log start offset counts in full.
+func (b *Broker) measure(number uint32, u catalog.Usage) (bytes, batches int64, err error) {
 	first, _, found, err := b.Log.Locate(number, u.Start)
 	if !found || u.Start == u.End {
-		return 0, err
+		return 0, 0, err
 	}
 	return b.Log.PartitionBytes(number, first, u.End)
 }

@@ -52,11 +52,12 @@ func (b *Broker) withUsage(quotas []api.Quota) []api.QuotaUsage {
 		case api.PartitionCount:
 			usages[i].Used = new(int64(len(b.partitionsWithPrefix(q.Prefix))))
 		case api.StoredBytes:
-			usages[i].Used = new(int64)
+			var bytes int64
 			for _, number := range b.partitionsWithPrefix(q.Prefix) {
 				u, _ := b.catalog.Usage(number) // it is empty if the topic was just deleted
-				*usages[i].Used += int64(b.Node.Size(number, u))
+				bytes += int64(b.Node.Size(number, u))
 			}
+			usages[i].Used = new(bytes + b.prefixes.estimateOverhead(q.Prefix, bytes))
 		}
 	}
 	return usages

@@ -25,14 +25,19 @@ const (
 	// ThrottlePause is how long to delay a read that gets no records because of its quota, so that it is not repeated
 	// in a tight loop.
 	ThrottlePause = 250 * time.Millisecond
-	// FreeStateBytes is how much of a group's state one request may write regardless of quotas.
-	FreeStateBytes = 32 << 10
+
+	// A user may write this much of its groups' state regardless of quotas, so that its consumers continue to work while
+	// its producers are throttled.
+	freeStatePerRequest = 32 << 10
+	freeStatePerSecond  = 128 << 10
+	freeStateBurst      = 1 << 20
 )
 
 // traffic is a node's state of byte rates and usage.
 type traffic struct {
 	buckets       quota.Buckets
 	users, topics quota.Counters
+	freeState     *limit.Rate // by user
 }
 
 // isUser reports whether the caller is subject to byte rates, unlike admin keys and the server itself.
@@ -149,12 +154,25 @@ func (c *Caller) RefundAppend() {
 	}
 }
 
+// FreeStateBytes returns how much of a group's state the current request may write regardless of quotas.
+func (c *Caller) FreeStateBytes() int {
+	if c.isUser() && !c.broker.traffic.freeState.Allows(c.id.Name) {
+		return 0
+	}
+	return freeStatePerRequest
+}
+
 // PayForState waits until the caller's rate for appends allows it to write n bytes of a group's state.
 func (c *Caller) PayForState(n int) error {
-	if n <= FreeStateBytes {
+	if !c.isUser() {
 		return nil
 	}
-	return c.awaitQuota(api.ProducerByteRate, n-FreeStateBytes)
+	free := min(n, c.FreeStateBytes())
+	c.broker.traffic.freeState.Add(c.id.Name, free)
+	if n == free {
+		return nil
+	}
+	return c.awaitQuota(api.ProducerByteRate, n-free)
 }
 
 // payForAppend waits until the caller's rate allows an append of n bytes, and counts them.

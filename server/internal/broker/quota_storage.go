@@ -22,6 +22,9 @@ import (
 // This file enforces the quota of stored bytes on the leader. docs/internals/quotas.md has the design.
 
 const (
+	// batchOverhead is what a batch costs in addition to its length: the header of its log entry, and its index rows.
+	// A batch with one tiny record has only 48 bytes.
+	batchOverhead = 128
 	// measurePause is the time between two measurements of a prefix, as a multiple of the time that the first took.
 	measurePause = 10
 	// maxTrackedPartitions limits the partitions that a prefix remembers in case they are deleted.
@@ -44,6 +47,9 @@ type prefixAccount struct {
 	// finished is the part of admitted that is no longer in flight. The node's callbacks, which must not block, add to
 	// it.
 	finished atomic.Int64
+	// The length and the number of the batches that were last measured or have been admitted since. Reports of usage,
+	// which must not wait for a measurement, use them to estimate the overhead.
+	batchBytes, batches atomic.Int64
 
 	mu         sync.Mutex
 	admitted   int64                  // the bytes of all appends so far
@@ -57,11 +63,13 @@ type prefixAccount struct {
 	nextMeasurement time.Time
 }
 
-// measurement has the sizes of a partition's batches after and before its local log start offset.
+// measurement describes a partition's batches after and before its local log start offset.
 type measurement struct {
-	readable, removed int64
-	appended          uint64    // all bytes that the partition had ever received by then
-	at                time.Time // zero if the partition was never measured
+	readable int64     // the length of the readable batches
+	batches  int64     // their number, plus those that have been admitted since
+	removed  int64     // the length of the other batches, including their overhead
+	appended uint64    // all bytes that the partition had ever received by then
+	at       time.Time // zero if the partition was never measured
 }
 
 // account returns the account of a prefix that has a quota in the set.
@@ -76,6 +84,22 @@ func (p *prefixAccounts) account(quotas *quota.Set, prefix string) *prefixAccoun
 		}
 	}
 	return p.byPrefix[prefix]
+}
+
+// estimateOverhead returns the overhead of this many bytes of a prefix's batches. It returns 0 if this node has never
+// handled an append to the prefix.
+func (p *prefixAccounts) estimateOverhead(prefix string, bytes int64) int64 {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	a := p.byPrefix[prefix]
+	if a == nil {
+		return 0
+	}
+	batches := a.batches.Load()
+	if known := a.batchBytes.Load(); known > bytes { // some batches have been removed
+		batches = int64(float64(batches) * float64(bytes) / float64(known))
+	}
+	return batches * batchOverhead
 }
 
 // storageHolds lists the bytes that an append in flight has added to the accounts of prefixes.
@@ -114,7 +138,7 @@ func (b *Broker) holdStorage(holds *storageHolds, p *PartitionRef, n int) error 
 		if err := account.admit(b, q, p.number, int64(n)); err != nil {
 			return err
 		}
-		*holds = append(*holds, storageHold{account, int64(n)})
+		*holds = append(*holds, storageHold{account, int64(n) + batchOverhead})
 	}
 	return nil
 }
@@ -144,7 +168,7 @@ func (b *Batch) explainRefusal(err error) error {
 	return err
 }
 
-// admit adds n bytes for a partition, unless the prefix has reached its quota q.
+// admit adds a batch of n bytes for a partition, unless the prefix has reached its quota q.
 func (a *prefixAccount) admit(b *Broker, q api.Quota, partition uint32, n int64) error {
 	a.mu.Lock()
 	defer a.mu.Unlock()
@@ -168,9 +192,13 @@ func (a *prefixAccount) admit(b *Broker, q api.Quota, partition uint32, n int64)
 	if err != nil {
 		return err
 	}
-	a.admitted += n
-	a.readable += n
-	a.track(partition, a.partitions[partition])
+	a.admitted += n + batchOverhead
+	a.readable += n + batchOverhead
+	a.batchBytes.Add(n)
+	a.batches.Add(1)
+	m := a.partitions[partition]
+	m.batches++
+	a.track(partition, m)
 	return nil
 }
 
@@ -205,17 +233,22 @@ func (a *prefixAccount) measure(b *Broker, prefix string) {
 	slices.SortFunc(numbers, func(x, y uint32) int {
 		return cmp.Or(a.partitions[x].at.Compare(a.partitions[y].at), cmp.Compare(x, y))
 	})
+	var bytes, batches int64
 	for i, number := range slices.Compact(numbers) {
 		hasTime := i == 0 || time.Since(began) < b.Limits.Timeouts.Measure
 		_, deleted := b.catalog.Deleted(number)
 		m := b.bytesOnDisk(number, a.partitions[number], hasTime)
-		a.readable += m.readable
+		bytes += m.readable
+		batches += m.batches
 		a.removed += m.removed
 		a.track(number, m)
 		if deleted && hasTime && m.removed == 0 {
 			delete(a.partitions, number)
 		}
 	}
+	a.readable += bytes + batches*batchOverhead
+	a.batchBytes.Store(bytes)
+	a.batches.Store(batches)
 	a.nextMeasurement = time.Now().Add(measurePause * time.Since(began))
 }
 
@@ -223,10 +256,13 @@ func (a *prefixAccount) measure(b *Broker, prefix string) {
 // measurement to that one instead, and only estimates the size if there is none.
 func (b *Broker) bytesOnDisk(number uint32, last measurement, exact bool) measurement {
 	u, _ := b.catalog.Usage(number)
-	m := measurement{last.readable + int64(u.Bytes-last.appended), last.removed, u.Bytes, last.at}
+	m := last
+	m.readable += int64(u.Bytes - last.appended)
+	m.appended = u.Bytes
 	if _, deleted := b.catalog.Deleted(number); deleted {
 		u.Start, u.End = impossibleOffset, impossibleOffset
-		m.readable, m.removed = 0, last.readable+last.removed
+		m.removed += last.readable + last.batches*batchOverhead
+		m.readable, m.batches = 0, 0
 	} else if last.at.IsZero() {
 		m.readable = int64(b.Node.Size(number, u))
 	}
@@ -235,9 +271,10 @@ func (b *Broker) bytesOnDisk(number uint32, last measurement, exact bool) measur
 	}
 	m.at = time.Now()
 	u.Start = min(max(u.Start, b.localLogStart(number)), u.End)
-	if readable, err := b.measure(number, u); err == nil {
-		m.readable = readable
+	if bytes, batches, err := b.measure(number, u); err == nil {
+		m.readable, m.batches = bytes, batches
 	}
-	m.removed, _ = b.Log.PartitionBytes(number, 0, u.Start) // the log reports damage itself
+	bytes, batches, _ := b.Log.PartitionBytes(number, 0, u.Start) // the log reports damage itself
+	m.removed = bytes + batches*batchOverhead
 	return m
 }

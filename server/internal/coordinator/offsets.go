@@ -184,7 +184,7 @@ func (c *Coordinator) admitCommit(caller *broker.Caller, group string, r *groups
 	if err != nil {
 		return err
 	}
-	if size > broker.FreeStateBytes && !caller.Administrator() && c.broker.DiskTight() {
+	if !caller.Administrator() && size > caller.FreeStateBytes() && c.broker.DiskTight() {
 		return errcode.New(errcode.CoordinatorUnavailable,
 			"the disk is too full for an offset commit of %d bytes: retry later, or commit fewer offsets", size)
 	}
