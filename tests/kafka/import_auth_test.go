@@ -80,6 +80,12 @@ func TestImportWithAuthentication(t *testing.T) {
 	}
 	// Of the ACLs on salaries, the one that denies remains.
 	require.Contains(t, m.succeeds("plan", "--topics", "orders"), "and 8 ACLs")
+	// The source's wildcards must not open the topics of a team that already uses Zue.
+	_, err = m.zue.admin.CreateTopic(oneCall(t), 1, -1, nil, "theirs")
+	require.NoError(t, err)
+	require.Regexp(t, `User:shop from \* to WRITE LITERAL TOPIC "\*": .*"theirs"`, m.succeeds("plan"))
+	_, err = m.zue.admin.DeleteTopic(oneCall(t), "theirs")
+	require.NoError(t, err)
 	m.succeeds("run")
 	require.Contains(t, m.succeeds("finish", "--quiet-for", "1ms"), "the offsets of 2 groups, and 9 ACLs")
 	m.requireEqual("orders", "salaries")

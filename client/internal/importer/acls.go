@@ -15,6 +15,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/zue-log/zue/net/api"
+	"github.com/zue-log/zue/net/wire"
 )
 
 // acl is an access control entry with its resource.
@@ -28,11 +29,35 @@ func (a *acl) String() string {
 func (a *acl) denies() bool { return a.PermissionType != kmsg.ACLPermissionTypeAllow }
 
 // covers reports whether the ACL applies to a topic.
-func (a *acl) covers(t *topic) bool {
+func (a *acl) covers(topic string) bool {
 	if a.ResourcePatternType == kmsg.ACLResourcePatternTypePrefixed {
-		return strings.HasPrefix(t.name, a.ResourceName)
+		return strings.HasPrefix(topic, a.ResourceName)
 	}
-	return a.ResourceName == t.name || a.ResourceName == "*"
+	return a.ResourceName == topic || a.ResourceName == "*"
+}
+
+// affectsOwnerOf reports whether the ACL could open or close the resources of the team that owns a topic.
+func (a *acl) affectsOwnerOf(topic string) bool {
+	switch {
+	case a.denies() && a.Principal != api.UserPrincipal+api.Everyone:
+		return false // it restricts only one of the source's users
+	case a.ResourceType == kmsg.ACLResourceTypeCluster:
+		return a.Operation != kmsg.ACLOperationIdempotentWrite
+	}
+	return a.covers(topic) // a team's groups and transactional ids usually have the same prefix as its topics
+}
+
+// foreignTopics returns the sorted names of the topics that are in use in Zue, and do not come from the given cluster.
+func foreignTopics(inZue map[string]api.Topic, cluster string) (names []string) {
+	hasRecords := func(p api.TopicPartition) bool { return p.LastStableOffset > 0 }
+	for name, t := range inZue {
+		builtIn := wire.ReservedTopic(name) || name == "default" && !slices.ContainsFunc(t.Partitions, hasRecords)
+		if !builtIn && !importedFrom(t, cluster) {
+			names = append(names, name)
+		}
+	}
+	slices.Sort(names)
+	return names
 }
 
 // concernsZue reports whether Zue has the ACL's type of resource and its operation.
@@ -88,6 +113,26 @@ func planACLs(all []acl, matchesNetworks bool) (p aclPlan) {
 		p.refuse(a, "its principal is not a user")
 	}
 	return p
+}
+
+// protect removes the ACLs that would affect the owners of foreign topics, except those that Zue already has. For
+// example, a team's own Kafka may allow everything to User:*, which in Zue would include the topics of all other teams.
+func (p *aclPlan) protect(foreign []string, inZue []acl) {
+	exists := map[string]bool{}
+	for _, a := range inZue {
+		exists[a.String()] = true
+	}
+	for _, list := range []*[]acl{&p.denies, &p.allows} { // a refused deny ACL empties p.allows
+		*list = slices.DeleteFunc(*list, func(a acl) bool {
+			i := slices.IndexFunc(foreign, a.affectsOwnerOf)
+			if i < 0 || exists[a.String()] {
+				return false
+			}
+			p.refuse(a, fmt.Sprintf("it would affect others who use Zue, such as the owner of topic %q: "+
+				"narrow it, or create it in Zue yourself", foreign[i]))
+			return true
+		})
+	}
 }
 
 // refuse records that an ACL which has an effect in the source cannot be copied. Without one of its deny ACLs, the
@@ -156,19 +201,26 @@ func (im *Importer) acls(ctx context.Context, s *snapshot) (aclPlan, error) {
 	case err != nil:
 		return aclPlan{}, fmt.Errorf("describe the source's ACLs: %w", err)
 	}
-	if _, err := im.describeACLs(ctx, im.opts.ZueKafka); errors.Is(err, kerr.SecurityDisabled) {
+	inZue, err := im.describeACLs(ctx, im.opts.ZueKafka)
+	if errors.Is(err, kerr.SecurityDisabled) {
 		const format = `all %d ACLs: Zue has no users, and allows everything: first run "zue-client user add"`
 		return aclPlan{skipped: []string{fmt.Sprintf(format, len(all))}}, nil
+	}
+	if err != nil {
+		return aclPlan{}, fmt.Errorf("describe Zue's ACLs: %w", err)
 	}
 	matchesNetworks, err := im.sourceMatchesNetworks(ctx)
 	if err != nil {
 		return aclPlan{}, fmt.Errorf("ask for the source's version: %w", err)
 	}
+	selected := namesOf(s.topics)
 	all = slices.DeleteFunc(all, func(a acl) bool {
 		allowsTopics := a.ResourceType == kmsg.ACLResourceTypeTopic && !a.denies()
-		return allowsTopics && len(s.unselected) > 0 && !slices.ContainsFunc(s.topics, a.covers)
+		return allowsTopics && len(s.unselected) > 0 && !slices.ContainsFunc(selected, a.covers)
 	})
-	return planACLs(all, matchesNetworks), nil
+	p := planACLs(all, matchesNetworks)
+	p.protect(s.foreign, inZue)
+	return p, nil
 }
 
 // copyACLs creates the source's ACLs in Zue, and returns how many it has created. It warns about each ACL that it

@@ -64,3 +64,31 @@ func TestCopiedACLsAllowNoMoreThanTheSource(t *testing.T) {
 		require.Len(t, p.skipped, 2-copied, c.other)
 	}
 }
+
+func TestCopiedACLsSpareOtherTeams(t *testing.T) {
+	own := parseACL(t, "allow User:shop read orders *")
+	allGroups := parseACL(t, "allow User:shop read * *")
+	allGroups.ResourceType = kmsg.ACLResourceTypeGroup
+	cluster := parseACL(t, "allow User:shop alter kafka-cluster *")
+	cluster.ResourceType = kmsg.ACLResourceTypeCluster
+	for _, c := range []struct {
+		other  acl
+		copied int
+	}{
+		{parseACL(t, "allow User:* all * *"), 1},
+		{parseACL(t, "allow User:shop read theirs *"), 1},
+		{allGroups, 1},
+		{cluster, 1},
+		{parseACL(t, "deny User:shop write * *"), 2},
+		{parseACL(t, "deny User:* read * 10.0.0.1"), 0},
+	} {
+		copied := func(foreign []string, inZue ...acl) int {
+			p := planACLs([]acl{own, c.other}, true)
+			p.protect(foreign, inZue)
+			return len(p.allows) + len(p.denies)
+		}
+		require.Equal(t, c.copied, copied([]string{"theirs"}), c.other.String())
+		require.Equal(t, 2, copied([]string{"theirs"}, c.other), "an administrator has created it already")
+		require.Equal(t, 2, copied(nil))
+	}
+}

@@ -55,6 +55,7 @@ type snapshot struct {
 	topics     []*topic    // selected topics that are being imported, or can be; sorted by name
 	finished   []*topic    // selected topics whose import is finished; without the source's offsets
 	unselected []string    // the topics of the source that are not selected
+	foreign    []string    // the topics in Zue that do not come from the source, sorted
 	conflicts  []*conflict // why selected topics cannot be imported
 }
 
@@ -107,7 +108,7 @@ func (im *Importer) takeSnapshot(ctx context.Context) (*snapshot, error) {
 	if err != nil {
 		return nil, err
 	}
-	s := &snapshot{}
+	s := &snapshot{foreign: foreignTopics(copies, cluster)}
 	var partitions []*sourcePartition
 	for _, original := range originals {
 		t := &topic{original, copies[original.name]}
