@@ -129,11 +129,20 @@ func (r *rebuilder) salvageUsers(ctx context.Context, src *rebuild.Source) (lost
 	}
 	topicLost := !state.Exists && authenticationRequired(src) && len(src.Damage) > 0
 	table, err := auth.Parse(state.Values)
+	if err != nil {
+		return false, err
+	}
+	if state.Exists {
+		// Servers use only a table that matches its digest, so the remaining records may need a new one.
+		src.ExtraRecords.Records, err = auth.Replace(state.Values, auth.DenyTopics(state.Values, src.PlaceholderTopics))
+		if len(src.PlaceholderTopics) > 0 {
+			fmt.Fprintln(r.out, "\nThe ACLs of the renamed topics no longer match, so only administrators may use "+
+				"these topics. To open one, run: zue-client revoke '*' admin <topic> --deny")
+		}
+	}
 	if err != nil || table.Intact() && !state.MayBeOutdated && !topicLost {
 		return false, err
 	}
-	// Servers use only a table that matches its digest, so the remaining records need a new one.
-	src.ExtraRecords.Records, err = auth.Replace(state.Values, state.Values)
 	remaining := table.Summary()
 	if len(remaining) == 0 {
 		fmt.Fprintln(r.out, "\nAll users are lost. "+noUsersAdvice)

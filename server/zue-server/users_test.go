@@ -7,6 +7,7 @@ import (
 	"net/http"
 	"os"
 	"path/filepath"
+	"regexp"
 	"strings"
 	"testing"
 	"time"
@@ -281,5 +282,33 @@ func TestLostDenyACLNeedsConsent(t *testing.T) {
 		require.Contains(t, fails(t, args...), "--accept-loss users")
 		succeeds(t, append(args, "--accept-loss=users")...)
 		require.True(t, startIn(t, result, "").accepts("root", "a password"))
+	}
+}
+
+// The ACLs that deny access to a topic do not match the name that salvage makes up for it.
+func TestSalvageClosesRenamedTopics(t *testing.T) {
+	dir, ctx := t.TempDir(), t.Context()
+	s := startIn(t, dir, "")
+	require.NoError(t, s.AddUser(ctx, "root", "a password"))
+	require.NoError(t, s.AddUser(ctx, "intern", "a password"))
+	require.NoError(t, s.CreateTopics(ctx, 1, "hr.salaries"))
+	topic, err := s.Topic(ctx, "hr.salaries")
+	require.NoError(t, err)
+	_, _, err = topic.Append(ctx, nil, []byte("secret"))
+	require.NoError(t, err)
+	require.NoError(t, s.Grant(ctx, "User:intern",
+		api.ACL{Permission: api.PermissionRead, Pattern: "*"},
+		api.ACL{Permission: api.PermissionRead, Pattern: "hr.*", Deny: true}))
+	s.stop()
+	damageText(t, dir+"/*.log", "salaries")
+
+	renamed := regexp.MustCompile(`recovered-\d+`).FindString(succeeds(t, "salvage", dir, "--yes"))
+	s = startIn(t, dir, "")
+	for user, status := range map[string]int{"root": http.StatusOK, "intern": http.StatusForbidden} {
+		response, err := http.Get(fmt.Sprintf("http://%s:a%%20password@%s/v1/topics/%s/records",
+			user, s.member.Addr(), renamed))
+		require.NoError(t, err)
+		require.NoError(t, response.Body.Close())
+		require.Equal(t, status, response.StatusCode, user)
 	}
 }

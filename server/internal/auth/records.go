@@ -263,3 +263,13 @@ func Replace(current, wanted map[string][]byte) ([]batch.Record, error) {
 	}
 	return t.seal(changed), nil
 }
+
+// DenyTopics returns a copy of a table's values, with further ACLs that leave some topics to administrators.
+func DenyTopics(values map[string][]byte, topics []string) map[string][]byte {
+	values = cloneMap(values)
+	for _, topic := range topics {
+		denyAll := api.ACL{Permission: api.PermissionAdmin, Pattern: topic, Deny: true}
+		values[aclKey(Principal{Name: api.Everyone}, denyAll)] = []byte(aclValue)
+	}
+	return values
+}

@@ -36,7 +36,7 @@ func (a *app) copyTopicCommand() *cobra.Command {
 		Use:   "copy <name> --from <host:port>",
 		Short: "Copy a topic from another server",
 		Long: `copy copies the topic <name> from another Zue server, with its current partitions, settings and records.
-You must be an administrator.
+You must be an administrator. ACLs are not copied: those that match the copy's name decide who may read it.
 
 Records keep their partition, offset, key, value, headers, timestamp and compression. Like imported records, they
 expire according to their timestamps. If a transaction is open, the copy ends before it, and a warning is printed.
