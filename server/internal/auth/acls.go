@@ -224,3 +224,6 @@ func (q *search) visitPattern(s *aclSet, p api.Pattern) {
 }
 
 func (q *search) allowed() bool { return q.found != nil && !q.found.Deny }
+
+// deniesAnything reports whether the set, which may be nil, has a deny ACL.
+func (s *aclSet) deniesAnything() bool { return s != nil && s.denies > 0 }

@@ -233,3 +233,27 @@ func BenchmarkTable(b *testing.B) {
 		})
 	}
 }
+
+func TestLaterDenyACLEndsADelegation(t *testing.T) {
+	table := changed(t, &Table{}, add("root"), grant("oidc:ann", read, "jobs"))
+	for name, c := range map[string]struct {
+		roles  []string
+		denied string
+	}{
+		"a role without ACLs":    {[]string{"oidc:interns"}, "Role:oidc:interns"},
+		"too many roles":         {[]string{"oidc:interns", strings.Repeat("r", maxDelegation)}, "Role:oidc:interns"},
+		"a former administrator": {[]string{api.AdminRole}, "oidc:ann"},
+	} {
+		text, err := table.permissions(&Identity{Name: "oidc:ann", Roles: c.roles}).Delegate()
+		require.NoError(t, err)
+		require.True(t, table.permissions(Delegated(text)).Allows(read, "jobs"), name)
+		later := changed(t, table, denied(grant(c.denied, read, "jobs")))
+		require.False(t, later.permissions(Delegated(text)).Allows(read, "jobs"), name)
+	}
+
+	administrator := &Identity{Name: "oidc:ann", Roles: []string{api.AdminRole}}
+	_, err := table.permissions(administrator).DelegateWrites("dead")
+	require.NoError(t, err)
+	_, err = changed(t, table, denied(grant("oidc:ann", read, "jobs"))).permissions(administrator).DelegateWrites("dead")
+	require.ErrorContains(t, err, "use another user", "a delegation that could never work is refused")
+}

@@ -91,6 +91,11 @@ func (t *Table) permissions(id *Identity) Authorizer {
 func (t *Table) authorizer(id *Identity, onlyRoles []string) Authorizer {
 	r := Authorizer{table: t, id: id, user: t.user(id.Name), onlyRoles: onlyRoles}
 	r.administrator = r.userHasRole(api.AdminRole) && r.mayUseRole(api.AdminRole)
+	// Zue never learns that the provider has taken a role away, so a deny ACL must be able to end a delegation.
+	delegatedFromSSO := id.Certified && isSSO(id.Name)
+	if delegatedFromSSO && t.acls[Principal{Name: id.Name}].deniesAnything() {
+		r.administrator = false
+	}
 	return r
 }
 

@@ -191,17 +191,37 @@ func (r Authorizer) Delegate() (string, error) {
 	if r.id.isAnonymous() {
 		return "", r.Err
 	}
-	// An identity provider may list hundreds of groups that mean nothing to Zue.
-	roles := slices.DeleteFunc(slices.Clone(r.id.Roles), func(role string) bool {
-		return role != api.AdminRole && r.table.acls[Principal{Name: role, IsRole: true}] == nil
-	})
-	d := delegation{r.id.Name, r.id.Alias, r.id.Host, roles, r.onlyRoles, r.id.RolesUnknown}
+	d := delegation{r.id.Name, r.id.Alias, r.id.Host, r.id.Roles, r.onlyRoles, r.id.RolesUnknown}
 	b, _ := json.Marshal(d) // the type cannot fail
+	if len(b) > maxDelegation {
+		// An identity provider may list hundreds of groups that have no ACLs, although one may get a deny ACL later.
+		d.Roles = slices.DeleteFunc(slices.Clone(d.Roles), func(role string) bool {
+			return role != api.AdminRole && r.table.acls[Principal{Name: role, IsRole: true}] == nil
+		})
+		d.RolesUnknown = true
+		b, _ = json.Marshal(d)
+	}
 	if len(b) > maxDelegation {
 		return "", errcode.New(errcode.InvalidSetting,
 			"the token of user %q has too many roles to save them with this setting: use another user", r.id.Name)
 	}
 	return string(b), nil
+}
+
+// DelegateWrites is like [Authorizer.Delegate], but fails if the restored identity may not write to a topic. With single
+// sign-on, that identity can have fewer permissions than the client.
+func (r Authorizer) DelegateWrites(topic string) (string, error) {
+	text, err := r.Delegate()
+	if err != nil || text == "" || !isSSO(r.id.Name) {
+		return text, err
+	}
+	saved := r.table.permissions(Delegated(text))
+	if !saved.Allows(api.PermissionWrite, topic) {
+		return "", errcode.New(errcode.InvalidSetting,
+			"because of a deny ACL, the server cannot write to topic %q on behalf of user %q: use another user",
+			topic, r.id.Name)
+	}
+	return text, nil
 }
 
 // Delegated returns the identity for a result of [Authorizer.Delegate]. An invalid text gives an anonymous identity.

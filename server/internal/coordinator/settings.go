@@ -47,7 +47,7 @@ func (c *Coordinator) configure(caller *broker.Caller, s api.GroupChange) (struc
 		if err := caller.CheckTopic(api.PermissionWrite, topic); err != nil {
 			return "", err
 		}
-		return caller.Delegate()
+		return caller.DelegateWrites(topic)
 	}}
 	alter := func(m *txn.Machine, _ time.Time) (statelog.Change, error) {
 		// With one delivery and a lock of 100 ms, for example, every job would end up in the dead-letter topic.
