@@ -28,6 +28,9 @@ spec:
 {{- if and (ne $external.type "NodePort") (contains "$(HOST_IP)" $external.host) }}
 {{- fail "external.host: set it to the name at which clients reach each Service, such as $(POD_NAME).example.com" }}
 {{- end }}
+{{- if and (eq $external.type "NodePort") (gt (int .Values.replicas) 1) (not (contains "$(" $external.host)) }}
+{{- fail "external.host: a NodePort works only on the pod's machine, so use $(HOST_IP), or a name with $(POD_NAME)" }}
+{{- end }}
 {{- range $index := until (int .Values.replicas) }}
 ---
 apiVersion: v1
@@ -38,6 +41,9 @@ metadata:
   annotations: {{ toJson $external.annotations | replace "$(POD_NAME)" (printf "%s-%d" $name $index) }}
 spec:
   type: {{ $external.type }}
+  {{- if ne $external.type "ClusterIP" }}
+  externalTrafficPolicy: Local # keeps the addresses of clients, for ACLs and the audit log
+  {{- end }}
   loadBalancerSourceRanges: {{ toJson $external.loadBalancerSourceRanges }}
   publishNotReadyAddresses: true
   selector: {{- include "zue.selector" $ | nindent 4 }}
