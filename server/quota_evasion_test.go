@@ -55,6 +55,11 @@ func TestQuotaCoversGroupState(t *testing.T) {
 		refusal = commit("reader", 7)
 	}
 	require.ErrorIs(t, refusal, kerr.CoordinatorNotAvailable, "a loop of small commits must not fill the disk either")
+	tight.Store(false)
+	setQuota(t, c.root, api.QuotaEntity{User: "reader"}, api.ProducerByteRate, 1)
+	for range 4 {
+		require.NoError(t, commit("reader", 7), "the free allowance refills, even if the rate is in debt for hours")
+	}
 
 	askKafka[*kmsg.SyncGroupResponse](t, c.rawKafka("writer"), &kmsg.SyncGroupRequest{
 		Group: "g", GroupAssignment: []kmsg.SyncGroupRequestGroupAssignment{{MemberAssignment: make([]byte, 1<<16)}},
@@ -209,5 +214,6 @@ func TestQuotaCountsTheOverheadOfBatches(t *testing.T) {
 		}
 	}
 	require.Equal(t, 10, accepted)
+	require.EqualValues(t, 50, c.led.current.broker.Usage(1).RefusedBatches)
 	require.Contains(t, root.want(http.StatusOK, "GET /v1/quotas", ""), `"used":1760`)
 }

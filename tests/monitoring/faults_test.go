@@ -258,6 +258,17 @@ var faults = []fault{
 // refusalAlert fires for each reason.
 const refusalAlert = "ZueRefusesAppends"
 
+const quotaAlert = "ZueQuotaAlmostFull"
+
+func TestQuotaAlert(t *testing.T) {
+	t.Parallel()
+	const labels = `{instance="1",prefix="a",quota="stored_bytes"}`
+	used := func(bytes float64) samples {
+		return samples{"zue_prefix_quota_used" + labels: bytes, "zue_prefix_quota_limit" + labels: 100}
+	}
+	requireAlerts(t, used(80), used(81), 20, fmt.Sprintf("alertname=%q", quotaAlert))
+}
+
 const auditAlert = "ZueAuditRecordsLost"
 
 // TestAuditLogOnFullDisk in package server makes this counter rise.
@@ -268,7 +279,7 @@ func TestLostAuditRecords(t *testing.T) {
 
 // Each alert has a fault, and a line in the guide.
 func TestEachAlertIsCovered(t *testing.T) {
-	covered := []string{refusalAlert, manyObjectsAlert, auditAlert}
+	covered := []string{refusalAlert, manyObjectsAlert, auditAlert, quotaAlert}
 	for _, f := range faults {
 		covered = append(covered, f.alerts...)
 	}

@@ -117,6 +117,10 @@ groups:
         expr: increase(zue_audit_lost_records_total[30m]) > 0
         labels: {severity: warning}
         annotations: {summary: "{{ $labels.instance }} has written audit records only to its log output"}
+      - alert: ZueQuotaAlmostFull
+        expr: max by (prefix) (zue_prefix_quota_used{quota="stored_bytes"} / zue_prefix_quota_limit) > 0.8
+        labels: {severity: warning}
+        annotations: {summary: "the topics with the prefix {{ $labels.prefix }} have used more than 80% of their quota"}
       - alert: ZueLongTransaction
         expr: zue_oldest_transaction_age_seconds >= 15 * 60
         labels: {severity: warning}

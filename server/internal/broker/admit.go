@@ -183,7 +183,7 @@ func (r *RecordBuffer) checkRecord(rec *batch.Record, size int) error {
 
 var errNoKey = errcode.New(errcode.NoKey, "append record: %w", batch.ErrNoKey)
 
-// refusals counts the batches that were refused because of their contents.
+// refusals counts the batches that were refused because of their contents or a quota.
 type refusals struct {
 	count    atomic.Uint64
 	loggedAt atomic.Int64 // Unix time in seconds
@@ -192,7 +192,7 @@ type refusals struct {
 // contentErrorKinds lists the kinds of append errors that are caused by what the producer sent, not by the server.
 var contentErrorKinds = []errcode.Kind{
 	errcode.InvalidRequest, errcode.InvalidRecord, errcode.Importing, errcode.NoKey, errcode.InvalidTimestamp,
-	errcode.Checksum, errcode.TooLarge,
+	errcode.Checksum, errcode.TooLarge, errcode.QuotaExceeded,
 	errcode.UnknownProducer, errcode.ProducerFenced, errcode.SequenceGap,
 }
 

@@ -426,6 +426,7 @@ func (c *Caller) AppendBuffered(r *RecordBuffer, a *Append) {
 		e := c.newEntry(a, r.Bytes(), r)
 		c.broker.Node.AppendRecords(r.partition, r.records, a.predictNextAppend(), e.onRecords)
 	} else {
+		c.broker.noteRefusal(c.Meter.Owner(), &PartitionRef{number: r.partition}, err)
 		a.Err = err
 		a.pending.Store(1)
 		a.finish()

@@ -167,7 +167,17 @@ func (c *Caller) PayForState(n int) error {
 	if !c.isUser() {
 		return nil
 	}
-	free := min(n, c.FreeStateBytes())
+	// Use whichever is available first, because the user's producers may keep its rate in debt.
+	for c.FreeStateBytes() == 0 && c.broker.Limits.Stopping.Err() == nil {
+		if c.takeQuota(api.ProducerByteRate, n) == 0 {
+			return nil
+		}
+		c.countThrottled()
+		if err := c.Pause(quotaJitter); err != nil {
+			return err
+		}
+	}
+	free := min(n, freeStatePerRequest)
 	c.broker.traffic.freeState.Add(c.id.Name, free)
 	if n == free {
 		return nil

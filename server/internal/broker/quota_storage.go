@@ -213,7 +213,7 @@ func (a *prefixAccount) check(b *Broker, q api.Quota) error {
 	switch {
 	case a.readable >= q.Value:
 		return errcode.New(errcode.QuotaExceeded, "the topics with the prefix %q store %s, and their quota is %s: "+
-			"shorten their retention, trim or delete some, or ask for a higher quota",
+			"ask for a higher quota, or shorten their retention (for tiered topics, only the local retention)",
 			q.Prefix, units.Size(a.readable), units.Size(q.Value))
 	case a.readable+a.removed >= q.Value && b.DiskTight():
 		return errcode.New(errcode.Overloaded, "the topics with the prefix %q have reached their quota of %s, "+

@@ -255,7 +255,7 @@ type Usage struct {
 	api.Status
 	Log            storage.Metrics
 	SentRecords    uint64            // to clients, since the start
-	RefusedBatches uint64            // because of their contents, since the start
+	RefusedBatches uint64            // because of their contents or a quota, since the start
 	Backups        int64             // in progress
 	Busiest        []Load            // the topics to which the most is appended
 	Sizes          map[string]uint64 // of the busiest topics, in bytes

@@ -183,7 +183,12 @@ func (s *session) handle() error {
 	}
 	switch key {
 	case kmsg.JoinGroup, kmsg.SyncGroup, kmsg.ConsumerGroupHeartbeat, kmsg.ShareGroupHeartbeat:
-		// The log stores the subscriptions and assignments in these requests.
+		// The log stores the subscriptions and assignments in these requests. A plain heartbeat has neither, and must
+		// not wait.
+		const maxPlainHeartbeat = 512
+		if len(s.frame) <= maxPlainHeartbeat {
+			break
+		}
 		if err := s.caller.PayForState(len(s.frame)); err != nil {
 			return err
 		}

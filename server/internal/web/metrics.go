@@ -186,7 +186,7 @@ func (s *state) collectPlain(out metricSink) {
 	counter("zue_repaired_entries_total", "Damaged entries that were replaced with the copies of other nodes.",
 		float64(s.Log.Repaired))
 	counter("zue_refused_batches_total",
-		"Batches that were refused because of their contents. The server's log messages give the reasons.",
+		"Batches that were refused because of their contents or a quota. The server's log messages give the reasons.",
 		float64(s.RefusedBatches))
 	counter("zue_sent_bytes_total", "Bytes of all responses to clients.", float64(s.sentBytes))
 	counter("zue_sent_records_total", "Records in all responses to clients.", float64(s.SentRecords))
