@@ -293,8 +293,12 @@ func TestDoctorNamesExpensiveTopic(t *testing.T) {
 	t.Parallel()
 	c := startErasing(t, 1, "--max-compaction-lag=1s")
 	all, settings := c.dial(), client.Settings{"cleanup.policy": "compact", "delete.retention.ms": "100"}
-	bomb := topicWith(t, all, "bomb", nil) // it becomes compacted when one compaction can take all its batches
-	for i := range 10 {                    // with equal keys, the topic would be cheap after its first compaction
+	// With the race detector, checking one such batch can take longer than the client "all" waits for a response.
+	patient, err := client.Dial(t.Context(), []string{c.nodes[0].Address()}, client.Options{StallTimeout: clusterTimeout})
+	require.NoError(t, err)
+	defer patient.Close()
+	bomb := topicWith(t, patient, "bomb", nil) // it becomes compacted when one compaction can take all its batches
+	for i := range 10 {                        // with equal keys, the topic would be cheap after its first compaction
 		b, err := client.EncodeBatch([]client.Record{keyed(strings.Repeat(strconv.Itoa(i), 9<<20), "v")},
 			batch.CodecZstd)
 		require.NoError(t, err)
