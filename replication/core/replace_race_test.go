@@ -99,6 +99,30 @@ func TestRaiseDuringRepair(t *testing.T) {
 	h.requireStaysDeleted()
 }
 
+// A repair sets node 3's progress back, and the sender compacts before the leader has heard of that. A higher limit
+// for tombstones would leave node 3 behind, so that it could not help to repair the others. With further damage on all
+// nodes, none could then compact or be repaired.
+func TestRepairLeavesNoNodeBehind(t *testing.T) {
+	for sender := range 2 {
+		h := startDeletion(t)
+		h.nodes[1-sender].clean()
+		h.tick(nil, 20)
+		if sender == 1 {
+			h.led.pauseLoads = true
+		}
+		h.intercept = func(m *core.Message) bool { return m.Kind == core.KindReport && m.From == h.away.id }
+		h.away.corrupt(h.neighbour, false)
+		h.scrub(h.away)
+		h.until(func() bool { return len(h.away.damage()) == 0 }, func() { h.tick(nil, 1) })
+		require.Contains(t, h.away.records(), "gone:3")
+		h.led.pauseLoads = false
+		h.nodes[sender].clean()
+		h.pad(25)
+		assert.False(t, h.away.core.CompactionLags(), "sender %d", sender+1)
+		h.requireStaysDeleted()
+	}
+}
+
 // A state transfer ends the repair, but the step that is running still replaces the segment.
 func TestTransferDuringRepair(t *testing.T) {
 	h := startDeletion(t)

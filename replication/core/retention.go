@@ -26,11 +26,39 @@ var ErrDiskFull = errors.New("the disks of too many nodes are almost full; nothi
 // entries, which tell all nodes the time and how far they may clean their logs.
 type retention struct {
 	clock                clock
-	CleanerNeeds                // what this node's own cleaner needs from the leader
-	clockEntryTick       uint64 // tick of this leader's last clock entry
-	clockEntryOffset     uint64 // end offset of the log at that time
-	lastCheckTick        uint64 // tick at which the leader last decided whether to append a clock entry
-	requestedAtLastCheck uint64 // the index up to which members had asked to clean at that time
+	CleanerNeeds                    // what this node's own cleaner needs from the leader
+	clockEntryTick       uint64     // tick of this leader's last clock entry
+	clockEntryOffset     uint64     // end offset of the log at that time
+	lastCheckTick        uint64     // tick at which the leader last decided whether to append a clock entry
+	requestedAtLastCheck uint64     // the index up to which members had asked to clean at that time
+	recentCopies         []sentCopy // oldest first
+}
+
+// sentCopy says how far this node had compacted when it sent cleaned entries to another node.
+type sentCopy struct {
+	compactedUpTo watermark.PerTopic
+	tick          uint64 // of the last copy with this progress
+}
+
+// noteSentCopy records that this node is sending entries that are compacted only this far.
+func (c *Core) noteSentCopy(compactedUpTo watermark.PerTopic) {
+	r := &c.retention
+	r.recentCopies = slices.DeleteFunc(r.recentCopies, func(s sentCopy) bool { return s.compactedUpTo == compactedUpTo })
+	r.recentCopies = append(r.recentCopies, sentCopy{compactedUpTo, c.ticks})
+}
+
+// reportedProgress returns the progress on which the leader may base the limit for removing tombstones. A copy sets its
+// recipient's progress back to the sender's. So the sender claims no more than that until the recipient has had time to
+// report it, because a higher limit would leave the recipient behind, and unable to help with other nodes' repairs.
+func (c *Core) reportedProgress() watermark.Progress {
+	r := &c.retention
+	timeToReport := 2 * uint64(c.cfg.ElectionTicks+c.cfg.ReportTicks)
+	r.recentCopies = slices.DeleteFunc(r.recentCopies, func(s sentCopy) bool { return c.ticks-s.tick > timeToReport })
+	progress := c.watermarks.Report()
+	for _, s := range r.recentCopies {
+		progress.CompactedUpTo = progress.CompactedUpTo.Min(s.compactedUpTo)
+	}
+	return progress
 }
 
 // CleanerReport is the report of a node's log cleaner: how far it has come, and what it needs from the leader to
@@ -313,7 +341,7 @@ func (c *Core) nextGrant(old watermark.Limits) watermark.Grant {
 	// Start with what this leader alone could permit: cleaning up to a segment before the newest metadata snapshot, or
 	// further if a member has asked for that. Then lower the limits for each member that is behind.
 	upperBound := max(c.cleanableIndex(), c.grantableCleanIndex())
-	plan := watermark.NewPlan(old, upperBound, c.watermarks.Report().CompactedUpTo)
+	plan := watermark.NewPlan(old, upperBound, c.reportedProgress().CompactedUpTo)
 	if c.singleServer == nil {
 		c.rawNode.WithProgress(func(id uint64, _ raft.ProgressType, pr tracker.Progress) {
 			p := PeerID(id)
@@ -388,7 +416,7 @@ func (c *Core) reportNow() {
 		// The node is copying the log. Report the last entry received, even if its segment is not finished.
 		last = c.copier.receivedUpTo // so that the leader sees progress within a segment
 	}
-	cleaner := CleanerReport{Progress: c.watermarks.Report(), CleanerNeeds: c.retention.CleanerNeeds}
+	cleaner := CleanerReport{Progress: c.reportedProgress(), CleanerNeeds: c.retention.CleanerNeeds}
 	if len(c.repairs.awaitingUpload) > 0 {
 		// Replacing a damaged segment counts as cleaning, so ask for permission. Only a leader with a backup would
 		// infer the request from DamagedSegmentEnd.

@@ -242,6 +242,7 @@ func (c *Core) serveStateTransfer(m *Message) {
 	cleaningProgress, cleanEnough := c.watermarks.PrepareToSend(c.cleaningLimits())
 	if hasEntries && cleanEnough {
 		response.Source = cleaningProgress
+		c.noteSentCopy(cleaningProgress.CompactedUpTo)
 		response.catchUp = true // may be throttled
 		response.loadStoredLater(c.catalog.Reader())
 	}
