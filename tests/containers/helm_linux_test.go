@@ -149,7 +149,10 @@ func TestValues(t *testing.T) {
 		_, err := render(values)
 		require.ErrorContains(t, err, want)
 	}
-	out, err := render("serviceMonitor.enabled=true,env.ZUE_RETENTION_SIZE=1000000000,bucketSecret=s3")
+	out, err := render("external.enabled=true")
+	require.NoError(t, err)
+	require.Contains(t, out, "externalTrafficPolicy: Local", "ACLs for hosts need the addresses of clients")
+	out, err = render("serviceMonitor.enabled=true,env.ZUE_RETENTION_SIZE=1000000000,bucketSecret=s3")
 	require.NoError(t, err)
 	require.Contains(t, out, `secretName: "s3"`)
 	require.Contains(t, out, "kind: ServiceMonitor")

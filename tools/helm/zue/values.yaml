@@ -51,6 +51,8 @@ external:
   host: $(HOST_IP)
   # The port at which they reach the first pod, a multiple of 10. The other pods have the next ports.
   firstPort: 30090
+  # Cluster lets any machine forward to a pod, but hides the addresses of clients from ACLs and the audit log.
+  trafficPolicy: Local
   annotations: {}
   loadBalancerSourceRanges: []
 

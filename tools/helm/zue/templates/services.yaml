@@ -28,8 +28,9 @@ spec:
 {{- if and (ne $external.type "NodePort") (contains "$(HOST_IP)" $external.host) }}
 {{- fail "external.host: set it to the name at which clients reach each Service, such as $(POD_NAME).example.com" }}
 {{- end }}
-{{- if and (eq $external.type "NodePort") (gt (int .Values.replicas) 1) (not (contains "$(" $external.host)) }}
-{{- fail "external.host: a NodePort works only on the pod's machine, so use $(HOST_IP), or a name with $(POD_NAME)" }}
+{{- $sharedHost := and (gt (int .Values.replicas) 1) (not (contains "$(" $external.host)) }}
+{{- if and $sharedHost (eq $external.type "NodePort") (eq $external.trafficPolicy "Local") }}
+{{- fail "external.host: a NodePort works only on the pod's machine, so use $(HOST_IP), or set external.trafficPolicy to Cluster, with which ACLs for hosts do not work" }}
 {{- end }}
 {{- range $index := until (int .Values.replicas) }}
 ---
@@ -42,7 +43,7 @@ metadata:
 spec:
   type: {{ $external.type }}
   {{- if ne $external.type "ClusterIP" }}
-  externalTrafficPolicy: Local # keeps the addresses of clients, for ACLs and the audit log
+  externalTrafficPolicy: {{ $external.trafficPolicy }}
   {{- end }}
   loadBalancerSourceRanges: {{ toJson $external.loadBalancerSourceRanges }}
   publishNotReadyAddresses: true
