@@ -70,6 +70,10 @@ const (
 	// CodeQuotaExceeded is for records or partitions that exceed the quota of a prefix of topic names, and for
 	// changes beyond a user's budget in the audit log.
 	CodeQuotaExceeded Code = 0x20
+	// CodeUnknownSchema is for a subject, a version or a schema id that does not exist.
+	CodeUnknownSchema Code = 0x21
+	// CodeSchemaRefused is for a change that the schema registry refuses, such as an invalid or incompatible schema.
+	CodeSchemaRefused Code = 0x22
 )
 
 var codeNames = map[Code]string{
@@ -102,6 +106,8 @@ var codeNames = map[Code]string{
 	CodeUnknownGroup:       "unknown_group",
 	CodeGroupNotEmpty:      "group_not_empty",
 	CodeQuotaExceeded:      "quota_exceeded",
+	CodeUnknownSchema:      "unknown_schema",
+	CodeSchemaRefused:      "schema_refused",
 }
 
 // String returns the name of the code, such as "invalid_offset", or "code 0x42" for an unknown code.
@@ -135,7 +141,7 @@ func (c Code) MaybeApplied() bool {
 		CodeLogFull, CodeOverloaded, CodeProducerFenced, CodeSequenceGap, CodeNotLeader, CodeOffsetMismatch,
 		CodeInsufficientISR, CodeChangeRefused, CodeUnknownTopic, CodeTopicExists, CodeInvalidTopic,
 		CodeUnauthenticated, CodeForbidden, CodeTLSRequired, CodeInvalidUser, CodeUnknownUser, CodeUnknownProducer,
-		CodeUnknownGroup, CodeGroupNotEmpty, CodeQuotaExceeded:
+		CodeUnknownGroup, CodeGroupNotEmpty, CodeQuotaExceeded, CodeUnknownSchema, CodeSchemaRefused:
 		return false
 	}
 	// This includes io_error: after a failed sync, a restarted server may find the record on its disk.

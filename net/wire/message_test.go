@@ -265,6 +265,8 @@ func TestCodes(t *testing.T) {
 		{CodeUnknownGroup, 0x1E, "unknown_group", false},
 		{CodeGroupNotEmpty, 0x1F, "group_not_empty", false},
 		{CodeQuotaExceeded, 0x20, "quota_exceeded", false},
+		{CodeUnknownSchema, 0x21, "unknown_schema", false},
+		{CodeSchemaRefused, 0x22, "schema_refused", false},
 		{Code(0x42), 0x42, "code 0x42", true},
 	} {
 		require.EqualValues(t, c.num, c.code, c.name)
