@@ -1,0 +1,279 @@
+package avro
+
+import (
+	"encoding/binary"
+	"errors"
+	"fmt"
+	"math"
+	"strconv"
+	"strings"
+
+	"github.com/zue-log/zue/internal/schema/format"
+)
+
+// encoder converts JSON to Avro's binary encoding.
+type encoder struct {
+	out   []byte
+	start int // of the payload in out
+	steps int
+	// inDefault is set while the JSON comes from the schema. Defaults know neither tags nor logical types.
+	inDefault bool
+}
+
+// Encode implements [format.Schema].
+func (s *schema) Encode(dst, json []byte, message string) ([]byte, error) {
+	if message != "" {
+		return nil, fmt.Errorf("message %q: only Protobuf schemas have messages", message)
+	}
+	v, err := parseJSON(json, 2*(format.MaxDepth+1)) // each level may have the tag of a union
+	if err != nil {
+		return nil, err
+	}
+	e := encoder{out: dst, start: len(dst)}
+	if err := e.value(s.root, v, 0); err != nil {
+		return nil, err
+	}
+	if e.exhausted() {
+		return nil, errTooExpensive
+	}
+	if s.root.kind == "bytes" { // Confluent's serializers write no length
+		_, size := binary.Varint(e.out[e.start:])
+		return append(e.out[:e.start], e.out[e.start+size:]...), nil
+	}
+	return e.out, nil
+}
+
+func (e *encoder) exhausted() bool { return e.steps > maxSteps || len(e.out)-e.start > maxPayload }
+
+func (e *encoder) long(n int) { e.out = binary.AppendVarint(e.out, int64(n)) }
+
+func (e *encoder) text(text string) {
+	e.long(len(text))
+	e.out = append(e.out, text...)
+}
+
+func mismatch(n *node, v *value) error { return fmt.Errorf("expected %s, but found %s", n, v) }
+
+// value converts a value that is inside depth records, arrays and maps.
+func (e *encoder) value(n *node, v *value, depth int) error {
+	e.steps += 1 + (len(v.key)+len(v.text))/32
+	switch {
+	case e.exhausted():
+		return errTooExpensive
+	case depth > format.MaxDepth:
+		return errTooDeep
+	case n.kind == "union" && e.inDefault:
+		return e.unionDefault(n, v, depth)
+	case n.kind == "union":
+		return e.union(n, v, depth)
+	}
+	if usual, other := n.jsonForms(); !strings.ContainsRune(usual+other, rune(v.kind)) {
+		return mismatch(n, v)
+	}
+	switch n.kind {
+	case "boolean":
+		if v.kind == 't' {
+			e.out = append(e.out, 1)
+		} else {
+			e.out = append(e.out, 0)
+		}
+	case "int", "long":
+		return e.integer(n, v)
+	case "float", "double":
+		return e.float(n, v)
+	case "string":
+		e.text(v.text)
+	case "bytes", "fixed":
+		return e.bytes(n, v)
+	case "enum":
+		i, ok := n.index[v.text]
+		if !ok {
+			return fmt.Errorf("%s is not a symbol of %s", v, n)
+		}
+		e.long(i)
+	case "record":
+		return e.record(n, v, depth+1)
+	case "array", "map":
+		return e.collection(n, v, depth+1)
+	}
+	return nil
+}
+
+// bits returns the size of a numeric type.
+func (n *node) bits() int {
+	if n.kind == "int" || n.kind == "float" {
+		return 32
+	}
+	return 64
+}
+
+func (e *encoder) integer(n *node, v *value) error {
+	if v.kind == '"' && !e.inDefault {
+		count, err := timeTypes[n.logical].parse(v)
+		e.out = binary.AppendVarint(e.out, count)
+		return err
+	}
+	parsed, isNumber := parseNumber(v.text)
+	digits, _ := parsed.scaled(0, 19)
+	count, err := strconv.ParseInt(digits, 10, n.bits())
+	if v.kind != '0' || !isNumber || err != nil {
+		return fmt.Errorf("expected %s (a %d-bit integer), but found %s", n, n.bits(), v)
+	}
+	e.out = binary.AppendVarint(e.out, count)
+	return nil
+}
+
+func (e *encoder) float(n *node, v *value) error {
+	if v.kind == '"' && !isNonFinite(v.text) {
+		return mismatch(n, v)
+	}
+	f, err := strconv.ParseFloat(v.text, n.bits())
+	exact, _ := parseNumber(v.text)
+	// strconv takes up to a thousand times as long for such numbers.
+	if magnitude := max(exact.exponent, -exact.exponent); len(exact.digits) > 17 || magnitude > 300 {
+		e.steps += min(magnitude, 500)
+	}
+	if err != nil {
+		return fmt.Errorf("%s is out of range for a %s", v, n)
+	}
+	// Few decimal fractions are exact in binary, so it is enough that the given digits can be recovered.
+	recovers := func(decimals int) bool {
+		printed, _ := parseNumber(strconv.FormatFloat(f, 'e', decimals, n.bits()))
+		return printed == exact
+	}
+	if v.kind == '0' && !e.inDefault && !recovers(-1) && !recovers(len(exact.digits)-1) {
+		return fmt.Errorf("a %s cannot hold %s: the nearest value is %s",
+			n, v, strconv.FormatFloat(f, 'g', -1, n.bits()))
+	}
+	if math.IsNaN(f) {
+		f = math.Float64frombits(0x7ff8 << 48) // Java's NaN, which differs from Go's in one bit
+	}
+	if n.kind == "float" {
+		e.out = binary.LittleEndian.AppendUint32(e.out, math.Float32bits(float32(f)))
+	} else {
+		e.out = binary.LittleEndian.AppendUint64(e.out, math.Float64bits(f))
+	}
+	return nil
+}
+
+func (e *encoder) bytes(n *node, v *value) error {
+	convert := latin1
+	if n.isDecimal() && !e.inDefault {
+		convert = n.decimalBytes
+	}
+	data, err := convert(v)
+	if err != nil {
+		return err
+	}
+	if n.kind == "bytes" {
+		e.long(len(data))
+	} else if len(data) != n.size {
+		return fmt.Errorf("%s has the size %d, but %s has the size %d", n, n.size, v, len(data))
+	}
+	e.out = append(e.out, data...)
+	return nil
+}
+
+// latin1 converts a string in which each character stands for one byte.
+func latin1(v *value) ([]byte, error) {
+	data := make([]byte, 0, len(v.text))
+	for _, r := range v.text {
+		if r > 0xff || v.kind != '"' {
+			return nil, fmt.Errorf(`expected bytes as a string of the characters \u0000 to \u00FF, but found %s`, v)
+		}
+		data = append(data, byte(r))
+	}
+	return data, nil
+}
+
+func (e *encoder) union(n *node, v *value, depth int) error {
+	i := n.plainBranch(v.kind)
+	if v.kind == '{' && len(v.items) == 1 {
+		if tagged, ok := n.index[v.items[0].key]; ok {
+			i, v = tagged, v.items[0]
+		}
+	}
+	if i < 0 {
+		var tags []string
+		for _, branch := range n.branches[:min(len(n.branches), 20)] {
+			tags = append(tags, branch.tag)
+		}
+		return fmt.Errorf(`expected one of the types %s, but found %s; if several types fit, write {"TYPE":VALUE}`,
+			strings.Join(tags, ", "), v)
+	}
+	e.long(i)
+	return e.value(n.branches[i], v, depth)
+}
+
+// unionDefault uses the first branch that the default matches, as Avro 1.12 specifies.
+func (e *encoder) unionDefault(n *node, v *value, depth int) error {
+	start := len(e.out)
+	for i, branch := range n.branches {
+		e.long(i)
+		if err := e.value(branch, v, depth); err == nil || e.exhausted() {
+			return err
+		}
+		e.steps += 20 // for the message of the error
+		e.out = e.out[:start]
+	}
+	return fmt.Errorf("%s matches no type of the union", v)
+}
+
+func (e *encoder) record(n *node, v *value, depth int) error {
+	given := make(map[int]*value)
+	for _, member := range v.items {
+		e.steps += 1 + len(member.key)/32
+		if i, ok := n.index[member.key]; ok {
+			given[i] = member
+		} else if !e.inDefault {
+			return &fieldError{fmt.Sprintf("%.80s", member.key), fmt.Errorf("%s has no such field", n)}
+		}
+	}
+	for i, f := range n.fields {
+		var err error
+		if member := given[i]; member != nil {
+			err = e.value(f.typ, member, depth)
+		} else {
+			err = e.fillDefault(f, depth)
+		}
+		if err != nil {
+			return &fieldError{f.name, err}
+		}
+	}
+	return nil
+}
+
+func (e *encoder) fillDefault(f field, depth int) error {
+	if f.defaultValue == absent {
+		return errors.New("is missing, and has no default")
+	}
+	if e.inDefault {
+		return e.value(f.typ, f.defaultValue, depth)
+	}
+	e.inDefault = true
+	defer func() { e.inDefault = false }()
+	if err := e.value(f.typ, f.defaultValue, depth); err != nil {
+		return fmt.Errorf("cannot use the default: %w", err)
+	}
+	return nil
+}
+
+func (e *encoder) collection(n *node, v *value, depth int) error {
+	if len(v.items) > 0 {
+		e.long(len(v.items))
+	}
+	for i, item := range v.items {
+		if n.kind == "map" {
+			e.text(item.key)
+		}
+		err := e.value(n.element, item, depth)
+		if err != nil && n.kind == "map" {
+			return &fieldError{fmt.Sprintf("[%.80q]", item.key), err}
+		}
+		if err != nil {
+			return &fieldError{fmt.Sprintf("[%d]", i), err}
+		}
+	}
+	e.long(0)
+	return nil
+}
