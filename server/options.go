@@ -356,6 +356,7 @@ func (o *Options) plan() limit.Plan {
 		Appends:      int64(replication.MaxInFlightBytes(o.nodeMemory())) / 4 * 3,
 		Sessions:     o.MaxMemory / 32,
 		Transactions: o.MaxMemory / 16,
+		Schemas:      o.MaxMemory / 4,
 		Connections:  o.MaxConnections,
 		Partitions:   o.MaxPartitions,
 	}

@@ -12,6 +12,7 @@ const (
 	TopicResource       ResourceType = "topic"
 	GroupResource       ResourceType = "group"
 	TransactionResource ResourceType = "transaction" // a transactional id
+	SubjectResource     ResourceType = "subject"     // of the schema registry, unless it belongs to a topic
 	ClusterResource     ResourceType = "cluster"
 )
 
@@ -29,6 +30,10 @@ func (t ResourceType) Permissions() []Permission {
 		}
 	case TransactionResource:
 		return []Permission{PermissionDescribe, PermissionWrite}
+	case SubjectResource:
+		return []Permission{
+			PermissionDescribe, PermissionRead, PermissionWrite, PermissionDescribeConfigs, PermissionAlterConfigs,
+		}
 	case ClusterResource:
 		return []Permission{
 			PermissionDescribe, PermissionCreate, PermissionAlter, PermissionDescribeConfigs, PermissionAlterConfigs,
@@ -105,7 +110,7 @@ func (p Pattern) Matches(name string) bool {
 // Kafka: a request needs an ACL that allows it, and must have none that denies it.
 type ACL struct {
 	Permission Permission `json:"permission" enum:"describe,read,write,admin,create,delete,alter,describe-configs,alter-configs,idempotent-write,cluster-action"`
-	Pattern    string     `json:"on" doc:"A name, or a prefix followed by *. It refers to topics unless it begins with group: or transaction:, or is cluster:kafka-cluster."`
+	Pattern    string     `json:"on" doc:"A name, or a prefix followed by *. It refers to topics unless it begins with group:, transaction: or subject:, or is cluster:kafka-cluster."`
 	Deny       bool       `json:"deny,omitempty" nullable:"true" doc:"The ACL denies the operation instead of allowing it."`
 	Host       string     `json:"host,omitempty" nullable:"true" doc:"The IP address or the network, such as 10.1.0.0/16, of the clients to which the ACL applies. By default, all."`
 }
@@ -170,7 +175,7 @@ type PrincipalACLs struct {
 // AccessQuery is the argument of [CanI]. Setting User or Roles requires the describe permission on the cluster.
 type AccessQuery struct {
 	Permission Permission `json:"permission" enum:"describe,read,write,admin,create,delete,alter,describe-configs,alter-configs,idempotent-write,cluster-action"`
-	Resource   string     `json:"on" maxLength:"1024" example:"orders" doc:"A topic, group:<name>, transaction:<id> or cluster:kafka-cluster."`
+	Resource   string     `json:"on" maxLength:"1024" example:"orders" doc:"A topic, group:<name>, transaction:<id>, subject:<name> or cluster:kafka-cluster."`
 	User       string     `json:"user,omitempty" maxLength:"256" doc:"By default, the client itself."`
 	Roles      []string   `json:"roles,omitempty" maxItems:"100" doc:"Further roles, such as those in the user's token from single sign-on."`
 	Host       string     `json:"host,omitempty" maxLength:"64" doc:"The IP address from which the user connects. By default, that of the client."`

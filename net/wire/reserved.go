@@ -16,6 +16,9 @@ const (
 	OffsetsTopic = "__consumer_offsets"
 )
 
+// SchemasTopic stores the schema registry.
+const SchemasTopic = ReservedPrefix + "schemas"
+
 // FormerUsersTopic is the topic in which earlier builds of Zue stored their users. A server refuses to start if its log
 // has this topic, because it would find no users and serve the log without authentication.
 const FormerUsersTopic = "__users"

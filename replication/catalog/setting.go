@@ -37,7 +37,7 @@ const (
 	RemoteDeleteOnDisable Setting = 34
 )
 
-// NumSettings is the number of topic settings that clients can see. They are numbered from 1.
+// NumSettings is the number of Kafka's topic settings. They are numbered from 1.
 const NumSettings = 37
 
 // Hidden settings, which clients can neither see nor set. They store the state of a topic's import from Kafka, and when
@@ -51,8 +51,14 @@ const (
 	compactedSince
 	// frozenTombstones is the entry index up to which tombstones could be removed when compaction was turned off.
 	frozenTombstones
+)
 
-	lastSetting = frozenTombstones
+// Confluent's settings, with which a topic demands that keys or values carry the id of a schema.
+const (
+	KeySchemaValidation Setting = frozenTombstones + 1 + iota
+	ValueSchemaValidation
+
+	lastSetting = ValueSchemaValidation
 )
 
 // MaxValue is the maximum length of a setting's value, in bytes. Only lists of replicas can reach it.
@@ -123,6 +129,8 @@ var settingInfos = [lastSetting + 1]settingInfo{
 	LocalRetentionBytes:         int64Setting("local.retention.bytes", "-2", -2),
 	RemoteCopyDisable:           booleanSetting("remote.log.copy.disable"),
 	RemoteDeleteOnDisable:       booleanSetting("remote.log.delete.on.disable"),
+	KeySchemaValidation:         booleanSetting("confluent.key.schema.validation"),
+	ValueSchemaValidation:       booleanSetting("confluent.value.schema.validation"),
 
 	// These settings are accepted for compatibility with Kafka. The catalog only stores them.
 	14: {
@@ -162,9 +170,10 @@ const (
 
 // FindSetting returns the setting with a name. The error wraps [ErrSetting].
 func FindSetting(name string) (Setting, error) {
-	public := settingInfos[1:importSource] // numbers begin at 1, and the hidden settings at importSource
-	if i := slices.IndexFunc(public, func(info settingInfo) bool { return info.name == name }); i >= 0 {
-		return Setting(i + 1), nil
+	for s := range lastSetting + 1 {
+		if s.public() && settingInfos[s].name == name {
+			return s, nil
+		}
 	}
 	return 0, settingError(fmt.Sprintf(
 		"unknown setting %.100q: topics have the settings of Kafka 4.4, such as retention.ms and cleanup.policy", name))
@@ -172,6 +181,9 @@ func FindSetting(name string) (Setting, error) {
 
 // valid reports whether the setting exists.
 func (s Setting) valid() bool { return s >= 1 && s <= lastSetting }
+
+// public reports whether the setting exists, and is not hidden from clients.
+func (s Setting) public() bool { return s.valid() && (s < importSource || s > frozenTombstones) }
 
 // withNumber returns a change that sets the setting to n.
 func (s Setting) withNumber(n uint64) SettingValue {
@@ -202,7 +214,8 @@ func (s Setting) InPolicy() bool {
 	case RetentionMillis, RetentionBytes, SegmentBytes, SegmentMillis,
 		CleanupPolicy, DeleteRetentionMillis, MinCompactionLagMillis, MaxCompactionLagMillis,
 		MaxMessageBytes, MaxDecompressedMessageBytes, TimestampType, TimestampBeforeMillis, TimestampAfterMillis,
-		RemoteStorage, LocalRetentionMillis, LocalRetentionBytes, RemoteCopyDisable, RemoteDeleteOnDisable:
+		RemoteStorage, LocalRetentionMillis, LocalRetentionBytes, RemoteCopyDisable, RemoteDeleteOnDisable,
+		KeySchemaValidation, ValueSchemaValidation:
 		return true
 	}
 	return false

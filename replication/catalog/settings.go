@@ -41,7 +41,7 @@ func (s settings) all() iter.Seq[SettingValue] {
 func (s settings) public() iter.Seq[SettingValue] {
 	return func(yield func(SettingValue) bool) {
 		for v := range s.all() {
-			if v.Setting > NumSettings || !yield(v) {
+			if v.Setting.public() && !yield(v) {
 				return
 			}
 		}
@@ -114,7 +114,7 @@ func (s settings) resolve(ch *Change, hasObjects bool, defaults Policy) (setting
 // resolveValue validates a client's change of one setting, for a topic whose current settings are t. It turns an Append
 // or a Subtract into a Set of the resulting list.
 func (t *settingTable) resolveValue(v SettingValue, defaults Policy) (SettingValue, error) {
-	if v.Setting > NumSettings { // clients must not change the hidden settings
+	if !v.Setting.public() { // clients must not change the hidden settings
 		return v, settingError(fmt.Sprintf("unknown operation %d or setting %d", v.Op, v.Setting))
 	}
 	v, err := v.Normalize()
@@ -213,6 +213,8 @@ type Policy struct {
 	TimestampBeforeMillis, TimestampAfterMillis int64
 	// Tiering holds the settings for tiered storage. The server's defaults do not apply to it or to the next fields.
 	Tiering Tiering
+	// ValidateKeys and ValidateValues demand the id of a schema in each key or value. The server enforces that.
+	ValidateKeys, ValidateValues bool
 	// Importing says that the topic is being imported from Kafka, and accepts no other batches. ImportEnd is the
 	// offset, counted across all partitions, at which the import was finished, or 0.
 	Importing bool
@@ -290,6 +292,10 @@ func (s settings) policy(defaults Policy) Policy {
 			p.Delete, p.Compact = strings.Contains(v.Value, "delete"), strings.Contains(v.Value, "compact")
 		case v.Setting == TimestampType:
 			p.LogAppendTime = v.Value == logAppendTime
+		case v.Setting == KeySchemaValidation:
+			p.ValidateKeys = v.Value == "true"
+		case v.Setting == ValueSchemaValidation:
+			p.ValidateValues = v.Value == "true"
 		case v.Setting == importSource:
 			p.Importing = true
 		case v.Setting == importEnd: // comes after importSource, and marks the import from Kafka as finished

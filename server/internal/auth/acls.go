@@ -54,6 +54,10 @@ func newRule(a api.ACL) (r rule, err error) {
 	if err != nil {
 		return r, err
 	}
+	if pattern.Type == api.SubjectResource && !pattern.Prefixed && subjectResource(pattern.Name) != pattern {
+		return r, errcode.New(errcode.InvalidUser, "subject %q has the permissions of its topic: use the topic %q",
+			pattern.Name, subjectResource(pattern.Name).Name)
+	}
 	r.ACL = a
 	r.Pattern = pattern.String()
 	if a.Host == "" || a.Host == anyHost {
@@ -76,7 +80,7 @@ func parsePattern(text string) (api.Pattern, error) {
 	isLiteralStar := p.Name == "*" && !p.Prefixed
 	if _, known := resourceTypes[p.Type]; !known || !valid || isLiteralStar {
 		return p, errcode.New(errcode.InvalidUser,
-			"resource %.100q: must be a topic, group:<name>, transaction:<id> or %s; "+
+			"resource %.100q: must be a topic, group:<name>, transaction:<id>, subject:<name> or %s; "+
 				"a name has 1 to %d bytes of printable text, and a prefix ends with *",
 			text, api.ClusterPattern, api.MaxPattern)
 	}

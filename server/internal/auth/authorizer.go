@@ -3,12 +3,15 @@ package auth
 import (
 	"bytes"
 	"context"
+	"errors"
 	"fmt"
 	"net/netip"
 	"slices"
+	"strings"
 
 	"github.com/zue-log/zue/net/api"
 	"github.com/zue-log/zue/net/wire"
+	"github.com/zue-log/zue/replication/catalog"
 	"github.com/zue-log/zue/server/internal/errcode"
 )
 
@@ -222,6 +225,7 @@ var resourceTypes = map[api.ResourceType]struct {
 	api.TopicResource:       {"topic", errcode.TopicForbidden},
 	api.GroupResource:       {"group", errcode.GroupForbidden},
 	api.TransactionResource: {"transactional id", errcode.TransactionalIDForbidden},
+	api.SubjectResource:     {"subject", errcode.SubjectForbidden},
 	api.ClusterResource:     {"cluster", errcode.ClusterForbidden},
 }
 
@@ -288,6 +292,32 @@ func (r Authorizer) MayUseTransactionalID(permission api.Permission, id string) 
 // CheckTransactionalID returns an error unless the client has a permission on a transactional id.
 func (r Authorizer) CheckTransactionalID(permission api.Permission, id string) error {
 	return r.check(permission, api.Pattern{Type: api.TransactionResource, Name: id})
+}
+
+// subjectResource returns the resource whose ACLs apply to a subject of the schema registry: the topic "orders" for
+// "orders-key" and "orders-value", and otherwise the subject itself.
+func subjectResource(subject string) api.Pattern {
+	for _, suffix := range []string{"-key", "-value"} {
+		topic, found := strings.CutSuffix(subject, suffix)
+		if found && catalog.CheckName(topic) == nil && !wire.ReservedTopic(topic) {
+			return api.Pattern{Type: api.TopicResource, Name: topic}
+		}
+	}
+	return api.Pattern{Type: api.SubjectResource, Name: subject}
+}
+
+// MayUseSubject reports whether the client has a permission on a subject of the schema registry.
+func (r Authorizer) MayUseSubject(permission api.Permission, subject string) bool {
+	return r.decide(permission, subjectResource(subject)).allowed
+}
+
+// CheckSubject returns an error unless the client has a permission on a subject of the schema registry.
+func (r Authorizer) CheckSubject(permission api.Permission, subject string) error {
+	err := r.check(permission, subjectResource(subject))
+	if errors.Is(err, errcode.TopicForbidden) {
+		return errcode.New(errcode.SubjectForbidden, "subject %q has the permissions of its topic: %v", subject, err)
+	}
+	return err
 }
 
 // MayUseCluster reports whether the client has a permission on the cluster.
@@ -401,6 +431,9 @@ func (t *Table) Explain(r Authorizer, host netip.Addr, q api.AccessQuery) (d api
 	if resource.Prefixed || q.Permission == api.PermissionAdmin {
 		return d, errcode.New(errcode.InvalidUser,
 			"%s on %.100q: ask for a single operation, such as delete, on a single resource", q.Permission, q.Resource)
+	}
+	if resource.Type == api.SubjectResource {
+		resource = subjectResource(resource.Name)
 	}
 	id, onlyRoles := *r.id, r.onlyRoles
 	asksForOther := q.User != "" && q.User != id.Name

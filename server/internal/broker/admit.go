@@ -98,7 +98,13 @@ func (c *Caller) checkBatch(a *Append, b *Batch, maxInvalid int) error {
 	case policy.Importing:
 		return errImporting
 	}
-	return c.checkBatchBody(a, b, &policy, maxInvalid)
+	if err := c.checkBatchBody(a, b, &policy, maxInvalid); err != nil {
+		return err
+	}
+	if schemas := c.newSchemaValidator(number, &policy); schemas != nil {
+		return schemas.checkBatch(b.Body)
+	}
+	return nil
 }
 
 // checkBatchBody validates the size, the checksum and the records of a produced batch against its topic's settings, and
@@ -167,11 +173,16 @@ func checkMessageSize(size int, limit int64) error {
 		"record too large: its batch has %d bytes, but max.message.bytes of the topic is %d", length, limit)
 }
 
-// checkRecord checks that a record satisfies the topic's size limit, and has a key if the topic is compacted. The
+// checkRecord checks that a record satisfies the topic's size limit and its demands for keys and schemas. The
 // server assigns the record's timestamp, so the timestamp limits do not apply.
 func (r *RecordBuffer) checkRecord(rec *batch.Record, size int) error {
 	if r.keyRequired && rec.Key == nil {
 		return errNoKey
+	}
+	if r.schemas != nil {
+		if err := r.schemas.checkRecord(rec.Key, rec.Value); err != nil {
+			return err
+		}
 	}
 	// Computing the exact batch size is unnecessary if the record is clearly small enough, or if the topic has the
 	// largest possible limit, which the replication layer enforces anyway.
@@ -192,7 +203,7 @@ type refusals struct {
 // contentErrorKinds lists the kinds of append errors that are caused by what the producer sent, not by the server.
 var contentErrorKinds = []errcode.Kind{
 	errcode.InvalidRequest, errcode.InvalidRecord, errcode.Importing, errcode.NoKey, errcode.InvalidTimestamp,
-	errcode.Checksum, errcode.TooLarge, errcode.QuotaExceeded,
+	errcode.Checksum, errcode.TooLarge, errcode.QuotaExceeded, errcode.NoSchema,
 	errcode.UnknownProducer, errcode.ProducerFenced, errcode.SequenceGap,
 }
 

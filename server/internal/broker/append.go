@@ -334,6 +334,8 @@ type RecordBuffer struct {
 	keyRequired     bool  // the topic is compacted
 	bytes           int   // total size of the records
 
+	schemas *schemaValidator // nil unless the topic demands schemas
+
 	// records is backed by inline while there is only one record, which is the usual case, and then by pooled.
 	records []batch.Record
 	inline  [1]batch.Record
@@ -376,6 +378,7 @@ func (c *Caller) AddRecord(r *RecordBuffer, partition uint32, key, value []byte,
 		r.partition = partition
 		r.maxMessageBytes = policy.MaxMessageBytes
 		r.keyRequired = policy.Compact
+		r.schemas = c.newSchemaValidator(partition, &policy)
 	}
 	if err := r.checkRecord(&batch.Record{Key: key, Value: value}, size); err != nil {
 		c.broker.noteRefusal(c.Meter.Owner(), &PartitionRef{number: partition}, err)

@@ -24,6 +24,11 @@ func (c *Caller) CheckTransactionalID(p api.Permission, id string) error {
 	return c.auditCheck(c.Authorizer.CheckTransactionalID(p, id), p, api.TransactionResource, id)
 }
 
+// CheckSubject is [auth.Authorizer.CheckSubject], and records a refusal.
+func (c *Caller) CheckSubject(p api.Permission, subject string) error {
+	return c.auditCheck(c.Authorizer.CheckSubject(p, subject), p, api.SubjectResource, subject)
+}
+
 // CheckCluster is [auth.Authorizer.CheckCluster], and records a refusal.
 func (c *Caller) CheckCluster(p api.Permission) error {
 	return c.auditCheck(c.Authorizer.CheckCluster(p), p, api.ClusterResource, api.ClusterName)

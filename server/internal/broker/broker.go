@@ -33,6 +33,7 @@ import (
 	"github.com/zue-log/zue/server/internal/cluster"
 	"github.com/zue-log/zue/server/internal/errcode"
 	"github.com/zue-log/zue/server/internal/limit"
+	"github.com/zue-log/zue/server/internal/registry"
 	"github.com/zue-log/zue/storage"
 	"github.com/zue-log/zue/storage/batch"
 )
@@ -78,6 +79,8 @@ type Broker struct {
 	traffic    traffic               // the byte rates and the usage of clients
 	prefixes   prefixAccounts        // the usage of prefixes that have quotas
 	audit      *auditLog
+	schemas    *registry.Store
+	parser     *registry.Parser
 
 	// damageCount is the number of damaged ranges that the last scrub found in segment files. It is at least 1 if a
 	// read has found damage since.
@@ -100,6 +103,8 @@ func New(o Options) *Broker {
 		deadlines:  newDeadlines(o.Limits.Stopping),
 		operations: map[string]*Operation{},
 		audit:      newAuditLog(),
+		schemas:    registry.NewStore(o.Node),
+		parser:     registry.NewParser(),
 		traffic:    traffic{freeState: limit.NewRate(freeStatePerSecond, freeStateBurst)},
 	}
 	b.partitions = o.Node.Partitions().With(partition.ReadUncommitted)
@@ -112,9 +117,13 @@ func New(o Options) *Broker {
 	b.handleUsers()
 	b.handleQuotas()
 	b.handleCluster()
+	b.handleSchemas()
 	o.Scheduler.Go(&b.tasks, b.logOutages)
 	if o.AuditInterval > 0 {
 		b.tasks.Go(b.flushAuditRegularly)
+	}
+	if o.Limits.Plan.Schemas > 0 {
+		b.tasks.Go(b.refreshSchemasRegularly)
 	}
 	if o.ScrubInterval > 0 {
 		b.tasks.Go(b.scrubRegularly)
@@ -142,6 +151,8 @@ type Caller struct {
 	// External says that the client has come through the external listener, so an operation must name external
 	// addresses.
 	External bool
+	// AcceptsStale says that the client prefers this node's schemas to an error, if the node cannot catch up.
+	AcceptsStale bool
 
 	broker          *Broker
 	id              *auth.Identity   // nil if Authorizer never changes

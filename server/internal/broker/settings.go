@@ -119,6 +119,13 @@ func (c *Caller) Settings(name string) ([]Setting, error) {
 	}
 	all := c.DefaultSettings()
 	for _, v := range own {
+		if v.Setting > catalog.NumSettings { // Kafka does not have it, so only the topics that set it list it
+			all = append(all, Setting{
+				Setting: api.Setting{Name: v.Setting.String(), Value: v.Value, Overridden: true},
+				Type:    v.Setting.Type(), Default: v.Setting.KafkaDefault(), Effective: true,
+			})
+			continue
+		}
 		setting := &all[v.Setting-1] // settings are numbered from 1
 		setting.Value = v.Value
 		setting.Overridden = true

@@ -13,6 +13,7 @@ import (
 	"github.com/zue-log/zue/replication/core"
 	"github.com/zue-log/zue/server/internal/limit"
 	"github.com/zue-log/zue/server/internal/quota"
+	"github.com/zue-log/zue/server/internal/registry"
 	"github.com/zue-log/zue/storage"
 )
 
@@ -224,6 +225,11 @@ func (b *Broker) limitsStatus() (all []api.LimitStatus) {
 			"fetch sessions were refused, so consumers send all their partitions in each request" + raise,
 		},
 		{
+			"schemas",
+			&reached.Schemas,
+			"new schemas were refused" + raise,
+		},
+		{
 			"partitions",
 			&reached.Partitions,
 			"new partitions were refused: delete unused topics, or raise --max-partitions",
@@ -263,6 +269,7 @@ type Usage struct {
 	MostRead       []*quota.Counter // topics
 	Prefixes       []api.QuotaUsage
 	Audit          AuditStats
+	Registry       registry.Usage
 }
 
 // Usage returns the broker's current statistics, with details for at most busiestTopics topics and as many users.
@@ -279,6 +286,7 @@ func (b *Broker) Usage(busiestTopics int) Usage {
 		MostRead:       b.traffic.topics.Busiest(busiestTopics),
 		Prefixes:       b.withUsage(b.Users.Quotas().Prefixes()),
 		Audit:          b.audit.stats(),
+		Registry:       b.schemas.Usage(),
 	}
 	u.Status, _ = system.Status() // only a missing permission makes it fail
 	for _, l := range u.Busiest {

@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"iter"
 	"slices"
+	"strings"
 	"time"
 
 	"github.com/zue-log/zue/internal/units"
@@ -170,7 +171,7 @@ type Load = catalog.Load
 // busiest returns the n topics with the highest append rates. It checks no permissions.
 func (c *Caller) busiest(n int) []Load {
 	loads := c.broker.catalog.Busiest(n, time.Now())
-	return slices.DeleteFunc(loads, func(l Load) bool { return l.Name == wire.UsersTopic || wire.IsAuditTopic(l.Name) })
+	return slices.DeleteFunc(loads, func(l Load) bool { return strings.HasPrefix(l.Name, wire.ReservedPrefix) })
 }
 
 // Change is a request to create, delete, grow or reconfigure one topic, together with its result.

@@ -53,6 +53,25 @@ var codes = map[Kind]wire.Code{
 	GroupNotEmpty:            wire.CodeGroupNotEmpty,
 	Subscribed:               wire.CodeGroupNotEmpty,
 	CommitTooLarge:           wire.CodeChangeRefused,
+
+	NoSchema:            wire.CodeSerialization,
+	SubjectForbidden:    wire.CodeForbidden,
+	UnknownSubject:      wire.CodeUnknownSchema,
+	UnknownVersion:      wire.CodeUnknownSchema,
+	UnknownSchema:       wire.CodeUnknownSchema,
+	SubjectDeleted:      wire.CodeUnknownSchema,
+	VersionDeleted:      wire.CodeUnknownSchema,
+	SubjectNotDeleted:   wire.CodeSchemaRefused,
+	VersionNotDeleted:   wire.CodeSchemaRefused,
+	IncompatibleSchema:  wire.CodeSchemaRefused,
+	InvalidSchema:       wire.CodeSchemaRefused,
+	InvalidSubject:      wire.CodeSchemaRefused,
+	InvalidLevel:        wire.CodeSchemaRefused,
+	InvalidMode:         wire.CodeSchemaRefused,
+	SchemaTooLarge:      wire.CodeSchemaRefused,
+	SchemaReferenced:    wire.CodeSchemaRefused,
+	SchemaChangeRefused: wire.CodeSchemaRefused,
+	RegistryFull:        wire.CodeSchemaRefused,
 }
 
 // Code returns the error code of a kind in Zue's protocol, and in the results of operations.

@@ -110,6 +110,28 @@ const (
 	NotInTransaction          Kind = "the partition was not added to the transaction"
 )
 
+// Errors about schemas. Confluent's API has a code for each.
+const (
+	NoSchema            Kind = "record without a schema of its topic"
+	SubjectForbidden    Kind = "no permission on the subject"
+	UnknownSubject      Kind = "unknown subject"
+	UnknownVersion      Kind = "unknown version of a subject"
+	UnknownSchema       Kind = "unknown schema"
+	SubjectDeleted      Kind = "the subject is soft-deleted"
+	SubjectNotDeleted   Kind = "the subject is not soft-deleted"
+	VersionDeleted      Kind = "the version is soft-deleted"
+	VersionNotDeleted   Kind = "the version is not soft-deleted"
+	IncompatibleSchema  Kind = "incompatible schema"
+	InvalidSchema       Kind = "invalid schema"
+	InvalidSubject      Kind = "invalid name of a subject"
+	InvalidLevel        Kind = "invalid compatibility level"
+	InvalidMode         Kind = "invalid mode of the registry"
+	SchemaTooLarge      Kind = "the schema is too large"
+	SchemaReferenced    Kind = "another schema refers to the version"
+	SchemaChangeRefused Kind = "the registry refuses the change"
+	RegistryFull        Kind = "no memory for further schemas"
+)
+
 // Error implements error.
 func (k Kind) Error() string { return string(k) }
 

@@ -237,7 +237,7 @@ func producedPartition(b *broker.Batch, version int16) kmsg.ProduceResponseTopic
 	knowsAbortable := version >= 11 // TRANSACTION_ABORTABLE (KIP-890)
 	out.ErrorCode = abortableCode(b.Err, knowsAbortable)
 	switch errcode.Of(b.Err).Kind {
-	case errcode.InvalidRecord, errcode.NoKey, errcode.InvalidTimestamp, errcode.UnknownProducer,
+	case errcode.InvalidRecord, errcode.NoKey, errcode.NoSchema, errcode.InvalidTimestamp, errcode.UnknownProducer,
 		errcode.ProducerFenced, errcode.SequenceGap:
 		// Kafka reports the log start offset with these errors, unless it rejects the batch while parsing the request.
 		passesKafkaParser := b.Malformed == nil || b.Malformed == error(errFirstOffset)

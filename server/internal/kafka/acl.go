@@ -139,6 +139,9 @@ func (s *session) findACLs(permission api.Permission, filters ...aclFilter) ([][
 		}
 		for _, stored := range table.ACLs(holder) {
 			a := newACL(holder, stored)
+			if a.ResourceType == kmsg.ACLResourceTypeUnknown { // Kafka has no subjects
+				continue
+			}
 			for i := range filters {
 				if !a.matches(&filters[i]) {
 					continue

@@ -65,6 +65,7 @@ var codes = map[errcode.Kind]*kerr.Error{
 	errcode.InvalidRecord:      kerr.InvalidRecord,
 	errcode.Importing:          kerr.PolicyViolation,
 	errcode.QuotaExceeded:      kerr.PolicyViolation,
+	errcode.NoSchema:           kerr.InvalidRecord,
 	errcode.NoKey:              kerr.InvalidRecord,
 	errcode.InvalidTimestamp:   kerr.InvalidTimestamp,
 	errcode.Checksum:           kerr.CorruptMessage,

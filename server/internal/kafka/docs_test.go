@@ -76,7 +76,10 @@ Names and values are Kafka's. [What the settings of topics do](topics.md) explai
 
 func TestSettingsReferencePage(t *testing.T) {
 	var effective, stored []string
-	for s := catalog.Setting(1); s <= catalog.NumSettings; s++ {
+	for s := catalog.Setting(1); s <= catalog.ValueSchemaValidation; s++ {
+		if !broker.IsSetting(s.String()) {
+			continue
+		}
 		name, value, values := reference.Code(s.String()), reference.Code(broker.BuiltinPolicy().Default(s)), reference.Text(s.Allowed())
 		if s == catalog.MinInSyncReplicas {
 			value = "the quorum"

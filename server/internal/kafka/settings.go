@@ -59,7 +59,9 @@ var topicSettings = map[string]struct{ brokerName, doc string }{
 	"max.compaction.lag.ms": {
 		"log.cleaner.max.compaction.lag.ms", "Overwritten records are erased from disk within this time.",
 	},
-	"segment.ms": {"log.roll.ms", "Removed records are erased from disk within this time."},
+	"confluent.key.schema.validation":   {"", "Each key must have the id of a schema of the subject <topic>-key."},
+	"confluent.value.schema.validation": {"", "Each value must have the id of a schema of the subject <topic>-value."},
+	"segment.ms":                        {"log.roll.ms", "Removed records are erased from disk within this time."},
 	"max.message.bytes": {
 		"message.max.bytes", "The maximum size of a batch. Values above the default are treated as the default.",
 	},

@@ -41,6 +41,7 @@ type Plan struct {
 	Offsets      int64 // memory of the offsets that consumer groups have committed
 	Sessions     int64 // memory of the fetch sessions of Kafka's clients
 	Transactions int64 // memory of transactional ids and their open transactions
+	Schemas      int64 // memory of the schema registry
 
 	Connections, Partitions int
 }
@@ -70,6 +71,7 @@ type Reached struct {
 	Producers    Counter // number of idempotent producers
 	Sessions     Counter // memory for fetch sessions
 	Transactions Counter // memory for transactional ids
+	Schemas      Counter // memory for the schema registry
 	Aborted      Counter // number of aborted transactions whose records await removal
 	Unread       Counter // memory for responses that clients do not read
 	Panics       Counter // not a limit: requests that have panicked

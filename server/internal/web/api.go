@@ -222,6 +222,7 @@ func (x *session) catchUp(wanted Consistency) error {
 		return err
 	}
 	if !x.caller.CatchUp() {
+		x.caller.AcceptsStale = true
 		x.out.header.Set(staleHeader, "true")
 	}
 	return nil

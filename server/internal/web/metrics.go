@@ -414,6 +414,7 @@ func (c stateCollector) Collect(out chan<- prometheus.Metric) {
 	s := c()
 	s.collectPlain(out)
 	s.collectAudit(out)
+	s.collectSchemas(out)
 	s.collectBucket(out)
 	s.collectQuotas(out)
 	send := func(d *prometheus.Desc, kind prometheus.ValueType, v float64, labels ...string) {

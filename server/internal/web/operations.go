@@ -130,8 +130,12 @@ func (r route) bodyFields(body []byte) (map[string]json.RawMessage, error) {
 	if len(body) == 0 {
 		return fields, nil
 	}
-	if len(body) > maxChangeBytes {
-		return nil, errcode.New(errcode.TooLarge, "the body of this request can have at most %d bytes", maxChangeBytes)
+	maxBytes := maxChangeBytes
+	if r.Name == api.RegisterSchema.Name {
+		maxBytes = maxRegistryBody
+	}
+	if len(body) > maxBytes {
+		return nil, errcode.New(errcode.TooLarge, "the body of this request can have at most %d bytes", maxBytes)
 	}
 	if err := recordtext.Decode(body, &fields); err != nil {
 		return nil, errcode.New(errcode.InvalidRequest, "the body %w", err)

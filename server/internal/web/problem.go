@@ -64,10 +64,12 @@ var problemTypes = []problemType{
 	}},
 	{"forbidden", http.StatusForbidden, "The request is not allowed", []errcode.Kind{
 		errcode.TLSRequired, errcode.TopicForbidden, errcode.GroupForbidden, errcode.TransactionalIDForbidden,
-		errcode.ClusterForbidden,
+		errcode.ClusterForbidden, errcode.SubjectForbidden,
 	}},
-	{"not-found", http.StatusNotFound, "The path, topic, partition, group or user does not exist", []errcode.Kind{
+	{"not-found", http.StatusNotFound, "The path, topic, partition, group, user or schema does not exist", []errcode.Kind{
 		unknownPath, errcode.UnknownTopic, errcode.UnknownGroup, errcode.UnknownTransactionalID, errcode.UnknownUser,
+		errcode.UnknownSubject, errcode.UnknownVersion, errcode.UnknownSchema, errcode.SubjectDeleted,
+		errcode.VersionDeleted,
 	}},
 	{"method-not-allowed", http.StatusMethodNotAllowed, "The path does not have this method", []errcode.Kind{
 		unknownMethod,
@@ -91,7 +93,10 @@ var problemTypes = []problemType{
 		errcode.InvalidRecord, errcode.NoKey, errcode.InvalidTimestamp, errcode.InvalidTopic,
 		errcode.InvalidPartitions, errcode.InvalidSetting, errcode.InvalidGroup,
 		errcode.InvalidAcknowledgement, errcode.Importing, errcode.InvalidUser, errcode.ChangeRefused,
-		errcode.Contradiction,
+		errcode.Contradiction, errcode.NoSchema,
+		errcode.SubjectNotDeleted, errcode.VersionNotDeleted, errcode.IncompatibleSchema, errcode.InvalidSchema,
+		errcode.InvalidSubject, errcode.InvalidLevel, errcode.InvalidMode, errcode.SchemaTooLarge,
+		errcode.SchemaReferenced, errcode.SchemaChangeRefused, errcode.RegistryFull,
 	}},
 	{"throttled", http.StatusTooManyRequests, "The client is over its byte rate", []errcode.Kind{errcode.Throttled}},
 	{"unavailable", http.StatusServiceUnavailable, "The node cannot do this now", []errcode.Kind{
@@ -163,6 +168,10 @@ func (x *session) writeErrorResponse(err error) {
 	case http.StatusTooManyRequests:
 		seconds := math.Ceil(errcode.Of(err).RetryAfter.Seconds())
 		w.header.Set("Retry-After", strconv.Itoa(int(seconds)))
+	}
+	if x.request != nil && isRegistryPath(x.request.URL.Path) {
+		x.writeRegistryError(errcode.Of(err))
+		return
 	}
 	_ = huma.DefaultJSONFormat.Marshal(w, p) // neither the type nor the response can fail
 }

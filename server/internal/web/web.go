@@ -1,4 +1,5 @@
-// Package web serves HTTP: the API under /v1, the web console, health checks, and Prometheus metrics.
+// Package web serves HTTP: the API under /v1, the API of Confluent's Schema Registry, the web console, health checks,
+// and Prometheus metrics.
 //
 // It parses requests with net/http, but runs its own connection loop (see session), so that HTTP clients are subject to
 // the same memory and connection limits as all others. The huma framework validates parameters and generates the
@@ -167,6 +168,9 @@ func (s *Server) addRoutes() {
 	m.HandleFunc("GET /livez", s.health(liveness))
 	m.HandleFunc("GET /readyz", s.health(readiness))
 	m.Handle("GET "+metricsPath, s.metrics())
+	for pattern, handler := range registryRoutes {
+		m.Handle(pattern, handler)
+	}
 	if s.options.Pprof {
 		m.HandleFunc("GET /debug/pprof/", pprof.Index)
 		m.HandleFunc("GET /debug/pprof/profile", pprof.Profile)
@@ -191,13 +195,17 @@ func (s *Server) dispatch(x *session) {
 	}
 	inAPI, debug := strings.HasPrefix(path, apiPrefix), strings.HasPrefix(path, debugPrefix)
 	showsState := path == statusPath || path == nodePath || path == metricsPath
-	if inAPI || debug || showsState || path == api.LoginPath {
+	inRegistry := isRegistryPath(path)
+	if inRegistry {
+		trimSlashes(r.URL)
+	}
+	if inAPI || inRegistry || debug || showsState || path == api.LoginPath {
 		x.failure = x.checkOrigin()
 	}
 	if x.failure != nil || x.handlePreflight() {
 		return
 	}
-	if x.failure = x.admit(inAPI, debug); x.failure != nil {
+	if x.failure = x.admit(inAPI || inRegistry, debug); x.failure != nil {
 		return
 	}
 	routes := s.routes
@@ -210,6 +218,9 @@ func (s *Server) dispatch(x *session) {
 	}
 	// Replace the router's plain-text error with one in the API's format.
 	switch {
+	case x.out.status == http.StatusNotFound && inRegistry:
+		x.failure = errcode.New(unknownPath, "there is no path %q: Zue's schema registry does not support contexts, "+
+			"rules, exporters, associations, tags and GUIDs", path)
 	case x.out.status == http.StatusNotFound:
 		x.failure = errcode.New(unknownPath, "there is no path %q: %sopenapi.json describes the API", path, apiPrefix)
 	case x.out.status == http.StatusMethodNotAllowed:

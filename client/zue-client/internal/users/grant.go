@@ -17,7 +17,8 @@ import (
 
 const grantHelp = `<who> is a user, role:<name>, or * for all users.
 The users and roles of single sign-on are oidc:<name> and role:oidc:<name>.
-A <resource> is a topic, group:<name>, transaction:<id> or cluster:kafka-cluster. A name that ends with * is a prefix.
+A <resource> is a topic, group:<name>, transaction:<id>, subject:<name> or cluster:kafka-cluster.
+A name that ends with * is a prefix.
 
 <permissions> is one of these shortcuts:
   producer   write to the named topics, and use the named transactional ids
@@ -102,7 +103,8 @@ func (a *app) warnOfSurprises(permissions string, acls []api.ACL) {
 	}
 	deniesAllTopics := slices.Contains(acls, api.ACL{Permission: api.PermissionAdmin, Pattern: "*", Deny: true})
 	if deniesAllTopics && !slices.ContainsFunc(acls, onGroup) {
-		a.Warn("* covers only topics: to deny everything, add 'group:*' 'transaction:*' %s", api.ClusterPattern)
+		a.Warn("* covers only topics: to deny everything, add 'group:*' 'transaction:*' 'subject:*' %s",
+			api.ClusterPattern)
 	}
 	if slices.Contains(acls, api.ACL{Permission: api.PermissionAdmin, Pattern: "*"}) {
 		a.Warn(`* covers only topics: to make an administrator, use "zue-client role assign %s <user>"`, api.AdminRole)
@@ -159,7 +161,8 @@ var shortcuts = map[string]shortcut{
 		// With an empty prefix, the team would own everything. That is more likely an unset variable in a script.
 		return allowIf(p.Type == api.TopicResource && p.Prefixed && p.Name != "", api.PermissionAdmin, p,
 			api.Pattern{Type: api.GroupResource, Name: p.Name, Prefixed: true},
-			api.Pattern{Type: api.TransactionResource, Name: p.Name, Prefixed: true})
+			api.Pattern{Type: api.TransactionResource, Name: p.Name, Prefixed: true},
+			api.Pattern{Type: api.SubjectResource, Name: p.Name, Prefixed: true})
 	}},
 }
 
@@ -210,7 +213,7 @@ func (a *app) canICommand() *cobra.Command {
 		Use:   "can-i",
 		Short: "Check whether a user may do something, and show which ACL decides",
 		Long: `can-i prints yes or no with the reason, and exits with status 1 after no. <resource> is a topic,
-group:<name>, transaction:<id> or cluster:kafka-cluster.
+group:<name>, transaction:<id>, subject:<name> or cluster:kafka-cluster.
 
 The server sees the roles from single sign-on only in a token. So if you ask about such a user, name them with --role.`,
 		Example: `  zue-client can-i write orders

@@ -1,0 +1,226 @@
+package broker
+
+import (
+	"cmp"
+	"errors"
+
+	"github.com/zue-log/zue/net/api"
+	"github.com/zue-log/zue/replication/core"
+	"github.com/zue-log/zue/server/internal/errcode"
+	"github.com/zue-log/zue/server/internal/registry"
+)
+
+// parseCandidate validates a schema that the client has sent. The client must be allowed to see the schemas of its
+// subject, and all that it refers to, because errors and comparisons reveal their fields.
+func (c *Caller) parseCandidate(in api.Registration) (candidate *registry.Candidate, err error) {
+	err = c.viewCurrentSchemas(func(s *registry.State) (err error) {
+		if err := cmp.Or(c.checkSchemaText(in.Subject), registry.CheckSubject(in.Subject)); err != nil {
+			return err
+		}
+		for _, r := range in.References {
+			if err := c.checkSchemaText(r.Subject); err != nil {
+				return err
+			}
+		}
+		if candidate, err = s.Resolve(in); err != nil {
+			return err
+		}
+		return c.checkImports(candidate.Imports)
+	})
+	if err != nil {
+		return nil, err
+	}
+	ctx, cancel := c.parserContext()
+	defer cancel()
+	return candidate, c.broker.parser.Canonicalize(ctx, c.Meter.Owner(), candidate)
+}
+
+// compareSchemas runs comparisons, and returns the incompatibilities with the first version that has any.
+func (c *Caller) compareSchemas(
+	candidate *registry.Candidate, comparisons []registry.Comparison,
+) (found []api.Incompatibility, err error) {
+	ctx, cancel := c.parserContext()
+	defer cancel()
+	for _, comparison := range comparisons {
+		if len(found) > 0 && found[0].Version != comparison.Old.Number {
+			break
+		}
+		var old registry.Bundle
+		err := c.viewSchemas(func(s *registry.State) (err error) {
+			old, err = c.bundle(s, comparison.Old, true)
+			return err
+		})
+		if err != nil {
+			return nil, err
+		}
+		more, err := c.broker.parser.Compare(ctx, c.Meter.Owner(), candidate, comparison, old)
+		if err != nil {
+			return nil, err
+		}
+		found = append(found, more...)
+	}
+	return found, nil
+}
+
+// CheckSchema compares a schema with a version of its subject or, for version 0, with those that the subject's level
+// selects. It requires the read or the write permission. A dry run also passes if the subject has the schema already.
+func (c *Caller) CheckSchema(in api.Registration, version int32) ([]api.Incompatibility, error) {
+	candidate, err := c.parseCandidate(in)
+	if err != nil {
+		return nil, err
+	}
+	var comparisons []registry.Comparison
+	err = c.viewSchemas(func(s *registry.State) error {
+		only, err := s.Version(in.Subject, version, false)
+		if err != nil && version > 0 {
+			return errcode.New(errcode.UnknownVersion, "version %d of subject %q not found", version, in.Subject)
+		}
+		if !in.DryRun || s.Existing(candidate) == nil {
+			comparisons = s.Comparisons(candidate, only)
+		}
+		return nil
+	})
+	if err != nil {
+		return nil, err
+	}
+	return c.compareSchemas(candidate, comparisons)
+}
+
+// LookupSchema returns the version of a subject that has a schema. It requires the read or the write permission.
+func (c *Caller) LookupSchema(in api.Registration, withDeleted bool) (api.Schema, error) {
+	candidate, err := c.parseCandidate(in)
+	if err != nil {
+		return api.Schema{}, err
+	}
+	var found registry.Bundle
+	err = c.viewSchemas(func(s *registry.State) (err error) {
+		found.Version, err = s.Lookup(candidate, withDeleted)
+		return err
+	})
+	if err != nil {
+		return api.Schema{}, err
+	}
+	return c.expand(found)
+}
+
+// updateSchemas commits the change that decide returns, together with the audit record that describe returns for it.
+func (c *Caller) updateSchemas(
+	decide func(*registry.State, registry.Author) (registry.Change, error), describe func(registry.Change) []Event,
+) (registry.Change, error) {
+	b := c.broker
+	leave, err := c.Meter.EnterChange()
+	if err != nil {
+		return registry.Change{}, err
+	}
+	defer leave()
+	if err := c.AwaitCurrent(); err != nil {
+		return registry.Change{}, err
+	}
+	by := registry.Author{MaxMemory: b.Limits.Plan.Schemas, BootstrapID: b.catalog.Producers().BootstrapID()}
+	if !c.Administrator() {
+		by.User = c.UserName()
+	}
+	audited := func(change registry.Change, commit func() error) error {
+		if b.diskFull() { // the space that remains for internal topics is needed for users and offsets
+			return core.ErrDiskFull
+		}
+		return c.Audited(Ordinary, describe(change), func() error {
+			if err := commit(); err != nil {
+				return err
+			}
+			return b.syncNow() // if a crash lost an id, another schema would get it
+		})
+	}
+	change, err := b.schemas.Update(b.Limits.Aborted,
+		func(s *registry.State) (registry.Change, error) { return decide(s, by) }, audited)
+	if errors.Is(err, errcode.RegistryFull) {
+		b.Limits.Reached.Schemas.Add()
+	}
+	return change, err
+}
+
+func registerSchema(c *Caller, in api.Registration) (result api.Registered, err error) {
+	if in.DryRun {
+		result.Incompatibilities, err = c.CheckSchema(in, 0)
+		return result, err
+	}
+	if err := c.CheckSubject(api.PermissionWrite, in.Subject); err != nil {
+		return result, err
+	}
+	candidate, err := c.parseCandidate(in)
+	if err != nil {
+		return result, err
+	}
+	register := func(s *registry.State, by registry.Author) (registry.Change, error) {
+		// All subjects share the ids, so one team could otherwise use them up, or take those that a restore has lost.
+		if in.ID != 0 && s.Existing(candidate) == nil {
+			if err := c.CheckCluster(api.PermissionAlterConfigs); err != nil {
+				return registry.Change{}, err
+			}
+		}
+		return s.Register(candidate, by)
+	}
+	describe := func(change registry.Change) []Event {
+		v := change.Versions[0]
+		return Events("schema registered", "subject", v.Subject, "version", v.Number, "id", v.ID)
+	}
+	// Comparisons are slow, so they run between two attempts. Another registration may then make more necessary.
+	for {
+		change, err := c.updateSchemas(register, describe)
+		if err != nil {
+			return result, err
+		}
+		if len(change.Pending) == 0 {
+			// The memory of the request covers the response, and an error would hide that the change was made.
+			registered, err := registry.Bundle{Version: change.Versions[0]}.Expand()
+			return api.Registered{Schema: &registered, Created: !change.Empty()}, err
+		}
+		found, err := c.compareSchemas(candidate, change.Pending)
+		if err != nil {
+			return result, err
+		}
+		if len(found) > 0 {
+			return result, registry.Refusal(in.Subject, found)
+		}
+	}
+}
+
+func deleteSubject(c *Caller, in api.SubjectDeletion) (result api.DeletedVersions, err error) {
+	if err := c.CheckSubject(api.PermissionAlterConfigs, in.Subject); err != nil {
+		return result, err
+	}
+	decide := func(s *registry.State, _ registry.Author) (registry.Change, error) {
+		change, err := s.Delete(in)
+		for _, v := range change.Versions {
+			result.Versions = append(result.Versions, v.Number)
+		}
+		return change, err
+	}
+	_, err = c.updateSchemas(decide, func(registry.Change) []Event {
+		return Events("schema deleted", "subject", in.Subject, "versions", result.Versions, "permanent", in.Permanent)
+	})
+	return result, err
+}
+
+func alterSchemaSettings(c *Caller, in api.SchemaSettingsChange) (settings api.ScopeSettings, err error) {
+	if in.Subject == "" {
+		err = c.CheckCluster(api.PermissionAlterConfigs)
+	} else {
+		err = cmp.Or(c.CheckSubject(api.PermissionAlterConfigs, in.Subject), registry.CheckSubject(in.Subject))
+	}
+	if err != nil {
+		return settings, err
+	}
+	decide := func(s *registry.State, by registry.Author) (registry.Change, error) { return s.Alter(in, by) }
+	_, err = c.updateSchemas(decide, func(registry.Change) []Event {
+		return Events("schema settings changed", "subject", in.Subject, "change", in)
+	})
+	if err != nil {
+		return settings, err
+	}
+	err = c.viewSchemas(func(s *registry.State) error {
+		settings = s.Settings(in.Subject)
+		return nil
+	})
+	return settings, err
+}
