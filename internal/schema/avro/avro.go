@@ -2,7 +2,7 @@
 //
 // The package has its own parser and codec, because a registry must accept and print schemas exactly as Apache Avro's
 // Java library does, must limit the size of a decoded record, and must never round a value. github.com/twmb/avro is
-// not made for that, so it serves only as a second implementation in the tests.
+// not made for that. TestAvroAgainstJava in tests/kafka compares this package with the Java library.
 package avro
 
 import (
@@ -18,14 +18,14 @@ const (
 	maxNameBytes   = 1000
 	maxPrecision   = 1000 // of a decimal that is converted to digits, which takes quadratic time
 	maxNumberBytes = 1100
-	maxValues      = 1 << 19 // in a record; as many as 1 MiB of JSON can have
-	maxPayload     = 16 << 20
+	maxValues      = 1 << 19 // in a record, including keys; as many as 1 MiB of JSON can have
+	maxPayload     = 8 << 20
 	maxSteps       = 2_000_000 // of one call; a step takes about 100 ns
 )
 
 var (
 	errTooDeep       = fmt.Errorf("nested more than %d levels deep", format.MaxDepth)
-	errTooManyValues = fmt.Errorf("more than %d values", maxValues)
+	errTooManyValues = fmt.Errorf("more than %d keys and values", maxValues)
 	errTooExpensive  = fmt.Errorf("the record needs more than %d bytes or %d steps", maxPayload, maxSteps)
 )
 

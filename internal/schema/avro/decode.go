@@ -96,7 +96,9 @@ func (d *decoder) value(n *node, depth int) {
 		d.fail(errTooDeep)
 		return
 	}
-	d.values++
+	if n.kind != "union" {
+		d.values++
+	}
 	switch n.kind {
 	case "null":
 		d.out = append(d.out, "null"...)
@@ -109,11 +111,13 @@ func (d *decoder) value(n *node, depth int) {
 	case "int", "long":
 		d.integer(n)
 	case "float":
-		if data := d.take(4); d.err == nil {
+		data := d.take(4)
+		if d.err == nil {
 			d.float(float64(math.Float32frombits(binary.LittleEndian.Uint32(data))), 32)
 		}
 	case "double":
-		if data := d.take(8); d.err == nil {
+		data := d.take(8)
+		if d.err == nil {
 			d.float(math.Float64frombits(binary.LittleEndian.Uint64(data)), 64)
 		}
 	case "string":
@@ -224,6 +228,7 @@ func (d *decoder) union(n *node, depth int) {
 		_, looksTagged = n.index[d.lastKey]
 	}
 	if looksTagged || n.plainBranch(kind) != i {
+		d.values += 2 // the object and its key
 		prefix := append(appendQuoted([]byte{'{'}, n.branches[i].tag), ':')
 		d.out = append(slices.Insert(d.out, start, prefix...), '}')
 	}
@@ -236,6 +241,7 @@ func (d *decoder) record(n *node, depth int) {
 			d.out = append(d.out, ',')
 		}
 		d.out = append(appendQuoted(d.out, f.name), ':')
+		d.values++
 		d.value(f.typ, depth)
 		if d.err != nil {
 			d.err = &fieldError{f.name, d.err}
@@ -288,6 +294,7 @@ func (d *decoder) entries(n *node, depth int) {
 			d.fail(fmt.Errorf("the map has the key %.80q twice", key))
 		}
 		seen[key] = true
+		d.values++
 		d.out = append(d.out, ':')
 		d.value(n.element, depth)
 		d.lastKey = key

@@ -128,12 +128,12 @@ func (e *encoder) float(n *node, v *value) error {
 		return mismatch(n, v)
 	}
 	f, err := strconv.ParseFloat(v.text, n.bits())
-	exact, _ := parseNumber(v.text)
+	exact, isNumber := parseNumber(v.text)
 	// strconv takes up to a thousand times as long for such numbers.
 	if magnitude := max(exact.exponent, -exact.exponent); len(exact.digits) > 17 || magnitude > 300 {
 		e.steps += min(magnitude, 500)
 	}
-	if err != nil {
+	if err != nil || v.kind == '0' && !isNumber {
 		return fmt.Errorf("%s is out of range for a %s", v, n)
 	}
 	// Few decimal fractions are exact in binary, so it is enough that the given digits can be recovered.
@@ -164,6 +164,10 @@ func (e *encoder) bytes(n *node, v *value) error {
 	data, err := convert(v)
 	if err != nil {
 		return err
+	}
+	if e.inDefault && len(data) < n.size && n.size <= format.MaxSchemaBytes { // Java pads a short default with zeros
+		e.steps += n.size / 32
+		data = append(data, make([]byte, n.size-len(data))...)
 	}
 	if n.kind == "bytes" {
 		e.long(len(data))

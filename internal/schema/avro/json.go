@@ -105,6 +105,7 @@ func (r *jsonReader) read() (*value, error) {
 				return nil, err
 			}
 			key = token.String()
+			r.values++
 			// As in Java, a repeated key in a schema has its first position and its last value.
 			if first, ok := positions[key]; ok {
 				position = first
