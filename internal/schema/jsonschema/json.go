@@ -130,24 +130,28 @@ func jsonError(decoder *jsontext.Decoder, err error) error {
 	return fmt.Errorf("#%.200s: %w", decoder.StackPointer(), err)
 }
 
-// canonicalNumber spells a valid JSON number as Java's BigDecimal does, which keeps all digits: 1.50e3 is 1.50E+3.
-func canonicalNumber(text string) (json.Number, error) {
+// splitNumber takes a valid JSON number apart. Its value is the digits, divided by ten to the power of scale.
+func splitNumber(text string) (sign, digits string, scale int) {
 	mantissa, exponentText, hasExponent := strings.Cut(strings.ToLower(text), "e")
 	var exponent int64
 	if hasExponent {
-		// After an overflow, the result is the nearest 32-bit number, which is refused below.
+		// After an overflow, the result is the nearest 32-bit number, which is far beyond maxDigits too.
 		exponent, _ = strconv.ParseInt(exponentText, 10, 32)
 	}
 	mantissa, negative := strings.CutPrefix(mantissa, "-")
 	whole, fraction, _ := strings.Cut(mantissa, ".")
-	digits := strings.TrimLeft(whole+fraction, "0")
-	sign := ""
+	digits = strings.TrimLeft(whole+fraction, "0")
 	if digits == "" {
 		digits = "0"
 	} else if negative {
 		sign = "-"
 	}
-	scale := len(fraction) - int(exponent)
+	return sign, digits, len(fraction) - int(exponent)
+}
+
+// canonicalNumber spells a valid JSON number as Java's BigDecimal does, which keeps all digits: 1.50e3 is 1.50E+3.
+func canonicalNumber(text string) (json.Number, error) {
+	sign, digits, scale := splitNumber(text)
 	magnitude := len(digits) - 1 - scale // the power of ten of the first digit
 	switch {
 	case len(digits) > maxDigits || max(magnitude, -magnitude) > maxDigits:
@@ -232,4 +236,49 @@ func compact(text []byte) ([]byte, error) {
 		return nil, jsonError(decoder, err)
 	}
 	return line, nil
+}
+
+// valueKey returns a text that is equal for two values if JSON Schema calls them equal, such as 1 and 1.0.
+func valueKey(value any) string {
+	return string(appendJSON(nil, withoutSpelling(value)))
+}
+
+// withoutSpelling copies a value, and writes each number as its significant digits and an exponent.
+func withoutSpelling(value any) any {
+	switch value := value.(type) {
+	case map[string]any:
+		object := make(map[string]any, len(value))
+		for name, member := range value {
+			object[name] = withoutSpelling(member)
+		}
+		return object
+	case []any:
+		items := make([]any, len(value))
+		for i, item := range value {
+			items[i] = withoutSpelling(item)
+		}
+		return items
+	case json.Number:
+		sign, digits, scale := splitNumber(string(value))
+		significant := strings.TrimRight(digits, "0")
+		if significant == "" {
+			return json.Number("0")
+		}
+		return json.Number(sign + significant + "e" + strconv.Itoa(len(digits)-len(significant)-scale))
+	}
+	return value
+}
+
+var (
+	pointerEscaper   = strings.NewReplacer("~", "~0", "/", "~1")
+	pointerUnescaper = strings.NewReplacer("~0", "~", "~1", "/")
+)
+
+// pointer joins names to a JSON pointer for a message, and shortens those that are very long.
+func pointer(names ...string) string {
+	var path []byte
+	for _, name := range names {
+		path = fmt.Appendf(path, "/%.200s", pointerEscaper.Replace(name))
+	}
+	return string(path)
 }

@@ -1,65 +1,68 @@
-// Package jsonschema implements JSON Schema for the schema registry.
+// Package jsonschema implements JSON Schema, drafts 4 to 2020-12, for the schema registry.
+// docs/reference/schemas-jsonschema.md describes its behaviour.
+//
+// A library resolves references and validates records. It cannot be interrupted, so its work is estimated before it is
+// called. The comparison of two schemas works on a graph of nodes, which hides the differences between the drafts.
 package jsonschema
 
 import (
 	"fmt"
-	"net/url"
-
-	lib "github.com/santhosh-tekuri/jsonschema/v6"
 
 	"github.com/zue-log/zue/internal/schema/format"
 )
 
 type schema struct {
-	canonical, normalized string
-	hasImports            bool
-	root                  *lib.Schema
+	canonical  string
+	normalized string
+	root       *node
 }
 
-// Parse parses a JSON Schema.
+// Parse parses a JSON Schema, which has draft 7 unless its $schema names another. A $ref can refer only to the schema
+// itself, to its imports, and to the metaschemas of the drafts.
 func Parse(source format.Source) (format.Schema, error) {
-	ordered, err := (&jsonReader{keepOrder: true, allowDuplicates: true}).read([]byte(source.Text))
+	reader := jsonReader{keepOrder: true, allowDuplicates: true}
+	ordered, err := reader.read([]byte(source.Text))
 	if err != nil {
 		return nil, err
 	}
-	s := &schema{canonical: string(appendJSON(nil, ordered)), hasImports: len(source.Imports) > 0}
-	compiler := lib.NewCompiler()
-	compiler.DefaultDraft(lib.Draft7)
-	compiler.UseLoader(nil)
-	base := &url.URL{Scheme: "zue", Host: "registry", Path: "/"}
-	for i, text := range append([]format.Import{{Text: source.Text}}, source.Imports...) {
-		document, err := (&jsonReader{allowDuplicates: true}).read([]byte(text.Text))
-		if err != nil {
-			return nil, err
-		}
-		if i == 0 {
-			s.normalized = string(appendJSON(nil, document))
-		}
-		address, err := base.Parse(text.Name)
-		if err != nil {
-			return nil, err
-		}
-		if err := compiler.AddResource(address.String(), document); err != nil {
-			return nil, err
-		}
-	}
-	s.root, err = compiler.Compile(base.String())
+	canonical := string(appendJSON(nil, ordered))
+	documents, err := readDocuments(source)
 	if err != nil {
 		return nil, err
 	}
-	return s, nil
+	compiled, err := documents.compile()
+	if err != nil {
+		return nil, err
+	}
+	root, err := buildGraph(compiled, documents)
+	if err != nil {
+		return nil, err
+	}
+	return &schema{canonical: canonical, normalized: documents.normalized, root: root}, nil
 }
 
-func (s *schema) Canonical() string  { return s.canonical }
+// Canonical implements [format.Schema].
+func (s *schema) Canonical() string { return s.canonical }
+
+// Normalized implements [format.Schema].
 func (s *schema) Normalized() string { return s.normalized }
 
+// CanRead implements [format.Schema].
 func (s *schema) CanRead(writer format.Schema) []format.Incompatibility {
-	if !s.hasImports && s.normalized == writer.Normalized() {
-		return nil
+	other, ok := writer.(*schema)
+	if !ok {
+		return problem(format.Undecided, "#", "the writer's schema is not a JSON Schema")
 	}
-	return []format.Incompatibility{{Type: format.Undecided, Path: "#", Reason: "the schemas differ"}}
+	c := newComparison()
+	found := c.under("#", c.check(s.root, other.root))
+	if c.exhausted() {
+		return problem(format.Undecided, "#", "the reader's schema and the writer's schema are too complex to compare")
+	}
+	return found
 }
 
+// Decode implements [format.Schema]. It does not validate the record: most serializers do not either, and people need
+// to see what those have written.
 func (s *schema) Decode(payload []byte, maxBytes int) ([]byte, string, error) {
 	line, err := compact(payload)
 	if len(line) > maxBytes {
@@ -68,14 +71,21 @@ func (s *schema) Decode(payload []byte, maxBytes int) ([]byte, string, error) {
 	return line, "", err
 }
 
-func (s *schema) Encode(dst, text []byte, _ string) ([]byte, error) {
+// Encode implements [format.Schema].
+func (s *schema) Encode(dst, text []byte, message string) ([]byte, error) {
+	if message != "" {
+		return nil, fmt.Errorf("message %.100q: only a Protobuf schema has messages", message)
+	}
 	value, err := new(jsonReader).read(text)
 	if err != nil {
 		return nil, err
 	}
-	if err := s.root.Validate(value); err != nil {
+	if err := validate(s.root, value); err != nil {
 		return nil, err
 	}
 	line, err := compact(text)
-	return append(dst, line...), err
+	if err != nil {
+		return nil, err
+	}
+	return append(dst, line...), nil
 }
