@@ -8,6 +8,7 @@ import (
 	"io"
 	"net/http"
 	"net/url"
+	"regexp"
 	"strings"
 	"sync"
 	"testing"
@@ -71,10 +72,16 @@ func (a *httpAPI) call(route, body string) (status int, response string) {
 	b, err := io.ReadAll(r.Body)
 	require.NoError(a.t, err)
 	if r.StatusCode >= 400 {
-		require.Equal(a.t, "application/problem+json", r.Header.Get("Content-Type"))
+		want := "application/problem+json"
+		if registryRoute.MatchString(route) {
+			want = registryType
+		}
+		require.Equal(a.t, want, r.Header.Get("Content-Type"))
 	}
 	return r.StatusCode, string(b)
 }
+
+var registryRoute = regexp.MustCompile(`^\w+ /(subjects|schemas|compatibility|config|mode|exporters)`)
 
 // want returns the response to a request, which must have this status.
 func (a *httpAPI) want(status int, route, body string) string {

@@ -53,6 +53,10 @@ var auditedOperations = []auditedChange{
 	{api.ForgetJobs.Name, `{"group":"q"}`, "failed jobs forgotten succeeded"},
 	{api.AbortTransaction.Name, `{"id":"open"}`, "transaction aborted succeeded"},
 
+	{api.RegisterSchema.Name, `{"subject":"s","schema":"\"int\""}`, "schema registered succeeded"},
+	{api.AlterSchemaSettings.Name, `{"compatibility":"FULL"}`, "schema settings changed succeeded"},
+	{api.DeleteSubject.Name, `{"subject":"s"}`, "schema deleted succeeded"},
+
 	{api.RaiseLevel.Name, `{"level":1}`, "format level raised succeeded"},
 	{api.ClaimBucket.Name, `{}`, "bucket claimed failed"},
 	{api.AddNode.Name, `{"node":4,"address":"127.0.0.1:1"}`, "node added or replaced succeeded"},

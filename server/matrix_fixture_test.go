@@ -44,7 +44,7 @@ func startMatrixServer(t *testing.T) *matrixServer {
 		auth.UserChange{Op: auth.UserAdd, Name: "root", Credentials: scram.NewCredentials(passwordOf("root"))},
 		auth.UserChange{Op: auth.UserAdd, Name: matrixUser, Credentials: s.credentials})
 	s.root, s.user = s.connect(t, "root"), s.connect(t, matrixUser)
-	s.newFixture(t).expand("$group $queue $transaction $role") // another team, whose names must not leak
+	s.newFixture(t).expand("$group $queue $transaction $role $subject") // another team, whose names must not leak
 	return s
 }
 
@@ -118,7 +118,8 @@ var fixtureName = regexp.MustCompile(`team\d+-\w+-x`)
 
 // resolve replaces the variables in a row, and the wildcards in its HTTP route.
 func (f *matrixFixture) resolve(r matrixRow) matrixRow {
-	r.name = strings.NewReplacer("{topic}", "$topic", "{group}", "$queue").Replace(r.name)
+	r.name = strings.NewReplacer("{topic}", "$topic", "{group}", "$queue",
+		"{subject}", "$subject", "{version}", "1", "{id}", "$schemaID").Replace(r.name)
 	for _, text := range []*string{&r.name, &r.request, &r.listed, &r.revealed} {
 		*text = f.expand(*text)
 	}
@@ -134,6 +135,8 @@ var matrixNouns = map[string]string{
 
 	"$group": "the group", "$queue": "the group", "$consumers": "the group", "$classic": "the group",
 	"$workers": "the group", "$source": "the other group",
+
+	"$subject": "the subject", "$referenced": "each referenced subject",
 }
 
 // create creates the resource for a variable. The variable's value is already a new name.
@@ -154,6 +157,9 @@ func (f *matrixFixture) create(variable string) {
 			"SubscribedTopicNames":["$topic"],"Topics":[]}`)
 	case "workers":
 		f.ask("ShareGroupHeartbeat", `{"GroupID":"$workers","MemberID":"m","SubscribedTopicNames":["$topic"]}`)
+	case "subject", "referenced": // one version, and settings of its own
+		f.call("schema.register", `{"subject":"`+it+`",$schema}`)
+		f.call("schema.alter", `{"subject":"`+it+`","compatibility":"NONE","mode":"READWRITE"}`)
 	case "classic":
 		f.joinClassicGroup()
 	case "transaction":
@@ -174,6 +180,10 @@ func (f *matrixFixture) create(variable string) {
 // compute returns the value of a variable that is not a name.
 func (f *matrixFixture) compute(variable string) string {
 	switch variable {
+	case "schema":
+		return fmt.Sprintf(`"schema":%q`, fixedSchema(f.fixtures))
+	case "schemaID":
+		return fmt.Sprint(decoded[api.Schema](f.t, f.call("schema.version", `{"subject":"$subject"}`)).ID)
 	case "number":
 		return fmt.Sprint(f.lookUp("$topic").Partitions[0])
 	case "resultsNumber":

@@ -9,6 +9,11 @@ const (
 	needsAdmin  = "role zue-admin"
 	needsWorker = "read group:$queue, read $topic, write $dead"
 
+	describeSubject = "describe subject:$subject"
+	readSubject     = "read subject:$subject"
+	writeSubject    = "write subject:$subject"
+	alterSubject    = "alter-configs subject:$subject"
+
 	// Parts of Kafka's requests.
 	ofTopic        = `"Topic":"$topic","TopicID":$topicID`
 	ofProducer     = `"TransactionalID":"$transaction","ProducerID":$producerID`
@@ -175,6 +180,24 @@ var operationRows = []matrixRow{
 	row("role.unassign", "alter $cluster", `{"user":"$user","role":"$role"}`),
 	row("role.unassign", needsAdmin, `{"user":"$admin","role":"zue-admin"}`).when("of an administrator"),
 
+	row("schema.alter", alterSubject, `{"subject":"$subject","compatibility":"FULL"}`),
+	row("schema.alter", "alter-configs $cluster", `{"compatibility":"FULL"}`).when("for the registry"),
+	row("schema.get", readSubject, `{"id":$schemaID}`),
+	row("schema.register", writeSubject, `{"subject":"$subject","schema":"\"int\""}`),
+	row("schema.register", readSubject, `{"subject":"$subject",$schema,"dry_run":true}`).or(writeSubject).
+		when("as a dry run"),
+	row("schema.register", writeSubject+", read subject:$referenced", `{"subject":"$subject","schema":"[\"F\"]",
+		"references":[{"name":"F","subject":"$referenced","version":1}]}`).
+		or(writeSubject + ", write subject:$referenced").when("with references"),
+	row("schema.register", writeSubject+", alter-configs $cluster", `{"subject":"$subject",$schema,"id":999999}`).
+		thenFails("import mode").when("with an id"),
+	row("schema.settings", describeSubject, `{"subject":"$subject"}`).or("describe-configs subject:$subject"),
+	row("schema.settings", anyUser, `{}`).when("for the registry"),
+	row("schema.version", readSubject, `{"subject":"$subject"}`).or(writeSubject),
+	row("subject.delete", alterSubject, `{"subject":"$subject"}`),
+	row("subject.describe", describeSubject, `{"subject":"$subject"}`),
+	row("subject.list", describeSubject, `{}`).lists("$subject"),
+
 	row("token.create", anyUser, `{"user":"$self"}`).when("for the user itself"),
 	row("token.create", needsAdmin, `{"user":"$user"}`).when("for another user"),
 	row("token.revoke", anyUser, `{"user":"$self","id":"$ownToken"}`).when("of the user itself"),
@@ -264,6 +287,36 @@ var routeRows = []matrixRow{
 	row("GET /login", public, ""),
 	row("POST /login", anyUser, "").when("with a password"),
 	row("GET /", public, "").when("and the other files of the console"),
+
+	row("GET /schemas", readSubject, "").or(writeSubject).lists("$subject"),
+	row("GET /schemas/types", anyUser, ""),
+	row("GET /schemas/ids/{id}", readSubject, ""),
+	row("GET /schemas/ids/{id}/schema", readSubject, ""),
+	row("GET /schemas/ids/{id}/subjects", readSubject, ""),
+	row("GET /schemas/ids/{id}/versions", readSubject, ""),
+	row("GET /subjects", describeSubject, "").lists("$subject"),
+	row("POST /subjects/{subject}", readSubject, `{$schema}`).or(writeSubject),
+	row("DELETE /subjects/{subject}", alterSubject, ""),
+	row("GET /subjects/{subject}/versions", describeSubject, ""),
+	row("POST /subjects/{subject}/versions", writeSubject, `{$schema}`),
+	row("GET /subjects/{subject}/versions/{version}", readSubject, "").or(writeSubject),
+	row("DELETE /subjects/{subject}/versions/{version}", alterSubject, ""),
+	row("GET /subjects/{subject}/versions/{version}/schema", readSubject, "").or(writeSubject),
+	row("GET /subjects/{subject}/versions/{version}/referencedby", describeSubject, ""),
+	row("POST /compatibility/subjects/{subject}/versions", readSubject, `{$schema}`).or(writeSubject),
+	row("POST /compatibility/subjects/{subject}/versions/{version}", readSubject, `{$schema}`).or(writeSubject),
+	row("GET /config", anyUser, ""),
+	row("PUT /config", "alter-configs $cluster", `{"compatibility":"FULL"}`),
+	row("DELETE /config", "alter-configs $cluster", ""),
+	row("GET /config/{subject}", describeSubject, "").or("describe-configs subject:$subject"),
+	row("PUT /config/{subject}", alterSubject, `{"compatibility":"FULL"}`),
+	row("DELETE /config/{subject}", alterSubject, ""),
+	row("GET /mode", anyUser, ""),
+	row("PUT /mode", "alter-configs $cluster", `{"mode":"READWRITE"}`),
+	row("DELETE /mode", "alter-configs $cluster", ""),
+	row("GET /mode/{subject}", describeSubject, "").or("describe-configs subject:$subject"),
+	row("PUT /mode/{subject}", alterSubject, `{"mode":"READWRITE"}`),
+	row("DELETE /mode/{subject}", alterSubject, ""),
 }
 
 var frameRows = []matrixRow{

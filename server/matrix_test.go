@@ -145,7 +145,7 @@ func (x *matrixTrial) run(list string) {
 // needs, or that imply what only the row's other alternatives need.
 func (x *matrixTrial) allPermissionsBut(missing string, needs []string) []string {
 	all := []string{"role " + api.MonitorRole}
-	for _, pattern := range []string{"*", "group:*", "transaction:*", api.ClusterPattern} {
+	for _, pattern := range []string{"*", "group:*", "transaction:*", "subject:*", api.ClusterPattern} {
 		for _, permission := range api.ParsePattern(pattern).Type.Permissions() {
 			all = append(all, fmt.Sprint(permission, " ", pattern))
 		}
@@ -268,6 +268,7 @@ refused, or to give an application no more than it needs. These rules apply to a
   ~describe-configs~. Denying ~read~ does not deny ~describe~. ~admin~ stands for all permissions on a resource.
 - Most clients and many operations look up a topic or a group before they use it, so denying ~describe~ stops them too.
 - A permission on the dead-letter topic is needed only if the group has such a topic.
+- The subjects ~orders-key~ and ~orders-value~ have [the permissions of the topic](schema-registry.md#permissions).
 - In the rows that say "to see", the response leaves out what the user may not see.
 - Permissions on the cluster, and the role ~zue-monitor~, can reveal the names of all teams' topics and groups.
 - Users with the role ~zue-admin~, and clients with an admin key, need no ACLs.

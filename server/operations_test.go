@@ -28,11 +28,13 @@ var exampleMembers = map[string]any{
 	"user": "writer", "permission": "read", "on": "new", "id": "0123456789abcdef", "group": "g",
 	"node": 2, "nodes": []int{2}, "address": "127.0.0.1:1", "level": 1, "offset": 0,
 	"role": "r", "principal": "User:nobody", "acls": []api.ACL{readAllGroups},
+	"subject": "theirs-value", "schema": `"int"`,
 }
 
 // forAllUsers has the operations that need no permission. The lists among them leave out what the user may not see.
 var forAllUsers = []string{
 	"acl.check", "group.list", "node.status", "role.list", "topic.list", "topic.lookup", "transaction.list", "user.list",
+	"schema.settings", "subject.list",
 }
 
 // exampleOf returns a valid argument of an operation, and the same as an HTTP request.
@@ -41,6 +43,9 @@ func exampleOf(t *testing.T, op *broker.Operation) (argument json.RawMessage, ro
 	for _, name := range op.Schema().Required {
 		require.Contains(t, exampleMembers, name, op.Name)
 		value := exampleMembers[name]
+		if op.Name == api.GetSchema.Name {
+			value = 1
+		}
 		all[name] = value
 		switch {
 		case strings.Contains(route, "{"+name+"}"):
@@ -67,6 +72,7 @@ func TestEachOperationChecksPermissions(t *testing.T) {
 	t.Parallel()
 	c := startSecure(t, 3, false)
 	require.NoError(t, c.root.AddUser(t.Context(), "nobody", passwordOf("nobody")))
+	newAPI(t, c.led.addr).as("root").register("theirs-value", `"int"`)
 	end, follower := c.led.Status().EndOffset, c.followers(c.led)[0]
 	c.whole(end)
 	nobody, onLeader, onFollower := c.connectAs(c.led, "nobody"), newAPI(t, c.led.addr), newAPI(t, follower.addr)

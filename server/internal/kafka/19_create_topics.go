@@ -179,5 +179,12 @@ func createdConfigs(
 			configs[i].Value, configs[i].Source = &overrides[at].Value, int8(kmsg.ConfigSourceDynamicTopicConfig)
 		}
 	}
+	for _, c := range overrides {
+		if strings.HasPrefix(c.Name, "confluent.") { // these settings are listed only where they are set
+			configs = append(configs, kmsg.CreateTopicsResponseTopicConfig{
+				Name: c.Name, Value: &c.Value, Source: int8(kmsg.ConfigSourceDynamicTopicConfig),
+			})
+		}
+	}
 	return configs
 }

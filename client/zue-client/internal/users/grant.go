@@ -24,7 +24,7 @@ A name that ends with * is a prefix.
   producer   write to the named topics, and use the named transactional ids
   consumer   read the named topics, and use the named groups
   streams    run the Kafka Streams application with this id: its internal topics, group and transactional ids
-  team       do everything with the topics, groups and transactional ids that have this prefix
+  team       do everything with the topics, groups, transactional ids and subjects that have this prefix
 
 or a list of Kafka's operations, separated by commas:
   read, write, describe, create, delete, alter, describe-configs, alter-configs, and admin for all of them`
