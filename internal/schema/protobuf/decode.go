@@ -6,6 +6,7 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
+	"slices"
 
 	"google.golang.org/protobuf/encoding/protojson"
 	"google.golang.org/protobuf/encoding/protowire"
@@ -19,11 +20,12 @@ import (
 // The cost of a record estimates the bytes of memory that dynamicpb and protojson need for it. Work that takes only
 // time is charged too, so that one limit bounds both.
 const (
-	maxCost     = 64 << 20
-	messageCost = 512
-	valueCost   = 96
-	visitCost   = 16 // for a field that is looked at, but has no value
-	textCost    = 4  // for a byte of JSON
+	maxCost       = 64 << 20
+	messageCost   = 512
+	valueCost     = 96
+	visitCost     = 16   // for a field that is looked at, but has no value
+	textCost      = 4    // for a byte of JSON
+	slowFloatCost = 8192 // see isSlowFloat
 )
 
 const anyName = "google.protobuf.Any"
@@ -105,14 +107,22 @@ func (s *schema) readIndexes(payload []byte) (protoreflect.MessageDescriptor, []
 }
 
 // displacedMessage returns the message that a client meant with the index of a map's entry type, or nil if there is
-// more than one possibility. Such a client has counted entry types at their positions in its own .proto file, which
-// the canonical text does not preserve.
+// more than one possibility. Clients disagree about how entry types count.
 func displacedMessage(entry protoreflect.MessageDescriptor) protoreflect.MessageDescriptor {
 	parent, ok := entry.Parent().(protoreflect.MessageDescriptor)
 	if !ok {
 		return nil
 	}
 	declared := declaredMessages(parent)
+	if entry.Index() < declared {
+		// Confluent's Node.js client uploads entry types, but does not count them.
+		others := slices.DeleteFunc(slices.Collect(all(parent.Messages())), protoreflect.MessageDescriptor.IsMapEntry)
+		if entry.Index() < len(others) {
+			return others[entry.Index()]
+		}
+		return nil
+	}
+	// The Go client counts them at their positions in its .proto file, which the canonical text does not preserve.
 	isLast := entry.Index() == parent.Messages().Len()-1
 	if declared == 1 || declared > 1 && isLast {
 		return parent.Messages().Get(declared - 1)

@@ -256,7 +256,7 @@ func (c *jsonCheck) scalar(
 	switch {
 	case message == nil:
 	case isFreeForm(message) && token.Kind() == '0':
-		return checkNumber(token.String(), protoreflect.DoubleKind)
+		return c.number(token.String(), protoreflect.DoubleKind)
 	case message.FullName() == "google.protobuf.FieldMask":
 		c.cost += valueCost * strings.Count(token.String(), ",")
 		if c.cost > maxCost {
@@ -268,14 +268,17 @@ func (c *jsonCheck) scalar(
 	if field == nil || field.Enum() != nil || field.Message() != nil || encoding(field) == protoreflect.BytesKind {
 		return nil
 	}
-	return checkNumber(token.String(), field.Kind())
+	return c.number(token.String(), field.Kind())
 }
 
-// checkNumber refuses a string that only begins with a number, such as "1,000", and digits that a floating-point type
+// number refuses a string that only begins with a number, such as "1,000", and digits that a floating-point type
 // cannot hold. For example, a float holds 0.1 to all of the given digits, but not 16777217.
-func checkNumber(text string, kind protoreflect.Kind) error {
+func (c *jsonCheck) number(text string, kind protoreflect.Kind) error {
 	if text == "NaN" || text == "Infinity" || text == "-Infinity" {
 		return nil
+	}
+	if isSlowFloat(text) {
+		c.cost += slowFloatCost
 	}
 	bits := 64
 	if kind == protoreflect.FloatKind {
@@ -295,6 +298,15 @@ func checkNumber(text string, kind protoreflect.Kind) error {
 		}
 	}
 	return fmt.Errorf("%.40s has more precision than a %s: the nearest value is %s", text, kind, floatText(value, bits))
+}
+
+// isSlowFloat reports whether a number, such as 5e-324, may need the slow path of [strconv.ParseFloat] with hundreds of
+// digits. That takes tens of microseconds.
+func isSlowFloat(number string) bool {
+	mantissa, suffix, _ := strings.Cut(strings.ToLower(number), "e")
+	exponent, _ := strconv.Atoi(suffix)
+	size := max(exponent, -exponent)
+	return size > 280 || len(mantissa) > 19 && size > 100 || len(mantissa) > 100
 }
 
 func significantDigits(number string) string {

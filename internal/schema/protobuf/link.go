@@ -99,8 +99,14 @@ func (f *file) resolveTypes() error {
 	f.visible = map[string]bool{f.proto.GetName(): true}
 	f.makeVisible(f.proto.Dependency)
 	f.walk(f.proto, func(name string, element proto.Message) {
-		switch element.(type) {
+		f.work += declarationWork
+		switch element := element.(type) {
+		case *pb.FieldDescriptorProto:
+			if element.GetType() == pb.FieldDescriptorProto_TYPE_DOUBLE && isSlowFloat(element.GetDefaultValue()) {
+				f.work += slowFloatCost
+			}
 		case *pb.DescriptorProto, *pb.EnumDescriptorProto:
+			f.work += declarationWork
 			f.types[name] = element
 		}
 	})

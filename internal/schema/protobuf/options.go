@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"fmt"
 	"math"
+	"regexp"
 	"slices"
 	"strconv"
 	"strings"
@@ -102,6 +103,9 @@ func (f *file) interpretOptions(root *pb.FileDescriptorProto, custom bool) {
 	})
 }
 
+// extensionKey matches the name of an extension in the result of writtenValue. The text format needs full names.
+var extensionKey = regexp.MustCompile(`\n\[[\w.]+\]`)
+
 // interpret stores the value of a written option in element, and reports whether that was possible.
 func (f *file) interpret(scope string, element proto.Message, option *pb.UninterpretedOption) bool {
 	field, isField := element.(*pb.FieldDescriptorProto)
@@ -125,7 +129,11 @@ func (f *file) interpret(scope string, element proto.Message, option *pb.Uninter
 		}
 		names = append(names, name)
 	}
-	text := strings.Join(names, "{") + ":" + option.GetAggregateValue() + strings.Repeat("}", len(names)-1)
+	value := extensionKey.ReplaceAllStringFunc(option.GetAggregateValue(), func(key string) string {
+		full, _ := f.resolve(scope, strings.Trim(key, "\n[]"), f.pathOfExtension)
+		return "\n[" + full + "]"
+	})
+	text := strings.Join(names, "{") + ":" + value + strings.Repeat("}", len(names)-1)
 	parsed := optionsOf(element).New().Interface()
 	reader := prototext.UnmarshalOptions{Resolver: f.symbols, AllowPartial: true}
 	if reader.Unmarshal([]byte(text), parsed) != nil {
@@ -175,9 +183,13 @@ func (p *printer) options(element proto.Message, extra ...setting) []string {
 	return texts
 }
 
-// optionOrder returns the sort key of an option. Even without normalization, default and json_name go last.
+// optionOrder returns the sort key of an option. Both texts have default and json_name last, because the normalized
+// text must be canonical too.
 func (p *printer) optionOrder(s setting) string {
-	if p.normalize || s.name == "default" || s.name == "json_name" {
+	if s.name == "default" || s.name == "json_name" {
+		return "~" + s.name
+	}
+	if p.normalize {
 		name, _, _ := strings.Cut(strings.TrimPrefix(s.name, "("), ")")
 		return name
 	}
@@ -214,7 +226,7 @@ func (p *printer) settings(message protoreflect.Message, isOptions bool) []setti
 
 func declarationOrder(field protoreflect.FieldDescriptor) int {
 	if field.IsExtension() {
-		return maxTokens + int(field.Number())
+		return field.ContainingMessage().Fields().Len() + int(field.Number())
 	}
 	return field.Index()
 }

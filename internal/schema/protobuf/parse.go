@@ -21,11 +21,15 @@ import (
 const (
 	// maxTokens limits the words, punctuation marks and comments of a schema with its imports. The parser's memory
 	// depends on their number rather than on the length of the text.
-	maxTokens = 150_000
+	maxTokens = 100_000
+	// slowFloatTokens is added for a number that may take a thousand times longer to parse than others.
+	slowFloatTokens = 50
 	// maxNameBytes limits an identifier and the package's name, which are copied into each full name below them.
 	maxNameBytes = 255
-	// maxWork limits the bytes that are allocated for full names and for copies of options.
+	// maxWork limits the bytes that are allocated for declarations, their full names, and copies of options.
 	maxWork = 32 << 20
+	// declarationWork is charged for each declaration, and once more for a message or an enum.
+	declarationWork = 1 << 10
 	// maxOneofFields is needed because dynamicpb visits all fields of a oneof whenever it sets one.
 	maxOneofFields = 1000
 	// maxImportStatements leaves space for the built-in files.
@@ -146,6 +150,10 @@ func countTokens(text string, limit int) (int, error) {
 	for token := s.Scan(); token != scanner.EOF; token = s.Scan() {
 		count++
 		switch token {
+		case scanner.Float:
+			if isSlowFloat(s.TokenText()) {
+				count += slowFloatTokens
+			}
 		case '{', '[', '<':
 			depth++
 		case '}', ']', '>':
@@ -280,7 +288,7 @@ func (f *file) keepReserved(element proto.Message, node ast.Node) {
 	}
 }
 
-var errTooMuchWork = errors.New("the schema is too complex: it has too many long names or shared options")
+var errTooMuchWork = errors.New("the schema is too complex: it has too many declarations, long names or shared options")
 
 func (f *file) checkWork() error {
 	if f.importedWork+f.work > maxWork {

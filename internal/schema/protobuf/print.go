@@ -26,7 +26,7 @@ type printer struct {
 	nameBytes int
 }
 
-var errTextTooLong = fmt.Errorf("the formatted schema is longer than %d bytes", format.MaxSchemaBytes)
+var errTextTooLong = fmt.Errorf("the formatted schema and its imports are longer than %d bytes", format.MaxSchemaBytes)
 
 func (f *file) print(normalize bool) (string, error) {
 	p := &printer{file: f, normalize: normalize, inline: map[*pb.DescriptorProto]bool{}}

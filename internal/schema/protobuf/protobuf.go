@@ -1,9 +1,9 @@
 // Package protobuf implements Protocol Buffers for the schema registry. docs/reference/schemas-protobuf.md describes
 // its behaviour.
 //
-// A file is parsed by protocompile and validated by protodesc. The package resolves names itself, because protocompile's
-// linker refuses files that Confluent accepts, and takes exponential time for some public imports. A file that arrives
-// as a descriptor is first printed as text, so that both forms take the same path.
+// A file is parsed by protocompile and validated by protodesc. The package resolves names itself, because the linker of
+// protocompile refuses files that Confluent accepts, and takes exponential time for some public imports. A file that
+// arrives as a descriptor is first printed as text, so that both forms take the same path.
 package protobuf
 
 import (
@@ -38,7 +38,10 @@ func Parse(source format.Source) (format.Schema, error) {
 	if err != nil {
 		return nil, err
 	}
-	// The registry may store the normalized text, and must then be able to parse it again.
+	// The registry may store either text, and must then be able to parse it again.
+	if source.Bytes()-len(source.Text)+max(len(canonical), len(normalized)) > format.MaxSchemaBytes {
+		return nil, errTextTooLong
+	}
 	if _, err := countTokens(normalized, maxTokens-root.importedTokens); err != nil {
 		return nil, fmt.Errorf("after normalization: %w", err)
 	}
