@@ -24,6 +24,8 @@ cat LICENSE
 printf '\nThe programs and libzue.a contain parts of the following software.\n'
 heading 'The Go standard library and runtime'
 license "$(go env GOROOT)"
+heading 'The built-in .proto files of the schema registry'
+license internal/schema/protobuf/builtin
 while read -r path dir; do
     heading "$path"
     license "$dir"
