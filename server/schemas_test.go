@@ -21,6 +21,8 @@ import (
 
 	"github.com/zue-log/zue/net/api"
 	"github.com/zue-log/zue/net/wire"
+	"github.com/zue-log/zue/server/internal/broker"
+	"github.com/zue-log/zue/server/internal/errcode"
 	"github.com/zue-log/zue/storage"
 )
 
@@ -203,7 +205,7 @@ func TestSchemaValidationInEachProtocol(t *testing.T) {
 	root, mine := newAPI(t, c.followers(c.led)[0].addr).as("root"), c.partitions["mine"]
 	root.register("mine-value", `"bytes"`)
 	root.register("mine-key", `"int"`)
-	root.want(http.StatusOK, "PATCH /v1/topics/mine", `{"settings":{"confluent.value.schema.validation":"true"}}`)
+	root.want(http.StatusNoContent, "PATCH /v1/topics/mine", `{"settings":{"confluent.value.schema.validation":"true"}}`)
 	require.Contains(t, root.want(http.StatusOK, "GET /v1/topics/mine", ""), "confluent.value.schema.validation")
 	c.led.stop()
 	c.led = c.leader()
@@ -218,17 +220,18 @@ func TestSchemaValidationInEachProtocol(t *testing.T) {
 		require.ErrorIs(t, produce([]byte(bad)), kerr.InvalidRecord)
 		p.sendBatch(produced(p.producer(), 0, 0, good, bad).to(mine))
 		require.Contains(t, p.refused(wire.CodeSerialization), `subject "mine-value"`)
-		frame, err := wire.PartitionAppendRequest{Partition: mine, Value: []byte(bad)}.AppendTo(nil)
-		require.NoError(t, err)
-		p.send(frameOf(frame))
+		p.send(singleRecord{mine, bad})
 		p.refused(wire.CodeSerialization)
 		root.want(http.StatusUnprocessableEntity, route, fmt.Sprintf(`{"records":[{"value":%s}]}`, marshaled(t, bad)))
 	}
+	system := c.led.current.broker.System()
+	_, err := system.CheckRecord(broker.Numbered(mine), &storage.Record{Value: []byte("dead letter")})
+	require.ErrorIs(t, err, errcode.NoSchema, "one bad dead letter must not hold up the others of its batch")
 	require.EqualValues(t, 1, p.appendTo(mine, good), "nothing else was appended")
 	require.NoError(t, produce([]byte(good)))
 	require.NoError(t, produce(nil))
 
-	root.want(http.StatusOK, "PATCH /v1/topics/mine",
+	root.want(http.StatusNoContent, "PATCH /v1/topics/mine",
 		`{"settings":{"confluent.value.schema.validation":"false","confluent.key.schema.validation":"true"}}`)
 	for key, want := range map[string]int{good: http.StatusUnprocessableEntity, ofKey: http.StatusOK} {
 		root.want(want, route, fmt.Sprintf(`{"records":[{"key":%s,"value":"v"}]}`, marshaled(t, key)))

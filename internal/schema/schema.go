@@ -6,6 +6,7 @@ import (
 	"encoding/binary"
 	"errors"
 	"fmt"
+	"strings"
 
 	"github.com/zue-log/zue/internal/schema/avro"
 	"github.com/zue-log/zue/internal/schema/format"
@@ -59,6 +60,9 @@ func CheckSize(s api.Schema) error {
 func Parse(s api.Schema) (format.Schema, error) {
 	if err := CheckSize(s); err != nil {
 		return nil, err
+	}
+	if strings.TrimSpace(s.Text) == "" {
+		return nil, errors.New("the schema is empty")
 	}
 	switch s.Type {
 	case api.Avro:

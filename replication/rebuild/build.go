@@ -70,7 +70,7 @@ func (s *Source) fillNewLog(ctx context.Context, log *storage.Log, reusedSegment
 		return id, nil // the log stays with a program that embeds the storage library, so it needs no cluster
 	}
 	id, err = core.Rebootstrap(log, &s.Former, s.catalog, s.opts.Rand, s.opts.Now())
-	if err != nil || s.ExtraRecords == nil {
+	if err != nil {
 		return id, err
 	}
 	return id, s.appendExtraRecords(log)

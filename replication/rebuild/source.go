@@ -104,6 +104,8 @@ type Source struct {
 	Transactional bool
 	// ExtraRecords holds extra records for the new log. The caller may set it before the log is built.
 	ExtraRecords *ExtraRecords
+	// OtherRecords, such as those of an audit log, are appended after ExtraRecords. The caller may likewise set them.
+	OtherRecords []TopicRecords
 
 	dir        string
 	opts       Options

@@ -24,6 +24,8 @@ type State struct {
 	Values map[string][]byte
 	// MayBeOutdated says that the last records may be lost, because entries are damaged or missing.
 	MayBeOutdated bool
+	// Damaged says that records are known to be lost. Only [Source.State] sets it.
+	Damaged bool
 }
 
 // stateBuilder applies a partition's records to a state. The entries may come in any order, and more than once.
@@ -98,7 +100,10 @@ func (s *Source) State(ctx context.Context, topic string) (State, error) {
 	}
 	b := newStateBuilder(t.Partitions[0])
 	err := s.walkUpTo(ctx, s.lastEntryIndexes[b.partition], b.visit)
-	return State{Exists: true, Values: b.values, MayBeOutdated: s.mayHaveLostEnd(b.partition)}, cmp.Or(err, b.err)
+	state := State{Exists: true, Values: b.values, MayBeOutdated: s.mayHaveLostEnd(b.partition)}
+	state.Damaged = s.salvage.lastLostIndex[b.partition] > 0 ||
+		slices.ContainsFunc(s.Holes, func(h catalog.Hole) bool { return h.Partition == b.partition })
+	return state, cmp.Or(err, b.err)
 }
 
 // TopicsEndingWith returns those of the topics in whose first partition the last entry has a record that matches.
@@ -198,19 +203,27 @@ type ExtraRecords struct {
 	Records []batch.Record
 	// FlagFile is the name of an empty flag file to create in the new data directory.
 	FlagFile string
-	// AuditRecords, if there are any, are appended to AuditTopic, which is likewise created if necessary.
-	AuditTopic   catalog.Change
-	AuditRecords []batch.Record
+}
+
+// TopicRecords holds records for a topic of a rebuilt log. The topic is created unless the log already has it.
+type TopicRecords struct {
+	Topic   catalog.Change
+	Records []batch.Record
 }
 
 // appendExtraRecords appends the caller's extra records, such as the newest list of users, to the rebuilt log. It
 // creates their topic if necessary. The new cluster's only node commits these entries when it starts.
 func (s *Source) appendExtraRecords(log *storage.Log) error {
-	extra := s.ExtraRecords
-	if err := s.appendToTopic(log, extra.Topic, extra.Records); err != nil || len(extra.AuditRecords) == 0 {
-		return err
+	all := s.OtherRecords
+	if extra := s.ExtraRecords; extra != nil {
+		all = append([]TopicRecords{{extra.Topic, extra.Records}}, all...)
 	}
-	return s.appendToTopic(log, extra.AuditTopic, extra.AuditRecords)
+	for _, t := range all {
+		if err := s.appendToTopic(log, t.Topic, t.Records); err != nil {
+			return err
+		}
+	}
+	return nil
 }
 
 // appendToTopic appends records to the first partition of a topic, which it creates unless the new log has it.

@@ -19,11 +19,13 @@ func TestCarrySurvivesPowerFailure(t *testing.T) {
 	plan, err := PlanFor(t.Context(), newHistory(t).listing(t), "", Point{})
 	require.NoError(t, err)
 	carry := &ExtraRecords{
-		Topic:        catalog.Change{Op: catalog.Create, Name: "state", Partitions: 1},
-		Records:      []batch.Record{{Value: []byte("newest")}},
-		FlagFile:     "marker",
-		AuditTopic:   catalog.Change{Op: catalog.Create, Name: "audit", Partitions: 1},
-		AuditRecords: []batch.Record{{Value: []byte("restored")}},
+		Topic:    catalog.Change{Op: catalog.Create, Name: "state", Partitions: 1},
+		Records:  []batch.Record{{Value: []byte("newest")}},
+		FlagFile: "marker",
+	}
+	audit := TopicRecords{
+		Topic:   catalog.Change{Op: catalog.Create, Name: "audit", Partitions: 1},
+		Records: []batch.Record{{Value: []byte("restored")}},
 	}
 	for n, interrupted := 1, true; interrupted; n++ {
 		disk := vfs.NewMem()
@@ -31,6 +33,7 @@ func TestCarrySurvivesPowerFailure(t *testing.T) {
 		disk, interrupted = interrupt(t, disk, n, rand.New(rand.NewPCG(uint64(n), 1)), func(disk vfs.FS) error {
 			_, err := Restore(t.Context(), plan, repository.Transfer{}, "data", options(disk, 1), func(s *Source) error {
 				s.ExtraRecords = carry
+				s.OtherRecords = []TopicRecords{audit}
 				return nil
 			})
 			return err

@@ -25,9 +25,10 @@ func (r *rebuilder) auditRebuild(src *rebuild.Source, event string) {
 		}
 	}
 	audit.AssignIDs(records)
-	src.ExtraRecords.AuditTopic = audit.Creation(wire.AuditTopic)
+	log := rebuild.TopicRecords{Topic: audit.Creation(wire.AuditTopic)}
 	for _, record := range records {
 		record.Time, record.User, record.Outcome = audit.Now(), "@server", audit.Succeeded
-		src.ExtraRecords.AuditRecords = append(src.ExtraRecords.AuditRecords, record.Encode())
+		log.Records = append(log.Records, record.Encode())
 	}
+	src.OtherRecords = append(src.OtherRecords, log)
 }

@@ -18,20 +18,24 @@ import (
 const (
 	lossOfTiered      = "tiered"      // the list of the tiered objects in the bucket
 	lossOfUsers       = "users"       // the latest changes to users
+	lossOfSchemas     = "schemas"     // parts of the schema registry
 	lossOfConsistency = "consistency" // the files are from a running server, or from a node that was catching up
 )
 
-// addConsentFlags adds --yes and --accept-loss to a command that replaces a log.
+// addConsentFlags adds --yes, --accept-loss and --schemas-from to a command that replaces a log.
 func (r *rebuilder) addConsentFlags(cmd *cobra.Command) {
 	cmd.Flags().BoolVar(&r.yes, "yes", false, "do not ask for confirmation")
 	cmd.Flags().StringSliceVar(&r.acceptLoss, "accept-loss", nil,
 		"continue despite these `losses`: tiered (the list of tiered objects), users (the latest changes to users), "+
+			"schemas (parts of the schema registry), "+
 			"consistency (the files are from a running server, or from a node that was catching up)")
+	cmd.Flags().StringVar(&r.schemasFrom, "schemas-from", "",
+		"take the schemas from this `topic`, if the schema registry's topic has lost its name")
 	cmd.PreRunE = func(*cobra.Command, []string) error {
 		for _, loss := range r.acceptLoss {
-			if loss != lossOfTiered && loss != lossOfUsers && loss != lossOfConsistency {
-				return program.Usagef("--accept-loss %q: must be %s, %s or %s",
-					loss, lossOfTiered, lossOfUsers, lossOfConsistency)
+			if loss != lossOfTiered && loss != lossOfUsers && loss != lossOfSchemas && loss != lossOfConsistency {
+				return program.Usagef("--accept-loss %q: must be %s, %s, %s or %s",
+					loss, lossOfTiered, lossOfUsers, lossOfSchemas, lossOfConsistency)
 			}
 		}
 		return nil
@@ -43,6 +47,10 @@ func (r *rebuilder) addConsentFlags(cmd *cobra.Command) {
 // prints advice, and returns an error unless the operator has accepted each such risk with --accept-loss.
 func (r *rebuilder) checkLosses(ctx context.Context, src *rebuild.Source) error {
 	usersLost, err := r.salvageUsers(ctx, src)
+	if err != nil {
+		return err
+	}
+	schemasLost, err := r.salvageSchemas(ctx, src)
 	if err != nil {
 		return err
 	}
@@ -61,6 +69,10 @@ It changes neither the bucket nor this log. If it ends at a lower global offset 
 	if usersLost {
 		losses = append(losses, lossOfUsers)
 		effects = append(effects, "undo changes of users")
+	}
+	if schemasLost {
+		losses = append(losses, lossOfSchemas)
+		effects = append(effects, "be missing the schemas of intact records")
 	}
 	if src.InconsistentFiles || src.CatchingUp {
 		losses = append(losses, lossOfConsistency)

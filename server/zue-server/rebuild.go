@@ -41,6 +41,7 @@ type rebuilder struct {
 	yes, json      bool
 	users, history string                   // the values of --users and --history
 	acceptLoss     []string                 // the values of --accept-loss
+	schemasFrom    string                   // the value of --schemas-from
 	bytesRead      atomic.Int64             // for the progress bar
 	sourceBytes    int64                    // size of the source log in bytes
 	bucket         string                   // location of the old cluster's bucket, if it is known

@@ -102,9 +102,10 @@ func (c *Caller) checkBatch(a *Append, b *Batch, maxInvalid int) error {
 		return err
 	}
 	if schemas := c.newSchemaValidator(number, &policy); schemas != nil {
-		return schemas.checkBatch(b.Body)
+		err = schemas.checkBatch(b.Body)
+		c.caughtUp = schemas.caughtUp
 	}
-	return nil
+	return err
 }
 
 // checkBatchBody validates the size, the checksum and the records of a produced batch against its topic's settings, and

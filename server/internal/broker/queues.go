@@ -139,8 +139,8 @@ func (c *Caller) CheckBatch(b *Batch) error {
 	return cmp.Or(a.Err, b.overQuota, c.broker.Error(c.broker.Node.RefusalOfRecords()))
 }
 
-// CheckRecord returns an error unless the caller may append rec to a partition. It checks the permission, the size and,
-// for a compacted topic, the key, but not the timestamp. maxBody is the topic's max.message.bytes, minus the bytes that
+// CheckRecord returns an error unless the caller may append rec to a partition. It checks the permission, the size, the
+// key and the schemas, but not the timestamp. maxBody is the topic's max.message.bytes, minus the bytes that
 // precede a batch's body.
 func (c *Caller) CheckRecord(p PartitionRef, rec *batch.Record) (maxBody int, err error) {
 	number, err := c.Resolve(api.PermissionWrite, &p)
@@ -149,5 +149,6 @@ func (c *Caller) CheckRecord(p PartitionRef, rec *batch.Record) (maxBody int, er
 	}
 	policy, _ := c.broker.policy(number)
 	r := RecordBuffer{maxMessageBytes: policy.MaxMessageBytes, keyRequired: policy.Compact}
+	r.schemas = c.newSchemaValidator(number, &policy)
 	return int(policy.MaxMessageBytes - batch.FrameSize), r.checkRecord(rec, batch.Size([]batch.Record{*rec}, 0))
 }

@@ -2,11 +2,13 @@ package broker
 
 import (
 	"cmp"
+	"encoding/json"
 	"errors"
 
 	"github.com/zue-log/zue/net/api"
 	"github.com/zue-log/zue/replication/core"
 	"github.com/zue-log/zue/server/internal/errcode"
+	"github.com/zue-log/zue/server/internal/limit"
 	"github.com/zue-log/zue/server/internal/registry"
 )
 
@@ -124,8 +126,12 @@ func (c *Caller) updateSchemas(
 		if b.diskFull() { // the space that remains for internal topics is needed for users and offsets
 			return core.ErrDiskFull
 		}
-		return c.Audited(Ordinary, describe(change), func() error {
-			if err := commit(); err != nil {
+		event := describe(change)[0]
+		return c.Audited(Ordinary, []Event{event}, func() error {
+			before := b.Log.EndOffset() // a restore to this offset undoes the change
+			err := commit()
+			b.logChangeAt(before, c.Requester(), err, event.name, event.attrs...)
+			if err != nil {
 				return err
 			}
 			return b.syncNow() // if a crash lost an id, another schema would get it
@@ -140,6 +146,11 @@ func (c *Caller) updateSchemas(
 }
 
 func registerSchema(c *Caller, in api.Registration) (result api.Registered, err error) {
+	if c.Forwarded() { // otherwise, the protocol has reserved the memory
+		if err := c.Meter.Take(limit.TextFactor * len(in.Text)); err != nil {
+			return result, err
+		}
+	}
 	if in.DryRun {
 		result.Incompatibilities, err = c.CheckSchema(in, 0)
 		return result, err
@@ -213,7 +224,8 @@ func alterSchemaSettings(c *Caller, in api.SchemaSettingsChange) (settings api.S
 	}
 	decide := func(s *registry.State, by registry.Author) (registry.Change, error) { return s.Alter(in, by) }
 	_, err = c.updateSchemas(decide, func(registry.Change) []Event {
-		return Events("schema settings changed", "subject", in.Subject, "change", in)
+		change, _ := encode(in) // the type cannot fail
+		return Events("schema settings changed", "subject", in.Subject, "change", json.RawMessage(change))
 	})
 	if err != nil {
 		return settings, err

@@ -19,6 +19,8 @@ import (
 const (
 	// schemaRefresh is how often a node reads new schemas in the background, so that a request finds them in memory.
 	schemaRefresh = time.Second
+	// parserTimeout limits the parsing or the comparisons of a request. A follower waits no longer for the leader.
+	parserTimeout = 10 * time.Second
 	// subjectPage is the default number of subjects in a page.
 	subjectPage = 1000
 	// listedVersionMemory is the memory, in bytes, for a version in a list, without its subject's name.
@@ -190,8 +192,7 @@ func (c *Caller) SchemaVersion(in api.VersionQuery) (api.Schema, error) {
 
 // parserContext returns the context that limits a request's use of the parser.
 func (c *Caller) parserContext() (context.Context, context.CancelFunc) {
-	limits := c.broker.Limits
-	timeout, stop := context.WithTimeout(limits.Stopping, limits.Timeouts.Frame)
+	timeout, stop := context.WithTimeout(c.broker.Limits.Stopping, parserTimeout)
 	ctx, cancel := c.Meter.Watch(timeout)
 	c.Meter.Account.OnEviction(cancel) // a queue of large schemas must not keep the memory that appends need
 	return ctx, func() {

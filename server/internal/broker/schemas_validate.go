@@ -17,6 +17,7 @@ import (
 type schemaValidator struct {
 	broker       *Broker
 	topic        string
+	caughtUp     bool           // like that of the Caller, which a pointer would move to the heap for all appends
 	keys, values map[int32]bool // the ids that have passed; nil if the topic does not demand a schema
 }
 
@@ -25,7 +26,7 @@ func (c *Caller) newSchemaValidator(partition uint32, policy *catalog.Policy) *s
 	if !policy.ValidateKeys && !policy.ValidateValues {
 		return nil
 	}
-	v := &schemaValidator{broker: c.broker}
+	v := &schemaValidator{broker: c.broker, caughtUp: c.caughtUp}
 	v.topic, _, _ = c.PartitionName(partition) // no id passes if the topic was just deleted
 	if policy.ValidateKeys {
 		v.keys = map[int32]bool{}
@@ -71,7 +72,7 @@ func (v *schemaValidator) check(part string, data []byte, passed map[int32]bool)
 		return errcode.New(errcode.NoSchema, "a record's %s has no schema id, but confluent.%[1]s.schema.validation "+
 			"is set: encode it with a schema of subject %q", part, subject)
 	}
-	err := v.broker.checkSchemaID(id, subject)
+	err := v.checkID(id, subject)
 	if errors.Is(err, errcode.UnknownSchema) {
 		return errcode.New(errcode.NoSchema, "a record's %s has the schema id %d, but "+
 			"confluent.%[1]s.schema.validation demands a schema of subject %[3]q", part, id, subject)
@@ -80,14 +81,15 @@ func (v *schemaValidator) check(part string, data []byte, passed map[int32]bool)
 	return v.broker.Error(err)
 }
 
-// checkSchemaID returns an error unless a subject has the schema with an id.
-func (b *Broker) checkSchemaID(id int32, subject string) error {
+// checkID returns an error unless a subject has the schema with an id.
+func (v *schemaValidator) checkID(id int32, subject string) error {
+	b := v.broker
 	find := func(s *registry.State) error {
 		_, err := s.Uses(id, subject)
 		return err
 	}
-	if b.schemas.View(b.Limits.Aborted, find) == nil {
-		return nil
+	if err := b.schemas.View(b.Limits.Aborted, find); err == nil || v.caughtUp {
+		return err
 	}
 	// Producers do not retry a refused batch, and a new or a deposed leader may be missing the schema.
 	ctx, cancel := context.WithTimeout(b.Limits.Stopping, leaderlessAfter)
@@ -95,5 +97,6 @@ func (b *Broker) checkSchemaID(id int32, subject string) error {
 	if _, err := b.readIndex(ctx); err != nil {
 		return err
 	}
+	v.caughtUp = true
 	return b.schemas.View(b.Limits.Aborted, find)
 }

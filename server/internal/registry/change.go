@@ -285,7 +285,7 @@ func (s *State) checkUnreferenced(d api.SubjectDeletion, versions []*Version) er
 		return !deletedToo && (d.Permanent || !v.Deleted)
 	}
 	for _, v := range versions {
-		for _, id := range s.referrers[v.versionKey()] {
+		for id := range s.referrers[v.versionKey()] {
 			if !checked[id] && slices.ContainsFunc(s.uses[id], remains) {
 				return errcode.New(errcode.SchemaReferenced,
 					"one or more references exist to version %d of subject %q: "+

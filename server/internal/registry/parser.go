@@ -18,10 +18,10 @@ import (
 
 const (
 	// cacheMemory limits the parsed schemas that a node keeps, in bytes. Each is taken to need parsedFactor times the
-	// length of its texts, plus parsedMemory.
-	cacheMemory  = 16 << 20
-	parsedFactor = 40
-	parsedMemory = 16 << 10
+	// length of its texts, plus parsedMemory. That is the worst case of Protobuf; usual schemas need a tenth.
+	cacheMemory  = 64 << 20
+	parsedFactor = 260
+	parsedMemory = 32 << 10
 )
 
 // Parser parses and compares schemas. It runs only one such step at a time, so that hostile schemas can occupy only one

@@ -37,7 +37,7 @@ var ErrFormat = errors.New("invalid record of the schema registry")
 const (
 	schemaMemory    = 300
 	versionMemory   = 200
-	referenceMemory = 130
+	referenceMemory = 200
 	settingsMemory  = 150
 )
 
@@ -78,6 +78,12 @@ func decode(key string, value []byte) (item, error) {
 		return nil, fmt.Errorf("%w: key %.100q: %w", ErrFormat, key, err)
 	}
 	return it, nil
+}
+
+// IsRecord reports whether a record has the format of the registry's topic.
+func IsRecord(r batch.Record) bool {
+	_, err := decode(string(r.Key), r.Value)
+	return err == nil
 }
 
 // digest identifies a schema by its type, its text, its references and their texts.
@@ -166,7 +172,11 @@ func (c *storedSchema) applyTo(s *State) {
 		s.charge(old.Owner, -old.memory())
 		remove(s.byDigest, old.Digest, old)
 		for _, r := range old.References {
-			remove(s.referrers, versionKey{r.Subject, r.Version}, c.id)
+			target := versionKey{r.Subject, r.Version}
+			delete(s.referrers[target], c.id)
+			if len(s.referrers[target]) == 0 {
+				delete(s.referrers, target)
+			}
 		}
 	}
 	s.schemas[c.id] = c
@@ -177,7 +187,10 @@ func (c *storedSchema) applyTo(s *State) {
 	}
 	for _, r := range c.References {
 		target := versionKey{r.Subject, r.Version}
-		s.referrers[target] = append(s.referrers[target], c.id)
+		if s.referrers[target] == nil {
+			s.referrers[target] = map[int32]bool{}
+		}
+		s.referrers[target][c.id] = true
 	}
 }
 

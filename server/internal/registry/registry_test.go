@@ -174,9 +174,14 @@ func TestIDsKeepTheirMeaningAndCompactionChangesNothing(t *testing.T) {
 		for i, r := range f.log {
 			last[string(r.Key)] = i
 		}
+		var unseen backlog
 		for i, r := range f.log {
 			if last[string(r.Key)] == i || rng.IntN(2) == 0 {
-				other.apply(r)
+				it, _ := decode(string(r.Key), r.Value)
+				unseen.add(it)
+			}
+			if i == len(f.log)-1 || rng.IntN(20) == 0 {
+				unseen.applyTo(other.State)
 			}
 		}
 		require.Equal(t, f.contents(), other.contents(), "seed %d", seed)

@@ -54,8 +54,8 @@ type State struct {
 
 	// These indexes leave out the erased schemas.
 	byDigest  map[digest][]*storedSchema
-	uses      map[int32][]*Version   // by the schema's id
-	referrers map[versionKey][]int32 // the ids of the schemas that refer to a version
+	uses      map[int32][]*Version          // by the schema's id
+	referrers map[versionKey]map[int32]bool // the ids of the schemas that refer to a version
 
 	memory        int64
 	memoryByOwner map[string]int64
@@ -70,8 +70,8 @@ type versionKey struct {
 func newState() *State {
 	return &State{
 		schemas: map[int32]*storedSchema{}, subjects: map[string][]*Version{}, settings: map[string]*storedSettings{},
-		byDigest: map[digest][]*storedSchema{}, uses: map[int32][]*Version{}, referrers: map[versionKey][]int32{},
-		memoryByOwner: map[string]int64{},
+		byDigest: map[digest][]*storedSchema{}, uses: map[int32][]*Version{},
+		referrers: map[versionKey]map[int32]bool{}, memoryByOwner: map[string]int64{},
 	}
 }
 
@@ -146,9 +146,14 @@ func (s *State) position(key versionKey) (index int, found bool) {
 func (s *State) Uses(id int32, subject string) ([]*Version, error) {
 	uses := s.uses[id]
 	if subject != "" {
+		// Either list can have thousands of versions, and appends wait for this search.
+		shorter := uses
+		if len(s.subjects[subject]) < len(uses) {
+			shorter = s.subjects[subject]
+		}
 		uses = nil
-		for _, v := range s.subjects[subject] {
-			if v.ID == id {
+		for _, v := range shorter {
+			if v.ID == id && v.Subject == subject {
 				uses = append(uses, v)
 			}
 		}
@@ -161,7 +166,7 @@ func (s *State) Uses(id int32, subject string) ([]*Version, error) {
 
 // Referrers returns the versions, including soft-deleted ones, whose schemas refer directly to v.
 func (s *State) Referrers(v *Version) (referrers []*Version) {
-	for _, id := range s.referrers[v.versionKey()] {
+	for id := range s.referrers[v.versionKey()] {
 		referrers = append(referrers, s.uses[id]...)
 	}
 	return referrers
@@ -174,7 +179,7 @@ func (s *State) Dependents(subject string) []string {
 	visited := map[int32]bool{}
 	for queue := slices.Clone(s.subjects[subject]); len(queue) > 0; queue = queue[1:] {
 		names[queue[0].Subject] = true
-		for _, id := range s.referrers[queue[0].versionKey()] {
+		for id := range s.referrers[queue[0].versionKey()] {
 			if !visited[id] {
 				visited[id] = true
 				queue = append(queue, Live(s.uses[id])...)

@@ -20,11 +20,40 @@ type Store struct {
 	changing sync.Mutex // held from deciding a change until it is committed
 
 	loading sync.Mutex // held while the log is read
-	unseen  []item     // read, but not applied yet; loading guards it
+	unseen  backlog    // read, but not applied yet; loading guards it
 
 	mu      sync.RWMutex // guards state, and is never held while waiting for the disk
 	state   *State
 	version atomic.Uint64 // the statelog.Follower.Version of state; it changes only while mu is held
+}
+
+// backlog holds items in the order of the log. Like compaction, it drops those that a later one has replaced, so that
+// the schemas that were registered and erased while a node was down need not all fit into its memory.
+type backlog struct {
+	items     []item
+	positions map[string]int // by key
+}
+
+func (b *backlog) add(it item) {
+	if b.positions == nil {
+		b.positions = map[string]int{}
+	}
+	key := it.key()
+	if replaced, found := b.positions[key]; found {
+		b.items[replaced] = nil
+	}
+	b.positions[key] = len(b.items)
+	b.items = append(b.items, it)
+}
+
+// applyTo empties the backlog into a state.
+func (b *backlog) applyTo(s *State) {
+	for _, it := range b.items {
+		if it != nil {
+			it.applyTo(s)
+		}
+	}
+	*b = backlog{}
 }
 
 // NewStore returns a store that reads from the log of a node.
@@ -33,7 +62,7 @@ func NewStore(node statelog.Replica) *Store {
 	s.topic = statelog.NewFollower(node, wire.SchemasTopic, func(r *storage.Record) error {
 		it, err := decode(string(r.Key), r.Value)
 		if err == nil {
-			s.unseen = append(s.unseen, it)
+			s.unseen.add(it)
 		}
 		return err
 	})
@@ -73,10 +102,7 @@ func (s *Store) Refresh(ctx context.Context) error {
 func (s *Store) publish(version uint64) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	for _, it := range s.unseen {
-		it.applyTo(s.state)
-	}
-	s.unseen = nil
+	s.unseen.applyTo(s.state)
 	s.version.Store(version)
 }
 
