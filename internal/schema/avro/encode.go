@@ -129,9 +129,10 @@ func (e *encoder) float(n *node, v *value) error {
 	}
 	f, err := strconv.ParseFloat(v.text, n.bits())
 	exact, isNumber := parseNumber(v.text)
-	// strconv takes up to a thousand times as long for such numbers.
-	if magnitude := max(exact.exponent, -exact.exponent); len(exact.digits) > 17 || magnitude > 300 {
-		e.steps += min(magnitude, 500)
+	// strconv takes up to a thousand times as long for a number with many digits, or outside the type's normal range.
+	subnormal := math.Abs(f) < 0x1p-1022 || n.kind == "float" && math.Abs(f) < 0x1p-126
+	if len(exact.digits) > 17 || subnormal || math.IsInf(f, 0) {
+		e.steps += min(max(exact.exponent, -exact.exponent, len(exact.digits)), 500)
 	}
 	if err != nil || v.kind == '0' && !isNumber {
 		return fmt.Errorf("%s is out of range for a %s", v, n)

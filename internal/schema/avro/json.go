@@ -70,7 +70,7 @@ func parseJSON(text []byte, maxDepth int, options ...jsontext.Options) (*value, 
 	r := jsonReader{Decoder: jsontext.NewDecoder(bytes.NewBuffer(text), options...), maxDepth: maxDepth}
 	v, err := r.read()
 	if err != nil {
-		return nil, fmt.Errorf("invalid JSON: %s", strings.TrimPrefix(err.Error(), "jsontext: "))
+		return nil, fmt.Errorf("invalid JSON: %.300s", strings.TrimPrefix(err.Error(), "jsontext: "))
 	}
 	end := r.InputOffset()
 	if _, err := r.ReadToken(); !errors.Is(err, io.EOF) {

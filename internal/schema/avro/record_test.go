@@ -105,6 +105,20 @@ func TestEncodeErrors(t *testing.T) {
 	}
 }
 
+func TestSlowNumbersCostSteps(t *testing.T) {
+	for _, c := range [][2]string{{"float", "1e-300"}, {"float", "1e300"}, {"double", strings.Repeat("1", 300)}} {
+		var e encoder
+		_ = e.float(primitives[c[0]], &value{kind: '0', text: c[1]}) // a union's default continues after an error
+		assert.GreaterOrEqual(t, e.steps, 300, c)
+	}
+}
+
+func TestErrorShortensKey(t *testing.T) {
+	_, err := mustParse(t, intMap).Encode(nil, fmt.Appendf(nil, `{%q:1,%[1]q:1}`, strings.Repeat("k", 5000)), "")
+	require.ErrorContains(t, err, "duplicate")
+	assert.Less(t, len(err.Error()), 500)
+}
+
 func TestDecodeErrors(t *testing.T) {
 	for _, c := range [][3]string{
 		{`"int"`, "\x00\x00", "ends at byte 1 of 2"},
