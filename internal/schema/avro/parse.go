@@ -160,8 +160,8 @@ func (p *parser) define(n *node, space string) (*node, error) {
 	}
 	if shared.source == nil {
 		*shared = *n
-	} else if outline(shared) != outline(n) {
-		return nil, fmt.Errorf("%s has two different definitions", n)
+	} else if err := checkRedefinition(shared, n); err != nil {
+		return nil, err
 	}
 	return shared, nil
 }

@@ -40,11 +40,21 @@ func (p printer) print(root *node, imported []*node) (string, error) {
 	return string(p.out), nil
 }
 
-// outline returns what must be equal in two definitions of the same name.
-func outline(n *node) string {
-	p := printer{normalize: true, outline: true}
-	p.definition(n, "")
-	return string(p.out)
+// checkRedefinition refuses two definitions of the same name that differ in more than their docs.
+func checkRedefinition(first, second *node) error {
+	var outlines [2]string
+	for i, n := range []*node{first, second} {
+		p := printer{normalize: true, outline: true}
+		p.definition(n, "")
+		if p.err != nil {
+			return fmt.Errorf("in its canonical form, %s is %w", n, p.err)
+		}
+		outlines[i] = string(p.out)
+	}
+	if outlines[0] != outlines[1] {
+		return fmt.Errorf("%s has two different definitions", second)
+	}
+	return nil
 }
 
 // token writes the beginning of a value, after a comma if one is needed.

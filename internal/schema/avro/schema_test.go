@@ -135,6 +135,15 @@ func TestImports(t *testing.T) {
 	assert.Equal(t, "TYPE_MISMATCH R.a.a", verdict(s, moved))
 }
 
+// A type called "enum" is printed with its namespace, so these definitions differ only after the limit of the length.
+func TestLongRedefinition(t *testing.T) {
+	space := strings.Repeat("n", 990)
+	fields := repeat(1100, func(i int) string { return fmt.Sprintf(`{"name":"f%d","type":"enum"}`, i) })
+	start := `{"type":"record","name":"` + space + `.R","fields":[` + fields + `,{"name":"last","type":`
+	_, err := Parse(source(start+`"string"}]}`, record(space+".enum"), start+`"int"}]}`))
+	assert.ErrorContains(t, err, "longer than")
+}
+
 func verdict(reader, writer format.Schema) string {
 	problems := reader.CanRead(writer)
 	return repeat(len(problems), func(i int) string { return problems[i].Type + " " + problems[i].Path })
