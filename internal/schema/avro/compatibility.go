@@ -138,17 +138,27 @@ func (c *comparison) compareNamed(reader, writer *node) {
 			"%s in the reader's schema has no default, and is missing the symbols %v of the writer's schema",
 			reader, missing)
 	}
+	// Java's reader renames a field of the writer to the last field that has its name as an alias.
+	renamed := map[int]string{}
+	for _, f := range reader.fields {
+		c.steps += len(f.aliases)
+		for _, alias := range f.aliases {
+			if position, ok := writer.index[alias]; ok {
+				renamed[position] = f.name
+			}
+		}
+	}
 	for _, f := range reader.fields {
 		if !c.spend(1 + len(f.aliases)) {
 			return
 		}
 		c.path = append(c.path, f.name)
-		c.compareField(f, writer)
+		c.compareField(f, writer, renamed)
 		c.path = c.path[:len(c.path)-1]
 	}
 }
 
-func (c *comparison) compareField(f field, writer *node) {
+func (c *comparison) compareField(f field, writer *node, renamed map[int]string) {
 	position, found := writer.index[f.name]
 	for _, alias := range f.aliases {
 		other, ok := writer.index[alias]
@@ -161,16 +171,20 @@ func (c *comparison) compareField(f field, writer *node) {
 			position, found = other, true
 		}
 	}
-	const rule = "READER_FIELD_MISSING_DEFAULT_VALUE"
-	const reason = "the field %q is missing from the writer's schema, and has %s default value in the reader's schema"
-	switch {
-	case found:
+	cause := "is missing from the writer's schema"
+	if found {
 		c.compare(f.typ, writer.fields[position].typ)
-	case f.defaultValue == absent:
-		c.report(rule, reason, f.name, "no")
-	default:
-		if err := c.defaults.fillDefault(f, 0); err != nil && c.spend(0) {
-			c.report(rule, reason+": %v", f.name, "an invalid", err)
+		newName, ok := renamed[position]
+		if !ok || newName == f.name {
+			return
 		}
+		cause = "loses its value to another field's alias"
+	}
+	const rule = "READER_FIELD_MISSING_DEFAULT_VALUE"
+	const reason = "the field %q %s, and has %s default value in the reader's schema"
+	if f.defaultValue == absent {
+		c.report(rule, reason, f.name, cause, "no")
+	} else if err := c.defaults.fillDefault(f, 0); err != nil && c.spend(0) {
+		c.report(rule, reason+": %v", f.name, cause, "an invalid", err)
 	}
 }

@@ -80,6 +80,9 @@ func (e *encoder) value(n *node, v *value, depth int) error {
 	case "int", "long":
 		return e.integer(n, v)
 	case "float", "double":
+		if e.inDefault && v.kind == '"' {
+			return mismatch(n, v)
+		}
 		return e.float(n, v)
 	case "string":
 		e.text(v.text)
@@ -251,6 +254,11 @@ func (e *encoder) record(n *node, v *value, depth int) error {
 func (e *encoder) fillDefault(f field, depth int) error {
 	if f.defaultValue == absent {
 		return errors.New("is missing, and has no default")
+	}
+	// Java reads "NaN" as a number only if it is the default of a float or double, not inside a union or an array.
+	if f.typ.isFloat() && isNonFinite(f.defaultValue.text) {
+		e.steps++
+		return e.float(f.typ, f.defaultValue)
 	}
 	if e.inDefault {
 		return e.value(f.typ, f.defaultValue, depth)

@@ -47,6 +47,7 @@ var goldenRecords = []struct{ schema, payload, json, alternative string }{
 	{array(price), "\x06\x02\x80\x04\x00\x80\x02\x00\x00", `["-1.28","1.28","0.00"]`, `[-1.280,128e-2,0]`},
 	{fixedPrice, "\xff\xff\xff", `"-0.01"`, ""},
 	{record("R", price+`,"default":"1"`, `["int","null"],"default":null`), "\x021\x02", `{"a":"0.49","b":null}`, `{}`},
+	{record("R", `["double","string"],"default":"NaN"`), "\x02\x06NaN", `{"a":"NaN"}`, `{}`},
 	{record("R", `"int"`, `"int"`), "\x02\x04", `{"a":1,"b":2}`, `{"b":2,"a":1}`},
 }
 

@@ -173,6 +173,12 @@ func TestCanRead(t *testing.T) {
 		{record("R", `"int","aliases":["b"]`), record("R", `"int"`, `"int"`), "UNDECIDED R.a"},
 		{record("R", `["null","R"]`, `"int"`), record("R", `["null","R"]`, `"long"`), "TYPE_MISMATCH R.b"},
 		{union(record("x.R"), record("y.R", `"int"`)), record("y.R"), "MISSING_UNION_BRANCH union.a"},
+		{record("R", `"int"`, `"int","aliases":["a"]`), record("R", `"int"`), noDefault},
+		{record("R", `"int","default":0`, `"int","aliases":["a"]`), record("R", `"int"`), ""},
+		{record("R", `"int","aliases":["x"]`, `"int","aliases":["x"]`), record("R", `"int","name":"x"`), noDefault},
+		{record("R", `"double","default":"NaN"`), record("R"), ""},
+		{record("R", `["double","null"],"default":"NaN"`), record("R"), noDefault},
+		{strings.Replace(price, `"scale":2`, `"scale":3`, 1), price, ""}, // Java's verdict, of which the docs warn
 		{doubling(60), doubling(60), ""},
 		{doubling(60), record("T60"), "UNDECIDED union"},
 	} {
