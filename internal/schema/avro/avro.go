@@ -1,8 +1,9 @@
 // Package avro implements Avro for the schema registry. docs/reference/schemas-avro.md describes its behaviour.
 //
 // The package has its own parser and codec, because a registry must accept and print schemas exactly as Apache Avro's
-// Java library does, must limit the size of a decoded record, and must never round a value. github.com/twmb/avro is
-// not made for that. TestAvroAgainstJava in tests/kafka compares this package with the Java library.
+// Java library does, must limit the size of a decoded record, and must never round a value.
+// docs/internals/schema-languages.md shows where libraries fall short of that. TestAvroAgainstJava in tests/kafka
+// compares this package with the Java library.
 package avro
 
 import (
