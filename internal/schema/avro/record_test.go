@@ -47,6 +47,7 @@ var goldenRecords = []struct{ schema, payload, json, alternative string }{
 	{array(price), "\x06\x02\x80\x04\x00\x80\x02\x00\x00", `["-1.28","1.28","0.00"]`, `[-1.280,128e-2,0]`},
 	{fixedPrice, "\xff\xff\xff", `"-0.01"`, ""},
 	{record("R", price+`,"default":"1"`, `["int","null"],"default":null`), "\x021\x02", `{"a":"0.49","b":null}`, `{}`},
+	{record("R", `["double","string"],"default":"NaN"`), "\x02\x06NaN", `{"a":"NaN"}`, `{}`},
 	{record("R", `"int"`, `"int"`), "\x02\x04", `{"a":1,"b":2}`, `{"b":2,"a":1}`},
 }
 
@@ -103,6 +104,20 @@ func TestEncodeErrors(t *testing.T) {
 		_, err := mustParse(t, c[0]).Encode(nil, []byte(c[1]), "")
 		assert.ErrorContains(t, err, c[2], c[1])
 	}
+}
+
+func TestSlowNumbersCostSteps(t *testing.T) {
+	for _, c := range [][2]string{{"float", "1e-300"}, {"float", "1e300"}, {"double", strings.Repeat("1", 300)}} {
+		var e encoder
+		_ = e.float(primitives[c[0]], &value{kind: '0', text: c[1]}) // a union's default continues after an error
+		assert.GreaterOrEqual(t, e.steps, 300, c)
+	}
+}
+
+func TestErrorShortensKey(t *testing.T) {
+	_, err := mustParse(t, intMap).Encode(nil, fmt.Appendf(nil, `{%q:1,%[1]q:1}`, strings.Repeat("k", 5000)), "")
+	require.ErrorContains(t, err, "duplicate")
+	assert.Less(t, len(err.Error()), 500)
 }
 
 func TestDecodeErrors(t *testing.T) {
