@@ -42,7 +42,8 @@ func (c *comparison) proveByCases(condition *node, known facts, direct problems)
 		} else if len(condition.parts) < len(union.parts) {
 			rule = "SUM_TYPE_NARROWED"
 		}
-		summary := problem(rule, "", "the reader's schema may refuse values of %s/%d in the writer's schema", keyword, i)
+		summary := problem(rule, "",
+			"the reader's schema may refuse values of %s/%d in the writer's schema", keyword, i)
 		summary.add(c.under(pointer(keyword, strconv.Itoa(i)), found))
 		return summary
 	}
@@ -64,12 +65,17 @@ func (c *comparison) holdsForEachType(condition *node, known facts) bool {
 func (c *comparison) checkUnion(union *node, known facts) problems {
 	var candidates, excluded []int
 	for i := 0; i < len(union.parts) && !c.exhausted(); i++ {
-		if c.excludes(known, union.parts[i]) {
+		if c.impossible(known.with(union.parts[i]), discriminatorDepth) {
 			excluded = append(excluded, i)
 		} else {
 			candidates = append(candidates, i)
 		}
-		if union.op == opOne && len(candidates) > 1 {
+		if union.op != opOne || len(candidates) < 2 {
+			continue
+		}
+		// This proof costs more than the one above, so it is only tried when two branches compete.
+		candidates = slices.DeleteFunc(candidates, func(j int) bool { return c.excludes(known, union.parts[j]) })
+		if len(candidates) > 1 {
 			return problem("COMBINED_TYPE_SUBSCHEMAS_CHANGED", "", "a value of the writer's schema may match both "+
 				"oneOf/%d and oneOf/%d in the reader's schema, which makes it invalid; use anyOf, "+
 				"or a required property with a different const in each branch", candidates[0], i)

@@ -296,7 +296,8 @@ func (c *comparison) applyRule(condition *node, known facts) problems {
 		if c.excludes(known, condition.parts[0]) {
 			return nil
 		}
-		return problem("NOT_TYPE_EXTENDED", "/not", "the reader's schema may exclude values that the writer's schema allows")
+		return problem("NOT_TYPE_EXTENDED", "/not",
+			"the reader's schema may exclude values that the writer's schema allows")
 	case opUnevaluated:
 		return problem(format.Undecided, "", "the reader's schema has changed, and it depends on the value "+
 			"to what its unevaluatedProperties or unevaluatedItems applies")

@@ -216,7 +216,9 @@ func (d *documents) adaptKeyword(object map[string]any, keyword string) {
 			d.size.pathBytes += len(address)
 		}
 	case json.Number:
-		isCount := slices.ContainsFunc(limits, func(l limit) bool { return l.keyword == keyword && l.types != typeNumber })
+		isCount := slices.ContainsFunc(limits, func(l limit) bool {
+			return l.keyword == keyword && l.types != typeNumber
+		})
 		if count, _ := value.Float64(); count >= math.MaxInt && (isCount || strings.HasSuffix(keyword, "Contains")) {
 			object[keyword] = json.Number(strconv.Itoa(math.MaxInt)) // the library would let it overflow
 		}

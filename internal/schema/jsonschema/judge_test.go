@@ -242,7 +242,8 @@ func TestJudge(t *testing.T) {
 					continue
 				}
 				records++
-				if err, ok := errors.AsType[*lib.ValidationError](reader.plain.Validate(record)); ok && !reader.readable(err) {
+				err, invalid := errors.AsType[*lib.ValidationError](reader.plain.Validate(record))
+				if invalid && !reader.readable(err) {
 					t.Fatalf("writer %s\nreader %s\nrecord %s\n%v",
 						writer.Canonical(), reader.Canonical(), appendJSON(nil, record), err)
 				}

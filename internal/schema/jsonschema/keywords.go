@@ -39,8 +39,10 @@ var limits = []limit{
 	{"maxLength", "MAX_LENGTH", typeString, upper, func(s *lib.Schema) *big.Rat { return rat(s.MaxLength) }},
 	{"minItems", "MIN_ITEMS", typeArray, lower, func(s *lib.Schema) *big.Rat { return rat(s.MinItems) }},
 	{"maxItems", "MAX_ITEMS", typeArray, upper, func(s *lib.Schema) *big.Rat { return rat(s.MaxItems) }},
-	{"minProperties", "MIN_PROPERTIES", typeObject, lower, func(s *lib.Schema) *big.Rat { return rat(s.MinProperties) }},
-	{"maxProperties", "MAX_PROPERTIES", typeObject, upper, func(s *lib.Schema) *big.Rat { return rat(s.MaxProperties) }},
+	{"minProperties", "MIN_PROPERTIES", typeObject, lower,
+		func(s *lib.Schema) *big.Rat { return rat(s.MinProperties) }},
+	{"maxProperties", "MAX_PROPERTIES", typeObject, upper,
+		func(s *lib.Schema) *big.Rat { return rat(s.MaxProperties) }},
 }
 
 func rat(count *int) *big.Rat {
@@ -150,7 +152,8 @@ func (c *comparison) checkKeywords(reader *node, known facts) problems {
 			rule = "SUM_TYPE_NARROWED" // from a list of types to a shorter list
 		}
 		c.spend(32)
-		return problem(rule, "", "the reader's schema allows %v, but the writer's schema allows %v", reader.types, types)
+		return problem(rule, "",
+			"the reader's schema allows %v, but the writer's schema allows %v", reader.types, types)
 	}
 	for _, fact := range known {
 		c.spend(reader.steps + fact.steps + reader.limitSteps + fact.limitSteps)
@@ -204,7 +207,8 @@ func (c *comparison) checkEnum(reader *node, known facts) problems {
 	}
 	written := c.commonValues(known)
 	if written == nil {
-		return problem("TYPE_CHANGED", "", "the reader's schema has an enum or a const, but the writer's schema has none")
+		return problem("TYPE_CHANGED", "",
+			"the reader's schema has an enum or a const, but the writer's schema has none")
 	}
 	var missing []string
 	for key := range written {

@@ -59,6 +59,11 @@ func TestExpensiveComparison(t *testing.T) {
 	assert.Empty(t, wide.CanRead(narrow))
 	assert.Len(t, narrow.CanRead(wide), format.MaxIncompatibilities)
 
+	events := func(count int) format.Schema {
+		return parse(t, `{oneOf:[`+series(count, `{type:object,required:[k],properties:{k:{const:@}}}`)+`]}`)
+	}
+	assert.Empty(t, events(151).CanRead(events(150)))
+
 	cases := `{allOf:[` + series(40, `{anyOf:[{required:["a@"]},{required:["b@"]}]}`) +
 		`,{anyOf:[{maximum:1},{maximum:2}]}]}`
 	assert.Equal(t, "UNDECIDED #", firstProblem(parse(t, `{maximum:2}`).CanRead(parse(t, cases))))

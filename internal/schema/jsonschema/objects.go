@@ -46,7 +46,7 @@ func (c *comparison) checkRequired(reader *node, known facts, declared map[strin
 			rule, keyword = "REQUIRED_PROPERTY_ADDED_TO_UNOPEN_CONTENT_MODEL", "properties"
 		}
 		found.add(problem(rule, pointer(keyword, name),
-			"the reader's schema requires %.100q and has no default, but the writer's schema does not require it", name))
+			"the reader's schema requires %.100q without a default, but the writer's schema does not", name))
 	}
 	return found
 }
@@ -143,7 +143,8 @@ func (c *comparison) checkAdditional(noun string, reader *node, written []*node)
 	case c.forbids(reader):
 		return problem(rule+"_REMOVED", "", "the writer's schema allows additional %s that the reader's does not", noun)
 	case len(c.flatten(written...)) == 0:
-		return problem(rule+"_NARROWED", "", "the reader's schema restricts additional %s, but the writer's does not", noun)
+		return problem(rule+"_NARROWED", "",
+			"the reader's schema restricts additional %s, but the writer's does not", noun)
 	}
 	return details
 }
@@ -211,7 +212,8 @@ func (c *comparison) checkDependencies(reader *node, known facts) problems {
 	for _, name := range sortedKeys(reader.dependentSchemas) {
 		written := known.collect(func(fact *node) *node { return fact.dependentSchemas[name] })
 		assumed := c.flatten(written...)
-		if assumed.types()&typeObject != 0 { // otherwise everything would follow, but Confluent still compares the types
+		// If the writer's dependency allows no object, everything would follow, but Confluent compares the types.
+		if assumed.types()&typeObject != 0 {
 			assumed = assumed.with(ofType[typeObject])
 		}
 		details := c.check(reader.dependentSchemas[name], assumed...)

@@ -54,10 +54,13 @@ func TestCanonicalTexts(t *testing.T) {
 	for _, c := range [][3]string{
 		{" true\n", `true`, `true`},
 		{"{ type : object,\r\n\tproperties: {b: {}, a: {}}, required: [b, a] }",
-			`{type:object,properties:{b:{},a:{}},required:[b,a]}`, `{properties:{a:{},b:{}},required:[b,a],type:object}`},
-		{`{title:a,default:[{z:1,y:null}],title:b}`, `{title:b,default:[{z:1,y:null}]}`, `{default:[{y:null,z:1}],title:b}`},
+			`{type:object,properties:{b:{},a:{}},required:[b,a]}`,
+			`{properties:{a:{},b:{}},required:[b,a],type:object}`},
+		{`{title:a,default:[{z:1,y:null}],title:b}`, `{title:b,default:[{z:1,y:null}]}`,
+			`{default:[{y:null,z:1}],title:b}`},
 		{`{title:"\u00e9\/<&>\u001f\u000a,"}`, `{title:"é/<&>\u001F\n,"}`, `{title:"é/<&>\u001F\n,"}`},
-		{`{x:[1.0,1.50e3,1e-7,12e-3,-0,-0.0]}`, `{x:[1.0,1.50E+3,1E-7,0.012,0,0.0]}`, `{x:[1.0,1.50E+3,1E-7,0.012,0,0.0]}`},
+		{`{x:[1.0,1.50e3,1e-7,12e-3,-0,-0.0]}`, `{x:[1.0,1.50E+3,1E-7,0.012,0,0.0]}`,
+			`{x:[1.0,1.50E+3,1E-7,0.012,0,0.0]}`},
 		{`{const:18446744073709551617}`, `{const:18446744073709551617}`, `{const:18446744073709551617}`},
 		{`{enum:[a,a],$schema:other}`, `{enum:[a,a],$schema:other}`, `{$schema:other,enum:[a,a]}`},
 	} {
@@ -133,7 +136,8 @@ func TestAmbiguousDynamicRef(t *testing.T) {
 }
 
 func TestRecords(t *testing.T) {
-	s := parse(t, `{CLOSED,properties:{id:{type:integer,maximum:18446744073709551615},note:{maxLength:1e30,format:email},
+	s := parse(t, `{CLOSED,properties:{id:{type:integer,maximum:18446744073709551615},
+		note:{maxLength:1e30,format:email},
 		tags:{uniqueItems:true,items:{enum:[1,a]}},code:{not:{pattern:"(?!a)"}},name:{pattern:"^\\u00e9"},
 		next:{oneOf:[{type:"null"},{$ref:"#"}]}},required:[id]}`)
 	line := `{"note":"<é>","id":18446744073709551615,"tags":[1.0e0,"a"],"name":"é"}`
@@ -197,7 +201,7 @@ func FuzzSchema(f *testing.F) {
 
 func BenchmarkDecode(b *testing.B) {
 	s := parse(b, `{type:object}`)
-	payload := []byte(expand(`{id:123456789,customer:{name:"Ada Lovelace"},lines:[{sku:a1,price:9.99},{sku:b2,price:5}]}`))
+	payload := []byte(expand(`{id:123456789,customer:{name:Ada},lines:[{sku:a1,price:9.99},{sku:b2,price:5}]}`))
 	b.SetBytes(int64(len(payload)))
 	b.ReportAllocs()
 	for b.Loop() {

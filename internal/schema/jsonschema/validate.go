@@ -165,7 +165,7 @@ func (e *estimate) object(n *node, object map[string]any) {
 // pattern charges for one match, and reports whether it may take place.
 func (e *estimate) pattern(p *pattern, text string) bool {
 	if p.compiled == nil {
-		e.refuse(fmt.Sprintf("the pattern %.200q is too large or needs an unsupported feature, such as lookahead", p.text))
+		e.refuse(fmt.Sprintf("the pattern %.200q is too large or has unsupported syntax such as lookahead", p.text))
 	}
 	return e.spend(p.steps(text))
 }
