@@ -63,11 +63,9 @@ func (c *comparison) holdsForEachType(condition *node, known facts) bool {
 
 // checkUnion looks for one branch that accepts all of the writer's values.
 func (c *comparison) checkUnion(union *node, known facts) problems {
-	var candidates, excluded []int
+	var candidates []int
 	for i := 0; i < len(union.parts) && !c.exhausted(); i++ {
-		if c.impossible(known.with(union.parts[i]), discriminatorDepth) {
-			excluded = append(excluded, i)
-		} else {
+		if !c.impossible(known.with(union.parts[i]), discriminatorDepth) {
 			candidates = append(candidates, i)
 		}
 		if union.op != opOne || len(candidates) < 2 {
@@ -81,11 +79,13 @@ func (c *comparison) checkUnion(union *node, known facts) problems {
 				"or a required property with a different const in each branch", candidates[0], i)
 		}
 	}
-	// An excluded branch can still match with the help of its defaults.
-	for _, i := range slices.Concat(candidates, excluded) {
-		if len(c.check(union.parts[i], known...)) == 0 {
-			return nil
-		}
+	accepts := func(branch *node) bool { return len(c.check(branch, known...)) == 0 }
+	if slices.ContainsFunc(candidates, func(i int) bool { return accepts(union.parts[i]) }) {
+		return nil
+	}
+	// An excluded branch can still match with the help of its defaults, or because the writer has no such values.
+	if slices.ContainsFunc(union.parts, accepts) {
+		return nil
 	}
 	if len(candidates) == 1 {
 		return c.check(union.parts[candidates[0]], known...)
