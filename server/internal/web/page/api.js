@@ -1,5 +1,6 @@
 // Calls the HTTP API of the node that has served the console.
 
+import { parseResponse } from "./json.js";
 import { authorizedFetch } from "./login.js";
 
 const readTimeout = 15e3;
@@ -52,21 +53,23 @@ function asProblem(error, maybeApplied) {
 
 export async function get(resource, parameters, signal) {
   try {
-    // Without a quorum, the console shows the topics and users that this node has, with a warning.
-    const stale = /^(topics|users)/.test(resource) || null;
+    // Without a quorum, the console shows the topics, users and schemas that this node has, with a warning.
+    const stale = /^(topics|users|subjects|schemas)/.test(resource) || null;
     const options = { signal: AbortSignal.any([signal, AbortSignal.timeout(readTimeout)]) };
     const response = await send(resource + query({ ...parameters, stale }), options);
     if (stale) document.getElementById("stale").hidden = !response.headers.has("Zue-Stale");
-    return await response.json();
+    return parseResponse(await response.text());
   } catch (error) {
     throw asProblem(error, false);
   }
 }
 
+// change sends a request that changes something. The body is an object, or a string that is already JSON.
 export async function change(method, resource, body) {
   try {
     const headers = { "Content-Type": "application/json" };
-    const response = await send(resource, { method, headers, body: JSON.stringify(body), signal: AbortSignal.timeout(changeTimeout) });
+    const json = typeof body === "string" ? body : JSON.stringify(body);
+    const response = await send(resource, { method, headers, body: json, signal: AbortSignal.timeout(changeTimeout) });
     return JSON.parse((await response.text()) || "null");
   } catch (error) {
     throw asProblem(error, !body?.dry_run);

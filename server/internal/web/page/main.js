@@ -6,6 +6,8 @@ import { groupView } from "./group.js";
 import { groupsView } from "./groups.js";
 import { showTitle, watchHealth } from "./health.js";
 import { authorizedFetch, finishLogin, loggedIn, logOut } from "./login.js";
+import { subjectView } from "./subject.js";
+import { schemaView, subjectsView } from "./subjects.js";
 import { topicView } from "./topic.js";
 import { topicsView } from "./topics.js";
 import { usersView } from "./users.js";
@@ -32,6 +34,10 @@ function render() {
       return name === undefined ? topicsView(view) : topicView(view, name, tab);
     case "groups":
       return name === undefined ? groupsView(view) : groupView(view, name, tab);
+    case "subjects":
+      return name ? subjectView(view, name) : subjectsView(view);
+    case "schemas":
+      return name ? schemaView(view, name) : subjectsView(view);
     case "users":
       return usersView(view);
     default:

@@ -1,14 +1,15 @@
 // Shows keys and values as JSON, text or hex. The API has each either as text, or as bytes in a member that ends in _base64.
+// If the server has decoded the bytes with a schema, the JSON text is in a further member that ends in _decoded.
 
 import { button, el, quiet } from "./dom.js";
 import { bytes } from "./format.js";
+import { indent } from "./json.js";
+import { schemaLink } from "./subjects.js";
 
 // maxColouredLength is the longest JSON that gets syntax highlighting, which needs one element per token.
 const maxColouredLength = 200e3;
 // maxFormattedBytes limits the JSON that is formatted before the user asks for it.
 const maxFormattedBytes = 2 << 20;
-// maxIndent limits indentation, so that the formatted size of deeply nested JSON does not grow quadratically.
-const maxIndent = 20;
 
 const hexPairs = Array.from({ length: 256 }, (_, byte) => byte.toString(16).padStart(2, "0"));
 const hex = (data) => Array.from(data, (byte) => hexPairs[byte]).join(" ");
@@ -18,9 +19,19 @@ function decode(base64) {
   return new Uint8Array(binary.length).map((_, i) => binary.charCodeAt(i));
 }
 
+// rawBytes returns a key or value that is not null, as it is stored.
+function rawBytes(owner, member) {
+  const base64 = owner[member + "_base64"];
+  return base64 === undefined ? new TextEncoder().encode(owner[member]) : decode(base64);
+}
+
 // preview renders the key or value (as named by member) of a record or header for a table cell.
 export function preview(owner, member, whenNull = "null") {
   const tag = (text) => el("span", { class: "tag" }, text);
+  const decoded = owner[member + "_decoded"];
+  if (decoded !== undefined) return [schemaLink(owner, member), " ", decoded];
+  const reason = owner[member + "_decode_error"];
+  if (reason) return [el("span", { class: "tag", title: reason }, "not decoded"), " ", hex(rawBytes(owner, member))];
   const base64 = owner[member + "_base64"];
   if (base64 !== undefined) return [tag("hex"), " ", hex(decode(base64))];
   if (owner[member] === "") return tag("empty");
@@ -33,8 +44,11 @@ export function payload(record, member, { title, name, whenNull }) {
   const base64 = record[member + "_base64"];
   if (text === null && base64 === undefined) return el("div", { id: member }, el("h3", {}, title), el("p", {}, quiet(whenNull)));
 
-  const data = text === null ? decode(base64) : new TextEncoder().encode(text);
+  const data = rawBytes(record, member);
+  const decoded = record[member + "_decoded"];
+  const reason = record[member + "_decode_error"];
   const formats = {};
+  if (decoded) formats.Decoded = () => (decoded.length > maxFormattedBytes ? blocks(decoded) : colour(indent(decoded)));
   if (text !== null && isJSON(text)) formats.JSON = () => colour(indent(text));
   formats.Text = () => blocks(text ?? new TextDecoder().decode(data));
   formats.Hex = () => blocks(hexDump(data));
@@ -46,12 +60,19 @@ export function payload(record, member, { title, name, whenNull }) {
     content.className = format.toLowerCase();
     content.replaceChildren(el("code", {}, formats[format]()));
   };
-  if (text === null) choose("Hex");
+  if (decoded) choose("Decoded");
+  else if (text === null || reason) choose("Hex");
   else choose(formats.JSON && data.length <= maxFormattedBytes ? "JSON" : "Text");
 
-  const copy = text !== null && navigator.clipboard && button("Copy", () => navigator.clipboard.writeText(text), "small");
+  const readable = decoded ?? text;
+  const copy = readable !== null && navigator.clipboard &&
+    button("Copy", () => navigator.clipboard.writeText(readable), "small");
   const actions = el("div", { class: "actions" }, buttons, copy, button("Download", () => download(data, `${name}.${member}`), "small"));
-  return el("div", { id: member }, el("div", { class: "title" }, el("h3", {}, title, " ", quiet(bytes(data.length))), actions), content);
+  const schema = [schemaLink(record, member), " ", quiet(record[member + "_message"])];
+  return el("div", { id: member },
+    el("div", { class: "title" }, el("h3", {}, title, " ", quiet(bytes(data.length)), " ", schema), actions),
+    reason && el("p", { class: "problem" }, `Not decoded: ${reason}`),
+    content);
 }
 
 function download(data, name) {
@@ -61,7 +82,7 @@ function download(data, name) {
 }
 
 // blocks splits a text at the ends of lines if it can, so that the browser lays out only the visible part of a large value.
-function blocks(text) {
+export function blocks(text) {
   const size = 32 << 10;
   const parts = [];
   for (let start = 0; start < text.length;) {
@@ -94,35 +115,8 @@ function isJSON(text) {
   }
 }
 
-// jsonToken matches a string, an empty object or array, a punctuation mark, or a literal of valid JSON.
-const jsonToken = /"[^"\\]*(?:\\.[^"\\]*)*"|\{\s*\}|\[\s*\]|[{}[\],:]|[^\s{}[\],:"]+/g;
-
-// indent returns the tokens of valid JSON, with new white space between them. JSON.stringify would round large numbers, drop duplicate
-// keys, and reorder numeric keys.
-function indent(json) {
-  let depth = 0;
-  const newline = () => "\n" + "  ".repeat(Math.min(depth, maxIndent));
-  return json.match(jsonToken).map((token) => {
-    switch (token) {
-      case "{":
-      case "[":
-        depth++;
-        return token + newline();
-      case "}":
-      case "]":
-        depth--;
-        return newline() + token;
-      case ",":
-        return token + newline();
-      case ":":
-        return ": ";
-      default:
-        return token;
-    }
-  });
-}
-
-function colour(tokens) {
+// colour adds syntax highlighting to the tokens from indent.
+export function colour(tokens) {
   const text = tokens.join("");
   if (text.length > maxColouredLength) return blocks(text);
   return tokens.map((token, i) => {

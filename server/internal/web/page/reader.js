@@ -1,6 +1,7 @@
 // Reads one page of records, and follows the topic from there.
 
 import { events, explain, get, path, Problem } from "./api.js";
+import { parseResponse } from "./json.js";
 
 const pageSize = 50;
 // previewBytes limits each key, value and header in a list.
@@ -35,7 +36,7 @@ export class Reader {
   }
 
   get records() {
-    return [...this.#followed.map((event) => JSON.parse(event.data)).reverse(), ...this.#page];
+    return [...this.#followed.map((event) => parseResponse(event.data)).reverse(), ...this.#page];
   }
 
   get reading() {

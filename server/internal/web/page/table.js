@@ -7,7 +7,7 @@ import { el, pageLink, patch } from "./dom.js";
 import { count, exact } from "./format.js";
 import { go } from "./view.js";
 
-const pageSize = 50;
+export const pageSize = 50;
 const typingPause = 200;
 
 // table returns a table. key identifies a row across refreshes.
@@ -81,7 +81,8 @@ export class List {
   }
 }
 
-function searchField(view, label) {
+// searchField returns an input for the view's parameter search. A new search starts on the first page.
+export function searchField(view, label) {
   const input = el("input", { type: "search", placeholder: label, "aria-label": label, autocomplete: "off" });
   let applied = "";
   let timer;

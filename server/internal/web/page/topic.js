@@ -8,6 +8,7 @@ import { groupList } from "./groups.js";
 import { rate } from "./health.js";
 import { openProduce } from "./produce.js";
 import { recordsTab } from "./records.js";
+import { subjectLink, subjectsOf } from "./subjects.js";
 import { List, numeric } from "./table.js";
 import { address, go, notify } from "./view.js";
 
@@ -15,6 +16,11 @@ export function topicView(view, name, tabName) {
   const tab = openTab(view, name, tabName);
   const actions = el("div", { class: "actions change" });
   const summary = el("div");
+  let subjects = {};
+  subjectsOf(name, view.signal).then((found) => {
+    subjects = found;
+    if (found.key || found.value) view.refresh();
+  });
   const show = (topic) => {
     patch(summary, facts({
       ...(topic.importing && { State: "being imported" }),
@@ -23,6 +29,8 @@ export function topicView(view, name, tabName) {
       Size: bytes(topic.bytes),
       "Records/s": rate(topic.records_per_second, number),
       "Bytes/s": rate(topic.bytes_per_second, bytes),
+      ...(subjects.key && { "Key schema": subjectLink(subjects.key) }),
+      ...(subjects.value && { "Value schema": subjectLink(subjects.value) }),
     }));
     patch(actions,
       topic.permissions.write && !topic.importing && button("Produce a record", () => openProduce(view, topic, tab.reload), "primary"),
