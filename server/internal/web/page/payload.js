@@ -28,7 +28,7 @@ function rawBytes(owner, member) {
 // preview renders the key or value (as named by member) of a record or header for a table cell.
 export function preview(owner, member, whenNull = "null") {
   const tag = (text) => el("span", { class: "tag" }, text);
-  const decoded = owner[member + "_decoded"];
+  const decoded = owner[member + "_decoded"] ?? owner[member + "_decoded_prefix"];
   if (decoded !== undefined) return [schemaLink(owner, member), " ", decoded];
   const reason = owner[member + "_decode_error"];
   if (reason) return [el("span", { class: "tag", title: reason }, "not decoded"), " ", hex(rawBytes(owner, member))];
