@@ -23,6 +23,8 @@ type Record struct {
 	batch.Record
 	Topic     string
 	Partition int // the index in the topic, or NoPartition
+	// DecodedKey and DecodedValue are nil unless a reader has tried to decode the key or value with its schema.
+	DecodedKey, DecodedValue *Decoded
 }
 
 const (
@@ -64,6 +66,12 @@ func AppendMembers(dst []byte, r *Record, values ValueFormat, spill Spill) []byt
 		dst = append(t.AppendFormat(append(dst, '"'), TimeLayout), '"')
 	}
 	dst = appendPair(append(dst, ','), r.Key, r.Value, values, spill)
+	if r.DecodedKey != nil {
+		dst = r.DecodedKey.appendMembers(dst, "key", spill)
+	}
+	if r.DecodedValue != nil {
+		dst = r.DecodedValue.appendMembers(dst, "value", spill)
+	}
 	dst = append(dst, `,"headers":[`...)
 	for i, h := range r.Headers {
 		if i > 0 {
@@ -156,6 +164,9 @@ type pair struct {
 // Object is the JSON of a record, as [Decode] fills it in.
 type Object struct {
 	pair
+	// These are pointers, so that records without schemas stay small.
+	*KeyMembers
+	*ValueMembers
 	// ValueExact is the text of a JSON Value with its original white space. It is present only if embedding the value
 	// in one line has removed some white space.
 	ValueExact *string        `json:"value_exact"`
@@ -168,41 +179,42 @@ type Object struct {
 
 // ParseJSON parses a line such as {"key":"k","value":"v"} into a record, which shares no memory with the line. A record
 // without a timestamp gets nowMillis.
-func ParseJSON(line []byte, nowMillis int64) (r Record, err error) {
+func ParseJSON(line []byte, nowMillis int64) (Record, error) {
+	return new(Encoding).ParseJSON(line, nowMillis)
+}
+
+// ParseJSON is like the function [ParseJSON], but also encodes keys and values with their schemas.
+func (e *Encoding) ParseJSON(line []byte, nowMillis int64) (r Record, err error) {
 	var in Object
 	err = Decode(line, &in)
-	if errors.Is(err, errUnknownMember) && in.Value == nil {
+	if errors.Is(err, errUnknownMember) && in.Value == nil && in.ValueMembers == nil {
 		// The user has probably passed a bare value instead of a record.
 		return r, fmt.Errorf(`%w: to store the object itself, wrap it in {"value":...}`, err)
 	}
 	if err != nil {
 		return r, err
 	}
-	return in.Record(nowMillis)
+	return in.Record(nowMillis, e)
 }
 
 // Record converts the decoded JSON to a record, and ignores its topic and offset. Only the value is required. A missing
 // timestamp defaults to nowMillis.
-func (in *Object) Record(nowMillis int64) (r Record, err error) {
+func (in *Object) Record(nowMillis int64, e *Encoding) (r Record, err error) {
 	if r.Partition, err = Partition(in.Partition); err != nil {
 		return r, err
 	}
 	if r.Timestamp, err = parseTimestamp(in.Timestamp, nowMillis); err != nil {
 		return r, err
 	}
-	if r.Key, r.Value, err = in.bytes(); err != nil {
+	if r.Key, r.Value, err = in.keyAndValue(e); err != nil {
 		return r, err
-	}
-	if in.ValueExact != nil {
-		// "value_exact" is a copy of a JSON value with its original white space. Use it, unless the two disagree.
-		r.Value = []byte(*in.ValueExact)
-		if !sameTokens(in.Value, r.Value) || !embeddable(r.Value) {
-			return r, errors.New(`"value_exact" is not the JSON of "value": remove it if you have changed the value`)
-		}
 	}
 	r.Headers = slices.Grow(r.Headers, len(in.Headers))
 	for i, h := range in.Headers {
 		key, value, err := h.bytes()
+		if err == nil && !h.hasValue() {
+			err = errNoValue
+		}
 		if err == nil && key == nil {
 			err = errors.New(`missing: "key"`)
 		}
@@ -225,13 +237,15 @@ func Partition(n *Integer) (int, error) {
 	return int(*n), nil
 }
 
+var errNoValue = errors.New(`missing: "value"; for a tombstone, write "value":null`)
+
+// hasValue reports whether the value is given as text, as base64 or as null.
+func (p *pair) hasValue() bool { return p.Value != nil || p.ValueBase64 != nil }
+
 // bytes returns the key and the value, each of which may be given as text or as base64, but not both.
 func (p *pair) bytes() (key, value []byte, err error) {
-	switch {
-	case p.Key != nil && p.KeyBase64 != nil, p.Value != nil && p.ValueBase64 != nil:
+	if p.Key != nil && p.KeyBase64 != nil || p.Value != nil && p.ValueBase64 != nil {
 		return nil, nil, errors.New("has a member both as text and as base64")
-	case p.Value == nil && p.ValueBase64 == nil:
-		return nil, nil, errors.New(`missing: "value"; for a tombstone, write "value":null`)
 	}
 	key, value = p.KeyBase64, p.ValueBase64
 	if p.Key != nil {

@@ -26,16 +26,16 @@ var placeholders = map[byte]func(dst []byte, r *Record) []byte{
 		return time.UnixMilli(r.Timestamp).UTC().AppendFormat(dst, TimeLayout)
 	},
 	'T': func(dst []byte, r *Record) []byte { return strconv.AppendInt(dst, r.Timestamp, 10) },
-	'k': func(dst []byte, r *Record) []byte { return append(dst, r.Key...) },
+	'k': func(dst []byte, r *Record) []byte { return append(dst, r.DecodedKey.Or(r.Key)...) },
 	'v': appendValue,
 	's': appendValue,
 	'h': appendHeaders,
-	'K': func(dst []byte, r *Record) []byte { return appendLength(dst, r.Key) },
-	'V': func(dst []byte, r *Record) []byte { return appendLength(dst, r.Value) },
+	'K': func(dst []byte, r *Record) []byte { return appendLength(dst, r.DecodedKey.Or(r.Key)) },
+	'V': func(dst []byte, r *Record) []byte { return appendLength(dst, r.DecodedValue.Or(r.Value)) },
 	'%': func(dst []byte, _ *Record) []byte { return append(dst, '%') },
 }
 
-func appendValue(dst []byte, r *Record) []byte { return append(dst, r.Value...) }
+func appendValue(dst []byte, r *Record) []byte { return append(dst, r.DecodedValue.Or(r.Value)...) }
 
 // appendLength appends the length of a key or value in decimal, or -1 if it is null.
 func appendLength(dst, b []byte) []byte {
@@ -84,6 +84,15 @@ func ParseTemplate(text string) (t Template, err error) {
 		text = rest[1:]
 	}
 	return t, nil
+}
+
+// Prints reports whether the template's output depends on the record's key, and on its value.
+func (t Template) Prints() (key, value bool) {
+	empty := string(t.Append(nil, &Record{}))
+	probe := &Decoded{JSON: []byte("1")}
+	key = string(t.Append(nil, &Record{DecodedKey: probe})) != empty
+	value = string(t.Append(nil, &Record{DecodedValue: probe})) != empty
+	return key, value
 }
 
 // Append appends r to dst, formatted according to the template.

@@ -116,6 +116,7 @@ type atomicAppend struct {
 	records          [][]batch.Record // records[i] holds the records of batches[i]
 	partitionNumbers []uint32         // element i is the cluster-wide number of the partition of batches[i]
 	slots            []recordSlot     // one for each record, in request order
+	encoding         recordtext.Encoding
 }
 
 // recordSlot locates a record among the batches of an append request: which batch it is in, and its index in that
@@ -147,7 +148,8 @@ func (x *session) prepareAppend(appends []newAppend) (*atomicAppend, error) {
 		}
 	}
 	e, err := x.groupByPartition(appends)
-	dependsOnState := errors.Is(err, errcode.InvalidPartitions) || errors.Is(err, errcode.TopicForbidden)
+	dependsOnState := errors.Is(err, errcode.InvalidPartitions) || errors.Is(err, errcode.TopicForbidden) ||
+		errors.Is(err, errcode.SubjectForbidden)
 	if !dependsOnState || x.caller.CaughtUp() {
 		return e, err
 	}
@@ -162,6 +164,7 @@ func (x *session) prepareAppend(appends []newAppend) (*atomicAppend, error) {
 // stale.
 func (x *session) groupByPartition(appends []newAppend) (*atomicAppend, error) {
 	e := new(atomicAppend)
+	e.encoding.Encode = (&codec{caller: &x.caller}).encode
 	now := time.Now().UnixMilli()
 	for i := range appends {
 		if err := e.add(&x.caller, &appends[i], now); err != nil {
@@ -221,10 +224,10 @@ func (e *atomicAppend) add(c *broker.Caller, a *newAppend, now int64) error {
 	// remaining records go to one random partition.
 	keyless := rand.IntN(len(t.Partitions))
 	for i := range a.Records {
-		r, err := (*recordtext.Object)(&a.Records[i]).Record(now)
+		r, err := (*recordtext.Object)(&a.Records[i]).Record(now, &e.encoding)
 		switch {
 		case err != nil:
-			return errcode.New(errcode.InvalidRequest, "record %d for %s: %w", i+1, a.Topic, err)
+			return errcode.New(recordErrorKind(err), "record %d for %s: %w", i+1, a.Topic, err)
 		case partition != recordtext.NoPartition:
 			if r.Partition != recordtext.NoPartition && r.Partition != partition {
 				return errcode.New(errcode.Contradiction,

@@ -3,6 +3,7 @@ package web
 import (
 	"unicode/utf8"
 
+	"github.com/zue-log/zue/internal/recordtext"
 	"github.com/zue-log/zue/storage/batch"
 )
 
@@ -18,13 +19,14 @@ func sizeOf(r *batch.Record) int {
 	return size
 }
 
-// truncateRecord returns a preview of r, in which each key and value is truncated to n bytes and at most maxCutHeaders
-// headers remain. It never splits a UTF-8 character.
-func truncateRecord(r *batch.Record, n int) batch.Record {
+// truncateRecord turns r into a preview, in which each key and value, raw or decoded, is truncated to n bytes and at
+// most maxCutHeaders headers remain. It reports whether it has removed anything.
+func truncateRecord(r *recordtext.Record, n int) (truncated bool) {
 	shorten := func(b []byte) []byte {
 		if len(b) <= n {
 			return b
 		}
+		truncated = true
 		// Step back to the start of a character, but only a few bytes, because b may not be UTF-8.
 		end := n
 		for end > max(0, n-utf8.UTFMax) && !utf8.RuneStart(b[end]) {
@@ -32,9 +34,16 @@ func truncateRecord(r *batch.Record, n int) batch.Record {
 		}
 		return b[:end]
 	}
-	short := batch.Record{Offset: r.Offset, Timestamp: r.Timestamp, Key: shorten(r.Key), Value: shorten(r.Value)}
-	for _, h := range r.Headers[:min(len(r.Headers), maxCutHeaders)] {
-		short.Headers = append(short.Headers, batch.RecordHeader{Key: shorten(h.Key), Value: shorten(h.Value)})
+	headers := r.Headers
+	r.Record = batch.Record{Offset: r.Offset, Timestamp: r.Timestamp, Key: shorten(r.Key), Value: shorten(r.Value)}
+	for _, h := range headers[:min(len(headers), maxCutHeaders)] {
+		r.Headers = append(r.Headers, batch.RecordHeader{Key: shorten(h.Key), Value: shorten(h.Value)})
 	}
-	return short
+	for _, decoded := range []*recordtext.Decoded{r.DecodedKey, r.DecodedValue} {
+		if len(decoded.Or(nil)) > n {
+			decoded.JSON = shorten(decoded.JSON)
+			decoded.Truncated = true
+		}
+	}
+	return truncated || len(headers) > maxCutHeaders
 }

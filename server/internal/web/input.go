@@ -113,7 +113,10 @@ func structureMemory(body []byte) int {
 	return (elements+maxValueDepth)*elementMemory + namesInValues*nameMemory
 }
 
-// precedesValue reports whether text, a prefix of a JSON document, ends with the field name "value".
+// precedesValue reports whether text, a prefix of a JSON document, ends with the field name "value", "value_decoded" or
+// "key_decoded".
 func precedesValue(text []byte) bool {
-	return bytes.HasSuffix(bytes.TrimRight(text, ": \t\r\n"), []byte(`"value"`))
+	text = bytes.TrimRight(text, ": \t\r\n")
+	return bytes.HasSuffix(text, []byte(`"value"`)) || bytes.HasSuffix(text, []byte(`"value_decoded"`)) ||
+		bytes.HasSuffix(text, []byte(`"key_decoded"`))
 }

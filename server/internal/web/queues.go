@@ -1,6 +1,7 @@
 package web
 
 import (
+	"cmp"
 	"encoding/base64"
 	"encoding/binary"
 	"fmt"
@@ -107,13 +108,20 @@ func receive(x *session, in *jobsOfGroup) (*struct{}, error) {
 	w.header.Set("Content-Type", jsonType)
 	w.body = append(w.buffer(), `{"deliveries":[`...)
 	separator := ""
+	codec := codec{caller: &x.caller}
 	for _, p := range got.Partitions {
 		err := p.Records(&x.caller, func(rec *batch.Record, deliveries int) {
+			defer x.Meter.Keep(x.Meter.Taken())
+			job := recordtext.Record{Record: *rec, Topic: r.Topic, Partition: int(p.Index)}
+			if !in.Raw {
+				// The record is locked, and has used up an attempt, so it is delivered even if decoding fails.
+				codec.failure = cmp.Or(codec.failure, codec.checkTime())
+				codec.decodeRecord(&job)
+			}
 			receipt := receiptText(coordinator.Receipt{Holder: got.Holder, Partition: p.Number, Offset: rec.Offset})
 			out := fmt.Appendf(w.buffer(), `%s{"receipt":"%s","delivery_count":%d,"record":{`, separator, receipt,
 				deliveries)
-			out = recordtext.AppendMembers(out,
-				&recordtext.Record{Record: *rec, Topic: r.Topic, Partition: int(p.Index)}, in.Values, w.flushIfFull)
+			out = recordtext.AppendMembers(out, &job, in.Values, w.flushIfFull)
 			w.body = append(out, "}}"...)
 			separator = ",\n"
 		})

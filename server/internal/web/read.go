@@ -1,6 +1,7 @@
 package web
 
 import (
+	"cmp"
 	"encoding/base64"
 	"encoding/binary"
 	"encoding/json"
@@ -32,9 +33,10 @@ const (
 	freeWhileWaiting = 4 << 10
 )
 
-// ValueFormat holds the query parameter "values" of the endpoints that return records. It is exported for huma.
+// ValueFormat holds the query parameters of all endpoints that return records. It is exported for huma.
 type ValueFormat struct {
 	Values recordtext.ValueFormat `query:"values" enum:"text,json" default:"text" doc:"json returns a value that is a JSON object, array, number or boolean as JSON, and not as a string."`
+	Raw    bool                   `query:"raw" doc:"Do not decode keys and values that have a schema. A search then examines their bytes."`
 }
 
 // Selection holds the parameters that say which records a read returns. It is exported for huma.
@@ -50,7 +52,7 @@ type Selection struct {
 	Order       string              `query:"order" enum:"oldest,newest" default:"oldest" doc:"newest reads backwards. A stream cannot do that."`
 	Limit       int                 `query:"limit" minimum:"1" maximum:"10000" default:"100" doc:"The maximum number of records. A response also ends after 16 MiB, or a second of work. A stream cannot have a limit."`
 	Wait        string              `query:"wait" pattern:"^[0-9]{1,6}([.][0-9]{1,3})?(ms|s|m)?$" patternDescription:"seconds, or a duration such as 500ms" doc:"How long to wait for the first record, such as 30 or 500ms. Capped at one minute."`
-	Search      string              `query:"search" maxLength:"1024" doc:"Only records whose key, value or headers contain this text. The case of ASCII letters does not matter."`
+	Search      string              `query:"search" maxLength:"1024" doc:"Only records whose key, value or headers contain this text, after decoding. The case of ASCII letters does not matter."`
 	Cut         optional[uint16]    `query:"cut" doc:"Shortens keys, values and headers to this many bytes, and to 20 headers."`
 }
 
@@ -102,6 +104,10 @@ type readRequest struct {
 	search     *recordtext.Search
 	headMemory int // bytes of memory reserved for the request line and headers
 
+	codec codec
+	// afterLastScanned is the cursor after the last record that was examined completely, or else the start cursor.
+	afterLastScanned broker.Cursor
+
 	scanned int // records examined
 	found   int // records written to the response
 	bytes   int // size of the written keys, values and headers
@@ -132,6 +138,8 @@ func (x *session) read(topics []string, s *Selection) (err error) {
 	if err := r.seek(backward); err != nil {
 		return err
 	}
+	r.codec.caller = &x.caller
+	r.afterLastScanned = r.reader.Cursor()
 	if x.wantsStream() {
 		return r.follow()
 	}
@@ -184,6 +192,15 @@ func (r *readRequest) seek(backward bool) error {
 	return r.reader.SeekStart()
 }
 
+// cursor returns where the client should continue. After a temporary failure to decode a record, the reader is already
+// past that record, but the client must not skip it.
+func (r *readRequest) cursor() broker.Cursor {
+	if r.codec.failure != nil {
+		return r.afterLastScanned
+	}
+	return r.reader.Cursor()
+}
+
 // appendCursor appends c, the token with which a client continues a read, to dst as 32 characters of base64url.
 // [broker.Cursor] explains the fields, and parseCursor is the inverse.
 func appendCursor(dst []byte, c broker.Cursor) []byte {
@@ -229,6 +246,7 @@ func (r *readRequest) writePage(backward bool) (err error) {
 	var remaining uint64
 	if backward {
 		err = r.reader.Backward(time.Now().Add(r.Limits().Timeouts.Page), visitUntilFull)
+		err = cmp.Or(r.codec.failure, err)
 		remaining, _ = r.reader.Remaining()
 	} else {
 		remaining, err = r.fillPage(visitUntilFull)
@@ -245,7 +263,7 @@ func (r *readRequest) writePage(backward bool) (err error) {
 		w.body = append(w.buffer(), `{"records":[`...)
 	}
 	w.body = fmt.Appendf(w.buffer(), `],"cursor":"%s","start_cursor":"%s","scanned":%d,"remaining":%d}`+"\n",
-		appendCursor(nil, r.reader.Cursor()), appendCursor(nil, startCursor), r.scanned, remaining)
+		appendCursor(nil, r.cursor()), appendCursor(nil, startCursor), r.scanned, remaining)
 	return nil
 }
 
@@ -295,6 +313,9 @@ var errManyWaiting = errcode.New(errcode.Overloaded,
 // forward passes the next records to visit, and reports whether the reader advanced. If there are none, it blocks for
 // at most maxWait or pollTime, whichever is shorter.
 func (r *readRequest) forward(maxWait time.Duration, visit broker.Visit) (advanced bool, err error) {
+	if r.codec.failure != nil {
+		return false, r.codec.failure
+	}
 	if maxWait > 0 {
 		// A waiting read keeps its headers and its reader in memory. Beyond a small allowance, charge them to the
 		// memory limit that it shares with Kafka's fetch sessions.
@@ -311,7 +332,7 @@ func (r *readRequest) forward(maxWait time.Duration, visit broker.Visit) (advanc
 	if errors.Is(err, errcode.Throttled) && r.wantsStream() {
 		return false, r.caller.Pause(broker.ThrottlePause)
 	}
-	return advanced, err
+	return advanced, cmp.Or(r.codec.failure, err)
 }
 
 // shouldStop reports whether the client has disconnected or the server is stopping. To save a system call, it checks
@@ -340,7 +361,7 @@ func (r *readRequest) follow() error {
 // reconnects with Last-Event-ID resumes there.
 func (r *readRequest) appendEventID(dst []byte) []byte {
 	dst = append(dst, "id: "...)
-	dst = appendCursor(dst, r.reader.Cursor())
+	dst = appendCursor(dst, r.cursor())
 	return append(dst, '\n')
 }
 
@@ -391,32 +412,50 @@ func (w *response) writeProblemEvent(p problem) {
 // recordWriter returns a callback that writes each record matching the search to the response as a JSON object. It
 // calls prefix to append what precedes the object, and appends suffix after it.
 func (r *readRequest) recordWriter(prefix func([]byte) []byte, suffix string) broker.Visit {
-	w := &r.out
-	spill := w.flushIfFull
 	return func(topic string, partition int, stored *batch.Record) bool {
-		r.scanned++
-		if !r.search.Matches(stored) {
-			return true
-		}
-		r.found++
+		defer r.Meter.Keep(r.Meter.Taken())
 		rec := recordtext.Record{Record: *stored, Topic: topic, Partition: partition}
-		// The parameter "cut" asks for a preview with truncated keys and values.
-		if r.Cut.set {
-			rec.Record = truncateRecord(stored, int(r.Cut.value))
+		if !r.Raw {
+			r.codec.decodeRecord(&rec)
 		}
-		values := r.Values
-		if len(rec.Value) < len(stored.Value) { // show it as text: 12345 cut to 12 must not look like a JSON number
-			values = recordtext.TextValues
+		if r.codec.failure != nil {
+			return false
 		}
-		out := append(prefix(w.buffer()), '{')
-		out = recordtext.AppendMembers(out, &rec, values, spill)
-		originalSize := sizeOf(stored)
-		truncated := sizeOf(&rec.Record) < originalSize || len(rec.Headers) < len(stored.Headers)
-		if truncated {
-			out = strconv.AppendInt(append(out, `,"size":`...), int64(originalSize), 10)
+		r.scanned++
+		r.afterLastScanned = r.reader.Cursor()
+		if r.search.Matches(rec.Readable()) {
+			r.found++
+			r.writeRecord(&rec, prefix, suffix)
+			if r.WriteError() != nil {
+				return false
+			}
 		}
-		w.body = append(append(out, '}'), suffix...)
-		r.bytes += sizeOf(&rec.Record)
-		return r.WriteError() == nil
+		// Decoding one batch can take long. Interrupt it, so that a page can end, and a stream checks its permissions.
+		if r.codec.spent > r.Limits().Timeouts.Page {
+			r.codec.spent = 0
+			return false
+		}
+		return true
 	}
+}
+
+// writeRecord writes rec to the response as a JSON object, between a prefix and a suffix.
+func (r *readRequest) writeRecord(rec *recordtext.Record, prefix func([]byte) []byte, suffix string) {
+	w := &r.out
+	stored := rec.Record
+	truncated := false
+	if r.Cut.set {
+		truncated = truncateRecord(rec, int(r.Cut.value))
+	}
+	values := r.Values
+	if len(rec.Value) < len(stored.Value) { // show it as text: 12345 cut to 12 must not look like a JSON number
+		values = recordtext.TextValues
+	}
+	out := append(prefix(w.buffer()), '{')
+	out = recordtext.AppendMembers(out, rec, values, w.flushIfFull)
+	if truncated {
+		out = strconv.AppendInt(append(out, `,"size":`...), int64(sizeOf(&stored)), 10)
+	}
+	w.body = append(append(out, '}'), suffix...)
+	r.bytes += sizeOf(&rec.Record) + len(rec.DecodedKey.Or(nil)) + len(rec.DecodedValue.Or(nil))
 }

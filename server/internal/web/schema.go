@@ -1,6 +1,8 @@
 package web
 
 import (
+	"math"
+
 	"github.com/danielgtaylor/huma/v2"
 
 	"github.com/zue-log/zue/internal/recordtext"
@@ -24,6 +26,8 @@ func recordSchema() *huma.Schema {
 		Description: "With values=json: the stored text, if value omits its line breaks or its outer white " +
 			"space. An append accepts it back unchanged.",
 	}
+	addDecodedMembers(s, "key")
+	addDecodedMembers(s, "value")
 	tooPrecise := &huma.Schema{Type: huma.TypeString, Pattern: recordtext.SubMillisecondPattern}
 	s.Properties["timestamp"] = &huma.Schema{
 		Description: "RFC 3339 with at most three decimals, or milliseconds since 1970. null: none. The " +
@@ -34,6 +38,30 @@ func recordSchema() *huma.Schema {
 		},
 	}
 	return s
+}
+
+// addDecodedMembers adds the members of a key or value that has a schema in the registry. part is "key" or "value".
+func addDecodedMembers(s *huma.Schema, part string) {
+	s.Properties[part+"_decoded"] = &huma.Schema{
+		Description: "The " + part + " as JSON. An append encodes it with " + part + "_subject or " + part +
+			"_schema_id, unless the record also has the raw bytes.",
+	}
+	s.Properties[part+"_schema_id"] = positiveInt32("The id of the schema in the registry.")
+	s.Properties[part+"_message"] = nullableString("The full name of the Protobuf message type, if not the first.")
+	s.Properties[part+"_decoded_checksum"] = nullableString(
+		"Lets an append that also has the raw bytes notice that " + part + "_decoded was edited.")
+	s.Properties[part+"_decode_error"] = nullableString("Why the " + part + " was not decoded. An append ignores it.")
+}
+
+func nullableString(description string) *huma.Schema {
+	return &huma.Schema{Type: huma.TypeString, Nullable: true, Description: description}
+}
+
+func positiveInt32(description string) *huma.Schema {
+	return &huma.Schema{
+		Type: huma.TypeInteger, Nullable: true, Minimum: new(1.0), Maximum: new(float64(math.MaxInt32)),
+		Description: description,
+	}
 }
 
 // pairSchema returns the JSON schema of an object with a key and a value, each as text or base64. Records and headers
@@ -77,6 +105,12 @@ func (*newRecord) Schema(r huma.Registry) *huma.Schema {
 	}
 	s.Properties["topic"] = &huma.Schema{Description: "Ignored."}
 	s.Properties["offset"] = &huma.Schema{Description: "Ignored."}
+	for _, part := range []string{"key", "value"} {
+		s.Properties[part+"_subject"] = nullableString("The subject whose schema encodes " + part + "_decoded.")
+		s.Properties[part+"_version"] = positiveInt32("The version of " + part + "_subject. By default, the latest.")
+	}
+	onlyDecoded := &huma.Schema{Required: []string{"value_decoded"}, Not: &huma.Schema{AnyOf: s.OneOf}}
+	s.OneOf = append(s.OneOf, onlyDecoded)
 	return registerSchema(r, "NewRecord", s)
 }
 
@@ -92,6 +126,11 @@ func (*record) Schema(r huma.Registry) *huma.Schema {
 	s.Properties["size"] = &huma.Schema{
 		Type:        huma.TypeInteger,
 		Description: "Only if cut has shortened the record: the bytes of its key, value and headers.",
+	}
+	for _, name := range []string{"key_decoded", "value_decoded"} {
+		s.Properties[name+"_prefix"] = &huma.Schema{
+			Type: huma.TypeString, Description: "Instead of " + name + ", if cut has shortened it: its text's beginning.",
+		}
 	}
 	s.Required = []string{"topic", "partition", "offset", "timestamp", "headers"}
 	return registerSchema(r, "Record", s)

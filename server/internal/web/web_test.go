@@ -12,6 +12,7 @@ import (
 	"github.com/prometheus/client_golang/prometheus/testutil"
 	"github.com/stretchr/testify/require"
 
+	"github.com/zue-log/zue/internal/recordtext"
 	"github.com/zue-log/zue/internal/program"
 	"github.com/zue-log/zue/net/api"
 	"github.com/zue-log/zue/server/internal/broker"
@@ -149,7 +150,8 @@ func TestCursorText(t *testing.T) {
 func TestCutKeepsCharacters(t *testing.T) {
 	r := &batch.Record{Value: []byte("a€b"), Headers: make([]batch.RecordHeader, 100)}
 	for n, want := range []string{"", "a", "a", "a", "a€", "a€b", "a€b"} {
-		short := truncateRecord(r, n)
+		short := recordtext.Record{Record: *r}
+		truncateRecord(&short, n)
 		require.Equal(t, want, string(short.Value))
 		require.NotNil(t, short.Value, "it is no tombstone")
 		require.Nil(t, short.Key)

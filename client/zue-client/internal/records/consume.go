@@ -1,7 +1,6 @@
 package records
 
 import (
-	"bytes"
 	"cmp"
 	"context"
 	"errors"
@@ -18,7 +17,6 @@ import (
 	"github.com/zue-log/zue/internal/program"
 	"github.com/zue-log/zue/internal/progress"
 	"github.com/zue-log/zue/internal/recordtext"
-	"github.com/zue-log/zue/net/wire"
 )
 
 // consumeOptions are the flags of consume and get.
@@ -35,7 +33,9 @@ type consumeOptions struct {
 	follow       bool
 	group        string
 
-	format func(dst []byte, r *recordtext.Record) []byte
+	format                 func(dst []byte, r *recordtext.Record) []byte
+	printsKey, printsValue bool // what format uses
+	raw                    bool // do not decode keys and values that have a schema
 }
 
 // defaultConsumeOptions returns options that select every record.
@@ -48,7 +48,10 @@ const formatHelp = `By default, only the values are printed, each followed by a 
 the format that "produce --json" reads. Add --json-values to print values such as {"order":1} as JSON instead of as
 strings. --format takes a template with escapes, such as \n, and these placeholders:
 
-` + recordtext.Placeholders
+` + recordtext.Placeholders + `
+
+Keys and values that have a schema in the registry (Avro, Protobuf or JSON Schema) are decoded to JSON before they are
+searched and printed, unless you add --raw. --json prints both the bytes and the decoded form.`
 
 func (a *app) consumeCommand() *cobra.Command {
 	o := defaultConsumeOptions()
@@ -111,6 +114,7 @@ func (o *consumeOptions) addFlags(cmd *cobra.Command) {
 	cmd.Flags().IntSliceVarP(&o.partitions, "partition", "p", nil,
 		"read only the partitions with these `numbers`, such as 2 or 0,3")
 	cmd.Flags().Bool("json-values", false, "with --json: print JSON values as nested JSON instead of as strings")
+	cmd.Flags().BoolVar(&o.raw, "raw", false, "do not decode keys and values that have a schema")
 	cmd.Flags().StringP("format", "f", `%v\n`, "`template` for each record")
 	cmd.Flags().Lookup("format").DefValue = "" // the help would show it with other escapes
 }
@@ -151,7 +155,9 @@ func (o *consumeOptions) parseFlags(cmd *cobra.Command, json bool) error {
 	}
 	o.hasFrom = flags.Changed("from")
 	o.format = template.Append
+	o.printsKey, o.printsValue = template.Prints()
 	if json {
+		o.printsKey, o.printsValue = true, true
 		values := recordtext.TextValues
 		if cli.Given(cmd, "json-values") {
 			values = recordtext.JSONValues
@@ -159,23 +165,6 @@ func (o *consumeOptions) parseFlags(cmd *cobra.Command, json bool) error {
 		o.format = func(dst []byte, r *recordtext.Record) []byte { return recordtext.AppendJSON(dst, r, values) }
 	}
 	return nil
-}
-
-// wants reports whether the current record of the iterator t passes the filters --key, --search, --since and --until.
-// With --all, it also rejects the records of deleted and reserved topics.
-func (o *consumeOptions) wants(t *client.Tail) bool {
-	r := t.Record()
-	switch {
-	case o.key != nil && (r.Key == nil || !bytes.Equal(r.Key, o.key)):
-		return false
-	case o.all && (t.Partition().Topic() == "" || wire.ReservedTopic(t.Partition().Topic())):
-		return false
-	case !o.search.Matches(&r):
-		return false
-	case !o.since.IsZero() && time.UnixMilli(r.Timestamp).Before(o.since):
-		return false
-	}
-	return o.until.IsZero() || time.UnixMilli(r.Timestamp).Before(o.until)
 }
 
 const (
@@ -195,7 +184,11 @@ type consumer struct {
 	printed     uint64        // number of records printed
 	recordsRead atomic.Uint64 // number of records read, including those that were filtered out
 
+	decoder decoder
+	record  recordtext.Record // the current record of a scan
+
 	warnedOfTransaction bool
+	warnedOfBytes       map[topicPart]bool // a key or value could not be decoded
 }
 
 // dialConsumer connects to the cluster. The caller must close the consumer's client.
@@ -210,6 +203,11 @@ func (a *app) dialConsumer(ctx context.Context, s cli.Server, o consumeOptions) 
 		return nil, err
 	}
 	c := &consumer{app: a, client: cl, options: o, output: &interruptibleWriter{ctx: ctx, w: a.Stdout}}
+	c.warnedOfBytes = map[topicPart]bool{}
+	c.decoder = decoder{schemaCache: schemaCache{client: cl}, timeout: a.Timeout, misses: map[topicPart]*misses{}}
+	if o.follow { // wait for as long as the cluster is down
+		c.decoder.timeout = math.MaxInt64
+	}
 	if st.Cluster != nil {
 		c.cluster = st.Cluster.ID
 	}
@@ -283,10 +281,8 @@ func (c *consumer) print(ctx context.Context, src *source, afterFlush func() err
 		}
 		return afterFlush()
 	}
-	var record recordtext.Record
-	err := c.scan(ctx, src, c.options.follow, flush, func(t *client.Tail, _ int, _ uint64) bool {
-		record = recordOf(t)
-		out = c.options.format(out, &record)
+	err := c.scan(ctx, src, c.options.follow, flush, func(r *recordtext.Record, _ int, _ uint64) bool {
+		out = c.options.format(out, r)
 		if len(out) >= outputBuffer {
 			write()
 		}
@@ -294,10 +290,6 @@ func (c *consumer) print(ctx context.Context, src *source, afterFlush func() err
 		return failed == nil && c.printed < c.options.count
 	})
 	return cmp.Or(flush(), err) // the records that arrived before a failure are printed, too
-}
-
-func recordOf(t *client.Tail) recordtext.Record {
-	return recordtext.Record{Record: t.Record(), Topic: t.Partition().Topic(), Partition: t.Partition().Index()}
 }
 
 func (a *app) getCommand() *cobra.Command {
@@ -337,9 +329,7 @@ func (a *app) get(ctx context.Context, s cli.Server, topic string, o consumeOpti
 		return err
 	}
 	stopProgress := a.StartCounter("searching", "records", &c.recordsRead)
-	found, err := findLast(ctx, c, src, 1, func(t *client.Tail, _ int, _ uint64) recordtext.Record {
-		return recordOf(t)
-	})
+	found, err := findLast(ctx, c, src, 1, func(r *recordtext.Record, _ int, _ uint64) recordtext.Record { return *r })
 	stopProgress()
 	switch {
 	case err != nil:

@@ -11,6 +11,7 @@ import (
 	"github.com/zue-log/zue/client"
 	"github.com/zue-log/zue/client/zue-client/internal/cli"
 	"github.com/zue-log/zue/internal/program"
+	"github.com/zue-log/zue/internal/recordtext"
 	"github.com/zue-log/zue/internal/units"
 	"github.com/zue-log/zue/net/api"
 	"github.com/zue-log/zue/net/wire"
@@ -228,9 +229,9 @@ func (c *consumer) tail(src *source, follow bool, beforeWait func() error) *clie
 	return c.client.TailInOrder(from, o, src.growing...)
 }
 
-// visitor is called for each record of a scan. t.Record is the record, rangeIndex is the index of its partition in
-// source.ranges, and offset is its offset (its global offset with --all).
-type visitor[T any] func(t *client.Tail, rangeIndex int, offset uint64) T
+// visitor is called for each record of a scan, and must not keep the pointer r. rangeIndex is the index of the record's
+// partition in source.ranges, and offset is its offset (its global offset with --all).
+type visitor[T any] func(r *recordtext.Record, rangeIndex int, offset uint64) T
 
 // scan calls visit for each record of src that passes the filters, until visit returns false. src holds the offset
 // ranges to read, and scan advances them as it goes. Whenever it is about to wait for the server, it calls beforeWait,
@@ -241,8 +242,8 @@ func (c *consumer) scan(
 	for {
 		readIfNoGaps := c.recordsRead.Load() + src.offsetCount()
 		wantsMore := true
-		err := c.scanOnce(ctx, src, follow, beforeWait, func(t *client.Tail, rangeIndex int, offset uint64) bool {
-			wantsMore = visit(t, rangeIndex, offset)
+		err := c.scanOnce(ctx, src, follow, beforeWait, func(r *recordtext.Record, rangeIndex int, offset uint64) bool {
+			wantsMore = visit(r, rangeIndex, offset)
 			return wantsMore
 		})
 		hadGaps := c.recordsRead.Load() < readIfNoGaps
@@ -287,6 +288,7 @@ func (c *consumer) scanOnce(
 	timerRunning := false
 	t := c.tail(src, follow, func() (err error) {
 		stallTimer.Stop()
+		clear(c.decoder.misses)
 		if beforeWait != nil {
 			err = beforeWait()
 		}
@@ -306,8 +308,13 @@ func (c *consumer) scanOnce(
 			stallTimer.Stop()
 			timerRunning = false
 		}
+		// This comes before the range advances, so that a group does not commit a record whose lookup has failed.
+		wanted, err := c.load(ctx, t)
+		if err != nil {
+			return c.explainStall(ctx, err)
+		}
 		c.recordsRead.Add(1)
-		offset := t.Record().Offset
+		offset := c.record.Offset
 		rangeIndex, known := rangeIndexes[t.Partition()]
 		if c.options.all {
 			// With --all, there is a single range, whose offsets count the records of all partitions.
@@ -316,7 +323,7 @@ func (c *consumer) scanOnce(
 		if known { // otherwise the partition is new
 			src.ranges[rangeIndex].from = offset + 1
 		}
-		if c.options.wants(t) && !visit(t, rangeIndex, offset) {
+		if wanted && !visit(&c.record, rangeIndex, offset) {
 			return nil
 		}
 	}
@@ -349,7 +356,9 @@ func (c *consumer) seekLast(ctx context.Context, src *source) error {
 	if src.offsetCount() <= c.options.last {
 		return nil
 	}
-	locate := func(_ *client.Tail, rangeIndex int, offset uint64) location { return location{rangeIndex, offset} }
+	locate := func(_ *recordtext.Record, rangeIndex int, offset uint64) location {
+		return location{rangeIndex, offset}
+	}
 	last, err := findLast(ctx, c, src, c.options.last, locate)
 	// Empty all ranges, and then move each start back to the oldest record that was found in that range.
 	src.skipToEnd()
@@ -371,11 +380,11 @@ func findLast[T any](
 	for complete := n == 0; !complete; {
 		matchesInRange := make([]uint64, len(src.ranges))
 		last = last[:0]
-		collect := func(t *client.Tail, rangeIndex int, offset uint64) bool {
+		collect := func(r *recordtext.Record, rangeIndex int, offset uint64) bool {
 			if uint64(len(last)) == 2*n { // only the newest n are needed, so drop the older half
 				last = slices.Delete(last, 0, int(n))
 			}
-			last = append(last, extract(t, rangeIndex, offset))
+			last = append(last, extract(r, rangeIndex, offset))
 			matchesInRange[rangeIndex]++
 			return true
 		}

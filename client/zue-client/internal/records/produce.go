@@ -11,6 +11,7 @@ import (
 	"os"
 	"strconv"
 	"strings"
+	"time"
 
 	"github.com/spf13/cobra"
 
@@ -29,8 +30,8 @@ const (
 	defaultBatchBytes = 1_000_000
 	maxBatchBytes     = 8 << 20
 	// maxJSONLine limits an input line with --json. It fits the largest record even if every byte needs a 6-byte
-	// escape.
-	maxJSONLine = 6*wire.MaxRecord + 1<<10
+	// escape, together with its decoded key and value.
+	maxJSONLine = 6*wire.MaxRecord + 2*maxDecodedBytes + 16<<10
 )
 
 // produceOptions are the flags of produce.
@@ -45,6 +46,7 @@ type produceOptions struct {
 	json      bool
 	// repartition ignores the "partition" member of JSON input lines.
 	repartition bool
+	encoding    recordtext.Encoding
 
 	conditional    bool   // --expect-offset was given
 	expectedOffset uint64 // if conditional: the offset that the first record must get
@@ -63,11 +65,16 @@ the same way as in Kafka's Java client. Records without a key are spread over th
 With --json, each line is a record in the format that "consume --json" prints. Only "value" is required, and it can be
 a string or nested JSON, as in {"value":{"order":1}}. A record keeps its partition number if <topic> has that partition.
 
+With --value-subject or --key-subject, each value or key is JSON, which produce encodes with the subject's schema from
+the registry. If a line does not match, produce names the field, and stops without storing the lines that it has not
+sent yet.
+
 When a connection breaks or the leader changes, produce retries for up to --timeout, without creating duplicates. If
 it fails, it reports which lines were stored.`,
 		Example: `  zue-client produce orders < lines.txt
   zue-client produce orders --key-separator '\t' --header source=import < orders.tsv
   zue-client produce orders --key 17 --tombstone
+  zue-client produce orders --value-subject orders-value < orders.jsonl
   zue-client produce invoices --key 17 --file invoice.pdf
   zue-client consume orders --json | zue-client produce copy --json`,
 		Args: cli.WantArgs("topic"), ValidArgsFunction: cli.Positions(a.TopicNames()),
@@ -94,6 +101,8 @@ it fails, it reports which lines were stored.`,
 	flags.StringP("compression", "z", "none", "compression `codec`: none, gzip, snappy, lz4 or zstd")
 	flags.Var(cli.SizeFlag(&o.batchBytes), "batch-bytes",
 		"maximum size of the records in one request (default 1MB, or the topic's max.message.bytes if that is less)")
+	addSchemaFlags(cmd, "key", &o.encoding.Key)
+	addSchemaFlags(cmd, "value", &o.encoding.Value)
 	cli.CompleteFlag(cmd, "compression", cli.Words("none", "gzip", "snappy", "lz4", "zstd"))
 	return cmd
 }
@@ -106,6 +115,7 @@ func (o *produceOptions) parseFlags(cmd *cobra.Command) (err error) {
 		cli.Exclusive(cmd, "json", "key", "key-separator", "file", "tombstone"),
 		cli.Exclusive(cmd, "key-separator", "file", "tombstone"), cli.Exclusive(cmd, "file", "tombstone"),
 		cli.Needs(cmd, "tombstone", "key"), cli.Needs(cmd, "repartition", "json"),
+		checkSchemaFlags(cmd, "key", o.encoding.Key), checkSchemaFlags(cmd, "value", o.encoding.Value),
 	); err != nil {
 		return err
 	}
@@ -137,6 +147,8 @@ func (o *produceOptions) parseFlags(cmd *cobra.Command) (err error) {
 	case flags.Changed("batch-bytes") && (o.batchBytes < 1 || o.batchBytes > maxBatchBytes):
 		return program.Usagef("--batch-bytes %d: must be between 1 and %s",
 			o.batchBytes, units.ExactSize(maxBatchBytes))
+	case o.encoding.Key.Subject != "" && o.key == nil && o.separator == nil && !o.json:
+		return program.Usagef("--key-subject: needs --key, --key-separator or --json")
 	case o.partition < 0:
 		return program.Usagef("--partition %d: must be 0 or more", o.partition)
 	case !flags.Changed("partition"):
@@ -157,16 +169,18 @@ func (a *app) produce(ctx context.Context, s cli.Server, name string, o produceO
 	if err != nil {
 		return cli.NeedsPermission(api.PermissionWrite, err)
 	}
-	only, err := o.onlyPartition(topic)
-	if err != nil {
-		return err
-	}
 	if o.batchBytes == 0 {
 		if o.batchBytes, err = batchBytesOf(limited, topic); err != nil {
 			return err
 		}
 	}
-	p := &producer{app: a, options: o, topic: topic, fixedPartition: only, appender: c.AtomicProducer()}
+	p := &producer{app: a, options: o, topic: topic, appender: c.AtomicProducer()}
+	if err := p.prepareEncoding(ctx, c); err != nil {
+		return err
+	}
+	if p.fixedPartition, err = p.options.onlyPartition(topic); err != nil {
+		return err
+	}
 	return p.run(ctx)
 }
 
@@ -209,6 +223,9 @@ func (p *producer) fill(ctx context.Context, f *filler) error {
 			return err
 		}
 		f.line = 1
+		if value, err = o.encoding.EncodeValue(value); err != nil {
+			return fmt.Errorf("%s: %w", o.file, err)
+		}
 		record := client.Record{Timestamp: f.now, Key: o.key, Value: value, Headers: o.headers}
 		if err := f.add(&record, p.fixedPartition, 0); err != nil {
 			return fmt.Errorf("%s: %w", o.file, err)
@@ -216,7 +233,7 @@ func (p *producer) fill(ctx context.Context, f *filler) error {
 		return nil
 	}
 	limit := wire.MaxRecord
-	if o.json {
+	if o.linesAreJSON() {
 		limit = maxJSONLine
 	}
 	for lines := cli.NewLineReader(f, limit); ctx.Err() == nil; {
@@ -254,9 +271,15 @@ func (o *produceOptions) readValue(stdin io.Reader) ([]byte, error) {
 		defer file.Close()
 		input = file
 	}
-	// A longer input is not truncated silently: even a value of this length is refused later as too large.
-	return io.ReadAll(io.LimitReader(input, wire.MaxBatchBody))
+	value, err := io.ReadAll(io.LimitReader(input, wire.MaxBatchBody))
+	if len(value) == wire.MaxBatchBody {
+		return nil, fmt.Errorf("%s: %w", o.file, errTooLarge)
+	}
+	return value, err
 }
+
+// linesAreJSON reports whether each input line has JSON, rather than the very bytes to store.
+func (o *produceOptions) linesAreJSON() bool { return o.json || o.encoding.Value.Subject != "" }
 
 // addLine parses one input line into a record, and adds it to f. size is the line's length including its newline.
 func (p *producer) addLine(f *filler, line []byte, size int) (err error) {
@@ -266,17 +289,28 @@ func (p *producer) addLine(f *filler, line []byte, size int) (err error) {
 		Record:    client.Record{Timestamp: f.now, Key: o.key, Value: line, Headers: o.headers},
 	}
 	switch {
-	case o.json && len(bytes.TrimSpace(line)) == 0:
+	case o.linesAreJSON() && len(bytes.TrimSpace(line)) == 0:
 		return nil
 	case o.json:
-		if r, err = recordtext.ParseJSON(line, f.now); err != nil {
+		if r, err = o.encoding.ParseJSON(line, f.now); err != nil {
 			return err
 		}
 		r.Headers = append(r.Headers, o.headers...)
 	case o.separator != nil:
 		if key, value, found := bytes.Cut(line, o.separator); found {
-			r.Key, r.Value = key, value
+			r.Value = value
+			if r.Key, err = o.encoding.EncodeKey(key); err != nil {
+				return err
+			}
 		}
+	}
+	if !o.json && o.encoding.Value.Subject != "" {
+		if r.Value, err = o.encoding.EncodeValue(r.Value); err != nil {
+			return err
+		}
+	}
+	if p.usesSchemas && f.holdUntil.IsZero() {
+		f.holdUntil = time.Now().Add(schemaHoldTime)
 	}
 	return f.add(&r.Record, p.partitionOf(&r, f.line), size)
 }

@@ -16,6 +16,7 @@ import (
 	"github.com/zue-log/zue/client"
 	"github.com/zue-log/zue/client/zue-client/internal/cli"
 	"github.com/zue-log/zue/internal/program"
+	"github.com/zue-log/zue/internal/recordtext"
 	"github.com/zue-log/zue/internal/units"
 	"github.com/zue-log/zue/net/wire"
 	"github.com/zue-log/zue/storage/batch"
@@ -31,6 +32,9 @@ const (
 	// maxSpread limits the number of partitions over which the keyless records of one request are spread. More
 	// partitions would make the batches small.
 	maxSpread = 64
+	// schemaHoldTime is how long the first records with a schema wait for more input, so that nothing of a short input
+	// is stored if one of its lines does not match.
+	schemaHoldTime = time.Second
 )
 
 // round holds the records of consecutive input lines, which produce appends in one atomic request.
@@ -63,6 +67,8 @@ type filler struct {
 	filling, sent        *round
 	maxBytes, maxRecords int  // the limits of one round
 	eager                bool // hand over a partial round while the input blocks
+	// holdUntil is the time before which no partial round is handed over.
+	holdUntil time.Time
 
 	line uint64 // the number of the current line
 	now  int64  // when the latest input arrived, in Unix milliseconds; the default timestamp
@@ -76,7 +82,13 @@ func (f *filler) Read(p []byte) (n int, err error) {
 		defer close(done)
 		n, err = f.input.Read(p)
 	}()
-	if f.eager && len(f.filling.records) > 0 {
+	if hold := time.Until(f.holdUntil); hold > 0 {
+		select {
+		case <-time.After(hold):
+		case <-done:
+		}
+	}
+	if f.eager && !time.Now().Before(f.holdUntil) && len(f.filling.records) > 0 {
 		select {
 		case f.partial <- f.filling:
 			f.swap()
@@ -142,6 +154,7 @@ type producer struct {
 	// Each warning is printed only once. These fields belong to the filler's goroutine.
 	warnedOfMismatch bool // a line names another partition than its key would get
 	warnedOfMissing  bool // a line names a partition that the topic does not have
+	usesSchemas      bool // a key or value was encoded
 
 	records, inputBytes atomic.Uint64 // stored so far
 
@@ -206,8 +219,9 @@ func (p *producer) run(ctx context.Context) error {
 	}()
 	stopProgress := p.app.StartProgress("producing", "records", &p.records, &p.inputBytes)
 	err := p.fill(reading, f)
-	// With --expect-offset, an input that fits into one round is stored completely or not at all.
-	if err == nil || !p.options.conditional {
+	// With --expect-offset or schemas, an input that fits into one round is stored completely or not at all.
+	_, mismatch := errors.AsType[*recordtext.EncodingError](err)
+	if err == nil || !p.options.conditional && !mismatch {
 		f.flush()
 	}
 	close(f.full)

@@ -241,6 +241,7 @@ func (w *queueWorker) receive(ctx context.Context, limit uint64) (jobs []job, er
 	var response receiveResponse
 	body := map[string]any{"topic": w.topic, "limit": limit}
 	call := w.newCall("receive", body, &response)
+	call.path += "?raw=true" // jobs get the stored bytes
 	if w.from != "" {
 		body["from"] = w.from
 	}

@@ -1,0 +1,141 @@
+package web
+
+import (
+	"errors"
+	"fmt"
+	"time"
+
+	"github.com/zue-log/zue/internal/recordtext"
+	"github.com/zue-log/zue/internal/schema"
+	"github.com/zue-log/zue/internal/schema/format"
+	"github.com/zue-log/zue/server/internal/broker"
+	"github.com/zue-log/zue/server/internal/errcode"
+	"github.com/zue-log/zue/server/internal/limit"
+)
+
+const (
+	// The JSON of a key or value can have decodedBaseBytes, plus decodedFactor times the stored length, but at most
+	// maxDecodedBytes. The limit depends on the length so that a small record needs only a small reservation.
+	decodedBaseBytes = 128 << 10
+	decodedFactor    = 100
+	maxDecodedBytes  = 8 << 20
+	// Decoding or encoding needs workFactor times the length of its input in memory, but at most maxWorkMemory.
+	workFactor    = 100
+	maxWorkMemory = 24 << 20
+	// maxCodecTime limits the decoding or encoding of a request that, unlike a read, cannot be continued with a cursor.
+	maxCodecTime = 10 * time.Second
+)
+
+// codec decodes and encodes the keys and values of one request with their schemas. It caches nothing, so that a stream
+// notices new schemas and revoked permissions. Its methods can wait, which sends the buffered part of the response.
+// The memory of their results stays reserved until the caller releases it.
+type codec struct {
+	caller *broker.Caller
+	spent  time.Duration // on keys and values with schemas
+	// failure is the first error that is no property of a record, such as a lack of memory. It ends all decoding.
+	failure error
+}
+
+// decodeRecord sets the decoded key and value of r. If c.failure is set afterwards, another attempt may decode more.
+func (c *codec) decodeRecord(r *recordtext.Record) {
+	r.DecodedKey = c.decode(r.Key)
+	r.DecodedValue = c.decode(r.Value)
+}
+
+// decode returns nil unless data is in the wire format and the cluster uses schemas.
+func (c *codec) decode(data []byte) *recordtext.Decoded {
+	id, payload, ok := schema.Split(data)
+	if !ok || !c.caller.HasSchemas() {
+		return nil
+	}
+	if c.failure == nil {
+		decoded, err := c.decodePayload(id, payload)
+		if err == nil {
+			return decoded
+		}
+		switch errcode.Of(err).Kind {
+		case errcode.UnknownSchema, errcode.SubjectForbidden, errcode.TooLarge:
+			return &recordtext.Decoded{SchemaID: id, Err: err}
+		}
+		c.failure = err
+	}
+	return &recordtext.Decoded{SchemaID: id, Err: fmt.Errorf("temporary failure: %w", c.failure)}
+}
+
+// decodePayload returns an error if it does not get the schema or the memory.
+func (c *codec) decodePayload(id int32, payload []byte) (*recordtext.Decoded, error) {
+	defer c.finishStep(time.Now())
+	parsed, err := c.caller.ParsedSchema(id)
+	if err != nil {
+		return nil, err
+	}
+	meter := c.caller.Meter
+	before := meter.Taken()
+	maxBytes := min(decodedBaseBytes+decodedFactor*len(payload), maxDecodedBytes)
+	if err := meter.Take(limit.GrowthFactor*maxBytes + min(workFactor*len(payload), maxWorkMemory)); err != nil {
+		return nil, err
+	}
+	decoded := recordtext.DecodePayload(parsed, id, payload, maxBytes)
+	// What remains is the JSON, and the names of its members, which are collected when it is validated.
+	meter.Keep(before + bodyFactor*len(decoded.JSON))
+	return decoded, nil
+}
+
+// finishStep accounts for the time of one key or value, and lets other connections run.
+func (c *codec) finishStep(began time.Time) {
+	c.spent += time.Since(began)
+	c.caller.Meter.Yield()
+}
+
+// checkTime returns an error once the request has used up maxCodecTime.
+func (c *codec) checkTime() error {
+	if c.spent <= maxCodecTime {
+		return nil
+	}
+	return errcode.New(errcode.Overloaded,
+		"converting the records with their schemas has taken more than %s: retry with fewer records", maxCodecTime)
+}
+
+// encode implements [recordtext.Encoding.Encode].
+func (c *codec) encode(choice recordtext.SchemaChoice, text []byte) ([]byte, error) {
+	if err := c.checkTime(); err != nil {
+		return nil, err
+	}
+	defer c.finishStep(time.Now())
+	id, parsed, err := c.find(choice)
+	if err != nil {
+		return nil, err
+	}
+	meter := c.caller.Meter
+	before := meter.Taken()
+	if err := meter.Take(decodedBaseBytes + min(workFactor*len(text), maxWorkMemory)); err != nil {
+		return nil, err
+	}
+	encoded, err := recordtext.EncodeJSON(parsed, id, text, choice.Message)
+	meter.Keep(before)
+	if err != nil {
+		return nil, err
+	}
+	// Defaults can make the result much longer than the request. It is copied once more, into a batch.
+	return encoded, meter.Take(cap(encoded) + len(encoded))
+}
+
+// find returns the chosen schema and its id.
+func (c *codec) find(choice recordtext.SchemaChoice) (int32, format.Schema, error) {
+	if choice.Subject != "" {
+		return c.caller.ParsedVersion(choice.Subject, choice.Version)
+	}
+	parsed, err := c.caller.ParsedSchema(choice.ID)
+	return choice.ID, parsed, err
+}
+
+// recordErrorKind classifies an error of [recordtext.Object.Record].
+func recordErrorKind(err error) errcode.Kind {
+	if coded, ok := errors.AsType[*errcode.Error](err); ok {
+		return coded.Kind
+	}
+	if _, ok := errors.AsType[*recordtext.EncodingError](err); ok {
+		return errcode.InvalidRecord
+	}
+	return errcode.InvalidRequest
+}
