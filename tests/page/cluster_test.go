@@ -9,6 +9,7 @@ import (
 	"net/http/httptest"
 	"net/http/httputil"
 	"net/url"
+	"slices"
 	"sync"
 	"sync/atomic"
 	"testing"
@@ -47,7 +48,8 @@ type cluster struct {
 
 func startCluster(t *testing.T, options ...zuetest.Option) *cluster {
 	t.Helper()
-	options = append(options, zuetest.Nodes(3), zuetest.Topic("orders", 3), zuetest.User("root", password),
+	options = slices.Insert(options, 0, zuetest.User("root", password)) // the first user is the administrator
+	options = append(options, zuetest.Nodes(3), zuetest.Topic("orders", 3),
 		zuetest.User("clerk", password, api.ACL{Permission: api.PermissionRead, Pattern: "orders"}, api.ACL{Permission: api.PermissionWrite, Pattern: "inbox*"},
 			api.ACL{Permission: api.PermissionDescribeConfigs, Pattern: "orders"}, api.ACL{Permission: api.PermissionRead, Pattern: "group:*"}))
 	c := &cluster{Cluster: zuetest.Start(t, options...), t: t}

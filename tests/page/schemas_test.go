@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"math"
 	"strconv"
+	"strings"
 	"testing"
 
 	"github.com/stretchr/testify/require"
@@ -126,6 +127,17 @@ func TestSubjectVersions(t *testing.T) {
 	b.see("#schema .problem", "9")
 	b.open("subjects/missing")
 	b.see(".problem", "missing")
+
+	// Long schemas with changes at both ends: the lines between them are folded, or replaced if they are too many.
+	for lines, want := range map[int]string{100: "86 unchanged lines", 5000: `+   "examples"`} {
+		subject := fmt.Sprint("long-", lines)
+		for _, title := range []string{"old", "new"} {
+			c.register(subject, api.JSONSchema, fmt.Sprintf(`{"description":%q,"examples":[%s0],"title":%[1]q}`,
+				title, strings.Repeat("0,", lines-1)))
+		}
+		b.open("subjects/" + subject + "?compare=1")
+		b.see(".diff", `-   "description": "old"`, want, `+   "title": "new"`)
+	}
 }
 
 func TestDecodedRecords(t *testing.T) {
@@ -173,6 +185,23 @@ func TestDecodedRecords(t *testing.T) {
 	b.checkLayout("record-not-decoded")
 	b.open("schemas/99")
 	b.see(".problem", "99")
+}
+
+func TestSchemasWithoutQuorum(t *testing.T) {
+	c := startCluster(t)
+	id := c.register("orders-value", api.Avro, orderSchema)
+	c.produce(&kgo.Record{Topic: "orders", Value: avroOrder(id, 1, "Pen")},
+		&kgo.Record{Topic: "orders", Value: avroOrder(99, 2, "Ink")})
+	b := c.browse("root")
+	c.Stop(c.follower%3 + 1)
+	c.Stop((c.follower+1)%3 + 1)
+	b.see("#headline", "Appends are refused")
+	b.click("Schemas")
+	b.click("orders-value")
+	b.see("#schema", `"name": "Order"`)
+	b.see("#stale", "may be outdated")
+	b.click("orders")
+	b.see("#records", `"item":"Pen"`, "not decoded")
 }
 
 func TestProduceWithSchema(t *testing.T) {
