@@ -1,0 +1,91 @@
+// Package jsonschema implements JSON Schema, drafts 4 to 2020-12, for the schema registry.
+// docs/reference/schemas-jsonschema.md describes its behaviour.
+//
+// A library resolves references and validates records. It cannot be interrupted, so its work is estimated before it is
+// called. The comparison of two schemas works on a graph of nodes, which hides the differences between the drafts.
+package jsonschema
+
+import (
+	"fmt"
+
+	"github.com/zue-log/zue/internal/schema/format"
+)
+
+type schema struct {
+	canonical  string
+	normalized string
+	root       *node
+}
+
+// Parse parses a JSON Schema, which has draft 7 unless its $schema names another. A $ref can refer only to the schema
+// itself, to its imports, and to the metaschemas of the drafts.
+func Parse(source format.Source) (format.Schema, error) {
+	reader := jsonReader{keepOrder: true, allowDuplicates: true}
+	ordered, err := reader.read([]byte(source.Text))
+	if err != nil {
+		return nil, err
+	}
+	canonical := string(appendJSON(nil, ordered))
+	documents, err := readDocuments(source)
+	if err != nil {
+		return nil, err
+	}
+	compiled, err := documents.compile()
+	if err != nil {
+		return nil, err
+	}
+	root, err := buildGraph(compiled, documents)
+	if err != nil {
+		return nil, err
+	}
+	return &schema{canonical: canonical, normalized: documents.normalized, root: root}, nil
+}
+
+// Canonical implements [format.Schema].
+func (s *schema) Canonical() string { return s.canonical }
+
+// Normalized implements [format.Schema].
+func (s *schema) Normalized() string { return s.normalized }
+
+// CanRead implements [format.Schema].
+func (s *schema) CanRead(writer format.Schema) []format.Incompatibility {
+	other, ok := writer.(*schema)
+	if !ok {
+		return problem(format.Undecided, "#", "the writer's schema is not a JSON Schema")
+	}
+	c := newComparison()
+	found := c.under("#", c.check(s.root, other.root))
+	if c.exhausted() {
+		return problem(format.Undecided, "#", "the reader's schema and the writer's schema are too complex to compare")
+	}
+	return found
+}
+
+// Decode implements [format.Schema]. It does not validate the record: most serializers do not either, and people need
+// to see what those have written.
+func (s *schema) Decode(payload []byte, maxBytes int) ([]byte, string, error) {
+	line, err := compact(payload)
+	if len(line) > maxBytes {
+		return nil, "", fmt.Errorf("the record is longer than %d bytes as JSON", maxBytes)
+	}
+	return line, "", err
+}
+
+// Encode implements [format.Schema].
+func (s *schema) Encode(dst, text []byte, message string) ([]byte, error) {
+	if message != "" {
+		return nil, fmt.Errorf("message %.100q: only a Protobuf schema has messages", message)
+	}
+	value, err := new(jsonReader).read(text)
+	if err != nil {
+		return nil, err
+	}
+	if err := validate(s.root, value); err != nil {
+		return nil, err
+	}
+	line, err := compact(text)
+	if err != nil {
+		return nil, err
+	}
+	return append(dst, line...), nil
+}
