@@ -16,13 +16,15 @@ import (
 	"github.com/zue-log/zue/server/internal/limit"
 )
 
-const (
-	// cacheMemory limits the parsed schemas that a node keeps, in bytes. Each is taken to need parsedFactor times the
-	// length of its texts, plus parsedMemory. That is the worst case of Protobuf; usual schemas need a tenth.
-	cacheMemory  = 64 << 20
-	parsedFactor = 260
-	parsedMemory = 32 << 10
-)
+// cacheMemory limits the parsed schemas that a node keeps, in bytes, as parsedMemory estimates them.
+const cacheMemory = 64 << 20
+
+// parsedFactors has the most memory that we have measured for a parsed schema, for each byte of its texts. Usual
+// schemas need 15 to 60.
+var parsedFactors = map[string]int{api.Avro: 40, api.Protobuf: 260, api.JSONSchema: 1000}
+
+// parsedMemory estimates the bytes that a parsed schema keeps at worst. The languages' limits bound that.
+func parsedMemory(b Bundle) int { return min(32<<10+parsedFactors[b.schema.Type]*b.Bytes(), 40<<20) }
 
 // Parser parses and compares schemas. It runs only one such step at a time, so that hostile schemas can occupy only one
 // processor, and none of the memory for other requests. Its methods may be called concurrently. They wait until ctx
@@ -102,7 +104,7 @@ func (p *Parser) parse(b Bundle) (format.Schema, error) {
 	}
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	entry := cachedSchema{parsed, parsedMemory + parsedFactor*b.Bytes()}
+	entry := cachedSchema{parsed, parsedMemory(b)}
 	p.cacheBytes += entry.bytes
 	for key, other := range p.cache { // in random order
 		if p.cacheBytes <= cacheMemory {
