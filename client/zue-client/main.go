@@ -19,6 +19,7 @@ import (
 	"github.com/zue-log/zue/client/zue-client/internal/cluster"
 	"github.com/zue-log/zue/client/zue-client/internal/groups"
 	"github.com/zue-log/zue/client/zue-client/internal/records"
+	"github.com/zue-log/zue/client/zue-client/internal/schemas"
 	"github.com/zue-log/zue/client/zue-client/internal/topics"
 	"github.com/zue-log/zue/client/zue-client/internal/users"
 	"github.com/zue-log/zue/client/zue-client/internal/work"
@@ -43,6 +44,7 @@ func newRoot(a *cli.App) *cobra.Command {
 	root.AddCommand(records.Commands(a)...)
 	root.AddCommand(work.Commands(a)...)
 	root.AddCommand(topics.Commands(a)...)
+	root.AddCommand(schemas.Commands(a)...)
 	root.AddCommand(groups.Commands(a)...)
 	root.AddCommand(users.Commands(a)...)
 	root.AddCommand(cluster.Commands(a)...)

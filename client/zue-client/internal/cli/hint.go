@@ -182,6 +182,7 @@ var codeHints = map[wire.Code]string{
 	wire.CodeChangeRefused:      "\"zue-client status\" shows the nodes, and \"zue-client doctor\" their problems",
 	wire.CodeUnknownTopic:       "\"zue-client topic list\" shows all topics, \"zue-client topic describe\" their partitions, and \"zue-client topic create\" adds a topic",
 	wire.CodeTopicExists:        "\"zue-client topic describe\" shows the topic",
+	wire.CodeUnknownSchema:      "\"zue-client schema list\" shows all subjects, or the versions of one",
 	wire.CodeTLSRequired:        "set --tls-ca to the certificate file of the CA that signed the server's certificate",
 	wire.CodeUnauthenticated: "authenticate with --user or --key-file; see \"zue-client user --help\". " +
 		"For single sign-on, run \"zue-client login\" or \"zue-client logout\"",
