@@ -58,9 +58,10 @@ func (im *Importer) Finish(ctx context.Context, o FinishOptions) (*Finished, err
 		return nil, errors.New(`no selected topic is being imported from this source: begin with "import run"`)
 	}
 	if len(first.topics) == 0 {
-		// An earlier call has finished all topics. Only check that nobody has written to the source since.
+		// An earlier call has finished all topics. Check that nobody has written to the source since, and copy the
+		// schemas, in case that call had no registry.
 		im.warnOfGrowth(ctx, first.finished)
-		return &Finished{Others: first.unselected}, nil
+		return &Finished{Others: first.unselected}, im.finishSchemas(ctx, first)
 	}
 	const follow = false
 	if err := im.Run(ctx, follow); err != nil {
@@ -86,6 +87,9 @@ func (im *Importer) Finish(ctx context.Context, o FinishOptions) (*Finished, err
 	}
 	done, err := im.copyMetadata(ctx, s, groups)
 	if err != nil {
+		return nil, err
+	}
+	if err := im.finishSchemas(ctx, s); err != nil {
 		return nil, err
 	}
 	return done, im.finishTopics(ctx, checked)

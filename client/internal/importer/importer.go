@@ -15,6 +15,7 @@ import (
 	"time"
 
 	"github.com/twmb/franz-go/pkg/kgo"
+	"github.com/twmb/franz-go/pkg/sr"
 
 	"github.com/zue-log/zue/client"
 )
@@ -30,12 +31,18 @@ func (s Selection) Has(topic string) bool {
 	return (s.Topics == nil || s.Topics.MatchString(topic)) && (s.Exclude == nil || !s.Exclude.MatchString(topic))
 }
 
-// Options configures an [Importer]. Only Selection and BytesPerSecond are optional.
+// Options configures an [Importer]. Only Selection, BytesPerSecond and the fields about schemas are optional.
 type Options struct {
 	Source *kgo.Client
 	// Zue and ZueKafka connect to the target cluster as an administrator, with Zue's protocol and with Kafka's.
 	Zue      *client.Client
 	ZueKafka *kgo.Client
+
+	// Registry is the source's schema registry. Its subjects are copied, except for those that match ExcludeSubjects.
+	Registry        *sr.Client
+	ExcludeSubjects *regexp.Regexp
+	// SkipSchemas confirms that Registry is nil on purpose.
+	SkipSchemas bool
 
 	Selection Selection
 	// BytesPerSecond limits the rate at which records are read from the source; 0 means no limit.
@@ -57,14 +64,17 @@ type Importer struct {
 
 	settings settingsCheck
 
+	registry     registry
+	schemasDueAt time.Time // when Run compares the registries again; zero before the first time
+
 	// These maps are keyed by Zue's cluster-wide partition number. A topic is represented by its first partition.
 	settingsCopied    map[uint32]bool  // the topics whose settings have been copied
 	verifiedEpochs    leaderEpochs     // the source's leader epoch at the last successful check for truncation
 	previousLogStarts map[uint32]int64 // the source's log start offset in the previous round
 
 	// The counters that Progress reports.
-	records, bytes, lag, refused, compared atomic.Int64
-	lagKnown                               atomic.Bool
+	records, bytes, lag, refused, compared, schemas atomic.Int64
+	lagKnown                                        atomic.Bool
 
 	mu        sync.Mutex // guards the following fields, which the copying goroutines share
 	warned    map[string]bool
@@ -78,6 +88,7 @@ func New(o Options) *Importer {
 		opts:              o,
 		source:            source{Client: o.Source, timeout: o.Timeout, pace: pacer{bytesPerSecond: o.BytesPerSecond}},
 		settings:          settingsCheck{zue: o.ZueKafka, timeout: o.Timeout},
+		registry:          registry{client: o.Registry, timeout: o.Timeout},
 		settingsCopied:    map[uint32]bool{},
 		verifiedEpochs:    map[uint32]int32{},
 		previousLogStarts: map[uint32]int64{},
@@ -94,13 +105,21 @@ type Progress struct {
 	// Lag is the number of offsets that remain to be copied, up to the source's last known end offsets. It includes
 	// gaps and open transactions. It is -1 if the end offset of any partition is unknown.
 	Lag      int64 `json:"lag"`
-	Refused  int64 `json:"refused_topics"` // number of topics that cannot be imported; Lag excludes them
-	Compared int64 `json:"compared"`       // records of the source that [Importer.Finish] has compared
+	Refused  int64 `json:"refused_topics"`    // number of topics that cannot be imported; Lag excludes them
+	Compared int64 `json:"compared"`          // records of the source that [Importer.Finish] has compared
+	Schemas  int64 `json:"schemas,omitempty"` // number of versions of subjects copied
 }
 
 // Progress returns the progress. It does not block.
 func (im *Importer) Progress() Progress {
-	p := Progress{im.records.Load(), im.bytes.Load(), max(im.lag.Load(), 0), im.refused.Load(), im.compared.Load()}
+	p := Progress{
+		Records:  im.records.Load(),
+		Bytes:    im.bytes.Load(),
+		Lag:      max(im.lag.Load(), 0),
+		Refused:  im.refused.Load(),
+		Compared: im.compared.Load(),
+		Schemas:  im.schemas.Load(),
+	}
 	if !im.lagKnown.Load() {
 		p.Lag = -1
 	}

@@ -22,10 +22,19 @@ type Plan struct {
 	Finished []string       `json:"finished"` // topics that an earlier import has finished
 	Groups   []string       `json:"groups"`   // whose offsets would be copied
 	ACLs     int            `json:"acls"`     // that would be copied
-	// Refused has a message for each topic that cannot be imported. Left has one for everything else that would not be
-	// copied, such as unsupported settings and ACLs.
+	// Refused has a message for each topic or schema that cannot be imported. Left has one for everything else that
+	// would not be copied, such as unsupported settings and ACLs.
 	Refused []string `json:"refused"`
 	Left    []string `json:"left_behind"`
+
+	Schemas *PlannedSchemas `json:"schemas,omitempty"` // nil without a registry
+}
+
+// PlannedSchemas counts what the source's schema registry has.
+type PlannedSchemas struct {
+	Subjects int `json:"subjects"`
+	Versions int `json:"versions"`
+	Missing  int `json:"missing"` // the versions that remain to be copied
 }
 
 // PlannedTopic is a topic that would be copied.
@@ -55,6 +64,9 @@ func (im *Importer) Plan(ctx context.Context) (*Plan, error) {
 	}
 	for _, c := range s.conflicts {
 		plan.Refused = append(plan.Refused, c.Error())
+	}
+	if err := im.planSchemas(ctx, plan); err != nil {
+		return nil, err
 	}
 	groups, err := im.groups(ctx, s, nil)
 	if err != nil {

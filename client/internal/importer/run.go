@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"maps"
+	"net/http"
 	"slices"
 	"time"
 
@@ -46,9 +47,10 @@ func (im *Importer) Run(ctx context.Context, follow bool) error {
 			clear(im.settingsCopied)
 			clear(im.suspended) // needs no lock, because no goroutine is copying between rounds
 		}
-		bytesBefore := im.bytes.Load()
+		before := im.Progress()
 		s, complete, err := im.copyRound(ctx)
-		if err == nil || errors.Is(err, errOvertaken) || im.bytes.Load() > bytesBefore {
+		copiedSome := im.bytes.Load() > before.Bytes || im.schemas.Load() > before.Schemas
+		if err == nil || errors.Is(err, errOvertaken) || copiedSome {
 			lastProgress = time.Now()
 		}
 		stuck := err != nil && !follow && time.Since(lastProgress) > im.opts.Timeout
@@ -84,6 +86,8 @@ var errOvertaken = errors.New("another import has copied these records")
 func isPermanent(err error) bool {
 	return refusedWith(err, wire.CodeForbidden, wire.CodeUnauthenticated) ||
 		refusedWith(err, wire.CodeInvalidMessage, wire.CodeSerialization) ||
+		errors.Is(err, errSchemas) ||
+		hasStatus(err, http.StatusUnauthorized, http.StatusForbidden) ||
 		errors.Is(err, kerr.TopicAuthorizationFailed) ||
 		errors.Is(err, kerr.ClusterAuthorizationFailed) ||
 		errors.Is(err, kerr.SaslAuthenticationFailed)
@@ -138,6 +142,10 @@ func (im *Importer) prepare(ctx context.Context) (*snapshot, error) {
 	for {
 		s, err := im.takeSnapshot(ctx)
 		if err != nil {
+			return nil, err
+		}
+		// The schemas come first, so that nothing is copied if their ids mean something else in Zue.
+		if err := im.followSchemas(ctx, s); err != nil {
 			return nil, err
 		}
 		if changed, err := im.syncTopics(ctx, s); err != nil || !changed {

@@ -58,9 +58,13 @@ func (im *Importer) settingsOf(ctx context.Context, topics []*topic) (map[string
 			if d.Err != nil {
 				return nil, fmt.Errorf("describe the settings of the source's topic %s: %w", d.Name, d.Err)
 			}
-			if all[d.Name], err = im.settings.check(ctx, d.Configs); err != nil {
+			configs, refused := im.withoutBrokenValidation(d.Configs)
+			settings, err := im.settings.check(ctx, configs)
+			if err != nil {
 				return nil, err
 			}
+			settings.refused = append(refused, settings.refused...)
+			all[d.Name] = settings
 		}
 	}
 	return all, nil

@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"maps"
 	"net"
+	"net/http"
 	"regexp"
 	"slices"
 	"strings"
@@ -28,6 +29,7 @@ const importProgressInterval = 2 * time.Second
 // importFlags are the flags that the import commands share.
 type importFlags struct {
 	source          kafkaSource
+	registry        registrySource
 	topics, exclude string
 	rate            int
 }
@@ -38,7 +40,7 @@ func (a *app) importCommand() *cobra.Command {
 		Short: "Migrate topics from Kafka, keeping their offsets",
 		Long: `import copies topics from a Kafka cluster. Each record keeps its partition, offset, timestamp, key, value
 and headers, so consumers can continue where they left off. import only reads from Kafka. In Zue, you must be an
-administrator.
+administrator. With --from-registry, import also copies a schema registry, with its ids and versions.
 
 You can interrupt each command and run it again. For a step-by-step guide, see docs/guides/migrate-from-kafka.md.`,
 		Example: `  zue-client import plan --from kafka1:9092
@@ -83,6 +85,7 @@ func (a *app) withImporter(
 	cmd *cobra.Command, f *importFlags, action func(context.Context, *importer.Importer) error,
 ) *cobra.Command {
 	f.source.flags(cmd.Flags())
+	f.registry.flags(cmd.Flags())
 	f.addSelection(cmd)
 	cmd.Args = cli.WantArgs()
 	cmd.RunE = a.OnServer(func(cmd *cobra.Command, s cli.Server, _ []string) (err error) {
@@ -93,6 +96,11 @@ func (a *app) withImporter(
 			Warn:           func(message string) { a.Warn("%s", message) },
 		}
 		if o.Selection, err = f.selection(); err != nil {
+			return err
+		}
+		transport := &http.Transport{Proxy: http.ProxyFromEnvironment, MaxIdleConnsPerHost: importer.Connections}
+		defer transport.CloseIdleConnections()
+		if err := f.registry.configure(ctx, &o, transport); err != nil {
 			return err
 		}
 		if o.Source, err = f.source.dial(ctx, a.Timeout); err != nil {
@@ -111,6 +119,9 @@ func (a *app) withImporter(
 		if err := im.CheckClusters(ctx); err != nil {
 			return err
 		}
+		if err := im.CheckRegistry(ctx); err != nil {
+			return err
+		}
 		err = action(ctx, im)
 		if errors.As(err, new(*net.OpError)) && !errors.As(err, new(*client.OpError)) {
 			// Drop the error's type: it may come from Kafka, but the hints for network errors are about Zue.
@@ -126,7 +137,7 @@ func (a *app) importPlanCommand() *cobra.Command {
 		Use:   "plan --from <host:port>",
 		Short: "Show what an import would copy, and what it would not",
 		Long: `plan is a dry run. It shows the topics, groups and ACLs that an import would copy, the size of the topics,
-and everything that would not be copied. The exit code is 1 if a topic cannot be imported.`,
+and everything that would not be copied. The exit code is 1 if a topic or a schema cannot be imported.`,
 		Example: `  zue-client import plan --from kafka1:9092 --topics 'orders.*'`,
 	}
 	return a.withImporter(cmd, new(importFlags), func(ctx context.Context, im *importer.Importer) error {
@@ -159,6 +170,10 @@ func planText(plan *importer.Plan) string {
 	text := t.String() + fmt.Sprintf("\nwould copy %s with %s (size: %s), the offsets of %s, and %s\n",
 		units.Count(len(plan.Topics), "topic"), units.Count(total.Partitions, "partition"), size(total.Bytes),
 		units.Count(len(plan.Groups), "group"), units.Count(plan.ACLs, "ACL"))
+	if s := plan.Schemas; s != nil {
+		text += fmt.Sprintf("would copy %d of %s in %s\n",
+			s.Missing, units.Count(s.Versions, "schema version"), units.Count(s.Subjects, "subject"))
+	}
 	return text + section("groups", plan.Groups) + section("already imported", plan.Finished) +
 		section("would not be copied", plan.Left) + section("would be refused", plan.Refused)
 }
@@ -222,7 +237,11 @@ func progressText(p importer.Progress) string {
 	case p.Refused > 0:
 		lag += fmt.Sprintf(", without %s that cannot be imported", units.Count(p.Refused, "topic"))
 	}
-	return fmt.Sprintf("copied %s (%s); the lag is %s", units.Count(p.Records, "record"), units.Size(p.Bytes), lag)
+	copied := fmt.Sprintf("%s (%s)", units.Count(p.Records, "record"), units.Size(p.Bytes))
+	if p.Schemas > 0 {
+		copied += " and " + units.Count(p.Schemas, "schema version")
+	}
+	return fmt.Sprintf("copied %s; the lag is %s", copied, lag)
 }
 
 func (a *app) importFinishCommand() *cobra.Command {
@@ -263,6 +282,9 @@ without these flags, finish includes the topics that have been created in the so
 			units.Count(done.ACLs, "ACL"), units.Count(p.Compared, "record"), units.Count(len(done.Topics), "topic"))
 		if len(done.Topics) == 0 {
 			text = "the import is already finished\n"
+		}
+		if p.Schemas > 0 {
+			text = "copied " + units.Count(p.Schemas, "more schema version") + "\n" + text
 		}
 		return a.Print(text+section("topics that were not selected", done.Others), struct {
 			*importer.Finished
@@ -326,5 +348,6 @@ func (a *app) abortImport(ctx context.Context, s cli.Server, selection importer.
 	if err := c.AbortImports(a.Limit(ctx), confirmed); err != nil {
 		return err
 	}
+	a.warnOfImportMode(ctx, c)
 	return a.Print(fmt.Sprintf("deleted %s\n", count)+section("topics", names), map[string][]string{"topics": names})
 }
