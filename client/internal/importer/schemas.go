@@ -126,7 +126,7 @@ func (im *Importer) enterImportMode(ctx context.Context, d *schemaDiff) error {
 	if err != nil {
 		return err
 	}
-	if mode == api.ModeReadOnly || mode == api.ModeReadOnlyOverride {
+	if isReadOnly(mode) {
 		if d.upToDate() {
 			return nil
 		}
@@ -137,6 +137,8 @@ func (im *Importer) enterImportMode(ctx context.Context, d *schemaDiff) error {
 	_, err = call(ctx, im, api.AlterSchemaSettings, change)
 	return err
 }
+
+func isReadOnly(mode string) bool { return mode == api.ModeReadOnly || mode == api.ModeReadOnlyOverride }
 
 // copyVersion adds a version to Zue, or soft-deletes it if it exists there.
 func (im *Importer) copyVersion(ctx context.Context, s *sourceSchema, exists bool) error {
@@ -170,8 +172,8 @@ func (im *Importer) copyVersion(ctx context.Context, s *sourceSchema, exists boo
 }
 
 // compareSchemaSettings returns the changes that give Zue the source's settings, with that for the registry as a whole
-// first, and notes about the settings that are not copied. It never overwrites a setting that was made in Zue, and
-// leaves the registry's settings alone if they also apply to subjects that are not imported.
+// first, and notes about the settings that are not copied. It never overwrites a setting that was made in Zue. It also
+// leaves read-only subjects alone, and the registry's settings if they apply to subjects that are not imported.
 func (im *Importer) compareSchemaSettings(
 	ctx context.Context, d *schemaDiff,
 ) (changes []api.SchemaSettingsChange, notes []string, err error) {
@@ -190,13 +192,13 @@ func (im *Importer) compareSchemaSettings(
 			scope = "the registry"
 			registryMode = wanted.Mode
 			kept.Mode = "" // the import has set it
-			if d.shared {
-				kept.Compatibility = zue.Effective.Compatibility
-				kept.Normalize = new(kept.Normalize != nil && *kept.Normalize)
-				kept.Mode = api.ModeReadWrite
-			}
 		} else if wanted.Mode == registryMode {
 			wanted.Mode = "" // registries can report an inherited mode like the subject's own
+		}
+		if subject == "" && d.shared || isReadOnly(kept.Mode) {
+			kept.Compatibility = zue.Effective.Compatibility
+			kept.Normalize = cmp.Or(zue.Effective.Normalize, new(false))
+			kept.Mode = cmp.Or(kept.Mode, api.ModeReadWrite)
 		}
 		for _, name := range unsupported {
 			notes = append(notes, fmt.Sprintf("%s: Zue does not have the setting %s", scope, name))
