@@ -173,7 +173,8 @@ func startForeignRegistry(t *testing.T) (flags, secretFile string) {
 			id++
 			number := fmt.Sprint(2*i + 1)
 			numbers = append(numbers, number)
-			responses[path+"/"+number] = fmt.Sprintf(`{"subject":%q,"version":%s,"id":%d,%s}`, subject, number, id, members)
+			responses[path+"/"+number] = fmt.Sprintf(`{"subject":%q,"version":%s,"id":%d,%s}`,
+				subject, number, id, members)
 		}
 		responses[path] = "[" + strings.Join(numbers, ",") + "]"
 	}
@@ -222,5 +223,6 @@ func TestImportSchemasFromForeignRegistry(t *testing.T) {
 	require.Contains(t, target.ok(finishQuickly+from+" --exclude-subjects [^g].*"), "subject rules: it matches")
 	require.Contains(t, target.ok("schema show --id 1 -J"), `"owner":"ann"`)
 	require.NotContains(t, target.ok("schema show --id 2 -J"), "owner")
-	require.Regexp(t, `1 +1 +AVRO\n3 +2 +AVRO\n5 +3 +AVRO\n.*FULL and the mode READWRITE`, target.ok("schema list good"))
+	require.Regexp(t, `1 +1 +AVRO\n3 +2 +AVRO\n5 +3 +AVRO\n.*FULL and the mode READWRITE`,
+		target.ok("schema list good"))
 }

@@ -138,7 +138,9 @@ func (im *Importer) enterImportMode(ctx context.Context, d *schemaDiff) error {
 	return err
 }
 
-func isReadOnly(mode string) bool { return mode == api.ModeReadOnly || mode == api.ModeReadOnlyOverride }
+func isReadOnly(mode string) bool {
+	return mode == api.ModeReadOnly || mode == api.ModeReadOnlyOverride
+}
 
 // copyVersion adds a version to Zue, or soft-deletes it if it exists there.
 func (im *Importer) copyVersion(ctx context.Context, s *sourceSchema, exists bool) error {
@@ -217,7 +219,8 @@ func (im *Importer) compareSchemaSettings(
 func dropKept(wanted *api.SchemaSettings, kept api.SchemaSettings) (differences []string) {
 	note := func(name string, source, zue any) {
 		if source != zue {
-			differences = append(differences, fmt.Sprintf("%s is %v in the source, but Zue keeps %v", name, source, zue))
+			differences = append(differences,
+				fmt.Sprintf("%s is %v in the source, but Zue keeps %v", name, source, zue))
 		}
 	}
 	if wanted.Compatibility != "" && kept.Compatibility != "" {

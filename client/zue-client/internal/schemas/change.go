@@ -24,8 +24,8 @@ func (a *app) deleteCommand() *cobra.Command {
 		Use:     "delete <subject>",
 		Aliases: []string{"rm"},
 		Short:   "Delete a subject, or one of its versions",
-		Long: `delete soft-deletes versions: new schemas are no longer compared with them, but their records can still be
-decoded. To erase soft-deleted versions, run the command again with --permanent. Their records can then no longer be
+		Long: `delete soft-deletes versions: new schemas are no longer compared with them, but their records can still
+be decoded. To erase soft-deleted versions, run the command again with --permanent. Their records can then no longer be
 decoded, unless another subject has the same schema.`,
 		Example: `  zue-client schema delete orders-value --version 2
   zue-client schema delete orders-value --version 2 --permanent`,
@@ -83,8 +83,10 @@ func (a *app) alterCommand() *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "alter [<subject>]",
 		Short: "Change the compatibility level or the mode of a subject, or of the registry",
-		Long: `alter changes the settings of a subject. Without a subject, it changes those of the registry, which apply to
-each subject that has none of its own. The value "default" removes a setting. Without flags, alter prints the settings.`,
+		Long: `alter changes the settings of a subject. Without a subject, it changes those of the registry, which
+apply to each subject that has none of its own. The value "default" removes a setting.
+
+Without flags, alter prints the settings.`,
 		Example: `  zue-client schema alter orders-value --compatibility FULL_TRANSITIVE
   zue-client schema alter --mode READONLY`,
 		Args:              optionalSubject,

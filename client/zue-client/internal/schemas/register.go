@@ -25,8 +25,8 @@ func (a *app) registerCommand() *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "register <subject> {<file> | -}",
 		Short: "Add a schema to a subject, as its next version",
-		Long: `register reads a schema from a file, or from standard input for "-", and adds it to a subject. It fails if
-the schema breaks the subject's compatibility level. If the subject already has the schema, nothing changes.`,
+		Long: `register reads a schema from a file, or from standard input for "-", and adds it to a subject. It fails
+if the schema breaks the subject's compatibility level. If the subject already has the schema, nothing changes.`,
 		Example: `  zue-client schema register orders-value order.avsc
   zue-client schema register payments-value payment.proto --reference money.proto=money:1`,
 	}

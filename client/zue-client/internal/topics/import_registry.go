@@ -94,6 +94,7 @@ func (s *registrySource) configure(ctx context.Context, o *importer.Options, tra
 func (a *app) warnOfImportMode(ctx context.Context, c *client.Client) {
 	settings, err := client.Call(a.Limit(ctx), c, api.GetSchemaSettings, api.SchemaScope{})
 	if err == nil && settings.Effective.Mode == api.ModeImport {
-		a.Warn("the imported schemas remain, and the registry stays in the mode IMPORT: %s", importer.OpenRegistryAdvice)
+		a.Warn("the imported schemas remain, and the registry stays in the mode IMPORT: %s",
+			importer.OpenRegistryAdvice)
 	}
 }
