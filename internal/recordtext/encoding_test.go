@@ -27,7 +27,7 @@ func TestChecksumNoticesOnlyEdits(t *testing.T) {
 		}
 	}
 	golden, _ := checksumOf([]byte(`{"a":[-1.5,"é",null,0]}`), "shop.Order")
-	require.Equal(t, "GOLDEN", golden, "earlier exports could no longer be imported")
+	require.Equal(t, "2ikg5u80vp49z", golden, "earlier exports could no longer be imported")
 }
 
 const withSchema7 = "\x00\x00\x00\x00\x07x"
