@@ -1,10 +1,12 @@
 package main
 
 import (
+	"bufio"
 	"encoding/base64"
 	"encoding/binary"
 	"fmt"
 	"io"
+	"net"
 	"strings"
 	"sync/atomic"
 	"testing"
@@ -135,11 +137,41 @@ func TestDecodedAfterLateRegistration(t *testing.T) {
 	require.Equal(t, exitOK, (<-done).code)
 }
 
+// peekedConn is a connection whose first bytes are already in a buffer.
+type peekedConn struct {
+	net.Conn
+	in *bufio.Reader
+}
+
+func (c peekedConn) Read(b []byte) (int, error) { return c.in.Read(b) }
+
+// splitProtocols returns an address that passes Zue's protocol to one proxy and Kafka's to another, because a proxy
+// with a script understands only Zue's.
+func splitProtocols(t *testing.T, native, kafka *wiretest.Server) string {
+	listener := harness.Listen(t)
+	t.Cleanup(func() { _ = listener.Close() })
+	go func() {
+		for {
+			conn, err := listener.Accept()
+			if err != nil {
+				return
+			}
+			peeked, proxy := peekedConn{conn, bufio.NewReader(conn)}, native
+			if first, _ := peeked.in.Peek(1); string(first) == "\x00" { // only Kafka's lengths are big-endian
+				proxy = kafka
+			}
+			proxy.Serve(peeked)
+		}
+	}()
+	return listener.Addr().String()
+}
+
 func TestDecodedGroupSkipsNothingAfterFailedLookup(t *testing.T) {
 	t.Parallel()
-	var healthy atomic.Bool
-	s := wiretest.Start(t, wiretest.Options{Script: func(_ int, f wire.Frame) *wiretest.Action {
-		if wiretest.Calls(f, api.GetSchema) && !healthy.Load() {
+	m := wiretest.StartMember(t)
+	healthy := wiretest.Start(t, wiretest.Options{Member: m})
+	s := wiretest.Start(t, wiretest.Options{Member: m, Script: func(_ int, f wire.Frame) *wiretest.Action {
+		if wiretest.Calls(f, api.GetSchema) {
 			return wiretest.Refuse(wire.CodeSerialization, "broken")
 		}
 		return nil
@@ -147,9 +179,8 @@ func TestDecodedGroupSkipsNothingAfterFailedLookup(t *testing.T) {
 	addSubject(t, s, "v", api.Avro, `"long"`)
 	mustProduce(t, s, `{"value":"plain"}`+"\n"+`{"value_decoded":3,"value_subject":"v"}`, "default --json")
 	requireFailure(t, s, "look up schema 1", at(t, s, "consume", "default --search 3"))
-	got := at(t, s, "consume", "default --group g")
+	got := runCommand(t.Context(), nil, harness.ClientArgs("consume", splitProtocols(t, s, healthy), "default", "-g=g")...)
 	require.Equal(t, exitFailed, got.code)
 	require.Equal(t, "plain\n", got.stdout)
-	healthy.Store(true)
-	require.Equal(t, ok("3\n"), at(t, s, "consume", "default --group g"))
+	require.Equal(t, ok("3\n"), at(t, healthy, "consume", "default --group g"))
 }

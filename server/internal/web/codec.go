@@ -19,9 +19,9 @@ const (
 	decodedBaseBytes = 128 << 10
 	decodedFactor    = 100
 	maxDecodedBytes  = 8 << 20
-	// Decoding or encoding needs workFactor times the length of its input in memory, but at most maxWorkMemory.
-	workFactor    = 100
-	maxWorkMemory = 24 << 20
+	// Decoding or encoding needs up to workFactor times the length of its input in memory, but at most maxWorkMemory.
+	workFactor    = 300
+	maxWorkMemory = 64 << 20
 	// maxCodecTime limits the decoding or encoding of a request that, unlike a read, cannot be continued with a cursor.
 	maxCodecTime = 10 * time.Second
 )
@@ -72,13 +72,19 @@ func (c *codec) decodePayload(id int32, payload []byte) (*recordtext.Decoded, er
 	meter := c.caller.Meter
 	before := meter.Taken()
 	maxBytes := min(decodedBaseBytes+decodedFactor*len(payload), maxDecodedBytes)
-	if err := meter.Take(limit.GrowthFactor*maxBytes + min(workFactor*len(payload), maxWorkMemory)); err != nil {
+	if err := meter.Take(c.workMemory(len(payload), maxBytes)); err != nil {
 		return nil, err
 	}
 	decoded := recordtext.DecodePayload(parsed, id, payload, maxBytes)
 	// What remains is the JSON, and the names of its members, which are collected when it is validated.
 	meter.Keep(before + bodyFactor*len(decoded.JSON))
 	return decoded, nil
+}
+
+// workMemory returns the memory to reserve for a conversion. Few records need that much, so the estimate is capped
+// rather than making a small server refuse all large records.
+func (c *codec) workMemory(inputBytes, outputBytes int) int {
+	return min(workFactor*inputBytes+limit.GrowthFactor*outputBytes, maxWorkMemory, c.caller.Meter.Remaining()*3/4)
 }
 
 // finishStep accounts for the time of one key or value, and lets other connections run.
@@ -108,7 +114,7 @@ func (c *codec) encode(choice recordtext.SchemaChoice, text []byte) ([]byte, err
 	}
 	meter := c.caller.Meter
 	before := meter.Taken()
-	if err := meter.Take(decodedBaseBytes + min(workFactor*len(text), maxWorkMemory)); err != nil {
+	if err := meter.Take(c.workMemory(len(text), decodedBaseBytes)); err != nil {
 		return nil, err
 	}
 	encoded, err := recordtext.EncodeJSON(parsed, id, text, choice.Message)
