@@ -428,6 +428,8 @@ func (r *Reader) Forward(timeout time.Duration, visit Visit) (moved bool, err er
 	if waits && c.Meter.Gone() {
 		return false, nil // do not decompress records for a client that has disconnected
 	}
+	// The fetch has refreshed only its own copy of the caller, but visit may check permissions too, such as on schemas.
+	c.refreshPermissions()
 	if added, err := r.addNewPartitions(); added || err != nil { // a new partition may have earlier records
 		return added, err
 	}
