@@ -107,3 +107,15 @@ func TestSchemaUsage(t *testing.T) {
 		require.Contains(t, got.stderr, want, line)
 	}
 }
+
+func TestTopicCopyNeedsTheSameSchemas(t *testing.T) {
+	t.Parallel()
+	source, target := startRegistryNode(t), startRegistryNode(t)
+	source.register("default-value", `"int"`)
+	command := "topic copy default --as copy --from " + source.address()
+	source.ok(command)
+	target.fails(command, "its id 1 is unknown")
+	target.register("other", `"string"`)
+	target.fails(command, "belongs to another schema")
+	target.ok(command + " --skip-schemas")
+}

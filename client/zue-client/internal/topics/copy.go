@@ -28,6 +28,7 @@ type copyOptions struct {
 	groups       bool
 	skipGroups   []string
 	allowExpired bool
+	skipSchemas  bool
 }
 
 func (a *app) copyTopicCommand() *cobra.Command {
@@ -66,6 +67,8 @@ groups must have no members in the target cluster.`,
 		"do not copy the offsets of this `group`; can be repeated")
 	cmd.Flags().BoolVar(&o.allowExpired, "allow-expired", false,
 		"copy the topic even if its retention will remove records at once")
+	cmd.Flags().BoolVar(&o.skipSchemas, "skip-schemas", false,
+		"copy the topic even if the target does not have the schemas of <name>-key and <name>-value")
 	return cmd
 }
 
@@ -83,6 +86,11 @@ func (a *app) copyTopic(ctx context.Context, sourceServer, targetServer cli.Serv
 	defer target.Close()
 	o.as = cmp.Or(o.as, name)
 	c := topicCopy{app: a, copyOptions: o, source: source, target: target, commits: map[string][]api.GroupOffset{}}
+	if !o.skipSchemas {
+		if err := c.checkSchemas(ctx, name); err != nil {
+			return fmt.Errorf("nothing was copied: %w", err)
+		}
+	}
 	if o.groups { // before begin records the end offsets, so that no committed offset is beyond them
 		if err := c.findGroups(ctx, name); err != nil {
 			return fmt.Errorf("nothing was copied: %w", err)
