@@ -46,7 +46,8 @@ func TestDecodedRecords(t *testing.T) {
 	const flags = "default --key-subject k --value-subject v "
 	const small, large = `{"count":3}` + "\n", `{"count":9007199254740993}` + "\n"
 	mustProduce(t, s, `"a"=`+small+"\n"+`"b"=`+large, flags+"-K =")
-	require.Equal(t, wiretest.Record{Key: []byte("\x00\x00\x00\x00\x02\x02a"), Value: []byte("\x00\x00\x00\x00\x01\x06")},
+	require.Equal(t,
+		wiretest.Record{Key: []byte("\x00\x00\x00\x00\x02\x02a"), Value: []byte("\x00\x00\x00\x00\x01\x06")},
 		s.Records()[0])
 	for args, want := range map[string]string{
 		"":                           small + large,
@@ -128,7 +129,8 @@ func TestDecodedAfterLateRegistration(t *testing.T) {
 	stdin, typed := io.Pipe()
 	done := make(chan result)
 	go func() {
-		done <- runCommand(t.Context(), stdin, harness.ClientArgs("produce", s.Address(), "default", "--value-subject=v")...)
+		done <- runCommand(t.Context(), stdin,
+			harness.ClientArgs("produce", s.Address(), "default", "--value-subject=v")...)
 	}()
 	fmt.Fprintln(typed, 4)
 	f.await(early + "\n4\n")
@@ -179,7 +181,8 @@ func TestDecodedGroupSkipsNothingAfterFailedLookup(t *testing.T) {
 	addSubject(t, s, "v", api.Avro, `"long"`)
 	mustProduce(t, s, `{"value":"plain"}`+"\n"+`{"value_decoded":3,"value_subject":"v"}`, "default --json")
 	requireFailure(t, s, "look up schema 1", at(t, s, "consume", "default --search 3"))
-	got := runCommand(t.Context(), nil, harness.ClientArgs("consume", splitProtocols(t, s, healthy), "default", "-g=g")...)
+	got := runCommand(t.Context(), nil,
+		harness.ClientArgs("consume", splitProtocols(t, s, healthy), "default", "-g=g")...)
 	require.Equal(t, exitFailed, got.code)
 	require.Equal(t, "plain\n", got.stdout)
 	require.Equal(t, ok("3\n"), at(t, healthy, "consume", "default --group g"))

@@ -44,8 +44,9 @@ func TestExportKeepsTheBytes(t *testing.T) {
 		`"value_message":"M","value_decoded":{"n":1},`: {JSON: []byte(`{"n":1}`), Message: "M"},
 		`"key_schema_id":7,"key_decoded":null,`:        {JSON: []byte(`null`)},
 		`"value_decode_error":"bad ?"`:                 {Err: errors.New("bad \xff")},
-		"duplicate":                                    {JSON: []byte(`{"n":1,"n":2}`)},
-		"50 levels":                                    {JSON: []byte(strings.Repeat("[", 51) + strings.Repeat("]", 51))},
+
+		"duplicate": {JSON: []byte(`{"n":1,"n":2}`)},
+		"50 levels": {JSON: []byte(strings.Repeat("[", 51) + strings.Repeat("]", 51))},
 	} {
 		line := exported(d)
 		require.Contains(t, line, want)

@@ -129,7 +129,8 @@ func (*record) Schema(r huma.Registry) *huma.Schema {
 	}
 	for _, name := range []string{"key_decoded", "value_decoded"} {
 		s.Properties[name+"_prefix"] = &huma.Schema{
-			Type: huma.TypeString, Description: "Instead of " + name + ", if cut has shortened it: its text's beginning.",
+			Type:        huma.TypeString,
+			Description: "Instead of " + name + ", if cut has shortened it: its text's beginning.",
 		}
 	}
 	s.Required = []string{"topic", "partition", "offset", "timestamp", "headers"}

@@ -53,7 +53,8 @@ func (c *consumer) decode(ctx context.Context, part string, data []byte) (*recor
 	if decoded != nil && decoded.Err != nil && !c.warnedOfBytes[of] {
 		c.warnedOfBytes[of] = true
 		c.app.Warn("cannot decode the %s at offset %d of %s/%d: %v; such %ss are treated as bytes, "+
-			"and --json shows the reason for each", part, c.record.Offset, of.topic, c.record.Partition, decoded.Err, part)
+			"and --json shows the reason for each",
+			part, c.record.Offset, of.topic, c.record.Partition, decoded.Err, part)
 	}
 	return decoded, err
 }
