@@ -80,6 +80,9 @@ func (e *encoder) value(n *node, v *value, depth int) error {
 	case "int", "long":
 		return e.integer(n, v)
 	case "float", "double":
+		if e.inDefault && v.kind == '"' {
+			return mismatch(n, v)
+		}
 		return e.float(n, v)
 	case "string":
 		e.text(v.text)
@@ -129,9 +132,10 @@ func (e *encoder) float(n *node, v *value) error {
 	}
 	f, err := strconv.ParseFloat(v.text, n.bits())
 	exact, isNumber := parseNumber(v.text)
-	// strconv takes up to a thousand times as long for such numbers.
-	if magnitude := max(exact.exponent, -exact.exponent); len(exact.digits) > 17 || magnitude > 300 {
-		e.steps += min(magnitude, 500)
+	// strconv takes up to a thousand times as long for a number with many digits, or outside the type's normal range.
+	subnormal := math.Abs(f) < 0x1p-1022 || n.kind == "float" && math.Abs(f) < 0x1p-126
+	if len(exact.digits) > 17 || subnormal || math.IsInf(f, 0) {
+		e.steps += min(max(exact.exponent, -exact.exponent, len(exact.digits)), 500)
 	}
 	if err != nil || v.kind == '0' && !isNumber {
 		return fmt.Errorf("%s is out of range for a %s", v, n)
@@ -250,6 +254,11 @@ func (e *encoder) record(n *node, v *value, depth int) error {
 func (e *encoder) fillDefault(f field, depth int) error {
 	if f.defaultValue == absent {
 		return errors.New("is missing, and has no default")
+	}
+	// Java reads "NaN" as a number only if it is the default of a float or double, not inside a union or an array.
+	if f.typ.isFloat() && isNonFinite(f.defaultValue.text) {
+		e.steps++
+		return e.float(f.typ, f.defaultValue)
 	}
 	if e.inDefault {
 		return e.value(f.typ, f.defaultValue, depth)

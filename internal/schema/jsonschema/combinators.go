@@ -42,7 +42,8 @@ func (c *comparison) proveByCases(condition *node, known facts, direct problems)
 		} else if len(condition.parts) < len(union.parts) {
 			rule = "SUM_TYPE_NARROWED"
 		}
-		summary := problem(rule, "", "the reader's schema may refuse values of %s/%d in the writer's schema", keyword, i)
+		summary := problem(rule, "",
+			"the reader's schema may refuse values of %s/%d in the writer's schema", keyword, i)
 		summary.add(c.under(pointer(keyword, strconv.Itoa(i)), found))
 		return summary
 	}
@@ -62,24 +63,29 @@ func (c *comparison) holdsForEachType(condition *node, known facts) bool {
 
 // checkUnion looks for one branch that accepts all of the writer's values.
 func (c *comparison) checkUnion(union *node, known facts) problems {
-	var candidates, excluded []int
+	var candidates []int
 	for i := 0; i < len(union.parts) && !c.exhausted(); i++ {
-		if c.excludes(known, union.parts[i]) {
-			excluded = append(excluded, i)
-		} else {
+		if !c.impossible(known.with(union.parts[i]), discriminatorDepth) {
 			candidates = append(candidates, i)
 		}
-		if union.op == opOne && len(candidates) > 1 {
+		if union.op != opOne || len(candidates) < 2 {
+			continue
+		}
+		// This proof costs more than the one above, so it is only tried when two branches compete.
+		candidates = slices.DeleteFunc(candidates, func(j int) bool { return c.excludes(known, union.parts[j]) })
+		if len(candidates) > 1 {
 			return problem("COMBINED_TYPE_SUBSCHEMAS_CHANGED", "", "a value of the writer's schema may match both "+
 				"oneOf/%d and oneOf/%d in the reader's schema, which makes it invalid; use anyOf, "+
 				"or a required property with a different const in each branch", candidates[0], i)
 		}
 	}
-	// An excluded branch can still match with the help of its defaults.
-	for _, i := range slices.Concat(candidates, excluded) {
-		if len(c.check(union.parts[i], known...)) == 0 {
-			return nil
-		}
+	accepts := func(branch *node) bool { return len(c.check(branch, known...)) == 0 }
+	if slices.ContainsFunc(candidates, func(i int) bool { return accepts(union.parts[i]) }) {
+		return nil
+	}
+	// An excluded branch can still match with the help of its defaults, or because the writer has no such values.
+	if slices.ContainsFunc(union.parts, accepts) {
+		return nil
 	}
 	if len(candidates) == 1 {
 		return c.check(union.parts[candidates[0]], known...)
