@@ -249,21 +249,26 @@ func (d *dev) start(ctx context.Context) error {
 func (d *dev) printJSON() error {
 	addresses := d.cluster.Addresses()
 	return json.NewEncoder(d.stdout).Encode(map[string]any{
-		"address":   addresses[0],
-		"addresses": addresses,
-		"dir":       d.options.Dir,
+		"address":             addresses[0],
+		"addresses":           addresses,
+		"dir":                 d.options.Dir,
+		"schema_registry_url": d.url(),
 	})
 }
 
-// introduce prints the welcome text of "zue-server dev": the console's URL, the result of a test append, the nodes, and
-// commands to try. atEnd tells the user whether the data is kept on exit.
-func (d *dev) introduce(ctx context.Context, atEnd string) error {
-	scheme := "http"
+// url returns the URL of the first node, which serves both the console and the schema registry.
+func (d *dev) url() string {
 	if d.useTLS {
-		scheme = "https"
+		return "https://" + d.cluster.Nodes[0].Address
 	}
+	return "http://" + d.cluster.Nodes[0].Address
+}
+
+// introduce prints the welcome text of "zue-server dev": the console's URL, the result of a test append, the nodes, the
+// settings for clients, and commands to try. atEnd tells the user whether the data is kept on exit.
+func (d *dev) introduce(ctx context.Context, atEnd string) error {
 	first := d.cluster.Nodes[0]
-	fmt.Fprintf(d.stdout, "Open %s://%s in a browser to see the cluster.\n", scheme, first.Address)
+	fmt.Fprintf(d.stdout, "Open %s in a browser to see the cluster.\n", d.url())
 	fmt.Fprintf(d.stdout, "Started a cluster. Nodes: %d. Data: %s (%s).\n", len(d.cluster.Nodes), d.options.Dir, atEnd)
 	if !first.Member.Addr().(*net.TCPAddr).IP.IsLoopback() && !first.Member.Status().Security.AuthRequired {
 		fmt.Fprintln(d.stdout,
@@ -273,6 +278,8 @@ func (d *dev) introduce(ctx context.Context, atEnd string) error {
 		return err
 	}
 	d.printNodes()
+	fmt.Fprintf(d.stdout, "\nSettings for Kafka clients:\n  bootstrap.servers=%s\n  schema.registry.url=%s\n",
+		first.Address, d.url())
 	d.printCommands()
 	return nil
 }

@@ -68,8 +68,8 @@ func User(name, password string, acls ...api.ACL) Option {
 // Cluster is a running cluster. Its nodes have the numbers 1, 2, 3 and so on, which are also their broker ids in
 // Kafka's protocol.
 //
-// Any goroutine may call Addrs. The other methods report errors with [testing.TB.Fatal], so only the test's goroutine
-// may call them.
+// Any goroutine may call Addrs and SchemaRegistryURL. The other methods report errors with [testing.TB.Fatal], so only
+// the test's goroutine may call them.
 type Cluster struct {
 	t       testing.TB
 	local   *local.Cluster
@@ -155,6 +155,11 @@ func (c *Cluster) populate(cfg config) error {
 
 // Addrs returns the host:port of each node, first that of node 1. They stay the same until the test ends.
 func (c *Cluster) Addrs() []string { return c.local.Addresses() }
+
+// SchemaRegistryURL returns the URL of the schema registry on node 1, which is the value for a serializer's
+// schema.registry.url. All nodes serve the same registry, so a test that stops node 1 can give its client "http://"
+// followed by each of [Cluster.Addrs] instead.
+func (c *Cluster) SchemaRegistryURL() string { return "http://" + c.Addrs()[0] }
 
 // Leader waits until the running nodes have a leader and have caught up with it, and returns its number. A majority of
 // the nodes must be running. The leader leads all partitions. On a busy machine, it can change at any time.

@@ -6,6 +6,7 @@ import (
 	"encoding/json"
 	"fmt"
 	"io"
+	"net/http"
 	"os"
 	"os/exec"
 	"regexp"
@@ -26,6 +27,7 @@ type devLine struct {
 	Address   string   `json:"address"`
 	Addresses []string `json:"addresses"`
 	Dir       string   `json:"dir"`
+	Registry  string   `json:"schema_registry_url"`
 }
 
 // startPiped starts a program, and returns its output. The output ends when the program and its children have ended.
@@ -60,6 +62,13 @@ func TestDevEndsWithItsParent(t *testing.T) {
 		require.Len(t, line.Addresses, nodes)
 		require.Equal(t, line.Addresses[0], line.Address)
 		require.DirExists(t, line.Dir)
+
+		subjects, err := http.Get(line.Registry + "/subjects")
+		require.NoError(t, err)
+		defer subjects.Body.Close()
+		body, err := io.ReadAll(subjects.Body)
+		require.NoError(t, err)
+		require.JSONEq(t, "[]", string(body))
 
 		c, err := client.Dial(t.Context(), line.Addresses[nodes-1:], client.Options{})
 		require.NoError(t, err)
@@ -99,6 +108,7 @@ func TestDevTLS(t *testing.T) {
 	sh := newShell(t)
 	out := sh.serve(fmt.Sprint("zue-server dev --tls --port ", harness.FreePorts(t, 3)[0]), "Ctrl-C stops").String()
 	require.Contains(t, out, "Open https://")
+	require.Contains(t, out, "schema.registry.url=https://")
 	commands := regexp.MustCompile(`(export|zue-client append|zue-client user) .*`).FindAllString(out, -1)
 	require.Contains(t, sh.run(1, commands[2]), "only connections with TLS")
 	require.Equal(t, "1\nadded user root\n",

@@ -24,7 +24,7 @@ import (
 const (
 	root       = "../.."
 	rootModule = "github.com/zue-log/zue"
-	example    = "testdata/orders_test.go"
+	examples   = "testdata"
 )
 
 // read returns a file of the repository.
@@ -93,7 +93,7 @@ func publish(t *testing.T, proxy, dir, version string) {
 	}
 }
 
-// A new module runs the example of docs/start/testing.md. It gets Zue from a proxy with the tagged modules, and all
+// A new module runs the examples of docs/start/testing.md. It gets Zue from a proxy with the tagged modules, and all
 // other modules from this machine's cache, so it uses no network. Its own cache is thrown away.
 func TestAnotherModule(t *testing.T) {
 	proxy, user := t.TempDir(), t.TempDir()
@@ -107,17 +107,22 @@ func TestAnotherModule(t *testing.T) {
 		"GOFLAGS=-modcacherw -trimpath -buildvcs=false", // with -trimpath, later runs can use the build cache
 		"CGO_ENABLED=0", "GOTOOLCHAIN=local",
 	}
-	require.NoError(t, os.CopyFS(user, os.DirFS(filepath.Dir(example))))
+	require.NoError(t, os.CopyFS(user, os.DirFS(examples)))
 	run(t, user, env, "go", "mod", "init", "example.com/shop")
 	for _, command := range []string{"go get " + rootModule + "/server/zuetest", "go get -t ."} {
 		require.Contains(t, read(t, "docs/start/testing.md"), command)
 		run(t, user, env, strings.Fields(command)...)
 	}
-	require.Contains(t, run(t, user, env, "go", "test", "-v"), "--- PASS: TestOrderSurvivesACrash")
+	out := run(t, user, env, "go", "test", "-v")
+	require.Contains(t, out, "--- PASS: TestOrderSurvivesACrash")
+	require.Contains(t, out, "--- PASS: TestAvroOrder")
 }
 
 func TestDocsShowTheExample(t *testing.T) {
-	require.Contains(t, read(t, "docs/start/testing.md"), "```go\n"+read(t, "tests/release/"+example)+"```\n")
+	for _, name := range []string{"orders_test.go", "avro_test.go"} {
+		example := read(t, path.Join("tests/release", examples, name))
+		require.Contains(t, read(t, "docs/start/testing.md"), "```go\n"+example+"```\n")
+	}
 }
 
 func TestDocsNameTheTags(t *testing.T) {
