@@ -84,7 +84,7 @@ func init() {
 	const checks = "the schema registry with Avro, JSON Schema and Protobuf"
 	programs = append(programs,
 		program{confluentPackage, checks, npm(confluentPackage)},
-		program{kafkajsPackage, checks + ", whose records only this library can read", npm(kafkajsPackage)},
+		program{kafkajsPackage, checks + "; no other client can read its Protobuf records", npm(kafkajsPackage)},
 		program{"confluent-kafka-go's serializers", checks, module("github.com/confluentinc/confluent-kafka-go/v2")},
 		program{"confluent-kafka-python's serializers", checks, python},
 		program{"franz-go's pkg/sr", checks, module("github.com/twmb/franz-go/pkg/sr")},
@@ -188,14 +188,17 @@ type zueClient struct {
 }
 
 // run runs a command, and returns its output. The program does not use HTTP, so the status of an error is derived from
-// its message. It waits for a new leader by itself, so all its errors are final.
+// its message. It waits for a new leader by itself, so its errors are final unless a response was lost.
 func (z zueClient) run(password, stdin string, args ...string) ([]byte, error) {
+	const exitMaybeApplied = 3
 	args = append(args, "--nodes", strings.Join(z.servers, ","), "--user", z.user,
-		"--password-file", writeFile(z.t, password))
+		"--password-file", writeFile(z.t, password), "--timeout", harness.Timeout.String())
 	r := harness.RunClient(z.t, strings.NewReader(stdin), args...)
 	switch {
 	case r.Code == 0:
 		return []byte(r.Stdout), nil
+	case r.Code == exitMaybeApplied:
+		return nil, errors.New(r.Stderr)
 	case strings.Contains(r.Stderr, "wrong user name or password"):
 		return nil, &driverError{r.Stderr, http.StatusUnauthorized}
 	case strings.Contains(r.Stderr, "compatible"):

@@ -35,6 +35,8 @@ func newConfluentSerde(c *cluster, user string) schemaClient {
 func (c confluentSerde) registry(call schemaCall) (schemaregistry.Client, error) {
 	config := schemaregistry.NewConfigWithBasicAuthentication(strings.Join(call.URLs, ","), c.user, call.Password)
 	config.HTTPClient = &http.Client{Timeout: timeout} // so that the calls share their connections
+	// The client would repeat a request without its body, so the test repeats the whole call instead.
+	config.MaxRetries = 0
 	return schemaregistry.NewClient(config)
 }
 

@@ -139,6 +139,12 @@ func (s *schemaTest) checkVersions() {
 			for _, v := range versions {
 				got = append(got, v.ID)
 			}
+			if subject == "customer.proto" {
+				// The serializers for Python and Node.js have registered this import again, as a descriptor. As in
+				// Confluent's registry, that is another schema, because it spells out each json_name.
+				require.Len(s.t, got, 2)
+				got = got[:1]
+			}
 			require.Equal(s.t, want, got, "the ids of %s at %s", subject, url)
 		}
 	}
@@ -172,13 +178,14 @@ func (s *schemaTest) fetchWritten() {
 // as 404 is final, because a change of leader must never cause one.
 func whileUnavailable(t *testing.T, call func() error) (err error) {
 	t.Helper()
+	logged := map[string]bool{}
 	harness.Eventually(t, "a response", func() error {
-		previous := fmt.Sprint(err)
 		err = call()
 		if err == nil || statusOf(err)/100 == 4 {
 			return nil
 		}
-		if err.Error() != previous {
+		if !logged[err.Error()] {
+			logged[err.Error()] = true
 			t.Log("trying again:", err)
 		}
 		return err
@@ -278,7 +285,8 @@ func (s *schemaSession) evolve() {
 	s.write(s.topic(), useLatest, second, secondID, l.order(`, "note": "für Zoë <3"`))
 	if s.user.name != kafkajsRegistry { // it supports only the first message of a .proto file
 		for _, sample := range l.otherMessages {
-			s.write(s.topic(), useLatest, second, secondID, sample)
+			// With useLatest, Python's serializer does not find a nested message.
+			s.write(s.topic(), lookUp, second, secondID, sample)
 		}
 	}
 

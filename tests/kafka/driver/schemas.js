@@ -55,6 +55,7 @@ function confluent(call, type) {
     const conf = { autoRegisterSchemas: call.Mode === 'auto', useLatestVersion: call.Mode === 'latest' }
     if (type === 'PROTOBUF') {
       const message = protobuf.fromJsonString(registry.getMessage(call.Message), call.Value)
+      conf.normalizeSchemas = call.Mode === 'lookup'
       return new sr.ProtobufSerializer(client, VALUE, { ...conf, registry }).serialize(call.Topic, message)
     }
     // The serializer would look for a schema that it derives from the value.
@@ -68,21 +69,25 @@ function confluent(call, type) {
   }
 
   async function deserialize(data) {
-    const run = (Deserializer, conf) => new Deserializer(client, VALUE, conf).deserialize(call.Topic, data)
+    // A deserializer changes its options so that they refer to its client, so it gets a copy.
+    const run = (Deserializer, conf) => new Deserializer(client, VALUE, { ...conf }).deserialize(call.Topic, data)
     if (type === 'JSON') return run(sr.JsonDeserializer, { validate: true })
     if (type === 'AVRO') return formatAvro(await run(sr.AvroDeserializer, avroOptions))
     const message = await run(sr.ProtobufDeserializer, {})
     return protobuf.toJson(registry.getMessage(message.$typeName), message)
   }
 
-  return { register: () => client.register(call.Subject, call.Schema), serialize, deserialize }
+  // The serializer looks up a descriptor, which equals the text of its .proto file only if both are normalized.
+  const normalize = type === 'PROTOBUF'
+  return { register: () => client.register(call.Subject, call.Schema, normalize), serialize, deserialize }
 }
 
 function kafkajs(call, type) {
   const { SchemaRegistry } = require('@kafkajs/confluent-schema-registry')
   // It takes only one URL, so the test tries the next node instead.
   const connection = { host: call.URLs[0], auth: { username, password: call.Password }, retry: { retries: 0 } }
-  const client = new SchemaRegistry(connection, { AVRO: avroOptions })
+  // Its validator does not have the metaschema of draft 2020-12, which Confluent's serializer for Go names.
+  const client = new SchemaRegistry(connection, { AVRO: avroOptions, JSON: { validateSchema: false } })
   const register = async () => (await client.register({ ...call.Schema, type }, { subject: call.Subject })).id
   const findId = {
     auto: register,
