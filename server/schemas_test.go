@@ -237,3 +237,24 @@ func TestSchemaValidationInEachProtocol(t *testing.T) {
 		root.want(want, route, fmt.Sprintf(`{"records":[{"key":%s,"value":"v"}]}`, marshaled(t, key)))
 	}
 }
+
+// A hostile schema makes each conversion slow, so one user must not be able to run many, or to hold up others.
+func TestConversionsOfOneUserDelayNobodyElse(t *testing.T) {
+	t.Parallel()
+	c := startSecure(t, 1, false)
+	a := newAPI(t, c.led.addr)
+	a.as("root").register("mine-value", `"int"`)
+	const route, record = "POST /v1/topics/mine/records", `{"records":[{"value_subject":"mine-value","value_decoded":1}]}`
+	leave, err := c.led.current.broker.Limits.Conversions.Enter(t.Context(), "writer")
+	require.NoError(t, err)
+	queued := make(chan string)
+	go func() {
+		_, response := a.as("writer").call(route, record)
+		queued <- response
+	}()
+	a.as("writer").put("mine", 0, "plain")
+	a.as("root").want(http.StatusOK, route, record)
+	require.Len(t, a.as("reader").page("/v1/topics/mine/records").Records, 3)
+	leave()
+	require.Regexp(t, `"offset":3|too many records wait`, <-queued) // the latter on a very slow machine
+}

@@ -226,3 +226,19 @@ func TestImportSchemasFromForeignRegistry(t *testing.T) {
 	require.Regexp(t, `1 +1 +AVRO\n3 +2 +AVRO\n5 +3 +AVRO\n.*FULL and the mode READWRITE`,
 		target.ok("schema list good"))
 }
+
+func TestImportNoticesForgottenOrWrongRegistry(t *testing.T) {
+	t.Parallel()
+	source, target, from, registry := startSchemaImport(t)
+	from += " --topics orders"
+	source.register("orders-value", `"int"`)
+	source.run(exitOK, "5", "produce orders --value-subject orders-value")
+	unrelated := startRegistryNode(t)
+	unrelated.register("ages-value", `"long"`)
+	for _, command := range []string{"import plan", "import run", finishQuickly} {
+		target.fails(command+from, "seems to have the schema id 1")
+		target.fails(command+from+" --from-registry http://"+unrelated.address(), "check --from-registry")
+	}
+	target.ok(finishQuickly + from + registry)
+	require.Equal(t, "5\n", target.ok("consume orders"))
+}

@@ -65,7 +65,7 @@ func (im *Importer) Plan(ctx context.Context) (*Plan, error) {
 	for _, c := range s.conflicts {
 		plan.Refused = append(plan.Refused, c.Error())
 	}
-	if err := im.planSchemas(ctx, plan); err != nil {
+	if err := im.planSchemas(ctx, s, plan); err != nil {
 		return nil, err
 	}
 	groups, err := im.groups(ctx, s, nil)

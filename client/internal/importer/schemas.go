@@ -47,7 +47,12 @@ func (im *Importer) CheckRegistry(ctx context.Context) error {
 }
 
 // planSchemas adds the schemas to the import plan.
-func (im *Importer) planSchemas(ctx context.Context, plan *Plan) error {
+func (im *Importer) planSchemas(ctx context.Context, s *snapshot, plan *Plan) error {
+	if err := im.checkSamples(ctx, s); errors.Is(err, errSchemas) {
+		plan.Refused = append(plan.Refused, err.Error())
+	} else if err != nil {
+		return err
+	}
 	if im.opts.Registry == nil {
 		plan.Left = append(plan.Left, "schemas: if the source has a schema registry, name it with --from-registry")
 		return nil
@@ -65,6 +70,9 @@ func (im *Importer) planSchemas(ctx context.Context, plan *Plan) error {
 
 // followSchemas copies the schemas if that is due, and if s has topics to import.
 func (im *Importer) followSchemas(ctx context.Context, s *snapshot) error {
+	if err := im.checkSamples(ctx, s); err != nil {
+		return err
+	}
 	start := time.Now()
 	if im.opts.Registry == nil || len(s.topics) == 0 || start.Before(im.schemasDueAt) {
 		return nil

@@ -59,6 +59,9 @@ func (p *parser) parseText(text string) error {
 		return err
 	}
 	for _, n := range p.named[len(p.imported):] {
+		if n.kind == "" && slices.Contains([]string{"array", "map", "enum", "fixed", "record"}, n.tag) {
+			return fmt.Errorf(`unknown type %q: a field needs a nested object, as in "type": {"type": %[1]q, ...}`, n.tag)
+		}
 		if n.kind == "" {
 			return fmt.Errorf("unknown type %q: define it, or add a reference to its schema", n.tag)
 		}

@@ -39,6 +39,11 @@ var (
 // Decode implements [format.Schema].
 func (s *schema) Decode(payload []byte, maxBytes int) ([]byte, string, error) {
 	descriptor, data, err := s.readIndexes(payload)
+	// The registry client of KafkaJS writes no indexes, so its payloads begin with the tag of a field.
+	const lowestTag = 1 << 3
+	if err != nil && len(payload) > 0 && payload[0] >= lowestTag && s.root.Messages().Len() > 0 {
+		descriptor, data, err = s.root.Messages().Get(0), payload, nil
+	}
 	if err != nil {
 		return nil, "", err
 	}

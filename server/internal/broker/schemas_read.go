@@ -230,6 +230,20 @@ func (c *Caller) ParsedVersion(subject string, version int32) (id int32, parsed 
 	return b.ID, parsed, err
 }
 
+// Convert calls convert, which decodes or encodes one key or value and must not wait, when it is the client's turn.
+func (c *Caller) Convert(convert func()) error {
+	ctx, cancel := c.parserContext()
+	defer cancel()
+	leave, err := c.broker.Limits.Conversions.Enter(ctx, c.Meter.Owner())
+	if err != nil {
+		c.broker.Limits.Reached.Busy.Add()
+		return errcode.New(errcode.Overloaded, "too many records wait to be decoded or encoded: retry")
+	}
+	defer leave()
+	convert()
+	return nil
+}
+
 // RenderSchema returns the text of a registered schema as Confluent's parameter "format" asks for it.
 func (c *Caller) RenderSchema(s api.Schema, form string) (string, error) {
 	if !registry.CanRender(form, s.Type) {

@@ -25,6 +25,9 @@ const (
 	MaxChanges = 2
 	// maxForwarded is the number of one user's requests that a node forwards to the leader at a time.
 	maxForwarded = 64
+	// maxConversions is the number of users for whom a node decodes or encodes a value at a time. With a hostile schema,
+	// a value of one byte can take a second and 64 MiB, which no reservation by its length covers.
+	maxConversions = 2
 	// PartitionsPerSecond is the rate at which a user may create partitions, after the first [Plan.Partitions]. The log
 	// has 2^32 numbers for partitions, and never uses one again. Without a rate, a user could use them up in an hour.
 	PartitionsPerSecond = 10
@@ -91,6 +94,7 @@ type Limits struct {
 	Scans           *Semaphore // a user's concurrent slow requests, such as searches
 	Changes         *Semaphore // a user's concurrent changes of topics or users
 	Forwarded       *Semaphore // requests that this node passes to the leader
+	Conversions     *Workers   // keys and values that are being decoded or encoded with their schemas
 	Created         *Rate      // partitions that a user may create per second
 
 	// Stopping ends when the server begins to shut down, which interrupts optional waits such as long polls. Aborted
@@ -118,13 +122,14 @@ func New(p Plan) *Limits {
 			BackupIdle:      time.Minute,
 			StuckWrite:      30 * time.Second,
 		},
-		Requests:   NewBudget(p.Requests, p.Request),
-		Appends:    &Window{size: p.Appends, free: semaphore.NewWeighted(p.Appends)},
-		TimeSlices: NewSemaphore(runnablePerProcessor * runtime.GOMAXPROCS(0)),
-		Scans:      NewSemaphore(MaxScans),
-		Changes:    NewSemaphore(MaxChanges),
-		Forwarded:  NewSemaphore(maxForwarded),
-		Created:    NewRate(PartitionsPerSecond, min(p.Partitions, math.MaxInt32)),
+		Requests:    NewBudget(p.Requests, p.Request),
+		Appends:     &Window{size: p.Appends, free: semaphore.NewWeighted(p.Appends)},
+		TimeSlices:  NewSemaphore(runnablePerProcessor * runtime.GOMAXPROCS(0)),
+		Scans:       NewSemaphore(MaxScans),
+		Changes:     NewSemaphore(MaxChanges),
+		Forwarded:   NewSemaphore(maxForwarded),
+		Conversions: NewWorkers(maxConversions),
+		Created:     NewRate(PartitionsPerSecond, min(p.Partitions, math.MaxInt32)),
 	}
 	l.UserConnections = NewQuota(int64(max(p.Connections, 2)), &l.Reached.Connections)
 	l.Sessions = NewQuota(p.Sessions, &l.Reached.Sessions)

@@ -289,7 +289,8 @@ func (s *State) checkUnreferenced(d api.SubjectDeletion, versions []*Version) er
 			if !checked[id] && slices.ContainsFunc(s.uses[id], remains) {
 				return errcode.New(errcode.SchemaReferenced,
 					"one or more references exist to version %d of subject %q: "+
-						"first delete the schema with id %d in the same way", v.Number, v.Subject, id)
+						`first delete the referring version in the same way; "zue-client schema show --id %d" finds it`,
+					v.Number, v.Subject, id)
 			}
 			checked[id] = true
 		}

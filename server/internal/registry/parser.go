@@ -30,8 +30,7 @@ func parsedMemory(b Bundle) int { return min(32<<10+parsedFactors[b.schema.Type]
 // processor, and none of the memory for other requests. Its methods may be called concurrently. They wait until ctx
 // ends, and the clients that they name as owner take turns.
 type Parser struct {
-	waiting *limit.Semaphore // lets one step of each owner wait for running
-	running chan struct{}
+	steps *limit.Workers
 
 	mu         sync.Mutex
 	cache      map[digest]cachedSchema
@@ -45,7 +44,7 @@ type cachedSchema struct {
 
 // NewParser returns a parser with an empty cache.
 func NewParser() *Parser {
-	return &Parser{waiting: limit.NewSemaphore(1), running: make(chan struct{}, 1), cache: map[digest]cachedSchema{}}
+	return &Parser{steps: limit.NewWorkers(1), cache: map[digest]cachedSchema{}}
 }
 
 var errBusy = errcode.New(errcode.Overloaded, "parsing and comparing schemas has taken too long: "+
@@ -53,23 +52,10 @@ var errBusy = errcode.New(errcode.Overloaded, "parsing and comparing schemas has
 
 // enter waits for the owner's turn.
 func (p *Parser) enter(ctx context.Context, owner string) (leave func(), err error) {
-	if ctx.Err() != nil {
+	if leave, err = p.steps.Enter(ctx, owner); err != nil {
 		return nil, errBusy
 	}
-	stopWaiting, err := p.waiting.Enter(ctx, owner)
-	if err != nil {
-		return nil, errBusy
-	}
-	select {
-	case p.running <- struct{}{}:
-		return func() {
-			<-p.running
-			stopWaiting()
-		}, nil
-	case <-ctx.Done():
-		stopWaiting()
-		return nil, errBusy
-	}
+	return leave, nil
 }
 
 // Cached returns a schema if it has been parsed recently, and otherwise nil. It does not wait.
@@ -137,12 +123,12 @@ func (p *Parser) Canonicalize(ctx context.Context, owner string, c *Candidate) e
 	}
 	parsed, err := schema.Parse(s)
 	if err != nil {
-		return invalid(err)
+		return invalid(fmt.Errorf("as %.20s: %w", s.Type, err))
 	}
 	s.Text = parsed.Canonical()
 	if c.request.Normalize {
 		if err := avro.CheckStrict(parsed); err != nil {
-			return invalid(err)
+			return invalid(fmt.Errorf("normalization checks names and defaults strictly: %w", err))
 		}
 		s.Text = parsed.Normalized()
 	}

@@ -1,6 +1,7 @@
 package web
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"time"
@@ -19,9 +20,8 @@ const (
 	decodedBaseBytes = 128 << 10
 	decodedFactor    = 100
 	maxDecodedBytes  = 8 << 20
-	// Decoding or encoding needs up to workFactor times the length of its input in memory, but at most maxWorkMemory.
-	workFactor    = 300
-	maxWorkMemory = 64 << 20
+	// encodedFactor is the usual memory for an encoded key or value, as a multiple of the length of its JSON.
+	encodedFactor = 4
 	// maxCodecTime limits the decoding or encoding of a request that, unlike a read, cannot be continued with a cursor.
 	maxCodecTime = 10 * time.Second
 )
@@ -72,19 +72,17 @@ func (c *codec) decodePayload(id int32, payload []byte) (*recordtext.Decoded, er
 	meter := c.caller.Meter
 	before := meter.Taken()
 	maxBytes := min(decodedBaseBytes+decodedFactor*len(payload), maxDecodedBytes)
-	if err := meter.Take(c.workMemory(len(payload), maxBytes)); err != nil {
+	// Reserve only the result. The limit on concurrent conversions bounds the memory for the work.
+	if err := meter.Take(limit.GrowthFactor * maxBytes); err != nil {
 		return nil, err
 	}
-	decoded := recordtext.DecodePayload(parsed, id, payload, maxBytes)
+	var decoded *recordtext.Decoded
+	if err := c.caller.Convert(func() { decoded = recordtext.DecodePayload(parsed, id, payload, maxBytes) }); err != nil {
+		return nil, err
+	}
 	// What remains is the JSON, and the names of its members, which are collected when it is validated.
-	meter.Keep(before + bodyFactor*len(decoded.JSON))
-	return decoded, nil
-}
-
-// workMemory returns the memory to reserve for a conversion. Few records need that much, so the estimate is capped
-// rather than making a small server refuse all large records.
-func (c *codec) workMemory(inputBytes, outputBytes int) int {
-	return min(workFactor*inputBytes+limit.GrowthFactor*outputBytes, maxWorkMemory, c.caller.Meter.Remaining()*3/4)
+	meter.Keep(before + len(decoded.JSON))
+	return decoded, meter.Take((bodyFactor - 1) * len(decoded.JSON))
 }
 
 // finishStep accounts for the time of one key or value, and lets other connections run.
@@ -114,16 +112,22 @@ func (c *codec) encode(choice recordtext.SchemaChoice, text []byte) ([]byte, err
 	}
 	meter := c.caller.Meter
 	before := meter.Taken()
-	if err := meter.Take(c.workMemory(len(text), decodedBaseBytes)); err != nil {
+	if err := meter.Take(decodedBaseBytes + encodedFactor*len(text)); err != nil {
 		return nil, err
 	}
-	encoded, err := recordtext.EncodeJSON(parsed, id, text, choice.Message)
-	meter.Keep(before)
-	if err != nil {
+	var encoded []byte
+	busy := c.caller.Convert(func() { encoded, err = recordtext.EncodeJSON(parsed, id, text, choice.Message) })
+	if err := cmp.Or(busy, err); err != nil {
 		return nil, err
 	}
-	// Defaults can make the result much longer than the request. It is copied once more, into a batch.
-	return encoded, meter.Take(cap(encoded) + len(encoded))
+	// The result is copied once more, into a batch. Defaults can make it much longer than expected. Waiting for memory
+	// would then let many requests hold such results.
+	needed := before + cap(encoded) + len(encoded)
+	meter.Keep(needed)
+	if missing := needed - meter.Taken(); missing > 0 && !meter.TryTake(missing) {
+		return nil, limit.ErrExhausted
+	}
+	return encoded, nil
 }
 
 // find returns the chosen schema and its id.

@@ -4,6 +4,8 @@ import (
 	"bytes"
 	"cmp"
 	"encoding/json"
+	"errors"
+	"fmt"
 	"mime"
 	"net/http"
 	"net/url"
@@ -209,6 +211,9 @@ func (r *registryRequest) decodeBody(to any) error {
 	}
 	var members map[string]json.RawMessage
 	if err := cmp.Or(json.Unmarshal(r.body, &members), json.Unmarshal(r.body, to)); err != nil {
+		if mistyped, ok := errors.AsType[*json.UnmarshalTypeError](err); ok { // its text has the names of Go's types
+			err = fmt.Errorf("%s must not be a JSON %s", cmp.Or(mistyped.Field, "it"), mistyped.Value)
+		}
 		return errcode.New(errcode.InvalidRequest, "invalid body: %w", err)
 	}
 	for _, name := range unsupportedMembers {

@@ -28,7 +28,7 @@ func (a *app) registerCommand() *cobra.Command {
 		Long: `register reads a schema from a file, or from standard input for "-", and adds it to a subject. It fails
 if the schema breaks the subject's compatibility level. If the subject already has the schema, nothing changes.`,
 		Example: `  zue-client schema register orders-value order.avsc
-  zue-client schema register payments-value payment.proto --reference money.proto=money:1`,
+  zue-client schema register payments-value payment.proto --reference money.proto=money.proto:1`,
 	}
 	return a.withSchema(cmd, func(ctx context.Context, s cli.Server, r api.Registration) error {
 		result, err := call(ctx, a, s, api.RegisterSchema, r)
@@ -84,7 +84,7 @@ func (a *app) withSchema(
 	var r api.Registration
 	var references []string
 	cmd.Flags().StringVar(&r.Type, "type", "",
-		"the schema's `language`: AVRO, PROTOBUF or JSON (default: PROTOBUF for a .proto file, otherwise AVRO)")
+		"the schema's `language`: AVRO, PROTOBUF or JSON (default: PROTOBUF for a .proto file, none for .json, else AVRO)")
 	cmd.Flags().StringArrayVar(&references, "reference", nil,
 		"`name=subject:version` of a type or file that the schema imports; can be repeated")
 	cmd.Flags().BoolVar(&r.Normalize, "normalize", false, "ignore differences such as the order of properties")

@@ -4,6 +4,7 @@ import (
 	"context"
 	"fmt"
 	"slices"
+	"strings"
 
 	"github.com/zue-log/zue/client"
 	"github.com/zue-log/zue/client/zue-client/internal/cli"
@@ -18,6 +19,10 @@ func (c *topicCopy) checkSchemas(ctx context.Context, topic string) error {
 		subject, err := client.Call(c.Limit(ctx), c.source, api.DescribeSubject, api.SubjectName{Subject: name})
 		if err != nil && !cli.IsCode(err, wire.CodeUnknownSchema) {
 			return err
+		}
+		if len(subject.Versions) > 0 && c.as != topic {
+			c.Warn("subject %s does not apply to topic %s: for its permissions and for schema validation, "+
+				"register the schemas as %s too", name, c.as, c.as+strings.TrimPrefix(name, topic))
 		}
 		for _, v := range subject.Versions {
 			query := api.SchemaID{ID: v.ID, Imports: true}

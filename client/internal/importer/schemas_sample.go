@@ -1,0 +1,74 @@
+package importer
+
+import (
+	"context"
+	"fmt"
+	"net/http"
+	"slices"
+	"strings"
+
+	"github.com/twmb/franz-go/pkg/sr"
+
+	"github.com/zue-log/zue/internal/schema"
+)
+
+// checkSamples notices a forgotten or a wrong registry by the first value of each topic. After either mistake, Zue
+// would give the records' ids to other schemas, which cannot be undone. The error then wraps errSchemas.
+func (im *Importer) checkSamples(ctx context.Context, s *snapshot) error {
+	if im.opts.SkipSchemas || im.registryFits {
+		return nil
+	}
+	var mismatch error
+	for _, t := range s.topics {
+		id := im.sampleID(ctx, t)
+		if id == 0 {
+			continue
+		}
+		if im.opts.Registry == nil {
+			return fmt.Errorf("%w: the first value of topic %s seems to have the schema id %d: "+
+				"add --from-registry, or --skip-schemas if you do not want the schemas in Zue", errSchemas, t.name, id)
+		}
+		var subjects []string
+		err := im.registry.get(ctx, fmt.Sprintf("/schemas/ids/%d/subjects", id), &subjects, sr.ShowDeleted)
+		if err != nil && !hasStatus(err, http.StatusNotFound) {
+			return err
+		}
+		// One fit is enough, because other values may only look as if they had a schema.
+		if slices.ContainsFunc(subjects, s.mayUseSubject) {
+			im.registryFits = true
+			return nil
+		}
+		mismatch = fmt.Errorf("%w: the first value of topic %s has the schema id %d, which the registry does not have "+
+			`for any topic of the source: check --from-registry; if it is right, import with --skip-schemas, and then `+
+			`repeat "import finish" with --from-registry`, errSchemas, t.name, id)
+	}
+	return mismatch
+}
+
+// mayUseSubject reports false if a subject is named after a topic that the source does not have.
+func (s *snapshot) mayUseSubject(subject string) bool {
+	topic, named := strings.CutSuffix(subject, "-value")
+	return !named || slices.Contains(slices.Concat(namesOf(s.topics), namesOf(s.finished), s.unselected), topic)
+}
+
+// sampleID returns the schema id of a topic's first value, or 0 if there is none.
+func (im *Importer) sampleID(ctx context.Context, t *topic) int32 {
+	hasRecords := func(p *sourcePartition) bool { return p.err == nil && p.lastStable > p.logStart }
+	i := slices.IndexFunc(t.partitions, hasRecords)
+	if id, sampled := im.sampledIDs[t.name]; sampled || i < 0 {
+		return id
+	}
+	p := &partition{sourcePartition: t.partitions[i]}
+	first, err := im.readSource(ctx, p, p.logStart, p.lastStable).peek()
+	if err != nil || first == nil {
+		return 0 // copying the records reports the error
+	}
+	// Kafka's 8-byte integers also begin with a zero byte, and so do some random values.
+	const integerBytes, maxLikelyID = 8, 1 << 24
+	id, _, framed := schema.Split(first.Value)
+	if !framed || len(first.Value) == integerBytes || id > maxLikelyID {
+		id = 0
+	}
+	im.sampledIDs[t.name] = id
+	return id
+}
