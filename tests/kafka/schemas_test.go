@@ -331,5 +331,5 @@ func (w *writtenRecord) readableBy(reader string) bool {
 	case reader == kafkajsRegistry:
 		return w.call.Message == orderMessage
 	}
-	return w.writer != kafkajsRegistry
+	return w.writer != kafkajsRegistry || reader == "zue-client"
 }
