@@ -19,6 +19,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"github.com/zue-log/zue/client"
 	"github.com/zue-log/zue/net/api"
 	"github.com/zue-log/zue/net/wire"
 	"github.com/zue-log/zue/server/internal/broker"
@@ -164,7 +165,9 @@ func TestSubjectsFollowTheirTopics(t *testing.T) {
 	t.Parallel()
 	ctx, c := t.Context(), startSecure(t, 1, false)
 	a := newAPI(t, c.led.addr)
-	root, reader, writer := a.as("root"), a.as("reader"), a.as("writer")
+	token, _, err := c.root.CreateToken(ctx, "writer", client.TokenOptions{})
+	require.NoError(t, err)
+	root, reader, writer := a.as("root"), a.as("reader"), a.bearer(token)
 	root.register("theirs-value", fixedSchema(1))
 	require.NotContains(t, reader.want(http.StatusForbidden, "GET /schemas/ids/1", ""), "theirs")
 	reader.want(http.StatusForbidden, "POST /subjects/mine-key/versions", schemaBody(`"int"`))

@@ -60,6 +60,9 @@ func TestSSOInCluster(t *testing.T) {
 	require.NoError(t, ops.Grant(ctx, "Role:oidc:payments", api.ACL{Permission: api.PermissionWrite, Pattern: "default"}))
 	require.NoError(t, ops.Grant(ctx, "User:oidc:ann", api.ACL{Permission: api.PermissionWrite, Pattern: "*"}))
 	require.NoError(t, ops.Grant(ctx, "Role:oidc:interns", api.ACL{Permission: api.PermissionWrite, Pattern: "salaries", Deny: true}))
+	intern := newAPI(t, led.addr).bearer(provider.Token(time.Hour, idp.Claims{"groups": "interns"}))
+	intern.register("default-value", `"int"`)
+	intern.want(http.StatusForbidden, "POST /subjects/salaries-value/versions", schemaBody(`"int"`))
 	for groups, want := range map[any]bool{"staff": true, "interns": false, nil: false} {
 		ann := connect(t, led.addr, withToken(provider.Token(time.Hour, idp.Claims{"groups": groups})))
 		decision, err := ann.CanI(ctx, api.AccessQuery{Permission: api.PermissionWrite, Resource: "salaries"})

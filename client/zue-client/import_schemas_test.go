@@ -212,8 +212,8 @@ func TestImportSchemasFromForeignRegistry(t *testing.T) {
 	require.NotContains(t, target.run(exitUsage, "", "import plan --from-registry https://a:hunter2@b"), "hunter2")
 	plan := target.run(exitFailed, "", "import plan"+from+" --from-registry-token-file "+secret)
 	for _, want := range []string{
-		":.staging:good: Zue has no contexts", "rules, version 1: it has rules", "invalid, version 1: Zue refuses it",
-		"loop, version 1: Zue refuses it", "it refers to subject gone", "does not have the setting compatibilityGroup",
+		":.staging:good: Zue has no contexts", "rules, version 1: it has rules", "invalid, version 1: it is invalid in Zue",
+		"loop, version 1: it is invalid in Zue", "it refers to subject gone", "does not have the setting compatibilityGroup",
 	} {
 		require.Contains(t, plan, want)
 	}

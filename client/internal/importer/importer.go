@@ -65,9 +65,7 @@ type Importer struct {
 	settings settingsCheck
 
 	registry     registry
-	schemasDueAt time.Time        // when Run compares the registries again; zero before the first time
-	sampledIDs   map[string]int32 // the schema id of each topic's first value, or 0
-	registryFits bool             // the source's registry has one of sampledIDs
+	schemaChecks schemaChecks
 
 	// These maps are keyed by Zue's cluster-wide partition number. A topic is represented by its first partition.
 	settingsCopied    map[uint32]bool  // the topics whose settings have been copied
@@ -91,7 +89,7 @@ func New(o Options) *Importer {
 		source:            source{Client: o.Source, timeout: o.Timeout, pace: pacer{bytesPerSecond: o.BytesPerSecond}},
 		settings:          settingsCheck{zue: o.ZueKafka, timeout: o.Timeout},
 		registry:          registry{client: o.Registry, timeout: o.Timeout},
-		sampledIDs:        map[string]int32{},
+		schemaChecks:      schemaChecks{sampledIDs: map[string]int32{}},
 		settingsCopied:    map[uint32]bool{},
 		verifiedEpochs:    map[uint32]int32{},
 		previousLogStarts: map[uint32]int64{},

@@ -74,7 +74,7 @@ func (im *Importer) followSchemas(ctx context.Context, s *snapshot) error {
 		return err
 	}
 	start := time.Now()
-	if im.opts.Registry == nil || len(s.topics) == 0 || start.Before(im.schemasDueAt) {
+	if im.opts.Registry == nil || len(s.topics) == 0 || start.Before(im.schemaChecks.dueAt) {
 		return nil
 	}
 	d, err := im.copySchemas(ctx)
@@ -82,12 +82,12 @@ func (im *Importer) followSchemas(ctx context.Context, s *snapshot) error {
 		return err
 	}
 	// Setting the mode in each round could undo what a concurrent Finish has just done.
-	if im.schemasDueAt.IsZero() {
+	if im.schemaChecks.dueAt.IsZero() {
 		if err := im.enterImportMode(ctx, d); err != nil {
 			return err
 		}
 	}
-	im.schemasDueAt = time.Now().Add(max(roundPause, schemaPauseFactor*time.Since(start)))
+	im.schemaChecks.dueAt = time.Now().Add(max(roundPause, schemaPauseFactor*time.Since(start)))
 	return nil
 }
 

@@ -203,7 +203,7 @@ func (d *schemaDiff) canonical(s *sourceSchema) (api.SchemaDefinition, error) {
 	}
 	parsed, err := schema.Parse(resolved)
 	if err != nil {
-		return api.SchemaDefinition{}, fmt.Errorf("Zue refuses it: %w", err)
+		return api.SchemaDefinition{}, fmt.Errorf("it is invalid in Zue: %w", err)
 	}
 	resolved.Text = parsed.Canonical()
 	return resolved.SchemaDefinition, nil

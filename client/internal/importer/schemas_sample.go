@@ -6,16 +6,24 @@ import (
 	"net/http"
 	"slices"
 	"strings"
+	"time"
 
 	"github.com/twmb/franz-go/pkg/sr"
 
 	"github.com/zue-log/zue/internal/schema"
 )
 
+// schemaChecks is what the importer remembers about schemas between two rounds.
+type schemaChecks struct {
+	dueAt        time.Time        // when Run compares the registries again; zero before the first time
+	sampledIDs   map[string]int32 // the schema id of each topic's first value, or 0
+	registryFits bool             // the source's registry has one of sampledIDs
+}
+
 // checkSamples notices a forgotten or a wrong registry by the first value of each topic. After either mistake, Zue
 // would give the records' ids to other schemas, which cannot be undone. The error then wraps errSchemas.
 func (im *Importer) checkSamples(ctx context.Context, s *snapshot) error {
-	if im.opts.SkipSchemas || im.registryFits {
+	if im.opts.SkipSchemas || im.schemaChecks.registryFits {
 		return nil
 	}
 	var mismatch error
@@ -35,7 +43,7 @@ func (im *Importer) checkSamples(ctx context.Context, s *snapshot) error {
 		}
 		// One fit is enough, because other values may only look as if they had a schema.
 		if slices.ContainsFunc(subjects, s.mayUseSubject) {
-			im.registryFits = true
+			im.schemaChecks.registryFits = true
 			return nil
 		}
 		mismatch = fmt.Errorf("%w: the first value of topic %s has the schema id %d, which the registry does not have "+
@@ -55,7 +63,7 @@ func (s *snapshot) mayUseSubject(subject string) bool {
 func (im *Importer) sampleID(ctx context.Context, t *topic) int32 {
 	hasRecords := func(p *sourcePartition) bool { return p.err == nil && p.lastStable > p.logStart }
 	i := slices.IndexFunc(t.partitions, hasRecords)
-	if id, sampled := im.sampledIDs[t.name]; sampled || i < 0 {
+	if id, sampled := im.schemaChecks.sampledIDs[t.name]; sampled || i < 0 {
 		return id
 	}
 	p := &partition{sourcePartition: t.partitions[i]}
@@ -69,6 +77,6 @@ func (im *Importer) sampleID(ctx context.Context, t *topic) int32 {
 	if !framed || len(first.Value) == integerBytes || id > maxLikelyID {
 		id = 0
 	}
-	im.sampledIDs[t.name] = id
+	im.schemaChecks.sampledIDs[t.name] = id
 	return id
 }

@@ -284,7 +284,7 @@ func (c *comparison) checkItems(reader *node, known facts) problems {
 	if len(reader.tuple) > 0 || c.forbids(reader.rest) {
 		found.add(c.under("/additionalItems", c.checkAdditional("items", reader.rest, written)))
 	} else if rest := c.check(reader.rest, written...); len(rest) > 0 && len(written) == 0 {
-		found.add(problem("SCHEMA_ADDED", "/items", "the reader's schema restricts items, but the writer's does not"))
+		found.add(problem("SCHEMA_ADDED", "/items", "the reader's schema restricts items, but the writer's schema does not"))
 	} else {
 		found.add(c.under("/items", rest))
 	}

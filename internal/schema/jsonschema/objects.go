@@ -141,10 +141,10 @@ func (c *comparison) checkAdditional(noun string, reader *node, written []*node)
 	case len(details) == 0:
 		return nil
 	case c.forbids(reader):
-		return problem(rule+"_REMOVED", "", "the writer's schema allows additional %s that the reader's does not", noun)
+		return problem(rule+"_REMOVED", "", "the writer's schema allows additional %s that the reader's schema does not", noun)
 	case len(c.flatten(written...)) == 0:
 		return problem(rule+"_NARROWED", "",
-			"the reader's schema restricts additional %s, but the writer's does not", noun)
+			"the reader's schema restricts additional %s, but the writer's schema does not", noun)
 	}
 	return details
 }
@@ -207,7 +207,7 @@ func (c *comparison) checkDependencies(reader *node, known facts) problems {
 			rule = "DEPENDENCY_ARRAY_EXTENDED"
 		}
 		found.add(problem(rule, pointer("dependencies", name),
-			"the reader's schema requires %.100q if %.100q is present, but the writer's does not", missing[0], name))
+			"the reader's schema requires %.100q if %.100q is present, but the writer's schema does not", missing[0], name))
 	}
 	for _, name := range sortedKeys(reader.dependentSchemas) {
 		written := known.collect(func(fact *node) *node { return fact.dependentSchemas[name] })

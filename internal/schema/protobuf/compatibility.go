@@ -41,6 +41,9 @@ func (s *schema) CanRead(writer format.Schema) []format.Incompatibility {
 			s.root.Package(), other.root.Package())
 	}
 	c.nestedMessages(s.root, other.root)
+	if other.root.Messages().Len() == 0 {
+		c.reexportedMessages()
+	}
 	for i := 0; i < len(c.queue) && c.steps <= maxSteps; i++ {
 		pair := c.queue[i]
 		before := len(c.problems)
@@ -73,6 +76,21 @@ func (c *comparison) enqueue(pair messagePair, usedBy protoreflect.FieldDescript
 	c.steps += 10 // a pair also takes memory
 	c.usedBy[pair] = usedBy
 	c.queue = append(c.queue, pair)
+}
+
+// reexportedMessages compares the types of a file that only stands for others, through "import public".
+func (c *comparison) reexportedMessages() {
+	readable := map[protoreflect.FullName]protoreflect.MessageDescriptor{}
+	for _, message := range c.reader.exported {
+		readable[message.FullName()] = message
+	}
+	for _, written := range c.writer.exported {
+		if read := readable[written.FullName()]; read != nil {
+			c.enqueue(messagePair{read, written}, nil)
+		} else {
+			c.report("MESSAGE_REMOVED", written, "the reader's schema neither has this message nor imports it publicly")
+		}
+	}
 }
 
 func (c *comparison) nestedMessages(reader, writer container) {

@@ -79,6 +79,17 @@ func TestImportedTypesAreCompared(t *testing.T) {
 		verdict(with("string n = 2;"), with("int32 n = 2;")))
 }
 
+func TestPublicImportsAreCompared(t *testing.T) {
+	exporting := func(message string) format.Schema {
+		const head = `syntax = "proto3"; `
+		return mustParse(t, head+`import public "m.proto";`, format.Import{Name: "m.proto", Text: head + message})
+	}
+	writer := exporting("message M { int32 a = 1; }")
+	require.Empty(t, verdict(exporting("message M { int64 a = 1; }"), writer))
+	require.Contains(t, verdict(exporting("message M { string a = 1; }"), writer), "FIELD_SCALAR_KIND_CHANGED")
+	require.Contains(t, verdict(exporting("message N {}"), writer), "MESSAGE_REMOVED")
+}
+
 func TestExpensiveComparisonIsUndecided(t *testing.T) {
 	s := mustParse(t, "enum E {"+numbered("V#=#;", 1100)+"} message A {"+numbered("required E f#=#;", 1000)+"}")
 	assert.Equal(t, format.Undecided+" ", verdict(s, s))

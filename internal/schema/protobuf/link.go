@@ -97,7 +97,7 @@ func (f *file) resolveTypes() error {
 	f.spelling = map[*string]string{}
 	f.used = map[string]bool{}
 	f.visible = map[string]bool{f.proto.GetName(): true}
-	f.makeVisible(f.proto.Dependency)
+	f.addWithPublicImports(f.visible, f.proto.Dependency...)
 	f.walk(f.proto, func(name string, element proto.Message) {
 		f.work += declarationWork
 		switch element := element.(type) {
@@ -129,16 +129,34 @@ func (f *file) resolveTypes() error {
 	return cmp.Or(f.checkWork(), err)
 }
 
-func (f *file) makeVisible(paths []string) {
+// addWithPublicImports adds files to a set, together with those that they import publicly.
+func (f *file) addWithPublicImports(set map[string]bool, paths ...string) {
 	for _, path := range paths {
-		if f.visible[path] {
+		if set[path] {
 			continue
 		}
-		f.visible[path] = true
+		set[path] = true
 		for s := f.imported; s != nil; s = s.parent {
-			f.makeVisible(s.public[path])
+			f.addWithPublicImports(set, s.public[path]...)
 		}
 	}
+}
+
+// exportedMessages returns the top-level messages of a linked file and of its public imports.
+func (f *file) exportedMessages() []protoreflect.MessageDescriptor {
+	public := map[string]bool{}
+	for _, index := range f.proto.PublicDependency {
+		if index >= 0 && int(index) < len(f.proto.Dependency) {
+			f.addWithPublicImports(public, f.proto.Dependency[index])
+		}
+	}
+	messages := slices.Collect(all(f.linked.Messages()))
+	for _, path := range slices.Sorted(maps.Keys(public)) {
+		if imported, err := f.imported.FindFileByPath(path); err == nil {
+			messages = slices.AppendSeq(messages, all(imported.Messages()))
+		}
+	}
+	return messages
 }
 
 // findType returns whether a full name is a message or an enum, and the path of its file, which is empty if there is

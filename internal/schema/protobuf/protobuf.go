@@ -26,6 +26,7 @@ type schema struct {
 	normalized string
 	root       protoreflect.FileDescriptor
 	symbols    *symbols
+	exported   []protoreflect.MessageDescriptor // the top-level messages of root and of its public imports
 }
 
 // Parse parses a schema. Each text of source is either a .proto file or a FileDescriptorProto in base64.
@@ -45,7 +46,10 @@ func Parse(source format.Source) (format.Schema, error) {
 	if _, err := countTokens(normalized, maxTokens-root.importedTokens); err != nil {
 		return nil, fmt.Errorf("after normalization: %w", err)
 	}
-	return &schema{canonical: canonical, normalized: normalized, root: root.linked, symbols: root.symbols}, nil
+	return &schema{
+		canonical: canonical, normalized: normalized,
+		root: root.linked, symbols: root.symbols, exported: root.exportedMessages(),
+	}, nil
 }
 
 // Serialized returns the schema as a FileDescriptorProto in base64, which clients request with ?format=serialized.

@@ -77,10 +77,11 @@ func (c *Caller) CheckSchema(in api.Registration, version int32) ([]api.Incompat
 		if err != nil && version > 0 {
 			return errcode.New(errcode.UnknownVersion, "version %d of subject %q not found", version, in.Subject)
 		}
-		if !in.DryRun || s.Existing(candidate) == nil {
-			comparisons = s.Comparisons(candidate, only)
+		if in.DryRun && s.Existing(candidate) != nil {
+			return nil
 		}
-		return nil
+		comparisons = s.Comparisons(candidate, only)
+		return s.CheckUnambiguous(candidate)
 	})
 	if err != nil {
 		return nil, err

@@ -143,6 +143,25 @@ func (s *State) Resolve(r api.Registration) (*Candidate, error) {
 	return &Candidate{Imports: imports, request: r, passed: map[comparisonKey]bool{}}, nil
 }
 
+// CheckUnambiguous returns an error if two references with the same name, direct or indirect, have different schemas.
+// Only the first would be compared, although programs may use the second.
+func (s *State) CheckUnambiguous(c *Candidate) error {
+	used := map[string]*Version{}
+	references := slices.Clone(c.request.References)
+	for _, imported := range c.Imports {
+		used[imported.name] = imported.Version
+		references = append(references, imported.schema.References...)
+	}
+	for _, r := range references {
+		first, target := used[r.Name], s.find(versionKey{r.Subject, r.Version})
+		if target == nil || target.schema.Digest != first.schema.Digest {
+			return errcode.New(errcode.InvalidSchema, "invalid schema: reference %q stands for both schema %d and "+
+				"another one: make all direct and indirect references with that name use the same version", r.Name, first.ID)
+		}
+	}
+	return nil
+}
+
 func (c *Candidate) bundle() Bundle { return Bundle{&Version{schema: &c.schema}, c.Imports} }
 
 // matches reports whether the client means a stored schema. Serializers know nothing of the metadata that an operator

@@ -121,7 +121,7 @@ func (s *State) checkMode(r *api.Registration) error {
 }
 
 // checkImports checks that the versions to which a candidate refers were not deleted or replaced, even while it was
-// being parsed. Only an import may refer to soft-deleted versions.
+// being parsed. Only an import may refer to soft-deleted versions, or be ambiguous.
 func (s *State) checkImports(c *Candidate) error {
 	for _, r := range c.request.References {
 		if _, err := s.Version(r.Subject, r.Version, c.request.ID != 0); err != nil {
@@ -133,7 +133,10 @@ func (s *State) checkImports(c *Candidate) error {
 			return errChanged
 		}
 	}
-	return nil
+	if c.request.ID != 0 {
+		return nil
+	}
+	return s.CheckUnambiguous(c)
 }
 
 var errChanged = errcode.New(errcode.Overloaded, "the schemas have changed in the meantime: retry")

@@ -19,15 +19,7 @@ import (
 	"github.com/zue-log/zue/storage/batch"
 )
 
-// The records of the registry's topic. A value is one byte with formatVersion, followed by a JSON object.
-//
-//	key                         value           after a permanent deletion
-//	schema/<id>                 storedSchema    only the digest and the owner
-//	version/<number>/<subject>  Version         {}
-//	settings/<subject>          storedSettings  {}
-//	ids                         idRange
-//
-// There are no tombstones, because compaction could remove one before a node has read it.
+// formatVersion is the first byte of each value in the registry's topic. FORMAT.md describes the records.
 const formatVersion = 1
 
 // ErrFormat is wrapped by the error for a record that this version of Zue cannot read.

@@ -120,6 +120,18 @@ func TestChangesDuringARegistration(t *testing.T) {
 	require.ErrorIs(t, f.commit(f.Register(referrer, f.by)), errChanged)
 }
 
+func TestHiddenReferenceIsRefused(t *testing.T) {
+	f := newFixture(t)
+	shared := api.SchemaReference{Name: "E", Subject: "e", Version: 1}
+	middle := api.SchemaReference{Name: "M", Subject: "m", Version: 1}
+	require.NoError(t, f.register(registration("e", enum("a"))))
+	require.NoError(t, f.register(registration("e", enum("ab"))))
+	require.NoError(t, f.register(registration("m", `{"type":"record","name":"M","fields":[]}`, shared)))
+	require.NoError(t, f.register(registration("top", `["M","E"]`, middle, shared)))
+	shared.Version = 2
+	require.ErrorContains(t, f.register(registration("top", `["M","E"]`, middle, shared)), "stands for both")
+}
+
 // contents returns each version with all its texts.
 func (f *fixture) contents() map[versionKey]api.Schema {
 	all := map[versionKey]api.Schema{}
