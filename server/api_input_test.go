@@ -24,7 +24,7 @@ func TestAPIJSONValues(t *testing.T) {
 	a.want(http.StatusOK, "POST /v1/append", `{`+appends+`}`)
 
 	received := a.want(http.StatusOK, "POST /v1/queues/g/receive?values=json",
-		`{"topic":"default","from":"start","wait":"1m"}`)
+		`{"topic":"default","from":"start","wait":"1m","limit":1.0}`)
 	require.Contains(t, received, value)
 	receipt := decoded[struct{ Deliveries []struct{ Receipt string } }](t, received).Deliveries[0].Receipt
 	a.want(http.StatusOK, "POST /v1/queues/g/acknowledge", `{"accept":["`+receipt+`"],`+appends+`}`)

@@ -29,7 +29,7 @@ const (
 // buildAPI returns the router for all paths under /v1, including /v1/openapi.json.
 func (s *Server) buildAPI() *router {
 	mux := new(router)
-	strictJSON := huma.Format{Marshal: huma.DefaultJSONFormat.Marshal, Unmarshal: recordtext.Decode}
+	strictJSON := huma.Format{Marshal: huma.DefaultJSONFormat.Marshal, Unmarshal: recordtext.DecodeWithIntegers}
 	routes := humago.New(mux, huma.Config{
 		OpenAPI: describeAPI(), Formats: map[string]huma.Format{jsonType: strictJSON, "json": strictJSON},
 		RejectUnknownQueryParameters: true, Transformers: []huma.Transformer{captureValidationErrors},

@@ -44,7 +44,7 @@ type Selection struct {
 	Consistency
 	ValueFormat
 	Partition   optional[uint16]    `query:"partition" doc:"Only this partition. By default, all are read in the order of the log."`
-	LastEventID string              `header:"Last-Event-ID" pattern:"^[A-Za-z0-9_-]{32}$" doc:"Like cursor. It overrides cursor, and both override offset, since and from, of which only one may be given."`
+	LastEventID string              `header:"Last-Event-ID" pattern:"^([A-Za-z0-9_-]{32})?$" doc:"Like cursor, unless it is empty. It overrides cursor, and both override offset, since and from, of which only one may be given."`
 	Cursor      string              `query:"cursor" pattern:"^[A-Za-z0-9_-]{32}$" patternDescription:"a cursor from an earlier response" doc:"Continue from the cursor of an earlier read of the same topics and partition, on any node."`
 	Offset      optional[int64]     `query:"offset" minimum:"0" doc:"The offset at which to start. Unless it is 0, partition is required if there is more than one."`
 	Since       optional[time.Time] `query:"since" doc:"The first record with at least this timestamp."`
