@@ -193,6 +193,13 @@ func (c *Core) Damaged(e *storage.CorruptionError) {
 	}
 }
 
+// hasUnrepairedDamage reports whether a repair is pending, or has been given up in a part of the log that still exists.
+func (c *Core) hasUnrepairedDamage() bool {
+	origin := c.log.Origin()
+	stillInLog := func(p postponed) bool { return p.damage.Index > origin.Index || p.damage.Offset >= origin.Offset }
+	return c.Damage() > 0 || slices.ContainsFunc(c.repairs.postponed, stillInLog)
+}
+
 // committedIndex returns the index of the last entry that is known to be committed. That is normally the last entry
 // that readers see (c.visibleIndex), but damage in the log can keep that index behind the one that raft has applied.
 func (c *Core) committedIndex() uint64 { return max(c.visibleIndex, c.appliedIndex) }

@@ -123,6 +123,40 @@ func TestRepairLeavesNoNodeBehind(t *testing.T) {
 	}
 }
 
+// The only intact copy of an entry is on a node that has been away for too long, and that cannot compact because of
+// other damage. A higher limit for tombstones would forbid that node to send its copy, so no node could be repaired.
+func TestDamagedLeaderKeepsAbsentNodeAsSource(t *testing.T) {
+	h := startDeletion(t)
+	h.removeTombstones()
+	h.pad(80)
+	uncompacted := h.put(1, "k", make([]byte, 500))
+	h.fill(160)
+	for _, n := range h.others {
+		n.clean()
+		n.corrupt(h.neighbour, false)
+	}
+	h.away.corrupt(uncompacted, false)
+	h.away.isolate()
+	h.scrub(h.led)
+	before, lastIndex := h.limits().TombstoneLimit, h.away.log.LastPosition().Index
+	h.until(func() bool { return h.limits().CleanableUpTo > lastIndex }, func() { h.pad(20) })
+	h.tick(nil, 200)
+	require.NotZero(t, h.led.core.Status().FailedRepairs)
+	assert.Equal(t, before, h.limits().TombstoneLimit)
+
+	clear(h.cut)
+	h.tick(nil, 20)
+	for _, n := range h.nodes {
+		h.until(func() bool { return len(n.damage()) == 0 }, func() {
+			h.scrub(n)
+			h.tick(nil, 20)
+		})
+	}
+	// Once it is repaired, the leader again stops waiting for a node that is away.
+	h.away.isolate()
+	h.until(func() bool { return h.limits().TombstoneLimit != before }, func() { h.cleanAll(h.others) })
+}
+
 // A state transfer ends the repair, but the step that is running still replaces the segment.
 func TestTransferDuringRepair(t *testing.T) {
 	h := startDeletion(t)

@@ -350,10 +350,11 @@ func (c *Core) nextGrant(old watermark.Limits) watermark.Grant {
 			}
 			stuckTooLong := plan.WaitsFor(pr.Match) && c.shouldStopWaitingFor(p, pr.Match)
 			plan.Include(watermark.Member{
-				MatchIndex:    pr.Match,
-				CompactedUpTo: c.membership.peer(p).report.CompactedUpTo,
-				LeftBehind:    stuckTooLong,
-				Reachable:     c.heardRecently(p),
+				MatchIndex:      pr.Match,
+				CompactedUpTo:   c.membership.peer(p).report.CompactedUpTo,
+				LeftBehind:      stuckTooLong,
+				Reachable:       c.heardRecently(p),
+				NeededForRepair: c.hasUnrepairedDamage(),
 			})
 		})
 	}

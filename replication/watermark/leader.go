@@ -12,6 +12,8 @@ type Member struct {
 	LeftBehind bool
 	// Reachable says that the leader has heard from it recently.
 	Reachable bool
+	// NeededForRepair says that the leader's log is damaged, so that the member may have the only intact copy.
+	NeededForRepair bool
 }
 
 // Plan computes how far the leader can permit all nodes to rewrite segments and remove tombstones. Call Include for
@@ -46,8 +48,9 @@ func (p *Plan) Include(m Member) {
 		p.grant.CleanableUpTo = min(p.grant.CleanableUpTo, m.MatchIndex)
 	}
 	// A member that was left behind but is reachable is copying the log. It limits the removal of tombstones too,
-	// because otherwise it would have to restart its copy.
-	if !m.LeftBehind || m.Reachable {
+	// because otherwise it would have to restart its copy. And a member that is behind that limit may not send its
+	// entries for a repair.
+	if !m.LeftBehind || m.Reachable || m.NeededForRepair {
 		p.grant.TombstoneLimit = p.grant.TombstoneLimit.Min(m.CompactedUpTo)
 	} else {
 		planted.Rare("leader: ignores a member that is away")
