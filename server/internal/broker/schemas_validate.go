@@ -15,9 +15,11 @@ import (
 // schemaValidator checks that the keys or values for a topic carry the id of a schema of the topic's subject. Like
 // Confluent's brokers, it does not decode them. It remembers its results, so it must serve only one append.
 type schemaValidator struct {
-	broker       *Broker
-	topic        string
-	caughtUp     bool           // like that of the Caller, which a pointer would move to the heap for all appends
+	broker *Broker
+	topic  string
+	// caughtUp says that this request has already waited for the node to catch up with the leader. It is copied from
+	// the Caller, because a pointer to the Caller would cost every append an allocation.
+	caughtUp     bool
 	keys, values map[int32]bool // the ids that have passed; nil if the topic does not demand a schema
 }
 

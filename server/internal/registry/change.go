@@ -65,7 +65,7 @@ func (s *State) Register(c *Candidate, by Author) (Change, error) {
 	if v := s.Existing(c); v != nil {
 		return Change{Versions: []*Version{v}}, nil
 	}
-	if err := cmp.Or(s.checkWritable(r.Subject), s.checkMode(r), s.checkImports(c)); err != nil {
+	if err := cmp.Or(s.checkWritable(r.Subject), s.checkMode(r), s.checkReferences(c)); err != nil {
 		return Change{}, err
 	}
 	if pending := s.Comparisons(c, nil); len(pending) > 0 && r.ID == 0 {
@@ -120,9 +120,10 @@ func (s *State) checkMode(r *api.Registration) error {
 	return nil
 }
 
-// checkImports checks that the versions to which a candidate refers were not deleted or replaced, even while it was
-// being parsed. Only an import may refer to soft-deleted versions, or be ambiguous.
-func (s *State) checkImports(c *Candidate) error {
+// checkReferences checks that the versions to which a candidate refers were not deleted or replaced, even while it was
+// being parsed. A schema that is copied from another registry with its id must be taken as it is, so it may refer to
+// soft-deleted versions, and need not pass [State.CheckUnambiguous].
+func (s *State) checkReferences(c *Candidate) error {
 	for _, r := range c.request.References {
 		if _, err := s.Version(r.Subject, r.Version, c.request.ID != 0); err != nil {
 			return errMissingReference(r)

@@ -198,6 +198,9 @@ var emptyJSON = regexp.MustCompile(`^(null|false|""|\[\s*\]|\{(\s*"\w+"\s*:\s*(n
 
 // decodeBody decodes the request's body. Like Confluent, it ignores unknown members.
 func (r *registryRequest) decodeBody(to any) error {
+	if err := checkEncoding(r.request.Header); err != nil {
+		return err
+	}
 	mediaType, _, _ := mime.ParseMediaType(cmp.Or(r.request.Header.Get("Content-Type"), registryType))
 	switch {
 	case !slices.Contains(registryTypes, mediaType) && mediaType != "application/octet-stream":
@@ -221,7 +224,7 @@ func (r *registryRequest) decodeBody(to any) error {
 			return errcode.New(errcode.SchemaChangeRefused, "Zue does not support %s: leave it out", name)
 		}
 	}
-	return checkEncoding(r.request.Header)
+	return nil
 }
 
 // paginate returns the part of a list that the parameters offset and limit select.
