@@ -1,0 +1,64 @@
+package integration
+
+import (
+	"path/filepath"
+	"strconv"
+	"strings"
+	"testing"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/zue-log/zue/tests/harness"
+)
+
+// appendWithSchema registers an Avro schema for the default topic, appends a value with it, and returns its id.
+func (s *server) appendWithSchema(schema, value string) int {
+	s.t.Helper()
+	run := func(input, command string, args ...string) string {
+		r := harness.RunClient(s.t, strings.NewReader(input), harness.ClientArgs(command, s.Address(), args...)...)
+		require.Zero(s.t, r.Code, r.Stderr)
+		return strings.TrimSpace(r.Stdout)
+	}
+	_, text, _ := strings.Cut(run(schema, "schema register", "default-value", "-"), "with id ")
+	id, err := strconv.Atoi(text)
+	require.NoError(s.t, err)
+	run(value, "produce", "default", "--value-subject", "default-value")
+	return id
+}
+
+// The survivor has missed a registration, whose id running clients still cache.
+func TestRecoverKeepsSchemasAndSkipsIDs(t *testing.T) {
+	t.Parallel()
+	nodes := grow(t, t.TempDir())
+	survivor := nodes[2]
+	require.Equal(t, 1, nodes[0].appendWithSchema(`"int"`, "17"))
+	nodes[0].requireSame("0 to 2\n$") // the schema, its version, and the value
+	survivor.Stop()
+	require.Equal(t, 2, nodes[0].appendWithSchema(`"long"`, "18"))
+	nodes[0].Kill()
+	nodes[1].Kill()
+
+	runServer(t, "recover", survivor.Dir, "--yes")
+	s := startServer(t, survivor.Dir)
+	require.Greater(t, s.appendWithSchema(`"double"`, "1.5"), 2_000_000)
+	require.Equal(t, "17\n1.5\n", s.client("consume", "default"))
+}
+
+// Wherever a restore ends, it has the schemas of its records, and does not give out the lost ids again.
+func TestEachRestorePointHasItsSchemas(t *testing.T) {
+	t.Parallel()
+	original := startServer(t, t.TempDir())
+	original.appendWithSchema(`"int"`, "17")
+	original.appendWithSchema(`"long"`, "18")
+	original.Stop()
+
+	// A registration has two records, so the values have the global offsets 2 and 5.
+	for until, want := range map[int]string{2: "", 3: "17\n", 4: "17\n", 5: "17\n", 6: "17\n18\n"} {
+		dir := filepath.Join(t.TempDir(), "restored")
+		runServer(t, "restore", original.Dir, dir, "--until", strconv.Itoa(until))
+		s := startServer(t, dir)
+		require.Greater(t, s.appendWithSchema(`"double"`, "1.5"), 2_000_000)
+		require.Equal(t, want+"1.5\n", s.client("consume", "default"), "--until %d", until)
+		s.Stop()
+	}
+}
