@@ -9,6 +9,7 @@ import (
 	"strings"
 	"unicode"
 
+	"github.com/bufbuild/protocompile/walk"
 	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/reflect/protodesc"
 	"google.golang.org/protobuf/reflect/protoreflect"
@@ -17,41 +18,21 @@ import (
 
 // walk visits all elements of a file that can have options, with their full names. It stops early if checkWork fails.
 func (f *file) walk(root *pb.FileDescriptorProto, visit func(name string, element proto.Message)) {
-	walkEach(f, root.GetPackage(), []*pb.FileDescriptorProto{root}, visit)
-}
-
-func walkEach[T proto.Message](f *file, scope string, elements []T, visit func(string, proto.Message)) {
-	for _, element := range elements {
-		name := scope
-		switch element := any(element).(type) {
-		case *pb.FileDescriptorProto:
-		case interface{ GetName() string }:
-			name = qualify(scope, element.GetName())
-		}
+	visit(root.GetPackage(), root)
+	// The only error is that of checkWork, which the callers repeat.
+	_ = walk.DescriptorProtos(root, func(name protoreflect.FullName, element proto.Message) error {
 		f.work += len(name)
-		if f.checkWork() != nil {
-			return
+		if err := f.checkWork(); err != nil {
+			return err
 		}
-		visit(name, element)
-		switch element := any(element).(type) {
-		case *pb.FileDescriptorProto:
-			walkEach(f, name, element.MessageType, visit)
-			walkEach(f, name, element.EnumType, visit)
-			walkEach(f, name, element.Extension, visit)
-			walkEach(f, name, element.Service, visit)
-		case *pb.DescriptorProto:
-			walkEach(f, name, element.Field, visit)
-			walkEach(f, name, element.OneofDecl, visit)
-			walkEach(f, name, element.ExtensionRange, visit)
-			walkEach(f, name, element.NestedType, visit)
-			walkEach(f, name, element.EnumType, visit)
-			walkEach(f, name, element.Extension, visit)
-		case *pb.EnumDescriptorProto:
-			walkEach(f, name, element.Value, visit)
-		case *pb.ServiceDescriptorProto:
-			walkEach(f, name, element.Method, visit)
+		visit(string(name), element)
+		if message, ok := element.(*pb.DescriptorProto); ok {
+			for _, numbers := range message.ExtensionRange { // the library skips them, because they have no names
+				visit(string(name), numbers)
+			}
 		}
-	}
+		return nil
+	})
 }
 
 func qualify(scope, name string) string {
