@@ -12,6 +12,7 @@ import (
 	"strconv"
 	"strings"
 
+	"github.com/go-json-experiment/json/jsontext"
 	lib "github.com/santhosh-tekuri/jsonschema/v6"
 
 	"github.com/zue-log/zue/internal/schema/format"
@@ -250,10 +251,10 @@ func (d *documents) hasDefault(s *lib.Schema) bool {
 	address, path, _ := strings.Cut(s.Location, "#")
 	path, _ = url.PathUnescape(path)
 	value := d.byURL[address]
-	for _, name := range strings.Split(path, "/")[1:] {
+	for name := range jsontext.Pointer(path).Tokens() {
 		switch parent := value.(type) {
 		case map[string]any:
-			value = parent[pointerUnescaper.Replace(name)]
+			value = parent[name]
 		case []any:
 			if i, err := strconv.Atoi(name); err == nil && i >= 0 && i < len(parent) {
 				value = parent[i]

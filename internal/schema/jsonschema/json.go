@@ -269,16 +269,11 @@ func withoutSpelling(value any) any {
 	return value
 }
 
-var (
-	pointerEscaper   = strings.NewReplacer("~", "~0", "/", "~1")
-	pointerUnescaper = strings.NewReplacer("~0", "~", "~1", "/")
-)
-
 // pointer joins names to a JSON pointer for a message, and shortens those that are very long.
 func pointer(names ...string) string {
 	var path []byte
 	for _, name := range names {
-		path = fmt.Appendf(path, "/%.200s", pointerEscaper.Replace(name))
+		path = fmt.Appendf(path, "%.200s", jsontext.Pointer("").AppendToken(name))
 	}
 	return string(path)
 }
