@@ -163,6 +163,8 @@ func defaultValue(field *pb.FieldDescriptorProto, option *pb.UninterpretedOption
 		return fmt.Sprint(option.GetPositiveIntValue())
 	case option.GetNegativeIntValue() != 0:
 		return fmt.Sprint(option.GetNegativeIntValue())
+	case text == "-nan": // valid in a .proto file, but protodesc refuses the sign
+		return "nan"
 	}
 	return text
 }

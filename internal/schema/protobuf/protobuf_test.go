@@ -162,6 +162,13 @@ func TestLenient(t *testing.T) {
 	}
 }
 
+func TestNegativeNaNAsDefault(t *testing.T) {
+	const text = "message A { optional double d = 1 [default = -nan]; }"
+	s := mustParse(t, text)
+	requireStable(t, s)
+	assert.Equal(t, mustParse(t, inBase64(t, protoc(t, text))).Normalized(), s.Normalized())
+}
+
 func TestInvalid(t *testing.T) {
 	for text, want := range map[string]string{
 		"message A {\n int32 = }":         "line 2, column 8: syntax error",
