@@ -5,7 +5,9 @@ import (
 	"fmt"
 	"regexp"
 	"regexp/syntax"
+	"strconv"
 	"strings"
+	"unicode/utf16"
 )
 
 // pattern is a regular expression of a schema. Schemas are written for the engines of JavaScript and Java, so Go cannot
@@ -37,10 +39,34 @@ func (p *pattern) mayOverlap(other *pattern) bool {
 }
 
 var (
-	escapeSequence = regexp.MustCompile(`\\u[[:xdigit:]]{4}|\\.`)
+	escapeSequence = regexp.MustCompile(`\\u(?i:d[89ab][[:xdigit:]]{2}\\ud[c-f][[:xdigit:]]{2}|[[:xdigit:]]{4})|\\.`)
 	wideRange      = regexp.MustCompile(`-(\\[xu]|[^[:ascii:]])`)
 	ignoreCaseFlag = regexp.MustCompile(`\(\?[a-zA-Z]*i`)
+	// escapeOrClass finds JavaScript's [^], which means any character. In Java and Go, the same text begins a class
+	// that excludes "]", so the match is longer if such a class seems to be meant, as in [^]], [^],] and [^][].
+	escapeOrClass = regexp.MustCompile(`\\.|\[\^\](\[\]|(\\.|[^\[\]\\])*\])?|\[\]?(\\.|[^\]])*`)
 )
+
+// inGoSyntax translates [^] and \uXXXX, which Go does not have.
+func inGoSyntax(text string) string {
+	text = escapeOrClass.ReplaceAllStringFunc(text, func(match string) string {
+		if match == "[^]" {
+			return `(?s:.)`
+		}
+		return match
+	})
+	return escapeSequence.ReplaceAllStringFunc(text, func(escape string) string {
+		switch len(escape) {
+		case len(`\u0000`):
+			return `\x{` + escape[2:] + `}`
+		case len(`\ud83d\ude00`): // a surrogate pair stands for one character
+			high, _ := strconv.ParseUint(escape[2:6], 16, 16)
+			low, _ := strconv.ParseUint(escape[8:], 16, 16)
+			return string(utf16.DecodeRune(rune(high), rune(low)))
+		}
+		return escape
+	})
+}
 
 // compile prepares the pattern if Go understands it and it fits into the budget. It fails only for a mistake that no
 // engine accepts.
@@ -54,12 +80,7 @@ func (p *pattern) compile(instructions *budget) error {
 		return nil
 	}
 	instructions.spend(cost)
-	text := escapeSequence.ReplaceAllStringFunc(p.text, func(escape string) string {
-		if len(escape) == len(`\u0000`) {
-			return `\x{` + escape[2:] + `}`
-		}
-		return escape
-	})
+	text := inGoSyntax(p.text)
 	tree, err := syntax.Parse(text, syntax.Perl)
 	if err != nil {
 		if invalid, ok := errors.AsType[*syntax.Error](err); ok && isMistake(invalid) {

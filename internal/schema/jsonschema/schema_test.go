@@ -2,6 +2,7 @@ package jsonschema
 
 import (
 	"regexp"
+	"strconv"
 	"strings"
 	"testing"
 
@@ -172,6 +173,32 @@ func TestRecords(t *testing.T) {
 		_, _, err = s.Decode([]byte(record), 1000)
 		assert.Error(t, err, record)
 	}
+}
+
+func TestPatterns(t *testing.T) {
+	for _, c := range []struct{ pattern, matching, other string }{
+		{`^[^]$`, "\n", "ab"},
+		{`^[^]*[a]$`, "xa", "x"},
+		{`^\[[^]+\]$`, "[]]", "[]"},
+		{`^[a[^]$`, "^", "b"},
+		{`^\[[^]]*\]$`, "[ab]", "[]]"},
+		{`^[^],]$`, "a", ","},
+		{`^[^][]$`, "a", "["},
+		{`^\ud83d\ude00$`, "😀", "a"},
+		{`^[\uD83D\uDE00-\uD83D\uDE4F]$`, "😁", "a"},
+		{`^\\u0041$`, `\u0041`, "A"},
+	} {
+		t.Run(c.pattern, func(t *testing.T) {
+			s := parse(t, `{pattern:`+strconv.Quote(c.pattern)+`}`)
+			_, err := s.Encode(nil, appendString(nil, c.matching), "")
+			assert.NoError(t, err)
+			_, err = s.Encode(nil, appendString(nil, c.other), "")
+			assert.ErrorContains(t, err, "does not match")
+		})
+	}
+	// A pattern that is misread also hides an incompatible change.
+	reader := parse(t, `{patternProperties:{"\\ud83d\\ude00":false}}`)
+	assert.NotEmpty(t, reader.CanRead(parse(t, `{CLOSED,properties:{"😀":{}}}`)))
 }
 
 func FuzzSchema(f *testing.F) {
