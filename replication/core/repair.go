@@ -146,10 +146,10 @@ type postponed struct {
 // repairs holds the known damage in the node's log.
 type repairs struct {
 	waiting   []*storage.CorruptionError
-	current   *repairJob // nil: nothing is being repaired
-	repaired  uint64     // number of entries repaired so far
-	failed    uint64     // number of repairs that were postponed so far
-	postponed []postponed
+	current   *repairJob  // nil: nothing is being repaired
+	repaired  uint64      // number of entries repaired so far
+	failed    uint64      // number of repairs that were postponed so far
+	postponed []postponed // oldest first; each stays until it is tried again or its segment is repaired
 	// blockedSegmentEnd is the last entry index of a damaged segment that cannot be replaced yet, or 0. Another node's
 	// copy may lack entries. So the log first needs a newer metadata snapshot, and the backup, if any, needs the
 	// entries.
@@ -176,7 +176,7 @@ func (r *repairs) copyWatermarks() *watermark.Repair {
 // add queues a corruption that was found at this tick for repair, unless it is already known or the queue is full.
 func (r *repairs) add(e *storage.CorruptionError, tick uint64) {
 	same := func(d *storage.CorruptionError) bool { return d.Path == e.Path && d.Index == e.Index }
-	r.postponed = slices.DeleteFunc(r.postponed, func(p postponed) bool { return tick >= p.untilTick })
+	r.postponed = slices.DeleteFunc(r.postponed, func(p postponed) bool { return same(p.damage) && tick >= p.untilTick })
 	known := r.current != nil && same(r.current.damage) || slices.ContainsFunc(r.waiting, same) ||
 		slices.ContainsFunc(r.postponed, func(p postponed) bool { return same(p.damage) })
 	if !known && len(r.waiting) < maxDamage {
@@ -295,8 +295,10 @@ func (c *Core) finishRepair() {
 	c.endRepair()
 }
 
-// endRepair ends the current repair, and starts the next one that is waiting.
+// endRepair ends the current repair, whose segment is now intact or gone, and starts the next one that is waiting.
 func (c *Core) endRepair() {
+	inSegment := func(p postponed) bool { return p.damage.Path == c.repairs.current.damage.Path }
+	c.repairs.postponed = slices.DeleteFunc(c.repairs.postponed, inSegment)
 	c.repairs.current = nil
 	c.startRepair()
 }
@@ -307,11 +309,13 @@ func (c *Core) postponeRepair() {
 	job := c.repairs.current
 	c.repairs.failed++
 	c.out.RepairOutcomes = append(c.out.RepairOutcomes, RepairOutcome{job.damage, cmp.Or(job.err, errNoCopy)})
-	if len(c.repairs.postponed) < maxDamage {
-		until := c.ticks + uint64(10*c.cfg.ElectionTicks)
-		c.repairs.postponed = append(c.repairs.postponed, postponed{job.damage, until})
+	if len(c.repairs.postponed) == maxDamage {
+		c.repairs.postponed = slices.Delete(c.repairs.postponed, 0, 1)
 	}
-	c.endRepair()
+	until := c.ticks + uint64(10*c.cfg.ElectionTicks)
+	c.repairs.postponed = append(c.repairs.postponed, postponed{job.damage, until})
+	c.repairs.current = nil
+	c.startRepair()
 }
 
 // retryRepair asks another member for copies of the damaged entries that are still needed. After too many attempts, it

@@ -137,11 +137,19 @@ func TestDamagedLeaderKeepsAbsentNodeAsSource(t *testing.T) {
 	}
 	h.away.corrupt(uncompacted, false)
 	h.away.isolate()
-	h.scrub(h.led)
+	unrepaired := *h.led.damage()[0]
+	unrepaired.Index++ // a reader names another entry of the same damage than the scrub does
+	h.led.core.Damaged(&unrepaired)
 	before, lastIndex := h.limits().TombstoneLimit, h.away.log.LastPosition().Index
 	h.until(func() bool { return h.limits().CleanableUpTo > lastIndex }, func() { h.pad(20) })
 	h.tick(nil, 200)
 	require.NotZero(t, h.led.core.Status().FailedRepairs)
+
+	// A successful repair of another segment does not make the leader forget the first damage.
+	h.led.corrupt(lastIndex, true)
+	h.led.core.Damaged(h.led.damage()[1])
+	h.tick(nil, 60)
+	require.Len(t, h.led.damage(), 1)
 	assert.Equal(t, before, h.limits().TombstoneLimit)
 
 	clear(h.cut)
