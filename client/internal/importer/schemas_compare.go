@@ -188,18 +188,8 @@ func sameDefinition(a, b api.SchemaDefinition) bool {
 // canonical returns a schema as Zue would store it, or the reason why Zue would refuse it.
 func (d *schemaDiff) canonical(s *sourceSchema) (api.SchemaDefinition, error) {
 	resolved := api.Schema{SchemaDefinition: s.SchemaDefinition}
-	named := map[string]bool{}
-	for _, referrer := range d.withReferences([]*sourceSchema{s}) {
-		for _, r := range referrer.References {
-			key := versionKey{r.Subject, r.Version}
-			if d.source[key] == nil {
-				return api.SchemaDefinition{}, fmt.Errorf("it refers to %s, which is missing or excluded", key)
-			}
-			if !named[r.Name] {
-				named[r.Name] = true
-				resolved.Imports = append(resolved.Imports, api.SchemaImport{Name: r.Name, Text: d.source[key].Text})
-			}
-		}
+	if err := d.addImports(&resolved, s.References, map[string]bool{}); err != nil {
+		return api.SchemaDefinition{}, err
 	}
 	parsed, err := schema.Parse(resolved)
 	if err != nil {
@@ -207,6 +197,27 @@ func (d *schemaDiff) canonical(s *sourceSchema) (api.SchemaDefinition, error) {
 	}
 	resolved.Text = parsed.Canonical()
 	return resolved.SchemaDefinition, nil
+}
+
+// addImports adds the targets of references to s.Imports, each after its own. As in the server, only the first
+// reference with a name counts.
+func (d *schemaDiff) addImports(s *api.Schema, references []api.SchemaReference, names map[string]bool) error {
+	for _, r := range references {
+		key := versionKey{r.Subject, r.Version}
+		target := d.source[key]
+		if target == nil {
+			return fmt.Errorf("it refers to %s, which is missing or excluded", key)
+		}
+		if names[r.Name] {
+			continue
+		}
+		names[r.Name] = true
+		if err := d.addImports(s, target.References, names); err != nil {
+			return err
+		}
+		s.Imports = append(s.Imports, api.SchemaImport{Name: r.Name, Text: target.Text})
+	}
+	return nil
 }
 
 // inUse reports whether the clients of a subject may have moved to Zue in an earlier import. Cleaning up the old
