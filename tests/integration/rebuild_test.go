@@ -186,8 +186,10 @@ func damage(t *testing.T, dir, text string) {
 		b, err := os.ReadFile(file)
 		require.NoError(t, err)
 		if at := bytes.Index(b, []byte(text)); at >= 0 {
-			b[at] ^= 1
-			require.NoError(t, os.WriteFile(file, b, 0o644))
+			f, err := os.OpenFile(file, os.O_WRONLY, 0) // a running server may have mapped it, so do not truncate it
+			require.NoError(t, err)
+			_, err = f.WriteAt([]byte{b[at] ^ 1}, int64(at))
+			require.NoError(t, errors.Join(err, f.Close()))
 			return
 		}
 	}

@@ -1,25 +1,29 @@
 package integration
 
 import (
+	"io"
+	"net/http"
 	"path/filepath"
 	"strconv"
 	"strings"
 	"testing"
 
+	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
 	"github.com/zue-log/zue/tests/harness"
 )
 
 // appendWithSchema registers an Avro schema for the default topic, appends a value with it, and returns its id.
-func (s *server) appendWithSchema(schema, value string) int {
+func (s *server) appendWithSchema(schema, value string, registerFlags ...string) int {
 	s.t.Helper()
 	run := func(input, command string, args ...string) string {
 		r := harness.RunClient(s.t, strings.NewReader(input), harness.ClientArgs(command, s.Address(), args...)...)
 		require.Zero(s.t, r.Code, r.Stderr)
 		return strings.TrimSpace(r.Stdout)
 	}
-	_, text, _ := strings.Cut(run(schema, "schema register", "default-value", "-"), "with id ")
+	registered := run(schema, "schema register", append(registerFlags, "default-value", "-")...)
+	_, text, _ := strings.Cut(registered, "with id ")
 	id, err := strconv.Atoi(text)
 	require.NoError(s.t, err)
 	run(value, "produce", "default", "--value-subject", "default-value")
@@ -61,4 +65,28 @@ func TestEachRestorePointHasItsSchemas(t *testing.T) {
 		require.Equal(t, want+"1.5\n", s.client("consume", "default"), "--until %d", until)
 		s.Stop()
 	}
+}
+
+// A running node serves schemas from memory. Once a salvage has lost one, the records that need it, even through a
+// reference, are shown with the reason, and do not hold up their readers.
+func TestDamagedSchema(t *testing.T) {
+	t.Parallel()
+	s := startServer(t, t.TempDir())
+	s.appendWithSchema(`{"type":"enum","name":"E","symbols":["A"]}`, `"A"`)
+	s.appendWithSchema(`["null","E"]`, "null", "--reference", "E=default-value:1")
+	s.append("-", "plain")
+	damage(t, s.Dir, "schema/1")
+	require.Equal(t, "\"A\"\nnull\nplain\n", s.client("consume", "default"))
+	s.Stop()
+
+	runServer(t, "salvage", s.Dir, "--yes", "--accept-loss", "schemas")
+	s = startServer(t, s.Dir)
+	const want = `(?s)"value_decode_error":"invalid schema: reference .*"plain"`
+	response, err := http.Get("http://" + s.Address() + "/v1/topics/default/records")
+	require.NoError(t, err)
+	defer response.Body.Close()
+	page, err := io.ReadAll(response.Body)
+	require.NoError(t, err)
+	assert.Regexp(t, want, string(page))
+	assert.Regexp(t, want, s.client("consume", "default", "--json"))
 }

@@ -54,7 +54,8 @@ func (c *codec) decode(data []byte) *recordtext.Decoded {
 			return decoded
 		}
 		switch errcode.Of(err).Kind {
-		case errcode.UnknownSchema, errcode.SubjectForbidden, errcode.TooLarge:
+		case errcode.UnknownSchema, errcode.InvalidSchema, errcode.SchemaTooLarge,
+			errcode.SubjectForbidden, errcode.TooLarge:
 			return &recordtext.Decoded{SchemaID: id, Err: err}
 		}
 		c.failure = err

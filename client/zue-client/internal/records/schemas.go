@@ -63,10 +63,15 @@ func (c *schemaCache) download(ctx context.Context, choice recordtext.SchemaChoi
 	return c.schemas[choice], nil
 }
 
-// refusalOf returns the server's response if err says that a schema or subject is unknown or forbidden, or else nil.
+// refusalOf returns the server's response if err says that a schema or subject is unknown, forbidden or unusable, as
+// after the loss of a reference. Otherwise it returns nil.
 func refusalOf(err error) *wire.Error {
 	refusal, ok := errors.AsType[*wire.Error](err)
-	if ok && (refusal.Code == wire.CodeUnknownSchema || refusal.Code == wire.CodeForbidden) {
+	if !ok {
+		return nil
+	}
+	switch refusal.Code {
+	case wire.CodeUnknownSchema, wire.CodeForbidden, wire.CodeSchemaRefused:
 		return refusal
 	}
 	return nil
