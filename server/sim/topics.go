@@ -606,10 +606,11 @@ func (n *node) checkTopics() {
 // checkPartition reads all of p from the node, and compares it with the simulator's model. It also checks what
 // compaction must preserve: a consumer ends up with the latest value of each key, and with no value for a deleted key.
 func (n *node) checkPartition(p *partition, u catalog.Usage) {
-	last, ok := n.checkRecords(p, u)
+	records, ok := n.checkRecords(p, u)
 	if !ok {
 		return
 	}
+	last := latestValues(records)
 	for key, offset := range p.latestByKey {
 		want := p.at(offset)
 		if offset < max(u.Start, p.formerLogStart) || key == "" {
@@ -622,11 +623,25 @@ func (n *node) checkPartition(p *partition, u catalog.Usage) {
 	}
 }
 
+// latestValues returns the unique name of each key's last record, leaving out deleted keys. Like partition.latestByKey,
+// it counts the records of a transaction only once that has committed.
+func latestValues(records []*record) map[string]string {
+	last := map[string]string{}
+	for _, r := range records {
+		if r.aborted() || r.openAt(math.MaxUint64) {
+			continue
+		}
+		last[r.key] = r.name
+		if r.tombstone {
+			delete(last, r.key)
+		}
+	}
+	return last
+}
+
 // checkRecords reads p from u.Start to u.End, and compares the records with the simulator's model. It returns the
-// unique name of each key's last record, leaving out aborted records and deleted keys. ok is false if an injected fault
-// prevented the read.
-func (n *node) checkRecords(p *partition, u catalog.Usage) (last map[string]string, ok bool) {
-	last = map[string]string{}
+// model's records for those that the node has. ok is false if an injected fault prevented the read.
+func (n *node) checkRecords(p *partition, u catalog.Usage) (records []*record, ok bool) {
 	for offset := u.Start; offset < u.End; {
 		found, next, err := n.readPartition(p, u, offset, 1<<20)
 		if err != nil && (n.corrupted || n.isTolerable(err)) {
@@ -637,18 +652,14 @@ func (n *node) checkRecords(p *partition, u catalog.Usage) (last map[string]stri
 		}
 		n.checkRead(p, offset, next, found)
 		for _, r := range found {
-			record := p.at(r.offset)
-			if record.aborted() {
-				continue
+			if r.offset >= p.end() {
+				n.failRun("node %d serves %v, which is not committed", n.id, r)
 			}
-			last[record.key] = r.name
-			if record.tombstone {
-				delete(last, record.key)
-			}
+			records = append(records, p.at(r.offset))
 		}
 		offset = next
 	}
-	return last, true
+	return records, true
 }
 
 // checkCompacted checks the records of all compacted partitions.
