@@ -4,6 +4,7 @@ package release
 
 import (
 	"bytes"
+	"encoding/json"
 	"fmt"
 	"io"
 	"io/fs"
@@ -81,25 +82,45 @@ func publish(t *testing.T, proxy, dir, version string) {
 	var archive bytes.Buffer
 	require.NoError(t, zip.Create(&archive, m, files), "it checks names and sizes, and leaves out other modules")
 
+	serve(t, proxy, m, read(t, dir+"/go.mod"), archive.String())
+}
+
+// publishAvro adds the Avro library that an example imports to a proxy, in the version that tests/kafka requires. Zue's
+// own modules do not require that library, so "go get" asks for its latest version. This machine's cache cannot answer
+// that reliably, because it has only the files that earlier commands happened to need.
+func publishAvro(t *testing.T, proxy string) {
+	var downloaded struct{ Path, Version, GoMod, Zip string }
+	out := run(t, filepath.Join(root, "tests/kafka"), []string{"GOWORK=off"}, "go", "mod", "download", "-json", "github.com/twmb/avro")
+	require.NoError(t, json.Unmarshal([]byte(out), &downloaded))
+	goMod, err := os.ReadFile(downloaded.GoMod)
+	require.NoError(t, err)
+	archive, err := os.ReadFile(downloaded.Zip)
+	require.NoError(t, err)
+	serve(t, proxy, module.Version{Path: downloaded.Path, Version: downloaded.Version}, string(goMod), string(archive))
+}
+
+// serve writes the files with which a proxy offers m as the only version of its module.
+func serve(t *testing.T, proxy string, m module.Version, goMod, archive string) {
 	to := filepath.Join(proxy, m.Path, "@v")
 	require.NoError(t, os.MkdirAll(to, 0o755))
 	for name, content := range map[string]string{
-		"list":            version + "\n",
-		version + ".info": fmt.Sprintf(`{"Version": %q}`, version),
-		version + ".mod":  read(t, dir+"/go.mod"),
-		version + ".zip":  archive.String(),
+		"list":              m.Version + "\n",
+		m.Version + ".info": fmt.Sprintf(`{"Version": %q}`, m.Version),
+		m.Version + ".mod":  goMod,
+		m.Version + ".zip":  archive,
 	} {
 		require.NoError(t, os.WriteFile(filepath.Join(to, name), []byte(content), 0o644))
 	}
 }
 
-// A new module runs the examples of docs/start/testing.md. It gets Zue from a proxy with the tagged modules, and all
-// other modules from this machine's cache, so it uses no network. Its own cache is thrown away.
+// A new module runs the examples of docs/start/testing.md. It gets Zue from a proxy with the tagged modules, and Zue's
+// dependencies from this machine's cache, so it uses no network. Its own cache is thrown away.
 func TestAnotherModule(t *testing.T) {
 	proxy, user := t.TempDir(), t.TempDir()
 	for dir, version := range versions(t) {
 		publish(t, proxy, dir, version)
 	}
+	publishAvro(t, proxy)
 	run(t, root, []string{"GOWORK=off"}, "go", "mod", "download") // fills the cache on a new machine
 	downloads := filepath.Join(strings.TrimSpace(run(t, root, nil, "go", "env", "GOMODCACHE")), "cache", "download")
 	env := []string{
