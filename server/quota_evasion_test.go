@@ -2,6 +2,7 @@ package server
 
 import (
 	"bytes"
+	"context"
 	"io"
 	"net"
 	"net/http"
@@ -10,6 +11,7 @@ import (
 	"strings"
 	"sync/atomic"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/require"
@@ -26,45 +28,67 @@ const (
 	tinyRecord   = `{"records":[{"value":"v"}]}`
 )
 
+// commitOffsets commits offsets with 4,000 bytes of metadata each for the first partitions of the topic "mine".
+func commitOffsets(t *testing.T, conn net.Conn, partitions int32) error {
+	topic := kmsg.OffsetCommitRequestTopic{Topic: "mine"}
+	for i := range partitions {
+		topic.Partitions = append(topic.Partitions,
+			kmsg.OffsetCommitRequestTopicPartition{Partition: i, Metadata: new(greedyValue[:4000])})
+	}
+	r := &kmsg.OffsetCommitRequest{Group: "g", Generation: -1, Topics: []kmsg.OffsetCommitRequestTopic{topic}}
+	return kerr.ErrorForCode(askKafka[*kmsg.OffsetCommitResponse](t, conn, r).Topics[0].Partitions[0].ErrorCode)
+}
+
 func TestQuotaCoversGroupState(t *testing.T) {
 	t.Parallel()
 	var tight atomic.Bool
 	c := startSecure(t, 1, false, func(o *broker.Options) { o.DiskTight = tight.Load })
 	c.connectAs(c.led, "root").change(api.TopicChange{Op: api.GrowTopic, Name: "mine", Partitions: 20})
 	setQuota(t, c.root, api.QuotaEntity{User: "*"}, api.ProducerByteRate, 1)
-	conns := map[string]net.Conn{"root": c.rawKafka("root"), "reader": c.rawKafka("reader")}
-	commit := func(user string, partitions int32) error {
-		topic := kmsg.OffsetCommitRequestTopic{Topic: "mine"}
-		for i := range partitions {
-			topic.Partitions = append(topic.Partitions,
-				kmsg.OffsetCommitRequestTopicPartition{Partition: i, Metadata: new(greedyValue[:4000])})
-		}
-		r := &kmsg.OffsetCommitRequest{Group: "g", Generation: -1, Topics: []kmsg.OffsetCommitRequestTopic{topic}}
-		return kerr.ErrorForCode(askKafka[*kmsg.OffsetCommitResponse](t, conns[user], r).Topics[0].Partitions[0].ErrorCode)
-	}
+	root, reader := c.rawKafka("root"), c.rawKafka("reader")
 	tight.Store(true)
-	require.ErrorIs(t, commit("reader", 20), kerr.CoordinatorNotAvailable)
-	require.NoError(t, commit("reader", 1))
-	require.NoError(t, commit("root", 20))
+	require.ErrorIs(t, commitOffsets(t, reader, 20), kerr.CoordinatorNotAvailable)
+	require.NoError(t, commitOffsets(t, reader, 1))
+	require.NoError(t, commitOffsets(t, root, 20))
 	newAPI(t, c.led.addr).as("root").want(http.StatusTooManyRequests, appendToMine, tinyRecord)
-	require.NoError(t, commit("root", 1), "a small commit does not wait")
-
-	setQuota(t, c.root, api.QuotaEntity{User: "reader"}, api.ProducerByteRate, 1<<30)
-	var refusal error
-	for i := 0; i < 2000 && refusal == nil; i++ {
-		refusal = commit("reader", 7)
-	}
-	require.ErrorIs(t, refusal, kerr.CoordinatorNotAvailable, "a loop of small commits must not fill the disk either")
+	require.NoError(t, commitOffsets(t, root, 1), "a small commit does not wait")
 	tight.Store(false)
-	setQuota(t, c.root, api.QuotaEntity{User: "reader"}, api.ProducerByteRate, 1)
-	for range 4 {
-		require.NoError(t, commit("reader", 7), "the free allowance refills, even if the rate is in debt for hours")
-	}
 
 	askKafka[*kmsg.SyncGroupResponse](t, c.rawKafka("writer"), &kmsg.SyncGroupRequest{
 		Group: "g", GroupAssignment: []kmsg.SyncGroupRequestGroupAssignment{{MemberAssignment: make([]byte, 1<<16)}},
 	})
 	newAPI(t, c.led.addr).as("writer").want(http.StatusTooManyRequests, appendToMine, tinyRecord)
+}
+
+// The allowance for small commits refills with time, so on a real clock, a slow machine could never use it up.
+func TestQuotaCoversLoopsOfSmallCommits(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		var tight atomic.Bool
+		dial, s := startInBubble(t, func(o *broker.Options) { o.DiskTight = tight.Load })
+		peerOn(t, dial()).create("mine", 7)
+		o := withKey(t, s.member.opts.Dir, nil)
+		o.Dial = func(context.Context, string) (net.Conn, error) { return dial(), nil }
+		admin := connect(t, "localhost:1", o)
+		require.NoError(t, admin.AddUser(t.Context(), "root", passwordOf("root"))) // the first user is an administrator
+		require.NoError(t, admin.AddUser(t.Context(), "reader", passwordOf("reader")))
+		require.NoError(t, admin.Grant(t.Context(), "User:reader", api.ACL{Permission: api.PermissionRead, Pattern: "mine"}))
+		require.NoError(t, admin.Grant(t.Context(), "User:reader", readAllGroups))
+		reader := dial()
+		authenticateKafka(t, reader, "reader")
+		require.NoError(t, commitOffsets(t, reader, 7))
+
+		tight.Store(true)
+		var refusal error
+		for i := 0; i < 100 && refusal == nil; i++ {
+			refusal = commitOffsets(t, reader, 7)
+		}
+		require.ErrorIs(t, refusal, kerr.CoordinatorNotAvailable, "a loop of small commits must not fill the disk")
+		tight.Store(false)
+		setQuota(t, admin, api.QuotaEntity{User: "reader"}, api.ProducerByteRate, 1)
+		for range 4 {
+			require.NoError(t, commitOffsets(t, reader, 7), "the free allowance refills, even if the rate is in debt for hours")
+		}
+	})
 }
 
 // rawKafka returns an authenticated connection to the leader.
