@@ -56,7 +56,7 @@ func TestDurableIndexSurvivesPowerFailure(t *testing.T) {
 	o := func(mem *vfs.Mem, ex *executor.Manual) Options {
 		return Options{FS: mem, Executor: ex, Sync: SyncNever(), SegmentBytes: MinSegmentBytes}
 	}
-	for _, how := range []string{"idle", "closed", "recovered"} {
+	for _, how := range []string{"idle", "requested", "closed", "recovered"} {
 		t.Run(how, func(t *testing.T) {
 			mem, ex := vfs.NewMem(), manual()
 			l := open(t, "d", o(mem, ex))
@@ -68,6 +68,8 @@ func TestDurableIndexSurvivesPowerFailure(t *testing.T) {
 			case "idle":
 				require.NoError(t, l.Sync())
 				ex.Advance(2 * idleAfter)
+			case "requested":
+				require.NoError(t, l.SyncDurableIndex())
 			case "closed":
 				require.NoError(t, l.Sync())
 				require.NoError(t, l.Close())

@@ -325,6 +325,22 @@ func (l *Log) Sync() error {
 	return l.syncLocked()
 }
 
+// SyncDurableIndex is like [Log.Sync], and then records durably in the state file how far the log has been synced. If
+// one of those records is damaged later, recovery reports the damage, instead of cutting the record off as a torn
+// write. The log does this by itself once it is idle, so the additional sync is worthwhile only for rare records that
+// must never disappear unnoticed.
+func (l *Log) SyncDurableIndex() error {
+	if err := l.Sync(); err != nil {
+		return err
+	}
+	l.state.mu.Lock()
+	defer l.state.mu.Unlock()
+	if l.closeCalled.Load() {
+		return ErrClosed // release may have closed the file
+	}
+	return l.state.saveDurableIndex(l.durableIndex.Load(), withSync)
+}
+
 // drain waits until all appends that are queued now have been written or have failed. It writes them itself if no other
 // goroutine does. l.mu is held, and released while waiting.
 func (l *Log) drain() {
