@@ -131,6 +131,22 @@ func TestImportFollowsSchemas(t *testing.T) {
 	require.Contains(t, target.ok("import abort --yes"), "schema alter --mode READWRITE")
 }
 
+// Zue keeps the version that the source has erased, and so cannot delete the version to which it refers.
+func TestImportContinuesAfterCleanupOfSource(t *testing.T) {
+	t.Parallel()
+	source, target, from, registry := startSchemaImport(t)
+	command := "import run --topics orders" + from + registry
+	source.register("money", recordWith("Money", "int"))
+	source.register("old-value --reference Money=money:1", recordWith("Old", "Money"))
+	target.ok(command)
+	for _, args := range []string{"old-value", "old-value --permanent", "money"} {
+		source.ok("schema delete --yes " + args)
+	}
+	source.register("orders-value", `"int"`)
+	require.Contains(t, target.ok(command), "money, version 1: the source has deleted it, but")
+	target.ok("schema show orders-value")
+}
+
 func TestImportRefusesSchemaIDsInUse(t *testing.T) {
 	t.Parallel()
 	source, target, from, registry := startSchemaImport(t)

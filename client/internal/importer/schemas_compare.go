@@ -25,6 +25,10 @@ type schemaDiff struct {
 	zue    map[versionKey]api.SubjectVersion
 	topics map[string]api.Topic // of Zue
 	shared bool                 // Zue has subjects that the import does not copy
+	// referrers has, for each subject of Zue, the other subjects that refer to it directly or indirectly.
+	referrers map[string][]string
+	// keepsOwn has the subjects in which Zue keeps a version that the source does not have.
+	keepsOwn map[string]bool
 
 	// The versions that Zue must add or soft-delete, each after those that it refers to.
 	missing, deleted []*sourceSchema
@@ -43,7 +47,10 @@ func call[A, R any](ctx context.Context, im *Importer, op api.Op[A, R], argument
 
 // compareSchemas reads both registries, and changes nothing.
 func (im *Importer) compareSchemas(ctx context.Context) (*schemaDiff, error) {
-	d := &schemaDiff{source: map[versionKey]*sourceSchema{}, zue: map[versionKey]api.SubjectVersion{}}
+	d := &schemaDiff{
+		source: map[versionKey]*sourceSchema{}, zue: map[versionKey]api.SubjectVersion{},
+		referrers: map[string][]string{}, keepsOwn: map[string]bool{},
+	}
 	var subjects []string
 	if err := im.registry.get(ctx, "/subjects", &subjects, sr.ShowDeleted); err != nil {
 		return nil, err
@@ -92,7 +99,8 @@ func (im *Importer) compareSchemas(ctx context.Context) (*schemaDiff, error) {
 	return d, nil
 }
 
-// readZueVersions sets d.zue and d.shared, and notes the versions that the source may have deleted permanently.
+// readZueVersions sets the fields of d that describe Zue's registry, and notes the versions that the source may have
+// deleted permanently.
 func (im *Importer) readZueVersions(ctx context.Context, d *schemaDiff) error {
 	query := api.SubjectQuery{Deleted: true}
 	for {
@@ -107,10 +115,15 @@ func (im *Importer) readZueVersions(ctx context.Context, d *schemaDiff) error {
 			}
 			_, imported := slices.BinarySearch(d.subjects, subject.Name)
 			d.shared = d.shared || !imported
+			d.referrers[subject.Name] = subject.ReferencedBy
 			for _, v := range subject.Versions {
 				key := versionKey{subject.Name, v.Version}
 				d.zue[key] = v
-				if d.source[key] == nil && !v.Deleted && (imported || v.ID <= d.maxID) {
+				if d.source[key] != nil || v.Deleted {
+					continue
+				}
+				d.keepsOwn[subject.Name] = true
+				if imported || v.ID <= d.maxID {
 					d.notes = append(d.notes, fmt.Sprintf("%s: only Zue has it, with id %d, and keeps it", key, v.ID))
 				}
 			}
@@ -168,7 +181,7 @@ func (d *schemaDiff) add(s *sourceSchema, sameID api.Schema) error {
 	case copied.Deleted == s.Deleted:
 	case copied.Deleted:
 		d.notes = append(d.notes, fmt.Sprintf("%s: it is soft-deleted only in Zue, and stays so", s.key()))
-	case d.inUse(s.Subject):
+	case d.inUse(s.Subject), d.neededByReferrer(s.Subject):
 		d.notes = append(d.notes, fmt.Sprintf("%s: the source has deleted it, but Zue's clients may need it", s.key()))
 	default:
 		d.deleted = append(d.deleted, s)
@@ -218,6 +231,12 @@ func (d *schemaDiff) addImports(s *api.Schema, references []api.SchemaReference,
 		s.Imports = append(s.Imports, api.SchemaImport{Name: r.Name, Text: target.Text})
 	}
 	return nil
+}
+
+// neededByReferrer reports whether a version that Zue keeps may refer to a subject, so that Zue would refuse to delete
+// the subject's versions.
+func (d *schemaDiff) neededByReferrer(subject string) bool {
+	return slices.ContainsFunc(d.referrers[subject], func(name string) bool { return d.keepsOwn[name] || d.inUse(name) })
 }
 
 // inUse reports whether the clients of a subject may have moved to Zue in an earlier import. Cleaning up the old
