@@ -67,7 +67,8 @@ func TestSchemaCommands(t *testing.T) {
 	require.Contains(t, n.run(exitFailed, second, "schema check money - -J"), `"compatible":false`)
 	n.run(exitFailed, second, "schema register money -")
 	n.run(exitFailed, "{", "schema check money -")
-	n.ok("schema alter money --compatibility default")
+	require.Contains(t, n.ok("schema alter money --normalize true"), "level FULL and the mode READWRITE, and normalizes")
+	require.NotContains(t, n.ok("schema alter money --compatibility default --normalize default"), "normalizes")
 	n.register("money", second)
 	n.register("orders-value --reference Money=money:latest", recordWith("Order", "Money"))
 	require.Contains(t, n.ok("schema show --id 3"), "of orders-value, id 3, type AVRO, reference Money=money:2")
@@ -111,7 +112,9 @@ func TestSchemaUsage(t *testing.T) {
 func TestTopicCopyNeedsTheSameSchemas(t *testing.T) {
 	t.Parallel()
 	source, target := startRegistryNode(t), startRegistryNode(t)
-	source.register("default-value", `"int"`)
+	source.register("com.example.Payment", `"int"`) // a subject need not be named after its topic
+	source.run(exitOK, "plain\n", "produce default")
+	source.run(exitOK, "17\n", "produce default --value-subject com.example.Payment")
 	command := "topic copy default --as copy --from " + source.address()
 	source.ok(command)
 	target.fails(command, "its id 1 is unknown")

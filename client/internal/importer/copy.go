@@ -6,13 +6,19 @@ import (
 	"slices"
 
 	"github.com/zue-log/zue/client"
+	"github.com/zue-log/zue/storage"
 	"github.com/zue-log/zue/storage/batch"
 )
 
 // CopyPartition copies the offsets [bounds.First, bounds.End) from one Zue partition to another, usually in a different
 // cluster, and preserves the offsets. The target must be empty, and its topic must have been created with BeginImport.
 // Only Options.Zue and Options.Timeout need to be set.
-func (im *Importer) CopyPartition(ctx context.Context, from, to *client.Partition, bounds client.Usage) error {
+//
+// Unless check is nil, it is called for each record before the record is appended, and its error ends the copy. The
+// record is valid only during the call.
+func (im *Importer) CopyPartition(
+	ctx context.Context, from, to *client.Partition, bounds client.Usage, check func(*batch.Record) error,
+) error {
 	p := &partition{
 		sourcePartition: &sourcePartition{logStart: int64(bounds.First), lastStable: int64(bounds.End)},
 		zueID:           to.Number(),
@@ -22,6 +28,9 @@ func (im *Importer) CopyPartition(ctx context.Context, from, to *client.Partitio
 		batches, next, err := im.fetchZue(ctx, from, p)
 		if err != nil {
 			return err
+		}
+		if err := checkRecords(batches, check); err != nil {
+			return fmt.Errorf("%s: %w", from, err)
 		}
 		if err := im.appendCopied(ctx, p, batches, next); err != nil {
 			return err
@@ -41,6 +50,33 @@ func (im *Importer) CopyPartition(ctx context.Context, from, to *client.Partitio
 		_, err = to.Trim(ctx, bounds.First)
 	}
 	return err
+}
+
+// checkRecords calls check, unless it is nil, for each record of the batches.
+func checkRecords(batches []batch.Framed, check func(*batch.Record) error) error {
+	if check == nil {
+		return nil
+	}
+	var record batch.Record
+	for _, b := range batches {
+		records, err := batch.Open(b.Body, b.Offset, storage.MaxDecompressedBytes)
+		if err != nil {
+			return err
+		}
+		for {
+			more, err := records.Next(&record)
+			if err != nil {
+				return err
+			}
+			if !more {
+				break
+			}
+			if err := check(&record); err != nil {
+				return err
+			}
+		}
+	}
+	return nil
 }
 
 // fetchZue fetches the next batches to copy from a source partition in a Zue cluster, and also returns the offset after

@@ -68,18 +68,20 @@ decoded, unless another subject has the same schema.`,
 	return cmd
 }
 
-// unset is the value of --compatibility and --mode that removes the setting.
+// unset is the value of --compatibility, --mode and --normalize that removes the setting.
 const unset = "default"
 
 var (
 	levels = []string{
 		"BACKWARD", "BACKWARD_TRANSITIVE", "FORWARD", "FORWARD_TRANSITIVE", "FULL", "FULL_TRANSITIVE", "NONE", unset,
 	}
-	modes = []string{api.ModeReadWrite, api.ModeReadOnly, api.ModeReadOnlyOverride, api.ModeImport, unset}
+	modes    = []string{api.ModeReadWrite, api.ModeReadOnly, api.ModeReadOnlyOverride, api.ModeImport, unset}
+	booleans = []string{"true", "false", unset}
 )
 
 func (a *app) alterCommand() *cobra.Command {
 	var change api.SchemaSettingsChange
+	var normalize string
 	cmd := &cobra.Command{
 		Use:   "alter [<subject>]",
 		Short: "Change the compatibility level or the mode of a subject, or of the registry",
@@ -94,9 +96,12 @@ Without flags, alter prints the settings.`,
 	}
 	cmd.Flags().StringVar(&change.Compatibility, "compatibility", "", "the `level`: "+english.WordSeries(levels, "or"))
 	cmd.Flags().StringVar(&change.Mode, "mode", "", "the `mode`: "+english.WordSeries(modes, "or"))
+	cmd.Flags().StringVar(&normalize, "normalize", "",
+		"`whether` to normalize each schema that is registered or looked up: "+english.WordSeries(booleans, "or"))
 	cmd.Flags().BoolVar(&change.Force, "force", false, "allow the mode IMPORT although there are schemas")
 	cli.CompleteFlag(cmd, "compatibility", cli.Words(levels...))
 	cli.CompleteFlag(cmd, "mode", cli.Words(modes...))
+	cli.CompleteFlag(cmd, "normalize", cli.Words(booleans...))
 	parse := func(flag string, value *string, allowed []string) (err error) {
 		if cmd.Flags().Changed(flag) {
 			*value, err = oneOf(flag, *value, allowed)
@@ -111,12 +116,16 @@ Without flags, alter prints the settings.`,
 		if len(args) > 0 {
 			change.Subject = args[0]
 		}
-		err := cmp.Or(parse("compatibility", &change.Compatibility, levels), parse("mode", &change.Mode, modes))
+		err := cmp.Or(parse("compatibility", &change.Compatibility, levels), parse("mode", &change.Mode, modes),
+			parse("normalize", &normalize, booleans))
 		if err != nil {
 			return err
 		}
+		if normalize != "" {
+			change.Normalize = new(normalize == "true")
+		}
 		var now api.ScopeSettings
-		if cmd.Flags().Changed("compatibility") || cmd.Flags().Changed("mode") {
+		if change.SchemaSettings != (api.SchemaSettings{}) || len(change.Unset) > 0 {
 			now, err = call(cmd.Context(), a, s, api.AlterSchemaSettings, change)
 		} else {
 			now, err = call(cmd.Context(), a, s, api.GetSchemaSettings, api.SchemaScope{Subject: change.Subject})
@@ -130,7 +139,11 @@ Without flags, alter prints the settings.`,
 }
 
 func settingsText(scope string, s api.SchemaSettings) string {
-	return fmt.Sprintf("%s has the compatibility level %s and the mode %s\n", scope, s.Compatibility, s.Mode)
+	text := fmt.Sprintf("%s has the compatibility level %s and the mode %s", scope, s.Compatibility, s.Mode)
+	if s.Normalize != nil && *s.Normalize {
+		text += ", and normalizes schemas"
+	}
+	return text + "\n"
 }
 
 // oneOf returns the allowed word that equals the value of a flag, ignoring case.

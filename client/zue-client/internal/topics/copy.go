@@ -20,6 +20,7 @@ import (
 	"github.com/zue-log/zue/internal/program"
 	"github.com/zue-log/zue/internal/units"
 	"github.com/zue-log/zue/net/api"
+	"github.com/zue-log/zue/storage/batch"
 )
 
 // copyOptions are the flags of "topic copy".
@@ -68,7 +69,7 @@ groups must have no members in the target cluster.`,
 	cmd.Flags().BoolVar(&o.allowExpired, "allow-expired", false,
 		"copy the topic even if its retention will remove records at once")
 	cmd.Flags().BoolVar(&o.skipSchemas, "skip-schemas", false,
-		"copy the topic even if the target does not have the schemas of <name>-key and <name>-value")
+		"copy the topic even if the target does not have the schemas of its records under the same ids")
 	return cmd
 }
 
@@ -87,7 +88,7 @@ func (a *app) copyTopic(ctx context.Context, sourceServer, targetServer cli.Serv
 	o.as = cmp.Or(o.as, name)
 	c := topicCopy{app: a, copyOptions: o, source: source, target: target, commits: map[string][]api.GroupOffset{}}
 	if !o.skipSchemas {
-		if err := c.checkSchemas(ctx, name); err != nil {
+		if c.checkRecord, err = c.schemaCheck(ctx, name); err != nil {
 			return fmt.Errorf("nothing was copied: %w", err)
 		}
 	}
@@ -129,6 +130,7 @@ type topicCopy struct {
 	original, copied *client.Topic
 	bounds           []client.Usage               // the offset range of each original partition when the copy began
 	commits          map[string][]api.GroupOffset // the committed offsets to copy, by group
+	checkRecord      func(*batch.Record) error    // nil if the records' schemas need no check
 }
 
 // begin records the original's offset ranges, and creates the target topic. The new topic is marked as being imported,
@@ -188,7 +190,7 @@ func (c *topicCopy) complete(ctx context.Context) (records int64, err error) {
 	im := importer.New(importer.Options{Zue: c.target, Timeout: c.Timeout})
 	from, to := c.original.Partitions(), c.copied.Partitions()
 	for i, bounds := range c.bounds {
-		if err := im.CopyPartition(ctx, from[i], to[i], bounds); err != nil {
+		if err := im.CopyPartition(ctx, from[i], to[i], bounds, c.checkRecord); err != nil {
 			return 0, err
 		}
 	}

@@ -4,42 +4,73 @@ import (
 	"context"
 	"fmt"
 	"slices"
-	"strings"
 
 	"github.com/zue-log/zue/client"
 	"github.com/zue-log/zue/client/zue-client/internal/cli"
+	"github.com/zue-log/zue/internal/schema"
 	"github.com/zue-log/zue/net/api"
 	"github.com/zue-log/zue/net/wire"
+	"github.com/zue-log/zue/storage/batch"
 )
 
-// checkSchemas returns an error unless the ids in a topic's two subjects stand for the same schemas in the target
-// cluster. Otherwise the copied records would be unreadable, or be decoded with the wrong schemas.
-func (c *topicCopy) checkSchemas(ctx context.Context, topic string) error {
-	for _, name := range []string{topic + "-key", topic + "-value"} {
-		subject, err := client.Call(c.Limit(ctx), c.source, api.DescribeSubject, api.SubjectName{Subject: name})
-		if err != nil && !cli.IsCode(err, wire.CodeUnknownSchema) {
-			return err
-		}
-		if len(subject.Versions) > 0 && c.as != topic {
+// maxUnknownIDs is the number of ids that the source does not know, after which a topic's keys, or its values, are taken
+// for other binary data. An 8-byte integer can look like the wire format, with another id in each record.
+const maxUnknownIDs = 1000
+
+// schemaCheck returns a function that fails for a record whose schema id does not stand for the same schema in the
+// target cluster, where the record would be unreadable or be decoded wrongly. The records are checked instead of the
+// topic's subjects, because they can have the schemas of any subject. The result is nil if the source has no schemas.
+func (c *topicCopy) schemaCheck(ctx context.Context, topic string) (func(*batch.Record) error, error) {
+	list, err := client.Call(c.Limit(ctx), c.source, api.ListSubjects, api.SubjectQuery{Limit: 1, Deleted: true})
+	if err != nil || len(list.Subjects) == 0 {
+		return nil, err
+	}
+	for _, suffix := range []string{"-key", "-value"} {
+		_, err := client.Call(c.Limit(ctx), c.source, api.DescribeSubject, api.SubjectName{Subject: topic + suffix})
+		if err == nil && c.as != topic {
 			c.Warn("subject %s does not apply to topic %s: for its permissions and for schema validation, "+
-				"register the schemas as %s too", name, c.as, c.as+strings.TrimPrefix(name, topic))
-		}
-		for _, v := range subject.Versions {
-			query := api.SchemaID{ID: v.ID, Imports: true}
-			want, err := client.Call(c.Limit(ctx), c.source, api.GetSchema, query)
-			if err != nil {
-				return err
-			}
-			got, err := client.Call(c.Limit(ctx), c.target, api.GetSchema, query)
-			if err != nil && !cli.IsCode(err, wire.CodeUnknownSchema) {
-				return err
-			}
-			if got.Type != want.Type || got.Text != want.Text || !slices.Equal(got.Imports, want.Imports) {
-				return fmt.Errorf("the records may use version %d of subject %s, but in the target cluster, its id %d "+
-					"is unknown or belongs to another schema: register the schema with that id in the mode IMPORT, "+
-					"or add --skip-schemas", v.Version, name, v.ID)
-			}
+				"register the schemas as %s too", topic+suffix, c.as, c.as+suffix)
 		}
 	}
-	return nil
+	keys, values := c.idCheck(ctx), c.idCheck(ctx)
+	return func(r *batch.Record) error {
+		if err := keys(r.Key); err != nil {
+			return fmt.Errorf("the key at offset %d: %w", r.Offset, err)
+		}
+		if err := values(r.Value); err != nil {
+			return fmt.Errorf("the value at offset %d: %w", r.Offset, err)
+		}
+		return nil
+	}, nil
+}
+
+// idCheck returns a function that checks the schema id of a key or of a value. It looks up each id once.
+func (c *topicCopy) idCheck(ctx context.Context) func(data []byte) error {
+	seen, unknown := map[int32]bool{}, 0
+	return func(data []byte) error {
+		id, _, framed := schema.Split(data)
+		if !framed || seen[id] || unknown == maxUnknownIDs {
+			return nil
+		}
+		seen[id] = true
+		query := api.SchemaID{ID: id, Imports: true}
+		want, err := client.Call(c.Limit(ctx), c.source, api.GetSchema, query)
+		if cli.IsCode(err, wire.CodeUnknownSchema) {
+			unknown++
+			return nil
+		}
+		if err != nil {
+			return fmt.Errorf("look up schema %d in the source (--skip-schemas needs no schemas): %w", id, err)
+		}
+		got, err := client.Call(c.Limit(ctx), c.target, api.GetSchema, query)
+		if err != nil && !cli.IsCode(err, wire.CodeUnknownSchema) {
+			return fmt.Errorf("look up schema %d in the target: %w", id, err)
+		}
+		if got.Type != want.Type || got.Text != want.Text || !slices.Equal(got.Imports, want.Imports) {
+			return fmt.Errorf("it uses version %d of subject %s, but in the target cluster, its id %d "+
+				"is unknown or belongs to another schema: register the schema with that id in the mode IMPORT, "+
+				"or add --skip-schemas", want.Version, want.Subject, id)
+		}
+		return nil
+	}
 }
