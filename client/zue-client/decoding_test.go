@@ -38,6 +38,16 @@ func mustProduce(t *testing.T, s *wiretest.Server, input, args string) {
 	require.Equal(t, exitOK, got.code, got.stderr)
 }
 
+func TestTombstoneWithoutTheKeysSchema(t *testing.T) {
+	t.Parallel()
+	s := wiretest.Start(t, wiretest.Options{})
+	const warning = "add --key-subject default-key"
+	require.NotContains(t, at(t, s, "produce", "default --key 17 --tombstone").stderr, warning)
+	addSubject(t, s, "default-key", api.Avro, `"int"`)
+	require.Contains(t, at(t, s, "produce", "default --key 17 --tombstone").stderr, warning)
+	require.NotContains(t, at(t, s, "produce", "default --key 17 --tombstone --key-subject default-key").stderr, warning)
+}
+
 func TestDecodedRecords(t *testing.T) {
 	t.Parallel()
 	s := wiretest.Start(t, wiretest.Options{})

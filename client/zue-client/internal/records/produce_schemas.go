@@ -10,6 +10,7 @@ import (
 	"github.com/zue-log/zue/client/zue-client/internal/cli"
 	"github.com/zue-log/zue/internal/program"
 	"github.com/zue-log/zue/internal/recordtext"
+	"github.com/zue-log/zue/net/api"
 )
 
 // addSchemaFlags adds the flags that choose the schema of keys or of values. part is "key" or "value".
@@ -60,6 +61,19 @@ func (p *producer) prepareEncoding(ctx context.Context, c *client.Client) (err e
 			return err
 		}
 	}
+	if o.tombstone && o.encoding.Key.Subject == "" {
+		p.warnOfEncodedKeys(ctx, c)
+	}
 	o.key, err = o.encoding.EncodeKey(o.key)
 	return err
+}
+
+// warnOfEncodedKeys warns if the topic's keys have a schema. consume prints an encoded key and its JSON text alike, so
+// the user would otherwise believe that a tombstone for that text has deleted the key.
+func (p *producer) warnOfEncodedKeys(ctx context.Context, c *client.Client) {
+	subject := p.topic.Name() + "-key"
+	if _, err := client.Call(p.app.Limit(ctx), c, api.GetSchemaVersion, api.VersionQuery{Subject: subject}); err == nil {
+		p.app.Warn("the tombstone's key is plain text, so it does not delete a key that was encoded with a schema: "+
+			"to delete that key, add --key-subject %s", subject)
+	}
 }
