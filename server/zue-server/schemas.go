@@ -40,6 +40,10 @@ func (r *rebuilder) salvageSchemas(ctx context.Context, src *rebuild.Source) (lo
 		fmt.Fprintf(r.out, "\nThe schema registry's topic has lost its name. To keep the schemas, add --schemas-from %s\n",
 			strings.Join(unnamed, " or "))
 		return true, nil
+	case !state.Exists && src.UnknownChanges && (len(src.Lost) > 0 || src.LostTailOffset != nil):
+		// Most likely the log never had schemas, so demanding consent would teach operators to give it blindly.
+		r.warn("no schema registry was found, but the damaged entries could have held all of it. " +
+			"If you have registered schemas, restore a backup instead")
 	}
 	return state.MayBeOutdated || state.Damaged, nil
 }

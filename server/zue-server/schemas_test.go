@@ -73,6 +73,12 @@ func TestSalvageOfSchemas(t *testing.T) {
 	}
 
 	dir := damaged(wire.SchemasTopic)
+	for _, lost := range []string{"schema/1", "schema/2", "schema/3"} {
+		damageText(t, dir+"/*.log", lost)
+	}
+	require.Contains(t, succeeds(t, "salvage", dir, "--yes"), "no schema registry was found")
+
+	dir = damaged(wire.SchemasTopic)
 	require.Contains(t, fails(t, "salvage", dir, "--yes"), "--schemas-from recovered-1")
 	require.Contains(t, fails(t, "salvage", dir, "--yes", "--schemas-from=default"), "not a lost schema registry")
 	succeeds(t, "salvage", dir, "--yes", "--schemas-from=recovered-1")
