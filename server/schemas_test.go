@@ -170,10 +170,12 @@ func TestSubjectsFollowTheirTopics(t *testing.T) {
 	root, reader, writer := a.as("root"), a.as("reader"), a.bearer(token)
 	root.register("theirs-value", fixedSchema(1))
 	require.NotContains(t, reader.want(http.StatusForbidden, "GET /schemas/ids/1", ""), "theirs")
+	reader.want(http.StatusForbidden, "GET /schemas/ids/1?subject=mine-value", "")
 	reader.want(http.StatusForbidden, "POST /subjects/mine-key/versions", schemaBody(`"int"`))
 	writer.want(http.StatusForbidden, "POST /subjects/mine/versions", schemaBody(`"int"`))
 	require.Equal(t, 1, writer.register("mine-key", fixedSchema(1)))
 	require.Equal(t, `["mine-key"]`, reader.want(http.StatusOK, "GET /schemas/ids/1/subjects", ""))
+	require.NotContains(t, reader.want(http.StatusOK, "GET /schemas/ids/1?subject=theirs-value", ""), "theirs")
 	reader.want(http.StatusForbidden, "GET /v1/topics/"+wire.SchemasTopic+"/records", "")
 
 	// A reference must not reveal another team's schema, not even through a comparison.

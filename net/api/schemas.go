@@ -108,7 +108,7 @@ type SchemaImport struct {
 // SchemaID is the argument of [GetSchema].
 type SchemaID struct {
 	ID      int32  `json:"id" example:"1"`
-	Subject string `json:"subject,omitempty" doc:"The subject that must have the schema. By default, any."`
+	Subject string `json:"subject,omitempty" doc:"The subject to name in the result, if it is one of those that have the schema."`
 	Imports bool   `json:"imports,omitempty" doc:"Also return the texts of the references."`
 }
 

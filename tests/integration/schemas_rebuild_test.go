@@ -1,6 +1,7 @@
 package integration
 
 import (
+	"errors"
 	"io"
 	"net/http"
 	"path/filepath"
@@ -46,6 +47,43 @@ func TestRecoverKeepsSchemasAndSkipsIDs(t *testing.T) {
 	s := startServer(t, survivor.Dir)
 	require.Greater(t, s.appendWithSchema(`"double"`, "1.5"), 2_000_000)
 	require.Equal(t, "17\n1.5\n", s.client("consume", "default"))
+}
+
+// Recovery must not take the damaged registration for a torn write, and give its id to the next schema.
+func TestLastRegistrationIsNotCutOff(t *testing.T) {
+	t.Parallel()
+	s := startServer(t, t.TempDir())
+	s.appendWithSchema(`"int"`, "17")
+	response, err := http.Post("http://"+s.Address()+"/subjects/other/versions", "application/json",
+		strings.NewReader(`{"schema":"\"string\""}`))
+	require.NoError(t, err)
+	s.Kill()
+	require.NoError(t, response.Body.Close())
+	require.Equal(t, http.StatusOK, response.StatusCode)
+	damage(t, s.Dir, "schema/2")
+
+	runServer(t, "salvage", s.Dir, "--yes", "--accept-loss", "schemas")
+	s = startServer(t, s.Dir)
+	require.Greater(t, s.appendWithSchema(`"double"`, "1.5"), 2_000_000)
+}
+
+func TestDoctorReportsDamagedRegistry(t *testing.T) {
+	t.Parallel()
+	s := startServer(t, t.TempDir(), "--segment-size", "16KiB")
+	s.appendWithSchema(`"int"`, "17")
+	for range 4 { // the server does not check a sealed segment when it starts
+		s.append("-", strings.Repeat("x", 10_000))
+	}
+	s.Stop()
+	damage(t, s.Dir, "schema/1")
+	s = startServer(t, s.Dir)
+	harness.Eventually(t, "doctor reports the damage", func() error {
+		r := harness.RunClient(t, nil, harness.ClientArgs("doctor", s.Address())...)
+		if !strings.Contains(r.Stdout, "salvage") {
+			return errors.New(r.Stdout)
+		}
+		return nil
+	})
 }
 
 // Wherever a restore ends, it has the schemas of its records, and does not give out the lost ids again.

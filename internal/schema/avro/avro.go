@@ -152,12 +152,19 @@ func Parse(source format.Source) (format.Schema, error) {
 
 // Resolved returns the canonical text with each imported type defined where it is first used, which is Confluent's
 // format=resolved.
-func Resolved(source format.Source) (string, error) {
-	p, err := parse(source)
+func Resolved(source format.Source) (string, error) { return printer{}.resolve(source) }
+
+// ResolvedAndNormalized is like [Resolved], but returns the normalized text.
+func ResolvedAndNormalized(source format.Source) (string, error) {
+	return printer{normalize: true}.resolve(source)
+}
+
+func (p printer) resolve(source format.Source) (string, error) {
+	parsed, err := parse(source)
 	if err != nil {
 		return "", err
 	}
-	return printer{}.print(p.root, nil)
+	return p.print(parsed.root, nil)
 }
 
 // Canonical implements [format.Schema].

@@ -206,8 +206,8 @@ func (e *encoder) union(n *node, v *value, depth int) error {
 		for _, branch := range n.branches[:min(len(n.branches), 20)] {
 			tags = append(tags, branch.tag)
 		}
-		return fmt.Errorf(`expected one of the types %s, but found %s; if several types fit, write {"TYPE":VALUE}`,
-			strings.Join(tags, ", "), v)
+		return fmt.Errorf(`%s fits either none or several of the types %s: to choose a type, write {"TYPE":VALUE}`,
+			v, strings.Join(tags, ", "))
 	}
 	e.long(i)
 	return e.value(n.branches[i], v, depth)

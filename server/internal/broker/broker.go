@@ -340,7 +340,7 @@ func (b *Broker) readIndex(ctx context.Context) (end uint64, err error) {
 }
 
 // syncNow fsyncs the log, unless the sync policy already does so for each entry. It is for changes that must survive a
-// crash under any policy, such as a revoked permission.
+// crash under any policy, such as the allocation of a producer id.
 func (b *Broker) syncNow() error {
 	if b.Sync == storage.SyncAlways() {
 		return nil

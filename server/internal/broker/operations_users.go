@@ -239,8 +239,8 @@ func (c *Caller) commitUsers(changes []auth.UserChange) (done api.None, err erro
 	case err != nil:
 		return done, err
 	}
-	// Without the sync, a crash could bring back a revoked permission.
-	return done, b.syncNow()
+	// If recovery dropped the change, as unsynced or as a torn write, a revoked permission would come back.
+	return done, b.Log.SyncDurableIndex()
 }
 
 // appendUserChanges commits changes to users after their audit records.

@@ -132,10 +132,9 @@ func (c *Caller) updateSchemas(
 			before := b.Log.EndOffset() // a restore to this offset undoes the change
 			err := commit()
 			b.logChangeAt(before, c.Requester(), err, event.name, event.attrs...)
-			if err != nil {
-				return err
-			}
-			return b.syncNow() // if a crash lost an id, another schema would get it
+			// If recovery dropped this entry, another schema would get its id. A commit that has timed out can still take
+			// effect, and the client's retry would then find nothing to commit, so sync in that case too.
+			return cmp.Or(err, b.Log.SyncDurableIndex())
 		})
 	}
 	change, err := b.schemas.Update(b.Limits.Aborted,

@@ -12,6 +12,7 @@ import (
 	"github.com/zue-log/zue/server/internal/errcode"
 	"github.com/zue-log/zue/server/internal/limit"
 	"github.com/zue-log/zue/server/internal/registry"
+	"github.com/zue-log/zue/storage"
 )
 
 // docs/internals/schemas.md has the design of the schema registry.
@@ -41,7 +42,10 @@ func (b *Broker) handleSchemas() {
 
 func (b *Broker) refreshSchemasRegularly() {
 	for {
-		_ = b.schemas.Refresh(b.Limits.Stopping) // the next request reports an error
+		// The next request reports any error to its client, but the status must show damage even without requests.
+		if damage := storage.DamageIn(b.schemas.Refresh(b.Limits.Stopping)); damage != nil {
+			b.requestRepair(damage)
+		}
 		if limit.Sleep(b.Limits.Stopping, schemaRefresh) != nil {
 			return
 		}
@@ -112,14 +116,15 @@ func (c *Caller) bundle(s *registry.State, v *registry.Version, withImports bool
 	return b, cmp.Or(err, c.checkImports(b.Imports))
 }
 
-// readableUse returns a version with a schema's id, from a subject that the caller may read.
+// readableUse returns a version with a schema's id, from a subject that the caller may read. in.Subject is only a
+// preference, because deserializers name the subject of their topic even if the record was copied from another topic.
 func (c *Caller) readableUse(s *registry.State, in api.SchemaID) (*registry.Version, error) {
-	if in.Subject != "" {
-		if err := c.CheckSubject(api.PermissionRead, in.Subject); err != nil {
-			return nil, err
+	if in.Subject != "" && c.MayUseSubject(api.PermissionRead, in.Subject) {
+		if uses, err := s.Uses(in.ID, in.Subject); err == nil {
+			return uses[0], nil
 		}
 	}
-	uses, err := s.Uses(in.ID, in.Subject)
+	uses, err := s.Uses(in.ID, "")
 	if err != nil {
 		return nil, err
 	}
@@ -133,13 +138,18 @@ func (c *Caller) readableUse(s *registry.State, in api.SchemaID) (*registry.Vers
 	return nil, c.auditCheck(err, api.PermissionRead, api.SubjectResource, uses[0].Subject)
 }
 
+// bundleByID returns a schema with its imports. It checks the permissions on the imports only if in.Imports is set.
 func (c *Caller) bundleByID(in api.SchemaID) (b registry.Bundle, err error) {
 	err = c.findSchema(func(s *registry.State) error {
 		v, err := c.readableUse(s, in)
 		if err != nil {
 			return err
 		}
-		b, err = c.bundle(s, v, in.Imports)
+		if in.Imports {
+			b, err = c.bundle(s, v, true)
+		} else {
+			b, err = s.Bundle(v)
+		}
 		return err
 	})
 	return b, err
@@ -178,7 +188,12 @@ func (c *Caller) Schema(in api.SchemaID) (api.Schema, error) {
 	if err != nil {
 		return api.Schema{}, err
 	}
-	return c.expand(b)
+	// Expanding verifies the imports. A client that fetches them itself could not tell if they have changed.
+	s, err := c.expand(b)
+	if !in.Imports {
+		s.Imports = nil
+	}
+	return s, err
 }
 
 // SchemaVersion implements [api.GetSchemaVersion]. It requires the read or the write permission.
@@ -302,17 +317,12 @@ func (c *Caller) listVersions(find func(*registry.State) ([]*registry.Version, e
 	return found, c.Meter.Take(len(found) * listedVersionMemory)
 }
 
-// SelectVersions returns the versions of all subjects whose names match, and that the caller may describe. With
-// latestOnly, it returns each subject's latest version, or its last one if all are soft-deleted.
-func (c *Caller) SelectVersions(match func(subject string) bool, latestOnly bool) ([]*registry.Version, error) {
+// SelectVersions returns versions of all subjects whose names match, and that the caller may describe.
+func (c *Caller) SelectVersions(match func(subject string) bool, choose registry.Selector) ([]*registry.Version, error) {
 	return c.listVersions(func(s *registry.State) (found []*registry.Version, _ error) {
 		for name, versions := range s.Subjects() {
-			switch {
-			case !match(name):
-			case latestOnly:
-				found = append(found, cmp.Or(registry.Latest(versions), versions[len(versions)-1]))
-			default:
-				found = append(found, versions...)
+			if match(name) {
+				found = append(found, choose(versions)...)
 			}
 		}
 		return found, nil
@@ -362,7 +372,7 @@ func (c *Caller) MaxSchemaID() (id int32, err error) {
 func listSubjects(c *Caller, in api.SubjectQuery) (list api.SubjectList, err error) {
 	search := strings.ToLower(in.Search)
 	match := func(name string) bool { return name > in.After && strings.Contains(strings.ToLower(name), search) }
-	latest, err := c.SelectVersions(match, true)
+	latest, err := c.SelectVersions(match, registry.LatestOrLast)
 	if err != nil {
 		return list, err
 	}

@@ -71,14 +71,21 @@ func textBytes(imports []Import) (size int) {
 	return size
 }
 
-// Expand returns the version with its text, and with those of b.Imports.
+// Expand returns the version with its text, and with those of b.Imports. It fails if these are not the texts with which
+// the schema was registered, which can happen after a recovery has lost versions.
 func (b Bundle) Expand() (s api.Schema, err error) {
 	s = api.Schema{ID: b.ID, Subject: b.Subject, Version: b.Number, Deleted: b.Deleted}
 	if s.SchemaDefinition, err = b.schema.definition(); err != nil {
 		return s, err
 	}
-	s.Imports, err = expandImports(b.Imports)
-	return s, err
+	if s.Imports, err = expandImports(b.Imports); err != nil {
+		return api.Schema{}, err
+	}
+	if len(s.Imports) > 0 && digestOf(s) != b.schema.Digest {
+		return api.Schema{}, errcode.New(errcode.InvalidSchema,
+			"invalid schema: a reference of schema %d was lost in a recovery, and now stands for another schema", b.ID)
+	}
+	return s, nil
 }
 
 func expandImports(imports []Import) (texts []api.SchemaImport, err error) {
@@ -164,23 +171,41 @@ func (s *State) CheckUnambiguous(c *Candidate) error {
 
 func (c *Candidate) bundle() Bundle { return Bundle{&Version{schema: &c.schema}, c.Imports} }
 
-// matches reports whether the client means a stored schema. Serializers know nothing of the metadata that an operator
-// has attached, so a candidate without metadata matches any.
-func (c *Candidate) matches(stored *storedSchema) bool {
-	sameText := stored.Digest == c.schema.Digest || stored.Inlined != nil && *stored.Inlined == c.schema.Digest
-	return sameText && (c.request.Metadata == nil || stored.Metadata == c.schema.Metadata)
+// findIn returns the last eligible version that has the candidate's schema, or else the last one with an equivalent
+// schema, or nil. Serializers know nothing of the metadata that an operator has attached, so a candidate without
+// metadata matches any.
+func (c *Candidate) findIn(versions []*Version, eligible func(*Version) bool) (equivalent *Version) {
+	for _, v := range slices.Backward(versions) {
+		sameMetadata := c.request.Metadata == nil || v.schema.Metadata == c.schema.Metadata
+		switch {
+		case !sameMetadata || !eligible(v):
+		case v.schema.Digest == c.schema.Digest:
+			return v
+		case equivalent == nil && c.isEquivalent(v.schema):
+			equivalent = v
+		}
+	}
+	return equivalent
 }
 
-// Lookup returns the last version of the candidate's subject that has its schema.
+// isEquivalent reports whether the candidate and a stored schema are Avro schemas that differ only in what
+// normalization removes. The candidate may also have the definitions in place of the references, which is how Java's
+// serializers send a schema.
+func (c *Candidate) isEquivalent(stored *storedSchema) bool {
+	if c.schema.Resolved == nil || stored.Resolved == nil || *c.schema.Resolved != *stored.Resolved {
+		return false
+	}
+	return len(c.schema.References) == 0 || slices.Equal(c.schema.References, stored.References)
+}
+
+// Lookup returns the version of the candidate's subject that has its schema.
 func (s *State) Lookup(c *Candidate, withDeleted bool) (*Version, error) {
 	versions, err := s.Versions(c.request.Subject, withDeleted)
 	if err != nil {
 		return nil, err
 	}
-	for _, v := range slices.Backward(versions) {
-		if c.matches(v.schema) {
-			return v, nil
-		}
+	if v := c.findIn(versions, func(*Version) bool { return true }); v != nil {
+		return v, nil
 	}
 	return nil, errcode.New(errcode.UnknownSchema, "schema not found in subject %q", c.request.Subject)
 }

@@ -98,13 +98,10 @@ func (s *State) Register(c *Candidate, by Author) (Change, error) {
 // Existing returns the version that makes a registration unnecessary, or nil.
 func (s *State) Existing(c *Candidate) *Version {
 	r := &c.request
-	for _, v := range slices.Backward(s.subjects[r.Subject]) {
+	return c.findIn(s.subjects[r.Subject], func(v *Version) bool {
 		asRequested := cmp.Or(r.ID, v.ID) == v.ID && cmp.Or(r.Version, v.Number) == v.Number
-		if asRequested && (r.Deleted || !v.Deleted) && c.matches(v.schema) {
-			return v
-		}
-	}
-	return nil
+		return asRequested && (r.Deleted || !v.Deleted)
+	})
 }
 
 // checkMode checks that a registration brings its own id in the mode IMPORT, and only then.
@@ -223,7 +220,8 @@ func (s *State) Delete(d api.SubjectDeletion) (Change, error) {
 	if err != nil {
 		return Change{}, err
 	}
-	if err := cmp.Or(s.checkWritable(d.Subject), s.checkUnreferenced(d, versions)); err != nil {
+	err = cmp.Or(s.checkWritable(d.Subject), s.checkUnreferenced(d, versions), checkSoftDeleted(d, versions))
+	if err != nil {
 		return Change{}, err
 	}
 	change := Change{Versions: slices.Clone(versions)}
@@ -247,12 +245,9 @@ func (s *State) Delete(d api.SubjectDeletion) (Change, error) {
 	return change, nil
 }
 
-// versionsToDelete returns the versions that a deletion selects. A soft deletion must precede a permanent one.
+// versionsToDelete returns the versions that a deletion selects.
 func (s *State) versionsToDelete(d api.SubjectDeletion) ([]*Version, error) {
-	const (
-		already = "is already soft-deleted: only a permanent deletion is possible"
-		notYet  = "must be soft-deleted before it can be deleted permanently"
-	)
+	const already = "is already soft-deleted: only a permanent deletion is possible"
 	if d.Version != nil {
 		v, err := s.Version(d.Subject, *d.Version, true)
 		switch {
@@ -260,24 +255,29 @@ func (s *State) versionsToDelete(d api.SubjectDeletion) ([]*Version, error) {
 			return nil, err
 		case v.Deleted && !d.Permanent:
 			return nil, errcode.New(errcode.VersionDeleted, "version %d of subject %q %s", v.Number, d.Subject, already)
-		case !v.Deleted && d.Permanent:
-			return nil, errcode.New(errcode.VersionNotDeleted, "version %d of subject %q %s", v.Number, d.Subject, notYet)
 		}
 		return []*Version{v}, nil
 	}
 	all, err := s.Versions(d.Subject, true)
-	live := Live(all)
 	switch {
-	case err != nil:
-		return nil, err
-	case d.Permanent && len(live) > 0:
-		return nil, errcode.New(errcode.SubjectNotDeleted, "subject %q %s", d.Subject, notYet)
-	case d.Permanent:
-		return all, nil
-	case len(live) == 0:
+	case err != nil || d.Permanent:
+		return all, err
+	case Latest(all) == nil:
 		return nil, errcode.New(errcode.SubjectDeleted, "subject %q %s", d.Subject, already)
 	}
-	return live, nil
+	return Live(all), nil
+}
+
+// checkSoftDeleted checks that a soft deletion of the versions has preceded a permanent one.
+func checkSoftDeleted(d api.SubjectDeletion, versions []*Version) error {
+	const notYet = "must be soft-deleted before it can be deleted permanently"
+	switch {
+	case !d.Permanent || Latest(versions) == nil:
+		return nil
+	case d.Version == nil:
+		return errcode.New(errcode.SubjectNotDeleted, "subject %q %s", d.Subject, notYet)
+	}
+	return errcode.New(errcode.VersionNotDeleted, "version %d of subject %q %s", versions[0].Number, d.Subject, notYet)
 }
 
 // checkUnreferenced checks that no remaining schema needs the versions. The records of a soft-deleted schema must stay

@@ -156,11 +156,11 @@ func compress(s api.Schema) (storedSchema, error) {
 	if s.Metadata != nil && string(metadata) != "{}" {
 		stored.Metadata = string(metadata)
 	}
-	if s.Type != api.Avro || len(s.References) == 0 {
+	if s.Type != api.Avro {
 		return stored, nil
 	}
-	text, err := avro.Resolved(schema.Source(s))
-	stored.Inlined = new(digestOf(api.Schema{SchemaDefinition: api.SchemaDefinition{Type: s.Type, Text: text}}))
+	text, err := avro.ResolvedAndNormalized(schema.Source(s))
+	stored.Resolved = new(digestOf(api.Schema{SchemaDefinition: api.SchemaDefinition{Type: s.Type, Text: text}}))
 	return stored, err
 }
 

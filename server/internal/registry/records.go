@@ -108,9 +108,9 @@ func (d *digest) UnmarshalText(text []byte) error {
 // storedSchema is what an id stands for. It is immutable.
 type storedSchema struct {
 	Digest digest `json:"digest"`
-	// Inlined is the digest of an Avro schema in which the definitions replace the references, as Java's serializers
-	// send it. It is nil for other schemas.
-	Inlined    *digest               `json:"inlined,omitempty"`
+	// Resolved is the digest of an Avro schema after the definitions have replaced the references, and the text has been
+	// normalized. It is nil for other languages.
+	Resolved   *digest               `json:"resolved,omitempty"`
 	Type       string                `json:"type,omitempty"`
 	Compressed []byte                `json:"zstd,omitempty"` // the text
 	References []api.SchemaReference `json:"references,omitempty"`
@@ -153,6 +153,9 @@ func (c *storedSchema) key() string { return fmt.Sprint("schema/", c.id) }
 
 func (c *storedSchema) memory() int64 {
 	size := schemaMemory + len(c.Compressed) + len(c.Metadata) + len(c.Owner)
+	if c.Resolved != nil {
+		size += len(c.Resolved)
+	}
 	for _, r := range c.References {
 		size += referenceMemory + len(r.Name) + len(r.Subject)
 	}

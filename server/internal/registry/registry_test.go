@@ -6,6 +6,7 @@ import (
 	"math"
 	"math/rand/v2"
 	"runtime"
+	"slices"
 	"strings"
 	"testing"
 	"testing/synctest"
@@ -217,6 +218,24 @@ func TestIDsDoNotRunOut(t *testing.T) {
 	require.ErrorContains(t, f.register(registration("a", `"long"`)), "the highest id")
 }
 
+// A salvage can lose an erasure together with the version that took the number, so that the erased version comes back.
+func TestReferenceNeverResolvesToAnotherSchema(t *testing.T) {
+	f := newFixture(t)
+	require.NoError(t, f.register(registration("e", enum("a"))))
+	erased := slices.Clone(f.log)
+	require.NoError(t, f.commit(f.Delete(api.SubjectDeletion{Subject: "e"})))
+	require.NoError(t, f.commit(f.Delete(api.SubjectDeletion{Subject: "e", Permanent: true})))
+	require.NoError(t, f.register(registration("e", enum("b"))))
+	require.NoError(t, f.register(registration("list", `["E"]`, api.SchemaReference{Name: "E", Subject: "e", Version: 1})))
+	for _, r := range erased {
+		f.apply(r)
+	}
+	b, err := f.Bundle(Latest(f.subjects["list"]))
+	require.NoError(t, err)
+	_, err = b.Expand()
+	require.ErrorContains(t, err, "now stands for another schema")
+}
+
 func TestOneUserCannotFillTheRegistry(t *testing.T) {
 	f := newFixture(t)
 	f.by = Author{User: "greedy", MaxMemory: 10_000}
@@ -299,7 +318,8 @@ func TestUsersTakeTurnsAtTheParser(t *testing.T) {
 // goldenRecords pin the format. The digest is that of the Avro schema "int".
 var goldenRecords = [][2]string{
 	{"ids", `{"max":6,"bootstrap_id":9}`},
-	{"schema/7", `{"digest":"a4c5271d2ed145f012c758967b93c2948c7445643ad5a2d8d57a759dc3f3ccd3","type":"AVRO",` +
+	{"schema/7", `{"digest":"a4c5271d2ed145f012c758967b93c2948c7445643ad5a2d8d57a759dc3f3ccd3",` +
+		`"resolved":"a4c5271d2ed145f012c758967b93c2948c7445643ad5a2d8d57a759dc3f3ccd3","type":"AVRO",` +
 		`"zstd":"KLUv/SAFKQAAImludCI=","metadata":"{\"sensitive\":[\"x\"]}","owner":"u","bytes":5}`},
 	{"version/2/a/b", `{"id":7,"deleted":true,"owner":"u"}`},
 	{"version/3/a/b", `{}`},

@@ -100,6 +100,24 @@ func Latest(versions []*Version) *Version {
 	return nil
 }
 
+// Selector chooses among the versions of a subject, which are in ascending order and never empty. It must not modify
+// them.
+type Selector func(versions []*Version) []*Version
+
+// All is a [Selector] for all versions, including the soft-deleted ones.
+func All(versions []*Version) []*Version { return versions }
+
+// Last is a [Selector] for the version with the highest number, even if it is soft-deleted.
+func Last(versions []*Version) []*Version { return versions[len(versions)-1:] }
+
+// LatestOrLast is a [Selector] for the [Latest] version, or for the last one if all are soft-deleted.
+func LatestOrLast(versions []*Version) []*Version {
+	if latest := Latest(versions); latest != nil {
+		return []*Version{latest}
+	}
+	return Last(versions)
+}
+
 // Versions returns a subject's versions in ascending order, or an error if there are none.
 func (s *State) Versions(subject string, withDeleted bool) ([]*Version, error) {
 	versions := s.subjects[subject]

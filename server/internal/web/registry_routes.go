@@ -1,8 +1,11 @@
 package web
 
 import (
+	"bytes"
 	"cmp"
+	"encoding/json"
 	"errors"
+	"fmt"
 	"io"
 	"slices"
 	"strings"
@@ -43,7 +46,7 @@ var registryRoutes = map[string]registryHandler{
 	"DELETE /mode": deleteMode, "DELETE /mode/{subject}": deleteMode,
 }
 
-// confluentSchema is a schema in a request or a response.
+// confluentSchema is a schema in a response.
 type confluentSchema struct {
 	Subject    string                `json:"subject,omitempty"`
 	Version    int32                 `json:"version,omitempty"`
@@ -68,18 +71,45 @@ func (r *registryRequest) present(s api.Schema, err error) (confluentSchema, err
 	}, err
 }
 
+// lenientInt is a number in a request. Like Confluent, Zue also accepts it in quotes.
+type lenientInt int32
+
+// UnmarshalJSON implements json.Unmarshaler.
+func (n *lenientInt) UnmarshalJSON(text []byte) error {
+	if json.Unmarshal(bytes.Trim(text, `"`), (*int32)(n)) != nil {
+		return fmt.Errorf("%.50s: an id or a version must be a whole number below 2^31", text)
+	}
+	return nil
+}
+
 // registration decodes the schema in the request's body.
 func (r *registryRequest) registration() (api.Registration, error) {
-	var s confluentSchema
-	err := r.decodeBody(&s)
-	for i := range s.References {
-		s.References[i].Subject = unqualified(s.References[i].Subject)
+	var body struct {
+		ID         lenientInt          `json:"id"`
+		Version    lenientInt          `json:"version"`
+		Type       string              `json:"schemaType"`
+		Text       string              `json:"schema"`
+		Metadata   *api.SchemaMetadata `json:"metadata"`
+		References []struct {
+			Name    string     `json:"name"`
+			Subject string     `json:"subject"`
+			Version lenientInt `json:"version"`
+		} `json:"references"`
 	}
-	return api.Registration{
+	if err := r.decodeBody(&body); err != nil {
+		return api.Registration{}, err
+	}
+	in := api.Registration{
 		Subject: r.subject, Normalize: r.flag("normalize"),
-		ID: max(s.ID, 0), Version: max(s.Version, 0), // clients send -1 for none
-		SchemaDefinition: api.SchemaDefinition{Type: s.Type, Text: s.Text, References: s.References, Metadata: s.Metadata},
-	}, err
+		ID: int32(max(body.ID, 0)), Version: int32(max(body.Version, 0)), // clients send -1 for none
+		SchemaDefinition: api.SchemaDefinition{Type: body.Type, Text: body.Text, Metadata: body.Metadata},
+	}
+	for _, reference := range body.References {
+		in.References = append(in.References, api.SchemaReference{
+			Name: reference.Name, Subject: unqualified(reference.Subject), Version: int32(reference.Version),
+		})
+	}
+	return in, nil
 }
 
 // changeRegistry runs an operation on the leader.
@@ -139,20 +169,20 @@ func (r *registryRequest) filter(versions []*registry.Version) []*registry.Versi
 }
 
 // versionsWithPrefix returns the versions of the subjects that the parameter subjectPrefix selects.
-func (r *registryRequest) versionsWithPrefix(latestOnly bool) ([]*registry.Version, error) {
+func (r *registryRequest) versionsWithPrefix(choose registry.Selector) ([]*registry.Version, error) {
 	const allContexts = ":*:"
 	prefix := unqualified(strings.TrimPrefix(r.query.Get("subjectPrefix"), allContexts))
 	if strings.HasPrefix(prefix, ":.") {
 		return nil, registry.CheckSubject(prefix)
 	}
-	versions, err := r.caller.SelectVersions(func(name string) bool { return strings.HasPrefix(name, prefix) }, latestOnly)
+	versions, err := r.caller.SelectVersions(func(name string) bool { return strings.HasPrefix(name, prefix) }, choose)
 	return r.filter(versions), err
 }
 
 func subjectOf(v *registry.Version) (any, error) { return v.Subject, nil }
 
 func listSubjects(r *registryRequest) (any, error) {
-	latest, err := r.versionsWithPrefix(true)
+	latest, err := r.versionsWithPrefix(registry.LatestOrLast)
 	if err != nil {
 		return nil, err
 	}
@@ -160,7 +190,16 @@ func listSubjects(r *registryRequest) (any, error) {
 }
 
 func listSchemas(r *registryRequest) (any, error) {
-	versions, err := r.versionsWithPrefix(r.flag("latestOnly"))
+	choose := registry.All
+	switch {
+	case r.query.Get("ruleType") != "":
+		return []confluentSchema{}, nil // no schema has rules
+	case r.flag("latestOnly") && r.flag("deleted"):
+		choose = registry.Last
+	case r.flag("latestOnly"):
+		choose = registry.LatestOrLast
+	}
+	versions, err := r.versionsWithPrefix(choose)
 	if err != nil {
 		return nil, err
 	}
