@@ -114,6 +114,8 @@ func TestTopicCopyNeedsTheSameSchemas(t *testing.T) {
 	source, target := startRegistryNode(t), startRegistryNode(t)
 	source.register("com.example.Payment", `"int"`) // a subject need not be named after its topic
 	source.run(exitOK, "plain\n", "produce default")
+	source.run(exitOK, "\x00\x00\x00\x00\x01\x31\x2d\x01\n", "produce default") // the integer 20,000,001
+	target.ok("topic copy default --as integers --from " + source.address())
 	source.run(exitOK, "17\n", "produce default --value-subject com.example.Payment")
 	command := "topic copy default --as copy --from " + source.address()
 	source.ok(command)

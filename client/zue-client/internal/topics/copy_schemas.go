@@ -14,7 +14,7 @@ import (
 )
 
 // maxUnknownIDs is the number of ids that the source does not know, after which a topic's keys, or its values, are taken
-// for other binary data. An 8-byte integer can look like the wire format, with another id in each record.
+// for other binary data. Such data can look like the wire format, with another id in each record.
 const maxUnknownIDs = 1000
 
 // schemaCheck returns a function that fails for a record whose schema id does not stand for the same schema in the
@@ -32,45 +32,65 @@ func (c *topicCopy) schemaCheck(ctx context.Context, topic string) (func(*batch.
 				"register the schemas as %s too", topic+suffix, c.as, c.as+suffix)
 		}
 	}
-	keys, values := c.idCheck(ctx), c.idCheck(ctx)
+	keys := &idCheck{topicCopy: c, seen: map[int32]bool{}}
+	values := &idCheck{topicCopy: c, seen: map[int32]bool{}}
 	return func(r *batch.Record) error {
-		if err := keys(r.Key); err != nil {
+		if err := keys.check(ctx, r.Key); err != nil {
 			return fmt.Errorf("the key at offset %d: %w", r.Offset, err)
 		}
-		if err := values(r.Value); err != nil {
+		if err := values.check(ctx, r.Value); err != nil {
 			return fmt.Errorf("the value at offset %d: %w", r.Offset, err)
 		}
 		return nil
 	}, nil
 }
 
-// idCheck returns a function that checks the schema id of a key or of a value. It looks up each id once.
-func (c *topicCopy) idCheck(ctx context.Context) func(data []byte) error {
-	seen, unknown := map[int32]bool{}, 0
-	return func(data []byte) error {
-		id, _, framed := schema.Split(data)
-		if !framed || seen[id] || unknown == maxUnknownIDs {
-			return nil
-		}
-		seen[id] = true
-		query := api.SchemaID{ID: id, Imports: true}
-		want, err := client.Call(c.Limit(ctx), c.source, api.GetSchema, query)
-		if cli.IsCode(err, wire.CodeUnknownSchema) {
-			unknown++
-			return nil
-		}
-		if err != nil {
-			return fmt.Errorf("look up schema %d in the source (--skip-schemas needs no schemas): %w", id, err)
-		}
-		got, err := client.Call(c.Limit(ctx), c.target, api.GetSchema, query)
-		if err != nil && !cli.IsCode(err, wire.CodeUnknownSchema) {
-			return fmt.Errorf("look up schema %d in the target: %w", id, err)
-		}
-		if got.Type != want.Type || got.Text != want.Text || !slices.Equal(got.Imports, want.Imports) {
-			return fmt.Errorf("it uses version %d of subject %s, but in the target cluster, its id %d "+
-				"is unknown or belongs to another schema: register the schema with that id in the mode IMPORT, "+
-				"or add --skip-schemas", want.Version, want.Subject, id)
-		}
+// idCheck checks the schema ids of a topic's keys, or of its values. It looks up each id once.
+type idCheck struct {
+	*topicCopy
+	seen    map[int32]bool
+	unknown int // the number of ids that the source does not have
+	// integers says that data of 8 bytes has turned out to have no schema. The integer 20,000,000 begins with the "id" 1.
+	integers bool
+}
+
+func (c *idCheck) check(ctx context.Context, data []byte) error {
+	id, payload, framed := schema.Split(data)
+	mayBeInteger := len(data) == 8
+	if !framed || c.seen[id] || c.unknown == maxUnknownIDs || mayBeInteger && c.integers {
 		return nil
 	}
+	query := api.SchemaID{ID: id, Imports: true}
+	want, err := client.Call(c.Limit(ctx), c.source, api.GetSchema, query)
+	switch {
+	case cli.IsCode(err, wire.CodeUnknownSchema):
+		c.seen[id] = true
+		c.unknown++
+		return nil
+	case err != nil:
+		return fmt.Errorf("look up schema %d in the source (--skip-schemas needs no schemas): %w", id, err)
+	case mayBeInteger && !matches(want, payload):
+		c.integers = true
+		return nil
+	}
+	c.seen[id] = true
+	got, err := client.Call(c.Limit(ctx), c.target, api.GetSchema, query)
+	if err != nil && !cli.IsCode(err, wire.CodeUnknownSchema) {
+		return fmt.Errorf("look up schema %d in the target: %w", id, err)
+	}
+	if got.Type != want.Type || got.Text != want.Text || !slices.Equal(got.Imports, want.Imports) {
+		return fmt.Errorf("it uses version %d of subject %s, but in the target cluster, its id %d "+
+			"is unknown or belongs to another schema: register the schema with that id in the mode IMPORT, "+
+			"or add --skip-schemas", want.Version, want.Subject, id)
+	}
+	return nil
+}
+
+// matches reports whether a short payload can be decoded with a schema.
+func matches(s api.Schema, payload []byte) bool {
+	parsed, err := schema.Parse(s)
+	if err == nil {
+		_, _, err = parsed.Decode(payload, 1<<20)
+	}
+	return err == nil
 }
