@@ -69,6 +69,43 @@ func schemaBody(text string, references ...api.SchemaReference) string {
 
 func fixedSchema(size int) string { return fmt.Sprintf(`{"type":"fixed","name":"F","size":%d}`, size) }
 
+// Clients fetch a schema in their preferred format, and then send it back to learn its version.
+func TestFetchedSchemasAreFoundAgain(t *testing.T) {
+	t.Parallel()
+	addr, _, _ := start(t, storage.Options{})
+	a := newAPI(t, addr)
+	body := func(d api.SchemaDefinition) string {
+		text, _ := json.Marshal(map[string]any{"schemaType": d.Type, "schema": d.Text, "references": d.References})
+		return string(text)
+	}
+	for _, file := range []string{"a.proto", "b.proto"} {
+		imported := api.SchemaDefinition{Type: api.Protobuf, Text: "message " + strings.ToUpper(file[:1]) + " {}"}
+		a.want(http.StatusOK, "POST /subjects/"+file+"/versions", body(imported))
+	}
+	for _, d := range []api.SchemaDefinition{
+		{Type: api.Avro, Text: `{"type":"int","z":1,"a":2}`},
+		{Type: api.JSONSchema, Text: `{"type":"null","title":"t"}`},
+		{
+			Type: api.Protobuf,
+			Text: `syntax = "proto3"; package shop; import "b.proto"; import "a.proto";
+				message Order { Item item = 2; A a = 1; B b = 3; map<string, Item> more = 4; } message Item {}`,
+			References: []api.SchemaReference{
+				{Name: "b.proto", Subject: "b.proto", Version: 1}, {Name: "a.proto", Subject: "a.proto", Version: 1},
+			},
+		},
+	} {
+		subject := "/subjects/" + d.Type
+		a.want(http.StatusOK, "POST "+subject+"/versions", body(d))
+		for _, form := range []string{"", "serialized", "resolved"} {
+			d.Text = a.want(http.StatusOK, "GET "+subject+"/versions/1/schema?format="+form, "")
+			for _, route := range []string{"", "?normalize=true", "/versions"} {
+				require.Contains(t, a.want(http.StatusOK, "POST "+subject+route, body(d)), `"version":1,"id"`,
+					"%s as %q to %q", d.Type, form, route)
+			}
+		}
+	}
+}
+
 func TestRegistryGuardsItsInput(t *testing.T) {
 	t.Parallel()
 	addr, _, _ := start(t, storage.Options{})

@@ -84,13 +84,26 @@ func (c *compiler) addImport(path, text string) error {
 	return nil
 }
 
-// load parses and links a file in either form. A declaration contains ";" or "{", so it is never valid base64.
-func (c *compiler) load(path, text string) (*file, error) {
+// IsDescriptor reports whether the text of a schema is a FileDescriptorProto in base64, and not a .proto file.
+func IsDescriptor(text string) bool { return descriptorBytes(text) != nil }
+
+// descriptorBytes decodes a descriptor, or returns nil for a .proto file. A declaration contains ";" or "{", so it is
+// never valid base64.
+func descriptorBytes(text string) []byte {
 	data, err := base64.RawStdEncoding.DecodeString(strings.TrimRight(text, "=\r\n "))
 	if err != nil || len(data) == 0 || strings.HasPrefix(text, "//") {
+		return nil
+	}
+	return data
+}
+
+// load parses and links a file in either form.
+func (c *compiler) load(path, text string) (*file, error) {
+	data := descriptorBytes(text)
+	if data == nil {
 		return c.loadText(path, text)
 	}
-	text, err = c.descriptorToText(path, data)
+	text, err := c.descriptorToText(path, data)
 	if err != nil {
 		return nil, fmt.Errorf("neither a .proto file nor a valid FileDescriptorProto in base64: %w", err)
 	}

@@ -105,6 +105,8 @@ type Candidate struct {
 
 	request api.Registration
 	schema  storedSchema // without an id and an owner
+	// anySpelling says that the candidate also matches a version of its subject with the same normalized text.
+	anySpelling bool
 	// passed has the comparisons that have found no incompatibility.
 	passed map[comparisonKey]bool
 }
@@ -171,31 +173,38 @@ func (s *State) CheckUnambiguous(c *Candidate) error {
 
 func (c *Candidate) bundle() Bundle { return Bundle{&Version{schema: &c.schema}, c.Imports} }
 
-// findIn returns the last eligible version that has the candidate's schema, or else the last one with an equivalent
-// schema, or nil. Serializers know nothing of the metadata that an operator has attached, so a candidate without
-// metadata matches any.
-func (c *Candidate) findIn(versions []*Version, eligible func(*Version) bool) (equivalent *Version) {
+// findIn returns the last eligible version that has the candidate's schema, or nil. With anySpelling, it falls back to
+// the last one with an equivalent schema. Serializers know nothing of the metadata that an operator has attached, so a
+// candidate without metadata matches any.
+func (c *Candidate) findIn(versions []*Version, anySpelling bool, eligible func(*Version) bool) (equivalent *Version) {
 	for _, v := range slices.Backward(versions) {
 		sameMetadata := c.request.Metadata == nil || v.schema.Metadata == c.schema.Metadata
 		switch {
 		case !sameMetadata || !eligible(v):
 		case v.schema.Digest == c.schema.Digest:
 			return v
-		case equivalent == nil && c.isEquivalent(v.schema):
+		case anySpelling && equivalent == nil && c.isEquivalent(v.schema):
 			equivalent = v
 		}
 	}
 	return equivalent
 }
 
-// isEquivalent reports whether the candidate and a stored schema are Avro schemas that differ only in what
-// normalization removes. The candidate may also have the definitions in place of the references, which is how Java's
-// serializers send a schema.
+// isEquivalent reports whether the candidate and a stored schema differ only in what normalization removes. An Avro
+// candidate may also have the definitions in place of the references, which is how Java's serializers send a schema.
 func (c *Candidate) isEquivalent(stored *storedSchema) bool {
-	if c.schema.Resolved == nil || stored.Resolved == nil || *c.schema.Resolved != *stored.Resolved {
+	own := c.schema.References
+	switch {
+	case c.schema.Normalized != stored.Normalized:
 		return false
+	case c.schema.Type == api.Avro && len(own) == 0:
+		return true
 	}
-	return len(c.schema.References) == 0 || slices.Equal(c.schema.References, stored.References)
+	return containsAll(own, stored.References) && containsAll(stored.References, own)
+}
+
+func containsAll(list, wanted []api.SchemaReference) bool {
+	return !slices.ContainsFunc(wanted, func(r api.SchemaReference) bool { return !slices.Contains(list, r) })
 }
 
 // Lookup returns the version of the candidate's subject that has its schema.
@@ -204,7 +213,8 @@ func (s *State) Lookup(c *Candidate, withDeleted bool) (*Version, error) {
 	if err != nil {
 		return nil, err
 	}
-	if v := c.findIn(versions, func(*Version) bool { return true }); v != nil {
+	// Turning normalization on must not hide the versions that were registered without it.
+	if v := c.findIn(versions, c.anySpelling || c.request.Normalize, func(*Version) bool { return true }); v != nil {
 		return v, nil
 	}
 	return nil, errcode.New(errcode.UnknownSchema, "schema not found in subject %q", c.request.Subject)

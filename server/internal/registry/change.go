@@ -98,7 +98,7 @@ func (s *State) Register(c *Candidate, by Author) (Change, error) {
 // Existing returns the version that makes a registration unnecessary, or nil.
 func (s *State) Existing(c *Candidate) *Version {
 	r := &c.request
-	return c.findIn(s.subjects[r.Subject], func(v *Version) bool {
+	return c.findIn(s.subjects[r.Subject], c.anySpelling, func(v *Version) bool {
 		asRequested := cmp.Or(r.ID, v.ID) == v.ID && cmp.Or(r.Version, v.Number) == v.Number
 		return asRequested && (r.Deleted || !v.Deleted)
 	})

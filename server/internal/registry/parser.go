@@ -135,6 +135,15 @@ func (p *Parser) Canonicalize(ctx context.Context, owner string, c *Candidate) e
 	if c.schema, err = compress(s); err != nil {
 		return invalid(err)
 	}
+	normalized := api.SchemaDefinition{Type: s.Type, Text: parsed.Normalized()}
+	if s.Type == api.Avro && len(s.References) > 0 {
+		if normalized.Text, err = avro.ResolvedAndNormalized(schema.Source(s)); err != nil {
+			return invalid(err)
+		}
+	}
+	c.schema.Normalized = digestOf(api.Schema{SchemaDefinition: normalized})
+	// As in Confluent, Avro schemas are compared by their meaning. A descriptor has lost the spelling of its source.
+	c.anySpelling = s.Type == api.Avro || s.Type == api.Protobuf && protobuf.IsDescriptor(c.request.Text)
 	// Never store a text that cannot be parsed again, for example because it has grown beyond a limit.
 	_, err = p.parse(c.bundle())
 	return err
@@ -156,12 +165,7 @@ func compress(s api.Schema) (storedSchema, error) {
 	if s.Metadata != nil && string(metadata) != "{}" {
 		stored.Metadata = string(metadata)
 	}
-	if s.Type != api.Avro {
-		return stored, nil
-	}
-	text, err := avro.ResolvedAndNormalized(schema.Source(s))
-	stored.Resolved = new(digestOf(api.Schema{SchemaDefinition: api.SchemaDefinition{Type: s.Type, Text: text}}))
-	return stored, err
+	return stored, nil
 }
 
 // Compare runs a comparison, whose old version is in the bundle, and notes in the candidate if it has passed.

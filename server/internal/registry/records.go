@@ -27,7 +27,7 @@ var ErrFormat = errors.New("invalid record of the schema registry")
 
 // The memory, in bytes, that an item takes in a State apart from its texts. TestMemory compares them with the heap.
 const (
-	schemaMemory    = 300
+	schemaMemory    = 330
 	versionMemory   = 200
 	referenceMemory = 200
 	settingsMemory  = 150
@@ -108,9 +108,9 @@ func (d *digest) UnmarshalText(text []byte) error {
 // storedSchema is what an id stands for. It is immutable.
 type storedSchema struct {
 	Digest digest `json:"digest"`
-	// Resolved is the digest of an Avro schema after the definitions have replaced the references, and the text has been
-	// normalized. It is nil for other languages.
-	Resolved   *digest               `json:"resolved,omitempty"`
+	// Normalized is the digest of only the type and the normalized text, which for Avro has the definitions in place of
+	// the references. It is zero if the schema is erased.
+	Normalized digest                `json:"normalized,omitzero"`
 	Type       string                `json:"type,omitempty"`
 	Compressed []byte                `json:"zstd,omitempty"` // the text
 	References []api.SchemaReference `json:"references,omitempty"`
@@ -153,9 +153,6 @@ func (c *storedSchema) key() string { return fmt.Sprint("schema/", c.id) }
 
 func (c *storedSchema) memory() int64 {
 	size := schemaMemory + len(c.Compressed) + len(c.Metadata) + len(c.Owner)
-	if c.Resolved != nil {
-		size += len(c.Resolved)
-	}
 	for _, r := range c.References {
 		size += referenceMemory + len(r.Name) + len(r.Subject)
 	}

@@ -319,7 +319,7 @@ func TestUsersTakeTurnsAtTheParser(t *testing.T) {
 var goldenRecords = [][2]string{
 	{"ids", `{"max":6,"bootstrap_id":9}`},
 	{"schema/7", `{"digest":"a4c5271d2ed145f012c758967b93c2948c7445643ad5a2d8d57a759dc3f3ccd3",` +
-		`"resolved":"a4c5271d2ed145f012c758967b93c2948c7445643ad5a2d8d57a759dc3f3ccd3","type":"AVRO",` +
+		`"normalized":"a4c5271d2ed145f012c758967b93c2948c7445643ad5a2d8d57a759dc3f3ccd3","type":"AVRO",` +
 		`"zstd":"KLUv/SAFKQAAImludCI=","metadata":"{\"sensitive\":[\"x\"]}","owner":"u","bytes":5}`},
 	{"version/2/a/b", `{"id":7,"deleted":true,"owner":"u"}`},
 	{"version/3/a/b", `{}`},

@@ -130,9 +130,10 @@ func listSchemaTypes(*registryRequest) (any, error) {
 
 func getSchema(r *registryRequest) (any, error) {
 	s, err := r.present(r.caller.Schema(api.SchemaID{ID: r.id, Subject: r.subject}))
-	s.ID = 0
+	// Confluent never repeats the id. But its Python client caches a response with a subject as that subject's version,
+	// and then fails to serialize if the id is missing.
 	if r.subject == "" {
-		s.Subject, s.Version, s.Deleted = "", 0, false
+		s.ID, s.Subject, s.Version, s.Deleted = 0, "", 0, false
 	}
 	if err == nil && r.flag("fetchMaxId") {
 		s.MaxID, err = r.caller.MaxSchemaID()

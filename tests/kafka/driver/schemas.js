@@ -55,7 +55,6 @@ function confluent(call, type) {
     const conf = { autoRegisterSchemas: call.Mode === 'auto', useLatestVersion: call.Mode === 'latest' }
     if (type === 'PROTOBUF') {
       const message = protobuf.fromJsonString(registry.getMessage(call.Message), call.Value)
-      conf.normalizeSchemas = call.Mode === 'lookup'
       return new sr.ProtobufSerializer(client, VALUE, { ...conf, registry }).serialize(call.Topic, message)
     }
     // The serializer would look for a schema that it derives from the value.
@@ -77,9 +76,7 @@ function confluent(call, type) {
     return protobuf.toJson(registry.getMessage(message.$typeName), message)
   }
 
-  // The serializer looks up a descriptor, which equals the text of its .proto file only if both are normalized.
-  const normalize = type === 'PROTOBUF'
-  return { register: () => client.register(call.Subject, call.Schema, normalize), serialize, deserialize }
+  return { register: () => client.register(call.Subject, call.Schema), serialize, deserialize }
 }
 
 function kafkajs(call, type) {

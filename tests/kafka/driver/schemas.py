@@ -38,9 +38,7 @@ def message_class(call):
 
 
 def register(registry, call):
-    # The serializer looks up a descriptor, which equals the text of its .proto file only if both are normalized.
-    schema = schema_of(call)
-    return registry.register_schema(call["Subject"], schema, normalize_schemas=schema.schema_type == "PROTOBUF")
+    return registry.register_schema(call["Subject"], schema_of(call))
 
 
 def write(registry, call):
@@ -49,7 +47,6 @@ def write(registry, call):
     value = json.loads(call["Value"])
     if schema.schema_type == "PROTOBUF":
         value = json_format.ParseDict(value, message_class(call)())
-        conf["normalize.schemas"] = call["Mode"] == "lookup"
         serializer = ProtobufSerializer(type(value), registry, conf)
     elif schema.schema_type == "JSON":
         serializer = JSONSerializer(schema, registry, conf=conf)
