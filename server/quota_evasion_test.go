@@ -86,7 +86,7 @@ func TestQuotaCoversLoopsOfSmallCommits(t *testing.T) {
 		tight.Store(false)
 		setQuota(t, admin, api.QuotaEntity{User: "reader"}, api.ProducerByteRate, 1)
 		for range 4 {
-			require.NoError(t, commitOffsets(t, reader, 7), "the free allowance refills, even if the rate is in debt for hours")
+			require.NoError(t, commitOffsets(t, reader, 7), "the allowance refills, even if the rate is in debt for hours")
 		}
 	})
 }

@@ -139,12 +139,7 @@ func (s *schemaTest) checkVersions() {
 			for _, v := range versions {
 				got = append(got, v.ID)
 			}
-			if subject == "customer.proto" {
-				// The serializers for Python and Node.js have registered this import again, as a descriptor. As in
-				// Confluent's registry, that is another schema, because it spells out each json_name.
-				require.Len(s.t, got, 2)
-				got = got[:1]
-			}
+			// Python and Node.js have sent customer.proto again, as a descriptor, which must not add a version either.
 			require.Equal(s.t, want, got, "the ids of %s at %s", subject, url)
 		}
 	}

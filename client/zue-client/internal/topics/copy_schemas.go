@@ -54,6 +54,7 @@ type idCheck struct {
 	integers bool
 }
 
+// check returns an error if data has the id of a schema that the target does not have under that id.
 func (c *idCheck) check(ctx context.Context, data []byte) error {
 	id, payload, framed := schema.Split(data)
 	mayBeInteger := len(data) == 8
