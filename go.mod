@@ -34,9 +34,9 @@ require (
 	github.com/twmb/franz-go/pkg/kadm v1.20.1
 	github.com/twmb/franz-go/pkg/kmsg v1.15.3
 	github.com/twmb/franz-go/pkg/sr v1.9.0
-	github.com/zue-log/zue/net v0.2.0
-	github.com/zue-log/zue/replication v0.2.0
-	github.com/zue-log/zue/storage v0.2.0
+	github.com/zue-log/zue/net v0.9.0
+	github.com/zue-log/zue/replication v0.9.0
+	github.com/zue-log/zue/storage v0.9.0
 	go.uber.org/goleak v1.3.0
 	golang.org/x/crypto v0.60.0
 	golang.org/x/crypto/x509roots/fallback v0.0.0-20261202032733-168022f7de66

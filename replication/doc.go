@@ -11,4 +11,4 @@
 package replication
 
 // Version is the version of this library.
-const Version = "0.2.0"
+const Version = "0.9.0"

@@ -15,6 +15,7 @@ import (
 	"github.com/stretchr/testify/require"
 	"go.uber.org/goleak"
 
+	"github.com/zue-log/zue/client"
 	"github.com/zue-log/zue/client/zue-client/internal/cli"
 	"github.com/zue-log/zue/net/wire"
 	"github.com/zue-log/zue/tests/harness"
@@ -150,7 +151,7 @@ func TestWrongUsageExitsWith2AndShowsAnExample(t *testing.T) {
 
 func TestVersionAndHelpGoToStdout(t *testing.T) {
 	t.Parallel()
-	require.Equal(t, ok("zue-client 0.2.0\n"), runCommand(t.Context(), nil, "--version"))
+	require.Equal(t, ok("zue-client "+client.Version+"-dev\n"), runCommand(t.Context(), nil, "--version"))
 	for _, args := range [][]string{{"--help"}, {"append", "--help"}, {"read", "--help"}} {
 		got := runCommand(t.Context(), nil, args...)
 		require.Equal(t, exitOK, got.code)

@@ -3,6 +3,7 @@ package program
 import (
 	"os"
 	"path/filepath"
+	"runtime/debug"
 	"testing"
 
 	"github.com/spf13/cobra"
@@ -10,11 +11,31 @@ import (
 )
 
 func TestVersion(t *testing.T) {
-	defer func(c string) { commit = c }(commit)
-	commit = "{STABLE_GIT_COMMIT}" // Bazel without --stamp
-	require.Equal(t, "1.2.3", Version("1.2.3"))
-	commit = "8ff4119"
-	require.Equal(t, "1.2.3 (commit 8ff4119)", Version("1.2.3"))
+	defer func() { commit, release = "", "" }()
+	inClone := func(version, modified string) debug.BuildInfo {
+		return debug.BuildInfo{Main: debug.Module{Version: version}, Settings: []debug.BuildSetting{
+			{Key: "vcs.revision", Value: "8ff4119"}, {Key: "vcs.modified", Value: modified},
+		}}
+	}
+	module := func(m debug.Module) debug.BuildInfo { return debug.BuildInfo{Main: m} }
+	for name, test := range map[string]struct {
+		commit, release string
+		info            debug.BuildInfo
+		want            string
+	}{
+		"Bazel":          {want: "1.2.3-dev"},
+		"release commit": {commit: "8ff4119", release: "1.2.3", want: "1.2.3 (commit 8ff4119)"},
+		"other commit":   {commit: "8ff4119", want: "1.2.3-dev (commit 8ff4119)"},
+		"tag":            {info: inClone("v1.2.3", "false"), want: "1.2.3 (commit 8ff4119)"},
+		"modified tag":   {info: inClone("v1.2.3+dirty", "true"), want: "1.2.3-dev (commit 8ff4119-modified)"},
+		"after the tag":  {info: inClone("v1.2.4-0.20270103-8ff4119", "false"), want: "1.2.3-dev (commit 8ff4119)"},
+		"go install":     {info: module(debug.Module{Version: "v1.2.3", Sum: "h1:x"}), want: "1.2.3 (module v1.2.3)"},
+		"other module":   {info: module(debug.Module{Version: "v1.2.2", Sum: "h1:x"}), want: "1.2.3-dev (module v1.2.2)"},
+		"replaced":       {info: module(debug.Module{Version: "v1.2.3", Replace: &debug.Module{}}), want: "1.2.3-dev"},
+	} {
+		commit, release = test.commit, test.release
+		require.Equal(t, test.want, describe("1.2.3", &test.info), name)
+	}
 }
 
 func TestDocs(t *testing.T) {

@@ -4,34 +4,48 @@ package program
 
 import (
 	"runtime/debug"
-	"strings"
 
 	"github.com/spf13/cobra"
 )
 
-// commit is the Git commit, which the linker sets in stamped Bazel builds. In unstamped ones, it is a placeholder in
-// braces.
-var commit string
+// tools/release sets these variables through the linker, because the go command does not record the commit in every
+// kind of clone, and cannot recognize the release commit before it is tagged.
+var (
+	commit  string // the Git commit, followed by "-modified" if the work tree had other changes
+	release string // the version, if the program was built from the unmodified release commit of that version
+)
 
-// Version adds the commit from which the program was built to a version, as in "0.2.0 (commit 8ff4119)". Without a
-// known commit, it returns the version alone.
-func Version(version string) string {
-	if c := Commit(); c != "" {
+// Version returns what --version says about a program whose source has the given version. The source keeps its version
+// over many commits, so all builds but those of the release add "-dev":
+//
+//	0.9.0 (commit 8ff4119)               the release
+//	0.9.0 (module v0.9.0)                the release, built by "go install", which does not know the commit
+//	0.9.0-dev (commit 8ff4119-modified)  any other source
+//	0.9.0-dev                            a build that has recorded nothing about its source, such as Bazel's
+func Version(version string) string { return describe(version, buildInfo()) }
+
+func describe(version string, info *debug.BuildInfo) string {
+	// The go command knows the module's version if it has downloaded the module, or if the commit has a tag.
+	tagged := info.Main.Version == "v"+version && info.Main.Replace == nil
+	if release != version && !tagged {
+		version += "-dev"
+	}
+	if c := findCommit(info); c != "" {
 		return version + " (commit " + c + ")"
+	}
+	if info.Main.Sum != "" { // only a downloaded module has a checksum
+		return version + " (module " + info.Main.Version + ")"
 	}
 	return version
 }
 
-// Commit returns the commit that Bazel or the go command has stored in the program. It ends with "-modified" if the
-// work tree had other changes.
-func Commit() string {
-	// Bazel sets commit at link time. In an unstamped build, it leaves a placeholder in braces.
-	if commit != "" && !strings.HasPrefix(commit, "{") {
+// Commit returns the commit that tools/release or the go command has stored in the program, or "". It ends with
+// "-modified" if the work tree had other changes.
+func Commit() string { return findCommit(buildInfo()) }
+
+func findCommit(info *debug.BuildInfo) string {
+	if commit != "" {
 		return commit
-	}
-	info, ok := debug.ReadBuildInfo()
-	if !ok {
-		return ""
 	}
 	revision, suffix := "", ""
 	for _, s := range info.Settings {
@@ -46,6 +60,14 @@ func Commit() string {
 		return ""
 	}
 	return revision + suffix
+}
+
+// buildInfo returns what the go command has recorded in the program, which is nothing if Bazel has built it.
+func buildInfo() *debug.BuildInfo {
+	if info, ok := debug.ReadBuildInfo(); ok {
+		return info
+	}
+	return &debug.BuildInfo{}
 }
 
 // VersionCommand returns the subcommand "version", which prints the same line as the flag --version.

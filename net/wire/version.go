@@ -1,4 +1,4 @@
 package wire
 
 // Version is the version of module net.
-const Version = "0.2.0"
+const Version = "0.9.0"

@@ -114,7 +114,7 @@ extern "C" {
  * compiled with. Within an ABI version, error codes and constants never change, but structs that
  * have a size field may gain members.
  */
-#define ZUE_VERSION "0.2.0" /* version of the library */
+#define ZUE_VERSION "0.9.0" /* version of the library */
 #define ZUE_ABI_VERSION 1
 
 /* Returns the ZUE_VERSION of the linked library, as static text. */

@@ -31,8 +31,8 @@ require (
 	github.com/twmb/franz-go/pkg/sr v1.9.0
 	github.com/xdg-go/scram v1.1.2
 	github.com/zue-log/zue v0.0.0
-	github.com/zue-log/zue/net v0.2.0
-	github.com/zue-log/zue/storage v0.2.0
+	github.com/zue-log/zue/net v0.9.0
+	github.com/zue-log/zue/storage v0.9.0
 	golang.org/x/oauth2 v0.38.0
 	google.golang.org/protobuf v1.36.12
 )
@@ -121,7 +121,7 @@ require (
 	github.com/wk8/go-ordered-map/v2 v2.1.8 // indirect
 	github.com/xdg-go/pbkdf2 v1.0.0 // indirect
 	github.com/xdg-go/stringprep v1.0.4 // indirect
-	github.com/zue-log/zue/replication v0.2.0 // indirect
+	github.com/zue-log/zue/replication v0.9.0 // indirect
 	go.etcd.io/raft/v3 v3.7.0 // indirect
 	go.yaml.in/yaml/v3 v3.0.5 // indirect
 	golang.org/x/crypto v0.60.0 // indirect

@@ -17,7 +17,7 @@ func fixed(change func(poll *statusPoll)) *statusPoll {
 	poll := &statusPoll{}
 	for node := uint16(1); node <= 3; node++ {
 		st := &api.Status{
-			Role: "follower", Version: "0.2.0", FormatLevel: 1, MaxFormatLevel: 1, FirstOffset: uint64(node) * 100, CommittedOffset: 5000, EndOffset: 5000,
+			Role: "follower", Version: "0.9.0", FormatLevel: 1, MaxFormatLevel: 1, FirstOffset: uint64(node) * 100, CommittedOffset: 5000, EndOffset: 5000,
 			LiveBytes: 9000, DeadBytes: 700,
 			Cluster: &api.ClusterStatus{
 				ID: "00000000000000c1", Node: node, Term: 7, Leader: 1, Quorum: 2, Voters: []uint16{1, 2, 3},
@@ -52,9 +52,9 @@ func TestStatusTable(t *testing.T) {
 	require.Equal(t, `cluster 00000000000000c1: node 1 leads in term 7; 3 of 3 voters are in sync, appends need 2; format level 1
 
 node  address        role      term  first  committed  end   lag  in sync  last contact  version  max level
-1     10.0.0.1:9001  leader    7     100    5000       5000  -    yes      -             0.2.0    1
-2     10.0.0.2:9001  follower  7     200    5000       5000  0    yes      240ms ago     0.2.0    1
-3     10.0.0.3:9001  follower  7     300    5000       5000  0    yes      360ms ago     0.2.0    1
+1     10.0.0.1:9001  leader    7     100    5000       5000  -    yes      -             0.9.0    1
+2     10.0.0.2:9001  follower  7     200    5000       5000  0    yes      240ms ago     0.9.0    1
+3     10.0.0.3:9001  follower  7     300    5000       5000  0    yes      360ms ago     0.9.0    1
 
 node 1 has 8.8 KiB live, 700 B removed but still on disk
 `, string(poll.text(nil)))
@@ -71,8 +71,8 @@ node 1 has 8.8 KiB live, 700 B removed but still on disk
 	require.Equal(t, `cluster 00000000000000c1: node 1 leads in term 7; 2 of 3 voters are in sync, appends need 2; format level 1
 
 node  address        role         term  first  committed  end   lag      in sync  last contact  version  max level
-1     10.0.0.1:9001  leader       7     100    5000       5000  -        yes      -             0.2.0    1
-2     10.0.0.2:9001  follower     7     200    5000       5000  0        yes      240ms ago     0.2.0    1
+1     10.0.0.1:9001  leader       7     100    5000       5000  -        yes      -             0.9.0    1
+2     10.0.0.2:9001  follower     7     200    5000       5000  0        yes      240ms ago     0.9.0    1
 3     10.0.0.3:9001  no response  -     -      -          -     unknown  no       1m1.5s ago    -        -
 4     -              no response  -     -      -          -     -        -        -             -        -
 
@@ -89,8 +89,8 @@ WARNING: node 4 does not respond (no address): start it, or check its address
 	poll = fixed(func(poll *statusPoll) { down(poll, 1) })
 	require.Equal(t, `node  address        role         term  first  committed  end   lag  in sync  last contact  version  max level
 1     10.0.0.1:9001  no response  -     -      -          -     -    -        -             -        -
-2     10.0.0.2:9001  follower     7     200    5000       5000  -    -        -             0.2.0    1
-3     10.0.0.3:9001  follower     7     300    5000       5000  -    -        -             0.2.0    1
+2     10.0.0.2:9001  follower     7     200    5000       5000  -    -        -             0.9.0    1
+3     10.0.0.3:9001  follower     7     300    5000       5000  -    -        -             0.9.0    1
 
 node 2 has 8.8 KiB live, 700 B removed but still on disk
 
