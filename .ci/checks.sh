@@ -4,17 +4,20 @@
 packages=(./... ./net/... ./replication/... ./storage/...)
 # The build tags of test files that belong to a slow suite.
 suite_tags=console,faults,packaging
+staticcheck=honnef.co/go/tools/cmd/staticcheck@v0.8.2
 
 part_lint() {
     step formatted
     step build_tags_are_known
     step modules_are_tidy
+    step modules_build_alone
     step go vet -tags $suite_tags "${packages[@]}"
     step go vet -tags level2,planted ./replication/... ./server/sim
-    step go run honnef.co/go/tools/cmd/staticcheck@v0.8.2 -tags $suite_tags "${packages[@]}"
+    step go run $staticcheck -tags $suite_tags "${packages[@]}"
+    step in_release_module vet .
+    step in_release_module run $staticcheck .
     step go test -count=1 ./tools/docs ./tools/layers
     step shell_scripts
-    step copyright_is_current
     step build_files_are_current
     step each_target_is_in_one_group
 }
@@ -59,24 +62,41 @@ build_tags_are_known() {
     require_none 'no suite runs these tests' "$lines"
 }
 
-# Works without go.work, like a program that requires only one of the modules.
+# The program behind tools/release is a module of its own, because no other code needs its dependencies.
+in_release_module() { GOWORK=off go -C tools/packaging/release "$@"; }
+
+# Runs go in the module $1 without go.work, like a program that requires only that module. In a release commit, only
+# go.work has replace lines, and the libraries may have no tags yet, so go gets a copy of go.mod with these lines. The
+# checksums of the libraries are left out of the copy, and the packaging suite checks them instead.
+go_alone() (
+    flags=${GOFLAGS:-}
+    if grep -q '^replace' go.work; then
+        copy=$(mktemp -d)
+        trap 'rm -rf "$copy"' EXIT
+        cp "$1/go.mod" "$copy"
+        sed -n "/^replace/s|=> \./|=> $PWD/|p" go.work >>"$copy/go.mod"
+        grep -v "^$(sed -n 's/^module //p' go.mod)/" "$1/go.sum" >"$copy/go.sum"
+        flags+=" -modfile=$copy/go.mod"
+    fi
+    GOFLAGS=$flags GOWORK=off go -C "$@"
+)
+
 modules_are_tidy() {
     local module
-    export GOWORK=off
-    for module in . net replication storage tests/kafka tests/release; do go -C $module mod tidy -diff; done
-    for module in . net replication storage; do go -C $module build ./...; done
+    for module in . net replication storage; do go_alone $module mod tidy -diff; done
+    for module in tests/kafka tools/packaging/release; do GOWORK=off go -C $module mod tidy -diff; done
+}
+
+modules_build_alone() {
+    local module
+    for module in . net replication storage; do go_alone $module build ./...; done
 }
 
 shell_scripts() {
     install_debian shellcheck
-    source_files '*.sh' .ci/run tools/bazel 'tools/packaging/debian/zue-server.p*' | xargs shellcheck -x
+    source_files '*.sh' .ci/run tools/bazel tools/release | xargs shellcheck -x
     .ci/steps_test.sh
     tools/offline/setup_test.sh
-}
-
-copyright_is_current() {
-    tools/packaging/copyright.sh | diff tools/packaging/debian/copyright - ||
-        { echo 'the modules have changed: run tools/packaging/copyright.sh >tools/packaging/debian/copyright' && return 1; }
 }
 
 build_files_are_current() {

@@ -58,23 +58,22 @@ suite_planted() {
 }
 
 suite_packaging() {
-    step install_debian g++ pkg-config curl jq kcat openssl sudo sshd:openssh-server ip:iproute2 systemd-analyze:systemd
+    step install_debian g++ pkg-config curl jq kcat openssl rpm sudo sshd:openssh-server ip:iproute2 systemd-analyze:systemd
     step install_kubernetes
-    step tools/bazel build --noshow_progress //tools/packaging:debs //tools/packaging:container
+    step in_release_module test -count=1 .
+    step tools/release
     step packaging_tests
     step tools/bazel test --keep_going --noshow_progress //tests/integration:c_toolchains
-    step env GOWORK=off go -C tests/release test -count=1 -vet=all .
     step compiles_for_macos
 }
 
 packaging_tests() {
-    TEST_IMAGE=$PWD/bazel-bin/tools/packaging/zue-server.oci.tar tagged_tests packaging
+    TEST_DIST=$PWD/dist tagged_tests packaging
 }
 
+# With -trimpath, this reuses the packages that tools/release has compiled.
 compiles_for_macos() {
-    export GOOS=darwin GOARCH=arm64 CGO_ENABLED=0
-    go vet -tags "$suite_tags" "${packages[@]}"
-    go build ./server/... ./client/...
+    GOOS=darwin GOARCH=arm64 CGO_ENABLED=0 go vet -trimpath -tags "$suite_tags" "${packages[@]}"
 }
 
 suite_console() {

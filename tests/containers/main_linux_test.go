@@ -14,19 +14,21 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
+	"runtime"
 	"strings"
 	"testing"
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/zue-log/zue/client"
 	"github.com/zue-log/zue/tests/harness"
 )
 
 const (
 	// startCommand, as the first argument, makes this program the start of a container.
 	startCommand = "start-container"
-	// imageVariable has the absolute path of the image's archive. .ci/run sets it to the archive that Bazel has built.
-	imageVariable = "TEST_IMAGE"
+	// distVariable has the absolute path of a directory into which tools/release has built the image. .ci/run sets it.
+	distVariable = "TEST_DIST"
 	// repository is the top of the repository.
 	repository = "../.."
 )
@@ -42,17 +44,17 @@ func TestMain(m *testing.M) {
 
 // withImage builds the image unless it exists, and runs the tests.
 func withImage(m *testing.M) int {
-	archive := os.Getenv(imageVariable)
-	if archive == "" {
-		archive = filepath.Join(os.TempDir(), fmt.Sprintf("zue-%d.tar", os.Getpid()))
-		defer os.Remove(archive)
-		build := exec.Command("go", "run", "./tools/packaging/image", archive)
-		build.Dir, build.Stderr = repository, os.Stderr
+	dist := os.Getenv(distVariable)
+	if dist == "" {
+		dist = filepath.Join(os.TempDir(), fmt.Sprint("zue-dist-", os.Getpid()))
+		defer os.RemoveAll(dist)
+		build := exec.Command(repository+"/tools/release", "-o", dist, "-platforms", "linux/"+runtime.GOARCH, "image")
+		build.Stderr = os.Stderr
 		if build.Run() != nil {
 			return 1
 		}
 	}
-	return harness.InNamespaces(m, imageVariable+"="+archive)
+	return harness.InNamespaces(m, distVariable+"="+dist)
 }
 
 // needs skips a test unless the programs are installed.
@@ -77,7 +79,7 @@ type image struct {
 
 // loadImage unpacks the image as "docker load" does.
 func loadImage(t *testing.T) *image {
-	archive, err := os.Open(os.Getenv(imageVariable))
+	archive, err := os.Open(filepath.Join(os.Getenv(distVariable), "zue-server-"+client.Version+".oci.tar"))
 	require.NoError(t, err)
 	defer archive.Close()
 	files := map[string][]byte{}

@@ -1,4 +1,4 @@
-// Package packaging has the files with which zue-server runs as a service, for the Debian packages and for zue-deploy.
+// Package packaging has the files with which zue-server runs as a service, for the packages and for zue-deploy.
 package packaging
 
 import _ "embed"

@@ -10,7 +10,8 @@ import shutil
 import sys
 from pathlib import Path
 
-REPOSITORY = "https://github.com/zue-log/zue"
+PROJECT = dict(line.split("=", 1) for line in Path("tools/packaging/project.env").read_text(encoding="utf-8").split())
+REPOSITORY = f"https://github.com/{PROJECT['REPOSITORY']}"
 DOCS = Path("docs")
 
 

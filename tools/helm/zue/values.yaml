@@ -3,6 +3,7 @@
 # The name of the StatefulSet, the Service and the Secret. Default: the name of the release.
 name: ""
 
+# In the chart of a release, the default is the release's image. Otherwise, it is the image that tools/release builds.
 image: localhost/zue-server:latest
 imagePullPolicy: IfNotPresent
 imagePullSecrets: []

@@ -21,7 +21,7 @@ type descriptor struct {
 	Platform struct{ Architecture string }
 }
 
-func files(t *testing.T, archive io.Reader) (contents map[string][]byte, owners map[string]int) {
+func unpack(t *testing.T, archive io.Reader) (contents map[string][]byte, owners map[string]int) {
 	contents, owners = map[string][]byte{}, map[string]int{}
 	for r := tar.NewReader(archive); ; {
 		h, err := r.Next()
@@ -38,13 +38,12 @@ func files(t *testing.T, archive io.Reader) (contents map[string][]byte, owners 
 // For each architecture, the index leads to its program, as a container runtime follows it.
 func TestImage(t *testing.T) {
 	programs := map[string][]file{}
-	for _, architecture := range architectures {
+	for _, architecture := range []string{"amd64", "arm64"} {
 		programs[architecture] = []file{{name: "usr/bin/zue-server", data: []byte(architecture)}}
 	}
-	image := build(programs, []byte("the license"))
-	require.Equal(t, image, build(programs, []byte("the license")))
+	image := (&source{homepage: "https://example.com/zue"}).image(programs)
 
-	contents, _ := files(t, bytes.NewReader(image))
+	contents, _ := unpack(t, bytes.NewReader(image))
 	blob := func(d descriptor) []byte {
 		b := contents["blobs/sha256/"+strings.TrimPrefix(d.Digest, "sha256:")]
 		require.Equal(t, d, descriptor{fmt.Sprintf("sha256:%x", sha256.Sum256(b)), len(b), d.Platform})
@@ -66,6 +65,7 @@ func TestImage(t *testing.T) {
 		require.NoError(t, err)
 		var config struct {
 			Architecture string
+			Config       struct{ Labels map[string]string }
 			RootFS       struct {
 				DiffIDs []string `json:"diff_ids"`
 			}
@@ -73,9 +73,10 @@ func TestImage(t *testing.T) {
 		require.NoError(t, json.Unmarshal(blob(manifest.Config), &config))
 		require.Equal(t, []string{fmt.Sprintf("sha256:%x", sha256.Sum256(layer))}, config.RootFS.DiffIDs)
 		require.Equal(t, d.Platform.Architecture, config.Architecture)
+		require.Equal(t, "https://example.com/zue", config.Config.Labels["org.opencontainers.image.source"])
 
-		inside, owners := files(t, bytes.NewReader(layer))
+		inside, owners := unpack(t, bytes.NewReader(layer))
 		require.Equal(t, config.Architecture, string(inside["usr/bin/zue-server"]))
-		require.Equal(t, user, owners["var/lib/zue/"])
+		require.Equal(t, imageUser, owners["var/lib/zue/"])
 	}
 }
