@@ -5,12 +5,8 @@ package integration
 import (
 	"fmt"
 	"os/exec"
-	"regexp"
 	"strings"
 	"testing"
-	"time"
-
-	"github.com/stretchr/testify/require"
 
 	"github.com/zue-log/zue/tests/harness"
 )
@@ -41,29 +37,7 @@ func checkCommands(t *testing.T, path string, least int) {
 		}
 		return text
 	}
-	appends := regexp.MustCompile("append|produce|curl")
-	blocks := strings.Split(document(t, path), "```console\n$ ")[1:]
-	require.GreaterOrEqual(t, len(blocks), least)
-	for _, block := range blocks {
-		block, _, _ = strings.Cut(block, "```")
-		command, want, _ := strings.Cut(block, "\n")
-		command = strings.Replace(command, "go run ./client/zue-client", "zue-client", 1)
-		program, _, _ := strings.Cut(command, " ")
-		if _, err := exec.LookPath(program); err != nil && (program == "kcat" || program == "curl") {
-			t.Run(program, func(t *testing.T) { harness.Missing(t, "%s is not installed", program) })
-			continue
-		}
-		run := func() (string, error) {
-			out, err := sh.command(address(command)).CombinedOutput()
-			return string(out), err
-		}
-		got, err := run()
-		// A follower may get a record shortly after the leader has acknowledged it. Repeat commands that append
-		// nothing.
-		for deadline := time.Now().Add(time.Minute); got != want && !appends.MatchString(command) && time.Now().Before(deadline); {
-			got, err = run()
-		}
-		require.NoError(t, err, "%s\n%s", command, got)
-		require.Equal(t, want, got, command)
-	}
+	harness.CheckConsoleBlocks(t, document(t, path), least, func(command string) *exec.Cmd {
+		return sh.command(address(strings.Replace(command, "go run ./client/zue-client", "zue-client", 1)))
+	})
 }

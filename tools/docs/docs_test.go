@@ -1,4 +1,4 @@
-// Package docs checks the links and the index of the pages, and the plurals in messages.
+// Package docs checks the links and the index of the pages, the plurals in messages, and the names that files repeat.
 // It needs the whole tree, so "go test" runs it, and Bazel does not.
 package docs
 

@@ -1,0 +1,53 @@
+package docs
+
+import (
+	"regexp"
+	"testing"
+
+	"github.com/stretchr/testify/require"
+)
+
+// matches returns the first group of each match of a pattern in a file, which must have a match.
+func matches(t *testing.T, name, pattern string) (values []string) {
+	for _, match := range regexp.MustCompile(pattern).FindAllStringSubmatch(read(t, name), -1) {
+		values = append(values, match[1])
+	}
+	require.NotEmpty(t, values, "%s has nothing that matches %s", name, pattern)
+	return values
+}
+
+// requireRepeats checks that files repeat a value. patterns has a pattern for each file, whose first group is the value.
+func requireRepeats(t *testing.T, want string, patterns map[string]string) {
+	for name, pattern := range patterns {
+		for _, got := range matches(t, name, pattern) {
+			require.Equal(t, want, got, name)
+		}
+	}
+}
+
+// server/version.go has the version of a release. The libraries have versions of their own, which tests/unit checks.
+func TestVersionIsTheSameEverywhere(t *testing.T) {
+	const constant = `const Version = "(.*)"`
+	requireRepeats(t, matches(t, "server/version.go", constant)[0], map[string]string{
+		"client/doc.go": constant,
+		"MODULE.bazel":  `name = "zue",\s+version = "(.*)"`,
+		"CHANGELOG.md":  `(?s)^.*?\n## (\d\S*)`, // the newest section
+	})
+}
+
+// project.env has the names of the repository and the registry. These files cannot read it.
+func TestProjectNames(t *testing.T) {
+	const project = "tools/packaging/project.env"
+	const repository = `github\.com/([\w-]+/[\w-]+)`
+	requireRepeats(t, matches(t, project, `REPOSITORY=(.*)`)[0], map[string]string{
+		"go.mod":                   "module " + repository,
+		"net/go.mod":               "module " + repository,
+		"replication/go.mod":       "module " + repository,
+		"storage/go.mod":           "module " + repository,
+		"storage/libzue/zue.pc.in": repository,
+		"docs/guides/install.md":   repository,
+	})
+	requireRepeats(t, matches(t, project, `REGISTRY=(.*)`)[0], map[string]string{
+		"docs/guides/install.md": `(\w[\w./-]+)/(?:zue-server:VERSION|charts/zue)`,
+	})
+}
