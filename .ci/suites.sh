@@ -58,7 +58,8 @@ suite_planted() {
 }
 
 suite_packaging() {
-    step install_debian g++ pkg-config curl jq kcat openssl rpm sudo sshd:openssh-server ip:iproute2 systemd-analyze:systemd
+    step install_debian g++ pkg-config curl jq kcat openssl rpm sudo sshd:openssh-server ip:iproute2 \
+        systemd-analyze:systemd
     step install_kubernetes
     step in_release_module test -count=1 .
     step tools/release

@@ -29,8 +29,8 @@ func TestVersion(t *testing.T) {
 		"tag":            {info: inClone("v1.2.3", "false"), want: "1.2.3 (commit 8ff4119)"},
 		"modified tag":   {info: inClone("v1.2.3+dirty", "true"), want: "1.2.3-dev (commit 8ff4119-modified)"},
 		"after the tag":  {info: inClone("v1.2.4-0.20270103-8ff4119", "false"), want: "1.2.3-dev (commit 8ff4119)"},
-		"go install":     {info: module(debug.Module{Version: "v1.2.3", Sum: "h1:x"}), want: "1.2.3 (module v1.2.3)"},
-		"other module":   {info: module(debug.Module{Version: "v1.2.2", Sum: "h1:x"}), want: "1.2.3-dev (module v1.2.2)"},
+		"go install":     {info: module(debug.Module{Version: "v1.2.3", Sum: "h1"}), want: "1.2.3 (module v1.2.3)"},
+		"other tag":      {info: module(debug.Module{Version: "v1.2.2", Sum: "h1"}), want: "1.2.3-dev (module v1.2.2)"},
 		"replaced":       {info: module(debug.Module{Version: "v1.2.3", Replace: &debug.Module{}}), want: "1.2.3-dev"},
 	} {
 		commit, release = test.commit, test.release

@@ -57,7 +57,8 @@ func TestReproducible(t *testing.T) {
 
 	// That build took its objects from Go's cache, which would hide a path or a time in them. The C compiler is the one
 	// that could add these, so compile libzue once more with an empty cache.
-	sh.run(`program=$(GOWORK=off CGO_ENABLED=0 GOFLAGS='-trimpath -buildvcs=false' go -C tools/packaging/release tool -n release)
+	sh.run(`export GOFLAGS='-trimpath -buildvcs=false'
+		program=$(GOWORK=off CGO_ENABLED=0 go -C tools/packaging/release tool -n release)
 		GOCACHE=$TMPDIR/cache "$program" "$PWD" libzue`)
 	for line := range strings.Lines(read(t, sh.dir, "dist/SHA256SUMS")) {
 		require.Contains(t, want, line)

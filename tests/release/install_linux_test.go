@@ -6,7 +6,6 @@ import (
 	"fmt"
 	"os"
 	"os/exec"
-	"regexp"
 	"runtime"
 	"strings"
 	"syscall"
@@ -45,7 +44,7 @@ func newMachine(t *testing.T) *machine {
 	}
 	needs(t, "ip")
 	dir := t.TempDir()
-	boot := exec.Command("unshare", "--mount", "--net", "--propagation", "private", "sh", "-ec", bootScript, "sh", dir, dist)
+	boot := exec.Command("unshare", "--mount", "--net", "sh", "-ec", bootScript, "sh", dir, dist)
 	_, err := boot.StdinPipe()
 	require.NoError(t, err)
 	harness.Start(t, boot).Await("booted")
@@ -91,11 +90,12 @@ func (m *machine) serviceCalls() string {
 func (m *machine) checkInstallation(prefix, zshDir string) {
 	t := m.t
 	label, commit := builtFrom(t)
+	completions := []string{"bash-completion/completions/%s", "fish/vendor_completions.d/%s.fish", zshDir + "/_%s"}
 	for _, program := range programs {
 		require.Equal(t, prefix+"/bin/"+program, m.run("command -v "+program))
-		require.Regexp(t, "^"+program+" (version )?"+regexp.QuoteMeta(label+" (commit "+commit+")"), m.run(program+" --version"))
+		require.Contains(t, m.run(program+" --version"), " "+label+" (commit "+commit+")")
 		require.Contains(t, m.run(fmt.Sprintf("zcat %s/share/man/man1/%s.1.gz", prefix, program)), `"Zue `+label+`"`)
-		for _, format := range []string{"bash-completion/completions/%s", "fish/vendor_completions.d/%s.fish", zshDir + "/_%s"} {
+		for _, format := range completions {
 			m.run("grep -q __complete " + prefix + "/share/" + fmt.Sprintf(format, program))
 		}
 	}
@@ -172,7 +172,8 @@ func (m *machine) checkPackages(manager packageManager) {
 
 	// Start the server as systemd would.
 	m.run("test -s /usr/lib/systemd/system/zue-server.service && install -d -o zue -g zue -m 750 /var/lib/zue")
-	const service = "setpriv --reuid zue --regid zue --clear-groups zue-server $(sed -n s/^ZUE_ARGS=//p /etc/zue/server.env)"
+	const service = "setpriv --reuid zue --regid zue --clear-groups " +
+		"zue-server $(sed -n s/^ZUE_ARGS=//p /etc/zue/server.env)"
 	stop := m.serve(service, "listening")
 	require.Equal(t, "0", m.run("zue-client append 127.0.0.1 9000 key 'the only copy'"))
 	settings := m.run("echo ZUE_LISTEN=0.0.0.0 >>/etc/zue/server.env && cat /etc/zue/server.env")

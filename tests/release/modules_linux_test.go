@@ -93,8 +93,8 @@ func publish(clone shell) (env []string) {
 	// Like the public proxy, let the go command make the modules from the tags. Its cache is then a proxy.
 	cache := t.TempDir()
 	proxy := shell{t, t.TempDir(), slices.Concat(env, []string{
-		"GOMODCACHE=" + cache, "GOPROXY=direct",
-		"GIT_CONFIG_COUNT=1", "GIT_CONFIG_KEY_0=url.file://" + clone.dir + ".insteadOf", "GIT_CONFIG_VALUE_0=https://" + rootModule,
+		"GOMODCACHE=" + cache, "GOPROXY=direct", "GIT_CONFIG_COUNT=1",
+		"GIT_CONFIG_KEY_0=url.file://" + clone.dir + ".insteadOf", "GIT_CONFIG_VALUE_0=https://" + rootModule,
 	})}
 	for _, tag := range tags {
 		clone.run("git tag " + tag)

@@ -16,7 +16,7 @@ func matches(t *testing.T, name, pattern string) (values []string) {
 	return values
 }
 
-// requireRepeats checks that files repeat a value. patterns has a pattern for each file, whose first group is the value.
+// requireRepeats checks that files repeat a value. The first group of each file's pattern must be the value.
 func requireRepeats(t *testing.T, want string, patterns map[string]string) {
 	for name, pattern := range patterns {
 		for _, got := range matches(t, name, pattern) {

@@ -98,7 +98,7 @@ func TestCommitRefuses(t *testing.T) {
 		"1.0.1 has no fixtures":     func(c clone) { c.commit("server/version.go", `const Version = "1.0.1"`) },
 		"no section for version":    func(c clone) { c.commit("CHANGELOG.md", "# Changelog\n\n## 1.0.01\n\nNews.\n") },
 		"has no replace lines":      func(c clone) { c.release(); c.mustGit("checkout", "HEAD^") },
-		"replaces example.com/fork": func(c clone) { c.commit("go.mod", rootGoMod+"replace example.com/fork => ./fork\n") },
+		"replaces a.b/fork":         func(c clone) { c.commit("go.mod", rootGoMod+"replace a.b/fork => ./fork\n") },
 		"would refuse the module":   func(c clone) { c.commit(fixturesDir+"1.0.0/12:00", "") },
 		"make them agree": func(c clone) {
 			c.commit("replication/go.mod", strings.Replace(replicationGoMod, "v1.0.0", "v0.9.0", 1))

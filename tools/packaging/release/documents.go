@@ -72,7 +72,8 @@ func (b *builder) listDependencies() ([]dependency, error) {
 	goEnv := strings.Split(string(out), "\n")
 	byPath := map[string]dependency{"std": {Path: "std", Version: goEnv[0], Dir: goEnv[1]}}
 	for _, p := range allPlatforms {
-		list := b.goCommand(p, append([]string{"list", "-deps", "-json=Module", "./" + libraryDir}, programPackages...)...)
+		list := b.goCommand(p, "list", "-deps", "-json=Module", "./"+libraryDir)
+		list.Args = append(list.Args, programPackages...)
 		list.Env = append(list.Env, "CGO_ENABLED=1") // for the imports of libzue
 		out, err := output(list)
 		if err != nil {
@@ -197,6 +198,7 @@ func component(d dependency) cdx.Component {
 		licenses = append(licenses, cdx.LicenseChoice{License: &cdx.License{ID: id}})
 	}
 	return cdx.Component{
-		BOMRef: url, Type: cdx.ComponentTypeLibrary, Name: d.Path, Version: d.Version, PackageURL: url, Licenses: &licenses,
+		BOMRef: url, Type: cdx.ComponentTypeLibrary, Name: d.Path, Version: d.Version,
+		PackageURL: url, Licenses: &licenses,
 	}
 }

@@ -55,8 +55,8 @@ type rewriter struct {
 	sums      map[string]string // the two go.sum lines of each library that has been rewritten, by its directory
 }
 
-// withoutReplacements returns the files that differ in the release commit: each go.mod loses its replace lines, and each
-// go.sum gains the checksums of the libraries. So that the commit builds before it has tags, go.work replaces them.
+// withoutReplacements returns the files that differ in the release commit: each go.mod loses its replace lines, and
+// each go.sum gains the checksums of the libraries. go.work replaces them, so that the commit builds without tags.
 func (s *source) withoutReplacements(earlier []release) (map[string][]byte, error) {
 	libraries, err := s.readLibraries()
 	if err != nil {
@@ -74,7 +74,7 @@ func (s *source) withoutReplacements(earlier []release) (map[string][]byte, erro
 	if err != nil {
 		return nil, err
 	}
-	work = append(work, "\n// The go command would look for these tags, which are added only after this commit has been tested.\n"...)
+	work = append(work, "\n// These versions get their tags only after this commit has been tested.\n"...)
 	for _, l := range libraries {
 		if err := w.checkUnchanged(l, earlier); err != nil {
 			return nil, err
@@ -100,7 +100,8 @@ func (w *rewriter) rewrite(dir string) error {
 		}
 		l := w.libraries[i]
 		if l.module != required.Mod {
-			return fmt.Errorf("%s/go.mod requires %s, but go.mod requires %s: make them agree", dir, required.Mod, l.module)
+			return fmt.Errorf("%s/go.mod requires %s, but go.mod requires %s: make them agree",
+				dir, required.Mod, l.module)
 		}
 		if err := w.sum(l); err != nil {
 			return err
@@ -155,14 +156,19 @@ func (w *rewriter) sum(l library) error {
 		return err
 	}
 	goMod, err := dirhash.Hash1([]string{"go.mod"}, open)
-	w.sums[l.dir] = fmt.Sprintf("%[1]s %[2]s %[3]s\n%[1]s %[2]s/go.mod %[4]s\n", l.module.Path, l.module.Version, all, goMod)
-	return err
+	if err != nil {
+		return err
+	}
+	key := l.module.Path + " " + l.module.Version
+	w.sums[l.dir] = fmt.Sprintf("%s %s\n%s/go.mod %s\n", key, all, key, goMod)
+	return nil
 }
 
 // moduleFiles returns the files that the go command will download for the module in a directory, by their paths in the
 // module. Like the go command, it reads them with "git archive", because a work tree can have other line endings.
 func (w *rewriter) moduleFiles(dir string) (map[string]moduleFile, error) {
-	out, err := w.git("-c", "core.autocrlf=input", "-c", "core.eol=lf", "archive", "--format=zip", "-0", "HEAD", dir, "LICENSE")
+	out, err := w.git("-c", "core.autocrlf=input", "-c", "core.eol=lf",
+		"archive", "--format=zip", "-0", "HEAD", dir, "LICENSE")
 	if err != nil {
 		return nil, err
 	}
@@ -211,8 +217,8 @@ func (f moduleFile) Open() (io.ReadCloser, error) {
 	return f.committed.Open()
 }
 
-// checkUnchanged fails if an earlier release has the same version of a library with other files. The library's tag would
-// stay on that release, so users would get code that was not tested with this one, and that fails its checksum.
+// checkUnchanged fails if an earlier release has the same version of a library with other files. The library's tag
+// would stay on that release, so users would get code that was not tested with this one, and that fails its checksum.
 func (w *rewriter) checkUnchanged(l library, earlier []release) error {
 	for _, r := range earlier {
 		out, err := w.git("show", r.commit+":go.sum")
@@ -223,7 +229,8 @@ func (w *rewriter) checkUnchanged(l library, earlier []release) error {
 		sameVersion := strings.Contains(sums, l.module.Path+" "+l.module.Version+" ")
 		if sameVersion && !strings.Contains(sums, w.sums[l.dir]) {
 			return fmt.Errorf("the module %s has changed since release %s, which also has it as %s: "+
-				"raise its version in its Go code and in each go.mod that requires it", l.dir, r.version, l.module.Version)
+				"raise its version in its Go code and in each go.mod that requires it",
+				l.dir, r.version, l.module.Version)
 		}
 	}
 	return nil

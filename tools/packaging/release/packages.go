@@ -101,7 +101,7 @@ changes and checks clusters.`}
 }
 
 func libraryPackage(f format) *nfpm.Info {
-	info := &nfpm.Info{Name: f.library, Section: "libdevel", Description: `storage engine of the Zue log server for C programs
+	info := &nfpm.Info{Name: f.library, Section: "libdevel", Description: `storage engine of Zue, for C programs
 libzue stores an append-only log of records in a directory, and recovers it
 after a crash. The package has the static library and its header.`}
 	info.Depends = []string{f.needsLibc}
