@@ -3,13 +3,14 @@ package main
 import (
 	"archive/tar"
 	"bytes"
-	"compress/gzip"
 	"errors"
 	"maps"
 	"path"
 	"slices"
 	"strings"
 	"time"
+
+	"github.com/klauspost/compress/gzip"
 )
 
 // file is a file of an archive or a package, or a directory if its name ends with a slash. It takes nothing but its
@@ -62,6 +63,7 @@ func archive(files []file, modified time.Time) []byte {
 	return b.Bytes()
 }
 
+// compress uses a faster gzip than the standard library's, because a release compresses 400 MB with it.
 func compress(data []byte) []byte {
 	var b bytes.Buffer
 	z := gzip.NewWriter(&b)

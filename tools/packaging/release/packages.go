@@ -118,6 +118,9 @@ func (b *builder) writePackage(f format, p platform, info *nfpm.Info, contents [
 	info.Priority = "optional"
 	info.MTime = b.time
 	info.RPM.BuildHost = "localhost"
+	// The default level, 9, would take several times as long, and save less than 1 %.
+	info.Deb.Compression = "gzip:6"
+	info.RPM.Compression = "gzip:6"
 	info.DisableGlobbing = true
 	info = nfpm.WithDefaults(info)
 	name := f.packager.ConventionalFileName(info)
