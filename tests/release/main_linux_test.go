@@ -125,8 +125,10 @@ func builtFrom(t *testing.T) (label, commit string) {
 	if sh.run("git -c safe.directory='*' status --porcelain") != "" {
 		return version + "-dev", commit + "-modified"
 	}
-	if strings.Contains(read(t, root, "go.mod"), "\nreplace") {
-		return version + "-dev", commit
+	if onReleaseCommit(t) {
+		return version, commit
 	}
-	return version, commit
+	return version + "-dev", commit
 }
+
+func onReleaseCommit(t *testing.T) bool { return !strings.Contains(read(t, root, "go.mod"), "\nreplace") }

@@ -24,7 +24,10 @@ func TestReleaseCommit(t *testing.T) {
 	clone := cloneWorkTree(t, "022")
 	// With the settings of tools/release, the builds of this test can reuse most of its work.
 	clone.env = append(clone.env, "GOFLAGS=-trimpath -buildvcs=false", "CGO_ENABLED=0")
-	if label, _ := builtFrom(t); label != version { // otherwise the real release commit is under test
+	if onReleaseCommit(t) {
+		// Test the real one, without the changes that ".ci/run all" has made to .ci/passed.
+		clone.run("git reset --quiet --hard && git clean --quiet -d --force")
+	} else {
 		makeReleaseCommit(clone)
 	}
 	checkUntagged(clone)
