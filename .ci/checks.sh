@@ -27,7 +27,7 @@ part_tests() {
 }
 
 part_seeds() {
-    step go run ./tools/sim --seed "$ZUE_FIRST_SEED" --seeds 150
+    step go run -tags level2 ./tools/sim --seed "$ZUE_FIRST_SEED" --seeds 150
 }
 
 # Prints the files that match the patterns, including new ones that git does not track yet.

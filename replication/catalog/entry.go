@@ -79,7 +79,7 @@ func (e *entry) decodeControl() (err error) {
 	if len(e.Body) == 0 || e.Body[0] == 0 {
 		return fmt.Errorf("%w: control entry without a type", ErrMalformed)
 	}
-	if err := LevelIn(e.Body).Check(); err != nil {
+	if err := LevelIn(e.Body).Check(MaxLevel); err != nil {
 		return err
 	}
 	e.controlType = e.Body[0]

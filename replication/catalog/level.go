@@ -9,7 +9,7 @@ import (
 // docs/internals/format-levels.md has the rules.
 type Level uint8
 
-// FirstLevel is the format level of a new log.
+// FirstLevel is the format level of a log in which no entry declares a level. Release 0.9 knows only this one.
 const FirstLevel Level = 1
 
 var (
@@ -19,11 +19,11 @@ var (
 	ErrLevel = errors.New("the cluster's format level is too low")
 )
 
-// Check returns an error that wraps [ErrNewerFormat] if this program does not know the level.
-func (l Level) Check() error {
-	if l > MaxLevel {
+// Check returns an error that wraps [ErrNewerFormat] if l is above maxLevel, the highest level that the program knows.
+func (l Level) Check(maxLevel Level) error {
+	if l > maxLevel {
 		return fmt.Errorf("format level %d, but this program knows only levels up to %d: %w",
-			l, MaxLevel, ErrNewerFormat)
+			l, maxLevel, ErrNewerFormat)
 	}
 	return nil
 }

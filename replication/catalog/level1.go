@@ -1,4 +1,4 @@
-//go:build !level2
+//go:build !level2 && !planted
 
 package catalog
 

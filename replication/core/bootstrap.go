@@ -14,8 +14,9 @@ import (
 
 // This file bootstraps a new cluster. All nodes of cluster.conf must be up, and none may have been a member before. The
 // node with the lowest number coordinates: it asks all others to promise to be initial voters. Each node saves its
-// promise, with the raft ids of all initial voters. When all have promised, the coordinator saves that it is a member,
-// and may vote from then on. The other nodes become members when they hear from a member.
+// promise, with the raft ids of all initial voters and the highest format level that they all support. When all have
+// promised, the coordinator saves that it is a member, and may vote from then on. The other nodes become members when
+// they hear from a member.
 //
 // A node that is not a member has never voted, so it may replace its promise with one for another cluster. No node
 // becomes a member before all initial voters have promised. So if a node without a promise hears from a member, it
@@ -25,6 +26,7 @@ import (
 // contact records, during the bootstrap of a cluster, another node's raft id and when it was last heard from.
 type contact struct {
 	peer          PeerID
+	maxLevel      catalog.Level // the highest format level that the node supports
 	lastHeardTick uint64
 }
 
@@ -75,6 +77,7 @@ func (c *Core) sendHello(n NodeID, kind Kind, nonce uint64) {
 		Phase:         byte(c.state.phase),
 		InitialVoters: c.state.initialVoters,
 		Nonce:         nonce,
+		Level:         c.cfg.MaxLevel,
 		list:          c.state.nodeList,
 	})
 }
@@ -102,29 +105,33 @@ func (c *Core) missingNodes() (missing []NodeID) {
 }
 
 // requestPromises is the first phase of forming a new cluster, and is called repeatedly. The first call draws a cluster
-// id, and saves it with the list of initial voters. Later calls ask the other nodes to save the same, as their promise
-// to form that cluster. If a voter's raft id changes meanwhile, it starts over.
+// id, and saves it with the list of initial voters and the format level. Later calls ask the other nodes to save the
+// same, as their promise to form that cluster. If a voter's raft id or the level changes meanwhile, it starts over.
 func (c *Core) requestPromises() {
 	initialVoters := []PeerID{c.state.self}
+	level := c.cfg.MaxLevel
 	for _, n := range c.otherInitialVoters() {
 		initialVoters = append(initialVoters, c.bootstrap.contacts[n].peer)
+		level = min(level, c.bootstrap.contacts[n].maxLevel)
 	}
-	if c.state.phase != phasePromised || !slices.Equal(c.state.initialVoters, initialVoters) {
-		c.promise(newClusterID(c.cfg.Rand), initialVoters, nil)
+	unchanged := slices.Equal(c.state.initialVoters, initialVoters) && c.state.level == level
+	if c.state.phase != phasePromised || !unchanged {
+		c.promise(newClusterID(c.cfg.Rand), initialVoters, level, nil)
 		c.bootstrap.promised = map[NodeID]bool{}
 		return // the next call asks the others
 	}
 	for _, n := range c.otherInitialVoters() {
 		if !c.bootstrap.promised[n] {
-			c.post(&Message{Kind: KindPromise, To: n, InitialVoters: initialVoters})
+			c.post(&Message{Kind: KindPromise, To: n, InitialVoters: initialVoters, Level: level})
 		}
 	}
 	c.bootstrapIfPromised()
 }
 
-// promise saves that this node agrees to form the given cluster with these voters. It calls onSaved, which may be nil,
-// when the promise is durable.
-func (c *Core) promise(cluster uint64, initialVoters []PeerID, onSaved func()) {
+// promise saves that this node agrees to form the given cluster with these voters, at this format level. It calls
+// onSaved, which may be nil, when the promise is durable.
+func (c *Core) promise(cluster uint64, initialVoters []PeerID, level catalog.Level, onSaved func()) {
+	c.state.level = level // it may be lower than that of an earlier promise, because the log is still empty
 	c.state.phase = phasePromised
 	c.state.cluster = cluster
 	c.state.initialVoters = initialVoters
@@ -192,7 +199,7 @@ func (c *Core) stepBootstrap(m *Message) {
 		if m.Kind == KindHello {
 			c.sendHello(m.From, KindWelcome, m.Nonce)
 		}
-		c.bootstrap.contacts[m.From] = &contact{m.Peer, c.ticks}
+		c.bootstrap.contacts[m.From] = &contact{peer: m.Peer, maxLevel: m.Level, lastHeardTick: c.ticks}
 		// If the sender is already in a cluster, join it. The message must respond to a recent hello of this node, or
 		// come from the cluster that this node has promised to join, whose members announce themselves unasked.
 		promisedCluster := c.state.phase == phasePromised && m.Cluster == c.state.cluster
@@ -201,7 +208,8 @@ func (c *Core) stepBootstrap(m *Message) {
 			c.joinCluster(m)
 		}
 	case KindPromise:
-		invited := slices.Contains(m.InitialVoters, c.state.self) && m.Cluster != 0
+		// The level is too high only if this node was downgraded a moment ago. Its next hello corrects that.
+		invited := slices.Contains(m.InitialVoters, c.state.self) && m.Cluster != 0 && m.Level <= c.cfg.MaxLevel
 		if invited && !c.coordinatesBootstrap() && !c.cfg.Join && c.mayBootstrap() {
 			c.grantPromise(m)
 		}
@@ -237,12 +245,15 @@ func (c *Core) grantPromise(m *Message) {
 		promised()
 		return
 	}
-	c.promise(m.Cluster, m.InitialVoters, promised)
+	c.promise(m.Cluster, m.InitialVoters, m.Level, promised)
 }
 
 // joinCluster enters the existing cluster of m's sender. If this node took part in that cluster's bootstrap, it becomes
 // a voter at once. Otherwise it takes a new raft id, with which it will join as a learner.
 func (c *Core) joinCluster(m *Message) {
+	if m.Cluster != c.state.cluster {
+		c.state.level = catalog.FirstLevel // the level of a promise to another cluster says nothing about this one
+	}
 	c.state.cluster, c.state.initialVoters = m.Cluster, m.InitialVoters
 	c.catalog.SetCluster(m.Cluster)
 	if c.state.phase == phasePromised && slices.Contains(m.InitialVoters, c.state.self) {
@@ -282,13 +293,13 @@ func (c *Core) bootstrapSingleServer() error {
 	if savedByEarlierAttempt {
 		c.appendFirstVoter()
 	} else {
-		c.promise(newClusterID(c.cfg.Rand), voters, c.appendFirstVoter) // saves the ids, and then appends
+		c.promise(newClusterID(c.cfg.Rand), voters, c.cfg.MaxLevel, c.appendFirstVoter) // saves, and then appends
 	}
 	return nil
 }
 
 // appendFirstVoter appends the first entry of a cluster of one, which adds its voter. Nodes that join later receive the
-// log from the beginning, and learn the voter from this entry.
+// log from the beginning, and learn the voter from this entry. A second entry sets the format level, if necessary.
 func (c *Core) appendFirstVoter() {
 	data, err := proto.Marshal(&pb.ConfChangeV2{Changes: []*pb.ConfChangeSingle{
 		{Type: pb.ConfChangeAddNode.Enum(), NodeId: new(uint64(c.state.self))},
@@ -298,16 +309,23 @@ func (c *Core) appendFirstVoter() {
 		return
 	}
 	last := c.log.LastPosition()
-	e := storage.NewEntry(last.Index+1, last.Term+1, storage.KindControl, append([]byte{controlConfV2}, data...))
-	// The only voter needs nobody's agreement, so the entry is committed at once.
+	term := last.Term + 1
+	entries := []storage.Entry{
+		storage.NewEntry(last.Index+1, term, storage.KindControl, append([]byte{controlConfV2}, data...)),
+	}
+	if c.state.level > catalog.FirstLevel {
+		entries = append(entries, levelEntry(last.Index+2, term, c.state.level))
+	}
+	// The only voter needs nobody's agreement, so the entries are committed at once.
+	commit := last.Index + uint64(len(entries))
 	c.state.phase = phaseActive
-	c.state.term = e.Term
-	c.state.commit, c.state.applied = e.Index, e.Index
+	c.state.term = term
+	c.state.commit, c.state.applied = commit, commit
 	c.state.nodeList = nodeList{nodes: c.cfg.Nodes}
 	conf := pb.EnsureConfState(&pb.ConfState{Voters: []uint64{uint64(c.state.self)}})
 	// Record this membership as valid from the start of raft's log. Write the entry and the state, and then start.
 	c.state.confs = []confAt{{c.log.CleanedEnd().Index, conf}}
-	c.issueWithState(&Write{entries: []storage.Entry{e}, onDurable: c.startOrFail}, e.Index)
+	c.issueWithState(&Write{entries: entries, onDurable: c.startOrFail}, commit)
 }
 
 // adoptLogTerm makes sure at startup that the node's raft term is at least lastEntryTerm, the term of its newest log

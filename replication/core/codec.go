@@ -124,11 +124,14 @@ func (m *Message) Encode(headerBytes int) [][]byte {
 		b = appendRaft(b, m.Raft)
 		return appendEntries(b, entries, m.loaded, m.Raft.GetLogTerm(), m.Raft.GetIndex())
 	case KindHello, KindWelcome:
-		b = append(b, m.Phase)
+		b = append(b, m.Phase, byte(m.Level))
 		b = binary.LittleEndian.AppendUint64(b, m.Nonce)
 		b = appendIDs(b, m.InitialVoters)
 		b = appendIndexedList(b, &m.list)
-	case KindPromise, KindPromised:
+	case KindPromise:
+		b = append(b, byte(m.Level))
+		b = appendIDs(b, m.InitialVoters)
+	case KindPromised:
 		b = appendIDs(b, m.InitialVoters)
 	case KindReport:
 		b = appendReport(b, &m.Report)
@@ -324,10 +327,13 @@ func DecodeMessage(b []byte) (*Message, error) {
 	case KindRaft:
 		m.Raft = r.raft()
 	case KindHello, KindWelcome:
-		m.Phase, m.Nonce = r.Byte(), r.Uint64()
+		m.Phase, m.Level, m.Nonce = r.Byte(), r.level(), r.Uint64()
 		m.InitialVoters = readIDs[PeerID](&r.Reader)
 		m.list = readIndexedList(&r.Reader)
-	case KindPromise, KindPromised:
+	case KindPromise:
+		m.Level = r.level()
+		m.InitialVoters = readIDs[PeerID](&r.Reader)
+	case KindPromised:
 		m.InitialVoters = readIDs[PeerID](&r.Reader)
 	case KindJoin, KindCampaign:
 	case KindCommitted:
@@ -418,6 +424,15 @@ func (r *messageReader) raft() *pb.Message {
 	}
 	m.Entries = r.entries(m.GetLogTerm(), m.GetIndex())
 	return m
+}
+
+// level decodes a format level, which may be higher than those that this program knows.
+func (r *messageReader) level() catalog.Level {
+	l := catalog.Level(r.Byte())
+	if l < catalog.FirstLevel {
+		r.Fail("its format level is 0")
+	}
+	return l
 }
 
 // entryFields holds a decoded raft entry and the values that its pointer fields refer to, so that they share one

@@ -62,11 +62,12 @@ func goldenMessages() map[string]*Message {
 	}
 	hello := message(KindHello)
 	hello.Phase, hello.Nonce, hello.InitialVoters = 2, 0x0102030405060708, []PeerID{other, 2}
+	hello.Level = 3
 	hello.list = someState().nodeList
 	welcome := message(KindWelcome)
-	welcome.Phase, welcome.Nonce = 2, 9
+	welcome.Phase, welcome.Level, welcome.Nonce = 2, 1, 9
 	promise := message(KindPromise)
-	promise.InitialVoters = []PeerID{other, 2}
+	promise.Level, promise.InitialVoters = 3, []PeerID{other, 2}
 	promised := message(KindPromised)
 	promised.InitialVoters = []PeerID{other, 2}
 	report := message(KindReport)

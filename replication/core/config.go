@@ -24,6 +24,9 @@ type Config struct {
 	// MayBootstrap, if set, reports whether the node may take part in the first start of a cluster of several nodes.
 	// While it returns false, the node can only join a cluster that exists.
 	MayBootstrap func() bool
+	// MaxLevel is the highest format level that the node supports. 0 means catalog.MaxLevel. With a lower level, the
+	// node behaves like an older version of Zue, so that one simulation can mix versions.
+	MaxLevel catalog.Level
 	// Preferred is the node that campaigns first. If Static is set, only the preferred node leads. While it is missing
 	// committed entries, another node leads for a short time, and sends them to it.
 	Preferred NodeID
@@ -109,6 +112,7 @@ const (
 
 // withDefaults replaces zero fields with their defaults.
 func (c Config) withDefaults() Config {
+	c.MaxLevel = cmp.Or(c.MaxLevel, catalog.MaxLevel)
 	c.MaxInFlightBytes = cmp.Or(c.MaxInFlightBytes, defaultMaxInFlightBytes)
 	c.RecentBytes = cmp.Or(c.RecentBytes, defaultRecentBytes)
 	c.MaxPartitions = cmp.Or(c.MaxPartitions, DefaultMaxPartitions)
@@ -151,6 +155,7 @@ func (c *Config) Validate() error {
 	failIf(!seen[c.Preferred], "leader %d is not among the nodes %v", c.Preferred, c.Nodes)
 	listBytes := len(appendList(nil, &nodeList{nodes: c.Nodes}))
 	failIf(listBytes > maxListBytes, "%d nodes: their addresses are too long", len(c.Nodes))
+	failIf(c.MaxLevel > catalog.MaxLevel, "MaxLevel %d: must be at most %d", c.MaxLevel, catalog.MaxLevel)
 	failIf(c.Join && len(c.Nodes) > 1, "Join: Nodes must have only this node")
 	majority := len(c.Nodes)/2 + 1
 	failIf(c.Quorum != 0 && c.Quorum < majority || c.Quorum > len(c.Nodes),

@@ -132,6 +132,9 @@ func New(cfg Config) (*Core, error) {
 	if err != nil {
 		return nil, err
 	}
+	if err := st.level.Check(cfg.MaxLevel); err != nil {
+		return nil, fmt.Errorf("the log has %w", err)
+	}
 	if st.self != 0 && st.self.Node() != cfg.Self {
 		return nil, fmt.Errorf("%w: it belongs to node %d, not to node %d", ErrState, st.self.Node(), cfg.Self)
 	}

@@ -45,10 +45,10 @@ func (c *Core) tickRaft() {
 // tries at every tick, and reaches the others as soon as they are up, before their own election timeouts expire.
 func (c *Core) opensFirstElection() bool {
 	first := initialPosition(c.state.cluster) // the index and term with which the cluster's log starts
-	isNew := c.state.phase == phaseActive && c.tail.last.Index == first.Index &&
+	isNew := c.state.phase == phaseActive && c.tail.last.Term == first.Term &&
 		c.rawNode.BasicStatus().GetTerm() == first.Term
 	if planted.Bug("first election cancelled") { // a deliberate bug, only in test builds
-		isNew = c.state.phase == phaseActive && c.tail.last.Index == first.Index && c.leader == 0
+		isNew = c.state.phase == phaseActive && c.tail.last.Term == first.Term && c.leader == 0
 	}
 	return isNew && c.cfg.Self == c.cfg.Preferred
 }

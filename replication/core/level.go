@@ -7,6 +7,8 @@ import (
 	pb "go.etcd.io/raft/v3/raftpb"
 
 	"github.com/zue-log/zue/replication/catalog"
+	"github.com/zue-log/zue/replication/planted"
+	"github.com/zue-log/zue/storage"
 )
 
 // The format level is the version of the formats that the cluster writes, like Kafka's metadata.version. The catalog
@@ -20,6 +22,30 @@ var ErrRaiseRefused = errors.New("the format level was not changed")
 // NewLevel returns a request to raise the cluster's format level, which is like Kafka's metadata.version. If the
 // cluster already has this level, the request succeeds without an entry.
 func NewLevel(l catalog.Level) *Append { return &Append{kind: appendLevel, level: l} }
+
+// levelEntry returns an entry that raises the format level to l.
+func levelEntry(index, term uint64, l catalog.Level) storage.Entry {
+	return storage.NewEntry(index, term, storage.KindControl, catalog.EncodeLevel(l))
+}
+
+// owesInitialLevel reports whether this node has promised to start a cluster above the first format level, and has not
+// written the entry that says so. last is the end of the log. The term shows that no election has taken place.
+func (c *Core) owesInitialLevel(last storage.Position) bool {
+	if planted.Bug("initial level not written") {
+		return false
+	}
+	initial := initialPosition(c.state.cluster)
+	return c.state.level > catalog.FirstLevel && last == initial && c.state.term == initial.Term
+}
+
+// writeInitialLevel appends the first entry of a new cluster, which sets its format level, and then starts raft.
+//
+// All initial voters write the same entry before they vote, as if a leader of term 1 had replicated it. Whoever wins
+// the first election therefore has the entry, and commits it before any request of a client.
+func (c *Core) writeInitialLevel(last storage.Position) {
+	entry := levelEntry(last.Index+1, last.Term, c.state.level)
+	c.issueWrite(&Write{entries: []storage.Entry{entry}, onDurable: c.startOrFail})
+}
 
 // encodeLevel returns the data of the entry that raises the cluster's format level. It returns nil if the request is
 // refused or unnecessary, or must wait until the new level is in the state file.
@@ -51,13 +77,16 @@ func (c *Core) checkNewLevel(l catalog.Level) error {
 		return fmt.Errorf("the cluster has level %d, and the level never falls", now)
 	}
 	for _, p := range members(c.conf()) {
-		maxSupported := catalog.MaxLevel
+		maxSupported := c.cfg.MaxLevel
 		if p != c.state.self {
 			maxSupported = c.membership.peer(p).report.MaxLevel
 		}
 		if maxSupported == 0 || !c.heardRecently(p) {
 			return fmt.Errorf("node %d has not reported its highest level recently: start or remove it, and try again",
 				p.Node())
+		}
+		if planted.Bug("old member ignored") {
+			continue
 		}
 		if maxSupported < l {
 			return fmt.Errorf("node %d knows only levels up to %d: upgrade it first", p.Node(), maxSupported)
@@ -83,8 +112,11 @@ func (c *Core) saveBeforeLevelChange(w *Write, e *pb.Entry) (*Write, error) {
 	if l <= c.state.level {
 		return w, nil
 	}
-	if err := l.Check(); err != nil {
+	if err := l.Check(c.cfg.MaxLevel); err != nil {
 		return nil, fmt.Errorf("entry %d has %w", e.GetIndex(), err)
+	}
+	if planted.Bug("level not saved first") {
+		return w, nil
 	}
 	c.state.level = l
 	c.issueWithState(w, min(c.state.commit, e.GetIndex()-1))

@@ -3,7 +3,11 @@
 package core_test
 
 import (
+	"fmt"
+	"slices"
 	"testing"
+	"testing/cryptotest"
+	"time"
 
 	"github.com/stretchr/testify/require"
 	pb "go.etcd.io/raft/v3/raftpb"
@@ -23,20 +27,113 @@ func (n *testNode) savedLevel() catalog.Level {
 	return f.Level
 }
 
-// pretendOld makes the reports of these nodes say that they know only level 1.
-func (s *cluster) pretendOld(ids ...core.NodeID) {
-	s.intercept = func(m *core.Message) bool {
-		for _, id := range ids {
-			if m.Kind == core.KindReport && m.From == id {
-				m.Report.MaxLevel = 1
-			}
-		}
-		return false
+// install restarts the node with a version of Zue that supports the levels up to maxLevel.
+func (n *testNode) install(maxLevel catalog.Level) {
+	n.crash()
+	n.maxLevel = maxLevel
+	n.boot()
+}
+
+// upgradeAll gives all nodes a version that supports level 2. Node 1 leads afterwards.
+func (s *cluster) upgradeAll() {
+	for _, n := range s.nodes {
+		n.install(2)
+	}
+	s.tick(nil, 40)
+	if _, err := s.leaderNode().core.Transfer(1); err == nil {
+		s.tick(nil, 10)
+	}
+	require.Equal(s.t, core.RoleLeader, s.nodes[0].core.Status().Role)
+}
+
+func (s *cluster) leaderNode() *testNode {
+	i := slices.IndexFunc(s.nodes, func(n *testNode) bool { return n.core.Status().Role == core.RoleLeader })
+	require.GreaterOrEqual(s.t, i, 0, "there is no leader")
+	return s.nodes[i]
+}
+
+// startUpgraded starts three nodes that support level 2, in a cluster of level 1.
+func startUpgraded(t *testing.T) *cluster {
+	s := startThree(t)
+	s.upgradeAll()
+	return s
+}
+
+// newNodes returns nodes that have not booted yet, with these highest levels.
+func newNodes(t *testing.T, maxLevels ...catalog.Level) *cluster {
+	cryptotest.SetGlobalRandom(t, 1)
+	s := &cluster{t: t, cut: map[[2]core.NodeID]bool{}, names: map[core.PeerID]string{}, now: time.Unix(1, 0)}
+	for i, level := range maxLevels {
+		s.nodes = append(s.nodes, &testNode{cluster: s, id: core.NodeID(i + 1), disk: vfs.NewMem(), maxLevel: level})
+	}
+	return s
+}
+
+func (s *cluster) bootAll() {
+	for _, n := range s.nodes {
+		n.boot()
 	}
 }
 
+// requireLevel checks that all nodes have applied and saved exactly this level.
+func (s *cluster) requireLevel(want catalog.Level) {
+	s.t.Helper()
+	s.leaderNode()
+	for _, n := range s.nodes {
+		require.Equal(s.t, want, n.core.Catalog().Level(), "node %d", n.id)
+		require.Equal(s.t, want, n.savedLevel(), "node %d", n.id)
+	}
+}
+
+func TestNewClusterStartsAtTheHighestCommonLevel(t *testing.T) {
+	for _, maxLevels := range [][]catalog.Level{{1}, {2}, {2, 2, 2}, {1, 2, 2}, {2, 2, 1}} {
+		t.Run(fmt.Sprint(maxLevels), func(t *testing.T) {
+			s := newNodes(t, maxLevels...)
+			s.bootAll()
+			s.tick(nil, 20)
+			s.requireLevel(slices.Min(maxLevels))
+
+			// The level of a cluster that exists rises only on request.
+			for _, n := range s.nodes {
+				n.install(2)
+			}
+			s.tick(nil, 60)
+			s.requireLevel(slices.Min(maxLevels))
+		})
+	}
+}
+
+// The nodes lose power after they have saved that they are members, and before they have written the level's entry.
+func TestInitialLevelSurvivesACrash(t *testing.T) {
+	s := newNodes(t, 2, 2, 2)
+	s.bootAll()
+	s.intercept = func(m *core.Message) bool { return m.Kind == core.KindRaft }
+	s.tick(nil, 10)
+	s.intercept = nil
+	for _, n := range s.nodes {
+		require.EqualValues(t, 2, n.log.LastPosition().Index)
+		require.NoError(t, n.log.TruncateSuffix(1))
+		n.install(2)
+	}
+	s.tick(nil, 40)
+	s.requireLevel(2)
+}
+
+// Node 3 is downgraded after node 2 has promised to start at level 2.
+func TestDowngradeDuringBootstrap(t *testing.T) {
+	s := newNodes(t, 2, 2, 2)
+	s.bootAll()
+	s.intercept = func(m *core.Message) bool { return m.Kind == core.KindPromise && m.To == 3 }
+	s.tick(nil, 10)
+	require.EqualValues(t, 2, s.nodes[1].savedLevel())
+	s.intercept = nil
+	s.nodes[2].install(1)
+	s.tick(nil, 40)
+	s.requireLevel(1)
+}
+
 func TestLevelNeedsAllMembers(t *testing.T) {
-	s := startThree(t)
+	s := startUpgraded(t)
 	s.quorum = 0 // for new nodes
 	led := s.nodes[0]
 	refused := func(l catalog.Level, reason string) {
@@ -46,16 +143,16 @@ func TestLevelNeedsAllMembers(t *testing.T) {
 		require.ErrorContains(t, err, reason)
 	}
 	refused(3, "node 1 knows only levels up to 2")
-	s.pretendOld(3)
-	s.tick(nil, 5)
+	s.nodes[2].install(1)
+	s.tick(nil, 10)
 	refused(2, "node 3 knows only levels up to 1")
 
-	s.pretendOld(4)
+	s.nodes[2].install(2)
 	led.grow(4) // it stays a learner
 	refused(2, "node 4 knows only levels up to 1")
 
-	s.pretendOld()
-	s.tick(nil, 5)
+	s.nodes[3].install(2)
+	s.tick(nil, 10)
 	led.core.Unreachable(2)
 	refused(2, "node 2 has not reported")
 	s.tick(nil, 5)
@@ -85,7 +182,7 @@ func TestLevelNeedsAllMembers(t *testing.T) {
 
 // A node saves the level before it writes the entry. If the entry is lost, the cluster keeps its level.
 func TestLevelIsSavedFirst(t *testing.T) {
-	s := startThree(t)
+	s := startUpgraded(t)
 	led, follower := s.nodes[0], s.nodes[1]
 	last := led.log.LastPosition()
 	led.held = true
@@ -117,6 +214,7 @@ func TestLevelIsSavedFirst(t *testing.T) {
 
 func TestLevelSurvivesCleaningAndCopies(t *testing.T) {
 	h := startHistory(t, compacted...)
+	h.upgradeAll()
 	a := h.led.do(core.NewLevel(2))
 	require.NoError(t, a.Err)
 	h.until(func() bool { return h.led.log.CleanedEnd().Index > a.Index }, func() { h.cleanAll(h.nodes) })
@@ -146,14 +244,21 @@ func TestLevelSurvivesCleaningAndCopies(t *testing.T) {
 
 // Two old programs as voters would stop, and take the majority of a single server with them.
 func TestLevelKeepsOldLearnersFromVoting(t *testing.T) {
-	s := startThree(t)
+	s := startUpgraded(t)
 	s.quorum = 0 // for new nodes
 	led := s.nodes[0]
 	require.NoError(t, led.raise(2))
-	s.pretendOld(4, 5)
+	// A real old node would stop when it gets the level. These only claim to be old, so that they catch up.
+	s.newNodesLevel = 2
+	s.intercept = func(m *core.Message) bool {
+		if m.Kind == core.KindReport && m.From > 3 {
+			m.Report.MaxLevel = 1
+		}
+		return false
+	}
 	led.grow(4, 5)
 	require.Len(t, led.core.Status().Learners, 2)
-	s.pretendOld()
+	s.intercept = nil
 	s.tick(nil, 10)
 	require.Len(t, led.core.Status().Voters, 5)
 }
@@ -175,7 +280,7 @@ func TestLevelUnknown(t *testing.T) {
 		},
 	} {
 		t.Run(name, func(t *testing.T) {
-			s := startThree(t)
+			s := startUpgraded(t)
 			old := s.nodes[2]
 			last := old.log.LastPosition()
 			var kept *core.Message

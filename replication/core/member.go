@@ -92,7 +92,7 @@ func (c *Core) stepRaft(m *pb.Message) error {
 		}
 	case pb.MsgSnap:
 		s, parseErr := parseSnapshot(m.GetSnapshot()) // if raft accepts an invalid snapshot, c.write fails later
-		if err := s.level.Check(); err != nil {
+		if err := s.level.Check(c.cfg.MaxLevel); err != nil {
 			c.fail(fmt.Errorf("the leader's log has %w", err))
 			return nil
 		}

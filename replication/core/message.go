@@ -68,6 +68,9 @@ type Message struct {
 	// Nonce is chosen for each KindHello, and repeated in the KindWelcome that responds to it.
 	Nonce uint64
 	list  nodeList // the nodes that the sender knows (KindHello, KindWelcome)
+	// Level is the highest format level that the sender supports (KindHello, KindWelcome), or the level at which the
+	// new cluster will start (KindPromise).
+	Level catalog.Level
 	// Report describes the sender (KindReport).
 	Report Report
 	// FirstIndex and LastIndex are the range of entries that was requested (KindFetch, KindEntries, KindStateTransfer,

@@ -431,7 +431,7 @@ func (c *Core) reportNow() {
 		ClockMillis:       c.retention.clock.read(),
 		CleanerReport:     cleaner,
 		DamagedSegmentEnd: c.repairs.blockedSegmentEnd,
-		MaxLevel:          catalog.MaxLevel,
+		MaxLevel:          c.cfg.MaxLevel,
 		SeenClaim:         c.claims.seen,
 		Retention:         c.cfg.retentionLimits(),
 	}})

@@ -43,7 +43,8 @@ func TestScenarios(t *testing.T) {
 
 // cluster is a cluster whose network delivers messages at once and in order.
 type cluster struct {
-	retentionTicks int // 0: 5
+	retentionTicks int           // 0: 5
+	newNodesLevel  catalog.Level // the maxLevel of the nodes that grow adds
 
 	t         *testing.T
 	out       strings.Builder
@@ -83,7 +84,8 @@ type testNode struct {
 
 	unsynced bool
 	bootID   string
-	joins    bool // core.Config.Join
+	joins    bool          // core.Config.Join
+	maxLevel catalog.Level // core.Config.MaxLevel; 0: the first level, so that a new level changes no scenario
 
 	mayBootstrap func() bool // core.Config.MayBootstrap
 	truncations  []core.Truncation
@@ -322,7 +324,8 @@ func (n *testNode) add(id core.NodeID) error {
 func (n *testNode) grow(ids ...core.NodeID) {
 	n.t.Helper()
 	for _, id := range ids {
-		n.nodes = append(n.nodes, &testNode{cluster: n.cluster, id: id, disk: vfs.NewMem(), joins: true})
+		n.nodes = append(n.nodes,
+			&testNode{cluster: n.cluster, id: id, disk: vfs.NewMem(), joins: true, maxLevel: n.newNodesLevel})
 		n.nodes[id-1].boot()
 		for errors.Is(n.add(id), core.ErrChanging) {
 			n.tick(nil, 1)
@@ -355,7 +358,8 @@ func (n *testNode) boot() {
 	n.boots++
 	n.core, err = core.New(core.Config{
 		Self: n.id, Nodes: nodes, Join: n.joins, Preferred: preferred, Static: n.static, Quorum: n.quorum,
-		MaxLag: 100, ElectionTicks: 10, ReportTicks: 5, TimeoutTicks: 30, RecentBytes: 1 + n.recent, CheckpointBytes: n.checkpoint,
+		MaxLevel: cmp.Or(n.maxLevel, catalog.FirstLevel),
+		MaxLag:   100, ElectionTicks: 10, ReportTicks: 5, TimeoutTicks: 30, RecentBytes: 1 + n.recent, CheckpointBytes: n.checkpoint,
 		Unsynced: n.unsynced, BootID: n.bootID, BackedUpIndex: n.uploadHold, MayBootstrap: n.mayBootstrap,
 		RetentionTicks: cmp.Or(n.retentionTicks, 5), AwayTicks: 50, SegmentBytes: storage.MinSegmentBytes, ReservedTopics: []string{reservedTopic},
 		Now: func() (time.Duration, time.Duration) {

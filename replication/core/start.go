@@ -67,6 +67,10 @@ func (c *Core) start() error {
 		return err
 	}
 	first, last := c.log.CleanedEnd(), c.log.LastPosition()
+	if c.owesInitialLevel(last) {
+		c.writeInitialLevel(last)
+		return nil
+	}
 	if c.state.isOnlyVoter() {
 		if err := c.adaptStateToLog(last); err != nil {
 			return err

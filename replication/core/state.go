@@ -158,7 +158,7 @@ func decodeAnyState(b []byte) (s state, err error) {
 	if s.level < catalog.FirstLevel || s.level >= levelLimit {
 		return s, fmt.Errorf("%w: it begins with byte 0x%02x", ErrState, b[0])
 	}
-	if err := s.level.Check(); err != nil {
+	if err := s.level.Check(catalog.MaxLevel); err != nil {
 		return s, fmt.Errorf("the log has %w", err)
 	}
 	d := field.NewReader(b[1:])

@@ -50,6 +50,7 @@ func Convert(ctx context.Context, dir, oldDir string, o Options) error {
 		if len(s.Damage) > 0 {
 			return s.Damage[0]
 		}
+		s.Level = catalog.MaxLevel // like any new cluster, because no older server has ever used the log
 		_, err := s.build(ctx, buildDir)
 		return err
 	})

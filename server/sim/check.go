@@ -94,6 +94,7 @@ func (d *durableState) clearUnfinishedWrites() {
 // writeStarted updates the model before a disk write starts: the entries that w adds or truncates may or may not be
 // there after a crash. It checks that a truncation leaves a committed entry on a majority.
 func (n *node) writeStarted(w *core.Write) {
+	n.checkLevelIsSaved(w.Entries())
 	if p := w.Reset(); p != nil {
 		// The write empties the log.
 		n.stats.Resets++
@@ -517,6 +518,7 @@ func (n *node) checkAppend(a *core.Append) {
 		return
 	}
 	n.stats.Acknowledged++
+	n.checkInitialLevel()
 	// Trace only these fields. The batches contain pointers, which would make the trace differ between runs.
 	var results []any
 	for _, b := range a.Batches {
@@ -569,6 +571,9 @@ func (w *world) checkEnd() {
 		}
 		if list := w.nodes[0].core.Nodes(); !slices.Equal(n.core.Nodes(), list) || len(list) != len(w.nodes) {
 			w.failRun("node %d has the list of nodes %v, node 1 has %v", n.id, n.core.Nodes(), list)
+		}
+		if got, want := n.core.Catalog().Level(), w.catalog.Reader().Level(); got != want {
+			w.failRun("node %d has format level %d, but the committed entries say %d", n.id, got, want)
 		}
 		n.checkTopics()
 	}

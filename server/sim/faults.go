@@ -48,6 +48,11 @@ type Stats struct {
 	LostEntries               int // committed entries that disasters have destroyed
 	Backups                   int // snapshots of a node's log that were verified
 
+	// Format levels.
+	VersionChanges        int // upgrades and downgrades of a node
+	Raises, RefusedRaises int
+	TooOld                int // times that a node has stopped because of a level that it does not support
+
 	// Consumer groups. The last three counters concern the consumer protocol (KIP-848).
 	OffsetCommits, OffsetFetches int // successful offset commits and offset fetches
 	Reloads                      int // times that a coordinator has loaded its state from the log
@@ -165,6 +170,7 @@ func (w *world) scheduleFaults() {
 	w.every("wrong clocks", p.wrongClocks, func(rng *stream) { w.setWrongClock(rng, &p) })
 	w.every("removals", p.removals, w.removeNodes)
 	w.every("replacements", p.replaced, w.replaceNode)
+	w.scheduleUpgrades()
 	w.grow()
 	w.scheduleLongLag()
 	w.every("partitions", p.partitions, w.partition)

@@ -73,6 +73,7 @@ type node struct {
 	pausedUntil time.Duration
 	waitsToJoin bool // waits until it is added to a cluster
 	address     string
+	version     version
 	peers       []core.Node // the nodes with which the process may exchange messages
 	keepDown    bool        // must not boot
 	mount       mount       // whether the bucket's network file system is mounted
@@ -117,6 +118,7 @@ func (w *world) newNode(id core.NodeID) *node {
 		clockRate:   1,
 		waitsToJoin: int(id) > w.plan.initialVoters,
 		address:     fmt.Sprintf("node%d:1", id),
+		version:     w.drawVersion(),
 	}
 	n.durableState = newDurableState()
 	if w.plan.driftPercent > 0 {
@@ -258,6 +260,7 @@ func coreConfig(n *node) core.Config {
 		Self:            n.id,
 		Nodes:           nodes,
 		Join:            n.waitsToJoin,
+		MaxLevel:        n.version.maxLevel,
 		Preferred:       preferred,
 		Static:          n.plan.fixedLeader && !n.waitsToJoin,
 		Quorum:          n.plan.quorum,
@@ -287,6 +290,8 @@ func (n *node) bootFailed(err error) {
 	switch {
 	case n.fault.powerOff:
 		n.crash()
+	case n.isTooOld(err):
+		n.upgrade()
 	case errors.Is(err, storage.ErrCorrupt) && (n.corrupted || n.diskFailed):
 		n.wipe()
 	case n.diskFailed:
@@ -316,6 +321,7 @@ func (n *node) tick() {
 		n.executor.Step()
 	}
 	n.checkHandshakes()
+	n.checkLevels()
 	n.tickCore()
 	// Cache the errors, if any, with which the broker must refuse appends to internal topics and to users' topics.
 	n.refusal, n.refusalOfRecords = n.core.Refusal(), n.core.RefusalOfRecords()
@@ -521,6 +527,8 @@ func (n *node) failed(err error) {
 		n.failRun("node %d failed: %v", n.id, err)
 	case n.fault.powerOff:
 		n.crash()
+	case n.isTooOld(err):
+		n.upgrade()
 	case errors.Is(err, storage.ErrCorrupt) && n.corrupted:
 		n.stats.DiscardedLogs++
 		n.wipe()

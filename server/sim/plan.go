@@ -17,6 +17,7 @@ type plan struct {
 	fixedLeader            bool          // only the preferred node leads
 	steady                 bool          // there are no faults: see removeFaults
 	startWithin            time.Duration // all nodes boot for the first time within this period
+	commonLevel            catalog.Level // the highest format level that the nodes support, in a run without upgrades
 
 	workloads
 	faults
@@ -83,6 +84,7 @@ type faults struct {
 	replaced    time.Duration // a machine is replaced with an empty one, at another address
 	wrongClocks time.Duration // steps of the clocks of less than a majority, by up to years
 	blackouts   time.Duration // all nodes lose power at once
+	upgrades    time.Duration // a node gets another version; as often, the operator tries to raise the format level
 	freezes     time.Duration // the leader is paused and gets no messages; only in runs with groups
 
 	// disasterAt is the time at which the cluster is destroyed, and rebuilt from one node's log or the backup. 0 means
@@ -165,6 +167,7 @@ func (w *world) drawCluster() plan {
 		maxCleaningDelay: pick(r, 0, 0, minCleaningDelay, 3*minCleaningDelay),
 	}
 	p.codec = pick(w.random("plan of the codec"), batch.CodecNone, batch.CodecNone, batch.CodecNone, batch.CodecLZ4)
+	p.commonLevel = drawLevel(w.random("plan of the level"))
 	p.quorum = p.nodes/2 + 1
 	if r.IntN(5) == 0 {
 		p.quorum += r.IntN(p.nodes - p.quorum + 1)
@@ -210,6 +213,7 @@ func (w *world) drawFaults() faults {
 		disasterAt: pick(r, 0, 0, 0, time.Duration(5+r.IntN(20))*time.Second),
 	}
 	f.freezes = 2 * f.pauses
+	f.upgrades = mean() / 3
 	f.absences = w.drawAbsences()
 	return f
 }

@@ -40,6 +40,11 @@ var plantedBugs = []plantedBug{
 	{name: "deadline ignored", profile: "cleaning", violation: "still has"},
 	{name: "end not recovered", profile: "disaster", violation: `node \d is missing`},
 
+	// Format levels.
+	{name: "initial level not written", profile: "upgrades", violation: "serves clients at level 1"},
+	{name: "old member ignored", profile: "upgrades", violation: "has never supported"},
+	{name: "level not saved first", profile: "upgrades", violation: "before it has saved that level"},
+
 	// Imports.
 	{name: "import during change", profile: "imports", violation: "is not importing|a batch at offset"},
 	{name: "gap not reserved", profile: "imports", violation: "the append before it has succeeded"},

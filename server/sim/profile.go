@@ -54,6 +54,10 @@ var profiles = map[string]func(*plan){
 		p.focus(3, workloads{}, faults{removals: p.removals / 3, kills: 5 * time.Second, partitions: 8 * time.Second})
 		p.initialVoters = 1
 	},
+	// Nodes are upgraded and downgraded, and the format level is raised, while they lose power and disks.
+	"upgrades": func(p *plan) {
+		p.focus(3, workloads{}, faults{upgrades: 2 * time.Second, crashes: 5 * time.Second, wipes: 10 * time.Second})
+	},
 	// Many records expire or are compacted.
 	"cleaning": func(p *plan) {
 		p.focus(3, workloads{}, faults{transfers: 5 * time.Second})

@@ -77,6 +77,7 @@ func TestFormatLevel(t *testing.T) {
 	t.Parallel()
 	newer := level2Server(t)
 	t.Run("cluster", func(t *testing.T) { testLevelOfCluster(t, newer) })
+	t.Run("new cluster", func(t *testing.T) { testLevelOfNewCluster(t, newer) })
 	t.Run("single server", func(t *testing.T) { testLevelOfSingleServer(t, newer) })
 }
 
@@ -133,6 +134,21 @@ func testLevelOfCluster(t *testing.T, newer string) {
 	l.check()
 }
 
+// A new cluster can use the features of the highest level at once.
+func testLevelOfNewCluster(t *testing.T, newer string) {
+	c := newCluster(t, 3, "")
+	for _, n := range c.nodes {
+		n.Kill()
+		n.Wipe()
+		n.install(newer)
+	}
+	for _, n := range c.nodes {
+		n.Start()
+	}
+	c.waitHealthy()
+	require.Zero(t, c.nodes[0].ask("topic", "create", "a:b").Code)
+}
+
 func testLevelOfSingleServer(t *testing.T, newer string) {
 	c := &cluster{t: t}
 	n := c.add(nil)
@@ -145,7 +161,10 @@ func testLevelOfSingleServer(t *testing.T, newer string) {
 		require.NoError(t, err)
 		require.Equal(t, level, st.FormatLevel)
 	}
-	startAt(1)
+	n.Start()
+	c.waitHealthy()
+	n.Stop()
+	startAt(1) // an upgrade does not raise the level
 	require.NoError(t, n.client().RaiseLevel(t.Context(), 2))
 	_, err := n.client().Append(t.Context(), nil, []byte("v"))
 	require.NoError(t, err)
